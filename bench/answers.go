@@ -1,10 +1,6 @@
 package bench
 
-import (
-	"encoding/binary"
-
-	"peregrine/wire"
-)
+import "peregrine/wire"
 
 // answer is what the load generator needs of one response.
 type answer struct {
@@ -32,14 +28,9 @@ func (r *answerReader) next(buf []byte) (a answer, size, need int, ok bool, err 
 	if frame == nil {
 		return answer{}, 0, n, false, nil
 	}
-	// A binary header has code, opaque and flag at fixed places, and of a success nothing else is wanted: walking its ext
-	// fields would cost more than the rest of the turn. JSON headers and errors are decoded in full.
-	if len(frame) >= 4+21 && wire.Encoding(frame[0]) == wire.EncodingBinary {
-		h := frame[4:]
-		code, flag := int16(binary.BigEndian.Uint16(h)), binary.BigEndian.Uint32(h[9:])
-		if code == 0 && flag&1 == 1 {
-			return answer{opaque: int32(binary.BigEndian.Uint32(h[5:]))}, n, 0, true, nil
-		}
+	// Of a success nothing else is wanted: walking its ext fields would cost more than the rest of the turn.
+	if opaque, ok := wire.PeekSuccess(frame); ok {
+		return answer{opaque: opaque}, n, 0, true, nil
 	}
 	if err := r.dec.Decode(frame, &r.cmd); err != nil {
 		return answer{}, 0, 0, false, err

@@ -22,18 +22,13 @@ type Decoder struct {
 //
 // hot: 0 allocs once the scratch has grown to the connection's headers, no maps.
 func (d *Decoder) Decode(frame []byte, c *Command) error {
-	if len(frame) < FrameLengthMin || len(frame) > FrameLengthMax {
-		return ErrFrameLength
+	encoding, header, err := headerOf(frame)
+	if err != nil {
+		return err
 	}
-	word := binary.BigEndian.Uint32(frame)
-	encoding, headerLen := Encoding(word>>24), int(word&0x00FFFFFF)
-	if headerLen > len(frame)-4 {
-		return ErrHeaderLength
-	}
-	header := frame[4 : 4+headerLen : 4+headerLen]
-	*c = Command{Encoding: encoding, Body: frame[4+headerLen : len(frame) : len(frame)]}
+	*c = Command{}
+	c.Encoding, c.Body = encoding, frame[4+len(header):len(frame):len(frame)]
 	d.ext = d.ext[:0]
-	var err error
 	switch encoding {
 	case EncodingJSON:
 		err = d.decodeJSON(header, c)
@@ -49,6 +44,19 @@ func (d *Decoder) Decode(frame []byte, c *Command) error {
 		c.ext.table = d.ext
 	}
 	return nil
+}
+
+// headerOf cuts the header out of a frame.
+func headerOf(frame []byte) (Encoding, []byte, error) {
+	if len(frame) < FrameLengthMin || len(frame) > FrameLengthMax {
+		return 0, nil, ErrFrameLength
+	}
+	word := binary.BigEndian.Uint32(frame)
+	end := 4 + int(word&0x00FFFFFF)
+	if end > len(frame) {
+		return 0, nil, ErrHeaderLength
+	}
+	return Encoding(word >> 24), frame[4:end:end], nil
 }
 
 // decodeBinary mirrors RocketMQSerializable.rocketMQProtocolDecode.
@@ -114,11 +122,17 @@ func (d *Decoder) decodeBinary(h []byte, c *Command) error {
 func (d *Decoder) decodeJSON(h []byte, c *Command) error {
 	s := &d.json
 	s.start(h, d.scratchFor(h))
-	if !s.open('{') {
-		return ErrHeaderJSON
+	c.Code, s.pos = javaHead(h)
+	first := s.pos == 0
+	if first {
+		if !s.open('{') {
+			return ErrHeaderJSON
+		}
+	} else if err := d.decodeExt(s, c); err != nil || javaTail(h[s.pos:], c) {
+		return err
 	}
 	hasOpaque := false
-	for first := true; ; first = false {
+	for ; ; first = false {
 		key, more, err := s.nextKey(first)
 		if err != nil {
 			return err
@@ -171,20 +185,15 @@ func (d *Decoder) decodeExt(s *jsonScanner, c *Command) error {
 	}
 	s.open('{')
 	for first := true; ; first = false {
-		var value []byte
-		var null bool
-		key, more, err := []byte(nil), true, error(nil)
-		if !first {
-			key = s.letterKey()
+		ext = s.plainMembers(ext, first)
+		key, more, err := s.nextKey(first && len(ext) == 0)
+		if err != nil {
+			return err
 		}
-		if key != nil {
-			value, err = s.text()
-		} else if key, more, err = s.nextKey(first); err == nil && more {
-			value, null, err = s.textValue()
-		}
-		if !more && err == nil {
+		if !more {
 			break
 		}
+		value, null, err := s.textValue()
 		if err != nil {
 			return err
 		}

@@ -113,7 +113,7 @@ func (w *frameWriter) str(key, value string) {
 // num writes an integer field.
 func (w *frameWriter) num(key string, value int64) {
 	at := w.key(key)
-	w.dst = strconv.AppendInt(w.dst, value, 10)
+	w.dst = appendDecimal(w.dst, value)
 	w.endValue(at)
 }
 

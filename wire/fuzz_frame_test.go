@@ -88,6 +88,7 @@ func FuzzFrameJSON(f *testing.F) {
 	var d Decoder
 	var c Command
 	f.Fuzz(func(t *testing.T, header []byte) {
+		PeekSuccess(jsonFrame(string(header))) // must not panic
 		err := d.Decode(jsonFrame(string(header)), &c)
 		if err != nil && !errors.Is(err, ErrMalformed) {
 			t.Fatal(err)

@@ -21,7 +21,7 @@ type jsonScanner struct {
 }
 
 func (s *jsonScanner) start(src, out []byte) {
-	*s = jsonScanner{src: src, out: out}
+	s.src, s.pos, s.out, s.use = src, 0, out, 0
 }
 
 // peek skips white space and shows the next byte, 0 at the end.
@@ -78,17 +78,6 @@ func (s *jsonScanner) nextKey(first bool) (key []byte, more bool, err error) {
 	return key, true, nil
 }
 
-// letterKey reads up to the value of the next member if it is not the first one, its key is a letter and its value a text, as the fields
-// of sends come: ,"a":"text". Otherwise it reads nothing and returns nil.
-func (s *jsonScanner) letterKey() []byte {
-	h := s.src[s.pos:]
-	if len(h) < 6 || h[0] != ',' || h[1] != '"' || h[2] < 'a' || h[2] > 'z' || h[3] != '"' || h[4] != ':' || h[5] != '"' {
-		return nil
-	}
-	s.pos += 5
-	return h[2:3:3]
-}
-
 // special marks the highest bit of the first byte of w that is a quote or a backslash. Bytes above that one may be marked
 // wrongly; only the lowest mark counts.
 func special(w uint64) uint64 {
@@ -104,7 +93,7 @@ func (s *jsonScanner) text() ([]byte, error) {
 	i := start
 	for {
 		if i+wordBytes <= len(src) {
-			if m := special(binary.LittleEndian.Uint64(src[i:])); m == 0 {
+			if m := special(binary.LittleEndian.Uint64(src[i : i+wordBytes])); m == 0 {
 				i += wordBytes
 				continue
 			} else {
@@ -136,7 +125,10 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 		if i+1 >= len(src) {
 			return nil, ErrHeaderJSON
 		}
-		if c := src[i+1]; c != 'u' {
+		if i+5 < len(src) && string(src[i+1:i+5]) == "u000" && src[i+5]-'0' <= 9 { // what separates properties
+			out[at] = src[i+5] - '0'
+			at, i = at+1, i+6
+		} else if c := src[i+1]; c != 'u' {
 			c = unescape[c]
 			if c == 0 {
 				return nil, ErrHeaderJSON
@@ -171,8 +163,8 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 		}
 		// Copy up to the next special byte, a word at a time.
 		for i+wordBytes <= len(src) {
-			w := binary.LittleEndian.Uint64(src[i:])
-			binary.LittleEndian.PutUint64(out[at:], w)
+			w := binary.LittleEndian.Uint64(src[i : i+wordBytes])
+			binary.LittleEndian.PutUint64(out[at:at+wordBytes], w)
 			if m := special(w); m != 0 {
 				n := bits.TrailingZeros64(m) >> 3
 				at, i = at+n, i+n
@@ -208,11 +200,7 @@ func hex4(src []byte, at int) rune {
 		return -1
 	}
 	h := src[at : at+4]
-	c, d := rune(hexValue[h[2]]), rune(hexValue[h[3]])
-	a, b := rune(1), rune(1)
-	if h[0] != '0' || h[1] != '0' { // what separates properties begins with zeros
-		a, b = rune(hexValue[h[0]]), rune(hexValue[h[1]])
-	}
+	a, b, c, d := rune(hexValue[h[0]]), rune(hexValue[h[1]]), rune(hexValue[h[2]]), rune(hexValue[h[3]])
 	if a == 0 || b == 0 || c == 0 || d == 0 {
 		return -1
 	}
@@ -239,11 +227,7 @@ func (s *jsonScanner) textValue() (value []byte, null bool, err error) {
 // int32Value reads a number, or a number in a text; null is 0.
 func (s *jsonScanner) int32Value(dst *int32) error {
 	// Nearly always a few digits without a sign come next.
-	n, i := int32(0), s.pos
-	for ; i < len(s.src) && i-s.pos < 9 && s.src[i]-'0' <= 9; i++ {
-		n = n*10 + int32(s.src[i]-'0')
-	}
-	if i > s.pos && i < len(s.src) && (s.src[i] == ',' || s.src[i] == '}') {
+	if n, i := digitsAt(s.src, s.pos); i < len(s.src) && (s.src[i] == ',' || s.src[i] == '}') {
 		s.pos, *dst = i, n
 		return nil
 	}

@@ -1,9 +1,45 @@
 package wire
 
+import (
+	"encoding/binary"
+	"math/bits"
+	"strconv"
+)
+
+// appendDecimal is strconv.AppendInt for base 10, eight digits at a time. It may write up to seven bytes behind what it returns.
+//
+// hot: 0 allocs when dst has room.
+func appendDecimal(dst []byte, n int64) []byte {
+	const zeros = 0x3030303030303030
+	switch {
+	case n < 0:
+		return strconv.AppendInt(dst, n, 10)
+	case n < 10:
+		return append(dst, '0'+byte(n))
+	case n >= 1e8:
+		return binary.LittleEndian.AppendUint64(appendDecimal(dst, n/1e8), eightDigits(uint64(n%1e8))+zeros)
+	}
+	w := eightDigits(uint64(n))
+	leading := bits.TrailingZeros64(w) / 8
+	return binary.LittleEndian.AppendUint64(dst, (w+zeros)>>(8*leading))[:len(dst)+8-leading]
+}
+
+// eightDigits has a decimal digit of n < 1e8 in each byte, the first in the lowest. Halves, then quarters, are divided side by side.
+func eightDigits(n uint64) uint64 {
+	w := n/1e4 | n%1e4<<32
+	q := w * 5243 >> 19 & 0x0000007F0000007F // by 100, exact below 10,000
+	w = q | (w-q*100)<<16
+	q = w * 103 >> 10 & 0x000F000F000F000F // by 10, exact below 100
+	return q | (w-q*10)<<8
+}
+
 // parseInt32 reads a decimal 32-bit integer as Integer.parseInt does; ok is false for anything else.
 //
 // hot: 0 allocs.
 func parseInt32(b []byte) (n int32, ok bool) {
+	if len(b) == 1 && b[0]-'0' <= 9 { // as most fields of a send
+		return int32(b[0] - '0'), true
+	}
 	v, ok := parseInt64(b)
 	if !ok || v != int64(int32(v)) {
 		return 0, false

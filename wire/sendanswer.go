@@ -2,7 +2,6 @@ package wire
 
 import (
 	"encoding/binary"
-	"strconv"
 
 	"peregrine/internal/message"
 )
@@ -28,7 +27,10 @@ type SendMessageResponse struct {
 // hot: 0 allocs when dst has room.
 func AppendSendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, r *SendMessageResponse) []byte {
 	if r != nil && code == ResponseSuccess && remark == "" {
-		return appendSent(dst, enc, opaque, r)
+		if enc == EncodingBinary {
+			return r.appendSentBinary(dst, opaque)
+		}
+		return r.appendSentJSON(dst, opaque)
 	}
 	w := beginFrame(dst, enc, int32(code), opaque, flagResponse, Version, LanguageJava, remark)
 	if r != nil {
@@ -69,95 +71,67 @@ func (r *SendMessageResponse) appendMsgID(dst []byte) []byte {
 	return dst
 }
 
-// sentPieces is what stands between the values of the answer to a send that succeeded.
-type sentPieces struct{ queueID, transactionID, msgID, traceOn, region, queueOffset, opaque, end string }
-
-// sentPiecesOf has them by encoding. The first ones begin with room for the frame's and the header's length. Binary ones end with room
-// for the length of the value behind them; their first one has the opaque in it, at binaryOpaqueAt, and the length of all ext fields at
-// binaryExtLenAt.
-var sentPiecesOf = [2]sentPieces{
-	EncodingJSON: {
-		queueID:       "\x00\x00\x00\x00\x00\x00\x00\x00" + `{"code":0,"extFields":{"queueId":"`,
-		transactionID: `","transactionId":"`,
-		msgID:         `","msgId":"`,
-		traceOn:       `","TRACE_ON":"`,
-		region:        `","MSG_REGION":"`,
-		queueOffset:   `","queueOffset":"`,
-		opaque:        `"},"flag":1,"language":"JAVA","opaque":`,
-		end:           `,"` + serializeTypeKey + `":"JSON","version":513}`,
-	},
-	EncodingBinary: {
-		queueID: "\x00\x00\x00\x00\x01\x00\x00\x00" + "\x00\x00\x00\x02\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00" +
-			"\x00\x07queueId\x00\x00\x00\x00", // code, language, version, opaque, flag, no remark, length of the ext fields
-		transactionID: "\x00\x0dtransactionId\x00\x00\x00\x00",
-		msgID:         "\x00\x05msgId\x00\x00\x00\x00",
-		traceOn:       "\x00\x08TRACE_ON\x00\x00\x00\x00",
-		region:        "\x00\x0aMSG_REGION\x00\x00\x00\x00",
-		queueOffset:   "\x00\x0bqueueOffset\x00\x00\x00\x00",
-	},
-}
-
-const (
-	binaryOpaqueAt = 8 + 5
-	binaryExtLenAt = 8 + 17
-)
-
-// appendSent writes the same as frameWriter does for a send that succeeded, without asking for the encoding at every step.
+// appendSentBinary writes the same as frameWriter does for a send that succeeded, of constant pieces, which take no call to copy.
 //
 // hot: 0 allocs when dst has room.
-func appendSent(dst []byte, enc Encoding, opaque int32, r *SendMessageResponse) []byte {
-	begin, p, be, binaryForm := len(dst), &sentPiecesOf[enc], binary.BigEndian, enc == EncodingBinary
-	dst = append(dst, p.queueID...)
-	at := len(dst)
-	dst = strconv.AppendInt(dst, int64(r.QueueID), 10)
-	if binaryForm {
-		be.PutUint32(dst[at-4:], uint32(len(dst)-at))
-	}
+func (r *SendMessageResponse) appendSentBinary(dst []byte, opaque int32) []byte {
+	const length = "\x00\x00\x00\x00" // of what follows: see putLength
+	begin, be := len(dst), binary.BigEndian
+	dst = append(dst, length+length+"\x00\x00\x00\x02\x01"...) // code, language, version
+	dst = be.AppendUint32(dst, uint32(opaque))
+	dst = append(dst, "\x00\x00\x00\x01\x00\x00\x00\x00"+length...) // flag, no remark
+	ext := len(dst)
+	dst = append(dst, "\x00\x07queueId"+length...)
+	dst = putLength(appendDecimal(dst, int64(r.QueueID)), len(dst))
 	if len(r.TransactionID) > 0 {
-		dst = append(dst, p.transactionID...)
-		if at = len(dst); binaryForm {
-			be.PutUint32(dst[at-4:], uint32(len(r.TransactionID)))
-			dst = append(dst, r.TransactionID...)
-		} else {
-			dst = appendEscaped(dst, r.TransactionID)
-		}
+		dst = be.AppendUint32(append(dst, "\x00\x0dtransactionId"...), uint32(len(r.TransactionID)))
+		dst = append(dst, r.TransactionID...)
 	}
-	dst = append(dst, p.msgID...)
-	at = len(dst)
-	if dst = r.appendMsgID(dst); binaryForm {
-		be.PutUint32(dst[at-4:], uint32(len(dst)-at))
-	}
+	dst = append(dst, "\x00\x05msgId"+length...)
+	dst = putLength(r.appendMsgID(dst), len(dst))
 	if r.TraceOn != "" {
-		dst = append(dst, p.traceOn...)
-		if binaryForm {
-			be.PutUint32(dst[len(dst)-4:], uint32(len(r.TraceOn)))
-		}
+		dst = be.AppendUint32(append(dst, "\x00\x08TRACE_ON"...), uint32(len(r.TraceOn)))
 		dst = append(dst, r.TraceOn...)
 	}
 	if r.Region != "" {
-		dst = append(dst, p.region...)
-		if binaryForm {
-			be.PutUint32(dst[len(dst)-4:], uint32(len(r.Region)))
-			dst = append(dst, r.Region...)
-		} else {
-			dst = appendEscaped(dst, r.Region)
-		}
+		dst = be.AppendUint32(append(dst, "\x00\x0aMSG_REGION"...), uint32(len(r.Region)))
+		dst = append(dst, r.Region...)
 	}
-	dst = append(dst, p.queueOffset...)
-	at = len(dst)
-	dst = strconv.AppendInt(dst, r.QueueOffset, 10)
-	frame := dst[begin:]
-	if binaryForm {
-		be.PutUint32(dst[at-4:], uint32(len(dst)-at))
-		be.PutUint32(frame[binaryOpaqueAt:], uint32(opaque))
-		be.PutUint32(frame[binaryExtLenAt:], uint32(len(frame)-binaryExtLenAt-4))
-	} else {
-		dst = append(dst, p.opaque...)
-		dst = strconv.AppendInt(dst, int64(opaque), 10)
-		dst = append(dst, p.end...)
-		frame = dst[begin:]
+	dst = be.AppendUint32(append(dst, "\x00\x0bqueueOffset"...), 0)
+	dst = putLength(appendDecimal(dst, r.QueueOffset), len(dst))
+	return endSent(putLength(dst, ext), begin, EncodingBinary)
+}
+
+// appendSentJSON is appendSentBinary for the other encoding.
+//
+// hot: 0 allocs when dst has room.
+func (r *SendMessageResponse) appendSentJSON(dst []byte, opaque int32) []byte {
+	begin := len(dst)
+	dst = append(dst, "\x00\x00\x00\x00\x00\x00\x00\x00"+javaCode+"0"+javaExt+`{"queueId":"`...)
+	dst = appendDecimal(dst, int64(r.QueueID))
+	if len(r.TransactionID) > 0 {
+		dst = appendEscaped(append(dst, `","transactionId":"`...), r.TransactionID)
 	}
-	be.PutUint32(frame, uint32(len(frame)-4))
-	be.PutUint32(frame[4:], uint32(enc)<<24|uint32(len(frame)-8)&0x00FFFFFF)
+	dst = r.appendMsgID(append(dst, `","msgId":"`...))
+	if r.TraceOn != "" {
+		dst = append(append(dst, `","TRACE_ON":"`...), r.TraceOn...)
+	}
+	if r.Region != "" {
+		dst = appendEscaped(append(dst, `","MSG_REGION":"`...), r.Region)
+	}
+	dst = appendDecimal(append(dst, `","queueOffset":"`...), r.QueueOffset)
+	dst = appendDecimal(append(dst, `"}`+javaFlag+"1"+javaLanguage+"JAVA"+javaOpaque...), int64(opaque))
+	return endSent(append(dst, javaVersion+"513}"...), begin, EncodingJSON)
+}
+
+// putLength writes the length of dst[at:] into the four bytes before it.
+func putLength(dst []byte, at int) []byte {
+	binary.BigEndian.PutUint32(dst[at-4:at], uint32(len(dst)-at))
 	return dst
+}
+
+// endSent fills in the lengths of the frame at dst[begin:], which has no body.
+func endSent(dst []byte, begin int, enc Encoding) []byte {
+	putLength(dst, begin+8)[begin+4] = byte(enc)
+	return putLength(dst, begin+4)
 }

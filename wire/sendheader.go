@@ -22,20 +22,17 @@ type SendMessageHeader struct {
 	BrokerName            []byte
 }
 
-// Bits that note which fields were seen.
-const (
-	seenProducerGroup = 1 << iota
-	seenTopic
-	seenDefaultTopic
-	seenDefaultTopicQueueNums
-	seenQueueID
-	seenSysFlag
-	seenBornTimestamp
-	seenFlag
-	sendRequired = 1<<iota - 1
-)
+// sendFields are the texts of a send's fields by their letters, from 'a' on; nil: absent.
+type sendFields ['n' - 'a' + 1][]byte
 
-// sendFieldNames are the names of the required fields by the bits above, for errors.
+// put takes the text of a field, unless its letter is unknown. Of two the last counts.
+func (f *sendFields) put(letter byte, value []byte) {
+	if i := int(letter - 'a'); i < len(f) {
+		f[i] = value
+	}
+}
+
+// sendFieldNames are the names of the required fields, which are the first ones, for errors.
 var sendFieldNames = [...]string{"producerGroup", "topic", "defaultTopic", "defaultTopicQueueNums", "queueId", "sysFlag",
 	"bornTimestamp", "flag"}
 
@@ -47,20 +44,25 @@ func (h *SendMessageHeader) DecodeV2(c *Command) error {
 		*h = *c.send
 		return nil
 	}
-	*h = SendMessageHeader{}
-	seen := 0
+	var f sendFields
+	for i, table := 0, c.ext.table; i < len(table); i++ {
+		if e := &table[i]; len(e.key) == 1 {
+			f.put(e.key[0], e.value)
+		}
+	}
+	return h.parse(&f)
+}
+
+// DecodeV1 reads the full names of codes 10 and 324. The error is a *HeaderError.
+//
+// hot: 0 allocs without error.
+func (h *SendMessageHeader) DecodeV1(c *Command) error {
+	var f sendFields
 	for i := range c.ext.table {
 		e := &c.ext.table[i]
-		if len(e.key) != 1 {
-			continue
-		}
-		bit, ok := h.set(e.key[0], e.value)
-		if !ok {
-			return sendFieldInvalid(e.key[0], e.value)
-		}
-		seen |= bit
+		f.put(sendLetter(e.key), e.value)
 	}
-	return h.checkSeen(seen)
+	return h.parse(&f)
 }
 
 // decodeLetters reads the fields of a binary header in one pass, as most sends come. After false, somebody else has to say what is
@@ -68,87 +70,59 @@ func (h *SendMessageHeader) DecodeV2(c *Command) error {
 //
 // hot: 0 allocs.
 func (h *SendMessageHeader) decodeLetters(fields []byte) bool {
-	*h = SendMessageHeader{}
-	seen := 0
-	for count := 0; len(fields) > 0; count++ {
-		if len(fields) < 7 || binary.BigEndian.Uint16(fields) != 1 || count == ExtEntriesMax {
+	const headBytes = 2 + 1 + 4 // length of the key, letter, length of the value
+	var f sendFields
+	for at, count := 0, 0; at < len(fields); count++ {
+		value := at + headBytes
+		if value > len(fields) || count == ExtEntriesMax {
 			return false
 		}
-		size := int(int32(binary.BigEndian.Uint32(fields[3:])))
-		if size < 0 || size > len(fields)-7 {
+		head := fields[at:value:value]
+		size := binary.BigEndian.Uint32(head[3:])
+		if binary.BigEndian.Uint16(head) != 1 || size > uint32(len(fields)-value) {
 			return false
 		}
-		bit, ok := h.set(fields[2], fields[7:7+size:7+size])
-		if !ok {
-			return false
-		}
-		seen |= bit
-		fields = fields[7+size:]
+		at = value + int(size)
+		f.put(head[2], fields[value:at:at])
 	}
-	return seen == sendRequired
+	return h.parse(&f) == nil
 }
 
-// set takes the value of one field. seen is its bit if it is required.
-func (h *SendMessageHeader) set(letter byte, value []byte) (seen int, ok bool) {
-	ok = true
-	switch letter {
-	case 'a':
-		h.ProducerGroup = value
-		return seenProducerGroup, true
-	case 'b':
-		h.Topic = value
-		return seenTopic, true
-	case 'c':
-		h.DefaultTopic = value
-		return seenDefaultTopic, true
-	case 'd':
-		h.DefaultTopicQueueNums, ok = parseInt32(value)
-		return seenDefaultTopicQueueNums, ok
-	case 'e':
-		h.QueueID, ok = parseInt32(value)
-		return seenQueueID, ok
-	case 'f':
-		h.SysFlag, ok = parseInt32(value)
-		return seenSysFlag, ok
-	case 'g':
-		h.BornTimestamp, ok = parseInt64(value)
-		return seenBornTimestamp, ok
-	case 'h':
-		h.Flag, ok = parseInt32(value)
-		return seenFlag, ok
-	case 'i':
-		h.Properties = value
-	case 'j':
-		h.ReconsumeTimes, _, ok = optionalInt32(value)
-	case 'k':
-		h.UnitMode = parseBool(value)
-	case 'l':
-		h.MaxReconsumeTimes, h.HasMaxReconsumeTimes, ok = optionalInt32(value)
-	case 'm':
-		h.Batch = parseBool(value)
-	case 'n':
-		h.BrokerName = value
-	}
-	return 0, ok
-}
-
-// DecodeV1 reads the full names of codes 10 and 324. The error is a *HeaderError.
+// parse sets every field of h.
 //
 // hot: 0 allocs without error.
-func (h *SendMessageHeader) DecodeV1(c *Command) error {
-	*h = SendMessageHeader{}
-	seen := 0
-	for i := range c.ext.table {
-		e := &c.ext.table[i]
-		letter := sendLetter(e.key)
-		bit, ok := h.set(letter, e.value)
-		if !ok {
-			return sendFieldInvalid(letter, e.value)
-		}
-		seen |= bit
+func (h *SendMessageHeader) parse(f *sendFields) error {
+	h.ProducerGroup, h.Topic, h.DefaultTopic, h.Properties, h.BrokerName = f.of('a'), f.of('b'), f.of('c'), f.of('i'), f.of('n')
+	h.UnitMode, h.Batch = parseBool(f.of('k')), parseBool(f.of('m'))
+	var ok bool
+	if h.DefaultTopicQueueNums, ok = parseInt32(f.of('d')); !ok {
+		return f.wrong('d')
 	}
-	return h.checkSeen(seen)
+	if h.QueueID, ok = parseInt32(f.of('e')); !ok {
+		return f.wrong('e')
+	}
+	if h.SysFlag, ok = parseInt32(f.of('f')); !ok {
+		return f.wrong('f')
+	}
+	if h.BornTimestamp, ok = parseInt64(f.of('g')); !ok {
+		return f.wrong('g')
+	}
+	if h.Flag, ok = parseInt32(f.of('h')); !ok {
+		return f.wrong('h')
+	}
+	if h.ReconsumeTimes, _, ok = optionalInt32(f.of('j')); !ok {
+		return f.wrong('j')
+	}
+	if h.MaxReconsumeTimes, h.HasMaxReconsumeTimes, ok = optionalInt32(f.of('l')); !ok {
+		return f.wrong('l')
+	}
+	if h.ProducerGroup == nil || h.Topic == nil || h.DefaultTopic == nil {
+		return f.missing()
+	}
+	return nil
 }
+
+func (f *sendFields) of(letter byte) []byte { return f[letter-'a'] }
 
 // sendLetter is what the V2 form calls a field of the V1 form, 0 for an unknown one.
 func sendLetter(name []byte) byte {
@@ -185,20 +159,22 @@ func sendLetter(name []byte) byte {
 	return 0
 }
 
-func (h *SendMessageHeader) checkSeen(seen int) error {
-	if seen == sendRequired {
-		return nil
-	}
+// missing names the first required field that is absent.
+func (f *sendFields) missing() error {
 	for i, name := range sendFieldNames {
-		if seen&(1<<i) == 0 {
+		if f[i] == nil {
 			return fieldMissing(name)
 		}
 	}
 	return nil
 }
 
-// sendFieldInvalid names the numeric field behind a letter.
-func sendFieldInvalid(letter byte, value []byte) error {
+// wrong is the error for a numeric field that holds no number.
+func (f *sendFields) wrong(letter byte) error {
+	value := f.of(letter)
+	if value == nil {
+		return f.missing()
+	}
 	switch letter {
 	case 'g':
 		return fieldInvalid("bornTimestamp", ReasonInt64, value)

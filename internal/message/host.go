@@ -57,16 +57,25 @@ func (h *Host) addressBytes() int {
 
 // put writes address and port at dst[at:] and returns the position behind them.
 func (h *Host) put(dst []byte, at int) int {
-	n := h.addressBytes()
-	copy(dst[at:at+n], h.IP[:n])
+	n := 4
+	if h.IPLen == 16 {
+		n = 16
+		*(*[16]byte)(dst[at:]) = h.IP
+	} else {
+		*(*[4]byte)(dst[at:]) = [4]byte(h.IP[:]) // of a fixed length, so that it is no call
+	}
 	binary.BigEndian.PutUint32(dst[at+n:], uint32(h.Port))
 	return at + n + 4
 }
 
 // get reads a host of n address bytes at src[at:] and returns the position behind it.
 func (h *Host) get(src []byte, at, n int) int {
-	h.IP = [16]byte{}
-	copy(h.IP[:n], src[at:at+n])
+	if n == 16 {
+		h.IP = [16]byte(src[at:])
+	} else {
+		h.IP = [16]byte{}
+		*(*[4]byte)(h.IP[:]) = [4]byte(src[at:])
+	}
 	h.IPLen = uint8(n)
 	h.Port = int32(binary.BigEndian.Uint32(src[at+n:]))
 	return at + n + 4

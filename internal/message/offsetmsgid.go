@@ -1,27 +1,30 @@
 package message
 
-import (
-	"encoding/binary"
-	"slices"
-)
+import "encoding/binary"
 
-const hexUpper = "0123456789ABCDEF"
+// appendHex32 appends the eight upper-case hex digits of v.
+func appendHex32(dst []byte, v uint32) []byte {
+	return binary.BigEndian.AppendUint64(dst, hexDigits(v))
+}
 
-// hexPairs are the two digits of every byte.
-var hexPairs = func() (t [256][2]byte) {
-	for c := range t {
-		t[c] = [2]byte{hexUpper[c>>4], hexUpper[c&15]}
-	}
-	return t
-}()
+// appendHex16 appends the four of v.
+func appendHex16(dst []byte, v uint16) []byte {
+	return binary.BigEndian.AppendUint32(dst, uint32(hexDigits(uint32(v))))
+}
 
-// appendHex appends b in upper-case hex.
-func appendHex(dst, b []byte) []byte {
-	at := len(dst)
-	dst = slices.Grow(dst, 2*len(b))[:at+2*len(b)]
-	for _, c := range b {
-		copy(dst[at:at+2], hexPairs[c][:])
-		at += 2
+// hexDigits spreads the eight nibbles of v over the bytes of a word and makes digits of all at once.
+func hexDigits(v uint32) uint64 {
+	w := uint64(v)
+	w = (w | w<<16) & 0x0000FFFF0000FFFF
+	w = (w | w<<8) & 0x00FF00FF00FF00FF
+	w = (w | w<<4) & (0x0F * eachByte)
+	return w + '0'*eachByte + (w+6*eachByte)>>4&eachByte*('A'-'9'-1) // 6 more carry over from 10 on
+}
+
+// appendHexAddress appends the host's address in hex.
+func (h *Host) appendHexAddress(dst []byte) []byte {
+	for ip := h.IP[:h.addressBytes()]; len(ip) >= 4; ip = ip[4:] {
+		dst = appendHex32(dst, binary.BigEndian.Uint32(ip))
 	}
 	return dst
 }
@@ -38,10 +41,8 @@ func AppendOffsetMsgID(dst []byte, storeHost Host, phy PhyOffset) []byte {
 //
 // hot: 0 allocs when dst has room.
 func (h *Host) AppendMsgID(dst []byte, phy PhyOffset) []byte {
-	var raw [OffsetMsgIDBytesMax / 2]byte
-	at := h.put(raw[:], 0)
-	binary.BigEndian.PutUint64(raw[at:], uint64(phy))
-	return appendHex(dst, raw[:at+8])
+	dst = appendHex32(h.appendHexAddress(dst), uint32(h.Port))
+	return appendHex32(appendHex32(dst, uint32(phy>>32)), uint32(phy))
 }
 
 // ParseOffsetMsgID is the inverse of AppendOffsetMsgID (MessageDecoder.decodeMessageId); lower-case digits are accepted.

@@ -1,9 +1,6 @@
 package message
 
-import (
-	"encoding/binary"
-	"time"
-)
+import "time"
 
 // UniqIDGen makes unique client ids, the values of UNIQ_KEY (MessageClientIDSetter.createUniqID). It is used by one
 // goroutine and holds no lock; generators of one process differ in their salt.
@@ -29,13 +26,8 @@ type UniqIDGen struct {
 // NewUniqIDGen makes a generator. salt must differ between the generators that share address and process id, those of
 // earlier processes included: in a container every broker may be process 1.
 func NewUniqIDGen(host Host, pid int, salt uint32) UniqIDGen {
-	var raw [22]byte
-	n := host.addressBytes()
-	copy(raw[:n], host.IP[:n])
-	binary.BigEndian.PutUint16(raw[n:], uint16(pid))
-	binary.BigEndian.PutUint32(raw[n+2:], salt)
 	var g UniqIDGen
-	g.prefixLen = len(appendHex(g.prefix[:0], raw[:n+6]))
+	g.prefixLen = len(appendHex32(appendHex16(host.appendHexAddress(g.prefix[:0]), uint16(pid)), salt))
 	return g
 }
 
@@ -55,13 +47,11 @@ func (g *UniqIDGen) Append(dst []byte, now Millis) []byte {
 		g.sinceMonth++
 		g.inThisMs = 0
 	}
-	var raw [6]byte
-	binary.BigEndian.PutUint32(raw[:], g.sinceMonth)
-	binary.BigEndian.PutUint16(raw[4:], g.counter)
+	dst = append(dst, g.prefix[:g.prefixLen]...)
+	dst = appendHex16(appendHex32(dst, g.sinceMonth), g.counter)
 	g.counter++
 	g.inThisMs++
-	dst = append(dst, g.prefix[:g.prefixLen]...)
-	return appendHex(dst, raw[:])
+	return dst
 }
 
 // startMonth notes where the month of now begins and ends. From the 25th day on the time has its highest bit set, as in
