@@ -24,15 +24,29 @@ type sendProperties struct {
 	outranked bool  // the priority counts for nothing and is not stored
 }
 
-// scan reads text once. An entry that only Java's map would tidy away (no separator, empty name or value, a doubled
+// scan reads text. An entry that only Java's map would tidy away (no separator, empty name or value, a doubled
 // name) or that the broker sets itself asks for a rewrite; everything else is stored as it was sent.
 //
 // hot: 0 allocs.
 func (p *sendProperties) scan(text []byte) {
-	*p = sendProperties{wait: true, priority: -1}
-	if len(text) == 0 {
-		return
+	var usual message.UsualProperties
+	usual.Find(text)
+	*p = sendProperties{priority: -1}
+	p.uniqKey, p.rewrite, p.endless = usual.UniqKey, usual.Doubled, endless(text)
+	p.wait = usual.Wait == nil || string(usual.Wait) == "true" || bytes.EqualFold(usual.Wait, textTrue)
+	if usual.Others != nil {
+		p.scanOthers(usual.Others)
 	}
+}
+
+func endless(text []byte) bool {
+	return len(text) > 0 && text[len(text)-1] != message.PropertySeparator
+}
+
+// scanOthers reads the part of the text that has more than the usual properties.
+//
+// hot: 0 allocs.
+func (p *sendProperties) scanOthers(text []byte) {
 	var names uint64 // a Bloom filter of one bit a name: doubled names always collide, others seldom
 	kept := 0
 	it := message.Properties(text)
@@ -48,10 +62,6 @@ func (p *sendProperties) scan(text []byte) {
 		}
 		names |= bit
 		switch string(name) {
-		case message.PropertyUniqKey:
-			p.uniqKey = value
-		case message.PropertyWait:
-			p.wait = bytes.EqualFold(value, textTrue)
 		case message.PropertyInnerNum:
 			p.inner = true
 		case message.PropertyTransactionPrepared:
@@ -71,8 +81,7 @@ func (p *sendProperties) scan(text []byte) {
 			p.rewrite = true
 		}
 	}
-	p.endless = text[len(text)-1] != message.PropertySeparator
-	if p.endless {
+	if endless(text) {
 		kept--
 	}
 	if kept != len(text) {

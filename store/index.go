@@ -53,9 +53,9 @@ type Index struct {
 	stopped bool   // a sync failed
 	attempt string // the name of the file that could not be made: the next attempt takes it, so that nothing piles up and the error is the same
 
-	// Kept for the hash of "topic#": runs of records of one topic are the rule.
-	topic     []byte
-	topicHash int32
+	// Kept for the hashes of "topic#" and "topic#T#": runs of records of one topic are the rule.
+	topic              []byte
+	topicHash, tagHash int32
 }
 
 // newIndex returns nil when neither writing nor reading is switched on.
@@ -153,23 +153,13 @@ func (x *Index) add(records []IndexRecord) (int, error) {
 //
 // hot: 0 allocs
 func (x *Index) keysOf(r *IndexRecord) []int32 {
-	var uniq, keys, tags []byte
-	for it := message.Properties(r.Properties); ; {
-		entry, more := it.NextEntry()
-		if !more {
-			break
-		}
-		if value, is := message.ValueIn(entry, message.PropertyUniqKey); is {
-			uniq = value
-		} else if value, is := message.ValueIn(entry, message.PropertyKeys); is {
-			keys = value
-		} else if value, is := message.ValueIn(entry, message.PropertyTags); is {
-			tags = value
-		}
-	}
+	var usual message.UsualProperties
+	usual.Find(r.Properties)
+	uniq, keys, tags := usual.UniqKey, usual.Keys, usual.Tags
 	if string(x.topic) != string(r.Topic) {
 		x.topic = append(x.topic[:0], r.Topic...)
 		x.topicHash = message.JavaHashOn(message.JavaHash(r.Topic), indexSeparator[:])
+		x.tagHash = message.JavaHashOn(x.topicHash, indexTagMark[:])
 	}
 	hashes := x.hashes[:0]
 	if len(uniq) > 0 {
@@ -182,7 +172,7 @@ func (x *Index) keysOf(r *IndexRecord) []int32 {
 		}
 	}
 	if len(tags) > 0 {
-		hashes = append(hashes, indexHash(message.JavaHashOn(message.JavaHashOn(x.topicHash, indexTagMark[:]), tags)))
+		hashes = append(hashes, indexHash(message.JavaHashOn(x.tagHash, tags)))
 	}
 	x.hashes = hashes
 	return hashes

@@ -196,7 +196,8 @@ func openIndexWriter(file sysio.File, geo indexGeometry, header indexHeader) (*i
 		return nil, err
 	}
 	// As with the log: what read-ahead brings in becomes large folios, and each 4-byte change of a slot would write one back.
-	_ = m.AdviseRandom(0, geo.fileBytes())
+	// Items are written in a row: they profit from it.
+	_ = m.AdviseRandom(0, geo.itemAt(0))
 	return &indexWriter{geo: geo, file: file, mapping: m, data: m.Bytes(), header: header, synced: header.count}, nil
 }
 

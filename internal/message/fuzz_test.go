@@ -183,3 +183,25 @@ func FuzzJavaHash(f *testing.F) {
 		}
 	})
 }
+
+func FuzzUsualProperties(f *testing.F) {
+	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01\x02", "KEYS\x01a b\x02x\x01y\x02WAIT\x01no\x02z\x03\x02KEYS\x01c",
+		"UNIQ_KEY\x01C00002020B055FFD2B27949C597C0000\x02WAIT\x01true\x02TAGS\x01TagA\x02", "XTAGS\x01a\x02x\x01TAGS\x01\x82\x02\x02"} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		var u UsualProperties
+		u.Find(text)
+		want, others := javaProperties(string(text)), javaProperties(string(u.Others))
+		for name, got := range map[string][]byte{PropertyUniqKey: u.UniqKey, PropertyKeys: u.Keys, PropertyTags: u.Tags, PropertyWait: u.Wait} {
+			if value, there := want[name]; string(got) != value || there != (got != nil) {
+				t.Fatalf("%s in %q is %q", name, text, got)
+			}
+			delete(want, name)
+			delete(others, name)
+		}
+		if !maps.Equal(others, want) {
+			t.Fatalf("the others in %q are %q", text, u.Others)
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package message
 
 import (
+	"encoding/binary"
 	"hash/crc32"
 	"unicode/utf8"
 )
@@ -17,13 +18,17 @@ func JavaHash(s []byte) int32 { return JavaHashOn(0, s) }
 // hot: 0 allocs.
 func JavaHashOn(h int32, s []byte) int32 {
 	i := 0
-	// Four characters with one step of the chain of multiplications, which is what the loop below waits for.
-	for ; len(s)-i >= 4; i += 4 {
-		a, b, c, d := s[i], s[i+1], s[i+2], s[i+3]
-		if a|b|c|d >= utf8.RuneSelf {
+	// Eight characters with one step of the chain of multiplications, which is what the loop below waits for: pairs, then fours, are
+	// summed side by side in one word.
+	for ; i+8 <= len(s); i += 8 {
+		const bytes, pairs, pow4 = 0x00FF00FF00FF00FF, 0x0000FFFF0000FFFF, 31 * 31 * 31 * 31
+		w := binary.LittleEndian.Uint64(s[i : i+8])
+		if w&(utf8.RuneSelf*eachByte) != 0 {
 			break
 		}
-		h = h*(31*31*31*31) + (int32(a)*(31*31*31) + int32(b)*(31*31) + int32(c)*31 + int32(d))
+		w = w&bytes*31 + w>>8&bytes
+		w = w&pairs*(31*31) + w>>16&pairs
+		h = h*pow4*pow4 + (int32(w)*pow4 + int32(w>>32))
 	}
 	for i < len(s) {
 		if c := s[i]; c < utf8.RuneSelf {

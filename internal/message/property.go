@@ -1,9 +1,6 @@
 package message
 
-import (
-	"bytes"
-	"strings"
-)
+import "bytes"
 
 // Separators of the properties text: name 0x01 value 0x02 name 0x01 value 0x02 … (MessageDecoder.NAME_VALUE_SEPARATOR and
 // PROPERTY_SEPARATOR). There is no escaping. The last 0x02 is optional: 5.x and Go write it, 4.9.4 does not.
@@ -20,50 +17,19 @@ type PropertyIter struct{ rest []byte }
 // Properties starts an iteration over text, which is borrowed for as long as the iterator or its slices are used.
 func Properties(text []byte) PropertyIter { return PropertyIter{rest: text} }
 
-// NextEntry yields the next entry as it stands, without the 0x02 at its end, be it a property or not. It aliases the text.
-//
-// hot: 0 allocs.
-func (it *PropertyIter) NextEntry() (entry []byte, ok bool) {
-	entry = it.rest
-	if len(entry) == 0 {
-		return nil, false
-	}
-	if end := bytes.IndexByte(entry, PropertySeparator); end >= 0 {
-		entry, it.rest = entry[:end:end], entry[end+1:]
-	} else {
-		it.rest = nil
-	}
-	return entry, true
-}
-
-// ValueIn is the value in an entry of NextEntry if that is a property called name. Who looks for some names only needs no search for the
-// end of all the others.
-//
-// hot: 0 allocs.
-func ValueIn(entry []byte, name string) (value []byte, ok bool) {
-	n := len(name)
-	if n == 0 || len(entry) <= n+1 || entry[n] != NameValueSeparator || string(entry[:n]) != name {
-		return nil, false
-	}
-	if strings.IndexByte(name, NameValueSeparator) >= 0 {
-		return nil, false // no property's name, though the entry begins with it
-	}
-	return entry[n+1:], true
-}
-
 // Next yields the next property; both slices alias the text.
 //
 // hot: 0 allocs.
 func (it *PropertyIter) Next() (name, value []byte, ok bool) {
-	for {
-		entry, more := it.NextEntry()
-		if !more {
-			return nil, nil, false
-		}
+	for len(it.rest) > 0 {
+		end := entryEnd(it.rest, 0)
+		entry := it.rest[:end:end]
+		it.rest = it.rest[min(end+1, len(it.rest)):]
 		if at := bytes.IndexByte(entry, NameValueSeparator); at > 0 && at+1 < len(entry) {
 			return entry[:at:at], entry[at+1:], true
 		}
 	}
+	return nil, nil, false
 }
 
 // GetProperty is the value of the last property called name; it aliases text. ok is false when there is none; a found
@@ -72,11 +38,11 @@ func (it *PropertyIter) Next() (name, value []byte, ok bool) {
 // hot: 0 allocs.
 func GetProperty(text []byte, name string) (value []byte, ok bool) {
 	for it := Properties(text); ; {
-		entry, more := it.NextEntry()
+		n, v, more := it.Next()
 		if !more {
 			return value, ok
 		}
-		if v, is := ValueIn(entry, name); is {
+		if string(n) == name {
 			value, ok = v, true
 		}
 	}

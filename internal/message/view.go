@@ -141,6 +141,7 @@ func (v *View) TagsCode() TagsCode {
 	if v.IsFiller() {
 		return TagsCodeFiller
 	}
-	tags, _ := GetProperty(v.Properties, PropertyTags)
-	return TagsCodeOf(tags)
+	var usual UsualProperties
+	usual.Find(v.Properties)
+	return TagsCodeOf(usual.Tags)
 }

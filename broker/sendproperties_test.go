@@ -1,0 +1,27 @@
+package broker
+
+import (
+	"bytes"
+	"testing"
+
+	"peregrine/internal/message"
+)
+
+// What is stored as it was sent has to be what Java's map would have left of it.
+func FuzzUntidyPropertiesAreRewritten(f *testing.F) {
+	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01b\x02", "TAGS\x01a\x02\x02", "WAIT\x01\x02KEYS\x01k", "TAGS\x01a\x02x",
+		"x\x011\x02TAGS\x01a\x02x\x012", "x\x011\x02TAGS\x01a\x02y\x012\x02TAGS\x01b"} {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		var p sendProperties
+		p.scan(text)
+		stored := bytes.Clone(text)
+		if p.endless {
+			stored = append(stored, message.PropertySeparator)
+		}
+		if tidy := message.NormalizeProperties(nil, text); !p.rewrite && !bytes.Equal(stored, tidy) {
+			t.Fatalf("%q would be stored, not %q", stored, tidy)
+		}
+	})
+}
