@@ -336,6 +336,9 @@ func (b *Broker) lookUp(ls *loopState, r *pullRequest) lookup {
 	scanMax := r.scanMax(b)
 	for scanned := 0; scanned < scanMax && found.next < found.max && !take.full; {
 		want := ls.units[:min(unitsPerLook, scanMax-scanned)]
+		if scanned == 0 { // as a rule all match; one more tells that the answer is full
+			want = want[:min(len(want), take.countMax+1)]
+		}
 		n, hot := r.queue.Units(want, found.next)
 		if !hot {
 			n = r.queue.CachedUnits(want, found.next)
@@ -478,11 +481,26 @@ func (b *Broker) answerPull(ls *loopState, c *netio.Conn, r *pullRequest, code w
 	if found.bytes > copiedBodyMax {
 		c.Writev(ls.slices)
 	} else {
+		prefetch(ls.slices)
 		for _, data := range ls.slices {
 			c.Out = append(c.Out, data...)
 		}
 	}
 	clear(ls.slices)
+}
+
+// prefetch reads a byte of each cache line. The records of a queue lie scattered over the log: copied one by one, each waits for memory
+// by itself, here many wait at once. Not inlined, or the reads would be dropped with their unused sum.
+//
+//go:noinline
+func prefetch(records [][]byte) (sum byte) {
+	const cacheLineBytes = 64
+	for _, data := range records {
+		for at := 0; at < len(data); at += cacheLineBytes {
+			sum += data[at]
+		}
+	}
+	return sum
 }
 
 // response fills the header of the answer.
