@@ -32,6 +32,9 @@ const (
 	touchWindowBytes = 16 << 20
 	// touchStepBytes is what one populate call covers; Unmap waits for at most one of them.
 	touchStepBytes = 1 << 20
+	// touchEveryBytes is how much is appended before the window is made whole again. Whoever shares the toucher's processor waits
+	// meanwhile: 10 ms for 4 MiB at once on a virtual machine, whose host has to find the pages.
+	touchEveryBytes = 256 << 10
 	// allocateStepBytes is how far blocks are given to a file that is not allocated as a whole.
 	allocateStepBytes = 64 << 20
 	// allocateAheadBytes must be allocated ahead of the write position, however small the files are, but in no more than

@@ -24,7 +24,7 @@ func newToucher(l *CommitLog) *toucher {
 }
 
 // poke wakes the toucher; it never blocks.
-// hot: once per quarter of touchWindowBytes
+// hot: once per touchEveryBytes
 func (t *toucher) poke() {
 	t.l.touchAt.Store(neverPosition)
 	select {
@@ -70,12 +70,12 @@ func (t *toucher) work() {
 		}
 		wrote := l.Wrote()
 		t.touched = max(t.touched, wrote)
-		if t.touched >= wrote+touchWindowBytes || !t.step(wrote+touchWindowBytes) {
+		if t.touched > wrote+touchWindowBytes-touchEveryBytes || !t.step(wrote+touchWindowBytes) {
 			break
 		}
 	}
 	// At the end of the allocation the window is short; extendTo comes when that moves.
-	next := max(t.touched-touchWindowBytes*3/4, l.Wrote()+touchStepBytes)
+	next := l.Wrote() + touchEveryBytes
 	l.touchAt.Store(int64(next))
 	if l.Wrote() >= next {
 		t.poke()
