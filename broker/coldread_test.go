@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"io/fs"
+	"sync/atomic"
 	"testing"
 
 	"peregrine/internal/sysio"
@@ -31,5 +33,55 @@ func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	}
 	if cold := b.Stats().ColdPulls; (cold == 0) != storetest.TellsWhatIsCached(t, dir) {
 		t.Errorf("%d cold pulls", cold)
+	}
+}
+
+// forgetfulFS is the real one, but its files say that they have nothing in memory once forgot is set.
+type forgetfulFS struct {
+	sysio.OS
+	forgot atomic.Bool
+}
+
+type forgetfulFile struct {
+	sysio.File
+	fs *forgetfulFS
+}
+
+func (x *forgetfulFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
+	f, err := x.OS.OpenFile(path, flag, perm)
+	if err != nil {
+		return nil, err
+	}
+	return forgetfulFile{f, x}, nil
+}
+
+func (f forgetfulFile) ReadCachedAt(p []byte, off int64) int {
+	if f.fs.forgot.Load() {
+		return 0
+	}
+	n, _ := f.ReadAt(p, off)
+	return n
+}
+
+func TestWhatLeftMemoryInsideTheHotWindowIsReadByAColdReader(t *testing.T) {
+	fsys := &forgetfulFS{}
+	b := startBroker(t, fsys, t.TempDir())
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.makeTopic("T", 3)
+	c.mustSend(sendHeader("T", 0, ""), []byte("old"))
+	for range 130 {
+		c.mustSend(sendHeader("T", 1, ""), make([]byte, 1<<20))
+	}
+	c.mustSend(sendHeader("T", 2, ""), []byte("new"))
+	for _, step := range []struct {
+		forgot bool
+		queue  int32
+		body   string
+		cold   uint64
+	}{{false, 0, "old", 0}, {true, 2, "new", 0}, {true, 0, "old", 1}} {
+		fsys.forgot.Store(step.forgot)
+		if got := c.drain("T", step.queue, 0, 1); got[0] != step.body || b.Stats().ColdPulls != step.cold {
+			t.Fatalf("%+v: %q after %d cold pulls", step, got, b.Stats().ColdPulls)
+		}
 	}
 }

@@ -437,23 +437,29 @@ type part struct {
 	size int
 }
 
+func (p part) end() message.PhyOffset { return p.from + message.PhyOffset(p.size) }
+
 // addPart adds a record to the answer; one that lies right behind the last shares its part (never across files: the last
 // record of a file is always followed by at least 8 other bytes).
 //
 // hot: 0 allocs once ls.parts has grown.
 func (ls *loopState) addPart(u *store.Unit) {
-	if n := len(ls.parts); n > 0 && ls.parts[n-1].from+message.PhyOffset(ls.parts[n-1].size) == u.Phy {
+	if n := len(ls.parts); n > 0 && ls.parts[n-1].end() == u.Phy {
 		ls.parts[n-1].size += int(u.Size)
 		return
 	}
 	ls.parts = append(ls.parts, part{u.Phy, int(u.Size)})
 }
 
-// sliceParts gets the found stretches out of the mapping. False: one is not mapped any more, the answer needs a cold reader.
+// sliceParts gets the found stretches out of the mapping. False: one is not mapped any more, or the answer's first or last
+// byte has left memory; it needs a cold reader.
 //
 // hot: 0 allocs once ls.slices has grown.
 func (ls *loopState) sliceParts(b *Broker) bool {
 	ls.slices = ls.slices[:0]
+	if n := len(ls.parts); n > 0 && !(b.store.IsCached(ls.parts[0].from) && b.store.IsCached(ls.parts[n-1].end()-1)) {
+		return false
+	}
 	for _, p := range ls.parts {
 		data := b.store.Slice(p.from, p.size)
 		if data == nil {

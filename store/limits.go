@@ -101,6 +101,8 @@ const (
 	paceTicks = 10
 	// hotMemoryPercent of the available memory counts as holding the newest part of the log.
 	hotMemoryPercent = 40
+	// trustedBytes of the hot window, the newest, are read without asking the kernel whether it still has them.
+	trustedBytes = 128 << 20
 	// hotBytesMin is the hot window on a machine that is short of memory.
 	hotBytesMin = 64 << 20
 	// mappedFilesMax bounds the mappings of CommitLog files (the kernel's default limit is 65,530 for the whole process);

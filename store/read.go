@@ -38,6 +38,22 @@ func (l *CommitLog) IsHot(phy message.PhyOffset) bool {
 	return int64(phy) >= l.hotFrom.Load()
 }
 
+// IsCached checks the guess of IsHot for a position more than trustedBytes behind the write position: the kernel may have given that
+// page to somebody else, and a fault would make an event loop wait for the disk. False where the file system does not tell.
+// hot: 0 allocs, at most one preadv2
+func (s *Store) IsCached(phy message.PhyOffset) bool {
+	if s.log.Wrote()-phy <= trustedBytes {
+		return true
+	}
+	f := s.log.files.Load().at(phy)
+	if f == nil {
+		return false
+	}
+	v, buf := f.view.Load(), s.chunks.get()
+	defer s.chunks.put(buf)
+	return v != nil && v.file.ReadCachedAt(buf[:1], int64(phy-f.start)) == 1
+}
+
 // ReadAt fills buf with the log's bytes from phy on, by pread. It reads fewer than len(buf) bytes, without an error, where the
 // file of phy or the log ends. io.EOF at or behind the end of the log, ErrOutOfRange before its start. Any goroutine; it may
 // wait for the disk.
