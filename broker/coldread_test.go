@@ -2,6 +2,7 @@ package broker
 
 import (
 	"io/fs"
+	"slices"
 	"sync/atomic"
 	"testing"
 
@@ -36,10 +37,10 @@ func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	}
 }
 
-// forgetfulFS is the real one, but its files say that they have nothing in memory once forgot is set.
+// forgetfulFS is the real one, but its mappings say that the byte at forgot is not in memory.
 type forgetfulFS struct {
 	sysio.OS
-	forgot atomic.Bool
+	forgot atomic.Int64
 }
 
 type forgetfulFile struct {
@@ -55,33 +56,43 @@ func (x *forgetfulFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.F
 	return forgetfulFile{f, x}, nil
 }
 
-func (f forgetfulFile) ReadCachedAt(p []byte, off int64) int {
-	if f.fs.forgot.Load() {
-		return 0
-	}
-	n, _ := f.ReadAt(p, off)
-	return n
+type forgetfulMapping struct {
+	sysio.Mapping
+	fs *forgetfulFS
+}
+
+func (f forgetfulFile) Map(size int64) (sysio.Mapping, error) {
+	m, err := f.File.Map(size)
+	return forgetfulMapping{m, f.fs}, err
+}
+
+func (m forgetfulMapping) Resident(off, n int64) bool {
+	at := m.fs.forgot.Load()
+	return at < off || at >= off+n
 }
 
 func TestWhatLeftMemoryInsideTheHotWindowIsReadByAColdReader(t *testing.T) {
 	fsys := &forgetfulFS{}
 	b := startBroker(t, fsys, t.TempDir())
 	c := dial(t, b.addr, wire.EncodingBinary)
-	c.makeTopic("T", 3)
-	c.mustSend(sendHeader("T", 0, ""), []byte("old"))
-	for range 130 {
-		c.mustSend(sendHeader("T", 1, ""), make([]byte, 1<<20))
+	c.makeTopic("T", 2)
+	bodies, at := []string{"first", "middle", "third", "new"}, []int64{}
+	for i, mibBehind := range []int{1, 1, 129, 0} {
+		at = append(at, int64(b.store.Wrote()))
+		c.mustSend(sendHeader("T", 0, ""), []byte(bodies[i]))
+		for range mibBehind {
+			c.mustSend(sendHeader("T", 1, ""), make([]byte, 1<<20))
+		}
 	}
-	c.mustSend(sendHeader("T", 2, ""), []byte("new"))
 	for _, step := range []struct {
-		forgot bool
-		queue  int32
-		body   string
+		what   string
+		forgot int64
 		cold   uint64
-	}{{false, 0, "old", 0}, {true, 2, "new", 0}, {true, 0, "old", 1}} {
+	}{{"another queue's", at[1] - 1, 0}, {"one of the newest, which are trusted", at[3], 0}, {"the first", at[0], 1}, {"one in the middle", at[1], 2}} {
 		fsys.forgot.Store(step.forgot)
-		if got := c.drain("T", step.queue, 0, 1); got[0] != step.body || b.Stats().ColdPulls != step.cold {
-			t.Fatalf("%+v: %q after %d cold pulls", step, got, b.Stats().ColdPulls)
+		got := c.drain("T", 0, 0, len(bodies))
+		if cold := b.Stats().ColdPulls; !slices.Equal(got, bodies) || cold != step.cold {
+			t.Fatalf("without %s: %q after %d cold pulls", step.what, got, cold)
 		}
 	}
 }

@@ -57,6 +57,9 @@ const (
 	// another entry in the vector of a system call; netio merges smaller ones for the same reason.
 	copiedBodyMax = 32 << 10
 
+	// residentGapMax is how far apart two records of an answer may lie for one question to the kernel whether they are in memory.
+	residentGapMax = 32 << 10
+
 	// unitsPerLook is how many ConsumeQueue units a hot pull copies out of the queue's memory at a time.
 	unitsPerLook = 64
 

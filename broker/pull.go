@@ -276,7 +276,7 @@ func (b *Broker) runPull(ls *loopState, c *netio.Conn, r *pullRequest, mayHold b
 	}
 	for {
 		found := b.lookUp(ls, r)
-		if found.cold || !ls.sliceParts(b) {
+		if found.cold || !b.resident(ls.parts) || !ls.sliceParts(b) {
 			b.cold.submit(ls, c, r)
 			return
 		}
@@ -451,15 +451,28 @@ func (ls *loopState) addPart(u *store.Unit) {
 	ls.parts = append(ls.parts, part{u.Phy, int(u.Size)})
 }
 
-// sliceParts gets the found stretches out of the mapping. False: one is not mapped any more, or the answer's first or last
-// byte has left memory; it needs a cold reader.
+// resident tells whether all parts are still in memory. Those that lie close together are asked for at once.
+//
+// hot: 0 allocs.
+func (b *Broker) resident(parts []part) bool {
+	for len(parts) > 0 {
+		n := 1
+		for n < len(parts) && parts[n].from-parts[n-1].end() <= residentGapMax {
+			n++
+		}
+		if !b.store.CommitLog().IsResident(parts[0].from, parts[n-1].end()) {
+			return false
+		}
+		parts = parts[n:]
+	}
+	return true
+}
+
+// sliceParts gets the found stretches out of the mapping. False: one is not mapped any more, the answer needs a cold reader.
 //
 // hot: 0 allocs once ls.slices has grown.
 func (ls *loopState) sliceParts(b *Broker) bool {
 	ls.slices = ls.slices[:0]
-	if n := len(ls.parts); n > 0 && !(b.store.IsCached(ls.parts[0].from) && b.store.IsCached(ls.parts[n-1].end()-1)) {
-		return false
-	}
 	for _, p := range ls.parts {
 		data := b.store.Slice(p.from, p.size)
 		if data == nil {

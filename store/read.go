@@ -38,20 +38,21 @@ func (l *CommitLog) IsHot(phy message.PhyOffset) bool {
 	return int64(phy) >= l.hotFrom.Load()
 }
 
-// IsCached checks the guess of IsHot for a position more than trustedBytes behind the write position: the kernel may have given that
-// page to somebody else, and a fault would make an event loop wait for the disk. False where the file system does not tell.
-// hot: 0 allocs, at most one preadv2
-func (s *Store) IsCached(phy message.PhyOffset) bool {
-	if s.log.Wrote()-phy <= trustedBytes {
-		return true
+// IsResident checks the guess of IsHot for what of [from, to) lies more than trustedBytes behind the write position: the kernel may have
+// given those pages to somebody else, and a fault would make an event loop wait for the disk.
+// hot: 0 allocs; no system call for the newest trustedBytes
+func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
+	for to = min(to, l.Wrote()-trustedBytes); from < to; {
+		f := l.files.Load().at(from)
+		if f == nil {
+			return false
+		}
+		if v := f.view.Load(); v == nil || !v.mapping.Resident(int64(from-f.start), int64(min(to, f.end())-from)) {
+			return false
+		}
+		from = f.end()
 	}
-	f := s.log.files.Load().at(phy)
-	if f == nil {
-		return false
-	}
-	v, buf := f.view.Load(), s.chunks.get()
-	defer s.chunks.put(buf)
-	return v != nil && v.file.ReadCachedAt(buf[:1], int64(phy-f.start)) == 1
+	return true
 }
 
 // ReadAt fills buf with the log's bytes from phy on, by pread. It reads fewer than len(buf) bytes, without an error, where the

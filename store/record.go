@@ -96,10 +96,10 @@ func recordFault(v *message.View, phy message.PhyOffset) error {
 	return nil
 }
 
-// readAtMost appends up to n bytes of the log to dst, fewer where the file or the log ends. What is taken to be in memory costs no system
-// call: consumers that are further behind than the units in memory reach still read the newest part of the log.
+// readAtMost appends up to n bytes of the log to dst, fewer where the file or the log ends. What is in memory is copied from the
+// mapping: consumers that are further behind than the units in memory reach still read the newest part of the log.
 func (s *Store) readAtMost(dst []byte, phy message.PhyOffset, n int) ([]byte, error) {
-	if s.IsHot(phy) {
+	if s.IsHot(phy) && s.log.IsResident(phy, phy+message.PhyOffset(n)) {
 		if b := s.Slice(phy, n); b != nil {
 			return append(dst, b...), nil
 		}

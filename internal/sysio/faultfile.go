@@ -510,6 +510,10 @@ func (m *faultMapping) BoundReadAhead(off, n int64) error { return m.hint(off, n
 
 func (m *faultMapping) Fetch(off, n int64) error { return m.hint(off, n) }
 
+func (m *faultMapping) Resident(off, n int64) bool {
+	return off >= 0 && n >= 0 && n <= int64(len(m.Bytes()))-off
+}
+
 func (m *faultMapping) Forget(off, n int64) error { return m.hint(off, n) }
 
 func (m *faultMapping) Lock(off, n int64) error { return m.memLock(OpMemLock, off, n) }

@@ -103,6 +103,9 @@ type Mapping interface {
 	// Fetch begins to read what is not in memory of [off, off+n), in as few requests as the device takes, and waits for nothing
 	// (MADV_WILLNEED). Populate alone reads page by page where AdviseRandom was called. A hint only.
 	Fetch(off, n int64) error
+	// Resident tells whether [off, off+n) can be read without waiting for the disk, as of now (mincore). True where the system does not
+	// tell, false outside of the mapping.
+	Resident(off, n int64) bool
 	// Forget takes the pages from the one that holds off to the last one that ends by off+n out of the mapping (MADV_DONTNEED): no
 	// byte is lost, the next access finds them in the page cache and costs a page fault. A hint only.
 	Forget(off, n int64) error

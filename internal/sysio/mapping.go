@@ -112,6 +112,15 @@ func (m *osMapping) Fetch(off, n int64) error {
 	return m.onPages("madvise", off, n, func(b []byte) error { return unix.Madvise(b, unix.MADV_WILLNEED) })
 }
 
+// Resident implements Mapping.
+// hot: 0 allocs, one mincore for 256 pages
+func (m *osMapping) Resident(off, n int64) bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	b, err := m.pages("mincore", off, n)
+	return err == nil && resident(b)
+}
+
 // Forget implements Mapping.
 // hot: 0 allocs, at most one madvise
 func (m *osMapping) Forget(off, n int64) error {

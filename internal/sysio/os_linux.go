@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -21,6 +22,25 @@ func adviseRandom(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_RANDOM
 
 func readCached(fd int, p []byte, off int64) (int, error) {
 	return unix.Preadv2(fd, [][]byte{p}, off, unix.RWF_NOWAIT)
+}
+
+// resident asks for the pages of b, which begins with one.
+func resident(b []byte) bool {
+	var states [256]byte
+	for page := int(osPageSize); len(b) > 0; {
+		n := min(len(b), len(states)*page)
+		// x/sys has no wrapper. Neither pointer outlives the call.
+		if _, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&b[0])), uintptr(n), uintptr(unsafe.Pointer(&states))); errno != 0 {
+			return true
+		}
+		for _, state := range states[:(n+page-1)/page] {
+			if state&1 == 0 {
+				return false
+			}
+		}
+		b = b[n:]
+	}
+	return true
 }
 
 func populateWrite(b []byte) error { return unix.Madvise(b, unix.MADV_POPULATE_WRITE) }

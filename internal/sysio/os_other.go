@@ -25,6 +25,8 @@ func boundReadAhead(string, []byte) error { return errors.ErrUnsupported }
 
 func populateWrite([]byte) error { return unix.ENOSYS }
 
+func resident([]byte) bool { return true }
+
 func statfsUnit(st *unix.Statfs_t) int64 { return int64(st.Bsize) }
 
 func lockByte0(f *os.File) error {

@@ -1,0 +1,32 @@
+package sysio
+
+import (
+	"path/filepath"
+	"testing"
+)
+
+func TestResidentSeesOneMissingPage(t *testing.T) {
+	const pages, missing = 600, 500 // more than one call's worth
+	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "")
+	defer f.Close()
+	must(t, f.Truncate(pages*osPageSize))
+	for i := range int64(pages) {
+		if i != missing { // a hole that nobody has read is not in memory
+			_, err := f.WriteAt(make([]byte, osPageSize), i*osPageSize)
+			must(t, err)
+		}
+	}
+	m, err := f.Map(pages * osPageSize)
+	must(t, err)
+	hole := missing * osPageSize
+	if before, into, behind := m.Resident(1, hole-1), m.Resident(1, hole), m.Resident(hole+osPageSize, 1); !before || into || !behind {
+		t.Errorf("up to the hole %v, a byte into it %v, behind it %v", before, into, behind)
+	}
+	if allocs := testing.AllocsPerRun(10, func() { m.Resident(0, hole) }); allocs != 0 {
+		t.Errorf("%v allocations", allocs)
+	}
+	must(t, m.Unmap())
+	if m.Resident(0, 1) {
+		t.Error("resident after Unmap")
+	}
+}
