@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/internal/message"
 )
@@ -71,6 +72,7 @@ func TestFlagsWithoutSenseAreRefused(t *testing.T) {
 		{"send", "--html", t.TempDir()},
 		{"send", "--json", t.TempDir()},
 		{"send", "--json", "same", "--html", "same"},
+		{"send", "--json", "same", "--hdr", "same"},
 	} {
 		var stdout, stderr bytes.Buffer
 		if code := Main(append(args, "--addr", f.addr()), &stdout, &stderr); code != exitUsage || f.sends.Load() > 0 {
@@ -138,5 +140,17 @@ func TestLargestBatchFitsABroker(t *testing.T) {
 	}
 	if len(f.body) > bodyBytesMax || len(f.body)+o.Batch <= bodyBytesMax {
 		t.Errorf("%d bodies of %d bytes make %d", o.Batch, o.Size, len(f.body))
+	}
+}
+
+func TestAnInterruptDoesNotWaitForTheWarmUp(t *testing.T) {
+	o := shortLoad(startFakeBroker(t, nil))
+	o.Rate, o.Warmup = 100, time.Minute
+	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
+	defer cancel()
+	began := time.Now()
+	rep, err := Run(ctx, o, io.Discard)
+	if took := time.Since(began); err != nil || took > o.Warmup/2 || !rep.Interrupted || rep.Seconds != 0 {
+		t.Fatalf("after %v: %v, %+v", took, err, rep)
 	}
 }

@@ -169,6 +169,10 @@ func (m *mode) main(ctx context.Context, args []string, stdout, stderr io.Writer
 	if o.ProfileDir != "" { // the report belongs to its profiles
 		out.jsonFile, out.htmlFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json")), cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
 	}
+	if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
+		fmt.Fprintf(stderr, "peregrine bench %s: --hdr %s: another report goes there\n", m.name, hdr)
+		return exitUsage
+	}
 	var all runs
 	for i := range rounds {
 		rep, err := Run(ctx, o, stderr)

@@ -141,6 +141,9 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 		if o.Keys || o.Key != "" {
 			keys++
 		}
+		if o.Tags != "" { // as 5.5.0 does; 4.9 needs that much less
+			keys++
+		}
 		c.IndexBytes = keys * (indexItemBytes + indexSlotBytes*settingOr(settings, "maxHashSlotNum", 5_000_000)/settingOr(settings, "maxIndexNum", 20_000_000))
 	}
 	if c.Rate == 0 {
@@ -288,6 +291,9 @@ func (c *capacity) write(w io.Writer, markdown bool) {
 		indexed = "messageIndexEnable=false"
 	case c.Conditions.Keys || c.Conditions.Key != "":
 		indexed += " and KEYS"
+	}
+	if c.IndexBytes > 0 && c.Conditions.Tags != "" {
+		indexed += " and TAGS"
 	}
 	row("index files", fmt.Sprintf("%.1f bytes a message", c.IndexBytes), indexed)
 	row("disk", fmt.Sprintf("%.1f GB a day", perMessage*c.Rate*24*3600/1e9), fmt.Sprintf("at %s messages/s", grouped(int64(c.Rate))))

@@ -28,8 +28,8 @@ func TestPlanMultipliesWhatItMeasured(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// 341 bytes for each of 86,400,000 messages a day, on three quarters of 10^9 bytes.
-	if c.LogBytes != 300 || c.QueueBytes != 20 || c.IndexBytes != 21 || c.DiskDays < 0.0254 || c.DiskDays > 0.0255 || c.ReservedDays != 3 {
+	// 362 bytes for each of 86,400,000 messages a day, on three quarters of 10^9 bytes.
+	if c.LogBytes != 300 || c.QueueBytes != 20 || c.IndexBytes != 42 || c.DiskDays < 0.0239 || c.DiskDays > 0.0240 || c.ReservedDays != 3 {
 		t.Errorf("%+v", c)
 	}
 	if c.CPUPer100k == nil || *c.CPUPer100k < 0 {

@@ -16,7 +16,7 @@ type Probe struct {
 	FileSystem  string   `json:"fileSystem"`
 	SyncWritten *Latency `json:"syncWritten"` // fdatasync of 4 KiB over blocks that hold data
 	SyncFresh   *Latency `json:"syncFresh"`   // fdatasync of 4 KiB into blocks that are allocated only: their first write back changes the file system
-	WriteRate   float64  `json:"writeRate"`   // bytes a second of sequential writes with a sync at their end
+	WriteRate   float64  `json:"writeRate"`   // bytes a second of sequential writes, synced every 32 MiB
 }
 
 const (
@@ -24,6 +24,8 @@ const (
 	probeSyncBytes  = 4 << 10
 	probeWriteBytes = 1 << 20
 	probeWrites     = 256
+	// probeWritesPerSync are too few for the kernel to begin their write-back by itself.
+	probeWritesPerSync = 32
 )
 
 // withProbeFile gives use an allocated file of probeWrites*probeWriteBytes bytes in dir. It has no name any more, so that it is gone however the process ends.
@@ -75,15 +77,20 @@ func (p *Probe) measure(f sysio.File) (err error) {
 		return err
 	}
 	large := filler(probeWriteBytes)
-	began := time.Now()
+	start, synced := time.Now(), time.Duration(0)
 	for i := range int64(probeWrites) {
 		if _, err := f.WriteAt(large, i*probeWriteBytes); err != nil {
 			return err
 		}
+		if (i+1)%probeWritesPerSync == 0 {
+			began := time.Now()
+			if err := f.Datasync(); err != nil {
+				return err
+			}
+			synced += time.Since(began)
+		}
 	}
-	if err := f.Datasync(); err != nil {
-		return err
-	}
-	p.WriteRate = probeWrites * probeWriteBytes / time.Since(began).Seconds()
+	// A broker copies into the page cache while the device writes: the slower of the two is its limit, not their sum.
+	p.WriteRate = probeWrites * probeWriteBytes / max(synced, time.Since(start)-synced).Seconds()
 	return nil
 }

@@ -18,7 +18,7 @@ type run struct {
 	opts    Options
 	base    time.Time // time 0 of the run's clock; all ...Ns are nanoseconds since then
 	baseMs  int64     // the same, in milliseconds since 1970
-	cuts    []int64   // bounds of the intervals: start of the load, end of the warm-up, then once a second up to the end
+	cuts    []int64   // bounds of the intervals: once a second from the start of the load, and again from the end of the warm-up
 	warmNs  int64     // end of the warm-up: messages meant for before are not measured
 	targets []*target
 	frozen  time.Duration // how long a process stood still (Options.Freeze); after the load
@@ -72,6 +72,9 @@ func (r *run) finish() {
 func (r *run) plan(startNs int64) {
 	r.cuts = []int64{startNs}
 	r.warmNs = startNs + int64(r.opts.Warmup)
+	for at := startNs + int64(time.Second); at < r.warmNs; at += int64(time.Second) {
+		r.cuts = append(r.cuts, at) // an interrupt ends the load at a cut
+	}
 	if r.opts.Warmup > 0 {
 		r.cuts = append(r.cuts, r.warmNs)
 	}
