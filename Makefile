@@ -95,7 +95,7 @@ bench-hotkey: build
 bench-idle: build
 	$(GO) run ./interop/compare idle
 
-# Every row of the budget on the original, peregrine and a bare gnet server, in turn (some 40 minutes; BUDGET='--only JSON --rounds 1' for less).
+# Every row of the budget on the original, peregrine and a bare gnet server, in turn (some 45 minutes; BUDGET='--only JSON --rounds 1' for less).
 bench-vs-apache: build
 	$(GO) run ./interop/compare budget --rounds 5 --duration 5s $(BUDGET)
 
@@ -107,9 +107,10 @@ bench-producer: build
 bench-memory: build
 	$(GO) run ./interop/compare memory $(MEMORY)
 
-# How long queues and index need after 60 s of sends at full rate, and what the index costs sends (some 3 minutes, 20 GB of disk; DISPATCH='--burst 10s --rounds 1' for less).
+# What queues and index cost sends, and how long they need after 60 s at full rate (some 5 minutes, 20 GB of disk; DISPATCH='--burst 10s' for less).
 bench-dispatch: build
-	$(GO) run ./interop/compare dispatch --rounds 3 --duration 10s $(DISPATCH)
+	$(GO) run ./interop/compare dispatch $(DISPATCH)
+	$(GO) test ./broker -pgo=$(CURDIR)/default.pgo -run '^$$' -bench DispatchCost -benchtime 1x
 
 # Consumers beside producers at 80 % of what the machine sustains for 5 minutes (case C21; 20 GB of disk; BURST='--burst 30s' for less).
 bench-burst: build
@@ -121,11 +122,11 @@ bench-limits: build
 
 # Time and allocations of the parts of the hot path: headers, records, append, dispatch, index, reads.
 bench-micro:
-	$(GO) test ./wire ./internal/message ./store ./dispatch ./flush -run '^$$' -bench 'Decode|Append|ParseView|EncodeTo|Properties|HotRead|Dispatch|Index|Request' -benchmem -cpu 1
+	$(GO) test ./wire ./internal/message ./store ./dispatch ./flush ./broker -run '^$$' -bench 'Decode|BodyCRC|PullAssembly|Append|ParseView|EncodeTo|Properties|HotRead|Dispatch$$|Index|Request' -benchmem -cpu 1
 
-# Whether p99.9 of deliveries at half load stays while files end, topics are made, somebody scrapes, profiles, reads slowly or old messages (some 10 minutes).
+# Whether p99.9 of deliveries at half load stays while files end or are deleted, topics are made, somebody scrapes, profiles, reads slowly or old messages (some 10 minutes).
 bench-tails: build
-	$(GO) run ./interop/compare tails --rounds 3 --duration 10s
+	$(GO) run ./interop/compare tails --rounds 5 --duration 5s $(TAILS)
 
 # How long starts take: many files, many queues, after a clean stop and after kill -9; GB/s of a scan.
 bench-recovery:

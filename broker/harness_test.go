@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 // testBroker is a whole broker in this process, over real sockets and a real or a simulated file system.
 type testBroker struct {
 	*Broker
-	t     *testing.T
+	t     testing.TB
 	store *store.Store
 	addr  string
 	fatal atomic.Pointer[error]
@@ -47,7 +47,7 @@ type testBroker struct {
 }
 
 // startBroker starts a broker in dir on fsys with the given broker.conf settings.
-func startBroker(t *testing.T, fsys sysio.FS, dir string, settings ...string) *testBroker {
+func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *testBroker {
 	t.Helper()
 	args := append([]string{"storePathRootDir=" + dir, "listenPort=10911", "brokerName=test", "brokerIP1=127.0.0.1",
 		"maxHashSlotNum=1000", "maxIndexNum=20000"}, settings...)
@@ -95,7 +95,7 @@ func (b *testBroker) stop() (clean bool) {
 }
 
 // testLog writes a broker's warnings into the test's log.
-type testLog struct{ t *testing.T }
+type testLog struct{ t testing.TB }
 
 func (l testLog) Write(line []byte) (int, error) {
 	l.t.Logf("%s", strings.TrimRight(string(line), "\n"))

@@ -3,8 +3,10 @@ package interop
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"maps"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -29,6 +31,7 @@ type Broker interface {
 }
 
 const (
+	peregrineFetchMax = 20 * time.Second
 	peregrineStopMax  = 30 * time.Second
 	peregrineStartMax = 20 * time.Second // far above its own promise; the harness only wants to end
 )
@@ -50,6 +53,29 @@ type Peregrine struct {
 	// ReadyLine is what it printed when it was ready, ReadyAfter how long that took.
 	ReadyLine  string
 	ReadyAfter time.Duration
+}
+
+// HTTPAddr is HOST:PORT of metrics and profiles, as the ready line names it.
+func (p *Peregrine) HTTPAddr() string {
+	_, addr, _ := strings.Cut(p.ReadyLine, "http on ")
+	addr, _, _ = strings.Cut(addr, ",")
+	return addr
+}
+
+// Fetch gets a page of HTTPAddr.
+func (p *Peregrine) Fetch(path string) (string, error) {
+	// A connection of its own, gone afterwards: a kept one would be a goroutine more in the broker.
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: peregrineFetchMax}
+	response, err := client.Get("http://" + p.HTTPAddr() + path)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s: %s", path, response.Status)
+	}
+	body, err := io.ReadAll(response.Body)
+	return string(body), err
 }
 
 // StartPeregrine starts it on free loopback ports and returns when it printed its ready line and answers.

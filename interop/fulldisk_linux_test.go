@@ -119,9 +119,7 @@ func TestRealDiskFillsUpAndHeals(t *testing.T) {
 // readiness asks /readyz as a machine does.
 func readiness(t *testing.T, p *Peregrine) (ready bool, code string) {
 	t.Helper()
-	_, rest, _ := strings.Cut(p.ReadyLine, "http on ")
-	addr, _, _ := strings.Cut(rest, ",")
-	response, err := http.Get("http://" + addr + "/readyz?format=json")
+	response, err := http.Get("http://" + p.HTTPAddr() + "/readyz?format=json")
 	if err != nil {
 		t.Fatal(err)
 	}

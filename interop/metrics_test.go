@@ -40,12 +40,7 @@ func interesting(values map[string]float64) map[string]float64 {
 
 // scrape reads /metrics once; the address stands in the ready line.
 func scrape(broker *Peregrine) (map[string]float64, error) {
-	_, rest, found := strings.Cut(broker.ReadyLine, "http on ")
-	addr, _, _ := strings.Cut(rest, ",")
-	if !found {
-		return nil, fmt.Errorf("no http address in %q", broker.ReadyLine)
-	}
-	response, err := http.Get("http://" + addr + "/metrics")
+	response, err := http.Get("http://" + broker.HTTPAddr() + "/metrics")
 	if err != nil {
 		return nil, err
 	}

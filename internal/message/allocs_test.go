@@ -1,6 +1,9 @@
 package message
 
-import "testing"
+import (
+	"strconv"
+	"testing"
+)
 
 // TestHotFunctionsDoNotAllocate covers every function marked hot.
 func TestHotFunctionsDoNotAllocate(t *testing.T) {
@@ -73,5 +76,17 @@ func BenchmarkProperties(b *testing.B) {
 				break
 			}
 		}
+	}
+}
+
+// From 64 bytes on hash/crc32 multiplies without carry, and takes a table for what is left of 16.
+func BenchmarkBodyCRC(b *testing.B) {
+	for _, size := range []int{63, 64, 128, 143, 1024, 4096} {
+		b.Run(strconv.Itoa(size), func(b *testing.B) {
+			body := make([]byte, size)
+			for b.Loop() {
+				BodyCRC(body)
+			}
+		})
 	}
 }

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -45,6 +47,28 @@ func (r budgetRow) options() bench.Options {
 	return o
 }
 
+// loadOn is the row's load for one server. Pulls get a topic for each run: what earlier ones have sent lies far behind, and brokers answer
+// with less of that.
+func (r budgetRow) loadOn(s server, run string, duration time.Duration) bench.Options {
+	o := r.options()
+	if r.mode == "pull" {
+		o.Topic += run
+	}
+	o.Addr, o.Duration, o.CheckDispatch = s.addr, duration, s.name != bareGnet && s.name != bareSynced && r.mode == "send"
+	return o
+}
+
+// judged is the server that the row is about.
+func (r budgetRow) judged() string {
+	if slices.Contains(r.on, peregrineOwn) {
+		return peregrineOwn
+	}
+	return peregrine
+}
+
+// cpuRatioMax is the share of the original's processor time that a message may take.
+const cpuRatioMax = 0.2
+
 // claim is one figure of a row with its bound.
 type claim struct {
 	what   string
@@ -52,7 +76,6 @@ type claim struct {
 	show   func(float64) string
 	of     string  // the server whose figure ours is divided by; "" = ours as it is
 	synced bool    // the device's sync is added to what ours is divided by
-	ours   string  // the server that is judged; "" = peregrine
 	least  float64 // 0 = no bound
 	most   float64 // 0 = no bound
 }
@@ -104,8 +127,7 @@ func budgetRows() []budgetRow {
 			o.Connections, o.Inflight, o.Encoding, o.ProbeDir = connections, inflight, wire.EncodingBinary, ""
 		}
 	}
-	onOwn := func(c claim) claim { c.ours = peregrineOwn; return c }
-	plusSync := func(c claim) claim { c.synced = true; return onOwn(c) }
+	plusSync := func(c claim) claim { c.synced = true; return c }
 	return []budgetRow{
 		{"send 128 B, 4 x 32, binary", "send", shape(128, 4, 32, wire.EncodingBinary), all, []claim{rate(original, 10), rate(bareGnet, 0.6)}},
 		{"send 128 B, 8 x 128, binary", "send", shape(128, 8, 128, wire.EncodingBinary), all, []claim{rate(original, 10), rate(bareGnet, 0.5)}},
@@ -117,9 +139,9 @@ func budgetRows() []budgetRow {
 		{"open loop, 50,000/s, 8 connections, binary", "send", func(o *bench.Options) { o.Connections, o.Rate, o.Encoding = 8, 50_000, wire.EncodingBinary },
 			[]string{peregrine, bareGnet}, []claim{times("p99", p99Of, bareGnet, 2), times("p99.9", p999Of, bareGnet, 3)}},
 		{"SYNC_FLUSH, one in flight, binary", "send", sync(1, 1), []string{peregrine, peregrineOwn, bareGnet, bareSynced}, []claim{
-			plusSync(times("p50", p50Of, bareGnet, 1.5)), onOwn(times("p50", p50Of, bareSynced, 0)), onOwn(times("p99", p99Of, bareSynced, 0))}},
-		{"SYNC_FLUSH, 4 x 32, binary", "send", sync(4, 32), []string{peregrine, peregrineOwn, bareSynced}, []claim{onOwn(rate(peregrine, 0.7)), onOwn(rate(bareSynced, 0))}},
-		{"SYNC_FLUSH, 8 x 128, binary", "send", sync(8, 128), []string{peregrine, peregrineOwn, bareSynced}, []claim{onOwn(rate(peregrine, 0.8)), onOwn(rate(bareSynced, 0))}},
+			plusSync(times("p50", p50Of, bareGnet, 1.5)), times("p50", p50Of, bareSynced, 0), times("p99", p99Of, bareSynced, 0)}},
+		{"SYNC_FLUSH, 4 x 32, binary", "send", sync(4, 32), []string{peregrine, peregrineOwn, bareSynced}, []claim{rate(peregrine, 0.7), rate(bareSynced, 0)}},
+		{"SYNC_FLUSH, 8 x 128, binary", "send", sync(8, 128), []string{peregrine, peregrineOwn, bareSynced}, []claim{rate(peregrine, 0.8), rate(bareSynced, 0)}},
 		{"batch 32 x 128 B, 4 x 4, binary", "send", func(o *bench.Options) { o.Batch, o.Inflight, o.Encoding = 32, 4, wire.EncodingBinary }, all, []claim{
 			rate(original, 5), {what: "messages", figure: rateOf, show: showRate, least: 600_000}, rate(bareGnet, 0)}},
 		{"pull hot, 32 a request, 4 connections", "pull", func(o *bench.Options) { o.Encoding = wire.EncodingBinary }, all, []claim{rate(original, 5), rate(bareGnet, 0)}},
@@ -142,6 +164,7 @@ type server struct {
 	addr string
 	pid  int
 	logs func() string
+	http string // of a peregrine
 }
 
 // compareBudget measures every row of the budget on its servers, in turn, and judges. The table goes to stdout and, with all reports, to perf/results.
@@ -162,20 +185,25 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 	}
 	defer synced.stop()
 	servers := map[string]server{
-		original: {original, theirs.Addr(), theirs.BrokerPID(), theirs.Logs}, peregrine: {peregrine, ours.Addr(), ours.Process().Pid(), ours.Logs},
-		peregrineOwn: {peregrineOwn, own.Addr(), own.Process().Pid(), own.Logs}, bareGnet: bare.as(bareGnet), bareSynced: synced.as(bareSynced),
+		original: {original, theirs.Addr(), theirs.BrokerPID(), theirs.Logs, ""}, peregrine: {peregrine, ours.Addr(), ours.Process().Pid(), ours.Logs, ours.HTTPAddr()},
+		peregrineOwn: {peregrineOwn, own.Addr(), own.Process().Pid(), own.Logs, own.HTTPAddr()}, bareGnet: bare.as(bareGnet), bareSynced: synced.as(bareSynced),
 	}
 	dev, err := probeDevice(dir)
 	if err != nil {
 		return false, err
 	}
-	if err := warmOriginal(ctx, o, theirs); err != nil {
-		return false, err
-	}
 	rows := slices.DeleteFunc(budgetRows(), func(r budgetRow) bool { return !strings.Contains(r.name, o.only) })
 	var all []taken
-	for round := range o.rounds {
-		for _, r := range rows {
+	if len(rows) == 0 {
+		return false, fmt.Errorf("--only %q: no row has that in its name", o.only)
+	}
+	for _, r := range rows {
+		if slices.Contains(r.on, original) {
+			if err := warmOriginal(ctx, o, theirs, r.loadOn(servers[original], "Warm", o.warm)); err != nil {
+				return false, err
+			}
+		}
+		for round := range o.rounds {
 			order := slices.Clone(r.on)
 			if round%2 == 1 {
 				slices.Reverse(order)
@@ -191,7 +219,9 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 			}
 		}
 	}
-	text, good := budgetTable(rows, all, dev, o.memory.said())
+	text, missed, good := budgetTable(rows, all, dev, o.memory.said())
+	profiles, profileErr := profileRows(ctx, o, missed, servers, filepath.Join(cmp.Or(o.results, dir), time.Now().Format(resultName)+"-profiles"))
+	text += profiles // the table is worth having without them
 	for _, s := range []side{{original, theirs}, {peregrine, ours}, {peregrineOwn, own}} {
 		stopBroker(s.broker)
 		said, whole := verifyStore(ctx, o.binary, s.broker.StoreDir())
@@ -199,7 +229,7 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 		good = good && (whole || s.name == original)
 	}
 	fmt.Print(text)
-	return good, keepResults(o, text, all)
+	return good, errors.Join(profileErr, keepResults(o, text, all))
 }
 
 // verifyStore reads all records that a broker has stored and looks whether its queues and its index lead to each of them.
@@ -211,13 +241,12 @@ func verifyStore(ctx context.Context, binary, dir string) (said string, whole bo
 }
 
 // warmOriginal gives the original the load before anything counts.
-func warmOriginal(ctx context.Context, o options, theirs interop.Broker) error {
+func warmOriginal(ctx context.Context, o options, theirs interop.Broker, warm bench.Options) error {
 	fmt.Fprintf(os.Stderr, "warming the original for %v\n", o.warm)
 	if o.warm <= 0 {
 		return nil
 	}
-	warm := bench.DefaultOptions()
-	warm.Addr, warm.Duration, warm.Encoding = theirs.Addr(), o.warm, wire.EncodingBinary
+	warm.Addr, warm.Duration = theirs.Addr(), o.warm
 	if _, err := o.load(ctx, warm, os.Stderr); err != nil {
 		return fmt.Errorf("%w\n%s", err, theirs.Logs())
 	}
@@ -225,18 +254,34 @@ func warmOriginal(ctx context.Context, o options, theirs interop.Broker) error {
 }
 
 func takeRow(ctx context.Context, o options, r budgetRow, s server, round int) (m taken, err error) {
-	opts := r.options()
-	if r.mode == "pull" { // a topic of its own: what the rounds before have sent lies far behind, and brokers answer with less of that
-		opts.Topic = fmt.Sprintf("%s%d", opts.Topic, round)
+	opts := r.loadOn(s, fmt.Sprint(round), o.duration)
+	if r.mode == "pull" { // filling the topic is no part of what pulls cost
+		fill := opts
+		fill.Warmup, fill.Duration = 0, time.Second
+		if _, err := bench.Run(ctx, fill, io.Discard); err != nil {
+			return m, err
+		}
 	}
-	opts.Addr, opts.Duration, opts.CheckDispatch = s.addr, o.duration, s.name != bareGnet && s.name != bareSynced && r.mode == "send"
+	if err := o.prepare(ctx); err != nil {
+		return m, err
+	}
 	m = taken{Row: r.name, On: s.name, Round: round + 1}
 	before, err := sysio.CPUOf(s.pid)
 	if err != nil {
 		return m, err
 	}
-	if m.Report, err = o.load(ctx, opts, io.Discard); err != nil {
+	if m.Report, err = bench.Run(ctx, opts, io.Discard); err != nil {
 		return m, err
+	}
+	if d := m.Report.Dispatch; d != nil && s.name != original { // whose index is level when its queues are
+		_, index, err := levelAfter(s.addr, m.Report)
+		if err != nil {
+			return m, err
+		}
+		if index > dispatchLevelMax {
+			d.AfterSeconds, d.InTime = index.Seconds(), false
+			m.Report.Failures = append(m.Report.Failures, fmt.Sprintf("the index was level only after %v", index.Round(time.Millisecond)))
+		}
 	}
 	after, err := sysio.CPUOf(s.pid)
 	if err != nil {
@@ -256,7 +301,7 @@ func perRate(v float64, r *bench.Report) float64 {
 }
 
 // budgetTable is Markdown with a line for each claim.
-func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (text string, good bool) {
+func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (text string, missed []budgetRow, good bool) {
 	good = true
 	median := func(row, on string, figure func(taken) float64) float64 {
 		var values []float64
@@ -270,11 +315,8 @@ func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (tex
 	t := table.NewWriter()
 	t.AppendHeader(table.Row{"row", "figure", "beside", "theirs", "ours", "ratio", "asked for", "verdict"})
 	for _, r := range rows {
+		judged, held := r.judged(), true
 		for _, c := range r.claims {
-			judged := c.ours
-			if judged == "" {
-				judged = peregrine
-			}
 			figure := func(m taken) float64 { return c.figure(m.Report) }
 			ours := median(r.name, judged, figure)
 			value, theirs, ratio := ours, "", ""
@@ -302,20 +344,21 @@ func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (tex
 						verdict = dev.excuse(r, ours, median(r.name, bareSynced, figure))
 					}
 					if verdict == "" {
-						verdict, good = "MISSED", false
+						verdict, held = "MISSED", false
 					}
 				}
 			}
 			t.AppendRow(table.Row{r.name, c.what, c.of, theirs, c.show(ours), ratio, asked, verdict})
 		}
 		cpu := func(m taken) float64 { return m.CPU }
-		judged := peregrine
-		if slices.Contains(r.on, peregrineOwn) {
-			judged = peregrineOwn
-		}
 		cores := func(of string, theirs float64) {
-			ours := median(r.name, judged, cpu)
-			t.AppendRow(table.Row{r.name, "cores per 100,000/s", of, fmt.Sprintf("%.2f", theirs), fmt.Sprintf("%.2f", ours), fmt.Sprintf("%.2f", ours/theirs), "", ""})
+			ours, asked, verdict := median(r.name, judged, cpu), "", ""
+			if of == original {
+				if asked, verdict = fmt.Sprintf("<= %g", cpuRatioMax), "holds"; ours/theirs > cpuRatioMax {
+					verdict, held = "MISSED", false
+				}
+			}
+			t.AppendRow(table.Row{r.name, "cores per 100,000/s", of, fmt.Sprintf("%.2f", theirs), fmt.Sprintf("%.2f", ours), fmt.Sprintf("%.2f", ours/theirs), asked, verdict})
 		}
 		for _, of := range r.on {
 			if of != peregrine && of != peregrineOwn {
@@ -323,6 +366,9 @@ func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (tex
 			}
 		}
 		cores("the generator", median(r.name, judged, func(m taken) float64 { return perRate(m.Report.GeneratorCores, m.Report) }))
+		if !held {
+			missed, good = append(missed, r), false
+		}
 	}
 	var b strings.Builder
 	first := all[0].Report.Conditions
@@ -335,8 +381,11 @@ func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (tex
 			fmt.Fprintf(&b, "\nNot clean: %s, %s, round %d, %.0f/s acknowledged, %.0f/s counted: %s", m.On, m.Row, m.Round, m.Report.Rate, rateOf(m.Report), f)
 		}
 	}
-	return b.String() + "\n", good
+	return b.String() + "\n", missed, good
 }
+
+// resultName is the form of the time that results are named by.
+const resultName = "20060102-150405"
 
 // keepResults writes table and reports to perf/results, named by the time.
 func keepResults(o options, text string, all []taken) error {
@@ -346,7 +395,7 @@ func keepResults(o options, text string, all []taken) error {
 	if err := os.MkdirAll(o.results, 0o755); err != nil {
 		return err
 	}
-	base := filepath.Join(o.results, time.Now().Format("20060102-150405"))
+	base := filepath.Join(o.results, time.Now().Format(resultName))
 	if err := os.WriteFile(base+".md", []byte(text), 0o644); err != nil {
 		return err
 	}
@@ -369,7 +418,7 @@ func (b *bareServer) stop() {
 }
 
 func (b *bareServer) as(name string) server {
-	return server{name, b.addr, b.cmd.Process.Pid, func() string { return "" }}
+	return server{name, b.addr, b.cmd.Process.Pid, func() string { return "" }, ""}
 }
 
 // startBareGnet runs `peregrine bench ceiling` on a free port.

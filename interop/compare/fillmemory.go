@@ -61,9 +61,15 @@ func (m *memoryFiller) said() string {
 	return "Free memory was filled with page cache before each run."
 }
 
-// load is bench.Run with the memory filled before.
+// prepare brings the machine into the state that a run is to meet: quiet, its memory filled.
+func (o options) prepare(ctx context.Context) error {
+	awaitQuiet(ctx)
+	return o.memory.fill(ctx)
+}
+
+// load is bench.Run on a prepared machine.
 func (o options) load(ctx context.Context, load bench.Options, progress io.Writer) (*bench.Report, error) {
-	if err := o.memory.fill(ctx); err != nil {
+	if err := o.prepare(ctx); err != nil {
 		return nil, err
 	}
 	return bench.Run(ctx, load, progress)

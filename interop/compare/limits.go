@@ -63,7 +63,7 @@ func measureLimits(ctx context.Context, o options, dir string) error {
 	for name, l := range map[string]*bench.Latency{"fdatasync of 4 KiB over written blocks": probe.SyncWritten, "fdatasync of 4 KiB into allocated blocks": probe.SyncFresh} {
 		t.AppendRow(table.Row{name, fmt.Sprintf("p50 %s, p99 %s, max %s", showTime(float64(l.P50Ns)), showTime(float64(l.P99Ns)), showTime(float64(l.MaxNs)))})
 	}
-	t.AppendRow(table.Row{"sequential writes with a sync at their end", fmt.Sprintf("%.0f MB/s", probe.WriteRate/1e6)})
+	t.AppendRow(table.Row{"sequential writes in syncs of 32 MiB", fmt.Sprintf("%.0f MB/s", probe.WriteRate/1e6)})
 	copied, err := copyRate(dir)
 	if err != nil {
 		return err

@@ -5,7 +5,7 @@
 //	compare budget     every row of the budget on the original, peregrine and a bare gnet server, interleaved
 //	compare producer   what the original's own benchmark Producer says of both brokers, interleaved
 //	compare memory     anonymous memory of both with nothing, with 1,000 connections and with 10,000 queues
-//	compare dispatch   how long queues and index of peregrine need after sends at full rate, and what the index costs sends
+//	compare dispatch   how long queues and index of peregrine need after sends at full rate
 //	compare burst      whether consumers keep up with producers at 80 % of what the machine sustains, and how late messages come
 //	compare limits     what this machine can do at most: a bare gnet server, syncs, copies into a mapping, loopback
 //	compare tails      whether the 99.9th percentile of deliveries at half load stays while something else goes on
@@ -78,13 +78,13 @@ func run(ctx context.Context, args []string) int {
 	fs.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	fs.StringVar(&o.dir, "dir", os.TempDir(), "where both stores lie; the folders made there are removed at the end")
 	fs.StringVar(&o.heap, "heap", "4g", "heap of the original's broker (-Xms and -Xmx)")
-	fs.DurationVar(&o.warm, "warm", 60*time.Second, "load on the original before anything counts")
+	fs.DurationVar(&o.warm, "warm", 60*time.Second, "load on the original before anything counts; budget: of each row")
 	fs.DurationVar(&o.duration, "duration", 10*time.Second, "measured time of one run")
 	fs.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
 	fs.IntVar(&o.segments, "segments", 3, "recovery: files of 1 GiB in the log")
 	fs.IntVar(&o.topics, "topics", 1250, "memory: topics with a message in each of their 8 queues")
 	fs.DurationVar(&o.burst, "burst", 60*time.Second, "dispatch and burst: how long the load lasts that is judged")
-	fs.StringVar(&o.only, "only", "", "budget: rows whose name has this")
+	fs.StringVar(&o.only, "only", "", "budget and tails: rows whose name has this")
 	fs.StringVar(&o.results, "results", filepath.Join("perf", "results"), "budget and limits: folder for table and reports; empty = none")
 	fs.StringVar(&o.jsonFile, "json", "", "write all reports to this file")
 	fill := fs.Bool("fill-memory", true, "runs under load: make page cache of what memory is free first, as on a machine that has run for a while")
@@ -131,7 +131,7 @@ func run(ctx context.Context, args []string) int {
 	oursOnly := map[string]func() (bool, error){
 		"delay":    func() (bool, error) { return measureDelays(ctx, ours.Addr()) },
 		"hotkey":   func() (bool, error) { return measureHotKey(ctx, o, ours.Addr()) },
-		"dispatch": func() (bool, error) { return measureDispatch(ctx, o, dir, ours) },
+		"dispatch": func() (bool, error) { return measureDispatch(ctx, o, ours) },
 		"burst":    func() (bool, error) { return measureBurst(ctx, o, ours) },
 	}
 	if measure := oursOnly[args[0]]; measure != nil {

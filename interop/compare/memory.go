@@ -38,7 +38,7 @@ func compareMemory(ctx context.Context, o options, dir string, theirs *interop.A
 		{"nothing", func(context.Context, interop.Broker) (func(), error) { return func() {}, nil }},
 		{fmt.Sprintf("%d open connections that each sent a heartbeat", memoryConnections), openConnections},
 		{fmt.Sprintf("%d queues that each hold a message, no connection", o.topics*memoryTopicQueues), func(ctx context.Context, b interop.Broker) (func(), error) {
-			return func() {}, withClient(b, func(c *interop.RawClient) error { return fillQueues(ctx, c, o.topics) })
+			return func() {}, withClient(b.Addr(), func(c *interop.RawClient) error { return fillQueues(ctx, c, o.topics) })
 		}},
 	}
 	good = true

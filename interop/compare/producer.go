@@ -33,7 +33,7 @@ func compareProducer(ctx context.Context, o options, dir string, theirs, ours in
 		return false, err
 	}
 	machine := sysio.Fingerprint(dir)
-	if err := warmOriginal(ctx, o, theirs); err != nil {
+	if err := warmOriginal(ctx, o, theirs, bench.DefaultOptions()); err != nil {
 		return false, err
 	}
 	good = true

@@ -5,10 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -22,9 +23,10 @@ import (
 // What may happen to the tail of deliveries at half load while something else goes on.
 const (
 	tailRatioMax  = 2.0 // of p99.9
+	tailWarmup    = time.Second
 	tailColdTopic = bench.DefaultTopic + "Cold"
 	tailColdCount = 300_000
-	tailSlowPulls = 64 // of one connection that does not read
+	tailSlowPulls = 1024 // of one connection that does not read: more than socket and broker take for it
 )
 
 // disturbance is something that goes on beside the load. begin returns what ends it.
@@ -52,25 +54,32 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 		return false, err
 	}
 	load, _ := bench.OptionsOf("e2e")
-	load.Addr, load.Duration, load.Warmup, load.Encoding = plain.Addr(), burstTry, time.Second, wire.EncodingBinary
+	load.Addr, load.Duration, load.Warmup, load.Encoding = plain.Addr(), burstTry, tailWarmup, wire.EncodingBinary
 	most, err := sustained(ctx, o, load)
 	if err != nil {
 		return false, err
 	}
 	load.Rate, load.Duration = most/2, o.duration
-	longest := showTime(float64(max(probe.SyncWritten.MaxNs, probe.SyncFresh.MaxNs)))
-	fmt.Printf("deliveries at %.0f/s, half of the %.0f/s that an open loop sustains; the longest sync of the device was %s\n\n", load.Rate, most, longest)
+	longest := float64(max(probe.SyncWritten.MaxNs, probe.SyncFresh.MaxNs))
+	fmt.Printf("deliveries at %.0f/s, half of the %.0f/s that an open loop sustains; the longest sync of the device was %s\n\n", load.Rate, most, showTime(longest))
 
 	t := table.NewWriter()
-	t.AppendHeader(table.Row{"beside", "p99.9 without", "with", "ratio", "longest without", "with", "verdict"})
+	t.AppendHeader(table.Row{"beside", "p99.9 without", "with", "ratio", "verdict", "longest without", "with", "within the longest sync"})
 	good = true
+	unclean := ""
 	for _, d := range disturbances(plain) {
+		if !strings.Contains(d.name, o.only) {
+			continue
+		}
 		var without, with, withoutMax, withMax []float64
 		for round := range o.rounds {
 			for turn := range 2 {
 				disturbed := turn == round%2
 				run := load
 				end := func() error { return nil }
+				if err := o.prepare(ctx); err != nil {
+					return false, err
+				}
 				if disturbed && d.small {
 					run.Addr = small.Addr()
 				} else if disturbed {
@@ -78,9 +87,12 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 						return false, fmt.Errorf("%s: %w", d.name, err)
 					}
 				}
-				rep, err := o.load(ctx, run, io.Discard)
+				rep, err := bench.Run(ctx, run, io.Discard)
 				if err = errors.Join(err, end(), ctx.Err()); err != nil {
 					return false, fmt.Errorf("%s: %w", d.name, err)
+				}
+				for _, f := range rep.Failures {
+					good, unclean = false, unclean+fmt.Sprintf("\nNot clean: %s, disturbed %v, round %d: %s", d.name, disturbed, round+1, f)
 				}
 				l := rep.Consume.Delivery
 				fmt.Fprintf(os.Stderr, "%-40s disturbed %-5v p50 %s p99 %s p99.9 %s max %s%s\n", d.name, disturbed, showTime(float64(l.P50Ns)), showTime(float64(l.P99Ns)),
@@ -93,19 +105,22 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 			}
 		}
 		a, b := bench.Median(without), bench.Median(with)
-		verdict := "holds"
-		if b/a > tailRatioMax {
-			verdict, good = "MISSED", false
+		judge := func(holds bool) string {
+			if holds {
+				return "holds"
+			}
+			good = false
+			return "MISSED"
 		}
-		t.AppendRow(table.Row{d.name, showTime(a), showTime(b), fmt.Sprintf("%.2f", b/a), showTime(bench.Median(withoutMax)), showTime(bench.Median(withMax)), verdict})
+		stall := slices.Max(withMax)
+		t.AppendRow(table.Row{d.name, showTime(a), showTime(b), fmt.Sprintf("%.2f", b/a), judge(b/a <= tailRatioMax),
+			showTime(slices.Max(withoutMax)), showTime(stall), judge(stall <= longest)})
 	}
-	fmt.Println(t.RenderMarkdown())
+	fmt.Println(t.RenderMarkdown() + "\n" + unclean)
 	return good, nil
 }
 
 func disturbances(p *interop.Peregrine) []disturbance {
-	_, addr, _ := strings.Cut(p.ReadyLine, "http on ")
-	addr, _, _ = strings.Cut(addr, ",")
 	// often does something at a pace until it is ended.
 	often := func(pause time.Duration, do func(n int) error) func(context.Context) (func() error, error) {
 		return func(ctx context.Context) (func() error, error) {
@@ -130,24 +145,20 @@ func disturbances(p *interop.Peregrine) []disturbance {
 	}
 	get := func(path string) func(int) error {
 		return func(int) error {
-			res, err := http.Get("http://" + addr + path)
-			if err != nil {
-				return err
-			}
-			_, err = io.Copy(io.Discard, res.Body)
-			return errors.Join(err, res.Body.Close())
+			_, err := p.Fetch(path)
+			return err
 		}
 	}
 	return []disturbance{
 		{name: "files of log, queues and index that end all the time", small: true},
 		{name: "ten new topics a second", begin: often(100*time.Millisecond, func(n int) error {
-			return withClient(p, func(c *interop.RawClient) error {
+			return withClient(p.Addr(), func(c *interop.RawClient) error {
 				return answered(c.Call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: fmt.Sprint("Tail", time.Now().UnixNano()), DefaultTopic: "TBW102",
 					ReadQueueNums: 8, WriteQueueNums: 8, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil))
 			})
 		})},
 		{name: "settings written ten times a second", begin: often(100*time.Millisecond, func(n int) error {
-			return withClient(p, func(c *interop.RawClient) error {
+			return withClient(p.Addr(), func(c *interop.RawClient) error {
 				return answered(c.Call(wire.RequestUpdateBrokerConfig, nil, fmt.Appendf(nil, "fileReservedTime=%d\n", 70+n%2)))
 			})
 		})},
@@ -157,11 +168,41 @@ func disturbances(p *interop.Peregrine) []disturbance {
 		})},
 		{name: "a consumer that does not read", begin: slowReader(p)},
 		{name: "a consumer of what has left memory", begin: coldReader(p)},
+		{name: "retention deletes a file of 1 GiB", begin: deletion(p)},
 	}
 }
 
-func withClient(b interop.Broker, do func(*interop.RawClient) error) error {
-	c, err := interop.DialRaw(b.Addr())
+// expectGrowth returns a check that fails unless a counter has moved since: a disturbance that did not happen proves nothing.
+func expectGrowth(p *interop.Peregrine, counter string) (check func() error, err error) {
+	read := func() (string, error) {
+		text, err := p.Fetch("/metrics")
+		_, text, _ = strings.Cut(text, "\n"+counter+" ")
+		value, _, _ := strings.Cut(text, "\n")
+		return value, err
+	}
+	before, err := read()
+	return func() error {
+		after, err := read()
+		if err == nil && after == before {
+			err = fmt.Errorf("%s stayed at %q", counter, before)
+		}
+		return err
+	}, err
+}
+
+// restart leaves the log's files unmapped, as those of some days ago are. The kernel drops no mapped page when asked to, and a mapped file
+// that is deleted keeps its blocks until long after the run.
+func restart(ctx context.Context, p *interop.Peregrine) error {
+	defer awaitQuiet(ctx)
+	return errors.Join(p.Stop(syscall.SIGTERM), p.Start())
+}
+
+func logFiles(p *interop.Peregrine) ([]string, error) {
+	return filepath.Glob(filepath.Join(p.StoreDir(), "commitlog", "0*"))
+}
+
+func withClient(addr string, do func(*interop.RawClient) error) error {
+	c, err := interop.DialRaw(addr)
 	if err != nil {
 		return err
 	}
@@ -179,19 +220,32 @@ func answered(cmd *wire.Command, err error) error {
 // slowReader pulls more than the socket holds and reads none of it.
 func slowReader(p *interop.Peregrine) func(context.Context) (func() error, error) {
 	return func(context.Context) (func() error, error) {
+		setAside, err := expectGrowth(p, "peregrine_pulls_set_aside_total")
+		if err != nil {
+			return nil, err
+		}
 		c, err := interop.DialRaw(p.Addr())
 		if err != nil {
 			return nil, err
 		}
+		var end wire.OffsetResponseHeader
+		cmd, err := c.Call(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: bench.DefaultTopic}, nil)
+		if err = answered(cmd, err); err == nil {
+			err = wire.DecodeHeader(cmd, &end)
+		}
+		if err != nil {
+			c.Close()
+			return nil, err
+		}
 		for n := range tailSlowPulls {
-			h := interop.PullHeader(bench.DefaultTopic, int32(n%8), 0)
-			h.MaxMsgNums = 1024
+			h := interop.PullHeader(bench.DefaultTopic, 0, end.Offset-int64(32+n))
+			h.MaxMsgNums = 32
 			if err := c.Write(wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, c.NextOpaque(), h)); err != nil {
 				c.Close()
 				return nil, err
 			}
 		}
-		return func() error { c.Close(); return nil }, nil
+		return func() error { c.Close(); return setAside() }, nil
 	}
 }
 
@@ -203,14 +257,18 @@ func coldReader(p *interop.Peregrine) func(context.Context) (func() error, error
 		if _, err := bench.Run(ctx, fill, io.Discard); err != nil {
 			return nil, err
 		}
-		files, err := filepath.Glob(filepath.Join(p.StoreDir(), "commitlog", "0*"))
+		files, err := logFiles(p)
+		if err = errors.Join(err, restart(ctx, p)); err != nil {
+			return nil, err
+		}
+		wasCold, err := expectGrowth(p, "peregrine_pulls_cold_total")
 		if err != nil {
 			return nil, err
 		}
 		ctx, stop := context.WithCancel(ctx)
 		ended := make(chan error, 1)
 		go func() { // ends with ctx
-			ended <- withClient(p, func(c *interop.RawClient) error {
+			ended <- withClient(p.Addr(), func(c *interop.RawClient) error {
 				for ctx.Err() == nil {
 					for _, name := range files {
 						f, err := os.Open(name)
@@ -231,6 +289,41 @@ func coldReader(p *interop.Peregrine) func(context.Context) (func() error, error
 				return nil
 			})
 		}()
-		return func() error { stop(); return <-ended }, nil
+		return func() error { stop(); return errors.Join(<-ended, wasCold()) }, nil
+	}
+}
+
+// deletion has the log's oldest file expire when the warm-up is over.
+func deletion(p *interop.Peregrine) func(context.Context) (func() error, error) {
+	const filesMin = 4 // to delete, being written, and those allocated ahead
+	return func(ctx context.Context) (func() error, error) {
+		files, err := logFiles(p)
+		for ; err == nil && len(files) < filesMin; files, err = logFiles(p) {
+			fill := bench.DefaultOptions()
+			fill.Addr, fill.Size, fill.Duration = p.Addr(), 4096, time.Second
+			if rep, err := bench.Run(ctx, fill, io.Discard); err != nil || rep.Acked == 0 {
+				return nil, errors.Join(errors.New("the log cannot be filled"), err)
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+		expired := time.Now().AddDate(0, -1, 0)
+		if err := errors.Join(restart(ctx, p), os.Chtimes(files[0], expired, expired)); err != nil {
+			return nil, err
+		}
+		asked := make(chan error, 1)
+		time.AfterFunc(tailWarmup, func() {
+			asked <- withClient(p.Addr(), func(c *interop.RawClient) error {
+				return answered(c.Call(wire.RequestDeleteExpiredCommitLog, nil, nil))
+			})
+		})
+		return func() error {
+			err := <-asked
+			if _, gone := os.Stat(files[0]); err == nil && gone == nil {
+				err = fmt.Errorf("%s was not deleted", files[0])
+			}
+			return err
+		}, nil
 	}
 }

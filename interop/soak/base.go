@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"strings"
 	"time"
@@ -30,10 +28,10 @@ func (u usage) String() string {
 
 // measure asks a broker, after a collection: garbage is no leak.
 func measure(broker *interop.Peregrine) (u usage, err error) {
-	if _, err := fetch(broker, "/debug/pprof/heap?gc=1"); err != nil {
+	if _, err := broker.Fetch("/debug/pprof/heap?gc=1"); err != nil {
 		return u, err
 	}
-	metrics, err := fetch(broker, "/metrics")
+	metrics, err := broker.Fetch("/metrics")
 	if err != nil {
 		return u, err
 	}
@@ -53,27 +51,6 @@ func measure(broker *interop.Peregrine) (u usage, err error) {
 	return u, nil
 }
 
-// fetch gets a page of the broker's HTTP address, which stands in its ready line.
-func fetch(broker *interop.Peregrine, path string) (string, error) {
-	_, rest, found := strings.Cut(broker.ReadyLine, "http on ")
-	addr, _, _ := strings.Cut(rest, ",")
-	if !found {
-		return "", fmt.Errorf("no http address in %q", broker.ReadyLine)
-	}
-	// A connection of its own, gone afterwards: a kept one would be a goroutine more.
-	http := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: callTimeout}
-	response, err := http.Get("http://" + addr + path)
-	if err != nil {
-		return "", err
-	}
-	defer response.Body.Close()
-	if response.StatusCode != 200 {
-		return "", fmt.Errorf("%s: %s", path, response.Status)
-	}
-	body, err := io.ReadAll(response.Body)
-	return string(body), err
-}
-
 // backToBase waits until a broker that nobody uses any more holds about what it held before.
 func backToBase(ctx context.Context, broker *interop.Peregrine, base usage) error {
 	for deadline := time.Now().Add(baseWithin); ; sleep(ctx, basePoll) {
@@ -86,7 +63,7 @@ func backToBase(ctx context.Context, broker *interop.Peregrine, base usage) erro
 			return nil
 		}
 		if time.Now().After(deadline) || ctx.Err() != nil {
-			stacks, _ := fetch(broker, "/debug/pprof/goroutine?debug=1")
+			stacks, _ := broker.Fetch("/debug/pprof/goroutine?debug=1")
 			return fmt.Errorf("before: %v; %v after the last client: %v\n%s", base, baseWithin, now, stacks[:min(len(stacks), stacksShown)])
 		}
 	}

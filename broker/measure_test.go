@@ -1,0 +1,86 @@
+package broker
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"os/exec"
+	"slices"
+	"testing"
+	"time"
+
+	"peregrine/internal/sysio"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+var generator = flag.String("generator", "../bin/peregrine", "the binary whose load generator BenchmarkDispatchCost runs")
+
+// BenchmarkDispatchCost sends at full rate to brokers with all of dispatch, without the index, and with none of it, in turn (make
+// bench-dispatch). It lives here because no setting switches ConsumeQueues off, and none should.
+func BenchmarkDispatchCost(b *testing.B) {
+	const rounds, ratioMin = 9, 0.85
+	sysio.AddSpareProcessors(1) // as serve does
+	forms := []struct {
+		name          string
+		queues, index bool
+		rates         []float64
+	}{{name: "no dispatch"}, {name: "queues", queues: true}, {name: "queues and index", queues: true, index: true}}
+	for round := range rounds {
+		for i := range forms {
+			f := &forms[(round+i)%len(forms)]
+			b.Run(f.name, func(b *testing.B) {
+				broker := startBroker(b, sysio.OS{}, b.TempDir(), "maxHashSlotNum=5000000", "maxIndexNum=20000000",
+					fmt.Sprint("messageIndexEnable=", f.index), fmt.Sprint("peregrine.dispatchLagMaxBytes=", int64(1)<<40))
+				if !f.queues {
+					broker.dispatcher.Stop(time.Now().Add(time.Second))
+				}
+				out, err := exec.Command(*generator, "bench", "send", "--addr", broker.addr, "--encoding", "binary", "--warmup", "1s", "--duration", "3s",
+					fmt.Sprint("--check-dispatch=", f.queues), "--json", "-").Output()
+				var report struct{ Rate float64 }
+				if err != nil || json.Unmarshal(out, &report) != nil {
+					b.Fatalf("%v: %s", err, out)
+				}
+				f.rates = append(f.rates, report.Rate)
+				b.ReportMetric(report.Rate, "sends/s")
+			})
+			if len(f.rates) <= round {
+				return // it failed, or -bench left it out
+			}
+		}
+	}
+	median := func(rates []float64) float64 { return slices.Sorted(slices.Values(rates))[len(rates)/2] }
+	for _, f := range forms[1:] {
+		with, without, verdict := median(f.rates), median(forms[0].rates), "holds"
+		if with/without < ratioMin {
+			verdict = "MISSED"
+			b.Fail()
+		}
+		fmt.Printf("sends/s, medians, %s : no dispatch = %.0f : %.0f = %.2f, asked for at least %g: %s\n", f.name, with, without, with/without, ratioMin, verdict)
+	}
+}
+
+// BenchmarkPullAssembly is a hot pull of 32 messages from its decoded frame to its answer in the output; the records lie among those of
+// seven other queues.
+func BenchmarkPullAssembly(b *testing.B) {
+	broker := startBroker(b, sysio.OS{}, b.TempDir())
+	c := dial(b, broker.addr, wire.EncodingBinary)
+	c.makeTopic("T", 8)
+	for i := range int32(8 * 32) {
+		c.mustSend(sendHeader("T", i%8, "TAGS\x01TagA\x02"), make([]byte, 128))
+	}
+	c.drain("T", 0, 0, 32)
+	ls, conn := &loopState{}, &netio.Conn{}
+	h, r := pullHeader("T", 0, 0, "TagA"), &pullRequest{enc: wire.EncodingBinary}
+	for b.Loop() {
+		if _, refusal := broker.admitPull(h, &ls.command, r); refusal != nil {
+			b.Fatal(refusal)
+		}
+		found := broker.lookUp(ls, r)
+		if found.messages != 32 || !broker.resident(ls.parts) || !ls.sliceParts(broker.Broker) {
+			b.Fatalf("%+v", found)
+		}
+		conn.Out = conn.Out[:0]
+		broker.answerPull(ls, conn, r, wire.ResponseSuccess, &found)
+	}
+}
