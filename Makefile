@@ -95,7 +95,7 @@ bench-hotkey: build
 bench-idle: build
 	$(GO) run ./interop/compare idle
 
-# Every row of the budget on the original, peregrine and a bare gnet server, in turn (some 45 minutes; BUDGET='--only JSON --rounds 1' for less).
+# Every row of the budget on the original, peregrine and a bare gnet server, in turn (some 45 minutes, 100 GB of disk and more; BUDGET='--only JSON --rounds 1' for less).
 bench-vs-apache: build
 	$(GO) run ./interop/compare budget --rounds 5 --duration 5s $(BUDGET)
 

@@ -73,6 +73,9 @@ func newGroupCommit(f sysio.File, size int64) (*groupCommit, error) {
 	if err != nil {
 		return nil, err
 	}
+	// While the server waits for its turn the kernel may drop the pages, and would read them back in large folios. Wishes, both.
+	_ = m.AdviseRandom(0, size)
+	_ = m.Lock(0, size)
 	return &groupCommit{mapping: m, data: m.Bytes(), wake: make(chan struct{}, 1)}, nil
 }
 

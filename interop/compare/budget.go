@@ -237,7 +237,11 @@ func verifyStore(ctx context.Context, binary, dir string) (said string, whole bo
 	fmt.Fprintln(os.Stderr, "verifying", dir)
 	out, err := exec.CommandContext(ctx, binary, "dump", "--verify", "--store", dir).CombinedOutput()
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
-	return strings.Join(lines[max(0, len(lines)-2):], "; "), err == nil
+	said = strings.Join(lines[max(0, len(lines)-2):], "; ")
+	if err == nil && !strings.Contains(string(out), "log 0 to ") {
+		return said + "; NOT ALL was verified: its oldest files were deleted, as on a disk that fills up", false
+	}
+	return said, err == nil
 }
 
 // warmOriginal gives the original the load before anything counts.

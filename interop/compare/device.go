@@ -43,7 +43,7 @@ func (d *device) excuse(r budgetRow, perSecond, synced float64) string {
 	if synced > 0 {
 		share, of = perSecond/synced, bareSynced
 	}
-	if share < deviceShare {
+	if share < deviceShare || share > 1/deviceShare { // a limit that is passed by far was measured wrongly
 		return ""
 	}
 	return fmt.Sprintf("holds: %.0f %% of %s", 100*share, of)
