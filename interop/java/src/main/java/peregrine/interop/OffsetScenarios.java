@@ -30,8 +30,7 @@ final class OffsetScenarios {
         DefaultMQProducer producer = session.producer();
         List<MessageQueue> queues = fill(session, producer, topic, "old", 0, PER_QUEUE);
         DefaultLitePullConsumer consumer = PullScenarios.liteConsumer(session, session.group("g"), "A");
-        consumer.start();
-        consumer.assign(queues);
+        PullScenarios.startPaused(consumer, queues);
         seek(consumer, queues, queue -> consumer.seekToBegin(queue));
         TreeSet<Long> times = new TreeSet<>();
         for (MessageExt message : poll(session, consumer, "begin", 2 * PER_QUEUE)) {
@@ -59,7 +58,7 @@ final class OffsetScenarios {
         void to(MessageQueue queue) throws Exception;
     }
 
-    /** Seeks while nothing is pulled: in the client 4.9.4 a pull that is on its way may put its messages before those of the new place. */
+    /** Seeks while nothing is pulled: in the client a pull that is on its way may put its messages before those of the new place. */
     private static void seek(DefaultLitePullConsumer consumer, List<MessageQueue> queues, Seek seek) throws Exception {
         consumer.pause(queues);
         Thread.sleep(1_000);

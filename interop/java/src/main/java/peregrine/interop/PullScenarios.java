@@ -3,7 +3,6 @@ package peregrine.interop;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
-import java.util.Set;
 import java.util.concurrent.TimeUnit;
 
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
@@ -166,11 +165,11 @@ final class PullScenarios {
         poll(session, second, "B", 40);
 
         DefaultLitePullConsumer assigned = liteConsumer(session, session.group("assign"), "C");
-        assigned.start();
-        Set<MessageQueue> all = new java.util.TreeSet<>(assigned.fetchMessageQueues(topic));
-        MessageQueue queue = all.iterator().next();
-        assigned.assign(Collections.singletonList(queue));
+        MessageQueue queue = Collections.min(second.fetchMessageQueues(topic));
+        List<MessageQueue> queues = Collections.singletonList(queue);
+        startPaused(assigned, queues);
         assigned.seek(queue, 5);
+        assigned.resume(queues);
         long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.PATIENCE_MS);
         long last = -1;
         while (last < 19 && System.nanoTime() < end) {
@@ -190,6 +189,13 @@ final class PullScenarios {
         consumer.setAutoCommit(false);
         session.onClose(consumer::shutdown);
         return consumer;
+    }
+
+    /** Starts a consumer that pulls nothing before it is resumed: the client can lose a seek that meets a pull (see interop/README.md). */
+    static void startPaused(DefaultLitePullConsumer consumer, List<MessageQueue> queues) throws Exception {
+        consumer.assign(queues);
+        consumer.pause(queues);
+        consumer.start();
     }
 
     /** Polls until the scenario saw so many different messages, then a calm while longer. */
