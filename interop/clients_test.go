@@ -150,7 +150,7 @@ func TestMqadmin494(t *testing.T) { mqadminSuite(t, "4.9.4") }
 func TestMqadmin550(t *testing.T) { mqadminSuite(t, "5.5.0") }
 
 // mqadminSuite runs the tool as an operator would: exit code 0 and data that is right. The tool exits with 0 after most
-// failures as well, so the data is what counts.
+// failures as well, so the data is what counts. A process takes seconds to start and to end: two commands have one alone, the others share one.
 func mqadminSuite(t *testing.T, version string) {
 	t.Parallel()
 	classPath := need(t, "mqadmin-"+version, func() (string, error) { return bed.tools.ClientClassPath(version) })
@@ -159,14 +159,27 @@ func mqadminSuite(t *testing.T, version string) {
 	maps.Copy(named.values, row.values)
 	broker := startBroker(t, named, false)
 	home := t.TempDir()
-	if err := writeToolsLogging(home); err != nil {
+	tools, err := StartMqadmin(classPath, home)
+	if err != nil {
 		t.Fatal(err)
 	}
+	defer tools.Close()
 	admin := func(arguments ...string) string {
+		t.Helper()
+		out, stderr, err := tools.Run(append(arguments, "-n", broker.NameServer())...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if stderr != "" {
+			t.Logf("mqadmin %v: %s", arguments, stderr)
+		}
+		return out
+	}
+	alone := func(arguments ...string) string {
 		t.Helper()
 		var out strings.Builder
 		line := append(append(toolsLine(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...), "-n", broker.NameServer())
-		p, err := StartProcess("mqadmin", filepath.Join(home, "mqadmin.log"), command(home, "java", line...), func(l []byte) {
+		p, err := StartProcess("mqadmin", filepath.Join(home, "alone.log"), command(home, "java", line...), func(l []byte) {
 			out.Write(l)
 			out.WriteByte('\n')
 		})
@@ -187,7 +200,7 @@ func mqadminSuite(t *testing.T, version string) {
 		}
 	}
 	topic, other := "admin-"+newRun(), "admin-"+newRun()
-	expect(admin("updateTopic", "-c", "DefaultCluster", "-t", topic, "-r", "7", "-w", "5"), "create topic to "+broker.Addr()+" success",
+	expect(alone("updateTopic", "-c", "DefaultCluster", "-t", topic, "-r", "7", "-w", "5"), "create topic to "+broker.Addr()+" success",
 		"readQueueNums=7", "writeQueueNums=5")
 	expect(admin("updateTopic", "-b", broker.Addr(), "-t", other), "create topic to "+broker.Addr()+" success", "readQueueNums=8")
 	route := strings.NewReplacer(" ", "", "\t", "", "\n", "").Replace(admin("topicRoute", "-t", topic))
@@ -196,7 +209,7 @@ func mqadminSuite(t *testing.T, version string) {
 	expect(admin("topicList", "-c"), "DefaultCluster", topic)
 	expect(admin("clusterList"), "DefaultCluster", broker.Addr(), "broker-a")
 
-	// A message is found by each of its names. The index follows within milliseconds; the tool takes longer to start.
+	// A message is found by each of its names. The index follows within milliseconds; the first query's process takes longer to start.
 	// Its sends give up after 3 s, which a machine full of Java starting up can take: what was given up may be stored, so each try has
 	// keys of its own.
 	var own, shared string
@@ -208,7 +221,7 @@ func mqadminSuite(t *testing.T, version string) {
 			t.Fatalf("mqadmin cannot send:\n%s\n%s", first, second)
 		}
 	}
-	rows := regexp.MustCompile(`(?m)^([0-9A-F]{32,}) `).FindAllStringSubmatch(admin("queryMsgByKey", "-t", topic, "-k", own), -1)
+	rows := regexp.MustCompile(`(?m)^([0-9A-F]{32,}) `).FindAllStringSubmatch(alone("queryMsgByKey", "-t", topic, "-k", own), -1)
 	if len(rows) != 1 {
 		t.Fatalf("queryMsgByKey finds %d messages, want 1", len(rows))
 	}

@@ -392,9 +392,11 @@ func (f *memFile) load(page int64, p *memPage) {
 
 // copyShared copies bytes that the owner of a mapping may be writing at this moment, as the kernel does when it writes a page
 // back. What it gets of such bytes is arbitrary, per 8 bytes; no test can rely on them. The race detector is told to look
-// away because the very point is to copy without the writer's consent.
+// away because the very point is to copy without the writer's consent. Its pointer checks would look up
+// the heap for each word, though n keeps all of them in bounds.
 //
 //go:norace
+//go:nocheckptr
 func copyShared(dst, src []byte) {
 	n := min(len(dst), len(src))
 	if n == 0 {
