@@ -8,13 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 )
 
 // unpackStore unpacks a directory of the original from the tests of store and returns its root.
 func unpackStore(t *testing.T, name string) string {
 	t.Helper()
-	return storetest.Unpack(t, filepath.Join("store", "testdata", name+".tar.gz"), t.TempDir())
+	return testutil.Unpack(t, filepath.Join("store", "testdata", name+".tar.gz"), t.TempDir())
 }
 
 // fingerprint is the name, length and time of every file below a directory.

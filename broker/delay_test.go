@@ -8,8 +8,8 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/netio"
-	"peregrine/store/storetest"
 	"peregrine/wire"
 )
 
@@ -171,7 +171,7 @@ func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
 func TestDelaysOfTheOriginalsDirectoriesAreTakenOver(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "killed-5.5.0", "clean-4.9.4"} {
 		t.Run(name, func(t *testing.T) {
-			root := storetest.Unpack(t, "../store/testdata/"+name+".tar.gz", t.TempDir())
+			root := testutil.Unpack(t, "../store/testdata/"+name+".tar.gz", t.TempDir())
 			for start := range 2 {
 				b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000",
 					"fileReservedTime=876000", "cleanFileForciblyEnable=false")

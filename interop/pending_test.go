@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -146,7 +146,7 @@ func TestHalfMessagesOfTheOriginalsDirectoriesAreDecided(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			storetest.Unpack(t, "../store/testdata/"+name+".tar.gz", dir)
+			testutil.Unpack(t, "../store/testdata/"+name+".tar.gz", dir)
 			values := map[string]string{"mappedFileSizeCommitLog": "65536", "mappedFileSizeConsumeQueue": "4000", "maxHashSlotNum": "200", "maxIndexNum": "1000",
 				"fileReservedTime": "876000", "cleanFileForciblyEnable": "false"}
 			broker, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: quickTransactions(settings{name, values}).values})

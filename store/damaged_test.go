@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/store/storetest"
 )
 
@@ -259,7 +260,7 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 			continue
 		}
 		t.Run(v.Name, func(t *testing.T) {
-			fsys := inMemory(t, storetest.Unpack(t, filepath.Join(dir, v.Name+".tar.gz"), t.TempDir()))
+			fsys := inMemory(t, testutil.Unpack(t, filepath.Join(dir, v.Name+".tar.gz"), t.TempDir()))
 			got := everyFile(t, v.Make(t, undamaged, memoryRoot), memoryRoot, map[string]string{})
 			for path, content := range everyFile(t, fsys, memoryRoot, map[string]string{}) {
 				if got[path] != content {

@@ -14,7 +14,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 )
 
 // Sizes of the test stores: many files out of few messages.
@@ -191,7 +191,7 @@ func bodyAt(t testing.TB, s *Store, u Unit) string {
 // unpack puts a packed data directory below dir and returns its root.
 func unpack(t testing.TB, name, dir string) string {
 	t.Helper()
-	return storetest.Unpack(t, filepath.Join("testdata", name+".tar.gz"), dir)
+	return testutil.Unpack(t, filepath.Join("testdata", name+".tar.gz"), dir)
 }
 
 // snapshot is every file below root with its content.

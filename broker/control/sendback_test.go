@@ -9,8 +9,8 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
-	"peregrine/store/storetest"
 	"peregrine/wire"
 )
 
@@ -156,7 +156,7 @@ func TestSentBackRecordsAreTheOriginals(t *testing.T) {
 	s := &service{Deps: b.deps}
 	byPosition := map[message.PhyOffset]message.View{}
 	var order []message.View
-	storetest.Walk(t, filepath.Join("..", "..", "store", "testdata", "clean-5.5.0.tar.gz"), func(path string, content []byte) error {
+	testutil.WalkArchive(t, filepath.Join("..", "..", "store", "testdata", "clean-5.5.0.tar.gz"), func(path string, content []byte) error {
 		for log := content; strings.Contains(path, "/commitlog/") && len(log) > 0; {
 			var v message.View
 			if message.ParseView(log, &v) != nil {

@@ -11,7 +11,7 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/message"
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 )
 
 func TestLevelsAreTheOriginals(t *testing.T) {
@@ -65,7 +65,7 @@ func TestLevelTextsAreJavas(t *testing.T) {
 // goldenRecords calls visit with the records of a directory of the original, in the order of its log.
 func goldenRecords(t *testing.T, name string, visit func(v *message.View)) {
 	t.Helper()
-	storetest.Walk(t, filepath.Join("..", "..", "store", "testdata", name+".tar.gz"), func(path string, content []byte) error {
+	testutil.WalkArchive(t, filepath.Join("..", "..", "store", "testdata", name+".tar.gz"), func(path string, content []byte) error {
 		if !strings.Contains(path, "/commitlog/") {
 			return nil
 		}

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -18,7 +18,7 @@ import (
 func originals(t *testing.T, name string) map[message.PhyOffset]message.View {
 	t.Helper()
 	views := map[message.PhyOffset]message.View{}
-	storetest.Walk(t, filepath.Join("..", "..", "store", "testdata", name+".tar.gz"), func(path string, content []byte) error {
+	testutil.WalkArchive(t, filepath.Join("..", "..", "store", "testdata", name+".tar.gz"), func(path string, content []byte) error {
 		if !strings.Contains(path, "commitlog/") {
 			return nil
 		}

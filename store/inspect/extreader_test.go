@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 )
 
 // The ext files of a directory of the original verify, every unit is shown with what its ext unit says, and each damage is found,
@@ -43,7 +43,7 @@ func TestExtFilesAreChecked(t *testing.T) {
 			[]string{"finding ext-file: " + dir + "00000000000000002048 at 0: it has 1025 bytes, expected are 1024 (mappedFileSizeConsumeQueueExt)"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			root := storetest.Unpack(t, "../testdata/ext-5.5.0.tar.gz", t.TempDir())
+			root := testutil.Unpack(t, "../testdata/ext-5.5.0.tar.gz", t.TempDir())
 			if test.damage != nil {
 				must(t, test.damage(t, root))
 			}

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
-	"peregrine/store/storetest"
+	"peregrine/internal/testutil"
 )
 
 // readOnly is the machine's file system without anything that could change it.
@@ -115,7 +115,7 @@ func (m memFS) open(t testing.TB) *Directory {
 func load(t testing.TB, packed string) memFS {
 	t.Helper()
 	m := memFS{files: map[string][]byte{}}
-	storetest.Walk(t, packed, func(name string, content []byte) error {
+	testutil.WalkArchive(t, packed, func(name string, content []byte) error {
 		if content != nil {
 			m.files[strings.TrimPrefix(name, "store/")] = content
 		}

@@ -1,3 +1,4 @@
+// Package storetest holds fixtures for tests of the store. Only tests import it.
 package storetest
 
 import (

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // Variant is a directory of the original, clean-5.5.0, with damage, and what the original made of it (testdata/damaged.json of store).
@@ -115,7 +116,7 @@ func InMemory(t testing.TB, packed, root string) *sysio.FaultFS {
 		}
 		must(fsys.SyncDir(dir))
 	}
-	Walk(t, packed, func(name string, content []byte) error {
+	testutil.WalkArchive(t, packed, func(name string, content []byte) error {
 		path := filepath.Join(root, strings.TrimPrefix(name, "store"))
 		if content == nil {
 			must(fsys.MkdirAll(path, 0o755))

@@ -1,5 +1,4 @@
-// Package storetest unpacks data directories that the original made. Only tests import it.
-package storetest
+package testutil
 
 import (
 	"archive/tar"
@@ -11,9 +10,9 @@ import (
 	"testing"
 )
 
-// Walk calls visit with every entry of a .tar.gz in its order; content is nil for a folder and else visit's to keep. Names are
-// clean, relative and stay below the archive's root.
-func Walk(t testing.TB, packed string, visit func(name string, content []byte) error) {
+// WalkArchive calls visit for each entry of a .tar.gz file, in order. Names are clean and relative
+// to the root of the archive. content is nil for a directory; visit may keep it.
+func WalkArchive(t testing.TB, packed string, visit func(name string, content []byte) error) {
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
@@ -43,10 +42,10 @@ func Walk(t testing.TB, packed string, visit func(name string, content []byte) e
 	}
 }
 
-// Unpack puts a packed data directory below dir and returns its root.
+// Unpack extracts a .tar.gz of a data directory into dir and returns its root, dir/store.
 func Unpack(t testing.TB, packed, dir string) string {
 	t.Helper()
-	Walk(t, packed, func(name string, content []byte) error {
+	WalkArchive(t, packed, func(name string, content []byte) error {
 		path := filepath.Join(dir, name)
 		if content == nil {
 			return os.MkdirAll(path, 0o755)

@@ -1,0 +1,68 @@
+// Package testutil holds helpers shared by the tests of several packages. Only tests import it.
+package testutil
+
+import (
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// timeout is generous because it only matters when a test is about to fail.
+const timeout = 30 * time.Second
+
+// Eventually polls cond until it returns true, and fails the test after 30 seconds. what completes
+// the sentence "timed out waiting for".
+func Eventually(t testing.TB, what string, cond func() bool) {
+	t.Helper()
+	EventuallyWithin(t, timeout, what, cond)
+}
+
+// EventuallyWithin is Eventually for tests in which the time limit is part of the assertion.
+func EventuallyWithin(t testing.TB, limit time.Duration, what string, cond func() bool) {
+	t.Helper()
+	start := time.Now()
+	for !cond() {
+		waited := time.Since(start)
+		if waited > limit {
+			t.Fatalf("timed out after %v waiting for %s", limit, what)
+		}
+		time.Sleep(min(time.Millisecond+waited/10, 100*time.Millisecond))
+	}
+}
+
+// Scale returns full under the build tag "full" and quick otherwise. Randomized and stress tests
+// use it to choose their number of rounds.
+func Scale[T any](quick, full T) T {
+	if fullTier {
+		return full
+	}
+	return quick
+}
+
+// Log captures output in memory. The zero value is ready, and it is safe for concurrent use.
+type Log struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+// Logger returns a logger that writes records of level Info and above to l, in slog's text format.
+func (l *Log) Logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
+
+// Write implements io.Writer.
+func (l *Log) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+// String returns everything written so far.
+func (l *Log) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
+// Count returns how often substr occurs in the output.
+func (l *Log) Count(substr string) int { return strings.Count(l.String(), substr) }

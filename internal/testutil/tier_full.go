@@ -1,0 +1,5 @@
+//go:build full
+
+package testutil
+
+const fullTier = true
