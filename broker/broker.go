@@ -404,7 +404,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(cfg),
 		Store:    b.store, Log: internalSender{b}, Progress: b.offsets, Producers: b.clients, Pusher: pusher{b}, CaughtUp: b.dispatcher.CaughtUp,
-		DiscardTopic: func() *wire.Refusal {
+		DiscardTopic: func() *wire.Error {
 			_, refusal := b.topics.CreateDiscardTopic()
 			return refusal
 		},

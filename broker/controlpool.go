@@ -109,7 +109,7 @@ func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, fr
 	}
 }
 
-var refusalControlBusy = wire.Refuse(wire.ResponseSystemBusy, "[OVERLOAD]system busy, start flow control for a while")
+var refusalControlBusy = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]system busy, start flow control for a while")
 
 // connClosed tells the worker that the connection is gone; never refused, there is one for each connection.
 func (p *controlPool) connClosed(c *netio.Conn) {

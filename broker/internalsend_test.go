@@ -71,7 +71,7 @@ func TestInternalSendTellsWhyItIsRefused(t *testing.T) {
 	b := startBroker(t, sysio.NewFaultFS(), "store")
 	s := internalSender{b.Broker}
 	m := internalMessage("a/b", 0, "m")
-	var refusal *wire.Refusal
+	var refusal *wire.Error
 	if err := s.Send(&m, true); !errors.As(err, &refusal) || refusal.Code != wire.ResponseMessageIllegal || !errors.Is(m.Err, store.ErrBadTopic) {
 		t.Errorf("a topic that cannot be stored: %v, %v", err, m.Err)
 	}

@@ -72,7 +72,7 @@ func (ls *loopState) publish() {
 }
 
 // refuse answers a request with a refusal.
-func (ls *loopState) refuse(c *netio.Conn, cmd *wire.Command, r *wire.Refusal) {
+func (ls *loopState) refuse(c *netio.Conn, cmd *wire.Command, r *wire.Error) {
 	if !cmd.IsOneway() {
 		c.Out = wire.AppendResponse(c.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
 	}

@@ -75,7 +75,7 @@ func (s pullStatus) code(offset message.QueueOffset) wire.ResponseCode {
 func (b *Broker) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
 	h := &ls.pullHeader
 	if err := h.Decode(cmd); err != nil {
-		ls.refuse(c, cmd, wire.Refuse(wire.ResponseSystemError, err.Error()))
+		ls.refuse(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
 	r := &ls.pullRequest
@@ -110,18 +110,18 @@ const (
 // admitPull makes the checks of PullMessageProcessor (5.5.0) in its order and fills r.
 //
 // hot: 0 allocs without refusal.
-func (b *Broker) admitPull(h *wire.PullMessageHeader, cmd *wire.Command, r *pullRequest) (forbidden int32, refusal *wire.Refusal) {
+func (b *Broker) admitPull(h *wire.PullMessageHeader, cmd *wire.Command, r *pullRequest) (forbidden int32, refusal *wire.Error) {
 	if forbidden, refusal = b.checkReadable(); refusal != nil {
 		return forbidden, refusal
 	}
 	switch {
 	case wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage && !b.set.Load().LitePullMessageEnable:
-		return forbiddenBroker, wire.Refuse(wire.ResponseNoPermission, "the broker["+b.cfg.BrokerIP1+"] for lite pull consumer is forbidden")
+		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+b.cfg.BrokerIP1+"] for lite pull consumer is forbidden")
 	}
 	group := b.groups.Lookup(h.ConsumerGroup)
 	if group == nil {
 		if group = b.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
-			return 0, wire.Refuse(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+string(h.ConsumerGroup)+"] does not exist, \n"+topics.Hint)
+			return 0, wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+string(h.ConsumerGroup)+"] does not exist, \n"+topics.Hint)
 		}
 	}
 	groupConfig := group.Config()
@@ -130,7 +130,7 @@ func (b *Broker) admitPull(h *wire.PullMessageHeader, cmd *wire.Command, r *pull
 	}
 	topic := b.topics.Lookup(h.Topic)
 	if topic == nil {
-		return 0, wire.Refuse(wire.ResponseTopicNotExist, "topic["+string(h.Topic)+"] not exist, apply first please! \n"+topics.Hint)
+		return 0, wire.NewError(wire.ResponseTopicNotExist, "topic["+string(h.Topic)+"] not exist, apply first please! \n"+topics.Hint)
 	}
 	config := topic.Config()
 	if forbidden, refusal = checkTopicPull(topic, h.QueueID); refusal != nil {
@@ -158,62 +158,62 @@ func (b *Broker) admitPull(h *wire.PullMessageHeader, cmd *wire.Command, r *pull
 // checkReadable, checkGroupPull and checkTopicPull are what an administrator may forbid, also while a pull is held.
 //
 // hot: 0 allocs without refusal.
-func (b *Broker) checkReadable() (forbidden int32, refusal *wire.Refusal) {
+func (b *Broker) checkReadable() (forbidden int32, refusal *wire.Error) {
 	if !b.set.Load().readable {
-		return forbiddenBroker, wire.Refuse(wire.ResponseNoPermission, "the broker["+b.cfg.BrokerIP1+"] pulling message is forbidden")
+		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+b.cfg.BrokerIP1+"] pulling message is forbidden")
 	}
 	return 0, nil
 }
 
-func checkGroupPull(group *groups.Group) (forbidden int32, refusal *wire.Refusal) {
+func checkGroupPull(group *groups.Group) (forbidden int32, refusal *wire.Error) {
 	if !group.Config().ConsumeEnable {
-		return forbiddenGroup, wire.Refuse(wire.ResponseNoPermission, "subscription group no permission, "+group.Name())
+		return forbiddenGroup, wire.NewError(wire.ResponseNoPermission, "subscription group no permission, "+group.Name())
 	}
 	return 0, nil
 }
 
-func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, refusal *wire.Refusal) {
+func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, refusal *wire.Error) {
 	config := topic.Config()
 	if config.Perm&topics.PermRead == 0 {
-		return forbiddenTopic, wire.Refuse(wire.ResponseNoPermission, "the topic["+topic.Name()+"] pulling message is forbidden")
+		return forbiddenTopic, wire.NewError(wire.ResponseNoPermission, "the topic["+topic.Name()+"] pulling message is forbidden")
 	}
 	if queueID < 0 || queueID >= config.ReadQueueNums {
-		return 0, wire.Refuse(wire.ResponseInvalidParameter, "queueId["+itoa(queueID)+"] is illegal, topic:["+topic.Name()+
+		return 0, wire.NewError(wire.ResponseInvalidParameter, "queueId["+itoa(queueID)+"] is illegal, topic:["+topic.Name()+
 			"] topicConfig.readQueueNums:["+itoa(config.ReadQueueNums)+"]")
 	}
 	return 0, nil
 }
 
 // inlineFilter compiles the expression that the request brings along.
-func (b *Broker) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Refusal) {
+func (b *Broker) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Error) {
 	if len(h.ExpressionType) > 0 && string(h.ExpressionType) != filter.ExpressionTag {
 		return nil, noPropertyFilter(string(h.ExpressionType))
 	}
 	f, err := b.filters.Tags(h.Subscription)
 	if err != nil {
-		return nil, wire.Refuse(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
+		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
 	}
 	return f, nil
 }
 
 // heartbeatFilter takes the group's subscription from its heartbeats.
-func (b *Broker) heartbeatFilter(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) (f *filter.Matcher, forbidden int32, refusal *wire.Refusal) {
+func (b *Broker) heartbeatFilter(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) (f *filter.Matcher, forbidden int32, refusal *wire.Error) {
 	group := b.clients.LookupGroup(h.ConsumerGroup)
 	if group == nil {
-		return nil, 0, wire.Refuse(wire.ResponseSubscriptionNotExist, "the consumer's group info not exist\n"+topics.Hint)
+		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's group info not exist\n"+topics.Hint)
 	}
 	if !config.ConsumeBroadcastEnable && group.Broadcasting() {
-		return nil, forbiddenBroadcast, wire.Refuse(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] can not consume by broadcast way")
+		return nil, forbiddenBroadcast, wire.NewError(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] can not consume by broadcast way")
 	}
 	if b.groups.ReadForbidden(h.ConsumerGroup, topic.Name()) {
-		return nil, forbiddenSubscription, wire.Refuse(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
+		return nil, forbiddenSubscription, wire.NewError(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
 	}
 	subscription := group.Subscription(h.Topic)
 	if subscription == nil {
-		return nil, 0, wire.Refuse(wire.ResponseSubscriptionNotExist, "the consumer's subscription not exist\n"+topics.Hint)
+		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's subscription not exist\n"+topics.Hint)
 	}
 	if subscription.SubVersion < h.SubVersion {
-		return nil, 0, wire.Refuse(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
+		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
 	}
 	if !filter.IsTag(subscription.ExpressionType) {
 		return nil, 0, noPropertyFilter(subscription.ExpressionType)
@@ -222,8 +222,8 @@ func (b *Broker) heartbeatFilter(h *wire.PullMessageHeader, topic *topics.Topic,
 }
 
 // noPropertyFilter is the original's answer with enablePropertyFilter=false, its default.
-func noPropertyFilter(expressionType string) *wire.Refusal {
-	return wire.Refuse(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType)
+func noPropertyFilter(expressionType string) *wire.Error {
+	return wire.NewError(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType)
 }
 
 // suspendOf is how long this request may be held.
@@ -248,7 +248,7 @@ func (b *Broker) rerun(ls *loopState, c *netio.Conn, r *pullRequest, mayHold boo
 
 // admitAgain checks a pull that was kept, and gives it the filter that its group has by now: by an older one the answer would step
 // over messages that the group has subscribed meanwhile.
-func (b *Broker) admitAgain(r *pullRequest) (forbidden int32, refusal *wire.Refusal) {
+func (b *Broker) admitAgain(r *pullRequest) (forbidden int32, refusal *wire.Error) {
 	if forbidden, refusal = b.checkReadable(); refusal != nil {
 		return forbidden, refusal
 	}

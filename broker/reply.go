@@ -36,7 +36,7 @@ func (b *Broker) sendReply(t *sendTurn, cmd *wire.Command, from *sender, later f
 	defer t.reset()
 	h, p := t.header, &t.pending[0]
 	if p.n != 1 {
-		return b.appendSendRefusal(nil, from.enc, from.opaque, wire.Refuse(wire.ResponseMessageIllegal, "a reply is no batch"))
+		return b.appendSendRefusal(nil, from.enc, from.opaque, wire.NewError(wire.ResponseMessageIllegal, "a reply is no batch"))
 	}
 	reply := &pendingReply{broker: b, record: t.messages[0], queueID: p.queueID, enc: from.enc, opaque: from.opaque,
 		oneway: from.oneway, done: later()}

@@ -66,10 +66,10 @@ const (
 // admitSend checks one send, in the order of SendMessageProcessor (5.5.0), and adds its records to the turn.
 //
 // hot: 0 allocs, no locks besides the read lock of the topic table.
-func (b *Broker) admitSend(t *sendTurn, cmd *wire.Command, from *sender) (admission, *wire.Refusal) {
+func (b *Broker) admitSend(t *sendTurn, cmd *wire.Command, from *sender) (admission, *wire.Error) {
 	t.dead = false
 	if err := t.decodeHeader(cmd); err != nil {
-		return refused, wire.Refuse(wire.ResponseSystemError, err.Error())
+		return refused, wire.NewError(wire.ResponseSystemError, err.Error())
 	}
 	h := t.header
 	if r := b.overloaded(); r != nil {
@@ -90,7 +90,7 @@ func (b *Broker) admitSend(t *sendTurn, cmd *wire.Command, from *sender) (admiss
 		return refused, invalidQueueID(h, config)
 	}
 	if bytes.HasPrefix(h.Topic, retryPrefix) {
-		var r *wire.Refusal
+		var r *wire.Error
 		if t.dead, r = b.checkRetrySend(h, cmd.Version); r != nil {
 			return refused, r
 		}
@@ -199,7 +199,7 @@ func (t *sendTurn) decodeHeader(cmd *wire.Command) error {
 // admitSingle completes the record of a send that is no batch.
 //
 // hot: 0 allocs once the arena has grown.
-func (b *Broker) admitSingle(t *sendTurn, m *store.Message, cmd *wire.Command) *wire.Refusal {
+func (b *Broker) admitSingle(t *sendTurn, m *store.Message, cmd *wire.Command) *wire.Error {
 	h := t.header
 	m.Body, m.BodyCRC = cmd.Body, message.BodyCRC(cmd.Body)
 	m.Flag, m.ReconsumeTimes = h.Flag, h.ReconsumeTimes
@@ -221,7 +221,7 @@ func (b *Broker) admitSingle(t *sendTurn, m *store.Message, cmd *wire.Command) *
 // admitBatch makes the turn's last message one joined run: each element of body becomes a record of its own, stored as it was sent.
 //
 // hot: 0 allocs.
-func (b *Broker) admitBatch(t *sendTurn, body []byte) *wire.Refusal {
+func (b *Broker) admitBatch(t *sendTurn, body []byte) *wire.Error {
 	first := len(t.messages) - 1
 	it := message.Batch(body)
 	var e message.BatchElement
@@ -252,7 +252,7 @@ func (b *Broker) admitBatch(t *sendTurn, body []byte) *wire.Refusal {
 		m.Body, m.BodyCRC, m.Flag, m.Properties = e.Body, message.BodyCRC(e.Body), e.Flag, e.Properties
 	}
 	if err := it.Err(); err != nil {
-		return wire.Refuse(wire.ResponseMessageIllegal, "the batch cannot be read: "+err.Error())
+		return wire.NewError(wire.ResponseMessageIllegal, "the batch cannot be read: "+err.Error())
 	}
 	t.messages = t.messages[:first+n]
 	return nil
@@ -414,7 +414,7 @@ func (b *Broker) announce(end message.PhyOffset) {
 }
 
 // admitSlowly is admitSend for a control worker: topics that are missing are made.
-func (b *Broker) admitSlowly(t *sendTurn, cmd *wire.Command, from *sender) *wire.Refusal {
+func (b *Broker) admitSlowly(t *sendTurn, cmd *wire.Command, from *sender) *wire.Error {
 	for made := 0; ; made++ {
 		switch how, r := b.admitSend(t, cmd, from); {
 		case how == refused:
@@ -431,7 +431,7 @@ func (b *Broker) admitSlowly(t *sendTurn, cmd *wire.Command, from *sender) *wire
 }
 
 // createForSend makes the topic that the send in t.header lacks.
-func (b *Broker) createForSend(t *sendTurn, version int32) *wire.Refusal {
+func (b *Broker) createForSend(t *sendTurn, version int32) *wire.Error {
 	h := t.header
 	if t.dead {
 		_, r := b.topics.CreateDeadLetterTopic(string(h.Topic[len(retryPrefix):]))
@@ -471,7 +471,7 @@ type sendRefusalHeader struct {
 }
 
 // appendSendRefusal writes the answer to a refused send.
-func (b *Broker) appendSendRefusal(dst []byte, enc wire.Encoding, opaque int32, r *wire.Refusal) []byte {
+func (b *Broker) appendSendRefusal(dst []byte, enc wire.Encoding, opaque int32, r *wire.Error) []byte {
 	return wire.AppendResponse(dst, enc, opaque, r.Code, r.Remark, sendRefusalHeader{b.cfg.RegionId, b.set.Load().traceOn}, nil)
 }
 

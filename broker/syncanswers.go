@@ -83,7 +83,7 @@ func (ls *loopState) answerOverdue(b *Broker) {
 }
 
 // refuseAll answers every waiting send with r: a sync failed, and with it their durability.
-func (ls *loopState) refuseAll(b *Broker, r *wire.Refusal) {
+func (ls *loopState) refuseAll(b *Broker, r *wire.Error) {
 	a := &ls.answers
 	for ; a.head < len(a.queue); a.pop() {
 		w := &a.queue[a.head]

@@ -46,7 +46,7 @@ func (t kvTable) bytes() int {
 }
 
 // changeKV applies change and writes the file. A failed write is undone, so that memory and file say the same.
-func (s *Server) changeKV(change func(kvTable) *wire.Refusal) wire.Reply {
+func (s *Server) changeKV(change func(kvTable) *wire.Error) wire.Reply {
 	s.files.Lock()
 	defer s.files.Unlock()
 	s.mu.RLock()
@@ -80,9 +80,9 @@ func (s *Server) putKV(c *call) wire.Reply {
 		}
 		return wire.ReplyOf(err)
 	}
-	return s.changeKV(func(t kvTable) *wire.Refusal {
+	return s.changeKV(func(t kvTable) *wire.Error {
 		if t.bytes()+len(h.Namespace)+len(h.Key)+len(h.Value) > KVBytesMax {
-			return wire.Refuse(wire.ResponseSystemError, "the KV table is full")
+			return wire.NewError(wire.ResponseSystemError, "the KV table is full")
 		}
 		if t[h.Namespace] == nil {
 			t[h.Namespace] = make(map[string]string)
@@ -103,7 +103,7 @@ func (s *Server) deleteKV(c *call) wire.Reply {
 	if !has {
 		return success(nil, nil)
 	}
-	return s.changeKV(func(t kvTable) *wire.Refusal {
+	return s.changeKV(func(t kvTable) *wire.Error {
 		delete(t[h.Namespace], h.Key)
 		return nil
 	})

@@ -20,23 +20,23 @@ func AppendReply(dst []byte, enc Encoding, opaque int32, r *Reply) []byte {
 	return AppendResponse(dst, enc, opaque, r.Code, r.Remark, r.Header, r.Body)
 }
 
-// Refusal is an error that knows what to tell the client: the original's code and remark.
-type Refusal struct {
+// Error is an error that knows what to tell the client: the original's code and remark.
+type Error struct {
 	Code   ResponseCode
 	Remark string
 }
 
-// Refuse makes a Refusal.
-func Refuse(code ResponseCode, remark string) *Refusal { return &Refusal{Code: code, Remark: remark} }
+// NewError makes a Refusal.
+func NewError(code ResponseCode, remark string) *Error { return &Error{Code: code, Remark: remark} }
 
-func (r *Refusal) Error() string { return r.Remark }
+func (r *Error) Error() string { return r.Remark }
 
 // Reply is the answer that carries the refusal.
-func (r *Refusal) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark} }
+func (r *Error) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark} }
 
 // ReplyOf is the answer for an error: a Refusal says itself what to send, everything else is a SYSTEM_ERROR with its text.
 func ReplyOf(err error) Reply {
-	var refusal *Refusal
+	var refusal *Error
 	if errors.As(err, &refusal) {
 		return refusal.Reply()
 	}

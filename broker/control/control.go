@@ -176,7 +176,7 @@ func failure(code wire.ResponseCode, remark string) wire.Reply {
 	return wire.Reply{Code: code, Remark: remark}
 }
 
-func refused(r *wire.Refusal) wire.Reply {
+func refused(r *wire.Error) wire.Reply {
 	if r == nil {
 		return success(nil, nil)
 	}

@@ -63,35 +63,35 @@ func (s *service) popLite(r *Request) wire.Reply {
 }
 
 // admitPopLite makes the original's checks in its order.
-func (s *service) admitPopLite(h *wire.PopLiteMessageRequestHeader, now int64) *wire.Refusal {
+func (s *service) admitPopLite(h *wire.PopLiteMessageRequestHeader, now int64) *wire.Error {
 	config := s.Config.Get()
 	broker := "the broker[" + config.BrokerIP1 + "] pop message"
 	switch {
 	case now-h.BornTime-h.PollTime > popLateMs:
-		return wire.Refuse(wire.ResponsePollingTimeout, broker+" is timeout too much")
+		return wire.NewError(wire.ResponsePollingTimeout, broker+" is timeout too much")
 	case int32(config.BrokerPermission)&wire.PermRead == 0:
-		return wire.Refuse(wire.ResponseNoPermission, broker+" is forbidden")
+		return wire.NewError(wire.ResponseNoPermission, broker+" is forbidden")
 	case h.MaxMsgNum > popMessagesMax:
-		return wire.Refuse(wire.ResponseInvalidParameter, broker+"'s num is greater than "+strconv.Itoa(popMessagesMax))
+		return wire.NewError(wire.ResponseInvalidParameter, broker+"'s num is greater than "+strconv.Itoa(popMessagesMax))
 	}
 	name := "the topic [" + names.Quote(h.Topic) + "]"
 	topic := s.Topics.Find(h.Topic)
 	switch {
 	case topic == nil:
-		return wire.Refuse(wire.ResponseTopicNotExist, "topic ["+names.Quote(h.Topic)+"] not exist, apply first please! \n"+topics.Hint)
+		return wire.NewError(wire.ResponseTopicNotExist, "topic ["+names.Quote(h.Topic)+"] not exist, apply first please! \n"+topics.Hint)
 	case topic.Config().Perm&wire.PermRead == 0:
-		return wire.Refuse(wire.ResponseNoPermission, name+" peeking message is forbidden")
+		return wire.NewError(wire.ResponseNoPermission, name+" peeking message is forbidden")
 	case !isLite(topic):
-		return wire.Refuse(wire.ResponseInvalidParameter, name+" message type not match")
+		return wire.NewError(wire.ResponseInvalidParameter, name+" message type not match")
 	}
 	group := s.groupOf(h.ConsumerGroup)
 	switch {
 	case group == nil:
-		return wire.Refuse(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+names.Quote(h.ConsumerGroup)+"] not exist, \n"+topics.Hint)
+		return wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+names.Quote(h.ConsumerGroup)+"] not exist, \n"+topics.Hint)
 	case !group.Config().ConsumeEnable:
-		return wire.Refuse(wire.ResponseNoPermission, "subscription group no permission, "+h.ConsumerGroup)
+		return wire.NewError(wire.ResponseNoPermission, "subscription group no permission, "+h.ConsumerGroup)
 	case boundTopic(group) != h.Topic:
-		return wire.Refuse(wire.ResponseInvalidParameter, "subscription bind topic not match, "+h.ConsumerGroup)
+		return wire.NewError(wire.ResponseInvalidParameter, "subscription bind topic not match, "+h.ConsumerGroup)
 	}
 	return nil
 }
@@ -296,26 +296,26 @@ func (s *service) triggerLiteDispatch(r *Request) wire.Reply {
 }
 
 // liteTopic finds a topic whose message.type is LITE.
-func (s *service) liteTopic(name string) (*topics.Topic, *wire.Refusal) {
+func (s *service) liteTopic(name string) (*topics.Topic, *wire.Error) {
 	topic := s.Topics.Find(name)
 	switch {
 	case topic == nil:
-		return nil, wire.Refuse(wire.ResponseTopicNotExist, "Topic ["+names.Quote(name)+"] not exist.")
+		return nil, wire.NewError(wire.ResponseTopicNotExist, "Topic ["+names.Quote(name)+"] not exist.")
 	case !isLite(topic):
-		return nil, wire.Refuse(wire.ResponseInvalidParameter, "Topic ["+name+"] type not match.")
+		return nil, wire.NewError(wire.ResponseInvalidParameter, "Topic ["+name+"] type not match.")
 	}
 	return topic, nil
 }
 
 // liteGroup finds a group that is bound to a topic.
-func (s *service) liteGroup(name string) (*groups.Group, *wire.Refusal) {
+func (s *service) liteGroup(name string) (*groups.Group, *wire.Error) {
 	group := s.groupOf(name)
 	switch {
 	case group == nil:
 		reply := noGroup(name)
-		return nil, wire.Refuse(reply.Code, reply.Remark)
+		return nil, wire.NewError(reply.Code, reply.Remark)
 	case boundTopic(group) == "":
-		return nil, wire.Refuse(wire.ResponseInvalidParameter, "Group ["+name+"] is not a LITE group.")
+		return nil, wire.NewError(wire.ResponseInvalidParameter, "Group ["+name+"] is not a LITE group.")
 	}
 	return group, nil
 }

@@ -27,26 +27,26 @@ func (s *service) unlockQueues(r *Request) wire.Reply {
 }
 
 // lockBody reads and checks the body of both.
-func lockBody(r *Request) (*wire.LockBatchBody, *wire.Refusal) {
+func lockBody(r *Request) (*wire.LockBatchBody, *wire.Error) {
 	var body wire.LockBatchBody
 	if err := wire.DecodeBody(r.Cmd.Body, &body); err != nil {
-		return nil, wire.Refuse(wire.ResponseSystemError, "the body does not parse: "+err.Error())
+		return nil, wire.NewError(wire.ResponseSystemError, "the body does not parse: "+err.Error())
 	}
 	for _, f := range [][2]string{{"consumerGroup", body.ConsumerGroup}, {"clientId", body.ClientID}} {
 		if f[1] == "" {
-			return nil, wire.Refuse(wire.ResponseSystemError, "the body lacks "+f[0])
+			return nil, wire.NewError(wire.ResponseSystemError, "the body lacks "+f[0])
 		}
 		if len(f[1]) > locks.NameBytesMax {
-			return nil, wire.Refuse(wire.ResponseSystemError, f[0]+" is too long")
+			return nil, wire.NewError(wire.ResponseSystemError, f[0]+" is too long")
 		}
 	}
 	for i := range body.MQSet {
 		mq := &body.MQSet[i]
 		if *mq == (wire.MessageQueue{}) {
-			return nil, wire.Refuse(wire.ResponseSystemError, "mqSet: an element names no queue")
+			return nil, wire.NewError(wire.ResponseSystemError, "mqSet: an element names no queue")
 		}
 		if len(mq.Topic)+len(mq.BrokerName) > 2*locks.NameBytesMax {
-			return nil, wire.Refuse(wire.ResponseSystemError, "mqSet: a name is too long")
+			return nil, wire.NewError(wire.ResponseSystemError, "mqSet: a name is too long")
 		}
 	}
 	return &body, nil

@@ -56,7 +56,7 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 }
 
 // resetTarget is the offset for one queue: the one given, if the queue can have it, or that of the timestamp.
-func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64, *wire.Refusal) {
+func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64, *wire.Error) {
 	q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id))
 	if h.Offset == nil || *h.Offset == -1 {
 		return s.offsetAt(q, h.Timestamp), nil
@@ -66,7 +66,7 @@ func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64
 		lowest, highest = int64(q.Min()), int64(q.Max())
 	}
 	if *h.Offset < lowest || *h.Offset > highest+1 {
-		return 0, wire.Refuse(wire.ResponseSystemError, fmt.Sprintf("Target offset %d not in consume queue range [%d-%d]", *h.Offset, lowest, highest))
+		return 0, wire.NewError(wire.ResponseSystemError, fmt.Sprintf("Target offset %d not in consume queue range [%d-%d]", *h.Offset, lowest, highest))
 	}
 	return *h.Offset, nil
 }

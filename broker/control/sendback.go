@@ -109,9 +109,9 @@ func (s *service) sendBack(r *Request) wire.Reply {
 // sendBackFailed is the answer when nothing could be stored. Code 1 makes every client send the message by itself, as it
 // does with the original; flow control keeps its own code.
 func sendBackFailed(err error) error {
-	var refusal *wire.Refusal
+	var refusal *wire.Error
 	if errors.As(err, &refusal) && refusal.Code != wire.ResponseSystemBusy {
-		return wire.Refuse(wire.ResponseSystemError, refusal.Remark)
+		return wire.NewError(wire.ResponseSystemError, refusal.Remark)
 	}
 	return err
 }

@@ -142,7 +142,7 @@ func TestSendBackIsRefusedAsByTheOriginal(t *testing.T) {
 	b.deps.Config.Get().BrokerPermission = 4
 	b.expect("a broker that may not be written", ask("H"), wire.ResponseNoPermission, "the broker[127.0.0.1] sending message is forbidden", "")
 	b.deps.Config.Get().BrokerPermission = 6
-	b.refuseSend = wire.Refuse(wire.ResponseServiceNotAvailable, "disk full")
+	b.refuseSend = wire.NewError(wire.ResponseServiceNotAvailable, "disk full")
 	b.expect("a full disk", ask("H"), wire.ResponseSystemError, "disk full", "")
 	if len(b.sent) != 1 {
 		t.Errorf("%d records", len(b.sent))

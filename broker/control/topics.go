@@ -23,7 +23,7 @@ func (s *service) updateTopic(r *Request) wire.Reply {
 		config.TopicSysFlag = *h.TopicSysFlag
 	}
 	if h.Attributes != nil {
-		var refusal *wire.Refusal
+		var refusal *wire.Error
 		if config.Attributes, refusal = topics.ParseAttributes(*h.Attributes); refusal != nil {
 			return refusal.Reply()
 		}

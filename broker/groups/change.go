@@ -11,27 +11,27 @@ import (
 
 // CheckName tests the name of a new group by the rules of TopicValidator.validateGroup (5.5.0): nil, or the refusal with
 // code 29 and the original's text.
-func CheckName(name string) *wire.Refusal {
+func CheckName(name string) *wire.Error {
 	switch {
 	case strings.TrimSpace(name) == "":
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified group is blank.")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified group is blank.")
 	case !names.Legal(name):
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified group: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified group: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
 	case len(name) > NameBytesMax:
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified group: "+names.Quote(name)+", is longer than group max length: 120")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified group: "+names.Quote(name)+", is longer than group max length: 120")
 	}
 	return nil
 }
 
 // Update is code 200: Attributes holds signed changes, not values.
-func (t *Table) Update(config wire.SubscriptionGroupConfig) *wire.Refusal {
+func (t *Table) Update(config wire.SubscriptionGroupConfig) *wire.Error {
 	return t.UpdateAll([]wire.SubscriptionGroupConfig{config})
 }
 
 // UpdateAll is code 225. Unlike the original, which stores the groups before a bad one, it changes all or none.
-func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Refusal {
+func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Error {
 	if len(configs) > listMax {
-		return wire.Refuse(wire.ResponseInvalidParameter, "too many groups in one request")
+		return wire.NewError(wire.ResponseInvalidParameter, "too many groups in one request")
 	}
 	changed, refusal := t.change(configs)
 	if changed {
@@ -40,7 +40,7 @@ func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Refusal 
 	return refusal
 }
 
-func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, refusal *wire.Refusal) {
+func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, refusal *wire.Error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var result []wire.SubscriptionGroupConfig
@@ -60,14 +60,14 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 		}
 		var err error
 		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
-			return false, wire.Refuse(wire.ResponseSystemError, err.Error())
+			return false, wire.NewError(wire.ResponseSystemError, err.Error())
 		}
 		if current == nil || !reflect.DeepEqual(*current.Config(), config) {
 			result = append(result, config)
 		}
 	}
 	if len(t.byName)+added > CountMax {
-		return false, wire.Refuse(wire.ResponseSystemError, "the table of subscription groups is full")
+		return false, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full")
 	}
 	for _, config := range result {
 		t.insert(config, nil)
@@ -98,7 +98,7 @@ func (t *Table) Delete(name string) {
 }
 
 // SetReadForbidden is the changing form of code 353.
-func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Refusal {
+func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Error {
 	t.mu.Lock()
 	current := (*t.forbidden.Load())[group]
 	bits := current[topic] &^ readForbiddenBit
@@ -115,7 +115,7 @@ func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Refusal
 	}
 	if pairs >= forbiddenMax && forbid {
 		t.mu.Unlock()
-		return wire.Refuse(wire.ResponseSystemError, "the forbidden table is full")
+		return wire.NewError(wire.ResponseSystemError, "the forbidden table is full")
 	}
 	topics := maps.Clone(current)
 	if topics == nil {

@@ -13,13 +13,13 @@ import (
 const Hint = "See https://rocketmq.apache.org/docs/bestPractice/06FAQ for further details."
 
 // NotExist is the refusal of a send to a topic that is not there and cannot be made (AbstractSendMessageProcessor, 5.5.0).
-func NotExist(topic string) *wire.Refusal {
-	return wire.Refuse(wire.ResponseTopicNotExist, "topic["+names.Quote(topic)+"] not exist, apply first please!\n"+Hint)
+func NotExist(topic string) *wire.Error {
+	return wire.NewError(wire.ResponseTopicNotExist, "topic["+names.Quote(topic)+"] not exist, apply first please!\n"+Hint)
 }
 
 // SendForbiddenRefusal is the refusal of a send to a topic that only the broker writes.
-func SendForbiddenRefusal(topic string) *wire.Refusal {
-	return wire.Refuse(wire.ResponseNoPermission, "Sending message to topic["+topic+"] is forbidden.")
+func SendForbiddenRefusal(topic string) *wire.Error {
+	return wire.NewError(wire.ResponseNoPermission, "Sending message to topic["+topic+"] is forbidden.")
 }
 
 func defaultConfig(name string) wire.TopicConfig {
@@ -38,7 +38,7 @@ type SendCreation struct {
 
 // CreateOnSend makes the topic that a send asks for, by the rules of TopicConfigManager.createTopicInSendMessageMethod and
 // the retry case behind it (5.5.0), or returns the one that is there by now. nil, with the refusal, when it may not be made.
-func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Refusal) {
+func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 	if refusal := CheckName(c.Topic); refusal != nil {
 		return nil, refusal
 	}
@@ -101,21 +101,21 @@ func (t *Table) full() bool {
 
 // CreateRetryTopic makes `%RETRY%group` for a group that subscribes, or returns it (createTopicInSendMessageBackMethod,
 // 5.5.0). order follows the group's subscription and is updated on an existing topic.
-func (t *Table) CreateRetryTopic(group string, queueNums int32, order, unitMode bool) (*Topic, *wire.Refusal) {
+func (t *Table) CreateRetryTopic(group string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
 	return t.createPlain(RetryPrefix+group, queueNums, order, unitMode)
 }
 
 // CreateDeadLetterTopic makes `%DLQ%group`, one queue to read and write, or returns it.
-func (t *Table) CreateDeadLetterTopic(group string) (*Topic, *wire.Refusal) {
+func (t *Table) CreateDeadLetterTopic(group string) (*Topic, *wire.Error) {
 	return t.createPlain(DLQPrefix+group, 1, false, false)
 }
 
 // CreateDiscardTopic makes TRANS_CHECK_MAX_TIME_TOPIC, or returns it (createTopicOfTranCheckMaxTime, 5.5.0).
-func (t *Table) CreateDiscardTopic() (*Topic, *wire.Refusal) {
+func (t *Table) CreateDiscardTopic() (*Topic, *wire.Error) {
 	return t.createPlain(CheckMaxTimeTopic, 1, false, false)
 }
 
-func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) (*Topic, *wire.Refusal) {
+func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
 	if topic := t.Find(name); topic != nil && topic.Config().Order == order {
 		return topic, nil
 	}
@@ -153,14 +153,14 @@ func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) 
 }
 
 // UpdateOrCreate is code 17: config.Attributes holds signed changes, not values. Equal to what is there: nothing happens.
-func (t *Table) UpdateOrCreate(config wire.TopicConfig) *wire.Refusal {
+func (t *Table) UpdateOrCreate(config wire.TopicConfig) *wire.Error {
 	return t.UpdateOrCreateAll([]wire.TopicConfig{config})
 }
 
 // UpdateOrCreateAll is code 18: either every configuration is acceptable and all take effect with one data version, or none.
-func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Refusal {
+func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Error {
 	if len(configs) > listMax {
-		return wire.Refuse(wire.ResponseInvalidParameter, "too many topics in one request")
+		return wire.NewError(wire.ResponseInvalidParameter, "too many topics in one request")
 	}
 	for i := range configs {
 		if refusal := t.checkUpdate(&configs[i]); refusal != nil {
@@ -168,7 +168,7 @@ func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Refusal {
 		}
 	}
 	if !t.acquire() {
-		return wire.Refuse(wire.ResponseSystemError, "the topic table is busy, try again")
+		return wire.NewError(wire.ResponseSystemError, "the topic table is busy, try again")
 	}
 	changed, refusal := t.merged(configs)
 	if refusal != nil || len(changed) == 0 {
@@ -184,24 +184,24 @@ func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Refusal {
 	return nil
 }
 
-func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Refusal {
+func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 	if refusal := CheckName(config.TopicName); refusal != nil {
 		return refusal
 	}
 	if t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName) {
-		return wire.Refuse(wire.ResponseInvalidParameter, "The topic["+config.TopicName+"] is conflict with system topic.")
+		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+config.TopicName+"] is conflict with system topic.")
 	}
 	if refusal := refuseNumbers(*config); refusal != nil {
 		return refusal
 	}
 	if config.Attributes["+message.type"] == "MIXED" && !t.settings.Load().MixedMessageType {
-		return wire.Refuse(wire.ResponseInvalidParameter, "MIXED message type is not supported.")
+		return wire.NewError(wire.ResponseInvalidParameter, "MIXED message type is not supported.")
 	}
 	return nil
 }
 
 // merged turns changes into whole configurations and drops those that change nothing. The caller has the token.
-func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Refusal) {
+func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Error) {
 	var changed []wire.TopicConfig
 	added := 0
 	for _, config := range configs {
@@ -215,18 +215,18 @@ func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Re
 		}
 		var err error
 		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
-			return nil, wire.Refuse(wire.ResponseSystemError, err.Error())
+			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 		}
 		// The original stores these and changes its storage; serving such a topic as an ordinary one would break the promise.
 		if err := servable(&config); err != nil {
-			return nil, wire.Refuse(wire.ResponseSystemError, err.Error())
+			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 		}
 		if current == nil || !equalConfigs(current, &config) {
 			changed = append(changed, config)
 		}
 	}
 	if t.Count()+added > CountMax {
-		return nil, wire.Refuse(wire.ResponseSystemError, "the topic table is full")
+		return nil, wire.NewError(wire.ResponseSystemError, "the topic table is full")
 	}
 	return changed, nil
 }
@@ -238,24 +238,24 @@ func equalConfigs(a, b *wire.TopicConfig) bool {
 }
 
 // ParseAttributes reads the `attributes` header field of code 17 into signed changes.
-func ParseAttributes(text string) (map[string]string, *wire.Refusal) {
+func ParseAttributes(text string) (map[string]string, *wire.Error) {
 	changes, err := attribute.ParseList(text)
 	if err != nil {
-		return nil, wire.Refuse(wire.ResponseSystemError, err.Error())
+		return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 	}
 	return changes, nil
 }
 
 // Delete is the table's part of code 215: a blank or a system topic is refused, an unknown one is fine.
-func (t *Table) Delete(name string) *wire.Refusal {
+func (t *Table) Delete(name string) *wire.Error {
 	if isBlank(name) {
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified topic is blank.")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
 	}
 	if t.IsSystem(name) {
-		return wire.Refuse(wire.ResponseInvalidParameter, "The topic["+names.Quote(name)+"] is conflict with system topic.")
+		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+names.Quote(name)+"] is conflict with system topic.")
 	}
 	if !t.acquire() {
-		return wire.Refuse(wire.ResponseSystemError, "the topic table is busy, try again")
+		return wire.NewError(wire.ResponseSystemError, "the topic table is busy, try again")
 	}
 	t.mu.Lock()
 	_, there := t.byName[name]

@@ -54,18 +54,18 @@ func SendForbidden(name string) bool {
 
 // CheckName tests a topic name by the rules of TopicValidator.validateTopic (5.5.0): nil, or the refusal with code 29 and
 // the original's text. It allocates only for a refusal.
-func CheckName(name string) *wire.Refusal {
+func CheckName(name string) *wire.Error {
 	switch {
 	case isBlank(name):
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified topic is blank.")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
 	case !names.Legal(name):
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified topic: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
 	case strings.HasPrefix(name, RetryPrefix) || strings.HasPrefix(name, DLQPrefix):
 		if len(name) > RetryNameBytesMax {
-			return wire.Refuse(wire.ResponseInvalidParameter, "The specified topic is DLQ or Retry topic: "+names.Quote(name)+", and it's longer than topic max length: 255")
+			return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is DLQ or Retry topic: "+names.Quote(name)+", and it's longer than topic max length: 255")
 		}
 	case len(name) > NameBytesMax:
-		return wire.Refuse(wire.ResponseInvalidParameter, "The specified topic: "+names.Quote(name)+", is longer than topic max length: 127")
+		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic: "+names.Quote(name)+", is longer than topic max length: 127")
 	}
 	return nil
 }

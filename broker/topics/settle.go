@@ -124,10 +124,10 @@ func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 }
 
 // refuseNumbers is the answer to an administrator who wants a topic with impossible numbers, nil if they are possible.
-func refuseNumbers(config wire.TopicConfig) (refusal *wire.Refusal) {
+func refuseNumbers(config wire.TopicConfig) (refusal *wire.Error) {
 	checkNumbers(&config, func(field string, number *int32, _ int32) {
 		if refusal == nil {
-			refusal = wire.Refuse(wire.ResponseInvalidParameter, field+" "+strconv.Itoa(int(*number))+" is out of range")
+			refusal = wire.NewError(wire.ResponseInvalidParameter, field+" "+strconv.Itoa(int(*number))+" is out of range")
 		}
 	})
 	return refusal

@@ -53,7 +53,7 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 	}
 	id, offset := m.identity(), m.QueueOffset
 	s.ledger.begin(offset)
-	var refusal *wire.Refusal
+	var refusal *wire.Error
 	if commit {
 		refusal = s.commit(&m)
 	}
@@ -72,40 +72,40 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 }
 
 // commit appends the message to its real queue.
-func (s *Service) commit(m *half) *wire.Refusal {
+func (s *Service) commit(m *half) *wire.Error {
 	record, ok := m.committed()
 	if !ok {
-		return wire.Refuse(wire.ResponseSystemError, "the half message does not say where it belongs (REAL_TOPIC, REAL_QID)")
+		return wire.NewError(wire.ResponseSystemError, "the half message does not say where it belongs (REAL_TOPIC, REAL_QID)")
 	}
 	return s.append(&store.Message{Record: record})
 }
 
 // append appends one record that nobody waits for.
-func (s *Service) append(m *store.Message) *wire.Refusal {
+func (s *Service) append(m *store.Message) *wire.Error {
 	err := s.log.Send(m, false)
 	if err == nil {
 		return nil
 	}
-	var refusal *wire.Refusal
+	var refusal *wire.Error
 	if errors.As(err, &refusal) {
 		return refusal
 	}
-	return wire.Refuse(wire.ResponseSystemError, err.Error())
+	return wire.NewError(wire.ResponseSystemError, err.Error())
 }
 
 // Resume is RESUME_CHECK_HALF_MESSAGE: the message with the offset id, which was given up, becomes a half that was never
 // checked. The original takes any message; here it has to be one of TRANS_CHECK_MAX_TIME_TOPIC.
-func (s *Service) Resume(offsetID string) *wire.Refusal {
+func (s *Service) Resume(offsetID string) *wire.Error {
 	_, at, err := message.ParseOffsetMsgID([]byte(strings.TrimSpace(offsetID)))
 	if err != nil {
-		return wire.Refuse(wire.ResponseSystemError, resumeFailed+": "+err.Error())
+		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
 	}
 	var m half
 	if _, err := s.store.ReadRecord(nil, at, &m.View); err != nil {
-		return wire.Refuse(wire.ResponseSystemError, resumeFailed+": "+err.Error())
+		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
 	}
 	if string(m.Topic) != string(discardTopic) {
-		return wire.Refuse(wire.ResponseSystemError, resumeFailed+": it is not a message of "+string(discardTopic))
+		return wire.NewError(wire.ResponseSystemError, resumeFailed+": it is not a message of "+string(discardTopic))
 	}
 	m.props.Parse(m.Properties)
 	m.props.Set(nameCheckTimes, []byte("0"))

@@ -73,7 +73,7 @@ func (b *bench) open() {
 	b.table, err = offsets.Open(offsets.Options{FS: b.fs, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b, Pusher: b, CaughtUp: func(message.PhyOffset, time.Time) error { return nil },
-		DiscardTopic: func() *wire.Refusal { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")), Logger: quiet, Now: b.now})
+		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")), Logger: quiet, Now: b.now})
 	b.Recover()
 }
 

@@ -65,7 +65,7 @@ type Options struct {
 	// CaughtUp waits until everything below a position of the log is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
 	// DiscardTopic makes TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
-	DiscardTopic func() *wire.Refusal
+	DiscardTopic func() *wire.Error
 	Host         message.Host // of this broker
 	Logger       *slog.Logger
 	Now          func() message.Millis
@@ -80,7 +80,7 @@ type Service struct {
 	producers    Producers
 	pusher       Pusher
 	caughtUp     func(message.PhyOffset, time.Time) error
-	discardTopic func() *wire.Refusal
+	discardTopic func() *wire.Error
 	host         message.Host
 	logger       *slog.Logger
 	now          func() message.Millis
