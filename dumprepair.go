@@ -5,10 +5,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
 
+	"peregrine/broker/delay"
 	"peregrine/dispatch"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -83,6 +85,32 @@ func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 		return fmt.Errorf("the files do not tell %s: give -c broker.conf, or key=value", strings.Join(missing, ", "))
 	}
 	return nil
+}
+
+var errUnknownDelayLevels = errors.New("the repair recomputes delivery times of delayed messages, which depend on messageDelayLevel")
+
+// checkDelayLevels rejects a plan that rewrites schedule queues unless the broker's delay levels
+// were given. The directory does not record them, and wrong levels release messages early.
+func (r *repairRun) checkDelayLevels(d *inspect.Directory, plan *repair.Plan) error {
+	rewrites := false
+	for _, q := range plan.Queues {
+		rewrites = rewrites || q.Topic == message.ScheduleTopic
+	}
+	for _, q := range d.Queues { // crash recovery may rebuild the tail of any queue
+		rewrites = rewrites || d.Abort && q.Topic == message.ScheduleTopic
+	}
+	if !rewrites || plan.Nothing() || r.o.config != "" {
+		return nil
+	}
+	cfg, report, err := config.Load(r.o.configArgs(), os.Getenv, os.ReadFile)
+	if err != nil {
+		return err
+	}
+	if _, set := report.Origins["messageDelayLevel"]; set {
+		return nil
+	}
+	return fmt.Errorf("%w; pass -c broker.conf or, if the broker uses the default, 'messageDelayLevel=%s'",
+		errUnknownDelayLevels, cfg.MessageDelayLevel)
 }
 
 // plan looks at everything and prints what is found and what is to be done.
@@ -191,6 +219,9 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 	if err := r.sizesKnown(d); err != nil {
 		refused = append(refused, err.Error())
 	}
+	if err := r.checkDelayLevels(d, plan); err != nil {
+		refused = append(refused, err.Error())
+	}
 	if plan.NeedsFill {
 		refused = append(refused, repair.ErrNeedsFill.Error())
 	}
@@ -227,6 +258,9 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 			if err == nil && plan.Nothing() {
 				err = errRepairNothing
 			}
+			if err == nil {
+				err = r.checkDelayLevels(d, plan)
+			}
 			if err == nil && r.p.flush() == nil { // before it happens
 				applied, err = plan.Apply(begin)
 			}
@@ -235,6 +269,8 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	switch {
 	case errors.Is(err, errRepairNothing):
 		return exitOK, nil
+	case errors.Is(err, errUnknownDelayLevels):
+		return exitUsage, err
 	case errors.Is(err, repair.ErrNeedsFill):
 		r.say("refused", nil, "%s", repair.ErrNeedsFill)
 		return exitFailed, nil
@@ -271,7 +307,11 @@ func keptNote(a repair.Applied) error {
 
 // rebuild fills queues and index from the log, as a start of the broker does, and closes the store as after a clean stop.
 func rebuild(st *store.Store, cfg *config.Config, progress func(what string) func(done, all int64)) error {
-	d := dispatch.New(dispatch.Options{Store: st, Shards: repairShards, OnError: st.SetDispatchError})
+	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
+	if err != nil {
+		return errors.Join(err, st.Close(false))
+	}
+	d := dispatch.New(dispatch.Options{Store: st, Shards: repairShards, ScheduleTags: delay.NewLevels(levels).ScheduleTags, OnError: st.SetDispatchError})
 	keeper := dispatch.NewKeeper(d, st, dispatch.KeeperOptions{KeeperPace: dispatch.KeeperPace{Interval: time.Duration(cfg.FlushIntervalConsumeQueue) * time.Millisecond,
 		LeastPages: cfg.FlushConsumeQueueLeastPages, ThoroughInterval: time.Duration(cfg.FlushConsumeQueueThoroughInterval) * time.Millisecond}})
 	var index *dispatch.Indexer
@@ -284,7 +324,7 @@ func rebuild(st *store.Store, cfg *config.Config, progress func(what string) fun
 	if index != nil {
 		index.Start()
 	}
-	err := follow(d, index, report, progress)
+	err = follow(d, index, report, progress)
 	deadline := time.Now().Add(repairFailMax)
 	drained := d.Stop(deadline)
 	complete := index == nil || index.Stop(deadline)

@@ -2,12 +2,14 @@ package main
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -26,8 +28,16 @@ const repairRoot = "/store"
 // repairSizes are those of the fixtures.
 var repairSizes = []string{"mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000"}
 
-// repairOn runs dump with a directory of a file system in memory.
+const defaultDelayLevels = "messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"
+
+// repairOn runs dump on an in-memory directory, with the sizes and delay levels of the fixtures.
 func repairOn(t *testing.T, fsys sysio.FS, flags ...string) (code int, printed string, err error) {
+	t.Helper()
+	return repairWith(t, fsys, append(flags, defaultDelayLevels)...)
+}
+
+// repairWith is repairOn without the delay levels.
+func repairWith(t *testing.T, fsys sysio.FS, flags ...string) (code int, printed string, err error) {
 	t.Helper()
 	o, perr := parseDump(append(append([]string{"--store", repairRoot}, flags...), repairSizes...))
 	if perr != nil {
@@ -634,7 +644,7 @@ func TestRepairOnTheMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	var stdout, stderr bytes.Buffer
-	if code := dump([]string{root, "--repair", "--yes", "--json"}, &stdout, &stderr); code != exitOK {
+	if code := dump([]string{root, "--repair", "--yes", "--json", defaultDelayLevels}, &stdout, &stderr); code != exitOK {
 		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	for line := range strings.Lines(stdout.String()) {
@@ -645,5 +655,70 @@ func TestRepairOnTheMachine(t *testing.T) {
 	stdout.Reset()
 	if code := dump([]string{"--verify", "--store", root}, &stdout, &stderr); code != exitOK || !strings.Contains(stdout.String(), "0 findings, 0 notes") {
 		t.Errorf("exit %d\n%s", code, stdout.String())
+	}
+}
+
+// deliveryTimes returns the tags codes of the schedule queue of a delay level, as they are on disk.
+func deliveryTimes(t *testing.T, fsys sysio.FS, level int) (times []int64) {
+	t.Helper()
+	f, err := fsys.OpenFile(scheduleQueueFile(level), os.O_RDONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	content := make([]byte, 4000)
+	if _, err := f.ReadAt(content, 0); err != nil {
+		t.Fatal(err)
+	}
+	for unit := range slices.Chunk(content, 20) {
+		if binary.BigEndian.Uint32(unit[8:]) > 0 {
+			times = append(times, int64(binary.BigEndian.Uint64(unit[12:])))
+		}
+	}
+	if len(times) == 0 {
+		t.Fatalf("level %d has no messages", level)
+	}
+	return times
+}
+
+func scheduleQueueFile(level int) string {
+	return fmt.Sprintf("%s/consumequeue/%s/%d/%020d", repairRoot, message.ScheduleTopic, level-1, 0)
+}
+
+// A rebuilt schedule queue holds the delivery times that Apache RocketMQ had computed. With a tag
+// hash in their place, every delayed message would be due at once.
+func TestRepairKeepsDeliveryTimes(t *testing.T) {
+	x := fixture(t, "clean-5.5.0")
+	want := deliveryTimes(t, x, 18)
+	if err := x.Remove(scheduleQueueFile(18)); err != nil {
+		t.Fatal(err)
+	}
+	if code, printed, err := repairOn(t, x, "--repair", "--yes"); err != nil || code != exitOK {
+		t.Fatalf("exit %d: %v\n%s", code, err, printed)
+	}
+	if got := deliveryTimes(t, x, 18); !slices.Equal(got, want) {
+		t.Errorf("delivery times are %v, want %v", got, want)
+	}
+}
+
+// The delay levels are not stored in the directory, so a repair must not guess them.
+func TestRepairOfScheduleQueuesRequiresDelayLevels(t *testing.T) {
+	x := fixture(t, "clean-5.5.0")
+	before := deliveryTimes(t, x, 18)
+	if err := x.Remove(scheduleQueueFile(18)); err != nil {
+		t.Fatal(err)
+	}
+	if _, printed, _ := repairWith(t, x, "--repair"); !strings.Contains(printed, "messageDelayLevel") {
+		t.Errorf("the dry run does not mention messageDelayLevel:\n%s", printed)
+	}
+	if code, printed, err := repairWith(t, x, "--repair", "--yes"); code != exitUsage || !errors.Is(err, errUnknownDelayLevels) {
+		t.Fatalf("exit %d: %v\n%s", code, err, printed)
+	}
+	longer := strings.Replace(defaultDelayLevels, "2h", "3h", 1)
+	if code, printed, err := repairWith(t, x, "--repair", "--yes", longer); err != nil || code != exitOK {
+		t.Fatalf("exit %d: %v\n%s", code, err, printed)
+	}
+	if got, want := deliveryTimes(t, x, 18)[0], before[0]+time.Hour.Milliseconds(); got != want {
+		t.Errorf("delivery time is %d, want %d", got, want)
 	}
 }
