@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"testing"
 
 	"peregrine/internal/message"
@@ -119,7 +118,7 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 	segment := message.PhyOffset(s.SegmentBytes())
 	damaged, heads := map[message.PhyOffset]int64{}, map[message.PhyOffset]bool{}
 	for _, d := range s.Recovery().Damaged {
-		damaged[d.Phy], heads[d.Phy] = d.Bytes, strings.HasPrefix(d.Reason, headDamaged)
+		damaged[d.Phy], heads[d.Phy] = d.Bytes, d.Kind.InHeader()
 	}
 	for pos := from; pos < s.Confirmed(); {
 		if n := damaged[pos]; n > 0 && (!s.damaged[pos] || heads[pos]) {

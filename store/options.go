@@ -70,7 +70,7 @@ func DamagedHeads(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
 	}
 	heads := map[message.PhyOffset]int64{}
 	for _, d := range st.damaged {
-		if strings.HasPrefix(d.Reason, headDamaged) {
+		if d.Kind.InHeader() {
 			heads[d.Phy] = d.Bytes
 		}
 	}

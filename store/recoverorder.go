@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"peregrine/internal/message"
 )
@@ -23,12 +22,6 @@ import (
 //
 // What the original has shifted stays in the row: there the units are wrong, not the records. One that says less than what is expected,
 // alone, can be what a run of the original appended that had lost its queue entries.
-
-// headDamaged is how reasons begin that a start has for such a record; the state file keeps them.
-const headDamaged = "the head is damaged"
-
-// standsHere is in the reason of a record whose place is in the queue that it names.
-const standsHere = "it stands where"
 
 // queueOrder is how far the scan has come in a queue.
 type queueOrder struct {
@@ -183,18 +176,20 @@ func (r *recovery) settleOdd(q *Queue, o *queueOrder, follows message.QueueOffse
 			return err
 		}
 		before, known := r.wasDamaged(v)
-		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && follows < 0 && strings.Contains(before.Reason, standsHere)
+		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && follows < 0 && before.Kind == CorruptQueueOffset
 		stranger = known && !misnumbered
 	}
 	d := suspect{DamagedRange: DamagedRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, unseen: true, topic: q.topic, queueID: q.id, offset: o.next,
 		sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
 	switch {
 	case stranger:
-		d.Reason = fmt.Sprintf(headDamaged+": it says offset %d of a queue that has %d behind it", v.QueueOffset, o.next)
+		d.Kind = CorruptRouting
+		d.Reason = fmt.Sprintf("the head is damaged: it says offset %d of a queue that has %d behind it", v.QueueOffset, o.next)
 		return r.hideAndNote(q, v, &d)
 	case misnumbered:
 		d.isRecord = true
-		d.Reason = fmt.Sprintf(headDamaged+": it says queue offset %d, "+standsHere+" %d belongs", v.QueueOffset, o.next)
+		d.Kind = CorruptQueueOffset
+		d.Reason = fmt.Sprintf("the head is damaged: it says queue offset %d, it stands where %d belongs", v.QueueOffset, o.next)
 		o.next++
 		return r.hideAndNote(q, v, &d)
 	}
@@ -375,7 +370,7 @@ func headOf(q *Queue, off message.QueueOffset, v *message.View) *suspect {
 	if !entersQueue(v.SysFlag) {
 		says = fmt.Sprintf("sysFlag %#x, of a message that enters no queue", v.SysFlag)
 	}
-	return &suspect{DamagedRange: DamagedRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Reason: headDamaged + ": it says " + says}, isRecord: true, unseen: true,
+	return &suspect{DamagedRange: DamagedRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: CorruptRouting, Reason: "the head is damaged: it says " + says}, isRecord: true, unseen: true,
 		topic: q.topic, queueID: q.id, offset: off, sysFlag: v.SysFlag &^ message.SysFlagTransactionMask, storeTime: v.StoreTimestamp}
 }
 
@@ -393,7 +388,7 @@ func (r *recovery) strangeStill(q *Queue, v *message.View) (DamagedRange, bool, 
 // wasDamaged tells whether an earlier start stepped over this record: then its unit only keeps its place.
 func (r *recovery) wasDamaged(v *message.View) (DamagedRange, bool) {
 	i, found := slices.BinarySearchFunc(r.known, v.PhyOffset, func(d DamagedRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
-	if !found || r.known[i].Bytes != int64(v.Size) || !strings.HasPrefix(r.known[i].Reason, headDamaged) {
+	if !found || r.known[i].Bytes != int64(v.Size) || !r.known[i].Kind.InHeader() {
 		return DamagedRange{}, false
 	}
 	return r.known[i], true

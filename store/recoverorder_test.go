@@ -82,7 +82,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 				for round := range 4 {
 					s := openTest(t, fsys, set)
 					r := s.Recovery()
-					if len(r.Damaged) != 1 || r.Damaged[0].Phy != spoiled || !strings.Contains(r.Damaged[0].Reason, "the head is damaged") {
+					if len(r.Damaged) != 1 || r.Damaged[0].Phy != spoiled || !r.Damaged[0].Kind.InHeader() || !strings.Contains(r.Damaged[0].Reason, "the head is damaged") {
 						t.Errorf("round %d: damaged are %v, the record is at %d", round, r.Damaged, spoiled)
 					}
 					mustDispatch(t, s, r.RedispatchFrom)

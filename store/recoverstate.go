@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 
 	"peregrine/internal/message"
 )
@@ -87,7 +86,7 @@ func (r *recovery) missingUnits() {
 // untrusted ones, and what was dispatched anew does not bring them back. After a power cut the file may know offsets of records that are lost:
 // not to use these either costs blank entries, so only a damaged head is worth it.
 func (r *recovery) keepNext() {
-	head := func(d DamagedRange) bool { return strings.HasPrefix(d.Reason, headDamaged) }
+	head := func(d DamagedRange) bool { return d.Kind.InHeader() }
 	if r.saved == nil || !(r.trust == trustCache && len(r.known) > 0) && !slices.ContainsFunc(r.known, head) {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"peregrine/internal/message"
@@ -26,7 +27,7 @@ import (
 //	i64 magic and version   i64 1 = running   text boot id   i64 run number
 //	i64 first position of the log   i64 end of the log   i64 CRC-32C of the bytes before the end   i64 newest store time
 //	i64 file size of the log   i64 file size of queues   48 bytes checkpoint
-//	i64 damaged places   i64 listed ones: i64 position, i64 bytes, text reason
+//	i64 damaged places   i64 listed ones: i64 position, i64 bytes, i64 kind (since version 2), text reason
 //	i64 queues: text topic, i64 id, i64 start of its oldest file (-1: none), i64 min, max, next, 20 bytes its last unit
 //	i64 CRC-32C of everything before
 type savedState struct {
@@ -53,8 +54,9 @@ type savedQueue struct {
 }
 
 const (
-	stateName  = "peregrine.state"
-	stateMagic = 0x50455245_47520001 // "PEREGR", version 1
+	stateName    = "peregrine.state"
+	stateMagic   = 0x50455245_47520002 // "PEREGR", version 2
+	stateMagicV1 = 0x50455245_47520001
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -84,7 +86,7 @@ func (st *savedState) encode() []byte {
 	b = append(b, cp[:]...)
 	num(st.damagedCount, int64(len(st.damaged)))
 	for _, d := range st.damaged {
-		num(int64(d.Phy), d.Bytes)
+		num(int64(d.Phy), d.Bytes, int64(d.Kind))
 		text(d.Reason)
 	}
 	num(int64(len(st.queues)))
@@ -131,7 +133,11 @@ func (r *stateReader) text() string {
 }
 
 func decodeState(b []byte) (*savedState, error) {
-	if len(b) < 16 || binary.BigEndian.Uint64(b) != stateMagic {
+	if len(b) < 16 {
+		return nil, errStateFile
+	}
+	magic := binary.BigEndian.Uint64(b)
+	if magic != stateMagic && magic != stateMagicV1 {
 		return nil, errStateFile
 	}
 	body := b[:len(b)-8]
@@ -147,7 +153,14 @@ func decodeState(b []byte) (*savedState, error) {
 	}
 	st.damagedCount = r.num()
 	for n := r.num(); n > 0 && !r.short; n-- {
-		st.damaged = append(st.damaged, DamagedRange{Phy: message.PhyOffset(r.num()), Bytes: r.num(), Reason: r.text()})
+		d := DamagedRange{Phy: message.PhyOffset(r.num()), Bytes: r.num()}
+		if magic == stateMagicV1 {
+			d.Reason = r.text()
+			d.Kind = kindOfV1Reason(d.Reason)
+		} else {
+			d.Kind, d.Reason = CorruptKind(r.num()), r.text()
+		}
+		st.damaged = append(st.damaged, d)
 	}
 	for n := r.num(); n > 0 && !r.short; n-- {
 		q := savedQueue{topic: r.text(), id: message.QueueID(r.num()), firstFile: r.num()}
@@ -161,6 +174,17 @@ func decodeState(b []byte) (*savedState, error) {
 		return nil, errStateFile
 	}
 	return st, nil
+}
+
+// kindOfV1Reason derives the kind from the reason text, which is all that version 1 stored. The strings are part of that format.
+func kindOfV1Reason(reason string) CorruptKind {
+	switch {
+	case !strings.HasPrefix(reason, "the head is damaged"):
+		return CorruptData
+	case strings.Contains(reason, "it stands where"):
+		return CorruptQueueOffset
+	}
+	return CorruptRouting
 }
 
 // readState returns nil without an error when there is no state file.
