@@ -3,7 +3,6 @@ package store
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -249,11 +248,7 @@ func offsetsGoOn(t *testing.T, fsys sysio.FS, set settings, whole map[place]mess
 // The packed directories of the original are what testdata/damaged.json makes, and everything that the original served of them is
 // served, but for records that are damaged.
 func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
-	dir := filepath.Join("..", "..", "shared", "fixtures", "store", "damaged")
-	if _, err := os.Stat(dir); errors.Is(err, os.ErrNotExist) {
-		t.Log("the packed directories are not here; testdata/damaged.json describes them")
-		return
-	}
+	dir := filepath.Join("testdata", "corrupt")
 	undamaged := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
 	for i, v := range damagedVariants(t) {
 		if testing.Short() && i%3 > 0 {

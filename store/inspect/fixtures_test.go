@@ -6,10 +6,13 @@ import (
 	"testing"
 )
 
-// The damaged directories beside the checkout, where they are there: verification finds the damage of each.
+// Verification finds the corruption in each fixture.
 func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
-	packed, err := filepath.Glob(filepath.Join("..", "..", "..", "shared", "fixtures", "store", "damaged", "*.tar.gz"))
+	packed, err := filepath.Glob(filepath.Join("..", "testdata", "corrupt", "*.tar.gz"))
 	must(t, err)
+	if len(packed) != 35 {
+		t.Fatalf("found %d fixtures, want 35", len(packed))
+	}
 	kinds := map[string]string{
 		"torn-tail": KindLogTail, "torn-properties": KindLogTail, "torn-header": KindLogTail, "short-file": KindLogFile,
 		"flipped-last-file": KindRecord, "flipped-first-file": KindRecord, "zeroed-cq-tail": KindNoUnit, "cq-all-behind": KindNoUnit,
@@ -21,7 +24,10 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 		name := strings.TrimSuffix(filepath.Base(path), ".tar.gz")
 		all, _ := verify(t, load(t, path).open(t))
 		kind, known := kinds[strings.TrimSuffix(name, "-abort")]
-		found := !known || kind == ""
+		if !known {
+			t.Errorf("%s: no expected finding is listed", name)
+		}
+		found := kind == ""
 		for _, f := range all {
 			found = found || f.Kind == kind
 			if kind == "" {
