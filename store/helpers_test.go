@@ -14,6 +14,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/store/format"
 )
 
 // Sizes of the test stores: many files out of few messages.
@@ -140,6 +141,9 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 		}
 		if entersQueue(v.SysFlag) {
 			u := Unit{Phy: pos, Size: v.Size, Tags: v.TagsCode()}
+			if format.IsDelayed(&v) {
+				u.Tags = message.TagsCode(v.StoreTimestamp + 1000)
+			}
 			if err := s.Queue(string(v.Topic), v.QueueID).AppendUnits(v.QueueOffset, []Unit{u}); err != nil {
 				return err
 			}

@@ -85,7 +85,7 @@ func tagsTrusted(q *Queue, u Unit, v *message.View) bool {
 		}
 		u.Tags = ext.tags
 	}
-	return v.TagsCode() == u.Tags || q.topic == message.ScheduleTopic
+	return tagsFit(q, u, v)
 }
 
 // cutAt ends the queue at keep.

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // unitWindows keeps a few units of each queue in memory, for looks in the order of the log: within a queue that is the order of
@@ -68,7 +69,7 @@ func (r *recovery) verify(q *Queue, v *message.View) error {
 		// The unit of the damaged record, or what the original made: readers would not step over it.
 		return r.replaceUnit(q, v.QueueOffset, Unit{Phy: u.Phy, Size: u.Size, Tags: message.TagsCodeFiller})
 	}
-	if u.Phy == v.PhyOffset && u.Size == v.Size && (whole && !r.s.extThere || tagsFit(q, u, v)) {
+	if u.Phy == v.PhyOffset && u.Size == v.Size && (whole && !r.s.extThere && q.topic != message.ScheduleTopic || tagsFit(q, u, v)) {
 		return nil
 	}
 	if u.valid() && !u.IsPreBlank() && u.Phy != v.PhyOffset {
@@ -186,9 +187,12 @@ func tearable(offset message.QueueOffset, fileBytes int64) bool {
 	return int64(offset)*unitBytes%fileBytes%sectorBytes+unitBytes > sectorBytes
 }
 
-// tagsFit compares the tags code where it is the hash of the tags, not a time of delivery. An address that is left, of an ext unit
-// that cannot be read, does not fit: the queue is filled again from there, with ext units or without.
+// tagsFit reports whether u has the right tags code for v. A delayed message needs a delivery time: a tag hash there would release it
+// at once. An unresolved ext address never matches, so the queue is rebuilt from that unit.
 func tagsFit(q *Queue, u Unit, v *message.View) bool {
+	if format.IsDelayed(v) {
+		return u.Tags != v.TagsCode() && message.Millis(u.Tags) >= v.StoreTimestamp
+	}
 	return u.Tags == v.TagsCode() || q.topic == message.ScheduleTopic && !u.Tags.IsExtAddress()
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -456,4 +457,33 @@ func TestACheckpointIsCutWithTheLog(t *testing.T) {
 	expectBodies(t, s, "T", "m0")
 	expectBodies(t, s, "U", "n0")
 	expectBodies(t, s, "V", "n0", "n1")
+}
+
+// A tag hash in the unit of a delayed message reads as a delivery time in 1970.
+func TestTagHashInPlaceOfDeliveryTimeIsRebuilt(t *testing.T) {
+	fsys, set := sysio.OS{}, testSettings(t.TempDir())
+	s := openTest(t, fsys, set)
+	q := s.Queue(message.ScheduleTopic, 17)
+	for range 3 {
+		m := newMessage(q, "later")
+		m.Properties = append(m.Properties, "DELAY\x0118\x02"...)
+		s.Append([]Message{m})
+	}
+	mustDispatch(t, s, 0)
+	want := unitsOf(t, q)
+	s.abandon()
+
+	var b [unitBytes]byte
+	encodeUnit(b[:], Unit{Phy: want[1].Phy, Size: want[1].Size, Tags: message.TagsCode(message.JavaHash([]byte("TagA")))})
+	writeRaw(t, fsys, dataPath(q.dir(), 0), unitBytes, b[:])
+
+	s = openTest(t, fsys, set)
+	defer closeTest(t, s, true)
+	if from := s.Recovery().RedispatchFrom; from != want[1].Phy {
+		t.Fatalf("dispatch resumes at %d, want %d", from, want[1].Phy)
+	}
+	mustDispatch(t, s, want[1].Phy)
+	if got := unitsOf(t, s.Queue(message.ScheduleTopic, 17)); !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
 }

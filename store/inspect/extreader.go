@@ -144,7 +144,7 @@ func (d *Directory) listExt() error {
 }
 
 // judgeExt says what is wrong with the ext unit of a record's unit; false where nothing is.
-func (v *verifier) judgeExt(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags message.TagsCode) (bool, error) {
+func (v *verifier) judgeExt(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags) (bool, error) {
 	x, err := v.ext.of(q.dir, u)
 	if x == nil || err != nil {
 		return false, err
@@ -155,9 +155,9 @@ func (v *verifier) judgeExt(q *queueState, off message.QueueOffset, u Unit, view
 		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "ext"+x.Problem, "%s has unknown tags: "+x.Problem, everybody)
 	case x.Stored != view.StoreTimestamp:
 		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: its ext unit has another store time than the record", everybody)
-	case !tagsFit(x.Tags, tags, q.topic, view.StoreTimestamp):
-		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttags", fmt.Sprintf("%%s: the ext unit of the first has tags code %d, the record %d", x.Tags, tags),
-			"consumers that filter by tag get the wrong messages")
+	case !tags.match(x.Tags, q.topic, view.StoreTimestamp):
+		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttags", fmt.Sprintf("%%s: the ext unit of the first has tags code %d, the record %v", x.Tags, tags),
+			tags.consequence())
 	default:
 		return false, nil
 	}

@@ -1,9 +1,12 @@
 package inspect
 
 import (
+	"fmt"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"peregrine/internal/message"
 )
 
 // Verification finds the corruption in each fixture.
@@ -36,6 +39,30 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 		}
 		if !found {
 			t.Errorf("%s: no %s among %d findings", name, kind, len(all))
+		}
+	}
+}
+
+func TestTagHashInPlaceOfDeliveryTimeIsReported(t *testing.T) {
+	m := fixture(t, "clean-5.5.0")
+	changed := 0
+	for name, b := range m.files {
+		if !strings.HasPrefix(name, "consumequeue/"+message.ScheduleTopic) {
+			continue
+		}
+		phy := parseUnit(b).Phy
+		var v message.View
+		must(t, message.ParseView(m.files[fmt.Sprintf("commitlog/%020d", phy-phy%65536)][phy%65536:], &v))
+		m.edit(name, 0, unitBytesOf(int64(phy), v.Size, int64(v.TagsCode())))
+		changed++
+	}
+	all, _ := verify(t, m.open(t))
+	if changed == 0 || len(all) != changed {
+		t.Fatalf("changed %d units, got findings %v", changed, all)
+	}
+	for _, f := range all {
+		if f.Kind != KindUnit || f.Level != Fault || f.Topic != message.ScheduleTopic {
+			t.Errorf("unexpected finding: %s", f.String())
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // queueState is what the walk knows of a queue.
@@ -34,7 +35,7 @@ type lateRecord struct {
 	q    *queueState
 	off  message.QueueOffset
 	view message.View // without slices
-	tags message.TagsCode
+	tags wantTags
 }
 
 func (v *verifier) addQueue(q *queueState) *queueState {
@@ -142,14 +143,14 @@ func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message
 	if v.d.Held && !u.Written() && !damaged && len(v.late) < lateMax {
 		kept := *view
 		kept.Topic, kept.Body, kept.Properties = nil, nil, nil
-		v.late = append(v.late, lateRecord{q, off, kept, view.TagsCode()})
+		v.late = append(v.late, lateRecord{q, off, kept, wantTagsOf(view)})
 		return nil
 	}
-	return v.judge(q, off, u, view, view.TagsCode(), damaged)
+	return v.judge(q, off, u, view, wantTagsOf(view), damaged)
 }
 
 // judge says what is wrong with the unit of a record.
-func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags message.TagsCode, damaged bool) error {
+func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags, damaged bool) error {
 	phy := view.PhyOffset
 	if !damaged && u.Phy == phy && u.Size == view.Size {
 		if wrong, err := v.judgeExt(q, off, u, view, tags); wrong || err != nil {
@@ -170,9 +171,9 @@ func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *m
 		v.extend(q, KindUnit, Fault, off, phy, "position", fmt.Sprintf("%%s: the first names position %d, the record is at %d", u.Phy, phy), "")
 	case u.Size != view.Size:
 		v.extend(q, KindUnit, Fault, off, phy, "size", fmt.Sprintf("%%s: the first says %d bytes, the record has %d", u.Size, view.Size), "")
-	case !tagsFit(u.Tags, tags, q.topic, view.StoreTimestamp):
-		v.extend(q, KindUnit, Fault, off, phy, "tags", fmt.Sprintf("%%s: the first has tags code %d, the record %d", u.Tags, tags),
-			"consumers that filter by tag get the wrong messages")
+	case !tags.match(u.Tags, q.topic, view.StoreTimestamp):
+		v.extend(q, KindUnit, Fault, off, phy, "tags", fmt.Sprintf("%%s: the first has tags code %d, the record %v", u.Tags, tags),
+			tags.consequence())
 	default:
 		v.report.Units++
 		v.flush(q)
@@ -180,9 +181,38 @@ func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *m
 	return nil
 }
 
-// tagsFit compares tags codes; an address of an ext unit is judgeExt's matter.
-func tagsFit(unit, record message.TagsCode, topic string, stored message.Millis) bool {
-	return unit == record || record == message.TagsCodeFiller && unit == 0 || unit.IsExtAddress() || topic == message.ScheduleTopic && message.Millis(unit) > stored
+// wantTags is what a record requires of the tags code in its unit.
+type wantTags struct {
+	hash    message.TagsCode
+	delayed bool // the unit must hold a delivery time instead of the hash
+}
+
+func wantTagsOf(v *message.View) wantTags { return wantTags{v.TagsCode(), format.IsDelayed(v)} }
+
+// match reports whether got is acceptable. Ext addresses pass: the ext unit is checked separately.
+func (w wantTags) match(got message.TagsCode, topic string, stored message.Millis) bool {
+	switch {
+	case got.IsExtAddress():
+		return true
+	case w.delayed:
+		return got != w.hash && message.Millis(got) >= stored
+	}
+	return got == w.hash || w.hash == message.TagsCodeFiller && got == 0 || topic == message.ScheduleTopic && message.Millis(got) > stored
+}
+
+func (w wantTags) String() string {
+	if w.delayed {
+		return "needs a delivery time"
+	}
+	return strconv.FormatInt(int64(w.hash), 10)
+}
+
+// consequence describes the effect of a mismatch.
+func (w wantTags) consequence() string {
+	if w.delayed {
+		return "the delayed message is delivered early"
+	}
+	return "consumers that filter by tag get the wrong messages"
 }
 
 // noUnit takes a record that no consumer gets.
