@@ -1,11 +1,12 @@
 package wire
 
 import (
-	"bufio"
 	"bytes"
+	"compress/gzip"
 	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -40,40 +41,36 @@ type capturedFrame struct {
 	raw   []byte
 }
 
-// capturedFrames reads the frames in testdata and, where the complete capture lies beside the checkout, that as well.
+// capturedFrames returns every frame in testdata/frames.
 func capturedFrames(t testing.TB) []capturedFrame {
 	t.Helper()
+	files, err := filepath.Glob(filepath.Join("testdata", "frames", "frames-*"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	var frames []capturedFrame
-	for _, dir := range []string{filepath.Join("testdata", "frames"), filepath.Join("..", "..", "shared", "fixtures", "wire")} {
-		files, err := filepath.Glob(filepath.Join(dir, "frames-*.jsonl"))
+	for _, name := range files {
+		data, err := os.ReadFile(name)
+		var in io.Reader = bytes.NewReader(data)
+		if err == nil && strings.HasSuffix(name, ".gz") {
+			in, err = gzip.NewReader(in)
+		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, name := range files {
-			f, err := os.Open(name)
-			if err != nil {
+		for lines := json.NewDecoder(in); lines.More(); {
+			frame := capturedFrame{where: filepath.Base(name)}
+			if err := lines.Decode(&frame); err != nil {
 				t.Fatal(err)
 			}
-			lines := bufio.NewScanner(f)
-			lines.Buffer(nil, 4<<20)
-			for lines.Scan() {
-				frame := capturedFrame{where: filepath.Base(name)}
-				if err := json.Unmarshal(lines.Bytes(), &frame); err != nil {
-					t.Fatal(err)
-				}
-				if frame.raw, err = hex.DecodeString(frame.Hex); err != nil {
-					t.Fatal(err)
-				}
-				frames = append(frames, frame)
-			}
-			if err := lines.Err(); err != nil {
+			if frame.raw, err = hex.DecodeString(frame.Hex); err != nil {
 				t.Fatal(err)
 			}
-			f.Close()
+			frames = append(frames, frame)
 		}
 	}
-	if len(frames) < 500 {
-		t.Fatalf("only %d frames", len(frames))
+	if want := 1193; len(frames) < want {
+		t.Fatalf("testdata/frames has %d frames, want at least %d", len(frames), want)
 	}
 	return frames
 }
