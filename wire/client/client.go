@@ -1,0 +1,211 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"peregrine/wire"
+)
+
+// DefaultTimeout is the default of Options.Timeout.
+const DefaultTimeout = 20 * time.Second
+
+// Handler serves a request sent by the server and may retain it. The reply is discarded if the
+// request is one-way. A handler runs on the goroutine that reads responses: it may call Oneway, but
+// not Do, Call or Close.
+type Handler func(c *Client, request *wire.Command) wire.Reply
+
+// Options configures a Client. The zero value is valid.
+type Options struct {
+	// Timeout limits requests whose context has no deadline. A write that blocks for this long closes
+	// the connection.
+	Timeout time.Duration
+	// Handler serves requests from the server. If nil, they get REQUEST_CODE_NOT_SUPPORTED.
+	Handler Handler
+}
+
+// Client multiplexes requests over one connection, matching responses by opaque. It is safe for
+// concurrent use. A request that times out or is canceled does not affect the others. Once the
+// connection fails, every request returns an error that matches both net.ErrClosed and the cause.
+type Client struct {
+	conn    *Conn
+	options Options
+	writes  chan write
+	open    context.Context // canceled, with the cause, when the connection closes
+	cancel  context.CancelCauseFunc
+	loops   sync.WaitGroup
+
+	mu      sync.Mutex // guards pending
+	pending map[int32]chan *wire.Command
+}
+
+// write is a frame handed to writeLoop.
+type write struct {
+	frame []byte
+	done  chan *wire.Command // if not nil, closed once the frame is written
+}
+
+// New takes ownership of conn and starts serving it. The caller must call Close.
+func New(conn *Conn, options Options) *Client {
+	options.Timeout = cmp.Or(options.Timeout, DefaultTimeout)
+	if options.Handler == nil {
+		options.Handler = func(*Client, *wire.Command) wire.Reply { return wire.Reply{Code: wire.ResponseRequestCodeNotSupported} }
+	}
+	c := &Client{conn: conn, options: options, writes: make(chan write), pending: map[int32]chan *wire.Command{}}
+	c.open, c.cancel = context.WithCancelCause(context.Background())
+	c.loops.Go(c.readLoop)
+	c.loops.Go(c.writeLoop)
+	return c
+}
+
+// Close closes the connection, fails pending requests and waits for a running handler to return.
+// It may be called more than once.
+func (c *Client) Close() {
+	c.cancel(net.ErrClosed)
+	_ = c.conn.Close()
+	c.loops.Wait()
+}
+
+// Done returns a channel that is closed when the connection is closed or fails.
+func (c *Client) Done() <-chan struct{} { return c.open.Done() }
+
+// Do sends r and returns its response, whatever the response code. The caller owns the response.
+// If ctx ends first, the error matches ctx.Err() and the server may still execute the request.
+func (c *Client) Do(ctx context.Context, r Request) (*wire.Command, error) {
+	return c.send(ctx, r, 0)
+}
+
+// Call is like Do, but returns a *ResponseError for any response code other than SUCCESS.
+func (c *Client) Call(ctx context.Context, code wire.RequestCode, header any, body []byte) (*wire.Command, error) {
+	response, err := c.Do(ctx, Request{code, header, body})
+	if err != nil {
+		return nil, err
+	}
+	return response, Check(code, response)
+}
+
+// Oneway sends r with the one-way flag and returns once it has been written to the socket.
+func (c *Client) Oneway(ctx context.Context, r Request) error {
+	_, err := c.send(ctx, r, wire.FlagOneway)
+	return err
+}
+
+func (c *Client) send(ctx context.Context, r Request, flag int32) (*wire.Command, error) {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, c.options.Timeout)
+		defer cancel()
+	}
+	opaque := c.conn.NextOpaque()
+	frame, err := r.encode(nil, c.conn.Encoding, opaque, flag)
+	w, result := write{frame: frame}, make(chan *wire.Command, 1)
+	if flag == wire.FlagOneway {
+		w.done = result
+	} else {
+		c.mu.Lock()
+		c.pending[opaque] = result
+		c.mu.Unlock()
+		defer c.takePending(opaque)
+	}
+	err = cmp.Or(err, ctx.Err())
+	for writes := c.writes; err == nil; {
+		select {
+		case writes <- w:
+			writes = nil
+		case response := <-result:
+			return response, nil
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-c.Done():
+			err = context.Cause(c.open)
+		}
+	}
+	select {
+	case response := <-result: // the server responded and then closed the connection
+		return response, nil
+	default:
+		return nil, fmt.Errorf("request %d to %s: %w", r.Code, c.conn.conn.RemoteAddr(), err)
+	}
+}
+
+// takePending removes and returns the channel that waits for opaque, or nil if there is none.
+func (c *Client) takePending(opaque int32) chan *wire.Command {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	result := c.pending[opaque]
+	delete(c.pending, opaque)
+	return result
+}
+
+func (c *Client) fail(err error) {
+	c.cancel(fmt.Errorf("%w: %w", net.ErrClosed, err))
+	_ = c.conn.Close()
+}
+
+// writeLoop does all writing, so that a caller can give up without leaving half a frame on the wire.
+func (c *Client) writeLoop() {
+	for {
+		select {
+		case w := <-c.writes:
+			if err := c.conn.WriteRaw(w.frame, c.options.Timeout); err != nil {
+				c.fail(err)
+				return
+			}
+			if w.done != nil {
+				close(w.done)
+			}
+		case <-c.Done():
+			return
+		}
+	}
+}
+
+func (c *Client) readLoop() {
+	_ = c.conn.conn.SetReadDeadline(time.Time{})
+	for {
+		cmd, err := c.conn.read(new(frame))
+		if err != nil {
+			c.fail(err)
+			return
+		}
+		if !cmd.IsResponse() {
+			c.serve(cmd)
+		} else if result := c.takePending(cmd.Opaque); result != nil {
+			result <- cmd
+		}
+	}
+}
+
+func (c *Client) serve(request *wire.Command) {
+	reply := c.options.Handler(c, request)
+	if reply.None || request.IsOneway() {
+		return
+	}
+	select {
+	case c.writes <- write{frame: wire.AppendReply(nil, request.Encoding, request.Opaque, &reply)}:
+	case <-c.Done():
+	}
+}
+
+// ResponseError is a response with a code other than SUCCESS.
+type ResponseError struct {
+	Request wire.RequestCode
+	Code    wire.ResponseCode
+	Remark  string
+}
+
+func (e *ResponseError) Error() string {
+	return fmt.Sprintf("request %d failed with code %d: %s", e.Request, e.Code, e.Remark)
+}
+
+// Check returns nil if the response has the code SUCCESS, and a *ResponseError otherwise.
+func Check(request wire.RequestCode, response *wire.Command) error {
+	if code := wire.ResponseCode(response.Code); code != wire.ResponseSuccess {
+		return &ResponseError{request, code, string(response.Remark)}
+	}
+	return nil
+}
