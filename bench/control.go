@@ -1,34 +1,30 @@
 package bench
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"time"
 
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
-// control is a connection for the few questions beside the load: routes, topics, offsets, versions. One request at a
-// time, one goroutine. It is never used while latencies are measured.
+// control is a blocking connection for everything but the load itself: routes, topics, offsets,
+// versions and single timed messages. Its errors name the server.
 type control struct {
-	addr   string
-	conn   net.Conn
-	dec    wire.Decoder
-	cmd    wire.Command
-	opaque int32
-	buf    []byte
+	*client.Conn
+	addr      string
+	responded bool // the server has sent a valid response
 }
 
 func dialControl(addr string) (*control, error) {
-	conn, err := net.DialTimeout("tcp", addr, connectTimeout)
+	conn, err := client.Dial(addr, wire.EncodingJSON, connectTimeout)
 	if err != nil {
-		return nil, fmt.Errorf("no connection to %s: %w", addr, rootCause(err))
+		return nil, fmt.Errorf("cannot connect to %s: %w", addr, rootCause(err))
 	}
-	return &control{addr: addr, conn: conn}, nil
+	return &control{Conn: conn, addr: addr}, nil
 }
 
 // rootCause drops the words that package net puts around the kernel's.
@@ -51,67 +47,32 @@ func (c *control) redial() error {
 		return err
 	}
 	c.close()
-	c.conn = fresh.conn
+	c.Conn = fresh.Conn
 	return nil
 }
 
-func (c *control) close() { _ = c.conn.Close() }
+func (c *control) close() { _ = c.Close() }
 
-// send writes one request; its opaque is c.opaque.
-func (c *control) send(code wire.RequestCode, header any, deadline time.Time) error {
-	c.opaque++
-	c.buf = wire.AppendRequest(c.buf[:0], wire.EncodingJSON, code, c.opaque, 0, wire.LanguageGo, wire.Version, header, nil)
-	_ = c.conn.SetDeadline(deadline)
-	if _, err := c.conn.Write(c.buf); err != nil {
-		return fmt.Errorf("%s: %w", c.addr, rootCause(err))
-	}
-	return nil
+// call sends a request without a body, using the default timeout.
+func (c *control) call(code wire.RequestCode, header any) (*wire.Command, error) {
+	return c.do(client.Request{Code: code, Header: header}, controlTimeout)
 }
 
-// receive waits for the answer to the last request; others are dropped. The command is valid until the next call.
-func (c *control) receive() (*wire.Command, error) { return c.receiveOpaque(c.opaque) }
-
-func (c *control) receiveOpaque(opaque int32) (*wire.Command, error) {
-	for {
-		var prefix [4]byte
-		if _, err := io.ReadFull(c.conn, prefix[:]); err != nil {
-			return nil, fmt.Errorf("%s: %w", c.addr, rootCause(err))
-		}
-		n, err := wire.FrameLength(int32(binary.BigEndian.Uint32(prefix[:])))
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", c.addr, err)
-		}
-		if cap(c.buf) < n {
-			c.buf = make([]byte, n)
-		}
-		c.buf = c.buf[:n]
-		if _, err := io.ReadFull(c.conn, c.buf); err != nil {
-			return nil, fmt.Errorf("%s: %w", c.addr, rootCause(err))
-		}
-		if err := c.dec.Decode(c.buf, &c.cmd); err != nil {
-			return nil, fmt.Errorf("%s: %w", c.addr, err)
-		}
-		if c.cmd.IsResponse() && c.cmd.Opaque == opaque {
-			return &c.cmd, nil
-		}
+// do sends r and returns its response, which is valid until the next request.
+func (c *control) do(r client.Request, timeout time.Duration) (*wire.Command, error) {
+	res, err := c.Do(r, timeout)
+	if err != nil {
+		return nil, c.wrap(err)
 	}
+	c.responded = true
+	return res, nil
 }
 
-// ask is send and receive with the usual deadline.
-func (c *control) ask(code wire.RequestCode, header any) (*wire.Command, error) {
-	return c.askFor(controlTimeout, code, header)
-}
-
-// askFor is ask with a deadline of its own.
-func (c *control) askFor(timeout time.Duration, code wire.RequestCode, header any) (*wire.Command, error) {
-	if err := c.send(code, header, time.Now().Add(timeout)); err != nil {
-		return nil, err
+func (c *control) wrap(err error) error {
+	if !c.responded {
+		return fmt.Errorf("%s: %w; the server is unresponsive or does not speak RocketMQ's protocol", c.addr, rootCause(err))
 	}
-	res, err := c.receive()
-	if err != nil && c.opaque == 1 { // the first question: this may be the port of something else
-		return nil, fmt.Errorf("%w; what listens there stands still, or does not speak RocketMQ's protocol", err)
-	}
-	return res, err
+	return fmt.Errorf("%s: %w", c.addr, rootCause(err))
 }
 
 // answerError is an answer other than success, as an error.

@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // delayOptions describes the measurement of how punctually delayed messages come.
@@ -154,7 +155,7 @@ func measureDelays(ctx context.Context, o delayOptions, notes io.Writer) ([]dela
 
 // queueEnd is where the next message of a queue comes.
 func queueEnd(c *control, topic string, queue int) (int64, error) {
-	answer, err := c.ask(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: topic, QueueID: int32(queue)})
+	answer, err := c.call(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: topic, QueueID: int32(queue)})
 	if err != nil {
 		return 0, err
 	}
@@ -167,17 +168,12 @@ func queueEnd(c *control, topic string, queue int) (int64, error) {
 
 // sendDelayed sends a message of a level into the queue of its own; its body is the time just before.
 func sendDelayed(c *control, o delayOptions, level int) error {
-	c.opaque++
 	now := time.Now()
 	properties := message.AppendProperty(message.AppendProperty(nil, message.PropertyDelay, fmt.Sprint(level+1)), message.PropertyWait, "true")
-	c.buf = wire.AppendSendRequestV2(c.buf[:0], wire.EncodingJSON, c.opaque, 0, &wire.SendMessageHeader{ProducerGroup: []byte(o.group), Topic: []byte(o.topic),
+	request := client.Send(&wire.SendMessageHeader{ProducerGroup: []byte(o.group), Topic: []byte(o.topic),
 		DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: int32(len(o.delays)), QueueID: int32(level), BornTimestamp: now.UnixMilli(), Properties: properties},
 		binary.BigEndian.AppendUint64(nil, uint64(now.UnixNano())))
-	_ = c.conn.SetDeadline(now.Add(controlTimeout))
-	if _, err := c.conn.Write(c.buf); err != nil {
-		return fmt.Errorf("%s: %w", c.addr, rootCause(err))
-	}
-	answer, err := c.receive()
+	answer, err := c.do(request, controlTimeout)
 	if err == nil && answer.Code != 0 {
 		err = orCode(nil, answer.Code, string(answer.Remark))
 	}
@@ -195,16 +191,11 @@ func (l *delayLevelReport) receive(ctx context.Context, c *control, o delayOptio
 		if time.Now().After(silence) {
 			return errors.New("messages stay away")
 		}
-		c.opaque++
-		c.buf = wire.AppendPullRequest(c.buf[:0], wire.EncodingJSON, wire.RequestPullMessage, c.opaque, &wire.PullMessageHeader{
+		request := client.Pull(&wire.PullMessageHeader{
 			ConsumerGroup: []byte(o.group), Topic: []byte(o.topic), QueueID: int32(l.Level - 1), QueueOffset: from, MaxMsgNums: 32,
 			SysFlag: wire.PullSysFlagSuspend | wire.PullSysFlagSubscription, SuspendTimeoutMillis: 1000, Subscription: []byte("*"), ExpressionType: []byte("TAG"),
 		})
-		_ = c.conn.SetDeadline(time.Now().Add(time.Second + controlTimeout))
-		if _, err := c.conn.Write(c.buf); err != nil {
-			return fmt.Errorf("%s: %w", c.addr, rootCause(err))
-		}
-		answer, err := c.receive()
+		answer, err := c.do(request, time.Second+controlTimeout)
 		at := time.Now()
 		if err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // longpollOptions describes the measurement of one message that reaches one held pull, again and again.
@@ -115,6 +116,7 @@ func measureLongpoll(ctx context.Context, o longpollOptions, notes io.Writer) (*
 		return nil, err
 	}
 	defer consumer.close()
+	consumer.Encoding = o.encoding
 	note, err := prepareTopic(producer, t, o.topic, isOurs(o.topic))
 	if err != nil {
 		return nil, err
@@ -227,32 +229,25 @@ type longpollSender struct {
 }
 
 func (s *longpollSender) send() (code int32, remark string, err error) {
-	s.c.opaque++
-	now := time.Now()
-	s.buf = s.frames.append(s.buf[:0], 0, false, opaqueBase+s.c.opaque, now.UnixMilli(), stamp{})
-	_ = s.c.conn.SetDeadline(now.Add(controlTimeout))
-	if _, err := s.c.conn.Write(s.buf); err != nil {
-		return 0, "", fmt.Errorf("%s: %w", s.c.addr, rootCause(err))
+	opaque := opaqueBase + s.c.NextOpaque()
+	s.buf = s.frames.append(s.buf[:0], 0, false, opaque, time.Now().UnixMilli(), stamp{})
+	if err := s.c.WriteRaw(s.buf, controlTimeout); err != nil {
+		return 0, "", s.c.wrap(err)
 	}
-	res, err := s.c.receiveOpaque(opaqueBase + s.c.opaque)
+	res, err := s.c.ReadResponse(opaque, controlTimeout)
 	if err != nil {
-		return 0, "", err
+		return 0, "", s.c.wrap(err)
 	}
 	return res.Code, string(res.Remark), nil
 }
 
 // pull asks for messages from offset on and lets the broker hold the request, as the push consumers of all clients do.
 func pull(c *control, o longpollOptions, from int64) pulled {
-	c.opaque++
-	c.buf = wire.AppendPullRequest(c.buf[:0], o.encoding, wire.RequestPullMessage, c.opaque, &wire.PullMessageHeader{
+	request := client.Pull(&wire.PullMessageHeader{
 		ConsumerGroup: []byte(o.group), Topic: []byte(o.topic), QueueOffset: from, MaxMsgNums: 32, SysFlag: wire.PullSysFlagSuspend | wire.PullSysFlagSubscription,
 		SuspendTimeoutMillis: longpollHoldMax.Milliseconds(), Subscription: []byte("*"), ExpressionType: []byte("TAG"),
 	})
-	_ = c.conn.SetDeadline(time.Now().Add(longpollHoldMax + controlTimeout))
-	if _, err := c.conn.Write(c.buf); err != nil {
-		return pulled{err: fmt.Errorf("%s: %w", c.addr, rootCause(err))}
-	}
-	res, err := c.receive()
+	res, err := c.do(request, longpollHoldMax+controlTimeout)
 	p := pulled{at: time.Now(), err: err}
 	if err != nil {
 		return p

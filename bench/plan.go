@@ -16,6 +16,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // capacity is what a broker needs for the messages of a load: what a capacity planner multiplies.
@@ -186,7 +187,7 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 				return err
 			}
 			open = append(open, idle)
-			if _, err := idle.ask(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
+			if _, err := idle.call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
 				return err
 			}
 		}
@@ -250,7 +251,7 @@ func deleteTopic(addr, topic string) error {
 		return err
 	}
 	defer c.close()
-	res, err := c.askFor(deleteTimeout, wire.RequestDeleteTopicInBroker, topicHeader{Topic: topic})
+	res, err := c.do(client.Request{Code: wire.RequestDeleteTopicInBroker, Header: topicHeader{Topic: topic}}, deleteTimeout)
 	if err == nil && res.Code != 0 {
 		err = answerError("delete topic", res)
 	}

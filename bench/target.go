@@ -122,7 +122,7 @@ func lookUpAt(addr, topic string, queues int) ([]*target, bool, error) {
 	}
 	defer c.close()
 	for _, name := range []string{topic, templateTopic} {
-		res, err := c.ask(wire.RequestGetRouteInfoByTopic, routeHeader{Topic: name, Standard: true})
+		res, err := c.call(wire.RequestGetRouteInfoByTopic, routeHeader{Topic: name, Standard: true})
 		if err != nil {
 			return nil, false, err
 		}
@@ -190,7 +190,7 @@ func targetsOf(body []byte, exists bool, queues int) ([]*target, error) {
 
 // expectBroker refuses a name server: only these know the question for the cluster.
 func expectBroker(c *control) error {
-	res, err := c.ask(wire.RequestGetBrokerClusterInfo, nil)
+	res, err := c.call(wire.RequestGetBrokerClusterInfo, nil)
 	if err == nil && res.Code == 0 {
 		err = fmt.Errorf("%s is a name server: expected a broker, by default on port 10911, or --namesrv where there is that flag", c.addr)
 	}
@@ -200,7 +200,7 @@ func expectBroker(c *control) error {
 // prepareTopic sees to it that the topic has the queues that are sent to. An existing topic is never changed. A broker that
 // cannot say whether it exists is asked to create it only if create is set, which the caller does for topics of our own.
 func prepareTopic(c *control, t *target, topic string, create bool) (note string, err error) {
-	res, err := c.ask(wire.RequestGetTopicConfig, topicHeader{Topic: topic})
+	res, err := c.call(wire.RequestGetTopicConfig, topicHeader{Topic: topic})
 	if err != nil {
 		return "", err
 	}
@@ -230,7 +230,7 @@ func prepareTopic(c *control, t *target, topic string, create bool) (note string
 		t.missing = true
 		return "", nil // the broker creates it on the first message, or refuses that message
 	}
-	res, err = c.ask(wire.RequestUpdateAndCreateTopic, createTopicHeader{
+	res, err = c.call(wire.RequestUpdateAndCreateTopic, createTopicHeader{
 		Topic: topic, DefaultTopic: templateTopic, ReadQueueNums: int32(t.queues), WriteQueueNums: int32(t.queues), Perm: 6, TopicFilterType: "SINGLE_TAG",
 	})
 	if err != nil {
@@ -246,7 +246,7 @@ func prepareTopic(c *control, t *target, topic string, create bool) (note string
 func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int64, error) {
 	all := make([]int64, t.queues)
 	for q := range all {
-		res, err := c.ask(code, offsetHeader{Topic: topic, QueueID: int32(q)})
+		res, err := c.call(code, offsetHeader{Topic: topic, QueueID: int32(q)})
 		if err != nil {
 			return nil, err
 		}
@@ -308,7 +308,7 @@ func brokerFacts(c *control) (version string, settings map[string]string) {
 
 // runtimeInfo asks for what a broker tells of its state. The answer is nil if none came; it is valid until the next question.
 func runtimeInfo(c *control) (answer *wire.Command, table map[string]string, err error) {
-	if answer, err = c.ask(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
+	if answer, err = c.call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
 		return nil, nil, err
 	}
 	if answer.Code != 0 {
@@ -329,7 +329,7 @@ func runtimeInfo(c *control) (answer *wire.Command, table map[string]string, err
 
 // brokerSettings asks for a broker's configuration; a broker that does not tell it has none.
 func brokerSettings(c *control) (settings map[string]string, err error) {
-	res, err := c.ask(wire.RequestGetBrokerConfig, nil)
+	res, err := c.call(wire.RequestGetBrokerConfig, nil)
 	if err != nil || res.Code != 0 {
 		return nil, err
 	}

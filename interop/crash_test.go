@@ -39,10 +39,10 @@ type burst struct {
 
 func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
 	defer c.Close()
-	c.Enc = wire.EncodingBinary
+	c.Encoding = wire.EncodingBinary
 	h := SendHeader(crashTopic, b.queue, "TAGS\x01TagA\x02WAIT\x01true\x02")
 	sent := make(map[int32]uint64, crashInFlight)
-	out := bufio.NewWriterSize(c.Conn, 64<<10)
+	out := bufio.NewWriterSize(c.NetConn(), 64<<10)
 	body := make([]byte, 100)
 	var frame []byte
 	for {
@@ -54,7 +54,7 @@ func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
 			}
 			id, opaque := next(), c.NextOpaque()
 			binary.BigEndian.PutUint64(body, id)
-			frame = wire.AppendSendRequestV2(frame[:0], c.Enc, opaque, 0, h, body[:8+int(id%92)])
+			frame = wire.AppendSendRequestV2(frame[:0], c.Encoding, opaque, 0, h, body[:8+int(id%92)])
 			sent[opaque] = id
 			if _, err := out.Write(frame); err != nil {
 				return
@@ -168,7 +168,7 @@ func verify(addr string, queue int32, from int64, acks []ack) (end int64, err er
 		return 0, err
 	}
 	defer c.Close()
-	c.Enc = wire.EncodingBinary
+	c.Encoding = wire.EncodingBinary
 	ids := map[int64]uint64{}
 	end, err = c.ReadQueue(crashTopic, queue, from, func(v *message.View) error {
 		id := binary.BigEndian.Uint64(v.Body)

@@ -284,7 +284,7 @@ func (x *crossing) create(addr string) {
 func (x *crossing) write(addr string, both, commit bool) {
 	x.t.Helper()
 	clients := []*RawClient{x.dial(addr), x.dial(addr)}
-	clients[1].Enc = wire.EncodingBinary
+	clients[1].Encoding = wire.EncodingBinary
 	if host, port, _ := net.SplitHostPort(addr); both {
 		other := x.v6
 		if host == x.v6 {

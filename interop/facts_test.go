@@ -71,7 +71,7 @@ func (o *observer) table(what string, code wire.RequestCode, member string, each
 	}
 	var body map[string]json.RawMessage
 	var table map[string]map[string]any
-	if err := json.Unmarshal(quoteBareKeys(cmd.Body), &body); err != nil {
+	if err := unmarshalFastjson(cmd.Body, &body); err != nil {
 		return fmt.Errorf("code %d: %w", code, err)
 	}
 	if err := json.Unmarshal(body[member], &table); err != nil {
@@ -275,4 +275,13 @@ func factsDiffer(before, after facts) (list []string) {
 	}
 	slices.Sort(list)
 	return list
+}
+
+// unmarshalFastjson is json.Unmarshal for the dialect that Apache RocketMQ writes.
+func unmarshalFastjson(data []byte, v any) error {
+	standard, err := wire.StandardJSON(data)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(standard, v)
 }

@@ -150,7 +150,7 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
-			c.Enc = wire.EncodingBinary
+			c.Encoding = wire.EncodingBinary
 			body := make([]byte, 64<<10)
 			for range 64 {
 				if cmd, err := c.Send(SendHeader("Slow", 0, ""), body); err != nil || cmd.Code != 0 {

@@ -134,20 +134,6 @@ func TestAScenarioThatSaysNothingFails(t *testing.T) {
 	rejects(t, "survive", "did not end well", survived(nil, true))
 }
 
-func TestBareKeysAreQuoted(t *testing.T) {
-	for in, want := range map[string]string{
-		`{"a":{0:1,1 :2}}`:       `{"a":{"0":1,1 :2}}`,
-		`{-1:2}`:                 `{"-1":2}`,
-		"{\n\t0:1,\n\t1:2\n}":    `{"0":1,"1":2}`,
-		`{"x":"{0:1,\"2:3"}`:     `{"x":"{0:1,\"2:3"}`,
-		`{"list":[1,2,3],"n":4}`: `{"list":[1,2,3],"n":4}`,
-	} {
-		if got := strings.Join(strings.Fields(string(quoteBareKeys([]byte(in)))), ""); got != strings.Join(strings.Fields(want), "") {
-			t.Errorf("%s became %s, want %s", in, got, want)
-		}
-	}
-}
-
 // The child's own children must not outlive it.
 func TestKillReachesTheWholeGroup(t *testing.T) {
 	pids := make(chan string, 1)

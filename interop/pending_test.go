@@ -246,7 +246,7 @@ func decide(t *testing.T, broker Broker, undecided []string, ends map[string]int
 			yes := true
 			header := wire.EndTransactionRequestHeader{ProducerGroup: "PFixTx", TranStateTableOffset: h.TranStateTableOffset, CommitLogOffset: h.CommitLogOffset,
 				MsgID: *h.MsgID, FromTransactionCheck: &yes, CommitOrRollback: end}
-			if err := c.Write(wire.AppendRequest(nil, c.Enc, wire.RequestEndTransaction, c.NextOpaque(), wire.FlagOneway, wire.LanguageJava, wire.Version, &header, nil)); err != nil {
+			if err := c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestEndTransaction, c.NextOpaque(), wire.FlagOneway, wire.LanguageJava, wire.Version, &header, nil)); err != nil {
 				t.Fatal(err)
 			}
 		}

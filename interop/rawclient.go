@@ -1,108 +1,53 @@
 package interop
 
 import (
-	"bufio"
-	"encoding/binary"
 	"fmt"
-	"io"
-	"net"
 	"time"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
+	wireclient "peregrine/wire/client"
 )
 
-// RawClient speaks Remoting over one connection, for tests that have to see codes and bytes that the real clients hide. It
-// is used by one goroutine; requests may be pipelined with Send and Receive.
-type RawClient struct {
-	Conn net.Conn
-	Enc  wire.Encoding
+// rawTimeout limits each read and write of a RawClient.
+const rawTimeout = time.Minute
 
-	in     *bufio.Reader
-	out    []byte
-	frame  []byte
-	dec    wire.Decoder
-	cmd    wire.Command
-	opaque int32
-}
+// RawClient adds test shorthands to a wireclient.Conn, for tests that need the codes and bytes that real
+// clients hide. A returned command is valid until the next read.
+type RawClient struct{ *wireclient.Conn }
 
-// DialRaw connects to a broker or name server.
+// DialRaw connects to a broker or name server, using JSON headers.
 func DialRaw(addr string) (*RawClient, error) {
-	conn, err := net.DialTimeout("tcp", addr, 5*time.Second)
+	conn, err := wireclient.Dial(addr, wire.EncodingJSON, 5*time.Second)
 	if err != nil {
 		return nil, err
 	}
-	return &RawClient{Conn: conn, in: bufio.NewReaderSize(conn, 1<<20)}, nil
+	return &RawClient{conn}, nil
 }
 
-// Close ends the connection.
+// Close closes the connection.
 func (c *RawClient) Close() { _ = c.Conn.Close() }
 
-// NextOpaque is what the next request carries.
-func (c *RawClient) NextOpaque() int32 {
-	c.opaque++
-	return c.opaque
-}
-
-// Call sends one request and returns its answer, valid until the next call. Requests of the broker's own are passed over.
+// Call sends a request and returns its response, skipping requests from the broker.
 func (c *RawClient) Call(code wire.RequestCode, header any, body []byte) (*wire.Command, error) {
-	opaque := c.NextOpaque()
-	c.out = wire.AppendRequest(c.out[:0], c.Enc, code, opaque, 0, wire.LanguageGo, wire.Version, header, body)
-	return c.exchange(opaque)
+	return c.Do(wireclient.Request{Code: code, Header: header, Body: body}, rawTimeout)
 }
 
-// Pull sends one pull and returns its answer.
+// Send sends a message and returns the response.
+func (c *RawClient) Send(h *wire.SendMessageHeader, body []byte) (*wire.Command, error) {
+	return c.Do(wireclient.Send(h, body), rawTimeout)
+}
+
+// Pull sends a pull and returns the response.
 func (c *RawClient) Pull(h *wire.PullMessageHeader) (*wire.Command, error) {
-	opaque := c.NextOpaque()
-	c.out = wire.AppendPullRequest(c.out[:0], c.Enc, wire.RequestPullMessage, opaque, h)
-	return c.exchange(opaque)
-}
-
-func (c *RawClient) exchange(opaque int32) (*wire.Command, error) {
-	if err := c.Write(c.out); err != nil {
-		return nil, err
-	}
-	for {
-		cmd, err := c.Receive()
-		if err != nil {
-			return nil, err
-		}
-		if cmd.IsResponse() && cmd.Opaque == opaque {
-			return cmd, nil
-		}
-	}
+	return c.Do(wireclient.Pull(h), rawTimeout)
 }
 
 // Write sends raw bytes.
-func (c *RawClient) Write(b []byte) error {
-	_ = c.Conn.SetWriteDeadline(time.Now().Add(30 * time.Second))
-	_, err := c.Conn.Write(b)
-	return err
-}
+func (c *RawClient) Write(b []byte) error { return c.WriteRaw(b, rawTimeout) }
 
-// Receive reads the next frame, valid until the next call.
-func (c *RawClient) Receive() (*wire.Command, error) {
-	_ = c.Conn.SetReadDeadline(time.Now().Add(60 * time.Second))
-	var prefix [4]byte
-	if _, err := io.ReadFull(c.in, prefix[:]); err != nil {
-		return nil, err
-	}
-	n, err := wire.FrameLength(int32(binary.BigEndian.Uint32(prefix[:])))
-	if err != nil {
-		return nil, err
-	}
-	if cap(c.frame) < n {
-		c.frame = make([]byte, n)
-	}
-	c.frame = c.frame[:n]
-	if _, err := io.ReadFull(c.in, c.frame); err != nil {
-		return nil, err
-	}
-	if err := c.dec.Decode(c.frame, &c.cmd); err != nil {
-		return nil, err
-	}
-	return &c.cmd, nil
-}
+// Receive reads the next frame.
+func (c *RawClient) Receive() (*wire.Command, error) { return c.ReadCommand(rawTimeout) }
 
 // SendHeader is a SEND_MESSAGE_V2 header as the Java client makes it.
 func SendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {
@@ -114,13 +59,6 @@ func SendHeader(topic string, queueID int32, properties string) *wire.SendMessag
 func PullHeader(topic string, queueID int32, offset int64) *wire.PullMessageHeader {
 	return &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"), Topic: []byte(topic), QueueID: queueID, QueueOffset: offset,
 		MaxMsgNums: 32, SysFlag: wire.PullSysFlagSubscription, Subscription: []byte("*"), ExpressionType: []byte("TAG")}
-}
-
-// Send sends one message and returns its answer.
-func (c *RawClient) Send(h *wire.SendMessageHeader, body []byte) (*wire.Command, error) {
-	opaque := c.NextOpaque()
-	c.out = wire.AppendSendRequestV2(c.out[:0], c.Enc, opaque, 0, h, body)
-	return c.exchange(opaque)
 }
 
 // ReadQueue pulls everything of a queue from offset on, until the broker says that there is nothing more, and calls each

@@ -1,7 +1,6 @@
 package interop
 
 import (
-	"encoding/json"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -101,7 +100,7 @@ func persisted(file, key string) (sum int64, err error) {
 	var table struct {
 		OffsetTable map[string]map[string]int64 `json:"offsetTable"`
 	}
-	if err := json.Unmarshal(quoteBareKeys(text), &table); err != nil {
+	if err := unmarshalFastjson(text, &table); err != nil {
 		return 0, err
 	}
 	for _, offset := range table.OffsetTable[key] {

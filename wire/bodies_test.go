@@ -329,3 +329,17 @@ func TestWrongBodiesAreErrors(t *testing.T) {
 		}
 	}
 }
+
+func TestBareKeysAreQuoted(t *testing.T) {
+	for in, want := range map[string]string{
+		`{"a":{0:1,1 :2}}`:       `{"a":{"0":1,"1":2}}`,
+		`{-1:2}`:                 `{"-1":2}`,
+		"{\n\t0:1,\n\t1:2\n}":    `{"0":1,"1":2}`,
+		`{"x":"{0:1,\"2:3"}`:     `{"x":"{0:1,\"2:3"}`,
+		`{"list":[1,2,3],"n":4}`: `{"list":[1,2,3],"n":4}`,
+	} {
+		if got, err := StandardJSON([]byte(in)); err != nil || string(got) != want {
+			t.Errorf("%s: got %s, %v, want %s", in, got, err, want)
+		}
+	}
+}

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"context"
 	"net"
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/wire/client"
 )
 
 // trial is a judge with a clock and a few words for what clients do.
@@ -300,10 +303,10 @@ func TestNotedErrors(t *testing.T) {
 		{nil, 0},
 		{net.ErrClosed, 0},
 		{&net.OpError{Op: "read", Err: net.ErrClosed}, 0},
-		{errSilent, 1},
+		{context.DeadlineExceeded, 1},
 		{errLock, 1},
 		{errBody, 1},
-		{&refusedError{}, 1},
+		{&client.ResponseError{}, 1},
 	} {
 		w := world{judge: newJudge()}
 		w.note(c.err)

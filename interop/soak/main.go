@@ -34,6 +34,7 @@ import (
 
 	"peregrine/interop"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -108,29 +109,33 @@ type world struct {
 	checks  atomic.Int64 // of transactions
 }
 
+const (
+	dialTimeout = 5 * time.Second
+	callTimeout = 20 * time.Second // for requests that the broker does not hold
+	pullHeld    = 5 * time.Second
+)
+
 // connection is a client with the life of the broker that it was made in.
 type connection struct {
-	client *client
+	client *client.Client
 	epoch  int
 	since  time.Time
 	abrupt atomic.Bool // it ends with nothing committed
 }
 
 // dial connects; every second client uses binary headers.
-func (w *world) dial(number int, onRequest func(*client, *frame)) (*connection, error) {
+func (w *world) dial(number int, onRequest client.Handler) (*connection, error) {
 	life := &connection{epoch: w.judge.life(), since: time.Now()}
 	enc := wire.EncodingJSON
 	if number%2 == 1 {
 		enc = wire.EncodingBinary
 	}
-	ready := make(chan struct{})
-	var err error
-	life.client, err = dial(w.addr, enc, func(f *frame) {
-		<-ready
-		onRequest(life.client, f)
-	})
-	close(ready)
-	return life, err
+	conn, err := client.Dial(w.addr, enc, dialTimeout)
+	if err != nil {
+		return nil, err
+	}
+	life.client = client.New(conn, client.Options{Timeout: callTimeout, Handler: onRequest})
+	return life, nil
 }
 
 // note reports an error unless it is only a connection that broke, which tells nothing: a broker that dies by itself is seen by its
@@ -200,12 +205,12 @@ func soak(ctx context.Context, o options) (err error) {
 }
 
 func (w *world) createTopic() error {
-	life, err := w.dial(0, func(*client, *frame) {})
+	life, err := w.dial(0, nil)
 	if err != nil {
 		return err
 	}
-	defer life.client.close()
-	_, err = life.client.call(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102", ReadQueueNums: queueCount,
+	defer life.client.Close()
+	_, err = life.client.Call(context.Background(), wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102", ReadQueueNums: queueCount,
 		WriteQueueNums: queueCount, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
 	return err
 }

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"strconv"
 	"time"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -65,16 +67,17 @@ func (m *member) run(ctx context.Context, politely bool) {
 		life, err := m.w.dial(m.number, m.notified)
 		if err == nil {
 			m.live(ctx, life, politely)
-			life.client.close()
+			life.client.Close()
 		}
 		sleep(ctx, redialAfter)
 	}
 }
 
-func (m *member) notified(_ *client, f *frame) {
+func (m *member) notified(_ *client.Client, f *wire.Command) wire.Reply {
 	if wire.RequestCode(f.Code) == wire.RequestNotifyConsumerIDsChanged {
 		m.wake()
 	}
+	return wire.Reply{None: true}
 }
 
 // wake makes the member look at its share again.
@@ -103,7 +106,7 @@ func (m *member) live(ctx context.Context, life *connection, politely bool) {
 		var err error
 		if now := time.Now(); now.Sub(lastBeat) >= beatEvery {
 			lastBeat = now
-			_, err = life.client.call(wire.RequestHeartBeat, nil, m.heartbeat())
+			_, err = life.client.Call(context.Background(), wire.RequestHeartBeat, nil, m.heartbeat())
 		}
 		if now := time.Now(); err == nil && m.reader == orderly && now.Sub(lastLock) >= lockEvery {
 			lastLock = now
@@ -119,7 +122,7 @@ func (m *member) live(ctx context.Context, life *connection, politely bool) {
 		}
 		select {
 		case <-ctx.Done():
-		case <-life.client.dead:
+		case <-life.client.Done():
 			m.leave(false)
 			return
 		case <-m.wakeUp:
@@ -196,7 +199,7 @@ func (m *member) rebalance() error {
 func (m *member) share() (mine []int, err error) {
 	ids, me := []string{m.id}, 0
 	if m.reader.group() {
-		f, err := m.life.client.call(wire.RequestGetConsumerListByGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: m.group()}, nil)
+		f, err := m.life.client.Call(context.Background(), wire.RequestGetConsumerListByGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: m.group()}, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -244,7 +247,7 @@ func (m *member) leave(politely bool) {
 	}
 	err := m.unlock(had)
 	if err == nil {
-		_, err = m.life.client.call(wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: m.id, ConsumerGroup: m.group()}, nil)
+		_, err = m.life.client.Call(context.Background(), wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: m.id, ConsumerGroup: m.group()}, nil)
 	}
 	if err != nil {
 		m.w.note(err)
@@ -261,7 +264,7 @@ func (m *member) lockBody(queues []int) []byte {
 
 // lock asks for queues and says which of them it got.
 func (m *member) lock(queues []int) (got []int, err error) {
-	f, err := m.life.client.call(wire.RequestLockBatchMQ, nil, m.lockBody(queues))
+	f, err := m.life.client.Call(context.Background(), wire.RequestLockBatchMQ, nil, m.lockBody(queues))
 	if err != nil {
 		return nil, err
 	}
@@ -279,7 +282,7 @@ func (m *member) unlock(queues []int) error {
 	if m.reader != orderly || len(queues) == 0 {
 		return nil
 	}
-	_, err := m.life.client.call(wire.RequestUnlockBatchMQ, nil, m.lockBody(queues))
+	_, err := m.life.client.Call(context.Background(), wire.RequestUnlockBatchMQ, nil, m.lockBody(queues))
 	return err
 }
 
@@ -369,49 +372,40 @@ func (c *consumption) consume(ctx context.Context) error {
 // groupOffset asks where the group stands; a group that never committed begins at the first message.
 func (c *consumption) groupOffset() (int64, error) {
 	name, queueID := c.m.topicOf(c.queue)
-	f, err := c.life.client.call(wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID}, nil)
-	var refused *refusedError
-	if errors.As(err, &refused) && refused.code == wire.ResponseQueryNotFound {
+	f, err := c.life.client.Call(context.Background(), wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID}, nil)
+	var refused *client.ResponseError
+	if errors.As(err, &refused) && refused.Code == wire.ResponseQueryNotFound {
 		return 0, nil
 	}
 	if err != nil {
 		return 0, err
 	}
 	var h wire.OffsetResponseHeader
-	err = wire.DecodeHeader(&f.Command, &h)
+	err = wire.DecodeHeader(f, &h)
 	return h.Offset, err
 }
 
 // pull sends one pull that may be held; nil without an error: ctx ended first, nobody looks at the answer.
-func (c *consumption) pull(ctx context.Context) (*frame, error) {
+func (c *consumption) pull(ctx context.Context) (*wire.Command, error) {
 	name, queueID := c.m.topicOf(c.queue)
 	h := wire.PullMessageHeader{ConsumerGroup: []byte(c.m.group()), Topic: []byte(name), QueueID: queueID, QueueOffset: c.next, MaxMsgNums: pullMessages,
 		SysFlag: wire.PullSysFlagSuspend, SuspendTimeoutMillis: pullHeld.Milliseconds(), SubVersion: c.life.since.UnixMilli()}
-	client := c.life.client
-	answer := make(chan *frame, 1)
-	if _, err := client.write(answer, func(dst []byte, opaque int32) []byte {
-		return wire.AppendPullRequest(dst, client.enc, wire.RequestPullMessage, opaque, &h)
-	}); err != nil {
-		return nil, err
-	}
-	timer := time.NewTimer(pullHeld + callTimeout)
-	defer timer.Stop()
-	select {
-	case f := <-answer:
+	held, cancel := context.WithTimeout(ctx, pullHeld+callTimeout)
+	defer cancel()
+	f, err := c.life.client.Do(held, client.Pull(&h))
+	switch {
+	case err == nil:
 		return f, nil
-	case <-ctx.Done():
+	case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
 		return nil, nil
-	case <-client.dead:
-		return nil, nil
-	case <-timer.C:
-		return nil, fmt.Errorf("pull of %s queue %d: %w within %v", name, queueID, errSilent, pullHeld+callTimeout)
 	}
+	return nil, fmt.Errorf("pull of %s queue %d: %w", name, queueID, err)
 }
 
 // take consumes what an answer brings; live is false once the session is void.
-func (c *consumption) take(f *frame) (live bool, err error) {
+func (c *consumption) take(f *wire.Command) (live bool, err error) {
 	var h wire.PullMessageResponse
-	if err := h.Decode(&f.Command); err != nil {
+	if err := h.Decode(f); err != nil {
 		return false, err
 	}
 	switch code := wire.ResponseCode(f.Code); code {
@@ -428,7 +422,7 @@ func (c *consumption) take(f *frame) (live bool, err error) {
 		}
 	case wire.ResponsePullNotFound, wire.ResponsePullRetryImmediately:
 	default:
-		return false, &refusedError{wire.RequestPullMessage, code, string(f.Remark)}
+		return false, client.Check(wire.RequestPullMessage, f)
 	}
 	if h.NextBeginOffset != c.next {
 		c.m.w.judge.complain("loss", "%v, queue %d: code %d says to go on at %d, the next message is %d", c.m.reader, c.queue, f.Code, h.NextBeginOffset, c.next)
@@ -468,7 +462,7 @@ func (c *consumption) sendBack(v *message.View, m content) error {
 	}
 	retries := int32(sentBackMax)
 	c.m.w.judge.sendingBack(m.identity, time.Now().Add(wait))
-	_, err := c.life.client.call(wire.RequestConsumerSendMsgBack, wire.ConsumerSendMsgBackRequestHeader{Offset: int64(v.PhyOffset), Group: c.m.group(), DelayLevel: int32(level),
+	_, err := c.life.client.Call(context.Background(), wire.RequestConsumerSendMsgBack, wire.ConsumerSendMsgBackRequestHeader{Offset: int64(v.PhyOffset), Group: c.m.group(), DelayLevel: int32(level),
 		OriginMsgID: strconv.FormatInt(int64(v.PhyOffset), 10), OriginTopic: topic, MaxReconsumeTimes: &retries}, nil)
 	if err == nil {
 		c.m.w.judge.sentBack(m.identity)
@@ -482,7 +476,7 @@ func (c *consumption) commit() error {
 		return nil
 	}
 	name, queueID := c.m.topicOf(c.queue)
-	if _, err := c.life.client.call(wire.RequestUpdateConsumerOffset,
+	if _, err := c.life.client.Call(context.Background(), wire.RequestUpdateConsumerOffset,
 		wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID, CommitOffset: c.next}, nil); err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -44,23 +45,26 @@ type producer struct {
 // run sends until sending ends, and answers checks until ctx does.
 func (p *producer) run(ctx, sending context.Context) {
 	for ctx.Err() == nil {
-		c, err := p.w.dial(p.number, p.answerChecks)
+		c, err := p.w.dial(p.number, func(c *client.Client, f *wire.Command) wire.Reply {
+			p.answerChecks(c, f)
+			return wire.Reply{None: true}
+		})
 		if err == nil {
 			p.work(ctx, sending, c.client)
-			c.client.close()
+			c.client.Close()
 		}
 		sleep(ctx, redialAfter)
 	}
 }
 
 // work is the life of one connection.
-func (p *producer) work(ctx, sending context.Context, c *client) {
+func (p *producer) work(ctx, sending context.Context, c *client.Client) {
 	beat := wire.EncodeBody(wire.HeartbeatData{ClientID: "producer" + strconv.Itoa(p.number), ProducerDataSet: []wire.ProducerData{{GroupName: producerGroup}}})
 	lastBeat := time.Time{}
 	due := time.Now()
 	for ctx.Err() == nil {
 		if time.Since(lastBeat) >= beatEvery {
-			if _, err := c.call(wire.RequestHeartBeat, nil, beat); err != nil {
+			if _, err := c.Call(context.Background(), wire.RequestHeartBeat, nil, beat); err != nil {
 				p.w.note(err)
 				return
 			}
@@ -69,7 +73,7 @@ func (p *producer) work(ctx, sending context.Context, c *client) {
 		if sending.Err() != nil {
 			select {
 			case <-ctx.Done():
-			case <-c.dead:
+			case <-c.Done():
 				return
 			case <-time.After(beatEvery):
 			}
@@ -105,7 +109,7 @@ func (p *producer) choose() (k kind, level uint8) {
 }
 
 // send sends one message; an error ends the connection.
-func (p *producer) send(c *client) error {
+func (p *producer) send(c *client.Client) error {
 	k, level := p.choose()
 	queue := p.rng.IntN(queueCount)
 	now := time.Now()
@@ -124,13 +128,8 @@ func (p *producer) send(c *client) error {
 	}
 	h := wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(topic), DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: queueCount,
 		QueueID: int32(queue), SysFlag: sysFlag, BornTimestamp: m.born, Properties: p.props}
-	f, err := c.exchange(callTimeout, func(dst []byte, opaque int32) []byte {
-		return wire.AppendSendRequestV2(dst, c.enc, opaque, 0, &h, p.body)
-	})
-	switch {
-	case errors.Is(err, errSilent):
-		return fmt.Errorf("send: %w within %v", err, callTimeout)
-	case err != nil:
+	f, err := c.Do(context.Background(), client.Send(&h, p.body))
+	if err != nil {
 		return err
 	}
 	switch code := wire.ResponseCode(f.Code); code {
@@ -140,14 +139,14 @@ func (p *producer) send(c *client) error {
 		time.Sleep(busyPause) // what a client does that is told to slow down
 		return nil
 	default:
-		return &refusedError{wire.RequestSendMessageV2, code, string(f.Remark)}
+		return client.Check(wire.RequestSendMessageV2, f)
 	}
 	p.w.judge.ack(m.identity)
 	if !k.half() {
 		return nil
 	}
 	var answer wire.SendMessageResponseHeader
-	if err := wire.DecodeHeader(&f.Command, &answer); err != nil {
+	if err := wire.DecodeHeader(f, &answer); err != nil {
 		return err
 	}
 	_, phy, err := message.ParseOffsetMsgID([]byte(answer.MsgID))
@@ -158,7 +157,7 @@ func (p *producer) send(c *client) error {
 }
 
 // end sends END_TRANSACTION as clients do, without asking for an answer.
-func (p *producer) end(c *client, m content, h wire.EndTransactionRequestHeader, checked bool) error {
+func (p *producer) end(c *client.Client, m content, h wire.EndTransactionRequestHeader, checked bool) error {
 	switch {
 	case m.kind == committed || checked && m.kind == openCommitted:
 		h.CommitOrRollback = message.SysFlagTransactionCommit
@@ -169,21 +168,18 @@ func (p *producer) end(c *client, m content, h wire.EndTransactionRequestHeader,
 		p.w.judge.ending(m.identity, time.Now())
 	}
 	h.ProducerGroup, h.TransactionID, h.FromTransactionCheck = producerGroup, &h.MsgID, &checked
-	_, err := c.write(nil, func(dst []byte, opaque int32) []byte {
-		return wire.AppendRequest(dst, c.enc, wire.RequestEndTransaction, opaque, wire.FlagOneway, wire.LanguageGo, wire.Version, h, nil)
-	})
-	return err
+	return c.Oneway(context.Background(), client.Request{Code: wire.RequestEndTransaction, Header: h})
 }
 
 // answerChecks answers CHECK_TRANSACTION_STATE by what the message itself says. It runs on the reading goroutine, and its
 // write is short: there is one check for some hundred sends.
-func (p *producer) answerChecks(c *client, f *frame) {
+func (p *producer) answerChecks(c *client.Client, f *wire.Command) {
 	if wire.RequestCode(f.Code) != wire.RequestCheckTransactionState {
 		return
 	}
 	var h wire.CheckTransactionStateRequestHeader
 	var v message.View
-	err := wire.DecodeHeader(&f.Command, &h)
+	err := wire.DecodeHeader(f, &h)
 	if err == nil {
 		err = message.ParseView(f.Body, &v)
 	}
