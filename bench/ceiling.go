@@ -9,7 +9,7 @@ import (
 
 	"github.com/panjf2000/gnet/v2"
 	"github.com/panjf2000/gnet/v2/pkg/logging"
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -43,31 +43,26 @@ type ceilingConn struct {
 	found wire.PullMessageResponse
 }
 
-func ceilingMain(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	fs := pflag.NewFlagSet("ceiling", pflag.ContinueOnError)
+func ceilingCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "ceiling", Short: "Serve sends and pulls without storing anything: an upper bound for any broker"}
+	fs := cmd.Flags()
 	listen := fs.String("listen", "127.0.0.1:10999", "address to listen on, host:port")
 	loops := fs.Int("loops", max(1, sysio.CPUCount()/2), "event loops")
 	syncDir := fs.String("sync-dir", "", "copy sends to a file in this folder, and sync it before they are answered")
-	if code, done := parse(fs, args, stdout, stderr, "peregrine bench ceiling: a server that answers sends and pulls and keeps nothing, until SIGINT"); done {
-		return code
-	}
-	if *loops < 1 || *loops > threadsMax {
-		fmt.Fprintf(stderr, "peregrine bench ceiling: --loops %d: expected 1 to %d\n", *loops, threadsMax)
-		return exitUsage
-	}
-	if err := withGroupCommit(ctx, *syncDir, func(ctx context.Context, commit *groupCommit) error {
-		return serveCeiling(ctx, *listen, *loops, commit, func(string) {
-			how := "without storing anything"
-			if commit != nil {
-				how = "sends after a sync in " + *syncDir
-			}
-			fmt.Fprintf(stdout, "ready, answering sends and pulls on %s, %s\n", *listen, how)
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		if *loops < 1 || *loops > threadsMax {
+			return usageErrorf("--loops %d: expected 1 to %d", *loops, threadsMax)
+		}
+		return withGroupCommit(ctx, *syncDir, func(ctx context.Context, commit *groupCommit) error {
+			return serveCeiling(ctx, *listen, *loops, commit, func(string) {
+				how := "without storing anything"
+				if commit != nil {
+					how = "sends after a sync in " + *syncDir
+				}
+				fmt.Fprintf(stdout, "ready, answering sends and pulls on %s, %s\n", *listen, how)
+			})
 		})
-	}); err != nil {
-		fmt.Fprintln(stderr, "peregrine bench ceiling:", err)
-		return exitBad
-	}
-	return exitGood
+	})
 }
 
 // serveCeiling serves until ctx ends. ready is called once the port is open, with its address as asked for.

@@ -11,12 +11,12 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"peregrine/wire"
 )
 
-// Exit codes of Main.
+// Exit codes of the bench commands.
 const (
 	exitGood  = 0 // measured, and nothing speaks against the numbers
 	exitBad   = 1 // errors, a missed target, dispatch behind, or nothing could be measured
@@ -25,98 +25,136 @@ const (
 
 var errInterrupted = errors.New("interrupted")
 
-const usage = `peregrine bench: a load generator for RocketMQ-compatible brokers (Remoting protocol)
-
-  peregrine bench send       send messages at a fixed rate (open loop) or as fast as answers come (closed loop)
-  peregrine bench pull       read the same messages again and again, as fast as answers come
-  peregrine bench catchup    read a backlog once, from its begin to its end
-  peregrine bench e2e        send, and receive by held pulls; time from the intended send to the arrival
-  peregrine bench mixed      e2e with several groups, one of them behind, keys, and a share of delayed messages
-  peregrine bench sync       send to a broker that syncs before it answers, beside what the device takes for a sync
-  peregrine bench sweep      rate against latency: the knee, and the largest rate whose p99 keeps a limit
-  peregrine bench compare    one load on two brokers, in turn, with ratios and their spread
-  peregrine bench plan       bytes on disk, days of retention, CPU and memory for such messages
-  peregrine bench longpoll   how fast a message reaches a pull that the broker holds
-  peregrine bench delay      how late delayed messages come
-  peregrine bench ceiling    a server that answers sends and pulls and does no more: the limit of any broker here
-
-Each takes --help. Exit code 0: measured; 1: errors, target missed or check failed; 2: wrong usage.
-`
-
-// Main runs `peregrine bench` with the arguments behind that word and returns the exit code. A signal ends the load early, and what there is
-// gets reported; the second one ends the process.
-func Main(args []string, stdout, stderr io.Writer) int {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
-	defer stop()
-	context.AfterFunc(ctx, stop)
-	out := &carefulWriter{w: stdout}
-	code := command(ctx, args, out, stderr)
-	if out.err != nil {
-		fmt.Fprintln(stderr, "peregrine bench: the report is not complete:", out.err)
-		return exitBad
-	}
-	return code
+// exitError ends a command with an exit code. Its text is empty if the report already explains it.
+type exitError struct {
+	code int
+	text string
 }
 
-// carefulWriter keeps its first error.
-type carefulWriter struct {
+func (e *exitError) Error() string { return e.text }
+
+// ExitCode returns the exit code of the process.
+func (e *exitError) ExitCode() int { return e.code }
+
+// errChecksFailed ends a command whose report lists failures.
+var errChecksFailed = &exitError{code: exitBad}
+
+func usageErrorf(format string, args ...any) error {
+	return &exitError{exitUsage, fmt.Sprintf(format, args...)}
+}
+
+// commandError prefixes err with the name of the command and gives it an exit code if it has none.
+func commandError(cmd *cobra.Command, err error) error {
+	if err == nil || errors.Is(err, errChecksFailed) {
+		return err
+	}
+	code := exitBad
+	if exit, ok := errors.AsType[*exitError](err); ok {
+		code = exit.code
+	}
+	return &exitError{code, cmd.CommandPath() + ": " + err.Error()}
+}
+
+// Command returns `peregrine bench`, ready to be executed once. Its errors have a method
+// ExitCode() int. The caller prints the error text, which names the command, unless it is empty.
+func Command() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "bench",
+		Short: "Generate load and measure a broker",
+		Long: `A load generator for RocketMQ-compatible brokers (Remoting protocol).
+
+Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid usage.`,
+		Args:          cobra.ArbitraryArgs,
+		SilenceErrors: true,
+		SilenceUsage:  true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case len(args) == 0:
+				return commandError(cmd, usageErrorf("missing command\n\n%s", cmd.UsageString()))
+			case args[0] == "help":
+				return cmd.Help()
+			}
+			return commandError(cmd, usageErrorf("unknown command %q\n\n%s", args[0], cmd.UsageString()))
+		},
+	}
+	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		return commandError(cmd, usageErrorf("%v (see --help)", err))
+	})
+	// Without the name of a workload, sweep and compare run the first one.
+	sweep, compare := sweepCommand("sweep", &modes[0]), compareCommand("compare", &modes[0])
+	for _, m := range modes {
+		cmd.AddCommand(m.command())
+		addWorkload(compare, compareCommand(m.name, &m))
+		if m.sends {
+			addWorkload(sweep, sweepCommand(m.name, &m))
+		}
+	}
+	cmd.AddCommand(sweep, compare, planCommand(), longpollCommand(), delayCommand(), ceilingCommand())
+	return cmd
+}
+
+func addWorkload(parent, workload *cobra.Command) {
+	workload.Short = fmt.Sprintf("Use the workload of `bench %s`", workload.Name())
+	parent.AddCommand(workload)
+}
+
+// Main runs Command in this process with the arguments that follow "bench" and returns the exit code.
+func Main(args []string, stdout, stderr io.Writer) int {
+	return execute(context.Background(), args, stdout, stderr)
+}
+
+func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	root := &cobra.Command{Use: "peregrine"}
+	root.AddCommand(Command())
+	root.SetArgs(append([]string{"bench"}, args...))
+	root.SetOut(stdout)
+	root.SetErr(stderr)
+	err := root.ExecuteContext(ctx)
+	if err == nil {
+		return exitGood
+	}
+	if err.Error() != "" {
+		fmt.Fprintln(stderr, err)
+	}
+	if exit, ok := errors.AsType[*exitError](err); ok {
+		return exit.code
+	}
+	return exitBad
+}
+
+// withRun completes cmd as a command that takes only flags and calls run. The first signal cancels
+// ctx, so that partial results are reported; the second terminates the process.
+func withRun(cmd *cobra.Command, run func(ctx context.Context, stdout, stderr io.Writer) error) *cobra.Command {
+	cmd.Flags().SortFlags = false
+	cmd.SilenceErrors, cmd.SilenceUsage = true, true
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 {
+			return commandError(cmd, usageErrorf("unexpected argument %q (see --help)", args[0]))
+		}
+		ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
+		defer stop()
+		context.AfterFunc(ctx, stop)
+		stdout := &errWriter{w: cmd.OutOrStdout()}
+		err := run(ctx, stdout, cmd.ErrOrStderr())
+		if stdout.err != nil && (err == nil || errors.Is(err, errChecksFailed)) {
+			err = fmt.Errorf("the report is incomplete: %w", stdout.err)
+		}
+		return commandError(cmd, err)
+	}
+	return cmd
+}
+
+// errWriter remembers the first write error.
+type errWriter struct {
 	w   io.Writer
 	err error
 }
 
-func (c *carefulWriter) Write(p []byte) (n int, err error) {
-	if n, err = c.w.Write(p); c.err == nil {
-		c.err = err
+func (e *errWriter) Write(p []byte) (n int, err error) {
+	if n, err = e.w.Write(p); e.err == nil {
+		e.err = err
 	}
 	return n, err
-}
-
-func command(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	if len(args) == 0 {
-		fmt.Fprint(stderr, usage)
-		return exitUsage
-	}
-	switch args[0] {
-	case "sweep":
-		return sweepMain(ctx, args[1:], stdout, stderr)
-	case "compare":
-		return compareMain(ctx, args[1:], stdout, stderr)
-	case "plan":
-		return planMain(ctx, args[1:], stdout, stderr)
-	case "longpoll", "wake":
-		return longpollMain(ctx, args[1:], stdout, stderr)
-	case "delay":
-		return delayMain(ctx, args[1:], stdout, stderr)
-	case "ceiling":
-		return ceilingMain(ctx, args[1:], stdout, stderr)
-	case "help", "-h", "--help":
-		fmt.Fprint(stdout, usage)
-		return exitGood
-	}
-	if m := modeNamed(args[0]); m != nil {
-		return m.main(ctx, args[1:], stdout, stderr)
-	}
-	fmt.Fprintf(stderr, "peregrine bench: unknown command %q\n\n%s", args[0], usage)
-	return exitUsage
-}
-
-// parse reads flags and says what is wrong with them in one line. done is true when the command ends here with code.
-func parse(fs *pflag.FlagSet, args []string, stdout, stderr io.Writer, intro string) (code int, done bool) {
-	fs.SortFlags = false
-	fs.SetOutput(io.Discard)
-	err := fs.Parse(args)
-	switch {
-	case errors.Is(err, pflag.ErrHelp):
-		fmt.Fprintf(stdout, "%s\n\n%s", intro, fs.FlagUsages())
-		return exitGood, true
-	case err == nil && fs.NArg() > 0:
-		err = fmt.Errorf("unexpected argument %q", fs.Arg(0))
-	}
-	if err != nil {
-		fmt.Fprintf(stderr, "peregrine bench %s: %v (--help lists the flags)\n", fs.Name(), err)
-		return exitUsage, true
-	}
-	return exitGood, false
 }
 
 func encodingOf(name string) (wire.Encoding, error) {

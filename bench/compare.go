@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 )
 
 // comparison is one load on two brokers in turn, the order changing from round to round.
@@ -26,49 +26,50 @@ type Ratio struct {
 	Of   Spread `json:"ratio"` // b : a, of the runs of one round
 }
 
-func compareMain(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	kind, rest := modeFirst(args)
-	if kind == nil {
-		fmt.Fprintf(stderr, "peregrine bench compare: %q is no load: expected send, pull, catchup, e2e, mixed or sync\n", args[0])
-		return exitUsage
-	}
+func compareCommand(name string, m *mode) *cobra.Command {
 	var with, rounds = "", 5
 	var out outputs
-	o, code, done := kind.parse(rest, stdout, stderr, "compare", "peregrine bench compare [send|pull|catchup|e2e|mixed|sync]: the same load on two brokers, in turn", func(fs *pflag.FlagSet) {
-		fs.StringVar(&with, "with", "", "the other broker, host:port; ratios are its figures to those of --addr")
-		fs.IntVar(&rounds, "rounds", rounds, "runs on each")
-		out.flags(fs)
-	}, "namesrv")
-	if done {
-		return code
+	cmd := &cobra.Command{
+		Use:   name,
+		Short: "Compare two brokers under the same workload",
+		Long: `Run the same workload on two brokers alternately and report the ratios and their spread.
+The default workload is send.`,
 	}
-	err := checkAddress("with", with)
-	if err == nil && (rounds < 1 || rounds > roundsMax) {
-		err = fmt.Errorf("--rounds %d: expected 1 to %d", rounds, roundsMax)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench compare:", err)
-		return exitUsage
-	}
-	c := &comparison{}
-	if err := c.run(ctx, o, with, rounds, stderr); err != nil {
-		n := min(len(c.A), len(c.B))
-		if n == 0 {
-			fmt.Fprintln(stderr, "peregrine bench compare: no round was measured:", err)
-			return exitBad
+	fs := cmd.Flags()
+	options := m.bindFlags(fs, append([]string{"namesrv"}, singleLoadFlags...))
+	fs.StringVar(&with, "with", "", "the other broker, host:port; ratios are its figures to those of --addr")
+	fs.IntVar(&rounds, "rounds", rounds, "runs on each")
+	out.flags(fs)
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		o, err := options()
+		if err != nil {
+			return err
 		}
-		fmt.Fprintln(stderr, "peregrine bench compare:", err)
-		c.A, c.B, c.Ended = c.A[:n], c.B[:n], err.Error() // the whole rounds are reported
-	}
-	c.fill()
-	if err := out.write(stdout, c.write, c, c.page); err != nil {
-		fmt.Fprintln(stderr, "peregrine bench compare:", err)
-		return exitBad
-	}
-	if len(c.failures()) > 0 {
-		return exitBad
-	}
-	return exitGood
+		err = checkAddress("with", with)
+		if err == nil && (rounds < 1 || rounds > roundsMax) {
+			err = fmt.Errorf("--rounds %d: expected 1 to %d", rounds, roundsMax)
+		}
+		if err != nil {
+			return usageErrorf("%v", err)
+		}
+		c := &comparison{}
+		if err := c.run(ctx, o, with, rounds, stderr); err != nil {
+			n := min(len(c.A), len(c.B))
+			if n == 0 {
+				return fmt.Errorf("no round was measured: %w", err)
+			}
+			fmt.Fprintln(stderr, "peregrine bench compare:", err)
+			c.A, c.B, c.Ended = c.A[:n], c.B[:n], err.Error() // the whole rounds are reported
+		}
+		c.fill()
+		if err := out.write(stdout, c.write, c, c.page); err != nil {
+			return err
+		}
+		if len(c.failures()) > 0 {
+			return errChecksFailed
+		}
+		return nil
+	})
 }
 
 func (c *comparison) run(ctx context.Context, o Options, with string, rounds int, notes io.Writer) error {

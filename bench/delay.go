@@ -11,7 +11,7 @@ import (
 
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -40,9 +40,10 @@ type delayLevelReport struct {
 	Err     string        `json:"error,omitempty"`
 }
 
-func delayMain(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+func delayCommand() *cobra.Command {
 	o := delayOptions{}
-	fs := pflag.NewFlagSet("delay", pflag.ContinueOnError)
+	cmd := &cobra.Command{Use: "delay", Short: "Measure how late delayed messages arrive"}
+	fs := cmd.Flags()
 	fs.StringVar(&o.addr, "addr", "127.0.0.1:10911", "broker, host:port")
 	fs.StringVar(&o.topic, "topic", DefaultTopic+"Delay", "topic; each level uses a queue of it, and nobody else should")
 	fs.StringVar(&o.group, "group", "peregrine_bench", "producer and consumer group")
@@ -51,51 +52,48 @@ func delayMain(ctx context.Context, args []string, stdout, stderr io.Writer) int
 	fs.DurationVar(&o.spread, "spread", 5*time.Second, "the sends are spread over this time")
 	fs.DurationVar(&o.limit, "limit", 50*time.Millisecond, "the check fails if the 99th percentile of a level is later")
 	jsonFile := fs.String("json", "", "write the result to this file; - = standard output instead of the table")
-	if code, done := parse(fs, args, stdout, stderr, "peregrine bench delay: how late delayed messages come"); done {
-		return code
-	}
-	err := checkAddress("addr", o.addr)
-	switch {
-	case err != nil:
-	case len(o.delays) < 1 || len(o.delays) > queuesMax:
-		err = fmt.Errorf("--delays: %d, expected 1 to %d", len(o.delays), queuesMax)
-	case o.count < 1 || o.count > 1_000_000:
-		err = fmt.Errorf("--count %d: expected 1 to 1000000", o.count)
-	case o.spread < 0 || o.spread > time.Hour:
-		err = fmt.Errorf("--spread %v: expected 0s to 1h", o.spread)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench delay:", err)
-		return exitUsage
-	}
-	levels, err := measureDelays(ctx, o, stderr)
-	if err == nil && *jsonFile != "" {
-		err = writeJSON(*jsonFile, levels, stdout)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench delay:", err)
-		return exitBad
-	}
-	good := true
-	t := newTable("level", "messages", "early", "late p50", "p99", "max", "promised p99", "verdict")
-	for _, l := range levels {
-		word := "ok"
-		if l.Early > 0 || l.Arrived < o.count || l.Late == nil || l.Late.P99Ns > int64(o.limit) || l.Err != "" {
-			word, good = "MISSED "+l.Err, false
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		err := checkAddress("addr", o.addr)
+		switch {
+		case err != nil:
+		case len(o.delays) < 1 || len(o.delays) > queuesMax:
+			err = fmt.Errorf("--delays: %d, expected 1 to %d", len(o.delays), queuesMax)
+		case o.count < 1 || o.count > 1_000_000:
+			err = fmt.Errorf("--count %d: expected 1 to 1000000", o.count)
+		case o.spread < 0 || o.spread > time.Hour:
+			err = fmt.Errorf("--spread %v: expected 0s to 1h", o.spread)
 		}
-		late := l.Late
-		if late == nil {
-			late = &Latency{}
+		if err != nil {
+			return usageErrorf("%v", err)
 		}
-		t.AppendRow(table.Row{fmt.Sprintf("%d (%v)", l.Level, l.Delay), l.Arrived, l.Early, short(late.P50Ns), short(late.P99Ns), short(late.MaxNs), "under " + o.limit.String(), word})
-	}
-	if *jsonFile != "-" {
-		fmt.Fprintln(stdout, t.Render())
-	}
-	if !good {
-		return exitBad
-	}
-	return exitGood
+		levels, err := measureDelays(ctx, o, stderr)
+		if err == nil && *jsonFile != "" {
+			err = writeJSON(*jsonFile, levels, stdout)
+		}
+		if err != nil {
+			return err
+		}
+		good := true
+		t := newTable("level", "messages", "early", "late p50", "p99", "max", "promised p99", "verdict")
+		for _, l := range levels {
+			word := "ok"
+			if l.Early > 0 || l.Arrived < o.count || l.Late == nil || l.Late.P99Ns > int64(o.limit) || l.Err != "" {
+				word, good = "MISSED "+l.Err, false
+			}
+			late := l.Late
+			if late == nil {
+				late = &Latency{}
+			}
+			t.AppendRow(table.Row{fmt.Sprintf("%d (%v)", l.Level, l.Delay), l.Arrived, l.Early, short(late.P50Ns), short(late.P99Ns), short(late.MaxNs), "under " + o.limit.String(), word})
+		}
+		if *jsonFile != "-" {
+			fmt.Fprintln(stdout, t.Render())
+		}
+		if !good {
+			return errChecksFailed
+		}
+		return nil
+	})
 }
 
 func measureDelays(ctx context.Context, o delayOptions, notes io.Writer) ([]delayLevelReport, error) {

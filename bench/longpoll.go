@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -41,9 +41,10 @@ type longpollReport struct {
 	Ended     string       `json:"ended,omitempty"` // why it ended early
 }
 
-func longpollMain(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+func longpollCommand() *cobra.Command {
 	o := longpollOptions{}
-	fs := pflag.NewFlagSet("longpoll", pflag.ContinueOnError)
+	cmd := &cobra.Command{Use: "longpoll", Aliases: []string{"wake"}, Short: "Measure the time from a send to its delivery by a held pull"}
+	fs := cmd.Flags()
 	fs.StringVar(&o.addr, "addr", "127.0.0.1:10911", "broker, host:port")
 	fs.StringVar(&o.topic, "topic", DefaultTopic+"Longpoll", "topic; queue 0 is used, and nobody else should")
 	fs.StringVar(&o.group, "group", "peregrine_bench", "producer and consumer group")
@@ -53,44 +54,40 @@ func longpollMain(ctx context.Context, args []string, stdout, stderr io.Writer) 
 	fs.DurationVar(&o.limit, "limit", 10*time.Millisecond, "the check fails if one message takes longer")
 	encoding := fs.String("encoding", "json", "header encoding: json or binary")
 	jsonFile := fs.String("json", "", "write the result to this file; - = standard output instead of the table")
-	if code, done := parse(fs, args, stdout, stderr, "peregrine bench longpoll: time from a send to its delivery by a pull that the broker holds"); done {
-		return code
-	}
-	var err error
-	if o.encoding, err = encodingOf(*encoding); err == nil {
-		err = checkAddress("addr", o.addr)
-	}
-	if err == nil && (o.rounds < 1 || o.rounds > 1_000_000) {
-		err = fmt.Errorf("--rounds %d: expected 1 to 1000000", o.rounds)
-	}
-	if err == nil && (o.size < 1 || o.size > bodyBytesMax) {
-		err = fmt.Errorf("--size %d: expected 1 to %d", o.size, bodyBytesMax)
-	}
-	if err == nil && (o.pause < 0 || o.pause > longpollHoldMax/2) {
-		err = fmt.Errorf("--pause %v: expected 0s to %v", o.pause, longpollHoldMax/2)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench longpoll:", err)
-		return exitUsage
-	}
-	rep, err := measureLongpoll(ctx, o, stderr)
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench longpoll:", err)
-		return exitBad
-	}
-	if *jsonFile != "-" {
-		rep.writeText(stdout)
-	}
-	if *jsonFile != "" {
-		if err := writeJSON(*jsonFile, rep, stdout); err != nil {
-			fmt.Fprintln(stderr, "peregrine bench longpoll:", err)
-			return exitBad
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		var err error
+		if o.encoding, err = encodingOf(*encoding); err == nil {
+			err = checkAddress("addr", o.addr)
 		}
-	}
-	if rep.Late+rep.Early > 0 || len(rep.Errors) > 0 || rep.Ended != "" {
-		return exitBad
-	}
-	return exitGood
+		if err == nil && (o.rounds < 1 || o.rounds > 1_000_000) {
+			err = fmt.Errorf("--rounds %d: expected 1 to 1000000", o.rounds)
+		}
+		if err == nil && (o.size < 1 || o.size > bodyBytesMax) {
+			err = fmt.Errorf("--size %d: expected 1 to %d", o.size, bodyBytesMax)
+		}
+		if err == nil && (o.pause < 0 || o.pause > longpollHoldMax/2) {
+			err = fmt.Errorf("--pause %v: expected 0s to %v", o.pause, longpollHoldMax/2)
+		}
+		if err != nil {
+			return usageErrorf("%v", err)
+		}
+		rep, err := measureLongpoll(ctx, o, stderr)
+		if err != nil {
+			return err
+		}
+		if *jsonFile != "-" {
+			rep.writeText(stdout)
+		}
+		if *jsonFile != "" {
+			if err := writeJSON(*jsonFile, rep, stdout); err != nil {
+				return err
+			}
+		}
+		if rep.Late+rep.Early > 0 || len(rep.Errors) > 0 || rep.Ended != "" {
+			return errChecksFailed
+		}
+		return nil
+	})
 }
 
 // pulled is what the puller saw of one pull.

@@ -101,14 +101,14 @@ func TestInterruptIsNamed(t *testing.T) {
 	cancel()
 	f := startFakeBroker(t, nil)
 	short := []string{"--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}
-	for name, run := range map[string]func(out io.Writer) int{
-		"sweep":    func(out io.Writer) int { return sweepMain(over, short, out, out) },
-		"compare":  func(out io.Writer) int { return compareMain(over, append(short, "--with", f.addr()), out, out) },
-		"longpoll": func(out io.Writer) int { return longpollMain(over, short[:2], out, out) },
-		"delay":    func(out io.Writer) int { return delayMain(over, short[:2], out, out) },
+	for name, flags := range map[string][]string{
+		"sweep":    short,
+		"compare":  append(short, "--with", f.addr()),
+		"longpoll": short[:2],
+		"delay":    short[:2],
 	} {
 		var out bytes.Buffer
-		if code := run(&out); code != exitBad || !strings.Contains(out.String(), "measured: interrupted") {
+		if code := execute(over, append([]string{name}, flags...), &out, &out); code != exitBad || !strings.Contains(out.String(), "measured: interrupted") {
 			t.Errorf("%s: exit %d, %s", name, code, out.String())
 		}
 	}
@@ -123,7 +123,7 @@ func TestInterruptIsNamed(t *testing.T) {
 		}
 	})
 	var out bytes.Buffer
-	if code := longpollMain(ctx, []string{"--addr", f.addr(), "--pause", "1ms"}, &out, &out); code != exitBad || !strings.Contains(out.String(), "FAILED: interrupted after 4 of 200 rounds") {
+	if code := execute(ctx, []string{"longpoll", "--addr", f.addr(), "--pause", "1ms"}, &out, &out); code != exitBad || !strings.Contains(out.String(), "FAILED: interrupted after 4 of 200 rounds") {
 		t.Errorf("exit %d, %s", code, out.String())
 	}
 }
@@ -152,5 +152,31 @@ func TestAnInterruptDoesNotWaitForTheWarmUp(t *testing.T) {
 	rep, err := Run(ctx, o, io.Discard)
 	if took := time.Since(began); err != nil || took > o.Warmup/2 || !rep.Interrupted || rep.Seconds != 0 {
 		t.Fatalf("after %v: %v, %+v", took, err, rep)
+	}
+}
+
+func TestCommandSelection(t *testing.T) {
+	for _, c := range []struct {
+		args string
+		code int
+		want string // on stdout after success, otherwise on stderr
+	}{
+		{"", exitUsage, "catchup"},
+		{"help", exitGood, "catchup"},
+		{"wake --help", exitGood, "--pause"},
+		{"sweep e2e --help", exitGood, "--pull-batch"},
+		{"sweep pull", exitUsage, `"pull"`},
+		{"compare pull --rate 1", exitUsage, "peregrine bench compare pull: unknown flag: --rate"},
+		{"compare --topic pull --rate 1", exitUsage, "peregrine bench compare: --with"},
+	} {
+		var stdout, stderr bytes.Buffer
+		code := Main(strings.Fields(c.args), &stdout, &stderr)
+		used, unused := &stdout, &stderr
+		if c.code != exitGood {
+			used, unused = unused, used
+		}
+		if code != c.code || !strings.Contains(used.String(), c.want) || unused.Len() > 0 {
+			t.Errorf("%q: exit %d, stdout %q, stderr %q", c.args, code, &stdout, &stderr)
+		}
 	}
 }

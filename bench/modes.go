@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
 
@@ -100,14 +101,6 @@ func OptionsOf(name string) (o Options, ok bool) {
 	return o, true
 }
 
-// modeFirst takes the name of a load from the front of a command's arguments, send where none stands there; nil for an unknown one.
-func modeFirst(args []string) (m *mode, rest []string) {
-	if len(args) == 0 || args[0] == "" || args[0][0] == '-' {
-		return &modes[0], args
-	}
-	return modeNamed(args[0]), args[1:]
-}
-
 func modeNamed(name string) *mode {
 	for i := range modes {
 		if modes[i].name == name {
@@ -120,86 +113,80 @@ func modeNamed(name string) *mode {
 // singleLoadFlags have a sense for one load on one broker only: a command that makes several of them does without.
 var singleLoadFlags = []string{"hdr", "freeze", "freeze-pid", "profile", "profile-http"}
 
-// parse makes the options of the mode out of a command's arguments; more adds flags of the command, which does without some of the others.
-// done is true when the command ends here with code.
-func (m *mode) parse(args []string, stdout, stderr io.Writer, command, intro string, more func(*pflag.FlagSet), without ...string) (o Options, code int, done bool) {
-	o, _ = OptionsOf(m.name)
-	all, fs := pflag.NewFlagSet(command, pflag.ContinueOnError), pflag.NewFlagSet(command, pflag.ContinueOnError)
-	all.SortFlags = false
-	m.flags(all, &o)
-	more(all)
-	encoding := all.String("encoding", "json", "header encoding: json or binary")
+// bindFlags adds the mode's flags to fs, except those in omit. After parsing, the returned function
+// yields the validated options or a usage error.
+func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, error) {
+	o, _ := OptionsOf(m.name)
+	var all pflag.FlagSet
+	m.flags(&all, &o)
 	all.VisitAll(func(f *pflag.Flag) {
-		if !slices.Contains(without, f.Name) && (command == m.name || !slices.Contains(singleLoadFlags, f.Name)) {
+		if !slices.Contains(omit, f.Name) {
 			fs.AddFlag(f)
 		}
 	})
-	if code, done := parse(fs, args, stdout, stderr, intro); done {
-		return o, code, true
+	encoding := fs.String("encoding", "json", "header encoding: json or binary")
+	return func() (_ Options, err error) {
+		if o.Encoding, err = encodingOf(*encoding); err == nil {
+			err = o.check()
+		}
+		if err == nil && o.Poisson && o.Rate == 0 && fs.Lookup("rate") != nil { // sweep sets the rate itself
+			err = errors.New("--poisson requires --rate")
+		}
+		if err != nil {
+			return o, usageErrorf("%v", err)
+		}
+		return o, nil
 	}
-	var err error
-	if o.Encoding, err = encodingOf(*encoding); err == nil {
-		err = (&o).check()
-	}
-	if err == nil && o.Poisson && o.Rate == 0 && fs.Lookup("rate") != nil { // a sweep has rates of its own
-		err = errors.New("--poisson: expected with --rate, in an open loop")
-	}
-	if err != nil {
-		fmt.Fprintf(stderr, "peregrine bench %s: %v\n", command, err)
-		return o, exitUsage, true
-	}
-	return o, exitGood, false
 }
 
-// main runs the mode's command.
-func (m *mode) main(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+func (m *mode) command() *cobra.Command {
 	rounds := 1
 	var out outputs
-	o, code, done := m.parse(args, stdout, stderr, m.name, "peregrine bench "+m.name+": "+m.intro, func(fs *pflag.FlagSet) {
-		fs.IntVar(&rounds, "rounds", rounds, "runs, one after the other; more than one are reported with their spread")
-		out.flags(fs)
-	})
-	if done {
-		return code
-	}
-	if rounds < 1 || rounds > roundsMax || rounds > 1 && (o.HistogramFile != "" || o.ProfileDir != "") {
-		fmt.Fprintf(stderr, "peregrine bench %s: --rounds %d: expected 1 to %d, and 1 with --hdr or --profile\n", m.name, rounds, roundsMax)
-		return exitUsage
-	}
-	if o.ProfileDir != "" { // the report belongs to its profiles
-		out.jsonFile, out.htmlFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json")), cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
-	}
-	if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
-		fmt.Fprintf(stderr, "peregrine bench %s: --hdr %s: another report goes there\n", m.name, hdr)
-		return exitUsage
-	}
-	var all runs
-	for i := range rounds {
-		rep, err := Run(ctx, o, stderr)
+	cmd := &cobra.Command{Use: m.name, Short: m.intro}
+	fs := cmd.Flags()
+	options := m.bindFlags(fs, nil)
+	fs.IntVar(&rounds, "rounds", rounds, "runs, one after the other; more than one are reported with their spread")
+	out.flags(fs)
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		o, err := options()
 		if err != nil {
-			fmt.Fprintf(stderr, "peregrine bench %s: %v\n", m.name, err)
-			return exitBad
+			return err
 		}
-		if all.Rounds = append(all.Rounds, rep); rounds > 1 {
-			fmt.Fprintf(stderr, "run %d of %d: %s\n", i+1, rounds, rep.line())
+		if rounds < 1 || rounds > roundsMax || rounds > 1 && (o.HistogramFile != "" || o.ProfileDir != "") {
+			return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
 		}
-		if ctx.Err() != nil {
-			break
+		if o.ProfileDir != "" { // the report belongs to its profiles
+			out.jsonFile, out.htmlFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json")), cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
 		}
-	}
-	all.Spread = spreads(all.Rounds)
-	var doc any = &all
-	if rounds == 1 {
-		doc = all.Rounds[0]
-	}
-	if err := out.write(stdout, all.write, doc, func() *page { return pageOf(&all) }); err != nil {
-		fmt.Fprintf(stderr, "peregrine bench %s: %v\n", m.name, err)
-		return exitBad
-	}
-	if len(all.failures()) > 0 {
-		return exitBad
-	}
-	return exitGood
+		if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
+			return usageErrorf("--hdr %s: another report goes there", hdr)
+		}
+		var all runs
+		for i := range rounds {
+			rep, err := Run(ctx, o, stderr)
+			if err != nil {
+				return err
+			}
+			if all.Rounds = append(all.Rounds, rep); rounds > 1 {
+				fmt.Fprintf(stderr, "run %d of %d: %s\n", i+1, rounds, rep.line())
+			}
+			if ctx.Err() != nil {
+				break
+			}
+		}
+		all.Spread = spreads(all.Rounds)
+		var doc any = &all
+		if rounds == 1 {
+			doc = all.Rounds[0]
+		}
+		if err := out.write(stdout, all.write, doc, func() *page { return pageOf(&all) }); err != nil {
+			return err
+		}
+		if len(all.failures()) > 0 {
+			return errChecksFailed
+		}
+		return nil
+	})
 }
 
 // outputs is where a report goes.
@@ -209,8 +196,12 @@ type outputs struct {
 }
 
 func (out *outputs) flags(fs *pflag.FlagSet) {
+	out.textFlags(fs)
+	fs.Var(reportFile{&out.htmlFile, false, &out.jsonFile}, "html", "write a self-contained report with charts to this file")
+}
+
+func (out *outputs) textFlags(fs *pflag.FlagSet) {
 	fs.Var(reportFile{&out.jsonFile, true, &out.htmlFile}, "json", "write the report to this file; - = standard output instead of the table")
-	fs.Var(reportFile{&out.htmlFile, false, &out.jsonFile}, "html", "write the report with charts to this file, which needs nothing else")
 	fs.BoolVar(&out.markdown, "markdown", false, "tables in Markdown")
 }
 

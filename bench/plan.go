@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 
 	"peregrine/internal/sysio"
 	"peregrine/wire"
@@ -51,43 +51,44 @@ const (
 	planTopic       = DefaultTopic + "PlanQueues"
 )
 
-func planMain(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+func planCommand() *cobra.Command {
 	disk, pid, rate := 1e12, 0, 0.0
 	var out outputs
-	o, code, done := modes[0].parse(args, stdout, stderr, "plan",
-		"peregrine bench plan: disk, days of retention, CPU and memory that a broker needs for such messages; sends some, and with --pid makes a topic of its own with many queues",
-		func(fs *pflag.FlagSet) {
-			fs.Float64Var(&disk, "disk", disk, "bytes of the disk that is planned with")
-			fs.Float64Var(&rate, "plan-rate", 0, "messages a second that disk and retention are planned with, if this machine cannot send as many; 0 = those of the load, which --rate sets")
-			fs.IntVar(&pid, "pid", 0, "process of the broker on this machine, best a fresh one: for CPU and memory")
-			out.flags(fs)
-		}, "namesrv", "html", "check-dispatch")
-	if done {
-		return code
+	cmd := &cobra.Command{
+		Use:   "plan",
+		Short: "Estimate disk usage, retention, CPU and memory for a workload",
+		Long: `Send messages and estimate the disk usage, days of retention, CPU and memory that they need.
+With --pid, also create a temporary topic with many queues.`,
 	}
-	var err error
-	switch {
-	case !(disk > 0 && disk <= math.MaxInt64):
-		err = fmt.Errorf("--disk %g: expected a number of bytes above 0", disk)
-	case !(rate >= 0 && rate <= rateMax):
-		err = fmt.Errorf("--plan-rate %g: expected 0 (that of the load) to %d messages a second", rate, rateMax)
-	case pid < 0:
-		err = fmt.Errorf("--pid %d: expected the process id of the broker, 0 = none", pid)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench plan:", err)
-		return exitUsage
-	}
-	c := &capacity{DiskBytes: disk, Rate: rate}
-	err = c.measure(ctx, o, pid, stderr)
-	if err == nil {
-		err = out.write(stdout, c.write, c, nil)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench plan:", err)
-		return exitBad
-	}
-	return exitGood
+	fs := cmd.Flags()
+	options := modes[0].bindFlags(fs, append([]string{"namesrv", "check-dispatch"}, singleLoadFlags...))
+	fs.Float64Var(&disk, "disk", disk, "bytes of the disk that is planned with")
+	fs.Float64Var(&rate, "plan-rate", 0, "messages a second that disk and retention are planned with, if this machine cannot send as many; 0 = those of the load, which --rate sets")
+	fs.IntVar(&pid, "pid", 0, "process of the broker on this machine, best a fresh one: for CPU and memory")
+	out.textFlags(fs)
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		o, err := options()
+		if err != nil {
+			return err
+		}
+		switch {
+		case !(disk > 0 && disk <= math.MaxInt64):
+			err = fmt.Errorf("--disk %g: expected a number of bytes above 0", disk)
+		case !(rate >= 0 && rate <= rateMax):
+			err = fmt.Errorf("--plan-rate %g: expected 0 (that of the load) to %d messages a second", rate, rateMax)
+		case pid < 0:
+			err = fmt.Errorf("--pid %d: expected the process id of the broker, 0 = none", pid)
+		}
+		if err != nil {
+			return usageErrorf("%v", err)
+		}
+		c := &capacity{DiskBytes: disk, Rate: rate}
+		err = c.measure(ctx, o, pid, stderr)
+		if err == nil {
+			err = out.write(stdout, c.write, c, nil)
+		}
+		return err
+	})
 }
 
 func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Writer) error {

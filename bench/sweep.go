@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
-	"github.com/spf13/pflag"
+	"github.com/spf13/cobra"
 )
 
 const (
@@ -49,61 +49,59 @@ type SweepPoint struct {
 	Seconds float64 `json:"seconds"`
 }
 
-func sweepMain(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	kind, rest := modeFirst(args)
-	if kind == nil || !kind.sends {
-		fmt.Fprintf(stderr, "peregrine bench sweep: %q has no rate: expected send, e2e, mixed or sync\n", args[0])
-		return exitUsage
-	}
+func sweepCommand(name string, m *mode) *cobra.Command {
 	from, upTo, factor, limit, hold := 1000.0, float64(rateMax), 1.6, 5*time.Millisecond, 30*time.Second
 	var out outputs
-	o, code, done := kind.parse(rest, stdout, stderr, "sweep",
-		"peregrine bench sweep [send|e2e|mixed|sync]: rate against latency, and the largest rate whose 99th percentile keeps a limit, confirmed by a longer run; --duration is that of each step",
-		func(fs *pflag.FlagSet) {
-			fs.Float64Var(&from, "from", from, "first rate, messages a second")
-			fs.Float64Var(&upTo, "up-to", upTo, "largest rate that is tried")
-			fs.Float64Var(&factor, "factor", factor, "from one rate to the next")
-			fs.DurationVar(&limit, "p99", limit, "the 99th percentile has to stay below this (of deliveries in e2e and mixed, else of responses)")
-			fs.DurationVar(&hold, "hold", hold, "length of the confirmation")
-			out.flags(fs)
-		}, "rate")
-	if done {
-		return code
+	cmd := &cobra.Command{
+		Use:   name,
+		Short: "Find the highest rate whose p99 latency stays within a limit",
+		Long: `Measure latency at increasing rates, find the highest rate whose p99 stays within --p99, and
+confirm it with a longer run. --duration applies to each step. The default workload is send.`,
 	}
-	var err error
-	switch {
-	case !(upTo > 0 && upTo <= rateMax):
-		err = fmt.Errorf("--up-to %g: expected messages a second above 0, at most %d", upTo, rateMax)
-	case !(from > 0 && from <= upTo):
-		err = fmt.Errorf("--from %g: expected messages a second above 0, at most --up-to %g", from, upTo)
-	case !(factor >= sweepPrecision && factor <= sweepFactorMax):
-		err = fmt.Errorf("--factor %g: expected %g to %d", factor, sweepPrecision, sweepFactorMax)
-	case limit <= 0:
-		err = fmt.Errorf("--p99 %v: expected a time above 0s", limit)
-	case hold < time.Second || hold > durationMax:
-		err = fmt.Errorf("--hold %v: expected 1s to %v", hold, durationMax)
-	}
-	if err != nil {
-		fmt.Fprintln(stderr, "peregrine bench sweep:", err)
-		return exitUsage
-	}
-	s := &sweep{LimitNs: limit, upTo: upTo}
-	if err := s.run(ctx, o, from, upTo, factor, hold, stderr); err != nil {
-		if len(s.Points) == 0 {
-			fmt.Fprintln(stderr, "peregrine bench sweep: nothing was measured:", err)
-			return exitBad
+	fs := cmd.Flags()
+	options := m.bindFlags(fs, append([]string{"rate"}, singleLoadFlags...))
+	fs.Float64Var(&from, "from", from, "first rate, messages a second")
+	fs.Float64Var(&upTo, "up-to", upTo, "largest rate that is tried")
+	fs.Float64Var(&factor, "factor", factor, "from one rate to the next")
+	fs.DurationVar(&limit, "p99", limit, "the 99th percentile has to stay below this (of deliveries in e2e and mixed, else of responses)")
+	fs.DurationVar(&hold, "hold", hold, "length of the confirmation")
+	out.flags(fs)
+	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
+		o, err := options()
+		if err != nil {
+			return err
 		}
-		fmt.Fprintln(stderr, "peregrine bench sweep:", err)
-		s.Ended = err.Error() // minutes may have gone into the steps before: they are reported
-	}
-	if err := out.write(stdout, s.write, s, s.page); err != nil {
-		fmt.Fprintln(stderr, "peregrine bench sweep:", err)
-		return exitBad
-	}
-	if s.Largest == 0 {
-		return exitBad
-	}
-	return exitGood
+		switch {
+		case !(upTo > 0 && upTo <= rateMax):
+			err = fmt.Errorf("--up-to %g: expected messages a second above 0, at most %d", upTo, rateMax)
+		case !(from > 0 && from <= upTo):
+			err = fmt.Errorf("--from %g: expected messages a second above 0, at most --up-to %g", from, upTo)
+		case !(factor >= sweepPrecision && factor <= sweepFactorMax):
+			err = fmt.Errorf("--factor %g: expected %g to %d", factor, sweepPrecision, sweepFactorMax)
+		case limit <= 0:
+			err = fmt.Errorf("--p99 %v: expected a time above 0s", limit)
+		case hold < time.Second || hold > durationMax:
+			err = fmt.Errorf("--hold %v: expected 1s to %v", hold, durationMax)
+		}
+		if err != nil {
+			return usageErrorf("%v", err)
+		}
+		s := &sweep{LimitNs: limit, upTo: upTo}
+		if err := s.run(ctx, o, from, upTo, factor, hold, stderr); err != nil {
+			if len(s.Points) == 0 {
+				return fmt.Errorf("nothing was measured: %w", err)
+			}
+			fmt.Fprintln(stderr, "peregrine bench sweep:", err)
+			s.Ended = err.Error() // minutes may have gone into the steps before: they are reported
+		}
+		if err := out.write(stdout, s.write, s, s.page); err != nil {
+			return err
+		}
+		if s.Largest == 0 {
+			return errChecksFailed
+		}
+		return nil
+	})
 }
 
 // run tries rates upwards until one is not good, looks between the last two, and confirms.
