@@ -13,6 +13,7 @@ import (
 	"peregrine/dispatch"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/store/inspect"
 )
@@ -25,9 +26,9 @@ type headPlace struct {
 }
 
 // withQueues makes a closed store of three queues whose records stand between each other, and tells where they are.
-func withQueues(t *testing.T) (*sysio.FaultFS, map[headPlace]message.PhyOffset) {
+func withQueues(t *testing.T) (*faultfs.FS, map[headPlace]message.PhyOffset) {
 	t.Helper()
-	fsys, all := sysio.NewFaultFS(), map[headPlace]message.PhyOffset{}
+	fsys, all := faultfs.New(), map[headPlace]message.PhyOffset{}
 	st := opened(t, fsys)
 	host := message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 	add := func(topic string, id message.QueueID) {

@@ -18,6 +18,7 @@ import (
 	"peregrine/dispatch"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/store/inspect"
 	"peregrine/store/storetest"
@@ -65,7 +66,7 @@ type contents struct {
 }
 
 // opened opens the store with the sizes of the tests.
-func opened(t *testing.T, fsys *sysio.FaultFS) *store.Store {
+func opened(t *testing.T, fsys *faultfs.FS) *store.Store {
 	t.Helper()
 	o, err := parseDump(append([]string{"--repair", "--store", repairRoot}, repairSizes...))
 	if err != nil {
@@ -83,7 +84,7 @@ func opened(t *testing.T, fsys *sysio.FaultFS) *store.Store {
 }
 
 // started opens the store and fills its queues.
-func started(t *testing.T, fsys *sysio.FaultFS) *store.Store {
+func started(t *testing.T, fsys *faultfs.FS) *store.Store {
 	t.Helper()
 	st := opened(t, fsys)
 	d := dispatch.New(dispatch.Options{Store: st, Shards: 2})
@@ -95,7 +96,7 @@ func started(t *testing.T, fsys *sysio.FaultFS) *store.Store {
 }
 
 // contentsOf starts the store on a copy of the directory.
-func contentsOf(t *testing.T, fsys *sysio.FaultFS) contents {
+func contentsOf(t *testing.T, fsys *faultfs.FS) contents {
 	t.Helper()
 	st := started(t, fsys.Kill())
 	defer st.Close(false)
@@ -174,7 +175,7 @@ func edit(t *testing.T, fsys sysio.FS, name string, at int64, b []byte) {
 	}
 }
 
-func fixture(t *testing.T, name string) *sysio.FaultFS {
+func fixture(t *testing.T, name string) *faultfs.FS {
 	t.Helper()
 	return storetest.InMemory(t, filepath.Join("store", "testdata", name+".tar.gz"), repairRoot)
 }
@@ -182,35 +183,35 @@ func fixture(t *testing.T, name string) *sysio.FaultFS {
 // damagedDirectory is a directory to be repaired.
 type damagedDirectory struct {
 	name string
-	fs   *sysio.FaultFS
+	fs   *faultfs.FS
 }
 
 // more is damage that the original's fixtures do not have: parts of the log that hold several records, in different places.
-func more(t *testing.T, whole *sysio.FaultFS) (all []damagedDirectory) {
-	add := func(name string, damage func(x *sysio.FaultFS)) {
+func more(t *testing.T, whole *faultfs.FS) (all []damagedDirectory) {
+	add := func(name string, damage func(x *faultfs.FS)) {
 		x := whole.Kill()
 		damage(x)
 		all = append(all, damagedDirectory{name, x})
 	}
 	const log0, fixA = "commitlog/00000000000000000000", "consumequeue/FixA/0/00000000000000000000"
 	zero := func(n int) []byte { return make([]byte, n) }
-	add("a sector", func(x *sysio.FaultFS) { edit(t, x, log0, 12800, zero(512)) })
-	add("a page", func(x *sysio.FaultFS) { edit(t, x, log0, 8192, zero(4096)) })
-	add("a page and units", func(x *sysio.FaultFS) {
+	add("a sector", func(x *faultfs.FS) { edit(t, x, log0, 12800, zero(512)) })
+	add("a page", func(x *faultfs.FS) { edit(t, x, log0, 8192, zero(4096)) })
+	add("a page and units", func(x *faultfs.FS) {
 		edit(t, x, log0, 8192, zero(4096))
 		edit(t, x, fixA, 31*20, zero(18*20))
 	})
-	add("the beginning", func(x *sysio.FaultFS) { edit(t, x, log0, 0, zero(700)) })
-	add("a file's beginning", func(x *sysio.FaultFS) { edit(t, x, "commitlog/00000000000000065536", 0, zero(4096)) })
-	add("a file's end", func(x *sysio.FaultFS) { edit(t, x, log0, 60000, zero(5536)) })
-	add("the end mark", func(x *sysio.FaultFS) { edit(t, x, "commitlog/00000000000000393216", 458487-393216, zero(8)) })
-	add("lengths", func(x *sysio.FaultFS) {
+	add("the beginning", func(x *faultfs.FS) { edit(t, x, log0, 0, zero(700)) })
+	add("a file's beginning", func(x *faultfs.FS) { edit(t, x, "commitlog/00000000000000065536", 0, zero(4096)) })
+	add("a file's end", func(x *faultfs.FS) { edit(t, x, log0, 60000, zero(5536)) })
+	add("the end mark", func(x *faultfs.FS) { edit(t, x, "commitlog/00000000000000393216", 458487-393216, zero(8)) })
+	add("lengths", func(x *faultfs.FS) {
 		edit(t, x, log0, 13083, []byte{0x7f})
 		edit(t, x, log0, 20000, []byte("garbage"))
 		edit(t, x, log0, 30000, []byte("garbage"))
 	})
-	add("units of other tags", func(x *sysio.FaultFS) { edit(t, x, fixA, 7*20+19, []byte{1}) })
-	add("a queue's file lost", func(x *sysio.FaultFS) {
+	add("units of other tags", func(x *faultfs.FS) { edit(t, x, fixA, 7*20+19, []byte{1}) })
+	add("a queue's file lost", func(x *faultfs.FS) {
 		if err := x.Remove(filepath.Join(repairRoot, fixA)); err != nil {
 			t.Fatal(err)
 		}
@@ -262,8 +263,8 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 // Files of queues and index of a wrong length stop a start, which names the repair; the repair mends them and keeps what was there.
 func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 	const queue, newest = "consumequeue/FixA/0/", "index/20261129201413902"
-	resize := func(name string, size int64) func(x *sysio.FaultFS) string {
-		return func(x *sysio.FaultFS) string {
+	resize := func(name string, size int64) func(x *faultfs.FS) string {
+		return func(x *faultfs.FS) string {
 			f, err := x.OpenFile(filepath.Join(repairRoot, name), os.O_RDWR, 0)
 			if err == nil {
 				err = errors.Join(f.Truncate(size), f.Sync(), f.Close())
@@ -283,8 +284,8 @@ func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name string
-		fs   *sysio.FaultFS
-		do   func(x *sysio.FaultFS) string
+		fs   *faultfs.FS
+		do   func(x *faultfs.FS) string
 	}{
 		{"short first", whole, resize(queue+"00000000000000000000", 1001)},
 		{"short middle", whole, resize(queue+"00000000000000004000", 20)},
@@ -379,8 +380,8 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 func TestRepairIsADryRun(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	for _, d := range more(t, whole) {
-		d.fs.Observe(func(e sysio.Event) {
-			if e.Op&^(sysio.OpOpen|sysio.OpRead|sysio.OpReadDir|sysio.OpStat|sysio.OpUsage|sysio.OpSeek|sysio.OpAdvise) != 0 {
+		d.fs.Observe(func(e faultfs.Event) {
+			if e.Op&^(faultfs.OpOpen|faultfs.OpRead|faultfs.OpReadDir|faultfs.OpStat|faultfs.OpUsage|faultfs.OpSeek|faultfs.OpAdvise) != 0 {
 				t.Errorf("%s: %s of %s", d.name, e.Op, e.Path)
 			}
 		})
@@ -394,8 +395,8 @@ func TestRepairIsADryRun(t *testing.T) {
 }
 
 // changesDisk are the operations that can make a difference for what is left.
-const changesDisk = sysio.OpWrite | sysio.OpTruncate | sysio.OpAllocate | sysio.OpContentSync | sysio.OpSyncDir | sysio.OpRename | sysio.OpRemove |
-	sysio.OpMkdir | sysio.OpPunch | sysio.OpOpen
+const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove |
+	faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
 
 // A repair that is cut off anywhere, by a kill or by the power, loses nothing: the next one ends what it began.
 func TestRepairCanBeCutAnywhere(t *testing.T) {
@@ -418,7 +419,7 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 			before := contentsOf(t, d.fs)
 			var ops atomic.Int64
 			counted := d.fs.Kill()
-			counted.Observe(func(e sysio.Event) {
+			counted.Observe(func(e faultfs.Event) {
 				if e.Op&changesDisk != 0 && e.Done {
 					ops.Add(1)
 				}
@@ -449,11 +450,11 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 }
 
 // cutRepair runs a repair and returns what the disk holds after its at-th operation.
-func cutRepair(t *testing.T, x *sysio.FaultFS, at int64, power bool, r *rand.Rand) *sysio.FaultFS {
+func cutRepair(t *testing.T, x *faultfs.FS, at int64, power bool, r *rand.Rand) *faultfs.FS {
 	t.Helper()
 	var seen atomic.Int64
-	left := make(chan *sysio.FaultFS, 1)
-	x.Observe(func(e sysio.Event) {
+	left := make(chan *faultfs.FS, 1)
+	x.Observe(func(e faultfs.Event) {
 		if e.Op&changesDisk == 0 || !e.Done || seen.Add(1) != at {
 			return
 		}
@@ -474,7 +475,7 @@ func cutRepair(t *testing.T, x *sysio.FaultFS, at int64, power bool, r *rand.Ran
 }
 
 // kept checks that for each place that an uncut run replaced some run has kept the bytes that the damaged directory had there.
-func kept(t *testing.T, x, uncut, damaged *sysio.FaultFS) {
+func kept(t *testing.T, x, uncut, damaged *faultfs.FS) {
 	t.Helper()
 	places, err := uncut.ReadDir(repairRoot + "/peregrine.repair/0001/commitlog")
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

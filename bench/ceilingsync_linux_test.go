@@ -11,11 +11,12 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 // startGroupCommit serves with a group commit in a file of x, of one page.
-func startGroupCommit(t *testing.T, x *sysio.FaultFS) (addr string, failed chan error) {
+func startGroupCommit(t *testing.T, x *faultfs.FS) (addr string, failed chan error) {
 	t.Helper()
 	f, err := x.OpenFile("/log", os.O_CREATE|os.O_RDWR, 0o600)
 	if err == nil {
@@ -38,10 +39,10 @@ func startGroupCommit(t *testing.T, x *sysio.FaultFS) (addr string, failed chan 
 
 // Answers of the bare server with a group commit wait for a sync that covers their requests, and then all go.
 func TestGroupCommitAnswersAfterTheSync(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	addr, _ := startGroupCommit(t, x)
-	gate := sysio.NewGate()
-	defer x.Inject(sysio.Fault{Op: sysio.OpSyncRange, Gate: gate, Times: 1})()
+	gate := faultfs.NewGate()
+	defer x.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Gate: gate, Times: 1})()
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
@@ -89,9 +90,9 @@ func TestGroupCommitAnswersAfterTheSync(t *testing.T) {
 
 // A failed sync ends it: nothing is answered that is not on the device.
 func TestGroupCommitEndsWithAFailedSync(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	addr, failed := startGroupCommit(t, x)
-	defer x.Inject(sysio.Fault{Op: sysio.OpSyncRange, Err: syscall.EIO})()
+	defer x.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Err: syscall.EIO})()
 	c, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -94,7 +95,7 @@ func replyHeader(properties string) any {
 // The reply is at its requester before the replier has its answer; it is stored either way.
 func TestReplies(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
-		b := startBroker(t, sysio.NewFaultFS(), "store", mode)
+		b := startBroker(t, faultfs.New(), "store", mode)
 		requester, replier := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingBinary)
 		if cmd := requester.call(wire.RequestHeartBeat, nil, []byte(`{"clientID":"asks","producerDataSet":[{"groupName":"p"}]}`)); cmd.Code != 0 {
 			t.Fatal(cmd.Code)

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -71,7 +72,7 @@ func TestPropertiesAreEditedAsTheOriginalDoes(t *testing.T) {
 
 // A priority is the number of the queue, or the last one; a half, delayed or ordered message has none (TopicMessageType of 5.5.0).
 func TestPriorityChoosesTheQueue(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.makeTopic("Ranks", 4)
 	for properties, want := range map[string]string{

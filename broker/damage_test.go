@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -52,7 +53,7 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 		"entry of the first":    {do: func(_, unit []byte) { clear(unit[:8]) }, entry: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			settings := []string{smallFiles, "mappedFileSizeConsumeQueue=" + strconv.Itoa(unitBytes*1000)}
 			b := startBroker(t, fsys, "/s", settings...)
 			c := dial(t, b.addr, wire.EncodingBinary)

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -23,7 +24,7 @@ func TestADelayedSendComesLater(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprint(mode, enc), func(t *testing.T) {
-				b := startBroker(t, sysio.NewFaultFS(), "store", mode, "messageDelayLevel=1s 1h")
+				b := startBroker(t, faultfs.New(), "store", mode, "messageDelayLevel=1s 1h")
 				c := dial(t, b.addr, enc)
 				c.makeTopic("Later", 4)
 				cmd := c.mustSend(sendHeader("Later", 3, "TAGS\x01a\x02DELAY\x011\x02UNIQ_KEY\x01U\x02TIMER_DELAY_SEC\x019\x02"), []byte("m"))
@@ -73,7 +74,7 @@ func (c *client) at(topic string, queueID int32, offset int64) message.View {
 
 // What is no level is refused, and so is a delay in a batch; no refusal stores anything.
 func TestIllegalDelays(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store")
+	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.makeTopic("Later", 1)
 	if cmd := c.send(sendHeader("Later", 0, "DELAY\x01soon\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseSystemError {
@@ -99,7 +100,7 @@ func TestIllegalDelays(t *testing.T) {
 // A client that resends what it could not consume: up to the last retry it is delayed, then it is a dead letter at once (case
 // C13), without a delay, with the original topic and ids.
 func TestResentMessagesBecomeDeadLetters(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store")
+	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
 	resend := func(group string, times, most int32) {
 		h := sendHeader("%RETRY%"+group, 0, "DELAY\x0118\x02RETRY_TOPIC\x01T\x02ORIGIN_MESSAGE_ID\x01M\x02UNIQ_KEY\x01U\x02")
@@ -136,7 +137,7 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 
 // Code 36 end to end: a poison message goes round until it is dead, and those behind it are consumed meanwhile.
 func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", "messageDelayLevel=1s")
+	b := startBroker(t, faultfs.New(), "store", "messageDelayLevel=1s")
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.makeTopic("T", 1)
 	c.mustSend(sendHeader("T", 0, "UNIQ_KEY\x01U\x02"), []byte("poison"))

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 	"peregrine/wire/wiretest"
 )
@@ -29,7 +29,7 @@ func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := startBroker(t, sysio.NewFaultFS(), fmt.Sprint("store", i), "mappedFileSizeCommitLog=65536", "maxMessageSize=16384")
+		b := startBroker(t, faultfs.New(), fmt.Sprint("store", i), "mappedFileSizeCommitLog=65536", "maxMessageSize=16384")
 		c := dial(t, b.addr, request.Encoding)
 		switch wire.RequestCode(e.Code) {
 		case wire.RequestPullMessage:

@@ -22,6 +22,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -49,7 +50,7 @@ type testBroker struct {
 // startBroker starts a broker in dir on fsys with the given broker.conf settings.
 func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *testBroker {
 	t.Helper()
-	if _, onHeap := fsys.(*sysio.FaultFS); onHeap { // where clearing a file of the usual GiB takes seconds
+	if _, onHeap := fsys.(*faultfs.FS); onHeap { // where clearing a file of the usual GiB takes seconds
 		settings = append([]string{"mappedFileSizeCommitLog=16777216"}, settings...)
 	}
 	args := append([]string{"storePathRootDir=" + dir, "listenPort=10911", "brokerName=test", "brokerIP1=127.0.0.1",

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/broker/longpoll"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -217,7 +218,7 @@ func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 
 // What an administrator forbids while a pull is held is forbidden for that pull, too: a message that comes afterwards is not its answer.
 func TestAHeldPullIsForbiddenLater(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	admin := dial(t, b.addr, wire.EncodingJSON)
 	topic := func(name string, perm, queues int32) {
 		admin.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: "TBW102", ReadQueueNums: queues, WriteQueueNums: 1,

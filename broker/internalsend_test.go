@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -20,7 +20,7 @@ func internalMessage(topic string, queueID message.QueueID, body string) store.M
 func TestInternalSendsBecomeVisible(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		t.Run(mode, func(t *testing.T) {
-			b := startBroker(t, sysio.NewFaultFS(), "store", mode)
+			b := startBroker(t, faultfs.New(), "store", mode)
 			s := internalSender{b.Broker}
 			one := internalMessage("Inner", 3, "one")
 			if err := s.Send(&one, true); err != nil {
@@ -51,7 +51,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 
 // A queue that was deleted a moment ago is no reason to lose what belongs to its topic.
 func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store")
+	b := startBroker(t, faultfs.New(), "store")
 	s := internalSender{b.Broker}
 	for i := range 3 {
 		m := internalMessage("Gone", 0, "m")
@@ -68,7 +68,7 @@ func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
 }
 
 func TestInternalSendTellsWhyItIsRefused(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store")
+	b := startBroker(t, faultfs.New(), "store")
 	s := internalSender{b.Broker}
 	m := internalMessage("a/b", 0, "m")
 	var refusal *wire.Error

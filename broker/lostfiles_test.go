@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -21,9 +22,9 @@ func stateFiles() []string {
 }
 
 // keptStore is a directory with three topics, a group with an offset and a delivered delayed message, closed cleanly.
-func keptStore(t *testing.T) *sysio.FaultFS {
+func keptStore(t *testing.T) *faultfs.FS {
 	t.Helper()
-	disk := sysio.NewFaultFS()
+	disk := faultfs.New()
 	b := startBroker(t, disk, "/s", smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.makeTopic("Kept", 8)
@@ -44,7 +45,7 @@ func keptStore(t *testing.T) *sysio.FaultFS {
 }
 
 // overwrite replaces a file by what a crash may leave of it; nil removes it.
-func overwrite(t *testing.T, disk *sysio.FaultFS, path string, content []byte) {
+func overwrite(t *testing.T, disk *faultfs.FS, path string, content []byte) {
 	t.Helper()
 	err := disk.Remove(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -132,7 +133,7 @@ func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
 		t.Errorf("after a clean stop: %s", text)
 	}
 	b.stop()
-	disk = sysio.NewFaultFS()
+	disk = faultfs.New()
 	b = startBroker(t, disk, "/s", smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("Kept", 0, ""), []byte("first"))
@@ -229,7 +230,7 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 
 // Consumer offsets that the original keeps and peregrine cannot use stop no start, and stay in the file.
 func TestImpossibleConsumerOffsetsStay(t *testing.T) {
-	disk := sysio.NewFaultFS()
+	disk := faultfs.New()
 	if err := disk.MkdirAll("/s/config", os.ModePerm); err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -112,7 +113,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 
 // A client in a language that nobody has heard of is served like any other (case W09), in both header forms.
 func TestEveryLanguageIsServed(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	dial(t, b.addr, wire.EncodingJSON).makeTopic("T", 1)
 	sent := int64(0)
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {

@@ -5,14 +5,14 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 // Case S07 with ASYNC_FLUSH: a group consumed what a power cut took from the log. Its offsets do not stay ahead of the queues, one of which is gone
 // as a whole, so that it gets the next message.
 func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	b := startBroker(t, fsys, "/s", smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000")
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.makeTopic("Cut", 2)

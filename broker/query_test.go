@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -91,8 +92,8 @@ func TestSentMessagesAreFound(t *testing.T) {
 
 // Case R09: the index cannot be made. Messages flow, the alarm is visible, the next start completes the index.
 func TestMessagesFlowWithoutAnIndex(t *testing.T) {
-	fsys := sysio.NewFaultFS()
-	lift := fsys.Inject(sysio.Fault{Op: sysio.OpMkdir | sysio.OpOpen, Path: "index", Err: syscall.EROFS})
+	fsys := faultfs.New()
+	lift := fsys.Inject(faultfs.Fault{Op: faultfs.OpMkdir | faultfs.OpOpen, Path: "index", Err: syscall.EROFS})
 	b := startBroker(t, fsys, "store", "mappedFileSizeCommitLog=1048576")
 	c := dial(t, b.addr, wire.EncodingBinary)
 	for i := range 100 {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -29,9 +30,9 @@ func TestReadOnlyIndexDirectory(t *testing.T) {
 	lift := func() error { return os.Chmod(index, 0o755) }
 	if os.Getuid() == 0 {
 		if err := syscall.Mount("peregrine-test", index, "tmpfs", syscall.MS_RDONLY, "size=4m"); err != nil { // a container's root: the kernel's answer is put in
-			x := sysio.NewFaultFS()
+			x := faultfs.New()
 			t.Logf("no mounts here (%v): EROFS by the simulated disk", err)
-			heal := x.Inject(sysio.Fault{Op: sysio.OpMkdir | sysio.OpOpen, Path: "2*", Err: syscall.EROFS})
+			heal := x.Inject(faultfs.Fault{Op: faultfs.OpMkdir | faultfs.OpOpen, Path: "2*", Err: syscall.EROFS})
 			readOnlyIndex(t, x, "store", func() error { heal(); return nil })
 			return
 		}

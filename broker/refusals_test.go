@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -19,7 +19,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 	for _, c := range []struct {
 		name      string
 		settings  []string
-		provoke   func(b *testBroker, fsys *sysio.FaultFS)
+		provoke   func(b *testBroker, fsys *faultfs.FS)
 		code      wire.ResponseCode
 		says      []string
 		silent    []string // what is not the cause
@@ -28,15 +28,15 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 	}{
 		{
 			name:    "disk over the ratio",
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) { fsys.SetCapacity(total, total*93/100) },
+			provoke: func(b *testBroker, fsys *faultfs.FS) { fsys.SetCapacity(total, total*93/100) },
 			code:    wire.ResponseServiceNotAvailable, unhealthy: true,
 			says: []string{"disk full: store/commitlog is ", " % used, threshold 90 %"}, log: "disk full: sends are refused",
 		},
 		{
 			name: "no space although the ratio allows it",
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) {
+			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				fsys.SetCapacity(total, total/5)
-				fsys.Inject(sysio.Fault{Op: sysio.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
 			says: []string{"disk full: no space for store/commitlog/0", " % used, threshold 90 %", syscall.ENOSPC.Error()},
@@ -44,14 +44,14 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		},
 		{
 			name:    "the store is shutting down",
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) { b.stopping.Store(true) },
+			provoke: func(b *testBroker, fsys *faultfs.FS) { b.stopping.Store(true) },
 			code:    wire.ResponseServiceNotAvailable,
 			says:    []string{"the broker is shutting down"}, silent: []string{"disk", "%"},
 		},
 		{
 			name:     "the broker may only be read",
 			settings: []string{"brokerPermission=4"},
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) {
+			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				c := dial(b.t, b.addr, wire.EncodingJSON)
 				c.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Refused", DefaultTopic: "TBW102", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
 					TopicFilterType: "SINGLE_TAG", Order: true}, nil)
@@ -61,8 +61,8 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		},
 		{
 			name: "a directory that cannot be written",
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) {
-				fsys.Inject(sysio.Fault{Op: sysio.OpOpen | sysio.OpAllocate, Path: "0*", Err: syscall.EROFS})
+			provoke: func(b *testBroker, fsys *faultfs.FS) {
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen | faultfs.OpAllocate, Path: "0*", Err: syscall.EROFS})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
 			says: []string{"write failed", "store/commitlog/0", syscall.EROFS.Error()}, silent: []string{"disk full", "%"},
@@ -70,9 +70,9 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		},
 		{
 			name: "no space, and the disk does not tell its use",
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) {
-				fsys.Inject(sysio.Fault{Op: sysio.OpUsage, Err: syscall.EIO})
-				fsys.Inject(sysio.Fault{Op: sysio.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
+			provoke: func(b *testBroker, fsys *faultfs.FS) {
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
 			says:   []string{"no space for store/commitlog/0", "the disk does not tell its use, threshold 90 %", syscall.ENOSPC.Error()},
@@ -80,14 +80,14 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		},
 		{
 			name: "only statfs fails",
-			provoke: func(b *testBroker, fsys *sysio.FaultFS) {
-				fsys.Inject(sysio.Fault{Op: sysio.OpUsage, Err: syscall.EIO})
+			provoke: func(b *testBroker, fsys *faultfs.FS) {
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
 			},
 			code: wire.ResponseSuccess, silent: []string{"disk"}, log: "the disk does not tell its space",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			b := startBroker(t, fsys, "store", append(c.settings, smallFiles)...)
 			client := dial(t, b.addr, wire.EncodingBinary)
 			if c.settings == nil {
@@ -141,7 +141,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 // A send to a topic that only the broker writes is refused and leaves no trace, also where that topic is made by its first use: the
 // original makes TRANS_CHECK_MAX_TIME_TOPIC with one queue when it gives up a half message, never for a producer.
 func TestForbiddenSendsMakeNoTopic(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store")
+	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
 	before := b.topics.Count()
 	for _, topic := range []string{"TRANS_CHECK_MAX_TIME_TOPIC", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_TRANS_OP_HALF_TOPIC", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"} {

@@ -8,14 +8,14 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 // Forced cleaning takes messages that a group has not consumed: the group is told once that its offset moved and goes on at
 // the new minimum; a line and a metric say how many it lost (R05).
 func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", smallFiles, "cleanResourceInterval=100", "deleteCommitLogFilesInterval=0")
 	c := dial(t, b.addr, wire.EncodingBinary)
 	const count = 60
@@ -68,7 +68,7 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 
 // A cold pull of records whose files were deleted steps over them; it is not an error.
 func TestColdPullOfDeletedFiles(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)
 	for range 40 {
@@ -140,7 +140,7 @@ func (f writerFunc) Write(b []byte) (int, error) {
 
 // The committed offsets of more pairs than a scrape looks at give no series, and say so.
 func TestPairsAreBounded(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	for i := range 5 {
 		b.offsets.Commit(fmt.Appendf(nil, "g%d", i), []byte("T"), message.QueueID(i), 1)
 	}
@@ -156,7 +156,7 @@ func TestPairsAreBounded(t *testing.T) {
 func TestTopicMadeAgainIsEmpty(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			b := startBroker(t, fsys, "store", smallFiles)
 			c := dial(t, b.addr, wire.EncodingBinary)
 			for i := range 100 {

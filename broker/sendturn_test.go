@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 // A send that is refused after its record was begun, and one that a bug ended in the middle of, leave nothing behind that the turn's append takes.
 func TestOnlyAdmittedSendsAreAppended(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	dial(t, b.addr, wire.EncodingJSON).makeTopic("T", 1)
 	host := message.HostOf(b.server.Addrs()[0])
 	var turn sendTurn

@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Case S17: killed at any moment of a start, with all intervals of saving as short as they get, the state files say no less than
 // before.
 func TestStartNeverEmptiesAStateFile(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	startBroker(t, fsys, "/s").stop()
 	files := map[string]string{
 		"consumerOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{"Elsewhere@G":{0:7}}}`,
@@ -38,7 +39,7 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 	}
 	var steps atomic.Int64
 	var looking atomic.Bool // a look is made of steps, too
-	fsys.Observe(func(e sysio.Event) {
+	fsys.Observe(func(e faultfs.Event) {
 		if strings.HasPrefix(e.Path, "/s/config/") && looking.CompareAndSwap(false, true) {
 			steps.Add(1)
 			look(e.Op.String() + " " + e.Path)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -37,7 +37,7 @@ func (c *client) request(code wire.RequestCode, body []byte) {
 // Members of one group that want different things (case C09): as in the original the last heartbeat speaks for all, so one of them
 // loses messages. The group is warned about and listed until they agree, or one is gone.
 func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	one, two, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 	producer.makeTopic("T", 1)
 	for _, tag := range []string{"tag1", "tag2"} {

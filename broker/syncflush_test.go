@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -35,7 +35,7 @@ func forms(t *testing.T, run func(t *testing.T, settings ...string)) {
 	}
 }
 
-const logSyncs = sysio.OpSyncRange | sysio.OpDatasync | sysio.OpSync
+const logSyncs = faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync
 
 // firstFile is where the log begins. What lies behind it is written ahead in SYNC_FLUSH, by syncs of its own.
 const firstFile = "00000000000000000000"
@@ -43,14 +43,14 @@ const firstFile = "00000000000000000000"
 // A send is answered, and its message seen, only after a sync that began after its bytes were written and covers them.
 func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		b := startBroker(t, fsys, "store", settings...)
 		c, reader := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		c.mustSend(sendHeader("Sync", 0, ""), []byte("before"))
 		c.drain("Sync", 0, 0, 1)
 
-		gate := sysio.NewGate()
-		defer fsys.Inject(sysio.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})()
+		gate := faultfs.NewGate()
+		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})()
 		c.write(wire.AppendSendRequestV2(nil, c.enc, c.next(), 0, sendHeader("Sync", 0, ""), []byte("held")))
 		gate.Await(1) // the sync of this send is under way
 		if cmd, err := c.tryReceive(100 * time.Millisecond); err == nil {
@@ -61,8 +61,8 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 		}
 		// What is written while a sync runs is not covered by it.
 		later := dial(t, b.addr, wire.EncodingJSON)
-		second := sysio.NewGate()
-		defer fsys.Inject(sysio.Fault{Op: logSyncs, Path: firstFile, Gate: second, Times: 1})()
+		second := faultfs.NewGate()
+		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: second, Times: 1})()
 		later.write(wire.AppendSendRequestV2(nil, later.enc, later.next(), 0, sendHeader("Sync", 0, ""), []byte("later")))
 		waitUntil(t, func() bool { return b.store.Wrote() > b.store.Flushed() && b.waitingForSync() >= 2 }) // it is on its way through a socket
 		gate.Open()
@@ -86,7 +86,7 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 // One-way sends and sends with WAIT=false request the sync that makes them visible, without any other traffic.
 func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
-		b := startBroker(t, sysio.NewFaultFS(), "store", settings...)
+		b := startBroker(t, faultfs.New(), "store", settings...)
 		c, reader := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 		c.makeTopic("Unwaited", 1)
 		c.write(wire.AppendSendRequestV2(nil, c.enc, 1, wire.FlagOneway, sendHeader("Unwaited", 0, ""), []byte("one-way")))
@@ -104,12 +104,12 @@ func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 // it becomes visible.
 func TestFailedSyncIsFinal(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		b := startBroker(t, fsys, "store", settings...)
 		c := dial(t, b.addr, wire.EncodingJSON)
 		c.mustSend(sendHeader("Fail", 0, ""), []byte("stored"))
 		c.drain("Fail", 0, 0, 1)
-		fsys.Inject(sysio.Fault{Op: logSyncs, Path: firstFile, Err: syscall.EIO, Times: 1})
+		fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Err: syscall.EIO, Times: 1})
 		for i := range 3 {
 			cmd := c.send(sendHeader("Fail", 0, ""), []byte("lost"))
 			if wire.ResponseCode(cmd.Code) != wire.ResponseServiceNotAvailable || len(cmd.Remark) == 0 {
@@ -131,15 +131,15 @@ func TestFailedSyncIsFinal(t *testing.T) {
 // A sync that takes longer than syncFlushTimeout is answered FLUSH_DISK_TIMEOUT with the full header: stored, nobody knows how
 // durably.
 func TestSlowSyncTimesOut(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", syncFlush, smallFiles, "syncFlushTimeout=200")
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		c := dial(t, b.addr, enc)
 		first := c.mustSend(sendHeader("Slow", 0, "UNIQ_KEY\x01uk\x02"), []byte("x"))
 		was, _ := first.GetExt("queueOffset")
 		before := string(was)
-		gate := sysio.NewGate()
-		fsys.Inject(sysio.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})
+		gate := faultfs.NewGate()
+		fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})
 		cmd := c.send(sendHeader("Slow", 0, "UNIQ_KEY\x01uk\x02"), []byte("x"))
 		if wire.ResponseCode(cmd.Code) != wire.ResponseFlushDiskTimeout {
 			t.Errorf("%v: code %d %s", enc, cmd.Code, cmd.Remark)
@@ -159,7 +159,7 @@ func TestSlowSyncTimesOut(t *testing.T) {
 func TestAckedSurvivesPowerCut(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
 		shapes(t, func(t *testing.T, shape ...string) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			settings := append(append([]string{}, settings...), shape...)
 			b := startBroker(t, fsys, "store", settings...)
 			dial(t, b.addr, wire.EncodingBinary).makeTopic("Cut", 4)
@@ -229,11 +229,11 @@ func anyOf(set map[string]bool) string {
 
 // A disk that acknowledges from a volatile cache loses what it acknowledged: the harness sees that, so it would see ours.
 func TestPowerCutFindsALyingDisk(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", syncFlush, smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("Lie", 0, ""), []byte("true"))
-	fsys.Inject(sysio.Fault{Op: logSyncs, Path: "0*", Lie: true})
+	fsys.Inject(faultfs.Fault{Op: logSyncs, Path: "0*", Lie: true})
 	for range 50 {
 		c.mustSend(sendHeader("Lie", 0, ""), make([]byte, 8000))
 	}
@@ -253,7 +253,7 @@ func TestPowerCutFindsALyingDisk(t *testing.T) {
 
 // A full disk refuses sends with the original's code and the cause, pulls go on, and it heals by itself.
 func TestFullDiskRefusesAndHeals(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	fsys.SetCapacity(64<<20, 0)
 	b := startBroker(t, fsys, "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)

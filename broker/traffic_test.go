@@ -6,14 +6,14 @@ import (
 
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
 // What brokerStatus, statsAll and code 315 count of messages that take more than one step is what 5.5.0 counted of the same requests:
 // each stored record for the topic that it lies in, sums without system topics.
 func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", append([]string{"messageDelayLevel=1s 2h"}, quickChecks...)...)
+	b := startBroker(t, faultfs.New(), "store", append([]string{"messageDelayLevel=1s 2h"}, quickChecks...)...)
 	c := transactional{dial(t, b.addr, wire.EncodingJSON)}
 	for _, topic := range []string{"Plain", "Soon", "Later", "Open", "Done", "Undone"} {
 		c.makeTopic(topic, 1)

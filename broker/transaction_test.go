@@ -9,6 +9,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -73,7 +74,7 @@ func TestTransactionsEndToEnd(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
-				b := startBroker(t, sysio.NewFaultFS(), "store", append([]string{mode, smallFiles}, quickChecks...)...)
+				b := startBroker(t, faultfs.New(), "store", append([]string{mode, smallFiles}, quickChecks...)...)
 				c := transactional{dial(t, b.addr, enc)}
 				c.makeTopic("Tx", 4)
 				c.join()
@@ -120,7 +121,7 @@ func TestTransactionsEndToEnd(t *testing.T) {
 
 // What the original would lose or store raw is refused; a delayed retry is no half message, there either.
 func TestHalfMessagesThatAreRefused(t *testing.T) {
-	b := startBroker(t, sysio.NewFaultFS(), "store", smallFiles)
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.makeTopic("Tx", 1)
 	for _, more := range []string{"DELAY\x011\x02", "TIMER_DELAY_SEC\x0110\x02"} {
@@ -129,7 +130,7 @@ func TestHalfMessagesThatAreRefused(t *testing.T) {
 		}
 	}
 	b.stop()
-	b = startBroker(t, sysio.NewFaultFS(), "store2", smallFiles, "rejectTransactionMessage=true")
+	b = startBroker(t, faultfs.New(), "store2", smallFiles, "rejectTransactionMessage=true")
 	c = dial(t, b.addr, wire.EncodingJSON)
 	c.makeTopic("Tx", 1)
 	if cmd := c.send(sendHeader("Tx", 0, "TRAN_MSG\x01true\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission {
@@ -139,7 +140,7 @@ func TestHalfMessagesThatAreRefused(t *testing.T) {
 
 // Case D13 without the process: what was acknowledged is checked after a restart, whatever its end was.
 func TestTransactionsSurviveRestarts(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", append([]string{smallFiles}, quickChecks...)...)
 	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
 	c.makeTopic("Tx", 1)

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
 // queueWrites is the fault of writing to ConsumeQueue files: their names are digits, and the mapped log is not written to.
-func queueWrites(err error, times int) sysio.Fault {
-	return sysio.Fault{Op: sysio.OpWrite, Path: "0*", Err: err, Times: times}
+func queueWrites(err error, times int) faultfs.Fault {
+	return faultfs.Fault{Op: faultfs.OpWrite, Path: "0*", Err: err, Times: times}
 }
 
 // alarms collects what OnError is told.
@@ -39,8 +39,8 @@ func (a *alarms) all() []error {
 }
 
 // faulty is a dispatcher over a store on a disk that can be told to fail.
-func faulty(t testing.TB, shards int) (*sysio.FaultFS, *running, *alarms) {
-	disk := sysio.NewFaultFS()
+func faulty(t testing.TB, shards int) (*faultfs.FS, *running, *alarms) {
+	disk := faultfs.New()
 	r := &running{store: openStore(t, storeOptions{fs: disk, keepsOpen: true}), witness: newWitness(t)}
 	a := &alarms{}
 	r.dispatcher = New(Options{Store: r.store, Shards: shards, Announcer: r.witness, OnError: func(err error) {
@@ -170,7 +170,7 @@ func TestStopDoesNotWaitForAFullDisk(t *testing.T) {
 // A disk that hangs inside a write holds up its shard; Stop comes back all the same.
 func TestStopDoesNotWaitForAHangingDisk(t *testing.T) {
 	disk, r, _ := faulty(t, 1)
-	gate := sysio.NewGate()
+	gate := faultfs.NewGate()
 	fault := queueWrites(nil, 0)
 	fault.Gate = gate
 	disk.Inject(fault)
@@ -188,7 +188,7 @@ func TestStopDoesNotWaitForAHangingDisk(t *testing.T) {
 
 // What recovery has stepped over, dispatch steps over; the messages around it are there.
 func TestDamageThatRecoverySteppedOver(t *testing.T) {
-	disk := sysio.NewFaultFS()
+	disk := faultfs.New()
 	rnd := rand.New(rand.NewPCG(6, 6))
 	r := &running{store: openStore(t, storeOptions{fs: disk, keepsOpen: true}), dispatcher: New(Options{})} // never started
 	for r.store.Wrote() < 3*256<<10 {

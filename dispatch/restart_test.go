@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
@@ -178,14 +178,14 @@ func TestQueuesSurviveCrashes(t *testing.T) {
 			t.Run(fmt.Sprintf("%d shards sync %v", shards, sync), func(t *testing.T) {
 				seed := uint64(shards)
 				rnd := rand.New(rand.NewPCG(seed, 7))
-				disk := sysio.NewFaultFS()
+				disk := faultfs.New()
 				acked := 0
 				for round := range rounds {
 					r := run(t, storeOptions{fs: disk, sync: sync, gaps: true}, shards, hasty())
 					if n := checkQueues(t, r.store, true); n < acked {
 						t.Fatalf("round %d: %d records are left of %d acknowledged ones", round, n, acked)
 					}
-					var crash atomic.Pointer[sysio.FaultFS]
+					var crash atomic.Pointer[faultfs.FS]
 					var ackedNow atomic.Int64
 					var senders waitGroup
 					for sender := range 2 {
@@ -207,7 +207,7 @@ func TestQueuesSurviveCrashes(t *testing.T) {
 						time.Sleep(100 * time.Microsecond)
 					}
 					sofar := ackedNow.Load()
-					var next *sysio.FaultFS
+					var next *faultfs.FS
 					kill := round%2 == 0
 					if kill {
 						next = disk.Kill()
@@ -237,7 +237,7 @@ type waitGroup = sync.WaitGroup
 
 // A clean stop leaves nothing to do for the next start, and it too shows everything.
 func TestCleanRestart(t *testing.T) {
-	disk := sysio.NewFaultFS()
+	disk := faultfs.New()
 	rnd := rand.New(rand.NewPCG(9, 9))
 	for range 4 {
 		r := run(t, storeOptions{fs: disk}, 4, hasty())

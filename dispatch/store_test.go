@@ -7,6 +7,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
@@ -25,7 +26,7 @@ type storeOptions struct {
 func openStore(t testing.TB, o storeOptions) *store.Store {
 	t.Helper()
 	if o.fs == nil {
-		o.fs = sysio.NewFaultFS()
+		o.fs = faultfs.New()
 	}
 	cfg := testConfig(o)
 	s, err := store.Open(store.Options{FS: o.fs, Config: cfg})

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // forms runs a test with the mapped and with the direct append.
@@ -31,7 +32,7 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 	}
 	forms(t, func(t *testing.T, form func(*settings)) {
 		clock := func() message.Millis { return 1700000000001 }
-		s, err := open(sysio.NewFaultFS(), testSettings("/s", form), quietLogger(), clock, nil)
+		s, err := open(faultfs.New(), testSettings("/s", form), quietLogger(), clock, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -73,7 +74,7 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 func TestEndOfFileRule(t *testing.T) {
 	forms(t, func(t *testing.T, form func(*settings)) {
 		for spare := range 20 {
-			s := openTest(t, sysio.NewFaultFS(), testSettings("/s", form))
+			s := openTest(t, faultfs.New(), testSettings("/s", form))
 			q := s.Queue("T", 0)
 			empty := newMessage(q, "")
 			// Leave room for one small record and spare bytes.
@@ -96,7 +97,7 @@ func TestEndOfFileRule(t *testing.T) {
 
 func TestJoinedRecordsStayTogether(t *testing.T) {
 	forms(t, func(t *testing.T, form func(*settings)) {
-		s := openTest(t, sysio.NewFaultFS(), testSettings("/s", form))
+		s := openTest(t, faultfs.New(), testSettings("/s", form))
 		defer s.Close(false)
 		q, other := s.Queue("T", 0), s.Queue("U", 0)
 		send(t, s, q, strings.Repeat("x", testSegment-2000))
@@ -124,7 +125,7 @@ func TestJoinedRecordsStayTogether(t *testing.T) {
 
 func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
 	forms(t, func(t *testing.T, form func(*settings)) {
-		s := openTest(t, sysio.NewFaultFS(), testSettings("/s", form, func(s *settings) { s.recordBytesMax = 10_000 }))
+		s := openTest(t, faultfs.New(), testSettings("/s", form, func(s *settings) { s.recordBytesMax = 10_000 }))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
 		bad := s.Queue("a/b", 0)
@@ -167,7 +168,7 @@ func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
 
 // Raw half messages and rolled-back ones have queue offset 0 and take none.
 func TestTransactionTypesTakeNoOffset(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	send(t, s, q, "a")
@@ -187,7 +188,7 @@ func TestTransactionTypesTakeNoOffset(t *testing.T) {
 }
 
 func TestStoreTimesNeverGoBack(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	times := []message.Millis{1000, 1005, 900, 1, 1006}
 	i := 0
 	clock := func() message.Millis { i++; return times[(i-1)%len(times)] }
@@ -333,7 +334,7 @@ func TestReadingAllocatesNothing(t *testing.T) {
 
 // Slices and reads end where the log or a file ends.
 func TestReadsStayInside(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	for s.Wrote() < testSegment+1000 {

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/storetest"
 )
@@ -25,9 +26,9 @@ func damagedVariants(t *testing.T) []storetest.Variant {
 const memoryRoot = "/store"
 
 // inMemory copies a directory of the machine into a file system in memory.
-func inMemory(t *testing.T, root string) *sysio.FaultFS {
+func inMemory(t *testing.T, root string) *faultfs.FS {
 	t.Helper()
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	for path, content := range snapshot(t, root) {
 		to := filepath.Join(memoryRoot, strings.TrimPrefix(path, root))
 		if err := fsys.MkdirAll(filepath.Dir(to), 0o755); err != nil {
@@ -41,7 +42,7 @@ func inMemory(t *testing.T, root string) *sysio.FaultFS {
 }
 
 // everyFile is snapshot for a file system in memory, without what RocksDB left.
-func everyFile(t *testing.T, fsys *sysio.FaultFS, dir string, all map[string]string) map[string]string {
+func everyFile(t *testing.T, fsys *faultfs.FS, dir string, all map[string]string) map[string]string {
 	t.Helper()
 	entries, err := fsys.ReadDir(dir)
 	if err != nil {

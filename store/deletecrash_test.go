@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Deletions and crashes together: what the lives of broker/crash found first, each by itself.
@@ -15,7 +15,7 @@ import (
 // In ASYNC_FLUSH a power cut takes the end of the log back behind the deletion of a topic. What is appended there then
 // belongs to the new topic.
 func TestRecordsBelowTheMarkOfADeletedTopicAfterAPowerCut(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	defer func() { s.abandon() }()
@@ -44,14 +44,14 @@ func TestRecordsBelowTheMarkOfADeletedTopicAfterAPowerCut(t *testing.T) {
 // A deletion that could not be remembered has not happened, for all that a start knows: what was appended before it and not
 // dispatched yet still gets into its queue.
 func TestAFailedDeletionTakesNoMessage(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	defer func() { s.abandon() }()
 	sendAll(t, s, "T", "seen", 2, true)
 	at := s.Wrote()
 	sendAll(t, s, "T", "late", 2, false)
-	heal := fsys.Inject(sysio.Fault{Op: sysio.OpOpen, Path: deletedName + "*"})
+	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: deletedName + "*"})
 	if err := s.DeleteTopic("T"); err == nil {
 		t.Fatal("no error")
 	}
@@ -64,7 +64,7 @@ func TestAFailedDeletionTakesNoMessage(t *testing.T) {
 
 // A kill in the middle of a deletion leaves folders; the start that removes them can be followed by a clean stop.
 func TestCleanStopAfterAnInterruptedDeletion(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	defer func() { s.abandon() }()
@@ -72,7 +72,7 @@ func TestCleanStopAfterAnInterruptedDeletion(t *testing.T) {
 		send(t, s, s.Queue("T", id), "old")
 	}
 	mustDispatch(t, s, 0)
-	heal := fsys.Inject(sysio.Fault{Op: sysio.OpRemove, Path: "/s/consumequeue/T/*"})
+	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: "/s/consumequeue/T/*"})
 	if err := s.DeleteTopic("T"); err == nil {
 		t.Fatal("no error")
 	}
@@ -149,7 +149,7 @@ func TestRetentionWaitsForTheQueues(t *testing.T) {
 				low = a.s.Wrote()
 			}
 			if reason == "cannot be made durable" {
-				a.fsys.Inject(sysio.Fault{Op: sysio.OpContentSync, Path: "/s/consumequeue/*/*/*", Times: 1})
+				a.fsys.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/s/consumequeue/*/*/*", Times: 1})
 			}
 			for range 2 { // once more: a sync after one that failed proves nothing
 				a.s.DeleteExpiredLog()
@@ -182,7 +182,7 @@ func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 				q.ring.drop(&a.s.rings)
 				q.ringMu.Unlock()
 			}
-			heal := a.fsys.Inject(sysio.Fault{Op: sysio.OpRead, Path: "/s/consumequeue/*/*/*"})
+			heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/s/consumequeue/*/*/*"})
 			a.s.DeleteExpiredLog()
 			a.pass(100 * time.Hour)
 			heal()
@@ -209,14 +209,14 @@ func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 func TestFileAheadThatCannotBeTakenBack(t *testing.T) {
 	for _, removable := range []bool{true, false} {
 		t.Run(fmt.Sprint(removable), func(t *testing.T) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			set := testSettings("/s")
 			s := openTest(t, fsys, set)
 			defer func() { s.abandon() }()
 			s.log.alloc.stop()
 			orphan := s.log.files.Load().last().end()
 			path := "/s/commitlog/" + fileName(int64(orphan))
-			unmap := fsys.Inject(sysio.Fault{Op: sysio.OpMap | sysio.OpRemove, Path: path})
+			unmap := fsys.Inject(faultfs.Fault{Op: faultfs.OpMap | faultfs.OpRemove, Path: path})
 			if _, err := s.log.alloc.create(orphan, true); err == nil {
 				t.Fatal("no error")
 			}
@@ -226,7 +226,7 @@ func TestFileAheadThatCannotBeTakenBack(t *testing.T) {
 					t.Fatalf("made anew: %v", err)
 				}
 			} else {
-				defer fsys.Inject(sysio.Fault{Op: sysio.OpRemove, Path: path})()
+				defer fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: path})()
 				if err := s.log.alloc.dropUnused(); err == nil {
 					t.Fatal("no error")
 				}

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Another broker cuts the log below the place where a topic was deleted and appends, less far or farther than that place: what it
@@ -26,7 +27,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 	} {
 		for _, again := range []bool{false, true} { // the place of the topic's new messages: alone, or behind others
 			t.Run(fmt.Sprint(name, again), func(t *testing.T) {
-				fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), testSettings(memoryRoot)
 				s := openTest(t, fsys, set)
 				sendAll(t, s, "T", strings.Repeat("o", 500), 30, true)
 				sendAll(t, s, "Other", strings.Repeat("x", 3000), 50, true)
@@ -103,7 +104,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 }
 
 // cutBelow makes the log end with the record in front of at, and returns its end.
-func cutBelow(t *testing.T, fsys *sysio.FaultFS, set settings, at message.PhyOffset) message.PhyOffset {
+func cutBelow(t *testing.T, fsys *faultfs.FS, set settings, at message.PhyOffset) message.PhyOffset {
 	t.Helper()
 	for start := int64(0); ; start += testSegment {
 		path := dataPath(set.logDir, start)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // damageList changes a digit of a position in a copy of the list of deleted topics: every line can still be read.
@@ -50,7 +51,7 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 	} {
 		for _, killed := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", killed ", killed), func(t *testing.T) {
-				fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), testSettings(memoryRoot)
 				s := openTest(t, fsys, set)
 				sendAll(t, s, "Again", "old", 9, true)
 				sendAll(t, s, "Away", "old", 9, true)
@@ -111,7 +112,7 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 func TestDamagedListAndAFailedStart(t *testing.T) {
 	for _, place := range []string{deletedName + "*", stateName + "*", deletedCopy + "*"} {
 		t.Run(place, func(t *testing.T) {
-			fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+			fsys, set := faultfs.New(), testSettings(memoryRoot)
 			s := openTest(t, fsys, set)
 			sendAll(t, s, "Stays", "stays", 2, true)
 			sendAll(t, s, "Away", "old", 3, true)
@@ -121,7 +122,7 @@ func TestDamagedListAndAFailedStart(t *testing.T) {
 			closeTest(t, s, true)
 			damageList(t, fsys, set, deletedName)
 			damageList(t, fsys, set, deletedCopy)
-			heal := fsys.Inject(sysio.Fault{Op: sysio.OpRename, Path: place})
+			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: place})
 			if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 				s.abandon()
 			}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // forgetDeletions leaves a directory as the original leaves it after topics were deleted: nothing tells of them.
@@ -39,16 +40,16 @@ func TestEarlierLivesOfATopicStayOut(t *testing.T) {
 
 func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, settings)) {
 	for _, fewer := range []int{1, 4, 9, 20} {
-		for name, end := range map[string]func(*sysio.FaultFS, *Store) *sysio.FaultFS{
-			"clean": func(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS { closeTest(t, s, true); return fsys },
-			"kill": func(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS {
+		for name, end := range map[string]func(*faultfs.FS, *Store) *faultfs.FS{
+			"clean": func(fsys *faultfs.FS, s *Store) *faultfs.FS { closeTest(t, s, true); return fsys },
+			"kill": func(fsys *faultfs.FS, s *Store) *faultfs.FS {
 				next := fsys.Kill()
 				s.abandon()
 				return next
 			},
 		} {
 			t.Run(fmt.Sprint(fewer, " of 9, ", name), func(t *testing.T) {
-				fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), testSettings(memoryRoot)
 				s := openTest(t, fsys, set)
 				sendAll(t, s, "Stays", "stays", 3, true)
 				sendAll(t, s, "Again", "old", 9, true)
@@ -94,7 +95,7 @@ func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, settings))
 func TestDeletionBehindTheEndOfTheLog(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+			fsys, set := faultfs.New(), testSettings(memoryRoot)
 			s := openTest(t, fsys, set)
 			sendAll(t, s, "Again", "old", 2, true)
 			if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {

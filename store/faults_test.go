@@ -11,14 +11,14 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 func syncFlush(s *settings) { s.syncFlush = true }
 
 func TestFailedSyncIsFinal(t *testing.T) {
 	forms(t, func(t *testing.T, form func(*settings)) {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		s := openTest(t, fsys, testSettings("/s", form, syncFlush))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
@@ -28,7 +28,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 			t.Fatalf("sync: %d, %v", durable, err)
 		}
 		send(t, s, q, "lost")
-		fsys.Inject(sysio.Fault{Op: sysio.OpSyncRange | sysio.OpDatasync, Path: fileName(0), Times: 1})
+		fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync, Path: fileName(0), Times: 1})
 		if upTo, err := s.CommitLog().Sync(s.Wrote()); !errors.Is(err, ErrSyncFailed) || !errors.Is(err, syscall.EIO) || upTo != durable {
 			t.Fatalf("failing sync: %d, %v", upTo, err)
 		}
@@ -55,14 +55,14 @@ func TestFailedSyncIsFinal(t *testing.T) {
 // What is appended while a sync is under way is not covered by it.
 func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
 	forms(t, func(t *testing.T, form func(*settings)) {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		s := openTest(t, fsys, testSettings("/s", form, syncFlush))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
 		send(t, s, q, "before")
 		before := s.Wrote()
-		gate := sysio.NewGate()
-		fsys.Inject(sysio.Fault{Op: sysio.OpSyncRange | sysio.OpDatasync, Path: fileName(0), Times: 1, Gate: gate})
+		gate := faultfs.NewGate()
+		fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync, Path: fileName(0), Times: 1, Gate: gate})
 		done := make(chan message.PhyOffset)
 		go func() {
 			upTo, _ := s.CommitLog().Sync(before)
@@ -83,7 +83,7 @@ func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
 // A sync writes the pages of the new records and no others: the touched window ahead stays as it is. What begins behind the records is
 // the warmer's, which writes ahead by syncs of its own.
 func TestSyncWritesExactlyTheNewPages(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s", syncFlush))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
@@ -92,9 +92,9 @@ func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 		send(t, s, q, strings.Repeat("x", 3000))
 		from, to := s.Flushed(), s.Wrote()
 		events = events[:0]
-		fsys.Observe(func(e sysio.Event) {
+		fsys.Observe(func(e faultfs.Event) {
 			start, err := strconv.ParseInt(filepath.Base(e.Path), 10, 64)
-			if err == nil && e.Op&sysio.OpContentSync != 0 && !e.Done && start+e.Off < int64(to) {
+			if err == nil && e.Op&faultfs.OpContentSync != 0 && !e.Done && start+e.Off < int64(to) {
 				events = append(events, fmt.Sprintf("%v %d+%d", e.Op, e.Off, e.N))
 			}
 		})
@@ -117,7 +117,7 @@ func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 // A full disk refuses sends and heals by itself; no page without blocks is ever stored into (that would be SIGBUS).
 func TestFullDiskRefusesAndHeals(t *testing.T) {
 	forms(t, func(t *testing.T, form func(*settings)) {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		fsys.SetCapacity(1<<20, 0)
 		s := openTest(t, fsys, testSettings("/s", form))
 		defer s.Close(false)
@@ -169,7 +169,7 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 }
 
 func TestDiskRatioRefusesAndHeals(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	fsys.SetCapacity(100<<20, 0)
 	s := openTest(t, fsys, testSettings("/s"))
 	defer s.Close(false)
@@ -195,7 +195,7 @@ func TestDiskRatioRefusesAndHeals(t *testing.T) {
 			t.Errorf("odd text: %v", err)
 		}
 	}
-	remove := fsys.Inject(sysio.Fault{Op: sysio.OpUsage})
+	remove := fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage})
 	s.tick()
 	if err := try(); err != nil {
 		t.Errorf("a disk that does not tell its space: %v", err)
@@ -205,13 +205,13 @@ func TestDiskRatioRefusesAndHeals(t *testing.T) {
 
 // With writeWithoutMmap a failed write takes back positions and offsets.
 func TestFailedDirectWriteIsTakenBack(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s", func(s *settings) { s.direct = true }))
 	defer s.Close(false)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "a")
 	end := s.Wrote()
-	for _, fault := range []sysio.Fault{{Op: sysio.OpWrite, Path: fileName(0), Times: 1}, {Op: sysio.OpWrite, Path: fileName(0), Times: 1, Err: syscall.ENOSPC, Short: 50}} {
+	for _, fault := range []faultfs.Fault{{Op: faultfs.OpWrite, Path: fileName(0), Times: 1}, {Op: faultfs.OpWrite, Path: fileName(0), Times: 1, Err: syscall.ENOSPC, Short: 50}} {
 		fsys.Inject(fault)
 		batch := []Message{newMessage(q, "b"), newMessage(p, "c"), newMessage(q, "d")}
 		batch[2].Joined = true
@@ -239,14 +239,14 @@ func TestFailedDirectWriteIsTakenBack(t *testing.T) {
 
 // What a failed write left in the log does not come to light behind a later record that ends where one of the refused ones begins.
 func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", byWrites)
 	s := openTest(t, fsys, set)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "kept")
 	end := s.Wrote()
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: fileName(0), Times: 1, Short: 1000})
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: fileName(0), Times: 2}) // what cannot be cleared is not written over either
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 1, Short: 1000})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 2}) // what cannot be cleared is not written over either
 	batch := []Message{newMessage(q, "1"), newMessage(q, "2"), newMessage(q, "3")}
 	if s.Append(batch); batch[0].Err == nil || batch[2].Err == nil {
 		t.Fatal("the write did not fail")
@@ -272,13 +272,13 @@ func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 
 // Nor does it come back, even if it was durable, to a topic that was deleted meanwhile.
 func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", byWrites)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	sendAll(t, s, "T", "m", 3, true)
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: fileName(0), Times: 1, Short: 1000})
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: fileName(0), Times: 2})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 1, Short: 1000})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 2})
 	batch := []Message{newMessage(q, "1"), newMessage(q, "2"), newMessage(q, "3")}
 	if s.Append(batch); batch[0].Err == nil {
 		t.Fatal("the write did not fail")
@@ -313,7 +313,7 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 
 func powerCutRound(t *testing.T, seed uint64, form func(*settings)) bool {
 	r := rand.New(rand.NewPCG(seed, 7))
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", form, syncFlush, func(s *settings) { s.segmentBytes = 16 << 10; s.queueFileBytes = 10 * unitBytes })
 	type sent struct {
 		queue message.QueueID

@@ -6,18 +6,18 @@ import (
 	"syscall"
 	"testing"
 
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Case R07: while appends are refused the store is not healthy, and after that not before a probe is written and synced, without
 // any client that sends.
 func TestHealthNeedsADurableWrite(t *testing.T) {
-	for _, failing := range []sysio.Fault{
-		{Op: sysio.OpWrite, Path: probeName, Err: syscall.ENOSPC},
-		{Op: sysio.OpSync, Path: probeName, Err: syscall.ENOSPC},
-		{Op: sysio.OpOpen, Path: probeName, Err: syscall.EROFS},
+	for _, failing := range []faultfs.Fault{
+		{Op: faultfs.OpWrite, Path: probeName, Err: syscall.ENOSPC},
+		{Op: faultfs.OpSync, Path: probeName, Err: syscall.ENOSPC},
+		{Op: faultfs.OpOpen, Path: probeName, Err: syscall.EROFS},
 	} {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		s := openTest(t, x, testSettings("/s"))
 		if err := s.Health(); err != nil {
 			t.Fatal(err)
@@ -51,10 +51,10 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 
 // Space that is not there ahead of the log is told although the last allocated bytes still take messages.
 func TestHealthTellsMissingSpaceAhead(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	s := openTest(t, x, testSettings("/s"))
 	defer s.Close(false)
-	defer x.Inject(sysio.Fault{Op: sysio.OpAllocate, Err: syscall.ENOSPC})()
+	defer x.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Err: syscall.ENOSPC})()
 	q := s.Queue("T", 0)
 	for s.Refusal() == nil {
 		batch := []Message{newMessage(q, strings.Repeat("x", 1000))}

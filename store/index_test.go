@@ -18,6 +18,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // withIndex gives a test store an index of the fixtures' geometry.
@@ -363,11 +364,11 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 // indexedMessage has the properties that clients and broker give a message.
 // Case R09: attempts that fail one after another say the same, so that there is one alarm, and name one file.
 func TestFailedIndexFileKeepsItsName(t *testing.T) {
-	for _, fault := range []sysio.Fault{
-		{Op: sysio.OpOpen, Path: "2*", Err: syscall.EROFS},
-		{Op: sysio.OpTruncate | sysio.OpAllocate | sysio.OpMap | sysio.OpRemove, Path: "2*", Err: syscall.EDQUOT},
+	for _, fault := range []faultfs.Fault{
+		{Op: faultfs.OpOpen, Path: "2*", Err: syscall.EROFS},
+		{Op: faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpMap | faultfs.OpRemove, Path: "2*", Err: syscall.EDQUOT},
 	} {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		set := testSettings("/s")
 		withIndex(100, 400)(&set)
 		s := openIndexed(t, x, set)
@@ -418,7 +419,7 @@ func sendIndexed(t testing.TB, s *Store, q *Queue, uniq, keys, tags string) Mess
 
 // Case I01: topics and keys that collide in Java's hash.
 func TestQueriesAnswerOnlyWhatWasAsked(t *testing.T) {
-	s := openIndexed(t, sysio.NewFaultFS(), testSettings("/s", withIndex(200, 1000)))
+	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("AaTopic", 0), "u1", "Aa", "")
 	sendIndexed(t, s, s.Queue("BBTopic", 0), "u2", "BB", "")
@@ -449,7 +450,7 @@ func TestQueriesAnswerOnlyWhatWasAsked(t *testing.T) {
 // Case I05: windows inside a file, over borders, at exact milliseconds, before and behind everything.
 func TestQueriesKeepToTheirTimes(t *testing.T) {
 	now := message.Millis(1_700_000_000_000)
-	s, err := open(sysio.NewFaultFS(), testSettings("/s", withIndex(50, 9)), quietLogger(), func() message.Millis { return now }, nil)
+	s, err := open(faultfs.New(), testSettings("/s", withIndex(50, 9)), quietLogger(), func() message.Millis { return now }, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -493,7 +494,7 @@ func TestQueriesKeepToTheirTimes(t *testing.T) {
 }
 
 func TestNewestRecordsComeFirst(t *testing.T) {
-	s := openIndexed(t, sysio.NewFaultFS(), testSettings("/s", withIndex(10, 100)))
+	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(10, 100)))
 	defer closeIndexed(t, s)
 	q := s.Queue("T", 0)
 	for i := range 200 {
@@ -517,13 +518,13 @@ func TestNewestRecordsComeFirst(t *testing.T) {
 
 // Case R09: no index can be made. Nothing is left behind, and the same attempt succeeds later.
 func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openIndexed(t, fsys, testSettings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("T", 0), "u1", "k", "")
 	failure := errors.New("the quota of index/ is used up")
-	for op, path := range map[sysio.Op]string{sysio.OpAllocate: "2*", sysio.OpMap: "2*", sysio.OpSyncDir: indexDirName} {
-		lift := fsys.Inject(sysio.Fault{Op: op, Path: path, Err: failure})
+	for op, path := range map[faultfs.Op]string{faultfs.OpAllocate: "2*", faultfs.OpMap: "2*", faultfs.OpSyncDir: indexDirName} {
+		lift := fsys.Inject(faultfs.Fault{Op: op, Path: path, Err: failure})
 		for range 3 {
 			if _, err := tryFollow(s, 0); !errors.Is(err, failure) {
 				t.Fatalf("%v: %v", op, err)
@@ -542,7 +543,7 @@ func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
 
 // Keys are indexed as long as sends are accepted: forced cleaning keeps a disk near its ratio for good, and leaves room for index files.
 func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openIndexed(t, fsys, testSettings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("T", 0), "u1", "k", "")
@@ -598,7 +599,7 @@ func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 }
 
 func TestExpiredIndexFilesGo(t *testing.T) {
-	s := openIndexed(t, sysio.NewFaultFS(), testSettings("/s", withIndex(50, 20)))
+	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(50, 20)))
 	defer closeIndexed(t, s)
 	for i := range 40 {
 		sendIndexed(t, s, s.Queue("T", 0), fmt.Sprint("u", i), "", "")
@@ -618,7 +619,7 @@ func TestExpiredIndexFilesGo(t *testing.T) {
 
 // The budget: nothing is allocated for a record in the index.
 func TestIndexingAllocatesNothing(t *testing.T) {
-	s := openIndexed(t, sysio.NewFaultFS(), testSettings("/s", withIndex(2000, 100_000)))
+	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(2000, 100_000)))
 	defer closeIndexed(t, s)
 	if err := s.index.NextFile(); err != nil {
 		t.Fatal(err)

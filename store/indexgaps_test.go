@@ -12,13 +12,14 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // gapStore has messages with the keys k0, k1, and so on, in a log of several files and an index of several. keyless messages lie in front of the first,
 // behind every tenth and at the end.
-func gapStore(t *testing.T, keys, keyless int) (*sysio.FaultFS, settings) {
+func gapStore(t *testing.T, keys, keyless int) (*faultfs.FS, settings) {
 	t.Helper()
-	fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot, withIndex(20, 60))
+	fsys, set := faultfs.New(), testSettings(memoryRoot, withIndex(20, 60))
 	s := openIndexed(t, fsys, set)
 	q := s.Queue("T", 0)
 	plain := func() {
@@ -176,7 +177,7 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 }
 
 // checkWholeAgain starts once more and expects every key once.
-func checkWholeAgain(t *testing.T, fsys *sysio.FaultFS, set settings, keys int) {
+func checkWholeAgain(t *testing.T, fsys *faultfs.FS, set settings, keys int) {
 	t.Helper()
 	s := openIndexed(t, fsys, set)
 	for i := range keys {
@@ -258,16 +259,16 @@ func seq(from, to int) (numbers []int) {
 // An index that begins in front of the log, or where its first key is, lacks nothing, and neither does one whose file ends where a place
 // lies that recovery stepped over: nothing is made again.
 func TestIndexWithoutGapsStays(t *testing.T) {
-	for name, change := range map[string]func(t *testing.T, fsys *sysio.FaultFS, set settings){
-		"as it is": func(*testing.T, *sysio.FaultFS, settings) {},
-		"the log begins later": func(t *testing.T, fsys *sysio.FaultFS, set settings) {
+	for name, change := range map[string]func(t *testing.T, fsys *faultfs.FS, set settings){
+		"as it is": func(*testing.T, *faultfs.FS, settings) {},
+		"the log begins later": func(t *testing.T, fsys *faultfs.FS, set settings) {
 			for _, start := range []int64{0, testSegment} {
 				if err := fsys.Remove(dataPath(set.logDir, start)); err != nil {
 					t.Fatal(err)
 				}
 			}
 		},
-		"damage where a file ends": func(t *testing.T, fsys *sysio.FaultFS, set settings) {
+		"damage where a file ends": func(t *testing.T, fsys *faultfs.FS, set settings) {
 			b, err := sysio.ReadFile(fsys, filepath.Join(set.indexDir, indexNames(t, fsys, set)[2]))
 			if err != nil {
 				t.Fatal(err)
@@ -301,7 +302,7 @@ func TestIndexWithoutGapsStays(t *testing.T) {
 
 // What the index stage would not index is no gap; records that are larger than a block, and that follow a part of a block, are seen.
 func TestKeysBetween(t *testing.T) {
-	s := openIndexed(t, sysio.NewFaultFS(), testSettings("/s", withIndex(20, 60), func(s *settings) { s.segmentBytes = 4 << 20 }))
+	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(20, 60), func(s *settings) { s.segmentBytes = 4 << 20 }))
 	defer closeIndexed(t, s)
 	q := s.Queue("T", 0)
 	large := func(keys string) message.PhyOffset {

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // The index against a simple model, a list of what was appended: random messages whose keys collide, rolls, syncs, kill -9 and
@@ -17,7 +17,7 @@ import (
 // every query answers as the model does, no record is in it twice, and its files are what the original would have written.
 func TestIndexIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		m := &indexModel{rt: rt, fsys: sysio.NewFaultFS(), rand: rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))}
+		m := &indexModel{rt: rt, fsys: faultfs.New(), rand: rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))}
 		m.set = testSettings("/s", withIndex(rapid.Int64Range(1, 40).Draw(rt, "slots"), rapid.Int64Range(9, 60).Draw(rt, "items")), func(s *settings) {
 			s.segmentBytes, s.syncFlush = 8<<10, rapid.Bool().Draw(rt, "syncFlush")
 		})
@@ -28,7 +28,7 @@ func TestIndexIsItsModel(t *testing.T) {
 			"sync":     func(*rapid.T) { m.sync() },
 			"flush":    func(*rapid.T) { m.flush() },
 			"kill":     func(*rapid.T) { m.crash(m.fsys.Kill) },
-			"powerCut": func(*rapid.T) { m.crash(func() *sysio.FaultFS { return m.fsys.PowerCut(m.rand) }) },
+			"powerCut": func(*rapid.T) { m.crash(func() *faultfs.FS { return m.fsys.PowerCut(m.rand) }) },
 			"torn":     func(*rapid.T) { m.tear() },
 			"stop":     func(*rapid.T) { m.stop() },
 			"":         func(*rapid.T) {},
@@ -43,7 +43,7 @@ func TestIndexIsItsModel(t *testing.T) {
 
 type indexModel struct {
 	rt    *rapid.T
-	fsys  *sysio.FaultFS
+	fsys  *faultfs.FS
 	rand  *rand.Rand
 	set   settings
 	s     *Store
@@ -132,7 +132,7 @@ func (m *indexModel) flush() {
 	}
 }
 
-func (m *indexModel) crash(after func() *sysio.FaultFS) {
+func (m *indexModel) crash(after func() *faultfs.FS) {
 	next := after()
 	m.s.abandon()
 	m.fsys = next

@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // A log that is not there, under queues or an index that name its records, is refused before anything is written: a wrong mount would
@@ -79,7 +80,7 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 // leaves a log that the next one can start on, wherever it was cut off.
 func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
 	for _, start := range []int64{0, 3 * testSegment} {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		set := testSettings("/s")
 		unit := make([]byte, testQueueFile)
 		encodeUnit(unit, Unit{Phy: 3 * testSegment, Size: 200})
@@ -113,13 +114,13 @@ func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
 		failed := 0
 		for ops := range 20 {
 			disk := fsys.Kill()
-			disk.Inject(sysio.Fault{Op: sysio.OpRemove | sysio.OpTruncate | sysio.OpRename | sysio.OpAllocate | sysio.OpContentSync, After: ops})
+			disk.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate | faultfs.OpContentSync, After: ops})
 			if s, err := open(disk, set, quietLogger(), nowMillis, nil); err == nil {
 				s.abandon()
 			} else {
 				failed++
 			}
-			for _, left := range []*sysio.FaultFS{disk.Kill(), disk.PowerCut(nil)} {
+			for _, left := range []*faultfs.FS{disk.Kill(), disk.PowerCut(nil)} {
 				s := openTest(t, left, set)
 				if got := s.Wrote(); int64(got) != start {
 					t.Errorf("cut at operation %d: the log goes on at %d, it began at %d", ops, got, start)

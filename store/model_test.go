@@ -8,14 +8,14 @@ import (
 	"pgregory.net/rapid"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // The store against a simple model: what was appended, per queue, in order. Random appends, batches, dispatch, syncs,
 // clean stops and kill -9: nothing is lost, nothing appears, offsets have no gap, whatever was dispatched or synced before.
 func TestStoreIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		m := &model{t: t, rt: rt, fsys: sysio.NewFaultFS(), bodies: map[message.QueueID][]string{}}
+		m := &model{t: t, rt: rt, fsys: faultfs.New(), bodies: map[message.QueueID][]string{}}
 		direct, sync, ext := rapid.Bool().Draw(rt, "direct"), rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
 		m.set = testSettings("/s", func(s *settings) {
 			s.direct, s.syncFlush = direct, sync
@@ -48,7 +48,7 @@ const modelQueues = 3
 type model struct {
 	t          *testing.T
 	rt         *rapid.T
-	fsys       *sysio.FaultFS
+	fsys       *faultfs.FS
 	set        settings
 	s          *Store
 	bodies     map[message.QueueID][]string

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store/storetest"
 )
 
@@ -49,7 +50,7 @@ func TestUnitBytesAreTheOriginals(t *testing.T) {
 }
 
 func TestUnitsAreAppendedOnce(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	for _, step := range []struct{ first, count, max int }{{0, 5, 5}, {0, 5, 5}, {3, 4, 7}, {7, 300, 307}, {100, 207, 307}, {306, 1, 307}, {307, 200, 507}} {
@@ -82,7 +83,7 @@ func TestUnitsAreAppendedOnce(t *testing.T) {
 
 // The memory of a queue is bounded: what is older is read from the files.
 func TestRingKeepsTheNewestUnits(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	const count = 3*ringUnitsMax + 17
@@ -109,7 +110,7 @@ func TestRingKeepsTheNewestUnits(t *testing.T) {
 }
 
 func TestRingsShareABudget(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	for i := range 300 {
 		q := s.Queue("T", message.QueueID(i))
@@ -145,7 +146,7 @@ func TestRingsShareABudget(t *testing.T) {
 
 // Gaps are filled, so that no later entry shifts; an offset that cannot be right costs its record only.
 func TestGapsKeepOffsets(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	fresh := s.Queue("T", 1)
 	if err := fresh.AppendUnits(1050, numbered(1050, 2)); err != nil {
@@ -177,16 +178,16 @@ func TestGapsKeepOffsets(t *testing.T) {
 
 // A full disk is an error and no more: the same call succeeds later, nothing is there twice.
 func TestFailedUnitWritesCanBeRepeated(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
-	for _, f := range []sysio.Fault{
-		{Op: sysio.OpMkdir, Times: 1}, {Op: sysio.OpOpen, Times: 1}, {Op: sysio.OpTruncate, Times: 1},
-		{Op: sysio.OpWrite, Times: 1, Err: syscall.ENOSPC, Short: 30}, {Op: sysio.OpWrite, After: 1, Times: 1},
+	for _, f := range []faultfs.Fault{
+		{Op: faultfs.OpMkdir, Times: 1}, {Op: faultfs.OpOpen, Times: 1}, {Op: faultfs.OpTruncate, Times: 1},
+		{Op: faultfs.OpWrite, Times: 1, Err: syscall.ENOSPC, Short: 30}, {Op: faultfs.OpWrite, After: 1, Times: 1},
 	} {
 		first := q.Max()
-		if f.Op != sysio.OpMkdir {
+		if f.Op != faultfs.OpMkdir {
 			f.Path = "/s/consumequeue/T/0/*" // the log's files are made meanwhile
 		}
 		remove := fsys.Inject(f)
@@ -212,11 +213,11 @@ func TestFailedUnitWritesCanBeRepeated(t *testing.T) {
 
 // A failed sync of queue files freezes the checkpoint and keeps the next start from trusting it.
 func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s"))
 	m := send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
-	fsys.Inject(sysio.Fault{Op: sysio.OpDatasync, Path: "/s/consumequeue/T/0/*", Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/0/*", Times: 1})
 	if err := s.FlushQueues(0); err == nil {
 		t.Fatal("no error")
 	}
@@ -234,7 +235,7 @@ func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 
 // Thousands of queues need few descriptors and no mapping each, and are there again after a start.
 func TestManyQueuesAreCheap(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	const topics, perTopic = 1000, 3
@@ -269,7 +270,7 @@ func TestManyQueuesAreCheap(t *testing.T) {
 }
 
 func TestQueuesAreFoundWhileOthersAreMade(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	defer s.Close(false)
 	if s.LookupQueue([]byte("T"), 0) != nil || s.LookupQueue([]byte("T"), -1) != nil {
 		t.Error("a queue that was never seen")
@@ -334,7 +335,7 @@ func TestUnitsAllocateNothing(t *testing.T) {
 // Queues, and log files that are not written any more, need no mapping of their own, and share a bounded number of descriptors (case P11:
 // the kernel allows some ten thousand mappings).
 func TestFilesNeedNoMappingOfTheirOwn(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	opened := func(queues, messages int) (files, mappings int) {
 		s := openTest(t, fsys, set)

@@ -14,6 +14,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 func withExt(s *settings) { s.extWrite = true }
@@ -274,13 +275,13 @@ func TestDamagedExtFiles(t *testing.T) {
 
 // A file whose length could not be set gets it later, although a sync has opened it meanwhile.
 func TestExtFileGetsItsLength(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", withExt)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	sendAll(t, s, "T", "m", 49, true)
 	second := filepath.Join(q.extDir(), fileName(testExtFile))
-	fsys.Inject(sysio.Fault{Op: sysio.OpTruncate, Path: second, Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpTruncate, Path: second, Times: 1})
 	sendAll(t, s, "T", "m", 2, true)
 	if err := s.FlushQueues(0); err != nil {
 		t.Fatal(err)
@@ -342,7 +343,7 @@ func TestExtFilesOfAnotherSize(t *testing.T) {
 // A failed write of ext units is none of a message: it goes out with its tags code, as in the original. A full disk is waited
 // for. What a failed append has left is written over.
 func TestFailedExtWrites(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s", withExt))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
@@ -365,14 +366,14 @@ func TestFailedExtWrites(t *testing.T) {
 		}
 	}
 	must()
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: "/s/consumequeue_ext/*/*/*", Times: 1, Err: syscall.EIO})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue_ext/*/*/*", Times: 1, Err: syscall.EIO})
 	must()
 	must()
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: "/s/consumequeue_ext/*/*/*", Times: 1, Err: syscall.ENOSPC})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue_ext/*/*/*", Times: 1, Err: syscall.ENOSPC})
 	if err := appendOne(); !errors.Is(err, ErrDiskFull) {
 		t.Fatalf("a full disk: %v", err)
 	}
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: "/s/consumequeue/*/*/*", Times: 1, Err: syscall.EIO})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue/*/*/*", Times: 1, Err: syscall.EIO})
 	if err := appendOne(); !errors.Is(err, ErrWriteFailed) {
 		t.Fatalf("a failed write of the queue: %v", err)
 	}
@@ -394,12 +395,12 @@ func TestFailedExtWrites(t *testing.T) {
 
 // Ext units are durable before the units that name them, and so are the names of their files with the next checkpoint.
 func TestExtUnitsAreSyncedFirst(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s", withExt))
 	sendAll(t, s, "T", strings.Repeat("m", 1500), 60, true)
 	var synced []string
-	fsys.Observe(func(e sysio.Event) {
-		if e.Op&(sysio.OpDatasync|sysio.OpSync) != 0 && e.Done {
+	fsys.Observe(func(e faultfs.Event) {
+		if e.Op&(faultfs.OpDatasync|faultfs.OpSync) != 0 && e.Done {
 			synced = append(synced, strings.TrimPrefix(filepath.Dir(filepath.Dir(filepath.Dir(e.Path))), "/s/"))
 		}
 	})
@@ -430,7 +431,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 
 	// A failed sync of theirs keeps the checkpoint where it is.
 	sendAll(t, s, "T", "m", 5, true)
-	next.Inject(sysio.Fault{Op: sysio.OpDatasync, Path: "/s/consumequeue_ext/*/*/*", Times: 1})
+	next.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue_ext/*/*/*", Times: 1})
 	if err := s.FlushQueues(0); err == nil {
 		t.Error("the flush succeeds")
 	}
@@ -442,7 +443,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 // Units that lie in two sectors are believed after a power cut when their ext units are their records'.
 func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 	for end := range 60 {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		set := testSettings("/s", withExt)
 		s := openTest(t, fsys, set)
 		sendAll(t, s, "T", "m", end+1, true)
@@ -514,7 +515,7 @@ func TestRetentionDeletesExtFiles(t *testing.T) {
 
 // A deleted topic takes its ext files along, also when they come back alone.
 func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", withExt)
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 70, true)

@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // cachedDisk is a disk whose reads bring pages into memory, and those behind them too unless the reader says that it reads at random.
 // A page in memory counts as data, as with SEEK_DATA on Linux when the place is allocated and was never written.
 type cachedDisk struct {
-	*sysio.FaultFS
+	*faultfs.FS
 
 	mu     sync.Mutex                // guards the rest
 	memory map[string]map[int64]bool // pages by path
@@ -22,7 +23,7 @@ type cachedDisk struct {
 const readAheadPages = 32
 
 func (d *cachedDisk) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
-	f, err := d.FaultFS.OpenFile(path, flag, perm)
+	f, err := d.FS.OpenFile(path, flag, perm)
 	if err != nil {
 		return nil, err
 	}
@@ -76,15 +77,15 @@ func (f *cachedFile) NextData(off int64) (int64, error) {
 	return data, nil
 }
 
-// PunchHole: a file of FaultFS can.
+// PunchHole: a file of FS can.
 func (f *cachedFile) PunchHole(off, n int64) error { return f.File.(holePuncher).PunchHole(off, n) }
 
 // What was allocated and never written is not read, though every read makes some of it look like data: a start on an empty log took
 // seconds, and reads of a whole file ahead of it.
 func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 	const long = 16 << 20
-	newDisk := func(fsys *sysio.FaultFS) *cachedDisk {
-		return &cachedDisk{FaultFS: fsys, memory: map[string]map[int64]bool{}}
+	newDisk := func(fsys *faultfs.FS) *cachedDisk {
+		return &cachedDisk{FS: fsys, memory: map[string]map[int64]bool{}}
 	}
 	within := func(what string, d *cachedDisk, most int64) {
 		t.Helper()
@@ -93,7 +94,7 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 		}
 	}
 	for _, begin := range []int64{0, 5000} { // the file has a few bytes, or none
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		f, err := fsys.OpenFile("f", os.O_RDWR|os.O_CREATE, 0o644)
 		if err == nil {
 			err = f.Allocate(0, long)
@@ -124,7 +125,7 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 		within("eachWritten", d, 3*looseBlockBytes)
 	}
 
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", func(s *settings) { s.segmentBytes = long })
 	s := openTest(t, fsys, set)
 	awaitAllocator(s)

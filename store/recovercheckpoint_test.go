@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Garbage of the right length in the checkpoint costs time, never a record, an offset or the durability of either: the start looks at
@@ -31,17 +31,17 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 			*cp = decodeCheckpoint(bytes.Repeat([]byte("A8?x"), checkpointUsed/4))
 		},
 	} {
-		for end, leave := range map[string]func(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS{
-			"clean": func(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS { closeTest(t, s, true); return fsys },
-			"kill":  func(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS { next := fsys.Kill(); s.abandon(); return next },
-			"power cut": func(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS {
+		for end, leave := range map[string]func(fsys *faultfs.FS, s *Store) *faultfs.FS{
+			"clean": func(fsys *faultfs.FS, s *Store) *faultfs.FS { closeTest(t, s, true); return fsys },
+			"kill":  func(fsys *faultfs.FS, s *Store) *faultfs.FS { next := fsys.Kill(); s.abandon(); return next },
+			"power cut": func(fsys *faultfs.FS, s *Store) *faultfs.FS {
 				next := fsys.PowerCut(nil)
 				s.abandon()
 				return next
 			},
 		} {
 			t.Run(name+", "+end, func(t *testing.T) {
-				fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), testSettings(memoryRoot)
 				s := openTest(t, fsys, set)
 				now := nowMillis()
 				s.log.now = func() message.Millis { now += 2; return now - 1_000_000 } // records that are older than now

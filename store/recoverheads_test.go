@@ -12,27 +12,28 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Each byte of a record's head from QUEUEID to BORNTIMESTAMP is damaged, of records in the middle and at both ends of a queue. However the
 // directory was left, every other message stands where it did; the record of that head is served where it belongs, or its place is
 // kept, the log tells of it once and it is counted. No offset is given out again, now or later.
 func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
-	for form, leave := range map[string]func(*testing.T, *sysio.FaultFS, settings, *Store) *sysio.FaultFS{
-		"clean without state": func(t *testing.T, fsys *sysio.FaultFS, set settings, s *Store) *sysio.FaultFS {
+	for form, leave := range map[string]func(*testing.T, *faultfs.FS, settings, *Store) *faultfs.FS{
+		"clean without state": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
 			closeTest(t, s, true)
 			forgetState(t, fsys, set)
 			return fsys
 		},
-		"killed": func(t *testing.T, fsys *sysio.FaultFS, set settings, s *Store) *sysio.FaultFS {
+		"killed": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
 			return killed(fsys, s)
 		},
-		"killed without state": func(t *testing.T, fsys *sysio.FaultFS, set settings, s *Store) *sysio.FaultFS {
+		"killed without state": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
 			fsys = killed(fsys, s)
 			forgetState(t, fsys, set)
 			return fsys
 		},
-		"another boot": func(t *testing.T, fsys *sysio.FaultFS, set settings, s *Store) *sysio.FaultFS {
+		"another boot": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
 			fsys = killed(fsys, s)
 			anotherBoot(t, fsys, set)
 			return fsys
@@ -56,8 +57,8 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 	}
 }
 
-func oneByteOfAHead(t *testing.T, leave func(*testing.T, *sysio.FaultFS, settings, *Store) *sysio.FaultFS, hit place, at int64, mask byte) {
-	fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, settings, *Store) *faultfs.FS, hit place, at int64, mask byte) {
+	fsys, set := faultfs.New(), testSettings(memoryRoot)
 	s := openTest(t, fsys, set)
 	want, next := map[place]message.PhyOffset{}, map[place]message.QueueOffset{}
 	add := func(topic string, id message.QueueID) {
@@ -117,13 +118,13 @@ func oneByteOfAHead(t *testing.T, leave func(*testing.T, *sysio.FaultFS, setting
 	}
 }
 
-func killed(fsys *sysio.FaultFS, s *Store) *sysio.FaultFS {
+func killed(fsys *faultfs.FS, s *Store) *faultfs.FS {
 	next := fsys.Kill()
 	s.abandon()
 	return next
 }
 
-func forgetState(t *testing.T, fsys *sysio.FaultFS, set settings) {
+func forgetState(t *testing.T, fsys *faultfs.FS, set settings) {
 	t.Helper()
 	if err := fsys.Remove(filepath.Join(set.root, stateName)); err != nil {
 		t.Fatal(err)
@@ -131,7 +132,7 @@ func forgetState(t *testing.T, fsys *sysio.FaultFS, set settings) {
 }
 
 // anotherBoot makes the state file tell of a machine that went down since, while all that was written is there.
-func anotherBoot(t *testing.T, fsys *sysio.FaultFS, set settings) {
+func anotherBoot(t *testing.T, fsys *faultfs.FS, set settings) {
 	t.Helper()
 	st, err := readState(fsys, set.root)
 	if err != nil || st == nil {
@@ -143,7 +144,7 @@ func anotherBoot(t *testing.T, fsys *sysio.FaultFS, set settings) {
 	}
 }
 
-func flip(t *testing.T, fsys *sysio.FaultFS, path string, at int64, mask byte) {
+func flip(t *testing.T, fsys *faultfs.FS, path string, at int64, mask byte) {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -218,7 +219,7 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 	for _, hit := range []message.QueueOffset{5, 39} {
 		for _, at := range []int64{15, 20, 39, 93} {
 			for ops := range 12 {
-				fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), testSettings(memoryRoot)
 				s := openTest(t, fsys, set)
 				var spoiled message.PhyOffset
 				for n := range message.QueueOffset(40) {
@@ -232,7 +233,7 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 				flip(t, fsys, dataPath(set.logDir, 0), int64(spoiled)+at, 0x04)
 				syncFile(t, fsys, dataPath(set.logDir, 0))
 				fsys = fsys.PowerCut(nil)
-				fsys.Inject(sysio.Fault{Op: sysio.OpRemove | sysio.OpTruncate | sysio.OpRename | sysio.OpAllocate | sysio.OpContentSync, After: ops})
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate | faultfs.OpContentSync, After: ops})
 				if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 					s.abandon()
 				}

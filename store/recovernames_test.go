@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // Damage with names: a page of the first file of the log, 8192 to 12288, with what has named the records behind it so far.
@@ -17,21 +17,21 @@ const (
 )
 
 // namedDamage takes a page of the log away, and names of what lies behind it.
-var namedDamage = map[string]func(t *testing.T, fsys *sysio.FaultFS){
-	"units in front of a hole and behind it": func(t *testing.T, fsys *sysio.FaultFS) {},
-	"units behind a hole, no index": func(t *testing.T, fsys *sysio.FaultFS) {
+var namedDamage = map[string]func(t *testing.T, fsys *faultfs.FS){
+	"units in front of a hole and behind it": func(t *testing.T, fsys *faultfs.FS) {},
+	"units behind a hole, no index": func(t *testing.T, fsys *faultfs.FS) {
 		zeroUnits(t, fsys, 31, 16) // those of the page; with the two behind it, nobody would name their records
 		dropFolder(t, fsys, indexDirName)
 	},
-	"units behind a hole": func(t *testing.T, fsys *sysio.FaultFS) { zeroUnits(t, fsys, 31, 18) },
-	"index items only":    func(t *testing.T, fsys *sysio.FaultFS) { dropFolder(t, fsys, queueDirName) },
+	"units behind a hole": func(t *testing.T, fsys *faultfs.FS) { zeroUnits(t, fsys, 31, 18) },
+	"index items only":    func(t *testing.T, fsys *faultfs.FS) { dropFolder(t, fsys, queueDirName) },
 }
 
-func zeroUnits(t *testing.T, fsys *sysio.FaultFS, from, n int64) {
+func zeroUnits(t *testing.T, fsys *faultfs.FS, from, n int64) {
 	writeRaw(t, fsys, filepath.Join(memoryRoot, queueDirName, "FixA", "0", fileName(0)), from*unitBytes, make([]byte, n*unitBytes))
 }
 
-func dropFolder(t *testing.T, fsys *sysio.FaultFS, dir string) {
+func dropFolder(t *testing.T, fsys *faultfs.FS, dir string) {
 	t.Helper()
 	if err := removeAll(fsys, filepath.Join(memoryRoot, dir)); err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func dropFolder(t *testing.T, fsys *sysio.FaultFS, dir string) {
 }
 
 // loseAPage returns the original's directory with that damage, and the messages that are readable.
-func loseAPage(t *testing.T, whole *sysio.FaultFS, name string, crashed bool) (*sysio.FaultFS, map[place]message.PhyOffset) {
+func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*faultfs.FS, map[place]message.PhyOffset) {
 	t.Helper()
 	fsys := whole.Kill()
 	writeRaw(t, fsys, filepath.Join(memoryRoot, "commitlog", fileName(0)), int64(lostPageFrom), make([]byte, lostPageEnd-lostPageFrom))
@@ -108,7 +108,7 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 			}
 			for after := 0; ; after += step {
 				fsys := damaged.Kill()
-				fsys.Inject(sysio.Fault{Op: sysio.OpPunch | sysio.OpRemove | sysio.OpDatasync | sysio.OpWrite | sysio.OpRename, After: after})
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpPunch | faultfs.OpRemove | faultfs.OpDatasync | faultfs.OpWrite | faultfs.OpRename, After: after})
 				s, err := open(fsys, set, quietLogger(), nowMillis, nil)
 				if err == nil {
 					s.abandon()
@@ -133,7 +133,7 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 // A loose name counts only where the record it means is: one that lies in a body, one of another key, one that says that it belongs
 // elsewhere and one of a body that does not fit its CRC are none.
 func TestLooseNamesAreNotBelieved(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", withIndex(20, 100))
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)

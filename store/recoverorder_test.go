@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // A record whose head is damaged where no CRC sees it is known by the row of its queue's records: it is never served, its place is kept,
@@ -44,7 +44,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 				continue
 			}
 			t.Run(name+" "+form, func(t *testing.T) {
-				fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), testSettings(memoryRoot)
 				s := openTest(t, fsys, set)
 				want := map[place]message.PhyOffset{}
 				var spoiled message.PhyOffset

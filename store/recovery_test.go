@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // writeRaw changes bytes of a file behind the store's back.
@@ -28,7 +29,7 @@ func writeRaw(t testing.TB, fsys sysio.FS, path string, off int64, b []byte) {
 
 // The last record is cut at each of its bytes: the start succeeds, the log ends before it, its queue offset is given out again.
 func TestTornTailAtEveryByte(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", func(s *settings) { s.segmentBytes = 4096 }) // every round copies the file system
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
@@ -78,7 +79,7 @@ func TestTornTailAtEveryByte(t *testing.T) {
 
 // Bytes behind the end never come to life, also when new records end exactly where an old one begins.
 func TestStaleRecordsStayDead(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
@@ -113,7 +114,7 @@ func TestStaleRecordsStayDead(t *testing.T) {
 // A damaged body in the middle costs that message alone, and no offset shifts.
 func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 	for _, dispatched := range []bool{false, true} {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		set := testSettings("/s")
 		s := openTest(t, fsys, set)
 		q := s.Queue("T", 0)
@@ -158,7 +159,7 @@ func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 // A damaged header costs its record when a queue names the next one, else the rest of its file; the files behind it stay.
 func TestDamagedHeaderIsSteppedOver(t *testing.T) {
 	for _, dispatched := range []bool{true, false} {
-		fsys := sysio.NewFaultFS()
+		fsys := faultfs.New()
 		set := testSettings("/s")
 		s := openTest(t, fsys, set)
 		q := s.Queue("T", 0)
@@ -244,7 +245,7 @@ func TestLostQueueFolderComesBack(t *testing.T) {
 
 // The checkpoint bounds the scan after a crash to its file and what follows.
 func TestCheckpointBoundsTheScan(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
@@ -290,7 +291,7 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 
 // In SYNC_FLUSH a start after a crash writes and syncs what follows the durable mark before anything is visible.
 func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", syncFlush)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
@@ -300,7 +301,7 @@ func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 	}
 	send(t, s, q, "b")
 	// The disk reports an error once and the kernel takes the page for clean.
-	fsys.Inject(sysio.Fault{Op: sysio.OpSyncRange, Path: fileName(0), Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: fileName(0), Times: 1})
 	if _, err := s.CommitLog().Sync(s.Wrote()); err == nil {
 		t.Fatal("the sync did not fail")
 	}
@@ -422,7 +423,7 @@ func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 
 // A checkpoint behind the end of a log that lost its tail does not count for what is appended there.
 func TestACheckpointIsCutWithTheLog(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 4, true)

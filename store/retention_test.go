@@ -12,12 +12,13 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // aged is a store on a machine whose clock the test sets.
 type aged struct {
 	t    *testing.T
-	fsys *sysio.FaultFS
+	fsys *faultfs.FS
 	now  atomic.Int64 // milliseconds
 	set  settings
 	s    *Store
@@ -25,7 +26,7 @@ type aged struct {
 
 // newAged starts at 12:00 local time, with deletions at 04 only.
 func newAged(t *testing.T, change ...func(*settings)) *aged {
-	a := &aged{t: t, fsys: sysio.NewFaultFS()}
+	a := &aged{t: t, fsys: faultfs.New()}
 	a.now.Store(time.Date(2026, 3, 1, 12, 0, 0, 0, time.Local).UnixMilli())
 	a.fsys.SetClock(func() time.Time { return time.UnixMilli(a.now.Load()) })
 	a.set = testSettings("/s", change...)
@@ -194,7 +195,7 @@ func TestFullerDiskNeedsNoHour(t *testing.T) {
 	a.diskAt(80)
 	a.pass(0)
 	a.expect("young files stay below the ratio of forced cleaning", 0, 3)
-	defer a.fsys.Inject(sysio.Fault{Op: sysio.OpUsage})()
+	defer a.fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage})()
 	a.pass(73 * time.Hour)
 	a.expect("a disk that does not tell its space costs expired files", 3, 3)
 }
@@ -369,7 +370,7 @@ func TestUnsyncedFileStays(t *testing.T) {
 func TestFailingRemoval(t *testing.T) {
 	a := newAged(t)
 	a.fill(4)
-	heal := a.fsys.Inject(sysio.Fault{Op: sysio.OpRemove, Path: fileName(testSegment)})
+	heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: fileName(testSegment)})
 	a.pass(88 * time.Hour)
 	a.expect("the second cannot be removed", 1, 3)
 	if n, err := a.s.ReadAt(make([]byte, 100), testSegment); n != 100 || err != nil {

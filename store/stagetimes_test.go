@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"peregrine/internal/stagetime"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 func counted(times *stagetime.Times) (n uint64) {
@@ -17,7 +17,7 @@ func counted(times *stagetime.Times) (n uint64) {
 
 // An append that found the lock free is no wait; one that had to wait counts once, with its time. Pages ahead of the log count from the start on.
 func TestStageTimesOfAppends(t *testing.T) {
-	s := openTest(t, sysio.NewFaultFS(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), testSettings("/s"))
 	q := s.Queue("T", 0)
 	for range 100 {
 		send(t, s, q, "free")

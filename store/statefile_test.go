@@ -16,6 +16,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 func TestStateFileRoundTrip(t *testing.T) {
@@ -71,9 +72,9 @@ func FuzzStateFile(f *testing.F) {
 }
 
 // closedStore fills three queues over several files and closes cleanly.
-func closedStore(t *testing.T) (*sysio.FaultFS, settings, map[place]message.PhyOffset) {
+func closedStore(t *testing.T) (*faultfs.FS, settings, map[place]message.PhyOffset) {
 	t.Helper()
-	fsys, set := sysio.NewFaultFS(), testSettings(memoryRoot)
+	fsys, set := faultfs.New(), testSettings(memoryRoot)
 	s := openTest(t, fsys, set)
 	a, b, c := s.Queue("A", 0), s.Queue("B", 1), s.Queue("C", 2)
 	send(t, s, c, "early and never again")
@@ -93,7 +94,7 @@ func closedStore(t *testing.T) (*sysio.FaultFS, settings, map[place]message.PhyO
 	return fsys, set, all
 }
 
-func removeAll(fsys *sysio.FaultFS, path string) error {
+func removeAll(fsys *faultfs.FS, path string) error {
 	entries, err := fsys.ReadDir(path)
 	if err != nil {
 		return err
@@ -134,57 +135,57 @@ func TestCleanStartLooksAtNoRecord(t *testing.T) {
 func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 	set := testSettings(memoryRoot)
 	queue := func(topic string, id string) string { return filepath.Join(set.queueDir, topic, id) }
-	changes := map[string]func(fsys *sysio.FaultFS) error{
-		"no state file":      func(fsys *sysio.FaultFS) error { return fsys.Remove(filepath.Join(set.root, stateName)) },
-		"damaged state file": func(fsys *sysio.FaultFS) error { return setLength(fsys, filepath.Join(set.root, stateName), 100) },
-		"no checkpoint":      func(fsys *sysio.FaultFS) error { return fsys.Remove(filepath.Join(set.root, checkpointName)) },
-		"no queue folder":    func(fsys *sysio.FaultFS) error { return removeAll(fsys, queue("C", "2")) },
-		"no queues":          func(fsys *sysio.FaultFS) error { return removeAll(fsys, set.queueDir) },
-		"no newest file": func(fsys *sysio.FaultFS) error {
+	changes := map[string]func(fsys *faultfs.FS) error{
+		"no state file":      func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.root, stateName)) },
+		"damaged state file": func(fsys *faultfs.FS) error { return setLength(fsys, filepath.Join(set.root, stateName), 100) },
+		"no checkpoint":      func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.root, checkpointName)) },
+		"no queue folder":    func(fsys *faultfs.FS) error { return removeAll(fsys, queue("C", "2")) },
+		"no queues":          func(fsys *faultfs.FS) error { return removeAll(fsys, set.queueDir) },
+		"no newest file": func(fsys *faultfs.FS) error {
 			return fsys.Remove(dataPath(queue("A", "0"), 2*testQueueFile))
 		},
-		"no oldest file": func(fsys *sysio.FaultFS) error { return fsys.Remove(dataPath(queue("A", "0"), 0)) },
-		"zeroed tail": func(fsys *sysio.FaultFS) error {
+		"no oldest file": func(fsys *faultfs.FS) error { return fsys.Remove(dataPath(queue("A", "0"), 0)) },
+		"zeroed tail": func(fsys *faultfs.FS) error {
 			writeRaw(t, fsys, dataPath(queue("A", "0"), 2*testQueueFile), 90*unitBytes, make([]byte, 10*unitBytes))
 			return nil
 		},
-		"one more entry": func(fsys *sysio.FaultFS) error {
+		"one more entry": func(fsys *faultfs.FS) error {
 			var unit [unitBytes]byte
 			encodeUnit(unit[:], Unit{Phy: 0, Size: 100})
 			writeRaw(t, fsys, dataPath(queue("C", "2"), 0), unitBytes, unit[:])
 			return nil
 		},
-		"abort file": func(fsys *sysio.FaultFS) error {
+		"abort file": func(fsys *faultfs.FS) error {
 			return writeWhole(fsys, filepath.Join(set.root, abortName), "1")
 		},
-		"killed, and then the original was, with the same process id": func(fsys *sysio.FaultFS) error {
+		"killed, and then the original was, with the same process id": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
 			return diedOn(t, fsys, strconv.Itoa(os.Getpid()))
 		},
-		"killed, and then an original was that leaves the abort file alone": func(fsys *sysio.FaultFS) error {
+		"killed, and then an original was that leaves the abort file alone": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
 			text, err := sysio.ReadFile(fsys, filepath.Join(set.root, abortName))
 			return errors.Join(err, diedOn(t, fsys, string(text)))
 		},
-		"killed, and the lock file is gone": func(fsys *sysio.FaultFS) error {
+		"killed, and the lock file is gone": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
 			return errors.Join(diedOn(t, fsys, "1"), fsys.Remove(filepath.Join(set.root, lockName)))
 		},
-		"garbage behind the end": func(fsys *sysio.FaultFS) error {
+		"garbage behind the end": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			end := s.Wrote()
 			closeTest(t, s, true)
 			writeRaw(t, fsys, dataPath(set.logDir, int64(end-end%testSegment)), int64(end%testSegment), []byte("garbage"))
 			return nil
 		},
-		"closed by another broker after a crash of this one": func(fsys *sysio.FaultFS) error {
+		"closed by another broker after a crash of this one": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
 			writeRaw(t, fsys, dataPath(queue("A", "0"), 2*testQueueFile), 90*unitBytes, make([]byte, 10*unitBytes))
 			return fsys.Remove(filepath.Join(set.root, abortName))
 		},
-		"killed, and a queue that slept is gone": func(fsys *sysio.FaultFS) error {
+		"killed, and a queue that slept is gone": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
 			return removeAll(fsys, queue("C", "2"))
 		},
@@ -208,7 +209,7 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 
 // diedOn leaves what every original leaves that runs on a directory and is killed (DefaultMessageStore.start writes over the lock
 // file in place), and a queue that is not as it was.
-func diedOn(t *testing.T, fsys *sysio.FaultFS, abort string) error {
+func diedOn(t *testing.T, fsys *faultfs.FS, abort string) error {
 	t.Helper()
 	set := testSettings(memoryRoot)
 	writeRaw(t, fsys, filepath.Join(set.root, lockName), 0, []byte("lock"))
@@ -222,7 +223,7 @@ func diedOn(t *testing.T, fsys *sysio.FaultFS, abort string) error {
 
 // A start that was cut off in its recovery leaves the directory known as this broker's: the next one does the same, not more.
 func TestCutOffStartIsStillKnown(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings(memoryRoot)
 	s := openTest(t, fsys, set)
 	var last Message
@@ -235,7 +236,7 @@ func TestCutOffStartIsStillKnown(t *testing.T) {
 	}
 	run := s.run
 	s.abandon()
-	fsys.Inject(sysio.Fault{Op: sysio.OpRead, Path: dataPath(set.logDir, int64(last.PhyOffset-last.PhyOffset%testSegment)), Err: syscall.EIO, Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: dataPath(set.logDir, int64(last.PhyOffset-last.PhyOffset%testSegment)), Err: syscall.EIO, Times: 1})
 	if _, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 		t.Fatal("the start was not cut off")
 	}
@@ -248,7 +249,7 @@ func TestCutOffStartIsStillKnown(t *testing.T) {
 
 // A sync that failed leaves pages that the kernel takes for clean. What a killed process wrote is trusted, and written once more.
 func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
@@ -261,7 +262,7 @@ func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 		send(t, s, q, "x")
 	}
 	mustDispatch(t, s, 0)
-	fsys.Inject(sysio.Fault{Op: sysio.OpDatasync, Path: "/s/consumequeue/T/0/" + fileName(0), Err: syscall.EIO, Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/0/" + fileName(0), Err: syscall.EIO, Times: 1})
 	if err := s.FlushQueues(0); err == nil {
 		t.Fatal("the sync did not fail")
 	}
@@ -296,12 +297,12 @@ func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 
 // A machine that goes down between the state file and the end of the abort file was closed cleanly.
 func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
-	fsys.Inject(sysio.Fault{Op: sysio.OpRemove, Path: "/s/abort", Err: syscall.EIO})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: "/s/abort", Err: syscall.EIO})
 	if err := s.Close(true); err == nil {
 		t.Fatal("the abort file is gone")
 	}
@@ -318,9 +319,9 @@ func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 
 // Without room for the state file everything works, and the next start looks at the log.
 func TestStateFileThatCannotBeWritten(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
-	fsys.Inject(sysio.Fault{Op: sysio.OpRename, Path: "/s/" + stateName, Err: syscall.ENOSPC})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: "/s/" + stateName, Err: syscall.ENOSPC})
 	s := openTest(t, fsys, set)
 	send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
@@ -338,7 +339,7 @@ func TestStateFileThatCannotBeWritten(t *testing.T) {
 // How much of the log a start reads does not depend on how much there is (case S09): after a clean stop next to nothing, after a
 // kill what follows the checkpoint.
 func TestStartsDoNotReadTheLog(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings(memoryRoot)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
@@ -355,10 +356,10 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 	}
 	killed, end := fsys.Kill(), dataPath(set.logDir, int64(s.Wrote())) // what lies behind was made ahead
 	closeTest(t, s, true)
-	for name, disk := range map[string]*sysio.FaultFS{"clean": fsys, "killed": killed} {
+	for name, disk := range map[string]*faultfs.FS{"clean": fsys, "killed": killed} {
 		var read atomic.Int64
-		disk.Observe(func(e sysio.Event) {
-			if e.Op == sysio.OpRead && e.Done && strings.HasPrefix(e.Path, set.logDir) && e.Path < end {
+		disk.Observe(func(e faultfs.Event) {
+			if e.Op == faultfs.OpRead && e.Done && strings.HasPrefix(e.Path, set.logDir) && e.Path < end {
 				read.Add(e.N)
 			}
 		})
@@ -376,12 +377,12 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 
 // A log that ended where a file ends, behind the mark that says so, and lost what was in front of that mark.
 func TestATailLostInFrontOfAnEndMarkIsNoticed(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s", byWrites)
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 3, true)
 	second := unitsOf(t, s.Queue("T", 0))[1]
-	fsys.Inject(sysio.Fault{Op: sysio.OpWrite, Path: fileName(testSegment), Times: 1}) // the record behind the mark
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(testSegment), Times: 1}) // the record behind the mark
 	batch := []Message{newMessage(s.Queue("T", 0), strings.Repeat("x", testSegment-300))}
 	if s.Append(batch); batch[0].Err == nil || s.Wrote() != testSegment {
 		t.Fatalf("append: %v, the log ends at %d", batch[0].Err, s.Wrote())

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // sendAll appends count messages to a queue; dispatched ones are visible.
@@ -47,19 +48,19 @@ func expectNoDir(t *testing.T, fsys sysio.FS, path string) {
 
 // A deleted topic stays deleted, whatever happens next, and a new one of its name begins at 0 (C15).
 func TestDeletedTopicDoesNotComeBack(t *testing.T) {
-	ends := map[string]func(t *testing.T, fsys *sysio.FaultFS, s *Store) *sysio.FaultFS{
+	ends := map[string]func(t *testing.T, fsys *faultfs.FS, s *Store) *faultfs.FS{
 		"running": nil,
-		"clean": func(t *testing.T, fsys *sysio.FaultFS, s *Store) *sysio.FaultFS {
+		"clean": func(t *testing.T, fsys *faultfs.FS, s *Store) *faultfs.FS {
 			mustDispatch(t, s, 0) // what there is already is passed over
 			closeTest(t, s, true)
 			return fsys
 		},
-		"kill": func(_ *testing.T, fsys *sysio.FaultFS, s *Store) *sysio.FaultFS {
+		"kill": func(_ *testing.T, fsys *faultfs.FS, s *Store) *faultfs.FS {
 			next := fsys.Kill()
 			s.abandon()
 			return next
 		},
-		"power cut": func(t *testing.T, fsys *sysio.FaultFS, s *Store) *sysio.FaultFS {
+		"power cut": func(t *testing.T, fsys *faultfs.FS, s *Store) *faultfs.FS {
 			if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
 				t.Fatal(err)
 			}
@@ -70,7 +71,7 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 	}
 	for name, end := range ends {
 		t.Run(name, func(t *testing.T) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			set := testSettings("/s", func(s *settings) { s.queueFileBytes = 7 * unitBytes })
 			s := openTest(t, fsys, set)
 			defer func() { s.abandon() }()
@@ -129,12 +130,12 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 func TestInterruptedTopicDeletion(t *testing.T) {
 	for _, path := range []string{deletedName + "*", fileName(0), "0", "T"} {
 		t.Run(path, func(t *testing.T) {
-			fsys := sysio.NewFaultFS()
+			fsys := faultfs.New()
 			set := testSettings("/s")
 			s := openTest(t, fsys, set)
 			defer func() { s.abandon() }()
 			sendAll(t, s, "T", "old", 3, true)
-			heal := fsys.Inject(sysio.Fault{Op: sysio.OpRemove | sysio.OpRename | sysio.OpOpen, Path: path})
+			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpRename | faultfs.OpOpen, Path: path})
 			err := s.DeleteTopic("T")
 			if path != "T" && err == nil {
 				t.Fatal("no error")
@@ -150,7 +151,7 @@ func TestInterruptedTopicDeletion(t *testing.T) {
 			}
 			remembered := path != deletedName+"*"
 			killed := fsys.Kill()
-			killed.Inject(sysio.Fault{Op: sysio.OpUsage, Times: 1})
+			killed.Inject(faultfs.Fault{Op: faultfs.OpUsage, Times: 1})
 			second := openTest(t, killed, set)
 			mustDispatch(t, second, second.Recovery().RedispatchFrom)
 			if remembered {

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 const warmSegment = 24 << 20 // larger than the toucher's window
@@ -27,9 +28,9 @@ type pageWatch struct {
 	tries    map[string]int // locks, by file
 }
 
-func watchPages(x *sysio.FaultFS) *pageWatch {
+func watchPages(x *faultfs.FS) *pageWatch {
 	w := &pageWatch{touched: map[string][]bool{}, locked: map[string]bool{}, tries: map[string]int{}}
-	x.Observe(func(e sysio.Event) {
+	x.Observe(func(e faultfs.Event) {
 		if !e.Done {
 			return
 		}
@@ -37,7 +38,7 @@ func watchPages(x *sysio.FaultFS) *pageWatch {
 		defer w.mu.Unlock()
 		name := filepath.Base(e.Path)
 		switch e.Op {
-		case sysio.OpPopulate:
+		case faultfs.OpPopulate:
 			if w.touched[name] == nil {
 				w.touched[name] = make([]bool, warmSegment/sysio.PageSize)
 			}
@@ -48,14 +49,14 @@ func watchPages(x *sysio.FaultFS) *pageWatch {
 				w.dirty += e.N
 				w.dirtyMax = max(w.dirtyMax, w.dirty)
 			}
-		case sysio.OpSyncRange:
+		case faultfs.OpSyncRange:
 			w.dirty = max(0, w.dirty-e.N)
-		case sysio.OpMemLock:
+		case faultfs.OpMemLock:
 			w.tries[name]++
 			if e.Err == nil {
 				w.locked[name] = true
 			}
-		case sysio.OpMemUnlock:
+		case faultfs.OpMemUnlock:
 			delete(w.locked, name)
 		}
 	})
@@ -81,7 +82,7 @@ func (w *pageWatch) untouched(name string) (n int) {
 // window is touched.
 func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 	const step = 64 * sysio.PageSize
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	w := watchPages(x)
 	s := openTest(t, x, testSettings("/s", func(set *settings) {
 		set.segmentBytes, set.warm, set.warmStepBytes = warmSegment, true, step
@@ -126,7 +127,7 @@ func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 }
 
 func TestColdFilesAreTouchedInTheWindowOnly(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	w := watchPages(x)
 	s := openTest(t, x, testSettings("/s", func(set *settings) { set.segmentBytes = warmSegment }))
 	defer s.Close(false)
@@ -144,9 +145,9 @@ func TestColdFilesAreTouchedInTheWindowOnly(t *testing.T) {
 // What may not be locked is said once, with path and limit; each file is tried once, and messages flow.
 func TestRefusedLocksAreSaidOnce(t *testing.T) {
 	var lines bytes.Buffer
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	w := watchPages(x)
-	x.Inject(sysio.Fault{Op: sysio.OpMemLock, Err: syscall.ENOMEM})
+	x.Inject(faultfs.Fault{Op: faultfs.OpMemLock, Err: syscall.ENOMEM})
 	s := openLogged(t, x, testSettings("/s", func(set *settings) { set.warm = true }), &lines)
 	q := s.Queue("T", 0)
 	for s.Wrote() < 40*testSegment {
@@ -180,11 +181,11 @@ func TestRefusedLocksAreSaidOnce(t *testing.T) {
 // cannot tell it from one of its own pages: it ends, as after each failed sync.
 func TestFailedWriteAheadEndsTheLog(t *testing.T) {
 	var lines bytes.Buffer
-	x := sysio.NewFaultFS()
-	x.Inject(sysio.Fault{Op: sysio.OpSyncRange, Path: fileName(0), Times: 1})
+	x := faultfs.New()
+	x.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: fileName(0), Times: 1})
 	var failed atomic.Bool
-	x.Observe(func(e sysio.Event) {
-		if e.Op == sysio.OpSyncRange && e.Done && e.Err != nil {
+	x.Observe(func(e faultfs.Event) {
+		if e.Op == faultfs.OpSyncRange && e.Done && e.Err != nil {
 			failed.Store(true)
 		}
 	})
@@ -208,7 +209,7 @@ func TestFailedWriteAheadEndsTheLog(t *testing.T) {
 
 // On a disk that is nearly full the log gets its blocks in steps, and nothing is written ahead: no more than has to be, and no page without a block.
 func TestNothingIsWrittenAheadOnANearlyFullDisk(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	x.SetCapacity(2*allocateStepBytes+allocateStepBytes/8, 0)
 	s := openTest(t, x, testSettings("/s", syncFlush, func(set *settings) { set.segmentBytes = 2 * allocateStepBytes }))
 	defer s.Close(false)
@@ -230,11 +231,11 @@ func TestNothingIsWrittenAheadOnANearlyFullDisk(t *testing.T) {
 // dataReadAheadEnable=false concerns every descriptor that the log is read through; true concerns none.
 func TestReadAheadIsWhatTheKeySays(t *testing.T) {
 	for _, readAhead := range []bool{true, false} {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		var mu sync.Mutex
 		advised := map[string]bool{}
-		x.Observe(func(e sysio.Event) {
-			if e.Op == sysio.OpAdvise && e.Done {
+		x.Observe(func(e faultfs.Event) {
+			if e.Op == faultfs.OpAdvise && e.Done {
 				mu.Lock()
 				advised[filepath.Base(e.Path)] = true
 				mu.Unlock()

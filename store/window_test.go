@@ -5,13 +5,13 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // What left the hot window is unmapped after a grace, read with pread, and never promised to be hot; what is not durable yet
 // stays mapped, because the sync needs it.
 func TestHotWindowMovesOn(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	s := openTest(t, fsys, testSettings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
@@ -58,7 +58,7 @@ func TestHotWindowMovesOn(t *testing.T) {
 
 // What this run has neither written nor scanned is not taken to be in memory.
 func TestOldLogIsNotHotAfterAStart(t *testing.T) {
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	set := testSettings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)

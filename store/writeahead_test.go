@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // aheadWatch notes the syncs of the log that were not by CommitLog.Sync: they begin behind what was appended.
@@ -20,11 +20,11 @@ type aheadWatch struct {
 	bytes   int64
 }
 
-func watchAhead(x *sysio.FaultFS) *aheadWatch {
+func watchAhead(x *faultfs.FS) *aheadWatch {
 	w := &aheadWatch{from: -1}
-	x.Observe(func(e sysio.Event) {
+	x.Observe(func(e faultfs.Event) {
 		start, ok := parseFileName(filepath.Base(e.Path))
-		if !ok || !e.Done || e.Op != sysio.OpSyncRange {
+		if !ok || !e.Done || e.Op != faultfs.OpSyncRange {
 			return
 		}
 		w.mu.Lock()
@@ -74,7 +74,7 @@ func fill(t *testing.T, s *Store, end message.PhyOffset) {
 
 // In SYNC_FLUSH a bounded part ahead of the log is written, beyond the toucher's window, in small steps and each byte once.
 func TestSyncFlushWritesAhead(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	w := watchAhead(x)
 	s := openTest(t, x, testSettings("/s", syncFlush, largeFiles))
 	defer s.Close(false)
@@ -104,7 +104,7 @@ func TestWhoWritesAhead(t *testing.T) {
 		{"warmMapedFileEnable", func(set *settings) { set.warm = true }, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := openTest(t, sysio.NewFaultFS(), testSettings("/s", largeFiles, c.change))
+			s := openTest(t, faultfs.New(), testSettings("/s", largeFiles, c.change))
 			defer s.Close(false)
 			if !c.ahead {
 				if s.log.warm != nil {

@@ -20,7 +20,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -78,7 +78,7 @@ func newBench(t *testing.T, settings ...string) *bench {
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	cfg.Resolve(config.ThisMachine())
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	st, err := store.Open(store.Options{FS: x, Config: cfg, Now: b.now})
 	must(t, err)
 	t.Cleanup(func() { must(t, st.Close(true)) })

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // phase is what the process is doing.
@@ -28,12 +28,12 @@ func (p phase) String() string { return [...]string{"start", "work", "stop"}[p] 
 const traceLength = 60
 
 // changing are the operations that can make a difference for what is left.
-const changing = sysio.OpWrite | sysio.OpTruncate | sysio.OpAllocate | sysio.OpContentSync | sysio.OpSyncDir | sysio.OpRename | sysio.OpRemove |
-	sysio.OpLink | sysio.OpMkdir | sysio.OpPunch | sysio.OpOpen
+const changing = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove |
+	faultfs.OpLink | faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
 
 // cutter takes the picture of the disk that the next process gets, at the moment that the seed chose.
 type cutter struct {
-	disk  *sysio.FaultFS
+	disk  *faultfs.FS
 	model *model
 	p     *process
 	phase atomic.Int32
@@ -41,41 +41,41 @@ type cutter struct {
 	power bool // else kill -9
 	all   bool // a power cut that leaves nothing that was not synced
 	seed  uint64
-	ops   sysio.Op
+	ops   faultfs.Op
 	only  phase // count only operations of this phase, -1: all
 	after int
 	short string // of a write: cut inside of it
 
 	mu     sync.Mutex // below
 	seen   int
-	result *sysio.FaultFS
-	trace  [traceLength]sysio.Event // a ring
+	result *faultfs.FS
+	trace  [traceLength]faultfs.Event // a ring
 	events int
 	at     cutPoint
 }
 
 // planCut decides when and how the next cut comes.
-func planCut(r *rand.Rand, disk *sysio.FaultFS, m *model, p *process) *cutter {
+func planCut(r *rand.Rand, disk *faultfs.FS, m *model, p *process) *cutter {
 	c := &cutter{disk: disk, model: m, p: p, power: r.IntN(5) < 3, all: r.IntN(8) == 0, seed: r.Uint64(), only: -1}
 	switch r.IntN(7) {
 	case 0:
-		c.ops, c.after = ^sysio.Op(0), r.IntN(1500)
+		c.ops, c.after = ^faultfs.Op(0), r.IntN(1500)
 	case 1:
 		c.ops, c.after, c.only = changing, r.IntN(80), starting
 	case 2:
 		c.ops, c.after, c.only = changing, r.IntN(60), stopping
 	case 3:
-		c.ops, c.after, c.only = sysio.OpContentSync|sysio.OpSyncDir, r.IntN(100), working
+		c.ops, c.after, c.only = faultfs.OpContentSync|faultfs.OpSyncDir, r.IntN(100), working
 	case 4:
 		c.ops, c.after, c.only = changing, r.IntN(300), working
 	case 5:
 		c.ops, c.after, c.only = 1<<r.IntN(20), r.IntN(40), -1
 	case 6: // in the middle of deletions
-		c.ops, c.after, c.only = sysio.OpRemove|sysio.OpSyncDir|sysio.OpTruncate|sysio.OpRename, r.IntN(40), working
+		c.ops, c.after, c.only = faultfs.OpRemove|faultfs.OpSyncDir|faultfs.OpTruncate|faultfs.OpRename, r.IntN(40), working
 	}
 	if r.IntN(8) == 0 {
 		c.short = [...]string{"/data/*", "/data/commitlog/*", "/data/consumequeue/*/*/*"}[r.IntN(3)]
-		c.disk.Inject(sysio.Fault{Op: sysio.OpWrite, Path: c.short, After: r.IntN(60), Times: 1, Err: errCut, Short: r.IntN(3000)})
+		c.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: c.short, After: r.IntN(60), Times: 1, Err: errCut, Short: r.IntN(3000)})
 	}
 	disk.Observe(c.observe)
 	return c
@@ -84,7 +84,7 @@ func planCut(r *rand.Rand, disk *sysio.FaultFS, m *model, p *process) *cutter {
 // errCut is what a write meets in the middle of which the cut comes. Nobody lives to see it.
 var errCut = fmt.Errorf("the cut came in the middle of a write")
 
-func (c *cutter) observe(e sysio.Event) {
+func (c *cutter) observe(e faultfs.Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.result != nil {
@@ -112,7 +112,7 @@ func (c *cutter) observe(e sysio.Event) {
 	c.cut(fmt.Sprintf("at %s, operation %d, %s", phase, c.seen, describe(e)))
 }
 
-func describe(e sysio.Event) string {
+func describe(e faultfs.Event) string {
 	what := fmt.Sprintf("%s %s %d+%d", e.Op, e.Path, e.Off, e.N)
 	if e.Done {
 		what += " done"
@@ -152,7 +152,7 @@ func (c *cutter) cut(where string) {
 }
 
 // finish returns the picture; it is taken now if its moment has not come.
-func (c *cutter) finish() *sysio.FaultFS {
+func (c *cutter) finish() *faultfs.FS {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.result == nil {
@@ -165,7 +165,7 @@ func (c *cutter) finish() *sysio.FaultFS {
 // cutPoint is a kind of moments, for the table of what was covered.
 type cutPoint struct {
 	phase  phase
-	op     sysio.Op
+	op     faultfs.Op
 	class  string
 	moment string
 }

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
@@ -33,9 +34,9 @@ type life struct {
 
 // spoiler is how the tests of the harness itself make a broker that breaks its word.
 type spoiler struct {
-	lies  bool                      // syncs do nothing
-	early bool                      // sends are acknowledged before they are durable
-	after func(disk *sysio.FaultFS) // damages what a cut has left
+	lies  bool                   // syncs do nothing
+	early bool                   // sends are acknowledged before they are durable
+	after func(disk *faultfs.FS) // damages what a cut has left
 }
 
 func newLife(seed uint64, covered *coverage, spoil spoiler) *life {
@@ -54,7 +55,7 @@ func newLife(seed uint64, covered *coverage, spoil spoiler) *life {
 
 // run lives the life. It runs in a bubble of virtual time.
 func (l *life) run() error {
-	disk := sysio.NewFaultFS()
+	disk := faultfs.New()
 	for range 2 + l.r.IntN(generations-1) {
 		next, err := l.generation(disk)
 		if err != nil {
@@ -83,7 +84,7 @@ func (l *life) note(format string, args ...any) {
 }
 
 // generation is one process from its start to its cut. It returns the disk that the next one finds.
-func (l *life) generation(disk *sysio.FaultFS) (*sysio.FaultFS, error) {
+func (l *life) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	l.model.next()
 	disk.SetCapacity(0, 0) // somebody has made room meanwhile
 	l.form.ext = l.form.extFile > 0 && l.ext.IntN(4) > 0
@@ -113,7 +114,7 @@ func (l *life) generation(disk *sysio.FaultFS) (*sysio.FaultFS, error) {
 }
 
 // cut takes the picture, if that is not done yet, and notes what there is to know about it.
-func (l *life) cut(t *trouble) *sysio.FaultFS {
+func (l *life) cut(t *trouble) *faultfs.FS {
 	next := l.cutter.finish()
 	l.covered.add(l.cutter.at)
 	l.history = append(l.history, t.did...)
@@ -166,7 +167,7 @@ func (l *life) checkIndex(p *process) error {
 }
 
 // leftOver checks what a process has left behind.
-func (l *life) leftOver(disk *sysio.FaultFS) error {
+func (l *life) leftOver(disk *faultfs.FS) error {
 	if files, mappings := disk.Open(); files != 0 || mappings != 0 {
 		return fmt.Errorf("%d files and %d mappings are left open", files, mappings)
 	}
@@ -174,11 +175,11 @@ func (l *life) leftOver(disk *sysio.FaultFS) error {
 }
 
 // last starts twice on what the last cut has left, without any faults, and stops cleanly.
-func (l *life) last(disk *sysio.FaultFS) error {
+func (l *life) last(disk *faultfs.FS) error {
 	disk.SetCapacity(0, 0)
 	again := disk.Kill()
 	var first *look
-	for _, d := range []*sysio.FaultFS{disk, again, nil} {
+	for _, d := range []*faultfs.FS{disk, again, nil} {
 		if d == nil {
 			d = disk.PowerCut(nil) // a clean stop has made everything durable
 			l.note("clean stop, then a power cut")

@@ -10,7 +10,7 @@ import (
 	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
@@ -91,7 +91,7 @@ func (p *process) begin() message.PhyOffset {
 }
 
 // start opens the store, recovers it and brings the queues up to the log. Without an error, stop has to be called.
-func (p *process) start(disk *sysio.FaultFS) error {
+func (p *process) start(disk *faultfs.FS) error {
 	s, err := store.Open(store.Options{FS: disk, Config: p.form.config()})
 	if err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 var (
@@ -158,7 +159,7 @@ func TestTheHarnessNoticesEarlyAcknowledgements(t *testing.T) {
 
 // One byte of a body, of something durable, changes.
 func TestTheHarnessNoticesDamage(t *testing.T) {
-	spoil := spoiler{after: func(disk *sysio.FaultFS) {
+	spoil := spoiler{after: func(disk *faultfs.FS) {
 		f, err := disk.OpenFile("/data/commitlog/00000000000000000000", 2, 0)
 		if err != nil {
 			return

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
@@ -19,7 +20,7 @@ import (
 func TestMessagesComeWhenTheyAreDue(t *testing.T) {
 	for _, syncFlush := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			b := start(t, sysio.NewFaultFS(), options{syncFlush: syncFlush})
+			b := start(t, faultfs.New(), options{syncFlush: syncFlush})
 			defer b.stop()
 			r := rand.New(rand.NewPCG(1, 2))
 			due := map[message.QueueID][]message.Millis{}
@@ -48,7 +49,7 @@ func TestMessagesComeWhenTheyAreDue(t *testing.T) {
 // A broker without delayed messages does nothing for them; with one that waits it looks at the clock now and then.
 func TestNothingIsPolled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := start(t, sysio.NewFaultFS(), options{})
+		b := start(t, faultfs.New(), options{})
 		defer b.stop()
 		var looks atomic.Int64
 		synctest.Wait()
@@ -68,7 +69,7 @@ func TestNothingIsPolled(t *testing.T) {
 // What cannot be stored now is tried again, in order, and holds up no other level.
 func TestARefusedMessageWaitsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := start(t, sysio.NewFaultFS(), options{})
+		b := start(t, faultfs.New(), options{})
 		defer b.stop()
 		full := func(m *store.Message) error {
 			if m.QueueID == 1 {
@@ -102,7 +103,7 @@ func TestARefusedMessageWaitsAlone(t *testing.T) {
 // A record that can never be delivered does not stop those behind it.
 func TestAPoisonedRecordIsPassedOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := start(t, sysio.NewFaultFS(), options{})
+		b := start(t, faultfs.New(), options{})
 		defer b.stop()
 		b.send(1, "before")
 		for _, text := range []string{"DELAY\x011\x02", "DELAY\x011\x02REAL_TOPIC\x01a/b\x02REAL_QID\x010\x02", "DELAY\x011\x02REAL_TOPIC\x01SCHEDULE_TOPIC_XXXX\x02REAL_QID\x010\x02"} {
@@ -123,7 +124,7 @@ func TestAPoisonedRecordIsPassedOver(t *testing.T) {
 // Case D01: offsets outside of the queue are corrected, logged and written back within one interval; what is sent then comes.
 func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := sysio.NewFaultFS()
+		disk := faultfs.New()
 		b := start(t, disk, options{})
 		for range 3 {
 			b.send(2, "old")
@@ -159,7 +160,7 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 // A shorter delay in the table counts at once for messages that were stored with the longer one, and levels that are gone stay.
 func TestAnotherTableOfLevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := sysio.NewFaultFS()
+		disk := faultfs.New()
 		b := start(t, disk, options{levels: "1h 1h 1h"})
 		b.send(1, "long")
 		b.send(3, "gone")
@@ -185,7 +186,7 @@ func TestAnotherTableOfLevels(t *testing.T) {
 // What a level delivered before a kill is found in the log also when the starts in between had no such level.
 func TestDeliveredBeforeTheLevelWasGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := sysio.NewFaultFS()
+		disk := faultfs.New()
 		b := start(t, disk, options{levels: "1s 1s 1s 1h"})
 		for i := range 3 {
 			b.send(3, fmt.Sprint(i))
@@ -221,7 +222,7 @@ func TestDeliveredBeforeTheLevelWasGone(t *testing.T) {
 // A clock that is set back makes nothing early. What waits then waits for its whole delay again at most.
 func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := start(t, sysio.NewFaultFS(), options{})
+		b := start(t, faultfs.New(), options{})
 		defer b.stop()
 		b.send(3, "before")
 		began := time.Now()
@@ -249,7 +250,7 @@ func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 // Retention that overtakes a level is counted and named; the level goes on behind it.
 func TestRetentionOvertakesALevel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := sysio.NewFaultFS()
+		disk := faultfs.New()
 		disk.SetClock(time.Now)
 		b := start(t, disk, options{segment: 1 << 16})
 		defer b.stop()
@@ -286,7 +287,7 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 9))
 			o := options{syncFlush: seed%2 == 1, segment: 1 << (15 + seed%3)}
-			disk := sysio.NewFaultFS()
+			disk := faultfs.New()
 			sent, damaged := 0, int64(0)
 			for range 4 {
 				b := start(t, disk, o)
@@ -302,7 +303,7 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 					disk = b.kill(disk.Kill)
 				case 1:
 					current := disk
-					disk = b.kill(func() *sysio.FaultFS { return current.PowerCut(r) })
+					disk = b.kill(func() *faultfs.FS { return current.PowerCut(r) })
 				default:
 					b.stop()
 				}
@@ -347,11 +348,11 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 // fails keeps them from being written at all.
 func TestOffsetsAreNotWrittenBeforeTheirMessagesAreDurable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := sysio.NewFaultFS()
+		disk := faultfs.New()
 		b := start(t, disk, options{})
 		b.send(1, "m")
 		time.Sleep(5 * time.Second)
-		remove := disk.Inject(sysio.Fault{Op: sysio.OpSyncRange | sysio.OpDatasync | sysio.OpSync, Path: "0*"})
+		remove := disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "0*"})
 		b.send(1, "n")
 		time.Sleep(2 * time.Second)
 		if err := b.service.Persist(); err == nil {
@@ -374,7 +375,7 @@ func TestBothBrokersFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
 			if err != nil || fmt.Sprint(l.OffsetTable) != fmt.Sprint(want) || l.LogPosition != nil || len(extra) != 0 {
 				t.Fatalf("%s: %+v, %v", version, l, err)
 			}
-			disk := sysio.NewFaultFS()
+			disk := faultfs.New()
 			must(t, disk.MkdirAll(root+"/config", 0o755))
 			must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(`{"newer":[1],"offsetTable":{9:4,1:0}}`), false))
 			b := start(t, disk, options{})
@@ -392,7 +393,7 @@ func TestBothBrokersFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
 
 func TestTheDataVersionGrowsWithDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := start(t, sysio.NewFaultFS(), options{}) // VersionStep 2
+		b := start(t, faultfs.New(), options{}) // VersionStep 2
 		defer b.stop()
 		for range 5 {
 			b.send(1, "m")
@@ -407,7 +408,7 @@ func TestTheDataVersionGrowsWithDeliveries(t *testing.T) {
 // Arrivals race with a level that falls asleep: no wake-up is lost.
 func TestNoArrivalIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := start(t, sysio.NewFaultFS(), options{})
+		b := start(t, faultfs.New(), options{})
 		defer b.stop()
 		for i := range 300 {
 			b.send(1, fmt.Sprint(i))
@@ -444,7 +445,7 @@ func TestLostExtFilesMakeNothingEarly(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		t.Run(fmt.Sprint("lost=", lost), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				disk := sysio.NewFaultFS()
+				disk := faultfs.New()
 				b := start(t, disk, options{ext: true})
 				m := b.send(3, "in ten seconds")
 				synctest.Wait()

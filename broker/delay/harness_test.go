@@ -14,7 +14,7 @@ import (
 	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 )
 
@@ -28,7 +28,7 @@ const (
 // run it on the clock of synctest.
 type bench struct {
 	t          *testing.T
-	disk       *sysio.FaultFS
+	disk       *faultfs.FS
 	store      *store.Store
 	flusher    *flush.Committer
 	dispatcher *dispatch.Dispatcher
@@ -67,7 +67,7 @@ type options struct {
 func (b *bench) now() message.Millis { return message.Millis(time.Now().UnixMilli() + b.skew.Load()) }
 
 // start starts everything on disk.
-func start(t *testing.T, disk *sysio.FaultFS, o options) *bench {
+func start(t *testing.T, disk *faultfs.FS, o options) *bench {
 	t.Helper()
 	b := &bench{t: t, disk: disk}
 	cfg := &config.Config{}
@@ -188,7 +188,7 @@ func (b *bench) stop() {
 }
 
 // kill ends everything without a trace; what is written from here on goes to a disk that nobody looks at again.
-func (b *bench) kill(picture func() *sysio.FaultFS) *sysio.FaultFS {
+func (b *bench) kill(picture func() *faultfs.FS) *faultfs.FS {
 	b.t.Helper()
 	disk := picture()
 	b.ended = true

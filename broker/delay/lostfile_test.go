@@ -9,20 +9,21 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // delayOffset.json is lost after a clean stop, or its newest version is: what was delivered is found in the log.
 func TestALostFileDeliversNothingTwice(t *testing.T) {
-	remove := func(paths ...string) func(*sysio.FaultFS) error {
-		return func(disk *sysio.FaultFS) (err error) {
+	remove := func(paths ...string) func(*faultfs.FS) error {
+		return func(disk *faultfs.FS) (err error) {
 			for _, path := range paths {
 				err = errors.Join(err, disk.Remove(path))
 			}
 			return err
 		}
 	}
-	write := func(text string, paths ...string) func(*sysio.FaultFS) error {
-		return func(disk *sysio.FaultFS) (err error) {
+	write := func(text string, paths ...string) func(*faultfs.FS) error {
+		return func(disk *faultfs.FS) (err error) {
 			for _, path := range paths {
 				err = errors.Join(err, sysio.AtomicWriteFile(disk, path, []byte(text), false))
 			}
@@ -32,7 +33,7 @@ func TestALostFileDeliversNothingTwice(t *testing.T) {
 	const backup = stateFile + ".bak"
 	for _, c := range []struct {
 		name  string
-		lose  func(disk *sysio.FaultFS) error
+		lose  func(disk *faultfs.FS) error
 		found sysio.Source
 	}{
 		{"nothing is lost", remove(), sysio.SourceMain},
@@ -42,7 +43,7 @@ func TestALostFileDeliversNothingTwice(t *testing.T) {
 		{"both say nothing", write("{}", stateFile, backup), sysio.SourceNone},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			disk := sysio.NewFaultFS()
+			disk := faultfs.New()
 			b := start(t, disk, options{})
 			for i := range 20 {
 				b.send(1, fmt.Sprint(i))
@@ -73,7 +74,7 @@ func TestALostFileDeliversNothingTwice(t *testing.T) {
 // uncounted lies before its position.
 func TestNothingIsWrittenBeforeAllIsCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		disk := sysio.NewFaultFS()
+		disk := faultfs.New()
 		b := start(t, disk, options{})
 		defer b.stop()
 		synctest.Wait()

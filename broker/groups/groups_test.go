@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -38,7 +39,7 @@ func open(t *testing.T, o Options) *Table {
 }
 
 func TestAFreshBrokerHasTheSystemGroups(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS()))
+	table := open(t, options(faultfs.New()))
 	for _, name := range systemGroups() {
 		if g := table.Find(name); g == nil || !g.Config().ConsumeBroadcastEnable || !g.Config().ConsumeEnable || g.Config().RetryMaxTimes != 16 {
 			t.Errorf("%s: %v", name, g)
@@ -50,7 +51,7 @@ func TestAFreshBrokerHasTheSystemGroups(t *testing.T) {
 }
 
 func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
-	o := options(sysio.NewFaultFS())
+	o := options(faultfs.New())
 	table := open(t, o)
 	before := table.DataVersion().Counter
 	g := table.LookupOrCreate("g")
@@ -65,7 +66,7 @@ func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
 	if table.LookupOrCreate(strings.Repeat("x", 120)) == nil {
 		t.Error("120 characters are too many")
 	}
-	o = options(sysio.NewFaultFS())
+	o = options(faultfs.New())
 	o.AutoCreate = false
 	table = open(t, o)
 	if table.LookupOrCreate("g") != nil || table.LookupOrCreate("CID_RMQ_SYS_X") == nil {
@@ -75,7 +76,7 @@ func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
 
 // The texts were asked of a running 5.5.0 broker.
 func TestUpdatesAreRefusedWithTheOriginalsTexts(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS()))
+	table := open(t, options(faultfs.New()))
 	long := strings.Repeat("x", 121)
 	cases := []struct {
 		name       string
@@ -104,7 +105,7 @@ func TestUpdatesAreRefusedWithTheOriginalsTexts(t *testing.T) {
 }
 
 func TestAnEqualUpdateChangesNothing(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS()))
+	table := open(t, options(faultfs.New()))
 	config := wire.NewSubscriptionGroupConfig("g")
 	config.RetryQueueNums = 3
 	table.Update(config)
@@ -116,7 +117,7 @@ func TestAnEqualUpdateChangesNothing(t *testing.T) {
 }
 
 func TestAListIsTakenAsAWholeOrNotAtAll(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS()))
+	table := open(t, options(faultfs.New()))
 	if refusal := table.UpdateAll([]wire.SubscriptionGroupConfig{wire.NewSubscriptionGroupConfig("a"), wire.NewSubscriptionGroupConfig("b c")}); refusal == nil || table.Find("a") != nil {
 		t.Errorf("%v", refusal)
 	}
@@ -126,7 +127,7 @@ func TestAListIsTakenAsAWholeOrNotAtAll(t *testing.T) {
 }
 
 func TestForbiddenTopics(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	table := open(t, options(x))
 	group := []byte("g")
 	if table.ReadForbidden(group, "t") {
@@ -162,7 +163,7 @@ func TestForbiddenTopics(t *testing.T) {
 }
 
 func TestDeletingAGroupForgetsWhatIsForbiddenToIt(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	table := open(t, options(x))
 	table.LookupOrCreate("g")
 	table.SetReadForbidden("g", "t", true)
@@ -180,7 +181,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "subscriptionGroup-"+version+".json"))
 		must(t, err)
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		must(t, sysio.AtomicWriteFile(x, "subscriptionGroup.json", data, false))
 		table := open(t, options(x))
 		var file struct {
@@ -215,7 +216,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 }
 
 func TestALongNameThatIsThereMayBeChanged(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	long := strings.Repeat("g", 160)
 	must(t, sysio.AtomicWriteFile(x, "subscriptionGroup.json", []byte(`{"subscriptionGroupTable":{"`+long+`":{"groupName":"`+long+`","newer":1}}}`), false))
 	table := open(t, options(x))
@@ -233,7 +234,7 @@ func TestALongNameThatIsThereMayBeChanged(t *testing.T) {
 
 func TestSavedGroupsSurvivePowerCut(t *testing.T) {
 	for seed := range uint64(5) {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		r := rand.New(rand.NewPCG(seed, 4))
 		table := open(t, options(x))
 		for i := range 3 {
@@ -251,7 +252,7 @@ func TestSavedGroupsSurvivePowerCut(t *testing.T) {
 }
 
 func TestConcurrentUse(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS()))
+	table := open(t, options(faultfs.New()))
 	var wg sync.WaitGroup
 	for w := range 6 {
 		wg.Add(1)
@@ -277,7 +278,7 @@ func TestConcurrentUse(t *testing.T) {
 }
 
 func TestPagesCoverTheTable(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS()))
+	table := open(t, options(faultfs.New()))
 	table.LookupOrCreate("zz")
 	table.SetReadForbidden("zz", "t", true)
 	all, forbidden, total, _ := table.Page(0, 0)

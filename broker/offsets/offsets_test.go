@@ -16,6 +16,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -45,7 +46,7 @@ func query(table *Table, group, topic string, id message.QueueID) message.QueueO
 }
 
 func TestTheLastCommitCounts(t *testing.T) {
-	table := open(t, sysio.NewFaultFS())
+	table := open(t, faultfs.New())
 	for _, offset := range []message.QueueOffset{0, 10, 5, 7} {
 		if !table.Commit([]byte("g"), []byte("t"), 3, offset) || query(table, "g", "t", 3) != offset {
 			t.Errorf("after a commit of %d: %d", offset, query(table, "g", "t", 3))
@@ -63,7 +64,7 @@ func TestTheLastCommitCounts(t *testing.T) {
 }
 
 func TestLimitsRefuseAndKeepNothing(t *testing.T) {
-	table := open(t, sysio.NewFaultFS())
+	table := open(t, faultfs.New())
 	for _, id := range []message.QueueID{-1, QueueIDMax + 1, 1<<31 - 1} {
 		if table.Commit([]byte("g"), []byte("t"), id, 1) {
 			t.Errorf("queue %d was taken", id)
@@ -82,7 +83,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "consumerOffset-"+version+".json"))
 		must(t, err)
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		must(t, sysio.AtomicWriteFile(x, "consumerOffset.json", data, false))
 		table := open(t, x)
 		standard, err := wire.StandardJSON(data)
@@ -124,13 +125,13 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 }
 
 func TestNothingChangedNothingWritten(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	table := open(t, x)
 	table.Commit([]byte("g"), []byte("t"), 0, 1)
 	must(t, table.Persist())
 	writes := 0
-	x.Observe(func(e sysio.Event) {
-		if e.Op == sysio.OpWrite && e.Done {
+	x.Observe(func(e faultfs.Event) {
+		if e.Op == faultfs.OpWrite && e.Done {
 			writes++
 		}
 	})
@@ -148,7 +149,7 @@ func TestNothingChangedNothingWritten(t *testing.T) {
 }
 
 func TestTheDataVersionGrowsEvery500Commits(t *testing.T) {
-	table := open(t, sysio.NewFaultFS())
+	table := open(t, faultfs.New())
 	before := table.Version().Counter
 	for i := range 1000 {
 		table.Commit([]byte("g"), []byte("t"), 0, message.QueueOffset(i))
@@ -159,7 +160,7 @@ func TestTheDataVersionGrowsEvery500Commits(t *testing.T) {
 }
 
 func TestCommitAndQueryAllocateNothing(t *testing.T) {
-	table := open(t, sysio.NewFaultFS())
+	table := open(t, faultfs.New())
 	group, topic := []byte("group"), []byte("topic")
 	table.Commit(group, topic, 7, 0)
 	n := message.QueueOffset(0)
@@ -176,7 +177,7 @@ func TestCommitAndQueryAllocateNothing(t *testing.T) {
 
 // Commits of many queues at once, while the arrays grow and the table is written: none is lost.
 func TestNoConcurrentCommitIsLost(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	table := open(t, x)
 	const queues = 200
 	var writers sync.WaitGroup
@@ -213,12 +214,12 @@ func TestNoConcurrentCommitIsLost(t *testing.T) {
 
 func TestPersistedSurvivesPowerCut(t *testing.T) {
 	for seed := range uint64(20) {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		r := rand.New(rand.NewPCG(seed, 3))
 		table := open(t, x)
 		persisted := message.QueueOffset(-1)
-		var cuts []*sysio.FaultFS
-		x.Observe(func(sysio.Event) { cuts = append(cuts, x.PowerCut(r), x.Kill()) })
+		var cuts []*faultfs.FS
+		x.Observe(func(faultfs.Event) { cuts = append(cuts, x.PowerCut(r), x.Kill()) })
 		for next := range message.QueueOffset(3) {
 			cuts = cuts[:0]
 			table.Commit([]byte("g"), []byte("t"), 0, next)
@@ -237,7 +238,7 @@ func TestPersistedSurvivesPowerCut(t *testing.T) {
 // Random commits, removals and restarts against a plain map.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		table := open(t, x)
 		type key struct {
 			group, topic string

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 func must(t *testing.T, err error) {
@@ -49,14 +50,14 @@ func always(text string, generation uint64) func() ([]byte, uint64) {
 }
 
 func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	must(t, sysio.AtomicWriteFile(x, "f", []byte(`"precious"`), false))
 	f := New(x, "f", quiet())
 	if err := f.Save(1, always(`"empty"`, 1)); !errors.Is(err, ErrNotLoaded) {
 		t.Errorf("got %v", err)
 	}
 	// A file that is there but cannot be read is as good as not loaded.
-	x.Inject(sysio.Fault{Op: sysio.OpRead, Path: "f", Err: syscall.EIO})
+	x.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "f", Err: syscall.EIO})
 	if _, err := f.Load(valid); err == nil {
 		t.Error("an unreadable file counts as an empty one")
 	}
@@ -73,7 +74,7 @@ func TestDamagedFilesAreSurvivedAndKept(t *testing.T) {
 	wrecks := map[string]string{"empty": "", "half": `{"a":`, "zeros": strings.Repeat("\x00", 50), "garbage": "\xff\xfe{{{"}
 	for name, wreck := range wrecks {
 		for _, backup := range []string{"", `{"a":1}`} {
-			x := sysio.NewFaultFS()
+			x := faultfs.New()
 			w, err := x.OpenFile("f", os.O_RDWR|os.O_CREATE, 0o644)
 			must(t, err)
 			_, err = w.WriteAt([]byte(wreck), 0)
@@ -108,7 +109,7 @@ func TestDamagedFilesAreSurvivedAndKept(t *testing.T) {
 }
 
 func TestTheFirstSaveAfterDamageLeavesTheGoodBackup(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
 	must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(`{"a":1}`), false))
 	f := New(x, "f", quiet())
@@ -121,7 +122,7 @@ func TestTheFirstSaveAfterDamageLeavesTheGoodBackup(t *testing.T) {
 }
 
 func TestMissingFilesStartEmpty(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	source, err := New(x, "f", quiet()).Load(valid)
 	if source != sysio.SourceNone || err != nil {
 		t.Errorf("source %v, %v", source, err)
@@ -131,7 +132,7 @@ func TestMissingFilesStartEmpty(t *testing.T) {
 // Nobody has to delete anything by hand: with both copies broken the owner starts without, and both are kept.
 func TestTwoDamagedCopiesAreKept(t *testing.T) {
 	for _, main := range []string{"{", "", "-"} {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		if main != "-" {
 			must(t, sysio.AtomicWriteFile(x, "f", []byte(main), false))
 		}
@@ -156,9 +157,9 @@ func TestTwoDamagedCopiesAreKept(t *testing.T) {
 
 func TestACopyThatCannotBeReadStopsTheStart(t *testing.T) {
 	for _, path := range []string{"f", "f.bak"} {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		must(t, sysio.AtomicWriteFile(x, path, []byte("1"), false))
-		x.Inject(sysio.Fault{Op: sysio.OpRead, Path: path, Err: syscall.EIO})
+		x.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: path, Err: syscall.EIO})
 		if _, err := New(x, "f", quiet()).Load(valid); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), path) {
 			t.Errorf("%s: %v", path, err)
 		}
@@ -166,7 +167,7 @@ func TestACopyThatCannotBeReadStopsTheStart(t *testing.T) {
 }
 
 func TestSavesOfOneFileShareWrites(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
 	must(t, err)
@@ -189,12 +190,12 @@ func TestSavesOfOneFileShareWrites(t *testing.T) {
 }
 
 func TestAFailedSaveIsTriedAgain(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
 	must(t, err)
 	must(t, f.Save(1, always("1", 1)))
-	lift := x.Inject(sysio.Fault{Op: sysio.OpWrite, Err: syscall.ENOSPC})
+	lift := x.Inject(faultfs.Fault{Op: faultfs.OpWrite, Err: syscall.ENOSPC})
 	if err := f.Save(2, always("2", 2)); !sysio.IsNoSpace(err) {
 		t.Errorf("got %v", err)
 	}
@@ -211,7 +212,7 @@ func TestAFailedSaveIsTriedAgain(t *testing.T) {
 // Whenever the power goes, the next start finds the last saved state or the one being saved.
 func TestSavedSurvivesPowerCut(t *testing.T) {
 	for seed := range uint64(40) {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		r := rand.New(rand.NewPCG(seed, 1))
 		if seed%2 == 0 {
 			must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
@@ -221,8 +222,8 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 		f := New(x, "f", quiet())
 		_, err := f.Load(valid)
 		must(t, err)
-		var cuts []*sysio.FaultFS
-		x.Observe(func(sysio.Event) { cuts = append(cuts, x.PowerCut(r), x.Kill()) })
+		var cuts []*faultfs.FS
+		x.Observe(func(faultfs.Event) { cuts = append(cuts, x.PowerCut(r), x.Kill()) })
 		for i := 1; i <= 3; i++ {
 			cuts = cuts[:0]
 			must(t, f.Save(uint64(i), always(fmt.Sprint(i), uint64(i))))

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"testing"
 
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // BenchmarkSaveOf30kTopics is what one creation costs where there are many topics, the disk aside.
 func BenchmarkSaveOf30kTopics(b *testing.B) {
-	table, err := Open(options(sysio.NewFaultFS(), nil))
+	table, err := Open(options(faultfs.New(), nil))
 	if err != nil {
 		b.Fatal(err)
 	}

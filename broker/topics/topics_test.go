@@ -17,6 +17,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -145,7 +146,7 @@ func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
 		OffsetMovedTopic: {1, 6}, ScheduleTopic: {18, 6}, "DefaultCluster_REPLY_TOPIC": {1, 6}, "rmq_sys_REVIVE_LOG_DefaultCluster": {8, 6},
 		"rmq_sys_SYNC_BROKER_MEMBER_broker-a": {1, 1}, HalfTopic: {1, 6}, OpHalfTopic: {1, 6}, rocksHalfTopic: {1, 6}, rocksOpHalfTopic: {1, 6}, TimerTopic: {1, 6},
 	}
-	table := open(t, options(sysio.NewFaultFS(), nil))
+	table := open(t, options(faultfs.New(), nil))
 	topics, version := table.Snapshot()
 	got := map[string][2]int32{}
 	for _, topic := range topics {
@@ -169,7 +170,7 @@ func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
 	if !table.IsSystem("rmq_sys_anything") || table.IsSystem("T") {
 		t.Error("the test for system topics is wrong")
 	}
-	o := options(sysio.NewFaultFS(), nil)
+	o := options(faultfs.New(), nil)
 	o.Settings.AutoCreate, o.Settings.TimerWheel, o.Settings.Trace, o.Settings.ClusterTopic = false, false, true, false
 	table = open(t, o)
 	if table.Find(AutoCreateTopic) != nil || table.Find(TimerTopic) != nil || table.Find(TraceTopic) == nil || config(t, table, "DefaultCluster").Perm != 1 {
@@ -180,7 +181,7 @@ func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
 // What 5.5.0 made of the same sends.
 func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
 	told := &recorder{}
-	table := open(t, options(sysio.NewFaultFS(), told))
+	table := open(t, options(faultfs.New(), told))
 	cases := []struct {
 		creation    SendCreation
 		queues      int32
@@ -233,7 +234,7 @@ func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
 }
 
 func TestAutoCreationSwitchedOffClosesAnOldTemplate(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	must(t, open(t, options(x, nil)).Save())
 	o := options(x, nil)
 	o.Settings.AutoCreate = false
@@ -248,7 +249,7 @@ func TestAutoCreationSwitchedOffClosesAnOldTemplate(t *testing.T) {
 
 func TestUpdatesFollowTheOriginal(t *testing.T) {
 	told := &recorder{}
-	table := open(t, options(sysio.NewFaultFS(), told))
+	table := open(t, options(faultfs.New(), told))
 	topic := func(name string, attributes ...string) wire.TopicConfig {
 		c := wire.TopicConfig{TopicName: name, ReadQueueNums: 4, WriteQueueNums: 4, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag, Attributes: map[string]string{}}
 		for _, a := range attributes {
@@ -300,7 +301,7 @@ func TestUpdatesFollowTheOriginal(t *testing.T) {
 }
 
 func TestAListIsTakenAsAWholeOrNotAtAll(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS(), nil))
+	table := open(t, options(faultfs.New(), nil))
 	list := []wire.TopicConfig{{TopicName: "L1", ReadQueueNums: 2, WriteQueueNums: 2, Perm: 6}, {TopicName: "L 2"}}
 	if refusal := table.UpdateOrCreateAll(list); refusal == nil || table.Find("L1") != nil {
 		t.Errorf("%v, L1 there: %v", refusal, table.Find("L1") != nil)
@@ -314,7 +315,7 @@ func TestAListIsTakenAsAWholeOrNotAtAll(t *testing.T) {
 
 func TestDeleting(t *testing.T) {
 	told := &recorder{}
-	table := open(t, options(sysio.NewFaultFS(), told))
+	table := open(t, options(faultfs.New(), told))
 	table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false})
 	for name, remark := range map[string]string{"": "The specified topic is blank.", AutoCreateTopic: "The topic[TBW102] is conflict with system topic.", "unknown": "", "T": ""} {
 		refusal := table.Delete(name)
@@ -328,7 +329,7 @@ func TestDeleting(t *testing.T) {
 }
 
 func TestRetryTopicsFollowTheirGroup(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS(), nil))
+	table := open(t, options(faultfs.New(), nil))
 	topic, refusal := table.CreateRetryTopic("g", 3, false, true)
 	if refusal != nil || topic.Name() != "%RETRY%g" || topic.Config().ReadQueueNums != 3 || topic.Config().TopicSysFlag != 2 || topic.Config().Perm != 6 {
 		t.Fatalf("%+v, %v", topic, refusal)
@@ -350,7 +351,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "topics-"+version+".json"))
 		must(t, err)
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		must(t, sysio.AtomicWriteFile(x, "topics.json", data, false))
 		table := open(t, options(x, nil))
 		var file struct {
@@ -384,7 +385,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 }
 
 func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(`{"future":{"a":[1]},"dataVersion":{"counter":5,"timestamp":7},`+
 		`"topicConfigTable":{"T":{"perm":"6","colour":"red","writeQueueNums":3}}}`), false))
 	table := open(t, options(x, nil))
@@ -407,7 +408,7 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 }
 
 func TestTopicsWithAnotherStorageStopTheStart(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	text := `{"topicConfigTable":{"T":{"topicName":"T","attributes":{"queue.type":"BatchCQ"}}}}`
 	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(text), false))
 	if _, err := Open(options(x, nil)); err == nil || !strings.Contains(err.Error(), "topics.json: topic T: attribute queue.type=BatchCQ is not supported") {
@@ -420,7 +421,7 @@ func TestTopicsWithAnotherStorageStopTheStart(t *testing.T) {
 
 func TestRoutesPromiseNoMoreThanTheBroker(t *testing.T) {
 	told := &recorder{}
-	o := options(sysio.NewFaultFS(), told)
+	o := options(faultfs.New(), told)
 	o.Settings.Permission = 4
 	table := open(t, o)
 	topic, _ := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false})
@@ -438,11 +439,11 @@ func TestRoutesPromiseNoMoreThanTheBroker(t *testing.T) {
 // kill -9 and power cuts at every step of creations: what was answered is there after the next start.
 func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 	for seed := range uint64(2) {
-		x := sysio.NewFaultFS()
+		x := faultfs.New()
 		r := rand.New(rand.NewPCG(seed, 2))
 		table := open(t, options(x, nil))
 		answered := 0
-		check := func(y *sysio.FaultFS) {
+		check := func(y *faultfs.FS) {
 			after := open(t, options(y, nil))
 			for i := range answered {
 				if after.Find(fmt.Sprintf("T%d", i)) == nil {
@@ -450,7 +451,7 @@ func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 				}
 			}
 		}
-		x.Observe(func(sysio.Event) { check(x.Kill()); check(x.PowerCut(r)) })
+		x.Observe(func(faultfs.Event) { check(x.Kill()); check(x.PowerCut(r)) })
 		for range 4 {
 			if _, refusal := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d", answered), AutoCreateTopic, 4, false}); refusal != nil {
 				t.Fatal(refusal)
@@ -462,9 +463,9 @@ func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 }
 
 func TestAFullDiskDoesNotStopCreation(t *testing.T) {
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	table := open(t, options(x, nil))
-	lift := x.Inject(sysio.Fault{Op: sysio.OpWrite, Err: syscall.ENOSPC})
+	lift := x.Inject(faultfs.Fault{Op: faultfs.OpWrite, Err: syscall.ENOSPC})
 	if topic, refusal := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false}); topic == nil {
 		t.Fatal(refusal)
 	}
@@ -479,7 +480,7 @@ func TestAFullDiskDoesNotStopCreation(t *testing.T) {
 }
 
 func TestLookupsAllocateNothing(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS(), nil))
+	table := open(t, options(faultfs.New(), nil))
 	name := []byte(BenchmarkTopic)
 	table.Lookup(name).Queue(7)
 	if n := testing.AllocsPerRun(1000, func() {
@@ -493,7 +494,7 @@ func TestLookupsAllocateNothing(t *testing.T) {
 }
 
 func TestQueuesAreAskedForOnce(t *testing.T) {
-	o := options(sysio.NewFaultFS(), nil)
+	o := options(faultfs.New(), nil)
 	queues := &fakeQueues{}
 	o.Queues = queues
 	topic := open(t, o).Find(BenchmarkTopic)
@@ -518,7 +519,7 @@ func TestQueuesAreAskedForOnce(t *testing.T) {
 // Concurrent sends to the same unknown topics, lookups and administrators: one topic each, every change registered in order.
 func TestConcurrentCreation(t *testing.T) {
 	told := &recorder{}
-	x := sysio.NewFaultFS()
+	x := faultfs.New()
 	table := open(t, options(x, told))
 	const names, senders = 20, 8
 	var wg sync.WaitGroup
@@ -554,7 +555,7 @@ func TestConcurrentCreation(t *testing.T) {
 }
 
 func TestPagesCoverTheTable(t *testing.T) {
-	table := open(t, options(sysio.NewFaultFS(), nil))
+	table := open(t, options(faultfs.New(), nil))
 	all, total, _ := table.Page(0, 0)
 	if len(all) != total || total != table.Count() {
 		t.Fatalf("%d of %d", len(all), total)

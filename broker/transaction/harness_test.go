@@ -14,6 +14,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -57,7 +58,7 @@ func newBench(t *testing.T, settings Settings) *bench {
 		"mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=100", "maxIndexNum=1000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	cfg.Resolve(config.ThisMachine())
-	b := &bench{t: t, fs: sysio.NewFaultFS(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1}, dead: map[netio.ConnRef]bool{}}
+	b := &bench{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1}, dead: map[netio.ConnRef]bool{}}
 	b.open()
 	t.Cleanup(func() { must(t, b.store.Close(true)) })
 	return b

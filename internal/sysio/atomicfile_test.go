@@ -1,4 +1,4 @@
-package sysio
+package sysio_test
 
 import (
 	"bytes"
@@ -11,21 +11,24 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 func TestAtomicWriteKeepsThePreviousContent(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "topics.json")
-		must(t, AtomicWriteFile(fsys, path, []byte("one"), true))
+		must(t, sysio.AtomicWriteFile(fsys, path, []byte("one"), true))
 		if _, err := fsys.Stat(path + ".bak"); !errors.Is(err, fs.ErrNotExist) {
 			t.Error("a backup of nothing")
 		}
-		must(t, AtomicWriteFile(fsys, path, []byte("two, longer"), true))
-		must(t, AtomicWriteFile(fsys, path, []byte("3"), true))
+		must(t, sysio.AtomicWriteFile(fsys, path, []byte("two, longer"), true))
+		must(t, sysio.AtomicWriteFile(fsys, path, []byte("3"), true))
 		if got := content(t, fsys, path) + "|" + content(t, fsys, path+".bak"); got != "3|two, longer" {
 			t.Error(got)
 		}
-		must(t, AtomicWriteFile(fsys, path, []byte("four"), false))
+		must(t, sysio.AtomicWriteFile(fsys, path, []byte("four"), false))
 		if got := content(t, fsys, path) + "|" + content(t, fsys, path+".bak"); got != "four|two, longer" {
 			t.Error(got)
 		}
@@ -33,20 +36,20 @@ func TestAtomicWriteKeepsThePreviousContent(t *testing.T) {
 }
 
 func TestAtomicWriteDoesNotBackUpAnEmptyFile(t *testing.T) {
-	x := NewFaultFS()
-	must(t, AtomicWriteFile(x, "f.bak", []byte("good"), false))
+	x := faultfs.New()
+	must(t, sysio.AtomicWriteFile(x, "f.bak", []byte("good"), false))
 	must(t, create(t, x, "f", "").Close())
-	must(t, AtomicWriteFile(x, "f", []byte("new"), true))
+	must(t, sysio.AtomicWriteFile(x, "f", []byte("new"), true))
 	if got := content(t, x, "f") + "|" + content(t, x, "f.bak"); got != "new|good" {
 		t.Error(got)
 	}
 }
 
 func TestAtomicWriteWithoutHardLinksCopies(t *testing.T) {
-	x := NewFaultFS()
-	x.Inject(Fault{Op: OpLink, Err: syscall.EPERM})
+	x := faultfs.New()
+	x.Inject(faultfs.Fault{Op: faultfs.OpLink, Err: syscall.EPERM})
 	for _, text := range []string{"one", "two", "three"} {
-		must(t, AtomicWriteFile(x, "f", []byte(text), true))
+		must(t, sysio.AtomicWriteFile(x, "f", []byte(text), true))
 	}
 	y := x.PowerCut(nil)
 	if got := content(t, y, "f") + "|" + content(t, y, "f.bak"); got != "three|two" {
@@ -59,34 +62,34 @@ func TestAtomicWriteWithoutHardLinksCopies(t *testing.T) {
 func TestAtomicWriteSurvivesCutsAtEveryStep(t *testing.T) {
 	for _, links := range []bool{true, false} {
 		for seed := range uint64(60) {
-			x := NewFaultFS()
+			x := faultfs.New()
 			r := rand.New(rand.NewPCG(seed, 0))
 			if !links {
-				x.Inject(Fault{Op: OpLink, Err: syscall.EPERM})
+				x.Inject(faultfs.Fault{Op: faultfs.OpLink, Err: syscall.EPERM})
 			}
 			acked := -1
 			version := func(i int) []byte { return bytes.Repeat([]byte(fmt.Sprintf("%04d;", i)), 900) }
-			check := func(y *FaultFS, what string) {
-				l := ReadFileWithBackup(y, "f", nil)
-				if l.Source == SourceNone && acked < 0 {
+			check := func(y *faultfs.FS, what string) {
+				l := sysio.ReadFileWithBackup(y, "f", nil)
+				if l.Source == sysio.SourceNone && acked < 0 {
 					return
 				}
-				if l.Source != SourceMain || !(bytes.Equal(l.Data, version(acked)) || bytes.Equal(l.Data, version(acked+1))) {
+				if l.Source != sysio.SourceMain || !(bytes.Equal(l.Data, version(acked)) || bytes.Equal(l.Data, version(acked+1))) {
 					t.Fatalf("seed %d, %s: after version %d: %v, %d bytes", seed, what, acked, l.Source, len(l.Data))
 				}
-				if data, err := ReadFile(y, "f.bak"); err == nil && len(data) != len(version(0)) {
+				if data, err := sysio.ReadFile(y, "f.bak"); err == nil && len(data) != len(version(0)) {
 					t.Fatalf("seed %d, %s: backup of %d bytes", seed, what, len(data))
 				}
 			}
-			x.Observe(func(e Event) {
-				if e.Op == OpWrite || r.IntN(4) == 0 {
+			x.Observe(func(e faultfs.Event) {
+				if e.Op == faultfs.OpWrite || r.IntN(4) == 0 {
 					check(x.PowerCut(r), "power cut")
 					check(x.PowerCut(nil), "hard power cut")
 					check(x.Kill(), "kill")
 				}
 			})
 			for i := range 4 {
-				must(t, AtomicWriteFile(x, "f", version(i), true))
+				must(t, sysio.AtomicWriteFile(x, "f", version(i), true))
 				acked = i
 			}
 			check(x.PowerCut(r), "power cut at the end")
@@ -95,14 +98,14 @@ func TestAtomicWriteSurvivesCutsAtEveryStep(t *testing.T) {
 }
 
 func TestAtomicWriteFailsWithoutHarm(t *testing.T) {
-	steps := OpOpen | OpWrite | OpSync | OpRename | OpSyncDir | OpStat
+	steps := faultfs.OpOpen | faultfs.OpWrite | faultfs.OpSync | faultfs.OpRename | faultfs.OpSyncDir | faultfs.OpStat
 	for after := range 12 {
-		x := NewFaultFS()
-		must(t, AtomicWriteFile(x, "f", []byte("old"), true))
-		remove := x.Inject(Fault{Op: steps, After: after, Times: 1, Err: syscall.ENOSPC})
-		err := AtomicWriteFile(x, "f", []byte("new"), true)
+		x := faultfs.New()
+		must(t, sysio.AtomicWriteFile(x, "f", []byte("old"), true))
+		remove := x.Inject(faultfs.Fault{Op: steps, After: after, Times: 1, Err: syscall.ENOSPC})
+		err := sysio.AtomicWriteFile(x, "f", []byte("new"), true)
 		remove()
-		if err != nil && !IsNoSpace(err) {
+		if err != nil && !sysio.IsNoSpace(err) {
 			t.Errorf("step %d: %v", after, err)
 		}
 		if got := content(t, x, "f"); got != "new" && (err == nil || got != "old") {
@@ -111,7 +114,7 @@ func TestAtomicWriteFailsWithoutHarm(t *testing.T) {
 		if files, _ := x.Open(); files != 0 {
 			t.Errorf("step %d: %d files left open", after, files)
 		}
-		must(t, AtomicWriteFile(x, "f", []byte("again"), true))
+		must(t, sysio.AtomicWriteFile(x, "f", []byte("again"), true))
 	}
 }
 
@@ -126,36 +129,36 @@ func TestReadFileWithBackup(t *testing.T) {
 		name         string
 		main, backup string // "-" = missing
 		want         string
-		source       Source
+		source       sysio.Source
 		mainErr      error
 		backupErr    error // nil: none, or any with SourceNone
 	}{
-		{"main", "{1}", "{2}", "{1}", SourceMain, nil, nil},
-		{"main alone", "{1}", "-", "{1}", SourceMain, nil, nil},
-		{"main good, backup broken", "{1}", "x", "{1}", SourceMain, nil, nil},
-		{"main missing", "-", "{2}", "{2}", SourceBackup, fs.ErrNotExist, nil},
-		{"main empty", "", "{2}", "{2}", SourceBackup, ErrEmpty, nil},
-		{"main broken", "\x00\x00", "{2}", "{2}", SourceBackup, nil, nil},
-		{"nothing", "-", "-", "", SourceNone, fs.ErrNotExist, fs.ErrNotExist},
-		{"main broken, no backup", "x", "-", "", SourceNone, nil, fs.ErrNotExist},
-		{"both broken", "x", "y", "", SourceNone, nil, nil},
-		{"both empty", "", "", "", SourceNone, ErrEmpty, ErrEmpty},
+		{"main", "{1}", "{2}", "{1}", sysio.SourceMain, nil, nil},
+		{"main alone", "{1}", "-", "{1}", sysio.SourceMain, nil, nil},
+		{"main good, backup broken", "{1}", "x", "{1}", sysio.SourceMain, nil, nil},
+		{"main missing", "-", "{2}", "{2}", sysio.SourceBackup, fs.ErrNotExist, nil},
+		{"main empty", "", "{2}", "{2}", sysio.SourceBackup, sysio.ErrEmpty, nil},
+		{"main broken", "\x00\x00", "{2}", "{2}", sysio.SourceBackup, nil, nil},
+		{"nothing", "-", "-", "", sysio.SourceNone, fs.ErrNotExist, fs.ErrNotExist},
+		{"main broken, no backup", "x", "-", "", sysio.SourceNone, nil, fs.ErrNotExist},
+		{"both broken", "x", "y", "", sysio.SourceNone, nil, nil},
+		{"both empty", "", "", "", sysio.SourceNone, sysio.ErrEmpty, sysio.ErrEmpty},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			x := NewFaultFS()
+			x := faultfs.New()
 			for path, text := range map[string]string{"f": c.main, "f.bak": c.backup} {
 				if text != "-" {
 					must(t, create(t, x, path, text).Close())
 				}
 			}
-			l := ReadFileWithBackup(x, "f", valid)
+			l := sysio.ReadFileWithBackup(x, "f", valid)
 			if l.Source != c.source || string(l.Data) != c.want {
 				t.Errorf("%v %q", l.Source, l.Data)
 			}
-			if (l.BackupErr != nil) != (c.source == SourceNone) || c.backupErr != nil && !errors.Is(l.BackupErr, c.backupErr) {
+			if (l.BackupErr != nil) != (c.source == sysio.SourceNone) || c.backupErr != nil && !errors.Is(l.BackupErr, c.backupErr) {
 				t.Errorf("BackupErr %v", l.BackupErr)
 			}
-			if (l.MainErr == nil) != (c.source == SourceMain) || (c.mainErr != nil && !errors.Is(l.MainErr, c.mainErr)) {
+			if (l.MainErr == nil) != (c.source == sysio.SourceMain) || (c.mainErr != nil && !errors.Is(l.MainErr, c.mainErr)) {
 				t.Errorf("MainErr %v", l.MainErr)
 			}
 			if l.MainErr != nil && !strings.Contains(l.MainErr.Error(), "f") {
@@ -166,17 +169,17 @@ func TestReadFileWithBackup(t *testing.T) {
 }
 
 func TestSourceNames(t *testing.T) {
-	if SourceMain.String() != "file" || SourceBackup.String() != "backup" || SourceNone.String() != "none" {
+	if sysio.SourceMain.String() != "file" || sysio.SourceBackup.String() != "backup" || sysio.SourceNone.String() != "none" {
 		t.Error("names changed")
 	}
 }
 
 func TestWholeFilesAreBounded(t *testing.T) {
-	x := NewFaultFS()
+	x := faultfs.New()
 	f := create(t, x, "f", "")
-	must(t, f.Truncate(WholeFileMax+1))
+	must(t, f.Truncate(sysio.WholeFileMax+1))
 	must(t, f.Close())
-	if _, err := ReadFile(x, "f"); !errors.Is(err, ErrTooLarge) {
+	if _, err := sysio.ReadFile(x, "f"); !errors.Is(err, sysio.ErrTooLarge) {
 		t.Error(err)
 	}
 }
@@ -196,17 +199,17 @@ func TestAtomicWriteKeepsMode(t *testing.T) {
 			}
 		}
 	}
-	must(t, AtomicWriteFile(OS{}, path, []byte("1"), true))
+	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), true))
 	modes("a new file", 0o644, path)
 	for _, mode := range []fs.FileMode{0o600, 0o640, 0o666} {
 		must(t, os.Chmod(path, mode))
-		must(t, os.WriteFile(path+tempSuffix, nil, 0o666)) // what a kill left behind
-		must(t, AtomicWriteFile(OS{}, path, []byte("2"), true))
-		modes("replaced", mode, path, path+backupSuffix)
+		must(t, os.WriteFile(path+sysio.TempSuffix, nil, 0o666)) // what a kill left behind
+		must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
+		modes("replaced", mode, path, path+sysio.BackupSuffix)
 	}
 	must(t, os.Chmod(path, 0o600))
 	x := &spiedFS{see: func(temp string) { modes("on the way", 0o600, temp) }}
-	must(t, AtomicWriteFile(x, path, []byte("3"), true))
+	must(t, sysio.AtomicWriteFile(x, path, []byte("3"), true))
 	if x.seen == 0 {
 		t.Error("nothing was seen on the way")
 	}
@@ -214,12 +217,12 @@ func TestAtomicWriteKeepsMode(t *testing.T) {
 
 // spiedFS shows each file that is opened for writing before anything is written, and cannot link.
 type spiedFS struct {
-	OS
+	sysio.OS
 	see  func(path string)
 	seen int
 }
 
-func (s *spiedFS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
+func (s *spiedFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
 	f, err := s.OS.OpenFile(path, flag, perm)
 	if err == nil && flag&os.O_CREATE != 0 {
 		s.seen++
@@ -233,14 +236,14 @@ func (s *spiedFS) Link(string, string) error { return errors.ErrUnsupported }
 // Owner and group stay too where the process may give files away.
 func TestAtomicWriteKeepsOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
-	must(t, AtomicWriteFile(OS{}, path, []byte("1"), false))
+	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), false))
 	uid, gid := os.Getuid(), os.Getgid()
 	if uid == 0 {
 		uid, gid = 12345, 23456
 		must(t, os.Chown(path, uid, gid))
 	}
-	must(t, AtomicWriteFile(OS{}, path, []byte("2"), true))
-	for _, path := range []string{path, path + backupSuffix} {
+	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
+	for _, path := range []string{path, path + sysio.BackupSuffix} {
 		fi, err := os.Stat(path)
 		must(t, err)
 		if st := fi.Sys().(*syscall.Stat_t); int(st.Uid) != uid || int(st.Gid) != gid {

@@ -1,4 +1,4 @@
-package sysio
+package sysio_test
 
 import (
 	"errors"
@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"syscall"
 	"testing"
+
+	"peregrine/internal/sysio"
 )
 
 func isNoMemory(err error) bool {
@@ -15,20 +17,20 @@ func isNoMemory(err error) bool {
 }
 
 func TestDirectories(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		must(t, fsys.MkdirAll(filepath.Join(dir, "b", "c"), 0o755))
 		must(t, fsys.MkdirAll(filepath.Join(dir, "b", "c"), 0o755))
 		must(t, create(t, fsys, filepath.Join(dir, "b", "a"), "123").Close())
 		infos, err := fsys.ReadDir(filepath.Join(dir, "b"))
 		must(t, err)
-		var got []Info
+		var got []sysio.Info
 		for _, i := range infos {
 			if !i.Dir && i.ModTime.IsZero() {
 				t.Error("no time")
 			}
-			got = append(got, Info{Name: i.Name, Size: i.Size, Dir: i.Dir})
+			got = append(got, sysio.Info{Name: i.Name, Size: i.Size, Dir: i.Dir})
 		}
-		if want := []Info{{Name: "a", Size: 3}, {Name: "c", Dir: true}}; !reflect.DeepEqual(got, want) {
+		if want := []sysio.Info{{Name: "a", Size: 3}, {Name: "c", Dir: true}}; !reflect.DeepEqual(got, want) {
 			t.Errorf("ReadDir = %v", got)
 		}
 		info, err := fsys.Stat(filepath.Join(dir, "b"))
@@ -45,7 +47,7 @@ func TestDirectories(t *testing.T) {
 }
 
 func TestMissingAndExistingNames(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path, missing := filepath.Join(dir, "f"), filepath.Join(dir, "missing")
 		must(t, create(t, fsys, path, "1").Close())
 		_, oerr := fsys.OpenFile(missing, os.O_RDWR, 0)
@@ -79,7 +81,7 @@ func TestMissingAndExistingNames(t *testing.T) {
 }
 
 func TestRenameReplacesAndOpenFilesLive(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		a, b, c := filepath.Join(dir, "a"), filepath.Join(dir, "b"), filepath.Join(dir, "c")
 		must(t, create(t, fsys, a, "new").Close())
 		old := create(t, fsys, b, "old")
@@ -113,7 +115,7 @@ func TestDanglingLinksAreListed(t *testing.T) {
 	must(t, os.Symlink(filepath.Join(dir, "nowhere"), filepath.Join(dir, "l")))
 	must(t, os.WriteFile(filepath.Join(dir, "f"), []byte("12345"), 0o644))
 	must(t, os.Symlink(filepath.Join(dir, "f"), filepath.Join(dir, "m")))
-	infos, err := OS{}.ReadDir(dir)
+	infos, err := sysio.OS{}.ReadDir(dir)
 	must(t, err)
 	if len(infos) != 3 || infos[1].Name != "l" || infos[2].Name != "m" || infos[2].Size != 5 {
 		t.Errorf("%v", infos)
@@ -121,25 +123,25 @@ func TestDanglingLinksAreListed(t *testing.T) {
 }
 
 func TestDiskUsage(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		u, err := fsys.DiskUsage(dir)
 		must(t, err)
 		if u.Total <= 0 || u.Usable < 0 || u.Used < 0 || u.Used+u.Usable > u.Total {
 			t.Errorf("%+v", u)
 		}
 	})
-	if _, err := (OS{}).DiskUsage(filepath.Join(t.TempDir(), "missing")); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := (sysio.OS{}).DiskUsage(filepath.Join(t.TempDir(), "missing")); !errors.Is(err, fs.ErrNotExist) {
 		t.Error(err)
 	}
 }
 
 func TestUsedPercentIsRoundedUp(t *testing.T) {
 	for _, c := range []struct {
-		u    Usage
+		u    sysio.Usage
 		want int
 	}{
-		{Usage{}, 0}, {Usage{Used: 0, Usable: 5}, 0}, {Usage{Used: 901, Usable: 99}, 91}, {Usage{Used: 900, Usable: 100}, 90},
-		{Usage{Used: 1, Usable: 1 << 40}, 1}, {Usage{Used: 7, Usable: 0}, 100}, {Usage{Used: 1 << 61, Usable: 1 << 61}, 50},
+		{sysio.Usage{}, 0}, {sysio.Usage{Used: 0, Usable: 5}, 0}, {sysio.Usage{Used: 901, Usable: 99}, 91}, {sysio.Usage{Used: 900, Usable: 100}, 90},
+		{sysio.Usage{Used: 1, Usable: 1 << 40}, 1}, {sysio.Usage{Used: 7, Usable: 0}, 100}, {sysio.Usage{Used: 1 << 61, Usable: 1 << 61}, 50},
 	} {
 		if got := c.u.UsedPercent(); got != c.want {
 			t.Errorf("%+v: %d, want %d", c.u, got, c.want)

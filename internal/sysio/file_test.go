@@ -1,4 +1,4 @@
-package sysio
+package sysio_test
 
 import (
 	"bytes"
@@ -8,10 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"peregrine/internal/sysio"
 )
 
 func TestFilesReadBackWhatWasWritten(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "f")
 		f := create(t, fsys, path, "hello")
 		defer f.Close()
@@ -46,7 +48,7 @@ func TestFilesReadBackWhatWasWritten(t *testing.T) {
 
 // Whatever a file system can tell, it is what ReadAt reads, and nothing after Close.
 func TestReadCachedAtReadsWhatIsThere(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "0123456789")
 		buf := make([]byte, 20)
 		for off := range int64(12) {
@@ -66,12 +68,12 @@ func TestReadCachedAtReadsWhatIsThere(t *testing.T) {
 }
 
 func TestPwritevTakesMorePartsThanTheKernel(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "")
 		defer f.Close()
 		var parts [][]byte
 		var want []byte
-		for i := range 2*IovecMax + 7 {
+		for i := range 2*sysio.IovecMax + 7 {
 			part := bytes.Repeat([]byte{byte(i)}, i%5)
 			parts = append(parts, part)
 			want = append(want, part...)
@@ -87,7 +89,7 @@ func TestPwritevTakesMorePartsThanTheKernel(t *testing.T) {
 }
 
 func TestPwritevOfEightPartsAllocatesNothing(t *testing.T) {
-	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "")
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
 	parts := make([][]byte, 8)
 	for i := range parts {
@@ -99,33 +101,33 @@ func TestPwritevOfEightPartsAllocatesNothing(t *testing.T) {
 }
 
 func TestWriteRestGoesOnInTheMiddleOfAPart(t *testing.T) {
-	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "ab")
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "ab")
 	defer f.Close()
-	n, err := f.(*osFile).writeRest([][]byte{[]byte("abc"), []byte("de"), []byte("f")}, 2, 0)
+	n, err := sysio.WriteRest(f, [][]byte{[]byte("abc"), []byte("de"), []byte("f")}, 2, 0)
 	if n != 6 || err != nil {
 		t.Fatal(n, err)
 	}
-	if got := content(t, OS{}, f.Name()); got != "abcdef" {
+	if got := content(t, sysio.OS{}, f.Name()); got != "abcdef" {
 		t.Errorf("%q", got)
 	}
 }
 
 func TestAllocateKeepsBytesAndRaisesTheSize(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "abc")
 		defer f.Close()
-		must(t, f.Allocate(1, 3*PageSize))
+		must(t, f.Allocate(1, 3*sysio.PageSize))
 		size, err := f.Size()
 		must(t, err)
-		if size != 1+3*PageSize {
+		if size != 1+3*sysio.PageSize {
 			t.Errorf("size %d", size)
 		}
 		must(t, f.Allocate(0, 10))
-		if got := content(t, fsys, f.Name()); got != "abc"+string(make([]byte, 3*PageSize-2)) {
+		if got := content(t, fsys, f.Name()); got != "abc"+string(make([]byte, 3*sysio.PageSize-2)) {
 			t.Error("bytes changed")
 		}
 		for _, r := range [][2]int64{{-1, 5}, {0, 0}, {5, -1}, {1 << 62, 1 << 62}} {
-			if err := f.Allocate(r[0], r[1]); !errors.Is(err, ErrRange) {
+			if err := f.Allocate(r[0], r[1]); !errors.Is(err, sysio.ErrRange) {
 				t.Errorf("Allocate(%d, %d) = %v", r[0], r[1], err)
 			}
 		}
@@ -137,37 +139,37 @@ func TestAllocateByWritingIsTheSame(t *testing.T) {
 	f, err := os.Create(path)
 	must(t, err)
 	defer f.Close()
-	old := bytes.Repeat([]byte("x\x00y"), PageSize)
+	old := bytes.Repeat([]byte("x\x00y"), sysio.PageSize)
 	_, err = f.WriteAt(old, 0)
 	must(t, err)
-	must(t, f.Truncate(int64(len(old))+5*PageSize))
-	must(t, allocateByWriting(f, 100, int64(len(old))+9*PageSize))
+	must(t, f.Truncate(int64(len(old))+5*sysio.PageSize))
+	must(t, sysio.AllocateByWriting(f, 100, int64(len(old))+9*sysio.PageSize))
 	got, err := os.ReadFile(path)
 	must(t, err)
-	want := append(old, make([]byte, 100+9*PageSize)...)
+	want := append(old, make([]byte, 100+9*sysio.PageSize)...)
 	if !bytes.Equal(got, want) {
 		t.Errorf("%d bytes, want %d with the same content", len(got), len(want))
 	}
 }
 
 func TestMappingAndFileAreTheSameBytes(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "f")
 		f := create(t, fsys, path, "")
-		must(t, f.Allocate(0, 4*PageSize))
-		m, err := f.Map(4 * PageSize)
+		must(t, f.Allocate(0, 4*sysio.PageSize))
+		m, err := f.Map(4 * sysio.PageSize)
 		must(t, err)
-		if len(m.Bytes()) != 4*PageSize || cap(m.Bytes()) != 4*PageSize {
+		if len(m.Bytes()) != 4*sysio.PageSize || cap(m.Bytes()) != 4*sysio.PageSize {
 			t.Errorf("len %d cap %d", len(m.Bytes()), cap(m.Bytes()))
 		}
-		must(t, m.Populate(0, 4*PageSize))
-		must(t, m.AdviseRandom(0, 4*PageSize))
-		must(t, m.BoundReadAhead(0, 4*PageSize))
-		must(t, m.Fetch(0, 4*PageSize))
+		must(t, m.Populate(0, 4*sysio.PageSize))
+		must(t, m.AdviseRandom(0, 4*sysio.PageSize))
+		must(t, m.BoundReadAhead(0, 4*sysio.PageSize))
+		must(t, m.Fetch(0, 4*sysio.PageSize))
 		copy(m.Bytes()[5000:], "mapped")
-		must(t, m.Forget(100, 2*PageSize)) // what is written and not synced stays
+		must(t, m.Forget(100, 2*sysio.PageSize)) // what is written and not synced stays
 		must(t, m.Forget(5000, 0))
-		must(t, m.Forget(PageSize, 1))
+		must(t, m.Forget(sysio.PageSize, 1))
 		must(t, m.SyncRange(5000, 6))
 		must(t, m.SyncRange(0, 0))
 		buf := make([]byte, 6)
@@ -182,7 +184,7 @@ func TestMappingAndFileAreTheSameBytes(t *testing.T) {
 		if got := string(m.Bytes()[9000:9004]); got != "file" {
 			t.Errorf("mapping shows %q", got)
 		}
-		must(t, m.SyncRange(0, 4*PageSize))
+		must(t, m.SyncRange(0, 4*sysio.PageSize))
 		must(t, m.Unmap())
 		if m.Bytes() != nil {
 			t.Error("bytes after Unmap")
@@ -199,33 +201,33 @@ func TestMappingAndFileAreTheSameBytes(t *testing.T) {
 }
 
 func TestRangesOutsideAreRefused(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "")
 		defer f.Close()
-		must(t, f.Allocate(0, 2*PageSize))
-		for _, n := range []int64{0, -1, 2*PageSize + 1, 1 << 62} {
-			if m, err := f.Map(n); !errors.Is(err, ErrRange) || m != nil {
+		must(t, f.Allocate(0, 2*sysio.PageSize))
+		for _, n := range []int64{0, -1, 2*sysio.PageSize + 1, 1 << 62} {
+			if m, err := f.Map(n); !errors.Is(err, sysio.ErrRange) || m != nil {
 				t.Errorf("Map(%d) = %v, %v", n, m, err)
 			}
 		}
-		m, err := f.Map(PageSize + 100)
+		m, err := f.Map(sysio.PageSize + 100)
 		must(t, err)
 		defer m.Unmap()
-		for _, r := range [][2]int64{{-1, 1}, {0, -1}, {0, PageSize + 101}, {PageSize + 101, 0}, {1 << 62, 1 << 62}, {100, 1<<63 - 1}} {
-			if err := m.SyncRange(r[0], r[1]); !errors.Is(err, ErrRange) {
+		for _, r := range [][2]int64{{-1, 1}, {0, -1}, {0, sysio.PageSize + 101}, {sysio.PageSize + 101, 0}, {1 << 62, 1 << 62}, {100, 1<<63 - 1}} {
+			if err := m.SyncRange(r[0], r[1]); !errors.Is(err, sysio.ErrRange) {
 				t.Errorf("SyncRange(%d, %d) = %v", r[0], r[1], err)
 			}
-			if err := m.Populate(r[0], r[1]); !errors.Is(err, ErrRange) {
+			if err := m.Populate(r[0], r[1]); !errors.Is(err, sysio.ErrRange) {
 				t.Errorf("Populate(%d, %d) = %v", r[0], r[1], err)
 			}
 		}
-		must(t, m.SyncRange(PageSize, 100))
-		must(t, m.Populate(0, PageSize+100))
+		must(t, m.SyncRange(sysio.PageSize, 100))
+		must(t, m.Populate(0, sysio.PageSize+100))
 	})
 }
 
 func TestReadOnlyFilesRefuseWrites(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "f")
 		must(t, create(t, fsys, path, "data").Close())
 		f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
@@ -250,7 +252,7 @@ func TestReadOnlyFilesRefuseWrites(t *testing.T) {
 }
 
 func TestClosedFilesSaySo(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "data")
 		must(t, f.Close())
 		_, rerr := f.ReadAt(make([]byte, 1), 0)
@@ -270,21 +272,21 @@ func TestClosedFilesSaySo(t *testing.T) {
 }
 
 func TestSyncRangeAllocatesNothing(t *testing.T) {
-	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "")
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
-	must(t, f.Allocate(0, 4*PageSize))
-	m, err := f.Map(4 * PageSize)
+	must(t, f.Allocate(0, 4*sysio.PageSize))
+	m, err := f.Map(4 * sysio.PageSize)
 	must(t, err)
 	defer m.Unmap()
-	if n := testing.AllocsPerRun(20, func() { m.Forget(0, 2*PageSize); m.SyncRange(0, 2*PageSize) }); n != 0 {
+	if n := testing.AllocsPerRun(20, func() { m.Forget(0, 2*sysio.PageSize); m.SyncRange(0, 2*sysio.PageSize) }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
 
 func TestTouchChangesNothing(t *testing.T) {
-	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "")
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
-	const size = 3*PageSize + 2
+	const size = 3*sysio.PageSize + 2
 	must(t, f.Allocate(0, size))
 	m, err := f.Map(size)
 	must(t, err)
@@ -293,7 +295,7 @@ func TestTouchChangesNothing(t *testing.T) {
 	for i := range b {
 		b[i] = byte(i)
 	}
-	touch(b)
+	sysio.Touch(b)
 	for i := range b {
 		if b[i] != byte(i) {
 			t.Fatal("changed at", i)
@@ -302,19 +304,19 @@ func TestTouchChangesNothing(t *testing.T) {
 }
 
 func TestMlockWithinTheLimit(t *testing.T) {
-	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "")
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
-	must(t, f.Allocate(0, PageSize))
-	m, err := f.Map(PageSize)
+	must(t, f.Allocate(0, sysio.PageSize))
+	m, err := f.Map(sysio.PageSize)
 	must(t, err)
 	defer m.Unmap()
-	if err := m.Lock(0, PageSize); err != nil {
+	if err := m.Lock(0, sysio.PageSize); err != nil {
 		if !errors.Is(err, fs.ErrPermission) && !isNoMemory(err) {
 			t.Fatal(err)
 		}
 		return // RLIMIT_MEMLOCK is 0 here: refusing is right
 	}
-	must(t, m.Unlock(0, PageSize))
+	must(t, m.Unlock(0, sysio.PageSize))
 }
 
 func TestMappingsAndDescriptorsAreGivenBack(t *testing.T) {
@@ -322,13 +324,13 @@ func TestMappingsAndDescriptorsAreGivenBack(t *testing.T) {
 	fdsBefore, err := os.ReadDir("/dev/fd")
 	must(t, err)
 	for range 50 {
-		f := create(t, OS{}, filepath.Join(dir, "f"), "")
-		must(t, f.Allocate(0, 8*PageSize))
-		m, err := f.Map(8 * PageSize)
+		f := create(t, sysio.OS{}, filepath.Join(dir, "f"), "")
+		must(t, f.Allocate(0, 8*sysio.PageSize))
+		m, err := f.Map(8 * sysio.PageSize)
 		must(t, err)
-		must(t, m.Populate(0, PageSize))
-		must(t, OS{}.SyncDir(dir))
-		l, err := OS{}.Lock(filepath.Join(dir, "lock"))
+		must(t, m.Populate(0, sysio.PageSize))
+		must(t, sysio.OS{}.SyncDir(dir))
+		l, err := sysio.OS{}.Lock(filepath.Join(dir, "lock"))
 		must(t, err)
 		must(t, l.Close())
 		must(t, f.Close())

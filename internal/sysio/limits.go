@@ -11,7 +11,4 @@ const (
 	// WholeFileMax bounds ReadFile and ReadFileWithBackup in bytes: state files are a few KiB to some ten MiB, and a broken or
 	// foreign file must not take the memory of the process.
 	WholeFileMax = 512 << 20
-
-	// faultFileMax bounds a file of FaultFS in bytes: it lies in memory.
-	faultFileMax = 2 << 30
 )

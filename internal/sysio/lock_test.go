@@ -1,4 +1,4 @@
-package sysio
+package sysio_test
 
 import (
 	"bufio"
@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"peregrine/internal/sysio"
 )
 
 // lockChild takes the lock, says how that went, and keeps it until its input ends.
@@ -27,9 +29,9 @@ func lockChild(path string) {
 			err = unix.FcntlFlock(f.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK, Len: 1})
 		}
 	} else {
-		_, err = OS{}.Lock(path)
+		_, err = sysio.OS{}.Lock(path)
 	}
-	fmt.Println(err == nil, errors.Is(err, ErrLocked) || err == syscall.EAGAIN || err == syscall.EACCES)
+	fmt.Println(err == nil, errors.Is(err, sysio.ErrLocked) || err == syscall.EAGAIN || err == syscall.EACCES)
 	io.Copy(io.Discard, os.Stdin)
 }
 
@@ -59,13 +61,13 @@ func startLockChild(t *testing.T, path string) (answer string, pid int, stop fun
 
 func TestLockExcludesAnotherProcess(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	l, err := OS{}.Lock(path)
+	l, err := sysio.OS{}.Lock(path)
 	must(t, err)
 	if answer, _, _ := startLockChild(t, path); answer != "false true" {
 		t.Errorf("child beside our lock: %s", answer)
 	}
 	// Opening and closing the file elsewhere must not drop the lock, as it would drop a plain POSIX one.
-	must(t, create(t, OS{}, path, "lock").Close())
+	must(t, create(t, sysio.OS{}, path, "lock").Close())
 	if answer, _, _ := startLockChild(t, path); answer != "false true" {
 		t.Errorf("child after another descriptor was closed: %s", answer)
 	}
@@ -77,14 +79,14 @@ func TestLockExcludesAnotherProcess(t *testing.T) {
 	if answer != "true false" {
 		t.Errorf("child after our lock: %s", answer)
 	}
-	if _, err := (OS{}).Lock(path); !errors.Is(err, ErrLocked) {
+	if _, err := (sysio.OS{}).Lock(path); !errors.Is(err, sysio.ErrLocked) {
 		t.Errorf("we beside the child's lock: %v", err)
 	}
 	stop()
-	l, err = OS{}.Lock(path)
+	l, err = sysio.OS{}.Lock(path)
 	must(t, err)
 	must(t, l.Close())
-	if content(t, OS{}, path) != "lock" {
+	if content(t, sysio.OS{}, path) != "lock" {
 		t.Error("locking changed the file")
 	}
 }
@@ -95,8 +97,8 @@ func TestLockNamesTheJavaBrokerThatHoldsIt(t *testing.T) {
 	if answer != "true false" {
 		t.Fatal(answer)
 	}
-	_, err := OS{}.Lock(path)
-	var locked *LockedError
+	_, err := sysio.OS{}.Lock(path)
+	var locked *sysio.LockedError
 	if !errors.As(err, &locked) || locked.PID != pid || locked.Path != path {
 		t.Errorf("%v, want holder %d", err, pid)
 	}
@@ -107,24 +109,24 @@ func TestLockNamesTheJavaBrokerThatHoldsIt(t *testing.T) {
 
 func TestLockEndsWithTheProcessAndIgnoresLeftovers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	must(t, create(t, OS{}, path, "lock").Close())
+	must(t, create(t, sysio.OS{}, path, "lock").Close())
 	answer, pid, stop := startLockChild(t, path)
 	if answer != "true false" {
 		t.Fatal(answer)
 	}
 	must(t, syscall.Kill(pid, syscall.SIGKILL))
 	stop()
-	l, err := OS{}.Lock(path)
+	l, err := sysio.OS{}.Lock(path)
 	must(t, err)
 	must(t, l.Close())
 }
 
 func TestLockExcludesTheSameProcess(t *testing.T) {
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "lock")
 		l, err := fsys.Lock(path)
 		must(t, err)
-		if _, err := fsys.Lock(path); !errors.Is(err, ErrLocked) {
+		if _, err := fsys.Lock(path); !errors.Is(err, sysio.ErrLocked) {
 			t.Errorf("second lock: %v", err)
 		}
 		must(t, l.Close())
@@ -134,7 +136,7 @@ func TestLockExcludesTheSameProcess(t *testing.T) {
 		l, err = fsys.Lock(path)
 		must(t, err)
 		must(t, l.Close())
-		if _, err := fsys.Lock(filepath.Join(dir, "no", "dir")); err == nil || errors.Is(err, ErrLocked) {
+		if _, err := fsys.Lock(filepath.Join(dir, "no", "dir")); err == nil || errors.Is(err, sysio.ErrLocked) {
 			t.Errorf("lock in a missing directory: %v", err)
 		}
 	})

@@ -1,4 +1,4 @@
-package sysio
+package sysio_test
 
 import (
 	"fmt"
@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // lockChildEnv makes the test binary a second process that takes the lock of the file named by it.
@@ -45,10 +48,10 @@ func mappedFiles(dir string) []string {
 }
 
 // eachFS runs a test on the real and on the simulated file system: what holds for one must hold for the other.
-func eachFS(t *testing.T, run func(t *testing.T, fsys FS, dir string)) {
-	t.Run("os", func(t *testing.T) { run(t, OS{}, t.TempDir()) })
+func eachFS(t *testing.T, run func(t *testing.T, fsys sysio.FS, dir string)) {
+	t.Run("os", func(t *testing.T) { run(t, sysio.OS{}, t.TempDir()) })
 	t.Run("fault", func(t *testing.T) {
-		x := NewFaultFS()
+		x := faultfs.New()
 		if err := x.MkdirAll("dir", 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -59,7 +62,7 @@ func eachFS(t *testing.T, run func(t *testing.T, fsys FS, dir string)) {
 	})
 }
 
-func create(t *testing.T, fsys FS, path string, data string) File {
+func create(t *testing.T, fsys sysio.FS, path string, data string) sysio.File {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	must(t, err)
@@ -77,9 +80,20 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func content(t *testing.T, fsys FS, path string) string {
+func content(t *testing.T, fsys sysio.FS, path string) string {
 	t.Helper()
-	data, err := ReadFile(fsys, path)
+	data, err := sysio.ReadFile(fsys, path)
 	must(t, err)
 	return string(data)
+}
+
+func at(t *testing.T, fsys sysio.FS, path string, off int64, n int) string {
+	t.Helper()
+	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
+	must(t, err)
+	defer f.Close()
+	b := make([]byte, n)
+	_, err = f.ReadAt(b, off)
+	must(t, err)
+	return string(b)
 }

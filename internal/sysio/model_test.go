@@ -1,4 +1,4 @@
-package sysio
+package sysio_test
 
 import (
 	"bytes"
@@ -11,12 +11,15 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 )
 
 // twin does every operation on a real directory and on a FaultFS and compares what they say.
 type twin struct {
 	dir   string // of the real files
-	fault *FaultFS
+	fault *faultfs.FS
 }
 
 // sameErr compares the kinds of errors, not their texts.
@@ -28,8 +31,8 @@ func sameErr(a, b error) bool {
 	return !errors.As(a, &x) || !errors.As(b, &y) || x == y
 }
 
-func (w *twin) both(t *rapid.T, what string, do func(fsys FS, path func(string) string) (string, error)) {
-	real, rerr := do(OS{}, func(name string) string { return filepath.Join(w.dir, name) })
+func (w *twin) both(t *rapid.T, what string, do func(fsys sysio.FS, path func(string) string) (string, error)) {
+	real, rerr := do(sysio.OS{}, func(name string) string { return filepath.Join(w.dir, name) })
 	fault, ferr := do(w.fault, func(name string) string { return "/" + name })
 	if real != fault || !sameErr(rerr, ferr) {
 		t.Fatalf("%s: the machine says %q, %v; FaultFS says %q, %v", what, real, rerr, fault, ferr)
@@ -42,7 +45,7 @@ func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
 	run := 0
 	rapid.Check(t, func(t *rapid.T) {
 		run++
-		w := &twin{dir: filepath.Join(root, fmt.Sprint(run)), fault: NewFaultFS()}
+		w := &twin{dir: filepath.Join(root, fmt.Sprint(run)), fault: faultfs.New()}
 		must := func(err error) {
 			if err != nil {
 				t.Fatal(err)
@@ -50,16 +53,18 @@ func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
 		}
 		must(os.Mkdir(w.dir, 0o755))
 		name := rapid.SampledFrom([]string{"a", "b", "d/a", "d/b", "d", "missing/x"})
-		offset := rapid.Int64Range(0, 3*PageSize)
+		offset := rapid.Int64Range(0, 3*sysio.PageSize)
 		t.Repeat(map[string]func(*rapid.T){
 			"mkdir": func(t *rapid.T) {
 				n := name.Draw(t, "name")
-				w.both(t, "mkdir", func(fsys FS, path func(string) string) (string, error) { return "", fsys.MkdirAll(path(n), 0o755) })
+				w.both(t, "mkdir", func(fsys sysio.FS, path func(string) string) (string, error) {
+					return "", fsys.MkdirAll(path(n), 0o755)
+				})
 			},
 			"write": func(t *rapid.T) {
-				n, off, data := name.Draw(t, "name"), offset.Draw(t, "off"), rapid.SliceOfN(rapid.Byte(), 0, 2*PageSize).Draw(t, "data")
+				n, off, data := name.Draw(t, "name"), offset.Draw(t, "off"), rapid.SliceOfN(rapid.Byte(), 0, 2*sysio.PageSize).Draw(t, "data")
 				flags := os.O_RDWR | rapid.SampledFrom([]int{0, os.O_CREATE, os.O_CREATE | os.O_EXCL, os.O_TRUNC}).Draw(t, "flags")
-				w.both(t, "write", func(fsys FS, path func(string) string) (string, error) {
+				w.both(t, "write", func(fsys sysio.FS, path func(string) string) (string, error) {
 					f, err := fsys.OpenFile(path(n), flags, 0o644)
 					if err != nil {
 						return "", err
@@ -71,7 +76,7 @@ func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
 			},
 			"resize": func(t *rapid.T) {
 				n, size, allocate := name.Draw(t, "name"), offset.Draw(t, "size"), rapid.Bool().Draw(t, "allocate")
-				w.both(t, "resize", func(fsys FS, path func(string) string) (string, error) {
+				w.both(t, "resize", func(fsys sysio.FS, path func(string) string) (string, error) {
 					f, err := fsys.OpenFile(path(n), os.O_RDWR, 0)
 					if err != nil {
 						return "", err
@@ -85,7 +90,7 @@ func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
 			},
 			"map": func(t *rapid.T) {
 				n, off, b := name.Draw(t, "name"), offset.Draw(t, "off"), rapid.Byte().Draw(t, "byte")
-				w.both(t, "map", func(fsys FS, path func(string) string) (string, error) {
+				w.both(t, "map", func(fsys sysio.FS, path func(string) string) (string, error) {
 					f, err := fsys.OpenFile(path(n), os.O_RDWR, 0)
 					if err != nil {
 						return "", err
@@ -111,25 +116,29 @@ func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
 				if filepath.Dir(from) != filepath.Dir(to) || from == "d" || to == "d" {
 					return // not modelled
 				}
-				w.both(t, "rename", func(fsys FS, path func(string) string) (string, error) { return "", fsys.Rename(path(from), path(to)) })
+				w.both(t, "rename", func(fsys sysio.FS, path func(string) string) (string, error) {
+					return "", fsys.Rename(path(from), path(to))
+				})
 			},
 			"link": func(t *rapid.T) {
 				from, to := name.Draw(t, "from"), name.Draw(t, "to")
-				w.both(t, "link", func(fsys FS, path func(string) string) (string, error) { return "", fsys.Link(path(from), path(to)) })
+				w.both(t, "link", func(fsys sysio.FS, path func(string) string) (string, error) {
+					return "", fsys.Link(path(from), path(to))
+				})
 			},
 			"remove": func(t *rapid.T) {
 				n := name.Draw(t, "name")
-				w.both(t, "remove", func(fsys FS, path func(string) string) (string, error) { return "", fsys.Remove(path(n)) })
+				w.both(t, "remove", func(fsys sysio.FS, path func(string) string) (string, error) { return "", fsys.Remove(path(n)) })
 			},
 			"": func(t *rapid.T) {
 				for _, dir := range []string{"", "d"} {
-					w.both(t, "list", func(fsys FS, path func(string) string) (string, error) {
+					w.both(t, "list", func(fsys sysio.FS, path func(string) string) (string, error) {
 						var text bytes.Buffer
 						infos, err := fsys.ReadDir(path(dir))
 						for _, i := range infos {
 							fmt.Fprintln(&text, i.Name, i.Size, i.Dir)
 							if !i.Dir {
-								data, err := ReadFile(fsys, path(filepath.Join(dir, i.Name)))
+								data, err := sysio.ReadFile(fsys, path(filepath.Join(dir, i.Name)))
 								must(err)
 								text.Write(data)
 							}

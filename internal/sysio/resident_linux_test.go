@@ -1,13 +1,17 @@
-package sysio
+package sysio_test
 
 import (
+	"os"
 	"path/filepath"
 	"testing"
+
+	"peregrine/internal/sysio"
 )
 
 func TestResidentSeesOneMissingPage(t *testing.T) {
+	osPageSize := int64(os.Getpagesize())
 	const pages, missing = 600, 500 // more than one call's worth
-	f := create(t, OS{}, filepath.Join(t.TempDir(), "f"), "")
+	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
 	must(t, f.Truncate(pages*osPageSize))
 	for i := range int64(pages) {

@@ -1,14 +1,16 @@
-package sysio
+package sysio_test
 
 import (
 	"errors"
 	"path/filepath"
 	"testing"
+
+	"peregrine/internal/sysio"
 )
 
 func TestNextDataPassesOverWhatWasNeverWritten(t *testing.T) {
 	const size = 4 << 20
-	eachFS(t, func(t *testing.T, fsys FS, dir string) {
+	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "")
 		defer f.Close()
 		p := f.(interface {
@@ -24,7 +26,7 @@ func TestNextDataPassesOverWhatWasNeverWritten(t *testing.T) {
 				t.Errorf("NextData(%d) = %d, %v; at most %d", off, at, err, last)
 			}
 		}
-		if _, err := p.NextData(-1); !errors.Is(err, ErrRange) {
+		if _, err := p.NextData(-1); !errors.Is(err, sysio.ErrRange) {
 			t.Errorf("NextData(-1): %v", err)
 		}
 	})

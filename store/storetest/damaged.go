@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 )
 
@@ -51,7 +51,7 @@ func Variants(t testing.TB, path string) []Variant {
 }
 
 // Make damages a copy of the undamaged directory at root.
-func (v *Variant) Make(t testing.TB, whole *sysio.FaultFS, root string) *sysio.FaultFS {
+func (v *Variant) Make(t testing.TB, whole *faultfs.FS, root string) *faultfs.FS {
 	t.Helper()
 	fsys := whole.Kill()
 	for _, c := range v.Changes {
@@ -60,7 +60,7 @@ func (v *Variant) Make(t testing.TB, whole *sysio.FaultFS, root string) *sysio.F
 	return fsys
 }
 
-func (c *Change) make(t testing.TB, fsys *sysio.FaultFS, path string) {
+func (c *Change) make(t testing.TB, fsys *faultfs.FS, path string) {
 	t.Helper()
 	if c.Remove {
 		if err := fsys.Remove(path); err != nil {
@@ -101,9 +101,9 @@ func (c *Change) make(t testing.TB, fsys *sysio.FaultFS, path string) {
 }
 
 // InMemory puts a packed data directory into a file system in memory, at root, with everything durable.
-func InMemory(t testing.TB, packed, root string) *sysio.FaultFS {
+func InMemory(t testing.TB, packed, root string) *faultfs.FS {
 	t.Helper()
-	fsys := sysio.NewFaultFS()
+	fsys := faultfs.New()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

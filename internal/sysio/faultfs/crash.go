@@ -1,4 +1,4 @@
-package sysio
+package faultfs
 
 import (
 	"fmt"
@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+
+	"peregrine/internal/sysio"
 )
 
 const sectorSize = 512
@@ -13,7 +15,7 @@ const sectorSize = 512
 // Kill returns the file system as the next process finds it after kill -9 at this moment: everything that was written is
 // there, durable or not as before. Faults, observer and locks are gone; the original stays as it is and may be used on. What
 // other goroutines write into mappings meanwhile is there or not.
-func (x *FaultFS) Kill() *FaultFS {
+func (x *FS) Kill() *FS {
 	return x.clone(func(c *cloner, d, copied *memDir) {
 		copied.entries = c.entries(d.entries)
 		copied.durable = c.entries(d.durable)
@@ -34,7 +36,7 @@ func (x *FaultFS) Kill() *FaultFS {
 // PowerCut returns the file system as the next boot finds it after the power went at this moment: all that was synced, and
 // of the rest what r lets through (see the fault model). With a nil r everything that was not synced is lost. The same state
 // and the same seed give the same result.
-func (x *FaultFS) PowerCut(r *rand.Rand) *FaultFS {
+func (x *FS) PowerCut(r *rand.Rand) *FS {
 	y := x.clone(func(c *cloner, d, copied *memDir) {
 		kept := maps.Clone(d.durable)
 		if r != nil {
@@ -50,7 +52,7 @@ func (x *FaultFS) PowerCut(r *rand.Rand) *FaultFS {
 }
 
 // BootID is the boot of the machine that this file system belongs to: the same after Kill, another one after PowerCut.
-func (x *FaultFS) BootID() (string, error) { return "boot " + strconv.Itoa(x.boot), nil }
+func (x *FS) BootID() (string, error) { return "boot " + strconv.Itoa(x.boot), nil }
 
 // cutFile makes copied the file that is left of f.
 func cutFile(f, copied *memFile, r *rand.Rand) {
@@ -60,7 +62,7 @@ func cutFile(f, copied *memFile, r *rand.Rand) {
 	}
 	if r != nil {
 		var now memPage
-		for page := int64(0); page*PageSize < min(size, int64(len(f.data))); page++ {
+		for page := int64(0); page*sysio.PageSize < min(size, int64(len(f.data))); page++ {
 			f.load(page, &now)
 			if old := f.durable(page); now != *old {
 				copied.device[page] = cutPage(old, now, r)
@@ -73,9 +75,9 @@ func cutFile(f, copied *memFile, r *rand.Rand) {
 	copied.deviceSize = size
 	copied.data = make([]byte, size)
 	for page, bytes := range copied.device {
-		if start := page * PageSize; start < size {
+		if start := page * sysio.PageSize; start < size {
 			n := copy(copied.data[start:], bytes[:])
-			if n < PageSize {
+			if n < sysio.PageSize {
 				// The file ends inside this page: what the device has behind the end is never seen again.
 				short := new(memPage)
 				copy(short[:], bytes[:n])
@@ -95,7 +97,7 @@ func cutPage(old *memPage, now memPage, r *rand.Rand) *memPage {
 	case 1:
 		return &now
 	}
-	for at := 0; at < PageSize; at += sectorSize {
+	for at := 0; at < sysio.PageSize; at += sectorSize {
 		if r.IntN(2) == 0 {
 			copy(now[at:at+sectorSize], old[at:])
 		}
@@ -110,10 +112,10 @@ type cloner struct {
 	fillFile func(f, copied *memFile)
 }
 
-func (x *FaultFS) clone(fillDir func(c *cloner, d, copied *memDir), fillFile func(f, copied *memFile)) *FaultFS {
+func (x *FS) clone(fillDir func(c *cloner, d, copied *memDir), fillFile func(f, copied *memFile)) *FS {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	y := NewFaultFS()
+	y := New()
 	y.clock, y.capacity, y.foreign, y.boot = x.clock, x.capacity, x.foreign, x.boot
 	c := &cloner{copies: map[node]node{}, fillDir: fillDir, fillFile: fillFile}
 	y.root = c.node(x.root).(*memDir)
@@ -150,7 +152,7 @@ func (c *cloner) node(n node) node {
 }
 
 // countLinks counts the names of each file of a clone, and the blocks of files that have one.
-func (x *FaultFS) countLinks(d *memDir) {
+func (x *FS) countLinks(d *memDir) {
 	for _, n := range d.entries {
 		switch n := n.(type) {
 		case *memDir:
@@ -164,7 +166,7 @@ func (x *FaultFS) countLinks(d *memDir) {
 }
 
 // adoptBlocks counts the blocks of a cloned file: those it had, no more than its size, and those of pages with content.
-func (x *FaultFS) adoptBlocks(f *memFile) {
+func (x *FS) adoptBlocks(f *memFile) {
 	capacity := x.capacity
 	x.capacity = 0 // what is on the disk has its room
 	for i := range f.blocks {
@@ -174,7 +176,7 @@ func (x *FaultFS) adoptBlocks(f *memFile) {
 			}
 		}
 	}
-	x.freeBlocks(f, (int64(len(f.data))+PageSize-1)/PageSize)
+	x.freeBlocks(f, (int64(len(f.data))+sysio.PageSize-1)/sysio.PageSize)
 	for page := range f.device {
 		x.takeBlock(f, page)
 	}
@@ -183,7 +185,7 @@ func (x *FaultFS) adoptBlocks(f *memFile) {
 
 // CheckSpace returns an error that names a page with content but without blocks: somebody stored into a mapping where nothing
 // was allocated, which a full disk punishes with SIGBUS.
-func (x *FaultFS) CheckSpace() error {
+func (x *FS) CheckSpace() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return checkSpace("", x.root)
@@ -198,12 +200,12 @@ func checkSpace(path string, d *memDir) error {
 			}
 		case *memFile:
 			var now memPage
-			for page := int64(0); page*PageSize < int64(len(n.data)); page++ {
+			for page := int64(0); page*sysio.PageSize < int64(len(n.data)); page++ {
 				if n.hasBlock(page) {
 					continue
 				}
 				if n.load(page, &now); now != zeroPage {
-					return fmt.Errorf("%s/%s: bytes at %d were stored through a mapping without allocated space", path, name, page*PageSize)
+					return fmt.Errorf("%s/%s: bytes at %d were stored through a mapping without allocated space", path, name, page*sysio.PageSize)
 				}
 			}
 		}

@@ -1,4 +1,4 @@
-package sysio
+package faultfs
 
 import (
 	"bytes"
@@ -12,22 +12,26 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"go.uber.org/goleak"
+
+	"peregrine/internal/sysio"
 )
 
 // mapped makes a durable file of n pages of zeros and maps it.
-func mapped(t *testing.T, x *FaultFS, path string, pages int64) (File, Mapping) {
+func mapped(t *testing.T, x *FS, path string, pages int64) (sysio.File, sysio.Mapping) {
 	t.Helper()
 	f := create(t, x, path, "")
-	must(t, f.Allocate(0, pages*PageSize))
+	must(t, f.Allocate(0, pages*sysio.PageSize))
 	must(t, f.Sync())
 	must(t, x.SyncDir("/"))
-	m, err := f.Map(pages * PageSize)
+	m, err := f.Map(pages * sysio.PageSize)
 	must(t, err)
 	t.Cleanup(func() { m.Unmap(); f.Close() })
 	return f, m
 }
 
-func at(t *testing.T, fsys FS, path string, off int64, n int) string {
+func at(t *testing.T, fsys sysio.FS, path string, off int64, n int) string {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	must(t, err)
@@ -39,28 +43,28 @@ func at(t *testing.T, fsys FS, path string, off int64, n int) string {
 }
 
 func TestPowerCutKeepsExactlyTheSyncedPages(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	_, m := mapped(t, x, "f", 4)
 	for page := range 4 {
-		copy(m.Bytes()[page*PageSize:], "data")
+		copy(m.Bytes()[page*sysio.PageSize:], "data")
 	}
-	must(t, m.SyncRange(PageSize+10, 20)) // page 1 only
+	must(t, m.SyncRange(sysio.PageSize+10, 20)) // page 1 only
 	y := x.PowerCut(nil)
 	for page, want := range []string{"\x00\x00\x00\x00", "data", "\x00\x00\x00\x00", "\x00\x00\x00\x00"} {
-		if got := at(t, y, "f", int64(page)*PageSize, 4); got != want {
+		if got := at(t, y, "f", int64(page)*sysio.PageSize, 4); got != want {
 			t.Errorf("page %d: %q", page, got)
 		}
 	}
-	if got := at(t, x.Kill(), "f", 3*PageSize, 4); got != "data" {
+	if got := at(t, x.Kill(), "f", 3*sysio.PageSize, 4); got != "data" {
 		t.Errorf("after a kill: %q", got)
 	}
-	if got := at(t, x.Kill().PowerCut(nil), "f", 3*PageSize, 4); got != "\x00\x00\x00\x00" {
+	if got := at(t, x.Kill().PowerCut(nil), "f", 3*sysio.PageSize, 4); got != "\x00\x00\x00\x00" {
 		t.Errorf("a kill made bytes durable: %q", got)
 	}
 }
 
 func TestDatasyncCoversTheWholeFileAndItsSize(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f := create(t, x, "f", "1234567")
 	defer f.Close()
 	must(t, x.SyncDir("/"))
@@ -84,7 +88,7 @@ func TestDatasyncCoversTheWholeFileAndItsSize(t *testing.T) {
 }
 
 func TestNamesNeedSyncDir(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f := create(t, x, "f", "x")
 	must(t, f.Sync())
 	must(t, f.Close())
@@ -116,7 +120,7 @@ func TestNamesNeedSyncDir(t *testing.T) {
 func TestPowerCutDirectoriesKeepAPrefix(t *testing.T) {
 	seen := map[string]bool{}
 	for seed := range uint64(64) {
-		x := NewFaultFS()
+		x := New()
 		must(t, create(t, x, "a", "").Close())
 		must(t, x.SyncDir("/"))
 		must(t, x.Rename("a", "b"))
@@ -136,16 +140,16 @@ func TestPowerCutDirectoriesKeepAPrefix(t *testing.T) {
 }
 
 func TestPowerCutTearsPagesAtSectorsAndBySeed(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	_, m := mapped(t, x, "f", 64)
 	for i := range m.Bytes() {
 		m.Bytes()[i] = 1
 	}
-	must(t, m.SyncRange(0, 64*PageSize))
+	must(t, m.SyncRange(0, 64*sysio.PageSize))
 	for i := range m.Bytes() {
 		m.Bytes()[i] = 2
 	}
-	must(t, m.SyncRange(10*PageSize, PageSize))
+	must(t, m.SyncRange(10*sysio.PageSize, sysio.PageSize))
 	cut := func(seed uint64) string { return content(t, x.PowerCut(rand.New(rand.NewPCG(seed, 0))), "f") }
 	first := cut(7)
 	if first != cut(7) {
@@ -156,8 +160,8 @@ func TestPowerCutTearsPagesAtSectorsAndBySeed(t *testing.T) {
 	}
 	var old, fresh, torn int
 	for page := range 64 {
-		p := first[page*PageSize : (page+1)*PageSize]
-		for s := 0; s < PageSize; s += sectorSize {
+		p := first[page*sysio.PageSize : (page+1)*sysio.PageSize]
+		for s := 0; s < sysio.PageSize; s += sectorSize {
 			if sector := p[s : s+sectorSize]; strings.Count(sector, sector[:1]) != sectorSize {
 				t.Fatalf("page %d: a torn sector", page)
 			}
@@ -165,7 +169,7 @@ func TestPowerCutTearsPagesAtSectorsAndBySeed(t *testing.T) {
 		switch n := strings.Count(p, "\x02"); {
 		case n == 0:
 			old++
-		case n == PageSize:
+		case n == sysio.PageSize:
 			fresh++
 		default:
 			torn++
@@ -174,19 +178,19 @@ func TestPowerCutTearsPagesAtSectorsAndBySeed(t *testing.T) {
 	if old == 0 || fresh == 0 || torn == 0 {
 		t.Errorf("%d old, %d new, %d torn pages", old, fresh, torn)
 	}
-	if strings.Contains(first[10*PageSize:11*PageSize], "\x01") {
+	if strings.Contains(first[10*sysio.PageSize:11*sysio.PageSize], "\x01") {
 		t.Error("a synced page lost bytes")
 	}
 }
 
 // As Linux does: whoever has the file open learns of the failure once, whatever range it syncs; who opens it later does not.
 func TestAFailedSyncIsReportedToEveryDescriptor(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f, m := mapped(t, x, "f", 2)
 	_, other := mapped(t, x, "f", 2)
 	remove := x.Inject(Fault{Op: OpSyncRange, Path: "f", Times: 1})
 	defer remove()
-	if err := other.SyncRange(PageSize, 4); !errors.Is(err, syscall.EIO) {
+	if err := other.SyncRange(sysio.PageSize, 4); !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
 	_, later := mapped(t, x, "f", 2)
@@ -203,19 +207,19 @@ func TestAFailedSyncIsReportedToEveryDescriptor(t *testing.T) {
 }
 
 func TestAFailedSyncIsNotRepaired(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f, m := mapped(t, x, "f", 2)
 	copy(m.Bytes(), "lost")
-	copy(m.Bytes()[PageSize:], "good")
+	copy(m.Bytes()[sysio.PageSize:], "good")
 	remove := x.Inject(Fault{Op: OpSyncRange, Path: "f", Times: 1})
 	if err := m.SyncRange(0, 4); !errors.Is(err, syscall.EIO) {
 		t.Fatal(err)
 	}
 	remove()
-	must(t, m.SyncRange(0, 2*PageSize))
+	must(t, m.SyncRange(0, 2*sysio.PageSize))
 	must(t, f.Sync())
 	y := x.PowerCut(nil)
-	if got := at(t, y, "f", 0, 4) + at(t, y, "f", PageSize, 4); got != "\x00\x00\x00\x00good" {
+	if got := at(t, y, "f", 0, 4) + at(t, y, "f", sysio.PageSize, 4); got != "\x00\x00\x00\x00good" {
 		t.Errorf("%q", got)
 	}
 	// The next process sees the bytes, and a cut still takes them, until they are written anew.
@@ -236,7 +240,7 @@ func TestAFailedSyncIsNotRepaired(t *testing.T) {
 		t.Errorf("after the rewrite: %q", got)
 	}
 	// In the first process touching the page does it too.
-	must(t, m.Populate(0, PageSize))
+	must(t, m.Populate(0, sysio.PageSize))
 	must(t, m.SyncRange(0, 1))
 	if got := at(t, x.PowerCut(nil), "f", 0, 4); got != "lost" {
 		t.Errorf("after Populate: %q", got)
@@ -244,7 +248,7 @@ func TestAFailedSyncIsNotRepaired(t *testing.T) {
 }
 
 func TestALyingSyncPersistsNothing(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f, m := mapped(t, x, "f", 1)
 	remove := x.Inject(Fault{Op: OpContentSync | OpSyncDir, Lie: true})
 	copy(m.Bytes(), "data")
@@ -264,15 +268,15 @@ func TestALyingSyncPersistsNothing(t *testing.T) {
 }
 
 func TestASlowSyncCoversWhatWasWrittenBeforeIt(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	_, m := mapped(t, x, "f", 2)
 	gate := NewGate()
 	x.Inject(Fault{Op: OpSyncRange, Gate: gate, Times: 1})
 	copy(m.Bytes(), "before")
 	done := make(chan error, 1)
-	go func() { done <- m.SyncRange(0, 2*PageSize) }()
+	go func() { done <- m.SyncRange(0, 2*sysio.PageSize) }()
 	gate.Await(1)
-	copy(m.Bytes()[PageSize:], "during")
+	copy(m.Bytes()[sysio.PageSize:], "during")
 	select {
 	case err := <-done:
 		t.Fatal("the sync did not wait:", err)
@@ -284,24 +288,24 @@ func TestASlowSyncCoversWhatWasWrittenBeforeIt(t *testing.T) {
 	gate.Open()
 	must(t, <-done)
 	y := x.PowerCut(nil)
-	if got := at(t, y, "f", 0, 6) + at(t, y, "f", PageSize, 6); got != "before\x00\x00\x00\x00\x00\x00" {
+	if got := at(t, y, "f", 0, 6) + at(t, y, "f", sysio.PageSize, 6); got != "before\x00\x00\x00\x00\x00\x00" {
 		t.Errorf("%q", got)
 	}
-	must(t, m.SyncRange(0, 2*PageSize))
-	if got := at(t, x.PowerCut(nil), "f", PageSize, 6); got != "during" {
+	must(t, m.SyncRange(0, 2*sysio.PageSize))
+	if got := at(t, x.PowerCut(nil), "f", sysio.PageSize, 6); got != "during" {
 		t.Errorf("%q", got)
 	}
 }
 
 func TestSyncsMayRunBesideWritersOfTheMapping(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	_, m := mapped(t, x, "f", 1)
 	var wrote atomic.Int64
 	var stop atomic.Bool
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for i := int64(0); i < PageSize; i++ {
+		for i := int64(0); i < sysio.PageSize; i++ {
 			m.Bytes()[i] = byte(i%255 + 1)
 			wrote.Store(i + 1)
 		}
@@ -309,8 +313,8 @@ func TestSyncsMayRunBesideWritersOfTheMapping(t *testing.T) {
 	}()
 	for !stop.Load() {
 		n := wrote.Load()
-		must(t, m.SyncRange(0, PageSize))
-		durable := at(t, x.PowerCut(nil), "f", 0, PageSize)
+		must(t, m.SyncRange(0, sysio.PageSize))
+		durable := at(t, x.PowerCut(nil), "f", 0, sysio.PageSize)
 		for i := range n {
 			if durable[i] != byte(i%255+1) {
 				t.Fatalf("byte %d of %d written before the sync is %d", i, n, durable[i])
@@ -322,32 +326,32 @@ func TestSyncsMayRunBesideWritersOfTheMapping(t *testing.T) {
 }
 
 func TestSpaceRunsOutAndComesBack(t *testing.T) {
-	x := NewFaultFS()
-	x.SetCapacity(10*PageSize, 4*PageSize)
+	x := New()
+	x.SetCapacity(10*sysio.PageSize, 4*sysio.PageSize)
 	f := create(t, x, "f", "")
 	defer f.Close()
-	must(t, f.Allocate(0, 5*PageSize))
-	if err := f.Allocate(5*PageSize, 2*PageSize); !IsNoSpace(err) {
+	must(t, f.Allocate(0, 5*sysio.PageSize))
+	if err := f.Allocate(5*sysio.PageSize, 2*sysio.PageSize); !sysio.IsNoSpace(err) {
 		t.Errorf("Allocate: %v", err)
 	}
-	if size, _ := f.Size(); size != 5*PageSize {
+	if size, _ := f.Size(); size != 5*sysio.PageSize {
 		t.Errorf("a failed Allocate left %d bytes", size)
 	}
 	u, err := x.DiskUsage("/")
 	must(t, err)
-	if u != (Usage{Total: 10 * PageSize, Used: 10 * PageSize}) || u.UsedPercent() != 100 {
+	if u != (sysio.Usage{Total: 10 * sysio.PageSize, Used: 10 * sysio.PageSize}) || u.UsedPercent() != 100 {
 		t.Errorf("%+v", u)
 	}
 	g := create(t, x, "g", "")
 	defer g.Close()
-	if n, err := g.WriteAt(make([]byte, 100), 0); n != 0 || !IsNoSpace(err) {
+	if n, err := g.WriteAt(make([]byte, 100), 0); n != 0 || !sysio.IsNoSpace(err) {
 		t.Errorf("WriteAt = %d, %v", n, err)
 	}
 	// Bytes within allocated pages are no question of space.
-	_, err = f.WriteAt([]byte("x"), 5*PageSize-1)
+	_, err = f.WriteAt([]byte("x"), 5*sysio.PageSize-1)
 	must(t, err)
-	must(t, f.Truncate(3*PageSize))
-	if n, err := g.WriteAt(make([]byte, 5*PageSize), 10); n != 3*PageSize-10 || !IsNoSpace(err) {
+	must(t, f.Truncate(3*sysio.PageSize))
+	if n, err := g.WriteAt(make([]byte, 5*sysio.PageSize), 10); n != 3*sysio.PageSize-10 || !sysio.IsNoSpace(err) {
 		t.Errorf("WriteAt = %d, %v", n, err)
 	}
 	must(t, x.Remove("f"))
@@ -355,70 +359,70 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 		t.Errorf("an open file gave its space back: %+v", u)
 	}
 	must(t, f.Close())
-	if u, _ := x.DiskUsage("/"); u.Usable != 3*PageSize {
+	if u, _ := x.DiskUsage("/"); u.Usable != 3*sysio.PageSize {
 		t.Errorf("%+v", u)
 	}
 	x.SetCapacity(0, 0)
-	_, err = g.WriteAt(make([]byte, 50*PageSize), 0)
+	_, err = g.WriteAt(make([]byte, 50*sysio.PageSize), 0)
 	must(t, err)
 }
 
 func TestClonesCountTheirOwnSpace(t *testing.T) {
-	x := NewFaultFS()
-	x.SetCapacity(100*PageSize, 0)
+	x := New()
+	x.SetCapacity(100*sysio.PageSize, 0)
 	mapped(t, x, "f", 10)
 	f := create(t, x, "g", "")
-	must(t, f.Allocate(0, PageSize))
+	must(t, f.Allocate(0, sysio.PageSize))
 	must(t, f.Close())
-	must(t, create(t, x, "unsynced", strings.Repeat("x", 3*PageSize)).Close())
+	must(t, create(t, x, "unsynced", strings.Repeat("x", 3*sysio.PageSize)).Close())
 	for _, c := range []struct {
 		name string
-		fs   *FaultFS
+		fs   *FS
 		want int64
 	}{{"kill", x.Kill(), 14}, {"power cut", x.PowerCut(nil), 10}} {
 		u, err := c.fs.DiskUsage("/")
 		must(t, err)
-		if u.Used != c.want*PageSize {
-			t.Errorf("%s: %d pages used, want %d", c.name, u.Used/PageSize, c.want)
+		if u.Used != c.want*sysio.PageSize {
+			t.Errorf("%s: %d pages used, want %d", c.name, u.Used/sysio.PageSize, c.want)
 		}
 	}
 }
 
 func TestStoresWithoutSpaceAreFound(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f := create(t, x, "d", "")
 	defer f.Close()
-	must(t, f.Truncate(4*PageSize))
-	must(t, f.Allocate(0, 2*PageSize))
-	m, err := f.Map(4 * PageSize)
+	must(t, f.Truncate(4*sysio.PageSize))
+	must(t, f.Allocate(0, 2*sysio.PageSize))
+	m, err := f.Map(4 * sysio.PageSize)
 	must(t, err)
 	defer m.Unmap()
-	m.Bytes()[2*PageSize-1] = 1
+	m.Bytes()[2*sysio.PageSize-1] = 1
 	must(t, x.CheckSpace())
-	if err := m.Populate(PageSize, 2*PageSize); !errors.Is(err, syscall.EFAULT) {
+	if err := m.Populate(sysio.PageSize, 2*sysio.PageSize); !errors.Is(err, syscall.EFAULT) {
 		t.Errorf("Populate of a page without blocks: %v", err)
 	}
-	m.Bytes()[2*PageSize] = 1
+	m.Bytes()[2*sysio.PageSize] = 1
 	if err := x.CheckSpace(); err == nil || !strings.Contains(err.Error(), "/d: bytes at 8192") {
 		t.Errorf("CheckSpace = %v", err)
 	}
 }
 
 func TestInjectedFaultsHitTheCallsTheyName(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	must(t, x.MkdirAll("log/q", 0o755))
 	f := create(t, x, "log/0000", "")
 	defer f.Close()
 	g := create(t, x, "log/q/0000", "")
 	defer g.Close()
 	x.Inject(Fault{Op: OpWrite, Path: "log/*", After: 1, Times: 2, Err: syscall.ENOSPC, Short: 3})
-	write := func(h File) (int, error) { return h.WriteAt([]byte("12345"), 0) }
+	write := func(h sysio.File) (int, error) { return h.WriteAt([]byte("12345"), 0) }
 	for i, want := range []int{5, 3, 3, 5} {
 		n, err := write(f)
 		if n != want || (err != nil) != (want == 3) {
 			t.Errorf("write %d: %d, %v", i, n, err)
 		}
-		if err != nil && !IsNoSpace(err) {
+		if err != nil && !sysio.IsNoSpace(err) {
 			t.Errorf("write %d: %v", i, err)
 		}
 	}
@@ -451,7 +455,7 @@ func TestInjectedFaultsHitTheCallsTheyName(t *testing.T) {
 }
 
 func TestObserverSeesBeginAndEnd(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	_, m := mapped(t, x, "f", 2)
 	var events []Event
 	x.Observe(func(e Event) { events = append(events, e) })
@@ -470,7 +474,7 @@ func TestObserverSeesBeginAndEnd(t *testing.T) {
 }
 
 func TestKillGivesLocksFreeAndKeepsTheTree(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	now := time.UnixMilli(1_700_000_000_000)
 	x.SetClock(func() time.Time { return now })
 	must(t, x.MkdirAll("store/log", 0o755))
@@ -502,7 +506,7 @@ func TestKillGivesLocksFreeAndKeepsTheTree(t *testing.T) {
 }
 
 func TestGrowthOfAMappedFileIsRefused(t *testing.T) {
-	x := NewFaultFS()
+	x := New()
 	f, _ := mapped(t, x, "f", 1)
 	if err := f.Truncate(1 << 30); !errors.Is(err, syscall.EINVAL) {
 		t.Error(err)
@@ -519,3 +523,30 @@ func TestGrowthOfAMappedFileIsRefused(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func create(t *testing.T, fsys sysio.FS, path string, data string) sysio.File {
+	t.Helper()
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+	must(t, err)
+	if data != "" {
+		_, err = f.WriteAt([]byte(data), 0)
+		must(t, err)
+	}
+	return f
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func content(t *testing.T, fsys sysio.FS, path string) string {
+	t.Helper()
+	data, err := sysio.ReadFile(fsys, path)
+	must(t, err)
+	return string(data)
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -1,4 +1,4 @@
-package sysio
+package faultfs
 
 import (
 	"bytes"
@@ -10,12 +10,14 @@ import (
 	"syscall"
 	"time"
 	"unsafe"
+
+	"peregrine/internal/sysio"
 )
 
 // memPage is a page of the device. It is never changed once stored, so clones share pages.
-type memPage [PageSize]byte
+type memPage [sysio.PageSize]byte
 
-// memFile is a file of a FaultFS, guarded by FaultFS.mu, except that the owners of mappings read and write data without it.
+// memFile is a file of a FS, guarded by FS.mu, except that the owners of mappings read and write data without it.
 type memFile struct {
 	data       []byte             // the cache; its length is the file's size
 	device     map[int64]*memPage // durable pages by number; a missing one is zeros
@@ -35,11 +37,11 @@ func (f *memFile) hasBlock(page int64) bool {
 }
 
 // takeBlock gives the page a block, or says that the disk is full. The caller holds mu.
-func (x *FaultFS) takeBlock(f *memFile, page int64) error {
+func (x *FS) takeBlock(f *memFile, page int64) error {
 	if f.hasBlock(page) {
 		return nil
 	}
-	if x.capacity > 0 && x.foreign+(x.blocks+1)*PageSize > x.capacity {
+	if x.capacity > 0 && x.foreign+(x.blocks+1)*sysio.PageSize > x.capacity {
 		return syscall.ENOSPC
 	}
 	for page>>6 >= int64(len(f.blocks)) {
@@ -51,7 +53,7 @@ func (x *FaultFS) takeBlock(f *memFile, page int64) error {
 }
 
 // freeBlock takes the block of one page. The caller holds mu.
-func (x *FaultFS) freeBlock(f *memFile, page int64) {
+func (x *FS) freeBlock(f *memFile, page int64) {
 	if f.hasBlock(page) {
 		f.blocks[page>>6] &^= 1 << (page & 63)
 		x.blocks--
@@ -59,7 +61,7 @@ func (x *FaultFS) freeBlock(f *memFile, page int64) {
 }
 
 // freeBlocks takes the blocks of all pages from the given one on. The caller holds mu.
-func (x *FaultFS) freeBlocks(f *memFile, from int64) {
+func (x *FS) freeBlocks(f *memFile, from int64) {
 	for i := range f.blocks {
 		keep := uint64(0)
 		if first := int64(i) << 6; first+64 <= from {
@@ -73,14 +75,14 @@ func (x *FaultFS) freeBlocks(f *memFile, from int64) {
 }
 
 // freeIfUnused gives back the blocks of a file that has no name and no user. The caller holds mu.
-func (x *FaultFS) freeIfUnused(f *memFile) {
+func (x *FS) freeIfUnused(f *memFile) {
 	if f.links == 0 && f.handles == 0 && f.mappings == 0 {
 		x.freeBlocks(f, 0)
 	}
 }
 
 // setSize changes the length of the cache. The caller holds mu.
-func (x *FaultFS) setSize(f *memFile, size int64) error {
+func (x *FS) setSize(f *memFile, size int64) error {
 	old := int64(len(f.data))
 	switch {
 	case size < 0:
@@ -90,7 +92,7 @@ func (x *FaultFS) setSize(f *memFile, size int64) error {
 	case size <= old:
 		clear(f.data[size:])
 		f.data = f.data[:size]
-		firstGone := (size + PageSize - 1) / PageSize
+		firstGone := (size + sysio.PageSize - 1) / sysio.PageSize
 		x.freeBlocks(f, firstGone)
 		for page := range f.lost {
 			if page >= firstGone {
@@ -113,7 +115,7 @@ func (x *FaultFS) setSize(f *memFile, size int64) error {
 
 // faultFile is an open file. closed and file are guarded by fs.mu.
 type faultFile struct {
-	fs       *FaultFS
+	fs       *FS
 	path     string
 	file     *memFile
 	writable bool
@@ -202,12 +204,12 @@ func (h *faultFile) Pwritev(parts [][]byte, off int64) (int, error) {
 }
 
 // write puts p into the cache, page by page while there are blocks. The caller holds mu.
-func (x *FaultFS) write(f *memFile, p []byte, off int64) (int, error) {
+func (x *FS) write(f *memFile, p []byte, off int64) (int, error) {
 	n := 0
 	for n < len(p) {
 		pos := off + int64(n)
-		step := min(nextPage(pos)-pos, int64(len(p)-n))
-		if err := x.takeBlock(f, pos/PageSize); err != nil {
+		step := min((pos/sysio.PageSize+1)*sysio.PageSize-pos, int64(len(p)-n))
+		if err := x.takeBlock(f, pos/sysio.PageSize); err != nil {
 			return n, err
 		}
 		if pos+step > int64(len(f.data)) {
@@ -216,7 +218,7 @@ func (x *FaultFS) write(f *memFile, p []byte, off int64) (int, error) {
 			}
 		}
 		copy(f.data[pos:], p[n:n+int(step)])
-		delete(f.lost, pos/PageSize)
+		delete(f.lost, pos/sysio.PageSize)
 		n += int(step)
 	}
 	f.modTime = x.clock()
@@ -230,12 +232,12 @@ func (h *faultFile) Truncate(size int64) error {
 func (h *faultFile) Allocate(off, n int64) error {
 	return h.run(OpAllocate, off, n, func() error {
 		if off < 0 || n <= 0 || off+n < off {
-			return ErrRange
+			return sysio.ErrRange
 		}
 		if off+n > faultFileMax {
 			return syscall.EFBIG
 		}
-		for page := off / PageSize; page*PageSize < off+n; page++ {
+		for page := off / sysio.PageSize; page*sysio.PageSize < off+n; page++ {
 			if err := h.fs.takeBlock(h.file, page); err != nil {
 				return err
 			}
@@ -251,16 +253,16 @@ func (h *faultFile) Allocate(off, n int64) error {
 func (h *faultFile) PunchHole(off, n int64) error {
 	return h.run(OpPunch, off, n, func() error {
 		if off < 0 || n <= 0 || off+n < off {
-			return ErrRange
+			return sysio.ErrRange
 		}
 		end := min(off+n, int64(len(h.file.data)))
 		if off >= end {
 			return nil
 		}
 		clear(h.file.data[off:end])
-		for page := off / PageSize; page*PageSize < end; page++ {
+		for page := off / sysio.PageSize; page*sysio.PageSize < end; page++ {
 			delete(h.file.lost, page)
-			if page*PageSize >= off && (page+1)*PageSize <= off+n {
+			if page*sysio.PageSize >= off && (page+1)*sysio.PageSize <= off+n {
 				h.fs.freeBlock(h.file, page)
 			}
 		}
@@ -274,10 +276,10 @@ func (h *faultFile) NextData(off int64) (int64, error) {
 	at := off
 	err := h.run(OpSeek, off, 0, func() error {
 		if off < 0 {
-			return ErrRange
+			return sysio.ErrRange
 		}
 		for size := int64(len(h.file.data)); at < size && h.file.data[at] == 0; {
-			if page := h.file.data[at:min(at+PageSize, size)]; bytes.Equal(page, zeroPage[:len(page)]) {
+			if page := h.file.data[at:min(at+sysio.PageSize, size)]; bytes.Equal(page, zeroPage[:len(page)]) {
 				at += int64(len(page))
 			} else {
 				at++
@@ -337,7 +339,7 @@ func (h *faultFile) syncPages(off, n int64, call *faultCall) error {
 		}
 		if size < f.deviceSize {
 			for page := range f.device {
-				if page*PageSize >= size {
+				if page*sysio.PageSize >= size {
 					delete(f.device, page)
 				}
 			}
@@ -357,7 +359,7 @@ func (h *faultFile) syncPages(off, n int64, call *faultCall) error {
 func (f *memFile) dirtyPages(off, n int64) map[int64]*memPage {
 	dirty := map[int64]*memPage{}
 	var now memPage
-	for page := off / PageSize; page*PageSize < off+n; page++ {
+	for page := off / sysio.PageSize; page*sysio.PageSize < off+n; page++ {
 		f.load(page, &now)
 		if now == *f.durable(page) {
 			continue
@@ -383,8 +385,8 @@ func (f *memFile) durable(page int64) *memPage {
 // load copies a page of the cache; behind the end of the file it is zeros.
 func (f *memFile) load(page int64, p *memPage) {
 	n := 0
-	if start := page * PageSize; start < int64(len(f.data)) {
-		n = int(min(PageSize, int64(len(f.data))-start))
+	if start := page * sysio.PageSize; start < int64(len(f.data)) {
+		n = int(min(sysio.PageSize, int64(len(f.data))-start))
 		copyShared(p[:], f.data[start:start+int64(n)])
 	}
 	clear(p[n:])
@@ -421,11 +423,11 @@ func (h *faultFile) Size() (int64, error) {
 	return int64(len(h.file.data)), nil
 }
 
-func (h *faultFile) Map(length int64) (Mapping, error) {
+func (h *faultFile) Map(length int64) (sysio.Mapping, error) {
 	var m *faultMapping
 	err := h.run(OpMap, 0, length, func() error {
 		if length <= 0 || length > int64(len(h.file.data)) {
-			return fmt.Errorf("length %d, file has %d bytes: %w", length, len(h.file.data), ErrRange)
+			return fmt.Errorf("length %d, file has %d bytes: %w", length, len(h.file.data), sysio.ErrRange)
 		}
 		h.file.mappings++
 		h.fs.mappings++
@@ -469,7 +471,7 @@ func (m *faultMapping) check(off, n int64) error {
 		return fs.ErrClosed
 	}
 	if off < 0 || n < 0 || off > int64(len(m.data)) || n > int64(len(m.data))-off {
-		return ErrRange
+		return sysio.ErrRange
 	}
 	return nil
 }
@@ -494,7 +496,7 @@ func (m *faultMapping) Populate(off, n int64) error {
 			err = fs.ErrPermission
 		}
 		if err == nil {
-			for page := off / PageSize; page*PageSize < off+n && err == nil; page++ {
+			for page := off / sysio.PageSize; page*sysio.PageSize < off+n && err == nil; page++ {
 				if !m.h.file.hasBlock(page) {
 					err = fmt.Errorf("page %d was never allocated: %w", page, syscall.EFAULT)
 				}

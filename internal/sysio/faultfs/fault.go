@@ -1,4 +1,4 @@
-package sysio
+package faultfs
 
 import (
 	"path/filepath"
@@ -80,7 +80,7 @@ type armedFault struct {
 }
 
 // Inject adds a fault and returns a function that takes it away.
-func (x *FaultFS) Inject(f Fault) (remove func()) {
+func (x *FS) Inject(f Fault) (remove func()) {
 	if f.Err == nil && !f.Lie && f.Gate == nil && f.Wait == nil {
 		f.Err = syscall.EIO
 	}
@@ -111,7 +111,7 @@ type Event struct {
 
 // Observe calls f at the beginning and at the end of each operation, on the goroutine of the caller and without locks. nil
 // ends it. f must be safe for concurrent use.
-func (x *FaultFS) Observe(f func(Event)) {
+func (x *FS) Observe(f func(Event)) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.observer = f
@@ -167,7 +167,7 @@ type faultCall struct {
 }
 
 // begin tells the observer and finds the fault that this call meets. The caller does not hold mu.
-func (x *FaultFS) begin(op Op, path string, off, n int64, otherPaths ...string) *faultCall {
+func (x *FS) begin(op Op, path string, off, n int64, otherPaths ...string) *faultCall {
 	call := &faultCall{event: Event{Op: op, Path: path, Off: off, N: n}}
 	x.mu.Lock()
 	call.observer = x.observer

@@ -1,4 +1,6 @@
-package sysio
+// Package faultfs is an in-memory sysio.FS that simulates disk faults and power cuts. Only tests
+// import it.
+package faultfs
 
 import (
 	"io"
@@ -10,9 +12,11 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"peregrine/internal/sysio"
 )
 
-// FaultFS is a file system in memory that fails, blocks, lies, fills up and loses power on request. Tests of the store, of
+// FS is a file system in memory that fails, blocks, lies, fills up and loses power on request. Tests of the store, of
 // group commit and of recovery run on it.
 //
 // # The machine it models
@@ -54,7 +58,7 @@ import (
 //
 // Permissions, symbolic links, renames between directories (EXDEV), growth of a file beyond its capacity while it is mapped
 // (an error here, legal on Linux), reading errors of single sectors (use Fault with OpRead), bit rot.
-type FaultFS struct {
+type FS struct {
 	mu       sync.Mutex // everything below, and all memDir and memFile
 	root     *memDir
 	clock    func() time.Time
@@ -69,32 +73,35 @@ type FaultFS struct {
 	boot     int // power cuts so far
 }
 
-var _ FS = (*FaultFS)(nil)
+var _ sysio.FS = (*FS)(nil)
 
 // faultTotal is the size of the partition that DiskUsage reports while no capacity is set.
 const faultTotal = int64(1) << 40
 
-// NewFaultFS returns an empty file system without faults. Relative and absolute paths begin at the same root.
-func NewFaultFS() *FaultFS {
-	return &FaultFS{root: newMemDir(), clock: time.Now, locked: map[*memFile]bool{}}
+// faultFileMax bounds the size of a file in bytes, since files are held in memory.
+const faultFileMax = 2 << 30
+
+// New returns an empty file system without faults. Relative and absolute paths begin at the same root.
+func New() *FS {
+	return &FS{root: newMemDir(), clock: time.Now, locked: map[*memFile]bool{}}
 }
 
 // SetClock sets where modification times come from.
-func (x *FaultFS) SetClock(now func() time.Time) {
+func (x *FS) SetClock(now func() time.Time) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.clock = now
 }
 
 // SetCapacity sets the size of the partition in bytes, 0 for no limit; foreign bytes of it are used by somebody else.
-func (x *FaultFS) SetCapacity(capacity, foreign int64) {
+func (x *FS) SetCapacity(capacity, foreign int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.capacity, x.foreign = capacity, foreign
 }
 
 // Open returns how many files and mappings are open, for leak checks.
-func (x *FaultFS) Open() (files, mappings int) {
+func (x *FS) Open() (files, mappings int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.files, x.mappings
@@ -143,7 +150,7 @@ func splitPath(path string) []string {
 }
 
 // lookup walks to path. The caller holds mu.
-func (x *FaultFS) lookup(path string) (node, error) {
+func (x *FS) lookup(path string) (node, error) {
 	var n node = x.root
 	for _, name := range splitPath(path) {
 		d, ok := n.(*memDir)
@@ -158,7 +165,7 @@ func (x *FaultFS) lookup(path string) (node, error) {
 }
 
 // parent returns the directory of path and the last name of it.
-func (x *FaultFS) parent(path string) (*memDir, string, error) {
+func (x *FS) parent(path string) (*memDir, string, error) {
 	names := splitPath(path)
 	if len(names) == 0 {
 		return nil, "", syscall.EINVAL
@@ -182,7 +189,7 @@ func pathError(op, path string, err error) error {
 }
 
 // OpenFile implements FS.
-func (x *FaultFS) OpenFile(path string, flag int, _ fs.FileMode) (File, error) {
+func (x *FS) OpenFile(path string, flag int, _ fs.FileMode) (sysio.File, error) {
 	call := x.begin(OpOpen, path, 0, 0)
 	f, err := x.openFile(path, flag, call)
 	if err = call.end(pathError("open", path, err)); err != nil {
@@ -191,7 +198,7 @@ func (x *FaultFS) OpenFile(path string, flag int, _ fs.FileMode) (File, error) {
 	return f, nil
 }
 
-func (x *FaultFS) openFile(path string, flag int, call *faultCall) (File, error) {
+func (x *FS) openFile(path string, flag int, call *faultCall) (sysio.File, error) {
 	if err := call.err(); err != nil {
 		return nil, err
 	}
@@ -213,7 +220,7 @@ func (x *FaultFS) openFile(path string, flag int, call *faultCall) (File, error)
 }
 
 // fileAt finds the file, or creates it if the flags say so. The caller holds mu.
-func (x *FaultFS) fileAt(path string, flag int) (*memFile, error) {
+func (x *FS) fileAt(path string, flag int) (*memFile, error) {
 	dir, name, err := x.parent(path)
 	if err != nil {
 		return nil, err
@@ -238,7 +245,7 @@ func (x *FaultFS) fileAt(path string, flag int) (*memFile, error) {
 }
 
 // Remove implements FS.
-func (x *FaultFS) Remove(path string) error {
+func (x *FS) Remove(path string) error {
 	call := x.begin(OpRemove, path, 0, 0)
 	err := call.err()
 	if err == nil {
@@ -247,7 +254,7 @@ func (x *FaultFS) Remove(path string) error {
 	return call.end(pathError("remove", path, err))
 }
 
-func (x *FaultFS) remove(path string) error {
+func (x *FS) remove(path string) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	dir, name, err := x.parent(path)
@@ -270,10 +277,10 @@ func (x *FaultFS) remove(path string) error {
 }
 
 // CopyRights implements FS: nobody has rights here.
-func (x *FaultFS) CopyRights(string, string) error { return nil }
+func (x *FS) CopyRights(string, string) error { return nil }
 
 // Rename implements FS.
-func (x *FaultFS) Rename(from, to string) error {
+func (x *FS) Rename(from, to string) error {
 	call := x.begin(OpRename, from, 0, 0, to)
 	err := call.err()
 	if err == nil {
@@ -285,7 +292,7 @@ func (x *FaultFS) Rename(from, to string) error {
 	return call.end(err)
 }
 
-func (x *FaultFS) rename(from, to string) error {
+func (x *FS) rename(from, to string) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	dir, name, err := x.parent(from)
@@ -322,7 +329,7 @@ func (x *FaultFS) rename(from, to string) error {
 }
 
 // Link implements FS.
-func (x *FaultFS) Link(from, to string) error {
+func (x *FS) Link(from, to string) error {
 	call := x.begin(OpLink, from, 0, 0, to)
 	err := call.err()
 	if err == nil {
@@ -334,7 +341,7 @@ func (x *FaultFS) Link(from, to string) error {
 	return call.end(err)
 }
 
-func (x *FaultFS) link(from, to string) error {
+func (x *FS) link(from, to string) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	n, err := x.lookup(from)
@@ -358,7 +365,7 @@ func (x *FaultFS) link(from, to string) error {
 }
 
 // MkdirAll implements FS.
-func (x *FaultFS) MkdirAll(path string, _ fs.FileMode) error {
+func (x *FS) MkdirAll(path string, _ fs.FileMode) error {
 	call := x.begin(OpMkdir, path, 0, 0)
 	err := call.err()
 	if err == nil {
@@ -367,7 +374,7 @@ func (x *FaultFS) MkdirAll(path string, _ fs.FileMode) error {
 	return call.end(pathError("mkdir", path, err))
 }
 
-func (x *FaultFS) mkdirAll(path string) error {
+func (x *FS) mkdirAll(path string) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	dir := x.root
@@ -387,13 +394,13 @@ func (x *FaultFS) mkdirAll(path string) error {
 }
 
 // ReadDir implements FS.
-func (x *FaultFS) ReadDir(path string) ([]Info, error) {
+func (x *FS) ReadDir(path string) ([]sysio.Info, error) {
 	call := x.begin(OpReadDir, path, 0, 0)
 	infos, err := x.readDir(path, call)
 	return infos, call.end(pathError("readdir", path, err))
 }
 
-func (x *FaultFS) readDir(path string, call *faultCall) ([]Info, error) {
+func (x *FS) readDir(path string, call *faultCall) ([]sysio.Info, error) {
 	if err := call.err(); err != nil {
 		return nil, err
 	}
@@ -407,48 +414,48 @@ func (x *FaultFS) readDir(path string, call *faultCall) ([]Info, error) {
 	if !ok {
 		return nil, syscall.ENOTDIR
 	}
-	infos := make([]Info, 0, len(d.entries))
+	infos := make([]sysio.Info, 0, len(d.entries))
 	for name, n := range d.entries {
 		infos = append(infos, nodeInfo(name, n))
 	}
-	slices.SortFunc(infos, func(a, b Info) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(infos, func(a, b sysio.Info) int { return strings.Compare(a.Name, b.Name) })
 	return infos, nil
 }
 
-func nodeInfo(name string, n node) Info {
+func nodeInfo(name string, n node) sysio.Info {
 	if f, ok := n.(*memFile); ok {
-		return Info{Name: name, Size: int64(len(f.data)), ModTime: f.modTime}
+		return sysio.Info{Name: name, Size: int64(len(f.data)), ModTime: f.modTime}
 	}
-	return Info{Name: name, Dir: true}
+	return sysio.Info{Name: name, Dir: true}
 }
 
 // Stat implements FS.
-func (x *FaultFS) Stat(path string) (Info, error) {
+func (x *FS) Stat(path string) (sysio.Info, error) {
 	call := x.begin(OpStat, path, 0, 0)
 	info, err := x.stat(path, call)
 	return info, call.end(pathError("stat", path, err))
 }
 
-func (x *FaultFS) stat(path string, call *faultCall) (Info, error) {
+func (x *FS) stat(path string, call *faultCall) (sysio.Info, error) {
 	if err := call.err(); err != nil {
-		return Info{}, err
+		return sysio.Info{}, err
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	n, err := x.lookup(path)
 	if err != nil {
-		return Info{}, err
+		return sysio.Info{}, err
 	}
 	return nodeInfo(filepath.Base(path), n), nil
 }
 
 // SyncDir implements FS.
-func (x *FaultFS) SyncDir(path string) error {
+func (x *FS) SyncDir(path string) error {
 	call := x.begin(OpSyncDir, path, 0, 0)
 	return call.end(pathError("syncdir", path, x.syncDir(path, call)))
 }
 
-func (x *FaultFS) syncDir(path string, call *faultCall) error {
+func (x *FS) syncDir(path string, call *faultCall) error {
 	x.mu.Lock()
 	n, err := x.lookup(path)
 	if err != nil {
@@ -475,7 +482,7 @@ func (x *FaultFS) syncDir(path string, call *faultCall) error {
 }
 
 // DiskUsage implements FS.
-func (x *FaultFS) DiskUsage(path string) (Usage, error) {
+func (x *FS) DiskUsage(path string) (sysio.Usage, error) {
 	call := x.begin(OpUsage, path, 0, 0)
 	err := call.err()
 	x.mu.Lock()
@@ -483,16 +490,16 @@ func (x *FaultFS) DiskUsage(path string) (Usage, error) {
 	if total == 0 {
 		total = faultTotal
 	}
-	used := x.foreign + x.blocks*PageSize
+	used := x.foreign + x.blocks*sysio.PageSize
 	x.mu.Unlock()
 	if err = call.end(pathError("statfs", path, err)); err != nil {
-		return Usage{}, err
+		return sysio.Usage{}, err
 	}
-	return Usage{Total: total, Used: used, Usable: max(total-used, 0)}, nil
+	return sysio.Usage{Total: total, Used: used, Usable: max(total-used, 0)}, nil
 }
 
 // Lock implements FS.
-func (x *FaultFS) Lock(path string) (io.Closer, error) {
+func (x *FS) Lock(path string) (io.Closer, error) {
 	call := x.begin(OpLock, path, 0, 0)
 	l, err := x.lock(path, call)
 	if err = call.end(err); err != nil {
@@ -501,7 +508,7 @@ func (x *FaultFS) Lock(path string) (io.Closer, error) {
 	return l, nil
 }
 
-func (x *FaultFS) lock(path string, call *faultCall) (io.Closer, error) {
+func (x *FS) lock(path string, call *faultCall) (io.Closer, error) {
 	if err := call.err(); err != nil {
 		return nil, pathError("lock", path, err)
 	}
@@ -512,14 +519,14 @@ func (x *FaultFS) lock(path string, call *faultCall) (io.Closer, error) {
 		return nil, pathError("lock", path, err)
 	}
 	if x.locked[f] {
-		return nil, &LockedError{Path: path}
+		return nil, &sysio.LockedError{Path: path}
 	}
 	x.locked[f] = true
 	return &faultLock{fs: x, file: f}, nil
 }
 
 type faultLock struct {
-	fs   *FaultFS
+	fs   *FS
 	file *memFile
 }
 
