@@ -1,4 +1,4 @@
-package crash
+package crashtest
 
 import (
 	"flag"
@@ -51,7 +51,7 @@ func live(t *testing.T, seed uint64, covered *coverage, spoil spoiler) (err erro
 }
 
 func rerun(seed uint64) string {
-	return fmt.Sprintf("run it again with: go test ./broker/crash -run TestSeeds -crash.seed=%d -v -count=1", seed)
+	return fmt.Sprintf("run it again with: go test ./internal/crashtest -run TestSeeds -crash.seed=%d -v -count=1", seed)
 }
 
 // TestSeeds lives as many lives as the flags say.

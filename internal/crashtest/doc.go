@@ -1,5 +1,5 @@
-// Package crash holds no code of the broker, only its crash harness: store, flush and dispatch, put together as the broker
-// does it, on a disk that tears, loses, reorders, fails, fills up and is cut off at any operation (faultfs.FS).
+// Package crashtest holds no code of the broker, only its crash harness: store, flush and dispatch, put together as the broker
+// does it, on a disk that tears, loses, reorders, fails, fills up and is cut off at any operation (sysio.FaultFS).
 //
 // A seed is one life of a data directory. It decides the form of the store (SYNC_FLUSH or ASYNC_FLUSH, mapped or written log,
 // shards, sizes of files), what is sent, which topics are deleted and made again, when files expire and queues without messages are cleaned
@@ -23,4 +23,4 @@
 // virtual time; goroutines still interleave freely, so a rare failure may need -count.
 //
 // The tests named TestTheHarness let the disk lie, acknowledge too early, and damage what is durable, and demand that it is noticed.
-package crash
+package crashtest
