@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/broker/delay"
+	"peregrine/broker/engine"
 	"peregrine/dispatch"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -307,59 +307,38 @@ func keptNote(a repair.Applied) error {
 
 // rebuild fills queues and index from the log, as a start of the broker does, and closes the store as after a clean stop.
 func rebuild(st *store.Store, cfg *config.Config, progress func(what string) func(done, all int64)) error {
-	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
-	if err != nil {
-		return errors.Join(err, st.Close(false))
+	tuned := *cfg
+	tuned.ReputShards = repairShards
+	e, err := engine.New(st, &tuned, engine.Options{Indexer: dispatch.IndexerOptions{RetryInterval: repairRetry}})
+	if err == nil {
+		err = e.Start()
 	}
-	d := dispatch.New(dispatch.Options{Store: st, Shards: repairShards, ScheduleTags: delay.NewLevels(levels).ScheduleTags, OnError: st.SetDispatchError})
-	keeper := dispatch.NewKeeper(d, st, dispatch.KeeperOptions{KeeperPace: dispatch.KeeperPace{Interval: time.Duration(cfg.FlushIntervalConsumeQueue) * time.Millisecond,
-		LeastPages: cfg.FlushConsumeQueueLeastPages, ThoroughInterval: time.Duration(cfg.FlushConsumeQueueThoroughInterval) * time.Millisecond}})
-	var index *dispatch.Indexer
-	if x := st.Index(); x != nil && x.Writes() {
-		index = dispatch.NewIndexer(d, x, dispatch.IndexerOptions{FlushInterval: store.IndexFlushInterval, RetryInterval: repairRetry})
-	}
-	report := st.Recovery()
-	d.Start(report.RedispatchFrom)
-	keeper.Start()
-	if index != nil {
-		index.Start()
-	}
-	err = follow(d, index, report, progress)
-	deadline := time.Now().Add(repairFailMax)
-	drained := d.Stop(deadline)
-	complete := index == nil || index.Stop(deadline)
-	err = errors.Join(err, keeper.Stop())
-	if err == nil && !drained {
-		err = errors.New("not every record got into its queue")
-	}
-	if err == nil && !complete {
-		err = errors.Join(errors.New("the index is not complete"), index.Err())
+	if err == nil {
+		err = follow(e, st.Recovery(), progress)
+		err = errors.Join(err, e.Stop(time.Now().Add(repairFailMax)))
 	}
 	return errors.Join(err, st.Close(err == nil))
 }
 
 // follow waits until everything is in its queue and in the index, or until nothing has moved for long.
-func follow(d *dispatch.Dispatcher, index *dispatch.Indexer, report store.RecoveryReport, progress func(what string) func(done, all int64)) error {
+func follow(e *engine.Engine, report store.RecoveryReport, progress func(what string) func(done, all int64)) error {
 	tick := time.NewTicker(time.Second / 50)
 	defer tick.Stop()
 	var last message.PhyOffset
 	moved, told := time.Now(), time.Now()
 	for now := range tick.C {
-		at := d.LowWater()
+		at := e.Dispatched()
 		what, mark := "filling queues", at
-		if at >= report.End && index != nil {
-			what, mark = "filling the index", max(index.Mark(), 0)
+		if at >= report.End {
+			what, mark = "filling the index", max(e.Indexed(), 0)
 		}
-		if at >= report.End && (index == nil || index.Mark() >= report.End) {
+		if at >= report.End && e.Indexed() >= report.End {
 			return nil
 		}
 		if mark != last {
 			last, moved = mark, now
 		}
-		err := d.Err()
-		if index != nil {
-			err = errors.Join(err, index.Err())
-		}
+		err := errors.Join(e.Err(), e.IndexErr())
 		if err != nil && now.Sub(moved) >= repairFailMax {
 			return err
 		}

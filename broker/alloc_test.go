@@ -172,7 +172,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 					h.SysFlag = c.sysFlag
 					return h
 				})
-				waitUntil(t, func() bool { return b.dispatcher.BehindBytes() == 0 })
+				waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
 				if q := b.store.LookupQueue(c.stored, c.queueID); q == nil || int(q.Max()) < messages {
 					t.Errorf("they are not in %s", c.stored)
 				}
@@ -252,5 +252,5 @@ func TestSendPathFunctionsAllocateNothing(t *testing.T) {
 	if got := testing.AllocsPerRun(1000, func() { p.scan([]byte(properties)) }); got > 1 { // the conversion in this line
 		t.Errorf("scan: %v allocations", got)
 	}
-	waitUntil(t, func() bool { return b.dispatcher.BehindBytes() == 0 })
+	waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
 }

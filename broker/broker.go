@@ -39,6 +39,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/control"
 	"peregrine/broker/delay"
+	"peregrine/broker/engine"
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
@@ -48,8 +49,6 @@ import (
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
-	"peregrine/dispatch"
-	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -94,13 +93,11 @@ type Broker struct {
 	logger *slog.Logger
 	fatal  func(error)
 
-	store      *store.Store
-	flusher    *flush.Committer
-	dispatcher *dispatch.Dispatcher
-	keeper     *dispatch.Keeper
-	indexer    *dispatch.Indexer // nil: keys are not indexed
-	server     *netio.Server
-	roles      []role // by netio.Conn.Listener
+	store  *store.Store
+	engine *engine.Engine
+	gate   *engine.Gate
+	server *netio.Server
+	roles  []role // by netio.Conn.Listener
 
 	topics       *topics.Table
 	groups       *groups.Table
@@ -127,9 +124,7 @@ type Broker struct {
 	timersDone chan struct{}
 
 	// Fixed by New; read on the hot path.
-	syncFlush      bool
 	dispatchLagMax int64
-	unflushedMax   int64
 	storeHost      message.Host
 
 	stopping atomic.Bool // sends are refused
@@ -152,9 +147,7 @@ func New(o Options) (*Broker, error) {
 	b := &Broker{
 		cfg: cfg, live: o.Config, file: o.ConfigFile, fs: o.FS, addr: o.Addr, logger: o.Logger, fatal: o.Fatal, store: o.Store, namesrv: o.Nameserver, filters: filter.NewCache(),
 		stopTimers: make(chan struct{}), timersDone: make(chan struct{}), bootTime: now(),
-		syncFlush:      cfg.SyncFlushed(),
 		dispatchLagMax: cfg.DispatchLagMaxBytes,
-		unflushedMax:   unflushedMaxOf(cfg.UnflushedMaxBytes),
 		storeHost:      message.HostOf(o.StoreHost),
 	}
 	physical, err := sysio.PhysicalMemory()
@@ -165,14 +158,16 @@ func New(o Options) (*Broker, error) {
 	if err := b.openTables(o); err != nil {
 		return nil, err
 	}
+	if b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal, Logger: b.logger}); err != nil {
+		return nil, err
+	}
+	b.gate = b.engine.Gate()
 	if err := b.openDelays(); err != nil {
 		return nil, err
 	}
 	b.losses = newLosses(b.offsets, b.logger)
 	b.store.OnTrim(b.losses.trimmed)
 	b.polls = longpoll.New(b.wakeHeld)
-	b.buildFlush()
-	b.buildDispatch()
 	b.live.Watch(func(cfg *config.Config) { b.configure(cfg, uint64(physical)) })
 	return b, nil
 }
@@ -232,35 +227,10 @@ func (b *Broker) openTables(o Options) (err error) {
 }
 
 func (b *Broker) openDelays() (err error) {
-	levels, err := config.ParseDelayLevels(b.cfg.MessageDelayLevel)
-	if err != nil {
-		return err
-	}
 	b.delays, err = delay.Open(delay.Options{FS: b.fs, Path: filepath.Join(b.configDir(), "delayOffset.json"), Store: b.store,
-		Appender: internalSender{b}, Levels: delay.NewLevels(levels), PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
+		Appender: internalSender{b}, Levels: b.engine.DelayLevels(), PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
 		VersionStep: b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now, Crashed: !b.store.Recovery().Clean})
 	return err
-}
-
-func (b *Broker) buildFlush() {
-	cfg := b.cfg
-	b.flusher = flush.New(b.store.CommitLog(), flush.Options{Sync: b.syncFlush, Pace: flushPace(cfg), EarlyBytes: b.unflushedMax / 2, Logger: b.logger})
-	b.flusher.Subscribe(b.flushed)
-}
-
-func (b *Broker) buildDispatch() {
-	cfg := b.cfg
-	b.dispatcher = dispatch.New(dispatch.Options{Store: b.store, Shards: b.reputShards(), Announcer: announcer{b.polls, b.delays},
-		ScheduleTags: b.delays.ScheduleTags, OnError: b.store.SetDispatchError, Logger: b.logger})
-	b.store.DispatchedTo(b.dispatcher.LowWater)
-	b.keeper = dispatch.NewKeeper(b.dispatcher, b.store, dispatch.KeeperOptions{
-		KeeperPace:  keeperPace(cfg),
-		DistanceMax: min(checkpointDistanceMax, checkpointDistanceFiles*cfg.MappedFileSizeCommitLog),
-		Logger:      b.logger,
-	})
-	if x := b.store.Index(); x != nil && x.Writes() {
-		b.indexer = dispatch.NewIndexer(b.dispatcher, x, dispatch.IndexerOptions{FlushInterval: store.IndexFlushInterval, RetryInterval: store.IndexRetryInterval})
-	}
 }
 
 // Recover starts flusher and dispatcher and returns when every record of the log is in its queue. The index may take longer.
@@ -274,13 +244,10 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 			return err
 		}
 	}
-	b.flusher.Start(b.store.Flushed())
-	b.dispatcher.Start(report.RedispatchFrom)
-	b.keeper.Start()
-	if b.indexer != nil {
-		b.indexer.Start()
+	if err := b.engine.Start(); err != nil {
+		return err
 	}
-	if err := b.dispatcher.CaughtUp(b.store.Confirmed(), time.Time{}); err != nil {
+	if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}); err != nil {
 		return fmt.Errorf("bringing the queues up to the log: %w", err)
 	}
 	b.settle()
@@ -337,13 +304,14 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		server.Loop(i).State = ls
 		b.loops = append(b.loops, ls)
 	}
+	b.gate.Subscribe(b.flushed)
 	b.rates = control.NewRates(b.rateCounters)
 	b.transactions = b.buildTransactions()
 	b.processors = control.Processors(control.Deps{
 		Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets,
 		Locks: b.locks, Relay: b.relay, Stats: b.stats, Pulled: b.pulled, WakePulls: b.wakePulls, Pusher: pusher{b}, Rates: b.rates,
 		Delays: b.delays, Sender: internalSender{b}, Retries: &b.retries, Transactions: b.transactions,
-		Addr: b.addr, Dispatched: b.Dispatched, IndexBehind: b.IndexBehind, MemoryWindow: func() int64 { return int64(b.set.Load().memoryWindow) }, Boot: b.bootTime,
+		Addr: b.addr, Dispatched: b.Dispatched, IndexBehind: b.engine.IndexLag, MemoryWindow: func() int64 { return int64(b.set.Load().memoryWindow) }, Boot: b.bootTime,
 		Logger: b.logger, Now: now,
 	})
 	b.control = startControlPool(b, automatic(b.cfg.ControlWorkers, controlWorkersAuto))
@@ -385,15 +353,8 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 		close(b.stopTimers)
 		<-b.timersDone
 	}
-	errs := b.flusher.Stop()
-	drained := b.dispatcher.Stop(deadline)
-	indexed := b.indexer == nil || b.indexer.Stop(deadline)
-	errs = errors.Join(errs, b.keeper.Stop(), b.delays.Persist(), b.offsets.Persist(), b.groups.Save(), b.topics.Save())
-	if errs != nil || !drained || !indexed {
-		if !indexed {
-			errs = errors.Join(errs, errors.New("the index is not complete"), b.indexer.Err())
-		}
-		b.logger.Error("the stop is not clean, the next start recovers", "dispatched", drained, "indexed", indexed, "err", errs)
+	if err := errors.Join(b.engine.Stop(deadline), b.delays.Persist(), b.offsets.Persist(), b.groups.Save(), b.topics.Save()); err != nil {
+		b.logger.Error("the stop is not clean, the next start recovers", "err", err)
 		return false
 	}
 	return true
@@ -403,7 +364,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 	cfg := b.live.Get()
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(cfg),
-		Store:    b.store, Log: internalSender{b}, Progress: b.offsets, Producers: b.clients, Pusher: pusher{b}, CaughtUp: b.dispatcher.CaughtUp,
+		Store:    b.store, Log: internalSender{b}, Progress: b.offsets, Producers: b.clients, Pusher: pusher{b}, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, refusal := b.topics.CreateDiscardTopic()
 			return refusal
@@ -449,46 +410,16 @@ func (b *Broker) persist() {
 }
 
 // flushed is called by the flusher after each sync: it tells the loops whose answers wait and lets the dispatcher go on.
-func (b *Broker) flushed(upTo message.PhyOffset, err error) {
-	if err != nil {
-		b.fatal(err) // the store refuses everything from here on by itself
-	}
-	if !b.syncFlush {
-		return
-	}
+func (b *Broker) flushed(upTo message.PhyOffset) {
 	for i, ls := range b.loops {
 		if ls.answers.waiting.Load() > 0 {
 			b.server.Post(i, netio.Mail{Kind: netio.MailFlushed, Pos: int64(upTo)})
 		}
 	}
-	if err == nil {
-		b.dispatcher.Wake() // behind the answers: it is a system call
-	}
 }
 
 // eventLoops is peregrine.eventLoops; automatic is half of the CPUs: the other half is for dispatch, syncs and the kernel.
 func (b *Broker) eventLoops() int { return cmp.Or(b.cfg.EventLoops, max(1, sysio.CPUCount()/2)) }
-
-// reputShards is peregrine.reputShards; automatic is one for four CPUs: a shard alone keeps up with what two loops append.
-func (b *Broker) reputShards() int {
-	if n := b.cfg.ReputShards; n > 0 {
-		return n
-	}
-	return min(max(1, sysio.CPUCount()/4), 8)
-}
-
-// unflushedMaxOf is peregrine.unflushedMaxBytes; automatic is three quarters of the dirty bytes at which the kernel begins to
-// hold back writers, half-way between its two limits: a send should be refused with a reason, not stall in a page fault.
-func unflushedMaxOf(configured int64) int64 {
-	if configured > 0 {
-		return configured
-	}
-	background, throttle, err := sysio.DirtyLimits()
-	if err != nil {
-		return unflushedAutoMin
-	}
-	return min(max((background+throttle)/2/4*3, unflushedAutoMin), unflushedAutoMax)
-}
 
 // waitingForSync is how many sends of all loops wait for the flusher.
 func (b *Broker) waitingForSync() (n int64) {
@@ -499,10 +430,7 @@ func (b *Broker) waitingForSync() (n int64) {
 }
 
 // announcer passes on what dispatch made visible.
-type announcer struct {
-	polls  *longpoll.Table
-	delays *delay.Service
-}
+type announcer struct{ *Broker }
 
 func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
 	a.polls.Arrived(q, first, units)

@@ -23,7 +23,7 @@ func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	if err := p.run(count); err != nil {
 		t.Fatal(err)
 	}
-	waitUntil(t, func() bool { return b.dispatcher.BehindBytes() == 0 })
+	waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
 	for offset := int64(0); offset < count; {
 		for _, v := range records(t, c.pull(pullHeader("Behind", 0, offset, "*")).Body) {
 			if int64(v.QueueOffset) != offset {

@@ -177,7 +177,7 @@ func TestDelaysOfTheOriginalsDirectoriesAreTakenOver(t *testing.T) {
 				b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000",
 					"fileReservedTime=876000", "cleanFileForciblyEnable=false")
 				waitUntil(t, func() bool { return b.delays.Stats().Levels[17].Pending()+b.delays.Stats().Levels[16].Pending() == 0 })
-				if err := b.dispatcher.CaughtUp(b.store.Confirmed(), time.Now().Add(waitMax)); err != nil {
+				if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(waitMax)); err != nil {
 					t.Fatal(err)
 				}
 				c := dial(t, b.addr, wire.EncodingJSON)

@@ -64,7 +64,7 @@ func (b *Broker) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []b
 	}
 	from := sender{conn: c, host: &c.State.(*connState).host, opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
 	how, refusal := refused, refusalSyncQueueFull
-	if !b.syncFlush || !ls.answers.full(len(ls.send.pending)) {
+	if b.gate.Immediate() || !ls.answers.full(len(ls.send.pending)) {
 		how, refusal = b.admitSend(&ls.send, cmd, &from)
 	}
 	switch how {
@@ -98,7 +98,7 @@ func (h handler) TurnEnd(l *netio.Loop) {
 func (h handler) TurnWritten(l *netio.Loop) {
 	if ls := l.State.(*loopState); ls.appended {
 		ls.appended = false
-		h.dispatcher.Wake()
+		h.engine.WakeDispatcher()
 	}
 }
 
@@ -107,7 +107,7 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 	ls := l.State.(*loopState)
 	switch m.Kind {
 	case netio.MailFlushed:
-		if err := h.flusher.Err(); err != nil {
+		if err := h.gate.Err(); err != nil {
 			ls.refuseAll(h.Broker, storeRefusal(err))
 			return
 		}

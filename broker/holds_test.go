@@ -111,7 +111,7 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 		producers.Wait()
 		ended := time.Now()
 		during := consumed.Load()
-		waitUntil(t, func() bool { return b.dispatcher.BehindBytes() == 0 })
+		waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
 		dispatched := time.Since(ended)
 		consumers.Wait()
 		behind := time.Since(ended)

@@ -47,16 +47,13 @@ func (s internalSender) address(m *store.Message) {
 
 // Await is Durable in SYNC_FLUSH and returns at once in ASYNC_FLUSH.
 func (s internalSender) Await(end message.PhyOffset) error {
-	if !s.syncFlush {
-		return nil
-	}
-	return s.Durable(end)
+	return s.gate.Wait(end, time.Now().Add(s.set.Load().syncFlushTimeout))
 }
 
 // Durable returns when everything below end is durable; in ASYNC_FLUSH it asks for the sync. Errors: flush.ErrFlushTimeout
 // after syncFlushTimeout (the records are stored and may become durable yet), anything else means that they are lost.
 func (s internalSender) Durable(end message.PhyOffset) error {
-	return s.flusher.Wait(end, time.Now().Add(s.set.Load().syncFlushTimeout))
+	return s.engine.WaitDurable(end, time.Now().Add(s.set.Load().syncFlushTimeout))
 }
 
 // Send is Append and, if wait is set, Await of one record. The error is the refusal, or the failure of the sync.

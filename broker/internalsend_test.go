@@ -26,7 +26,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 			if err := s.Send(&one, true); err != nil {
 				t.Fatal(err)
 			}
-			if mode == syncFlush && b.flusher.Flushed() < one.PhyOffset+message.PhyOffset(one.Size()) {
+			if mode == syncFlush && b.store.Flushed() < one.PhyOffset+message.PhyOffset(one.Size()) {
 				t.Error("Send came back before the sync")
 			}
 			batch := []store.Message{internalMessage("Inner", 3, "two"), internalMessage("Other", 0, "three")}
@@ -58,7 +58,7 @@ func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
 		if err := s.Send(&m, true); err != nil || m.QueueOffset != 0 {
 			t.Fatalf("round %d: offset %d, %v", i, m.QueueOffset, err)
 		}
-		if err := b.dispatcher.CaughtUp(b.store.Confirmed(), time.Now().Add(waitMax)); err != nil {
+		if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(waitMax)); err != nil {
 			t.Fatal(err)
 		}
 		if err := b.store.DeleteTopic("Gone"); err != nil {
@@ -75,7 +75,7 @@ func TestInternalSendTellsWhyItIsRefused(t *testing.T) {
 	if err := s.Send(&m, true); !errors.As(err, &refusal) || refusal.Code != wire.ResponseMessageIllegal || !errors.Is(m.Err, store.ErrBadTopic) {
 		t.Errorf("a topic that cannot be stored: %v, %v", err, m.Err)
 	}
-	b.unflushedMax = -1 << 40
+	b.dispatchLagMax = -1 << 40
 	m = internalMessage("T", 0, "m")
 	before := b.store.Wrote()
 	if err := s.Send(&m, true); !errors.As(err, &refusal) || refusal.Code != wire.ResponseSystemBusy || b.store.Wrote() != before {

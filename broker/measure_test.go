@@ -31,9 +31,10 @@ func BenchmarkDispatchCost(b *testing.B) {
 			f := &forms[(round+i)%len(forms)]
 			b.Run(f.name, func(b *testing.B) {
 				broker := startBroker(b, sysio.OS{}, b.TempDir(), "maxHashSlotNum=5000000", "maxIndexNum=20000000",
-					fmt.Sprint("messageIndexEnable=", f.index), fmt.Sprint("peregrine.dispatchLagMaxBytes=", int64(1)<<40))
+					fmt.Sprint("messageIndexEnable=", f.index), fmt.Sprint("peregrine.dispatchLagMaxBytes=", int64(1)<<40),
+					fmt.Sprint("peregrine.unflushedMaxBytes=", int64(1)<<40))
 				if !f.queues {
-					broker.dispatcher.Stop(time.Now().Add(time.Second))
+					defer flushOnly(broker)()
 				}
 				out, err := exec.Command(*generator, "bench", "send", "--addr", broker.addr, "--encoding", "binary", "--warmup", "1s", "--duration", "3s",
 					fmt.Sprint("--check-dispatch=", f.queues), "--json", "-").Output()
@@ -83,4 +84,21 @@ func BenchmarkPullAssembly(b *testing.B) {
 		conn.Out = conn.Out[:0]
 		broker.answerPull(ls, conn, r, wire.ResponseSuccess, &found)
 	}
+}
+
+// flushOnly replaces the engine by a sync of the log at the default interval.
+func flushOnly(b *testBroker) (stop func()) {
+	_ = b.engine.Stop(time.Now().Add(time.Second))
+	quit := make(chan struct{})
+	go func() {
+		for tick := time.Tick(500 * time.Millisecond); ; {
+			select {
+			case <-quit:
+				return
+			case <-tick:
+				_, _ = b.store.CommitLog().Sync(b.store.Wrote())
+			}
+		}
+	}()
+	return func() { quit <- struct{}{} }
 }

@@ -34,9 +34,9 @@ func keyProperties(keys string) string {
 func (b *testBroker) awaitIndex() {
 	b.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
-	for b.indexer.Mark() < b.store.Confirmed() {
+	for b.engine.Indexed() < b.store.Confirmed() {
 		if time.Now().After(deadline) {
-			b.t.Fatalf("the index does not follow: %+v", b.indexer.Stats())
+			b.t.Fatalf("the index does not follow: %+v", b.engine.Stats().Indexer)
 		}
 		runtime.Gosched()
 	}
@@ -80,7 +80,7 @@ func TestSentMessagesAreFound(t *testing.T) {
 			if code, _ := c.query("T", "no such key", false); code != wire.ResponseQueryNotFound {
 				t.Errorf("round %d: a key that was not sent: %d", round, code)
 			}
-			if s := b.indexer.Stats(); round == 1 && s.Records > 1 {
+			if s := b.engine.Stats().Indexer; round == 1 && s.Records > 1 {
 				t.Errorf("after a clean stop %d records were looked at again", s.Records)
 			}
 			if !b.stop() {

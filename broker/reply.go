@@ -125,7 +125,7 @@ func (r *pendingReply) pushed(failure string) {
 	}
 	response.MsgID, response.StoreHost, response.PhyOffsets = nil, b.storeHost, []message.PhyOffset{batch[0].PhyOffset}
 	response.QueueOffset = int64(batch[0].QueueOffset)
-	if !b.syncFlush {
+	if b.gate.Immediate() {
 		finish()
 		return
 	}

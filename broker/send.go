@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"peregrine/broker/delay"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/flush"
@@ -307,7 +308,7 @@ func (b *Broker) readdress(t *sendTurn, m *store.Message) {
 	t.rewritten.Parse(m.Properties)
 	t.rewritten.Add(m.PropertiesSuffix)
 	if !t.dead {
-		t.arena = b.delays.Divert(&m.Record, t.props.level, &t.rewritten, t.arena)
+		t.arena = delay.Divert(b.delays.Levels(), &m.Record, t.props.level, &t.rewritten, t.arena)
 		m.Queue = b.queueOf(m)
 		return
 	}
@@ -385,7 +386,7 @@ func (b *Broker) commitSends(ls *loopState) {
 	for i := range t.pending {
 		p := &t.pending[i]
 		b.countSend(ls, &run, t, p)
-		if b.syncFlush && p.wait && !p.oneway && t.messages[p.first].Err == nil {
+		if !b.gate.Immediate() && p.wait && !p.oneway && t.messages[p.first].Err == nil {
 			waiting = true
 			ls.answers.push(b, t, p, appended)
 			continue
@@ -396,10 +397,10 @@ func (b *Broker) commitSends(ls *loopState) {
 	}
 	run.flush(b)
 	t.reset()
-	b.flusher.Request(end)
-	ls.appended = !b.syncFlush
+	b.gate.Appended(end)
+	ls.appended = true
 	if waiting {
-		ls.answerFlushed(b, b.flusher.Flushed())
+		ls.answerFlushed(b, b.gate.Acked())
 	}
 }
 
@@ -407,10 +408,8 @@ func (b *Broker) commitSends(ls *loopState) {
 //
 // hot: atomic loads while both are awake.
 func (b *Broker) announce(end message.PhyOffset) {
-	b.flusher.Request(end)
-	if !b.syncFlush {
-		b.dispatcher.Wake()
-	}
+	b.gate.Appended(end)
+	b.engine.WakeDispatcher()
 }
 
 // admitSlowly is admitSend for a control worker: topics that are missing are made.
@@ -502,8 +501,8 @@ func (b *Broker) runSend(t *sendTurn, cmd *wire.Command, from *sender) (answer [
 	b.announce(end)
 	p, code := &t.pending[0], wire.ResponseSuccess
 	b.countSlowSend(t, p)
-	if b.syncFlush && p.wait && t.messages[0].Err == nil {
-		switch err := b.flusher.Wait(end, time.Now().Add(b.set.Load().syncFlushTimeout)); {
+	if p.wait && t.messages[0].Err == nil {
+		switch err := b.gate.Wait(end, time.Now().Add(b.set.Load().syncFlushTimeout)); {
 		case err == flush.ErrFlushTimeout:
 			code = wire.ResponseFlushDiskTimeout
 		case err != nil:

@@ -143,12 +143,11 @@ func (b *Broker) overloaded() *wire.Error {
 //
 // hot: 0 allocs without refusal, a few atomic loads.
 func (b *Broker) lagging() *wire.Error {
-	wrote := b.store.Wrote()
-	if lag := int64(b.store.Confirmed() - b.dispatcher.LowWater()); lag > b.dispatchLagMax {
+	if lag := b.engine.DispatchLag(); lag > b.dispatchLagMax {
 		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, b.dispatchLagMax))
 	}
-	if lag := int64(wrote - b.flusher.Flushed()); lag > b.unflushedMax {
-		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, b.unflushedMax))
+	if lag, limit := b.engine.Unflushed(); lag > limit {
+		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, limit))
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package broker
 import (
 	"bytes"
 
-	"peregrine/broker/delay"
 	"peregrine/internal/message"
 )
 
@@ -67,12 +66,12 @@ func (p *sendProperties) scanOthers(text []byte) {
 		case message.PropertyTransactionPrepared:
 			p.half = bytes.EqualFold(value, textTrue)
 		case message.PropertyDelay:
-			level, ok := delay.ParseLevel(value)
+			level, ok := message.ParseInt32(value)
 			p.level, p.noLevel, p.ranked = level, !ok, true
 		case message.PropertyShardingKey:
 			p.ranked = true
 		case message.PropertyPriority:
-			if n, ok := delay.ParseLevel(value); ok {
+			if n, ok := message.ParseInt32(value); ok {
 				p.priority = n
 			}
 		case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs:

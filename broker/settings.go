@@ -5,8 +5,6 @@ import (
 
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
-	"peregrine/dispatch"
-	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 )
@@ -48,8 +46,7 @@ func (b *Broker) configure(c *config.Config, memoryBytes uint64) {
 	b.topics.Configure(topicSettings(c))
 	b.groups.Configure(c.AutoCreateSubscriptionGroup)
 	b.clients.Configure(c.RealTimeNotifyConsumerChange)
-	b.flusher.Configure(flushPace(c))
-	b.keeper.Configure(keeperPace(c))
+	b.engine.Configure(c)
 	if b.transactions != nil {
 		b.transactions.Configure(transactionSettings(c))
 	}
@@ -63,16 +60,6 @@ func topicSettings(c *config.Config) topics.Settings {
 		ReviveQueueNums: reviveQueueNums, ProtectSystemTopics: c.ValidateSystemTopicWhenUpdateTopic,
 		MixedMessageType: c.EnableMixedMessageType, Permission: int32(c.BrokerPermission),
 	}
-}
-
-func flushPace(c *config.Config) flush.Pace {
-	return flush.Pace{Interval: time.Duration(c.FlushIntervalCommitLog) * time.Millisecond, LeastPages: int64(c.FlushCommitLogLeastPages),
-		ThoroughInterval: time.Duration(c.FlushCommitLogThoroughInterval) * time.Millisecond}
-}
-
-func keeperPace(c *config.Config) dispatch.KeeperPace {
-	return dispatch.KeeperPace{Interval: time.Duration(c.FlushIntervalConsumeQueue) * time.Millisecond, LeastPages: c.FlushConsumeQueueLeastPages,
-		ThoroughInterval: time.Duration(c.FlushConsumeQueueThoroughInterval) * time.Millisecond}
 }
 
 func transactionSettings(c *config.Config) transaction.Settings {

@@ -52,17 +52,15 @@ type Stats struct {
 
 // Stats may be called by any goroutine once Start has returned.
 func (b *Broker) Stats() Stats {
+	stages := b.engine.Stats()
 	s := Stats{
 		ColdErrors: b.coldErrors.Load(), Held: b.polls.Held(), Woken: b.polls.Woken(), Panics: b.panics.Load(),
 		Topics: b.topics.Count(), Groups: b.groups.Count(),
-		Wrote: b.store.Wrote(), Flushed: b.flusher.Flushed(), MinPhy: b.store.MinPhy(),
-		Flush: b.flusher.Stats(), Dispatch: b.dispatcher.Stats(), Network: b.server.Stats(),
+		Wrote: b.store.Wrote(), Flushed: stages.Flush.Flushed, MinPhy: b.store.MinPhy(),
+		Flush: stages.Flush, Dispatch: stages.Dispatch, Indexer: stages.Indexer, Network: b.server.Stats(),
 		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
 	s.Transactions = b.transactions.Stats()
-	if b.indexer != nil {
-		s.Indexer = b.indexer.Stats()
-	}
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}
@@ -101,7 +99,7 @@ func (b *Broker) Stats() Stats {
 
 // Err says why the broker is not healthy: a failed sync, or records that cannot be made visible. nil: it is.
 func (b *Broker) Err() error {
-	if err := b.flusher.Err(); err != nil {
+	if err := b.gate.Err(); err != nil {
 		return err
 	}
 	return b.store.Health()
@@ -117,21 +115,14 @@ func (b *Broker) Topics() (configs []wire.TopicConfig, version wire.DataVersion)
 }
 
 // Dispatched is the position below which every record is in its queue.
-func (b *Broker) Dispatched() message.PhyOffset { return b.dispatcher.LowWater() }
+func (b *Broker) Dispatched() message.PhyOffset { return b.engine.Dispatched() }
 
 // DispatchedRecords is how many records were dispatched since the start: right behind Recover, those whose queue entries had to be looked
 // at again.
-func (b *Broker) DispatchedRecords() int64 { return b.dispatcher.Stats().Records }
+func (b *Broker) DispatchedRecords() int64 { return b.engine.Stats().Dispatch.Records }
 
-// IndexBehind is how many bytes of the log are visible and not in the index of keys; mending says that some of them were there at the
-// start already.
-func (b *Broker) IndexBehind() (behind int64, mending bool) {
-	if b.indexer == nil {
-		return 0, false
-	}
-	mending = b.indexer.Mark() < b.store.Recovery().End
-	return b.indexer.BehindBytes(), mending
-}
+// IndexBehind is engine.Engine.IndexLag.
+func (b *Broker) IndexBehind() (bytes int64, rebuilding bool) { return b.engine.IndexLag() }
 
 // NamesrvAddr is where the name server listens, "" without one. Valid after Start.
 func (b *Broker) NamesrvAddr() string {

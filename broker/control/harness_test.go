@@ -103,7 +103,7 @@ func newBench(t *testing.T, settings ...string) *bench {
 	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
 	must(t, err)
 	b.deps.Sender, b.deps.Retries = b, &Retries{}
-	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b, Levels: delay.NewLevels(levels), Logger: quiet, Now: b.now})
+	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b, Levels: levels, Logger: quiet, Now: b.now})
 	must(t, err)
 	b.processors = Processors(b.deps)
 	return b

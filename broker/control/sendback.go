@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync/atomic"
 
+	"peregrine/broker/delay"
 	"peregrine/broker/names"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
@@ -132,7 +133,7 @@ func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID
 	p.Set(nameDelay, strconv.AppendInt(nil, int64(level), 10))
 	m.Topic, m.QueueID, m.ReconsumeTimes = topic, queueID, v.ReconsumeTimes+1
 	if level > 0 {
-		s.Delays.Divert(&m.Record, level, &p, nil)
+		delay.Divert(s.Delays.Levels(), &m.Record, level, &p, nil)
 	} else {
 		m.Properties = p.AppendTo(nil)
 	}

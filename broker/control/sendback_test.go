@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/broker/delay"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
 	"peregrine/store"
@@ -192,7 +191,7 @@ func TestSentBackRecordsAreTheOriginals(t *testing.T) {
 			must(t, err)
 			was := byPosition[phy]
 			level, _ := message.GetProperty(v.Properties, message.PropertyDelay)
-			n, _ := delay.ParseLevel(level)
+			n, _ := message.ParseInt32(level)
 			compare(s.retryOf(&was, []byte("%RETRY%GRetry"), 0, n), v)
 			scheduled++
 		case strings.HasPrefix(topic, "%DLQ%"):

@@ -32,6 +32,7 @@ import (
 	"time"
 
 	"peregrine/broker/statefile"
+	"peregrine/dispatch"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -52,7 +53,7 @@ type Options struct {
 	Path     string // of delayOffset.json; its directory exists
 	Store    *store.Store
 	Appender Appender
-	Levels   Levels
+	Levels   dispatch.DelayLevels
 	// PersistInterval is flushDelayOffsetInterval; VersionStep (delayOffsetUpdateVersionStep) is after how many deliveries
 	// the data version grows.
 	PersistInterval time.Duration
@@ -65,7 +66,6 @@ type Options struct {
 
 // Service delivers delayed messages.
 type Service struct {
-	Levels
 	opts   Options
 	logger *slog.Logger
 	levels []*level // by queue id
@@ -97,15 +97,18 @@ type Service struct {
 
 // Open reads delayOffset.json. It changes nothing on disk and delivers nothing.
 func Open(o Options) (*Service, error) {
-	s := &Service{Levels: o.Levels, opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), quit: make(chan struct{})}
+	s := &Service{opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), quit: make(chan struct{})}
 	for i, wait := range o.Levels {
-		s.levels = append(s.levels, newLevel(s, message.QueueID(i), wait))
+		s.levels = append(s.levels, newLevel(s, message.QueueID(i), message.Millis(wait)))
 	}
 	if err := s.load(); err != nil {
 		return nil, err
 	}
 	return s, nil
 }
+
+// Levels returns the table of delay levels.
+func (s *Service) Levels() dispatch.DelayLevels { return s.opts.Levels }
 
 // Found says which copy of delayOffset.json was read.
 func (s *Service) Found() sysio.Source { return s.source }

@@ -27,7 +27,7 @@ func TestMessagesComeWhenTheyAreDue(t *testing.T) {
 			for i := range 200 {
 				level := 1 + r.Int32N(4)
 				m := b.send(level, fmt.Sprint(i))
-				due[message.QueueID(level)] = append(due[message.QueueID(level)], m.StoreTimestamp+b.service.Levels[level-1])
+				due[message.QueueID(level)] = append(due[message.QueueID(level)], m.StoreTimestamp+message.Millis(b.service.Levels()[level-1]))
 				time.Sleep(time.Duration(r.IntN(900)) * time.Millisecond)
 			}
 			time.Sleep(2*time.Hour + time.Second)

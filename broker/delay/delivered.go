@@ -113,7 +113,7 @@ func (c *copySearch) look() {
 		return
 	}
 	value, _ := message.GetProperty(text, message.PropertyDelay)
-	number, ok := ParseLevel(value)
+	number, ok := message.ParseInt32(value)
 	if !ok || number < 1 || int(number) > len(c.s.levels) {
 		return
 	}

@@ -10,8 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"peregrine/dispatch"
-	"peregrine/flush"
+	"peregrine/broker/engine"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -27,16 +26,15 @@ const (
 // bench is a store with flush, dispatch and the service, put together as package broker does it, on a simulated disk. Tests
 // run it on the clock of synctest.
 type bench struct {
-	t          *testing.T
-	disk       *faultfs.FS
-	store      *store.Store
-	flusher    *flush.Committer
-	dispatcher *dispatch.Dispatcher
-	service    *Service
-	log        lines
-	skew       atomic.Int64 // ms that the wall clock is off
-	refuse     atomic.Pointer[func(m *store.Message) error]
-	ended      bool
+	t       *testing.T
+	disk    *faultfs.FS
+	store   *store.Store
+	engine  *engine.Engine
+	service *Service
+	log     lines
+	skew    atomic.Int64 // ms that the wall clock is off
+	refuse  atomic.Pointer[func(m *store.Message) error]
+	ended   bool
 }
 
 // lines keeps what was logged.
@@ -93,18 +91,16 @@ func start(t *testing.T, disk *faultfs.FS, o options) *bench {
 	if o.levels == "" {
 		o.levels = "1s 5s 10s 2h"
 	}
-	delays, err := config.ParseDelayLevels(o.levels)
+	cfg.MessageDelayLevel, cfg.ReputShards, cfg.UnflushedMaxBytes = o.levels, 2, 2<<30
+	cfg.FlushIntervalCommitLog, cfg.FlushCommitLogLeastPages, cfg.FlushCommitLogThoroughInterval = 500, 4, 10_000
+	cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueLeastPages, cfg.FlushConsumeQueueThoroughInterval = 1000, 2, 60_000
+	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
 	must(t, err)
-	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: NewLevels(delays), PersistInterval: 10 * time.Second,
+	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(), PersistInterval: 10 * time.Second,
 		VersionStep: 2, Logger: slog.New(slog.NewTextHandler(&b.log, nil)), Now: b.now, Crashed: !b.store.Recovery().Clean})
 	must(t, err)
-	b.flusher = flush.New(b.store.CommitLog(), flush.Options{Sync: o.syncFlush,
-		Pace: flush.Pace{Interval: 500 * time.Millisecond, LeastPages: 4, ThoroughInterval: 10 * time.Second}, EarlyBytes: 1 << 30})
-	b.flusher.Subscribe(func(message.PhyOffset, error) { b.dispatcher.Wake() })
-	b.dispatcher = dispatch.New(dispatch.Options{Store: b.store, Shards: 2, Announcer: b, ScheduleTags: b.service.ScheduleTags})
-	b.flusher.Start(b.store.Flushed())
-	b.dispatcher.Start(b.store.Recovery().RedispatchFrom)
-	must(t, b.dispatcher.CaughtUp(b.store.Confirmed(), time.Now().Add(patience)))
+	must(t, b.engine.Start())
+	must(t, b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(patience)))
 	b.service.Start()
 	return b
 }
@@ -130,13 +126,13 @@ func (b *bench) append(batch []store.Message) message.PhyOffset {
 		batch[i].Queue = b.store.Queue(string(batch[i].Topic), batch[i].QueueID)
 	}
 	end := b.store.Append(batch)
-	b.flusher.Request(end)
-	b.dispatcher.Wake()
+	b.engine.Gate().Appended(end)
+	b.engine.WakeDispatcher()
 	return end
 }
 
 func (b *bench) Durable(end message.PhyOffset) error {
-	return b.flusher.Wait(end, time.Now().Add(5*time.Second))
+	return b.engine.WaitDurable(end, time.Now().Add(5*time.Second))
 }
 
 // send stores a message of a level for a queue of topic T.
@@ -146,7 +142,7 @@ func (b *bench) send(level int32, body string) store.Message {
 		BornTimestamp: 1, BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}
 	var p message.PropertyMap
 	p.Parse(fmt.Appendf(nil, "UNIQ_KEY\x01%s\x02DELAY\x01%d\x02", body, level))
-	b.service.Divert(&m.Record, level, &p, nil)
+	Divert(b.service.Levels(), &m.Record, level, &p, nil)
 	batch := []store.Message{m}
 	b.append(batch)
 	must(b.t, batch[0].Err)
@@ -181,8 +177,7 @@ func (b *bench) stop() {
 	}
 	b.ended = true
 	b.service.Stop()
-	must(b.t, b.flusher.Stop())
-	b.dispatcher.Stop(time.Now().Add(patience))
+	must(b.t, b.engine.Stop(time.Now().Add(patience)))
 	must(b.t, b.service.Persist())
 	must(b.t, b.store.Close(true))
 }
@@ -193,8 +188,7 @@ func (b *bench) kill(picture func() *faultfs.FS) *faultfs.FS {
 	disk := picture()
 	b.ended = true
 	b.service.Stop()
-	_ = b.flusher.Stop()
-	b.dispatcher.Stop(time.Now().Add(patience))
+	_ = b.engine.Stop(time.Now().Add(patience))
 	_ = b.store.Close(false)
 	return disk
 }

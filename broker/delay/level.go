@@ -170,7 +170,7 @@ func (l *level) planned(q *store.Queue, u *store.Unit) message.Millis {
 	if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); err != nil {
 		return l.s.opts.Now()
 	}
-	return message.Millis(l.s.ScheduleTags(&v))
+	return message.Millis(l.s.opts.Levels.TagsCode(&v))
 }
 
 // dueTime returns when a unit is due and how long that is from now, at most clockLookInterval: 0 is now.

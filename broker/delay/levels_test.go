@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/dispatch"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
@@ -35,7 +36,7 @@ func TestLevelsAreTheOriginals(t *testing.T) {
 		if err != nil {
 			continue
 		}
-		levels := NewLevels(delays)
+		levels := dispatch.DelayLevels(delays)
 		if levels.Max() != e.MaxDelayLevel || len(levels) != len(e.DelayLevelTable) {
 			t.Errorf("%q: %v", e.MessageDelayLevel, levels)
 		}
@@ -51,12 +52,12 @@ func TestLevelsAreTheOriginals(t *testing.T) {
 
 func TestLevelTextsAreJavas(t *testing.T) {
 	for text, want := range map[string]int32{"0": 0, "3": 3, "+3": 3, "-1": -1, "007": 7, "2147483647": 2147483647, "-2147483648": -2147483648} {
-		if got, ok := ParseLevel([]byte(text)); !ok || got != want {
+		if got, ok := message.ParseInt32([]byte(text)); !ok || got != want {
 			t.Errorf("%q: %d, %v", text, got, ok)
 		}
 	}
 	for _, text := range []string{"", "-", "+", "3 ", " 3", "3.0", "x", "2147483648", "-2147483649", "99999999999999999999", "--1"} {
-		if got, ok := ParseLevel([]byte(text)); ok {
+		if got, ok := message.ParseInt32([]byte(text)); ok {
 			t.Errorf("%q is %d", text, got)
 		}
 	}
@@ -81,11 +82,11 @@ func goldenRecords(t *testing.T, name string, visit func(v *message.View)) {
 	})
 }
 
-func defaultLevels(t testing.TB) Levels {
+func defaultLevels(t testing.TB) dispatch.DelayLevels {
 	t.Helper()
 	delays, err := config.ParseDelayLevels("1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h")
 	must(t, err)
-	return NewLevels(delays)
+	return dispatch.DelayLevels(delays)
 }
 
 // Each record of the schedule topic of a 5.5.0 broker is what Divert makes of its message, and what it delivered is what
@@ -101,17 +102,17 @@ func TestDivertAndRestoreMakeTheOriginalsRecords(t *testing.T) {
 			p.Parse(v.Properties)
 			r := v.Record()
 			r.Topic = p.Get(message.PropertyRealTopic)
-			level, _ := ParseLevel(p.Get(message.PropertyDelay))
-			queue, _ := ParseLevel(p.Get(message.PropertyRealQueueID))
+			level, _ := message.ParseInt32(p.Get(message.PropertyDelay))
+			queue, _ := message.ParseInt32(p.Get(message.PropertyRealQueueID))
 			r.QueueID = message.QueueID(queue)
 			p.Delete(message.PropertyRealTopic)
 			p.Delete(message.PropertyRealQueueID)
-			levels.Divert(&r, level, &p, nil)
+			Divert(levels, &r, level, &p, nil)
 			compare(t, &r, v)
 			return
 		}
 		value, _ := message.GetProperty(v.Properties, message.PropertyDelay)
-		if level, _ := ParseLevel(value); level <= 0 {
+		if level, _ := message.ParseInt32(value); level <= 0 {
 			return
 		}
 		for i := range scheduled {
@@ -146,11 +147,11 @@ func compare(t *testing.T, r *message.Record, v *message.View) {
 }
 
 func TestDivertClampsAndTheLevelWins(t *testing.T) {
-	levels := Levels{1000, 2000}
+	levels := dispatch.DelayLevels{1000, 2000}
 	r := message.Record{Topic: []byte("T"), QueueID: 7}
 	var p message.PropertyMap
 	p.Parse([]byte("DELAY\x0199\x02TIMER_DELAY_SEC\x015\x02TIMER_DELIVER_MS\x011\x02TIMER_DELAY_MS\x011\x02"))
-	levels.Divert(&r, 99, &p, nil)
+	Divert(levels, &r, 99, &p, nil)
 	if got := string(r.Properties); got != "DELAY\x012\x02REAL_TOPIC\x01T\x02REAL_QID\x017\x02" {
 		t.Errorf("%q", got)
 	}
@@ -169,9 +170,9 @@ func TestRestoreRefusesWhatNamesNoPlace(t *testing.T) {
 }
 
 func TestTagsOfTheScheduleTopicAreDueTimes(t *testing.T) {
-	levels := Levels{1000, 2000}
+	levels := dispatch.DelayLevels{1000, 2000}
 	for text, want := range map[string]message.TagsCode{"DELAY\x012\x02": 5000, "DELAY\x019\x02": 5000, "DELAY\x011\x02TAGS\x01a\x02": 4000, "DELAY\x010\x02TAGS\x01a\x02": 97, "TAGS\x01a\x02": 97} {
-		if got := levels.ScheduleTags(&message.View{Properties: []byte(text), StoreTimestamp: 3000}); got != want {
+		if got := levels.TagsCode(&message.View{Properties: []byte(text), StoreTimestamp: 3000}); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
 		}
 	}

@@ -1,5 +1,5 @@
 // Package crashtest holds no code of the broker, only its crash harness: store, flush and dispatch, put together as the broker
-// does it, on a disk that tears, loses, reorders, fails, fills up and is cut off at any operation (sysio.FaultFS).
+// does it, on a disk that tears, loses, reorders, fails, fills up and is cut off at any operation (faultfs.FS).
 //
 // A seed is one life of a data directory. It decides the form of the store (SYNC_FLUSH or ASYNC_FLUSH, mapped or written log,
 // shards, sizes of files), what is sent, which topics are deleted and made again, when files expire and queues without messages are cleaned

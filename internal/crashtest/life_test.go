@@ -145,7 +145,7 @@ func (l *life) atWork(p *process, t *trouble) error {
 			return err
 		}
 	}
-	if l.model.isFrozen() || p.fatal.Load() != nil || l.r.IntN(2) == 0 {
+	if l.model.isFrozen() || p.engine.Gate().Err() != nil || l.r.IntN(2) == 0 {
 		return nil
 	}
 	l.cutter.phase.Store(int32(stopping))
@@ -217,10 +217,10 @@ func (l *life) last(disk *faultfs.FS) error {
 // work sends until the cut has come or the seed has had enough.
 func (l *life) work(p *process, t *trouble) error {
 	for range 1 + l.r.IntN(60) {
-		if l.model.isFrozen() || p.fatal.Load() != nil {
+		if l.model.isFrozen() || p.engine.Gate().Err() != nil {
 			return nil
 		}
-		if err := p.failed(); err != nil && !t.hit {
+		if err := p.engine.Err(); err != nil && !t.hit {
 			return fmt.Errorf("without any fault: %w", err)
 		}
 		if !l.healthy && l.r.IntN(25) == 0 {
@@ -246,7 +246,7 @@ func (l *life) work(p *process, t *trouble) error {
 		case 2, 3, 4, 5:
 			time.Sleep(time.Duration(l.r.IntN(3000)) * time.Microsecond)
 		case 6:
-			p.flusher.Wait(p.store.Load().Wrote(), time.Now().Add(patience))
+			p.engine.WaitDurable(p.store.Load().Wrote(), time.Now().Add(patience))
 		default:
 			if err := l.send(p, t); err != nil {
 				return err
@@ -316,10 +316,8 @@ func (l *life) send(p *process, t *trouble) error {
 		}
 	}
 	l.model.appended(records, !l.form.syncFlush)
-	p.flusher.Request(end)
-	if !l.form.syncFlush {
-		p.dispatcher.Wake()
-	}
+	p.engine.Gate().Appended(end)
+	p.engine.WakeDispatcher()
 	return nil
 }
 

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/engine"
 	"peregrine/dispatch"
-	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -49,6 +49,9 @@ func (f form) config() *config.Config {
 	if f.syncFlush {
 		cfg.FlushDiskType = config.SyncFlush
 	}
+	cfg.MessageDelayLevel, cfg.ReputShards, cfg.UnflushedMaxBytes = "1s", f.shards, 2*f.segment
+	cfg.FlushIntervalCommitLog, cfg.FlushCommitLogLeastPages, cfg.FlushCommitLogThoroughInterval = 2, f.pages, 20
+	cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueLeastPages, cfg.FlushConsumeQueueThoroughInterval = 1, 1, 5
 	cfg.CheckCRCOnRecover = true
 	cfg.DataReadAheadEnable = true
 	cfg.MessageIndexEnable, cfg.IndexFileWriteEnable, cfg.IndexFileReadEnable = f.index > 0, f.index > 0, f.index > 0
@@ -64,14 +67,10 @@ func (f form) config() *config.Config {
 
 // process is one run of the broker's storage, put together as package broker does it.
 type process struct {
-	form       form
-	model      *model
-	store      atomic.Pointer[store.Store] // nil while it is being opened
-	flusher    *flush.Committer
-	dispatcher *dispatch.Dispatcher
-	keeper     *dispatch.Keeper
-	indexer    *dispatch.Indexer // nil without an index
-	fatal      atomic.Pointer[error]
+	form   form
+	model  *model
+	store  atomic.Pointer[store.Store] // nil while it is being opened
+	engine *engine.Engine
 }
 
 // durable is what a power cut must leave, as far as this process knows.
@@ -97,53 +96,29 @@ func (p *process) start(disk *faultfs.FS) error {
 		return err
 	}
 	p.store.Store(s)
-	p.flusher = flush.New(s.CommitLog(), flush.Options{
-		Sync: p.form.syncFlush, Pace: flush.Pace{Interval: 2 * time.Millisecond, LeastPages: int64(p.form.pages), ThoroughInterval: 20 * time.Millisecond}, EarlyBytes: p.form.segment,
+	p.engine, err = engine.New(s, p.form.config(), engine.Options{
+		Announcer: p.model,
+		Indexer:   dispatch.IndexerOptions{FlushInterval: 3 * time.Millisecond, RetryInterval: time.Millisecond},
 	})
-	p.flusher.Subscribe(p.flushed)
-	p.dispatcher = dispatch.New(dispatch.Options{Store: s, Shards: p.form.shards, Announcer: p.model, OnError: s.SetDispatchError})
-	s.DispatchedTo(p.dispatcher.LowWater)
-	p.keeper = dispatch.NewKeeper(p.dispatcher, s, dispatch.KeeperOptions{KeeperPace: dispatch.KeeperPace{Interval: time.Millisecond, LeastPages: 1, ThoroughInterval: 5 * time.Millisecond}})
-	if s.Index() != nil {
-		p.indexer = dispatch.NewIndexer(p.dispatcher, s.Index(), dispatch.IndexerOptions{FlushInterval: 3 * time.Millisecond, RetryInterval: time.Millisecond})
+	if err == nil {
+		p.engine.Gate().Subscribe(p.model.flushedTo)
+		err = p.engine.Start()
 	}
-	p.flusher.Start(s.Flushed())
-	p.dispatcher.Start(s.Recovery().RedispatchFrom)
-	p.keeper.Start()
-	if p.indexer != nil {
-		p.indexer.Start()
+	if err != nil {
+		return errors.Join(err, s.Close(false))
 	}
-	if err := p.dispatcher.CaughtUp(s.Confirmed(), time.Now().Add(patience)); err != nil {
+	if err := p.engine.WaitDispatched(s.Confirmed(), time.Now().Add(patience)); err != nil {
 		p.stop()
 		return fmt.Errorf("bringing the queues up to the log: %w", err)
 	}
 	return nil
 }
 
-func (p *process) flushed(upTo message.PhyOffset, err error) {
-	if err != nil {
-		p.fatal.Store(&err)
-		return
-	}
-	if p.form.syncFlush {
-		p.model.flushedTo(upTo)
-		p.dispatcher.Wake()
-	}
-}
-
-// failed tells why the process cannot go on, nil if it can.
-func (p *process) failed() error {
-	if e := p.fatal.Load(); e != nil {
-		return *e
-	}
-	return errors.Join(p.dispatcher.Err(), p.keeper.Err())
-}
-
 // indexed waits until everything visible is in the index.
 func (p *process) indexed() error {
-	for deadline := time.Now().Add(patience); p.indexer.Mark() < p.dispatcher.LowWater(); {
+	for deadline := time.Now().Add(patience); p.engine.Indexed() < p.engine.Dispatched(); {
 		if time.Now().After(deadline) {
-			return fmt.Errorf("the index stays at %d of %d: %w", p.indexer.Mark(), p.dispatcher.LowWater(), p.indexer.Err())
+			return fmt.Errorf("the index stays at %d of %d: %w", p.engine.Indexed(), p.engine.Dispatched(), p.engine.IndexErr())
 		}
 		time.Sleep(time.Millisecond)
 	}
@@ -154,25 +129,12 @@ func (p *process) indexed() error {
 func (p *process) close() error {
 	s := p.store.Load()
 	s.RefuseAppends()
-	err := p.flusher.Stop()
-	drained := p.dispatcher.Stop(time.Now().Add(patience))
-	if !drained {
-		err = errors.Join(err, errors.New("not everything was dispatched"))
-	}
-	if p.indexer != nil && !p.indexer.Stop(time.Now().Add(patience)) {
-		err = errors.Join(err, fmt.Errorf("not everything is in the index: %w", p.indexer.Err()))
-	}
-	err = errors.Join(err, p.keeper.Stop())
+	err := p.engine.Stop(time.Now().Add(patience))
 	return errors.Join(err, s.Close(err == nil))
 }
 
 // stop ends the goroutines of a process that is dead already: what it does to its disk nobody sees any more.
 func (p *process) stop() {
-	p.flusher.Stop()
-	p.dispatcher.Stop(time.Now())
-	if p.indexer != nil {
-		p.indexer.Stop(time.Now())
-	}
-	p.keeper.Stop()
+	p.engine.Stop(time.Now())
 	p.store.Load().Close(false)
 }

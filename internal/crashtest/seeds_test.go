@@ -13,10 +13,11 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 var (
-	seedsFlag   = flag.Uint64("crash.seeds", 400, "how many lives, at most")
+	seedsFlag   = flag.Uint64("crash.seeds", testutil.Scale[uint64](100, 400), "how many lives, at most")
 	secondsFlag = flag.Float64("crash.seconds", 8, "how long, at most")
 	seedFlag    = flag.Uint64("crash.seed", 0, "run this seed only")
 	firstFlag   = flag.Uint64("crash.first", 1, "the first seed")

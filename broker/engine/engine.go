@@ -1,0 +1,279 @@
+// Package engine runs the background stages of an open store: the flusher syncs the commit log, the
+// dispatcher fills the consume queues, the checkpointer syncs them, and the indexer fills the key
+// index. It owns their wiring and their start and stop order, so the broker, dump --repair and the
+// crash tests all run the same code.
+//
+// Three offsets follow the end of the log:
+//
+//   - Acknowledged (Gate.Acked): a producer may be told that its message is stored.
+//   - Confirmed (Store.Confirmed): the record may be dispatched and seen by consumers.
+//   - Durable (Engine.WaitDurable): the record is synced locally, so a state file may refer to it.
+//
+// Start and Stop must not run concurrently with each other. The other methods are safe for
+// concurrent use.
+package engine
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/dispatch"
+	"peregrine/flush"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Options are the optional parts of an Engine.
+type Options struct {
+	// Announcer is notified of units that became visible.
+	Announcer dispatch.Announcer
+	// OnSyncError is called once, by the flusher, when a sync of the log fails. The store rejects
+	// all appends from then on. It must not block.
+	OnSyncError func(error)
+	// Indexer overrides store.IndexFlushInterval and store.IndexRetryInterval where it is not zero.
+	Indexer dispatch.IndexerOptions
+	Logger  *slog.Logger
+}
+
+// Engine is the set of background stages of one store.
+type Engine struct {
+	store        *store.Store
+	opts         Options
+	levels       dispatch.DelayLevels
+	syncFlush    bool
+	unflushedMax int64
+	gate         Gate
+	stages       atomic.Pointer[stages]
+
+	mu  sync.Mutex // orders Configure and the replacement of stages
+	cfg *config.Config
+
+	stopped bool
+	stopErr error
+}
+
+// stages are single-use, so each restart builds a new set.
+type stages struct {
+	flusher      *flush.Committer
+	dispatcher   *dispatch.Dispatcher
+	checkpointer *dispatch.Keeper
+	indexer      *dispatch.Indexer // nil if keys are not indexed
+}
+
+// New returns an engine for st that does nothing until Start. It fails if messageDelayLevel is
+// invalid.
+func New(st *store.Store, cfg *config.Config, o Options) (*Engine, error) {
+	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
+	if err != nil {
+		return nil, fmt.Errorf("messageDelayLevel: %w", err)
+	}
+	o.Indexer.FlushInterval = cmp.Or(o.Indexer.FlushInterval, store.IndexFlushInterval)
+	o.Indexer.RetryInterval = cmp.Or(o.Indexer.RetryInterval, store.IndexRetryInterval)
+	e := &Engine{store: st, opts: o, cfg: cfg, levels: levels, syncFlush: cfg.SyncFlushed(), unflushedMax: unflushedMax(cfg)}
+	e.gate.engine = e
+	e.stages.Store(e.newStages(nil))
+	st.DispatchedTo(e.Dispatched)
+	return e, nil
+}
+
+// newStages wires a set of stages. previous is the set that it replaces, if any.
+func (e *Engine) newStages(previous *stages) *stages {
+	st, cfg, logger := e.store, e.cfg, e.opts.Logger
+	s := &stages{}
+	s.flusher = flush.New(st.CommitLog(), flush.Options{
+		Sync: e.syncFlush, Pace: flushPace(cfg), EarlyBytes: e.unflushedMax / 2, Logger: logger,
+	})
+	s.flusher.Subscribe(e.flushed)
+	s.dispatcher = dispatch.New(dispatch.Options{
+		Store: st, Shards: reputShards(cfg), Announcer: e.opts.Announcer, ScheduleTags: e.levels.TagsCode,
+		OnError: st.SetDispatchError, Logger: logger,
+	})
+	s.checkpointer = dispatch.NewKeeper(s.dispatcher, st, dispatch.KeeperOptions{
+		KeeperPace:  checkpointPace(cfg),
+		DistanceMax: min(checkpointDistanceMax, checkpointDistanceFiles*cfg.MappedFileSizeCommitLog),
+		Logger:      logger,
+	})
+	if x := st.Index(); x != nil && x.Writes() {
+		var index dispatch.KeyIndex = x
+		if previous != nil {
+			index = resumedIndex{x, previous.indexer.Mark()}
+		}
+		s.indexer = dispatch.NewIndexer(s.dispatcher, index, e.opts.Indexer)
+	}
+	return s
+}
+
+// resumedIndex skips index recovery on a restart: it applies only to the files found at Open.
+type resumedIndex struct {
+	dispatch.KeyIndex
+	from message.PhyOffset
+}
+
+func (x resumedIndex) Recover(func() bool) (message.PhyOffset, error) { return x.from, nil }
+
+// Start starts the stages and returns without waiting for them; see WaitDispatched. After a clean
+// Stop it resumes where they ended, with their counters reset. After any other Stop it fails,
+// because only reopening the store runs recovery. No append may run concurrently with Start.
+func (e *Engine) Start() error {
+	if e.stopErr != nil {
+		return fmt.Errorf("cannot restart after an unclean stop: %w", e.stopErr)
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	s, from := e.stages.Load(), e.store.Recovery().RedispatchFrom
+	if e.stopped {
+		s, from = e.newStages(s), s.dispatcher.LowWater()
+	}
+	s.flusher.Start(e.store.Flushed())
+	s.dispatcher.Start(from)
+	s.checkpointer.Start()
+	if s.indexer != nil {
+		s.indexer.Start()
+	}
+	e.stages.Store(s) // after the start, so that no offset appears to go back
+	if e.stopped {
+		s.flusher.Request(e.store.Wrote()) // covers appends made while the engine was stopped
+	}
+	e.stopped = false
+	return nil
+}
+
+// Stop syncs the log, lets dispatcher and indexer catch up until the deadline, and writes the
+// checkpoint. Appends must have ended. It returns nil only if every record is durable, dispatched
+// and indexed, in which case the store may be closed as clean.
+func (e *Engine) Stop(deadline time.Time) error {
+	s := e.stages.Load()
+	err := s.flusher.Stop()
+	if !s.dispatcher.Stop(deadline) {
+		err = errors.Join(err, errors.New("the consume queues are not complete"), s.dispatcher.Err())
+	}
+	if s.indexer != nil && !s.indexer.Stop(deadline) {
+		err = errors.Join(err, errors.New("the index is not complete"), s.indexer.Err())
+	}
+	e.stopped, e.stopErr = true, errors.Join(err, s.checkpointer.Stop())
+	return e.stopErr
+}
+
+// Configure applies the flush and checkpoint intervals of a changed configuration.
+func (e *Engine) Configure(cfg *config.Config) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.cfg = cfg
+	s := e.stages.Load()
+	s.flusher.Configure(flushPace(cfg))
+	s.checkpointer.Configure(checkpointPace(cfg))
+}
+
+// flushed runs on the flusher after each sync.
+func (e *Engine) flushed(upTo message.PhyOffset, err error) {
+	if err != nil && e.opts.OnSyncError != nil {
+		e.opts.OnSyncError(err)
+	}
+	if !e.syncFlush {
+		return
+	}
+	e.gate.notify(upTo)
+	if err == nil {
+		e.stages.Load().dispatcher.Wake() // last, so that no response waits for this system call
+	}
+}
+
+// Gate returns the acknowledgement gate. It stays valid across restarts.
+func (e *Engine) Gate() *Gate { return &e.gate }
+
+// DelayLevels returns the table from which delivery times are computed.
+func (e *Engine) DelayLevels() dispatch.DelayLevels { return e.levels }
+
+// WakeDispatcher must follow each append. It is separate from Gate.Appended because it may cost a
+// system call, which an event loop defers until its responses are written. With SYNC_FLUSH it does
+// nothing: the flusher wakes the dispatcher after the sync.
+//
+// hot: 0 allocs, atomic loads only while the dispatcher is awake.
+func (e *Engine) WakeDispatcher() {
+	if !e.syncFlush {
+		e.stages.Load().dispatcher.Wake()
+	}
+}
+
+// WaitDurable blocks until the log is synced up to end, in either flush mode. The errors are those
+// of flush.Committer.Wait.
+func (e *Engine) WaitDurable(end message.PhyOffset, deadline time.Time) error {
+	return e.stages.Load().flusher.Wait(end, deadline)
+}
+
+// WaitDispatched blocks until every record before end is in its queue. A zero deadline means none.
+func (e *Engine) WaitDispatched(end message.PhyOffset, deadline time.Time) error {
+	return e.stages.Load().dispatcher.CaughtUp(end, deadline)
+}
+
+// Dispatched returns the offset before which every record is in its queue.
+func (e *Engine) Dispatched() message.PhyOffset { return e.stages.Load().dispatcher.LowWater() }
+
+// DispatchLag returns the number of bytes that are confirmed but not yet dispatched.
+//
+// hot: atomic loads only.
+func (e *Engine) DispatchLag() int64 { return max(0, int64(e.store.Confirmed()-e.Dispatched())) }
+
+// Unflushed returns the number of bytes that are written but not yet synced, and their limit.
+//
+// hot: atomic loads only.
+func (e *Engine) Unflushed() (bytes, limit int64) {
+	return int64(e.store.Wrote() - e.stages.Load().flusher.Flushed()), e.unflushedMax
+}
+
+// Indexed returns the offset before which every record is indexed, or -1 during index recovery.
+// Without an index it equals Dispatched.
+func (e *Engine) Indexed() message.PhyOffset {
+	if x := e.stages.Load().indexer; x != nil {
+		return x.Mark()
+	}
+	return e.Dispatched()
+}
+
+// IndexLag returns the number of bytes that are dispatched but not yet indexed. rebuilding reports
+// whether some of them were already in the log when the store was opened.
+func (e *Engine) IndexLag() (bytes int64, rebuilding bool) {
+	x := e.stages.Load().indexer
+	if x == nil {
+		return 0, false
+	}
+	rebuilding = x.Mark() < e.store.Recovery().End
+	return x.BehindBytes(), rebuilding
+}
+
+// Err returns the errors that halt the flusher, the dispatcher or the checkpointer.
+func (e *Engine) Err() error {
+	s := e.stages.Load()
+	return errors.Join(s.flusher.Err(), s.dispatcher.Err(), s.checkpointer.Err())
+}
+
+// IndexErr returns the error that pauses the indexer. It retries, and no other stage waits for it.
+func (e *Engine) IndexErr() error {
+	if x := e.stages.Load().indexer; x != nil {
+		return x.Err()
+	}
+	return nil
+}
+
+// Stats is a snapshot of the stages for metrics.
+type Stats struct {
+	Flush    flush.Stats
+	Dispatch dispatch.Stats
+	Indexer  dispatch.IndexerStats
+}
+
+// Stats returns the counters since the last Start.
+func (e *Engine) Stats() Stats {
+	s := e.stages.Load()
+	stats := Stats{Flush: s.flusher.Stats(), Dispatch: s.dispatcher.Stats()}
+	if s.indexer != nil {
+		stats.Indexer = s.indexer.Stats()
+	}
+	return stats
+}
