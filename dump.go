@@ -16,25 +16,26 @@ import (
 	"peregrine/store/inspect"
 )
 
-const dumpUsage = `peregrine dump: look at a store directory, also of the original and while a broker runs on it. It only reads, but for --repair --yes.
+const dumpUsage = `Inspect a store directory of peregrine or Apache RocketMQ, even while a broker runs on it.
+The command is read-only unless you pass --repair --yes.
 
-  peregrine dump [flags] [key=value ...]              what is there
-  peregrine dump commitlog [flags] [key=value ...]    records
-  peregrine dump consumequeue ...                     units
-  peregrine dump index ...                            items of index files
-  peregrine dump checkpoint ...
-  peregrine dump config ...                           topics, groups, consumer offsets
-  peregrine dump --verify ...                         cross-check log, queues and index; exit 1 on a finding
-  peregrine dump --repair ...                         verify, and say what a repair would do: queues and index made again from the log
-  peregrine dump --repair --fill ...                  likewise, and damaged records replaced by fillers that the original accepts
-  peregrine dump --repair [--fill] --yes ...          do it, on the directory of a broker that is stopped
+  peregrine dump                          summary
+  peregrine dump commitlog                records
+  peregrine dump consumequeue             queue units
+  peregrine dump index                    index items
+  peregrine dump checkpoint               checkpoint fields
+  peregrine dump config                   topics, groups and consumer offsets
+  peregrine dump --verify                 cross-check log, queues and index; exit 1 on a finding
+  peregrine dump --repair                 verify, and print a plan to rebuild queues and index
+  peregrine dump --repair --fill          also plan to replace corrupt records with fillers
+  peregrine dump --repair [--fill] --yes  apply the plan; the broker must be stopped
 
-A directory may also stand alone, if its name has a slash: peregrine dump /data/store --repair.
-Sizes of files are not stored: they are taken from --config or key=value (mappedFileSizeCommitLog, mappedFileSizeConsumeQueue,
-maxHashSlotNum, maxIndexNum), else from names and lengths of the files.
-`
+An argument that contains a slash is the directory: peregrine dump /data/store --verify.
+A directory does not record its configured file sizes. They come from --config or key=value
+(mappedFileSizeCommitLog, mappedFileSizeConsumeQueue, maxHashSlotNum, maxIndexNum), or are
+inferred from the names and lengths of the files.`
 
-// dumpOptions is the command line of dump.
+// options holds the parsed command line.
 type dumpOptions struct {
 	what           string
 	store, config  string
@@ -44,10 +45,10 @@ type dumpOptions struct {
 	count          int64
 	json, verify   bool
 	repair         bool
-	fill, yes      bool     // of a repair: replace damaged records; do it
+	fill, yes      bool     // only with repair
 	settings       []string // key=value
 	queueSet, only bool     // --queue and --offset were given
-	shown, beside  int64    // what limited let through; of that, damage, which is listed whatever was asked for
+	shown, beside  int64    // rows printed, and how many of them are corrupt ranges, which no filter hides
 }
 
 // dump prints parts of a store directory and returns the exit code: 1 after a verification with findings, 3 for a directory that
@@ -104,10 +105,10 @@ func dump(args []string, stdout, stderr io.Writer) int {
 		return fail(stderr, code, fmt.Errorf("dump: %w", err))
 	}
 	if selectors := o.selectors(); o.shown == o.beside && selectors != "" {
-		return fail(stderr, exitFailed, fmt.Errorf("dump: %s: there is nothing with %s", o.what, selectors))
+		return fail(stderr, exitFailed, fmt.Errorf("dump: %s: nothing matches %s", o.what, selectors))
 	}
 	if p.more {
-		fmt.Fprintf(stderr, "peregrine: dump: %d shown, there is more: --count N, 0 for all\n", o.count)
+		fmt.Fprintf(stderr, "peregrine: dump: output limited to %d rows; use --count N, or 0 for all\n", o.count)
 	}
 	return code
 }
@@ -117,18 +118,18 @@ func (o *dumpOptions) flags() *pflag.FlagSet {
 	f.SetOutput(io.Discard)
 	f.Usage = func() {}
 	f.SortFlags = false
-	f.StringVar(&o.store, "store", "", "`DIR` of the data (default storePathRootDir)")
-	f.StringVarP(&o.config, "config", "c", "", "`FILE` broker.conf of the broker that made it")
+	f.StringVar(&o.store, "store", "", "store directory `DIR` (default storePathRootDir)")
+	f.StringVarP(&o.config, "config", "c", "", "the broker's broker.conf `FILE`")
 	f.BoolVar(&o.verify, "verify", false, "cross-check log, queues and index")
-	f.BoolVar(&o.repair, "repair", false, "say what a repair would do; it changes nothing without --yes")
-	f.BoolVar(&o.fill, "fill", false, "with --repair: put fillers in the place of damaged records")
-	f.BoolVar(&o.yes, "yes", false, "with --repair: do it")
-	f.BoolVar(&o.json, "json", false, "one JSON object a line")
+	f.BoolVar(&o.repair, "repair", false, "print a repair plan; nothing changes without --yes")
+	f.BoolVar(&o.fill, "fill", false, "with --repair: replace corrupt records with fillers")
+	f.BoolVar(&o.yes, "yes", false, "with --repair: apply the plan")
+	f.BoolVar(&o.json, "json", false, "print one JSON object per line")
 	f.StringVar(&o.topic, "topic", "", "only this `TOPIC`")
 	f.Int32Var(&o.queue, "queue", 0, "only this queue `ID`")
-	f.Int64Var(&o.from, "from", 0, "begin here: a position in the log, a queue offset, an item `NUMBER`")
-	f.Int64Var(&o.count, "count", 100, "at most so many, 0 for all")
-	f.Int64Var(&o.at, "offset", 0, "only what stands at this position, offset or item `NUMBER`, with everything about it")
+	f.Int64Var(&o.from, "from", 0, "start at this log offset, queue offset or index item `NUMBER`")
+	f.Int64Var(&o.count, "count", 100, "maximum number of rows, 0 for all")
+	f.Int64Var(&o.at, "offset", 0, "show in full the entry at this log offset, queue offset or index item `NUMBER`")
 	return f
 }
 
@@ -156,17 +157,17 @@ func parseDump(args []string) (*dumpOptions, error) {
 	filtered := o.topic != "" || o.queueSet || f.Changed("from") || f.Changed("count") || o.only
 	switch {
 	case (o.fill || o.yes) && !o.repair:
-		return o, errors.New("--fill and --yes belong to --repair")
+		return o, errors.New("--fill and --yes require --repair")
 	case o.repair && (o.verify || o.what != "" || filtered):
-		return o, errors.New("--repair is about the whole directory and verifies it, too")
+		return o, errors.New("--repair verifies and repairs the whole directory; remove the other selectors")
 	case o.verify && (o.what != "" || filtered):
-		return o, errors.New("--verify is about the whole directory")
+		return o, errors.New("--verify checks the whole directory; remove the other selectors")
 	case filtered && (o.what == "" || o.what == "checkpoint"):
 		return o, errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")
 	case o.only && f.Changed("from"):
 		return o, errors.New("--from and --offset exclude each other")
 	case o.from < 0 || o.at < 0 || o.count < 0 || o.queue < 0:
-		return o, errors.New("numbers begin at 0")
+		return o, errors.New("--from, --offset, --count and --queue must not be negative")
 	}
 	if o.only {
 		o.from = o.at
@@ -174,7 +175,7 @@ func parseDump(args []string) (*dumpOptions, error) {
 	return o, nil
 }
 
-// configArgs is the part of the command line that a broker would get.
+// configArgs returns the arguments that serve would also accept.
 func (o *dumpOptions) configArgs() []string {
 	args := o.settings
 	if o.config != "" {
@@ -186,7 +187,7 @@ func (o *dumpOptions) configArgs() []string {
 	return args
 }
 
-// where finds the directory and its sizes: those that somebody set, 0 for the others.
+// where returns the directory and the configured file sizes. Sizes that were not set are 0.
 func (o *dumpOptions) where() (inspect.Options, error) {
 	cfg, report, err := config.Load(o.configArgs(), os.Getenv, os.ReadFile)
 	if err != nil {
@@ -211,7 +212,8 @@ func (o *dumpOptions) where() (inspect.Options, error) {
 	return w, nil
 }
 
-// selectors says what of the whole is wanted, "" if it is all of it. What stands at one place of the log is shown whatever it is.
+// selectors returns the filter flags in effect, or "" if there are none. The record at an explicit
+// log offset is never filtered.
 func (o *dumpOptions) selectors() string {
 	if o.only && o.what == "commitlog" {
 		return ""
@@ -239,7 +241,7 @@ func (o *dumpOptions) place() inspect.Place {
 	return p
 }
 
-// dumpVerify prints findings as they come, and the totals.
+// dumpVerify prints each finding as it is made, then the totals.
 func dumpVerify(d *inspect.Directory, o *dumpOptions, where inspect.Options, p *dumpPrinter, stderr io.Writer) (int, error) {
 	var progress func(done, all int64)
 	if isTerminal(stderr) {
@@ -264,10 +266,10 @@ func dumpVerify(d *inspect.Directory, o *dumpOptions, where inspect.Options, p *
 			inspect.Report
 		}{"total", report})
 	} else {
-		p.line(fmt.Sprintf("log %d to %d: %d good records, %d damaged places; %d queues: %d units fit, %d keep a place, %d of deleted records; index: %d items fit",
+		p.line(fmt.Sprintf("log %d to %d: %d valid records, %d corrupt ranges; %d queues: %d valid units, %d placeholders, %d expired; index: %d valid items",
 			report.Begin, report.End, report.Records, report.Damaged, report.Queues, report.Units, report.Kept, report.Expired, report.Items))
 		if report.Running {
-			p.line(fmt.Sprintf("a broker runs on the directory: what it wrote behind %d was not looked at", report.End))
+			p.line(fmt.Sprintf("a broker is running: records after offset %d were not checked", report.End))
 		}
 		p.line(fmt.Sprintf("%d findings, %d notes", report.Findings, report.Notes))
 	}
@@ -277,7 +279,6 @@ func dumpVerify(d *inspect.Directory, o *dumpOptions, where inspect.Options, p *
 	return exitOK, nil
 }
 
-// isTerminal tells whether people look at w.
 func isTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	if !ok {
@@ -287,7 +288,7 @@ func isTerminal(w io.Writer) bool {
 	return err == nil && fi.Mode()&os.ModeCharDevice != 0
 }
 
-// limited counts what is shown and says when it is enough.
+// limited returns a function that counts a row and reports whether --count still allows it.
 func (o *dumpOptions) limited(p *dumpPrinter) func() bool {
 	return func() bool {
 		if o.count > 0 && o.shown == o.count {
@@ -332,7 +333,7 @@ func dumpUnits(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 		}
 		kept := ""
 		if u.Kept {
-			kept = "no record, the place is kept"
+			kept = "placeholder without a record"
 		} else if u.Ext != nil {
 			kept = strings.TrimSpace(fmt.Sprintf("ext unit at %d %s", u.Ext.Position, u.Ext.Problem))
 		}
@@ -362,7 +363,7 @@ func dumpIndex(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 	})
 }
 
-// checkpointLine is the checkpoint as it is printed: times in ms, 0 = not known.
+// checkpointLine is the JSON form of the checkpoint. Times are in Unix milliseconds, 0 if unknown.
 type checkpointLine struct {
 	Kind                 string `json:"kind"`
 	Exists               bool   `json:"exists"`
@@ -404,10 +405,10 @@ func dumpCheckpoint(d *inspect.Directory, p *dumpPrinter) {
 	}
 }
 
-// marshalLine is a value as one line of JSON.
+// marshalLine encodes v as one line of JSON.
 func marshalLine(v any) []byte {
 	b, err := json.Marshal(v)
-	if err != nil { // values of this package have no type that cannot be written
+	if err != nil { // unreachable with this package's types
 		b, _ = json.Marshal(map[string]string{"error": err.Error()})
 	}
 	return append(b, '\n')

@@ -11,13 +11,13 @@ import (
 	"peregrine/internal/testutil"
 )
 
-// unpackStore unpacks a directory of the original from the tests of store and returns its root.
+// unpackStore unpacks a store directory written by Apache RocketMQ and returns its root.
 func unpackStore(t *testing.T, name string) string {
 	t.Helper()
 	return testutil.Unpack(t, filepath.Join("store", "testdata", name+".tar.gz"), t.TempDir())
 }
 
-// fingerprint is the name, length and time of every file below a directory.
+// fingerprint lists the name, modification time and mode of every file under root.
 func fingerprint(t *testing.T, root string) string {
 	t.Helper()
 	var b strings.Builder
@@ -33,7 +33,7 @@ func fingerprint(t *testing.T, root string) string {
 	return b.String()
 }
 
-// What dump prints stands in testdata/dump; go test . -run TestDumpPrints -update rewrites it. The directory stays as it is.
+// The expected output is in testdata; -update rewrites it. The store must not change.
 func TestDumpPrints(t *testing.T) {
 	root := unpackStore(t, "clean-5.5.0")
 	before := fingerprint(t, root)
@@ -105,26 +105,26 @@ func TestDumpExitCodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b[14065+88] ^= 1 // a bit of a body
+	b[14065+88] ^= 1 // flip a bit in a body
 	if err := os.WriteFile(log, b, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
 		args string
 		code int
-		text string // in what it says
+		text string // expected in the output
 	}{
 		{"--store " + root, exitOK, ""},
 		{"--store " + root + " --verify", exitFailed, "finding record-damaged: commitlog/00000000000000458752 at 14065"},
 		{"--store " + root + " --verify --json", exitFailed, `"kind":"record-damaged","file":"commitlog/00000000000000458752","at":14065`},
-		{"--store " + root + " commitlog --topic Nope", exitFailed, "dump: commitlog: there is nothing with --topic Nope"},
-		{"--store " + root + " commitlog --from 99999999", exitFailed, "nothing with --from 99999999"},
-		{"--store " + root + " consumequeue --topic Nope", exitFailed, "nothing with --topic Nope"},
-		{"--store " + root + " consumequeue --topic FixA --queue 77 --json", exitFailed, "nothing with --topic FixA --queue 77"},
+		{"--store " + root + " commitlog --topic Nope", exitFailed, "dump: commitlog: nothing matches --topic Nope"},
+		{"--store " + root + " commitlog --from 99999999", exitFailed, "nothing matches --from 99999999"},
+		{"--store " + root + " consumequeue --topic Nope", exitFailed, "nothing matches --topic Nope"},
+		{"--store " + root + " consumequeue --topic FixA --queue 77 --json", exitFailed, "nothing matches --topic FixA --queue 77"},
 		{"--store " + root + " consumequeue --topic FixA --queue 0 --offset 7777", exitFailed, "--offset 7777"},
-		{"--store " + root + " consumequeue --topic FixEmpty", exitFailed, "nothing with --topic FixEmpty"}, // it has no message
-		{"--store " + root + " index --topic Nope", exitFailed, "nothing with --topic Nope"},
-		{"--store " + root + " config --topic Nope", exitFailed, "nothing with --topic Nope"},
+		{"--store " + root + " consumequeue --topic FixEmpty", exitFailed, "nothing matches --topic FixEmpty"}, // an empty topic
+		{"--store " + root + " index --topic Nope", exitFailed, "nothing matches --topic Nope"},
+		{"--store " + root + " config --topic Nope", exitFailed, "nothing matches --topic Nope"},
 		{"--store " + root + " config --topic FixEmpty", exitOK, "FixEmpty"},
 		{"--store " + empty, exitStore, "not a store directory"},
 		{"--store " + filepath.Join(empty, "none"), exitStore, "no such file"},
@@ -132,9 +132,9 @@ func TestDumpExitCodes(t *testing.T) {
 		{"--store " + root + " commitlog index", exitUsage, "one at a time"},
 		{"--store " + root + " --what", exitUsage, "unknown flag: --what"},
 		{"--store " + root + " commitlog --count x", exitUsage, "invalid argument"},
-		{"--store " + root + " commitlog --from -1", exitUsage, "numbers begin at 0"},
+		{"--store " + root + " commitlog --from -1", exitUsage, "must not be negative"},
 		{"--store " + root + " --topic T", exitUsage, "need commitlog"},
-		{"--store " + root + " --verify commitlog", exitUsage, "--verify is about the whole directory"},
+		{"--store " + root + " --verify commitlog", exitUsage, "--verify checks the whole directory"},
 		{"--store " + root + " commitlog --from 1 --offset 2", exitUsage, "exclude each other"},
 		{"--store " + root + " mappedFileSizeCommitLog=x", exitUsage, "mappedFileSizeCommitLog"},
 		{"--store " + root + " --config " + filepath.Join(empty, "none.conf"), exitUsage, "none.conf"},
@@ -144,7 +144,7 @@ func TestDumpExitCodes(t *testing.T) {
 		code := run(append([]string{"dump"}, strings.Fields(c.args)...), &stdout, &stderr)
 		said := stdout.String() + stderr.String()
 		if code != c.code || !strings.Contains(said, c.text) {
-			t.Errorf("dump %s: exit code %d, expected %d with %q; it said\n%s", c.args, code, c.code, c.text, said)
+			t.Errorf("dump %s: exit code %d, want %d and %q; output:\n%s", c.args, code, c.code, c.text, said)
 		}
 		if code == exitUsage && strings.Count(said, "\n") != 1 {
 			t.Errorf("dump %s: more than one line: %s", c.args, said)

@@ -16,7 +16,7 @@ import (
 	"peregrine/wire"
 )
 
-// configFileLine is a file of config/.
+// configFileLine describes one file in config/.
 type configFileLine struct {
 	Kind  string `json:"kind"`
 	File  string `json:"file"`
@@ -24,7 +24,7 @@ type configFileLine struct {
 	State string `json:"state"`
 }
 
-// What is read of the files; unknown fields are passed over.
+// The parts of the state files that are printed. Other fields are ignored.
 type (
 	topicsFile struct {
 		TopicConfigTable map[string]topicLine `json:"topicConfigTable"`
@@ -74,7 +74,7 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 	dir := filepath.Join(root, "config")
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		p.line("config: there is no such directory")
+		p.line("config: no such directory")
 		return nil
 	}
 	if err != nil {
@@ -90,7 +90,7 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 		content[e.Name], line.State = readState(fsys, filepath.Join(dir, e.Name))
 		p.row(line, line.File, line.Bytes, line.State)
 	}
-	// load decodes a file into v, its .bak when the file is missing or damaged, as a start does.
+	// Like the broker, fall back to the .bak if a file is missing or corrupt.
 	load := func(name string, v any) {
 		for _, n := range []string{name, name + ".bak"} {
 			if data := content[n]; data != nil && json.Unmarshal(data, v) == nil {
@@ -147,7 +147,7 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 	return nil
 }
 
-// byNumber orders texts of numbers.
+// byNumber compares decimal strings by value.
 func byNumber(a, b string) int {
 	x, _ := strconv.ParseInt(a, 10, 64)
 	y, _ := strconv.ParseInt(b, 10, 64)
@@ -160,7 +160,7 @@ func byNumber(a, b string) int {
 	return strings.Compare(a, b)
 }
 
-// readState reads a state file and says what it is; nil when it is not JSON.
+// readState returns a state file as standard JSON, or nil if it is unusable, and its status.
 func readState(fsys sysio.FS, path string) ([]byte, string) {
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
@@ -172,9 +172,9 @@ func readState(fsys sysio.FS, path string) ([]byte, string) {
 	case err != nil:
 		return nil, "unreadable: " + err.Error()
 	case size == 0:
-		return nil, "empty: a start takes the .bak"
+		return nil, "empty: the broker uses the .bak"
 	case size > sysio.WholeFileMax:
-		return nil, "too large to be read"
+		return nil, "too large to read"
 	}
 	b := make([]byte, size)
 	n, err := f.ReadAt(b, 0)

@@ -18,14 +18,14 @@ import (
 	"peregrine/store/inspect"
 )
 
-// headPlace is a queue offset.
+// headPlace identifies a message by queue and offset.
 type headPlace struct {
 	topic  string
 	queue  message.QueueID
 	offset message.QueueOffset
 }
 
-// withQueues makes a closed store of three queues whose records stand between each other, and tells where they are.
+// withQueues creates a closed store with three interleaved queues and returns each record's offset.
 func withQueues(t *testing.T) (*faultfs.FS, map[headPlace]message.PhyOffset) {
 	t.Helper()
 	fsys, all := faultfs.New(), map[headPlace]message.PhyOffset{}
@@ -61,7 +61,7 @@ func withQueues(t *testing.T) (*faultfs.FS, map[headPlace]message.PhyOffset) {
 	return fsys, all
 }
 
-// verifyOn is dump --verify.
+// verifyOn runs dump --verify on fsys.
 func verifyOn(t *testing.T, fsys sysio.FS) (code int, printed string) {
 	t.Helper()
 	o, err := parseDump(append([]string{"--verify", "--store", repairRoot}, repairSizes...))
@@ -86,8 +86,9 @@ func verifyOn(t *testing.T, fsys sysio.FS) (code int, printed string) {
 	return code, out.String()
 }
 
-// A record whose QUEUEID, QUEUEOFFSET, sysFlag or topic is damaged is listed by --verify, before and after a start has stepped over it, and a
-// repair with --fill puts a filler, of its own queue offset, in its place: nothing is found after that, and no other message or offset is lost.
+// --verify reports a record with a corrupt QUEUEID, QUEUEOFFSET, sysFlag or topic, both before and
+// after recovery has skipped it. --fill replaces it with a filler at the same queue offset, and no
+// other message or offset is lost.
 func TestDamagedHeadsAreFilled(t *testing.T) {
 	const logName = "commitlog/00000000000000000000"
 	whole, all := withQueues(t)
@@ -102,7 +103,7 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 		}{{15, 0x04}, {20, 0x10}, {27, 0x10}, {39, 0x04}, {93, 0x04}} {
 			for i, form := range []string{"closed", "closed, and no state file", "started"} {
 				if testing.Short() && (c.at+int64(i))%4 != 0 {
-					continue // the race detector makes each some ten times as long
+					continue
 				}
 				t.Run(fmt.Sprintf("%v/byte %d/%s", hit, c.at, form), func(t *testing.T) {
 					x, phy := whole.Kill(), all[hit]
@@ -115,7 +116,7 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 					if form == "started" {
 						st := started(t, x)
 						if n := st.Recovery().DamagedCount; n != 1 {
-							t.Errorf("the start stepped over %d places", n)
+							t.Errorf("recovery skipped %d ranges, want 1", n)
 						}
 						if err := st.Close(true); err != nil {
 							t.Fatal(err)
@@ -141,15 +142,15 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 					}
 					r, err := d.RecordAt(phy)
 					own := r.Topic == hit.topic && r.Queue == int32(hit.queue) && r.Offset == int64(hit.offset)
-					if form == "started" && hit.offset == 0 { // no unit in front of the one that keeps the place: it could be the queue's beginning
+					if form == "started" && hit.offset == 0 { // a leading placeholder could also mark the start of the queue
 						own = own || r.SysFlag&message.SysFlagTransactionMask == message.SysFlagTransactionRollback
 					}
 					if err != nil || r.Type != "filler" || !own {
-						t.Errorf("in its place: %+v, %v", r, err)
+						t.Errorf("replacement record: %+v, %v", r, err)
 					}
 					was, err := sysio.ReadFile(x, filepath.Join(repairRoot, "peregrine.repair", "0001", "commitlog", fmt.Sprintf("%020d", phy)))
 					if err != nil || !bytes.Equal(was, damaged[phy:int64(phy)+r.Size]) {
-						t.Errorf("what is kept: %x, %v", was, err)
+						t.Errorf("backup: %x, %v", was, err)
 					}
 					got := contentsOf(t, x)
 					for place, phy := range all {
@@ -158,11 +159,11 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 							t.Errorf("%v is served from %d: %v", place, have, served)
 						}
 						if got.next[name] <= place.offset {
-							t.Errorf("%s goes on at %d", name, got.next[name])
+							t.Errorf("%s: next offset is %d", name, got.next[name])
 						}
 					}
 					if len(got.messages) != len(all)-1 {
-						t.Errorf("%d messages are served of %d", len(got.messages), len(all))
+						t.Errorf("served %d of %d messages", len(got.messages), len(all))
 					}
 				})
 			}
@@ -170,7 +171,7 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 	}
 }
 
-// The units of a queue whose folder was renamed are wrong, not the records that they name: none is replaced.
+// After a queue directory is renamed its units are wrong, but the records must not be replaced.
 func TestTheRecordsOfARenamedQueueStay(t *testing.T) {
 	for _, to := range []string{"T/7", "W/0"} {
 		for _, form := range []string{"closed", "started"} {
@@ -197,7 +198,7 @@ func TestTheRecordsOfARenamedQueueStay(t *testing.T) {
 					t.Errorf("exit %d: %v\n%s", code, err, printed)
 				}
 				if got := contentsOf(t, x); len(got.messages) != len(all) {
-					t.Errorf("%d messages are served of %d", len(got.messages), len(all))
+					t.Errorf("served %d of %d messages", len(got.messages), len(all))
 				}
 			})
 		}

@@ -13,35 +13,37 @@ import (
 	"peregrine/store/inspect"
 )
 
-// dumpPageRows is how many rows are laid out together: columns get their width from them.
+// dumpPageRows is the number of rows that are buffered to compute column widths.
 const dumpPageRows = 500
 
-// dumpPrinter prints tables for people or lines of JSON for programs. Texts out of files are escaped for the terminal.
+// dumpPrinter prints tables or JSON lines. In tables, text read from files is escaped for the
+// terminal.
 type dumpPrinter struct {
 	w    *bufio.Writer
 	json bool
-	more bool // something was left out because of --count
+	more bool // --count cut the output short
 	err  error
 
 	head []any
 	page table.Writer
 	rows int
 
-	wrote, gap bool // something stands above; a blank line is due
+	wrote, gap bool // there is earlier output; a blank line is pending
 }
 
 func newDumpPrinter(w io.Writer, json bool) *dumpPrinter {
 	return &dumpPrinter{w: bufio.NewWriter(w), json: json}
 }
 
-// columns begins a table.
+// columns starts a new table.
 func (p *dumpPrinter) columns(names ...any) {
 	p.endPage()
 	p.head = names
 	p.gap = p.wrote
 }
 
-// row adds a row to the table, or prints the object that it stands for. It returns false when nobody reads any more.
+// row adds cells to the table or, in JSON mode, prints object. It returns false after a write
+// error.
 func (p *dumpPrinter) row(object any, cells ...any) bool {
 	if p.json {
 		p.object(object)
@@ -79,7 +81,7 @@ func (p *dumpPrinter) endPage() {
 	}
 }
 
-// line prints a line behind what came before.
+// line ends the current table and prints s.
 func (p *dumpPrinter) line(s string) {
 	if p.page != nil {
 		p.endPage()
@@ -90,7 +92,7 @@ func (p *dumpPrinter) line(s string) {
 
 func (p *dumpPrinter) object(v any) { p.write(string(marshalLine(v))) }
 
-// fields prints everything about one thing, a field a line.
+// fields prints the struct v, one field per line.
 func (p *dumpPrinter) fields(v any) {
 	if p.json {
 		p.object(v)
@@ -128,7 +130,7 @@ func (p *dumpPrinter) flush() error {
 	return p.err
 }
 
-// millis is a time in ms for people.
+// millis formats Unix milliseconds in UTC.
 func millis(ms int64) string {
 	if ms <= 0 {
 		return ""

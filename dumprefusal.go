@@ -11,8 +11,8 @@ import (
 	"peregrine/store/inspect"
 )
 
-// startConfig is the configuration of a broker that would start on the directory and delete nothing, with the sizes that d has: those that
-// somebody set, else what the files show. d may be nil.
+// startConfig returns the configuration to open the store with. If d is not nil, its file sizes
+// apply.
 func (o *dumpOptions) startConfig(d *inspect.Directory) (*config.Config, error) {
 	args := o.configArgs()
 	if d != nil {
@@ -24,7 +24,7 @@ func (o *dumpOptions) startConfig(d *inspect.Directory) (*config.Config, error) 
 	}
 	cfg.Resolve(config.ThisMachine())
 	cfg.CheckCRCOnRecover = true
-	cfg.CleanResourceInterval = 0 // retention is the broker's
+	cfg.CleanResourceInterval = 0 // a repair must not run retention
 	return cfg, nil
 }
 
@@ -43,7 +43,8 @@ func sizesOf(d *inspect.Directory) (args []string) {
 	return args
 }
 
-// heads are the records whose damaged heads an earlier start found.
+// heads returns the offset and size of each record in which an earlier recovery found a corrupt
+// header.
 func (o *dumpOptions) heads(where inspect.Options) map[message.PhyOffset]int64 {
 	cfg, err := o.startConfig(nil)
 	if err != nil {
@@ -52,8 +53,8 @@ func (o *dumpOptions) heads(where inspect.Options) map[message.PhyOffset]int64 {
 	return store.DamagedHeads(where.FS, cfg)
 }
 
-// refusal is the sentence with which a start would refuse the directory, "" when it would not: that of the store itself. Where the broker's
-// configuration is given, its sizes count, and not those that the files show. A running broker has started.
+// refusal returns the error with which the broker would refuse to start on the directory, or "".
+// File sizes from --config take precedence over inferred ones, as they would for the broker.
 func (o *dumpOptions) refusal(where inspect.Options, d *inspect.Directory) string {
 	if d != nil && d.Held {
 		return ""

@@ -13,8 +13,8 @@ import (
 	"peregrine/store"
 )
 
-// refusals makes directories that a start refuses: by the row of the table in OPERATIONS.md, "A directory that is refused". What do returns
-// is given to start and dump in addition.
+// refusals returns ways to make root unusable, keyed by the rows of "The broker refuses the
+// directory" in docs/operations.md. Each returns extra arguments for the broker and dump.
 func refusals(root string) map[string][]func() (args []string, err error) {
 	at := func(name string) string { return filepath.Join(root, filepath.FromSlash(name)) }
 	logFile := func(n int) string { return at(fmt.Sprintf("commitlog/%020d", n*65536)) }
@@ -24,22 +24,22 @@ func refusals(root string) map[string][]func() (args []string, err error) {
 	folder := func(name string) error { return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(at(name), 0o755)) }
 	do := func(err func() error) func() ([]string, error) { return func() ([]string, error) { return nil, err() } }
 	return map[string][]func() ([]string, error){
-		"no file of the log, or only empty ones": {
+		"No log files, or only empty ones": {
 			do(func() error { return os.RemoveAll(at("commitlog")) }),
 			do(func() error { return folder("commitlog") }),
 			do(func() error { return errors.Join(folder("commitlog"), put("commitlog/00000000000000000000", 65536)) }),
 		},
-		"a file of a queue that is too short": {
+		"A queue or index file has the wrong length": {
 			do(func() error { return os.Truncate(at("consumequeue/FixA/0/00000000000000000000"), 4020) }),
 			do(func() error { return os.Truncate(at("consumequeue/FixA/0/00000000000000000000"), 20) }),
 			do(func() error { return os.Truncate(at("index/20261129201413014"), 20860) }),
 		},
-		"all files of queues, of the index or of the log have another length": {
+		"All log, queue or index files differ from the configured size": {
 			func() ([]string, error) { return []string{"mappedFileSizeConsumeQueue=8000"}, nil },
 			func() ([]string, error) { return []string{"mappedFileSizeCommitLog=131072"}, nil },
 			func() ([]string, error) { return []string{"maxHashSlotNum=100"}, nil },
 		},
-		"the only file of the log is shorter than configured": {
+		"The only log file is too short": {
 			do(func() (err error) {
 				for n := range 7 {
 					err = errors.Join(err, os.Remove(logFile(n)))
@@ -47,17 +47,17 @@ func refusals(root string) map[string][]func() (args []string, err error) {
 				return errors.Join(err, os.Truncate(logFile(7), 40000))
 			}),
 		},
-		"a file of the log whose records belong to another": {
+		"Log files are swapped": {
 			do(func() error {
 				return errors.Join(os.Rename(logFile(1), at("aside")), os.Rename(logFile(2), logFile(1)), os.Rename(at("aside"), logFile(2)))
 			}),
 		},
-		"a file of the log that is too short or empty": {
+		"A log file in the middle is too short": {
 			do(func() error { return os.Truncate(logFile(3), 500) }),
 			do(func() error { return os.Truncate(logFile(0), 0) }),
 		},
-		"a gap in the log": {do(func() error { return os.Remove(logFile(3)) })},
-		"a file where a folder is expected": {
+		"A log file is missing": {do(func() error { return os.Remove(logFile(3)) })},
+		"A file is in place of a directory": {
 			do(func() error { return put("commitlog", 3) }),
 			do(func() error { return put("consumequeue", 3) }),
 			do(func() error { return put("consumequeue/FixA", 3) }),
@@ -75,17 +75,18 @@ func refusals(root string) map[string][]func() (args []string, err error) {
 	}
 }
 
-// Whatever a start refuses, --verify refuses in the same words, and promises nothing of that start. So do the others.
+// Every mode of dump prints the error with which the broker refuses a directory, and none promises
+// that the next start recovers it.
 func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 	text, err := os.ReadFile("OPERATIONS.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(text), "\n## A directory that is refused\n")
+	_, section, _ := strings.Cut(string(text), "\n### The broker refuses the directory\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	var rows []string
 	for line := range strings.Lines(section) {
-		if strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| ---") && !strings.HasPrefix(line, "| what is there") {
+		if strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| ---") && !strings.HasPrefix(line, "| Symptom") {
 			rows = append(rows, line[2:])
 		}
 	}
@@ -96,7 +97,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 			covered = covered || strings.HasPrefix(row, name)
 		}
 		if !covered {
-			t.Errorf("no directory is made for the row %q", row)
+			t.Errorf("no test case for row %q", row)
 		}
 	}
 	if len(rows) != len(all) {
@@ -128,7 +129,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 					st.Close(false)
 				}
 				if !errors.Is(err, store.ErrRefused) {
-					t.Fatalf("the start says %v", err)
+					t.Fatalf("Open: %v", err)
 				}
 				said := strings.TrimPrefix(err.Error(), "store: ")
 				for _, flags := range [][]string{{}, {"--verify"}, {"--repair"}, {"--repair", "--fill"}} {
@@ -139,7 +140,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 					}
 					printed := stdout.String() + stderr.String()
 					if !strings.Contains(printed, "a start refuses the directory: "+said+"\n") || strings.Contains(printed, "the next start") {
-						t.Errorf("%v: the start says\n%s\ndump says\n%s", flags, said, printed)
+						t.Errorf("%v: Open failed with\n%s\ndump printed\n%s", flags, said, printed)
 					}
 				}
 				if fingerprint(t, root) != before {

@@ -23,7 +23,7 @@ import (
 const (
 	// repairShards is how many goroutines fill queues: repair has the machine to itself.
 	repairShards = 4
-	// repairFillsShown bounds what is listed of one damaged place.
+	// repairFillsShown limits the fillers listed for one corrupt range.
 	repairFillsShown = 20
 	// repairRetry is how long index and queues wait after an error, which mostly is a full disk.
 	repairRetry = time.Second
@@ -39,10 +39,10 @@ type repairRun struct {
 	stderr io.Writer
 }
 
-// errRepairNothing ends a repair that has nothing to do.
+// errRepairNothing aborts store.Open when the plan is empty.
 var errRepairNothing = errors.New("nothing to repair")
 
-// dumpRepair says what a repair would do, or does it, and returns the exit code: that of --verify.
+// dumpRepair prints a repair plan and, with --yes, applies it. The exit code is that of --verify.
 func dumpRepair(o *dumpOptions, where inspect.Options, p *dumpPrinter, stderr io.Writer) (int, error) {
 	r := &repairRun{o, where, p, stderr}
 	d, err := inspect.Open(where)
@@ -59,7 +59,7 @@ func dumpRepair(o *dumpOptions, where inspect.Options, p *dumpPrinter, stderr io
 	return r.repair(cfg, false)
 }
 
-// sizesKnown refuses to write into a directory whose files do not tell their sizes well enough, without a configuration.
+// sizesKnown returns an error if a file size is neither configured nor evident from the files.
 func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 	if r.o.config != "" {
 		return nil
@@ -82,7 +82,7 @@ func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 		missing = append(missing, "maxHashSlotNum and maxIndexNum")
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("the files do not tell %s: give -c broker.conf, or key=value", strings.Join(missing, ", "))
+		return fmt.Errorf("cannot infer %s from the files; pass -c broker.conf or key=value", strings.Join(missing, ", "))
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func (r *repairRun) checkDelayLevels(d *inspect.Directory, plan *repair.Plan) er
 		errUnknownDelayLevels, cfg.MessageDelayLevel)
 }
 
-// plan looks at everything and prints what is found and what is to be done.
+// plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
 func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error) {
 	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.refusal(r.where, d), Heads: r.o.heads(r.where),
 		Progress: r.progress("checking"), Found: func(f inspect.Finding) {
@@ -150,46 +150,46 @@ func (r *repairRun) say(kind string, detail any, format string, args ...any) {
 
 func (r *repairRun) print(plan *repair.Plan, verb string) {
 	if plan.Nothing() {
-		r.say("nothing", nil, "everything fits")
+		r.say("nothing", nil, "no repair needed")
 		return
 	}
 	for _, f := range plan.Short {
-		r.say("length", nil, "%s: %s give it its length back, it has %d bytes", inspect.Printable(f.Name), verb, f.Size)
+		r.say("length", nil, "%s: %s restore its length; it has %d bytes", inspect.Printable(f.Name), verb, f.Size)
 	}
 	for i := range plan.Places {
 		place := &plan.Places[i]
-		where := fmt.Sprintf("%s at %d: position %d, %d bytes", inspect.Printable(place.File), place.At, place.Phy, place.Bytes)
+		where := fmt.Sprintf("%s at %d: offset %d, %d bytes", inspect.Printable(place.File), place.At, place.Phy, place.Bytes)
 		switch {
 		case len(place.Fills) == 0:
-			r.say("damaged", place, "%s stays: %s", where, place.Left)
+			r.say("damaged", place, "%s left as is: %s", where, place.Left)
 			continue
 		case !r.o.fill:
-			r.say("damaged", place, "%s stays; --fill would put there %s", where, fillsText(place))
+			r.say("damaged", place, "%s left as is; --fill would write %s", where, fillsText(place))
 		default:
-			r.say("fill", place, "%s: %s put there %s", where, verb, fillsText(place))
+			r.say("fill", place, "%s: %s write %s", where, verb, fillsText(place))
 		}
 		if place.Left != "" {
 			r.say("damaged", nil, "%s: %s", where, place.Left)
 		}
 	}
 	if plan.More > 0 {
-		r.say("damaged", nil, "%d more damaged places: left to the next run", plan.More)
+		r.say("damaged", nil, "%d more corrupt ranges are left for the next run", plan.More)
 	}
 	for i := range plan.Queues {
 		q := &plan.Queues[i]
 		if q.InPlace != "" {
-			r.say("queue", q, "%s queue %d: %s cut and complete it in its files (%s); %s", inspect.Printable(q.Topic), q.Queue, verb, q.Why, q.InPlace)
+			r.say("queue", q, "%s queue %d: %s truncate and complete it in place (%s); %s", inspect.Printable(q.Topic), q.Queue, verb, q.Why, q.InPlace)
 		} else {
-			r.say("queue", q, "%s queue %d: %s make it again from the log (%s)", inspect.Printable(q.Topic), q.Queue, verb, q.Why)
+			r.say("queue", q, "%s queue %d: %s rebuild it from the log (%s)", inspect.Printable(q.Topic), q.Queue, verb, q.Why)
 		}
 	}
 	if plan.Reindex {
-		r.say("index", nil, "%s make the index again from the log; %d files are moved away", verb, len(plan.Index))
+		r.say("index", nil, "%s rebuild the index from the log and back up %d files", verb, len(plan.Index))
 	}
 	if t := &plan.Tail; t.Bytes > 0 {
-		r.say("tail", t, "%s at %d: %s keep a copy of %d bytes behind the end of the log, %d, and cut them", inspect.Printable(t.File), t.At, verb, t.Bytes, plan.Report.End)
+		r.say("tail", t, "%s at %d: %s back up and truncate %d bytes after the end of the log at offset %d", inspect.Printable(t.File), t.At, verb, t.Bytes, plan.Report.End)
 	}
-	r.say("start", nil, "%s recover the directory as a start of the broker does, and leave it as after a clean stop", verb)
+	r.say("start", nil, "%s run recovery and record a clean shutdown", verb)
 }
 
 func fillsText(place *repair.Place) string {
@@ -229,7 +229,7 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 		r.say("refused", nil, "with --yes: %s", why)
 	}
 	if !plan.Nothing() {
-		r.say("dry-run", nil, "nothing was changed; --yes does it")
+		r.say("dry-run", nil, "nothing was changed; pass --yes to apply the plan")
 	}
 	if !plan.Report.Clean() {
 		return exitFailed, nil
@@ -237,7 +237,8 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 	return exitOK, nil
 }
 
-// repair does it. The start in it may show more heads to be damaged than the check did: these are filled by a second run.
+// repair applies the plan. Recovery can find corrupt headers that verification could not, so a
+// second pass may follow.
 func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	d, err := inspect.Open(r.where)
 	if err != nil {
@@ -261,7 +262,7 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 			if err == nil {
 				err = r.checkDelayLevels(d, plan)
 			}
-			if err == nil && r.p.flush() == nil { // before it happens
+			if err == nil && r.p.flush() == nil { // print the plan before applying it
 				applied, err = plan.Apply(begin)
 			}
 			return err
@@ -280,7 +281,7 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	if err := rebuild(st, cfg, r.progress); err != nil {
 		return exitFailed, errors.Join(err, keptNote(applied))
 	}
-	r.say("done", applied, "%d fillers and end marks written, %d files moved away%s", applied.Filled, applied.Moved, keptText(applied))
+	r.say("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s", applied.Filled, applied.Moved, keptText(applied))
 	if r.o.fill && !second && len(r.o.heads(r.where)) > 0 {
 		return r.repair(cfg, true)
 	}
@@ -295,14 +296,14 @@ func keptText(a repair.Applied) string {
 	if a.Folder == "" {
 		return ""
 	}
-	return "; what was there is kept in " + inspect.Printable(a.Folder)
+	return "; the backup is in " + inspect.Printable(a.Folder)
 }
 
 func keptNote(a repair.Applied) error {
 	if a.Folder == "" {
 		return nil
 	}
-	return fmt.Errorf("what was replaced is kept in %s; run the repair again", inspect.Printable(a.Folder))
+	return fmt.Errorf("the replaced data is backed up in %s; run the repair again", inspect.Printable(a.Folder))
 }
 
 // rebuild fills queues and index from the log, as a start of the broker does, and closes the store as after a clean stop.

@@ -26,7 +26,7 @@ import (
 
 const repairRoot = "/store"
 
-// repairSizes are those of the fixtures.
+// repairSizes are the file sizes of the fixtures.
 var repairSizes = []string{"mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000"}
 
 const defaultDelayLevels = "messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"
@@ -58,14 +58,14 @@ func repairWith(t *testing.T, fsys sysio.FS, flags ...string) (code int, printed
 	return code, out.String(), err
 }
 
-// contents is what a broker serves of a directory, and where its queues go on.
+// contents records the messages that a store serves and the bounds of its queues.
 type contents struct {
 	messages map[string]message.PhyOffset
 	next     map[string]message.QueueOffset
 	min      map[string]message.QueueOffset
 }
 
-// opened opens the store with the sizes of the tests.
+// opened opens the store with repairSizes.
 func opened(t *testing.T, fsys *faultfs.FS) *store.Store {
 	t.Helper()
 	o, err := parseDump(append([]string{"--repair", "--store", repairRoot}, repairSizes...))
@@ -83,7 +83,7 @@ func opened(t *testing.T, fsys *faultfs.FS) *store.Store {
 	return st
 }
 
-// started opens the store and fills its queues.
+// started opens the store and dispatches the log.
 func started(t *testing.T, fsys *faultfs.FS) *store.Store {
 	t.Helper()
 	st := opened(t, fsys)
@@ -95,7 +95,7 @@ func started(t *testing.T, fsys *faultfs.FS) *store.Store {
 	return st
 }
 
-// contentsOf starts the store on a copy of the directory.
+// contentsOf reads a copy of the store.
 func contentsOf(t *testing.T, fsys *faultfs.FS) contents {
 	t.Helper()
 	st := started(t, fsys.Kill())
@@ -127,7 +127,7 @@ func contentsOf(t *testing.T, fsys *faultfs.FS) contents {
 	return c
 }
 
-// keeps checks that everything of before is there, that no offset will be given out twice, and that queues begin no later.
+// keeps checks that no message of before is lost and that no queue offset will be reused.
 func (c contents) keeps(t *testing.T, before contents) {
 	t.Helper()
 	for name, phy := range before.messages {
@@ -137,15 +137,15 @@ func (c contents) keeps(t *testing.T, before contents) {
 	}
 	for name, next := range before.next {
 		if c.next[name] < next {
-			t.Errorf("%s goes on at %d, before at %d", name, c.next[name], next)
+			t.Errorf("%s: next offset is %d, was %d", name, c.next[name], next)
 		}
-		if c.min[name] > before.min[name] { // less is right: fillers have the first offsets again
-			t.Errorf("%s begins at %d, before at %d", name, c.min[name], before.min[name])
+		if c.min[name] > before.min[name] { // it may decrease, because fillers restore leading offsets
+			t.Errorf("%s: minimum offset is %d, was %d", name, c.min[name], before.min[name])
 		}
 	}
 }
 
-// verified expects no finding of the level of a fault.
+// verified fails the test if verification reports anything.
 func verified(t *testing.T, fsys sysio.FS) {
 	t.Helper()
 	d, err := inspect.Open(inspect.Options{FS: fsys, Root: repairRoot, SegmentBytes: 65536, QueueFileBytes: 4000, IndexSlots: 200, IndexItems: 1000})
@@ -159,7 +159,7 @@ func verified(t *testing.T, fsys sysio.FS) {
 	}
 }
 
-// edit changes bytes of a file, durably.
+// edit overwrites part of a file and syncs it.
 func edit(t *testing.T, fsys sysio.FS, name string, at int64, b []byte) {
 	t.Helper()
 	f, err := fsys.OpenFile(filepath.Join(repairRoot, name), os.O_RDWR, 0)
@@ -180,13 +180,12 @@ func fixture(t *testing.T, name string) *faultfs.FS {
 	return storetest.InMemory(t, filepath.Join("store", "testdata", name+".tar.gz"), repairRoot)
 }
 
-// damagedDirectory is a directory to be repaired.
 type damagedDirectory struct {
 	name string
 	fs   *faultfs.FS
 }
 
-// more is damage that the original's fixtures do not have: parts of the log that hold several records, in different places.
+// more returns kinds of corruption that the Apache fixtures lack, mostly spanning several records.
 func more(t *testing.T, whole *faultfs.FS) (all []damagedDirectory) {
 	add := func(name string, damage func(x *faultfs.FS)) {
 		x := whole.Kill()
@@ -219,8 +218,8 @@ func more(t *testing.T, whole *faultfs.FS) (all []damagedDirectory) {
 	return all
 }
 
-// After a repair nothing is found any more, everything that was served is served from the same places, and no queue offset is
-// given out twice: for all damaged directories of the original and then some, clean and crashed ones of 5.5.0 and 4.9.4.
+// After a repair verification passes, every message keeps its offsets and no queue offset is
+// reused.
 func TestRepairLeavesNothingToFind(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	all := []damagedDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")}, {"clean-4.9.4", fixture(t, "clean-4.9.4")},
@@ -229,7 +228,8 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 		all = append(all, damagedDirectory{v.Name, v.Make(t, whole, repairRoot)})
 	}
 	all = append(all, more(t, whole)...)
-	// A start of peregrine hides damaged records: their units only keep the places.
+	// Also repair each directory after recovery has replaced the units of corrupt records with
+	// placeholders.
 	for i, d := range all {
 		if testing.Short() && i%4 > 0 {
 			continue
@@ -253,14 +253,15 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 			}
 			verified(t, x)
 			contentsOf(t, x).keeps(t, before)
-			if code, printed, err = repairOn(t, x, "--repair", "--fill"); err != nil || code != exitOK || !strings.Contains(printed, "everything fits") {
-				t.Errorf("a second look: exit %d: %v\n%s", code, err, printed)
+			if code, printed, err = repairOn(t, x, "--repair", "--fill"); err != nil || code != exitOK || !strings.Contains(printed, "no repair needed") {
+				t.Errorf("second run: exit %d: %v\n%s", code, err, printed)
 			}
 		})
 	}
 }
 
-// Files of queues and index of a wrong length stop a start, which names the repair; the repair mends them and keeps what was there.
+// The broker refuses queue and index files of the wrong length and suggests a repair, which backs
+// them up and rebuilds them.
 func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 	const queue, newest = "consumequeue/FixA/0/", "index/20261129201413902"
 	resize := func(name string, size int64) func(x *faultfs.FS) string {
@@ -312,7 +313,7 @@ func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 			}
 			if _, err := store.Open(store.Options{FS: x, Config: cfg}); !errors.Is(err, store.ErrRefused) || !strings.Contains(err.Error(), name) ||
 				!strings.Contains(err.Error(), fmt.Sprintf("has %d bytes", len(was))) || !strings.Contains(err.Error(), "peregrine dump --repair --yes") {
-				t.Fatalf("the start says %v", err)
+				t.Fatalf("Open: %v", err)
 			}
 			if code, printed, err := repairOn(t, x, "--repair"); err != nil || code != exitFailed || strings.Contains(printed, "plan refused") {
 				t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
@@ -322,7 +323,7 @@ func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 			}
 			kept, err := sysio.ReadFile(x, filepath.Join(repairRoot, "peregrine.repair", "0001", name))
 			if err != nil || !bytes.Equal(kept, was) {
-				t.Errorf("%d bytes of %s are kept, it had %d: %v", len(kept), name, len(was), err)
+				t.Errorf("backup has %d bytes, %s had %d: %v", len(kept), name, len(was), err)
 			}
 			verified(t, x)
 			contentsOf(t, x).keeps(t, before)
@@ -330,8 +331,7 @@ func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 	}
 }
 
-// A file of the log that was cut short in front of others stops a start, which names the repair; the dry run says what it will do, and the
-// repair gives the file its length.
+// A repair restores the length of a truncated file in the middle of the log.
 func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 	const name = "commitlog/00000000000000065536"
 	for _, left := range []int64{0, 30_000, 65_530} {
@@ -343,7 +343,7 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		would := fmt.Sprintf("plan length: %s: would give it its length back, it has %d bytes", name, left)
+		would := fmt.Sprintf("plan length: %s: would restore its length; it has %d bytes", name, left)
 		if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exitFailed || !strings.Contains(printed, would) || strings.Contains(printed, "plan refused") {
 			t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 		}
@@ -351,12 +351,12 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 			t.Fatalf("exit %d: %v\n%s", code, err, printed)
 		}
 		if info, err := x.Stat(filepath.Join(repairRoot, name)); err != nil || info.Size != 65536 {
-			t.Errorf("it has %d bytes: %v", info.Size, err)
+			t.Errorf("file has %d bytes: %v", info.Size, err)
 		}
 		verified(t, x)
 		contentsOf(t, x)
 	}
-	// Beside what no repair mends it is not begun.
+	// Nothing is changed if the directory also has a problem that cannot be repaired.
 	x := fixture(t, "clean-5.5.0").Kill()
 	f, err := x.OpenFile(filepath.Join(repairRoot, name), os.O_RDWR, 0)
 	if err == nil {
@@ -372,11 +372,11 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 		t.Errorf("exit %d: %v\n%s", code, err, printed)
 	}
 	if info, err := x.Stat(filepath.Join(repairRoot, name)); err != nil || info.Size != 0 {
-		t.Errorf("it has %d bytes: %v", info.Size, err)
+		t.Errorf("file has %d bytes: %v", info.Size, err)
 	}
 }
 
-// Without --yes nothing is changed: no operation that could.
+// Without --yes no modifying operation reaches the file system.
 func TestRepairIsADryRun(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	for _, d := range more(t, whole) {
@@ -387,18 +387,18 @@ func TestRepairIsADryRun(t *testing.T) {
 		})
 		for _, flags := range [][]string{{"--repair"}, {"--repair", "--fill"}} {
 			code, printed, err := repairOn(t, d.fs, flags...)
-			if err != nil || code != exitFailed || !strings.Contains(printed, "plan dry-run: nothing was changed; --yes does it") {
+			if err != nil || code != exitFailed || !strings.Contains(printed, "plan dry-run: nothing was changed; pass --yes to apply the plan") {
 				t.Errorf("%s %v: exit %d: %v\n%s", d.name, flags, code, err, printed)
 			}
 		}
 	}
 }
 
-// changesDisk are the operations that can make a difference for what is left.
+// changesDisk are the operations that can affect the state after a crash.
 const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove |
 	faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
 
-// A repair that is cut off anywhere, by a kill or by the power, loses nothing: the next one ends what it began.
+// A repair interrupted by a kill or a power cut loses nothing, and the next repair completes it.
 func TestRepairCanBeCutAnywhere(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	dirs := more(t, whole)
@@ -430,7 +430,7 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 			r := rand.New(rand.NewPCG(uint64(n), 1))
 			for range cuts {
 				at, power := 1+r.Int64N(ops.Load()), r.IntN(3) > 0
-				if r.IntN(2) == 0 { // before the start of the store, which is tested elsewhere
+				if r.IntN(2) == 0 { // favour the steps before recovery, which has its own tests
 					at = 1 + r.Int64N(min(50, ops.Load()))
 				}
 				x := cutRepair(t, d.fs.Kill(), at, power, r)
@@ -470,11 +470,11 @@ func cutRepair(t *testing.T, x *faultfs.FS, at int64, power bool, r *rand.Rand) 
 	case cut := <-left:
 		return cut
 	default:
-		return x.Kill() // operations of goroutines vary
+		return x.Kill() // the number of operations varies between runs
 	}
 }
 
-// kept checks that for each place that an uncut run replaced some run has kept the bytes that the damaged directory had there.
+// kept checks that x has a backup of every range that an uninterrupted repair replaced.
 func kept(t *testing.T, x, uncut, damaged *faultfs.FS) {
 	t.Helper()
 	places, err := uncut.ReadDir(repairRoot + "/peregrine.repair/0001/commitlog")
@@ -500,12 +500,13 @@ func kept(t *testing.T, x, uncut, damaged *faultfs.FS) {
 			found = found || err == nil && bytes.Equal(got, want)
 		}
 		if !found {
-			t.Errorf("no run has kept the %d bytes at %d", p.Size, phy)
+			t.Errorf("no backup of the %d bytes at %d", p.Size, phy)
 		}
 	}
 }
 
-// A repair without --fill leaves the log as it is, and does nothing at all where a start would need the units to find its way.
+// Without --fill the log is not modified, and the repair is refused if recovery needs the existing
+// units to skip a corrupt range.
 func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	for _, d := range more(t, whole) {
@@ -526,11 +527,11 @@ func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 		}
 		if strings.Contains(printed, "plan refused: parts of the log hold no readable record") {
 			if _, err := x.Stat(repairRoot + "/abort"); code != exitFailed || err == nil {
-				t.Errorf("%s: exit %d, and the directory counts as crashed: %v", d.name, code, err)
+				t.Errorf("%s: exit %d, stat of the abort file: %v", d.name, code, err)
 			}
 			continue
 		}
-		if code != exitOK { // the damage of these is in queues only
+		if code != exitOK { // in the remaining cases only queues are corrupt
 			t.Errorf("%s: exit %d\n%s", d.name, code, printed)
 		}
 		verified(t, x)
@@ -538,7 +539,7 @@ func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 	}
 }
 
-// A queue whose records were all deleted keeps its files: only they show which offset comes next.
+// A queue whose records have all expired keeps its files, the only record of its next offset.
 func TestRepairKeepsQueuesThatTheLogDoesNotShow(t *testing.T) {
 	x := fixture(t, "clean-5.5.0")
 	before := contentsOf(t, x)
@@ -561,14 +562,14 @@ func TestRepairKeepsQueuesThatTheLogDoesNotShow(t *testing.T) {
 	edit(t, x, "consumequeue/"+topic+"/"+id+"/00000000000000000000", 3*20+8, []byte{0, 0, 0, 0}) // a hole in a queue without records
 	edit(t, x, "consumequeue/FixA/0/00000000000000008000", 70*20+12, []byte{1})                  // and a wrong unit in one with records
 	code, printed, err := repairOn(t, x, "--repair", "--yes")
-	if err != nil || code != exitOK || !strings.Contains(printed, "FixA queue 0: will make it again") ||
-		!strings.Contains(printed, topic+" queue "+id+": will cut and complete it in its files") {
+	if err != nil || code != exitOK || !strings.Contains(printed, "FixA queue 0: will rebuild it") ||
+		!strings.Contains(printed, topic+" queue "+id+": will truncate and complete it in place") {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
 	after := contentsOf(t, x)
 	for name, next := range before.next {
 		if after.next[name] != next {
-			t.Errorf("%s goes on at %d, before at %d", name, after.next[name], next)
+			t.Errorf("%s: next offset is %d, was %d", name, after.next[name], next)
 		}
 	}
 	if after.min["FixA-0"] <= 0 || after.min["FixA-0"] >= 500 {
@@ -576,8 +577,7 @@ func TestRepairKeepsQueuesThatTheLogDoesNotShow(t *testing.T) {
 	}
 }
 
-// What a repair refuses it leaves as it was: a directory that somebody works on, one that the store does not take, one whose
-// files do not tell their sizes, and a command line that does not say what it wants.
+// A refused repair leaves the directory unchanged.
 func TestRepairRefuses(t *testing.T) {
 	damage := func(root string) {
 		if err := os.WriteFile(filepath.Join(root, "checkpoint"), []byte("short"), 0o644); err != nil {
@@ -607,14 +607,14 @@ func TestRepairRefuses(t *testing.T) {
 			}
 			return func() {}
 		}, []string{"--repair", "--yes"}, exitStore, "DLedger"},
-		{"sizes that nothing tells", func(root string) func() {
+		{"unknown file sizes", func(root string) func() {
 			if err := os.RemoveAll(filepath.Join(root, "index")); err != nil {
 				t.Fatal(err)
 			}
 			return func() {}
-		}, []string{"--repair", "--yes"}, exitUsage, "the files do not tell maxHashSlotNum and maxIndexNum"},
-		{"no repair", func(string) func() { return func() {} }, []string{"--yes"}, exitUsage, "belong to --repair"},
-		{"a part only", func(string) func() { return func() {} }, []string{"--repair", "--topic", "FixA"}, exitUsage, "about the whole directory"},
+		}, []string{"--repair", "--yes"}, exitUsage, "cannot infer maxHashSlotNum and maxIndexNum"},
+		{"no repair", func(string) func() { return func() {} }, []string{"--yes"}, exitUsage, "require --repair"},
+		{"a part only", func(string) func() { return func() {} }, []string{"--repair", "--topic", "FixA"}, exitUsage, "the whole directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			root := unpackStore(t, "clean-5.5.0")
@@ -629,16 +629,16 @@ func TestRepairRefuses(t *testing.T) {
 			if fingerprint(t, root) != before {
 				t.Error("the directory changed")
 			}
-			if c.code == exitStore { // a dry run says so, too, but for the lock, which this process holds itself
+			if c.code == exitStore { // a dry run predicts this, except for a lock held by this process
 				if _ = dump(append([]string{root}, c.args[:1]...), &stdout, &stderr); c.name != "a broker runs" && !strings.Contains(stdout.String(), "plan refused: with --yes: ") {
-					t.Errorf("the dry run does not say that it would be refused:\n%s", stdout.String())
+					t.Errorf("the dry run does not predict the rejection:\n%s", stdout.String())
 				}
 			}
 		})
 	}
 }
 
-// dump DIR --repair --yes on the machine's file system, with sizes taken from the files, and JSON.
+// A repair on the real file system, with inferred file sizes and JSON output.
 func TestRepairOnTheMachine(t *testing.T) {
 	root := unpackStore(t, "killed-5.5.0")
 	if err := os.RemoveAll(filepath.Join(root, "consumequeue", "FixOrder", "1")); err != nil {

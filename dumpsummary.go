@@ -38,7 +38,7 @@ type indexFileLine struct {
 	To    int64  `json:"endPosition"`
 }
 
-// dumpSummary prints what is in a directory.
+// dumpSummary prints an overview of the directory.
 func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
 	s, err := d.Summarize()
 	if err != nil {
@@ -50,7 +50,7 @@ func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
 	} else {
 		p.line("directory   " + inspect.Printable(d.Root))
 		p.line("state       " + stateText(d, refused))
-		p.line(fmt.Sprintf("commitlog   %d files of %d bytes, positions %d to %d", s.LogFiles, d.SegmentBytes, s.Begin, s.End))
+		p.line(fmt.Sprintf("commitlog   %d files of %d bytes, offsets %d to %d", s.LogFiles, d.SegmentBytes, s.Begin, s.End))
 		for _, r := range []struct {
 			name string
 			*inspect.Record
@@ -62,7 +62,7 @@ func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
 			}
 		}
 	}
-	p.columns("topic", "queue", "files", "min", "max", "last position")
+	p.columns("topic", "queue", "files", "min", "max", "last log offset")
 	for _, q := range s.Queues {
 		p.row(struct {
 			Kind string `json:"kind"`
@@ -87,17 +87,17 @@ func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
 	return nil
 }
 
-// stateText says whether a broker runs and how the last one ended.
+// stateText describes whether a broker is running or how the last one stopped.
 func stateText(d *inspect.Directory, refused string) string {
 	switch {
 	case d.Held && d.Holder > 0:
-		return fmt.Sprintf("a broker runs on it: process %d", d.Holder)
+		return fmt.Sprintf("in use by process %d", d.Holder)
 	case d.Held:
-		return "a broker runs on it: process " + inspect.Printable(d.AbortText) + ", says the abort file"
+		return "in use by process " + inspect.Printable(d.AbortText) + ", according to the abort file"
 	}
 	state, next := "stopped cleanly", ""
 	if d.Abort {
-		state = "crashed: the abort file is there (process " + inspect.Printable(d.AbortText) + ") and nobody holds the lock"
+		state = "crashed: the abort file exists (process " + inspect.Printable(d.AbortText) + ") and no process holds the lock"
 		next = "; the next start recovers"
 	}
 	if refused != "" {

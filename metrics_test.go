@@ -12,7 +12,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the table of metrics in OPERATIONS.md")
 
-// Case R03: a disk that does not tell its use has no series, in particular none below 0.
+// Unknown disk usage must not appear as a negative value.
 func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 	for percent, want := range map[int]string{-1: "", 0: "\nperegrine_disk_used_percent 0\n", 91: "\nperegrine_disk_used_percent 91\n"} {
 		registry := perf.NewRegistry()

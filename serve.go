@@ -30,7 +30,7 @@ import (
 	"peregrine/store"
 )
 
-// fatalGrace is how long a broker that cannot go on keeps answering refusals before the process exits.
+// fatalGrace is how long the broker keeps sending error responses after a fatal error.
 const fatalGrace = 2 * time.Second
 
 // serve runs the broker until a signal or a fatal error and returns the exit code.
@@ -63,7 +63,7 @@ func serve(args []string, stdout, stderr io.Writer) int {
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
-			s.file, err = report.File, nil // its .bak was read
+			s.file, err = report.File, nil // the .bak was read instead
 		}
 		if err == nil {
 			s.file, err = filepath.Abs(s.file)
@@ -89,24 +89,24 @@ func fail(stderr io.Writer, code int, err error) int {
 	return code
 }
 
-// service is the running graph.
+// service holds the components of a running process.
 type service struct {
-	cfg    *config.Config // as of the start
+	cfg    *config.Config // the configuration at startup
 	live   *config.Live
-	file   string // broker.conf behind all links, "": there is none
+	file   string // path of broker.conf with symbolic links resolved, or ""
 	log    *perf.Log
 	logger *slog.Logger
 	fs     sysio.FS
 
-	addr      string         // host:port that clients are told
-	storeHost netip.AddrPort // the same as numbers
+	addr      string         // advertised host:port
+	storeHost netip.AddrPort // addr, resolved
 
 	store   *store.Store
 	broker  *broker.Broker
 	namesrv *namesrv.Server
 
 	state     atomic.Pointer[perf.Readiness]
-	running   atomic.Bool // the ports are open: metrics may ask the broker
+	running   atomic.Bool // set once the ports are open and broker may be read
 	fatal     chan error
 	fatalOnce sync.Once
 }
@@ -114,12 +114,12 @@ type service struct {
 func (s *service) run(stdout io.Writer) (code int, err error) {
 	began := time.Now()
 	if _, err := sysio.RaiseNoFile(); err != nil {
-		s.logger.Warn("the limit of open files could not be raised", "err", err)
+		s.logger.Warn("cannot raise the open file limit", "err", err)
 	}
 	if s.cfg.FlushDiskType == config.SyncFlush && !s.cfg.WriteWithoutMmap {
-		sysio.AddSpareProcessors(3) // one each for the flusher, the warmer and the toucher, which are in system calls most of the time
+		sysio.AddSpareProcessors(3) // flusher, prewriter and prefaulter spend most of their time in system calls
 	} else {
-		sysio.AddSpareProcessors(1) // seldom is more than one of them
+		sysio.AddSpareProcessors(1) // rarely is more than one goroutine in a long system call
 	}
 	if err := s.resolveAddr(); err != nil {
 		return exitUsage, err
@@ -136,7 +136,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	}
 	defer web.Close(context.Background())
 
-	// Before the directory is touched, and perhaps recovered for long: who listens there already is known at once.
+	// Report a port conflict now, not after a long recovery.
 	if err := netio.ProbeAddrs(s.listenAddrs()); err != nil {
 		return exitPort, err
 	}
@@ -149,7 +149,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	stopped := false
 	defer func() {
 		if !stopped {
-			// The start failed for another reason, which is reported; the directory need not look as after a crash.
+			// Startup failed. Close cleanly, so that the next start need not recover.
 			_ = s.store.Close(s.broker.Stop(time.Second))
 		}
 	}()
@@ -164,8 +164,8 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	select {
 	case err := <-s.fatal:
 		s.state.Store(&perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1})
-		s.logger.Error("the broker cannot go on and exits", "err", err)
-		time.Sleep(fatalGrace) // the loops answer who waits; nothing is made durable any more
+		s.logger.Error("fatal error, exiting", "err", err)
+		time.Sleep(fatalGrace) // let the event loops fail the waiting requests
 		stopped = true
 		if errors.Is(err, flush.ErrFlushFailed) {
 			return exitSync, err
@@ -179,7 +179,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	}
 }
 
-// resolveAddr finds out what clients are told, as text and as numbers: records and message ids hold addresses, no names.
+// resolveAddr determines the advertised address. Records and message ids need it in numeric form.
 func (s *service) resolveAddr() error {
 	if s.cfg.ListenPort == 0 {
 		l, err := net.Listen("tcp", s.cfg.BrokerAddr())
@@ -192,13 +192,13 @@ func (s *service) resolveAddr() error {
 	s.addr = s.cfg.Advertised.HostPort(s.cfg.ListenPort)
 	resolved, err := net.ResolveTCPAddr("tcp", s.addr)
 	if err != nil {
-		return fmt.Errorf("the advertised address %s cannot be resolved, set --advertise or brokerIP1 to an address: %w", s.addr, err)
+		return fmt.Errorf("cannot resolve the advertised address %s; set --advertise or brokerIP1 to an IP address: %w", s.addr, err)
 	}
 	s.storeHost = resolved.AddrPort()
 	return nil
 }
 
-// listenAddrs are the addresses of the Remoting ports.
+// listenAddrs returns the addresses of the Remoting ports.
 func (s *service) listenAddrs() []string {
 	addrs := []string{s.cfg.BrokerAddr()}
 	if fast, ok := s.cfg.FastAddr(); ok {
@@ -210,8 +210,8 @@ func (s *service) listenAddrs() []string {
 	return addrs
 }
 
-// checkDirs finds the folder of an existing directory that this process may not write (case U06): a broker that starts all the
-// same would refuse every send, or take messages that nobody ever sees.
+// checkDirs fails if an existing store directory is not writable. Otherwise the broker would start
+// and then reject every send, or accept messages that it cannot dispatch.
 func (s *service) checkDirs() error {
 	root := s.cfg.StorePathRootDir
 	for _, dir := range []string{root, s.cfg.CommitLogDir(), filepath.Join(root, "consumequeue"), filepath.Join(root, "config"),
@@ -223,7 +223,7 @@ func (s *service) checkDirs() error {
 	return nil
 }
 
-// open takes the data directory, recovers it and brings the queues up to the log.
+// open locks and recovers the store, and dispatches the log to its end.
 func (s *service) open() (int, error) {
 	st, err := store.Open(store.Options{FS: s.fs, Config: s.cfg, Logger: s.logger, Progress: func(p store.RecoveryProgress) {
 		percent := 0
@@ -239,7 +239,7 @@ func (s *service) open() (int, error) {
 	s.store = st
 	recovered := st.Recovery()
 	close := func(err error) (int, error) {
-		// Nothing was served: what was as after a clean stop is so again. The first error is the one to tell.
+		// No request was served, so a store that was clean still is.
 		_ = st.Close(recovered.Clean && recovered.RedispatchFrom >= recovered.End)
 		return exitStore, s.explainStore(err)
 	}
@@ -254,7 +254,7 @@ func (s *service) open() (int, error) {
 	if s.broker, err = broker.New(options); err != nil {
 		return close(err)
 	}
-	s.state.Store(&perf.Readiness{Code: "recovering", Reason: "bringing the queues up to the log", Percent: 99})
+	s.state.Store(&perf.Readiness{Code: "recovering", Reason: "dispatching the log to the queues", Percent: 99})
 	if err := s.broker.Recover(recovered); err != nil {
 		return close(err)
 	}
@@ -284,7 +284,8 @@ func (s *service) openNamesrv() (err error) {
 	return err
 }
 
-// listen registers the broker with the embedded name server and opens the ports: who gets through to them gets whole routes.
+// listen registers with the embedded name server before it opens the ports, so that the first
+// client gets complete routes.
 func (s *service) listen() (int, error) {
 	fast, _ := s.cfg.FastAddr()
 	nameserver, _ := s.cfg.NamesrvAddrToListen()
@@ -301,7 +302,7 @@ func (s *service) listen() (int, error) {
 	return exitOK, nil
 }
 
-// announce prints the one ready line and the banner.
+// announce logs the startup summary and prints the ready line.
 func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 	advertised := s.cfg.Advertised
 	if web == "" {
@@ -321,23 +322,23 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 		s.addr, s.cfg.BrokerName, s.cfg.BrokerClusterName, nameserver, web, took.Round(time.Millisecond))
 }
 
-// lossWindow says in words what a power cut may cost (ARCHITECTURE.md has the table).
+// lossWindow describes what a power cut can lose. See docs/storage.md.
 func (s *service) lossWindow() string {
 	if s.cfg.SyncFlushed() {
 		return "SYNC_FLUSH: acknowledged messages survive kill -9 and power cuts"
 	}
-	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut may cost up to " +
-		strconv.FormatInt(s.cfg.FlushIntervalCommitLog, 10) + " ms of them, or " + strconv.FormatInt(s.cfg.FlushCommitLogThoroughInterval, 10) + " ms at a few messages a second"
+	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut can lose the last " +
+		strconv.FormatInt(s.cfg.FlushIntervalCommitLog, 10) + " ms, or " + strconv.FormatInt(s.cfg.FlushCommitLogThoroughInterval, 10) + " ms at low message rates"
 }
 
-// stop ends everything in order: no new work, answers, durability, then the mark of a clean stop.
+// stop drains requests, syncs all state and records a clean shutdown.
 func (s *service) stop() (int, error) {
 	clean := s.broker.Stop(time.Duration(s.cfg.DrainMs) * time.Millisecond)
 	if err := s.store.Close(clean); err != nil {
-		return exitNotClean, fmt.Errorf("stopped, but not everything is durable: %w", err)
+		return exitNotClean, fmt.Errorf("unclean shutdown: %w", err)
 	}
 	if !clean {
-		return exitNotClean, errors.New("stopped, but not cleanly (the log says why); the next start recovers")
+		return exitNotClean, errors.New("unclean shutdown (see the log); the next start recovers")
 	}
 	s.logger.Info("stopped")
 	return exitOK, nil
@@ -353,7 +354,7 @@ func (s *service) readiness() perf.Readiness {
 	return state
 }
 
-// reasonCode is the word for machines behind an error of the broker (OPERATIONS.md lists them).
+// reasonCode maps a broker error to the readiness code documented in docs/operations.md.
 func reasonCode(err error) string {
 	switch {
 	case errors.Is(err, store.ErrSyncFailed), errors.Is(err, flush.ErrFlushFailed):
@@ -368,13 +369,13 @@ func reasonCode(err error) string {
 	return "failed"
 }
 
-// explainStore adds what to do to the errors of a directory that cannot be used (cases U06, S13).
+// explainStore adds a remedy to common file system errors.
 func (s *service) explainStore(err error) error {
 	if errors.Is(err, os.ErrPermission) {
 		return fmt.Errorf("the store directory %s needs read, write and search permission for uid %d: %w; try: chown -R %d %s", s.cfg.StorePathRootDir, os.Getuid(), err, os.Getuid(), s.cfg.StorePathRootDir)
 	}
 	if errors.Is(err, syscall.ENOTDIR) {
-		return fmt.Errorf("%w: expected is a folder; move the file away, or bring the folder back", err)
+		return fmt.Errorf("%w; move the file or restore the directory", err)
 	}
 	if errors.Is(err, syscall.EROFS) {
 		return fmt.Errorf("the store directory %s is on a read-only file system: %w; choose another one with --store", s.cfg.StorePathRootDir, err)
@@ -382,10 +383,10 @@ func (s *service) explainStore(err error) error {
 	return err
 }
 
-// stateFile is a small file of the name server.
+// stateFile adapts statefile.File for the name server.
 type stateFile struct {
 	file  *statefile.File
-	saves uint64 // generation; the name server saves one at a time
+	saves uint64 // generation; the name server serializes saves
 }
 
 func (s *service) stateFile(dir, name string) *stateFile {
