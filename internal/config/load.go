@@ -41,7 +41,8 @@ var flagSpecs = [...]flagSpec{
 // ErrHelp says that help was asked for; Usage is the text.
 var ErrHelp = pflag.ErrHelp
 
-func newFlags() *pflag.FlagSet {
+// Flags returns a new set of the flags that Load accepts.
+func Flags() *pflag.FlagSet {
 	flags := pflag.NewFlagSet("serve", pflag.ContinueOnError)
 	flags.SetOutput(io.Discard)
 	flags.Usage = func() {}
@@ -62,12 +63,6 @@ func newFlags() *pflag.FlagSet {
 		}
 	}
 	return flags
-}
-
-// Usage returns the description of the flags, for help.
-func Usage() string {
-	return "Flags (each also as environment variable, for example PEREGRINE_STORE):\n" + newFlags().FlagUsages() +
-		"Arguments of the form key=value set keys of broker.conf.\n"
 }
 
 func (s flagSpec) variable() string {
@@ -119,12 +114,12 @@ func newLoader() *loader {
 
 // readArguments takes flags, their variables and the trailing arguments. It returns the flags without a key of their own.
 func (l *loader) readArguments(args []string, env func(string) string) (map[string]string, error) {
-	flags := newFlags()
+	flags := Flags()
 	if err := flags.Parse(args); err != nil {
 		if errors.Is(err, pflag.ErrHelp) {
 			return nil, ErrHelp
 		}
-		return nil, fmt.Errorf("%w; see peregrine help", err)
+		return nil, fmt.Errorf("%w; see peregrine serve --help", err)
 	}
 	own := map[string]string{}
 	for _, spec := range flagSpecs {

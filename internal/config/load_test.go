@@ -89,8 +89,8 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 		t.Error(err)
 	}
 	for _, spec := range flagSpecs {
-		if !strings.Contains(Usage(), "--"+spec.name) {
-			t.Errorf("help does not know --%s:\n%s", spec.name, Usage())
+		if !strings.Contains(Flags().FlagUsages(), "--"+spec.name) {
+			t.Errorf("help does not know --%s:\n%s", spec.name, Flags().FlagUsages())
 		}
 	}
 }
@@ -264,9 +264,9 @@ func TestPortsThatCollideAreFound(t *testing.T) {
 
 func TestArgumentMistakes(t *testing.T) {
 	for _, c := range []struct{ arg, want string }{
-		{"--nosuch", "unknown flag: --nosuch; see peregrine help"},
-		{"-x", "unknown shorthand flag: 'x' in -x; see peregrine help"},
-		{"-c", "flag needs an argument: 'c' in -c; see peregrine help"},
+		{"--nosuch", "unknown flag: --nosuch; see peregrine serve --help"},
+		{"-x", "unknown shorthand flag: 'x' in -x; see peregrine serve --help"},
+		{"-c", "flag needs an argument: 'c' in -c; see peregrine serve --help"},
 		{"start", `argument "start": expected key=value, for example listenPort=10911`},
 		{"=5", `argument "=5": expected key=value, for example listenPort=10911`},
 		{"-cnone.conf", "configuration file none.conf: file does not exist"},

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"unicode"
+
+	"peregrine/internal/testutil"
 )
 
 func readAll(path string) ([]byte, error) { return os.ReadFile(path) }
@@ -82,35 +84,9 @@ func TestEditDistance(t *testing.T) {
 	}
 }
 
-const (
-	tableBegin = "<!-- keys: written by go test ./internal/config -update -->\n"
-	tableEnd   = "<!-- end of keys -->\n"
-)
-
-// The table in OPERATIONS.md stands between two marks and is rendered by Table.
-func TestOperationsHasTheTableOfKeys(t *testing.T) {
-	const path = "../../OPERATIONS.md"
-	data, err := os.ReadFile(path)
-	if err != nil {
-		if !os.IsNotExist(err) {
-			t.Fatal(err)
-		}
-		return // not written yet
-	}
-	before, rest, found := strings.Cut(string(data), tableBegin)
-	old, after, closed := strings.Cut(rest, tableEnd)
-	if !found || !closed {
-		t.Fatalf("%s lacks the marks\n%s%s", path, tableBegin, tableEnd)
-	}
-	if *update {
-		if err := os.WriteFile(path, []byte(before+tableBegin+Table()+tableEnd+after), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	if old != Table() {
-		t.Errorf("the table of keys in %s is old: go test ./internal/config -update writes it", path)
-	}
+func TestReferenceListsEveryKey(t *testing.T) {
+	testutil.Golden(t, "../../docs/reference/configuration.md", "# Configuration keys\n\n"+
+		"Generated from `internal/config` by `make generate`. See [operations](../operations.md#configure) for how to set them.\n\n"+Table())
 }
 
 func TestTableHasARowForEachKey(t *testing.T) {

@@ -3,6 +3,7 @@ package testutil
 
 import (
 	"log/slog"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -66,3 +67,20 @@ func (l *Log) String() string {
 
 // Count returns how often substr occurs in the output.
 func (l *Log) Count(substr string) int { return strings.Count(l.String(), substr) }
+
+// Golden compares got with the file at path. With UPDATE_GOLDEN=1 it rewrites the file instead.
+func Golden(t testing.TB, path, got string) {
+	t.Helper()
+	if os.Getenv("UPDATE_GOLDEN") == "1" {
+		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got != string(want) {
+		t.Errorf("output differs from %s; run `make generate` and review the diff. Got:\n%s", path, got)
+	}
+}

@@ -1,4 +1,4 @@
-package main
+package dump
 
 import (
 	"fmt"
@@ -69,7 +69,7 @@ func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
 			inspect.QueueSummary
 		}{"queue", q}, q.Topic, q.Queue, q.Files, q.Min, q.Max, q.Position)
 	}
-	p.columns("index file", "slots", "items", "used", "from (UTC)", "to (UTC)", "positions")
+	p.columns("index file", "slots", "items", "used", "from (UTC)", "to (UTC)", "log offsets")
 	for _, f := range d.Index {
 		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Head.Next - 1, int64(f.Head.BeginTimestamp), int64(f.Head.EndTimestamp),
 			int64(f.Head.BeginPhy), int64(f.Head.EndPhy)},
@@ -78,11 +78,7 @@ func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
 	}
 	dumpCheckpoint(d, p)
 	for _, f := range d.Findings {
-		if p.json {
-			p.object(f)
-		} else {
-			p.line(f.String())
-		}
+		p.finding(f)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package main
+package dump
 
 import (
 	"bytes"
@@ -16,9 +16,11 @@ import (
 	"time"
 
 	"peregrine/dispatch"
+	"peregrine/internal/cli/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/store/inspect"
 	"peregrine/store/storetest"
@@ -177,7 +179,7 @@ func edit(t *testing.T, fsys sysio.FS, name string, at int64, b []byte) {
 
 func fixture(t *testing.T, name string) *faultfs.FS {
 	t.Helper()
-	return storetest.InMemory(t, filepath.Join("store", "testdata", name+".tar.gz"), repairRoot)
+	return storetest.InMemory(t, filepath.Join(fixtures, name+".tar.gz"), repairRoot)
 }
 
 type damagedDirectory struct {
@@ -224,14 +226,14 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	all := []damagedDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")}, {"clean-4.9.4", fixture(t, "clean-4.9.4")},
 		{"direct-v6", fixture(t, "direct-v6")}}
-	for _, v := range storetest.Variants(t, filepath.Join("store", "testdata", "damaged.json")) {
+	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "damaged.json")) {
 		all = append(all, damagedDirectory{v.Name, v.Make(t, whole, repairRoot)})
 	}
 	all = append(all, more(t, whole)...)
 	// Also repair each directory after recovery has replaced the units of corrupt records with
 	// placeholders.
 	for i, d := range all {
-		if testing.Short() && i%4 > 0 {
+		if i%testutil.Scale(4, 1) > 0 {
 			continue
 		}
 		x := d.fs.Kill()
@@ -241,19 +243,19 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 		all = append(all, damagedDirectory{d.name + ", after a start", x})
 	}
 	for i, d := range all {
-		if testing.Short() && i%4 > 0 {
+		if i%testutil.Scale(4, 1) > 0 {
 			continue
 		}
 		t.Run(d.name, func(t *testing.T) {
 			before := contentsOf(t, d.fs)
 			x := d.fs.Kill()
 			code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes")
-			if err != nil || code != exitOK {
+			if err != nil || code != exit.OK {
 				t.Fatalf("exit %d: %v\n%s", code, err, printed)
 			}
 			verified(t, x)
 			contentsOf(t, x).keeps(t, before)
-			if code, printed, err = repairOn(t, x, "--repair", "--fill"); err != nil || code != exitOK || !strings.Contains(printed, "no repair needed") {
+			if code, printed, err = repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.OK || !strings.Contains(printed, "no repair needed") {
 				t.Errorf("second run: exit %d: %v\n%s", code, err, printed)
 			}
 		})
@@ -315,10 +317,10 @@ func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 				!strings.Contains(err.Error(), fmt.Sprintf("has %d bytes", len(was))) || !strings.Contains(err.Error(), "peregrine dump --repair --yes") {
 				t.Fatalf("Open: %v", err)
 			}
-			if code, printed, err := repairOn(t, x, "--repair"); err != nil || code != exitFailed || strings.Contains(printed, "plan refused") {
+			if code, printed, err := repairOn(t, x, "--repair"); err != nil || code != exit.Failed || strings.Contains(printed, "plan refused") {
 				t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 			}
-			if code, printed, err := repairOn(t, x, "--repair", "--yes"); err != nil || code != exitOK {
+			if code, printed, err := repairOn(t, x, "--repair", "--yes"); err != nil || code != exit.OK {
 				t.Fatalf("exit %d: %v\n%s", code, err, printed)
 			}
 			kept, err := sysio.ReadFile(x, filepath.Join(repairRoot, "peregrine.repair", "0001", name))
@@ -344,10 +346,10 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 			t.Fatal(err)
 		}
 		would := fmt.Sprintf("plan length: %s: would restore its length; it has %d bytes", name, left)
-		if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exitFailed || !strings.Contains(printed, would) || strings.Contains(printed, "plan refused") {
+		if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.Failed || !strings.Contains(printed, would) || strings.Contains(printed, "plan refused") {
 			t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 		}
-		if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exitOK {
+		if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
 			t.Fatalf("exit %d: %v\n%s", code, err, printed)
 		}
 		if info, err := x.Stat(filepath.Join(repairRoot, name)); err != nil || info.Size != 65536 {
@@ -365,10 +367,10 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exitFailed || !strings.Contains(printed, "plan refused: with --yes: ") {
+	if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.Failed || !strings.Contains(printed, "plan refused: with --yes: ") {
 		t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 	}
-	if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); !errors.Is(err, store.ErrRefused) || code != exitStore {
+	if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); !errors.Is(err, store.ErrRefused) || code != exit.Store {
 		t.Errorf("exit %d: %v\n%s", code, err, printed)
 	}
 	if info, err := x.Stat(filepath.Join(repairRoot, name)); err != nil || info.Size != 0 {
@@ -387,7 +389,7 @@ func TestRepairIsADryRun(t *testing.T) {
 		})
 		for _, flags := range [][]string{{"--repair"}, {"--repair", "--fill"}} {
 			code, printed, err := repairOn(t, d.fs, flags...)
-			if err != nil || code != exitFailed || !strings.Contains(printed, "plan dry-run: nothing was changed; pass --yes to apply the plan") {
+			if err != nil || code != exit.Failed || !strings.Contains(printed, "plan dry-run: nothing was changed; pass --yes to apply the plan") {
 				t.Errorf("%s %v: exit %d: %v\n%s", d.name, flags, code, err, printed)
 			}
 		}
@@ -402,17 +404,14 @@ const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | 
 func TestRepairCanBeCutAnywhere(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	dirs := more(t, whole)
-	for _, v := range storetest.Variants(t, filepath.Join("store", "testdata", "damaged.json")) {
+	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "damaged.json")) {
 		if strings.HasPrefix(v.Name, "flipped") || strings.HasPrefix(v.Name, "missing-cq-queue") || strings.HasPrefix(v.Name, "torn-tail") {
 			dirs = append(dirs, damagedDirectory{v.Name, v.Make(t, whole, repairRoot)})
 		}
 	}
-	cuts := 12
-	if testing.Short() {
-		cuts = 1
-	}
+	cuts := testutil.Scale(2, 12)
 	for n, d := range dirs {
-		if testing.Short() && n%3 > 0 {
+		if n%testutil.Scale(3, 1) > 0 {
 			continue
 		}
 		t.Run(d.name, func(t *testing.T) {
@@ -424,7 +423,7 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 					ops.Add(1)
 				}
 			})
-			if code, printed, err := repairOn(t, counted, "--repair", "--fill", "--yes"); err != nil || code != exitOK {
+			if code, printed, err := repairOn(t, counted, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
 				t.Fatalf("exit %d: %v\n%s", code, err, printed)
 			}
 			r := rand.New(rand.NewPCG(uint64(n), 1))
@@ -435,7 +434,7 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 				}
 				x := cutRepair(t, d.fs.Kill(), at, power, r)
 				code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes")
-				if err != nil || code != exitOK {
+				if err != nil || code != exit.OK {
 					t.Fatalf("cut at %d of %d, power %v: exit %d: %v\n%s", at, ops.Load(), power, code, err, printed)
 				}
 				verified(t, x)
@@ -526,12 +525,12 @@ func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 			}
 		}
 		if strings.Contains(printed, "plan refused: parts of the log hold no readable record") {
-			if _, err := x.Stat(repairRoot + "/abort"); code != exitFailed || err == nil {
+			if _, err := x.Stat(repairRoot + "/abort"); code != exit.Failed || err == nil {
 				t.Errorf("%s: exit %d, stat of the abort file: %v", d.name, code, err)
 			}
 			continue
 		}
-		if code != exitOK { // in the remaining cases only queues are corrupt
+		if code != exit.OK { // in the remaining cases only queues are corrupt
 			t.Errorf("%s: exit %d\n%s", d.name, code, printed)
 		}
 		verified(t, x)
@@ -562,7 +561,7 @@ func TestRepairKeepsQueuesThatTheLogDoesNotShow(t *testing.T) {
 	edit(t, x, "consumequeue/"+topic+"/"+id+"/00000000000000000000", 3*20+8, []byte{0, 0, 0, 0}) // a hole in a queue without records
 	edit(t, x, "consumequeue/FixA/0/00000000000000008000", 70*20+12, []byte{1})                  // and a wrong unit in one with records
 	code, printed, err := repairOn(t, x, "--repair", "--yes")
-	if err != nil || code != exitOK || !strings.Contains(printed, "FixA queue 0: will rebuild it") ||
+	if err != nil || code != exit.OK || !strings.Contains(printed, "FixA queue 0: will rebuild it") ||
 		!strings.Contains(printed, topic+" queue "+id+": will truncate and complete it in place") {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
@@ -597,7 +596,7 @@ func TestRepairRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 			return func() { _ = held.Close() }
-		}, []string{"--repair", "--fill", "--yes"}, exitStore, "ROOT/lock"},
+		}, []string{"--repair", "--fill", "--yes"}, exit.Store, "ROOT/lock"},
 		{"a DLedger log", func(root string) func() {
 			if err := os.MkdirAll(filepath.Join(root, "dledger-n0"), 0o755); err != nil {
 				t.Fatal(err)
@@ -606,15 +605,15 @@ func TestRepairRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 			return func() {}
-		}, []string{"--repair", "--yes"}, exitStore, "DLedger"},
+		}, []string{"--repair", "--yes"}, exit.Store, "DLedger"},
 		{"unknown file sizes", func(root string) func() {
 			if err := os.RemoveAll(filepath.Join(root, "index")); err != nil {
 				t.Fatal(err)
 			}
 			return func() {}
-		}, []string{"--repair", "--yes"}, exitUsage, "cannot infer maxHashSlotNum and maxIndexNum"},
-		{"no repair", func(string) func() { return func() {} }, []string{"--yes"}, exitUsage, "require --repair"},
-		{"a part only", func(string) func() { return func() {} }, []string{"--repair", "--topic", "FixA"}, exitUsage, "the whole directory"},
+		}, []string{"--repair", "--yes"}, exit.Usage, "cannot infer maxHashSlotNum and maxIndexNum"},
+		{"no repair", func(string) func() { return func() {} }, []string{"--yes"}, exit.Usage, "require --repair"},
+		{"a part only", func(string) func() { return func() {} }, []string{"--repair", "--topic", "FixA"}, exit.Usage, "the whole directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			root := unpackStore(t, "clean-5.5.0")
@@ -629,7 +628,7 @@ func TestRepairRefuses(t *testing.T) {
 			if fingerprint(t, root) != before {
 				t.Error("the directory changed")
 			}
-			if c.code == exitStore { // a dry run predicts this, except for a lock held by this process
+			if c.code == exit.Store { // a dry run predicts this, except for a lock held by this process
 				if _ = dump(append([]string{root}, c.args[:1]...), &stdout, &stderr); c.name != "a broker runs" && !strings.Contains(stdout.String(), "plan refused: with --yes: ") {
 					t.Errorf("the dry run does not predict the rejection:\n%s", stdout.String())
 				}
@@ -645,7 +644,7 @@ func TestRepairOnTheMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	var stdout, stderr bytes.Buffer
-	if code := dump([]string{root, "--repair", "--yes", "--json", defaultDelayLevels}, &stdout, &stderr); code != exitOK {
+	if code := dump([]string{root, "--repair", "--yes", "--json", defaultDelayLevels}, &stdout, &stderr); code != exit.OK {
 		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	for line := range strings.Lines(stdout.String()) {
@@ -654,7 +653,7 @@ func TestRepairOnTheMachine(t *testing.T) {
 		}
 	}
 	stdout.Reset()
-	if code := dump([]string{"--verify", "--store", root}, &stdout, &stderr); code != exitOK || !strings.Contains(stdout.String(), "0 findings, 0 notes") {
+	if code := dump([]string{"--verify", "--store", root}, &stdout, &stderr); code != exit.OK || !strings.Contains(stdout.String(), "0 findings, 0 notes") {
 		t.Errorf("exit %d\n%s", code, stdout.String())
 	}
 }
@@ -694,7 +693,7 @@ func TestRepairKeepsDeliveryTimes(t *testing.T) {
 	if err := x.Remove(scheduleQueueFile(18)); err != nil {
 		t.Fatal(err)
 	}
-	if code, printed, err := repairOn(t, x, "--repair", "--yes"); err != nil || code != exitOK {
+	if code, printed, err := repairOn(t, x, "--repair", "--yes"); err != nil || code != exit.OK {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
 	if got := deliveryTimes(t, x, 18); !slices.Equal(got, want) {
@@ -712,11 +711,11 @@ func TestRepairOfScheduleQueuesRequiresDelayLevels(t *testing.T) {
 	if _, printed, _ := repairWith(t, x, "--repair"); !strings.Contains(printed, "messageDelayLevel") {
 		t.Errorf("the dry run does not mention messageDelayLevel:\n%s", printed)
 	}
-	if code, printed, err := repairWith(t, x, "--repair", "--yes"); code != exitUsage || !errors.Is(err, errUnknownDelayLevels) {
+	if code, printed, err := repairWith(t, x, "--repair", "--yes"); code != exit.Usage || !errors.Is(err, errUnknownDelayLevels) {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
 	longer := strings.Replace(defaultDelayLevels, "2h", "3h", 1)
-	if code, printed, err := repairWith(t, x, "--repair", "--yes", longer); err != nil || code != exitOK {
+	if code, printed, err := repairWith(t, x, "--repair", "--yes", longer); err != nil || code != exit.OK {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
 	if got, want := deliveryTimes(t, x, 18)[0], before[0]+time.Hour.Milliseconds(); got != want {

@@ -1,4 +1,4 @@
-package main
+package dump
 
 import (
 	"bytes"
@@ -11,9 +11,11 @@ import (
 	"time"
 
 	"peregrine/dispatch"
+	"peregrine/internal/cli/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/store/inspect"
 )
@@ -102,7 +104,7 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 			mask byte
 		}{{15, 0x04}, {20, 0x10}, {27, 0x10}, {39, 0x04}, {93, 0x04}} {
 			for i, form := range []string{"closed", "closed, and no state file", "started"} {
-				if testing.Short() && (c.at+int64(i))%4 != 0 {
+				if (c.at+int64(i))%testutil.Scale[int64](4, 1) != 0 {
 					continue
 				}
 				t.Run(fmt.Sprintf("%v/byte %d/%s", hit, c.at, form), func(t *testing.T) {
@@ -123,17 +125,17 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 						}
 					}
 					line := fmt.Sprintf("finding record-damaged: %s at %d: ", logName, phy)
-					if code, printed := verifyOn(t, x); code != exitFailed || !strings.Contains(printed, line) || !strings.Contains(printed, "the head is damaged: it says ") {
+					if code, printed := verifyOn(t, x); code != exit.Failed || !strings.Contains(printed, line) || !strings.Contains(printed, "the head is damaged: it says ") {
 						t.Errorf("--verify: exit %d without a line %q:\n%s", code, line, printed)
 					}
 					damaged, err := sysio.ReadFile(x, filepath.Join(repairRoot, logName))
 					if err != nil {
 						t.Fatal(err)
 					}
-					if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exitOK {
+					if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
 						t.Fatalf("exit %d: %v\n%s", code, err, printed)
 					}
-					if code, printed := verifyOn(t, x); code != exitOK || !strings.Contains(printed, "0 findings, 0 notes") {
+					if code, printed := verifyOn(t, x); code != exit.OK || !strings.Contains(printed, "0 findings, 0 notes") {
 						t.Errorf("after the repair: exit %d\n%s", code, printed)
 					}
 					d, err := inspect.Open(inspect.Options{FS: x, Root: repairRoot, SegmentBytes: 65536, QueueFileBytes: 4000})
@@ -191,10 +193,10 @@ func TestTheRecordsOfARenamedQueueStay(t *testing.T) {
 					if err := started(t, x).Close(true); err != nil {
 						t.Fatal(err)
 					}
-				} else if code, printed := verifyOn(t, x); code != exitFailed || strings.Contains(printed, "record-damaged") {
+				} else if code, printed := verifyOn(t, x); code != exit.Failed || strings.Contains(printed, "record-damaged") {
 					t.Errorf("--verify: exit %d\n%s", code, printed)
 				}
-				if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exitOK || strings.Contains(printed, "filler of") {
+				if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exit.OK || strings.Contains(printed, "filler of") {
 					t.Errorf("exit %d: %v\n%s", code, err, printed)
 				}
 				if got := contentsOf(t, x); len(got.messages) != len(all) {

@@ -1,4 +1,6 @@
-package main
+// Package dump implements `peregrine dump`, which prints, verifies and repairs a store directory.
+// The work is done by store/inspect and store/repair.
+package dump
 
 import (
 	"encoding/json"
@@ -6,10 +8,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -51,20 +56,28 @@ type dumpOptions struct {
 	shown, beside  int64    // rows printed, and how many of them are corrupt ranges, which no filter hides
 }
 
-// dump prints parts of a store directory and returns the exit code: 1 after a verification with findings, 3 for a directory that
-// cannot be read.
-func dump(args []string, stdout, stderr io.Writer) int {
-	o, err := parseDump(args)
-	if errors.Is(err, pflag.ErrHelp) {
-		fmt.Fprint(stdout, dumpUsage, "\nFlags:\n", o.flags().FlagUsages())
-		return exitOK
+// Command returns the dump command. It exits with 1 if verification finds a problem or nothing
+// matches the filters, and with 3 if the directory cannot be read.
+func Command() *cobra.Command {
+	o := &dumpOptions{}
+	cmd := &cobra.Command{
+		Use:       "dump [" + strings.Join(parts, "|") + "] [flags] [key=value ...]",
+		Short:     "Inspect, verify or repair a store directory",
+		Long:      dumpUsage,
+		ValidArgs: parts,
+		Args:      func(cmd *cobra.Command, _ []string) error { return o.parseArgs(cmd.Flags()) },
+		RunE:      func(cmd *cobra.Command, _ []string) error { return o.run(cmd.OutOrStdout(), cmd.ErrOrStderr()) },
 	}
-	if err != nil {
-		return fail(stderr, exitUsage, fmt.Errorf("dump: %w; see peregrine dump --help", err))
-	}
+	o.addFlags(cmd.Flags())
+	return cmd
+}
+
+var parts = []string{"commitlog", "consumequeue", "index", "checkpoint", "config"}
+
+func (o *dumpOptions) run(stdout, stderr io.Writer) error {
 	where, err := o.where()
 	if err != nil {
-		return fail(stderr, exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	d, err := inspect.Open(where)
 	if err != nil {
@@ -73,10 +86,10 @@ func dump(args []string, stdout, stderr io.Writer) int {
 		}
 	}
 	if err != nil {
-		return fail(stderr, exitStore, fmt.Errorf("dump: %w", err))
+		return exit.With(exit.Store, fmt.Errorf("dump: %w", err))
 	}
 	p := newDumpPrinter(stdout, o.json)
-	code := exitOK
+	code := exit.OK
 	switch {
 	case o.repair:
 		code, err = dumpRepair(o, where, p, stderr)
@@ -96,27 +109,24 @@ func dump(args []string, stdout, stderr io.Writer) int {
 		err = dumpConfig(where.FS, where.Root, o, p)
 	}
 	if ferr := p.flush(); err == nil && ferr != nil {
-		return fail(stderr, exitFailed, fmt.Errorf("dump: %w", ferr))
+		return exit.With(exit.Failed, fmt.Errorf("dump: %w", ferr))
 	}
 	if err != nil {
-		if code == exitOK {
-			code = exitStore
+		if code == exit.OK {
+			code = exit.Store
 		}
-		return fail(stderr, code, fmt.Errorf("dump: %w", err))
+		return exit.With(code, fmt.Errorf("dump: %w", err))
 	}
 	if selectors := o.selectors(); o.shown == o.beside && selectors != "" {
-		return fail(stderr, exitFailed, fmt.Errorf("dump: %s: nothing matches %s", o.what, selectors))
+		return exit.With(exit.Failed, fmt.Errorf("dump: %s: nothing matches %s", o.what, selectors))
 	}
 	if p.more {
 		fmt.Fprintf(stderr, "peregrine: dump: output limited to %d rows; use --count N, or 0 for all\n", o.count)
 	}
-	return code
+	return exit.With(code, nil)
 }
 
-func (o *dumpOptions) flags() *pflag.FlagSet {
-	f := pflag.NewFlagSet("dump", pflag.ContinueOnError)
-	f.SetOutput(io.Discard)
-	f.Usage = func() {}
+func (o *dumpOptions) addFlags(f *pflag.FlagSet) {
 	f.SortFlags = false
 	f.StringVar(&o.store, "store", "", "store directory `DIR` (default storePathRootDir)")
 	f.StringVarP(&o.config, "config", "c", "", "the broker's broker.conf `FILE`")
@@ -130,15 +140,10 @@ func (o *dumpOptions) flags() *pflag.FlagSet {
 	f.Int64Var(&o.from, "from", 0, "start at this log offset, queue offset or index item `NUMBER`")
 	f.Int64Var(&o.count, "count", 100, "maximum number of rows, 0 for all")
 	f.Int64Var(&o.at, "offset", 0, "show in full the entry at this log offset, queue offset or index item `NUMBER`")
-	return f
 }
 
-func parseDump(args []string) (*dumpOptions, error) {
-	o := &dumpOptions{}
-	f := o.flags()
-	if err := f.Parse(args); err != nil {
-		return o, err
-	}
+// parseArgs reads the positional arguments of the parsed f and validates the combination of flags.
+func (o *dumpOptions) parseArgs(f *pflag.FlagSet) error {
 	o.queueSet, o.only = f.Changed("queue"), f.Changed("offset")
 	for _, arg := range f.Args() {
 		switch {
@@ -147,32 +152,32 @@ func parseDump(args []string) (*dumpOptions, error) {
 		case strings.ContainsRune(arg, '/') && o.store == "":
 			o.store = arg
 		case o.what != "":
-			return o, fmt.Errorf("%q and %q: one at a time", o.what, arg)
-		case arg == "commitlog", arg == "consumequeue", arg == "index", arg == "checkpoint", arg == "config":
+			return fmt.Errorf("%q and %q: one at a time", o.what, arg)
+		case slices.Contains(parts, arg):
 			o.what = arg
 		default:
-			return o, fmt.Errorf("%q: expected commitlog, consumequeue, index, checkpoint, config or key=value", arg)
+			return fmt.Errorf("%q: expected commitlog, consumequeue, index, checkpoint, config or key=value", arg)
 		}
 	}
 	filtered := o.topic != "" || o.queueSet || f.Changed("from") || f.Changed("count") || o.only
 	switch {
 	case (o.fill || o.yes) && !o.repair:
-		return o, errors.New("--fill and --yes require --repair")
+		return errors.New("--fill and --yes require --repair")
 	case o.repair && (o.verify || o.what != "" || filtered):
-		return o, errors.New("--repair verifies and repairs the whole directory; remove the other selectors")
+		return errors.New("--repair verifies and repairs the whole directory; remove the other selectors")
 	case o.verify && (o.what != "" || filtered):
-		return o, errors.New("--verify checks the whole directory; remove the other selectors")
+		return errors.New("--verify checks the whole directory; remove the other selectors")
 	case filtered && (o.what == "" || o.what == "checkpoint"):
-		return o, errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")
+		return errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")
 	case o.only && f.Changed("from"):
-		return o, errors.New("--from and --offset exclude each other")
+		return errors.New("--from and --offset exclude each other")
 	case o.from < 0 || o.at < 0 || o.count < 0 || o.queue < 0:
-		return o, errors.New("--from, --offset, --count and --queue must not be negative")
+		return errors.New("--from, --offset, --count and --queue must not be negative")
 	}
 	if o.only {
 		o.from = o.at
 	}
-	return o, nil
+	return nil
 }
 
 // configArgs returns the arguments that serve would also accept.
@@ -247,18 +252,12 @@ func dumpVerify(d *inspect.Directory, o *dumpOptions, where inspect.Options, p *
 	if isTerminal(stderr) {
 		progress = func(done, all int64) { fmt.Fprintf(stderr, "\r%d of %d MiB ", done>>20, all>>20) }
 	}
-	report, err := d.Verify(inspect.VerifyOptions{Refused: o.refusal(where, d), Heads: o.heads(where), Progress: progress, Found: func(f inspect.Finding) {
-		if p.json {
-			p.object(f)
-		} else {
-			p.line(f.String())
-		}
-	}})
+	report, err := d.Verify(inspect.VerifyOptions{Refused: o.refusal(where, d), Heads: o.heads(where), Progress: progress, Found: p.finding})
 	if progress != nil {
 		fmt.Fprint(stderr, "\r                              \r")
 	}
 	if err != nil {
-		return exitStore, err
+		return exit.Store, err
 	}
 	if p.json {
 		p.object(struct {
@@ -274,9 +273,9 @@ func dumpVerify(d *inspect.Directory, o *dumpOptions, where inspect.Options, p *
 		p.line(fmt.Sprintf("%d findings, %d notes", report.Findings, report.Notes))
 	}
 	if !report.Clean() {
-		return exitFailed, nil
+		return exit.Failed, nil
 	}
-	return exitOK, nil
+	return exit.OK, nil
 }
 
 func isTerminal(w io.Writer) bool {
@@ -311,7 +310,7 @@ func dumpRecords(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 		return err
 	}
 	room := o.limited(p)
-	p.columns("position", "bytes", "topic", "queue", "offset", "type", "stored (UTC)", "body", "tags", "keys", "unique key", "damage")
+	p.columns("log offset", "bytes", "topic", "queue", "offset", "type", "stored (UTC)", "body", "tags", "keys", "unique key", "problem")
 	return d.Records(o.place(), message.PhyOffset(o.from), func(r inspect.Record) bool {
 		if !room() {
 			return false
@@ -325,7 +324,7 @@ func dumpRecords(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 
 func dumpUnits(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 	room := o.limited(p)
-	p.columns("topic", "queue", "offset", "position", "bytes", "tags code", "note")
+	p.columns("topic", "queue", "offset", "log offset", "bytes", "tags code", "note")
 	var failed error
 	err := d.Units(o.place(), message.QueueOffset(o.from), func(u inspect.QueueUnit) bool {
 		if o.only && u.Offset != o.at {
@@ -354,7 +353,7 @@ func dumpUnits(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 
 func dumpIndex(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 	room := o.limited(p)
-	p.columns("file", "item", "hash", "slot", "previous", "position", "time (UTC)", "topic", "key", "problem")
+	p.columns("file", "item", "hash", "slot", "previous", "log offset", "time (UTC)", "topic", "key", "problem")
 	return d.IndexItems(o.place(), int32(min(o.from, 1<<31-1)), func(l inspect.IndexLine) bool {
 		if o.only && int64(l.Item) != o.at {
 			return true

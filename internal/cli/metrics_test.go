@@ -1,16 +1,13 @@
-package main
+package cli
 
 import (
 	"bytes"
-	"flag"
-	"os"
 	"strings"
 	"testing"
 
+	"peregrine/internal/testutil"
 	"peregrine/perf"
 )
-
-var update = flag.Bool("update", false, "rewrite the table of metrics in OPERATIONS.md")
 
 // Unknown disk usage must not appear as a negative value.
 func TestUnknownDiskUseHasNoSeries(t *testing.T) {
@@ -30,9 +27,7 @@ func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 	}
 }
 
-// OPERATIONS.md has the table of metrics that the binary really shows.
-func TestOperationsListsEveryMetric(t *testing.T) {
-	const begin, end = "<!-- metrics: written by go test . -run TestOperationsListsEveryMetric -update -->\n", "<!-- end of metrics -->\n"
+func TestReferenceListsEveryMetric(t *testing.T) {
 	registry := perf.NewRegistry()
 	(&service{log: perf.NewLog(&bytes.Buffer{}, nil)}).registerMetrics(registry)
 	var page bytes.Buffer
@@ -50,22 +45,6 @@ func TestOperationsListsEveryMetric(t *testing.T) {
 		kind := lines[i+1][strings.LastIndexByte(lines[i+1], ' ')+1:]
 		table += "| `peregrine_" + name + "` | " + kind + " | " + text + " |\n"
 	}
-	doc, err := os.ReadFile("OPERATIONS.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	before, rest, ok := strings.Cut(string(doc), begin)
-	inside, after, ok2 := strings.Cut(rest, end)
-	if !ok || !ok2 {
-		t.Fatal("OPERATIONS.md lacks the marks around the table of metrics")
-	}
-	if *update {
-		if err := os.WriteFile("OPERATIONS.md", []byte(before+begin+table+end+after), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	if inside != table {
-		t.Error("OPERATIONS.md does not list the metrics as they are; run go test . -run TestOperationsListsEveryMetric -update")
-	}
+	testutil.Golden(t, "../../docs/reference/metrics.md",
+		"# Metrics\n\nGenerated from `internal/cli` by `make generate`. They are served at `/metrics` on the HTTP port.\n\n"+table)
 }

@@ -1,4 +1,4 @@
-package main
+package dump
 
 import (
 	"bufio"
@@ -88,6 +88,14 @@ func (p *dumpPrinter) line(s string) {
 		p.write("\n")
 	}
 	p.write(s + "\n")
+}
+
+func (p *dumpPrinter) finding(f inspect.Finding) {
+	if p.json {
+		p.object(f)
+	} else {
+		p.line(f.String())
+	}
 }
 
 func (p *dumpPrinter) object(v any) { p.write(string(marshalLine(v))) }

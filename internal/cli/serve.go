@@ -1,4 +1,4 @@
-package main
+package cli
 
 import (
 	"context"
@@ -12,15 +12,17 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"peregrine/broker"
 	"peregrine/broker/statefile"
 	"peregrine/flush"
+	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -33,22 +35,37 @@ import (
 // fatalGrace is how long the broker keeps sending error responses after a fatal error.
 const fatalGrace = 2 * time.Second
 
-// serve runs the broker until a signal or a fatal error and returns the exit code.
-func serve(args []string, stdout, stderr io.Writer) int {
+func serveCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "serve [flags] [key=value ...]",
+		Short: "Run the broker and name server",
+		Long: "Run the broker and name server.\n\n" +
+			"A key=value argument overrides that key of broker.conf. Every flag can also be set in the\n" +
+			"environment: --store as PEREGRINE_STORE, for example.",
+		DisableFlagParsing: true, // config.Load parses them, to merge them with environment and file
+		RunE:               func(cmd *cobra.Command, args []string) error { return serve(cmd, args, version) },
+	}
+	cmd.Flags().SortFlags = false
+	cmd.Flags().AddFlagSet(config.Flags())
+	return cmd
+}
+
+// serve runs the broker until a signal or a fatal error.
+func serve(cmd *cobra.Command, args []string, version string) error {
+	stdout, stderr := cmd.OutOrStdout(), cmd.ErrOrStderr()
 	cfg, report, err := config.Load(args, os.Getenv, os.ReadFile)
+	if errors.Is(err, config.ErrHelp) {
+		return cmd.Help()
+	}
 	if err != nil {
-		if errors.Is(err, config.ErrHelp) {
-			fmt.Fprint(stdout, usage, "\n", config.Usage())
-			return exitOK
-		}
-		return fail(stderr, exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	cfg.Resolve(config.ThisMachine())
 	if report.Print != config.PrintNothing {
 		if err := cfg.Write(stdout, report.Print == config.PrintImportant); err != nil {
-			return fail(stderr, exitFailed, err)
+			return exit.With(exit.Failed, err)
 		}
-		return exitOK
+		return nil
 	}
 	level := slog.LevelInfo
 	if cfg.LogDebug {
@@ -59,7 +76,7 @@ func serve(args []string, stdout, stderr io.Writer) int {
 	for _, line := range report.Lines() {
 		log.Warn(line)
 	}
-	s := &service{cfg: cfg, live: config.NewLive(cfg, report.Origins), log: log, logger: log.Logger, fs: sysio.OS{}, fatal: make(chan error, 1)}
+	s := &service{version: version, cfg: cfg, live: config.NewLive(cfg, report.Origins), log: log, logger: log.Logger, fs: sysio.OS{}, fatal: make(chan error, 1)}
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
@@ -69,34 +86,22 @@ func serve(args []string, stdout, stderr io.Writer) int {
 			s.file, err = filepath.Abs(s.file)
 		}
 		if err != nil {
-			return fail(stderr, exitUsage, err)
+			return exit.With(exit.Usage, err)
 		}
 	}
 	s.state.Store(&perf.Readiness{Code: "starting", Reason: "starting", Percent: 0})
-	code, err := s.run(stdout)
-	if err != nil {
-		log.Close()
-		return fail(stderr, code, err)
-	}
-	return code
-}
-
-// fail prints a line for each thing that is wrong, with what to do where that is known.
-func fail(stderr io.Writer, code int, err error) int {
-	for line := range strings.SplitSeq(err.Error(), "\n") {
-		fmt.Fprintf(stderr, "peregrine: %s\n", line)
-	}
-	return code
+	return exit.With(s.run(stdout))
 }
 
 // service holds the components of a running process.
 type service struct {
-	cfg    *config.Config // the configuration at startup
-	live   *config.Live
-	file   string // path of broker.conf with symbolic links resolved, or ""
-	log    *perf.Log
-	logger *slog.Logger
-	fs     sysio.FS
+	version string
+	cfg     *config.Config // the configuration at startup
+	live    *config.Live
+	file    string // path of broker.conf with symbolic links resolved, or ""
+	log     *perf.Log
+	logger  *slog.Logger
+	fs      sysio.FS
 
 	addr      string         // advertised host:port
 	storeHost netip.AddrPort // addr, resolved
@@ -122,7 +127,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		sysio.AddSpareProcessors(1) // rarely is more than one goroutine in a long system call
 	}
 	if err := s.resolveAddr(); err != nil {
-		return exitUsage, err
+		return exit.Usage, err
 	}
 	httpAddr, ok := s.cfg.HTTPAddr()
 	if !ok {
@@ -132,16 +137,16 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	s.registerMetrics(registry)
 	web, err := perf.Start(perf.Options{Addr: httpAddr, Registry: registry, Ready: s.readiness, Logger: s.logger})
 	if err != nil {
-		return exitPort, err
+		return exit.Port, err
 	}
 	defer web.Close(context.Background())
 
 	// Report a port conflict now, not after a long recovery.
 	if err := netio.ProbeAddrs(s.listenAddrs()); err != nil {
-		return exitPort, err
+		return exit.Port, err
 	}
 	if err := s.checkDirs(); err != nil {
-		return exitStore, s.explainStore(err)
+		return exit.Store, s.explainStore(err)
 	}
 	if code, err := s.open(); err != nil {
 		return code, err
@@ -168,9 +173,9 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		time.Sleep(fatalGrace) // let the event loops fail the waiting requests
 		stopped = true
 		if errors.Is(err, flush.ErrFlushFailed) {
-			return exitSync, err
+			return exit.Sync, err
 		}
-		return exitNetwork, err
+		return exit.Network, err
 	case sig := <-signals:
 		s.state.Store(&perf.Readiness{Code: "shutting_down", Reason: "shutting down", Percent: -1})
 		s.logger.Info("stopping", "signal", sig.String())
@@ -234,14 +239,14 @@ func (s *service) open() (int, error) {
 		s.logger.Info("recovering the CommitLog", "from", p.From, "at", p.At, "end", p.End, "records", p.Checked)
 	}})
 	if err != nil {
-		return exitStore, s.explainStore(err)
+		return exit.Store, s.explainStore(err)
 	}
 	s.store = st
 	recovered := st.Recovery()
 	close := func(err error) (int, error) {
 		// No request was served, so a store that was clean still is.
 		_ = st.Close(recovered.Clean && recovered.RedispatchFrom >= recovered.End)
-		return exitStore, s.explainStore(err)
+		return exit.Store, s.explainStore(err)
 	}
 	if err := s.openNamesrv(); err != nil {
 		return close(err)
@@ -260,7 +265,7 @@ func (s *service) open() (int, error) {
 	}
 	s.logger.Info("log recovered", "clean", recovered.Clean, "records", recovered.Checked, "from", recovered.From, "end", recovered.End,
 		"redispatched", s.broker.DispatchedRecords(), "redispatchedFrom", recovered.RedispatchFrom, "cutBytes", recovered.Cut, "queues", recovered.Queues, "took", recovered.Took)
-	return exitOK, nil
+	return exit.OK, nil
 }
 
 func (s *service) openNamesrv() (err error) {
@@ -297,9 +302,9 @@ func (s *service) listen() (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	if err := s.broker.Start(ctx, s.cfg.BrokerAddr(), fast, nameserver); err != nil {
-		return exitPort, err
+		return exit.Port, err
 	}
-	return exitOK, nil
+	return exit.OK, nil
 }
 
 // announce logs the startup summary and prints the ready line.
@@ -312,10 +317,10 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 	if addr := s.broker.NamesrvAddr(); addr != "" {
 		nameserver = addr
 	}
-	s.logger.Info(perf.Version(version), "machine", perf.Fingerprint(), "flush", s.cfg.FlushDiskType, "store", s.cfg.StorePathRootDir,
+	s.logger.Info("started", "version", s.version, "machine", perf.Fingerprint(), "flush", s.cfg.FlushDiskType, "store", s.cfg.StorePathRootDir,
 		"advertised", s.addr, "why", advertised.Reason)
 	if advertised.Warning != "" {
-		s.logger.Warn("the advertised address: " + advertised.Warning)
+		s.logger.Warn("check the advertised address", "hint", advertised.Warning)
 	}
 	s.logger.Info("loss window", "what", s.lossWindow())
 	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s\n",
@@ -335,13 +340,13 @@ func (s *service) lossWindow() string {
 func (s *service) stop() (int, error) {
 	clean := s.broker.Stop(time.Duration(s.cfg.DrainMs) * time.Millisecond)
 	if err := s.store.Close(clean); err != nil {
-		return exitNotClean, fmt.Errorf("unclean shutdown: %w", err)
+		return exit.NotClean, fmt.Errorf("unclean shutdown: %w", err)
 	}
 	if !clean {
-		return exitNotClean, errors.New("unclean shutdown (see the log); the next start recovers")
+		return exit.NotClean, errors.New("unclean shutdown (see the log); the next start recovers")
 	}
 	s.logger.Info("stopped")
-	return exitOK, nil
+	return exit.OK, nil
 }
 
 func (s *service) readiness() perf.Readiness {

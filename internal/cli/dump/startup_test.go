@@ -1,4 +1,4 @@
-package main
+package dump
 
 import (
 	"bytes"
@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/cli/exit"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -78,12 +80,12 @@ func refusals(root string) map[string][]func() (args []string, err error) {
 // Every mode of dump prints the error with which the broker refuses a directory, and none promises
 // that the next start recovers it.
 func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
-	text, err := os.ReadFile("OPERATIONS.md")
+	text, err := os.ReadFile("../../../docs/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, section, _ := strings.Cut(string(text), "\n### The broker refuses the directory\n")
-	section, _, _ = strings.Cut(section, "\n## ")
+	section, _, _ = strings.Cut(section, "\n#")
 	var rows []string
 	for line := range strings.Lines(section) {
 		if strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| ---") && !strings.HasPrefix(line, "| Symptom") {
@@ -105,7 +107,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 	}
 	for name, kinds := range all {
 		for i := range kinds {
-			if testing.Short() && i > 0 {
+			if i > 0 && testutil.Scale(true, false) {
 				continue
 			}
 			t.Run(fmt.Sprint(name, " ", i), func(t *testing.T) {
@@ -135,7 +137,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 				for _, flags := range [][]string{{}, {"--verify"}, {"--repair"}, {"--repair", "--fill"}} {
 					var stdout, stderr bytes.Buffer
 					code := dump(append(flags, args...), &stdout, &stderr)
-					if len(flags) > 0 && code != exitFailed && code != exitStore {
+					if len(flags) > 0 && code != exit.Failed && code != exit.Store {
 						t.Errorf("%v: exit code %d", flags, code)
 					}
 					printed := stdout.String() + stderr.String()

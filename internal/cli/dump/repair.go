@@ -1,4 +1,4 @@
-package main
+package dump
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 
 	"peregrine/broker/engine"
 	"peregrine/dispatch"
+	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/perf"
@@ -47,11 +48,11 @@ func dumpRepair(o *dumpOptions, where inspect.Options, p *dumpPrinter, stderr io
 	r := &repairRun{o, where, p, stderr}
 	d, err := inspect.Open(where)
 	if err != nil {
-		return exitStore, err
+		return exit.Store, err
 	}
 	cfg, err := o.startConfig(d)
 	if err != nil {
-		return exitUsage, err
+		return exit.Usage, err
 	}
 	if !o.yes {
 		return r.dryRun(d, cfg)
@@ -116,13 +117,7 @@ func (r *repairRun) checkDelayLevels(d *inspect.Directory, plan *repair.Plan) er
 // plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
 func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error) {
 	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.refusal(r.where, d), Heads: r.o.heads(r.where),
-		Progress: r.progress("checking"), Found: func(f inspect.Finding) {
-			if r.p.json {
-				r.p.object(f)
-			} else {
-				r.p.line(f.String())
-			}
-		}})
+		Progress: r.progress("checking"), Found: r.p.finding})
 	if err == nil {
 		r.print(plan, verb)
 	}
@@ -207,7 +202,7 @@ func fillsText(place *repair.Place) string {
 func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error) {
 	plan, err := r.plan("would", d)
 	if err != nil {
-		return exitStore, err
+		return exit.Store, err
 	}
 	var refused []string
 	if d.Held {
@@ -232,9 +227,9 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 		r.say("dry-run", nil, "nothing was changed; pass --yes to apply the plan")
 	}
 	if !plan.Report.Clean() {
-		return exitFailed, nil
+		return exit.Failed, nil
 	}
-	return exitOK, nil
+	return exit.OK, nil
 }
 
 // repair applies the plan. Recovery can find corrupt headers that verification could not, so a
@@ -242,10 +237,10 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	d, err := inspect.Open(r.where)
 	if err != nil {
-		return exitStore, err
+		return exit.Store, err
 	}
 	if err := r.sizesKnown(d); err != nil {
-		return exitUsage, err
+		return exit.Usage, err
 	}
 	log := perf.NewLog(r.stderr, slog.LevelInfo)
 	defer log.Close()
@@ -269,17 +264,17 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 		}})
 	switch {
 	case errors.Is(err, errRepairNothing):
-		return exitOK, nil
+		return exit.OK, nil
 	case errors.Is(err, errUnknownDelayLevels):
-		return exitUsage, err
+		return exit.Usage, err
 	case errors.Is(err, repair.ErrNeedsFill):
 		r.say("refused", nil, "%s", repair.ErrNeedsFill)
-		return exitFailed, nil
+		return exit.Failed, nil
 	case err != nil:
-		return exitStore, errors.Join(err, keptNote(applied))
+		return exit.Store, errors.Join(err, keptNote(applied))
 	}
 	if err := rebuild(st, cfg, r.progress); err != nil {
-		return exitFailed, errors.Join(err, keptNote(applied))
+		return exit.Failed, errors.Join(err, keptNote(applied))
 	}
 	r.say("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s", applied.Filled, applied.Moved, keptText(applied))
 	if r.o.fill && !second && len(r.o.heads(r.where)) > 0 {
@@ -287,7 +282,7 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	}
 	after, err := inspect.Open(r.where)
 	if err != nil {
-		return exitStore, err
+		return exit.Store, err
 	}
 	return dumpVerify(after, r.o, r.where, r.p, r.stderr)
 }

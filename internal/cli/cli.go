@@ -1,0 +1,67 @@
+// Package cli implements the command line. Its serve command assembles the process: store, broker,
+// name server, HTTP endpoints and signal handling.
+package cli
+
+import (
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/bench"
+	"peregrine/internal/cli/dump"
+	"peregrine/internal/cli/exit"
+	"peregrine/perf"
+	"peregrine/wire"
+)
+
+// Main runs the command in args, which excludes the program name, and returns the exit code.
+// version may be empty.
+func Main(version string, args []string, stdout, stderr io.Writer) int {
+	version = perf.Version(version)
+	root := &cobra.Command{
+		Use: "peregrine",
+		Long: "A broker and name server compatible with Apache RocketMQ.\n\n" +
+			"The default command is serve, so \"peregrine -c broker.conf\" starts the broker.",
+		DisableSuggestions: true, // keeps usage errors to one line
+	}
+	root.AddCommand(serveCommand(version), bench.Command(), dump.Command(), versionCommand(version))
+	if impliesServe(args) {
+		args = append([]string{"serve"}, args...)
+	}
+	return exit.Run(root, args, stdout, stderr)
+}
+
+// impliesServe reports whether args starts with serve's flags or settings instead of a command.
+func impliesServe(args []string) bool {
+	if len(args) == 0 {
+		return true
+	}
+	first := args[0]
+	return first != "-h" && first != "--help" && (first == "" || first[0] == '-' || strings.Contains(first, "="))
+}
+
+func versionCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{Use: "version", Short: "Print the version", Args: cobra.NoArgs}
+	codes := cmd.Flags().Bool("codes", false, "also list the supported request codes")
+	cmd.Run = func(cmd *cobra.Command, _ []string) {
+		fmt.Fprintln(cmd.OutOrStdout(), version)
+		if *codes {
+			printCodes(cmd.OutOrStdout(), "%d %s %s\n")
+		}
+	}
+	return cmd
+}
+
+// printCodes formats the number, name and role of each request code that the process serves.
+func printCodes(w io.Writer, format string) {
+	for _, row := range wire.SupportedCodes() {
+		switch row.Role {
+		case wire.RoleBroker:
+			fmt.Fprintf(w, format, row.Code, row.Name, "broker")
+		case wire.RoleNamesrv:
+			fmt.Fprintf(w, format, row.Code, row.Name, "namesrv")
+		}
+	}
+}

@@ -1,0 +1,51 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"peregrine/internal/cli/exit"
+	"peregrine/internal/testutil"
+)
+
+func TestCommandLine(t *testing.T) {
+	for _, c := range []struct {
+		args string
+		code int
+		want string // in stdout on success, otherwise in stderr
+	}{
+		{"help", exit.OK, "dump"},
+		{"--help", exit.OK, "bench"},
+		{"serve --help", exit.OK, "--advertise"},
+		{"help serve", exit.OK, "PEREGRINE_STORE"},
+		{"version", exit.OK, "v9.9.9"},
+		{"version --codes", exit.OK, "\n310 SEND_MESSAGE_V2 broker\n"},
+		{"serve -p listenPort=1234", exit.OK, "listenPort=1234"},
+		{"listenPort=1234 --printConfigItem", exit.OK, "listenPort=1234"},
+		{"-p --store dump", exit.OK, "storePathRootDir="},
+		{"listenPort=x", exit.Usage, "listenPort"},
+		{"--nosuch", exit.Usage, "unknown flag: --nosuch"},
+		{"nosuch", exit.Usage, `unknown command "nosuch"`},
+		{"dump --nosuch", exit.Usage, "see peregrine dump --help"},
+		{"dump /no/such/store", exit.Store, "/no/such/store"},
+		{"bench send --nosuch", exit.Usage, "peregrine bench send: unknown flag"},
+	} {
+		var stdout, stderr strings.Builder
+		code := Main("v9.9.9", strings.Fields(c.args), &stdout, &stderr)
+		got, other := stdout.String(), stderr.String()
+		if c.code != exit.OK {
+			got, other = other, got
+		}
+		if code != c.code || !strings.Contains(got, c.want) || other != "" {
+			t.Errorf("%s: exit code %d, want %d and %q\nstdout: %s\nstderr: %s", c.args, code, c.code, c.want, &stdout, &stderr)
+		}
+	}
+}
+
+func TestReferenceListsEveryRequestCode(t *testing.T) {
+	var table strings.Builder
+	printCodes(&table, "| %d | `%s` | %s |\n")
+	testutil.Golden(t, "../../docs/reference/request-codes.md", "# Request codes\n\n"+
+		"Generated from `wire/supported.go` by `make generate`. Any other code gets `REQUEST_CODE_NOT_SUPPORTED`.\n\n"+
+		"| code | name | served by |\n| --- | --- | --- |\n"+table.String())
+}
