@@ -10,19 +10,19 @@ import (
 	"syscall"
 )
 
-// Suffixes of the two companions of a state file. The .bak is the original's; nothing reads a .tmp.
+// Apache RocketMQ uses the same backup suffix. Temporary files are never read.
 const (
 	backupSuffix = ".bak"
 	tempSuffix   = ".tmp"
 )
 
-// AtomicWriteFile replaces the content of path. When it returns nil the new content is durable; whenever the power goes, path
-// holds the old content or the new one. With keepBackup the previous content, if it was not empty, is kept as path.bak in
-// the same crash-safe way. Mode and, where this process may set them, owner and group stay what they were. The directory must
-// exist. Two calls for one path must not overlap.
+// AtomicWriteFile durably replaces the content of path. After a crash, path holds either the old or
+// the new content. With keepBackup, non-empty old content is kept in path.bak with the same
+// guarantee. The mode is preserved, as are owner and group if the process may set them. The
+// directory must exist, and calls for the same path must not overlap.
 //
-// The original renames path to path.bak and then writes path in place (MixAll.string2File, 5.5.0), so that a crash leaves no
-// path at all or half of one.
+// Apache's MixAll.string2File renames path and then writes it in place, so readers must also expect
+// a missing or partial file.
 func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
 	temp := path + tempSuffix
 	if err := writeSynced(fsys, temp, data, path); err != nil {
@@ -30,7 +30,7 @@ func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
 	}
 	if keepBackup {
 		if err := backUp(fsys, path); err != nil {
-			return fmt.Errorf("keep the previous %s: %w", filepath.Base(path), err)
+			return fmt.Errorf("back up %s: %w", filepath.Base(path), err)
 		}
 	}
 	if err := fsys.Rename(temp, path); err != nil {
@@ -39,12 +39,12 @@ func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
 	return fsys.SyncDir(filepath.Dir(path))
 }
 
-// backUp makes path.bak another name of the file at path, which is complete and durable already and never written in place. A
-// file system without hard links gets a copy.
+// backUp hard-links path.bak to path, which is safe because the file is never modified in place. It
+// falls back to a copy if links are not supported.
 func backUp(fsys FS, path string) error {
 	info, err := fsys.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) || (err == nil && info.Size == 0) {
-		return nil // an empty file is the wreck of somebody's crash: the backup at hand is worth more
+		return nil // left by a crash; the existing backup is more useful
 	}
 	if err != nil {
 		return err
@@ -65,8 +65,8 @@ func backUp(fsys FS, path string) error {
 	return fsys.Rename(temp, path+backupSuffix)
 }
 
-// writeSynced makes path a durable file with that content. Where there is a file model, nobody may open the new one who may not
-// open that, at no moment.
+// writeSynced writes and syncs a new file. If model exists, the file is never more accessible than
+// model.
 func writeSynced(fsys FS, path string, data []byte, model string) error {
 	perm := fs.FileMode(0o644)
 	_, err := fsys.Stat(model)
@@ -79,7 +79,7 @@ func writeSynced(fsys FS, path string, data []byte, model string) error {
 		return err
 	}
 	if known {
-		err = fsys.CopyRights(model, path)
+		err = fsys.CopyPermissions(model, path)
 	}
 	if err == nil {
 		_, err = f.WriteAt(data, 0)
@@ -105,7 +105,8 @@ func ReadFile(fsys FS, path string) ([]byte, error) {
 		return nil, err
 	}
 	if size > WholeFileMax {
-		return nil, &fs.PathError{Op: "read", Path: path, Err: fmt.Errorf("%d bytes, at most %d: %w", size, int64(WholeFileMax), ErrTooLarge)}
+		return nil, &fs.PathError{Op: "read", Path: path,
+			Err: fmt.Errorf("%d bytes, at most %d: %w", size, int64(WholeFileMax), ErrTooLarge)}
 	}
 	data := make([]byte, size)
 	n, err := f.ReadAt(data, 0)
@@ -115,7 +116,7 @@ func ReadFile(fsys FS, path string) ([]byte, error) {
 	return data[:n], nil
 }
 
-// Source says which copy of a state file was used.
+// Source identifies which copy of a state file was read.
 type Source uint8
 
 const (
@@ -138,17 +139,17 @@ func (s Source) String() string {
 type Loaded struct {
 	Data   []byte // nil with SourceNone; owned by the caller
 	Source Source
-	// MainErr and BackupErr say why the file and its .bak were not used (fs.ErrNotExist, ErrEmpty, what valid said). MainErr is
-	// nil with SourceMain; BackupErr is set with SourceNone only, else the .bak was not asked or is what was used.
+	// MainErr and BackupErr explain why a copy was not used: fs.ErrNotExist, ErrEmpty, an I/O error
+	// or the error from valid. BackupErr is set only with SourceNone.
 	MainErr, BackupErr error
 }
 
-// ErrEmpty says that a state file has no content, as after a crash of a writer that works in place.
+// ErrEmpty is reported for an empty state file, typically left by a crash during an in-place write.
 var ErrEmpty = errors.New("file is empty")
 
-// ReadFileWithBackup reads a state file, or its .bak when the file is missing, empty, unreadable or refused by valid (nil
-// accepts all). Nothing is changed on disk. What it means that neither can be used is for the caller to say: a content that is
-// wrong is no reason to stay down, an access that failed may be.
+// ReadFileWithBackup reads a state file, or its .bak if the file is missing, empty, unreadable or
+// rejected by valid. A nil valid accepts everything. The caller decides whether SourceNone is
+// fatal; see IsUnreadable.
 func ReadFileWithBackup(fsys FS, path string, valid func([]byte) error) Loaded {
 	data, err := readValid(fsys, path, valid)
 	if err == nil {
@@ -161,7 +162,8 @@ func ReadFileWithBackup(fsys FS, path string, valid func([]byte) error) Loaded {
 	return Loaded{MainErr: err, BackupErr: berr}
 }
 
-// IsUnreadable tells an access that failed from a content that is wrong, or that is not there.
+// IsUnreadable reports whether err is an I/O or permission error rather than missing or invalid
+// content.
 func IsUnreadable(err error) bool {
 	var number syscall.Errno
 	return errors.As(err, &number) && number != syscall.ENOENT || errors.Is(err, fs.ErrPermission) || errors.Is(err, ErrTooLarge)

@@ -21,7 +21,7 @@ func TestAtomicWriteKeepsThePreviousContent(t *testing.T) {
 		path := filepath.Join(dir, "topics.json")
 		must(t, sysio.AtomicWriteFile(fsys, path, []byte("one"), true))
 		if _, err := fsys.Stat(path + ".bak"); !errors.Is(err, fs.ErrNotExist) {
-			t.Error("a backup of nothing")
+			t.Error("the first write created a backup")
 		}
 		must(t, sysio.AtomicWriteFile(fsys, path, []byte("two, longer"), true))
 		must(t, sysio.AtomicWriteFile(fsys, path, []byte("3"), true))
@@ -57,8 +57,8 @@ func TestAtomicWriteWithoutHardLinksCopies(t *testing.T) {
 	}
 }
 
-// Every cut inside a series of writes leaves a whole version: one that was acknowledged last or the one under way, and with a
-// backup that is whole too.
+// A crash at any step leaves the last acknowledged version or the one being written, and a complete
+// backup.
 func TestAtomicWriteSurvivesCutsAtEveryStep(t *testing.T) {
 	for _, links := range []bool{true, false} {
 		for seed := range uint64(60) {
@@ -184,7 +184,7 @@ func TestWholeFilesAreBounded(t *testing.T) {
 	}
 }
 
-// What a file held for nobody else's eyes stays so, also while it is being replaced, and its backup, too.
+// A private file stays private during and after the replacement, and so does its backup.
 func TestAtomicWriteKeepsMode(t *testing.T) {
 	old := syscall.Umask(0)
 	defer syscall.Umask(old)
@@ -203,19 +203,19 @@ func TestAtomicWriteKeepsMode(t *testing.T) {
 	modes("a new file", 0o644, path)
 	for _, mode := range []fs.FileMode{0o600, 0o640, 0o666} {
 		must(t, os.Chmod(path, mode))
-		must(t, os.WriteFile(path+sysio.TempSuffix, nil, 0o666)) // what a kill left behind
+		must(t, os.WriteFile(path+sysio.TempSuffix, nil, 0o666)) // left by an earlier crash
 		must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
 		modes("replaced", mode, path, path+sysio.BackupSuffix)
 	}
 	must(t, os.Chmod(path, 0o600))
-	x := &spiedFS{see: func(temp string) { modes("on the way", 0o600, temp) }}
+	x := &spiedFS{see: func(temp string) { modes("temporary file", 0o600, temp) }}
 	must(t, sysio.AtomicWriteFile(x, path, []byte("3"), true))
 	if x.seen == 0 {
-		t.Error("nothing was seen on the way")
+		t.Error("no temporary file was observed")
 	}
 }
 
-// spiedFS shows each file that is opened for writing before anything is written, and cannot link.
+// spiedFS reports each file opened for writing before its first write. It does not support links.
 type spiedFS struct {
 	sysio.OS
 	see  func(path string)
@@ -233,7 +233,7 @@ func (s *spiedFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File,
 
 func (s *spiedFS) Link(string, string) error { return errors.ErrUnsupported }
 
-// Owner and group stay too where the process may give files away.
+// Owner and group are preserved if the process may change them.
 func TestAtomicWriteKeepsOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
 	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), false))

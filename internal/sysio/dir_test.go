@@ -140,8 +140,10 @@ func TestUsedPercentIsRoundedUp(t *testing.T) {
 		u    sysio.Usage
 		want int
 	}{
-		{sysio.Usage{}, 0}, {sysio.Usage{Used: 0, Usable: 5}, 0}, {sysio.Usage{Used: 901, Usable: 99}, 91}, {sysio.Usage{Used: 900, Usable: 100}, 90},
-		{sysio.Usage{Used: 1, Usable: 1 << 40}, 1}, {sysio.Usage{Used: 7, Usable: 0}, 100}, {sysio.Usage{Used: 1 << 61, Usable: 1 << 61}, 50},
+		{sysio.Usage{}, 0}, {sysio.Usage{Used: 0, Usable: 5}, 0}, {sysio.Usage{Used: 901, Usable: 99}, 91},
+		{sysio.Usage{Used: 900, Usable: 100}, 90},
+		{sysio.Usage{Used: 1, Usable: 1 << 40}, 1}, {sysio.Usage{Used: 7, Usable: 0}, 100},
+		{sysio.Usage{Used: 1 << 61, Usable: 1 << 61}, 50},
 	} {
 		if got := c.u.UsedPercent(); got != c.want {
 			t.Errorf("%+v: %d, want %d", c.u, got, c.want)

@@ -1,32 +1,30 @@
-// Package sysio is the only place of peregrine that talks to the operating system about files and memory: open, preallocate,
-// map, sync, lock, measure. It knows nothing of logs, queues or messages.
+// Package sysio wraps the operating system's file and memory calls: open, preallocate, map, sync,
+// lock and measure. Other packages take an FS instead of calling package os, so that tests can
+// replace OS with package faultfs.
 //
-// # Two file systems, one interface
+// # Durability
 //
-// OS is the real one. FaultFS keeps everything in memory, lies, fails, blocks and loses power on request; its fault model
-// stands at the head of faultfs.go. Code above this package takes an FS and never calls package os for files.
+// Every call below survives kill -9. After a power cut:
 //
-// # What is durable when
-//
-//	call                       survives kill -9   survives a power cut
-//	write into a Mapping       yes                no
-//	WriteAt, Pwritev           yes                no
-//	Mapping.SyncRange          yes                the bytes of these pages, and the file's size
-//	File.Datasync              yes                all bytes of the file written before the call, and its size
-//	File.Sync                  yes                the same, and the times and mode
-//	Allocate, Truncate         yes                not before one of the three syncs above
+//	call                       what is durable
+//	write to a Mapping         nothing
+//	WriteAt, Pwritev           nothing
+//	Mapping.SyncRange          those pages, and the file size
+//	File.Datasync              all earlier writes to the file, and its size
+//	File.Sync                  the same, plus times and mode
+//	Allocate, Truncate         nothing until one of the three syncs above
 //	OpenFile(O_CREATE), Rename,
-//	Remove, Link, MkdirAll     yes                not before SyncDir of the parent directory
-//	AtomicWriteFile            yes                yes: the old content or the new one, never a mixture
+//	Remove, Link, MkdirAll     nothing until SyncDir of the parent directory
+//	AtomicWriteFile            the new content
 //
-// A sync covers what was written before it began. A sync that failed says nothing about any byte since the last good one, and
-// trying again proves nothing: the kernel may have marked the pages clean (so nobody retries a sync in peregrine).
+// A sync covers the writes that completed before it began. A failed sync must not be retried: the
+// kernel may have marked the pages clean, so a later success proves nothing.
 //
-// # Goroutines
+// # Concurrency
 //
-// Every type may be used by many goroutines at a time. Close and Unmap wait for the calls that are inside and make later
-// ones fail with an error that is fs.ErrClosed, so a late sync never reaches a descriptor that belongs to somebody else by
-// now. The bytes of a Mapping are not protected: who reads or writes them must know that it is still mapped.
+// All types are safe for concurrent use. Close and Unmap wait for calls in progress and make later
+// calls fail with fs.ErrClosed, so a late sync cannot reach a reused descriptor. The bytes of a
+// Mapping are not protected: callers must ensure that it is still mapped.
 //
-// Locks: osFile.mu, osMapping.mu and FaultFS.mu are leaves; nothing else is taken inside them.
+// The locks of this package are leaves in the lock order.
 package sysio

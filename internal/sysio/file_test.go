@@ -34,7 +34,7 @@ func TestFilesReadBackWhatWasWritten(t *testing.T) {
 			t.Errorf("ReadAt near the end = %d, %v", n, err)
 		}
 		if n, err := f.ReadAt(buf, 100); n != 0 || err != io.EOF {
-			t.Errorf("ReadAt behind the end = %d, %v", n, err)
+			t.Errorf("ReadAt past the end = %d, %v", n, err)
 		}
 		must(t, f.Truncate(3))
 		must(t, f.Truncate(6))
@@ -46,8 +46,8 @@ func TestFilesReadBackWhatWasWritten(t *testing.T) {
 	})
 }
 
-// Whatever a file system can tell, it is what ReadAt reads, and nothing after Close.
-func TestReadCachedAtReadsWhatIsThere(t *testing.T) {
+// ReadCachedAt returns a prefix of what ReadAt returns, and nothing after Close.
+func TestReadCachedAt(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "0123456789")
 		buf := make([]byte, 20)
@@ -83,7 +83,7 @@ func TestPwritevTakesMorePartsThanTheKernel(t *testing.T) {
 			t.Fatalf("Pwritev = %d, %v; want %d", n, err, len(want))
 		}
 		if got := content(t, fsys, f.Name()); got != "\x00\x00\x00"+string(want) {
-			t.Error("other bytes than written")
+			t.Error("content differs from what was written")
 		}
 	})
 }
@@ -100,7 +100,7 @@ func TestPwritevOfEightPartsAllocatesNothing(t *testing.T) {
 	}
 }
 
-func TestWriteRestGoesOnInTheMiddleOfAPart(t *testing.T) {
+func TestWriteRestResumesWithinAPart(t *testing.T) {
 	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "ab")
 	defer f.Close()
 	n, err := sysio.WriteRest(f, [][]byte{[]byte("abc"), []byte("de"), []byte("f")}, 2, 0)
@@ -167,7 +167,7 @@ func TestMappingAndFileAreTheSameBytes(t *testing.T) {
 		must(t, m.BoundReadAhead(0, 4*sysio.PageSize))
 		must(t, m.Fetch(0, 4*sysio.PageSize))
 		copy(m.Bytes()[5000:], "mapped")
-		must(t, m.Forget(100, 2*sysio.PageSize)) // what is written and not synced stays
+		must(t, m.Forget(100, 2*sysio.PageSize)) // unsynced writes are kept
 		must(t, m.Forget(5000, 0))
 		must(t, m.Forget(sysio.PageSize, 1))
 		must(t, m.SyncRange(5000, 6))
@@ -190,7 +190,8 @@ func TestMappingAndFileAreTheSameBytes(t *testing.T) {
 			t.Error("bytes after Unmap")
 		}
 		for name, err := range map[string]error{
-			"Unmap": m.Unmap(), "SyncRange": m.SyncRange(0, 1), "Populate": m.Populate(0, 1), "Advise": m.AdviseRandom(0, 1), "Bound": m.BoundReadAhead(0, 1),
+			"Unmap": m.Unmap(), "SyncRange": m.SyncRange(0, 1), "Populate": m.Populate(0, 1), "Advise": m.AdviseRandom(0, 1),
+			"Bound":  m.BoundReadAhead(0, 1),
 			"Forget": m.Forget(0, 1), "Fetch": m.Fetch(0, 1),
 		} {
 			if !errors.Is(err, fs.ErrClosed) {
@@ -213,7 +214,8 @@ func TestRangesOutsideAreRefused(t *testing.T) {
 		m, err := f.Map(sysio.PageSize + 100)
 		must(t, err)
 		defer m.Unmap()
-		for _, r := range [][2]int64{{-1, 1}, {0, -1}, {0, sysio.PageSize + 101}, {sysio.PageSize + 101, 0}, {1 << 62, 1 << 62}, {100, 1<<63 - 1}} {
+		for _, r := range [][2]int64{{-1, 1}, {0, -1}, {0, sysio.PageSize + 101}, {sysio.PageSize + 101, 0}, {1 << 62, 1 << 62},
+			{100, 1<<63 - 1}} {
 			if err := m.SyncRange(r[0], r[1]); !errors.Is(err, sysio.ErrRange) {
 				t.Errorf("SyncRange(%d, %d) = %v", r[0], r[1], err)
 			}
@@ -251,7 +253,7 @@ func TestReadOnlyFilesRefuseWrites(t *testing.T) {
 	})
 }
 
-func TestClosedFilesSaySo(t *testing.T) {
+func TestClosedFilesReturnErrClosed(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "data")
 		must(t, f.Close())
@@ -314,12 +316,12 @@ func TestMlockWithinTheLimit(t *testing.T) {
 		if !errors.Is(err, fs.ErrPermission) && !isNoMemory(err) {
 			t.Fatal(err)
 		}
-		return // RLIMIT_MEMLOCK is 0 here: refusing is right
+		return // RLIMIT_MEMLOCK is 0, so the error is correct
 	}
 	must(t, m.Unlock(0, sysio.PageSize))
 }
 
-func TestMappingsAndDescriptorsAreGivenBack(t *testing.T) {
+func TestNoMappingOrDescriptorLeaks(t *testing.T) {
 	dir := t.TempDir()
 	fdsBefore, err := os.ReadDir("/dev/fd")
 	must(t, err)

@@ -9,34 +9,39 @@ import (
 	"time"
 )
 
-// FS is a file system. Paths are those of package os. Errors are *fs.PathError (or *os.LinkError) and answer to errors.Is with
-// fs.ErrNotExist, fs.ErrExist, fs.ErrPermission and the syscall numbers.
+// FS is a file system. Paths are as in package os. Errors are *fs.PathError or *os.LinkError and
+// match fs.ErrNotExist, fs.ErrExist, fs.ErrPermission and syscall errors with errors.Is.
 type FS interface {
-	// OpenFile opens path with the flags of package os (O_RDONLY, O_RDWR, O_CREATE, O_EXCL, O_TRUNC; not O_APPEND). A name that
-	// this call created is durable only after SyncDir of its directory.
+	// OpenFile opens path with the flags of package os (O_RDONLY, O_RDWR, O_CREATE, O_EXCL,
+	// O_TRUNC; not O_APPEND). A name that this call created is durable only after SyncDir of its
+	// directory.
 	OpenFile(path string, flag int, perm fs.FileMode) (File, error)
-	// Remove deletes a file or an empty directory. Open files and mappings of it stay usable. Durable after SyncDir.
+	// Remove deletes a file or an empty directory. Open files and mappings of it stay usable.
+	// Durable after SyncDir.
 	Remove(path string) error
-	// Rename replaces to by from in one step: whoever looks finds the old file or the new one. It syncs nothing: sync the
-	// content before and the directory behind.
+	// Rename atomically replaces to with from. It syncs nothing: sync the file before and the
+	// directory after.
 	Rename(from, to string) error
-	// Link gives the file a second name. Not every file system can (errors.ErrUnsupported, EPERM). Durable after SyncDir.
+	// Link creates a hard link, or fails with errors.ErrUnsupported or EPERM if the file system has
+	// none. Durable after SyncDir.
 	Link(from, to string) error
-	// MkdirAll makes path and its missing parents. Durable after SyncDir of each parent that got a new entry.
+	// MkdirAll creates path and any missing parents. Durable after SyncDir of each changed parent.
 	MkdirAll(path string, perm fs.FileMode) error
-	// ReadDir returns the entries of a directory, sorted by name. An entry that vanishes during the call is left out.
+	// ReadDir returns the entries of a directory, sorted by name. An entry that vanishes during the
+	// call is left out.
 	ReadDir(path string) ([]Info, error)
 	// Stat follows symbolic links.
 	Stat(path string) (Info, error)
-	// CopyRights gives the file to the mode of from, and its owner and group if this process may.
-	CopyRights(from, to string) error
-	// SyncDir makes the names in this directory durable (not the ones in its sub-directories and not the files' content).
+	// CopyPermissions copies the mode of from to to, and owner and group if the process may set
+	// them.
+	CopyPermissions(from, to string) error
+	// SyncDir makes the entries of one directory durable, but not their contents.
 	SyncDir(path string) error
 	// DiskUsage returns the space of the partition that holds path.
 	DiskUsage(path string) (Usage, error)
-	// Lock takes the exclusive lock on byte 0 of the file, which it creates when missing, and does not wait: a holder elsewhere
-	// gives a *LockedError. The lock lives until Close or the end of the process, whatever happens to other descriptors of the
-	// file, so the caller may open the same path and write into it. The file stays when the lock is released.
+	// Lock takes an exclusive lock on byte 0 of the file, creating the file if needed. It returns a
+	// *LockedError instead of waiting. The lock lasts until Close or process exit and is unaffected
+	// by other descriptors, so the caller may also open and write the file.
 	Lock(path string) (io.Closer, error)
 }
 
@@ -46,73 +51,78 @@ type File interface {
 	Name() string
 	// ReadAt is io.ReaderAt (pread): io.EOF at the end, never a short read without an error.
 	ReadAt(p []byte, off int64) (int, error)
-	// ReadCachedAt reads what is in the page cache and never waits for the device: n < len(p) says that the rest is not there, or
-	// cannot be had this way. The kernel may begin to read ahead what is missing, which takes the caller some 0.1 ms. It allocates nothing.
+	// ReadCachedAt reads from the page cache without waiting for the device. n < len(p) means that
+	// the rest is not cached or that the call is unsupported. A miss may start readahead, which
+	// costs about 0.1 ms. It does not allocate.
 	ReadCachedAt(p []byte, off int64) (n int)
-	// WriteAt is io.WriterAt (pwrite). With an error the first n bytes are written. Durable after Datasync or Sync.
+	// WriteAt is io.WriterAt (pwrite). With an error the first n bytes are written. Durable after
+	// Datasync or Sync.
 	WriteAt(p []byte, off int64) (int, error)
-	// Pwritev writes the parts one behind the other from off on, in one system call as long as there are at most IovecMax
-	// parts and the kernel takes all. The parts are borrowed until it returns and not changed. No allocation up to 8 parts.
-	// With an error the first n bytes are written. Durable after Datasync or Sync.
+	// Pwritev writes parts consecutively at off, normally in one system call per IovecMax parts. It
+	// neither modifies nor retains parts, and does not allocate for up to 8 of them. On error, the
+	// first n bytes were written. Durable after Datasync or Sync.
 	Pwritev(parts [][]byte, off int64) (int, error)
-	// Truncate sets the size. New bytes are zero and have no disk blocks: Allocate before mapping them.
+	// Truncate sets the size. New bytes are zero and have no disk blocks: Allocate before mapping
+	// them.
 	Truncate(size int64) error
-	// Allocate gives [off, off+n) disk blocks and raises the size to off+n if it was smaller, so that a later write into the
-	// mapping of the range cannot meet a full disk (which would be SIGBUS, and the end of the process). Bytes already there
-	// keep their value. Nobody else may write into the range meanwhile. No space gives an error for which IsNoSpace is true;
-	// a part of the range may have its blocks then.
+	// Allocate reserves disk blocks for [off, off+n), growing the file if needed, so that a mapped
+	// write cannot raise SIGBUS on a full disk. Existing bytes are preserved, but the range must
+	// not be written concurrently. If space runs out, the error satisfies IsNoSpace and the range
+	// may be partly allocated.
 	//
-	// Where the file system cannot preallocate, zeros are written page by page. Not in large writes: these make the page
-	// cache use large folios, and a mapped write of 256 B later dirtied and wrote back a folio of 1 MiB as a whole.
+	// Without fallocate, zeros are written one page at a time. Larger writes would create large
+	// folios, and each small mapped write would then dirty a whole folio.
 	Allocate(off, n int64) error
-	// Datasync is fdatasync: everything written to this file before the call began is durable when it returns nil, with the
-	// size. On a file with a mapped and pre-touched window it also writes the whole dirty window: use Mapping.SyncRange there.
+	// Datasync is fdatasync: it makes all earlier writes and the size durable. It also writes every
+	// prefaulted page of a mapping, so prefer Mapping.SyncRange for mapped files.
 	Datasync() error
 	// Sync is fsync: Datasync, and times and mode too.
 	Sync() error
-	// AdviseRandom tells the kernel that ReadAt of this descriptor comes at random: it reads nothing ahead. A hint only.
+	// AdviseRandom hints that reads on this descriptor should not trigger readahead.
 	AdviseRandom() error
 	// Size returns the current length.
 	Size() (int64, error)
-	// Map maps [0, length) shared, readable, and writable if the file was opened for writing. The length must be positive and
-	// not beyond the size: a page without a file behind it is SIGBUS. The mapping outlives Close of the file.
+	// Map creates a shared mapping of [0, length), writable if the file is. length must be positive
+	// and at most the file size. The mapping remains valid after Close.
 	Map(length int64) (Mapping, error)
-	// Close gives the descriptor back. It makes nothing durable. The second Close returns an error.
+	// Close releases the descriptor without syncing. A second Close returns an error.
 	Close() error
 }
 
-// Mapping is a shared mapping of the beginning of a file. Offsets and lengths are bytes within it; a range outside of it
-// gives ErrRange and has no effect.
+// Mapping is a shared mapping of the start of a file. Offsets and lengths are in bytes. A range
+// outside the mapping fails with ErrRange.
 type Mapping interface {
-	// Bytes returns the mapped bytes: the same slice with each call, nil after Unmap. A slice that was taken before Unmap must
-	// not be touched after it (the process would die). Writes are seen by ReadAt of every process at once and survive
-	// kill -9; they are durable after SyncRange, or after Datasync of the file.
+	// Bytes returns the mapped memory, or nil after Unmap. Using the slice after Unmap crashes the
+	// process. Writes are immediately visible to ReadAt and are durable after SyncRange or
+	// Datasync.
 	Bytes() []byte
-	// SyncRange is msync(MS_SYNC) of exactly the pages that hold [off, off+n): what was written there before the call began is
-	// durable when it returns nil, with the file's size. It allocates nothing.
+	// SyncRange is msync(MS_SYNC) of exactly the pages that hold [off, off+n): what was written
+	// there before the call began is durable when it returns nil, with the file's size. It
+	// allocates nothing.
 	SyncRange(off, n int64) error
-	// Populate makes the pages of [off, off+n) present and writable (MADV_POPULATE_WRITE, else one harmless write per page), so
-	// that the first write to them costs no page fault. It changes no byte, but the pages are dirty afterwards and the kernel
-	// writes them once more: keep the range small. The range must have been allocated.
+	// Populate prefaults the allocated range [off, off+n) for writing, with MADV_POPULATE_WRITE or
+	// by touching each page. Contents do not change, but the pages become dirty and will be written
+	// back, so keep the range small.
 	Populate(off, n int64) error
-	// AdviseRandom tells the kernel that [off, off+n) is touched at random: it brings in nothing around a page. A hint only.
+	// AdviseRandom hints that a fault in [off, off+n) should not trigger readahead.
 	AdviseRandom(off, n int64) error
-	// BoundReadAhead makes a page of [off, off+n) that is not in memory bring in at most 2 MiB, however much the device reads ahead:
-	// zeroing 8 MiB that were allocated and never written takes up to 15 ms in which the kernel lets nobody else run. A hint only.
+	// BoundReadAhead hints that a fault in [off, off+n) should read at most 2 MiB. Some devices
+	// read ahead 8 MiB, and zeroing that much occupies a CPU for up to 15 ms.
 	BoundReadAhead(off, n int64) error
-	// Fetch begins to read what is not in memory of [off, off+n), in as few requests as the device takes, and waits for nothing
-	// (MADV_WILLNEED). Populate alone reads page by page where AdviseRandom was called. A hint only.
+	// Fetch starts reading [off, off+n) in the background (MADV_WILLNEED). Without it, Populate
+	// reads page by page after AdviseRandom.
 	Fetch(off, n int64) error
-	// Resident tells whether [off, off+n) can be read without waiting for the disk, as of now (mincore). True where the system does not
-	// tell, false outside of the mapping.
+	// Resident reports whether [off, off+n) is in memory (mincore). It returns true if the platform
+	// cannot tell, and false for a range outside the mapping.
 	Resident(off, n int64) bool
-	// Forget takes the pages from the one that holds off to the last one that ends by off+n out of the mapping (MADV_DONTNEED): no
-	// byte is lost, the next access finds them in the page cache and costs a page fault. A hint only.
+	// Forget drops the page table entries from the page containing off to the last page that ends
+	// by off+n (MADV_DONTNEED). The data stays in the page cache, and the next access takes a minor
+	// fault.
 	Forget(off, n int64) error
 	// Lock keeps [off, off+n) in memory until Unlock or Unmap (mlock; bounded by RLIMIT_MEMLOCK).
 	Lock(off, n int64) error
 	Unlock(off, n int64) error
-	// Unmap ends the mapping. It makes nothing durable, and loses nothing either: dirty pages stay in the page cache.
+	// Unmap removes the mapping without syncing. Dirty pages stay in the page cache.
 	Unmap() error
 }
 
@@ -128,11 +138,11 @@ type Info struct {
 type Usage struct {
 	Total  int64
 	Used   int64
-	Usable int64 // what an unprivileged process may still take; Used+Usable < Total where blocks are reserved for root
+	Usable int64 // available to unprivileged processes; excludes blocks reserved for root
 }
 
-// UsedPercent returns the used share in percent of what this process could use at most, rounded up: 90.1 % is 91, as the
-// original's disk levels count (DefaultMessageStore, UtilAll.getDiskPartitionSpaceUsedPercent, 5.5.0). 0 when nothing is known.
+// UsedPercent returns Used/(Used+Usable) in percent, rounded up as in
+// UtilAll.getDiskPartitionSpaceUsedPercent. It returns 0 if both are 0.
 func (u Usage) UsedPercent() int {
 	all := u.Used + u.Usable
 	if all <= 0 || u.Used <= 0 {
@@ -149,18 +159,18 @@ func (u Usage) UsedPercent() int {
 }
 
 var (
-	// ErrLocked is what errors.Is finds in a *LockedError.
+	// ErrLocked matches any *LockedError.
 	ErrLocked = errors.New("locked by another process")
-	// ErrRange says that offset and length do not lie in the mapping or file.
+	// ErrRange is returned for a range outside the mapping or file.
 	ErrRange = errors.New("range outside of the mapping")
-	// ErrTooLarge says that a file is longer than WholeFileMax.
+	// ErrTooLarge is returned for a file larger than WholeFileMax.
 	ErrTooLarge = errors.New("file too large to be read whole")
 )
 
-// LockedError says that somebody else holds the lock.
+// LockedError is returned when a lock is already held.
 type LockedError struct {
 	Path string
-	PID  int // the holder's process id where the kernel tells it (a Java broker on the same machine), else 0
+	PID  int // of the holder, or 0; the kernel reports it only for POSIX locks, which Apache uses
 }
 
 func (e *LockedError) Error() string {
@@ -173,7 +183,7 @@ func (e *LockedError) Error() string {
 // Is makes errors.Is(err, ErrLocked) true.
 func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
-// IsNoSpace reports whether err says that the disk, or the quota of the user, is full.
+// IsNoSpace reports whether err means a full disk or an exceeded quota.
 func IsNoSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }

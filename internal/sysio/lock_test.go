@@ -17,7 +17,7 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// lockChild takes the lock, says how that went, and keeps it until its input ends.
+// lockChild tries to take the lock, prints the result and holds the lock until stdin closes.
 func lockChild(path string) {
 	posix := strings.HasPrefix(path, "posix:")
 	path = strings.TrimPrefix(path, "posix:")
@@ -35,8 +35,9 @@ func lockChild(path string) {
 	io.Copy(io.Discard, os.Stdin)
 }
 
-// startLockChild returns the child's two answers (got it, was refused), its process id and a function that ends it.
-func startLockChild(t *testing.T, path string) (answer string, pid int, stop func()) {
+// startLockChild returns the child's output ("acquired rejected", as booleans), its process id and
+// a function that stops it.
+func startLockChild(t *testing.T, path string) (output string, pid int, stop func()) {
 	t.Helper()
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), lockChildEnv+"="+path)
@@ -63,24 +64,25 @@ func TestLockExcludesAnotherProcess(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	l, err := sysio.OS{}.Lock(path)
 	must(t, err)
-	if answer, _, _ := startLockChild(t, path); answer != "false true" {
-		t.Errorf("child beside our lock: %s", answer)
+	if output, _, _ := startLockChild(t, path); output != "false true" {
+		t.Errorf("child while we hold the lock: %s", output)
 	}
-	// Opening and closing the file elsewhere must not drop the lock, as it would drop a plain POSIX one.
+	// Opening and closing the file elsewhere must not drop the lock, as it would drop a plain POSIX
+	// one.
 	must(t, create(t, sysio.OS{}, path, "lock").Close())
-	if answer, _, _ := startLockChild(t, path); answer != "false true" {
-		t.Errorf("child after another descriptor was closed: %s", answer)
+	if output, _, _ := startLockChild(t, path); output != "false true" {
+		t.Errorf("child after another descriptor was closed: %s", output)
 	}
-	if answer, _, _ := startLockChild(t, "posix:"+path); answer != "false true" {
-		t.Errorf("a Java broker beside our lock: %s", answer)
+	if output, _, _ := startLockChild(t, "posix:"+path); output != "false true" {
+		t.Errorf("POSIX lock while we hold the lock: %s", output)
 	}
 	must(t, l.Close())
-	answer, _, stop := startLockChild(t, path)
-	if answer != "true false" {
-		t.Errorf("child after our lock: %s", answer)
+	output, _, stop := startLockChild(t, path)
+	if output != "true false" {
+		t.Errorf("child after our lock: %s", output)
 	}
 	if _, err := (sysio.OS{}).Lock(path); !errors.Is(err, sysio.ErrLocked) {
-		t.Errorf("we beside the child's lock: %v", err)
+		t.Errorf("Lock while the child holds it: %v", err)
 	}
 	stop()
 	l, err = sysio.OS{}.Lock(path)
@@ -93,9 +95,9 @@ func TestLockExcludesAnotherProcess(t *testing.T) {
 
 func TestLockNamesTheJavaBrokerThatHoldsIt(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	answer, pid, _ := startLockChild(t, "posix:"+path)
-	if answer != "true false" {
-		t.Fatal(answer)
+	output, pid, _ := startLockChild(t, "posix:"+path)
+	if output != "true false" {
+		t.Fatal(output)
 	}
 	_, err := sysio.OS{}.Lock(path)
 	var locked *sysio.LockedError
@@ -110,9 +112,9 @@ func TestLockNamesTheJavaBrokerThatHoldsIt(t *testing.T) {
 func TestLockEndsWithTheProcessAndIgnoresLeftovers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	must(t, create(t, sysio.OS{}, path, "lock").Close())
-	answer, pid, stop := startLockChild(t, path)
-	if answer != "true false" {
-		t.Fatal(answer)
+	output, pid, stop := startLockChild(t, path)
+	if output != "true false" {
+		t.Fatal(output)
 	}
 	must(t, syscall.Kill(pid, syscall.SIGKILL))
 	stop()

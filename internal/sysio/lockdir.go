@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LockDir takes an exclusive flock(2) on a directory itself until the closer is closed or the process ends. It needs no file,
-// so nobody can delete it, and two processes that reach one directory by different configurations meet. Programs that do not
-// ask for it (the original) are not kept out: for those there is Lock.
+// LockDir takes an exclusive flock(2) on a directory until Close or process exit. Unlike a lock
+// file it cannot be deleted, and it catches two configurations that share only this directory. It
+// does not exclude Apache RocketMQ; Lock does.
 func (OS) LockDir(dir string) (io.Closer, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -26,7 +26,8 @@ func (OS) LockDir(dir string) (io.Closer, error) {
 	return f, nil
 }
 
-// Writable says why files cannot be read and made in a directory by this process, nil if they can. What is no directory is ENOTDIR.
+// Writable returns an error unless this process can list dir and create files in it. The error is
+// ENOTDIR if dir is not a directory.
 func Writable(dir string) error {
 	if info, err := os.Stat(dir); err == nil && !info.IsDir() {
 		return &os.PathError{Op: "access", Path: dir, Err: unix.ENOTDIR}

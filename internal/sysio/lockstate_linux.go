@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LockState tells whether somebody holds the lock on byte 0 of a file, and who where the kernel says it (a Java broker; 0
-// otherwise). It neither takes the lock nor makes the file.
+// LockState reports whether byte 0 of a file is locked, without creating or locking the file. pid
+// is as in LockedError.
 func LockState(path string) (held bool, pid int, err error) {
 	f, err := os.Open(path)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"peregrine/internal/sysio"
 )
 
-func TestLockStateAsksWithoutTaking(t *testing.T) {
+func TestLockStateDoesNotLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	if _, _, err := sysio.LockState(path); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a missing file: %v", err)
@@ -17,7 +17,7 @@ func TestLockStateAsksWithoutTaking(t *testing.T) {
 	l, err := sysio.OS{}.Lock(path)
 	must(t, err)
 	if held, pid, err := sysio.LockState(path); !held || pid != 0 || err != nil {
-		t.Errorf("beside our own kind of lock: %v %d %v", held, pid, err)
+		t.Errorf("with an OFD lock: %v %d %v", held, pid, err)
 	}
 	must(t, l.Close())
 	for range 2 {
@@ -27,7 +27,7 @@ func TestLockStateAsksWithoutTaking(t *testing.T) {
 	}
 	_, child, stop := startLockChild(t, "posix:"+path)
 	if held, pid, err := sysio.LockState(path); !held || pid != child || err != nil {
-		t.Errorf("beside a Java broker: %v %d %v, it is %d", held, pid, err, child)
+		t.Errorf("with a POSIX lock: %v %d %v, want pid %d", held, pid, err, child)
 	}
 	stop()
 }

@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// LockState cannot tell here: flock(2) has no question.
+// LockState is unsupported because flock(2) cannot be queried.
 func LockState(path string) (held bool, pid int, err error) {
 	return false, 0, &os.PathError{Op: "query lock", Path: path, Err: errors.ErrUnsupported}
 }

@@ -9,22 +9,20 @@ import (
 	"github.com/klauspost/cpuid/v2"
 )
 
-// Machine is the fingerprint of where a process runs: the conditions without which a number means nothing.
-// A field that could not be found out is empty or 0.
+// Machine describes the host, for benchmark reports and the startup log. Unknown fields are zero.
 type Machine struct {
-	CPU           string     `json:"cpu"`           // the processor's own name for itself
-	LogicalCores  int        `json:"logicalCores"`  // that this process may use (affinity and container limits count)
-	PhysicalCores int        `json:"physicalCores"` // as the processor says; a virtual machine may say anything
+	CPU           string     `json:"cpu"`           // brand name
+	LogicalCores  int        `json:"logicalCores"`  // available to this process
+	PhysicalCores int        `json:"physicalCores"` // from CPUID; unreliable in a virtual machine
 	CacheLine     int        `json:"cacheLine"`     // bytes
 	MemoryBytes   uint64     `json:"memoryBytes"`   // of the machine, not of the process
 	Kernel        string     `json:"kernel"`        // "Linux 6.18.0"
-	FileSystem    string     `json:"fileSystem"`    // of the directory asked for: "ext4"
+	FileSystem    string     `json:"fileSystem"`    // of the given directory, such as "ext4"
 	GoVersion     string     `json:"goVersion"`
-	Load          [3]float64 `json:"load"` // load averages over 1, 5 and 15 minutes when it was taken
+	Load          [3]float64 `json:"load"` // averages over 1, 5 and 15 minutes
 }
 
-// Fingerprint looks at this machine. dir is any existing path on the file system of interest, empty = none.
-// It reads a few files under /proc; it is meant for a start or a report, not for a hot path.
+// Fingerprint describes this machine. dir is a path on the file system of interest, or "".
 func Fingerprint(dir string) Machine {
 	m := Machine{
 		CPU:           cpuid.CPU.BrandName,
@@ -46,7 +44,7 @@ func Fingerprint(dir string) Machine {
 	return m
 }
 
-// String is the machine in one line, as a banner wants it.
+// String formats m on one line.
 func (m Machine) String() string {
 	parts := []string{m.CPU, fmt.Sprintf("%d cores", m.LogicalCores)}
 	if m.MemoryBytes > 0 {

@@ -18,7 +18,8 @@ func kernelAndMemory() (kernel string, memoryBytes uint64) {
 	return kernel, memoryBytes
 }
 
-// fileSystemName names the file system that holds path by the magic number that statfs gives, in hexadecimal if unknown.
+// fileSystemName names the file system that holds path by the magic number that statfs gives, in
+// hexadecimal if unknown.
 func fileSystemName(path string) string {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {

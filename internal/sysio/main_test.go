@@ -47,7 +47,7 @@ func mappedFiles(dir string) []string {
 	return found
 }
 
-// eachFS runs a test on the real and on the simulated file system: what holds for one must hold for the other.
+// eachFS runs a test on both the real and the simulated file system.
 func eachFS(t *testing.T, run func(t *testing.T, fsys sysio.FS, dir string)) {
 	t.Run("os", func(t *testing.T) { run(t, sysio.OS{}, t.TempDir()) })
 	t.Run("fault", func(t *testing.T) {

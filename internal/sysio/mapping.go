@@ -10,10 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// osMapping is a mapping of a real file. mu makes Unmap wait for calls that are inside: msync of an address range that
-// belongs to something else by now would sync, or lock into memory, the wrong thing.
+// osMapping is a mapping of a real file. Unmap waits for calls in progress, so that they cannot act
+// on a reused address range.
 type osMapping struct {
-	mu       sync.RWMutex // data
+	mu       sync.RWMutex // guards data
 	path     string
 	data     []byte // nil after Unmap
 	writable bool
@@ -25,7 +25,7 @@ func (m *osMapping) Bytes() []byte {
 	return m.data
 }
 
-// osPageSize is the page of this kernel; system calls on ranges want addresses aligned to it.
+// osPageSize is the alignment that msync, madvise and mlock require.
 var osPageSize = int64(os.Getpagesize())
 
 // pages returns the pages of the mapping that hold [off, off+n). The caller holds mu.
@@ -86,14 +86,14 @@ func (m *osMapping) Populate(off, n int64) error {
 	return nil
 }
 
-// touch writes to each page without changing a byte. The addition of 0 is one locked instruction, so a write of somebody
-// else to the same word is not undone. b begins at a page border of the mapping, so the words are aligned.
+// touch dirties each page of the page-aligned b. It adds 0 atomically, so a concurrent write is not
+// undone.
 func touch(b []byte) {
 	for i := int64(0); i < int64(len(b)); i += osPageSize {
 		if int64(len(b))-i >= 4 {
 			atomic.AddUint32((*uint32)(unsafe.Pointer(&b[i])), 0)
 		} else {
-			// The mapping ends with a page of which less than a word belongs to the file: the rest of the page is mapped too.
+			// Less than a word of the last page belongs to the file, but the whole page is mapped.
 			atomic.AddUint32((*uint32)(unsafe.Add(unsafe.Pointer(unsafe.SliceData(b)), i)), 0)
 		}
 	}

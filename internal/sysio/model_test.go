@@ -16,7 +16,7 @@ import (
 	"peregrine/internal/sysio/faultfs"
 )
 
-// twin does every operation on a real directory and on a FaultFS and compares what they say.
+// twin applies each operation to a real directory and to a faultfs.FS and compares the results.
 type twin struct {
 	dir   string // of the real files
 	fault *faultfs.FS
@@ -35,12 +35,12 @@ func (w *twin) both(t *rapid.T, what string, do func(fsys sysio.FS, path func(st
 	real, rerr := do(sysio.OS{}, func(name string) string { return filepath.Join(w.dir, name) })
 	fault, ferr := do(w.fault, func(name string) string { return "/" + name })
 	if real != fault || !sameErr(rerr, ferr) {
-		t.Fatalf("%s: the machine says %q, %v; FaultFS says %q, %v", what, real, rerr, fault, ferr)
+		t.Fatalf("%s: OS returned %q, %v; faultfs returned %q, %v", what, real, rerr, fault, ferr)
 	}
 }
 
-// The simulated file system answers as the real one does, whatever is done to a few files in two directories.
-func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
+// The simulated file system matches the real one for random operations.
+func TestFaultFSMatchesOS(t *testing.T) {
 	root := t.TempDir()
 	run := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -62,7 +62,8 @@ func TestFaultFSBehavesLikeTheMachine(t *testing.T) {
 				})
 			},
 			"write": func(t *rapid.T) {
-				n, off, data := name.Draw(t, "name"), offset.Draw(t, "off"), rapid.SliceOfN(rapid.Byte(), 0, 2*sysio.PageSize).Draw(t, "data")
+				n, off, data := name.Draw(t, "name"), offset.Draw(t, "off"),
+					rapid.SliceOfN(rapid.Byte(), 0, 2*sysio.PageSize).Draw(t, "data")
 				flags := os.O_RDWR | rapid.SampledFrom([]int{0, os.O_CREATE, os.O_CREATE | os.O_EXCL, os.O_TRUNC}).Draw(t, "flags")
 				w.both(t, "write", func(fsys sysio.FS, path func(string) string) (string, error) {
 					f, err := fsys.OpenFile(path(n), flags, 0o644)

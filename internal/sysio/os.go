@@ -27,7 +27,7 @@ func (OS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
 	return &osFile{f: f, fd: int(f.Fd()), writable: flag&(os.O_RDWR|os.O_WRONLY) != 0}, nil
 }
 
-// BootID is the function of that name: what the page cache holds lasts as long as the boot.
+// BootID identifies the current boot, and with it the lifetime of the page cache.
 func (OS) BootID() (string, error) { return BootID() }
 
 // Remove implements FS.
@@ -84,8 +84,8 @@ func infoOf(fi fs.FileInfo) Info {
 	return info
 }
 
-// CopyRights implements FS.
-func (OS) CopyRights(from, to string) error {
+// CopyPermissions implements FS.
+func (OS) CopyPermissions(from, to string) error {
 	fi, err := os.Stat(from)
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func (OS) SyncDir(path string) error {
 	}
 	err = d.Sync()
 	if errors.Is(err, syscall.EINVAL) {
-		// Some network and FUSE file systems cannot sync a directory; there names are durable at once or never.
+		// Some network and FUSE file systems cannot sync a directory, and there is no alternative.
 		err = nil
 	}
 	if cerr := d.Close(); err == nil {
@@ -142,10 +142,10 @@ func (OS) Lock(path string) (io.Closer, error) {
 	return f, nil
 }
 
-// osFile keeps the descriptor beside the os.File for the calls that package os does not have. mu makes Close wait for them:
-// a sync on a closed number could reach a socket that got the same number.
+// osFile adds the system calls that os.File lacks. Close waits for them, so that they cannot act on
+// a reused descriptor.
 type osFile struct {
-	mu       sync.RWMutex // closed
+	mu       sync.RWMutex // guards closed
 	f        *os.File
 	fd       int
 	closed   bool
@@ -223,8 +223,8 @@ func (o *osFile) Pwritev(parts [][]byte, off int64) (int, error) {
 			return written, o.fail("pwritev", err)
 		}
 		if n < want {
-			// The kernel took a part (signal, quota, limit of 2 GiB): pwrite finishes this chunk, and finds the cause if there
-			// is one. The caller's slice headers stay as they are.
+			// After a short write, pwrite either finishes the chunk or reports the cause, without
+			// modifying the caller's slices.
 			rest, err := o.writeRest(chunk, n, off+int64(written))
 			if err != nil {
 				return written + rest, err
@@ -236,7 +236,7 @@ func (o *osFile) Pwritev(parts [][]byte, off int64) (int, error) {
 	return written, nil
 }
 
-// writeRest writes what follows the first done bytes of the parts. It returns how many bytes are written of all.
+// writeRest writes parts after their first done bytes. The returned count includes done.
 func (o *osFile) writeRest(parts [][]byte, done int, off int64) (int, error) {
 	at := 0
 	for _, p := range parts {
@@ -269,8 +269,8 @@ func (o *osFile) Allocate(off, n int64) error {
 	return nil
 }
 
-// allocateByWriting is Allocate for file systems without fallocate. Up to the present size a page gets its block by writing
-// back one zero byte that is there already; behind it zeros are written, one page with each call (see Allocate).
+// allocateByWriting implements Allocate without fallocate. It rewrites one existing zero byte in
+// each page within the file, and appends zeros one page at a time.
 func allocateByWriting(f interface {
 	ReadAt([]byte, int64) (int, error)
 	WriteAt([]byte, int64) (int, error)
@@ -362,7 +362,7 @@ func (o *osFile) Close() error {
 	return o.f.Close()
 }
 
-// retryEINTR repeats a call that a signal interrupted; the Go runtime sends itself some (preemption).
+// retryEINTR retries interrupted calls; the Go runtime uses signals for preemption.
 func retryEINTR(call func() error) error {
 	for {
 		if err := call(); err != unix.EINTR {

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// preallocate gives the range blocks and, without KEEP_SIZE, its final size: fdatasync then has no size change to record.
+// preallocate also sets the final size, so that later fdatasync calls have no size change to
+// record.
 func preallocate(fd int, off, n int64) error {
 	return unix.Fallocate(fd, 0, off, n)
 }
@@ -24,13 +25,14 @@ func readCached(fd int, p []byte, off int64) (int, error) {
 	return unix.Preadv2(fd, [][]byte{p}, off, unix.RWF_NOWAIT)
 }
 
-// resident asks for the pages of b, which begins with one.
+// resident reports whether all of the page-aligned b is in memory.
 func resident(b []byte) bool {
 	var states [256]byte
 	for page := int(osPageSize); len(b) > 0; {
 		n := min(len(b), len(states)*page)
 		// x/sys has no wrapper. Neither pointer outlives the call.
-		if _, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&b[0])), uintptr(n), uintptr(unsafe.Pointer(&states))); errno != 0 {
+		if _, _, errno := unix.Syscall(unix.SYS_MINCORE, uintptr(unsafe.Pointer(&b[0])), uintptr(n),
+			uintptr(unsafe.Pointer(&states))); errno != 0 {
 			return true
 		}
 		for _, state := range states[:(n+page-1)/page] {
@@ -52,9 +54,10 @@ func statfsUnit(st *unix.Statfs_t) int64 {
 	return st.Bsize
 }
 
-// lockByte0 takes an "open file description" lock on byte 0. It excludes a Java broker, whose FileChannel.tryLock(0, 1, false)
-// is a POSIX record lock on the same byte; flock(2) would not. A plain POSIX lock would vanish as soon as any descriptor of
-// the file is closed in this process, and would not exclude a second store in the same process.
+// lockByte0 takes an "open file description" lock on byte 0. It excludes a Java broker, whose
+// FileChannel.tryLock(0, 1, false) is a POSIX record lock on the same byte; flock(2) would not. A
+// plain POSIX lock would vanish as soon as any descriptor of the file is closed in this process,
+// and would not exclude a second store in the same process.
 func lockByte0(f *os.File) error {
 	lk := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: 0, Len: 1}
 	err := retryEINTR(func() error { return unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &lk) })
@@ -70,7 +73,7 @@ func lockByte0(f *os.File) error {
 	return &fs.PathError{Op: "lock", Path: f.Name(), Err: err}
 }
 
-// lockHolder asks who holds byte 0. The kernel names processes for POSIX locks only; for locks like our own it says -1.
+// lockHolder returns the process that holds byte 0. The kernel reports it only for POSIX locks.
 func lockHolder(f *os.File) int {
 	lk := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: 0, Len: 1}
 	if err := unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &lk); err != nil || lk.Type == unix.F_UNLCK || lk.Pid < 0 {

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The portable forms let developers build and test elsewhere. They are correct but slower, and the lock does not exclude a
-// Java broker: production is Linux.
+// The portable forms let developers build and test elsewhere. They are correct but slower, and the
+// lock does not exclude a Java broker: production is Linux.
 
 func preallocate(int, int64, int64) error { return errors.ErrUnsupported }
 

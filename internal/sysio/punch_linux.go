@@ -2,8 +2,8 @@ package sysio
 
 import "golang.org/x/sys/unix"
 
-// PunchHole makes [off, off+n) read as zeros and gives its blocks back, without changing the size. Not every file system can
-// (errors.ErrUnsupported); it is no part of File: who wants it asks for the method. Durable after Datasync.
+// PunchHole zeroes [off, off+n) and frees its blocks without changing the size, or fails with
+// errors.ErrUnsupported. It is an optional method of File. Durable after Datasync.
 func (o *osFile) PunchHole(off, n int64) error {
 	if off < 0 || n <= 0 || off+n < off {
 		return o.fail("punch", ErrRange)

@@ -10,14 +10,14 @@ import (
 	"peregrine/internal/sysio/faultfs"
 )
 
-func TestPunchHoleReadsAsZerosAndGivesBlocksBack(t *testing.T) {
+func TestPunchHoleZeroesAndFreesBlocks(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), string(bytes.Repeat([]byte{7}, 4*sysio.PageSize)))
 		defer f.Close()
 		p := f.(interface{ PunchHole(off, n int64) error })
 		err := p.PunchHole(100, 2*sysio.PageSize)
 		if errors.Is(err, errors.ErrUnsupported) {
-			return // the file system of the temporary folder cannot
+			return // not supported in the temporary directory
 		}
 		must(t, err)
 		got := content(t, fsys, f.Name())

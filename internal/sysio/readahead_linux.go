@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// largeFolioBytes is the most that one fault may bring in of a mapping that is advised as huge.
+// largeFolioBytes is the most that one fault reads in a MADV_HUGEPAGE mapping.
 const largeFolioBytes = 2 << 20
 
-// boundReadAhead makes faults in b bring in a huge page and no more, where the device of the file reads more than that ahead. Without huge
-// pages, with larger ones, and on kernels that bring in single pages of such a mapping, all stays as it is.
+// boundReadAhead limits faults in b to one huge page if the device would read ahead more. It does
+// nothing without 2 MiB huge pages, or on kernels that would then read single pages.
 func boundReadAhead(path string, b []byte) error {
 	ahead, err := readAheadOf(path)
 	if err != nil || ahead <= largeFolioBytes {
@@ -32,7 +32,7 @@ func boundReadAhead(path string, b []byte) error {
 	return unix.Madvise(b, unix.MADV_RANDOM)
 }
 
-// kernelAtLeast tells whether this is Linux major.minor or a later one.
+// kernelAtLeast reports whether the kernel is version major.minor or later.
 func kernelAtLeast(major, minor int) bool {
 	var name unix.Utsname
 	var a, b int
@@ -45,16 +45,17 @@ func kernelAtLeast(major, minor int) bool {
 	return a > major || a == major && b >= minor
 }
 
-// readAheadOf is the most that the kernel reads ahead on the device that a file lies on, in bytes.
+// readAheadOf returns the readahead limit, in bytes, of the device that holds path.
 func readAheadOf(path string) (int64, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
 		return 0, err
 	}
 	device := fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
-	// A disk; a partition, which asks its disk; what has no disk of its own.
+	// Try it as a disk, as a partition, and as a device without a disk.
 	var err error
-	for _, place := range []string{"/sys/dev/block/" + device + "/queue", "/sys/dev/block/" + device + "/../queue", "/sys/class/bdi/" + device} {
+	for _, place := range []string{"/sys/dev/block/" + device + "/queue", "/sys/dev/block/" + device + "/../queue",
+		"/sys/class/bdi/" + device} {
 		var text []byte
 		if text, err = os.ReadFile(place + "/read_ahead_kb"); err == nil {
 			kib, err := strconv.ParseInt(string(bytes.TrimSpace(text)), 10, 64)

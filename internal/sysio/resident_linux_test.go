@@ -10,12 +10,12 @@ import (
 
 func TestResidentSeesOneMissingPage(t *testing.T) {
 	osPageSize := int64(os.Getpagesize())
-	const pages, missing = 600, 500 // more than one call's worth
+	const pages, missing = 600, 500 // needs several mincore calls
 	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
 	must(t, f.Truncate(pages*osPageSize))
 	for i := range int64(pages) {
-		if i != missing { // a hole that nobody has read is not in memory
+		if i != missing { // an unread hole is not resident
 			_, err := f.WriteAt(make([]byte, osPageSize), i*osPageSize)
 			must(t, err)
 		}
@@ -23,8 +23,8 @@ func TestResidentSeesOneMissingPage(t *testing.T) {
 	m, err := f.Map(pages * osPageSize)
 	must(t, err)
 	hole := missing * osPageSize
-	if before, into, behind := m.Resident(1, hole-1), m.Resident(1, hole), m.Resident(hole+osPageSize, 1); !before || into || !behind {
-		t.Errorf("up to the hole %v, a byte into it %v, behind it %v", before, into, behind)
+	if before, into, after := m.Resident(1, hole-1), m.Resident(1, hole), m.Resident(hole+osPageSize, 1); !before || into || !after {
+		t.Errorf("before the hole %v, one byte into it %v, after it %v", before, into, after)
 	}
 	if allocs := testing.AllocsPerRun(10, func() { m.Resident(0, hole) }); allocs != 0 {
 		t.Errorf("%v allocations", allocs)

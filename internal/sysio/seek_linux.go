@@ -2,9 +2,9 @@ package sysio
 
 import "golang.org/x/sys/unix"
 
-// NextData returns the first offset at or behind off that may hold something else than zeros, the size of the file if there is
-// none: SEEK_DATA, which passes over what was never written. Not every file system knows (then it is off itself); it is
-// no part of File: who wants it asks for the method.
+// NextData returns the first offset at or after off that may hold data (SEEK_DATA), or the file
+// size if there is none. File systems that do not track holes return off. It is an optional method
+// of File.
 func (o *osFile) NextData(off int64) (int64, error) {
 	if off < 0 {
 		return 0, o.fail("seek", ErrRange)
@@ -13,12 +13,12 @@ func (o *osFile) NextData(off int64) (int64, error) {
 		return 0, err
 	}
 	defer o.release()
-	// The position of the descriptor moves; nothing here reads or writes at it.
+	// This moves the file position, which no other method uses.
 	at, err := unix.Seek(o.fd, off, unix.SEEK_DATA)
 	switch err {
 	case nil:
 		return at, nil
-	case unix.ENXIO: // nothing behind off
+	case unix.ENXIO: // no data after off
 		var st unix.Stat_t
 		if err := unix.Fstat(o.fd, &st); err != nil {
 			return 0, o.fail("seek", err)

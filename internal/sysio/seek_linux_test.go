@@ -8,7 +8,7 @@ import (
 	"peregrine/internal/sysio"
 )
 
-func TestNextDataPassesOverWhatWasNeverWritten(t *testing.T) {
+func TestNextDataSkipsHoles(t *testing.T) {
 	const size = 4 << 20
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "")
@@ -21,7 +21,7 @@ func TestNextDataPassesOverWhatWasNeverWritten(t *testing.T) {
 		_, err := f.WriteAt([]byte{1}, 1<<20+5)
 		must(t, err)
 		for off, last := range map[int64]int64{0: 1<<20 + 5, 1<<20 + 5: 1<<20 + 5, 2 << 20: size, size: size} {
-			// A file system may take a whole block, or all, for written; it never passes over what is.
+			// A file system may report holes as data, but never data as a hole.
 			if at, err := p.NextData(off); err != nil || at < off || at > last {
 				t.Errorf("NextData(%d) = %d, %v; at most %d", off, at, err, last)
 			}

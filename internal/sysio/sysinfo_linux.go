@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// PhysicalMemory returns the memory of the machine in bytes, or the limit of the cgroup when that is lower.
+// PhysicalMemory returns the memory of the machine in bytes, or the limit of the cgroup when that
+// is lower.
 func PhysicalMemory() (int64, error) {
 	total, err := procField("/proc/meminfo", "MemTotal:")
 	if err != nil {
@@ -24,8 +25,8 @@ func PhysicalMemory() (int64, error) {
 	return total, nil
 }
 
-// MemAvailable returns how many bytes could be used for page cache and programs without swapping: the kernel's estimate,
-// bounded by what the cgroup has left.
+// MemAvailable returns how many bytes could be used for page cache and programs without swapping:
+// the kernel's estimate, bounded by what the cgroup has left.
 func MemAvailable() (int64, error) {
 	avail, err := procField("/proc/meminfo", "MemAvailable:")
 	if err != nil {
@@ -37,10 +38,11 @@ func MemAvailable() (int64, error) {
 	return avail, nil
 }
 
-// MemFree returns how many bytes of memory nobody uses, not even as page cache.
+// MemFree returns the bytes of memory that are unused, even by the page cache.
 func MemFree() (int64, error) { return procField("/proc/meminfo", "MemFree:") }
 
-// RssAnon returns the resident anonymous memory of this process in bytes: heap and stacks, without mapped files.
+// RssAnon returns the resident anonymous memory of this process in bytes: heap and stacks, without
+// mapped files.
 func RssAnon() (int64, error) { return RssAnonOf(os.Getpid()) }
 
 // RssAnonOf is RssAnon of another process.
@@ -55,21 +57,22 @@ func CPUOf(pid int) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	// Behind the name, which may hold anything, comes field 3; 14 and 15 are user and system time in USER_HZ, 100 on every Linux.
+	// The command name may contain anything, so count from field 3 after it. Fields 14 and 15 are
+	// user and system time in USER_HZ, which is always 100.
 	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
 	if len(fields) < 13 {
-		return 0, fmt.Errorf("%s: %d fields behind the name", file, len(fields))
+		return 0, fmt.Errorf("%s: only %d fields after the command name", file, len(fields))
 	}
 	user, err := strconv.ParseInt(fields[11], 10, 64)
 	system, err2 := strconv.ParseInt(fields[12], 10, 64)
 	return time.Duration(user+system) * time.Second / 100, errors.Join(err, err2)
 }
 
-// ListensOn tells whether a process has a socket that waits for TCP connections to a port. Of other users' processes only root
-// can tell.
+// ListensOn reports whether a process listens on a TCP port. Inspecting another user's process
+// requires root.
 func ListensOn(pid int, port uint16) (bool, error) {
 	dir := fmt.Sprintf("/proc/%d/", pid)
-	waiting := map[string]bool{} // as the links of descriptors name sockets
+	waiting := map[string]bool{} // keyed by the link target in /proc/PID/fd
 	for _, name := range []string{"net/tcp", "net/tcp6"} {
 		text, err := os.ReadFile(dir + name)
 		if name == "net/tcp6" && errors.Is(err, fs.ErrNotExist) {
@@ -114,8 +117,8 @@ func procField(file, name string) (int64, error) {
 	return 0, fmt.Errorf("%s: no field %s", file, name)
 }
 
-// cgroupMemory returns the limit of this process' cgroup and what is used of it, without the page cache that the kernel can
-// drop. ok is false without a limit.
+// cgroupMemory returns the limit of this process' cgroup and what is used of it, without the page
+// cache that the kernel can drop. ok is false without a limit.
 func cgroupMemory() (limit, used int64, ok bool) {
 	self, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
@@ -131,11 +134,13 @@ func cgroupMemory() (limit, used int64, ok bool) {
 		case parts[0] == "0" && parts[1] == "":
 			root, maxName, nowName, cacheField = "/sys/fs/cgroup", "memory.max", "memory.current", "inactive_file"
 		case parts[1] == "memory":
-			root, maxName, nowName, cacheField = "/sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_inactive_file"
+			root, maxName, nowName, cacheField = "/sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes",
+				"total_inactive_file"
 		default:
 			continue
 		}
-		// Inside a container the path is often that of the host, while the mount shows the container's own group as root.
+		// Inside a container the path is often that of the host, while the mount shows the
+		// container's own group as root.
 		for _, dir := range []string{path.Join(root, parts[2]), root} {
 			limit, err := readNumber(path.Join(dir, maxName))
 			if err != nil || limit <= 0 || limit >= 1<<60 { // "max", or v1's number for no limit
@@ -173,14 +178,14 @@ func readNumber(file string) (int64, error) {
 	return strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
 }
 
-// BootID returns the text that the kernel draws anew with each boot: process ids from an earlier boot mean nothing.
+// BootID returns the random identifier that the kernel generates at each boot.
 func BootID() (string, error) {
 	data, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return strings.TrimSpace(string(data)), err
 }
 
-// DirtyLimits returns from how many dirty bytes on the kernel writes back in the background, and from how many on it makes
-// writing programs wait. Estimates: the kernel takes its percentages from the memory available at the moment.
+// DirtyLimits estimates the dirty bytes at which the kernel starts background writeback and at
+// which it throttles writers. The real limits vary with available memory.
 func DirtyLimits() (background, throttle int64, err error) {
 	avail, err := procField("/proc/meminfo", "MemAvailable:")
 	if err != nil {

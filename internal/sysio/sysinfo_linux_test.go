@@ -7,33 +7,32 @@ import (
 	"testing"
 )
 
-func TestProcFieldsSayWhatIsMissing(t *testing.T) {
+func TestProcFieldErrors(t *testing.T) {
 	if _, err := procField("/proc/meminfo", "NoSuchField:"); err == nil {
-		t.Error("a field that does not exist")
+		t.Error("no error for a missing field")
 	}
 	if _, err := procField("/proc/no/such/file", "X:"); err == nil {
-		t.Error("a file that does not exist")
+		t.Error("no error for a missing file")
 	}
 }
 
 func TestKernelAtLeast(t *testing.T) {
 	if !kernelAtLeast(2, 6) || kernelAtLeast(999, 0) {
-		t.Error("this is no Linux between 2.6 and 999")
+		t.Error("kernel version is not between 2.6 and 999")
 	}
 }
 
-// What the device says is a number of bytes; a path that is not there is an error.
 func TestReadAheadOfThisDirectory(t *testing.T) {
 	if n, err := readAheadOf(t.TempDir()); err == nil && (n < 0 || n > 1<<30) {
 		t.Errorf("%d bytes", n)
 	}
 	if _, err := readAheadOf(filepath.Join(t.TempDir(), "none")); err == nil {
-		t.Error("a path that is not there")
+		t.Error("no error for a missing path")
 	}
 }
 
 // Only the process with the socket listens on its port, and only as long as the socket is open.
-func TestWhoListensOnAPort(t *testing.T) {
+func TestListensOn(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 		if err != nil {

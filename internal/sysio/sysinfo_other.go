@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// The facts below are read from Linux' proc file system; elsewhere they are unknown and callers use their defaults.
+// These values come from /proc on Linux. Elsewhere callers fall back to their defaults.
 
 func PhysicalMemory() (int64, error) { return 0, errors.ErrUnsupported }
 

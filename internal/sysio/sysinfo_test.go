@@ -12,7 +12,7 @@ import (
 func TestMachineFacts(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		if _, err := sysio.PhysicalMemory(); err == nil {
-			t.Error("facts without a source")
+			t.Error("no error on a platform without /proc")
 		}
 		return
 	}
@@ -37,7 +37,7 @@ func TestMachineFacts(t *testing.T) {
 		t.Errorf("CPUOf = %v, %v", used, err)
 	}
 	if _, err := sysio.CPUOf(1 << 30); err == nil {
-		t.Error("a process that is not there has used processor time")
+		t.Error("no error for a missing process")
 	}
 	physical, _ := sysio.PhysicalMemory()
 	if avail, _ := sysio.MemAvailable(); avail > physical {

@@ -12,9 +12,9 @@ import (
 
 const sectorSize = 512
 
-// Kill returns the file system as the next process finds it after kill -9 at this moment: everything that was written is
-// there, durable or not as before. Faults, observer and locks are gone; the original stays as it is and may be used on. What
-// other goroutines write into mappings meanwhile is there or not.
+// Kill returns a copy of the file system as it would be after kill -9: all writes are present, and
+// unsynced ones are still not durable. The copy has no faults, observer or locks. x remains usable.
+// Concurrent writes to mappings may or may not be included.
 func (x *FS) Kill() *FS {
 	return x.clone(func(c *cloner, d, copied *memDir) {
 		copied.entries = c.entries(d.entries)
@@ -33,9 +33,8 @@ func (x *FS) Kill() *FS {
 	})
 }
 
-// PowerCut returns the file system as the next boot finds it after the power went at this moment: all that was synced, and
-// of the rest what r lets through (see the fault model). With a nil r everything that was not synced is lost. The same state
-// and the same seed give the same result.
+// PowerCut returns a copy of the file system as it would be after a power cut. r chooses,
+// deterministically, which unsynced changes survive; if r is nil, none do.
 func (x *FS) PowerCut(r *rand.Rand) *FS {
 	y := x.clone(func(c *cloner, d, copied *memDir) {
 		kept := maps.Clone(d.durable)
@@ -51,10 +50,10 @@ func (x *FS) PowerCut(r *rand.Rand) *FS {
 	return y
 }
 
-// BootID is the boot of the machine that this file system belongs to: the same after Kill, another one after PowerCut.
+// BootID is unchanged by Kill and changed by PowerCut.
 func (x *FS) BootID() (string, error) { return "boot " + strconv.Itoa(x.boot), nil }
 
-// cutFile makes copied the file that is left of f.
+// cutFile sets copied to what survives of f.
 func cutFile(f, copied *memFile, r *rand.Rand) {
 	size := f.deviceSize
 	if r != nil && int64(len(f.data)) != size && r.IntN(2) == 0 {
@@ -78,7 +77,7 @@ func cutFile(f, copied *memFile, r *rand.Rand) {
 		if start := page * sysio.PageSize; start < size {
 			n := copy(copied.data[start:], bytes[:])
 			if n < sysio.PageSize {
-				// The file ends inside this page: what the device has behind the end is never seen again.
+				// Bytes past the end of the file must not reappear.
 				short := new(memPage)
 				copy(short[:], bytes[:n])
 				copied.device[page] = short
@@ -89,7 +88,8 @@ func cutFile(f, copied *memFile, r *rand.Rand) {
 	}
 }
 
-// cutPage decides what is left of an unsynced page: the old bytes, the new ones, or a mixture by sectors.
+// cutPage decides what is left of an unsynced page: the old bytes, the new ones, or a mixture by
+// sectors.
 func cutPage(old *memPage, now memPage, r *rand.Rand) *memPage {
 	switch r.IntN(3) {
 	case 0:
@@ -105,7 +105,7 @@ func cutPage(old *memPage, now memPage, r *rand.Rand) *memPage {
 	return &now
 }
 
-// cloner copies a tree of nodes; a file with two names stays one file. It goes by sorted names, so that a seed means something.
+// cloner copies a tree, preserving hard links. It visits names in order to keep seeds reproducible.
 type cloner struct {
 	copies   map[node]node
 	fillDir  func(c *cloner, d, copied *memDir)
@@ -165,10 +165,11 @@ func (x *FS) countLinks(d *memDir) {
 	}
 }
 
-// adoptBlocks counts the blocks of a cloned file: those it had, no more than its size, and those of pages with content.
+// adoptBlocks counts the blocks of a cloned file: those it had, no more than its size, and those of
+// pages with content.
 func (x *FS) adoptBlocks(f *memFile) {
 	capacity := x.capacity
-	x.capacity = 0 // what is on the disk has its room
+	x.capacity = 0 // existing data always fits
 	for i := range f.blocks {
 		for page := int64(i) << 6; page < int64(i+1)<<6; page++ {
 			if f.hasBlock(page) {
@@ -183,8 +184,8 @@ func (x *FS) adoptBlocks(f *memFile) {
 	x.capacity = capacity
 }
 
-// CheckSpace returns an error that names a page with content but without blocks: somebody stored into a mapping where nothing
-// was allocated, which a full disk punishes with SIGBUS.
+// CheckSpace returns an error if a mapping was used to write an unallocated page. On a full disk,
+// that write would raise SIGBUS.
 func (x *FS) CheckSpace() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -205,7 +206,8 @@ func checkSpace(path string, d *memDir) error {
 					continue
 				}
 				if n.load(page, &now); now != zeroPage {
-					return fmt.Errorf("%s/%s: bytes at %d were stored through a mapping without allocated space", path, name, page*sysio.PageSize)
+					return fmt.Errorf("%s/%s: bytes at %d were stored through a mapping without allocated space",
+						path, name, page*sysio.PageSize)
 				}
 			}
 		}

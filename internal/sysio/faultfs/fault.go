@@ -53,24 +53,27 @@ func (o Op) String() string {
 	return strings.Join(names, "|")
 }
 
-// Fault says which calls go wrong and how. A call meets the first fault that matches it and is not used up.
+// Fault selects calls and describes how they fail. The first matching fault that is not exhausted
+// applies.
 type Fault struct {
 	Op Op
-	// Path is a pattern of filepath.Match for the whole path or its last element (of either path of a rename or link); empty
-	// for all.
+	// Path is a pattern of filepath.Match for the whole path or its last element (of either path of
+	// a rename or link); empty for all.
 	Path string
-	// After is how many matching calls pass unharmed first, Times how many meet the fault then; 0 = all.
+	// The fault skips the first After matching calls, then applies to Times calls, or to all if
+	// Times is 0.
 	After, Times int
 
-	// Err is returned, and the operation does nothing (but see Short). nil with none of Lie, Gate and Wait means EIO.
+	// Err is returned, and the operation does nothing (but see Short). nil with none of Lie, Gate
+	// and Wait means EIO.
 	Err error
 	// Short makes a write store its first Short bytes before it returns Err.
 	Short int
 	// Lie makes a sync return nil without syncing.
 	Lie bool
-	// Gate holds the call until the test opens it. Without Err and Lie the call then does its work.
+	// Gate blocks the call until it is opened. The call then proceeds unless Err or Lie is set.
 	Gate *Gate
-	// Wait is called like a gate that opens when it returns. It may be called by several goroutines at a time.
+	// Wait blocks the call until it returns. It may be called concurrently.
 	Wait func()
 }
 
@@ -79,7 +82,7 @@ type armedFault struct {
 	seen int
 }
 
-// Inject adds a fault and returns a function that takes it away.
+// Inject adds a fault and returns a function that removes it.
 func (x *FS) Inject(f Fault) (remove func()) {
 	if f.Err == nil && !f.Lie && f.Gate == nil && f.Wait == nil {
 		f.Err = syscall.EIO
@@ -100,7 +103,7 @@ func (x *FS) Inject(f Fault) (remove func()) {
 	}
 }
 
-// Event tells of one call. Off and N are its range in bytes where it has one (Truncate: N is the new size).
+// Event describes one call. Off and N are its byte range, if any. For Truncate, N is the new size.
 type Event struct {
 	Op     Op
 	Path   string
@@ -109,15 +112,15 @@ type Event struct {
 	Err    error // with Done
 }
 
-// Observe calls f at the beginning and at the end of each operation, on the goroutine of the caller and without locks. nil
-// ends it. f must be safe for concurrent use.
+// Observe calls f before and after each operation, on the caller's goroutine and with no lock held.
+// f must be safe for concurrent use. A nil f removes the observer.
 func (x *FS) Observe(f func(Event)) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.observer = f
 }
 
-// Gate holds calls until it is opened. NewGate makes one.
+// Gate blocks calls until it is opened.
 type Gate struct {
 	mu      sync.Mutex
 	changed sync.Cond
@@ -132,7 +135,7 @@ func NewGate() *Gate {
 	return g
 }
 
-// Await returns when n calls have arrived at the gate since it was made.
+// Await blocks until a total of n calls have reached the gate.
 func (g *Gate) Await(n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -141,7 +144,7 @@ func (g *Gate) Await(n int) {
 	}
 }
 
-// Open lets all calls pass, those that come later too.
+// Open releases all current and future calls.
 func (g *Gate) Open() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -159,14 +162,14 @@ func (g *Gate) pass() {
 	}
 }
 
-// faultCall is one operation under way.
+// faultCall is an operation in progress.
 type faultCall struct {
 	event    Event
 	fault    *Fault
 	observer func(Event)
 }
 
-// begin tells the observer and finds the fault that this call meets. The caller does not hold mu.
+// begin notifies the observer and selects the fault for this call. The caller must not hold mu.
 func (x *FS) begin(op Op, path string, off, n int64, otherPaths ...string) *faultCall {
 	call := &faultCall{event: Event{Op: op, Path: path, Off: off, N: n}}
 	x.mu.Lock()
@@ -202,7 +205,7 @@ func (f *armedFault) matches(path string, others []string) bool {
 	return false
 }
 
-// err waits as the fault says and returns the fault's error.
+// err blocks if the fault requires it, and returns the fault's error.
 func (c *faultCall) err() error {
 	if c.fault == nil {
 		return nil
@@ -225,7 +228,7 @@ func (c *faultCall) short() int {
 	return c.fault.Short
 }
 
-// end tells the observer and passes err through.
+// end notifies the observer and returns err.
 func (c *faultCall) end(err error) error {
 	if c.observer != nil {
 		c.event.Done, c.event.Err = true, err

@@ -16,54 +16,47 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// FS is a file system in memory that fails, blocks, lies, fills up and loses power on request. Tests of the store, of
-// group commit and of recovery run on it.
+// FS is an in-memory file system with fault injection.
 //
-// # The machine it models
+// # Model
 //
-// There are two levels. The cache is what every process sees: ReadAt, WriteAt and the bytes of mappings are the same memory,
-// as with a unified page cache. The device is what survives a power cut. Only syncs copy from the cache to the device.
-//
-//	event                what is left
-//	Kill (kill -9)       the cache as it is, half-finished copies into mappings included; locks are gone
-//	PowerCut             the device, and of what was not synced what the seed lets through, see below
-//
-// A power cut decides for each unit on its own:
-//   - an unsynced page of 4096 bytes: lost (the device's bytes), written, or torn: each of its 8 sectors of 512 bytes lost or
-//     written. Sectors are atomic. Pages written later may survive pages written earlier. Bytes that were overwritten twice
-//     since the last sync show the first or the last version, never one in between;
-//   - an unsynced change of a file's size: lost or done. Bytes that come to light this way are what the device has: zeros;
-//   - blocks that Allocate gave since the last sync of the file: all lost or all there;
-//   - unsynced changes of a directory (create, rename, remove, link, mkdir): a prefix of them, per directory. A rename is one
-//     change. Syncing a file does not make its name durable; SyncDir does;
-//   - synced bytes, sizes and names: always there. A removed file whose removal is lost is there with its last device bytes.
+// Each file has a cache and a device copy. ReadAt, WriteAt and mappings share the cache, as with a
+// unified page cache. Only syncs copy data to the device. Kill preserves the cache, including
+// partial copies into mappings. PowerCut preserves everything synced and decides independently for
+// each of the following:
+//   - An unsynced 4096-byte page is lost, written, or torn at 512-byte sectors. Write order does
+//     not matter. Bytes overwritten twice show the synced or the latest version.
+//   - An unsynced size change is lost or applied. Newly exposed bytes are zero.
+//   - Blocks allocated since the last sync of a file are all lost or all kept.
+//   - Each directory keeps a prefix of its unsynced changes. A rename is one change. Only SyncDir
+//     makes a name durable. If a removal is lost, the file reappears with its device contents.
 //
 // # Syncs
 //
-// A sync copies the pages as they are at its beginning, so that nothing written while it is under way counts as durable.
-// SyncRange copies the pages of its range, Sync and Datasync all pages of the file; each makes the size durable.
-//   - failing (Fault.Err): nothing reaches the device, and the pages count as clean afterwards, as on Linux: a later sync that
-//     succeeds does not write them, until WriteAt, Pwritev or Populate touches them or their bytes change. Each other descriptor
-//     that is open on the file, with its mappings, hears of it once: its next sync writes its pages and returns EIO;
-//   - slow (Fault.Gate): takes its copy, waits for the test, then finishes;
-//   - lying (Fault.Lie): returns nil and copies nothing, like a disk that acknowledges from a volatile cache.
+// A sync snapshots its pages when it begins, so concurrent writes are not covered. SyncRange covers
+// a range, Sync and Datasync the whole file, and each of them the size.
+//   - Fault.Err: nothing is written and, as on Linux, the pages are marked clean. Later syncs skip
+//     them until they are written or populated again. Every other open descriptor of the file
+//     returns EIO from its next sync.
+//   - Fault.Gate: the sync takes its snapshot, blocks, and then completes.
+//   - Fault.Lie: the sync succeeds without writing, like a disk with a volatile cache.
 //
 // # Space
 //
-// Pages get blocks by Allocate and by WriteAt; both fail with ENOSPC when SetCapacity is reached, WriteAt after writing what
-// fitted. PunchHole and a shorter Truncate give blocks back; a longer Truncate takes none. Storing through a mapping into a page without blocks cannot be refused here; CheckSpace
-// finds it afterwards, for on a full disk it would have been the end of the process.
+// Allocate and WriteAt fail with ENOSPC at the limit set by SetCapacity; WriteAt first writes what
+// fits. PunchHole and shrinking free blocks; growing with Truncate allocates none. Mapped writes to
+// unallocated pages cannot be intercepted, so CheckSpace detects them afterwards.
 //
 // # Not modelled
 //
-// Permissions, symbolic links, renames between directories (EXDEV), growth of a file beyond its capacity while it is mapped
-// (an error here, legal on Linux), reading errors of single sectors (use Fault with OpRead), bit rot.
+// Permissions, symbolic links, renames across directories (EXDEV), growing a mapped file beyond its
+// buffer (an error here), single-sector read errors (use a Fault with OpRead) and bit rot.
 type FS struct {
-	mu       sync.Mutex // everything below, and all memDir and memFile
+	mu       sync.Mutex // guards the fields below and every memDir and memFile
 	root     *memDir
 	clock    func() time.Time
 	capacity int64 // bytes; 0 = no limit
-	foreign  int64 // bytes used by files of others
+	foreign  int64 // bytes used by other applications
 	blocks   int64 // pages with blocks
 	locked   map[*memFile]bool
 	faults   []*armedFault
@@ -81,7 +74,8 @@ const faultTotal = int64(1) << 40
 // faultFileMax bounds the size of a file in bytes, since files are held in memory.
 const faultFileMax = 2 << 30
 
-// New returns an empty file system without faults. Relative and absolute paths begin at the same root.
+// New returns an empty file system without faults. Relative and absolute paths begin at the same
+// root.
 func New() *FS {
 	return &FS{root: newMemDir(), clock: time.Now, locked: map[*memFile]bool{}}
 }
@@ -93,7 +87,8 @@ func (x *FS) SetClock(now func() time.Time) {
 	x.clock = now
 }
 
-// SetCapacity sets the size of the partition in bytes, 0 for no limit; foreign bytes of it are used by somebody else.
+// SetCapacity sets the partition size in bytes, or 0 for no limit. foreign bytes of it count as
+// already used.
 func (x *FS) SetCapacity(capacity, foreign int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -110,15 +105,16 @@ func (x *FS) Open() (files, mappings int) {
 // node is a *memDir or a *memFile.
 type node interface{}
 
-// dirChange is one entry set (or removed, with a nil node). The changes of one operation survive together or not at all.
+// dirChange is one entry set (or removed, with a nil node). The changes of one operation survive
+// together or not at all.
 type dirChange struct {
 	name string
 	node node
 }
 
 type memDir struct {
-	entries map[string]node // what processes see
-	durable map[string]node // what the device has
+	entries map[string]node // the cached view
+	durable map[string]node // the view after a power cut
 	pending [][]dirChange   // operations since the last SyncDir, oldest first
 }
 
@@ -276,8 +272,8 @@ func (x *FS) remove(path string) error {
 	return nil
 }
 
-// CopyRights implements FS: nobody has rights here.
-func (x *FS) CopyRights(string, string) error { return nil }
+// CopyPermissions implements sysio.FS. Permissions are not modelled.
+func (x *FS) CopyPermissions(string, string) error { return nil }
 
 // Rename implements FS.
 func (x *FS) Rename(from, to string) error {
@@ -312,7 +308,7 @@ func (x *FS) rename(from, to string) error {
 	}
 	old := dir.entries[toName]
 	if _, isDir := old.(*memDir); isDir {
-		return syscall.EEXIST // what package os says, whatever would be moved
+		return syscall.EEXIST // as os.Rename does
 	}
 	if old == n {
 		return nil // two names of one file: POSIX leaves both
@@ -467,7 +463,7 @@ func (x *FS) syncDir(path string, call *faultCall) error {
 		x.mu.Unlock()
 		return syscall.ENOTDIR
 	}
-	covered := len(d.pending) // what comes while a gate holds the call is not covered
+	covered := len(d.pending) // changes made while a gate blocks the call are not covered
 	x.mu.Unlock()
 	if err := call.err(); err != nil || call.lies() {
 		return err

@@ -18,7 +18,7 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// mapped makes a durable file of n pages of zeros and maps it.
+// mapped creates and maps a durable, zero-filled file.
 func mapped(t *testing.T, x *FS, path string, pages int64) (sysio.File, sysio.Mapping) {
 	t.Helper()
 	f := create(t, x, path, "")
@@ -183,7 +183,8 @@ func TestPowerCutTearsPagesAtSectorsAndBySeed(t *testing.T) {
 	}
 }
 
-// As Linux does: whoever has the file open learns of the failure once, whatever range it syncs; who opens it later does not.
+// As on Linux, each open descriptor reports the failure once, for any range. Descriptors opened
+// later do not.
 func TestAFailedSyncIsReportedToEveryDescriptor(t *testing.T) {
 	x := New()
 	f, m := mapped(t, x, "f", 2)
@@ -222,7 +223,7 @@ func TestAFailedSyncIsNotRepaired(t *testing.T) {
 	if got := at(t, y, "f", 0, 4) + at(t, y, "f", sysio.PageSize, 4); got != "\x00\x00\x00\x00good" {
 		t.Errorf("%q", got)
 	}
-	// The next process sees the bytes, and a cut still takes them, until they are written anew.
+	// The next process sees the bytes, but a power cut loses them until they are rewritten.
 	z := x.Kill()
 	if got := at(t, z, "f", 0, 4); got != "lost" {
 		t.Errorf("%q", got)
@@ -239,7 +240,7 @@ func TestAFailedSyncIsNotRepaired(t *testing.T) {
 	if got := at(t, z.PowerCut(nil), "f", 0, 4); got != "lost" {
 		t.Errorf("after the rewrite: %q", got)
 	}
-	// In the first process touching the page does it too.
+	// Populate also dirties the page again.
 	must(t, m.Populate(0, sysio.PageSize))
 	must(t, m.SyncRange(0, 1))
 	if got := at(t, x.PowerCut(nil), "f", 0, 4); got != "lost" {
@@ -297,7 +298,7 @@ func TestASlowSyncCoversWhatWasWrittenBeforeIt(t *testing.T) {
 	}
 }
 
-func TestSyncsMayRunBesideWritersOfTheMapping(t *testing.T) {
+func TestSyncDuringMappedWrites(t *testing.T) {
 	x := New()
 	_, m := mapped(t, x, "f", 1)
 	var wrote atomic.Int64
@@ -347,7 +348,7 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 	if n, err := g.WriteAt(make([]byte, 100), 0); n != 0 || !sysio.IsNoSpace(err) {
 		t.Errorf("WriteAt = %d, %v", n, err)
 	}
-	// Bytes within allocated pages are no question of space.
+	// Writes to allocated pages need no space.
 	_, err = f.WriteAt([]byte("x"), 5*sysio.PageSize-1)
 	must(t, err)
 	must(t, f.Truncate(3*sysio.PageSize))
@@ -356,7 +357,7 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 	}
 	must(t, x.Remove("f"))
 	if u, _ := x.DiskUsage("/"); u.Usable != 0 {
-		t.Errorf("an open file gave its space back: %+v", u)
+		t.Errorf("the space of an open file was freed: %+v", u)
 	}
 	must(t, f.Close())
 	if u, _ := x.DiskUsage("/"); u.Usable != 3*sysio.PageSize {
@@ -408,7 +409,7 @@ func TestStoresWithoutSpaceAreFound(t *testing.T) {
 	}
 }
 
-func TestInjectedFaultsHitTheCallsTheyName(t *testing.T) {
+func TestFaultsSelectCalls(t *testing.T) {
 	x := New()
 	must(t, x.MkdirAll("log/q", 0o755))
 	f := create(t, x, "log/0000", "")
@@ -429,7 +430,9 @@ func TestInjectedFaultsHitTheCallsTheyName(t *testing.T) {
 	if n, err := write(g); n != 5 || err != nil {
 		t.Errorf("another path: %d, %v", n, err)
 	}
-	remove := x.Inject(Fault{Op: OpRead | OpStat | OpOpen | OpAllocate | OpTruncate | OpMap | OpRename | OpRemove | OpLink | OpMkdir | OpReadDir | OpUsage | OpLock})
+	remove := x.Inject(
+		Fault{Op: OpRead | OpStat | OpOpen | OpAllocate | OpTruncate | OpMap | OpRename | OpRemove | OpLink | OpMkdir | OpReadDir |
+			OpUsage | OpLock})
 	_, oerr := x.OpenFile("log/0000", os.O_RDWR, 0)
 	_, rerr := f.ReadAt(make([]byte, 1), 0)
 	_, serr := x.Stat("log")
@@ -437,7 +440,8 @@ func TestInjectedFaultsHitTheCallsTheyName(t *testing.T) {
 	_, uerr := x.DiskUsage("log")
 	_, lerr := x.Lock("log/lock")
 	_, merr := f.Map(1)
-	for name, err := range map[string]error{"open": oerr, "read": rerr, "stat": serr, "readdir": derr, "statfs": uerr, "lock": lerr, "map": merr,
+	for name, err := range map[string]error{"open": oerr, "read": rerr, "stat": serr, "readdir": derr, "statfs": uerr,
+		"lock": lerr, "map": merr,
 		"allocate": f.Allocate(0, 1), "truncate": f.Truncate(1), "rename": x.Rename("log/0000", "log/1"), "remove": x.Remove("log/0000"),
 		"link": x.Link("log/0000", "log/1"), "mkdir": x.MkdirAll("a", 0o755)} {
 		if !errors.Is(err, syscall.EIO) {
@@ -473,7 +477,7 @@ func TestObserverSeesBeginAndEnd(t *testing.T) {
 	}
 }
 
-func TestKillGivesLocksFreeAndKeepsTheTree(t *testing.T) {
+func TestKillReleasesLocksAndKeepsFiles(t *testing.T) {
 	x := New()
 	now := time.UnixMilli(1_700_000_000_000)
 	x.SetClock(func() time.Time { return now })
@@ -501,7 +505,7 @@ func TestKillGivesLocksFreeAndKeepsTheTree(t *testing.T) {
 	}
 	buf := make([]byte, 4)
 	if n, err := f.ReadAt(buf, 0); n != 3 || err != io.EOF || !bytes.Equal(buf[:3], []byte("abc")) {
-		t.Errorf("the original changed: %q", buf)
+		t.Errorf("the source of the copy changed: %q", buf)
 	}
 }
 

@@ -17,7 +17,8 @@ import (
 // memPage is a page of the device. It is never changed once stored, so clones share pages.
 type memPage [sysio.PageSize]byte
 
-// memFile is a file of a FS, guarded by FS.mu, except that the owners of mappings read and write data without it.
+// memFile is a file of a FS, guarded by FS.mu, except that the owners of mappings read and write
+// data without it.
 type memFile struct {
 	data       []byte             // the cache; its length is the file's size
 	device     map[int64]*memPage // durable pages by number; a missing one is zeros
@@ -36,7 +37,7 @@ func (f *memFile) hasBlock(page int64) bool {
 	return page>>6 < int64(len(f.blocks)) && f.blocks[page>>6]&(1<<(page&63)) != 0
 }
 
-// takeBlock gives the page a block, or says that the disk is full. The caller holds mu.
+// takeBlock allocates a block for the page or returns ENOSPC. The caller holds mu.
 func (x *FS) takeBlock(f *memFile, page int64) error {
 	if f.hasBlock(page) {
 		return nil
@@ -52,7 +53,7 @@ func (x *FS) takeBlock(f *memFile, page int64) error {
 	return nil
 }
 
-// freeBlock takes the block of one page. The caller holds mu.
+// freeBlock frees the block of one page. The caller holds mu.
 func (x *FS) freeBlock(f *memFile, page int64) {
 	if f.hasBlock(page) {
 		f.blocks[page>>6] &^= 1 << (page & 63)
@@ -60,7 +61,7 @@ func (x *FS) freeBlock(f *memFile, page int64) {
 	}
 }
 
-// freeBlocks takes the blocks of all pages from the given one on. The caller holds mu.
+// freeBlocks frees the blocks of page from and all later pages. The caller holds mu.
 func (x *FS) freeBlocks(f *memFile, from int64) {
 	for i := range f.blocks {
 		keep := uint64(0)
@@ -74,7 +75,7 @@ func (x *FS) freeBlocks(f *memFile, from int64) {
 	}
 }
 
-// freeIfUnused gives back the blocks of a file that has no name and no user. The caller holds mu.
+// freeIfUnused frees a file that is unlinked, closed and unmapped. The caller holds mu.
 func (x *FS) freeIfUnused(f *memFile) {
 	if f.links == 0 && f.handles == 0 && f.mappings == 0 {
 		x.freeBlocks(f, 0)
@@ -104,7 +105,7 @@ func (x *FS) setSize(f *memFile, size int64) error {
 	case f.mappings > 0:
 		return fmt.Errorf("fault file system: file grows from %d to %d bytes while it is mapped: %w", old, size, syscall.EINVAL)
 	default:
-		// Files that grow write by write get room ahead; a jump (Truncate, Allocate of a whole segment) is taken as it is.
+		// Amortize incremental growth, but do not overallocate for a whole segment.
 		grown := make([]byte, size, max(size, min(2*old, old+1<<20)))
 		copy(grown, f.data)
 		f.data = grown
@@ -249,7 +250,7 @@ func (h *faultFile) Allocate(off, n int64) error {
 	})
 }
 
-// PunchHole zeroes the range and gives back the blocks of the pages that lie in it as a whole, as the method of real files does.
+// PunchHole zeroes the range and frees the pages that it fully covers.
 func (h *faultFile) PunchHole(off, n int64) error {
 	return h.run(OpPunch, off, n, func() error {
 		if off < 0 || n <= 0 || off+n < off {
@@ -271,7 +272,7 @@ func (h *faultFile) PunchHole(off, n int64) error {
 	})
 }
 
-// NextData is the method of real files: pages without blocks hold nothing, nor do those that were never written.
+// NextData skips pages that are unallocated or were never written.
 func (h *faultFile) NextData(off int64) (int64, error) {
 	at := off
 	err := h.run(OpSeek, off, 0, func() error {
@@ -290,7 +291,7 @@ func (h *faultFile) NextData(off int64) (int64, error) {
 	return at, err
 }
 
-// ReadCachedAt finds nothing in memory: every read is one that can fail and wait.
+// ReadCachedAt always misses, so that every read is subject to fault injection.
 func (h *faultFile) ReadCachedAt([]byte, int64) int { return 0 }
 
 func (h *faultFile) Datasync() error { return h.sync(OpDatasync) }
@@ -354,8 +355,8 @@ func (h *faultFile) syncPages(off, n int64, call *faultCall) error {
 	return err
 }
 
-// dirtyPages returns copies of the pages of [off, off+n) that differ from the device and that a failed sync has not marked
-// clean. The caller holds mu.
+// dirtyPages returns copies of the pages of [off, off+n) that differ from the device and that a
+// failed sync has not marked clean. The caller holds mu.
 func (f *memFile) dirtyPages(off, n int64) map[int64]*memPage {
 	dirty := map[int64]*memPage{}
 	var now memPage
@@ -382,7 +383,7 @@ func (f *memFile) durable(page int64) *memPage {
 	return &zeroPage
 }
 
-// load copies a page of the cache; behind the end of the file it is zeros.
+// load copies a page of the cache, padded with zeros past the end of the file.
 func (f *memFile) load(page int64, p *memPage) {
 	n := 0
 	if start := page * sysio.PageSize; start < int64(len(f.data)) {
@@ -392,10 +393,9 @@ func (f *memFile) load(page int64, p *memPage) {
 	clear(p[n:])
 }
 
-// copyShared copies bytes that the owner of a mapping may be writing at this moment, as the kernel does when it writes a page
-// back. What it gets of such bytes is arbitrary, per 8 bytes; no test can rely on them. The race detector is told to look
-// away because the very point is to copy without the writer's consent. Its pointer checks would look up
-// the heap for each word, though n keeps all of them in bounds.
+// copyShared copies mapped bytes that may be written concurrently, as kernel writeback does. The
+// race is intended, so the detector is disabled. Pointer checks are disabled for speed; n keeps
+// every access in bounds.
 //
 //go:norace
 //go:nocheckptr
@@ -455,7 +455,7 @@ func (h *faultFile) Close() error {
 
 // faultMapping shares the cache of its file. data is guarded by fs.mu; the bytes are the owner's.
 type faultMapping struct {
-	h    *faultFile // that it was made with, which may be closed by now
+	h    *faultFile // may be closed
 	data []byte
 }
 
