@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -88,11 +88,9 @@ func (r *repairRun) sizesKnown(d *inspect.Directory) error {
 	return nil
 }
 
-var errUnknownDelayLevels = errors.New("the repair recomputes delivery times of delayed messages, which depend on messageDelayLevel")
-
-// checkDelayLevels rejects a plan that rewrites schedule queues unless the broker's delay levels
-// were given. The directory does not record them, and wrong levels release messages early.
-func (r *repairRun) checkDelayLevels(d *inspect.Directory, plan *repair.Plan) error {
+// usesDefaultDelays reports whether the plan computes delivery times from the default delay levels.
+// The directory does not record the levels that the broker ran with.
+func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) bool {
 	rewrites := false
 	for _, q := range plan.Queues {
 		rewrites = rewrites || q.Topic == message.ScheduleTopic
@@ -100,18 +98,8 @@ func (r *repairRun) checkDelayLevels(d *inspect.Directory, plan *repair.Plan) er
 	for _, q := range d.Queues { // crash recovery may rebuild the tail of any queue
 		rewrites = rewrites || d.Abort && q.Topic == message.ScheduleTopic
 	}
-	if !rewrites || plan.Nothing() || r.o.config != "" {
-		return nil
-	}
-	cfg, report, err := config.Load(r.o.configArgs(), os.Getenv, os.ReadFile)
-	if err != nil {
-		return err
-	}
-	if _, set := report.Origins["messageDelayLevel"]; set {
-		return nil
-	}
-	return fmt.Errorf("%w; pass -c broker.conf or, if the broker uses the default, 'messageDelayLevel=%s'",
-		errUnknownDelayLevels, cfg.MessageDelayLevel)
+	configured := r.o.config != "" || slices.ContainsFunc(r.o.settings, func(s string) bool { return strings.HasPrefix(s, "messageDelayLevel=") })
+	return rewrites && !plan.Nothing() && !configured
 }
 
 // plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
@@ -120,6 +108,9 @@ func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error
 		Progress: r.progress("checking"), Found: r.p.finding})
 	if err == nil {
 		r.print(plan, verb)
+		if r.usesDefaultDelays(d, plan) {
+			r.say("queue", nil, "%s: %s compute delivery times from the default messageDelayLevel; if the broker has other levels, remove this topic from consumequeue/ and repair with -c broker.conf", message.ScheduleTopic, verb)
+		}
 	}
 	return plan, err
 }
@@ -214,9 +205,6 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 	if err := r.sizesKnown(d); err != nil {
 		refused = append(refused, err.Error())
 	}
-	if err := r.checkDelayLevels(d, plan); err != nil {
-		refused = append(refused, err.Error())
-	}
 	if plan.NeedsFill {
 		refused = append(refused, repair.ErrNeedsFill.Error())
 	}
@@ -254,9 +242,6 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 			if err == nil && plan.Nothing() {
 				err = errRepairNothing
 			}
-			if err == nil {
-				err = r.checkDelayLevels(d, plan)
-			}
 			if err == nil && r.p.flush() == nil { // print the plan before applying it
 				applied, err = plan.Apply(begin)
 			}
@@ -265,8 +250,6 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	switch {
 	case errors.Is(err, errRepairNothing):
 		return exit.OK, nil
-	case errors.Is(err, errUnknownDelayLevels):
-		return exit.Usage, err
 	case errors.Is(err, repair.ErrNeedsFill):
 		r.say("refused", nil, "%s", repair.ErrNeedsFill)
 		return exit.Failed, nil

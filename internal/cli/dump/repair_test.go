@@ -33,14 +33,8 @@ var repairSizes = []string{"mappedFileSizeCommitLog=65536", "mappedFileSizeConsu
 
 const defaultDelayLevels = "messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"
 
-// repairOn runs dump on an in-memory directory, with the sizes and delay levels of the fixtures.
+// repairOn runs dump with the given repair flags on fsys.
 func repairOn(t *testing.T, fsys sysio.FS, flags ...string) (code int, printed string, err error) {
-	t.Helper()
-	return repairWith(t, fsys, append(flags, defaultDelayLevels)...)
-}
-
-// repairWith is repairOn without the delay levels.
-func repairWith(t *testing.T, fsys sysio.FS, flags ...string) (code int, printed string, err error) {
 	t.Helper()
 	o, perr := parseDump(append(append([]string{"--store", repairRoot}, flags...), repairSizes...))
 	if perr != nil {
@@ -701,21 +695,18 @@ func TestRepairKeepsDeliveryTimes(t *testing.T) {
 	}
 }
 
-// The delay levels are not stored in the directory, so a repair must not guess them.
-func TestRepairOfScheduleQueuesRequiresDelayLevels(t *testing.T) {
+// The delay levels are not stored in the directory, so a repair reports when it assumes the default.
+func TestRepairOfScheduleQueuesUsesConfiguredDelayLevels(t *testing.T) {
 	x := fixture(t, "clean-5.5.0")
 	before := deliveryTimes(t, x, 18)
 	if err := x.Remove(scheduleQueueFile(18)); err != nil {
 		t.Fatal(err)
 	}
-	if _, printed, _ := repairWith(t, x, "--repair"); !strings.Contains(printed, "messageDelayLevel") {
+	if _, printed, _ := repairOn(t, x, "--repair"); !strings.Contains(printed, "messageDelayLevel") {
 		t.Errorf("the dry run does not mention messageDelayLevel:\n%s", printed)
 	}
-	if code, printed, err := repairWith(t, x, "--repair", "--yes"); code != exit.Usage || !errors.Is(err, errUnknownDelayLevels) {
-		t.Fatalf("exit %d: %v\n%s", code, err, printed)
-	}
 	longer := strings.Replace(defaultDelayLevels, "2h", "3h", 1)
-	if code, printed, err := repairWith(t, x, "--repair", "--yes", longer); err != nil || code != exit.OK {
+	if code, printed, err := repairOn(t, x, "--repair", "--yes", longer); err != nil || code != exit.OK {
 		t.Fatalf("exit %d: %v\n%s", code, err, printed)
 	}
 	if got, want := deliveryTimes(t, x, 18)[0], before[0]+time.Hour.Milliseconds(); got != want {
