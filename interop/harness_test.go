@@ -1,3 +1,5 @@
+//go:build integration
+
 package interop
 
 import (
@@ -29,10 +31,9 @@ const (
 // testbed is what the suites of one run share: the prepared programs and, for the original, one broker for the suites that do
 // not restart it (it takes seconds and half a gigabyte to start; peregrine gets one process per suite).
 type testbed struct {
-	tools    *Toolchain
-	dir      string
-	required bool
-	apache   bool
+	tools  *Toolchain
+	dir    string
+	apache bool
 
 	once   sync.Once
 	shared *Apache
@@ -58,9 +59,7 @@ func TestMain(m *testing.M) {
 	if err != nil {
 		panic(err)
 	}
-	required := os.Getenv("PEREGRINE_INTEROP") == "required"
-	bed = &testbed{tools: &Toolchain{Root: root, Download: required}, dir: dir, required: required,
-		apache: os.Getenv("INTEROP_TARGET") == "apache"}
+	bed = &testbed{tools: &Toolchain{Root: root}, dir: dir, apache: os.Getenv("INTEROP_TARGET") == "apache"}
 	code := m.Run()
 	if os.Getenv("INTEROP_MATRIX") == "write" {
 		if err := writeMatrix(); err != nil {
@@ -75,22 +74,17 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// need gets what a suite cannot do without. Where interop is required its absence fails; else the suite says so in one line.
+// need prepares a prerequisite of a suite and fails the test if that is impossible.
 func need(t *testing.T, suite string, get func() (string, error)) string {
 	t.Helper()
 	value, err := get()
 	if err == nil && bed.apache {
 		_, err = bed.tools.ServerClassPath(apacheVersion)
 	}
-	if err == nil {
-		return value
-	}
-	if bed.required {
+	if err != nil {
 		t.Fatalf("%s: %v", suite, err)
 	}
-	fmt.Printf("SKIPPED %s: %s\n", suite, strings.ReplaceAll(err.Error(), "\n", " "))
-	t.Skip(err)
-	return ""
+	return value
 }
 
 // settings is one row of the matrix. The defaults of a small machine hide races, so 1 and 4 of each both run.

@@ -25,9 +25,6 @@ const prepareMax = 10 * time.Minute
 // Toolchain prepares the client programs, each at most once in a process. Root is the folder of this package.
 type Toolchain struct {
 	Root string
-	// Download allows the package managers to use the network. Without it only what is on the machine already counts, so that a
-	// plain test run never downloads anything.
-	Download bool
 
 	mu    sync.Mutex
 	ready map[string]preparation
@@ -103,11 +100,11 @@ func (c *Toolchain) maven(classPathFile, phase string, options ...string) (strin
 	arguments = append(arguments, "dependency:build-classpath")
 	// Offline first: fast, and enough on any machine that did it before.
 	err = run(c.Root, "mvn", append([]string{"-o"}, arguments...)...)
-	if err != nil && c.Download {
+	if err != nil {
 		err = run(c.Root, "mvn", arguments...)
 	}
 	if err != nil {
-		return "", c.unprepared("the jars", err)
+		return "", fmt.Errorf("installing the jars: %w", err)
 	}
 	classPath, err := readClassPath(classPathFile)
 	if err != nil {
@@ -137,11 +134,8 @@ func (c *Toolchain) GoClient(dir string) (string, error) {
 		cmd := exec.Command("go", "build", "-o", binary, ".")
 		cmd.Dir = filepath.Join(c.Root, "go")
 		cmd.Env = cleanEnvironment("GOWORK=off")
-		if !c.Download {
-			cmd.Env = append(cmd.Env, "GOPROXY=off")
-		}
 		if err := runCommand(cmd); err != nil {
-			return "", c.unprepared("the modules of the Go client", err)
+			return "", fmt.Errorf("installing the modules of the Go client: %w", err)
 		}
 		return binary, nil
 	})
@@ -166,11 +160,11 @@ func (c *Toolchain) NodeProgram() (string, error) {
 		}
 		arguments := []string{"ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"}
 		err = run(dir, "npm", append(arguments, "--offline")...)
-		if err != nil && c.Download {
+		if err != nil {
 			err = run(dir, "npm", arguments...)
 		}
 		if err != nil {
-			return "", c.unprepared("the npm packages", err)
+			return "", fmt.Errorf("installing the npm packages: %w", err)
 		}
 		return script, os.WriteFile(stampFile, []byte(stamp), 0o644)
 	})
@@ -195,18 +189,15 @@ func (c *Toolchain) PythonProgram() (string, error) {
 		if old, err := os.ReadFile(stampFile); err == nil && string(old) == stamp && loads() == nil {
 			return script, nil
 		}
-		err = errors.New("not installed") // there is no cache to install from
-		if c.Download {
-			err = run(dir, "python3", "-m", "venv", "--clear", "venv")
-			if err == nil {
-				err = run(dir, python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", lockFile)
-			}
-			if err == nil {
-				err = loads()
-			}
+		err = run(dir, "python3", "-m", "venv", "--clear", "venv")
+		if err == nil {
+			err = run(dir, python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", lockFile)
+		}
+		if err == nil {
+			err = loads()
 		}
 		if err != nil {
-			return "", c.unprepared("the Python packages", err)
+			return "", fmt.Errorf("installing the Python packages: %w", err)
 		}
 		return script, os.WriteFile(stampFile, []byte(stamp), 0o644)
 	})
@@ -230,14 +221,6 @@ func (c *Toolchain) PeregrineBinary(dir string) (string, error) {
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 		return binary, runCommand(cmd)
 	})
-}
-
-// unprepared says in one line why a client cannot run, and what a person can do about it.
-func (c *Toolchain) unprepared(what string, err error) error {
-	if !c.Download {
-		return fmt.Errorf("%s are not on this machine; PEREGRINE_INTEROP=required downloads them", what)
-	}
-	return fmt.Errorf("%s: %w", what, err)
 }
 
 func haveAll(programs ...string) error {

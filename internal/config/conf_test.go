@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 // deliberate lists where the effective value differs from the reference's objects, with the reason.
@@ -63,7 +65,7 @@ func TestRealWorldFilesMeanWhatTheyMeanToTheOriginal(t *testing.T) {
 				keys = append(keys, fmt.Sprintf("%s=%s (%s)", key, escapeValue(keyNamed(t, key).Get(c)), origin))
 			}
 			slices.Sort(keys)
-			golden(t, strings.TrimSuffix(path, ".conf")+".report", lines(keys)+"\n"+lines(report.Lines()))
+			testutil.Golden(t, strings.TrimSuffix(path, ".conf")+".report", lines(keys)+"\n"+lines(report.Lines()))
 		})
 	}
 }

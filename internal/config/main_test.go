@@ -1,17 +1,12 @@
 package config
 
 import (
-	"errors"
-	"flag"
 	"io/fs"
-	"os"
 	"strings"
 	"testing"
 
 	"go.uber.org/goleak"
 )
-
-var update = flag.Bool("update", false, "rewrite the reports below testdata and the table of keys in OPERATIONS.md")
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -51,23 +46,6 @@ func equal[T comparable](t *testing.T, what string, got, want T) {
 	t.Helper()
 	if got != want {
 		t.Errorf("%s: %v, want %v", what, got, want)
-	}
-}
-
-func golden(t *testing.T, path, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	want, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("%s differs (go test -update rewrites it):\n%s\nwant\n%s", path, got, want)
 	}
 }
 

@@ -175,7 +175,7 @@ func startPeregrine(binary, dir string, settings map[string]string) (*interop.Pe
 
 func toolchain() (*interop.Toolchain, error) {
 	root, err := filepath.Abs("interop")
-	return &interop.Toolchain{Root: root, Download: os.Getenv("PEREGRINE_INTEROP") == "required"}, err
+	return &interop.Toolchain{Root: root}, err
 }
 
 func startApache(o options, dir string) (*interop.Apache, error) {
@@ -185,7 +185,7 @@ func startApache(o options, dir string) (*interop.Apache, error) {
 	}
 	classPath, err := tools.ServerClassPath(apacheVersion)
 	if err != nil {
-		return nil, fmt.Errorf("the original cannot be started (run from the project's folder; PEREGRINE_INTEROP=required allows Maven to download): %w", err)
+		return nil, fmt.Errorf("the original cannot be started (run from the project's folder): %w", err)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err

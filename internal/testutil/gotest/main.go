@@ -1,0 +1,78 @@
+// Command gotest runs `go test` with its arguments. It prints the result of each package, the
+// output of tests that did not pass, and the 20 slowest tests.
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+)
+
+// event is a line of `go test -json`.
+type event struct {
+	Action, Package, Test, Output string
+	Elapsed                       float64 // seconds
+}
+
+func main() {
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "FAIL: go test:", err)
+		os.Exit(1)
+	}
+}
+
+func run() error {
+	cmd := exec.Command("go", append([]string{"test", "-json"}, os.Args[1:]...)...)
+	cmd.Stderr = os.Stderr
+	events, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	return errors.Join(report(os.Stdout, events), events.Close(), cmd.Wait())
+}
+
+func report(w io.Writer, events io.Reader) error {
+	output := map[string][]event{} // by package, until it ends
+	passed := map[[2]string]bool{}
+	var timed []event
+	for dec := json.NewDecoder(events); dec.More(); {
+		var e event
+		if err := dec.Decode(&e); err != nil {
+			return err
+		}
+		ended := e.Action == "pass" || e.Action == "fail"
+		switch {
+		case e.Action == "build-output":
+			fmt.Fprint(w, e.Output)
+		case e.Action == "output" && e.Output != "PASS\n" && !strings.HasPrefix(e.Output, "=== "):
+			output[e.Package] = append(output[e.Package], e)
+		case ended && e.Test != "":
+			passed[[2]string{e.Package, e.Test}] = e.Action == "pass"
+			if !strings.Contains(e.Test, "/") {
+				timed = append(timed, e)
+			}
+		case ended:
+			for _, line := range output[e.Package] {
+				if !passed[[2]string{e.Package, line.Test}] {
+					fmt.Fprint(w, line.Output)
+				}
+			}
+			delete(output, e.Package)
+		}
+	}
+	slices.SortFunc(timed, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
+	fmt.Fprintln(w, "\nSlowest tests:")
+	for _, e := range timed[:min(20, len(timed))] {
+		fmt.Fprintf(w, "%7.1fs  %s %s\n", e.Elapsed, e.Package, e.Test)
+	}
+	return nil
+}
