@@ -12,8 +12,8 @@ import (
 	"peregrine/perf"
 )
 
-// statsKeep is how long a snapshot is reused, so that all series of a scrape are consistent.
-const statsKeep = 100 * time.Millisecond
+// snapshotTTL is how long a snapshot is reused, so that all series of a scrape are consistent.
+const snapshotTTL = 100 * time.Millisecond
 
 // snapshot caches the broker's counters for the duration of a scrape.
 type snapshot struct {
@@ -26,7 +26,7 @@ type snapshot struct {
 func (s *snapshot) get() *broker.Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.service.running.Load() && time.Since(s.taken) > statsKeep {
+	if s.service.running.Load() && time.Since(s.taken) > snapshotTTL {
 		s.stats, s.taken = s.service.broker.Stats(), time.Now()
 	}
 	stats := s.stats

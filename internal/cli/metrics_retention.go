@@ -21,7 +21,7 @@ type groupSnapshot struct {
 func (s *groupSnapshot) get() broker.GroupStats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.service.running.Load() && time.Since(s.taken) > statsKeep {
+	if s.service.running.Load() && time.Since(s.taken) > snapshotTTL {
 		s.stats = s.service.broker.GroupStats()
 		s.taken = time.Now()
 	}

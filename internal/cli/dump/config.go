@@ -70,7 +70,7 @@ type (
 )
 
 // dumpConfig prints the state files of a broker.
-func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) error {
+func dumpConfig(fsys sysio.FS, root string, o *options, p *printer) error {
 	dir := filepath.Join(root, "config")
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -98,14 +98,14 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 			}
 		}
 	}
-	room := o.limited(p)
+	allowed := o.limited(p)
 	var topics topicsFile
 	load("topics.json", &topics)
 	p.columns("topic", "read queues", "write queues", "perm", "order")
 	for _, name := range slices.Sorted(maps.Keys(topics.TopicConfigTable)) {
 		t := topics.TopicConfigTable[name]
 		t.Kind, t.Topic = "topic", name
-		if (o.topic == "" || o.topic == name) && (!room() || !p.row(t, name, t.Read, t.Write, t.Perm, t.Order)) {
+		if (o.topic == "" || o.topic == name) && (!allowed() || !p.row(t, name, t.Read, t.Write, t.Perm, t.Order)) {
 			return nil
 		}
 	}
@@ -115,7 +115,7 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 	for _, name := range slices.Sorted(maps.Keys(groups.SubscriptionGroupTable)) {
 		g := groups.SubscriptionGroupTable[name]
 		g.Kind, g.Group = "group", name
-		if o.topic == "" && (!room() || !p.row(g, name, g.Enabled, g.Broadcast, g.Orderly, g.Retries)) {
+		if o.topic == "" && (!allowed() || !p.row(g, name, g.Enabled, g.Broadcast, g.Orderly, g.Retries)) {
 			return nil
 		}
 	}
@@ -130,7 +130,7 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 			if o.topic != "" && o.topic != topic || o.queueSet && int(o.queue) != n {
 				continue
 			}
-			if !room() || !p.row(offsetLine{"offset", group, topic, n, queues[id]}, group, topic, n, queues[id]) {
+			if !allowed() || !p.row(offsetLine{"offset", group, topic, n, queues[id]}, group, topic, n, queues[id]) {
 				return nil
 			}
 		}
@@ -140,7 +140,7 @@ func dumpConfig(fsys sysio.FS, root string, o *dumpOptions, p *dumpPrinter) erro
 	p.columns("delay level", "next offset")
 	for _, level := range slices.SortedFunc(maps.Keys(delays.OffsetTable), byNumber) {
 		n, _ := strconv.Atoi(level)
-		if o.topic == "" && (!room() || !p.row(delayLine{"delay", n, delays.OffsetTable[level]}, n, delays.OffsetTable[level])) {
+		if o.topic == "" && (!allowed() || !p.row(delayLine{"delay", n, delays.OffsetTable[level]}, n, delays.OffsetTable[level])) {
 			return nil
 		}
 	}

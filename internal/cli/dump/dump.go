@@ -21,7 +21,7 @@ import (
 	"peregrine/store/inspect"
 )
 
-const dumpUsage = `Inspect a store directory of peregrine or Apache RocketMQ, even while a broker runs on it.
+const usage = `Inspect a store directory of peregrine or Apache RocketMQ, even while a broker runs on it.
 The command is read-only unless you pass --repair --yes.
 
   peregrine dump                          summary
@@ -41,8 +41,8 @@ A directory does not record its configured file sizes. They come from --config o
 inferred from the names and lengths of the files.`
 
 // options holds the parsed command line.
-type dumpOptions struct {
-	what           string
+type options struct {
+	part           string
 	store, config  string
 	topic          string
 	queue          int32
@@ -53,17 +53,17 @@ type dumpOptions struct {
 	fill, yes      bool     // only with repair
 	settings       []string // key=value
 	queueSet, only bool     // --queue and --offset were given
-	shown, beside  int64    // rows printed, and how many of them are corrupt ranges, which no filter hides
+	shown, corrupt int64    // rows printed, and how many of them are corrupt ranges, which no filter hides
 }
 
 // Command returns the dump command. It exits with 1 if verification finds a problem or nothing
 // matches the filters, and with 3 if the directory cannot be read.
 func Command() *cobra.Command {
-	o := &dumpOptions{}
+	o := &options{}
 	cmd := &cobra.Command{
 		Use:       "dump [" + strings.Join(parts, "|") + "] [flags] [key=value ...]",
 		Short:     "Inspect, verify or repair a store directory",
-		Long:      dumpUsage,
+		Long:      usage,
 		ValidArgs: parts,
 		Args:      func(cmd *cobra.Command, _ []string) error { return o.parseArgs(cmd.Flags()) },
 		RunE:      func(cmd *cobra.Command, _ []string) error { return o.run(cmd.OutOrStdout(), cmd.ErrOrStderr()) },
@@ -74,38 +74,38 @@ func Command() *cobra.Command {
 
 var parts = []string{"commitlog", "consumequeue", "index", "checkpoint", "config"}
 
-func (o *dumpOptions) run(stdout, stderr io.Writer) error {
+func (o *options) run(stdout, stderr io.Writer) error {
 	where, err := o.where()
 	if err != nil {
 		return exit.With(exit.Usage, err)
 	}
 	d, err := inspect.Open(where)
 	if err != nil {
-		if refused := o.refusal(where, nil); refused != "" {
+		if refused := o.startupError(where, nil); refused != "" {
 			err = fmt.Errorf("%w; %s: %s", err, inspect.StartRefuses, refused)
 		}
 	}
 	if err != nil {
 		return exit.With(exit.Store, fmt.Errorf("dump: %w", err))
 	}
-	p := newDumpPrinter(stdout, o.json)
+	p := newPrinter(stdout, o.json)
 	code := exit.OK
 	switch {
 	case o.repair:
-		code, err = dumpRepair(o, where, p, stderr)
+		code, err = runRepair(o, where, p, stderr)
 	case o.verify:
-		code, err = dumpVerify(d, o, where, p, stderr)
-	case o.what == "":
-		err = dumpSummary(d, o.refusal(where, d), p)
-	case o.what == "commitlog":
+		code, err = runVerify(d, o, where, p, stderr)
+	case o.part == "":
+		err = dumpSummary(d, o.startupError(where, d), p)
+	case o.part == "commitlog":
 		err = dumpRecords(d, o, p)
-	case o.what == "consumequeue":
+	case o.part == "consumequeue":
 		err = dumpUnits(d, o, p)
-	case o.what == "index":
+	case o.part == "index":
 		err = dumpIndex(d, o, p)
-	case o.what == "checkpoint":
+	case o.part == "checkpoint":
 		dumpCheckpoint(d, p)
-	case o.what == "config":
+	case o.part == "config":
 		err = dumpConfig(where.FS, where.Root, o, p)
 	}
 	if ferr := p.flush(); err == nil && ferr != nil {
@@ -117,8 +117,8 @@ func (o *dumpOptions) run(stdout, stderr io.Writer) error {
 		}
 		return exit.With(code, fmt.Errorf("dump: %w", err))
 	}
-	if selectors := o.selectors(); o.shown == o.beside && selectors != "" {
-		return exit.With(exit.Failed, fmt.Errorf("dump: %s: nothing matches %s", o.what, selectors))
+	if selectors := o.selectors(); o.shown == o.corrupt && selectors != "" {
+		return exit.With(exit.Failed, fmt.Errorf("dump: %s: nothing matches %s", o.part, selectors))
 	}
 	if p.more {
 		fmt.Fprintf(stderr, "peregrine: dump: output limited to %d rows; use --count N, or 0 for all\n", o.count)
@@ -126,7 +126,7 @@ func (o *dumpOptions) run(stdout, stderr io.Writer) error {
 	return exit.With(code, nil)
 }
 
-func (o *dumpOptions) addFlags(f *pflag.FlagSet) {
+func (o *options) addFlags(f *pflag.FlagSet) {
 	f.SortFlags = false
 	f.StringVar(&o.store, "store", "", "store directory `DIR` (default storePathRootDir)")
 	f.StringVarP(&o.config, "config", "c", "", "the broker's broker.conf `FILE`")
@@ -143,7 +143,7 @@ func (o *dumpOptions) addFlags(f *pflag.FlagSet) {
 }
 
 // parseArgs reads the positional arguments of the parsed f and validates the combination of flags.
-func (o *dumpOptions) parseArgs(f *pflag.FlagSet) error {
+func (o *options) parseArgs(f *pflag.FlagSet) error {
 	o.queueSet, o.only = f.Changed("queue"), f.Changed("offset")
 	for _, arg := range f.Args() {
 		switch {
@@ -151,10 +151,10 @@ func (o *dumpOptions) parseArgs(f *pflag.FlagSet) error {
 			o.settings = append(o.settings, arg)
 		case strings.ContainsRune(arg, '/') && o.store == "":
 			o.store = arg
-		case o.what != "":
-			return fmt.Errorf("%q and %q: one at a time", o.what, arg)
+		case o.part != "":
+			return fmt.Errorf("%q and %q: one at a time", o.part, arg)
 		case slices.Contains(parts, arg):
-			o.what = arg
+			o.part = arg
 		default:
 			return fmt.Errorf("%q: expected commitlog, consumequeue, index, checkpoint, config or key=value", arg)
 		}
@@ -163,11 +163,11 @@ func (o *dumpOptions) parseArgs(f *pflag.FlagSet) error {
 	switch {
 	case (o.fill || o.yes) && !o.repair:
 		return errors.New("--fill and --yes require --repair")
-	case o.repair && (o.verify || o.what != "" || filtered):
+	case o.repair && (o.verify || o.part != "" || filtered):
 		return errors.New("--repair verifies and repairs the whole directory; remove the other selectors")
-	case o.verify && (o.what != "" || filtered):
+	case o.verify && (o.part != "" || filtered):
 		return errors.New("--verify checks the whole directory; remove the other selectors")
-	case filtered && (o.what == "" || o.what == "checkpoint"):
+	case filtered && (o.part == "" || o.part == "checkpoint"):
 		return errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")
 	case o.only && f.Changed("from"):
 		return errors.New("--from and --offset exclude each other")
@@ -181,7 +181,7 @@ func (o *dumpOptions) parseArgs(f *pflag.FlagSet) error {
 }
 
 // configArgs returns the arguments that serve would also accept.
-func (o *dumpOptions) configArgs() []string {
+func (o *options) configArgs() []string {
 	args := o.settings
 	if o.config != "" {
 		args = append([]string{"--config", o.config}, args...)
@@ -193,7 +193,7 @@ func (o *dumpOptions) configArgs() []string {
 }
 
 // where returns the directory and the configured file sizes. Sizes that were not set are 0.
-func (o *dumpOptions) where() (inspect.Options, error) {
+func (o *options) where() (inspect.Options, error) {
 	cfg, report, err := config.Load(o.configArgs(), os.Getenv, os.ReadFile)
 	if err != nil {
 		return inspect.Options{}, err
@@ -219,8 +219,8 @@ func (o *dumpOptions) where() (inspect.Options, error) {
 
 // selectors returns the filter flags in effect, or "" if there are none. The record at an explicit
 // log offset is never filtered.
-func (o *dumpOptions) selectors() string {
-	if o.only && o.what == "commitlog" {
+func (o *options) selectors() string {
+	if o.only && o.part == "commitlog" {
 		return ""
 	}
 	var all []string
@@ -238,7 +238,7 @@ func (o *dumpOptions) selectors() string {
 	return strings.Join(all, " ")
 }
 
-func (o *dumpOptions) place() inspect.Place {
+func (o *options) selection() inspect.Place {
 	p := inspect.Place{Topic: o.topic}
 	if o.queueSet {
 		p.Queue = &o.queue
@@ -246,13 +246,13 @@ func (o *dumpOptions) place() inspect.Place {
 	return p
 }
 
-// dumpVerify prints each finding as it is made, then the totals.
-func dumpVerify(d *inspect.Directory, o *dumpOptions, where inspect.Options, p *dumpPrinter, stderr io.Writer) (int, error) {
+// runVerify prints each finding as it is made, then the totals.
+func runVerify(d *inspect.Directory, o *options, where inspect.Options, p *printer, stderr io.Writer) (int, error) {
 	var progress func(done, all int64)
 	if isTerminal(stderr) {
 		progress = func(done, all int64) { fmt.Fprintf(stderr, "\r%d of %d MiB ", done>>20, all>>20) }
 	}
-	report, err := d.Verify(inspect.VerifyOptions{Refused: o.refusal(where, d), Heads: o.heads(where), Progress: progress, Found: p.finding})
+	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Heads: o.corruptHeaders(where), Progress: progress, Found: p.finding})
 	if progress != nil {
 		fmt.Fprint(stderr, "\r                              \r")
 	}
@@ -288,7 +288,7 @@ func isTerminal(w io.Writer) bool {
 }
 
 // limited returns a function that counts a row and reports whether --count still allows it.
-func (o *dumpOptions) limited(p *dumpPrinter) func() bool {
+func (o *options) limited(p *printer) func() bool {
 	return func() bool {
 		if o.count > 0 && o.shown == o.count {
 			p.more = true
@@ -299,7 +299,7 @@ func (o *dumpOptions) limited(p *dumpPrinter) func() bool {
 	}
 }
 
-func dumpRecords(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
+func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 	if o.only {
 		r, err := d.RecordAt(message.PhyOffset(o.at))
 		if err == nil && r.Version == 0 && !p.json {
@@ -309,24 +309,24 @@ func dumpRecords(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 		}
 		return err
 	}
-	room := o.limited(p)
+	allowed := o.limited(p)
 	p.columns("log offset", "bytes", "topic", "queue", "offset", "type", "stored (UTC)", "body", "tags", "keys", "unique key", "problem")
-	return d.Records(o.place(), message.PhyOffset(o.from), func(r inspect.Record) bool {
-		if !room() {
+	return d.Records(o.selection(), message.PhyOffset(o.from), func(r inspect.Record) bool {
+		if !allowed() {
 			return false
 		}
 		if r.Damage != "" {
-			o.beside++
+			o.corrupt++
 		}
 		return p.row(r, r.Position, r.Size, r.Topic, r.Queue, r.Offset, r.Type, millis(r.StoreTime), r.BodyBytes, r.Tags, r.Keys, r.UniqKey, r.Damage)
 	})
 }
 
-func dumpUnits(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
-	room := o.limited(p)
+func dumpUnits(d *inspect.Directory, o *options, p *printer) error {
+	allowed := o.limited(p)
 	p.columns("topic", "queue", "offset", "log offset", "bytes", "tags code", "note")
 	var failed error
-	err := d.Units(o.place(), message.QueueOffset(o.from), func(u inspect.QueueUnit) bool {
+	err := d.Units(o.selection(), message.QueueOffset(o.from), func(u inspect.QueueUnit) bool {
 		if o.only && u.Offset != o.at {
 			return true
 		}
@@ -336,7 +336,7 @@ func dumpUnits(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 		} else if u.Ext != nil {
 			kept = strings.TrimSpace(fmt.Sprintf("ext unit at %d %s", u.Ext.Position, u.Ext.Problem))
 		}
-		if !room() || !p.row(u, u.Topic, u.Queue, u.Offset, u.Position, u.Size, u.TagsCode, kept) {
+		if !allowed() || !p.row(u, u.Topic, u.Queue, u.Offset, u.Position, u.Size, u.TagsCode, kept) {
 			return false
 		}
 		if o.only && !u.Kept {
@@ -351,14 +351,14 @@ func dumpUnits(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
 	return errors.Join(err, failed)
 }
 
-func dumpIndex(d *inspect.Directory, o *dumpOptions, p *dumpPrinter) error {
-	room := o.limited(p)
+func dumpIndex(d *inspect.Directory, o *options, p *printer) error {
+	allowed := o.limited(p)
 	p.columns("file", "item", "hash", "slot", "previous", "log offset", "time (UTC)", "topic", "key", "problem")
-	return d.IndexItems(o.place(), int32(min(o.from, 1<<31-1)), func(l inspect.IndexLine) bool {
+	return d.IndexItems(o.selection(), int32(min(o.from, 1<<31-1)), func(l inspect.IndexLine) bool {
 		if o.only && int64(l.Item) != o.at {
 			return true
 		}
-		return room() && p.row(l, l.File, l.Item, l.Hash, l.Slot, l.Previous, l.Position, millis(l.Time), l.Topic, l.Key, l.Problem)
+		return allowed() && p.row(l, l.File, l.Item, l.Hash, l.Slot, l.Previous, l.Position, millis(l.Time), l.Topic, l.Key, l.Problem)
 	})
 }
 
@@ -374,7 +374,7 @@ type checkpointLine struct {
 	LogicsPhysicalOffset int64  `json:"logicsPhysicalOffset"`
 }
 
-func dumpCheckpoint(d *inspect.Directory, p *dumpPrinter) {
+func dumpCheckpoint(d *inspect.Directory, p *printer) {
 	c := &d.Checkpoint
 	line := checkpointLine{"checkpoint", c.Exists, int64(c.PhysicMsgTimestamp), int64(c.LogicsMsgTimestamp), int64(c.IndexMsgTimestamp),
 		int64(c.MasterFlushedOffset), int64(c.ConfirmPhyOffset), int64(c.LogicsPhysicalOffset)}

@@ -22,8 +22,8 @@ func dump(args []string, stdout, stderr io.Writer) int {
 	return exit.Run(Command(), args, stdout, stderr)
 }
 
-func parseDump(args []string) (*dumpOptions, error) {
-	o, flags := &dumpOptions{}, pflag.NewFlagSet("dump", pflag.ContinueOnError)
+func parseDump(args []string) (*options, error) {
+	o, flags := &options{}, pflag.NewFlagSet("dump", pflag.ContinueOnError)
 	o.addFlags(flags)
 	return o, errors.Join(flags.Parse(args), o.parseArgs(flags))
 }
@@ -144,12 +144,12 @@ func TestDumpExitCodes(t *testing.T) {
 	} {
 		var stdout, stderr bytes.Buffer
 		code := dump(strings.Fields(c.args), &stdout, &stderr)
-		said := stdout.String() + stderr.String()
-		if code != c.code || !strings.Contains(said, c.text) {
-			t.Errorf("dump %s: exit code %d, want %d and %q; output:\n%s", c.args, code, c.code, c.text, said)
+		output := stdout.String() + stderr.String()
+		if code != c.code || !strings.Contains(output, c.text) {
+			t.Errorf("dump %s: exit code %d, want %d and %q; output:\n%s", c.args, code, c.code, c.text, output)
 		}
-		if code == exit.Usage && strings.Count(said, "\n") != 1 {
-			t.Errorf("dump %s: more than one line: %s", c.args, said)
+		if code == exit.Usage && strings.Count(output, "\n") != 1 {
+			t.Errorf("dump %s: more than one line: %s", c.args, output)
 		}
 	}
 }

@@ -20,17 +20,17 @@ import (
 	"peregrine/store/inspect"
 )
 
-// headPlace identifies a message by queue and offset.
-type headPlace struct {
+// messageRef identifies a message by queue and offset.
+type messageRef struct {
 	topic  string
 	queue  message.QueueID
 	offset message.QueueOffset
 }
 
 // withQueues creates a closed store with three interleaved queues and returns each record's offset.
-func withQueues(t *testing.T) (*faultfs.FS, map[headPlace]message.PhyOffset) {
+func withQueues(t *testing.T) (*faultfs.FS, map[messageRef]message.PhyOffset) {
 	t.Helper()
-	fsys, all := faultfs.New(), map[headPlace]message.PhyOffset{}
+	fsys, all := faultfs.New(), map[messageRef]message.PhyOffset{}
 	st := opened(t, fsys)
 	host := message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 	add := func(topic string, id message.QueueID) {
@@ -40,7 +40,7 @@ func withQueues(t *testing.T) (*faultfs.FS, map[headPlace]message.PhyOffset) {
 		if st.Append(batch); batch[0].Err != nil {
 			t.Fatal(batch[0].Err)
 		}
-		all[headPlace{topic, id, batch[0].QueueOffset}] = batch[0].PhyOffset
+		all[messageRef{topic, id, batch[0].QueueOffset}] = batch[0].PhyOffset
 	}
 	for n := range 40 {
 		add("T", 0)
@@ -80,8 +80,8 @@ func verifyOn(t *testing.T, fsys sysio.FS) (code int, printed string) {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	p := newDumpPrinter(&out, false)
-	code, err = dumpVerify(d, o, where, p, &out)
+	p := newPrinter(&out, false)
+	code, err = runVerify(d, o, where, p, &out)
 	if err != nil || p.flush() != nil {
 		t.Fatal(err)
 	}
@@ -91,14 +91,14 @@ func verifyOn(t *testing.T, fsys sysio.FS) (code int, printed string) {
 // --verify reports a record with a corrupt QUEUEID, QUEUEOFFSET, sysFlag or topic, both before and
 // after recovery has skipped it. --fill replaces it with a filler at the same queue offset, and no
 // other message or offset is lost.
-func TestDamagedHeadsAreFilled(t *testing.T) {
+func TestCorruptHeadersAreFilled(t *testing.T) {
 	const logName = "commitlog/00000000000000000000"
 	whole, all := withQueues(t)
 	log, err := sysio.ReadFile(whole, filepath.Join(repairRoot, logName))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, hit := range []headPlace{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"T", 1, 5}, {"U", 0, 5}} {
+	for _, hit := range []messageRef{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"T", 1, 5}, {"U", 0, 5}} {
 		for _, c := range []struct {
 			at   int64
 			mask byte
@@ -128,7 +128,7 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 					if code, printed := verifyOn(t, x); code != exit.Failed || !strings.Contains(printed, line) || !strings.Contains(printed, "the head is damaged: it says ") {
 						t.Errorf("--verify: exit %d without a line %q:\n%s", code, line, printed)
 					}
-					damaged, err := sysio.ReadFile(x, filepath.Join(repairRoot, logName))
+					corrupt, err := sysio.ReadFile(x, filepath.Join(repairRoot, logName))
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -151,16 +151,16 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 						t.Errorf("replacement record: %+v, %v", r, err)
 					}
 					was, err := sysio.ReadFile(x, filepath.Join(repairRoot, "peregrine.repair", "0001", "commitlog", fmt.Sprintf("%020d", phy)))
-					if err != nil || !bytes.Equal(was, damaged[phy:int64(phy)+r.Size]) {
+					if err != nil || !bytes.Equal(was, corrupt[phy:int64(phy)+r.Size]) {
 						t.Errorf("backup: %x, %v", was, err)
 					}
 					got := contentsOf(t, x)
-					for place, phy := range all {
-						name := fmt.Sprintf("%s-%d", place.topic, place.queue)
-						if have, served := got.messages[fmt.Sprintf("%s-%d", name, place.offset)]; served == (place == hit) || served && have != phy {
-							t.Errorf("%v is served from %d: %v", place, have, served)
+					for ref, phy := range all {
+						name := fmt.Sprintf("%s-%d", ref.topic, ref.queue)
+						if have, served := got.messages[fmt.Sprintf("%s-%d", name, ref.offset)]; served == (ref == hit) || served && have != phy {
+							t.Errorf("%v is served from %d: %v", ref, have, served)
 						}
-						if got.next[name] <= place.offset {
+						if got.next[name] <= ref.offset {
 							t.Errorf("%s: next offset is %d", name, got.next[name])
 						}
 					}
@@ -174,7 +174,7 @@ func TestDamagedHeadsAreFilled(t *testing.T) {
 }
 
 // After a queue directory is renamed its units are wrong, but the records must not be replaced.
-func TestTheRecordsOfARenamedQueueStay(t *testing.T) {
+func TestRenamedQueueKeepsItsRecords(t *testing.T) {
 	for _, to := range []string{"T/7", "W/0"} {
 		for _, form := range []string{"closed", "started"} {
 			t.Run(to+"/"+form, func(t *testing.T) {

@@ -13,38 +13,38 @@ import (
 	"peregrine/store/inspect"
 )
 
-// dumpPageRows is the number of rows that are buffered to compute column widths.
-const dumpPageRows = 500
+// pageRows is the number of rows that are buffered to compute column widths.
+const pageRows = 500
 
-// dumpPrinter prints tables or JSON lines. In tables, text read from files is escaped for the
+// printer prints tables or JSON lines. In tables, text read from files is escaped for the
 // terminal.
-type dumpPrinter struct {
+type printer struct {
 	w    *bufio.Writer
 	json bool
 	more bool // --count cut the output short
 	err  error
 
-	head []any
-	page table.Writer
-	rows int
+	header []any
+	page   table.Writer
+	rows   int
 
 	wrote, gap bool // there is earlier output; a blank line is pending
 }
 
-func newDumpPrinter(w io.Writer, json bool) *dumpPrinter {
-	return &dumpPrinter{w: bufio.NewWriter(w), json: json}
+func newPrinter(w io.Writer, json bool) *printer {
+	return &printer{w: bufio.NewWriter(w), json: json}
 }
 
 // columns starts a new table.
-func (p *dumpPrinter) columns(names ...any) {
+func (p *printer) columns(names ...any) {
 	p.endPage()
-	p.head = names
+	p.header = names
 	p.gap = p.wrote
 }
 
 // row adds cells to the table or, in JSON mode, prints object. It returns false after a write
 // error.
-func (p *dumpPrinter) row(object any, cells ...any) bool {
+func (p *printer) row(object any, cells ...any) bool {
 	if p.json {
 		p.object(object)
 		return p.err == nil
@@ -53,7 +53,7 @@ func (p *dumpPrinter) row(object any, cells ...any) bool {
 		p.page = table.NewWriter()
 		p.page.SetStyle(table.StyleLight)
 		p.page.Style().Options = table.OptionsNoBorders
-		p.page.AppendHeader(table.Row(p.head))
+		p.page.AppendHeader(table.Row(p.header))
 	}
 	for i, c := range cells {
 		if s, ok := c.(string); ok {
@@ -61,13 +61,13 @@ func (p *dumpPrinter) row(object any, cells ...any) bool {
 		}
 	}
 	p.page.AppendRow(table.Row(cells))
-	if p.rows++; p.rows == dumpPageRows {
+	if p.rows++; p.rows == pageRows {
 		p.endPage()
 	}
 	return p.err == nil
 }
 
-func (p *dumpPrinter) endPage() {
+func (p *printer) endPage() {
 	page := p.page
 	if p.page, p.rows = nil, 0; page == nil {
 		return
@@ -82,7 +82,7 @@ func (p *dumpPrinter) endPage() {
 }
 
 // line ends the current table and prints s.
-func (p *dumpPrinter) line(s string) {
+func (p *printer) line(s string) {
 	if p.page != nil {
 		p.endPage()
 		p.write("\n")
@@ -90,7 +90,7 @@ func (p *dumpPrinter) line(s string) {
 	p.write(s + "\n")
 }
 
-func (p *dumpPrinter) finding(f inspect.Finding) {
+func (p *printer) finding(f inspect.Finding) {
 	if p.json {
 		p.object(f)
 	} else {
@@ -98,10 +98,10 @@ func (p *dumpPrinter) finding(f inspect.Finding) {
 	}
 }
 
-func (p *dumpPrinter) object(v any) { p.write(string(marshalLine(v))) }
+func (p *printer) object(v any) { p.write(string(marshalLine(v))) }
 
 // fields prints the struct v, one field per line.
-func (p *dumpPrinter) fields(v any) {
+func (p *printer) fields(v any) {
 	if p.json {
 		p.object(v)
 		return
@@ -123,14 +123,14 @@ func (p *dumpPrinter) fields(v any) {
 	}
 }
 
-func (p *dumpPrinter) write(s string) {
+func (p *printer) write(s string) {
 	p.wrote = true
 	if _, err := p.w.WriteString(s); err != nil && p.err == nil {
 		p.err = err
 	}
 }
 
-func (p *dumpPrinter) flush() error {
+func (p *printer) flush() error {
 	p.endPage()
 	if err := p.w.Flush(); p.err == nil {
 		p.err = err

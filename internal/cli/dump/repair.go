@@ -34,17 +34,17 @@ const (
 
 // repairRun is one run of dump --repair.
 type repairRun struct {
-	o      *dumpOptions
+	o      *options
 	where  inspect.Options
-	p      *dumpPrinter
+	p      *printer
 	stderr io.Writer
 }
 
 // errRepairNothing aborts store.Open when the plan is empty.
 var errRepairNothing = errors.New("nothing to repair")
 
-// dumpRepair prints a repair plan and, with --yes, applies it. The exit code is that of --verify.
-func dumpRepair(o *dumpOptions, where inspect.Options, p *dumpPrinter, stderr io.Writer) (int, error) {
+// runRepair prints a repair plan and, with --yes, applies it. The exit code is that of --verify.
+func runRepair(o *options, where inspect.Options, p *printer, stderr io.Writer) (int, error) {
 	r := &repairRun{o, where, p, stderr}
 	d, err := inspect.Open(where)
 	if err != nil {
@@ -104,88 +104,88 @@ func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) b
 
 // plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
 func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error) {
-	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.refusal(r.where, d), Heads: r.o.heads(r.where),
+	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.startupError(r.where, d), Heads: r.o.corruptHeaders(r.where),
 		Progress: r.progress("checking"), Found: r.p.finding})
 	if err == nil {
 		r.print(plan, verb)
 		if r.usesDefaultDelays(d, plan) {
-			r.say("queue", nil, "%s: %s compute delivery times from the default messageDelayLevel; if the broker has other levels, remove this topic from consumequeue/ and repair with -c broker.conf", message.ScheduleTopic, verb)
+			r.printStep("queue", nil, "%s: %s compute delivery times from the default messageDelayLevel; if the broker has other levels, remove this topic from consumequeue/ and repair with -c broker.conf", message.ScheduleTopic, verb)
 		}
 	}
 	return plan, err
 }
 
-func (r *repairRun) progress(what string) func(done, all int64) {
-	return func(done, all int64) { fmt.Fprintf(r.stderr, "peregrine: %s: %d of %d MiB\n", what, done>>20, all>>20) }
+func (r *repairRun) progress(text string) func(done, all int64) {
+	return func(done, all int64) { fmt.Fprintf(r.stderr, "peregrine: %s: %d of %d MiB\n", text, done>>20, all>>20) }
 }
 
-// say prints one line of a plan.
-func (r *repairRun) say(kind string, detail any, format string, args ...any) {
-	what := fmt.Sprintf(format, args...)
+// printStep prints one line of a plan.
+func (r *repairRun) printStep(kind string, detail any, format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
 	if r.p.json {
 		r.p.object(struct {
 			Level  string `json:"level"`
 			Kind   string `json:"kind"`
 			What   string `json:"what"`
 			Detail any    `json:"detail,omitempty"`
-		}{"plan", kind, what, detail})
+		}{"plan", kind, text, detail})
 		return
 	}
-	r.p.line("plan " + kind + ": " + what)
+	r.p.line("plan " + kind + ": " + text)
 }
 
 func (r *repairRun) print(plan *repair.Plan, verb string) {
 	if plan.Nothing() {
-		r.say("nothing", nil, "no repair needed")
+		r.printStep("nothing", nil, "no repair needed")
 		return
 	}
 	for _, f := range plan.Short {
-		r.say("length", nil, "%s: %s restore its length; it has %d bytes", inspect.Printable(f.Name), verb, f.Size)
+		r.printStep("length", nil, "%s: %s restore its length; it has %d bytes", inspect.Printable(f.Name), verb, f.Size)
 	}
 	for i := range plan.Places {
-		place := &plan.Places[i]
-		where := fmt.Sprintf("%s at %d: offset %d, %d bytes", inspect.Printable(place.File), place.At, place.Phy, place.Bytes)
+		span := &plan.Places[i]
+		where := fmt.Sprintf("%s at %d: offset %d, %d bytes", inspect.Printable(span.File), span.At, span.Phy, span.Bytes)
 		switch {
-		case len(place.Fills) == 0:
-			r.say("damaged", place, "%s left as is: %s", where, place.Left)
+		case len(span.Fills) == 0:
+			r.printStep("damaged", span, "%s left as is: %s", where, span.Left)
 			continue
 		case !r.o.fill:
-			r.say("damaged", place, "%s left as is; --fill would write %s", where, fillsText(place))
+			r.printStep("damaged", span, "%s left as is; --fill would write %s", where, fillsText(span))
 		default:
-			r.say("fill", place, "%s: %s write %s", where, verb, fillsText(place))
+			r.printStep("fill", span, "%s: %s write %s", where, verb, fillsText(span))
 		}
-		if place.Left != "" {
-			r.say("damaged", nil, "%s: %s", where, place.Left)
+		if span.Left != "" {
+			r.printStep("damaged", nil, "%s: %s", where, span.Left)
 		}
 	}
 	if plan.More > 0 {
-		r.say("damaged", nil, "%d more corrupt ranges are left for the next run", plan.More)
+		r.printStep("damaged", nil, "%d more corrupt ranges are left for the next run", plan.More)
 	}
 	for i := range plan.Queues {
 		q := &plan.Queues[i]
 		if q.InPlace != "" {
-			r.say("queue", q, "%s queue %d: %s truncate and complete it in place (%s); %s", inspect.Printable(q.Topic), q.Queue, verb, q.Why, q.InPlace)
+			r.printStep("queue", q, "%s queue %d: %s truncate and complete it in place (%s); %s", inspect.Printable(q.Topic), q.Queue, verb, q.Why, q.InPlace)
 		} else {
-			r.say("queue", q, "%s queue %d: %s rebuild it from the log (%s)", inspect.Printable(q.Topic), q.Queue, verb, q.Why)
+			r.printStep("queue", q, "%s queue %d: %s rebuild it from the log (%s)", inspect.Printable(q.Topic), q.Queue, verb, q.Why)
 		}
 	}
 	if plan.Reindex {
-		r.say("index", nil, "%s rebuild the index from the log and back up %d files", verb, len(plan.Index))
+		r.printStep("index", nil, "%s rebuild the index from the log and back up %d files", verb, len(plan.Index))
 	}
 	if t := &plan.Tail; t.Bytes > 0 {
-		r.say("tail", t, "%s at %d: %s back up and truncate %d bytes after the end of the log at offset %d", inspect.Printable(t.File), t.At, verb, t.Bytes, plan.Report.End)
+		r.printStep("tail", t, "%s at %d: %s back up and truncate %d bytes after the end of the log at offset %d", inspect.Printable(t.File), t.At, verb, t.Bytes, plan.Report.End)
 	}
-	r.say("start", nil, "%s run recovery and record a clean shutdown", verb)
+	r.printStep("start", nil, "%s run recovery and record a clean shutdown", verb)
 }
 
-func fillsText(place *repair.Place) string {
+func fillsText(span *repair.Place) string {
 	var parts []string
-	for i := range place.Fills {
+	for i := range span.Fills {
 		if i == repairFillsShown {
-			parts = append(parts, fmt.Sprintf("%d more", len(place.Fills)-i))
+			parts = append(parts, fmt.Sprintf("%d more", len(span.Fills)-i))
 			break
 		}
-		parts = append(parts, place.Fills[i].String())
+		parts = append(parts, span.Fills[i].String())
 	}
 	return strings.Join(parts, ", ")
 }
@@ -209,10 +209,10 @@ func (r *repairRun) dryRun(d *inspect.Directory, cfg *config.Config) (int, error
 		refused = append(refused, repair.ErrNeedsFill.Error())
 	}
 	for _, why := range refused {
-		r.say("refused", nil, "with --yes: %s", why)
+		r.printStep("refused", nil, "with --yes: %s", why)
 	}
 	if !plan.Nothing() {
-		r.say("dry-run", nil, "nothing was changed; pass --yes to apply the plan")
+		r.printStep("dry-run", nil, "nothing was changed; pass --yes to apply the plan")
 	}
 	if !plan.Report.Clean() {
 		return exit.Failed, nil
@@ -251,33 +251,33 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	case errors.Is(err, errRepairNothing):
 		return exit.OK, nil
 	case errors.Is(err, repair.ErrNeedsFill):
-		r.say("refused", nil, "%s", repair.ErrNeedsFill)
+		r.printStep("refused", nil, "%s", repair.ErrNeedsFill)
 		return exit.Failed, nil
 	case err != nil:
-		return exit.Store, errors.Join(err, keptNote(applied))
+		return exit.Store, errors.Join(err, backupHint(applied))
 	}
 	if err := rebuild(st, cfg, r.progress); err != nil {
-		return exit.Failed, errors.Join(err, keptNote(applied))
+		return exit.Failed, errors.Join(err, backupHint(applied))
 	}
-	r.say("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s", applied.Filled, applied.Moved, keptText(applied))
-	if r.o.fill && !second && len(r.o.heads(r.where)) > 0 {
+	r.printStep("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s", applied.Filled, applied.Moved, backupText(applied))
+	if r.o.fill && !second && len(r.o.corruptHeaders(r.where)) > 0 {
 		return r.repair(cfg, true)
 	}
 	after, err := inspect.Open(r.where)
 	if err != nil {
 		return exit.Store, err
 	}
-	return dumpVerify(after, r.o, r.where, r.p, r.stderr)
+	return runVerify(after, r.o, r.where, r.p, r.stderr)
 }
 
-func keptText(a repair.Applied) string {
+func backupText(a repair.Applied) string {
 	if a.Folder == "" {
 		return ""
 	}
 	return "; the backup is in " + inspect.Printable(a.Folder)
 }
 
-func keptNote(a repair.Applied) error {
+func backupHint(a repair.Applied) error {
 	if a.Folder == "" {
 		return nil
 	}
@@ -285,7 +285,7 @@ func keptNote(a repair.Applied) error {
 }
 
 // rebuild fills queues and index from the log, as a start of the broker does, and closes the store as after a clean stop.
-func rebuild(st *store.Store, cfg *config.Config, progress func(what string) func(done, all int64)) error {
+func rebuild(st *store.Store, cfg *config.Config, progress func(text string) func(done, all int64)) error {
 	tuned := *cfg
 	tuned.ReputShards = repairShards
 	e, err := engine.New(st, &tuned, engine.Options{Indexer: dispatch.IndexerOptions{RetryInterval: repairRetry}})
@@ -300,16 +300,16 @@ func rebuild(st *store.Store, cfg *config.Config, progress func(what string) fun
 }
 
 // follow waits until everything is in its queue and in the index, or until nothing has moved for long.
-func follow(e *engine.Engine, report store.RecoveryReport, progress func(what string) func(done, all int64)) error {
+func follow(e *engine.Engine, report store.RecoveryReport, progress func(text string) func(done, all int64)) error {
 	tick := time.NewTicker(time.Second / 50)
 	defer tick.Stop()
 	var last message.PhyOffset
 	moved, told := time.Now(), time.Now()
 	for now := range tick.C {
 		at := e.Dispatched()
-		what, mark := "filling queues", at
+		text, mark := "filling queues", at
 		if at >= report.End {
-			what, mark = "filling the index", max(e.Indexed(), 0)
+			text, mark = "filling the index", max(e.Indexed(), 0)
 		}
 		if at >= report.End && e.Indexed() >= report.End {
 			return nil
@@ -323,7 +323,7 @@ func follow(e *engine.Engine, report store.RecoveryReport, progress func(what st
 		}
 		if now.Sub(told) >= time.Second {
 			told = now
-			progress(what)(int64(mark), int64(report.End))
+			progress(text)(int64(mark), int64(report.End))
 		}
 	}
 	return nil

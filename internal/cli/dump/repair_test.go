@@ -46,8 +46,8 @@ func repairOn(t *testing.T, fsys sysio.FS, flags ...string) (code int, printed s
 	}
 	where.FS, where.LockHolder = fsys, nil
 	var out bytes.Buffer
-	p := newDumpPrinter(&out, false)
-	code, err = dumpRepair(o, where, p, io.Discard)
+	p := newPrinter(&out, false)
+	code, err = runRepair(o, where, p, io.Discard)
 	if ferr := p.flush(); ferr != nil {
 		t.Fatal(ferr)
 	}
@@ -176,17 +176,17 @@ func fixture(t *testing.T, name string) *faultfs.FS {
 	return storetest.InMemory(t, filepath.Join(fixtures, name+".tar.gz"), repairRoot)
 }
 
-type damagedDirectory struct {
+type corruptDirectory struct {
 	name string
 	fs   *faultfs.FS
 }
 
-// more returns kinds of corruption that the Apache fixtures lack, mostly spanning several records.
-func more(t *testing.T, whole *faultfs.FS) (all []damagedDirectory) {
-	add := func(name string, damage func(x *faultfs.FS)) {
+// extraCorruptions returns kinds of corruption that the Apache fixtures lack, mostly spanning several records.
+func extraCorruptions(t *testing.T, whole *faultfs.FS) (all []corruptDirectory) {
+	add := func(name string, corrupt func(x *faultfs.FS)) {
 		x := whole.Kill()
-		damage(x)
-		all = append(all, damagedDirectory{name, x})
+		corrupt(x)
+		all = append(all, corruptDirectory{name, x})
 	}
 	const log0, fixA = "commitlog/00000000000000000000", "consumequeue/FixA/0/00000000000000000000"
 	zero := func(n int) []byte { return make([]byte, n) }
@@ -216,14 +216,14 @@ func more(t *testing.T, whole *faultfs.FS) (all []damagedDirectory) {
 
 // After a repair verification passes, every message keeps its offsets and no queue offset is
 // reused.
-func TestRepairLeavesNothingToFind(t *testing.T) {
+func TestRepairedDirectoriesVerify(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
-	all := []damagedDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")}, {"clean-4.9.4", fixture(t, "clean-4.9.4")},
+	all := []corruptDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")}, {"clean-4.9.4", fixture(t, "clean-4.9.4")},
 		{"direct-v6", fixture(t, "direct-v6")}}
 	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "damaged.json")) {
-		all = append(all, damagedDirectory{v.Name, v.Make(t, whole, repairRoot)})
+		all = append(all, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
 	}
-	all = append(all, more(t, whole)...)
+	all = append(all, extraCorruptions(t, whole)...)
 	// Also repair each directory after recovery has replaced the units of corrupt records with
 	// placeholders.
 	for i, d := range all {
@@ -234,7 +234,7 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 		if err := started(t, x).Close(true); err != nil {
 			t.Fatal(err)
 		}
-		all = append(all, damagedDirectory{d.name + ", after a start", x})
+		all = append(all, corruptDirectory{d.name + ", after a start", x})
 	}
 	for i, d := range all {
 		if i%testutil.Scale(4, 1) > 0 {
@@ -258,7 +258,7 @@ func TestRepairLeavesNothingToFind(t *testing.T) {
 
 // The broker refuses queue and index files of the wrong length and suggests a repair, which backs
 // them up and rebuilds them.
-func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
+func TestRepairRebuildsFilesOfWrongLength(t *testing.T) {
 	const queue, newest = "consumequeue/FixA/0/", "index/20261129201413902"
 	resize := func(name string, size int64) func(x *faultfs.FS) string {
 		return func(x *faultfs.FS) string {
@@ -328,7 +328,7 @@ func TestRepairMendsFilesOfAWrongLength(t *testing.T) {
 }
 
 // A repair restores the length of a truncated file in the middle of the log.
-func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
+func TestRepairRestoresLogFileLength(t *testing.T) {
 	const name = "commitlog/00000000000000065536"
 	for _, left := range []int64{0, 30_000, 65_530} {
 		x := fixture(t, "clean-5.5.0").Kill()
@@ -375,7 +375,7 @@ func TestRepairGivesFilesOfTheLogTheirLength(t *testing.T) {
 // Without --yes no modifying operation reaches the file system.
 func TestRepairIsADryRun(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
-	for _, d := range more(t, whole) {
+	for _, d := range extraCorruptions(t, whole) {
 		d.fs.Observe(func(e faultfs.Event) {
 			if e.Op&^(faultfs.OpOpen|faultfs.OpRead|faultfs.OpReadDir|faultfs.OpStat|faultfs.OpUsage|faultfs.OpSeek|faultfs.OpAdvise) != 0 {
 				t.Errorf("%s: %s of %s", d.name, e.Op, e.Path)
@@ -395,12 +395,12 @@ const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | 
 	faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
 
 // A repair interrupted by a kill or a power cut loses nothing, and the next repair completes it.
-func TestRepairCanBeCutAnywhere(t *testing.T) {
+func TestRepairSurvivesInterruption(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
-	dirs := more(t, whole)
+	dirs := extraCorruptions(t, whole)
 	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "damaged.json")) {
 		if strings.HasPrefix(v.Name, "flipped") || strings.HasPrefix(v.Name, "missing-cq-queue") || strings.HasPrefix(v.Name, "torn-tail") {
-			dirs = append(dirs, damagedDirectory{v.Name, v.Make(t, whole, repairRoot)})
+			dirs = append(dirs, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
 		}
 	}
 	cuts := testutil.Scale(2, 12)
@@ -426,7 +426,7 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 				if r.IntN(2) == 0 { // favour the steps before recovery, which has its own tests
 					at = 1 + r.Int64N(min(50, ops.Load()))
 				}
-				x := cutRepair(t, d.fs.Kill(), at, power, r)
+				x := interruptRepair(t, d.fs.Kill(), at, power, r)
 				code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes")
 				if err != nil || code != exit.OK {
 					t.Fatalf("cut at %d of %d, power %v: exit %d: %v\n%s", at, ops.Load(), power, code, err, printed)
@@ -442,8 +442,8 @@ func TestRepairCanBeCutAnywhere(t *testing.T) {
 	}
 }
 
-// cutRepair runs a repair and returns what the disk holds after its at-th operation.
-func cutRepair(t *testing.T, x *faultfs.FS, at int64, power bool, r *rand.Rand) *faultfs.FS {
+// interruptRepair runs a repair and returns what the disk holds after its at-th operation.
+func interruptRepair(t *testing.T, x *faultfs.FS, at int64, power bool, r *rand.Rand) *faultfs.FS {
 	t.Helper()
 	var seen atomic.Int64
 	left := make(chan *faultfs.FS, 1)
@@ -468,7 +468,7 @@ func cutRepair(t *testing.T, x *faultfs.FS, at int64, power bool, r *rand.Rand) 
 }
 
 // kept checks that x has a backup of every range that an uninterrupted repair replaced.
-func kept(t *testing.T, x, uncut, damaged *faultfs.FS) {
+func kept(t *testing.T, x, uncut, corrupt *faultfs.FS) {
 	t.Helper()
 	places, err := uncut.ReadDir(repairRoot + "/peregrine.repair/0001/commitlog")
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -483,7 +483,7 @@ func kept(t *testing.T, x, uncut, damaged *faultfs.FS) {
 		if _, err := fmt.Sscanf(p.Name, "%020d", &phy); err != nil {
 			t.Fatal(err)
 		}
-		log, err := sysio.ReadFile(damaged, fmt.Sprintf("%s/commitlog/%020d", repairRoot, phy-phy%65536))
+		log, err := sysio.ReadFile(corrupt, fmt.Sprintf("%s/commitlog/%020d", repairRoot, phy-phy%65536))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -502,7 +502,7 @@ func kept(t *testing.T, x, uncut, damaged *faultfs.FS) {
 // units to skip a corrupt range.
 func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
-	for _, d := range more(t, whole) {
+	for _, d := range extraCorruptions(t, whole) {
 		x, before := d.fs.Kill(), contentsOf(t, d.fs)
 		code, printed, err := repairOn(t, x, "--repair", "--yes")
 		if err != nil {
@@ -533,7 +533,7 @@ func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 }
 
 // A queue whose records have all expired keeps its files, the only record of its next offset.
-func TestRepairKeepsQueuesThatTheLogDoesNotShow(t *testing.T) {
+func TestRepairKeepsExpiredQueues(t *testing.T) {
 	x := fixture(t, "clean-5.5.0")
 	before := contentsOf(t, x)
 	for start := int64(0); start < 5*65536; start += 65536 {
@@ -572,7 +572,7 @@ func TestRepairKeepsQueuesThatTheLogDoesNotShow(t *testing.T) {
 
 // A refused repair leaves the directory unchanged.
 func TestRepairRefuses(t *testing.T) {
-	damage := func(root string) {
+	corrupt := func(root string) {
 		if err := os.WriteFile(filepath.Join(root, "checkpoint"), []byte("short"), 0o644); err != nil {
 			t.Fatal(err)
 		}
@@ -582,7 +582,7 @@ func TestRepairRefuses(t *testing.T) {
 		make func(root string) (done func())
 		args []string
 		code int
-		says string
+		want string
 	}{
 		{"a broker runs", func(root string) func() {
 			held, err := sysio.OS{}.Lock(filepath.Join(root, "lock"))
@@ -611,12 +611,12 @@ func TestRepairRefuses(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			root := unpackStore(t, "clean-5.5.0")
-			damage(root)
+			corrupt(root)
 			defer c.make(root)()
 			before := fingerprint(t, root)
 			var stdout, stderr bytes.Buffer
 			code := dump(append([]string{root}, c.args...), &stdout, &stderr)
-			if code != c.code || !strings.Contains(stderr.String(), strings.ReplaceAll(c.says, "ROOT", root)) {
+			if code != c.code || !strings.Contains(stderr.String(), strings.ReplaceAll(c.want, "ROOT", root)) {
 				t.Errorf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 			}
 			if fingerprint(t, root) != before {
@@ -632,7 +632,7 @@ func TestRepairRefuses(t *testing.T) {
 }
 
 // A repair on the real file system, with inferred file sizes and JSON output.
-func TestRepairOnTheMachine(t *testing.T) {
+func TestRepairOnRealFileSystem(t *testing.T) {
 	root := unpackStore(t, "killed-5.5.0")
 	if err := os.RemoveAll(filepath.Join(root, "consumequeue", "FixOrder", "1")); err != nil {
 		t.Fatal(err)

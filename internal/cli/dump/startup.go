@@ -13,7 +13,7 @@ import (
 
 // startConfig returns the configuration to open the store with. If d is not nil, its file sizes
 // apply.
-func (o *dumpOptions) startConfig(d *inspect.Directory) (*config.Config, error) {
+func (o *options) startConfig(d *inspect.Directory) (*config.Config, error) {
 	args := o.configArgs()
 	if d != nil {
 		args = append(args, sizesOf(d)...)
@@ -43,9 +43,9 @@ func sizesOf(d *inspect.Directory) (args []string) {
 	return args
 }
 
-// heads returns the offset and size of each record in which an earlier recovery found a corrupt
+// corruptHeaders returns the offset and size of each record in which an earlier recovery found a corrupt
 // header.
-func (o *dumpOptions) heads(where inspect.Options) map[message.PhyOffset]int64 {
+func (o *options) corruptHeaders(where inspect.Options) map[message.PhyOffset]int64 {
 	cfg, err := o.startConfig(nil)
 	if err != nil {
 		return nil
@@ -53,9 +53,9 @@ func (o *dumpOptions) heads(where inspect.Options) map[message.PhyOffset]int64 {
 	return store.DamagedHeads(where.FS, cfg)
 }
 
-// refusal returns the error with which the broker would refuse to start on the directory, or "".
+// startupError returns the error with which the broker would refuse to start on the directory, or "".
 // File sizes from --config take precedence over inferred ones, as they would for the broker.
-func (o *dumpOptions) refusal(where inspect.Options, d *inspect.Directory) string {
+func (o *options) startupError(where inspect.Options, d *inspect.Directory) string {
 	if d != nil && d.Held {
 		return ""
 	}

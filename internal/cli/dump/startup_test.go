@@ -15,21 +15,21 @@ import (
 	"peregrine/store"
 )
 
-// refusals returns ways to make root unusable, keyed by the rows of "The broker refuses the
+// unusableDirectories returns ways to make root unusable, keyed by the rows of "The broker refuses the
 // directory" in docs/operations.md. Each returns extra arguments for the broker and dump.
-func refusals(root string) map[string][]func() (args []string, err error) {
+func unusableDirectories(root string) map[string][]func() (args []string, err error) {
 	at := func(name string) string { return filepath.Join(root, filepath.FromSlash(name)) }
 	logFile := func(n int) string { return at(fmt.Sprintf("commitlog/%020d", n*65536)) }
 	put := func(name string, size int) error {
 		return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(filepath.Dir(at(name)), 0o755), os.WriteFile(at(name), make([]byte, size), 0o644))
 	}
-	folder := func(name string) error { return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(at(name), 0o755)) }
+	mkdir := func(name string) error { return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(at(name), 0o755)) }
 	do := func(err func() error) func() ([]string, error) { return func() ([]string, error) { return nil, err() } }
 	return map[string][]func() ([]string, error){
 		"No log files, or only empty ones": {
 			do(func() error { return os.RemoveAll(at("commitlog")) }),
-			do(func() error { return folder("commitlog") }),
-			do(func() error { return errors.Join(folder("commitlog"), put("commitlog/00000000000000000000", 65536)) }),
+			do(func() error { return mkdir("commitlog") }),
+			do(func() error { return errors.Join(mkdir("commitlog"), put("commitlog/00000000000000000000", 65536)) }),
 		},
 		"A queue or index file has the wrong length": {
 			do(func() error { return os.Truncate(at("consumequeue/FixA/0/00000000000000000000"), 4020) }),
@@ -65,9 +65,9 @@ func refusals(root string) map[string][]func() (args []string, err error) {
 			do(func() error { return put("consumequeue/FixA", 3) }),
 			do(func() error { return put("consumequeue/FixA/0", 3) }),
 			do(func() error { return put("index", 3) }),
-			do(func() error { return folder("checkpoint") }),
-			do(func() error { return folder("config/topics.json") }),
-			do(func() error { return folder("commitlog/00000000000000524288") }),
+			do(func() error { return mkdir("checkpoint") }),
+			do(func() error { return mkdir("config/topics.json") }),
+			do(func() error { return mkdir("commitlog/00000000000000524288") }),
 		},
 		"RocksDB queues, DLedger, BatchCQ": {
 			do(func() error { return put("consumequeue/CURRENT", 16) }),
@@ -79,7 +79,7 @@ func refusals(root string) map[string][]func() (args []string, err error) {
 
 // Every mode of dump prints the error with which the broker refuses a directory, and none promises
 // that the next start recovers it.
-func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
+func TestDumpReportsStartupErrors(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/operations.md")
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +92,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 			rows = append(rows, line[2:])
 		}
 	}
-	all := refusals("")
+	all := unusableDirectories("")
 	for _, row := range rows {
 		covered := false
 		for name := range all {
@@ -112,7 +112,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 			}
 			t.Run(fmt.Sprint(name, " ", i), func(t *testing.T) {
 				root := unpackStore(t, "clean-5.5.0")
-				given, err := refusals(root)[name][i]()
+				given, err := unusableDirectories(root)[name][i]()
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -133,7 +133,7 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 				if !errors.Is(err, store.ErrRefused) {
 					t.Fatalf("Open: %v", err)
 				}
-				said := strings.TrimPrefix(err.Error(), "store: ")
+				output := strings.TrimPrefix(err.Error(), "store: ")
 				for _, flags := range [][]string{{}, {"--verify"}, {"--repair"}, {"--repair", "--fill"}} {
 					var stdout, stderr bytes.Buffer
 					code := dump(append(flags, args...), &stdout, &stderr)
@@ -141,8 +141,8 @@ func TestVerifySaysWhatTheStartRefuses(t *testing.T) {
 						t.Errorf("%v: exit code %d", flags, code)
 					}
 					printed := stdout.String() + stderr.String()
-					if !strings.Contains(printed, "a start refuses the directory: "+said+"\n") || strings.Contains(printed, "the next start") {
-						t.Errorf("%v: Open failed with\n%s\ndump printed\n%s", flags, said, printed)
+					if !strings.Contains(printed, "a start refuses the directory: "+output+"\n") || strings.Contains(printed, "the next start") {
+						t.Errorf("%v: Open failed with\n%s\ndump printed\n%s", flags, output, printed)
 					}
 				}
 				if fingerprint(t, root) != before {

@@ -39,7 +39,7 @@ type indexFileLine struct {
 }
 
 // dumpSummary prints an overview of the directory.
-func dumpSummary(d *inspect.Directory, refused string, p *dumpPrinter) error {
+func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 	s, err := d.Summarize()
 	if err != nil {
 		return err
