@@ -37,7 +37,6 @@ import (
 	"time"
 
 	"peregrine/broker/clients"
-	"peregrine/broker/control"
 	"peregrine/broker/delay"
 	"peregrine/broker/engine"
 	"peregrine/broker/filter"
@@ -45,7 +44,8 @@ import (
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
-	"peregrine/broker/relay"
+	"peregrine/broker/remoting/processor"
+	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
@@ -109,7 +109,7 @@ type Broker struct {
 	pulled       *offsets.Positions // where each group's next pull begins
 	losses       *losses
 	delays       *delay.Service
-	retries      control.Retries
+	retries      processor.Retries
 	transactions *transaction.Service
 	filters      *filter.Cache
 	polls        *longpoll.Table
@@ -117,8 +117,8 @@ type Broker struct {
 
 	control    *controlPool
 	cold       *coldReaders
-	processors map[wire.RequestCode]control.Processor
-	rates      *control.Rates
+	processors map[wire.RequestCode]processor.Processor
+	rates      *processor.Rates
 	loops      []*loopState
 	stopTimers chan struct{}
 	timersDone chan struct{}
@@ -305,9 +305,9 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		b.loops = append(b.loops, ls)
 	}
 	b.gate.Subscribe(b.flushed)
-	b.rates = control.NewRates(b.rateCounters)
+	b.rates = processor.NewRates(b.rateCounters)
 	b.transactions = b.buildTransactions()
-	b.processors = control.Processors(control.Deps{
+	b.processors = processor.Processors(processor.Deps{
 		Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets,
 		Locks: b.locks, Relay: b.relay, Stats: b.stats, Pulled: b.pulled, WakePulls: b.wakePulls, Pusher: pusher{b}, Rates: b.rates,
 		Delays: b.delays, Sender: internalSender{b}, Retries: &b.retries, Transactions: b.transactions,

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"peregrine/broker/control"
+	"peregrine/broker/remoting/processor"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
@@ -228,7 +228,7 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + itoa(cmd.Code) + " not supported"}
 			break
 		}
-		reply = process(&control.Request{Cmd: cmd, Ref: job.ref, Remote: job.remote, Later: func() func(wire.Reply) {
+		reply = process(&processor.Request{Cmd: cmd, Ref: job.ref, Remote: job.remote, Later: func() func(wire.Reply) {
 			end := answerLater()
 			return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
 		}})

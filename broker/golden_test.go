@@ -11,7 +11,7 @@ import (
 )
 
 // Captured sends and pulls of the Java and Go clients and of mqadmin to a 5.5.0 broker get answers of the same shape. What is there
-// to pull is made as the captured answer says. (All other codes: broker/control. Left out: pulls by SQL92, and those that would be held.)
+// to pull is made as the captured answer says. (All other codes: broker/remoting/processor. Left out: pulls by SQL92, and those that would be held.)
 func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"peregrine/broker/relay"
+	"peregrine/broker/remoting/relay"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/store"

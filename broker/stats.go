@@ -1,9 +1,9 @@
 package broker
 
 import (
-	"peregrine/broker/control"
 	"peregrine/broker/delay"
-	"peregrine/broker/relay"
+	"peregrine/broker/remoting/processor"
+	"peregrine/broker/remoting/relay"
 	"peregrine/broker/transaction"
 	"peregrine/dispatch"
 	"peregrine/flush"
@@ -141,8 +141,8 @@ func (b *Broker) CloseConn(ref netio.ConnRef, reason string) { pusher{b}.Close(r
 func CloseReasons() []string { return netio.Labels() }
 
 // rateCounters are the sums that GET_BROKER_RUNTIME_INFO shows as rates.
-func (b *Broker) rateCounters() control.Counters {
-	c := control.Counters{Puts: b.slow.sent.Load() + b.made.records.Load(), PutBytes: b.slow.storedBytes.Load() + b.made.bytes.Load(),
+func (b *Broker) rateCounters() processor.Counters {
+	c := processor.Counters{Puts: b.slow.sent.Load() + b.made.records.Load(), PutBytes: b.slow.storedBytes.Load() + b.made.bytes.Load(),
 		PutsRefused: b.slow.failed.Load(), UserPuts: uint64(b.userPuts.Value()), UserGets: uint64(b.userGets.Value())}
 	for _, ls := range b.loops {
 		c.Puts += ls.published[countSent].Load()

@@ -1,4 +1,4 @@
-package control
+package processor
 
 import (
 	"encoding/json"
@@ -9,7 +9,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/names"
-	"peregrine/broker/relay"
+	"peregrine/broker/remoting/relay"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )

@@ -1,11 +1,11 @@
-// Package control answers what is neither a send nor a pull: heartbeats, consumer offsets, queue bounds, messages sent
+// Package processor answers what is neither a send nor a pull: heartbeats, consumer offsets, queue bounds, messages sent
 // back, and the administrators' requests about topics, groups, clients and the broker itself. It mirrors ClientManageProcessor,
 // ConsumerManageProcessor and AdminBrokerProcessor of RocketMQ 5.5.0; codes and remarks are the original's.
 //
 // It holds no state of its own but the samples behind the rates of code 28: the tables are in their packages.
 //
 // Every processor may block on a disk and make bodies of megabytes, so control workers call them, never event loops.
-package control
+package processor
 
 import (
 	"errors"
@@ -18,7 +18,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
-	"peregrine/broker/relay"
+	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"

@@ -1,4 +1,4 @@
-package control
+package processor
 
 import (
 	"bytes"
@@ -155,7 +155,7 @@ func TestSentBackRecordsAreTheOriginals(t *testing.T) {
 	s := &service{Deps: b.deps}
 	byPosition := map[message.PhyOffset]message.View{}
 	var order []message.View
-	testutil.WalkArchive(t, filepath.Join("..", "..", "store", "testdata", "clean-5.5.0.tar.gz"), func(path string, content []byte) error {
+	testutil.WalkArchive(t, filepath.Join("..", "..", "..", "store", "testdata", "clean-5.5.0.tar.gz"), func(path string, content []byte) error {
 		for log := content; strings.Contains(path, "/commitlog/") && len(log) > 0; {
 			var v message.View
 			if message.ParseView(log, &v) != nil {

@@ -1,4 +1,4 @@
-package control
+package processor
 
 import (
 	"fmt"
@@ -15,7 +15,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
-	"peregrine/broker/relay"
+	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
