@@ -216,7 +216,7 @@ func (b *Broker) openTables(o Options) (err error) {
 	b.pulled = offsets.NewPositions()
 	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose})
 	b.clients = clients.NewRegistry(clients.Options{
-		Pusher: pusher{b}, Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
+		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
 		Notify: func(group string) bool {
 			g := b.groups.Find(group)
 			return b.set.Load().NotifyConsumerIdsChangedEnable && g != nil && g.Config().NotifyConsumerIDsChangedEnable
@@ -309,7 +309,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	b.transactions = b.buildTransactions()
 	b.processors = processor.Processors(processor.Deps{
 		Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets,
-		Locks: b.locks, Relay: b.relay, Stats: b.stats, Pulled: b.pulled, WakePulls: b.wakePulls, Pusher: pusher{b}, Rates: b.rates,
+		Locks: b.locks, Relay: b.relay, Stats: b.stats, Pulled: b.pulled, WakePulls: b.wakePulls, Rates: b.rates,
 		Delays: b.delays, Sender: internalSender{b}, Retries: &b.retries, Transactions: b.transactions,
 		Addr: b.addr, Dispatched: b.Dispatched, IndexBehind: b.engine.IndexLag, MemoryWindow: func() int64 { return int64(b.set.Load().memoryWindow) }, Boot: b.bootTime,
 		Logger: b.logger, Now: now,
@@ -364,7 +364,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 	cfg := b.live.Get()
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(cfg),
-		Store:    b.store, Log: internalSender{b}, Progress: b.offsets, Producers: b.clients, Pusher: pusher{b}, CaughtUp: b.engine.WaitDispatched,
+		Store:    b.store, Log: internalSender{b}, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, refusal := b.topics.CreateDiscardTopic()
 			return refusal

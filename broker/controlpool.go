@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/clients"
 	"peregrine/broker/remoting/processor"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -17,6 +18,7 @@ import (
 // controlJob is one request, or the end of a connection, on its way to a control worker.
 type controlJob struct {
 	ref      netio.ConnRef
+	conn     clients.ConnID
 	remote   netip.AddrPort
 	listener int
 	frame    *netio.Buffer // nil: the connection has closed
@@ -86,7 +88,7 @@ func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, fr
 	w := p.workerOf(c.Ref)
 	full := p.bytes.Load() > controlBytesMax
 	if !full {
-		job := controlJob{ref: c.Ref, remote: c.Remote, listener: c.Listener, frame: netio.GetBuffer(len(frame)), since: time.Now()}
+		job := controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener, frame: netio.GetBuffer(len(frame)), since: time.Now()}
 		job.frame.B = append(job.frame.B, frame...)
 		w.mu.Lock()
 		if full = w.frames >= controlJobsMax; !full {
@@ -115,7 +117,7 @@ var refusalControlBusy = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]syste
 func (p *controlPool) connClosed(c *netio.Conn) {
 	w := p.workerOf(c.Ref)
 	w.mu.Lock()
-	w.jobs = append(w.jobs, controlJob{ref: c.Ref, remote: c.Remote, listener: c.Listener})
+	w.jobs = append(w.jobs, controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener})
 	w.mu.Unlock()
 	w.rouse()
 }
@@ -148,9 +150,9 @@ func (p *controlPool) work(w *controlWorker, job *controlJob) {
 		if b.roles[job.listener] == roleNamesrv {
 			b.namesrv.ConnClosed(job.ref)
 		} else {
-			b.locks.ConnClosed(job.ref)
+			b.locks.ConnClosed(job.conn)
 			b.relay.ConnClosed(job.ref)
-			b.clients.ConnClosed(job.ref)
+			b.clients.ConnClosed(job.conn)
 		}
 		return
 	}
@@ -228,7 +230,7 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + itoa(cmd.Code) + " not supported"}
 			break
 		}
-		reply = process(&processor.Request{Cmd: cmd, Ref: job.ref, Remote: job.remote, Later: func() func(wire.Reply) {
+		reply = process(&processor.Request{Cmd: cmd, Conn: job.conn, Peer: b.relay.Peer(job.ref), Remote: job.remote, Later: func() func(wire.Reply) {
 			end := answerLater()
 			return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
 		}})

@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/clients"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -125,7 +125,7 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 		t.Errorf("%+v", config)
 	}
 	// The group of an orderly consumer retries in place: what it sends is dead.
-	b.locks.Lock("Orderly", "client", []wire.MessageQueue{{Topic: "T", BrokerName: "test"}}, netio.ConnRef{Slot: 1, Gen: 1}, now())
+	b.locks.Lock("Orderly", "client", []wire.MessageQueue{{Topic: "T", BrokerName: "test"}}, clients.NewConnID(), now())
 	resend("Orderly", 0, 16)
 	if v := c.first("%DLQ%Orderly", 0); string(v.Body) != "0" {
 		t.Errorf("%q", v.Body)

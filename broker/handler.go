@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"peregrine/broker/clients"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -19,7 +20,7 @@ const (
 type handler struct{ *Broker }
 
 func (h handler) Opened(c *netio.Conn) {
-	c.State = &connState{host: message.HostOf(c.Remote)}
+	c.State = &connState{id: clients.NewConnID(), host: message.HostOf(c.Remote)}
 }
 
 // Frame serves one request: sends and pulls here, everything else on a control worker.
@@ -136,6 +137,6 @@ func (h handler) Closed(c *netio.Conn, _ error) {
 	ls := c.Loop().State.(*loopState)
 	if state, ok := c.State.(*connState); ok {
 		ls.dropHolds(h.Broker, state)
+		h.control.connClosed(c)
 	}
-	h.control.connClosed(c)
 }

@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"time"
 
+	"peregrine/broker/clients"
 	"peregrine/broker/longpoll"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -53,6 +54,7 @@ func (h *holds) Pop() any {
 
 // connState is what the broker keeps of a connection on its loop.
 type connState struct {
+	id        clients.ConnID
 	host      message.Host // the client's address as it is stored in records
 	held      *heldPull    // head of the list of its held pulls
 	heldCount int

@@ -20,21 +20,11 @@ import (
 
 	"peregrine/broker/filter"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
-// Pusher reaches connections. Both methods return at once and may be called from any goroutine.
-type Pusher interface {
-	// Push sends a whole frame; the frame is borrowed until Push returns. false when the connection is gone or its loop too busy.
-	Push(ref netio.ConnRef, frame []byte) bool
-	// Close ends a connection.
-	Close(ref netio.ConnRef, reason string)
-}
-
 // Options are what a Registry is made of.
 type Options struct {
-	Pusher Pusher
 	Logger *slog.Logger
 	// Notify says whether changes of a group are told to its members: notifyConsumerIdsChangedEnable of broker and group.
 	Notify func(group string) bool
@@ -48,7 +38,8 @@ type Options struct {
 
 // Client is one connection that sent a heartbeat.
 type Client struct {
-	Ref      netio.ConnRef
+	Conn     ConnID
+	Peer     Peer
 	Remote   netip.AddrPort
 	ID       string
 	Language wire.Language
@@ -58,18 +49,16 @@ type Client struct {
 
 // Registry holds the clients of a broker.
 type Registry struct {
-	pusher       Pusher
 	logger       *slog.Logger
 	notify       func(group string) bool
 	resubscribed func(topic string)
 	realTime     atomic.Bool
 	expiry       message.Millis
-	opaque       atomic.Int32 // of the requests that the broker starts
 
 	change        sync.Mutex // guards the fields below and the member tables of groups
-	producers     map[string]map[netio.ConnRef]*Client
-	producerIDs   map[string]netio.ConnRef // by client id: the connection that came last
-	connections   map[netio.ConnRef]*membership
+	producers     map[string]map[ConnID]*Client
+	producerIDs   map[string]*Client // by client id: the connection that came last
+	connections   map[ConnID]*membership
 	registrations int
 	pending       map[string]bool // groups whose change is told at the next scan
 	full          warning
@@ -90,7 +79,7 @@ type ConsumerGroup struct {
 	scalars       atomic.Pointer[Scalars]
 
 	// Guarded by Registry.change.
-	members     map[netio.ConnRef]*member
+	members     map[ConnID]*member
 	fingerprint int32 // of heartbeats V2; 0 means none was seen
 	conflict    warning
 }
@@ -114,8 +103,8 @@ func NewRegistry(o Options) *Registry {
 		expiry = expiredAfter
 	}
 	r := &Registry{
-		pusher: o.Pusher, logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
-		producers: make(map[string]map[netio.ConnRef]*Client), producerIDs: make(map[string]netio.ConnRef), connections: make(map[netio.ConnRef]*membership),
+		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
+		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string]*Client), connections: make(map[ConnID]*membership),
 		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
 	}
 	r.Configure(o.RealTime)
@@ -226,11 +215,13 @@ func (r *Registry) FindConsumer(group, clientID string) (Client, bool) {
 }
 
 // FindProducer returns the connection of the producer with a client id (ProducerManager.findChannel).
-func (r *Registry) FindProducer(clientID string) (netio.ConnRef, bool) {
+func (r *Registry) FindProducer(clientID string) (Peer, bool) {
 	r.change.Lock()
 	defer r.change.Unlock()
-	ref, ok := r.producerIDs[clientID]
-	return ref, ok
+	if c := r.producerIDs[clientID]; c != nil {
+		return c.Peer, true
+	}
+	return nil, false
 }
 
 // AllProducers returns the members of every producer group.

@@ -13,72 +13,65 @@ import (
 	"pgregory.net/rapid"
 
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
-// fakePusher records what reaches which connection.
-type fakePusher struct {
+// fakePeers records what reaches which connection.
+type fakePeers struct {
 	mu     sync.Mutex
-	told   map[netio.ConnRef][]string // groups of NOTIFY_CONSUMER_IDS_CHANGED
-	closed []netio.ConnRef
-	dead   map[netio.ConnRef]bool
-	bad    []string
+	told   map[ConnID][]string // groups of NOTIFY_CONSUMER_IDS_CHANGED
+	closed []ConnID
 }
 
-func (p *fakePusher) Push(ref netio.ConnRef, frame []byte) bool {
+// fakePeer is one connection of a fakePeers.
+type fakePeer struct {
+	*fakePeers
+	conn ConnID
+}
+
+func (p fakePeer) ConsumersChanged(group string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var d wire.Decoder
-	var c wire.Command
-	if err := d.Decode(frame[4:], &c); err != nil {
-		p.bad = append(p.bad, err.Error())
-		return false
-	}
-	group, _ := c.GetExt("consumerGroup")
-	if wire.RequestCode(c.Code) != wire.RequestNotifyConsumerIDsChanged || !c.IsOneway() || c.Encoding != wire.EncodingJSON || c.Version != wire.Version {
-		p.bad = append(p.bad, fmt.Sprintf("%+v", c))
-	}
 	if p.told == nil {
-		p.told = make(map[netio.ConnRef][]string)
+		p.told = make(map[ConnID][]string)
 	}
-	p.told[ref] = append(p.told[ref], string(group))
-	return !p.dead[ref]
+	p.told[p.conn] = append(p.told[p.conn], group)
 }
 
-func (p *fakePusher) Close(ref netio.ConnRef, _ string) {
+func (p fakePeer) CheckTransaction(*wire.CheckTransactionStateRequestHeader, []byte) bool {
+	return false
+}
+
+func (p fakePeer) Close(string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.closed = append(p.closed, ref)
+	p.closed = append(p.closed, p.conn)
 }
 
 // take returns who was told of a group since the last call, sorted by slot.
-func (p *fakePusher) take(t *testing.T, group string) []uint32 {
+func (p *fakePeers) take(t *testing.T, group string) []uint32 {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.bad) > 0 {
-		t.Fatal(p.bad)
-	}
 	var slots []uint32
-	for ref, groups := range p.told {
+	for conn, groups := range p.told {
 		for _, g := range groups {
 			if g == group {
-				slots = append(slots, ref.Slot)
+				slots = append(slots, uint32(conn))
 			}
 		}
-		p.told[ref] = slices.DeleteFunc(groups, func(g string) bool { return g == group })
+		p.told[conn] = slices.DeleteFunc(groups, func(g string) bool { return g == group })
 	}
 	slices.Sort(slots)
 	return slots
 }
 
-func registry(p *fakePusher) *Registry {
-	return NewRegistry(Options{Pusher: p, Logger: slog.New(slog.DiscardHandler), Notify: func(g string) bool { return !strings.HasPrefix(g, "quiet") }, RealTime: true})
+func registry() *Registry {
+	return NewRegistry(Options{Logger: slog.New(slog.DiscardHandler), Notify: func(g string) bool { return !strings.HasPrefix(g, "quiet") }, RealTime: true})
 }
 
-func client(slot uint32, id string, seen message.Millis) Client {
-	return Client{Ref: netio.ConnRef{Slot: slot, Gen: 1}, Remote: netip.MustParseAddrPort("10.0.0.1:1000"), ID: id, Version: 513, LastSeen: seen}
+func (p *fakePeers) client(slot uint32, id string, seen message.Millis) Client {
+	return Client{Conn: ConnID(slot), Peer: fakePeer{p, ConnID(slot)}, Remote: netip.MustParseAddrPort("10.0.0.1:1000"), ID: id, Version: 513, LastSeen: seen}
 }
 
 func subscription(topic, expression string, version int64) wire.SubscriptionData {
@@ -101,44 +94,44 @@ func beat(c Client, consumers ...wire.ConsumerData) *Beat {
 
 // When 5.5.0 sends NOTIFY_CONSUMER_IDS_CHANGED, observed on a running one.
 func TestMembersAreToldOfChanges(t *testing.T) {
-	p := &fakePusher{}
-	r := registry(p)
+	p := &fakePeers{}
+	r := registry()
 	check := func(what string, want ...uint32) {
 		t.Helper()
 		if got := p.take(t, "g"); !slices.Equal(got, want) {
 			t.Errorf("%s: %v were told, want %v", what, got, want)
 		}
 	}
-	r.Heartbeat(beat(client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
+	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
 	check("first member", 1)
-	r.Heartbeat(beat(client(1, "a", 2), consumer("g", subscription("T", "*", 1))))
+	r.Heartbeat(beat(p.client(1, "a", 2), consumer("g", subscription("T", "*", 1))))
 	check("the same again")
-	r.Heartbeat(beat(client(1, "a", 3), consumer("g", subscription("T", "A", 2))))
+	r.Heartbeat(beat(p.client(1, "a", 3), consumer("g", subscription("T", "A", 2))))
 	check("a newer expression")
 	if s := r.LookupGroup([]byte("g")).Subscription([]byte("T")); s.SubString != "A" || s.Match(66) || !s.Match(65) {
 		t.Errorf("the newer expression does not count: %+v", s)
 	}
-	r.Heartbeat(beat(client(1, "a", 4), consumer("g", subscription("T", "B", 1))))
+	r.Heartbeat(beat(p.client(1, "a", 4), consumer("g", subscription("T", "B", 1))))
 	if s := r.LookupGroup([]byte("g")).Subscription([]byte("T")); s.SubString != "A" {
 		t.Errorf("an older expression counts: %+v", s)
 	}
 	check("an older expression")
-	r.Heartbeat(beat(client(2, "a", 5), consumer("g", subscription("T", "A", 2))))
+	r.Heartbeat(beat(p.client(2, "a", 5), consumer("g", subscription("T", "A", 2))))
 	check("a second connection of the same client id", 1, 2)
-	r.Heartbeat(beat(client(1, "a", 6), consumer("g", subscription("T", "A", 2), subscription("U", "*", 1))))
+	r.Heartbeat(beat(p.client(1, "a", 6), consumer("g", subscription("T", "A", 2), subscription("U", "*", 1))))
 	check("a new topic", 1, 2)
-	r.Heartbeat(beat(client(1, "a", 7), consumer("g", subscription("T", "A", 2))))
+	r.Heartbeat(beat(p.client(1, "a", 7), consumer("g", subscription("T", "A", 2))))
 	check("a topic less", 1, 2)
 	if r.LookupGroup([]byte("g")).Subscription([]byte("U")) != nil {
 		t.Error("U is still subscribed")
 	}
-	r.Unregister(client(2, "a", 0).Ref, "", "g")
+	r.Unregister(p.client(2, "a", 0).Conn, "", "g")
 	check("one unregisters", 1)
-	r.Heartbeat(beat(client(3, "b", 8), consumer("g", subscription("T", "A", 2))))
+	r.Heartbeat(beat(p.client(3, "b", 8), consumer("g", subscription("T", "A", 2))))
 	check("another joins", 1, 3)
-	r.ConnClosed(client(1, "a", 0).Ref)
+	r.ConnClosed(p.client(1, "a", 0).Conn)
 	check("a connection ends", 3)
-	r.ConnClosed(client(3, "b", 0).Ref)
+	r.ConnClosed(p.client(3, "b", 0).Conn)
 	check("the last one goes")
 	if r.LookupGroup([]byte("g")) != nil || len(r.ConsumerIDs("g")) != 0 || r.registrations != 0 {
 		t.Errorf("something is left: %d registrations", r.registrations)
@@ -146,11 +139,11 @@ func TestMembersAreToldOfChanges(t *testing.T) {
 }
 
 func TestSomeGroupsAreNotTold(t *testing.T) {
-	p := &fakePusher{}
-	r := registry(p)
+	p := &fakePeers{}
+	r := registry()
 	broadcast := consumer("g", subscription("T", "*", 1))
 	broadcast.MessageModel = "BroadCasting" // the Go client's own name for it
-	r.Heartbeat(beat(client(1, "a", 1), broadcast, consumer("quiet", subscription("T", "*", 1))))
+	r.Heartbeat(beat(p.client(1, "a", 1), broadcast, consumer("quiet", subscription("T", "*", 1))))
 	if len(p.take(t, "g"))+len(p.take(t, "quiet")) != 0 {
 		t.Error("they were told")
 	}
@@ -160,10 +153,10 @@ func TestSomeGroupsAreNotTold(t *testing.T) {
 }
 
 func TestWithoutRealTimeTheScanTells(t *testing.T) {
-	p := &fakePusher{}
-	r := NewRegistry(Options{Pusher: p, Logger: slog.New(slog.DiscardHandler), Notify: func(string) bool { return true }})
-	r.Heartbeat(beat(client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
-	r.Heartbeat(beat(client(2, "b", 1), consumer("g", subscription("T", "*", 1))))
+	p := &fakePeers{}
+	r := NewRegistry(Options{Logger: slog.New(slog.DiscardHandler), Notify: func(string) bool { return true }})
+	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
+	r.Heartbeat(beat(p.client(2, "b", 1), consumer("g", subscription("T", "*", 1))))
 	if got := p.take(t, "g"); len(got) != 0 {
 		t.Errorf("%v were told at once", got)
 	}
@@ -176,7 +169,8 @@ func TestWithoutRealTimeTheScanTells(t *testing.T) {
 // The answers of 5.5.0 to the same heartbeats, but for the last two: the original says false there and the group would have
 // no subscription.
 func TestSecondKindOfHeartbeats(t *testing.T) {
-	r := registry(&fakePusher{})
+	p := &fakePeers{}
+	r := registry()
 	one := consumer("GV2", subscription("T", "*", 1))
 	short := consumer("GV2")
 	cases := []struct {
@@ -195,7 +189,7 @@ func TestSecondKindOfHeartbeats(t *testing.T) {
 		{"still none", Beat{Consumers: []wire.ConsumerData{consumer("GV3")}, Fingerprint: 78, WithoutSub: true}, true},
 	}
 	for _, c := range cases {
-		c.beat.Client = client(1, "a", 1)
+		c.beat.Client = p.client(1, "a", 1)
 		if got := r.Heartbeat(&c.beat); got != c.want {
 			t.Errorf("%s: %v", c.what, got)
 		}
@@ -206,10 +200,10 @@ func TestSecondKindOfHeartbeats(t *testing.T) {
 }
 
 func TestSilentClientsGoWithoutWord(t *testing.T) {
-	p := &fakePusher{}
-	r := registry(p)
-	r.Heartbeat(&Beat{Client: client(1, "a", 1000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
-	r.Heartbeat(&Beat{Client: client(2, "b", 50_000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
+	p := &fakePeers{}
+	r := registry()
+	r.Heartbeat(&Beat{Client: p.client(1, "a", 1000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
+	r.Heartbeat(&Beat{Client: p.client(2, "b", 50_000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
 	p.take(t, "g")
 	r.Scan(121_000)
 	if got := r.ConsumerIDs("g"); !slices.Equal(got, []string{"a", "b"}) {
@@ -222,21 +216,22 @@ func TestSilentClientsGoWithoutWord(t *testing.T) {
 	if producers, _ := r.Producers("p"); len(producers) != 1 || producers[0].ID != "b" {
 		t.Errorf("producers: %v", producers)
 	}
-	if len(p.closed) != 1 || p.closed[0].Slot != 1 || len(p.take(t, "g")) != 0 {
+	if len(p.closed) != 1 || p.closed[0] != 1 || len(p.take(t, "g")) != 0 {
 		t.Errorf("closed %v", p.closed)
 	}
-	r.ConnClosed(client(1, "a", 0).Ref) // what the close brings
+	r.ConnClosed(p.client(1, "a", 0).Conn) // what the close brings
 	if len(p.take(t, "g")) != 0 {
 		t.Error("the end of an expired connection was told")
 	}
 }
 
 func TestTheLastHeartbeatSpeaksForTheGroup(t *testing.T) {
-	r := registry(&fakePusher{})
-	r.Heartbeat(beat(client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
+	p := &fakePeers{}
+	r := registry()
+	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
 	other := consumer("g", subscription("T", "*", 1))
 	other.ConsumeType, other.ConsumeFromWhere = wire.ConsumeActively, wire.ConsumeFromFirstOffset
-	r.Heartbeat(beat(client(2, "b", 2), other))
+	r.Heartbeat(beat(p.client(2, "b", 2), other))
 	want := Scalars{ConsumeType: wire.ConsumeActively, MessageModel: wire.ModelClustering, ConsumeFromWhere: wire.ConsumeFromFirstOffset}
 	if got := r.LookupGroup([]byte("g")).Scalars(); got != want {
 		t.Errorf("%+v", got)
@@ -245,10 +240,11 @@ func TestTheLastHeartbeatSpeaksForTheGroup(t *testing.T) {
 
 func TestDifferentSubscriptionsAreNoticed(t *testing.T) {
 	var log strings.Builder
-	r := NewRegistry(Options{Pusher: &fakePusher{}, Logger: slog.New(slog.NewTextHandler(&log, nil)), Notify: func(string) bool { return true }, RealTime: true})
+	p := &fakePeers{}
+	r := NewRegistry(Options{Logger: slog.New(slog.NewTextHandler(&log, nil)), Notify: func(string) bool { return true }, RealTime: true})
 	for i := range message.Millis(100) {
-		r.Heartbeat(beat(client(1, "member-1", i), consumer("g", subscription("T", "tag1", 1))))
-		r.Heartbeat(beat(client(2, "member-2", i), consumer("g", subscription("T", "tag2", 2))))
+		r.Heartbeat(beat(p.client(1, "member-1", i), consumer("g", subscription("T", "tag1", 1))))
+		r.Heartbeat(beat(p.client(2, "member-2", i), consumer("g", subscription("T", "tag2", 2))))
 	}
 	if got := r.Conflicting(); !slices.Equal(got, []Conflict{{"g", 2}}) {
 		t.Errorf("conflicts: %v", got)
@@ -261,15 +257,16 @@ func TestDifferentSubscriptionsAreNoticed(t *testing.T) {
 			t.Errorf("the warning does not name %s: %s", part, log.String())
 		}
 	}
-	r.Heartbeat(beat(client(2, "member-2", 200), consumer("g", subscription("T", "tag1", 3))))
+	r.Heartbeat(beat(p.client(2, "member-2", 200), consumer("g", subscription("T", "tag1", 3))))
 	if got := r.Conflicting(); len(got) != 0 {
 		t.Errorf("still conflicts: %v", got)
 	}
 }
 
 func TestHostileHeartbeatsAreBounded(t *testing.T) {
-	r := registry(&fakePusher{})
-	b := &Beat{Client: client(1, strings.Repeat("x", 1<<20), 1)}
+	p := &fakePeers{}
+	r := registry()
+	b := &Beat{Client: p.client(1, strings.Repeat("x", 1<<20), 1)}
 	for i := range 2 * GroupsPerConnectionMax {
 		b.Consumers = append(b.Consumers, consumer(fmt.Sprint("c", i)))
 		b.Producers = append(b.Producers, fmt.Sprint("p", i))
@@ -282,24 +279,25 @@ func TestHostileHeartbeatsAreBounded(t *testing.T) {
 	for i := range 2 * TopicsPerGroupMax {
 		many.SubscriptionDataSet = append(many.SubscriptionDataSet, subscription(fmt.Sprint("t", i), "*", 1))
 	}
-	r.Heartbeat(beat(client(1, "a", 2), many))
+	r.Heartbeat(beat(p.client(1, "a", 2), many))
 	if n := len(r.LookupGroup([]byte("c0")).Subscriptions()); n != TopicsPerGroupMax {
 		t.Errorf("%d topics", n)
 	}
-	r.ConnClosed(client(1, "", 0).Ref)
+	r.ConnClosed(p.client(1, "", 0).Conn)
 	if r.registrations != 0 || len(r.consumers)+len(r.producers)+len(r.connections) != 0 {
 		t.Errorf("%d registrations are left", r.registrations)
 	}
 	r.registrations = RegistrationsMax
-	r.Heartbeat(beat(client(2, "b", 3), consumer("g")))
+	r.Heartbeat(beat(p.client(2, "b", 3), consumer("g")))
 	if r.LookupGroup([]byte("g")) != nil {
 		t.Error("one registration too many")
 	}
 }
 
 func TestLookupsAllocateNothing(t *testing.T) {
-	r := registry(&fakePusher{})
-	r.Heartbeat(beat(client(1, "a", 1), consumer("g", subscription("T", "A||B", 1))))
+	p := &fakePeers{}
+	r := registry()
+	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "A||B", 1))))
 	group, topic := []byte("g"), []byte("T")
 	if n := testing.AllocsPerRun(1000, func() {
 		g := r.LookupGroup(group)
@@ -313,15 +311,15 @@ func TestLookupsAllocateNothing(t *testing.T) {
 
 // Heartbeats, ends of connections, scans and lookups from many goroutines; nothing is left at the end.
 func TestConcurrentLife(t *testing.T) {
-	p := &fakePusher{}
-	r := registry(p)
+	p := &fakePeers{}
+	r := registry()
 	var wg sync.WaitGroup
 	for w := range uint32(8) {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
 			for i := range uint32(60) {
-				c := client(w*1000+i, fmt.Sprint(w), message.Millis(i))
+				c := p.client(w*1000+i, fmt.Sprint(w), message.Millis(i))
 				group := fmt.Sprint("g", i%5)
 				r.Heartbeat(&Beat{Client: c, Consumers: []wire.ConsumerData{consumer(group, subscription("T", "*", int64(i)))}, Producers: []string{group}})
 				if !slices.Contains(r.ConsumerIDs(group), c.ID) {
@@ -334,9 +332,9 @@ func TestConcurrentLife(t *testing.T) {
 				r.Scan(message.Millis(i))
 				r.GroupsOf("T")
 				if i%2 == 0 {
-					r.Unregister(c.Ref, group, group)
+					r.Unregister(c.Conn, group, group)
 				}
-				r.ConnClosed(c.Ref)
+				r.ConnClosed(c.Conn)
 			}
 		}()
 	}
@@ -356,8 +354,8 @@ type modelGroup struct {
 // Random heartbeats, ends and scans against the simplest model: who is in which list, what is subscribed, who is told.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		p := &fakePusher{}
-		r := registry(p)
+		p := &fakePeers{}
+		r := registry()
 		groups := map[string]*modelGroup{}
 		producers := map[string]map[uint32]message.Millis{}
 		now := message.Millis(0)
@@ -407,7 +405,7 @@ func TestModel(t *testing.T) {
 				if changed {
 					tell(name)
 				}
-				r.Heartbeat(beat(client(slot, fmt.Sprint(slot), now), data))
+				r.Heartbeat(beat(p.client(slot, fmt.Sprint(slot), now), data))
 			},
 			"producer": func(rt *rapid.T) {
 				slot, name := slots.Draw(rt, "slot"), names.Draw(rt, "group")
@@ -415,14 +413,14 @@ func TestModel(t *testing.T) {
 					producers[name] = map[uint32]message.Millis{}
 				}
 				producers[name][slot] = now
-				r.Heartbeat(&Beat{Client: client(slot, fmt.Sprint(slot), now), Producers: []string{name}})
+				r.Heartbeat(&Beat{Client: p.client(slot, fmt.Sprint(slot), now), Producers: []string{name}})
 			},
 			"unregister": func(rt *rapid.T) {
 				slot, name := slots.Draw(rt, "slot"), names.Draw(rt, "group")
 				if remove(name, slot) {
 					tell(name)
 				}
-				r.Unregister(client(slot, "", 0).Ref, "", name)
+				r.Unregister(p.client(slot, "", 0).Conn, "", name)
 			},
 			"close": func(rt *rapid.T) {
 				slot := slots.Draw(rt, "slot")
@@ -432,7 +430,7 @@ func TestModel(t *testing.T) {
 					}
 					delete(producers[name], slot)
 				}
-				r.ConnClosed(client(slot, "", 0).Ref)
+				r.ConnClosed(p.client(slot, "", 0).Conn)
 			},
 			"scan": func(rt *rapid.T) {
 				now += message.Millis(rapid.IntRange(0, 90_000).Draw(rt, "passed"))

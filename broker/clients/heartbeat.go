@@ -6,7 +6,6 @@ import (
 
 	"peregrine/broker/filter"
 	"peregrine/broker/names"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -71,18 +70,18 @@ func (r *Registry) join(b *Beat, data *wire.ConsumerData) (g *ConsumerGroup, isN
 	g = r.find(data.GroupName)
 	var known *member
 	if g != nil {
-		known = g.members[b.Client.Ref]
+		known = g.members[b.Client.Conn]
 	}
 	if known == nil {
 		if !r.admit(b, data.GroupName, false) {
 			return nil, false
 		}
 		if g == nil {
-			g = &ConsumerGroup{name: data.GroupName, members: make(map[netio.ConnRef]*member)}
+			g = &ConsumerGroup{name: data.GroupName, members: make(map[ConnID]*member)}
 			g.subscriptions.Store(&map[string]*filter.Subscription{})
 		}
 		known = &member{}
-		g.members[b.Client.Ref] = known
+		g.members[b.Client.Conn] = known
 		isNew = true
 	}
 	known.Client = b.Client
@@ -107,23 +106,23 @@ func canonicalModel(model string) string {
 
 func (r *Registry) joinProducers(b *Beat, group string) {
 	clients := r.producers[group]
-	if clients[b.Client.Ref] == nil {
+	if clients[b.Client.Conn] == nil {
 		if !r.admit(b, group, true) {
 			return
 		}
 		if clients == nil {
-			clients = make(map[netio.ConnRef]*Client)
+			clients = make(map[ConnID]*Client)
 			r.producers[group] = clients
 		}
 	}
 	client := b.Client
-	clients[b.Client.Ref] = &client
-	r.producerIDs[client.ID] = client.Ref
+	clients[b.Client.Conn] = &client
+	r.producerIDs[client.ID] = &client
 }
 
 // admit counts a new pair of connection and group, or refuses it.
 func (r *Registry) admit(b *Beat, group string, producer bool) bool {
-	m := r.connections[b.Client.Ref]
+	m := r.connections[b.Client.Conn]
 	groups := 0
 	if m != nil {
 		groups = len(m.consumers) + len(m.producers)
@@ -137,7 +136,7 @@ func (r *Registry) admit(b *Beat, group string, producer bool) bool {
 	}
 	if m == nil {
 		m = &membership{consumers: make(map[string]bool), producers: make(map[string]bool)}
-		r.connections[b.Client.Ref] = m
+		r.connections[b.Client.Conn] = m
 	}
 	if producer {
 		m.producers[group] = true
@@ -195,9 +194,9 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 // lost silently (case C09).
 func (r *Registry) compare(g *ConsumerGroup, wanted []wire.SubscriptionData, from *Client) {
 	declared := declaration(wanted)
-	g.members[from.Ref].declared = declared
-	for ref, other := range g.members {
-		if ref == from.Ref || other.declared == "" || other.declared == declared {
+	g.members[from.Conn].declared = declared
+	for conn, other := range g.members {
+		if conn == from.Conn || other.declared == "" || other.declared == declared {
 			continue
 		}
 		if suppressed, write := g.conflict.due(from.LastSeen); write {

@@ -1,42 +1,38 @@
 package clients
 
-import (
-	"peregrine/internal/message"
-	"peregrine/netio"
-	"peregrine/wire"
-)
+import "peregrine/internal/message"
 
 // Unregister is code 35: the connection leaves the named groups; an empty name means none.
-func (r *Registry) Unregister(ref netio.ConnRef, producerGroup, consumerGroup string) {
+func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) {
 	var changed []string
 	r.change.Lock()
-	if m := r.connections[ref]; m != nil {
+	if m := r.connections[conn]; m != nil {
 		if m.producers[producerGroup] {
-			r.leaveProducers(ref, m, producerGroup)
+			r.leaveProducers(conn, m, producerGroup)
 		}
-		if m.consumers[consumerGroup] && r.leave(ref, m, consumerGroup) {
+		if m.consumers[consumerGroup] && r.leave(conn, m, consumerGroup) {
 			changed = append(changed, consumerGroup)
 		}
-		r.forget(ref, m)
+		r.forget(conn, m)
 	}
 	r.change.Unlock()
 	r.tell(changed)
 }
 
 // ConnClosed removes a connection from all its groups and tells the members that remain.
-func (r *Registry) ConnClosed(ref netio.ConnRef) {
+func (r *Registry) ConnClosed(conn ConnID) {
 	var changed []string
 	r.change.Lock()
-	if m := r.connections[ref]; m != nil {
+	if m := r.connections[conn]; m != nil {
 		for group := range m.producers {
-			r.leaveProducers(ref, m, group)
+			r.leaveProducers(conn, m, group)
 		}
 		for group := range m.consumers {
-			if r.leave(ref, m, group) {
+			if r.leave(conn, m, group) {
 				changed = append(changed, group)
 			}
 		}
-		r.forget(ref, m)
+		r.forget(conn, m)
 	}
 	r.change.Unlock()
 	r.tell(changed)
@@ -45,33 +41,33 @@ func (r *Registry) ConnClosed(ref netio.ConnRef) {
 // Scan removes the members whose last heartbeat is too old and closes their connections, as the original without telling
 // the others, who notice at their next rebalance. It also sends what is pending without RealTime. Call it every ScanEvery.
 func (r *Registry) Scan(now message.Millis) {
-	silent := make(map[netio.ConnRef]Client)
+	silent := make(map[ConnID]Client)
 	var late []string
 	r.change.Lock()
-	for ref, m := range r.connections {
+	for conn, m := range r.connections {
 		for group := range m.producers {
-			if c := r.producers[group][ref]; now-c.LastSeen > r.expiry {
-				silent[ref] = *c
-				r.leaveProducers(ref, m, group)
+			if c := r.producers[group][conn]; now-c.LastSeen > r.expiry {
+				silent[conn] = *c
+				r.leaveProducers(conn, m, group)
 			}
 		}
 		for group := range m.consumers {
-			if c := &r.find(group).members[ref].Client; now-c.LastSeen > r.expiry {
-				silent[ref] = *c
-				r.leave(ref, m, group)
+			if c := &r.find(group).members[conn].Client; now-c.LastSeen > r.expiry {
+				silent[conn] = *c
+				r.leave(conn, m, group)
 			}
 		}
-		r.forget(ref, m)
+		r.forget(conn, m)
 	}
 	for group := range r.pending {
 		late = append(late, group)
 		delete(r.pending, group)
 	}
 	r.change.Unlock()
-	for ref, c := range silent {
+	for _, c := range silent {
 		r.logger.Warn("a client sent no heartbeat for too long, its connection is closed", "client", c.ID, "remote", c.Remote,
 			"silent", (now-c.LastSeen)/1000)
-		r.pusher.Close(ref, "the client sent no heartbeat for too long")
+		c.Peer.Close("the client sent no heartbeat for too long")
 	}
 	for _, group := range late {
 		r.push(group)
@@ -79,11 +75,11 @@ func (r *Registry) Scan(now message.Millis) {
 }
 
 // leave removes a consumer. It returns whether others remain. The caller holds change.
-func (r *Registry) leave(ref netio.ConnRef, m *membership, group string) (othersRemain bool) {
+func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain bool) {
 	delete(m.consumers, group)
 	r.registrations--
 	g := r.find(group)
-	delete(g.members, ref)
+	delete(g.members, conn)
 	if len(g.members) > 0 {
 		return true
 	}
@@ -93,21 +89,21 @@ func (r *Registry) leave(ref netio.ConnRef, m *membership, group string) (others
 	return false
 }
 
-func (r *Registry) leaveProducers(ref netio.ConnRef, m *membership, group string) {
+func (r *Registry) leaveProducers(conn ConnID, m *membership, group string) {
 	delete(m.producers, group)
 	r.registrations--
-	if c := r.producers[group][ref]; len(m.producers) == 0 && r.producerIDs[c.ID] == ref {
+	if c := r.producerIDs[r.producers[group][conn].ID]; len(m.producers) == 0 && c != nil && c.Conn == conn {
 		delete(r.producerIDs, c.ID)
 	}
-	delete(r.producers[group], ref)
+	delete(r.producers[group], conn)
 	if len(r.producers[group]) == 0 {
 		delete(r.producers, group)
 	}
 }
 
-func (r *Registry) forget(ref netio.ConnRef, m *membership) {
+func (r *Registry) forget(conn ConnID, m *membership) {
 	if len(m.consumers)+len(m.producers) == 0 {
-		delete(r.connections, ref)
+		delete(r.connections, conn)
 	}
 }
 
@@ -138,14 +134,12 @@ func (r *Registry) push(group string) {
 		r.change.Unlock()
 		return
 	}
-	refs := make([]netio.ConnRef, 0, len(g.members))
-	for ref := range g.members {
-		refs = append(refs, ref)
+	peers := make([]Peer, 0, len(g.members))
+	for _, m := range g.members {
+		peers = append(peers, m.Peer)
 	}
 	r.change.Unlock()
-	frame := wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestNotifyConsumerIDsChanged, r.opaque.Add(1), wire.FlagOneway,
-		wire.LanguageJava, wire.Version, wire.ConsumerGroupRequestHeader{ConsumerGroup: group}, nil)
-	for _, ref := range refs {
-		r.pusher.Push(ref, frame)
+	for _, p := range peers {
+		p.ConsumersChanged(group)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"sync"
 
+	"peregrine/broker/clients"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -28,7 +28,7 @@ type Table struct {
 
 	mu     sync.Mutex // guards the fields below
 	groups map[string]map[wire.MessageQueue]lock
-	held   map[netio.ConnRef]map[place]struct{} // what each connection asked for last
+	held   map[clients.ConnID]map[place]struct{} // what each connection asked for last
 	count  int
 	denied uint64
 }
@@ -36,7 +36,7 @@ type Table struct {
 // lock is one entry; expired ones stay until somebody asks for the queue or Scan removes them.
 type lock struct {
 	client string
-	ref    netio.ConnRef // of the last request
+	conn   clients.ConnID // of the last request
 	last   message.Millis
 }
 
@@ -47,7 +47,7 @@ type place struct {
 
 // New makes an empty table.
 func New(o Options) *Table {
-	return &Table{keepOnClose: o.KeepOnClose, groups: make(map[string]map[wire.MessageQueue]lock), held: make(map[netio.ConnRef]map[place]struct{})}
+	return &Table{keepOnClose: o.KeepOnClose, groups: make(map[string]map[wire.MessageQueue]lock), held: make(map[clients.ConnID]map[place]struct{})}
 }
 
 func (l *lock) expired(now message.Millis) bool { return now-l.last > LiveTime }
@@ -55,7 +55,7 @@ func (l *lock) expired(now message.Millis) bool { return now-l.last > LiveTime }
 // Lock is code 41: it returns the queues, of those asked for, that the client owns now (tryLockBatch). A queue is given when
 // it is free, when its lock has expired, or when the client has it already, which renews it. What a limit refuses is not in the
 // answer either; the client tries again.
-func (t *Table) Lock(group, client string, queues []wire.MessageQueue, ref netio.ConnRef, now message.Millis) []wire.MessageQueue {
+func (t *Table) Lock(group, client string, queues []wire.MessageQueue, conn clients.ConnID, now message.Millis) []wire.MessageQueue {
 	granted := make([]wire.MessageQueue, 0, len(queues))
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -65,7 +65,7 @@ func (t *Table) Lock(group, client string, queues []wire.MessageQueue, ref netio
 			t.denied++
 			continue
 		}
-		t.put(group, queue, lock{client: client, ref: ref, last: now})
+		t.put(group, queue, lock{client: client, conn: conn, last: now})
 		if !slices.Contains(granted, queue) {
 			granted = append(granted, queue)
 		}
@@ -85,15 +85,15 @@ func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
 }
 
 // ConnClosed frees what the connection was the last to ask for. A client that has asked again on another one keeps it.
-func (t *Table) ConnClosed(ref netio.ConnRef) {
+func (t *Table) ConnClosed(conn clients.ConnID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.keepOnClose {
-		for p := range t.held[ref] {
+		for p := range t.held[conn] {
 			t.remove(p)
 		}
 	}
-	delete(t.held, ref)
+	delete(t.held, conn)
 }
 
 // Held says whether a client of the group owns any queue (isLockAllExpired, negated): the group consumes in order.
@@ -137,15 +137,15 @@ func (t *Table) put(group string, queue wire.MessageQueue, l lock) {
 		t.groups[group] = queues
 	}
 	if had, taken := queues[queue]; taken {
-		t.letGo(had.ref, p)
+		t.letGo(had.conn, p)
 	} else {
 		t.count++
 	}
 	queues[queue] = l
-	if t.held[l.ref] == nil {
-		t.held[l.ref] = make(map[place]struct{})
+	if t.held[l.conn] == nil {
+		t.held[l.conn] = make(map[place]struct{})
 	}
-	t.held[l.ref][p] = struct{}{}
+	t.held[l.conn][p] = struct{}{}
 }
 
 // remove takes a lock out of both tables. The caller holds mu.
@@ -155,7 +155,7 @@ func (t *Table) remove(p place) {
 	if !taken {
 		return
 	}
-	t.letGo(had.ref, p)
+	t.letGo(had.conn, p)
 	delete(queues, p.queue)
 	t.count--
 	if len(queues) == 0 {
@@ -163,9 +163,9 @@ func (t *Table) remove(p place) {
 	}
 }
 
-func (t *Table) letGo(ref netio.ConnRef, p place) {
-	delete(t.held[ref], p)
-	if len(t.held[ref]) == 0 {
-		delete(t.held, ref)
+func (t *Table) letGo(conn clients.ConnID, p place) {
+	delete(t.held[conn], p)
+	if len(t.held[conn]) == 0 {
+		delete(t.held, conn)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
+	"peregrine/broker/clients"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -15,7 +15,7 @@ func queue(id int32) wire.MessageQueue {
 	return wire.MessageQueue{Topic: "t", BrokerName: "b", QueueID: id}
 }
 
-func conn(slot uint32) netio.ConnRef { return netio.ConnRef{Slot: slot, Gen: 1} }
+func conn(slot uint32) clients.ConnID { return clients.ConnID(slot) }
 
 // A hand-over takes no longer than the next try (case C11), but for a client that went without a word.
 func TestHandOver(t *testing.T) {
@@ -89,7 +89,7 @@ type model struct {
 	locks map[string]lock // by group and queue
 }
 
-func (m *model) lock(group, client string, queues []wire.MessageQueue, ref netio.ConnRef, now message.Millis) (granted []wire.MessageQueue) {
+func (m *model) lock(group, client string, queues []wire.MessageQueue, ref clients.ConnID, now message.Millis) (granted []wire.MessageQueue) {
 	for _, q := range queues {
 		key := fmt.Sprint(group, q)
 		if l, ok := m.locks[key]; ok && l.client != client && now-l.last <= LiveTime {
@@ -114,11 +114,11 @@ func TestNeverTwoOwners(t *testing.T) {
 		r := rand.New(rand.NewPCG(1, 2))
 		table, m := New(Options{KeepOnClose: keep}), &model{map[string]lock{}}
 		type belief struct {
-			ref  netio.ConnRef
+			ref  clients.ConnID
 			last message.Millis
 		}
 		believes := map[string]map[string]belief{} // group and queue, then client
-		refs := map[string]netio.ConnRef{}
+		refs := map[string]clients.ConnID{}
 		slot := uint32(0)
 		now := message.Millis(0)
 		for step := range steps {
@@ -161,7 +161,7 @@ func TestNeverTwoOwners(t *testing.T) {
 			case n < 80: // the client's connection ends; with KeepOnClose it still believes in what it had
 				table.ConnClosed(refs[client])
 				for key, l := range m.locks {
-					if l.ref == refs[client] && !keep {
+					if l.conn == refs[client] && !keep {
 						delete(m.locks, key)
 						delete(believes[key], client)
 					}

@@ -23,10 +23,10 @@ func (s *Service) ask(h *half, copied *message.Record) {
 		s.stats.unasked.Add(1)
 		return
 	}
-	frame := s.checkFrame(h, copied, topic, id)
+	header, record := s.checkRequest(h, copied, topic, id)
 	first := rand.IntN(len(producers))
 	for i := range min(len(producers), producersAskedMax) {
-		if s.pusher.Push(producers[(first+i)%len(producers)].Ref, frame) {
+		if producers[(first+i)%len(producers)].Peer.CheckTransaction(header, record) {
 			s.stats.checks.Add(1)
 			return
 		}
@@ -34,8 +34,8 @@ func (s *Service) ask(h *half, copied *message.Record) {
 	s.stats.unasked.Add(1)
 }
 
-// checkFrame is the request: the message as its consumers would see it, at the place of the copy.
-func (s *Service) checkFrame(h *half, copied *message.Record, topic []byte, id message.QueueID) []byte {
+// checkRequest is the request: the message as its consumers would see it, at the place of the copy.
+func (s *Service) checkRequest(h *half, copied *message.Record, topic []byte, id message.QueueID) (*wire.CheckTransactionStateRequestHeader, []byte) {
 	record := *copied
 	record.Topic, record.QueueID = topic, id
 	record.StoreTimestamp, record.StoreHost = h.StoreTimestamp, h.StoreHost
@@ -43,7 +43,6 @@ func (s *Service) checkFrame(h *half, copied *message.Record, topic []byte, id m
 	record.EncodeTo(body)
 	uniqKey, half, name := string(h.props.Get(message.PropertyUniqKey)), string(halfTopic), s.settings.Load().BrokerName
 	offsetID := string(message.AppendOffsetMsgID(nil, copied.StoreHost, copied.PhyOffset))
-	return wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestCheckTransactionState, s.opaque.Add(1), wire.FlagOneway, wire.LanguageJava, wire.Version,
-		wire.CheckTransactionStateRequestHeader{Topic: &half, TranStateTableOffset: int64(copied.QueueOffset), CommitLogOffset: int64(copied.PhyOffset),
-			MsgID: &uniqKey, TransactionID: &uniqKey, OffsetMsgID: &offsetID, BrokerName: &name}, body)
+	return &wire.CheckTransactionStateRequestHeader{Topic: &half, TranStateTableOffset: int64(copied.QueueOffset), CommitLogOffset: int64(copied.PhyOffset),
+		MsgID: &uniqKey, TransactionID: &uniqKey, OffsetMsgID: &offsetID, BrokerName: &name}, body
 }

@@ -135,15 +135,11 @@ func TestChecksAreTheOriginals(t *testing.T) {
 			copied.Properties = asked.props.AppendTo(nil)
 			b := newBench(t, defaults())
 			topic, id, _ := asked.realPlace()
-			got := b.checkFrame(&asked, &copied, topic, id)
-			var ours wire.Command
-			must(t, d.Decode(got[4:], &ours))
-			var header wire.CheckTransactionStateRequestHeader
-			must(t, wire.DecodeHeader(&ours, &header))
+			header, body := b.checkRequest(&asked, &copied, topic, id)
 			gotJSON, _ := json.Marshal(header)
 			wantJSON, _ := json.Marshal(want)
-			if !bytes.Equal(gotJSON, wantJSON) || !bytes.Equal(ours.Body, cmd.Body) || ours.Flag != cmd.Flag {
-				t.Errorf("%s:\n%s\n%q instead of\n%s\n%q", name, gotJSON, ours.Body, wantJSON, cmd.Body)
+			if !bytes.Equal(gotJSON, wantJSON) || !bytes.Equal(body, cmd.Body) || cmd.Flag != wire.FlagOneway {
+				t.Errorf("%s:\n%s\n%q instead of\n%s\n%q", name, gotJSON, body, wantJSON, cmd.Body)
 			}
 		}
 		if found == 0 {

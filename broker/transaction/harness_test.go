@@ -1,6 +1,7 @@
 package transaction
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -15,7 +16,6 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
-	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -32,7 +32,7 @@ type bench struct {
 	settings Settings
 
 	online map[string]int             // connections of each producer group
-	dead   map[netio.ConnRef]bool     // connections that Push does not reach
+	dead   map[clients.ConnID]bool    // connections that Push does not reach
 	checks []check                    // sent and not looked at yet
 	refuse func(*store.Message) error // set: what the log says to a record
 }
@@ -41,8 +41,7 @@ type bench struct {
 type check struct {
 	header wire.CheckTransactionStateRequestHeader
 	record message.View
-	frame  []byte
-	ref    netio.ConnRef
+	conn   clients.ConnID
 }
 
 func must(t *testing.T, err error) {
@@ -58,7 +57,7 @@ func newBench(t *testing.T, settings Settings) *bench {
 		"mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=100", "maxIndexNum=1000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	cfg.Resolve(config.ThisMachine())
-	b := &bench{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1}, dead: map[netio.ConnRef]bool{}}
+	b := &bench{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1}, dead: map[clients.ConnID]bool{}}
 	b.open()
 	t.Cleanup(func() { must(t, b.store.Close(true)) })
 	return b
@@ -73,7 +72,7 @@ func (b *bench) open() {
 	quiet := slog.New(slog.DiscardHandler)
 	b.table, err = offsets.Open(offsets.Options{FS: b.fs, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
-	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b, Pusher: b, CaughtUp: func(message.PhyOffset, time.Time) error { return nil },
+	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b, CaughtUp: func(message.PhyOffset, time.Time) error { return nil },
 		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")), Logger: quiet, Now: b.now})
 	b.Recover()
 }
@@ -121,25 +120,25 @@ func (b *bench) Send(m *store.Message, _ bool) error {
 func (b *bench) Producers(group string) ([]clients.Client, bool) {
 	var members []clients.Client
 	for i := range b.online[group] {
-		members = append(members, clients.Client{Ref: netio.ConnRef{Slot: uint32(i + 1), Gen: 1}})
+		members = append(members, clients.Client{Peer: producer{b: b, conn: clients.ConnID(i + 1)}})
 	}
 	return members, len(members) > 0
 }
 
-func (b *bench) Push(ref netio.ConnRef, frame []byte) bool {
-	if b.dead[ref] {
+// producer is a connection that records the checks it receives.
+type producer struct {
+	clients.Peer
+	b    *bench
+	conn clients.ConnID
+}
+
+func (p producer) CheckTransaction(h *wire.CheckTransactionStateRequestHeader, record []byte) bool {
+	if p.b.dead[p.conn] {
 		return false
 	}
-	c := check{frame: append([]byte(nil), frame...), ref: ref}
-	var d wire.Decoder
-	var cmd wire.Command
-	must(b.t, d.Decode(c.frame[4:], &cmd))
-	if !cmd.IsOneway() || wire.RequestCode(cmd.Code) != wire.RequestCheckTransactionState {
-		b.t.Fatalf("pushed %+v", cmd)
-	}
-	must(b.t, wire.DecodeHeader(&cmd, &c.header))
-	must(b.t, message.ParseView(cmd.Body, &c.record))
-	b.checks = append(b.checks, c)
+	c := check{header: *h, conn: p.conn}
+	must(p.b.t, message.ParseView(bytes.Clone(record), &c.record))
+	p.b.checks = append(p.b.checks, c)
 	return true
 }
 

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -163,12 +162,12 @@ func TestBadHalvesBlockNobody(t *testing.T) {
 		t.Errorf("%+v", b.Stats())
 	}
 	b.online["nobody"] = 2
-	b.dead[netio.ConnRef{Slot: 1, Gen: 1}] = true
+	b.dead[1] = true
 	b.clock += 30_000
 	b.Round()
 	found := false
 	for _, c := range b.takeChecks() {
-		found = found || string(c.record.Body) == "dead group" && c.ref.Slot == 2 && property(&c.record, "TRANSACTION_CHECK_TIMES") == "5"
+		found = found || string(c.record.Body) == "dead group" && c.conn == 2 && property(&c.record, "TRANSACTION_CHECK_TIMES") == "5"
 	}
 	if !found {
 		t.Error("the group came back and was not asked over its living connection")

@@ -9,7 +9,6 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -38,11 +37,6 @@ type Producers interface {
 	Producers(group string) (members []clients.Client, known bool)
 }
 
-// Pusher reaches connections.
-type Pusher interface {
-	Push(ref netio.ConnRef, frame []byte) bool
-}
-
 // Settings are the configured values.
 type Settings struct {
 	BrokerName   string
@@ -61,7 +55,6 @@ type Options struct {
 	Log       Log
 	Progress  Progress
 	Producers Producers
-	Pusher    Pusher
 	// CaughtUp waits until everything below a position of the log is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
 	// DiscardTopic makes TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
@@ -78,7 +71,6 @@ type Service struct {
 	log          Log
 	progress     Progress
 	producers    Producers
-	pusher       Pusher
 	caughtUp     func(message.PhyOffset, time.Time) error
 	discardTopic func() *wire.Error
 	host         message.Host
@@ -88,7 +80,6 @@ type Service struct {
 	ledger  *ledger
 	opWrite sync.Mutex // held while ops are taken and appended, so that a round knows them written
 	wakeOps chan struct{}
-	opaque  atomic.Int32
 	stats   counters
 
 	// Of the checker only.
@@ -116,7 +107,7 @@ type Stats struct {
 
 // New makes a Service; Start begins its work.
 func New(o Options) *Service {
-	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, pusher: o.Pusher, caughtUp: o.CaughtUp,
+	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
 		discardTopic: o.DiscardTopic, host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1), stop: make(chan struct{}), unread: -1}
 	s.Configure(o.Settings)
 	return s

@@ -25,7 +25,7 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 		return failure(wire.ResponseSystemError, "a consumer of the heartbeat has no groupName")
 	}
 	beat := clients.Beat{
-		Client:      clients.Client{Ref: r.Ref, Remote: r.Remote, ID: data.ClientID, Language: r.Cmd.Language, Version: r.Cmd.Version, LastSeen: s.Now()},
+		Client:      clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: r.Remote, ID: data.ClientID, Language: r.Cmd.Language, Version: r.Cmd.Version, LastSeen: s.Now()},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}
 	for i := range data.ConsumerDataSet {
@@ -101,7 +101,7 @@ func (s *service) unregisterClient(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	s.Clients.Unregister(r.Ref, h.ProducerGroup, h.ConsumerGroup)
+	s.Clients.Unregister(r.Conn, h.ProducerGroup, h.ConsumerGroup)
 	return success(noFields{}, nil)
 }
 

@@ -2,7 +2,6 @@ package processor
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -37,7 +36,7 @@ func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
 			benches[e.Client] = b
 			prepare(t, b, exchanges, e.Client)
 		}
-		reply := b.run(b.processors[wire.RequestCode(e.Code)], &Request{Cmd: request, Ref: netio.ConnRef{Slot: 1, Gen: 1}, Remote: netip.MustParseAddrPort("127.0.0.1:40000")})
+		reply := b.run(b.processors[wire.RequestCode(e.Code)], b.request(request, 1, "127.0.0.1:40000"))
 		answer, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
 		must(t, err)
 		if e.Response == nil || differs(wire.RequestCode(e.Code)) {

@@ -92,10 +92,10 @@ func newBench(t *testing.T, settings ...string) *bench {
 	must(t, err)
 	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
-	registry := clients.NewRegistry(clients.Options{Pusher: b, Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
+	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
 	b.deps = Deps{Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry, Offsets: offsetTable,
 		Locks: locks.New(locks.Options{}), Relay: relay.New(b), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
-		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) }, Pusher: b,
+		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) },
 
 		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Dispatched: st.Wrote, IndexBehind: func() (int64, bool) { return b.indexBehind, b.indexMending },
 		MemoryWindow: func() int64 { return 1 << 30 },
@@ -143,7 +143,7 @@ func (b *bench) askFrom(slot uint32, code wire.RequestCode, body string, ext ...
 	if process == nil {
 		b.t.Fatalf("code %d is not served", code)
 	}
-	reply := b.run(process, &Request{Cmd: b.command(code, body, ext...), Ref: netio.ConnRef{Slot: slot, Gen: 1}, Remote: netip.MustParseAddrPort("10.0.0.9:40000")})
+	reply := b.run(process, b.request(b.command(code, body, ext...), slot, "10.0.0.9:40000"))
 	wire.AppendReply(nil, wire.EncodingJSON, 1, &reply) // it must be writable
 	return reply
 }
@@ -178,4 +178,10 @@ func (b *bench) send(topic string, id message.QueueID, body string) {
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
 	must(b.t, q.AppendUnits(batch[0].QueueOffset, []store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
+}
+
+// request wraps cmd as a request from the connection in slot.
+func (b *bench) request(cmd *wire.Command, slot uint32, remote string) *Request {
+	peer := b.deps.Relay.Peer(netio.ConnRef{Slot: slot, Gen: 1})
+	return &Request{Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
 }

@@ -12,7 +12,7 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 	if refusal != nil {
 		return refusal.Reply()
 	}
-	granted := s.Locks.Lock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Ref, s.Now())
+	granted := s.Locks.Lock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.Now())
 	return success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
 }
 

@@ -25,7 +25,6 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -48,10 +47,8 @@ type Deps struct {
 	Pulled *offsets.Positions
 	// WakePulls runs the held pulls of a queue again.
 	WakePulls func(topic string, id message.QueueID)
-	// Pusher reaches clients.
-	Pusher clients.Pusher
-	Rates  *Rates
-	Delays *delay.Service
+	Rates     *Rates
+	Delays    *delay.Service
 	// Sender stores what is sent back; Retries counts it.
 	Sender  Sender
 	Retries *Retries
@@ -74,7 +71,8 @@ type Deps struct {
 // Request is one request. Cmd is borrowed until the processor returns.
 type Request struct {
 	Cmd    *wire.Command
-	Ref    netio.ConnRef
+	Conn   clients.ConnID
+	Peer   clients.Peer
 	Remote netip.AddrPort
 	// Later is for a processor that does not have its answer yet: it calls Later, returns Pending, and calls what Later returned
 	// once with the answer, from any goroutine.

@@ -72,7 +72,7 @@ func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientI
 		return failure(wire.ResponseSystemError, fmt.Sprintf("The Consumer <%s> Version <%d> too low to finish, please upgrade it to V3_1_8_SNAPSHOT", names.Quote(clientID), client.Version))
 	}
 	later := r.Later()
-	s.Relay.Call(client.Ref, code, header, body, relayTimeout, func(a *relay.Answer, err error) {
+	s.Relay.Call(client.Peer, code, header, body, relayTimeout, func(a *relay.Answer, err error) {
 		switch {
 		case errors.Is(err, relay.ErrTimeout):
 			later(failure(wire.ResponseConsumeMsgTimeout, fmt.Sprintf("consumer <%s> <%s> Timeout: %s", names.Quote(group), names.Quote(clientID), err)))
@@ -115,7 +115,7 @@ func (s *service) consumerStatus(r *Request) wire.Reply {
 	left := len(asked)
 	header := wire.GetConsumerStatusRequestHeader{Topic: h.Topic, Group: h.Group}
 	for _, client := range asked {
-		s.Relay.Call(client.Ref, wire.RequestGetConsumerStatusFromClient, header, nil, statusTimeout, func(a *relay.Answer, err error) {
+		s.Relay.Call(client.Peer, wire.RequestGetConsumerStatusFromClient, header, nil, statusTimeout, func(a *relay.Answer, err error) {
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil && a.Code == wire.ResponseSuccess {

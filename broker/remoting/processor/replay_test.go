@@ -2,13 +2,11 @@ package processor
 
 import (
 	"encoding/json"
-	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
-	"peregrine/netio"
 	"peregrine/wire"
 	"peregrine/wire/wiretest"
 )
@@ -31,7 +29,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 		}
 		reply := wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(e.Code)) + " not supported"} // what the broker says
 		if process := b.processors[code]; process != nil {
-			reply = b.run(process, &Request{Cmd: request, Ref: netio.ConnRef{Slot: uint32(e.Client[len(e.Client)-1]), Gen: 1}, Remote: netip.MustParseAddrPort("127.0.0.1:40000")})
+			reply = b.run(process, b.request(request, uint32(e.Client[len(e.Client)-1]), "127.0.0.1:40000"))
 		}
 		answer, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
 		must(t, err)

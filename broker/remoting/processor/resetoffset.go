@@ -106,9 +106,7 @@ func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, q
 		if members[i].Version < wire.VersionResetOffsetPush {
 			return failure(wire.ResponseSystemError, fmt.Sprintf("the client does not support this feature. version=%d", members[i].Version))
 		}
-		frame := wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestResetConsumerClientOffset, 0, wire.FlagOneway, wire.LanguageJava,
-			wire.Version, header, resetBody(&members[i], table))
-		s.Pusher.Push(members[i].Ref, frame)
+		s.Relay.Oneway(members[i].Peer, wire.RequestResetConsumerClientOffset, header, resetBody(&members[i], table))
 	}
 	s.Logger.Info("offsets reset by an administrator, members told", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp, "members", len(members), "remote", r.Remote)
 	return success(nil, wire.EncodeBody(wire.ResetOffsetBody{OffsetTable: table}))

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/clients"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -23,9 +24,11 @@ var (
 	ErrLimit   = errors.New("too many calls wait for clients (limit CallsMax)")
 )
 
-// Pusher reaches connections; see clients.Pusher.
+// Pusher is the transport. Its methods do not block and are safe for concurrent use.
 type Pusher interface {
+	// Push queues a frame, which is borrowed until Push returns, and reports whether it could.
 	Push(ref netio.ConnRef, frame []byte) bool
+	Close(ref netio.ConnRef, reason string)
 }
 
 // Answer is what a client answered. Body is a copy and the receiver's.
@@ -57,8 +60,13 @@ type call struct {
 func New(p Pusher) *Table { return &Table{pusher: p, calls: make(map[int32]*call)} }
 
 // Call sends a request to a connection. header is a wire struct or nil; body is borrowed until Call returns.
-func (t *Table) Call(ref netio.ConnRef, code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(*Answer, error)) {
-	opaque := t.opaque.Add(1)
+func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(*Answer, error)) {
+	p, ok := to.(peer)
+	if !ok {
+		done(nil, ErrGone)
+		return
+	}
+	ref, opaque := p.ref, t.opaque.Add(1)
 	c := &call{ref: ref, done: done}
 	t.mu.Lock()
 	if len(t.calls) >= CallsMax {

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"bytes"
 	"errors"
 	"sync"
 	"testing"
@@ -30,6 +31,8 @@ func (f *fakeClients) Push(_ netio.ConnRef, frame []byte) bool {
 	return !f.gone
 }
 
+func (f *fakeClients) Close(netio.ConnRef, string) {}
+
 func response(opaque int32, body string) *wire.Command {
 	return &wire.Command{Opaque: opaque, Code: 7, Remark: []byte("said"), Body: []byte(body)}
 }
@@ -43,7 +46,7 @@ func TestEachCallEndsOnce(t *testing.T) {
 		var mu sync.Mutex // guards ended: timers end calls, too
 		var ended []string
 		call := func() {
-			table.Call(ref, wire.RequestGetConsumerRunningInfo, nil, nil, 10*time.Second, func(a *Answer, err error) {
+			table.Call(table.Peer(ref), wire.RequestGetConsumerRunningInfo, nil, nil, 10*time.Second, func(a *Answer, err error) {
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
@@ -113,7 +116,7 @@ func TestCallsAreBounded(t *testing.T) {
 	table := New(&fakeClients{})
 	refused := 0
 	for range CallsMax + 1 {
-		table.Call(netio.ConnRef{}, wire.RequestGetConsumerRunningInfo, nil, nil, time.Hour, func(_ *Answer, err error) {
+		table.Call(table.Peer(netio.ConnRef{}), wire.RequestGetConsumerRunningInfo, nil, nil, time.Hour, func(_ *Answer, err error) {
 			if errors.Is(err, ErrLimit) {
 				refused++
 			}
@@ -123,4 +126,39 @@ func TestCallsAreBounded(t *testing.T) {
 		t.Error(refused)
 	}
 	table.Stop()
+}
+
+// lastFrame is a Pusher that keeps the most recent frame.
+type lastFrame struct {
+	Pusher
+	ref   netio.ConnRef
+	frame []byte
+}
+
+func (l *lastFrame) Push(ref netio.ConnRef, frame []byte) bool {
+	l.ref, l.frame = ref, bytes.Clone(frame)
+	return true
+}
+
+func TestPeerEventsAreOnewayJSONRequests(t *testing.T) {
+	var last lastFrame
+	ref := netio.ConnRef{Slot: 1, Gen: 1}
+	p := New(&last).Peer(ref)
+	expect := func(code wire.RequestCode, field, value, body string) {
+		t.Helper()
+		var d wire.Decoder
+		var c wire.Command
+		if err := d.Decode(last.frame[4:], &c); err != nil {
+			t.Fatal(err)
+		}
+		got, _ := c.GetExt(field)
+		if last.ref != ref || wire.RequestCode(c.Code) != code || c.Flag != wire.FlagOneway || c.Encoding != wire.EncodingJSON ||
+			c.Version != wire.Version || string(got) != value || string(c.Body) != body {
+			t.Errorf("pushed %q to %v", last.frame, last.ref)
+		}
+	}
+	p.ConsumersChanged("g")
+	expect(wire.RequestNotifyConsumerIDsChanged, "consumerGroup", "g", "")
+	p.CheckTransaction(&wire.CheckTransactionStateRequestHeader{CommitLogOffset: 7}, []byte("record"))
+	expect(wire.RequestCheckTransactionState, "commitLogOffset", "7", "record")
 }
