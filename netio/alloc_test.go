@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// hotFrames are what one read brings with 32 requests in flight.
+// hotFrames returns n pipelined frames.
 func hotFrames(n int) []byte {
 	var b []byte
 	for i := range n {
@@ -18,31 +18,31 @@ func hotFrames(n int) []byte {
 	return b
 }
 
-func TestTurnAllocatesNothing(t *testing.T) {
+func TestIterationAllocatesNothing(t *testing.T) {
 	l, c, gc := bareLoop(t, &scripted{})
 	l.el = nil
 	data := hotFrames(32)
 	gc.out = make([]byte, 0, 1<<20)
-	turn := func() {
+	iteration := func() {
 		gc.out = gc.out[:0]
-		l.beginTurn()
-		l.take(c, data)
-		l.endTurn(c)
+		l.beginIteration()
+		l.splitFrames(c, data)
+		l.endIteration(c)
 	}
-	turn()
-	if n := testing.AllocsPerRun(200, turn); n != 0 {
-		t.Errorf("%v allocations in a turn of 32 frames", n)
+	iteration()
+	if n := testing.AllocsPerRun(200, iteration); n != 0 {
+		t.Errorf("%v allocations in an iteration of 32 frames", n)
 	}
 	split := func() { // a frame over two reads
 		gc.out = gc.out[:0]
-		l.take(c, data[:len(data)-50])
-		l.endTurn(c)
-		l.take(c, data[len(data)-50:])
-		l.endTurn(c)
+		l.splitFrames(c, data[:len(data)-50])
+		l.endIteration(c)
+		l.splitFrames(c, data[len(data)-50:])
+		l.endIteration(c)
 	}
 	split()
-	if n := testing.AllocsPerRun(200, split); n > 0.5 && !raceEnabled { // a collection may empty the pool, the race detector makes it forget
-		t.Errorf("%v allocations in a turn with a split frame", n)
+	if n := testing.AllocsPerRun(200, split); n > 0.5 && !raceEnabled { // GC and the race detector drop pooled buffers
+		t.Errorf("%v allocations in an iteration with a split frame", n)
 	}
 	parts := make([][]byte, 64)
 	for i := range parts {
@@ -51,38 +51,38 @@ func TestTurnAllocatesNothing(t *testing.T) {
 	writev := func() {
 		gc.out = gc.out[:0]
 		c.Writev(parts)
-		l.endTurn(c)
+		l.endIteration(c)
 	}
 	writev()
 	if n := testing.AllocsPerRun(200, writev); n != 0 {
 		t.Errorf("%v allocations in Writev", n)
 	}
 	preface := []byte("PRI * HTTP/2.0")
-	refused := func() {
-		c.greeted, c.closing = false, false
-		l.take(c, preface)
+	rejected := func() {
+		c.sawValidLength, c.closing = false, false
+		l.splitFrames(c, preface)
 		l.closing = l.closing[:0]
 		l.flush()
 	}
-	if n := testing.AllocsPerRun(200, refused); n != 0 {
-		t.Errorf("%v allocations to refuse HTTP/2", n)
+	if n := testing.AllocsPerRun(200, rejected); n != 0 {
+		t.Errorf("%v allocations to reject HTTP/2", n)
 	}
 }
 
-// deafBell wakes nobody, so that Post alone is measured.
-type deafBell struct{}
+// nopNotifier excludes the wake-up from the measurement.
+type nopNotifier struct{}
 
-func (deafBell) ring() {}
+func (nopNotifier) notify() {}
 
 func TestPostAndDrainAllocateNothing(t *testing.T) {
 	l, c, gc := bareLoop(t, &scripted{})
-	l.mail.bell = deafBell{}
+	l.mail.notifier = nopNotifier{}
 	gc.out = make([]byte, 0, 1<<20)
 	f := frameOf(1, 200)
 	round := func() {
 		gc.out = gc.out[:0]
 		for range 32 {
-			l.srv.Post(0, answerTo(c.Ref, f, 0))
+			l.srv.Post(0, responseTo(c.Ref, f, 0))
 			l.srv.Post(0, Mail{Kind: MailFlushed, Pos: 1})
 			l.srv.Post(0, Mail{Kind: MailRerun, Held: l})
 		}
@@ -90,13 +90,12 @@ func TestPostAndDrainAllocateNothing(t *testing.T) {
 	}
 	round()
 	round()
-	if n := testing.AllocsPerRun(200, round); n > 0.5 && !raceEnabled { // a collection may empty the pool, the race detector makes it forget
+	if n := testing.AllocsPerRun(200, round); n > 0.5 && !raceEnabled { // GC and the race detector drop pooled buffers
 		t.Errorf("%v allocations for 96 mails", n)
 	}
 }
 
-// The whole way, through sockets: 4 connections with 32 frames in flight each. The clients reuse
-// their buffers, so what is allocated is ours or gnet's.
+// The clients reuse their buffers, so any allocation comes from netio or gnet.
 func TestEchoThroughSocketsAllocatesNothing(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		s := startServer(t, &scripted{}, loops(n))

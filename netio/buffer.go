@@ -6,8 +6,8 @@ import (
 	"github.com/valyala/bytebufferpool"
 )
 
-// Buffer is a pooled byte buffer: append to B. Get one with GetBuffer, give it back with PutBuffer
-// exactly once, or hand it to Server.Post, which owns it from then on.
+// Buffer is a pooled byte buffer; append to B. Each result of GetBuffer must be passed exactly once
+// to PutBuffer or Server.Post.
 type Buffer = bytebufferpool.ByteBuffer
 
 // Size classes: powers of two from 1 KiB to 16 MiB, so at most half of a buffer is unused.
@@ -17,12 +17,14 @@ const (
 	bufferClasses      = bufferClassMaxBits - bufferClassMinBits + 1
 )
 
-// pools is process-wide on purpose: buffers wander between workers, loops and servers, and a pool
-// holds no state that anyone can observe. One pool per class, because a single one would hand out a
-// tiny buffer for a large need and calibrate itself to the mixture.
+// pools is global because buffers move between workers, loops and servers. Each size class has its
+// own pool: a shared one would calibrate itself to the mix and return small buffers for large
+// requests.
 var pools [bufferClasses]bytebufferpool.Pool
 
-// GetBuffer returns an empty buffer with a capacity of at least size bytes. Any goroutine.
+// GetBuffer returns an empty buffer with at least size bytes of capacity. It is safe for concurrent
+// use.
+//
 // hot: 0 allocs when the pool of the class has one.
 func GetBuffer(size int) *Buffer {
 	class := bufferClass(size)
@@ -36,26 +38,27 @@ func GetBuffer(size int) *Buffer {
 	return b
 }
 
-// PutBuffer gives b back; nothing may use b or b.B afterwards. nil is allowed.
+// PutBuffer returns b, which may be nil, to its pool. Neither b nor b.B may be used afterwards.
+//
 // hot: 0 allocs.
 func PutBuffer(b *Buffer) {
 	if b == nil {
 		return
 	}
-	scribble(b.B[:cap(b.B)])
+	poison(b.B[:cap(b.B)])
 	c := cap(b.B)
 	if c < 1<<bufferClassMinBits || c >= 2<<bufferClassMaxBits {
 		return
 	}
 	class := bits.Len(uint(c)) - 1 - bufferClassMinBits // the largest class that fits into it
 	size := 1 << (bufferClassMinBits + class)
-	// Length and capacity are cut to exactly the class: the pool calibrates itself by the length of
-	// what it gets back and throws away what has more capacity than it has learned.
+	// Trim to the exact class size. The pool calibrates on the lengths it receives and discards
+	// buffers with a larger capacity.
 	b.B = b.B[:size:size]
 	pools[class].Put(b)
 }
 
-// bufferClass is the smallest class that holds size bytes.
+// bufferClass returns the smallest class that holds size bytes.
 func bufferClass(size int) int {
 	if size <= 1<<bufferClassMinBits {
 		return 0

@@ -9,17 +9,15 @@ import (
 	"github.com/panjf2000/gnet/v2"
 )
 
-// ceiling is the least that any server on gnet must do for a request: find the frame, read its opaque
-// number from the binary header, answer with a constant frame. What it reaches is the ceiling that the
-// budgets of sending are a share of. It uses nothing of netio on purpose.
+// ceiling is a minimal gnet server that echoes each request's opaque in a constant response. It
+// does not use netio, so its throughput is an upper bound.
 type ceiling struct{ gnet.BuiltinEventEngine }
 
-// The binary header (wire.md 1.4) behind length and header word: code 2, language 1, version 2, opaque 4.
+// The opaque follows the frame length, header length, code, language and version.
 const ceilingOpaqueAt = 4 + 4 + 2 + 1 + 2
 
-// ceilingAnswer is a SEND answer of the usual size: code 0, opaque at the same place, flag 1, no remark,
-// ext of msgId, queueId and queueOffset as the original has them.
-func ceilingAnswer() []byte {
+// ceilingResponse returns a successful send response of typical size, with a binary header.
+func ceilingResponse() []byte {
 	ext := make([]byte, 0, 128)
 	for _, kv := range [][2]string{{"msgId", "7F00000100002A9F0000000000000000"}, {"queueId", "0"}, {"queueOffset", "1000000"}} {
 		ext = append(binary.BigEndian.AppendUint16(ext, uint16(len(kv[0]))), kv[0]...)
@@ -44,7 +42,7 @@ func (ceiling) OnOpen(c gnet.Conn) ([]byte, gnet.Action) {
 }
 
 func (ceiling) OnTraffic(c gnet.Conn) gnet.Action {
-	answer := ceilingAnswerBytes
+	response := ceilingResponseBytes
 	st := c.Context().(*ceilingConn)
 	data, _ := c.Peek(-1)
 	out, at := st.out[:0], 0
@@ -57,7 +55,7 @@ func (ceiling) OnTraffic(c gnet.Conn) gnet.Action {
 			break
 		}
 		n := len(out)
-		out = append(out, answer...)
+		out = append(out, response...)
 		copy(out[n+ceilingOpaqueAt:], data[at+ceilingOpaqueAt:at+ceilingOpaqueAt+4])
 		at += size
 	}
@@ -69,10 +67,10 @@ func (ceiling) OnTraffic(c gnet.Conn) gnet.Action {
 	return gnet.None
 }
 
-var ceilingAnswerBytes = ceilingAnswer()
+var ceilingResponseBytes = ceilingResponse()
 
-// TestBareGnetCeiling answers one request. With PEREGRINE_CEILING=127.0.0.1:10999 it serves there
-// until it is interrupted, for a load generator beside it:
+// TestBareGnetCeiling serves one request. With PEREGRINE_CEILING set, it serves an external load
+// generator until interrupted:
 //
 //	PEREGRINE_CEILING=127.0.0.1:10999 go test ./netio -run TestBareGnetCeiling -timeout 0
 func TestBareGnetCeiling(t *testing.T) {
@@ -99,11 +97,11 @@ func TestBareGnetCeiling(t *testing.T) {
 		<-stop
 	} else {
 		c := dial(t, addr)
-		request := append([]byte(nil), ceilingAnswerBytes...)
+		request := append([]byte(nil), ceilingResponseBytes...)
 		binary.BigEndian.PutUint32(request[ceilingOpaqueAt:], 77)
 		c.send(request)
 		if got := c.recv(); binary.BigEndian.Uint32(got[ceilingOpaqueAt-4:]) != 77 {
-			t.Errorf("the answer is for another request: %x", got)
+			t.Errorf("response has the wrong opaque: %x", got)
 		}
 	}
 	if err := eng.Stop(t.Context()); err != nil {

@@ -9,28 +9,30 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
-// dialQuiet is dial without a clean-up per connection, for thousands of them.
+// dialQuiet is dial without t.Cleanup, for tests that open thousands of connections.
 func dialQuiet(t testing.TB, addr string) *client {
 	t.Helper()
-	c, err := net.DialTimeout("tcp", addr, patience)
+	c, err := net.DialTimeout("tcp", addr, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = c.SetDeadline(time.Now().Add(patience))
+	_ = c.SetDeadline(time.Now().Add(testTimeout))
 	return &client{t, c.(*net.TCPConn)}
 }
 
-func answerTo(ref ConnRef, frame []byte, done int32) Mail {
+func responseTo(ref ConnRef, frame []byte, done int32) Mail {
 	b := GetBuffer(len(frame) + 4)
 	b.B = appendFrame(b.B, frame)
 	return Mail{Kind: MailAnswer, Ref: ref, Buf: b, Done: done}
 }
 
-// Trap 2: gnet writes to whoever has the descriptor now. Here the second client has the descriptor
-// and the slot of the first, and must not see its answers, whichever way they come.
-func TestAnswerForAClosedClientNeverReachesTheNext(t *testing.T) {
+// The second client reuses the descriptor and slot of the first. gnet does not guard against writes
+// to a reused descriptor, so every write path of ours must.
+func TestResponseNeverReachesReusedDescriptor(t *testing.T) {
 	type seen struct {
 		c  *Conn
 		fd int
@@ -65,7 +67,7 @@ func TestAnswerForAClosedClientNeverReachesTheNext(t *testing.T) {
 	first := dial(t, s.addr)
 	first.ping(1)
 	a := <-requests
-	awaitWakers(t, s) // or its making takes the descriptor
+	awaitWakers(t, s) // otherwise the waker could take the freed descriptor
 	first.reset()
 	<-gone
 	s.Post(0, Mail{Kind: MailRerun})
@@ -74,28 +76,28 @@ func TestAnswerForAClosedClientNeverReachesTheNext(t *testing.T) {
 	second.ping(2)
 	b := <-requests
 	if a.fd != b.fd || a.c.Ref.Slot != b.c.Ref.Slot {
-		t.Fatalf("descriptor %d and slot %d were not used again (%d, %d): the test shows nothing", a.fd, a.c.Ref.Slot, b.fd, b.c.Ref.Slot)
+		t.Fatalf("test setup: descriptor %d and slot %d were not reused (%d, %d)", a.fd, a.c.Ref.Slot, b.fd, b.c.Ref.Slot)
 	}
 	if a.c.Ref == b.c.Ref {
 		t.Fatal("both connections have the same ConnRef")
 	}
-	if !s.Post(0, answerTo(a.c.Ref, frameOf(1, 64), 0)) || !s.Post(0, Mail{Kind: MailRerun, Held: a.c}) {
-		t.Fatal("the post was refused")
+	if !s.Post(0, responseTo(a.c.Ref, frameOf(1, 64), 0)) || !s.Post(0, Mail{Kind: MailRerun, Held: a.c}) {
+		t.Fatal("the post was rejected")
 	}
 	<-tried
 	second.ping(3) // fails if anything else arrives first
 	if st := s.Stats(); st.AnswersDropped != 1 {
-		t.Errorf("%d answers dropped, want 1", st.AnswersDropped)
+		t.Errorf("%d responses dropped, want 1", st.AnswersDropped)
 	}
 }
 
-// The same under load: clients come and go while workers answer; each answer names its client.
-func TestEveryAnswerReachesItsOwnClientOrNobody(t *testing.T) {
+// Clients connect and disconnect while workers respond. Each response identifies its client.
+func TestResponsesReachOnlyTheirOwnClient(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		work := make(chan Mail, 4096)
 		h := &scripted{frame: func(c *Conn, f []byte) {
 			c.BeginRequest()
-			work <- answerTo(c.Ref, f, 1)
+			work <- responseTo(c.Ref, f, 1)
 		}}
 		s := startServer(t, h, loops(n))
 		var workers, clients sync.WaitGroup
@@ -119,7 +121,7 @@ func TestEveryAnswerReachesItsOwnClientOrNobody(t *testing.T) {
 					}
 					for range rng.IntN(20) {
 						if got := binary.BigEndian.Uint32(c.recv()); got != tag {
-							t.Errorf("client %d got the answer of client %d", tag, got)
+							t.Errorf("client %d got the response of client %d", tag, got)
 							break
 						}
 					}
@@ -128,26 +130,25 @@ func TestEveryAnswerReachesItsOwnClientOrNobody(t *testing.T) {
 			})
 		}
 		clients.Wait()
-		eventually(t, "no request in flight", func() bool {
+		testutil.Eventually(t, "no request in flight", func() bool {
 			st := s.Stats()
-			return st.Connections == 0 && st.InFlight == 0 && st.Answers+st.AnswersDropped == st.Frames
+			return st.Connections == 0 && st.InFlight == 0 && st.Responses+st.AnswersDropped == st.Frames
 		})
 		close(work)
 		workers.Wait()
 	})
 }
 
-// Case P15: connections that close without reading their answers leave nothing behind.
-func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
+func TestCloseWithResponsesInFlightDoesNotLeak(t *testing.T) {
 	const conns, requests = 100, 100
-	rounds := 200
+	rounds := testutil.Scale(30, 200)
 	if raceEnabled {
 		rounds = 10
 	}
 	work := make(chan Mail, 1024)
 	s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 		c.BeginRequest()
-		work <- answerTo(c.Ref, f, 1)
+		work <- responseTo(c.Ref, f, 1)
 	}}, loops(2))
 	var worker sync.WaitGroup
 	worker.Go(func() {
@@ -168,8 +169,8 @@ func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
 		for _, c := range open {
 			c.reset()
 		}
-		// The next round waits for the server, not for the accounting of the answers.
-		eventually(t, "the round taken", func() bool { return s.Stats().Connections == 0 })
+		// Wait for the closes only; responses may still be in flight.
+		testutil.Eventually(t, "the connections to close", func() bool { return s.Stats().Connections == 0 })
 	}
 	base := func() (heap uint64, fds, goroutines int) {
 		var st Stats
@@ -178,10 +179,10 @@ func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
 				t.Logf("%+v", st)
 			}
 		}()
-		eventually(t, "all connections gone and all requests accounted for", func() bool {
+		testutil.Eventually(t, "all connections gone and all requests accounted for", func() bool {
 			st = s.Stats()
 			return st.Connections == 0 && st.InFlight == 0 && st.OutboundPending == 0 && st.GatheredBytes == 0 &&
-				st.Answers+st.AnswersDropped+st.MailDropped == st.Frames
+				st.Responses+st.AnswersDropped+st.MailDropped == st.Frames
 		})
 		runtime.GC()
 		runtime.GC()
@@ -204,17 +205,17 @@ func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
 	worker.Wait()
 }
 
-func TestConnRefIsSmallAndZeroIsNobody(t *testing.T) {
+func TestInvalidConnRefsDoNotResolve(t *testing.T) {
 	l, c, _ := bareLoop(t, &scripted{})
 	if l.Conn(ConnRef{}) != nil {
-		t.Error("the zero ConnRef names a connection")
+		t.Error("the zero ConnRef resolves to a connection")
 	}
 	if l.Conn(c.Ref) != c {
-		t.Error("a fresh ConnRef names nobody")
+		t.Error("a valid ConnRef does not resolve")
 	}
 	for _, ref := range []ConnRef{{Loop: 1, Gen: 1}, {Slot: 9, Gen: 1}, {Gen: 2}} {
 		if l.Conn(ref) != nil {
-			t.Errorf("%v names a connection", ref)
+			t.Errorf("%v resolves to a connection", ref)
 		}
 	}
 	old := c.Ref

@@ -6,55 +6,55 @@ import (
 	"github.com/panjf2000/gnet/v2"
 )
 
-// ConnRef names a connection outside of its loop. It is the only thing of a connection that leaves
-// the loop; comparable, 12 bytes. The zero value names none.
+// ConnRef is a comparable handle for referring to a connection from outside its loop. The zero
+// value refers to no connection.
 type ConnRef struct {
 	Loop uint16
 	Slot uint32
 	Gen  uint32
 }
 
-// Conn is one connection. All fields and methods belong to its loop.
+// Conn is a client connection. Only its loop may use it.
 type Conn struct {
 	Ref ConnRef
 	// Listener is the index into Options.Addrs of the address the client connected to.
 	Listener int
 	// Remote is the client's address: IPv4 unmapped, without a zone.
 	Remote netip.AddrPort
-	// Out collects whole answer frames during a turn: c.Out = wire.Append…(c.Out, …). netio writes
-	// it once after TurnEnd (earlier above outFlushBytes). It is attached in Opened and Frame and by
-	// Loop.Conn; a handler that kept a *Conn over turns calls Touch first. Do not keep a slice of it.
+	// Out collects whole frames during an iteration; handlers append to it and must not retain it.
+	// It is written after IterationEnd, or earlier if it exceeds outFlushBytes. A handler that
+	// keeps a *Conn across iterations must call Touch before appending.
 	Out []byte
-	// State is the handler's.
+	// State is for the handler's use.
 	State any
-	// InFlight counts the requests of this connection that are outside of its loop: see BeginRequest.
+	// InFlight counts the requests being processed outside the loop; see BeginRequest.
 	InFlight int
 
 	loop   *Loop
 	gc     gnet.Conn
 	reason error
 
-	// closed is set first in OnClose. gnet's synchronous writes do not look whether the descriptor
-	// is still theirs, so each of ours looks here before.
+	// closed is set at the start of OnClose and checked before every write, because gnet would
+	// write to the descriptor even after it has been reused.
 	closed    bool
-	closing   bool // CloseAfterTurn was called: no more frames
+	closing   bool // a close is scheduled; input is ignored
 	abandoned bool // closing without waiting for output
 	lingering bool // closing when the output has drained
 	dirty     bool // on the loop's dirty list, Out attached
 	watched   bool // on the loop's watch list
-	parked    bool // IsBackedUp said yes: MailDrained is due
+	parked    bool // IsBackedUp returned true; MailDrained is owed
 
-	outBuf  *Buffer // what Out was attached to
-	pending int     // outbound bytes in gnet as last seen, part of the loop's sum
+	outBuf  *Buffer // backs Out
+	pending int     // bytes buffered by gnet at the last check; included in Loop.outPending
 
-	// The incomplete frame at the end of what was read. Up to three bytes of the length word live in
-	// head, what follows in gather, of which gatherCost is charged to the budget.
-	head       [lengthWordBytes]byte
-	headLen    uint8
-	greeted    bool // a whole length word was legal once: later illegal ones are not foreign protocols
-	gather     *Buffer
-	gatherWant int
-	gatherCost int64
+	// State of an incomplete frame. prefix holds a partial length field and gather the bytes after
+	// it. gatherCost is the amount charged to Limits.GatheredBytes.
+	prefix         [lengthWordBytes]byte
+	prefixLen      uint8
+	sawValidLength bool // a valid length was seen, so this is not another protocol
+	gather         *Buffer
+	gatherWant     int
+	gatherCost     int64
 
 	gatherSince int64 // ms of the server's coarse clock
 	lastActive  int64 // ms of the server's coarse clock
@@ -64,11 +64,12 @@ type Conn struct {
 // Loop returns the loop that owns c.
 func (c *Conn) Loop() *Loop { return c.loop }
 
-// Closed says whether the connection is gone or on its way.
+// Closed reports whether the connection is closed or closing.
 func (c *Conn) Closed() bool { return c.closed || c.closing }
 
-// Touch attaches Out and puts c on the dirty list of this turn. Opened, Frame and Loop.Conn have
-// done it already; it is for handlers that kept the pointer of an earlier turn.
+// Touch attaches Out and schedules it to be written in this iteration. It is needed only for a
+// *Conn kept from an earlier iteration; Opened, Frame and Loop.Conn call it implicitly.
+//
 // hot: 0 allocs.
 func (c *Conn) Touch() {
 	if c.dirty || c.closed {
@@ -81,9 +82,9 @@ func (c *Conn) Touch() {
 	l.dirty = append(l.dirty, c)
 }
 
-// CloseAfterTurn closes c when the turn has ended, for a reason that Handler.Closed gets and the
-// statistics count. Frames behind the current one are ignored. Output of this turn and what the
-// client has not read yet is still sent, for at most Limits.CloseLinger.
+// CloseAfterIteration closes c at the end of the iteration and ignores any further frames. Pending
+// output is still sent, for at most Limits.CloseLinger. The reason is counted and passed to
+// Handler.Closed.
 func (c *Conn) CloseAfterTurn(reason error) {
 	if c.closed || c.closing {
 		return
@@ -93,7 +94,7 @@ func (c *Conn) CloseAfterTurn(reason error) {
 	c.loop.closing = append(c.loop.closing, c)
 }
 
-// abandon is CloseAfterTurn without waiting for output, also for a connection that waits already.
+// abandon is like CloseAfterIteration, but discards pending output, even if c is already lingering.
 func (c *Conn) abandon(reason error) {
 	if c.closed || c.abandoned {
 		return
@@ -104,21 +105,22 @@ func (c *Conn) abandon(reason error) {
 	c.loop.closing = append(c.loop.closing, c)
 }
 
-// BeginRequest counts a request that leaves the loop (to a worker, a table, the flusher). It ends
-// with Mail.Done of the answer, or with Loop.EndRequests.
+// BeginRequest counts a request that completes outside this iteration. Mail.Done or
+// Loop.EndRequests ends it.
 func (c *Conn) BeginRequest() {
 	c.InFlight++
 	c.loop.stats.inFlight.Add(1)
 }
 
-// slot is one entry of a loop's connection table. gen changes when the connection goes, so a ConnRef
-// taken before is detected as stale.
+// slot is an entry in a loop's connection table. gen is incremented on close, which invalidates
+// existing ConnRefs.
 type slot struct {
 	conn *Conn
 	gen  uint32
 }
 
-// Conn returns the connection of ref, or nil when it is gone. Its Out is attached, see Touch.
+// Conn returns the connection for ref with Out attached, or nil if it has been closed.
+//
 // hot: 0 allocs.
 func (l *Loop) Conn(ref ConnRef) *Conn {
 	if int(ref.Loop) != l.Index || int(ref.Slot) >= len(l.slots) {
@@ -148,7 +150,7 @@ func (l *Loop) register(c *Conn) {
 	l.stats.conns.Add(1)
 }
 
-// unregister frees the slot of c; refs to it are stale from here on.
+// unregister frees the slot of c and invalidates its ConnRef.
 func (l *Loop) unregister(c *Conn) {
 	s := &l.slots[c.Ref.Slot]
 	s.conn = nil

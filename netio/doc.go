@@ -1,73 +1,74 @@
-// Package netio owns the sockets: a gnet engine over several listen addresses, the split of the
-// byte stream into frames, the output of each connection, and one mailbox per event loop. It knows
-// no request code; what a frame means is the business of the Handler.
+// Package netio is the network layer: a gnet engine that listens on several addresses, splits input
+// into frames, buffers output and gives each event loop a mailbox. Interpreting frames is left to
+// the [Handler].
 //
-// # Goroutines and ownership
+// # Ownership
 //
-// gnet runs one acceptor and N event loops. A connection belongs to one loop for its whole life:
-// *Conn and *Loop are touched only by callbacks on that loop. What leaves the loop is a ConnRef
-// (loop, slot, generation) which can be resolved only on the loop, where a stale one gives nil.
-// Everything that comes back to a loop comes through Server.Post. Lock order: claimMu, then
-// mailbox.mu; nothing is called with either held.
+// gnet runs one acceptor and N event loops. A connection stays on one loop, and only callbacks on
+// that loop may use its *Conn and *Loop. Other goroutines hold a [ConnRef] and reach the loop
+// through [Server.Post]. The lock order is claimMu, then mailbox.mu. No callback runs under either.
+//
+// # Iterations
+//
+// An iteration is one gnet callback: a read from one connection, a mailbox drain, an open or a
+// close. Reads are limited to 64 KiB and epoll is level-triggered, so a busy connection cannot
+// starve the others. Each iteration ends with these steps:
+//
+//  1. Handler.IterationEnd runs. Frame slices are invalid after it returns.
+//  2. Each connection with output is written once.
+//  3. Handler.IterationWritten runs.
+//  4. Connections marked by CloseAfterIteration are closed.
 //
 // # Waking a loop
 //
-// The first post into an empty mailbox wakes its loop, the others find it awake. Each loop watches an
-// eventfd of ours for this (waker.go), one write a wake-up and no allocation. It is registered by
-// EventLoop.Enroll when the loop has its first connection, for gnet does not show its loops earlier; a
-// loop without one has nobody to tell anything. Until then, and if it fails, gnet's Execute does it.
-// At the end of the drain of Shutdown the mailboxes are closed first (Server.hush), because both ways
-// write to a descriptor that the engine's end closes. Per loop: two descriptors, and at its start one
-// goroutine of gnet's pool that goes after ten idle seconds or more.
-//
-// # A turn
-//
-// One callback of gnet is one turn: the frames of one read of one connection (at most the read
-// buffer, 64 KiB: the bound that keeps a busy connection from starving its neighbours, since
-// level-triggered epoll serves every other ready connection before it comes back), one drain of the
-// mailbox, one Opened, or one Closed. After the callbacks of a turn Handler.TurnEnd runs, then each
-// connection with output is written once, then Handler.TurnWritten runs, then the connections marked by CloseAfterTurn go.
-// Frame slices alias gnet's read buffer or a gathered buffer and die when TurnEnd has returned.
+// The first post to an empty mailbox wakes the loop by writing to an eventfd (waker.go), which does
+// not allocate. gnet exposes a loop only through its connections, so the eventfd is enrolled when
+// the first one opens. Until then, or if enrolling fails, EventLoop.Execute is used. A waker costs
+// two descriptors and, for about ten seconds, a goroutine of gnet's pool.
 //
 // # Framing
 //
-//	offset 0, 4 bytes, big endian: length L, 4 <= L <= 16,777,212 (NettyDecoder, 4.9.4 and 5.x)
-//	offset 4, L bytes: what Handler.Frame gets
+//	offset 0: length L, 4 bytes, big endian, 4 <= L <= 16,777,212 (NettyDecoder)
+//	offset 4: L bytes, passed to Handler.Frame
 //
-// Whole frames are handed out in place. The incomplete rest of a read is copied into a buffer of our
-// own, so that gnet's inbound ring stays empty and Peek never allocates. The capacity of that buffer
-// follows what has arrived (at most eight times as much, or 4 KiB), not what the sender announced.
+// Complete frames alias gnet's read buffer. A trailing partial frame is copied to a gather buffer,
+// so gnet's inbound ring stays empty and Peek never allocates. The gather buffer is sized by the
+// bytes received, not by the declared length.
 //
-// # The traps of gnet v2.9.7 and how each is closed here
+// # Pitfalls of gnet v2.9.7
 //
-//	 1 accept failing with EMFILE ends the engine with a nil error: the connection cap leaves room
-//	   for the store and for accepts in flight, the backlog is cut to that room (listen.go,
-//	   limits.go), and the end is an error of Server.Err
-//	 2 Write on a closed connection reaches whoever owns the descriptor: Conn.closed, set first in
-//	   OnClose, is checked before each write (conn.go); Loop.Conn gives nil for a stale ConnRef
-//	 3 unbounded outbound memory: soft and hard mark, and a budget of the loop (outbound.go)
-//	 4 unread input grows without limit: each turn takes all that was read (framing.go)
-//	 5 Peek aliases the read buffer: race and invariants builds scribble over it after the turn
-//	 6 a length of 0 means everything: only Peek(-1) and Discard(-1) are used
-//	 7 split frames are copied twice: the ring is never used
-//	 8 one OnTraffic per read: the loop over frames ends only when nothing whole is left
-//	 9 callbacks mean accepted, not sent; 10 their context is nil; 11 they are lost after the stop:
-//	   no asynchronous write is used, the mailbox owns its buffers and frees the rest after the end
-//	12 Writev over 1,024 slices fails and edits the slices: own array of 8 (outbound.go)
-//	13 ReadFrom and Flush hang: not used
-//	14 Close drops pending output: CloseAfterTurn waits for it, bounded by CloseLinger
-//	15 OnShutdown runs before the loops end: the drain is inside it; Shutdown waits for Run's end
-//	16 no SO_REUSEADDR, 17 ReusePort and port 0: the first is set, the second never (listen.go)
-//	18 OnTick is beside the loops: it only signals them; no deadlines: sweep.go
-//	19 a panic ends the process: each call of the Handler is under a recover (loop.go)
-//	20 setters and addresses after close: addresses are copied in OnOpen, no setters are used
-//	21 logger: an adapter over slog (logging.go)
-//	22 build tags poll_opt and gc_opt: not used
-//	23 half-close ends the connection: the same holds for RocketMQ's own server
-//	24 no sendfile: Writev from the mapping
-//	25 Execute and Wake allocate two or three objects a call, AsyncWrite three and more: waker.go
-//	26 Execute writes to the eventfd of a poller that is closed already, if it comes at the wrong moment
-//	   of the end; that is somebody else's descriptor by then: hush in OnShutdown
-//	27 Enroll takes TCP, UDP and Unix connections only; it reports success when epoll refused, and never
-//	   anything when the loop ends before: OnOpen is what counts, the wait for it is bounded (waker.go)
+// Recheck these workarounds when upgrading gnet.
+//
+//	Listening and shutdown
+//	- EMFILE from accept stops the engine with a nil error. descriptorPlan reserves
+//	  descriptors and limits the backlog; Server.Err reports an unexpected stop.
+//	- SO_REUSEADDR is off by default, so we set it. ReusePort conflicts with port 0.
+//	- OnShutdown runs before the loops exit. We drain there, then wait for Run to return.
+//	- During shutdown, Execute can write to a closed and reused descriptor. OnShutdown
+//	  closes the mailboxes first.
+//
+//	Reading
+//	- Unread input grows without limit, the ring copies split frames twice, and OnTraffic
+//	  runs once per read. Each iteration therefore consumes all input.
+//	- Peek aliases the read buffer. Race and invariants builds poison it afterwards.
+//	- A length of 0 means "everything". We only use Peek(-1) and Discard(-1).
+//	- A half-close ends the connection, as it does in Apache RocketMQ.
+//
+//	Writing
+//	- Write on a closed connection reaches the descriptor's next owner. See Conn.closed.
+//	- Outbound buffers are unbounded. outbound.go limits them per connection and loop.
+//	- Callbacks of asynchronous writes fire before the data is sent, lack a context and are
+//	  lost at shutdown. ReadFrom and Flush can hang. We use none of them.
+//	- Writev fails above 1,024 slices and modifies its argument. We pass our own array.
+//	- Close drops pending output. CloseAfterIteration waits up to Limits.CloseLinger.
+//	- There is no sendfile. We use Writev on the mapping.
+//
+//	Other
+//	- There are no deadlines, and OnTick runs off the loops. It signals them to sweep.
+//	- A panic ends the process. Every Handler call is wrapped in a recover.
+//	- Addresses and setters are invalid after close. OnOpen copies the addresses.
+//	- The logger is process-wide (logging.go). We do not use the poll_opt or gc_opt tags.
+//	- Execute, Wake and AsyncWrite allocate on every call. See waker.go.
+//	- Enroll accepts only TCP, UDP and Unix connections, hides epoll errors and never
+//	  responds if the loop exits first. We rely on OnOpen and bound the wait.
 package netio

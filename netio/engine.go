@@ -10,21 +10,21 @@ import (
 	"github.com/panjf2000/gnet/v2"
 )
 
-// engine is the Server as gnet sees it; a type of its own keeps gnet's callbacks out of our API.
+// engine implements gnet.EventHandler. The separate type keeps the callbacks out of Server's API.
 type engine Server
 
-// OnBoot runs when all addresses listen and no loop runs yet.
+// OnBoot runs after the listeners are open and before the loops start.
 func (e *engine) OnBoot(eng gnet.Engine) gnet.Action {
 	s := (*Server)(e)
 	s.engine = eng
-	if s.bound, s.bootErr = s.settle(eng); s.bootErr != nil {
+	if s.bound, s.bootErr = s.configureListeners(eng); s.bootErr != nil {
 		return gnet.Shutdown
 	}
 	return gnet.None
 }
 
-// OnTick runs on a goroutine of its own; its first call is the proof that all loops run. It moves the
-// coarse clock and orders the sweeps.
+// OnTick advances the coarse clock and schedules sweeps. It runs on its own goroutine, starting
+// once all loops are running.
 func (e *engine) OnTick() (time.Duration, gnet.Action) {
 	s := (*Server)(e)
 	now := time.Now().UnixMilli()
@@ -52,12 +52,12 @@ func (e *engine) OnOpen(gc gnet.Conn) ([]byte, gnet.Action) {
 		return nil, w.onOpen(gc)
 	}
 	if s.stopping.Load() {
-		s.refused.Add(1)
+		s.rejected.Add(1)
 		return nil, gnet.Close
 	}
 	if s.connections.Add(1) > int64(s.limits.Connections) {
 		s.connections.Add(-1)
-		s.refused.Add(1)
+		s.rejected.Add(1)
 		s.countClosed(ErrTooManyConnections, remoteOf(gc))
 		return nil, gnet.Close
 	}
@@ -69,8 +69,9 @@ func (e *engine) OnOpen(gc gnet.Conn) ([]byte, gnet.Action) {
 	return nil, gnet.None
 }
 
-// claim finds the Loop of a gnet loop. gnet shows its loops only through their connections, so the
-// first connection of each takes the next free index; enrolled is not nil then, see Loop.enroll.
+// claim returns the Loop for a gnet loop. gnet exposes loops only through connections, so a loop's
+// first connection assigns the next free index. In that case the caller must pass enrolled, if not
+// nil, to Loop.enroll.
 func (s *Server) claim(el gnet.EventLoop) (l *Loop, enrolled chan struct{}) {
 	s.claimMu.Lock()
 	defer s.claimMu.Unlock()
@@ -81,19 +82,20 @@ func (s *Server) claim(el gnet.EventLoop) (l *Loop, enrolled chan struct{}) {
 		if l.el == nil {
 			l.el = el
 			l.mail.mu.Lock()
-			l.mail.bell = l
+			l.mail.notifier = l
 			l.mail.mu.Unlock()
-			if !s.hushed {
+			if !s.mailboxesClosed {
 				enrolled = make(chan struct{})
 				l.enrolled = enrolled
 			}
 			return l, enrolled
 		}
 	}
-	panic("BUG: gnet runs more event loops than it was told to")
+	panic("BUG: gnet started more event loops than configured")
 }
 
-// OnTraffic is one turn: one read of one connection, or a drain.
+// OnTraffic runs one iteration: a read from a connection or a mailbox drain.
+//
 // hot: 0 allocs.
 func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
 	ctx := gc.Context()
@@ -102,25 +104,25 @@ func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
 		if w, ok := ctx.(*waker); ok {
 			return w.onTraffic()
 		}
-		return gnet.Close // refused in OnOpen
+		return gnet.Close // rejected in OnOpen
 	}
 	l := c.loop
 	data, _ := gc.Peek(-1)
-	l.beginTurn()
+	l.beginIteration()
 	c.lastActive = l.srv.clock.Load()
 	if !c.closing {
-		l.take(c, data)
+		l.splitFrames(c, data)
 	}
-	l.endTurn(c)
-	scribble(data)
+	l.endIteration(c)
+	poison(data)
 	if !c.closed {
-		_, _ = gc.Discard(-1) // everything, always: the inbound ring stays empty
+		_, _ = gc.Discard(-1) // keeps the inbound ring empty
 	}
 	l.drainEarly()
 	return gnet.None
 }
 
-// OnClose runs inside gnet's close, whatever the cause.
+// OnClose is called synchronously whenever gnet closes a connection.
 func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 	if w, ok := gc.Context().(*waker); ok {
 		w.onClose(err)
@@ -128,7 +130,7 @@ func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 	}
 	c, ok := gc.Context().(*Conn)
 	if !ok {
-		return gnet.None // refused in OnOpen
+		return gnet.None // rejected in OnOpen
 	}
 	s := (*Server)(e)
 	s.connections.Add(-1)
@@ -136,29 +138,28 @@ func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 	switch {
 	case reason != nil:
 	case err == nil:
-		reason = ErrShutdown // gnet closes all connections at the end
+		reason = ErrShutdown // gnet closes all connections at shutdown
 	case errors.Is(err, io.EOF):
 		reason = ErrPeerClosed
 	default:
 		reason = ErrPeerReset
 	}
-	c.loop.gone(c, reason)
+	c.loop.onClose(c, reason)
 	return gnet.None
 }
 
-// OnShutdown runs before the loops and the listeners end: the place to drain, and the last one where the
-// descriptors that wake loops are certainly open.
+// OnShutdown drains the server. It runs before the loops and listeners stop, and is the last point
+// at which the wake-up descriptors are known to be open.
 func (e *engine) OnShutdown(gnet.Engine) {
 	s := (*Server)(e)
 	deadline := time.Now().Add(s.drainFor)
-	// Polled, because what the caller waits for is a function and gnet does not tell when an outbound
-	// buffer has drained; it happens once in the life of a process.
+	// Poll, because neither s.drained nor gnet's outbound buffers offer a notification.
 	poll := time.NewTicker(2 * time.Millisecond)
 	defer poll.Stop()
-	for time.Now().Before(deadline) && !((s.drained == nil || s.drained()) && s.quiet()) {
+	for time.Now().Before(deadline) && !((s.drained == nil || s.drained()) && s.idle()) {
 		<-poll.C
 	}
-	s.hush()
+	s.closeMailboxes()
 }
 
 // remoteOf copies the peer's address: gnet recycles the zone string when the connection closes.

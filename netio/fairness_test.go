@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// Case P17: one connection sends 4 MiB frames at full speed, 99 others on the same loop ping ten times
-// a second. A starved ping would wait until the test gives up; the bound is far below that and far above
-// what a machine busy with other things needs. The figure is logged.
+// One connection streams 4 MiB frames while 99 others on the same loop ping ten times a second. The
+// latency bound detects starvation but tolerates a loaded machine.
 func TestBusyConnectionDoesNotStarveOthers(t *testing.T) {
 	s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 		if len(f) > 1<<20 {
@@ -57,6 +56,6 @@ func TestBusyConnectionDoesNotStarveOthers(t *testing.T) {
 	p99 := took[len(took)*99/100]
 	t.Logf("%d MiB/s from the busy connection, ping p50 %v, p99 %v", s.Stats().BytesIn>>20, took[len(took)/2], p99)
 	if p99 > 2*time.Second {
-		t.Errorf("ping p99 is %v beside a busy connection", p99)
+		t.Errorf("ping p99 is %v while another connection is busy", p99)
 	}
 }

@@ -9,7 +9,7 @@ import (
 var foreign = []struct {
 	name, bytes string
 	want        *Reason
-	says        string
+	wantText    string
 }{
 	{"HTTP/2 preface", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", ErrHTTP2, "gRPC"},
 	{"GET", "GET / HTTP/1.1\r\nHost: x\r\n\r\n", ErrHTTP, "HTTP request"},
@@ -34,23 +34,22 @@ func TestForeignProtocolsAreNamed(t *testing.T) {
 				} else {
 					for i := range min(len(f.bytes), 4) {
 						if _, err := c.Write([]byte{f.bytes[i]}); err != nil {
-							break // TLS is known by its first byte
+							break // TLS is rejected after one byte
 						}
 					}
 				}
-				c.expectClosedAnyhow()
+				c.expectClosedOrReset()
 			}
 			if got := s.Stats().Closed[f.want.Label()]; got != 2 {
 				t.Errorf("counted %v", s.Stats().Closed)
 			}
-			if log := s.log.String(); !strings.Contains(log, f.says) || strings.Count(log, "\n") != 1 {
-				t.Errorf("want one line that says %q, got:\n%s", f.says, log)
+			if log := s.log.String(); !strings.Contains(log, f.wantText) || strings.Count(log, "\n") != 1 {
+				t.Errorf("want one line containing %q, got:\n%s", f.wantText, log)
 			}
 		})
 	}
 }
 
-// Case W11: 10,000 foreign connections cost no memory and one line.
 func TestForeignProtocolsLeaveMemoryFlat(t *testing.T) {
 	s := startServer(t, &scripted{}, nil)
 	try := func(n int) {
@@ -58,7 +57,7 @@ func TestForeignProtocolsLeaveMemoryFlat(t *testing.T) {
 			f := foreign[i%len(foreign)]
 			c := dialQuiet(t, s.addr)
 			_, _ = c.Write([]byte(f.bytes))
-			c.expectClosedAnyhow()
+			c.expectClosedOrReset()
 			c.reset()
 		}
 	}

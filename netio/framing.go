@@ -6,10 +6,11 @@ import (
 	"peregrine/wire"
 )
 
-// take hands out every whole frame of data, which one read brought, and keeps the rest. data aliases
-// gnet's read buffer.
+// splitFrames delivers every complete frame in data and saves the remainder. data aliases gnet's
+// read buffer.
+//
 // hot: 0 allocs per frame.
-func (l *Loop) take(c *Conn, data []byte) {
+func (l *Loop) splitFrames(c *Conn, data []byte) {
 	defer func() {
 		if v := recover(); v != nil {
 			l.panicked(c, "Frame", v)
@@ -17,16 +18,16 @@ func (l *Loop) take(c *Conn, data []byte) {
 	}()
 	l.bytesIn += uint64(len(data))
 	c.Touch()
-	if c.headLen > 0 || c.gather != nil {
+	if c.prefixLen > 0 || c.gather != nil {
 		data = l.resume(c, data)
 	}
 	for len(data) >= lengthWordBytes && !c.closing && !c.closed {
 		n, err := wire.FrameLength(int32(binary.BigEndian.Uint32(data)))
 		if err != nil {
-			l.refuse(c, [lengthWordBytes]byte(data))
+			l.reject(c, [lengthWordBytes]byte(data))
 			return
 		}
-		c.greeted = true
+		c.sawValidLength = true
 		end := lengthWordBytes + n
 		if len(data) < end {
 			l.startGather(c, n, data[lengthWordBytes:])
@@ -36,7 +37,7 @@ func (l *Loop) take(c *Conn, data []byte) {
 		data = data[end:]
 	}
 	if len(data) > 0 && !c.closing && !c.closed {
-		l.keepHead(c, data)
+		l.savePrefix(c, data)
 	}
 }
 
@@ -50,38 +51,37 @@ func (l *Loop) deliver(c *Conn, frame []byte) {
 	}
 }
 
-// keepHead keeps the one to three bytes of a length word that the next read completes. A first byte
-// other than 0 is illegal whatever follows; TLS is known by it alone, the others get the chance to
-// send the four bytes by which the log line can name them.
-func (l *Loop) keepHead(c *Conn, data []byte) {
-	c.headLen = uint8(copy(c.head[:], data))
+// savePrefix saves a partial length field. TLS is recognized by its first byte and rejected
+// immediately. Other protocols need all four bytes to be identified in the log.
+func (l *Loop) savePrefix(c *Conn, data []byte) {
+	c.prefixLen = uint8(copy(c.prefix[:], data))
 	c.gatherSince = l.srv.clock.Load()
-	if c.head[0] == 0x16 {
-		l.refuse(c, c.head)
+	if c.prefix[0] == 0x16 {
+		l.reject(c, c.prefix)
 	}
 }
 
-// resume completes what earlier reads left and returns what is behind it.
+// resume continues the frame left incomplete by earlier reads and returns the data after it.
 func (l *Loop) resume(c *Conn, data []byte) []byte {
 	if c.gather == nil {
-		n := copy(c.head[c.headLen:], data)
-		c.headLen += uint8(n)
+		n := copy(c.prefix[c.prefixLen:], data)
+		c.prefixLen += uint8(n)
 		data = data[n:]
-		if c.headLen < lengthWordBytes {
+		if c.prefixLen < lengthWordBytes {
 			return nil
 		}
-		c.headLen = 0
-		want, err := wire.FrameLength(int32(binary.BigEndian.Uint32(c.head[:])))
+		c.prefixLen = 0
+		want, err := wire.FrameLength(int32(binary.BigEndian.Uint32(c.prefix[:])))
 		if err != nil {
-			l.refuse(c, c.head)
+			l.reject(c, c.prefix)
 			return nil
 		}
-		c.greeted = true
+		c.sawValidLength = true
 		if len(data) < want {
 			l.startGather(c, want, data)
 			return nil
 		}
-		l.deliver(c, data[:want:want]) // whole behind its split length word: in place after all
+		l.deliver(c, data[:want:want]) // only the length field was split, so no copy is needed
 		return data[want:]
 	}
 	n := min(c.gatherWant-len(c.gather.B), len(data))
@@ -92,22 +92,22 @@ func (l *Loop) resume(c *Conn, data []byte) []byte {
 		return nil
 	}
 	frame := c.gather.B
-	l.turnBuffers = append(l.turnBuffers, turnBuffer{c.gather, c.gatherCost})
+	l.iterationBuffers = append(l.iterationBuffers, iterationBuffer{c.gather, c.gatherCost})
 	c.gather, c.gatherCost = nil, 0
 	l.deliver(c, frame)
 	return data[n:]
 }
 
-// startGather begins the buffer of a frame of want bytes, of which part has arrived.
+// startGather starts buffering a frame of want bytes that begins with part.
 func (l *Loop) startGather(c *Conn, want int, part []byte) {
 	c.gatherWant = want
 	c.gatherSince = l.srv.clock.Load()
 	l.gather(c, part)
 }
 
-// gather appends part to the incomplete frame of c. The capacity grows with what has arrived, up to
-// what was announced: a sender that announces 16 MiB and sends nothing makes us hold 1 KiB. False: the
-// budget is used up and the connection is closing.
+// gather appends part to the incomplete frame of c. The buffer grows with the data received, so a
+// client that declares 16 MiB and sends nothing costs 1 KiB. If the budget is exhausted, gather
+// closes c and returns false.
 func (l *Loop) gather(c *Conn, part []byte) bool {
 	have := 0
 	if c.gather != nil {
@@ -138,11 +138,11 @@ func (l *Loop) releaseGather(b *Buffer, cost int64) {
 	PutBuffer(b)
 }
 
-// refuse closes c for an illegal length word and says what it looks like.
-func (l *Loop) refuse(c *Conn, word [lengthWordBytes]byte) {
-	if c.greeted {
+// reject closes c because of an invalid length field.
+func (l *Loop) reject(c *Conn, word [lengthWordBytes]byte) {
+	if c.sawValidLength {
 		c.CloseAfterTurn(ErrFrameLength)
 		return
 	}
-	c.CloseAfterTurn(refusalOf(word))
+	c.CloseAfterTurn(detectProtocol(word))
 }

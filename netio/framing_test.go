@@ -10,10 +10,11 @@ import (
 
 	"github.com/panjf2000/gnet/v2"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
-func TestSplitAndGluedFramesAnswerAlike(t *testing.T) {
+func TestSplitAndCoalescedFrames(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		s := startServer(t, &scripted{}, loops(n))
 		t.Run("1 byte per segment", func(t *testing.T) {
@@ -51,7 +52,7 @@ func TestSplitAndGluedFramesAnswerAlike(t *testing.T) {
 			}()
 			c.expect(f)
 		})
-		eventually(t, "all gathered bytes given back", func() bool { return s.Stats().GatheredBytes == 0 })
+		testutil.Eventually(t, "the gather buffers to be freed", func() bool { return s.Stats().GatheredBytes == 0 })
 	})
 }
 
@@ -70,7 +71,7 @@ func TestIllegalLengthClosesOnlyThatConnection(t *testing.T) {
 	other.ping(1)
 	for _, word := range []uint32{0, 1, 3, wire.FrameLengthMax + 1, 1 << 24, 1 << 31, 1<<32 - 1} {
 		c := dial(t, s.addr)
-		c.ping(2) // so that it is not taken for a foreign protocol
+		c.ping(2) // bypasses protocol detection
 		c.send(binary.BigEndian.AppendUint32(nil, word))
 		c.expectClosed()
 	}
@@ -80,7 +81,7 @@ func TestIllegalLengthClosesOnlyThatConnection(t *testing.T) {
 	}
 }
 
-func TestAnswersBeforeAnIllegalLengthAreSent(t *testing.T) {
+func TestResponsesBeforeInvalidLengthAreSent(t *testing.T) {
 	s := startServer(t, &scripted{}, nil)
 	c := dial(t, s.addr)
 	f := frameOf(1, 100)
@@ -89,7 +90,6 @@ func TestAnswersBeforeAnIllegalLengthAreSent(t *testing.T) {
 	c.expectClosed()
 }
 
-// Case X03: what is held follows what has arrived, not what was announced.
 func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
 	s := startServer(t, &scripted{}, nil)
 	const conns, sent = 500, 40
@@ -97,35 +97,35 @@ func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
 		c := dial(t, s.addr)
 		c.send(append(binary.BigEndian.AppendUint32(nil, wire.FrameLengthMax), make([]byte, sent)...))
 	}
-	eventually(t, "all beginnings gathered", func() bool { return s.Stats().BytesIn == conns*(sent+4) })
+	testutil.Eventually(t, "all partial frames to arrive", func() bool { return s.Stats().BytesIn == conns*(sent+4) })
 	if held := s.Stats().GatheredBytes; held > conns*1024 {
 		t.Errorf("%d bytes held for %d bytes that arrived", held, conns*sent)
 	}
 }
 
-func TestGatherBudgetClosesTheOneWhoAsks(t *testing.T) {
+func TestGatherBudgetClosesOffender(t *testing.T) {
 	s := startServer(t, &scripted{}, func(o *Options) { o.Limits.GatheredBytes = 2 << 20 })
 	small := dial(t, s.addr)
 	small.ping(1)
 	greedy := dial(t, s.addr)
 	go func() { _, _ = greedy.Write(appendFrame(nil, frameOf(1, 8<<20))) }()
-	greedy.expectClosedAnyhow()
+	greedy.expectClosedOrReset()
 	if got := s.Stats().Closed[ErrGatherBudget.Label()]; got != 1 {
 		t.Errorf("%d connections closed by the budget, want 1", got)
 	}
 	small.ping(2)
-	eventually(t, "gathered bytes given back", func() bool { return s.Stats().GatheredBytes == 0 })
+	testutil.Eventually(t, "the gather buffers to be freed", func() bool { return s.Stats().GatheredBytes == 0 })
 }
 
-// expectClosedAnyhow allows a reset: the server closed with our bytes unread.
-func (c *client) expectClosedAnyhow() {
+// expectClosedOrReset also accepts a reset, which occurs if the server closes with unread input.
+func (c *client) expectClosedOrReset() {
 	c.t.Helper()
 	if n, err := io.Copy(io.Discard, c); n > 0 {
 		c.t.Fatalf("%d bytes before the close (%v)", n, err)
 	}
 }
 
-// bareConn stands in for gnet's connection where only output is looked at.
+// bareConn is a fake gnet connection that records output.
 type bareConn struct {
 	gnet.Conn
 	out []byte
@@ -156,7 +156,7 @@ func bareLoop(t testing.TB, h Handler) (*Loop, *Conn, *bareConn) {
 	return l, c, gc
 }
 
-// FuzzChunkedFrames checks that the cuts between reads never change what the handler gets.
+// FuzzChunkedFrames checks that read boundaries do not affect the frames delivered.
 func FuzzChunkedFrames(f *testing.F) {
 	whole := appendFrame(appendFrame(appendFrame(nil, frameOf(1, 10)), frameOf(2, 3000)), frameOf(3, 4))
 	f.Add(whole, uint64(1))
@@ -185,25 +185,25 @@ func FuzzChunkedFrames(f *testing.F) {
 		for rest := data; len(rest) > 0 && !c.closing; {
 			k := 1 + rng.IntN(min(len(rest), 1+rng.IntN(600)))
 			read = append(read[:0], rest[:k]...) // one buffer for all reads, as in gnet
-			l.take(c, read)
-			l.callTurnEnd(c)
+			l.splitFrames(c, read)
+			l.callIterationEnd(c)
 			l.flush()
-			for _, b := range l.turnBuffers {
+			for _, b := range l.iterationBuffers {
 				l.releaseGather(b.buf, b.cost)
 			}
-			l.turnBuffers = l.turnBuffers[:0]
+			l.iterationBuffers = l.iterationBuffers[:0]
 			clear(read)
 			rest = rest[k:]
 		}
 		if !bytes.Equal(gc.out, want) {
 			t.Fatalf("echoed %d bytes, want %d", len(gc.out), len(want))
 		}
-		// The first byte may give away TLS before a whole length word is there.
+		// TLS may be detected before the length field is complete.
 		if tls := len(data) > 0 && data[0] == 0x16; legal == c.closing && !tls {
 			t.Fatalf("legal %v, closing %v", legal, c.closing)
 		}
 		if held := l.srv.gathered.Load(); c.gather == nil && held != 0 {
-			t.Fatalf("%d gathered bytes are charged to nobody", held)
+			t.Fatalf("%d gathered bytes leaked", held)
 		}
 	})
 }
@@ -226,7 +226,7 @@ func TestIdleConnectionsAndStalledFramesAreClosed(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		tick := time.NewTicker(20 * time.Millisecond) // a byte now and then: not idle
+		tick := time.NewTicker(20 * time.Millisecond) // often enough not to be idle
 		defer tick.Stop()
 		for range tick.C {
 			if _, err := slow.Write([]byte{1}); err != nil {

@@ -11,36 +11,37 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
+
+	"peregrine/internal/testutil"
 )
 
-// patience bounds waits for things that must happen; reaching it is a failure, never a pass.
-const patience = time.Minute
+// testTimeout limits waits for expected events. Reaching it fails the test.
+const testTimeout = time.Minute
 
 func TestMain(m *testing.M) {
 	if mode := os.Getenv(childMode); mode != "" {
 		os.Exit(runChild(mode))
 	}
 	goleak.VerifyTestMain(m,
-		// Importing gnet starts these two; they live as long as the process. The third is what Enroll
-		// ran on, idle: it ends after ten seconds and more.
+		// Importing gnet starts the first two goroutines. The third ran Enroll and idles for at
+		// least ten seconds.
 		goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*poolCommon).purgeStaleWorkers"),
 		goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*poolCommon).ticktock"),
 		goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*goWorker).run.func1"))
 }
 
-// scripted is a Handler made of functions; a nil one does nothing, a nil frame echoes.
+// scripted is a Handler built from optional functions. By default it echoes frames.
 type scripted struct {
-	opened      func(c *Conn)
-	frame       func(c *Conn, frame []byte)
-	turnEnd     func(l *Loop)
-	turnWritten func(l *Loop)
-	mail        func(l *Loop, m Mail)
-	closed      func(c *Conn, reason error)
+	opened           func(c *Conn)
+	frame            func(c *Conn, frame []byte)
+	iterationEnd     func(l *Loop)
+	iterationWritten func(l *Loop)
+	mail             func(l *Loop, m Mail)
+	closed           func(c *Conn, reason error)
 }
 
 func (h *scripted) Opened(c *Conn) {
@@ -58,14 +59,14 @@ func (h *scripted) Frame(c *Conn, frame []byte) {
 }
 
 func (h *scripted) TurnEnd(l *Loop) {
-	if h.turnEnd != nil {
-		h.turnEnd(l)
+	if h.iterationEnd != nil {
+		h.iterationEnd(l)
 	}
 }
 
 func (h *scripted) TurnWritten(l *Loop) {
-	if h.turnWritten != nil {
-		h.turnWritten(l)
+	if h.iterationWritten != nil {
+		h.iterationWritten(l)
 	}
 }
 
@@ -86,7 +87,7 @@ func appendFrame(dst, frame []byte) []byte {
 	return append(dst, frame...)
 }
 
-// frameOf is a frame whose content tells its number, size bytes without the length word.
+// frameOf returns size bytes of content derived from number, without a length field.
 func frameOf(number, size int) []byte {
 	b := make([]byte, size)
 	for i := range b {
@@ -96,27 +97,9 @@ func frameOf(number, size int) []byte {
 	return b
 }
 
-// syncBuffer is a log that a test can read while the server writes it.
-type syncBuffer struct {
-	mu  sync.Mutex
-	buf bytes.Buffer
-}
-
-func (b *syncBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.Write(p)
-}
-
-func (b *syncBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.buf.String()
-}
-
 func quietLog() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// freePort is an address that was free a moment ago.
+// freePort returns an address that was just free.
 func freePort(t testing.TB) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -130,12 +113,12 @@ func freePort(t testing.TB) string {
 type testServer struct {
 	*Server
 	addr string
-	log  *syncBuffer
+	log  *testutil.Log
 }
 
 func startServer(t testing.TB, h Handler, change func(*Options)) *testServer {
 	t.Helper()
-	log := new(syncBuffer)
+	log := new(testutil.Log)
 	opts := Options{
 		Addrs:      []string{"127.0.0.1:0"},
 		EventLoops: 1,
@@ -163,7 +146,7 @@ func startServer(t testing.TB, h Handler, change func(*Options)) *testServer {
 
 func loops(n int) func(*Options) { return func(o *Options) { o.EventLoops = n } }
 
-// onLoops runs a test with one and with four loops: one loop hides what crosses loops.
+// onLoops runs a test with one loop and with four.
 func onLoops(t *testing.T, f func(t *testing.T, n int)) {
 	for _, n := range []int{1, 4} {
 		t.Run(strconv.Itoa(n)+"loops", func(t *testing.T) { f(t, n) })
@@ -177,11 +160,11 @@ type client struct {
 
 func dial(t testing.TB, addr string) *client {
 	t.Helper()
-	c, err := net.DialTimeout("tcp", addr, patience)
+	c, err := net.DialTimeout("tcp", addr, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = c.SetDeadline(time.Now().Add(patience))
+	_ = c.SetDeadline(time.Now().Add(testTimeout))
 	t.Cleanup(func() { _ = c.Close() })
 	return &client{t, c.(*net.TCPConn)}
 }
@@ -209,7 +192,8 @@ func (c *client) recv() []byte {
 func (c *client) expect(frame []byte) {
 	c.t.Helper()
 	if got := c.recv(); !bytes.Equal(got, frame) {
-		c.t.Fatalf("got a frame of %d bytes (%x…), want %d bytes (%x…)", len(got), got[:min(len(got), 16)], len(frame), frame[:min(len(frame), 16)])
+		c.t.Fatalf("got a frame of %d bytes (%x…), want %d bytes (%x…)",
+			len(got), got[:min(len(got), 16)], len(frame), frame[:min(len(frame), 16)])
 	}
 }
 
@@ -220,7 +204,7 @@ func (c *client) ping(number int) {
 	c.expect(f)
 }
 
-// expectClosed waits until the server has closed, and fails if it sends anything before.
+// expectClosed waits for the server to close the connection without sending anything.
 func (c *client) expectClosed() {
 	c.t.Helper()
 	rest, err := io.ReadAll(c)
@@ -232,26 +216,13 @@ func (c *client) expectClosed() {
 	}
 }
 
-// reset closes with RST, so that thousands of connections leave no TIME_WAIT behind.
+// reset closes with RST to avoid TIME_WAIT.
 func (c *client) reset() {
 	_ = c.SetLinger(0)
 	_ = c.Close()
 }
 
-// eventually polls a condition that only counters can show.
-func eventually(t testing.TB, what string, cond func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); <-tick.C {
-		if cond() {
-			return
-		}
-	}
-	t.Fatalf("waited in vain for: %s", what)
-}
-
-// rssAnonKB is the anonymous memory of this process.
+// rssAnonKB returns the resident anonymous memory of this process.
 func rssAnonKB(t testing.TB) int {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/status")

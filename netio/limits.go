@@ -6,92 +6,94 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lengthWordBytes is the size of the length field in front of each frame.
+// lengthWordBytes is the size of the length field that precedes each frame.
 const lengthWordBytes = 4
 
-// What is not worth a setting, but has a reason.
+// Fixed tuning parameters.
 const (
-	// readBufferBytes is gnet's read buffer, one per loop. It bounds what one connection may do in a
-	// turn; larger makes a turn of a busy connection longer for all others, smaller costs reads. With
-	// 256 KiB consumers fell behind producers that filled the CPU (case C21): a pull waited for turns
-	// of 800 sends. 16 KiB cost sends of 8 x 128 in flight 12 %, 64 KiB 3 %.
+	// readBufferBytes is the size of each loop's read buffer and so limits the work of one
+	// iteration. At 256 KiB, pulls waited for iterations of 800 sends and consumers lagged under
+	// full CPU load. Smaller sizes cost send throughput: 3% at 64 KiB and 12% at 16 KiB (8
+	// connections, 128 requests in flight each).
 	readBufferBytes = 64 << 10
 	// writeBufferBytes is where gnet's outbound buffer changes from a ring to a list of slices.
 	writeBufferBytes = 64 << 10
-	// outFlushBytes bounds Conn.Out within a turn: above it the output is written before the turn
-	// ends. Without it 256 KiB of pull requests could ask for gigabytes of answers in one turn.
+	// outFlushBytes is the size above which Conn.Out is written before the iteration ends.
+	// Otherwise one read full of pulls could produce gigabytes of responses.
 	outFlushBytes = 256 << 10
-	// outKeepBytes is the largest output buffer that a loop keeps for itself between turns.
+	// outKeepBytes is the largest output buffer that a loop caches between iterations.
 	outKeepBytes = 64 << 10
-	// outKeepMax is how many of them it keeps; more go back to the shared pools.
+	// outKeepMax is the number of cached output buffers per loop.
 	outKeepMax = 64
-	// gatherFreeBytes is the gathered size that is granted even over the budget, so that ordinary
-	// requests split over two reads live on while someone holds the budget. Bounded by connections.
+	// gatherFreeBytes is granted to each connection even over budget, so that ordinary split
+	// requests survive while another client exhausts it.
 	gatherFreeBytes = 4 << 10
-	// gatherGrowth is how many times the bytes that arrived a gather buffer may be large.
+	// gatherGrowth is the ratio of a gather buffer's requested capacity to the bytes received.
 	gatherGrowth = 8
-	// writevChunk is how many slices go into one writev: x/sys keeps 8 on its stack and allocates
-	// beyond; the kernel's own limit is 1,024.
+	// writevChunk is the number of slices per writev. x/sys allocates for more than 8.
 	writevChunk = 8
-	// writevMergeBytes is the part size below which a copy is cheaper than a slice of its own.
+	// writevMergeBytes is the size below which copying a part is cheaper than a separate iovec.
 	writevMergeBytes = 1 << 10
 	// writevScratchBytes holds the merged parts of one chunk.
 	writevScratchBytes = 16 << 10
-	// answerCopyBytes is the largest posted answer that is copied behind the others of its
-	// connection; larger ones are written from where they are.
-	answerCopyBytes = 16 << 10
+	// responseCopyBytes is the largest posted response that is copied to Conn.Out. Larger ones are
+	// written directly.
+	responseCopyBytes = 16 << 10
 	// mailKeepLen is the capacity a mailbox keeps after a burst.
 	mailKeepLen = 4096
-	// earlyDrainMails and earlyDrainTurns are how many mails may wait, and for how many turns of
-	// connections, before they go ahead of the connections that are ready too.
-	earlyDrainMails = 256
-	earlyDrainTurns = 32
-	// lostAnswersMax is how many connections whose answer met a full mailbox are remembered, to be
-	// closed. It is only met when a loop stands still.
-	lostAnswersMax = 1024
-	// enrollPatience is how long the end waits for a waker that is on its way into its loop: longer only
-	// if the loop has died, or stands still in a handler.
-	enrollPatience = time.Second
-	// watchFastInterval is how often a loop looks whether a parked or closing connection has drained
-	// (gnet tells nobody when it empties an outbound buffer); it runs only while there is one.
+	// The mailbox is drained ahead of ready connections once earlyDrainMails entries are queued or
+	// earlyDrainIterations iterations have passed.
+	earlyDrainMails      = 256
+	earlyDrainIterations = 32
+	// lostResponsesMax limits the list of connections to close because a full mailbox dropped their
+	// response. Only a stalled loop reaches it.
+	lostResponsesMax = 1024
+	// enrollTimeout limits how long shutdown waits for a waker to be enrolled. It expires only if
+	// the loop has exited or is stuck in a handler.
+	enrollTimeout = time.Second
+	// watchFastInterval is how often outbound buffers are polled while a connection is parked or
+	// lingering.
 	watchFastInterval = 5 * time.Millisecond
-	// watchSlowInterval is the same while output is pending and nobody waits for it.
+	// watchSlowInterval is the polling interval for other pending output.
 	watchSlowInterval = 50 * time.Millisecond
-	// logInterval is how often a repeated line may be written, per kind of line.
+	// logInterval is the minimum time between log messages of one kind.
 	logInterval = 10 * time.Second
-	// backlogMax is the listen backlog of the original's Netty server.
+	// backlogMax is the listen backlog that Apache RocketMQ uses.
 	backlogMax = 1024
 )
 
-// Limits bounds what clients can make netio hold. A zero field takes its default.
+// Limits bounds the resources that clients can consume. Zero fields take their defaults.
 type Limits struct {
-	// Connections is the cap over all listeners (peregrine.maxConnections). Default and maximum come
-	// from RLIMIT_NOFILE, see descriptorPlan. Above it a connection is closed when it opens.
+	// Connections limits open connections across all listeners (peregrine.maxConnections). The
+	// default and maximum derive from RLIMIT_NOFILE; see descriptorPlan. Excess connections are
+	// closed immediately.
 	Connections int
-	// GatheredBytes bounds the buffers of all incomplete frames together. Default 256 MiB. Above it
-	// the connection that asks is closed with ErrGatherBudget.
+	// GatheredBytes limits the total memory for incomplete frames. A connection that would exceed
+	// it is closed with ErrGatherBudget. Default 256 MiB.
 	GatheredBytes int64
-	// OutboundSoftBytes of one connection: above it IsBackedUp says so. Default 1 MiB.
+	// OutboundSoftBytes is the pending output per connection above which IsBackedUp returns true.
+	// Default 1 MiB.
 	OutboundSoftBytes int
-	// OutboundHardBytes of one connection: a write that finds more than this pending closes the
-	// connection with ErrOutboundHard. Default 8 MiB. One answer may exceed it.
+	// OutboundHardBytes is the pending output per connection above which the next write closes it
+	// with ErrOutboundHard. Default 8 MiB.
 	OutboundHardBytes int
-	// OutboundBytes over all connections, divided evenly among the loops. Default 256 MiB. Above it
-	// a connection that holds more than an even share is closed with ErrOutboundBudget.
+	// OutboundBytes limits the total pending output and is split evenly among the loops. When it is
+	// exceeded, connections with more than an even share are closed with ErrOutboundBudget. Default
+	// 256 MiB.
 	OutboundBytes int64
-	// MailboxLen is how many values wait in the mailbox of one loop, MailRerun not counted. Default
-	// 65,536. Above it Post refuses; a refused answer closes its connection with ErrMailboxFull.
+	// MailboxLen limits the entries in a mailbox, excluding MailRerun. If Post has to drop a
+	// response, the connection is closed with ErrMailboxFull. Default 65,536.
 	MailboxLen int
-	// MailboxBytes is how many bytes of answers wait in the mailbox of one loop. Default 64 MiB.
+	// MailboxBytes limits the response bytes in a mailbox. Default 64 MiB.
 	MailboxBytes int
 	// IdleTimeout closes a connection without traffic in either direction. Default 120 s
 	// (NettyServerConfig.serverChannelMaxIdleTimeSeconds).
 	IdleTimeout time.Duration
-	// FrameTimeout closes a connection whose frame is incomplete for so long. Default 120 s.
+	// FrameTimeout limits how long a frame may stay incomplete. Default 120 s.
 	FrameTimeout time.Duration
-	// SweepInterval is how often both are looked at. Default 10 s.
+	// SweepInterval is how often the two timeouts are checked. Default 10 s.
 	SweepInterval time.Duration
-	// CloseLinger is how long CloseAfterTurn waits for pending output. Default 5 s.
+	// CloseLinger is how long CloseAfterIteration waits for pending output. Default 5 s.
 	CloseLinger time.Duration
 }
 
@@ -125,28 +127,27 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// descriptorPlan divides the descriptors of the process: a quarter (64 to 2,048) stays for the store
-// and everything else, the backlog of each listener is what may be accepted before a loop has counted
-// it (gnet accepts until the queue is empty and registers later), twice over, and each loop has some of
-// its own. The rest are connections.
-// The backlog shrinks with the limit so that a small limit still leaves room for clients.
+// descriptorPlan derives the connection limit and listen backlog from the descriptor limit. It
+// reserves a quarter (64 to 2,048) for the store and other uses, a few per loop, and twice the
+// backlog per listener for connections that gnet has accepted but not yet registered. The backlog
+// scales with the limit so that a low limit still admits clients.
 func descriptorPlan(limit uint64, listeners, loops int) (connections, backlog int) {
 	const (
 		descriptorsMax = 1 << 24
-		ofLoop         = 4 // gnet's epoll and eventfd, ours of the waker and gnet's duplicate
+		perLoop        = 4 // gnet's epoll and eventfd, the waker's eventfd and its duplicate
 	)
 	n := int(min(limit, descriptorsMax))
 	listeners = max(listeners, 1)
 	reserve := min(max(n/4, 64), 2048)
 	backlog = min(max(n/16/listeners, 8), backlogMax)
-	return max(n-reserve-2*backlog*listeners-ofLoop*loops, 1), backlog
+	return max(n-reserve-2*backlog*listeners-perLoop*loops, 1), backlog
 }
 
-// descriptorLimit is the soft RLIMIT_NOFILE; the Go runtime has raised it to the hard one at start.
+// descriptorLimit returns the soft RLIMIT_NOFILE, which the Go runtime raises to the hard limit.
 func descriptorLimit() uint64 {
 	var r unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &r); err != nil {
-		return 1024 // POSIX's usual default: never optimistic
+		return 1024 // a conservative default
 	}
 	return r.Cur
 }

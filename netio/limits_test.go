@@ -13,9 +13,11 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
-func TestDescriptorPlanAlwaysLeavesRoom(t *testing.T) {
+func TestDescriptorPlanKeepsReserve(t *testing.T) {
 	for _, limit := range []uint64{64, 128, 256, 1024, 4096, 20_000, 65_536, 1 << 20, 1 << 63} {
 		for listeners := 1; listeners <= 6; listeners++ {
 			for _, loops := range []int{1, 4, eventLoopsMax} {
@@ -32,7 +34,7 @@ func TestDescriptorPlanAlwaysLeavesRoom(t *testing.T) {
 	}
 }
 
-func TestConnectionCapRefusesEarly(t *testing.T) {
+func TestConnectionLimitRejectsEarly(t *testing.T) {
 	s := startServer(t, &scripted{}, func(o *Options) { o.Limits.Connections = 3; o.EventLoops = 2 })
 	var open []*client
 	for i := range 3 {
@@ -47,14 +49,14 @@ func TestConnectionCapRefusesEarly(t *testing.T) {
 		c.ping(i)
 	}
 	if st := s.Stats(); st.Refused != 5 || strings.Count(s.log.String(), "maxConnections") != 1 {
-		t.Errorf("refused %d, log:\n%s", st.Refused, s.log)
+		t.Errorf("rejected %d, log:\n%s", st.Refused, s.log)
 	}
 	open[0].reset()
-	eventually(t, "room again", func() bool { return s.Stats().Connections == 2 })
+	testutil.Eventually(t, "a free connection slot", func() bool { return s.Stats().Connections == 2 })
 	dial(t, s.addr).ping(9)
 }
 
-// The children run this test binary again with a small descriptor limit of their own.
+// Child processes rerun the test binary with a low descriptor limit.
 const (
 	childMode  = "NETIO_TEST_CHILD"
 	childLimit = 256
@@ -76,7 +78,7 @@ func runChild(mode string) int {
 		fmt.Println(err)
 		return 3
 	}
-	if mode == "exhausted" { // something else takes what the plan had left
+	if mode == "exhausted" { // use up the reserved descriptors
 		for {
 			f, err := os.Open(os.DevNull)
 			if err != nil {
@@ -132,8 +134,8 @@ func startChild(t *testing.T, mode string) *child {
 	return ch
 }
 
-// Trap 1, avoided: more clients than descriptors, and the server lives. Each refused client waits for
-// its close, so at most 40 at once are neither counted nor closed.
+// Each rejected client waits to be closed, which bounds the connections accepted but not yet
+// counted.
 func TestMoreClientsThanDescriptorsDoNotEndTheServer(t *testing.T) {
 	ch := startChild(t, "capped")
 	open := make([]*client, ch.cap)
@@ -145,12 +147,12 @@ func TestMoreClientsThanDescriptorsDoNotEndTheServer(t *testing.T) {
 	for range 20 {
 		wg.Go(func() {
 			for range 40 {
-				c, err := net.DialTimeout("tcp", ch.addr, patience)
+				c, err := net.DialTimeout("tcp", ch.addr, testTimeout)
 				if err != nil {
 					t.Errorf("dial: %v", err)
 					return
 				}
-				_ = c.SetDeadline(time.Now().Add(patience))
+				_ = c.SetDeadline(time.Now().Add(testTimeout))
 				if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 					t.Errorf("over the cap of %d a client was served (%v)", ch.cap, err)
 				}
@@ -168,12 +170,11 @@ func TestMoreClientsThanDescriptorsDoNotEndTheServer(t *testing.T) {
 	}
 }
 
-// Trap 1, met after all: gnet.Rotate returns nil, the server says what happened.
+// gnet.Rotate returns nil after EMFILE, so the server must report the cause itself.
 func TestEngineEndedByTheDescriptorLimitIsFatal(t *testing.T) {
 	ch := startChild(t, "exhausted")
-	// The kernel completes the handshake; whether the client sees that or the end of the listener is
-	// a race, and of no interest.
-	if c, err := net.DialTimeout("tcp", ch.addr, patience); err == nil {
+	// The dial races with the listener closing; either outcome is fine.
+	if c, err := net.DialTimeout("tcp", ch.addr, testTimeout); err == nil {
 		defer c.Close()
 	}
 	text, _ := io.ReadAll(ch.out)

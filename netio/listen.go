@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProbeAddrs binds all addresses for a moment, so that what is wrong is one error which names the
-// address; gnet's own does not, and leaves the listeners open that it had made before.
+// ProbeAddrs binds and releases all addresses and returns an error that names the first unusable
+// one. gnet's own error omits the address, and gnet leaks the listeners it has already opened.
 func ProbeAddrs(addrs []string) error {
 	var held []net.Listener
 	defer func() {
@@ -32,7 +32,7 @@ func ProbeAddrs(addrs []string) error {
 		case errors.Is(err, syscall.EADDRINUSE):
 			for _, other := range addrs[:i] {
 				if portOf(other) == portOf(addr) {
-					return fmt.Errorf("cannot listen on %s: %w by our own %s: give the ports different numbers", addr, ErrPortInUse, other)
+					return fmt.Errorf("cannot listen on %s: %w by our own listener %s: use different ports", addr, ErrPortInUse, other)
 				}
 			}
 			return fmt.Errorf("cannot listen on %s: %w: stop the process that holds it, or choose another port", addr, ErrPortInUse)
@@ -48,8 +48,8 @@ func ProbeAddrs(addrs []string) error {
 
 func portOf(addr string) string { return addr[strings.LastIndexByte(addr, ':')+1:] }
 
-// gnetAddrs spells the addresses for gnet. It finds a listener by its text alone, so each port 0 gets
-// a text of its own: 0, 00, 000 …
+// gnetAddrs formats the addresses for gnet. gnet identifies listeners by their address string, so
+// repeated ports 0 are spelled 0, 00, 000 and so on.
 func gnetAddrs(addrs []string) []string {
 	out := make([]string, len(addrs))
 	zeros := 0
@@ -63,19 +63,20 @@ func gnetAddrs(addrs []string) []string {
 	return out
 }
 
-// settle asks the kernel which ports were bound and cuts the backlog of each listener: gnet takes
-// somaxconn, accepts until the queue is empty and registers later, so a burst of 4,096 connections
-// would reach the descriptor limit before any loop could refuse one.
-func (s *Server) settle(eng gnet.Engine) ([]netip.AddrPort, error) {
+// configureListeners returns the bound addresses and reduces each listener's backlog. gnet uses
+// somaxconn and accepts the whole queue before registering anything, so a burst could exhaust the
+// descriptors before a loop rejects a connection.
+func (s *Server) configureListeners(eng gnet.Engine) ([]netip.AddrPort, error) {
 	bound := make([]netip.AddrPort, len(s.opts.Addrs))
 	for i, addr := range gnetAddrs(s.opts.Addrs) {
 		fd, err := eng.DupListener("tcp", strings.TrimPrefix(addr, "tcp://"))
 		if err != nil {
-			return nil, fmt.Errorf("cannot look at the listener of %s: %w", s.opts.Addrs[i], err)
+			return nil, fmt.Errorf("cannot access the listener of %s: %w", s.opts.Addrs[i], err)
 		}
 		bound[i], err = socketAddr(fd)
 		if err == nil {
-			// On a listening socket this only changes the backlog; the duplicate is the same socket.
+			// On a listening socket this only changes the backlog; the duplicate is the same
+			// socket.
 			err = os.NewSyscallError("listen", unix.Listen(fd, s.backlog))
 		}
 		_ = unix.Close(fd)
@@ -86,7 +87,7 @@ func (s *Server) settle(eng gnet.Engine) ([]netip.AddrPort, error) {
 	return bound, nil
 }
 
-// socketAddr is the local address of a socket, IPv4 unmapped.
+// socketAddr returns the local address of a socket, with IPv4 unmapped.
 func socketAddr(fd int) (netip.AddrPort, error) {
 	sa, err := unix.Getsockname(fd)
 	if err != nil {
@@ -101,9 +102,8 @@ func socketAddr(fd int) (netip.AddrPort, error) {
 	return netip.AddrPort{}, fmt.Errorf("unexpected address family %T", sa)
 }
 
-// listenerOf returns the index of the listener that gc came through. gnet's LocalAddr is the
-// listener's own address, one pointer for all of its connections, so the kernel is asked once per
-// listener and loop.
+// listenerOf returns the index of the listener that accepted gc. All connections of a listener
+// share one LocalAddr pointer, which serves as the cache key.
 func (l *Loop) listenerOf(gc gnet.Conn) int {
 	addr := gc.LocalAddr()
 	for _, known := range l.locals {
@@ -113,15 +113,15 @@ func (l *Loop) listenerOf(gc gnet.Conn) int {
 	}
 	local, err := socketAddr(gc.Fd())
 	if err != nil {
-		return 0 // the connection is broken already; its first read will say so
+		return 0 // the connection is broken; its first read will fail
 	}
 	found := matchListener(l.srv.bound, local)
 	l.locals = append(l.locals, localAddr{addr, found})
 	return found
 }
 
-// matchListener finds the bound address that a connection with this local address came through: the
-// exact one, else the wildcard of its port.
+// matchListener returns the index of the bound address equal to local, or else of the wildcard
+// address with the same port.
 func matchListener(bound []netip.AddrPort, local netip.AddrPort) int {
 	found := 0
 	for i, b := range bound {

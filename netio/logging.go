@@ -10,17 +10,17 @@ import (
 	"time"
 )
 
-// gnetLogger gives gnet's own lines to slog. gnet makes the logger of the newest engine the one of
-// the whole process, which is right for one engine a process.
+// gnetLogger forwards gnet's log output to slog. gnet uses the logger of the latest engine for the
+// whole process.
 type gnetLogger struct {
 	log  *slog.Logger
 	rate limitedLog
 
 	mu   sync.Mutex
-	last []string // guarded by mu: the newest errors, the only trace of why an engine ended
+	last []string // guarded by mu; recent errors, the only record of why an engine stopped
 }
 
-// lastErrorsMax covers what gnet says about one end, from the failed call to the engine.
+// lastErrorsMax covers the errors that gnet logs for one engine failure.
 const lastErrorsMax = 4
 
 func (g *gnetLogger) write(level slog.Level, format string, args []any) {
@@ -32,15 +32,15 @@ func (g *gnetLogger) write(level slog.Level, format string, args []any) {
 		if !ok {
 			return
 		}
-		g.log.Log(context.Background(), level, "gnet: "+fmt.Sprintf(format, args...), "suppressed", suppressed)
+		g.log.Log(context.Background(), level, "gnet message", "text", fmt.Sprintf(format, args...), "suppressed", suppressed)
 		return
 	}
-	g.log.Log(context.Background(), level, "gnet: "+fmt.Sprintf(format, args...))
+	g.log.Log(context.Background(), level, "gnet message", "text", fmt.Sprintf(format, args...))
 }
 
 func (g *gnetLogger) Debugf(format string, args ...any) { g.write(slog.LevelDebug, format, args) }
 
-// Infof is what every start says: not worth a line of ours.
+// Infof logs at debug level, because gnet uses it for routine startup messages.
 func (g *gnetLogger) Infof(format string, args ...any) { g.write(slog.LevelDebug, format, args) }
 func (g *gnetLogger) Warnf(format string, args ...any) { g.write(slog.LevelWarn, format, args) }
 
@@ -55,7 +55,7 @@ func (g *gnetLogger) Errorf(format string, args ...any) {
 	g.write(slog.LevelError, format, args)
 }
 
-// Fatalf does not end the process: the engine's end does, through Server.Done.
+// Fatalf does not exit. The failure is reported through Server.Done.
 func (g *gnetLogger) Fatalf(format string, args ...any) { g.Errorf(format, args...) }
 
 func (g *gnetLogger) lastErrors() string {
@@ -67,13 +67,13 @@ func (g *gnetLogger) lastErrors() string {
 	return strings.Join(g.last, "; ")
 }
 
-// limitedLog lets one line through per logInterval and counts the others. Any goroutine.
+// limitedLog allows one message per logInterval and counts the rest. It is safe for concurrent use.
 type limitedLog struct {
 	next       atomic.Int64 // epoch ns from which the next line may be written
 	suppressed atomic.Uint64
 }
 
-// allow says whether the line may be written, and how many were not since the last one.
+// allow reports whether a message may be logged and how many were suppressed before it.
 func (r *limitedLog) allow(now time.Time) (suppressed uint64, ok bool) {
 	t := now.UnixNano()
 	next := r.next.Load()

@@ -15,32 +15,32 @@ const (
 	controlWatch
 )
 
-// Loop is one event loop. All of it belongs to the loop's goroutine except what Post and the
-// statistics touch (mail, control, stats).
+// Loop is an event loop. Only mail, control and stats are shared with other goroutines.
 type Loop struct {
 	Index int
-	// State is the handler's; it may be set before Start.
+	// State is for the handler's use and may be set before Start.
 	State any
 
 	srv     *Server
 	handler Handler
 	el      gnet.EventLoop // guarded by Server.claimMu for writing; constant once set
-	// enrolled is closed when it is known what became of the waker; guarded by Server.claimMu until
-	// Server.hushed, constant then. nil: there was no connection.
+	// enrolled is closed once enrolling the waker has succeeded or failed. It is nil before the
+	// first connection, guarded by Server.claimMu, and immutable once Server.mailboxesClosed is
+	// set.
 	enrolled <-chan struct{}
 
 	slots []slot
 	free  []uint32
 	live  int // connections in slots
 
-	// Of the current turn.
-	inTurn      bool
-	dirty       []*Conn
-	closing     []*Conn
-	turnBuffers []turnBuffer
-	frames      uint64
-	bytesIn     uint64
-	bytesOut    uint64
+	// State of the current iteration.
+	inIteration      bool
+	dirty            []*Conn
+	closing          []*Conn
+	iterationBuffers []iterationBuffer
+	frames           uint64
+	bytesIn          uint64
+	bytesOut         uint64
 
 	outFree    []*Buffer
 	outPending int64 // sum of Conn.pending
@@ -55,7 +55,7 @@ type Loop struct {
 
 	locals []localAddr
 
-	turnsSinceDrain int // turns of connections since the last drain
+	iterationsSinceDrain int
 
 	spare   []Mail
 	control atomic.Uint32 // control bits, see signal
@@ -63,33 +63,33 @@ type Loop struct {
 	stats   loopStats
 }
 
-// turnBuffer is a gathered frame that was handed out in this turn, with its charge to the budget.
-type turnBuffer struct {
+// iterationBuffer is a gathered frame to release at the end of the iteration.
+type iterationBuffer struct {
 	buf  *Buffer
 	cost int64
 }
 
-// localAddr remembers which listener a gnet local address belongs to. gnet gives all connections of
-// one listener the same pointer.
+// localAddr is an entry in the cache of listenerOf.
 type localAddr struct {
 	addr     net.Addr
 	listener int
 }
 
-// beginTurn marks that the loop is at work, for Server.quiet.
-func (l *Loop) beginTurn() {
-	l.inTurn = true
-	l.stats.turnEdges.Add(1)
+// beginIteration marks the loop as busy; see Server.idle.
+func (l *Loop) beginIteration() {
+	l.inIteration = true
+	l.stats.iterationEdges.Add(1)
 }
 
-// endTurn lets the handler finish, writes what is dirty and closes what is to be closed. Closing
-// calls the handler again, hence the loop; it ends because each round closes a connection.
+// endIteration runs the handler's hooks, writes output and closes marked connections. Closing calls
+// the handler, which may add more work, so it repeats until nothing is left to close.
+//
 // hot: 0 allocs.
-func (l *Loop) endTurn(c *Conn) {
+func (l *Loop) endIteration(c *Conn) {
 	for {
-		l.callTurnEnd(c)
+		l.callIterationEnd(c)
 		l.flush()
-		l.callTurnWritten(c)
+		l.callIterationWritten(c)
 		if len(l.closing) == 0 {
 			break
 		}
@@ -99,12 +99,12 @@ func (l *Loop) endTurn(c *Conn) {
 		}
 		l.closing = l.closing[:0]
 	}
-	for i, b := range l.turnBuffers {
+	for i, b := range l.iterationBuffers {
 		l.releaseGather(b.buf, b.cost)
-		l.turnBuffers[i].buf = nil
+		l.iterationBuffers[i].buf = nil
 	}
-	l.turnBuffers = l.turnBuffers[:0]
-	l.inTurn = false
+	l.iterationBuffers = l.iterationBuffers[:0]
+	l.inIteration = false
 	l.publish()
 }
 
@@ -123,33 +123,31 @@ func (l *Loop) closeNow(c *Conn) {
 		return
 	}
 	if err := l.el.Close(c.gc); err != nil {
-		l.srv.log.Debug("closing a connection", "remote", c.Remote, "err", err)
+		l.srv.log.Debug("connection close failed", "remote", c.Remote, "err", err)
 	}
 }
 
-// callTurnEnd runs the handler's TurnEnd. When it panics nobody knows for whom, except that the
-// connection of the turn, if there is one, is the likely cause.
-func (l *Loop) callTurnEnd(c *Conn) {
+// callIterationEnd runs Handler.IterationEnd. A panic is attributed to c, the connection that
+// triggered the iteration, if any.
+func (l *Loop) callIterationEnd(c *Conn) {
 	defer func() {
 		if v := recover(); v != nil {
-			l.panicked(c, "TurnEnd", v)
+			l.panicked(c, "IterationEnd", v)
 		}
 	}()
 	l.handler.TurnEnd(l)
 }
 
-// callTurnWritten runs the handler's TurnWritten.
-func (l *Loop) callTurnWritten(c *Conn) {
+func (l *Loop) callIterationWritten(c *Conn) {
 	defer func() {
 		if v := recover(); v != nil {
-			l.panicked(c, "TurnWritten", v)
+			l.panicked(c, "IterationWritten", v)
 		}
 	}()
 	l.handler.TurnWritten(l)
 }
 
-// tell hands one mail to the handler.
-func (l *Loop) tell(m Mail) {
+func (l *Loop) callMail(m Mail) {
 	defer func() {
 		if v := recover(); v != nil {
 			l.panicked(l.Conn(m.Ref), "Mail", v)
@@ -176,7 +174,7 @@ func (l *Loop) callClosed(c *Conn, reason error) {
 	l.handler.Closed(c, reason)
 }
 
-// panicked counts a bug of the handler and closes the one connection that met it.
+// panicked records a panic in the handler and closes c, if not nil.
 func (l *Loop) panicked(c *Conn, where string, v any) {
 	l.stats.panics.Add(1)
 	if suppressed, ok := l.srv.panicLog.allow(time.Now()); ok {
@@ -188,7 +186,7 @@ func (l *Loop) panicked(c *Conn, where string, v any) {
 	}
 }
 
-// opened makes the Conn of an accepted connection.
+// opened creates the Conn for an accepted connection.
 func (l *Loop) opened(gc gnet.Conn) *Conn {
 	c := &Conn{
 		loop:       l,
@@ -200,16 +198,16 @@ func (l *Loop) opened(gc gnet.Conn) *Conn {
 	l.register(c)
 	gc.SetContext(c)
 	l.stats.accepted.Add(1)
-	l.beginTurn()
+	l.beginIteration()
 	c.Touch()
 	l.callOpened(c)
-	l.endTurn(c)
+	l.endIteration(c)
 	return c
 }
 
-// gone is the end of c, inside gnet's close: the descriptor is still open, but nothing may be written
-// any more. It may run in the middle of a turn of this or of another connection.
-func (l *Loop) gone(c *Conn, reason error) {
+// onClose releases c. The descriptor is still open but must not be written. gnet may call this in
+// the middle of any iteration.
+func (l *Loop) onClose(c *Conn, reason error) {
 	c.closed = true
 	l.unregister(c)
 	l.outPending -= int64(c.pending)
@@ -226,11 +224,11 @@ func (l *Loop) gone(c *Conn, reason error) {
 		c.gather, c.gatherCost = nil, 0
 	}
 	l.srv.countClosed(reasonOf(reason), c.Remote)
-	if l.inTurn {
+	if l.inIteration {
 		l.callClosed(c, reason)
 		return
 	}
-	l.beginTurn()
+	l.beginIteration()
 	l.callClosed(c, reason)
-	l.endTurn(nil)
+	l.endIteration(nil)
 }

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 // dialAll opens connections until each loop has one, and returns their refs by loop.
@@ -25,12 +27,12 @@ func dialAll(t *testing.T, s *testServer, refs <-chan ConnRef) []ConnRef {
 	return byLoop
 }
 
-// 200,000 single posts, each waited for: a lost wake-up would hang. The first ones meet loops that are
-// still woken by Execute, the wakers come in between.
+// Each post is awaited, so a lost wake-up hangs the test. The loops switch from Execute to their
+// wakers while it runs.
 func TestNoWakeUpIsLost(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		const producers = 4
-		rounds := 200_000
+		rounds := testutil.Scale(40_000, 200_000)
 		if raceEnabled {
 			rounds = 40_000
 		}
@@ -43,7 +45,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 				w := &waiter{make(chan struct{}, 1)}
 				for i := range rounds / producers {
 					if !s.Post((p+i)%n, Mail{Kind: MailRerun, Held: w}) {
-						t.Error("a post was refused")
+						t.Error("a post was rejected")
 						return
 					}
 					<-w.got
@@ -62,7 +64,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 	})
 }
 
-func TestAnswersOfOneProducerKeepTheirOrder(t *testing.T) {
+func TestResponsesOfOneProducerStayOrdered(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		const producers, each = 4, 5000
 		refs := make(chan ConnRef, 16)
@@ -75,13 +77,13 @@ func TestAnswersOfOneProducerKeepTheirOrder(t *testing.T) {
 				for i := range each {
 					size := 8
 					if i%100 == 0 {
-						size = 2 * answerCopyBytes // the way without a copy
+						size = 2 * responseCopyBytes // written without a copy
 					}
 					f := make([]byte, size)
 					binary.BigEndian.PutUint32(f, uint32(p))
 					binary.BigEndian.PutUint32(f[4:], uint32(i))
-					if !s.Post(int(ref.Loop), answerTo(ref, f, 0)) {
-						t.Error("a post was refused")
+					if !s.Post(int(ref.Loop), responseTo(ref, f, 0)) {
+						t.Error("a post was rejected")
 						return
 					}
 				}
@@ -100,7 +102,7 @@ func TestAnswersOfOneProducerKeepTheirOrder(t *testing.T) {
 	})
 }
 
-// The loop stands still while the test fills its mailbox.
+// The loop is blocked while the test fills its mailbox.
 func TestMailboxIsBoundedAndFlushedIsMerged(t *testing.T) {
 	const limit, reruns = 100, 1000
 	refs := make(chan ConnRef, 4)
@@ -123,7 +125,7 @@ func TestMailboxIsBoundedAndFlushedIsMerged(t *testing.T) {
 				rerun = append(rerun, m.Pos)
 			}
 		},
-		turnEnd: func(*Loop) { wakeups.Add(1) },
+		iterationEnd: func(*Loop) { wakeups.Add(1) },
 	}
 	s := startServer(t, h, func(o *Options) { o.Limits.MailboxLen = limit })
 	victim := dial(t, s.addr)
@@ -131,32 +133,32 @@ func TestMailboxIsBoundedAndFlushedIsMerged(t *testing.T) {
 	ref := <-refs
 	s.Post(0, Mail{Kind: MailRerun, Pos: -1})
 	<-enter
-	turns := wakeups.Load()
+	iterations := wakeups.Load()
 	for i := range int64(1000) {
 		if !s.Post(0, Mail{Kind: MailFlushed, Pos: i % 700}) {
-			t.Fatal("a mergeable mail was refused")
+			t.Fatal("a mergeable mail was rejected")
 		}
 	}
-	for i := range int64(reruns) { // of these there may be any number, and they take no room from others
+	for i := range int64(reruns) { // reruns do not count against the limit
 		if !s.Post(0, Mail{Kind: MailRerun, Pos: i}) {
-			t.Fatal("a rerun was refused")
+			t.Fatal("a rerun was rejected")
 		}
 	}
 	for range limit {
 		if !s.Post(0, Mail{Kind: MailFlushed, Pos: 1, Held: s}) {
-			t.Fatal("refused below the limit")
+			t.Fatal("rejected below the limit")
 		}
 	}
-	if s.Post(0, Mail{Kind: MailFlushed, Pos: 1, Held: s}) || s.Post(0, answerTo(ref, frameOf(1, 8), 0)) {
+	if s.Post(0, Mail{Kind: MailFlushed, Pos: 1, Held: s}) || s.Post(0, responseTo(ref, frameOf(1, 8), 0)) {
 		t.Fatal("accepted above the limit")
 	}
-	for i := range int64(reruns) { // not even now is one refused
+	for i := range int64(reruns) { // a full mailbox still accepts reruns
 		if !s.Post(0, Mail{Kind: MailRerun, Pos: reruns + i}) {
-			t.Fatal("a rerun was refused by a full mailbox")
+			t.Fatal("a rerun was rejected by a full mailbox")
 		}
 	}
 	leave <- struct{}{}
-	victim.expectClosed() // its answer was lost, and it must not wait for it
+	victim.expectClosed() // its response was dropped
 	if st := s.Stats(); st.MailDropped != 2 || st.MailPeak != limit+2*reruns || st.Closed[ErrMailboxFull.Label()] != 1 {
 		t.Errorf("dropped %d, peak %d, closed %v", st.MailDropped, st.MailPeak, st.Closed)
 	}
@@ -167,8 +169,8 @@ func TestMailboxIsBoundedAndFlushedIsMerged(t *testing.T) {
 	if len(rerun) != 2*reruns || !slices.IsSorted(rerun) || heldFlushed != limit {
 		t.Errorf("%d reruns, %d held", len(rerun), heldFlushed)
 	}
-	if n := wakeups.Load() - turns; n > 8 {
-		t.Errorf("%d turns for one filled mailbox", n)
+	if n := wakeups.Load() - iterations; n > 8 {
+		t.Errorf("%d iterations for one filled mailbox", n)
 	}
 }
 
@@ -189,14 +191,14 @@ func TestMailboxIsBoundedInBytes(t *testing.T) {
 	s.Post(0, Mail{Kind: MailRerun})
 	<-enter
 	accepted := 0
-	for s.Post(0, answerTo(ref, make([]byte, 100<<10), 0)) {
+	for s.Post(0, responseTo(ref, make([]byte, 100<<10), 0)) {
 		accepted++
 	}
 	if accepted != 10 {
-		t.Errorf("%d answers of 100 KiB accepted, want 10", accepted)
+		t.Errorf("%d responses of 100 KiB accepted, want 10", accepted)
 	}
 	if !s.Post(0, Mail{Kind: MailRerun, Held: s}) {
-		t.Error("a rerun was refused for the bytes of others")
+		t.Error("the byte limit rejected a rerun")
 	}
 	leave <- struct{}{}
 	for range accepted {
@@ -204,7 +206,7 @@ func TestMailboxIsBoundedInBytes(t *testing.T) {
 	}
 }
 
-func TestPostWithoutALoopOrAfterTheEndIsRefused(t *testing.T) {
+func TestPostToUnusedOrStoppedLoopFails(t *testing.T) {
 	var dropped atomic.Int64
 	enter := make(chan struct{})
 	h := &scripted{mail: func(l *Loop, m Mail) { close(enter); <-m.Held.(chan struct{}) }}
@@ -213,12 +215,12 @@ func TestPostWithoutALoopOrAfterTheEndIsRefused(t *testing.T) {
 		o.Dropped = func(Mail) { dropped.Add(1) }
 	})
 	for _, loop := range []int{-1, 0, 1, 2} {
-		if s.Post(loop, answerTo(ConnRef{}, frameOf(1, 8), 0)) || s.Post(loop, Mail{Kind: MailRerun}) {
+		if s.Post(loop, responseTo(ConnRef{}, frameOf(1, 8), 0)) || s.Post(loop, Mail{Kind: MailRerun}) {
 			t.Errorf("loop %d without a connection took a mail", loop)
 		}
 	}
-	if got := s.Stats().MailUnheard; got != 4 {
-		t.Errorf("%d mails unheard, want 4", got)
+	if got := s.Stats().MailUndeliverable; got != 4 {
+		t.Errorf("%d mails undeliverable, want 4", got)
 	}
 	dial(t, s.addr).ping(1)
 	hold := make(chan struct{})
@@ -229,15 +231,15 @@ func TestPostWithoutALoopOrAfterTheEndIsRefused(t *testing.T) {
 		s.Shutdown(0, nil)
 		close(end)
 	}()
-	eventually(t, "the stop was ordered", s.Stopping)
+	testutil.Eventually(t, "shutdown to begin", s.Stopping)
 	close(hold)
 	<-end
-	if s.Post(0, Mail{Kind: MailRerun}) { // the end is the one thing that refuses a rerun
-		t.Error("a post after the end was accepted")
+	if s.Post(0, Mail{Kind: MailRerun}) {
+		t.Error("a post after shutdown was accepted")
 	}
 }
 
-// Mails that were accepted and met the end are handed back.
+// Every accepted mail is either delivered or passed to Options.Dropped.
 func TestUndeliveredMailsAreHandedBack(t *testing.T) {
 	var delivered, dropped atomic.Int64
 	h := &scripted{mail: func(*Loop, Mail) { delivered.Add(1) }}
@@ -260,7 +262,7 @@ func TestUndeliveredMailsAreHandedBack(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, "traffic", func() bool { return delivered.Load() > 1000 })
+	testutil.Eventually(t, "traffic", func() bool { return delivered.Load() > 1000 })
 	s.Shutdown(0, nil)
 	close(stop)
 	wg.Wait()
@@ -269,8 +271,8 @@ func TestUndeliveredMailsAreHandedBack(t *testing.T) {
 	}
 }
 
-// A one-way request leaves the loop and comes back without an answer.
-func TestRequestsEndWithoutAnAnswer(t *testing.T) {
+// A one-way request completes outside the loop without a response.
+func TestRequestsEndWithoutResponse(t *testing.T) {
 	refs := make(chan ConnRef, 1)
 	inFlight := make(chan int, 2)
 	s := startServer(t, &scripted{

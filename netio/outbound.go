@@ -8,8 +8,9 @@ func (c *Conn) OutboundBuffered() int {
 	return c.gc.OutboundBuffered()
 }
 
-// IsBackedUp says that the client does not read fast enough: hold what is not urgent (pull answers)
-// until the handler gets MailDrained for this connection, which follows every yes unless it closes.
+// IsBackedUp reports whether the client is reading too slowly. If so, the handler should defer pull
+// responses until it receives MailDrained, which always follows unless the connection closes.
+//
 // hot: 0 allocs.
 func (c *Conn) IsBackedUp() bool {
 	if c.closed {
@@ -28,10 +29,10 @@ func (c *Conn) IsBackedUp() bool {
 	return true
 }
 
-// Writev sends Out and then parts, in order, without copying large parts in user space (what the
-// socket does not take is copied by gnet). parts are borrowed until it returns and not changed; the
-// slices may point into a mapping. At most writevChunk slices go into one system call, small
-// neighbours merged: the vector of x/sys stays on its stack then.
+// Writev sends Out followed by parts. Small adjacent parts are merged; large ones are copied only
+// if the socket does not accept them. parts is borrowed for the call, is not modified and may point
+// into a mapping.
+//
 // hot: 0 allocs.
 func (c *Conn) Writev(parts [][]byte) {
 	l := c.loop
@@ -69,7 +70,7 @@ func (c *Conn) Writev(parts [][]byte) {
 		scratch = append(scratch, p...)
 		if merging {
 			last := l.iov[n-1]
-			l.iov[n-1] = last[:len(last)+len(p)] // the part lies right behind in the scratch
+			l.iov[n-1] = last[:len(last)+len(p)] // contiguous in scratch
 		} else {
 			l.iov[n] = scratch[at:]
 			n++
@@ -80,8 +81,8 @@ func (c *Conn) Writev(parts [][]byte) {
 		c.writeChunk(n)
 	}
 	c.Out = c.Out[:0]
-	// A slice of a mapping that is unmapped later must not stay behind: the runtime may get that
-	// address for its own heap, and the collector would follow the old pointer.
+	// Do not retain slices of a mapping. After an unmap the runtime may reuse the address for its
+	// heap, and the garbage collector would follow the stale pointer.
 	clear(l.iov[:])
 }
 
@@ -94,11 +95,13 @@ func (c *Conn) writeChunk(n int) bool {
 	for _, p := range c.loop.iov[:n] {
 		size += len(p)
 	}
-	_, _ = c.gc.Writev(c.loop.iov[:n]) // on an error gnet has closed c: afterWrite sees it
+	_, _ = c.gc.Writev(c.loop.iov[:n]) // gnet closes c on error, which afterWrite detects
 	return c.afterWrite(size)
 }
 
-// write hands b to gnet. False: c is closed or about to be, b went nowhere or may be incomplete.
+// write passes b to gnet. It returns false if c is closed or closing, in which case b may be partly
+// or wholly lost.
+//
 // hot: 0 allocs.
 func (c *Conn) write(b []byte) bool {
 	if !c.admitWrite() {
@@ -108,8 +111,8 @@ func (c *Conn) write(b []byte) bool {
 	return c.afterWrite(len(b))
 }
 
-// admitWrite keeps answers from closed connections (trap 2) and bounds what gnet buffers for one
-// that does not read: what is pending may pass the hard mark once, by the answer that follows.
+// admitWrite reports whether c may be written, and closes it if too much output is pending. The
+// check precedes the write, so one response may exceed the hard limit.
 func (c *Conn) admitWrite() bool {
 	if c.closed || c.abandoned {
 		return false
@@ -130,24 +133,24 @@ func (c *Conn) admitWrite() bool {
 	return true
 }
 
-// afterWrite books a write of n bytes. gnet closes a connection inside Write when the socket breaks.
+// afterWrite accounts for n written bytes. It returns false if gnet closed c during the write.
 func (c *Conn) afterWrite(n int) bool {
 	if c.closed {
 		return false
 	}
 	c.loop.bytesOut += uint64(n)
 	c.lastActive = c.loop.srv.clock.Load()
-	c.notePending()
+	c.updatePending()
 	return true
 }
 
-// notePending brings the loop's sum up to date with what gnet holds for c.
-func (c *Conn) notePending() {
+// updatePending refreshes c.pending and the loop's total from gnet.
+func (c *Conn) updatePending() {
 	n := c.gc.OutboundBuffered()
 	l := c.loop
 	if n != c.pending {
 		if n < c.pending {
-			c.lastActive = l.srv.clock.Load() // it drains, so the client is alive
+			c.lastActive = l.srv.clock.Load() // the client is reading
 		}
 		l.outPending += int64(n - c.pending)
 		c.pending = n
@@ -166,8 +169,9 @@ func (c *Conn) flushOut() {
 	}
 }
 
-// flush writes every dirty connection once. A write may close its connection and so call the
-// handler, which may make others dirty: the list is read until its end, wherever that is by then.
+// flush writes every dirty connection once. The list may grow meanwhile, because a failed write
+// calls Handler.Closed.
+//
 // hot: 0 allocs.
 func (l *Loop) flush() {
 	for i := 0; i < len(l.dirty); i++ {
@@ -182,7 +186,7 @@ func (l *Loop) flush() {
 	l.dirty = l.dirty[:0]
 }
 
-// takeOut returns an empty output buffer: the loop's own newest one, which is warm, or a pooled one.
+// takeOut returns an empty output buffer, preferring the most recently used one for cache locality.
 func (l *Loop) takeOut() *Buffer {
 	if n := len(l.outFree); n > 0 {
 		b := l.outFree[n-1]
@@ -197,6 +201,6 @@ func (l *Loop) keepOut(b *Buffer) {
 		PutBuffer(b)
 		return
 	}
-	scribble(b.B[:cap(b.B)])
+	poison(b.B[:cap(b.B)])
 	l.outFree = append(l.outFree, b)
 }

@@ -10,15 +10,16 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
-// answerLarge asks for an answer of so many bytes.
-func answerLarge(size int) []byte {
+// requestOfSize returns a request for a response of size bytes.
+func requestOfSize(size int) []byte {
 	return appendFrame(nil, binary.BigEndian.AppendUint32(nil, uint32(size)))
 }
 
-// Case P14: clients that ask for much and read nothing are bounded, even if the handler never looks
-// at IsBackedUp, and the others do not notice.
+// The limits apply even if the handler ignores IsBackedUp, and other clients are unaffected.
 func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 	body := make([]byte, 1<<20)
 	onLoops(t, func(t *testing.T, n int) {
@@ -45,20 +46,20 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 				c := dialQuiet(t, s.addr)
 				defer c.reset()
 				for range 100 {
-					if _, err := c.Write(answerLarge(1 << 20)); err != nil {
+					if _, err := c.Write(requestOfSize(1 << 20)); err != nil {
 						return // closed already
 					}
 				}
-				// Not reading, until the server gives it up.
-				eventually(t, "the silent client closed", func() bool {
-					_, err := c.Write(answerLarge(1 << 20))
+				// Keep writing without reading until the server closes the connection.
+				testutil.Eventually(t, "the silent client closed", func() bool {
+					_, err := c.Write(requestOfSize(1 << 20))
 					return err != nil
 				})
 			})
 		}
 		var worst time.Duration
 		peakKB := 0
-		eventually(t, "all silent clients closed", func() bool {
+		testutil.Eventually(t, "all silent clients closed", func() bool {
 			start := time.Now()
 			reader.ping(2)
 			worst = max(worst, time.Since(start))
@@ -68,7 +69,7 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 		})
 		silent.Wait()
 		t.Logf("anonymous memory at most +%d MiB, worst ping %v", peakKB>>10, worst)
-		// The budget, one answer of each above it, and garbage that the collector has not seen yet.
+		// Allow for the budget, one extra response per client and uncollected garbage.
 		if peakKB > 256<<10 {
 			t.Errorf("anonymous memory grew by %d MiB", peakKB>>10)
 		}
@@ -76,10 +77,10 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 	})
 }
 
-// A handler that parks on IsBackedUp keeps a slow reader alive and within the soft mark.
-func TestParkedAnswersGoOnWhenTheClientReads(t *testing.T) {
-	const soft, answer, wanted = 256 << 10, 64 << 10, 200
-	body := make([]byte, answer)
+// A handler that honors IsBackedUp keeps a slow reader connected and near the soft limit.
+func TestDeferredResponsesResumeAfterDrain(t *testing.T) {
+	const soft, responseBytes, wanted = 256 << 10, 64 << 10, 200
+	body := make([]byte, responseBytes)
 	type state struct{ due int }
 	peak := 0
 	pump := func(c *Conn) {
@@ -101,37 +102,37 @@ func TestParkedAnswersGoOnWhenTheClientReads(t *testing.T) {
 	}
 	s := startServer(t, h, func(o *Options) {
 		o.Limits.OutboundSoftBytes = soft
-		o.Limits.OutboundHardBytes = soft + answer
+		o.Limits.OutboundHardBytes = soft + responseBytes
 	})
 	c := dial(t, s.addr)
 	for range wanted {
-		c.send(answerLarge(1))
+		c.send(requestOfSize(1))
 	}
-	eventually(t, "all requests taken", func() bool { return s.Stats().Frames == wanted })
+	testutil.Eventually(t, "all requests to be read", func() bool { return s.Stats().Frames == wanted })
 	for range wanted {
-		if got := len(c.recv()); got != answer {
-			t.Fatalf("answer of %d bytes", got)
+		if got := len(c.recv()); got != responseBytes {
+			t.Fatalf("response of %d bytes", got)
 		}
 	}
-	s.Shutdown(0, nil) // the loop has ended: peak may be read
-	if peak > soft+answer+8 {
+	s.Shutdown(0, nil) // makes it safe to read peak
+	if peak > soft+responseBytes+8 {
 		t.Errorf("%d bytes were buffered, soft mark %d", peak, soft)
 	}
 }
 
-// Trap 14: gnet's Close drops what the socket did not take; CloseAfterTurn waits for it.
-func TestLastAnswerArrivesBeforeTheClose(t *testing.T) {
+// gnet's Close drops buffered output, so CloseAfterIteration must wait for it.
+func TestLastResponsePrecedesClose(t *testing.T) {
 	const size = 6 << 20 // more than the socket buffers hold
 	s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 		c.Out = appendFrame(c.Out, make([]byte, size))
 		c.CloseAfterTurn(io.EOF)
 	}}, nil)
 	c := dial(t, s.addr)
-	c.send(answerLarge(1))
-	eventually(t, "the turn over", func() bool { return s.Stats().Frames == 1 })
-	c.send(answerLarge(1)) // comes too late: ignored
+	c.send(requestOfSize(1))
+	testutil.Eventually(t, "the iteration to end", func() bool { return s.Stats().Frames == 1 })
+	c.send(requestOfSize(1)) // ignored
 	if got := len(c.recv()); got != size {
-		t.Fatalf("the last answer has %d bytes", got)
+		t.Fatalf("the last response has %d bytes", got)
 	}
 	c.expectClosed()
 	if st := s.Stats(); st.Frames != 1 || st.Closed["handler"] != 1 {
@@ -144,15 +145,15 @@ func TestLingeringEndsWithoutAReader(t *testing.T) {
 		c.Out = appendFrame(c.Out, make([]byte, 8<<20))
 		c.CloseAfterTurn(io.EOF)
 	}}, func(o *Options) { o.Limits.CloseLinger = 50 * time.Millisecond })
-	dial(t, s.addr).send(answerLarge(1))
-	eventually(t, "the connection given up", func() bool { return s.Stats().Closed["handler"] == 1 })
+	dial(t, s.addr).send(requestOfSize(1))
+	testutil.Eventually(t, "the connection to close", func() bool { return s.Stats().Closed["handler"] == 1 })
 }
 
-// Traps 12 and the vector of x/sys: any number and size of parts arrive in order, the parts stay
-// untouched, nothing is allocated.
+// Parts of any number and size arrive in order, and the caller's slices are unchanged.
 func TestWritevKeepsOrderAndParts(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2))
-	rounds := 300
+	source := rand.NewChaCha8([32]byte{})
+	rng := rand.New(source)
+	rounds := testutil.Scale(60, 300)
 	if raceEnabled {
 		rounds = 20
 	}
@@ -164,9 +165,7 @@ func TestWritevKeepsOrderAndParts(t *testing.T) {
 		parts := make([][]byte, rng.IntN(3000))
 		for i := range parts {
 			parts[i] = make([]byte, rng.IntN(1+rng.IntN(2*writevMergeBytes)))
-			for k := range parts[i] {
-				parts[i][k] = byte(rng.Int())
-			}
+			_, _ = source.Read(parts[i])
 			want = append(want, parts[i]...)
 		}
 		lens := func() (n []int) {
@@ -203,9 +202,9 @@ func TestWritevThroughASocketInPieces(t *testing.T) {
 	}}, nil)
 	c := dial(t, s.addr)
 	for range 3 {
-		c.send(answerLarge(1))
+		c.send(requestOfSize(1))
 		if !bytes.Equal(c.recv(), want) {
-			t.Fatal("the parts arrived changed")
+			t.Fatal("the received data differs")
 		}
 	}
 }

@@ -6,12 +6,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
-// Trap 19: a panic in any callback ends one connection, not the process.
 func TestPanicClosesOneConnection(t *testing.T) {
 	var where atomic.Value
-	var third atomic.Bool // frame 3 is in this turn
+	var third atomic.Bool // frame 3 is in this iteration
 	where.Store("")
 	refs := make(chan ConnRef, 16)
 	bomb := func(at string) {
@@ -26,16 +27,16 @@ func TestPanicClosesOneConnection(t *testing.T) {
 			third.Store(bytes.Equal(f, frameOf(3, 16)))
 			bomb("Frame")
 		},
-		turnEnd: func(l *Loop) { bomb("TurnEnd") },
-		turnWritten: func(l *Loop) { // that of an earlier turn comes when its client has the answer already
+		iterationEnd: func(l *Loop) { bomb("IterationEnd") },
+		iterationWritten: func(l *Loop) { // an earlier iteration may still get here after its client has the response
 			if third.Swap(false) {
-				bomb("TurnWritten")
+				bomb("IterationWritten")
 			}
 		},
 		mail:   func(l *Loop, m Mail) { bomb("Mail") },
 		closed: func(c *Conn, reason error) { bomb("Closed") },
 	}
-	for _, at := range []string{"Opened", "Frame", "TurnEnd", "TurnWritten", "Mail", "Closed"} {
+	for _, at := range []string{"Opened", "Frame", "IterationEnd", "IterationWritten", "Mail", "Closed"} {
 		t.Run(at, func(t *testing.T) {
 			where.Store("")
 			s := startServer(t, h, nil)
@@ -54,9 +55,9 @@ func TestPanicClosesOneConnection(t *testing.T) {
 			ref := <-refs
 			where.Store(at)
 			switch at {
-			case "Frame", "TurnEnd", "TurnWritten":
+			case "Frame", "IterationEnd", "IterationWritten":
 				c.send(appendFrame(nil, frameOf(3, 16)))
-				c.expect(frameOf(3, 16)) // what was answered before is still sent
+				c.expect(frameOf(3, 16)) // output from before the panic is still sent
 			case "Mail":
 				s.Post(0, Mail{Kind: MailRerun, Ref: ref})
 			case "Closed":
@@ -65,17 +66,18 @@ func TestPanicClosesOneConnection(t *testing.T) {
 			if at != "Closed" {
 				_, _ = io.Copy(io.Discard, c)
 			}
-			eventually(t, "the panic counted", func() bool { return s.Stats().Panics > 0 && s.Stats().Connections < 3 })
+			testutil.Eventually(t, "the panic to be counted", func() bool { return s.Stats().Panics > 0 && s.Stats().Connections < 3 })
 			where.Store("")
 			other.ping(4)
-			if log := s.log.String(); strings.Count(log, "BUG: panic") != 1 || !strings.Contains(log, "bomb in "+at) || !strings.Contains(log, "panic_test.go") {
+			if log := s.log.String(); strings.Count(log, "BUG: panic") != 1 || !strings.Contains(log, "bomb in "+at) ||
+				!strings.Contains(log, "panic_test.go") {
 				t.Errorf("the log does not show the stack once:\n%s", log)
 			}
 		})
 	}
 }
 
-func TestMailsBehindAPanicAreDelivered(t *testing.T) {
+func TestMailAfterPanicIsDelivered(t *testing.T) {
 	refs := make(chan ConnRef, 1)
 	got := make(chan int64, 100)
 	h := &scripted{

@@ -2,61 +2,61 @@ package netio
 
 import "errors"
 
-// Reason is an error that says why netio closed a connection. The values below are all there are;
-// compare with ==. Their text says what happened and what the operator of the client can do.
+// Reason explains why netio closed a connection and, where possible, how to fix it. Compare with
+// ==.
 type Reason struct {
 	index int
 	label string
 	text  string
-	quiet bool // ordinary life: never logged
+	quiet bool // routine; not logged
 }
 
 func (r *Reason) Error() string { return r.text }
 
-// Label is a short name, fit for a metric.
+// Label returns the reason's metric label.
 func (r *Reason) Label() string { return r.label }
 
-// The reasons, preallocated because hostile clients decide how often they are needed.
+// Reasons are preallocated because clients can trigger them at any rate.
 var (
 	ErrPeerClosed = &Reason{index: 0, label: "peer_closed", quiet: true,
 		text: "closed by the peer"}
 	ErrPeerReset = &Reason{index: 1, label: "peer_reset", quiet: true,
-		text: "the connection broke"}
+		text: "connection reset"}
 	ErrTLS = &Reason{index: 2, label: "tls",
-		text: "a TLS handshake arrived (first byte 0x16), but TLS is not available on this port: " +
-			"switch TLS off in the client (tls.enable=false, useTLS=false)"}
+		text: "received a TLS handshake (first byte 0x16), but TLS is not available on this port: " +
+			"disable TLS in the client (tls.enable=false, useTLS=false)"}
 	ErrHTTP2 = &Reason{index: 3, label: "http2",
-		text: "an HTTP/2 preface arrived on a Remoting port: this is a gRPC client (a 5.x SDK such as rocketmq-client-java); " +
+		text: "received an HTTP/2 preface on a Remoting port: this is a gRPC client (a 5.x SDK such as rocketmq-client-java); " +
 			"use a Remoting client (rocketmq-client) or connect to a gRPC endpoint"}
 	ErrHTTP = &Reason{index: 4, label: "http",
-		text: "an HTTP request arrived on a Remoting port: RocketMQ clients speak Remoting here; " +
-			"metrics and health checks have a port of their own (--http)"}
+		text: "received an HTTP request on a Remoting port; " +
+			"metrics and health checks use a separate port (--http)"}
 	ErrProxyProtocol = &Reason{index: 5, label: "proxy_protocol",
-		text: "a PROXY protocol header arrived, which is not supported: switch it off in the load balancer"}
+		text: "the PROXY protocol is not supported: disable it in the load balancer"}
 	ErrFrameLength = &Reason{index: 6, label: "frame_length",
-		text: "a frame length outside 4 to 16777212 arrived: this is not RocketMQ Remoting, or the frame is too large"}
+		text: "frame length is outside 4 to 16777212: this is not RocketMQ Remoting, or the frame is too large"}
 	ErrGatherBudget = &Reason{index: 7, label: "gather_budget",
-		text: "too many bytes of incomplete frames are held (limit GatheredBytes)"}
+		text: "incomplete frames use too much memory (limit GatheredBytes)"}
 	ErrFrameStalled = &Reason{index: 8, label: "frame_stalled",
 		text: "a frame stayed incomplete for too long (limit FrameTimeout)"}
 	ErrOutboundHard = &Reason{index: 9, label: "outbound_hard",
-		text: "the client does not read its answers (limit OutboundHardBytes)"}
+		text: "the client is not reading its responses (limit OutboundHardBytes)"}
 	ErrOutboundBudget = &Reason{index: 10, label: "outbound_budget",
-		text: "clients do not read their answers and this one holds more than its share (limit OutboundBytes)"}
+		text: "unread responses use too much memory and this client exceeds its share (limit OutboundBytes)"}
 	ErrIdle = &Reason{index: 11, label: "idle", quiet: true,
 		text: "no traffic (limit IdleTimeout)"}
 	ErrTooManyConnections = &Reason{index: 12, label: "too_many_connections",
 		text: "too many connections (peregrine.maxConnections, bounded by the open files limit: ulimit -n)"}
 	ErrPanic = &Reason{index: 13, label: "panic",
-		text: "a request of this connection met a bug; the stack is in the log"}
+		text: "a request caused a panic; see the stack trace in the log"}
 	ErrMailboxFull = &Reason{index: 14, label: "mailbox_full",
-		text: "an answer was lost because its event loop does not keep up (limits MailboxLen, MailboxBytes)"}
+		text: "a response was dropped because its event loop is overloaded (limits MailboxLen, MailboxBytes)"}
 	ErrShutdown = &Reason{index: 15, label: "shutdown", quiet: true,
 		text: "the server is stopping"}
-	// ErrNotReading is for the Handler: answers have waited for this client for longer than it allows.
+	// ErrNotReading is for handlers that limit how long a client may stay backed up.
 	ErrNotReading = &Reason{index: 17, label: "not_reading",
-		text: "the client has not read its answers for too long (limit slowReaderPatience)"}
-	// errHandler is what closes for the Handler's own reasons are counted under.
+		text: "the client has not read its responses for too long"}
+	// errHandler counts closes whose error is not a *Reason.
 	errHandler = &Reason{index: 16, label: "handler", text: "closed by the request handler"}
 )
 
@@ -78,15 +78,14 @@ func reasonOf(err error) *Reason {
 }
 
 var (
-	// ErrPortInUse is wrapped by Start's error when an address is taken; the text names the address.
+	// ErrPortInUse is wrapped by the error from Start if an address is already bound.
 	ErrPortInUse = errors.New("address already in use")
-	// ErrEngineEnded is wrapped by Server.Err when the engine ended without Shutdown. It is fatal:
-	// nothing listens any more.
-	ErrEngineEnded = errors.New("the network engine ended by itself")
+	// ErrEngineEnded is wrapped by Server.Err if the engine stopped without Shutdown. It is fatal.
+	ErrEngineEnded = errors.New("the network engine stopped unexpectedly")
 )
 
-// refusalOf says what illegal first bytes are. word holds the first four bytes.
-func refusalOf(word [4]byte) *Reason {
+// detectProtocol classifies a connection whose first four bytes are not a valid frame length.
+func detectProtocol(word [4]byte) *Reason {
 	if word[0] == 0x16 { // TLS record type handshake
 		return ErrTLS
 	}
@@ -101,7 +100,7 @@ func refusalOf(word [4]byte) *Reason {
 	return ErrFrameLength
 }
 
-// Labels are the labels of all reasons, the keys of Stats.Closed.
+// Labels returns the labels of all reasons, which are the keys of Stats.Closed.
 func Labels() []string {
 	labels := make([]string, 0, reasonCount)
 	for _, r := range reasons {

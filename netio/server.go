@@ -13,46 +13,45 @@ import (
 	"github.com/panjf2000/gnet/v2"
 )
 
-// Handler is what the requests mean. All methods run on event loops, must not block, and own the
-// Conn and Loop they get only while they run. A panic in one closes the connection concerned.
+// Handler processes connections and frames. Its methods run on event loops and must not block or
+// share a Conn or Loop with other goroutines. A panic closes the affected connection.
 type Handler interface {
-	// Opened comes once for each connection, before its first frame.
+	// Opened is called once per connection, before its first frame.
 	Opened(c *Conn)
-	// Frame gets one whole frame without its length word. It is valid until TurnEnd of this turn
-	// has returned, and must not be changed.
+	// Frame receives a frame without its length field. The slice is read-only and valid until
+	// IterationEnd returns.
 	Frame(c *Conn, frame []byte)
-	// TurnEnd follows the last callback of a turn. Answers appended to Conn.Out here still go out
-	// with the turn.
+	// IterationEnd is called before the iteration's output is written. It may still append to
+	// Conn.Out.
 	TurnEnd(l *Loop)
-	// TurnWritten comes when the answers of a turn are written, before its closes: for what may wake others,
-	// which no answer should wait for.
+	// IterationWritten is called after the output is written and before connections are closed. Use
+	// it for work that should not delay responses, such as waking other goroutines.
 	TurnWritten(l *Loop)
-	// Mail gets each posted MailFlushed and MailRerun, and MailDrained.
+	// Mail receives every kind of mail except MailResponse.
 	Mail(l *Loop, m Mail)
-	// Closed comes once for each opened connection; Loop.Conn does not find it any more. reason is
-	// what CloseAfterTurn got, or one of this package's Reason values.
+	// Closed is called once per opened connection, after its ConnRef has become invalid. reason is
+	// the argument of CloseAfterIteration or a *Reason.
 	Closed(c *Conn, reason error)
 }
 
-// Options of New.
+// Options configures a Server.
 type Options struct {
-	// Addrs are host:port pairs of numbers ("0.0.0.0:10911", "[::]:9876"); port 0 takes a free one,
-	// see Server.Addrs. Conn.Listener is the index into it.
+	// Addrs lists numeric listen addresses such as "0.0.0.0:10911" or "[::]:9876". Port 0 picks a
+	// free port; see Server.Addrs.
 	Addrs []string
 	// EventLoops is the number of loops, 1 to 256.
 	EventLoops int
 	Limits     Limits
 	Logger     *slog.Logger
 	Handler    Handler
-	// Dropped, if set, gets each accepted MailRerun and each MailFlushed with Held that was still
-	// undelivered when the loops had ended, on the goroutine of the engine. Post refuses from a moment
-	// before, when the drain of Shutdown is over.
+	// Dropped, if set, receives each accepted MailRerun, and each MailFlushed with Held, that is
+	// still undelivered when the loops exit. It runs on the engine's goroutine.
 	Dropped func(m Mail)
 }
 
 const eventLoopsMax = 256 // gnet's own bound
 
-// Server is one gnet engine. Start it once, Shutdown it once.
+// Server runs a gnet engine. It cannot be restarted.
 type Server struct {
 	opts    Options
 	limits  Limits
@@ -62,14 +61,14 @@ type Server struct {
 	backlog int
 	bound   []netip.AddrPort // set in OnBoot
 
-	claimMu sync.Mutex // guards Loop.el against two loops claiming one index
-	hushed  bool       // guarded by claimMu: no more wakers, see hush
-	clock   atomic.Int64
-	swept   int64 // of the ticker's goroutine: when the last sweep was ordered
+	claimMu         sync.Mutex // guards Loop.el against two loops claiming one index
+	mailboxesClosed bool       // guarded by claimMu; no new wakers are created
+	clock           atomic.Int64
+	swept           int64 // time of the last sweep; used only by OnTick
 
-	connections atomic.Int64 // open and not refused
+	connections atomic.Int64 // open and admitted
 	gathered    atomic.Int64 // bytes charged to Limits.GatheredBytes
-	refused     atomic.Uint64
+	rejected    atomic.Uint64
 	closed      [reasonCount]atomic.Uint64
 	closeLogs   [reasonCount]limitedLog
 	panicLog    limitedLog
@@ -84,11 +83,11 @@ type Server struct {
 
 	stopping atomic.Bool
 	stopOnce sync.Once
-	drainFor time.Duration // set before the engine is told to stop
+	drainFor time.Duration // set before the engine is stopped
 	drained  func() bool
 }
 
-// New checks the options and makes a server that is not listening yet.
+// New validates the options and returns a server that is not yet listening.
 func New(opts Options) (*Server, error) {
 	switch {
 	case len(opts.Addrs) == 0:
@@ -112,7 +111,7 @@ func New(opts Options) (*Server, error) {
 	connections, backlog := descriptorPlan(descriptorLimit(), len(opts.Addrs), opts.EventLoops)
 	s.backlog = backlog
 	if s.limits.Connections > connections {
-		s.log.Warn("peregrine.maxConnections is more than the open files limit allows",
+		s.log.Warn("peregrine.maxConnections exceeds the open files limit",
 			"wanted", s.limits.Connections, "used", connections, "hint", "raise ulimit -n")
 	}
 	if s.limits.Connections <= 0 || s.limits.Connections > connections {
@@ -128,20 +127,20 @@ func New(opts Options) (*Server, error) {
 	return s, nil
 }
 
-// Loops is the number of event loops.
+// Loops returns the number of event loops.
 func (s *Server) Loops() int { return len(s.loops) }
 
 // Loop returns loop i, to set its State before Start.
 func (s *Server) Loop(i int) *Loop { return s.loops[i] }
 
-// MaxConnections is the cap in force.
+// MaxConnections returns the effective connection limit.
 func (s *Server) MaxConnections() int { return s.limits.Connections }
 
 // Addrs returns the bound addresses, in the order of Options.Addrs. Valid after Start.
 func (s *Server) Addrs() []netip.AddrPort { return s.bound }
 
-// Start listens on every address and returns when all loops run. An error means that nothing is
-// listening. ctx bounds only the start.
+// Start listens on every address and returns once all loops are running. After an error nothing is
+// listening. ctx applies only to startup.
 func (s *Server) Start(ctx context.Context) error {
 	if err := ProbeAddrs(s.opts.Addrs); err != nil {
 		s.err = err
@@ -151,7 +150,7 @@ func (s *Server) Start(ctx context.Context) error {
 	go func() {
 		s.finish(gnet.Rotate((*engine)(s), gnetAddrs(s.opts.Addrs),
 			gnet.WithNumEventLoop(len(s.loops)),
-			gnet.WithReuseAddr(true), // or a restart fails while old connections are in TIME_WAIT
+			gnet.WithReuseAddr(true), // allows a restart while connections are in TIME_WAIT
 			gnet.WithLoadBalancing(gnet.RoundRobin),
 			gnet.WithReadBufferCap(readBufferBytes),
 			gnet.WithWriteBufferCap(writeBufferBytes),
@@ -165,7 +164,7 @@ func (s *Server) Start(ctx context.Context) error {
 	case <-s.done:
 		return s.err
 	case <-ctx.Done():
-		go func() { // the engine may not have booted yet; end it as soon as it has
+		go func() { // the engine can be stopped only after it has booted
 			select {
 			case <-s.started:
 				s.Shutdown(0, nil)
@@ -176,7 +175,7 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 }
 
-// Run is Start, then the wait for the end: nil after Shutdown, an ErrEngineEnded otherwise.
+// Run starts the server and waits for it to stop. It returns the error of Start or Err.
 func (s *Server) Run(ctx context.Context) error {
 	if err := s.Start(ctx); err != nil {
 		return err
@@ -185,11 +184,11 @@ func (s *Server) Run(ctx context.Context) error {
 	return s.err
 }
 
-// Done is closed when the engine has ended, whoever ended it. If Err is not nil then, the process
-// should end: it serves nobody any more.
+// Done returns a channel that is closed when the engine stops. If Err is then not nil, the process
+// should exit.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err says why the engine ended; nil before the end and after Shutdown.
+// Err returns the reason the engine stopped. It is nil while running and after Shutdown.
 func (s *Server) Err() error {
 	select {
 	case <-s.done:
@@ -199,18 +198,18 @@ func (s *Server) Err() error {
 	}
 }
 
-// Stopping says that Shutdown was called; handlers may refuse new work by it.
+// Stopping reports whether Shutdown has been called.
 func (s *Server) Stopping() bool { return s.stopping.Load() }
 
-// Shutdown refuses new connections, lets the loops go on until drained says yes (nil: at once) and
-// all mailboxes and outbound buffers are empty, but not longer than drain, then closes everything.
-// It returns when the engine has ended. drained is called every few milliseconds on one goroutine.
-// Call it after Start has returned, not on a loop.
+// Shutdown rejects new connections and waits, for at most drain, until drained returns true and all
+// mailboxes and outbound buffers are empty. It then closes all connections and waits for the engine
+// to stop. drained may be nil and is polled from one goroutine. Call Shutdown after Start has
+// returned, and not from a loop.
 func (s *Server) Shutdown(drain time.Duration, drained func() bool) {
 	s.stopOnce.Do(func() {
 		s.drainFor, s.drained = drain, drained
 		s.stopping.Store(true)
-		// Stop only polls after it has given the signal; the end itself is seen by done.
+		// With a canceled context, Stop signals the engine without polling for its exit.
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel()
 		_ = s.engine.Stop(ctx)
@@ -218,25 +217,25 @@ func (s *Server) Shutdown(drain time.Duration, drained func() bool) {
 	<-s.done
 }
 
-// quiet says that nothing waits inside netio. A drain marks its turn before it empties the mailbox and
-// ends it after the writes, so one of the three conditions shows an answer on its way.
-func (s *Server) quiet() bool {
+// idle reports whether no output is in progress. A drain begins its iteration before emptying the
+// mailbox and ends it after writing, so a response always shows in one of the three conditions.
+func (s *Server) idle() bool {
 	for _, l := range s.loops {
 		l.mail.mu.Lock()
 		busy := l.mail.awake || len(l.mail.queue) > 0 || l.mail.hasFlushed
 		l.mail.mu.Unlock()
-		if busy || l.stats.turnEdges.Load()%2 == 1 || l.stats.outPending.Load() > 0 {
+		if busy || l.stats.iterationEdges.Load()%2 == 1 || l.stats.outPending.Load() > 0 {
 			return false
 		}
 	}
 	return true
 }
 
-// finish runs when gnet.Rotate has returned: no loop runs any more, so their state may be touched.
+// finish cleans up after gnet.Rotate returns. The loops have exited, so it may access their state.
 func (s *Server) finish(err error) {
 	for _, l := range s.loops {
 		l.mail.mu.Lock()
-		l.mail.ended = true // before, see hush, unless the engine never ran
+		l.mail.ended = true // already set by closeMailboxes unless the engine never ran
 		rest := l.mail.queue
 		l.mail.queue = nil
 		w := l.mail.waker
@@ -250,7 +249,7 @@ func (s *Server) finish(err error) {
 		for _, m := range rest {
 			PutBuffer(m.Buf)
 			if m.Kind == MailAnswer {
-				l.stats.answersDropped.Add(1)
+				l.stats.responsesDropped.Add(1)
 			} else if s.opts.Dropped != nil {
 				s.opts.Dropped(m)
 			}
@@ -266,19 +265,19 @@ func (s *Server) finish(err error) {
 	case err != nil:
 		s.err = fmt.Errorf("%w: %w", ErrEngineEnded, err)
 	case !s.stopping.Load():
-		// gnet returns nil here, for instance when accept met the descriptor limit (trap 1).
+		// gnet returns nil even for failures such as EMFILE from accept.
 		s.err = fmt.Errorf("%w: %s", ErrEngineEnded, s.gnetLog.lastErrors())
 	}
 	close(s.done)
 }
 
-// countClosed counts a closed connection and says so once in a while if it is out of the ordinary.
+// countClosed counts a closed connection and logs unusual reasons at a limited rate.
 func (s *Server) countClosed(r *Reason, remote netip.AddrPort) {
 	s.closed[r.index].Add(1)
 	if r.quiet || r == errHandler {
 		return
 	}
 	if suppressed, ok := s.closeLogs[r.index].allow(time.Now()); ok {
-		s.log.Warn("connection closed: "+r.text, "remote", remote, "reason", r.label, "suppressed", suppressed)
+		s.log.Warn("connection closed", "remote", remote, "reason", r.label, "err", r, "suppressed", suppressed)
 	}
 }

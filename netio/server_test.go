@@ -11,10 +11,12 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
-func TestListenersAreToldApart(t *testing.T) {
-	// The handler answers with the index; one address is a fixed port, one a wildcard.
+func TestConnReportsItsListener(t *testing.T) {
+	// The handler responds with the listener index and the client's port.
 	port := freePort(t)
 	h := &scripted{frame: func(c *Conn, _ []byte) {
 		c.Out = appendFrame(c.Out, []byte{byte(c.Listener), byte(c.Remote.Port() >> 8), byte(c.Remote.Port()), 0})
@@ -30,7 +32,7 @@ func TestListenersAreToldApart(t *testing.T) {
 				c.send(appendFrame(nil, frameOf(1, 8)))
 				me := c.LocalAddr().(*net.TCPAddr).Port
 				if got := c.recv(); int(got[0]) != i || int(got[1])<<8|int(got[2]) != me {
-					t.Errorf("listener %d says %d, port %d says %v", i, got[0], me, got[1:3])
+					t.Errorf("listener %d reported as %d, port %d as %v", i, got[0], me, got[1:3])
 				}
 			}
 		}
@@ -61,8 +63,8 @@ func TestAddressErrorsNameTheAddress(t *testing.T) {
 	defer held.Close()
 	taken := held.Addr().String()
 	for _, c := range []struct {
-		addrs []string
-		says  string
+		addrs    []string
+		wantText string
 	}{
 		{[]string{"127.0.0.1:0", taken}, "cannot listen on " + taken + ": address already in use"},
 		{[]string{"192.0.2.1:0"}, "cannot listen on 192.0.2.1:0: this machine has no such address"},
@@ -74,8 +76,8 @@ func TestAddressErrorsNameTheAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		err = s.Start(context.Background())
-		if err == nil || !strings.Contains(err.Error(), c.says) || strings.Contains(err.Error(), "\n") {
-			t.Errorf("%v: %v, want one line with %q", c.addrs, err, c.says)
+		if err == nil || !strings.Contains(err.Error(), c.wantText) || strings.Contains(err.Error(), "\n") {
+			t.Errorf("%v: %v, want one line with %q", c.addrs, err, c.wantText)
 		}
 		s.Shutdown(0, nil) // allowed, and does not hang
 	}
@@ -102,14 +104,13 @@ func TestOptionsAreChecked(t *testing.T) {
 	}
 }
 
-// Traps 15 and 16: what is in flight is answered, new clients are refused, and the port can be taken
-// again at once although connections were open.
+// Shutdown completes requests in flight and rejects new clients. The port is reusable immediately.
 func TestShutdownDrainsAndThePortIsFreeAgain(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		work := make(chan Mail, 1)
 		h := &scripted{frame: func(c *Conn, f []byte) {
 			c.BeginRequest()
-			work <- answerTo(c.Ref, f, 1)
+			work <- responseTo(c.Ref, f, 1)
 		}}
 		s := startServer(t, h, loops(n))
 		c := dial(t, s.addr)
@@ -117,10 +118,10 @@ func TestShutdownDrainsAndThePortIsFreeAgain(t *testing.T) {
 		m := <-work
 		end := make(chan struct{})
 		go func() {
-			s.Shutdown(patience, func() bool { return s.Stats().InFlight == 0 })
+			s.Shutdown(testTimeout, func() bool { return s.Stats().InFlight == 0 })
 			close(end)
 		}()
-		eventually(t, "the stop was ordered", s.Stopping)
+		testutil.Eventually(t, "shutdown to begin", s.Stopping)
 		late := dial(t, s.addr)
 		late.expectClosed()
 		select {
@@ -129,13 +130,13 @@ func TestShutdownDrainsAndThePortIsFreeAgain(t *testing.T) {
 		default:
 		}
 		if !s.Post(int(m.Ref.Loop), m) {
-			t.Fatal("the answer was refused during the drain")
+			t.Fatal("the response was rejected during the drain")
 		}
 		c.expect(frameOf(1, 4<<20))
 		<-end
 		c.expectClosed()
 		if s.Err() != nil {
-			t.Errorf("an ordered end is an error: %v", s.Err())
+			t.Errorf("Err after Shutdown: %v", s.Err())
 		}
 		again := startServer(t, &scripted{}, func(o *Options) { o.Addrs = []string{s.addr} })
 		dial(t, again.addr).ping(2)
@@ -157,7 +158,7 @@ func TestShutdownGivesUpAtTheDeadline(t *testing.T) {
 		t.Errorf("took %v", took)
 	}
 	if closed.Load() != 1 {
-		t.Error("the handler was not told")
+		t.Error("Handler.Closed was not called")
 	}
 }
 
@@ -175,22 +176,23 @@ func TestRunEndsWithShutdown(t *testing.T) {
 	}
 }
 
-// The handler's TurnWritten waits until the client has its answer: it would for ever if it came before the write.
-func TestTurnWrittenFollowsTheAnswers(t *testing.T) {
+// IterationWritten waits for the client to receive its response, so it times out if called before
+// the write.
+func TestIterationWrittenFollowsWrite(t *testing.T) {
 	received := make(chan struct{})
 	armed := atomic.Bool{}
-	h := &scripted{frame: func(c *Conn, f []byte) { // on the loop, so that no turn before this one meets it
+	h := &scripted{frame: func(c *Conn, f []byte) { // armed on the loop, so earlier iterations do not see it
 		c.Out = appendFrame(c.Out, f)
 		armed.Store(bytes.Equal(f, frameOf(2, 16)))
 	}}
-	h.turnWritten = func(l *Loop) {
+	h.iterationWritten = func(l *Loop) {
 		if !armed.CompareAndSwap(true, false) {
 			return
 		}
 		select {
 		case <-received:
 		case <-time.After(10 * time.Second):
-			t.Error("TurnWritten ran before the turn's answer was written")
+			t.Error("IterationWritten ran before the response was written")
 		}
 	}
 	s := startServer(t, h, nil)
@@ -199,5 +201,5 @@ func TestTurnWrittenFollowsTheAnswers(t *testing.T) {
 	c.send(appendFrame(nil, frameOf(2, 16)))
 	c.expect(frameOf(2, 16))
 	close(received)
-	eventually(t, "TurnWritten runs", func() bool { return !armed.Load() })
+	testutil.Eventually(t, "IterationWritten to run", func() bool { return !armed.Load() })
 }

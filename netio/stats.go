@@ -2,29 +2,30 @@ package netio
 
 import "sync/atomic"
 
-// loopStats are the counters of one loop: written by the loop (mail* by posters), read by anyone.
+// loopStats holds a loop's counters. Post writes the mail fields and the loop writes the others.
 type loopStats struct {
-	_              [64]byte // keeps them off the lines that the loop writes without being read
-	conns          atomic.Int64
-	accepted       atomic.Uint64
-	turnEdges      atomic.Uint64 // begins and ends of turns: odd within one
-	frames         atomic.Uint64
-	bytesIn        atomic.Uint64
-	bytesOut       atomic.Uint64
-	answers        atomic.Uint64
-	answersDropped atomic.Uint64
-	panics         atomic.Uint64
-	inFlight       atomic.Int64
-	outPending     atomic.Int64
-	_              [64]byte // posters write the rest
-	mailPosts      atomic.Uint64
-	mailDropped    atomic.Uint64
-	mailUnheard    atomic.Uint64
-	mailPeak       atomic.Int64
-	_              [64]byte
+	_                 [64]byte // avoids false sharing with the loop's private state
+	conns             atomic.Int64
+	accepted          atomic.Uint64
+	iterationEdges    atomic.Uint64 // odd during an iteration
+	frames            atomic.Uint64
+	bytesIn           atomic.Uint64
+	bytesOut          atomic.Uint64
+	responses         atomic.Uint64
+	responsesDropped  atomic.Uint64
+	panics            atomic.Uint64
+	inFlight          atomic.Int64
+	outPending        atomic.Int64
+	_                 [64]byte // posters write the rest
+	mailPosts         atomic.Uint64
+	mailDropped       atomic.Uint64
+	mailUndeliverable atomic.Uint64
+	mailPeak          atomic.Int64
+	_                 [64]byte
 }
 
-// publish adds what the turn counted, so that a frame costs no atomic.
+// publish adds the iteration's totals to the shared counters, which avoids atomics per frame.
+//
 // hot: 0 allocs.
 func (l *Loop) publish() {
 	if l.bytesIn > 0 {
@@ -35,37 +36,36 @@ func (l *Loop) publish() {
 		l.stats.bytesOut.Add(l.bytesOut)
 	}
 	l.frames, l.bytesIn, l.bytesOut = 0, 0, 0
-	l.stats.turnEdges.Add(1)
+	l.stats.iterationEdges.Add(1)
 }
 
-// Stats is a snapshot; the fields are read one after the other, so sums may be off by what happened
-// meanwhile.
+// Stats holds the server's counters. It is not an atomic snapshot.
 type Stats struct {
 	Connections int64  // open now
 	Accepted    uint64 // opened since the start
 	Refused     uint64 // closed in OnOpen: over the cap, or while stopping
 	Closed      map[string]uint64
-	Turns       uint64
+	Iterations  uint64
 	Frames      uint64
 	BytesIn     uint64
 	BytesOut    uint64 // handed to gnet
-	// OutboundPending is what gnet holds for clients that do not read, as last seen.
-	OutboundPending int64
-	GatheredBytes   int64 // capacity of the buffers of incomplete frames
-	InFlight        int64 // requests outside of the loops, see Conn.BeginRequest
-	Answers         uint64
-	AnswersDropped  uint64 // posted answers whose connection was gone
-	MailPosts       uint64
-	MailDropped     uint64 // refused by a full mailbox, never a MailRerun
-	MailUnheard     uint64 // for a loop without connections, or after the end
-	MailPeak        int64  // longest queue of one loop
-	Panics          uint64
+	// OutboundPending is the number of bytes buffered by gnet at the last check.
+	OutboundPending   int64
+	GatheredBytes     int64 // capacity of the buffers of incomplete frames
+	InFlight          int64 // requests outside of the loops, see Conn.BeginRequest
+	Responses         uint64
+	AnswersDropped    uint64 // posted for a closed connection
+	MailPosts         uint64
+	MailDropped       uint64 // rejected by a full mailbox
+	MailUndeliverable uint64 // posted before the loop's first connection or after shutdown
+	MailPeak          int64  // longest queue of one loop
+	Panics            uint64
 }
 
-// Stats may be called by any goroutine.
+// Stats returns the counters. It is safe for concurrent use.
 func (s *Server) Stats() Stats {
 	st := Stats{
-		Refused:       s.refused.Load(),
+		Refused:       s.rejected.Load(),
 		GatheredBytes: s.gathered.Load(),
 		Closed:        make(map[string]uint64, reasonCount),
 	}
@@ -76,17 +76,17 @@ func (s *Server) Stats() Stats {
 		c := &l.stats
 		st.Connections += c.conns.Load()
 		st.Accepted += c.accepted.Load()
-		st.Turns += c.turnEdges.Load() / 2
+		st.Iterations += c.iterationEdges.Load() / 2
 		st.Frames += c.frames.Load()
 		st.BytesIn += c.bytesIn.Load()
 		st.BytesOut += c.bytesOut.Load()
 		st.OutboundPending += c.outPending.Load()
 		st.InFlight += c.inFlight.Load()
-		st.Answers += c.answers.Load()
-		st.AnswersDropped += c.answersDropped.Load()
+		st.Responses += c.responses.Load()
+		st.AnswersDropped += c.responsesDropped.Load()
 		st.MailPosts += c.mailPosts.Load()
 		st.MailDropped += c.mailDropped.Load()
-		st.MailUnheard += c.mailUnheard.Load()
+		st.MailUndeliverable += c.mailUndeliverable.Load()
 		st.MailPeak = max(st.MailPeak, c.mailPeak.Load())
 		st.Panics += c.panics.Load()
 	}

@@ -2,8 +2,8 @@ package netio
 
 import "time"
 
-// sweep closes idle connections and stalled frames. It walks the slots of the loop: some 100 us for
-// 20,000 of them, every SweepInterval.
+// sweep closes connections that are idle or stalled in a frame. It takes about 100 us for 20,000
+// slots.
 func (l *Loop) sweep() {
 	now := l.srv.clock.Load()
 	idle := coarse(l.srv.limits.IdleTimeout)
@@ -16,16 +16,16 @@ func (l *Loop) sweep() {
 		switch {
 		case now-c.lastActive > idle:
 			c.abandon(ErrIdle)
-		case (c.gather != nil || c.headLen > 0) && now-c.gatherSince > stalled:
+		case (c.gather != nil || c.prefixLen > 0) && now-c.gatherSince > stalled:
 			c.abandon(ErrFrameStalled)
 		}
 	}
 }
 
-// coarse is d in ticks of the server's coarse clock (milliseconds).
+// coarse converts d to the unit of the server's coarse clock.
 func coarse(d time.Duration) int64 { return d.Milliseconds() }
 
-// watch puts c under observation: gnet says nothing when it drains an outbound buffer.
+// watch starts polling the outbound buffer of c, because gnet does not report when it drains.
 func (l *Loop) watch(c *Conn) {
 	if !c.watched {
 		c.watched = true
@@ -34,7 +34,7 @@ func (l *Loop) watch(c *Conn) {
 	l.armWatch()
 }
 
-// armWatch starts the timer, or shortens it when somebody waits.
+// armWatch starts the polling timer, or shortens it if a connection is parked or lingering.
 func (l *Loop) armWatch() {
 	due := watchSlowInterval
 	if l.waiting > 0 {
@@ -51,20 +51,19 @@ func (l *Loop) armWatch() {
 	l.watchTimer.Reset(due)
 }
 
-// checkWatched looks at every connection with pending output: tells the handler about the ones that
-// were parked and have room, closes those that waited for their last bytes, and drops the rest from
-// the list when nothing is pending.
+// checkWatched sends MailDrained for parked connections that have caught up, closes lingering ones
+// that are done, and stops watching those without pending output.
 func (l *Loop) checkWatched() {
 	l.watchDue = 0
 	now := time.Now().UnixMilli()
 	list := l.watched
-	l.watched = nil // notePending and the handler may watch again meanwhile
+	l.watched = nil // updatePending and the handler may add entries
 	keep := list[:0]
 	for _, c := range list {
 		if c.closed {
 			continue
 		}
-		c.notePending() // c.watched is still true: it does not enter the list twice
+		c.updatePending() // c.watched is still set, so c is not added twice
 		switch {
 		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
 			c.abandon(c.reason)
@@ -72,7 +71,7 @@ func (l *Loop) checkWatched() {
 			(c.pending == 0 || l.outPending <= l.outBudget):
 			c.parked = false
 			l.waiting--
-			l.tell(Mail{Kind: MailDrained, Ref: c.Ref})
+			l.callMail(Mail{Kind: MailDrained, Ref: c.Ref})
 		}
 		if c.pending > 0 || c.parked || c.lingering {
 			keep = append(keep, c)

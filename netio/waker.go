@@ -14,46 +14,46 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// waker wakes one gnet loop with a system call and nothing else: gnet's Execute allocates a closure and
-// a queue node each time. It is an eventfd that the loop watches as one of its connections, though it is
-// no client: it has no slot, counts for no limit, and the Handler never sees it.
+// waker wakes a gnet loop with one system call, avoiding the allocations of Execute. It is an
+// eventfd that gnet treats as a connection. It has no slot, counts against no limit and is hidden
+// from the Handler.
 type waker struct {
 	loop *Loop
-	fd   int       // ours, constant; gnet has a duplicate and closes that itself
-	one  [8]byte   // what is added to the counter
+	fd   int       // immutable; gnet owns a duplicate
+	one  [8]byte   // the counter increment
 	once sync.Once // closes fd
-	gc   gnet.Conn // of the loop, set in onOpen
+	gc   gnet.Conn // set in onOpen; used only on the loop
 }
 
-// bell is how a loop is woken: by its *waker, else by the *Loop itself through gnet's Execute.
-type bell interface{ ring() }
+// notifier wakes a loop. It is the loop's *waker or, as a fallback, the *Loop itself.
+type notifier interface{ notify() }
 
-// ring asks gnet to run l.Run on the loop: two or three allocations inside gnet. It fails only after
-// the engine has ended, and then nothing is drained any more: Server.finish releases what is left.
-func (l *Loop) ring() { _ = l.el.Execute(context.Background(), l) }
+// notify schedules l.Run through gnet, which allocates. It fails only after the engine has stopped,
+// when Server.finish releases the remaining mail.
+func (l *Loop) notify() { _ = l.el.Execute(context.Background(), l) }
 
-// ring makes the eventfd readable. It cannot block: that takes 2^64 wake-ups that nobody has read.
+// notify makes the eventfd readable. It never blocks.
+//
 // hot: 0 allocs.
-func (w *waker) ring() {
+func (w *waker) notify() {
 	for {
 		switch _, err := unix.Write(w.fd, w.one[:]); err {
 		case nil, unix.EAGAIN:
 			return
 		case unix.EINTR:
 		default:
-			w.loop.ring()
+			w.loop.notify()
 			return
 		}
 	}
 }
 
-// close closes our descriptor; only when nobody rings any more.
+// close closes the eventfd. No notify may be in progress or follow.
 func (w *waker) close() { w.once.Do(func() { _ = unix.Close(w.fd) }) }
 
-// newWaker makes a waker and what EventLoop.Enroll is to get, which works on a duplicate of its
-// descriptor and closes it. Enroll wants a TCP, UDP or Unix connection, but of a Unix one it uses the
-// descriptor alone (its addresses are those of before). So the eventfd is put into the place of a
-// socket: a socket pair in its stead costs 0.6 us more for each wake-up.
+// newWaker returns a waker and a connection for EventLoop.Enroll, which duplicates and closes it.
+// Enroll accepts only sockets but uses just the descriptor of a Unix connection, so we substitute
+// the eventfd. A real socket pair would cost 0.6 us more per wake-up.
 func newWaker(l *Loop) (w *waker, conn net.Conn, err error) {
 	fd, err := unix.Eventfd(0, unix.EFD_NONBLOCK|unix.EFD_CLOEXEC)
 	if err != nil {
@@ -75,7 +75,7 @@ func newWaker(l *Loop) (w *waker, conn net.Conn, err error) {
 	return w, conn, nil
 }
 
-// unixConn is a connected Unix socket whose peer is gone.
+// unixConn returns a Unix socket whose peer is closed.
 func unixConn() (net.Conn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -88,7 +88,7 @@ func unixConn() (net.Conn, error) {
 	return conn, err
 }
 
-// replaceDescriptor makes the descriptor of conn a duplicate of fd, closing what it was.
+// replaceDescriptor replaces the descriptor of conn with a duplicate of fd.
 func replaceDescriptor(conn syscall.Conn, fd int) error {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -99,9 +99,8 @@ func replaceDescriptor(conn syscall.Conn, fd int) error {
 	return errors.Join(err, os.NewSyscallError("dup3", dup))
 }
 
-// enroll starts the registration of the loop's waker. It is called on the loop, with its first
-// connection; until the waker has been opened, or for good when that fails, Execute wakes the loop.
-// enrolled is closed when the result is known.
+// enroll starts registering the loop's waker and closes enrolled when the result is known. It runs
+// on the loop when the first connection opens.
 func (l *Loop) enroll(enrolled chan<- struct{}) {
 	w, conn, err := newWaker(l)
 	if err != nil {
@@ -109,8 +108,7 @@ func (l *Loop) enroll(enrolled chan<- struct{}) {
 		close(enrolled)
 		return
 	}
-	// Enroll hands the work to a goroutine of gnet's pool (which lives on for seconds, idle), and that one
-	// waits for the loop; so must we.
+	// Enroll completes on this loop, so its result must be awaited on another goroutine.
 	results, err := l.el.Enroll(gnet.NewContext(context.Background(), w), conn)
 	if err != nil {
 		_ = conn.Close() // gnet has not touched it
@@ -125,10 +123,10 @@ func (l *Loop) enroll(enrolled chan<- struct{}) {
 		ended := false
 		select {
 		case result = <-results:
-		case <-l.srv.done: // a loop that died before it saw the waker never answers
+		case <-l.srv.done: // no result arrives if the loop exits first
 			ended = true
 		}
-		// No error does not mean success: gnet forgets one of epoll. What counts is OnOpen.
+		// gnet swallows epoll errors, so only OnOpen proves success.
 		if l.mail.opened(w) {
 			return
 		}
@@ -139,21 +137,21 @@ func (l *Loop) enroll(enrolled chan<- struct{}) {
 	}()
 }
 
-// noWaker says once in a while that a loop goes on with Execute.
+// noWaker logs that the loop falls back to Execute.
 func (l *Loop) noWaker(err error) {
 	if l.mail.isEnded() {
-		return // the engine ends: nobody is woken any more
+		return // expected during shutdown
 	}
 	if err == nil {
-		err = errors.New("gnet does not watch it")
+		err = errors.New("not registered by gnet")
 	}
 	if suppressed, ok := l.srv.wakerLog.allow(time.Now()); ok {
-		l.srv.log.Warn("an event loop is woken the slow way: its waker is not available",
+		l.srv.log.Warn("event loop waker is not available; using a slower fallback",
 			"loop", l.Index, "err", err, "suppressed", suppressed)
 	}
 }
 
-// opened says whether w has been opened by gnet, now or before.
+// opened reports whether gnet has ever opened w.
 func (b *mailbox) opened(w *waker) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -166,7 +164,7 @@ func (b *mailbox) isEnded() bool {
 	return b.ended
 }
 
-// onOpen makes w the bell of its loop. A drain that Execute was asked for still comes.
+// onOpen installs w as the loop's notifier. A drain already scheduled through Execute still runs.
 func (w *waker) onOpen(gc gnet.Conn) gnet.Action {
 	w.gc = gc
 	b := &w.loop.mail
@@ -175,12 +173,13 @@ func (w *waker) onOpen(gc gnet.Conn) gnet.Action {
 	if b.ended {
 		return gnet.Close
 	}
-	b.waker, b.bell = w, w
+	b.waker, b.notifier = w, w
 	return gnet.None
 }
 
-// onTraffic is a drain. gnet has read the counter, which sets it to zero, before Run clears awake; so a
-// post that finds it cleared makes the eventfd readable once more: no wake-up is lost.
+// onTraffic drains the mailbox. gnet resets the eventfd before Run clears awake, so a post that
+// sees awake cleared makes it readable again and no wake-up is lost.
+//
 // hot: 0 allocs.
 func (w *waker) onTraffic() gnet.Action {
 	_, _ = w.gc.Discard(-1)
@@ -188,44 +187,43 @@ func (w *waker) onTraffic() gnet.Action {
 	return gnet.None
 }
 
-// onClose is the end of the engine. Should it come for another reason, Execute takes over and asks once
-// more for the drain that is on its way, because what was written for it may not be read any more.
+// onClose normally runs at shutdown. Otherwise it falls back to Execute and repeats any pending
+// wake-up, which may have been lost with the eventfd.
 func (w *waker) onClose(err error) {
 	l := w.loop
 	b := &l.mail
 	b.mu.Lock()
-	if b.ended || b.bell != w {
+	if b.ended || b.notifier != w {
 		b.mu.Unlock()
 		return
 	}
-	b.bell = l
+	b.notifier = l
 	due := b.awake
 	if due {
-		b.ringing.Add(1)
+		b.notifying.Add(1)
 	}
 	b.mu.Unlock()
 	if due {
-		l.ring()
-		b.ringing.Done()
+		l.notify()
+		b.notifying.Done()
 	}
 	l.noWaker(err)
 }
 
-// hush ends the mailboxes while gnet's pollers and our wakers are still open: afterwards
-// nobody is between the decision to ring and the system call, which would hit whoever owns the
-// descriptor by then.
-func (s *Server) hush() {
+// closeMailboxes rejects further posts and waits for wake-ups in progress. It must run before the
+// pollers and wakers close, or a late wake-up could write to a reused descriptor.
+func (s *Server) closeMailboxes() {
 	s.claimMu.Lock()
-	s.hushed = true // no more claims, hence no more wakers
+	s.mailboxesClosed = true
 	s.claimMu.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), enrollPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), enrollTimeout)
 	defer cancel()
 	for _, l := range s.loops {
 		if l.enrolled == nil {
 			continue
 		}
 		select {
-		case <-l.enrolled: // its descriptor is known to gnet's loop, which closes it
+		case <-l.enrolled: // gnet's loop now owns the duplicate and will close it
 		case <-ctx.Done():
 		}
 	}
@@ -233,6 +231,6 @@ func (s *Server) hush() {
 		l.mail.mu.Lock()
 		l.mail.ended = true
 		l.mail.mu.Unlock()
-		l.mail.ringing.Wait()
+		l.mail.notifying.Wait()
 	}
 }

@@ -15,25 +15,27 @@ import (
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
+
+	"peregrine/internal/testutil"
 )
 
-// wakerOf is the waker that a loop is woken by, nil while it is Execute.
+// wakerOf returns the loop's waker, or nil if the loop uses Execute.
 func wakerOf(l *Loop) *waker {
 	l.mail.mu.Lock()
 	defer l.mail.mu.Unlock()
-	w, _ := l.mail.bell.(*waker)
+	w, _ := l.mail.notifier.(*waker)
 	return w
 }
 
-// awaitWakers returns when no loop is woken by Execute any more.
+// awaitWakers waits until every loop has a waker.
 func awaitWakers(t testing.TB, s *testServer) {
 	t.Helper()
 	for _, l := range s.loops {
-		eventually(t, "the waker of each loop", func() bool { return wakerOf(l) != nil })
+		testutil.Eventually(t, "the waker of each loop", func() bool { return wakerOf(l) != nil })
 	}
 }
 
-// waitingHandler tells the poster, who waits on Held, that its mail has arrived.
+// waitingHandler signals the waiter in each mail's Held.
 func waitingHandler(refs chan ConnRef) *scripted {
 	return &scripted{
 		opened: func(c *Conn) { refs <- c.Ref },
@@ -43,7 +45,7 @@ func waitingHandler(refs chan ConnRef) *scripted {
 
 type waiter struct{ got chan struct{} }
 
-// descriptors is how many the process has open.
+// descriptors returns the number of open file descriptors.
 func descriptors(t testing.TB) int {
 	t.Helper()
 	list, err := os.ReadDir("/proc/self/fd")
@@ -53,9 +55,8 @@ func descriptors(t testing.TB) int {
 	return len(list)
 }
 
-// The waker is a connection to gnet and to nobody else: no callback, no count, no idle time, no place
-// under the cap.
-func TestWakerIsNoClient(t *testing.T) {
+// The waker is exempt from callbacks, statistics, the idle timeout and the connection limit.
+func TestWakerIsNotAClient(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		var opened, closed atomic.Int64
 		s := startServer(t, &scripted{
@@ -75,11 +76,11 @@ func TestWakerIsNoClient(t *testing.T) {
 		for _, c := range clients {
 			c.expectClosed() // idle
 		}
-		eventually(t, "the idle clients gone", func() bool { return closed.Load() == int64(n) })
-		for range n { // the cap has room for all of them, and the wakers are still there
+		testutil.Eventually(t, "the idle clients to close", func() bool { return closed.Load() == int64(n) })
+		for range n { // wakers do not count against the limit
 			clients = append(clients, dial(t, s.addr))
 		}
-		eventually(t, "as many clients again", func() bool { return opened.Load() == int64(2*n) })
+		testutil.Eventually(t, "the new clients to connect", func() bool { return opened.Load() == int64(2*n) })
 		awaitWakers(t, s)
 		if st := s.Stats(); st.Accepted != uint64(2*n) || st.Refused != 0 || st.Frames != 0 || st.BytesIn != 0 {
 			t.Errorf("stats %+v", st)
@@ -94,7 +95,7 @@ func TestWakerIsNoClient(t *testing.T) {
 			t.Errorf("%d closed, stats %+v", closed.Load(), st)
 		}
 		if strings.Contains(s.log.String(), "level=WARN") && strings.Contains(s.log.String(), "waker") {
-			t.Errorf("an ordinary run complains: %s", s.log)
+			t.Errorf("unexpected warning: %s", s.log)
 		}
 	})
 }
@@ -115,7 +116,7 @@ func TestWakeUpAllocatesNothing(t *testing.T) {
 			runtime.ReadMemStats(&before)
 			for i := range rounds {
 				if !s.Post(i%n, Mail{Kind: MailRerun, Held: w}) {
-					t.Fatal("a post was refused")
+					t.Fatal("a post was rejected")
 				}
 				<-w.got
 			}
@@ -125,24 +126,24 @@ func TestWakeUpAllocatesNothing(t *testing.T) {
 		run(rounds / 10)
 		mallocs := run(rounds)
 		t.Logf("%d allocations for %d wake-ups", mallocs, rounds)
-		if mallocs > uint64(rounds/100) && !raceEnabled { // the ticker and the test's own runtime have some
+		if mallocs > uint64(rounds/100) && !raceEnabled { // the ticker and the test runtime allocate a little
 			t.Errorf("%d allocations for %d wake-ups", mallocs, rounds)
 		}
 	})
 }
 
-// Wakers that break while posts go on: Execute takes over and no wake-up is lost.
+// No wake-up is lost if a waker fails during posts.
 func TestBrokenWakerFallsBackToExecute(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		refs := make(chan ConnRef, 16)
 		h := waitingHandler(refs)
-		tell := h.mail
+		callMail := h.mail
 		h.mail = func(l *Loop, m Mail) {
 			if w, ok := m.Held.(*waker); ok {
 				_ = l.el.Close(w.gc)
 				return
 			}
-			tell(l, m)
+			callMail(l, m)
 		}
 		s := startServer(t, h, loops(n))
 		dialAll(t, s, refs)
@@ -155,7 +156,7 @@ func TestBrokenWakerFallsBackToExecute(t *testing.T) {
 				w := &waiter{make(chan struct{}, 1)}
 				for i := p; !stop.Load(); i++ {
 					if !s.Post(i%n, Mail{Kind: MailRerun, Held: w}) {
-						t.Error("a post was refused")
+						t.Error("a post was rejected")
 						return
 					}
 					<-w.got
@@ -165,12 +166,12 @@ func TestBrokenWakerFallsBackToExecute(t *testing.T) {
 		}
 		for _, l := range s.loops {
 			seen := posted.Load()
-			eventually(t, "posts", func() bool { return posted.Load() > seen+100 })
+			testutil.Eventually(t, "posts", func() bool { return posted.Load() > seen+100 })
 			s.Post(l.Index, Mail{Kind: MailRerun, Held: wakerOf(l)})
-			eventually(t, "Execute again", func() bool { return wakerOf(l) == nil })
+			testutil.Eventually(t, "the fallback to Execute", func() bool { return wakerOf(l) == nil })
 		}
 		seen := posted.Load()
-		eventually(t, "posts", func() bool { return posted.Load() > seen+1000 })
+		testutil.Eventually(t, "posts", func() bool { return posted.Load() > seen+1000 })
 		stop.Store(true)
 		wg.Wait()
 		if strings.Count(s.log.String(), "waker is not available") != 1 {
@@ -179,14 +180,14 @@ func TestBrokenWakerFallsBackToExecute(t *testing.T) {
 	})
 }
 
-// refusingLoop is a gnet loop that takes no waker. It does run what Execute gets.
-type refusingLoop struct {
+// rejectingLoop is a gnet loop on which Enroll fails and Execute works.
+type rejectingLoop struct {
 	gnet.EventLoop
-	err    error                  // of Enroll itself
-	result *gnet.RegisteredResult // nil: none ever
+	err    error                  // returned by Enroll
+	result *gnet.RegisteredResult // if nil, no result is sent
 }
 
-func (r refusingLoop) Enroll(_ context.Context, c net.Conn) (<-chan gnet.RegisteredResult, error) {
+func (r rejectingLoop) Enroll(_ context.Context, c net.Conn) (<-chan gnet.RegisteredResult, error) {
 	if r.err != nil {
 		return nil, r.err
 	}
@@ -199,17 +200,17 @@ func (r refusingLoop) Enroll(_ context.Context, c net.Conn) (<-chan gnet.Registe
 	return results, nil
 }
 
-func (r refusingLoop) Execute(ctx context.Context, run gnet.Runnable) error { return run.Run(ctx) }
+func (r rejectingLoop) Execute(ctx context.Context, run gnet.Runnable) error { return run.Run(ctx) }
 
 func TestLoopWithoutAWakerIsWokenByExecute(t *testing.T) {
-	for name, el := range map[string]refusingLoop{
-		"refused":        {err: errors.New("no")},
-		"failed":         {result: &gnet.RegisteredResult{Err: errors.New("no")}},
-		"never opened":   {result: &gnet.RegisteredResult{}},
-		"never answered": {},
+	for name, el := range map[string]rejectingLoop{
+		"refused":      {err: errors.New("no")},
+		"failed":       {result: &gnet.RegisteredResult{Err: errors.New("no")}},
+		"never opened": {result: &gnet.RegisteredResult{}},
+		"no result":    {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			log := new(syncBuffer)
+			log := new(testutil.Log)
 			mails := 0
 			l, _, _ := bareLoop(t, &scripted{mail: func(*Loop, Mail) { mails++ }})
 			s := l.srv
@@ -221,7 +222,7 @@ func TestLoopWithoutAWakerIsWokenByExecute(t *testing.T) {
 			}
 			l.enroll(enrolled)
 			if el.result == nil && el.err == nil {
-				close(s.done) // the engine's end
+				close(s.done) // simulates the engine stopping
 			}
 			<-l.enrolled
 			if got := descriptors(t); got != before {
@@ -231,11 +232,11 @@ func TestLoopWithoutAWakerIsWokenByExecute(t *testing.T) {
 				t.Errorf("%d mails arrived", mails)
 			}
 			if again, enrolled := s.claim(el); again != l || enrolled != nil {
-				t.Error("a second waker was asked for")
+				t.Error("a second waker was requested")
 			}
 			lines := 1
-			if name == "never answered" {
-				lines = 0 // the end is no news
+			if name == "no result" {
+				lines = 0 // not logged during shutdown
 			}
 			if strings.Count(log.String(), "waker is not available") != lines {
 				t.Errorf("want %d lines about it: %s", lines, log)
@@ -244,7 +245,7 @@ func TestLoopWithoutAWakerIsWokenByExecute(t *testing.T) {
 	}
 }
 
-func TestWakersLeaveNoDescriptorBehind(t *testing.T) {
+func TestWakersDoNotLeakDescriptors(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		round := func(i int) {
 			refs := make(chan ConnRef, 16)
@@ -254,7 +255,7 @@ func TestWakersLeaveNoDescriptorBehind(t *testing.T) {
 				defer c.reset()
 				<-refs
 			}
-			if i%2 == 0 { // else the end meets wakers on their way
+			if i%2 == 0 { // odd rounds shut down while wakers are enrolling
 				awaitWakers(t, s)
 			}
 			s.Shutdown(0, nil)
@@ -264,56 +265,56 @@ func TestWakersLeaveNoDescriptorBehind(t *testing.T) {
 		for i := range 20 {
 			round(i)
 		}
-		eventually(t, "descriptors closed", func() bool { return descriptors(t) <= before })
+		testutil.Eventually(t, "descriptors closed", func() bool { return descriptors(t) <= before })
 	})
 }
 
-// slowBell is one that a poster is held up in.
-type slowBell struct {
+// slowNotifier blocks in notify until released.
+type slowNotifier struct {
 	enter, leave chan struct{}
-	rung         atomic.Bool
+	notified     atomic.Bool
 }
 
-func (b *slowBell) ring() {
+func (b *slowNotifier) notify() {
 	close(b.enter)
 	<-b.leave
-	b.rung.Store(true)
+	b.notified.Store(true)
 }
 
-func TestHushWaitsForWhoIsAboutToRing(t *testing.T) {
+func TestCloseMailboxesWaitsForWakeUp(t *testing.T) {
 	l, _, _ := bareLoop(t, &scripted{})
-	b := &slowBell{enter: make(chan struct{}), leave: make(chan struct{})}
-	l.mail.bell = b
-	posted, hushed := make(chan bool), make(chan struct{})
+	b := &slowNotifier{enter: make(chan struct{}), leave: make(chan struct{})}
+	l.mail.notifier = b
+	posted, mailboxesClosed := make(chan bool), make(chan struct{})
 	go func() { posted <- l.srv.Post(0, Mail{Kind: MailRerun}) }()
 	<-b.enter
 	go func() {
-		l.srv.hush()
-		if !b.rung.Load() {
-			t.Error("somebody rings after the end")
+		l.srv.closeMailboxes()
+		if !b.notified.Load() {
+			t.Error("closeMailboxes returned during a wake-up")
 		}
-		close(hushed)
+		close(mailboxesClosed)
 	}()
-	eventually(t, "the end of the mailbox", l.mail.isEnded)
+	testutil.Eventually(t, "the mailbox to close", l.mail.isEnded)
 	if l.srv.Post(0, Mail{Kind: MailRerun}) {
-		t.Error("a post after the end was accepted")
+		t.Error("a post after the close was accepted")
 	}
 	l.signal(controlWatch)
 	close(b.leave)
-	<-hushed
+	<-mailboxesClosed
 	if !<-posted {
-		t.Error("the post before the end was refused")
+		t.Error("a post before the close was rejected")
 	}
 }
 
-// Posters that go on over the end must not write into descriptors that belong to somebody else by then.
-func TestNobodyRingsAfterTheEnd(t *testing.T) {
+// Posts that race with shutdown must not write to reused descriptors.
+func TestNoWakeUpAfterShutdown(t *testing.T) {
 	onLoops(t, func(t *testing.T, n int) {
 		for round := range 10 {
 			refs := make(chan ConnRef, 16)
 			s := startServer(t, &scripted{opened: func(c *Conn) { refs <- c.Ref }}, loops(n))
 			dialAll(t, s, refs)
-			if round%2 == 0 { // with wakers, and with whatever there is
+			if round%2 == 0 { // odd rounds may still use Execute
 				awaitWakers(t, s)
 			}
 			var stop atomic.Bool
@@ -328,9 +329,9 @@ func TestNobodyRingsAfterTheEnd(t *testing.T) {
 					}
 				})
 			}
-			eventually(t, "posts", func() bool { return after.Load() > 100 })
+			testutil.Eventually(t, "posts", func() bool { return after.Load() > 100 })
 			s.Shutdown(0, nil)
-			var mine []*os.File // they get the numbers that the server had
+			var mine []*os.File // reuse the server's descriptor numbers
 			for range 16 + 4*n {
 				r, w, err := os.Pipe()
 				if err != nil {
@@ -339,13 +340,13 @@ func TestNobodyRingsAfterTheEnd(t *testing.T) {
 				mine = append(mine, r, w)
 			}
 			seen := after.Load()
-			eventually(t, "posts after the end", func() bool { return after.Load() > seen+1000 })
+			testutil.Eventually(t, "posts after shutdown", func() bool { return after.Load() > seen+1000 })
 			stop.Store(true)
 			wg.Wait()
 			for i := 0; i < len(mine); i += 2 {
 				_ = mine[i+1].Close()
 				if k, _ := mine[i].Read(make([]byte, 64)); k > 0 {
-					t.Errorf("%d bytes in a pipe that nobody wrote to", k)
+					t.Errorf("%d stray bytes in an unrelated pipe", k)
 				}
 				_ = mine[i].Close()
 			}
@@ -353,7 +354,7 @@ func TestNobodyRingsAfterTheEnd(t *testing.T) {
 	})
 }
 
-// BenchmarkWakeUp is one post to a sleeping loop, from the call until the handler has it.
+// BenchmarkWakeUp measures the time from a post to a sleeping loop until the handler receives it.
 func BenchmarkWakeUp(b *testing.B) {
 	for _, way := range []string{"waker", "execute"} {
 		b.Run(way, func(b *testing.B) {
@@ -363,7 +364,7 @@ func BenchmarkWakeUp(b *testing.B) {
 			awaitWakers(b, s)
 			if way == "execute" {
 				s.loops[0].mail.mu.Lock()
-				s.loops[0].mail.bell = s.loops[0]
+				s.loops[0].mail.notifier = s.loops[0]
 				s.loops[0].mail.mu.Unlock()
 			}
 			took := make([]time.Duration, 0, b.N)
@@ -371,7 +372,7 @@ func BenchmarkWakeUp(b *testing.B) {
 			for b.Loop() {
 				start := time.Now()
 				if !s.Post(0, Mail{Kind: MailRerun}) {
-					b.Fatal("a post was refused")
+					b.Fatal("a post was rejected")
 				}
 				took = append(took, (<-handled).Sub(start))
 			}

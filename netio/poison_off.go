@@ -2,4 +2,4 @@
 
 package netio
 
-func scribble([]byte) {}
+func poison([]byte) {}
