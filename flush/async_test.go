@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// original is ASYNC_FLUSH with RocketMQ's defaults.
-func original() Options {
+// apacheDefaults returns ASYNC_FLUSH with Apache RocketMQ's default schedule.
+func apacheDefaults() Options {
 	return Options{Pace: Pace{Interval: 500 * time.Millisecond, ThoroughInterval: 10 * time.Second, LeastPages: 4}, EarlyBytes: 1 << 20}
 }
 
 func TestAsyncSyncsOncePerInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{}
-		c := started(t, log, original())
+		c := started(t, log, apacheDefaults())
 		begin := time.Now()
 		for time.Since(begin) < 10*time.Second {
 			c.Request(log.append(4096))
@@ -29,7 +29,7 @@ func TestAsyncSyncsOncePerInterval(t *testing.T) {
 func TestAsyncLeavesFewPagesToTheThoroughSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{}
-		c := started(t, log, original())
+		c := started(t, log, apacheDefaults())
 		log.append(3*pageSize - 1)
 		c.Request(log.Wrote())
 		time.Sleep(10*time.Second - 1)
@@ -45,12 +45,12 @@ func TestAsyncLeavesFewPagesToTheThoroughSync(t *testing.T) {
 	})
 }
 
-func TestAsyncCountsPagesAsTheOriginal(t *testing.T) {
+func TestAsyncCountsPagesLikeApache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{}
 		log.append(4095) // page 0
-		c := started(t, log, original())
-		c.Request(log.append(3*pageSize + 2)) // page 4, although hardly more than three pages of bytes
+		c := started(t, log, apacheDefaults())
+		c.Request(log.append(3*pageSize + 2)) // reaches page 4 with just over three pages of data
 		time.Sleep(500 * time.Millisecond)
 		synctest.Wait()
 		if log.syncs.Load() != 1 {
@@ -62,18 +62,18 @@ func TestAsyncCountsPagesAsTheOriginal(t *testing.T) {
 func TestAsyncIdleSleepsWithoutATick(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &countingLog{}
-		c := started(t, log, original())
+		c := started(t, log, apacheDefaults())
 		c.Request(log.append(8 * pageSize))
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if c.Flushed() != log.fakeLog.Wrote() {
 			t.Fatal("not flushed")
 		}
-		looks := log.looks.Load()
+		checks := log.checks.Load()
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
-		if d := log.looks.Load() - looks; d != 0 || log.syncs.Load() != 1 {
-			t.Fatalf("an idle flusher looked %d times in a day", d)
+		if d := log.checks.Load() - checks; d != 0 || log.syncs.Load() != 1 {
+			t.Fatalf("an idle flusher checked the log %d times in a day", d)
 		}
 	})
 }
@@ -81,7 +81,7 @@ func TestAsyncIdleSleepsWithoutATick(t *testing.T) {
 func TestAsyncStartsEarlyWhenMuchIsUnflushed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{}
-		c := started(t, log, original())
+		c := started(t, log, apacheDefaults())
 		begin := time.Now()
 		c.Request(log.append(1<<20 - 1))
 		synctest.Wait()
@@ -99,7 +99,7 @@ func TestAsyncStartsEarlyWhenMuchIsUnflushed(t *testing.T) {
 func TestAsyncWaitDoesNotWaitForTheInterval(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{plan: slowDisk}
-		c := started(t, log, original())
+		c := started(t, log, apacheDefaults())
 		for range 10 {
 			begin := time.Now()
 			end := log.append(10)
@@ -111,7 +111,7 @@ func TestAsyncWaitDoesNotWaitForTheInterval(t *testing.T) {
 	})
 }
 
-func TestAsyncReasonsCanBeSwitchedOff(t *testing.T) {
+func TestAsyncTriggersCanBeDisabled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{}
 		c := started(t, log, Options{})
@@ -119,7 +119,7 @@ func TestAsyncReasonsCanBeSwitchedOff(t *testing.T) {
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		if log.syncs.Load() != 0 {
-			t.Fatal("synced without a reason")
+			t.Fatal("synced with all triggers disabled")
 		}
 		if err := c.Stop(); err != nil || c.Flushed() != 1<<30 {
 			t.Fatal(err)

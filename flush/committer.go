@@ -10,85 +10,89 @@ import (
 	"peregrine/internal/message"
 )
 
-// Log is the log that is synced.
+// Log is the append-only log that a Committer syncs.
 type Log interface {
-	// Wrote returns the end of what is appended completely; it never goes back. Any goroutine may call it.
+	// Wrote returns the end of the fully appended data. It never decreases and is safe for
+	// concurrent use.
 	Wrote() message.PhyOffset
 
-	// Sync makes everything below to durable, where to is an earlier result of Wrote, and returns how far the log is
-	// durable now. It may stop short of to (at the end of a file, say) and is then called again, but a success
-	// has to be progress. Only the flusher calls it. With an error, nothing of this call counts as durable.
+	// Sync makes the log durable up to the offset to, an earlier result of Wrote, and returns the
+	// offset reached. It may stop short, for example at the end of a file, but a successful call
+	// must make progress. If it fails, nothing it covered counts as durable. Only the flusher calls
+	// it.
 	Sync(to message.PhyOffset) (upTo message.PhyOffset, err error)
 }
 
-// Options says when a Committer syncs. The zero value of a duration or a size switches that reason off.
+// Options controls when a Committer syncs. A zero duration or size disables that trigger.
 type Options struct {
-	// Sync is flushDiskType=SYNC_FLUSH: whatever is requested is synced at once. The two below are for ASYNC_FLUSH.
+	// Sync selects SYNC_FLUSH: every request is synced immediately. Pace and EarlyBytes apply only
+	// to ASYNC_FLUSH.
 	Sync bool
 
-	// Pace is when a look at the log syncs it, until Configure.
+	// Pace is the initial schedule; see Configure.
 	Pace Pace
 
-	// EarlyBytes (half of peregrine.unflushedMaxBytes): that many unflushed bytes are synced without waiting for the
-	// interval, so that a steady load is never refused because of the bound itself.
+	// EarlyBytes is the amount of unflushed data that triggers a sync ahead of schedule. It is half
+	// of peregrine.unflushedMaxBytes, so that a steady load does not hit that limit.
 	EarlyBytes int64
 
-	// Logger gets one line when a sync fails. Nil: no lines.
+	// Logger reports a failed sync. It may be nil.
 	Logger *slog.Logger
 }
 
-// Pace says how long written bytes wait for a sync in ASYNC_FLUSH.
+// Pace is the sync schedule of ASYNC_FLUSH.
 type Pace struct {
-	// Interval (flushIntervalCommitLog, 500 ms) is how often the log is looked at while something is unflushed.
+	// Interval (flushIntervalCommitLog, 500 ms) is the time between checks while data is unflushed.
 	Interval time.Duration
 
-	// LeastPages (flushCommitLogLeastPages, 4): a look syncs only if the written and the flushed page numbers differ
-	// by that much (pages of 4096 bytes).
+	// LeastPages (flushCommitLogLeastPages, 4) is the smallest difference between the written and
+	// the flushed page number at which a check syncs. A page is 4096 bytes.
 	LeastPages int64
 
-	// ThoroughInterval (flushCommitLogThoroughInterval, 10 s) is the age at which unflushed bytes are synced
-	// however few they are.
+	// ThoroughInterval (flushCommitLogThoroughInterval, 10 s) is the age at which unflushed data is
+	// synced regardless of LeastPages.
 	ThoroughInterval time.Duration
 }
 
-// awake is the value of wakeAt while the flusher is not asleep: no request reaches it.
+// awake is the value of wakeAt while the flusher is running. It exceeds every real offset.
 const awake = math.MaxInt64
 
-// Committer is the group commit of one log. See the package documentation.
+// Committer performs group commit for one log.
 type Committer struct {
 	log         Log
 	opts        Options
 	pace        atomic.Pointer[Pace]
 	logger      *slog.Logger
-	subscribers []func(upTo message.PhyOffset, err error) // fixed by Start
+	subscribers []func(upTo message.PhyOffset, err error) // immutable after Start
 	started     bool
 
-	wake     chan struct{} // capacity 1; one token for each sleep ended by somebody else than the timer
-	done     chan struct{} // closed when the flusher has ended
+	wake     chan struct{} // capacity 1; one token per interrupted sleep
+	done     chan struct{} // closed when the flusher exits
 	stopping atomic.Bool
 
 	_ [cacheLinePad]byte
-	// requested is the highest end that an append announced. Raised by many loops, read by the flusher.
+	// requested is the highest offset passed to Request. Event loops raise it and the flusher reads
+	// it.
 	requested atomic.Int64
 	_         [cacheLinePad]byte
-	// flushed publishes that every byte below it is durable. Written by the flusher, read by everybody.
+	// flushed is the end of the durable data. Only the flusher writes it.
 	flushed atomic.Int64
 	_       [cacheLinePad]byte
-	// wakeAt is the requested position that ends the flusher's sleep, or awake. Read by every request.
+	// wakeAt is the offset at which a request wakes the flusher, or awake.
 	wakeAt atomic.Int64
 	_      [cacheLinePad]byte
-	// urgent is the highest end somebody waits for in Wait: it is synced at once in ASYNC_FLUSH too.
+	// urgent is the highest offset passed to Wait. It is synced immediately, even in ASYNC_FLUSH.
 	urgent atomic.Int64
-	// failure publishes the sticky error; nil while everything is well.
+	// failure is the sticky error, or nil.
 	failure atomic.Pointer[SyncError]
 
 	counters counters
 
 	mu      sync.Mutex // guards waiters and ended
 	waiters []*waiter
-	ended   bool // the flusher will release nobody any more
+	ended   bool // the flusher has exited
 
-	pool sync.Pool // of *waiter, not in any list, channel empty
+	pool sync.Pool // idle *waiter values with empty channels
 }
 
 // New returns a Committer that does nothing until Start.
@@ -104,12 +108,12 @@ func New(log Log, opts Options) *Committer {
 	return c
 }
 
-// Configure changes the pace, from the next look at the log on. Any goroutine.
+// Configure changes the schedule from the next check on. It is safe for concurrent use.
 func (c *Committer) Configure(p Pace) { c.pace.Store(&p) }
 
-// Subscribe adds a function that the flusher calls once after each sync, with the new flushed position and a nil error,
-// or once with the flushed position and the sticky error after the failed one; nothing follows that. It runs on
-// the flusher, in the way of the next sync: it must not block and must not call Wait or Stop. Only before Start.
+// Subscribe registers f to be called with the flushed offset after each sync. A failed sync results
+// in a final call with the sticky error. f runs on the flusher and delays the next sync, so it must
+// not block or call Wait or Stop. Subscribe must be called before Start.
 func (c *Committer) Subscribe(f func(upTo message.PhyOffset, err error)) {
 	if c.started {
 		panic("BUG: flush: Subscribe after Start")
@@ -117,8 +121,8 @@ func (c *Committer) Subscribe(f func(upTo message.PhyOffset, err error)) {
 	c.subscribers = append(c.subscribers, f)
 }
 
-// Start begins with a log that is durable up to flushed (what recovery found or rewrote). Call it once, before the first
-// Request.
+// Start launches the flusher for a log that is durable up to flushed. Call it once, before the
+// first Request.
 func (c *Committer) Start(flushed message.PhyOffset) {
 	if c.started {
 		panic("BUG: flush: Start called twice")
@@ -129,19 +133,19 @@ func (c *Committer) Start(flushed message.PhyOffset) {
 	go c.run()
 }
 
-// Request says that the log is appended up to end, as Log.Wrote shows already. Every append calls it, in both flush
-// modes; it is what makes one-way sends visible in SYNC_FLUSH and what starts the clock in ASYNC_FLUSH. It never
-// blocks and wakes the flusher only if that sleeps and end is what it sleeps for.
+// Request reports an append that ends at end, which Log.Wrote must already include. Every append
+// must call it: it makes one-way sends visible in SYNC_FLUSH and starts the timer in ASYNC_FLUSH.
+// It never blocks.
 //
 // hot: 0 allocs, no locks, two atomic loads and one store in the common case.
 func (c *Committer) Request(end message.PhyOffset) {
 	raise(&c.requested, int64(end))
 	if at := c.wakeAt.Load(); int64(end) >= at {
-		c.rouse(at)
+		c.wakeFlusher(at)
 	}
 }
 
-// Flushed returns the position below which every byte is durable.
+// Flushed returns the offset below which the log is durable.
 //
 // hot: one atomic load.
 func (c *Committer) Flushed() message.PhyOffset { return message.PhyOffset(c.flushed.Load()) }
@@ -156,20 +160,20 @@ func (c *Committer) Err() error {
 	return nil
 }
 
-// Stop syncs what is appended, releases everybody and ends the flusher; it returns the sticky error, if there is one.
-// Appends must have ended before. It may be called more than once.
+// Stop syncs the remaining data, releases all waiters, stops the flusher and returns the sticky
+// error, if any. Appends must have finished. It may be called more than once.
 func (c *Committer) Stop() error {
 	c.stopping.Store(true)
 	if !c.started {
 		c.release(ErrStopped)
 		return nil
 	}
-	c.rouse(c.wakeAt.Load())
+	c.wakeFlusher(c.wakeAt.Load())
 	<-c.done
 	return c.Err()
 }
 
-// raise lifts a to at least v.
+// raise sets a to max(a, v).
 //
 // hot: one load, and one compare-and-swap if it moves.
 func raise(a *atomic.Int64, v int64) {
@@ -181,11 +185,11 @@ func raise(a *atomic.Int64, v int64) {
 	}
 }
 
-// rouse ends the sleep that was announced as at, unless somebody else did. One try is enough: if the flusher has gone to
-// sleep again meanwhile, at whatever position, it has looked for work after that, and the caller published its own before.
+// wakeFlusher interrupts the sleep published as at. One attempt is enough: if the flusher has since
+// started another sleep, it checked for work after the caller published its offset.
 //
 // hot: at most once per sleep of the flusher.
-func (c *Committer) rouse(at int64) {
+func (c *Committer) wakeFlusher(at int64) {
 	if at != awake && c.wakeAt.CompareAndSwap(at, awake) {
 		c.wake <- struct{}{}
 	}

@@ -12,7 +12,7 @@ import (
 
 const syncTime = time.Millisecond
 
-func slowDisk(int64) answer { return answer{takes: syncTime} }
+func slowDisk(int64) syncResult { return syncResult{takes: syncTime} }
 
 func TestOneClientGetsOneSyncPerAcknowledgement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -82,20 +82,20 @@ func TestSyncsAreBackToBackUnderLoad(t *testing.T) {
 func TestOneWaySendsBecomeVisibleWithoutOtherTraffic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &fakeLog{plan: slowDisk}
-		var told []message.PhyOffset
-		c := started(t, log, Options{Sync: true}, func(upTo message.PhyOffset, err error) { told = append(told, upTo) })
+		var notified []message.PhyOffset
+		c := started(t, log, Options{Sync: true}, func(upTo message.PhyOffset, err error) { notified = append(notified, upTo) })
 		c.Request(log.append(77))
 		time.Sleep(syncTime)
 		synctest.Wait()
-		if c.Flushed() != 77 || len(told) != 1 || told[0] != 77 {
-			t.Fatalf("flushed %d, told %v", c.Flushed(), told)
+		if c.Flushed() != 77 || len(notified) != 1 || notified[0] != 77 {
+			t.Fatalf("flushed %d, notified %v", c.Flushed(), notified)
 		}
 	})
 }
 
-func TestNothingBeyondTheBeginOfTheSyncIsAcknowledged(t *testing.T) {
+func TestAppendsDuringSyncAreNotAcknowledged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log := &fakeLog{plan: func(int64) answer { return answer{takes: syncTime, lie: 1000} }}
+		log := &fakeLog{plan: func(int64) syncResult { return syncResult{takes: syncTime, skew: 1000} }}
 		c := started(t, log, Options{Sync: true})
 		c.Request(log.append(10))
 		synctest.Wait() // the sync runs
@@ -104,7 +104,7 @@ func TestNothingBeyondTheBeginOfTheSyncIsAcknowledged(t *testing.T) {
 		time.Sleep(syncTime)
 		synctest.Wait()
 		if c.Flushed() != 10 {
-			t.Fatalf("flushed %d: a log that claims too much was believed", c.Flushed())
+			t.Fatalf("flushed %d: acknowledged data appended during the sync", c.Flushed())
 		}
 		if err := c.Wait(end, time.Time{}); err != nil || c.Flushed() != 20 {
 			t.Fatal(err, c.Flushed())
@@ -112,9 +112,9 @@ func TestNothingBeyondTheBeginOfTheSyncIsAcknowledged(t *testing.T) {
 	})
 }
 
-func TestPartialSyncGoesOn(t *testing.T) {
+func TestPartialSyncContinues(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log := &fakeLog{plan: func(n int64) answer { return answer{lie: -max(0, 30-10*message.PhyOffset(n))} }}
+		log := &fakeLog{plan: func(n int64) syncResult { return syncResult{skew: -max(0, 30-10*message.PhyOffset(n))} }}
 		c := started(t, log, Options{Sync: true})
 		end := log.append(100)
 		c.Request(end)
@@ -128,30 +128,30 @@ func TestPartialSyncGoesOn(t *testing.T) {
 }
 
 func TestFailedSyncIsFinal(t *testing.T) {
-	for name, bad := range map[string]answer{
+	for name, bad := range map[string]syncResult{
 		"error":       {takes: syncTime, err: syscall.EIO},
-		"no progress": {takes: syncTime, lie: -100},
+		"no progress": {takes: syncTime, skew: -100},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				log := &fakeLog{plan: func(n int64) answer {
+				log := &fakeLog{plan: func(n int64) syncResult {
 					if n == 2 {
 						return bad
 					}
-					return answer{}
+					return syncResult{}
 				}}
 				type note struct {
 					upTo message.PhyOffset
 					err  error
 				}
-				var told [2][]note
+				var notified [2][]note
 				c := started(t, log, Options{Sync: true},
-					func(upTo message.PhyOffset, err error) { told[0] = append(told[0], note{upTo, err}) },
-					func(upTo message.PhyOffset, err error) { told[1] = append(told[1], note{upTo, err}) })
+					func(upTo message.PhyOffset, err error) { notified[0] = append(notified[0], note{upTo, err}) },
+					func(upTo message.PhyOffset, err error) { notified[1] = append(notified[1], note{upTo, err}) })
 				c.Request(log.append(50))
 				synctest.Wait()
 				results := make(chan error, 10)
-				log.append(100) // before anybody waits: the one sync that fails is of all of it
+				log.append(100) // append first, so that the failing sync covers every waiter
 				for i := range cap(results) {
 					go func() { results <- c.Wait(message.PhyOffset(60+10*i), time.Time{}) }()
 				}
@@ -162,9 +162,9 @@ func TestFailedSyncIsFinal(t *testing.T) {
 					}
 				}
 				synctest.Wait()
-				for _, notes := range told {
+				for _, notes := range notified {
 					if len(notes) != 2 || notes[0] != (note{50, nil}) || notes[1].upTo != 50 || !errors.Is(notes[1].err, ErrFlushFailed) {
-						t.Fatalf("a subscriber was told %v", notes)
+						t.Fatalf("a subscriber received %v", notes)
 					}
 				}
 				c.Request(log.append(10))
@@ -172,10 +172,10 @@ func TestFailedSyncIsFinal(t *testing.T) {
 					t.Fatalf("a later waiter got %v", err)
 				}
 				if err := c.Wait(50, time.Time{}); err != nil {
-					t.Fatalf("what is durable stays so: %v", err)
+					t.Fatalf("waiting for a durable offset: %v", err)
 				}
 				if err := c.Stop(); !errors.Is(err, ErrFlushFailed) || c.Err() != err {
-					t.Fatalf("Stop gave %v", err)
+					t.Fatalf("Stop returned %v", err)
 				}
 				if log.syncs.Load() != 2 || c.Flushed() != 50 || !c.Stats().Failed {
 					t.Fatalf("%d syncs, flushed %d", log.syncs.Load(), c.Flushed())
@@ -188,9 +188,9 @@ func TestFailedSyncIsFinal(t *testing.T) {
 	}
 }
 
-func TestWaitGivesUpAtItsDeadline(t *testing.T) {
+func TestWaitTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log := &fakeLog{plan: func(int64) answer { return answer{takes: time.Minute} }}
+		log := &fakeLog{plan: func(int64) syncResult { return syncResult{takes: time.Minute} }}
 		c := started(t, log, Options{Sync: true})
 		c.Request(log.append(1))
 		begin := time.Now()
@@ -211,7 +211,7 @@ func TestWaitGivesUpAtItsDeadline(t *testing.T) {
 
 func TestWaitersAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		log := &fakeLog{plan: func(int64) answer { return answer{takes: time.Minute} }}
+		log := &fakeLog{plan: func(int64) syncResult { return syncResult{takes: time.Minute} }}
 		c := started(t, log, Options{Sync: true})
 		log.append(1)
 		results := make(chan error, MaxWaiters)
@@ -219,7 +219,7 @@ func TestWaitersAreBounded(t *testing.T) {
 			go func() { results <- c.Wait(1, time.Time{}) }()
 		}
 		synctest.Wait()
-		if err := c.Wait(1, time.Time{}); !errors.Is(err, ErrTooManyWaiters) || c.Stats().WaitersRefused != 1 {
+		if err := c.Wait(1, time.Time{}); !errors.Is(err, ErrTooManyWaiters) || c.Stats().WaitersRejected != 1 {
 			t.Fatal(err)
 		}
 		for range MaxWaiters {
@@ -230,20 +230,20 @@ func TestWaitersAreBounded(t *testing.T) {
 	})
 }
 
-func TestStopMakesALastSync(t *testing.T) {
+func TestStopSyncsRemainingData(t *testing.T) {
 	for _, opts := range []Options{{Sync: true}, {Pace: Pace{Interval: time.Hour}}} {
 		synctest.Test(t, func(t *testing.T) {
 			log := &fakeLog{plan: slowDisk}
 			c := started(t, log, opts)
-			log.append(123) // nobody requested it
-			hopeless := make(chan error)
-			go func() { hopeless <- c.Wait(1000, time.Time{}) }()
+			log.append(123) // without a Request
+			pastEnd := make(chan error)
+			go func() { pastEnd <- c.Wait(1000, time.Time{}) }()
 			synctest.Wait()
 			if err := c.Stop(); err != nil || c.Flushed() != 123 {
 				t.Fatal(err, c.Flushed())
 			}
-			if err := <-hopeless; !errors.Is(err, ErrStopped) {
-				t.Fatal("waiting for what was never appended:", err)
+			if err := <-pastEnd; !errors.Is(err, ErrStopped) {
+				t.Fatal("waiting past the end of the log:", err)
 			}
 			if err := c.Wait(1000, time.Time{}); !errors.Is(err, ErrStopped) {
 				t.Fatal(err)
@@ -251,7 +251,7 @@ func TestStopMakesALastSync(t *testing.T) {
 			if err := c.Wait(123, time.Time{}); err != nil {
 				t.Fatal(err)
 			}
-			c.Request(log.append(1)) // a late one neither blocks nor syncs
+			c.Request(log.append(1)) // must neither block nor sync
 			if err := c.Stop(); err != nil || log.syncs.Load() != 1 {
 				t.Fatal(err, log.syncs.Load())
 			}
@@ -269,8 +269,7 @@ func TestStopWithoutStart(t *testing.T) {
 	}
 }
 
-// A caller that requests what is not written must not make the flusher spin: in a bubble a spinning goroutine would
-// never let the clock advance.
+// A spinning flusher would keep the synctest clock from advancing.
 func TestRequestBeyondWroteDoesNotSpin(t *testing.T) {
 	for _, sync := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -291,8 +290,9 @@ func TestRequestBeyondWroteDoesNotSpin(t *testing.T) {
 
 func TestStatsCountSyncs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		times := []time.Duration{10 * time.Microsecond, 16 * time.Microsecond, 17 * time.Microsecond, time.Millisecond, time.Minute, time.Microsecond}
-		log := &fakeLog{plan: func(n int64) answer { return answer{takes: times[n-1]} }}
+		times := []time.Duration{10 * time.Microsecond, 16 * time.Microsecond, 17 * time.Microsecond, time.Millisecond,
+			time.Minute, time.Microsecond}
+		log := &fakeLog{plan: func(n int64) syncResult { return syncResult{takes: times[n-1]} }}
 		c := started(t, log, Options{Sync: true})
 		for range times {
 			if err := c.Wait(log.append(5), time.Time{}); err != nil {

@@ -1,36 +1,32 @@
-// Package flush is the group commit: it decides when the log is synced, syncs it, and tells who waits how far it got.
+// Package flush implements group commit: it decides when to sync the log, syncs it and notifies
+// waiters.
 //
-// It keeps no connections and knows no store. The log is seen through the interface [Log]; event loops keep their own
-// queues of pending answers and are told through [Committer.Subscribe] how far the log is durable; goroutines that may
-// block use [Committer.Wait].
+// It depends on neither the store nor connections. Event loops queue their own pending responses
+// and learn the flushed offset through [Committer.Subscribe]. Goroutines that may block use
+// [Committer.Wait].
 //
-// # Goroutines
+// # Guarantees
 //
-// One flusher, started by Start and ended by Stop or by the first failed sync. It alone calls Log.Sync, the
-// subscribers, and moves the flushed position. Everything else may be called from any goroutine.
+// A sync acknowledges only data appended before it began, even if the [Log] reports more.
 //
-// # Rules
+// There is no batching window. In SYNC_FLUSH, syncs run back to back under load and a group
+// consists of the appends made during the previous sync. A single client waits for exactly one
+// sync. For ASYNC_FLUSH, see [Options].
 //
-//   - One sync covers everything that was appended before it began, and acknowledges nothing else: the position to
-//     sync is read before the sync begins, and a log that claims more is not believed.
-//   - No fixed window. SYNC_FLUSH: the flusher syncs whenever something requested is not flushed, back to back
-//     under load, so the group is what arrived during the previous sync; with one client each acknowledgement takes
-//     exactly one sync. ASYNC_FLUSH: see [Options].
-//   - A failed sync is final. After it the kernel may call pages clean that never reached the disk, so a second try
-//     that succeeds proves nothing. The error sticks, everybody is told once, nothing is synced again.
+// A failed sync is final. The kernel may mark pages clean that never reached the disk, so a
+// successful retry would prove nothing. The error is sticky and no further sync is attempted.
 //
-// # Sleeping and waking
+// # Concurrency
 //
-// The flusher sleeps on a channel; wakeAt says which requested position wakes it, and is [awake] while it runs. It
-// publishes wakeAt and then looks at the requested position again; a requester publishes its position and then looks
-// at wakeAt. With sequentially consistent atomics at least one of the two sees the other. Whoever changes wakeAt back
-// to awake by compare-and-swap owns the wake-up: exactly one token is sent for each sleep that somebody ended, so the
-// channel (capacity one) never blocks a requester.
+// One flusher goroutine runs from Start until Stop or a failed sync. It alone calls Log.Sync and
+// the subscribers and advances the flushed offset. Committer.mu guards only the waiter list and is
+// never held during those calls.
 //
-// # Locks
+// Before sleeping, the flusher publishes wakeAt and then rechecks the requested offset. A requester
+// publishes its offset and then reads wakeAt. Atomics are sequentially consistent, so at least one
+// sees the other. Only the goroutine that swaps wakeAt back to awake sends a token, so the send
+// never blocks.
 //
-// Committer.mu guards the list of waiters and nothing else; it is a leaf, never held while a sync or a subscriber runs.
-//
-// It mirrors CommitLog.GroupCommitService and CommitLog.FlushRealTimeService of RocketMQ 5.5.0 in what the settings
-// mean, not in how it works: there a request may wait up to 10 ms and is completed by a second look at the position.
+// The settings mean the same as for CommitLog.GroupCommitService and CommitLog.FlushRealTimeService
+// in Apache RocketMQ 5.5.0. The mechanism differs: there, a request may wait up to 10 ms.
 package flush

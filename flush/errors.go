@@ -8,26 +8,27 @@ import (
 )
 
 var (
-	// ErrFlushFailed is the kind of every error that follows a failed sync; it never goes away.
+	// ErrFlushFailed matches every error returned after a failed sync. The condition is permanent.
 	ErrFlushFailed = errors.New("flush: sync failed")
 
-	// ErrFlushTimeout says that the deadline of Wait passed first. The bytes are in the log and may become durable.
+	// ErrFlushTimeout means that Wait reached its deadline. The data may still become durable.
 	ErrFlushTimeout = errors.New("flush: not durable before the deadline")
 
-	// ErrStopped says that the flusher ended before the position was durable.
+	// ErrStopped means that the flusher stopped before the offset was durable.
 	ErrStopped = errors.New("flush: stopped")
 
-	// ErrTooManyWaiters says that MaxWaiters goroutines wait already.
+	// ErrTooManyWaiters means that MaxWaiters goroutines are already waiting.
 	ErrTooManyWaiters = errors.New("flush: too many waiters")
 
-	// errNoProgress is the cause when a sync reports success and has not moved the flushed position, although
-	// there was something to sync. Repeating it would spin, believing it would acknowledge what is not durable.
-	errNoProgress = errors.New("the sync reported success without covering anything new")
+	// errNoProgress is treated as a failed sync: retrying would spin, and trusting the result would
+	// acknowledge data that is not durable.
+	errNoProgress = errors.New("sync reported success but made no progress")
 )
 
-// SyncError is the sticky error of a Committer. It matches ErrFlushFailed and its cause with errors.Is.
+// SyncError is the sticky error of a Committer. It matches ErrFlushFailed and its cause with
+// errors.Is.
 type SyncError struct {
-	From, To message.PhyOffset // the range whose sync failed: durable up to From, wanted up to To
+	From, To message.PhyOffset // the range that failed to sync
 	Cause    error
 }
 
@@ -35,5 +36,5 @@ func (e *SyncError) Error() string {
 	return fmt.Sprintf("flush: sync of the log from %d to %d failed: %v", e.From, e.To, e.Cause)
 }
 
-// Unwrap gives the kind and the cause.
+// Unwrap returns ErrFlushFailed and the cause.
 func (e *SyncError) Unwrap() []error { return []error{ErrFlushFailed, e.Cause} }

@@ -13,24 +13,24 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// answer is how the fake log's next sync ends.
-type answer struct {
+// syncResult scripts one sync of the fake log.
+type syncResult struct {
 	takes time.Duration
-	lie   message.PhyOffset // added to what the sync claims to cover; what it covers really is unchanged unless negative
+	skew  message.PhyOffset // added to the reported offset; a negative value also shortens the sync
 	err   error
 }
 
-// fakeLog is a Log whose disk is told what to do. durable is the truth: it only counts bytes that were written before a
-// successful sync began and that this sync was asked for.
+// fakeLog is a Log with scripted syncs. durable counts only bytes that were written before a
+// successful sync began and were within its range.
 type fakeLog struct {
 	wrote   atomic.Int64
 	durable atomic.Int64
 	syncs   atomic.Int64
-	plan    func(n int64) answer // n counts from 1; nil: at once, honest
+	plan    func(n int64) syncResult // n starts at 1; if nil, syncs succeed immediately
 
-	mu    sync.Mutex
-	began []message.PhyOffset // what was written when each sync began
-	asked []message.PhyOffset
+	mu      sync.Mutex
+	began   []message.PhyOffset // Wrote at the start of each sync
+	targets []message.PhyOffset
 }
 
 func (l *fakeLog) Wrote() message.PhyOffset { return message.PhyOffset(l.wrote.Load()) }
@@ -40,30 +40,30 @@ func (l *fakeLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	covers := min(to, l.Wrote())
 	l.mu.Lock()
 	l.began = append(l.began, l.Wrote())
-	l.asked = append(l.asked, to)
+	l.targets = append(l.targets, to)
 	l.mu.Unlock()
-	var a answer
+	var a syncResult
 	if l.plan != nil {
 		a = l.plan(n)
 	}
 	if a.takes > 0 {
-		time.Sleep(a.takes) // the virtual disk of a synctest bubble
+		time.Sleep(a.takes) // virtual time under synctest
 	}
 	if a.err != nil {
-		return covers + a.lie, a.err
+		return covers + a.skew, a.err
 	}
-	if a.lie < 0 {
-		covers += a.lie
-		a.lie = 0
+	if a.skew < 0 {
+		covers += a.skew
+		a.skew = 0
 	}
 	raise(&l.durable, int64(covers))
-	return covers + a.lie, nil
+	return covers + a.skew, nil
 }
 
 // append writes n bytes and returns their end.
 func (l *fakeLog) append(n int64) message.PhyOffset { return message.PhyOffset(l.wrote.Add(n)) }
 
-// started returns a Committer that runs on log and is stopped with the test, unless the test did so.
+// started returns a running Committer that is stopped when the test ends.
 func started(t testing.TB, log Log, opts Options, subscribers ...func(message.PhyOffset, error)) *Committer {
 	t.Helper()
 	c := New(log, opts)

@@ -6,17 +6,17 @@ import (
 	"peregrine/internal/message"
 )
 
-// flusher is what only the goroutine of run touches.
+// flusher is the private state of the flusher goroutine.
 type flusher struct {
 	timer *time.Timer // stopped unless the flusher sleeps with a time limit
 
-	// dirtySince is when unflushed bytes were first seen since the last sync, zero if none were. ASYNC_FLUSH only.
+	// dirtySince is when unflushed data was first seen after the last sync, or zero. ASYNC_FLUSH
+	// only.
 	dirtySince time.Time
-	// nextLook is when LeastPages is asked again.
-	nextLook time.Time
+	// nextCheck is when LeastPages is next evaluated.
+	nextCheck time.Time
 }
 
-// run is the flusher.
 func (c *Committer) run() {
 	defer close(c.done)
 	f := flusher{timer: time.NewTimer(time.Hour)}
@@ -40,12 +40,12 @@ func (c *Committer) run() {
 	c.release(ErrStopped)
 }
 
-// decide says whether to sync now, and otherwise which requested position ends the sleep and how long it may last (0: no
-// limit).
+// decide reports whether a sync is due. If not, it returns the offset at which to wake and the
+// longest time to sleep (0 for no limit).
 func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Duration) {
 	flushed, wrote := c.flushed.Load(), int64(c.log.Wrote())
 	if wrote <= flushed {
-		// Whatever is requested beyond Wrote is a caller's mistake; it must not make the flusher spin.
+		// A request past Wrote is a caller's bug, but must not make the flusher spin.
 		f.dirtySince = time.Time{}
 		return false, flushed + 1, 0
 	}
@@ -62,7 +62,7 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 
 	now, pace := time.Now(), c.pace.Load()
 	if f.dirtySince.IsZero() {
-		f.dirtySince, f.nextLook = now, now.Add(pace.Interval)
+		f.dirtySince, f.nextCheck = now, now.Add(pace.Interval)
 	}
 	sleep = time.Duration(1<<63 - 1)
 	if pace.ThoroughInterval > 0 {
@@ -71,21 +71,21 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 		}
 	}
 	if pace.Interval > 0 {
-		if !now.Before(f.nextLook) {
+		if !now.Before(f.nextCheck) {
 			if wrote/pageSize-flushed/pageSize >= pace.LeastPages {
 				return true, 0, 0
 			}
-			f.nextLook = now.Add(pace.Interval)
+			f.nextCheck = now.Add(pace.Interval)
 		}
-		sleep = min(sleep, f.nextLook.Sub(now))
+		sleep = min(sleep, f.nextCheck.Sub(now))
 	}
 	return false, early, sleep
 }
 
-// park sleeps until somebody requests wakeAt or more, waits in Wait, stops, or sleep has passed.
+// park sleeps until a request reaches wakeAt, Wait or Stop is called, or sleep elapses.
 func (c *Committer) park(f *flusher, wakeAt int64, sleep time.Duration) {
 	c.wakeAt.Store(wakeAt)
-	// Look again after wakeAt is published: what was requested before nobody will wake us for.
+	// Recheck: requests made before wakeAt was published do not wake us.
 	if c.stopping.Load() || c.reached(wakeAt) {
 		c.unpark(wakeAt)
 		return
@@ -103,25 +103,24 @@ func (c *Committer) park(f *flusher, wakeAt int64, sleep time.Duration) {
 	}
 }
 
-// unpark takes the announcement of a sleep back; if somebody ended that sleep already, it takes the token, which is sent or
-// about to be.
+// unpark resets wakeAt. If another goroutine got there first, it consumes that goroutine's token.
 func (c *Committer) unpark(wakeAt int64) {
 	if !c.wakeAt.CompareAndSwap(wakeAt, awake) {
 		<-c.wake
 	}
 }
 
-// reached tells whether something is to do for a flusher that wants to sleep up to wakeAt. As in decide, only what is
-// written counts, or a request beyond it would keep the flusher from sleeping.
+// reached reports whether the flusher has work and must not sleep. Like decide, it ignores requests
+// past Wrote.
 func (c *Committer) reached(wakeAt int64) bool {
 	wrote := int64(c.log.Wrote())
 	return min(c.requested.Load(), wrote) >= wakeAt || min(c.urgent.Load(), wrote) > c.flushed.Load()
 }
 
-// sync makes one sync and tells everybody. False: it failed, and the flusher has to end.
+// sync performs one sync and notifies subscribers and waiters. It returns false if the sync failed.
 func (c *Committer) sync() bool {
 	from := c.Flushed()
-	to := c.log.Wrote() // before the sync begins: only this is acknowledged
+	to := c.log.Wrote() // read first: later appends must not be acknowledged
 	start := time.Now()
 	c.counters.begin(start)
 	upTo, err := c.log.Sync(to)
@@ -136,20 +135,20 @@ func (c *Committer) sync() bool {
 	}
 	c.counters.bytes.Add(int64(upTo - from))
 	c.flushed.Store(int64(upTo))
-	for _, told := range c.subscribers {
-		told(upTo, nil)
+	for _, notify := range c.subscribers {
+		notify(upTo, nil)
 	}
 	c.releaseUpTo(upTo)
 	return true
 }
 
-// fail makes e the sticky error and tells everybody, once.
+// fail records the sticky error and passes it to all subscribers and waiters.
 func (c *Committer) fail(e *SyncError) {
 	c.failure.Store(e)
-	c.logger.Error("the log could not be synced; nothing is acknowledged any more",
-		"from", int64(e.From), "to", int64(e.To), "error", e.Cause)
-	for _, told := range c.subscribers {
-		told(message.PhyOffset(c.flushed.Load()), e)
+	c.logger.Error("commitlog sync failed; no further sends are acknowledged",
+		"from", int64(e.From), "to", int64(e.To), "err", e.Cause)
+	for _, notify := range c.subscribers {
+		notify(message.PhyOffset(c.flushed.Load()), e)
 	}
 	c.release(e)
 }

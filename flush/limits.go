@@ -1,17 +1,18 @@
 package flush
 
 const (
-	// MaxWaiters bounds the goroutines blocked in Wait at one time. Loops do not wait here, so only the control
-	// workers, the delay service and the transaction service do: a few dozen. Reaching it is answered with
-	// ErrTooManyWaiters and counted in Stats.WaitersRefused.
+	// MaxWaiters limits the goroutines blocked in Wait. Normally there are a few dozen: control
+	// workers and the delay and transaction services.
 	MaxWaiters = 16384
 
-	// BucketCount is the number of buckets of the histogram of sync times, see BucketUpperNs.
+	// BucketCount is the size of the sync duration histogram; see BucketUpperNs.
 	BucketCount = 21
 
-	// pageSize is the unit of flushCommitLogLeastPages. RocketMQ counts 4096 bytes whatever the page of the system is.
+	// pageSize is the unit of flushCommitLogLeastPages. Apache RocketMQ ignores the system's page
+	// size.
 	pageSize = 4096
 
-	// cacheLinePad keeps two atomics on different pairs of cache lines (adjacent-line prefetch makes it 128).
+	// cacheLinePad keeps two atomics on different pairs of cache lines (adjacent-line prefetch
+	// makes it 128).
 	cacheLinePad = 128
 )

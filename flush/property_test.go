@@ -14,29 +14,28 @@ import (
 	"peregrine/internal/message"
 )
 
-// countingLog also counts how often it was looked at.
+// countingLog counts calls to Wrote.
 type countingLog struct {
 	fakeLog
-	looks atomic.Int64
+	checks atomic.Int64
 }
 
 func (l *countingLog) Wrote() message.PhyOffset {
-	l.looks.Add(1)
+	l.checks.Add(1)
 	return l.fakeLog.Wrote()
 }
 
-// Whatever the disk does (slow, short, boasting, failing) and however appends, requests and waits are interleaved: an
-// acknowledgement comes only after a successful sync that began after the bytes were written and covers them, what was
-// told never goes back, and nobody is left behind.
+// For any interleaving, with syncs that are slow, partial, over-reported or failing: only durable
+// data is acknowledged, notified offsets never decrease, and every waiter is released.
 func TestAcknowledgedIsDurable(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		opts := original()
+		opts := apacheDefaults()
 		opts.Sync = rapid.Bool().Draw(rt, "sync")
 		failAt := rapid.Int64Range(0, 40).Draw(rt, "failAt") // 0: never
-		disk := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) answer {
-			return answer{
+		disk := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) syncResult {
+			return syncResult{
 				takes: time.Duration(rapid.Int64Range(0, 3000).Draw(t, "us")) * time.Microsecond,
-				lie:   message.PhyOffset(rapid.SampledFrom([]int64{0, 0, 0, 500, -1}).Draw(t, "lie")),
+				skew:  message.PhyOffset(rapid.SampledFrom([]int64{0, 0, 0, 500, -1}).Draw(t, "lie")),
 			}
 		}), 8, 8).Draw(rt, "disk")
 		clients := rapid.IntRange(1, 6).Draw(rt, "clients")
@@ -55,13 +54,13 @@ func TestAcknowledgedIsDurable(t *testing.T) {
 
 		synctest.Test(t, func(t *testing.T) {
 			log := &fakeLog{}
-			log.plan = func(n int64) answer {
+			log.plan = func(n int64) syncResult {
 				if n == failAt {
-					return answer{takes: syncTime, err: syscall.EIO}
+					return syncResult{takes: syncTime, err: syscall.EIO}
 				}
 				a := disk[n%int64(len(disk))]
-				if a.lie < 0 && n%3 != 0 {
-					a.lie = 0 // a sync that stops one byte short must get there in the end
+				if a.skew < 0 && n%3 != 0 {
+					a.skew = 0 // ensures progress
 				}
 				return a
 			}
@@ -71,10 +70,10 @@ func TestAcknowledgedIsDurable(t *testing.T) {
 			c := started(t, log, opts, func(upTo message.PhyOffset, err error) {
 				calls++
 				if lastErr != nil {
-					t.Error("told something after the failure")
+					t.Error("notified after the failure")
 				}
 				if int64(upTo) > log.durable.Load() || upTo < last || (err == nil && upTo == last) {
-					t.Errorf("told %d after %d, durable is %d", upTo, last, log.durable.Load())
+					t.Errorf("notified of %d after %d, durable is %d", upTo, last, log.durable.Load())
 				}
 				last, lastErr = upTo, err
 			})
@@ -104,7 +103,7 @@ func TestAcknowledgedIsDurable(t *testing.T) {
 				t.Errorf("stopped with %v, flushed %d of %d", err, c.Flushed(), log.Wrote())
 			}
 			if calls != log.syncs.Load() {
-				t.Errorf("told %d times of %d syncs", calls, log.syncs.Load())
+				t.Errorf("%d notifications for %d syncs", calls, log.syncs.Load())
 			}
 		})
 	})

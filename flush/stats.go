@@ -9,30 +9,30 @@ import (
 	"peregrine/internal/stagetime"
 )
 
-// Stats is a snapshot for metrics. The fields are read one after the other, not at one instant.
+// Stats holds counters for metrics. It is not an atomic snapshot.
 type Stats struct {
-	Requested message.PhyOffset // highest end announced by an append
-	Flushed   message.PhyOffset // everything below is durable
+	Requested message.PhyOffset // highest requested offset
+	Flushed   message.PhyOffset // end of the durable data
 
-	WaitingBytes   int64 // announced and not durable yet
-	UnflushedBytes int64 // written and not durable yet
-	Waiters        int   // goroutines blocked in Wait
-	WaitersRefused int64 // answered ErrTooManyWaiters
-	Timeouts       int64 // answered ErrFlushTimeout
+	WaitingBytes    int64 // requested but not yet durable
+	UnflushedBytes  int64 // written but not yet durable
+	Waiters         int   // goroutines blocked in Wait
+	WaitersRejected int64 // ErrTooManyWaiters results
+	Timeouts        int64 // ErrFlushTimeout results
 
-	Syncs     int64 // syncs that ended, failed ones included
+	Syncs     int64 // completed syncs, including failures
 	Bytes     int64 // bytes made durable
 	LastNs    int64 // duration of the last sync
 	LongestNs int64 // duration of the longest sync
 	TotalNs   int64 // sum of all durations
-	RunningNs int64 // how long the sync that is running now takes so far, 0 if none runs: a stuck disk shows here
+	RunningNs int64 // age of the running sync, or 0; reveals a stalled disk
 	Failed    bool  // see Committer.Err
 
-	// Buckets counts syncs by duration: bucket i holds those of at most BucketUpperNs(i) and more than the one before.
+	// Buckets counts syncs by duration and is not cumulative; see BucketUpperNs.
 	Buckets [BucketCount]int64
 }
 
-// bucketUnitNs is the upper bound of the first bucket: 16 us. Each next one is twice as wide; the last has no end.
+// bucketUnitNs is the upper bound of the first bucket. Bounds double; the last bucket is unbounded.
 const bucketUnitNs = 16_000
 
 // BucketUpperNs returns the upper bound of bucket i in nanoseconds, math.MaxInt64 for the last one.
@@ -43,15 +43,14 @@ func BucketUpperNs(i int) int64 {
 	return bucketUnitNs << i
 }
 
-// bucketOf returns the bucket of a duration.
 func bucketOf(ns int64) int { return stagetime.Bucket(ns, bucketUnitNs, BucketCount) }
 
-// counters are written by the flusher (timeouts and refused by waiters) and read by Stats.
+// counters are written by the flusher, except timeouts and rejected, which waiters update.
 type counters struct {
 	syncs, bytes, lastNs, longestNs, totalNs atomic.Int64
 	epoch                                    time.Time    // set once; the origin of runningSince
-	runningSince                             atomic.Int64 // nanoseconds from epoch to the begin of the sync that runs, plus 1; 0: none
-	timeouts, refused                        atomic.Int64
+	runningSince                             atomic.Int64 // start of the running sync in ns since epoch, plus 1; 0 if idle
+	timeouts, rejected                       atomic.Int64
 	buckets                                  [BucketCount]atomic.Int64
 }
 
@@ -67,19 +66,19 @@ func (c *counters) end(took time.Duration) {
 	c.buckets[bucketOf(ns)].Add(1)
 }
 
-// Stats returns the counters. Any goroutine may call it; it takes the waiters' lock for an instant.
+// Stats returns the counters. It is safe for concurrent use and briefly locks the waiter list.
 func (c *Committer) Stats() Stats {
 	s := Stats{
-		Requested:      message.PhyOffset(c.requested.Load()),
-		Flushed:        c.Flushed(),
-		WaitersRefused: c.counters.refused.Load(),
-		Timeouts:       c.counters.timeouts.Load(),
-		Syncs:          c.counters.syncs.Load(),
-		Bytes:          c.counters.bytes.Load(),
-		LastNs:         c.counters.lastNs.Load(),
-		LongestNs:      c.counters.longestNs.Load(),
-		TotalNs:        c.counters.totalNs.Load(),
-		Failed:         c.failure.Load() != nil,
+		Requested:       message.PhyOffset(c.requested.Load()),
+		Flushed:         c.Flushed(),
+		WaitersRejected: c.counters.rejected.Load(),
+		Timeouts:        c.counters.timeouts.Load(),
+		Syncs:           c.counters.syncs.Load(),
+		Bytes:           c.counters.bytes.Load(),
+		LastNs:          c.counters.lastNs.Load(),
+		LongestNs:       c.counters.longestNs.Load(),
+		TotalNs:         c.counters.totalNs.Load(),
+		Failed:          c.failure.Load() != nil,
 	}
 	s.WaitingBytes = max(0, int64(s.Requested-s.Flushed))
 	s.UnflushedBytes = max(0, int64(c.log.Wrote()-s.Flushed))

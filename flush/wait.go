@@ -6,11 +6,11 @@ import (
 	"peregrine/internal/message"
 )
 
-// waiter is one goroutine blocked in Wait. It is owned by that goroutine, and by the flusher while it is in the list.
+// waiter represents a goroutine blocked in Wait. The flusher owns it while it is in the list.
 type waiter struct {
 	end    message.PhyOffset
-	index  int        // its place in Committer.waiters, -1 when it is out; under Committer.mu
-	result chan error // capacity 1; gets exactly one value if the flusher takes the waiter out
+	index  int        // in Committer.waiters, or -1; guarded by Committer.mu
+	result chan error // capacity 1; receives one value if the flusher removes the waiter
 }
 
 // takeWaiter returns a waiter whose channel is empty.
@@ -21,22 +21,22 @@ func (c *Committer) takeWaiter() *waiter {
 	return &waiter{result: make(chan error, 1)}
 }
 
-// Wait blocks until everything below end is durable. A zero deadline is none. It returns nil, ErrFlushTimeout, ErrStopped,
-// ErrTooManyWaiters or the sticky *SyncError. In ASYNC_FLUSH it makes the flusher sync at once. Not for event loops
-// and not for subscribers.
+// Wait blocks until the log is durable up to end. A zero deadline means no limit. It returns nil,
+// ErrFlushTimeout, ErrStopped, ErrTooManyWaiters or the sticky *SyncError. In ASYNC_FLUSH it
+// triggers an immediate sync. Event loops and subscribers must not call it.
 func (c *Committer) Wait(end message.PhyOffset, deadline time.Time) error {
 	if c.Flushed() >= end {
 		return nil
 	}
 	w := c.takeWaiter()
 	w.end = end
-	if err, waits := c.enlist(w); !waits {
+	if err, waits := c.addWaiter(w); !waits {
 		c.pool.Put(w)
 		return err
 	}
 	raise(&c.requested, int64(end))
 	raise(&c.urgent, int64(end))
-	c.rouse(c.wakeAt.Load())
+	c.wakeFlusher(c.wakeAt.Load())
 
 	var expired <-chan time.Time
 	if !deadline.IsZero() {
@@ -48,7 +48,7 @@ func (c *Committer) Wait(end message.PhyOffset, deadline time.Time) error {
 	select {
 	case err = <-w.result:
 	case <-expired:
-		if c.withdraw(w) {
+		if c.removeWaiter(w) {
 			err = ErrFlushTimeout
 			c.counters.timeouts.Add(1)
 		} else {
@@ -59,9 +59,9 @@ func (c *Committer) Wait(end message.PhyOffset, deadline time.Time) error {
 	return err
 }
 
-// enlist puts w into the list, or says why there is nothing to wait for. The position is read under the lock that
-// releaseUpTo takes after it moved the position: one of the two sees the other.
-func (c *Committer) enlist(w *waiter) (err error, waits bool) {
+// addWaiter adds w to the list, unless the result is already known. It reads the flushed offset
+// under the lock that releaseUpTo takes after the offset advances, so no waiter is missed.
+func (c *Committer) addWaiter(w *waiter) (err error, waits bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.Flushed() >= w.end {
@@ -74,7 +74,7 @@ func (c *Committer) enlist(w *waiter) (err error, waits bool) {
 		return ErrStopped, false
 	}
 	if len(c.waiters) >= MaxWaiters {
-		c.counters.refused.Add(1)
+		c.counters.rejected.Add(1)
 		return ErrTooManyWaiters, false
 	}
 	w.index = len(c.waiters)
@@ -82,8 +82,8 @@ func (c *Committer) enlist(w *waiter) (err error, waits bool) {
 	return nil, true
 }
 
-// withdraw takes w out of the list; false: the flusher was faster and its result is there or on its way.
-func (c *Committer) withdraw(w *waiter) bool {
+// removeWaiter removes w from the list. If it returns false, the flusher has already sent a result.
+func (c *Committer) removeWaiter(w *waiter) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if w.index < 0 {
@@ -93,7 +93,7 @@ func (c *Committer) withdraw(w *waiter) bool {
 	return true
 }
 
-// removeLocked takes out the waiter at index i, filling the gap with the last one.
+// removeLocked replaces the waiter at index i with the last one.
 func (c *Committer) removeLocked(i int) {
 	last := len(c.waiters) - 1
 	c.waiters[i].index = -1
@@ -105,7 +105,7 @@ func (c *Committer) removeLocked(i int) {
 	c.waiters = c.waiters[:last]
 }
 
-// releaseUpTo releases whoever waits for upTo or less.
+// releaseUpTo releases the waiters whose offset is at most upTo.
 func (c *Committer) releaseUpTo(upTo message.PhyOffset) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,7 +117,7 @@ func (c *Committer) releaseUpTo(upTo message.PhyOffset) {
 	}
 }
 
-// release lets go of everybody with err and of all who come later: the flusher has ended.
+// release fails all current waiters with err and stops accepting new ones.
 func (c *Committer) release(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

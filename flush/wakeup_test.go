@@ -10,8 +10,8 @@ import (
 	"peregrine/internal/message"
 )
 
-// A lost wake-up leaves the flusher asleep over a requested position. Each round waits until its own bytes are durable
-// before it appends again, so that the flusher goes to sleep all the time, and no later request repairs a loss.
+// Each round waits for its own data before appending again. The flusher therefore sleeps often, and
+// a later request cannot mask a lost wake-up.
 func TestNoWakeUpIsLost(t *testing.T) {
 	const rounds = 200_000
 	for _, requesters := range []int{1, 4} {
@@ -20,7 +20,8 @@ func TestNoWakeUpIsLost(t *testing.T) {
 			c := started(t, log, Options{Sync: true})
 			stuck := time.AfterFunc(60*time.Second, func() {
 				buf := make([]byte, 1<<20)
-				panic(fmt.Sprintf("a wake-up was lost: requested %d, flushed %d\n%s", c.requested.Load(), c.Flushed(), buf[:runtime.Stack(buf, true)]))
+				panic(fmt.Sprintf("a wake-up was lost: requested %d, flushed %d\n%s",
+					c.requested.Load(), c.Flushed(), buf[:runtime.Stack(buf, true)]))
 			})
 			defer stuck.Stop()
 			var all sync.WaitGroup
@@ -40,7 +41,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 	}
 }
 
-// The same for Wait, whose waiters register while the flusher releases.
+// Waiters register while the flusher is releasing others.
 func TestNoWaiterIsForgotten(t *testing.T) {
 	const rounds = 40_000
 	log := &fakeLogFast{}
@@ -64,7 +65,7 @@ func TestNoWaiterIsForgotten(t *testing.T) {
 	}
 }
 
-// fakeLogFast syncs at once and remembers nothing.
+// fakeLogFast syncs immediately and records nothing.
 type fakeLogFast struct{ fakeLog }
 
 func (l *fakeLogFast) Sync(to message.PhyOffset) (message.PhyOffset, error) { return to, nil }
@@ -74,9 +75,9 @@ func TestRequestAllocatesNothing(t *testing.T) {
 		log := &fakeLogFast{}
 		c := started(t, log, opts)
 		if n := testing.AllocsPerRun(1000, func() { c.Request(log.append(1)) }); n != 0 {
-			t.Errorf("%v allocations a request", n)
+			t.Errorf("%v allocations per request", n)
 		}
-		// With a flusher that sleeps each time: the wake-up and the sync allocate nothing either.
+		// Waking the flusher and syncing must not allocate either.
 		if n := testing.AllocsPerRun(1000, func() {
 			end := log.append(1)
 			c.Request(end)
@@ -84,7 +85,7 @@ func TestRequestAllocatesNothing(t *testing.T) {
 				runtime.Gosched()
 			}
 		}); n != 0 {
-			t.Errorf("%v allocations a request and sync", n)
+			t.Errorf("%v allocations per request and sync", n)
 		}
 	}
 }
@@ -98,7 +99,7 @@ func BenchmarkRequest(b *testing.B) {
 	}
 }
 
-// BenchmarkRequestToFlushed is the price of going through the flusher's sleep, without any disk.
+// BenchmarkRequestToFlushed measures the round trip through a sleeping flusher, without I/O.
 func BenchmarkRequestToFlushed(b *testing.B) {
 	log := &fakeLogFast{}
 	c := started(b, log, Options{Sync: true})
