@@ -10,14 +10,14 @@ import (
 	"peregrine/wire/wiretest"
 )
 
-// Every captured request of clients, mqadmin and brokers to a 5.5.0 name server gets an answer of the same shape.
-func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
+// Replays requests captured from a 5.5.0 name server and compares the shape of the responses.
+func TestResponseShapesMatchApache(t *testing.T) {
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
 	if err != nil {
 		t.Fatal(err)
 	}
 	tables := []string{"table", "brokerAddrTable", "clusterAddrTable", "brokerAddrs", "filterServerTable"}
-	// Unregistrations last: the captures are not in the order of their time.
+	// The capture is not chronological, so replay unregistrations last.
 	slices.SortStableFunc(exchanges, func(a, b wiretest.Exchange) int { return isUnregister(a) - isUnregister(b) })
 	servers := map[string]*Server{}
 	compared := 0
@@ -37,19 +37,19 @@ func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
 			t.Fatal(err)
 		}
 		reply := s.Process(request, e.Client, netip.MustParseAddrPort("127.0.0.1:40000"))
-		answer, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
+		response, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if answer.Encoding != request.Encoding || answer.Opaque != request.Opaque || !answer.IsResponse() {
-			t.Errorf("%s, code %d: the answer is no answer to the request", e.Client, e.Code)
+		if response.Encoding != request.Encoding || response.Opaque != request.Opaque || !response.IsResponse() {
+			t.Errorf("%s, code %d: wrong encoding, opaque or flag in the response", e.Client, e.Code)
 		}
 		want, err := wiretest.Decode(e.Response)
 		if err != nil {
 			t.Fatal(err)
 		}
 		compared++
-		if got, want := wiretest.Shape(answer, tables...), wiretest.Shape(want, tables...); got != want {
+		if got, want := wiretest.Shape(response, tables...), wiretest.Shape(want, tables...); got != want {
 			t.Errorf("%s, code %d:\n got %s\nwant %s", e.Client, e.Code, got, want)
 		}
 	}
@@ -65,9 +65,10 @@ func isUnregister(e wiretest.Exchange) int {
 	return 0
 }
 
-// routedTopics are the topics that the captured server knew.
+// routedTopics returns the topics for which the captured server had a route.
 func routedTopics(t *testing.T, exchanges []wiretest.Exchange, client string) []wire.TopicConfig {
-	topics := []wire.TopicConfig{{TopicName: "broker-a", Perm: 7, ReadQueueNums: 1, WriteQueueNums: 1}, {TopicName: "DefaultCluster", Perm: 7, ReadQueueNums: 16, WriteQueueNums: 16}}
+	topics := []wire.TopicConfig{{TopicName: "broker-a", Perm: 7, ReadQueueNums: 1, WriteQueueNums: 1},
+		{TopicName: "DefaultCluster", Perm: 7, ReadQueueNums: 16, WriteQueueNums: 16}}
 	for _, e := range exchanges {
 		if e.Client != client || e.Response == nil || wire.RequestCode(e.Code) != wire.RequestGetRouteInfoByTopic {
 			continue
@@ -87,7 +88,7 @@ func routedTopics(t *testing.T, exchanges []wiretest.Exchange, client string) []
 	return topics
 }
 
-func TestTheTableOfServedCodesIsTrue(t *testing.T) {
+func TestCodesMatchSupportedTable(t *testing.T) {
 	var want []wire.RequestCode
 	for _, row := range wire.SupportedCodes() {
 		if row.Role == wire.RoleNamesrv {

@@ -7,7 +7,7 @@ import (
 	"peregrine/wire"
 )
 
-// orderNamespace holds which queues of which brokers make up an ordered topic: `broker-a:4;broker-b:4` by topic.
+// orderNamespace maps each ordered topic to its brokers and queue counts: `broker-a:4;broker-b:4`.
 const orderNamespace = "ORDER_TOPIC_CONFIG"
 
 // kvTable is namespace → key → value.
@@ -26,7 +26,7 @@ func (s *Server) loadKV() error {
 		return wire.DecodeBody(data, &layout)
 	})
 	if err != nil {
-		return fmt.Errorf("load the KV table of the name server: %w", err)
+		return fmt.Errorf("load name server KV table: %w", err)
 	}
 	if data != nil && layout.ConfigTable != nil {
 		s.kv = layout.ConfigTable
@@ -45,7 +45,7 @@ func (t kvTable) bytes() int {
 	return sum
 }
 
-// changeKV applies change and writes the file. A failed write is undone, so that memory and file say the same.
+// changeKV applies change to a copy of the table and installs it only after it has been saved.
 func (s *Server) changeKV(change func(kvTable) *wire.Error) wire.Reply {
 	s.files.Lock()
 	defer s.files.Unlock()
@@ -55,11 +55,11 @@ func (s *Server) changeKV(change func(kvTable) *wire.Error) wire.Reply {
 		next[namespace] = maps.Clone(entries)
 	}
 	s.mu.RUnlock()
-	if refusal := change(next); refusal != nil {
-		return refusal.Reply()
+	if rejection := change(next); rejection != nil {
+		return rejection.Reply()
 	}
 	if err := s.kvFile.Save(wire.EncodeBody(kvLayout{ConfigTable: next})); err != nil {
-		s.logger.Error("the KV table of the name server is not saved", "error", err)
+		s.logger.Error("saving name server KV table failed", "err", err)
 		return failure(wire.ResponseSystemError, "the KV table cannot be saved: "+err.Error())
 	}
 	s.mu.Lock()
@@ -71,7 +71,7 @@ func (s *Server) changeKV(change func(kvTable) *wire.Error) wire.Reply {
 func (s *Server) putKV(c *call) wire.Reply {
 	var h wire.PutKVConfigRequestHeader
 	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		// The original's text for the two that it checks; mqadmin never leaves them out.
+		// Apache RocketMQ has a specific remark for these two fields.
 		if _, has := c.cmd.GetExt("namespace"); !has {
 			return failure(wire.ResponseSystemError, "namespace or key is null")
 		}
@@ -131,14 +131,14 @@ func (s *Server) listKV(c *call) wire.Reply {
 	}
 	s.mu.RLock()
 	entries, has := s.kv[h.Namespace]
-	s.mu.RUnlock() // changeKV replaces the table as a whole, so entries stays as it is
+	s.mu.RUnlock() // entries is immutable; see changeKV
 	if !has {
 		return failure(wire.ResponseQueryNotFound, "No config item, Namespace: "+h.Namespace)
 	}
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: entries}))
 }
 
-// orderConfigsLocked is what a registering broker learns of ordered topics; nil when there is nothing to say.
+// orderConfigsLocked returns the ordered-topic table for a registration response, or nil.
 func (s *Server) orderConfigsLocked() []byte {
 	entries, has := s.kv[orderNamespace]
 	if !has || s.settings["returnOrderTopicConfigToBroker"] != "true" {

@@ -36,8 +36,8 @@ func (s *Server) routeInfo(c *call) wire.Reply {
 	return success(nil, route.Append(nil, standard))
 }
 
-// keepZone drops the brokers of other zones, except those without a master, which nobody could reach otherwise
-// (ZoneRouteRPCHook, 5.5.0).
+// keepZone removes brokers in other zones from route. Those without a master are kept, since they
+// would otherwise be unreachable (ZoneRouteRPCHook, 5.5.0).
 func keepZone(route *wire.TopicRouteData, zone string) {
 	kept := make(map[string]bool)
 	route.BrokerDatas = slices.DeleteFunc(route.BrokerDatas, func(b wire.BrokerData) bool {
@@ -80,22 +80,22 @@ func (s *Server) brokerMemberGroup(c *call) wire.Reply {
 }
 
 func (s *Server) wipeWritePerm(c *call) wire.Reply {
-	count, refused := s.changePerm(c, func(perm int32) int32 { return perm &^ wire.PermWrite })
-	if refused != nil {
-		return *refused
+	count, rejected := s.changePerm(c, func(perm int32) int32 { return perm &^ wire.PermWrite })
+	if rejected != nil {
+		return *rejected
 	}
 	return success(wire.WipeWritePermOfBrokerResponseHeader{WipeTopicCount: count}, nil)
 }
 
 func (s *Server) addWritePerm(c *call) wire.Reply {
-	count, refused := s.changePerm(c, func(int32) int32 { return wire.PermRead | wire.PermWrite })
-	if refused != nil {
-		return *refused
+	count, rejected := s.changePerm(c, func(int32) int32 { return wire.PermRead | wire.PermWrite })
+	if rejected != nil {
+		return *rejected
 	}
 	return success(wire.AddWritePermOfBrokerResponseHeader{AddTopicCount: count}, nil)
 }
 
-func (s *Server) changePerm(c *call, change func(int32) int32) (count int32, refused *wire.Reply) {
+func (s *Server) changePerm(c *call, change func(int32) int32) (count int32, rejected *wire.Reply) {
 	var h wire.BrokerNameRequestHeader
 	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
 		reply := wire.ReplyOf(err)
@@ -110,11 +110,11 @@ func (s *Server) changePerm(c *call, change func(int32) int32) (count int32, ref
 			count++
 		}
 	}
-	s.logger.Info("write permission of a broker changed", "broker", h.BrokerName, "topics", count, "code", c.cmd.Code, "remote", c.remote)
+	s.logger.Info("broker write permission changed", "broker", h.BrokerName, "topics", count, "code", c.cmd.Code, "remote", c.remote)
 	return count, nil
 }
 
-// topicList answers with the topics that pass, unless lists are switched off.
+// topicList responds with the topics accepted by pass, provided the setting enabledBy is true.
 func (s *Server) topicList(enabledBy string, pass func(topic string, byBroker map[string]wire.QueueData) bool) wire.Reply {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -170,7 +170,8 @@ func (s *Server) systemTopics(*call) wire.Reply {
 	return success(nil, wire.EncodeBody(list))
 }
 
-// sysFlagOf is the topicSysFlag of one of a topic's brokers: the original looks at the first, whichever that is.
+// sysFlagOf returns the topicSysFlag of the first broker by name. Apache RocketMQ picks an
+// arbitrary one.
 func sysFlagOf(byBroker map[string]wire.QueueData) int32 {
 	return byBroker[slices.Min(slices.Collect(maps.Keys(byBroker)))].TopicSysFlag
 }

@@ -10,7 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// Embedded is the broker of the same process.
+// Embedded identifies the broker running in this process.
 type Embedded struct {
 	Cluster, Broker, Addr, HAAddr string
 	ID                            int64
@@ -23,7 +23,8 @@ type embedded struct {
 	renewed message.Millis
 }
 
-// RegisterEmbedded registers the broker of the same process with all its topics. Call it before the port opens.
+// RegisterEmbedded registers the embedded broker and all its topics. Call it before accepting
+// connections.
 func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version wire.DataVersion) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -34,7 +35,7 @@ func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version
 	s.renewEmbedded(topics, s.now())
 }
 
-// TopicsChanged is an increment of the embedded broker's registration.
+// TopicsChanged adds or updates topics of the embedded broker.
 func (s *Server) TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -48,8 +49,8 @@ func (s *Server) TopicsChanged(changed []wire.TopicConfig, version wire.DataVers
 	s.renewEmbedded(changed, s.embedded.renewed)
 }
 
-// TopicDeleted takes a topic of the embedded broker out of the routes. The original's broker leaves that to the tool (code
-// 216); a route to a topic that is gone would only make clients create it again.
+// TopicDeleted removes a topic's route to the embedded broker. Apache RocketMQ leaves this to
+// mqadmin (code 216), but a stale route would make clients recreate the topic.
 func (s *Server) TopicDeleted(name string, version wire.DataVersion) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,7 +66,7 @@ func (s *Server) TopicDeleted(name string, version wire.DataVersion) {
 func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis) {
 	e := s.embedded
 	if s.routes.live[liveKey{e.Cluster, e.Addr}] == nil {
-		topics = slices.Collect(maps.Values(e.topics)) // gone by a 104: an increment would be refused
+		topics = slices.Collect(maps.Values(e.topics)) // after UNREGISTER_BROKER, a full registration is required
 	}
 	e.renewed = renewed
 	acting := false
@@ -73,8 +74,8 @@ func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis
 		topics: topics, version: e.version}, s.now())
 }
 
-// Scan forgets brokers that are silent for too long, and renews the embedded registration as an ordinary broker does
-// every 30 s. Call it every ScanEvery.
+// Scan removes expired brokers and renews the embedded broker's registration every 30 s. Call it at
+// intervals of ScanEvery.
 func (s *Server) Scan(at time.Time) {
 	now := message.Millis(at.UnixMilli())
 	var closing []any
@@ -83,7 +84,7 @@ func (s *Server) Scan(at time.Time) {
 		if live.conn == nil || now-live.lastUpdate <= live.timeout {
 			continue
 		}
-		s.logger.Warn("a broker registered here is silent for too long, its routes are removed", "cluster", key.cluster, "broker", key.addr,
+		s.logger.Warn("broker registration expired; removing its routes", "cluster", key.cluster, "broker", key.addr,
 			"silent", (now-live.lastUpdate)/1000)
 		closing = append(closing, live.conn)
 		s.drop(key)
@@ -96,11 +97,11 @@ func (s *Server) Scan(at time.Time) {
 		return
 	}
 	for _, conn := range closing {
-		s.close(conn, "the broker sent no registration in time")
+		s.close(conn, "broker registration expired")
 	}
 }
 
-// ConnClosed forgets the brokers that registered on a connection.
+// ConnClosed removes the brokers that registered on conn.
 func (s *Server) ConnClosed(conn any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,7 +109,7 @@ func (s *Server) ConnClosed(conn any) {
 		if live.conn == nil || live.conn != conn {
 			continue
 		}
-		s.logger.Info("the connection of a registered broker ended, its routes are removed", "cluster", key.cluster, "broker", key.addr)
+		s.logger.Info("broker disconnected; removing its routes", "cluster", key.cluster, "broker", key.addr)
 		s.drop(key)
 	}
 }
@@ -162,7 +163,8 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "register broker failed", Header: header}
 	}
 	if isNew {
-		s.logger.Info("a broker registered", "cluster", r.cluster, "broker", r.broker, "id", r.id, "address", r.addr, "topics", len(r.topics), "remote", c.remote)
+		s.logger.Info("broker registered", "cluster", r.cluster, "broker", r.broker, "id", r.id, "address", r.addr,
+			"topics", len(r.topics), "remote", c.remote)
 	}
 	if result.masterAddr != "" {
 		header.MasterAddr, header.HAServerAddr = &result.masterAddr, &result.haAddr
@@ -178,7 +180,8 @@ func (s *Server) unregisterBroker(c *call) wire.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.routes.unregister(h.ClusterName, h.BrokerName, h.BrokerAddr)
-	s.logger.Info("a broker unregistered", "cluster", h.ClusterName, "broker", h.BrokerName, "id", h.BrokerID, "address", h.BrokerAddr, "remote", c.remote)
+	s.logger.Info("broker unregistered", "cluster", h.ClusterName, "broker", h.BrokerName, "id", h.BrokerID, "address", h.BrokerAddr,
+		"remote", c.remote)
 	return success(nil, nil)
 }
 

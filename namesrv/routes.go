@@ -8,7 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-// routeTable is RouteInfoManager's tables. It has no lock: Server.mu guards it.
+// routeTable holds the tables of RouteInfoManager. Server.mu guards it.
 type routeTable struct {
 	topics   map[string]map[string]wire.QueueData // topic → broker name → its queues
 	brokers  map[string]*wire.BrokerData          // broker name → addresses
@@ -17,7 +17,7 @@ type routeTable struct {
 	pairs    int // entries in topics
 }
 
-// liveKey is one broker process.
+// liveKey identifies a broker process.
 type liveKey struct{ cluster, addr string }
 
 type liveBroker struct {
@@ -33,7 +33,7 @@ func newRouteTable() routeTable {
 		clusters: make(map[string]map[string]bool), live: make(map[liveKey]*liveBroker)}
 }
 
-// registration is what a broker says of itself.
+// registration is a decoded REGISTER_BROKER request.
 type registration struct {
 	cluster, broker, addr, haAddr, zone string
 	id                                  int64
@@ -45,10 +45,10 @@ type registration struct {
 	deleteMissing                       bool // deleteTopicWithBrokerRegistration
 }
 
-// outcome is what a registering slave learns of its master.
+// outcome is the result of a registration. The master's addresses are set only for a slave.
 type outcome struct {
 	masterAddr, haAddr string
-	accepted           bool // false: answer "register broker failed"
+	accepted           bool
 }
 
 // register mirrors RouteInfoManager.registerBroker (5.5.0).
@@ -59,7 +59,7 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 	if known {
 		oldAddr = data.BrokerAddrs[r.id]
 		if oldAddr != "" && oldAddr != r.addr {
-			// Somebody else has this id: the one with the later state of the controller stays.
+			// Another address has this id. The higher controller state version wins.
 			if old := t.live[liveKey{r.cluster, oldAddr}]; old != nil && old.version.StateVersion > r.version.StateVersion {
 				delete(t.live, liveKey{r.cluster, r.addr})
 				return outcome{accepted: true}
@@ -67,7 +67,8 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 		}
 	}
 	if oldAddr == "" && len(r.topics) == 1 {
-		// The increment of a broker that has not said what it has: clients would take this one topic for all of it.
+		// An incremental registration from an unknown broker would publish an incomplete topic
+		// list.
 		return outcome{}
 	}
 	if t.live[liveKey{r.cluster, r.addr}] == nil && len(t.live) >= BrokersMax {
@@ -90,7 +91,8 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 	if isMaster || primeSlave {
 		t.mergeTopics(r, oldAddr == "", primeSlave && *r.actingMaster)
 	}
-	t.live[liveKey{r.cluster, r.addr}] = &liveBroker{lastUpdate: now, timeout: r.timeout, version: r.version, conn: r.conn, haAddr: r.haAddr}
+	t.live[liveKey{r.cluster, r.addr}] = &liveBroker{lastUpdate: now, timeout: r.timeout, version: r.version, conn: r.conn,
+		haAddr: r.haAddr}
 	result := outcome{accepted: true}
 	if !isMaster {
 		if master := data.BrokerAddrs[0]; master != "" {
@@ -102,7 +104,7 @@ func (t *routeTable) register(r *registration, now message.Millis) outcome {
 	return result
 }
 
-// mergeTopics takes over the topics of a registration that are new, or all when the data version says that something changed.
+// mergeTopics adds routes for new topics and, if the data version changed, updates existing ones.
 func (t *routeTable) mergeTopics(r *registration, first, readOnly bool) {
 	changed := first || t.changed(r.cluster, r.addr, r.version)
 	if r.deleteMissing && changed && len(r.topics) > 0 {
@@ -158,20 +160,21 @@ func (t *routeTable) dropRoute(topic, broker string) {
 	}
 }
 
-// changed says whether a broker's topics differ from what is known of it.
+// changed reports whether version differs from the broker's registered data version.
 func (t *routeTable) changed(cluster, addr string, version wire.DataVersion) bool {
 	live := t.live[liveKey{cluster, addr}]
 	return live == nil || live.version != version
 }
 
-// touch counts as a sign of life.
+// touch records a heartbeat.
 func (t *routeTable) touch(cluster, addr string, now message.Millis) {
 	if live := t.live[liveKey{cluster, addr}]; live != nil {
 		live.lastUpdate = now
 	}
 }
 
-// unregister forgets one broker process, and its broker name with all routes when no address remains.
+// unregister removes a broker address. Removing the last one also removes the broker name and its
+// routes.
 func (t *routeTable) unregister(cluster, broker, addr string) {
 	delete(t.live, liveKey{cluster, addr})
 	data := t.brokers[broker]
@@ -194,7 +197,7 @@ func (t *routeTable) unregister(cluster, broker, addr string) {
 	}
 }
 
-// brokerAt finds the broker name behind an address.
+// brokerAt returns the name of the broker registered at addr.
 func (t *routeTable) brokerAt(cluster, addr string) (name string, ok bool) {
 	for name, data := range t.brokers {
 		if data.Cluster != cluster {
@@ -209,7 +212,7 @@ func (t *routeTable) brokerAt(cluster, addr string) (name string, ok bool) {
 	return "", false
 }
 
-// route is the answer for one topic, ok false when no broker has it. The result shares nothing with the table.
+// route returns a deep copy of a topic's route. ok is false if no broker serves the topic.
 func (t *routeTable) route(topic string) (data wire.TopicRouteData, ok bool) {
 	byBroker := t.topics[topic]
 	data = wire.TopicRouteData{FilterServerTable: map[string][]string{}}

@@ -1,12 +1,14 @@
-// Package namesrv is the name server's role: which brokers exist, which topics they have, and a small key-value table. It
-// mirrors DefaultRequestProcessor, ClientRequestProcessor, RouteInfoManager and KVConfigManager of RocketMQ 5.5.0.
+// Package namesrv implements the name server: broker registration, topic routes and a small
+// key-value table. It mirrors DefaultRequestProcessor, ClientRequestProcessor, RouteInfoManager and
+// KVConfigManager of Apache RocketMQ 5.5.0.
 //
-// The broker in the same process registers by method calls and never expires; other brokers may register over the wire
-// and expire when they are silent or their connection ends. Nothing here knows sockets or files: connections are comparable
-// values of the caller's, files are behind Storage.
+// The embedded broker registers through method calls and never expires. Remote brokers are removed
+// when they time out or disconnect. The package does no I/O of its own: connections are opaque
+// comparable values and files are accessed through [Storage].
 //
-// Goroutines: every method may be called from anywhere, but not from an event loop (bodies of megabytes, and files with the KV
-// codes). Lock order: Server.files (serialises writes) → Server.mu (all tables; never held during I/O).
+// All methods are safe for concurrent use. They may parse large bodies or write files, so event
+// loops must not call them. The lock order is Server.files, then Server.mu, which is not held
+// during file I/O.
 package namesrv
 
 import (
@@ -20,20 +22,21 @@ import (
 	"peregrine/wire"
 )
 
-// Storage keeps one small file. Load returns nil when there is none; valid tells it which content is usable, so that it can
-// fall back to a backup. Save replaces the content durably.
+// Storage persists one small file. Load returns nil if it does not exist, and may fall back to a
+// backup if valid rejects the contents. Save replaces the contents durably.
 type Storage interface {
 	Load(valid func([]byte) error) ([]byte, error)
 	Save(data []byte) error
 }
 
-// Options are what a Server is made of.
+// Options configures a Server.
 type Options struct {
 	KV       Storage // kvConfig.json
-	Settings Storage // settings changed by code 318
-	// Facts are shown by code 319 beside the settings, such as listenPort and kvConfigPath.
+	Settings Storage // settings changed by UPDATE_NAMESRV_CONFIG
+	// Facts are read-only entries, such as listenPort, that GET_NAMESRV_CONFIG returns with the
+	// settings.
 	Facts map[string]string
-	// Close ends a connection whose broker has expired; nil: nothing is closed.
+	// Close, if not nil, closes the connection of an expired broker.
 	Close  func(conn any, reason string)
 	Logger *slog.Logger
 	Now    func() message.Millis
@@ -65,7 +68,7 @@ type call struct {
 	remote netip.AddrPort
 }
 
-// New makes a name server with the stored KV table and settings.
+// New returns a name server, loading the stored KV table and settings.
 func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
 		routes: newRouteTable(), settings: defaultSettings()}
@@ -103,7 +106,7 @@ func New(o Options) (*Server, error) {
 	return s, nil
 }
 
-// Counts are the sizes of the tables that BrokersMax, RoutesMax and KVBytesMax bound.
+// Counts returns the current values limited by BrokersMax, RoutesMax and KVBytesMax.
 func (s *Server) Counts() (brokers, routes, kvBytes int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -120,12 +123,13 @@ func (s *Server) Codes() []wire.RequestCode {
 	return codes
 }
 
-// Process answers one request. conn is a comparable value that stands for the connection until ConnClosed(conn); cmd is
-// borrowed until Process returns.
+// Process serves one request. conn is a comparable value that identifies the connection until
+// ConnClosed. cmd is borrowed for the call.
 func (s *Server) Process(cmd *wire.Command, conn any, remote netip.AddrPort) wire.Reply {
 	serve := s.codes[wire.RequestCode(cmd.Code)]
 	if serve == nil {
-		return wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
+		return wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
+			Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
 	}
 	return serve(&call{cmd: cmd, conn: conn, remote: remote})
 }

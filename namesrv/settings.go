@@ -10,7 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// settings are what code 318 may change, with NamesrvConfig's names and defaults (5.5.0). All are booleans that act at once.
+// settings holds the booleans that UPDATE_NAMESRV_CONFIG can change, with immediate effect. Names
+// and defaults follow NamesrvConfig (5.5.0).
 type settings map[string]string
 
 func defaultSettings() settings {
@@ -23,7 +24,8 @@ func defaultSettings() settings {
 	}
 }
 
-// forbiddenSettings may never be changed over the wire: a server that follows them writes where the sender likes.
+// forbiddenSettings returns the keys that clients must not change, because that would allow writes
+// to arbitrary paths.
 func forbiddenSettings() []string {
 	return []string{"configBlackList", "configStorePath", "kvConfigPath", "rocketmqHome"}
 }
@@ -31,19 +33,19 @@ func forbiddenSettings() []string {
 func (s *Server) loadSettings() error {
 	data, err := s.settingFile.Load(func(data []byte) error {
 		if i := bytes.IndexByte(data, 0); i >= 0 {
-			return fmt.Errorf("no text: a zero byte at position %d", i)
+			return fmt.Errorf("not a text file: zero byte at offset %d", i)
 		}
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("load the settings of the name server: %w", err)
+		return fmt.Errorf("load name server settings: %w", err)
 	}
-	s.settings.take(parseLines(data))
+	s.settings.apply(parseLines(data))
 	return nil
 }
 
-// take takes over the values of known keys.
-func (t settings) take(values map[string]string) {
+// apply copies the values of known keys into t.
+func (t settings) apply(values map[string]string) {
 	for key, value := range values {
 		if _, known := t[key]; known {
 			t[key] = fmt.Sprint(strings.EqualFold(value, "true"))
@@ -59,7 +61,7 @@ func (t settings) text() []byte {
 	return text
 }
 
-// parseLines reads `key=value` lines as mqadmin writes them: no continuation lines, values keep their inner blanks.
+// parseLines parses `key=value` lines as written by mqadmin. Continuation lines are not supported.
 func parseLines(text []byte) map[string]string {
 	values := make(map[string]string)
 	for line := range strings.Lines(string(text)) {
@@ -85,12 +87,12 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	s.mu.RLock()
 	next := maps.Clone(s.settings)
 	s.mu.RUnlock()
-	next.take(values)
+	next.apply(values)
 	if maps.Equal(next, s.settings) {
 		return success(nil, nil)
 	}
 	if err := s.settingFile.Save(next.text()); err != nil {
-		s.logger.Error("the settings of the name server are not saved", "error", err)
+		s.logger.Error("saving name server settings failed", "err", err)
 		return failure(wire.ResponseSystemError, "the settings cannot be saved: "+err.Error())
 	}
 	s.mu.Lock()
