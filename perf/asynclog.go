@@ -9,9 +9,8 @@ import (
 	"time"
 )
 
-// Log is a logger whose callers never wait for the sink: lines are formatted where they are logged and written by one
-// goroutine. An event loop that logs to a full pipe must not stand still. Lines that repeat themselves are limited, whoever
-// logs them: see limitedHandler.
+// Log is an asynchronous logger, so that a full pipe cannot block an event loop. Callers format
+// lines and one goroutine writes them. Repeated messages are rate limited; see limitedHandler.
 type Log struct {
 	*slog.Logger
 	budgets *logBudgets
@@ -24,7 +23,8 @@ type Log struct {
 	closed bool
 }
 
-// NewLog starts the writing goroutine; Close ends it. Text lines as slog's, one write each.
+// NewLog returns a Log that writes slog's text format to sink, one line per write. The caller must
+// call Close.
 func NewLog(sink io.Writer, level slog.Leveler) *Log {
 	l := &Log{sink: sink, budgets: newLogBudgets(), lines: make(chan []byte, logLinesMax), done: make(chan struct{})}
 	l.Logger = slog.New(limitedHandler{slog.NewTextHandler(lineWriter{l}, &slog.HandlerOptions{Level: level}), l.budgets})
@@ -32,13 +32,13 @@ func NewLog(sink io.Writer, level slog.Leveler) *Log {
 	return l
 }
 
-// Dropped is how many lines found the queue full.
+// Dropped returns the number of lines lost because the queue was full or closed.
 func (l *Log) Dropped() uint64 { return l.dropped.Load() }
 
-// Suppressed is how many lines were left out because their text repeated itself.
-func (l *Log) Suppressed() uint64 { return l.budgets.left.Load() }
+// Suppressed returns the number of lines omitted by the rate limit.
+func (l *Log) Suppressed() uint64 { return l.budgets.suppressed.Load() }
 
-// Close writes what waits, for at most a second. Later lines are dropped.
+// Close waits up to a second for queued lines to be written. Later lines are dropped.
 func (l *Log) Close() {
 	l.mu.Lock()
 	if !l.closed {
@@ -54,23 +54,23 @@ func (l *Log) Close() {
 
 func (l *Log) run() {
 	defer close(l.done)
-	told := uint64(0)
+	reported := uint64(0)
 	for line := range l.lines {
 		_, _ = l.sink.Write(line) // nowhere to report it
-		if n := l.dropped.Load(); n != told && len(l.lines) == 0 {
-			fmt.Fprintf(l.sink, "%d log lines were dropped because the sink is slow\n", n-told)
-			told = n
+		if n := l.dropped.Load(); n != reported && len(l.lines) == 0 {
+			fmt.Fprintf(l.sink, "%d log lines were dropped because the sink is slow\n", n-reported)
+			reported = n
 		}
 	}
 }
 
-// lineWriter gets one whole line with each Write, from slog's text handler, which may run on many goroutines.
+// lineWriter queues lines. It relies on slog's text handler passing one whole line per Write.
 type lineWriter struct{ log *Log }
 
 func (w lineWriter) Write(line []byte) (int, error) {
 	n := len(line)
 	if n > logLineMax {
-		line = append(line[:logLineMax-len(logCut)], logCut...)
+		line = append(line[:logLineMax-len(logTruncated)], logTruncated...)
 	}
 	w.log.mu.RLock()
 	defer w.log.mu.RUnlock()

@@ -1,12 +1,10 @@
-// Package perf is what peregrine can say about itself while it runs: the HTTP server with /metrics, /livez, /readyz and
-// /debug/pprof, and the short facts (version, machine) that a start banner prints.
+// Package perf provides observability: an HTTP server for /metrics, /livez, /readyz and
+// /debug/pprof, an asynchronous logger, and the version and machine details printed at startup.
 //
-// It knows no other room. Counters and gauges are callbacks that the graph builder registers; perf calls them only when
-// somebody scrapes, so nothing here costs anything per message. Readiness is a callback too.
+// It does not depend on the broker. Metrics and readiness are callbacks that run only when
+// requested, so they add no cost per message. Callbacks run outside Registry.mu and may register
+// more metrics.
 //
-// Goroutines: one that serves, plus net/http's own per connection (at most connectionsMax). All of them end in Close.
-// Locks: Registry.mu guards the list of families; callbacks run outside it, so a callback may register.
-//
-// The text is the plain Prometheus format, histograms in the `le` form. The metrics of the Go runtime and of the process
-// come from VictoriaMetrics/metrics as they are.
+// Metrics use the Prometheus text format with `le` histograms. Go runtime and process metrics come
+// from VictoriaMetrics/metrics.
 package perf

@@ -7,17 +7,17 @@ import (
 	"strings"
 )
 
-// Readiness is the answer to "may clients be sent here?".
+// Readiness describes whether the server can take client traffic.
 type Readiness struct {
 	Ready bool `json:"ready"`
-	// Code is the reason for machines, a word that does not change: "starting", "disk_full".
+	// Code is a stable, machine-readable reason such as "starting" or "disk_full".
 	Code   string `json:"code,omitempty"`
-	Reason string `json:"reason,omitempty"` // one short sentence when not ready: "recovering the CommitLog", "a sync failed: …"
-	// Percent says how far a start or a recovery has come, 0 to 100; negative = unknown or not applicable, the answer leaves it out.
+	Reason string `json:"reason,omitempty"` // human-readable; set when not ready
+	// Percent is the progress of startup or recovery, from 0 to 100. It is negative if unknown.
 	Percent int `json:"-"`
 }
 
-// MarshalJSON writes "percent" only when there is one.
+// MarshalJSON omits "percent" if it is negative.
 func (r Readiness) MarshalJSON() ([]byte, error) {
 	type plain Readiness
 	doc := struct {
@@ -30,7 +30,7 @@ func (r Readiness) MarshalJSON() ([]byte, error) {
 	return json.Marshal(doc)
 }
 
-// livez answers 200 as long as the process is worth keeping: only a state that nothing but a restart repairs is an error.
+// livez responds with 200 unless the process needs a restart.
 func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
 	if s.opts.Live != nil {
 		if err := s.opts.Live(); err != nil {
@@ -41,7 +41,7 @@ func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
 	writeHealth(w, r, http.StatusOK, "live", map[string]any{"live": true})
 }
 
-// readyz answers 200 when traffic is welcome, else 503 with the reason and how far the start has come.
+// readyz responds with 200 when ready, and otherwise with 503, the reason and the progress.
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	state := Readiness{Ready: true, Percent: 100}
 	if s.opts.Ready != nil {
@@ -61,7 +61,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	writeHealth(w, r, http.StatusServiceUnavailable, text, state)
 }
 
-// writeHealth answers in JSON when the peer asks for it (Accept or ?format=json), else in one line of text.
+// writeHealth writes doc as JSON if requested through Accept or ?format=json, and text otherwise.
 func writeHealth(w http.ResponseWriter, r *http.Request, status int, text string, doc any) {
 	w.Header().Set("Cache-Control", "no-store")
 	if r.URL.Query().Get("format") == "json" || strings.Contains(r.Header.Get("Accept"), "application/json") {
@@ -72,7 +72,7 @@ func writeHealth(w http.ResponseWriter, r *http.Request, status int, text string
 		}
 		w.Header().Set("Content-Type", "application/json")
 		w.WriteHeader(status)
-		_, _ = w.Write(append(body, '\n')) // a peer that went away is its own affair
+		_, _ = w.Write(append(body, '\n')) // fails only if the client is gone
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")

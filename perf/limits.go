@@ -2,25 +2,25 @@ package perf
 
 import "time"
 
-// The limits of the HTTP server. It answers operators and scrapers, never message traffic, so they are small.
+// HTTP server limits. They are low because it serves only operators and scrapers.
 const (
-	connectionsMax    = 64               // connections at a time; one more is closed as soon as it is accepted
-	headerBytesMax    = 16 << 10         // of one request's header block; more gets 431
-	readHeaderTimeout = 5 * time.Second  // a peer that does not finish its header is dropped
-	idleTimeout       = 60 * time.Second // between two requests of one connection
-	answerTimeout     = 10 * time.Second // to write one answer, profiles excepted
-	profileSecondsMax = 300              // of one CPU profile or trace; more gets 400
-	blockProfileNs    = 10_000           // a block profile that was asked for has one sample for so much time that goroutines wait
-	mutexProfileOneIn = 10               // and one of mutexes has every so many-th contention
+	connectionsMax    = 64               // excess connections are closed immediately
+	headerBytesMax    = 16 << 10         // larger request headers get status 431
+	readHeaderTimeout = 5 * time.Second  // for reading a request
+	idleTimeout       = 60 * time.Second // between requests on a connection
+	responseTimeout   = 10 * time.Second // for writing a response other than a profile
+	profileSecondsMax = 300              // longer profiles and traces get status 400
+	blockProfileNs    = 10_000           // blocked time per block profile sample
+	mutexProfileOneIn = 10               // contention events per mutex profile sample
 )
 
-// The limits of the log.
+// Logger limits.
 const (
-	logLinesMax = 4096             // lines that wait for a slow sink; more are dropped and counted
-	logFlushMax = time.Second      // how long Close waits for the sink
-	logLineMax  = 16 << 10         // bytes of a line; a stack is 2 to 8 KiB
-	logCut      = "… (cut)\n"      // the end of a line that was longer
-	logBurst    = 100              // lines of one text at once
-	logRefill   = 10 * time.Second // one more line of it after each
-	logTextsMax = 1024             // texts that have budgets of their own
+	logLinesMax  = 4096              // queue length; excess lines are dropped and counted
+	logFlushMax  = time.Second       // how long Close waits for the sink
+	logLineMax   = 16 << 10          // bytes per line; a stack trace takes 2 to 8 KiB
+	logTruncated = "… (truncated)\n" // suffix of a truncated line
+	logBurst     = 100               // burst size per message
+	logRefill    = 10 * time.Second  // time to regain one line of the burst
+	logTextsMax  = 1024              // distinct messages tracked
 )

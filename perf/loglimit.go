@@ -8,34 +8,34 @@ import (
 	"time"
 )
 
-// limitedHandler bounds what a peer, a disk or a bug that repeats itself can write (case R10): each text passes logBurst
-// times at once and then once in logRefill; the next line of it that passes says how many were suppressed. Texts are constants of
-// the code, so what differs from line to line stands in the attributes; were there more than logTextsMax texts, the later
-// ones would share one budget.
+// limitedHandler rate limits each log message with a token bucket: logBurst lines at once, then one
+// per logRefill. The next line written carries the number suppressed. Messages should be constants,
+// because those beyond the first logTextsMax share one bucket.
 type limitedHandler struct {
 	slog.Handler
-	budgets *logBudgets // shared by all handlers that With made
+	budgets *logBudgets // shared with derived handlers
 }
 
-// logBudgets is safe for all goroutines.
+// logBudgets is safe for concurrent use.
 type logBudgets struct {
-	left atomic.Uint64 // lines suppressed so far
+	suppressed atomic.Uint64 // lines suppressed so far
 
-	mu     sync.Mutex // guards byText and what it holds; leaf
+	mu     sync.Mutex // guards byText and all buckets; a leaf lock
 	byText map[string]*logBudget
 	other  logBudget
 }
 
-// logBudget is a bucket of lines. The zero value is a full one.
+// logBudget is a token bucket. The zero value is full.
 type logBudget struct {
-	used       int       // lines taken out of logBurst
-	refilled   time.Time // up to when refilling is counted
+	used       int       // tokens consumed
+	refilled   time.Time // time of the last refill
 	suppressed uint64    // since the last line that passed
 }
 
 func newLogBudgets() *logBudgets { return &logBudgets{byText: map[string]*logBudget{}} }
 
-// take says whether a line with the text may be written at that time, and how many were not since the last one that was.
+// take reports whether a message may be logged at the given time, and how many were suppressed
+// before it.
 func (b *logBudgets) take(text string, at time.Time) (suppressed uint64, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -55,7 +55,7 @@ func (b *logBudgets) take(text string, at time.Time) (suppressed uint64, ok bool
 	}
 	if budget.used >= logBurst {
 		budget.suppressed++
-		b.left.Add(1)
+		b.suppressed.Add(1)
 		return 0, false
 	}
 	budget.used++

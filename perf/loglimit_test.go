@@ -12,16 +12,12 @@ import (
 	"time"
 )
 
-// Case R10: every path that can be driven at 1,000 lines a second for a minute, all at the same time, on a clock of the test.
-// Each line is written, or counted in a later line of its text, or still counted when the flood ends.
+// Logs several messages 1,000 times a second for a simulated minute. Every line must be either
+// written or counted as suppressed.
 func TestRepeatedLinesAreBounded(t *testing.T) {
-	texts := []string{
-		"disk full: sends are refused", "connection closed: its request cannot be decoded", "a pull could not read the store",
-		"a client sent no heartbeat for too long, its connection is closed", "topics are not saved; the next change or the shutdown tries again",
-		"subscription groups are not saved; the next change or the shutdown tries again", "the KV table of the name server is not saved",
-		"the settings of the name server are not saved", "a protected setting was to be changed over the wire", "the topic table is full, a topic is not made",
-		"the topic table is busy, a change is given up", "a message cannot be read", "a query by key failed", "a queue cannot be written, trying again",
-		"the log cannot be read, trying again", "BUG: panic in a request processor", "a broker registered", "topic made by a send",
+	var texts []string
+	for i := range 18 {
+		texts = append(texts, fmt.Sprintf("operation %d failed; it will be retried after the next change", i))
 	}
 	const perSecond, seconds = 1000, 60
 	var sink bytes.Buffer
@@ -37,11 +33,11 @@ func TestRepeatedLinesAreBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		for i%100 == 0 && len(l.lines) > logLinesMax/2 { // nothing is to be lost for another reason
+		for i%100 == 0 && len(l.lines) > logLinesMax/2 { // avoid overflowing the queue
 			time.Sleep(time.Millisecond)
 		}
 	}
-	// The flood is over; some time later each text is logged once more and tells the rest.
+	// A later line of each message reports the remaining suppressed count.
 	for _, text := range texts {
 		r := slog.NewRecord(start.Add(time.Hour), slog.LevelWarn, text, 0)
 		if err := lines.Handle(context.Background(), r); err != nil {
@@ -74,18 +70,18 @@ func TestRepeatedLinesAreBounded(t *testing.T) {
 		sum += suppressed[text]
 	}
 	if l.Suppressed() != uint64(sum) {
-		t.Errorf("the metric says %d, the lines %d", l.Suppressed(), sum)
+		t.Errorf("Suppressed is %d, the lines add up to %d", l.Suppressed(), sum)
 	}
 }
 
-// What a start or an administrator says at once is all there, and a text that pauses gets its budget back.
-func TestOrdinaryLinesAreAllThere(t *testing.T) {
+// A full burst is logged, and the budget refills after a pause.
+func TestBurstIsLoggedAndRefills(t *testing.T) {
 	b := newLogBudgets()
 	at := time.Now()
 	for round := range 3 {
 		for i := range logBurst {
 			if n, ok := b.take("topic set by an administrator", at); !ok || n != 0 {
-				t.Fatalf("round %d: line %d is left out, %d before", round, i, n)
+				t.Fatalf("round %d: line %d is suppressed or follows %d suppressed lines", round, i, n)
 			}
 		}
 		if _, ok := b.take("topic set by an administrator", at.Add(logRefill-1)); ok {
@@ -112,14 +108,14 @@ func TestTextsWithoutBudgetShareOne(t *testing.T) {
 	}
 }
 
-func TestLongLinesAreCut(t *testing.T) {
+func TestLongLinesAreTruncated(t *testing.T) {
 	var sink bytes.Buffer
 	l := NewLog(&sink, slog.LevelInfo)
 	l.Info("long", "value", strings.Repeat("x", 1<<20))
 	l.Info("short")
 	l.Close()
 	first, rest, _ := strings.Cut(sink.String(), "\n")
-	if len(first) >= logLineMax || !strings.HasSuffix(first, "… (cut)") || !strings.Contains(rest, "short") {
+	if len(first) >= logLineMax || !strings.HasSuffix(first, "… (truncated)") || !strings.Contains(rest, "short") {
 		t.Errorf("%d bytes, ending in %q", len(first), first[len(first)-20:])
 	}
 }

@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// client keeps no connection, so that the leak check sees only what the server keeps.
+// client disables keep-alives, so that the leak check sees only the server's goroutines.
 func client() *http.Client {
 	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 10 * time.Second}
 }
@@ -98,10 +98,12 @@ func TestMetricsPageIsStrictPrometheusText(t *testing.T) {
 			t.Errorf("bucket %s = %v, want %v", le, got, want)
 		}
 	}
-	if sum, count := find(t, samples, "peregrine_sync_seconds_sum", `mode="sync"`), find(t, samples, "peregrine_sync_seconds_count", `mode="sync"`); sum != 0.75 || count != 8 {
+	if sum, count := find(t, samples, "peregrine_sync_seconds_sum", `mode="sync"`),
+		find(t, samples, "peregrine_sync_seconds_count", `mode="sync"`); sum != 0.75 || count != 8 {
 		t.Errorf("sum %v count %v", sum, count)
 	}
-	for name, kind := range map[string]string{"peregrine_messages_in_total": "counter", "peregrine_loop_connections": "gauge", "peregrine_sync_seconds": "histogram"} {
+	for name, kind := range map[string]string{"peregrine_messages_in_total": "counter", "peregrine_loop_connections": "gauge",
+		"peregrine_sync_seconds": "histogram"} {
 		if types[name] != kind {
 			t.Errorf("type of %s = %q, want %q", name, types[name], kind)
 		}
@@ -114,9 +116,10 @@ func TestMetricsPageIsStrictPrometheusText(t *testing.T) {
 	}
 }
 
-func TestStrictParserRefusesWhatPrometheusRefuses(t *testing.T) {
+func TestStrictParserRejectsInvalidText(t *testing.T) {
 	for _, bad := range []string{
-		"a 1", "a 1\na 2\n", "a one\n", "a 1\nb 1\na{x=\"1\"} 1\n", "a{x=1} 1\n", "# TYPE a colour\n", "# TYPE a gauge\n# TYPE a gauge\n", "1a 1\n", "a  1\n",
+		"a 1", "a 1\na 2\n", "a one\n", "a 1\nb 1\na{x=\"1\"} 1\n", "a{x=1} 1\n", "# TYPE a colour\n",
+		"# TYPE a gauge\n# TYPE a gauge\n", "1a 1\n", "a  1\n",
 	} {
 		if _, _, err := parseProm(bad); err == nil {
 			t.Errorf("accepted %q", bad)
@@ -124,7 +127,7 @@ func TestStrictParserRefusesWhatPrometheusRefuses(t *testing.T) {
 	}
 }
 
-func TestRegistryRefusesProgrammingErrors(t *testing.T) {
+func TestRegistryPanicsOnMisuse(t *testing.T) {
 	zero := func() float64 { return 0 }
 	for name, register := range map[string]func(r *Registry){
 		"bad name":      func(r *Registry) { r.Gauge("peregrine bad", "", zero) },
@@ -157,7 +160,7 @@ func TestTwoRegistriesShareNothing(t *testing.T) {
 	}
 }
 
-func TestReadinessSaysWhyAndHowFar(t *testing.T) {
+func TestReadinessReportsReasonAndProgress(t *testing.T) {
 	var state atomic.Pointer[Readiness]
 	state.Store(&Readiness{Code: "recovering", Reason: "recovering the CommitLog", Percent: 42})
 	s := start(t, Options{Ready: func() Readiness { return *state.Load() }})
@@ -167,11 +170,13 @@ func TestReadinessSaysWhyAndHowFar(t *testing.T) {
 		t.Errorf("%d %q", status, text)
 	}
 	status, text = get(t, s, "/readyz", "Accept", "application/json")
-	if status != http.StatusServiceUnavailable || strings.TrimSpace(text) != `{"ready":false,"code":"recovering","reason":"recovering the CommitLog","percent":42}` {
+	if status != http.StatusServiceUnavailable ||
+		strings.TrimSpace(text) != `{"ready":false,"code":"recovering","reason":"recovering the CommitLog","percent":42}` {
 		t.Errorf("%d %s", status, text)
 	}
 	state.Store(&Readiness{Reason: "a sync failed: input/output error", Percent: -1})
-	if _, text = get(t, s, "/readyz", "Accept", "application/json"); strings.TrimSpace(text) != `{"ready":false,"reason":"a sync failed: input/output error"}` {
+	if _, text = get(t, s, "/readyz", "Accept", "application/json"); strings.TrimSpace(text) != `{"ready":false,"reason":"a sync failed: `+
+		`input/output error"}` {
 		t.Errorf("%s", text)
 	}
 	if _, text = get(t, s, "/readyz"); text != "not ready: a sync failed: input/output error\n" {
@@ -200,8 +205,8 @@ func TestLivenessFollowsItsCallback(t *testing.T) {
 	}
 }
 
-// Blocking and contention are sampled while somebody asks for them, and only then.
-func TestBlockAndMutexProfilesHaveSamplesWhenAsked(t *testing.T) {
+// Sampling is enabled only during a request.
+func TestBlockAndMutexProfilesSampleOnDemand(t *testing.T) {
 	s := start(t, Options{})
 	stop := make(chan struct{})
 	var busy sync.WaitGroup
@@ -223,8 +228,8 @@ func TestBlockAndMutexProfilesHaveSamplesWhenAsked(t *testing.T) {
 		})
 	}
 	for _, name := range []string{"block", "mutex"} {
-		const empty = 250           // bytes of a profile without samples, and more
-		for tries := 1; ; tries++ { // contention is chance, and a busy machine has less of it in a second
+		const empty = 250           // upper bound on the size of a profile without samples
+		for tries := 1; ; tries++ { // contention is random, so retry
 			status, text := get(t, s, "/debug/pprof/"+name+"?seconds=1")
 			if status == http.StatusOK && len(text) > empty {
 				break
@@ -244,7 +249,8 @@ func TestBlockAndMutexProfilesHaveSamplesWhenAsked(t *testing.T) {
 
 func TestProfilesAreForThisMachineOnly(t *testing.T) {
 	s := start(t, Options{})
-	if status, text := get(t, s, "/debug/pprof/goroutine?debug=1"); status != http.StatusOK || !strings.Contains(text, "goroutine profile") {
+	if status, text := get(t, s, "/debug/pprof/goroutine?debug=1"); status != http.StatusOK ||
+		!strings.Contains(text, "goroutine profile") {
 		t.Errorf("from loopback: %d %.80q", status, text)
 	}
 	if status, _ := get(t, s, "/debug/pprof/heap", "X-Forwarded-For", "192.0.2.1"); status != http.StatusForbidden {
@@ -326,7 +332,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		held = append(held, c)
-		// An answered request proves that the server holds this connection.
+		// A response proves that the server has counted this connection.
 		if _, err := io.WriteString(c, "GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
@@ -347,7 +353,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 	}
 }
 
-func TestVersionAndFingerprintSaySomething(t *testing.T) {
+func TestVersionAndFingerprint(t *testing.T) {
 	if v := Version("1.2.3"); !strings.HasPrefix(v, "peregrine 1.2.3 (") {
 		t.Errorf("%q", v)
 	}
@@ -363,7 +369,7 @@ func TestVersionAndFingerprintSaySomething(t *testing.T) {
 	}
 }
 
-func TestSeriesComeAndGo(t *testing.T) {
+func TestDynamicSeries(t *testing.T) {
 	r := NewRegistry()
 	groups := []string{"a", "b"}
 	r.Series("peregrine_test_lag", "lag", false, func(add func(string, float64)) {
@@ -378,7 +384,8 @@ func TestSeriesComeAndGo(t *testing.T) {
 		}
 		return b.String()
 	}
-	if got := page(); !strings.Contains(got, "# TYPE peregrine_test_lag gauge\nperegrine_test_lag{group=\"a\"} 0\nperegrine_test_lag{group=\"b\"} 1\n") {
+	if got := page(); !strings.Contains(got,
+		"# TYPE peregrine_test_lag gauge\nperegrine_test_lag{group=\"a\"} 0\nperegrine_test_lag{group=\"b\"} 1\n") {
 		t.Error(got)
 	}
 	groups = groups[1:]

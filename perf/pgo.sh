@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes default.pgo, the profile that `make build` optimises for: the loads that a broker of applications has, each for some seconds, from the load
-# generator of the binary itself. Run it by `make pgo` on a quiet machine after the hot path has changed.
+# Generates default.pgo, the profile that `make build` optimizes for, by running typical workloads
+# for a few seconds each. Run `make pgo` on an idle machine after changing the hot path.
 set -euo pipefail
 peregrine=$1
 dir=$(mktemp -d)
@@ -24,7 +24,7 @@ load keys send --encoding binary --connections 8 --inflight 64 --keys
 load batch send --encoding binary --batch 32 --inflight 4
 load pull pull --encoding binary
 load e2e e2e --encoding json --rate 20000
-# Where the binary lay is nobody's business; the name of the same length keeps the format.
+# Strip the binary's local path. Padding the name to the same length keeps the protobuf valid.
 path=$(realpath "$peregrine")
 go tool pprof -proto "$dir"/*.pprof 2>/dev/null | gunzip | LC_ALL=C sed "s#$path#$(printf "%-${#path}s" peregrine)#g" | gzip -n >default.pgo
 ls -l default.pgo

@@ -22,11 +22,11 @@ var (
 	helpLine   = regexp.MustCompile(`^# HELP ([a-zA-Z_:][a-zA-Z0-9_:]*) (.*)$`)
 )
 
-// parseProm reads the text format strictly: each line must be a comment of a known kind or a sample, a family's lines must
-// lie together, TYPE comes before the samples and only once, no series comes twice, the last line ends in a line feed.
+// parseProm parses the text format strictly. It rejects unknown lines, split families, duplicate
+// TYPE lines or series, and a missing final newline.
 func parseProm(text string) (samples []sample, types map[string]string, err error) {
 	if !strings.HasSuffix(text, "\n") {
-		return nil, nil, fmt.Errorf("the last line is cut")
+		return nil, nil, fmt.Errorf("missing final newline")
 	}
 	types = map[string]string{}
 	closed, seen := map[string]bool{}, map[string]bool{}
@@ -36,7 +36,7 @@ func parseProm(text string) (samples []sample, types map[string]string, err erro
 			return nil
 		}
 		if closed[family] {
-			return fmt.Errorf("family %s comes in two places", family)
+			return fmt.Errorf("family %s is not contiguous", family)
 		}
 		closed[current] = true
 		current = family
@@ -90,7 +90,7 @@ func parseProm(text string) (samples []sample, types map[string]string, err erro
 			return nil, nil, at("bad value")
 		}
 		if key := m[1] + "{" + m[3] + "}"; seen[key] {
-			return nil, nil, at("series comes twice")
+			return nil, nil, at("duplicate series")
 		} else {
 			seen[key] = true
 		}
@@ -99,7 +99,7 @@ func parseProm(text string) (samples []sample, types map[string]string, err erro
 	return samples, types, nil
 }
 
-// splitLabels cuts at the commas outside of quotes.
+// splitLabels splits s at unquoted commas.
 func splitLabels(s string) []string {
 	var out []string
 	start, quoted := 0, false

@@ -11,8 +11,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 )
 
-// Registry is the list of metrics of one server. The zero value is not usable: see NewRegistry.
-// Registering may be done from any goroutine, also while a scrape runs.
+// Registry holds a server's metrics. Create one with NewRegistry. It is safe for concurrent use.
 type Registry struct {
 	set *metrics.Set
 
@@ -29,7 +28,7 @@ const (
 	kindHistogram metricKind = "histogram"
 )
 
-// family is all series of one metric name: Prometheus wants them together, under one HELP and one TYPE.
+// family groups the series of one metric name, which Prometheus requires to be contiguous.
 type family struct {
 	name   string
 	help   string
@@ -42,32 +41,32 @@ type series struct {
 	write  func(w io.Writer)
 }
 
-// NewRegistry returns an empty registry with a metric set of its own; nothing goes into the library's global one.
+// NewRegistry returns an empty registry that is independent of the library's global set.
 func NewRegistry() *Registry {
 	r := &Registry{set: metrics.NewSet(), byName: map[string]*family{}}
 	r.set.RegisterMetricsWriter(r.writeFamilies)
 	return r
 }
 
-// Gauge registers a value that may go up and down. name may carry labels: `peregrine_loop_connections{loop="0"}`.
-// read is called once a scrape, from the scraper's goroutine; it must be safe beside the goroutines that change the value.
-// A name that is malformed, taken, or taken by another kind is a programming error and panics.
+// Gauge registers a gauge. name may include labels, as in `peregrine_loop_connections{loop="0"}`.
+// read is called once per scrape and must be safe for concurrent use. Gauge panics if name is
+// malformed, a duplicate, or registered with another type.
 func (r *Registry) Gauge(name, help string, read func() float64) {
 	r.add(name, help, kindGauge, func(w io.Writer, full string) {
 		metrics.WriteGaugeFloat64(w, full, read())
 	})
 }
 
-// Counter registers a value that only grows while the process lives. By custom its name ends in `_total`. Rules as for Gauge.
+// Counter is like Gauge for a value that never decreases. By convention its name ends in `_total`.
 func (r *Registry) Counter(name, help string, read func() uint64) {
 	r.add(name, help, kindCounter, func(w io.Writer, full string) {
 		metrics.WriteCounterUint64(w, full, read())
 	})
 }
 
-// Series registers a metric whose series come and go: read calls add with the labels (`group="a"`, without braces, values
-// quoted; no two alike) and the value of each series that there is. total says that the values only grow. Rules as for Gauge;
-// name has no labels. A series that is there only sometimes has the labels "".
+// Series registers a metric with a dynamic set of series: a counter if total is set, and otherwise
+// a gauge. read calls add once per series, with labels of the form `group="a"` or "". name must not
+// have labels; otherwise the rules of Gauge apply.
 func (r *Registry) Series(name, help string, total bool, read func(add func(labels string, value float64))) {
 	kind := kindGauge
 	if total {
@@ -84,10 +83,9 @@ func (r *Registry) Series(name, help string, total bool, read func(add func(labe
 	})
 }
 
-// Histogram registers a distribution. bounds are the upper bounds of its buckets, ascending, in the unit of the name
-// (seconds, bytes), without +Inf; they are kept, so the caller must not change them. snapshot fills counts, which has
-// len(bounds)+1 zeroed entries (the last one for what lies above all bounds) with the number of observations per bucket,
-// not added up, and returns the sum of all observed values. counts is valid only during the call.
+// Histogram registers a histogram. bounds lists the ascending upper bounds, without +Inf, and is
+// retained. snapshot stores the non-cumulative bucket counts in counts and returns the sum of all
+// observations. counts has len(bounds)+1 zeroed entries and is valid only during the call.
 func (r *Registry) Histogram(name, help string, bounds []float64, snapshot func(counts []uint64) (sum float64)) {
 	if err := metrics.ValidateBuckets(bounds); err != nil || len(bounds) == 0 {
 		panic(fmt.Sprintf("BUG: histogram %s: bad bounds %v: %v", name, bounds, err))
@@ -186,8 +184,8 @@ func escapeHelp(s string) string {
 	return strings.NewReplacer(`\`, `\\`, "\n", `\n`).Replace(s)
 }
 
-// WriteTo writes one scrape: the registered families, then the Go runtime's and the process's own metrics.
-// The text is complete in memory before its first byte is written, so a callback that panics leaves no half answer.
+// WriteTo writes the registered metrics followed by those of the Go runtime and the process. The
+// output is buffered, so a panicking callback cannot leave a partial response.
 func (r *Registry) WriteTo(w io.Writer) (int64, error) {
 	var page bytes.Buffer
 	r.set.WritePrometheus(&page)

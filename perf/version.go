@@ -6,8 +6,8 @@ import (
 	"runtime/debug"
 )
 
-// Version names this build in one line: `peregrine 0.1.0 (1a2b3c4d5e6f, go1.26, linux/amd64)`.
-// stamped is what the linker was told (main keeps that variable); empty = the module version that Go recorded.
+// Version describes the build, for example `peregrine 0.1.0 (1a2b3c4d5e6f, go1.26, linux/amd64)`.
+// stamped is the version set at link time. If it is empty, the module version is used.
 func Version(stamped string) string {
 	version, revision := stamped, ""
 	if info, ok := debug.ReadBuildInfo(); ok {
