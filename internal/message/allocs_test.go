@@ -11,7 +11,8 @@ func TestHotFunctionsDoNotAllocate(t *testing.T) {
 	b := make([]byte, r.Size())
 	r.EncodeTo(b)
 	var v View
-	text := []byte("KEYS\x01k1 k2\x02UNIQ_KEY\x01FD0000000000000000000000000000020F0C5FFD2B27949CB14C0003\x02WAIT\x01true\x02TAGS\x01TagA\x02")
+	text := []byte(
+		"KEYS\x01k1 k2\x02UNIQ_KEY\x01FD0000000000000000000000000000020F0C5FFD2B27949CB14C0003\x02WAIT\x01true\x02TAGS\x01TagA\x02")
 	batch := AppendBatchElement(AppendBatchElement(nil, 1, b, text), 2, b, text)
 	g := NewUniqIDGen(r.BornHost, 1, 1)
 	dst := make([]byte, 0, 4096)
@@ -79,7 +80,8 @@ func BenchmarkProperties(b *testing.B) {
 	}
 }
 
-// From 64 bytes on hash/crc32 multiplies without carry, and takes a table for what is left of 16.
+// hash/crc32 uses carry-less multiplication from 64 bytes on, and a table for the remainder modulo
+// 16.
 func BenchmarkBodyCRC(b *testing.B) {
 	for _, size := range []int{63, 64, 128, 143, 1024, 4096} {
 		b.Run(strconv.Itoa(size), func(b *testing.B) {

@@ -2,14 +2,16 @@ package message
 
 import "encoding/binary"
 
-// BatchElement is one message inside the body of a batch send. Body and Properties alias the batch body.
+// BatchElement is one message inside the body of a batch send. Body and Properties alias the batch
+// body.
 type BatchElement struct {
 	Flag       int32
 	Body       []byte
-	Properties []byte // as sent: stored untouched
+	Properties []byte // stored exactly as sent
 }
 
-// BatchIter walks the elements of a batch body (MessageDecoder.decodeMessages, MessageExtEncoder.encode of a batch):
+// BatchIter walks the elements of a batch body (MessageDecoder.decodeMessages,
+// MessageExtEncoder.encode of a batch):
 //
 //	size  type    content
 //	4     int32   size of the element, this field included
@@ -23,10 +25,11 @@ type BatchIter struct {
 	err  error
 }
 
-// Batch starts an iteration over body, which is borrowed for as long as iterator and elements are used.
+// Batch returns an iterator over body. The iterator and its elements alias body.
 func Batch(body []byte) BatchIter { return BatchIter{rest: body} }
 
-// Next decodes the next element into e. It returns false at the end and at the first malformed element; Err tells which.
+// Next decodes the next element into e. It returns false at the end or at a malformed element;
+// check Err.
 //
 // hot: 0 allocs.
 func (it *BatchIter) Next(e *BatchElement) bool {
@@ -62,11 +65,11 @@ func (it *BatchIter) Next(e *BatchElement) bool {
 	return true
 }
 
-// Err is nil after a complete iteration, else a member of the ErrCorrupt family.
+// Err returns the error that ended the iteration, if any. It matches ErrCorrupt.
 func (it *BatchIter) Err() error { return it.err }
 
-// AppendBatchElement appends one element to dst (MessageDecoder.encodeMessage). Properties longer than
-// PropertiesBytesMax do not fit the layout: the caller checks.
+// AppendBatchElement appends one element to dst (MessageDecoder.encodeMessage). The caller must
+// ensure that properties is at most PropertiesBytesMax long.
 func AppendBatchElement(dst []byte, flag int32, body, properties []byte) []byte {
 	be := binary.BigEndian
 	dst = be.AppendUint32(dst, uint32(batchElementBytesMin+len(body)+len(properties)))

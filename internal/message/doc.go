@@ -1,14 +1,14 @@
-// Package message owns the bytes of one stored message: the CommitLog record, its properties text, its ids and the
-// Java string hash that turns tags into tags codes. It mirrors what RocketMQ keeps in MessageDecoder, MessageExtEncoder,
-// MessageSysFlag, MessageConst and MessageClientIDSetter, for records of 4.9.x and 5.x.
+// Package message implements the stored message format of Apache RocketMQ 4.9.x and 5.x: CommitLog
+// records, properties, message ids and the Java string hash used for tags. It mirrors
+// MessageDecoder, MessageExtEncoder, MessageSysFlag, MessageConst and MessageClientIDSetter.
 //
-// It does no I/O, keeps no state and starts no goroutine. Every function may be called from any goroutine; the only
-// stateful types are [UniqIDGen], [PropertyIter] and [BatchIter], which belong to one goroutine each.
+// The package does no I/O and has no global state. Its iterators, [PropertyMap] and [UniqIDGen] are
+// not safe for concurrent use.
 //
 // # Record layout
 //
-// The same bytes lie in the CommitLog and travel in the body of a pull answer. All integers are big-endian.
-// Offsets marked * grow by 12 for each IPv6 host that precedes them.
+// The CommitLog and the body of a pull response use the same layout. Integers are big-endian.
+// Offsets marked * increase by 12 for each preceding IPv6 host.
 //
 //	offset  size     type    name                      meaning (value when absent)
 //	0       4        int32   TOTALSIZE                 bytes of the whole record, this field included
@@ -32,6 +32,7 @@
 //	        2        int16   properties length p
 //	        p        UTF-8   PROPERTIES                see PropertyIter
 //
-// Layout source: org.apache.rocketmq.store.MessageExtEncoder (5.x), CommitLog.MessageExtEncoder (4.9.4) and
-// org.apache.rocketmq.common.message.MessageDecoder; golden records of 5.5.0 prove it in the tests.
+// Layout source: org.apache.rocketmq.store.MessageExtEncoder (5.x), CommitLog.MessageExtEncoder
+// (4.9.4) and org.apache.rocketmq.common.message.MessageDecoder. The tests compare it with records
+// written by 5.5.0.
 package message

@@ -2,30 +2,31 @@ package message
 
 import "errors"
 
-// ErrCorrupt is what every error about impossible bytes matches with errors.Is.
+// ErrCorrupt matches every error about invalid data.
 var ErrCorrupt = errors.New("message: corrupt")
 
-// ErrTornTail tells that the input ends before the record does.
-var ErrTornTail = errors.New("message: record is cut off")
+// ErrTornTail means that the input ends inside a record.
+var ErrTornTail = errors.New("message: record is truncated")
 
-// ErrBlank tells that ParseView met the end-of-file mark; View.Size holds the bytes left in the file, counted from it.
+// ErrBlank means that ParseView found an end-of-file mark. View.Size is the distance from the mark
+// to the end of the file.
 var ErrBlank = errors.New("message: end-of-file mark")
 
-// ErrNoRecord tells that nothing was ever written here: size and magic are both zero.
+// ErrNoRecord means that size and magic are both zero, as in unwritten space.
 var ErrNoRecord = errors.New("message: no record")
 
-// Errors of the ErrCorrupt family. They are values, because recovery meets them on its hot path.
+// These errors match ErrCorrupt. They are preallocated because recovery hits them in its inner
+// loop.
 var (
 	ErrBadMagic      error = corruptError("unknown magic code")
-	ErrBadSize       error = corruptError("total size is impossible")
+	ErrBadSize       error = corruptError("invalid total size")
 	ErrBadLength     error = corruptError("a length field points outside the record")
 	ErrSizeMismatch  error = corruptError("lengths do not add up to the total size")
 	ErrBadMessageID  error = corruptError("malformed offset message id")
 	ErrBadBatch      error = corruptError("malformed batch element")
-	ErrBatchTornTail error = corruptError("batch element is cut off")
+	ErrBatchTornTail error = corruptError("batch element is truncated")
 )
 
-// corruptError is one member of the ErrCorrupt family.
 type corruptError string
 
 func (e corruptError) Error() string { return "message: corrupt: " + string(e) }

@@ -5,31 +5,31 @@ import (
 	"encoding/binary"
 )
 
-// Filler is what takes the place of a record that was damaged on disk: a whole record of the same length, which the original takes
-// for one as well, so that its recovery does not cut the log there and no queue offset shifts.
+// Filler describes a record that replaces a corrupt one of the same length. It is valid for Apache
+// RocketMQ too, so its recovery does not truncate the log there and queue offsets are preserved.
 //
-// A filler with a topic is an ordinary record of that queue and offset, with a body that says what it is. One without belongs to
-// no queue: it has the type of a rolled-back record, which neither broker puts into a queue or an index.
+// A filler with a topic occupies the given queue offset and has an explanatory body. One without a
+// topic is marked as rolled back, so neither broker adds it to a queue or index.
 //
-// It is told from messages by its born host, 0.0.0.0:0, which no connection has, and its flag.
+// Fillers are recognized by their flag and the born host 0.0.0.0:0, which no connection can have.
 type Filler struct {
 	Topic       string
 	QueueID     QueueID
 	QueueOffset QueueOffset
 	PhyOffset   PhyOffset
-	StoreTime   Millis // that of a neighbour: the original looks for its beginning by store times
+	StoreTime   Millis // copy from a neighbor: Apache picks its recovery start by store time
 	Size        int    // bytes, at least FillerBytesMin(Topic)
-	// PropertyCRC ends the record with the checksum of enabledAppendPropCRC, if Size leaves room for it.
+	// PropertyCRC appends the enabledAppendPropCRC checksum if it fits in Size.
 	PropertyCRC bool
 }
 
-// TagsCodeFiller is the tags code of a filler: no hash (those have 32 bits) and no ext address. Readers step over its unit; the low
-// 32 bits, by which the original filters, are those of a message without tags.
+// TagsCodeFiller marks a filler's unit, which readers skip. It is neither a 32-bit hash nor an ext
+// address. Apache RocketMQ filters by the low 32 bits and sees an untagged message.
 const TagsCodeFiller TagsCode = 1 << 62
 
 const (
 	fillerFlag  int32 = 0x50524746
-	fillerTopic       = "F" // of one that belongs to no queue
+	fillerTopic       = "F" // used when Topic is empty
 	fillerText        = "This is no message. A record was damaged on disk, and peregrine dump --repair put this filler in its place. " +
 		"The damaged bytes are kept in the folder peregrine.repair of the broker's data directory.\n"
 	propertyCRCBytes = len(PropertyCRC32) + 1 + propertyCRCDigits + 1
@@ -38,7 +38,7 @@ const (
 // wheelTopic holds the records of timer messages (TimerMessageStore.TIMER_TOPIC).
 const wheelTopic = "rmq_sys_wheel_timer"
 
-// FillerBytesMin is the length of the shortest filler for a queue of a topic; "" is one that belongs to no queue.
+// FillerBytesMin returns the smallest Filler.Size for a topic, which may be empty.
 func FillerBytesMin(topic string) int {
 	if topic == "" {
 		topic = fillerTopic
@@ -47,8 +47,8 @@ func FillerBytesMin(topic string) int {
 	return r.Size()
 }
 
-// fillerProperties lets the original's services for delayed and timer messages get rid of a filler: they parse these. It goes to the
-// self-test topic, which nobody reads.
+// fillerProperties returns the properties that Apache RocketMQ's delay and timer services require.
+// They make those services deliver the filler to the unused self-test topic.
 func fillerProperties(topic string) string {
 	if topic == ScheduleTopic || topic == wheelTopic {
 		return "REAL_TOPIC\x01SELF_TEST_TOPIC\x02REAL_QID\x010\x02TIMER_OUT_MS\x010\x02"
@@ -58,24 +58,25 @@ func fillerProperties(topic string) string {
 
 // Encode returns the filler's bytes.
 func (f *Filler) Encode() []byte {
-	r := Record{Topic: []byte(f.Topic), QueueID: f.QueueID, QueueOffset: f.QueueOffset, PhyOffset: f.PhyOffset, StoreTimestamp: f.StoreTime, Flag: fillerFlag}
+	r := Record{Topic: []byte(f.Topic), QueueID: f.QueueID, QueueOffset: f.QueueOffset, PhyOffset: f.PhyOffset,
+		StoreTimestamp: f.StoreTime, Flag: fillerFlag}
 	if f.Topic == "" {
 		r.Topic, r.SysFlag = []byte(fillerTopic), SysFlagTransactionRollback
 	}
-	room := f.Size - r.Size()
-	if room < 0 {
-		panic("BUG: message: a filler shorter than the shortest")
+	free := f.Size - r.Size()
+	if free < 0 {
+		panic("BUG: message: filler size is below FillerBytesMin")
 	}
-	if p := fillerProperties(f.Topic); len(p) <= room {
+	if p := fillerProperties(f.Topic); len(p) <= free {
 		r.Properties = append(r.Properties, p...)
-		room -= len(p)
+		free -= len(p)
 	}
-	withCRC := f.PropertyCRC && propertyCRCBytes <= room
+	withCRC := f.PropertyCRC && propertyCRCBytes <= free
 	if withCRC {
 		r.Properties = append(r.Properties, make([]byte, propertyCRCBytes)...)
-		room -= propertyCRCBytes
+		free -= propertyCRCBytes
 	}
-	r.Body = bytes.Repeat([]byte{' '}, room)
+	r.Body = bytes.Repeat([]byte{' '}, free)
 	copy(r.Body, fillerText)
 	r.BodyCRC = BodyCRC(r.Body)
 	b := make([]byte, f.Size)
@@ -86,11 +87,11 @@ func (f *Filler) Encode() []byte {
 	return b
 }
 
-// propertyCRCDigits is how many digits the checksum in the properties has, the least significant first.
+// propertyCRCDigits is the number of decimal digits in the checksum, least significant first.
 const propertyCRCDigits = 10
 
-// putPropertyCRC fills the last bytes of a record with the checksum over all others (MessageExtEncoder, CommitLog.appendMessage
-// with enabledAppendPropCRC, 5.5.0).
+// putPropertyCRC overwrites the end of record with the checksum of the preceding bytes
+// (CommitLog.appendMessage with enabledAppendPropCRC, 5.5.0).
 func putPropertyCRC(record []byte) {
 	at := len(record) - propertyCRCBytes
 	sum := BodyCRC(record[:at])
@@ -103,20 +104,20 @@ func putPropertyCRC(record []byte) {
 	record[len(record)-1] = PropertySeparator
 }
 
-// HasPropertyCRC tells whether the record ends with the checksum that enabledAppendPropCRC adds.
+// HasPropertyCRC reports whether the record ends with the checksum that enabledAppendPropCRC adds.
 func (v *View) HasPropertyCRC() bool {
 	at := len(v.Properties) - propertyCRCBytes
 	return at >= 0 && string(v.Properties[at:at+len(PropertyCRC32)]) == PropertyCRC32
 }
 
-// IsFiller tells whether the record is a Filler.
+// IsFiller reports whether the record is a Filler.
 //
 // hot: 0 allocs.
 func (v *View) IsFiller() bool {
 	return v.Flag == fillerFlag && v.BornTimestamp == 0 && v.BornHost.Port == 0 && v.BornHost.IP == [16]byte{}
 }
 
-// AppendBlank appends the end-of-file mark of a file in which left bytes are left.
+// AppendBlank appends an end-of-file mark that covers the last left bytes of a file.
 func AppendBlank(dst []byte, left int64) []byte {
 	blank := MagicBlank
 	dst = binary.BigEndian.AppendUint32(dst, uint32(left))

@@ -6,12 +6,13 @@ import (
 	"testing"
 )
 
-// A filler of any length from the shortest on is a whole record of its queue, with a body that says what it is, and told from messages.
+// A filler of any permitted size parses as a record of its queue and is recognized as a filler.
 func TestFillersAreRecords(t *testing.T) {
 	for _, topic := range []string{"T", "", ScheduleTopic, wheelTopic, strings.Repeat("l", 127), strings.Repeat("m", 200)} {
 		for _, crc := range []bool{false, true} {
 			for _, more := range []int{0, 1, 19, 20, 21, 70, 90, 400, 70_000} {
-				f := Filler{Topic: topic, QueueID: 3, QueueOffset: 42, PhyOffset: 4711, StoreTime: 1234, Size: FillerBytesMin(topic) + more, PropertyCRC: crc}
+				f := Filler{Topic: topic, QueueID: 3, QueueOffset: 42, PhyOffset: 4711, StoreTime: 1234,
+					Size: FillerBytesMin(topic) + more, PropertyCRC: crc}
 				b := f.Encode()
 				var v View
 				if err := ParseView(append(b, 1, 2, 3), &v); err != nil || len(b) != f.Size || int(v.Size) != f.Size {
@@ -22,10 +23,11 @@ func TestFillersAreRecords(t *testing.T) {
 				}
 				inQueue := v.SysFlag&SysFlagTransactionMask == 0
 				if inQueue != (topic != "") || inQueue && (string(v.Topic) != topic || v.QueueID != 3 || v.QueueOffset != 42) {
-					t.Errorf("%q and %d: belongs to %q queue %d offset %d, type %x", topic, more, v.Topic, v.QueueID, v.QueueOffset, v.SysFlag)
+					t.Errorf("%q and %d: belongs to %q queue %d offset %d, type %x",
+						topic, more, v.Topic, v.QueueID, v.QueueOffset, v.SysFlag)
 				}
 				if more >= 400 && !bytes.Contains(v.Body, []byte("peregrine dump --repair")) {
-					t.Errorf("%q and %d says %q", topic, more, v.Body)
+					t.Errorf("%q and %d: body %q", topic, more, v.Body)
 				}
 				if more == 400 && (topic == ScheduleTopic || topic == wheelTopic) {
 					if real, _ := GetProperty(v.Properties, PropertyRealTopic); string(real) != "SELF_TEST_TOPIC" {
@@ -40,7 +42,7 @@ func TestFillersAreRecords(t *testing.T) {
 	}
 }
 
-// The checksum in the properties covers all bytes before it, in decimal, the least significant digit first..
+// The checksum covers all preceding bytes and is decimal, least significant digit first.
 func TestFillerChecksumCoversTheRecord(t *testing.T) {
 	f := Filler{Topic: "T", Size: 400, PropertyCRC: true}
 	b := f.Encode()
@@ -56,7 +58,7 @@ func TestFillerChecksumCoversTheRecord(t *testing.T) {
 	if len(text) != propertyCRCDigits || sum != BodyCRC(b[:len(b)-propertyCRCBytes]) {
 		t.Errorf("%q is %d, want %d", text, sum, BodyCRC(b[:len(b)-propertyCRCBytes]))
 	}
-	// Nothing that a client sends is one: its born host is that of its connection.
+	// Clients cannot forge a filler, because the born host comes from the connection.
 	v.BornHost.Port = 1
 	if v.IsFiller() {
 		t.Error("a record with a born host is taken for a filler")

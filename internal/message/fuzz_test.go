@@ -37,7 +37,7 @@ func FuzzParseView(f *testing.F) {
 		v.CheckCRC()
 		v.TagsCode()
 		if (v.Magic == MagicV2) != (len(v.Topic) > TopicBytesMaxV1) {
-			return // a long layout for a short topic is readable, but never written
+			return // V2 with a short topic is valid, but we never write it
 		}
 		again := Record{Topic: v.Topic, Body: v.Body, Properties: v.Properties, BodyCRC: v.BodyCRC, QueueID: v.QueueID, Flag: v.Flag,
 			SysFlag: v.SysFlag, ReconsumeTimes: v.ReconsumeTimes, QueueOffset: v.QueueOffset, PhyOffset: v.PhyOffset,
@@ -51,7 +51,7 @@ func FuzzParseView(f *testing.F) {
 	})
 }
 
-// javaProperties is string2messageProperties written down without regard to speed.
+// javaProperties is a reference implementation of string2messageProperties.
 func javaProperties(text string) map[string]string {
 	m := map[string]string{}
 	for piece := range strings.SplitSeq(text, "\x02") {
@@ -63,7 +63,8 @@ func javaProperties(text string) map[string]string {
 }
 
 func addPropertySeeds(f *testing.F) {
-	for _, text := range []string{"", "TAGS\x01TagA\x02", "a\x011\x02a\x012", "\x01\x02\x01\x01\x02a\x01\x01\x02", "KEYS\x01k 1\x02junk\x02WAIT\x01true", "订单\x01值\x02"} {
+	for _, text := range []string{"", "TAGS\x01TagA\x02", "a\x011\x02a\x012", "\x01\x02\x01\x01\x02a\x01\x01\x02",
+		"KEYS\x01k 1\x02junk\x02WAIT\x01true", "订单\x01值\x02"} {
 		f.Add([]byte(text), "a")
 	}
 	var many []byte
@@ -109,7 +110,7 @@ func FuzzNormalizeProperties(f *testing.F) {
 			t.Fatalf("%q became %q", normal, again)
 		}
 		if bytes.Count(normal, []byte{PropertySeparator}) != len(want) {
-			t.Fatalf("%q has not one entry a name", normal)
+			t.Fatalf("%q does not have exactly one entry per name", normal)
 		}
 		delete(want, drop)
 		if got := AppendPropertiesWithout(nil, text, drop); !maps.Equal(javaProperties(string(got)), want) {
@@ -185,7 +186,8 @@ func FuzzJavaHash(f *testing.F) {
 }
 
 func FuzzUsualProperties(f *testing.F) {
-	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01\x02", "KEYS\x01a b\x02x\x01y\x02WAIT\x01no\x02z\x03\x02KEYS\x01c",
+	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01\x02",
+		"KEYS\x01a b\x02x\x01y\x02WAIT\x01no\x02z\x03\x02KEYS\x01c",
 		"UNIQ_KEY\x01C00002020B055FFD2B27949C597C0000\x02WAIT\x01true\x02TAGS\x01TagA\x02", "XTAGS\x01a\x02x\x01TAGS\x01\x82\x02\x02"} {
 		f.Add([]byte(text))
 	}
@@ -193,7 +195,8 @@ func FuzzUsualProperties(f *testing.F) {
 		var u UsualProperties
 		u.Find(text)
 		want, others := javaProperties(string(text)), javaProperties(string(u.Others))
-		for name, got := range map[string][]byte{PropertyUniqKey: u.UniqKey, PropertyKeys: u.Keys, PropertyTags: u.Tags, PropertyWait: u.Wait} {
+		for name, got := range map[string][]byte{PropertyUniqKey: u.UniqKey, PropertyKeys: u.Keys, PropertyTags: u.Tags,
+			PropertyWait: u.Wait} {
 			if value, there := want[name]; string(got) != value || there != (got != nil) {
 				t.Fatalf("%s in %q is %q", name, text, got)
 			}

@@ -6,20 +6,20 @@ import (
 	"unicode/utf8"
 )
 
-// JavaHash is String.hashCode of the text whose UTF-8 form is s: h = 31*h + unit over the UTF-16 units, wrapping. A byte
-// that is not part of valid UTF-8 counts as U+FFFD.
+// JavaHash returns Java's String.hashCode for the UTF-8 text s: h = 31*h + unit over its UTF-16
+// code units. Invalid bytes count as U+FFFD.
 //
 // hot: 0 allocs.
 func JavaHash(s []byte) int32 { return JavaHashOn(0, s) }
 
-// JavaHashOn goes on with the hash of a text behind which s stands: JavaHashOn(JavaHash(a), b) is JavaHash of a and b
-// together, as long as no character is cut in two.
+// JavaHashOn extends the hash h with s. JavaHashOn(JavaHash(a), b) equals the hash of a+b unless
+// the split falls inside a character.
 //
 // hot: 0 allocs.
 func JavaHashOn(h int32, s []byte) int32 {
 	i := 0
-	// Eight characters with one step of the chain of multiplications, which is what the loop below waits for: pairs, then fours, are
-	// summed side by side in one word.
+	// The byte loop is bound by multiply latency. For ASCII, combine pairs and then quads within a
+	// word, which advances eight characters per step.
 	for ; i+8 <= len(s); i += 8 {
 		const bytes, pairs, pow4 = 0x00FF00FF00FF00FF, 0x0000FFFF0000FFFF, 31 * 31 * 31 * 31
 		w := binary.LittleEndian.Uint64(s[i : i+8])
@@ -48,7 +48,8 @@ func JavaHashOn(h int32, s []byte) int32 {
 	return h
 }
 
-// TagsCodeOf is MessageExtBrokerInner.tagsString2tagsCode: the hash of the whole TAGS text, 0 when there is none.
+// TagsCodeOf returns the hash of the whole TAGS value, or 0 if it is empty
+// (MessageExtBrokerInner.tagsString2tagsCode).
 //
 // hot: 0 allocs.
 func TagsCodeOf(tags []byte) TagsCode {

@@ -5,16 +5,16 @@ import (
 	"net/netip"
 )
 
-// Host is an address as records hold it: 4 or 16 address bytes and a port of 32 bits. It is comparable.
-// The zero Host encodes as 0.0.0.0:0.
+// Host is an address as stored in records: 4 or 16 bytes and a 32-bit port. It is comparable, and
+// its zero value encodes as 0.0.0.0:0.
 type Host struct {
 	IP    [16]byte // the first IPLen bytes are used, the rest is zero
 	IPLen uint8    // 4 or 16; anything but 16 counts as 4
 	Port  int32
 }
 
-// HostOf converts ap. An IPv4-mapped IPv6 address becomes IPv4, because clients up to 4.9 cannot read IPv6 hosts; a zone
-// is dropped. An invalid ap gives the zero address with ap's port.
+// HostOf converts ap. An IPv4-mapped IPv6 address becomes IPv4, because clients up to 4.9 cannot
+// read IPv6 hosts; a zone is dropped. An invalid ap gives the zero address with ap's port.
 func HostOf(ap netip.AddrPort) Host {
 	h := Host{IPLen: 4, Port: int32(ap.Port())}
 	addr := ap.Addr().Unmap()
@@ -28,7 +28,8 @@ func HostOf(ap netip.AddrPort) Host {
 	return h
 }
 
-// AddrPort is the inverse of HostOf. A port outside 0…65535, which only a damaged record can hold, is cut to 16 bits.
+// AddrPort is the inverse of HostOf. An out-of-range port from a corrupt record is truncated to 16
+// bits.
 func (h Host) AddrPort() netip.AddrPort {
 	if h.IPLen == 16 {
 		return netip.AddrPortFrom(netip.AddrFrom16(h.IP), uint16(h.Port))
@@ -36,10 +37,10 @@ func (h Host) AddrPort() netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte(h.IP[:4])), uint16(h.Port))
 }
 
-// String gives "address:port", with brackets around IPv6 addresses.
+// String returns "address:port", with brackets around IPv6 addresses.
 func (h Host) String() string { return h.AddrPort().String() }
 
-// Size is the number of bytes the host takes in a record: 8 or 20.
+// Size returns the encoded size in bytes: 8 or 20.
 func (h *Host) Size() int {
 	if h.IPLen == 16 {
 		return 20
@@ -47,7 +48,6 @@ func (h *Host) Size() int {
 	return 8
 }
 
-// addressBytes is how many bytes of IP are in use.
 func (h *Host) addressBytes() int {
 	if h.IPLen == 16 {
 		return 16
@@ -55,20 +55,20 @@ func (h *Host) addressBytes() int {
 	return 4
 }
 
-// put writes address and port at dst[at:] and returns the position behind them.
+// put encodes h at dst[at:] and returns the next offset.
 func (h *Host) put(dst []byte, at int) int {
 	n := 4
 	if h.IPLen == 16 {
 		n = 16
 		*(*[16]byte)(dst[at:]) = h.IP
 	} else {
-		*(*[4]byte)(dst[at:]) = [4]byte(h.IP[:]) // of a fixed length, so that it is no call
+		*(*[4]byte)(dst[at:]) = [4]byte(h.IP[:]) // a fixed-size copy avoids a call to memmove
 	}
 	binary.BigEndian.PutUint32(dst[at+n:], uint32(h.Port))
 	return at + n + 4
 }
 
-// get reads a host of n address bytes at src[at:] and returns the position behind it.
+// get decodes a host with an n-byte address at src[at:] and returns the next offset.
 func (h *Host) get(src []byte, at, n int) int {
 	if n == 16 {
 		h.IP = [16]byte(src[at:])

@@ -31,7 +31,7 @@ const goldenV1 = "00000073DAA320A73610A6860000000300000007000000000000002A000000
 	"D20000018BCFE568010A00000200002A9F0000000000000000000000000000000568656C6C6F01540012544147530154616741024B4559" +
 	"53016B3102"
 
-// TestGoldenRecords holds the records of RocketMQ 5.5.0 (store reference, golden records).
+// TestGoldenRecords compares with records encoded by Apache RocketMQ 5.5.0.
 func TestGoldenRecords(t *testing.T) {
 	v6 := strings.Replace(goldenV1, "00000073", "0000007F", 1)
 	v6 = strings.Replace(v6, "0000000000000400"+"00000000", "0000000000000400"+"00000010", 1)
@@ -48,7 +48,7 @@ func TestGoldenRecords(t *testing.T) {
 		c.edit(&r)
 		got := make([]byte, r.Size()+3)
 		if n := r.EncodeTo(got); n != r.Size() {
-			t.Errorf("%s: wrote %d bytes, Size says %d", c.name, n, r.Size())
+			t.Errorf("%s: wrote %d bytes, Size is %d", c.name, n, r.Size())
 		}
 		if h := strings.ToUpper(hex.EncodeToString(got[:r.Size()])); h != c.want {
 			t.Errorf("%s:\n got %s\nwant %s", c.name, h, c.want)
@@ -73,7 +73,7 @@ func checkView(t *testing.T, b []byte, r *Record) {
 	}
 }
 
-// TestLongTopicsUseV2 compares with the V2 golden record: its topic is short, so only the reader can be fed with it.
+// The V2 golden record has a short topic, so it can only test decoding.
 func TestLongTopicsUseV2(t *testing.T) {
 	var v View
 	golden := strings.Replace(goldenV1, "00000073DAA320A7", "00000074DAA320AB", 1)
@@ -93,7 +93,8 @@ func TestLongTopicsUseV2(t *testing.T) {
 	}
 }
 
-// TestPropertyCRCRecordParses reads the golden record with a record CRC at the end of its properties.
+// TestPropertyCRCRecordParses reads the golden record with a record CRC at the end of its
+// properties.
 func TestPropertyCRCRecordParses(t *testing.T) {
 	golden := strings.Replace(goldenV1, "00000073", "00000087", 1)
 	golden = strings.Replace(golden, "01540012", "01540026", 1) + "5F5F435243333223013436393230373237313102"

@@ -9,17 +9,17 @@ import (
 	"testing"
 )
 
-func TestEveryCutAndEveryWrongLengthIsAnError(t *testing.T) {
+func TestTruncationAndBadLengthsAreErrors(t *testing.T) {
 	r := goldenRecord()
 	whole := make([]byte, r.Size())
 	r.EncodeTo(whole)
 	var v View
 	for n := range whole {
 		if err := ParseView(whole[:n], &v); err != ErrTornTail {
-			t.Fatalf("cut to %d bytes: %v", n, err)
+			t.Fatalf("truncated to %d bytes: %v", n, err)
 		}
 	}
-	// at: position of a field; the values that must not pass.
+	// Each case overwrites one field with an invalid value.
 	for _, c := range []struct {
 		what  string
 		at    int
@@ -34,7 +34,7 @@ func TestEveryCutAndEveryWrongLengthIsAnError(t *testing.T) {
 		{"negative body length", 84, 0x80000000, ErrBadLength},
 		{"body length past the end", 84, 200, ErrBadLength},
 		{"body length one too small", 84, 4, ErrBadLength},
-		{"IPv6 flag without room", 36, 0x30, ErrBadLength},
+		{"IPv6 flags on IPv4 hosts", 36, 0x30, ErrBadLength},
 	} {
 		b := bytes.Clone(whole)
 		binary.BigEndian.PutUint32(b[c.at:], c.value)
@@ -43,7 +43,7 @@ func TestEveryCutAndEveryWrongLengthIsAnError(t *testing.T) {
 			t.Errorf("%s: %v", c.what, err)
 		}
 		if c.want != ErrTornTail && !errors.Is(err, ErrCorrupt) {
-			t.Errorf("%s: %v is not of the corrupt family", c.what, err)
+			t.Errorf("%s: %v does not match ErrCorrupt", c.what, err)
 		}
 	}
 	if b := append(bytes.Clone(whole[:93]), 0x80); true {
@@ -72,7 +72,7 @@ func TestCRCFindsAFlippedBit(t *testing.T) {
 	b[88] ^= 1
 	var v View
 	if err := ParseView(b, &v); err != nil || v.CheckCRC() {
-		t.Errorf("%v, the CRC fits", err)
+		t.Errorf("want a CRC mismatch only; parse error: %v", err)
 	}
 }
 
@@ -106,7 +106,7 @@ func TestHosts(t *testing.T) {
 	}
 }
 
-func TestPropertiesAreSetByLeavingOutAndAppending(t *testing.T) {
+func TestAppendPropertiesWithout(t *testing.T) {
 	text := []byte("A\x011\x02B\x012\x02A\x013\x02C\x01\x02junk\x02D\x014")
 	for _, c := range []struct {
 		drop []string
@@ -122,8 +122,8 @@ func TestPropertiesAreSetByLeavingOutAndAppending(t *testing.T) {
 	}
 }
 
-// TestManyPropertiesAreNormalisedAlike crosses from the small array into the map.
-func TestManyPropertiesAreNormalisedAlike(t *testing.T) {
+// Exceeds smallPropertyCount, so deduplication switches to a map.
+func TestNormalizeManyProperties(t *testing.T) {
 	var text, want []byte
 	for i := range 3 * smallPropertyCount {
 		text = AppendProperty(text, fmt.Sprint("k", i), "old")
@@ -154,7 +154,7 @@ func TestUniqIDsNeverRepeat(t *testing.T) {
 		for _, g := range []*UniqIDGen{&a, &b} {
 			buf = g.Append(buf[:0], now)
 			if len(buf) != 32 || seen[string(buf)] {
-				t.Fatalf("id %d is %s, again or of a wrong length", i, buf)
+				t.Fatalf("id %d is %s: duplicate or wrong length", i, buf)
 			}
 			seen[string(buf)] = true
 		}
@@ -162,7 +162,7 @@ func TestUniqIDsNeverRepeat(t *testing.T) {
 }
 
 func TestBatchElements(t *testing.T) {
-	// From the wire reference: body hi, WAIT=true, TAGS=A.
+	// Body "hi" with WAIT=true and TAGS=A.
 	golden := unhex(t, "000000290000000000000000000000000000000268690011"+"57414954017472756502"+"5441475301"+"41"+"02")
 	body := AppendBatchElement(nil, 0, []byte("hi"), []byte("WAIT\x01true\x02TAGS\x01A\x02"))
 	if !bytes.Equal(body, golden) {
@@ -179,7 +179,7 @@ func TestBatchElements(t *testing.T) {
 	}
 	for n := 1; n < len(golden); n++ {
 		if it = Batch(golden[:n]); it.Next(&e) || !errors.Is(it.Err(), ErrCorrupt) {
-			t.Fatalf("cut to %d bytes: %v", n, it.Err())
+			t.Fatalf("truncated to %d bytes: %v", n, it.Err())
 		}
 	}
 	for at, value := range map[int]uint32{0: 40, 16: 0x80000000, 12: 0} {

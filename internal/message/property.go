@@ -2,19 +2,20 @@ package message
 
 import "bytes"
 
-// Separators of the properties text: name 0x01 value 0x02 name 0x01 value 0x02 … (MessageDecoder.NAME_VALUE_SEPARATOR and
-// PROPERTY_SEPARATOR). There is no escaping. The last 0x02 is optional: 5.x and Go write it, 4.9.4 does not.
+// Separators of the properties text: name 0x01 value 0x02 name 0x01 value 0x02 …
+// (MessageDecoder.NAME_VALUE_SEPARATOR and PROPERTY_SEPARATOR). There is no escaping. The last 0x02
+// is optional: 5.x and Go write it, 4.9.4 does not.
 const (
 	NameValueSeparator = 0x01
 	PropertySeparator  = 0x02
 )
 
-// PropertyIter walks the properties in a text, in stored order, as MessageDecoder.string2messageProperties reads them:
-// an entry without separator, with an empty name or an empty value is passed over, the first 0x01 separates and later
-// ones belong to the value. Duplicates are yielded one by one; the last one counts.
+// PropertyIter iterates over encoded properties in stored order. Like
+// MessageDecoder.string2messageProperties, it splits each entry at the first 0x01 and skips entries
+// that lack a separator, name or value. It yields duplicates; callers should let the last one win.
 type PropertyIter struct{ rest []byte }
 
-// Properties starts an iteration over text, which is borrowed for as long as the iterator or its slices are used.
+// Properties returns an iterator over text. The iterator and its results alias text.
 func Properties(text []byte) PropertyIter { return PropertyIter{rest: text} }
 
 // Next yields the next property; both slices alias the text.
@@ -32,8 +33,8 @@ func (it *PropertyIter) Next() (name, value []byte, ok bool) {
 	return nil, nil, false
 }
 
-// GetProperty is the value of the last property called name; it aliases text. ok is false when there is none; a found
-// value is never empty.
+// GetProperty returns the value of the last property with the given name. The value aliases text
+// and is never empty.
 //
 // hot: 0 allocs.
 func GetProperty(text []byte, name string) (value []byte, ok bool) {
@@ -48,9 +49,10 @@ func GetProperty(text []byte, name string) (value []byte, ok bool) {
 	}
 }
 
-// AppendProperty appends one property with both separators to dst. An empty value is written but no reader returns it.
+// AppendProperty appends one property with both separators to dst. An empty value is written but no
+// reader returns it.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func AppendProperty[N, V ~string | ~[]byte](dst []byte, name N, value V) []byte {
 	dst = append(dst, name...)
 	dst = append(dst, NameValueSeparator)
@@ -58,17 +60,17 @@ func AppendProperty[N, V ~string | ~[]byte](dst []byte, name N, value V) []byte 
 	return append(dst, PropertySeparator)
 }
 
-// NormalizeProperties appends to dst what is left of text after string2messageProperties and messageProperties2String of
-// 5.x: malformed entries gone, one entry a name with the last value, each ended by 0x02. Names stand where they occurred
-// first; Java's own order is that of a hash map. dst must not overlap text.
+// NormalizeProperties appends text to dst as a 5.x broker would re-encode it: malformed entries are
+// dropped, the last value of each name wins and every entry ends in 0x02. Unlike in Java, names
+// keep the order of their first occurrence. dst must not overlap text.
 //
-// hot: 0 allocs when dst has room and text has up to smallPropertyCount entries.
+// hot: 0 allocs when dst has capacity and text has up to smallPropertyCount entries.
 func NormalizeProperties(dst, text []byte) []byte {
 	return AppendPropertiesWithout(dst, text)
 }
 
-// AppendPropertiesWithout is NormalizeProperties that leaves out the named properties as well. Setting a property is
-// leaving it out and then calling AppendProperty.
+// AppendPropertiesWithout is like NormalizeProperties, but also drops the named properties. To
+// replace a property, drop it and call AppendProperty.
 //
 // hot: as NormalizeProperties.
 func AppendPropertiesWithout(dst, text []byte, drop ...string) []byte {

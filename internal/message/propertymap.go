@@ -2,11 +2,11 @@ package message
 
 import "bytes"
 
-// PropertyMap is a properties text taken apart, for records that the broker rewrites (delayed ones, those sent back, half
-// messages). Its text comes out as messageProperties2String of 5.x writes it: each name once, in the order in which Java's
-// HashMap of 128 buckets walks them, which is how MessageDecoder.string2messageProperties keeps them.
+// PropertyMap holds the properties of a record that the broker rewrites, such as a delayed, retried
+// or half message. It encodes them in the iteration order of a Java HashMap with 128 initial
+// buckets, so its output matches MessageDecoder.messageProperties2String of 5.x.
 //
-// The zero value is empty. It may be used again and again; names and values alias what they were given from.
+// The zero value is empty. A map is reusable and aliases the names and values given to it.
 type PropertyMap struct {
 	entries []mapEntry
 	buckets []int32 // 1 + the first entry of a bucket; 0: none
@@ -16,7 +16,7 @@ type PropertyMap struct {
 
 type mapEntry struct {
 	name, value []byte
-	hash        uint32 // as HashMap spreads it
+	hash        uint32 // see spread
 	next        int32  // 1 + the next entry of the bucket
 	deleted     bool
 }
@@ -35,7 +35,7 @@ func (m *PropertyMap) Reset() {
 	clear(m.buckets)
 }
 
-// Parse replaces the content by the properties of text, which is borrowed as long as the content is used.
+// Parse replaces the contents of m with the properties in text, which m then aliases.
 //
 // hot: 0 allocs once the map has grown.
 func (m *PropertyMap) Parse(text []byte) {
@@ -43,7 +43,7 @@ func (m *PropertyMap) Parse(text []byte) {
 	m.Add(text)
 }
 
-// Add puts the properties of text, later ones over earlier ones.
+// Add sets each property in text.
 func (m *PropertyMap) Add(text []byte) {
 	it := Properties(text)
 	for {
@@ -55,7 +55,7 @@ func (m *PropertyMap) Add(text []byte) {
 	}
 }
 
-// Set puts one property. Both texts are borrowed as long as the content is used.
+// Set adds or replaces a property. m aliases name and value.
 //
 // hot: 0 allocs once the map has grown.
 func (m *PropertyMap) Set(name, value []byte) {
@@ -73,7 +73,7 @@ func (m *PropertyMap) Set(name, value []byte) {
 	}
 }
 
-// Get returns the value, nil when there is none.
+// Get returns the value of a property, or nil.
 //
 // hot: 0 allocs.
 func (m *PropertyMap) Get(name string) []byte {
@@ -83,7 +83,7 @@ func (m *PropertyMap) Get(name string) []byte {
 	return nil
 }
 
-// Delete takes a property out.
+// Delete removes a property.
 func (m *PropertyMap) Delete(name string) {
 	if e := m.find([]byte(name)); e != nil {
 		e.deleted = true
@@ -91,9 +91,9 @@ func (m *PropertyMap) Delete(name string) {
 	}
 }
 
-// AppendTo appends the text, each property with both separators.
+// AppendTo appends the encoded properties to dst, including the final separator.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func (m *PropertyMap) AppendTo(dst []byte) []byte {
 	for _, at := range m.buckets {
 		for at != 0 {
@@ -119,7 +119,7 @@ func (m *PropertyMap) find(name []byte) *mapEntry {
 	return nil
 }
 
-// link puts an entry at the end of its bucket. Buckets are short: keys of one hash are few in a text of at most 32 KiB.
+// link appends entry i to its bucket. The 32 KiB limit on properties bounds the chain length.
 func (m *PropertyMap) link(i int) {
 	at := &m.buckets[m.entries[i].hash&m.mask()]
 	for *at != 0 {
@@ -129,7 +129,7 @@ func (m *PropertyMap) link(i int) {
 	*at = int32(i) + 1
 }
 
-// grow doubles the buckets; the order within them stays, as in HashMap.resize.
+// grow doubles the number of buckets, preserving relative order like HashMap.resize.
 func (m *PropertyMap) grow() {
 	m.shift++
 	m.buckets = make([]int32, 1<<m.shift)

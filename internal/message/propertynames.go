@@ -2,7 +2,7 @@ package message
 
 // Names of properties (org.apache.rocketmq.common.message.MessageConst).
 const (
-	PropertyKeys                         = "KEYS" // business keys, one blank between them
+	PropertyKeys                         = "KEYS" // space-separated message keys
 	PropertyTags                         = "TAGS"
 	PropertyWait                         = "WAIT" // "false": do not wait for flush or replicas
 	PropertyDelay                        = "DELAY"

@@ -2,7 +2,7 @@ package message
 
 import "encoding/binary"
 
-// Positions of fields whose place does not depend on the hosts.
+// Offsets of the fields that precede the variable-length hosts.
 const (
 	offMagic         = 4
 	offBodyCRC       = 8
@@ -17,13 +17,15 @@ const (
 	fixedBytes = RecordBytesMin - 8 - 8 - 1
 )
 
-// Record is one message to be encoded. All slices are borrowed until the call that takes the Record returns.
+// Record is one message to be encoded. All slices are borrowed until the call that takes the Record
+// returns.
 type Record struct {
 	Topic      []byte // UTF-8, up to TopicBytesMaxV2
 	Body       []byte // as sent
 	Properties []byte // properties text, see AppendProperty
-	// PropertiesSuffix is stored right behind Properties, so that the broker adds its own entries without joining. The
-	// caller sees to it that Properties ends with 0x02 or is empty. Both together have up to PropertiesBytesMax bytes.
+	// PropertiesSuffix is stored directly after Properties, which lets the broker add entries
+	// without concatenating. Properties must then be empty or end in 0x02. Their combined size is
+	// limited to PropertiesBytesMax.
 	PropertiesSuffix []byte
 
 	BodyCRC                   uint32 // BodyCRC(Body), computed by the caller outside of any lock
@@ -40,11 +42,11 @@ type Record struct {
 	PreparedTransactionOffset PhyOffset
 }
 
-// needsV2 tells whether the topic is too long for a V1 record. RocketMQ asks for more than 127 UTF-16 units; topic names
-// are ASCII there, so that counting bytes decides alike and can never cut off a length.
+// needsV2 reports whether the topic is too long for a V1 record. Apache RocketMQ counts UTF-16
+// units; counting bytes is equivalent for valid (ASCII) topics and cannot overflow the field.
 func (r *Record) needsV2() bool { return len(r.Topic) > TopicBytesMaxV1 }
 
-// Size is the number of bytes EncodeTo writes.
+// Size returns the number of bytes that EncodeTo writes.
 //
 // hot: 0 allocs.
 func (r *Record) Size() int {
@@ -56,9 +58,9 @@ func (r *Record) Size() int {
 	return n
 }
 
-// EncodeTo writes the record to the start of dst and returns its size. dst must have at least Size bytes. It panics when
-// topic or properties are longer than their length field can say: callers check those limits when they accept a message.
-// Mirrors MessageExtEncoder.encode of 5.x.
+// EncodeTo writes the record to dst, which must hold Size bytes, and returns its size. It panics if
+// the topic or properties overflow their length fields, so callers must validate them first. It
+// mirrors MessageExtEncoder.encode of 5.x.
 //
 // hot: 0 allocs.
 func (r *Record) EncodeTo(dst []byte) int {
@@ -108,8 +110,8 @@ func (r *Record) EncodeTo(dst []byte) int {
 	at += 2
 	at += copy(dst[at:], r.Properties)
 	at += copy(dst[at:], r.PropertiesSuffix)
-	// The size last: in the mapping of a log, a process that is killed half-way leaves a record of size 0, which nobody takes
-	// for one. The CRC would not notice properties that are missing.
+	// Write the size last, so that a process killed while writing to the mapping leaves size 0 and
+	// hence no record. The body CRC would not detect missing properties.
 	be.PutUint32(dst, uint32(size))
 	return at
 }

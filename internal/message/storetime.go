@@ -2,11 +2,11 @@ package message
 
 import "encoding/binary"
 
-// StoreTimePrefixBytes is how many bytes of a record StoreTimeOf may need.
+// StoreTimePrefixBytes is the longest record prefix that StoreTimeOf reads.
 const StoreTimePrefixBytes = offBornTimestamp + 8 + 20 + 8
 
-// StoreTimeOf reads the store time out of the first StoreTimePrefixBytes of a record, for searches by time that have no
-// use for the rest. ok is false when the bytes do not begin a record or are too few.
+// StoreTimeOf returns the store time from a record prefix. ok is false if the prefix is too short
+// or has an invalid magic code.
 func StoreTimeOf(prefix []byte) (stored Millis, ok bool) {
 	if len(prefix) < offBornTimestamp+8 {
 		return 0, false

@@ -7,7 +7,8 @@ import (
 
 func TestStoreTimeOfAgreesWithTheWholeRecord(t *testing.T) {
 	for _, born := range []string{"10.0.0.1:1", "[2001:db8::1]:1"} {
-		r := Record{Topic: []byte("T"), Body: []byte("hello"), StoreTimestamp: 1700000000001, BornHost: HostOf(netip.MustParseAddrPort(born)),
+		r := Record{Topic: []byte("T"), Body: []byte("hello"), StoreTimestamp: 1700000000001,
+			BornHost:  HostOf(netip.MustParseAddrPort(born)),
 			StoreHost: HostOf(netip.MustParseAddrPort("10.0.0.2:2"))}
 		raw := make([]byte, r.Size())
 		r.EncodeTo(raw)

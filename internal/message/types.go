@@ -1,6 +1,7 @@
 package message
 
-// PhyOffset is a byte position in the CommitLog, counted from the start of the log's very first file.
+// PhyOffset is a byte position in the CommitLog, counted from the start of the log's very first
+// file.
 type PhyOffset int64
 
 // QueueOffset is a position in one queue, counted in messages.
@@ -9,20 +10,22 @@ type QueueOffset int64
 // QueueID is the number of a queue within its topic on this broker.
 type QueueID int32
 
-// TagsCode is what a ConsumeQueue unit keeps of a message's tags: the Java hash of TAGS, sign-extended to 64 bits, or a
-// delivery time for the records of ScheduleTopic.
+// TagsCode is the last field of a ConsumeQueue unit: the sign-extended Java hash of TAGS or, in
+// ScheduleTopic, the delivery time.
 type TagsCode int64
 
-// IsExtAddress tells an address in consumequeue_ext, which lies below every 32-bit hash (ConsumeQueueExt.isExtAddr).
+// IsExtAddress reports whether c is an address in consumequeue_ext. These are smaller than any
+// 32-bit hash (ConsumeQueueExt.isExtAddr).
 func (c TagsCode) IsExtAddress() bool { return c < -1<<31 }
 
-// ScheduleTopic holds the delayed records; its tags codes are times of delivery (TopicValidator.RMQ_SYS_SCHEDULE_TOPIC).
+// ScheduleTopic holds delayed messages (TopicValidator.RMQ_SYS_SCHEDULE_TOPIC).
 const ScheduleTopic = "SCHEDULE_TOPIC_XXXX"
 
 // Millis is a wall-clock time in milliseconds since the epoch.
 type Millis int64
 
-// Magic codes of a record (MessageDecoder.MESSAGE_MAGIC_CODE, MESSAGE_MAGIC_CODE_V2, CommitLog.BLANK_MAGIC_CODE).
+// Magic codes of a record (MessageDecoder.MESSAGE_MAGIC_CODE, MESSAGE_MAGIC_CODE_V2,
+// CommitLog.BLANK_MAGIC_CODE).
 const (
 	MagicV1    int32 = -626843481 // 0xDAA320A7: topic length in one byte
 	MagicV2    int32 = -626843477 // 0xDAA320AB: topic length in two bytes

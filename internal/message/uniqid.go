@@ -2,8 +2,8 @@ package message
 
 import "time"
 
-// UniqIDGen makes unique client ids, the values of UNIQ_KEY (MessageClientIDSetter.createUniqID). It is used by one
-// goroutine and holds no lock; generators of one process differ in their salt.
+// UniqIDGen generates UNIQ_KEY values (MessageClientIDSetter.createUniqID). It is not safe for
+// concurrent use; give each goroutine a generator with its own salt.
 //
 //	bytes    content
 //	4 or 16  address
@@ -18,23 +18,23 @@ type UniqIDGen struct {
 	prefixLen  int
 	monthStart Millis
 	nextMonth  Millis
-	sinceMonth uint32 // the time in the last id; never goes back within a month
+	sinceMonth uint32 // time field of the last id; monotonic within a month
 	counter    uint16
-	inThisMs   uint32 // ids already made with sinceMonth
+	inThisMs   uint32 // ids generated with that time
 }
 
-// NewUniqIDGen makes a generator. salt must differ between the generators that share address and process id, those of
-// earlier processes included: in a container every broker may be process 1.
+// NewUniqIDGen returns a generator. salt must differ between generators with the same address and
+// pid, including those of earlier processes: in a container the pid may always be 1.
 func NewUniqIDGen(host Host, pid int, salt uint32) UniqIDGen {
 	var g UniqIDGen
 	g.prefixLen = len(appendHex32(appendHex16(host.appendHexAddress(g.prefix[:0]), uint16(pid)), salt))
 	return g
 }
 
-// Append appends the next id to dst; now is the current (possibly cached) time. Ids stay unique when now stands still or
-// goes back: past 65,536 ids of one millisecond the generator runs ahead of the clock.
+// Append appends the next id to dst. now may be a cached time. Ids remain unique if the clock
+// stalls or steps back, because the time field advances after 65,536 ids.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func (g *UniqIDGen) Append(dst []byte, now Millis) []byte {
 	if now >= g.nextMonth {
 		g.startMonth(now)
@@ -54,8 +54,8 @@ func (g *UniqIDGen) Append(dst []byte, now Millis) []byte {
 	return dst
 }
 
-// startMonth notes where the month of now begins and ends. From the 25th day on the time has its highest bit set, as in
-// RocketMQ, whose decoder reads the four bytes unsigned.
+// startMonth computes the bounds of the month containing now. From day 25 the time field has its
+// top bit set, which is fine: Apache RocketMQ decodes it as unsigned.
 func (g *UniqIDGen) startMonth(now Millis) {
 	t := time.UnixMilli(int64(now))
 	start := time.Date(t.Year(), t.Month(), 1, 0, 0, 0, 0, t.Location())

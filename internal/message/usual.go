@@ -5,17 +5,19 @@ import (
 	"math/bits"
 )
 
-// UsualProperties are those that clients put on nearly every message, and that send, dispatch and index each look for. The slices alias
-// the text; a value is nil where GetProperty finds none.
+// UsualProperties holds the properties found on nearly every message, which send, dispatch and
+// indexing all need. The slices alias the input and are nil if the property is absent.
 type UsualProperties struct {
 	UniqKey, Keys, Tags, Wait []byte
-	// Others is the text from the first to the last entry that is none of these, malformed ones included; nil if there is none.
+	// Others spans from the first to the last entry, malformed or not, that is none of the above.
+	// It is nil if there is none.
 	Others []byte
-	// Doubled says that one of the four stands more than once.
+	// Duplicated is set if any of the four occurs more than once.
 	Doubled bool
 }
 
-// Find reads text once, eight bytes at a time: entries are too short for a call of bytes.IndexByte each.
+// Find fills u in one pass over text. It scans a word at a time, because entries are too short to
+// amortize calls to bytes.IndexByte.
 //
 // hot: 0 allocs.
 func (u *UsualProperties) Find(text []byte) {
@@ -50,16 +52,16 @@ func (u *UsualProperties) take(field *[]byte, value []byte) {
 	*field = value
 }
 
-// hasValue tells whether entry begins with head, a name with its separator, and goes on behind it.
-func hasValue(entry []byte, head string) bool {
-	return len(entry) > len(head) && string(entry[:len(head)]) == head
+// hasValue reports whether entry consists of prefix (a name and separator) and a non-empty value.
+func hasValue(entry []byte, prefix string) bool {
+	return len(entry) > len(prefix) && string(entry[:len(prefix)]) == prefix
 }
 
-// entryEnd is the position of the first PropertySeparator from at on, len(text) if there is none.
+// entryEnd returns the index of the next PropertySeparator, starting at at, or len(text).
 func entryEnd(text []byte, at int) int {
 	for ; at+8 <= len(text); at += 8 {
 		w := binary.LittleEndian.Uint64(text[at:at+8]) ^ PropertySeparator*eachByte
-		if w = (w - eachByte) &^ w & (0x80 * eachByte); w != 0 { // the lowest bit is in the first byte that was 0
+		if w = (w - eachByte) &^ w & (0x80 * eachByte); w != 0 { // the lowest set bit marks the first zero byte
 			return at + bits.TrailingZeros64(w)>>3
 		}
 	}
@@ -69,5 +71,5 @@ func entryEnd(text []byte, at int) int {
 	return at
 }
 
-// eachByte times a byte is a word of eight such bytes.
+// Multiplying a byte by eachByte repeats it across a word.
 const eachByte = 0x0101010101010101

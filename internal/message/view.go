@@ -2,9 +2,10 @@ package message
 
 import "encoding/binary"
 
-// View is one decoded record. Topic, Body and Properties alias the parsed bytes and are valid as long as those are.
+// View is one decoded record. Topic, Body and Properties alias the parsed bytes and are valid as
+// long as those are.
 type View struct {
-	Size                      int32 // TOTALSIZE in bytes; behind an ErrBlank: bytes left in the file
+	Size                      int32 // TOTALSIZE; with ErrBlank, the bytes left in the file
 	Magic                     int32
 	BodyCRC                   uint32
 	QueueID                   QueueID
@@ -23,11 +24,12 @@ type View struct {
 	Properties                []byte
 }
 
-// ParseView decodes the record at the start of b into v; bytes behind the record are ignored. It checks magic, every
-// length and that the parts add up to TOTALSIZE, but no CRC (see CheckCRC). Mirrors CommitLog.checkMessageAndReturnSize.
+// ParseView decodes the record at the start of b into v and ignores any bytes after it. It
+// validates the magic code and all lengths, but not the CRC; see CheckCRC. It mirrors
+// CommitLog.checkMessageAndReturnSize.
 //
-// Errors: ErrTornTail when b ends too early, ErrBlank at an end-of-file mark (v.Size and v.Magic are set), ErrNoRecord at
-// zeros, otherwise a member of the ErrCorrupt family. Apart from ErrBlank, v is undefined after an error.
+// The error is ErrTornTail, ErrBlank, ErrNoRecord or one that matches ErrCorrupt. After ErrBlank,
+// v.Size and v.Magic are set; after other errors v is undefined.
 //
 // hot: 0 allocs.
 func ParseView(b []byte, v *View) error {
@@ -76,7 +78,7 @@ func ParseView(b []byte, v *View) error {
 	if v.Magic == MagicV2 {
 		topicLenBytes = 2
 	}
-	// Everything but body, topic and properties; one check makes all reads below safe up to the body.
+	// This one check bounds all reads up to the body.
 	variable := size - (fixedBytes + bornBytes + 4 + storeBytes + 4 + topicLenBytes)
 	if variable < 0 {
 		return ErrBadSize
@@ -118,23 +120,25 @@ func ParseView(b []byte, v *View) error {
 	return nil
 }
 
-// CheckCRC compares the stored body CRC with the body. An empty body passes, as in RocketMQ: its field is 0.
+// CheckCRC reports whether the body matches its CRC. An empty body always passes, as in Apache
+// RocketMQ.
 //
 // hot: 0 allocs.
 func (v *View) CheckCRC() bool {
 	return len(v.Body) == 0 || BodyCRC(v.Body) == v.BodyCRC
 }
 
-// Record is the message in v, to be stored once more: what belongs to the place in the log (offsets, store time and store
-// host) and to a transaction is left out. Its slices are v's.
+// Record returns the message in a form that can be appended again: without offsets, store time,
+// store host or transaction offset. Its slices alias those of v.
 //
 // hot: 0 allocs.
 func (v *View) Record() Record {
-	return Record{Topic: v.Topic, Body: v.Body, Properties: v.Properties, BodyCRC: v.BodyCRC, QueueID: v.QueueID, Flag: v.Flag, SysFlag: v.SysFlag,
+	return Record{Topic: v.Topic, Body: v.Body, Properties: v.Properties, BodyCRC: v.BodyCRC, QueueID: v.QueueID,
+		Flag: v.Flag, SysFlag: v.SysFlag,
 		ReconsumeTimes: v.ReconsumeTimes, BornTimestamp: v.BornTimestamp, BornHost: v.BornHost}
 }
 
-// TagsCode is the tags code of the record's TAGS property; TagsCodeFiller for a filler.
+// TagsCode returns the hash of the TAGS property, or TagsCodeFiller for a filler.
 //
 // hot: 0 allocs.
 func (v *View) TagsCode() TagsCode {

@@ -1,5 +1,5 @@
-// Package stagetime counts how long the stages of a request take, in buckets that double. Each writer has histograms of its own, which cost it a
-// few plain stores; whoever shows them adds them up.
+// Package stagetime records the durations of request stages in exponential histograms. Each writer
+// has its own histograms, so recording is uncontended; readers sum them.
 package stagetime
 
 import (
@@ -8,18 +8,18 @@ import (
 	"time"
 )
 
-// bucketCount is the number of buckets of a stage's histogram: the first holds up to 1 us, each next one is twice as wide, the last has no end.
+// The first bucket ends at 1 us. Bounds double, and the last bucket is unbounded.
 const bucketCount = 24
 
 const bucketNs = 1000
 
-// Times is how long a stage took, by buckets. Buckets are not added up.
+// Times is a histogram of durations. Its buckets are not cumulative.
 type Times struct {
 	Buckets [bucketCount]uint64
 	SumNs   uint64
 }
 
-// Bounds are the upper bounds of the buckets in seconds, without that of the last one.
+// Bounds returns the upper bounds of all buckets but the last, in seconds.
 func Bounds() []float64 {
 	bounds := make([]float64, bucketCount-1)
 	for i := range bounds {
@@ -28,7 +28,8 @@ func Bounds() []float64 {
 	return bounds
 }
 
-// Bucket returns the bucket of a duration among count of which the first ends at unitNs, each next one is twice as wide, and the last has no end.
+// Bucket returns the index for ns in a histogram of count buckets whose bounds start at unitNs and
+// double. The last bucket is unbounded.
 //
 // hot: 0 allocs.
 func Bucket(ns, unitNs int64, count int) int {
@@ -38,13 +39,13 @@ func Bucket(ns, unitNs int64, count int) int {
 	return min(bits.Len64(uint64((ns-1)/unitNs)), count-1)
 }
 
-// Stage times one stage for one writer at a time; AddTo may run beside. The zero Stage is ready.
+// Stage is a single-writer histogram; AddTo may run concurrently. The zero value is ready to use.
 type Stage struct {
 	buckets [bucketCount]atomic.Uint64
 	sumNs   atomic.Uint64
 }
 
-// Took notes n times one duration.
+// Took records n observations of d.
 //
 // hot: 0 allocs, two plain loads and stores.
 func (s *Stage) Took(d time.Duration, n uint64) {
@@ -53,7 +54,7 @@ func (s *Stage) Took(d time.Duration, n uint64) {
 	s.sumNs.Store(s.sumNs.Load() + n*uint64(max(d, 0)))
 }
 
-// AddTo folds the stage into a sum over writers.
+// AddTo adds the histogram to sum.
 func (s *Stage) AddTo(sum *Times) {
 	for i := range s.buckets {
 		sum.Buckets[i] += s.buckets[i].Load()
