@@ -7,12 +7,13 @@ import (
 	"peregrine/internal/message"
 )
 
-// sampleSend is what a Java client sends, as the header of SEND_MESSAGE_V2.
+// sampleSend returns a typical SEND_MESSAGE_V2 header of a Java client.
 func sampleSend() *SendMessageHeader {
 	return &SendMessageHeader{
 		ProducerGroup: []byte("PGWjava550"), Topic: []byte("Wirejava550"), DefaultTopic: []byte("TBW102"),
 		DefaultTopicQueueNums: 4, QueueID: 2, BornTimestamp: 1795984496992,
-		Properties: []byte("KEYS\x01key1 key2\x02UNIQ_KEY\x01FD0000000000000000000000000000020F0C5FFD2B27949CB1600007\x02WAIT\x01true\x02TAGS\x01TagA\x02"),
+		Properties: []byte(
+			"KEYS\x01key1 key2\x02UNIQ_KEY\x01FD0000000000000000000000000000020F0C5FFD2B27949CB1600007\x02WAIT\x01true\x02TAGS\x01TagA\x02"),
 		BrokerName: []byte("broker-a"),
 	}
 }
@@ -59,14 +60,14 @@ func TestHotFunctionsDoNotAllocate(t *testing.T) {
 	dst := make([]byte, 0, 8192)
 	body := make([]byte, 128)
 	host := message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
-	sendAnswer := &SendMessageResponse{StoreHost: host, PhyOffsets: []message.PhyOffset{1, 2}, QueueID: 1, QueueOffset: 99,
+	sendResult := &SendMessageResponse{StoreHost: host, PhyOffsets: []message.PhyOffset{1, 2}, QueueID: 1, QueueOffset: 99,
 		TransactionID: []byte("FD0000000000000000000000000000020F0C5FFD2B27949CB1600007"), Region: "DefaultRegion", TraceOn: "true"}
-	pullAnswer := &PullMessageResponse{NextBeginOffset: 7, MaxOffset: 7}
+	pullResult := &PullMessageResponse{NextBeginOffset: 7, MaxOffset: 7}
 	for _, enc := range bothEncodings {
 		sendFrame := AppendSendRequestV2(nil, enc, 1, 0, sampleSend(), body)[4:]
 		v1Frame := sampleV1(enc)[4:]
 		pullFrame := AppendPullRequest(nil, enc, RequestPullMessage, 1, samplePull())[4:]
-		answerFrame := AppendPullResponse(nil, enc, 1, ResponseSuccess, "FOUND", pullAnswer, 0)[4:]
+		responseFrame := AppendPullResponse(nil, enc, 1, ResponseSuccess, "FOUND", pullResult, 0)[4:]
 		for name, f := range map[string]func() error{
 			"send V2": func() error {
 				if err := d.Decode(sendFrame, &c); err != nil {
@@ -86,8 +87,8 @@ func TestHotFunctionsDoNotAllocate(t *testing.T) {
 				}
 				return pull.Decode(&c)
 			},
-			"pull answer": func() error {
-				if err := d.Decode(answerFrame, &c); err != nil {
+			"pull response": func() error {
+				if err := d.Decode(responseFrame, &c); err != nil {
 					return err
 				}
 				return pullResponse.Decode(&c)
@@ -105,11 +106,11 @@ func TestHotFunctionsDoNotAllocate(t *testing.T) {
 				return nil
 			},
 			"AppendSendResponse": func() error {
-				AppendSendResponse(dst, enc, 1, ResponseSuccess, "", sendAnswer)
+				AppendSendResponse(dst, enc, 1, ResponseSuccess, "", sendResult)
 				return nil
 			},
 			"AppendPullResponse": func() error {
-				AppendPullResponse(dst, enc, 1, ResponseSuccess, "FOUND", pullAnswer, 100)
+				AppendPullResponse(dst, enc, 1, ResponseSuccess, "FOUND", pullResult, 100)
 				return nil
 			},
 			"AppendSendRequestV2": func() error {
@@ -156,14 +157,14 @@ func BenchmarkDecode(b *testing.B) {
 
 func BenchmarkAppend(b *testing.B) {
 	dst := make([]byte, 0, 8192)
-	answer := &SendMessageResponse{StoreHost: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),
+	response := &SendMessageResponse{StoreHost: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),
 		PhyOffsets: []message.PhyOffset{77}, QueueOffset: 99, Region: "DefaultRegion", TraceOn: "true",
 		TransactionID: []byte("FD0000000000000000000000000000020F0C5FFD2B27949CB1600007")}
 	send, body := sampleSend(), make([]byte, 128)
 	for _, enc := range bothEncodings {
 		b.Run("sendResponse/"+enc.String(), func(b *testing.B) {
 			for b.Loop() {
-				AppendSendResponse(dst, enc, 1, ResponseSuccess, "", answer)
+				AppendSendResponse(dst, enc, 1, ResponseSuccess, "", response)
 			}
 		})
 		b.Run("sendRequest/"+enc.String(), func(b *testing.B) {

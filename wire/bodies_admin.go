@@ -9,7 +9,7 @@ const (
 	TopicFilterSingleTag = "SINGLE_TAG"
 	TopicFilterMultiTag  = "MULTI_TAG"
 
-	PermInherit  int32 = 1 // TBW102: topics may be made after this one
+	PermInherit  int32 = 1 // the topic can serve as a template, like TBW102
 	PermWrite    int32 = 2
 	PermRead     int32 = 4
 	PermPriority int32 = 8
@@ -34,15 +34,17 @@ func (t *TopicConfig) setDefaults() {
 	*t = TopicConfig{Perm: PermRead | PermWrite, ReadQueueNums: 16, WriteQueueNums: 16, TopicFilterType: TopicFilterSingleTag}
 }
 
-// DataVersion orders the states of a table (protocol.DataVersion). Equality compares all three, as RocketMQ does.
+// DataVersion is the version of a table (protocol.DataVersion). Versions are equal only if all
+// three fields are.
 type DataVersion struct {
 	Counter      int64 `json:"counter"`
 	StateVersion int64 `json:"stateVersion"`
 	Timestamp    int64 `json:"timestamp"` // epoch ms
 }
 
-// TopicConfigSerializeWrapper is the body of the answer to GET_ALL_TOPIC_CONFIG and a part of a registration
-// (body.TopicConfigAndMappingSerializeWrapper). Queue mappings (static topics) are carried, not understood.
+// TopicConfigSerializeWrapper is the response body of GET_ALL_TOPIC_CONFIG and part of a
+// registration (body.TopicConfigAndMappingSerializeWrapper). Queue mappings of static topics are
+// kept as raw JSON.
 type TopicConfigSerializeWrapper struct {
 	DataVersion                DataVersion                `json:"dataVersion"`
 	MappingDataVersion         DataVersion                `json:"mappingDataVersion"`
@@ -51,36 +53,38 @@ type TopicConfigSerializeWrapper struct {
 	TopicQueueMappingInfoMap   map[string]json.RawMessage `json:"topicQueueMappingInfoMap"`
 }
 
-// ClusterInfo is the body of the answer to GET_BROKER_CLUSTER_INFO (body.ClusterInfo).
+// ClusterInfo is the response body of GET_BROKER_CLUSTER_INFO (body.ClusterInfo).
 type ClusterInfo struct {
 	BrokerAddrTable  map[string]BrokerData `json:"brokerAddrTable"`
 	ClusterAddrTable map[string][]string   `json:"clusterAddrTable"`
 }
 
-// KVTable is the body of several answers (body.KVTable).
+// KVTable is the body of several responses (body.KVTable).
 type KVTable struct {
 	Table map[string]string `json:"table"`
 }
 
-// TopicList is the body of the answers that list topics (body.TopicList).
+// TopicList is the body of the responses that list topics (body.TopicList).
 type TopicList struct {
 	BrokerAddr string   `json:"brokerAddr,omitempty"`
 	TopicList  []string `json:"topicList"`
 }
 
-// BrokerMemberGroupBody is the body of the answer to GET_BROKER_MEMBER_GROUP (GetBrokerMemberGroupResponseBody).
+// BrokerMemberGroupBody is the response body of GET_BROKER_MEMBER_GROUP
+// (GetBrokerMemberGroupResponseBody).
 type BrokerMemberGroupBody struct {
 	BrokerMemberGroup BrokerMemberGroup `json:"brokerMemberGroup"`
 }
 
-// BrokerMemberGroup is a broker name with the addresses behind it (body.BrokerMemberGroup).
+// BrokerMemberGroup lists the replicas of a broker name (body.BrokerMemberGroup).
 type BrokerMemberGroup struct {
 	BrokerAddrs map[int64]string `json:"brokerAddrs"`
 	BrokerName  string           `json:"brokerName"`
 	Cluster     string           `json:"cluster"`
 }
 
-// SubscriptionGroupConfig is the configuration of a consumer group (subscription.SubscriptionGroupConfig, 5.5.0).
+// SubscriptionGroupConfig is the configuration of a consumer group
+// (subscription.SubscriptionGroupConfig, 5.5.0).
 type SubscriptionGroupConfig struct {
 	Attributes                     map[string]string        `json:"attributes"`
 	BrokerID                       int64                    `json:"brokerId"`
@@ -99,7 +103,7 @@ type SubscriptionGroupConfig struct {
 	WhichBrokerWhenConsumeSlowly   int64                    `json:"whichBrokerWhenConsumeSlowly"`
 }
 
-// NewSubscriptionGroupConfig is a group as Java makes it: everything allowed, 16 retries, 15 minutes to consume.
+// NewSubscriptionGroupConfig returns a group with Apache RocketMQ's defaults.
 func NewSubscriptionGroupConfig(group string) SubscriptionGroupConfig {
 	return SubscriptionGroupConfig{
 		ConsumeBroadcastEnable: true, ConsumeEnable: true, ConsumeFromMinEnable: true, ConsumeTimeoutMinute: 15,
@@ -110,15 +114,16 @@ func NewSubscriptionGroupConfig(group string) SubscriptionGroupConfig {
 
 func (g *SubscriptionGroupConfig) setDefaults() { *g = NewSubscriptionGroupConfig("") }
 
-// GroupRetryPolicy says when a failed message comes back (subscription.GroupRetryPolicy). Type is CUSTOMIZED or
-// EXPONENTIAL; the policies themselves are carried, not understood.
+// GroupRetryPolicy controls the redelivery of failed messages (subscription.GroupRetryPolicy). Type
+// is CUSTOMIZED or EXPONENTIAL. The policies are kept as raw JSON.
 type GroupRetryPolicy struct {
 	CustomizedRetryPolicy  json.RawMessage `json:"customizedRetryPolicy,omitempty"`
 	ExponentialRetryPolicy json.RawMessage `json:"exponentialRetryPolicy,omitempty"`
 	Type                   string          `json:"type"`
 }
 
-// SimpleSubscriptionData is a group's subscription as configuration holds it (subscription.SimpleSubscriptionData).
+// SimpleSubscriptionData is a subscription stored in a group's configuration
+// (subscription.SimpleSubscriptionData).
 type SimpleSubscriptionData struct {
 	Expression     string `json:"expression"`
 	ExpressionType string `json:"expressionType"`
@@ -126,42 +131,44 @@ type SimpleSubscriptionData struct {
 	Version        int64  `json:"version"`
 }
 
-// SubscriptionGroupWrapper is the body of the answer to GET_ALL_SUBSCRIPTIONGROUP_CONFIG (body.SubscriptionGroupWrapper).
+// SubscriptionGroupWrapper is the response body of GET_ALL_SUBSCRIPTIONGROUP_CONFIG
+// (body.SubscriptionGroupWrapper).
 type SubscriptionGroupWrapper struct {
 	DataVersion            DataVersion                        `json:"dataVersion"`
 	ForbiddenTable         map[string]map[string]int32        `json:"forbiddenTable"` // group → topic → bits
 	SubscriptionGroupTable map[string]SubscriptionGroupConfig `json:"subscriptionGroupTable"`
 }
 
-// ConsumerOffsetWrapper is the body of the answer to GET_ALL_CONSUMER_OFFSET (body.ConsumerOffsetSerializeWrapper). The
-// tables are by topic@group, then by queue id.
+// ConsumerOffsetWrapper is the response body of GET_ALL_CONSUMER_OFFSET
+// (body.ConsumerOffsetSerializeWrapper). The tables are by topic@group, then by queue id.
 type ConsumerOffsetWrapper struct {
 	DataVersion     *DataVersion               `json:"dataVersion,omitempty"`
 	OffsetTable     map[string]map[int32]int64 `json:"offsetTable"`
-	PullOffsetTable map[string]map[int32]int64 `json:"pullOffsetTable,omitempty"` // 5.x: what lite pull consumers were given
+	PullOffsetTable map[string]map[int32]int64 `json:"pullOffsetTable,omitempty"` // 5.x: pull progress of lite pull consumers
 }
 
-// TopicStatsTable is the body of the answer to GET_TOPIC_STATS_INFO (admin.TopicStatsTable).
+// TopicStatsTable is the response body of GET_TOPIC_STATS_INFO (admin.TopicStatsTable).
 type TopicStatsTable struct {
 	OffsetTable map[MessageQueue]TopicOffset `json:"offsetTable"`
 	TopicPutTPS float64                      `json:"topicPutTps"`
 }
 
-// TopicOffset is what a queue has (admin.TopicOffset). The time is that of the newest message, epoch ms.
+// TopicOffset is a queue's offset range and the time of its newest message in epoch ms
+// (admin.TopicOffset).
 type TopicOffset struct {
 	LastUpdateTimestamp int64 `json:"lastUpdateTimestamp"`
 	MaxOffset           int64 `json:"maxOffset"`
 	MinOffset           int64 `json:"minOffset"`
 }
 
-// ConsumeStats is the body of the answer to GET_CONSUME_STATS (admin.ConsumeStats).
+// ConsumeStats is the response body of GET_CONSUME_STATS (admin.ConsumeStats).
 type ConsumeStats struct {
 	ConsumeTPS  float64                        `json:"consumeTps"`
 	OffsetTable map[MessageQueue]OffsetWrapper `json:"offsetTable"`
 }
 
-// OffsetWrapper is how far a group is in a queue (admin.OffsetWrapper). LastTimestamp is the store time of the last message
-// that it consumed, epoch ms, 0 without one; PullOffset is where its next pull begins.
+// OffsetWrapper is a group's progress in a queue (admin.OffsetWrapper). LastTimestamp is the store
+// time of the last consumed message in epoch ms, or 0. PullOffset is the start of the next pull.
 type OffsetWrapper struct {
 	BrokerOffset   int64 `json:"brokerOffset"`
 	ConsumerOffset int64 `json:"consumerOffset"`
@@ -169,7 +176,8 @@ type OffsetWrapper struct {
 	PullOffset     int64 `json:"pullOffset"`
 }
 
-// ConsumeStatsList is the body of the answer to GET_BROKER_CONSUME_STATS (body.ConsumeStatsList): per group its topics.
+// ConsumeStatsList is the response body of GET_BROKER_CONSUME_STATS (body.ConsumeStatsList). It
+// maps each group to per-topic statistics.
 type ConsumeStatsList struct {
 	BrokerAddr        string                      `json:"brokerAddr"`
 	ConsumeStatsList  []map[string][]ConsumeStats `json:"consumeStatsList"`
@@ -177,13 +185,13 @@ type ConsumeStatsList struct {
 	TotalInflightDiff int64                       `json:"totalInflightDiff"`
 }
 
-// ResetOffsetBody is the body of the answer to INVOKE_BROKER_TO_RESET_OFFSET, and of RESET_CONSUMER_CLIENT_OFFSET
-// (body.ResetOffsetBody).
+// ResetOffsetBody is the response body of INVOKE_BROKER_TO_RESET_OFFSET, and of
+// RESET_CONSUMER_CLIENT_OFFSET (body.ResetOffsetBody).
 type ResetOffsetBody struct {
 	OffsetTable map[MessageQueue]int64 `json:"offsetTable"`
 }
 
-// ResetOffsetBodyForC is the form of it that clients in C++ read (body.ResetOffsetBodyForC).
+// ResetOffsetBodyForC is the variant of ResetOffsetBody for C++ clients (body.ResetOffsetBodyForC).
 type ResetOffsetBodyForC struct {
 	OffsetTable []MessageQueueForC `json:"offsetTable"`
 }
@@ -196,19 +204,21 @@ type MessageQueueForC struct {
 	Topic      string `json:"topic"`
 }
 
-// ConsumerStatusBody is the body of the answers to INVOKE_BROKER_TO_GET_CONSUMER_STATUS (body.GetConsumerStatusBody): by
-// client id the offsets that each believes in.
+// ConsumerStatusBody is the response body of INVOKE_BROKER_TO_GET_CONSUMER_STATUS
+// (body.GetConsumerStatusBody). It holds the offsets reported by each client.
 type ConsumerStatusBody struct {
 	ConsumerTable     map[string]map[MessageQueue]int64 `json:"consumerTable"`
 	MessageQueueTable map[MessageQueue]int64            `json:"messageQueueTable"`
 }
 
-// ConsumeTimeSpanBody is the body of the answer to QUERY_CONSUME_TIME_SPAN (body.QueryConsumeTimeSpanBody).
+// ConsumeTimeSpanBody is the response body of QUERY_CONSUME_TIME_SPAN
+// (body.QueryConsumeTimeSpanBody).
 type ConsumeTimeSpanBody struct {
 	ConsumeTimeSpanSet []QueueTimeSpan `json:"consumeTimeSpanSet"`
 }
 
-// QueueTimeSpan holds times of a queue in epoch ms, the delay in ms (body.QueueTimeSpan).
+// QueueTimeSpan describes a queue with timestamps in epoch ms and a delay in ms
+// (body.QueueTimeSpan).
 type QueueTimeSpan struct {
 	ConsumeTimeStamp int64        `json:"consumeTimeStamp"`
 	DelayTime        int64        `json:"delayTime"`
@@ -217,7 +227,8 @@ type QueueTimeSpan struct {
 	MinTimeStamp     int64        `json:"minTimeStamp"`
 }
 
-// QueryConsumeQueueBody is the body of the answer to QUERY_CONSUME_QUEUE (body.QueryConsumeQueueResponseBody).
+// QueryConsumeQueueBody is the response body of QUERY_CONSUME_QUEUE
+// (body.QueryConsumeQueueResponseBody).
 type QueryConsumeQueueBody struct {
 	FilterData       string             `json:"filterData,omitempty"`
 	MaxQueueIndex    int64              `json:"maxQueueIndex"`

@@ -1,9 +1,10 @@
 package wire
 
-// Bodies that clients send and get. Members are in alphabetical order, as Java writes them; each type is named after its
-// class in org.apache.rocketmq.remoting.protocol.
+// Bodies exchanged with clients. Fields are in alphabetical order to match Java's output. Class
+// names are relative to org.apache.rocketmq.remoting.protocol.
 
-// Values of HeartbeatData's enumerations. Go's own spelling differs in case: compare with strings.EqualFold.
+// Enumeration values in HeartbeatData. The Go client uses different case, so compare with
+// strings.EqualFold.
 const (
 	ConsumeActively  = "CONSUME_ACTIVELY"  // pull consumer
 	ConsumePassively = "CONSUME_PASSIVELY" // push consumer
@@ -19,7 +20,7 @@ const (
 	ExpressionTag   = "TAG"
 	ExpressionSQL92 = "SQL92"
 
-	// SubscribeAll is the expression that every message passes.
+	// SubscribeAll is the expression that matches every message.
 	SubscribeAll = "*"
 )
 
@@ -47,8 +48,9 @@ type ProducerData struct {
 	GroupName string `json:"groupName"`
 }
 
-// SubscriptionData is what a group wants of one topic (heartbeat.SubscriptionData). TagsSet and CodeSet, the tags' Java
-// hashes, are empty for SubscribeAll and for SQL92. Both are sets: their order means nothing.
+// SubscriptionData is a group's subscription to one topic (heartbeat.SubscriptionData). TagsSet
+// holds the tags and CodeSet their Java hashes. Both are unordered, and empty for SubscribeAll and
+// SQL92.
 type SubscriptionData struct {
 	ClassFilterMode bool     `json:"classFilterMode"`
 	CodeSet         []int32  `json:"codeSet"`
@@ -69,20 +71,22 @@ type CheckClientConfigBody struct {
 	SubscriptionData *SubscriptionData `json:"subscriptionData"`
 }
 
-// ConsumerListBody is the body of the answer to GET_CONSUMER_LIST_BY_GROUP (GetConsumerListByGroupResponseBody).
+// ConsumerListBody is the response body of GET_CONSUMER_LIST_BY_GROUP
+// (GetConsumerListByGroupResponseBody).
 type ConsumerListBody struct {
 	ConsumerIDList []string `json:"consumerIdList"`
 }
 
-// MessageQueue names a queue (common.message.MessageQueue). It is comparable.
+// MessageQueue identifies a queue (common.message.MessageQueue). It is comparable.
 type MessageQueue struct {
 	BrokerName string `json:"brokerName"`
 	QueueID    int32  `json:"queueId"`
 	Topic      string `json:"topic"`
 }
 
-// LockBatchBody is the body of LOCK_BATCH_MQ and UNLOCK_BATCH_MQ (body.LockBatchRequestBody, UnlockBatchRequestBody).
-// OnlyThisBroker, which 4.9.4 does not send, matters to replicated brokers alone.
+// LockBatchBody is the body of LOCK_BATCH_MQ and UNLOCK_BATCH_MQ (body.LockBatchRequestBody,
+// UnlockBatchRequestBody). OnlyThisBroker, which 4.9.4 does not send, matters to replicated brokers
+// alone.
 type LockBatchBody struct {
 	ClientID       string         `json:"clientId"`
 	ConsumerGroup  string         `json:"consumerGroup"`
@@ -90,12 +94,12 @@ type LockBatchBody struct {
 	OnlyThisBroker bool           `json:"onlyThisBroker"`
 }
 
-// LockBatchResponseBody is the body of the answer to LOCK_BATCH_MQ: the queues that the client owns now.
+// LockBatchResponseBody is the response body of LOCK_BATCH_MQ: the queues that the client owns now.
 type LockBatchResponseBody struct {
 	LockOKMQSet []MessageQueue `json:"lockOKMQSet"`
 }
 
-// TopicRouteData is the body of the answer to GET_ROUTEINFO_BY_TOPIC (route.TopicRouteData).
+// TopicRouteData is the response body of GET_ROUTEINFO_BY_TOPIC (route.TopicRouteData).
 type TopicRouteData struct {
 	BrokerDatas       []BrokerData        `json:"brokerDatas"`
 	FilterServerTable map[string][]string `json:"filterServerTable"`
@@ -103,8 +107,8 @@ type TopicRouteData struct {
 	QueueDatas        []QueueData         `json:"queueDatas"`
 }
 
-// Append appends the route as JSON to dst. standard quotes the broker ids, which clients below VersionStandardJSON only
-// get when they ask for it (ClientRequestProcessor.getRouteInfoByTopic).
+// Append appends the route to dst as JSON, quoting the broker ids if standard is set. Clients below
+// VersionStandardJSON expect them unquoted by default (ClientRequestProcessor.getRouteInfoByTopic).
 func (r *TopicRouteData) Append(dst []byte, standard bool) []byte {
 	if standard {
 		return AppendBody(dst, r)
@@ -121,7 +125,7 @@ type BrokerData struct {
 	ZoneName           string           `json:"zoneName,omitempty"`
 }
 
-// QueueData says how many queues of a topic a broker has (route.QueueData).
+// QueueData describes a topic's queues on one broker (route.QueueData).
 type QueueData struct {
 	BrokerName     string `json:"brokerName"`
 	Perm           int32  `json:"perm"`

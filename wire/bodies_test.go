@@ -14,7 +14,7 @@ import (
 	"testing"
 )
 
-// bodyTypes are the bodies we have types for, by request code; the value says in which direction.
+// bodyTypes maps request codes to their request and response body types.
 var bodyTypes = map[RequestCode]struct{ request, response any }{
 	RequestHeartBeat:                            {request: HeartbeatData{}},
 	RequestCheckClientConfig:                    {request: CheckClientConfigBody{}},
@@ -34,8 +34,8 @@ var bodyTypes = map[RequestCode]struct{ request, response any }{
 	RequestUpdateAndCreateSubscriptionGroupList: {},
 }
 
-// contains tells where want is not in got: every member of an object must be there, other values must be the same
-// apart from a number being a text.
+// contains returns an error unless got has every member of want. Quoted and unquoted numbers are
+// equal.
 func contains(got, want any, path string) error {
 	switch want := want.(type) {
 	case map[string]any:
@@ -78,8 +78,8 @@ func parseAny(t testing.TB, text []byte) any {
 	return v
 }
 
-// TestCapturedBodiesKeepEveryMember reads each recorded body we have a type for, writes it, and looks for every member.
-// Every other JSON body must at least become standard JSON.
+// Captured bodies with a Go type must survive a round trip. All others must convert to standard
+// JSON.
 func TestCapturedBodiesKeepEveryMember(t *testing.T) {
 	var d Decoder
 	var c Command
@@ -139,7 +139,7 @@ func TestCapturedBodiesKeepEveryMember(t *testing.T) {
 	}
 }
 
-// TestConfigFilesKeepEveryMember reads what brokers left on disk.
+// The same for state files written by Apache RocketMQ.
 func TestConfigFilesKeepEveryMember(t *testing.T) {
 	for name, prototype := range map[string]any{
 		"topics": TopicConfigSerializeWrapper{}, "subscriptionGroup": SubscriptionGroupWrapper{}, "consumerOffset": ConsumerOffsetWrapper{},
@@ -211,8 +211,9 @@ func TestSubscriptionVectors(t *testing.T) {
 func TestDialectBecomesStandardJSON(t *testing.T) {
 	for in, want := range map[string]string{
 		`{0:"a",-1:{12:[]}}`: `{"0":"a","-1":{"12":[]}}`,
-		` { "a" : [ 1 , -2.5e3 , true , null , "x\u0041\n" ] } `:                  `{"a":[1,-2.5e3,true,null,"x\u0041\n"]}`,
-		`{"t":{{"brokerName":"b","queueId":0,"topic":"T"}:{"maxOffset":42}}}`:     `{"t":{"{\"brokerName\":\"b\",\"queueId\":0,\"topic\":\"T\"}":{"maxOffset":42}}}`,
+		` { "a" : [ 1 , -2.5e3 , true , null , "x\u0041\n" ] } `: `{"a":[1,-2.5e3,true,null,"x\u0041\n"]}`,
+		`{"t":{{"brokerName":"b","queueId":0,"topic":"T"}:{"maxOffset":42}}}`: `{"t":{"{\"brokerName\":\"b\",\"queueId\":0,` +
+			`\"topic\":\"T\"}":{"maxOffset":42}}}`,
 		`{"a":{"b":[{"c":1},2]},"d":{"$ref":"$.a.b[0]"},"e":{"$ref":"$.a.b[1]"}}`: `{"a":{"b":[{"c":1},2]},"d":{"c":1},"e":2}`,
 		`{"x.y":{"c":1},"d":{"$ref":"$.x\\.y.c"},"f":{"$ref":"$[\"x.y\"]['c']"}}`: `{"x.y":{"c":1},"d":1,"f":1}`,
 		`{"t":{0:{"v":7}},"r":{"$ref":"$.t.0"}}`:                                  `{"t":{"0":{"v":7}},"r":{"v":7}}`,
@@ -226,10 +227,13 @@ func TestDialectBecomesStandardJSON(t *testing.T) {
 		"\"a\tb\"":                                                                `"a\u0009b"`,
 		`5`:                                                                       `5`,
 		// Errors.
-		``: ``, `{`: ``, `{"a"}`: ``, `{"a":1,}`: ``, `[1,]`: ``, `[1 2]`: ``, `{a:1}`: ``, `{'a':1}`: ``, `{-:1}`: ``, `01`: ``, `1L`: ``, `nul`: ``,
-		`"\x"`: ``, `"\u00g0"`: ``, `"a`: ``, `{} {}`: ``, `{{{"a":1}:2}:3}`: ``, `{"a":{"$ref":"$"}}`: ``, `{"a":{"$ref":".."}}`: ``, `{"a":{"$ref":"@"}}`: ``,
-		`{"$ref":"$"}`: ``, `{"a":{"$ref":"$.b"},"b":{"$ref":"$.a"}}`: ``, `{"a":{"$ref":"$.nothing"}}`: ``, `{"a":{"$ref":"$[99999999999999999999]"}}`: ``,
-		`{"a":{"$ref":"$.b[0"}}`: ``, `{"a":{"$ref":"$."}}`: ``, `{"a":{"$ref":"$.b","c":1},"b":1}`: ``, "{\x00}": ``,
+		``: ``, `{`: ``, `{"a"}`: ``, `{"a":1,}`: ``, `[1,]`: ``, `[1 2]`: ``, `{a:1}`: ``, `{'a':1}`: ``, `{-:1}`: ``,
+		`01`: ``, `1L`: ``, `nul`: ``,
+		`"\x"`: ``, `"\u00g0"`: ``, `"a`: ``, `{} {}`: ``, `{{{"a":1}:2}:3}`: ``, `{"a":{"$ref":"$"}}`: ``, `{"a":{"$ref":".."}}`: ``,
+		`{"a":{"$ref":"@"}}`: ``,
+		`{"$ref":"$"}`:       ``, `{"a":{"$ref":"$.b"},"b":{"$ref":"$.a"}}`: ``, `{"a":{"$ref":"$.nothing"}}`: ``,
+		`{"a":{"$ref":"$[99999999999999999999]"}}`: ``,
+		`{"a":{"$ref":"$.b[0"}}`:                   ``, `{"a":{"$ref":"$."}}`: ``, `{"a":{"$ref":"$.b","c":1},"b":1}`: ``, "{\x00}": ``,
 		strings.Repeat("[", JSONDepthMax+2) + strings.Repeat("]", JSONDepthMax+2): ``,
 	} {
 		got, err := StandardJSON([]byte(in))
@@ -245,7 +249,8 @@ func TestDialectBecomesStandardJSON(t *testing.T) {
 	}
 }
 
-// TestReferencesCannotBlowUp nests references so that each doubles the text, and points thousands at a far member.
+// One input doubles in size at each level of references. The other has thousands of references to a
+// distant member.
 func TestReferencesCannotBlowUp(t *testing.T) {
 	var doubling strings.Builder
 	doubling.WriteString(`{"a0":["xxxxxxxxxxxxxxxx"]`)
@@ -256,7 +261,7 @@ func TestReferencesCannotBlowUp(t *testing.T) {
 	far := `{"pad":[` + strings.Repeat("0,", 100_000) + `0],"target":1,"refs":[` + strings.Repeat(`{"$ref":"$.target"},`, 100_000) + `0]}`
 	for _, body := range []string{doubling.String(), far} {
 		if got, err := StandardJSON([]byte(body)); !errors.Is(err, ErrBody) {
-			t.Errorf("%d bytes came out, %v", len(got), err)
+			t.Errorf("got %d bytes, %v", len(got), err)
 		}
 	}
 }
@@ -272,7 +277,7 @@ func TestBareIntKeys(t *testing.T) {
 	}
 }
 
-func TestBodyDefaultsAreJavas(t *testing.T) {
+func TestBodyDefaultsMatchJava(t *testing.T) {
 	var g SubscriptionGroupConfig
 	if err := DecodeBody([]byte(`{"groupName":"g","retryMaxTimes":"3","consumeEnable":"false","brokerId":null}`), &g); err != nil {
 		t.Fatal(err)
@@ -282,17 +287,21 @@ func TestBodyDefaultsAreJavas(t *testing.T) {
 	if !reflect.DeepEqual(g, want) {
 		t.Errorf("%+v", g)
 	}
-	text := `{"attributes":{},"brokerId":0,"consumeBroadcastEnable":true,"consumeEnable":true,"consumeFromMinEnable":true,"consumeMessageOrderly":false,"consumeTimeoutMinute":15,"groupName":"g1",` +
-		`"groupRetryPolicy":{"type":"CUSTOMIZED"},"groupSysFlag":0,"notifyConsumerIdsChangedEnable":true,"retryMaxTimes":16,"retryQueueNums":1,"whichBrokerWhenConsumeSlowly":1}`
+	text := `{"attributes":{},"brokerId":0,"consumeBroadcastEnable":true,"consumeEnable":true,"consumeFromMinEnable":true,` +
+		`"consumeMessageOrderly":false,"consumeTimeoutMinute":15,"groupName":"g1",` +
+		`"groupRetryPolicy":{"type":"CUSTOMIZED"},"groupSysFlag":0,"notifyConsumerIdsChangedEnable":true,"retryMaxTimes":16,` +
+		`"retryQueueNums":1,"whichBrokerWhenConsumeSlowly":1}`
 	if got := EncodeBody(NewSubscriptionGroupConfig("g1")); string(got) != text {
 		t.Errorf("%s", got)
 	}
 	var topic TopicConfig
-	if err := DecodeBody([]byte(`{"topicName":"T","future":[{}]}`), &topic); err != nil || topic.ReadQueueNums != 16 || topic.Perm != 6 || topic.TopicFilterType != TopicFilterSingleTag {
+	if err := DecodeBody([]byte(`{"topicName":"T","future":[{}]}`), &topic); err != nil || topic.ReadQueueNums != 16 ||
+		topic.Perm != 6 || topic.TopicFilterType != TopicFilterSingleTag {
 		t.Errorf("%+v, %v", topic, err)
 	}
 	var heartbeat HeartbeatData
-	goBody := `{"clientID":"c","producerDataSet":[],"consumerDataSet":[{"groupName":"g","subscriptionDataSet":[{"codeSet":["65",66],"topic":"T"}]}]}`
+	goBody := `{"clientID":"c","producerDataSet":[],"consumerDataSet":[{"groupName":"g","subscriptionDataSet":[{"codeSet":["65",` +
+		`66],"topic":"T"}]}]}`
 	if err := DecodeBody([]byte(goBody), &heartbeat); err != nil {
 		t.Fatal(err)
 	}
@@ -302,11 +311,12 @@ func TestBodyDefaultsAreJavas(t *testing.T) {
 	}
 }
 
-// TestBodyMembersAreAlphabetical is the order in which Java writes them.
+// Java writes members in alphabetical order.
 func TestBodyMembersAreAlphabetical(t *testing.T) {
 	for _, v := range []any{HeartbeatData{}, ConsumerData{}, SubscriptionData{}, CheckClientConfigBody{}, TopicRouteData{}, BrokerData{},
 		QueueData{}, TopicConfig{}, DataVersion{}, TopicConfigSerializeWrapper{}, ClusterInfo{}, TopicList{}, BrokerMemberGroup{},
-		SubscriptionGroupConfig{}, GroupRetryPolicy{}, SimpleSubscriptionData{}, SubscriptionGroupWrapper{}, ConsumerOffsetWrapper{}, RegisterBrokerBody{}} {
+		SubscriptionGroupConfig{}, GroupRetryPolicy{}, SimpleSubscriptionData{}, SubscriptionGroupWrapper{}, ConsumerOffsetWrapper{},
+		RegisterBrokerBody{}} {
 		if !slices.IsSortedFunc(bodyFields(reflect.TypeOf(v)), func(a, b bodyField) int { return strings.Compare(a.name, b.name) }) {
 			t.Errorf("%T", v)
 		}
@@ -315,7 +325,8 @@ func TestBodyMembersAreAlphabetical(t *testing.T) {
 
 func TestWrongBodiesAreErrors(t *testing.T) {
 	many := `{"producerDataSet":[` + strings.Repeat("{},", BodyElementsMax) + `{}]}`
-	for _, body := range []string{``, `[]`, `"x"`, `{"clientID":{}}`, `{"consumerDataSet":{}}`, `{"consumerDataSet":[1]}`, `{"heartbeatFingerprint":2147483648}`,
+	for _, body := range []string{``, `[]`, `"x"`, `{"clientID":{}}`, `{"consumerDataSet":{}}`, `{"consumerDataSet":[1]}`,
+		`{"heartbeatFingerprint":2147483648}`,
 		`{"heartbeatFingerprint":"x"}`, `{"heartbeatFingerprint":1.5}`, many} {
 		var h HeartbeatData
 		if err := DecodeBody([]byte(body), &h); !errors.Is(err, ErrBody) {

@@ -6,12 +6,13 @@ import (
 	"strconv"
 )
 
-// defaulter is a body type whose absent members are not zero in Java.
+// defaulter is implemented by body types whose Java class has non-zero defaults.
 type defaulter interface{ setDefaults() }
 
-// DecodeBody reads a JSON body into the struct that dst points to, in the dialect of StandardJSON and as tolerant as
-// fastjson: members in any order, unknown ones ignored, numbers and booleans also as texts, texts also as numbers, null
-// and absent members leave Java's default. Texts are copies. All errors match ErrBody. src is borrowed.
+// DecodeBody decodes a JSON body into the struct that dst points to. It accepts the dialect
+// described at StandardJSON. Like fastjson, it ignores unknown members, converts between strings
+// and other scalars, and leaves Java's defaults for null or absent members. dst does not alias src.
+// All errors match ErrBody.
 func DecodeBody(src []byte, dst any) error {
 	standard, err := StandardJSON(src)
 	if err != nil {
@@ -33,7 +34,7 @@ type bodyReader struct {
 	elements int
 }
 
-// count takes one list item or map entry off the budget.
+// count charges one array element or map entry against BodyElementsMax.
 func (r *bodyReader) count() error {
 	if r.elements++; r.elements > BodyElementsMax {
 		return bodyError("more than %d elements", BodyElementsMax)
@@ -41,7 +42,7 @@ func (r *bodyReader) count() error {
 	return nil
 }
 
-// value reads the next value into v; name tells errors where it belongs.
+// value decodes the next value into v. name is used in errors.
 func (r *bodyReader) value(v reflect.Value, name string) error {
 	c := r.scan.peek()
 	switch {
@@ -71,17 +72,17 @@ func (r *bodyReader) value(v reflect.Value, name string) error {
 		return r.list(v, name)
 	}
 	if c == '{' || c == '[' {
-		return bodyError("%s is not a plain value", name)
+		return bodyError("%s is not a scalar", name)
 	}
 	text, _, err := r.scan.textValue()
 	if err != nil {
 		return bodyError("%s: %v", name, err)
 	}
-	return setPlain(v, text, name)
+	return setScalar(v, text, name)
 }
 
-// setPlain converts text to the kind of v.
-func setPlain(v reflect.Value, text []byte, name string) error {
+// setScalar converts text to the kind of v.
+func setScalar(v reflect.Value, text []byte, name string) error {
 	switch v.Kind() {
 	case reflect.String:
 		v.SetString(string(text))
@@ -90,7 +91,7 @@ func setPlain(v reflect.Value, text []byte, name string) error {
 	case reflect.Int, reflect.Int32, reflect.Int64:
 		n, ok := parseInt64(text)
 		if !ok || v.OverflowInt(n) {
-			return bodyError("%s is not an integer of its size: %.64q", name, text)
+			return bodyError("%s is not an integer or is out of range: %.64q", name, text)
 		}
 		v.SetInt(n)
 	case reflect.Float64:
@@ -100,7 +101,7 @@ func setPlain(v reflect.Value, text []byte, name string) error {
 		}
 		v.SetFloat(f)
 	default:
-		panic("BUG: wire: a body holds a " + v.Type().String())
+		panic("BUG: wire: unsupported body type " + v.Type().String())
 	}
 	return nil
 }
@@ -162,7 +163,7 @@ func (r *bodyReader) table(v reflect.Value, name string) error {
 			return err
 		}
 		key := reflect.New(t.Key()).Elem()
-		if err := setPlain(key, text, "a key of "+name); err != nil {
+		if err := setScalar(key, text, "a key of "+name); err != nil {
 			return err
 		}
 		value := reflect.New(t.Elem()).Elem()
@@ -197,7 +198,7 @@ func (r *bodyReader) list(v reflect.Value, name string) error {
 			v.Set(list)
 			return nil
 		default:
-			return bodyError("%s: neither comma nor bracket", name)
+			return bodyError("%s: expected ',' or ']'", name)
 		}
 	}
 }

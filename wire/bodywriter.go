@@ -11,22 +11,24 @@ import (
 	"strings"
 )
 
-// AppendBody appends v as the JSON text of a body to dst: compact, members in the order of the struct (which is
-// alphabetical in this package, as Java writes it), map entries sorted, nil pointers and empty fields with the option
-// omitempty left out, nil lists and maps as [] and {}. Integer keys of maps are quoted. v consists of structs with `json`
-// tags, maps with string or integer keys, slices, strings, numbers, booleans and json.RawMessage.
+// AppendBody appends v to dst as compact JSON. Struct fields keep their declared order, map keys
+// are sorted and integer keys are quoted. Nil pointers and empty omitempty fields are omitted; nil
+// slices and maps become [] and {}.
+//
+// v may contain structs with `json` tags, slices, strings, numbers, booleans, json.RawMessage, and
+// maps keyed by strings, integers or MessageQueue. Other types panic.
 func AppendBody(dst []byte, v any) []byte {
 	w := bodyWriter{dst: dst}
 	w.value(reflect.ValueOf(v))
 	return w.dst
 }
 
-// EncodeBody is AppendBody into new memory.
+// EncodeBody is like AppendBody, but allocates the result.
 func EncodeBody(v any) []byte { return AppendBody(nil, v) }
 
 var rawMessageType = reflect.TypeFor[json.RawMessage]()
 
-// bodyField is what a `json` tag says about one field of a body.
+// bodyField is a parsed `json` tag.
 type bodyField struct {
 	name      string
 	index     int
@@ -97,7 +99,7 @@ func (w *bodyWriter) value(v reflect.Value) {
 	case reflect.Float64:
 		w.float(v.Float())
 	default:
-		panic("BUG: wire: a body holds a " + v.Type().String())
+		panic("BUG: wire: unsupported body type " + v.Type().String())
 	}
 }
 
@@ -106,7 +108,7 @@ func (w *bodyWriter) text(s string) {
 	w.dst = append(appendEscaped(w.dst, s), '"')
 }
 
-// float writes as Double.toString does for ordinary values: with a fraction always. Values without a JSON form are null.
+// float always writes a fractional part, like Double.toString. NaN and infinities become null.
 func (w *bodyWriter) float(f float64) {
 	if math.IsNaN(f) || math.IsInf(f, 0) {
 		w.dst = append(w.dst, "null"...)
@@ -149,7 +151,7 @@ func (w *bodyWriter) object(v reflect.Value) {
 	w.dst = append(w.dst, '}')
 }
 
-// table writes a map, its entries sorted by key: texts by bytes, numbers by value. A MessageQueue is a key as the object it is.
+// table writes a map sorted by key. MessageQueue keys are written as objects.
 func (w *bodyWriter) table(v reflect.Value) {
 	keys := v.MapKeys()
 	slices.SortFunc(keys, func(a, b reflect.Value) int {
@@ -177,7 +179,7 @@ func (w *bodyWriter) table(v reflect.Value) {
 		case reflect.String:
 			w.text(key.String())
 		case reflect.Struct:
-			w.object(key) // no standard JSON, but the only form that 5.5.0 clients read
+			w.object(key) // invalid JSON, but the only form that 5.5.0 clients accept
 		default:
 			w.text(strconv.FormatInt(key.Int(), 10))
 		}

@@ -1,13 +1,13 @@
 package wire
 
-// RequestCode says what a request asks for (org.apache.rocketmq.remoting.protocol.RequestCode).
+// RequestCode is the type of a request (org.apache.rocketmq.remoting.protocol.RequestCode).
 type RequestCode int32
 
-// ResponseCode is the outcome in an answer (ResponseCode and RemotingSysResponseCode).
+// ResponseCode is the status of a response (ResponseCode and RemotingSysResponseCode).
 type ResponseCode int32
 
-// Request codes. Most of them peregrine only knows by name; SupportedCodes lists what it serves. Codes above 32767 cannot
-// travel in a binary header. Codes 50 to 54 exist in 4.9 only, 2000xx up to 200079 from 5.5 on.
+// Request codes; SupportedCodes lists those that are served. Codes above 32767 do not fit in a
+// binary header. Codes 50 to 54 exist only in 4.9, and the lite topic codes were added in 5.5.
 const (
 	RequestSendMessage                          RequestCode = 10
 	RequestPullMessage                          RequestCode = 11
@@ -154,7 +154,7 @@ const (
 	RequestBatchAckMessage                      RequestCode = 200151
 )
 
-// Response codes. 209 to 211 mean something else in 4.9 (failures of its ACL commands).
+// Response codes. In 4.9, codes 209 to 211 are ACL errors instead.
 const (
 	ResponseSuccess                       ResponseCode = 0
 	ResponseSystemError                   ResponseCode = 1

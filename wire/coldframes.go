@@ -6,9 +6,9 @@ const (
 	FlagOneway   = flagOneway
 )
 
-// AppendResponse appends a whole answer frame to dst. header is nil (no ext fields) or a struct, or pointer to one, with
-// `wire` tags as DecodeHeader describes; body is copied. An answer that would not fit a frame is replaced by SYSTEM_ERROR
-// with a remark that says so, because a longer frame would end the connection.
+// AppendResponse appends a response frame to dst. header is nil, or a struct (or pointer to one)
+// with `wire` tags; see DecodeHeader. body is copied. A response larger than MaxFrameSize would
+// break the connection, so it is replaced by SYSTEM_ERROR.
 func AppendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, header any, body []byte) []byte {
 	begin := len(dst)
 	w := beginFrame(dst, enc, int32(code), opaque, flagResponse, Version, LanguageJava, remark)
@@ -20,15 +20,17 @@ func AppendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, r
 	dst = w.finish(len(body))
 	if len(dst)-begin+len(body) > MaxFrameSize {
 		w = beginFrame(dst[:begin], enc, int32(ResponseSystemError), opaque, flagResponse, Version, LanguageJava,
-			"the answer is larger than a frame of the protocol may be")
+			"the response exceeds the maximum frame size")
 		return w.finish(0)
 	}
 	return append(dst, body...)
 }
 
-// AppendRequest appends a whole request frame to dst; header and body as for AppendResponse. flag is 0 or FlagOneway. The
-// caller keeps the frame below MaxFrameSize.
-func AppendRequest(dst []byte, enc Encoding, code RequestCode, opaque, flag int32, language Language, version int32, header any, body []byte) []byte {
+// AppendRequest appends a request frame to dst. header and body are as for AppendResponse, and flag
+// is 0 or FlagOneway. The caller must enforce MaxFrameSize.
+func AppendRequest(
+	dst []byte, enc Encoding, code RequestCode, opaque, flag int32, language Language, version int32, header any, body []byte,
+) []byte {
 	w := beginFrame(dst, enc, int32(code), opaque, flag, version, language, "")
 	if header != nil {
 		w.beginExt()
@@ -38,10 +40,11 @@ func AppendRequest(dst []byte, enc Encoding, code RequestCode, opaque, flag int3
 	return append(w.finish(len(body)), body...)
 }
 
-// AppendCommand appends c as a whole frame to dst in c.Encoding, ext fields in their order (RemotingCommand.encode).
+// AppendCommand appends c to dst as a frame in c.Encoding, preserving the order of its ext fields
+// (RemotingCommand.encode).
 func AppendCommand(dst []byte, c *Command) []byte {
 	w := beginFrame(dst, c.Encoding, c.Code, c.Opaque, c.Flag, c.Version, c.Language, string(c.Remark))
-	w.hasText = c.Remark != nil
+	w.hasRemark = c.Remark != nil
 	if c.HasExt {
 		w.beginExt()
 		for it := c.ext; ; {
@@ -62,7 +65,7 @@ func AppendCommand(dst []byte, c *Command) []byte {
 	return append(w.finish(len(c.Body)), c.Body...)
 }
 
-// escapedKey is key for names that come from elsewhere.
+// escapedKey is like key, but accepts arbitrary bytes.
 func (w *frameWriter) escapedKey(key []byte) int {
 	if w.enc == EncodingJSON {
 		return w.key(string(appendEscaped(nil, key)))

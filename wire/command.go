@@ -2,7 +2,9 @@ package wire
 
 import "encoding/binary"
 
-// Encoding is the form of a header (org.apache.rocketmq.remoting.protocol.SerializeType). Answers mirror the request's.
+// Encoding is a header's serialization format
+// (org.apache.rocketmq.remoting.protocol.SerializeType). A response uses the encoding of its
+// request.
 type Encoding uint8
 
 // Encodings, with their codes on the wire.
@@ -11,7 +13,7 @@ const (
 	EncodingBinary Encoding = 1
 )
 
-// String is the name that RocketMQ gives the encoding.
+// String returns RocketMQ's name for the encoding.
 func (e Encoding) String() string {
 	if e == EncodingBinary {
 		return "ROCKETMQ"
@@ -19,28 +21,28 @@ func (e Encoding) String() string {
 	return "JSON"
 }
 
-// Version is what peregrine writes into the version field of everything it sends: 5.5.0 (MQVersion).
+// Version is the protocol version that peregrine sends: 5.5.0 (MQVersion).
 const Version int32 = 513
 
-// Versions that decide what a peer may be sent.
+// Peer versions that introduced protocol features.
 const (
-	VersionResetOffsetPush  int32 = 28  // a client from here on takes RESET_CONSUMER_CLIENT_OFFSET
+	VersionResetOffsetPush  int32 = 28  // clients accept RESET_CONSUMER_CLIENT_OFFSET
 	VersionMaxReconsume     int32 = 121 // maxReconsumeTimes of a request overrides the group's
-	VersionStandardJSON     int32 = 401 // a client from here on gets routes with quoted integer keys
-	VersionV5               int32 = 413 // a broker from here on packs queue mappings into its registration
-	VersionGoAwayAfter      int32 = 475 // a client above may be answered GO_AWAY
+	VersionStandardJSON     int32 = 401 // routes have quoted integer keys
+	VersionV5               int32 = 413 // compressed registrations include queue mappings
+	VersionGoAwayAfter      int32 = 475 // later clients understand GO_AWAY
 	flagResponse            int32 = 1
 	flagOneway              int32 = 2
 	serializeTypeKey              = "serializeTypeCurrentRPC"
 	binaryHeaderFixedLength       = 21
 )
 
-// Command is one decoded frame (RemotingCommand). A zero Command may be decoded into any number of times. See the package
-// documentation for how long its slices live.
+// Command is a decoded frame (RemotingCommand) and can be reused. See the package documentation for
+// the lifetime of its slices.
 type Command struct {
 	Encoding Encoding
 	Language Language
-	// HasExt tells that extFields was there, perhaps empty. A binary header cannot tell empty from absent.
+	// HasExt is set if extFields was present, even if empty. Binary headers treat empty as absent.
 	HasExt  bool
 	Code    int32
 	Version int32
@@ -49,33 +51,35 @@ type Command struct {
 	Remark  []byte // nil when absent
 	Body    []byte // never nil after Decode
 	ext     ExtIter
-	send    *SendMessageHeader // ext.letters, decoded; nil = not yet
+	send    *SendMessageHeader // ext.letters in decoded form, or nil
 }
 
 // extEntry is one ext field, unescaped.
 type extEntry struct{ key, value []byte }
 
-// IsResponse tells an answer from a request.
+// IsResponse reports whether c is a response.
 func (c *Command) IsResponse() bool { return c.Flag&flagResponse != 0 }
 
-// IsOneway tells that the sender wants no answer, not even an error.
+// IsOneway reports whether c is a request that must get no response, even on error.
 func (c *Command) IsOneway() bool { return c.Flag&flagOneway != 0 && !c.IsResponse() }
 
-// Send is the header of a send if Decode has read it already, as it does with binary headers whose keys are letters; nil: use
-// SendMessageHeader.DecodeV1 or DecodeV2. It lives as long as the Command's slices.
+// Send returns the send header if Decode has already parsed it, which it does for binary headers
+// with one-letter keys. If it returns nil, use SendMessageHeader.DecodeV1 or DecodeV2. The header
+// is valid as long as the slices of c.
 func (c *Command) Send() *SendMessageHeader { return c.send }
 
-// ExtIter walks the ext fields of a Command in the order of the frame. Duplicates come one by one; the last counts.
+// ExtIter iterates over ext fields in frame order. It yields duplicates; callers should let the
+// last one win.
 type ExtIter struct {
 	table   []extEntry
-	letters []byte // instead: fields whose lengths were checked and whose keys are letters, as they lie in a binary header
+	letters []byte // alternative to table: validated binary entries with one-letter keys
 }
 
-// Ext starts a walk over the ext fields.
+// Ext returns an iterator over the ext fields.
 func (c *Command) Ext() ExtIter { return c.ext }
 
-// Next yields the next field. A value is always text: numbers and booleans of a JSON header in their own spelling. Null
-// values are left out.
+// Next returns the next field. JSON numbers and booleans are returned as their source text, and
+// nulls are skipped.
 //
 // hot: 0 allocs.
 func (it *ExtIter) Next() (key, value []byte, ok bool) {
@@ -92,7 +96,7 @@ func (it *ExtIter) Next() (key, value []byte, ok bool) {
 	return e.key, e.value, true
 }
 
-// GetExt is the value of the ext field called name.
+// GetExt returns the value of the named ext field.
 //
 // hot: 0 allocs.
 func (c *Command) GetExt(name string) (value []byte, ok bool) {
@@ -107,7 +111,7 @@ func (c *Command) GetExt(name string) (value []byte, ok bool) {
 	}
 }
 
-// ExtLen is the number of ext fields.
+// ExtLen returns the number of ext fields.
 func (c *Command) ExtLen() (n int) {
 	for it := c.ext; ; n++ {
 		if _, _, more := it.Next(); !more {

@@ -7,18 +7,17 @@ import (
 	"slices"
 )
 
-// Decoder decodes frames. It owns the scratch memory for unescaped text and the table of ext fields, and is used by one
-// goroutine. The zero Decoder is ready.
+// Decoder decodes frames, reusing its scratch memory. The zero value is ready to use. It is not
+// safe for concurrent use.
 type Decoder struct {
-	scratch []byte     // unescaped texts of the current header
+	scratch []byte     // unescaped strings of the current header
 	ext     []extEntry // fields of the current header
 	json    jsonScanner
-	send    SendMessageHeader // of the current header, if that is a send whose keys are letters
+	send    SendMessageHeader // see Command.Send
 }
 
-// Decode decodes frame, which is one whole frame without its four bytes of length (see SplitFrame), into c. It overwrites
-// every field of c; after an error c is undefined. Any error is one of the ErrMalformed family: close the connection.
-// Mirrors RemotingCommand.decode.
+// Decode decodes a frame without its length field (see SplitFrame), overwriting c. Errors match
+// ErrMalformed and leave c undefined. It mirrors RemotingCommand.decode.
 //
 // hot: 0 allocs once the scratch has grown to the connection's headers, no maps.
 func (d *Decoder) Decode(frame []byte, c *Command) error {
@@ -46,7 +45,7 @@ func (d *Decoder) Decode(frame []byte, c *Command) error {
 	return nil
 }
 
-// headerOf cuts the header out of a frame.
+// headerOf returns the encoding and header of a frame.
 func headerOf(frame []byte) (Encoding, []byte, error) {
 	if len(frame) < FrameLengthMin || len(frame) > FrameLengthMax {
 		return 0, nil, ErrFrameLength
@@ -85,7 +84,7 @@ func (d *Decoder) decodeBinary(h []byte, c *Command) error {
 		return ErrHeaderBinary
 	}
 	c.HasExt = n > 0
-	h = h[:n:n] // bytes behind the entries are ignored, as RocketMQ does
+	h = h[:n:n] // ignore trailing bytes, like Apache RocketMQ
 	switch RequestCode(c.Code) {
 	case RequestSendMessageV2, RequestSendBatchMessage:
 		if d.send.decodeLetters(h) {
@@ -117,8 +116,8 @@ func (d *Decoder) decodeBinary(h []byte, c *Command) error {
 	return nil
 }
 
-// decodeJSON mirrors RemotingSerializable.decode of a RemotingCommand, with the tolerance of fastjson that clients rely
-// on: numbers as text, ext values that are numbers or booleans, white space, unknown keys, any order.
+// decodeJSON mirrors RemotingSerializable.decode. Clients rely on fastjson's leniency, so it
+// accepts quoted numbers, non-string ext values, white space, unknown keys and any key order.
 func (d *Decoder) decodeJSON(h []byte, c *Command) error {
 	s := &d.json
 	s.start(h, d.scratchFor(h))
@@ -209,7 +208,8 @@ func (d *Decoder) decodeExt(s *jsonScanner, c *Command) error {
 	return nil
 }
 
-// addExt appends an entry, field by field: put together first, its copy would wait for what was written a moment before.
+// addExt builds the entry in place. Copying a freshly written struct would stall on store
+// forwarding.
 func addExt(ext []extEntry, key, value []byte) []extEntry {
 	n := len(ext)
 	if n == cap(ext) {
@@ -221,8 +221,8 @@ func addExt(ext []extEntry, key, value []byte) []extEntry {
 	return ext
 }
 
-// scratchFor gives room for everything unescaping h can yield, so that the scanner need not check: unescaped text is never
-// longer than its escaped form. Headers without a backslash need none.
+// scratchFor returns a buffer large enough to unescape all of h, so that the scanner need not grow
+// it. Unescaping never lengthens a string. It returns nil if h has no escapes.
 func (d *Decoder) scratchFor(h []byte) []byte {
 	if bytes.IndexByte(h, '\\') < 0 {
 		if cap(d.scratch) > scratchKeepBytes {

@@ -23,7 +23,7 @@ func TestJSONHeadersAreReadTolerantly(t *testing.T) {
 		want         Command
 		ext          map[string]string
 	}{
-		{"numbers as texts", `{"code":"105","flag":"2","opaque":"-7","version":"401"}`,
+		{"quoted numbers", `{"code":"105","flag":"2","opaque":"-7","version":"401"}`,
 			Command{Code: 105, Flag: 2, Opaque: -7, Version: 401}, nil},
 		{"white space, any order, unknown keys", " {\n\t\"opaque\" : 3 , \"unknown\":{\"a\":[1,{\"b\":\"}\"}]} ,\"code\":1 } ",
 			Command{Code: 1, Opaque: 3}, nil},
@@ -31,16 +31,20 @@ func TestJSONHeadersAreReadTolerantly(t *testing.T) {
 		{"unknown language", `{"opaque":1,"language":"COBOL"}`, Command{Opaque: 1, Language: LanguageUnknown}, nil},
 		{"language as number", `{"opaque":1,"language":9}`, Command{Opaque: 1, Language: LanguageGo}, nil},
 		{"language as wrong number", `{"opaque":1,"language":99}`, Command{Opaque: 1, Language: LanguageUnknown}, nil},
-		{"nulls", `{"opaque":1,"remark":null,"extFields":null,"code":null,"language":null}`, Command{Opaque: 1, Language: LanguageUnknown}, nil},
-		{"ext values of the C++ and ali-ons clients", `{"opaque":1,"extFields":{"a":4,"b":true,"c":null,"d":-1.5,"e":"x","f":{"g":"]"},"h":false}}`,
-			Command{Opaque: 1, HasExt: true}, map[string]string{"a": "4", "b": "true", "d": "-1.5", "e": "x", "f": `{"g":"]"}`, "h": "false"}},
+		{"nulls", `{"opaque":1,"remark":null,"extFields":null,"code":null,"language":null}`,
+			Command{Opaque: 1, Language: LanguageUnknown}, nil},
+		{"ext values of the C++ and ali-ons clients",
+			`{"opaque":1,"extFields":{"a":4,"b":true,"c":null,"d":-1.5,"e":"x","f":{"g":"]"},"h":false}}`,
+			Command{Opaque: 1, HasExt: true}, map[string]string{"a": "4", "b": "true", "d": "-1.5", "e": "x", "f": `{"g":"]"}`,
+				"h": "false"}},
 		{"duplicate keys", `{"opaque":1,"opaque":2,"extFields":{"a":"1"},"extFields":{"b":"1","b":"2"}}`,
 			Command{Opaque: 2, HasExt: true}, map[string]string{"b": "2"}},
 		{"escapes", `{"opaque":1,"remark":"\"\\\/\b\f\n\r\t\u0001\u00e9\u8ba2\ud83d\ude00","extFields":{"\u006bey":"v\u0002"}}`,
 			Command{Opaque: 1, HasExt: true, Remark: []byte("\"\\/\b\f\n\r\t\x01é订😀")}, map[string]string{"key": "v\x02"}},
 		{"lone surrogates", `{"opaque":1,"remark":"\ud83d \ude00 \ud83d\u0041 \ud83d"}`,
 			Command{Opaque: 1, Remark: []byte("\uFFFD \uFFFD \uFFFDA \uFFFD")}, nil},
-		{"raw UTF-8 and invalid UTF-8 pass through", "{\"opaque\":1,\"remark\":\"订\xff\"}", Command{Opaque: 1, Remark: []byte("订\xff")}, nil},
+		{"raw UTF-8 and invalid UTF-8 pass through", "{\"opaque\":1,\"remark\":\"订\xff\"}",
+			Command{Opaque: 1, Remark: []byte("订\xff")}, nil},
 		{"serialize type is ignored", `{"opaque":1,"serializeTypeCurrentRPC":{"odd":1}}`, Command{Opaque: 1}, nil},
 		{"empty ext", `{"opaque":1,"extFields":{}}`, Command{Opaque: 1, HasExt: true}, nil},
 	} {
@@ -75,9 +79,11 @@ func TestBrokenJSONHeadersAreErrors(t *testing.T) {
 		{`{"opaque":1`, ErrHeaderJSON}, {`{"opaque":1}x`, ErrHeaderJSON}, {`{"opaque":1,}`, ErrHeaderJSON}, {`{"opaque" 1}`, ErrHeaderJSON},
 		{`{opaque:1}`, ErrHeaderJSON}, {`{'opaque':1}`, ErrHeaderJSON}, {`{"opaque":}`, ErrHeaderJSON}, {`{"opaque":1.5}`, ErrHeaderNumber},
 		{`{"opaque":2147483648}`, ErrHeaderNumber}, {`{"opaque":"x"}`, ErrHeaderNumber}, {`{"opaque":true}`, ErrHeaderNumber},
-		{`{"opaque":1,"remark":"`, ErrHeaderJSON}, {`{"opaque":1,"remark":"\`, ErrHeaderJSON}, {`{"opaque":1,"remark":"\x"}`, ErrHeaderJSON},
+		{`{"opaque":1,"remark":"`, ErrHeaderJSON}, {`{"opaque":1,"remark":"\`, ErrHeaderJSON},
+		{`{"opaque":1,"remark":"\x"}`, ErrHeaderJSON},
 		{`{"opaque":1,"remark":"\u12"}`, ErrHeaderJSON}, {`{"opaque":1,"remark":"\u12g4"}`, ErrHeaderJSON},
-		{`{"opaque":1,"extFields":[]}`, ErrHeaderJSON}, {`{"opaque":1,"extFields":"x"}`, ErrHeaderJSON}, {`{"opaque":1,"extFields":{"a"}}`, ErrHeaderJSON},
+		{`{"opaque":1,"extFields":[]}`, ErrHeaderJSON}, {`{"opaque":1,"extFields":"x"}`, ErrHeaderJSON},
+		{`{"opaque":1,"extFields":{"a"}}`, ErrHeaderJSON},
 		{`{"opaque":1,"x":{]}`, ErrHeaderJSON}, {`{"opaque":1,"x":[}]}`, ErrHeaderJSON}, {`{"opaque":1,"x":nul}`, ErrHeaderJSON},
 		{`{"opaque":1,"x":` + deep + `}`, ErrDepth}, {`{"opaque":1,"extFields":{"x":` + deep + `}}`, ErrDepth},
 		{`{"opaque":1,"extFields":{` + strings.Join(many, ",") + `}}`, ErrTooManyExt},
@@ -95,11 +101,11 @@ func TestBinaryHeaderLengthsAreChecked(t *testing.T) {
 	whole := AppendSendRequestV2(nil, EncodingBinary, 7, 0, sampleSend(), nil)[4:]
 	var d Decoder
 	var c Command
-	for n := 4; n < len(whole); n++ { // every cut, with a header length that fits
-		cut := slices.Clone(whole[:n])
-		binary.BigEndian.PutUint32(cut, 1<<24|uint32(n-4))
-		if err := d.Decode(cut, &c); err == nil {
-			t.Fatalf("cut to %d bytes: no error", n)
+	for n := 4; n < len(whole); n++ { // truncate at every byte and fix up the header length
+		truncated := slices.Clone(whole[:n])
+		binary.BigEndian.PutUint32(truncated, 1<<24|uint32(n-4))
+		if err := d.Decode(truncated, &c); err == nil {
+			t.Fatalf("truncated to %d bytes: no error", n)
 		}
 	}
 	for _, at := range []int{17, 21, 25, 28} { // remark, ext, key and value length
@@ -117,8 +123,8 @@ func TestBinaryHeaderLengthsAreChecked(t *testing.T) {
 	}
 }
 
-// TestPopCodesAreCutByBinaryHeaders is what 5.5.0 does, too: code 200050 arrives as 3442.
-func TestPopCodesAreCutByBinaryHeaders(t *testing.T) {
+// As in 5.5.0, code 200050 is truncated to 3442.
+func TestBinaryHeadersTruncatePopCodes(t *testing.T) {
 	var d Decoder
 	var c Command
 	decodeWhole(t, &d, AppendRequest(nil, EncodingBinary, RequestPopMessage, 1, 0, LanguageJava, Version, nil, nil), &c)
@@ -195,8 +201,10 @@ func TestMissingAndWrongFieldsAreNamed(t *testing.T) {
 	}
 	var cold UpdateConsumerOffsetRequestHeader
 	check("cold", DecodeHeader(frame(map[string]string{"consumerGroup": "g", "topic": "t", "queueId": "0"}), &cold), "commitOffset")
-	check("cold", DecodeHeader(frame(map[string]string{"consumerGroup": "g", "topic": "t", "queueId": "4294967296", "commitOffset": "1"}), &cold), "queueId")
-	check("cold", DecodeHeader(frame(map[string]string{"consumerGroup": "g", "topic": "t", "queueId": "1", "commitOffset": ""}), &cold), "commitOffset")
+	check("cold", DecodeHeader(frame(map[string]string{"consumerGroup": "g", "topic": "t", "queueId": "4294967296",
+		"commitOffset": "1"}), &cold), "queueId")
+	check("cold", DecodeHeader(frame(map[string]string{"consumerGroup": "g", "topic": "t", "queueId": "1", "commitOffset": ""}), &cold),
+		"commitOffset")
 }
 
 func mustDecode(t testing.TB, frame []byte) *Command {
@@ -208,7 +216,8 @@ func mustDecode(t testing.TB, frame []byte) *Command {
 }
 
 func TestBooleansAreReadInEverySpelling(t *testing.T) {
-	for text, want := range map[string]bool{"true": true, "TRUE": true, "True": true, "1": true, "false": false, "0": false, "FALSE": false, "": false, "yes": false} {
+	for text, want := range map[string]bool{"true": true, "TRUE": true, "True": true, "1": true, "false": false, "0": false,
+		"FALSE": false, "": false, "yes": false} {
 		var h DeleteSubscriptionGroupRequestHeader
 		c := Command{ext: ExtIter{table: []extEntry{{[]byte("groupName"), []byte("g")}, {[]byte("cleanOffset"), []byte(text)}}}}
 		if err := DecodeHeader(&c, &h); err != nil || h.CleanOffset != want {
@@ -236,13 +245,15 @@ func TestOptionalFieldsStayNilWhenAbsent(t *testing.T) {
 	}
 }
 
-func TestNumbersHaveJavasRange(t *testing.T) {
-	for text, want := range map[string]int64{"0": 0, "-0": 0, "+5": 5, "9223372036854775807": 1<<63 - 1, "-9223372036854775808": -1 << 63, "0000000000000000000000001": 1} {
+func TestNumberRangeMatchesJava(t *testing.T) {
+	for text, want := range map[string]int64{"0": 0, "-0": 0, "+5": 5, "9223372036854775807": 1<<63 - 1,
+		"-9223372036854775808": -1 << 63, "0000000000000000000000001": 1} {
 		if n, ok := parseInt64([]byte(text)); !ok || n != want {
 			t.Errorf("%s: %d, %v", text, n, ok)
 		}
 	}
-	for _, text := range []string{"", "-", "+", "9223372036854775808", "-9223372036854775809", "99999999999999999999999", "1 ", " 1", "1.0", "0x1", "1_0"} {
+	for _, text := range []string{"", "-", "+", "9223372036854775808", "-9223372036854775809", "99999999999999999999999",
+		"1 ", " 1", "1.0", "0x1", "1_0"} {
 		if n, ok := parseInt64([]byte(text)); ok {
 			t.Errorf("%q is %d", text, n)
 		}
@@ -256,7 +267,7 @@ func TestSupportedCodesAreSortedAndComplete(t *testing.T) {
 	}
 	for i, row := range rows {
 		if i > 0 && rows[i-1].Code == row.Code {
-			t.Errorf("%d is there twice", row.Code)
+			t.Errorf("duplicate code %d", row.Code)
 		}
 		if found, ok := FindCode(row.Code); !ok || found.Name != row.Name || row.Role < RoleBroker || row.Role > RoleClient {
 			t.Errorf("%d: %+v", row.Code, found)
@@ -269,8 +280,8 @@ func TestSupportedCodesAreSortedAndComplete(t *testing.T) {
 	}
 }
 
-// TestOversizedAnswersBecomeErrors keeps the connection of a client that asks for more than a frame can hold.
-func TestOversizedAnswersBecomeErrors(t *testing.T) {
+// An oversized frame would make the client disconnect.
+func TestOversizedResponsesBecomeErrors(t *testing.T) {
 	for _, enc := range bothEncodings {
 		c := mustDecode(t, AppendResponse(nil, enc, 9, ResponseSuccess, "", nil, make([]byte, MaxFrameSize-8)))
 		if ResponseCode(c.Code) != ResponseSystemError || len(c.Body) != 0 || c.Opaque != 9 || len(c.Remark) == 0 {
@@ -279,8 +290,7 @@ func TestOversizedAnswersBecomeErrors(t *testing.T) {
 	}
 }
 
-// TestAnswersAreStandardJSON decodes what we write with a strict reader.
-func TestAnswersAreStandardJSON(t *testing.T) {
+func TestResponsesAreStandardJSON(t *testing.T) {
 	remark := "a\"b\\c\x01\n订\u2028</script>"
 	frame := AppendResponse(nil, EncodingJSON, -1, ResponseTopicNotExist, remark, OffsetResponseHeader{Offset: -1}, nil)
 	var got struct {
@@ -291,7 +301,8 @@ func TestAnswersAreStandardJSON(t *testing.T) {
 	if err := json.Unmarshal(frame[8:], &got); err != nil {
 		t.Fatal(err)
 	}
-	if got.Remark != remark || got.ExtFields["offset"] != "-1" || got.Opaque != -1 || got.Flag != 1 || got.Code != 17 || got.Version != Version {
+	if got.Remark != remark || got.ExtFields["offset"] != "-1" || got.Opaque != -1 || got.Flag != 1 || got.Code != 17 ||
+		got.Version != Version {
 		t.Errorf("%+v", got)
 	}
 }

@@ -8,28 +8,29 @@ import (
 	"strconv"
 )
 
-// ErrBody is what every error about an unreadable body matches with errors.Is. The connection stays usable.
+// ErrBody matches every error about an undecodable body. The connection remains usable.
 var ErrBody = errors.New("wire: malformed body")
 
 func bodyError(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrBody}, args...)...)
 }
 
-// StandardJSON turns JSON as Java programs write it with fastjson into standard JSON without white space:
-//   - integer keys without quotes become texts: {0:"a"} → {"0":"a"}
-//   - object keys become texts that hold the object: {{"queueId":0}:1} → {"{\"queueId\":0}":1}
-//   - {"$ref":"$.a.b[0]"} becomes a copy of what it points to
-//   - the member @type of an object is dropped
+// StandardJSON converts the output of Java's fastjson to compact standard JSON:
 //
-// Standard JSON comes out as it is, white space aside. Depth, size and work are bounded (limits.go); a reference to
-// something that contains it is an error. All errors match ErrBody. src is borrowed, the result is new memory.
+//	{0:"a"}              integer keys are quoted: {"0":"a"}
+//	{{"queueId":0}:1}    object keys become strings: {"{\"queueId\":0}":1}
+//	{"$ref":"$.a.b[0]"}  references are replaced by a copy of their target
+//	{"@type":"..."}      type members are dropped
+//
+// Other input only loses its white space. Depth, size and work are limited (limits.go), and
+// circular references are rejected. All errors match ErrBody. The result does not alias src.
 func StandardJSON(src []byte) ([]byte, error) {
 	s := standardizer{src: src, out: make([]byte, 0, len(src)+len(src)/8), outMax: max(2*len(src), StandardJSONBytesMax)}
 	if err := s.value(0); err != nil {
 		return nil, err
 	}
 	if s.peek() != 0 {
-		return nil, s.fail("text behind the value")
+		return nil, s.fail("unexpected data after the value")
 	}
 	return s.out, nil
 }
@@ -40,19 +41,19 @@ type standardizer struct {
 	pos     int
 	out     []byte
 	outMax  int
-	inKey   bool // inside an object key; those do not nest, as their escapes would double at each level
-	scanned int  // bytes looked at to resolve references
+	inKey   bool // object keys must not nest, since escapes would double at each level
+	scanned int  // bytes scanned to resolve references
 }
 
 func (s *standardizer) fail(what string) error { return bodyError("%s at byte %d", what, s.pos) }
 
-// peek skips white space and shows the next byte, 0 at the end.
+// peek skips white space and returns the next byte, or 0 at the end.
 func (s *standardizer) peek() byte {
 	for ; s.pos < len(s.src); s.pos++ {
 		switch c := s.src[s.pos]; c {
 		case ' ', '\t', '\n', '\r':
 		case 0:
-			return 1 // not the end, and nothing that may come here
+			return 1 // an invalid byte that is distinct from the end
 		default:
 			return c
 		}
@@ -60,13 +61,12 @@ func (s *standardizer) peek() byte {
 	return 0
 }
 
-// value copies the value that comes next.
 func (s *standardizer) value(depth int) error {
 	if len(s.out) > s.outMax {
-		return s.fail("the body grows too large")
+		return s.fail("expanded body is too large")
 	}
 	if depth > JSONDepthMax {
-		return s.fail("nested too deeply, or a reference to what contains it")
+		return s.fail("nested too deeply, or a circular reference")
 	}
 	switch c := s.peek(); c {
 	case '{':
@@ -92,7 +92,7 @@ func (s *standardizer) value(depth int) error {
 				s.out = append(s.out, ']')
 				return nil
 			default:
-				return s.fail("neither comma nor bracket")
+				return s.fail("expected ',' or ']'")
 			}
 		}
 	case '"':
@@ -102,7 +102,6 @@ func (s *standardizer) value(depth int) error {
 	}
 }
 
-// object copies the object whose brace comes next.
 func (s *standardizer) object(depth int) error {
 	begin := s.pos
 	s.pos++
@@ -122,7 +121,7 @@ func (s *standardizer) object(depth int) error {
 			return err
 		}
 		if s.peek() != ':' {
-			return s.fail("no colon behind a key")
+			return s.fail("expected ':' after a key")
 		}
 		s.pos++
 		s.out = append(s.out, ':')
@@ -149,19 +148,19 @@ func (s *standardizer) object(depth int) error {
 			s.out = append(s.out, '}')
 			return nil
 		default:
-			return s.fail("neither comma nor brace")
+			return s.fail("expected ',' or '}'")
 		}
 	}
 }
 
-// key copies a key as a text.
+// key copies a key, converting it to a string.
 func (s *standardizer) key(depth int) error {
 	switch c := s.peek(); {
 	case c == '"':
 		return s.text()
 	case c == '{':
 		if s.inKey {
-			return s.fail("an object key inside an object key")
+			return s.fail("nested object key")
 		}
 		at := len(s.out)
 		s.inKey = true
@@ -178,17 +177,17 @@ func (s *standardizer) key(depth int) error {
 		for s.pos++; s.pos < len(s.src) && s.src[s.pos] >= '0' && s.src[s.pos] <= '9'; s.pos++ {
 		}
 		if s.src[s.pos-1] == '-' {
-			return s.fail("a key that is no number")
+			return s.fail("invalid numeric key")
 		}
 		s.out = append(s.out, '"')
 		s.out = append(s.out, s.src[start:s.pos]...)
 		s.out = append(s.out, '"')
 		return nil
 	}
-	return s.fail("a key that is neither text nor number nor object")
+	return s.fail("key is not a string, number or object")
 }
 
-// text copies a text. Its escapes are checked, raw control characters become escapes.
+// text copies a string, validating its escapes and escaping raw control characters.
 func (s *standardizer) text() error {
 	src := s.src
 	s.out = append(s.out, '"')
@@ -203,7 +202,7 @@ func (s *standardizer) text() error {
 		case c == '\\':
 			i++
 			if i >= len(src) || src[i] != 'u' && unescape[src[i]] == 0 || src[i] == 'u' && hex4(src, i+1) < 0 {
-				return s.fail("a wrong escape in a text")
+				return s.fail("invalid escape sequence")
 			}
 		case c < 0x20:
 			s.out = append(s.out, src[start:i]...)
@@ -211,25 +210,25 @@ func (s *standardizer) text() error {
 			start = i + 1
 		}
 	}
-	return s.fail("a text without end")
+	return s.fail("unterminated string")
 }
 
 // literal copies a number, true, false or null.
 func (s *standardizer) literal() error {
 	scan := jsonScanner{src: s.src, pos: s.pos}
 	if !scan.skipLiteral() {
-		return s.fail("no value")
+		return s.fail("expected a value")
 	}
 	word := s.src[s.pos:scan.pos]
 	if c := word[0]; (c < 'a' || c > 'z') && !json.Valid(word) {
-		return s.fail("a wrong number")
+		return s.fail("invalid number")
 	}
 	s.out = append(s.out, word...)
 	s.pos = scan.pos
 	return nil
 }
 
-// reference copies what the path in the text that comes next points to. begin is where the object around it starts.
+// reference reads a path and copies its target. begin is the offset of the enclosing object.
 func (s *standardizer) reference(begin, depth int) error {
 	at := len(s.out)
 	if err := s.text(); err != nil {
@@ -238,23 +237,23 @@ func (s *standardizer) reference(begin, depth int) error {
 	path := unquote(s.out[at:])
 	s.out = s.out[:at]
 	if s.peek() != '}' {
-		return s.fail("a reference with more members")
+		return s.fail("unexpected member after $ref")
 	}
 	s.pos++
-	behind := s.pos
+	after := s.pos
 	target, ok := s.find(path)
 	if !ok || target == begin {
-		return s.fail("a reference to nothing, to itself or too many of them")
+		return s.fail("dangling or circular reference, or too many references")
 	}
 	s.pos = target
 	if err := s.value(depth + 1); err != nil {
 		return err
 	}
-	s.pos = behind
+	s.pos = after
 	return nil
 }
 
-// unquote is the content of a JSON text.
+// unquote decodes a JSON string.
 func unquote(text []byte) string {
 	if bytes.IndexByte(text, '\\') < 0 {
 		return string(text[1 : len(text)-1])
@@ -267,11 +266,11 @@ func unquote(text []byte) string {
 	return string(content)
 }
 
-// find walks a path of fastjson ("$", "$.name.name[2]", names with backslashes before special characters, also
-// ["name"]) and gives the position of its target.
+// find returns the offset of the value at a fastjson path such as $, $.a.b[2] or $["a"]. A
+// backslash escapes special characters in names.
 func (s *standardizer) find(path string) (position int, ok bool) {
 	if path == "" || path[0] != '$' {
-		return 0, false // ".." and "@" only ever point to something around the reference
+		return 0, false // ".." and "@" are always circular
 	}
 	scan := jsonScanner{src: s.src}
 	for path = path[1:]; path != ""; {
@@ -285,7 +284,7 @@ func (s *standardizer) find(path string) (position int, ok bool) {
 	return scan.pos, true
 }
 
-// pathStep cuts the first step off a path: a name, or an index when name is empty.
+// pathStep splits off the first element of a path: a name, or an index if name is empty.
 func pathStep(path string) (name string, index int, rest string, ok bool) {
 	if path[0] == '.' {
 		var b []byte
@@ -310,18 +309,18 @@ func pathStep(path string) (name string, index int, rest string, ok bool) {
 	return "", index, path[end+1:], err == nil && index >= 0
 }
 
-// enter moves scan, which stands before an object or a list, to the member called name, or to the item at index.
+// enter advances scan from the start of an object or array to the given member or element.
 func (s *standardizer) enter(scan *jsonScanner, name string, index int) bool {
-	open, shut := byte('{'), byte('}')
+	open, closing := byte('{'), byte('}')
 	if index >= 0 {
-		open, shut = '[', ']'
+		open, closing = '[', ']'
 	}
 	if !scan.open(open) {
 		return false
 	}
 	for i := 0; ; i++ {
 		before := scan.pos
-		if scan.peek() == shut {
+		if scan.peek() == closing {
 			return false
 		}
 		if index < 0 {
@@ -351,8 +350,8 @@ func (s *standardizer) enter(scan *jsonScanner, name string, index int) bool {
 	}
 }
 
-// AppendBareIntKeys copies compact standard JSON to dst and takes the quotes off all object keys that are integers, as
-// Java writes them. Only name server routes for clients below VersionStandardJSON want this. src is borrowed.
+// AppendBareIntKeys appends the compact standard JSON src to dst, unquoting integer keys as
+// fastjson does. It is needed only for routes sent to clients below VersionStandardJSON.
 func AppendBareIntKeys(dst, src []byte) []byte {
 	for i := 0; i < len(src); {
 		quote := bytes.IndexByte(src[i:], '"')

@@ -1,8 +1,8 @@
-// Package wire owns the bytes of the RocketMQ remoting protocol: frames, both header encodings, request and response
-// codes, typed headers and the JSON of bodies. It speaks to 4.9.x and 5.x clients and brokers.
+// Package wire encodes and decodes RocketMQ's Remoting protocol, versions 4.9.x and 5.x: frames,
+// both header encodings, request and response codes, typed headers and JSON bodies.
 //
-// It opens no connection, keeps no state besides the scratch memory of a [Decoder], and starts no goroutine. Functions may
-// be called from any goroutine; a Decoder, the [Command] it filled and the iterators over that belong to one.
+// It does no I/O; package client provides connections. Functions are safe for concurrent use, but a
+// [Decoder], the [Command] it fills and their iterators belong to one goroutine.
 //
 // # Frame layout
 //
@@ -13,8 +13,8 @@
 //	8       H     bytes   header
 //	8+H     B     bytes   body, B = L - 4 - H
 //
-// Decoder.Decode takes a frame without its length field, so from offset 4 on. Mirrors NettyDecoder, NettyEncoder and
-// RemotingCommand.
+// Decoder.Decode takes a frame without its length field, so from offset 4 on. Mirrors NettyDecoder,
+// NettyEncoder and RemotingCommand.
 //
 // # Binary header (RocketMQSerializable)
 //
@@ -31,12 +31,13 @@
 //
 // # JSON header (RemotingSerializable)
 //
-// An object with the keys code, extFields (object of texts), flag, language, opaque, remark, serializeTypeCurrentRPC,
-// version; written in this order without white space, null values left out.
+// An object with the keys code, extFields (string values), flag, language, opaque, remark,
+// serializeTypeCurrentRPC, version; written in this order without white space, null values left
+// out.
 //
 // # Ownership
 //
-// Every slice in a Command, in a hot typed header and from an iterator aliases the frame or the Decoder's scratch. It is
-// valid until the frame's bytes change or the same Decoder decodes again, whichever comes first. Cold headers and bodies
-// hold copies.
+// The slices in a Command, its iterators, SendMessageHeader and PullMessageHeader alias the frame
+// or the Decoder's scratch memory. They are valid until the frame is modified or the Decoder is
+// used again. DecodeHeader and DecodeBody make copies.
 package wire

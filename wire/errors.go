@@ -5,17 +5,18 @@ import (
 	"fmt"
 )
 
-// ErrMalformed is what every error about an undecodable frame matches with errors.Is. Nothing on that connection can be
-// trusted any more: close it without an answer, as RocketMQ does.
+// ErrMalformed matches every error about an undecodable frame. The stream cannot be trusted
+// afterwards, so close the connection without responding, as Apache RocketMQ does.
 var ErrMalformed = errors.New("wire: malformed")
 
-// Errors of the ErrMalformed family; values, because a hostile client can make them at any rate.
+// These errors match ErrMalformed. They are preallocated because clients can trigger them at any
+// rate.
 var (
 	ErrFrameLength   error = malformedError("frame length outside 4 … 16777212")
 	ErrEncoding      error = malformedError("header encoding is neither JSON nor binary")
-	ErrHeaderLength  error = malformedError("header length points behind the frame")
-	ErrHeaderBinary  error = malformedError("binary header does not parse")
-	ErrHeaderJSON    error = malformedError("JSON header does not parse")
+	ErrHeaderLength  error = malformedError("header length exceeds the frame")
+	ErrHeaderBinary  error = malformedError("invalid binary header")
+	ErrHeaderJSON    error = malformedError("invalid JSON header")
 	ErrHeaderNumber  error = malformedError("number in the JSON header is not a 32-bit integer")
 	ErrMissingOpaque error = malformedError("JSON header without opaque")
 	ErrTooManyExt    error = malformedError("too many ext fields")
@@ -28,11 +29,11 @@ func (e malformedError) Error() string { return "wire: malformed: " + string(e) 
 
 func (e malformedError) Is(target error) bool { return target == ErrMalformed }
 
-// HeaderError tells which ext field of a request keeps it from being understood. The frame itself is sound: answer with
-// an error code and this text, and keep the connection.
+// HeaderError reports a missing or invalid ext field. The frame itself is valid, so send an error
+// response and keep the connection.
 type HeaderError struct {
 	Field  string // full name of the field, also for the one-letter keys of SEND_MESSAGE_V2
-	Value  string // the offending text, cut to 64 bytes; empty when Reason is ReasonMissing
+	Value  string // truncated to 64 bytes; empty for ReasonMissing
 	Reason string
 }
 

@@ -2,8 +2,8 @@ package wire
 
 import "encoding/binary"
 
-// FrameLength checks the length field of a frame, given as its first four bytes read as a big-endian int32, and returns it
-// as the number of bytes that follow the field. The error is ErrFrameLength.
+// FrameLength validates a frame's length field and returns the number of bytes that follow it, or
+// ErrFrameLength.
 //
 // hot: 0 allocs.
 func FrameLength(prefix int32) (n int, err error) {
@@ -13,9 +13,9 @@ func FrameLength(prefix int32) (n int, err error) {
 	return int(prefix), nil
 }
 
-// SplitFrame looks at the start of buf. When a whole frame is there, frame is that frame without its length field, as
-// Decoder.Decode takes it, aliasing buf, and size counts its bytes with the field. When it is not, frame is nil and size is
-// how many bytes are needed: 4 until the length is known, then the whole frame.
+// SplitFrame returns the first frame in buf without its length field, and its size including that
+// field. The frame aliases buf. If it is incomplete, frame is nil and size is the number of bytes
+// needed: 4 until the length is known.
 //
 // hot: 0 allocs.
 func SplitFrame(buf []byte) (frame []byte, size int, err error) {

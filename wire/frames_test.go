@@ -30,7 +30,7 @@ type capturedFrame struct {
 		Version   int32
 		Opaque    int32
 		Flag      int32
-		Remark    *string // its first line, without blanks at the end
+		Remark    *string // first line only, without trailing spaces
 		ExtFields map[string]string
 	}
 	BodyLen      int
@@ -98,7 +98,7 @@ func extMap(c *Command) map[string]string {
 	}
 }
 
-// TestCapturedHeadersDecode compares every header with what was recorded beside it.
+// Compares each decoded header with the one stored in the capture.
 func TestCapturedHeadersDecode(t *testing.T) {
 	var d Decoder
 	var c Command
@@ -130,8 +130,7 @@ func TestCapturedHeadersDecode(t *testing.T) {
 	}
 }
 
-// TestCapturedFramesAreRewrittenByteForByte decodes and encodes. Go's client has its own order of keys: there the
-// rewritten frame must mean the same.
+// The Go client orders keys differently, so its frames need only be equivalent.
 func TestCapturedFramesAreRewrittenByteForByte(t *testing.T) {
 	var d, d2 Decoder
 	var c, c2 Command
@@ -153,22 +152,23 @@ func TestCapturedFramesAreRewrittenByteForByte(t *testing.T) {
 			t.Errorf("%s: %q became %q", f.where, f.raw, got)
 		}
 	}
-	t.Logf("%d frames came out byte for byte", same)
+	t.Logf("%d frames were identical", same)
 }
 
-// looseKeys are ext fields that any request may carry beside those of its header.
-var looseKeys = []string{"ns", "nsd", "bname", "oway", "lo", "AccessKey", "Signature", "SecurityToken", "OnsChannel", "ReqT",
+// commonKeys are ext fields that any request may carry in addition to its own.
+var commonKeys = []string{"ns", "nsd", "bname", "oway", "lo", "AccessKey", "Signature", "SecurityToken", "OnsChannel", "ReqT",
 	"maxMsgBytes", "requestSource"}
 
-func withoutLooseKeys(m map[string]string) map[string]string {
+func withoutCommonKeys(m map[string]string) map[string]string {
 	m = maps.Clone(m)
-	for _, key := range looseKeys {
+	for _, key := range commonKeys {
 		delete(m, key)
 	}
 	return m
 }
 
-// TestTypedHeadersKeepEveryField decodes the ext fields of each code we have a header for and writes them again.
+// TestTypedHeadersKeepEveryField decodes the ext fields of each code we have a header for and
+// writes them again.
 func TestTypedHeadersKeepEveryField(t *testing.T) {
 	var d, d2 Decoder
 	var c, c2 Command
@@ -183,7 +183,7 @@ func TestTypedHeadersKeepEveryField(t *testing.T) {
 		if f.Kind == "response" {
 			prototype = row.Response
 		}
-		want := withoutLooseKeys(f.Header.ExtFields)
+		want := withoutCommonKeys(f.Header.ExtFields)
 		if prototype == nil || f.Kind == "response" && len(want) == 0 {
 			if len(want) != 0 {
 				t.Errorf("%s: %s has no header for %v", f.where, row.Name, want)
@@ -225,7 +225,7 @@ func TestTypedHeadersKeepEveryField(t *testing.T) {
 			}
 		}
 		decodeWhole(t, &d2, rewritten, &c2)
-		if got := withoutLooseKeys(extMap(&c2)); !maps.Equal(got, want) && !onlyDefaultsAdded(got, want) {
+		if got := withoutCommonKeys(extMap(&c2)); !maps.Equal(got, want) && !onlyDefaultsAdded(got, want) {
 			t.Errorf("%s: %s: %v became %v", f.where, row.Name, want, got)
 		}
 		if c2.Code != c.Code || c2.Opaque != c.Opaque || c2.Flag != c.Flag || !bytes.Equal(c2.Body, c.Body) {
@@ -237,7 +237,8 @@ func TestTypedHeadersKeepEveryField(t *testing.T) {
 	}
 }
 
-// onlyDefaultsAdded allows what an absent optional field means, and the empty group of UNREGISTER_CLIENT to vanish.
+// onlyDefaultsAdded reports whether got differs from want only by added defaults and dropped empty
+// values.
 func onlyDefaultsAdded(got, want map[string]string) bool {
 	for key, value := range got {
 		if original, ok := want[key]; ok && original != value || !ok && value != "false" && value != "0" {
@@ -278,7 +279,7 @@ func checkV1(t *testing.T, h *SendMessageHeader, c *Command, want map[string]str
 	}
 }
 
-// TestRecordsInBodiesAreRewrittenByteForByte walks the stored messages in answers and the elements of batches.
+// Covers the records in responses and the elements of batch sends.
 func TestRecordsInBodiesAreRewrittenByteForByte(t *testing.T) {
 	var d Decoder
 	var c Command
@@ -325,7 +326,7 @@ func TestRecordsInBodiesAreRewrittenByteForByte(t *testing.T) {
 	}
 }
 
-// recordOf is the Record that encodes to what v was read from.
+// recordOf returns a Record that encodes to the bytes of v.
 func recordOf(v *message.View) *message.Record {
 	return &message.Record{
 		Topic: v.Topic, Body: v.Body, Properties: v.Properties, BodyCRC: v.BodyCRC, QueueID: v.QueueID, Flag: v.Flag,
@@ -335,7 +336,7 @@ func recordOf(v *message.View) *message.Record {
 	}
 }
 
-// TestFrameEncodeVectors encodes the commands that RemotingCommand.encode of 5.5.0 encoded.
+// The vectors come from RemotingCommand.encode of 5.5.0.
 func TestFrameEncodeVectors(t *testing.T) {
 	data, err := os.ReadFile(filepath.Join("testdata", "vectors", "frame-encode.json"))
 	if err != nil {

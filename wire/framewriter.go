@@ -5,27 +5,27 @@ import (
 	"strconv"
 )
 
-// frameWriter appends one frame: header fields first, then ext fields, then finish. Its methods mirror the field order of
-// both encodings; it lives on the caller's stack.
+// frameWriter appends a frame in either encoding. Call beginFrame, write any ext fields and call
+// finish. It stays on the caller's stack.
 type frameWriter struct {
 	dst    []byte
 	begin  int // position of the length field
 	extLen int // binary: position of the ext length, 0 when no ext was begun
 	enc    Encoding
-	// What JSON writes behind the ext fields.
-	opaque   int32
-	flag     int32
-	version  int32
-	language Language
-	remark   string
-	hasText  bool // the remark is written, even when empty
-	first    bool // no ext field yet
+	// Fields that follow extFields in JSON.
+	opaque    int32
+	flag      int32
+	version   int32
+	language  Language
+	remark    string
+	hasRemark bool // the remark is written, even when empty
+	first     bool // no ext field yet
 }
 
 // beginFrame starts a frame. A remark is written when it is not empty.
 func beginFrame(dst []byte, enc Encoding, code, opaque, flag, version int32, language Language, remark string) frameWriter {
 	w := frameWriter{dst: dst, begin: len(dst), enc: enc, opaque: opaque, flag: flag, version: version, language: language,
-		remark: remark, hasText: remark != "", first: true}
+		remark: remark, hasRemark: remark != "", first: true}
 	w.dst = append(w.dst, 0, 0, 0, 0, byte(enc), 0, 0, 0)
 	if enc == EncodingBinary {
 		be := binary.BigEndian
@@ -45,7 +45,7 @@ func beginFrame(dst []byte, enc Encoding, code, opaque, flag, version int32, lan
 	return w
 }
 
-// beginExt starts the ext fields, which may stay empty. Without it there are none.
+// beginExt opens the ext fields. If it is not called, they are absent rather than empty.
 func (w *frameWriter) beginExt() {
 	if w.enc == EncodingJSON {
 		w.dst = append(w.dst, `,"extFields":{`...)
@@ -61,7 +61,8 @@ func (w *frameWriter) endExt() {
 	binary.BigEndian.PutUint32(w.dst[w.extLen:], uint32(len(w.dst)-w.extLen-4))
 }
 
-// key writes the key of an ext field and leaves room for the value's length; value then ends it. key must need no escape.
+// key starts an ext field. The caller appends the value and calls endValue. key must not need
+// escaping.
 func (w *frameWriter) key(key string) (valueLenAt int) {
 	if w.enc == EncodingJSON {
 		if !w.first {
@@ -79,7 +80,7 @@ func (w *frameWriter) key(key string) (valueLenAt int) {
 	return len(w.dst)
 }
 
-// endValue ends the value that was appended to dst since key returned valueLenAt.
+// endValue completes the field for which key returned valueLenAt.
 func (w *frameWriter) endValue(valueLenAt int) {
 	if w.enc == EncodingJSON {
 		w.dst = append(w.dst, '"')
@@ -99,7 +100,7 @@ func (w *frameWriter) text(key string, value []byte) {
 	w.endValue(at)
 }
 
-// str is text for strings.
+// str is like text, but takes a string.
 func (w *frameWriter) str(key, value string) {
 	at := w.key(key)
 	if w.enc == EncodingJSON {
@@ -124,7 +125,8 @@ func (w *frameWriter) boolean(key string, value bool) {
 	w.endValue(at)
 }
 
-// finish ends the header and fills in the lengths for a body of bodyLen bytes, which the caller appends.
+// finish ends the header and fills in the lengths for a body of bodyLen bytes, which the caller
+// appends.
 func (w *frameWriter) finish(bodyLen int) []byte {
 	if w.enc == EncodingJSON {
 		w.dst = append(w.dst, `,"flag":`...)
@@ -133,7 +135,7 @@ func (w *frameWriter) finish(bodyLen int) []byte {
 		w.dst = append(w.dst, w.language.String()...)
 		w.dst = append(w.dst, `","opaque":`...)
 		w.dst = strconv.AppendInt(w.dst, int64(w.opaque), 10)
-		if w.hasText {
+		if w.hasRemark {
 			w.dst = append(w.dst, `,"remark":"`...)
 			w.dst = appendEscaped(w.dst, w.remark)
 			w.dst = append(w.dst, '"')
@@ -150,7 +152,7 @@ func (w *frameWriter) finish(bodyLen int) []byte {
 
 const hexLower = "0123456789abcdef"
 
-// mustEscape tells which bytes a JSON text cannot hold as they are.
+// mustEscape marks the bytes that need escaping in a JSON string.
 var mustEscape = func() (t [256]bool) {
 	for c := range 0x20 {
 		t[c] = true
@@ -159,10 +161,10 @@ var mustEscape = func() (t [256]bool) {
 	return t
 }()
 
-// appendEscaped appends the inside of a JSON text: quotes, backslashes and control characters are escaped, everything else
-// stays as it is, as fastjson writes it. The bytes need not be valid UTF-8.
+// appendEscaped appends text as the contents of a JSON string. Like fastjson, it escapes only
+// quotes, backslashes and control characters. text need not be valid UTF-8.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func appendEscaped[T ~string | ~[]byte](dst []byte, text T) []byte {
 	start := 0
 	for i := 0; i < len(text); i++ {

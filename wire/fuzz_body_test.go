@@ -29,13 +29,14 @@ func addBodySeeds(f *testing.F) {
 		}
 		f.Add(data)
 	}
-	for _, text := range []string{`{0:{"$ref":"$.a[0]"},"a":[{"@type":"x","b":1}]}`, `{{"a":1}:{"$ref":"$.x\\.y"}}`, `[1.5e3,null,"\u0001\ud83d"]`} {
+	for _, text := range []string{`{0:{"$ref":"$.a[0]"},"a":[{"@type":"x","b":1}]}`, `{{"a":1}:{"$ref":"$.x\\.y"}}`,
+		`[1.5e3,null,"\u0001\ud83d"]`} {
 		f.Add([]byte(text))
 	}
 }
 
-// FuzzStandardJSON: what comes out is standard JSON, stays as it is the second time, and standard JSON without references
-// and type marks keeps its meaning.
+// FuzzStandardJSON checks that the output is valid JSON, that the conversion is idempotent, and
+// that plain JSON is only compacted.
 func FuzzStandardJSON(f *testing.F) {
 	addBodySeeds(f)
 	f.Fuzz(func(t *testing.T, src []byte) {
@@ -44,7 +45,8 @@ func FuzzStandardJSON(f *testing.F) {
 			if !errors.Is(err, ErrBody) {
 				t.Fatal(err)
 			}
-			if json.Valid(src) && !bytes.Contains(src, []byte(`$ref`)) && !bytes.Contains(src, []byte(`\u`)) && !strings.Contains(err.Error(), "deep") {
+			if json.Valid(src) && !bytes.Contains(src, []byte(`$ref`)) && !bytes.Contains(src, []byte(`\u`)) &&
+				!strings.Contains(err.Error(), "deep") {
 				t.Fatalf("%s: %v", src, err)
 			}
 			return
@@ -90,7 +92,7 @@ func FuzzDecodeBody(f *testing.F) {
 	})
 }
 
-// FuzzRegistration feeds the inside of the zlib stream, which the fuzzer would hardly ever get right itself.
+// FuzzRegistration compresses its input, since the fuzzer would rarely produce a valid zlib stream.
 func FuzzRegistration(f *testing.F) {
 	inside := func(r *RegisterBrokerBody, version int32) []byte {
 		stream, err := unpack(AppendRegistration(nil, r, true, version))

@@ -12,7 +12,7 @@ import (
 	"unicode/utf8"
 )
 
-// addFrameSeeds gives the headers of recorded frames in one encoding, or whole frames, to a fuzz target.
+// addFrameSeeds calls add with a sample of the captured frames in one encoding.
 func addFrameSeeds(f *testing.F, enc Encoding, add func(frame []byte)) {
 	f.Helper()
 	seen := map[int32]int{}
@@ -24,7 +24,7 @@ func addFrameSeeds(f *testing.F, enc Encoding, add func(frame []byte)) {
 	}
 }
 
-// wantJSON is a JSON header as encoding/json sees it; ok is false when it cannot be a header of ours.
+// wantJSON decodes a header with encoding/json. ok is false if it is not a Remoting header.
 func wantJSON(header []byte) (numbers map[string]string, remark *string, ext map[string]string, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(header))
 	if token, err := d.Token(); err != nil || token != json.Delim('{') {
@@ -78,7 +78,7 @@ func plainText(raw json.RawMessage) string {
 	return string(raw)
 }
 
-// FuzzFrameJSON compares with encoding/json: what that accepts we accept, with the same meaning.
+// FuzzFrameJSON checks that every header accepted by encoding/json decodes to the same values.
 func FuzzFrameJSON(f *testing.F) {
 	addFrameSeeds(f, EncodingJSON, func(frame []byte) {
 		n := int(binary.BigEndian.Uint32(frame) & 0x00FFFFFF)
@@ -181,7 +181,7 @@ func FuzzSplitFrame(f *testing.F) {
 			frame, size, err := SplitFrame(stream)
 			if err != nil || frame == nil {
 				if err == nil && size <= len(stream) {
-					t.Fatalf("%d bytes are there, %d are wanted", len(stream), size)
+					t.Fatalf("have %d bytes, but need only %d", len(stream), size)
 				}
 				return
 			}
@@ -193,7 +193,7 @@ func FuzzSplitFrame(f *testing.F) {
 	})
 }
 
-// The same fields as in SendMessageHeader and PullMessageHeader for the generic decoder, to compare the hot ones with.
+// coldSend and coldPull let DecodeHeader serve as a reference for the specialized decoders.
 type coldSend struct {
 	ProducerGroup         string  `wire:"a,required"`
 	Topic                 string  `wire:"b,required"`
@@ -228,8 +228,8 @@ type coldPull struct {
 	RequestSource        int32   `wire:"requestSource"`
 }
 
-// commandOf makes a Command of fuzzed bytes: entries of a binary ext map. Duplicates go, because the hot decoders stop at
-// a wrong duplicate and the generic one only looks at the last.
+// commandOf builds a Command from fuzzed binary ext entries. It rejects duplicate keys, because the
+// specialized decoders fail on any invalid duplicate while DecodeHeader sees only the last.
 func commandOf(t *testing.T, code RequestCode, ext []byte) (*Command, bool) {
 	frame := binary.BigEndian.AppendUint32(nil, 1<<24|uint32(binaryHeaderFixedLength+len(ext)))
 	frame = binary.BigEndian.AppendUint16(frame, uint16(code))
@@ -272,14 +272,15 @@ func FuzzSendHeaderV2(f *testing.F) {
 		var hot SendMessageHeader
 		var cold coldSend
 		hotErr, coldErr := hot.DecodeV2(c), DecodeHeader(c, &cold)
-		// With the code of a send the decoder may read the letters itself: the same has to come out.
+		// A send code enables the single-pass fast path, which must give the same result.
 		once, ok := commandOf(t, RequestSendMessageV2, ext)
 		if !ok || !maps.Equal(extMap(once), extMap(c)) || once.ExtLen() != c.ExtLen() {
 			t.Fatalf("as a send %v, ext %v instead of %v", ok, extMap(once), extMap(c))
 		}
 		var direct SendMessageHeader
 		directErr := direct.DecodeV2(once)
-		if (directErr == nil) != (hotErr == nil) || hotErr == nil && !reflect.DeepEqual(direct, hot) || hotErr != nil && directErr.Error() != hotErr.Error() {
+		if (directErr == nil) != (hotErr == nil) || hotErr == nil && !reflect.DeepEqual(direct, hot) ||
+			hotErr != nil && directErr.Error() != hotErr.Error() {
 			t.Fatalf("in one pass %+v %v, in two %+v %v", direct, directErr, hot, hotErr)
 		}
 		if header := once.Send(); header != nil && !reflect.DeepEqual(*header, hot) {
@@ -291,7 +292,8 @@ func FuzzSendHeaderV2(f *testing.F) {
 		if hotErr != nil {
 			return
 		}
-		if string(hot.ProducerGroup) != cold.ProducerGroup || string(hot.Topic) != cold.Topic || string(hot.DefaultTopic) != cold.DefaultTopic ||
+		if string(hot.ProducerGroup) != cold.ProducerGroup || string(hot.Topic) != cold.Topic ||
+			string(hot.DefaultTopic) != cold.DefaultTopic ||
 			hot.DefaultTopicQueueNums != cold.DefaultTopicQueueNums || hot.QueueID != cold.QueueID || hot.SysFlag != cold.SysFlag ||
 			hot.BornTimestamp != cold.BornTimestamp || hot.Flag != cold.Flag || !sameText(hot.Properties, cold.Properties) ||
 			hot.ReconsumeTimes != cold.ReconsumeTimes || hot.UnitMode != cold.UnitMode || hot.Batch != cold.Batch ||
@@ -350,14 +352,14 @@ func FuzzPullHeader(f *testing.F) {
 		if string(hot.ConsumerGroup) != cold.ConsumerGroup || string(hot.Topic) != cold.Topic || hot.QueueID != cold.QueueID ||
 			hot.QueueOffset != cold.QueueOffset || hot.MaxMsgNums != cold.MaxMsgNums || hot.SysFlag != cold.SysFlag ||
 			hot.CommitOffset != cold.CommitOffset || hot.SuspendTimeoutMillis != cold.SuspendTimeoutMillis ||
-			!sameText(hot.Subscription, cold.Subscription) || hot.SubVersion != cold.SubVersion || !sameText(hot.ExpressionType, cold.ExpressionType) ||
+			!sameText(hot.Subscription, cold.Subscription) || hot.SubVersion != cold.SubVersion ||
+			!sameText(hot.ExpressionType, cold.ExpressionType) ||
 			!sameText(hot.BrokerName, cold.BrokerName) || hot.MaxMsgBytes != cold.MaxMsgBytes || hot.RequestSource != cold.RequestSource {
 			t.Fatalf("hot %+v, generic %+v", hot, cold)
 		}
 	})
 }
 
-// FuzzPullResponse feeds what bench reads.
 func FuzzPullResponse(f *testing.F) {
 	f.Add(extOf(AppendPullResponse(nil, EncodingBinary, 1, ResponseSuccess, "", &PullMessageResponse{NextBeginOffset: 1, MaxOffset: 2}, 0)))
 	f.Fuzz(func(t *testing.T, ext []byte) {
@@ -370,7 +372,8 @@ func FuzzPullResponse(f *testing.F) {
 			return
 		}
 		r.ForbiddenType = 0 // not written with this code
-		if err := again.Decode(mustDecode(t, AppendPullResponse(nil, EncodingJSON, 1, ResponseSuccess, "", &r, 0))); err != nil || again != r {
+		if err := again.Decode(mustDecode(t, AppendPullResponse(nil, EncodingJSON, 1, ResponseSuccess, "", &r, 0))); err != nil ||
+			again != r {
 			t.Fatalf("%+v became %+v, %v", r, again, err)
 		}
 	})
@@ -411,7 +414,8 @@ func FuzzDecodeHeader(f *testing.F) {
 			return
 		}
 		for _, enc := range bothEncodings {
-			if err := DecodeHeader(mustDecode(t, AppendRequest(nil, enc, row.Code, 1, 0, LanguageJava, Version, first, nil)), second); err != nil || !reflect.DeepEqual(first, second) {
+			if err := DecodeHeader(mustDecode(t, AppendRequest(nil, enc, row.Code, 1, 0, LanguageJava, Version, first, nil)),
+				second); err != nil || !reflect.DeepEqual(first, second) {
 				t.Fatalf("%+v became %+v, %v", first, second, err)
 			}
 		}

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// headerField is what a `wire` tag says about one field of a header struct.
+// headerField is a parsed `wire` tag.
 type headerField struct {
 	name      string
 	index     int
@@ -16,8 +16,8 @@ type headerField struct {
 	omitEmpty bool
 }
 
-// headerFields reads the tags of struct type t. It runs once per cold request: the cost of about 100 ns a field is small
-// against the rest of such a request, and there is no cache to share between goroutines.
+// headerFields parses the tags of struct type t. The result is not cached: about 100 ns per field
+// is negligible outside the hot path.
 func headerFields(t reflect.Type) []headerField {
 	fields := make([]headerField, 0, t.NumField())
 	for i := range t.NumField() {
@@ -47,10 +47,12 @@ func headerFields(t reflect.Type) []headerField {
 	return fields
 }
 
-// DecodeHeader reads the ext fields of c into the struct that dst points to, by its tags `wire:"name"` or
-// `wire:"name,required"`. Fields are strings, int32, int64, float64, bool, or pointers to these, which stay nil when the
-// field is absent. Texts are copies. Unknown ext fields are ignored, an absent optional field leaves what dst holds, and
-// so does an empty text for a number. The error is a *HeaderError. Mirrors RemotingCommand.decodeCommandCustomHeader.
+// DecodeHeader copies the ext fields of c into the struct that dst points to, following the tags
+// `wire:"name"` and `wire:"name,required"`. Fields may be string, int32, int64, float64, bool or
+// pointers to these.
+//
+// Unknown ext fields are ignored. An optional field keeps its value if it is absent, or numeric and
+// empty. The error is a *HeaderError. It mirrors RemotingCommand.decodeCommandCustomHeader.
 func DecodeHeader(c *Command, dst any) error {
 	v := reflect.ValueOf(dst).Elem()
 	for _, f := range headerFields(v.Type()) {
@@ -94,14 +96,14 @@ func DecodeHeader(c *Command, dst any) error {
 			}
 			target.SetFloat(n)
 		default:
-			panic("BUG: wire: header field " + f.name + " has a kind that ext fields cannot hold")
+			panic("BUG: wire: header field " + f.name + " has an unsupported type")
 		}
 	}
 	return nil
 }
 
-// header writes the tagged fields of header, a struct or a pointer to one. Nil pointers are left out, and zero values of
-// fields with the option omitempty.
+// header writes the tagged fields of a struct or pointer to one, omitting nil pointers and zero
+// omitempty fields.
 func (w *frameWriter) header(header any) {
 	v := reflect.Indirect(reflect.ValueOf(header))
 	for _, f := range headerFields(v.Type()) {
@@ -122,7 +124,7 @@ func (w *frameWriter) header(header any) {
 		case reflect.Float64:
 			w.str(f.name, strconv.FormatFloat(value.Float(), 'f', -1, 64))
 		default:
-			panic("BUG: wire: header field " + f.name + " has a kind that ext fields cannot hold")
+			panic("BUG: wire: header field " + f.name + " has an unsupported type")
 		}
 	}
 }

@@ -1,6 +1,6 @@
 package wire
 
-// Headers of further requests of administrators; see headers_broker.go.
+// Headers of admin requests; see headers_broker.go for the conventions.
 
 // ProducerGroupRequestHeader is the header of GET_PRODUCER_CONNECTION_LIST (204).
 type ProducerGroupRequestHeader struct {
@@ -13,14 +13,16 @@ type TopicGroupRequestHeader struct {
 	Group string `wire:"group,required"`
 }
 
-// GroupForbiddenRequestHeader is the header of UPDATE_AND_GET_GROUP_FORBIDDEN (353). Without Readable nothing is changed.
+// GroupForbiddenRequestHeader is the header of UPDATE_AND_GET_GROUP_FORBIDDEN (353). Without
+// Readable nothing is changed.
 type GroupForbiddenRequestHeader struct {
 	Group    string `wire:"group,required"`
 	Topic    string `wire:"topic,required"`
 	Readable *bool  `wire:"readable"`
 }
 
-// GetConsumeStatsRequestHeader is the header of GET_CONSUME_STATS (208). TopicList is joined by semicolons.
+// GetConsumeStatsRequestHeader is the header of GET_CONSUME_STATS (208). TopicList is joined by
+// semicolons.
 type GetConsumeStatsRequestHeader struct {
 	ConsumerGroup string `wire:"consumerGroup,required"`
 	Topic         string `wire:"topic,omitempty"`
@@ -32,8 +34,9 @@ type GetBrokerConsumeStatsRequestHeader struct {
 	IsOrder bool `wire:"isOrder"`
 }
 
-// ResetOffsetRequestHeader is the header of INVOKE_BROKER_TO_RESET_OFFSET (222) and RESET_CONSUMER_CLIENT_OFFSET (220). A
-// negative timestamp means the end of the queue, a negative queue id all queues.
+// ResetOffsetRequestHeader is the header of INVOKE_BROKER_TO_RESET_OFFSET (222) and
+// RESET_CONSUMER_CLIENT_OFFSET (220). A negative timestamp means the end of the queue, a negative
+// queue id all queues.
 type ResetOffsetRequestHeader struct {
 	Topic     string `wire:"topic,required"`
 	Group     string `wire:"group,required"`
@@ -43,8 +46,8 @@ type ResetOffsetRequestHeader struct {
 	IsForce   bool   `wire:"isForce"`
 }
 
-// GetConsumerStatusRequestHeader is the header of INVOKE_BROKER_TO_GET_CONSUMER_STATUS (223) and, without a client,
-// GET_CONSUMER_STATUS_FROM_CLIENT (221). ClientAddr is a client id.
+// GetConsumerStatusRequestHeader is the header of INVOKE_BROKER_TO_GET_CONSUMER_STATUS (223) and,
+// without a client, GET_CONSUMER_STATUS_FROM_CLIENT (221). ClientAddr is a client id.
 type GetConsumerStatusRequestHeader struct {
 	Topic      string `wire:"topic,required"`
 	Group      string `wire:"group,required"`
@@ -69,7 +72,8 @@ type ConsumeMessageDirectlyRequestHeader struct {
 	GroupSysFlag  *int32 `wire:"groupSysFlag"`
 }
 
-// CloneGroupOffsetRequestHeader is the header of CLONE_GROUP_OFFSET (314). Without a topic all of the source's are cloned.
+// CloneGroupOffsetRequestHeader is the header of CLONE_GROUP_OFFSET (314). An empty Topic clones
+// all topics.
 type CloneGroupOffsetRequestHeader struct {
 	SrcGroup  string `wire:"srcGroup,required"`
 	DestGroup string `wire:"destGroup,required"`

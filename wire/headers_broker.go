@@ -1,8 +1,8 @@
 package wire
 
-// Headers of the requests that a broker serves, and of their answers. Each struct is named after the Java class of the
-// same name in org.apache.rocketmq.remoting.protocol.header; see DecodeHeader for the tags. Offsets count messages,
-// timestamps are epoch milliseconds. A pointer is nil when the field was absent.
+// Headers of broker requests and responses, named after the classes in
+// org.apache.rocketmq.remoting.protocol.header. See DecodeHeader for the tags. Unless noted,
+// offsets count messages and timestamps are epoch milliseconds. A nil pointer is an absent field.
 
 // QueryConsumerOffsetRequestHeader is the header of QUERY_CONSUMER_OFFSET (14).
 type QueryConsumerOffsetRequestHeader struct {
@@ -12,7 +12,7 @@ type QueryConsumerOffsetRequestHeader struct {
 	SetZeroIfNotFound *bool  `wire:"setZeroIfNotFound"`
 }
 
-// OffsetResponseHeader is the header of the answers that consist of one offset (14, 29, 30, 31).
+// OffsetResponseHeader is the header of the responses that consist of one offset (14, 29, 30, 31).
 type OffsetResponseHeader struct {
 	Offset int64 `wire:"offset,required"`
 }
@@ -27,7 +27,7 @@ type UpdateConsumerOffsetRequestHeader struct {
 
 // ConsumerSendMsgBackRequestHeader is the header of CONSUMER_SEND_MSG_BACK (36).
 type ConsumerSendMsgBackRequestHeader struct {
-	Offset            int64  `wire:"offset,required"` // position in the log of the message that was consumed in vain
+	Offset            int64  `wire:"offset,required"` // CommitLog offset of the failed message
 	Group             string `wire:"group,required"`
 	DelayLevel        int32  `wire:"delayLevel,required"` // 0: the broker decides; negative: to the dead letter queue
 	OriginMsgID       string `wire:"originMsgId"`
@@ -50,19 +50,19 @@ type CreateTopicRequestHeader struct {
 	Force           *bool   `wire:"force"`
 }
 
-// GetAllTopicConfigRequestHeader is the header of GET_ALL_TOPIC_CONFIG (21): the page wanted. 4.9 sends none of it.
+// GetAllTopicConfigRequestHeader selects a page of GET_ALL_TOPIC_CONFIG (21). 4.9 clients omit it.
 type GetAllTopicConfigRequestHeader struct {
 	TopicSeq    *int32  `wire:"topicSeq"`
 	MaxTopicNum *int32  `wire:"maxTopicNum"`
 	DataVersion *string `wire:"dataVersion"` // JSON, empty for none
 }
 
-// GetAllTopicConfigResponseHeader goes with the answer to 21.
+// GetAllTopicConfigResponseHeader is the response header of GET_ALL_TOPIC_CONFIG (21).
 type GetAllTopicConfigResponseHeader struct {
 	TotalTopicNum *int32 `wire:"totalTopicNum"`
 }
 
-// GetBrokerConfigResponseHeader goes with the answer to GET_BROKER_CONFIG (26).
+// GetBrokerConfigResponseHeader is the response header of GET_BROKER_CONFIG (26).
 type GetBrokerConfigResponseHeader struct {
 	Version string `wire:"version,required"` // DataVersion as JSON
 }
@@ -88,24 +88,25 @@ type TopicQueueRequestHeader struct {
 	QueueID int32  `wire:"queueId,required"`
 }
 
-// GetEarliestMsgStoretimeResponseHeader goes with the answer to 32.
+// GetEarliestMsgStoretimeResponseHeader is the response header of GET_EARLIEST_MSG_STORETIME (32).
 type GetEarliestMsgStoretimeResponseHeader struct {
 	Timestamp int64 `wire:"timestamp,required"`
 }
 
 // QueryMessageRequestHeader is the header of QUERY_MESSAGE (12).
 type QueryMessageRequestHeader struct {
-	Topic          string  `wire:"topic"` // required, but the answer without it is 22, as to a key that no message has
-	Key            string  `wire:"key"`   // so is this
+	Topic          string  `wire:"topic"` // if absent, the response is QUERY_NOT_FOUND
+	Key            string  `wire:"key"`   // likewise
 	MaxNum         int32   `wire:"maxNum,required"`
-	BeginTimestamp int64   `wire:"beginTimestamp,required"` // of the store time, included
-	EndTimestamp   int64   `wire:"endTimestamp,required"`   // included
-	UniqueKeyQuery bool    `wire:"_UNIQUE_KEY_QUERY"`       // a loose ext field: the key is a UNIQ_KEY
+	BeginTimestamp int64   `wire:"beginTimestamp,required"` // store time, inclusive
+	EndTimestamp   int64   `wire:"endTimestamp,required"`   // inclusive
+	UniqueKeyQuery bool    `wire:"_UNIQUE_KEY_QUERY"`       // Key is a UNIQ_KEY; not part of the Java class
 	IndexType      *string `wire:"indexType"`               // 5.5: K, U (unique key) or T (tag)
 	LastKey        *string `wire:"lastKey"`                 // 5.5, for indexes in RocksDB
 }
 
-// QueryMessageResponseHeader goes with the answer to 12: the newest record in the index.
+// QueryMessageResponseHeader is the response header of QUERY_MESSAGE (12). It describes the newest
+// indexed record.
 type QueryMessageResponseHeader struct {
 	IndexLastUpdateTimestamp int64 `wire:"indexLastUpdateTimestamp,required"`
 	IndexLastUpdatePhyoffset int64 `wire:"indexLastUpdatePhyoffset,required"`
@@ -114,37 +115,38 @@ type QueryMessageResponseHeader struct {
 // ViewMessageRequestHeader is the header of VIEW_MESSAGE_BY_ID (33).
 type ViewMessageRequestHeader struct {
 	Topic  *string `wire:"topic"`           // 5.x
-	Offset int64   `wire:"offset,required"` // position in the log
+	Offset int64   `wire:"offset,required"` // CommitLog offset
 }
 
-// HeartbeatResponseHeader goes with the answer to HEART_BEAT (34). RocketMQ sets both as loose ext fields.
+// HeartbeatResponseHeader is the response header of HEART_BEAT (34). It has no Java class.
 type HeartbeatResponseHeader struct {
 	SupportHeartbeatV2 bool `wire:"IS_SUPPORT_HEART_BEAT_V2"`
 	SubChange          bool `wire:"IS_SUB_CHANGE"`
 }
 
-// UnregisterClientRequestHeader is the header of UNREGISTER_CLIENT (35). An empty group, as the C++ client sends it, means
-// none.
+// UnregisterClientRequestHeader is the header of UNREGISTER_CLIENT (35). An empty group, as the C++
+// client sends it, means none.
 type UnregisterClientRequestHeader struct {
 	ClientID      string `wire:"clientID,required"`
 	ProducerGroup string `wire:"producerGroup,omitempty"`
 	ConsumerGroup string `wire:"consumerGroup,omitempty"`
 }
 
-// ConsumerGroupRequestHeader is the header of GET_CONSUMER_LIST_BY_GROUP (38) and, from broker to client, of
-// NOTIFY_CONSUMER_IDS_CHANGED (40).
+// ConsumerGroupRequestHeader is the header of GET_CONSUMER_LIST_BY_GROUP (38) and, from broker to
+// client, of NOTIFY_CONSUMER_IDS_CHANGED (40).
 type ConsumerGroupRequestHeader struct {
 	ConsumerGroup string `wire:"consumerGroup,required"`
 }
 
-// GetAllSubscriptionGroupRequestHeader is the header of GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201): the page wanted.
+// GetAllSubscriptionGroupRequestHeader selects a page of GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201).
 type GetAllSubscriptionGroupRequestHeader struct {
 	GroupSeq    *int32  `wire:"groupSeq"`
 	MaxGroupNum *int32  `wire:"maxGroupNum"`
 	DataVersion *string `wire:"dataVersion"` // JSON, empty for none
 }
 
-// GetAllSubscriptionGroupResponseHeader goes with the answer to 201.
+// GetAllSubscriptionGroupResponseHeader is the response header of GET_ALL_SUBSCRIPTIONGROUP_CONFIG
+// (201).
 type GetAllSubscriptionGroupResponseHeader struct {
 	TotalGroupNum *int32 `wire:"totalGroupNum"`
 }
@@ -166,8 +168,8 @@ type GroupRequestHeader struct {
 	Group string `wire:"group,required"`
 }
 
-// SendMessageResponseHeader reads the answer to a send where allocating does not matter; see SendMessageResponse for
-// writing it.
+// SendMessageResponseHeader decodes a send response outside the hot path. SendMessageResponse
+// encodes it.
 type SendMessageResponseHeader struct {
 	MsgID         string  `wire:"msgId,required"`
 	QueueID       int32   `wire:"queueId,required"`
@@ -179,7 +181,8 @@ type SendMessageResponseHeader struct {
 	TraceOn       *string `wire:"TRACE_ON"`
 }
 
-// PullMessageResponseHeader reads the answer to a pull where allocating does not matter; see PullMessageResponse.
+// PullMessageResponseHeader decodes a pull response outside the hot path; see also
+// PullMessageResponse.
 type PullMessageResponseHeader struct {
 	SuggestWhichBrokerID int64  `wire:"suggestWhichBrokerId,required"`
 	NextBeginOffset      int64  `wire:"nextBeginOffset,required"`
@@ -191,7 +194,8 @@ type PullMessageResponseHeader struct {
 	ForbiddenType        *int32 `wire:"forbiddenType"`
 }
 
-// ReplyMessageRequestHeader is the header of PUSH_REPLY_MESSAGE_TO_CLIENT (326). Hosts are address:port.
+// ReplyMessageRequestHeader is the header of PUSH_REPLY_MESSAGE_TO_CLIENT (326). Hosts are
+// address:port.
 type ReplyMessageRequestHeader struct {
 	ProducerGroup         string `wire:"producerGroup,required"`
 	Topic                 string `wire:"topic,required"`

@@ -2,7 +2,8 @@ package wire
 
 // Headers about lite topics (5.5.0); see headers_broker.go.
 
-// PopLiteMessageRequestHeader is the header of POP_LITE_MESSAGE (200070). Times are in ms; a BornTime of 0 means now.
+// PopLiteMessageRequestHeader is the header of POP_LITE_MESSAGE (200070). Times are in ms; a
+// BornTime of 0 means now.
 type PopLiteMessageRequestHeader struct {
 	ClientID      string `wire:"clientId,required"`
 	ConsumerGroup string `wire:"consumerGroup,required"`
@@ -14,7 +15,8 @@ type PopLiteMessageRequestHeader struct {
 	AttemptID     string `wire:"attemptId,omitempty"`
 }
 
-// PopLiteMessageResponseHeader is in every answer to POP_LITE_MESSAGE. OrderCountInfo is nil in a refusal.
+// PopLiteMessageResponseHeader is the header of every POP_LITE_MESSAGE response. OrderCountInfo is
+// nil on error.
 type PopLiteMessageResponseHeader struct {
 	PopTime        int64   `wire:"popTime"`
 	InvisibleTime  int64   `wire:"invisibleTime"`
@@ -28,7 +30,8 @@ type GetLiteTopicInfoRequestHeader struct {
 	LiteTopic   string `wire:"liteTopic,omitempty"`
 }
 
-// GetLiteClientInfoRequestHeader is the header of GET_LITE_CLIENT_INFO (200077). MaxCount bounds the lite topics told, when it is given.
+// GetLiteClientInfoRequestHeader is the header of GET_LITE_CLIENT_INFO (200077). MaxCount, if set,
+// limits the lite topics returned.
 type GetLiteClientInfoRequestHeader struct {
 	ParentTopic string  `wire:"parentTopic,required"`
 	Group       *string `wire:"group"`
@@ -36,8 +39,8 @@ type GetLiteClientInfoRequestHeader struct {
 	MaxCount    int32   `wire:"maxCount"`
 }
 
-// GetLiteGroupInfoRequestHeader is the header of GET_LITE_GROUP_INFO (200078): one lite topic, or without it the TopK with
-// the longest lag.
+// GetLiteGroupInfoRequestHeader is the header of GET_LITE_GROUP_INFO (200078). Without LiteTopic,
+// it selects the TopK lite topics by lag.
 type GetLiteGroupInfoRequestHeader struct {
 	Group     string  `wire:"group,required"`
 	LiteTopic *string `wire:"liteTopic"`

@@ -1,6 +1,6 @@
 package wire
 
-// Headers of the requests that a name server serves, and of their answers; see headers_broker.go.
+// Headers of the requests that a name server serves, and of their responses; see headers_broker.go.
 
 // PutKVConfigRequestHeader is the header of PUT_KV_CONFIG (100).
 type PutKVConfigRequestHeader struct {
@@ -15,7 +15,7 @@ type KVConfigRequestHeader struct {
 	Key       string `wire:"key,required"`
 }
 
-// GetKVConfigResponseHeader goes with the answer to 101.
+// GetKVConfigResponseHeader is the response header of GET_KV_CONFIG (101).
 type GetKVConfigResponseHeader struct {
 	Value *string `wire:"value"`
 }
@@ -39,7 +39,7 @@ type RegisterBrokerRequestHeader struct {
 	ZoneName               *string `wire:"__ZONE_NAME"`
 }
 
-// RegisterBrokerResponseHeader goes with the answer to 103.
+// RegisterBrokerResponseHeader is the response header of REGISTER_BROKER (103).
 type RegisterBrokerResponseHeader struct {
 	HAServerAddr *string `wire:"haServerAddr"`
 	MasterAddr   *string `wire:"masterAddr"`
@@ -53,7 +53,8 @@ type UnregisterBrokerRequestHeader struct {
 	BrokerID    int64  `wire:"brokerId,required"`
 }
 
-// BrokerHeartbeatRequestHeader is the header of BROKER_HEARTBEAT (904). The timeout is spelled as RocketMQ spells it here.
+// BrokerHeartbeatRequestHeader is the header of BROKER_HEARTBEAT (904). The misspelled "Mills" is
+// part of the protocol.
 type BrokerHeartbeatRequestHeader struct {
 	ClusterName            string `wire:"clusterName,required"`
 	BrokerAddr             string `wire:"brokerAddr,required"`
@@ -66,7 +67,8 @@ type BrokerHeartbeatRequestHeader struct {
 	ElectionPriority       *int32 `wire:"electionPriority"`
 }
 
-// QueryDataVersionRequestHeader is the header of QUERY_DATA_VERSION (322); its body is a DataVersion.
+// QueryDataVersionRequestHeader is the header of QUERY_DATA_VERSION (322); its body is a
+// DataVersion.
 type QueryDataVersionRequestHeader struct {
 	BrokerName  string `wire:"brokerName,required"`
 	BrokerAddr  string `wire:"brokerAddr,required"`
@@ -74,7 +76,7 @@ type QueryDataVersionRequestHeader struct {
 	BrokerID    int64  `wire:"brokerId,required"`
 }
 
-// QueryDataVersionResponseHeader goes with the answer to 322.
+// QueryDataVersionResponseHeader is the response header of QUERY_DATA_VERSION (322).
 type QueryDataVersionResponseHeader struct {
 	Changed bool `wire:"changed,required"`
 }
@@ -85,17 +87,18 @@ type GetRouteInfoRequestHeader struct {
 	AcceptStandardJSONOnly *bool  `wire:"acceptStandardJsonOnly"`
 }
 
-// BrokerNameRequestHeader is the header of WIPE_WRITE_PERM_OF_BROKER (205) and ADD_WRITE_PERM_OF_BROKER (327).
+// BrokerNameRequestHeader is the header of WIPE_WRITE_PERM_OF_BROKER (205) and
+// ADD_WRITE_PERM_OF_BROKER (327).
 type BrokerNameRequestHeader struct {
 	BrokerName string `wire:"brokerName,required"`
 }
 
-// WipeWritePermOfBrokerResponseHeader goes with the answer to 205.
+// WipeWritePermOfBrokerResponseHeader is the response header of WIPE_WRITE_PERM_OF_BROKER (205).
 type WipeWritePermOfBrokerResponseHeader struct {
 	WipeTopicCount int32 `wire:"wipeTopicCount,required"`
 }
 
-// AddWritePermOfBrokerResponseHeader goes with the answer to 327.
+// AddWritePermOfBrokerResponseHeader is the response header of ADD_WRITE_PERM_OF_BROKER (327).
 type AddWritePermOfBrokerResponseHeader struct {
 	AddTopicCount int32 `wire:"addTopicCount,required"`
 }

@@ -1,6 +1,6 @@
 package wire
 
-// PullMessageResponse is the ext part of the answer to a pull (PullMessageResponseHeader).
+// PullMessageResponse holds the ext fields of a pull response (PullMessageResponseHeader).
 type PullMessageResponse struct {
 	SuggestWhichBrokerID int64 // 0 = master
 	NextBeginOffset      int64
@@ -11,13 +11,15 @@ type PullMessageResponse struct {
 	ForbiddenType        int32 // with NO_PERMISSION: 1 broker, 2 group, 3 topic, 4 broadcast, 5 subscription
 }
 
-// AppendPullResponse appends the answer frame to a pull to dst, up to and without its body: the length covers bodyLen
-// bytes that the caller writes behind it. r is borrowed. With the codes SUCCESS, PULL_NOT_FOUND, PULL_RETRY_IMMEDIATELY and
-// PULL_OFFSET_MOVED all offsets are written, as clients need them; other codes write only ForbiddenType if it is set.
-// A nil r leaves the ext fields out.
+// AppendPullResponse appends a pull response without its body to dst. The caller must follow it
+// with bodyLen bytes. Offsets are written for SUCCESS, PULL_NOT_FOUND, PULL_RETRY_IMMEDIATELY and
+// PULL_OFFSET_MOVED; other codes carry only ForbiddenType, if set. r is borrowed, and may be nil to
+// omit the ext fields.
 //
-// hot: 0 allocs when dst has room.
-func AppendPullResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, r *PullMessageResponse, bodyLen int) []byte {
+// hot: 0 allocs when dst has capacity.
+func AppendPullResponse(
+	dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, r *PullMessageResponse, bodyLen int,
+) []byte {
 	w := beginFrame(dst, enc, int32(code), opaque, flagResponse, Version, LanguageJava, remark)
 	if r == nil {
 		return w.finish(bodyLen)
@@ -40,7 +42,7 @@ func AppendPullResponse(dst []byte, enc Encoding, opaque int32, code ResponseCod
 	return w.finish(bodyLen)
 }
 
-// Decode reads the answer to a pull; absent fields are 0. The error is a *HeaderError.
+// Decode reads the response to a pull; absent fields are 0. The error is a *HeaderError.
 //
 // hot: 0 allocs without error.
 func (r *PullMessageResponse) Decode(c *Command) error {
@@ -74,10 +76,10 @@ func (r *PullMessageResponse) Decode(c *Command) error {
 	return nil
 }
 
-// AppendSendRequestV2 appends a whole SEND_MESSAGE_V2 frame, or SEND_BATCH_MESSAGE when h.Batch is set, to dst.
-// flag is 0 or FlagOneway. h and body are borrowed.
+// AppendSendRequestV2 appends a whole SEND_MESSAGE_V2 frame, or SEND_BATCH_MESSAGE when h.Batch is
+// set, to dst. flag is 0 or FlagOneway. h and body are borrowed.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func AppendSendRequestV2(dst []byte, enc Encoding, opaque, flag int32, h *SendMessageHeader, body []byte) []byte {
 	code := RequestSendMessageV2
 	if h.Batch {
@@ -109,9 +111,10 @@ func AppendSendRequestV2(dst []byte, enc Encoding, opaque, flag int32, h *SendMe
 	return append(w.finish(len(body)), body...)
 }
 
-// AppendPullRequest appends a whole pull frame to dst; code is RequestPullMessage or RequestLitePullMessage. h is borrowed.
+// AppendPullRequest appends a whole pull frame to dst; code is RequestPullMessage or
+// RequestLitePullMessage. h is borrowed.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func AppendPullRequest(dst []byte, enc Encoding, code RequestCode, opaque int32, h *PullMessageHeader) []byte {
 	w := beginFrame(dst, enc, int32(code), opaque, 0, Version, LanguageGo, "")
 	w.beginExt()

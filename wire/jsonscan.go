@@ -6,25 +6,25 @@ import (
 	"unicode/utf8"
 )
 
-// wordBytes is how many bytes the scanner looks at in one step; its scratch is that much longer than needed, because text is
-// copied in whole words.
+// wordBytes is the scanner's stride. Strings are copied in whole words, so the scratch buffer needs
+// that much slack.
 const wordBytes = 8
 
-// jsonScanner reads one JSON text front to back. Texts without escapes alias src, others are unescaped into out, which
-// must have room for len(src)+wordBytes bytes. It is a little more tolerant than the standard: raw control characters in
-// texts and any digits in numbers pass; it never accepts less.
+// jsonScanner is a single-pass JSON reader. Strings without escapes alias src. Others are unescaped
+// into out, which must hold len(src)+wordBytes bytes. It accepts a superset of JSON, including raw
+// control characters and some malformed numbers.
 type jsonScanner struct {
 	src []byte
 	pos int
 	out []byte
-	use int // bytes of out that are taken
+	use int // bytes of out in use
 }
 
 func (s *jsonScanner) start(src, out []byte) {
 	s.src, s.pos, s.out, s.use = src, 0, out, 0
 }
 
-// peek skips white space and shows the next byte, 0 at the end.
+// peek skips white space and returns the next byte, or 0 at the end.
 func (s *jsonScanner) peek() byte {
 	for s.pos < len(s.src) {
 		c := s.src[s.pos]
@@ -45,13 +45,13 @@ func (s *jsonScanner) open(c byte) bool {
 	return true
 }
 
-// atEnd tells that only white space is left.
+// atEnd reports whether only white space remains.
 func (s *jsonScanner) atEnd() bool {
 	s.peek()
 	return s.pos >= len(s.src)
 }
 
-// nextKey reads up to the value of the next member of an object whose brace is consumed; more is false behind the last.
+// nextKey consumes the next key and colon of an open object. more is false at the closing brace.
 func (s *jsonScanner) nextKey(first bool) (key []byte, more bool, err error) {
 	c := s.peek()
 	if c == '}' {
@@ -78,8 +78,8 @@ func (s *jsonScanner) nextKey(first bool) (key []byte, more bool, err error) {
 	return key, true, nil
 }
 
-// special marks the highest bit of the first byte of w that is a quote or a backslash. Bytes above that one may be marked
-// wrongly; only the lowest mark counts.
+// special sets the top bit of the first quote or backslash byte in w. Higher bytes may be false
+// positives.
 func special(w uint64) uint64 {
 	const ones, highs = 0x0101010101010101, 0x8080808080808080
 	q := w ^ '"'*ones
@@ -87,7 +87,7 @@ func special(w uint64) uint64 {
 	return ((q-ones)&^q | (b-ones)&^b) & highs
 }
 
-// text reads the text whose opening quote comes next.
+// text reads the string that starts at the current position.
 func (s *jsonScanner) text() ([]byte, error) {
 	src, start := s.src, s.pos+1
 	i := start
@@ -115,7 +115,7 @@ func (s *jsonScanner) text() ([]byte, error) {
 	}
 }
 
-// escapedText goes on from the first backslash, at i, of the text that starts at start.
+// escapedText unescapes the string that begins at start and has its first backslash at i.
 func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 	src, out := s.src, s.out
 	begin := s.use
@@ -125,7 +125,7 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 		if i+1 >= len(src) {
 			return nil, ErrHeaderJSON
 		}
-		if i+5 < len(src) && string(src[i+1:i+5]) == "u000" && src[i+5]-'0' <= 9 { // what separates properties
+		if i+5 < len(src) && string(src[i+1:i+5]) == "u000" && src[i+5]-'0' <= 9 { // fast path for property separators
 			out[at] = src[i+5] - '0'
 			at, i = at+1, i+6
 		} else if c := src[i+1]; c != 'u' {
@@ -146,7 +146,7 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 				at++
 			} else {
 				if r >= 0xD800 && r < 0xE000 {
-					// Half a pair alone is U+FFFD, as everything that is not Unicode.
+					// An unpaired surrogate becomes U+FFFD.
 					low := rune(-1)
 					if r < 0xDC00 && i+1 < len(src) && src[i] == '\\' && src[i+1] == 'u' {
 						low = hex4(src, i+2)
@@ -187,14 +187,14 @@ func (s *jsonScanner) escapedText(start, i int) ([]byte, error) {
 	}
 }
 
-// unescape maps the character behind a backslash to what it stands for, 0 for none.
+// unescape maps the character after a backslash to its value, or to 0 if it is invalid.
 var unescape = [256]byte{'"': '"', '\\': '\\', '/': '/', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t'}
 
 // hexValue is 1 + the value of a hex digit, 0 for other bytes.
 var hexValue = [256]uint8{'0': 1, '1': 2, '2': 3, '3': 4, '4': 5, '5': 6, '6': 7, '7': 8, '8': 9, '9': 10,
 	'a': 11, 'b': 12, 'c': 13, 'd': 14, 'e': 15, 'f': 16, 'A': 11, 'B': 12, 'C': 13, 'D': 14, 'E': 15, 'F': 16}
 
-// hex4 reads four hex digits at src[at:], -1 when they are not there.
+// hex4 parses four hex digits at src[at:], or returns -1.
 func hex4(src []byte, at int) rune {
 	if at+4 > len(src) {
 		return -1
@@ -207,7 +207,7 @@ func hex4(src []byte, at int) rune {
 	return (a-1)<<12 | (b-1)<<8 | (c-1)<<4 | (d - 1)
 }
 
-// textValue reads a value as text: texts unescaped, numbers, booleans, lists and objects in their own spelling.
+// textValue returns a string unescaped, and any other value as its source text.
 func (s *jsonScanner) textValue() (value []byte, null bool, err error) {
 	if s.peek() == '"' {
 		value, err = s.text()
@@ -224,9 +224,9 @@ func (s *jsonScanner) textValue() (value []byte, null bool, err error) {
 	return value, false, nil
 }
 
-// int32Value reads a number, or a number in a text; null is 0.
+// int32Value reads a number, which may be quoted. null is 0.
 func (s *jsonScanner) int32Value(dst *int32) error {
-	// Nearly always a few digits without a sign come next.
+	// Fast path for unsigned, unquoted numbers.
 	if n, i := digitsAt(s.src, s.pos); i < len(s.src) && (s.src[i] == ',' || s.src[i] == '}') {
 		s.pos, *dst = i, n
 		return nil
@@ -266,7 +266,7 @@ func (s *jsonScanner) languageValue(dst *Language) error {
 	return nil
 }
 
-// skipValue passes over one value. Lists and objects are only matched bracket by bracket.
+// skipValue skips one value. For arrays and objects, it checks only that brackets match.
 func (s *jsonScanner) skipValue() error {
 	var objects [JSONDepthMax/8 + 1]byte // a bit for each open bracket: set for objects
 	for depth := 0; ; {
@@ -310,7 +310,7 @@ func (s *jsonScanner) skipValue() error {
 	}
 }
 
-// skipText passes over a text without unescaping it.
+// skipText skips a string without unescaping it.
 func (s *jsonScanner) skipText() error {
 	src := s.src
 	for i := s.pos + 1; i < len(src); i++ {
@@ -325,7 +325,7 @@ func (s *jsonScanner) skipText() error {
 	return ErrHeaderJSON
 }
 
-// skipLiteral passes over a number, true, false or null.
+// skipLiteral skips a number, true, false or null.
 func (s *jsonScanner) skipLiteral() bool {
 	start := s.pos
 	for s.pos < len(s.src) {

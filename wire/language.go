@@ -1,7 +1,7 @@
 package wire
 
-// Language is the program a peer is written in (org.apache.rocketmq.remoting.protocol.LanguageCode). Values above
-// LanguageNodeJS are not named; a binary header may still carry them.
+// Language is a peer's programming language (org.apache.rocketmq.remoting.protocol.LanguageCode). A
+// binary header may carry values that have no constant here.
 type Language uint8
 
 // Languages, with their codes on the wire.
@@ -20,14 +20,14 @@ const (
 	LanguageOMS
 	LanguageRust
 	LanguageNodeJS
-	// LanguageUnknown stands for a name in a JSON header that is none of the above; RocketMQ reads such a name as null.
+	// LanguageUnknown is any other name in a JSON header. Apache RocketMQ decodes it as null.
 	LanguageUnknown Language = 255
 )
 
 var languageNames = [...]string{"JAVA", "CPP", "DOTNET", "PYTHON", "DELPHI", "ERLANG", "RUBY", "OTHER", "HTTP", "GO", "PHP",
 	"OMS", "RUST", "NODE_JS"}
 
-// String is the name as JSON headers have it; UNKNOWN for a language without a name.
+// String returns the name used in JSON headers, or UNKNOWN.
 func (l Language) String() string {
 	if int(l) < len(languageNames) {
 		return languageNames[l]

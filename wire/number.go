@@ -6,9 +6,10 @@ import (
 	"strconv"
 )
 
-// appendDecimal is strconv.AppendInt for base 10, eight digits at a time. It may write up to seven bytes behind what it returns.
+// appendDecimal is a faster strconv.AppendInt for base 10. It may overwrite up to seven bytes of
+// spare capacity.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func appendDecimal(dst []byte, n int64) []byte {
 	const zeros = 0x3030303030303030
 	switch {
@@ -24,7 +25,8 @@ func appendDecimal(dst []byte, n int64) []byte {
 	return binary.LittleEndian.AppendUint64(dst, (w+zeros)>>(8*leading))[:len(dst)+8-leading]
 }
 
-// eightDigits has a decimal digit of n < 1e8 in each byte, the first in the lowest. Halves, then quarters, are divided side by side.
+// eightDigits returns the decimal digits of n < 1e8, one per byte, most significant in the lowest
+// byte. It divides all lanes of the word in parallel.
 func eightDigits(n uint64) uint64 {
 	w := n/1e4 | n%1e4<<32
 	q := w * 5243 >> 19 & 0x0000007F0000007F // by 100, exact below 10,000
@@ -33,11 +35,12 @@ func eightDigits(n uint64) uint64 {
 	return q | (w-q*10)<<8
 }
 
-// parseInt32 reads a decimal 32-bit integer as Integer.parseInt does; ok is false for anything else.
+// parseInt32 reads a decimal 32-bit integer as Integer.parseInt does; ok is false for anything
+// else.
 //
 // hot: 0 allocs.
 func parseInt32(b []byte) (n int32, ok bool) {
-	if len(b) == 1 && b[0]-'0' <= 9 { // as most fields of a send
+	if len(b) == 1 && b[0]-'0' <= 9 { // most send fields are a single digit
 		return int32(b[0] - '0'), true
 	}
 	v, ok := parseInt64(b)
@@ -91,8 +94,8 @@ func parseInt64(b []byte) (n int64, ok bool) {
 	return int64(v), true
 }
 
-// parseBool reads a boolean: true in any case, or 1 as the C++ client may write it. Everything else is false, as in
-// Boolean.parseBoolean.
+// parseBool reads a boolean: true in any case, or 1 as the C++ client may write it. Everything else
+// is false, as in Boolean.parseBoolean.
 //
 // hot: 0 allocs.
 func parseBool(b []byte) bool {

@@ -9,8 +9,8 @@ const (
 	PullSysFlagLitePull     int32 = 0x10 // sent by a lite pull consumer
 )
 
-// PullMessageHeader is the header of PULL_MESSAGE and LITE_PULL_MESSAGE (PullMessageRequestHeader). The []byte fields
-// alias the Command's memory.
+// PullMessageHeader is the header of PULL_MESSAGE and LITE_PULL_MESSAGE (PullMessageRequestHeader).
+// The []byte fields alias the Command's memory.
 type PullMessageHeader struct {
 	ConsumerGroup        []byte
 	Topic                []byte
@@ -18,7 +18,7 @@ type PullMessageHeader struct {
 	QueueOffset          int64 // first offset wanted, in messages
 	MaxMsgNums           int32
 	SysFlag              int32
-	CommitOffset         int64 // counts only with PullSysFlagCommitOffset
+	CommitOffset         int64 // used only with PullSysFlagCommitOffset
 	SuspendTimeoutMillis int64
 	Subscription         []byte // filter expression, nil when absent
 	SubVersion           int64

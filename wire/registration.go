@@ -13,25 +13,25 @@ import (
 	"peregrine/internal/message"
 )
 
-// RegisterBrokerBody is the body of REGISTER_BROKER (body.RegisterBrokerBody). It has two forms on the wire: JSON, and,
-// when the header says compressed, a zlib stream of
+// RegisterBrokerBody is the body of REGISTER_BROKER (body.RegisterBrokerBody). It has two forms on
+// the wire: JSON, and, when the header says compressed, a zlib stream of
 //
 //	int32 length + DataVersion as JSON
 //	int32 count n, then n × (int32 length + "name readQueues writeQueues perm filterType[ attributes as JSON]")
 //	int32 length + filter server list as JSON
 //	brokers from VersionV5 on: int32 count m, then m × (int32 length + queue mapping as JSON)
 //
-// The packed form has neither order nor topicSysFlag nor mappingDataVersion.
+// The compressed form has neither order nor topicSysFlag nor mappingDataVersion.
 type RegisterBrokerBody struct {
 	FilterServerList            []string                    `json:"filterServerList"`
 	TopicConfigSerializeWrapper TopicConfigSerializeWrapper `json:"topicConfigSerializeWrapper"`
 }
 
-// RegistrationCRC is the value for bodyCrc32 of a registration body as sent.
+// RegistrationCRC returns the bodyCrc32 of an encoded registration body.
 func RegistrationCRC(body []byte) int32 { return int32(message.BodyCRC(body)) }
 
-// DecodeRegistration reads the body of a registration in the form that the header's compressed flag tells. Errors match
-// ErrBody; sizes and counts are bounded by RegistrationBytesMax and RegistrationItemsMax. body is borrowed.
+// DecodeRegistration decodes a registration body. compressed comes from the request header. Errors
+// match ErrBody; see limits.go for the size limits. The result does not alias body.
 func DecodeRegistration(body []byte, compressed bool) (*RegisterBrokerBody, error) {
 	var r RegisterBrokerBody
 	if !compressed {
@@ -54,9 +54,10 @@ func DecodeRegistration(body []byte, compressed bool) (*RegisterBrokerBody, erro
 	return &r, nil
 }
 
-var errPacked = errors.New("wrong length, count or topic text")
+var errPacked = errors.New("invalid length, count or topic entry")
 
-// packedReader reads the packed form piece by piece, so that a claimed length costs no memory before its bytes are there.
+// packedReader reads the compressed form incrementally, so a declared length alone allocates
+// nothing.
 type packedReader struct {
 	limited io.LimitedReader
 	piece   bytes.Buffer
@@ -74,7 +75,7 @@ func (p *packedReader) int32() (int, error) {
 	return int(n), nil
 }
 
-// text reads a length and as many bytes; the result is valid until the next call.
+// text reads a length-prefixed string, which is valid until the next call.
 func (p *packedReader) text() ([]byte, error) {
 	n, err := p.int32()
 	if err != nil {
@@ -128,7 +129,7 @@ func (p *packedReader) registration(r *RegisterBrokerBody) error {
 	}
 	r.FilterServerList = filters.List
 	if n, err = p.int32(); err == io.EOF {
-		return nil // a broker of 4.9
+		return nil // 4.9 brokers send no mappings
 	}
 	if err != nil || n > RegistrationItemsMax {
 		return errPacked
@@ -136,7 +137,7 @@ func (p *packedReader) registration(r *RegisterBrokerBody) error {
 	return p.mappings(n, wrapper)
 }
 
-// mappings reads n queue mappings into the table, by the topic inside.
+// mappings reads n queue mappings and stores them by topic.
 func (p *packedReader) mappings(n int, wrapper *TopicConfigSerializeWrapper) error {
 	wrapper.TopicQueueMappingInfoMap = make(map[string]json.RawMessage)
 	for range n {
@@ -186,8 +187,8 @@ func parsePackedTopic(text string) (t TopicConfig, ok bool) {
 	return t, true
 }
 
-// AppendRegistration appends the registration to dst, packed when compressed is set. version is that of the broker that
-// registers: below VersionV5 the packed form has no queue mappings.
+// AppendRegistration appends the encoded registration to dst. version is that of the registering
+// broker; below VersionV5 the compressed form omits queue mappings.
 func AppendRegistration(dst []byte, r *RegisterBrokerBody, compressed bool, version int32) []byte {
 	if !compressed {
 		return AppendBody(dst, r)
@@ -220,7 +221,7 @@ func AppendRegistration(dst []byte, r *RegisterBrokerBody, compressed bool, vers
 		}
 	}
 	packed := bytes.NewBuffer(dst)
-	// A bytes.Buffer takes every write, so zlib cannot fail either.
+	// Writes to a bytes.Buffer cannot fail.
 	z, _ := zlib.NewWriterLevel(packed, zlib.BestCompression)
 	z.Write(raw)
 	z.Close()

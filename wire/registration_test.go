@@ -18,21 +18,22 @@ func sampleRegistration() *RegisterBrokerBody {
 		TopicConfigSerializeWrapper: TopicConfigSerializeWrapper{
 			DataVersion: DataVersion{Counter: 12, Timestamp: 1700000000000},
 			TopicConfigTable: map[string]TopicConfig{
-				"T":      {Perm: 6, ReadQueueNums: 8, WriteQueueNums: 4, TopicName: "T", TopicFilterType: TopicFilterSingleTag},
-				"TBW102": {Perm: 7, ReadQueueNums: 8, WriteQueueNums: 8, TopicName: "TBW102", TopicFilterType: TopicFilterMultiTag, Attributes: map[string]string{"message.type": "NORMAL"}},
+				"T": {Perm: 6, ReadQueueNums: 8, WriteQueueNums: 4, TopicName: "T", TopicFilterType: TopicFilterSingleTag},
+				"TBW102": {Perm: 7, ReadQueueNums: 8, WriteQueueNums: 8, TopicName: "TBW102", TopicFilterType: TopicFilterMultiTag,
+					Attributes: map[string]string{"message.type": "NORMAL"}},
 			},
 			TopicQueueMappingInfoMap: map[string]json.RawMessage{"S": json.RawMessage(`{"bname":"b","topic":"S"}`)},
 		},
 	}
 }
 
-func TestPackedRegistrationComesBack(t *testing.T) {
+func TestCompressedRegistrationRoundTrip(t *testing.T) {
 	want := sampleRegistration()
 	got, err := DecodeRegistration(AppendRegistration(nil, want, true, Version), true)
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v", got, err)
 	}
-	// A broker of 4.9 has no mappings.
+	// 4.9 brokers send no mappings.
 	got, err = DecodeRegistration(AppendRegistration(nil, want, true, VersionStandardJSON), true)
 	want.TopicConfigSerializeWrapper.TopicQueueMappingInfoMap = nil
 	if err != nil || !reflect.DeepEqual(got, want) {
@@ -40,7 +41,7 @@ func TestPackedRegistrationComesBack(t *testing.T) {
 	}
 }
 
-func TestPlainRegistrationComesBack(t *testing.T) {
+func TestPlainRegistrationRoundTrip(t *testing.T) {
 	want := sampleRegistration()
 	body := AppendRegistration(nil, want, false, Version)
 	got, err := DecodeRegistration(body, false)
@@ -88,16 +89,16 @@ func pack(raw []byte) []byte {
 func TestHostileRegistrationsAreErrors(t *testing.T) {
 	be := binary.BigEndian
 	version := []byte(`{"counter":1}`)
-	head := append(be.AppendUint32(nil, uint32(len(version))), version...)
+	prefix := append(be.AppendUint32(nil, uint32(len(version))), version...)
 	for name, raw := range map[string][]byte{
 		"empty":             {},
 		"negative length":   {0xFF, 0xFF, 0xFF, 0xFF},
 		"huge length":       {0x7F, 0xFF, 0xFF, 0xFF, 1},
-		"negative count":    be.AppendUint32(bytes.Clone(head), 0x80000000),
-		"huge count":        be.AppendUint32(bytes.Clone(head), 0x7FFFFFFF),
-		"count without end": be.AppendUint32(bytes.Clone(head), 1000),
-		"short topic":       append(be.AppendUint32(be.AppendUint32(bytes.Clone(head), 1), 5), "T 4 4"...),
-		"wrong number":      append(be.AppendUint32(be.AppendUint32(bytes.Clone(head), 1), 18), "T 4 x 6 SINGLE_TAG"...),
+		"negative count":    be.AppendUint32(bytes.Clone(prefix), 0x80000000),
+		"huge count":        be.AppendUint32(bytes.Clone(prefix), 0x7FFFFFFF),
+		"count without end": be.AppendUint32(bytes.Clone(prefix), 1000),
+		"short topic":       append(be.AppendUint32(be.AppendUint32(bytes.Clone(prefix), 1), 5), "T 4 4"...),
+		"wrong number":      append(be.AppendUint32(be.AppendUint32(bytes.Clone(prefix), 1), 18), "T 4 x 6 SINGLE_TAG"...),
 		"wrong version":     append(be.AppendUint32(nil, 2), "[]"...),
 	} {
 		if got, err := DecodeRegistration(pack(raw), true); !errors.Is(err, ErrBody) {
@@ -110,12 +111,12 @@ func TestHostileRegistrationsAreErrors(t *testing.T) {
 	whole := AppendRegistration(nil, sampleRegistration(), true, Version)
 	for n := range whole[:len(whole)-8] { // the last bytes are only a checksum
 		if _, err := DecodeRegistration(whole[:n], true); err != nil && !errors.Is(err, ErrBody) {
-			t.Errorf("cut to %d bytes: %v", n, err)
+			t.Errorf("truncated to %d bytes: %v", n, err)
 		}
 	}
 }
 
-// TestInflatedRegistrationIsBounded feeds more than RegistrationBytesMax of sound topics, packed into a small body.
+// A small body inflates to more than RegistrationBytesMax of valid topics.
 func TestInflatedRegistrationIsBounded(t *testing.T) {
 	be := binary.BigEndian
 	topic := append(bytes.Repeat([]byte("t"), RegistrationTextBytesMax-len(" 4 4 6 SINGLE_TAG")), " 4 4 6 SINGLE_TAG"...)

@@ -2,17 +2,16 @@ package wire
 
 import "errors"
 
-// Reply is the answer to a request, made by whoever serves the request's code; how and where it is written is not its
-// business.
+// Reply is a response as produced by a request processor, independent of encoding and connection.
 type Reply struct {
 	Code   ResponseCode
 	Remark string
 	Header any // nil or a struct (or pointer to one) with `wire` tags
 	Body   []byte
-	None   bool // nothing is sent at all
+	None   bool // send no response
 }
 
-// AppendReply appends r as a whole answer frame to dst; nothing when r.None is set. The body is copied.
+// AppendReply appends r to dst as a response frame, unless r.None is set. The body is copied.
 func AppendReply(dst []byte, enc Encoding, opaque int32, r *Reply) []byte {
 	if r.None {
 		return dst
@@ -20,25 +19,26 @@ func AppendReply(dst []byte, enc Encoding, opaque int32, r *Reply) []byte {
 	return AppendResponse(dst, enc, opaque, r.Code, r.Remark, r.Header, r.Body)
 }
 
-// Error is an error that knows what to tell the client: the original's code and remark.
+// Error is an error with the response code and remark to send to the client.
 type Error struct {
 	Code   ResponseCode
 	Remark string
 }
 
-// NewError makes a Refusal.
+// NewError returns an Error with the given code and remark.
 func NewError(code ResponseCode, remark string) *Error { return &Error{Code: code, Remark: remark} }
 
 func (r *Error) Error() string { return r.Remark }
 
-// Reply is the answer that carries the refusal.
+// Reply converts the error to a response.
 func (r *Error) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark} }
 
-// ReplyOf is the answer for an error: a Refusal says itself what to send, everything else is a SYSTEM_ERROR with its text.
+// ReplyOf converts err to a response. Errors that do not wrap an *Error become SYSTEM_ERROR, with
+// their text as the remark.
 func ReplyOf(err error) Reply {
-	var refusal *Error
-	if errors.As(err, &refusal) {
-		return refusal.Reply()
+	var coded *Error
+	if errors.As(err, &coded) {
+		return coded.Reply()
 	}
 	return Reply{Code: ResponseSystemError, Remark: err.Error()}
 }

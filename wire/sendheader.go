@@ -2,8 +2,9 @@ package wire
 
 import "encoding/binary"
 
-// SendMessageHeader is the header of SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE and the reply forms
-// (SendMessageRequestHeader and SendMessageRequestHeaderV2). The []byte fields alias the Command's memory.
+// SendMessageHeader is the header of SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE and the
+// reply forms (SendMessageRequestHeader and SendMessageRequestHeaderV2). The []byte fields alias
+// the Command's memory.
 type SendMessageHeader struct {
 	ProducerGroup         []byte
 	Topic                 []byte
@@ -22,17 +23,17 @@ type SendMessageHeader struct {
 	BrokerName            []byte
 }
 
-// sendFields are the texts of a send's fields by their letters, from 'a' on; nil: absent.
+// sendFields holds raw field values indexed by their V2 letter. Absent fields are nil.
 type sendFields ['n' - 'a' + 1][]byte
 
-// put takes the text of a field, unless its letter is unknown. Of two the last counts.
+// put sets a field, ignoring unknown letters.
 func (f *sendFields) put(letter byte, value []byte) {
 	if i := int(letter - 'a'); i < len(f) {
 		f[i] = value
 	}
 }
 
-// sendFieldNames are the names of the required fields, which are the first ones, for errors.
+// sendFieldNames lists the required fields in letter order, for error messages.
 var sendFieldNames = [...]string{"producerGroup", "topic", "defaultTopic", "defaultTopicQueueNums", "queueId", "sysFlag",
 	"bornTimestamp", "flag"}
 
@@ -65,25 +66,25 @@ func (h *SendMessageHeader) DecodeV1(c *Command) error {
 	return h.parse(&f)
 }
 
-// decodeLetters reads the fields of a binary header in one pass, as most sends come. After false, somebody else has to say what is
-// wrong, if anything is.
+// decodeLetters is the single-pass fast path for binary headers with one-letter keys. If it returns
+// false, the caller must use the general decoder, which reports any error.
 //
 // hot: 0 allocs.
 func (h *SendMessageHeader) decodeLetters(fields []byte) bool {
-	const headBytes = 2 + 1 + 4 // length of the key, letter, length of the value
+	const prefixBytes = 2 + 1 + 4 // length of the key, letter, length of the value
 	var f sendFields
 	for at, count := 0, 0; at < len(fields); count++ {
-		value := at + headBytes
+		value := at + prefixBytes
 		if value > len(fields) || count == ExtEntriesMax {
 			return false
 		}
-		head := fields[at:value:value]
-		size := binary.BigEndian.Uint32(head[3:])
-		if binary.BigEndian.Uint16(head) != 1 || size > uint32(len(fields)-value) {
+		prefix := fields[at:value:value]
+		size := binary.BigEndian.Uint32(prefix[3:])
+		if binary.BigEndian.Uint16(prefix) != 1 || size > uint32(len(fields)-value) {
 			return false
 		}
 		at = value + int(size)
-		f.put(head[2], fields[value:at:at])
+		f.put(prefix[2], fields[value:at:at])
 	}
 	return h.parse(&f) == nil
 }
@@ -96,25 +97,25 @@ func (h *SendMessageHeader) parse(f *sendFields) error {
 	h.UnitMode, h.Batch = parseBool(f.of('k')), parseBool(f.of('m'))
 	var ok bool
 	if h.DefaultTopicQueueNums, ok = parseInt32(f.of('d')); !ok {
-		return f.wrong('d')
+		return f.invalid('d')
 	}
 	if h.QueueID, ok = parseInt32(f.of('e')); !ok {
-		return f.wrong('e')
+		return f.invalid('e')
 	}
 	if h.SysFlag, ok = parseInt32(f.of('f')); !ok {
-		return f.wrong('f')
+		return f.invalid('f')
 	}
 	if h.BornTimestamp, ok = parseInt64(f.of('g')); !ok {
-		return f.wrong('g')
+		return f.invalid('g')
 	}
 	if h.Flag, ok = parseInt32(f.of('h')); !ok {
-		return f.wrong('h')
+		return f.invalid('h')
 	}
 	if h.ReconsumeTimes, _, ok = optionalInt32(f.of('j')); !ok {
-		return f.wrong('j')
+		return f.invalid('j')
 	}
 	if h.MaxReconsumeTimes, h.HasMaxReconsumeTimes, ok = optionalInt32(f.of('l')); !ok {
-		return f.wrong('l')
+		return f.invalid('l')
 	}
 	if h.ProducerGroup == nil || h.Topic == nil || h.DefaultTopic == nil {
 		return f.missing()
@@ -124,7 +125,7 @@ func (h *SendMessageHeader) parse(f *sendFields) error {
 
 func (f *sendFields) of(letter byte) []byte { return f[letter-'a'] }
 
-// sendLetter is what the V2 form calls a field of the V1 form, 0 for an unknown one.
+// sendLetter returns the V2 key of a V1 field name, or 0.
 func sendLetter(name []byte) byte {
 	switch string(name) {
 	case "producerGroup":
@@ -159,7 +160,7 @@ func sendLetter(name []byte) byte {
 	return 0
 }
 
-// missing names the first required field that is absent.
+// missing returns an error for the first absent required field.
 func (f *sendFields) missing() error {
 	for i, name := range sendFieldNames {
 		if f[i] == nil {
@@ -169,8 +170,8 @@ func (f *sendFields) missing() error {
 	return nil
 }
 
-// wrong is the error for a numeric field that holds no number.
-func (f *sendFields) wrong(letter byte) error {
+// invalid returns the error for a numeric field that failed to parse.
+func (f *sendFields) invalid(letter byte) error {
 	value := f.of(letter)
 	if value == nil {
 		return f.missing()
@@ -186,7 +187,7 @@ func (f *sendFields) wrong(letter byte) error {
 	return fieldInvalid(sendFieldNames[letter-'a'], ReasonInt32, value)
 }
 
-// optionalInt32 reads a number that may be left out; empty text is how a binary header says null.
+// optionalInt32 parses an optional number. Binary headers encode null as an empty value.
 func optionalInt32(value []byte) (n int32, has, ok bool) {
 	if len(value) == 0 {
 		return 0, false, true

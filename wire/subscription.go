@@ -14,9 +14,9 @@ var (
 	ErrSubscriptionEmpty = errors.New("expression can't be null")
 )
 
-// BuildSubscription makes the subscription for an expression (FilterAPI.build of 5.x): tags separated by `||` for
-// ExpressionTag or an empty expressionType, the text as it is for any other type. An empty expression is SubscribeAll.
-// SubVersion stays 0.
+// BuildSubscription parses a filter expression (FilterAPI.build of 5.x). For ExpressionTag, the
+// default type, it is a list of tags separated by `||`, and empty means SubscribeAll. Expressions
+// of other types are kept as is and must not be empty. SubVersion is left 0.
 func BuildSubscription(topic, expression, expressionType string) (SubscriptionData, error) {
 	s := SubscriptionData{Topic: topic, SubString: expression, ExpressionType: expressionType, CodeSet: []int32{}, TagsSet: []string{}}
 	if expressionType != "" && expressionType != ExpressionTag {
@@ -33,7 +33,7 @@ func BuildSubscription(topic, expression, expressionType string) (SubscriptionDa
 	onlySeparators := true
 	for tag := range strings.SplitSeq(expression, "||") {
 		onlySeparators = onlySeparators && tag == ""
-		// String.trim takes away everything up to the blank.
+		// Java's String.trim removes all characters up to U+0020.
 		tag = strings.TrimFunc(tag, func(r rune) bool { return r <= ' ' })
 		if tag == "" {
 			continue

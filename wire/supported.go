@@ -2,7 +2,7 @@ package wire
 
 import "slices"
 
-// Role says which part of peregrine serves a request code.
+// Role identifies the component that serves a request code.
 type Role uint8
 
 // Roles.
@@ -17,18 +17,18 @@ type SupportedCode struct {
 	Code RequestCode
 	Name string // RocketMQ's constant
 	Role Role
-	// Header is a zero value of the struct with the request's ext fields, nil when it has none. SendMessageHeader and
-	// PullMessageHeader decode themselves, all others are for DecodeHeader.
+	// Header is the zero value of the request header type, or nil. SendMessageHeader and
+	// PullMessageHeader have their own decoders; the others use DecodeHeader.
 	Header any
-	// Response is a zero value of the struct with the answer's ext fields, nil when it has none.
+	// Response is the zero value of the response header type, or nil.
 	Response any
 }
 
-// SupportedCodes is the table of all request codes that peregrine serves or sends, in ascending order. The rooms that
-// serve them register their handlers against it; every other code is answered with REQUEST_CODE_NOT_SUPPORTED.
+// SupportedCodes returns all request codes that peregrine serves or sends, in ascending order.
+// Other codes get REQUEST_CODE_NOT_SUPPORTED.
 func SupportedCodes() []SupportedCode { return slices.Clone(supportedCodes) }
 
-// FindCode is the row of code; ok is false for a code that is not served.
+// FindCode looks up code in SupportedCodes.
 func FindCode(code RequestCode) (row SupportedCode, ok bool) {
 	i, found := slices.BinarySearchFunc(supportedCodes, code, func(row SupportedCode, code RequestCode) int {
 		return int(row.Code) - int(code)
@@ -39,7 +39,7 @@ func FindCode(code RequestCode) (row SupportedCode, ok bool) {
 	return supportedCodes[i], true
 }
 
-// supportedCodes is never written.
+// supportedCodes is read-only and sorted by code.
 var supportedCodes = []SupportedCode{
 	{RequestSendMessage, "SEND_MESSAGE", RoleBroker, SendMessageHeader{}, SendMessageResponseHeader{}},
 	{RequestPullMessage, "PULL_MESSAGE", RoleBroker, PullMessageHeader{}, PullMessageResponseHeader{}},
@@ -55,7 +55,8 @@ var supportedCodes = []SupportedCode{
 	{RequestSearchOffsetByTimestamp, "SEARCH_OFFSET_BY_TIMESTAMP", RoleBroker, SearchOffsetRequestHeader{}, OffsetResponseHeader{}},
 	{RequestGetMaxOffset, "GET_MAX_OFFSET", RoleBroker, GetMaxOffsetRequestHeader{}, OffsetResponseHeader{}},
 	{RequestGetMinOffset, "GET_MIN_OFFSET", RoleBroker, TopicQueueRequestHeader{}, OffsetResponseHeader{}},
-	{RequestGetEarliestMsgStoreTime, "GET_EARLIEST_MSG_STORETIME", RoleBroker, TopicQueueRequestHeader{}, GetEarliestMsgStoretimeResponseHeader{}},
+	{RequestGetEarliestMsgStoreTime, "GET_EARLIEST_MSG_STORETIME", RoleBroker, TopicQueueRequestHeader{},
+		GetEarliestMsgStoretimeResponseHeader{}},
 	{RequestViewMessageByID, "VIEW_MESSAGE_BY_ID", RoleBroker, ViewMessageRequestHeader{}, nil},
 	{RequestHeartBeat, "HEART_BEAT", RoleBroker, nil, HeartbeatResponseHeader{}},
 	{RequestUnregisterClient, "UNREGISTER_CLIENT", RoleBroker, UnregisterClientRequestHeader{}, nil},
@@ -77,11 +78,13 @@ var supportedCodes = []SupportedCode{
 	{RequestGetRouteInfoByTopic, "GET_ROUTEINFO_BY_TOPIC", RoleNamesrv, GetRouteInfoRequestHeader{}, nil},
 	{RequestGetBrokerClusterInfo, "GET_BROKER_CLUSTER_INFO", RoleNamesrv, nil, nil},
 	{RequestUpdateAndCreateSubscriptionGroup, "UPDATE_AND_CREATE_SUBSCRIPTIONGROUP", RoleBroker, nil, nil},
-	{RequestGetAllSubscriptionGroupConfig, "GET_ALL_SUBSCRIPTIONGROUP_CONFIG", RoleBroker, GetAllSubscriptionGroupRequestHeader{}, GetAllSubscriptionGroupResponseHeader{}},
+	{RequestGetAllSubscriptionGroupConfig, "GET_ALL_SUBSCRIPTIONGROUP_CONFIG", RoleBroker, GetAllSubscriptionGroupRequestHeader{},
+		GetAllSubscriptionGroupResponseHeader{}},
 	{RequestGetTopicStatsInfo, "GET_TOPIC_STATS_INFO", RoleBroker, TopicRequestHeader{}, nil},
 	{RequestGetConsumerConnectionList, "GET_CONSUMER_CONNECTION_LIST", RoleBroker, ConsumerGroupRequestHeader{}, nil},
 	{RequestGetProducerConnectionList, "GET_PRODUCER_CONNECTION_LIST", RoleBroker, ProducerGroupRequestHeader{}, nil},
-	{RequestWipeWritePermOfBroker, "WIPE_WRITE_PERM_OF_BROKER", RoleNamesrv, BrokerNameRequestHeader{}, WipeWritePermOfBrokerResponseHeader{}},
+	{RequestWipeWritePermOfBroker, "WIPE_WRITE_PERM_OF_BROKER", RoleNamesrv, BrokerNameRequestHeader{},
+		WipeWritePermOfBrokerResponseHeader{}},
 	{RequestGetAllTopicListFromNameServer, "GET_ALL_TOPIC_LIST_FROM_NAMESERVER", RoleNamesrv, nil, nil},
 	{RequestDeleteSubscriptionGroup, "DELETE_SUBSCRIPTIONGROUP", RoleBroker, DeleteSubscriptionGroupRequestHeader{}, nil},
 	{RequestGetConsumeStats, "GET_CONSUME_STATS", RoleBroker, GetConsumeStatsRequestHeader{}, nil},

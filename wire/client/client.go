@@ -21,8 +21,8 @@ type Handler func(c *Client, request *wire.Command) wire.Reply
 
 // Options configures a Client. The zero value is valid.
 type Options struct {
-	// Timeout limits requests whose context has no deadline. A write that blocks for this long closes
-	// the connection.
+	// Timeout limits requests whose context has no deadline. A write that blocks for this long
+	// closes the connection.
 	Timeout time.Duration
 	// Handler serves requests from the server. If nil, they get REQUEST_CODE_NOT_SUPPORTED.
 	Handler Handler
@@ -146,7 +146,8 @@ func (c *Client) fail(err error) {
 	_ = c.conn.Close()
 }
 
-// writeLoop does all writing, so that a caller can give up without leaving half a frame on the wire.
+// writeLoop does all writing, so that a caller can give up without leaving half a frame on the
+// wire.
 func (c *Client) writeLoop() {
 	for {
 		select {

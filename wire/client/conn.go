@@ -19,7 +19,8 @@ import (
 	"peregrine/wire"
 )
 
-// readBufferBytes is the size of the read buffer and the smallest step by which a frame buffer grows.
+// readBufferBytes is the size of the read buffer and the smallest step by which a frame buffer
+// grows.
 const readBufferBytes = 32 << 10
 
 // ErrRequestTooLarge means that a request does not fit in a frame. Nothing was written, so the

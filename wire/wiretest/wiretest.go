@@ -1,5 +1,5 @@
-// Package wiretest helps tests to compare answers with frames that the real servers sent: code, names of the ext fields,
-// and the names in the body. Values differ between runs. Only tests import it.
+// Package wiretest lets tests compare responses with frames captured from Apache RocketMQ. It
+// compares codes and field names, since values vary between runs.
 package wiretest
 
 import (
@@ -15,14 +15,14 @@ import (
 	"peregrine/wire"
 )
 
-// Exchange is a captured request and the real server's answer to it; Response is nil for a one-way request.
+// Exchange is a captured request and its response. Response is nil for a one-way request.
 type Exchange struct {
 	Client            string // which program was captured
 	Code              int32
 	Request, Response []byte // whole frames, with their length words
 }
 
-// Load reads a file with one exchange a line.
+// Load reads a file with one JSON-encoded exchange per line.
 func Load(path string) ([]Exchange, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -59,13 +59,13 @@ func Decode(frame []byte) (*wire.Command, error) {
 	var d wire.Decoder
 	c := new(wire.Command)
 	if len(frame) < 4 {
-		return nil, fmt.Errorf("a frame of %d bytes", len(frame))
+		return nil, fmt.Errorf("frame too short: %d bytes", len(frame))
 	}
 	return c, d.Decode(frame[4:], c)
 }
 
-// Shape describes an answer: code, sorted names of its ext fields, names in its JSON body. Objects named in tables have
-// entries of any name; their shape is that of one entry.
+// Shape summarizes a response as its code, sorted ext field names and JSON body structure. Objects
+// named in tables are maps with arbitrary keys and are represented by one entry.
 func Shape(c *wire.Command, tables ...string) string {
 	var ext []string
 	for it := c.Ext(); ; {
@@ -100,7 +100,7 @@ func shape(b *bytes.Buffer, v any, name string, tables []string) {
 		}
 		slices.Sort(keys)
 		if slices.Contains(tables, name) {
-			// Objects as keys became texts that hold them; their names are part of the shape.
+			// StandardJSON turned object keys into strings. Their structure is part of the shape.
 			b.WriteString("table of ")
 			if len(keys) == 0 {
 				b.WriteString("nothing")
@@ -122,7 +122,7 @@ func shape(b *bytes.Buffer, v any, name string, tables []string) {
 		}
 		b.WriteByte('}')
 	case []any:
-		// Lists of plain values are often empty; what matters is what objects in a list are made of.
+		// Arrays of scalars are often empty, so only object elements are described.
 		b.WriteByte('[')
 		if len(v) > 0 {
 			if _, object := v[0].(map[string]any); object {

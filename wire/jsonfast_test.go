@@ -19,7 +19,7 @@ func TestPeekSuccessAgreesWithDecodeOnRecordedFrames(t *testing.T) {
 		}
 	}
 	if peeked[EncodingJSON] == 0 {
-		t.Error("no answer of the original was peeked at")
+		t.Error("no captured JSON response took the fast path")
 	}
 }
 
@@ -32,7 +32,7 @@ func TestPeekSuccessTakesOnlySuccesses(t *testing.T) {
 			}
 			for n := range frame {
 				if _, ok := PeekSuccess(frame[:n:n]); ok {
-					t.Errorf("%v: %d of %d bytes are a success", enc, n, len(frame))
+					t.Errorf("%v: accepted a frame truncated to %d of %d bytes", enc, n, len(frame))
 				}
 			}
 		}

@@ -6,25 +6,25 @@ import (
 	"peregrine/internal/message"
 )
 
-// SendMessageResponse is the ext part of the answer to a send (SendMessageResponseHeader).
+// SendMessageResponse holds the ext fields of a send response (SendMessageResponseHeader).
 type SendMessageResponse struct {
-	// MsgID is a ready-made message id. When empty the id is made of StoreHost and PhyOffsets: one offset id for each
-	// stored message, joined by commas.
+	// MsgID is a preformatted message id. If it is empty, StoreHost and PhyOffsets are encoded as
+	// comma-separated offset message ids.
 	MsgID      []byte
 	StoreHost  message.Host
-	PhyOffsets []message.PhyOffset // borrowed; its first element gives the id of a single message
+	PhyOffsets []message.PhyOffset // borrowed; one per stored message
 
-	QueueID       int32 // the queue really used
+	QueueID       int32 // the queue that received the message
 	QueueOffset   int64 // of the first message
 	TransactionID []byte
 	Region        string // MSG_REGION, left out when empty
 	TraceOn       string // TRACE_ON: "true" or "false", left out when empty
 }
 
-// AppendSendResponse appends the whole answer frame to a send to dst. r is borrowed; nil leaves the ext fields out, which
-// suits errors only: for codes 0, 10, 11 and 12 clients read them without looking.
+// AppendSendResponse appends a send response frame to dst. r is borrowed. It may be nil only for
+// errors, because clients read the ext fields unconditionally for codes 0, 10, 11 and 12.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func AppendSendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, r *SendMessageResponse) []byte {
 	if r != nil && code == ResponseSuccess && remark == "" {
 		if enc == EncodingBinary {
@@ -71,11 +71,12 @@ func (r *SendMessageResponse) appendMsgID(dst []byte) []byte {
 	return dst
 }
 
-// appendSentBinary writes the same as frameWriter does for a send that succeeded, of constant pieces, which take no call to copy.
+// appendSentBinary encodes a successful response exactly as frameWriter would, but from constant
+// strings whose copies the compiler inlines.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func (r *SendMessageResponse) appendSentBinary(dst []byte, opaque int32) []byte {
-	const length = "\x00\x00\x00\x00" // of what follows: see putLength
+	const length = "\x00\x00\x00\x00" // placeholder for putLength
 	begin, be := len(dst), binary.BigEndian
 	dst = append(dst, length+length+"\x00\x00\x00\x02\x01"...) // code, language, version
 	dst = be.AppendUint32(dst, uint32(opaque))
@@ -102,9 +103,9 @@ func (r *SendMessageResponse) appendSentBinary(dst []byte, opaque int32) []byte 
 	return endSent(putLength(dst, ext), begin, EncodingBinary)
 }
 
-// appendSentJSON is appendSentBinary for the other encoding.
+// appendSentJSON is the JSON counterpart of appendSentBinary.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func (r *SendMessageResponse) appendSentJSON(dst []byte, opaque int32) []byte {
 	begin := len(dst)
 	dst = append(dst, "\x00\x00\x00\x00\x00\x00\x00\x00"+javaCode+"0"+javaExt+`{"queueId":"`...)

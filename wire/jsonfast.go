@@ -6,10 +6,11 @@ import (
 	"math/bits"
 )
 
-// Short cuts through JSON headers as clients really write them: no white space, no escapes in keys, and from Java the members in the
-// order of the alphabet. Each reads exactly that or nothing; what it leaves is the scanner's, which alone says what is malformed.
+// Fast paths for JSON headers as real clients write them: no white space, no escapes in keys and,
+// for Java, alphabetical order. Each matches one exact form or consumes nothing. Only the general
+// scanner reports errors.
 
-// What the original and its Java clients write around the ext fields of a header without a remark, between the values.
+// The constant parts of a header without a remark, as written by Java clients and brokers.
 const (
 	javaCode     = `{"code":`
 	javaExt      = `,"extFields":`
@@ -19,13 +20,13 @@ const (
 	javaVersion  = `,"` + serializeTypeKey + `":"JSON","version":`
 )
 
-// standsAt tells whether text stands at h[at:].
-func standsAt(h []byte, at int, text string) bool {
+// hasPrefixAt reports whether h[at:] begins with text.
+func hasPrefixAt(h []byte, at int, text string) bool {
 	return at+len(text) <= len(h) && string(h[at:at+len(text)]) == text
 }
 
-// digitsAt reads a number without a sign and returns the position behind it. Without one, or with one beyond 32 bits, that is
-// len(h), where nothing stands.
+// digitsAt parses an unsigned number and returns the offset after it. If there is none or it
+// overflows int32, the offset is len(h), so the next match fails.
 func digitsAt(h []byte, at int) (int32, int) {
 	n, i := 0, at
 	for ; i < len(h) && h[i]-'0' <= 9; i++ {
@@ -37,36 +38,37 @@ func digitsAt(h []byte, at int) (int32, int) {
 	return int32(n), i
 }
 
-// javaHead reads the code and returns the position of the value of extFields, 0 if h begins otherwise.
+// javaHead returns the code and the offset of the extFields value, or zeros if h has another form.
 //
 // hot: 0 allocs.
 func javaHead(h []byte) (code int32, at int) {
-	if standsAt(h, 0, javaCode) {
-		if code, at = digitsAt(h, len(javaCode)); standsAt(h, at, javaExt) {
+	if hasPrefixAt(h, 0, javaCode) {
+		if code, at = digitsAt(h, len(javaCode)); hasPrefixAt(h, at, javaExt) {
 			return code, at + len(javaExt)
 		}
 	}
 	return 0, 0
 }
 
-// javaTail reads h, all that follows the ext fields, into c. After false c is unchanged.
+// javaTail parses h, the part of a header after extFields, into c. If it returns false, c is
+// unchanged.
 //
 // hot: 0 allocs.
 func javaTail(h []byte, c *Command) bool {
-	if !standsAt(h, 0, javaFlag) {
+	if !hasPrefixAt(h, 0, javaFlag) {
 		return false
 	}
 	flag, at := digitsAt(h, len(javaFlag))
-	if !standsAt(h, at, javaLanguage) {
+	if !hasPrefixAt(h, at, javaLanguage) {
 		return false
 	}
 	name := at + len(javaLanguage)
-	if at = plainEnd(h, name); !standsAt(h, at, javaOpaque) {
+	if at = plainEnd(h, name); !hasPrefixAt(h, at, javaOpaque) {
 		return false
 	}
 	language := languageOf(h[name:at])
 	opaque, at := digitsAt(h, at+len(javaOpaque))
-	if !standsAt(h, at, javaVersion) {
+	if !hasPrefixAt(h, at, javaVersion) {
 		return false
 	}
 	version, at := digitsAt(h, at+len(javaVersion))
@@ -77,7 +79,8 @@ func javaTail(h []byte, c *Command) bool {
 	return true
 }
 
-// plainEnd is the position of the first quote or backslash from at on. Close to the end of h it gives up and returns len(h).
+// plainEnd returns the index of the next quote or backslash. It scans only whole words and returns
+// len(h) if it finds none.
 func plainEnd(h []byte, at int) int {
 	for ; at+wordBytes <= len(h); at += wordBytes {
 		if m := special(binary.LittleEndian.Uint64(h[at : at+wordBytes])); m != 0 {
@@ -87,8 +90,8 @@ func plainEnd(h []byte, at int) int {
 	return len(h)
 }
 
-// plainMembers adds to ext, as far as it has room, the members of the form "key":"text" that come next. first says that the scanner
-// stands right behind the brace.
+// plainMembers appends consecutive "key":"value" members to ext, up to its capacity. first is set
+// if the scanner is just past the opening brace.
 //
 // hot: 0 allocs.
 func (s *jsonScanner) plainMembers(ext []extEntry, first bool) []extEntry {
@@ -96,15 +99,15 @@ func (s *jsonScanner) plainMembers(ext []extEntry, first bool) []extEntry {
 	for ext = ext[:min(cap(ext), ExtEntriesMax)]; n < len(ext); n, first = n+1, false {
 		key := at + 2
 		if first {
-			if key--; !standsAt(h, at, `"`) {
+			if key--; !hasPrefixAt(h, at, `"`) {
 				break
 			}
-		} else if !standsAt(h, at, `,"`) {
+		} else if !hasPrefixAt(h, at, `,"`) {
 			break
 		}
-		keyEnd := key + 1 // those of sends are letters
-		if !standsAt(h, keyEnd, `":"`) || h[key] < 'a' {
-			if keyEnd = plainEnd(h, key); !standsAt(h, keyEnd, `":"`) {
+		keyEnd := key + 1 // sends use one-letter keys
+		if !hasPrefixAt(h, keyEnd, `":"`) || h[key] < 'a' {
+			if keyEnd = plainEnd(h, key); !hasPrefixAt(h, keyEnd, `":"`) {
 				break
 			}
 		}
@@ -129,8 +132,8 @@ func (s *jsonScanner) plainMembers(ext []extEntry, first bool) []extEntry {
 	return ext[:n]
 }
 
-// PeekSuccess returns the opaque of a frame (as for Decode) that is an answer with code 0, without reading or checking its ext fields: for
-// a client that only counts. False means that Decode has to tell.
+// PeekSuccess returns the opaque of a successful response without parsing its ext fields, for
+// clients that only count responses. frame excludes the length field. If ok is false, use Decode.
 //
 // hot: 0 allocs.
 func PeekSuccess(frame []byte) (opaque int32, ok bool) {
@@ -138,7 +141,7 @@ func PeekSuccess(frame []byte) (opaque int32, ok bool) {
 	if be := binary.BigEndian; err == nil && encoding == EncodingBinary && len(h) >= binaryHeaderFixedLength {
 		return int32(be.Uint32(h[5:])), be.Uint16(h) == 0 && int32(be.Uint32(h[9:]))&flagResponse != 0
 	}
-	if err != nil || encoding != EncodingJSON || !standsAt(h, 0, javaCode+"0"+javaExt+"{") {
+	if err != nil || encoding != EncodingJSON || !hasPrefixAt(h, 0, javaCode+"0"+javaExt+"{") {
 		return 0, false
 	}
 	var c Command
