@@ -42,7 +42,7 @@ func (s internalSender) Append(batch []store.Message) (end message.PhyOffset, er
 }
 
 func (s internalSender) address(m *store.Message) {
-	m.Queue, m.StoreHost = s.queueOf(m), s.storeHost
+	m.Queue, m.StoreHost = s.queueOf(m).Sequence(), s.storeHost
 }
 
 // Await is Durable in SYNC_FLUSH and returns at once in ASYNC_FLUSH.

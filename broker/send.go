@@ -121,7 +121,7 @@ func (b *Broker) admitSend(t *sendTurn, cmd *wire.Command, from *sender) (admiss
 	first := t.admitted()
 	t.messages = t.messages[:first] // what a refused send, or one that met a bug, has begun goes
 	m := t.addMessage()
-	m.Queue, m.Topic, m.QueueID, m.SysFlag = topic.Queue(storedIn), topic.NameBytes(), storedIn, sysFlag
+	m.Queue, m.Topic, m.QueueID, m.SysFlag = topic.Queue(storedIn).Sequence(), topic.NameBytes(), storedIn, sysFlag
 	m.BornTimestamp, m.BornHost, m.StoreHost = message.Millis(h.BornTimestamp), *from.host, b.storeHost
 	if h.Batch {
 		if t.props.level > 0 {
@@ -309,7 +309,7 @@ func (b *Broker) readdress(t *sendTurn, m *store.Message) {
 	t.rewritten.Add(m.PropertiesSuffix)
 	if !t.dead {
 		t.arena = delay.Divert(b.delays.Levels(), &m.Record, t.props.level, &t.rewritten, t.arena)
-		m.Queue = b.queueOf(m)
+		m.Queue = b.queueOf(m).Sequence()
 		return
 	}
 	b.retries.DeadLetters.Add(1)
@@ -341,7 +341,7 @@ func (b *Broker) makeHalf(t *sendTurn, m *store.Message) (ok bool) {
 	t.rewritten.Add(m.PropertiesSuffix)
 	t.arena, m.Properties = transaction.AppendHalfProperties(t.arena, &t.rewritten, m.Topic, m.QueueID)
 	m.PropertiesSuffix = nil
-	m.Queue, m.Topic, m.QueueID = topic.Queue(0), topic.NameBytes(), 0
+	m.Queue, m.Topic, m.QueueID = topic.Queue(0).Sequence(), topic.NameBytes(), 0
 	m.SysFlag &^= message.SysFlagTransactionMask
 	return true
 }

@@ -62,7 +62,7 @@ func (r *running) append(rnd *rand.Rand) (end message.PhyOffset, sent int, err e
 			BornHost:   message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4},
 		}
 		batch[i].BodyCRC = message.BodyCRC(batch[i].Body)
-		batch[i].Queue = r.store.Queue(topic, id)
+		batch[i].Queue = r.store.Queue(topic, id).Sequence()
 	}
 	end = r.store.Append(batch)
 	for i := range batch {

@@ -46,7 +46,7 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 		if s.Wrote() != 8192 {
 			t.Fatalf("filled up to %d", s.Wrote())
 		}
-		batch := []Message{{Queue: q, Record: message.Record{
+		batch := []Message{{Queue: q.Sequence(), Record: message.Record{
 			Topic: []byte("T"), QueueID: 3, Flag: 7, Body: []byte("hello"), BodyCRC: message.BodyCRC([]byte("hello")),
 			Properties: []byte("TAGS\x01TagA\x02"), PropertiesSuffix: []byte("KEYS\x01k1\x02"), BornTimestamp: 1700000000000,
 			BornHost:  message.HostOf(netip.MustParseAddrPort("10.0.0.1:1234")),
@@ -81,11 +81,11 @@ func TestEndOfFileRule(t *testing.T) {
 			send(t, s, q, strings.Repeat("x", testSegment-2*empty.Size()-spare))
 			at := s.Wrote()
 			m := send(t, s, q, "")
-			if fits := spare >= blankBytes; fits != (m.PhyOffset == at) || (!fits && m.PhyOffset != testSegment) {
+			if fits := spare >= message.BlankBytes; fits != (m.PhyOffset == at) || (!fits && m.PhyOffset != testSegment) {
 				t.Fatalf("%d bytes to spare: the record is at %d, the one before ended at %d", spare, m.PhyOffset, at)
 			}
 			if m.PhyOffset == testSegment {
-				mark := s.Slice(at, blankBytes)
+				mark := s.Slice(at, message.BlankBytes)
 				if left := testSegment - int(at); binary.BigEndian.Uint32(mark) != uint32(left) || binary.BigEndian.Uint32(mark[4:]) != 0xCBD43194 {
 					t.Errorf("end mark % X, %d bytes were left", mark, left)
 				}

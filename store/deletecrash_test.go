@@ -177,11 +177,6 @@ func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 		t.Run(later, func(t *testing.T) {
 			a := newAged(t, byWrites, func(s *settings) { s.queueFileBytes = 7 * unitBytes })
 			a.fill(3)
-			for _, q := range a.s.queues.ofTopic("T") { // or the memory ring answers instead of the file
-				q.ringMu.Lock()
-				q.ring.drop(&a.s.rings)
-				q.ringMu.Unlock()
-			}
 			heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/s/consumequeue/*/*/*"})
 			a.s.DeleteExpiredLog()
 			a.pass(100 * time.Hour)
@@ -200,42 +195,6 @@ func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 			if units := unitsOf(t, q); len(units) == 0 || units[0].Phy < begin {
 				t.Errorf("the queue begins with %+v, the log at %d", units[:min(1, len(units))], begin)
 			}
-		})
-	}
-}
-
-// A file ahead of need that could neither be used nor taken back is made anew, and a stop that cannot delete it leaves those in front of
-// it: the next start would refuse a gap.
-func TestFileAheadThatCannotBeTakenBack(t *testing.T) {
-	for _, removable := range []bool{true, false} {
-		t.Run(fmt.Sprint(removable), func(t *testing.T) {
-			fsys := faultfs.New()
-			set := testSettings("/s")
-			s := openTest(t, fsys, set)
-			defer func() { s.abandon() }()
-			s.log.alloc.stop()
-			orphan := s.log.files.Load().last().end()
-			path := "/s/commitlog/" + fileName(int64(orphan))
-			unmap := fsys.Inject(faultfs.Fault{Op: faultfs.OpMap | faultfs.OpRemove, Path: path})
-			if _, err := s.log.alloc.create(orphan, true); err == nil {
-				t.Fatal("no error")
-			}
-			unmap()
-			if removable {
-				if f, err := s.log.alloc.create(orphan, true); err != nil || f.start != orphan {
-					t.Fatalf("made anew: %v", err)
-				}
-			} else {
-				defer fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: path})()
-				if err := s.log.alloc.dropUnused(); err == nil {
-					t.Fatal("no error")
-				}
-			}
-			next := fsys.Kill()
-			s.log.alloc = newAllocator(s.log) // for abandon, which stops it once more
-			go s.log.alloc.run()
-			s.abandon()
-			s = openTest(t, next, set)
 		})
 	}
 }

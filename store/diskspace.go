@@ -1,11 +1,5 @@
 package store
 
-import (
-	"path/filepath"
-
-	"peregrine/internal/sysio"
-)
-
 // diskUse is what a look at the partitions gave.
 type diskUse struct {
 	path  string // of the fuller partition
@@ -65,37 +59,12 @@ func (s *Store) checkDisk() {
 			s.logger.Error("disk full: sends are refused", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.now().warnPct)
 		}
 		s.diskFull = true
-		s.log.setCause(&s.log.full, &DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.now().warnPct})
+		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.now().warnPct})
 	case worst.pct <= s.set.now().forcePct && s.diskFull:
 		s.logger.Info("disk has space again: sends are accepted", "path", worst.path, "usedPercent", worst.pct)
 		s.diskFull = false
-		s.log.setCause(&s.log.full, nil)
+		s.log.SetDiskFull(nil)
 	}
-}
-
-// roomFor tells whether n more bytes in dir keep its partition at or below percent. A disk that cannot be asked is not a reason to
-// refuse: the allocation itself will tell.
-func roomFor(fsys sysio.FS, dir string, n int64, percent int) error {
-	u, err := fsys.DiskUsage(dir)
-	if err != nil {
-		return nil
-	}
-	used := u.UsedPercent()
-	u.Used += n
-	u.Usable -= n
-	if u.Usable < 0 || u.UsedPercent() > percent {
-		return &DiskFullError{Path: dir, UsedPct: used, Threshold: percent}
-	}
-	return nil
-}
-
-// noSpace is the refusal after a write to path for which the system had no space, with what its partition tells.
-func noSpace(fsys sysio.FS, path string, threshold int, cause error) *DiskFullError {
-	full := &DiskFullError{Path: path, Threshold: threshold, Cause: cause}
-	if u, err := fsys.DiskUsage(filepath.Dir(path)); err == nil {
-		full.UsedPct = u.UsedPercent()
-	}
-	return full
 }
 
 // doomedFiles is how many files may go next: the mappings of these end early, so that deleting them frees space at once. A mapping takes

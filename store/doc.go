@@ -9,7 +9,7 @@
 //	consumequeue/<topic>/<queue>/<start> with its first unit  20-byte units, full length (sparse)
 //	consumequeue_ext/<topic>/<queue>/<start> first unit      what extunit.go says; only with enableConsumeQueueExt
 //	index/<local time, 17 digits>       first key           hash table of keys, see indexfile.go
-//	checkpoint                          first start           48 of 4096 bytes, see checkpointFields
+//	checkpoint                          first start           48 of 4096 bytes, see Checkpoint
 //	lock                                start                 the run, see lockText; the guard is the lock on its byte 0
 //	abort                               start                 process id; deleted by a clean stop
 //	peregrine.state                     start, stop           how the directory was left; the original ignores it

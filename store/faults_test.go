@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 func syncFlush(s *settings) { s.syncFlush = true }
@@ -154,9 +155,8 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 		}
 		fsys.SetCapacity(8<<20, 0)
 		var healed message.QueueOffset
-		await(func() bool {
+		testutil.Eventually(t, "the background work", func() bool {
 			s.tick()
-			s.log.alloc.poke() // nobody but its goroutine may do its work
 			batch := []Message{newMessage(q, "again")}
 			s.Append(batch)
 			healed = batch[0].QueueOffset

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 // Case R07: while appends are refused the store is not healthy, and after that not before a probe is written and synced, without
@@ -29,7 +30,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 		}
 		heal := x.Inject(failing)
 		x.SetCapacity(10<<20, 0)
-		await(func() bool { // the allocator looks at the space by itself, too
+		testutil.Eventually(t, "the background work", func() bool { // the allocator looks at the space by itself, too
 			s.tick()
 			err := s.Health()
 			if err == nil {
@@ -41,7 +42,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 			t.Errorf("%v: %v", failing.Op, err)
 		}
 		heal()
-		await(func() bool { s.tick(); return s.Health() == nil })
+		testutil.Eventually(t, "the background work", func() bool { s.tick(); return s.Health() == nil })
 		if _, err := x.Stat("/s/commitlog/" + probeName); err == nil {
 			t.Error("the probe is left")
 		}

@@ -5,10 +5,8 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	"peregrine/internal/message"
@@ -16,26 +14,6 @@ import (
 	"peregrine/internal/testutil"
 	"peregrine/store/format"
 )
-
-// Sizes of the test stores: many files out of few messages.
-const (
-	testSegment   = 64 << 10
-	testQueueFile = 200 * unitBytes
-	testExtFile   = 50*extUnitBytes + 10
-)
-
-func testSettings(root string, change ...func(*settings)) settings {
-	set := settings{
-		root: root, logDir: filepath.Join(root, "commitlog"), queueDir: filepath.Join(root, queueDirName),
-		segmentBytes: testSegment, queueFileBytes: testQueueFile, extDir: filepath.Join(root, extDirName), extFileBytes: testExtFile,
-		checkCRC: true, readAhead: true, warmStepBytes: 4096 * sysio.PageSize,
-		adjustable: adjustable{recordBytesMax: 4<<20 + recordOverheadMax, warnPct: 90, forcePct: 85},
-	}
-	for _, c := range change {
-		c(&set)
-	}
-	return set
-}
 
 func quietLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
@@ -75,30 +53,9 @@ func (s *Store) abandon() {
 	})
 }
 
-// await returns when done says so; a test that waits in vain ends with the time-out of go test.
-func await(done func() bool) {
-	for !done() {
-		runtime.Gosched()
-	}
-}
-
-// awaitAllocator returns when the allocator has made all files ahead of the end of the log. Nobody appends. The first round may end with a
-// look at the log that began before the last append, the second one does not.
-func awaitAllocator(s *Store) {
-	for range 2 {
-		s.log.alloc.poke()
-		await(func() bool { return s.log.allocateAt.Load() != neverPosition && len(s.log.alloc.wake) == 0 })
-	}
-}
-
-var testHost = message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
-
 // newMessage is one message for q.
 func newMessage(q *Queue, body string) Message {
-	return Message{Queue: q, Record: message.Record{
-		Topic: []byte(q.Topic()), QueueID: q.ID(), Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)),
-		Properties: []byte("TAGS\x01TagA\x02"), BornHost: testHost, StoreHost: testHost, BornTimestamp: 1,
-	}}
+	return Message{Queue: q.Sequence(), Record: NewRecord(q.Topic(), q.ID(), body)}
 }
 
 // send appends one message and returns it.
@@ -122,7 +79,7 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 		damaged[d.Phy], heads[d.Phy] = d.Bytes, d.Kind.InHeader()
 	}
 	for pos := from; pos < s.Confirmed(); {
-		if n := damaged[pos]; n > 0 && (!s.damaged[pos] || heads[pos]) {
+		if n := damaged[pos]; n > 0 && (!s.queues.IsCorrupt(pos) || heads[pos]) {
 			pos += message.PhyOffset(n)
 			continue
 		}
@@ -213,4 +170,15 @@ func snapshot(t testing.TB, root string) map[string]string {
 		t.Fatal(err)
 	}
 	return files
+}
+
+// dirOf returns the directory of q below parent, which is consumequeue or consumequeue_ext.
+func dirOf(parent string, q *Queue) string {
+	return filepath.Join(parent, q.Topic(), fmt.Sprint(q.ID()))
+}
+
+// syncedEnd returns the end of the durable units of q.
+func syncedEnd(q *Queue) message.QueueOffset {
+	saved, _ := q.Snapshot(true)
+	return saved.max
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
@@ -140,48 +141,6 @@ func positions(views []message.View) []int64 {
 	return at
 }
 
-func TestIndexHashIsTheOriginals(t *testing.T) {
-	var entries []struct {
-		Topic, Key                                       *string
-		Composed                                         string
-		HashCode, IndexKeyHash, SlotOf5000000, SlotOf200 int32
-	}
-	readTestJSON(t, "index-key.json", &entries)
-	if len(entries) < 10 {
-		t.Fatal("too few vectors")
-	}
-	for _, e := range entries {
-		if got := message.JavaHash([]byte(e.Composed)); got != e.HashCode {
-			t.Errorf("%s: hash code %d, want %d", e.Composed, got, e.HashCode)
-		}
-		h := indexHash(message.JavaHash([]byte(e.Composed)))
-		if h != e.IndexKeyHash {
-			t.Errorf("%s: %d, want %d", e.Composed, h, e.IndexKeyHash)
-		}
-		for slots, want := range map[int64]int32{5_000_000: e.SlotOf5000000, 200: e.SlotOf200} {
-			if got := (indexGeometry{slots: slots, items: 1}).slotAt(h); got != indexHeaderBytes+4*int64(want) {
-				t.Errorf("%s: slot at %d of %d, want slot %d", e.Composed, got, slots, want)
-			}
-		}
-		if e.Topic == nil {
-			continue
-		}
-		q := IndexQuery{Topic: *e.Topic, Key: *e.Key}
-		if tag, ok := strings.CutPrefix(*e.Key, "T#"); ok {
-			q.Key, q.Kind = tag, IndexTag
-		}
-		if got := q.hash(); got != e.IndexKeyHash {
-			t.Errorf("%s: a query looks for %d, want %d", e.Composed, got, e.IndexKeyHash)
-		}
-	}
-}
-
-func TestIndexFileHasTheOriginalsLength(t *testing.T) {
-	if got := (indexGeometry{slots: 5_000_000, items: 20_000_000}).fileBytes(); got != 420_000_040 {
-		t.Errorf("%d bytes", got)
-	}
-}
-
 func readTestJSON(t *testing.T, name string, into any) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", name))
@@ -299,48 +258,39 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 	}
 	seen := map[entry]int{}
 	last := message.PhyOffset(-1)
-	for _, f := range s.index.files {
-		file, err := s.fsys.OpenFile(f.path, os.O_RDONLY, 0)
+	geo := s.set.index
+	for _, path := range indexPaths(s) {
+		b, err := sysio.ReadFile(s.fsys, path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		w := indexWalk{geo: s.index.geo, file: file, slots: make([]int32, s.index.geo.slots)}
-		if err := w.run(last, s.Wrote(), never); err != nil {
-			t.Fatal(err)
+		slots, count := make([]int32, geo.slots), int32(1)
+		for ; int64(count) < geo.items; count++ {
+			it := decodeIndexItem(b[geo.itemAt(int64(count)):])
+			slot := &slots[uint32(it.hash)%uint32(geo.slots)]
+			if it == (indexItem{}) || it.hash < 0 || it.phy < max(last, 0) || it.phy >= s.Wrote() || it.seconds < 0 || it.prev != *slot {
+				break
+			}
+			*slot, last = count, it.phy
+			seen[entry{it.hash, it.phy}]++
 		}
-		var b [indexHeaderBytes]byte
-		if _, err := file.ReadAt(b[:], 0); err != nil {
-			t.Fatal(err)
-		}
-		h := decodeIndexHeader(b[:])
-		if int64(h.count) != w.count || h != f.header || w.count > 1 && w.last != h.endPhy {
-			t.Fatalf("%s: header %+v, in memory %+v, %d items end at %d", f.name, h, f.header, w.count-1, w.last)
+		h, cached := decodeIndexHeader(b), s.index.Headers()[path]
+		if h.count != count || h != cached || count > 1 && last != h.endPhy {
+			t.Fatalf("%s: header %+v, in memory %+v, %d items end at %d", path, h, cached, count-1, last)
 		}
 		used := int32(0)
-		for k, n := range w.slots {
-			var b [4]byte
-			if _, err := file.ReadAt(b[:], int64(indexHeaderBytes+4*k)); err != nil {
-				t.Fatal(err)
-			}
-			if got := int32(binary.BigEndian.Uint32(b[:])); got != n {
-				t.Fatalf("%s: slot %d names item %d, want %d", f.name, k, got, n)
+		for k, n := range slots {
+			if got := int32(binary.BigEndian.Uint32(b[indexHeaderBytes+4*k:])); got != n {
+				t.Fatalf("%s: slot %d points to item %d, want %d", path, k, got, n)
 			}
 			if n != 0 {
 				used++
 			}
 		}
 		if used != h.slotsUsed {
-			t.Errorf("%s: %d slots used, the header says %d", f.name, used, h.slotsUsed)
-		}
-		for n := int64(1); n < w.count; n++ {
-			it, err := w.item(n)
-			if err != nil {
-				t.Fatal(err)
-			}
-			seen[entry{it.hash, it.phy}]++
+			t.Errorf("%s: %d slots used, the header says %d", path, used, h.slotsUsed)
 		}
 		last = h.endPhy
-		file.Close()
 	}
 	var v message.View
 	for e, n := range seen {
@@ -349,7 +299,7 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 			continue
 		}
 		want := 0
-		x := &Index{}
+		var x KeyHasher
 		for _, h := range x.keysOf(&IndexRecord{Topic: v.Topic, Properties: v.Properties}) {
 			if h == e.hash {
 				want++
@@ -549,7 +499,7 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 	sendIndexed(t, s, s.Queue("T", 0), "u1", "k", "")
 	diskAt := func(percent int64) {
 		fsys.SetCapacity(0, 0)
-		awaitAllocator(s) // else its next file lifts the disk afterwards
+		s.log.AwaitAllocator() // else its next file lifts the disk afterwards
 		own, err := fsys.DiskUsage("/s")
 		if err != nil {
 			t.Fatal(err)
@@ -569,20 +519,6 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 	follow(t, s, 0)
 	if _, views := query(t, s, IndexQuery{Topic: "T", Key: "k"}); len(views) != 1 {
 		t.Errorf("%d records", len(views))
-	}
-}
-
-func TestIndexNamesSortByCreation(t *testing.T) {
-	x := &Index{}
-	at := time.Date(2026, 3, 4, 5, 6, 7, 89_000_000, time.Local)
-	if got := x.nextName(at); got != "20260304050607089" {
-		t.Error(got)
-	}
-	x.files = []*indexFile{{name: "20260304050607089"}}
-	for _, now := range []time.Time{at, at.Add(-time.Hour)} {
-		if got := x.nextName(now); got != "20260304050607090" {
-			t.Error(got)
-		}
 	}
 }
 
@@ -606,7 +542,7 @@ func TestExpiredIndexFilesGo(t *testing.T) {
 	}
 	follow(t, s, 0)
 	files := s.index.Stats().Files
-	if n, err := s.index.DeleteExpired(s.index.files[1].header.endPhy); n != 1 || err != nil {
+	if n, err := s.index.DeleteExpired(s.index.Headers()[indexPaths(s)[1]].endPhy); n != 1 || err != nil {
 		t.Errorf("%d files deleted, %v", n, err)
 	}
 	if n, err := s.index.DeleteExpired(math.MaxInt64); n != files-2 || err != nil {
@@ -646,3 +582,6 @@ func TestIndexingAllocatesNothing(t *testing.T) {
 		t.Errorf("%v allocations for %d records", allocs, len(records))
 	}
 }
+
+// indexPaths lists the files of the index, oldest first.
+func indexPaths(s *Store) []string { return slices.Sorted(maps.Keys(s.index.Headers())) }

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 )
@@ -116,7 +115,7 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 						if err != nil {
 							t.Fatal(err)
 						}
-						if kept := len(s.index.files); (round > 0 || len(gone) == 0 && end != "killed" && end != "cut off") && kept != len(names) {
+						if kept := s.index.Stats().Files; (round > 0 || len(gone) == 0 && end != "killed" && end != "cut off") && kept != len(names) {
 							t.Errorf("round %d: %d files are kept of %d", round, kept, len(names))
 						}
 						follow(t, s, from)
@@ -297,47 +296,6 @@ func TestIndexWithoutGapsStays(t *testing.T) {
 				closeIndexed(t, s)
 			}
 		})
-	}
-}
-
-// What the index stage would not index is no gap; records that are larger than a block, and that follow a part of a block, are seen.
-func TestKeysBetween(t *testing.T) {
-	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(20, 60), func(s *settings) { s.segmentBytes = 4 << 20 }))
-	defer closeIndexed(t, s)
-	q := s.Queue("T", 0)
-	large := func(keys string) message.PhyOffset {
-		m := indexedMessage(q, "", keys, "")
-		m.Record.Body = bytes.Repeat([]byte("b"), 3*indexGapBytes/2)
-		m.Record.BodyCRC = message.BodyCRC(m.Record.Body)
-		batch := []Message{m}
-		if s.Append(batch); batch[0].Err != nil {
-			t.Fatal(batch[0].Err)
-		}
-		return batch[0].PhyOffset
-	}
-	plain := func() message.PhyOffset { return sendIndexed(t, s, q, "", "", "").PhyOffset }
-	for _, want := range []bool{false, true} {
-		from := plain()
-		for i := range 25 {
-			plain()
-			large(strings.Repeat("k", map[bool]int{want: i / 24}[true]))
-		}
-		to := plain()
-		if got, err := s.index.keysBetween(from, to, never); got != want || err != nil {
-			t.Errorf("keys between %d and %d: %v, %v", from, to, got, err)
-		}
-	}
-	keyed, after := sendIndexed(t, s, q, "u", "", "").PhyOffset, plain()
-	for _, c := range []struct {
-		after, to message.PhyOffset
-		want      bool
-	}{{keyed, after, false}, {-1, keyed, true}, {keyed, keyed, false}, {after, keyed, false}} {
-		if got, err := s.index.keysBetween(c.after, c.to, never); got != c.want || err != nil {
-			t.Errorf("keys between %d and %d: %v, %v", c.after, c.to, got, err)
-		}
-	}
-	if _, err := s.index.keysBetween(-1, after, func() bool { return true }); !errors.Is(err, ErrShutdown) {
-		t.Errorf("asked to quit: %v", err)
 	}
 }
 

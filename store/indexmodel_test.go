@@ -1,8 +1,11 @@
 package store
 
 import (
+	"encoding/binary"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"testing"
 
@@ -156,12 +159,32 @@ func (m *indexModel) crash(after func() *faultfs.FS) {
 func (m *indexModel) tear() {
 	m.sync()
 	m.follow()
-	if w := m.s.index.w; w != nil && w.fits(1) {
-		header := w.header
-		w.add(m.s.Wrote()-1, nowMillis(), []int32{int32(m.rand.IntN(1000))})
-		w.header = header
+	if paths := indexPaths(m.s); len(paths) > 0 {
+		if err := m.addUncountedItem(paths[len(paths)-1]); err != nil {
+			m.rt.Fatal(err)
+		}
 	}
 	m.crash(m.fsys.Kill)
+}
+
+func (m *indexModel) addUncountedItem(path string) error {
+	geo, count := m.s.set.index, m.s.index.Headers()[path].count
+	if int64(count) == geo.items {
+		return nil
+	}
+	f, err := m.fsys.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	it := indexItem{hash: int32(m.rand.IntN(1000)), phy: m.s.Wrote() - 1}
+	var b [indexItemBytes]byte
+	_, readErr := f.ReadAt(b[:indexSlotBytes], geo.slotAt(it.hash))
+	it.prev = int32(binary.BigEndian.Uint32(b[:]))
+	it.encode(b[:])
+	_, itemErr := f.WriteAt(b[:], geo.itemAt(int64(count)))
+	_, slotErr := f.WriteAt(binary.BigEndian.AppendUint32(nil, uint32(count)), geo.slotAt(it.hash))
+	return errors.Join(readErr, itemErr, slotErr)
 }
 
 func (m *indexModel) stop() {

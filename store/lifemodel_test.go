@@ -158,7 +158,7 @@ func (m *lifeModel) roll() {
 	left := m.set.segmentBytes - int64(m.s.Wrote())%m.set.segmentBytes
 	msg, r := m.compose(0)
 	bare := int64(msg.Size()) - int64(len(msg.Body))
-	r.body = strings.Repeat("r", int(max(left-bare-blankBytes-int64(rapid.IntRange(0, 9).Draw(m.rt, "spare")), 0)))
+	r.body = strings.Repeat("r", int(max(left-bare-message.BlankBytes-int64(rapid.IntRange(0, 9).Draw(m.rt, "spare")), 0)))
 	msg.Body, msg.BodyCRC = []byte(r.body), message.BodyCRC([]byte(r.body))
 	m.put([]Message{msg}, []*lifeRecord{r})
 }

@@ -167,7 +167,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 	knows := func(phy message.PhyOffset) func(set *settings) error {
 		return func(set *settings) error {
 			var b [checkpointBytes]byte
-			(&checkpointFields{PhysicMsgTimestamp: 1, LogicsMsgTimestamp: 1, LogicsPhysicalOffset: phy}).encode(b[:])
+			(&Checkpoint{PhysicMsgTimestamp: 1, LogicsMsgTimestamp: 1, LogicsPhysicalOffset: phy}).encode(b[:])
 			return errors.Join(empty(set), os.WriteFile(filepath.Join(set.root, checkpointName), b[:], 0o644))
 		}
 	}
@@ -201,7 +201,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 				for s.Wrote() < 4*testSegment+testSegment/2 {
 					send(t, s, s.Queue("T", 0), strings.Repeat("x", 1000))
 				}
-				awaitAllocator(s)
+				s.log.AwaitAllocator()
 				mustDispatch(t, s, 0)
 				want := served(t, s)
 				s.abandon()

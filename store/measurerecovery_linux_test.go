@@ -123,7 +123,7 @@ func show(t *testing.T, batch []Message) {
 	t.Helper()
 	for i := range batch {
 		m := &batch[i]
-		if err := m.Queue.AppendUnits(m.QueueOffset, []Unit{{Phy: m.PhyOffset, Size: int32(m.Size()), Tags: message.TagsCodeOf([]byte("TagA"))}}); err != nil {
+		if err := s.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset, []Unit{{Phy: m.PhyOffset, Size: int32(m.Size()), Tags: message.TagsCodeOf([]byte("TagA"))}}); err != nil {
 			t.Fatal(err)
 		}
 	}

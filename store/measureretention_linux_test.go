@@ -56,7 +56,7 @@ func TestMeasureRetention(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range unmapGraceTicks + 1 { // the old files are read with pread, as on a broker that has run for a while
-		s.log.tick(0, *measureSegments)
+		s.log.Tick(0, *measureSegments)
 	}
 	body := string(bytes.Repeat([]byte("y"), 4<<10))
 	load := func(until func() bool) (appends, syncs []time.Duration) {

@@ -134,5 +134,8 @@ func (s *Store) Configure(c *config.Config) {
 		s.logger.Error("settings are not in effect", "err", err)
 		return
 	}
-	s.set.live.Store(&a)
+	s.set.Update(a)
 }
+
+// nowMillis is the default clock.
+func nowMillis() message.Millis { return message.Millis(time.Now().UnixMilli()) }

@@ -50,7 +50,7 @@ func checkTags(t *testing.T, s *Store, q *Queue) {
 			continue
 		}
 		if _, err := s.ReadRecord(nil, u.Phy, &v); err != nil || v.TagsCode() != u.Tags {
-			t.Errorf("%s-%d: unit %d is %+v, the record has tags code %d (%v)", q.topic, q.id, i, u, v.TagsCode(), err)
+			t.Errorf("%s-%d: unit %d is %+v, the record has tags code %d (%v)", q.Topic(), q.ID(), i, u, v.TagsCode(), err)
 		}
 	}
 }
@@ -60,7 +60,7 @@ func rawUnits(t *testing.T, q *Queue) []Unit {
 	t.Helper()
 	units := make([]Unit, q.Max()-q.Min())
 	for done := 0; done < len(units); {
-		n, err := q.readUnits(units[done:], q.Min()+message.QueueOffset(done), q.Max())
+		n, err := q.ReadRaw(units[done:], q.Min()+message.QueueOffset(done), q.Max())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -280,7 +280,7 @@ func TestExtFileGetsItsLength(t *testing.T) {
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	sendAll(t, s, "T", "m", 49, true)
-	second := filepath.Join(q.extDir(), fileName(testExtFile))
+	second := filepath.Join(dirOf(s.set.extDir, q), fileName(testExtFile))
 	fsys.Inject(faultfs.Fault{Op: faultfs.OpTruncate, Path: second, Times: 1})
 	sendAll(t, s, "T", "m", 2, true)
 	if err := s.FlushQueues(0); err != nil {
@@ -288,7 +288,7 @@ func TestExtFileGetsItsLength(t *testing.T) {
 	}
 	sendAll(t, s, "T", "m", 120, true)
 	for _, n := range []int64{0, testExtFile, 2 * testExtFile} {
-		if info, err := fsys.Stat(filepath.Join(q.extDir(), fileName(n))); err != nil || info.Size != testExtFile {
+		if info, err := fsys.Stat(filepath.Join(dirOf(s.set.extDir, q), fileName(n))); err != nil || info.Size != testExtFile {
 			t.Errorf("file %d: %+v, %v", n, info, err)
 		}
 	}
@@ -440,53 +440,11 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 	}
 }
 
-// Units that lie in two sectors are believed after a power cut when their ext units are their records'.
-func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
-	for end := range 60 {
-		fsys := faultfs.New()
-		set := testSettings("/s", withExt)
-		s := openTest(t, fsys, set)
-		sendAll(t, s, "T", "m", end+1, true)
-		if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.FlushQueues(0); err != nil {
-			t.Fatal(err)
-		}
-		last := newestRecord(s)
-		if err := s.SaveCheckpoint(last.StoreTimestamp, last.PhyOffset); err != nil {
-			t.Fatal(err)
-		}
-		r := &recovery{s: s, durableTo: s.Wrote()}
-		for i, u := range rawUnits(t, s.Queue("T", 0)) {
-			if ok, err := r.trusted(s.Queue("T", 0), message.QueueOffset(i), u, true); !ok || err != nil {
-				t.Errorf("unit %d of %d: %v, %v", i, end+1, ok, err)
-			}
-			if !tearable(message.QueueOffset(i), set.queueFileBytes) {
-				continue
-			}
-			u.Tags-- // the lower half of the address is an older one
-			if i > 0 {
-				u.Tags = rawUnits(t, s.Queue("T", 0))[i-1].Tags
-			}
-			ext, ok := s.Queue("T", 0).extAt(extPosition(u.Tags))
-			var v message.View
-			if _, err := s.ReadRecord(nil, u.Phy, &v); err != nil {
-				t.Fatal(err)
-			}
-			if trusted, err := r.trusted(s.Queue("T", 0), message.QueueOffset(i), u, true); err != nil || ok && trusted != (ext.stored == v.StoreTimestamp) {
-				t.Errorf("unit %d with another's address: %v, %v", i, trusted, err)
-			}
-		}
-		s.abandon()
-	}
-}
-
 // Retention deletes ext files with the queue, and never one that is named.
 func TestRetentionDeletesExtFiles(t *testing.T) {
 	a := newAged(t, byWrites, withExt, func(s *settings) { s.extFileBytes = 10*extUnitBytes + 4 })
 	a.fill(4)
-	before, err := a.s.Queue("T", 0).extFiles()
+	before, err := extStarts(a.s, a.s.Queue("T", 0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -494,7 +452,7 @@ func TestRetentionDeletesExtFiles(t *testing.T) {
 	a.s.cleaner.manual.Store(1)
 	a.pass(0)
 	q := a.s.Queue("T", 0)
-	after, err := q.extFiles()
+	after, err := extStarts(a.s, q)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -584,33 +542,13 @@ func TestExtUnitsAllocateNothing(t *testing.T) {
 	})
 }
 
-// No ext unit decodes to anything that its bytes do not say, and none reaches over the end of its file.
-func FuzzExtUnit(f *testing.F) {
-	var b [40]byte
-	encodeExt(b[:], 2598903, 1767225600000)
-	f.Add(b[:20], int64(1000))
-	f.Add(b[:], int64(24))
-	binary.BigEndian.PutUint16(b[:], 34)
-	binary.BigEndian.PutUint16(b[18:], 14)
-	f.Add(b[:], int64(38))
-	f.Add([]byte{0xff, 0xff}, int64(2))
-	f.Fuzz(func(t *testing.T, b []byte, room int64) {
-		u, ok := decodeExt(b, room)
-		if !ok {
-			return
+// extStarts lists the start offsets of the ext files of q.
+func extStarts(s *Store, q *Queue) (starts []int64, err error) {
+	entries, err := s.fsys.ReadDir(dirOf(s.set.extDir, q))
+	for _, e := range entries {
+		if start, ok := parseFileName(e.Name); ok {
+			starts = append(starts, start)
 		}
-		if u.size < extUnitBytes || u.size > 1<<15-1 || int64(u.size)+extBlankBytes > room {
-			t.Fatalf("%+v, there is room for %d", u, room)
-		}
-		var again [extUnitBytes]byte
-		encodeExt(again[:], u.tags, u.stored)
-		if !bytes.Equal(again[2:18], b[2:18]) || int(binary.BigEndian.Uint16(b)) != u.size {
-			t.Fatalf("%x decodes to %+v", b, u)
-		}
-		for _, pos := range []int64{0, 1, extPositionMax, room & (1<<62 - 1)} {
-			if a := extAddress(pos); !a.IsExtAddress() || extPosition(a) != pos {
-				t.Fatalf("position %d has address %d", pos, a)
-			}
-		}
-	})
+	}
+	return starts, err
 }

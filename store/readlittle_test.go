@@ -63,7 +63,7 @@ func (f *cachedFile) ReadAt(p []byte, off int64) (int, error) {
 }
 
 func (f *cachedFile) NextData(off int64) (int64, error) {
-	data, err := f.File.(dataSeeker).NextData(off)
+	data, err := f.File.(interface{ NextData(int64) (int64, error) }).NextData(off)
 	if err != nil {
 		return data, err
 	}
@@ -78,7 +78,9 @@ func (f *cachedFile) NextData(off int64) (int64, error) {
 }
 
 // PunchHole: a file of FS can.
-func (f *cachedFile) PunchHole(off, n int64) error { return f.File.(holePuncher).PunchHole(off, n) }
+func (f *cachedFile) PunchHole(off, n int64) error {
+	return f.File.(interface{ PunchHole(off, n int64) error }).PunchHole(off, n)
+}
 
 // What was allocated and never written is not read, though every read makes some of it look like data: a start on an empty log took
 // seconds, and reads of a whole file ahead of it.
@@ -128,7 +130,7 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 	fsys := faultfs.New()
 	set := testSettings("/s", func(s *settings) { s.segmentBytes = long })
 	s := openTest(t, fsys, set)
-	awaitAllocator(s)
+	s.log.AwaitAllocator()
 	s.abandon()
 	d := newDisk(fsys.Kill())
 	s = openTest(t, d, set)

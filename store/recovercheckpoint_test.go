@@ -15,19 +15,19 @@ import (
 // all that the checkpoint cannot vouch for, names the file, and the next clean stop leaves a checkpoint that is true.
 func TestGarbageInTheCheckpoint(t *testing.T) {
 	const future = 4_000_000_000_000
-	for name, spoil := range map[string]func(cp *checkpointFields, s *Store){
-		"a time of the log in the future":    func(cp *checkpointFields, _ *Store) { cp.PhysicMsgTimestamp = future },
-		"a time of the queues in the future": func(cp *checkpointFields, _ *Store) { cp.LogicsMsgTimestamp = future },
-		"a time of the index in the future":  func(cp *checkpointFields, _ *Store) { cp.IndexMsgTimestamp = future },
-		"a negative time":                    func(cp *checkpointFields, _ *Store) { cp.PhysicMsgTimestamp = -5 },
-		"a time behind the newest record":    func(cp *checkpointFields, s *Store) { cp.PhysicMsgTimestamp = s.LastStoreTime() + 1 },
-		"a position behind the log":          func(cp *checkpointFields, _ *Store) { cp.LogicsPhysicalOffset = 1 << 50 },
-		"a position without a record":        func(cp *checkpointFields, _ *Store) { cp.LogicsPhysicalOffset = 2*testSegment + 3 },
-		"another record": func(cp *checkpointFields, _ *Store) {
+	for name, spoil := range map[string]func(cp *Checkpoint, s *Store){
+		"a time of the log in the future":    func(cp *Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = future },
+		"a time of the queues in the future": func(cp *Checkpoint, _ *Store) { cp.LogicsMsgTimestamp = future },
+		"a time of the index in the future":  func(cp *Checkpoint, _ *Store) { cp.IndexMsgTimestamp = future },
+		"a negative time":                    func(cp *Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = -5 },
+		"a time behind the newest record":    func(cp *Checkpoint, s *Store) { cp.PhysicMsgTimestamp = s.LastStoreTime() + 1 },
+		"a position behind the log":          func(cp *Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 1 << 50 },
+		"a position without a record":        func(cp *Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 2*testSegment + 3 },
+		"another record": func(cp *Checkpoint, _ *Store) {
 			cp.LogicsPhysicalOffset, cp.LogicsMsgTimestamp = 2*testSegment, 5
 		},
-		"a negative position": func(cp *checkpointFields, _ *Store) { cp.LogicsPhysicalOffset = -4096 },
-		"noise": func(cp *checkpointFields, _ *Store) {
+		"a negative position": func(cp *Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = -4096 },
+		"noise": func(cp *Checkpoint, _ *Store) {
 			*cp = decodeCheckpoint(bytes.Repeat([]byte("A8?x"), checkpointUsed/4))
 		},
 	} {
@@ -42,9 +42,11 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 		} {
 			t.Run(name+", "+end, func(t *testing.T) {
 				fsys, set := faultfs.New(), testSettings(memoryRoot)
-				s := openTest(t, fsys, set)
-				now := nowMillis()
-				s.log.now = func() message.Millis { now += 2; return now - 1_000_000 } // records that are older than now
+				now := nowMillis() - 1_000_000 // records from the past
+				s, err := open(fsys, set, quietLogger(), func() message.Millis { now += 2; return now }, nil)
+				if err != nil {
+					t.Fatal(err)
+				}
 				body := strings.Repeat("x", 3000)
 				sendAll(t, s, "Early", "m", 5, end == "clean")
 				var want []string
@@ -61,7 +63,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 					t.Fatal(err)
 				}
 				newest := s.LastStoreTime()
-				cp := s.checkpoint.now()
+				cp := s.dir.Checkpoint.now()
 				spoil(&cp, s)
 				fsys = leave(fsys, s)
 				path := filepath.Join(set.root, checkpointName)
@@ -70,7 +72,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 				writeRaw(t, fsys, path, 0, b[:])
 
 				var log bytes.Buffer
-				s, err := open(fsys, set, slog.New(slog.NewTextHandler(&log, nil)), nowMillis, nil)
+				s, err = open(fsys, set, slog.New(slog.NewTextHandler(&log, nil)), nowMillis, nil)
 				if err != nil {
 					t.Fatal(err)
 				}

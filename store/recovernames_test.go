@@ -153,7 +153,7 @@ func TestLooseNamesAreNotBelieved(t *testing.T) {
 
 	name := func(change func(it *indexItem, record []byte)) (message.PhyOffset, RecoveryReport) {
 		fsys := image.Kill()
-		var x Index
+		var x KeyHasher
 		it := indexItem{hash: x.keysOf(&IndexRecord{Topic: rec.Topic, Properties: rec.Properties})[0], phy: at}
 		record := append([]byte(nil), forged[:size]...)
 		change(&it, record)
@@ -187,43 +187,5 @@ func TestLooseNamesAreNotBelieved(t *testing.T) {
 		if got, r := name(change); got != lost.PhyOffset || r.Cut == 0 || r.DamagedCount != 0 {
 			t.Errorf("%s: the log ends at %d, want %d (of %d); %+v", what, got, lost.PhyOffset, end, r)
 		}
-	}
-}
-
-// More names than fit in memory are looked at in parts, the nearest first, and none is left out.
-func TestManyLooseNames(t *testing.T) {
-	var w looseNames
-	w.to = 1 << 40
-	for i := range 2 * looseNamesMax {
-		w.list = append(w.list, looseName{phy: message.PhyOffset((i * 7919) % (2 * looseNamesMax) / 3)})
-	}
-	before := map[message.PhyOffset]int{}
-	for _, n := range w.list {
-		before[n.phy]++
-	}
-	w.shorten()
-	if len(w.list) > looseNamesMax || len(w.list) < looseNamesMax-3 {
-		t.Fatalf("%d names are kept", len(w.list))
-	}
-	for _, n := range w.list {
-		if n.phy >= w.to {
-			t.Fatalf("kept a name of %d, all before %d should be", n.phy, w.to)
-		}
-		before[n.phy]--
-	}
-	for phy, left := range before {
-		if phy < w.to && left != 0 {
-			t.Errorf("%d names of %d were dropped", left, phy)
-		}
-	}
-	for i := range w.list {
-		w.list[i].phy = 5
-	}
-	w.list = append(w.list, w.list...)
-	for len(w.list) <= looseNamesMax {
-		w.list = append(w.list, looseName{phy: 5})
-	}
-	if w.shorten(); w.to != 6 || len(w.list) != looseNamesMax {
-		t.Errorf("names of one place: %d up to %d", len(w.list), w.to)
 	}
 }

@@ -342,13 +342,13 @@ func TestOddQueueFilesAreMended(t *testing.T) {
 			}
 			mustDispatch(t, s, 0)
 			s.abandon()
-			if err := c.spoil(q.dir()); err != nil {
+			if err := c.spoil(dirOf(s.set.queueDir, q)); err != nil {
 				t.Fatal(err)
 			}
 			var lines strings.Builder
 			s = openLogged(t, sysio.OS{}, set, &lines)
 			defer s.Close(true)
-			if warned := strings.Contains(lines.String(), "level=WARN"); c.file != "" && !(warned && strings.Contains(lines.String(), filepath.Join(q.dir(), c.file))) {
+			if warned := strings.Contains(lines.String(), "level=WARN"); c.file != "" && !(warned && strings.Contains(lines.String(), filepath.Join(dirOf(s.set.queueDir, q), c.file))) {
 				t.Errorf("no warning names %s:\n%s", c.file, lines.String())
 			}
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
@@ -416,7 +416,7 @@ func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(root, checkpointName)); err != nil || info.Size() != checkpointBytes {
 		t.Errorf("checkpoint file: %v, %v", info, err)
 	}
-	if text, err := os.ReadFile(filepath.Join(root, lockName)); err != nil || string(text) != lockText(s.run) {
+	if text, err := os.ReadFile(filepath.Join(root, lockName)); err != nil || string(text) != lockText(s.dir.Run) {
 		t.Errorf("lock file: %q, %v", text, err)
 	}
 }
@@ -476,7 +476,7 @@ func TestTagHashInPlaceOfDeliveryTimeIsRebuilt(t *testing.T) {
 
 	var b [unitBytes]byte
 	encodeUnit(b[:], Unit{Phy: want[1].Phy, Size: want[1].Size, Tags: message.TagsCode(message.JavaHash([]byte("TagA")))})
-	writeRaw(t, fsys, dataPath(q.dir(), 0), unitBytes, b[:])
+	writeRaw(t, fsys, dataPath(dirOf(s.set.queueDir, q), 0), unitBytes, b[:])
 
 	s = openTest(t, fsys, set)
 	defer closeTest(t, s, true)

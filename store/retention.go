@@ -13,18 +13,6 @@ import (
 	"peregrine/internal/message"
 )
 
-// retention is what decides when files go (CleanCommitLogService and CleanConsumeQueueService, 5.5.0).
-type retention struct {
-	every      time.Duration // cleanResourceInterval; 0: no goroutine, for tests that call pass
-	keep       time.Duration // fileReservedTime
-	hours      [24]bool      // deleteWhen, local time; true during the whole hour
-	batch      int           // deleteFileBatchMax
-	filePause  time.Duration // deleteCommitLogFilesInterval
-	queuePause time.Duration // deleteConsumeQueueFilesInterval
-	forced     bool          // cleanFileForciblyEnable
-	usedPct    int           // diskMaxUsedSpaceRatio
-}
-
 // parseHours reads deleteWhen: hours 0 to 23, separated by semicolons.
 func parseHours(text string) (hours [24]bool, err error) {
 	for part := range strings.SplitSeq(text, ";") {
@@ -64,7 +52,7 @@ type cleaner struct {
 	lowWater atomic.Pointer[func() message.PhyOffset]
 
 	passMu     sync.Mutex // one pass at a time; guards the rest
-	doomed     []doomedFile
+	doomed     []*DeletedFile
 	trimmed    message.PhyOffset // what the queues were trimmed to last
 	leftovers  bool              // files below the queues' minimum may be there from an earlier run
 	removeFail bool              // the last removal failed and was reported
@@ -136,7 +124,7 @@ func (c *cleaner) pass() {
 	defer c.passMu.Unlock()
 	c.counts.passes.Add(1)
 	c.releaseUnmapped()
-	now := time.UnixMilli(int64(c.s.log.now()))
+	now := time.UnixMilli(int64(c.s.log.Now()))
 	due := c.set().hours[now.Hour()]
 	if c.manual.Load() > 0 {
 		c.manual.Add(-1)
@@ -164,10 +152,10 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		if f == nil {
 			break
 		}
-		info, err := l.fsys.Stat(f.path)
+		info, err := c.s.fsys.Stat(f.Path)
 		gone := errors.Is(err, fs.ErrNotExist) // by hand: the table must follow
 		if err != nil && !gone {
-			l.logger.Warn("a commitlog file cannot be looked at; nothing is deleted", "file", f.path, "error", err)
+			c.s.logger.Warn("a commitlog file cannot be looked at; nothing is deleted", "file", f.Path, "error", err)
 			break
 		}
 		young := !gone && now.Sub(info.ModTime) < c.set().keep
@@ -177,7 +165,7 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		if entries < 0 {
 			entries = c.durableEntries()
 		}
-		if f.end() > entries {
+		if f.End > entries {
 			break
 		}
 		if deleted > 0 && !c.pause(c.set().filePause) {
@@ -195,9 +183,9 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		return
 	}
 	c.counts.forced.Add(int64(forced))
-	line, disk := l.logger.Info, c.disk()
+	line, disk := c.s.logger.Info, c.disk()
 	if forced > 0 {
-		line = l.logger.Warn
+		line = c.s.logger.Warn
 	}
 	line("commitlog files deleted", "files", deleted, "youngerThanFileReservedTime", forced, "logBegin", int64(l.MinPhy()),
 		"usedPercent", disk.pct, "path", disk.path)
@@ -210,7 +198,7 @@ func (c *cleaner) durableEntries() message.PhyOffset {
 		upTo = (*low)()
 	}
 	err := c.s.FlushQueues(0)
-	if err == nil && c.s.queueSyncFailed.Load() {
+	if err == nil && c.s.queues.SyncFailed() {
 		err = ErrSyncFailed // earlier: what it left behind no later sync writes
 	}
 	if err == nil {

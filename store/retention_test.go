@@ -170,7 +170,7 @@ func (a *aged) diskAt(percent int64) {
 const capacity = 100 << 20
 
 func (a *aged) diskUses(bytes int64) {
-	awaitAllocator(a.s)
+	a.s.log.AwaitAllocator()
 	a.fsys.SetCapacity(0, 0)
 	own, err := a.fsys.DiskUsage("/s")
 	if err != nil {
@@ -316,13 +316,13 @@ func TestFullDiskNeedsNoFirstMinute(t *testing.T) {
 		t.Fatalf("refusal: %v", a.s.Refusal())
 	}
 	q := a.s.Queue("T", 0)
-	if q.synced != 0 {
-		t.Fatalf("the queue is synced up to %d", q.synced)
+	if syncedEnd(q) != 0 {
+		t.Fatalf("the queue is synced up to %d", syncedEnd(q))
 	}
 	a.s.cleaner.intervalOver()
 	a.expect("one interval on a full disk", 7, 7)
-	if q.synced != q.Max() {
-		t.Errorf("the queue is synced up to %d of %d", q.synced, q.Max())
+	if syncedEnd(q) != q.Max() {
+		t.Errorf("the queue is synced up to %d of %d", syncedEnd(q), q.Max())
 	}
 }
 
@@ -334,10 +334,17 @@ func TestCandidatesAreUnmappedEarly(t *testing.T) {
 	for range unmapGraceTicks + 2 {
 		a.s.tick()
 	}
-	for i, f := range a.s.log.files.Load().files {
-		if inUse := f.end() >= a.s.Wrote(); f.mapped.Load() != inUse {
-			t.Errorf("file %d: mapped %v, in use %v", i, f.mapped.Load(), inUse)
+	a.s.log.AwaitAllocator()
+	inUse := 0
+	for i, f := range a.s.log.Segments() {
+		if f.End >= a.s.Wrote() {
+			inUse++
+		} else if a.s.Slice(f.Start, 1) != nil {
+			t.Errorf("file %d is still mapped", i)
 		}
+	}
+	if _, mappings := a.fsys.Open(); mappings != inUse {
+		t.Errorf("%d mappings for %d files in use", mappings, inUse)
 	}
 	a.diskAt(86)
 	a.pass(0)
@@ -421,7 +428,7 @@ func TestQueuesFollowTheLog(t *testing.T) {
 			if len(told) != 1 || told[0] != (Trim{busy, 0, busy.Min()}) {
 				t.Errorf("told: %+v", told)
 			}
-			entries, err := a.fsys.ReadDir(busy.dir())
+			entries, err := a.fsys.ReadDir(dirOf(a.set.queueDir, busy))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -469,7 +476,7 @@ func TestReadersBesideDeletions(t *testing.T) {
 	q := a.s.Queue("T", 0)
 	units := unitsOf(t, q)
 	for range unmapGraceTicks + 2 {
-		a.s.log.tick(0, 0) // preads and slices
+		a.s.log.Tick(0, 0) // preads and slices
 	}
 	stop, done := make(chan struct{}), make(chan error, 3)
 	for seed := range uint64(3) {
@@ -508,13 +515,11 @@ func TestReadersBesideDeletions(t *testing.T) {
 		}
 	}
 	a.pass(0)
-	a.s.log.cold.mu.Lock()
-	for key := range a.s.log.cold.files {
-		if key.queue == nil && key.start < int64(a.s.MinPhy()) {
-			t.Errorf("the deleted file at %d is still open", key.start)
+	for start := int64(0); start < int64(a.s.MinPhy()); start += testSegment {
+		if a.s.cold.acquire(fileKey{start: start}) != nil {
+			t.Errorf("the deleted file at %d is still open", start)
 		}
 	}
-	a.s.log.cold.mu.Unlock()
 }
 
 // The goroutine runs by its interval, after a first delay.

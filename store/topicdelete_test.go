@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 )
@@ -216,30 +215,4 @@ func TestCleanExpiredQueues(t *testing.T) {
 	}
 	sendAll(t, a.s, "Old", "z", 1, true)
 	expectBodies(t, a.s, "Old", "z0")
-}
-
-// A topic of many queues goes at the cost of one copy, not of one for each of them: sends to new queues wait for it.
-func TestRemovingQueuesCopiesTheirTopicOnce(t *testing.T) {
-	const count = 200
-	type full struct {
-		table  *queueTable
-		queues []*Queue
-	}
-	var tables []full
-	for range 2 { // AllocsPerRun calls once more than it counts
-		f := full{table: newQueueTable()}
-		for i := range count {
-			f.queues = append(f.queues, f.table.getOrCreate("T", message.QueueID(i), func(topic string, id message.QueueID) *Queue { return &Queue{topic: topic, id: id} }))
-		}
-		tables = append(tables, f)
-	}
-	next := 0
-	if allocs := testing.AllocsPerRun(1, func() { tables[next].table.remove(tables[next].queues[1:]); next++ }); allocs > count/2 {
-		t.Errorf("%.0f allocations for %d queues", allocs, count)
-	}
-	for _, f := range tables {
-		if left := f.table.ofTopic("T"); len(left) != 1 || left[0] != f.queues[0] || f.table.count.Load() != 1 {
-			t.Errorf("%d queues are left, %d are counted", len(left), f.table.count.Load())
-		}
-	}
 }

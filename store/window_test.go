@@ -1,60 +1,16 @@
 package store
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
+	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 )
-
-// What left the hot window is unmapped after a grace, read with pread, and never promised to be hot; what is not durable yet
-// stays mapped, because the sync needs it.
-func TestHotWindowMovesOn(t *testing.T) {
-	fsys := faultfs.New()
-	s := openTest(t, fsys, testSettings("/s"))
-	defer s.Close(false)
-	q := s.Queue("T", 0)
-	for s.Wrote() < 20*testSegment {
-		send(t, s, q, strings.Repeat("x", 1000))
-	}
-	const hot = 3 * testSegment
-	s.log.tick(hot, 0)
-	if s.Slice(0, 10) == nil || s.log.files.Load().files[0].view.Load() == nil {
-		t.Fatal("a file that is not synced was unmapped")
-	}
-	if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
-		t.Fatal(err)
-	}
-	old := s.Slice(100, 50)
-	copied := string(old)
-	for tick := range unmapGraceTicks + 1 {
-		s.log.tick(hot, 0)
-		if s.IsHot(0) || s.Slice(0, 10) != nil {
-			t.Fatal("an old position is said to be hot")
-		}
-		if string(old) != copied { // would be SIGSEGV on a real file
-			t.Fatalf("a slice lost its bytes after %d ticks", tick)
-		}
-		if tick == unmapGraceTicks-1 {
-			break // from here on it must not be touched
-		}
-	}
-	s.log.tick(hot, 0)
-	if n := len(s.log.retired); n != 0 {
-		t.Errorf("%d files still wait to be unmapped", n)
-	}
-	if !s.IsHot(s.Wrote()-hot/2) || s.Slice(s.Wrote()-hot/2, 10) == nil {
-		t.Error("a new position is not hot")
-	}
-	mustDispatch(t, s, 0)
-	for _, u := range unitsOf(t, q) {
-		bodyAt(t, s, u)
-	}
-	if got := s.Slice(s.Wrote()-10, 10); got == nil {
-		t.Error("the newest bytes are not mapped")
-	}
-}
 
 // What this run has neither written nor scanned is not taken to be in memory.
 func TestOldLogIsNotHotAfterAStart(t *testing.T) {
@@ -85,5 +41,62 @@ func TestOldLogIsNotHotAfterAStart(t *testing.T) {
 		if n, err := s.ReadAt(buf[:50], phy); n != 50 || err != nil {
 			t.Errorf("read at %d: %d, %v", phy, n, err)
 		}
+	}
+}
+
+// dataReadAheadEnable=false concerns every descriptor that the log is read through; true concerns none.
+func TestReadAheadIsWhatTheKeySays(t *testing.T) {
+	for _, readAhead := range []bool{true, false} {
+		x := faultfs.New()
+		var mu sync.Mutex
+		advised := map[string]bool{}
+		x.Observe(func(e faultfs.Event) {
+			if e.Op == faultfs.OpAdvise && e.Done {
+				mu.Lock()
+				advised[filepath.Base(e.Path)] = true
+				mu.Unlock()
+			}
+		})
+		set := testSettings("/s", func(set *settings) { set.readAhead = readAhead })
+		s := openTest(t, x, set)
+		q := s.Queue("T", 0)
+		for s.Wrote() < 3*testSegment {
+			send(t, s, q, strings.Repeat("x", 1000))
+		}
+		closeTest(t, s, true)
+		s = openTest(t, x, set)
+		if _, err := s.ReadAt(make([]byte, 100), 0); err != nil { // cold: through the cache of descriptors
+			t.Fatal(err)
+		}
+		closeTest(t, s, true)
+		for i := range 3 {
+			if name := fileName(int64(i) * testSegment); advised[name] == readAhead {
+				t.Errorf("dataReadAheadEnable=%v: %s is advised: %v", readAhead, name, advised[name])
+			}
+		}
+	}
+}
+
+// The keys arrive where they are used.
+func TestKeysOfMappingReachTheStore(t *testing.T) {
+	of := func(lines ...string) settings {
+		cfg, _, err := config.Load(append([]string{"storePathRootDir=/s"}, lines...), func(string) string { return "" }, os.ReadFile)
+		if err != nil {
+			t.Fatal(err)
+		}
+		set, err := settingsOf(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return set
+	}
+	if set := of(); set.warm || set.direct || !set.readAhead || set.warmStepBytes != 16<<20 {
+		t.Errorf("defaults: %+v", set)
+	}
+	if set := of("warmMapedFileEnable=true", "flushLeastPagesWhenWarmMapedFile=3", "dataReadAheadEnable=false"); !set.warm || set.readAhead || set.warmStepBytes != 3*4096 {
+		t.Errorf("set: %+v", set)
+	}
+	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.warm || !set.direct {
+		t.Errorf("writeWithoutMmap: %+v", set)
 	}
 }

@@ -123,7 +123,7 @@ func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
 
 func (b *bench) append(batch []store.Message) message.PhyOffset {
 	for i := range batch {
-		batch[i].Queue = b.store.Queue(string(batch[i].Topic), batch[i].QueueID)
+		batch[i].Queue = b.store.Queue(string(batch[i].Topic), batch[i].QueueID).Sequence()
 	}
 	end := b.store.Append(batch)
 	b.engine.Gate().Appended(end)

@@ -47,7 +47,7 @@ func start(t *testing.T, disk sysio.FS, o Options, settings ...string) *Engine {
 func put(t *testing.T, e *Engine, topic, properties string) message.PhyOffset {
 	t.Helper()
 	body := []byte("body")
-	batch := []store.Message{{Queue: e.store.Queue(topic, 0), Record: message.Record{
+	batch := []store.Message{{Queue: e.store.Queue(topic, 0).Sequence(), Record: message.Record{
 		Topic: []byte(topic), Body: body, BodyCRC: message.BodyCRC(body), Properties: []byte(properties),
 	}}}
 	end := e.store.Append(batch)

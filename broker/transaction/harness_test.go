@@ -98,11 +98,11 @@ func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
 				continue
 			}
 		}
-		m.Queue = b.store.Queue(string(m.Topic), m.QueueID)
+		m.Queue = b.store.Queue(string(m.Topic), m.QueueID).Sequence()
 		m.StoreHost = message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 		b.store.Append(batch[i : i+1])
 		if m.Err == nil {
-			must(b.t, m.Queue.AppendUnits(m.QueueOffset, []store.Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
+			must(b.t, b.store.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset, []store.Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
 		}
 	}
 	return b.store.Wrote(), nil

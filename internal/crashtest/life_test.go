@@ -333,7 +333,7 @@ func (l *life) compose(s *store.Store, m *store.Message, at message.PhyOffset) *
 		r.properties = message.AppendProperty(r.properties, message.PropertyTags, tag)
 		r.tags = message.TagsCodeOf([]byte(tag))
 	}
-	m.Queue = s.Queue(r.queue.topic, r.queue.id)
+	m.Queue = s.Queue(r.queue.topic, r.queue.id).Sequence()
 	m.Record = message.Record{Topic: []byte(r.queue.topic), QueueID: r.queue.id, Properties: r.properties, BornTimestamp: 1,
 		BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}
 	bare := int64(m.Size())

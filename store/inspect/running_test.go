@@ -60,7 +60,7 @@ func TestARunningStoreVerifies(t *testing.T) {
 			batch := make([]store.Message, 20)
 			for k := range batch {
 				topic := fmt.Sprintf("Topic%d", i%7)
-				batch[k] = store.Message{Queue: s.Queue(topic, message.QueueID(i%3)), Record: message.Record{Topic: []byte(topic), QueueID: message.QueueID(i % 3),
+				batch[k] = store.Message{Queue: s.Queue(topic, message.QueueID(i%3)).Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: message.QueueID(i % 3),
 					Body: make([]byte, i%3000), Properties: fmt.Appendf(nil, "TAGS\x01a\x02KEYS\x01k%d j\x02UNIQ_KEY\x01u%d\x02", i, i), BornHost: host, StoreHost: host}}
 				batch[k].BodyCRC = message.BodyCRC(batch[k].Body)
 				i++

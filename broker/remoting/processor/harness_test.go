@@ -174,7 +174,7 @@ func (b *bench) expect(what string, r wire.Reply, code wire.ResponseCode, remark
 func (b *bench) send(topic string, id message.QueueID, body string) {
 	b.t.Helper()
 	q := b.deps.Store.Queue(topic, id)
-	batch := []store.Message{{Queue: q, Record: message.Record{Topic: []byte(topic), QueueID: id, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}}
+	batch := []store.Message{{Queue: q.Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: id, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
 	must(b.t, q.AppendUnits(batch[0].QueueOffset, []store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))

@@ -24,7 +24,7 @@ func (b *bench) keyed(topic, uniq, keys, tags string) message.PhyOffset {
 			props = message.AppendProperty(props, p[0], p[1])
 		}
 	}
-	batch := []store.Message{{Queue: b.deps.Store.Queue(topic, 0), Record: message.Record{Topic: []byte(topic), Body: []byte(uniq), BodyCRC: message.BodyCRC([]byte(uniq)), Properties: props}}}
+	batch := []store.Message{{Queue: b.deps.Store.Queue(topic, 0).Sequence(), Record: message.Record{Topic: []byte(topic), Body: []byte(uniq), BodyCRC: message.BodyCRC([]byte(uniq)), Properties: props}}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
 	record := []store.IndexRecord{{Phy: batch[0].PhyOffset, StoreTime: b.now(), Topic: []byte(topic), Properties: props}}

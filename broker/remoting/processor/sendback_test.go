@@ -18,7 +18,7 @@ func (b *bench) Send(m *store.Message, wait bool) error {
 	if b.refuseSend != nil {
 		return b.refuseSend
 	}
-	m.Queue = b.deps.Store.Queue(string(m.Topic), m.QueueID)
+	m.Queue = b.deps.Store.Queue(string(m.Topic), m.QueueID).Sequence()
 	batch := []store.Message{*m}
 	b.deps.Store.Append(batch)
 	b.sent = append(b.sent, batch[0])
@@ -36,7 +36,7 @@ func (b *bench) stored(topic string, reconsumeTimes int32, properties string) st
 	text := strings.NewReplacer("=", "\x01", "|", "\x02").Replace(properties)
 	batch := []store.Message{{Record: message.Record{Topic: []byte(topic), QueueID: 1, Body: []byte("body"), BodyCRC: message.BodyCRC([]byte("body")), Flag: 7,
 		ReconsumeTimes: reconsumeTimes, BornTimestamp: 5, BornHost: message.Host{IPLen: 4, Port: 1}, StoreHost: message.Host{IPLen: 4, Port: 2}, Properties: []byte(text),
-		SysFlag: message.SysFlagTransactionCommit, PreparedTransactionOffset: 3}, Queue: b.deps.Store.Queue(topic, 1)}}
+		SysFlag: message.SysFlagTransactionCommit, PreparedTransactionOffset: 3}, Queue: b.deps.Store.Queue(topic, 1).Sequence()}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
 	return strconv.FormatInt(int64(batch[0].PhyOffset), 10)

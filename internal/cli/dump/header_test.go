@@ -35,7 +35,7 @@ func withQueues(t *testing.T) (*faultfs.FS, map[messageRef]message.PhyOffset) {
 	host := message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 	add := func(topic string, id message.QueueID) {
 		body := []byte("body")
-		batch := []store.Message{{Queue: st.Queue(topic, id), Record: message.Record{Topic: []byte(topic), QueueID: id, Body: body, BodyCRC: message.BodyCRC(body),
+		batch := []store.Message{{Queue: st.Queue(topic, id).Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: id, Body: body, BodyCRC: message.BodyCRC(body),
 			Properties: []byte("TAGS\x01TagA\x02"), BornHost: host, StoreHost: host, BornTimestamp: 1}}}
 		if st.Append(batch); batch[0].Err != nil {
 			t.Fatal(batch[0].Err)
