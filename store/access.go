@@ -15,7 +15,7 @@ func (s *Store) CommitLog() *CommitLog { return s.log }
 func (s *Store) Index() *Index { return s.index }
 
 // SegmentBytes is the length of the log's files: the file of position p ends at (p/SegmentBytes+1)*SegmentBytes.
-func (s *Store) SegmentBytes() int64 { return s.set.segmentBytes }
+func (s *Store) SegmentBytes() int64 { return s.set.SegmentBytes }
 
 // Append is CommitLog.Append.
 // hot: see there
@@ -46,7 +46,7 @@ func (s *Store) IsHot(phy message.PhyOffset) bool { return s.log.IsHot(phy) }
 // LookupQueue returns a queue, nil if it was never seen. Any goroutine.
 // hot: 0 allocs, no locks
 func (s *Store) LookupQueue(topic []byte, id message.QueueID) *Queue {
-	return s.queues.lookup(topic, id)
+	return s.queues.Lookup(topic, id)
 }
 
 // Queue returns a queue and makes it, in memory, if it was never seen. Any goroutine.
@@ -55,7 +55,7 @@ func (s *Store) Queue(topic string, id message.QueueID) *Queue {
 }
 
 // Queues calls yield with every queue until it returns false, in no order. Queues made meanwhile may be missed.
-func (s *Store) Queues(yield func(*Queue) bool) { s.queues.each(yield) }
+func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 
 // LastStoreTime returns the store time of the newest record, or 0. It never decreases.
 //

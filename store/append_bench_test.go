@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // One record of 128 B with the properties that a Java client sends, by batch size and append form, without syncs. The device
@@ -14,7 +16,7 @@ func BenchmarkAppend(b *testing.B) {
 	for _, direct := range []bool{false, true} {
 		for _, n := range []int{1, 8, 32} {
 			b.Run(fmt.Sprintf("direct=%v/batch=%d", direct, n), func(b *testing.B) {
-				s := openTest(b, sysio.OS{}, testSettings(b.TempDir(), func(s *settings) { s.direct, s.segmentBytes = direct, 1<<30 }))
+				s := openTest(b, sysio.OS{}, storetest.Settings(b.TempDir(), func(s *base.Settings) { s.Direct, s.SegmentBytes = direct, 1<<30 }))
 				defer s.abandon()
 				q := s.Queue("TopicTest", 0)
 				batch := make([]Message, n)
@@ -36,7 +38,7 @@ func BenchmarkAppend(b *testing.B) {
 
 // A pull of 32 units that are in memory, with their records.
 func BenchmarkHotRead(b *testing.B) {
-	s := openTest(b, sysio.OS{}, testSettings(b.TempDir(), func(s *settings) { s.segmentBytes = 64 << 20 }))
+	s := openTest(b, sysio.OS{}, storetest.Settings(b.TempDir(), func(s *base.Settings) { s.SegmentBytes = 64 << 20 }))
 	defer s.abandon()
 	q := s.Queue("TopicTest", 0)
 	for range 2000 {

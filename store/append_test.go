@@ -14,12 +14,14 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // forms runs a test with the mapped and with the direct append.
-func forms(t *testing.T, test func(t *testing.T, form func(*settings))) {
-	t.Run("mapped", func(t *testing.T) { test(t, func(*settings) {}) })
-	t.Run("direct", func(t *testing.T) { test(t, func(s *settings) { s.direct = true }) })
+func forms(t *testing.T, test func(t *testing.T, form func(*base.Settings))) {
+	t.Run("mapped", func(t *testing.T) { test(t, func(*base.Settings) {}) })
+	t.Run("direct", func(t *testing.T) { test(t, func(s *base.Settings) { s.Direct = true }) })
 }
 
 // The bytes are those of the original (store.md 2.12: topic T, queue 3, flag 7, body hello, at 1024 with queue offset 42).
@@ -30,9 +32,9 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		clock := func() message.Millis { return 1700000000001 }
-		s, err := open(faultfs.New(), testSettings("/s", form), quietLogger(), clock, nil)
+		s, err := open(faultfs.New(), storetest.Settings("/s", form), quietLogger(), clock, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -72,21 +74,21 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 
 // A record of length L fits if L+8 bytes are free; else the file gets an end mark and the record starts the next file.
 func TestEndOfFileRule(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		for spare := range 20 {
-			s := openTest(t, faultfs.New(), testSettings("/s", form))
+			s := openTest(t, faultfs.New(), storetest.Settings("/s", form))
 			q := s.Queue("T", 0)
 			empty := newMessage(q, "")
 			// Leave room for one small record and spare bytes.
-			send(t, s, q, strings.Repeat("x", testSegment-2*empty.Size()-spare))
+			send(t, s, q, strings.Repeat("x", storetest.SegmentBytes-2*empty.Size()-spare))
 			at := s.Wrote()
 			m := send(t, s, q, "")
-			if fits := spare >= message.BlankBytes; fits != (m.PhyOffset == at) || (!fits && m.PhyOffset != testSegment) {
+			if fits := spare >= message.BlankBytes; fits != (m.PhyOffset == at) || (!fits && m.PhyOffset != storetest.SegmentBytes) {
 				t.Fatalf("%d bytes to spare: the record is at %d, the one before ended at %d", spare, m.PhyOffset, at)
 			}
-			if m.PhyOffset == testSegment {
+			if m.PhyOffset == storetest.SegmentBytes {
 				mark := s.Slice(at, message.BlankBytes)
-				if left := testSegment - int(at); binary.BigEndian.Uint32(mark) != uint32(left) || binary.BigEndian.Uint32(mark[4:]) != 0xCBD43194 {
+				if left := storetest.SegmentBytes - int(at); binary.BigEndian.Uint32(mark) != uint32(left) || binary.BigEndian.Uint32(mark[4:]) != 0xCBD43194 {
 					t.Errorf("end mark % X, %d bytes were left", mark, left)
 				}
 			}
@@ -96,21 +98,21 @@ func TestEndOfFileRule(t *testing.T) {
 }
 
 func TestJoinedRecordsStayTogether(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
-		s := openTest(t, faultfs.New(), testSettings("/s", form))
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
+		s := openTest(t, faultfs.New(), storetest.Settings("/s", form))
 		defer s.Close(false)
 		q, other := s.Queue("T", 0), s.Queue("U", 0)
-		send(t, s, q, strings.Repeat("x", testSegment-2000))
+		send(t, s, q, strings.Repeat("x", storetest.SegmentBytes-2000))
 		body := strings.Repeat("y", 400)
 		batch := []Message{newMessage(q, "first"), newMessage(q, body), newMessage(q, body), newMessage(q, body), newMessage(q, body), newMessage(other, "last")}
 		for i := 2; i < 5; i++ {
 			batch[i].Joined = true
 		}
 		end := s.Append(batch)
-		if batch[0].PhyOffset >= testSegment {
+		if batch[0].PhyOffset >= storetest.SegmentBytes {
 			t.Errorf("the first record is at %d: it fits the first file", batch[0].PhyOffset)
 		}
-		next := message.PhyOffset(testSegment)
+		next := message.PhyOffset(storetest.SegmentBytes)
 		for i := 1; i < 6; i++ {
 			if batch[i].Err != nil || batch[i].PhyOffset != next {
 				t.Errorf("record %d is at %d (%v), want %d", i, batch[i].PhyOffset, batch[i].Err, next)
@@ -124,8 +126,8 @@ func TestJoinedRecordsStayTogether(t *testing.T) {
 }
 
 func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
-		s := openTest(t, faultfs.New(), testSettings("/s", form, func(s *settings) { s.recordBytesMax = 10_000 }))
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
+		s := openTest(t, faultfs.New(), storetest.Settings("/s", form, func(s *base.Settings) { s.RecordBytesMax = 10_000 }))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
 		bad := s.Queue("a/b", 0)
@@ -168,7 +170,7 @@ func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
 
 // Raw half messages and rolled-back ones have queue offset 0 and take none.
 func TestTransactionTypesTakeNoOffset(t *testing.T) {
-	s := openTest(t, faultfs.New(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), storetest.Settings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	send(t, s, q, "a")
@@ -192,7 +194,7 @@ func TestStoreTimesNeverGoBack(t *testing.T) {
 	times := []message.Millis{1000, 1005, 900, 1, 1006}
 	i := 0
 	clock := func() message.Millis { i++; return times[(i-1)%len(times)] }
-	s, err := open(fsys, testSettings("/s"), quietLogger(), clock, nil)
+	s, err := open(fsys, storetest.Settings("/s"), quietLogger(), clock, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -208,7 +210,7 @@ func TestStoreTimesNeverGoBack(t *testing.T) {
 	mustDispatch(t, s, 0)
 	closeTest(t, s, true)
 	i = 2 // 900
-	if s, err = open(fsys, testSettings("/s"), quietLogger(), clock, nil); err != nil {
+	if s, err = open(fsys, storetest.Settings("/s"), quietLogger(), clock, nil); err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close(false)
@@ -219,8 +221,8 @@ func TestStoreTimesNeverGoBack(t *testing.T) {
 
 // Four goroutines append; nothing is lost, offsets have no gap, and what is below Wrote is complete at any moment.
 func TestAppendFromManyGoroutines(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
-		s := openTest(t, sysio.OS{}, testSettings(t.TempDir(), form))
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
+		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form))
 		defer s.Close(false)
 		const appenders, rounds = 4, 300
 		var wg sync.WaitGroup
@@ -285,9 +287,9 @@ func TestAppendFromManyGoroutines(t *testing.T) {
 }
 
 func TestAppendAllocatesNothing(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		for _, sync := range []bool{false, true} {
-			s := openTest(t, sysio.OS{}, testSettings(t.TempDir(), form, func(s *settings) { s.syncFlush, s.segmentBytes = sync, 64<<20 }))
+			s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, func(s *base.Settings) { s.SyncFlush, s.SegmentBytes = sync, 64<<20 }))
 			q := s.Queue("T", 0)
 			batch := make([]Message, 8)
 			for i := range batch {
@@ -312,7 +314,7 @@ func TestAppendAllocatesNothing(t *testing.T) {
 }
 
 func TestReadingAllocatesNothing(t *testing.T) {
-	s := openTest(t, sysio.OS{}, testSettings(t.TempDir()))
+	s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir()))
 	defer s.Close(false)
 	q := s.Queue("TopicTest", 3)
 	for range 100 {
@@ -334,10 +336,10 @@ func TestReadingAllocatesNothing(t *testing.T) {
 
 // Slices and reads end where the log or a file ends.
 func TestReadsStayInside(t *testing.T) {
-	s := openTest(t, faultfs.New(), testSettings("/s"))
+	s := openTest(t, faultfs.New(), storetest.Settings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
-	for s.Wrote() < testSegment+1000 {
+	for s.Wrote() < storetest.SegmentBytes+1000 {
 		send(t, s, q, strings.Repeat("x", 500))
 	}
 	end := s.Wrote()
@@ -347,14 +349,14 @@ func TestReadsStayInside(t *testing.T) {
 		ok  bool
 	}{
 		{0, 10, true}, {end - 10, 10, true}, {end - 10, 11, false}, {end, 0, true}, {end, 1, false},
-		{testSegment - 5, 5, true}, {testSegment - 5, 6, false}, {-1, 4, false}, {0, -1, false}, {1 << 62, 1, false},
+		{storetest.SegmentBytes - 5, 5, true}, {storetest.SegmentBytes - 5, 6, false}, {-1, 4, false}, {0, -1, false}, {1 << 62, 1, false},
 	} {
 		if got := s.Slice(c.phy, c.n); (got != nil) != c.ok || len(got) > 0 && len(got) != c.n {
 			t.Errorf("Slice(%d, %d) has %d bytes", c.phy, c.n, len(got))
 		}
 	}
 	buf := make([]byte, 100)
-	if n, err := s.ReadAt(buf, testSegment-30); n != 30 || err != nil {
+	if n, err := s.ReadAt(buf, storetest.SegmentBytes-30); n != 30 || err != nil {
 		t.Errorf("a read at a file's end gave %d, %v", n, err)
 	}
 	if n, err := s.ReadAt(buf, end-7); n != 7 || err != nil {

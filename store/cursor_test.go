@@ -7,10 +7,11 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/storetest"
 )
 
 func TestCursor(t *testing.T) {
-	set := testSettings(t.TempDir())
+	set := storetest.Settings(t.TempDir())
 	s := openTest(t, sysio.OS{}, set)
 	q := s.Queue("T", 0)
 	for range 450 { // three queue files

@@ -14,6 +14,8 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
 )
 
@@ -34,7 +36,7 @@ func inMemory(t *testing.T, root string) *faultfs.FS {
 		if err := fsys.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeWhole(fsys, to, content); err != nil {
+		if err := base.WriteWhole(fsys, to, content); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -118,7 +120,7 @@ func served(t *testing.T, s *Store) map[place]message.PhyOffset {
 			if _, err := s.ReadAt(buf, u.Phy); err != nil {
 				t.Fatal(err)
 			}
-			if err := message.ParseView(buf, &v); err != nil || !v.CheckCRC() || v.QueueOffset != offset || v.PhyOffset != u.Phy || tornProperties(v.Properties) {
+			if err := message.ParseView(buf, &v); err != nil || !v.CheckCRC() || v.QueueOffset != offset || v.PhyOffset != u.Phy || format.TornProperties(v.Properties) {
 				t.Errorf("%s-%d at %d serves a record at %d that says offset %d, position %d: %v", q.Topic(), q.ID(), offset, u.Phy, v.QueueOffset, v.PhyOffset, err)
 			}
 			all[place{q.Topic(), q.ID(), offset}] = u.Phy
@@ -177,7 +179,7 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 			if !known {
 				t.Fatal("no outcome for it")
 			}
-			fsys, set := v.Make(t, undamaged, memoryRoot), testSettings(memoryRoot)
+			fsys, set := v.Make(t, undamaged, memoryRoot), storetest.Settings(memoryRoot)
 			for round := range 4 {
 				var lines bytes.Buffer
 				s := openLogged(t, fsys, set, &lines)
@@ -228,7 +230,7 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 }
 
 // offsetsGoOn sends to every queue: the offset is the one behind the last, also where the last one is damaged.
-func offsetsGoOn(t *testing.T, fsys sysio.FS, set settings, whole map[place]message.PhyOffset, lost func(message.PhyOffset) bool) {
+func offsetsGoOn(t *testing.T, fsys sysio.FS, set base.Settings, whole map[place]message.PhyOffset, lost func(message.PhyOffset) bool) {
 	t.Helper()
 	next := map[*Queue]message.QueueOffset{}
 	s := openTest(t, fsys, set)
@@ -263,7 +265,7 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 					t.Errorf("%s differs", path)
 				}
 			}
-			s := openTest(t, fsys, testSettings(memoryRoot))
+			s := openTest(t, fsys, storetest.Settings(memoryRoot))
 			defer s.Close(true)
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
 			all := slices.Collect(func(yield func(message.PhyOffset) bool) {

@@ -8,6 +8,10 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // Deletions and crashes together: what the lives of broker/crash found first, each by itself.
@@ -16,7 +20,7 @@ import (
 // belongs to the new topic.
 func TestRecordsBelowTheMarkOfADeletedTopicAfterAPowerCut(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	defer func() { s.abandon() }()
 	sendAll(t, s, "T", "old", 3, true)
@@ -45,13 +49,13 @@ func TestRecordsBelowTheMarkOfADeletedTopicAfterAPowerCut(t *testing.T) {
 // dispatched yet still gets into its queue.
 func TestAFailedDeletionTakesNoMessage(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	defer func() { s.abandon() }()
 	sendAll(t, s, "T", "seen", 2, true)
 	at := s.Wrote()
 	sendAll(t, s, "T", "late", 2, false)
-	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: deletedName + "*"})
+	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: datadir.DeletedName + "*"})
 	if err := s.DeleteTopic("T"); err == nil {
 		t.Fatal("no error")
 	}
@@ -65,7 +69,7 @@ func TestAFailedDeletionTakesNoMessage(t *testing.T) {
 // A kill in the middle of a deletion leaves folders; the start that removes them can be followed by a clean stop.
 func TestCleanStopAfterAnInterruptedDeletion(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	defer func() { s.abandon() }()
 	for id := range message.QueueID(2) {
@@ -99,7 +103,7 @@ func TestExpiredQueueOfATopicThatWasDeletedOnce(t *testing.T) {
 	for range 5 {
 		send(t, a.s, a.s.Queue("T", 0), "new")
 	}
-	for a.s.Wrote() < 2*testSegment {
+	for a.s.Wrote() < 2*storetest.SegmentBytes {
 		send(t, a.s, a.s.Queue("Other", 0), strings.Repeat("x", 1000))
 	}
 	if _, err := a.s.CommitLog().Sync(a.s.Wrote()); err != nil {
@@ -138,7 +142,7 @@ func TestRetentionWaitsForTheQueues(t *testing.T) {
 			for i := range 3 {
 				send(t, a.s, a.s.Queue("T", 0), fmt.Sprint(i))
 			}
-			for a.s.Wrote() < 2*testSegment {
+			for a.s.Wrote() < 2*storetest.SegmentBytes {
 				send(t, a.s, a.s.Queue("Other", 0), strings.Repeat("x", 1000))
 			}
 			if _, err := a.s.CommitLog().Sync(a.s.Wrote()); err != nil {
@@ -175,7 +179,7 @@ func TestRetentionWaitsForTheQueues(t *testing.T) {
 func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 	for _, later := range []string{"pass", "clean stop"} {
 		t.Run(later, func(t *testing.T) {
-			a := newAged(t, byWrites, func(s *settings) { s.queueFileBytes = 7 * unitBytes })
+			a := newAged(t, byWrites, func(s *base.Settings) { s.QueueFileBytes = 7 * format.UnitBytes })
 			a.fill(3)
 			heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/s/consumequeue/*/*/*"})
 			a.s.DeleteExpiredLog()

@@ -9,6 +9,10 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // Another broker cuts the log below the place where a topic was deleted and appends, less far or farther than that place: what it
@@ -27,7 +31,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 	} {
 		for _, again := range []bool{false, true} { // the place of the topic's new messages: alone, or behind others
 			t.Run(fmt.Sprint(name, again), func(t *testing.T) {
-				fsys, set := faultfs.New(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
 				sendAll(t, s, "T", strings.Repeat("o", 500), 30, true)
 				sendAll(t, s, "Other", strings.Repeat("x", 3000), 50, true)
@@ -37,7 +41,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 				}
 				mark := s.Wrote()
 				closeTest(t, s, true)
-				list, err := sysio.ReadFile(fsys, filepath.Join(set.root, deletedName))
+				list, err := sysio.ReadFile(fsys, filepath.Join(set.Root, datadir.DeletedName))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -45,10 +49,10 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 				// The other broker: it knows of no list, so here it has one that hides nothing that it appends.
 				cut := cutBelow(t, fsys, set, mark-message.PhyOffset(c.cutBytes))
 				rewrite := func(text string) {
-					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.root, deletedName), []byte(text), false); err != nil {
+					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.DeletedName), []byte(text), false); err != nil {
 						t.Fatal(err)
 					}
-					if err := fsys.Remove(filepath.Join(set.root, stateName)); err != nil {
+					if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -75,7 +79,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 				closeTest(t, s, true)
 				rewrite(string(list))
 				if c.queuesGone {
-					if err := removeAll(fsys, set.queueDir); err != nil {
+					if err := removeAll(fsys, set.QueueDir); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -104,10 +108,10 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 }
 
 // cutBelow makes the log end with the record in front of at, and returns its end.
-func cutBelow(t *testing.T, fsys *faultfs.FS, set settings, at message.PhyOffset) message.PhyOffset {
+func cutBelow(t *testing.T, fsys *faultfs.FS, set base.Settings, at message.PhyOffset) message.PhyOffset {
 	t.Helper()
-	for start := int64(0); ; start += testSegment {
-		path := dataPath(set.logDir, start)
+	for start := int64(0); ; start += storetest.SegmentBytes {
+		path := format.DataPath(set.LogDir, start)
 		log, err := sysio.ReadFile(fsys, path)
 		if err != nil {
 			t.Fatal(err)
@@ -118,9 +122,9 @@ func cutBelow(t *testing.T, fsys *faultfs.FS, set settings, at message.PhyOffset
 				break
 			}
 			if message.PhyOffset(start+int64(pos)+int64(v.Size)) > at {
-				writeRaw(t, fsys, path, int64(pos), make([]byte, testSegment-pos))
-				for next := start + testSegment; ; next += testSegment {
-					if err := fsys.Remove(dataPath(set.logDir, next)); err != nil {
+				writeRaw(t, fsys, path, int64(pos), make([]byte, storetest.SegmentBytes-pos))
+				for next := start + storetest.SegmentBytes; ; next += storetest.SegmentBytes {
+					if err := fsys.Remove(format.DataPath(set.LogDir, next)); err != nil {
 						return message.PhyOffset(start) + message.PhyOffset(pos)
 					}
 				}

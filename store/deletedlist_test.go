@@ -10,12 +10,15 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // damageList changes a digit of a position in a copy of the list of deleted topics: every line can still be read.
-func damageList(t *testing.T, fsys sysio.FS, set settings, name string) {
+func damageList(t *testing.T, fsys sysio.FS, set base.Settings, name string) {
 	t.Helper()
-	path := filepath.Join(set.root, name)
+	path := filepath.Join(set.Root, name)
 	data, err := sysio.ReadFile(fsys, path)
 	if err != nil {
 		t.Fatal(err)
@@ -30,28 +33,28 @@ func damageList(t *testing.T, fsys sysio.FS, set settings, name string) {
 // made again and has none yet are known by the copy alone. What was damaged is kept, a line names it, and both copies are whole again.
 func TestDamagedListOfDeletedTopics(t *testing.T) {
 	path := func(name string) string { return filepath.Join(memoryRoot, name) }
-	for name, harm := range map[string]func(t *testing.T, fsys sysio.FS, set settings){
-		"a digit": func(t *testing.T, fsys sysio.FS, set settings) { damageList(t, fsys, set, deletedName) },
-		"nonsense": func(t *testing.T, fsys sysio.FS, _ settings) {
-			putText(t, fsys, path(deletedName), "12 T\nnonsense\n")
+	for name, harm := range map[string]func(t *testing.T, fsys sysio.FS, set base.Settings){
+		"a digit": func(t *testing.T, fsys sysio.FS, set base.Settings) { damageList(t, fsys, set, datadir.DeletedName) },
+		"nonsense": func(t *testing.T, fsys sysio.FS, _ base.Settings) {
+			putText(t, fsys, path(datadir.DeletedName), "12 T\nnonsense\n")
 		},
-		"cut between lines": func(t *testing.T, fsys sysio.FS, _ settings) {
-			whole, err := sysio.ReadFile(fsys, path(deletedName))
+		"cut between lines": func(t *testing.T, fsys sysio.FS, _ base.Settings) {
+			whole, err := sysio.ReadFile(fsys, path(datadir.DeletedName))
 			if err != nil {
 				t.Fatal(err)
 			}
-			putText(t, fsys, path(deletedName), string(whole[:bytes.IndexByte(whole, '\n')+1]))
+			putText(t, fsys, path(datadir.DeletedName), string(whole[:bytes.IndexByte(whole, '\n')+1]))
 		},
-		"empty": func(t *testing.T, fsys sysio.FS, _ settings) { putText(t, fsys, path(deletedName), "") },
-		"missing": func(t *testing.T, fsys sysio.FS, _ settings) {
-			if err := fsys.Remove(path(deletedName)); err != nil {
+		"empty": func(t *testing.T, fsys sysio.FS, _ base.Settings) { putText(t, fsys, path(datadir.DeletedName), "") },
+		"missing": func(t *testing.T, fsys sysio.FS, _ base.Settings) {
+			if err := fsys.Remove(path(datadir.DeletedName)); err != nil {
 				t.Fatal(err)
 			}
 		},
 	} {
 		for _, killed := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, ", killed ", killed), func(t *testing.T) {
-				fsys, set := faultfs.New(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
 				sendAll(t, s, "Again", "old", 9, true)
 				sendAll(t, s, "Away", "old", 9, true)
@@ -63,7 +66,7 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 					}
 				}
 				sendAll(t, s, "Again", "new", 2, true)
-				whole, err := sysio.ReadFile(fsys, path(deletedName))
+				whole, err := sysio.ReadFile(fsys, path(datadir.DeletedName))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -78,14 +81,14 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 				}
 				end()
 				harm(t, fsys, set)
-				harmed, harmedErr := sysio.ReadFile(fsys, path(deletedName))
+				harmed, harmedErr := sysio.ReadFile(fsys, path(datadir.DeletedName))
 
 				var log bytes.Buffer
 				for round := range 3 {
 					if s, err = open(fsys, set, slog.New(slog.NewTextHandler(&log, nil)), nowMillis, nil); err != nil {
 						t.Fatal(err)
 					}
-					if got := strings.Count(log.String(), "used instead"); got != 1 || !strings.Contains(log.String(), path(deletedName)) {
+					if got := strings.Count(log.String(), "used instead"); got != 1 || !strings.Contains(log.String(), path(datadir.DeletedName)) {
 						t.Errorf("round %d: %d lines name the file: %s", round, got, log.String())
 					}
 					mustDispatch(t, s, 0)
@@ -93,12 +96,12 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 					expectBodies(t, s, "Again", "new0", "new1")
 					expectBodies(t, s, "Away")
 					expectBodies(t, s, "Unborn")
-					for _, name := range []string{deletedName, deletedCopy} {
+					for _, name := range []string{datadir.DeletedName, datadir.DeletedCopy} {
 						if data, err := sysio.ReadFile(fsys, path(name)); err != nil || !bytes.Equal(data, whole) {
 							t.Errorf("round %d: %s is %q, %v; want %q", round, name, data, err, whole)
 						}
 					}
-					if kept, err := sysio.ReadFile(fsys, path(deletedName+damagedSuffix)); harmedErr == nil && (err != nil || !bytes.Equal(kept, harmed)) {
+					if kept, err := sysio.ReadFile(fsys, path(datadir.DeletedName+datadir.DamagedSuffix)); harmedErr == nil && (err != nil || !bytes.Equal(kept, harmed)) {
 						t.Errorf("round %d: kept %q, %v; want %q", round, kept, err, harmed)
 					}
 					end()
@@ -110,9 +113,9 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 
 // A start that fails behind a damaged list leaves the next one as wary as it was.
 func TestDamagedListAndAFailedStart(t *testing.T) {
-	for _, place := range []string{deletedName + "*", stateName + "*", deletedCopy + "*"} {
+	for _, place := range []string{datadir.DeletedName + "*", datadir.StateName + "*", datadir.DeletedCopy + "*"} {
 		t.Run(place, func(t *testing.T) {
-			fsys, set := faultfs.New(), testSettings(memoryRoot)
+			fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 			s := openTest(t, fsys, set)
 			sendAll(t, s, "Stays", "stays", 2, true)
 			sendAll(t, s, "Away", "old", 3, true)
@@ -120,8 +123,8 @@ func TestDamagedListAndAFailedStart(t *testing.T) {
 				t.Fatal(err)
 			}
 			closeTest(t, s, true)
-			damageList(t, fsys, set, deletedName)
-			damageList(t, fsys, set, deletedCopy)
+			damageList(t, fsys, set, datadir.DeletedName)
+			damageList(t, fsys, set, datadir.DeletedCopy)
 			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: place})
 			if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 				s.abandon()

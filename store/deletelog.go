@@ -1,7 +1,9 @@
 package store
 
+import "peregrine/store/format"
+
 // deleteLogFile deletes f, the oldest log file, and reports whether that succeeded. The caller holds passMu.
-func (c *cleaner) deleteLogFile(f *Segment, gone bool) bool {
+func (c *cleaner) deleteLogFile(f *format.Segment, gone bool) bool {
 	d, err := c.s.log.DeleteOldest(gone)
 	if err != nil && !c.removeFail {
 		c.s.logger.Error("a commitlog file cannot be deleted; it is tried again with every look", "file", f.Path, "error", err)

@@ -1,5 +1,7 @@
 package store
 
+import "peregrine/store/commitlog"
+
 // diskUse is what a look at the partitions gave.
 type diskUse struct {
 	path  string // of the fuller partition
@@ -12,7 +14,7 @@ type diskUse struct {
 func (s *Store) measureDisk(coming int64) (diskUse, error) {
 	worst := diskUse{known: true}
 	var total int64
-	for i, dir := range []string{s.set.logDir, s.set.queueDir} {
+	for i, dir := range []string{s.set.LogDir, s.set.QueueDir} {
 		u, err := s.fsys.DiskUsage(dir)
 		if err != nil {
 			return diskUse{path: dir}, err
@@ -47,20 +49,20 @@ func (s *Store) checkDisk() {
 	}
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
-	if forced := worst.pct > s.set.now().forcePct; forced != s.diskForced {
+	if forced := worst.pct > s.set.Now().ForcePct; forced != s.diskForced {
 		s.diskForced = forced
 		if forced && s.cleaner.began.Load() {
 			s.cleaner.bringForward()
 		}
 	}
 	switch {
-	case worst.pct > s.set.now().warnPct:
+	case worst.pct > s.set.Now().WarnPct:
 		if !s.diskFull {
-			s.logger.Error("disk full: sends are refused", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.now().warnPct)
+			s.logger.Error("disk full: sends are refused", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.Now().WarnPct)
 		}
 		s.diskFull = true
-		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.now().warnPct})
-	case worst.pct <= s.set.now().forcePct && s.diskFull:
+		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.Now().WarnPct})
+	case worst.pct <= s.set.Now().ForcePct && s.diskFull:
 		s.logger.Info("disk has space again: sends are accepted", "path", worst.path, "usedPercent", worst.pct)
 		s.diskFull = false
 		s.log.SetDiskFull(nil)
@@ -75,18 +77,18 @@ func (s *Store) doomedFiles() int {
 	before := &s.wroteBefore[s.ticks%paceTicks]
 	grown := int64(0)
 	if s.ticks >= paceTicks {
-		grown = int64(wrote-*before) * unmapGraceTicks / paceTicks
+		grown = int64(wrote-*before) * commitlog.UnmapGraceTicks / paceTicks
 	}
 	*before = wrote
 	s.ticks++
-	set := &s.set.now().retention
-	if int(s.usedPct.Load()) > set.usedPct {
-		return set.batch
+	set := &s.set.Now().Retention
+	if int(s.usedPct.Load()) > set.UsedPct {
+		return set.Batch
 	}
-	u, err := s.fsys.DiskUsage(s.set.logDir)
-	tooMuch := u.Used + grown - (u.Used+u.Usable)/100*int64(set.usedPct)
+	u, err := s.fsys.DiskUsage(s.set.LogDir)
+	tooMuch := u.Used + grown - (u.Used+u.Usable)/100*int64(set.UsedPct)
 	if err != nil || grown == 0 || tooMuch <= 0 {
 		return 0
 	}
-	return min(set.batch, int(tooMuch/s.set.segmentBytes)+1)
+	return min(set.Batch, int(tooMuch/s.set.SegmentBytes)+1)
 }

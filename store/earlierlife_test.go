@@ -10,24 +10,27 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // forgetDeletions leaves a directory as the original leaves it after topics were deleted: nothing tells of them.
-func forgetDeletions(t *testing.T, fsys sysio.FS, set settings) {
+func forgetDeletions(t *testing.T, fsys sysio.FS, set base.Settings) {
 	t.Helper()
-	if err := errors.Join(fsys.Remove(filepath.Join(set.root, deletedName)), fsys.Remove(filepath.Join(set.root, deletedCopy)),
-		fsys.Remove(filepath.Join(set.root, stateName))); err != nil {
+	if err := errors.Join(fsys.Remove(filepath.Join(set.Root, datadir.DeletedName)), fsys.Remove(filepath.Join(set.Root, datadir.DeletedCopy)),
+		fsys.Remove(filepath.Join(set.Root, datadir.StateName))); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // eachForgetting runs a test for the original, which leaves no list, and for a list of which both copies are damaged.
-func eachForgetting(t *testing.T, test func(*testing.T, func(*testing.T, sysio.FS, settings))) {
+func eachForgetting(t *testing.T, test func(*testing.T, func(*testing.T, sysio.FS, base.Settings))) {
 	t.Run("no list", func(t *testing.T) { test(t, forgetDeletions) })
 	t.Run("damaged list", func(t *testing.T) {
-		test(t, func(t *testing.T, fsys sysio.FS, set settings) {
-			damageList(t, fsys, set, deletedName)
-			damageList(t, fsys, set, deletedCopy)
+		test(t, func(t *testing.T, fsys sysio.FS, set base.Settings) {
+			damageList(t, fsys, set, datadir.DeletedName)
+			damageList(t, fsys, set, datadir.DeletedCopy)
 		})
 	})
 }
@@ -38,7 +41,7 @@ func TestEarlierLivesOfATopicStayOut(t *testing.T) {
 	eachForgetting(t, testEarlierLives)
 }
 
-func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, settings)) {
+func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, base.Settings)) {
 	for _, fewer := range []int{1, 4, 9, 20} {
 		for name, end := range map[string]func(*faultfs.FS, *Store) *faultfs.FS{
 			"clean": func(fsys *faultfs.FS, s *Store) *faultfs.FS { closeTest(t, s, true); return fsys },
@@ -49,7 +52,7 @@ func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, settings))
 			},
 		} {
 			t.Run(fmt.Sprint(fewer, " of 9, ", name), func(t *testing.T) {
-				fsys, set := faultfs.New(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
 				sendAll(t, s, "Stays", "stays", 3, true)
 				sendAll(t, s, "Again", "old", 9, true)
@@ -95,7 +98,7 @@ func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, settings))
 func TestDeletionBehindTheEndOfTheLog(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			fsys, set := faultfs.New(), testSettings(memoryRoot)
+			fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 			s := openTest(t, fsys, set)
 			sendAll(t, s, "Again", "old", 2, true)
 			if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {

@@ -13,14 +13,17 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
-func syncFlush(s *settings) { s.syncFlush = true }
+func syncFlush(s *base.Settings) { s.SyncFlush = true }
 
 func TestFailedSyncIsFinal(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
-		s := openTest(t, fsys, testSettings("/s", form, syncFlush))
+		s := openTest(t, fsys, storetest.Settings("/s", form, syncFlush))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
 		send(t, s, q, "durable")
@@ -29,7 +32,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 			t.Fatalf("sync: %d, %v", durable, err)
 		}
 		send(t, s, q, "lost")
-		fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync, Path: fileName(0), Times: 1})
+		fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync, Path: format.FileName(0), Times: 1})
 		if upTo, err := s.CommitLog().Sync(s.Wrote()); !errors.Is(err, ErrSyncFailed) || !errors.Is(err, syscall.EIO) || upTo != durable {
 			t.Fatalf("failing sync: %d, %v", upTo, err)
 		}
@@ -55,15 +58,15 @@ func TestFailedSyncIsFinal(t *testing.T) {
 
 // What is appended while a sync is under way is not covered by it.
 func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
-		s := openTest(t, fsys, testSettings("/s", form, syncFlush))
+		s := openTest(t, fsys, storetest.Settings("/s", form, syncFlush))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
 		send(t, s, q, "before")
 		before := s.Wrote()
 		gate := faultfs.NewGate()
-		fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync, Path: fileName(0), Times: 1, Gate: gate})
+		fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync, Path: format.FileName(0), Times: 1, Gate: gate})
 		done := make(chan message.PhyOffset)
 		go func() {
 			upTo, _ := s.CommitLog().Sync(before)
@@ -85,7 +88,7 @@ func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
 // the warmer's, which writes ahead by syncs of its own.
 func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 	fsys := faultfs.New()
-	s := openTest(t, fsys, testSettings("/s", syncFlush))
+	s := openTest(t, fsys, storetest.Settings("/s", syncFlush))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	var events []string
@@ -105,8 +108,8 @@ func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 		fsys.Observe(nil)
 		var want []string
 		for at := from; at < to; {
-			stop := min(to, (at/testSegment+1)*testSegment)
-			want = append(want, fmt.Sprintf("msync %d+%d", at%testSegment, stop-at))
+			stop := min(to, (at/storetest.SegmentBytes+1)*storetest.SegmentBytes)
+			want = append(want, fmt.Sprintf("msync %d+%d", at%storetest.SegmentBytes, stop-at))
 			at = stop
 		}
 		if fmt.Sprint(events) != fmt.Sprint(want) {
@@ -117,10 +120,10 @@ func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 
 // A full disk refuses sends and heals by itself; no page without blocks is ever stored into (that would be SIGBUS).
 func TestFullDiskRefusesAndHeals(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
 		fsys.SetCapacity(1<<20, 0)
-		s := openTest(t, fsys, testSettings("/s", form))
+		s := openTest(t, fsys, storetest.Settings("/s", form))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
 		var refused error
@@ -171,7 +174,7 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 func TestDiskRatioRefusesAndHeals(t *testing.T) {
 	fsys := faultfs.New()
 	fsys.SetCapacity(100<<20, 0)
-	s := openTest(t, fsys, testSettings("/s"))
+	s := openTest(t, fsys, storetest.Settings("/s"))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	send(t, s, q, "a")
@@ -206,12 +209,12 @@ func TestDiskRatioRefusesAndHeals(t *testing.T) {
 // With writeWithoutMmap a failed write takes back positions and offsets.
 func TestFailedDirectWriteIsTakenBack(t *testing.T) {
 	fsys := faultfs.New()
-	s := openTest(t, fsys, testSettings("/s", func(s *settings) { s.direct = true }))
+	s := openTest(t, fsys, storetest.Settings("/s", func(s *base.Settings) { s.Direct = true }))
 	defer s.Close(false)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "a")
 	end := s.Wrote()
-	for _, fault := range []faultfs.Fault{{Op: faultfs.OpWrite, Path: fileName(0), Times: 1}, {Op: faultfs.OpWrite, Path: fileName(0), Times: 1, Err: syscall.ENOSPC, Short: 50}} {
+	for _, fault := range []faultfs.Fault{{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1}, {Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Err: syscall.ENOSPC, Short: 50}} {
 		fsys.Inject(fault)
 		batch := []Message{newMessage(q, "b"), newMessage(p, "c"), newMessage(q, "d")}
 		batch[2].Joined = true
@@ -240,13 +243,13 @@ func TestFailedDirectWriteIsTakenBack(t *testing.T) {
 // What a failed write left in the log does not come to light behind a later record that ends where one of the refused ones begins.
 func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", byWrites)
+	set := storetest.Settings("/s", byWrites)
 	s := openTest(t, fsys, set)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "kept")
 	end := s.Wrote()
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 1, Short: 1000})
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 2}) // what cannot be cleared is not written over either
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Short: 1000})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 2}) // what cannot be cleared is not written over either
 	batch := []Message{newMessage(q, "1"), newMessage(q, "2"), newMessage(q, "3")}
 	if s.Append(batch); batch[0].Err == nil || batch[2].Err == nil {
 		t.Fatal("the write did not fail")
@@ -273,12 +276,12 @@ func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 // Nor does it come back, even if it was durable, to a topic that was deleted meanwhile.
 func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", byWrites)
+	set := storetest.Settings("/s", byWrites)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	sendAll(t, s, "T", "m", 3, true)
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 1, Short: 1000})
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(0), Times: 2})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Short: 1000})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 2})
 	batch := []Message{newMessage(q, "1"), newMessage(q, "2"), newMessage(q, "3")}
 	if s.Append(batch); batch[0].Err == nil {
 		t.Fatal("the write did not fail")
@@ -302,7 +305,7 @@ func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
 
 // What was synced under SYNC_FLUSH survives a power cut at the same place with the same offset; nothing torn is served.
 func TestAckedSurvivesPowerCut(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
 		for seed := range uint64(60) {
 			if !powerCutRound(t, seed, form) {
 				t.Fatalf("seed %d", seed)
@@ -311,10 +314,10 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 	})
 }
 
-func powerCutRound(t *testing.T, seed uint64, form func(*settings)) bool {
+func powerCutRound(t *testing.T, seed uint64, form func(*base.Settings)) bool {
 	r := rand.New(rand.NewPCG(seed, 7))
 	fsys := faultfs.New()
-	set := testSettings("/s", form, syncFlush, func(s *settings) { s.segmentBytes = 16 << 10; s.queueFileBytes = 10 * unitBytes })
+	set := storetest.Settings("/s", form, syncFlush, func(s *base.Settings) { s.SegmentBytes = 16 << 10; s.QueueFileBytes = 10 * format.UnitBytes })
 	type sent struct {
 		queue message.QueueID
 		msg   Message

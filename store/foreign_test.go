@@ -9,6 +9,8 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/storetest"
 )
 
 type expectation struct {
@@ -70,11 +72,11 @@ func TestDirectoriesOfTheOriginalOpen(t *testing.T) {
 				want := readExpectation(t, name)
 				root := unpack(t, name, t.TempDir())
 				if crash {
-					if err := os.WriteFile(filepath.Join(root, abortName), []byte("1"), 0o644); err != nil {
+					if err := os.WriteFile(filepath.Join(root, datadir.AbortName), []byte("1"), 0o644); err != nil {
 						t.Fatal(err)
 					}
 				}
-				set := testSettings(root)
+				set := storetest.Settings(root)
 				for round := range 3 {
 					s := openTest(t, sysio.OS{}, set)
 					r := s.Recovery()

@@ -8,18 +8,20 @@ import (
 
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store/format"
+	"peregrine/store/storetest"
 )
 
 // Case R07: while appends are refused the store is not healthy, and after that not before a probe is written and synced, without
 // any client that sends.
 func TestHealthNeedsADurableWrite(t *testing.T) {
 	for _, failing := range []faultfs.Fault{
-		{Op: faultfs.OpWrite, Path: probeName, Err: syscall.ENOSPC},
-		{Op: faultfs.OpSync, Path: probeName, Err: syscall.ENOSPC},
-		{Op: faultfs.OpOpen, Path: probeName, Err: syscall.EROFS},
+		{Op: faultfs.OpWrite, Path: format.ProbeName, Err: syscall.ENOSPC},
+		{Op: faultfs.OpSync, Path: format.ProbeName, Err: syscall.ENOSPC},
+		{Op: faultfs.OpOpen, Path: format.ProbeName, Err: syscall.EROFS},
 	} {
 		x := faultfs.New()
-		s := openTest(t, x, testSettings("/s"))
+		s := openTest(t, x, storetest.Settings("/s"))
 		if err := s.Health(); err != nil {
 			t.Fatal(err)
 		}
@@ -43,7 +45,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 		}
 		heal()
 		testutil.Eventually(t, "the background work", func() bool { s.tick(); return s.Health() == nil })
-		if _, err := x.Stat("/s/commitlog/" + probeName); err == nil {
+		if _, err := x.Stat("/s/commitlog/" + format.ProbeName); err == nil {
 			t.Error("the probe is left")
 		}
 		closeTest(t, s, true)
@@ -53,7 +55,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 // Space that is not there ahead of the log is told although the last allocated bytes still take messages.
 func TestHealthTellsMissingSpaceAhead(t *testing.T) {
 	x := faultfs.New()
-	s := openTest(t, x, testSettings("/s"))
+	s := openTest(t, x, storetest.Settings("/s"))
 	defer s.Close(false)
 	defer x.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Err: syscall.ENOSPC})()
 	q := s.Queue("T", 0)

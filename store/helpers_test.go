@@ -13,11 +13,13 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 func quietLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-func openTest(t testing.TB, fsys sysio.FS, set settings) *Store {
+func openTest(t testing.TB, fsys sysio.FS, set base.Settings) *Store {
 	t.Helper()
 	s, err := open(fsys, set, quietLogger(), nowMillis, nil)
 	if err != nil {
@@ -27,7 +29,7 @@ func openTest(t testing.TB, fsys sysio.FS, set settings) *Store {
 }
 
 // openLogged is openTest with the lines of the log.
-func openLogged(t testing.TB, fsys sysio.FS, set settings, lines io.Writer) *Store {
+func openLogged(t testing.TB, fsys sysio.FS, set base.Settings, lines io.Writer) *Store {
 	t.Helper()
 	s, err := open(fsys, set, slog.New(slog.NewTextHandler(lines, nil)), nowMillis, nil)
 	if err != nil {
@@ -47,7 +49,7 @@ func closeTest(t testing.TB, s *Store, clean bool) {
 func (s *Store) abandon() {
 	s.closeOnce.Do(func() {
 		close(s.quit)
-		s.log.stop()
+		s.log.Stop()
 		s.running.Wait()
 		s.release()
 	})
@@ -55,7 +57,7 @@ func (s *Store) abandon() {
 
 // newMessage is one message for q.
 func newMessage(q *Queue, body string) Message {
-	return Message{Queue: q.Sequence(), Record: NewRecord(q.Topic(), q.ID(), body)}
+	return Message{Queue: q.Sequence(), Record: storetest.NewRecord(q.Topic(), q.ID(), body)}
 }
 
 // send appends one message and returns it.
@@ -96,7 +98,7 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 		if err != nil {
 			return fmt.Errorf("at %d: %w", pos, err)
 		}
-		if entersQueue(v.SysFlag) {
+		if format.EntersQueue(v.SysFlag) {
 			u := Unit{Phy: pos, Size: v.Size, Tags: v.TagsCode()}
 			if format.IsDelayed(&v) {
 				u.Tags = message.TagsCode(v.StoreTimestamp + 1000)
@@ -180,5 +182,5 @@ func dirOf(parent string, q *Queue) string {
 // syncedEnd returns the end of the durable units of q.
 func syncedEnd(q *Queue) message.QueueOffset {
 	saved, _ := q.Snapshot(true)
-	return saved.max
+	return saved.Max
 }

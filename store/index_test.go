@@ -20,14 +20,19 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/index"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // withIndex gives a test store an index of the fixtures' geometry.
-func withIndex(slots, items int64) func(*settings) {
-	return func(s *settings) {
-		s.indexDir = filepath.Join(s.root, indexDirName)
-		s.index = indexGeometry{slots: slots, items: items}
-		s.indexWrite, s.indexRead = true, true
+func withIndex(slots, items int64) func(*base.Settings) {
+	return func(s *base.Settings) {
+		s.IndexDir = filepath.Join(s.Root, format.IndexDirName)
+		s.Index = format.IndexGeometry{Slots: slots, Items: items}
+		s.IndexWrite, s.IndexRead = true, true
 	}
 }
 
@@ -85,7 +90,7 @@ func tryFollow(s *Store, from message.PhyOffset) (message.PhyOffset, error) {
 }
 
 // openIndexed opens a store and brings queues and index up to the log.
-func openIndexed(t testing.TB, fsys sysio.FS, set settings) *Store {
+func openIndexed(t testing.TB, fsys sysio.FS, set base.Settings) *Store {
 	t.Helper()
 	s := openTest(t, fsys, set)
 	mustDispatch(t, s, s.Recovery().RedispatchFrom)
@@ -200,14 +205,14 @@ func TestIndexesOfTheOriginalAnswer(t *testing.T) {
 				var queries []fixtureQuery
 				readTestJSON(t, name+".queries.json", &queries)
 				root := unpack(t, name, t.TempDir())
-				dir := filepath.Join(root, indexDirName)
+				dir := filepath.Join(root, format.IndexDirName)
 				files, err := os.ReadDir(dir)
 				if err != nil {
 					t.Fatal(err)
 				}
 				switch form {
 				case "crashed":
-					err = os.WriteFile(filepath.Join(root, abortName), []byte("1"), 0o644)
+					err = os.WriteFile(filepath.Join(root, datadir.AbortName), []byte("1"), 0o644)
 				case "without index":
 					err = os.RemoveAll(dir)
 				case "newest missing":
@@ -216,7 +221,7 @@ func TestIndexesOfTheOriginalAnswer(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				set := testSettings(root, withIndex(200, 1000))
+				set := storetest.Settings(root, withIndex(200, 1000))
 				for round := range 3 {
 					s := openIndexed(t, sysio.OS{}, set)
 					for _, q := range queries {
@@ -258,39 +263,39 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 	}
 	seen := map[entry]int{}
 	last := message.PhyOffset(-1)
-	geo := s.set.index
+	geo := s.set.Index
 	for _, path := range indexPaths(s) {
 		b, err := sysio.ReadFile(s.fsys, path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		slots, count := make([]int32, geo.slots), int32(1)
-		for ; int64(count) < geo.items; count++ {
-			it := decodeIndexItem(b[geo.itemAt(int64(count)):])
-			slot := &slots[uint32(it.hash)%uint32(geo.slots)]
-			if it == (indexItem{}) || it.hash < 0 || it.phy < max(last, 0) || it.phy >= s.Wrote() || it.seconds < 0 || it.prev != *slot {
+		slots, count := make([]int32, geo.Slots), int32(1)
+		for ; int64(count) < geo.Items; count++ {
+			it := format.DecodeIndexItem(b[geo.ItemAt(int64(count)):])
+			slot := &slots[uint32(it.Hash)%uint32(geo.Slots)]
+			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < max(last, 0) || it.Phy >= s.Wrote() || it.Seconds < 0 || it.Prev != *slot {
 				break
 			}
-			*slot, last = count, it.phy
-			seen[entry{it.hash, it.phy}]++
+			*slot, last = count, it.Phy
+			seen[entry{it.Hash, it.Phy}]++
 		}
-		h, cached := decodeIndexHeader(b), s.index.Headers()[path]
-		if h.count != count || h != cached || count > 1 && last != h.endPhy {
+		h, cached := format.DecodeIndexHeader(b), s.index.Headers()[path]
+		if h.Count != count || h != cached || count > 1 && last != h.EndPhy {
 			t.Fatalf("%s: header %+v, in memory %+v, %d items end at %d", path, h, cached, count-1, last)
 		}
 		used := int32(0)
 		for k, n := range slots {
-			if got := int32(binary.BigEndian.Uint32(b[indexHeaderBytes+4*k:])); got != n {
+			if got := int32(binary.BigEndian.Uint32(b[format.IndexHeaderBytes+4*k:])); got != n {
 				t.Fatalf("%s: slot %d points to item %d, want %d", path, k, got, n)
 			}
 			if n != 0 {
 				used++
 			}
 		}
-		if used != h.slotsUsed {
-			t.Errorf("%s: %d slots used, the header says %d", path, used, h.slotsUsed)
+		if used != h.SlotsUsed {
+			t.Errorf("%s: %d slots used, the header says %d", path, used, h.SlotsUsed)
 		}
-		last = h.endPhy
+		last = h.EndPhy
 	}
 	var v message.View
 	for e, n := range seen {
@@ -299,8 +304,8 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 			continue
 		}
 		want := 0
-		var x KeyHasher
-		for _, h := range x.keysOf(&IndexRecord{Topic: v.Topic, Properties: v.Properties}) {
+		var x index.KeyHasher
+		for _, h := range x.KeysOf(&IndexRecord{Topic: v.Topic, Properties: v.Properties}) {
 			if h == e.hash {
 				want++
 			}
@@ -319,7 +324,7 @@ func TestFailedIndexFileKeepsItsName(t *testing.T) {
 		{Op: faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpMap | faultfs.OpRemove, Path: "2*", Err: syscall.EDQUOT},
 	} {
 		x := faultfs.New()
-		set := testSettings("/s")
+		set := storetest.Settings("/s")
 		withIndex(100, 400)(&set)
 		s := openIndexed(t, x, set)
 		heal := x.Inject(fault)
@@ -369,7 +374,7 @@ func sendIndexed(t testing.TB, s *Store, q *Queue, uniq, keys, tags string) Mess
 
 // Case I01: topics and keys that collide in Java's hash.
 func TestQueriesAnswerOnlyWhatWasAsked(t *testing.T) {
-	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(200, 1000)))
+	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("AaTopic", 0), "u1", "Aa", "")
 	sendIndexed(t, s, s.Queue("BBTopic", 0), "u2", "BB", "")
@@ -400,7 +405,7 @@ func TestQueriesAnswerOnlyWhatWasAsked(t *testing.T) {
 // Case I05: windows inside a file, over borders, at exact milliseconds, before and behind everything.
 func TestQueriesKeepToTheirTimes(t *testing.T) {
 	now := message.Millis(1_700_000_000_000)
-	s, err := open(faultfs.New(), testSettings("/s", withIndex(50, 9)), quietLogger(), func() message.Millis { return now }, nil)
+	s, err := open(faultfs.New(), storetest.Settings("/s", withIndex(50, 9)), quietLogger(), func() message.Millis { return now }, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -444,7 +449,7 @@ func TestQueriesKeepToTheirTimes(t *testing.T) {
 }
 
 func TestNewestRecordsComeFirst(t *testing.T) {
-	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(10, 100)))
+	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(10, 100)))
 	defer closeIndexed(t, s)
 	q := s.Queue("T", 0)
 	for i := range 200 {
@@ -469,18 +474,18 @@ func TestNewestRecordsComeFirst(t *testing.T) {
 // Case R09: no index can be made. Nothing is left behind, and the same attempt succeeds later.
 func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
 	fsys := faultfs.New()
-	s := openIndexed(t, fsys, testSettings("/s", withIndex(200, 1000)))
+	s := openIndexed(t, fsys, storetest.Settings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("T", 0), "u1", "k", "")
 	failure := errors.New("the quota of index/ is used up")
-	for op, path := range map[faultfs.Op]string{faultfs.OpAllocate: "2*", faultfs.OpMap: "2*", faultfs.OpSyncDir: indexDirName} {
+	for op, path := range map[faultfs.Op]string{faultfs.OpAllocate: "2*", faultfs.OpMap: "2*", faultfs.OpSyncDir: format.IndexDirName} {
 		lift := fsys.Inject(faultfs.Fault{Op: op, Path: path, Err: failure})
 		for range 3 {
 			if _, err := tryFollow(s, 0); !errors.Is(err, failure) {
 				t.Fatalf("%v: %v", op, err)
 			}
 		}
-		if entries, err := readDirIfThere(fsys, s.set.indexDir); err != nil || len(entries) != 0 {
+		if entries, err := base.ReadDirIfThere(fsys, s.set.IndexDir); err != nil || len(entries) != 0 {
 			t.Fatalf("%v: %v is left, %v", op, entries, err)
 		}
 		lift()
@@ -494,7 +499,7 @@ func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
 // Keys are indexed as long as sends are accepted: forced cleaning keeps a disk near its ratio for good, and leaves room for index files.
 func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 	fsys := faultfs.New()
-	s := openIndexed(t, fsys, testSettings("/s", withIndex(200, 1000)))
+	s := openIndexed(t, fsys, storetest.Settings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("T", 0), "u1", "k", "")
 	diskAt := func(percent int64) {
@@ -509,7 +514,7 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 	}
 	diskAt(90)
 	var full *DiskFullError
-	if _, err := tryFollow(s, 0); !errors.As(err, &full) || full.Path != s.set.queueDir || full.Threshold != 90 {
+	if _, err := tryFollow(s, 0); !errors.As(err, &full) || full.Path != s.set.QueueDir || full.Threshold != 90 {
 		t.Errorf("a file that lifts the disk above the ratio for sends: %v", err)
 	}
 	diskAt(88)
@@ -525,7 +530,7 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 	root := unpack(t, "clean-5.5.0", t.TempDir())
 	before := snapshot(t, root)
-	_, err := open(sysio.OS{}, testSettings(root, withIndex(200, 1001)), quietLogger(), nowMillis, nil)
+	_, err := open(sysio.OS{}, storetest.Settings(root, withIndex(200, 1001)), quietLogger(), nowMillis, nil)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "maxIndexNum") || !strings.Contains(err.Error(), "20840") {
 		t.Errorf("%v", err)
 	}
@@ -535,27 +540,27 @@ func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 }
 
 func TestExpiredIndexFilesGo(t *testing.T) {
-	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(50, 20)))
+	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(50, 20)))
 	defer closeIndexed(t, s)
 	for i := range 40 {
 		sendIndexed(t, s, s.Queue("T", 0), fmt.Sprint("u", i), "", "")
 	}
 	follow(t, s, 0)
 	files := s.index.Stats().Files
-	if n, err := s.index.DeleteExpired(s.index.Headers()[indexPaths(s)[1]].endPhy); n != 1 || err != nil {
+	if n, err := s.index.DeleteExpired(s.index.Headers()[indexPaths(s)[1]].EndPhy); n != 1 || err != nil {
 		t.Errorf("%d files deleted, %v", n, err)
 	}
 	if n, err := s.index.DeleteExpired(math.MaxInt64); n != files-2 || err != nil {
 		t.Errorf("%d files deleted, %v: the newest has to stay", n, err)
 	}
-	if entries, _ := s.fsys.ReadDir(s.set.indexDir); len(entries) != 1 {
+	if entries, _ := s.fsys.ReadDir(s.set.IndexDir); len(entries) != 1 {
 		t.Errorf("%d files are left", len(entries))
 	}
 }
 
 // The budget: nothing is allocated for a record in the index.
 func TestIndexingAllocatesNothing(t *testing.T) {
-	s := openIndexed(t, faultfs.New(), testSettings("/s", withIndex(2000, 100_000)))
+	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(2000, 100_000)))
 	defer closeIndexed(t, s)
 	if err := s.index.NextFile(); err != nil {
 		t.Fatal(err)

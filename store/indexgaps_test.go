@@ -12,13 +12,17 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // gapStore has messages with the keys k0, k1, and so on, in a log of several files and an index of several. keyless messages lie in front of the first,
 // behind every tenth and at the end.
-func gapStore(t *testing.T, keys, keyless int) (*faultfs.FS, settings) {
+func gapStore(t *testing.T, keys, keyless int) (*faultfs.FS, base.Settings) {
 	t.Helper()
-	fsys, set := faultfs.New(), testSettings(memoryRoot, withIndex(20, 60))
+	fsys, set := faultfs.New(), storetest.Settings(memoryRoot, withIndex(20, 60))
 	s := openIndexed(t, fsys, set)
 	q := s.Queue("T", 0)
 	plain := func() {
@@ -39,9 +43,9 @@ func gapStore(t *testing.T, keys, keyless int) (*faultfs.FS, settings) {
 	return fsys, set
 }
 
-func indexNames(t *testing.T, fsys sysio.FS, set settings) (names []string) {
+func indexNames(t *testing.T, fsys sysio.FS, set base.Settings) (names []string) {
 	t.Helper()
-	entries, err := fsys.ReadDir(set.indexDir)
+	entries, err := fsys.ReadDir(set.IndexDir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,17 +87,17 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 					}
 					gone := missing(len(names))
 					for _, i := range gone {
-						if err := fsys.Remove(filepath.Join(set.indexDir, names[i])); err != nil {
+						if err := fsys.Remove(filepath.Join(set.IndexDir, names[i])); err != nil {
 							t.Fatal(err)
 						}
 					}
 					switch end {
 					case "of the original":
-						if err := fsys.Remove(filepath.Join(set.root, stateName)); err != nil {
+						if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {
 							t.Fatal(err)
 						}
 					case "killed":
-						if err := writeWhole(fsys, filepath.Join(set.root, abortName), "1"); err != nil {
+						if err := base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), "1"); err != nil {
 							t.Fatal(err)
 						}
 					case "cut off":
@@ -153,7 +157,7 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 					s.abandon()
 					fsys = next
 				}
-				writeRaw(t, fsys, filepath.Join(set.indexDir, names[i]), set.index.itemAt(5), make([]byte, 3*indexItemBytes))
+				writeRaw(t, fsys, filepath.Join(set.IndexDir, names[i]), set.Index.ItemAt(5), make([]byte, 3*format.IndexItemBytes))
 				s := openIndexed(t, fsys, set)
 				lost := 0
 				for i := range keys {
@@ -176,7 +180,7 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 }
 
 // checkWholeAgain starts once more and expects every key once.
-func checkWholeAgain(t *testing.T, fsys *faultfs.FS, set settings, keys int) {
+func checkWholeAgain(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
 	t.Helper()
 	s := openIndexed(t, fsys, set)
 	for i := range keys {
@@ -192,24 +196,24 @@ func checkWholeAgain(t *testing.T, fsys *faultfs.FS, set settings, keys int) {
 // file meanwhile does not take the mark away.
 func TestAQueryMarksADamagedIndexFile(t *testing.T) {
 	const keys = 400
-	for name, damage := range map[string]func(set *settings) (at int64, b []byte){
-		"items of ones": func(set *settings) (int64, []byte) {
-			return set.index.itemAt(7), bytes.Repeat([]byte{0xff}, 3*indexItemBytes)
+	for name, damage := range map[string]func(set *base.Settings) (at int64, b []byte){
+		"items of ones": func(set *base.Settings) (int64, []byte) {
+			return set.Index.ItemAt(7), bytes.Repeat([]byte{0xff}, 3*format.IndexItemBytes)
 		},
-		"slots of ones": func(set *settings) (int64, []byte) {
-			return indexHeaderBytes, bytes.Repeat([]byte{0xff}, int(set.index.itemAt(0))-indexHeaderBytes)
+		"slots of ones": func(set *base.Settings) (int64, []byte) {
+			return format.IndexHeaderBytes, bytes.Repeat([]byte{0xff}, int(set.Index.ItemAt(0))-format.IndexHeaderBytes)
 		},
-		"a hash":           func(set *settings) (int64, []byte) { return set.index.itemAt(9), []byte{0x7f, 0x12} },
-		"the first item's": func(set *settings) (int64, []byte) { return set.index.itemAt(1) + 16, []byte{0, 0, 0, 3} },
+		"a hash":           func(set *base.Settings) (int64, []byte) { return set.Index.ItemAt(9), []byte{0x7f, 0x12} },
+		"the first item's": func(set *base.Settings) (int64, []byte) { return set.Index.ItemAt(1) + 16, []byte{0, 0, 0, 3} },
 	} {
 		for _, newest := range []bool{false, true} {
 			for _, killed := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s/newest=%v/killed=%v", name, newest, killed), func(t *testing.T) {
 					fsys, set := gapStore(t, keys, 0)
 					names := indexNames(t, fsys, set)
-					path := filepath.Join(set.indexDir, names[0])
+					path := filepath.Join(set.IndexDir, names[0])
 					if newest {
-						path = filepath.Join(set.indexDir, names[len(names)-1])
+						path = filepath.Join(set.IndexDir, names[len(names)-1])
 					}
 					at, b := damage(&set)
 					writeRaw(t, fsys, path, at, b)
@@ -239,9 +243,9 @@ func TestOtherGeometryOfTheSameLength(t *testing.T) {
 	const keys = 400
 	for _, slots := range []int64{-5, 5, 10} {
 		fsys, set := gapStore(t, keys, 0)
-		was := set.index
-		set.index.slots, set.index.items = was.slots+slots, was.items-slots/5
-		if set.index.fileBytes() != was.fileBytes() {
+		was := set.Index
+		set.Index.Slots, set.Index.Items = was.Slots+slots, was.Items-slots/5
+		if set.Index.FileBytes() != was.FileBytes() {
 			t.Fatal("not the same length")
 		}
 		checkWholeAgain(t, fsys, set, keys)
@@ -258,33 +262,33 @@ func seq(from, to int) (numbers []int) {
 // An index that begins in front of the log, or where its first key is, lacks nothing, and neither does one whose file ends where a place
 // lies that recovery stepped over: nothing is made again.
 func TestIndexWithoutGapsStays(t *testing.T) {
-	for name, change := range map[string]func(t *testing.T, fsys *faultfs.FS, set settings){
-		"as it is": func(*testing.T, *faultfs.FS, settings) {},
-		"the log begins later": func(t *testing.T, fsys *faultfs.FS, set settings) {
-			for _, start := range []int64{0, testSegment} {
-				if err := fsys.Remove(dataPath(set.logDir, start)); err != nil {
+	for name, change := range map[string]func(t *testing.T, fsys *faultfs.FS, set base.Settings){
+		"as it is": func(*testing.T, *faultfs.FS, base.Settings) {},
+		"the log begins later": func(t *testing.T, fsys *faultfs.FS, set base.Settings) {
+			for _, start := range []int64{0, storetest.SegmentBytes} {
+				if err := fsys.Remove(format.DataPath(set.LogDir, start)); err != nil {
 					t.Fatal(err)
 				}
 			}
 		},
-		"damage where a file ends": func(t *testing.T, fsys *faultfs.FS, set settings) {
-			b, err := sysio.ReadFile(fsys, filepath.Join(set.indexDir, indexNames(t, fsys, set)[2]))
+		"damage where a file ends": func(t *testing.T, fsys *faultfs.FS, set base.Settings) {
+			b, err := sysio.ReadFile(fsys, filepath.Join(set.IndexDir, indexNames(t, fsys, set)[2]))
 			if err != nil {
 				t.Fatal(err)
 			}
-			at := decodeIndexHeader(b).endPhy
-			log, err := sysio.ReadFile(fsys, dataPath(set.logDir, int64(at-at%testSegment)))
+			at := format.DecodeIndexHeader(b).EndPhy
+			log, err := sysio.ReadFile(fsys, format.DataPath(set.LogDir, int64(at-at%storetest.SegmentBytes)))
 			if err != nil {
 				t.Fatal(err)
 			}
-			body := bytes.Index(log[at%testSegment:], []byte("body of"))
-			writeRaw(t, fsys, dataPath(set.logDir, int64(at-at%testSegment)), int64(at%testSegment)+int64(body), []byte("BODY"))
+			body := bytes.Index(log[at%storetest.SegmentBytes:], []byte("body of"))
+			writeRaw(t, fsys, format.DataPath(set.LogDir, int64(at-at%storetest.SegmentBytes)), int64(at%storetest.SegmentBytes)+int64(body), []byte("BODY"))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsys, set := gapStore(t, 400, 5)
 			change(t, fsys, set)
-			if err := fsys.Remove(filepath.Join(set.root, stateName)); err != nil {
+			if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {
 				t.Fatal(err)
 			}
 			names := indexNames(t, fsys, set)
@@ -303,8 +307,8 @@ func TestIndexWithoutGapsStays(t *testing.T) {
 func TestAWholeIndexIsLeftAsItIs(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "clean-4.9.4", "direct-v6"} {
 		root := unpack(t, name, t.TempDir())
-		set := testSettings(root, withIndex(200, 1000))
-		before := snapshot(t, set.indexDir)
+		set := storetest.Settings(root, withIndex(200, 1000))
+		before := snapshot(t, set.IndexDir)
 		if len(before) == 0 {
 			t.Fatalf("%s: no index", name)
 		}
@@ -321,7 +325,7 @@ func TestAWholeIndexIsLeftAsItIs(t *testing.T) {
 			t.Errorf("%s: %s", name, lines.String())
 		}
 		s.abandon()
-		if !maps.Equal(before, snapshot(t, set.indexDir)) {
+		if !maps.Equal(before, snapshot(t, set.IndexDir)) {
 			t.Errorf("%s: index files changed", name)
 		}
 	}

@@ -8,6 +8,8 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // BenchmarkHotKey is case I07: a million records with one key between others, in a file of the usual geometry, and queries for
@@ -15,7 +17,7 @@ import (
 func BenchmarkHotKey(b *testing.B) {
 	const records = 1_000_000
 	now := message.Millis(1_700_000_000_000)
-	set := testSettings(b.TempDir(), withIndex(5_000_000, 20_000_000), func(s *settings) { s.segmentBytes = 256 << 20 })
+	set := storetest.Settings(b.TempDir(), withIndex(5_000_000, 20_000_000), func(s *base.Settings) { s.SegmentBytes = 256 << 20 })
 	s, err := open(sysio.OS{}, set, quietLogger(), func() message.Millis { return now }, nil)
 	if err != nil {
 		b.Fatal(err)

@@ -13,6 +13,9 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // The index against a simple model, a list of what was appended: random messages whose keys collide, rolls, syncs, kill -9 and
@@ -21,8 +24,8 @@ import (
 func TestIndexIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &indexModel{rt: rt, fsys: faultfs.New(), rand: rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))}
-		m.set = testSettings("/s", withIndex(rapid.Int64Range(1, 40).Draw(rt, "slots"), rapid.Int64Range(9, 60).Draw(rt, "items")), func(s *settings) {
-			s.segmentBytes, s.syncFlush = 8<<10, rapid.Bool().Draw(rt, "syncFlush")
+		m.set = storetest.Settings("/s", withIndex(rapid.Int64Range(1, 40).Draw(rt, "slots"), rapid.Int64Range(9, 60).Draw(rt, "items")), func(s *base.Settings) {
+			s.SegmentBytes, s.SyncFlush = 8<<10, rapid.Bool().Draw(rt, "syncFlush")
 		})
 		m.open()
 		rt.Repeat(map[string]func(*rapid.T){
@@ -48,7 +51,7 @@ type indexModel struct {
 	rt    *rapid.T
 	fsys  *faultfs.FS
 	rand  *rand.Rand
-	set   settings
+	set   base.Settings
 	s     *Store
 	at    message.PhyOffset // the index has everything below
 	known []modelRecord
@@ -168,8 +171,8 @@ func (m *indexModel) tear() {
 }
 
 func (m *indexModel) addUncountedItem(path string) error {
-	geo, count := m.s.set.index, m.s.index.Headers()[path].count
-	if int64(count) == geo.items {
+	geo, count := m.s.set.Index, m.s.index.Headers()[path].Count
+	if int64(count) == geo.Items {
 		return nil
 	}
 	f, err := m.fsys.OpenFile(path, os.O_RDWR, 0)
@@ -177,13 +180,13 @@ func (m *indexModel) addUncountedItem(path string) error {
 		return err
 	}
 	defer f.Close()
-	it := indexItem{hash: int32(m.rand.IntN(1000)), phy: m.s.Wrote() - 1}
-	var b [indexItemBytes]byte
-	_, readErr := f.ReadAt(b[:indexSlotBytes], geo.slotAt(it.hash))
-	it.prev = int32(binary.BigEndian.Uint32(b[:]))
-	it.encode(b[:])
-	_, itemErr := f.WriteAt(b[:], geo.itemAt(int64(count)))
-	_, slotErr := f.WriteAt(binary.BigEndian.AppendUint32(nil, uint32(count)), geo.slotAt(it.hash))
+	it := format.IndexItem{Hash: int32(m.rand.IntN(1000)), Phy: m.s.Wrote() - 1}
+	var b [format.IndexItemBytes]byte
+	_, readErr := f.ReadAt(b[:format.IndexSlotBytes], geo.SlotAt(it.Hash))
+	it.Prev = int32(binary.BigEndian.Uint32(b[:]))
+	it.Encode(b[:])
+	_, itemErr := f.WriteAt(b[:], geo.ItemAt(int64(count)))
+	_, slotErr := f.WriteAt(binary.BigEndian.AppendUint32(nil, uint32(count)), geo.SlotAt(it.Hash))
 	return errors.Join(readErr, itemErr, slotErr)
 }
 

@@ -15,14 +15,18 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // filled makes a small closed store.
-func filled(t testing.TB, root string) settings {
+func filled(t testing.TB, root string) base.Settings {
 	t.Helper()
-	set := testSettings(root)
+	set := storetest.Settings(root)
 	s := openTest(t, sysio.OS{}, set)
-	for s.Wrote() < 2*testSegment {
+	for s.Wrote() < 2*storetest.SegmentBytes {
 		send(t, s, s.Queue("T", 0), strings.Repeat("x", 1000))
 	}
 	mustDispatch(t, s, 0)
@@ -36,90 +40,102 @@ func put(path string, size int) error {
 
 // What cannot be taken over is refused with one sentence, and not a byte changes.
 func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
-	type change func(root string, set *settings) error
+	type change func(root string, set *base.Settings) error
 	for name, c := range map[string]struct {
 		spoil change
 		says  []string
 	}{
-		"dledger":           {func(r string, _ *settings) error { return put(r+"/dledger-n0/data/00000000000000000000", 10) }, []string{"DLedger"}},
-		"rocksdb queues":    {func(r string, _ *settings) error { return put(r+"/consumequeue_rocksdb/CURRENT", 10) }, []string{"RocksDB"}},
-		"rocksdb in place":  {func(r string, _ *settings) error { return put(r+"/consumequeue/MANIFEST-000004", 10) }, []string{"RocksDB"}},
-		"batch queues":      {func(r string, _ *settings) error { return put(r+"/batchconsumequeue/B/0/00000000000000000000", 46) }, []string{"BatchCQ"}},
-		"tiered":            {func(r string, _ *settings) error { return put(r+"/tieredstore/h_c/b/T/0/COMMIT_LOG/0", 10) }, []string{"tiered"}},
-		"tiered elsewhere":  {func(r string, _ *settings) error { return put(r+"/config/tieredStoreMetadata.json", 10) }, []string{"tiered", "move this file away"}},
-		"topics in rocksdb": {func(r string, _ *settings) error { return put(r+"/config/topics/000012.sst", 10) }, []string{"config/topics", "RocksDB", "rocksDBConfigToJson"}},
-		"groups in rocksdb": {func(r string, _ *settings) error { return put(r+"/config/subscriptionGroups/000004.log", 10) }, []string{"config/subscriptionGroups"}},
-		"tables in rocksdb": {func(r string, _ *settings) error { return put(r+"/config/metadata/000004.log", 10) }, []string{"config/metadata"}},
-		"tables of v2":      {func(r string, _ *settings) error { return put(r+"/config/rdb/000004.log", 10) }, []string{"config/rdb"}},
-		"short first file":  {func(r string, s *settings) error { return os.Truncate(s.logDir+"/"+fileName(0), 4096) }, []string{fileName(0), "4096", "65536"}},
-		"long last file": {func(r string, s *settings) error {
-			return os.Truncate(s.logDir+"/"+fileName(2*testSegment), 2*testSegment)
-		}, []string{fileName(2 * testSegment), "131072", "65536"}},
-		"other size": {func(r string, s *settings) error { s.segmentBytes *= 2; return nil }, []string{fileName(0), "65536", "131072", "mappedFileSizeCommitLog=65536"}},
-		"gap":        {func(r string, s *settings) error { return os.Remove(s.logDir + "/" + fileName(testSegment)) }, []string{fileName(testSegment), "missing"}},
-		"swapped": {func(r string, s *settings) error {
-			a, b, c := s.logDir+"/"+fileName(0), s.logDir+"/"+fileName(testSegment), r+"/aside"
+		"dledger":          {func(r string, _ *base.Settings) error { return put(r+"/dledger-n0/data/00000000000000000000", 10) }, []string{"DLedger"}},
+		"rocksdb queues":   {func(r string, _ *base.Settings) error { return put(r+"/consumequeue_rocksdb/CURRENT", 10) }, []string{"RocksDB"}},
+		"rocksdb in place": {func(r string, _ *base.Settings) error { return put(r+"/consumequeue/MANIFEST-000004", 10) }, []string{"RocksDB"}},
+		"batch queues": {func(r string, _ *base.Settings) error {
+			return put(r+"/batchconsumequeue/B/0/00000000000000000000", 46)
+		}, []string{"BatchCQ"}},
+		"tiered":            {func(r string, _ *base.Settings) error { return put(r+"/tieredstore/h_c/b/T/0/COMMIT_LOG/0", 10) }, []string{"tiered"}},
+		"tiered elsewhere":  {func(r string, _ *base.Settings) error { return put(r+"/config/tieredStoreMetadata.json", 10) }, []string{"tiered", "move this file away"}},
+		"topics in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/topics/000012.sst", 10) }, []string{"config/topics", "RocksDB", "rocksDBConfigToJson"}},
+		"groups in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/subscriptionGroups/000004.log", 10) }, []string{"config/subscriptionGroups"}},
+		"tables in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/metadata/000004.log", 10) }, []string{"config/metadata"}},
+		"tables of v2":      {func(r string, _ *base.Settings) error { return put(r+"/config/rdb/000004.log", 10) }, []string{"config/rdb"}},
+		"short first file":  {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 4096) }, []string{format.FileName(0), "4096", "65536"}},
+		"long last file": {func(r string, s *base.Settings) error {
+			return os.Truncate(s.LogDir+"/"+format.FileName(2*storetest.SegmentBytes), 2*storetest.SegmentBytes)
+		}, []string{format.FileName(2 * storetest.SegmentBytes), "131072", "65536"}},
+		"other size": {func(r string, s *base.Settings) error { s.SegmentBytes *= 2; return nil }, []string{format.FileName(0), "65536", "131072", "mappedFileSizeCommitLog=65536"}},
+		"gap": {func(r string, s *base.Settings) error {
+			return os.Remove(s.LogDir + "/" + format.FileName(storetest.SegmentBytes))
+		}, []string{format.FileName(storetest.SegmentBytes), "missing"}},
+		"swapped": {func(r string, s *base.Settings) error {
+			a, b, c := s.LogDir+"/"+format.FileName(0), s.LogDir+"/"+format.FileName(storetest.SegmentBytes), r+"/aside"
 			return errors.Join(os.Rename(a, c), os.Rename(b, a), os.Rename(c, b))
-		}, []string{fileName(0), "position 65536", "the file " + fileName(testSegment), "swapped or renamed"}},
-		"copied over": {func(r string, s *settings) error {
-			return errors.Join(os.Remove(s.logDir+"/"+fileName(testSegment)), os.Link(s.logDir+"/"+fileName(0), s.logDir+"/"+fileName(testSegment)))
-		}, []string{fileName(testSegment), "position 0", "the file " + fileName(0), "from a copy"}},
-		"odd start":         {func(r string, s *settings) error { return put(s.logDir+"/"+fileName(3*testSegment+1), testSegment) }, []string{"multiple"}},
-		"log is a file":     {func(r string, s *settings) error { return errors.Join(os.RemoveAll(s.logDir), put(s.logDir, 3)) }, []string{"commitlog", "expected is a folder", "move it away"}},
-		"queues are a file": {func(r string, s *settings) error { return errors.Join(os.RemoveAll(s.queueDir), put(s.queueDir, 3)) }, []string{"consumequeue", "expected is a folder"}},
-		"empty first file":  {func(r string, s *settings) error { return os.Truncate(s.logDir+"/"+fileName(0), 0) }, []string{fileName(0), "0 bytes", "65536", "dump --repair --fill --yes"}},
-		"empty middle file": {func(r string, s *settings) error { return os.Truncate(s.logDir+"/"+fileName(testSegment), 0) }, []string{fileName(testSegment), "0 bytes", "65536"}},
-		"short middle file": {func(r string, s *settings) error { return os.Truncate(s.logDir+"/"+fileName(testSegment), 500) },
-			[]string{fileName(testSegment), "500 bytes", "dump --repair --fill --yes", "move it and all older ones away"}},
-		"short middle file after a crash": {func(r string, s *settings) error {
-			return errors.Join(put(r+"/abort", 0), os.Truncate(s.logDir+"/"+fileName(testSegment), 500))
-		}, []string{fileName(testSegment), "500 bytes"}},
-		"queue is a file": {func(r string, s *settings) error {
-			return errors.Join(os.RemoveAll(s.queueDir+"/T/0"), put(s.queueDir+"/T/0", 0))
+		}, []string{format.FileName(0), "position 65536", "the file " + format.FileName(storetest.SegmentBytes), "swapped or renamed"}},
+		"copied over": {func(r string, s *base.Settings) error {
+			return errors.Join(os.Remove(s.LogDir+"/"+format.FileName(storetest.SegmentBytes)), os.Link(s.LogDir+"/"+format.FileName(0), s.LogDir+"/"+format.FileName(storetest.SegmentBytes)))
+		}, []string{format.FileName(storetest.SegmentBytes), "position 0", "the file " + format.FileName(0), "from a copy"}},
+		"odd start": {func(r string, s *base.Settings) error {
+			return put(s.LogDir+"/"+format.FileName(3*storetest.SegmentBytes+1), storetest.SegmentBytes)
+		}, []string{"multiple"}},
+		"log is a file": {func(r string, s *base.Settings) error { return errors.Join(os.RemoveAll(s.LogDir), put(s.LogDir, 3)) }, []string{"commitlog", "expected is a folder", "move it away"}},
+		"queues are a file": {func(r string, s *base.Settings) error {
+			return errors.Join(os.RemoveAll(s.QueueDir), put(s.QueueDir, 3))
+		}, []string{"consumequeue", "expected is a folder"}},
+		"empty first file": {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 0) }, []string{format.FileName(0), "0 bytes", "65536", "dump --repair --fill --yes"}},
+		"empty middle file": {func(r string, s *base.Settings) error {
+			return os.Truncate(s.LogDir+"/"+format.FileName(storetest.SegmentBytes), 0)
+		}, []string{format.FileName(storetest.SegmentBytes), "0 bytes", "65536"}},
+		"short middle file": {func(r string, s *base.Settings) error {
+			return os.Truncate(s.LogDir+"/"+format.FileName(storetest.SegmentBytes), 500)
+		},
+			[]string{format.FileName(storetest.SegmentBytes), "500 bytes", "dump --repair --fill --yes", "move it and all older ones away"}},
+		"short middle file after a crash": {func(r string, s *base.Settings) error {
+			return errors.Join(put(r+"/abort", 0), os.Truncate(s.LogDir+"/"+format.FileName(storetest.SegmentBytes), 500))
+		}, []string{format.FileName(storetest.SegmentBytes), "500 bytes"}},
+		"queue is a file": {func(r string, s *base.Settings) error {
+			return errors.Join(os.RemoveAll(s.QueueDir+"/T/0"), put(s.QueueDir+"/T/0", 0))
 		}, []string{"consumequeue/T/0", "expected is the folder of a queue", "move it away"}},
-		"topic is a file": {func(r string, s *settings) error {
-			return errors.Join(os.RemoveAll(s.queueDir+"/T"), put(s.queueDir+"/T", 0))
+		"topic is a file": {func(r string, s *base.Settings) error {
+			return errors.Join(os.RemoveAll(s.QueueDir+"/T"), put(s.QueueDir+"/T", 0))
 		}, []string{"consumequeue/T", "expected is the folder of a topic", "move it away"}},
-		"ext queue is a file": {func(r string, s *settings) error { return put(s.extDir+"/T/0", 0) }, []string{"consumequeue_ext/T/0", "expected is the folder of a queue"}},
-		"ext topic is a file": {func(r string, s *settings) error { return put(s.extDir+"/T", 0) }, []string{"consumequeue_ext/T", "expected is the folder of a topic"}},
-		"topics folder":       {func(r string, _ *settings) error { return os.MkdirAll(r+"/config/topics.json", 0o755) }, []string{"config/topics.json", "expected is a file", "move it away"}},
-		"offsets backup folder": {func(r string, _ *settings) error {
+		"ext queue is a file": {func(r string, s *base.Settings) error { return put(s.ExtDir+"/T/0", 0) }, []string{"consumequeue_ext/T/0", "expected is the folder of a queue"}},
+		"ext topic is a file": {func(r string, s *base.Settings) error { return put(s.ExtDir+"/T", 0) }, []string{"consumequeue_ext/T", "expected is the folder of a topic"}},
+		"topics folder":       {func(r string, _ *base.Settings) error { return os.MkdirAll(r+"/config/topics.json", 0o755) }, []string{"config/topics.json", "expected is a file", "move it away"}},
+		"offsets backup folder": {func(r string, _ *base.Settings) error {
 			return os.MkdirAll(r+"/config/consumerOffset.json.bak", 0o755)
 		}, []string{"config/consumerOffset.json.bak", "expected is a file"}},
-		"config is a file": {func(r string, _ *settings) error { return put(r+"/config", 3) }, []string{"config", "expected is a folder"}},
-		"lock folder": {func(r string, _ *settings) error {
+		"config is a file": {func(r string, _ *base.Settings) error { return put(r+"/config", 3) }, []string{"config", "expected is a folder"}},
+		"lock folder": {func(r string, _ *base.Settings) error {
 			return errors.Join(os.RemoveAll(r+"/lock"), os.Mkdir(r+"/lock", 0o755))
 		}, []string{"lock", "expected is a file", "move it away"}},
-		"checkpoint folder": {func(r string, s *settings) error {
+		"checkpoint folder": {func(r string, s *base.Settings) error {
 			return errors.Join(os.Remove(r+"/checkpoint"), os.Mkdir(r+"/checkpoint", 0o755))
 		}, []string{"checkpoint", "expected is a file", "move it away", "new checkpoint out of the log"}},
-		"state folder": {func(r string, s *settings) error {
+		"state folder": {func(r string, s *base.Settings) error {
 			return errors.Join(os.Remove(r+"/peregrine.state"), os.Mkdir(r+"/peregrine.state", 0o755))
 		}, []string{"peregrine.state", "expected is a file"}},
-		"abort folder": {func(r string, s *settings) error { return os.Mkdir(r+"/abort", 0o755) }, []string{"abort", "expected is a file"}},
-		"log file folder": {func(r string, s *settings) error {
-			return os.Mkdir(filepath.Join(s.logDir, fileName(3*testSegment)), 0o755)
-		}, []string{fileName(3 * testSegment), "expected is a data file"}},
-		"smaller queue files": {func(r string, s *settings) error { s.queueFileBytes = 8000; return nil }, []string{"4000", "8000", "mappedFileSizeConsumeQueue=4000"}},
-		"smaller ext file": {func(r string, s *settings) error {
-			s.extWrite, s.extFileBytes = true, 4096
-			return put(r+"/consumequeue_ext/T/0/"+fileName(0), 1024)
+		"abort folder": {func(r string, s *base.Settings) error { return os.Mkdir(r+"/abort", 0o755) }, []string{"abort", "expected is a file"}},
+		"log file folder": {func(r string, s *base.Settings) error {
+			return os.Mkdir(filepath.Join(s.LogDir, format.FileName(3*storetest.SegmentBytes)), 0o755)
+		}, []string{format.FileName(3 * storetest.SegmentBytes), "expected is a data file"}},
+		"smaller queue files": {func(r string, s *base.Settings) error { s.QueueFileBytes = 8000; return nil }, []string{"4000", "8000", "mappedFileSizeConsumeQueue=4000"}},
+		"smaller ext file": {func(r string, s *base.Settings) error {
+			s.ExtWrite, s.ExtFileBytes = true, 4096
+			return put(r+"/consumequeue_ext/T/0/"+format.FileName(0), 1024)
 		}, []string{"1024", "4096", "mappedFileSizeConsumeQueueExt=1024"}},
-		"larger queue file": {func(r string, s *settings) error { s.queueFileBytes = 2000; return nil },
+		"larger queue file": {func(r string, s *base.Settings) error { s.QueueFileBytes = 2000; return nil },
 			[]string{"4000", "2000", "made with mappedFileSizeConsumeQueue=4000"}},
-		"two smaller queue files": {func(r string, s *settings) error {
-			s.queueFileBytes = 6000
-			return put(filepath.Join(s.queueDir, "T", "1", fileName(0)), testQueueFile)
+		"two smaller queue files": {func(r string, s *base.Settings) error {
+			s.QueueFileBytes = 6000
+			return put(filepath.Join(s.QueueDir, "T", "1", format.FileName(0)), storetest.QueueFileBytes)
 		}, []string{"4000", "6000", "made with mappedFileSizeConsumeQueue=4000"}},
-		"other queue names": {func(r string, s *settings) error {
-			s.queueFileBytes = 6000
-			return put(filepath.Join(s.queueDir, "T", "0", fileName(testQueueFile)), testQueueFile)
+		"other queue names": {func(r string, s *base.Settings) error {
+			s.QueueFileBytes = 6000
+			return put(filepath.Join(s.QueueDir, "T", "0", format.FileName(storetest.QueueFileBytes)), storetest.QueueFileBytes)
 		}, []string{"4000", "6000", "made with mappedFileSizeConsumeQueue=4000"}},
-		"odd queue file": {func(r string, s *settings) error {
-			return put(filepath.Join(s.queueDir, "T", "0", fileName(testQueueFile+20)), testQueueFile)
-		}, []string{fileName(testQueueFile + 20), "no multiple of mappedFileSizeConsumeQueue=4000", "move the file away"}},
-		"long queue file": {func(r string, s *settings) error {
-			return errors.Join(put(filepath.Join(s.queueDir, "T", "1", fileName(0)), testQueueFile), os.Truncate(filepath.Join(s.queueDir, "T", "0", fileName(0)), 4020))
+		"odd queue file": {func(r string, s *base.Settings) error {
+			return put(filepath.Join(s.QueueDir, "T", "0", format.FileName(storetest.QueueFileBytes+20)), storetest.QueueFileBytes)
+		}, []string{format.FileName(storetest.QueueFileBytes + 20), "no multiple of mappedFileSizeConsumeQueue=4000", "move the file away"}},
+		"long queue file": {func(r string, s *base.Settings) error {
+			return errors.Join(put(filepath.Join(s.QueueDir, "T", "1", format.FileName(0)), storetest.QueueFileBytes), os.Truncate(filepath.Join(s.QueueDir, "T", "0", format.FileName(0)), 4020))
 		}, []string{"4020", "4000", "dump --repair --yes"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -127,7 +143,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 				root := t.TempDir()
 				set := filled(t, root)
 				if !locked {
-					if err := os.Remove(filepath.Join(root, lockName)); err != nil {
+					if err := os.Remove(filepath.Join(root, datadir.LockName)); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -163,20 +179,20 @@ func TestForeignNamesAreIgnoredWithAWarning(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
 	for _, name := range []string{"core.123", "x", ".lock.swp"} {
-		if err := put(filepath.Join(set.logDir, name), 5); err != nil {
+		if err := put(filepath.Join(set.LogDir, name), 5); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := os.Mkdir(filepath.Join(set.logDir, "lost+found"), 0o755); err != nil {
+	if err := os.Mkdir(filepath.Join(set.LogDir, "lost+found"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Truncate(filepath.Join(set.logDir, fileName(2*testSegment)), testSegment/2); err != nil {
+	if err := os.Truncate(filepath.Join(set.LogDir, format.FileName(2*storetest.SegmentBytes)), storetest.SegmentBytes/2); err != nil {
 		t.Fatal(err) // half a segment at the end is a torn end
 	}
 	s := openTest(t, sysio.OS{}, set)
 	defer s.Close(false)
 	w := strings.Join(s.Recovery().Warnings, "\n")
-	for _, part := range []string{"core.123", ".lock.swp", "lost+found is a folder", fileName(2 * testSegment)} {
+	for _, part := range []string{"core.123", ".lock.swp", "lost+found is a folder", format.FileName(2 * storetest.SegmentBytes)} {
 		if !strings.Contains(w, part) {
 			t.Errorf("%q is not in the warnings: %s", part, w)
 		}
@@ -199,18 +215,18 @@ func TestSeveralLogDirectoriesAreRefused(t *testing.T) {
 func TestADamagedPositionIsNoSwappedFile(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
-	path := filepath.Join(set.logDir, fileName(testSegment))
+	path := filepath.Join(set.LogDir, format.FileName(storetest.SegmentBytes))
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	b[30] ^= 0x10 // 2^44 more
-	if err := errors.Join(os.WriteFile(path, b, 0o644), os.Remove(filepath.Join(root, stateName))); err != nil {
+	if err := errors.Join(os.WriteFile(path, b, 0o644), os.Remove(filepath.Join(root, datadir.StateName))); err != nil {
 		t.Fatal(err)
 	}
 	s := openTest(t, sysio.OS{}, set)
 	defer s.Close(false)
-	if r := s.Recovery(); r.DamagedCount != 1 || r.Damaged[0].Phy != testSegment || r.End <= 2*testSegment {
+	if r := s.Recovery(); r.DamagedCount != 1 || r.Damaged[0].Phy != storetest.SegmentBytes || r.End <= 2*storetest.SegmentBytes {
 		t.Errorf("damaged %v, the log ends at %d", r.Damaged, r.End)
 	}
 }
@@ -219,7 +235,7 @@ func TestADamagedPositionIsNoSwappedFile(t *testing.T) {
 // not matter (case S13).
 func TestSecondProcessIsRefused(t *testing.T) {
 	if root := os.Getenv("PEREGRINE_TEST_HOLD_STORE"); root != "" {
-		s := openTest(t, sysio.OS{}, testSettings(root))
+		s := openTest(t, sysio.OS{}, storetest.Settings(root))
 		fmt.Println("held")
 		_, _ = bufio.NewReader(os.Stdin).ReadString('\n')
 		send(t, s, s.Queue("T", 0), "still fine")
@@ -243,7 +259,7 @@ func TestSecondProcessIsRefused(t *testing.T) {
 		t.Fatalf("child: %q, %v", line, err)
 	}
 	began := time.Now()
-	_, err = open(sysio.OS{}, testSettings(root), quietLogger(), nowMillis, nil)
+	_, err = open(sysio.OS{}, storetest.Settings(root), quietLogger(), nowMillis, nil)
 	var locked *LockedError
 	if !errors.As(err, &locked) || !errors.Is(err, ErrLocked) || locked.PID != child.Process.Pid || !strings.Contains(err.Error(), root) {
 		t.Errorf("second open: %v (holder %d)", err, child.Process.Pid)
@@ -258,7 +274,7 @@ func TestSecondProcessIsRefused(t *testing.T) {
 	if err := child.Wait(); err != nil {
 		t.Errorf("child: %v", err)
 	}
-	s := openTest(t, sysio.OS{}, testSettings(root)) // abort and lock are left over
+	s := openTest(t, sysio.OS{}, storetest.Settings(root)) // abort and lock are left over
 	if s.Recovery().Clean {
 		t.Error("taken for a clean stop")
 	}
@@ -267,12 +283,12 @@ func TestSecondProcessIsRefused(t *testing.T) {
 
 func TestUnknownHolderIsSaidToBeUnknown(t *testing.T) {
 	root := t.TempDir()
-	s := openTest(t, sysio.OS{}, testSettings(root))
+	s := openTest(t, sysio.OS{}, storetest.Settings(root))
 	defer s.Close(false)
-	if err := os.WriteFile(filepath.Join(root, abortName), []byte("999999999"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(root, datadir.AbortName), []byte("999999999"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	_, err := open(sysio.OS{}, testSettings(root), quietLogger(), nowMillis, nil)
+	_, err := open(sysio.OS{}, storetest.Settings(root), quietLogger(), nowMillis, nil)
 	if !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), "not known") {
 		t.Errorf("%v", err)
 	}
@@ -284,7 +300,7 @@ func TestEmptyStoreOpensQuickly(t *testing.T) {
 	for range 3 {
 		root := filepath.Join(t.TempDir(), "new")
 		began := time.Now()
-		s := openTest(t, sysio.OS{}, testSettings(root, func(s *settings) { s.segmentBytes, s.queueFileBytes = 1<<30, 6_000_000 }))
+		s := openTest(t, sysio.OS{}, storetest.Settings(root, func(s *base.Settings) { s.SegmentBytes, s.QueueFileBytes = 1<<30, 6_000_000 }))
 		best = min(best, time.Since(began))
 		began = time.Now()
 		send(t, s, s.Queue("T", 0), "x")
@@ -332,7 +348,7 @@ func TestLostCheckpointsAreNamed(t *testing.T) {
 		"has 0 bytes of 4096": func(path string) error { return os.Truncate(path, 0) },
 	} {
 		set := filled(t, t.TempDir())
-		path := filepath.Join(set.root, checkpointName)
+		path := filepath.Join(set.Root, format.CheckpointName)
 		if err := spoil(path); err != nil {
 			t.Fatal(err)
 		}

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
+	"peregrine/store/storetest"
 )
 
 // Lost ext files are said once a start, with the queue and how many of its entries name them; whole ones are not.
@@ -17,7 +19,7 @@ func TestLostExtFilesAreSaid(t *testing.T) {
 	for name, lose := range map[string]func(dir string) error{
 		"none":      func(string) error { return nil },
 		"all":       func(dir string) error { return os.RemoveAll(filepath.Dir(filepath.Dir(dir))) },
-		"the first": func(dir string) error { return os.Remove(filepath.Join(dir, fileName(0))) },
+		"the first": func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(0))) },
 		"the last": func(dir string) error {
 			files, err := os.ReadDir(dir)
 			return errors.Join(err, os.Remove(filepath.Join(dir, files[len(files)-1].Name())))
@@ -25,11 +27,11 @@ func TestLostExtFilesAreSaid(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := unpack(t, "ext-5.5.0", t.TempDir())
-			set := testSettings(root, asTheFixture)
+			set := storetest.Settings(root, asTheFixture)
 			s := openTest(t, sysio.OS{}, set)
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
 			closeTest(t, s, true)
-			if err := lose(filepath.Join(set.extDir, "ExtTopic", "0")); err != nil {
+			if err := lose(filepath.Join(set.ExtDir, "ExtTopic", "0")); err != nil {
 				t.Fatal(err)
 			}
 			for range 2 { // after the first start the directory is known

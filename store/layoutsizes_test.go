@@ -10,6 +10,10 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // A log of one file that is shorter than configured: cut short, it is served up to its last whole record, as a short last file of several
@@ -29,15 +33,15 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 		"behind a record":        {few, func(end int64) int64 { return end }, false, 0, 0, nil},
 		"just behind a record":   {few, func(end int64) int64 { return end + 5 }, false, 0, 0, nil},
 		"in free space, known":   {few, func(end int64) int64 { return end + 500 }, true, 0, 0, nil},
-		"in free space":          {few, func(end int64) int64 { return end + 500 }, false, 0, 0, []string{"was cut short", "configure that", "truncate -s 65536 " + fileName(0)}},
-		"other size, known":      {few, func(int64) int64 { return testSegment }, true, 2 * testSegment, 0, []string{"made with mappedFileSizeCommitLog=65536: configure that"}},
-		"other size":             {few, func(int64) int64 { return testSegment }, false, 2 * testSegment, 0, []string{"was cut short", "made with mappedFileSizeCommitLog=65536, configure that"}},
-		"other size, a full one": {many, func(int64) int64 { return testSegment }, false, 2 * testSegment, 0, []string{"made with mappedFileSizeCommitLog=65536: configure that"}},
+		"in free space":          {few, func(end int64) int64 { return end + 500 }, false, 0, 0, []string{"was cut short", "configure that", "truncate -s 65536 " + format.FileName(0)}},
+		"other size, known":      {few, func(int64) int64 { return storetest.SegmentBytes }, true, 2 * storetest.SegmentBytes, 0, []string{"made with mappedFileSizeCommitLog=65536: configure that"}},
+		"other size":             {few, func(int64) int64 { return storetest.SegmentBytes }, false, 2 * storetest.SegmentBytes, 0, []string{"was cut short", "made with mappedFileSizeCommitLog=65536, configure that"}},
+		"other size, a full one": {many, func(int64) int64 { return storetest.SegmentBytes }, false, 2 * storetest.SegmentBytes, 0, []string{"made with mappedFileSizeCommitLog=65536: configure that"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := t.TempDir()
-			set := testSettings(root)
-			path := dataPath(set.logDir, 0)
+			set := storetest.Settings(root)
+			path := format.DataPath(set.LogDir, 0)
 			s := openTest(t, sysio.OS{}, set)
 			for range c.records {
 				send(t, s, s.Queue("T", 0), strings.Repeat("x", 1000))
@@ -45,20 +49,20 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 			end := int64(s.Wrote())
 			mustDispatch(t, s, 0)
 			closeTest(t, s, true)
-			if end > testSegment {
-				if err := os.Remove(dataPath(set.logDir, testSegment)); err != nil {
+			if end > storetest.SegmentBytes {
+				if err := os.Remove(format.DataPath(set.LogDir, storetest.SegmentBytes)); err != nil {
 					t.Fatal(err)
 				}
 			}
 			err := os.Truncate(path, c.cut(end))
 			if err == nil && !c.state {
-				err = os.Remove(filepath.Join(root, stateName))
+				err = os.Remove(filepath.Join(root, datadir.StateName))
 			}
 			if err != nil {
 				t.Fatal(err)
 			}
 			if c.config > 0 {
-				set.segmentBytes = c.config
+				set.SegmentBytes = c.config
 			}
 			before := snapshot(t, root)
 			s, err = open(sysio.OS{}, set, quietLogger(), nowMillis, nil)
@@ -87,8 +91,8 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 				t.Error("files changed")
 			}
 			// What the sentence advises.
-			if set.segmentBytes = testSegment; c.config == 0 {
-				if err := os.Truncate(path, testSegment); err != nil {
+			if set.SegmentBytes = storetest.SegmentBytes; c.config == 0 {
+				if err := os.Truncate(path, storetest.SegmentBytes); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -112,8 +116,8 @@ func TestAShortFileInFrontOfUnusedOnes(t *testing.T) {
 		if left < 1000 {
 			want-- // the only one in that file
 		}
-		if err := errors.Join(os.Truncate(dataPath(set.logDir, 2*testSegment), left), put(dataPath(set.logDir, 3*testSegment), testSegment),
-			put(dataPath(set.logDir, 4*testSegment), 0), put(filepath.Join(root, abortName), 0)); err != nil {
+		if err := errors.Join(os.Truncate(format.DataPath(set.LogDir, 2*storetest.SegmentBytes), left), put(format.DataPath(set.LogDir, 3*storetest.SegmentBytes), storetest.SegmentBytes),
+			put(format.DataPath(set.LogDir, 4*storetest.SegmentBytes), 0), put(filepath.Join(root, datadir.AbortName), 0)); err != nil {
 			t.Fatal(err)
 		}
 		s = openTest(t, sysio.OS{}, set)
@@ -133,8 +137,8 @@ func TestShortIndexFilesAreMadeAgain(t *testing.T) {
 		for _, cut := range []int64{1, 500, 1 << 40} {
 			fsys, set := gapStore(t, keys, 0)
 			names := indexNames(t, fsys, set)
-			path := filepath.Join(set.indexDir, names[min(i, len(names)-1)])
-			if err := setLength(fsys, path, max(100, set.index.fileBytes()-cut)); err != nil {
+			path := filepath.Join(set.IndexDir, names[min(i, len(names)-1)])
+			if err := base.SetLength(fsys, path, max(100, set.Index.FileBytes()-cut)); err != nil {
 				t.Fatal(err)
 			}
 			s := openIndexed(t, fsys, set)
@@ -148,7 +152,7 @@ func TestShortIndexFilesAreMadeAgain(t *testing.T) {
 			}
 			closeIndexed(t, s)
 			for _, name := range indexNames(t, fsys, set) {
-				if info, err := fsys.Stat(filepath.Join(set.indexDir, name)); err != nil || info.Size != set.index.fileBytes() {
+				if info, err := fsys.Stat(filepath.Join(set.IndexDir, name)); err != nil || info.Size != set.Index.FileBytes() {
 					t.Errorf("%s has %d bytes: %v", name, info.Size, err)
 				}
 			}

@@ -11,6 +11,8 @@ import (
 	"pgregory.net/rapid"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // A data directory against a simple model of it, a list of what was appended: appends that roll, deletions by retention, of topics
@@ -19,12 +21,12 @@ import (
 func TestDirectoryIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		sync, ext := rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
-		m := &lifeModel{rt: rt, aged: newAged(t, byWrites, withIndex(7, 25), func(s *settings) {
-			s.segmentBytes, s.queueFileBytes, s.extFileBytes = 8<<10, 7*unitBytes, 5*extUnitBytes
-			s.syncFlush, s.extWrite = sync, ext
-			s.retention.keep, s.retention.batch = 2*time.Hour, 3
-			for hour := range s.retention.hours {
-				s.retention.hours[hour] = true
+		m := &lifeModel{rt: rt, aged: newAged(t, byWrites, withIndex(7, 25), func(s *base.Settings) {
+			s.SegmentBytes, s.QueueFileBytes, s.ExtFileBytes = 8<<10, 7*format.UnitBytes, 5*format.ExtUnitBytes
+			s.SyncFlush, s.ExtWrite = sync, ext
+			s.Retention.Keep, s.Retention.Batch = 2*time.Hour, 3
+			for hour := range s.Retention.Hours {
+				s.Retention.Hours[hour] = true
 			}
 		})}
 		defer func() { m.s.abandon() }()
@@ -155,7 +157,7 @@ func (m *lifeModel) append(n int) {
 
 // roll fills the file that is being written, to the last byte or nearly.
 func (m *lifeModel) roll() {
-	left := m.set.segmentBytes - int64(m.s.Wrote())%m.set.segmentBytes
+	left := m.set.SegmentBytes - int64(m.s.Wrote())%m.set.SegmentBytes
 	msg, r := m.compose(0)
 	bare := int64(msg.Size()) - int64(len(msg.Body))
 	r.body = strings.Repeat("r", int(max(left-bare-message.BlankBytes-int64(rapid.IntRange(0, 9).Draw(m.rt, "spare")), 0)))
@@ -252,7 +254,7 @@ func (m *lifeModel) truncate() {
 		last = max(last, r.end)
 	}
 	// The mark of a file's end may have stayed.
-	if r := m.s.Recovery(); r.End < last || r.End > cut && int64(r.End) != (int64(cut)/m.set.segmentBytes+1)*m.set.segmentBytes || r.DamagedCount > 0 {
+	if r := m.s.Recovery(); r.End < last || r.End > cut && int64(r.End) != (int64(cut)/m.set.SegmentBytes+1)*m.set.SegmentBytes || r.DamagedCount > 0 {
 		m.rt.Fatalf("the log was cut at %d, its last record ends at %d: %+v", cut, last, r)
 	}
 }
@@ -260,18 +262,18 @@ func (m *lifeModel) truncate() {
 // cutLog deletes what lies behind a place. The file that holds it becomes short, or ends in zeros: one that is alone has to have its length.
 func (m *lifeModel) cutLog(at message.PhyOffset) {
 	short := rapid.Bool().Draw(m.rt, "short")
-	entries, err := m.fsys.ReadDir(m.set.logDir)
+	entries, err := m.fsys.ReadDir(m.set.LogDir)
 	if err != nil {
 		m.rt.Fatal(err)
 	}
 	for i, e := range entries {
-		start, isFile := parseFileName(e.Name)
-		path := filepath.Join(m.set.logDir, e.Name)
+		start, isFile := format.ParseFileName(e.Name)
+		path := filepath.Join(m.set.LogDir, e.Name)
 		if isFile && start >= int64(at) {
 			err = m.fsys.Remove(path)
-		} else if isFile && start+m.set.segmentBytes > int64(at) {
-			if err = setLength(m.fsys, path, int64(at)-start); err == nil && (i == 0 || !short) {
-				err = setLength(m.fsys, path, m.set.segmentBytes)
+		} else if isFile && start+m.set.SegmentBytes > int64(at) {
+			if err = base.SetLength(m.fsys, path, int64(at)-start); err == nil && (i == 0 || !short) {
+				err = base.SetLength(m.fsys, path, m.set.SegmentBytes)
 			}
 		}
 		if err != nil {

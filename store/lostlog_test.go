@@ -12,36 +12,44 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // A log that is not there, under queues or an index that name its records, is refused before anything is written: a wrong mount would
 // otherwise cost all queue offsets.
 func TestALostLogIsRefusedUntouched(t *testing.T) {
-	gone := func(set *settings) error { return os.RemoveAll(set.logDir) }
-	empty := func(set *settings) error { return errors.Join(gone(set), os.Mkdir(set.logDir, 0o755)) }
-	blank := func(set *settings) error {
-		return errors.Join(empty(set), put(filepath.Join(set.logDir, fileName(0)), testSegment), put(filepath.Join(set.logDir, fileName(testSegment)), 0))
+	gone := func(set *base.Settings) error { return os.RemoveAll(set.LogDir) }
+	empty := func(set *base.Settings) error { return errors.Join(gone(set), os.Mkdir(set.LogDir, 0o755)) }
+	blank := func(set *base.Settings) error {
+		return errors.Join(empty(set), put(filepath.Join(set.LogDir, format.FileName(0)), storetest.SegmentBytes), put(filepath.Join(set.LogDir, format.FileName(storetest.SegmentBytes)), 0))
 	}
-	elsewhere := func(set *settings) error { set.logDir = filepath.Join(set.root, "elsewhere"); return nil }
+	elsewhere := func(set *base.Settings) error { set.LogDir = filepath.Join(set.Root, "elsewhere"); return nil }
 	for name, c := range map[string]struct {
-		spoil func(set *settings) error
+		spoil func(set *base.Settings) error
 		says  string
 	}{
 		"no folder":       {gone, "no file of the log"},
 		"an empty folder": {empty, "no file of the log"},
 		"blank files":     {blank, "hold nothing"},
 		"another place":   {elsewhere, "no file of the log"},
-		"a crash":         {func(set *settings) error { return errors.Join(empty(set), put(filepath.Join(set.root, abortName), 1)) }, "no file of the log"},
-		"blank, a crash":  {func(set *settings) error { return errors.Join(blank(set), put(filepath.Join(set.root, abortName), 1)) }, "hold nothing"},
-		"without state": {func(set *settings) error {
-			return errors.Join(empty(set), os.Remove(filepath.Join(set.root, stateName)))
+		"a crash": {func(set *base.Settings) error {
+			return errors.Join(empty(set), put(filepath.Join(set.Root, datadir.AbortName), 1))
 		}, "no file of the log"},
-		"without a queue":  {func(set *settings) error { return errors.Join(empty(set), os.RemoveAll(set.queueDir)) }, "index/2"},
-		"blank, no queues": {func(set *settings) error { return errors.Join(blank(set), os.RemoveAll(set.queueDir)) }, "index/2"},
+		"blank, a crash": {func(set *base.Settings) error {
+			return errors.Join(blank(set), put(filepath.Join(set.Root, datadir.AbortName), 1))
+		}, "hold nothing"},
+		"without state": {func(set *base.Settings) error {
+			return errors.Join(empty(set), os.Remove(filepath.Join(set.Root, datadir.StateName)))
+		}, "no file of the log"},
+		"without a queue":  {func(set *base.Settings) error { return errors.Join(empty(set), os.RemoveAll(set.QueueDir)) }, "index/2"},
+		"blank, no queues": {func(set *base.Settings) error { return errors.Join(blank(set), os.RemoveAll(set.QueueDir)) }, "index/2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := unpack(t, "clean-5.5.0", t.TempDir())
-			set := testSettings(root, withIndex(200, 1000))
+			set := storetest.Settings(root, withIndex(200, 1000))
 			s := openTest(t, sysio.OS{}, set)
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
 			follow(t, s, 0)
@@ -55,7 +63,7 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 				s.Close(false)
 				t.Fatal("it was opened")
 			}
-			for _, part := range []string{set.logDir, c.says, "mount", "to start empty, move " + set.queueDir + " and " + set.indexDir} {
+			for _, part := range []string{set.LogDir, c.says, "mount", "to start empty, move " + set.QueueDir + " and " + set.IndexDir} {
 				if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), part) {
 					t.Errorf("%v: does not say %q", err, part)
 				}
@@ -64,7 +72,7 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 				t.Error("files changed")
 			}
 			// The advice works.
-			if err := errors.Join(os.RemoveAll(set.queueDir), os.RemoveAll(set.indexDir)); err != nil {
+			if err := errors.Join(os.RemoveAll(set.QueueDir), os.RemoveAll(set.IndexDir)); err != nil {
 				t.Fatal(err)
 			}
 			s = openTest(t, sysio.OS{}, set)
@@ -79,21 +87,21 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 // What a power cut leaves of a store that never synced anything can be a queue entry without its record. The start goes on, says so, and
 // leaves a log that the next one can start on, wherever it was cut off.
 func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
-	for _, start := range []int64{0, 3 * testSegment} {
+	for _, start := range []int64{0, 3 * storetest.SegmentBytes} {
 		fsys := faultfs.New()
-		set := testSettings("/s")
-		unit := make([]byte, testQueueFile)
-		encodeUnit(unit, Unit{Phy: 3 * testSegment, Size: 200})
+		set := storetest.Settings("/s")
+		unit := make([]byte, storetest.QueueFileBytes)
+		format.EncodeUnit(unit, Unit{Phy: 3 * storetest.SegmentBytes, Size: 200})
 		for path, content := range map[string]string{
-			dataPath(set.logDir, start):                          string(make([]byte, testSegment)),
-			dataPath(set.logDir, start+testSegment):              "",
-			filepath.Join(set.queueDir, "T", "0", fileName(0)):   string(unit),
-			filepath.Join(set.root, abortName):                   "1",
-			filepath.Join(set.queueDir, "T", "1", fileName(0)):   string(make([]byte, testQueueFile)),
-			filepath.Join(set.root, checkpointName):              string(make([]byte, checkpointBytes)),
-			filepath.Join(set.root, "config", "topics.json.bak"): "{}",
+			format.DataPath(set.LogDir, start):                        string(make([]byte, storetest.SegmentBytes)),
+			format.DataPath(set.LogDir, start+storetest.SegmentBytes): "",
+			filepath.Join(set.QueueDir, "T", "0", format.FileName(0)): string(unit),
+			filepath.Join(set.Root, datadir.AbortName):                "1",
+			filepath.Join(set.QueueDir, "T", "1", format.FileName(0)): string(make([]byte, storetest.QueueFileBytes)),
+			filepath.Join(set.Root, format.CheckpointName):            string(make([]byte, format.CheckpointBytes)),
+			filepath.Join(set.Root, "config", "topics.json.bak"):      "{}",
 		} {
-			if err := errors.Join(fsys.MkdirAll(filepath.Dir(path), 0o755), writeWhole(fsys, path, content)); err != nil {
+			if err := errors.Join(fsys.MkdirAll(filepath.Dir(path), 0o755), base.WriteWhole(fsys, path, content)); err != nil {
 				t.Fatal(err)
 			}
 			for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
@@ -138,18 +146,18 @@ func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
 func TestABlankLogBehindDeletedRecordsIsTaken(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
-	for _, start := range []int64{0, testSegment, 2 * testSegment} {
-		if err := os.Remove(dataPath(set.logDir, start)); err != nil {
+	for _, start := range []int64{0, storetest.SegmentBytes, 2 * storetest.SegmentBytes} {
+		if err := os.Remove(format.DataPath(set.LogDir, start)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := put(dataPath(set.logDir, 3*testSegment), testSegment); err != nil {
+	if err := put(format.DataPath(set.LogDir, 3*storetest.SegmentBytes), storetest.SegmentBytes); err != nil {
 		t.Fatal(err)
 	}
 	s := openTest(t, sysio.OS{}, set)
 	defer s.Close(true)
 	q := s.Queue("T", 0)
-	if m := send(t, s, q, "on"); m.QueueOffset != q.Max() || q.Max() == 0 || m.PhyOffset != 3*testSegment {
+	if m := send(t, s, q, "on"); m.QueueOffset != q.Max() || q.Max() == 0 || m.PhyOffset != 3*storetest.SegmentBytes {
 		t.Errorf("the next message is at %d, offset %d of %d", m.PhyOffset, m.QueueOffset, q.Max())
 	}
 }
@@ -162,31 +170,31 @@ func (otherBoot) BootID() (string, error) { return "another", nil }
 // After a crash an empty file of the log in front of others that hold something may be the work of a power cut: only when the machine was
 // started since, and only behind what the checkpoint knows to be durable. Else somebody emptied it. An empty file at the end was being made.
 func TestAnEmptyLogFileAfterACrash(t *testing.T) {
-	const emptied = 2 * testSegment
-	empty := func(set *settings) error { return os.Truncate(dataPath(set.logDir, emptied), 0) }
-	knows := func(phy message.PhyOffset) func(set *settings) error {
-		return func(set *settings) error {
-			var b [checkpointBytes]byte
-			(&Checkpoint{PhysicMsgTimestamp: 1, LogicsMsgTimestamp: 1, LogicsPhysicalOffset: phy}).encode(b[:])
-			return errors.Join(empty(set), os.WriteFile(filepath.Join(set.root, checkpointName), b[:], 0o644))
+	const emptied = 2 * storetest.SegmentBytes
+	empty := func(set *base.Settings) error { return os.Truncate(format.DataPath(set.LogDir, emptied), 0) }
+	knows := func(phy message.PhyOffset) func(set *base.Settings) error {
+		return func(set *base.Settings) error {
+			var b [format.CheckpointBytes]byte
+			(&format.Checkpoint{PhysicMsgTimestamp: 1, LogicsMsgTimestamp: 1, LogicsPhysicalOffset: phy}).Encode(b[:])
+			return errors.Join(empty(set), os.WriteFile(filepath.Join(set.Root, format.CheckpointName), b[:], 0o644))
 		}
 	}
-	atEnd := func(set *settings) error { return put(dataPath(set.logDir, 5*testSegment), 0) }
-	blank := func(set *settings) (err error) {
-		for start := int64(0); start < 5*testSegment; start += testSegment {
-			err = errors.Join(err, os.Truncate(dataPath(set.logDir, start), 0), os.Truncate(dataPath(set.logDir, start), testSegment))
+	atEnd := func(set *base.Settings) error { return put(format.DataPath(set.LogDir, 5*storetest.SegmentBytes), 0) }
+	blank := func(set *base.Settings) (err error) {
+		for start := int64(0); start < 5*storetest.SegmentBytes; start += storetest.SegmentBytes {
+			err = errors.Join(err, os.Truncate(format.DataPath(set.LogDir, start), 0), os.Truncate(format.DataPath(set.LogDir, start), storetest.SegmentBytes))
 		}
 		return err
 	}
 	for name, c := range map[string]struct {
-		spoil               func(set *settings) error
+		spoil               func(set *base.Settings) error
 		thisBoot, otherBoot string // what the refusal says, "" when the directory is opened
 		lost                bool   // the file's records, when it is opened
 		lostAll             bool
 	}{
-		"behind the checkpoint":      {empty, fileName(emptied), "", true, false},
-		"at the checkpoint":          {knows(emptied), fileName(emptied), "", true, false},
-		"in front of the checkpoint": {knows(emptied + 1), fileName(emptied), fileName(emptied), false, false},
+		"behind the checkpoint":      {empty, format.FileName(emptied), "", true, false},
+		"at the checkpoint":          {knows(emptied), format.FileName(emptied), "", true, false},
+		"in front of the checkpoint": {knows(emptied + 1), format.FileName(emptied), format.FileName(emptied), false, false},
 		"the last one":               {atEnd, "", "", false, false},
 		"all, without a checkpoint":  {blank, "hold nothing", "", false, true},
 	} {
@@ -196,16 +204,16 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 		}{{sysio.OS{}, c.thisBoot}, {otherBoot{}, c.otherBoot}} {
 			t.Run(name, func(t *testing.T) {
 				root := t.TempDir()
-				set := testSettings(root)
+				set := storetest.Settings(root)
 				s := openTest(t, sysio.OS{}, set)
-				for s.Wrote() < 4*testSegment+testSegment/2 {
+				for s.Wrote() < 4*storetest.SegmentBytes+storetest.SegmentBytes/2 {
 					send(t, s, s.Queue("T", 0), strings.Repeat("x", 1000))
 				}
 				s.log.AwaitAllocator()
 				mustDispatch(t, s, 0)
 				want := served(t, s)
 				s.abandon()
-				for start := int64(5 * testSegment); os.Remove(dataPath(set.logDir, start)) == nil; start += testSegment {
+				for start := int64(5 * storetest.SegmentBytes); os.Remove(format.DataPath(set.LogDir, start)) == nil; start += storetest.SegmentBytes {
 					continue // files made ahead
 				}
 				if err := c.spoil(&set); err != nil {
@@ -231,7 +239,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 				}
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
 				maps.DeleteFunc(want, func(_ place, phy message.PhyOffset) bool {
-					return c.lostAll || c.lost && phy >= emptied && phy < emptied+testSegment
+					return c.lostAll || c.lost && phy >= emptied && phy < emptied+storetest.SegmentBytes
 				})
 				if got := served(t, s); !maps.Equal(got, want) {
 					t.Errorf("%d records are served, want %d", len(got), len(want))

@@ -16,6 +16,8 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // The two append forms side by side. It writes for some seconds and is meant for a quiet machine:
@@ -78,7 +80,7 @@ func (c measureCase) run(t *testing.T) {
 	root := filepath.Join(dir, "measure-append")
 	defer os.RemoveAll(root)
 	segment := int64(256 << 20)
-	s := openTest(t, sysio.OS{}, testSettings(root, func(s *settings) { s.direct, s.syncFlush, s.segmentBytes = c.direct, c.sync, segment }))
+	s := openTest(t, sysio.OS{}, storetest.Settings(root, func(s *base.Settings) { s.Direct, s.SyncFlush, s.SegmentBytes = c.direct, c.sync, segment }))
 	defer s.Close(false)
 	q := s.Queue("TopicTest", 0)
 	batch := make([]Message, c.batch)

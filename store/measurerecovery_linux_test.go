@@ -14,6 +14,10 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // How long starts take, with verdicts (make bench-recovery):
@@ -45,41 +49,41 @@ func judge(t *testing.T, what, got, promised string, good bool) {
 	fmt.Printf("%-62s %14s   promised %-16s %s\n", what, got, promised, word)
 }
 
-func realSizes(s *settings) { s.segmentBytes, s.queueFileBytes = 1<<30, 300_000*unitBytes }
+func realSizes(s *base.Settings) { s.SegmentBytes, s.QueueFileBytes = 1<<30, 300_000*format.UnitBytes }
 
 // makeSparse writes a directory as a clean stop of the original leaves it: files of the log with a few records and an end mark,
 // and one file for each queue.
-func makeSparse(t *testing.T, set settings, segments, perSegment, queues int) {
+func makeSparse(t *testing.T, set base.Settings, segments, perSegment, queues int) {
 	t.Helper()
 	fsys := sysio.OS{}
-	if err := errors.Join(os.MkdirAll(set.logDir, 0o755), os.MkdirAll(set.queueDir, 0o755)); err != nil {
+	if err := errors.Join(os.MkdirAll(set.LogDir, 0o755), os.MkdirAll(set.QueueDir, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	units := make([][]byte, queues)
 	record := make([]byte, 4096)
 	for n := range segments {
-		start := int64(n) * set.segmentBytes
-		f, err := fsys.OpenFile(dataPath(set.logDir, start), os.O_RDWR|os.O_CREATE, 0o644)
+		start := int64(n) * set.SegmentBytes
+		f, err := fsys.OpenFile(format.DataPath(set.LogDir, start), os.O_RDWR|os.O_CREATE, 0o644)
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = f.Truncate(set.segmentBytes)
+		err = f.Truncate(set.SegmentBytes)
 		at := int64(0)
 		for i := 0; i < perSegment && err == nil; i++ {
 			k := (n*perSegment + i) % queues
 			r := message.Record{Topic: []byte("T" + strconv.Itoa(k)), Body: []byte("body"), BodyCRC: message.BodyCRC([]byte("body")),
-				QueueOffset: message.QueueOffset(len(units[k]) / unitBytes), PhyOffset: message.PhyOffset(start + at),
-				BornHost: testHost, StoreHost: testHost, BornTimestamp: 1, StoreTimestamp: message.Millis(time.Now().UnixMilli())}
+				QueueOffset: message.QueueOffset(len(units[k]) / format.UnitBytes), PhyOffset: message.PhyOffset(start + at),
+				BornHost: storetest.Host, StoreHost: storetest.Host, BornTimestamp: 1, StoreTimestamp: message.Millis(time.Now().UnixMilli())}
 			size := r.EncodeTo(record)
-			var unit [unitBytes]byte
-			encodeUnit(unit[:], Unit{Phy: r.PhyOffset, Size: int32(size)})
+			var unit [format.UnitBytes]byte
+			format.EncodeUnit(unit[:], Unit{Phy: r.PhyOffset, Size: int32(size)})
 			units[k] = append(units[k], unit[:]...)
 			_, err = f.WriteAt(record[:size], at)
 			at += int64(size)
 		}
 		if err == nil && n < segments-1 {
 			mark := []byte{0, 0, 0, 0, 0xCB, 0xD4, 0x31, 0x94}
-			left := set.segmentBytes - at
+			left := set.SegmentBytes - at
 			for i := range 4 {
 				mark[i] = byte(left >> (24 - 8*i))
 			}
@@ -90,19 +94,19 @@ func makeSparse(t *testing.T, set settings, segments, perSegment, queues int) {
 		}
 	}
 	for k, b := range units {
-		folder := filepath.Join(set.queueDir, "T"+strconv.Itoa(k), "0")
+		folder := filepath.Join(set.QueueDir, "T"+strconv.Itoa(k), "0")
 		if err := os.MkdirAll(folder, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		path := dataPath(folder, 0)
-		if err := errors.Join(os.WriteFile(path, b, 0o644), os.Truncate(path, set.queueFileBytes)); err != nil {
+		path := format.DataPath(folder, 0)
+		if err := errors.Join(os.WriteFile(path, b, 0o644), os.Truncate(path, set.QueueFileBytes)); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
 // toFirstSend opens a directory, appends one message and returns how long that took.
-func toFirstSend(t *testing.T, set settings) (*Store, time.Duration) {
+func toFirstSend(t *testing.T, set base.Settings) (*Store, time.Duration) {
 	t.Helper()
 	began := time.Now()
 	s := openTest(t, sysio.OS{}, set)
@@ -111,7 +115,7 @@ func toFirstSend(t *testing.T, set settings) (*Store, time.Duration) {
 	if r := s.Recovery(); r.RedispatchFrom != r.End {
 		t.Errorf("entries are missing from %d on", r.RedispatchFrom)
 	}
-	show(t, []Message{m})
+	show(t, s, []Message{m})
 	if err := errors.Join(s.FlushQueues(0), s.SaveCheckpoint(m.StoreTimestamp, m.PhyOffset)); err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +123,7 @@ func toFirstSend(t *testing.T, set settings) (*Store, time.Duration) {
 }
 
 // show does for new messages what dispatch does.
-func show(t *testing.T, batch []Message) {
+func show(t *testing.T, s *Store, batch []Message) {
 	t.Helper()
 	for i := range batch {
 		m := &batch[i]
@@ -134,7 +138,7 @@ func seconds(d time.Duration) string { return d.Round(time.Millisecond).String()
 // measureSparse is case S09.
 func measureSparse(t *testing.T, root string) {
 	defer os.RemoveAll(root)
-	set := testSettings(root, realSizes)
+	set := storetest.Settings(root, realSizes)
 	makeSparse(t, set, 120, 20, 2000)
 	s, took := toFirstSend(t, set)
 	fmt.Printf("%-62s %14s\n", "120 files of the log, 2,000 queues: first start, all records", seconds(took))
@@ -149,7 +153,7 @@ func measureSparse(t *testing.T, root string) {
 
 func measureManyQueues(t *testing.T, root string) {
 	defer os.RemoveAll(root)
-	set := testSettings(root, realSizes)
+	set := storetest.Settings(root, realSizes)
 	makeSparse(t, set, 1, 30_000, 10_000)
 	s, _ := toFirstSend(t, set)
 	closeTest(t, s, true)
@@ -165,7 +169,7 @@ func measureManyQueues(t *testing.T, root string) {
 func measureScan(t *testing.T, root string) {
 	defer os.RemoveAll(root)
 	const bytes = 512 << 20
-	set := testSettings(root, func(s *settings) { realSizes(s); s.segmentBytes = 64 << 20 })
+	set := storetest.Settings(root, func(s *base.Settings) { realSizes(s); s.SegmentBytes = 64 << 20 })
 	s := openTest(t, sysio.OS{}, set)
 	batch := make([]Message, 64)
 	for n := 0; int64(s.Wrote()) < bytes; n++ {
@@ -175,18 +179,18 @@ func measureScan(t *testing.T, root string) {
 		if s.Append(batch); batch[0].Err != nil {
 			t.Fatal(batch[0].Err)
 		}
-		show(t, batch)
+		show(t, s, batch)
 	}
 	closeTest(t, s, true)
 	var rates [2]float64 // of reading, of recovery: GB/s
 	for i := range rates {
-		if err := os.Remove(filepath.Join(root, stateName)); err != nil {
+		if err := os.Remove(filepath.Join(root, datadir.StateName)); err != nil {
 			t.Fatal(err)
 		}
-		forget(t, set.logDir)
+		forget(t, set.LogDir)
 		began := time.Now()
 		if i == 0 {
-			readAll(t, set.logDir)
+			readAll(t, set.LogDir)
 			rates[i] = bytes / time.Since(began).Seconds() / 1e9
 		}
 		s := openTest(t, sysio.OS{}, set)
@@ -209,7 +213,7 @@ func forget(t *testing.T, dir string) {
 
 func readAll(t *testing.T, dir string) {
 	t.Helper()
-	buf := make([]byte, scanBlockBytes)
+	buf := make([]byte, format.ScanBlockBytes)
 	eachFile(t, dir, func(f *os.File) error {
 		for {
 			if n, err := f.Read(buf); n == 0 || err != nil {

@@ -11,6 +11,9 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/commitlog"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // What sends feel of a deletion (P03), each send with the sync that SYNC_FLUSH would wait for. It fills the disk with really
@@ -29,11 +32,11 @@ func TestMeasureRetention(t *testing.T) {
 	} else {
 		defer os.RemoveAll(dir)
 	}
-	set := testSettings(dir, func(s *settings) {
-		s.segmentBytes, s.recordBytesMax = 1<<30, 8<<20
-		s.retention = retention{keep: time.Hour, batch: *measureSegments, filePause: 100 * time.Millisecond, usedPct: 100}
-		for hour := range s.retention.hours {
-			s.retention.hours[hour] = true
+	set := storetest.Settings(dir, func(s *base.Settings) {
+		s.SegmentBytes, s.RecordBytesMax = 1<<30, 8<<20
+		s.Retention = base.Retention{Keep: time.Hour, Batch: *measureSegments, FilePause: 100 * time.Millisecond, UsedPct: 100}
+		for hour := range s.Retention.Hours {
+			s.Retention.Hours[hour] = true
 		}
 	})
 	var ahead time.Duration
@@ -55,7 +58,7 @@ func TestMeasureRetention(t *testing.T) {
 	if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
 		t.Fatal(err)
 	}
-	for range unmapGraceTicks + 1 { // the old files are read with pread, as on a broker that has run for a while
+	for range commitlog.UnmapGraceTicks + 1 { // the old files are read with pread, as on a broker that has run for a while
 		s.log.Tick(0, *measureSegments)
 	}
 	body := string(bytes.Repeat([]byte("y"), 4<<10))

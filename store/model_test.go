@@ -9,6 +9,9 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // The store against a simple model: what was appended, per queue, in order. Random appends, batches, dispatch, syncs,
@@ -17,10 +20,10 @@ func TestStoreIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &model{t: t, rt: rt, fsys: faultfs.New(), bodies: map[message.QueueID][]string{}}
 		direct, sync, ext := rapid.Bool().Draw(rt, "direct"), rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
-		m.set = testSettings("/s", func(s *settings) {
-			s.direct, s.syncFlush = direct, sync
-			s.segmentBytes, s.queueFileBytes = 8<<10, 7*unitBytes
-			s.extWrite, s.extFileBytes = ext, 5*extUnitBytes
+		m.set = storetest.Settings("/s", func(s *base.Settings) {
+			s.Direct, s.SyncFlush = direct, sync
+			s.SegmentBytes, s.QueueFileBytes = 8<<10, 7*format.UnitBytes
+			s.ExtWrite, s.ExtFileBytes = ext, 5*format.ExtUnitBytes
 		})
 		m.open()
 		rt.Repeat(map[string]func(*rapid.T){
@@ -49,7 +52,7 @@ type model struct {
 	t          *testing.T
 	rt         *rapid.T
 	fsys       *faultfs.FS
-	set        settings
+	set        base.Settings
 	s          *Store
 	bodies     map[message.QueueID][]string
 	dispatched message.PhyOffset

@@ -9,6 +9,9 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // Options is what Open needs.
@@ -47,7 +50,7 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	set.prepare = o.Prepare
+	set.Prepare = o.Prepare
 	return open(o.FS, set, o.Logger, o.Now, o.Progress)
 }
 
@@ -56,7 +59,7 @@ func Open(o Options) (*Store, error) {
 func Check(fsys sysio.FS, c *config.Config) error {
 	set, err := settingsOf(c)
 	if err == nil {
-		_, err = inspect(fsys, set)
+		_, err = datadir.Inspect(fsys, set)
 	}
 	return err
 }
@@ -64,12 +67,12 @@ func Check(fsys sysio.FS, c *config.Config) error {
 // DamagedHeads returns the records, by position with their lengths, that the last start stepped over because their heads are damaged: what
 // nobody can tell any more once their queues are made again. The state file knows them, as long as it is there.
 func DamagedHeads(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
-	st, err := readState(fsys, c.StorePathRootDir)
+	st, err := datadir.ReadState(fsys, c.StorePathRootDir)
 	if err != nil || st == nil {
 		return nil
 	}
 	heads := map[message.PhyOffset]int64{}
-	for _, d := range st.damaged {
+	for _, d := range st.Damaged {
 		if d.Kind.InHeader() {
 			heads[d.Phy] = d.Bytes
 		}
@@ -79,49 +82,49 @@ func DamagedHeads(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
-func settingsOf(c *config.Config) (settings, error) {
-	set := settings{
-		root:           c.StorePathRootDir,
-		logDir:         c.CommitLogDir(),
-		queueDir:       filepath.Join(c.StorePathRootDir, queueDirName),
-		segmentBytes:   c.MappedFileSizeCommitLog,
-		queueFileBytes: (c.MappedFileSizeConsumeQueue + unitBytes - 1) / unitBytes * unitBytes,
-		extDir:         filepath.Join(c.StorePathRootDir, extDirName),
-		extFileBytes:   max(c.MappedFileSizeConsumeQueueExt, extUnitBytes+extBlankBytes),
-		extWrite:       c.EnableConsumeQueueExt,
-		indexDir:       filepath.Join(c.StorePathRootDir, indexDirName),
-		index:          indexGeometry{slots: int64(c.MaxHashSlotNum), items: int64(c.MaxIndexNum)},
-		indexWrite:     c.MessageIndexEnable && c.IndexFileWriteEnable,
-		indexRead:      c.IndexFileReadEnable,
-		syncFlush:      c.SyncFlushed(),
-		direct:         c.WriteWithoutMmap,
-		readAhead:      c.DataReadAheadEnable,
-		warm:           c.WarmMapedFileEnable && !c.WriteWithoutMmap,
-		warmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
-		checkCRC:       c.CheckCRCOnRecover,
-		tickEvery:      tickInterval,
+func settingsOf(c *config.Config) (base.Settings, error) {
+	set := base.Settings{
+		Root:           c.StorePathRootDir,
+		LogDir:         c.CommitLogDir(),
+		QueueDir:       filepath.Join(c.StorePathRootDir, format.QueueDirName),
+		SegmentBytes:   c.MappedFileSizeCommitLog,
+		QueueFileBytes: (c.MappedFileSizeConsumeQueue + format.UnitBytes - 1) / format.UnitBytes * format.UnitBytes,
+		ExtDir:         filepath.Join(c.StorePathRootDir, format.ExtDirName),
+		ExtFileBytes:   max(c.MappedFileSizeConsumeQueueExt, format.ExtUnitBytes+format.ExtBlankBytes),
+		ExtWrite:       c.EnableConsumeQueueExt,
+		IndexDir:       filepath.Join(c.StorePathRootDir, format.IndexDirName),
+		Index:          format.IndexGeometry{Slots: int64(c.MaxHashSlotNum), Items: int64(c.MaxIndexNum)},
+		IndexWrite:     c.MessageIndexEnable && c.IndexFileWriteEnable,
+		IndexRead:      c.IndexFileReadEnable,
+		SyncFlush:      c.SyncFlushed(),
+		Direct:         c.WriteWithoutMmap,
+		ReadAhead:      c.DataReadAheadEnable,
+		Warm:           c.WarmMapedFileEnable && !c.WriteWithoutMmap,
+		WarmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
+		CheckCRC:       c.CheckCRCOnRecover,
+		TickEvery:      tickInterval,
 	}
 	var err error
-	if set.adjustable, err = adjustableOf(c); err != nil {
+	if set.Adjustable, err = adjustableOf(c); err != nil {
 		return set, err
 	}
 	if strings.Contains(c.StorePathCommitLog, ",") {
-		return set, refuse(c.StorePathCommitLog, "storePathCommitLog names several directories; a log over several directories is not supported, name one")
+		return set, base.Refuse(c.StorePathCommitLog, "storePathCommitLog names several directories; a log over several directories is not supported, name one")
 	}
 	return set, nil
 }
 
-func adjustableOf(c *config.Config) (adjustable, error) {
-	a := adjustable{
-		recordBytesMax: int64(c.MaxMessageSize) + recordOverheadMax,
-		warnPct:        c.DiskSpaceWarningLevelRatio,
-		forcePct:       min(c.DiskSpaceCleanForciblyRatio, c.DiskSpaceWarningLevelRatio),
+func adjustableOf(c *config.Config) (base.Adjustable, error) {
+	a := base.Adjustable{
+		RecordBytesMax: int64(c.MaxMessageSize) + recordOverheadMax,
+		WarnPct:        c.DiskSpaceWarningLevelRatio,
+		ForcePct:       min(c.DiskSpaceCleanForciblyRatio, c.DiskSpaceWarningLevelRatio),
 	}
 	hours, err := parseHours(c.DeleteWhen)
-	a.retention = retention{
-		every: millis(c.CleanResourceInterval), keep: time.Duration(c.FileReservedTime) * time.Hour, hours: hours,
-		batch: c.DeleteFileBatchMax, filePause: millis(c.DeleteCommitLogFilesInterval), queuePause: millis(c.DeleteConsumeQueueFilesInterval),
-		forced: c.CleanFileForciblyEnable, usedPct: c.DiskMaxUsedSpaceRatio,
+	a.Retention = base.Retention{
+		Every: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
+		Batch: c.DeleteFileBatchMax, FilePause: millis(c.DeleteCommitLogFilesInterval), QueuePause: millis(c.DeleteConsumeQueueFilesInterval),
+		Forced: c.CleanFileForciblyEnable, UsedPct: c.DiskMaxUsedSpaceRatio,
 	}
 	return a, err
 }

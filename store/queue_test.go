@@ -10,13 +10,14 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/commitlog"
 	"peregrine/store/storetest"
 )
 
 // A failed sync of queue files freezes the checkpoint and keeps the next start from trusting it.
 func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 	fsys := faultfs.New()
-	s := openTest(t, fsys, testSettings("/s"))
+	s := openTest(t, fsys, storetest.Settings("/s"))
 	m := send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
 	fsys.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/0/*", Times: 1})
@@ -38,7 +39,7 @@ func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 // Thousands of queues need few descriptors and no mapping each, and are there again after a start.
 func TestManyQueuesAreCheap(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	const topics, perTopic = 1000, 3
 	name := func(i int) string { return fmt.Sprintf("Topic%d", i) }
@@ -48,7 +49,7 @@ func TestManyQueuesAreCheap(t *testing.T) {
 		}
 	}
 	mustDispatch(t, s, 0)
-	if files, _ := fsys.Open(); files > openFilesMax+allocateAheadFiles+64 {
+	if files, _ := fsys.Open(); files > openFilesMax+commitlog.AllocateAheadFiles+64 {
 		t.Errorf("%d files are open", files)
 	}
 	next := fsys.Kill()
@@ -75,7 +76,7 @@ func TestManyQueuesAreCheap(t *testing.T) {
 // the kernel allows some ten thousand mappings).
 func TestFilesNeedNoMappingOfTheirOwn(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	opened := func(queues, messages int) (files, mappings int) {
 		s := openTest(t, fsys, set)
 		for i := range messages {
@@ -103,7 +104,7 @@ func TestFilesNeedNoMappingOfTheirOwn(t *testing.T) {
 // What is in the page cache is read without waiting, and is what ReadUnits reads; units of an earlier run are not.
 func TestCachedUnitsAreThoseOfTheFiles(t *testing.T) {
 	const count = 50
-	set := testSettings(t.TempDir())
+	set := storetest.Settings(t.TempDir())
 	s := openTest(t, sysio.OS{}, set)
 	q := s.Queue("T", 0)
 	want, got := make([]Unit, 7), make([]Unit, 7)
@@ -122,7 +123,7 @@ func TestCachedUnitsAreThoseOfTheFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if k := q.CachedUnits(got, from); k != n && storetest.TellsWhatIsCached(t, set.root) || !slices.Equal(got[:k], want[:k]) {
+		if k := q.CachedUnits(got, from); k != n && storetest.TellsWhatIsCached(t, set.Root) || !slices.Equal(got[:k], want[:k]) {
 			t.Fatalf("from %d: %d of %d units, or others", from, k, n)
 		}
 	}
@@ -138,7 +139,7 @@ func TestCachedUnitsAreThoseOfTheFiles(t *testing.T) {
 	if allocs := testing.AllocsPerRun(100, func() { q.CachedUnits(got, 0) }); allocs >= 1 { // the pool may be emptied in between
 		t.Errorf("%v allocations", allocs)
 	}
-	s.cold.closeAll()
+	s.cold.CloseAll()
 	if n := q.CachedUnits(got, 0); n != 0 {
 		t.Errorf("%d units of a file that is not open", n)
 	}

@@ -15,12 +15,16 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
-func withExt(s *settings) { s.extWrite = true }
+func withExt(s *base.Settings) { s.ExtWrite = true }
 
 // asTheFixture has the sizes that ext-5.5.0 was made with.
-func asTheFixture(s *settings) { s.segmentBytes, s.extFileBytes = 1<<20, 1024 }
+func asTheFixture(s *base.Settings) { s.SegmentBytes, s.ExtFileBytes = 1<<20, 1024 }
 
 // dispatchedUnits are the units of a part of the log, which belongs to one queue.
 func dispatchedUnits(t *testing.T, s *Store, from message.PhyOffset) (units []Unit) {
@@ -91,7 +95,7 @@ func TestExtFilesAreThoseOfTheOriginal(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			set := testSettings(root, asTheFixture, withExt)
+			set := storetest.Settings(root, asTheFixture, withExt)
 			s := openTest(t, sysio.OS{}, set)
 			units := dispatchedUnits(t, s, 0)
 			for first := 0; first < len(units); first += batch {
@@ -123,9 +127,9 @@ func TestExtFilesOfTheOriginalAreGoneOnWith(t *testing.T) {
 		for _, crash := range []bool{false, true} {
 			t.Run(fmt.Sprintf("on=%v/crash=%v", on, crash), func(t *testing.T) {
 				root := unpack(t, "ext-5.5.0", t.TempDir())
-				set := testSettings(root, asTheFixture, func(s *settings) { s.extWrite = on })
+				set := storetest.Settings(root, asTheFixture, func(s *base.Settings) { s.ExtWrite = on })
 				if crash {
-					if err := os.WriteFile(filepath.Join(root, abortName), []byte("1"), 0o644); err != nil {
+					if err := os.WriteFile(filepath.Join(root, datadir.AbortName), []byte("1"), 0o644); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -142,17 +146,17 @@ func TestExtFilesOfTheOriginalAreGoneOnWith(t *testing.T) {
 						t.Fatalf("round %d: the queue ends at %d", round, q.Max())
 					}
 					checkTags(t, s, q)
-					last := extPosition(rawUnits(t, q)[129].Tags)
+					last := format.ExtPosition(rawUnits(t, q)[129].Tags)
 					for i, u := range rawUnits(t, q) {
 						anew := crash && !on && i < 130 // what may not be durable is dispatched again
 						if !anew && u.Tags.IsExtAddress() != (on || i < 130) {
 							t.Errorf("round %d: unit %d is %+v", round, i, u)
 						}
 						if i >= 130 && on {
-							if pos := extPosition(u.Tags); pos != last+20 && pos != last+24 {
+							if pos := format.ExtPosition(u.Tags); pos != last+20 && pos != last+24 {
 								t.Errorf("round %d: unit %d lies at %d, the one before it at %d", round, i, pos, last)
 							}
-							last = extPosition(u.Tags)
+							last = format.ExtPosition(u.Tags)
 						}
 					}
 					if round%2 == 0 {
@@ -170,11 +174,11 @@ func TestExtFilesOfTheOriginalAreGoneOnWith(t *testing.T) {
 // the next unit goes behind its bits.
 func TestExtUnitsWithBitMaps(t *testing.T) {
 	root := t.TempDir()
-	set := testSettings(root, withExt)
+	set := storetest.Settings(root, withExt)
 	s := openTest(t, sysio.OS{}, set)
 	sendAll(t, s, "T", "x", 1, true)
 	closeTest(t, s, true)
-	path := filepath.Join(root, extDirName, "T", "0", fileName(0))
+	path := filepath.Join(root, format.ExtDirName, "T", "0", format.FileName(0))
 	content, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -189,7 +193,7 @@ func TestExtUnitsWithBitMaps(t *testing.T) {
 	defer s.Close(true)
 	sendAll(t, s, "T", "y", 60, true)
 	checkTags(t, s, s.Queue("T", 0))
-	if pos := extPosition(rawUnits(t, s.Queue("T", 0))[1].Tags); pos != 34 {
+	if pos := format.ExtPosition(rawUnits(t, s.Queue("T", 0))[1].Tags); pos != 34 {
 		t.Errorf("the second unit lies at %d", pos)
 	}
 }
@@ -204,23 +208,23 @@ func TestDamagedExtFiles(t *testing.T) {
 			}
 		},
 		"one gone": func(t *testing.T, dir string) {
-			if err := os.Remove(filepath.Join(dir, fileName(testExtFile))); err != nil {
+			if err := os.Remove(filepath.Join(dir, format.FileName(storetest.ExtFileBytes))); err != nil {
 				t.Fatal(err)
 			}
 		},
 		"last gone": func(t *testing.T, dir string) {
-			if err := os.Remove(filepath.Join(dir, fileName(2*testExtFile))); err != nil {
+			if err := os.Remove(filepath.Join(dir, format.FileName(2*storetest.ExtFileBytes))); err != nil {
 				t.Fatal(err)
 			}
 		},
 		"zeros": func(t *testing.T, dir string) {
-			overwrite(t, filepath.Join(dir, fileName(testExtFile)), 100, make([]byte, 300))
+			overwrite(t, filepath.Join(dir, format.FileName(storetest.ExtFileBytes)), 100, make([]byte, 300))
 		},
 		"noise": func(t *testing.T, dir string) {
-			overwrite(t, filepath.Join(dir, fileName(2*testExtFile)), 7, bytes.Repeat([]byte{0xa5, 3}, 200))
+			overwrite(t, filepath.Join(dir, format.FileName(2*storetest.ExtFileBytes)), 7, bytes.Repeat([]byte{0xa5, 3}, 200))
 		},
 		"short": func(t *testing.T, dir string) {
-			if err := os.Truncate(filepath.Join(dir, fileName(2*testExtFile)), 330); err != nil {
+			if err := os.Truncate(filepath.Join(dir, format.FileName(2*storetest.ExtFileBytes)), 330); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -231,16 +235,16 @@ func TestDamagedExtFiles(t *testing.T) {
 			for _, on := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s/scan=%v/on=%v", name, scan, on), func(t *testing.T) {
 					root := t.TempDir()
-					s := openTest(t, sysio.OS{}, testSettings(root, withExt))
+					s := openTest(t, sysio.OS{}, storetest.Settings(root, withExt))
 					sendAll(t, s, "T", "m", count, true)
 					closeTest(t, s, true)
-					damage(t, filepath.Join(root, extDirName, "T", "0"))
+					damage(t, filepath.Join(root, format.ExtDirName, "T", "0"))
 					if scan {
-						if err := os.Remove(filepath.Join(root, stateName)); err != nil {
+						if err := os.Remove(filepath.Join(root, datadir.StateName)); err != nil {
 							t.Fatal(err)
 						}
 					}
-					set := testSettings(root, func(s *settings) { s.extWrite = on })
+					set := storetest.Settings(root, func(s *base.Settings) { s.ExtWrite = on })
 					for range 2 {
 						s = openTest(t, sysio.OS{}, set)
 						mustDispatch(t, s, s.Recovery().RedispatchFrom)
@@ -276,26 +280,26 @@ func TestDamagedExtFiles(t *testing.T) {
 // A file whose length could not be set gets it later, although a sync has opened it meanwhile.
 func TestExtFileGetsItsLength(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", withExt)
+	set := storetest.Settings("/s", withExt)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	sendAll(t, s, "T", "m", 49, true)
-	second := filepath.Join(dirOf(s.set.extDir, q), fileName(testExtFile))
+	second := filepath.Join(dirOf(s.set.ExtDir, q), format.FileName(storetest.ExtFileBytes))
 	fsys.Inject(faultfs.Fault{Op: faultfs.OpTruncate, Path: second, Times: 1})
 	sendAll(t, s, "T", "m", 2, true)
 	if err := s.FlushQueues(0); err != nil {
 		t.Fatal(err)
 	}
 	sendAll(t, s, "T", "m", 120, true)
-	for _, n := range []int64{0, testExtFile, 2 * testExtFile} {
-		if info, err := fsys.Stat(filepath.Join(dirOf(s.set.extDir, q), fileName(n))); err != nil || info.Size != testExtFile {
+	for _, n := range []int64{0, storetest.ExtFileBytes, 2 * storetest.ExtFileBytes} {
+		if info, err := fsys.Stat(filepath.Join(dirOf(s.set.ExtDir, q), format.FileName(n))); err != nil || info.Size != storetest.ExtFileBytes {
 			t.Errorf("file %d: %+v, %v", n, info, err)
 		}
 	}
 	after := fsys.Kill()
 	s.abandon()
 	for _, on := range []bool{false, true} { // one needs all files to be whole, the other refuses those that are not
-		s = openTest(t, after, testSettings("/s", func(s *settings) { s.extWrite = on }))
+		s = openTest(t, after, storetest.Settings("/s", func(s *base.Settings) { s.ExtWrite = on }))
 		mustDispatch(t, s, s.Recovery().RedispatchFrom)
 		checkTags(t, s, s.Queue("T", 0))
 		if w := s.Recovery().Warnings; len(w) > 0 {
@@ -320,22 +324,22 @@ func overwrite(t *testing.T, path string, at int64, with []byte) {
 // Files of another size than the configured one: no start that writes more of them; else nothing is filtered.
 func TestExtFilesOfAnotherSize(t *testing.T) {
 	root := t.TempDir()
-	s := openTest(t, sysio.OS{}, testSettings(root, withExt))
+	s := openTest(t, sysio.OS{}, storetest.Settings(root, withExt))
 	sendAll(t, s, "T", "m", 120, true)
 	closeTest(t, s, true)
-	other := func(s *settings) { s.extFileBytes = 2048 }
-	if _, err := open(sysio.OS{}, testSettings(root, other, withExt), quietLogger(), nowMillis, nil); !errors.Is(err, ErrRefused) ||
+	other := func(s *base.Settings) { s.ExtFileBytes = 2048 }
+	if _, err := open(sysio.OS{}, storetest.Settings(root, other, withExt), quietLogger(), nowMillis, nil); !errors.Is(err, ErrRefused) ||
 		!strings.Contains(fmt.Sprint(err), "mappedFileSizeConsumeQueueExt") {
 		t.Fatalf("open: %v", err)
 	}
-	s = openTest(t, sysio.OS{}, testSettings(root, other))
+	s = openTest(t, sysio.OS{}, storetest.Settings(root, other))
 	for i, u := range unitsOf(t, s.Queue("T", 0)) {
 		if !u.Tags.IsExtAddress() {
 			t.Errorf("unit %d: tags code %d", i, u.Tags)
 		}
 	}
 	closeTest(t, s, true)
-	s = openTest(t, sysio.OS{}, testSettings(root))
+	s = openTest(t, sysio.OS{}, storetest.Settings(root))
 	defer s.Close(true)
 	checkTags(t, s, s.Queue("T", 0))
 }
@@ -344,7 +348,7 @@ func TestExtFilesOfAnotherSize(t *testing.T) {
 // for. What a failed append has left is written over.
 func TestFailedExtWrites(t *testing.T) {
 	fsys := faultfs.New()
-	s := openTest(t, fsys, testSettings("/s", withExt))
+	s := openTest(t, fsys, storetest.Settings("/s", withExt))
 	defer s.Close(false)
 	q := s.Queue("T", 0)
 	next := message.PhyOffset(0)
@@ -382,7 +386,7 @@ func TestFailedExtWrites(t *testing.T) {
 	var at []int64
 	for _, u := range rawUnits(t, q) {
 		if u.Tags.IsExtAddress() {
-			at = append(at, extPosition(u.Tags))
+			at = append(at, format.ExtPosition(u.Tags))
 		} else {
 			at = append(at, -1)
 		}
@@ -396,7 +400,7 @@ func TestFailedExtWrites(t *testing.T) {
 // Ext units are durable before the units that name them, and so are the names of their files with the next checkpoint.
 func TestExtUnitsAreSyncedFirst(t *testing.T) {
 	fsys := faultfs.New()
-	s := openTest(t, fsys, testSettings("/s", withExt))
+	s := openTest(t, fsys, storetest.Settings("/s", withExt))
 	sendAll(t, s, "T", strings.Repeat("m", 1500), 60, true)
 	var synced []string
 	fsys.Observe(func(e faultfs.Event) {
@@ -420,7 +424,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 	}
 	next := fsys.PowerCut(nil)
 	s.abandon()
-	s = openTest(t, next, testSettings("/s", withExt))
+	s = openTest(t, next, storetest.Settings("/s", withExt))
 	defer s.Close(false)
 	if s.Queue("T", 0).Max() < 30 { // those of the first file of the log
 		t.Errorf("the queue ends at %d", s.Queue("T", 0).Max())
@@ -442,7 +446,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 
 // Retention deletes ext files with the queue, and never one that is named.
 func TestRetentionDeletesExtFiles(t *testing.T) {
-	a := newAged(t, byWrites, withExt, func(s *settings) { s.extFileBytes = 10*extUnitBytes + 4 })
+	a := newAged(t, byWrites, withExt, func(s *base.Settings) { s.ExtFileBytes = 10*format.ExtUnitBytes + 4 })
 	a.fill(4)
 	before, err := extStarts(a.s, a.s.Queue("T", 0))
 	if err != nil {
@@ -456,8 +460,8 @@ func TestRetentionDeletesExtFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first := extPosition(rawUnits(t, q)[0].Tags)
-	if q.Min() == 0 || len(after) >= len(before) || after[0] != first-first%a.set.extFileBytes {
+	first := format.ExtPosition(rawUnits(t, q)[0].Tags)
+	if q.Min() == 0 || len(after) >= len(before) || after[0] != first-first%a.set.ExtFileBytes {
 		t.Errorf("the queue begins at %d, its ext files at %d of which %d are left, of %d", q.Min(), after[0], len(after), len(before))
 	}
 	checkTags(t, a.s, q)
@@ -474,11 +478,11 @@ func TestRetentionDeletesExtFiles(t *testing.T) {
 // A deleted topic takes its ext files along, also when they come back alone.
 func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", withExt)
+	set := storetest.Settings("/s", withExt)
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 70, true)
 	sendAll(t, s, "Kept", "m", 70, true)
-	old, err := sysio.ReadFile(fsys, "/s/consumequeue_ext/T/0/"+fileName(0))
+	old, err := sysio.ReadFile(fsys, "/s/consumequeue_ext/T/0/"+format.FileName(0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -491,7 +495,7 @@ func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 	if err := fsys.MkdirAll("/s/consumequeue_ext/T/0", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := sysio.AtomicWriteFile(fsys, "/s/consumequeue_ext/T/0/"+fileName(0), old, false); err != nil {
+	if err := sysio.AtomicWriteFile(fsys, "/s/consumequeue_ext/T/0/"+format.FileName(0), old, false); err != nil {
 		t.Fatal(err)
 	}
 	s = openTest(t, fsys, set)
@@ -500,7 +504,7 @@ func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 	expectNoDir(t, fsys, "/s/consumequeue_ext/T/0")
 	sendAll(t, s, "T", "new", 3, true)
 	expectBodies(t, s, "T", "new0", "new1", "new2")
-	if pos := extPosition(rawUnits(t, s.Queue("T", 0))[0].Tags); pos != 0 {
+	if pos := format.ExtPosition(rawUnits(t, s.Queue("T", 0))[0].Tags); pos != 0 {
 		t.Errorf("the new topic's first ext unit lies at %d", pos)
 	}
 	for _, topic := range []string{"T", "Kept"} {
@@ -511,8 +515,8 @@ func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 // Dispatch allocates nothing for ext units, whatever the form of the log, nor do those who read them. The limit is below one
 // for eight units: with the race detector pools forget what they hold, on purpose.
 func TestExtUnitsAllocateNothing(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*settings)) {
-		s := openTest(t, sysio.OS{}, testSettings(t.TempDir(), form, withExt, func(s *settings) { s.extFileBytes, s.queueFileBytes = 1<<20, unitBytes<<16 }))
+	forms(t, func(t *testing.T, form func(*base.Settings)) {
+		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, withExt, func(s *base.Settings) { s.ExtFileBytes, s.QueueFileBytes = 1<<20, format.UnitBytes<<16 }))
 		defer s.Close(true)
 		sendAll(t, s, "T", "m", 64, false)
 		units := dispatchedUnits(t, s, 0)
@@ -544,9 +548,9 @@ func TestExtUnitsAllocateNothing(t *testing.T) {
 
 // extStarts lists the start offsets of the ext files of q.
 func extStarts(s *Store, q *Queue) (starts []int64, err error) {
-	entries, err := s.fsys.ReadDir(dirOf(s.set.extDir, q))
+	entries, err := s.fsys.ReadDir(dirOf(s.set.ExtDir, q))
 	for _, e := range entries {
-		if start, ok := parseFileName(e.Name); ok {
+		if start, ok := format.ParseFileName(e.Name); ok {
 			starts = append(starts, start)
 		}
 	}

@@ -8,6 +8,9 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // cachedDisk is a disk whose reads bring pages into memory, and those behind them too unless the reader says that it reads at random.
@@ -115,20 +118,20 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if at, err := firstWritten(d, "f", 0, long); at != -1 || err != nil {
+		if at, err := base.FirstWritten(d, "f", 0, long); at != -1 || err != nil {
 			t.Errorf("something is written at %d, %v", at, err)
 		}
-		within("firstWritten", d, 3*looseBlockBytes)
+		within("firstWritten", d, 3*base.LooseBlockBytes)
 		d.read = 0
 		d.memory["f"] = map[int64]bool{0: true}
-		if err := eachWritten(d, "f", 0, long, unitBytes, func(int64, []byte) {}); err != nil {
+		if err := base.EachWritten(d, "f", 0, long, format.UnitBytes, func(int64, []byte) {}); err != nil {
 			t.Error(err)
 		}
-		within("eachWritten", d, 3*looseBlockBytes)
+		within("eachWritten", d, 3*base.LooseBlockBytes)
 	}
 
 	fsys := faultfs.New()
-	set := testSettings("/s", func(s *settings) { s.segmentBytes = long })
+	set := storetest.Settings("/s", func(s *base.Settings) { s.SegmentBytes = long })
 	s := openTest(t, fsys, set)
 	s.log.AwaitAllocator()
 	s.abandon()

@@ -9,26 +9,29 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/storetest"
 )
 
 // Garbage of the right length in the checkpoint costs time, never a record, an offset or the durability of either: the start looks at
 // all that the checkpoint cannot vouch for, names the file, and the next clean stop leaves a checkpoint that is true.
 func TestGarbageInTheCheckpoint(t *testing.T) {
 	const future = 4_000_000_000_000
-	for name, spoil := range map[string]func(cp *Checkpoint, s *Store){
-		"a time of the log in the future":    func(cp *Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = future },
-		"a time of the queues in the future": func(cp *Checkpoint, _ *Store) { cp.LogicsMsgTimestamp = future },
-		"a time of the index in the future":  func(cp *Checkpoint, _ *Store) { cp.IndexMsgTimestamp = future },
-		"a negative time":                    func(cp *Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = -5 },
-		"a time behind the newest record":    func(cp *Checkpoint, s *Store) { cp.PhysicMsgTimestamp = s.LastStoreTime() + 1 },
-		"a position behind the log":          func(cp *Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 1 << 50 },
-		"a position without a record":        func(cp *Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 2*testSegment + 3 },
-		"another record": func(cp *Checkpoint, _ *Store) {
-			cp.LogicsPhysicalOffset, cp.LogicsMsgTimestamp = 2*testSegment, 5
+	for name, spoil := range map[string]func(cp *format.Checkpoint, s *Store){
+		"a time of the log in the future":    func(cp *format.Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = future },
+		"a time of the queues in the future": func(cp *format.Checkpoint, _ *Store) { cp.LogicsMsgTimestamp = future },
+		"a time of the index in the future":  func(cp *format.Checkpoint, _ *Store) { cp.IndexMsgTimestamp = future },
+		"a negative time":                    func(cp *format.Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = -5 },
+		"a time behind the newest record":    func(cp *format.Checkpoint, s *Store) { cp.PhysicMsgTimestamp = s.LastStoreTime() + 1 },
+		"a position behind the log":          func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 1 << 50 },
+		"a position without a record":        func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 2*storetest.SegmentBytes + 3 },
+		"another record": func(cp *format.Checkpoint, _ *Store) {
+			cp.LogicsPhysicalOffset, cp.LogicsMsgTimestamp = 2*storetest.SegmentBytes, 5
 		},
-		"a negative position": func(cp *Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = -4096 },
-		"noise": func(cp *Checkpoint, _ *Store) {
-			*cp = decodeCheckpoint(bytes.Repeat([]byte("A8?x"), checkpointUsed/4))
+		"a negative position": func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = -4096 },
+		"noise": func(cp *format.Checkpoint, _ *Store) {
+			*cp = format.DecodeCheckpoint(bytes.Repeat([]byte("A8?x"), format.CheckpointUsed/4))
 		},
 	} {
 		for end, leave := range map[string]func(fsys *faultfs.FS, s *Store) *faultfs.FS{
@@ -41,7 +44,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 			},
 		} {
 			t.Run(name+", "+end, func(t *testing.T) {
-				fsys, set := faultfs.New(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				now := nowMillis() - 1_000_000 // records from the past
 				s, err := open(fsys, set, quietLogger(), func() message.Millis { now += 2; return now }, nil)
 				if err != nil {
@@ -50,7 +53,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 				body := strings.Repeat("x", 3000)
 				sendAll(t, s, "Early", "m", 5, end == "clean")
 				var want []string
-				for at := s.Wrote(); s.Wrote()+5000 < 2*testSegment; {
+				for at := s.Wrote(); s.Wrote()+5000 < 2*storetest.SegmentBytes; {
 					send(t, s, s.Queue("Middle", 0), body)
 					if want = append(want, body); end == "clean" {
 						mustDispatch(t, s, at)
@@ -63,12 +66,12 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 					t.Fatal(err)
 				}
 				newest := s.LastStoreTime()
-				cp := s.dir.Checkpoint.now()
+				cp := s.dir.Checkpoint.Now()
 				spoil(&cp, s)
 				fsys = leave(fsys, s)
-				path := filepath.Join(set.root, checkpointName)
-				var b [checkpointUsed]byte
-				cp.encode(b[:])
+				path := filepath.Join(set.Root, format.CheckpointName)
+				var b [format.CheckpointUsed]byte
+				cp.Encode(b[:])
 				writeRaw(t, fsys, path, 0, b[:])
 
 				var log bytes.Buffer
@@ -87,7 +90,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 				expectBodies(t, s, "Early", "m0", "m1", "m2", "m3", "m4")
 				expectBodies(t, s, "Middle", want...)
 				expectBodies(t, s, "Late", late+"0", late+"1", late+"2", late+"3", late+"4")
-				if got, err := readCheckpoint(fsys, path); err != nil || got.PhysicMsgTimestamp > newest || got.LogicsMsgTimestamp > newest || got.IndexMsgTimestamp > newest {
+				if got, err := datadir.ReadCheckpoint(fsys, path); err != nil || got.PhysicMsgTimestamp > newest || got.LogicsMsgTimestamp > newest || got.IndexMsgTimestamp > newest {
 					t.Errorf("the checkpoint is %+v, %v; the newest record is of %d", got, err, newest)
 				}
 				closeTest(t, s, true)

@@ -13,27 +13,31 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // Each byte of a record's head from QUEUEID to BORNTIMESTAMP is damaged, of records in the middle and at both ends of a queue. However the
 // directory was left, every other message stands where it did; the record of that head is served where it belongs, or its place is
 // kept, the log tells of it once and it is counted. No offset is given out again, now or later.
 func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
-	for form, leave := range map[string]func(*testing.T, *faultfs.FS, settings, *Store) *faultfs.FS{
-		"clean without state": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
+	for form, leave := range map[string]func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS{
+		"clean without state": func(t *testing.T, fsys *faultfs.FS, set base.Settings, s *Store) *faultfs.FS {
 			closeTest(t, s, true)
 			forgetState(t, fsys, set)
 			return fsys
 		},
-		"killed": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
+		"killed": func(t *testing.T, fsys *faultfs.FS, set base.Settings, s *Store) *faultfs.FS {
 			return killed(fsys, s)
 		},
-		"killed without state": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
+		"killed without state": func(t *testing.T, fsys *faultfs.FS, set base.Settings, s *Store) *faultfs.FS {
 			fsys = killed(fsys, s)
 			forgetState(t, fsys, set)
 			return fsys
 		},
-		"another boot": func(t *testing.T, fsys *faultfs.FS, set settings, s *Store) *faultfs.FS {
+		"another boot": func(t *testing.T, fsys *faultfs.FS, set base.Settings, s *Store) *faultfs.FS {
 			fsys = killed(fsys, s)
 			anotherBoot(t, fsys, set)
 			return fsys
@@ -45,7 +49,7 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 					if testing.Short() && (at+int64(mask))%11 != 0 {
 						continue // the race detector makes each some ten times as long
 					}
-					if hit.topic == "U" && (at >= 28 && at < phyFieldEnd || at == 39 && mask == 0x10) {
+					if hit.topic == "U" && (at >= 28 && at < format.PhyFieldEnd || at == 39 && mask == 0x10) {
 						continue // the last record of the log, and nothing that can be stepped over: its end is torn
 					}
 					t.Run(fmt.Sprintf("%s/%v/byte %d^%#x", form, hit, at, mask), func(t *testing.T) {
@@ -57,8 +61,8 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 	}
 }
 
-func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, settings, *Store) *faultfs.FS, hit place, at int64, mask byte) {
-	fsys, set := faultfs.New(), testSettings(memoryRoot)
+func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS, hit place, at int64, mask byte) {
+	fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
 	want, next := map[place]message.PhyOffset{}, map[place]message.QueueOffset{}
 	add := func(topic string, id message.QueueID) {
@@ -79,7 +83,7 @@ func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, settings, 
 	mustDispatch(t, s, 0)
 	fsys = leave(t, fsys, set, s)
 	spoiled := want[hit]
-	flip(t, fsys, dataPath(set.logDir, 0), int64(spoiled)+at, mask)
+	flip(t, fsys, format.DataPath(set.LogDir, 0), int64(spoiled)+at, mask)
 	delete(want, hit)
 	var before bool
 	for round := range 3 {
@@ -124,22 +128,22 @@ func killed(fsys *faultfs.FS, s *Store) *faultfs.FS {
 	return next
 }
 
-func forgetState(t *testing.T, fsys *faultfs.FS, set settings) {
+func forgetState(t *testing.T, fsys *faultfs.FS, set base.Settings) {
 	t.Helper()
-	if err := fsys.Remove(filepath.Join(set.root, stateName)); err != nil {
+	if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // anotherBoot makes the state file tell of a machine that went down since, while all that was written is there.
-func anotherBoot(t *testing.T, fsys *faultfs.FS, set settings) {
+func anotherBoot(t *testing.T, fsys *faultfs.FS, set base.Settings) {
 	t.Helper()
-	st, err := readState(fsys, set.root)
+	st, err := datadir.ReadState(fsys, set.Root)
 	if err != nil || st == nil {
 		t.Fatal(err)
 	}
-	st.boot = "another boot"
-	if err := writeWhole(fsys, filepath.Join(set.root, stateName), string(st.encode())); err != nil {
+	st.Boot = "another boot"
+	if err := base.WriteWhole(fsys, filepath.Join(set.Root, datadir.StateName), string(st.Encode())); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -167,13 +171,13 @@ func TestARenamedQueueIsNoDamage(t *testing.T) {
 		for form, leave := range map[string]func(s *Store, root string) error{
 			"clean": func(s *Store, root string) error { return s.Close(true) },
 			"without state": func(s *Store, root string) error {
-				return errors.Join(s.Close(true), os.Remove(filepath.Join(root, stateName)))
+				return errors.Join(s.Close(true), os.Remove(filepath.Join(root, datadir.StateName)))
 			},
 			"killed": func(s *Store, root string) error { s.abandon(); return nil },
 		} {
 			t.Run(to+"/"+form, func(t *testing.T) {
 				root := t.TempDir()
-				set := testSettings(root)
+				set := storetest.Settings(root)
 				s := openTest(t, sysio.OS{}, set)
 				for n := range 60 {
 					send(t, s, s.Queue("T", 0), "body")
@@ -186,8 +190,8 @@ func TestARenamedQueueIsNoDamage(t *testing.T) {
 				if err := leave(s, root); err != nil {
 					t.Fatal(err)
 				}
-				path := filepath.Join(set.queueDir, filepath.FromSlash(to))
-				if err := errors.Join(os.RemoveAll(path), os.MkdirAll(filepath.Dir(path), 0o755), os.Rename(filepath.Join(set.queueDir, "T", "0"), path)); err != nil {
+				path := filepath.Join(set.QueueDir, filepath.FromSlash(to))
+				if err := errors.Join(os.RemoveAll(path), os.MkdirAll(filepath.Dir(path), 0o755), os.Rename(filepath.Join(set.QueueDir, "T", "0"), path)); err != nil {
 					t.Fatal(err)
 				}
 				s = openTest(t, sysio.OS{}, set)
@@ -219,7 +223,7 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 	for _, hit := range []message.QueueOffset{5, 39} {
 		for _, at := range []int64{15, 20, 39, 93} {
 			for ops := range 12 {
-				fsys, set := faultfs.New(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
 				var spoiled message.PhyOffset
 				for n := range message.QueueOffset(40) {
@@ -230,8 +234,8 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 				}
 				mustDispatch(t, s, 0)
 				closeTest(t, s, false) // all is durable, and it counts as a crash
-				flip(t, fsys, dataPath(set.logDir, 0), int64(spoiled)+at, 0x04)
-				syncFile(t, fsys, dataPath(set.logDir, 0))
+				flip(t, fsys, format.DataPath(set.LogDir, 0), int64(spoiled)+at, 0x04)
+				syncFile(t, fsys, format.DataPath(set.LogDir, 0))
 				fsys = fsys.PowerCut(nil)
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate | faultfs.OpContentSync, After: ops})
 				if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {

@@ -8,6 +8,11 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/index"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // Damage with names: a page of the first file of the log, 8192 to 12288, with what has named the records behind it so far.
@@ -21,14 +26,14 @@ var namedDamage = map[string]func(t *testing.T, fsys *faultfs.FS){
 	"units in front of a hole and behind it": func(t *testing.T, fsys *faultfs.FS) {},
 	"units behind a hole, no index": func(t *testing.T, fsys *faultfs.FS) {
 		zeroUnits(t, fsys, 31, 16) // those of the page; with the two behind it, nobody would name their records
-		dropFolder(t, fsys, indexDirName)
+		dropFolder(t, fsys, format.IndexDirName)
 	},
 	"units behind a hole": func(t *testing.T, fsys *faultfs.FS) { zeroUnits(t, fsys, 31, 18) },
-	"index items only":    func(t *testing.T, fsys *faultfs.FS) { dropFolder(t, fsys, queueDirName) },
+	"index items only":    func(t *testing.T, fsys *faultfs.FS) { dropFolder(t, fsys, format.QueueDirName) },
 }
 
 func zeroUnits(t *testing.T, fsys *faultfs.FS, from, n int64) {
-	writeRaw(t, fsys, filepath.Join(memoryRoot, queueDirName, "FixA", "0", fileName(0)), from*unitBytes, make([]byte, n*unitBytes))
+	writeRaw(t, fsys, filepath.Join(memoryRoot, format.QueueDirName, "FixA", "0", format.FileName(0)), from*format.UnitBytes, make([]byte, n*format.UnitBytes))
 }
 
 func dropFolder(t *testing.T, fsys *faultfs.FS, dir string) {
@@ -42,10 +47,10 @@ func dropFolder(t *testing.T, fsys *faultfs.FS, dir string) {
 func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*faultfs.FS, map[place]message.PhyOffset) {
 	t.Helper()
 	fsys := whole.Kill()
-	writeRaw(t, fsys, filepath.Join(memoryRoot, "commitlog", fileName(0)), int64(lostPageFrom), make([]byte, lostPageEnd-lostPageFrom))
+	writeRaw(t, fsys, filepath.Join(memoryRoot, "commitlog", format.FileName(0)), int64(lostPageFrom), make([]byte, lostPageEnd-lostPageFrom))
 	namedDamage[name](t, fsys)
 	if crashed {
-		if err := writeWhole(fsys, filepath.Join(memoryRoot, abortName), "1"); err != nil {
+		if err := base.WriteWhole(fsys, filepath.Join(memoryRoot, datadir.AbortName), "1"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -67,7 +72,7 @@ func TestWhatFollowsALostPageIsServed(t *testing.T) {
 		for _, crashed := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/crashed=%v", name, crashed), func(t *testing.T) {
 				fsys, want := loseAPage(t, whole, name, crashed)
-				set := testSettings(memoryRoot, withIndex(200, 1000))
+				set := storetest.Settings(memoryRoot, withIndex(200, 1000))
 				for round := range 3 {
 					s := openTest(t, fsys, set)
 					r := s.Recovery()
@@ -97,7 +102,7 @@ func TestWhatFollowsALostPageIsServed(t *testing.T) {
 // A start that is cut off in the middle has not destroyed the names that lead behind the damage: the next one finds the same.
 func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 	whole := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
-	set := testSettings(memoryRoot, withIndex(200, 1000))
+	set := storetest.Settings(memoryRoot, withIndex(200, 1000))
 	for name := range namedDamage {
 		for _, crashed := range []bool{false, true} {
 			damaged, want := loseAPage(t, whole, name, crashed)
@@ -134,7 +139,7 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 // elsewhere and one of a body that does not fit its CRC are none.
 func TestLooseNamesAreNotBelieved(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", withIndex(20, 100))
+	set := storetest.Settings("/s", withIndex(20, 100))
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	send(t, s, q, "kept")
@@ -147,42 +152,42 @@ func TestLooseNamesAreNotBelieved(t *testing.T) {
 	end := s.Wrote()
 	image := fsys.Kill()
 	s.abandon()
-	log := filepath.Join("/s/commitlog", fileName(0))
+	log := filepath.Join("/s/commitlog", format.FileName(0))
 	writeRaw(t, image, log, int64(lost.PhyOffset), make([]byte, lost.Size()))
 	writeRaw(t, image, log, int64(at), forged[:size])
 
-	name := func(change func(it *indexItem, record []byte)) (message.PhyOffset, RecoveryReport) {
+	name := func(change func(it *format.IndexItem, record []byte)) (message.PhyOffset, RecoveryReport) {
 		fsys := image.Kill()
-		var x KeyHasher
-		it := indexItem{hash: x.keysOf(&IndexRecord{Topic: rec.Topic, Properties: rec.Properties})[0], phy: at}
+		var x index.KeyHasher
+		it := format.IndexItem{Hash: x.KeysOf(&IndexRecord{Topic: rec.Topic, Properties: rec.Properties})[0], Phy: at}
 		record := append([]byte(nil), forged[:size]...)
 		change(&it, record)
 		writeRaw(t, fsys, log, int64(at), record)
-		file := make([]byte, set.index.fileBytes())
-		header := indexHeader{beginTime: 1, endTime: 1, beginPhy: 0, endPhy: it.phy, count: 2}
-		header.encode(file)
-		it.encode(file[set.index.itemAt(1):])
-		if err := fsys.MkdirAll(set.indexDir, 0o755); err != nil {
+		file := make([]byte, set.Index.FileBytes())
+		header := format.IndexHeader{BeginTime: 1, EndTime: 1, BeginPhy: 0, EndPhy: it.Phy, Count: 2}
+		header.Encode(file)
+		it.Encode(file[set.Index.ItemAt(1):])
+		if err := fsys.MkdirAll(set.IndexDir, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeWhole(fsys, filepath.Join(set.indexDir, "20260101000000000"), string(file)); err != nil {
+		if err := base.WriteWhole(fsys, filepath.Join(set.IndexDir, "20260101000000000"), string(file)); err != nil {
 			t.Fatal(err)
 		}
 		s := openTest(t, fsys, set)
 		defer s.abandon()
 		return s.Wrote(), s.Recovery()
 	}
-	if got, r := name(func(*indexItem, []byte) {}); got != at+message.PhyOffset(size) || r.DamagedCount != 1 {
+	if got, r := name(func(*format.IndexItem, []byte) {}); got != at+message.PhyOffset(size) || r.DamagedCount != 1 {
 		t.Errorf("the log ends at %d: what an index item names was not found; %+v", got, r)
 	}
-	for what, change := range map[string]func(it *indexItem, record []byte){
-		"another key":      func(it *indexItem, _ []byte) { it.hash++ },
-		"another place":    func(_ *indexItem, record []byte) { record[35] ^= 1 },
-		"a damaged body":   func(_ *indexItem, record []byte) { record[88] ^= 1 },
-		"not its start":    func(it *indexItem, _ []byte) { it.phy++ },
-		"behind the log":   func(it *indexItem, _ []byte) { it.phy += testSegment },
-		"before the log":   func(it *indexItem, _ []byte) { it.phy = -5 },
-		"before the place": func(it *indexItem, _ []byte) { it.phy = 0 },
+	for what, change := range map[string]func(it *format.IndexItem, record []byte){
+		"another key":      func(it *format.IndexItem, _ []byte) { it.Hash++ },
+		"another place":    func(_ *format.IndexItem, record []byte) { record[35] ^= 1 },
+		"a damaged body":   func(_ *format.IndexItem, record []byte) { record[88] ^= 1 },
+		"not its start":    func(it *format.IndexItem, _ []byte) { it.Phy++ },
+		"behind the log":   func(it *format.IndexItem, _ []byte) { it.Phy += storetest.SegmentBytes },
+		"before the log":   func(it *format.IndexItem, _ []byte) { it.Phy = -5 },
+		"before the place": func(it *format.IndexItem, _ []byte) { it.Phy = 0 },
 	} {
 		if got, r := name(change); got != lost.PhyOffset || r.Cut == 0 || r.DamagedCount != 0 {
 			t.Errorf("%s: the log ends at %d, want %d (of %d); %+v", what, got, lost.PhyOffset, end, r)

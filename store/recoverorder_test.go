@@ -10,6 +10,10 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // A record whose head is damaged where no CRC sees it is known by the row of its queue's records: it is never served, its place is kept,
@@ -44,7 +48,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 				continue
 			}
 			t.Run(name+" "+form, func(t *testing.T) {
-				fsys, set := faultfs.New(), testSettings(memoryRoot)
+				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
 				want := map[place]message.PhyOffset{}
 				var spoiled message.PhyOffset
@@ -63,18 +67,18 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 				}
 				mustDispatch(t, s, 0)
 				closeTest(t, s, true)
-				f, err := fsys.OpenFile(dataPath(set.logDir, 0), os.O_RDWR, 0)
+				f, err := fsys.OpenFile(format.DataPath(set.LogDir, 0), os.O_RDWR, 0)
 				if err == nil {
 					_, err = f.WriteAt(c.bytes, int64(spoiled)+c.at)
-					err = errors.Join(err, f.Close(), fsys.Remove(filepath.Join(set.root, stateName)))
+					err = errors.Join(err, f.Close(), fsys.Remove(filepath.Join(set.Root, datadir.StateName)))
 				}
 				for _, id := range []string{"0", "1"} {
 					if form == "without units" {
-						err = errors.Join(err, fsys.Remove(filepath.Join(set.queueDir, "T", id, fileName(0))))
+						err = errors.Join(err, fsys.Remove(filepath.Join(set.QueueDir, "T", id, format.FileName(0))))
 					}
 				}
 				if form == "after a crash" {
-					err = errors.Join(err, writeWhole(fsys, filepath.Join(set.root, abortName), "1"))
+					err = errors.Join(err, base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), "1"))
 				}
 				if err != nil {
 					t.Fatal(err)
@@ -102,12 +106,12 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 					}
 					closeTest(t, s, true)
 					if round == 2 { // all is looked at once more, from what is remembered of the damage
-						st, err := readState(fsys, set.root)
+						st, err := datadir.ReadState(fsys, set.Root)
 						if err != nil {
 							t.Fatal(err)
 						}
-						st.running, st.run = true, 0
-						if err := writeWhole(fsys, filepath.Join(set.root, stateName), string(st.encode())); err != nil {
+						st.Running, st.Run = true, 0
+						if err := base.WriteWhole(fsys, filepath.Join(set.Root, datadir.StateName), string(st.Encode())); err != nil {
 							t.Fatal(err)
 						}
 					}

@@ -12,6 +12,10 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // writeRaw changes bytes of a file behind the store's back.
@@ -30,7 +34,7 @@ func writeRaw(t testing.TB, fsys sysio.FS, path string, off int64, b []byte) {
 // The last record is cut at each of its bytes: the start succeeds, the log ends before it, its queue offset is given out again.
 func TestTornTailAtEveryByte(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", func(s *settings) { s.segmentBytes = 4096 }) // every round copies the file system
+	set := storetest.Settings("/s", func(s *base.Settings) { s.SegmentBytes = 4096 }) // every round copies the file system
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	send(t, s, q, "one")
@@ -39,7 +43,7 @@ func TestTornTailAtEveryByte(t *testing.T) {
 	image := fsys.Kill()
 	s.abandon()
 	record := make([]byte, last.Size())
-	f, err := image.OpenFile("/s/commitlog/"+fileName(0), os.O_RDONLY, 0)
+	f, err := image.OpenFile("/s/commitlog/"+format.FileName(0), os.O_RDONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +57,7 @@ func TestTornTailAtEveryByte(t *testing.T) {
 				continue // the same cut; the crash start has seen every byte
 			}
 			torn := image.Kill()
-			writeRaw(t, torn, "/s/commitlog/"+fileName(0), int64(last.PhyOffset)+int64(keep), make([]byte, len(record)-keep))
+			writeRaw(t, torn, "/s/commitlog/"+format.FileName(0), int64(last.PhyOffset)+int64(keep), make([]byte, len(record)-keep))
 			if clean {
 				if err := torn.Remove("/s/abort"); err != nil {
 					t.Fatal(err)
@@ -80,7 +84,7 @@ func TestTornTailAtEveryByte(t *testing.T) {
 // Bytes behind the end never come to life, also when new records end exactly where an old one begins.
 func TestStaleRecordsStayDead(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	var sent []Message
@@ -90,7 +94,7 @@ func TestStaleRecordsStayDead(t *testing.T) {
 	next := fsys.Kill()
 	s.abandon()
 	// The second record is lost with its header: the three behind it are complete and say that they are where they are.
-	writeRaw(t, next, "/s/commitlog/"+fileName(0), int64(sent[1].PhyOffset), make([]byte, sent[1].Size()))
+	writeRaw(t, next, "/s/commitlog/"+format.FileName(0), int64(sent[1].PhyOffset), make([]byte, sent[1].Size()))
 	s = openTest(t, next, set)
 	if s.Wrote() != sent[1].PhyOffset {
 		t.Fatalf("the log ends at %d", s.Wrote())
@@ -115,7 +119,7 @@ func TestStaleRecordsStayDead(t *testing.T) {
 func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 	for _, dispatched := range []bool{false, true} {
 		fsys := faultfs.New()
-		set := testSettings("/s")
+		set := storetest.Settings("/s")
 		s := openTest(t, fsys, set)
 		q := s.Queue("T", 0)
 		var sent []Message
@@ -128,7 +132,7 @@ func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 		next := fsys.Kill()
 		s.abandon()
 		const victim = 33
-		writeRaw(t, next, "/s/commitlog/"+fileName(0), int64(sent[victim].PhyOffset)+100, []byte("DAMAGE"))
+		writeRaw(t, next, "/s/commitlog/"+format.FileName(0), int64(sent[victim].PhyOffset)+100, []byte("DAMAGE"))
 		s = openTest(t, next, set)
 		r := s.Recovery()
 		mustDispatch(t, s, r.RedispatchFrom)
@@ -160,11 +164,11 @@ func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 func TestDamagedHeaderIsSteppedOver(t *testing.T) {
 	for _, dispatched := range []bool{true, false} {
 		fsys := faultfs.New()
-		set := testSettings("/s")
+		set := storetest.Settings("/s")
 		s := openTest(t, fsys, set)
 		q := s.Queue("T", 0)
 		var size int32
-		for s.Wrote() < 3*testSegment {
+		for s.Wrote() < 3*storetest.SegmentBytes {
 			m := send(t, s, q, strings.Repeat("x", 1000))
 			size = int32(m.Size())
 		}
@@ -174,7 +178,7 @@ func TestDamagedHeaderIsSteppedOver(t *testing.T) {
 		end, next := s.Wrote(), q.Next()
 		killed := fsys.Kill()
 		s.abandon()
-		writeRaw(t, killed, "/s/commitlog/"+fileName(testSegment), 0, []byte("garbage!"))
+		writeRaw(t, killed, "/s/commitlog/"+format.FileName(storetest.SegmentBytes), 0, []byte("garbage!"))
 		s = openTest(t, killed, set)
 		r := s.Recovery()
 		if s.Wrote() != end || r.DamagedCount != 1 {
@@ -182,9 +186,9 @@ func TestDamagedHeaderIsSteppedOver(t *testing.T) {
 		}
 		lost := int64(size)
 		if !dispatched {
-			lost = testSegment
+			lost = storetest.SegmentBytes
 		}
-		if d := r.Damaged[0]; d.Phy != testSegment || d.Bytes != lost {
+		if d := r.Damaged[0]; d.Phy != storetest.SegmentBytes || d.Bytes != lost {
 			t.Errorf("damaged: %+v, want %d bytes", d, lost)
 		}
 		from := message.PhyOffset(0)
@@ -218,11 +222,11 @@ func countPreBlank(units []Unit) (n int) {
 // A folder that was deleted by hand is made anew after a crash, whatever the checkpoint says.
 func TestLostQueueFolderComesBack(t *testing.T) {
 	root := t.TempDir()
-	set := testSettings(root)
+	set := storetest.Settings(root)
 	s := openTest(t, sysio.OS{}, set)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	var last Message
-	for s.Wrote() < 4*testSegment {
+	for s.Wrote() < 4*storetest.SegmentBytes {
 		last = send(t, s, q, strings.Repeat("x", 1000))
 		send(t, s, p, "y")
 	}
@@ -232,7 +236,7 @@ func TestLostQueueFolderComesBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.abandon()
-	if err := os.RemoveAll(filepath.Join(root, queueDirName, "T")); err != nil {
+	if err := os.RemoveAll(filepath.Join(root, format.QueueDirName, "T")); err != nil {
 		t.Fatal(err)
 	}
 	s = openTest(t, sysio.OS{}, set)
@@ -246,11 +250,11 @@ func TestLostQueueFolderComesBack(t *testing.T) {
 // The checkpoint bounds the scan after a crash to its file and what follows.
 func TestCheckpointBoundsTheScan(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	var last Message
-	for s.Wrote() < 5*testSegment+1000 {
+	for s.Wrote() < 5*storetest.SegmentBytes+1000 {
 		last = send(t, s, q, strings.Repeat("x", 1000))
 	}
 	mustDispatch(t, s, 0)
@@ -261,7 +265,7 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 		t.Fatal(err)
 	}
 	newest := last
-	for s.Wrote() < 6*testSegment+1000 {
+	for s.Wrote() < 6*storetest.SegmentBytes+1000 {
 		newest = send(t, s, q, strings.Repeat("x", 1000))
 	}
 	end := s.Wrote()
@@ -284,7 +288,7 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 	s.abandon()
 	s = openTest(t, off, set)
 	defer s.Close(false)
-	if r := s.Recovery(); r.Clean || r.From != 5*testSegment || r.RedispatchFrom != r.From {
+	if r := s.Recovery(); r.Clean || r.From != 5*storetest.SegmentBytes || r.RedispatchFrom != r.From {
 		t.Errorf("after a power cut: %+v", r)
 	}
 }
@@ -292,7 +296,7 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 // In SYNC_FLUSH a start after a crash writes and syncs what follows the durable mark before anything is visible.
 func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", syncFlush)
+	set := storetest.Settings("/s", syncFlush)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	send(t, s, q, "a")
@@ -301,7 +305,7 @@ func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 	}
 	send(t, s, q, "b")
 	// The disk reports an error once and the kernel takes the page for clean.
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: fileName(0), Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: format.FileName(0), Times: 1})
 	if _, err := s.CommitLog().Sync(s.Wrote()); err == nil {
 		t.Fatal("the sync did not fail")
 	}
@@ -327,14 +331,14 @@ func TestOddQueueFilesAreMended(t *testing.T) {
 		spoil func(dir string) error
 		file  string // that a warning names; "": none is needed, the queue is made from the log
 	}{
-		"empty folder": {func(dir string) error { return os.Remove(filepath.Join(dir, fileName(0))) }, ""},
-		"empty file":   {func(dir string) error { return os.Truncate(filepath.Join(dir, fileName(0)), 0) }, fileName(0)},
-		"seven bytes":  {func(dir string) error { return os.Truncate(filepath.Join(dir, fileName(0)), 7) }, fileName(0)},
+		"empty folder": {func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(0))) }, ""},
+		"empty file":   {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 0) }, format.FileName(0)},
+		"seven bytes":  {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 7) }, format.FileName(0)},
 		"foreign name": {func(dir string) error { return os.WriteFile(filepath.Join(dir, "core.123"), []byte("x"), 0o644) }, "core.123"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := t.TempDir()
-			set := testSettings(root)
+			set := storetest.Settings(root)
 			s := openTest(t, sysio.OS{}, set)
 			q := s.Queue("T", 0)
 			for range 20 {
@@ -342,13 +346,13 @@ func TestOddQueueFilesAreMended(t *testing.T) {
 			}
 			mustDispatch(t, s, 0)
 			s.abandon()
-			if err := c.spoil(dirOf(s.set.queueDir, q)); err != nil {
+			if err := c.spoil(dirOf(s.set.QueueDir, q)); err != nil {
 				t.Fatal(err)
 			}
 			var lines strings.Builder
 			s = openLogged(t, sysio.OS{}, set, &lines)
 			defer s.Close(true)
-			if warned := strings.Contains(lines.String(), "level=WARN"); c.file != "" && !(warned && strings.Contains(lines.String(), filepath.Join(dirOf(s.set.queueDir, q), c.file))) {
+			if warned := strings.Contains(lines.String(), "level=WARN"); c.file != "" && !(warned && strings.Contains(lines.String(), filepath.Join(dirOf(s.set.QueueDir, q), c.file))) {
 				t.Errorf("no warning names %s:\n%s", c.file, lines.String())
 			}
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
@@ -362,18 +366,18 @@ func TestOddQueueFilesAreMended(t *testing.T) {
 // Entries that all point before the first file of the log: min = max = the next offset.
 func TestExpiredQueueKeepsItsOffsets(t *testing.T) {
 	root := t.TempDir()
-	set := testSettings(root)
+	set := storetest.Settings(root)
 	s := openTest(t, sysio.OS{}, set)
 	old, q := s.Queue("Old", 0), s.Queue("T", 0)
 	for range 7 {
 		send(t, s, old, "x")
 	}
-	for s.Wrote() < 2*testSegment {
+	for s.Wrote() < 2*storetest.SegmentBytes {
 		send(t, s, q, strings.Repeat("x", 1000))
 	}
 	mustDispatch(t, s, 0)
 	closeTest(t, s, true)
-	if err := os.Remove(filepath.Join(set.logDir, fileName(0))); err != nil {
+	if err := os.Remove(filepath.Join(set.LogDir, format.FileName(0))); err != nil {
 		t.Fatal(err)
 	}
 	s = openTest(t, sysio.OS{}, set)
@@ -384,7 +388,7 @@ func TestExpiredQueueKeepsItsOffsets(t *testing.T) {
 	}
 	q = s.Queue("T", 0)
 	var one [1]Unit
-	if _, err := q.ReadUnits(one[:], q.Min()); err != nil || one[0].Phy != testSegment {
+	if _, err := q.ReadUnits(one[:], q.Min()); err != nil || one[0].Phy != storetest.SegmentBytes {
 		t.Errorf("the first readable entry is %+v, %v", one[0], err)
 	}
 	if _, err := q.ReadUnits(one[:], q.Min()-1); !errors.Is(err, ErrOutOfRange) {
@@ -394,7 +398,7 @@ func TestExpiredQueueKeepsItsOffsets(t *testing.T) {
 
 func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 	root := t.TempDir()
-	set := testSettings(root)
+	set := storetest.Settings(root)
 	s := openTest(t, sysio.OS{}, set)
 	m := send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
@@ -402,21 +406,21 @@ func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	closeTest(t, s, true)
-	entries, err := os.ReadDir(set.logDir)
-	if err != nil || len(entries) != 1 || entries[0].Name() != fileName(0) {
+	entries, err := os.ReadDir(set.LogDir)
+	if err != nil || len(entries) != 1 || entries[0].Name() != format.FileName(0) {
 		t.Errorf("commitlog holds %v, %v", entries, err)
 	}
-	if _, err := os.Stat(filepath.Join(root, abortName)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(root, datadir.AbortName)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("abort: %v", err)
 	}
-	cp, err := readCheckpoint(sysio.OS{}, filepath.Join(root, checkpointName))
+	cp, err := datadir.ReadCheckpoint(sysio.OS{}, filepath.Join(root, format.CheckpointName))
 	if err != nil || cp.PhysicMsgTimestamp != m.StoreTimestamp || cp.LogicsMsgTimestamp != m.StoreTimestamp || cp.LogicsPhysicalOffset != 0 {
 		t.Errorf("checkpoint %+v, %v", cp, err)
 	}
-	if info, err := os.Stat(filepath.Join(root, checkpointName)); err != nil || info.Size() != checkpointBytes {
+	if info, err := os.Stat(filepath.Join(root, format.CheckpointName)); err != nil || info.Size() != format.CheckpointBytes {
 		t.Errorf("checkpoint file: %v, %v", info, err)
 	}
-	if text, err := os.ReadFile(filepath.Join(root, lockName)); err != nil || string(text) != lockText(s.dir.Run) {
+	if text, err := os.ReadFile(filepath.Join(root, datadir.LockName)); err != nil || string(text) != datadir.LockText(s.dir.Run) {
 		t.Errorf("lock file: %q, %v", text, err)
 	}
 }
@@ -424,7 +428,7 @@ func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 // A checkpoint behind the end of a log that lost its tail does not count for what is appended there.
 func TestACheckpointIsCutWithTheLog(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 4, true)
 	if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
@@ -439,10 +443,10 @@ func TestACheckpointIsCutWithTheLog(t *testing.T) {
 		s.abandon()
 		fsys = next
 	}
-	path := filepath.Join(set.logDir, fileName(0))
+	path := filepath.Join(set.LogDir, format.FileName(0))
 	for _, end := range []message.PhyOffset{third.Phy, third.Phy - 100} { // at it, and in front of it
 		killed()
-		if err := errors.Join(setLength(fsys, path, int64(end)), setLength(fsys, path, testSegment)); err != nil {
+		if err := errors.Join(base.SetLength(fsys, path, int64(end)), base.SetLength(fsys, path, storetest.SegmentBytes)); err != nil {
 			t.Fatal(err)
 		}
 		s = openTest(t, fsys, set)
@@ -462,7 +466,7 @@ func TestACheckpointIsCutWithTheLog(t *testing.T) {
 
 // A tag hash in the unit of a delayed message reads as a delivery time in 1970.
 func TestTagHashInPlaceOfDeliveryTimeIsRebuilt(t *testing.T) {
-	fsys, set := sysio.OS{}, testSettings(t.TempDir())
+	fsys, set := sysio.OS{}, storetest.Settings(t.TempDir())
 	s := openTest(t, fsys, set)
 	q := s.Queue(message.ScheduleTopic, 17)
 	for range 3 {
@@ -474,9 +478,9 @@ func TestTagHashInPlaceOfDeliveryTimeIsRebuilt(t *testing.T) {
 	want := unitsOf(t, q)
 	s.abandon()
 
-	var b [unitBytes]byte
-	encodeUnit(b[:], Unit{Phy: want[1].Phy, Size: want[1].Size, Tags: message.TagsCode(message.JavaHash([]byte("TagA")))})
-	writeRaw(t, fsys, dataPath(dirOf(s.set.queueDir, q), 0), unitBytes, b[:])
+	var b [format.UnitBytes]byte
+	format.EncodeUnit(b[:], Unit{Phy: want[1].Phy, Size: want[1].Size, Tags: message.TagsCode(message.JavaHash([]byte("TagA")))})
+	writeRaw(t, fsys, format.DataPath(dirOf(s.set.QueueDir, q), 0), format.UnitBytes, b[:])
 
 	s = openTest(t, fsys, set)
 	defer closeTest(t, s, true)

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store/commitlog"
+	"peregrine/store/internal/base"
 )
 
 // parseHours reads deleteWhen: hours 0 to 23, separated by semicolons.
@@ -52,7 +54,7 @@ type cleaner struct {
 	lowWater atomic.Pointer[func() message.PhyOffset]
 
 	passMu     sync.Mutex // one pass at a time; guards the rest
-	doomed     []*DeletedFile
+	doomed     []*commitlog.DeletedFile
 	trimmed    message.PhyOffset // what the queues were trimmed to last
 	leftovers  bool              // files below the queues' minimum may be there from an earlier run
 	removeFail bool              // the last removal failed and was reported
@@ -69,7 +71,7 @@ func newCleaner(s *Store) *cleaner {
 }
 
 // set is how files are deleted, as configured now.
-func (c *cleaner) set() *retention { return &c.s.set.now().retention }
+func (c *cleaner) set() *base.Retention { return &c.s.set.Now().Retention }
 
 func (c *cleaner) poke() {
 	select {
@@ -87,7 +89,7 @@ func (c *cleaner) bringForward() {
 // run is the cleaner's goroutine.
 func (c *cleaner) run() {
 	defer c.s.running.Done()
-	timer := time.NewTimer(c.set().every)
+	timer := time.NewTimer(c.set().Every)
 	defer timer.Stop()
 	for {
 		select {
@@ -102,7 +104,7 @@ func (c *cleaner) run() {
 			}
 		case <-timer.C:
 			c.intervalOver()
-			timer.Reset(c.set().every)
+			timer.Reset(c.set().Every)
 		}
 	}
 }
@@ -125,13 +127,13 @@ func (c *cleaner) pass() {
 	c.counts.passes.Add(1)
 	c.releaseUnmapped()
 	now := time.UnixMilli(int64(c.s.log.Now()))
-	due := c.set().hours[now.Hour()]
+	due := c.set().Hours[now.Hour()]
 	if c.manual.Load() > 0 {
 		c.manual.Add(-1)
 		due = true
 	}
 	disk := c.disk()
-	if due || !disk.known || disk.pct > c.set().usedPct || disk.pct > c.s.set.now().forcePct {
+	if due || !disk.known || disk.pct > c.set().UsedPct || disk.pct > c.s.set.Now().ForcePct {
 		c.deleteExpired(now)
 	}
 	c.trim()
@@ -147,8 +149,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 	l := c.s.log
 	deleted, forced := 0, 0
 	entries := message.PhyOffset(-1) // durable up to here; -1: not asked yet
-	for deleted < c.set().batch {
-		f := l.oldestDeletable()
+	for deleted < c.set().Batch {
+		f := l.OldestDeletable()
 		if f == nil {
 			break
 		}
@@ -158,8 +160,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 			c.s.logger.Warn("a commitlog file cannot be looked at; nothing is deleted", "file", f.Path, "error", err)
 			break
 		}
-		young := !gone && now.Sub(info.ModTime) < c.set().keep
-		if young && !(c.set().forced && c.disk().pct > c.s.set.now().forcePct) {
+		young := !gone && now.Sub(info.ModTime) < c.set().Keep
+		if young && !(c.set().Forced && c.disk().pct > c.s.set.Now().ForcePct) {
 			break
 		}
 		if entries < 0 {
@@ -168,7 +170,7 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		if f.End > entries {
 			break
 		}
-		if deleted > 0 && !c.pause(c.set().filePause) {
+		if deleted > 0 && !c.pause(c.set().FilePause) {
 			break
 		}
 		if !c.deleteLogFile(f, gone) {

@@ -13,6 +13,10 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/commitlog"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // aged is a store on a machine whose clock the test sets.
@@ -20,18 +24,18 @@ type aged struct {
 	t    *testing.T
 	fsys *faultfs.FS
 	now  atomic.Int64 // milliseconds
-	set  settings
+	set  base.Settings
 	s    *Store
 }
 
 // newAged starts at 12:00 local time, with deletions at 04 only.
-func newAged(t *testing.T, change ...func(*settings)) *aged {
+func newAged(t *testing.T, change ...func(*base.Settings)) *aged {
 	a := &aged{t: t, fsys: faultfs.New()}
 	a.now.Store(time.Date(2026, 3, 1, 12, 0, 0, 0, time.Local).UnixMilli())
 	a.fsys.SetClock(func() time.Time { return time.UnixMilli(a.now.Load()) })
-	a.set = testSettings("/s", change...)
-	a.set.retention = retention{keep: 72 * time.Hour, batch: 10, forced: true, usedPct: 75}
-	a.set.retention.hours[4] = true
+	a.set = storetest.Settings("/s", change...)
+	a.set.Retention = base.Retention{Keep: 72 * time.Hour, Batch: 10, Forced: true, UsedPct: 75}
+	a.set.Retention.Hours[4] = true
 	for _, c := range change {
 		c(&a.set)
 	}
@@ -42,7 +46,7 @@ func newAged(t *testing.T, change ...func(*settings)) *aged {
 
 // byWrites is for tests in which files differ in age: in the file system of the tests a store into a mapping does not change
 // the time of its file.
-func byWrites(s *settings) { s.direct = true }
+func byWrites(s *base.Settings) { s.Direct = true }
 
 func (a *aged) open() {
 	s, err := open(a.fsys, a.set, quietLogger(), func() message.Millis { return message.Millis(a.now.Load()) }, nil)
@@ -62,7 +66,7 @@ func (a *aged) fill(files int) {
 	a.t.Helper()
 	q := a.s.Queue("T", 0)
 	from := a.s.Wrote()
-	for a.s.Wrote() < message.PhyOffset(files-1)*testSegment+message.PhyOffset(testSegment/2) {
+	for a.s.Wrote() < message.PhyOffset(files-1)*storetest.SegmentBytes+message.PhyOffset(storetest.SegmentBytes/2) {
 		send(a.t, a.s, q, strings.Repeat("x", 1000))
 	}
 	if _, err := a.s.CommitLog().Sync(a.s.Wrote()); err != nil {
@@ -79,8 +83,8 @@ func (a *aged) logFiles() (names []int64) {
 		a.t.Fatal(err)
 	}
 	for _, e := range entries {
-		if start, ok := parseFileName(e.Name); ok && start < int64(a.s.Wrote()) {
-			names = append(names, start/testSegment)
+		if start, ok := format.ParseFileName(e.Name); ok && start < int64(a.s.Wrote()) {
+			names = append(names, start/storetest.SegmentBytes)
 		}
 	}
 	return names
@@ -92,7 +96,7 @@ func (a *aged) expect(what string, first, last int64) {
 	if files[0] != first || files[len(files)-1] != last || int64(len(files)) != last-first+1 {
 		a.t.Errorf("%s: the files are %v, want %d to %d", what, files, first, last)
 	}
-	if got := int64(a.s.MinPhy()) / testSegment; got != first {
+	if got := int64(a.s.MinPhy()) / storetest.SegmentBytes; got != first {
 		a.t.Errorf("%s: the log begins in file %d, want %d", what, got, first)
 	}
 }
@@ -138,7 +142,7 @@ func TestYoungFileEndsThePass(t *testing.T) {
 }
 
 func TestBatchIsTheMostOfAPass(t *testing.T) {
-	a := newAged(t, func(s *settings) { s.retention.batch = 2 })
+	a := newAged(t, func(s *base.Settings) { s.Retention.Batch = 2 })
 	a.fill(6)
 	a.pass(88 * time.Hour)
 	a.expect("first pass", 2, 5)
@@ -209,25 +213,25 @@ func TestForcedCleaning(t *testing.T) {
 	a.expect("85 % is not above 85", 0, 7)
 
 	// 0.6 files above the ratio: one has to go.
-	a.diskUses(capacity/100*85 + testSegment*6/10)
+	a.diskUses(capacity/100*85 + storetest.SegmentBytes*6/10)
 	before, _ := a.fsys.DiskUsage("/s")
 	if before.UsedPercent() != 86 {
 		t.Fatalf("the disk is at %d %%", before.UsedPercent())
 	}
 	a.pass(0)
 	a.expect("one young file", 1, 7)
-	if got := a.s.Retention(); got.Forced != 1 || got.PendingBytes != testSegment {
+	if got := a.s.Retention(); got.Forced != 1 || got.PendingBytes != storetest.SegmentBytes {
 		t.Errorf("%+v, the blocks of a mapped file stay until its readers are gone", got)
 	}
 	a.pass(0)
 	a.expect("what is pending counts as free", 1, 7)
-	for range unmapGraceTicks + 1 {
+	for range commitlog.UnmapGraceTicks + 1 {
 		a.s.tick()
 	}
 	a.pass(0)
 	a.expect("after the grace", 1, 7)
 	after, _ := a.fsys.DiskUsage("/s")
-	if got := a.s.Retention(); got.PendingBytes != 0 || got.Bytes != testSegment || before.Used-after.Used < testSegment-2*sysio.PageSize {
+	if got := a.s.Retention(); got.PendingBytes != 0 || got.Bytes != storetest.SegmentBytes || before.Used-after.Used < storetest.SegmentBytes-2*sysio.PageSize {
 		t.Errorf("%+v, the disk has %d bytes more", got, before.Used-after.Used)
 	}
 
@@ -235,7 +239,7 @@ func TestForcedCleaning(t *testing.T) {
 	a.pass(0)
 	a.expect("the last file stays", 7, 7)
 
-	a = newAged(t, func(s *settings) { s.retention.forced = false })
+	a = newAged(t, func(s *base.Settings) { s.Retention.Forced = false })
 	a.fill(8)
 	a.diskAt(95)
 	a.pass(0)
@@ -254,7 +258,7 @@ func TestQuicklyWrittenDisksUnmapAhead(t *testing.T) {
 				a.s.tick()
 				a.fill(4 + (n+1)*perTick)
 			}
-			for range unmapGraceTicks + 1 { // nobody writes any more
+			for range commitlog.UnmapGraceTicks + 1 { // nobody writes any more
 				a.s.tick()
 			}
 			if got := a.s.Retention().UsedPercent; got > 75 {
@@ -331,7 +335,7 @@ func TestCandidatesAreUnmappedEarly(t *testing.T) {
 	a := newAged(t)
 	a.fill(8)
 	a.diskAt(80)
-	for range unmapGraceTicks + 2 {
+	for range commitlog.UnmapGraceTicks + 2 {
 		a.s.tick()
 	}
 	a.s.log.AwaitAllocator()
@@ -357,7 +361,7 @@ func TestCandidatesAreUnmappedEarly(t *testing.T) {
 func TestUnsyncedFileStays(t *testing.T) {
 	a := newAged(t)
 	q := a.s.Queue("T", 0)
-	for a.s.Wrote() < 3*testSegment {
+	for a.s.Wrote() < 3*storetest.SegmentBytes {
 		send(t, a.s, q, strings.Repeat("x", 1000))
 	}
 	a.pass(88 * time.Hour)
@@ -377,10 +381,10 @@ func TestUnsyncedFileStays(t *testing.T) {
 func TestFailingRemoval(t *testing.T) {
 	a := newAged(t)
 	a.fill(4)
-	heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: fileName(testSegment)})
+	heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: format.FileName(storetest.SegmentBytes)})
 	a.pass(88 * time.Hour)
 	a.expect("the second cannot be removed", 1, 3)
-	if n, err := a.s.ReadAt(make([]byte, 100), testSegment); n != 100 || err != nil {
+	if n, err := a.s.ReadAt(make([]byte, 100), storetest.SegmentBytes); n != 100 || err != nil {
 		t.Errorf("it can be read: %d, %v", n, err)
 	}
 	heal()
@@ -392,7 +396,7 @@ func TestFailingRemoval(t *testing.T) {
 func TestQueuesFollowTheLog(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		t.Run(fmt.Sprint("clean=", clean), func(t *testing.T) {
-			a := newAged(t, byWrites, func(s *settings) { s.queueFileBytes = 50 * unitBytes })
+			a := newAged(t, byWrites, func(s *base.Settings) { s.QueueFileBytes = 50 * format.UnitBytes })
 			a.fill(8)
 			busy, idle := a.s.Queue("T", 0), a.s.Queue("Idle", 3)
 			var told []Trim
@@ -428,11 +432,11 @@ func TestQueuesFollowTheLog(t *testing.T) {
 			if len(told) != 1 || told[0] != (Trim{busy, 0, busy.Min()}) {
 				t.Errorf("told: %+v", told)
 			}
-			entries, err := a.fsys.ReadDir(dirOf(a.set.queueDir, busy))
+			entries, err := a.fsys.ReadDir(dirOf(a.set.QueueDir, busy))
 			if err != nil {
 				t.Fatal(err)
 			}
-			if first := entries[0].Name; first != fileName(int64(busy.Min())/50*50*unitBytes) {
+			if first := entries[0].Name; first != format.FileName(int64(busy.Min())/50*50*format.UnitBytes) {
 				t.Errorf("the queue's files begin with %s, its minimum is %d", first, busy.Min())
 			}
 			if _, err := busy.ReadUnits(make([]Unit, 1), 0); !errors.Is(err, ErrOutOfRange) {
@@ -475,7 +479,7 @@ func TestReadersBesideDeletions(t *testing.T) {
 	a.fill(30)
 	q := a.s.Queue("T", 0)
 	units := unitsOf(t, q)
-	for range unmapGraceTicks + 2 {
+	for range commitlog.UnmapGraceTicks + 2 {
 		a.s.log.Tick(0, 0) // preads and slices
 	}
 	stop, done := make(chan struct{}), make(chan error, 3)
@@ -503,7 +507,7 @@ func TestReadersBesideDeletions(t *testing.T) {
 			}
 		}()
 	}
-	a.set.retention.batch = 1
+	a.set.Retention.Batch = 1
 	a.now.Add(88 * time.Hour.Milliseconds())
 	for range 3 {
 		a.pass(0)
@@ -515,8 +519,8 @@ func TestReadersBesideDeletions(t *testing.T) {
 		}
 	}
 	a.pass(0)
-	for start := int64(0); start < int64(a.s.MinPhy()); start += testSegment {
-		if a.s.cold.acquire(fileKey{start: start}) != nil {
+	for start := int64(0); start < int64(a.s.MinPhy()); start += storetest.SegmentBytes {
+		if a.s.cold.Acquire(base.FileKey{Start: start}) != nil {
 			t.Errorf("the deleted file at %d is still open", start)
 		}
 	}
@@ -524,7 +528,7 @@ func TestReadersBesideDeletions(t *testing.T) {
 
 // The goroutine runs by its interval, after a first delay.
 func TestCleanerRunsByItself(t *testing.T) {
-	a := newAged(t, func(s *settings) { s.retention.every = 5 * time.Millisecond })
+	a := newAged(t, func(s *base.Settings) { s.Retention.Every = 5 * time.Millisecond })
 	a.fill(4)
 	deleted := make(chan struct{})
 	a.s.OnTrim(func(message.PhyOffset, []Trim) { close(deleted) })
@@ -543,8 +547,8 @@ func TestAnEmptyLogKeepsItsPlace(t *testing.T) {
 	first, begin := q.Min(), a.s.MinPhy()
 	for restart := range 3 {
 		closeTest(t, a.s, true)
-		if path := filepath.Join(a.set.logDir, fileName(2*testSegment)); restart == 0 {
-			if err := errors.Join(setLength(a.fsys, path, 100), setLength(a.fsys, path, testSegment)); err != nil {
+		if path := filepath.Join(a.set.LogDir, format.FileName(2*storetest.SegmentBytes)); restart == 0 {
+			if err := errors.Join(base.SetLength(a.fsys, path, 100), base.SetLength(a.fsys, path, storetest.SegmentBytes)); err != nil {
 				t.Fatal(err)
 			}
 		}

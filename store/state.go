@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store/datadir"
 )
 
 // saveState replaces the state file. It is an aid, not a need: when it cannot be written, an older one must not speak for
@@ -27,41 +28,41 @@ func (s *Store) saveStateNowAndThen() {
 }
 
 func (s *Store) saveStateLocked(running bool) {
-	path := filepath.Join(s.set.root, stateName)
+	path := filepath.Join(s.set.Root, datadir.StateName)
 	st, err := s.stateOf(running)
 	if err == nil {
-		err = WriteState(s.fsys, s.set.root, st)
+		err = datadir.WriteState(s.fsys, s.set.Root, st)
 	}
 	if err == nil {
 		return
 	}
 	s.logger.Warn("the state file cannot be written; the next start will take longer", "file", path, "error", err)
 	if err := s.fsys.Remove(path); err == nil {
-		_ = s.fsys.SyncDir(s.set.root)
+		_ = s.fsys.SyncDir(s.set.Root)
 	}
 }
 
 // stateOf collects what the state file says about the store now.
-func (s *Store) stateOf(running bool) (*savedState, error) {
-	st := &savedState{
-		running: running, boot: bootID(s.fsys), run: s.dir.Run,
-		minPhy: s.log.MinPhy(), end: s.log.Wrote(), lastStore: s.log.LastStoreTime(),
-		segmentBytes: s.set.segmentBytes, queueFileBytes: s.set.queueFileBytes,
-		checkpoint: s.dir.Checkpoint.now(), damagedCount: s.report.DamagedCount, damaged: s.report.Damaged,
+func (s *Store) stateOf(running bool) (*datadir.SavedState, error) {
+	st := &datadir.SavedState{
+		Running: running, Boot: datadir.BootID(s.fsys), Run: s.dir.Run,
+		MinPhy: s.log.MinPhy(), End: s.log.Wrote(), LastStore: s.log.LastStoreTime(),
+		SegmentBytes: s.set.SegmentBytes, QueueFileBytes: s.set.QueueFileBytes,
+		Checkpoint: s.dir.Checkpoint.Now(), DamagedCount: s.report.DamagedCount, Damaged: s.report.Damaged,
 	}
 	if s.DamageNoted() > 0 {
-		st.running, st.run = true, 0
+		st.Running, st.Run = true, 0
 	}
 	var err error
-	s.queues.each(func(q *Queue) bool {
-		var saved savedQueue
+	s.queues.Each(func(q *Queue) bool {
+		var saved datadir.SavedQueue
 		if saved, err = q.Snapshot(running); err == nil {
-			st.queues = append(st.queues, saved)
+			st.Queues = append(st.Queues, saved)
 		}
 		return err == nil
 	})
 	if err == nil && !running {
-		st.tail, err = tailSum(s.fsys, s.log.Segments(), st.end)
+		st.Tail, err = datadir.TailSum(s.fsys, s.log.Segments(), st.End)
 	}
 	return st, err
 }
@@ -73,9 +74,9 @@ func (s *Store) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffset) 
 	if s.queues.SyncFailed() {
 		return fmt.Errorf("store: checkpoint: %w", ErrSyncFailed)
 	}
-	s.dir.Checkpoint.setLogics(storeTime, phy)
-	s.dir.Checkpoint.setPhysic(s.log.FlushedStoreTime())
-	if err := s.dir.Checkpoint.save(true); err != nil {
+	s.dir.Checkpoint.SetLogics(storeTime, phy)
+	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	if err := s.dir.Checkpoint.Save(true); err != nil {
 		return err
 	}
 	s.saveStateNowAndThen()

@@ -14,12 +14,16 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // closedStore fills three queues over several files and closes cleanly.
-func closedStore(t *testing.T) (*faultfs.FS, settings, map[place]message.PhyOffset) {
+func closedStore(t *testing.T) (*faultfs.FS, base.Settings, map[place]message.PhyOffset) {
 	t.Helper()
-	fsys, set := faultfs.New(), testSettings(memoryRoot)
+	fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
 	a, b, c := s.Queue("A", 0), s.Queue("B", 1), s.Queue("C", 2)
 	send(t, s, c, "early and never again")
@@ -78,30 +82,32 @@ func TestCleanStartLooksAtNoRecord(t *testing.T) {
 // Whatever happens to the files between two runs: no message goes missing that the log has, none is shown twice, no offset is given
 // out twice.
 func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
-	set := testSettings(memoryRoot)
-	queue := func(topic string, id string) string { return filepath.Join(set.queueDir, topic, id) }
+	set := storetest.Settings(memoryRoot)
+	queue := func(topic string, id string) string { return filepath.Join(set.QueueDir, topic, id) }
 	changes := map[string]func(fsys *faultfs.FS) error{
-		"no state file":      func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.root, stateName)) },
-		"damaged state file": func(fsys *faultfs.FS) error { return setLength(fsys, filepath.Join(set.root, stateName), 100) },
-		"no checkpoint":      func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.root, checkpointName)) },
-		"no queue folder":    func(fsys *faultfs.FS) error { return removeAll(fsys, queue("C", "2")) },
-		"no queues":          func(fsys *faultfs.FS) error { return removeAll(fsys, set.queueDir) },
-		"no newest file": func(fsys *faultfs.FS) error {
-			return fsys.Remove(dataPath(queue("A", "0"), 2*testQueueFile))
+		"no state file": func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.Root, datadir.StateName)) },
+		"damaged state file": func(fsys *faultfs.FS) error {
+			return base.SetLength(fsys, filepath.Join(set.Root, datadir.StateName), 100)
 		},
-		"no oldest file": func(fsys *faultfs.FS) error { return fsys.Remove(dataPath(queue("A", "0"), 0)) },
+		"no checkpoint":   func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.Root, format.CheckpointName)) },
+		"no queue folder": func(fsys *faultfs.FS) error { return removeAll(fsys, queue("C", "2")) },
+		"no queues":       func(fsys *faultfs.FS) error { return removeAll(fsys, set.QueueDir) },
+		"no newest file": func(fsys *faultfs.FS) error {
+			return fsys.Remove(format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes))
+		},
+		"no oldest file": func(fsys *faultfs.FS) error { return fsys.Remove(format.DataPath(queue("A", "0"), 0)) },
 		"zeroed tail": func(fsys *faultfs.FS) error {
-			writeRaw(t, fsys, dataPath(queue("A", "0"), 2*testQueueFile), 90*unitBytes, make([]byte, 10*unitBytes))
+			writeRaw(t, fsys, format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes), 90*format.UnitBytes, make([]byte, 10*format.UnitBytes))
 			return nil
 		},
 		"one more entry": func(fsys *faultfs.FS) error {
-			var unit [unitBytes]byte
-			encodeUnit(unit[:], Unit{Phy: 0, Size: 100})
-			writeRaw(t, fsys, dataPath(queue("C", "2"), 0), unitBytes, unit[:])
+			var unit [format.UnitBytes]byte
+			format.EncodeUnit(unit[:], Unit{Phy: 0, Size: 100})
+			writeRaw(t, fsys, format.DataPath(queue("C", "2"), 0), format.UnitBytes, unit[:])
 			return nil
 		},
 		"abort file": func(fsys *faultfs.FS) error {
-			return writeWhole(fsys, filepath.Join(set.root, abortName), "1")
+			return base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), "1")
 		},
 		"killed, and then the original was, with the same process id": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
@@ -110,25 +116,25 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 		"killed, and then an original was that leaves the abort file alone": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
-			text, err := sysio.ReadFile(fsys, filepath.Join(set.root, abortName))
+			text, err := sysio.ReadFile(fsys, filepath.Join(set.Root, datadir.AbortName))
 			return errors.Join(err, diedOn(t, fsys, string(text)))
 		},
 		"killed, and the lock file is gone": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
-			return errors.Join(diedOn(t, fsys, "1"), fsys.Remove(filepath.Join(set.root, lockName)))
+			return errors.Join(diedOn(t, fsys, "1"), fsys.Remove(filepath.Join(set.Root, datadir.LockName)))
 		},
 		"garbage behind the end": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			end := s.Wrote()
 			closeTest(t, s, true)
-			writeRaw(t, fsys, dataPath(set.logDir, int64(end-end%testSegment)), int64(end%testSegment), []byte("garbage"))
+			writeRaw(t, fsys, format.DataPath(set.LogDir, int64(end-end%storetest.SegmentBytes)), int64(end%storetest.SegmentBytes), []byte("garbage"))
 			return nil
 		},
 		"closed by another broker after a crash of this one": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
-			writeRaw(t, fsys, dataPath(queue("A", "0"), 2*testQueueFile), 90*unitBytes, make([]byte, 10*unitBytes))
-			return fsys.Remove(filepath.Join(set.root, abortName))
+			writeRaw(t, fsys, format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes), 90*format.UnitBytes, make([]byte, 10*format.UnitBytes))
+			return fsys.Remove(filepath.Join(set.Root, datadir.AbortName))
 		},
 		"killed, and a queue that slept is gone": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
@@ -156,23 +162,23 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 // file in place), and a queue that is not as it was.
 func diedOn(t *testing.T, fsys *faultfs.FS, abort string) error {
 	t.Helper()
-	set := testSettings(memoryRoot)
-	writeRaw(t, fsys, filepath.Join(set.root, lockName), 0, []byte("lock"))
-	foreign, err := sysio.ReadFile(fsys, dataPath(filepath.Join(set.queueDir, "C", "2"), 0))
+	set := storetest.Settings(memoryRoot)
+	writeRaw(t, fsys, filepath.Join(set.Root, datadir.LockName), 0, []byte("lock"))
+	foreign, err := sysio.ReadFile(fsys, format.DataPath(filepath.Join(set.QueueDir, "C", "2"), 0))
 	if err != nil {
 		return err
 	}
-	writeRaw(t, fsys, dataPath(filepath.Join(set.queueDir, "A", "0"), 0), 20*unitBytes, foreign[:unitBytes])
-	return writeWhole(fsys, filepath.Join(set.root, abortName), abort)
+	writeRaw(t, fsys, format.DataPath(filepath.Join(set.QueueDir, "A", "0"), 0), 20*format.UnitBytes, foreign[:format.UnitBytes])
+	return base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), abort)
 }
 
 // A start that was cut off in its recovery leaves the directory known as this broker's: the next one does the same, not more.
 func TestCutOffStartIsStillKnown(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings(memoryRoot)
+	set := storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
 	var last Message
-	for s.Wrote() < 3*testSegment {
+	for s.Wrote() < 3*storetest.SegmentBytes {
 		last = send(t, s, s.Queue("T", 0), "x")
 	}
 	mustDispatch(t, s, 0)
@@ -181,7 +187,7 @@ func TestCutOffStartIsStillKnown(t *testing.T) {
 	}
 	run := s.dir.Run
 	s.abandon()
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: dataPath(set.logDir, int64(last.PhyOffset-last.PhyOffset%testSegment)), Err: syscall.EIO, Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: format.DataPath(set.LogDir, int64(last.PhyOffset-last.PhyOffset%storetest.SegmentBytes)), Err: syscall.EIO, Times: 1})
 	if _, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 		t.Fatal("the start was not cut off")
 	}
@@ -195,7 +201,7 @@ func TestCutOffStartIsStillKnown(t *testing.T) {
 // A sync that failed leaves pages that the kernel takes for clean. What a killed process wrote is trusted, and written once more.
 func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	first := send(t, s, q, "x")
@@ -207,7 +213,7 @@ func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 		send(t, s, q, "x")
 	}
 	mustDispatch(t, s, 0)
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/0/" + fileName(0), Err: syscall.EIO, Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/0/" + format.FileName(0), Err: syscall.EIO, Times: 1})
 	if err := s.FlushQueues(0); err == nil {
 		t.Fatal("the sync did not fail")
 	}
@@ -243,7 +249,7 @@ func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 // A machine that goes down between the state file and the end of the abort file was closed cleanly.
 func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
@@ -265,13 +271,13 @@ func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 // Without room for the state file everything works, and the next start looks at the log.
 func TestStateFileThatCannotBeWritten(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: "/s/" + stateName, Err: syscall.ENOSPC})
+	set := storetest.Settings("/s")
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: "/s/" + datadir.StateName, Err: syscall.ENOSPC})
 	s := openTest(t, fsys, set)
 	send(t, s, s.Queue("T", 0), "x")
 	mustDispatch(t, s, 0)
 	closeTest(t, s, true)
-	if _, err := fsys.Stat("/s/" + stateName); !errors.Is(err, os.ErrNotExist) {
+	if _, err := fsys.Stat("/s/" + datadir.StateName); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("there is a state file: %v", err)
 	}
 	s = openTest(t, fsys.Kill(), set)
@@ -285,11 +291,11 @@ func TestStateFileThatCannotBeWritten(t *testing.T) {
 // kill what follows the checkpoint.
 func TestStartsDoNotReadTheLog(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings(memoryRoot)
+	set := storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	var last Message
-	for s.Wrote() < 40*testSegment {
+	for s.Wrote() < 40*storetest.SegmentBytes {
 		last = send(t, s, q, strings.Repeat("x", 4000))
 	}
 	mustDispatch(t, s, 0)
@@ -299,18 +305,18 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 	if err := errors.Join(s.FlushQueues(0), s.SaveCheckpoint(last.StoreTimestamp, last.PhyOffset)); err != nil {
 		t.Fatal(err)
 	}
-	killed, end := fsys.Kill(), dataPath(set.logDir, int64(s.Wrote())) // what lies behind was made ahead
+	killed, end := fsys.Kill(), format.DataPath(set.LogDir, int64(s.Wrote())) // what lies behind was made ahead
 	closeTest(t, s, true)
 	for name, disk := range map[string]*faultfs.FS{"clean": fsys, "killed": killed} {
 		var read atomic.Int64
 		disk.Observe(func(e faultfs.Event) {
-			if e.Op == faultfs.OpRead && e.Done && strings.HasPrefix(e.Path, set.logDir) && e.Path < end {
+			if e.Op == faultfs.OpRead && e.Done && strings.HasPrefix(e.Path, set.LogDir) && e.Path < end {
 				read.Add(e.N)
 			}
 		})
 		s := openTest(t, disk, set)
 		disk.Observe(nil)
-		if limit := int64(3 * testSegment); read.Load() > limit {
+		if limit := int64(3 * storetest.SegmentBytes); read.Load() > limit {
 			t.Errorf("%s: %d bytes of the log were read", name, read.Load())
 		}
 		if r := s.Recovery(); r.Checked > 1 || r.RedispatchFrom != r.End {
@@ -323,18 +329,18 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 // A log that ended where a file ends, behind the mark that says so, and lost what was in front of that mark.
 func TestATailLostInFrontOfAnEndMarkIsNoticed(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s", byWrites)
+	set := storetest.Settings("/s", byWrites)
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 3, true)
 	second := unitsOf(t, s.Queue("T", 0))[1]
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: fileName(testSegment), Times: 1}) // the record behind the mark
-	batch := []Message{newMessage(s.Queue("T", 0), strings.Repeat("x", testSegment-300))}
-	if s.Append(batch); batch[0].Err == nil || s.Wrote() != testSegment {
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(storetest.SegmentBytes), Times: 1}) // the record behind the mark
+	batch := []Message{newMessage(s.Queue("T", 0), strings.Repeat("x", storetest.SegmentBytes-300))}
+	if s.Append(batch); batch[0].Err == nil || s.Wrote() != storetest.SegmentBytes {
 		t.Fatalf("append: %v, the log ends at %d", batch[0].Err, s.Wrote())
 	}
 	closeTest(t, s, true)
-	path := filepath.Join(set.logDir, fileName(0))
-	if err := errors.Join(setLength(fsys, path, int64(second.Phy)), setLength(fsys, path, testSegment)); err != nil {
+	path := filepath.Join(set.LogDir, format.FileName(0))
+	if err := errors.Join(base.SetLength(fsys, path, int64(second.Phy)), base.SetLength(fsys, path, storetest.SegmentBytes)); err != nil {
 		t.Fatal(err)
 	}
 	s = openTest(t, fsys, set)

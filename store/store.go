@@ -9,18 +9,24 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/commitlog"
+	"peregrine/store/consumequeue"
+	"peregrine/store/datadir"
+	"peregrine/store/index"
+	"peregrine/store/internal/base"
+	"peregrine/store/recovery"
 )
 
 // Store is an open store directory.
 type Store struct {
 	fsys   sysio.FS
-	set    settings
+	set    base.Settings
 	logger *slog.Logger
 
-	cold    *fileCache
-	dir     *Dir
+	cold    *base.FileCache
+	dir     *datadir.Dir
 	log     *CommitLog
-	queues  *Table
+	queues  *consumequeue.Table
 	index   *Index // nil: switched off
 	cleaner *cleaner
 	report  RecoveryReport
@@ -44,22 +50,22 @@ type Store struct {
 	closeErr  error
 }
 
-func open(fsys sysio.FS, set settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress)) (*Store, error) {
-	env := NewEnv(fsys, set, logger, openFilesMax)
-	dir, err := OpenDir(env)
+func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress)) (*Store, error) {
+	env := base.NewEnv(fsys, set, logger, openFilesMax)
+	dir, err := datadir.Open(env)
 	if err != nil {
 		return nil, err
 	}
 	s := &Store{fsys: fsys, set: env.Settings, logger: logger, cold: env.Files, dir: dir, quit: make(chan struct{})}
-	s.log = NewLog(env, now)
-	s.queues = NewTable(env, dir, s.log, func() { s.saveState(true) })
-	if s.report, err = Run(env, dir, s.log, s.queues, progress); err != nil {
+	s.log = commitlog.New(env, now)
+	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
+	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err != nil {
 		s.release()
 		return nil, err
 	}
 	s.saveState(true) // before preallocation, which makes the directory differ from the state of a clean shutdown
-	recovered := LogState{End: s.report.End, Clean: s.report.Clean, Whole: s.report.Whole, Damaged: s.report.Damaged}
-	if s.index, err = NewIndex(env, dir, s.log, recovered); err != nil {
+	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, Whole: s.report.Whole, Damaged: s.report.Damaged}
+	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {
 		s.release()
 		return nil, err
 	}
@@ -67,12 +73,12 @@ func open(fsys sysio.FS, set settings, logger *slog.Logger, now func() message.M
 	s.cleaner = newCleaner(s)
 	s.log.Prime()
 	s.checkDisk()
-	s.log.start()
-	if set.tickEvery > 0 {
+	s.log.Start()
+	if set.TickEvery > 0 {
 		s.running.Add(1)
 		go s.tickLoop()
 	}
-	if set.retention.every > 0 {
+	if set.Retention.Every > 0 {
 		s.running.Add(1)
 		go s.cleaner.run()
 	}
@@ -82,7 +88,7 @@ func open(fsys sysio.FS, set settings, logger *slog.Logger, now func() message.M
 // tickLoop does what is due once a second. Nobody else calls tick.
 func (s *Store) tickLoop() {
 	defer s.running.Done()
-	tick := time.NewTicker(s.set.tickEvery)
+	tick := time.NewTicker(s.set.TickEvery)
 	defer tick.Stop()
 	for {
 		select {
@@ -96,12 +102,12 @@ func (s *Store) tickLoop() {
 
 func (s *Store) tick() {
 	s.checkDisk()
-	if s.log.Tick(hotWindow(), s.doomedFiles()) > 0 && s.cleaner.pending.Load() > 0 {
+	if s.log.Tick(commitlog.HotWindow(), s.doomedFiles()) > 0 && s.cleaner.pending.Load() > 0 {
 		s.cleaner.poke()
 	}
-	s.queues.sweepRings()
-	s.dir.Checkpoint.setPhysic(s.log.FlushedStoreTime())
-	if err := s.dir.Checkpoint.save(false); err != nil {
+	s.queues.SweepRings()
+	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	if err := s.dir.Checkpoint.Save(false); err != nil {
 		s.logger.Warn("write the checkpoint", "error", err)
 	}
 }
@@ -117,17 +123,17 @@ func (s *Store) Close(clean bool) error {
 
 func (s *Store) close(clean bool) error {
 	close(s.quit)
-	s.log.stop()
+	s.log.Stop()
 	s.running.Wait()
 	err := s.cleaner.finish()
 	_, syncErr := s.log.Sync(s.log.Wrote())
 	err = errors.Join(err, syncErr)
 	err = errors.Join(err, s.FlushQueues(0))
-	s.dir.Checkpoint.setPhysic(s.log.FlushedStoreTime())
-	err = errors.Join(err, s.dir.Checkpoint.save(true), s.log.DropUnused())
+	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	err = errors.Join(err, s.dir.Checkpoint.Save(true), s.log.DropUnused())
 	if err == nil && clean && !s.queues.SyncFailed() {
 		s.saveState(false)
-		err = markStopped(s.fsys, s.set.root)
+		err = datadir.MarkStopped(s.fsys, s.set.Root)
 	} else {
 		s.logger.Warn("the store was not closed cleanly; the next start recovers as after a crash", "error", err)
 	}
@@ -141,7 +147,7 @@ func (s *Store) release() {
 		s.cleaner.letGo()
 	}
 	s.log.Close()
-	s.cold.closeAll()
+	s.cold.CloseAll()
 	if s.index != nil {
 		s.index.Close()
 	}

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"peregrine/store/format"
 )
 
 // DeleteTopic deletes the queues of a topic with their files. Messages of the topic that are in the log already, dispatched
@@ -12,19 +14,19 @@ import (
 // was handed out before is refused with ErrQueueGone. A topic without queues is fine. After an error the topic takes
 // no messages until the call was made again and succeeded.
 func (s *Store) DeleteTopic(topic string) error {
-	if !topicCanBeStored(topic) || strings.ContainsAny(topic, "\n") {
+	if !format.TopicCanBeStored(topic) || strings.ContainsAny(topic, "\n") {
 		return nil // nothing can be stored in it
 	}
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
-	queues := s.queues.ofTopic(topic)
+	queues := s.queues.OfTopic(topic)
 	if len(queues) == 0 {
 		return nil
 	}
 	mark, err := s.queues.Seal(queues)
 	if err == nil {
 		// Else a power cut could leave a log that ends before the mark, and whoever opens it next might append there.
-		_, err = s.log.Sync(mark.at)
+		_, err = s.log.Sync(mark.At)
 	}
 	if err != nil {
 		return fmt.Errorf("store: delete a topic: %w", err)
@@ -42,7 +44,7 @@ func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted int, e
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
 	var expired []*Queue
-	s.queues.each(func(q *Queue) bool {
+	s.queues.Each(func(q *Queue) bool {
 		if q.Max() > 0 && q.Min() == q.Max() && q.Next() == q.Max() && !keep(q.Topic()) {
 			expired = append(expired, q)
 		}
@@ -61,7 +63,7 @@ func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted int, e
 // Topics returns the topics that have a queue, sorted.
 func (s *Store) Topics() []string {
 	names := map[string]bool{}
-	s.queues.each(func(q *Queue) bool { names[q.Topic()] = true; return true })
+	s.queues.Each(func(q *Queue) bool { names[q.Topic()] = true; return true })
 	return slices.Sorted(maps.Keys(names))
 }
 

@@ -10,6 +10,10 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // sendAll appends count messages to a queue; dispatched ones are visible.
@@ -71,7 +75,7 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 	for name, end := range ends {
 		t.Run(name, func(t *testing.T) {
 			fsys := faultfs.New()
-			set := testSettings("/s", func(s *settings) { s.queueFileBytes = 7 * unitBytes })
+			set := storetest.Settings("/s", func(s *base.Settings) { s.QueueFileBytes = 7 * format.UnitBytes })
 			s := openTest(t, fsys, set)
 			defer func() { s.abandon() }()
 			sendAll(t, s, "T", "old", 30, true)
@@ -127,10 +131,10 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 // A kill in the middle of a deletion: the next start ends it. A failure leaves a topic that takes nothing until the deletion
 // succeeded.
 func TestInterruptedTopicDeletion(t *testing.T) {
-	for _, path := range []string{deletedName + "*", fileName(0), "0", "T"} {
+	for _, path := range []string{datadir.DeletedName + "*", format.FileName(0), "0", "T"} {
 		t.Run(path, func(t *testing.T) {
 			fsys := faultfs.New()
-			set := testSettings("/s")
+			set := storetest.Settings("/s")
 			s := openTest(t, fsys, set)
 			defer func() { s.abandon() }()
 			sendAll(t, s, "T", "old", 3, true)
@@ -148,7 +152,7 @@ func TestInterruptedTopicDeletion(t *testing.T) {
 			if s.Append(batch); !errors.Is(batch[0].Err, ErrQueueGone) {
 				t.Errorf("append: %v", batch[0].Err)
 			}
-			remembered := path != deletedName+"*"
+			remembered := path != datadir.DeletedName+"*"
 			killed := fsys.Kill()
 			killed.Inject(faultfs.Fault{Op: faultfs.OpUsage, Times: 1})
 			second := openTest(t, killed, set)
@@ -184,8 +188,8 @@ func TestListOfDeletedTopics(t *testing.T) {
 		t.Fatal(err)
 	}
 	line := fmt.Sprintf("%d,%d Gone2\n", a.s.Wrote(), a.s.LastStoreTime())
-	for _, name := range []string{deletedName, deletedCopy} {
-		if data, err := sysio.ReadFile(a.fsys, "/s/"+name); err != nil || string(data) != deletedSum([]byte(line))+"\n"+line {
+	for _, name := range []string{datadir.DeletedName, datadir.DeletedCopy} {
+		if data, err := sysio.ReadFile(a.fsys, "/s/"+name); err != nil || string(data) != datadir.DeletedSum([]byte(line))+"\n"+line {
 			t.Errorf("%s: %q, %v", name, data, err)
 		}
 	}

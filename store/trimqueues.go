@@ -26,12 +26,12 @@ func (c *cleaner) trim() {
 		return
 	}
 	var queues []*Queue
-	c.s.queues.each(func(q *Queue) bool { queues = append(queues, q); return true })
+	c.s.queues.Each(func(q *Queue) bool { queues = append(queues, q); return true })
 	if minPhy > c.trimmed {
 		var trims []Trim
 		failed := false
 		for _, q := range queues {
-			from, to, err := q.correctMin(minPhy)
+			from, to, err := q.CorrectMin(minPhy)
 			if err != nil {
 				c.s.logger.Warn("find the first readable entry of a queue", "topic", q.Topic(), "queue", int32(q.ID()), "error", err)
 				failed = true
@@ -61,13 +61,13 @@ func (c *cleaner) trim() {
 		}
 	}
 	for _, q := range queues {
-		n, err := q.deleteBelowMin()
+		n, err := q.DeleteBelowMin()
 		if err != nil {
 			c.s.logger.Warn("delete the oldest files of a queue", "topic", q.Topic(), "queue", int32(q.ID()), "error", err)
 			c.leftovers = true
 		}
 		c.counts.queueFiles.Add(int64(n))
-		if n > 0 && !c.pause(c.set().queuePause) {
+		if n > 0 && !c.pause(c.set().QueuePause) {
 			c.leftovers = true
 			return
 		}
@@ -83,8 +83,8 @@ func (c *cleaner) finish() error {
 		return nil
 	}
 	var failed error
-	c.s.queues.each(func(q *Queue) bool {
-		_, _, err := q.correctMin(minPhy)
+	c.s.queues.Each(func(q *Queue) bool {
+		_, _, err := q.CorrectMin(minPhy)
 		failed = errors.Join(failed, err)
 		return true
 	})

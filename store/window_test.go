@@ -10,15 +10,18 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
 )
 
 // What this run has neither written nor scanned is not taken to be in memory.
 func TestOldLogIsNotHotAfterAStart(t *testing.T) {
 	fsys := faultfs.New()
-	set := testSettings("/s")
+	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
-	for s.Wrote() < 3*testSegment+100 {
+	for s.Wrote() < 3*storetest.SegmentBytes+100 {
 		send(t, s, q, strings.Repeat("x", 1000))
 	}
 	mustDispatch(t, s, 0)
@@ -37,7 +40,7 @@ func TestOldLogIsNotHotAfterAStart(t *testing.T) {
 		s.tick()
 	}
 	buf := make([]byte, 100)
-	for _, phy := range []message.PhyOffset{0, testSegment, last - 50} {
+	for _, phy := range []message.PhyOffset{0, storetest.SegmentBytes, last - 50} {
 		if n, err := s.ReadAt(buf[:50], phy); n != 50 || err != nil {
 			t.Errorf("read at %d: %d, %v", phy, n, err)
 		}
@@ -57,10 +60,10 @@ func TestReadAheadIsWhatTheKeySays(t *testing.T) {
 				mu.Unlock()
 			}
 		})
-		set := testSettings("/s", func(set *settings) { set.readAhead = readAhead })
+		set := storetest.Settings("/s", func(set *base.Settings) { set.ReadAhead = readAhead })
 		s := openTest(t, x, set)
 		q := s.Queue("T", 0)
-		for s.Wrote() < 3*testSegment {
+		for s.Wrote() < 3*storetest.SegmentBytes {
 			send(t, s, q, strings.Repeat("x", 1000))
 		}
 		closeTest(t, s, true)
@@ -70,7 +73,7 @@ func TestReadAheadIsWhatTheKeySays(t *testing.T) {
 		}
 		closeTest(t, s, true)
 		for i := range 3 {
-			if name := fileName(int64(i) * testSegment); advised[name] == readAhead {
+			if name := format.FileName(int64(i) * storetest.SegmentBytes); advised[name] == readAhead {
 				t.Errorf("dataReadAheadEnable=%v: %s is advised: %v", readAhead, name, advised[name])
 			}
 		}
@@ -79,7 +82,7 @@ func TestReadAheadIsWhatTheKeySays(t *testing.T) {
 
 // The keys arrive where they are used.
 func TestKeysOfMappingReachTheStore(t *testing.T) {
-	of := func(lines ...string) settings {
+	of := func(lines ...string) base.Settings {
 		cfg, _, err := config.Load(append([]string{"storePathRootDir=/s"}, lines...), func(string) string { return "" }, os.ReadFile)
 		if err != nil {
 			t.Fatal(err)
@@ -90,13 +93,13 @@ func TestKeysOfMappingReachTheStore(t *testing.T) {
 		}
 		return set
 	}
-	if set := of(); set.warm || set.direct || !set.readAhead || set.warmStepBytes != 16<<20 {
+	if set := of(); set.Warm || set.Direct || !set.ReadAhead || set.WarmStepBytes != 16<<20 {
 		t.Errorf("defaults: %+v", set)
 	}
-	if set := of("warmMapedFileEnable=true", "flushLeastPagesWhenWarmMapedFile=3", "dataReadAheadEnable=false"); !set.warm || set.readAhead || set.warmStepBytes != 3*4096 {
+	if set := of("warmMapedFileEnable=true", "flushLeastPagesWhenWarmMapedFile=3", "dataReadAheadEnable=false"); !set.Warm || set.ReadAhead || set.WarmStepBytes != 3*4096 {
 		t.Errorf("set: %+v", set)
 	}
-	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.warm || !set.direct {
+	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.Warm || !set.Direct {
 		t.Errorf("writeWithoutMmap: %+v", set)
 	}
 }

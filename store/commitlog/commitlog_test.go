@@ -1,0 +1,98 @@
+package commitlog
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/storetest"
+)
+
+// What left the hot window is unmapped after a grace, read with pread, and never promised to be hot; what is not durable yet
+// stays mapped, because the sync needs it.
+func TestHotWindowMovesOn(t *testing.T) {
+	fsys := faultfs.New()
+	l := openLog(t, fsys, storetest.Settings("/s"))
+	q := new(Sequence)
+	var sent []message.PhyOffset
+	for l.Wrote() < 20*storetest.SegmentBytes {
+		sent = append(sent, appendBody(t, l, q, strings.Repeat("x", 1000)))
+	}
+	const hot = 3 * storetest.SegmentBytes
+	l.Tick(hot, 0)
+	if l.Slice(0, 10) == nil || l.files.Load().files[0].view.Load() == nil {
+		t.Fatal("a file that is not synced was unmapped")
+	}
+	if _, err := l.Sync(l.Wrote()); err != nil {
+		t.Fatal(err)
+	}
+	old := l.Slice(100, 50)
+	copied := string(old)
+	for tick := range UnmapGraceTicks + 1 {
+		l.Tick(hot, 0)
+		if l.IsHot(0) || l.Slice(0, 10) != nil {
+			t.Fatal("an old position is said to be hot")
+		}
+		if string(old) != copied { // would be SIGSEGV on a real file
+			t.Fatalf("a slice lost its bytes after %d ticks", tick)
+		}
+		if tick == UnmapGraceTicks-1 {
+			break // from here on it must not be touched
+		}
+	}
+	l.Tick(hot, 0)
+	if n := len(l.retired); n != 0 {
+		t.Errorf("%d files still wait to be unmapped", n)
+	}
+	if !l.IsHot(l.Wrote()-hot/2) || l.Slice(l.Wrote()-hot/2, 10) == nil {
+		t.Error("a new position is not hot")
+	}
+	for _, phy := range sent {
+		if _, err := l.ReadRecord(nil, phy, new(message.View)); err != nil {
+			t.Fatalf("record at %d: %v", phy, err)
+		}
+	}
+	if got := l.Slice(l.Wrote()-10, 10); got == nil {
+		t.Error("the newest bytes are not mapped")
+	}
+}
+
+// A file ahead of need that could neither be used nor taken back is made anew, and a stop that cannot delete it leaves those in front of
+// it: the next start would refuse a gap.
+func TestFileAheadThatCannotBeTakenBack(t *testing.T) {
+	for _, removable := range []bool{true, false} {
+		t.Run(fmt.Sprint(removable), func(t *testing.T) {
+			fsys := faultfs.New()
+			set := storetest.Settings("/s")
+			l := openLog(t, fsys, set)
+			l.alloc.stop()
+			orphan := l.files.Load().last().end()
+			path := "/s/commitlog/" + format.FileName(int64(orphan))
+			unmap := fsys.Inject(faultfs.Fault{Op: faultfs.OpMap | faultfs.OpRemove, Path: path})
+			if _, err := l.alloc.create(orphan, true); err == nil {
+				t.Fatal("no error")
+			}
+			unmap()
+			if removable {
+				if f, err := l.alloc.create(orphan, true); err != nil || f.start != orphan {
+					t.Fatalf("made anew: %v", err)
+				}
+			} else {
+				defer fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: path})()
+				if err := l.DropUnused(); err == nil {
+					t.Fatal("no error")
+				}
+			}
+			_, err := datadir.Inspect(fsys.Kill(), set)
+			l.alloc = newAllocator(l) // the cleanup stops it again
+			go l.alloc.run()
+			if err != nil {
+				t.Errorf("the next start refuses the directory: %v", err)
+			}
+		})
+	}
+}

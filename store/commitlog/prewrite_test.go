@@ -1,0 +1,120 @@
+package commitlog
+
+import (
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
+)
+
+// aheadWatch notes the syncs of the log that were not by CommitLog.Sync: they begin behind what was appended.
+type aheadWatch struct {
+	mu      sync.Mutex
+	wrote   func() message.PhyOffset
+	from    int64 // of the first one, -1 = none
+	to      int64 // of the last one
+	largest int64
+	bytes   int64
+}
+
+func watchAhead(x *faultfs.FS) *aheadWatch {
+	w := &aheadWatch{from: -1}
+	x.Observe(func(e faultfs.Event) {
+		start, ok := format.ParseFileName(filepath.Base(e.Path))
+		if !ok || !e.Done || e.Op != faultfs.OpSyncRange {
+			return
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		at := start + e.Off
+		if w.wrote == nil || at < int64(w.wrote()) {
+			return
+		}
+		if w.from < 0 {
+			w.from = at
+		}
+		w.to, w.largest = max(w.to, at+e.N), max(w.largest, e.N)
+		w.bytes += e.N
+	})
+	return w
+}
+
+// begin is for a store that is open now.
+func (w *aheadWatch) begin(l *CommitLog) {
+	w.mu.Lock()
+	w.wrote = l.Wrote
+	w.mu.Unlock()
+}
+
+func (w *aheadWatch) reached(to int64) func() bool {
+	return func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return w.to >= to
+	}
+}
+
+const aheadSegment = 4 * touchWindowBytes
+
+func largeFiles(set *base.Settings) { set.SegmentBytes = aheadSegment }
+
+func fill(t *testing.T, l *CommitLog, end message.PhyOffset) {
+	t.Helper()
+	q := new(Sequence)
+	for l.Wrote() < end {
+		appendBody(t, l, q, strings.Repeat("x", 1<<20))
+	}
+	if _, err := l.Sync(l.Wrote()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// In SYNC_FLUSH a bounded part ahead of the log is written, beyond the toucher's window, in small steps and each byte once.
+func TestSyncFlushWritesAhead(t *testing.T) {
+	x := faultfs.New()
+	w := watchAhead(x)
+	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
+	w.begin(l)
+	for end := message.PhyOffset(touchWindowBytes / 2); end <= touchWindowBytes; end += touchWindowBytes / 2 { // beyond the file's end
+		fill(t, l, end)
+		l.warm.poke() // as the ticker does
+		testutil.Eventually(t, "the background work", w.reached(int64(l.Wrote())+writeAheadBytes-writeAheadStepBytes))
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.largest > writeAheadStepBytes || w.bytes > w.to-w.from || w.to > int64(l.Wrote())+writeAheadBytes {
+		t.Errorf("%d bytes written from %d to %d, in steps of up to %d; the log ends at %d", w.bytes, w.from, w.to, w.largest, l.Wrote())
+	}
+}
+
+// ASYNC_FLUSH writes nothing ahead; warmMapedFileEnable does without waiting for the log, from the end of the toucher's window on.
+func TestWhoWritesAhead(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change func(*base.Settings)
+		ahead  bool
+	}{
+		{"ASYNC_FLUSH", func(*base.Settings) {}, false},
+		{"SYNC_FLUSH", withSyncFlush, true},
+		{"SYNC_FLUSH, writeWithoutMmap", func(set *base.Settings) { set.SyncFlush, set.Direct = true, true }, false},
+		{"warmMapedFileEnable", func(set *base.Settings) { set.Warm = true }, true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			l := openLog(t, faultfs.New(), storetest.Settings("/s", largeFiles, c.change))
+			if !c.ahead {
+				if l.warm != nil {
+					t.Error("somebody writes ahead")
+				}
+				return
+			}
+			testutil.Eventually(t, "the background work", func() bool { return l.Warm().AheadBytes > touchWindowBytes })
+		})
+	}
+}

@@ -1,0 +1,81 @@
+package commitlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// ReadRecord appends the record that begins at phy to dst and decodes it into v, which aliases the result. Only what may be
+// shown is read: confirmed, at its own place, body and properties undamaged. Otherwise dst is returned as it was, with
+// ErrOutOfRange, ErrNoRecord, or what reading failed with. Any goroutine; it may wait for the disk.
+func (l *CommitLog) ReadRecord(dst []byte, phy message.PhyOffset, v *message.View) ([]byte, error) {
+	end := l.Confirmed()
+	if phy < l.MinPhy() || phy >= end {
+		return dst, base.ErrOutOfRange
+	}
+	b, err := l.ReadAtMost(dst, phy, int(min(RecordFirstBytes, int64(end-phy))))
+	if err != nil {
+		return dst, err
+	}
+	record := b[len(dst):]
+	err = message.ParseView(record, v)
+	if errors.Is(err, message.ErrTornTail) && len(record) >= message.BlankBytes {
+		// Longer than the first read. A length is believed only if it can be one and the record claims this place.
+		size := int64(int32(binary.BigEndian.Uint32(record)))
+		if size <= l.set.SegmentBytes && size <= int64(end-phy) && format.NamesPosition(record, phy) {
+			if b, err = l.ReadAtMost(dst, phy, int(size)); err != nil {
+				return dst, err
+			}
+			err = message.ParseView(b[len(dst):], v)
+		}
+	}
+	if err == nil {
+		err = format.RecordFault(v, phy)
+	}
+	if err != nil {
+		return dst, fmt.Errorf("%w: %w", base.ErrNoRecord, err)
+	}
+	return b[:len(dst)+int(v.Size)], nil
+}
+
+// readAtMost appends up to n bytes of the log to dst, fewer where the file or the log ends. What is in memory is copied from the
+// mapping: consumers that are further behind than the units in memory reach still read the newest part of the log.
+func (l *CommitLog) ReadAtMost(dst []byte, phy message.PhyOffset, n int) ([]byte, error) {
+	if l.IsHot(phy) && l.IsResident(phy, phy+message.PhyOffset(n)) {
+		if b := l.Slice(phy, n); b != nil {
+			return append(dst, b...), nil
+		}
+	}
+	b := slices.Grow(dst, n)[:len(dst)+n]
+	got, err := l.ReadAt(b[len(dst):], phy)
+	return b[:len(dst)+got], err
+}
+
+// storeTime reads the store time of the record that a unit names, through prefix; false when it is not in the log any more.
+func (l *CommitLog) StoreTimeOf(u *format.Unit, prefix []byte) (message.Millis, bool) {
+	n := min(int(u.Size), len(prefix))
+	if b := l.Slice(u.Phy, n); b != nil {
+		return message.StoreTimeOf(b)
+	}
+	n, err := l.ReadAt(prefix[:n], u.Phy)
+	if err != nil {
+		return 0, false
+	}
+	return message.StoreTimeOf(prefix[:n])
+}
+
+// OldestStoreTime returns the store time of the first record of the log, -1 without one. It may wait for the disk.
+func (l *CommitLog) OldestStoreTime() message.Millis {
+	var prefix [message.StoreTimePrefixBytes]byte
+	n, err := l.ReadAt(prefix[:], l.MinPhy())
+	if stored, ok := message.StoreTimeOf(prefix[:n]); err == nil && ok {
+		return stored
+	}
+	return -1
+}

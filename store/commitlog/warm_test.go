@@ -1,0 +1,227 @@
+package commitlog
+
+import (
+	"errors"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
+)
+
+const warmSegment = 24 << 20 // larger than the toucher's window
+
+// pageWatch notes what is done to the pages of the log's files.
+type pageWatch struct {
+	mu       sync.Mutex
+	touched  map[string][]bool // by file, a value a page
+	dirty    int64             // touched by the warmer and not written yet
+	dirtyMax int64
+	locked   map[string]bool
+	tries    map[string]int // locks, by file
+}
+
+func watchPages(x *faultfs.FS) *pageWatch {
+	w := &pageWatch{touched: map[string][]bool{}, locked: map[string]bool{}, tries: map[string]int{}}
+	x.Observe(func(e faultfs.Event) {
+		if !e.Done {
+			return
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		name := filepath.Base(e.Path)
+		switch e.Op {
+		case faultfs.OpPopulate:
+			if w.touched[name] == nil {
+				w.touched[name] = make([]bool, warmSegment/sysio.PageSize)
+			}
+			for page := e.Off / sysio.PageSize; page*sysio.PageSize < e.Off+e.N; page++ {
+				w.touched[name][page] = true
+			}
+			if e.N > 0 && (name != format.FileName(0) || e.Off >= touchWindowBytes) {
+				w.dirty += e.N
+				w.dirtyMax = max(w.dirtyMax, w.dirty)
+			}
+		case faultfs.OpSyncRange:
+			w.dirty = max(0, w.dirty-e.N)
+		case faultfs.OpMemLock:
+			w.tries[name]++
+			if e.Err == nil {
+				w.locked[name] = true
+			}
+		case faultfs.OpMemUnlock:
+			delete(w.locked, name)
+		}
+	})
+	return w
+}
+
+func (w *pageWatch) untouched(name string) (n int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.touched[name] == nil {
+		return warmSegment / sysio.PageSize
+	}
+	for _, yes := range w.touched[name] {
+		if !yes {
+			n++
+		}
+	}
+	return n
+}
+
+// With warmMapedFileEnable the file being written and the next one are touched to the last page, written in pieces of
+// flushLeastPagesWhenWarmMapedFile and locked; a full file is unlocked once it is durable. Without the key nothing beyond the
+// window is touched.
+func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
+	const step = 64 * sysio.PageSize
+	x := faultfs.New()
+	w := watchPages(x)
+	l := openLog(t, x, storetest.Settings("/s", func(set *base.Settings) {
+		set.SegmentBytes, set.Warm, set.WarmStepBytes = warmSegment, true, step
+	}))
+	testutil.Eventually(t, "the background work", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
+	for _, name := range []string{format.FileName(0), format.FileName(warmSegment)} {
+		if n := w.untouched(name); n != 0 {
+			t.Errorf("%s: %d pages are not touched", name, n)
+		}
+	}
+	if ahead := l.Warm().AheadBytes; ahead < 2*warmSegment {
+		t.Errorf("%d bytes are warm", ahead)
+	}
+	w.mu.Lock()
+	if w.dirtyMax > step {
+		t.Errorf("%d touched bytes were dirty at once, the limit is %d", w.dirtyMax, step)
+	}
+	w.mu.Unlock()
+
+	q := new(Sequence)
+	for l.Wrote() < warmSegment+1 {
+		appendBody(t, l, q, strings.Repeat("x", 1<<20))
+	}
+	l.warm.poke()
+	testutil.Eventually(t, "the background work", func() bool { return w.untouched(format.FileName(2*warmSegment)) == 0 })
+	w.mu.Lock()
+	if !w.locked[format.FileName(0)] {
+		t.Error("a file that is not durable was unlocked")
+	}
+	w.mu.Unlock()
+	if _, err := l.Sync(l.Wrote()); err != nil {
+		t.Fatal(err)
+	}
+	l.warm.poke() // as the ticker does
+	testutil.Eventually(t, "the background work", func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return !w.locked[format.FileName(0)] && w.locked[format.FileName(warmSegment)] && w.locked[format.FileName(2*warmSegment)]
+	})
+	testutil.Eventually(t, "the background work", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
+}
+
+func TestColdFilesAreTouchedInTheWindowOnly(t *testing.T) {
+	x := faultfs.New()
+	w := watchPages(x)
+	l := openLog(t, x, storetest.Settings("/s", func(set *base.Settings) { set.SegmentBytes = warmSegment }))
+	l.touch.poke()
+	const outside = (warmSegment - touchWindowBytes) / sysio.PageSize
+	testutil.Eventually(t, "the background work", func() bool { return w.untouched(format.FileName(0)) <= outside })
+	if n := w.untouched(format.FileName(0)); n != outside {
+		t.Errorf("%d pages are not touched, want %d", n, outside)
+	}
+	if l.Warm() != (WarmStats{}) || len(w.tries) > 0 {
+		t.Errorf("%+v and %v locks without warmMapedFileEnable", l.Warm(), w.tries)
+	}
+}
+
+// What may not be locked is said once, with path and limit; each file is tried once, and messages flow.
+func TestRefusedLocksAreSaidOnce(t *testing.T) {
+	var lines testutil.Log
+	x := faultfs.New()
+	w := watchPages(x)
+	x.Inject(faultfs.Fault{Op: faultfs.OpMemLock, Err: syscall.ENOMEM})
+	l, stop := openLoggedLog(t, x, storetest.Settings("/s", func(set *base.Settings) { set.Warm = true }), &lines)
+	q := new(Sequence)
+	for l.Wrote() < 40*storetest.SegmentBytes {
+		appendBody(t, l, q, strings.Repeat("x", 1000))
+		l.warm.poke()
+	}
+	testutil.Eventually(t, "the background work", func() bool {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		return len(w.tries) > 0
+	})
+	stop()
+	if n := strings.Count(lines.String(), "not locked into memory"); n != 1 || !strings.Contains(lines.String(), "file=/s/commitlog/0") ||
+		!strings.Contains(lines.String(), "RLIMIT_MEMLOCK=\"") || !strings.Contains(lines.String(), syscall.ENOMEM.Error()) {
+		t.Errorf("%d lines: %s", n, lines.String())
+	}
+	if len(w.tries) == 0 {
+		t.Error("no attempt")
+	}
+	for name, n := range w.tries {
+		if n != 1 {
+			t.Errorf("%d attempts on %s", n, name)
+		}
+	}
+	if l.Warm().LockedBytes != 0 {
+		t.Errorf("%d bytes are said to be locked", l.Warm().LockedBytes)
+	}
+}
+
+// A write ahead that fails says so once and is given up for its file. The kernel reports the failure to the log's descriptor as well, and the log
+// cannot tell it from one of its own pages: it ends, as after each failed sync.
+func TestFailedWriteAheadEndsTheLog(t *testing.T) {
+	var lines testutil.Log
+	x := faultfs.New()
+	x.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: format.FileName(0), Times: 1})
+	var failed atomic.Bool
+	x.Observe(func(e faultfs.Event) {
+		if e.Op == faultfs.OpSyncRange && e.Done && e.Err != nil {
+			failed.Store(true)
+		}
+	})
+	l, stop := openLoggedLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles), &lines)
+	testutil.Eventually(t, "the background work", failed.Load)
+	for range 100 {
+		l.warm.poke()
+		appendBody(t, l, new(Sequence), "not durable")
+	}
+	if _, err := l.Sync(l.Wrote()); !errors.Is(err, syscall.EIO) {
+		t.Errorf("the log's sync: %v", err)
+	}
+	if err := l.Refusal(); !errors.Is(err, syscall.EIO) {
+		t.Errorf("further appends: %v", err)
+	}
+	stop()
+	if n := strings.Count(lines.String(), "is not written ahead completely"); n != 1 {
+		t.Errorf("%d lines: %s", n, lines.String())
+	}
+}
+
+// On a disk that is nearly full the log gets its blocks in steps, and nothing is written ahead: no more than has to be, and no page without a block.
+func TestNothingIsWrittenAheadOnANearlyFullDisk(t *testing.T) {
+	x := faultfs.New()
+	x.SetCapacity(2*allocateStepBytes+allocateStepBytes/8, 0)
+	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, func(set *base.Settings) { set.SegmentBytes = 2 * allocateStepBytes }))
+	f := l.files.Load().files[0]
+	testutil.Eventually(t, "the background work", func() bool { return f.allocated.Load() == allocateStepBytes })
+	w := newWarmer(l)
+	defer w.side.close()
+	if w.step() {
+		t.Errorf("written ahead to %d, %d of %d bytes have blocks", w.warmed.Load(), f.allocated.Load(), f.size)
+	}
+	x.SetCapacity(0, 0)
+	l.alloc.poke()
+	testutil.Eventually(t, "the background work", func() bool { return f.allocated.Load() == f.size })
+	if !w.step() {
+		t.Error("nothing is written ahead although there is room")
+	}
+}

@@ -1,0 +1,110 @@
+package consumequeue
+
+import (
+	"errors"
+
+	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// ReadMode selects whether a Cursor may wait for the disk.
+type ReadMode uint8
+
+const (
+	// NonBlocking reads the queue's ring and the page cache only, so it is safe on an event loop. It yields only units written by this
+	// process; the records of older units have not been validated (see Queue.ReadRecord).
+	NonBlocking ReadMode = iota
+	// Blocking reads the files when the ring does not have the units.
+	Blocking
+)
+
+// ErrWouldBlock stops a NonBlocking cursor at a unit that is not in memory.
+var ErrWouldBlock = errors.New("store: queue unit is not in memory")
+
+// Cursor iterates over the units of a queue in offset order, hidden units included:
+//
+//	c := q.Cursor(from, q.Max(), buf, Blocking)
+//	for c.Next() {
+//		use(c.Offset(), c.Unit())
+//	}
+//	resumeAt, err := c.Offset(), c.Err()
+//
+// A Cursor is not safe for concurrent use.
+type Cursor struct {
+	q     *Queue
+	buf   []format.Unit
+	first message.QueueOffset // offset of buf[0]
+	end   message.QueueOffset
+	i, n  int // buf[i] is the current unit; buf[:n] is filled
+	batch int // size of the next read
+	mode  ReadMode
+	err   error
+}
+
+// Cursor returns a cursor over the offsets [from, end); it also stops at Max. The cursor reads into buf, which must not be empty.
+// buf escapes to the heap, so hot paths should reuse one.
+//
+// hot: 0 allocs
+func (q *Queue) Cursor(from, end message.QueueOffset, buf []format.Unit, mode ReadMode) Cursor {
+	return Cursor{q: q, buf: buf, first: from, end: end, batch: len(buf), mode: mode}
+}
+
+// Expect limits the next read to n units, for callers that will probably stop there. Later reads fill the whole buffer.
+func (c *Cursor) Expect(n int) { c.batch = max(1, min(n, len(c.buf))) }
+
+// Next advances to the next unit. It returns false at the end of the range or on an error.
+//
+// hot: 0 allocs, inlined
+func (c *Cursor) Next() bool {
+	c.i++
+	return c.i < c.n || c.fill()
+}
+
+// Unit returns the current unit. It is valid until the next call to Next.
+func (c *Cursor) Unit() *format.Unit { return &c.buf[c.i] }
+
+// Offset returns the offset of the current unit or, once Next has returned false, the first offset that was not yielded.
+func (c *Cursor) Offset() message.QueueOffset { return c.first + message.QueueOffset(c.i) }
+
+// Err returns why Next returned false: nil at the end of the range, ErrWouldBlock in NonBlocking mode, and ErrOutOfRange (below Min)
+// or an I/O error in Blocking mode.
+func (c *Cursor) Err() error { return c.err }
+
+func (c *Cursor) fill() bool {
+	c.first += message.QueueOffset(c.n)
+	c.i, c.n = 0, 0
+	if c.first >= c.end || c.err != nil {
+		return false
+	}
+	dst := c.buf[:min(uint64(c.batch), uint64(c.end-c.first))]
+	c.batch = len(c.buf)
+	c.n, c.err = c.q.readBatch(dst, c.first, c.mode)
+	return c.n > 0
+}
+
+// UnitAt returns the unit at offset, or ErrOutOfRange outside [Min, Max). It may wait for the disk.
+func (q *Queue) UnitAt(offset message.QueueOffset) (format.Unit, error) {
+	var one [1]format.Unit
+	n, err := q.readBatch(one[:], offset, Blocking)
+	if n == 0 && err == nil {
+		err = base.ErrOutOfRange
+	}
+	return one[0], err
+}
+
+// readBatch reads units from the cheapest source that has them. It returns an error only if it read none.
+func (q *Queue) readBatch(dst []format.Unit, from message.QueueOffset, mode ReadMode) (n int, err error) {
+	n, inRing := q.Units(dst, from)
+	switch {
+	case inRing:
+	case mode == Blocking:
+		n, err = q.ReadUnits(dst, from)
+	default:
+		n, err = q.CachedUnits(dst, from), ErrWouldBlock
+	}
+	if n > 0 {
+		return n, nil
+	}
+	return 0, err
+}

@@ -1,0 +1,107 @@
+package consumequeue
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"peregrine/store/commitlog"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Seal makes further appends to queues fail with ErrQueueGone and returns a tombstone that covers all their records. The queues accept units until Delete.
+func (t *Table) Seal(queues []*Queue) (datadir.Deletion, error) {
+	end, stored, err := t.log.CloseSequences(sequences(queues))
+	return datadir.Deletion{At: end, Time: stored}, err
+}
+
+// SealEmpty seals those of queues whose messages have all been dispatched and have expired, marks them as gone and returns them.
+func (t *Table) SealEmpty(queues []*Queue) (sealed []*Queue, err error) {
+	err = t.log.CloseSequencesIf(sequences(queues), func(i int) bool {
+		q := queues[i]
+		if q.Min() != q.Max() || q.Next() != q.Max() {
+			return false
+		}
+		q.gone.Store(true)
+		sealed = append(sealed, q)
+		return true
+	})
+	return sealed, err
+}
+
+func sequences(queues []*Queue) []*commitlog.Sequence {
+	seqs := make([]*commitlog.Sequence, len(queues))
+	for i, q := range queues {
+		seqs[i] = &q.seq
+	}
+	return seqs
+}
+
+// removeQueues deletes the files of queues that are gone, then forgets the queues. In this order: as long as they are in
+// the table nobody makes others of the same names, whose files these would be. The caller holds deleteMu.
+func (t *Table) Delete(queues []*Queue, onRemoved func()) error {
+	for _, q := range queues {
+		q.gone.Store(true)
+	}
+	// No flush of the queues may be under way: it would miss folders that it is about to sync.
+	t.syncMu.Lock()
+	defer t.syncMu.Unlock()
+	var failed error
+	removed := make([]*Queue, 0, len(queues))
+	topics := map[string]bool{}
+	for _, q := range queues {
+		if err := q.removeFiles(); err != nil {
+			failed = errors.Join(failed, err)
+			continue
+		}
+		removed = append(removed, q)
+		topics[q.topic] = true
+	}
+	for topic := range topics {
+		_ = t.fsys.Remove(filepath.Join(t.set.QueueDir, topic)) // stays while there are other queues in it
+		_ = t.fsys.Remove(filepath.Join(t.set.ExtDir, topic))
+	}
+	if len(topics) > 0 {
+		failed = errors.Join(failed, t.fsys.SyncDir(t.set.QueueDir))
+	}
+	if len(topics) > 0 && t.extThere {
+		failed = errors.Join(failed, t.fsys.SyncDir(t.set.ExtDir))
+	}
+	t.remove(removed)
+	if len(removed) > 0 {
+		onRemoved()
+	}
+	if failed != nil {
+		return fmt.Errorf("store: delete queues: %w", failed)
+	}
+	return nil
+}
+
+// removeFiles deletes the files and the folder of a queue that is gone, or that recovery found to be.
+func (q *Queue) removeFiles() error {
+	q.writeMu.Lock() // an append that is under way has come to its end then, and no other writes
+	defer q.writeMu.Unlock()
+	q.ringMu.Lock()
+	q.ring.drop(&q.table.rings)
+	q.ringMu.Unlock()
+	// Ext files first: a queue without them can be read, and be deleted by the next start.
+	if err := q.removeExtFiles(); err != nil {
+		return err
+	}
+	fsys := q.table.fsys
+	entries, err := base.ReadDirIfThere(fsys, q.dir())
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if start, ok := format.ParseFileName(e.Name); ok && !e.Dir {
+			if err := q.removeFile(start); err != nil {
+				return err
+			}
+		}
+	}
+	q.firstFile = -1
+	return base.RemoveDir(fsys, q.dir())
+}

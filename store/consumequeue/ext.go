@@ -1,0 +1,457 @@
+package consumequeue
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// queueExt is what a queue knows of its files in consumequeue_ext. Readers need nothing of it: a ConsumeQueue unit names its ext
+// unit by position. All but goneBelow is under Queue.writeMu.
+//
+// What lies behind the ext unit that the queue's newest one names is nobody's: a crash, or a queue that was cut, leaves it. It is
+// cleared before the first unit of a run is written, since the original walks over ext files from unit to unit.
+type queueExt struct {
+	opened   bool
+	end      int64 // where the next unit goes, once it is opened
+	dirty    span  // written and not synced
+	newNames bool  // a file or folder was made or deleted since the last sync
+	failing  bool  // the last write failed, which was said
+
+	// goneBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
+	goneBelow atomic.Int64
+}
+
+// span is a range of bytes.
+type span struct{ from, to int64 }
+
+func (s *span) add(from, to int64) {
+	if s.from == s.to {
+		*s = span{from, to}
+	} else if from < to {
+		s.from, s.to = min(s.from, from), max(s.to, to)
+	}
+}
+
+// extBatch is the memory that units get their addresses in.
+type extBatch struct {
+	units  []format.Unit
+	buf    []byte
+	prefix [message.StoreTimePrefixBytes]byte // of a record
+	end    int64                              // behind the last ext unit
+}
+
+type extBatchPool struct{ pool sync.Pool }
+
+func newExtBatchPool() *extBatchPool {
+	return &extBatchPool{sync.Pool{New: func() any { return new(extBatch) }}}
+}
+
+func (p *extBatchPool) get() *extBatch  { return p.pool.Get().(*extBatch) }
+func (p *extBatchPool) put(b *extBatch) { p.pool.Put(b) }
+
+// writeExt writes an ext unit for each of the units and returns, in b, what goes to the ConsumeQueue: addresses in the place of tags
+// codes (ConsumeQueue.putMessagePositionInfoWrapper, 5.5.0). The files' end is b.end once the ConsumeQueue is written: what a
+// failed append leaves is written over. A unit whose record is gone already, or that the address space has no room for, keeps
+// its tags code. The caller holds writeMu.
+//
+// hot: 0 allocs once b has grown.
+func (q *Queue) writeExt(units []format.Unit, b *extBatch) ([]format.Unit, error) {
+	if !q.ext.opened {
+		if err := q.openExt(); err != nil {
+			return nil, err
+		}
+	}
+	b.units, b.buf = append(b.units[:0], units...), b.buf[:0]
+	fileBytes := q.table.set.ExtFileBytes
+	from, at := q.ext.end, q.ext.end // b.buf goes to from, the next unit to at
+	for i := range b.units {
+		u := &b.units[i]
+		if u.Hidden() || !u.Valid() {
+			continue
+		}
+		stored, ok := q.table.log.StoreTimeOf(u, b.prefix[:])
+		if !ok || at > format.ExtPositionMax {
+			continue
+		}
+		if at%fileBytes+format.ExtUnitBytes+format.ExtBlankBytes > fileBytes {
+			b.buf = append(b.buf, 0xff, 0xff) // -1 ends a file
+			if err := q.writeExtAt(from, b.buf); err != nil {
+				return nil, err
+			}
+			at += fileBytes - at%fileBytes
+			from, b.buf = at, b.buf[:0]
+		}
+		n := len(b.buf)
+		b.buf = slices.Grow(b.buf, format.ExtUnitBytes)[:n+format.ExtUnitBytes]
+		format.EncodeExt(b.buf[n:], u.Tags, stored)
+		u.Tags = format.ExtAddress(at)
+		at += format.ExtUnitBytes
+	}
+	b.end = at
+	return b.units, q.writeExtAt(from, b.buf)
+}
+
+// extFailed is told of a failed write: the units go out with their tags codes, as in the original.
+func (q *Queue) extFailed(err error) {
+	if !q.ext.failing {
+		q.table.logger.Warn("ext units cannot be written; the queue's entries hold their tags codes instead", "topic", q.topic, "queue", int32(q.id), "error", err)
+	}
+	q.ext.failing = true
+}
+
+// writeExtAt writes into one file.
+func (q *Queue) writeExtAt(pos int64, p []byte) error {
+	if len(p) == 0 {
+		return nil
+	}
+	key := q.extKey(pos)
+	q.ext.dirty.add(pos, pos+int64(len(p)))
+	return q.writeTo(key, pos-key.Start, p)
+}
+
+// openExt finds the end of the ext files, behind the unit that the queue names last, and clears what follows. Where that unit
+// is not there the next file begins. The caller holds writeMu.
+func (q *Queue) openExt() error {
+	last, err := q.newestExt()
+	if err != nil {
+		return err
+	}
+	starts, err := q.extFiles()
+	if err != nil {
+		return err
+	}
+	fileBytes := q.table.set.ExtFileBytes
+	end := int64(0)
+	if last >= 0 {
+		end = (last/fileBytes + 1) * fileBytes
+		if u, ok := q.ExtAt(last); ok {
+			end = last + int64(u.Size)
+		}
+	}
+	fsys := q.table.fsys
+	for _, start := range slices.Backward(starts) {
+		if start < end {
+			break
+		}
+		q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start, Ext: true})
+		if err := fsys.Remove(q.extPath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if key := q.extKey(end); slices.Contains(starts, key.Start) && end > key.Start {
+		open, err := q.openToWrite(key)
+		if err != nil {
+			return err
+		}
+		err = base.ZeroTail(open.File, end-key.Start, fileBytes)
+		q.table.cold.Release(open)
+		if err != nil {
+			return err
+		}
+		q.ext.dirty.add(end, end+1) // the zeros
+	}
+	q.ext.newNames = true // of a run that was killed perhaps
+	q.ext.opened, q.ext.end = true, end
+	return nil
+}
+
+// newestExt returns the position of the newest ext unit that the queue's files name, -1 without one.
+func (q *Queue) newestExt() (int64, error) {
+	newest := int64(-1)
+	if q.firstFile < 0 {
+		return newest, nil
+	}
+	units := make([]format.Unit, unitChunk)
+	perFile, low := q.table.set.UnitsPerFile(), message.QueueOffset(q.firstFile/format.UnitBytes)
+	for to := q.Max(); to > low && newest < 0; {
+		from := max(to-unitChunk, low, (to-1)-(to-1)%perFile)
+		n, err := q.ReadRaw(units[:to-from], from, to)
+		if err != nil {
+			return 0, err
+		}
+		for _, u := range units[:n] {
+			if u.Tags.IsExtAddress() {
+				newest = max(newest, format.ExtPosition(u.Tags))
+			}
+		}
+		to = from
+	}
+	return newest, nil
+}
+
+// resolve puts tags codes in the place of addresses. Where the ext unit cannot be read the address stays: nobody knows the
+// tags then, and everybody may want the message (ConsumeQueue's iterator, 5.5.0).
+func (q *Queue) Resolve(units []format.Unit) {
+	for len(units) > 0 && !units[0].Tags.IsExtAddress() {
+		units = units[1:]
+	}
+	if len(units) == 0 || !q.table.extReadable {
+		return
+	}
+	block := q.table.chunks.get()
+	defer q.table.chunks.put(block)
+	var have []byte // of the file, from position from on
+	from, missing := int64(0), int64(-1)
+	for i := range units {
+		if !units[i].Tags.IsExtAddress() {
+			continue
+		}
+		pos := format.ExtPosition(units[i].Tags)
+		start := q.extKey(pos).Start
+		if start == missing {
+			continue
+		}
+		if pos < from || pos-from > int64(len(have))-format.ExtUnitBytes {
+			n, err := q.readExt(block[:extReadBytes(units[i:], pos, start+q.table.set.ExtFileBytes-pos)], pos)
+			if n == 0 && err != nil {
+				missing = start
+			}
+			have, from = block[:n], pos
+		}
+		if u, ok := format.DecodeExt(have[min(pos-from, int64(len(have))):], start+q.table.set.ExtFileBytes-pos); ok {
+			units[i].Tags = u.Tags
+		}
+	}
+}
+
+// extReadBytes is how much to read at pos to have the units that follow, too: not more than room, nor than a block.
+func extReadBytes(units []format.Unit, pos, room int64) int64 {
+	limit := min(room, unitChunk*format.UnitBytes)
+	n := min(limit, format.ExtUnitBytes)
+	for i := range units {
+		if units[i].Tags.IsExtAddress() {
+			if behind := format.ExtPosition(units[i].Tags) - pos + format.ExtUnitBytes; behind <= limit {
+				n = max(n, behind)
+			}
+		}
+	}
+	return n
+}
+
+// extAt reads one ext unit; false where there is none.
+func (q *Queue) ExtAt(pos int64) (format.ExtUnit, bool) {
+	var b [format.ExtUnitBytes]byte
+	if !q.table.extReadable {
+		return format.ExtUnit{}, false
+	}
+	n, _ := q.readExt(b[:], pos)
+	return format.DecodeExt(b[:n], q.extKey(pos).Start+q.table.set.ExtFileBytes-pos)
+}
+
+// readExt reads from one file, which it may end before b is full.
+func (q *Queue) readExt(b []byte, pos int64) (int, error) {
+	key := q.extKey(pos)
+	open := q.table.cold.Acquire(key)
+	if open == nil {
+		// For writing as well: the cache may hand the descriptor to AppendUnits.
+		file, err := q.table.fsys.OpenFile(q.extPath(key.Start), os.O_RDWR, 0)
+		if err != nil {
+			return 0, err
+		}
+		open = q.keepOpen(key, file)
+	}
+	defer q.table.cold.Release(open)
+	b = b[:min(int64(len(b)), key.Start+q.table.set.ExtFileBytes-pos)]
+	n, err := open.File.ReadAt(b, pos-key.Start)
+	if err == io.EOF {
+		err = nil
+	}
+	return n, err
+}
+
+// rewriteExt writes the ext units once more that units name: see rewriteUnits.
+func (q *Queue) rewriteExt(units []format.Unit) error {
+	var run span // of one file
+	for i := range units {
+		if !units[i].Tags.IsExtAddress() {
+			continue
+		}
+		pos := format.ExtPosition(units[i].Tags)
+		u, ok := q.ExtAt(pos)
+		if !ok {
+			continue
+		}
+		if run.to > run.from && q.extKey(pos) != q.extKey(run.from) {
+			if err := q.rewriteExtSpan(run); err != nil {
+				return err
+			}
+			run = span{}
+		}
+		run.add(pos, pos+int64(u.Size))
+	}
+	return q.rewriteExtSpan(run)
+}
+
+func (q *Queue) rewriteExtSpan(s span) error {
+	q.ext.newNames = q.ext.newNames || s.from < s.to
+	block := q.table.chunks.get()
+	defer q.table.chunks.put(block)
+	for s.from < s.to {
+		n, err := q.readExt(block[:min(int64(len(block)), s.to-s.from)], s.from)
+		if err == nil && n == 0 {
+			err = io.ErrUnexpectedEOF
+		}
+		if err == nil {
+			err = q.writeExtAt(s.from, block[:n])
+		}
+		if err != nil {
+			return err
+		}
+		s.from += int64(n)
+	}
+	return nil
+}
+
+// deleteExtBelowMin deletes the ext files that no unit from the queue's minimum on names (ConsumeQueueExt.truncateByMinAddress,
+// 5.5.0), oldest first, but never the newest one, and returns how many.
+func (q *Queue) deleteExtBelowMin() (n int, err error) {
+	if !q.table.extThere {
+		return 0, nil
+	}
+	starts, err := q.extFiles()
+	if err != nil || len(starts) < 2 {
+		return 0, err
+	}
+	first, err := q.firstExt(starts[len(starts)-1])
+	if err != nil {
+		return 0, err
+	}
+	for _, start := range starts[:len(starts)-1] {
+		if start+q.table.set.ExtFileBytes > first {
+			break
+		}
+		if err := q.deleteExt(start); err != nil {
+			return n, err
+		}
+		n++
+	}
+	return n, nil
+}
+
+// firstExt returns the position of the first ext unit that is named from the queue's minimum on, none without one.
+func (q *Queue) firstExt(none int64) (int64, error) {
+	var units [64]format.Unit
+	for from, end := q.Min(), q.Max(); from < end; {
+		n, err := q.ReadRaw(units[:], from, end)
+		if err != nil {
+			return 0, err
+		}
+		for _, u := range units[:n] {
+			if u.Tags.IsExtAddress() {
+				return format.ExtPosition(u.Tags), nil
+			}
+		}
+		from += message.QueueOffset(n)
+	}
+	return none, nil
+}
+
+func (q *Queue) deleteExt(start int64) error {
+	q.writeMu.Lock()
+	defer q.writeMu.Unlock()
+	if q.gone.Load() {
+		return nil
+	}
+	return q.removeExt(start)
+}
+
+// removeExt deletes one file and sees to it that no descriptor of it stays in the cache. The caller holds writeMu.
+func (q *Queue) removeExt(start int64) error {
+	q.ext.goneBelow.Store(max(q.ext.goneBelow.Load(), start+q.table.set.ExtFileBytes)) // before the name goes, see keepOpen
+	if err := q.table.fsys.Remove(q.extPath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start, Ext: true})
+	return nil
+}
+
+// removeExtFiles deletes the ext files of a queue, and their folder. The caller holds writeMu.
+func (q *Queue) removeExtFiles() error {
+	if !q.table.extThere {
+		return nil
+	}
+	starts, err := q.extFiles()
+	if err != nil {
+		return err
+	}
+	for _, start := range starts {
+		if err := q.removeExt(start); err != nil {
+			return err
+		}
+	}
+	q.ext.opened, q.ext.newNames, q.ext.dirty = false, false, span{}
+	return base.RemoveDir(q.table.fsys, q.extDir())
+}
+
+// extFiles lists the starts of the queue's ext files.
+func (q *Queue) extFiles() ([]int64, error) {
+	entries, err := base.ReadDirIfThere(q.table.fsys, q.extDir())
+	var starts []int64
+	for _, e := range entries {
+		if start, ok := format.ParseFileName(e.Name); ok && !e.Dir {
+			starts = append(starts, start)
+		}
+	}
+	slices.Sort(starts)
+	return starts, err
+}
+
+func (q *Queue) extKey(pos int64) base.FileKey {
+	return base.FileKey{Queue: q.key, Start: pos - pos%q.table.set.ExtFileBytes, Ext: true}
+}
+
+func (q *Queue) extDir() string {
+	return filepath.Join(q.table.set.ExtDir, q.topic, strconv.FormatInt(int64(q.id), 10))
+}
+
+func (q *Queue) extPath(start int64) string { return format.DataPath(q.extDir(), start) }
+
+// lostExtUnits counts the units that name ext units in files that are not there, and returns the first such file. All units are read only where
+// one of the files between the queue's first and last ext unit is missing.
+func (q *Queue) LostExtUnits(last format.Unit, there map[string]bool) (n int64, first string, err error) {
+	oldest, _, err := q.realUnit(q.Min(), q.Max())
+	if err != nil {
+		return 0, "", err
+	}
+	newest := q.extKey(format.ExtPosition(last.Tags)).Start
+	from := newest
+	if oldest.Tags.IsExtAddress() {
+		from = min(from, q.extKey(format.ExtPosition(oldest.Tags)).Start)
+	}
+	for from <= newest && there[q.extPath(from)] {
+		from += q.table.set.ExtFileBytes
+	}
+	if from > newest {
+		return 0, "", nil
+	}
+	units := make([]format.Unit, unitChunk)
+	for offset := q.Min(); offset < q.Max(); {
+		got, err := q.ReadRaw(units, offset, q.Max())
+		if err != nil || got == 0 {
+			return n, first, err
+		}
+		for _, u := range units[:got] {
+			if !u.Tags.IsExtAddress() || u.IsPreBlank() {
+				continue
+			}
+			if path := q.extPath(q.extKey(format.ExtPosition(u.Tags)).Start); !there[path] {
+				if n++; n == 1 {
+					first = path
+				}
+			}
+		}
+		offset += message.QueueOffset(got)
+	}
+	return n, first, nil
+}

@@ -1,0 +1,302 @@
+package consumequeue
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"peregrine/internal/message"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// This file holds the operations that recovery needs. Except for Snapshot they take no lock: the queue must have no other user.
+
+// MarkCorrupt makes AppendUnits write a pre-blank unit for the record at phy.
+func (t *Table) MarkCorrupt(phy message.PhyOffset) { t.damaged[phy] = true }
+
+// IsCorrupt reports whether MarkCorrupt was called for phy.
+func (t *Table) IsCorrupt(phy message.PhyOffset) bool { return t.damaged[phy] }
+
+// SetRecoveredEnd records where the log ended at start-up. Records before end may already have a unit at a different offset.
+func (t *Table) SetRecoveredEnd(end message.PhyOffset) { t.recoveredEnd = end }
+
+// StartOffset returns the log offset of the topic's tombstone, or 0. Earlier records belong to a deleted generation of the topic.
+func (q *Queue) StartOffset() message.PhyOffset { return q.bornAt }
+
+// ReloadTombstone updates StartOffset after the topic's tombstone has changed.
+func (q *Queue) ReloadTombstone() { q.bornAt = q.table.tombstones.Mark(q.topic) }
+
+// HasFiles reports whether the queue exists on disk.
+func (q *Queue) HasFiles() bool { return q.firstFile >= 0 }
+
+// FirstStored returns the first offset of the oldest file, or 0 without files. It can be less than Min.
+func (q *Queue) FirstStored() message.QueueOffset {
+	return message.QueueOffset(q.firstFile / format.UnitBytes)
+}
+
+// FileLimit returns Max rounded up to a file boundary.
+func (q *Queue) FileLimit() message.QueueOffset {
+	perFile := q.table.set.UnitsPerFile()
+	return (q.Max() + perFile - 1) / perFile * perFile
+}
+
+// Restore sets the queue's offsets from the Snapshot of a clean shutdown.
+func (q *Queue) Restore(saved *datadir.SavedQueue) {
+	q.firstFile = saved.FirstFile
+	q.setEnd(saved.Max)
+	q.seq.Reset(saved.Next)
+	q.min.Store(int64(saved.Min))
+}
+
+// Snapshot returns the queue's entry for the state file. If running is set, its Max is the end of the durable units.
+func (q *Queue) Snapshot(running bool) (datadir.SavedQueue, error) {
+	q.writeMu.Lock()
+	defer q.writeMu.Unlock()
+	saved := datadir.SavedQueue{Topic: q.topic, ID: q.id, FirstFile: q.firstFile, Min: q.Min(), Max: q.Max(), Next: q.Next()}
+	if running {
+		saved.Max = min(q.synced, saved.Max)
+		return saved, nil
+	}
+	if q.firstFile < 0 || int64(saved.Max)*format.UnitBytes <= q.firstFile {
+		return saved, nil
+	}
+	var one [1]format.Unit
+	_, err := q.ReadRaw(one[:], saved.Max-1, saved.Max)
+	saved.Last = one[0]
+	return saved, err
+}
+
+// Load sets the queue's end: behind the last unit of the unbroken run of written ones. The last three files are walked
+// (ConsumeQueue.recover, 5.5.0), since a page in the middle may be missing. What lies behind a hole names records, but is no
+// part of the queue: see clearTails.
+func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
+	files = datadir.NewestRun(files, q.table.set.QueueFileBytes)
+	if len(files) == 0 {
+		return 0, nil
+	}
+	perFile := message.QueueOffset(q.table.set.QueueFileBytes / format.UnitBytes)
+	q.firstFile = files[0].Start
+	first := message.QueueOffset(files[0].Start / format.UnitBytes)
+	end, limit := first, first+perFile*message.QueueOffset(len(files))
+	for _, f := range files {
+		if f.Size < q.table.set.QueueFileBytes {
+			if err := base.SetLength(q.table.fsys, f.Path, q.table.set.QueueFileBytes); err != nil {
+				return 0, err
+			}
+		}
+	}
+	var err error
+	from := max(first, limit-3*perFile)
+	if end, err = q.walkUnits(from, limit); err == nil && end == from && from > first {
+		end, err = q.walkUnits(first, limit)
+	}
+	if err != nil {
+		return 0, err
+	}
+	q.setEnd(end)
+	q.min.Store(int64(first))
+	return limit, nil
+}
+
+// setEnd puts the end of the visible units to end.
+func (q *Queue) setEnd(end message.QueueOffset) {
+	q.max.Store(int64(end))
+	q.seq.Reset(end)
+	q.synced = end
+	q.ring.end, q.ring.count = end, 0
+}
+
+// walkUnits returns the first offset in [from, limit) without a valid unit, limit if there is none.
+func (q *Queue) walkUnits(from, limit message.QueueOffset) (message.QueueOffset, error) {
+	buf := make([]format.Unit, unitChunk)
+	for from < limit {
+		n, err := q.ReadRaw(buf, from, limit)
+		if err != nil {
+			return 0, err
+		}
+		for i := range n {
+			if !buf[i].Valid() {
+				return from + message.QueueOffset(i), nil
+			}
+		}
+		from += message.QueueOffset(n)
+	}
+	return limit, nil
+}
+
+// lastUnit returns the queue's last unit that names a record, whether the log has that still or not.
+func (q *Queue) LastUnit() (format.Unit, bool) {
+	var one [1]format.Unit
+	for o := q.Max() - 1; o >= 0 && int64(o)*format.UnitBytes >= q.firstFile; o-- {
+		if n, err := q.ReadRaw(one[:], o, q.Max()); err != nil || n == 0 {
+			return format.Unit{}, false
+		}
+		if !one[0].IsPreBlank() {
+			return one[0], true
+		}
+	}
+	return format.Unit{}, false
+}
+
+// replaceUnit writes one unit in the middle of a queue. It becomes durable with the next flush.
+func (q *Queue) ReplaceUnit(offset message.QueueOffset, u format.Unit) error {
+	q.synced = min(q.synced, offset)
+	q.markDirty()
+	return q.write(offset, []format.Unit{u}, 1)
+}
+
+// Shorten lowers Max and Next to keep in memory only. The units after it stay in the files as the queue's tail.
+func (q *Queue) Shorten(keep message.QueueOffset) {
+	synced := q.synced // a unit before keep may have been replaced
+	q.setEnd(keep)
+	q.synced = min(synced, keep)
+}
+
+// EachInTail calls visit for every written unit in [Max, limit).
+func (q *Queue) EachInTail(limit message.QueueOffset, visit func(*Queue, message.QueueOffset, format.Unit)) error {
+	fileBytes := q.table.set.QueueFileBytes
+	for at, stop := int64(q.Max())*format.UnitBytes, int64(limit)*format.UnitBytes; at < stop; {
+		start := at - at%fileBytes
+		err := base.EachWritten(q.table.fsys, q.filePath(start), at-start, fileBytes, format.UnitBytes, func(off int64, b []byte) {
+			if u := format.DecodeUnit(b); u.Valid() {
+				visit(q, message.QueueOffset((start+off)/format.UnitBytes), u)
+			}
+		})
+		if err != nil {
+			return err
+		}
+		at = start + fileBytes
+	}
+	return nil
+}
+
+// clearUnits makes [from, limit) empty: the rest of the file that holds from is zeroed, later files are deleted.
+func (q *Queue) ClearTail(limit message.QueueOffset) error {
+	fileBytes := q.table.set.QueueFileBytes
+	off, stop := int64(q.Max())*format.UnitBytes, int64(limit)*format.UnitBytes
+	start := off - off%fileBytes
+	if off%fileBytes != 0 || start == q.firstFile {
+		if start < stop {
+			file, err := q.table.fsys.OpenFile(q.filePath(start), os.O_RDWR, 0)
+			if err != nil {
+				return err
+			}
+			err = base.ZeroTail(file, off-start, fileBytes)
+			if cerr := file.Close(); err == nil {
+				err = cerr
+			}
+			if err != nil {
+				return err
+			}
+		}
+		start += fileBytes
+	}
+	// From the newest on: a crash in between must not leave a gap, behind which a start would look for the queue's beginning.
+	for last := stop - fileBytes; last >= start; last -= fileBytes {
+		q.table.cold.Drop(base.FileKey{Queue: q.key, Start: last})
+		if err := q.table.fsys.Remove(q.filePath(last)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// TruncateTo ends the queue at keep and clears its files up to limit. They, and their names, which kill -9 may have kept from being
+// synced, are synced with the next flush of the queues, thus before the checkpoint moves: units that came back after a power
+// cut would name whatever record lies at their position by then.
+func (q *Queue) TruncateTo(keep, limit message.QueueOffset) error {
+	q.Shorten(keep)
+	q.synced = min(q.synced, max(q.FirstStored(), keep-1))
+	q.newNames = true
+	q.markDirty()
+	if err := q.ClearTail(limit); err != nil {
+		return err
+	}
+	if keep > q.synced {
+		return nil
+	}
+	return q.syncFile(base.FileKey{Queue: q.key, Start: q.firstFile}) // nothing is left in it, so the flush would pass it over
+}
+
+// emptyQueue deletes a queue's files. Its next offset stays.
+func (q *Queue) Reset(limit message.QueueOffset) error {
+	next := q.Next()
+	limit = max(limit, q.Max()-q.Max()%q.table.set.UnitsPerFile()+q.table.set.UnitsPerFile())
+	for start := q.firstFile; start < int64(limit)*format.UnitBytes; start += q.table.set.QueueFileBytes {
+		q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start})
+		if err := q.table.fsys.Remove(q.filePath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	q.firstFile = -1
+	q.setEnd(0)
+	q.min.Store(0)
+	q.seq.Reset(next)
+	return q.table.fsys.SyncDir(q.dir())
+}
+
+// Purge removes what is left of a deleted topic's queue, ext files and directories included. The queue restarts at offset 0.
+func (q *Queue) Purge() error {
+	if err := q.removeFiles(); err != nil {
+		return fmt.Errorf("store: remove queue of deleted topic: %w", err)
+	}
+	q.min.Store(0)
+	q.setEnd(0)
+	q.goneBelow.Store(0)
+	q.ext.goneBelow.Store(0)
+	return nil
+}
+
+// rewriteUnits writes the units once more that name something at or behind from, and the pre-blank ones in front of them: the kernel
+// may hold their pages for clean after a sync that failed. They become durable with the next flush, before the checkpoint moves.
+func (q *Queue) RewriteUnits(from message.PhyOffset) error {
+	offset, err := q.FirstReadable(q.Min(), q.Max(), from)
+	if err == nil {
+		offset, err = q.frontOfBlanks(offset)
+	}
+	if err != nil || offset >= q.Max() {
+		return err
+	}
+	q.synced = min(q.synced, offset)
+	q.newNames = true
+	q.markDirty()
+	units := make([]format.Unit, unitChunk)
+	for offset < q.Max() {
+		n, err := q.ReadRaw(units, offset, q.Max())
+		if err == nil {
+			err = q.rewriteExt(units[:n])
+		}
+		if err == nil {
+			err = q.write(offset, units[:n], n)
+		}
+		if err != nil {
+			return err
+		}
+		offset += message.QueueOffset(n)
+	}
+	return nil
+}
+
+// frontOfBlanks returns where the run of pre-blank units begins that ends in front of offset, offset if there is none.
+func (q *Queue) frontOfBlanks(offset message.QueueOffset) (message.QueueOffset, error) {
+	const window = 64
+	buf := make([]format.Unit, window)
+	perFile := q.table.set.UnitsPerFile()
+	for offset > q.Min() {
+		from := max(q.Min(), offset-window, (offset-1)-(offset-1)%perFile)
+		n, err := q.ReadRaw(buf[:offset-from], from, offset)
+		if err != nil {
+			return 0, err
+		}
+		for n > 0 && buf[n-1].IsPreBlank() {
+			n--
+		}
+		if offset = from + message.QueueOffset(n); n > 0 {
+			break
+		}
+	}
+	return offset, nil
+}

@@ -1,0 +1,119 @@
+package consumequeue
+
+import (
+	"errors"
+	"io/fs"
+
+	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// correctMin moves the queue's minimum to the first unit whose record lies at or behind minPhy, and returns the minimum
+// before and now (ConsumeQueue.correctMinOffset, 5.5.0). Pre-blank units, which the original takes for records at 0, count
+// as gone where nothing readable lies in front of them. A queue without a readable unit keeps its end: offsets go on from
+// there. One goroutine at a time; dispatch may append meanwhile.
+func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffset, err error) {
+	from, end := q.Min(), q.Max()
+	if from >= end {
+		return from, from, nil
+	}
+	first, at, err := q.realUnit(from, end)
+	if err == nil && at == from && first.Phy >= minPhy {
+		return from, from, nil
+	}
+	if err == nil {
+		to, err = q.FirstReadable(from, end, minPhy)
+	}
+	if err != nil {
+		return from, from, err
+	}
+	q.writeMu.Lock()
+	defer q.writeMu.Unlock()
+	if q.gone.Load() || q.Min() != from {
+		return from, from, nil
+	}
+	q.min.Store(int64(to))
+	return from, to, nil
+}
+
+// firstReadable returns the first offset in [low, end) whose record lies at or behind minPhy, end if there is none.
+func (q *Queue) FirstReadable(low, end message.QueueOffset, minPhy message.PhyOffset) (message.QueueOffset, error) {
+	// Positions grow within a queue. A pre-blank unit counts like the next real one.
+	high := end
+	for low < high {
+		mid := low + (high-low)/2
+		u, at, err := q.realUnit(mid, end)
+		if err != nil {
+			return 0, err
+		}
+		if at >= end || u.Phy >= minPhy {
+			high = mid
+		} else {
+			low = at + 1
+		}
+	}
+	_, at, err := q.realUnit(low, end)
+	return at, err
+}
+
+// realUnit returns the first unit in [from, end) that names a record, and its offset; end when there is none.
+func (q *Queue) realUnit(from, end message.QueueOffset) (format.Unit, message.QueueOffset, error) {
+	var buf [64]format.Unit
+	for n := 1; from < end; n = len(buf) { // one first: mostly that is enough
+		got, err := q.ReadRaw(buf[:n], from, end)
+		if err != nil {
+			return format.Unit{}, 0, err
+		}
+		for i := range got {
+			if !buf[i].IsPreBlank() {
+				return buf[i], from + message.QueueOffset(i), nil
+			}
+		}
+		from += message.QueueOffset(got)
+	}
+	return format.Unit{}, end, nil
+}
+
+// deleteBelowMin deletes the files that lie below the queue's minimum, oldest first, and returns how many. The file of the
+// newest unit stays: it keeps the queue's offsets over a restart. Each file is deleted under a lock of its own, so that an
+// append waits for one at most.
+func (q *Queue) DeleteBelowMin() (n int, err error) {
+	for {
+		deleted, err := q.deleteOldest()
+		if err != nil {
+			return n, err
+		}
+		if !deleted {
+			ext, err := q.deleteExtBelowMin()
+			return n + ext, err
+		}
+		n++
+	}
+}
+
+func (q *Queue) deleteOldest() (bool, error) {
+	q.writeMu.Lock()
+	defer q.writeMu.Unlock()
+	fileBytes := q.table.set.QueueFileBytes
+	start := q.firstFile
+	if start < 0 || q.gone.Load() || start+fileBytes > int64(q.Min())*format.UnitBytes || start+fileBytes > (int64(q.Max())-1)*format.UnitBytes {
+		return false, nil
+	}
+	if err := q.removeFile(start); err != nil {
+		return false, err
+	}
+	q.firstFile = start + fileBytes
+	return true, nil
+}
+
+// removeFile deletes one file of the queue and sees to it that no descriptor of it stays in the cache. The caller holds
+// writeMu.
+func (q *Queue) removeFile(start int64) error {
+	q.goneBelow.Store(max(q.goneBelow.Load(), start+q.table.set.QueueFileBytes)) // before the name goes, see keepOpen
+	if err := q.table.fsys.Remove(q.filePath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start})
+	return nil
+}

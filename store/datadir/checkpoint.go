@@ -1,0 +1,168 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"sync"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
+)
+
+// readCheckpoint returns the fields, all zero when the file is missing or too short to hold them.
+func ReadCheckpoint(fsys sysio.FS, path string) (format.Checkpoint, error) {
+	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return format.Checkpoint{}, nil
+	}
+	if err != nil {
+		return format.Checkpoint{}, err
+	}
+	defer f.Close()
+	var b [format.CheckpointUsed]byte
+	if _, err := f.ReadAt(b[:], 0); err == io.EOF {
+		return format.Checkpoint{}, nil
+	} else if err != nil {
+		return format.Checkpoint{}, err
+	}
+	return format.DecodeCheckpoint(b[:]), nil
+}
+
+// checkpoint is the open file. It is written in place: the used bytes lie in one sector, which a disk writes as a whole.
+type Checkpoint struct {
+	mu      sync.Mutex // all below; leaf apart from file calls
+	file    sysio.File
+	fields  format.Checkpoint
+	written format.Checkpoint
+}
+
+func openCheckpoint(fsys sysio.FS, path string, fields format.Checkpoint) (*Checkpoint, error) {
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+	if err != nil {
+		return nil, err
+	}
+	size, err := f.Size()
+	if err == nil && size != format.CheckpointBytes {
+		err = f.Truncate(format.CheckpointBytes)
+	}
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("checkpoint: %w", err)
+	}
+	return &Checkpoint{file: f, fields: fields, written: fields}, nil
+}
+
+// now returns what the file holds.
+func (c *Checkpoint) Now() format.Checkpoint {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.written
+}
+
+// setLogics moves the queue fields forward.
+func (c *Checkpoint) SetLogics(storeTime message.Millis, phy message.PhyOffset) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if phy >= c.fields.LogicsPhysicalOffset && storeTime > 0 {
+		c.fields.LogicsPhysicalOffset, c.fields.LogicsMsgTimestamp = phy, storeTime
+	}
+}
+
+// cutTo takes the queue fields back to from when they name something at or behind the end of the log, durably: the record that will
+// lie there has no unit yet.
+func (c *Checkpoint) CutTo(end, from message.PhyOffset, newest message.Millis) error {
+	c.mu.Lock()
+	behind := c.fields.LogicsPhysicalOffset >= end && c.fields.LogicsPhysicalOffset > from
+	if behind {
+		c.fields.LogicsPhysicalOffset = from
+		c.fields.LogicsMsgTimestamp = min(c.fields.LogicsMsgTimestamp, newest)
+	}
+	c.mu.Unlock()
+	if !behind {
+		return nil
+	}
+	return c.Save(true)
+}
+
+// lowerTo takes the queue fields back to phy, durably. Which store time belongs to it is not known: 0 is safe.
+func (c *Checkpoint) LowerTo(phy message.PhyOffset) error {
+	c.mu.Lock()
+	if c.fields.LogicsPhysicalOffset > phy {
+		c.fields.LogicsPhysicalOffset, c.fields.LogicsMsgTimestamp = phy, 0
+	}
+	c.mu.Unlock()
+	return c.Save(true)
+}
+
+// replace sets all fields, durably.
+func (c *Checkpoint) Replace(fields format.Checkpoint) error {
+	c.mu.Lock()
+	c.fields = fields
+	c.mu.Unlock()
+	return c.Save(true)
+}
+
+// forgetBehind sets times later than newest to 0, durably.
+func (c *Checkpoint) ForgetBehind(newest message.Millis) (forgot bool, err error) {
+	c.mu.Lock()
+	for _, t := range []*message.Millis{&c.fields.PhysicMsgTimestamp, &c.fields.LogicsMsgTimestamp, &c.fields.IndexMsgTimestamp} {
+		if *t > newest {
+			*t, forgot = 0, true
+		}
+	}
+	c.mu.Unlock()
+	if !forgot {
+		return false, nil
+	}
+	return true, c.Save(true)
+}
+
+func (c *Checkpoint) SetPhysic(t message.Millis) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fields.PhysicMsgTimestamp = max(c.fields.PhysicMsgTimestamp, t)
+}
+
+// setIndex moves the index field forward: every index file up to the one that ends at t is full and durable.
+func (c *Checkpoint) SetIndex(t message.Millis) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fields.IndexMsgTimestamp = max(c.fields.IndexMsgTimestamp, t)
+}
+
+// lowerIndex takes the index field back to t: later index files are made again.
+func (c *Checkpoint) LowerIndex(t message.Millis) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fields.IndexMsgTimestamp = min(c.fields.IndexMsgTimestamp, t)
+}
+
+func (c *Checkpoint) IndexTime() message.Millis {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.fields.IndexMsgTimestamp
+}
+
+// save writes the fields if they changed, and makes them durable if asked to.
+func (c *Checkpoint) Save(durable bool) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.fields != c.written {
+		var b [format.CheckpointUsed]byte
+		c.fields.Encode(b[:])
+		if _, err := c.file.WriteAt(b[:], 0); err != nil {
+			return err
+		}
+		c.written = c.fields
+	}
+	if durable {
+		return c.file.Datasync()
+	}
+	return nil
+}
+
+func (c *Checkpoint) close() error { return c.file.Close() }

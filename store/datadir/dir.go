@@ -1,0 +1,98 @@
+package datadir
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"path/filepath"
+
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Dir is a store directory that this process has locked and marked as in use.
+type Dir struct {
+	Layout     *Layout // the contents at the time of Open
+	Run        uint64  // identifies this run in the lock file and in the state file
+	Checkpoint *Checkpoint
+	Tombstones *DeletedTopics
+
+	locks io.Closer
+}
+
+// Open locks, validates and if necessary creates the directory. It returns a *base.LockedError if another process uses it, and a *base.RefusedError, with nothing changed, if its contents cannot be served.
+func Open(env base.Env) (*Dir, error) {
+	locks, lay, run, err := claim(env.FS, env.Settings)
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range lay.Warnings {
+		env.Logger.Warn(w)
+	}
+	root := env.Settings.Root
+	cp, err := openCheckpoint(env.FS, filepath.Join(root, format.CheckpointName), lay.Checkpoint)
+	if err != nil {
+		_ = locks.Close()
+		return nil, fmt.Errorf("store: %w", err)
+	}
+	tombstones := &DeletedTopics{fsys: env.FS, root: root, marks: maps.Clone(lay.Deleted)}
+	return &Dir{Layout: lay, Run: run, Checkpoint: cp, Tombstones: tombstones, locks: locks}, nil
+}
+
+// Close releases the checkpoint file and the locks. It writes nothing.
+func (d *Dir) Close() {
+	_ = d.Checkpoint.close()
+	_ = d.locks.Close()
+}
+
+// claim takes the directory: the lock before anything else, then a look that refuses what cannot be served, then the abort
+// file. A directory that is refused stays as it was, down to the missing lock file.
+func claim(fsys sysio.FS, set base.Settings) (held closers, lay *Layout, run uint64, err error) {
+	defer func() {
+		if err != nil {
+			held.Close()
+		}
+	}()
+	if info, err := fsys.Stat(filepath.Join(set.Root, LockName)); err != nil || info.Dir {
+		if _, err := Inspect(fsys, set); err != nil && (set.Prepare == nil || !base.Repairable(err)) {
+			return nil, nil, 0, err
+		}
+		if err := base.MakeDir(fsys, set.Root); err != nil {
+			return nil, nil, 0, err
+		}
+	}
+	lock, err := takeLock(fsys, set.Root)
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	if held, err = lockDirs(fsys, closers{lock}, set.Root, set.LogDir); err != nil {
+		return held, nil, 0, err
+	}
+	lay, err = Inspect(fsys, set)
+	if set.Prepare != nil && (err == nil || base.Repairable(err)) {
+		if err = set.Prepare(func() error { return markChanging(fsys, set.Root) }); err == nil {
+			lay, err = Inspect(fsys, set)
+		}
+	}
+	if err == nil {
+		err = markRunning(fsys, set.Root)
+	}
+	if err == nil {
+		run, err = markRun(fsys, set.Root, lay)
+	}
+	_, logMissing := fsys.Stat(set.LogDir)
+	dirs := []string{set.LogDir, set.QueueDir}
+	if set.ExtWrite {
+		dirs = append(dirs, set.ExtDir)
+	}
+	for _, dir := range dirs {
+		if err == nil {
+			err = base.MakeDir(fsys, dir)
+		}
+	}
+	if err == nil && logMissing != nil {
+		held, err = lockDirs(fsys, held, set.LogDir)
+	}
+	return held, lay, run, err
+}

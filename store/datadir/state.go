@@ -1,0 +1,255 @@
+package datadir
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// savedState is the content of peregrine's own state file, <root>/peregrine.state, which the original neither knows nor minds.
+//
+// A clean stop writes a complete one: what the directory was like at the end. While it still is like that, a start needs no
+// look at the log. A running store writes another kind: the boot, the run that the lock file names, and how far each queue is durable at
+// least. After a crash that tells whether the page cache survived, and whether a queue lacks what it once had.
+//
+// Everything is big-endian; texts have an i32 length before them:
+//
+//	i64 magic and version   i64 1 = running   text boot id   i64 run number
+//	i64 first position of the log   i64 end of the log   i64 CRC-32C of the bytes before the end   i64 newest store time
+//	i64 file size of the log   i64 file size of queues   48 bytes checkpoint
+//	i64 damaged places   i64 listed ones: i64 position, i64 bytes, i64 kind (since version 2), text reason
+//	i64 queues: text topic, i64 id, i64 start of its oldest file (-1: none), i64 min, max, next, 20 bytes its last unit
+//	i64 CRC-32C of everything before
+type SavedState struct {
+	Running                      bool
+	Boot                         string
+	Run                          uint64 // 0: it speaks for no run, see chooseTrust
+	MinPhy, End                  message.PhyOffset
+	Tail                         uint32
+	LastStore                    message.Millis
+	SegmentBytes, QueueFileBytes int64
+	Checkpoint                   format.Checkpoint
+	DamagedCount                 int64
+	Damaged                      []format.DamagedRange
+	Queues                       []SavedQueue
+}
+
+// savedQueue is a queue in the state file. Of a running store max is what is durable, and last is not filled in.
+type SavedQueue struct {
+	Topic          string
+	ID             message.QueueID
+	FirstFile      int64
+	Min, Max, Next message.QueueOffset
+	Last           format.Unit // the unit at max-1
+}
+
+const (
+	StateName    = "peregrine.state"
+	stateMagic   = 0x50455245_47520002 // "PEREGR", version 2
+	stateMagicV1 = 0x50455245_47520001
+)
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+var errStateFile = errors.New("not a state file of this version, or damaged")
+
+func (st *SavedState) Encode() []byte {
+	b := make([]byte, 0, 256+len(st.Queues)*96)
+	num := func(values ...int64) {
+		for _, v := range values {
+			b = binary.BigEndian.AppendUint64(b, uint64(v))
+		}
+	}
+	text := func(s string) {
+		b = binary.BigEndian.AppendUint32(b, uint32(len(s)))
+		b = append(b, s...)
+	}
+	running := int64(0)
+	if st.Running {
+		running = 1
+	}
+	num(stateMagic, running)
+	text(st.Boot)
+	num(int64(st.Run), int64(st.MinPhy), int64(st.End), int64(st.Tail), int64(st.LastStore), st.SegmentBytes, st.QueueFileBytes)
+	var cp [format.CheckpointUsed]byte
+	st.Checkpoint.Encode(cp[:])
+	b = append(b, cp[:]...)
+	num(st.DamagedCount, int64(len(st.Damaged)))
+	for _, d := range st.Damaged {
+		num(int64(d.Phy), d.Bytes, int64(d.Kind))
+		text(d.Reason)
+	}
+	num(int64(len(st.Queues)))
+	for i := range st.Queues {
+		q := &st.Queues[i]
+		text(q.Topic)
+		num(int64(q.ID), q.FirstFile, int64(q.Min), int64(q.Max), int64(q.Next))
+		var unit [format.UnitBytes]byte
+		format.EncodeUnit(unit[:], q.Last)
+		b = append(b, unit[:]...)
+	}
+	num(int64(crc32.Checksum(b, castagnoli)))
+	return b
+}
+
+// stateReader takes values off the front of a state file. Once something is missing, everything is zero.
+type stateReader struct {
+	b     []byte
+	short bool
+}
+
+func (r *stateReader) bytes(n int64) []byte {
+	if n < 0 || n > int64(len(r.b)) {
+		r.short, r.b = true, nil
+		return nil
+	}
+	head := r.b[:n]
+	r.b = r.b[n:]
+	return head
+}
+
+func (r *stateReader) num() int64 {
+	if b := r.bytes(8); b != nil {
+		return int64(binary.BigEndian.Uint64(b))
+	}
+	return 0
+}
+
+func (r *stateReader) text() string {
+	if b := r.bytes(4); b != nil {
+		return string(r.bytes(int64(binary.BigEndian.Uint32(b))))
+	}
+	return ""
+}
+
+func decodeState(b []byte) (*SavedState, error) {
+	if len(b) < 16 {
+		return nil, errStateFile
+	}
+	magic := binary.BigEndian.Uint64(b)
+	if magic != stateMagic && magic != stateMagicV1 {
+		return nil, errStateFile
+	}
+	body := b[:len(b)-8]
+	if binary.BigEndian.Uint64(b[len(body):]) != uint64(crc32.Checksum(body, castagnoli)) {
+		return nil, errStateFile
+	}
+	r := &stateReader{b: body[8:]}
+	st := &SavedState{Running: r.num() == 1, Boot: r.text(), Run: uint64(r.num())}
+	st.MinPhy, st.End, st.Tail, st.LastStore = message.PhyOffset(r.num()), message.PhyOffset(r.num()), uint32(r.num()), message.Millis(r.num())
+	st.SegmentBytes, st.QueueFileBytes = r.num(), r.num()
+	if cp := r.bytes(format.CheckpointUsed); cp != nil {
+		st.Checkpoint = format.DecodeCheckpoint(cp)
+	}
+	st.DamagedCount = r.num()
+	for n := r.num(); n > 0 && !r.short; n-- {
+		d := format.DamagedRange{Phy: message.PhyOffset(r.num()), Bytes: r.num()}
+		if magic == stateMagicV1 {
+			d.Reason = r.text()
+			d.Kind = kindOfV1Reason(d.Reason)
+		} else {
+			d.Kind, d.Reason = format.CorruptKind(r.num()), r.text()
+		}
+		st.Damaged = append(st.Damaged, d)
+	}
+	for n := r.num(); n > 0 && !r.short; n-- {
+		q := SavedQueue{Topic: r.text(), ID: message.QueueID(r.num()), FirstFile: r.num()}
+		q.Min, q.Max, q.Next = message.QueueOffset(r.num()), message.QueueOffset(r.num()), message.QueueOffset(r.num())
+		if unit := r.bytes(format.UnitBytes); unit != nil {
+			q.Last = format.DecodeUnit(unit)
+		}
+		st.Queues = append(st.Queues, q)
+	}
+	if r.short || len(r.b) != 0 {
+		return nil, errStateFile
+	}
+	return st, nil
+}
+
+// kindOfV1Reason derives the kind from the reason text, which is all that version 1 stored. The strings are part of that format.
+func kindOfV1Reason(reason string) format.CorruptKind {
+	switch {
+	case !strings.HasPrefix(reason, "the head is damaged"):
+		return format.CorruptData
+	case strings.Contains(reason, "it stands where"):
+		return format.CorruptQueueOffset
+	}
+	return format.CorruptRouting
+}
+
+// readState returns nil without an error when there is no state file.
+func ReadState(fsys sysio.FS, root string) (*SavedState, error) {
+	path := filepath.Join(root, StateName)
+	info, err := fsys.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if info.Size > stateBytesMax {
+		return nil, fmt.Errorf("%s has %d bytes: %w", path, info.Size, errStateFile)
+	}
+	b, err := sysio.ReadFile(fsys, path)
+	if err != nil {
+		return nil, err
+	}
+	st, err := decodeState(b)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	return st, nil
+}
+
+// bootID returns the boot of the file system's machine, "" when it is not known: then no page cache is trusted.
+func BootID(fsys sysio.FS) string {
+	if f, ok := fsys.(interface{ BootID() (string, error) }); ok {
+		if id, err := f.BootID(); err == nil {
+			return id
+		}
+	}
+	return ""
+}
+
+// tailSum is the checksum of the last bytes before the end of the log, without the zeros there: those behind the mark of a file's end
+// would tell nothing. Records hold their time and position, so two ends with equal sums are the same end.
+func TailSum(fsys sysio.FS, segments format.Segments, end message.PhyOffset) (uint32, error) {
+	f := segments.At(end - 1)
+	if f == nil {
+		return 0, nil
+	}
+	file, err := fsys.OpenFile(f.Path, os.O_RDONLY, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close()
+	at, buf := int64(end-f.Start), make([]byte, stateTailBytes)
+	for used := 0; at > 0 && used == 0; at += int64(used) {
+		n := min(at, stateTailBytes)
+		at -= n
+		if _, err := file.ReadAt(buf[:n], at); err != nil {
+			return 0, err
+		}
+		used = base.WithoutZeros(buf[:n])
+	}
+	buf = buf[:min(at, stateTailBytes)]
+	if _, err := file.ReadAt(buf, at-int64(len(buf))); err != nil {
+		return 0, err
+	}
+	return crc32.Checksum(buf, castagnoli), nil
+}
+
+// WriteState replaces the state file atomically and durably.
+func WriteState(fsys sysio.FS, root string, st *SavedState) error {
+	return sysio.AtomicWriteFile(fsys, filepath.Join(root, StateName), st.Encode(), false)
+}

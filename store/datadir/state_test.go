@@ -1,0 +1,63 @@
+package datadir
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+	"reflect"
+	"slices"
+	"testing"
+
+	"peregrine/store/format"
+)
+
+func TestStateFileRoundTrip(t *testing.T) {
+	want := &SavedState{
+		Running: true, Boot: "b", Run: 7, MinPhy: 1, End: 2, Tail: 3, LastStore: 4, SegmentBytes: 5, QueueFileBytes: 6,
+		Checkpoint: format.Checkpoint{1, 2, 3, 4, 5, 6}, DamagedCount: 9, Damaged: []format.DamagedRange{{Phy: 8, Bytes: 9, Kind: format.CorruptQueueOffset, Reason: "r"}},
+		Queues: []SavedQueue{{Topic: "%RETRY%订单", ID: 3, FirstFile: -1, Next: 4}, {Topic: "T", Min: 1, Max: 2, Next: 3, Last: format.Unit{5, 6, -7}}},
+	}
+	text := want.Encode()
+	got, err := decodeState(text)
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Fatalf("%+v, %v", got, err)
+	}
+	for i := range text {
+		if _, err := decodeState(text[:i]); err == nil {
+			t.Fatalf("the first %d bytes are taken for a state file", i)
+		}
+		spoilt := append([]byte(nil), text...)
+		spoilt[i] ^= 0x40
+		if _, err := decodeState(spoilt); err == nil {
+			t.Fatalf("byte %d does not count", i)
+		}
+	}
+}
+
+func TestStateFileVersion1IsRead(t *testing.T) {
+	want := []format.DamagedRange{
+		{Phy: 100, Bytes: 10, Kind: format.CorruptData, Reason: "the body does not match its CRC"},
+		{Phy: 200, Bytes: 20, Kind: format.CorruptRouting, Reason: "the head is damaged: it says T queue 1 offset 2"},
+		{Phy: 300, Bytes: 30, Kind: format.CorruptQueueOffset, Reason: "the head is damaged: it says queue offset 9, it stands where 7 belongs"},
+	}
+	be := binary.BigEndian
+	b := append([]byte("PEREGR\x00\x01"), make([]byte, 8+4+7*8+48)...) // zeros up to the end of the checkpoint
+	b = be.AppendUint64(be.AppendUint64(b, 3), 3)
+	for _, d := range want {
+		b = be.AppendUint64(be.AppendUint64(b, uint64(d.Phy)), uint64(d.Bytes))
+		b = append(be.AppendUint32(b, uint32(len(d.Reason))), d.Reason...)
+	}
+	b = be.AppendUint64(b, 0) // no queues
+	st, err := decodeState(be.AppendUint64(b, uint64(crc32.Checksum(b, castagnoli))))
+	if err != nil || !slices.Equal(st.Damaged, want) {
+		t.Fatalf("got %+v, %v", st, err)
+	}
+}
+
+func FuzzStateFile(f *testing.F) {
+	f.Add((&SavedState{Queues: []SavedQueue{{Topic: "T"}}, Damaged: []format.DamagedRange{{Reason: "x"}}}).Encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if st, err := decodeState(b); err == nil && binary.BigEndian.Uint64(b) == stateMagic && !reflect.DeepEqual(st.Encode(), b) {
+			t.Error("another file says the same")
+		}
+	})
+}

@@ -1,0 +1,52 @@
+package format
+
+import (
+	"encoding/binary"
+
+	"peregrine/internal/message"
+)
+
+const (
+	// checkpointBytes is the length of the checkpoint file.
+	CheckpointBytes = 4096
+)
+
+// Checkpoint is the content of the checkpoint file (StoreCheckpoint, 5.5.0). All fields are i64; 0 = not known.
+//
+//	offset  field                 meaning
+//	0       physicMsgTimestamp    store time of the newest record known to be durable in the CommitLog
+//	8       logicsMsgTimestamp    store time of the newest record whose unit is known to be durable
+//	16      indexMsgTimestamp     end store time of the newest full and durable IndexFile
+//	24      masterFlushedOffset   of slaves; kept as found
+//	32      confirmPhyOffset      of controller modes; kept as found
+//	40      logicsPhysicalOffset  start of the record of logicsMsgTimestamp (0 in directories of 5.3 and older)
+//	48      zero up to 4096
+type Checkpoint struct {
+	PhysicMsgTimestamp   message.Millis
+	LogicsMsgTimestamp   message.Millis
+	IndexMsgTimestamp    message.Millis
+	MasterFlushedOffset  message.PhyOffset
+	ConfirmPhyOffset     message.PhyOffset
+	LogicsPhysicalOffset message.PhyOffset
+}
+
+const CheckpointUsed = 48
+
+func (c *Checkpoint) Encode(b []byte) {
+	for i, v := range []int64{int64(c.PhysicMsgTimestamp), int64(c.LogicsMsgTimestamp), int64(c.IndexMsgTimestamp),
+		int64(c.MasterFlushedOffset), int64(c.ConfirmPhyOffset), int64(c.LogicsPhysicalOffset)} {
+		binary.BigEndian.PutUint64(b[i*8:], uint64(v))
+	}
+}
+
+func DecodeCheckpoint(b []byte) Checkpoint {
+	at := func(off int) int64 { return int64(binary.BigEndian.Uint64(b[off:])) }
+	return Checkpoint{
+		PhysicMsgTimestamp:   message.Millis(at(0)),
+		LogicsMsgTimestamp:   message.Millis(at(8)),
+		IndexMsgTimestamp:    message.Millis(at(16)),
+		MasterFlushedOffset:  message.PhyOffset(at(24)),
+		ConfirmPhyOffset:     message.PhyOffset(at(32)),
+		LogicsPhysicalOffset: message.PhyOffset(at(40)),
+	}
+}

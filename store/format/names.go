@@ -1,0 +1,52 @@
+package format
+
+import (
+	"fmt"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+const (
+	// nameDigits is the least number of digits in a data file's name.
+	nameDigits = 20
+	// topicNameBytesMax is the longest name of a directory entry.
+	topicNameBytesMax = 255
+)
+
+// Names in the store directory.
+const (
+	QueueDirName   = "consumequeue"
+	ExtDirName     = "consumequeue_ext"
+	IndexDirName   = "index"
+	CheckpointName = "checkpoint"
+	ProbeName      = "peregrine.probe"
+	CutDirName     = "cut" // files that were found behind the end of the log; nothing reads them
+)
+
+// fileName is the name of a data file that begins at off: decimal, padded to 20 digits (UtilAll.offset2FileName, 5.5.0).
+func FileName(off int64) string { return fmt.Sprintf("%0*d", nameDigits, off) }
+
+// parseFileName is the inverse of fileName.
+func ParseFileName(name string) (int64, bool) {
+	if len(name) < nameDigits {
+		return 0, false
+	}
+	for _, c := range []byte(name) {
+		if c < '0' || c > '9' {
+			return 0, false
+		}
+	}
+	n, err := strconv.ParseInt(name, 10, 64)
+	if err != nil || FileName(n) != name {
+		return 0, false
+	}
+	return n, true
+}
+
+func DataPath(dir string, off int64) string { return filepath.Join(dir, FileName(off)) }
+
+// topicCanBeStored tells whether a topic name can name a directory. What clients may call a topic is the broker's matter.
+func TopicCanBeStored(topic string) bool {
+	return topic != "" && len(topic) <= topicNameBytesMax && topic != "." && topic != ".." && !strings.ContainsAny(topic, "/\x00")
+}

@@ -1,0 +1,41 @@
+package format
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"peregrine/internal/message"
+)
+
+// entersQueue tells whether a record of this sysFlag gets a ConsumeQueue unit.
+func EntersQueue(sysFlag int32) bool {
+	t := sysFlag & message.SysFlagTransactionMask
+	return t != message.SysFlagTransactionPrepared && t != message.SysFlagTransactionRollback
+}
+
+// phyFieldEnd is where the position ends that a record says of itself.
+const PhyFieldEnd = 36
+
+// namesPosition tells whether the first bytes of a record claim that it belongs to phy: only then is a length that they say believed,
+// so that a damaged one does not cost memory.
+func NamesPosition(b []byte, phy message.PhyOffset) bool {
+	return len(b) >= PhyFieldEnd && message.PhyOffset(binary.BigEndian.Uint64(b[PhyFieldEnd-8:])) == phy
+}
+
+// recordFault tells why a record that could be parsed is not one to show.
+func RecordFault(v *message.View, phy message.PhyOffset) error {
+	switch {
+	case v.PhyOffset != phy:
+		return fmt.Errorf("a record that belongs to position %d", v.PhyOffset)
+	case !v.CheckCRC():
+		return errors.New("the body does not match its CRC")
+	case TornProperties(v.Properties):
+		return errors.New("the properties are torn")
+	}
+	return nil
+}
+
+// tornProperties tells whether a properties text ends in a zero byte, as it does when its last page never reached the disk.
+// The CRC covers the body only. No client ends a text like that.
+func TornProperties(p []byte) bool { return len(p) > 0 && p[len(p)-1] == 0 }

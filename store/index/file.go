@@ -1,0 +1,102 @@
+package index
+
+import (
+	"encoding/binary"
+	"math"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
+)
+
+// indexFile is one file of the index. Its header is that of the file; of the newest one it changes, under Index.mu.
+type indexFile struct {
+	name   string
+	path   string
+	header format.IndexHeader
+	// doubted says that damage was met in this run; under Index.mu.
+	doubted bool
+}
+
+// indexWriter is the newest file, mapped. Only the goroutine that calls Index.Add touches it.
+type indexWriter struct {
+	geo     format.IndexGeometry
+	file    sysio.File
+	mapping sysio.Mapping
+	data    []byte
+	header  format.IndexHeader // published as indexFile.header once per Add
+	synced  int32              // items below it are durable
+}
+
+// openIndexWriter allocates a file as a whole and maps it: a store into a mapping can then meet no full disk.
+func openIndexWriter(file sysio.File, geo format.IndexGeometry, header format.IndexHeader) (*indexWriter, error) {
+	if err := file.Allocate(0, geo.FileBytes()); err != nil {
+		return nil, err
+	}
+	m, err := file.Map(geo.FileBytes())
+	if err != nil {
+		return nil, err
+	}
+	// As with the log: what read-ahead brings in becomes large folios, and each 4-byte change of a slot would write one back.
+	// Items are written in a row: they profit from it.
+	_ = m.AdviseRandom(0, geo.ItemAt(0))
+	return &indexWriter{geo: geo, file: file, mapping: m, data: m.Bytes(), header: header, synced: header.Count}, nil
+}
+
+func (w *indexWriter) close() error {
+	err := w.mapping.Unmap()
+	if cerr := w.file.Close(); err == nil {
+		err = cerr
+	}
+	return err
+}
+
+// fits tells whether n more items have room.
+func (w *indexWriter) fits(n int) bool { return int64(w.header.Count)+int64(n) <= w.geo.Items }
+
+// add puts the items of one record behind the others.
+//
+// hot: 0 allocs
+func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes []int32) {
+	h, be := &w.header, binary.BigEndian
+	if h.Count <= 1 {
+		h.BeginPhy, h.BeginTime = phy, stored
+	}
+	seconds := int32(0)
+	if d := (stored - h.BeginTime) / 1000; h.BeginTime > 0 && d > 0 {
+		seconds = int32(min(d, math.MaxInt32))
+	}
+	for _, hash := range hashes {
+		slot := w.data[w.geo.SlotAt(hash):][:format.IndexSlotBytes]
+		prev := int32(be.Uint32(slot))
+		if prev <= 0 || prev >= h.Count {
+			prev = 0
+			h.SlotsUsed++
+		}
+		it := format.IndexItem{hash, phy, seconds, prev}
+		it.Encode(w.data[w.geo.ItemAt(int64(h.Count)):][:format.IndexItemBytes])
+		be.PutUint32(slot, uint32(h.Count))
+		h.Count++
+	}
+	h.EndPhy, h.EndTime = phy, stored
+}
+
+// writeHeader puts the header into the mapping.
+func (w *indexWriter) writeHeader() { w.header.Encode(w.data) }
+
+// sync makes everything added durable.
+func (w *indexWriter) sync() error {
+	if w.synced == w.header.Count {
+		return nil
+	}
+	from := w.geo.ItemAt(int64(w.synced))
+	for _, part := range [][2]int64{{from, w.geo.ItemAt(int64(w.header.Count)) - from}, {0, w.geo.ItemAt(0)}} {
+		// As with the log: the kernel would take the right to write from each page by itself, and interrupt the other processors for each.
+		_ = w.mapping.Forget(part[0], part[1])
+		if err := w.mapping.SyncRange(part[0], part[1]); err != nil {
+			return err
+		}
+	}
+	w.synced = w.header.Count
+	return nil
+}

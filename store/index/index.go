@@ -1,0 +1,326 @@
+package index
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/commitlog"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// ErrIndexFull says that the next record needs another index file: Index.NextFile opens or makes one.
+var ErrIndexFull = errors.New("store: the index needs its next file")
+
+// ErrIndexStopped says that a sync of the index failed. It is final until the next start, which checks the file.
+var ErrIndexStopped = errors.New("store: indexing stopped, a sync of the index failed")
+
+// IndexRecord is what the index takes of a record. The slices are borrowed until Add returns.
+type IndexRecord struct {
+	Phy        message.PhyOffset
+	StoreTime  message.Millis
+	Topic      []byte
+	Properties []byte
+}
+
+// Index finds records by topic and key (IndexService, 5.5.0). One goroutine, the index stage of dispatch, calls Recover once
+// and then Add, NextFile and Flush, in the order of the log; everything else may be called by any. The log does not depend
+// on it: what it lacks is made again from the log.
+type Index struct {
+	log        *commitlog.CommitLog
+	checkpoint *datadir.Checkpoint
+	recovered  LogState
+	set        base.Settings
+	fsys       sysio.FS
+	geo        format.IndexGeometry
+	dir        string
+	logger     *slog.Logger
+	reads      bool // indexFileReadEnable
+	writes     bool // messageIndexEnable and indexFileWriteEnable
+
+	mu    sync.RWMutex // files, and the header of the newest; a leaf, held for one small read by queries
+	files []*indexFile // oldest first
+	ready bool         // Recover is through: files lacks none
+
+	// Only the stage's goroutine.
+	w       *indexWriter // of the newest file; nil until it is needed
+	endPhy  message.PhyOffset
+	keys    KeyHasher
+	stopped bool   // a sync failed
+	attempt string // the name of the file that could not be made: the next attempt takes it, so that nothing piles up and the error is the same
+
+}
+
+// LogState is the outcome of log recovery, which decides how far the index files are trusted.
+type LogState struct {
+	End     message.PhyOffset
+	Clean   bool                  // the previous run shut down cleanly
+	Whole   bool                  // the whole log was verified, so every item is verified too
+	Damaged []format.DamagedRange // in log order
+}
+
+// newIndex returns nil when neither writing nor reading is switched on.
+func New(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, recovered LogState) (*Index, error) {
+	set := env.Settings
+	if set.Index.Items == 0 || !set.IndexWrite && !set.IndexRead {
+		return nil, nil
+	}
+	x := &Index{
+		log: log, checkpoint: dir.Checkpoint, recovered: recovered, set: set, fsys: env.FS,
+		geo: set.Index, dir: set.IndexDir, logger: env.Logger, reads: set.IndexRead, writes: set.IndexWrite, endPhy: -1,
+	}
+	for _, f := range dir.Layout.Index {
+		x.files = append(x.files, &indexFile{name: f.Name, path: filepath.Join(x.dir, f.Name)})
+	}
+	if !x.writes {
+		return x, x.load()
+	}
+	return x, nil
+}
+
+// Writes tells whether records are to be added (messageIndexEnable, indexFileWriteEnable).
+func (x *Index) Writes() bool { return x.writes }
+
+// IndexStats is a snapshot for metrics.
+type IndexStats struct {
+	Files int
+	Bytes int64             // of all files
+	Items int64             // in the newest
+	End   message.PhyOffset // position of the newest record in the index, -1 if there is none
+}
+
+// Stats may be called by any goroutine.
+func (x *Index) Stats() IndexStats {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	st := IndexStats{Files: len(x.files), Bytes: int64(len(x.files)) * x.geo.FileBytes(), End: -1}
+	if n := len(x.files); n > 0 && x.ready {
+		h := &x.files[n-1].header
+		st.Items, st.End = int64(h.Count)-1, h.EndPhy
+	}
+	return st
+}
+
+// Add indexes records in the order of the log: UNIQ_KEY, each of KEYS, TAGS. Records at or below the newest one in the index
+// are passed over, so that nothing is indexed twice. It returns how many are done; with ErrIndexFull NextFile has to be called,
+// while no slice of the log's mapping is held: it may take long.
+//
+// hot: 0 allocs
+func (x *Index) Add(records []IndexRecord) (int, error) {
+	if x.stopped {
+		return 0, ErrIndexStopped
+	}
+	x.mu.Lock() // of queries, for a slot is read while its file may be written
+	done, err := x.add(records)
+	if x.w != nil {
+		newest := x.files[len(x.files)-1]
+		if newest.doubted {
+			x.w.header.SlotsUsed = slotsDoubted
+		}
+		x.w.writeHeader()
+		newest.header = x.w.header
+	}
+	x.mu.Unlock()
+	return done, err
+}
+
+func (x *Index) add(records []IndexRecord) (int, error) {
+	for i := range records {
+		r := &records[i]
+		if r.Phy <= x.endPhy {
+			continue
+		}
+		hashes := x.keys.KeysOf(r)
+		if len(hashes) == 0 {
+			continue
+		}
+		if x.w == nil {
+			return i, ErrIndexFull
+		}
+		if !x.w.fits(len(hashes)) {
+			if x.w.header.Count > 1 {
+				return i, ErrIndexFull
+			}
+			hashes = hashes[:x.geo.Items-1] // a record with more keys than a whole file holds
+		}
+		x.w.add(r.Phy, r.StoreTime, hashes)
+		x.endPhy = r.Phy
+	}
+	return len(records), nil
+}
+
+// NextFile opens the newest file for writing or, when it is full, makes it durable and makes the next one. After an error it
+// may be called again, not before IndexRetryInterval has passed: each call may try to make a file.
+func (x *Index) NextFile() error {
+	if x.stopped {
+		return ErrIndexStopped
+	}
+	if x.w != nil {
+		if err := x.retire(); err != nil {
+			return err
+		}
+	} else if n := len(x.files); n > 0 && int64(x.files[n-1].header.Count) < x.geo.Items {
+		if err := x.reopen(x.files[n-1]); err != nil {
+			return fmt.Errorf("store: index: %w", err)
+		}
+		return nil
+	}
+	if err := x.create(); err != nil {
+		return fmt.Errorf("store: index: %w", err)
+	}
+	return nil
+}
+
+// retire ends the writing of the newest file and lets the checkpoint say that it is durable.
+func (x *Index) retire() error {
+	if err := x.Flush(); err != nil {
+		return err
+	}
+	x.checkpoint.SetIndex(x.w.header.EndTime)
+	if err := x.checkpoint.Save(true); err != nil {
+		x.logger.Warn("write the checkpoint", "error", err)
+	}
+	w := x.w
+	x.w = nil
+	return w.close()
+}
+
+// Flush makes everything added durable. A failure is final: the kernel may have dropped the pages.
+func (x *Index) Flush() error {
+	if x.stopped {
+		return ErrIndexStopped
+	}
+	if x.w == nil {
+		return nil
+	}
+	if err := x.w.sync(); err != nil {
+		x.stopped = true
+		return fmt.Errorf("%w: %w", ErrIndexStopped, err)
+	}
+	return nil
+}
+
+func (x *Index) reopen(f *indexFile) error {
+	file, err := x.fsys.OpenFile(f.path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	w, err := openIndexWriter(file, x.geo, f.header)
+	if err != nil {
+		file.Close()
+		return err
+	}
+	x.w = w
+	return nil
+}
+
+// create makes the next file. What a failed attempt leaves is removed.
+func (x *Index) create() error {
+	// As much as sends may have; the index lies beside the queues, which need not be on the log's partition.
+	if err := base.RoomFor(x.fsys, x.set.QueueDir, x.geo.FileBytes(), x.set.Now().WarnPct); err != nil {
+		return err
+	}
+	if err := base.MakeDir(x.fsys, x.dir); err != nil {
+		return err
+	}
+	if x.attempt == "" {
+		x.attempt = filepath.Join(x.dir, x.nextName(time.Now()))
+	}
+	path := x.attempt
+	file, err := x.fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	if err != nil {
+		return err
+	}
+	header := format.IndexHeader{Count: 1}
+	if n := len(x.files); n > 0 {
+		// As the original: an empty file tells where the one before it ended.
+		last := &x.files[n-1].header
+		header = format.IndexHeader{BeginTime: last.EndTime, EndTime: last.EndTime, BeginPhy: last.EndPhy, EndPhy: last.EndPhy, Count: 1}
+	}
+	w, err := openIndexWriter(file, x.geo, header)
+	if err == nil {
+		w.writeHeader()
+		w.synced = 0 // the header itself
+		err = x.fsys.SyncDir(x.dir)
+		if err != nil {
+			_ = w.mapping.Unmap()
+		}
+	}
+	if err != nil {
+		file.Close()
+		_ = x.fsys.Remove(path) // a disk that refuses it keeps this one file
+		return err
+	}
+	x.attempt = ""
+	x.w = w
+	x.mu.Lock()
+	x.files = append(x.files, &indexFile{name: filepath.Base(path), path: path, header: header})
+	x.mu.Unlock()
+	return nil
+}
+
+// nextName is the local time, or what sorts right behind the newest name where the clock was set back.
+func (x *Index) nextName(now time.Time) string {
+	name := strings.Replace(now.Format(format.IndexNameLayout), ".", "", 1)
+	if n := len(x.files); n > 0 && name <= x.files[n-1].name {
+		if last, err := strconv.ParseInt(x.files[n-1].name, 10, 64); err == nil {
+			return fmt.Sprintf("%0*d", format.IndexNameDigits, last+1)
+		}
+	}
+	return name
+}
+
+// DeleteExpired deletes files of which every record lies below minPhy, oldest first, never the newest. Any goroutine.
+func (x *Index) DeleteExpired(minPhy message.PhyOffset) (deleted int, err error) {
+	if !x.writes {
+		return 0, nil
+	}
+	for {
+		x.mu.Lock()
+		if !x.ready || len(x.files) < 2 || x.files[0].header.EndPhy >= minPhy {
+			x.mu.Unlock()
+			break
+		}
+		f := x.files[0]
+		x.files = x.files[1:]
+		x.mu.Unlock()
+		if rerr := x.fsys.Remove(f.path); rerr != nil && !errors.Is(rerr, fs.ErrNotExist) {
+			return deleted, fmt.Errorf("store: index: %w", rerr)
+		}
+		deleted++
+	}
+	if deleted > 0 {
+		err = x.fsys.SyncDir(x.dir)
+	}
+	return deleted, err
+}
+
+// release gives mapping and descriptor back. The stage has ended.
+func (x *Index) Close() {
+	if x.w != nil {
+		_ = x.w.close()
+		x.w = nil
+	}
+}
+
+// Headers returns the current header of each file, by path.
+func (x *Index) Headers() map[string]format.IndexHeader {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	headers := make(map[string]format.IndexHeader, len(x.files))
+	for _, f := range x.files {
+		headers[f.path] = f.header
+	}
+	return headers
+}

@@ -1,0 +1,60 @@
+package index
+
+import (
+	"peregrine/internal/message"
+	"peregrine/store/format"
+)
+
+// KeyHasher computes the index hashes of records. The zero value is ready. It is not safe for concurrent use.
+type KeyHasher struct {
+	hashes []int32
+	// The hashes of "topic#" and "topic#T#" are cached because consecutive records usually share a topic.
+	topic              []byte
+	topicHash, tagHash int32
+}
+
+// keysOf returns the hashes of a record's keys, in the original's order (IndexService.buildIndex). The result is valid until
+// the next call.
+//
+// hot: 0 allocs
+func (k *KeyHasher) KeysOf(r *IndexRecord) []int32 {
+	var usual message.UsualProperties
+	usual.Find(r.Properties)
+	uniq, keys, tags := usual.UniqKey, usual.Keys, usual.Tags
+	if string(k.topic) != string(r.Topic) {
+		k.topic = append(k.topic[:0], r.Topic...)
+		k.topicHash = message.JavaHashOn(message.JavaHash(r.Topic), indexSeparator[:])
+		k.tagHash = message.JavaHashOn(k.topicHash, indexTagMark[:])
+	}
+	hashes := k.hashes[:0]
+	if len(uniq) > 0 {
+		hashes = append(hashes, format.IndexHash(message.JavaHashOn(k.topicHash, uniq)))
+	}
+	for len(keys) > 0 {
+		var key []byte
+		if key, keys = cutKey(keys); len(key) > 0 {
+			hashes = append(hashes, format.IndexHash(message.JavaHashOn(k.topicHash, key)))
+		}
+	}
+	if len(tags) > 0 {
+		hashes = append(hashes, format.IndexHash(message.JavaHashOn(k.tagHash, tags)))
+	}
+	k.hashes = hashes
+	return hashes
+}
+
+// indexSeparator stands between topic and key, indexTagMark between that and a tag.
+var (
+	indexSeparator = [...]byte{'#'}
+	indexTagMark   = [...]byte{'T', '#'}
+)
+
+// cutKey cuts the first of several keys off; blanks separate them.
+func cutKey(keys []byte) (key, rest []byte) {
+	for i, c := range keys {
+		if c == ' ' {
+			return keys[:i], keys[i+1:]
+		}
+	}
+	return keys, nil
+}

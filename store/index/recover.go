@@ -1,0 +1,391 @@
+package index
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Recover makes the index agree with the log and returns the position from which records have to be added. After a clean stop
+// it reads headers only. Files are doubtful after a crash when they are not known to be full and durable (endTime beyond the
+// checkpoint's indexMsgTimestamp), and always when they name records that the log does not have. Of a doubtful file the
+// items are walked from the first on: what one has to hold follows from those before it, so that the first torn, lost or
+// foreign one shows. It and all behind it, other files too, are dropped and made again from the log, with the last record before
+// it, of which items may be lacking. Neither count nor slots on disk are believed. Where files are missing, those behind are made
+// again, too: see firstGap.
+//
+// quit is asked now and then; when it says yes the result is ErrShutdown. Any error leaves the index not ready; Recover may be
+// called again.
+func (x *Index) Recover(quit func() bool) (message.PhyOffset, error) {
+	x.mu.Lock()
+	found := x.files
+	x.mu.Unlock()
+	for dropped := false; ; dropped = true {
+		kept, cut, split, err := x.recoverFiles(found, quit)
+		if err != nil {
+			return 0, err
+		}
+		gap, err := x.firstGap(kept, quit)
+		if errors.Is(err, base.ErrShutdown) {
+			return 0, err
+		}
+		if err != nil {
+			return 0, fmt.Errorf("store: index: %w", err)
+		}
+		if gap == len(kept) {
+			return x.settle(kept, dropped || cut, split)
+		}
+		x.logger.Warn("the index lacks keys of messages that are in the log; it is made again from there", "in front of", kept[gap].path, "files", len(kept)-gap)
+		if err := x.drop(kept[gap:]); err != nil {
+			return 0, fmt.Errorf("store: index: %w", err)
+		}
+		found = kept[:gap] // of which the last is the newest now, and may lack a part of its last record
+		x.mu.Lock()
+		x.files = found
+		x.mu.Unlock()
+	}
+}
+
+// recoverFiles makes files agree with the log. kept are those that count; dropped says that something was taken away, split is for settle.
+func (x *Index) recoverFiles(found []*indexFile, quit func() bool) (kept []*indexFile, dropped, split bool, err error) {
+	report := x.recovered
+	after := message.PhyOffset(-1) // endPhy of the file before
+	for i, f := range found {
+		doubtful, err := x.open(f, report, i == len(found)-1, after)
+		if errors.Is(err, fs.ErrNotExist) {
+			break // an earlier call has dropped it, and those behind it
+		}
+		if err != nil {
+			return nil, false, false, fmt.Errorf("store: index: %w", err)
+		}
+		if !doubtful {
+			kept = append(kept, f)
+			after = f.header.EndPhy
+			continue
+		}
+		whole, last, err := x.repair(found, i, after, report.End, quit)
+		if err != nil {
+			return nil, false, false, fmt.Errorf("store: index: %w", err)
+		}
+		if f.header.Count > 1 {
+			kept = append(kept, f)
+		}
+		if !whole {
+			dropped, split = true, last == after && i > 0
+			break
+		}
+		after = f.header.EndPhy
+	}
+	return kept, dropped, split, nil
+}
+
+// load takes the files as they are, for queries only: nothing will be added, so nothing has to be complete. A query looks at every
+// record that it answers with.
+func (x *Index) load() error {
+	kept := x.files[:0]
+	for _, f := range x.files {
+		doubtful, err := x.open(f, LogState{Clean: true, End: math.MaxInt64}, false, -1)
+		if err != nil {
+			return fmt.Errorf("store: index: %w", err)
+		}
+		if !doubtful {
+			kept = append(kept, f)
+		}
+	}
+	x.files, x.ready = kept, true
+	return nil
+}
+
+// settle publishes the files that count. split says that the newest record has only a part of its items, in the file that is
+// the newest now (the original splits a record at the end of a file): it is added once more.
+func (x *Index) settle(kept []*indexFile, dropped, split bool) (message.PhyOffset, error) {
+	x.endPhy = -1
+	full := message.Millis(0)
+	for i, f := range kept {
+		if f.header.Count > 1 || i > 0 {
+			x.endPhy = f.header.EndPhy
+		}
+		if i < len(kept)-1 {
+			full = f.header.EndTime
+		}
+	}
+	if dropped {
+		x.checkpoint.LowerIndex(full)
+	}
+	x.mu.Lock()
+	x.files, x.ready = kept, true
+	x.mu.Unlock()
+	from := max(x.endPhy, x.log.MinPhy())
+	if split {
+		x.endPhy--
+	}
+	return from, nil
+}
+
+// open reads a file's header and decides whether it is to be believed.
+func (x *Index) open(f *indexFile, report LogState, newest bool, after message.PhyOffset) (doubtful bool, err error) {
+	file, err := x.fsys.OpenFile(f.path, os.O_RDONLY, 0)
+	if err != nil {
+		return false, err
+	}
+	defer file.Close()
+	var b [format.IndexHeaderBytes]byte
+	if _, err := file.ReadAt(b[:], 0); err != nil && err != io.EOF {
+		return false, err
+	}
+	f.header = format.DecodeIndexHeader(b[:])
+	size, err := file.Size()
+	if err != nil {
+		return false, err
+	}
+	h := &f.header
+	switch {
+	case size != x.geo.FileBytes(), int64(h.Count) > x.geo.Items, h.EndPhy < after, h.EndPhy >= report.End && h.Count > 1:
+		return true, nil
+	case newest && int64(h.Count) == x.geo.Items && h.Count > 1:
+		// The file behind it is not there (yet), which may have the other items of the last record: the original splits a record.
+		return true, nil
+	case x.writes && h.SlotsUsed == slotsDoubted:
+		return true, nil
+	case !report.Clean && (newest || h.EndTime > x.checkpoint.IndexTime()), report.Whole && h.Count > 1:
+		return true, nil
+	}
+	if !x.endsFit(file, h) {
+		then := "what does not fit is made again from the log"
+		if !x.writes {
+			then = "queries do not look at it"
+		}
+		x.logger.Warn("an index file is damaged, or was made with another maxHashSlotNum and maxIndexNum than are configured: its items are not where they should be; "+then,
+			"file", f.path, "maxHashSlotNum", x.geo.Slots, "maxIndexNum", x.geo.Items)
+		return true, nil
+	}
+	return newest && h.Count > 1 && h.EndPhy >= x.log.MinPhy() && !x.recordBegins(h.EndPhy), nil
+}
+
+// recordBegins tells whether a record begins at phy, a damaged one too: indexing goes on there.
+func (x *Index) recordBegins(phy message.PhyOffset) bool {
+	var b [message.StoreTimePrefixBytes]byte
+	n, err := x.log.ReadAt(b[:], phy)
+	_, isRecord := message.StoreTimeOf(b[:n])
+	return err == nil && isRecord && format.NamesPosition(b[:n], phy)
+}
+
+// repair walks a doubtful file and makes it hold what can be believed. whole says that nothing was taken away from it; otherwise the
+// files behind it are gone, and dropped is the last record that was taken out of it, -1 for none.
+func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, quit func() bool) (whole bool, dropped message.PhyOffset, err error) {
+	f, newest := found[i], i == len(found)-1
+	file, err := x.fsys.OpenFile(f.path, os.O_RDWR, 0)
+	if err != nil {
+		return false, 0, err
+	}
+	defer file.Close()
+	was := f.header
+	walk := indexWalk{geo: x.geo, file: file, slots: make([]int32, x.geo.Slots)}
+	if x.recovered.Whole || was.SlotsUsed == slotsDoubted {
+		walk.check = newItemCheck(x)
+	}
+	if err := walk.run(after, end, quit); err != nil {
+		return false, 0, err
+	}
+	complete := walk.count == int64(was.Count)
+	if newest { // after a crash it may lack items of its last record, and so it may when it is full: the original splits a record
+		complete = complete && walk.check != nil && x.recovered.Clean && walk.count < x.geo.Items && (walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
+	}
+	if complete {
+		return true, -1, x.wholeFile(f, &walk)
+	}
+	lacks := walk.count < int64(was.Count)
+	dropped = -1
+	for again := walk.count > 1; again; {
+		dropped = walk.last
+		if err := walk.dropLastRecord(); err != nil {
+			return false, 0, err
+		}
+		again = walk.count > 1 && walk.last >= x.log.MinPhy() && !x.recordBegins(walk.last)
+	}
+	if f.header, err = x.headerOf(&walk); err != nil {
+		return false, 0, err
+	}
+	if about := []any{"file", f.path, "items", was.Count - 1, "kept", f.header.Count - 1}; newest && !lacks {
+		x.logger.Info("the last record of the newest index file may lack keys, as after every crash; it is indexed again", about...)
+	} else {
+		x.logger.Warn("an index file is not complete; the rest is made again from the log", about...)
+	}
+	if f.header.Count <= 1 {
+		return false, dropped, x.drop(found[i:])
+	}
+	// First the files behind, then the rest of this one: else a crash in between would leave a gap that nobody sees.
+	if err := x.drop(found[i+1:]); err != nil {
+		return false, 0, err
+	}
+	return false, dropped, walk.write(f.header)
+}
+
+// headerOf makes the header out of the items.
+func (x *Index) headerOf(w *indexWalk) (format.IndexHeader, error) {
+	h := format.IndexHeader{Count: int32(w.count)}
+	if w.count <= 1 {
+		return h, nil
+	}
+	first, err := w.item(1)
+	if err != nil {
+		return h, err
+	}
+	last, err := w.item(w.count - 1)
+	if err != nil {
+		return h, err
+	}
+	h.BeginPhy, h.EndPhy = first.Phy, last.Phy
+	for _, used := range w.slots {
+		if used != 0 {
+			h.SlotsUsed++
+		}
+	}
+	var old [format.IndexHeaderBytes]byte
+	if _, err := w.file.ReadAt(old[:], 0); err != nil && err != io.EOF {
+		return h, err
+	}
+	// Items count their time from the header's. Where the first record is gone from the log, the header on disk has to do.
+	ok := false
+	if h.BeginTime, ok = x.storeTimeAt(h.BeginPhy); !ok {
+		h.BeginTime = format.DecodeIndexHeader(old[:]).BeginTime
+	}
+	if h.EndTime, ok = x.storeTimeAt(h.EndPhy); !ok {
+		h.EndTime = h.BeginTime + 1000*message.Millis(last.Seconds+1)
+	}
+	if h.BeginTime <= 0 {
+		w.count, h = 1, format.IndexHeader{Count: 1}
+	}
+	return h, nil
+}
+
+func (x *Index) storeTimeAt(phy message.PhyOffset) (message.Millis, bool) {
+	var b [message.StoreTimePrefixBytes]byte
+	n, err := x.log.ReadAt(b[:], phy)
+	if err != nil {
+		return 0, false
+	}
+	return message.StoreTimeOf(b[:n])
+}
+
+// drop removes files that are made again, the newest first, each durably: what a crash leaves has no gap.
+func (x *Index) drop(files []*indexFile) error {
+	for _, f := range slices.Backward(files) {
+		if err := x.fsys.Remove(f.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		if err := x.fsys.SyncDir(x.dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// indexWalk reads a file item by item and knows what its slots have to be.
+type indexWalk struct {
+	geo   format.IndexGeometry
+	file  sysio.File
+	slots []int32 // number of the newest item of each slot
+	count int64   // number of the first item that cannot be believed
+	last  message.PhyOffset
+	check *itemCheck // nil: records are not looked at
+}
+
+// run walks to the first item that does not follow from those before it.
+func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
+	w.count, w.last = 1, after
+	buf := make([]byte, min(w.geo.Items, indexWalkItems)*format.IndexItemBytes)
+	for w.count < w.geo.Items {
+		if quit() {
+			return base.ErrShutdown
+		}
+		n := min(w.geo.Items-w.count, indexWalkItems)
+		got, err := w.file.ReadAt(buf[:n*format.IndexItemBytes], w.geo.ItemAt(w.count))
+		if err != nil && err != io.EOF {
+			return err
+		}
+		for b := buf[:got]; len(b) >= format.IndexItemBytes; b = b[format.IndexItemBytes:] {
+			it := format.DecodeIndexItem(b)
+			slot := &w.slots[uint32(it.Hash)%uint32(w.geo.Slots)]
+			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < w.last || it.Phy < 0 || it.Phy >= end || it.Seconds < 0 || it.Prev != *slot {
+				return nil
+			}
+			if w.check != nil {
+				if fits, err := w.check.fits(it); err != nil || !fits {
+					return err
+				}
+			}
+			*slot = int32(w.count)
+			w.last = it.Phy
+			w.count++
+		}
+		if err == io.EOF {
+			return nil
+		}
+	}
+	return nil
+}
+
+func (w *indexWalk) item(n int64) (format.IndexItem, error) {
+	var b [format.IndexItemBytes]byte
+	_, err := w.file.ReadAt(b[:], w.geo.ItemAt(n))
+	return format.DecodeIndexItem(b[:]), err
+}
+
+// dropLastRecord takes the items of the newest record back: some of them may be lacking. last becomes the one before.
+func (w *indexWalk) dropLastRecord() error {
+	for dropping := w.last; w.count > 1; w.count-- {
+		it, err := w.item(w.count - 1)
+		if err != nil {
+			return err
+		}
+		if w.last = it.Phy; it.Phy != dropping {
+			break
+		}
+		w.slots[uint32(it.Hash)%uint32(w.geo.Slots)] = it.Prev
+	}
+	return nil
+}
+
+// write makes the file hold what was believed and nothing else, durably.
+func (w *indexWalk) write(header format.IndexHeader) error {
+	if err := w.file.Truncate(w.geo.FileBytes()); err != nil {
+		return err
+	}
+	block := min(len(w.slots), indexWalkItems) * format.IndexSlotBytes
+	old, now := make([]byte, block), make([]byte, 0, block)
+	for at := 0; at < len(w.slots); {
+		part := w.slots[at:min(at+indexWalkItems, len(w.slots))]
+		now = encodeSlots(now[:0], part)
+		off := int64(format.IndexHeaderBytes + at*format.IndexSlotBytes)
+		if _, err := w.file.ReadAt(old[:len(now)], off); err != nil {
+			return err
+		}
+		if !bytes.Equal(old[:len(now)], now) {
+			if _, err := w.file.WriteAt(now, off); err != nil {
+				return err
+			}
+		}
+		at += len(part)
+	}
+	// Items of an earlier life must never be taken for the ones that come here.
+	if err := base.ZeroTail(w.file, w.geo.ItemAt(w.count), w.geo.FileBytes()); err != nil {
+		return err
+	}
+	var b [format.IndexHeaderBytes]byte
+	header.Encode(b[:])
+	if _, err := w.file.WriteAt(b[:], 0); err != nil {
+		return err
+	}
+	return w.file.Datasync()
+}

@@ -1,0 +1,91 @@
+package base
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
+)
+
+// settings is what the store takes out of broker.conf, in its own units.
+type Settings struct {
+	Root     string // storePathRootDir
+	LogDir   string // storePathCommitLog
+	QueueDir string // root/consumequeue
+
+	SegmentBytes   int64  // mappedFileSizeCommitLog
+	QueueFileBytes int64  // mappedFileSizeConsumeQueue, a multiple of unitBytes
+	ExtDir         string // root/consumequeue_ext
+	ExtFileBytes   int64  // mappedFileSizeConsumeQueueExt
+	ExtWrite       bool   // enableConsumeQueueExt
+
+	IndexDir   string               // root/index
+	Index      format.IndexGeometry // maxHashSlotNum, maxIndexNum
+	IndexWrite bool                 // messageIndexEnable and indexFileWriteEnable
+	IndexRead  bool                 // indexFileReadEnable
+
+	SyncFlush bool // flushDiskType=SYNC_FLUSH
+	Direct    bool // writeWithoutMmap
+	ReadAhead bool // dataReadAheadEnable
+	CheckCRC  bool // checkCRCOnRecover
+
+	Warm          bool  // warmMapedFileEnable, and not direct
+	WarmStepBytes int64 // flushLeastPagesWhenWarmMapedFile
+
+	Adjustable
+	live *atomic.Pointer[Adjustable] // adjustable as it is now; shared by all copies
+
+	Prepare   func(begin func() error) error // Options.Prepare, nil: nothing
+	TickEvery time.Duration                  // tickInterval; 0: the tests of this package call tick themselves
+}
+
+// adjustable are the settings that can change at run time (Store.Configure). What reads them asks settings.now.
+type Adjustable struct {
+	RecordBytesMax int64 // maxMessageSize + recordOverheadMax
+	WarnPct        int   // diskSpaceWarningLevelRatio
+	ForcePct       int   // diskSpaceCleanForciblyRatio
+	Retention      Retention
+}
+
+// now returns the settings that can change, as they are.
+//
+// hot: 0 allocs, one atomic load.
+func (s *Settings) Now() *Adjustable { return s.live.Load() }
+
+// retention is what decides when files go (CleanCommitLogService and CleanConsumeQueueService, 5.5.0).
+type Retention struct {
+	Every      time.Duration // cleanResourceInterval; 0: no goroutine, for tests that call pass
+	Keep       time.Duration // fileReservedTime
+	Hours      [24]bool      // deleteWhen, local time; true during the whole hour
+	Batch      int           // deleteFileBatchMax
+	FilePause  time.Duration // deleteCommitLogFilesInterval
+	QueuePause time.Duration // deleteConsumeQueueFilesInterval
+	Forced     bool          // cleanFileForciblyEnable
+	UsedPct    int           // diskMaxUsedSpaceRatio
+}
+
+// Update replaces the settings that can change at run time. It is safe for concurrent use.
+func (s *Settings) Update(a Adjustable) { s.live.Store(&a) }
+
+// UnitsPerFile returns the capacity of one consume queue file.
+func (s *Settings) UnitsPerFile() message.QueueOffset {
+	return message.QueueOffset(s.QueueFileBytes / format.UnitBytes)
+}
+
+// Env is what the components of one store share.
+type Env struct {
+	FS       sysio.FS
+	Settings Settings
+	Logger   *slog.Logger
+	Files    *FileCache
+}
+
+// NewEnv returns the environment of a store that caches at most openFiles descriptors.
+func NewEnv(fsys sysio.FS, set Settings, logger *slog.Logger, openFiles int) Env {
+	set.live = new(atomic.Pointer[Adjustable])
+	set.Update(set.Adjustable)
+	return Env{FS: fsys, Settings: set, Logger: logger, Files: newFileCache(openFiles)}
+}

@@ -1,0 +1,213 @@
+package recovery
+
+import (
+	"fmt"
+	"os"
+
+	"peregrine/internal/message"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// trust is how much of a directory recovery takes as it is.
+type trust uint8
+
+const (
+	// trustNothing: nobody knows how the queues came to be what they are. Every record of the log is looked at, and every
+	// unit compared with its record.
+	trustNothing trust = iota
+	// trustDurable: peregrine crashed and the page cache is gone. The queues hold what was durable at the checkpoint.
+	trustDurable
+	// trustCache: peregrine was killed and the machine went on. What was written is there; only what was never written is not.
+	trustCache
+	// trustAll: the directory is as peregrine closed it.
+	trustAll
+)
+
+// chooseTrust reads the state file, which it returns, nil if there is none, and compares it with the directory. With trustAll the queues
+// are set.
+func (r *recovery) chooseTrust() (st *datadir.SavedState) {
+	r.trust = trustNothing
+	st, err := datadir.ReadState(r.fsys, r.set.Root)
+	if st != nil {
+		r.known = st.Damaged
+	}
+	var why string
+	switch {
+	case err != nil:
+		why = err.Error()
+	case r.lay.DeletedLost:
+		why = "the list of deleted topics was damaged or away"
+	case st == nil:
+		why = "it was not closed by peregrine"
+	case st.Running && st.Run == 0:
+		why = "damage was found in it" // by a reader, or by a start that did not come to its end
+	case !st.Running:
+		if why = r.differs(st); why == "" {
+			r.trust = trustAll
+			r.adopt(st)
+			return st
+		}
+	case !r.lay.Crashed:
+		why = "another broker closed it"
+	case st.Run != r.lay.Run:
+		why = "another broker ran on it"
+	case st.Boot != "" && st.Boot == datadir.BootID(r.fsys):
+		r.trust, r.saved = trustCache, st
+		return st
+	default:
+		r.trust, r.saved = trustDurable, st
+		return st
+	}
+	r.whyScan = why
+	return st
+}
+
+// missingUnits looks for queues that hold less than what was durable once. Somebody took files away then: all records are looked
+// at, lest a queue gives an offset out twice.
+func (r *recovery) missingUnits() {
+	if r.saved == nil {
+		return
+	}
+	for i := range r.saved.Queues {
+		saved := &r.saved.Queues[i]
+		if mark, deleted := r.lay.Deleted[saved.Topic]; deleted && mark.At >= r.saved.End {
+			continue // since the state file was written
+		}
+		q := r.queues.Lookup([]byte(saved.Topic), saved.ID)
+		if saved.FirstFile >= 0 && (q == nil || q.Max() < saved.Max) {
+			r.trust = trustNothing
+			r.whyScan = fmt.Sprintf("queue %s-%d lacks entries that it had", saved.Topic, saved.ID)
+			return
+		}
+	}
+}
+
+// differs says in what the directory is not as the state file has it, "" if it is.
+func (r *recovery) differs(st *datadir.SavedState) string {
+	set := &r.set
+	switch last := r.segments.Last(); {
+	case st.SegmentBytes != set.SegmentBytes || st.QueueFileBytes != set.QueueFileBytes:
+		return "file sizes changed"
+	case st.Checkpoint != r.lay.Checkpoint:
+		return "the checkpoint changed"
+	case st.MinPhy != r.log.MinPhy():
+		return "the log begins elsewhere"
+	case last == nil && st.End != 0, last != nil && (last.Start >= st.End || last.End < st.End):
+		return "the log ends elsewhere"
+	}
+	if sum, err := datadir.TailSum(r.fsys, r.segments, st.End); err != nil {
+		return err.Error()
+	} else if sum != st.Tail {
+		return "the end of the log changed"
+	}
+	if f := r.segments.At(st.End); f != nil {
+		file, err := r.fsys.OpenFile(f.Path, os.O_RDONLY, 0)
+		if err != nil {
+			return err.Error()
+		}
+		n, err := base.CountCut(file, int64(st.End-f.Start), set.SegmentBytes)
+		file.Close()
+		if err != nil || n > 0 {
+			return "something follows the end of the log"
+		}
+	}
+	return r.queuesDiffer(st)
+}
+
+// queuesDiffer compares the files of all queues with the state file, and the end of each queue.
+func (r *recovery) queuesDiffer(st *datadir.SavedState) string {
+	type name struct {
+		topic string
+		id    message.QueueID
+	}
+	dirs := make(map[name]*datadir.QueueDir, len(r.lay.Queues))
+	for i := range r.lay.Queues {
+		if d := &r.lay.Queues[i]; len(d.Files) > 0 {
+			dirs[name{d.Topic, d.ID}] = d
+		}
+	}
+	withFiles := 0
+	for i := range st.Queues {
+		q := &st.Queues[i]
+		if q.FirstFile < 0 {
+			continue
+		}
+		withFiles++
+		if !r.filesFit(dirs[name{q.Topic, q.ID}], q) {
+			return fmt.Sprintf("the files of queue %s-%d changed", q.Topic, q.ID)
+		}
+	}
+	if withFiles != len(dirs) {
+		return "there are queues that peregrine did not leave"
+	}
+	if err := r.parallel(len(st.Queues), func(i int) error { return r.endFits(&st.Queues[i]) }); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+func (r *recovery) filesFit(d *datadir.QueueDir, q *datadir.SavedQueue) bool {
+	if d == nil {
+		return false
+	}
+	fileBytes := r.set.QueueFileBytes
+	files := datadir.NewestRun(d.Files, fileBytes)
+	for _, f := range files {
+		if f.Size != fileBytes {
+			return false
+		}
+	}
+	end, last := int64(q.Max)*format.UnitBytes, files[len(files)-1].Start
+	return files[0].Start == q.FirstFile && end >= q.FirstFile && end <= last+fileBytes && (end > last || last == q.FirstFile)
+}
+
+// endFits checks that the queue's last unit is the one of the state file and that none follows.
+func (r *recovery) endFits(saved *datadir.SavedQueue) error {
+	if saved.FirstFile < 0 {
+		return nil
+	}
+	q := r.queues.Queue(saved.Topic, saved.ID)
+	var two [2]format.Unit
+	from, want := saved.Max-1, 2
+	if int64(saved.Max)*format.UnitBytes == saved.FirstFile {
+		from, want = saved.Max, 1
+	}
+	n, err := q.ReadRaw(two[:want], from, saved.Max+1)
+	if err != nil {
+		return err
+	}
+	units := two[:n]
+	if want == 2 {
+		if units[0] != saved.Last {
+			return fmt.Errorf("the last entry of queue %s-%d changed", saved.Topic, saved.ID)
+		}
+		units = units[1:]
+	}
+	if len(units) == 1 && units[0].Valid() {
+		return fmt.Errorf("queue %s-%d has more entries", saved.Topic, saved.ID)
+	}
+	return nil
+}
+
+// adopt takes everything from the state file: the directory is as it says.
+func (r *recovery) adopt(st *datadir.SavedState) {
+	r.lay.Crashed = false // also when the machine went down between the state file and the end of the abort file
+	r.report.Clean = true
+	r.report.From, r.report.End, r.report.RedispatchFrom = st.End, st.End, st.End
+	r.durableTo = st.End
+	r.last = st.LastStore
+	r.report.DamagedCount, r.report.Damaged = st.DamagedCount, st.Damaged
+	for i := range st.Damaged {
+		r.queues.MarkCorrupt(st.Damaged[i].Phy)
+	}
+	for i := range st.Queues {
+		saved := &st.Queues[i]
+		q := r.queues.Queue(saved.Topic, saved.ID)
+		q.Restore(saved)
+		if saved.Last.Tags.IsExtAddress() {
+			r.extQueues = append(r.extQueues, q)
+		}
+	}
+}

@@ -1,0 +1,143 @@
+package recovery
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/internal/message"
+	"peregrine/store/consumequeue"
+	"peregrine/store/format"
+)
+
+// loadQueues finds the end of every queue that has a folder, several at a time.
+func (r *recovery) loadQueues() error {
+	return r.parallel(len(r.lay.Queues), func(i int) error {
+		d := r.lay.Queues[i]
+		q := r.queues.Queue(d.Topic, d.ID)
+		limit, err := q.Load(d.Files)
+		if limit > 0 {
+			r.noteTail(q, limit)
+		}
+		return err
+	})
+}
+
+// parallel calls work(0..n-1) on a few goroutines and returns the first error.
+func (r *recovery) parallel(n int, work func(int) error) error {
+	var wg sync.WaitGroup
+	var next atomic.Int64
+	var mu sync.Mutex
+	var first error
+	for range min(n, recoverWorkersMax) {
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+				if err := work(i); err != nil {
+					mu.Lock()
+					first = errors.Join(first, err)
+					mu.Unlock()
+					return
+				}
+			}
+		}()
+	}
+	wg.Wait()
+	return first
+}
+
+// eachQueue calls work for every queue, on a few goroutines.
+func (r *recovery) eachQueue(work func(*consumequeue.Queue) error) error {
+	var queues []*consumequeue.Queue
+	r.queues.Each(func(q *consumequeue.Queue) bool { queues = append(queues, q); return true })
+	return r.parallel(len(queues), func(i int) error { return work(queues[i]) })
+}
+
+// cutQueues takes away the units that name records at or behind the end of the log.
+func (r *recovery) cutQueues(end message.PhyOffset) error {
+	var cut, newest atomic.Int64
+	err := r.eachQueue(func(q *consumequeue.Queue) error {
+		last, _ := q.LastUnit()
+		n, err := r.cutQueue(q, end)
+		if n > 0 {
+			cut.Add(n)
+			raise(&newest, int64(last.Phy)+int64(last.Size))
+		}
+		return err
+	})
+	if n := cut.Load(); n > 0 {
+		r.report.UnitsCut += n
+		r.logger.Warn("the log ends before records that queues name: these are lost, their entries are cut, their places and offsets will be used again",
+			"end", int64(end), "entries", n, "namedUpTo", newest.Load())
+	}
+	return err
+}
+
+// raise sets a to at least v.
+func raise(a *atomic.Int64, v int64) {
+	for old := a.Load(); v > old && !a.CompareAndSwap(old, v); old = a.Load() {
+	}
+}
+
+func (r *recovery) cutQueue(q *consumequeue.Queue, end message.PhyOffset) (int64, error) {
+	if u, ok := q.LastUnit(); !ok || u.Phy < end {
+		return 0, nil
+	}
+	buf := make([]format.Unit, batchUnits)
+	keep := q.Max()
+	for keep > q.Min() {
+		from := max(keep-batchUnits, q.Min())
+		// A chunk may not cross a file.
+		perFile := r.set.UnitsPerFile()
+		from = max(from, (keep-1)-(keep-1)%perFile)
+		n, err := q.ReadRaw(buf[:keep-from], from, keep)
+		if err != nil {
+			return 0, err
+		}
+		i := n
+		for i > 0 && (buf[i-1].Phy >= end || buf[i-1].IsPreBlank()) {
+			i--
+		}
+		keep = from + message.QueueOffset(i)
+		if i > 0 {
+			break
+		}
+	}
+	cut := q.Max() - keep
+	return int64(cut), r.cutAt(q, keep)
+}
+
+// correctMin sets each queue's first readable offset.
+func (r *recovery) correctMin() error {
+	minPhy := r.log.MinPhy()
+	return r.eachQueue(func(q *consumequeue.Queue) error {
+		_, _, err := q.CorrectMin(minPhy)
+		return err
+	})
+}
+
+// cutAt truncates the queue to keep.
+func (r *recovery) cutAt(q *consumequeue.Queue, keep message.QueueOffset) error {
+	return r.cutFiles(q, keep, q.FileLimit())
+}
+
+// cutFiles truncates the queue to keep and clears its files up to limit. Scanned records keep their offsets even without a unit.
+func (r *recovery) cutFiles(q *consumequeue.Queue, keep, limit message.QueueOffset) error {
+	err := q.TruncateTo(keep, limit)
+	q.RaiseNext(r.seen[q].next)
+	return err
+}
+
+func (r *recovery) replaceUnit(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) error {
+	r.windows.forget(q)
+	return q.ReplaceUnit(offset, u)
+}
+
+// emptyQueue deletes the queue's files, tail included, and keeps its next offset.
+func (r *recovery) emptyQueue(q *consumequeue.Queue) error {
+	limit := r.tails[q]
+	delete(r.tails, q)
+	r.loose = looseNames{}
+	return q.Reset(limit)
+}

@@ -1,0 +1,109 @@
+package recovery
+
+import (
+	"errors"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/commitlog"
+	"peregrine/store/consumequeue"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
+)
+
+// More names than fit in memory are looked at in parts, the nearest first, and none is left out.
+func TestManyLooseNames(t *testing.T) {
+	var w looseNames
+	w.to = 1 << 40
+	for i := range 2 * looseNamesMax {
+		w.list = append(w.list, looseName{phy: message.PhyOffset((i * 7919) % (2 * looseNamesMax) / 3)})
+	}
+	before := map[message.PhyOffset]int{}
+	for _, n := range w.list {
+		before[n.phy]++
+	}
+	w.shorten()
+	if len(w.list) > looseNamesMax || len(w.list) < looseNamesMax-3 {
+		t.Fatalf("%d names are kept", len(w.list))
+	}
+	for _, n := range w.list {
+		if n.phy >= w.to {
+			t.Fatalf("kept a name of %d, all before %d should be", n.phy, w.to)
+		}
+		before[n.phy]--
+	}
+	for phy, left := range before {
+		if phy < w.to && left != 0 {
+			t.Errorf("%d names of %d were dropped", left, phy)
+		}
+	}
+	for i := range w.list {
+		w.list[i].phy = 5
+	}
+	w.list = append(w.list, w.list...)
+	for len(w.list) <= looseNamesMax {
+		w.list = append(w.list, looseName{phy: 5})
+	}
+	if w.shorten(); w.to != 6 || len(w.list) != looseNamesMax {
+		t.Errorf("names of one place: %d up to %d", len(w.list), w.to)
+	}
+}
+
+// Units that lie in two sectors are believed after a power cut when their ext units are their records'.
+func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
+	for end := range 60 {
+		r, q, units := withExtUnits(t, end+1)
+		for i, u := range units {
+			if ok, err := r.trusted(q, message.QueueOffset(i), u, true); !ok || err != nil {
+				t.Errorf("unit %d of %d: %v, %v", i, end+1, ok, err)
+			}
+			if !tearable(message.QueueOffset(i), r.set.QueueFileBytes) {
+				continue
+			}
+			u.Tags-- // the lower half of the address is an older one
+			if i > 0 {
+				u.Tags = units[i-1].Tags
+			}
+			ext, ok := q.ExtAt(format.ExtPosition(u.Tags))
+			var v message.View
+			if _, err := r.log.ReadRecord(nil, u.Phy, &v); err != nil {
+				t.Fatal(err)
+			}
+			if trusted, err := r.trusted(q, message.QueueOffset(i), u, true); err != nil || ok && trusted != (ext.Stored == v.StoreTimestamp) {
+				t.Errorf("unit %d with another's address: %v, %v", i, trusted, err)
+			}
+		}
+	}
+}
+
+// withExtUnits returns a recovery that considers its n records durable, their queue, and the units as stored.
+func withExtUnits(t *testing.T, n int) (*recovery, *consumequeue.Queue, []format.Unit) {
+	t.Helper()
+	env := storetest.QuietEnv(faultfs.New(), storetest.Settings("/s", func(s *base.Settings) { s.ExtWrite = true }))
+	dir, err := datadir.Open(env)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ticks := message.Millis(0)
+	log := commitlog.New(env, func() message.Millis { ticks++; return 1000 + ticks/3 }) // some neighbours share a store time
+	log.Start()
+	defer log.Stop()
+	q := consumequeue.NewTable(env, dir, log, func() {}).Queue("T", 0)
+	for range n {
+		batch := []commitlog.Message{{Queue: q.Sequence(), Record: storetest.NewRecord("T", 0, "m")}}
+		log.Append(batch)
+		m := &batch[0]
+		u := format.Unit{Phy: m.PhyOffset, Size: int32(m.Size()), Tags: message.TagsCode(message.JavaHash([]byte("TagA")))}
+		if err := errors.Join(m.Err, q.AppendUnits(m.QueueOffset, []format.Unit{u})); err != nil {
+			t.Fatal(err)
+		}
+	}
+	units := make([]format.Unit, n)
+	if _, err := q.ReadRaw(units, 0, q.Max()); err != nil || !units[0].Tags.IsExtAddress() {
+		t.Fatalf("first unit %v: %v", units[0], err)
+	}
+	return &recovery{fsys: env.FS, set: env.Settings, log: log, segments: log.Segments(), durableTo: log.Wrote()}, q, units
+}
