@@ -1,11 +1,7 @@
 // Package format defines the on-disk formats of a RocketMQ store directory.
 package format
 
-import (
-	"strconv"
-
-	"peregrine/internal/message"
-)
+import "peregrine/internal/message"
 
 // IsDelayed reports whether v is a delayed message, whose unit holds its delivery time in place of a tag hash
 // (CommitLog.checkMessageAndReturnSize).
@@ -14,6 +10,6 @@ func IsDelayed(v *message.View) bool {
 		return false
 	}
 	value, _ := message.GetProperty(v.Properties, message.PropertyDelay)
-	level, err := strconv.ParseInt(string(value), 10, 32)
-	return err == nil && level > 0
+	level, ok := message.ParseInt32(value)
+	return ok && level > 0
 }

@@ -14,20 +14,22 @@ import (
 	"peregrine/dispatch"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
+	"peregrine/store/internal/base"
 )
 
 // recoverStore starts the store on a directory, lets it dispatch and index, and stops it.
-func recoverStore(t *testing.T, root string, lines io.Writer) error {
+func recoverStore(t *testing.T, fsys sysio.FS, root string, lines io.Writer) error {
 	t.Helper()
 	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000",
 		"fileReservedTime=876000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
-	s, err := store.Open(store.Options{Config: cfg, Logger: slog.New(slog.NewTextHandler(lines, nil))})
+	s, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: slog.New(slog.NewTextHandler(lines, nil))})
 	if err != nil {
 		return err
 	}
-	d := dispatch.New(dispatch.Options{Store: s, Shards: 2})
+	d := dispatch.New(dispatch.Options{Store: s, Shards: 2, ScheduleTags: dispatch.DelayLevels{1000}.TagsCode})
 	index := dispatch.NewIndexer(d, s.Index(), dispatch.IndexerOptions{FlushInterval: time.Second, RetryInterval: time.Second})
 	d.Start(s.Recovery().RedispatchFrom)
 	index.Start()
@@ -68,21 +70,21 @@ func TestWhatRecoveryLeavesVerifies(t *testing.T) {
 		if i%2 == 1 {
 			m.files["abort"] = []byte("1")
 		}
-		root := t.TempDir()
+		fsys, root := faultfs.New(), "/store"
 		for name, b := range m.files {
 			path := filepath.Join(root, name)
-			must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-			must(t, os.WriteFile(path, b, 0o644))
+			must(t, fsys.MkdirAll(filepath.Dir(path), 0o755))
+			must(t, base.WriteWhole(fsys, path, string(b)))
 		}
 		before, _ := verify(t, m.open(t))
 		var lines bytes.Buffer
-		must(t, recoverStore(t, root, &lines))
+		must(t, recoverStore(t, fsys, root, &lines))
 		for _, f := range before {
 			if want := startLine(&f); want != "" && !strings.Contains(lines.String(), want) {
 				t.Errorf("%s: no line of the start has %s:\n%s", c.name, want, lines.String())
 			}
 		}
-		d, err := Open(Options{FS: sysio.OS{}, Root: root})
+		d, err := Open(Options{FS: fsys, Root: root})
 		must(t, err)
 		all, r := verify(t, d)
 		for _, f := range all {
