@@ -1,11 +1,13 @@
 package format
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -16,32 +18,44 @@ const (
 	ScanBlockBytes = 4 << 20
 )
 
-// verdict is what a look at one place of the log gave.
-type verdict uint8
+// Status is what a look at one place of the log gave.
+type Status uint8
 
 const (
-	RecordGood    verdict = iota
-	RecordDamaged         // lengths, magic and position are right, the content is not
-	RecordBlank           // a valid end-of-file mark
-	RecordNone            // nothing that can be stepped over by its own length
+	RecordGood    Status = iota
+	RecordDamaged        // lengths, magic and position are right, the content is not
+	RecordBlank          // a valid end-of-file mark
+	RecordNone           // nothing that can be stepped over by its own length
+	NoFile               // no segment contains the offset
 )
 
-// logScanner walks over records with large reads. It belongs to one goroutine.
+// Scanner reads and validates records through one buffer. It is not safe for concurrent use.
 type LogScanner struct {
-	FS       sysio.FS
-	Locate   func(message.PhyOffset) *Segment
-	CheckCRC bool
-	Block    int // bytes of one read at least, 0: scanBlockBytes
-	buf      []byte
-	from     message.PhyOffset // buf[:filled] is the log from here on, in one file
-	filled   int
-	file     sysio.File
-	cur      *Segment
-	View     message.View
-	Reason   string // why the last verdict was not good
-	Unseen   bool   // the original does not notice that
+	FS               sysio.FS
+	Locate           func(message.PhyOffset) *Segment // returns nil if no segment contains the offset
+	Block            int                              // minimum read size in bytes; 0 means ScanBlockBytes
+	RecordBytesMax   int64                            // longer records are invalid; 0 means no limit but the segment size
+	CheckCRC         bool                             // verify the CRC of the body
+	CheckPropertyCRC bool                             // verify the CRC that enabledAppendPropCRC adds
+
+	// The results of the last Read.
+	View   message.View // for RecordValid and RecordCorrupt; aliases the buffer
+	Reason string       // why the record is not valid
+	Unseen bool         // Apache RocketMQ would not detect the problem
+	Empty  bool         // the offset holds zeros
+	Stale  bool         // the offset holds a complete record that was written for another offset
+
+	buf    []byte
+	from   message.PhyOffset // log offset of buf[0]
+	filled int
+	file   sysio.File
+	cur    *Segment
 }
 
+// Segment returns the segment of the last Read.
+func (s *LogScanner) Segment() *Segment { return s.cur }
+
+// Close closes the open file. The scanner can still be used afterwards.
 func (s *LogScanner) Close() {
 	if s.file != nil {
 		s.file.Close()
@@ -68,61 +82,78 @@ func (s *LogScanner) At(phy message.PhyOffset, want int) ([]byte, error) {
 	if phy >= s.from && int64(phy-s.from)+int64(want) <= int64(s.filled) {
 		return s.buf[phy-s.from : s.filled], nil
 	}
-	n := min(int64(max(want, s.blockBytes())), left)
+	n := min(int64(max(want, cmp.Or(s.Block, ScanBlockBytes))), left)
 	if int64(cap(s.buf)) < n {
 		s.buf = make([]byte, n)
 	}
 	s.buf = s.buf[:cap(s.buf)]
 	m, err := s.file.ReadAt(s.buf[:n], int64(phy-s.cur.Start))
 	if err != nil && err != io.EOF {
-		return nil, err
+		return nil, fmt.Errorf("read %s at %d: %w", s.cur.Path, phy-s.cur.Start, err)
 	}
 	s.from, s.filled = phy, m
 	return s.buf[:m], nil
 }
 
-func (s *LogScanner) blockBytes() int {
-	if s.Block > 0 {
-		return s.Block
-	}
-	return ScanBlockBytes
-}
-
-// look judges the record at phy. For recordGood and recordDamaged s.view holds it until the next call.
-func (s *LogScanner) Look(phy message.PhyOffset) (verdict, error) {
-	s.Unseen = false
+// Read classifies what is stored at phy. The error is non-nil only for I/O failures.
+func (s *LogScanner) Look(phy message.PhyOffset) (Status, error) {
+	s.Unseen, s.Empty, s.Stale, s.Reason = false, false, false, ""
 	b, err := s.At(phy, 4<<10)
 	if err != nil {
 		return RecordNone, err
 	}
+	if b == nil {
+		s.Reason = "there is no file for this position"
+		return NoFile, nil
+	}
+	left := int64(s.cur.End - phy)
 	err = message.ParseView(b, &s.View)
-	if errors.Is(err, message.ErrTornTail) && len(b) >= message.BlankBytes {
-		size := int64(int32(binary.BigEndian.Uint32(b)))
-		if size <= int64(s.cur.End-phy) && NamesPosition(b, phy) {
+	if errors.Is(err, message.ErrTornTail) && len(b) >= message.RecordBytesMin {
+		switch size := int64(int32(binary.BigEndian.Uint32(b))); {
+		case size > left:
+			s.Reason = fmt.Sprintf("a record of %d bytes, which its file has no room for", size)
+			return RecordNone, nil
+		case s.RecordBytesMax > 0 && size > s.RecordBytesMax:
+			s.Reason = fmt.Sprintf("a record of %d bytes", size)
+			return RecordNone, nil
+		case NamesPosition(b, phy): // so that a damaged length does not cost memory
 			if b, err = s.At(phy, int(size)); err != nil {
 				return RecordNone, err
 			}
 			err = message.ParseView(b, &s.View)
 		}
 	}
+	v := &s.View
 	switch {
 	case errors.Is(err, message.ErrBlank):
-		if message.PhyOffset(s.View.Size) == s.cur.End-phy {
+		if int64(v.Size) == left {
 			return RecordBlank, nil
 		}
-		s.Reason, s.Unseen = "an end-of-file mark with a wrong length", true // it takes any for the end of the file
+		s.Reason = fmt.Sprintf("an end-of-file mark over %d bytes, %d are left", v.Size, left)
+		s.Unseen = true // the original takes any BLANK for the end of the file
+		return RecordNone, nil
+	case errors.Is(err, message.ErrNoRecord):
+		s.Empty = true
+		s.Reason = "no record"
+		return RecordNone, nil
+	case errors.Is(err, message.ErrTornTail):
+		s.Reason = "the file ends in the middle of a record"
 		return RecordNone, nil
 	case err != nil:
-		s.Reason = err.Error()
+		s.Reason = strings.TrimPrefix(err.Error(), message.ErrCorrupt.Error()+": ")
 		return RecordNone, nil
-	case s.View.PhyOffset != phy:
-		s.Reason, s.Unseen = fmt.Sprintf("a record that belongs to position %d", s.View.PhyOffset), s.View.CheckCRC()
+	case v.PhyOffset != phy:
+		s.Reason = fmt.Sprintf("a record of %d bytes that belongs to position %d", v.Size, v.PhyOffset)
+		s.Unseen, s.Stale = v.CheckCRC(), true
 		return RecordNone, nil
-	case s.CheckCRC && !s.View.CheckCRC():
-		s.Reason = "the body does not match its CRC"
+	case s.CheckCRC && !v.CheckCRC():
+		s.Reason = fmt.Sprintf("the body does not match its CRC (%08x, stored %08x)", message.BodyCRC(v.Body), v.BodyCRC)
 		return RecordDamaged, nil
-	case TornProperties(s.View.Properties):
+	case TornProperties(v.Properties):
 		s.Reason, s.Unseen = "the properties are torn", true
+		return RecordDamaged, nil
+	case s.CheckPropertyCRC && !propertyCRCFits(b[:v.Size], v.Properties):
+		s.Reason, s.Unseen = "the record does not match the CRC in its properties", true
 		return RecordDamaged, nil
 	}
 	return RecordGood, nil

@@ -1,41 +1,32 @@
 package inspect
 
 import (
-	"encoding/binary"
 	"errors"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 
-	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // Checkpoint is the content of the checkpoint file (StoreCheckpoint of 5.5.0): six i64, then zeros up to 4096 bytes.
 type Checkpoint struct {
-	Exists               bool
-	PhysicMsgTimestamp   message.Millis
-	LogicsMsgTimestamp   message.Millis
-	IndexMsgTimestamp    message.Millis
-	MasterFlushedOffset  message.PhyOffset
-	ConfirmPhyOffset     message.PhyOffset
-	LogicsPhysicalOffset message.PhyOffset // of 5.4 and newer
+	Exists bool
+	format.Checkpoint
 }
 
 func parseCheckpoint(b []byte) (c Checkpoint, ok bool) {
-	if len(b) < 48 {
+	if len(b) < format.CheckpointUsed {
 		return c, false
 	}
-	at := func(off int) int64 { return int64(binary.BigEndian.Uint64(b[off:])) }
-	return Checkpoint{Exists: true, PhysicMsgTimestamp: message.Millis(at(0)), LogicsMsgTimestamp: message.Millis(at(8)),
-		IndexMsgTimestamp: message.Millis(at(16)), MasterFlushedOffset: message.PhyOffset(at(24)),
-		ConfirmPhyOffset: message.PhyOffset(at(32)), LogicsPhysicalOffset: message.PhyOffset(at(40))}, true
+	return Checkpoint{Exists: true, Checkpoint: format.DecodeCheckpoint(b)}, true
 }
 
 func (d *Directory) readCheckpoint() error {
 	finding := &Finding{Level: Fault, Kind: KindCheckpoint, File: "checkpoint", Position: -1,
 		Original: "the original makes a new one; its next start after a crash has no beginning and scans up to 10 files back"}
-	b := make([]byte, checkpointBytes)
+	b := make([]byte, format.CheckpointBytes)
 	n, err := d.readFile(filepath.Join(d.Root, "checkpoint"), b, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		if len(d.Log) > 0 {
@@ -50,8 +41,8 @@ func (d *Directory) readCheckpoint() error {
 		return nil
 	}
 	c, ok := parseCheckpoint(b[:n])
-	if !ok || n < checkpointBytes {
-		d.add(finding.format("it has %d bytes, expected are %d", n, checkpointBytes))
+	if !ok || n < format.CheckpointBytes {
+		d.add(finding.format("it has %d bytes, expected are %d", n, format.CheckpointBytes))
 	}
 	d.Checkpoint = c
 	return nil

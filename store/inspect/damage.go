@@ -6,6 +6,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 )
 
 // Damage is a part of the log without a good record, with good ones behind it. It lies in one file, unless more of it was met in
@@ -35,14 +36,14 @@ type QueueEnd struct {
 	Dir   *Queue // nil without a directory
 }
 
-// tellDamage tells of damage that turned out to lie in the middle of the log: v.log.view is the good record behind it.
+// tellDamage tells of damage that turned out to lie in the middle of the log: v.log.View is the good record behind it.
 func (v *verifier) tellDamage(s *suspect) {
 	if v.o.Damaged == nil {
 		return
 	}
-	d := Damage{Phy: s.phy, Bytes: s.bytes, Reason: s.reason, StoreTime: v.lastStore, PropertyCRC: v.log.view.HasPropertyCRC()}
+	d := Damage{Phy: s.phy, Bytes: s.bytes, Reason: s.reason, StoreTime: v.lastStore, PropertyCRC: v.log.View.HasPropertyCRC()}
 	if d.StoreTime == 0 {
-		d.StoreTime = v.log.view.StoreTimestamp
+		d.StoreTime = v.log.View.StoreTimestamp
 	}
 	if s.record {
 		d.Record, d.Topic, d.Queue, d.Offset, d.SysFlag = true, string(s.view.Topic), s.view.QueueID, s.view.QueueOffset, s.view.SysFlag
@@ -84,7 +85,7 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 			if err != nil {
 				return nil, err
 			}
-			if !u.PreBlank() {
+			if !u.IsPreBlank() {
 				break
 			}
 			inside--
@@ -100,7 +101,7 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 				return nil, err
 			}
 			lost := LostUnit{Queue: q, Offset: off, Phy: u.Phy, Size: u.Size}
-			if u.PreBlank() || u.Phy < from || u.Phy >= end {
+			if u.IsPreBlank() || u.Phy < from || u.Phy >= end {
 				lost.Phy, lost.Size = -1, 0
 			}
 			all = append(all, lost)
@@ -136,7 +137,7 @@ func (d *Directory) Neighbours(topic string, id message.QueueID, off message.Que
 	}
 	first, _ := q.bounds(d)
 	for k := low - 1; k >= max(off, first); k-- {
-		if before, err := r.at(q, k); err != nil || !before.PreBlank() {
+		if before, err := r.at(q, k); err != nil || !before.IsPreBlank() {
 			return u, false, err
 		}
 	}
@@ -147,23 +148,23 @@ func (d *Directory) Neighbours(topic string, id message.QueueID, off message.Que
 // a record before end that is the queue's own, deleted, or damaged.
 func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOffset, error) {
 	r, log := d.newUnitReader(), d.newLogReader(peekBlockBytes)
-	defer log.close()
+	defer log.Close()
 	off, err := r.lastWritten(q)
 	first, _ := q.bounds(d)
 	for ; off > first && err == nil; off-- {
 		var u Unit
-		if u, err = r.at(q, off-1); err != nil || !u.Written() || !u.PreBlank() && u.Phy >= end {
+		if u, err = r.at(q, off-1); err != nil || !u.Valid() || !u.IsPreBlank() && u.Phy >= end {
 			continue
 		}
-		if u.PreBlank() || u.Phy < d.MinPhy() {
+		if u.IsPreBlank() || u.Phy < d.MinPhy() {
 			return off, nil
 		}
-		var verdict verdict
+		var verdict format.Status
 		if verdict, err = log.look(u.Phy); err != nil {
 			break
 		}
-		other := log.view.QueueOffset != off-1 || log.view.QueueID != q.ID || string(log.view.Topic) != q.Topic
-		if verdict != isBlank && (verdict != isGood && verdict != isDamaged || !other) {
+		other := log.View.QueueOffset != off-1 || log.View.QueueID != q.ID || string(log.View.Topic) != q.Topic
+		if verdict != format.RecordBlank && (verdict != format.RecordGood && verdict != format.RecordDamaged || !other) {
 			return off, nil
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 )
 
 // Options says where to look. Sizes are not in the files: 0 takes them from names and lengths.
@@ -326,7 +327,7 @@ func (d *Directory) listQueues() error {
 	if d.QueueFileBytes = d.opts.QueueFileBytes; d.QueueFileBytes <= 0 {
 		d.QueueFileBytes = fileBytes(all...)
 	}
-	d.QueueFileBytes -= d.QueueFileBytes % unitBytes
+	d.QueueFileBytes -= d.QueueFileBytes % format.UnitBytes
 	for _, q := range d.Queues {
 		q.Files = d.checkFiles(q.Files, d.QueueFileBytes, KindQueueFile, "mappedFileSizeConsumeQueue", "the original refuses to start with it")
 	}

@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +11,7 @@ import (
 	"strconv"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // ExtUnit is what a ConsumeQueue unit stands for that names one in consumequeue_ext.
@@ -21,11 +21,6 @@ type ExtUnit struct {
 	Stored   message.Millis   `json:"storeTime"`
 	Problem  string           `json:"problem,omitempty"` // why the two are not known
 }
-
-const (
-	extUnitBytes  = 20 // without a bit map
-	extBlankBytes = 4  // free behind the last unit of a file
-)
 
 // extReader reads ext units through one block of each queue: within a queue they are asked for in their order.
 type extReader struct {
@@ -44,10 +39,10 @@ func (d *Directory) newExtReader() *extReader {
 
 // of returns what a unit of the queue stands for; nil where it holds its tags code itself.
 func (r *extReader) of(q *Queue, u Unit) (*ExtUnit, error) {
-	if !u.Written() || u.PreBlank() || !u.Tags.IsExtAddress() {
+	if !u.Valid() || u.IsPreBlank() || !u.Tags.IsExtAddress() {
 		return nil, nil
 	}
-	x := &ExtUnit{Position: int64(u.Tags) - -1<<63}
+	x := &ExtUnit{Position: format.ExtPosition(u.Tags)}
 	block := r.blocks[q.Name]
 	if block != nil && block.holds(x.Position) && x.decode(block, r.d.ExtFileBytes) {
 		return x, nil
@@ -67,20 +62,16 @@ func (r *extReader) of(q *Queue, u Unit) (*ExtUnit, error) {
 }
 
 func (b *extBlock) holds(pos int64) bool {
-	return pos >= b.from && pos-b.from <= int64(len(b.b))-extUnitBytes
+	return pos >= b.from && pos-b.from <= int64(len(b.b))-format.ExtUnitBytes
 }
 
 func (x *ExtUnit) decode(block *extBlock, fileBytes int64) bool {
 	if !block.holds(x.Position) {
 		return false
 	}
-	b := block.b[x.Position-block.from:]
-	size, bits := int16(binary.BigEndian.Uint16(b)), int16(binary.BigEndian.Uint16(b[18:]))
-	if bits < 0 || int(size) != extUnitBytes+int(bits) || x.Position%fileBytes+int64(size)+extBlankBytes > fileBytes {
-		return false
-	}
-	x.Tags, x.Stored = message.TagsCode(binary.BigEndian.Uint64(b[2:])), message.Millis(binary.BigEndian.Uint64(b[10:]))
-	return true
+	u, ok := format.DecodeExt(block.b[x.Position-block.from:], fileBytes-x.Position%fileBytes)
+	x.Tags, x.Stored = u.Tags, u.Stored
+	return ok
 }
 
 // load reads what begins at a position, nil where no file is.

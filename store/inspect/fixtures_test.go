@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // Verification finds the corruption in each fixture.
@@ -50,7 +51,7 @@ func TestTagHashInPlaceOfDeliveryTimeIsReported(t *testing.T) {
 		if !strings.HasPrefix(name, "consumequeue/"+message.ScheduleTopic) {
 			continue
 		}
-		phy := parseUnit(b).Phy
+		phy := format.DecodeUnit(b).Phy
 		var v message.View
 		must(t, message.ParseView(m.files[fmt.Sprintf("commitlog/%020d", phy-phy%65536)][phy%65536:], &v))
 		m.edit(name, 0, unitBytesOf(int64(phy), v.Size, int64(v.TagsCode())))

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // small is a directory of a few records in files of 1 KiB, 4 units and an index of 7 slots and 20 items.
@@ -29,20 +30,20 @@ func small() memFS {
 		r.PhyOffset = message.PhyOffset(pos)
 		n := r.EncodeTo(log[pos:])
 		tags := int64(message.TagsCodeOf([]byte("a")))
-		if at := (i - 4) * extUnitBytes; at >= 0 {
-			binary.BigEndian.PutUint16(ext[at:], extUnitBytes)
+		if at := (i - 4) * format.ExtUnitBytes; at >= 0 {
+			binary.BigEndian.PutUint16(ext[at:], format.ExtUnitBytes)
 			binary.BigEndian.PutUint64(ext[at+2:], uint64(tags))
 			binary.BigEndian.PutUint64(ext[at+10:], 1000)
 			tags = int64(at) + -1<<63
 		}
-		copy(units[i*unitBytes:], unitBytesOf(pos, int32(n), tags))
+		copy(units[i*format.UnitBytes:], unitBytesOf(pos, int32(n), tags))
 		for _, key := range []string{"T#u", "T#k1", "T#k2", "T#T#a"} {
 			if next == items {
 				break
 			}
-			hash := IndexHash([]byte(key))
-			slot := ix[indexHeadBytes+hash%slots*indexSlotBytes:]
-			item := ix[indexHeadBytes+slots*indexSlotBytes+int64(next)*indexItemBytes:]
+			hash := keyHash([]byte(key))
+			slot := ix[format.IndexHeaderBytes+hash%slots*format.IndexSlotBytes:]
+			item := ix[format.IndexHeaderBytes+slots*format.IndexSlotBytes+int64(next)*format.IndexItemBytes:]
 			binary.BigEndian.PutUint32(item, uint32(hash))
 			binary.BigEndian.PutUint64(item[4:], uint64(pos))
 			copy(item[16:20], slot[:4])
@@ -55,7 +56,7 @@ func small() memFS {
 	binary.BigEndian.PutUint64(ix, 1000)
 	binary.BigEndian.PutUint32(ix[36:], uint32(next))
 	return memFS{files: map[string][]byte{
-		"checkpoint": make([]byte, checkpointBytes), "commitlog/00000000000000000000": log[:1024], "commitlog/00000000000000001024": log[1024:],
+		"checkpoint": make([]byte, format.CheckpointBytes), "commitlog/00000000000000000000": log[:1024], "commitlog/00000000000000001024": log[1024:],
 		"consumequeue/T/0/00000000000000000000": units[:80], "consumequeue/T/0/00000000000000000080": units[80:],
 		"consumequeue_ext/T/0/00000000000000000000": ext, "index/20260101000000000": ix,
 	}}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // No CRC covers the head of a record. One that looks good by itself is shown to be damaged by what an earlier start found
@@ -14,13 +15,13 @@ import (
 // namesDamagedHead tells whether the unit of q at off, which no record claims, shows that the head of the good record that it names is damaged.
 // v.peek has looked there.
 func (v *verifier) namesDamagedHead(q *queueState, off message.QueueOffset, u Unit) (bool, error) {
-	view := &v.peek.view
+	view := &v.peek.View
 	if view.Size != u.Size || view.IsFiller() {
 		return false, nil
 	}
 	own := view.QueueID == q.id && string(view.Topic) == q.topic
-	if !entersQueue(view.SysFlag) || own && view.QueueOffset == off {
-		return !entersQueue(view.SysFlag), nil
+	if !format.EntersQueue(view.SysFlag) || own && view.QueueOffset == off {
+		return !format.EntersQueue(view.SysFlag), nil
 	}
 	if claimed := v.queues[string(view.Topic)][view.QueueID]; claimed != nil {
 		there, err := v.unit(claimed, view.QueueOffset)
@@ -34,19 +35,19 @@ func (v *verifier) namesDamagedHead(q *queueState, off message.QueueOffset, u Un
 // neighbourAgrees tells whether the unit behind off, or in front of it where nothing is behind, names the record that it should. v.peek looks
 // at the record of off again.
 func (v *verifier) neighbourAgrees(q *queueState, off message.QueueOffset) (bool, error) {
-	phy := v.peek.view.PhyOffset
+	phy := v.peek.View.PhyOffset
 	at := off + 1
 	u, err := v.unit(q, at)
-	if err == nil && !u.Written() {
+	if err == nil && !u.Valid() {
 		at = off - 1
 		u, err = v.unit(q, at)
 	}
-	if err != nil || !u.Written() || u.PreBlank() || u.Phy == phy {
+	if err != nil || !u.Valid() || u.IsPreBlank() || u.Phy == phy {
 		return false, err
 	}
 	verdict, err := v.peek.look(u.Phy)
-	view := &v.peek.view
-	agrees := verdict == isGood && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
+	view := &v.peek.View
+	agrees := verdict == format.RecordGood && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
 	if err == nil {
 		_, err = v.peek.look(phy)
 	}
@@ -61,7 +62,7 @@ func (v *verifier) damagedHead(view *message.View, q *queueState, off message.Qu
 	v.heads[view.PhyOffset] = true
 	v.report.Damaged++
 	says := fmt.Sprintf("%s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset)
-	if !entersQueue(view.SysFlag) {
+	if !format.EntersQueue(view.SysFlag) {
 		says = fmt.Sprintf("sysFlag %#x, of a message that enters no queue", view.SysFlag)
 	}
 	f := v.d.place(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Original: "the original does not notice it"}, view.PhyOffset)

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/store/format"
 )
 
 // readOnly is the machine's file system without anything that could change it.
@@ -142,7 +143,7 @@ func verify(t testing.TB, d *Directory) ([]Finding, Report) {
 }
 
 func unitBytesOf(phy int64, size int32, tags int64) []byte {
-	b := make([]byte, unitBytes)
+	b := make([]byte, format.UnitBytes)
 	binary.BigEndian.PutUint64(b, uint64(phy))
 	binary.BigEndian.PutUint32(b[8:], uint32(size))
 	binary.BigEndian.PutUint64(b[12:], uint64(tags))

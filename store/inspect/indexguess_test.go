@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // The geometry of an index file is found whatever its hashes are: also in the first file of a log, whose first record lies at 0 as the
@@ -15,18 +16,18 @@ func TestGeometryIsGuessedWhateverTheHashes(t *testing.T) {
 	for seed := range uint64(2000) {
 		random := rand.New(rand.NewPCG(seed, seed))
 		b := make([]byte, indexFileBytes(slots, items))
-		h := IndexHeader{Next: 1}
+		h := format.IndexHeader{Count: 1}
 		for record := range records {
 			h.EndPhy = message.PhyOffset(record * 200)
 			for range 2 {
 				hash := random.Int32()
-				slot := b[indexHeadBytes+int64(hash)%slots*indexSlotBytes:]
-				item := b[indexHeadBytes+slots*indexSlotBytes+int64(h.Next)*indexItemBytes:]
+				slot := b[format.IndexHeaderBytes+int64(hash)%slots*format.IndexSlotBytes:]
+				item := b[format.IndexHeaderBytes+slots*format.IndexSlotBytes+int64(h.Count)*format.IndexItemBytes:]
 				binary.BigEndian.PutUint32(item, uint32(hash))
 				binary.BigEndian.PutUint64(item[4:], uint64(h.EndPhy))
 				copy(item[16:20], slot[:4])
-				binary.BigEndian.PutUint32(slot, uint32(h.Next))
-				h.Next++
+				binary.BigEndian.PutUint32(slot, uint32(h.Count))
+				h.Count++
 			}
 		}
 		if s, i := guessIndexGeometry(b, h); s != slots || i != items {

@@ -5,83 +5,31 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"math"
 	"os"
 	"path/filepath"
 	"sort"
 	"strconv"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
-
-// IndexHeader is the head of an index file.
-type IndexHeader struct {
-	BeginTimestamp message.Millis
-	EndTimestamp   message.Millis
-	BeginPhy       message.PhyOffset
-	EndPhy         message.PhyOffset
-	UsedSlots      int32
-	Next           int32 // number of the next item; the first is 1
-}
-
-// IndexItem is one entry: a key's hash and the record that has it.
-type IndexItem struct {
-	Hash    int32
-	Phy     message.PhyOffset
-	Seconds int32 // since the file's begin time
-	Prev    int32 // the next older item of the slot, 0 = none
-}
 
 // IndexFile is a file of the index.
 type IndexFile struct {
 	Path, Name string
 	Size       int64
-	Head       IndexHeader
+	Head       format.IndexHeader
 	Slots      int32 // 0 when it could not be found out: the items cannot be read
 	Items      int32
 }
 
-func parseIndexHeader(b []byte) IndexHeader {
-	h := IndexHeader{
-		BeginTimestamp: message.Millis(binary.BigEndian.Uint64(b)),
-		EndTimestamp:   message.Millis(binary.BigEndian.Uint64(b[8:])),
-		BeginPhy:       message.PhyOffset(binary.BigEndian.Uint64(b[16:])),
-		EndPhy:         message.PhyOffset(binary.BigEndian.Uint64(b[24:])),
-		UsedSlots:      int32(binary.BigEndian.Uint32(b[32:])),
-		Next:           int32(binary.BigEndian.Uint32(b[36:])),
-	}
-	h.Next = max(h.Next, 1) // as the original reads it
-	return h
-}
-
-func parseIndexItem(b []byte) IndexItem {
-	return IndexItem{
-		Hash:    int32(binary.BigEndian.Uint32(b)),
-		Phy:     message.PhyOffset(binary.BigEndian.Uint64(b[4:])),
-		Seconds: int32(binary.BigEndian.Uint32(b[12:])),
-		Prev:    int32(binary.BigEndian.Uint32(b[16:])),
-	}
-}
-
 func indexFileBytes(slots, items int64) int64 {
-	return indexHeadBytes + slots*indexSlotBytes + items*indexItemBytes
+	return format.IndexGeometry{Slots: slots, Items: items}.FileBytes()
 }
 
 // itemAt is where an item stands in the file.
 func (f *IndexFile) itemAt(n int32) int64 {
-	return indexHeadBytes + int64(f.Slots)*indexSlotBytes + int64(n)*indexItemBytes
-}
-
-// IndexHash is the hash of a composed key (IndexFile.indexKeyHashMethod).
-func IndexHash(key []byte) int32 {
-	h := message.JavaHash(key)
-	if h == math.MinInt32 {
-		return 0
-	}
-	if h < 0 {
-		return -h
-	}
-	return h
+	return format.IndexGeometry{Slots: int64(f.Slots)}.ItemAt(int64(n))
 }
 
 // indexKeys calls yield with every composed key that the index has for a record, in the original's order. Tag keys are
@@ -166,10 +114,10 @@ func (d *Directory) readIndexHead(f *IndexFile) error {
 		return err
 	}
 	defer file.Close()
-	var head [indexHeadBytes]byte
+	var head [format.IndexHeaderBytes]byte
 	_, err = file.ReadAt(head[:], 0)
 	size, failed := file.Size()
-	f.Head, f.Size = parseIndexHeader(head[:]), size
+	f.Head, f.Size = format.DecodeIndexHeader(head[:]), size
 	if failed != nil {
 		return failed
 	}
@@ -183,13 +131,13 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 	slots, items := int64(d.opts.IndexSlots), int64(d.opts.IndexItems)
 	switch {
 	case slots > 0 && items > 0:
-		if indexFileBytes(slots, items) != f.Size && (!d.Held || f.Head.Next > 1) {
+		if indexFileBytes(slots, items) != f.Size && (!d.Held || f.Head.Count > 1) {
 			d.add(finding.format("it has %d bytes, expected are %d (maxHashSlotNum=%d, maxIndexNum=%d); its items are not read", f.Size, indexFileBytes(slots, items), slots, items))
 			return nil
 		}
 	case f.Size == indexFileBytes(indexSlotsDefault, indexItemsDefault):
 		slots, items = indexSlotsDefault, indexItemsDefault
-	case f.Head.Next <= 1: // nothing in it
+	case f.Head.Count <= 1: // nothing in it
 		return nil
 	case f.Size > guessBytesMax:
 		finding.Level = Note
@@ -212,37 +160,37 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 
 // guessIndexGeometry returns the numbers of slots and items with which the items of a file lie in their slots' chains; zeros where there
 // are none. One item may fit by chance: of several numbers those count with which most slots name their newest item.
-func guessIndexGeometry(b []byte, h IndexHeader) (slots, items int64) {
-	last, most := int64(h.Next)-1, 0
+func guessIndexGeometry(b []byte, h format.IndexHeader) (slots, items int64) {
+	last, most := int64(h.Count)-1, 0
 	for n := int64(1); ; n++ {
-		base := indexHeadBytes + n*indexSlotBytes
-		if base+(last+1)*indexItemBytes > int64(len(b)) {
+		base := format.IndexHeaderBytes + n*format.IndexSlotBytes
+		if base+(last+1)*format.IndexItemBytes > int64(len(b)) {
 			return slots, items
 		}
-		if (int64(len(b))-base)%indexItemBytes != 0 {
+		if (int64(len(b))-base)%format.IndexItemBytes != 0 {
 			continue
 		}
-		first, end := parseIndexItem(b[base+indexItemBytes:]), parseIndexItem(b[base+last*indexItemBytes:])
+		first, end := format.DecodeIndexItem(b[base+format.IndexItemBytes:]), format.DecodeIndexItem(b[base+last*format.IndexItemBytes:])
 		if first.Phy != h.BeginPhy || end.Phy != h.EndPhy || first.Prev != 0 || end.Hash < 0 || int64(end.Prev) >= last ||
 			slotOf(b, end.Hash, n) != last {
 			continue
 		}
 		if fit := slotsThatFit(b, n, last); fit > most {
-			slots, items, most = n, (int64(len(b))-base)/indexItemBytes, fit
+			slots, items, most = n, (int64(len(b))-base)/format.IndexItemBytes, fit
 		}
 	}
 }
 
 // slotOf returns the item that the slot of a hash names, in a file of so many slots.
 func slotOf(b []byte, hash int32, slots int64) int64 {
-	return int64(binary.BigEndian.Uint32(b[indexHeadBytes+int64(hash)%slots*indexSlotBytes:]))
+	return int64(binary.BigEndian.Uint32(b[format.IndexHeaderBytes+int64(hash)%slots*format.IndexSlotBytes:]))
 }
 
 // slotsThatFit counts the slots that name the newest of their items.
 func slotsThatFit(b []byte, slots, last int64) (n int) {
 	taken := map[int64]bool{}
 	for i := last; i > 0; i-- {
-		item := parseIndexItem(b[indexHeadBytes+slots*indexSlotBytes+i*indexItemBytes:])
+		item := format.DecodeIndexItem(b[format.IndexHeaderBytes+slots*format.IndexSlotBytes+i*format.IndexItemBytes:])
 		if item.Hash < 0 || taken[int64(item.Hash)%slots] {
 			continue
 		}
@@ -253,3 +201,6 @@ func slotsThatFit(b []byte, slots, last int64) (n int) {
 	}
 	return n
 }
+
+// keyHash returns the index hash of a composed key.
+func keyHash(key []byte) int32 { return format.IndexHash(message.JavaHash(key)) }

@@ -1,15 +1,9 @@
 package inspect
 
-import "time"
+import (
+	"time"
 
-// Frozen by the original's formats.
-const (
-	unitBytes       = 20
-	preBlankSize    = 1<<31 - 1 // size of a unit that only keeps a queue offset occupied
-	checkpointBytes = 4096
-	indexHeadBytes  = 40
-	indexSlotBytes  = 4
-	indexItemBytes  = 20
+	"peregrine/store/format"
 )
 
 // What the original does when a configuration says nothing (MessageStoreConfig 5.5.0).
@@ -37,7 +31,7 @@ const (
 	extBlockBytes = 4096
 	extBlocksMax  = 1024
 	// indexWindowBytes is what is read of an index file at once.
-	indexWindowBytes = indexItemBytes * 4096
+	indexWindowBytes = format.IndexItemBytes * 4096
 	// guessBytesMax is the largest index file whose slot count is found out by trying.
 	guessBytesMax = 64 << 20
 	// slotsCheckedMax bounds the memory for the check of chains: 4 bytes for each slot.

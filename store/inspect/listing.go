@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // Place says where a message may be found: what all listings filter by. The zero Place is everything.
@@ -61,7 +62,7 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 		pos = message.PhyOffset(f.Start)
 		if verdict, err := v.log.look(from); err != nil {
 			return err
-		} else if verdict == isGood || verdict == isDamaged {
+		} else if verdict == format.RecordGood || verdict == format.RecordDamaged {
 			pos = from
 		}
 	} else if from > pos {
@@ -79,24 +80,24 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 		var r Record
 		next := pos
 		switch verdict {
-		case isGood, isDamaged:
+		case format.RecordGood, format.RecordDamaged:
 			r = v.log.record(d, pos, verdict)
 			next += message.PhyOffset(r.Size)
-			if verdict == isGood && !place.holds(r.Topic, message.QueueID(r.Queue)) {
+			if verdict == format.RecordGood && !place.holds(r.Topic, message.QueueID(r.Queue)) {
 				pos = next
 				continue
 			}
-		case isBlank:
-			pos = message.PhyOffset(v.log.cur.Start + d.SegmentBytes)
+		case format.RecordBlank:
+			pos = v.log.Segment().End
 			continue
-		case isGone:
+		case format.NoFile:
 			f := d.nextLogFile(pos)
 			if f == nil {
 				return nil
 			}
 			pos = message.PhyOffset(f.Start)
 			continue
-		case isNothing:
+		case format.RecordNone:
 			r = v.log.record(d, pos, verdict)
 			var ok bool
 			if next, ok, err = v.resume(pos); err != nil || !ok {
@@ -115,18 +116,18 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 // RecordAt returns what stands at a position, with properties and the beginning of the body.
 func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 	r := d.newLogReader(peekBlockBytes)
-	defer r.close()
+	defer r.Close()
 	verdict, err := r.look(pos)
 	if err != nil {
 		return Record{}, err
 	}
 	rec := r.record(d, pos, verdict)
-	if verdict == isBlank {
+	if verdict == format.RecordBlank {
 		rec.Damage = "the end-of-file mark"
 	}
-	if verdict == isGood || verdict == isDamaged {
+	if verdict == format.RecordGood || verdict == format.RecordDamaged {
 		var text strings.Builder
-		it := message.Properties(r.view.Properties)
+		it := message.Properties(r.View.Properties)
 		for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
 			text.Write(name)
 			text.WriteByte('=')
@@ -134,19 +135,19 @@ func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 			text.WriteByte('\n')
 		}
 		rec.Properties = text.String()
-		rec.BodyHead = hex.EncodeToString(r.view.Body[:min(len(r.view.Body), bodyHeadBytes)])
+		rec.BodyHead = hex.EncodeToString(r.View.Body[:min(len(r.View.Body), bodyHeadBytes)])
 	}
 	return rec, nil
 }
 
 // record describes what the last look saw at pos.
-func (r *logReader) record(d *Directory, pos message.PhyOffset, verdict verdict) Record {
+func (r *logReader) record(d *Directory, pos message.PhyOffset, verdict format.Status) Record {
 	f := d.place(&Finding{}, pos)
-	rec := Record{Position: int64(pos), File: f.File, At: f.At, Damage: r.reason}
-	if verdict != isGood && verdict != isDamaged {
+	rec := Record{Position: int64(pos), File: f.File, At: f.At, Damage: r.Reason}
+	if verdict != format.RecordGood && verdict != format.RecordDamaged {
 		return rec
 	}
-	v := &r.view
+	v := &r.View
 	rec.Size, rec.Topic, rec.Queue, rec.Offset = int64(v.Size), string(v.Topic), int32(v.QueueID), int64(v.QueueOffset)
 	rec.Type = [...]string{"normal", "prepared", "commit", "rollback"}[v.SysFlag&message.SysFlagTransactionMask>>2]
 	if v.IsFiller() {
@@ -206,7 +207,7 @@ func (d *Directory) Units(place Place, from message.QueueOffset, yield func(Queu
 				u.Tags = x.Tags
 			}
 			if !yield(QueueUnit{Topic: q.Topic, Queue: int32(q.ID), Offset: int64(off), File: f.File, At: f.At,
-				Position: int64(u.Phy), Size: u.Size, TagsCode: int64(u.Tags), Ext: x, Kept: u.PreBlank()}) {
+				Position: int64(u.Phy), Size: u.Size, TagsCode: int64(u.Tags), Ext: x, Kept: u.IsPreBlank()}) {
 				return stop
 			}
 			return nil
@@ -248,7 +249,7 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 		}
 		f := d.Index[w.at]
 		line := IndexLine{File: f.Name, Item: w.n, At: f.itemAt(w.n), Hash: item.Hash, Slot: item.Hash % f.Slots, Previous: item.Prev, Position: int64(item.Phy),
-			Time: int64(f.Head.BeginTimestamp) + int64(item.Seconds)*int64(time.Second/time.Millisecond)}
+			Time: int64(f.Head.BeginTime) + int64(item.Seconds)*int64(time.Second/time.Millisecond)}
 		w.n++
 		if line.Item < from {
 			continue
@@ -257,11 +258,11 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 		if err != nil {
 			return err
 		}
-		view := &v.peek.view
-		if verdict == isGood || verdict == isDamaged {
+		view := &v.peek.View
+		if verdict == format.RecordGood || verdict == format.RecordDamaged {
 			line.Topic = string(view.Topic)
 			w.scratch = indexKeys(view, w.scratch, func(key []byte, _ bool) {
-				if line.Key == "" && IndexHash(key) == item.Hash {
+				if line.Key == "" && keyHash(key) == item.Hash {
 					line.Key = string(key[len(view.Topic)+1:])
 				}
 			})
@@ -271,7 +272,7 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 		} else {
 			line.Problem = "no record there"
 		}
-		if (verdict != isGood && verdict != isDamaged || place.holds(line.Topic, view.QueueID)) && !yield(line) {
+		if (verdict != format.RecordGood && verdict != format.RecordDamaged || place.holds(line.Topic, view.QueueID)) && !yield(line) {
 			return nil
 		}
 	}

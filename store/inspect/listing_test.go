@@ -91,7 +91,7 @@ func TestIndexHash(t *testing.T) {
 	for key, want := range map[string]int32{
 		"TopicTest#Key1": 1656937772, "OrderTopic#order-1001": 151414111, "TopicTest#T#TagA": 1311325016, "订单主题#订单1": 480923787, "polygenelubricants": 0,
 	} {
-		if got := IndexHash([]byte(key)); got != want {
+		if got := keyHash([]byte(key)); got != want {
 			t.Errorf("%s: %d, the original has %d", key, got, want)
 		}
 	}

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // originalStarts returns where the recovery of the original (5.5.0) would begin to scan: after a clean stop in the newest file
@@ -18,7 +19,7 @@ func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset)
 			if err != nil {
 				return 0, err
 			}
-			if (v == isGood || v == isDamaged && peek.unseen) && fits() {
+			if (v == format.RecordGood || v == format.RecordDamaged && peek.Unseen) && fits() {
 				return start, nil
 			}
 		}
@@ -26,15 +27,15 @@ func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset)
 	if len(d.Log) == 0 {
 		return 0, 0, nil
 	}
-	if clean, err = find(func() bool { return peek.view.PhyOffset <= queuesEnd }); err != nil {
+	if clean, err = find(func() bool { return peek.View.PhyOffset <= queuesEnd }); err != nil {
 		return 0, 0, err
 	}
 	cp := &d.Checkpoint
 	crash, err = find(func() bool {
 		if cp.LogicsPhysicalOffset > 0 {
-			return peek.view.PhyOffset <= cp.LogicsPhysicalOffset
+			return peek.View.PhyOffset <= cp.LogicsPhysicalOffset
 		}
-		return peek.view.StoreTimestamp <= cp.LogicsMsgTimestamp
+		return peek.View.StoreTimestamp <= cp.LogicsMsgTimestamp
 	})
 	return clean, crash, err
 }

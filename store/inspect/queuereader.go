@@ -2,7 +2,6 @@ package inspect
 
 import (
 	"container/list"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -11,28 +10,11 @@ import (
 	"sort"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
-// Unit is an entry of a ConsumeQueue.
-type Unit struct {
-	Phy  message.PhyOffset
-	Size int32
-	Tags message.TagsCode
-}
-
-// Written tells a unit from free space.
-func (u Unit) Written() bool { return u.Phy >= 0 && u.Size > 0 }
-
-// PreBlank tells a unit that only keeps its queue offset occupied.
-func (u Unit) PreBlank() bool { return u.Size == preBlankSize }
-
-func parseUnit(b []byte) Unit {
-	return Unit{
-		Phy:  message.PhyOffset(binary.BigEndian.Uint64(b)),
-		Size: int32(binary.BigEndian.Uint32(b[8:])),
-		Tags: message.TagsCode(binary.BigEndian.Uint64(b[12:])),
-	}
-}
+// Unit is an entry of a consume queue.
+type Unit = format.Unit
 
 // unitReader reads units through a bounded number of blocks: the walk over the log asks for those of all queues in turn.
 type unitReader struct {
@@ -57,12 +39,12 @@ func (d *Directory) newUnitReader() *unitReader {
 }
 
 func (d *Directory) unitsPerFile() message.QueueOffset {
-	return message.QueueOffset(max(d.QueueFileBytes/unitBytes, 1))
+	return message.QueueOffset(max(d.QueueFileBytes/format.UnitBytes, 1))
 }
 
 // file returns the index of the file that holds an offset, -1 without one.
 func (q *Queue) file(d *Directory, off message.QueueOffset) int {
-	at := int64(off) * unitBytes
+	at := int64(off) * format.UnitBytes
 	i := sort.Search(len(q.Files), func(i int) bool { return q.Files[i].Start > at }) - 1
 	if i < 0 || at >= q.Files[i].Start+d.QueueFileBytes {
 		return -1
@@ -75,11 +57,11 @@ func (q *Queue) nextFile(d *Directory, off, limit message.QueueOffset) message.Q
 	if q.file(d, off) >= 0 {
 		return off
 	}
-	i := sort.Search(len(q.Files), func(i int) bool { return q.Files[i].Start >= int64(off)*unitBytes })
+	i := sort.Search(len(q.Files), func(i int) bool { return q.Files[i].Start >= int64(off)*format.UnitBytes })
 	if i == len(q.Files) {
 		return limit
 	}
-	return min(message.QueueOffset(q.Files[i].Start/unitBytes), limit)
+	return min(message.QueueOffset(q.Files[i].Start/format.UnitBytes), limit)
 }
 
 // at returns the unit at an offset; a zero Unit where no file is.
@@ -107,11 +89,11 @@ func (r *unitReader) at(q *Queue, off message.QueueOffset) (Unit, error) {
 		r.used.MoveToFront(e)
 	}
 	b := e.Value.(*unitBlock).b
-	at := int64(off-first) * unitBytes
-	if at+unitBytes > int64(len(b)) {
+	at := int64(off-first) * format.UnitBytes
+	if at+format.UnitBytes > int64(len(b)) {
 		return Unit{}, nil
 	}
-	return parseUnit(b[at:]), nil
+	return format.DecodeUnit(b[at:]), nil
 }
 
 // forget drops the block of an offset: a running broker may have written since it was read.
@@ -137,8 +119,8 @@ func (r *unitReader) load(q *Queue, first message.QueueOffset) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
-	at := int64(first)*unitBytes - q.Files[i].Start
-	b := make([]byte, min(blockUnits*unitBytes, r.d.QueueFileBytes-at))
+	at := int64(first)*format.UnitBytes - q.Files[i].Start
+	b := make([]byte, min(blockUnits*format.UnitBytes, r.d.QueueFileBytes-at))
 	n, err := f.ReadAt(b, at)
 	if err != nil && err != io.EOF {
 		return nil, fmt.Errorf("read %s at %d: %w", q.Files[i].Name, at, err)
@@ -151,7 +133,7 @@ func (q *Queue) bounds(d *Directory) (first, limit message.QueueOffset) {
 	if len(q.Files) == 0 {
 		return 0, 0
 	}
-	return message.QueueOffset(q.Files[0].Start / unitBytes), message.QueueOffset((q.Files[len(q.Files)-1].Start + d.QueueFileBytes) / unitBytes)
+	return message.QueueOffset(q.Files[0].Start / format.UnitBytes), message.QueueOffset((q.Files[len(q.Files)-1].Start + d.QueueFileBytes) / format.UnitBytes)
 }
 
 // end returns the first offset without a unit, by search: a queue without holes is written from its first file on.
@@ -159,12 +141,12 @@ func (r *unitReader) end(q *Queue) (message.QueueOffset, error) {
 	first, _ := q.bounds(r.d)
 	perFile := r.d.unitsPerFile()
 	for i := len(q.Files) - 1; i >= 0; i-- {
-		start := message.QueueOffset(q.Files[i].Start / unitBytes)
+		start := message.QueueOffset(q.Files[i].Start / format.UnitBytes)
 		var failed error
 		n := sort.Search(int(perFile), func(n int) bool {
 			u, err := r.at(q, start+message.QueueOffset(n))
 			failed = errors.Join(failed, err)
-			return !u.Written()
+			return !u.Valid()
 		})
 		if failed != nil || n > 0 {
 			return start + message.QueueOffset(n), failed
@@ -181,9 +163,9 @@ func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 	first, _ := q.bounds(r.d)
 	end := first
 	for i := len(q.Files) - 1; i >= 0 && end == first; i-- {
-		start := message.QueueOffset(q.Files[i].Start / unitBytes)
+		start := message.QueueOffset(q.Files[i].Start / format.UnitBytes)
 		err := r.d.eachUnit(q, start, start+r.d.unitsPerFile(), func(off message.QueueOffset, u Unit) error {
-			if u.Written() {
+			if u.Valid() {
 				end = off + 1
 			}
 			return nil
@@ -200,7 +182,7 @@ func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 func (r *unitReader) real(q *Queue, off, end message.QueueOffset) (Unit, message.QueueOffset, error) {
 	for off = q.nextFile(r.d, off, end); off < end; off = q.nextFile(r.d, off+1, end) {
 		u, err := r.at(q, off)
-		if err != nil || u.Written() && !u.PreBlank() {
+		if err != nil || u.Valid() && !u.IsPreBlank() {
 			return u, off, err
 		}
 	}
@@ -230,7 +212,7 @@ func (r *unitReader) lowerBound(q *Queue, phy message.PhyOffset, end message.Que
 // eachUnit reads units one behind the other, with large reads. Missing files count as free space.
 func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(message.QueueOffset, Unit) error) error {
 	const chunk = 16 * blockUnits
-	buf := make([]byte, chunk*unitBytes)
+	buf := make([]byte, chunk*format.UnitBytes)
 	for from = q.nextFile(d, from, to); from < to; from = q.nextFile(d, from, to) {
 		i := q.file(d, from)
 		file, err := d.opts.FS.OpenFile(q.Files[i].Path, os.O_RDONLY, 0)
@@ -241,17 +223,17 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(
 		if err != nil {
 			return err
 		}
-		stop := min(to, message.QueueOffset((q.Files[i].Start+d.QueueFileBytes)/unitBytes))
+		stop := min(to, message.QueueOffset((q.Files[i].Start+d.QueueFileBytes)/format.UnitBytes))
 		for from < stop && err == nil {
 			n := min(chunk, int(stop-from))
 			var m int
-			m, err = file.ReadAt(buf[:n*unitBytes], int64(from)*unitBytes-q.Files[i].Start)
+			m, err = file.ReadAt(buf[:n*format.UnitBytes], int64(from)*format.UnitBytes-q.Files[i].Start)
 			if err == io.EOF {
-				clear(buf[m : n*unitBytes])
+				clear(buf[m : n*format.UnitBytes])
 				err = nil
 			}
 			for k := 0; k < n && err == nil; k++ {
-				err = visit(from+message.QueueOffset(k), parseUnit(buf[k*unitBytes:]))
+				err = visit(from+message.QueueOffset(k), format.DecodeUnit(buf[k*format.UnitBytes:]))
 			}
 			from += message.QueueOffset(n)
 		}
@@ -268,7 +250,7 @@ func (d *Directory) unitPlace(f *Finding, q *Queue, off message.QueueOffset) *Fi
 	id, o := int32(q.ID), int64(off)
 	f.Topic, f.Queue, f.Offset = q.Topic, &id, &o
 	if i := q.file(d, off); i >= 0 {
-		f.File, f.At = q.Files[i].Name, o*unitBytes-q.Files[i].Start
+		f.File, f.At = q.Files[i].Name, o*format.UnitBytes-q.Files[i].Start
 	} else {
 		f.File, f.At = q.Name, 0
 	}

@@ -8,6 +8,7 @@ import (
 	"sort"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // named is a place that a unit names (q), or an index item (file), or where a file of the log begins.
@@ -27,7 +28,7 @@ func (n *named) holds(view *message.View) bool {
 	}
 	fits := n.file == 0
 	if !fits {
-		indexKeys(view, nil, func(key []byte, _ bool) { fits = fits || IndexHash(key) == n.hash })
+		indexKeys(view, nil, func(key []byte, _ bool) { fits = fits || keyHash(key) == n.hash })
 	}
 	return fits
 }
@@ -79,7 +80,7 @@ func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error
 			if err != nil {
 				return 0, false, err
 			}
-			if (verdict == isGood || verdict == isDamaged) && n.holds(&v.peek.view) {
+			if (verdict == format.RecordGood || verdict == format.RecordDamaged) && n.holds(&v.peek.View) {
 				return n.phy, true, nil
 			}
 		}
@@ -108,17 +109,17 @@ func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error
 // pushItem appends the first index item behind a position: items stand in the order of the log.
 func (v *verifier) pushItem(names namedHeap, pos message.PhyOffset) (namedHeap, error) {
 	for i, f := range v.d.Index {
-		count := min(f.Head.Next, f.Items)
+		count := min(f.Head.Count, f.Items)
 		if f.Slots == 0 || count <= 1 || f.Head.EndPhy <= pos {
 			continue
 		}
 		var failed error
-		at := func(n int32) IndexItem {
-			var b [indexItemBytes]byte
+		at := func(n int32) format.IndexItem {
+			var b [format.IndexItemBytes]byte
 			if _, err := v.d.readFile(f.Path, b[:], f.itemAt(n)); err != nil && err != io.EOF && !errors.Is(err, fs.ErrNotExist) {
 				failed = err
 			}
-			return parseIndexItem(b[:])
+			return format.DecodeIndexItem(b[:])
 		}
 		n := 1 + int32(sort.Search(int(count)-1, func(n int) bool { return at(int32(n)+1).Phy > pos }))
 		if n < count {

@@ -1,6 +1,9 @@
 package inspect
 
-import "peregrine/internal/message"
+import (
+	"peregrine/internal/message"
+	"peregrine/store/format"
+)
 
 // Summary is a directory at a glance.
 type Summary struct {
@@ -65,7 +68,7 @@ func (v *verifier) summarizeQueue(q *Queue) (QueueSummary, error) {
 	}
 	line.Min = int64(low)
 	u, _, err := v.lastUnit(q)
-	if err == nil && u.Written() {
+	if err == nil && u.Valid() {
 		line.Position = int64(u.Phy)
 	}
 	return line, err
@@ -78,13 +81,13 @@ func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 	if err != nil {
 		return err
 	}
-	if pos < v.d.MinPhy() || verdict != isGood {
+	if pos < v.d.MinPhy() || verdict != format.RecordGood {
 		pos = v.d.MinPhy()
 		for i := len(v.d.Log) - 1; i > 0; i-- {
 			if verdict, err = v.log.look(message.PhyOffset(v.d.Log[i].Start)); err != nil {
 				return err
 			}
-			if verdict == isGood {
+			if verdict == format.RecordGood {
 				pos = message.PhyOffset(v.d.Log[i].Start)
 				break
 			}
@@ -96,14 +99,14 @@ func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 			return err
 		}
 		switch verdict {
-		case isGood, isDamaged:
+		case format.RecordGood, format.RecordDamaged:
 			r := v.log.record(v.d, pos, verdict)
 			pos += message.PhyOffset(r.Size)
-			if verdict == isGood {
+			if verdict == format.RecordGood {
 				s.Last, s.End = &r, pos
 			}
-		case isBlank:
-			pos = message.PhyOffset(v.log.cur.Start + v.d.SegmentBytes)
+		case format.RecordBlank:
+			pos = v.log.Segment().End
 			s.End = pos
 		default:
 			return nil

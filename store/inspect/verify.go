@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 )
 
 // VerifyOptions says whom to tell.
@@ -101,8 +102,8 @@ func (d *Directory) newVerifier(o VerifyOptions) *verifier {
 }
 
 func (v *verifier) close() {
-	v.log.close()
-	v.peek.close()
+	v.log.Close()
+	v.peek.Close()
 	v.index.close()
 }
 
@@ -174,7 +175,7 @@ func (v *verifier) findUnitsEnd() error {
 		if err != nil {
 			return err
 		}
-		if u.Written() {
+		if u.Valid() {
 			v.unitsEnd = max(v.unitsEnd, u.Phy+message.PhyOffset(u.Size))
 		}
 	}
@@ -187,8 +188,8 @@ func (v *verifier) lastUnit(q *Queue) (Unit, message.QueueOffset, error) {
 	end, err := v.units.end(q)
 	for off := end - 1; off >= first && err == nil; off-- {
 		var u Unit
-		if u, err = v.units.at(q, off); err == nil && !u.PreBlank() {
-			if u.Written() {
+		if u, err = v.units.at(q, off); err == nil && !u.IsPreBlank() {
+			if u.Valid() {
 				return u, off, nil
 			}
 			break
@@ -211,28 +212,28 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 			return pos, err
 		}
 		switch verdict {
-		case isGood:
+		case format.RecordGood:
 			if len(v.suspects) > 0 {
 				if err := v.keepSuspects(); err != nil {
 					return pos, err
 				}
 			}
-			if err := v.goodRecord(&v.log.view); err != nil {
+			if err := v.goodRecord(&v.log.View); err != nil {
 				return pos, err
 			}
-			pos += message.PhyOffset(v.log.view.Size)
+			pos += message.PhyOffset(v.log.View.Size)
 			v.end = pos
-		case isBlank:
-			pos = message.PhyOffset(v.log.cur.Start + v.d.SegmentBytes)
+		case format.RecordBlank:
+			pos = v.log.Segment().End
 			if len(v.suspects) == 0 {
 				v.end = pos
 			}
-		case isDamaged:
-			view := v.log.view
+		case format.RecordDamaged:
+			view := v.log.View
 			view.Topic, view.Body, view.Properties = append([]byte(nil), view.Topic...), nil, nil
-			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.reason, unseen: v.log.unseen, record: true, view: view})
+			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, unseen: v.log.Unseen, record: true, view: view})
 			pos += message.PhyOffset(view.Size)
-		case isGone:
+		case format.NoFile:
 			if err := v.d.refreshLog(); err != nil {
 				return pos, err
 			}
@@ -244,8 +245,8 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 				v.found((&Finding{Level: Note, Kind: KindRetention, Position: int64(pos)}).format("the file of this position was deleted meanwhile"))
 			}
 			pos = message.PhyOffset(next.Start)
-		case isNothing:
-			reason, unseen := v.log.reason, v.log.unseen
+		case format.RecordNone:
+			reason, unseen := v.log.Reason, v.log.Unseen
 			next, ok, err := v.resume(pos)
 			if err != nil || !ok {
 				return pos, err
@@ -372,12 +373,12 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		v.found(f)
 	}
 	verdict, err := v.peek.look(pos)
-	if err != nil || verdict == isGone {
+	if err != nil || verdict == format.NoFile {
 		return err
 	}
-	if verdict == isNothing && !v.peek.zero {
-		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("behind the last record: %s%s", v.peek.reason, cuts)
-		if v.peek.stale {
+	if verdict == format.RecordNone && !v.peek.Empty {
+		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("behind the last record: %s%s", v.peek.Reason, cuts)
+		if v.peek.Stale {
 			f.Original = "the original takes it for a part of the log: its end moves behind it"
 		}
 		v.found(f)
@@ -390,9 +391,9 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		if verdict, err = v.peek.look(message.PhyOffset(f.Start)); err != nil {
 			return err
 		}
-		if verdict != isGone && !v.peek.zero {
+		if verdict != format.NoFile && !v.peek.Empty {
 			v.found(v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, message.PhyOffset(f.Start)).format(
-				"a file behind the end of the log, which is at %d, is not empty: %s", pos, v.peek.reason))
+				"a file behind the end of the log, which is at %d, is not empty: %s", pos, v.peek.Reason))
 		}
 	}
 	return nil

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"peregrine/store/format"
 )
 
 // Directories of the original, clean and killed, verify, and every record, unit and index item of them is counted.
@@ -91,7 +93,7 @@ func damages() []damage {
 			"finding original " + log7 + " 14065: after a clean stop (no abort file), its next one here, begins at 458752 and cuts the log at 472817",
 			"note original " + log7 + " 14065: 35 good records behind it are lost",
 		}},
-		{"body, its unit keeps the place", both(flipBody, write(fixA0, 50*unitBytes, unitBytesOf(0, preBlankSize, 0))), 732, []string{
+		{"body, its unit keeps the place", both(flipBody, write(fixA0, 50*format.UnitBytes, unitBytesOf(0, format.PreBlankSize, 0))), 732, []string{
 			"finding record-damaged " + log0 + " 13083: 264 bytes",
 			"note original " + log0 + " 13083: ",
 		}},
@@ -108,7 +110,7 @@ func damages() []damage {
 			"note index-item " + index + " 3340: ",
 			"note original " + log0 + " 12828: ",
 		}},
-		{"a page and its units", both(zero(log0, 8192, 4096), zero(fixA0, 31*unitBytes, 18*unitBytes)), 717, nil},
+		{"a page and its units", both(zero(log0, 8192, 4096), zero(fixA0, 31*format.UnitBytes, 18*format.UnitBytes)), 717, nil},
 		{"a page, and no queue names what follows", both(zero(log0, 8192, 4096), remove("consumequeue/FixA")), 717, nil},
 		{"torn tail", zero(log7, 32914+98, 245-98), 732, []string{
 			"finding log-tail " + log7 + " 32914: lengths do not add up",
@@ -134,23 +136,23 @@ func damages() []damage {
 			"finding index-item " + newer + " 20180: ",
 		}},
 		{"a lost file in the middle", remove(log1), 0, []string{"finding log-file commitlog/00000000000000131072 0: the files before it, from 00000000000000065536 on, are missing"}},
-		{"units zeroed at the end", zero(fixA8, 90*unitBytes, 10*unitBytes), 733, []string{
+		{"units zeroed at the end", zero(fixA8, 90*format.UnitBytes, 10*format.UnitBytes), 733, []string{
 			"finding record-without-unit " + fixA8 + " 1800: each of 10 units, offsets 490 to 499",
 		}},
-		{"units zeroed in the middle", zero(fixA0, 100*unitBytes, 3*unitBytes), 733, []string{
+		{"units zeroed in the middle", zero(fixA0, 100*format.UnitBytes, 3*format.UnitBytes), 733, []string{
 			"finding record-without-unit " + fixA0 + " 2000: each of 3 units, offsets 100 to 102",
 		}},
 		{"a queue lost", remove("consumequeue/FixOrder/1"), 733, []string{
 			"finding record-without-unit consumequeue/FixOrder/1 0: each of 10 units, offsets 0 to 9",
 		}},
-		{"a unit of another size", write(fixA0, 7*unitBytes+8, []byte{0, 0, 1, 0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: says 256 bytes"}},
-		{"a unit of other tags", write(fixA0, 7*unitBytes+19, []byte{0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: tags code"}},
-		{"a unit of another record", write(fixA0, 7*unitBytes, []byte{0, 0, 0, 0, 0, 0, 0, 0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: names position 0"}},
-		{"a good record hidden", write(fixA0, 7*unitBytes, unitBytesOf(0, preBlankSize, 0)), 733, []string{"finding unit-wrong " + fixA0 + " 140: hides it"}},
-		{"a unit too many", write(fixA8, 100*unitBytes, unitBytesOf(262, 269, 0)), 733, []string{
+		{"a unit of another size", write(fixA0, 7*format.UnitBytes+8, []byte{0, 0, 1, 0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: says 256 bytes"}},
+		{"a unit of other tags", write(fixA0, 7*format.UnitBytes+19, []byte{0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: tags code"}},
+		{"a unit of another record", write(fixA0, 7*format.UnitBytes, []byte{0, 0, 0, 0, 0, 0, 0, 0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: names position 0"}},
+		{"a good record hidden", write(fixA0, 7*format.UnitBytes, unitBytesOf(0, format.PreBlankSize, 0)), 733, []string{"finding unit-wrong " + fixA0 + " 140: hides it"}},
+		{"a unit too many", write(fixA8, 100*format.UnitBytes, unitBytesOf(262, 269, 0)), 733, []string{
 			"finding unit-without-record " + fixA8 + " 2000: the record there is FixA queue 0 offset 1",
 		}},
-		{"a unit behind a hole", write(fixA8, 120*unitBytes, unitBytesOf(600_000, 269, 0)), 733, []string{
+		{"a unit behind a hole", write(fixA8, 120*format.UnitBytes, unitBytesOf(600_000, 269, 0)), 733, []string{
 			"finding queue-hole " + fixA8 + " 2000: 20 empty units, and units behind",
 			"finding queue-ahead " + fixA8 + " 2400: lies behind the end of the log",
 		}},

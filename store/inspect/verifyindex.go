@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 )
 
 // indexWalk goes through the items of all index files along with the records: both are in the order of the log.
@@ -46,10 +47,10 @@ type want struct {
 func newIndexWalk(v *verifier) *indexWalk {
 	w := &indexWalk{v: v, n: 1, expect: !v.d.opts.WithoutIndex, end: -1}
 	for _, f := range v.d.Index {
-		if f.Head.Next > 1 {
+		if f.Head.Count > 1 {
 			w.end = max(w.end, f.Head.EndPhy)
 		}
-		if f.Slots == 0 && f.Head.Next > 1 {
+		if f.Slots == 0 && f.Head.Count > 1 {
 			w.expect = false // some items are not readable
 		}
 	}
@@ -64,12 +65,12 @@ func (w *indexWalk) close() {
 }
 
 // peek returns the next item.
-func (w *indexWalk) peek() (IndexItem, bool, error) {
+func (w *indexWalk) peek() (format.IndexItem, bool, error) {
 	for w.at < len(w.v.d.Index) {
 		f := w.v.d.Index[w.at]
-		if f.Slots == 0 || w.n >= min(f.Head.Next, f.Items) {
+		if f.Slots == 0 || w.n >= min(f.Head.Count, f.Items) {
 			if err := w.finishFile(f); err != nil {
-				return IndexItem{}, false, err
+				return format.IndexItem{}, false, err
 			}
 			w.at++
 			w.n = 1
@@ -79,13 +80,13 @@ func (w *indexWalk) peek() (IndexItem, bool, error) {
 			file, err := w.v.d.opts.FS.OpenFile(f.Path, os.O_RDONLY, 0)
 			if errors.Is(err, fs.ErrNotExist) {
 				if err := w.v.d.refreshLog(); err != nil { // its records were deleted before it
-					return IndexItem{}, false, err
+					return format.IndexItem{}, false, err
 				}
 				w.n = f.Items
 				continue
 			}
 			if err != nil {
-				return IndexItem{}, false, err
+				return format.IndexItem{}, false, err
 			}
 			w.file, w.winAt, w.win = file, 0, w.win[:0]
 			w.used, w.chains, w.heads = 0, 0, nil
@@ -93,24 +94,24 @@ func (w *indexWalk) peek() (IndexItem, bool, error) {
 				w.heads = make([]int32, f.Slots)
 			}
 		}
-		if i := int64(w.n-w.winAt) * indexItemBytes; w.winAt > 0 && i+indexItemBytes <= int64(len(w.win)) {
-			return parseIndexItem(w.win[i:]), true, nil
+		if i := int64(w.n-w.winAt) * format.IndexItemBytes; w.winAt > 0 && i+format.IndexItemBytes <= int64(len(w.win)) {
+			return format.DecodeIndexItem(w.win[i:]), true, nil
 		}
-		count := min(int64(indexWindowBytes), int64(min(f.Head.Next, f.Items)-w.n)*indexItemBytes)
+		count := min(int64(indexWindowBytes), int64(min(f.Head.Count, f.Items)-w.n)*format.IndexItemBytes)
 		if int64(cap(w.win)) < count {
 			w.win = make([]byte, indexWindowBytes)
 		}
 		w.win = w.win[:count]
 		if _, err := w.file.ReadAt(w.win, f.itemAt(w.n)); err != nil && err != io.EOF {
-			return IndexItem{}, false, err
+			return format.IndexItem{}, false, err
 		}
 		w.winAt = w.n
 	}
-	return IndexItem{}, false, nil
+	return format.IndexItem{}, false, nil
 }
 
 // advance takes the item that peek gave into the chains.
-func (w *indexWalk) advance(item IndexItem) {
+func (w *indexWalk) advance(item format.IndexItem) {
 	f := w.v.d.Index[w.at]
 	if w.n == 1 {
 		w.first = item.Phy
@@ -135,10 +136,10 @@ func (w *indexWalk) advance(item IndexItem) {
 func (w *indexWalk) finishFile(f *IndexFile) error {
 	w.flushStray()
 	finding := &Finding{Level: Fault, Kind: KindIndexFile, File: f.Name, Position: -1}
-	if f.Slots > 0 && f.Head.Next > f.Items {
+	if f.Slots > 0 && f.Head.Count > f.Items {
 		v := *finding
 		v.At = 36
-		w.v.found(v.format("its head says that item %d is next, it has room for %d", f.Head.Next, f.Items))
+		w.v.found(v.format("its head says that item %d is next, it has room for %d", f.Head.Count, f.Items))
 	}
 	if w.file == nil || w.v.d.Held && w.at == len(w.v.d.Index)-1 {
 		w.close() // the newest file of a running broker changes
@@ -161,11 +162,11 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	buf := make([]byte, 64<<10)
 	var bad, badAt int64
 	for slot := int64(0); slot < int64(f.Slots); {
-		n := min(int64(len(buf)), (int64(f.Slots)-slot)*indexSlotBytes)
-		if _, err := w.file.ReadAt(buf[:n], indexHeadBytes+slot*indexSlotBytes); err != nil && err != io.EOF {
+		n := min(int64(len(buf)), (int64(f.Slots)-slot)*format.IndexSlotBytes)
+		if _, err := w.file.ReadAt(buf[:n], format.IndexHeaderBytes+slot*format.IndexSlotBytes); err != nil && err != io.EOF {
 			return err
 		}
-		for i := int64(0); i < n; i += indexSlotBytes {
+		for i := int64(0); i < n; i += format.IndexSlotBytes {
 			if int32(binary.BigEndian.Uint32(buf[i:])) != w.heads[slot] {
 				if bad++; bad == 1 {
 					badAt = slot
@@ -176,7 +177,7 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	}
 	if bad > 0 {
 		v := *finding
-		v.Kind, v.At, v.Count = KindIndexChain, indexHeadBytes+badAt*indexSlotBytes, bad
+		v.Kind, v.At, v.Count = KindIndexChain, format.IndexHeaderBytes+badAt*format.IndexSlotBytes, bad
 		w.v.found(v.format("%s not name the newest item, the first is slot %d: queries by key may find less", plural(bad, "a slot does", "slots do"), badAt))
 	}
 	return nil
@@ -189,7 +190,7 @@ func (w *indexWalk) record(view *message.View) error {
 	}
 	w.expected = w.expected[:0]
 	w.scratch = indexKeys(view, w.scratch, func(key []byte, tag bool) {
-		w.expected = append(w.expected, want{hash: IndexHash(key), tag: tag})
+		w.expected = append(w.expected, want{hash: keyHash(key), tag: tag})
 	})
 	phy := view.PhyOffset
 	if err := w.upTo(phy); err != nil {
@@ -227,7 +228,7 @@ func (w *indexWalk) record(view *message.View) error {
 }
 
 // match finds the key that an item stands for.
-func (w *indexWalk) match(item IndexItem, phy message.PhyOffset) {
+func (w *indexWalk) match(item format.IndexItem, phy message.PhyOffset) {
 	twice := false
 	for i := range w.expected {
 		e := &w.expected[i]
@@ -276,7 +277,7 @@ func (w *indexWalk) upTo(phy message.PhyOffset) error {
 	}
 }
 
-func (w *indexWalk) judgeStray(item IndexItem) error {
+func (w *indexWalk) judgeStray(item format.IndexItem) error {
 	if item.Phy >= 0 && item.Phy < w.v.d.MinPhy() {
 		w.v.report.Expired++
 		w.flushStray()
@@ -286,9 +287,9 @@ func (w *indexWalk) judgeStray(item IndexItem) error {
 	if err != nil {
 		return err
 	}
-	if verdict == isGood {
+	if verdict == format.RecordGood {
 		fits := false
-		w.scratch = indexKeys(&w.v.peek.view, w.scratch, func(key []byte, _ bool) { fits = fits || IndexHash(key) == item.Hash })
+		w.scratch = indexKeys(&w.v.peek.View, w.scratch, func(key []byte, _ bool) { fits = fits || keyHash(key) == item.Hash })
 		if fits {
 			w.strayItem(item.Phy, Note, KindIndexTwice, "%s: out of order, or the index has it already")
 			return nil
@@ -296,7 +297,7 @@ func (w *indexWalk) judgeStray(item IndexItem) error {
 		w.strayItem(item.Phy, Fault, KindIndexItem, "%s: no key of the record there has its hash")
 		return nil
 	}
-	if w.v.d.Held && verdict == isGone {
+	if w.v.d.Held && verdict == format.NoFile {
 		return nil
 	}
 	if w.v.inDamage(item.Phy) {

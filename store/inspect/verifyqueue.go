@@ -62,7 +62,7 @@ func (v *verifier) queue(topic []byte, id message.QueueID) *queueState {
 
 // claim takes a record in its queue: its offset is the next one, and its unit says the same as the record.
 func (v *verifier) claim(view *message.View, damaged bool) error {
-	if !entersQueue(view.SysFlag) {
+	if !format.EntersQueue(view.SysFlag) {
 		return v.claimsNone(view)
 	}
 	q := v.queue(view.Topic, view.QueueID)
@@ -112,7 +112,7 @@ func (v *verifier) claimsNone(view *message.View) error {
 		if q == nil || q.next >= 0 {
 			return nil
 		}
-		if u, err := v.unit(q, 0); err != nil || !u.PreBlank() {
+		if u, err := v.unit(q, 0); err != nil || !u.IsPreBlank() {
 			return err
 		}
 	}
@@ -140,7 +140,7 @@ func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message
 	if err != nil {
 		return err
 	}
-	if v.d.Held && !u.Written() && !damaged && len(v.late) < lateMax {
+	if v.d.Held && !u.Valid() && !damaged && len(v.late) < lateMax {
 		kept := *view
 		kept.Topic, kept.Body, kept.Properties = nil, nil, nil
 		v.late = append(v.late, lateRecord{q, off, kept, wantTagsOf(view)})
@@ -160,9 +160,9 @@ func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *m
 	switch {
 	case damaged: // the record itself is reported; its unit may name it or keep its place
 		v.flush(q)
-	case !u.Written():
+	case !u.Valid():
 		v.noUnit(q, off, phy)
-	case u.PreBlank():
+	case u.IsPreBlank():
 		if v.o.Hidden != nil {
 			v.o.Hidden(q.topic, q.id, off)
 		}
@@ -310,11 +310,11 @@ func (v *verifier) unclaimed(q *queueState, from, to message.QueueOffset) error 
 // strayUnit says what a unit is that belongs to no record.
 func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) error {
 	switch {
-	case u.PreBlank():
+	case u.IsPreBlank():
 		v.report.Kept++
 		v.flush(q)
 		return nil
-	case !u.Written():
+	case !u.Valid():
 		v.extend(q, KindHole, Fault, off, -1, "", "%s and its record are missing", "")
 		return nil
 	case v.d.Held && u.Phy >= v.unitsEnd:
@@ -328,8 +328,8 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 	if err != nil {
 		return err
 	}
-	view := &v.peek.view
-	if verdict == isGood {
+	view := &v.peek.View
+	if verdict == format.RecordGood {
 		if damaged, err := v.namesDamagedHead(q, off, u); err != nil || damaged {
 			if damaged && err == nil {
 				v.flush(q)
@@ -339,19 +339,19 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 		}
 	}
 	switch {
-	case verdict == isGone && u.Phy < v.d.MinPhy() && q.next < 0 || verdict == isGone && v.d.Held:
+	case verdict == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0 || verdict == format.NoFile && v.d.Held:
 		v.report.Expired++
 		v.flush(q)
-	case (verdict == isGood || verdict == isDamaged) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
+	case (verdict == format.RecordGood || verdict == format.RecordDamaged) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
 		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record stand out of order", "")
-	case verdict == isGood:
+	case verdict == format.RecordGood:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset), "")
-	case verdict == isBlank:
+	case verdict == format.RecordBlank:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "blank", "%s: the file ends there", "")
 	case v.inDamage(u.Phy):
 		v.extend(q, KindStrayUnit, Note, off, u.Phy, "damage", "%s names a damaged part of the log", "")
 	default:
-		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "bad", "%s: "+escapePercent(v.peek.reason), "")
+		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "bad", "%s: "+escapePercent(v.peek.Reason), "")
 	}
 	return nil
 }
@@ -393,14 +393,14 @@ func (v *verifier) before(q *queueState, from, to message.QueueOffset) error {
 	newest := message.PhyOffset(-1)
 	err := v.d.eachUnit(q.dir, from, to, func(off message.QueueOffset, u Unit) error {
 		switch {
-		case u.PreBlank():
+		case u.IsPreBlank():
 			v.report.Kept++
 			v.flush(q)
-		case u.Written() && u.Phy < v.d.MinPhy() && u.Phy > newest:
+		case u.Valid() && u.Phy < v.d.MinPhy() && u.Phy > newest:
 			newest = u.Phy
 			v.report.Expired++
 			v.flush(q)
-		case u.Written() && u.Phy < v.d.MinPhy():
+		case u.Valid() && u.Phy < v.d.MinPhy():
 			v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s does not lie behind the one before it", "")
 		default:
 			return v.strayUnit(q, off, u)
@@ -416,7 +416,7 @@ func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error 
 	hole := message.QueueOffset(-1)
 	newest := message.PhyOffset(-1)
 	err := v.d.eachUnit(q.dir, from, limit, func(off message.QueueOffset, u Unit) error {
-		if !u.Written() {
+		if !u.Valid() {
 			v.flush(q)
 			if hole < 0 {
 				hole = off
@@ -433,7 +433,7 @@ func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error 
 			hole = -1
 		}
 		switch {
-		case u.PreBlank():
+		case u.IsPreBlank():
 			v.report.Kept++
 		case u.Phy < v.d.MinPhy() && q.next < 0 && u.Phy > newest: // all of the queue's records were deleted
 			newest = u.Phy
@@ -477,7 +477,7 @@ func (v *verifier) settleLate() error {
 			if err != nil {
 				return err
 			}
-			if u.Written() || last || l.view.PhyOffset < v.d.MinPhy() {
+			if u.Valid() || last || l.view.PhyOffset < v.d.MinPhy() {
 				if err := v.judge(l.q, l.off, u, &l.view, l.tags, false); err != nil {
 					return err
 				}

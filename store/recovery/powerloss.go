@@ -66,7 +66,7 @@ func (r *recovery) trusted(q *consumequeue.Queue, offset message.QueueOffset, u 
 	sc := &format.LogScanner{FS: r.fsys, Locate: r.segments.At}
 	defer sc.Close()
 	v, err := sc.Look(u.Phy)
-	if err != nil || v == format.RecordNone || v == format.RecordBlank {
+	if err != nil || v != format.RecordGood && v != format.RecordDamaged {
 		return false, err
 	}
 	return sc.View.QueueOffset == offset && sc.View.QueueID == q.ID() && string(sc.View.Topic) == q.Topic() && sc.View.Size == u.Size &&

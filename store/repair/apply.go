@@ -1,7 +1,6 @@
 package repair
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -12,13 +11,11 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 )
 
 // A unit of a queue, frozen by the original: size 2147483647 keeps a queue offset occupied.
-const (
-	unitBytes    = 20
-	preBlankSize = 1<<31 - 1
-)
+const ()
 
 // folder holds one folder for each run.
 const folder = "peregrine.repair"
@@ -93,7 +90,7 @@ func (a *applier) keepPlace(place *Place) error {
 		return err
 	}
 	f := a.p.dir.LogFile(place.Phy)
-	return a.copy(f.Path, place.At, place.Bytes, filepath.Join(dir, fmt.Sprintf("%020d", place.Phy)))
+	return a.copy(f.Path, place.At, place.Bytes, filepath.Join(dir, format.FileName(int64(place.Phy))))
 }
 
 // under makes a folder in that of this run, which gets a number that no run had before.
@@ -324,14 +321,14 @@ func (a *applier) setLength(path string, n int64) error {
 // would give out the offsets behind it again.
 func (a *applier) closeHoles(q *QueueRepair) error {
 	for i, f := range q.dir.Files {
-		if i > 0 && f.Start != q.dir.Files[i-1].Start+a.p.dir.QueueFileBytes || f.Start >= int64(q.kept)*unitBytes {
+		if i > 0 && f.Start != q.dir.Files[i-1].Start+a.p.dir.QueueFileBytes || f.Start >= int64(q.kept)*format.UnitBytes {
 			return nil
 		}
 		file, err := a.fs.OpenFile(f.Path, os.O_RDWR, 0)
 		if err != nil {
 			return err
 		}
-		err = a.closeHolesIn(file, min(a.p.dir.QueueFileBytes, int64(q.kept)*unitBytes-f.Start))
+		err = a.closeHolesIn(file, min(a.p.dir.QueueFileBytes, int64(q.kept)*format.UnitBytes-f.Start))
 		if err == nil {
 			err = file.Datasync()
 		}
@@ -347,17 +344,16 @@ func (a *applier) closeHoles(q *QueueRepair) error {
 
 func (a *applier) closeHolesIn(file sysio.File, n int64) error {
 	for at := int64(0); at < n; {
-		b := a.buf[:min(n-at, copyBytes/unitBytes*unitBytes)]
+		b := a.buf[:min(n-at, copyBytes/format.UnitBytes*format.UnitBytes)]
 		m, err := file.ReadAt(b, at)
 		if err != nil && err != io.EOF {
 			return err
 		}
 		clear(b[m:])
 		holes := false
-		for u := b; len(u) > 0; u = u[unitBytes:] {
-			if int64(binary.BigEndian.Uint64(u)) < 0 || int32(binary.BigEndian.Uint32(u[8:])) <= 0 {
-				clear(u[:unitBytes])
-				binary.BigEndian.PutUint32(u[8:], preBlankSize)
+		for u := b; len(u) > 0; u = u[format.UnitBytes:] {
+			if !format.DecodeUnit(u).Valid() {
+				format.EncodeUnit(u, format.Unit{Size: format.PreBlankSize})
 				holes = true
 			}
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"peregrine/internal/message"
+	"peregrine/store/format"
 	"peregrine/store/inspect"
 )
 
@@ -241,9 +242,7 @@ func (p *planner) parts(x *inspect.Damage) (all []Place) {
 // fillRecord fills the place of a record whose head is right, if it fits what its queue says.
 func (p *planner) fillRecord(x *inspect.Damage, place *Place) (bool, error) {
 	fill := Fill{Phy: place.Phy, Bytes: place.Bytes}
-	switch x.SysFlag & message.SysFlagTransactionMask {
-	case message.SysFlagTransactionPrepared, message.SysFlagTransactionRollback: // of no queue
-	default:
+	if format.EntersQueue(x.SysFlag) {
 		_, fits, err := p.d.Neighbours(x.Topic, x.Queue, x.Offset, x.Phy)
 		name := offsetName{queueName{x.Topic, x.Queue}, x.Offset}
 		if err != nil || !fits || x.Offset < 0 || x.Queue < 0 || x.Topic == "" || strings.ContainsAny(x.Topic, "/\x00") || p.taken[name] {

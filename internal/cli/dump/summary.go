@@ -71,9 +71,9 @@ func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 	}
 	p.columns("index file", "slots", "items", "used", "from (UTC)", "to (UTC)", "log offsets")
 	for _, f := range d.Index {
-		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Head.Next - 1, int64(f.Head.BeginTimestamp), int64(f.Head.EndTimestamp),
+		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Head.Count - 1, int64(f.Head.BeginTime), int64(f.Head.EndTime),
 			int64(f.Head.BeginPhy), int64(f.Head.EndPhy)},
-			f.Name, f.Slots, f.Items, f.Head.Next-1, millis(int64(f.Head.BeginTimestamp)), millis(int64(f.Head.EndTimestamp)),
+			f.Name, f.Slots, f.Items, f.Head.Count-1, millis(int64(f.Head.BeginTime)), millis(int64(f.Head.EndTime)),
 			fmt.Sprintf("%d to %d", f.Head.BeginPhy, f.Head.EndPhy))
 	}
 	dumpCheckpoint(d, p)
