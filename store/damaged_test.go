@@ -170,10 +170,7 @@ func only(one message.PhyOffset) func(message.PhyOffset) bool {
 func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 	whole := readExpectation(t, "clean-5.5.0").places()
 	undamaged := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
-	for i, v := range damagedVariants(t) {
-		if testing.Short() && i%3 > 0 {
-			continue
-		}
+	for _, v := range damagedVariants(t) {
 		t.Run(v.Name, func(t *testing.T) {
 			want, known := damageOutcome[strings.TrimSuffix(v.Name, "-abort")]
 			if !known {
@@ -253,10 +250,7 @@ func offsetsGoOn(t *testing.T, fsys sysio.FS, set base.Settings, whole map[place
 func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 	dir := filepath.Join("testdata", "corrupt")
 	undamaged := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
-	for i, v := range damagedVariants(t) {
-		if testing.Short() && i%3 > 0 {
-			continue
-		}
+	for _, v := range damagedVariants(t) {
 		t.Run(v.Name, func(t *testing.T) {
 			fsys := inMemory(t, testutil.Unpack(t, filepath.Join(dir, v.Name+".tar.gz"), t.TempDir()))
 			got := everyFile(t, v.Make(t, undamaged, memoryRoot), memoryRoot, map[string]string{})

@@ -20,6 +20,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/index"
@@ -198,7 +199,7 @@ func (q *fixtureQuery) query() IndexQuery {
 func TestIndexesOfTheOriginalAnswer(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "killed-5.5.0", "clean-4.9.4", "direct-v6"} {
 		for i, form := range []string{"as it is", "crashed", "without index", "newest missing"} {
-			if testing.Short() && i%2 == 0 {
+			if testutil.Scale(i%2 == 0, false) {
 				continue
 			}
 			t.Run(name+"/"+form, func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -72,11 +73,11 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 		"all but the very old": func(n int) []int { return seq(1, n) },
 	} {
 		for _, keyless := range []int{0, 7} {
-			if testing.Short() && keyless == 0 {
+			if testutil.Scale(keyless == 0, false) {
 				continue
 			}
 			for i, end := range []string{"clean", "of the original", "killed", "cut off"} {
-				if testing.Short() && i%2 == 0 {
+				if testutil.Scale(i%2 == 0, false) {
 					continue
 				}
 				t.Run(fmt.Sprint(name, "/", keyless, "/", end), func(t *testing.T) {

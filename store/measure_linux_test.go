@@ -1,3 +1,5 @@
+//go:build measure
+
 package store
 
 import (
@@ -22,11 +24,10 @@ import (
 
 // The two append forms side by side. It writes for some seconds and is meant for a quiet machine:
 //
-//	go test ./store -run TestMeasureAppendForms -measure -v [-measure.dir DIR] [-measure.seconds 5]
+//	go test -tags measure ./store -run TestMeasureAppendForms -v [-measure.dir DIR] [-measure.seconds 5]
 //
 // Written bytes are those of the block device under the directory, from whoever: nothing else should write to it.
 var (
-	measure        = flag.Bool("measure", false, "measure the append forms (TestMeasureAppendForms)")
 	measureDir     = flag.String("measure.dir", "", "directory on the device to measure; empty: a temporary one")
 	measureSeconds = flag.Int("measure.seconds", 4, "seconds for each row")
 )
@@ -42,9 +43,6 @@ type measureCase struct {
 }
 
 func TestMeasureAppendForms(t *testing.T) {
-	if !*measure {
-		return // not a test of anything; see above
-	}
 	fmt.Printf("%-7s %-28s %9s %8s %9s %9s %9s %9s %9s %8s\n", "form", "load", "MB/s", "written", "sync p50", "sync p99", "sync max",
 		"app p99.9", "app max", "CPU s/GB")
 	for range 2 {

@@ -1,3 +1,5 @@
+//go:build measure
+
 package store
 
 import (
@@ -22,13 +24,10 @@ import (
 
 // How long starts take, with verdicts (make bench-recovery):
 //
-//	go test ./store -run TestMeasureRecovery -measure -v [-measure.dir DIR]
+//	go test -tags measure ./store -run TestMeasureRecovery -v [-measure.dir DIR]
 //
 // It needs some 4 GiB of disk.
 func TestMeasureRecovery(t *testing.T) {
-	if !*measure {
-		return // not a test of anything; see above
-	}
 	dir := *measureDir
 	if dir == "" {
 		dir = t.TempDir()

@@ -1,3 +1,5 @@
+//go:build measure
+
 package store
 
 import (
@@ -19,13 +21,10 @@ import (
 // What sends feel of a deletion (P03), each send with the sync that SYNC_FLUSH would wait for. It fills the disk with really
 // written segments first:
 //
-//	go test ./store -run TestMeasureRetention -measure -v [-measure.dir DIR] [-measure.segments 10]
+//	go test -tags measure ./store -run TestMeasureRetention -v [-measure.dir DIR] [-measure.segments 10]
 var measureSegments = flag.Int("measure.segments", 10, "segments of 1 GiB for TestMeasureRetention")
 
 func TestMeasureRetention(t *testing.T) {
-	if !*measure {
-		return // not a test of anything; see above
-	}
 	dir := *measureDir
 	if dir == "" {
 		dir = t.TempDir()

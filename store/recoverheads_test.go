@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -46,8 +47,8 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 		for _, hit := range []place{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"U", 0, 5}} {
 			for at := int64(12); at < 48; at++ {
 				for _, mask := range []byte{0x10, 0x04, 0x01} {
-					if testing.Short() && (at+int64(mask))%11 != 0 {
-						continue // the race detector makes each some ten times as long
+					if (at+int64(mask))%testutil.Scale[int64](11, 1) != 0 {
+						continue
 					}
 					if hit.topic == "U" && (at >= 28 && at < format.PhyFieldEnd || at == 39 && mask == 0x10) {
 						continue // the last record of the log, and nothing that can be stepped over: its end is torn

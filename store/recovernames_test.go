@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/index"
@@ -107,10 +108,7 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 		for _, crashed := range []bool{false, true} {
 			damaged, want := loseAPage(t, whole, name, crashed)
 			cutOff := 0
-			step := 1
-			if testing.Short() {
-				step = 19
-			}
+			step := testutil.Scale(19, 1)
 			for after := 0; ; after += step {
 				fsys := damaged.Kill()
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpPunch | faultfs.OpRemove | faultfs.OpDatasync | faultfs.OpWrite | faultfs.OpRename, After: after})
