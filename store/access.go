@@ -22,7 +22,7 @@ func (s *Store) SegmentBytes() int64 { return s.set.SegmentBytes }
 func (s *Store) Append(batch []Message) message.PhyOffset { return s.log.Append(batch) }
 
 // Refusal returns why appends are refused now (ErrDiskFull, ErrSyncFailed, ErrShutdown), nil when they are not.
-func (s *Store) Refusal() error { return s.log.Refusal() }
+func (s *Store) Refusal() error { return s.log.AppendError() }
 
 // RefuseAppends refuses all further appends with ErrShutdown. Reading goes on.
 func (s *Store) RefuseAppends() { s.log.RejectAppends() }
@@ -90,5 +90,5 @@ func (s *Store) AddStageTimes(lockWaits, populate *stagetime.Times) {
 // FlushQueues syncs the queues with at least leastPages dirty pages (0: all); see consumequeue.Table.Flush. After a failure SaveCheckpoint fails for the rest of the run.
 func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastPages) }
 
-// DamageNoted returns the number of corrupt records and units that readers have found since Open.
-func (s *Store) DamageNoted() int64 { return s.queues.DamageNoted() }
+// CorruptionCount returns the number of corrupt records and units that readers have found since Open.
+func (s *Store) DamageNoted() int64 { return s.queues.CorruptionCount() }

@@ -12,7 +12,7 @@ import (
 // Types of the sub-packages that appear in the store's API, so that callers need one import.
 type (
 	Unit             = format.Unit
-	DamagedRange     = format.DamagedRange
+	DamagedRange     = format.CorruptRange
 	DiskFullError    = base.DiskFullError
 	RefusedError     = base.RefusedError
 	LockedError      = base.LockedError
@@ -23,24 +23,24 @@ type (
 	Cursor           = consumequeue.Cursor
 	ReadMode         = consumequeue.ReadMode
 	Index            = index.Index
-	IndexRecord      = index.IndexRecord
-	IndexKind        = index.IndexKind
-	IndexQuery       = index.IndexQuery
-	IndexResult      = index.IndexResult
-	IndexStats       = index.IndexStats
-	RecoveryReport   = recovery.RecoveryReport
-	RecoveryProgress = recovery.RecoveryProgress
+	IndexRecord      = index.Record
+	IndexKind        = index.Kind
+	IndexQuery       = index.Query
+	IndexResult      = index.Result
+	IndexStats       = index.Stats
+	RecoveryReport   = recovery.Report
+	RecoveryProgress = recovery.Progress
 )
 
 // Constants of the sub-packages.
 const (
 	NonBlocking        = consumequeue.NonBlocking
 	Blocking           = consumequeue.Blocking
-	IndexAnyKey        = index.IndexAnyKey
-	IndexUnique        = index.IndexUnique
-	IndexTag           = index.IndexTag
-	IndexFlushInterval = index.IndexFlushInterval
-	IndexRetryInterval = index.IndexRetryInterval
+	IndexAnyKey        = index.AnyKey
+	IndexUnique        = index.Unique
+	IndexTag           = index.Tag
+	IndexFlushInterval = index.FlushInterval
+	IndexRetryInterval = index.RetryInterval
 )
 
 // Errors of the sub-packages, for errors.Is. They are documented where they are declared.
@@ -62,8 +62,8 @@ var (
 	ErrLocked         = base.ErrLocked
 	ErrNoRecord       = base.ErrNoRecord
 	ErrWouldBlock     = consumequeue.ErrWouldBlock
-	ErrIndexFull      = index.ErrIndexFull
-	ErrIndexStopped   = index.ErrIndexStopped
+	ErrIndexFull      = index.ErrFull
+	ErrIndexStopped   = index.ErrStopped
 )
 
 // Repairable reports whether err rejects a directory for a problem that dump --repair can fix.

@@ -18,10 +18,10 @@ import (
 	"peregrine/store/storetest"
 )
 
-// forms runs a test with the mapped and with the direct append.
-func forms(t *testing.T, test func(t *testing.T, form func(*base.Settings))) {
+// eachWriteMode runs a test with the mapped and with the direct append.
+func eachWriteMode(t *testing.T, test func(t *testing.T, form func(*base.Settings))) {
 	t.Run("mapped", func(t *testing.T) { test(t, func(*base.Settings) {}) })
-	t.Run("direct", func(t *testing.T) { test(t, func(s *base.Settings) { s.Direct = true }) })
+	t.Run("direct", func(t *testing.T) { test(t, func(s *base.Settings) { s.Pwrite = true }) })
 }
 
 // The bytes are those of the original (store.md 2.12: topic T, queue 3, flag 7, body hello, at 1024 with queue offset 42).
@@ -32,7 +32,7 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		clock := func() message.Millis { return 1700000000001 }
 		s, err := open(faultfs.New(), storetest.Settings("/s", form), quietLogger(), clock, nil)
 		if err != nil {
@@ -74,7 +74,7 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 
 // A record of length L fits if L+8 bytes are free; else the file gets an end mark and the record starts the next file.
 func TestEndOfFileRule(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		for spare := range 20 {
 			s := openTest(t, faultfs.New(), storetest.Settings("/s", form))
 			q := s.Queue("T", 0)
@@ -98,7 +98,7 @@ func TestEndOfFileRule(t *testing.T) {
 }
 
 func TestJoinedRecordsStayTogether(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		s := openTest(t, faultfs.New(), storetest.Settings("/s", form))
 		defer s.Close(false)
 		q, other := s.Queue("T", 0), s.Queue("U", 0)
@@ -126,7 +126,7 @@ func TestJoinedRecordsStayTogether(t *testing.T) {
 }
 
 func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		s := openTest(t, faultfs.New(), storetest.Settings("/s", form, func(s *base.Settings) { s.RecordBytesMax = 10_000 }))
 		defer s.Close(false)
 		q := s.Queue("T", 0)
@@ -221,7 +221,7 @@ func TestStoreTimesNeverGoBack(t *testing.T) {
 
 // Four goroutines append; nothing is lost, offsets have no gap, and what is below Wrote is complete at any moment.
 func TestAppendFromManyGoroutines(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form))
 		defer s.Close(false)
 		const appenders, rounds = 4, 300
@@ -287,7 +287,7 @@ func TestAppendFromManyGoroutines(t *testing.T) {
 }
 
 func TestAppendAllocatesNothing(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		for _, sync := range []bool{false, true} {
 			s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, func(s *base.Settings) { s.SyncFlush, s.SegmentBytes = sync, 64<<20 }))
 			q := s.Queue("T", 0)

@@ -55,7 +55,7 @@ func TestAFailedDeletionTakesNoMessage(t *testing.T) {
 	sendAll(t, s, "T", "seen", 2, true)
 	at := s.Wrote()
 	sendAll(t, s, "T", "late", 2, false)
-	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: datadir.DeletedName + "*"})
+	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: datadir.TombstonesName + "*"})
 	if err := s.DeleteTopic("T"); err == nil {
 		t.Fatal("no error")
 	}
@@ -92,7 +92,7 @@ func TestCleanStopAfterAnInterruptedDeletion(t *testing.T) {
 
 // A queue whose messages have all expired keeps its offsets over a restart, also when a topic of its name was deleted once.
 func TestExpiredQueueOfATopicThatWasDeletedOnce(t *testing.T) {
-	a := newAged(t, byWrites)
+	a := newAged(t, withPwrite)
 	q := a.s.Queue("T", 0)
 	send(t, a.s, q, "old")
 	mustDispatch(t, a.s, 0)
@@ -135,7 +135,7 @@ func TestExpiredQueueOfATopicThatWasDeletedOnce(t *testing.T) {
 func TestRetentionWaitsForTheQueues(t *testing.T) {
 	for _, reason := range []string{"not dispatched", "not durable", "cannot be made durable"} {
 		t.Run(reason, func(t *testing.T) {
-			a := newAged(t, byWrites)
+			a := newAged(t, withPwrite)
 			defer func() { a.s.abandon() }()
 			low := message.PhyOffset(0)
 			a.s.DispatchedTo(func() message.PhyOffset { return low })
@@ -179,7 +179,7 @@ func TestRetentionWaitsForTheQueues(t *testing.T) {
 func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 	for _, later := range []string{"pass", "clean stop"} {
 		t.Run(later, func(t *testing.T) {
-			a := newAged(t, byWrites, func(s *base.Settings) { s.QueueFileBytes = 7 * format.UnitBytes })
+			a := newAged(t, withPwrite, func(s *base.Settings) { s.QueueFileBytes = 7 * format.UnitBytes })
 			a.fill(3)
 			heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/s/consumequeue/*/*/*"})
 			a.s.DeleteExpiredLog()

@@ -5,33 +5,33 @@ import "peregrine/store/format"
 // deleteLogFile deletes f, the oldest log file, and reports whether that succeeded. The caller holds passMu.
 func (c *cleaner) deleteLogFile(f *format.Segment, gone bool) bool {
 	d, err := c.s.log.DeleteOldest(gone)
-	if err != nil && !c.removeFail {
+	if err != nil && !c.removeFailed {
 		c.s.logger.Error("a commitlog file cannot be deleted; it is tried again with every look", "file", f.Path, "error", err)
 	}
-	if c.removeFail = err != nil; err != nil {
+	if c.removeFailed = err != nil; err != nil {
 		return false
 	}
 	c.counts.files.Add(1)
 	if d != nil {
 		c.pending.Add(d.Size())
-		c.doomed = append(c.doomed, d)
-		c.releaseUnmapped()
+		c.pendingDeletion = append(c.pendingDeletion, d)
+		c.freeUnmapped()
 	}
 	return true
 }
 
-// giveBack is a wake-up by the ticker: mappings were closed.
-func (c *cleaner) giveBack() {
+// freeDeleted is a wake-up by the ticker: mappings were closed.
+func (c *cleaner) freeDeleted() {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()
-	c.releaseUnmapped()
+	c.freeUnmapped()
 }
 
-// releaseUnmapped gives the blocks of deleted files back, those that nobody has mapped. In steps: to free a whole
+// freeUnmapped gives the blocks of deleted files back, those that nobody has mapped. In steps: to free a whole
 // file at once keeps the journal of the file system busy, and with it the syncs of the log. The caller holds passMu.
-func (c *cleaner) releaseUnmapped() {
-	kept := c.doomed[:0]
-	for _, d := range c.doomed {
+func (c *cleaner) freeUnmapped() {
+	kept := c.pendingDeletion[:0]
+	for _, d := range c.pendingDeletion {
 		if d.Mapped() {
 			kept = append(kept, d)
 			continue
@@ -51,16 +51,16 @@ func (c *cleaner) releaseUnmapped() {
 		c.pending.Add(-d.Size())
 		c.counts.bytes.Add(d.Size())
 	}
-	clear(c.doomed[len(kept):])
-	c.doomed = kept
+	clear(c.pendingDeletion[len(kept):])
+	c.pendingDeletion = kept
 }
 
-// letGo closes the descriptors of deleted files: the store is being closed, the system gives their blocks back.
-func (c *cleaner) letGo() {
+// closeDeleted closes the descriptors of deleted files: the store is being closed, the system gives their blocks back.
+func (c *cleaner) closeDeleted() {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()
-	for _, d := range c.doomed {
+	for _, d := range c.pendingDeletion {
 		d.Close()
 	}
-	c.doomed = nil
+	c.pendingDeletion = nil
 }

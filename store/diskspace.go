@@ -11,7 +11,7 @@ type diskUse struct {
 
 // measureDisk looks at the partitions of log and queues. coming is how many bytes of the log's partition are about to be
 // given back. An error tells which partition does not say.
-func (s *Store) measureDisk(coming int64) (diskUse, error) {
+func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	worst := diskUse{known: true}
 	var total int64
 	for i, dir := range []string{s.set.LogDir, s.set.QueueDir} {
@@ -23,7 +23,7 @@ func (s *Store) measureDisk(coming int64) (diskUse, error) {
 			total = u.Total
 		}
 		if u.Total == total { // the queues mostly lie on the log's partition
-			freed := min(coming, u.Used)
+			freed := min(pendingFree, u.Used)
 			u.Used -= freed
 			u.Usable += freed
 		}
@@ -49,46 +49,46 @@ func (s *Store) checkDisk() {
 	}
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
-	if forced := worst.pct > s.set.Now().ForcePct; forced != s.diskForced {
+	if forced := worst.pct > s.set.Current().ForcePct; forced != s.diskForced {
 		s.diskForced = forced
 		if forced && s.cleaner.began.Load() {
-			s.cleaner.bringForward()
+			s.cleaner.requestPass()
 		}
 	}
 	switch {
-	case worst.pct > s.set.Now().WarnPct:
+	case worst.pct > s.set.Current().WarnPct:
 		if !s.diskFull {
-			s.logger.Error("disk full: sends are refused", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.Now().WarnPct)
+			s.logger.Error("disk full: sends are refused", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.Current().WarnPct)
 		}
 		s.diskFull = true
-		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.Now().WarnPct})
-	case worst.pct <= s.set.Now().ForcePct && s.diskFull:
+		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.Current().WarnPct})
+	case worst.pct <= s.set.Current().ForcePct && s.diskFull:
 		s.logger.Info("disk has space again: sends are accepted", "path", worst.path, "usedPercent", worst.pct)
 		s.diskFull = false
 		s.log.SetDiskFull(nil)
 	}
 }
 
-// doomedFiles is how many files may go next: the mappings of these end early, so that deleting them frees space at once. A mapping takes
+// expiringFiles is how many files may go next: the mappings of these end early, so that deleting them frees space at once. A mapping takes
 // unmapGraceTicks to end; so what a disk that is written quickly will have too much by then counts, too: it would be full before. Called with
 // every tick.
-func (s *Store) doomedFiles() int {
+func (s *Store) expiringFiles() int {
 	wrote := s.Wrote()
-	before := &s.wroteBefore[s.ticks%paceTicks]
+	before := &s.wroteHistory[s.ticks%paceTicks]
 	grown := int64(0)
 	if s.ticks >= paceTicks {
 		grown = int64(wrote-*before) * commitlog.UnmapGraceTicks / paceTicks
 	}
 	*before = wrote
 	s.ticks++
-	set := &s.set.Now().Retention
+	set := &s.set.Current().Retention
 	if int(s.usedPct.Load()) > set.UsedPct {
 		return set.Batch
 	}
 	u, err := s.fsys.DiskUsage(s.set.LogDir)
-	tooMuch := u.Used + grown - (u.Used+u.Usable)/100*int64(set.UsedPct)
-	if err != nil || grown == 0 || tooMuch <= 0 {
+	excess := u.Used + grown - (u.Used+u.Usable)/100*int64(set.UsedPct)
+	if err != nil || grown == 0 || excess <= 0 {
 		return 0
 	}
-	return min(set.Batch, int(tooMuch/s.set.SegmentBytes)+1)
+	return min(set.Batch, int(excess/s.set.SegmentBytes)+1)
 }

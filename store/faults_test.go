@@ -21,7 +21,7 @@ import (
 func syncFlush(s *base.Settings) { s.SyncFlush = true }
 
 func TestFailedSyncIsFinal(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
 		s := openTest(t, fsys, storetest.Settings("/s", form, syncFlush))
 		defer s.Close(false)
@@ -58,7 +58,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 
 // What is appended while a sync is under way is not covered by it.
 func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
 		s := openTest(t, fsys, storetest.Settings("/s", form, syncFlush))
 		defer s.Close(false)
@@ -120,7 +120,7 @@ func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 
 // A full disk refuses sends and heals by itself; no page without blocks is ever stored into (that would be SIGBUS).
 func TestFullDiskRefusesAndHeals(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
 		fsys.SetCapacity(1<<20, 0)
 		s := openTest(t, fsys, storetest.Settings("/s", form))
@@ -209,7 +209,7 @@ func TestDiskRatioRefusesAndHeals(t *testing.T) {
 // With writeWithoutMmap a failed write takes back positions and offsets.
 func TestFailedDirectWriteIsTakenBack(t *testing.T) {
 	fsys := faultfs.New()
-	s := openTest(t, fsys, storetest.Settings("/s", func(s *base.Settings) { s.Direct = true }))
+	s := openTest(t, fsys, storetest.Settings("/s", func(s *base.Settings) { s.Pwrite = true }))
 	defer s.Close(false)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "a")
@@ -243,7 +243,7 @@ func TestFailedDirectWriteIsTakenBack(t *testing.T) {
 // What a failed write left in the log does not come to light behind a later record that ends where one of the refused ones begins.
 func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 	fsys := faultfs.New()
-	set := storetest.Settings("/s", byWrites)
+	set := storetest.Settings("/s", withPwrite)
 	s := openTest(t, fsys, set)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "kept")
@@ -276,7 +276,7 @@ func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 // Nor does it come back, even if it was durable, to a topic that was deleted meanwhile.
 func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
 	fsys := faultfs.New()
-	set := storetest.Settings("/s", byWrites)
+	set := storetest.Settings("/s", withPwrite)
 	s := openTest(t, fsys, set)
 	q := s.Queue("T", 0)
 	sendAll(t, s, "T", "m", 3, true)
@@ -305,7 +305,7 @@ func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
 
 // What was synced under SYNC_FLUSH survives a power cut at the same place with the same offset; nothing torn is served.
 func TestAckedSurvivesPowerCut(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		for seed := range uint64(60) {
 			if !powerCutRound(t, seed, form) {
 				t.Fatalf("seed %d", seed)
@@ -324,7 +324,7 @@ func powerCutRound(t *testing.T, seed uint64, form func(*base.Settings)) bool {
 		body  string
 	}
 	var acked []sent
-	for life := range 3 {
+	for run := range 3 {
 		s := openTest(t, fsys, set)
 		mustDispatch(t, s, s.Recovery().RedispatchFrom)
 		for _, a := range acked {
@@ -332,7 +332,7 @@ func powerCutRound(t *testing.T, seed uint64, form func(*base.Settings)) bool {
 			var one [1]Unit
 			if n, err := q.ReadUnits(one[:], a.msg.QueueOffset); err != nil || n != 1 || one[0].Phy != a.msg.PhyOffset || bodyAt(t, s, one[0]) != a.body {
 				t.Errorf("life %d: queue %d offset %d at %d (%d bytes) is not there: %d units %+v, %v",
-					life, a.queue, a.msg.QueueOffset, a.msg.PhyOffset, len(a.body), n, one, err)
+					run, a.queue, a.msg.QueueOffset, a.msg.PhyOffset, len(a.body), n, one, err)
 				return false
 			}
 		}

@@ -76,12 +76,12 @@ func send(t testing.TB, s *Store, q *Queue, body string) Message {
 func dispatchFrom(s *Store, from message.PhyOffset) error {
 	buf := make([]byte, s.SegmentBytes())
 	segment := message.PhyOffset(s.SegmentBytes())
-	damaged, heads := map[message.PhyOffset]int64{}, map[message.PhyOffset]bool{}
+	corrupt, headers := map[message.PhyOffset]int64{}, map[message.PhyOffset]bool{}
 	for _, d := range s.Recovery().Damaged {
-		damaged[d.Phy], heads[d.Phy] = d.Bytes, d.Kind.InHeader()
+		corrupt[d.Phy], headers[d.Phy] = d.Bytes, d.Kind.InHeader()
 	}
 	for pos := from; pos < s.Confirmed(); {
-		if n := damaged[pos]; n > 0 && (!s.queues.IsCorrupt(pos) || heads[pos]) {
+		if n := corrupt[pos]; n > 0 && (!s.queues.IsCorrupt(pos) || headers[pos]) {
 			pos += message.PhyOffset(n)
 			continue
 		}

@@ -52,13 +52,13 @@ func follow(t testing.TB, s *Store, from message.PhyOffset) message.PhyOffset {
 func tryFollow(s *Store, from message.PhyOffset) (message.PhyOffset, error) {
 	buf := make([]byte, s.SegmentBytes())
 	segment := message.PhyOffset(s.SegmentBytes())
-	damaged := s.Recovery().Damaged
+	corrupt := s.Recovery().Damaged
 	for pos := from; pos < s.Confirmed(); {
-		for len(damaged) > 0 && damaged[0].Phy+message.PhyOffset(damaged[0].Bytes) <= pos {
-			damaged = damaged[1:]
+		for len(corrupt) > 0 && corrupt[0].Phy+message.PhyOffset(corrupt[0].Bytes) <= pos {
+			corrupt = corrupt[1:]
 		}
-		if len(damaged) > 0 && damaged[0].Phy <= pos {
-			pos = damaged[0].Phy + message.PhyOffset(damaged[0].Bytes)
+		if len(corrupt) > 0 && corrupt[0].Phy <= pos {
+			pos = corrupt[0].Phy + message.PhyOffset(corrupt[0].Bytes)
 			continue
 		}
 		n, err := s.ReadAt(buf, pos)
@@ -306,7 +306,7 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 		}
 		want := 0
 		var x index.KeyHasher
-		for _, h := range x.KeysOf(&IndexRecord{Topic: v.Topic, Properties: v.Properties}) {
+		for _, h := range x.Hashes(&IndexRecord{Topic: v.Topic, Properties: v.Properties}) {
 			if h == e.hash {
 				want++
 			}
@@ -486,7 +486,7 @@ func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
 				t.Fatalf("%v: %v", op, err)
 			}
 		}
-		if entries, err := base.ReadDirIfThere(fsys, s.set.IndexDir); err != nil || len(entries) != 0 {
+		if entries, err := base.ReadDirIfExists(fsys, s.set.IndexDir); err != nil || len(entries) != 0 {
 			t.Fatalf("%v: %v is left, %v", op, entries, err)
 		}
 		lift()

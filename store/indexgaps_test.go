@@ -98,7 +98,7 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 							t.Fatal(err)
 						}
 					case "killed":
-						if err := base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), "1"); err != nil {
+						if err := base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), "1"); err != nil {
 							t.Fatal(err)
 						}
 					case "cut off":
@@ -174,14 +174,14 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 					t.Errorf("%d keys are lost", lost)
 				}
 				closeIndexed(t, s)
-				checkWholeAgain(t, fsys, set, keys)
+				checkRebuilt(t, fsys, set, keys)
 			})
 		}
 	}
 }
 
-// checkWholeAgain starts once more and expects every key once.
-func checkWholeAgain(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
+// checkRebuilt starts once more and expects every key once.
+func checkRebuilt(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
 	t.Helper()
 	s := openIndexed(t, fsys, set)
 	for i := range keys {
@@ -197,7 +197,7 @@ func checkWholeAgain(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int
 // file meanwhile does not take the mark away.
 func TestAQueryMarksADamagedIndexFile(t *testing.T) {
 	const keys = 400
-	for name, damage := range map[string]func(set *base.Settings) (at int64, b []byte){
+	for name, corruption := range map[string]func(set *base.Settings) (at int64, b []byte){
 		"items of ones": func(set *base.Settings) (int64, []byte) {
 			return set.Index.ItemAt(7), bytes.Repeat([]byte{0xff}, 3*format.IndexItemBytes)
 		},
@@ -216,7 +216,7 @@ func TestAQueryMarksADamagedIndexFile(t *testing.T) {
 					if newest {
 						path = filepath.Join(set.IndexDir, names[len(names)-1])
 					}
-					at, b := damage(&set)
+					at, b := corruption(&set)
 					writeRaw(t, fsys, path, at, b)
 					s := openIndexed(t, fsys, set)
 					for i := range keys {
@@ -232,7 +232,7 @@ func TestAQueryMarksADamagedIndexFile(t *testing.T) {
 					} else {
 						closeIndexed(t, s)
 					}
-					checkWholeAgain(t, fsys, set, keys)
+					checkRebuilt(t, fsys, set, keys)
 				})
 			}
 		}
@@ -249,7 +249,7 @@ func TestOtherGeometryOfTheSameLength(t *testing.T) {
 		if set.Index.FileBytes() != was.FileBytes() {
 			t.Fatal("not the same length")
 		}
-		checkWholeAgain(t, fsys, set, keys)
+		checkRebuilt(t, fsys, set, keys)
 	}
 }
 

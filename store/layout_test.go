@@ -42,8 +42,8 @@ func put(path string, size int) error {
 func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 	type change func(root string, set *base.Settings) error
 	for name, c := range map[string]struct {
-		spoil change
-		says  []string
+		corrupt  change
+		wantText []string
 	}{
 		"dledger":          {func(r string, _ *base.Settings) error { return put(r+"/dledger-n0/data/00000000000000000000", 10) }, []string{"DLedger"}},
 		"rocksdb queues":   {func(r string, _ *base.Settings) error { return put(r+"/consumequeue_rocksdb/CURRENT", 10) }, []string{"RocksDB"}},
@@ -147,7 +147,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if err := c.spoil(root, &set); err != nil {
+				if err := c.corrupt(root, &set); err != nil {
 					t.Fatal(err)
 				}
 				before := snapshot(t, root)
@@ -159,7 +159,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 				if !errors.Is(err, ErrRefused) {
 					t.Errorf("refused with %v", err)
 				}
-				for _, part := range c.says {
+				for _, part := range c.wantText {
 					if !strings.Contains(err.Error(), part) {
 						t.Errorf("%q does not say %q", err, part)
 					}
@@ -343,13 +343,13 @@ func TestRocksFoldersWithoutData(t *testing.T) {
 
 // A checkpoint that is missing or cut short is named, and made again.
 func TestLostCheckpointsAreNamed(t *testing.T) {
-	for name, spoil := range map[string]func(path string) error{
+	for name, corrupt := range map[string]func(path string) error{
 		"is missing":          os.Remove,
 		"has 0 bytes of 4096": func(path string) error { return os.Truncate(path, 0) },
 	} {
 		set := filled(t, t.TempDir())
 		path := filepath.Join(set.Root, format.CheckpointName)
-		if err := spoil(path); err != nil {
+		if err := corrupt(path); err != nil {
 			t.Fatal(err)
 		}
 		s := openTest(t, sysio.OS{}, set)

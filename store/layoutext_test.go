@@ -15,7 +15,7 @@ import (
 
 // Lost ext files are said once a start, with the queue and how many of its entries name them; whole ones are not.
 func TestLostExtFilesAreSaid(t *testing.T) {
-	const says = "files in consumequeue_ext are gone"
+	const wantText = "files in consumequeue_ext are gone"
 	for name, lose := range map[string]func(dir string) error{
 		"none":      func(string) error { return nil },
 		"all":       func(dir string) error { return os.RemoveAll(filepath.Dir(filepath.Dir(dir))) },
@@ -44,7 +44,7 @@ func TestLostExtFilesAreSaid(t *testing.T) {
 						want = 1
 					}
 				}
-				if got := strings.Count(lines.String(), says); got != want || got > 0 && !strings.Contains(lines.String(), "topic=ExtTopic queue=0 entries=") {
+				if got := strings.Count(lines.String(), wantText); got != want || got > 0 && !strings.Contains(lines.String(), "topic=ExtTopic queue=0 entries=") {
 					t.Errorf("%d lines, want %d:\n%s", got, want, lines.String())
 				}
 				if (want == 1) != (name != "none") {

@@ -12,7 +12,7 @@ const (
 	// paceTicks is over how many ticks the pace of appends is taken that says how full the disk will be.
 	paceTicks = 10
 	// firstPassIntervals is after how many cleanResourceIntervals the first pass comes: a minute with the default of 10 s. Unless
-	// the disk is full by then: see intervalOver.
+	// the disk is full by then: see onInterval.
 	firstPassIntervals = 6
 	// manualPasses is how many passes code 329 makes look for expired files (20 in the original as well).
 	manualPasses = 20

@@ -28,8 +28,8 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 	}
 	elsewhere := func(set *base.Settings) error { set.LogDir = filepath.Join(set.Root, "elsewhere"); return nil }
 	for name, c := range map[string]struct {
-		spoil func(set *base.Settings) error
-		says  string
+		corrupt  func(set *base.Settings) error
+		wantText string
 	}{
 		"no folder":       {gone, "no file of the log"},
 		"an empty folder": {empty, "no file of the log"},
@@ -54,7 +54,7 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
 			follow(t, s, 0)
 			closeTest(t, s, true)
-			if err := c.spoil(&set); err != nil {
+			if err := c.corrupt(&set); err != nil {
 				t.Fatal(err)
 			}
 			before := snapshot(t, root)
@@ -63,7 +63,7 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 				s.Close(false)
 				t.Fatal("it was opened")
 			}
-			for _, part := range []string{set.LogDir, c.says, "mount", "to start empty, move " + set.QueueDir + " and " + set.IndexDir} {
+			for _, part := range []string{set.LogDir, c.wantText, "mount", "to start empty, move " + set.QueueDir + " and " + set.IndexDir} {
 				if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), part) {
 					t.Errorf("%v: does not say %q", err, part)
 				}
@@ -101,7 +101,7 @@ func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
 			filepath.Join(set.Root, format.CheckpointName):            string(make([]byte, format.CheckpointBytes)),
 			filepath.Join(set.Root, "config", "topics.json.bak"):      "{}",
 		} {
-			if err := errors.Join(fsys.MkdirAll(filepath.Dir(path), 0o755), base.WriteWhole(fsys, path, content)); err != nil {
+			if err := errors.Join(fsys.MkdirAll(filepath.Dir(path), 0o755), base.WriteSynced(fsys, path, content)); err != nil {
 				t.Fatal(err)
 			}
 			for dir := filepath.Dir(path); ; dir = filepath.Dir(dir) {
@@ -187,7 +187,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 		return err
 	}
 	for name, c := range map[string]struct {
-		spoil               func(set *base.Settings) error
+		corrupt             func(set *base.Settings) error
 		thisBoot, otherBoot string // what the refusal says, "" when the directory is opened
 		lost                bool   // the file's records, when it is opened
 		lostAll             bool
@@ -199,8 +199,8 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 		"all, without a checkpoint":  {blank, "hold nothing", "", false, true},
 	} {
 		for _, boot := range []struct {
-			fsys sysio.FS
-			says string
+			fsys     sysio.FS
+			wantText string
 		}{{sysio.OS{}, c.thisBoot}, {otherBoot{}, c.otherBoot}} {
 			t.Run(name, func(t *testing.T) {
 				root := t.TempDir()
@@ -216,18 +216,18 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 				for start := int64(5 * storetest.SegmentBytes); os.Remove(format.DataPath(set.LogDir, start)) == nil; start += storetest.SegmentBytes {
 					continue // files made ahead
 				}
-				if err := c.spoil(&set); err != nil {
+				if err := c.corrupt(&set); err != nil {
 					t.Fatal(err)
 				}
 				before := snapshot(t, root)
 				s, err := open(boot.fsys, set, quietLogger(), nowMillis, nil)
-				if boot.says != "" {
+				if boot.wantText != "" {
 					if err == nil {
 						s.Close(false)
 						t.Fatal("it was opened")
 					}
-					if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), boot.says) {
-						t.Errorf("%v: does not say %q", err, boot.says)
+					if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), boot.wantText) {
+						t.Errorf("%v: does not say %q", err, boot.wantText)
 					}
 					if !maps.Equal(before, snapshot(t, root)) {
 						t.Error("files changed")
@@ -238,7 +238,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 					t.Fatal(err)
 				}
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
-				maps.DeleteFunc(want, func(_ place, phy message.PhyOffset) bool {
+				maps.DeleteFunc(want, func(_ messageKey, phy message.PhyOffset) bool {
 					return c.lostAll || c.lost && phy >= emptied && phy < emptied+storetest.SegmentBytes
 				})
 				if got := served(t, s); !maps.Equal(got, want) {

@@ -35,7 +35,7 @@ var (
 // measureCase is one row.
 type measureCase struct {
 	form      string
-	direct    bool
+	pwrite    bool
 	sync      bool
 	oneByOne  bool // one record, one sync, one record …
 	batch     int
@@ -47,12 +47,12 @@ func TestMeasureAppendForms(t *testing.T) {
 		"app p99.9", "app max", "CPU s/GB")
 	for range 2 {
 		for _, form := range []string{"mapped", "direct"} {
-			direct := form == "direct"
+			pwrite := form == "direct"
 			for _, c := range []measureCase{
-				{form: form, direct: direct, batch: 32, rateBytes: 100 << 20},
-				{form: form, direct: direct, batch: 1, rateBytes: 20 << 20},
-				{form: form, direct: direct, batch: 32, rateBytes: 50 << 20, sync: true},
-				{form: form, direct: direct, batch: 1, sync: true, oneByOne: true},
+				{form: form, pwrite: pwrite, batch: 32, rateBytes: 100 << 20},
+				{form: form, pwrite: pwrite, batch: 1, rateBytes: 20 << 20},
+				{form: form, pwrite: pwrite, batch: 32, rateBytes: 50 << 20, sync: true},
+				{form: form, pwrite: pwrite, batch: 1, sync: true, oneByOne: true},
 			} {
 				c.run(t)
 			}
@@ -78,7 +78,7 @@ func (c measureCase) run(t *testing.T) {
 	root := filepath.Join(dir, "measure-append")
 	defer os.RemoveAll(root)
 	segment := int64(256 << 20)
-	s := openTest(t, sysio.OS{}, storetest.Settings(root, func(s *base.Settings) { s.Direct, s.SyncFlush, s.SegmentBytes = c.direct, c.sync, segment }))
+	s := openTest(t, sysio.OS{}, storetest.Settings(root, func(s *base.Settings) { s.Pwrite, s.SyncFlush, s.SegmentBytes = c.pwrite, c.sync, segment }))
 	defer s.Close(false)
 	q := s.Queue("TopicTest", 0)
 	batch := make([]Message, c.batch)

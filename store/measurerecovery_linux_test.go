@@ -37,8 +37,8 @@ func TestMeasureRecovery(t *testing.T) {
 	t.Run("scan", func(t *testing.T) { measureScan(t, filepath.Join(dir, "measure-scan")) })
 }
 
-// judge prints a line with a verdict.
-func judge(t *testing.T, what, got, promised string, good bool) {
+// check prints a line with a verdict.
+func check(t *testing.T, what, got, promised string, good bool) {
 	t.Helper()
 	word := "good"
 	if !good {
@@ -93,11 +93,11 @@ func makeSparse(t *testing.T, set base.Settings, segments, perSegment, queues in
 		}
 	}
 	for k, b := range units {
-		folder := filepath.Join(set.QueueDir, "T"+strconv.Itoa(k), "0")
-		if err := os.MkdirAll(folder, 0o755); err != nil {
+		directory := filepath.Join(set.QueueDir, "T"+strconv.Itoa(k), "0")
+		if err := os.MkdirAll(directory, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		path := format.DataPath(folder, 0)
+		path := format.DataPath(directory, 0)
 		if err := errors.Join(os.WriteFile(path, b, 0o644), os.Truncate(path, set.QueueFileBytes)); err != nil {
 			t.Fatal(err)
 		}
@@ -114,15 +114,15 @@ func toFirstSend(t *testing.T, set base.Settings) (*Store, time.Duration) {
 	if r := s.Recovery(); r.RedispatchFrom != r.End {
 		t.Errorf("entries are missing from %d on", r.RedispatchFrom)
 	}
-	show(t, s, []Message{m})
+	publishUnits(t, s, []Message{m})
 	if err := errors.Join(s.FlushQueues(0), s.SaveCheckpoint(m.StoreTimestamp, m.PhyOffset)); err != nil {
 		t.Fatal(err)
 	}
 	return s, took
 }
 
-// show does for new messages what dispatch does.
-func show(t *testing.T, s *Store, batch []Message) {
+// publishUnits does for new messages what dispatch does.
+func publishUnits(t *testing.T, s *Store, batch []Message) {
 	t.Helper()
 	for i := range batch {
 		m := &batch[i]
@@ -143,10 +143,10 @@ func measureSparse(t *testing.T, root string) {
 	fmt.Printf("%-62s %14s\n", "120 files of the log, 2,000 queues: first start, all records", seconds(took))
 	closeTest(t, s, true)
 	s, took = toFirstSend(t, set)
-	judge(t, "120 files of the log, 2,000 queues: start after a clean stop", seconds(took), "2 s", took < 2*time.Second)
+	check(t, "120 files of the log, 2,000 queues: start after a clean stop", seconds(took), "2 s", took < 2*time.Second)
 	s.abandon()
 	s, took = toFirstSend(t, set)
-	judge(t, "the same after kill -9", seconds(took), "2 s", took < 2*time.Second)
+	check(t, "the same after kill -9", seconds(took), "2 s", took < 2*time.Second)
 	closeTest(t, s, true)
 }
 
@@ -157,10 +157,10 @@ func measureManyQueues(t *testing.T, root string) {
 	s, _ := toFirstSend(t, set)
 	closeTest(t, s, true)
 	s, took := toFirstSend(t, set)
-	judge(t, "10,000 queues with data: start after a clean stop", seconds(took), "5 s", took < 5*time.Second)
+	check(t, "10,000 queues with data: start after a clean stop", seconds(took), "5 s", took < 5*time.Second)
 	s.abandon()
 	s, took = toFirstSend(t, set)
-	judge(t, "the same after kill -9", seconds(took), "5 s", took < 5*time.Second)
+	check(t, "the same after kill -9", seconds(took), "5 s", took < 5*time.Second)
 	closeTest(t, s, true)
 }
 
@@ -178,7 +178,7 @@ func measureScan(t *testing.T, root string) {
 		if s.Append(batch); batch[0].Err != nil {
 			t.Fatal(batch[0].Err)
 		}
-		show(t, s, batch)
+		publishUnits(t, s, batch)
 	}
 	closeTest(t, s, true)
 	var rates [2]float64 // of reading, of recovery: GB/s
@@ -199,7 +199,7 @@ func measureScan(t *testing.T, root string) {
 		}
 		closeTest(t, s, true)
 	}
-	judge(t, "recovered, beside reading the same files from the disk", fmt.Sprintf("%.2f GB/s", rates[1]), fmt.Sprintf("60 %% of %.2f GB/s", rates[0]), rates[1] > 0.6*rates[0])
+	check(t, "recovered, beside reading the same files from the disk", fmt.Sprintf("%.2f GB/s", rates[1]), fmt.Sprintf("60 %% of %.2f GB/s", rates[0]), rates[1] > 0.6*rates[0])
 }
 
 // forget makes the kernel drop the pages of all files in a directory.

@@ -88,7 +88,7 @@ func TestMeasureRetention(t *testing.T) {
 		defer close(done)
 		s.cleaner.pass()
 		for s.cleaner.pending.Load() > 0 {
-			s.cleaner.giveBack()
+			s.cleaner.freeDeleted()
 		}
 		took = time.Since(began)
 	}()
@@ -109,13 +109,13 @@ func TestMeasureRetention(t *testing.T) {
 			slices.Sort(d)
 			return d[int(float64(len(d)-1)*share)]
 		}
-		verdict := "PASS"
+		result := "PASS"
 		if a, b := p(before, 0.999), p(during, 0.999); b > 2*a {
-			verdict = "FAIL"
+			result = "FAIL"
 		}
 		fmt.Printf("%-16s p50 %v -> %v   p99 %v -> %v   p99.9 %v -> %v   max %v -> %v   (%d, %d sends)   at most twice at p99.9: %s\n", what,
 			p(before, .5), p(during, .5), p(before, .99), p(during, .99), p(before, .999), p(during, .999), p(before, 1), p(during, 1),
-			len(before), len(during), verdict)
+			len(before), len(during), result)
 	}
 	report("append", appendsBefore, appendsDuring)
 	report("append and sync", syncsBefore, syncsDuring)

@@ -19,9 +19,9 @@ import (
 func TestStoreIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &model{t: t, rt: rt, fsys: faultfs.New(), bodies: map[message.QueueID][]string{}}
-		direct, sync, ext := rapid.Bool().Draw(rt, "direct"), rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
+		pwrite, sync, ext := rapid.Bool().Draw(rt, "direct"), rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
 		m.set = storetest.Settings("/s", func(s *base.Settings) {
-			s.Direct, s.SyncFlush = direct, sync
+			s.Pwrite, s.SyncFlush = pwrite, sync
 			s.SegmentBytes, s.QueueFileBytes = 8<<10, 7*format.UnitBytes
 			s.ExtWrite, s.ExtFileBytes = ext, 5*format.ExtUnitBytes
 		})

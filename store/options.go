@@ -71,13 +71,13 @@ func DamagedHeads(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
 	if err != nil || st == nil {
 		return nil
 	}
-	heads := map[message.PhyOffset]int64{}
-	for _, d := range st.Damaged {
+	headers := map[message.PhyOffset]int64{}
+	for _, d := range st.Corrupt {
 		if d.Kind.InHeader() {
-			heads[d.Phy] = d.Bytes
+			headers[d.Phy] = d.Bytes
 		}
 	}
-	return heads
+	return headers
 }
 
 func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
@@ -97,7 +97,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		IndexWrite:     c.MessageIndexEnable && c.IndexFileWriteEnable,
 		IndexRead:      c.IndexFileReadEnable,
 		SyncFlush:      c.SyncFlushed(),
-		Direct:         c.WriteWithoutMmap,
+		Pwrite:         c.WriteWithoutMmap,
 		ReadAhead:      c.DataReadAheadEnable,
 		Warm:           c.WarmMapedFileEnable && !c.WriteWithoutMmap,
 		WarmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
@@ -122,7 +122,7 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 	}
 	hours, err := parseHours(c.DeleteWhen)
 	a.Retention = base.Retention{
-		Every: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
+		Interval: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
 		Batch: c.DeleteFileBatchMax, FilePause: millis(c.DeleteCommitLogFilesInterval), QueuePause: millis(c.DeleteConsumeQueueFilesInterval),
 		Forced: c.CleanFileForciblyEnable, UsedPct: c.DiskMaxUsedSpaceRatio,
 	}

@@ -139,7 +139,7 @@ func TestCachedUnitsAreThoseOfTheFiles(t *testing.T) {
 	if allocs := testing.AllocsPerRun(100, func() { q.CachedUnits(got, 0) }); allocs >= 1 { // the pool may be emptied in between
 		t.Errorf("%v allocations", allocs)
 	}
-	s.cold.CloseAll()
+	s.fdCache.CloseAll()
 	if n := q.CachedUnits(got, 0); n != 0 {
 		t.Errorf("%d units of a file that is not open", n)
 	}

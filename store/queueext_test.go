@@ -148,8 +148,8 @@ func TestExtFilesOfTheOriginalAreGoneOnWith(t *testing.T) {
 					checkTags(t, s, q)
 					last := format.ExtPosition(rawUnits(t, q)[129].Tags)
 					for i, u := range rawUnits(t, q) {
-						anew := crash && !on && i < 130 // what may not be durable is dispatched again
-						if !anew && u.Tags.IsExtAddress() != (on || i < 130) {
+						recreated := crash && !on && i < 130 // what may not be durable is dispatched again
+						if !recreated && u.Tags.IsExtAddress() != (on || i < 130) {
 							t.Errorf("round %d: unit %d is %+v", round, i, u)
 						}
 						if i >= 130 && on {
@@ -201,7 +201,7 @@ func TestExtUnitsWithBitMaps(t *testing.T) {
 // Whatever becomes of ext files, no message is lost: tags codes are right again, or not known, after which everybody gets the
 // message. With a look at all records they are made anew.
 func TestDamagedExtFiles(t *testing.T) {
-	damages := map[string]func(t *testing.T, dir string){
+	corruptions := map[string]func(t *testing.T, dir string){
 		"all gone": func(t *testing.T, dir string) {
 			if err := os.RemoveAll(dir); err != nil {
 				t.Fatal(err)
@@ -230,7 +230,7 @@ func TestDamagedExtFiles(t *testing.T) {
 		},
 	}
 	const count = 120
-	for name, damage := range damages {
+	for name, corruption := range corruptions {
 		for _, scan := range []bool{false, true} {
 			for _, on := range []bool{false, true} {
 				t.Run(fmt.Sprintf("%s/scan=%v/on=%v", name, scan, on), func(t *testing.T) {
@@ -238,7 +238,7 @@ func TestDamagedExtFiles(t *testing.T) {
 					s := openTest(t, sysio.OS{}, storetest.Settings(root, withExt))
 					sendAll(t, s, "T", "m", count, true)
 					closeTest(t, s, true)
-					damage(t, filepath.Join(root, format.ExtDirName, "T", "0"))
+					corruption(t, filepath.Join(root, format.ExtDirName, "T", "0"))
 					if scan {
 						if err := os.Remove(filepath.Join(root, datadir.StateName)); err != nil {
 							t.Fatal(err)
@@ -446,7 +446,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 
 // Retention deletes ext files with the queue, and never one that is named.
 func TestRetentionDeletesExtFiles(t *testing.T) {
-	a := newAged(t, byWrites, withExt, func(s *base.Settings) { s.ExtFileBytes = 10*format.ExtUnitBytes + 4 })
+	a := newAged(t, withPwrite, withExt, func(s *base.Settings) { s.ExtFileBytes = 10*format.ExtUnitBytes + 4 })
 	a.fill(4)
 	before, err := extStarts(a.s, a.s.Queue("T", 0))
 	if err != nil {
@@ -515,7 +515,7 @@ func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 // Dispatch allocates nothing for ext units, whatever the form of the log, nor do those who read them. The limit is below one
 // for eight units: with the race detector pools forget what they hold, on purpose.
 func TestExtUnitsAllocateNothing(t *testing.T) {
-	forms(t, func(t *testing.T, form func(*base.Settings)) {
+	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, withExt, func(s *base.Settings) { s.ExtFileBytes, s.QueueFileBytes = 1<<20, format.UnitBytes<<16 }))
 		defer s.Close(true)
 		sendAll(t, s, "T", "m", 64, false)

@@ -18,7 +18,7 @@ import (
 // all that the checkpoint cannot vouch for, names the file, and the next clean stop leaves a checkpoint that is true.
 func TestGarbageInTheCheckpoint(t *testing.T) {
 	const future = 4_000_000_000_000
-	for name, spoil := range map[string]func(cp *format.Checkpoint, s *Store){
+	for name, corrupt := range map[string]func(cp *format.Checkpoint, s *Store){
 		"a time of the log in the future":    func(cp *format.Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = future },
 		"a time of the queues in the future": func(cp *format.Checkpoint, _ *Store) { cp.LogicsMsgTimestamp = future },
 		"a time of the index in the future":  func(cp *format.Checkpoint, _ *Store) { cp.IndexMsgTimestamp = future },
@@ -31,7 +31,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 		},
 		"a negative position": func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = -4096 },
 		"noise": func(cp *format.Checkpoint, _ *Store) {
-			*cp = format.DecodeCheckpoint(bytes.Repeat([]byte("A8?x"), format.CheckpointUsed/4))
+			*cp = format.DecodeCheckpoint(bytes.Repeat([]byte("A8?x"), format.CheckpointFieldBytes/4))
 		},
 	} {
 		for end, leave := range map[string]func(fsys *faultfs.FS, s *Store) *faultfs.FS{
@@ -66,11 +66,11 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 					t.Fatal(err)
 				}
 				newest := s.LastStoreTime()
-				cp := s.dir.Checkpoint.Now()
-				spoil(&cp, s)
+				cp := s.dir.Checkpoint.Written()
+				corrupt(&cp, s)
 				fsys = leave(fsys, s)
 				path := filepath.Join(set.Root, format.CheckpointName)
-				var b [format.CheckpointUsed]byte
+				var b [format.CheckpointFieldBytes]byte
 				cp.Encode(b[:])
 				writeRaw(t, fsys, path, 0, b[:])
 

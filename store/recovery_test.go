@@ -328,8 +328,8 @@ func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 // Odd queue files do not stop the start, and the offset goes on from what the log says (case S10).
 func TestOddQueueFilesAreMended(t *testing.T) {
 	for name, c := range map[string]struct {
-		spoil func(dir string) error
-		file  string // that a warning names; "": none is needed, the queue is made from the log
+		corrupt func(dir string) error
+		file    string // that a warning names; "": none is needed, the queue is made from the log
 	}{
 		"empty folder": {func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(0))) }, ""},
 		"empty file":   {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 0) }, format.FileName(0)},
@@ -346,7 +346,7 @@ func TestOddQueueFilesAreMended(t *testing.T) {
 			}
 			mustDispatch(t, s, 0)
 			s.abandon()
-			if err := c.spoil(dirOf(s.set.QueueDir, q)); err != nil {
+			if err := c.corrupt(dirOf(s.set.QueueDir, q)); err != nil {
 				t.Fatal(err)
 			}
 			var lines strings.Builder

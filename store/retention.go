@@ -36,12 +36,12 @@ func parseHours(text string) (hours [24]bool, err error) {
 // when no mapping of it is left its blocks are given back a piece at a time (deletelog.go). Then the queues, and whoever
 // else subscribed, are trimmed to the new begin of the log (trimqueues.go).
 type cleaner struct {
-	s    *Store
-	wake chan struct{} // capacity 1
+	s      *Store
+	wakeup chan struct{} // capacity 1
 
-	manual atomic.Int32 // passes that an administrator asked for and that are left
-	hurry  atomic.Bool  // the next wake-up is for a pass, not only for unmapped files
-	began  atomic.Bool  // the first pass was made: from now on a disk that fills up brings the next one forward
+	manual        atomic.Int32 // passes that an administrator asked for and that are left
+	passRequested atomic.Bool  // the next wake-up is for a pass, not only for unmapped files
+	began         atomic.Bool  // the first pass was made: from now on a disk that fills up brings the next one forward
 
 	intervals int // that are over; only the goroutine of run
 
@@ -53,12 +53,12 @@ type cleaner struct {
 	// lowWater tells up to where every record is in its queue, see Store.DispatchedTo; nil: all are.
 	lowWater atomic.Pointer[func() message.PhyOffset]
 
-	passMu     sync.Mutex // one pass at a time; guards the rest
-	doomed     []*commitlog.DeletedFile
-	trimmed    message.PhyOffset // what the queues were trimmed to last
-	leftovers  bool              // files below the queues' minimum may be there from an earlier run
-	removeFail bool              // the last removal failed and was reported
-	queuesFail bool              // likewise that the queues cannot be made durable
+	passMu          sync.Mutex // one pass at a time; guards the rest
+	pendingDeletion []*commitlog.DeletedFile
+	trimmed         message.PhyOffset // what the queues were trimmed to last
+	leftovers       bool              // files below the queues' minimum may be there from an earlier run
+	removeFailed    bool              // the last removal failed and was reported
+	syncFailed      bool              // likewise that the queues cannot be made durable
 }
 
 // retentionCounts are read by Store.Retention.
@@ -67,51 +67,51 @@ type retentionCounts struct {
 }
 
 func newCleaner(s *Store) *cleaner {
-	return &cleaner{s: s, wake: make(chan struct{}, 1), trimmed: s.log.MinPhy(), leftovers: true}
+	return &cleaner{s: s, wakeup: make(chan struct{}, 1), trimmed: s.log.MinPhy(), leftovers: true}
 }
 
 // set is how files are deleted, as configured now.
-func (c *cleaner) set() *base.Retention { return &c.s.set.Now().Retention }
+func (c *cleaner) set() *base.Retention { return &c.s.set.Current().Retention }
 
-func (c *cleaner) poke() {
+func (c *cleaner) wake() {
 	select {
-	case c.wake <- struct{}{}:
+	case c.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// bringForward asks for a pass now.
-func (c *cleaner) bringForward() {
-	c.hurry.Store(true)
-	c.poke()
+// requestPass asks for a pass now.
+func (c *cleaner) requestPass() {
+	c.passRequested.Store(true)
+	c.wake()
 }
 
 // run is the cleaner's goroutine.
 func (c *cleaner) run() {
 	defer c.s.running.Done()
-	timer := time.NewTimer(c.set().Every)
+	timer := time.NewTimer(c.set().Interval)
 	defer timer.Stop()
 	for {
 		select {
 		case <-c.s.quit:
-			c.letGo()
+			c.closeDeleted()
 			return
-		case <-c.wake:
-			if c.hurry.Swap(false) {
+		case <-c.wakeup:
+			if c.passRequested.Swap(false) {
 				c.pass()
 			} else {
-				c.giveBack()
+				c.freeDeleted()
 			}
 		case <-timer.C:
-			c.intervalOver()
-			timer.Reset(c.set().Every)
+			c.onInterval()
+			timer.Reset(c.set().Interval)
 		}
 	}
 }
 
-// intervalOver makes a pass. The first one comes late: a broker that has just started has better things to do, and its operator a minute
+// onInterval makes a pass. The first one comes late: a broker that has just started has better things to do, and its operator a minute
 // to stop it. But sends that are refused because the disk is full wait for one interval at most.
-func (c *cleaner) intervalOver() {
+func (c *cleaner) onInterval() {
 	if c.intervals++; c.intervals >= firstPassIntervals || errors.Is(c.s.Refusal(), ErrDiskFull) {
 		c.began.Store(true)
 	}
@@ -125,7 +125,7 @@ func (c *cleaner) pass() {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()
 	c.counts.passes.Add(1)
-	c.releaseUnmapped()
+	c.freeUnmapped()
 	now := time.UnixMilli(int64(c.s.log.Now()))
 	due := c.set().Hours[now.Hour()]
 	if c.manual.Load() > 0 {
@@ -133,7 +133,7 @@ func (c *cleaner) pass() {
 		due = true
 	}
 	disk := c.disk()
-	if due || !disk.known || disk.pct > c.set().UsedPct || disk.pct > c.s.set.Now().ForcePct {
+	if due || !disk.known || disk.pct > c.set().UsedPct || disk.pct > c.s.set.Current().ForcePct {
 		c.deleteExpired(now)
 	}
 	c.trim()
@@ -148,7 +148,7 @@ func (c *cleaner) pass() {
 func (c *cleaner) deleteExpired(now time.Time) {
 	l := c.s.log
 	deleted, forced := 0, 0
-	entries := message.PhyOffset(-1) // durable up to here; -1: not asked yet
+	durableEnd := message.PhyOffset(-1) // durable up to here; -1: not asked yet
 	for deleted < c.set().Batch {
 		f := l.OldestDeletable()
 		if f == nil {
@@ -161,13 +161,13 @@ func (c *cleaner) deleteExpired(now time.Time) {
 			break
 		}
 		young := !gone && now.Sub(info.ModTime) < c.set().Keep
-		if young && !(c.set().Forced && c.disk().pct > c.s.set.Now().ForcePct) {
+		if young && !(c.set().Forced && c.disk().pct > c.s.set.Current().ForcePct) {
 			break
 		}
-		if entries < 0 {
-			entries = c.durableEntries()
+		if durableEnd < 0 {
+			durableEnd = c.syncQueues()
 		}
-		if f.End > entries {
+		if f.End > durableEnd {
 			break
 		}
 		if deleted > 0 && !c.pause(c.set().FilePause) {
@@ -193,8 +193,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		"usedPercent", disk.pct, "path", disk.path)
 }
 
-// durableEntries makes the queues durable and returns up to where every record has its entry there. 0 when that is not possible.
-func (c *cleaner) durableEntries() message.PhyOffset {
+// syncQueues makes the queues durable and returns up to where every record has its entry there. 0 when that is not possible.
+func (c *cleaner) syncQueues() message.PhyOffset {
 	upTo := c.s.Confirmed()
 	if low := c.lowWater.Load(); low != nil {
 		upTo = (*low)()
@@ -206,8 +206,8 @@ func (c *cleaner) durableEntries() message.PhyOffset {
 	if err == nil {
 		return upTo
 	}
-	if !c.queuesFail {
-		c.queuesFail = true
+	if !c.syncFailed {
+		c.syncFailed = true
 		c.s.logger.Error("queues cannot be made durable; until the next start no file is deleted", "error", err)
 	}
 	return 0
@@ -257,5 +257,5 @@ func (s *Store) Retention() RetentionStats {
 // files whatever the hour.
 func (s *Store) DeleteExpiredLog() {
 	s.cleaner.manual.Store(manualPasses)
-	s.cleaner.bringForward()
+	s.cleaner.requestPass()
 }

@@ -44,9 +44,9 @@ func newAged(t *testing.T, change ...func(*base.Settings)) *aged {
 	return a
 }
 
-// byWrites is for tests in which files differ in age: in the file system of the tests a store into a mapping does not change
+// withPwrite is for tests in which files differ in age: in the file system of the tests a store into a mapping does not change
 // the time of its file.
-func byWrites(s *base.Settings) { s.Direct = true }
+func withPwrite(s *base.Settings) { s.Pwrite = true }
 
 func (a *aged) open() {
 	s, err := open(a.fsys, a.set, quietLogger(), func() message.Millis { return message.Millis(a.now.Load()) }, nil)
@@ -133,7 +133,7 @@ func TestSeveralHours(t *testing.T) {
 }
 
 func TestYoungFileEndsThePass(t *testing.T) {
-	a := newAged(t, byWrites)
+	a := newAged(t, withPwrite)
 	a.fill(3)
 	a.now.Add(40 * time.Hour.Milliseconds())
 	a.fill(6) // writes into the third as well
@@ -302,12 +302,12 @@ func TestFullDiskNeedsNoFirstMinute(t *testing.T) {
 	a.fill(8)
 	c := a.s.cleaner
 	for range firstPassIntervals - 1 {
-		c.intervalOver()
+		c.onInterval()
 	}
 	if n := a.s.Retention().Passes; n != 0 {
 		t.Errorf("%d passes in the first minute", n)
 	}
-	c.intervalOver()
+	c.onInterval()
 	if n := a.s.Retention().Passes; n != 1 {
 		t.Errorf("%d passes after it", n)
 	}
@@ -323,7 +323,7 @@ func TestFullDiskNeedsNoFirstMinute(t *testing.T) {
 	if syncedEnd(q) != 0 {
 		t.Fatalf("the queue is synced up to %d", syncedEnd(q))
 	}
-	a.s.cleaner.intervalOver()
+	a.s.cleaner.onInterval()
 	a.expect("one interval on a full disk", 7, 7)
 	if syncedEnd(q) != q.Max() {
 		t.Errorf("the queue is synced up to %d of %d", syncedEnd(q), q.Max())
@@ -396,15 +396,15 @@ func TestFailingRemoval(t *testing.T) {
 func TestQueuesFollowTheLog(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		t.Run(fmt.Sprint("clean=", clean), func(t *testing.T) {
-			a := newAged(t, byWrites, func(s *base.Settings) { s.QueueFileBytes = 50 * format.UnitBytes })
+			a := newAged(t, withPwrite, func(s *base.Settings) { s.QueueFileBytes = 50 * format.UnitBytes })
 			a.fill(8)
 			busy, idle := a.s.Queue("T", 0), a.s.Queue("Idle", 3)
-			var told []Trim
+			var notified []Trim
 			a.s.OnTrim(func(minPhy message.PhyOffset, trims []Trim) {
 				if minPhy != a.s.MinPhy() {
 					t.Errorf("told of %d, the log begins at %d", minPhy, a.s.MinPhy())
 				}
-				told = append(told, trims...)
+				notified = append(notified, trims...)
 			})
 			for range 3 { // into the newest file; what lies before is theirs no longer after the next deletion
 				at := a.s.Wrote()
@@ -429,8 +429,8 @@ func TestQueuesFollowTheLog(t *testing.T) {
 				}
 			}
 			check(busy)
-			if len(told) != 1 || told[0] != (Trim{busy, 0, busy.Min()}) {
-				t.Errorf("told: %+v", told)
+			if len(notified) != 1 || notified[0] != (Trim{busy, 0, busy.Min()}) {
+				t.Errorf("told: %+v", notified)
 			}
 			entries, err := a.fsys.ReadDir(dirOf(a.set.QueueDir, busy))
 			if err != nil {
@@ -520,7 +520,7 @@ func TestReadersBesideDeletions(t *testing.T) {
 	}
 	a.pass(0)
 	for start := int64(0); start < int64(a.s.MinPhy()); start += storetest.SegmentBytes {
-		if a.s.cold.Acquire(base.FileKey{Start: start}) != nil {
+		if a.s.fdCache.Acquire(base.FileKey{Start: start}) != nil {
 			t.Errorf("the deleted file at %d is still open", start)
 		}
 	}
@@ -528,7 +528,7 @@ func TestReadersBesideDeletions(t *testing.T) {
 
 // The goroutine runs by its interval, after a first delay.
 func TestCleanerRunsByItself(t *testing.T) {
-	a := newAged(t, func(s *base.Settings) { s.Retention.Every = 5 * time.Millisecond })
+	a := newAged(t, func(s *base.Settings) { s.Retention.Interval = 5 * time.Millisecond })
 	a.fill(4)
 	deleted := make(chan struct{})
 	a.s.OnTrim(func(message.PhyOffset, []Trim) { close(deleted) })
@@ -539,7 +539,7 @@ func TestCleanerRunsByItself(t *testing.T) {
 
 // A log that lost all that retention had left goes on where it ended, and so do its queues, over any number of restarts.
 func TestAnEmptyLogKeepsItsPlace(t *testing.T) {
-	a := newAged(t, byWrites)
+	a := newAged(t, withPwrite)
 	a.fill(3)
 	a.pass(73*time.Hour + 15*time.Hour) // 04:00
 	a.expect("expired", 2, 2)

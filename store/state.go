@@ -17,8 +17,8 @@ func (s *Store) saveState(running bool) {
 	s.saveStateLocked(running)
 }
 
-// saveStateNowAndThen is saveState of a running store, not more often than every stateInterval.
-func (s *Store) saveStateNowAndThen() {
+// saveStateThrottled is saveState of a running store, not more often than every stateInterval.
+func (s *Store) saveStateThrottled() {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	if now := time.Now(); now.Sub(s.lastState) >= stateInterval {
@@ -43,26 +43,26 @@ func (s *Store) saveStateLocked(running bool) {
 }
 
 // stateOf collects what the state file says about the store now.
-func (s *Store) stateOf(running bool) (*datadir.SavedState, error) {
-	st := &datadir.SavedState{
+func (s *Store) stateOf(running bool) (*datadir.State, error) {
+	st := &datadir.State{
 		Running: running, Boot: datadir.BootID(s.fsys), Run: s.dir.Run,
 		MinPhy: s.log.MinPhy(), End: s.log.Wrote(), LastStore: s.log.LastStoreTime(),
 		SegmentBytes: s.set.SegmentBytes, QueueFileBytes: s.set.QueueFileBytes,
-		Checkpoint: s.dir.Checkpoint.Now(), DamagedCount: s.report.DamagedCount, Damaged: s.report.Damaged,
+		Checkpoint: s.dir.Checkpoint.Written(), CorruptCount: s.report.DamagedCount, Corrupt: s.report.Damaged,
 	}
 	if s.DamageNoted() > 0 {
 		st.Running, st.Run = true, 0
 	}
 	var err error
 	s.queues.Each(func(q *Queue) bool {
-		var saved datadir.SavedQueue
+		var saved datadir.QueueState
 		if saved, err = q.Snapshot(running); err == nil {
 			st.Queues = append(st.Queues, saved)
 		}
 		return err == nil
 	})
 	if err == nil && !running {
-		st.Tail, err = datadir.TailSum(s.fsys, s.log.Segments(), st.End)
+		st.TailCRC, err = datadir.TailChecksum(s.fsys, s.log.Segments(), st.End)
 	}
 	return st, err
 }
@@ -79,6 +79,6 @@ func (s *Store) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffset) 
 	if err := s.dir.Checkpoint.Save(true); err != nil {
 		return err
 	}
-	s.saveStateNowAndThen()
+	s.saveStateThrottled()
 	return nil
 }

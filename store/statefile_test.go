@@ -21,7 +21,7 @@ import (
 )
 
 // closedStore fills three queues over several files and closes cleanly.
-func closedStore(t *testing.T) (*faultfs.FS, base.Settings, map[place]message.PhyOffset) {
+func closedStore(t *testing.T) (*faultfs.FS, base.Settings, map[messageKey]message.PhyOffset) {
 	t.Helper()
 	fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
@@ -107,21 +107,21 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 			return nil
 		},
 		"abort file": func(fsys *faultfs.FS) error {
-			return base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), "1")
+			return base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), "1")
 		},
 		"killed, and then the original was, with the same process id": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
-			return diedOn(t, fsys, strconv.Itoa(os.Getpid()))
+			return apacheCrashed(t, fsys, strconv.Itoa(os.Getpid()))
 		},
 		"killed, and then an original was that leaves the abort file alone": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
 			text, err := sysio.ReadFile(fsys, filepath.Join(set.Root, datadir.AbortName))
-			return errors.Join(err, diedOn(t, fsys, string(text)))
+			return errors.Join(err, apacheCrashed(t, fsys, string(text)))
 		},
 		"killed, and the lock file is gone": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
-			return errors.Join(diedOn(t, fsys, "1"), fsys.Remove(filepath.Join(set.Root, datadir.LockName)))
+			return errors.Join(apacheCrashed(t, fsys, "1"), fsys.Remove(filepath.Join(set.Root, datadir.LockName)))
 		},
 		"garbage behind the end": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
@@ -153,14 +153,14 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 				t.Errorf("%d messages, want %d", len(got), len(all))
 			}
 			closeTest(t, s, true)
-			offsetsGoOn(t, fsys, set, all, nil)
+			checkNextOffsets(t, fsys, set, all, nil)
 		})
 	}
 }
 
-// diedOn leaves what every original leaves that runs on a directory and is killed (DefaultMessageStore.start writes over the lock
+// apacheCrashed leaves what every original leaves that runs on a directory and is killed (DefaultMessageStore.start writes over the lock
 // file in place), and a queue that is not as it was.
-func diedOn(t *testing.T, fsys *faultfs.FS, abort string) error {
+func apacheCrashed(t *testing.T, fsys *faultfs.FS, abort string) error {
 	t.Helper()
 	set := storetest.Settings(memoryRoot)
 	writeRaw(t, fsys, filepath.Join(set.Root, datadir.LockName), 0, []byte("lock"))
@@ -169,7 +169,7 @@ func diedOn(t *testing.T, fsys *faultfs.FS, abort string) error {
 		return err
 	}
 	writeRaw(t, fsys, format.DataPath(filepath.Join(set.QueueDir, "A", "0"), 0), 20*format.UnitBytes, foreign[:format.UnitBytes])
-	return base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), abort)
+	return base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), abort)
 }
 
 // A start that was cut off in its recovery leaves the directory known as this broker's: the next one does the same, not more.
@@ -329,7 +329,7 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 // A log that ended where a file ends, behind the mark that says so, and lost what was in front of that mark.
 func TestATailLostInFrontOfAnEndMarkIsNoticed(t *testing.T) {
 	fsys := faultfs.New()
-	set := storetest.Settings("/s", byWrites)
+	set := storetest.Settings("/s", withPwrite)
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 3, true)
 	second := unitsOf(t, s.Queue("T", 0))[1]

@@ -23,7 +23,7 @@ type Store struct {
 	set    base.Settings
 	logger *slog.Logger
 
-	cold    *base.FileCache
+	fdCache *base.FileCache
 	dir     *datadir.Dir
 	log     *CommitLog
 	queues  *consumequeue.Table
@@ -40,9 +40,9 @@ type Store struct {
 	diskFull, diskUnknown, diskForced bool
 	usedPct                           atomic.Int64 // percent, -1 when the disk did not tell
 
-	// See doomedFiles; tickLoop's only.
-	wroteBefore [paceTicks]message.PhyOffset // the log's end at the last ticks
-	ticks       int
+	// See expiringFiles; tickLoop's only.
+	wroteHistory [paceTicks]message.PhyOffset // the log's end at the last ticks
+	ticks        int
 
 	quit      chan struct{}
 	running   sync.WaitGroup
@@ -56,7 +56,7 @@ func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() mess
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{fsys: fsys, set: env.Settings, logger: logger, cold: env.Files, dir: dir, quit: make(chan struct{})}
+	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, quit: make(chan struct{})}
 	s.log = commitlog.New(env, now)
 	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
 	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err != nil {
@@ -64,7 +64,7 @@ func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() mess
 		return nil, err
 	}
 	s.saveState(true) // before preallocation, which makes the directory differ from the state of a clean shutdown
-	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, Whole: s.report.Whole, Damaged: s.report.Damaged}
+	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.Whole, Corrupt: s.report.Damaged}
 	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {
 		s.release()
 		return nil, err
@@ -78,7 +78,7 @@ func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() mess
 		s.running.Add(1)
 		go s.tickLoop()
 	}
-	if set.Retention.Every > 0 {
+	if set.Retention.Interval > 0 {
 		s.running.Add(1)
 		go s.cleaner.run()
 	}
@@ -102,8 +102,8 @@ func (s *Store) tickLoop() {
 
 func (s *Store) tick() {
 	s.checkDisk()
-	if s.log.Tick(commitlog.HotWindow(), s.doomedFiles()) > 0 && s.cleaner.pending.Load() > 0 {
-		s.cleaner.poke()
+	if s.log.Tick(commitlog.HotWindow(), s.expiringFiles()) > 0 && s.cleaner.pending.Load() > 0 {
+		s.cleaner.wake()
 	}
 	s.queues.SweepRings()
 	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
@@ -144,10 +144,10 @@ func (s *Store) close(clean bool) error {
 // release frees mappings, descriptors and locks. It writes nothing.
 func (s *Store) release() {
 	if s.cleaner != nil {
-		s.cleaner.letGo()
+		s.cleaner.closeDeleted()
 	}
 	s.log.Close()
-	s.cold.CloseAll()
+	s.fdCache.CloseAll()
 	if s.index != nil {
 		s.index.Close()
 	}

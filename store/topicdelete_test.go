@@ -131,7 +131,7 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 // A kill in the middle of a deletion: the next start ends it. A failure leaves a topic that takes nothing until the deletion
 // succeeded.
 func TestInterruptedTopicDeletion(t *testing.T) {
-	for _, path := range []string{datadir.DeletedName + "*", format.FileName(0), "0", "T"} {
+	for _, path := range []string{datadir.TombstonesName + "*", format.FileName(0), "0", "T"} {
 		t.Run(path, func(t *testing.T) {
 			fsys := faultfs.New()
 			set := storetest.Settings("/s")
@@ -152,7 +152,7 @@ func TestInterruptedTopicDeletion(t *testing.T) {
 			if s.Append(batch); !errors.Is(batch[0].Err, ErrQueueGone) {
 				t.Errorf("append: %v", batch[0].Err)
 			}
-			remembered := path != datadir.DeletedName+"*"
+			remembered := path != datadir.TombstonesName+"*"
 			killed := fsys.Kill()
 			killed.Inject(faultfs.Fault{Op: faultfs.OpUsage, Times: 1})
 			second := openTest(t, killed, set)
@@ -188,8 +188,8 @@ func TestListOfDeletedTopics(t *testing.T) {
 		t.Fatal(err)
 	}
 	line := fmt.Sprintf("%d,%d Gone2\n", a.s.Wrote(), a.s.LastStoreTime())
-	for _, name := range []string{datadir.DeletedName, datadir.DeletedCopy} {
-		if data, err := sysio.ReadFile(a.fsys, "/s/"+name); err != nil || string(data) != datadir.DeletedSum([]byte(line))+"\n"+line {
+	for _, name := range []string{datadir.TombstonesName, datadir.TombstonesBackupName} {
+		if data, err := sysio.ReadFile(a.fsys, "/s/"+name); err != nil || string(data) != datadir.TombstonesChecksum([]byte(line))+"\n"+line {
 			t.Errorf("%s: %q, %v", name, data, err)
 		}
 	}

@@ -14,8 +14,8 @@ type Trim struct {
 
 // OnTrim sets who is told, after files of the log were deleted and the queues' minima were moved: the new begin of the log
 // and the queues that lost messages. It is called on the cleaner's goroutine, which may wait in it; the list is borrowed.
-func (s *Store) OnTrim(told func(minPhy message.PhyOffset, trims []Trim)) {
-	s.cleaner.onTrim.Store(&told)
+func (s *Store) OnTrim(notified func(minPhy message.PhyOffset, trims []Trim)) {
+	s.cleaner.onTrim.Store(&notified)
 }
 
 // trim makes the queues follow the begin of the log: first all minima, so that pulls know at once, then files, with a pause
@@ -49,8 +49,8 @@ func (c *cleaner) trim() {
 				c.s.logger.Warn("delete the oldest index files", "error", err)
 			}
 		}
-		if told := c.onTrim.Load(); told != nil {
-			(*told)(minPhy, trims)
+		if notified := c.onTrim.Load(); notified != nil {
+			(*notified)(minPhy, trims)
 		}
 	}
 	c.leftovers = false

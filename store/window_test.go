@@ -93,13 +93,13 @@ func TestKeysOfMappingReachTheStore(t *testing.T) {
 		}
 		return set
 	}
-	if set := of(); set.Warm || set.Direct || !set.ReadAhead || set.WarmStepBytes != 16<<20 {
+	if set := of(); set.Warm || set.Pwrite || !set.ReadAhead || set.WarmStepBytes != 16<<20 {
 		t.Errorf("defaults: %+v", set)
 	}
 	if set := of("warmMapedFileEnable=true", "flushLeastPagesWhenWarmMapedFile=3", "dataReadAheadEnable=false"); !set.Warm || set.ReadAhead || set.WarmStepBytes != 3*4096 {
 		t.Errorf("set: %+v", set)
 	}
-	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.Warm || !set.Direct {
+	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.Warm || !set.Pwrite {
 		t.Errorf("writeWithoutMmap: %+v", set)
 	}
 }

@@ -23,31 +23,31 @@ import (
 // that would lift the disk over diskSpaceCleanForciblyRatio, files get blocks in steps, up to diskSpaceWarningLevelRatio;
 // beyond that nothing is allocated, and appends are refused once the allocated bytes are used up.
 type allocator struct {
-	l    *CommitLog
-	wake chan struct{} // capacity 1
-	quit chan struct{}
-	done chan struct{}
+	l      *CommitLog
+	wakeup chan struct{} // capacity 1
+	quit   chan struct{}
+	done   chan struct{}
 
 	mu      sync.Mutex    // guards changed; leaf
 	changed chan struct{} // closed and replaced whenever there is more room, or a reason why there is none
 }
 
 func newAllocator(l *CommitLog) *allocator {
-	return &allocator{l: l, wake: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), changed: make(chan struct{})}
+	return &allocator{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), changed: make(chan struct{})}
 }
 
-// poke wakes the allocator; it never blocks. The position that asks for it is armed again by the allocator.
+// wake wakes the allocator; it never blocks. The position that asks for it is armed again by the allocator.
 // hot: once per file, or per half of allocateAheadBytes
-func (a *allocator) poke() {
-	a.l.allocateAt.Store(neverPosition)
+func (a *allocator) wake() {
+	a.l.allocateAt.Store(disarmed)
 	select {
-	case a.wake <- struct{}{}:
+	case a.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// neverPosition disarms touchAt and allocateAt.
-const neverPosition = 1<<63 - 1
+// disarmed disarms prefaultAt and allocateAt.
+const disarmed = 1<<63 - 1
 
 func (a *allocator) progressed() chan struct{} {
 	a.mu.Lock()
@@ -55,7 +55,7 @@ func (a *allocator) progressed() chan struct{} {
 	return a.changed
 }
 
-func (a *allocator) announce() {
+func (a *allocator) broadcast() {
 	a.mu.Lock()
 	close(a.changed)
 	a.changed = make(chan struct{})
@@ -64,7 +64,7 @@ func (a *allocator) announce() {
 
 // wait is what an append that found no room does, without the append lock.
 func (a *allocator) wait(changed chan struct{}) error {
-	a.poke()
+	a.wake()
 	timer := time.NewTimer(allocateWaitMax)
 	defer timer.Stop()
 	select {
@@ -83,7 +83,7 @@ func (a *allocator) run() {
 		select {
 		case <-a.quit:
 			return
-		case <-a.wake:
+		case <-a.wakeup:
 		}
 		a.work()
 	}
@@ -98,7 +98,7 @@ func (a *allocator) work() {
 		if was == nil {
 			a.l.logger.Warn("nothing can be prepared ahead in the commitlog", "error", err)
 		}
-		a.announce()
+		a.broadcast()
 	} else if was != nil {
 		a.l.logger.Info("the commitlog is prepared ahead again")
 	}
@@ -112,7 +112,7 @@ func (a *allocator) stop() {
 
 // prime does what the first appends need, before the goroutine starts: blocks behind the end of the log.
 func (a *allocator) prime() {
-	f, err := a.lacking(a.l.Wrote())
+	f, err := a.nextToExtend(a.l.Wrote())
 	if err == nil && f != nil {
 		err = a.extend(f)
 	}
@@ -133,7 +133,7 @@ func (a *allocator) fill() error {
 		default:
 		}
 		wrote := l.Wrote()
-		f, err := a.lacking(wrote)
+		f, err := a.nextToExtend(wrote)
 		if f == nil && err == nil {
 			return nil
 		}
@@ -143,18 +143,18 @@ func (a *allocator) fill() error {
 		if err != nil {
 			return err
 		}
-		a.announce()
-		l.touch.extendTo()
-		l.warm.poke()
+		a.broadcast()
+		l.prefault.allocationGrew()
+		l.prewrite.wake()
 	}
 }
 
-// lacking returns the first file, made if it does not exist yet, that needs more blocks; nil when enough is allocated. It
+// nextToExtend returns the first file, made if it does not exist yet, that needs more blocks; nil when enough is allocated. It
 // arms the position that wakes the allocator next.
-func (a *allocator) lacking(wrote message.PhyOffset) (*mappedFile, error) {
+func (a *allocator) nextToExtend(wrote message.PhyOffset) (*mappedFile, error) {
 	l := a.l
 	table := l.files.Load()
-	whole := a.allows(l.set.SegmentBytes, l.set.Now().ForcePct) == nil
+	whole := a.checkSpace(l.set.SegmentBytes, l.set.Current().ForcePct) == nil
 	f := table.at(wrote)
 	if f == nil {
 		return a.create(wrote, whole)
@@ -183,7 +183,7 @@ func (a *allocator) lacking(wrote message.PhyOffset) (*mappedFile, error) {
 	}
 	l.allocateAt.Store(int64(next))
 	if l.Wrote() >= next {
-		a.poke() // it was passed while we were looking
+		a.wake() // it was passed while we were looking
 	}
 	return nil, nil
 }
@@ -192,7 +192,7 @@ func (a *allocator) lacking(wrote message.PhyOffset) (*mappedFile, error) {
 // the table. The size is set first: a crash leaves a file of full length or an empty one, and both are understood at start.
 func (a *allocator) create(start message.PhyOffset, whole bool) (*mappedFile, error) {
 	l := a.l
-	if err := a.allows(1, l.set.Now().WarnPct); err != nil {
+	if err := a.checkSpace(1, l.set.Current().WarnPct); err != nil {
 		return nil, err
 	}
 	f := &mappedFile{start: start, size: l.set.SegmentBytes, path: format.DataPath(l.set.LogDir, int64(start))}
@@ -236,11 +236,11 @@ func (a *allocator) extend(f *mappedFile) error {
 	if n == 0 {
 		return nil
 	}
-	if a.allows(n, l.set.Now().ForcePct) != nil {
+	if a.checkSpace(n, l.set.Current().ForcePct) != nil {
 		n = min(n, allocateStepBytes)
 	}
 	// Near the threshold smaller pieces still help: the last bytes that may be used are used.
-	for err := a.allows(n, l.set.Now().WarnPct); err != nil; err = a.allows(n, l.set.Now().WarnPct) {
+	for err := a.checkSpace(n, l.set.Current().WarnPct); err != nil; err = a.checkSpace(n, l.set.Current().WarnPct) {
 		if n /= 2; n < sysio.PageSize {
 			return err
 		}
@@ -256,14 +256,14 @@ func (a *allocator) extend(f *mappedFile) error {
 	return nil
 }
 
-// allows tells whether n more bytes of the log keep its disk at or below percent.
-func (a *allocator) allows(n int64, percent int) error {
-	return base.RoomFor(a.l.fsys, a.l.set.LogDir, n, percent)
+// checkSpace tells whether n more bytes of the log keep its disk at or below percent.
+func (a *allocator) checkSpace(n int64, percent int) error {
+	return base.CheckSpace(a.l.fsys, a.l.set.LogDir, n, percent)
 }
 
 func (a *allocator) failed(f *mappedFile, err error) error {
 	if sysio.IsNoSpace(err) {
-		return base.NoSpace(a.l.fsys, f.path, a.l.set.Now().WarnPct, err)
+		return base.DiskFull(a.l.fsys, f.path, a.l.set.Current().WarnPct, err)
 	}
 	return fmt.Errorf("%w: make %s: %w", base.ErrWriteFailed, f.path, err)
 }
@@ -313,8 +313,8 @@ func (l *CommitLog) DropUnused() error {
 // AwaitAllocator spins until all files ahead of the write offset exist. It lets tests measure disk usage. No append may be in progress and the disk must have space.
 func (l *CommitLog) AwaitAllocator() {
 	for range 2 { // the first round may have read the write offset before the last append
-		l.alloc.poke()
-		for l.allocateAt.Load() == neverPosition || len(l.alloc.wake) > 0 {
+		l.alloc.wake()
+		for l.allocateAt.Load() == disarmed || len(l.alloc.wakeup) > 0 {
 			runtime.Gosched()
 		}
 	}

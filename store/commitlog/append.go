@@ -36,7 +36,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 	if len(batch) == 0 {
 		return l.Wrote()
 	}
-	l.measure(batch)
+	l.prepare(batch)
 	l.lockForAppend()
 	l.lastStore = max(l.now(), l.lastStore) // one clock read; a clock that steps back does not make the log do so
 	for i := 0; i < len(batch); i += batch[i].runCount {
@@ -54,7 +54,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 		}
 		l.encode(run)
 	}
-	if l.set.Direct {
+	if l.set.Pwrite {
 		l.writePending(batch)
 	}
 	end := l.publish()
@@ -74,8 +74,8 @@ func (l *CommitLog) lockForAppend() {
 	l.lockWaits.Took(time.Since(began), 1)
 }
 
-// measure fills in sizes and runs and refuses what can never be stored, before the lock is taken.
-func (l *CommitLog) measure(batch []Message) {
+// prepare fills in sizes and runs and refuses what can never be stored, before the lock is taken.
+func (l *CommitLog) prepare(batch []Message) {
 	for i := 0; i < len(batch); {
 		n := i
 		first := &batch[i]
@@ -112,7 +112,7 @@ func (l *CommitLog) check(m *Message) error {
 		return base.ErrBadTopic
 	case len(m.Properties)+len(m.PropertiesSuffix) > message.PropertiesBytesMax:
 		return base.ErrProperties
-	case int64(m.bytes) > l.set.Now().RecordBytesMax:
+	case int64(m.bytes) > l.set.Current().RecordBytesMax:
 		return base.ErrTooLarge
 	}
 	return nil
@@ -144,7 +144,7 @@ func (l *CommitLog) reserve(n int64) error {
 			at := int64(l.pos - l.cur.start)
 			if at+n+message.BlankBytes <= l.cur.size {
 				if at+n+message.BlankBytes <= l.cur.allocated.Load() {
-					if l.set.Direct {
+					if l.set.Pwrite {
 						return l.reserveScratch(n)
 					}
 					return nil
@@ -161,8 +161,8 @@ func (l *CommitLog) reserve(n int64) error {
 	}
 }
 
-// hasRoom tells whether the allocator is far enough for n bytes at pos. The caller holds mu.
-func (l *CommitLog) hasRoom(n int64) bool {
+// hasSpace tells whether the allocator is far enough for n bytes at pos. The caller holds mu.
+func (l *CommitLog) hasSpace(n int64) bool {
 	f, at := l.cur, int64(0)
 	if f != nil {
 		at = int64(l.pos - f.start)
@@ -185,7 +185,7 @@ func (l *CommitLog) awaitSpace(n int64) error {
 		return err
 	}
 	progress := l.alloc.progressed()
-	if l.hasRoom(n) {
+	if l.hasSpace(n) {
 		return nil // it came between our look and the subscription
 	}
 	l.publish()
@@ -202,7 +202,7 @@ func (l *CommitLog) roll(n int64) error {
 	if l.cur != nil {
 		nextStart = l.cur.end()
 	}
-	if !l.hasRoom(n) {
+	if !l.hasSpace(n) {
 		return l.awaitSpace(n)
 	}
 	next := l.files.Load().at(nextStart)
@@ -222,7 +222,7 @@ func (l *CommitLog) roll(n int64) error {
 
 // putBlank writes the end-of-file mark at pos. At least message.BlankBytes are free there: every record kept them so.
 func (l *CommitLog) putBlank() error {
-	if l.set.Direct {
+	if l.set.Pwrite {
 		return l.writeBlank()
 	}
 	l.encodeBlank(l.curData[l.pos-l.cur.start:])
@@ -237,13 +237,13 @@ func (l *CommitLog) encodeBlank(dst []byte) {
 
 // encode places a run at pos and gives out its offsets. The room is there. The caller holds mu.
 func (l *CommitLog) encode(run []Message) {
-	if l.set.Direct {
-		l.encodeDirect(run)
+	if l.set.Pwrite {
+		l.encodeBuffered(run)
 		return
 	}
 	for i := range run {
 		m := &run[i]
-		l.number(m)
+		l.assignOffsets(m)
 		at := int64(l.pos - l.cur.start)
 		if m.EncodeTo(l.curData[at:at+int64(m.bytes)]) != m.bytes {
 			panic("BUG: store: a record changed its size while it was appended")
@@ -252,9 +252,9 @@ func (l *CommitLog) encode(run []Message) {
 	}
 }
 
-// number gives a record its place in the log and in its queue. Half messages that were never handed to a system topic
+// assignOffsets gives a record its place in the log and in its queue. Half messages that were never handed to a system topic
 // (type PREPARED) and rolled-back ones enter no queue (CommitLog.assignOffset of 5.5.0). The caller holds mu.
-func (l *CommitLog) number(m *Message) {
+func (l *CommitLog) assignOffsets(m *Message) {
 	m.PhyOffset = l.pos
 	m.StoreTimestamp = l.lastStore
 	m.QueueOffset = 0
@@ -273,11 +273,11 @@ func (l *CommitLog) publish() message.PhyOffset {
 	}
 	l.storeTime.Store(int64(l.lastStore))
 	l.wrote.Store(end)
-	if end >= l.touchAt.Load() {
-		l.touch.poke()
+	if end >= l.prefaultAt.Load() {
+		l.prefault.wake()
 	}
 	if end >= l.allocateAt.Load() {
-		l.alloc.poke()
+		l.alloc.wake()
 	}
 	return l.pos
 }

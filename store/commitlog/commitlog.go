@@ -29,15 +29,15 @@ type CommitLog struct {
 
 	// mu is the append lock. It guards the fields down to the pad and Queue.next of every queue; nothing else is locked
 	// and no system call is made under it in the mapped form (one pwrite per batch with writeWithoutMmap).
-	mu        sync.Mutex
-	lockWaits stagetime.Stage   // of appends that found mu taken; written under mu
-	pos       message.PhyOffset // where the next record goes; equals wrote whenever mu is free
-	cur       *mappedFile       // the file of pos; nil when pos is at the border of a file that is not entered yet
-	curData   []byte            // its mapping
-	lastStore message.Millis    // store time of the newest record
-	scratch   []byte            // writeWithoutMmap: records of this batch that are not written yet
-	pendingAt message.PhyOffset // writeWithoutMmap: where scratch goes
-	refusedTo message.PhyOffset // writeWithoutMmap: up to here a failed write may have left records that were refused, 0: nowhere
+	mu             sync.Mutex
+	lockWaits      stagetime.Stage   // of appends that found mu taken; written under mu
+	pos            message.PhyOffset // where the next record goes; equals wrote whenever mu is free
+	cur            *mappedFile       // the file of pos; nil when pos is at the border of a file that is not entered yet
+	curData        []byte            // its mapping
+	lastStore      message.Millis    // store time of the newest record
+	scratch        []byte            // writeWithoutMmap: records of this batch that are not written yet
+	pendingAt      message.PhyOffset // writeWithoutMmap: where scratch goes
+	failedWriteEnd message.PhyOffset // writeWithoutMmap: up to here a failed write may have left records that were refused, 0: nowhere
 
 	_ cacheLinePad
 	// wrote publishes that every byte below it is in place. Stored once per batch by the holder of mu.
@@ -51,14 +51,14 @@ type CommitLog struct {
 	storeTime atomic.Int64
 	// flushedTime is the store time of the newest record known to be durable (checkpoint.physicMsgTimestamp).
 	flushedTime atomic.Int64
-	// cleared says that the zeros of clearRefused may not be durable.
+	// cleared says that the zeros of zeroFailedWrite may not be durable.
 	cleared atomic.Bool
 	// gate publishes why appends are refused, nil while they are not. See setGate.
 	gate atomic.Pointer[error]
-	// unproven is the newest cause that refused appends, until something durable was written after it. See Store.Health.
-	unproven atomic.Pointer[error]
-	// touchAt and allocateAt are positions at which an append wakes the background goroutine of that name.
-	touchAt    atomic.Int64
+	// lastFailure is the newest cause that refused appends, until something durable was written after it. See Store.Health.
+	lastFailure atomic.Pointer[error]
+	// prefaultAt and allocateAt are positions at which an append wakes the background goroutine of that name.
+	prefaultAt atomic.Int64
 	allocateAt atomic.Int64
 	// files publishes the table of files.
 	files atomic.Pointer[fileTable]
@@ -71,35 +71,35 @@ type CommitLog struct {
 	syncMu    sync.Mutex // one sync at a time; taken before no other lock
 	syncedDir atomic.Int64
 
-	gateMu       sync.Mutex // guards the causes; leaf
-	closed       bool
-	failed       error // sticky: a failed sync
-	full         error // disk over the threshold
-	undispatched error // queues cannot be written
-	noSpace      error // the allocator met the end of the disk or of the ratio
+	gateMu      sync.Mutex // guards the causes; leaf
+	closed      bool
+	failed      error // sticky: a failed sync
+	full        error // disk over the threshold
+	dispatchErr error // queues cannot be written
+	noSpace     error // the allocator met the end of the disk or of the ratio
 
 	tableMu sync.Mutex    // guards changes of files, and orphans; leaf
 	orphans []retiredView // mappings of deleted files, for the ticker
 
-	alloc   *allocator
-	touch   *toucher
-	warm    *warmer // nil where nothing is written ahead
-	cold    *base.FileCache
-	retired []retiredView // only the ticker's goroutine
+	alloc    *allocator
+	prefault *prefaulter
+	prewrite *prewriter // nil where nothing is written ahead
+	fdCache  *base.FileCache
+	retired  []retiredView // only the ticker's goroutine
 }
 
 // New returns a log without files that takes its store times from now. See the package comment for the start-up sequence.
 func New(env base.Env, now func() message.Millis) *CommitLog {
 	set := env.Settings
-	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, cold: env.Files}
+	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, fdCache: env.Files}
 	l.files.Store(&fileTable{size: set.SegmentBytes})
-	if set.Direct {
+	if set.Pwrite {
 		l.scratch = make([]byte, 0, l.scratchBytes())
 	}
 	l.alloc = newAllocator(l)
-	l.touch = newToucher(l)
-	if set.Warm || set.SyncFlush && !set.Direct {
-		l.warm = newWarmer(l)
+	l.prefault = newPrefaulter(l)
+	if set.Warm || set.SyncFlush && !set.Pwrite {
+		l.prewrite = newPrewriter(l)
 	}
 	return l
 }
@@ -132,18 +132,18 @@ func (l *CommitLog) MinPhy() message.PhyOffset {
 // Prime allocates and prefaults the space for the first appends.
 func (l *CommitLog) Prime() {
 	l.alloc.prime()
-	l.touch.prime()
+	l.prefault.prime()
 }
 
 // start begins the background work. The positions must be set.
 func (l *CommitLog) Start() {
 	go l.alloc.run()
-	l.alloc.poke()
-	if !l.set.Direct {
-		go l.touch.run()
-		l.touch.poke()
+	l.alloc.wake()
+	if !l.set.Pwrite {
+		go l.prefault.run()
+		l.prefault.wake()
 	}
-	l.warm.start()
+	l.prewrite.start()
 }
 
 // close refuses appends from now on.
@@ -158,10 +158,10 @@ func (l *CommitLog) RejectAppends() {
 func (l *CommitLog) Stop() {
 	l.RejectAppends()
 	l.alloc.stop()
-	if !l.set.Direct {
-		l.touch.stop()
+	if !l.set.Pwrite {
+		l.prefault.stop()
 	}
-	l.warm.stop()
+	l.prewrite.stop()
 	// Whoever holds the append lock now passed the gate before it closed.
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -184,9 +184,9 @@ func (l *CommitLog) Err() error {
 	return l.failed
 }
 
-// Refusal returns why appends are refused now, nil when they are not.
+// AppendError returns why appends are refused now, nil when they are not.
 // hot: 0 allocs, no locks
-func (l *CommitLog) Refusal() error {
+func (l *CommitLog) AppendError() error {
 	if p := l.gate.Load(); p != nil {
 		return *p
 	}
@@ -196,7 +196,7 @@ func (l *CommitLog) Refusal() error {
 // setCause records or clears (nil) one of the causes that heal by themselves.
 func (l *CommitLog) setCause(cause *error, err error) {
 	if err != nil {
-		l.unproven.Store(&err)
+		l.lastFailure.Store(&err)
 	}
 	l.gateMu.Lock()
 	*cause = err
@@ -223,8 +223,8 @@ func (l *CommitLog) publishGate() {
 		err = base.ErrShutdown
 	case l.full != nil:
 		err = l.full
-	case l.undispatched != nil:
-		err = l.undispatched
+	case l.dispatchErr != nil:
+		err = l.dispatchErr
 	}
 	if err == nil {
 		l.gate.Store(nil)
@@ -243,7 +243,7 @@ type retiredView struct {
 // tick moves the hot window and unmaps what left it long ago. The oldest files, as many as doomed says, leave it early: they
 // are the next to be deleted, and the blocks of a mapped file stay on the disk. It returns how many mappings were closed.
 // Called once per tickInterval by one goroutine.
-func (l *CommitLog) moveHotWindow(hotBytes int64, doomed int) (closed int) {
+func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	l.adoptOrphans()
 	wrote := l.Wrote()
 	table := l.files.Load()
@@ -269,7 +269,7 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, doomed int) (closed int) {
 	newest := table.last()
 	for f := table.at(from); f != nil; f = table.at(f.end()) {
 		tooMany := newest != nil && int64(newest.start-f.start)/table.size >= mappedFilesMax
-		soonGone := int64(f.start-table.files[0].start)/table.size < int64(doomed) && f.end() < wrote
+		soonGone := int64(f.start-table.files[0].start)/table.size < int64(expiring) && f.end() < wrote
 		if (f.end() > message.PhyOffset(hot) && !tooMany && !soonGone) || f.end() > l.Flushed() {
 			break
 		}
@@ -297,7 +297,7 @@ func (l *CommitLog) SetDispatchError(err error) {
 	if err != nil {
 		err = &dispatchError{cause: err}
 	}
-	l.setCause(&l.undispatched, err)
+	l.setCause(&l.dispatchErr, err)
 }
 
 // SetDiskFull rejects appends with err until it is called with nil.
@@ -321,11 +321,11 @@ func (l *CommitLog) Segments() format.Segments {
 // Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the hot window (see HotWindow) and expiring the number of oldest files that retention may delete soon. It returns the number of mappings it closed.
 func (l *CommitLog) Tick(hotBytes int64, expiring int) (closed int) {
 	if l.noSpaceCause() != nil {
-		l.alloc.poke()
+		l.alloc.wake()
 	}
 	closed = l.moveHotWindow(hotBytes, expiring)
-	l.prove()
-	l.warm.poke()
+	l.probeHealth()
+	l.prewrite.wake()
 	return closed
 }
 

@@ -50,7 +50,7 @@ func (l *CommitLog) DeleteOldest(gone bool) (*DeletedFile, error) {
 	if err := l.fsys.SyncDir(l.set.LogDir); err != nil {
 		l.logger.Warn("sync the commitlog folder after a deletion", "error", err)
 	}
-	l.cold.Drop(base.FileKey{Start: int64(f.start)})
+	l.fdCache.Drop(base.FileKey{Start: int64(f.start)})
 	if v := f.view.Swap(nil); v != nil {
 		l.tableMu.Lock()
 		l.orphans = append(l.orphans, retiredView{view: v, f: f})

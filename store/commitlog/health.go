@@ -16,43 +16,43 @@ import (
 // ahead although a few appends still succeed, and, after appends were refused, that nothing durable was written since: the
 // cause stays until a probe of this store's partition was written and synced (case R07). Any goroutine.
 func (l *CommitLog) Health() error {
-	if err := l.Refusal(); err != nil {
+	if err := l.AppendError(); err != nil {
 		return err
 	}
 	if err := l.noSpaceCause(); err != nil {
 		return err
 	}
-	if p := l.unproven.Load(); p != nil {
-		return &unprovenError{cause: *p}
+	if p := l.lastFailure.Load(); p != nil {
+		return &awaitingProbeError{cause: *p}
 	}
 	return nil
 }
 
-// unprovenError says that the reason for a refusal is gone, and that it takes a durable write to believe it.
-type unprovenError struct{ cause error }
+// awaitingProbeError says that the reason for a refusal is gone, and that it takes a durable write to believe it.
+type awaitingProbeError struct{ cause error }
 
-func (e *unprovenError) Error() string {
+func (e *awaitingProbeError) Error() string {
 	return "store: nothing durable was written since: " + e.cause.Error()
 }
 
-func (e *unprovenError) Unwrap() error { return e.cause }
+func (e *awaitingProbeError) Unwrap() error { return e.cause }
 
-// prove makes the store healthy again once nothing refuses appends and a probe is on the device. The ticker calls it, so that it
+// probeHealth makes the store healthy again once nothing refuses appends and a probe is on the device. The ticker calls it, so that it
 // needs no client that sends.
-func (l *CommitLog) prove() {
-	p := l.unproven.Load()
-	if p == nil || l.Refusal() != nil || l.noSpaceCause() != nil {
+func (l *CommitLog) probeHealth() {
+	p := l.lastFailure.Load()
+	if p == nil || l.AppendError() != nil || l.noSpaceCause() != nil {
 		return
 	}
 	if err := probe(l.fsys, l.set.LogDir); err != nil {
 		err = fmt.Errorf("a probe in %s could not be written: %w", l.set.LogDir, err)
 		if sysio.IsNoSpace(err) {
-			err = base.NoSpace(l.fsys, l.set.LogDir, l.set.Now().WarnPct, err)
+			err = base.DiskFull(l.fsys, l.set.LogDir, l.set.Current().WarnPct, err)
 		}
-		l.unproven.CompareAndSwap(p, &err)
+		l.lastFailure.CompareAndSwap(p, &err)
 		return
 	}
-	l.unproven.CompareAndSwap(p, nil)
+	l.lastFailure.CompareAndSwap(p, nil)
 }
 
 // probe writes and syncs a file in dir. Its name goes before its content comes: the original does not start with a foreign name

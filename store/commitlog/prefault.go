@@ -7,60 +7,60 @@ import (
 	"peregrine/internal/stagetime"
 )
 
-// toucher keeps the pages of a small window ahead of the write position present and writable, so that an append takes no
+// prefaulter keeps the pages of a small window ahead of the write position present and writable, so that an append takes no
 // page fault. It is woken by position, never by time.
-type toucher struct {
-	l    *CommitLog
-	wake chan struct{} // capacity 1
-	quit chan struct{}
-	done chan struct{}
-	// touched is how far pages were populated. Only the toucher's goroutine.
-	touched message.PhyOffset
-	took    stagetime.Stage // of steps
+type prefaulter struct {
+	l      *CommitLog
+	wakeup chan struct{} // capacity 1
+	quit   chan struct{}
+	done   chan struct{}
+	// populated is how far pages were populated. Only the toucher's goroutine.
+	populated message.PhyOffset
+	took      stagetime.Stage // of steps
 }
 
-func newToucher(l *CommitLog) *toucher {
-	return &toucher{l: l, wake: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{})}
+func newPrefaulter(l *CommitLog) *prefaulter {
+	return &prefaulter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{})}
 }
 
-// poke wakes the toucher; it never blocks.
-// hot: once per touchEveryBytes
-func (t *toucher) poke() {
-	t.l.touchAt.Store(neverPosition)
+// wake wakes the toucher; it never blocks.
+// hot: once per prefaultEveryBytes
+func (t *prefaulter) wake() {
+	t.l.prefaultAt.Store(disarmed)
 	select {
-	case t.wake <- struct{}{}:
+	case t.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// extendTo tells that more is allocated now: a window that ended at the allocation may go on.
-func (t *toucher) extendTo() {
-	if !t.l.set.Direct {
-		t.poke()
+// allocationGrew tells that more is allocated now: a window that ended at the allocation may go on.
+func (t *prefaulter) allocationGrew() {
+	if !t.l.set.Pwrite {
+		t.wake()
 	}
 }
 
-func (t *toucher) run() {
+func (t *prefaulter) run() {
 	defer close(t.done)
 	for {
 		select {
 		case <-t.quit:
 			return
-		case <-t.wake:
+		case <-t.wakeup:
 		}
 		t.work()
 	}
 }
 
 // prime touches the first step, before the goroutine starts: the first appends take no page fault.
-func (t *toucher) prime() {
-	if !t.l.set.Direct {
-		t.step(t.touched + touchStepBytes)
+func (t *prefaulter) prime() {
+	if !t.l.set.Pwrite {
+		t.step(t.populated + prefaultStepBytes)
 	}
 }
 
 // work populates in steps up to a window ahead of the write position, which moves meanwhile.
-func (t *toucher) work() {
+func (t *prefaulter) work() {
 	l := t.l
 	for {
 		select {
@@ -69,34 +69,34 @@ func (t *toucher) work() {
 		default:
 		}
 		wrote := l.Wrote()
-		t.touched = max(t.touched, wrote)
-		if t.touched > wrote+touchWindowBytes-touchEveryBytes || !t.step(wrote+touchWindowBytes) {
+		t.populated = max(t.populated, wrote)
+		if t.populated > wrote+prefaultWindowBytes-prefaultEveryBytes || !t.step(wrote+prefaultWindowBytes) {
 			break
 		}
 	}
-	// At the end of the allocation the window is short; extendTo comes when that moves.
-	next := l.Wrote() + touchEveryBytes
-	l.touchAt.Store(int64(next))
+	// At the end of the allocation the window is short; allocationGrew comes when that moves.
+	next := l.Wrote() + prefaultEveryBytes
+	l.prefaultAt.Store(int64(next))
 	if l.Wrote() >= next {
-		t.poke()
+		t.wake()
 	}
-	l.warm.poke()
+	l.prewrite.wake()
 }
 
-// step populates up to touchStepBytes at touched and tells whether it got further.
-func (t *toucher) step(limit message.PhyOffset) bool {
-	f := t.l.files.Load().at(t.touched)
+// step populates up to prefaultStepBytes at touched and tells whether it got further.
+func (t *prefaulter) step(limit message.PhyOffset) bool {
+	f := t.l.files.Load().at(t.populated)
 	if f == nil {
 		return false
 	}
-	at := int64(t.touched - f.start)
-	n := min(int64(limit-t.touched), f.allocated.Load()-at, touchStepBytes)
+	at := int64(t.populated - f.start)
+	n := min(int64(limit-t.populated), f.allocated.Load()-at, prefaultStepBytes)
 	v := f.view.Load()
 	if n <= 0 || v == nil {
 		return false
 	}
 	began := time.Now()
-	if t.l.warm != nil {
+	if t.l.prewrite != nil {
 		_ = v.mapping.Fetch(at, n) // what was written ahead may have left memory
 	}
 	// A failure costs page faults during appends and nothing else: the range has its blocks.
@@ -105,11 +105,11 @@ func (t *toucher) step(limit message.PhyOffset) bool {
 		return false
 	}
 	t.took.Took(time.Since(began), 1)
-	t.touched += message.PhyOffset(n)
+	t.populated += message.PhyOffset(n)
 	return true
 }
 
-func (t *toucher) stop() {
+func (t *prefaulter) stop() {
 	close(t.quit)
 	<-t.done
 }
@@ -118,5 +118,5 @@ func (t *toucher) stop() {
 // the log. Any goroutine.
 func (l *CommitLog) AddStageTimes(lockWaits, populate *stagetime.Times) {
 	l.lockWaits.AddTo(lockWaits)
-	l.touch.took.AddTo(populate)
+	l.prefault.took.AddTo(populate)
 }

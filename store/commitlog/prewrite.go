@@ -10,10 +10,10 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// warmer writes the log's files to the device once before the log reaches them, beyond the toucher's window. The first write of an
+// prewriter writes the log's files to the device once before the log reaches them, beyond the toucher's window. The first write of an
 // allocated block changes the file system's metadata, which would else be part of a sync that somebody waits for: more than half of its time.
 //
-// In SYNC_FLUSH it stays writeAheadBytes ahead of the log; the device writes twice the bytes. Files that are so small that the newest ends before the
+// In SYNC_FLUSH it stays prewriteBytes ahead of the log; the device writes twice the bytes. Files that are so small that the newest ends before the
 // toucher's window does are not written ahead.
 //
 // warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) asks for everything to the end of the newest file at once, in both flush modes,
@@ -24,68 +24,68 @@ import (
 // the device took to write them, so that half of the device is left to others.
 //
 // A nil *warmer does nothing.
-type warmer struct {
-	l    *CommitLog
-	wake chan struct{} // capacity 1
-	quit chan struct{}
-	done chan struct{}
+type prewriter struct {
+	l      *CommitLog
+	wakeup chan struct{} // capacity 1
+	quit   chan struct{}
+	done   chan struct{}
 
-	ahead int64 // that far beyond the write position at most
-	most  int64 // bytes of one step
+	ahead     int64 // that far beyond the write position at most
+	stepBytes int64 // bytes of one step
 
-	warmed      atomic.Int64 // how far the files are written ahead, from the end of the toucher's window on
+	written     atomic.Int64 // how far the files are written ahead, from the end of the toucher's window on
 	lockedBytes atomic.Int64
 
 	// Only the warmer's goroutine.
-	side    sideView
-	broken  *mappedFile       // is not warmed any further: something failed
-	locked  []*mappedFile     // oldest first, at most lockedFilesMax
-	tried   message.PhyOffset // files that end here or before were locked, or not allowed to be
-	refused bool              // it was said that a file cannot be locked
+	side   sideView
+	broken *mappedFile       // is not warmed any further: something failed
+	locked []*mappedFile     // oldest first, at most lockedFilesMax
+	tried  message.PhyOffset // files that end here or before were locked, or not allowed to be
+	warned bool              // it was said that a file cannot be locked
 }
 
-func newWarmer(l *CommitLog) *warmer {
-	w := &warmer{l: l, wake: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), side: sideView{log: l},
-		ahead: writeAheadBytes, most: writeAheadStepBytes}
+func newPrewriter(l *CommitLog) *prewriter {
+	w := &prewriter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), side: sideView{log: l},
+		ahead: prewriteBytes, stepBytes: prewriteStepBytes}
 	if l.set.Warm {
-		w.ahead, w.most = neverPosition/2, l.set.WarmStepBytes // all that is allocated
+		w.ahead, w.stepBytes = disarmed/2, l.set.WarmStepBytes // all that is allocated
 	}
 	return w
 }
 
-// poke wakes the warmer; it never blocks.
-func (w *warmer) poke() {
+// wake wakes the warmer; it never blocks.
+func (w *prewriter) wake() {
 	if w == nil {
 		return
 	}
 	select {
-	case w.wake <- struct{}{}:
+	case w.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-func (w *warmer) start() {
+func (w *prewriter) start() {
 	if w != nil {
 		go w.run()
-		w.poke()
+		w.wake()
 	}
 }
 
-func (w *warmer) stop() {
+func (w *prewriter) stop() {
 	if w != nil {
 		close(w.quit)
 		<-w.done
 	}
 }
 
-func (w *warmer) run() {
+func (w *prewriter) run() {
 	defer close(w.done)
 	defer w.side.close()
 	for {
 		select {
 		case <-w.quit:
 			return
-		case <-w.wake:
+		case <-w.wakeup:
 		}
 		for w.step() {
 			w.lock()
@@ -95,16 +95,16 @@ func (w *warmer) run() {
 }
 
 // step writes a step ahead if all of it, or the rest of a file, lies within ahead. It tells whether there may be more to do.
-func (w *warmer) step() bool {
+func (w *prewriter) step() bool {
 	l := w.l
 	wrote := l.Wrote()
-	from := max(message.PhyOffset(w.warmed.Load()), (wrote+touchWindowBytes)&^(sysio.PageSize-1))
+	from := max(message.PhyOffset(w.written.Load()), (wrote+prefaultWindowBytes)&^(sysio.PageSize-1))
 	f := l.files.Load().at(from)
 	if f == nil || f == w.broken || !mayWrite(f) {
 		return false
 	}
 	at := int64(from - f.start)
-	n := min(w.most, f.size-at)
+	n := min(w.stepBytes, f.size-at)
 	if int64(from-wrote)+n > w.ahead {
 		return false
 	}
@@ -114,7 +114,7 @@ func (w *warmer) step() bool {
 		l.logger.Warn("a commitlog file is not written ahead completely", "file", f.path, "position", int64(from), "error", err)
 		return false
 	}
-	w.warmed.Store(int64(from) + n)
+	w.written.Store(int64(from) + n)
 	timer := time.NewTimer(time.Since(began))
 	defer timer.Stop()
 	select {
@@ -126,13 +126,13 @@ func (w *warmer) step() bool {
 }
 
 // write touches n bytes of f at at and brings them to the device.
-func (w *warmer) write(f *mappedFile, at, n int64) error {
+func (w *prewriter) write(f *mappedFile, at, n int64) error {
 	v := f.view.Load()
 	if v == nil {
 		return base.ErrNotReady
 	}
-	for from := at; from < at+n; from += touchStepBytes {
-		if err := v.mapping.Populate(from, min(touchStepBytes, at+n-from)); err != nil {
+	for from := at; from < at+n; from += prefaultStepBytes {
+		if err := v.mapping.Populate(from, min(prefaultStepBytes, at+n-from)); err != nil {
 			return err
 		}
 	}
@@ -141,7 +141,7 @@ func (w *warmer) write(f *mappedFile, at, n int64) error {
 }
 
 // lock unlocks what is full and durable, and locks the file being written and the next one once they are warm (warmMapedFileEnable).
-func (w *warmer) lock() {
+func (w *prewriter) lock() {
 	l := w.l
 	if !l.set.Warm {
 		return
@@ -161,7 +161,7 @@ func (w *warmer) lock() {
 	clear(w.locked[len(kept):])
 	w.locked = kept
 	table := l.files.Load()
-	warm := max(message.PhyOffset(w.warmed.Load()), wrote+touchWindowBytes)
+	warm := max(message.PhyOffset(w.written.Load()), wrote+prefaultWindowBytes)
 	for f := table.at(max(wrote, w.tried)); f != nil && f.end() <= warm && len(w.locked) < lockedFilesMax; f = table.at(f.end()) {
 		v := f.view.Load()
 		if v == nil {
@@ -169,7 +169,7 @@ func (w *warmer) lock() {
 		}
 		w.tried = f.end()
 		if err := w.lockFile(f, v); err != nil {
-			w.refuse(f, err)
+			w.warnNotLocked(f, err)
 			continue
 		}
 		w.locked = append(w.locked, f)
@@ -177,7 +177,7 @@ func (w *warmer) lock() {
 	}
 }
 
-func (w *warmer) lockFile(f *mappedFile, v *mappedView) error {
+func (w *prewriter) lockFile(f *mappedFile, v *mappedView) error {
 	locked := w.lockedBytes.Load()
 	if avail, err := sysio.MemAvailable(); err == nil && f.size+locked > (avail+locked)/100*lockedMemoryPercent {
 		return fmt.Errorf("%d bytes are more than %d %% of the available memory", f.size+locked, lockedMemoryPercent)
@@ -185,12 +185,12 @@ func (w *warmer) lockFile(f *mappedFile, v *mappedView) error {
 	return v.mapping.Lock(0, f.size)
 }
 
-// refuse says once that files are not locked. The log works without, and the next file is tried again without a line.
-func (w *warmer) refuse(f *mappedFile, err error) {
-	if w.refused {
+// warnNotLocked says once that files are not locked. The log works without, and the next file is tried again without a line.
+func (w *prewriter) warnNotLocked(f *mappedFile, err error) {
+	if w.warned {
 		return
 	}
-	w.refused = true
+	w.warned = true
 	limit := "unknown"
 	if n, lerr := sysio.MemLockLimit(); lerr == nil {
 		limit = fmt.Sprintf("%d bytes", n)
@@ -207,9 +207,9 @@ type WarmStats struct {
 
 // Warm may be called by any goroutine.
 func (l *CommitLog) Warm() WarmStats {
-	w := l.warm
+	w := l.prewrite
 	if w == nil {
 		return WarmStats{}
 	}
-	return WarmStats{AheadBytes: max(0, w.warmed.Load()-int64(l.Wrote())), LockedBytes: w.lockedBytes.Load()}
+	return WarmStats{AheadBytes: max(0, w.written.Load()-int64(l.Wrote())), LockedBytes: w.lockedBytes.Load()}
 }

@@ -61,7 +61,7 @@ func (w *aheadWatch) reached(to int64) func() bool {
 	}
 }
 
-const aheadSegment = 4 * touchWindowBytes
+const aheadSegment = 4 * prefaultWindowBytes
 
 func largeFiles(set *base.Settings) { set.SegmentBytes = aheadSegment }
 
@@ -82,14 +82,14 @@ func TestSyncFlushWritesAhead(t *testing.T) {
 	w := watchAhead(x)
 	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
 	w.begin(l)
-	for end := message.PhyOffset(touchWindowBytes / 2); end <= touchWindowBytes; end += touchWindowBytes / 2 { // beyond the file's end
+	for end := message.PhyOffset(prefaultWindowBytes / 2); end <= prefaultWindowBytes; end += prefaultWindowBytes / 2 { // beyond the file's end
 		fill(t, l, end)
-		l.warm.poke() // as the ticker does
-		testutil.Eventually(t, "the background work", w.reached(int64(l.Wrote())+writeAheadBytes-writeAheadStepBytes))
+		l.prewrite.wake() // as the ticker does
+		testutil.Eventually(t, "the background work", w.reached(int64(l.Wrote())+prewriteBytes-prewriteStepBytes))
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.largest > writeAheadStepBytes || w.bytes > w.to-w.from || w.to > int64(l.Wrote())+writeAheadBytes {
+	if w.largest > prewriteStepBytes || w.bytes > w.to-w.from || w.to > int64(l.Wrote())+prewriteBytes {
 		t.Errorf("%d bytes written from %d to %d, in steps of up to %d; the log ends at %d", w.bytes, w.from, w.to, w.largest, l.Wrote())
 	}
 }
@@ -103,18 +103,18 @@ func TestWhoWritesAhead(t *testing.T) {
 	}{
 		{"ASYNC_FLUSH", func(*base.Settings) {}, false},
 		{"SYNC_FLUSH", withSyncFlush, true},
-		{"SYNC_FLUSH, writeWithoutMmap", func(set *base.Settings) { set.SyncFlush, set.Direct = true, true }, false},
+		{"SYNC_FLUSH, writeWithoutMmap", func(set *base.Settings) { set.SyncFlush, set.Pwrite = true, true }, false},
 		{"warmMapedFileEnable", func(set *base.Settings) { set.Warm = true }, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			l := openLog(t, faultfs.New(), storetest.Settings("/s", largeFiles, c.change))
 			if !c.ahead {
-				if l.warm != nil {
+				if l.prewrite != nil {
 					t.Error("somebody writes ahead")
 				}
 				return
 			}
-			testutil.Eventually(t, "the background work", func() bool { return l.Warm().AheadBytes > touchWindowBytes })
+			testutil.Eventually(t, "the background work", func() bool { return l.Warm().AheadBytes > prefaultWindowBytes })
 		})
 	}
 }

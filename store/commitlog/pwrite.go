@@ -13,7 +13,7 @@ import (
 // batch. Reads go through the same mapping as ever (one page cache). The caller of all functions here holds mu.
 
 // scratchBytes is the capacity of the buffer between batches. What is pending always lies in one file.
-func (l *CommitLog) scratchBytes() int64 { return min(directScratchBytes, l.set.SegmentBytes) }
+func (l *CommitLog) scratchBytes() int64 { return min(pwriteBufferBytes, l.set.SegmentBytes) }
 
 // reserveScratch makes room for a run of n bytes in the buffer: what is pending is written first when both do not fit.
 func (l *CommitLog) reserveScratch(n int64) error {
@@ -28,15 +28,15 @@ func (l *CommitLog) reserveScratch(n int64) error {
 	return nil
 }
 
-// encodeDirect is encode for the direct form. reserveScratch has made the room.
-func (l *CommitLog) encodeDirect(run []Message) {
+// encodeBuffered is encode for the direct form. reserveScratch has made the room.
+func (l *CommitLog) encodeBuffered(run []Message) {
 	if len(l.scratch) == 0 {
 		l.pendingAt = l.pos
 	}
 	for i := range run {
 		m := &run[i]
 		at := len(l.scratch)
-		l.number(m)
+		l.assignOffsets(m)
 		l.scratch = l.scratch[:at+m.bytes]
 		if m.EncodeTo(l.scratch[at:]) != m.bytes {
 			panic("BUG: store: a record changed its size while it was appended")
@@ -50,7 +50,7 @@ func (l *CommitLog) flushScratch() error {
 	if len(l.scratch) == 0 {
 		return nil
 	}
-	if err := l.writeDirect(l.scratch, l.pendingAt); err != nil {
+	if err := l.pwrite(l.scratch, l.pendingAt); err != nil {
 		return err
 	}
 	l.scratch = l.scratch[:0]
@@ -68,32 +68,32 @@ func (l *CommitLog) writeBlank() error {
 	}
 	mark := l.scratch[:message.BlankBytes] // the buffer is empty and larger than that
 	l.encodeBlank(mark)
-	return l.writeDirect(mark, l.pos)
+	return l.pwrite(mark, l.pos)
 }
 
-// writeDirect writes p at phy, behind which nothing was published.
-func (l *CommitLog) writeDirect(p []byte, phy message.PhyOffset) error {
-	if err := l.clearRefused(phy); err != nil {
+// pwrite writes p at phy, behind which nothing was published.
+func (l *CommitLog) pwrite(p []byte, phy message.PhyOffset) error {
+	if err := l.zeroFailedWrite(phy); err != nil {
 		return err
 	}
-	l.refusedTo = phy + message.PhyOffset(len(p))
+	l.failedWriteEnd = phy + message.PhyOffset(len(p))
 	if err := l.writeAt(p, phy); err != nil {
 		return err
 	}
-	l.refusedTo = 0
+	l.failedWriteEnd = 0
 	return nil
 }
 
-// clearRefused makes zeros of what a write that failed may have left behind phy, where the log ends: whole records perhaps. They would
+// zeroFailedWrite makes zeros of what a write that failed may have left behind phy, where the log ends: whole records perhaps. They would
 // follow a later one that ends where one of them begins, and come back after a kill to a topic that was deleted meanwhile.
-func (l *CommitLog) clearRefused(phy message.PhyOffset) error {
-	if phy >= l.refusedTo {
+func (l *CommitLog) zeroFailedWrite(phy message.PhyOffset) error {
+	if phy >= l.failedWriteEnd {
 		return nil
 	}
-	if err := l.writeAt(make([]byte, l.refusedTo-phy), phy); err != nil {
+	if err := l.writeAt(make([]byte, l.failedWriteEnd-phy), phy); err != nil {
 		return err
 	}
-	l.refusedTo = 0
+	l.failedWriteEnd = 0
 	l.cleared.Store(true)
 	return nil
 }
@@ -105,7 +105,7 @@ func (l *CommitLog) writeAt(p []byte, phy message.PhyOffset) error {
 	}
 	if _, err := v.file.WriteAt(p, int64(phy-l.cur.start)); err != nil {
 		if sysio.IsNoSpace(err) {
-			return base.NoSpace(l.fsys, l.cur.path, l.set.Now().WarnPct, err)
+			return base.DiskFull(l.fsys, l.cur.path, l.set.Current().WarnPct, err)
 		}
 		return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, l.cur.path, err)
 	}
@@ -115,13 +115,13 @@ func (l *CommitLog) writeAt(p []byte, phy message.PhyOffset) error {
 // writePending ends a batch: everything of it that is still in the buffer is written, or taken back.
 func (l *CommitLog) writePending(batch []Message) {
 	if err := l.flushScratch(); err != nil {
-		l.takeBack(batch, err)
+		l.rollBack(batch, err)
 	}
 }
 
-// takeBack undoes what number and encodeDirect did for the records that were not written: positions and queue offsets are
+// rollBack undoes what number and encodeBuffered did for the records that were not written: positions and queue offsets are
 // given out once more. What a failed write left behind in the file is cleared, now or before anything else is written there.
-func (l *CommitLog) takeBack(batch []Message, err error) {
+func (l *CommitLog) rollBack(batch []Message, err error) {
 	for i := range batch {
 		m := &batch[i]
 		if m.Err != nil || m.PhyOffset < l.pendingAt {
@@ -134,5 +134,5 @@ func (l *CommitLog) takeBack(batch []Message, err error) {
 	}
 	l.pos = l.pendingAt
 	l.scratch = l.scratch[:0]
-	_ = l.clearRefused(l.pos)
+	_ = l.zeroFailedWrite(l.pos)
 }

@@ -39,11 +39,11 @@ func (l *CommitLog) IsHot(phy message.PhyOffset) bool {
 	return int64(phy) >= l.hotFrom.Load()
 }
 
-// IsResident checks the guess of IsHot for what of [from, to) lies more than trustedBytes behind the write position: the kernel may have
+// IsResident checks the guess of IsHot for what of [from, to) lies more than assumeResidentBytes behind the write position: the kernel may have
 // given those pages to somebody else, and a fault would make an event loop wait for the disk.
-// hot: 0 allocs; no system call for the newest trustedBytes
+// hot: 0 allocs; no system call for the newest assumeResidentBytes
 func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
-	for to = min(to, l.Wrote()-trustedBytes); from < to; {
+	for to = min(to, l.Wrote()-assumeResidentBytes); from < to; {
 		f := l.files.Load().at(from)
 		if f == nil {
 			return false
@@ -91,19 +91,19 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		// Retired and closed under us: the cache opens the file once more.
 	}
 	key := base.FileKey{Start: int64(f.start)}
-	open := l.cold.Acquire(key)
+	open := l.fdCache.Acquire(key)
 	if open == nil {
 		file, err := l.fsys.OpenFile(f.path, os.O_RDONLY, 0)
 		if err != nil {
 			return err
 		}
 		adviseReads(file, l.set.ReadAhead)
-		open = l.cold.Insert(key, file)
+		open = l.fdCache.Insert(key, file)
 		if l.isDeleted(f.start) {
-			l.cold.Drop(key) // the cleaner's drop may have come before our insert
+			l.fdCache.Drop(key) // the cleaner's drop may have come before our insert
 		}
 	}
-	defer l.cold.Release(open)
+	defer l.fdCache.Release(open)
 	n, err := open.File.ReadAt(buf, at)
 	if n == len(buf) {
 		return nil

@@ -28,7 +28,7 @@ func (l *CommitLog) ReadRecord(dst []byte, phy message.PhyOffset, v *message.Vie
 	if errors.Is(err, message.ErrTornTail) && len(record) >= message.BlankBytes {
 		// Longer than the first read. A length is believed only if it can be one and the record claims this place.
 		size := int64(int32(binary.BigEndian.Uint32(record)))
-		if size <= l.set.SegmentBytes && size <= int64(end-phy) && format.NamesPosition(record, phy) {
+		if size <= l.set.SegmentBytes && size <= int64(end-phy) && format.HasPhyOffset(record, phy) {
 			if b, err = l.ReadAtMost(dst, phy, int(size)); err != nil {
 				return dst, err
 			}
@@ -36,7 +36,7 @@ func (l *CommitLog) ReadRecord(dst []byte, phy message.PhyOffset, v *message.Vie
 		}
 	}
 	if err == nil {
-		err = format.RecordFault(v, phy)
+		err = format.ValidateRecord(v, phy)
 	}
 	if err != nil {
 		return dst, fmt.Errorf("%w: %w", base.ErrNoRecord, err)

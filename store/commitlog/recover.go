@@ -41,7 +41,7 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 	// From the newest on: a crash in between must not leave a gap in front of those that are still there.
 	for _, f := range slices.Backward(table.files[keep:]) {
 		removed.Files++
-		if err := l.removeBehindEnd(f); err != nil {
+		if err := l.discardFile(f); err != nil {
 			return removed, err
 		}
 	}
@@ -60,7 +60,7 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 		return removed, err
 	}
 	at := int64(end - f.start)
-	n, err := base.CountCut(file, at, f.size)
+	n, err := base.DataLength(file, at, f.size)
 	if err == nil {
 		err = base.ZeroTail(file, at, f.size)
 	}
@@ -79,15 +79,15 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 	return removed, nil
 }
 
-// removeBehindEnd deletes a file that was made ahead and never used. One that holds something is moved out of the way
+// discardFile deletes a file that was made ahead and never used. One that holds something is moved out of the way
 // instead: what cannot be read here may still be worth something to somebody.
-func (l *CommitLog) removeBehindEnd(f *mappedFile) error {
+func (l *CommitLog) discardFile(f *mappedFile) error {
 	fsys := l.fsys
 	file, err := fsys.OpenFile(f.path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
-	n, err := base.CountCut(file, 0, min(f.size, format.ScanBlockBytes))
+	n, err := base.DataLength(file, 0, min(f.size, format.ScanBlockBytes))
 	file.Close()
 	if err != nil {
 		return err
@@ -173,5 +173,5 @@ func (l *CommitLog) Resume(p ResumePoint) {
 		l.mappedFrom.Store(int64(last.end()))
 	}
 	l.hotFrom.Store(max(int64(l.residentFrom), l.mappedFrom.Load()))
-	l.touch.touched = end
+	l.prefault.populated = end
 }

@@ -40,14 +40,14 @@ func (l *CommitLog) CloseSequences(seqs []*Sequence) (message.PhyOffset, message
 	for _, s := range seqs {
 		s.closed.Store(true)
 	}
-	return l.pos, l.lastStore, l.clearRefused(l.pos)
+	return l.pos, l.lastStore, l.zeroFailedWrite(l.pos)
 }
 
 // CloseSequencesIf closes each seqs[i] for which selected(i) is true. selected runs under the append lock. After an error none is closed.
 func (l *CommitLog) CloseSequencesIf(seqs []*Sequence, selected func(i int) bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.clearRefused(l.pos); err != nil {
+	if err := l.zeroFailedWrite(l.pos); err != nil {
 		return err
 	}
 	for i, s := range seqs {

@@ -57,7 +57,7 @@ func (l *CommitLog) syncSpan(from, target message.PhyOffset) error {
 			return base.ErrOutOfRange
 		}
 		to := min(target, f.end())
-		if err := f.syncRange(l.fsys, int64(from-f.start), int64(to-f.start), l.set.Direct); err != nil {
+		if err := f.syncRange(l.fsys, int64(from-f.start), int64(to-f.start), l.set.Pwrite); err != nil {
 			return err
 		}
 		from = to

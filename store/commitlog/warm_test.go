@@ -21,16 +21,16 @@ const warmSegment = 24 << 20 // larger than the toucher's window
 
 // pageWatch notes what is done to the pages of the log's files.
 type pageWatch struct {
-	mu       sync.Mutex
-	touched  map[string][]bool // by file, a value a page
-	dirty    int64             // touched by the warmer and not written yet
-	dirtyMax int64
-	locked   map[string]bool
-	tries    map[string]int // locks, by file
+	mu        sync.Mutex
+	populated map[string][]bool // by file, a value a page
+	dirty     int64             // touched by the warmer and not written yet
+	dirtyMax  int64
+	locked    map[string]bool
+	tries     map[string]int // locks, by file
 }
 
 func watchPages(x *faultfs.FS) *pageWatch {
-	w := &pageWatch{touched: map[string][]bool{}, locked: map[string]bool{}, tries: map[string]int{}}
+	w := &pageWatch{populated: map[string][]bool{}, locked: map[string]bool{}, tries: map[string]int{}}
 	x.Observe(func(e faultfs.Event) {
 		if !e.Done {
 			return
@@ -40,13 +40,13 @@ func watchPages(x *faultfs.FS) *pageWatch {
 		name := filepath.Base(e.Path)
 		switch e.Op {
 		case faultfs.OpPopulate:
-			if w.touched[name] == nil {
-				w.touched[name] = make([]bool, warmSegment/sysio.PageSize)
+			if w.populated[name] == nil {
+				w.populated[name] = make([]bool, warmSegment/sysio.PageSize)
 			}
 			for page := e.Off / sysio.PageSize; page*sysio.PageSize < e.Off+e.N; page++ {
-				w.touched[name][page] = true
+				w.populated[name][page] = true
 			}
-			if e.N > 0 && (name != format.FileName(0) || e.Off >= touchWindowBytes) {
+			if e.N > 0 && (name != format.FileName(0) || e.Off >= prefaultWindowBytes) {
 				w.dirty += e.N
 				w.dirtyMax = max(w.dirtyMax, w.dirty)
 			}
@@ -64,13 +64,13 @@ func watchPages(x *faultfs.FS) *pageWatch {
 	return w
 }
 
-func (w *pageWatch) untouched(name string) (n int) {
+func (w *pageWatch) unpopulated(name string) (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.touched[name] == nil {
+	if w.populated[name] == nil {
 		return warmSegment / sysio.PageSize
 	}
-	for _, yes := range w.touched[name] {
+	for _, yes := range w.populated[name] {
 		if !yes {
 			n++
 		}
@@ -90,7 +90,7 @@ func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 	}))
 	testutil.Eventually(t, "the background work", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
 	for _, name := range []string{format.FileName(0), format.FileName(warmSegment)} {
-		if n := w.untouched(name); n != 0 {
+		if n := w.unpopulated(name); n != 0 {
 			t.Errorf("%s: %d pages are not touched", name, n)
 		}
 	}
@@ -107,8 +107,8 @@ func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 	for l.Wrote() < warmSegment+1 {
 		appendBody(t, l, q, strings.Repeat("x", 1<<20))
 	}
-	l.warm.poke()
-	testutil.Eventually(t, "the background work", func() bool { return w.untouched(format.FileName(2*warmSegment)) == 0 })
+	l.prewrite.wake()
+	testutil.Eventually(t, "the background work", func() bool { return w.unpopulated(format.FileName(2*warmSegment)) == 0 })
 	w.mu.Lock()
 	if !w.locked[format.FileName(0)] {
 		t.Error("a file that is not durable was unlocked")
@@ -117,7 +117,7 @@ func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 	if _, err := l.Sync(l.Wrote()); err != nil {
 		t.Fatal(err)
 	}
-	l.warm.poke() // as the ticker does
+	l.prewrite.wake() // as the ticker does
 	testutil.Eventually(t, "the background work", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -130,10 +130,10 @@ func TestColdFilesAreTouchedInTheWindowOnly(t *testing.T) {
 	x := faultfs.New()
 	w := watchPages(x)
 	l := openLog(t, x, storetest.Settings("/s", func(set *base.Settings) { set.SegmentBytes = warmSegment }))
-	l.touch.poke()
-	const outside = (warmSegment - touchWindowBytes) / sysio.PageSize
-	testutil.Eventually(t, "the background work", func() bool { return w.untouched(format.FileName(0)) <= outside })
-	if n := w.untouched(format.FileName(0)); n != outside {
+	l.prefault.wake()
+	const outside = (warmSegment - prefaultWindowBytes) / sysio.PageSize
+	testutil.Eventually(t, "the background work", func() bool { return w.unpopulated(format.FileName(0)) <= outside })
+	if n := w.unpopulated(format.FileName(0)); n != outside {
 		t.Errorf("%d pages are not touched, want %d", n, outside)
 	}
 	if l.Warm() != (WarmStats{}) || len(w.tries) > 0 {
@@ -151,7 +151,7 @@ func TestRefusedLocksAreSaidOnce(t *testing.T) {
 	q := new(Sequence)
 	for l.Wrote() < 40*storetest.SegmentBytes {
 		appendBody(t, l, q, strings.Repeat("x", 1000))
-		l.warm.poke()
+		l.prewrite.wake()
 	}
 	testutil.Eventually(t, "the background work", func() bool {
 		w.mu.Lock()
@@ -191,13 +191,13 @@ func TestFailedWriteAheadEndsTheLog(t *testing.T) {
 	l, stop := openLoggedLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles), &lines)
 	testutil.Eventually(t, "the background work", failed.Load)
 	for range 100 {
-		l.warm.poke()
+		l.prewrite.wake()
 		appendBody(t, l, new(Sequence), "not durable")
 	}
 	if _, err := l.Sync(l.Wrote()); !errors.Is(err, syscall.EIO) {
 		t.Errorf("the log's sync: %v", err)
 	}
-	if err := l.Refusal(); !errors.Is(err, syscall.EIO) {
+	if err := l.AppendError(); !errors.Is(err, syscall.EIO) {
 		t.Errorf("further appends: %v", err)
 	}
 	stop()
@@ -213,13 +213,13 @@ func TestNothingIsWrittenAheadOnANearlyFullDisk(t *testing.T) {
 	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, func(set *base.Settings) { set.SegmentBytes = 2 * allocateStepBytes }))
 	f := l.files.Load().files[0]
 	testutil.Eventually(t, "the background work", func() bool { return f.allocated.Load() == allocateStepBytes })
-	w := newWarmer(l)
+	w := newPrewriter(l)
 	defer w.side.close()
 	if w.step() {
-		t.Errorf("written ahead to %d, %d of %d bytes have blocks", w.warmed.Load(), f.allocated.Load(), f.size)
+		t.Errorf("written ahead to %d, %d of %d bytes have blocks", w.written.Load(), f.allocated.Load(), f.size)
 	}
 	x.SetCapacity(0, 0)
-	l.alloc.poke()
+	l.alloc.wake()
 	testutil.Eventually(t, "the background work", func() bool { return f.allocated.Load() == f.size })
 	if !w.step() {
 		t.Error("nothing is written ahead although there is room")

@@ -12,9 +12,9 @@ import (
 )
 
 // Seal makes further appends to queues fail with ErrQueueGone and returns a tombstone that covers all their records. The queues accept units until Delete.
-func (t *Table) Seal(queues []*Queue) (datadir.Deletion, error) {
+func (t *Table) Seal(queues []*Queue) (datadir.Tombstone, error) {
 	end, stored, err := t.log.CloseSequences(sequences(queues))
-	return datadir.Deletion{At: end, Time: stored}, err
+	return datadir.Tombstone{At: end, Time: stored}, err
 }
 
 // SealEmpty seals those of queues whose messages have all been dispatched and have expired, marks them as gone and returns them.
@@ -66,7 +66,7 @@ func (t *Table) Delete(queues []*Queue, onRemoved func()) error {
 	if len(topics) > 0 {
 		failed = errors.Join(failed, t.fsys.SyncDir(t.set.QueueDir))
 	}
-	if len(topics) > 0 && t.extThere {
+	if len(topics) > 0 && t.hasExt {
 		failed = errors.Join(failed, t.fsys.SyncDir(t.set.ExtDir))
 	}
 	t.remove(removed)
@@ -91,7 +91,7 @@ func (q *Queue) removeFiles() error {
 		return err
 	}
 	fsys := q.table.fsys
-	entries, err := base.ReadDirIfThere(fsys, q.dir())
+	entries, err := base.ReadDirIfExists(fsys, q.dir())
 	if err != nil {
 		return err
 	}

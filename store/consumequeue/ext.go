@@ -17,19 +17,19 @@ import (
 )
 
 // queueExt is what a queue knows of its files in consumequeue_ext. Readers need nothing of it: a ConsumeQueue unit names its ext
-// unit by position. All but goneBelow is under Queue.writeMu.
+// unit by position. All but deletedBelow is under Queue.writeMu.
 //
 // What lies behind the ext unit that the queue's newest one names is nobody's: a crash, or a queue that was cut, leaves it. It is
 // cleared before the first unit of a run is written, since the original walks over ext files from unit to unit.
 type queueExt struct {
-	opened   bool
-	end      int64 // where the next unit goes, once it is opened
-	dirty    span  // written and not synced
-	newNames bool  // a file or folder was made or deleted since the last sync
-	failing  bool  // the last write failed, which was said
+	opened     bool
+	end        int64 // where the next unit goes, once it is opened
+	dirty      span  // written and not synced
+	dirChanged bool  // a file or folder was made or deleted since the last sync
+	failing    bool  // the last write failed, which was said
 
-	// goneBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
-	goneBelow atomic.Int64
+	// deletedBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
+	deletedBelow atomic.Int64
 }
 
 // span is a range of bytes.
@@ -144,7 +144,7 @@ func (q *Queue) openExt() error {
 		if start < end {
 			break
 		}
-		q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start, Ext: true})
+		q.table.fdCache.Drop(base.FileKey{Queue: q.key, Start: start, Ext: true})
 		if err := fsys.Remove(q.extPath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -155,13 +155,13 @@ func (q *Queue) openExt() error {
 			return err
 		}
 		err = base.ZeroTail(open.File, end-key.Start, fileBytes)
-		q.table.cold.Release(open)
+		q.table.fdCache.Release(open)
 		if err != nil {
 			return err
 		}
 		q.ext.dirty.add(end, end+1) // the zeros
 	}
-	q.ext.newNames = true // of a run that was killed perhaps
+	q.ext.dirChanged = true // of a run that was killed perhaps
 	q.ext.opened, q.ext.end = true, end
 	return nil
 }
@@ -192,7 +192,7 @@ func (q *Queue) newestExt() (int64, error) {
 
 // resolve puts tags codes in the place of addresses. Where the ext unit cannot be read the address stays: nobody knows the
 // tags then, and everybody may want the message (ConsumeQueue's iterator, 5.5.0).
-func (q *Queue) Resolve(units []format.Unit) {
+func (q *Queue) ResolveTags(units []format.Unit) {
 	for len(units) > 0 && !units[0].Tags.IsExtAddress() {
 		units = units[1:]
 	}
@@ -226,13 +226,13 @@ func (q *Queue) Resolve(units []format.Unit) {
 }
 
 // extReadBytes is how much to read at pos to have the units that follow, too: not more than room, nor than a block.
-func extReadBytes(units []format.Unit, pos, room int64) int64 {
-	limit := min(room, unitChunk*format.UnitBytes)
+func extReadBytes(units []format.Unit, pos, remaining int64) int64 {
+	limit := min(remaining, unitChunk*format.UnitBytes)
 	n := min(limit, format.ExtUnitBytes)
 	for i := range units {
 		if units[i].Tags.IsExtAddress() {
-			if behind := format.ExtPosition(units[i].Tags) - pos + format.ExtUnitBytes; behind <= limit {
-				n = max(n, behind)
+			if end := format.ExtPosition(units[i].Tags) - pos + format.ExtUnitBytes; end <= limit {
+				n = max(n, end)
 			}
 		}
 	}
@@ -252,16 +252,16 @@ func (q *Queue) ExtAt(pos int64) (format.ExtUnit, bool) {
 // readExt reads from one file, which it may end before b is full.
 func (q *Queue) readExt(b []byte, pos int64) (int, error) {
 	key := q.extKey(pos)
-	open := q.table.cold.Acquire(key)
+	open := q.table.fdCache.Acquire(key)
 	if open == nil {
 		// For writing as well: the cache may hand the descriptor to AppendUnits.
 		file, err := q.table.fsys.OpenFile(q.extPath(key.Start), os.O_RDWR, 0)
 		if err != nil {
 			return 0, err
 		}
-		open = q.keepOpen(key, file)
+		open = q.cacheFile(key, file)
 	}
-	defer q.table.cold.Release(open)
+	defer q.table.fdCache.Release(open)
 	b = b[:min(int64(len(b)), key.Start+q.table.set.ExtFileBytes-pos)]
 	n, err := open.File.ReadAt(b, pos-key.Start)
 	if err == io.EOF {
@@ -294,7 +294,7 @@ func (q *Queue) rewriteExt(units []format.Unit) error {
 }
 
 func (q *Queue) rewriteExtSpan(s span) error {
-	q.ext.newNames = q.ext.newNames || s.from < s.to
+	q.ext.dirChanged = q.ext.dirChanged || s.from < s.to
 	block := q.table.chunks.get()
 	defer q.table.chunks.put(block)
 	for s.from < s.to {
@@ -316,7 +316,7 @@ func (q *Queue) rewriteExtSpan(s span) error {
 // deleteExtBelowMin deletes the ext files that no unit from the queue's minimum on names (ConsumeQueueExt.truncateByMinAddress,
 // 5.5.0), oldest first, but never the newest one, and returns how many.
 func (q *Queue) deleteExtBelowMin() (n int, err error) {
-	if !q.table.extThere {
+	if !q.table.hasExt {
 		return 0, nil
 	}
 	starts, err := q.extFiles()
@@ -368,17 +368,17 @@ func (q *Queue) deleteExt(start int64) error {
 
 // removeExt deletes one file and sees to it that no descriptor of it stays in the cache. The caller holds writeMu.
 func (q *Queue) removeExt(start int64) error {
-	q.ext.goneBelow.Store(max(q.ext.goneBelow.Load(), start+q.table.set.ExtFileBytes)) // before the name goes, see keepOpen
+	q.ext.deletedBelow.Store(max(q.ext.deletedBelow.Load(), start+q.table.set.ExtFileBytes)) // before the name goes, see cacheFile
 	if err := q.table.fsys.Remove(q.extPath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start, Ext: true})
+	q.table.fdCache.Drop(base.FileKey{Queue: q.key, Start: start, Ext: true})
 	return nil
 }
 
 // removeExtFiles deletes the ext files of a queue, and their folder. The caller holds writeMu.
 func (q *Queue) removeExtFiles() error {
-	if !q.table.extThere {
+	if !q.table.hasExt {
 		return nil
 	}
 	starts, err := q.extFiles()
@@ -390,13 +390,13 @@ func (q *Queue) removeExtFiles() error {
 			return err
 		}
 	}
-	q.ext.opened, q.ext.newNames, q.ext.dirty = false, false, span{}
+	q.ext.opened, q.ext.dirChanged, q.ext.dirty = false, false, span{}
 	return base.RemoveDir(q.table.fsys, q.extDir())
 }
 
 // extFiles lists the starts of the queue's ext files.
 func (q *Queue) extFiles() ([]int64, error) {
-	entries, err := base.ReadDirIfThere(q.table.fsys, q.extDir())
+	entries, err := base.ReadDirIfExists(q.table.fsys, q.extDir())
 	var starts []int64
 	for _, e := range entries {
 		if start, ok := format.ParseFileName(e.Name); ok && !e.Dir {
@@ -419,8 +419,8 @@ func (q *Queue) extPath(start int64) string { return format.DataPath(q.extDir(),
 
 // lostExtUnits counts the units that name ext units in files that are not there, and returns the first such file. All units are read only where
 // one of the files between the queue's first and last ext unit is missing.
-func (q *Queue) LostExtUnits(last format.Unit, there map[string]bool) (n int64, first string, err error) {
-	oldest, _, err := q.realUnit(q.Min(), q.Max())
+func (q *Queue) LostExtUnits(last format.Unit, present map[string]bool) (n int64, first string, err error) {
+	oldest, _, err := q.nextNonBlank(q.Min(), q.Max())
 	if err != nil {
 		return 0, "", err
 	}
@@ -429,7 +429,7 @@ func (q *Queue) LostExtUnits(last format.Unit, there map[string]bool) (n int64, 
 	if oldest.Tags.IsExtAddress() {
 		from = min(from, q.extKey(format.ExtPosition(oldest.Tags)).Start)
 	}
-	for from <= newest && there[q.extPath(from)] {
+	for from <= newest && present[q.extPath(from)] {
 		from += q.table.set.ExtFileBytes
 	}
 	if from > newest {
@@ -445,7 +445,7 @@ func (q *Queue) LostExtUnits(last format.Unit, there map[string]bool) (n int64, 
 			if !u.Tags.IsExtAddress() || u.IsPreBlank() {
 				continue
 			}
-			if path := q.extPath(q.extKey(format.ExtPosition(u.Tags)).Start); !there[path] {
+			if path := q.extPath(q.extKey(format.ExtPosition(u.Tags)).Start); !present[path] {
 				if n++; n == 1 {
 					first = path
 				}

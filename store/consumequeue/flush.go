@@ -12,7 +12,7 @@ import (
 	"peregrine/store/internal/base"
 )
 
-func (t *Table) noteDirty(q *Queue) {
+func (t *Table) addDirty(q *Queue) {
 	t.dirtyMu.Lock()
 	t.dirtyQueues = append(t.dirtyQueues, q)
 	t.dirtyMu.Unlock()
@@ -60,14 +60,14 @@ func (q *Queue) flush(leastPages int64, dirs map[string]bool) error {
 	fileBytes := q.table.set.QueueFileBytes
 	if hi/sysio.PageSize-lo/sysio.PageSize < leastPages && hi/fileBytes == lo/fileBytes {
 		q.writeMu.Unlock()
-		q.table.noteDirty(q) // later
+		q.table.addDirty(q) // later
 		return nil
 	}
-	names := q.newNames && q.firstFile >= 0 // without files there may be no folder: recovery has ended a deletion
-	q.newNames, q.dirty = false, false
+	names := q.dirChanged && q.firstFile >= 0 // without files there may be no folder: recovery has ended a deletion
+	q.dirChanged, q.dirty = false, false
 	lo = max(lo, q.firstFile)
-	ext, extNames := q.ext.dirty, q.ext.newNames
-	q.ext.dirty, q.ext.newNames = span{}, false
+	ext, extNames := q.ext.dirty, q.ext.dirChanged
+	q.ext.dirty, q.ext.dirChanged = span{}, false
 	q.writeMu.Unlock()
 
 	if names {
@@ -94,15 +94,15 @@ func (q *Queue) flush(leastPages int64, dirs map[string]bool) error {
 		q.synced = max(q.synced, end)
 		return nil
 	}
-	q.newNames = q.newNames || names
-	q.ext.newNames = q.ext.newNames || extNames
+	q.dirChanged = q.dirChanged || names
+	q.ext.dirChanged = q.ext.dirChanged || extNames
 	q.ext.dirty.add(ext.from, ext.to)
 	q.markDirty()
 	return err
 }
 
 func (q *Queue) syncFile(key base.FileKey) error {
-	open := q.table.cold.Acquire(key)
+	open := q.table.fdCache.Acquire(key)
 	if open == nil {
 		file, err := q.table.fsys.OpenFile(q.path(key), os.O_RDWR, 0)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -111,9 +111,9 @@ func (q *Queue) syncFile(key base.FileKey) error {
 		if err != nil {
 			return err
 		}
-		open = q.keepOpen(key, file)
+		open = q.cacheFile(key, file)
 	}
-	defer q.table.cold.Release(open)
+	defer q.table.fdCache.Release(open)
 	return open.File.Datasync()
 }
 
@@ -124,6 +124,6 @@ func (t *Table) SyncFailed() bool { return t.syncFailed.Load() }
 func (q *Queue) markDirty() {
 	if !q.dirty {
 		q.dirty = true
-		q.table.noteDirty(q)
+		q.table.addDirty(q)
 	}
 }

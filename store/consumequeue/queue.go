@@ -20,24 +20,24 @@ type Queue struct {
 	seq commitlog.Sequence
 	// max publishes the end of the visible units, after they are in the file and in the ring.
 	max atomic.Int64
-	// own is the first unit that this run has written, -1 while there is none.
-	own atomic.Int64
+	// firstOwn is the first unit that this run has written, -1 while there is none.
+	firstOwn atomic.Int64
 	// min is the first unit whose record is still in the log.
 	min atomic.Int64
 	// gone says that the queue was deleted: nothing is stored in it any more, and asking the store again gives another one.
 	gone atomic.Bool
-	// goneBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
-	goneBelow atomic.Int64
-	// bornAt is where the log ended when the topic was deleted before: older records of this name are not the queue's.
-	bornAt message.PhyOffset
+	// deletedBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
+	deletedBelow atomic.Int64
+	// startOffset is where the log ended when the topic was deleted before: older records of this name are not the queue's.
+	startOffset message.PhyOffset
 
 	// writeMu makes AppendUnits and Flush exclusive per queue. Taken before ringMu, before CommitLog.mu.
-	writeMu   sync.Mutex
-	firstFile int64               // start byte of the oldest file, -1 without files
-	synced    message.QueueOffset // units below are durable, with the names of their files
-	dirty     bool                // in Store.dirtyQueues
-	newNames  bool                // a file or directory was made since the last sync
-	ext       queueExt
+	writeMu    sync.Mutex
+	firstFile  int64               // start byte of the oldest file, -1 without files
+	synced     message.QueueOffset // units below are durable, with the names of their files
+	dirty      bool                // in Store.dirtyQueues
+	dirChanged bool                // a file or directory was made since the last sync
+	ext        queueExt
 
 	// ringMu guards the two below. Short: a copy of units. Leaf.
 	ringMu sync.Mutex

@@ -122,7 +122,7 @@ func TestRingsShareABudget(t *testing.T) {
 	for range ringIdleTicks + 1 {
 		table.SweepRings()
 	}
-	if table.rings.short() {
+	if table.rings.nearlyFull() {
 		t.Errorf("idle rings keep %d bytes", table.rings.used.Load())
 	}
 	var q *Queue

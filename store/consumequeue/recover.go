@@ -15,19 +15,19 @@ import (
 // This file holds the operations that recovery needs. Except for Snapshot they take no lock: the queue must have no other user.
 
 // MarkCorrupt makes AppendUnits write a pre-blank unit for the record at phy.
-func (t *Table) MarkCorrupt(phy message.PhyOffset) { t.damaged[phy] = true }
+func (t *Table) MarkCorrupt(phy message.PhyOffset) { t.corrupt[phy] = true }
 
 // IsCorrupt reports whether MarkCorrupt was called for phy.
-func (t *Table) IsCorrupt(phy message.PhyOffset) bool { return t.damaged[phy] }
+func (t *Table) IsCorrupt(phy message.PhyOffset) bool { return t.corrupt[phy] }
 
 // SetRecoveredEnd records where the log ended at start-up. Records before end may already have a unit at a different offset.
 func (t *Table) SetRecoveredEnd(end message.PhyOffset) { t.recoveredEnd = end }
 
 // StartOffset returns the log offset of the topic's tombstone, or 0. Earlier records belong to a deleted generation of the topic.
-func (q *Queue) StartOffset() message.PhyOffset { return q.bornAt }
+func (q *Queue) StartOffset() message.PhyOffset { return q.startOffset }
 
 // ReloadTombstone updates StartOffset after the topic's tombstone has changed.
-func (q *Queue) ReloadTombstone() { q.bornAt = q.table.tombstones.Mark(q.topic) }
+func (q *Queue) ReloadTombstone() { q.startOffset = q.table.tombstones.StartOffset(q.topic) }
 
 // HasFiles reports whether the queue exists on disk.
 func (q *Queue) HasFiles() bool { return q.firstFile >= 0 }
@@ -44,7 +44,7 @@ func (q *Queue) FileLimit() message.QueueOffset {
 }
 
 // Restore sets the queue's offsets from the Snapshot of a clean shutdown.
-func (q *Queue) Restore(saved *datadir.SavedQueue) {
+func (q *Queue) Restore(saved *datadir.QueueState) {
 	q.firstFile = saved.FirstFile
 	q.setEnd(saved.Max)
 	q.seq.Reset(saved.Next)
@@ -52,10 +52,10 @@ func (q *Queue) Restore(saved *datadir.SavedQueue) {
 }
 
 // Snapshot returns the queue's entry for the state file. If running is set, its Max is the end of the durable units.
-func (q *Queue) Snapshot(running bool) (datadir.SavedQueue, error) {
+func (q *Queue) Snapshot(running bool) (datadir.QueueState, error) {
 	q.writeMu.Lock()
 	defer q.writeMu.Unlock()
-	saved := datadir.SavedQueue{Topic: q.topic, ID: q.id, FirstFile: q.firstFile, Min: q.Min(), Max: q.Max(), Next: q.Next()}
+	saved := datadir.QueueState{Topic: q.topic, ID: q.id, FirstFile: q.firstFile, Min: q.Min(), Max: q.Max(), Next: q.Next()}
 	if running {
 		saved.Max = min(q.synced, saved.Max)
 		return saved, nil
@@ -73,7 +73,7 @@ func (q *Queue) Snapshot(running bool) (datadir.SavedQueue, error) {
 // (ConsumeQueue.recover, 5.5.0), since a page in the middle may be missing. What lies behind a hole names records, but is no
 // part of the queue: see clearTails.
 func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
-	files = datadir.NewestRun(files, q.table.set.QueueFileBytes)
+	files = datadir.ContiguousSuffix(files, q.table.set.QueueFileBytes)
 	if len(files) == 0 {
 		return 0, nil
 	}
@@ -90,8 +90,8 @@ func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
 	}
 	var err error
 	from := max(first, limit-3*perFile)
-	if end, err = q.walkUnits(from, limit); err == nil && end == from && from > first {
-		end, err = q.walkUnits(first, limit)
+	if end, err = q.firstFree(from, limit); err == nil && end == from && from > first {
+		end, err = q.firstFree(first, limit)
 	}
 	if err != nil {
 		return 0, err
@@ -109,8 +109,8 @@ func (q *Queue) setEnd(end message.QueueOffset) {
 	q.ring.end, q.ring.count = end, 0
 }
 
-// walkUnits returns the first offset in [from, limit) without a valid unit, limit if there is none.
-func (q *Queue) walkUnits(from, limit message.QueueOffset) (message.QueueOffset, error) {
+// firstFree returns the first offset in [from, limit) without a valid unit, limit if there is none.
+func (q *Queue) firstFree(from, limit message.QueueOffset) (message.QueueOffset, error) {
 	buf := make([]format.Unit, unitChunk)
 	for from < limit {
 		n, err := q.ReadRaw(buf, from, limit)
@@ -196,7 +196,7 @@ func (q *Queue) ClearTail(limit message.QueueOffset) error {
 	}
 	// From the newest on: a crash in between must not leave a gap, behind which a start would look for the queue's beginning.
 	for last := stop - fileBytes; last >= start; last -= fileBytes {
-		q.table.cold.Drop(base.FileKey{Queue: q.key, Start: last})
+		q.table.fdCache.Drop(base.FileKey{Queue: q.key, Start: last})
 		if err := q.table.fsys.Remove(q.filePath(last)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -210,7 +210,7 @@ func (q *Queue) ClearTail(limit message.QueueOffset) error {
 func (q *Queue) TruncateTo(keep, limit message.QueueOffset) error {
 	q.Shorten(keep)
 	q.synced = min(q.synced, max(q.FirstStored(), keep-1))
-	q.newNames = true
+	q.dirChanged = true
 	q.markDirty()
 	if err := q.ClearTail(limit); err != nil {
 		return err
@@ -226,7 +226,7 @@ func (q *Queue) Reset(limit message.QueueOffset) error {
 	next := q.Next()
 	limit = max(limit, q.Max()-q.Max()%q.table.set.UnitsPerFile()+q.table.set.UnitsPerFile())
 	for start := q.firstFile; start < int64(limit)*format.UnitBytes; start += q.table.set.QueueFileBytes {
-		q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start})
+		q.table.fdCache.Drop(base.FileKey{Queue: q.key, Start: start})
 		if err := q.table.fsys.Remove(q.filePath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -245,23 +245,23 @@ func (q *Queue) Purge() error {
 	}
 	q.min.Store(0)
 	q.setEnd(0)
-	q.goneBelow.Store(0)
-	q.ext.goneBelow.Store(0)
+	q.deletedBelow.Store(0)
+	q.ext.deletedBelow.Store(0)
 	return nil
 }
 
 // rewriteUnits writes the units once more that name something at or behind from, and the pre-blank ones in front of them: the kernel
 // may hold their pages for clean after a sync that failed. They become durable with the next flush, before the checkpoint moves.
 func (q *Queue) RewriteUnits(from message.PhyOffset) error {
-	offset, err := q.FirstReadable(q.Min(), q.Max(), from)
+	offset, err := q.Search(q.Min(), q.Max(), from)
 	if err == nil {
-		offset, err = q.frontOfBlanks(offset)
+		offset, err = q.startOfBlanks(offset)
 	}
 	if err != nil || offset >= q.Max() {
 		return err
 	}
 	q.synced = min(q.synced, offset)
-	q.newNames = true
+	q.dirChanged = true
 	q.markDirty()
 	units := make([]format.Unit, unitChunk)
 	for offset < q.Max() {
@@ -280,8 +280,8 @@ func (q *Queue) RewriteUnits(from message.PhyOffset) error {
 	return nil
 }
 
-// frontOfBlanks returns where the run of pre-blank units begins that ends in front of offset, offset if there is none.
-func (q *Queue) frontOfBlanks(offset message.QueueOffset) (message.QueueOffset, error) {
+// startOfBlanks returns where the run of pre-blank units begins that ends in front of offset, offset if there is none.
+func (q *Queue) startOfBlanks(offset message.QueueOffset) (message.QueueOffset, error) {
 	const window = 64
 	buf := make([]format.Unit, window)
 	perFile := q.table.set.UnitsPerFile()

@@ -21,7 +21,7 @@ type unitRing struct {
 // ringBudget bounds the bytes of all rings.
 type ringBudget struct{ used atomic.Int64 }
 
-func (b *ringBudget) take(units int) bool {
+func (b *ringBudget) reserve(units int) bool {
 	n := int64(units) * ringUnitBytes
 	if b.used.Add(n) > ringBudgetBytes {
 		b.used.Add(-n)
@@ -30,10 +30,10 @@ func (b *ringBudget) take(units int) bool {
 	return true
 }
 
-func (b *ringBudget) give(units int) { b.used.Add(-int64(units) * ringUnitBytes) }
+func (b *ringBudget) release(units int) { b.used.Add(-int64(units) * ringUnitBytes) }
 
-// short tells whether idle rings should be given back.
-func (b *ringBudget) short() bool { return b.used.Load() > ringBudgetBytes/4*3 }
+// nearlyFull tells whether idle rings should be given back.
+func (b *ringBudget) nearlyFull() bool { return b.used.Load() > ringBudgetBytes/4*3 }
 
 // push adds units that begin at first. When first is not the end of the ring, the ring starts anew there.
 func (r *unitRing) push(first message.QueueOffset, units []format.Unit, budget *ringBudget) {
@@ -72,7 +72,7 @@ func (r *unitRing) grow(want int, budget *ringBudget) {
 		if size < ringUnitsMin {
 			return
 		}
-		if !budget.take(size - len(r.units)) {
+		if !budget.reserve(size - len(r.units)) {
 			continue
 		}
 		grown := make([]format.Unit, size)
@@ -101,13 +101,13 @@ func (r *unitRing) copyTo(dst []format.Unit, from message.QueueOffset) (n int, o
 
 // drop gives the memory back.
 func (r *unitRing) drop(budget *ringBudget) {
-	budget.give(len(r.units))
+	budget.release(len(r.units))
 	r.units, r.count = nil, 0
 }
 
 // sweepRings takes the memory of idle rings away when the budget is nearly used up.
 func (t *Table) SweepRings() {
-	if !t.rings.short() {
+	if !t.rings.nearlyFull() {
 		return
 	}
 	t.Each(func(q *Queue) bool {

@@ -28,7 +28,7 @@ func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.Q
 				continue
 			}
 			if m, err := q.table.log.ReadAt(prefix[:], unit.Phy); err == nil || m > 0 {
-				if stored, ok := message.StoreTimeOf(prefix[:m]); ok && format.NamesPosition(prefix[:m], unit.Phy) {
+				if stored, ok := message.StoreTimeOf(prefix[:m]); ok && format.HasPhyOffset(prefix[:m], unit.Phy) {
 					return stored, from + message.QueueOffset(i)
 				}
 			}

@@ -21,17 +21,17 @@ type Table struct {
 	set        base.Settings
 	logger     *slog.Logger
 	log        *commitlog.CommitLog
-	tombstones *datadir.DeletedTopics
+	tombstones *datadir.Tombstones
 	onCorrupt  func()
 
-	cold        *base.FileCache
+	fdCache     *base.FileCache
 	chunks      *chunkPool
 	extBatches  *extBatchPool
-	extThere    bool // consumequeue_ext may contain files
+	hasExt      bool // consumequeue_ext may contain files
 	extReadable bool // they have the configured size
 
 	// Set by recovery and read-only afterwards.
-	damaged      map[message.PhyOffset]bool // corrupt records in the middle of the log
+	corrupt      map[message.PhyOffset]bool // corrupt records in the middle of the log
 	recoveredEnd message.PhyOffset
 
 	seed    maphash.Seed
@@ -45,17 +45,17 @@ type Table struct {
 	dirtyMu     sync.Mutex // leaf lock
 	dirtyQueues []*Queue
 
-	rings  ringBudget
-	damage damageNotes // corruption that readers found after recovery
+	rings   ringBudget
+	reports corruptionReports // corruption that readers found after recovery
 }
 
 // NewTable returns an empty table. onCorrupt is called once, on the reader's goroutine, when Queue.ReadRecord first finds corruption.
 func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrupt func()) *Table {
 	t := &Table{
 		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones, onCorrupt: onCorrupt,
-		cold: env.Files, chunks: newChunkPool(), extBatches: newExtBatchPool(),
-		extThere: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtForeign,
-		damaged: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(),
+		fdCache: env.Files, chunks: newChunkPool(), extBatches: newExtBatchPool(),
+		hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
+		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(),
 	}
 	for i := range t.shards {
 		t.shards[i].Store(&map[string]*topicQueues{})
@@ -67,16 +67,16 @@ func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrup
 func (t *Table) Len() int { return int(t.count.Load()) }
 
 // HasExt reports whether units may point into consumequeue_ext.
-func (t *Table) HasExt() bool { return t.extThere }
+func (t *Table) HasExt() bool { return t.hasExt }
 
 // newQueue is called with mu held.
 func (t *Table) newQueue(topic string, id message.QueueID) *Queue {
 	t.lastKey++
-	q := &Queue{topic: topic, id: id, key: t.lastKey, table: t, firstFile: -1, bornAt: t.tombstones.Mark(topic)}
+	q := &Queue{topic: topic, id: id, key: t.lastKey, table: t, firstFile: -1, startOffset: t.tombstones.StartOffset(topic)}
 	if !format.TopicCanBeStored(topic) || id < 0 {
 		q.seq.Disable()
 	}
-	q.own.Store(-1)
+	q.firstOwn.Store(-1)
 	return q
 }
 

@@ -18,12 +18,12 @@ func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffs
 	if from >= end {
 		return from, from, nil
 	}
-	first, at, err := q.realUnit(from, end)
+	first, at, err := q.nextNonBlank(from, end)
 	if err == nil && at == from && first.Phy >= minPhy {
 		return from, from, nil
 	}
 	if err == nil {
-		to, err = q.FirstReadable(from, end, minPhy)
+		to, err = q.Search(from, end, minPhy)
 	}
 	if err != nil {
 		return from, from, err
@@ -38,12 +38,12 @@ func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffs
 }
 
 // firstReadable returns the first offset in [low, end) whose record lies at or behind minPhy, end if there is none.
-func (q *Queue) FirstReadable(low, end message.QueueOffset, minPhy message.PhyOffset) (message.QueueOffset, error) {
+func (q *Queue) Search(low, end message.QueueOffset, minPhy message.PhyOffset) (message.QueueOffset, error) {
 	// Positions grow within a queue. A pre-blank unit counts like the next real one.
 	high := end
 	for low < high {
 		mid := low + (high-low)/2
-		u, at, err := q.realUnit(mid, end)
+		u, at, err := q.nextNonBlank(mid, end)
 		if err != nil {
 			return 0, err
 		}
@@ -53,12 +53,12 @@ func (q *Queue) FirstReadable(low, end message.QueueOffset, minPhy message.PhyOf
 			low = at + 1
 		}
 	}
-	_, at, err := q.realUnit(low, end)
+	_, at, err := q.nextNonBlank(low, end)
 	return at, err
 }
 
-// realUnit returns the first unit in [from, end) that names a record, and its offset; end when there is none.
-func (q *Queue) realUnit(from, end message.QueueOffset) (format.Unit, message.QueueOffset, error) {
+// nextNonBlank returns the first unit in [from, end) that names a record, and its offset; end when there is none.
+func (q *Queue) nextNonBlank(from, end message.QueueOffset) (format.Unit, message.QueueOffset, error) {
 	var buf [64]format.Unit
 	for n := 1; from < end; n = len(buf) { // one first: mostly that is enough
 		got, err := q.ReadRaw(buf[:n], from, end)
@@ -110,10 +110,10 @@ func (q *Queue) deleteOldest() (bool, error) {
 // removeFile deletes one file of the queue and sees to it that no descriptor of it stays in the cache. The caller holds
 // writeMu.
 func (q *Queue) removeFile(start int64) error {
-	q.goneBelow.Store(max(q.goneBelow.Load(), start+q.table.set.QueueFileBytes)) // before the name goes, see keepOpen
+	q.deletedBelow.Store(max(q.deletedBelow.Load(), start+q.table.set.QueueFileBytes)) // before the name goes, see cacheFile
 	if err := q.table.fsys.Remove(q.filePath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	q.table.cold.Drop(base.FileKey{Queue: q.key, Start: start})
+	q.table.fdCache.Drop(base.FileKey{Queue: q.key, Start: start})
 	return nil
 }

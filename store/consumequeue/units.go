@@ -47,12 +47,12 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	if q.gone.Load() {
 		return nil
 	}
-	for len(units) > 0 && units[0].Phy < q.bornAt {
+	for len(units) > 0 && units[0].Phy < q.startOffset {
 		units, first = units[1:], first+1
 	}
 	if len(units) > 0 && units[0].Phy < q.table.recoveredEnd && first >= q.Max() {
 		var err error
-		if first, units, err = q.passNamed(first, units); err != nil {
+		if first, units, err = q.skipShifted(first, units); err != nil {
 			return err
 		}
 	}
@@ -72,15 +72,15 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	if len(units) == 0 {
 		return nil
 	}
-	if len(q.table.damaged) > 0 {
-		units = q.table.hideDamaged(units)
+	if len(q.table.corrupt) > 0 {
+		units = q.table.maskCorrupt(units)
 	}
 	if first > end {
 		if err := q.fillGap(end, first); err != nil {
 			return err
 		}
 	}
-	if err := q.writeNamed(first, units); err != nil {
+	if err := q.writeWithExt(first, units); err != nil {
 		return err
 	}
 	nothingBelow := q.Min() == end
@@ -91,14 +91,14 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	return nil
 }
 
-// writeNamed writes units, with ext files their ext units before them.
-func (q *Queue) writeNamed(first message.QueueOffset, units []format.Unit) error {
+// writeWithExt writes units, with ext files their ext units before them.
+func (q *Queue) writeWithExt(first message.QueueOffset, units []format.Unit) error {
 	if !q.table.set.ExtWrite {
 		return q.write(first, units, len(units))
 	}
 	b := q.table.extBatches.get()
 	defer q.table.extBatches.put(b)
-	named, err := q.writeExt(units, b)
+	stored, err := q.writeExt(units, b)
 	switch {
 	case errors.Is(err, base.ErrDiskFull):
 		return err
@@ -107,18 +107,18 @@ func (q *Queue) writeNamed(first message.QueueOffset, units []format.Unit) error
 		return q.write(first, units, len(units))
 	}
 	q.ext.failing = false
-	if err := q.write(first, named, len(named)); err != nil {
+	if err := q.write(first, stored, len(stored)); err != nil {
 		return err
 	}
 	q.ext.end = b.end
 	return nil
 }
 
-// hideDamaged puts pre-blank units in the place of those that name damaged records: the offset stays occupied, nothing is shown.
-func (t *Table) hideDamaged(units []format.Unit) []format.Unit {
+// maskCorrupt puts pre-blank units in the place of those that name damaged records: the offset stays occupied, nothing is shown.
+func (t *Table) maskCorrupt(units []format.Unit) []format.Unit {
 	var copied []format.Unit
 	for i, u := range units {
-		if !t.damaged[u.Phy] || u.IsPreBlank() {
+		if !t.corrupt[u.Phy] || u.IsPreBlank() {
 			continue
 		}
 		if copied == nil {
@@ -139,8 +139,8 @@ func (q *Queue) publish(first message.QueueOffset, units []format.Unit) {
 	q.ringMu.Lock()
 	q.ring.push(first, units, &q.table.rings)
 	q.idle = 0
-	if q.own.Load() < 0 {
-		q.own.Store(int64(first))
+	if q.firstOwn.Load() < 0 {
+		q.firstOwn.Store(int64(first))
 	}
 	q.max.Store(int64(end))
 	q.ringMu.Unlock()
@@ -192,33 +192,33 @@ func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 		return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, q.path(key), err)
 	}
 	_, err = open.File.WriteAt(p, at)
-	q.table.cold.Release(open)
+	q.table.fdCache.Release(open)
 	if err == nil {
 		return nil
 	}
 	if sysio.IsNoSpace(err) {
-		return base.NoSpace(q.table.fsys, q.path(key), q.table.set.Now().WarnPct, err)
+		return base.DiskFull(q.table.fsys, q.path(key), q.table.set.Current().WarnPct, err)
 	}
 	return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, q.path(key), err)
 }
 
 // openToWrite returns a file of the queue, full length, which it makes if need be. The caller releases it.
-func (q *Queue) openToWrite(key base.FileKey) (*base.OpenFile, error) {
-	open := q.table.cold.Acquire(key)
+func (q *Queue) openToWrite(key base.FileKey) (*base.CachedFile, error) {
+	open := q.table.fdCache.Acquire(key)
 	if open == nil {
 		file, err := q.openForWriting(key)
 		if err != nil {
 			return nil, err
 		}
-		open = q.keepOpen(key, file)
+		open = q.cacheFile(key, file)
 	}
 	// Whoever reads or syncs may have opened one whose length could not be set.
-	if !open.Whole {
-		if err := q.fillLength(open.File, key.Ext); err != nil {
-			q.table.cold.Release(open)
+	if !open.FullLength {
+		if err := q.ensureLength(open.File, key.Ext); err != nil {
+			q.table.fdCache.Release(open)
 			return nil, err
 		}
-		open.Whole = true
+		open.FullLength = true
 	}
 	return open, nil
 }
@@ -231,9 +231,9 @@ func (q *Queue) openForWriting(key base.FileKey) (sysio.File, error) {
 		return file, err
 	}
 	if key.Ext {
-		q.ext.newNames = true
+		q.ext.dirChanged = true
 	} else {
-		q.newNames = true
+		q.dirChanged = true
 	}
 	file, err = fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -244,8 +244,8 @@ func (q *Queue) openForWriting(key base.FileKey) (sysio.File, error) {
 	return file, err
 }
 
-// fillLength gives a short file the length of its kind.
-func (q *Queue) fillLength(file sysio.File, ext bool) error {
+// ensureLength gives a short file the length of its kind.
+func (q *Queue) ensureLength(file sysio.File, ext bool) error {
 	length := q.table.set.QueueFileBytes
 	if ext {
 		length = q.table.set.ExtFileBytes
@@ -265,7 +265,7 @@ func (q *Queue) ReadUnits(dst []format.Unit, from message.QueueOffset) (int, err
 		return 0, fmt.Errorf("%w: %s-%d has %d to %d, asked for %d", base.ErrOutOfRange, q.topic, q.id, q.Min(), q.Max(), from)
 	}
 	n, err := q.ReadRaw(dst, from, q.Max())
-	q.Resolve(dst[:n])
+	q.ResolveTags(dst[:n])
 	if err != nil && from < q.Min() {
 		return 0, fmt.Errorf("%w: %s-%d now begins at %d, asked for %d", base.ErrOutOfRange, q.topic, q.id, q.Min(), from)
 	}
@@ -277,15 +277,15 @@ func (q *Queue) ReadUnits(dst []format.Unit, from message.QueueOffset) (int, err
 // records yet (ReadRecord does). Any goroutine.
 // hot: 0 allocs, one preadv2, the lock of the open files
 func (q *Queue) CachedUnits(dst []format.Unit, from message.QueueOffset) int {
-	if own := q.own.Load(); own < 0 || int64(from) < own || from < q.Min() {
+	if firstOwn := q.firstOwn.Load(); firstOwn < 0 || int64(from) < firstOwn || from < q.Min() {
 		return 0
 	}
-	key, at, n := q.place(len(dst), from, q.Max())
-	open := q.table.cold.Acquire(key)
+	key, at, n := q.locate(len(dst), from, q.Max())
+	open := q.table.fdCache.Acquire(key)
 	if open == nil {
 		return 0
 	}
-	defer q.table.cold.ReleaseAside(open)
+	defer q.table.fdCache.ReleaseAsync(open)
 	buf := q.table.chunks.get()
 	defer q.table.chunks.put(buf)
 	n = open.File.ReadCachedAt(buf[:min(n, unitChunk)*format.UnitBytes], at) / format.UnitBytes
@@ -297,43 +297,43 @@ func (q *Queue) CachedUnits(dst []format.Unit, from message.QueueOffset) int {
 	return n
 }
 
-// place is the file that holds unit from, where in it, and how many of want units it has below end.
-func (q *Queue) place(want int, from, end message.QueueOffset) (key base.FileKey, at int64, n int) {
+// locate is the file that holds unit from, where in it, and how many of want units it has below end.
+func (q *Queue) locate(want int, from, end message.QueueOffset) (key base.FileKey, at int64, n int) {
 	fileBytes := q.table.set.QueueFileBytes
 	off := int64(from) * format.UnitBytes
 	at = off % fileBytes
 	return base.FileKey{Queue: q.key, Start: off - at}, at, int(max(0, min(int64(want), int64(end-from), (fileBytes-at)/format.UnitBytes)))
 }
 
-// keepOpen puts an open file of the queue into the cache, for the time of its use only if it was deleted meanwhile.
-func (q *Queue) keepOpen(key base.FileKey, file sysio.File) *base.OpenFile {
-	open := q.table.cold.Insert(key, file)
-	goneBelow := &q.goneBelow
+// cacheFile puts an open file of the queue into the cache, for the time of its use only if it was deleted meanwhile.
+func (q *Queue) cacheFile(key base.FileKey, file sysio.File) *base.CachedFile {
+	open := q.table.fdCache.Insert(key, file)
+	deletedBelow := &q.deletedBelow
 	if key.Ext {
-		goneBelow = &q.ext.goneBelow
+		deletedBelow = &q.ext.deletedBelow
 	}
-	if key.Start < goneBelow.Load() {
-		q.table.cold.Drop(key)
+	if key.Start < deletedBelow.Load() {
+		q.table.fdCache.Drop(key)
 	}
 	return open
 }
 
 // ReadRaw is ReadUnits with a given end, for recovery too: addresses of ext units stay as they are.
 func (q *Queue) ReadRaw(dst []format.Unit, from, end message.QueueOffset) (int, error) {
-	key, at, n := q.place(len(dst), from, end)
+	key, at, n := q.locate(len(dst), from, end)
 	if n == 0 {
 		return 0, nil
 	}
-	open := q.table.cold.Acquire(key)
+	open := q.table.fdCache.Acquire(key)
 	if open == nil {
 		// For writing as well: the cache may hand the descriptor to AppendUnits.
 		file, err := q.table.fsys.OpenFile(q.path(key), os.O_RDWR, 0)
 		if err != nil {
 			return 0, err
 		}
-		open = q.keepOpen(key, file)
+		open = q.cacheFile(key, file)
 	}
-	defer q.table.cold.Release(open)
+	defer q.table.fdCache.Release(open)
 	buf := q.table.chunks.get()
 	defer q.table.chunks.put(buf)
 	for done := 0; done < n; {
@@ -367,9 +367,9 @@ func (q *Queue) path(key base.FileKey) string {
 	return q.filePath(key.Start)
 }
 
-// passNamed drops the leading units of records that a queue has already, at other offsets: the original has shifted their units.
+// skipShifted drops the leading units of records that a queue has already, at other offsets: the original has shifted their units.
 // Only records that recovery found can be such; the caller holds writeMu.
-func (q *Queue) passNamed(first message.QueueOffset, units []format.Unit) (message.QueueOffset, []format.Unit, error) {
+func (q *Queue) skipShifted(first message.QueueOffset, units []format.Unit) (message.QueueOffset, []format.Unit, error) {
 	for o := q.Max() - 1; o >= q.Min(); o-- {
 		var one [1]format.Unit
 		if _, err := q.ReadUnits(one[:], o); err != nil { // from memory, mostly

@@ -23,7 +23,7 @@ func ReadCheckpoint(fsys sysio.FS, path string) (format.Checkpoint, error) {
 		return format.Checkpoint{}, err
 	}
 	defer f.Close()
-	var b [format.CheckpointUsed]byte
+	var b [format.CheckpointFieldBytes]byte
 	if _, err := f.ReadAt(b[:], 0); err == io.EOF {
 		return format.Checkpoint{}, nil
 	} else if err != nil {
@@ -57,7 +57,7 @@ func openCheckpoint(fsys sysio.FS, path string, fields format.Checkpoint) (*Chec
 }
 
 // now returns what the file holds.
-func (c *Checkpoint) Now() format.Checkpoint {
+func (c *Checkpoint) Written() format.Checkpoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.written
@@ -74,15 +74,15 @@ func (c *Checkpoint) SetLogics(storeTime message.Millis, phy message.PhyOffset) 
 
 // cutTo takes the queue fields back to from when they name something at or behind the end of the log, durably: the record that will
 // lie there has no unit yet.
-func (c *Checkpoint) CutTo(end, from message.PhyOffset, newest message.Millis) error {
+func (c *Checkpoint) ClampTo(end, from message.PhyOffset, newest message.Millis) error {
 	c.mu.Lock()
-	behind := c.fields.LogicsPhysicalOffset >= end && c.fields.LogicsPhysicalOffset > from
-	if behind {
+	pastEnd := c.fields.LogicsPhysicalOffset >= end && c.fields.LogicsPhysicalOffset > from
+	if pastEnd {
 		c.fields.LogicsPhysicalOffset = from
 		c.fields.LogicsMsgTimestamp = min(c.fields.LogicsMsgTimestamp, newest)
 	}
 	c.mu.Unlock()
-	if !behind {
+	if !pastEnd {
 		return nil
 	}
 	return c.Save(true)
@@ -107,15 +107,15 @@ func (c *Checkpoint) Replace(fields format.Checkpoint) error {
 }
 
 // forgetBehind sets times later than newest to 0, durably.
-func (c *Checkpoint) ForgetBehind(newest message.Millis) (forgot bool, err error) {
+func (c *Checkpoint) ClearTimesAfter(newest message.Millis) (cleared bool, err error) {
 	c.mu.Lock()
 	for _, t := range []*message.Millis{&c.fields.PhysicMsgTimestamp, &c.fields.LogicsMsgTimestamp, &c.fields.IndexMsgTimestamp} {
 		if *t > newest {
-			*t, forgot = 0, true
+			*t, cleared = 0, true
 		}
 	}
 	c.mu.Unlock()
-	if !forgot {
+	if !cleared {
 		return false, nil
 	}
 	return true, c.Save(true)
@@ -152,7 +152,7 @@ func (c *Checkpoint) Save(durable bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.fields != c.written {
-		var b [format.CheckpointUsed]byte
+		var b [format.CheckpointFieldBytes]byte
 		c.fields.Encode(b[:])
 		if _, err := c.file.WriteAt(b[:], 0); err != nil {
 			return err

@@ -16,7 +16,7 @@ type Dir struct {
 	Layout     *Layout // the contents at the time of Open
 	Run        uint64  // identifies this run in the lock file and in the state file
 	Checkpoint *Checkpoint
-	Tombstones *DeletedTopics
+	Tombstones *Tombstones
 
 	locks io.Closer
 }
@@ -36,7 +36,7 @@ func Open(env base.Env) (*Dir, error) {
 		_ = locks.Close()
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	tombstones := &DeletedTopics{fsys: env.FS, root: root, marks: maps.Clone(lay.Deleted)}
+	tombstones := &Tombstones{fsys: env.FS, root: root, byTopic: maps.Clone(lay.Tombstones)}
 	return &Dir{Layout: lay, Run: run, Checkpoint: cp, Tombstones: tombstones, locks: locks}, nil
 }
 
@@ -79,7 +79,7 @@ func claim(fsys sysio.FS, set base.Settings) (held closers, lay *Layout, run uin
 		err = markRunning(fsys, set.Root)
 	}
 	if err == nil {
-		run, err = markRun(fsys, set.Root, lay)
+		run, err = writeRunID(fsys, set.Root, lay)
 	}
 	_, logMissing := fsys.Stat(set.LogDir)
 	dirs := []string{set.LogDir, set.QueueDir}

@@ -17,21 +17,21 @@ import (
 
 // layout is what a look at a directory found. Looking changes nothing.
 type Layout struct {
-	rootExists bool
-	Crashed    bool   // the abort file is there
-	Run        uint64 // in the lock file, see readRun
-	Log        []DataFile
-	Queues     []QueueDir
-	Ext        []QueueDir // in consumequeue_ext; nil without that folder
-	ExtForeign bool       // they have another size than the configured one
-	Index      []indexInfo
-	Checkpoint format.Checkpoint
-	Deleted    map[string]Deletion // topics, see deletedTopics
+	rootExists   bool
+	Crashed      bool   // the abort file is there
+	Run          uint64 // in the lock file, see readRunID
+	Log          []DataFile
+	Queues       []QueueDir
+	Ext          []QueueDir // in consumequeue_ext; nil without that folder
+	ExtWrongSize bool       // they have another size than the configured one
+	Index        []indexInfo
+	Checkpoint   format.Checkpoint
+	Tombstones   map[string]Tombstone // topics, see deletedTopics
 	// deletedLost says that the list of these was damaged or away, so that it may lack some; deletedDamaged are the files that were.
-	DeletedLost    bool
-	DeletedDamaged []string
-	Warnings       []string
-	repairable     error // the first thing that a start refuses and a repair mends
+	TombstonesLost        bool
+	CorruptTombstoneFiles []string
+	Warnings              []string
+	repairable            error // the first thing that a start refuses and a repair mends
 }
 
 // dataFile is a file of the log or of a queue.
@@ -55,7 +55,7 @@ func (lay *Layout) warn(format string, args ...any) {
 // inspect looks at a store directory and refuses, with a RefusedError, what this program cannot take over.
 func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 	lay := &Layout{}
-	entries, err := base.ReadDirIfThere(fsys, set.Root)
+	entries, err := base.ReadDirIfExists(fsys, set.Root)
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
@@ -65,30 +65,30 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 			lay.Crashed = true
 		}
 	}
-	lay.Run = readRun(fsys, set.Root)
-	if err := refuseWrongKinds(fsys, set); err != nil {
+	lay.Run = readRunID(fsys, set.Root)
+	if err := checkFileTypes(fsys, set); err != nil {
 		return nil, err
 	}
-	if err := lay.inspectForeignKinds(fsys, set, entries); err != nil {
+	if err := lay.checkUnsupported(fsys, set, entries); err != nil {
 		return nil, err
 	}
 	if lay.Checkpoint, err = ReadCheckpoint(fsys, filepath.Join(set.Root, format.CheckpointName)); err != nil {
 		return nil, fmt.Errorf("store: read the checkpoint: %w", err)
 	}
-	if err := lay.inspectDeleted(fsys, set); err != nil {
+	if err := lay.readTombstones(fsys, set); err != nil {
 		return nil, err
 	}
-	for _, look := range []func(sysio.FS, base.Settings) error{lay.inspectLog, lay.refuseSwapped, lay.inspectQueues, lay.inspectExt, lay.inspectIndex, lay.refuseLostLog} {
-		if err := lay.unlessRepairable(look(fsys, set)); err != nil {
+	for _, check := range []func(sysio.FS, base.Settings) error{lay.inspectLog, lay.checkFileNames, lay.inspectQueues, lay.inspectExt, lay.inspectIndex, lay.checkLogPresent} {
+		if err := lay.deferRepairable(check(fsys, set)); err != nil {
 			return nil, err
 		}
 	}
-	lay.noteCheckpoint(fsys, filepath.Join(set.Root, format.CheckpointName))
+	lay.warnMissingCheckpoint(fsys, filepath.Join(set.Root, format.CheckpointName))
 	return lay, lay.repairable
 }
 
-// noteCheckpoint names a checkpoint that a log with files should have, and that says nothing.
-func (lay *Layout) noteCheckpoint(fsys sysio.FS, path string) {
+// warnMissingCheckpoint names a checkpoint that a log with files should have, and that says nothing.
+func (lay *Layout) warnMissingCheckpoint(fsys sysio.FS, path string) {
 	if len(lay.Log) == 0 {
 		return
 	}
@@ -96,13 +96,13 @@ func (lay *Layout) noteCheckpoint(fsys sysio.FS, path string) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		lay.warn("%s is missing: a new one is made out of the log", path)
-	case err == nil && info.Size < format.CheckpointUsed:
+	case err == nil && info.Size < format.CheckpointFieldBytes:
 		lay.warn("%s has %d bytes of %d: a new one is made out of the log", path, info.Size, format.CheckpointBytes)
 	}
 }
 
-// unlessRepairable keeps what a repair mends for the end: what it does not mend goes first, so that no repair begins in vain.
-func (lay *Layout) unlessRepairable(err error) error {
+// deferRepairable keeps what a repair mends for the end: what it does not mend goes first, so that no repair begins in vain.
+func (lay *Layout) deferRepairable(err error) error {
 	if !base.Repairable(err) {
 		return err
 	}
@@ -112,14 +112,14 @@ func (lay *Layout) unlessRepairable(err error) error {
 	return nil
 }
 
-// refuseWrongKinds refuses files where folders are expected, and the other way round.
-func refuseWrongKinds(fsys sysio.FS, set base.Settings) error {
+// checkFileTypes refuses files where folders are expected, and the other way round.
+func checkFileTypes(fsys sysio.FS, set base.Settings) error {
 	for _, dir := range []string{set.LogDir, set.QueueDir, set.ExtDir, set.IndexDir, filepath.Join(set.Root, configDirName)} {
 		if info, err := fsys.Stat(dir); err == nil && !info.Dir {
 			return base.Refuse(dir, "this is a file, expected is a folder: move it away, or bring the folder back")
 		}
 	}
-	for _, name := range []string{format.CheckpointName, AbortName, LockName, StateName, DeletedName} {
+	for _, name := range []string{format.CheckpointName, AbortName, LockName, StateName, TombstonesName} {
 		path := filepath.Join(set.Root, name)
 		if info, err := fsys.Stat(path); err == nil && info.Dir {
 			return base.Refuse(path, "this is a folder, expected is a file: move it away; without the file %s", withoutFile[name])
@@ -134,7 +134,7 @@ var withoutFile = map[string]string{
 	AbortName:             "a start takes the last run for one that stopped cleanly",
 	LockName:              "a start makes a new one",
 	StateName:             "a start looks at all of the log once",
-	DeletedName:           "its copy is used, and what the log tells of deleted topics",
+	TombstonesName:        "its copy is used, and what the log tells of deleted topics",
 }
 
 // inspectLog lists the CommitLog's files. They must be contiguous and of the configured size. The last file that holds anything may
@@ -148,18 +148,18 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 	}
 	for i, f := range files {
 		if f.Size > set.SegmentBytes {
-			return refuseLength(set, files, f)
+			return wrongLengthError(set, files, f)
 		}
 		if f.Size < set.SegmentBytes {
-			last, err := nothingWritten(fsys, files[i+1:])
+			last, err := allEmpty(fsys, files[i+1:])
 			switch {
 			case err != nil:
 				return fmt.Errorf("store: %w", err)
 			case !last && f.Size == 0 && lay.Crashed && f.Start >= int64(lay.Checkpoint.LogicsPhysicalOffset) && !openedThisBoot(fsys, set.Root):
 			case !last:
-				err = lay.unlessRepairable(refuseLength(set, files, f))
+				err = lay.deferRepairable(wrongLengthError(set, files, f))
 			case len(files) == 1 && f.Size > 0:
-				err = refuseOtherSize(fsys, set, f)
+				err = checkShortOnlyFile(fsys, set, f)
 			}
 			if err != nil {
 				return err
@@ -170,7 +170,7 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 		}
 		if f.Start%set.SegmentBytes != 0 {
 			advice := "the file does not belong there: move it away"
-			if made := madeWith(files); made > 0 {
+			if made := commonSize(files); made > 0 {
 				advice = fmt.Sprintf("the directory was made with mappedFileSizeCommitLog=%d: configure that", made)
 			}
 			return base.Refuse(f.Path, "the file's name is no multiple of mappedFileSizeCommitLog=%d; %s", set.SegmentBytes, advice)
@@ -186,7 +186,7 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 
 // dataFiles lists the files of a data directory by start. Everything else in it is left alone with a warning.
 func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
-	entries, err := base.ReadDirIfThere(fsys, dir)
+	entries, err := base.ReadDirIfExists(fsys, dir)
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
@@ -210,9 +210,9 @@ func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
 }
 
 // inspectQueues lists the ConsumeQueue files. A size that cannot be right is refused, because reading with wrong geometry would mix up
-// offsets: see judgeQueueSizes.
+// offsets: see checkQueueSizes.
 func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
-	topics, err := base.ReadDirIfThere(fsys, set.QueueDir)
+	topics, err := base.ReadDirIfExists(fsys, set.QueueDir)
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
@@ -223,7 +223,7 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 				return base.Refuse(path, "these are RocksDB consume queues (storeType=defaultRocksDB), which peregrine does not read")
 			}
 			if isTopicName(t.Name) {
-				return base.Refuse(path, "%s", noTopicFolder)
+				return base.Refuse(path, "%s", notTopicDir)
 			}
 			lay.warn("%s is not a topic and is ignored", path)
 			continue
@@ -235,7 +235,7 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 		for _, e := range ids {
 			id, err := strconv.ParseInt(e.Name, 10, 32)
 			if !e.Dir && err == nil {
-				return base.Refuse(filepath.Join(path, e.Name), "%s", noQueueFolder)
+				return base.Refuse(filepath.Join(path, e.Name), "%s", notQueueDir)
 			}
 			if err != nil {
 				lay.warn("%s is not a queue and is ignored", filepath.Join(path, e.Name))
@@ -246,13 +246,13 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 			}
 		}
 	}
-	return lay.judgeQueueSizes(set)
+	return lay.checkQueueSizes(set)
 }
 
 // What a start would make a folder of, and cannot.
 const (
-	noTopicFolder = "this is a file, expected is the folder of a topic: move it away; without the folder its queues are made again from the log"
-	noQueueFolder = "this is a file, expected is the folder of a queue: move it away; without the folder the queue is made again from the log"
+	notTopicDir = "this is a file, expected is the folder of a topic: move it away; without the folder its queues are made again from the log"
+	notQueueDir = "this is a file, expected is the folder of a queue: move it away; without the folder the queue is made again from the log"
 )
 
 // isTopicName tells whether clients can make a topic of that name (TopicValidator, 5.5.0): then its folder has to go there.
@@ -282,7 +282,7 @@ func (lay *Layout) inspectQueue(fsys sysio.FS, set base.Settings, topic string, 
 }
 
 // newestRun returns the last files without a gap between them.
-func NewestRun(files []DataFile, size int64) []DataFile {
+func ContiguousSuffix(files []DataFile, size int64) []DataFile {
 	for i := len(files) - 1; i > 0; i-- {
 		if files[i-1].Start+size != files[i].Start {
 			return files[i:]

@@ -14,7 +14,7 @@ import (
 // inspectExt lists consumequeue_ext. Positions mean nothing with another file size than the one they were made with: the
 // directory is refused if more is to be written, else tags codes of such queues are not known and nothing is filtered.
 func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
-	topics, err := base.ReadDirIfThere(fsys, set.ExtDir)
+	topics, err := base.ReadDirIfExists(fsys, set.ExtDir)
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
@@ -26,7 +26,7 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 		path := filepath.Join(set.ExtDir, t.Name)
 		if !t.Dir {
 			if isTopicName(t.Name) {
-				return base.Refuse(path, "%s", noTopicFolder)
+				return base.Refuse(path, "%s", notTopicDir)
 			}
 			continue
 		}
@@ -37,7 +37,7 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 		for _, e := range ids {
 			id, err := strconv.ParseInt(e.Name, 10, 32)
 			if !e.Dir && err == nil {
-				return base.Refuse(filepath.Join(path, e.Name), "%s", noQueueFolder)
+				return base.Refuse(filepath.Join(path, e.Name), "%s", notQueueDir)
 			}
 			if err != nil {
 				continue
@@ -71,11 +71,11 @@ func (lay *Layout) inspectExtFiles(files []DataFile, set base.Settings) error {
 		if set.ExtWrite {
 			return base.Refuse(f.Path, "the file has %d bytes, expected are %d (mappedFileSizeConsumeQueueExt)", f.Size, set.ExtFileBytes)
 		}
-		if !lay.ExtForeign {
+		if !lay.ExtWrongSize {
 			lay.warn("%s has %d bytes, expected are %d (mappedFileSizeConsumeQueueExt): tags are not filtered by the broker where a queue needs these files",
 				f.Path, f.Size, set.ExtFileBytes)
 		}
-		lay.ExtForeign = true
+		lay.ExtWrongSize = true
 	}
 	return nil
 }

@@ -21,25 +21,25 @@ func (lay *Layout) inspectIndex(fsys sysio.FS, set base.Settings) error {
 	if set.Index.Items == 0 {
 		return nil
 	}
-	entries, err := base.ReadDirIfThere(fsys, set.IndexDir)
+	entries, err := base.ReadDirIfExists(fsys, set.IndexDir)
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
 	for _, e := range entries {
 		switch path := filepath.Join(set.IndexDir, e.Name); {
 		case e.Dir:
-		case !format.IndexNameOK(e.Name):
+		case !format.IsIndexFileName(e.Name):
 			lay.warn("%s is not an index file and is ignored", path)
 		default:
 			lay.Index = append(lay.Index, indexInfo{e.Name, e.Size})
 		}
 	}
-	return lay.judgeIndexSizes(set)
+	return lay.checkIndexSizes(set)
 }
 
-// judgeIndexSizes refuses files of another length than the configured one. Where they do not all have the same, one is damaged: what a short
+// checkIndexSizes refuses files of another length than the configured one. Where they do not all have the same, one is damaged: what a short
 // one has lost, and what is behind it, is made again from the log (Index.Recover).
-func (lay *Layout) judgeIndexSizes(set base.Settings) error {
+func (lay *Layout) checkIndexSizes(set base.Settings) error {
 	want := set.Index.FileBytes()
 files:
 	for i, f := range lay.Index {
@@ -66,6 +66,6 @@ files:
 
 func ReadIndexHeader(fsys sysio.FS, path string) (format.IndexHeader, error) {
 	var b [format.IndexHeaderBytes]byte
-	err := base.ReadHead(fsys, path, b[:])
+	err := base.ReadPrefix(fsys, path, b[:])
 	return format.DecodeIndexHeader(b[:]), err
 }

@@ -11,11 +11,11 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// refuseLength refuses a file of the log that is too long, or too short in front of others that hold something: where all files have the
+// wrongLengthError refuses a file of the log that is too long, or too short in front of others that hold something: where all files have the
 // same other length it is the configuration that is wrong, else the file is damaged.
-func refuseLength(set base.Settings, files []DataFile, f DataFile) error {
+func wrongLengthError(set base.Settings, files []DataFile, f DataFile) error {
 	what := fmt.Sprintf("the file has %d bytes, expected are %d (mappedFileSizeCommitLog)", f.Size, set.SegmentBytes)
-	if made := madeWith(files); made > 0 && made != set.SegmentBytes {
+	if made := commonSize(files); made > 0 && made != set.SegmentBytes {
 		return base.Refuse(f.Path, "%s; the directory was made with mappedFileSizeCommitLog=%d: configure that", what, made)
 	}
 	if f.Size > set.SegmentBytes {
@@ -25,8 +25,8 @@ func refuseLength(set base.Settings, files []DataFile, f DataFile) error {
 		"or have peregrine dump --repair --fill --yes give it its length and fill what it lost, or move it and all older ones away"}
 }
 
-// madeWith returns the size that a log's files were made with if all of them have that length and a name that fits it, else 0.
-func madeWith(files []DataFile) (size int64) {
+// commonSize returns the size that a log's files were made with if all of them have that length and a name that fits it, else 0.
+func commonSize(files []DataFile) (size int64) {
 	for _, f := range files {
 		if f.Size == 0 {
 			continue
@@ -41,10 +41,10 @@ func madeWith(files []DataFile) (size int64) {
 	return size
 }
 
-// refuseOtherSize refuses a log of one file that is shorter than configured, unless that file was cut short: then it is served up to its last
+// checkShortOnlyFile refuses a log of one file that is shorter than configured, unless that file was cut short: then it is served up to its last
 // whole record, as a short last file of several is. The state file tells, or the end of the file: only in one that was cut short is
 // there no room for an end-of-file mark, or a record begins that ends outside.
-func refuseOtherSize(fsys sysio.FS, set base.Settings, f DataFile) error {
+func checkShortOnlyFile(fsys sysio.FS, set base.Settings, f DataFile) error {
 	made := fmt.Sprintf("the file has %d bytes, expected are %d (mappedFileSizeCommitLog)", f.Size, set.SegmentBytes)
 	config := base.Refuse(f.Path, "%s; the directory was made with mappedFileSizeCommitLog=%d: configure that", made, f.Size)
 	if st, err := ReadState(fsys, set.Root); err == nil && st != nil {
@@ -55,13 +55,13 @@ func refuseOtherSize(fsys sysio.FS, set base.Settings, f DataFile) error {
 			return config
 		}
 	}
-	verdict, err := endOfFile(fsys, set, f)
+	ending, err := endOfFile(fsys, set, f)
 	switch {
 	case err != nil:
 		return err
-	case verdict == endCut:
+	case ending == endTruncated:
 		return nil
-	case verdict == endMarked:
+	case ending == endMarked:
 		return config
 	}
 	return base.Refuse(f.Path, "%s. If the directory was made with mappedFileSizeCommitLog=%d, configure that. If the file was cut short, bring it back "+
@@ -72,47 +72,47 @@ func refuseOtherSize(fsys sysio.FS, set base.Settings, f DataFile) error {
 type fileEnd uint8
 
 const (
-	endOpen   fileEnd = iota // nothing: free space
-	endMarked                // it is the whole file: an end-of-file mark says so
-	endCut                   // the file was longer
+	endOpen      fileEnd = iota // nothing: free space
+	endMarked                   // it is the whole file: an end-of-file mark says so
+	endTruncated                // the file was longer
 )
 
 // endOfFile walks over the records of a file that is shorter than configured.
 func endOfFile(fsys sysio.FS, set base.Settings, f DataFile) (fileEnd, error) {
-	sc := &format.LogScanner{FS: fsys, Locate: format.Segments{f.Segment(set.SegmentBytes)}.At}
+	sc := &format.Scanner{FS: fsys, Locate: format.Segments{f.Segment(set.SegmentBytes)}.At}
 	defer sc.Close()
 	pos := message.PhyOffset(f.Start)
 	for {
 		left := f.Start + f.Size - int64(pos)
 		if left < message.BlankBytes {
-			return endCut, nil
+			return endTruncated, nil
 		}
-		v, err := sc.Look(pos)
+		v, err := sc.Read(pos)
 		if err != nil {
 			return endOpen, fmt.Errorf("store: %w", err)
 		}
-		if v == format.RecordGood || v == format.RecordDamaged {
+		if v == format.RecordValid || v == format.RecordCorrupt {
 			pos += message.PhyOffset(sc.View.Size)
 			continue
 		}
-		b, err := sc.At(pos, message.BlankBytes)
+		b, err := sc.Peek(pos, message.BlankBytes)
 		if err != nil {
 			return endOpen, fmt.Errorf("store: %w", err)
 		}
 		switch err := message.ParseView(b, &sc.View); {
 		case errors.Is(err, message.ErrBlank) && int64(sc.View.Size) == left:
 			return endMarked, nil
-		case errors.Is(err, message.ErrTornTail) && (left < format.PhyFieldEnd || format.NamesPosition(b, pos)):
-			return endCut, nil
+		case errors.Is(err, message.ErrTornTail) && (left < format.PhyFieldEnd || format.HasPhyOffset(b, pos)):
+			return endTruncated, nil
 		}
 		return endOpen, nil
 	}
 }
 
-// judgeQueueSizes looks at the lengths and names of all files of queues. Where all of them have the same other length, it is the
+// checkQueueSizes looks at the lengths and names of all files of queues. Where all of them have the same other length, it is the
 // configuration that is wrong. A queue's short last file is mended (copied half, say); another one of a wrong length is damaged: the queue
 // has to be made again from the log.
-func (lay *Layout) judgeQueueSizes(set base.Settings) error {
+func (lay *Layout) checkQueueSizes(set base.Settings) error {
 	want := set.QueueFileBytes
 	var wrong, misnamed *DataFile
 	short := false

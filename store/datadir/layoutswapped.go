@@ -11,11 +11,11 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// refuseSwapped refuses a log in which a file has the name of another one: files were swapped, renamed or copied over each other. Recovery
+// checkFileNames refuses a log in which a file has the name of another one: files were swapped, renamed or copied over each other. Recovery
 // would end the log in front of it, cut the queues to that end and give their offsets out again. It reads two heads of records per file.
-func (lay *Layout) refuseSwapped(fsys sysio.FS, set base.Settings) error {
+func (lay *Layout) checkFileNames(fsys sysio.FS, set base.Settings) error {
 	for _, f := range lay.Log {
-		belongs, err := belongsTo(fsys, f, set.SegmentBytes)
+		belongs, err := actualStart(fsys, f, set.SegmentBytes)
 		if err != nil {
 			return err
 		}
@@ -27,27 +27,27 @@ func (lay *Layout) refuseSwapped(fsys sysio.FS, set base.Settings) error {
 	return nil
 }
 
-// belongsTo returns where the file begins, of those of a log, to which the records of f belong; -1 when that is f, or when nothing says so.
+// actualStart returns where the file begins, of those of a log, to which the records of f belong; -1 when that is f, or when nothing says so.
 // One record does not: the position of a damaged one may be anything. The one behind it has to agree.
-func belongsTo(fsys sysio.FS, f DataFile, segmentBytes int64) (int64, error) {
+func actualStart(fsys sysio.FS, f DataFile, segmentBytes int64) (int64, error) {
 	file, err := fsys.OpenFile(f.Path, os.O_RDONLY, 0)
 	if err != nil {
 		return -1, err
 	}
 	defer file.Close()
-	size, first, err := headAt(file, 0)
+	size, first, err := readRecordHeader(file, 0)
 	if err != nil || first < 0 || first == f.Start || first%segmentBytes != 0 || size > segmentBytes {
 		return -1, err
 	}
-	_, second, err := headAt(file, size)
+	_, second, err := readRecordHeader(file, size)
 	if err != nil || second != first+size {
 		return -1, err
 	}
 	return first, nil
 }
 
-// headAt reads the head of a record: its length, and the position that it says of itself, -1 if there is no such thing.
-func headAt(file sysio.File, at int64) (size, phy int64, err error) {
+// readRecordHeader reads the head of a record: its length, and the position that it says of itself, -1 if there is no such thing.
+func readRecordHeader(file sysio.File, at int64) (size, phy int64, err error) {
 	var b [message.StoreTimePrefixBytes]byte
 	n, err := file.ReadAt(b[:], at)
 	if err != nil && err != io.EOF {

@@ -69,7 +69,7 @@ func pidFromAbort(fsys sysio.FS, root string) int {
 
 // markRunning writes the abort file, durably: from here on a missing clean stop is noticed.
 func markRunning(fsys sysio.FS, root string) error {
-	err := base.WriteWhole(fsys, filepath.Join(root, AbortName), strconv.Itoa(os.Getpid()))
+	err := base.WriteSynced(fsys, filepath.Join(root, AbortName), strconv.Itoa(os.Getpid()))
 	if err == nil {
 		err = fsys.SyncDir(root)
 	}
@@ -97,8 +97,8 @@ func MarkStopped(fsys sysio.FS, root string) error {
 	return fsys.SyncDir(root)
 }
 
-// readRun returns the run number in the lock file, 0 if another broker was the last to start, or nobody knows.
-func readRun(fsys sysio.FS, root string) uint64 {
+// readRunID returns the run number in the lock file, 0 if another broker was the last to start, or nobody knows.
+func readRunID(fsys sysio.FS, root string) uint64 {
 	path := filepath.Join(root, LockName)
 	info, err := fsys.Stat(path)
 	if err != nil || info.Size != int64(len(LockText(0))) {
@@ -116,14 +116,14 @@ func readRun(fsys sysio.FS, root string) uint64 {
 	return run
 }
 
-// markRun makes the lock file name a run, durably, and returns its number. A start after a crash goes on with the number that it
+// writeRunID makes the lock file name a run, durably, and returns its number. A start after a crash goes on with the number that it
 // finds: should it be cut off, the next one still knows whose directory this is. The text is no part of the lock.
-func markRun(fsys sysio.FS, root string, lay *Layout) (uint64, error) {
+func writeRunID(fsys sysio.FS, root string, lay *Layout) (uint64, error) {
 	if lay.Crashed && lay.Run != 0 {
 		return lay.Run, nil
 	}
 	run := max(rand.Uint64(), 1)
-	err := base.WriteWhole(fsys, filepath.Join(root, LockName), LockText(run))
+	err := base.WriteSynced(fsys, filepath.Join(root, LockName), LockText(run))
 	if err == nil {
 		err = fsys.SyncDir(root)
 	}

@@ -9,20 +9,20 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// refuseLostLog refuses a directory whose queues or index name records although its log holds none: the log is not mounted, or was moved.
+// checkLogPresent refuses a directory whose queues or index name records although its log holds none: the log is not mounted, or was moved.
 // To go on would cut everything that names a record, and give all offsets out again (the original destroys its queues then). Records in
 // front of the log's first file were deleted when they were old enough; those do not count.
 //
 // Files with nothing in them can be all that a power cut left, if nothing was ever synced. Then recovery cuts the queues and says so.
-func (lay *Layout) refuseLostLog(fsys sysio.FS, set base.Settings) error {
-	if blank, err := nothingWritten(fsys, lay.Log); err != nil || !blank {
+func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
+	if blank, err := allEmpty(fsys, lay.Log); err != nil || !blank {
 		return err
 	}
 	begin := message.PhyOffset(0)
 	if len(lay.Log) > 0 {
 		begin = message.PhyOffset(lay.Log[0].Start)
 	}
-	where, upTo, err := lay.newestNamed(fsys, set)
+	where, upTo, err := lay.newestReference(fsys, set)
 	if err != nil || upTo < begin {
 		return err
 	}
@@ -49,28 +49,28 @@ func openedThisBoot(fsys sysio.FS, root string) bool {
 	return err == nil && st != nil && st.Boot != "" && st.Boot == BootID(fsys)
 }
 
-// nothingWritten tells whether no file of the log holds a byte that is not zero. Mostly the head of the first one answers.
-func nothingWritten(fsys sysio.FS, files []DataFile) (bool, error) {
+// allEmpty tells whether no file of the log holds a byte that is not zero. Mostly the head of the first one answers.
+func allEmpty(fsys sysio.FS, files []DataFile) (bool, error) {
 	for _, f := range files {
 		var head [message.BlankBytes]byte
 		if f.Size < int64(len(head)) {
 			continue // a power cut took its length, or it is as good as empty
 		}
-		if err := base.ReadHead(fsys, f.Path, head[:]); err != nil {
+		if err := base.ReadPrefix(fsys, f.Path, head[:]); err != nil {
 			return false, err
 		}
 		if !base.AllZero(head[:]) {
 			return false, nil
 		}
-		if at, err := base.FirstWritten(fsys, f.Path, 0, f.Size); err != nil || at >= 0 {
+		if at, err := base.FirstNonZero(fsys, f.Path, 0, f.Size); err != nil || at >= 0 {
 			return false, err
 		}
 	}
 	return true, nil
 }
 
-// newestNamed returns the newest position that a unit of a queue, or else an index file, names, and which; -1 when nothing names any.
-func (lay *Layout) newestNamed(fsys sysio.FS, set base.Settings) (where string, phy message.PhyOffset, err error) {
+// newestReference returns the newest position that a unit of a queue, or else an index file, names, and which; -1 when nothing names any.
+func (lay *Layout) newestReference(fsys sysio.FS, set base.Settings) (where string, phy message.PhyOffset, err error) {
 	phy = -1
 	for i := range lay.Queues {
 		files := lay.Queues[i].Files

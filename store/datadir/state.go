@@ -30,22 +30,22 @@ import (
 //	i64 damaged places   i64 listed ones: i64 position, i64 bytes, i64 kind (since version 2), text reason
 //	i64 queues: text topic, i64 id, i64 start of its oldest file (-1: none), i64 min, max, next, 20 bytes its last unit
 //	i64 CRC-32C of everything before
-type SavedState struct {
+type State struct {
 	Running                      bool
 	Boot                         string
 	Run                          uint64 // 0: it speaks for no run, see chooseTrust
 	MinPhy, End                  message.PhyOffset
-	Tail                         uint32
+	TailCRC                      uint32
 	LastStore                    message.Millis
 	SegmentBytes, QueueFileBytes int64
 	Checkpoint                   format.Checkpoint
-	DamagedCount                 int64
-	Damaged                      []format.DamagedRange
-	Queues                       []SavedQueue
+	CorruptCount                 int64
+	Corrupt                      []format.CorruptRange
+	Queues                       []QueueState
 }
 
 // savedQueue is a queue in the state file. Of a running store max is what is durable, and last is not filled in.
-type SavedQueue struct {
+type QueueState struct {
 	Topic          string
 	ID             message.QueueID
 	FirstFile      int64
@@ -63,7 +63,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var errStateFile = errors.New("not a state file of this version, or damaged")
 
-func (st *SavedState) Encode() []byte {
+func (st *State) Encode() []byte {
 	b := make([]byte, 0, 256+len(st.Queues)*96)
 	num := func(values ...int64) {
 		for _, v := range values {
@@ -80,12 +80,12 @@ func (st *SavedState) Encode() []byte {
 	}
 	num(stateMagic, running)
 	text(st.Boot)
-	num(int64(st.Run), int64(st.MinPhy), int64(st.End), int64(st.Tail), int64(st.LastStore), st.SegmentBytes, st.QueueFileBytes)
-	var cp [format.CheckpointUsed]byte
+	num(int64(st.Run), int64(st.MinPhy), int64(st.End), int64(st.TailCRC), int64(st.LastStore), st.SegmentBytes, st.QueueFileBytes)
+	var cp [format.CheckpointFieldBytes]byte
 	st.Checkpoint.Encode(cp[:])
 	b = append(b, cp[:]...)
-	num(st.DamagedCount, int64(len(st.Damaged)))
-	for _, d := range st.Damaged {
+	num(st.CorruptCount, int64(len(st.Corrupt)))
+	for _, d := range st.Corrupt {
 		num(int64(d.Phy), d.Bytes, int64(d.Kind))
 		text(d.Reason)
 	}
@@ -132,7 +132,7 @@ func (r *stateReader) text() string {
 	return ""
 }
 
-func decodeState(b []byte) (*SavedState, error) {
+func decodeState(b []byte) (*State, error) {
 	if len(b) < 16 {
 		return nil, errStateFile
 	}
@@ -145,25 +145,25 @@ func decodeState(b []byte) (*SavedState, error) {
 		return nil, errStateFile
 	}
 	r := &stateReader{b: body[8:]}
-	st := &SavedState{Running: r.num() == 1, Boot: r.text(), Run: uint64(r.num())}
-	st.MinPhy, st.End, st.Tail, st.LastStore = message.PhyOffset(r.num()), message.PhyOffset(r.num()), uint32(r.num()), message.Millis(r.num())
+	st := &State{Running: r.num() == 1, Boot: r.text(), Run: uint64(r.num())}
+	st.MinPhy, st.End, st.TailCRC, st.LastStore = message.PhyOffset(r.num()), message.PhyOffset(r.num()), uint32(r.num()), message.Millis(r.num())
 	st.SegmentBytes, st.QueueFileBytes = r.num(), r.num()
-	if cp := r.bytes(format.CheckpointUsed); cp != nil {
+	if cp := r.bytes(format.CheckpointFieldBytes); cp != nil {
 		st.Checkpoint = format.DecodeCheckpoint(cp)
 	}
-	st.DamagedCount = r.num()
+	st.CorruptCount = r.num()
 	for n := r.num(); n > 0 && !r.short; n-- {
-		d := format.DamagedRange{Phy: message.PhyOffset(r.num()), Bytes: r.num()}
+		d := format.CorruptRange{Phy: message.PhyOffset(r.num()), Bytes: r.num()}
 		if magic == stateMagicV1 {
 			d.Reason = r.text()
 			d.Kind = kindOfV1Reason(d.Reason)
 		} else {
 			d.Kind, d.Reason = format.CorruptKind(r.num()), r.text()
 		}
-		st.Damaged = append(st.Damaged, d)
+		st.Corrupt = append(st.Corrupt, d)
 	}
 	for n := r.num(); n > 0 && !r.short; n-- {
-		q := SavedQueue{Topic: r.text(), ID: message.QueueID(r.num()), FirstFile: r.num()}
+		q := QueueState{Topic: r.text(), ID: message.QueueID(r.num()), FirstFile: r.num()}
 		q.Min, q.Max, q.Next = message.QueueOffset(r.num()), message.QueueOffset(r.num()), message.QueueOffset(r.num())
 		if unit := r.bytes(format.UnitBytes); unit != nil {
 			q.Last = format.DecodeUnit(unit)
@@ -188,7 +188,7 @@ func kindOfV1Reason(reason string) format.CorruptKind {
 }
 
 // readState returns nil without an error when there is no state file.
-func ReadState(fsys sysio.FS, root string) (*SavedState, error) {
+func ReadState(fsys sysio.FS, root string) (*State, error) {
 	path := filepath.Join(root, StateName)
 	info, err := fsys.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -223,7 +223,7 @@ func BootID(fsys sysio.FS) string {
 
 // tailSum is the checksum of the last bytes before the end of the log, without the zeros there: those behind the mark of a file's end
 // would tell nothing. Records hold their time and position, so two ends with equal sums are the same end.
-func TailSum(fsys sysio.FS, segments format.Segments, end message.PhyOffset) (uint32, error) {
+func TailChecksum(fsys sysio.FS, segments format.Segments, end message.PhyOffset) (uint32, error) {
 	f := segments.At(end - 1)
 	if f == nil {
 		return 0, nil
@@ -240,7 +240,7 @@ func TailSum(fsys sysio.FS, segments format.Segments, end message.PhyOffset) (ui
 		if _, err := file.ReadAt(buf[:n], at); err != nil {
 			return 0, err
 		}
-		used = base.WithoutZeros(buf[:n])
+		used = base.TrimmedLen(buf[:n])
 	}
 	buf = buf[:min(at, stateTailBytes)]
 	if _, err := file.ReadAt(buf, at-int64(len(buf))); err != nil {
@@ -250,6 +250,6 @@ func TailSum(fsys sysio.FS, segments format.Segments, end message.PhyOffset) (ui
 }
 
 // WriteState replaces the state file atomically and durably.
-func WriteState(fsys sysio.FS, root string, st *SavedState) error {
+func WriteState(fsys sysio.FS, root string, st *State) error {
 	return sysio.AtomicWriteFile(fsys, filepath.Join(root, StateName), st.Encode(), false)
 }

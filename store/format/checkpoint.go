@@ -30,7 +30,7 @@ type Checkpoint struct {
 	LogicsPhysicalOffset message.PhyOffset
 }
 
-const CheckpointUsed = 48
+const CheckpointFieldBytes = 48
 
 func (c *Checkpoint) Encode(b []byte) {
 	for i, v := range []int64{int64(c.PhysicMsgTimestamp), int64(c.LogicsMsgTimestamp), int64(c.IndexMsgTimestamp),

@@ -2,8 +2,8 @@ package format
 
 import "peregrine/internal/message"
 
-// DamagedRange is a part of the log that holds no valid record and was stepped over. Its bytes are kept.
-type DamagedRange struct {
+// CorruptRange is a part of the log that holds no valid record and was stepped over. Its bytes are kept.
+type CorruptRange struct {
 	Phy    message.PhyOffset
 	Bytes  int64
 	Kind   CorruptKind

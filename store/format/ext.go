@@ -41,12 +41,12 @@ func EncodeExt(dst []byte, tags message.TagsCode, stored message.Millis) {
 
 // decodeExt reads the unit at the front of b; false if there is none. room is how much of its file lies behind its begin. A bit
 // map is not looked at and need not be in b.
-func DecodeExt(b []byte, room int64) (u ExtUnit, ok bool) {
+func DecodeExt(b []byte, remaining int64) (u ExtUnit, ok bool) {
 	if len(b) < ExtUnitBytes {
 		return u, false
 	}
 	size, bits := int16(binary.BigEndian.Uint16(b)), int16(binary.BigEndian.Uint16(b[18:]))
-	if bits < 0 || int(size) != ExtUnitBytes+int(bits) || int64(size) > room-ExtBlankBytes {
+	if bits < 0 || int(size) != ExtUnitBytes+int(bits) || int64(size) > remaining-ExtBlankBytes {
 		return u, false
 	}
 	return ExtUnit{

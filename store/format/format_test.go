@@ -16,20 +16,20 @@ func FuzzExtUnit(f *testing.F) {
 	binary.BigEndian.PutUint16(b[18:], 14)
 	f.Add(b[:], int64(38))
 	f.Add([]byte{0xff, 0xff}, int64(2))
-	f.Fuzz(func(t *testing.T, b []byte, room int64) {
-		u, ok := DecodeExt(b, room)
+	f.Fuzz(func(t *testing.T, b []byte, remaining int64) {
+		u, ok := DecodeExt(b, remaining)
 		if !ok {
 			return
 		}
-		if u.Size < ExtUnitBytes || u.Size > 1<<15-1 || int64(u.Size)+ExtBlankBytes > room {
-			t.Fatalf("%+v, there is room for %d", u, room)
+		if u.Size < ExtUnitBytes || u.Size > 1<<15-1 || int64(u.Size)+ExtBlankBytes > remaining {
+			t.Fatalf("%+v, there is room for %d", u, remaining)
 		}
 		var again [ExtUnitBytes]byte
 		EncodeExt(again[:], u.Tags, u.Stored)
 		if !bytes.Equal(again[2:18], b[2:18]) || int(binary.BigEndian.Uint16(b)) != u.Size {
 			t.Fatalf("%x decodes to %+v", b, u)
 		}
-		for _, pos := range []int64{0, 1, ExtPositionMax, room & (1<<62 - 1)} {
+		for _, pos := range []int64{0, 1, ExtPositionMax, remaining & (1<<62 - 1)} {
 			if a := ExtAddress(pos); !a.IsExtAddress() || ExtPosition(a) != pos {
 				t.Fatalf("position %d has address %d", pos, a)
 			}

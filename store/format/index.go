@@ -102,7 +102,7 @@ func IndexHash(javaHash int32) int32 {
 }
 
 // indexNameOK tells the names of index files: digits. The original skips all others.
-func IndexNameOK(name string) bool {
+func IsIndexFileName(name string) bool {
 	for i := range len(name) {
 		if name[i] < '0' || name[i] > '9' {
 			return false

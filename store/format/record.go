@@ -19,12 +19,12 @@ const PhyFieldEnd = 36
 
 // namesPosition tells whether the first bytes of a record claim that it belongs to phy: only then is a length that they say believed,
 // so that a damaged one does not cost memory.
-func NamesPosition(b []byte, phy message.PhyOffset) bool {
+func HasPhyOffset(b []byte, phy message.PhyOffset) bool {
 	return len(b) >= PhyFieldEnd && message.PhyOffset(binary.BigEndian.Uint64(b[PhyFieldEnd-8:])) == phy
 }
 
 // recordFault tells why a record that could be parsed is not one to show.
-func RecordFault(v *message.View, phy message.PhyOffset) error {
+func ValidateRecord(v *message.View, phy message.PhyOffset) error {
 	switch {
 	case v.PhyOffset != phy:
 		return fmt.Errorf("a record that belongs to position %d", v.PhyOffset)
@@ -40,9 +40,9 @@ func RecordFault(v *message.View, phy message.PhyOffset) error {
 // The CRC covers the body only. No client ends a text like that.
 func TornProperties(p []byte) bool { return len(p) > 0 && p[len(p)-1] == 0 }
 
-// propertyCRCFits checks the CRC that enabledAppendPropCRC puts at the end of a record: the last 20 bytes are the property,
+// propertyCRCMatches checks the CRC that enabledAppendPropCRC puts at the end of a record: the last 20 bytes are the property,
 // its value the CRC over all bytes before it in decimal, the least significant digit first. True where there is none.
-func propertyCRCFits(record, properties []byte) bool {
+func propertyCRCMatches(record, properties []byte) bool {
 	const digits, tail = 10, len(message.PropertyCRC32) + 1 + 10 + 1
 	if len(properties) < tail {
 		return true

@@ -22,28 +22,28 @@ const (
 type Status uint8
 
 const (
-	RecordGood    Status = iota
-	RecordDamaged        // lengths, magic and position are right, the content is not
-	RecordBlank          // a valid end-of-file mark
-	RecordNone           // nothing that can be stepped over by its own length
-	NoFile               // no segment contains the offset
+	RecordValid      Status = iota
+	RecordCorrupt           // lengths, magic and position are right, the content is not
+	RecordBlank             // a valid end-of-file mark
+	RecordUnparsable        // nothing that can be stepped over by its own length
+	NoFile                  // no segment contains the offset
 )
 
 // Scanner reads and validates records through one buffer. It is not safe for concurrent use.
-type LogScanner struct {
+type Scanner struct {
 	FS               sysio.FS
 	Locate           func(message.PhyOffset) *Segment // returns nil if no segment contains the offset
-	Block            int                              // minimum read size in bytes; 0 means ScanBlockBytes
+	BlockBytes       int                              // minimum read size in bytes; 0 means ScanBlockBytes
 	RecordBytesMax   int64                            // longer records are invalid; 0 means no limit but the segment size
 	CheckCRC         bool                             // verify the CRC of the body
 	CheckPropertyCRC bool                             // verify the CRC that enabledAppendPropCRC adds
 
 	// The results of the last Read.
-	View   message.View // for RecordValid and RecordCorrupt; aliases the buffer
-	Reason string       // why the record is not valid
-	Unseen bool         // Apache RocketMQ would not detect the problem
-	Empty  bool         // the offset holds zeros
-	Stale  bool         // the offset holds a complete record that was written for another offset
+	View          message.View // for RecordValid and RecordCorrupt; aliases the buffer
+	Reason        string       // why the record is not valid
+	ApacheIgnores bool         // Apache RocketMQ would not detect the problem
+	Empty         bool         // the offset holds zeros
+	Stale         bool         // the offset holds a complete record that was written for another offset
 
 	buf    []byte
 	from   message.PhyOffset // log offset of buf[0]
@@ -53,10 +53,10 @@ type LogScanner struct {
 }
 
 // Segment returns the segment of the last Read.
-func (s *LogScanner) Segment() *Segment { return s.cur }
+func (s *Scanner) Segment() *Segment { return s.cur }
 
 // Close closes the open file. The scanner can still be used afterwards.
-func (s *LogScanner) Close() {
+func (s *Scanner) Close() {
 	if s.file != nil {
 		s.file.Close()
 		s.file, s.cur = nil, nil
@@ -64,7 +64,7 @@ func (s *LogScanner) Close() {
 }
 
 // at returns at least want bytes of the log at phy, fewer at the end of the file.
-func (s *LogScanner) At(phy message.PhyOffset, want int) ([]byte, error) {
+func (s *Scanner) Peek(phy message.PhyOffset, want int) ([]byte, error) {
 	if s.cur == nil || phy < s.cur.Start || phy >= s.cur.End {
 		s.Close()
 		f := s.Locate(phy)
@@ -82,7 +82,7 @@ func (s *LogScanner) At(phy message.PhyOffset, want int) ([]byte, error) {
 	if phy >= s.from && int64(phy-s.from)+int64(want) <= int64(s.filled) {
 		return s.buf[phy-s.from : s.filled], nil
 	}
-	n := min(int64(max(want, cmp.Or(s.Block, ScanBlockBytes))), left)
+	n := min(int64(max(want, cmp.Or(s.BlockBytes, ScanBlockBytes))), left)
 	if int64(cap(s.buf)) < n {
 		s.buf = make([]byte, n)
 	}
@@ -96,11 +96,11 @@ func (s *LogScanner) At(phy message.PhyOffset, want int) ([]byte, error) {
 }
 
 // Read classifies what is stored at phy. The error is non-nil only for I/O failures.
-func (s *LogScanner) Look(phy message.PhyOffset) (Status, error) {
-	s.Unseen, s.Empty, s.Stale, s.Reason = false, false, false, ""
-	b, err := s.At(phy, 4<<10)
+func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
+	s.ApacheIgnores, s.Empty, s.Stale, s.Reason = false, false, false, ""
+	b, err := s.Peek(phy, 4<<10)
 	if err != nil {
-		return RecordNone, err
+		return RecordUnparsable, err
 	}
 	if b == nil {
 		s.Reason = "there is no file for this position"
@@ -112,13 +112,13 @@ func (s *LogScanner) Look(phy message.PhyOffset) (Status, error) {
 		switch size := int64(int32(binary.BigEndian.Uint32(b))); {
 		case size > left:
 			s.Reason = fmt.Sprintf("a record of %d bytes, which its file has no room for", size)
-			return RecordNone, nil
+			return RecordUnparsable, nil
 		case s.RecordBytesMax > 0 && size > s.RecordBytesMax:
 			s.Reason = fmt.Sprintf("a record of %d bytes", size)
-			return RecordNone, nil
-		case NamesPosition(b, phy): // so that a damaged length does not cost memory
-			if b, err = s.At(phy, int(size)); err != nil {
-				return RecordNone, err
+			return RecordUnparsable, nil
+		case HasPhyOffset(b, phy): // so that a damaged length does not cost memory
+			if b, err = s.Peek(phy, int(size)); err != nil {
+				return RecordUnparsable, err
 			}
 			err = message.ParseView(b, &s.View)
 		}
@@ -130,31 +130,31 @@ func (s *LogScanner) Look(phy message.PhyOffset) (Status, error) {
 			return RecordBlank, nil
 		}
 		s.Reason = fmt.Sprintf("an end-of-file mark over %d bytes, %d are left", v.Size, left)
-		s.Unseen = true // the original takes any BLANK for the end of the file
-		return RecordNone, nil
+		s.ApacheIgnores = true // the original takes any BLANK for the end of the file
+		return RecordUnparsable, nil
 	case errors.Is(err, message.ErrNoRecord):
 		s.Empty = true
 		s.Reason = "no record"
-		return RecordNone, nil
+		return RecordUnparsable, nil
 	case errors.Is(err, message.ErrTornTail):
 		s.Reason = "the file ends in the middle of a record"
-		return RecordNone, nil
+		return RecordUnparsable, nil
 	case err != nil:
 		s.Reason = strings.TrimPrefix(err.Error(), message.ErrCorrupt.Error()+": ")
-		return RecordNone, nil
+		return RecordUnparsable, nil
 	case v.PhyOffset != phy:
 		s.Reason = fmt.Sprintf("a record of %d bytes that belongs to position %d", v.Size, v.PhyOffset)
-		s.Unseen, s.Stale = v.CheckCRC(), true
-		return RecordNone, nil
+		s.ApacheIgnores, s.Stale = v.CheckCRC(), true
+		return RecordUnparsable, nil
 	case s.CheckCRC && !v.CheckCRC():
 		s.Reason = fmt.Sprintf("the body does not match its CRC (%08x, stored %08x)", message.BodyCRC(v.Body), v.BodyCRC)
-		return RecordDamaged, nil
+		return RecordCorrupt, nil
 	case TornProperties(v.Properties):
-		s.Reason, s.Unseen = "the properties are torn", true
-		return RecordDamaged, nil
-	case s.CheckPropertyCRC && !propertyCRCFits(b[:v.Size], v.Properties):
-		s.Reason, s.Unseen = "the record does not match the CRC in its properties", true
-		return RecordDamaged, nil
+		s.Reason, s.ApacheIgnores = "the properties are torn", true
+		return RecordCorrupt, nil
+	case s.CheckPropertyCRC && !propertyCRCMatches(b[:v.Size], v.Properties):
+		s.Reason, s.ApacheIgnores = "the record does not match the CRC in its properties", true
+		return RecordCorrupt, nil
 	}
-	return RecordGood, nil
+	return RecordValid, nil
 }

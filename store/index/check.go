@@ -13,7 +13,7 @@ import (
 // front to back. Only the goroutine of Index.Recover uses it.
 type itemCheck struct {
 	x       *Index
-	damaged []format.DamagedRange // not passed yet
+	corrupt []format.CorruptRange // not passed yet
 	buf     []byte
 	from    message.PhyOffset // buf[:filled] is the log from here on
 	filled  int
@@ -23,18 +23,18 @@ type itemCheck struct {
 }
 
 func newItemCheck(x *Index) *itemCheck {
-	return &itemCheck{x: x, damaged: x.recovered.Damaged, at: -1}
+	return &itemCheck{x: x, corrupt: x.recovered.Corrupt, at: -1}
 }
 
-// fits tells whether an item is believed. What it names may be gone or damaged: then nothing speaks against it.
-func (c *itemCheck) fits(it format.IndexItem) (bool, error) {
+// valid tells whether an item is believed. What it names may be gone or damaged: then nothing speaks against it.
+func (c *itemCheck) valid(it format.IndexItem) (bool, error) {
 	if it.Phy < c.x.log.MinPhy() {
 		return true, nil
 	}
-	for len(c.damaged) > 0 && c.damaged[0].Phy+message.PhyOffset(c.damaged[0].Bytes) <= it.Phy {
-		c.damaged = c.damaged[1:]
+	for len(c.corrupt) > 0 && c.corrupt[0].Phy+message.PhyOffset(c.corrupt[0].Bytes) <= it.Phy {
+		c.corrupt = c.corrupt[1:]
 	}
-	if len(c.damaged) > 0 && c.damaged[0].Phy <= it.Phy {
+	if len(c.corrupt) > 0 && c.corrupt[0].Phy <= it.Phy {
 		return true, nil
 	}
 	if it.Phy != c.at {
@@ -44,7 +44,7 @@ func (c *itemCheck) fits(it format.IndexItem) (bool, error) {
 			return false, err
 		}
 		if c.at = it.Phy; c.good {
-			c.hashes = append(c.hashes[:0], c.x.keys.KeysOf(&IndexRecord{Phy: it.Phy, Topic: v.Topic, Properties: v.Properties})...)
+			c.hashes = append(c.hashes[:0], c.x.keys.Hashes(&Record{Phy: it.Phy, Topic: v.Topic, Properties: v.Properties})...)
 		}
 	}
 	return c.good && slices.Contains(c.hashes, it.Hash) || !c.good && it.Phy < c.x.log.MinPhy(), nil // retention may have come first
@@ -52,7 +52,7 @@ func (c *itemCheck) fits(it format.IndexItem) (bool, error) {
 
 // record reads the record at a position; false where there is none. The view aliases buf.
 func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error) {
-	for need := message.PhyOffset(indexGapBytes); ; {
+	for need := message.PhyOffset(logReadBytes); ; {
 		b := c.buf[:0]
 		if phy >= c.from && phy < c.from+message.PhyOffset(c.filled) {
 			b = c.buf[phy-c.from : c.filled]
@@ -62,7 +62,7 @@ func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error)
 			return v.PhyOffset == phy, nil
 		}
 		size := sizeOfTorn(b, err)
-		if len(b) > 0 && len(b) >= int(need) || size > need && !format.NamesPosition(b, phy) {
+		if len(b) > 0 && len(b) >= int(need) || size > need && !format.HasPhyOffset(b, phy) {
 			return false, nil
 		}
 		if len(b) >= message.BlankBytes && size == 0 {
@@ -88,13 +88,13 @@ func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error)
 	}
 }
 
-// wholeFile compares what a file of which all items are believed says of them, its header and its slots, and writes what is wrong.
-func (x *Index) wholeFile(f *indexFile, walk *indexWalk) error {
+// repairHeaderAndSlots compares what a file of which all items are believed says of them, its header and its slots, and writes what is wrong.
+func (x *Index) repairHeaderAndSlots(f *indexFile, walk *indexWalk) error {
 	header, err := x.headerOf(walk)
 	if err != nil {
 		return err
 	}
-	same, err := walk.slotsFit()
+	same, err := walk.slotsMatch()
 	if err != nil {
 		return err
 	}
@@ -107,12 +107,12 @@ func (x *Index) wholeFile(f *indexFile, walk *indexWalk) error {
 	return walk.write(header)
 }
 
-// slotsFit tells whether the slots on disk are those that the items make.
-func (w *indexWalk) slotsFit() (bool, error) {
-	block := min(len(w.slots), indexWalkItems) * format.IndexSlotBytes
+// slotsMatch tells whether the slots on disk are those that the items make.
+func (w *indexWalk) slotsMatch() (bool, error) {
+	block := min(len(w.slots), walkItems) * format.IndexSlotBytes
 	old, now := make([]byte, block), make([]byte, 0, block)
-	for at := 0; at < len(w.slots); at += indexWalkItems {
-		now = encodeSlots(now[:0], w.slots[at:min(at+indexWalkItems, len(w.slots))])
+	for at := 0; at < len(w.slots); at += walkItems {
+		now = encodeSlots(now[:0], w.slots[at:min(at+walkItems, len(w.slots))])
 		if _, err := w.file.ReadAt(old[:len(now)], int64(format.IndexHeaderBytes+at*format.IndexSlotBytes)); err != nil && err != io.EOF {
 			return false, err
 		}

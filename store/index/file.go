@@ -14,8 +14,8 @@ type indexFile struct {
 	name   string
 	path   string
 	header format.IndexHeader
-	// doubted says that damage was met in this run; under Index.mu.
-	doubted bool
+	// suspect says that damage was met in this run; under Index.mu.
+	suspect bool
 }
 
 // indexWriter is the newest file, mapped. Only the goroutine that calls Index.Add touches it.

@@ -37,10 +37,10 @@ func (x *Index) firstGap(files []*indexFile, quit func() bool) (int, error) {
 // like that stage: by the length of records, over what recovery stepped over, and else at the next file.
 func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool, error) {
 	segment := message.PhyOffset(x.set.SegmentBytes)
-	damaged := x.recovered.Damaged
+	corrupt := x.recovered.Corrupt
 	var buf []byte
 	var v message.View
-	need := message.PhyOffset(indexGapBytes)
+	need := message.PhyOffset(logReadBytes)
 	for pos := after; ; {
 		if quit() {
 			return false, base.ErrShutdown
@@ -48,16 +48,16 @@ func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool
 		if pos = max(pos, x.log.MinPhy()); pos >= to {
 			return false, nil
 		}
-		for len(damaged) > 0 && damaged[0].Phy+message.PhyOffset(damaged[0].Bytes) <= pos {
-			damaged = damaged[1:]
+		for len(corrupt) > 0 && corrupt[0].Phy+message.PhyOffset(corrupt[0].Bytes) <= pos {
+			corrupt = corrupt[1:]
 		}
 		stop := min(to, pos-pos%segment+segment)
-		if len(damaged) > 0 && damaged[0].Phy < stop {
-			if damaged[0].Phy <= pos {
-				pos = damaged[0].Phy + message.PhyOffset(damaged[0].Bytes)
+		if len(corrupt) > 0 && corrupt[0].Phy < stop {
+			if corrupt[0].Phy <= pos {
+				pos = corrupt[0].Phy + message.PhyOffset(corrupt[0].Bytes)
 				continue
 			}
-			stop = damaged[0].Phy
+			stop = corrupt[0].Phy
 		}
 		want := int(min(need, stop-pos))
 		if len(buf) < want {
@@ -74,14 +74,14 @@ func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool
 		for b := buf[:n]; len(b) > 0; b = buf[pos-from : n] {
 			if err := message.ParseView(b, &v); err != nil || v.PhyOffset != pos {
 				if size := sizeOfTorn(b, err); size > 0 && pos+size <= stop && (pos > from || size > need) {
-					need = max(indexGapBytes, size)
+					need = max(logReadBytes, size)
 				} else {
 					pos = stop // the end of the file, or what nobody can read
 				}
 				break
 			}
 			if pos > after && v.SysFlag&message.SysFlagTransactionMask != message.SysFlagTransactionRollback &&
-				len(x.keys.KeysOf(&IndexRecord{Topic: v.Topic, Properties: v.Properties})) > 0 {
+				len(x.keys.Hashes(&Record{Topic: v.Topic, Properties: v.Properties})) > 0 {
 				return true, nil
 			}
 			pos += message.PhyOffset(v.Size)

@@ -20,14 +20,14 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// ErrIndexFull says that the next record needs another index file: Index.NextFile opens or makes one.
-var ErrIndexFull = errors.New("store: the index needs its next file")
+// ErrFull says that the next record needs another index file: Index.NextFile opens or makes one.
+var ErrFull = errors.New("store: the index needs its next file")
 
-// ErrIndexStopped says that a sync of the index failed. It is final until the next start, which checks the file.
-var ErrIndexStopped = errors.New("store: indexing stopped, a sync of the index failed")
+// ErrStopped says that a sync of the index failed. It is final until the next start, which checks the file.
+var ErrStopped = errors.New("store: indexing stopped, a sync of the index failed")
 
-// IndexRecord is what the index takes of a record. The slices are borrowed until Add returns.
-type IndexRecord struct {
+// Record is what the index takes of a record. The slices are borrowed until Add returns.
+type Record struct {
 	Phy        message.PhyOffset
 	StoreTime  message.Millis
 	Topic      []byte
@@ -54,20 +54,20 @@ type Index struct {
 	ready bool         // Recover is through: files lacks none
 
 	// Only the stage's goroutine.
-	w       *indexWriter // of the newest file; nil until it is needed
-	endPhy  message.PhyOffset
-	keys    KeyHasher
-	stopped bool   // a sync failed
-	attempt string // the name of the file that could not be made: the next attempt takes it, so that nothing piles up and the error is the same
+	w         *indexWriter // of the newest file; nil until it is needed
+	endPhy    message.PhyOffset
+	keys      KeyHasher
+	stopped   bool   // a sync failed
+	retryPath string // the name of the file that could not be made: the next attempt takes it, so that nothing piles up and the error is the same
 
 }
 
 // LogState is the outcome of log recovery, which decides how far the index files are trusted.
 type LogState struct {
-	End     message.PhyOffset
-	Clean   bool                  // the previous run shut down cleanly
-	Whole   bool                  // the whole log was verified, so every item is verified too
-	Damaged []format.DamagedRange // in log order
+	End      message.PhyOffset
+	Clean    bool                  // the previous run shut down cleanly
+	FullScan bool                  // the whole log was verified, so every item is verified too
+	Corrupt  []format.CorruptRange // in log order
 }
 
 // newIndex returns nil when neither writing nor reading is switched on.
@@ -92,8 +92,8 @@ func New(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, recovered Log
 // Writes tells whether records are to be added (messageIndexEnable, indexFileWriteEnable).
 func (x *Index) Writes() bool { return x.writes }
 
-// IndexStats is a snapshot for metrics.
-type IndexStats struct {
+// Stats is a snapshot for metrics.
+type Stats struct {
 	Files int
 	Bytes int64             // of all files
 	Items int64             // in the newest
@@ -101,10 +101,10 @@ type IndexStats struct {
 }
 
 // Stats may be called by any goroutine.
-func (x *Index) Stats() IndexStats {
+func (x *Index) Stats() Stats {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
-	st := IndexStats{Files: len(x.files), Bytes: int64(len(x.files)) * x.geo.FileBytes(), End: -1}
+	st := Stats{Files: len(x.files), Bytes: int64(len(x.files)) * x.geo.FileBytes(), End: -1}
 	if n := len(x.files); n > 0 && x.ready {
 		h := &x.files[n-1].header
 		st.Items, st.End = int64(h.Count)-1, h.EndPhy
@@ -113,20 +113,20 @@ func (x *Index) Stats() IndexStats {
 }
 
 // Add indexes records in the order of the log: UNIQ_KEY, each of KEYS, TAGS. Records at or below the newest one in the index
-// are passed over, so that nothing is indexed twice. It returns how many are done; with ErrIndexFull NextFile has to be called,
+// are passed over, so that nothing is indexed twice. It returns how many are done; with ErrFull NextFile has to be called,
 // while no slice of the log's mapping is held: it may take long.
 //
 // hot: 0 allocs
-func (x *Index) Add(records []IndexRecord) (int, error) {
+func (x *Index) Add(records []Record) (int, error) {
 	if x.stopped {
-		return 0, ErrIndexStopped
+		return 0, ErrStopped
 	}
 	x.mu.Lock() // of queries, for a slot is read while its file may be written
 	done, err := x.add(records)
 	if x.w != nil {
 		newest := x.files[len(x.files)-1]
-		if newest.doubted {
-			x.w.header.SlotsUsed = slotsDoubted
+		if newest.suspect {
+			x.w.header.SlotsUsed = slotsSuspect
 		}
 		x.w.writeHeader()
 		newest.header = x.w.header
@@ -135,22 +135,22 @@ func (x *Index) Add(records []IndexRecord) (int, error) {
 	return done, err
 }
 
-func (x *Index) add(records []IndexRecord) (int, error) {
+func (x *Index) add(records []Record) (int, error) {
 	for i := range records {
 		r := &records[i]
 		if r.Phy <= x.endPhy {
 			continue
 		}
-		hashes := x.keys.KeysOf(r)
+		hashes := x.keys.Hashes(r)
 		if len(hashes) == 0 {
 			continue
 		}
 		if x.w == nil {
-			return i, ErrIndexFull
+			return i, ErrFull
 		}
 		if !x.w.fits(len(hashes)) {
 			if x.w.header.Count > 1 {
-				return i, ErrIndexFull
+				return i, ErrFull
 			}
 			hashes = hashes[:x.geo.Items-1] // a record with more keys than a whole file holds
 		}
@@ -161,13 +161,13 @@ func (x *Index) add(records []IndexRecord) (int, error) {
 }
 
 // NextFile opens the newest file for writing or, when it is full, makes it durable and makes the next one. After an error it
-// may be called again, not before IndexRetryInterval has passed: each call may try to make a file.
+// may be called again, not before RetryInterval has passed: each call may try to make a file.
 func (x *Index) NextFile() error {
 	if x.stopped {
-		return ErrIndexStopped
+		return ErrStopped
 	}
 	if x.w != nil {
-		if err := x.retire(); err != nil {
+		if err := x.sealFile(); err != nil {
 			return err
 		}
 	} else if n := len(x.files); n > 0 && int64(x.files[n-1].header.Count) < x.geo.Items {
@@ -182,8 +182,8 @@ func (x *Index) NextFile() error {
 	return nil
 }
 
-// retire ends the writing of the newest file and lets the checkpoint say that it is durable.
-func (x *Index) retire() error {
+// sealFile ends the writing of the newest file and lets the checkpoint say that it is durable.
+func (x *Index) sealFile() error {
 	if err := x.Flush(); err != nil {
 		return err
 	}
@@ -199,14 +199,14 @@ func (x *Index) retire() error {
 // Flush makes everything added durable. A failure is final: the kernel may have dropped the pages.
 func (x *Index) Flush() error {
 	if x.stopped {
-		return ErrIndexStopped
+		return ErrStopped
 	}
 	if x.w == nil {
 		return nil
 	}
 	if err := x.w.sync(); err != nil {
 		x.stopped = true
-		return fmt.Errorf("%w: %w", ErrIndexStopped, err)
+		return fmt.Errorf("%w: %w", ErrStopped, err)
 	}
 	return nil
 }
@@ -228,16 +228,16 @@ func (x *Index) reopen(f *indexFile) error {
 // create makes the next file. What a failed attempt leaves is removed.
 func (x *Index) create() error {
 	// As much as sends may have; the index lies beside the queues, which need not be on the log's partition.
-	if err := base.RoomFor(x.fsys, x.set.QueueDir, x.geo.FileBytes(), x.set.Now().WarnPct); err != nil {
+	if err := base.CheckSpace(x.fsys, x.set.QueueDir, x.geo.FileBytes(), x.set.Current().WarnPct); err != nil {
 		return err
 	}
 	if err := base.MakeDir(x.fsys, x.dir); err != nil {
 		return err
 	}
-	if x.attempt == "" {
-		x.attempt = filepath.Join(x.dir, x.nextName(time.Now()))
+	if x.retryPath == "" {
+		x.retryPath = filepath.Join(x.dir, x.nextName(time.Now()))
 	}
-	path := x.attempt
+	path := x.retryPath
 	file, err := x.fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return err
@@ -262,7 +262,7 @@ func (x *Index) create() error {
 		_ = x.fsys.Remove(path) // a disk that refuses it keeps this one file
 		return err
 	}
-	x.attempt = ""
+	x.retryPath = ""
 	x.w = w
 	x.mu.Lock()
 	x.files = append(x.files, &indexFile{name: filepath.Base(path), path: path, header: header})

@@ -45,9 +45,9 @@ func TestIndexHashIsTheOriginals(t *testing.T) {
 		if e.Topic == nil {
 			continue
 		}
-		q := IndexQuery{Topic: *e.Topic, Key: *e.Key}
+		q := Query{Topic: *e.Topic, Key: *e.Key}
 		if tag, ok := strings.CutPrefix(*e.Key, "T#"); ok {
-			q.Key, q.Kind = tag, IndexTag
+			q.Key, q.Kind = tag, Tag
 		}
 		if got := q.hash(); got != e.IndexKeyHash {
 			t.Errorf("%s: a query looks for %d, want %d", e.Composed, got, e.IndexKeyHash)
@@ -89,7 +89,7 @@ func TestKeysBetween(t *testing.T) {
 		}
 		return batch[0].PhyOffset
 	}
-	large := func(keys string) { put(3*indexGapBytes/2, message.PropertyKeys, keys) }
+	large := func(keys string) { put(3*logReadBytes/2, message.PropertyKeys, keys) }
 	plain := func() message.PhyOffset { return put(8, "", "") }
 	never := func() bool { return false }
 	for _, want := range []bool{false, true} {

@@ -17,7 +17,7 @@ type KeyHasher struct {
 // the next call.
 //
 // hot: 0 allocs
-func (k *KeyHasher) KeysOf(r *IndexRecord) []int32 {
+func (k *KeyHasher) Hashes(r *Record) []int32 {
 	var usual message.UsualProperties
 	usual.Find(r.Properties)
 	uniq, keys, tags := usual.UniqKey, usual.Keys, usual.Tags

@@ -12,32 +12,32 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// IndexKind says what a query's key is.
-type IndexKind uint8
+// Kind says what a query's key is.
+type Kind uint8
 
 // Kinds of keys.
 const (
-	IndexAnyKey IndexKind = iota // UNIQ_KEY, or one of KEYS
-	IndexUnique                  // UNIQ_KEY
-	IndexTag                     // TAGS, which 5.5.0 indexes too
+	AnyKey Kind = iota // UNIQ_KEY, or one of KEYS
+	Unique             // UNIQ_KEY
+	Tag                // TAGS, which 5.5.0 indexes too
 )
 
-// IndexQuery asks for the newest records of a topic with a key.
-type IndexQuery struct {
+// Query asks for the newest records of a topic with a key.
+type Query struct {
 	Topic, Key string
-	Kind       IndexKind
+	Kind       Kind
 	Begin, End message.Millis // of the store time, both included
 	Max        int            // records
 	BytesMax   int            // of all records together
 }
 
-// IndexResult answers an IndexQuery.
-type IndexResult struct {
+// Result answers an Query.
+type Result struct {
 	Body     []byte // the records back to back, oldest first, each once
 	Records  int
 	LastTime message.Millis    // store time of the newest record in the index
 	LastPhy  message.PhyOffset // its position
-	// Cut says that a limit ended the search (BytesMax, indexItemsPerQueryMax, indexReadsPerQueryMax): there may be older
+	// Cut says that a limit ended the search (BytesMax, itemsPerQueryMax, readsPerQueryMax): there may be older
 	// records. Recovering says that the index is not yet what it was before the last crash. Broken says that a file holds something
 	// that it cannot hold, so that the items behind it were not found.
 	Cut, Recovering, Broken bool
@@ -45,7 +45,7 @@ type IndexResult struct {
 
 // Query looks the key up. The files only give hints, for what they hold is a hash: every record is read, and counts when topic, key
 // and store time are right. Any goroutine; it reads files. Nil when reading is switched off.
-func (x *Index) Query(q IndexQuery) (*IndexResult, error) {
+func (x *Index) Query(q Query) (*Result, error) {
 	if !x.reads {
 		return nil, nil
 	}
@@ -61,7 +61,7 @@ func (x *Index) Query(q IndexQuery) (*IndexResult, error) {
 	ready := x.ready
 	x.mu.RUnlock()
 
-	run := &queryRun{x: x, q: q, hash: q.hash(), last: x.log.Confirmed(), result: &IndexResult{Recovering: !ready}}
+	run := &queryRun{x: x, q: q, hash: q.hash(), last: x.log.Confirmed(), result: &Result{Recovering: !ready}}
 	if n := len(files); n > 0 && (files[n-1].header.Count > 1 || n > 1) {
 		run.result.LastTime, run.result.LastPhy = files[n-1].header.EndTime, files[n-1].header.EndPhy
 	}
@@ -79,34 +79,34 @@ func (x *Index) Query(q IndexQuery) (*IndexResult, error) {
 		}
 		if broken {
 			run.result.Broken = true
-			x.doubt(f)
+			x.markSuspect(f)
 		}
 	}
 	run.finish()
 	return run.result, nil
 }
 
-func (q *IndexQuery) hash() int32 {
+func (q *Query) hash() int32 {
 	h := message.JavaHashOn(message.JavaHash([]byte(q.Topic)), indexSeparator[:])
-	if q.Kind == IndexTag {
+	if q.Kind == Tag {
 		h = message.JavaHashOn(h, indexTagMark[:])
 	}
 	return format.IndexHash(message.JavaHashOn(h, []byte(q.Key)))
 }
 
 // matches tells whether a record is what the query asks for.
-func (q *IndexQuery) matches(v *message.View) bool {
+func (q *Query) matches(v *message.View) bool {
 	if string(v.Topic) != q.Topic || v.StoreTimestamp < q.Begin || v.StoreTimestamp > q.End {
 		return false
 	}
-	if q.Kind == IndexTag {
+	if q.Kind == Tag {
 		tags, _ := message.GetProperty(v.Properties, message.PropertyTags)
 		return string(tags) == q.Key
 	}
 	if uniq, _ := message.GetProperty(v.Properties, message.PropertyUniqKey); string(uniq) == q.Key {
 		return true
 	}
-	if q.Kind == IndexUnique {
+	if q.Kind == Unique {
 		return false
 	}
 	keys, _ := message.GetProperty(v.Properties, message.PropertyKeys)
@@ -122,10 +122,10 @@ func (q *IndexQuery) matches(v *message.View) bool {
 // queryRun is one query at work.
 type queryRun struct {
 	x      *Index
-	q      IndexQuery
+	q      Query
 	hash   int32
 	last   message.PhyOffset // only records below it are looked at: going back, each comes once
-	result *IndexResult
+	result *Result
 	done   bool // no older file can add anything
 
 	items, reads int
@@ -166,7 +166,7 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 		if n < 0 {
 			return true, nil
 		}
-		if r.items++; r.items > indexItemsPerQueryMax {
+		if r.items++; r.items > itemsPerQueryMax {
 			r.result.Cut, r.done = true, true
 			break
 		}
@@ -222,7 +222,7 @@ func (x *Index) countOf(name string) int64 {
 // candidate reads a record and keeps it if it is one that was asked for.
 func (r *queryRun) candidate(phy message.PhyOffset) error {
 	r.last = phy
-	if r.reads++; r.reads > indexReadsPerQueryMax {
+	if r.reads++; r.reads > readsPerQueryMax {
 		r.result.Cut, r.done = true, true
 		return nil
 	}
@@ -273,9 +273,9 @@ func (w *itemWindow) item(n int64) (format.IndexItem, error) {
 	if n < w.from || n >= w.to {
 		switch {
 		case w.size == 0, n >= w.to, n < w.from-w.size:
-			w.size = indexWindowItemsMin
+			w.size = windowItemsMin
 		default:
-			w.size = min(2*w.size, indexWindowItemsMax)
+			w.size = min(2*w.size, windowItemsMax)
 		}
 		from := max(1, n+1-w.size)
 		length := int((n + 1 - from) * format.IndexItemBytes)

@@ -43,7 +43,7 @@ func (x *Index) Recover(quit func() bool) (message.PhyOffset, error) {
 			return 0, fmt.Errorf("store: index: %w", err)
 		}
 		if gap == len(kept) {
-			return x.settle(kept, dropped || cut, split)
+			return x.publish(kept, dropped || cut, split)
 		}
 		x.logger.Warn("the index lacks keys of messages that are in the log; it is made again from there", "in front of", kept[gap].path, "files", len(kept)-gap)
 		if err := x.drop(kept[gap:]); err != nil {
@@ -61,26 +61,26 @@ func (x *Index) recoverFiles(found []*indexFile, quit func() bool) (kept []*inde
 	report := x.recovered
 	after := message.PhyOffset(-1) // endPhy of the file before
 	for i, f := range found {
-		doubtful, err := x.open(f, report, i == len(found)-1, after)
+		suspect, err := x.open(f, report, i == len(found)-1, after)
 		if errors.Is(err, fs.ErrNotExist) {
 			break // an earlier call has dropped it, and those behind it
 		}
 		if err != nil {
 			return nil, false, false, fmt.Errorf("store: index: %w", err)
 		}
-		if !doubtful {
+		if !suspect {
 			kept = append(kept, f)
 			after = f.header.EndPhy
 			continue
 		}
-		whole, last, err := x.repair(found, i, after, report.End, quit)
+		intact, last, err := x.repair(found, i, after, report.End, quit)
 		if err != nil {
 			return nil, false, false, fmt.Errorf("store: index: %w", err)
 		}
 		if f.header.Count > 1 {
 			kept = append(kept, f)
 		}
-		if !whole {
+		if !intact {
 			dropped, split = true, last == after && i > 0
 			break
 		}
@@ -94,11 +94,11 @@ func (x *Index) recoverFiles(found []*indexFile, quit func() bool) (kept []*inde
 func (x *Index) load() error {
 	kept := x.files[:0]
 	for _, f := range x.files {
-		doubtful, err := x.open(f, LogState{Clean: true, End: math.MaxInt64}, false, -1)
+		suspect, err := x.open(f, LogState{Clean: true, End: math.MaxInt64}, false, -1)
 		if err != nil {
 			return fmt.Errorf("store: index: %w", err)
 		}
-		if !doubtful {
+		if !suspect {
 			kept = append(kept, f)
 		}
 	}
@@ -106,9 +106,9 @@ func (x *Index) load() error {
 	return nil
 }
 
-// settle publishes the files that count. split says that the newest record has only a part of its items, in the file that is
+// publish publishes the files that count. split says that the newest record has only a part of its items, in the file that is
 // the newest now (the original splits a record at the end of a file): it is added once more.
-func (x *Index) settle(kept []*indexFile, dropped, split bool) (message.PhyOffset, error) {
+func (x *Index) publish(kept []*indexFile, dropped, split bool) (message.PhyOffset, error) {
 	x.endPhy = -1
 	full := message.Millis(0)
 	for i, f := range kept {
@@ -133,7 +133,7 @@ func (x *Index) settle(kept []*indexFile, dropped, split bool) (message.PhyOffse
 }
 
 // open reads a file's header and decides whether it is to be believed.
-func (x *Index) open(f *indexFile, report LogState, newest bool, after message.PhyOffset) (doubtful bool, err error) {
+func (x *Index) open(f *indexFile, report LogState, newest bool, after message.PhyOffset) (suspect bool, err error) {
 	file, err := x.fsys.OpenFile(f.path, os.O_RDONLY, 0)
 	if err != nil {
 		return false, err
@@ -155,12 +155,12 @@ func (x *Index) open(f *indexFile, report LogState, newest bool, after message.P
 	case newest && int64(h.Count) == x.geo.Items && h.Count > 1:
 		// The file behind it is not there (yet), which may have the other items of the last record: the original splits a record.
 		return true, nil
-	case x.writes && h.SlotsUsed == slotsDoubted:
+	case x.writes && h.SlotsUsed == slotsSuspect:
 		return true, nil
-	case !report.Clean && (newest || h.EndTime > x.checkpoint.IndexTime()), report.Whole && h.Count > 1:
+	case !report.Clean && (newest || h.EndTime > x.checkpoint.IndexTime()), report.FullScan && h.Count > 1:
 		return true, nil
 	}
-	if !x.endsFit(file, h) {
+	if !x.endsMatch(file, h) {
 		then := "what does not fit is made again from the log"
 		if !x.writes {
 			then = "queries do not look at it"
@@ -177,12 +177,12 @@ func (x *Index) recordBegins(phy message.PhyOffset) bool {
 	var b [message.StoreTimePrefixBytes]byte
 	n, err := x.log.ReadAt(b[:], phy)
 	_, isRecord := message.StoreTimeOf(b[:n])
-	return err == nil && isRecord && format.NamesPosition(b[:n], phy)
+	return err == nil && isRecord && format.HasPhyOffset(b[:n], phy)
 }
 
 // repair walks a doubtful file and makes it hold what can be believed. whole says that nothing was taken away from it; otherwise the
 // files behind it are gone, and dropped is the last record that was taken out of it, -1 for none.
-func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, quit func() bool) (whole bool, dropped message.PhyOffset, err error) {
+func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, quit func() bool) (intact bool, dropped message.PhyOffset, err error) {
 	f, newest := found[i], i == len(found)-1
 	file, err := x.fsys.OpenFile(f.path, os.O_RDWR, 0)
 	if err != nil {
@@ -191,7 +191,7 @@ func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, 
 	defer file.Close()
 	was := f.header
 	walk := indexWalk{geo: x.geo, file: file, slots: make([]int32, x.geo.Slots)}
-	if x.recovered.Whole || was.SlotsUsed == slotsDoubted {
+	if x.recovered.FullScan || was.SlotsUsed == slotsSuspect {
 		walk.check = newItemCheck(x)
 	}
 	if err := walk.run(after, end, quit); err != nil {
@@ -202,7 +202,7 @@ func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, 
 		complete = complete && walk.check != nil && x.recovered.Clean && walk.count < x.geo.Items && (walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
 	}
 	if complete {
-		return true, -1, x.wholeFile(f, &walk)
+		return true, -1, x.repairHeaderAndSlots(f, &walk)
 	}
 	lacks := walk.count < int64(was.Count)
 	dropped = -1
@@ -304,12 +304,12 @@ type indexWalk struct {
 // run walks to the first item that does not follow from those before it.
 func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 	w.count, w.last = 1, after
-	buf := make([]byte, min(w.geo.Items, indexWalkItems)*format.IndexItemBytes)
+	buf := make([]byte, min(w.geo.Items, walkItems)*format.IndexItemBytes)
 	for w.count < w.geo.Items {
 		if quit() {
 			return base.ErrShutdown
 		}
-		n := min(w.geo.Items-w.count, indexWalkItems)
+		n := min(w.geo.Items-w.count, walkItems)
 		got, err := w.file.ReadAt(buf[:n*format.IndexItemBytes], w.geo.ItemAt(w.count))
 		if err != nil && err != io.EOF {
 			return err
@@ -321,7 +321,7 @@ func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 				return nil
 			}
 			if w.check != nil {
-				if fits, err := w.check.fits(it); err != nil || !fits {
+				if fits, err := w.check.valid(it); err != nil || !fits {
 					return err
 				}
 			}
@@ -362,10 +362,10 @@ func (w *indexWalk) write(header format.IndexHeader) error {
 	if err := w.file.Truncate(w.geo.FileBytes()); err != nil {
 		return err
 	}
-	block := min(len(w.slots), indexWalkItems) * format.IndexSlotBytes
+	block := min(len(w.slots), walkItems) * format.IndexSlotBytes
 	old, now := make([]byte, block), make([]byte, 0, block)
 	for at := 0; at < len(w.slots); {
-		part := w.slots[at:min(at+indexWalkItems, len(w.slots))]
+		part := w.slots[at:min(at+walkItems, len(w.slots))]
 		now = encodeSlots(now[:0], part)
 		off := int64(format.IndexHeaderBytes + at*format.IndexSlotBytes)
 		if _, err := w.file.ReadAt(old[:len(now)], off); err != nil {

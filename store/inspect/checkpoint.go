@@ -17,7 +17,7 @@ type Checkpoint struct {
 }
 
 func parseCheckpoint(b []byte) (c Checkpoint, ok bool) {
-	if len(b) < format.CheckpointUsed {
+	if len(b) < format.CheckpointFieldBytes {
 		return c, false
 	}
 	return Checkpoint{Exists: true, Checkpoint: format.DecodeCheckpoint(b)}, true

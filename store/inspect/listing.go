@@ -62,7 +62,7 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 		pos = message.PhyOffset(f.Start)
 		if verdict, err := v.log.look(from); err != nil {
 			return err
-		} else if verdict == format.RecordGood || verdict == format.RecordDamaged {
+		} else if verdict == format.RecordValid || verdict == format.RecordCorrupt {
 			pos = from
 		}
 	} else if from > pos {
@@ -80,10 +80,10 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 		var r Record
 		next := pos
 		switch verdict {
-		case format.RecordGood, format.RecordDamaged:
+		case format.RecordValid, format.RecordCorrupt:
 			r = v.log.record(d, pos, verdict)
 			next += message.PhyOffset(r.Size)
-			if verdict == format.RecordGood && !place.holds(r.Topic, message.QueueID(r.Queue)) {
+			if verdict == format.RecordValid && !place.holds(r.Topic, message.QueueID(r.Queue)) {
 				pos = next
 				continue
 			}
@@ -97,7 +97,7 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 			}
 			pos = message.PhyOffset(f.Start)
 			continue
-		case format.RecordNone:
+		case format.RecordUnparsable:
 			r = v.log.record(d, pos, verdict)
 			var ok bool
 			if next, ok, err = v.resume(pos); err != nil || !ok {
@@ -125,7 +125,7 @@ func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 	if verdict == format.RecordBlank {
 		rec.Damage = "the end-of-file mark"
 	}
-	if verdict == format.RecordGood || verdict == format.RecordDamaged {
+	if verdict == format.RecordValid || verdict == format.RecordCorrupt {
 		var text strings.Builder
 		it := message.Properties(r.View.Properties)
 		for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
@@ -144,7 +144,7 @@ func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 func (r *logReader) record(d *Directory, pos message.PhyOffset, verdict format.Status) Record {
 	f := d.place(&Finding{}, pos)
 	rec := Record{Position: int64(pos), File: f.File, At: f.At, Damage: r.Reason}
-	if verdict != format.RecordGood && verdict != format.RecordDamaged {
+	if verdict != format.RecordValid && verdict != format.RecordCorrupt {
 		return rec
 	}
 	v := &r.View
@@ -259,7 +259,7 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 			return err
 		}
 		view := &v.peek.View
-		if verdict == format.RecordGood || verdict == format.RecordDamaged {
+		if verdict == format.RecordValid || verdict == format.RecordCorrupt {
 			line.Topic = string(view.Topic)
 			w.scratch = indexKeys(view, w.scratch, func(key []byte, _ bool) {
 				if line.Key == "" && keyHash(key) == item.Hash {
@@ -272,7 +272,7 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 		} else {
 			line.Problem = "no record there"
 		}
-		if (verdict != format.RecordGood && verdict != format.RecordDamaged || place.holds(line.Topic, view.QueueID)) && !yield(line) {
+		if (verdict != format.RecordValid && verdict != format.RecordCorrupt || place.holds(line.Topic, view.QueueID)) && !yield(line) {
 			return nil
 		}
 	}

@@ -12,13 +12,13 @@ import (
 
 // logReader is a scanner with all checks enabled that tolerates files deleted by a running broker.
 type logReader struct {
-	format.LogScanner
+	format.Scanner
 	d *Directory
 }
 
 func (d *Directory) newLogReader(block int) *logReader {
-	return &logReader{d: d, LogScanner: format.LogScanner{
-		FS: d.opts.FS, Locate: d.segment, Block: block, RecordBytesMax: recordBytesMax, CheckCRC: true, CheckPropertyCRC: true,
+	return &logReader{d: d, Scanner: format.Scanner{
+		FS: d.opts.FS, Locate: d.segment, BlockBytes: block, RecordBytesMax: recordBytesMax, CheckCRC: true, CheckPropertyCRC: true,
 	}}
 }
 
@@ -32,8 +32,8 @@ func (d *Directory) segment(phy message.PhyOffset) *format.Segment {
 
 // look classifies what is stored at phy. A running broker shrinks a file after unlinking it, so bad bytes only count if the file still exists.
 func (r *logReader) look(phy message.PhyOffset) (format.Status, error) {
-	status, err := r.Look(phy)
-	if err == nil && r.d.Held && (status == format.RecordNone || status == format.RecordDamaged) {
+	status, err := r.Read(phy)
+	if err == nil && r.d.Held && (status == format.RecordUnparsable || status == format.RecordCorrupt) {
 		var file sysio.File
 		if file, err = r.FS.OpenFile(r.Segment().Path, os.O_RDONLY, 0); err == nil {
 			err = file.Close()

@@ -74,7 +74,7 @@ func TestWhatRecoveryLeavesVerifies(t *testing.T) {
 		for name, b := range m.files {
 			path := filepath.Join(root, name)
 			must(t, fsys.MkdirAll(filepath.Dir(path), 0o755))
-			must(t, base.WriteWhole(fsys, path, string(b)))
+			must(t, base.WriteSynced(fsys, path, string(b)))
 		}
 		before, _ := verify(t, m.open(t))
 		var lines bytes.Buffer

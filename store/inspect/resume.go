@@ -80,7 +80,7 @@ func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error
 			if err != nil {
 				return 0, false, err
 			}
-			if (verdict == format.RecordGood || verdict == format.RecordDamaged) && n.holds(&v.peek.View) {
+			if (verdict == format.RecordValid || verdict == format.RecordCorrupt) && n.holds(&v.peek.View) {
 				return n.phy, true, nil
 			}
 		}

@@ -81,13 +81,13 @@ func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 	if err != nil {
 		return err
 	}
-	if pos < v.d.MinPhy() || verdict != format.RecordGood {
+	if pos < v.d.MinPhy() || verdict != format.RecordValid {
 		pos = v.d.MinPhy()
 		for i := len(v.d.Log) - 1; i > 0; i-- {
 			if verdict, err = v.log.look(message.PhyOffset(v.d.Log[i].Start)); err != nil {
 				return err
 			}
-			if verdict == format.RecordGood {
+			if verdict == format.RecordValid {
 				pos = message.PhyOffset(v.d.Log[i].Start)
 				break
 			}
@@ -99,10 +99,10 @@ func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 			return err
 		}
 		switch verdict {
-		case format.RecordGood, format.RecordDamaged:
+		case format.RecordValid, format.RecordCorrupt:
 			r := v.log.record(v.d, pos, verdict)
 			pos += message.PhyOffset(r.Size)
-			if verdict == format.RecordGood {
+			if verdict == format.RecordValid {
 				s.Last, s.End = &r, pos
 			}
 		case format.RecordBlank:

@@ -212,7 +212,7 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 			return pos, err
 		}
 		switch verdict {
-		case format.RecordGood:
+		case format.RecordValid:
 			if len(v.suspects) > 0 {
 				if err := v.keepSuspects(); err != nil {
 					return pos, err
@@ -228,10 +228,10 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 			if len(v.suspects) == 0 {
 				v.end = pos
 			}
-		case format.RecordDamaged:
+		case format.RecordCorrupt:
 			view := v.log.View
 			view.Topic, view.Body, view.Properties = append([]byte(nil), view.Topic...), nil, nil
-			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, unseen: v.log.Unseen, record: true, view: view})
+			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, unseen: v.log.ApacheIgnores, record: true, view: view})
 			pos += message.PhyOffset(view.Size)
 		case format.NoFile:
 			if err := v.d.refreshLog(); err != nil {
@@ -245,8 +245,8 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 				v.found((&Finding{Level: Note, Kind: KindRetention, Position: int64(pos)}).format("the file of this position was deleted meanwhile"))
 			}
 			pos = message.PhyOffset(next.Start)
-		case format.RecordNone:
-			reason, unseen := v.log.Reason, v.log.Unseen
+		case format.RecordUnparsable:
+			reason, unseen := v.log.Reason, v.log.ApacheIgnores
 			next, ok, err := v.resume(pos)
 			if err != nil || !ok {
 				return pos, err
@@ -376,7 +376,7 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 	if err != nil || verdict == format.NoFile {
 		return err
 	}
-	if verdict == format.RecordNone && !v.peek.Empty {
+	if verdict == format.RecordUnparsable && !v.peek.Empty {
 		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("behind the last record: %s%s", v.peek.Reason, cuts)
 		if v.peek.Stale {
 			f.Original = "the original takes it for a part of the log: its end moves behind it"

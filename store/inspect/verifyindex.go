@@ -287,7 +287,7 @@ func (w *indexWalk) judgeStray(item format.IndexItem) error {
 	if err != nil {
 		return err
 	}
-	if verdict == format.RecordGood {
+	if verdict == format.RecordValid {
 		fits := false
 		w.scratch = indexKeys(&w.v.peek.View, w.scratch, func(key []byte, _ bool) { fits = fits || keyHash(key) == item.Hash })
 		if fits {

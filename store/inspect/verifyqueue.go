@@ -329,7 +329,7 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 		return err
 	}
 	view := &v.peek.View
-	if verdict == format.RecordGood {
+	if verdict == format.RecordValid {
 		if damaged, err := v.namesDamagedHead(q, off, u); err != nil || damaged {
 			if damaged && err == nil {
 				v.flush(q)
@@ -342,9 +342,9 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 	case verdict == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0 || verdict == format.NoFile && v.d.Held:
 		v.report.Expired++
 		v.flush(q)
-	case (verdict == format.RecordGood || verdict == format.RecordDamaged) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
+	case (verdict == format.RecordValid || verdict == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
 		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record stand out of order", "")
-	case verdict == format.RecordGood:
+	case verdict == format.RecordValid:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset), "")
 	case verdict == format.RecordBlank:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "blank", "%s: the file ends there", "")

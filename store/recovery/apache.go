@@ -6,18 +6,18 @@ import (
 	"peregrine/store/format"
 )
 
-// originalFilesBack is how many files the recovery of the original walks back to find a beginning (commitLogRecoverMaxNum).
-const originalFilesBack = 10
+// apacheFilesBack is how many files the recovery of the original walks back to find a beginning (commitLogRecoverMaxNum).
+const apacheFilesBack = 10
 
-// originalStarts is where a start of the original (5.5.0) would begin to scan the log as this start found it: it cuts the log at the first
+// apacheScanStarts is where a start of the original (5.5.0) would begin to scan the log as this start found it: it cuts the log at the first
 // damage that it meets from there on. Package inspect finds the same for dump --verify, without this code.
-type originalStarts struct {
+type apacheScanStarts struct {
 	known        bool
 	clean, crash message.PhyOffset // after a clean stop (CommitLog.recoverNormally), after a crash (recoverAbnormally)
 }
 
-// wouldDo says what the original makes of damage that it can notice.
-func (o *originalStarts) wouldDo(phy message.PhyOffset) string {
+// outcome says what the original makes of damage that it can notice.
+func (o *apacheScanStarts) outcome(phy message.PhyOffset) string {
 	switch {
 	case phy >= o.clean:
 		return "every start of the original cuts the log here"
@@ -27,20 +27,20 @@ func (o *originalStarts) wouldDo(phy message.PhyOffset) string {
 	return "no start of the original looks here; it serves the record as it is"
 }
 
-// originalOf says what the original makes of damage, "" where that cannot be found out.
-func (r *recovery) originalOf(d *suspect) string {
-	if d.unseen {
+// apacheOutcome says what the original makes of damage, "" where that cannot be found out.
+func (r *recovery) apacheOutcome(d *suspect) string {
+	if d.apacheIgnores {
 		return "the original does not notice it"
 	}
-	if !r.original.known {
-		if err := r.findOriginalStarts(); err != nil {
+	if !r.apache.known {
+		if err := r.findApacheScanStarts(); err != nil {
 			return ""
 		}
 	}
-	return r.original.wouldDo(d.Phy)
+	return r.apache.outcome(d.Phy)
 }
 
-func (r *recovery) findOriginalStarts() error {
+func (r *recovery) findApacheScanStarts() error {
 	queuesEnd := message.PhyOffset(-1)
 	r.queues.Each(func(q *consumequeue.Queue) bool {
 		if u, ok := q.LastUnit(); ok {
@@ -50,32 +50,32 @@ func (r *recovery) findOriginalStarts() error {
 	})
 	cp, view := &r.lay.Checkpoint, &r.probe.View
 	var err error
-	r.original.clean, err = r.originalFile(func() bool { return view.PhyOffset <= queuesEnd })
+	r.apache.clean, err = r.apacheStartSegment(func() bool { return view.PhyOffset <= queuesEnd })
 	if err != nil {
 		return err
 	}
-	r.original.crash, err = r.originalFile(func() bool {
+	r.apache.crash, err = r.apacheStartSegment(func() bool {
 		if cp.LogicsPhysicalOffset > 0 {
 			return view.PhyOffset <= cp.LogicsPhysicalOffset
 		}
 		return view.StoreTimestamp <= cp.LogicsMsgTimestamp
 	})
-	r.original.known = err == nil
+	r.apache.known = err == nil
 	return err
 }
 
-// originalFile returns the start of the newest file whose first record is good and fits, at most originalFilesBack files back.
-func (r *recovery) originalFile(fits func() bool) (message.PhyOffset, error) {
+// apacheStartSegment returns the start of the newest file whose first record is good and fits, at most apacheFilesBack files back.
+func (r *recovery) apacheStartSegment(fits func() bool) (message.PhyOffset, error) {
 	files := r.segments
 	for i := len(files) - 1; ; i-- {
-		if i == 0 || i == len(files)-originalFilesBack {
+		if i == 0 || i == len(files)-apacheFilesBack {
 			return files[i].Start, nil
 		}
-		v, err := r.probe.Look(files[i].Start)
+		v, err := r.probe.Read(files[i].Start)
 		if err != nil {
 			return 0, err
 		}
-		if (v == format.RecordGood || v == format.RecordDamaged && r.probe.Unseen) && fits() {
+		if (v == format.RecordValid || v == format.RecordCorrupt && r.probe.ApacheIgnores) && fits() {
 			return files[i].Start, nil
 		}
 	}

@@ -11,21 +11,21 @@ import (
 // No CRC covers the checkpoint. What it says too much would cost units: a scan begins behind records that lack theirs, and nothing in front
 // of it is written once more. So a start believes it only where the log agrees; one that is not believed counts like one that is lost.
 
-// judgeCheckpoint forgets a checkpoint that cannot be right. st is the state file, nil if there is none.
-func (r *recovery) judgeCheckpoint(st *datadir.SavedState) error {
-	why, err := r.doubtCheckpoint(st)
-	if why == "" || err != nil {
+// validateCheckpoint forgets a checkpoint that cannot be right. st is the state file, nil if there is none.
+func (r *recovery) validateCheckpoint(st *datadir.State) error {
+	reason, err := r.checkpointProblem(st)
+	if reason == "" || err != nil {
 		return err
 	}
-	r.logger.Warn("the checkpoint is damaged: it is made anew out of the log", "file", r.checkpointPath(), "why", why)
+	r.logger.Warn("the checkpoint is damaged: it is made anew out of the log", "file", r.checkpointPath(), "why", reason)
 	r.lay.Checkpoint = format.Checkpoint{}
 	return r.dir.Checkpoint.Replace(format.Checkpoint{})
 }
 
 func (r *recovery) checkpointPath() string { return filepath.Join(r.set.Root, format.CheckpointName) }
 
-// doubtCheckpoint says why the checkpoint cannot be right, "" if it can.
-func (r *recovery) doubtCheckpoint(st *datadir.SavedState) (why string, err error) {
+// checkpointProblem says why the checkpoint cannot be right, "" if it can.
+func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err error) {
 	cp := &r.lay.Checkpoint
 	newest := r.log.Now()
 	known := message.PhyOffset(0)
@@ -36,11 +36,11 @@ func (r *recovery) doubtCheckpoint(st *datadir.SavedState) (why string, err erro
 		newest, known = max(newest, st.LastStore), st.Checkpoint.LogicsPhysicalOffset
 	}
 	if last := r.segments.Last(); last != nil { // the clock may have been set back since
-		v, err := r.probe.Look(last.Start)
+		v, err := r.probe.Read(last.Start)
 		if err != nil {
 			return "", err
 		}
-		if v == format.RecordGood {
+		if v == format.RecordValid {
 			newest = max(newest, r.probe.View.StoreTimestamp)
 		}
 	}
@@ -59,7 +59,7 @@ func (r *recovery) doubtCheckpoint(st *datadir.SavedState) (why string, err erro
 	if r.segments.At(at) == nil {
 		return "no file of the log has the position that it names", nil
 	}
-	if v, err := r.probe.Look(at); v != format.RecordGood && v != format.RecordDamaged || err != nil {
+	if v, err := r.probe.Read(at); v != format.RecordValid && v != format.RecordCorrupt || err != nil {
 		return "no record begins at the position that it names", err
 	}
 	// The original writes time and position one after the other, so that they may be of two records.
@@ -69,14 +69,14 @@ func (r *recovery) doubtCheckpoint(st *datadir.SavedState) (why string, err erro
 	return "", nil
 }
 
-// judgeTimes forgets times that are later than all records: brokers of 5.3 and older begin where they say.
-func (r *recovery) judgeTimes() error {
-	if r.last == 0 {
+// clearFutureTimes forgets times that are later than all records: brokers of 5.3 and older begin where they say.
+func (r *recovery) clearFutureTimes() error {
+	if r.lastStoreTime == 0 {
 		return nil // no record tells
 	}
-	forgot, err := r.dir.Checkpoint.ForgetBehind(r.last)
-	if forgot {
-		r.logger.Warn("the checkpoint names a time behind the newest record; forgotten", "file", r.checkpointPath(), "newest", int64(r.last))
+	cleared, err := r.dir.Checkpoint.ClearTimesAfter(r.lastStoreTime)
+	if cleared {
+		r.logger.Warn("the checkpoint names a time behind the newest record; forgotten", "file", r.checkpointPath(), "newest", int64(r.lastStoreTime))
 	}
 	return err
 }

@@ -13,48 +13,48 @@ import (
 
 // suspect is a damaged part of the log with nothing good behind it so far.
 type suspect struct {
-	format.DamagedRange
-	isRecord  bool // lengths, magic and position are right: it has a place in its queue
-	unseen    bool // by the original
-	topic     string
-	queueID   message.QueueID
-	offset    message.QueueOffset
-	sysFlag   int32
-	storeTime message.Millis
+	format.CorruptRange
+	isRecord      bool // lengths, magic and position are right: it has a place in its queue
+	apacheIgnores bool // by the original
+	topic         string
+	queueID       message.QueueID
+	offset        message.QueueOffset
+	sysFlag       int32
+	storeTime     message.Millis
 }
 
-// noteDamaged keeps what turned out to be damage in the middle of the log. A damaged record is never shown: its queue offset
+// confirmCorrupt keeps what turned out to be damage in the middle of the log. A damaged record is never shown: its queue offset
 // is kept by a pre-blank unit, which AppendUnits writes for it, or which takes the place of its unit here.
-func (r *recovery) noteDamaged(d *suspect) error {
+func (r *recovery) confirmCorrupt(d *suspect) error {
 	r.report.DamagedCount++
-	if len(r.report.Damaged) < damagedListMax {
-		r.report.Damaged = append(r.report.Damaged, d.DamagedRange)
+	if len(r.report.Damaged) < corruptRangesMax {
+		r.report.Damaged = append(r.report.Damaged, d.CorruptRange)
 	}
-	if r.told++; r.told <= damagedLinesMax {
-		r.tellDamaged(d)
+	if r.corruptFound++; r.corruptFound <= corruptLogLinesMax {
+		r.logCorrupt(d)
 	}
 	if !d.isRecord {
-		return r.hideRange(d.DamagedRange)
+		return r.hideRange(d.CorruptRange)
 	}
 	r.queues.MarkCorrupt(d.Phy)
-	r.livedOn(d.Phy)
+	r.revertTombstone(d.Phy)
 	v := &message.View{Topic: []byte(d.topic), QueueID: d.queueID, QueueOffset: d.offset, SysFlag: d.sysFlag, StoreTimestamp: d.storeTime, PhyOffset: d.Phy}
-	if err := r.passInOrder(v); err != nil {
+	if err := r.advancePastCorrupt(v); err != nil {
 		return err
 	}
-	q := r.noteQueue(v)
+	q := r.trackOffset(v)
 	if q == nil {
 		return nil
 	}
 	if d.offset >= q.Max() {
-		r.missing = min(r.missing, d.Phy)
+		r.firstUndispatched = min(r.firstUndispatched, d.Phy)
 	}
-	r.windows.forget(q)
+	r.windows.invalidate(q)
 	return r.hideUnit(q, d.offset, d.Phy)
 }
 
-// tellDamaged is the line of the log about damage: what dump --verify says of it.
-func (r *recovery) tellDamaged(d *suspect) {
+// logCorrupt is the line of the log about damage: what dump --verify says of it.
+func (r *recovery) logCorrupt(d *suspect) {
 	line := []any{"position", int64(d.Phy), "bytes", d.Bytes, "reason", d.Reason}
 	if f := r.segments.At(d.Phy); f != nil {
 		line = append(line, "file", filepath.Base(f.Path), "at", int64(d.Phy-f.Start))
@@ -62,7 +62,7 @@ func (r *recovery) tellDamaged(d *suspect) {
 	if d.isRecord {
 		line = append(line, "topic", d.topic, "queue", int32(d.queueID), "offset", int64(d.offset))
 	}
-	if text := r.originalOf(d); text != "" {
+	if text := r.apacheOutcome(d); text != "" {
 		line = append(line, "original", text)
 	}
 	r.logger.Warn("damaged part of the log stepped over", line...)
@@ -82,29 +82,29 @@ func (r *recovery) hideUnit(q *consumequeue.Queue, offset message.QueueOffset, p
 
 // hideRange puts pre-blank units in the place of those that name something in a damaged part of the log, and keeps their offsets
 // from being given out again.
-func (r *recovery) hideRange(d format.DamagedRange) error {
+func (r *recovery) hideRange(d format.CorruptRange) error {
 	end := d.Phy + message.PhyOffset(d.Bytes)
 	var failed error
 	r.queues.Each(func(q *consumequeue.Queue) bool {
 		var offset message.QueueOffset
-		for offset, failed = q.FirstReadable(q.Min(), q.Max(), d.Phy); failed == nil && offset < q.Max(); offset++ {
+		for offset, failed = q.Search(q.Min(), q.Max(), d.Phy); failed == nil && offset < q.Max(); offset++ {
 			var u format.Unit
 			if u, failed = r.windows.at(q, offset); failed != nil || (!u.IsPreBlank() && u.Phy >= end) {
 				break
 			}
 			if !u.IsPreBlank() {
 				failed = r.hideUnit(q, offset, u.Phy)
-				r.keepOffset(q, offset)
+				r.reserveOffset(q, offset)
 			}
 		}
-		r.windows.forget(q)
+		r.windows.invalidate(q)
 		return failed == nil
 	})
 	return failed
 }
 
-// keepOffset notes that a queue offset was given out, though no record shows it.
-func (r *recovery) keepOffset(q *consumequeue.Queue, offset message.QueueOffset) {
+// reserveOffset notes that a queue offset was given out, though no record shows it.
+func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffset) {
 	seen, known := r.seen[q]
 	if !known {
 		seen.first = offset
@@ -114,20 +114,20 @@ func (r *recovery) keepOffset(q *consumequeue.Queue, offset message.QueueOffset)
 	q.RaiseNext(offset + 1)
 }
 
-// isDamaged tells whether a position lies in a part of the log that was stepped over.
-func (r *recovery) isDamaged(phy message.PhyOffset) bool {
-	i, found := slices.BinarySearchFunc(r.report.Damaged, phy, func(d format.DamagedRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
+// inCorruptRange tells whether a position lies in a part of the log that was stepped over.
+func (r *recovery) inCorruptRange(phy message.PhyOffset) bool {
+	i, found := slices.BinarySearchFunc(r.report.Damaged, phy, func(d format.CorruptRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
 	if found {
 		return true
 	}
 	return i > 0 && phy < r.report.Damaged[i-1].Phy+message.PhyOffset(r.report.Damaged[i-1].Bytes)
 }
 
-// keepDamaged takes over what an earlier start found in the part of the log that this one does not look at.
-func (r *recovery) keepDamaged(st *datadir.SavedState) {
-	r.report.DamagedCount += st.DamagedCount - int64(len(st.Damaged))
-	for _, d := range st.Damaged {
-		if d.Phy < r.report.From && d.Phy >= r.log.MinPhy() && len(r.report.Damaged) < damagedListMax {
+// carryOverCorrupt takes over what an earlier start found in the part of the log that this one does not look at.
+func (r *recovery) carryOverCorrupt(st *datadir.State) {
+	r.report.DamagedCount += st.CorruptCount - int64(len(st.Corrupt))
+	for _, d := range st.Corrupt {
+		if d.Phy < r.report.From && d.Phy >= r.log.MinPhy() && len(r.report.Damaged) < corruptRangesMax {
 			r.report.DamagedCount++
 			r.report.Damaged = append(r.report.Damaged, d)
 			r.queues.MarkCorrupt(d.Phy)
@@ -135,29 +135,29 @@ func (r *recovery) keepDamaged(st *datadir.SavedState) {
 	}
 }
 
-// saveDamaged writes down what was stepped over before anything is cut that led there: if the machine goes down in the middle of
+// saveCorruptRanges writes down what was stepped over before anything is cut that led there: if the machine goes down in the middle of
 // this, the next start knows. The rest of the file stays as it is; without one that speaks for this directory, the new one speaks for
 // no run at all.
-func (r *recovery) saveDamaged() {
-	if slices.Equal(r.report.Damaged, r.known) && !r.lay.DeletedLost {
+func (r *recovery) saveCorruptRanges() {
+	if slices.Equal(r.report.Damaged, r.knownCorrupt) && !r.lay.TombstonesLost {
 		return
 	}
-	st := &datadir.SavedState{Running: true}
+	st := &datadir.State{Running: true}
 	if r.saved != nil {
 		copied := *r.saved
-		copied.Queues = r.withNext(copied.Queues)
+		copied.Queues = r.withNextOffsets(copied.Queues)
 		st = &copied
 	}
-	st.DamagedCount, st.Damaged = r.report.DamagedCount, r.report.Damaged
+	st.CorruptCount, st.Corrupt = r.report.DamagedCount, r.report.Damaged
 	path := filepath.Join(r.set.Root, datadir.StateName)
 	if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {
 		r.logger.Warn("the state file cannot be written; should this start not come to its end, the next one may find less", "file", path, "error", err)
 	}
 }
 
-// withNext returns what the state file says of queues with the next offsets that the walk has found: once their units are cut nobody knows those
-// of damaged heads, see keepNext.
-func (r *recovery) withNext(saved []datadir.SavedQueue) []datadir.SavedQueue {
+// withNextOffsets returns what the state file says of queues with the next offsets that the walk has found: once their units are cut nobody knows those
+// of damaged heads, see restoreNextOffsets.
+func (r *recovery) withNextOffsets(saved []datadir.QueueState) []datadir.QueueState {
 	all := slices.Clone(saved)
 	there := make(map[*consumequeue.Queue]bool, len(all))
 	for i := range all {
@@ -168,24 +168,24 @@ func (r *recovery) withNext(saved []datadir.SavedQueue) []datadir.SavedQueue {
 	}
 	r.queues.Each(func(q *consumequeue.Queue) bool {
 		if !there[q] {
-			all = append(all, datadir.SavedQueue{Topic: q.Topic(), ID: q.ID(), FirstFile: -1, Next: q.Next()})
+			all = append(all, datadir.QueueState{Topic: q.Topic(), ID: q.ID(), FirstFile: -1, Next: q.Next()})
 		}
 		return true
 	})
 	return all
 }
 
-// keepNext keeps queue offsets of damaged records from being given out again: the entries that named them were cut with the
+// restoreNextOffsets keeps queue offsets of damaged records from being given out again: the entries that named them were cut with the
 // untrusted ones, and what was dispatched anew does not bring them back. After a power cut the file may know offsets of records that are lost:
 // not to use these either costs blank entries, so only a damaged head is worth it.
-func (r *recovery) keepNext() {
-	head := func(d format.DamagedRange) bool { return d.Kind.InHeader() }
-	if r.saved == nil || !(r.trust == trustCache && len(r.known) > 0) && !slices.ContainsFunc(r.known, head) {
+func (r *recovery) restoreNextOffsets() {
+	inHeader := func(d format.CorruptRange) bool { return d.Kind.InHeader() }
+	if r.saved == nil || !(r.mode == processCrash && len(r.knownCorrupt) > 0) && !slices.ContainsFunc(r.knownCorrupt, inHeader) {
 		return
 	}
 	for i := range r.saved.Queues {
 		saved := &r.saved.Queues[i]
-		if mark, deleted := r.lay.Deleted[saved.Topic]; deleted && mark.At >= r.saved.End {
+		if tombstone, deleted := r.lay.Tombstones[saved.Topic]; deleted && tombstone.At >= r.saved.End {
 			continue // since the state file was written
 		}
 		if q := r.queues.Lookup([]byte(saved.Topic), saved.ID); q != nil {

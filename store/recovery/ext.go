@@ -5,8 +5,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// mendExt gives short ext files their length, without which the original does not start. Only where this program writes such files.
-func (r *recovery) mendExt() error {
+// extendShortExtFiles gives short ext files their length, without which the original does not start. Only where this program writes such files.
+func (r *recovery) extendShortExtFiles() error {
 	set := r.set
 	for _, d := range r.lay.Ext {
 		for _, f := range d.Files {
@@ -22,7 +22,7 @@ func (r *recovery) mendExt() error {
 
 // warnLostExt says which queues name ext units in files that are gone. Their messages go to everybody; nothing else is wrong with them.
 func (r *recovery) warnLostExt() error {
-	if r.lay.ExtForeign {
+	if r.lay.ExtWrongSize {
 		return nil // said already
 	}
 	there := map[string]bool{}
@@ -31,7 +31,7 @@ func (r *recovery) warnLostExt() error {
 			there[f.Path] = f.Size > 0
 		}
 	}
-	look := func(q *consumequeue.Queue) error {
+	check := func(q *consumequeue.Queue) error {
 		u, ok := q.LastUnit()
 		if !ok || !u.Tags.IsExtAddress() {
 			return nil
@@ -43,8 +43,8 @@ func (r *recovery) warnLostExt() error {
 		}
 		return err
 	}
-	if r.trust != trustAll {
-		return r.eachQueue(look)
+	if r.mode != cleanShutdown {
+		return r.eachQueue(check)
 	}
-	return r.parallel(len(r.extQueues), func(i int) error { return look(r.extQueues[i]) })
+	return r.parallel(len(r.extQueues), func(i int) error { return check(r.extQueues[i]) })
 }

@@ -15,9 +15,9 @@ import (
 // and lies before the record of the unit, is of an earlier life. What recovery learns so is kept in the list of deleted topics.
 // The original has a similar rule, by the position alone (ConsumeQueue.putMessagePositionInfo, 5.5.0).
 
-// ofEarlierLife tells whether a record has no place in its queue at or behind its maximum, though its offset says so: it is of an
+// isSuperseded tells whether a record has no place in its queue at or behind its maximum, though its offset says so: it is of an
 // earlier life, or it is the record of the newest unit, which the original has shifted.
-func (r *recovery) ofEarlierLife(q *consumequeue.Queue, v *message.View) (bool, error) {
+func (r *recovery) isSuperseded(q *consumequeue.Queue, v *message.View) (bool, error) {
 	for o := min(v.QueueOffset, q.Max()) - 1; o >= q.Min(); o-- {
 		u, err := r.windows.at(q, o)
 		switch {
@@ -28,12 +28,12 @@ func (r *recovery) ofEarlierLife(q *consumequeue.Queue, v *message.View) (bool, 
 		case !u.Valid() || u.Phy < v.PhyOffset:
 			return false, nil
 		}
-		named, err := names(r.probe, q, u)
-		if err != nil || !named || u.Phy == v.PhyOffset {
-			return named, err
+		owned, err := pointsToOwnRecord(r.probe, q, u)
+		if err != nil || !owned || u.Phy == v.PhyOffset {
+			return owned, err
 		}
 		if r.probe.View.QueueOffset == o {
-			r.diedBehind(q, v)
+			r.inferTombstone(q, v)
 			return true, nil
 		}
 		return false, nil
@@ -41,40 +41,40 @@ func (r *recovery) ofEarlierLife(q *consumequeue.Queue, v *message.View) (bool, 
 	return false, nil
 }
 
-// death is a deletion that records of an earlier life tell of: the one that the newest of them tells, and what those before it do.
-type death struct {
-	datadir.Deletion
-	before  datadir.Deletion
+// inferredTombstone is a deletion that records of an earlier life tell of: the one that the newest of them tells, and what those before it do.
+type inferredTombstone struct {
+	datadir.Tombstone
+	before  datadir.Tombstone
 	records int64
 }
 
-// diedBehind notes that the topic was deleted after the record.
-func (r *recovery) diedBehind(q *consumequeue.Queue, v *message.View) {
-	if r.died == nil {
-		r.died = map[string]death{}
+// inferTombstone notes that the topic was deleted after the record.
+func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) {
+	if r.inferred == nil {
+		r.inferred = map[string]inferredTombstone{}
 	}
-	if d := r.died[q.Topic()]; d.At <= v.PhyOffset {
-		r.died[q.Topic()] = death{datadir.Deletion{At: v.PhyOffset + 1, Time: v.StoreTimestamp}, d.Deletion, d.records + 1}
+	if d := r.inferred[q.Topic()]; d.At <= v.PhyOffset {
+		r.inferred[q.Topic()] = inferredTombstone{datadir.Tombstone{At: v.PhyOffset + 1, Time: v.StoreTimestamp}, d.Tombstone, d.records + 1}
 	}
 }
 
-// livedOn takes back what a record told whose head turned out to be damaged.
-func (r *recovery) livedOn(phy message.PhyOffset) {
-	for topic, d := range r.died {
+// revertTombstone takes back what a record told whose head turned out to be damaged.
+func (r *recovery) revertTombstone(phy message.PhyOffset) {
+	for topic, d := range r.inferred {
 		switch {
 		case d.At != phy+1:
 		case d.before.At == 0:
-			delete(r.died, topic)
+			delete(r.inferred, topic)
 		default:
-			r.died[topic] = death{Deletion: d.before, records: d.records - 1}
+			r.inferred[topic] = inferredTombstone{Tombstone: d.before, records: d.records - 1}
 		}
 	}
 }
 
-// withoutFolder returns the topics that only the log knows: of no queue of theirs there was a folder. In a directory that has
+// topicsWithoutDir returns the topics that only the log knows: of no queue of theirs there was a folder. In a directory that has
 // folders of other topics, or that lost its list of deleted ones, such a topic was deleted, or somebody took its queues away.
-func (r *recovery) withoutFolder() []string {
-	if r.trust != trustNothing || len(r.lay.Queues) == 0 && !r.lay.DeletedLost {
+func (r *recovery) topicsWithoutDir() []string {
+	if r.mode != fullScan || len(r.lay.Queues) == 0 && !r.lay.TombstonesLost {
 		return nil
 	}
 	found := map[string]bool{}

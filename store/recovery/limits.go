@@ -9,18 +9,18 @@ const (
 	// the queues that such units are held of (1.5 KiB each).
 	unitWindowUnits = 64
 	unitWindowsMax  = 16384
-	// heldBackMax bounds the records (heads and properties, 32 KiB each at most) that wait for the next one of their queue.
-	heldBackMax = 1024
-	// looseNamesMax is how many names of places in the log (40 bytes each) recovery keeps at a time while it looks for where records
+	// pendingMax bounds the records (heads and properties, 32 KiB each at most) that wait for the next one of their queue.
+	pendingMax = 1024
+	// unorderedRefsMax is how many names of places in the log (40 bytes each) recovery keeps at a time while it looks for where records
 	// go on behind damage.
-	looseNamesMax = 128 << 10
+	unorderedRefsMax = 128 << 10
 	// recoverWorkersMax bounds the goroutines that look at ConsumeQueue directories.
 	recoverWorkersMax = 8
 	// progressInterval is how often the progress callback is called.
 	progressInterval = time.Second
-	// damagedListMax bounds RecoveryReport.Damaged, damagedLinesMax the log lines about it; further ones are only counted.
-	damagedListMax  = 10_000
-	damagedLinesMax = 100
+	// corruptRangesMax bounds Report.Damaged, corruptLogLinesMax the log lines about it; further ones are only counted.
+	corruptRangesMax   = 10_000
+	corruptLogLinesMax = 100
 	// batchUnits is the read size, in units, of a backward scan over a queue.
 	batchUnits = 2048
 )

@@ -10,82 +10,82 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// trust is how much of a directory recovery takes as it is.
-type trust uint8
+// mode is how much of a directory recovery takes as it is.
+type mode uint8
 
 const (
-	// trustNothing: nobody knows how the queues came to be what they are. Every record of the log is looked at, and every
+	// fullScan: nobody knows how the queues came to be what they are. Every record of the log is looked at, and every
 	// unit compared with its record.
-	trustNothing trust = iota
-	// trustDurable: peregrine crashed and the page cache is gone. The queues hold what was durable at the checkpoint.
-	trustDurable
-	// trustCache: peregrine was killed and the machine went on. What was written is there; only what was never written is not.
-	trustCache
-	// trustAll: the directory is as peregrine closed it.
-	trustAll
+	fullScan mode = iota
+	// powerLoss: peregrine crashed and the page cache is gone. The queues hold what was durable at the checkpoint.
+	powerLoss
+	// processCrash: peregrine was killed and the machine went on. What was written is there; only what was never written is not.
+	processCrash
+	// cleanShutdown: the directory is as peregrine closed it.
+	cleanShutdown
 )
 
-// chooseTrust reads the state file, which it returns, nil if there is none, and compares it with the directory. With trustAll the queues
+// chooseMode reads the state file, which it returns, nil if there is none, and compares it with the directory. With cleanShutdown the queues
 // are set.
-func (r *recovery) chooseTrust() (st *datadir.SavedState) {
-	r.trust = trustNothing
+func (r *recovery) chooseMode() (st *datadir.State) {
+	r.mode = fullScan
 	st, err := datadir.ReadState(r.fsys, r.set.Root)
 	if st != nil {
-		r.known = st.Damaged
+		r.knownCorrupt = st.Corrupt
 	}
-	var why string
+	var reason string
 	switch {
 	case err != nil:
-		why = err.Error()
-	case r.lay.DeletedLost:
-		why = "the list of deleted topics was damaged or away"
+		reason = err.Error()
+	case r.lay.TombstonesLost:
+		reason = "the list of deleted topics was damaged or away"
 	case st == nil:
-		why = "it was not closed by peregrine"
+		reason = "it was not closed by peregrine"
 	case st.Running && st.Run == 0:
-		why = "damage was found in it" // by a reader, or by a start that did not come to its end
+		reason = "damage was found in it" // by a reader, or by a start that did not come to its end
 	case !st.Running:
-		if why = r.differs(st); why == "" {
-			r.trust = trustAll
-			r.adopt(st)
+		if reason = r.stateMismatch(st); reason == "" {
+			r.mode = cleanShutdown
+			r.restore(st)
 			return st
 		}
 	case !r.lay.Crashed:
-		why = "another broker closed it"
+		reason = "another broker closed it"
 	case st.Run != r.lay.Run:
-		why = "another broker ran on it"
+		reason = "another broker ran on it"
 	case st.Boot != "" && st.Boot == datadir.BootID(r.fsys):
-		r.trust, r.saved = trustCache, st
+		r.mode, r.saved = processCrash, st
 		return st
 	default:
-		r.trust, r.saved = trustDurable, st
+		r.mode, r.saved = powerLoss, st
 		return st
 	}
-	r.whyScan = why
+	r.fullScanReason = reason
 	return st
 }
 
-// missingUnits looks for queues that hold less than what was durable once. Somebody took files away then: all records are looked
+// escalateIfUnitsMissing looks for queues that hold less than what was durable once. Somebody took files away then: all records are looked
 // at, lest a queue gives an offset out twice.
-func (r *recovery) missingUnits() {
+func (r *recovery) escalateIfUnitsMissing() {
 	if r.saved == nil {
 		return
 	}
 	for i := range r.saved.Queues {
 		saved := &r.saved.Queues[i]
-		if mark, deleted := r.lay.Deleted[saved.Topic]; deleted && mark.At >= r.saved.End {
+		if tombstone, deleted := r.lay.Tombstones[saved.Topic]; deleted && tombstone.At >= r.saved.End {
 			continue // since the state file was written
 		}
 		q := r.queues.Lookup([]byte(saved.Topic), saved.ID)
 		if saved.FirstFile >= 0 && (q == nil || q.Max() < saved.Max) {
-			r.trust = trustNothing
-			r.whyScan = fmt.Sprintf("queue %s-%d lacks entries that it had", saved.Topic, saved.ID)
+			r.mode = fullScan
+			r.fullScanReason = fmt.Sprintf("queue %s-%d lacks entries that it had", saved.Topic, saved.ID)
 			return
 		}
 	}
 }
 
-// differs says in what the directory is not as the state file has it, "" if it is.
-func (r *recovery) differs(st *datadir.SavedState) string {
+// stateMismatch says in what the directory is not as the state file has it, "" if it is.
+func (r *recovery) stateMismatch(st *datadir.State) string {
 	set := &r.set
 	switch last := r.segments.Last(); {
 	case st.SegmentBytes != set.SegmentBytes || st.QueueFileBytes != set.QueueFileBytes:
@@ -97,9 +97,9 @@ func (r *recovery) differs(st *datadir.SavedState) string {
 	case last == nil && st.End != 0, last != nil && (last.Start >= st.End || last.End < st.End):
 		return "the log ends elsewhere"
 	}
-	if sum, err := datadir.TailSum(r.fsys, r.segments, st.End); err != nil {
+	if sum, err := datadir.TailChecksum(r.fsys, r.segments, st.End); err != nil {
 		return err.Error()
-	} else if sum != st.Tail {
+	} else if sum != st.TailCRC {
 		return "the end of the log changed"
 	}
 	if f := r.segments.At(st.End); f != nil {
@@ -107,17 +107,17 @@ func (r *recovery) differs(st *datadir.SavedState) string {
 		if err != nil {
 			return err.Error()
 		}
-		n, err := base.CountCut(file, int64(st.End-f.Start), set.SegmentBytes)
+		n, err := base.DataLength(file, int64(st.End-f.Start), set.SegmentBytes)
 		file.Close()
 		if err != nil || n > 0 {
 			return "something follows the end of the log"
 		}
 	}
-	return r.queuesDiffer(st)
+	return r.queueMismatch(st)
 }
 
-// queuesDiffer compares the files of all queues with the state file, and the end of each queue.
-func (r *recovery) queuesDiffer(st *datadir.SavedState) string {
+// queueMismatch compares the files of all queues with the state file, and the end of each queue.
+func (r *recovery) queueMismatch(st *datadir.State) string {
 	type name struct {
 		topic string
 		id    message.QueueID
@@ -135,25 +135,25 @@ func (r *recovery) queuesDiffer(st *datadir.SavedState) string {
 			continue
 		}
 		withFiles++
-		if !r.filesFit(dirs[name{q.Topic, q.ID}], q) {
+		if !r.queueFilesMatch(dirs[name{q.Topic, q.ID}], q) {
 			return fmt.Sprintf("the files of queue %s-%d changed", q.Topic, q.ID)
 		}
 	}
 	if withFiles != len(dirs) {
 		return "there are queues that peregrine did not leave"
 	}
-	if err := r.parallel(len(st.Queues), func(i int) error { return r.endFits(&st.Queues[i]) }); err != nil {
+	if err := r.parallel(len(st.Queues), func(i int) error { return r.checkQueueEnd(&st.Queues[i]) }); err != nil {
 		return err.Error()
 	}
 	return ""
 }
 
-func (r *recovery) filesFit(d *datadir.QueueDir, q *datadir.SavedQueue) bool {
+func (r *recovery) queueFilesMatch(d *datadir.QueueDir, q *datadir.QueueState) bool {
 	if d == nil {
 		return false
 	}
 	fileBytes := r.set.QueueFileBytes
-	files := datadir.NewestRun(d.Files, fileBytes)
+	files := datadir.ContiguousSuffix(d.Files, fileBytes)
 	for _, f := range files {
 		if f.Size != fileBytes {
 			return false
@@ -163,8 +163,8 @@ func (r *recovery) filesFit(d *datadir.QueueDir, q *datadir.SavedQueue) bool {
 	return files[0].Start == q.FirstFile && end >= q.FirstFile && end <= last+fileBytes && (end > last || last == q.FirstFile)
 }
 
-// endFits checks that the queue's last unit is the one of the state file and that none follows.
-func (r *recovery) endFits(saved *datadir.SavedQueue) error {
+// checkQueueEnd checks that the queue's last unit is the one of the state file and that none follows.
+func (r *recovery) checkQueueEnd(saved *datadir.QueueState) error {
 	if saved.FirstFile < 0 {
 		return nil
 	}
@@ -191,16 +191,16 @@ func (r *recovery) endFits(saved *datadir.SavedQueue) error {
 	return nil
 }
 
-// adopt takes everything from the state file: the directory is as it says.
-func (r *recovery) adopt(st *datadir.SavedState) {
+// restore takes everything from the state file: the directory is as it says.
+func (r *recovery) restore(st *datadir.State) {
 	r.lay.Crashed = false // also when the machine went down between the state file and the end of the abort file
 	r.report.Clean = true
 	r.report.From, r.report.End, r.report.RedispatchFrom = st.End, st.End, st.End
 	r.durableTo = st.End
-	r.last = st.LastStore
-	r.report.DamagedCount, r.report.Damaged = st.DamagedCount, st.Damaged
-	for i := range st.Damaged {
-		r.queues.MarkCorrupt(st.Damaged[i].Phy)
+	r.lastStoreTime = st.LastStore
+	r.report.DamagedCount, r.report.Damaged = st.CorruptCount, st.Corrupt
+	for i := range st.Corrupt {
+		r.queues.MarkCorrupt(st.Corrupt[i].Phy)
 	}
 	for i := range st.Queues {
 		saved := &st.Queues[i]

@@ -9,17 +9,17 @@ import (
 // sectorBytes is what a disk writes as a whole.
 const sectorBytes = 512
 
-// cutUntrusted takes away the units of everything that is dispatched anew after a crash: those that name a record at or behind
+// truncateUnsynced takes away the units of everything that is dispatched anew after a crash: those that name a record at or behind
 // RedispatchFrom, and what a power cut made of them. They may be missing or torn (a unit does not always lie in one sector)
 // or, after kill -9, whole but not durable, in a file whose name is not either. Dispatch would pass over them because they
 // are there, and the checkpoint would then move past what the next power cut takes away. What lies in front of
 // them was synced, with its names, before the checkpoint moved there.
-func (r *recovery) cutUntrusted() error {
-	return r.eachQueue(r.cutUntrustedUnits)
+func (r *recovery) truncateUnsynced() error {
+	return r.eachQueue(r.truncateUnsyncedUnits)
 }
 
-// cutUntrustedUnits walks back from the end of the queue to the newest unit that can be trusted; so can all before it.
-func (r *recovery) cutUntrustedUnits(q *consumequeue.Queue) error {
+// truncateUnsyncedUnits walks back from the end of the queue to the newest unit that can be trusted; so can all before it.
+func (r *recovery) truncateUnsyncedUnits(q *consumequeue.Queue) error {
 	buf := make([]format.Unit, batchUnits)
 	perFile := r.set.UnitsPerFile()
 	keep := q.Max()
@@ -31,7 +31,7 @@ func (r *recovery) cutUntrustedUnits(q *consumequeue.Queue) error {
 		}
 		for n > 0 {
 			ordered := n < 2 || buf[n-2].IsPreBlank() || buf[n-2].Phy < buf[n-1].Phy
-			ok, err := r.trusted(q, from+message.QueueOffset(n-1), buf[n-1], ordered)
+			ok, err := r.isDurable(q, from+message.QueueOffset(n-1), buf[n-1], ordered)
 			if err != nil {
 				return err
 			}
@@ -47,35 +47,35 @@ func (r *recovery) cutUntrustedUnits(q *consumequeue.Queue) error {
 	if keep == q.Max() {
 		return nil
 	}
-	return r.cutAt(q, keep)
+	return r.truncateQueue(q, keep)
 }
 
-// trusted tells whether a unit was durable at the last checkpoint. One that lies in two sectors, of which one may have stayed
+// isDurable tells whether a unit was durable at the last checkpoint. One that lies in two sectors, of which one may have stayed
 // behind, has to be confirmed by the record that it names; so has one that does not lie behind the unit before it, of which a
 // start that failed may have cleared a part.
-func (r *recovery) trusted(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit, ordered bool) (bool, error) {
+func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit, ordered bool) (bool, error) {
 	if !u.Valid() || u.IsPreBlank() || u.Phy >= r.durableTo {
 		return false, nil
 	}
-	if ordered && !tearable(offset, r.set.QueueFileBytes) {
+	if ordered && !spansSectors(offset, r.set.QueueFileBytes) {
 		return true, nil
 	}
 	if r.segments.At(u.Phy) == nil {
 		return len(r.segments) > 0 && u.Phy < r.segments[0].Start, nil // its file was deleted when it was old enough
 	}
-	sc := &format.LogScanner{FS: r.fsys, Locate: r.segments.At}
+	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At}
 	defer sc.Close()
-	v, err := sc.Look(u.Phy)
-	if err != nil || v != format.RecordGood && v != format.RecordDamaged {
+	v, err := sc.Read(u.Phy)
+	if err != nil || v != format.RecordValid && v != format.RecordCorrupt {
 		return false, err
 	}
 	return sc.View.QueueOffset == offset && sc.View.QueueID == q.ID() && string(sc.View.Topic) == q.Topic() && sc.View.Size == u.Size &&
-		tagsTrusted(q, u, &sc.View), nil
+		storedTagsMatch(q, u, &sc.View), nil
 }
 
-// tagsTrusted tells whether a unit's tags code, or the ext unit that it names, is that of the record. An ext unit that cannot be
+// storedTagsMatch tells whether a unit's tags code, or the ext unit that it names, is that of the record. An ext unit that cannot be
 // read proves nothing: then the rest of the unit has to do, and the message goes to whoever may want it.
-func tagsTrusted(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
+func storedTagsMatch(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
 	if u.Tags.IsExtAddress() {
 		ext, ok := q.ExtAt(format.ExtPosition(u.Tags))
 		if !ok {
@@ -86,5 +86,5 @@ func tagsTrusted(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
 		}
 		u.Tags = ext.Tags
 	}
-	return tagsFit(q, u, v)
+	return tagsMatch(q, u, v)
 }

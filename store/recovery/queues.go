@@ -17,7 +17,7 @@ func (r *recovery) loadQueues() error {
 		q := r.queues.Queue(d.Topic, d.ID)
 		limit, err := q.Load(d.Files)
 		if limit > 0 {
-			r.noteTail(q, limit)
+			r.addTail(q, limit)
 		}
 		return err
 	})
@@ -54,19 +54,19 @@ func (r *recovery) eachQueue(work func(*consumequeue.Queue) error) error {
 	return r.parallel(len(queues), func(i int) error { return work(queues[i]) })
 }
 
-// cutQueues takes away the units that name records at or behind the end of the log.
-func (r *recovery) cutQueues(end message.PhyOffset) error {
-	var cut, newest atomic.Int64
+// truncateQueuesToLog takes away the units that name records at or behind the end of the log.
+func (r *recovery) truncateQueuesToLog(end message.PhyOffset) error {
+	var removed, newest atomic.Int64
 	err := r.eachQueue(func(q *consumequeue.Queue) error {
 		last, _ := q.LastUnit()
-		n, err := r.cutQueue(q, end)
+		n, err := r.truncateQueueToLog(q, end)
 		if n > 0 {
-			cut.Add(n)
+			removed.Add(n)
 			raise(&newest, int64(last.Phy)+int64(last.Size))
 		}
 		return err
 	})
-	if n := cut.Load(); n > 0 {
+	if n := removed.Load(); n > 0 {
 		r.report.UnitsCut += n
 		r.logger.Warn("the log ends before records that queues name: these are lost, their entries are cut, their places and offsets will be used again",
 			"end", int64(end), "entries", n, "namedUpTo", newest.Load())
@@ -80,7 +80,7 @@ func raise(a *atomic.Int64, v int64) {
 	}
 }
 
-func (r *recovery) cutQueue(q *consumequeue.Queue, end message.PhyOffset) (int64, error) {
+func (r *recovery) truncateQueueToLog(q *consumequeue.Queue, end message.PhyOffset) (int64, error) {
 	if u, ok := q.LastUnit(); !ok || u.Phy < end {
 		return 0, nil
 	}
@@ -104,8 +104,8 @@ func (r *recovery) cutQueue(q *consumequeue.Queue, end message.PhyOffset) (int64
 			break
 		}
 	}
-	cut := q.Max() - keep
-	return int64(cut), r.cutAt(q, keep)
+	removed := q.Max() - keep
+	return int64(removed), r.truncateQueue(q, keep)
 }
 
 // correctMin sets each queue's first readable offset.
@@ -117,27 +117,27 @@ func (r *recovery) correctMin() error {
 	})
 }
 
-// cutAt truncates the queue to keep.
-func (r *recovery) cutAt(q *consumequeue.Queue, keep message.QueueOffset) error {
-	return r.cutFiles(q, keep, q.FileLimit())
+// truncateQueue truncates the queue to keep.
+func (r *recovery) truncateQueue(q *consumequeue.Queue, keep message.QueueOffset) error {
+	return r.truncateQueueFiles(q, keep, q.FileLimit())
 }
 
-// cutFiles truncates the queue to keep and clears its files up to limit. Scanned records keep their offsets even without a unit.
-func (r *recovery) cutFiles(q *consumequeue.Queue, keep, limit message.QueueOffset) error {
+// truncateQueueFiles truncates the queue to keep and clears its files up to limit. Scanned records keep their offsets even without a unit.
+func (r *recovery) truncateQueueFiles(q *consumequeue.Queue, keep, limit message.QueueOffset) error {
 	err := q.TruncateTo(keep, limit)
 	q.RaiseNext(r.seen[q].next)
 	return err
 }
 
 func (r *recovery) replaceUnit(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) error {
-	r.windows.forget(q)
+	r.windows.invalidate(q)
 	return q.ReplaceUnit(offset, u)
 }
 
-// emptyQueue deletes the queue's files, tail included, and keeps its next offset.
-func (r *recovery) emptyQueue(q *consumequeue.Queue) error {
+// resetQueue deletes the queue's files, tail included, and keeps its next offset.
+func (r *recovery) resetQueue(q *consumequeue.Queue) error {
 	limit := r.tails[q]
 	delete(r.tails, q)
-	r.loose = looseNames{}
+	r.unordered = unorderedRefs{}
 	return q.Reset(limit)
 }

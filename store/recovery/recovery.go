@@ -20,8 +20,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// RecoveryReport tells what Open found and did.
-type RecoveryReport struct {
+// Report tells what Open found and did.
+type Report struct {
 	Clean   bool              // the last run ended cleanly
 	Whole   bool              // all records were looked at: nobody knew how the directory came to be what it is
 	From    message.PhyOffset // where the scan of the log began
@@ -39,8 +39,8 @@ type RecoveryReport struct {
 	// Rewritten is how many bytes were written once more, because the last run may have left them in a page
 	// cache that lies about them.
 	Rewritten int64
-	// Damaged lists, in order, up to damagedListMax places where a record is damaged although valid ones follow.
-	Damaged      []format.DamagedRange
+	// Damaged lists, in order, up to corruptRangesMax places where a record is damaged although valid ones follow.
+	Damaged      []format.CorruptRange
 	DamagedCount int64
 	Queues       int
 	// WithoutFolder are the topics that only the log names, when all of it was looked at and other topics have folders of queues.
@@ -50,8 +50,8 @@ type RecoveryReport struct {
 	Took          time.Duration
 }
 
-// RecoveryProgress is what Options.Progress gets about once per second while Open works.
-type RecoveryProgress struct {
+// Progress is what Options.Progress gets about once per second while Open works.
+type Progress struct {
 	From, At, End message.PhyOffset // the scan began at From, is at At and ends at End at the latest
 	Checked       int64             // records so far
 }
@@ -66,39 +66,39 @@ type recovery struct {
 	segments format.Segments // the files of log
 	lay      *datadir.Layout
 	logger   *slog.Logger
-	report   RecoveryReport
+	report   Report
 	// at and checked are shared with the progress goroutine.
-	at      atomic.Int64
-	checked atomic.Int64
-	limit   message.PhyOffset
-	from    atomic.Int64
-	last    message.Millis // store time of the newest valid record
-	seen    map[*consumequeue.Queue]seenOffsets
+	at            atomic.Int64
+	checked       atomic.Int64
+	limit         message.PhyOffset
+	from          atomic.Int64
+	lastStoreTime message.Millis // store time of the newest valid record
+	seen          map[*consumequeue.Queue]seenOffsets
 
-	trust   trust
-	saved   *datadir.SavedState   // of the run that crashed, nil unless it is known
-	known   []format.DamagedRange // what the state file says was stepped over, in order, also where nothing else of it is believed
-	whyScan string                // why all records are looked at
-	probe   *format.LogScanner    // for looks beside the scan
-	windows unitWindows
-	tailsMu sync.Mutex                                  // while queues are loaded
-	tails   map[*consumequeue.Queue]message.QueueOffset // the end of the files of queues that may hold something behind their own end
-	loose   looseNames
-	keys    index.KeyHasher
-	below   map[*consumequeue.Queue]belowFiles
-	died    map[string]death  // topics that another broker deleted, see settleDeleted
-	lowered bool              // deletions, see lowerDeleted
-	missing message.PhyOffset // trustNothing and trustCache: the first record that lacks its unit
-	told    int64             // damaged places that this start met
+	mode              mode
+	saved             *datadir.State        // of the run that crashed, nil unless it is known
+	knownCorrupt      []format.CorruptRange // what the state file says was stepped over, in order, also where nothing else of it is believed
+	fullScanReason    string                // why all records are looked at
+	probe             *format.Scanner       // for looks beside the scan
+	windows           unitWindows
+	tailsMu           sync.Mutex                                  // while queues are loaded
+	tails             map[*consumequeue.Queue]message.QueueOffset // the end of the files of queues that may hold something behind their own end
+	unordered         unorderedRefs
+	keys              index.KeyHasher
+	orphans           map[*consumequeue.Queue]orphanRun
+	inferred          map[string]inferredTombstone // topics that another broker deleted, see saveTombstones
+	tombstonesLowered bool                         // deletions, see lowerTombstones
+	firstUndispatched message.PhyOffset            // fullScan and processCrash: the first record that lacks its unit
+	corruptFound      int64                        // damaged places that this start met
 
-	order    map[*consumequeue.Queue]*queueOrder // of one walk over the log
-	walkFrom message.PhyOffset                   // where it began
-	heldBack int                                 // records in it that break the row
+	sequences    map[*consumequeue.Queue]*sequence // of one walk over the log
+	walkFrom     message.PhyOffset                 // where it began
+	pendingCount int                               // records in it that break the row
 
-	extQueues []*consumequeue.Queue // trustAll: those whose last unit names an ext unit
+	extQueues []*consumequeue.Queue // cleanShutdown: those whose last unit names an ext unit
 
-	// original is where the original would begin; found out with the first damaged place.
-	original originalStarts
+	// apache is where the original would begin; found out with the first damaged place.
+	apache apacheScanStarts
 	// durableTo is the position up to which log and queues are known to be durable.
 	durableTo message.PhyOffset
 }
@@ -108,24 +108,24 @@ type recovery struct {
 type seenOffsets struct{ first, next message.QueueOffset }
 
 // Run loads log and queues, which must be new, from dir and makes them consistent. On success the log is ready to start and every queue has its final next offset; the caller must dispatch from Report.RedispatchFrom. progress may be nil.
-func Run(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, queues *consumequeue.Table, progress func(RecoveryProgress)) (RecoveryReport, error) {
+func Run(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, queues *consumequeue.Table, progress func(Progress)) (Report, error) {
 	r := &recovery{fsys: env.FS, set: env.Settings, logger: env.Logger, dir: dir, lay: dir.Layout, log: log, queues: queues}
 	if err := r.run(progress); err != nil {
-		return RecoveryReport{}, fmt.Errorf("store: recovery: %w", err)
+		return Report{}, fmt.Errorf("store: recovery: %w", err)
 	}
 	queues.SetRecoveredEnd(r.report.End)
 	return r.report, nil
 }
 
 // run recovers. The abort file is written already, so that a crash in here leads to another crash start.
-func (r *recovery) run(progress func(RecoveryProgress)) error {
+func (r *recovery) run(progress func(Progress)) error {
 	began := time.Now()
 	r.report.Clean = !r.lay.Crashed
 	r.report.Warnings = r.lay.Warnings
 	if err := r.openLogFiles(); err != nil {
 		return err
 	}
-	if err := r.mendExt(); err != nil {
+	if err := r.extendShortExtFiles(); err != nil {
 		return err
 	}
 	if last := r.segments.Last(); last != nil {
@@ -133,97 +133,97 @@ func (r *recovery) run(progress func(RecoveryProgress)) error {
 	}
 	stopProgress := r.reportProgress(progress)
 	defer stopProgress()
-	r.probe = &format.LogScanner{FS: r.fsys, Locate: r.segments.At, CheckCRC: r.set.CheckCRC, Block: probeBlockBytes}
+	r.probe = &format.Scanner{FS: r.fsys, Locate: r.segments.At, CheckCRC: r.set.CheckCRC, BlockBytes: probeBlockBytes}
 	defer r.probe.Close()
-	if st := r.chooseTrust(); r.trust != trustAll {
-		if err := r.judgeCheckpoint(st); err != nil {
+	if st := r.chooseMode(); r.mode != cleanShutdown {
+		if err := r.validateCheckpoint(st); err != nil {
 			return err
 		}
-		if err := r.rebuild(); err != nil {
+		if err := r.loadAndScan(); err != nil {
 			return err
 		}
-		if err := r.judgeTimes(); err != nil {
+		if err := r.clearFutureTimes(); err != nil {
 			return err
 		}
-	} else if err := r.dropDeleted(); err != nil {
+	} else if err := r.purgeDeletedQueues(); err != nil {
 		return err
 	}
-	if before := r.report.DamagedCount - r.told; before > 0 {
+	if before := r.report.DamagedCount - r.corruptFound; before > 0 {
 		r.logger.Warn("damaged places of the log that an earlier start met are stepped over; dump --verify lists them and says where the original would cut the log",
 			"places", before)
 	}
 	end := r.report.End
-	if err := r.cutLog(end); err != nil {
+	if err := r.truncateLog(end); err != nil {
 		return err
 	}
-	if err := r.settleDeleted(end); err != nil {
+	if err := r.saveTombstones(end); err != nil {
 		return err
 	}
-	if r.trust != trustAll {
-		if err := r.settleQueues(end); err != nil {
+	if r.mode != cleanShutdown {
+		if err := r.reconcileQueues(end); err != nil {
 			return err
 		}
-		r.keepNext()
+		r.restoreNextOffsets()
 	}
-	if err := r.settlePositions(end); err != nil {
+	if err := r.resumeLog(end); err != nil {
 		return err
 	}
-	if r.trust != trustAll {
-		if err := errors.Join(r.dir.Checkpoint.CutTo(end, r.report.From, r.last), r.correctMin()); err != nil {
+	if r.mode != cleanShutdown {
+		if err := errors.Join(r.dir.Checkpoint.ClampTo(end, r.report.From, r.lastStoreTime), r.correctMin()); err != nil {
 			return err
 		}
 	}
 	if err := r.warnLostExt(); err != nil {
 		return err
 	}
-	r.report.Whole = r.trust == trustNothing
+	r.report.Whole = r.mode == fullScan
 	r.report.Queues = r.queues.Len()
-	r.report.WithoutFolder = r.withoutFolder()
+	r.report.WithoutFolder = r.topicsWithoutDir()
 	r.report.Took = time.Since(began)
 	return nil
 }
 
-// rebuild finds the ends of queues and log.
-func (r *recovery) rebuild() error {
-	if r.trust == trustNothing {
-		if err := r.lowerDeleted(); err != nil {
+// loadAndScan finds the ends of queues and log.
+func (r *recovery) loadAndScan() error {
+	if r.mode == fullScan {
+		if err := r.lowerTombstones(); err != nil {
 			return err
 		}
 	}
 	if err := r.loadQueues(); err != nil {
 		return err
 	}
-	if err := r.dropDeleted(); err != nil {
+	if err := r.purgeDeletedQueues(); err != nil {
 		return err
 	}
-	r.missingUnits()
+	r.escalateIfUnitsMissing()
 	end, err := r.scanLog()
 	r.report.End = end
 	if r.saved != nil {
-		r.keepDamaged(r.saved)
+		r.carryOverCorrupt(r.saved)
 	}
-	slices.SortFunc(r.report.Damaged, func(a, b format.DamagedRange) int { return cmp.Compare(a.Phy, b.Phy) })
+	slices.SortFunc(r.report.Damaged, func(a, b format.CorruptRange) int { return cmp.Compare(a.Phy, b.Phy) })
 	return err
 }
 
-// settleQueues makes the queues agree with a log that ends at end.
-func (r *recovery) settleQueues(end message.PhyOffset) error {
-	r.saveDamaged()
+// reconcileQueues makes the queues agree with a log that ends at end.
+func (r *recovery) reconcileQueues(end message.PhyOffset) error {
+	r.saveCorruptRanges()
 	if err := r.clearTails(); err != nil {
 		return err
 	}
-	if err := r.cutQueues(end); err != nil {
+	if err := r.truncateQueuesToLog(end); err != nil {
 		return err
 	}
-	if r.trust == trustNothing {
-		if err := r.eachQueue(r.cutForeign); err != nil {
+	if r.mode == fullScan {
+		if err := r.eachQueue(r.truncateDangling); err != nil {
 			return err
 		}
 	}
 	switch {
 	case !r.lay.Crashed:
 		return nil
-	case r.trust == trustCache:
+	case r.mode == processCrash:
 		return r.eachQueue(func(q *consumequeue.Queue) error { return q.RewriteUnits(r.durableTo) })
 	}
 	// What is cut here is dispatched anew. Until it is durable again no checkpoint may promise it: a start after kill -9 would
@@ -231,11 +231,11 @@ func (r *recovery) settleQueues(end message.PhyOffset) error {
 	if err := r.dir.Checkpoint.LowerTo(r.report.RedispatchFrom); err != nil {
 		return err
 	}
-	return r.cutUntrusted()
+	return r.truncateUnsynced()
 }
 
 // reportProgress calls progress now and then until the returned function is called.
-func (r *recovery) reportProgress(progress func(RecoveryProgress)) (stop func()) {
+func (r *recovery) reportProgress(progress func(Progress)) (stop func()) {
 	if progress == nil {
 		return func() {}
 	}
@@ -249,7 +249,7 @@ func (r *recovery) reportProgress(progress func(RecoveryProgress)) (stop func())
 			case <-quit:
 				return
 			case <-tick.C:
-				progress(RecoveryProgress{From: message.PhyOffset(r.from.Load()), At: message.PhyOffset(r.at.Load()), End: r.limit, Checked: r.checked.Load()})
+				progress(Progress{From: message.PhyOffset(r.from.Load()), At: message.PhyOffset(r.at.Load()), End: r.limit, Checked: r.checked.Load()})
 			}
 		}
 	}()
@@ -271,8 +271,8 @@ func (r *recovery) openLogFiles() error {
 	return nil
 }
 
-// cutLog discards everything after the last valid record.
-func (r *recovery) cutLog(end message.PhyOffset) error {
+// truncateLog discards everything after the last valid record.
+func (r *recovery) truncateLog(end message.PhyOffset) error {
 	removed, err := r.log.TruncateTo(end, r.lay.Crashed)
 	if err != nil {
 		return err
@@ -286,8 +286,8 @@ func (r *recovery) cutLog(end message.PhyOffset) error {
 	return nil
 }
 
-// settlePositions positions the log at end. After a crash it first rewrites everything after the checkpoint, which may not be on disk. With SYNC_FLUSH that range is durable before readers can see it.
-func (r *recovery) settlePositions(end message.PhyOffset) error {
+// resumeLog positions the log at end. After a crash it first rewrites everything after the checkpoint, which may not be on disk. With SYNC_FLUSH that range is durable before readers can see it.
+func (r *recovery) resumeLog(end message.PhyOffset) error {
 	flushed := end
 	if r.lay.Crashed {
 		from := min(max(r.lay.Checkpoint.LogicsPhysicalOffset, r.log.MinPhy()), end)
@@ -304,7 +304,7 @@ func (r *recovery) settlePositions(end message.PhyOffset) error {
 	}
 	r.log.Resume(commitlog.ResumePoint{
 		End: end, Flushed: flushed, ResidentFrom: r.report.From,
-		LastStoreTime: r.last, FlushedStoreTime: r.dir.Checkpoint.Now().PhysicMsgTimestamp,
+		LastStoreTime: r.lastStoreTime, FlushedStoreTime: r.dir.Checkpoint.Written().PhysicMsgTimestamp,
 	})
 	return nil
 }

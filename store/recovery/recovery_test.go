@@ -16,17 +16,17 @@ import (
 
 // More names than fit in memory are looked at in parts, the nearest first, and none is left out.
 func TestManyLooseNames(t *testing.T) {
-	var w looseNames
+	var w unorderedRefs
 	w.to = 1 << 40
-	for i := range 2 * looseNamesMax {
-		w.list = append(w.list, looseName{phy: message.PhyOffset((i * 7919) % (2 * looseNamesMax) / 3)})
+	for i := range 2 * unorderedRefsMax {
+		w.list = append(w.list, unorderedRef{phy: message.PhyOffset((i * 7919) % (2 * unorderedRefsMax) / 3)})
 	}
 	before := map[message.PhyOffset]int{}
 	for _, n := range w.list {
 		before[n.phy]++
 	}
 	w.shorten()
-	if len(w.list) > looseNamesMax || len(w.list) < looseNamesMax-3 {
+	if len(w.list) > unorderedRefsMax || len(w.list) < unorderedRefsMax-3 {
 		t.Fatalf("%d names are kept", len(w.list))
 	}
 	for _, n := range w.list {
@@ -44,10 +44,10 @@ func TestManyLooseNames(t *testing.T) {
 		w.list[i].phy = 5
 	}
 	w.list = append(w.list, w.list...)
-	for len(w.list) <= looseNamesMax {
-		w.list = append(w.list, looseName{phy: 5})
+	for len(w.list) <= unorderedRefsMax {
+		w.list = append(w.list, unorderedRef{phy: 5})
 	}
-	if w.shorten(); w.to != 6 || len(w.list) != looseNamesMax {
+	if w.shorten(); w.to != 6 || len(w.list) != unorderedRefsMax {
 		t.Errorf("names of one place: %d up to %d", len(w.list), w.to)
 	}
 }
@@ -57,10 +57,10 @@ func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 	for end := range 60 {
 		r, q, units := withExtUnits(t, end+1)
 		for i, u := range units {
-			if ok, err := r.trusted(q, message.QueueOffset(i), u, true); !ok || err != nil {
+			if ok, err := r.isDurable(q, message.QueueOffset(i), u, true); !ok || err != nil {
 				t.Errorf("unit %d of %d: %v, %v", i, end+1, ok, err)
 			}
-			if !tearable(message.QueueOffset(i), r.set.QueueFileBytes) {
+			if !spansSectors(message.QueueOffset(i), r.set.QueueFileBytes) {
 				continue
 			}
 			u.Tags-- // the lower half of the address is an older one
@@ -72,8 +72,8 @@ func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 			if _, err := r.log.ReadRecord(nil, u.Phy, &v); err != nil {
 				t.Fatal(err)
 			}
-			if trusted, err := r.trusted(q, message.QueueOffset(i), u, true); err != nil || ok && trusted != (ext.Stored == v.StoreTimestamp) {
-				t.Errorf("unit %d with another's address: %v, %v", i, trusted, err)
+			if isDurable, err := r.isDurable(q, message.QueueOffset(i), u, true); err != nil || ok && isDurable != (ext.Stored == v.StoreTimestamp) {
+				t.Errorf("unit %d with another's address: %v, %v", i, isDurable, err)
 			}
 		}
 	}

@@ -19,12 +19,12 @@ import (
 // Where records go on behind a damaged place of the log is not searched for: bodies can hold bytes that look like records.
 // Somebody has to name the place, and the record there has to be the one that was meant. Those who may:
 //
-//   - the units of a queue, which are in the order of the log (nextNamed)
+//   - the units of a queue, which are in the order of the log (nextByUnit)
 //   - loose names: units behind a hole in a queue's files, and index items. Nothing says that these are in order, or of this log.
 //   - the start of a file of the log
 
-// looseName is a unit behind a hole (q is not nil) or an index item.
-type looseName struct {
+// unorderedRef is a unit behind a hole (q is not nil) or an index item.
+type unorderedRef struct {
 	phy    message.PhyOffset
 	q      *consumequeue.Queue
 	offset message.QueueOffset // of the unit
@@ -32,25 +32,25 @@ type looseName struct {
 	hash   int32               // of the item's key
 }
 
-// looseNames holds, in the order of the log, all of them that name something in (from, to): a directory may have more than fit
+// unorderedRefs holds, in the order of the log, all of them that name something in (from, to): a directory may have more than fit
 // in memory.
-type looseNames struct {
+type unorderedRefs struct {
 	from, to message.PhyOffset
-	list     []looseName
+	list     []unorderedRef
 }
 
-// nextLoose returns the first place behind pos and before limit where a loose name finds its record, -1 if there is none.
-func (r *recovery) nextLoose(pos, limit message.PhyOffset) (message.PhyOffset, error) {
-	w := &r.loose
+// nextByUnorderedRef returns the first place behind pos and before limit where a loose name finds its record, -1 if there is none.
+func (r *recovery) nextByUnorderedRef(pos, limit message.PhyOffset) (message.PhyOffset, error) {
+	w := &r.unordered
 	for pos < limit {
 		if pos < w.from || pos >= w.to {
-			if err := r.gatherLoose(pos, r.limit); err != nil {
+			if err := r.collectUnordered(pos, r.limit); err != nil {
 				return -1, err
 			}
 		}
-		i, _ := slices.BinarySearchFunc(w.list, pos+1, func(n looseName, phy message.PhyOffset) int { return cmp.Compare(n.phy, phy) })
+		i, _ := slices.BinarySearchFunc(w.list, pos+1, func(n unorderedRef, phy message.PhyOffset) int { return cmp.Compare(n.phy, phy) })
 		for ; i < len(w.list) && w.list[i].phy < limit; i++ {
-			if holds, err := r.holds(&w.list[i]); holds || err != nil {
+			if refMatches, err := r.refMatches(&w.list[i]); refMatches || err != nil {
 				return w.list[i].phy, err
 			}
 		}
@@ -62,40 +62,40 @@ func (r *recovery) nextLoose(pos, limit message.PhyOffset) (message.PhyOffset, e
 	return -1, nil
 }
 
-// holds tells whether the record that a loose name means is there: whole, at its own position, in that place of its queue or with
+// refMatches tells whether the record that a loose name means is there: whole, at its own position, in that place of its queue or with
 // that key.
-func (r *recovery) holds(n *looseName) (bool, error) {
-	v, err := r.probe.Look(n.phy)
+func (r *recovery) refMatches(n *unorderedRef) (bool, error) {
+	v, err := r.probe.Read(n.phy)
 	view := &r.probe.View
-	if err != nil || v != format.RecordGood || !view.CheckCRC() {
+	if err != nil || v != format.RecordValid || !view.CheckCRC() {
 		return false, err
 	}
 	if n.q != nil {
 		return view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.size && string(view.Topic) == n.q.Topic(), nil
 	}
-	hashes := r.keys.KeysOf(&index.IndexRecord{Phy: n.phy, Topic: view.Topic, Properties: view.Properties})
+	hashes := r.keys.Hashes(&index.Record{Phy: n.phy, Topic: view.Topic, Properties: view.Properties})
 	return slices.Contains(hashes, n.hash), nil
 }
 
-// gatherLoose collects what is named behind from and before to, the nearest looseNamesMax of it at least.
-func (r *recovery) gatherLoose(from, to message.PhyOffset) error {
-	w := &r.loose
+// collectUnordered collects what is named behind from and before to, the nearest unorderedRefsMax of it at least.
+func (r *recovery) collectUnordered(from, to message.PhyOffset) error {
+	w := &r.unordered
 	w.from, w.to, w.list = from, to, w.list[:0]
-	add := func(n looseName) {
+	add := func(n unorderedRef) {
 		if n.phy <= w.from || n.phy >= w.to {
 			return
 		}
-		if w.list = append(w.list, n); len(w.list) >= 2*looseNamesMax {
+		if w.list = append(w.list, n); len(w.list) >= 2*unorderedRefsMax {
 			w.shorten()
 		}
 	}
 	err := r.eachTail(func(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) {
 		if !u.IsPreBlank() {
-			add(looseName{phy: u.Phy, q: q, offset: offset, size: u.Size})
+			add(unorderedRef{phy: u.Phy, q: q, offset: offset, size: u.Size})
 		}
 	})
 	if err == nil {
-		err = r.eachItem(from, to, func(it format.IndexItem) { add(looseName{phy: it.Phy, hash: it.Hash}) })
+		err = r.eachIndexItem(from, to, func(it format.IndexItem) { add(unorderedRef{phy: it.Phy, hash: it.Hash}) })
 	}
 	if err != nil {
 		w.to = from // nothing is known
@@ -105,23 +105,23 @@ func (r *recovery) gatherLoose(from, to message.PhyOffset) error {
 	return nil
 }
 
-func (w *looseNames) sort() {
-	slices.SortFunc(w.list, func(a, b looseName) int { return cmp.Compare(a.phy, b.phy) })
+func (w *unorderedRefs) sort() {
+	slices.SortFunc(w.list, func(a, b unorderedRef) int { return cmp.Compare(a.phy, b.phy) })
 }
 
 // shorten keeps the nearest names. Those of one place stay together.
-func (w *looseNames) shorten() {
+func (w *unorderedRefs) shorten() {
 	w.sort()
-	if w.to = w.list[looseNamesMax].phy; w.to <= w.list[0].phy {
+	if w.to = w.list[unorderedRefsMax].phy; w.to <= w.list[0].phy {
 		w.to = w.list[0].phy + 1
 	}
-	keep, _ := slices.BinarySearchFunc(w.list, w.to, func(n looseName, phy message.PhyOffset) int { return cmp.Compare(n.phy, phy) })
-	w.list = w.list[:min(keep, looseNamesMax)]
+	keep, _ := slices.BinarySearchFunc(w.list, w.to, func(n unorderedRef, phy message.PhyOffset) int { return cmp.Compare(n.phy, phy) })
+	w.list = w.list[:min(keep, unorderedRefsMax)]
 }
 
-// eachItem calls visit for the items of all index files that may name something behind from and before to. What a header says is
+// eachIndexItem calls visit for the items of all index files that may name something behind from and before to. What a header says is
 // believed where the file was durable as a whole; of the others all items are looked at.
-func (r *recovery) eachItem(from, to message.PhyOffset, visit func(format.IndexItem)) error {
+func (r *recovery) eachIndexItem(from, to message.PhyOffset, visit func(format.IndexItem)) error {
 	set := &r.set
 	for i, f := range r.lay.Index {
 		path := filepath.Join(set.IndexDir, f.Name)
@@ -148,14 +148,14 @@ func (r *recovery) eachItem(from, to message.PhyOffset, visit func(format.IndexI
 	return nil
 }
 
-// nextWritten returns the first byte of the log in [pos, limit) that is not zero, -1 if there is none.
-func (r *recovery) nextWritten(pos, limit message.PhyOffset) (message.PhyOffset, error) {
+// nextNonZero returns the first byte of the log in [pos, limit) that is not zero, -1 if there is none.
+func (r *recovery) nextNonZero(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	for pos < limit {
 		f := r.segments.At(pos)
 		if f == nil {
 			break
 		}
-		at, err := base.FirstWritten(r.fsys, f.Path, int64(pos-f.Start), int64(min(limit, f.End)-f.Start))
+		at, err := base.FirstNonZero(r.fsys, f.Path, int64(pos-f.Start), int64(min(limit, f.End)-f.Start))
 		if at >= 0 || err != nil {
 			return f.Start + message.PhyOffset(at), err
 		}
@@ -164,111 +164,111 @@ func (r *recovery) nextWritten(pos, limit message.PhyOffset) (message.PhyOffset,
 	return -1, nil
 }
 
-// nextGood returns where records go on behind a place that cannot be stepped over by its own length: the nearest place that a queue
+// resync returns where records go on behind a place that cannot be stepped over by its own length: the nearest place that a queue
 // entry, an index item or the start of a file names and that holds a good record; -1 if there is none before limit.
-func (r *recovery) nextGood(pos, limit message.PhyOffset) (message.PhyOffset, error) {
-	if again, err := r.nextAsBefore(pos, limit); again >= 0 || err != nil {
+func (r *recovery) resync(pos, limit message.PhyOffset) (message.PhyOffset, error) {
+	if again, err := r.nextByStateFile(pos, limit); again >= 0 || err != nil {
 		return again, err
 	}
 	// The end of the log is the usual case: nothing but zeros.
-	written, err := r.nextWritten(pos, limit)
+	written, err := r.nextNonZero(pos, limit)
 	if written < 0 || err != nil {
 		return -1, err
 	}
 	pos = max(pos, written-4) // a record's length begins with zeros
-	next, err := r.nextNamed(pos, limit)
+	next, err := r.nextByUnit(pos, limit)
 	if err != nil {
 		return -1, err
 	}
 	if next >= 0 {
 		limit = next
 	}
-	if loose, err := r.nextLoose(pos, limit); loose >= 0 || err != nil {
-		next, limit = loose, loose
+	if unordered, err := r.nextByUnorderedRef(pos, limit); unordered >= 0 || err != nil {
+		next, limit = unordered, unordered
 		if err != nil {
 			return -1, err
 		}
 	}
 	for f := r.segments.At(pos); f != nil && f.End < limit; f = r.segments.At(f.End) {
-		v, err := r.probe.Look(f.End)
+		v, err := r.probe.Read(f.End)
 		if err != nil {
 			return -1, err
 		}
-		if v == format.RecordGood {
+		if v == format.RecordValid {
 			return f.End, nil
 		}
 	}
 	return next, nil
 }
 
-// nextAsBefore returns where an earlier start found that records go on behind the damage at pos, below limit; -1 if it knew of none.
+// nextByStateFile returns where an earlier start found that records go on behind the damage at pos, below limit; -1 if it knew of none.
 // What named the place then may have been cut since, and be lost with the power.
-func (r *recovery) nextAsBefore(pos, limit message.PhyOffset) (message.PhyOffset, error) {
-	known := r.known
-	i, found := slices.BinarySearchFunc(known, pos, func(d format.DamagedRange, pos message.PhyOffset) int { return cmp.Compare(d.Phy, pos) })
+func (r *recovery) nextByStateFile(pos, limit message.PhyOffset) (message.PhyOffset, error) {
+	known := r.knownCorrupt
+	i, found := slices.BinarySearchFunc(known, pos, func(d format.CorruptRange, pos message.PhyOffset) int { return cmp.Compare(d.Phy, pos) })
 	if !found || pos+message.PhyOffset(known[i].Bytes) >= limit {
 		return -1, nil
 	}
 	next := pos + message.PhyOffset(known[i].Bytes)
-	if v, err := r.probe.Look(next); v != format.RecordGood || err != nil {
+	if v, err := r.probe.Read(next); v != format.RecordValid || err != nil {
 		return -1, err
 	}
 	return next, nil
 }
 
-// namedUnit is the next unit of a queue behind a damaged place.
-type namedUnit struct {
+// unitRef is the next unit of a queue behind a damaged place.
+type unitRef struct {
 	q      *consumequeue.Queue
 	offset message.QueueOffset
 	unit   format.Unit
 }
 
-type namedHeap []namedUnit
+type unitHeap []unitRef
 
-func (h namedHeap) Len() int { return len(h) }
+func (h unitHeap) Len() int { return len(h) }
 
-func (h namedHeap) Less(i, k int) bool { return h[i].unit.Phy < h[k].unit.Phy }
+func (h unitHeap) Less(i, k int) bool { return h[i].unit.Phy < h[k].unit.Phy }
 
-func (h namedHeap) Swap(i, k int) { h[i], h[k] = h[k], h[i] }
+func (h unitHeap) Swap(i, k int) { h[i], h[k] = h[k], h[i] }
 
-func (h *namedHeap) Push(x any) { *h = append(*h, x.(namedUnit)) }
+func (h *unitHeap) Push(x any) { *h = append(*h, x.(unitRef)) }
 
-func (h *namedHeap) Pop() any {
+func (h *unitHeap) Pop() any {
 	last := (*h)[len(*h)-1]
 	*h = (*h)[:len(*h)-1]
 	return last
 }
 
-// nextNamed returns the first good record behind pos and before limit that a queue entry names, -1 if there is none. It must
+// nextByUnit returns the first good record behind pos and before limit that a queue entry names, -1 if there is none. It must
 // say itself that it is what the entry means: bodies can hold bytes that look like records, so nothing is searched for.
-func (r *recovery) nextNamed(pos, limit message.PhyOffset) (message.PhyOffset, error) {
-	var h namedHeap
+func (r *recovery) nextByUnit(pos, limit message.PhyOffset) (message.PhyOffset, error) {
+	var h unitHeap
 	var failed error
 	r.queues.Each(func(q *consumequeue.Queue) bool {
 		var offset message.QueueOffset
-		if offset, failed = q.FirstReadable(q.Min(), q.Max(), pos+1); failed != nil {
+		if offset, failed = q.Search(q.Min(), q.Max(), pos+1); failed != nil {
 			return false
 		}
-		failed = r.pushNamed(&h, q, offset, limit)
+		failed = r.pushNextUnit(&h, q, offset, limit)
 		return failed == nil
 	})
 	for failed == nil && len(h) > 0 {
-		n := heap.Pop(&h).(namedUnit)
-		v, err := r.probe.Look(n.unit.Phy)
+		n := heap.Pop(&h).(unitRef)
+		v, err := r.probe.Read(n.unit.Phy)
 		if err != nil {
 			return 0, err
 		}
 		view := &r.probe.View
-		if v == format.RecordGood && view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.unit.Size && string(view.Topic) == n.q.Topic() {
+		if v == format.RecordValid && view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.unit.Size && string(view.Topic) == n.q.Topic() {
 			return n.unit.Phy, nil
 		}
-		failed = r.pushNamed(&h, n.q, n.offset+1, limit)
+		failed = r.pushNextUnit(&h, n.q, n.offset+1, limit)
 	}
 	return -1, failed
 }
 
-// pushNamed adds the queue's first real unit at or behind offset, if it names something before limit.
-func (r *recovery) pushNamed(h *namedHeap, q *consumequeue.Queue, offset message.QueueOffset, limit message.PhyOffset) error {
+// pushNextUnit adds the queue's first real unit at or behind offset, if it names something before limit.
+func (r *recovery) pushNextUnit(h *unitHeap, q *consumequeue.Queue, offset message.QueueOffset, limit message.PhyOffset) error {
 	for ; offset < q.Max(); offset++ {
 		u, err := r.windows.at(q, offset)
 		if err != nil {
@@ -278,7 +278,7 @@ func (r *recovery) pushNamed(h *namedHeap, q *consumequeue.Queue, offset message
 			continue
 		}
 		if u.Valid() && u.Phy < limit {
-			heap.Push(h, namedUnit{q, offset, u})
+			heap.Push(h, unitRef{q, offset, u})
 		}
 		return nil
 	}

@@ -13,20 +13,20 @@ func (r *recovery) scanLog() (message.PhyOffset, error) {
 	if len(r.segments) == 0 {
 		return 0, nil
 	}
-	sc := &format.LogScanner{FS: r.fsys, Locate: r.segments.At, CheckCRC: r.set.CheckCRC}
+	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At, CheckCRC: r.set.CheckCRC}
 	defer sc.Close()
 	from, err := r.scanFrom()
 	if err != nil {
 		return 0, err
 	}
 	r.beginAt(from)
-	r.missing = r.segments.Last().End
+	r.firstUndispatched = r.segments.Last().End
 	r.seen = map[*consumequeue.Queue]seenOffsets{}
 	end, err := r.walk(sc, from, r.segments.Last().End, false)
 	if err != nil {
 		return 0, err
 	}
-	if r.trust != trustNothing {
+	if r.mode != fullScan {
 		if err := r.walkBackForHoles(sc, from); err != nil {
 			return 0, err
 		}
@@ -34,11 +34,11 @@ func (r *recovery) scanLog() (message.PhyOffset, error) {
 	if !r.lay.Crashed {
 		r.durableTo = end
 	}
-	switch r.trust {
-	case trustCache:
-		r.report.RedispatchFrom = r.missing
-	case trustNothing:
-		r.report.RedispatchFrom = min(r.missing, r.durableTo)
+	switch r.mode {
+	case processCrash:
+		r.report.RedispatchFrom = r.firstUndispatched
+	case fullScan:
+		r.report.RedispatchFrom = min(r.firstUndispatched, r.durableTo)
 	}
 	r.report.RedispatchFrom = min(r.report.RedispatchFrom, end)
 	r.report.From = min(r.report.From, end)
@@ -49,46 +49,46 @@ func (r *recovery) scanLog() (message.PhyOffset, error) {
 // scanFrom returns where the scan begins, and sets durableTo after a crash.
 func (r *recovery) scanFrom() (message.PhyOffset, error) {
 	first := r.segments[0].Start
-	if r.trust == trustNothing && (len(r.lay.Queues) > 0 || len(r.segments) > 1) {
-		r.logger.Info("the directory is not as peregrine left it: all records are looked at, once", "why", r.whyScan,
+	if r.mode == fullScan && (len(r.lay.Queues) > 0 || len(r.segments) > 1) {
+		r.logger.Info("the directory is not as peregrine left it: all records are looked at, once", "why", r.fullScanReason,
 			"from", int64(first), "end", int64(r.segments.Last().End))
 	}
 	if !r.lay.Crashed {
 		return first, nil
 	}
-	from, err := r.crashStart()
+	from, err := r.checkpointSegment()
 	if err != nil {
 		return 0, err
 	}
-	if r.trust == trustCache && r.lay.Checkpoint.LogicsPhysicalOffset > from {
+	if r.mode == processCrash && r.lay.Checkpoint.LogicsPhysicalOffset > from {
 		// Every record before that one has its unit. The start of a file is only for those who cannot be sure of the rest.
-		v, err := r.probe.Look(r.lay.Checkpoint.LogicsPhysicalOffset)
+		v, err := r.probe.Read(r.lay.Checkpoint.LogicsPhysicalOffset)
 		if err != nil {
 			return 0, err
 		}
-		if v == format.RecordGood {
+		if v == format.RecordValid {
 			from = r.lay.Checkpoint.LogicsPhysicalOffset
 		}
 	}
 	r.durableTo = from
-	if r.trust == trustNothing {
+	if r.mode == fullScan {
 		return first, nil
 	}
 	return from, nil
 }
 
-// crashStart returns where the scan after a crash begins: the newest file whose first record lies at or before the record
+// checkpointSegment returns where the scan after a crash begins: the newest file whose first record lies at or before the record
 // up to which the queues are known to be durable (CommitLog.isMmapFileMatchedRecover, 5.5.0), by its store time when the
 // checkpoint is older than that field. The original gives up after ten files and leaves holes; here it is the first file then.
-func (r *recovery) crashStart() (message.PhyOffset, error) {
+func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 	sc, cp := r.probe, r.lay.Checkpoint
 	for i := len(r.segments) - 1; i > 0; i-- {
 		f := r.segments[i]
-		v, err := sc.Look(f.Start)
+		v, err := sc.Read(f.Start)
 		if err != nil {
 			return 0, err
 		}
-		if v != format.RecordGood {
+		if v != format.RecordValid {
 			continue
 		}
 		if cp.LogicsPhysicalOffset > 0 {
@@ -105,21 +105,21 @@ func (r *recovery) crashStart() (message.PhyOffset, error) {
 // walk checks records from from on and returns the end of the last good one, at most limit. Damaged records with good ones
 // behind them are stepped over: by their own length when the header is sound, else to where somebody names the next. followed says that
 // the log goes on at limit.
-func (r *recovery) walk(sc *format.LogScanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
-	r.order, r.walkFrom = map[*consumequeue.Queue]*queueOrder{}, from
+func (r *recovery) walk(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
+	r.sequences, r.walkFrom = map[*consumequeue.Queue]*sequence{}, from
 	end, err := r.walkRecords(sc, from, limit, followed)
 	if err != nil {
 		return 0, err
 	}
-	return end, r.settleOdds()
+	return end, r.finishSequences()
 }
 
-func (r *recovery) walkRecords(sc *format.LogScanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
+func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
 	end, pos := from, from
 	var suspects []suspect // damage since end; kept if a good record follows, else it is the torn end
-	good := func() error {
+	confirmSuspects := func() error {
 		for i := range suspects {
-			if err := r.noteDamaged(&suspects[i]); err != nil {
+			if err := r.confirmCorrupt(&suspects[i]); err != nil {
 				return err
 			}
 		}
@@ -128,13 +128,13 @@ func (r *recovery) walkRecords(sc *format.LogScanner, from, limit message.PhyOff
 	}
 	for pos < limit {
 		r.at.Store(int64(pos))
-		v, err := sc.Look(pos)
+		v, err := sc.Read(pos)
 		if err != nil {
 			return 0, err
 		}
 		switch v {
-		case format.RecordGood:
-			if err := errors.Join(good(), r.noteRecord(&sc.View)); err != nil {
+		case format.RecordValid:
+			if err := errors.Join(confirmSuspects(), r.checkSequence(&sc.View)); err != nil {
 				return 0, err
 			}
 			pos += message.PhyOffset(sc.View.Size)
@@ -146,18 +146,18 @@ func (r *recovery) walkRecords(sc *format.LogScanner, from, limit message.PhyOff
 				end = pos
 			}
 			continue
-		case format.RecordDamaged:
+		case format.RecordCorrupt:
 			v := &sc.View
 			suspects = append(suspects, suspect{
-				DamagedRange: format.DamagedRange{Phy: pos, Bytes: int64(v.Size), Reason: sc.Reason}, isRecord: true, unseen: sc.Unseen,
+				CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(v.Size), Reason: sc.Reason}, isRecord: true, apacheIgnores: sc.ApacheIgnores,
 				topic: string(v.Topic), queueID: v.QueueID, offset: v.QueueOffset, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp,
 			})
 			r.checked.Add(1)
 			pos += message.PhyOffset(sc.View.Size)
 			continue
 		}
-		reason, unseen := sc.Reason, sc.Unseen
-		next, err := r.nextGood(pos, limit)
+		reason, apacheIgnores := sc.Reason, sc.ApacheIgnores
+		next, err := r.resync(pos, limit)
 		if err != nil {
 			return 0, err
 		}
@@ -167,22 +167,22 @@ func (r *recovery) walkRecords(sc *format.LogScanner, from, limit message.PhyOff
 		if next < 0 {
 			next = limit
 		}
-		suspects = append(suspects, suspect{DamagedRange: format.DamagedRange{Phy: pos, Bytes: int64(next - pos), Reason: reason}, unseen: unseen})
+		suspects = append(suspects, suspect{CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(next - pos), Reason: reason}, apacheIgnores: apacheIgnores})
 		pos = next
 	}
 	if followed {
-		return limit, good()
+		return limit, confirmSuspects()
 	}
 	return end, nil
 }
 
-// takeRecord takes what a good record tells about its queue: the next offset to give out is at least one more than its own.
-func (r *recovery) takeRecord(v *message.View) error {
-	q := r.noteQueue(v)
-	if q == nil || (r.trust != trustNothing && r.trust != trustCache) {
+// acceptRecord takes what a good record tells about its queue: the next offset to give out is at least one more than its own.
+func (r *recovery) acceptRecord(v *message.View) error {
+	q := r.trackOffset(v)
+	if q == nil || (r.mode != fullScan && r.mode != processCrash) {
 		return nil
 	}
-	return r.verify(q, v)
+	return r.verifyUnit(q, v)
 }
 
 // queueOf returns the queue that a record says it is in, nil when it is in none.
@@ -200,9 +200,9 @@ func (r *recovery) queueOf(v *message.View) *consumequeue.Queue {
 	return q
 }
 
-// noteQueue is takeRecord without a look at the unit. It returns the queue, nil when the record is in none.
-func (r *recovery) noteQueue(v *message.View) *consumequeue.Queue {
-	r.last = max(r.last, v.StoreTimestamp)
+// trackOffset is acceptRecord without a look at the unit. It returns the queue, nil when the record is in none.
+func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
+	r.lastStoreTime = max(r.lastStoreTime, v.StoreTimestamp)
 	if v.QueueOffset < 0 {
 		return nil
 	}
@@ -211,7 +211,7 @@ func (r *recovery) noteQueue(v *message.View) *consumequeue.Queue {
 		return nil
 	}
 	if v.QueueOffset >= q.Max() {
-		if earlier, err := r.ofEarlierLife(q, v); earlier && err == nil { // verify meets the error again
+		if earlier, err := r.isSuperseded(q, v); earlier && err == nil { // verify meets the error again
 			return nil
 		}
 	}
@@ -234,7 +234,7 @@ func (r *recovery) noteQueue(v *message.View) *consumequeue.Queue {
 
 // walkBackForHoles looks at older files as long as a queue lacks units in front of the first one that the scan met: then the
 // checkpoint promised more than the queue holds (its folder was deleted, say).
-func (r *recovery) walkBackForHoles(sc *format.LogScanner, from message.PhyOffset) error {
+func (r *recovery) walkBackForHoles(sc *format.Scanner, from message.PhyOffset) error {
 	first, checkpoint := r.segments[0].Start, from
 	for from > first && r.anyHole() {
 		f := r.segments.At(from - 1)

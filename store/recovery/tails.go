@@ -6,22 +6,22 @@ import (
 	"peregrine/store/format"
 )
 
-// noteTail notes that a queue's files reach up to limit, and may hold something behind the queue's end. It stays there until the
+// addTail notes that a queue's files reach up to limit, and may hold something behind the queue's end. It stays there until the
 // scan is through: see clearTails.
-func (r *recovery) noteTail(q *consumequeue.Queue, limit message.QueueOffset) {
+func (r *recovery) addTail(q *consumequeue.Queue, limit message.QueueOffset) {
 	r.tailsMu.Lock()
 	defer r.tailsMu.Unlock()
 	if r.tails == nil {
 		r.tails = map[*consumequeue.Queue]message.QueueOffset{}
 	}
 	r.tails[q] = max(limit, r.tails[q])
-	r.loose = looseNames{}
+	r.unordered = unorderedRefs{}
 }
 
-// endAt ends the queue at keep for the rest of the scan, and leaves its files as they are: see clearTails.
-func (r *recovery) endAt(q *consumequeue.Queue, keep message.QueueOffset) {
-	r.windows.forget(q)
-	r.noteTail(q, q.FileLimit())
+// shortenQueue ends the queue at keep for the rest of the scan, and leaves its files as they are: see clearTails.
+func (r *recovery) shortenQueue(q *consumequeue.Queue, keep message.QueueOffset) {
+	r.windows.invalidate(q)
+	r.addTail(q, q.FileLimit())
 	q.Shorten(keep)
 	q.RaiseNext(r.seen[q].next) // records of the log that have no unit yet keep their offsets
 }
@@ -42,7 +42,7 @@ func (r *recovery) clearTails() error {
 	if len(r.tails) == 0 {
 		return nil
 	}
-	if err := r.keepOffsetsOfTails(); err != nil {
+	if err := r.reserveTailOffsets(); err != nil {
 		return err
 	}
 	return r.eachQueue(func(q *consumequeue.Queue) error {
@@ -51,21 +51,21 @@ func (r *recovery) clearTails() error {
 			return nil
 		}
 		if r.lay.Crashed {
-			return r.cutFiles(q, q.Max(), limit)
+			return r.truncateQueueFiles(q, q.Max(), limit)
 		}
 		return q.ClearTail(limit)
 	})
 }
 
-// keepOffsetsOfTails keeps the queue offsets of records that were lost with the units before them: their own units name a damaged
+// reserveTailOffsets keeps the queue offsets of records that were lost with the units before them: their own units name a damaged
 // part of the log. After a crash a unit there may be of an earlier life that a power cut brought back.
-func (r *recovery) keepOffsetsOfTails() error {
+func (r *recovery) reserveTailOffsets() error {
 	if len(r.report.Damaged) == 0 || r.lay.Crashed {
 		return nil
 	}
 	return r.eachTail(func(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) {
-		if !u.IsPreBlank() && r.isDamaged(u.Phy) && offset-q.Next() <= consumequeue.PreBlankUnitsMax {
-			r.keepOffset(q, offset)
+		if !u.IsPreBlank() && r.inCorruptRange(u.Phy) && offset-q.Next() <= consumequeue.PreBlankUnitsMax {
+			r.reserveOffset(q, offset)
 		}
 	})
 }

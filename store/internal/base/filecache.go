@@ -14,7 +14,7 @@ type FileCache struct {
 	max int
 
 	mu    sync.Mutex // guards all below; leaf
-	files map[FileKey]*OpenFile
+	files map[FileKey]*CachedFile
 	order list.List // of *openFile, most recently used first
 }
 
@@ -26,22 +26,22 @@ type FileKey struct {
 }
 
 // openFile is a file in use, from acquire or insert to release.
-type OpenFile struct {
-	key   FileKey
-	File  sysio.File
-	users int
-	gone  bool // evicted or dropped: the last user closes it
-	at    *list.Element
+type CachedFile struct {
+	key     FileKey
+	File    sysio.File
+	users   int
+	evicted bool // evicted or dropped: the last user closes it
+	at      *list.Element
 
-	Whole bool // it has its full length: under Queue.writeMu, for openToWrite alone
+	FullLength bool // it has its full length: under Queue.writeMu, for openToWrite alone
 }
 
 func newFileCache(limit int) *FileCache {
-	return &FileCache{max: limit, files: make(map[FileKey]*OpenFile)}
+	return &FileCache{max: limit, files: make(map[FileKey]*CachedFile)}
 }
 
 // acquire returns the open file, or nil when it is not open: the caller opens it and calls insert.
-func (c *FileCache) Acquire(key FileKey) *OpenFile {
+func (c *FileCache) Acquire(key FileKey) *CachedFile {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o := c.files[key]
@@ -54,7 +54,7 @@ func (c *FileCache) Acquire(key FileKey) *OpenFile {
 
 // insert hands an open file over and acquires it. When another goroutine was faster, its file is returned and this one
 // closed.
-func (c *FileCache) Insert(key FileKey, file sysio.File) *OpenFile {
+func (c *FileCache) Insert(key FileKey, file sysio.File) *CachedFile {
 	c.mu.Lock()
 	if o := c.files[key]; o != nil {
 		o.users++
@@ -62,13 +62,13 @@ func (c *FileCache) Insert(key FileKey, file sysio.File) *OpenFile {
 		_ = file.Close()
 		return o
 	}
-	o := &OpenFile{key: key, File: file, users: 1}
+	o := &CachedFile{key: key, File: file, users: 1}
 	o.at = c.order.PushFront(o)
 	c.files[key] = o
-	var closing []*OpenFile
+	var closing []*CachedFile
 	for e := c.order.Back(); e != nil && len(c.files) > c.max; {
 		prev := e.Prev()
-		if old := e.Value.(*OpenFile); old.users == 0 {
+		if old := e.Value.(*CachedFile); old.users == 0 {
 			c.remove(old)
 			closing = append(closing, old)
 		}
@@ -82,31 +82,31 @@ func (c *FileCache) Insert(key FileKey, file sysio.File) *OpenFile {
 }
 
 // remove takes o out of the tables. The caller holds mu.
-func (c *FileCache) remove(o *OpenFile) {
+func (c *FileCache) remove(o *CachedFile) {
 	delete(c.files, o.key)
 	c.order.Remove(o.at)
-	o.gone = true
+	o.evicted = true
 }
 
-func (c *FileCache) Release(o *OpenFile) {
-	if c.leave(o) {
+func (c *FileCache) Release(o *CachedFile) {
+	if c.unref(o) {
 		_ = o.File.Close()
 	}
 }
 
 // releaseAside is release for a loop: the last close of a deleted file gives its blocks back, which can take milliseconds.
-func (c *FileCache) ReleaseAside(o *OpenFile) {
-	if c.leave(o) {
+func (c *FileCache) ReleaseAsync(o *CachedFile) {
+	if c.unref(o) {
 		go o.File.Close()
 	}
 }
 
-// leave ends a use and tells whether the caller has to close the file.
-func (c *FileCache) leave(o *OpenFile) (last bool) {
+// unref ends a use and tells whether the caller has to close the file.
+func (c *FileCache) unref(o *CachedFile) (last bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	o.users--
-	return o.gone && o.users == 0
+	return o.evicted && o.users == 0
 }
 
 // drop forgets a file that is deleted or replaced: the next user opens it anew.
@@ -127,7 +127,7 @@ func (c *FileCache) Drop(key FileKey) {
 // closeAll closes every file that nobody uses; the others are closed by their users.
 func (c *FileCache) CloseAll() {
 	c.mu.Lock()
-	var closing []*OpenFile
+	var closing []*CachedFile
 	for _, o := range c.files {
 		c.remove(o)
 		if o.users == 0 {

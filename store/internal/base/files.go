@@ -14,7 +14,7 @@ import (
 
 const (
 	// looseBlockBytes is the read size for scans of sparse files.
-	LooseBlockBytes = 640 << 10
+	SparseBlockBytes = 640 << 10
 )
 
 // makeDir makes a directory with a durable name.
@@ -51,7 +51,7 @@ func RemoveDir(fsys sysio.FS, dir string) error {
 }
 
 // readDirIfThere returns nil for a directory that does not exist, and a list that is not nil for one that does.
-func ReadDirIfThere(fsys sysio.FS, dir string) ([]sysio.Info, error) {
+func ReadDirIfExists(fsys sysio.FS, dir string) ([]sysio.Info, error) {
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -78,7 +78,7 @@ func SetLength(fsys sysio.FS, path string, n int64) error {
 }
 
 // readHead reads the first bytes of a file; those that it does not have stay as they are.
-func ReadHead(fsys sysio.FS, path string, b []byte) error {
+func ReadPrefix(fsys sysio.FS, path string, b []byte) error {
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
@@ -131,9 +131,9 @@ func nextData(file sysio.File, off int64) (int64, error) {
 	return off, nil
 }
 
-// readWrittenOnly keeps reads of a file from being read ahead of: a page of an allocated, never written place that is in memory counts
+// disableReadAhead keeps reads of a file from being read ahead of: a page of an allocated, never written place that is in memory counts
 // as data for SEEK_DATA, so with read-ahead each block that is read makes the next one, up to the end of the file. A hint only.
-func readWrittenOnly(file sysio.File) { _ = file.AdviseRandom() }
+func disableReadAhead(file sysio.File) { _ = file.AdviseRandom() }
 
 // eachWritten calls visit for the entries of a file from at up to stop, without those that were never written. The bytes are borrowed
 // until it returns. A file that is not there, or ends early, has none.
@@ -146,8 +146,8 @@ func EachWritten(fsys sysio.FS, path string, at, stop, entry int64, visit func(o
 		return err
 	}
 	defer file.Close()
-	readWrittenOnly(file)
-	buf := make([]byte, min(LooseBlockBytes, stop-at)/entry*entry)
+	disableReadAhead(file)
+	buf := make([]byte, min(SparseBlockBytes, stop-at)/entry*entry)
 	for at < stop {
 		data, err := nextData(file, at)
 		if err != nil {
@@ -173,14 +173,14 @@ func EachWritten(fsys sysio.FS, path string, at, stop, entry int64, visit func(o
 	return nil
 }
 
-func FirstWritten(fsys sysio.FS, path string, at, stop int64) (int64, error) {
+func FirstNonZero(fsys sysio.FS, path string, at, stop int64) (int64, error) {
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return -1, err
 	}
 	defer file.Close()
-	readWrittenOnly(file)
-	buf := make([]byte, max(0, min(LooseBlockBytes, stop-at)))
+	disableReadAhead(file)
+	buf := make([]byte, max(0, min(SparseBlockBytes, stop-at)))
 	if at, err = nextData(file, at); err != nil {
 		return -1, err
 	}
@@ -205,7 +205,7 @@ func FirstWritten(fsys sysio.FS, path string, at, stop int64) (int64, error) {
 
 // countCut returns how many bytes from at on lie in front of the last one that is not zero, looking no further than a block
 // without one.
-func CountCut(file sysio.File, at, size int64) (int64, error) {
+func DataLength(file sysio.File, at, size int64) (int64, error) {
 	buf := make([]byte, max(0, min(64<<10, size-at)))
 	last := at
 	for pos := at; pos < size; {
@@ -213,7 +213,7 @@ func CountCut(file sysio.File, at, size int64) (int64, error) {
 		if _, err := file.ReadAt(buf[:n], pos); err != nil {
 			return 0, err
 		}
-		used := WithoutZeros(buf[:n])
+		used := TrimmedLen(buf[:n])
 		if used == 0 {
 			break
 		}
@@ -224,7 +224,7 @@ func CountCut(file sysio.File, at, size int64) (int64, error) {
 }
 
 // withoutZeros returns the length of b without the zeros at its end.
-func WithoutZeros(b []byte) int {
+func TrimmedLen(b []byte) int {
 	n := len(b)
 	for n >= 8 && binary.NativeEndian.Uint64(b[n-8:]) == 0 {
 		n -= 8
@@ -282,7 +282,7 @@ func AllZero(b []byte) bool {
 
 // roomFor tells whether n more bytes in dir keep its partition at or below percent. A disk that cannot be asked is not a reason to
 // refuse: the allocation itself will tell.
-func RoomFor(fsys sysio.FS, dir string, n int64, percent int) error {
+func CheckSpace(fsys sysio.FS, dir string, n int64, percent int) error {
 	u, err := fsys.DiskUsage(dir)
 	if err != nil {
 		return nil
@@ -297,7 +297,7 @@ func RoomFor(fsys sysio.FS, dir string, n int64, percent int) error {
 }
 
 // noSpace is the refusal after a write to path for which the system had no space, with what its partition tells.
-func NoSpace(fsys sysio.FS, path string, threshold int, cause error) *DiskFullError {
+func DiskFull(fsys sysio.FS, path string, threshold int, cause error) *DiskFullError {
 	full := &DiskFullError{Path: path, Threshold: threshold, Cause: cause}
 	if u, err := fsys.DiskUsage(filepath.Dir(path)); err == nil {
 		full.UsedPct = u.UsedPercent()
@@ -305,7 +305,7 @@ func NoSpace(fsys sysio.FS, path string, threshold int, cause error) *DiskFullEr
 	return full
 }
 
-func WriteWhole(fsys sysio.FS, path, text string) error {
+func WriteSynced(fsys sysio.FS, path, text string) error {
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return err

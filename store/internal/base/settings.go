@@ -28,7 +28,7 @@ type Settings struct {
 	IndexRead  bool                 // indexFileReadEnable
 
 	SyncFlush bool // flushDiskType=SYNC_FLUSH
-	Direct    bool // writeWithoutMmap
+	Pwrite    bool // writeWithoutMmap
 	ReadAhead bool // dataReadAheadEnable
 	CheckCRC  bool // checkCRCOnRecover
 
@@ -53,11 +53,11 @@ type Adjustable struct {
 // now returns the settings that can change, as they are.
 //
 // hot: 0 allocs, one atomic load.
-func (s *Settings) Now() *Adjustable { return s.live.Load() }
+func (s *Settings) Current() *Adjustable { return s.live.Load() }
 
 // retention is what decides when files go (CleanCommitLogService and CleanConsumeQueueService, 5.5.0).
 type Retention struct {
-	Every      time.Duration // cleanResourceInterval; 0: no goroutine, for tests that call pass
+	Interval   time.Duration // cleanResourceInterval; 0: no goroutine, for tests that call pass
 	Keep       time.Duration // fileReservedTime
 	Hours      [24]bool      // deleteWhen, local time; true during the whole hour
 	Batch      int           // deleteFileBatchMax

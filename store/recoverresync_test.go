@@ -22,22 +22,22 @@ const (
 	lostPageEnd  = message.PhyOffset(12288)
 )
 
-// namedDamage takes a page of the log away, and names of what lies behind it.
-var namedDamage = map[string]func(t *testing.T, fsys *faultfs.FS){
+// namedCorruption takes a page of the log away, and names of what lies behind it.
+var namedCorruption = map[string]func(t *testing.T, fsys *faultfs.FS){
 	"units in front of a hole and behind it": func(t *testing.T, fsys *faultfs.FS) {},
 	"units behind a hole, no index": func(t *testing.T, fsys *faultfs.FS) {
 		zeroUnits(t, fsys, 31, 16) // those of the page; with the two behind it, nobody would name their records
-		dropFolder(t, fsys, format.IndexDirName)
+		removeDir(t, fsys, format.IndexDirName)
 	},
 	"units behind a hole": func(t *testing.T, fsys *faultfs.FS) { zeroUnits(t, fsys, 31, 18) },
-	"index items only":    func(t *testing.T, fsys *faultfs.FS) { dropFolder(t, fsys, format.QueueDirName) },
+	"index items only":    func(t *testing.T, fsys *faultfs.FS) { removeDir(t, fsys, format.QueueDirName) },
 }
 
 func zeroUnits(t *testing.T, fsys *faultfs.FS, from, n int64) {
 	writeRaw(t, fsys, filepath.Join(memoryRoot, format.QueueDirName, "FixA", "0", format.FileName(0)), from*format.UnitBytes, make([]byte, n*format.UnitBytes))
 }
 
-func dropFolder(t *testing.T, fsys *faultfs.FS, dir string) {
+func removeDir(t *testing.T, fsys *faultfs.FS, dir string) {
 	t.Helper()
 	if err := removeAll(fsys, filepath.Join(memoryRoot, dir)); err != nil {
 		t.Fatal(err)
@@ -45,31 +45,31 @@ func dropFolder(t *testing.T, fsys *faultfs.FS, dir string) {
 }
 
 // loseAPage returns the original's directory with that damage, and the messages that are readable.
-func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*faultfs.FS, map[place]message.PhyOffset) {
+func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*faultfs.FS, map[messageKey]message.PhyOffset) {
 	t.Helper()
 	fsys := whole.Kill()
 	writeRaw(t, fsys, filepath.Join(memoryRoot, "commitlog", format.FileName(0)), int64(lostPageFrom), make([]byte, lostPageEnd-lostPageFrom))
-	namedDamage[name](t, fsys)
+	namedCorruption[name](t, fsys)
 	if crashed {
-		if err := base.WriteWhole(fsys, filepath.Join(memoryRoot, datadir.AbortName), "1"); err != nil {
+		if err := base.WriteSynced(fsys, filepath.Join(memoryRoot, datadir.AbortName), "1"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want := readExpectation(t, "clean-5.5.0").places()
+	want := readExpectation(t, "clean-5.5.0").messages()
 	last := message.PhyOffset(0) // record in front of the page, which reaches into it
 	for _, phy := range want {
 		if phy < lostPageFrom {
 			last = max(last, phy)
 		}
 	}
-	maps.DeleteFunc(want, func(_ place, phy message.PhyOffset) bool { return phy >= last && phy < lostPageEnd })
+	maps.DeleteFunc(want, func(_ messageKey, phy message.PhyOffset) bool { return phy >= last && phy < lostPageEnd })
 	return fsys, want
 }
 
 // A lost page costs the records in it, whoever is left to name what follows; no offset shifts, and every later start finds the same.
 func TestWhatFollowsALostPageIsServed(t *testing.T) {
 	whole := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
-	for name := range namedDamage {
+	for name := range namedCorruption {
 		for _, crashed := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/crashed=%v", name, crashed), func(t *testing.T) {
 				fsys, want := loseAPage(t, whole, name, crashed)
@@ -104,20 +104,20 @@ func TestWhatFollowsALostPageIsServed(t *testing.T) {
 func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 	whole := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
 	set := storetest.Settings(memoryRoot, withIndex(200, 1000))
-	for name := range namedDamage {
+	for name := range namedCorruption {
 		for _, crashed := range []bool{false, true} {
-			damaged, want := loseAPage(t, whole, name, crashed)
-			cutOff := 0
+			corrupt, want := loseAPage(t, whole, name, crashed)
+			interrupted := 0
 			step := testutil.Scale(19, 1)
 			for after := 0; ; after += step {
-				fsys := damaged.Kill()
+				fsys := corrupt.Kill()
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpPunch | faultfs.OpRemove | faultfs.OpDatasync | faultfs.OpWrite | faultfs.OpRename, After: after})
 				s, err := open(fsys, set, quietLogger(), nowMillis, nil)
 				if err == nil {
 					s.abandon()
 					break
 				}
-				cutOff++
+				interrupted++
 				again := fsys.Kill()
 				s = openTest(t, again, set)
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
@@ -126,7 +126,7 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 				}
 				s.abandon()
 			}
-			if cutOff == 0 {
+			if interrupted == 0 {
 				t.Errorf("%s, crashed %v: no start was cut off", name, crashed)
 			}
 		}
@@ -157,7 +157,7 @@ func TestLooseNamesAreNotBelieved(t *testing.T) {
 	name := func(change func(it *format.IndexItem, record []byte)) (message.PhyOffset, RecoveryReport) {
 		fsys := image.Kill()
 		var x index.KeyHasher
-		it := format.IndexItem{Hash: x.KeysOf(&IndexRecord{Topic: rec.Topic, Properties: rec.Properties})[0], Phy: at}
+		it := format.IndexItem{Hash: x.Hashes(&IndexRecord{Topic: rec.Topic, Properties: rec.Properties})[0], Phy: at}
 		record := append([]byte(nil), forged[:size]...)
 		change(&it, record)
 		writeRaw(t, fsys, log, int64(at), record)
@@ -168,7 +168,7 @@ func TestLooseNamesAreNotBelieved(t *testing.T) {
 		if err := fsys.MkdirAll(set.IndexDir, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := base.WriteWhole(fsys, filepath.Join(set.IndexDir, "20260101000000000"), string(file)); err != nil {
+		if err := base.WriteSynced(fsys, filepath.Join(set.IndexDir, "20260101000000000"), string(file)); err != nil {
 			t.Fatal(err)
 		}
 		s := openTest(t, fsys, set)

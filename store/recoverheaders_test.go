@@ -44,7 +44,7 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 			return fsys
 		},
 	} {
-		for _, hit := range []place{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"U", 0, 5}} {
+		for _, hit := range []messageKey{{"T", 0, 0}, {"T", 0, 10}, {"T", 0, 39}, {"U", 0, 5}} {
 			for at := int64(12); at < 48; at++ {
 				for _, mask := range []byte{0x10, 0x04, 0x01} {
 					if (at+int64(mask))%testutil.Scale[int64](11, 1) != 0 {
@@ -54,7 +54,7 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 						continue // the last record of the log, and nothing that can be stepped over: its end is torn
 					}
 					t.Run(fmt.Sprintf("%s/%v/byte %d^%#x", form, hit, at, mask), func(t *testing.T) {
-						oneByteOfAHead(t, leave, hit, at, mask)
+						flipHeaderByte(t, leave, hit, at, mask)
 					})
 				}
 			}
@@ -62,14 +62,14 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 	}
 }
 
-func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS, hit place, at int64, mask byte) {
+func flipHeaderByte(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS, hit messageKey, at int64, mask byte) {
 	fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
-	want, next := map[place]message.PhyOffset{}, map[place]message.QueueOffset{}
+	want, next := map[messageKey]message.PhyOffset{}, map[messageKey]message.QueueOffset{}
 	add := func(topic string, id message.QueueID) {
 		m := send(t, s, s.Queue(topic, id), "body")
-		want[place{topic, id, m.QueueOffset}] = m.PhyOffset
-		next[place{topic, id, 0}] = m.QueueOffset + 1
+		want[messageKey{topic, id, m.QueueOffset}] = m.PhyOffset
+		next[messageKey{topic, id, 0}] = m.QueueOffset + 1
 	}
 	for n := range 40 {
 		add("T", 0)
@@ -83,8 +83,8 @@ func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Setti
 	add("U", 0) // the last record of the log
 	mustDispatch(t, s, 0)
 	fsys = leave(t, fsys, set, s)
-	spoiled := want[hit]
-	flip(t, fsys, format.DataPath(set.LogDir, 0), int64(spoiled)+at, mask)
+	corrupted := want[hit]
+	flip(t, fsys, format.DataPath(set.LogDir, 0), int64(corrupted)+at, mask)
 	delete(want, hit)
 	var before bool
 	for round := range 3 {
@@ -95,15 +95,15 @@ func oneByteOfAHead(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Setti
 		got := served(t, s)
 		phy, shown := got[hit]
 		delete(got, hit)
-		servesJust(t, round, got, want)
-		told := strings.Count(lines.String(), "damaged part of the log stepped over")
+		checkServed(t, round, got, want)
+		notified := strings.Count(lines.String(), "damaged part of the log stepped over")
 		switch {
-		case shown && phy != spoiled:
+		case shown && phy != corrupted:
 			t.Errorf("round %d: the place serves %d", round, phy)
-		case shown && (told > 0 || r.DamagedCount > 0):
+		case shown && (notified > 0 || r.DamagedCount > 0):
 			t.Errorf("round %d: it is served, and called damaged:\n%s", round, lines.String())
-		case !shown && (r.DamagedCount != 1 || round == 0 && told != 1):
-			t.Errorf("round %d: %d damaged places, %d lines:\n%s", round, r.DamagedCount, told, lines.String())
+		case !shown && (r.DamagedCount != 1 || round == 0 && notified != 1):
+			t.Errorf("round %d: %d damaged places, %d lines:\n%s", round, r.DamagedCount, notified, lines.String())
 		case round > 0 && shown != before:
 			t.Errorf("round %d: served %v, before %v", round, shown, before)
 		}
@@ -144,7 +144,7 @@ func anotherBoot(t *testing.T, fsys *faultfs.FS, set base.Settings) {
 		t.Fatal(err)
 	}
 	st.Boot = "another boot"
-	if err := base.WriteWhole(fsys, filepath.Join(set.Root, datadir.StateName), string(st.Encode())); err != nil {
+	if err := base.WriteSynced(fsys, filepath.Join(set.Root, datadir.StateName), string(st.Encode())); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -200,7 +200,7 @@ func TestARenamedQueueIsNoDamage(t *testing.T) {
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
 				got := served(t, s)
 				if form == "killed" { // what no record claims is met by readers
-					maps.DeleteFunc(got, func(at place, _ message.PhyOffset) bool {
+					maps.DeleteFunc(got, func(at messageKey, _ message.PhyOffset) bool {
 						return fmt.Sprintf("%s/%d", at.topic, at.id) == to && to != "T/1"
 					})
 				}
@@ -226,16 +226,16 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 			for ops := range 12 {
 				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
-				var spoiled message.PhyOffset
+				var corrupted message.PhyOffset
 				for n := range message.QueueOffset(40) {
 					if m := send(t, s, s.Queue("T", 0), "body"); n == hit {
-						spoiled = m.PhyOffset
+						corrupted = m.PhyOffset
 					}
 					send(t, s, s.Queue("T", 1), "body")
 				}
 				mustDispatch(t, s, 0)
 				closeTest(t, s, false) // all is durable, and it counts as a crash
-				flip(t, fsys, format.DataPath(set.LogDir, 0), int64(spoiled)+at, 0x04)
+				flip(t, fsys, format.DataPath(set.LogDir, 0), int64(corrupted)+at, 0x04)
 				syncFile(t, fsys, format.DataPath(set.LogDir, 0))
 				fsys = fsys.PowerCut(nil)
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate | faultfs.OpContentSync, After: ops})

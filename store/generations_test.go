@@ -18,7 +18,7 @@ import (
 // forgetDeletions leaves a directory as the original leaves it after topics were deleted: nothing tells of them.
 func forgetDeletions(t *testing.T, fsys sysio.FS, set base.Settings) {
 	t.Helper()
-	if err := errors.Join(fsys.Remove(filepath.Join(set.Root, datadir.DeletedName)), fsys.Remove(filepath.Join(set.Root, datadir.DeletedCopy)),
+	if err := errors.Join(fsys.Remove(filepath.Join(set.Root, datadir.TombstonesName)), fsys.Remove(filepath.Join(set.Root, datadir.TombstonesBackupName)),
 		fsys.Remove(filepath.Join(set.Root, datadir.StateName))); err != nil {
 		t.Fatal(err)
 	}
@@ -29,8 +29,8 @@ func eachForgetting(t *testing.T, test func(*testing.T, func(*testing.T, sysio.F
 	t.Run("no list", func(t *testing.T) { test(t, forgetDeletions) })
 	t.Run("damaged list", func(t *testing.T) {
 		test(t, func(t *testing.T, fsys sysio.FS, set base.Settings) {
-			damageList(t, fsys, set, datadir.DeletedName)
-			damageList(t, fsys, set, datadir.DeletedCopy)
+			corruptTombstones(t, fsys, set, datadir.TombstonesName)
+			corruptTombstones(t, fsys, set, datadir.TombstonesBackupName)
 		})
 	})
 }
@@ -38,10 +38,10 @@ func eachForgetting(t *testing.T, test func(*testing.T, func(*testing.T, sysio.F
 // A topic that the original deleted, and that was made again, keeps its new messages and none of the old ones, even where these
 // have higher offsets; a topic that was not made again is reported, and stays away once the broker says so.
 func TestEarlierLivesOfATopicStayOut(t *testing.T) {
-	eachForgetting(t, testEarlierLives)
+	eachForgetting(t, testDeletedGenerations)
 }
 
-func testEarlierLives(t *testing.T, forget func(*testing.T, sysio.FS, base.Settings)) {
+func testDeletedGenerations(t *testing.T, forget func(*testing.T, sysio.FS, base.Settings)) {
 	for _, fewer := range []int{1, 4, 9, 20} {
 		for name, end := range map[string]func(*faultfs.FS, *Store) *faultfs.FS{
 			"clean": func(fsys *faultfs.FS, s *Store) *faultfs.FS { closeTest(t, s, true); return fsys },

@@ -164,7 +164,7 @@ func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOff
 			break
 		}
 		other := log.View.QueueOffset != off-1 || log.View.QueueID != q.ID || string(log.View.Topic) != q.Topic
-		if verdict != format.RecordBlank && (verdict != format.RecordGood && verdict != format.RecordDamaged || !other) {
+		if verdict != format.RecordBlank && (verdict != format.RecordValid && verdict != format.RecordCorrupt || !other) {
 			return off, nil
 		}
 	}

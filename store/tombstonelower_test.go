@@ -41,7 +41,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 				}
 				mark := s.Wrote()
 				closeTest(t, s, true)
-				list, err := sysio.ReadFile(fsys, filepath.Join(set.Root, datadir.DeletedName))
+				list, err := sysio.ReadFile(fsys, filepath.Join(set.Root, datadir.TombstonesName))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -49,7 +49,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 				// The other broker: it knows of no list, so here it has one that hides nothing that it appends.
 				cut := cutBelow(t, fsys, set, mark-message.PhyOffset(c.cutBytes))
 				rewrite := func(text string) {
-					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.DeletedName), []byte(text), false); err != nil {
+					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.TombstonesName), []byte(text), false); err != nil {
 						t.Fatal(err)
 					}
 					if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {

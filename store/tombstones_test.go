@@ -15,8 +15,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// damageList changes a digit of a position in a copy of the list of deleted topics: every line can still be read.
-func damageList(t *testing.T, fsys sysio.FS, set base.Settings, name string) {
+// corruptTombstones changes a digit of a position in a copy of the list of deleted topics: every line can still be read.
+func corruptTombstones(t *testing.T, fsys sysio.FS, set base.Settings, name string) {
 	t.Helper()
 	path := filepath.Join(set.Root, name)
 	data, err := sysio.ReadFile(fsys, path)
@@ -33,21 +33,23 @@ func damageList(t *testing.T, fsys sysio.FS, set base.Settings, name string) {
 // made again and has none yet are known by the copy alone. What was damaged is kept, a line names it, and both copies are whole again.
 func TestDamagedListOfDeletedTopics(t *testing.T) {
 	path := func(name string) string { return filepath.Join(memoryRoot, name) }
-	for name, harm := range map[string]func(t *testing.T, fsys sysio.FS, set base.Settings){
-		"a digit": func(t *testing.T, fsys sysio.FS, set base.Settings) { damageList(t, fsys, set, datadir.DeletedName) },
+	for name, corrupt := range map[string]func(t *testing.T, fsys sysio.FS, set base.Settings){
+		"a digit": func(t *testing.T, fsys sysio.FS, set base.Settings) {
+			corruptTombstones(t, fsys, set, datadir.TombstonesName)
+		},
 		"nonsense": func(t *testing.T, fsys sysio.FS, _ base.Settings) {
-			putText(t, fsys, path(datadir.DeletedName), "12 T\nnonsense\n")
+			putText(t, fsys, path(datadir.TombstonesName), "12 T\nnonsense\n")
 		},
 		"cut between lines": func(t *testing.T, fsys sysio.FS, _ base.Settings) {
-			whole, err := sysio.ReadFile(fsys, path(datadir.DeletedName))
+			whole, err := sysio.ReadFile(fsys, path(datadir.TombstonesName))
 			if err != nil {
 				t.Fatal(err)
 			}
-			putText(t, fsys, path(datadir.DeletedName), string(whole[:bytes.IndexByte(whole, '\n')+1]))
+			putText(t, fsys, path(datadir.TombstonesName), string(whole[:bytes.IndexByte(whole, '\n')+1]))
 		},
-		"empty": func(t *testing.T, fsys sysio.FS, _ base.Settings) { putText(t, fsys, path(datadir.DeletedName), "") },
+		"empty": func(t *testing.T, fsys sysio.FS, _ base.Settings) { putText(t, fsys, path(datadir.TombstonesName), "") },
 		"missing": func(t *testing.T, fsys sysio.FS, _ base.Settings) {
-			if err := fsys.Remove(path(datadir.DeletedName)); err != nil {
+			if err := fsys.Remove(path(datadir.TombstonesName)); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -66,7 +68,7 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 					}
 				}
 				sendAll(t, s, "Again", "new", 2, true)
-				whole, err := sysio.ReadFile(fsys, path(datadir.DeletedName))
+				whole, err := sysio.ReadFile(fsys, path(datadir.TombstonesName))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -80,15 +82,15 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 					fsys = next
 				}
 				end()
-				harm(t, fsys, set)
-				harmed, harmedErr := sysio.ReadFile(fsys, path(datadir.DeletedName))
+				corrupt(t, fsys, set)
+				corrupted, corruptedErr := sysio.ReadFile(fsys, path(datadir.TombstonesName))
 
 				var log bytes.Buffer
 				for round := range 3 {
 					if s, err = open(fsys, set, slog.New(slog.NewTextHandler(&log, nil)), nowMillis, nil); err != nil {
 						t.Fatal(err)
 					}
-					if got := strings.Count(log.String(), "used instead"); got != 1 || !strings.Contains(log.String(), path(datadir.DeletedName)) {
+					if got := strings.Count(log.String(), "used instead"); got != 1 || !strings.Contains(log.String(), path(datadir.TombstonesName)) {
 						t.Errorf("round %d: %d lines name the file: %s", round, got, log.String())
 					}
 					mustDispatch(t, s, 0)
@@ -96,13 +98,13 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 					expectBodies(t, s, "Again", "new0", "new1")
 					expectBodies(t, s, "Away")
 					expectBodies(t, s, "Unborn")
-					for _, name := range []string{datadir.DeletedName, datadir.DeletedCopy} {
+					for _, name := range []string{datadir.TombstonesName, datadir.TombstonesBackupName} {
 						if data, err := sysio.ReadFile(fsys, path(name)); err != nil || !bytes.Equal(data, whole) {
 							t.Errorf("round %d: %s is %q, %v; want %q", round, name, data, err, whole)
 						}
 					}
-					if kept, err := sysio.ReadFile(fsys, path(datadir.DeletedName+datadir.DamagedSuffix)); harmedErr == nil && (err != nil || !bytes.Equal(kept, harmed)) {
-						t.Errorf("round %d: kept %q, %v; want %q", round, kept, err, harmed)
+					if kept, err := sysio.ReadFile(fsys, path(datadir.TombstonesName+datadir.CorruptSuffix)); corruptedErr == nil && (err != nil || !bytes.Equal(kept, corrupted)) {
+						t.Errorf("round %d: kept %q, %v; want %q", round, kept, err, corrupted)
 					}
 					end()
 				}
@@ -113,8 +115,8 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 
 // A start that fails behind a damaged list leaves the next one as wary as it was.
 func TestDamagedListAndAFailedStart(t *testing.T) {
-	for _, place := range []string{datadir.DeletedName + "*", datadir.StateName + "*", datadir.DeletedCopy + "*"} {
-		t.Run(place, func(t *testing.T) {
+	for _, messageKey := range []string{datadir.TombstonesName + "*", datadir.StateName + "*", datadir.TombstonesBackupName + "*"} {
+		t.Run(messageKey, func(t *testing.T) {
 			fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 			s := openTest(t, fsys, set)
 			sendAll(t, s, "Stays", "stays", 2, true)
@@ -123,9 +125,9 @@ func TestDamagedListAndAFailedStart(t *testing.T) {
 				t.Fatal(err)
 			}
 			closeTest(t, s, true)
-			damageList(t, fsys, set, datadir.DeletedName)
-			damageList(t, fsys, set, datadir.DeletedCopy)
-			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: place})
+			corruptTombstones(t, fsys, set, datadir.TombstonesName)
+			corruptTombstones(t, fsys, set, datadir.TombstonesBackupName)
+			heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: messageKey})
 			if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 				s.abandon()
 			}

@@ -21,7 +21,7 @@ import (
 func TestDirectoryIsItsModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		sync, ext := rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
-		m := &lifeModel{rt: rt, aged: newAged(t, byWrites, withIndex(7, 25), func(s *base.Settings) {
+		m := &dirModel{rt: rt, aged: newAged(t, withPwrite, withIndex(7, 25), func(s *base.Settings) {
 			s.SegmentBytes, s.QueueFileBytes, s.ExtFileBytes = 8<<10, 7*format.UnitBytes, 5*format.ExtUnitBytes
 			s.SyncFlush, s.ExtWrite = sync, ext
 			s.Retention.Keep, s.Retention.Batch = 2*time.Hour, 3
@@ -34,7 +34,7 @@ func TestDirectoryIsItsModel(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"append":   func(*rapid.T) { m.append(rapid.IntRange(1, 8).Draw(rt, "messages")) },
 			"roll":     func(*rapid.T) { m.roll() },
-			"settle":   func(*rapid.T) { m.settle() },
+			"settle":   func(*rapid.T) { m.catchUp() },
 			"expire":   func(*rapid.T) { m.pass(time.Duration(rapid.IntRange(0, 150).Draw(rt, "minutes")) * time.Minute) },
 			"tick":     func(*rapid.T) { m.s.tick() },
 			"delete":   func(*rapid.T) { m.deleteTopic() },
@@ -44,21 +44,21 @@ func TestDirectoryIsItsModel(t *testing.T) {
 			"truncate": func(*rapid.T) { m.truncate() },
 			"":         func(*rapid.T) { m.check() },
 		})
-		m.settle()
+		m.catchUp()
 		m.check()
 	})
 }
 
 // Topics that collide in Java's hash, and keys that do.
 var (
-	lifeTopics = []string{"AaT", "BBT"}
-	lifeKeys   = []string{"Aa", "BB", "x"}
+	dirTopics = []string{"AaT", "BBT"}
+	dirKeys   = []string{"Aa", "BB", "x"}
 )
 
-const lifeQueues = 2 // of each topic
+const dirQueues = 2 // of each topic
 
-// lifeRecord is one message as it was sent.
-type lifeRecord struct {
+// dirRecord is one message as it was sent.
+type dirRecord struct {
 	topic     string
 	id        message.QueueID
 	body, key string
@@ -68,19 +68,19 @@ type lifeRecord struct {
 	deleted   bool // its topic or queue was deleted: only the log has it
 }
 
-// lifeModel is the store and what it should hold.
-type lifeModel struct {
+// dirModel is the store and what it should hold.
+type dirModel struct {
 	*aged
 	rt   *rapid.T
-	log  []*lifeRecord // what the log was given and has not lost at its end, in order
+	log  []*dirRecord // what the log was given and has not lost at its end, in order
 	sent int
 
 	dispatched, indexed message.PhyOffset
-	settled             bool // all is durable, visible and indexed
+	reconciled          bool // all is durable, visible and indexed
 }
 
 // of returns the records of a queue by offset; the first ones may have left the log.
-func (m *lifeModel) of(topic string, id message.QueueID) (all []*lifeRecord) {
+func (m *dirModel) of(topic string, id message.QueueID) (all []*dirRecord) {
 	for _, r := range m.log {
 		if r.topic == topic && r.id == id && !r.deleted {
 			all = append(all, r)
@@ -90,17 +90,17 @@ func (m *lifeModel) of(topic string, id message.QueueID) (all []*lifeRecord) {
 }
 
 // opened does what a broker does behind store.Open.
-func (m *lifeModel) opened() {
+func (m *dirModel) opened() {
 	m.s.DispatchedTo(func() message.PhyOffset { return m.dispatched })
 	m.dispatched = m.s.Recovery().RedispatchFrom
 	var err error
 	if m.indexed, err = m.s.index.Recover(never); err != nil {
 		m.rt.Fatal(err)
 	}
-	m.settle()
+	m.catchUp()
 }
 
-func (m *lifeModel) restart() {
+func (m *dirModel) restart() {
 	s, err := open(m.fsys, m.set, quietLogger(), func() message.Millis { return message.Millis(m.now.Load()) }, nil)
 	if err != nil {
 		m.rt.Fatal(err)
@@ -109,8 +109,8 @@ func (m *lifeModel) restart() {
 	m.opened()
 }
 
-// settle makes everything visible, and durable as far as is drawn.
-func (m *lifeModel) settle() {
+// catchUp makes everything visible, and durable as far as is drawn.
+func (m *dirModel) catchUp() {
 	if _, err := m.s.CommitLog().Sync(m.s.Wrote()); err != nil {
 		m.rt.Fatal(err)
 	}
@@ -122,7 +122,7 @@ func (m *lifeModel) settle() {
 	if m.indexed, err = tryFollow(m.s, max(m.indexed, m.s.MinPhy())); err != nil {
 		m.rt.Fatal(err)
 	}
-	m.settled = true
+	m.reconciled = true
 	if !rapid.Bool().Draw(m.rt, "checkpoint") {
 		return
 	}
@@ -136,9 +136,9 @@ func (m *lifeModel) settle() {
 }
 
 // compose makes a message of a body's length.
-func (m *lifeModel) compose(bodyBytes int) (Message, *lifeRecord) {
-	r := &lifeRecord{topic: rapid.SampledFrom(lifeTopics).Draw(m.rt, "topic"), id: message.QueueID(rapid.IntRange(0, lifeQueues-1).Draw(m.rt, "queue")),
-		key: rapid.SampledFrom(lifeKeys).Draw(m.rt, "key"), uniq: fmt.Sprintf("id%05d", m.sent)}
+func (m *dirModel) compose(bodyBytes int) (Message, *dirRecord) {
+	r := &dirRecord{topic: rapid.SampledFrom(dirTopics).Draw(m.rt, "topic"), id: message.QueueID(rapid.IntRange(0, dirQueues-1).Draw(m.rt, "queue")),
+		key: rapid.SampledFrom(dirKeys).Draw(m.rt, "key"), uniq: fmt.Sprintf("id%05d", m.sent)}
 	m.sent++
 	msg := indexedMessage(m.s.Queue(r.topic, r.id), r.uniq, r.key, "TagA")
 	r.body = (r.uniq + strings.Repeat("x", max(bodyBytes, 0)))[:max(bodyBytes, len(r.uniq))]
@@ -146,8 +146,8 @@ func (m *lifeModel) compose(bodyBytes int) (Message, *lifeRecord) {
 	return msg, r
 }
 
-func (m *lifeModel) append(n int) {
-	batch, records := make([]Message, n), make([]*lifeRecord, n)
+func (m *dirModel) append(n int) {
+	batch, records := make([]Message, n), make([]*dirRecord, n)
 	for i := range batch {
 		batch[i], records[i] = m.compose(rapid.SampledFrom([]int{0, 1, 100, 700, 3000}).Draw(m.rt, "bytes"))
 		batch[i].Joined = i%2 == 1 && rapid.Bool().Draw(m.rt, "joined") // not more than fits into a file
@@ -156,16 +156,16 @@ func (m *lifeModel) append(n int) {
 }
 
 // roll fills the file that is being written, to the last byte or nearly.
-func (m *lifeModel) roll() {
+func (m *dirModel) roll() {
 	left := m.set.SegmentBytes - int64(m.s.Wrote())%m.set.SegmentBytes
 	msg, r := m.compose(0)
 	bare := int64(msg.Size()) - int64(len(msg.Body))
 	r.body = strings.Repeat("r", int(max(left-bare-message.BlankBytes-int64(rapid.IntRange(0, 9).Draw(m.rt, "spare")), 0)))
 	msg.Body, msg.BodyCRC = []byte(r.body), message.BodyCRC([]byte(r.body))
-	m.put([]Message{msg}, []*lifeRecord{r})
+	m.put([]Message{msg}, []*dirRecord{r})
 }
 
-func (m *lifeModel) put(batch []Message, records []*lifeRecord) {
+func (m *dirModel) put(batch []Message, records []*dirRecord) {
 	m.now.Add(int64(rapid.IntRange(0, 2).Draw(m.rt, "ms")))
 	m.s.Append(batch)
 	for i, r := range records {
@@ -179,11 +179,11 @@ func (m *lifeModel) put(batch []Message, records []*lifeRecord) {
 		r.phy, r.end, r.stored = b.PhyOffset, b.PhyOffset+message.PhyOffset(b.Size()), b.StoreTimestamp
 		m.log = append(m.log, r)
 	}
-	m.settled = false
+	m.reconciled = false
 }
 
-func (m *lifeModel) deleteTopic() {
-	topic := rapid.SampledFrom(lifeTopics).Draw(m.rt, "deleted")
+func (m *dirModel) deleteTopic() {
+	topic := rapid.SampledFrom(dirTopics).Draw(m.rt, "deleted")
 	if err := m.s.DeleteTopic(topic); err != nil {
 		m.rt.Fatal(err)
 	}
@@ -193,14 +193,14 @@ func (m *lifeModel) deleteTopic() {
 }
 
 // cleanExpired deletes the queues of which every message has left the log.
-func (m *lifeModel) cleanExpired() {
-	kept := rapid.SampledFrom(lifeTopics).Draw(m.rt, "kept")
+func (m *dirModel) cleanExpired() {
+	kept := rapid.SampledFrom(dirTopics).Draw(m.rt, "kept")
 	n, err := m.s.CleanExpiredQueues(func(topic string) bool { return topic == kept })
 	if err != nil {
 		m.rt.Fatal(err)
 	}
-	for _, topic := range lifeTopics {
-		for id := range message.QueueID(lifeQueues) {
+	for _, topic := range dirTopics {
+		for id := range message.QueueID(dirQueues) {
 			all := m.of(topic, id)
 			if topic == kept || len(all) == 0 || all[len(all)-1].phy >= m.s.MinPhy() {
 				continue
@@ -216,8 +216,8 @@ func (m *lifeModel) cleanExpired() {
 	}
 }
 
-func (m *lifeModel) stop() {
-	m.settle()
+func (m *dirModel) stop() {
+	m.catchUp()
 	if err := m.s.index.Flush(); err != nil {
 		m.rt.Fatal(err)
 	}
@@ -226,7 +226,7 @@ func (m *lifeModel) stop() {
 	}
 }
 
-func (m *lifeModel) kill() {
+func (m *dirModel) kill() {
 	next := m.fsys.Kill()
 	m.s.abandon()
 	m.fsys = next
@@ -234,7 +234,7 @@ func (m *lifeModel) kill() {
 
 // truncate takes away the tail of a log that was stopped or killed: all behind a place somewhere in it. A part of the first record at
 // least is left: a log without anything is refused.
-func (m *lifeModel) truncate() {
+func (m *dirModel) truncate() {
 	begin, end := m.s.MinPhy(), m.s.Wrote()
 	if rapid.Bool().Draw(m.rt, "clean") {
 		m.stop()
@@ -247,7 +247,7 @@ func (m *lifeModel) truncate() {
 	}
 	cut := end - message.PhyOffset(rapid.Int64Range(0, min(int64(end-begin)-100, 20<<10)).Draw(m.rt, "bytes"))
 	m.cutLog(cut)
-	m.log = slices.DeleteFunc(m.log, func(r *lifeRecord) bool { return r.end > cut })
+	m.log = slices.DeleteFunc(m.log, func(r *dirRecord) bool { return r.end > cut })
 	m.restart()
 	last := begin
 	for _, r := range m.log {
@@ -260,7 +260,7 @@ func (m *lifeModel) truncate() {
 }
 
 // cutLog deletes what lies behind a place. The file that holds it becomes short, or ends in zeros: one that is alone has to have its length.
-func (m *lifeModel) cutLog(at message.PhyOffset) {
+func (m *dirModel) cutLog(at message.PhyOffset) {
 	short := rapid.Bool().Draw(m.rt, "short")
 	entries, err := m.fsys.ReadDir(m.set.LogDir)
 	if err != nil {
@@ -283,17 +283,17 @@ func (m *lifeModel) cutLog(at message.PhyOffset) {
 }
 
 // check asks for everything and compares the answers with the model's.
-func (m *lifeModel) check() {
-	for _, topic := range lifeTopics {
-		for id := range message.QueueID(lifeQueues) {
+func (m *dirModel) check() {
+	for _, topic := range dirTopics {
+		for id := range message.QueueID(dirQueues) {
 			m.checkQueue(topic, id)
 		}
 	}
-	if m.settled {
+	if m.reconciled {
 		m.checkKeys()
 	}
 	oldest := message.Millis(-1)
-	if i := slices.IndexFunc(m.log, func(r *lifeRecord) bool { return r.phy >= m.s.MinPhy() }); i >= 0 {
+	if i := slices.IndexFunc(m.log, func(r *dirRecord) bool { return r.phy >= m.s.MinPhy() }); i >= 0 {
 		oldest = m.log[i].stored
 	}
 	if got := m.s.OldestStoreTime(); got != oldest {
@@ -301,12 +301,12 @@ func (m *lifeModel) check() {
 	}
 }
 
-func (m *lifeModel) checkQueue(topic string, id message.QueueID) {
+func (m *dirModel) checkQueue(topic string, id message.QueueID) {
 	q, all := m.s.Queue(topic, id), m.of(topic, id)
 	if int(q.Next()) != len(all) {
 		m.rt.Fatalf("%s-%d: next offset %d, want %d", topic, id, q.Next(), len(all))
 	}
-	if !m.settled {
+	if !m.reconciled {
 		return
 	}
 	first := 0
@@ -353,8 +353,8 @@ func (m *lifeModel) checkQueue(topic string, id message.QueueID) {
 }
 
 // checkKeys asks the index. It tells what is in the log, whatever became of the queue.
-func (m *lifeModel) checkKeys() {
-	ask := func(topic, key string, kind IndexKind, is func(*lifeRecord) bool) {
+func (m *dirModel) checkKeys() {
+	ask := func(topic, key string, kind IndexKind, is func(*dirRecord) bool) {
 		var want []int64
 		for _, r := range m.log {
 			if r.topic == topic && r.phy >= m.s.MinPhy() && is(r) {
@@ -367,13 +367,13 @@ func (m *lifeModel) checkKeys() {
 			m.rt.Fatalf("%s#%s as %d: %v, want %v", topic, key, kind, got, want)
 		}
 	}
-	for _, topic := range lifeTopics {
-		for _, key := range lifeKeys {
-			ask(topic, key, IndexAnyKey, func(r *lifeRecord) bool { return r.key == key })
+	for _, topic := range dirTopics {
+		for _, key := range dirKeys {
+			ask(topic, key, IndexAnyKey, func(r *dirRecord) bool { return r.key == key })
 		}
 		for i := range min(m.sent, 3) {
 			uniq := fmt.Sprintf("id%05d", m.sent-1-i)
-			ask(topic, uniq, IndexUnique, func(r *lifeRecord) bool { return r.uniq == uniq })
+			ask(topic, uniq, IndexUnique, func(r *dirRecord) bool { return r.uniq == uniq })
 		}
 	}
 }

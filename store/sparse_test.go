@@ -118,16 +118,16 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if at, err := base.FirstWritten(d, "f", 0, long); at != -1 || err != nil {
+		if at, err := base.FirstNonZero(d, "f", 0, long); at != -1 || err != nil {
 			t.Errorf("something is written at %d, %v", at, err)
 		}
-		within("firstWritten", d, 3*base.LooseBlockBytes)
+		within("firstWritten", d, 3*base.SparseBlockBytes)
 		d.read = 0
 		d.memory["f"] = map[int64]bool{0: true}
 		if err := base.EachWritten(d, "f", 0, long, format.UnitBytes, func(int64, []byte) {}); err != nil {
 			t.Error(err)
 		}
-		within("eachWritten", d, 3*base.LooseBlockBytes)
+		within("eachWritten", d, 3*base.SparseBlockBytes)
 	}
 
 	fsys := faultfs.New()

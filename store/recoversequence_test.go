@@ -50,8 +50,8 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 			t.Run(name+" "+form, func(t *testing.T) {
 				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
-				want := map[place]message.PhyOffset{}
-				var spoiled message.PhyOffset
+				want := map[messageKey]message.PhyOffset{}
+				var corrupted message.PhyOffset
 				for n := range 40 {
 					for id := range message.QueueID(2) {
 						if id == 1 && n%2 == 1 {
@@ -59,17 +59,17 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 						}
 						m := send(t, s, s.Queue("T", id), "body")
 						if id == 0 && n == c.record {
-							spoiled = m.PhyOffset
+							corrupted = m.PhyOffset
 							continue
 						}
-						want[place{"T", id, m.QueueOffset}] = m.PhyOffset
+						want[messageKey{"T", id, m.QueueOffset}] = m.PhyOffset
 					}
 				}
 				mustDispatch(t, s, 0)
 				closeTest(t, s, true)
 				f, err := fsys.OpenFile(format.DataPath(set.LogDir, 0), os.O_RDWR, 0)
 				if err == nil {
-					_, err = f.WriteAt(c.bytes, int64(spoiled)+c.at)
+					_, err = f.WriteAt(c.bytes, int64(corrupted)+c.at)
 					err = errors.Join(err, f.Close(), fsys.Remove(filepath.Join(set.Root, datadir.StateName)))
 				}
 				for _, id := range []string{"0", "1"} {
@@ -78,7 +78,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 					}
 				}
 				if form == "after a crash" {
-					err = errors.Join(err, base.WriteWhole(fsys, filepath.Join(set.Root, datadir.AbortName), "1"))
+					err = errors.Join(err, base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), "1"))
 				}
 				if err != nil {
 					t.Fatal(err)
@@ -86,12 +86,12 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 				for round := range 4 {
 					s := openTest(t, fsys, set)
 					r := s.Recovery()
-					if len(r.Damaged) != 1 || r.Damaged[0].Phy != spoiled || !r.Damaged[0].Kind.InHeader() || !strings.Contains(r.Damaged[0].Reason, "the head is damaged") {
-						t.Errorf("round %d: damaged are %v, the record is at %d", round, r.Damaged, spoiled)
+					if len(r.Damaged) != 1 || r.Damaged[0].Phy != corrupted || !r.Damaged[0].Kind.InHeader() || !strings.Contains(r.Damaged[0].Reason, "the head is damaged") {
+						t.Errorf("round %d: damaged are %v, the record is at %d", round, r.Damaged, corrupted)
 					}
 					mustDispatch(t, s, r.RedispatchFrom)
 					got := served(t, s)
-					servesJust(t, round, got, want)
+					checkServed(t, round, got, want)
 					switch round {
 					case 1:
 						s.abandon()
@@ -100,7 +100,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 						if m := send(t, s, s.Queue("T", 0), "next"); m.QueueOffset != 40 {
 							t.Errorf("the next message got offset %d", m.QueueOffset)
 						} else {
-							want[place{"T", 0, 40}] = m.PhyOffset
+							want[messageKey{"T", 0, 40}] = m.PhyOffset
 						}
 						mustDispatch(t, s, r.RedispatchFrom)
 					}
@@ -111,7 +111,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 							t.Fatal(err)
 						}
 						st.Running, st.Run = true, 0
-						if err := base.WriteWhole(fsys, filepath.Join(set.Root, datadir.StateName), string(st.Encode())); err != nil {
+						if err := base.WriteSynced(fsys, filepath.Join(set.Root, datadir.StateName), string(st.Encode())); err != nil {
 							t.Fatal(err)
 						}
 					}

@@ -19,7 +19,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-func damagedVariants(t *testing.T) []storetest.Variant {
+func corruptVariants(t *testing.T) []storetest.Variant {
 	t.Helper()
 	return storetest.Variants(t, filepath.Join("testdata", "damaged.json"))
 }
@@ -36,7 +36,7 @@ func inMemory(t *testing.T, root string) *faultfs.FS {
 		if err := fsys.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if err := base.WriteWhole(fsys, to, content); err != nil {
+		if err := base.WriteSynced(fsys, to, content); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -67,29 +67,29 @@ func everyFile(t *testing.T, fsys *faultfs.FS, dir string, all map[string]string
 	return all
 }
 
-// place is where a message stands.
-type place struct {
+// messageKey is where a message stands.
+type messageKey struct {
 	topic  string
 	id     message.QueueID
 	offset message.QueueOffset
 }
 
-// places lists the expected messages with their positions.
-func (e expectation) places() map[place]message.PhyOffset {
-	all := map[place]message.PhyOffset{}
+// messages lists the expected messages with their positions.
+func (e expectation) messages() map[messageKey]message.PhyOffset {
+	all := map[messageKey]message.PhyOffset{}
 	for topic, queues := range e.Queues {
 		for id, q := range queues {
 			n, _ := strconv.Atoi(id)
 			for _, m := range q.Messages {
-				all[place{topic, message.QueueID(n), message.QueueOffset(m[0])}] = message.PhyOffset(m[1])
+				all[messageKey{topic, message.QueueID(n), message.QueueOffset(m[0])}] = message.PhyOffset(m[1])
 			}
 		}
 	}
 	return all
 }
 
-// servesJust expects that got, which it empties, is want.
-func servesJust(t *testing.T, round int, got, want map[place]message.PhyOffset) {
+// checkServed expects that got, which it empties, is want.
+func checkServed(t *testing.T, round int, got, want map[messageKey]message.PhyOffset) {
 	t.Helper()
 	for at, phy := range want {
 		if got[at] != phy {
@@ -103,9 +103,9 @@ func servesJust(t *testing.T, round int, got, want map[place]message.PhyOffset) 
 }
 
 // served reads every visible message of the store and checks that it stands where its record says.
-func served(t *testing.T, s *Store) map[place]message.PhyOffset {
+func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 	t.Helper()
-	all := map[place]message.PhyOffset{}
+	all := map[messageKey]message.PhyOffset{}
 	s.Queues(func(q *Queue) bool {
 		if q.Min() == q.Max() {
 			return true
@@ -123,7 +123,7 @@ func served(t *testing.T, s *Store) map[place]message.PhyOffset {
 			if err := message.ParseView(buf, &v); err != nil || !v.CheckCRC() || v.QueueOffset != offset || v.PhyOffset != u.Phy || format.TornProperties(v.Properties) {
 				t.Errorf("%s-%d at %d serves a record at %d that says offset %d, position %d: %v", q.Topic(), q.ID(), offset, u.Phy, v.QueueOffset, v.PhyOffset, err)
 			}
-			all[place{q.Topic(), q.ID(), offset}] = u.Phy
+			all[messageKey{q.Topic(), q.ID(), offset}] = u.Phy
 		}
 		return true
 	})
@@ -131,26 +131,26 @@ func served(t *testing.T, s *Store) map[place]message.PhyOffset {
 }
 
 // What peregrine makes of each kind of damage: where the log ends, and which records are lost. Nothing else is.
-var damageOutcome = map[string]struct {
-	end  message.PhyOffset
-	lost func(phy message.PhyOffset) bool
-	cut  bool   // bytes behind the end were no record of this log
-	says string // a line of the log has this
+var corruptionOutcome = map[string]struct {
+	end      message.PhyOffset
+	lost     func(phy message.PhyOffset) bool
+	cut      bool   // bytes behind the end were no record of this log
+	wantText string // a line of the log has this
 }{
-	"torn-tail":               {end: 491666, lost: from(491666), cut: true, says: "torn"},
-	"torn-properties":         {end: 491666, lost: from(491666), cut: true, says: "torn"},
-	"torn-header":             {end: 491666, lost: from(491666), cut: true, says: "torn"},
-	"short-file":              {end: 491666, lost: from(491666), cut: true, says: "taken as a torn end"},
-	"flipped-last-file":       {end: 491911, lost: only(472817), says: "damaged part of the log"},
-	"flipped-first-file":      {end: 491911, lost: only(13083), says: "damaged part of the log"},
+	"torn-tail":               {end: 491666, lost: from(491666), cut: true, wantText: "torn"},
+	"torn-properties":         {end: 491666, lost: from(491666), cut: true, wantText: "torn"},
+	"torn-header":             {end: 491666, lost: from(491666), cut: true, wantText: "torn"},
+	"short-file":              {end: 491666, lost: from(491666), cut: true, wantText: "taken as a torn end"},
+	"flipped-last-file":       {end: 491911, lost: only(472817), wantText: "damaged part of the log"},
+	"flipped-first-file":      {end: 491911, lost: only(13083), wantText: "damaged part of the log"},
 	"zeroed-cq-tail":          {end: 491911},
 	"cq-all-behind":           {end: 491911},
-	"cq-ahead-of-log":         {end: 476145, lost: from(476145), says: "the log ends before records that queues name"},
-	"cq-ahead-file-lost":      {end: 458752, lost: from(458752), says: "the log ends before records that queues name"},
+	"cq-ahead-of-log":         {end: 476145, lost: from(476145), wantText: "the log ends before records that queues name"},
+	"cq-ahead-file-lost":      {end: 458752, lost: from(458752), wantText: "the log ends before records that queues name"},
 	"missing-newest-index":    {end: 491911},
 	"missing-all-index":       {end: 491911},
-	"garbage-after-last":      {end: 491911, cut: true, says: "torn"},
-	"stale-record-after-last": {end: 491911, cut: true, says: "torn"},
+	"garbage-after-last":      {end: 491911, cut: true, wantText: "torn"},
+	"stale-record-after-last": {end: 491911, cut: true, wantText: "torn"},
 	"missing-cq-queue":        {end: 491911},
 	"missing-all-cq":          {end: 491911},
 	"missing-checkpoint":      {end: 491911},
@@ -168,15 +168,15 @@ func only(one message.PhyOffset) func(message.PhyOffset) bool {
 // Every damaged directory opens and serves what is readable, each message at its own offset; offsets go on where they were. So it is
 // at the first start, after a clean stop, and after a crash.
 func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
-	whole := readExpectation(t, "clean-5.5.0").places()
-	undamaged := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
-	for _, v := range damagedVariants(t) {
+	whole := readExpectation(t, "clean-5.5.0").messages()
+	intact := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
+	for _, v := range corruptVariants(t) {
 		t.Run(v.Name, func(t *testing.T) {
-			want, known := damageOutcome[strings.TrimSuffix(v.Name, "-abort")]
+			want, known := corruptionOutcome[strings.TrimSuffix(v.Name, "-abort")]
 			if !known {
 				t.Fatal("no outcome for it")
 			}
-			fsys, set := v.Make(t, undamaged, memoryRoot), storetest.Settings(memoryRoot)
+			fsys, set := v.Make(t, intact, memoryRoot), storetest.Settings(memoryRoot)
 			for round := range 4 {
 				var lines bytes.Buffer
 				s := openLogged(t, fsys, set, &lines)
@@ -203,8 +203,8 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 				if round == 0 && (r.Cut > 0) != want.cut {
 					t.Errorf("%d bytes cut", r.Cut)
 				}
-				if round == 0 && !strings.Contains(lines.String(), want.says) {
-					t.Errorf("no line says %q:\n%s", want.says, lines.String())
+				if round == 0 && !strings.Contains(lines.String(), want.wantText) {
+					t.Errorf("no line says %q:\n%s", want.wantText, lines.String())
 				}
 				if round == 1 && r.DamagedCount > 0 && !strings.Contains(lines.String(), "that an earlier start met") {
 					t.Errorf("a later start does not speak of the damage:\n%s", lines.String())
@@ -221,13 +221,13 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 					closeTest(t, s, true)
 				}
 			}
-			offsetsGoOn(t, fsys, set, whole, want.lost)
+			checkNextOffsets(t, fsys, set, whole, want.lost)
 		})
 	}
 }
 
-// offsetsGoOn sends to every queue: the offset is the one behind the last, also where the last one is damaged.
-func offsetsGoOn(t *testing.T, fsys sysio.FS, set base.Settings, whole map[place]message.PhyOffset, lost func(message.PhyOffset) bool) {
+// checkNextOffsets sends to every queue: the offset is the one behind the last, also where the last one is damaged.
+func checkNextOffsets(t *testing.T, fsys sysio.FS, set base.Settings, whole map[messageKey]message.PhyOffset, lost func(message.PhyOffset) bool) {
 	t.Helper()
 	next := map[*Queue]message.QueueOffset{}
 	s := openTest(t, fsys, set)
@@ -249,11 +249,11 @@ func offsetsGoOn(t *testing.T, fsys sysio.FS, set base.Settings, whole map[place
 // served, but for records that are damaged.
 func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 	dir := filepath.Join("testdata", "corrupt")
-	undamaged := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
-	for _, v := range damagedVariants(t) {
+	intact := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
+	for _, v := range corruptVariants(t) {
 		t.Run(v.Name, func(t *testing.T) {
 			fsys := inMemory(t, testutil.Unpack(t, filepath.Join(dir, v.Name+".tar.gz"), t.TempDir()))
-			got := everyFile(t, v.Make(t, undamaged, memoryRoot), memoryRoot, map[string]string{})
+			got := everyFile(t, v.Make(t, intact, memoryRoot), memoryRoot, map[string]string{})
 			for path, content := range everyFile(t, fsys, memoryRoot, map[string]string{}) {
 				if got[path] != content {
 					t.Errorf("%s differs", path)
@@ -269,9 +269,9 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 					}
 				}
 			})
-			for _, phy := range originalServed(t, filepath.Join(dir, v.Name+".expected.json")) {
-				damaged := damageOutcome[strings.TrimSuffix(v.Name, "-abort")].lost
-				if !slices.Contains(all, phy) && (damaged == nil || !damaged(phy)) {
+			for _, phy := range apacheServed(t, filepath.Join(dir, v.Name+".expected.json")) {
+				corrupt := corruptionOutcome[strings.TrimSuffix(v.Name, "-abort")].lost
+				if !slices.Contains(all, phy) && (corrupt == nil || !corrupt(phy)) {
 					t.Errorf("the original serves the record at %d", phy)
 				}
 			}
@@ -279,7 +279,7 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 	}
 }
 
-func originalServed(t *testing.T, path string) (all []message.PhyOffset) {
+func apacheServed(t *testing.T, path string) (all []message.PhyOffset) {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {

@@ -9,9 +9,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// inspectForeignKinds refuses directories whose messages or tables live in a form that this program does not read, and names what
+// checkUnsupported refuses directories whose messages or tables live in a form that this program does not read, and names what
 // it leaves alone. Folders that hold no data are made by every start of the original and mean nothing.
-func (lay *Layout) inspectForeignKinds(fsys sysio.FS, set base.Settings, entries []sysio.Info) error {
+func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []sysio.Info) error {
 	for _, e := range entries {
 		if !e.Dir {
 			continue
@@ -37,7 +37,7 @@ func (lay *Layout) inspectForeignKinds(fsys sysio.FS, set base.Settings, entries
 		default:
 			continue
 		}
-		found, err := holdsFile(fsys, path, holds)
+		found, err := findFile(fsys, path, holds)
 		switch {
 		case err != nil:
 			return fmt.Errorf("store: %w", err)
@@ -47,7 +47,7 @@ func (lay *Layout) inspectForeignKinds(fsys sysio.FS, set base.Settings, entries
 			lay.warn("%s: %s", path, why)
 		}
 	}
-	return refuseForeignTables(fsys, filepath.Join(set.Root, configDirName))
+	return checkConfigDir(fsys, filepath.Join(set.Root, configDirName))
 }
 
 const whyTiered = "these are messages of the tiered store (messageStorePlugIn), which peregrine does not read: what only they hold would be missing; " +
@@ -56,10 +56,10 @@ const whyTiered = "these are messages of the tiered store (messageStorePlugIn), 
 // configDirName is where the broker keeps its tables.
 const configDirName = "config"
 
-// refuseForeignTables looks into the config folder: folders in the place of the broker's tables, topics, groups and offsets in RocksDB, beside which JSON files are missing or old,
+// checkConfigDir looks into the config folder: folders in the place of the broker's tables, topics, groups and offsets in RocksDB, beside which JSON files are missing or old,
 // and the table of a tiered store, whose files may lie anywhere.
-func refuseForeignTables(fsys sysio.FS, dir string) error {
-	entries, err := base.ReadDirIfThere(fsys, dir)
+func checkConfigDir(fsys sysio.FS, dir string) error {
+	entries, err := base.ReadDirIfExists(fsys, dir)
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
@@ -74,7 +74,7 @@ func refuseForeignTables(fsys sysio.FS, dir string) error {
 		if strings.HasSuffix(strings.TrimSuffix(e.Name, ".bak"), ".json") {
 			return base.Refuse(path, "this is a folder, expected is a file: move it away, and bring the file back: without it and its .bak the broker starts with an empty table")
 		}
-		found, err := holdsFile(fsys, path, isRocksData)
+		found, err := findFile(fsys, path, isRocksData)
 		if err != nil {
 			return fmt.Errorf("store: %w", err)
 		}
@@ -93,9 +93,9 @@ func isRocksData(name string) bool {
 	return strings.HasSuffix(name, ".sst") || strings.HasSuffix(name, ".log")
 }
 
-// holdsFile returns the first file of some length below dir that counts, "" if there is none.
-func holdsFile(fsys sysio.FS, dir string, counts func(name string) bool) (string, error) {
-	entries, err := base.ReadDirIfThere(fsys, dir)
+// findFile returns the first file of some length below dir that counts, "" if there is none.
+func findFile(fsys sysio.FS, dir string, counts func(name string) bool) (string, error) {
+	entries, err := base.ReadDirIfExists(fsys, dir)
 	if err != nil {
 		return "", err
 	}
@@ -107,7 +107,7 @@ func holdsFile(fsys sysio.FS, dir string, counts func(name string) bool) (string
 			}
 			continue
 		}
-		if found, err := holdsFile(fsys, path, counts); err != nil || found != "" {
+		if found, err := findFile(fsys, path, counts); err != nil || found != "" {
 			return found, err
 		}
 	}

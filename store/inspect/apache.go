@@ -19,7 +19,7 @@ func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset)
 			if err != nil {
 				return 0, err
 			}
-			if (v == format.RecordGood || v == format.RecordDamaged && peek.Unseen) && fits() {
+			if (v == format.RecordValid || v == format.RecordCorrupt && peek.ApacheIgnores) && fits() {
 				return start, nil
 			}
 		}

@@ -47,7 +47,7 @@ func (v *verifier) neighbourAgrees(q *queueState, off message.QueueOffset) (bool
 	}
 	verdict, err := v.peek.look(u.Phy)
 	view := &v.peek.View
-	agrees := verdict == format.RecordGood && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
+	agrees := verdict == format.RecordValid && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
 	if err == nil {
 		_, err = v.peek.look(phy)
 	}
