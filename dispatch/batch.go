@@ -10,22 +10,21 @@ type group struct {
 	queue *store.Queue
 	first message.QueueOffset
 	count int32
-	next  int32 // only in sorted: where the next unit of the group goes
+	next  int32 // used by sorted: the index of the group's next unit
 }
 
-// batch is what the reader hands to one shard: units in log order, each with the group it belongs to. Owned by the
-// reader while it is open, then by the shard, then by the shard's free list.
+// batch holds the units for one shard in log order. The reader owns it while filling it, then the
+// shard does.
 type batch struct {
-	serial  uint64 // of this filling; tells routes whether their group index is for it
-	before  Mark   // what the reader had read before the first record of this batch
+	serial  uint64 // identifies this use of the batch; validates route.group
+	before  Mark   // the reader's position before the first record
 	units   []store.Unit
 	groupOf []int32
 	groups  []group
 }
 
-// reset empties the batch for another filling.
 func (b *batch) reset() {
-	clear(b.groups) // lets go of the queues
+	clear(b.groups) // release the queues
 	b.units, b.groupOf, b.groups = b.units[:0], b.groupOf[:0], b.groups[:0]
 }
 
@@ -40,16 +39,15 @@ func (b *batch) add(r *route, offset message.QueueOffset, unit store.Unit) {
 			b.groupOf = append(b.groupOf, r.group)
 			return
 		}
-		// A jump or a repetition. It becomes a group of its own, in order behind the queue's others; what that means
-		// is decided by AppendUnits.
+		// A gap or a repeated offset starts a new group. AppendUnits decides whether it is valid.
 	}
 	r.serial, r.group = b.serial, int32(len(b.groups))
 	b.groups = append(b.groups, group{queue: r.queue, first: offset, count: 1})
 	b.groupOf = append(b.groupOf, r.group)
 }
 
-// sorted returns the units group by group, in the order of b.groups, each group in log order. It uses scratch, which it
-// returns grown; the result is valid until the batch is reset or scratch is used again.
+// sorted returns the units ordered by group, then by log offset, and the possibly reallocated
+// scratch. units is valid until the batch is reset or scratch is reused.
 //
 // hot: 0 allocs once scratch has grown.
 func (b *batch) sorted(scratch []store.Unit) (units, grown []store.Unit) {

@@ -10,51 +10,51 @@ import (
 	"peregrine/store"
 )
 
-// Log is the part of the store that the reader reads; *store.Store is one.
+// Log is the reader's view of the CommitLog. *store.Store implements it.
 type Log interface {
-	// Confirmed is the position up to which records may become visible. It never goes back.
+	// Confirmed returns the offset up to which records may become visible. It never decreases.
 	Confirmed() message.PhyOffset
-	// MinPhy is the begin of the oldest file.
+	// MinPhy returns the start offset of the oldest file.
 	MinPhy() message.PhyOffset
-	// IsHot tells whether the bytes at phy are taken to be in memory.
+	// IsHot reports whether the data at phy is expected to be in memory.
 	IsHot(phy message.PhyOffset) bool
-	// Slice returns n bytes of one file out of its mapping, nil if they are not mapped. They stay valid for the time a turn
-	// takes (seconds), so no wait may lie between Slice and the last use.
+	// Slice returns n mapped bytes within one file, or nil if they are not mapped. The slice is not
+	// pinned, so the caller must not block while holding it.
 	Slice(phy message.PhyOffset, n int) []byte
-	// ReadAt reads bytes of one file; fewer than len(buf) only with an error or at the end of the file or of the log.
+	// ReadAt reads within one file. A read is short only on error or at the end of the file or log.
 	ReadAt(buf []byte, phy message.PhyOffset) (int, error)
 }
 
-// Announcer is told what became visible.
+// Announcer is notified when messages become visible.
 type Announcer interface {
-	// Arrived says that q now shows units from offset first on. It is called by the queue's shard, per queue in order, after
-	// q.Max shows them, and again for the same units when records are dispatched anew after a start. units are borrowed
-	// until it returns. It must not block: its shard waits.
+	// Arrived reports that units are readable in q, starting at offset first. The queue's shard
+	// calls it in offset order, after updating q.Max. Units may be reported again after a restart.
+	// Arrived must not block or retain units.
 	Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit)
 }
 
-// Options are fixed for the life of a Dispatcher.
+// Options configure a Dispatcher.
 type Options struct {
-	// Store has the queues.
 	Store *store.Store
-	// Log is what is read; nil is Store.
+	// Log defaults to Store.
 	Log Log
 	// Shards (peregrine.reputShards) is the number of goroutines that append to queues, 1 to ShardsMax.
 	Shards int
 	// Announcer may be nil.
 	Announcer Announcer
-	// ScheduleTags makes the tags code of the records of SCHEDULE_TOPIC_XXXX: the time of delivery. v is borrowed. It is
-	// called by the reader for each such record and must not block. Nil: the hash of the tags, as for every topic.
+	// ScheduleTags returns the tags code of a SCHEDULE_TOPIC_XXXX record, which is its delivery
+	// time. It must not block or retain v. If nil, the tag hash is used, which is correct only in a
+	// store without delayed messages.
 	ScheduleTags func(v *message.View) message.TagsCode
-	// OnError is told when Err becomes something else, nil included. While Err is not nil the store must refuse sends: what is
-	// sent would not become visible. Called from the dispatcher's goroutines, one call at a time; it must not block
-	// and must not call Stop. May be nil.
+	// OnError, if set, is called whenever Err changes, including back to nil. The store must reject
+	// sends while there is an error, since they would not become visible. Calls are serialized and
+	// must not block or call Stop.
 	OnError func(error)
 	// Logger may be nil.
 	Logger *slog.Logger
 }
 
-// Dispatcher is reput. See the package documentation.
+// Dispatcher builds the ConsumeQueues from the log. See the package documentation.
 type Dispatcher struct {
 	opts     Options
 	log      Log
@@ -65,13 +65,13 @@ type Dispatcher struct {
 	indexer  *Indexer // nil or set before Start
 
 	_ [cacheLinePad]byte
-	// parked says that the reader sleeps, or is about to look at Confirmed a last time. Read by every Wake.
+	// parked is set while the reader sleeps or makes its last check before sleeping.
 	parked atomic.Bool
 	_      [cacheLinePad]byte
 
-	wake     chan struct{} // capacity 1; one token for each sleep that somebody ended
-	stopping atomic.Bool   // read up to Confirmed, then end
-	quit     chan struct{} // closed: end now
+	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
+	stopping atomic.Bool   // drain up to Confirmed, then exit
+	quit     chan struct{} // closed to exit immediately
 	quitOnce sync.Once
 	done     chan struct{} // closed when reader and shards have ended
 	started  bool
@@ -79,7 +79,7 @@ type Dispatcher struct {
 	alarm    alarm
 	counters readerCounters
 
-	// recovered is the end of the log that recovery found: what lies below may be damaged in ways that recovery accepted.
+	// recovered is the end of the log at recovery. Corruption before it is skipped, not fatal.
 	recovered message.PhyOffset
 }
 
@@ -108,8 +108,8 @@ func New(opts Options) *Dispatcher {
 	return d
 }
 
-// Start begins at from: the begin of a record, of which all before are dispatched. After kill -9 that is an older one than
-// the newest that some queue has; what is there already is passed over. Call it once.
+// Start dispatches from the record at offset from; all earlier records must already be in their
+// queues. Units that a queue already has are skipped. Start must be called only once.
 func (d *Dispatcher) Start(from message.PhyOffset) {
 	if d.started {
 		panic("BUG: dispatch: Start called twice")
@@ -135,7 +135,8 @@ func (d *Dispatcher) Start(from message.PhyOffset) {
 	}()
 }
 
-// Wake says that Confirmed has advanced. Every append calls it in ASYNC_FLUSH, every sync in SYNC_FLUSH. Any goroutine.
+// Wake must be called after Confirmed advances: after an append in ASYNC_FLUSH, after a sync in
+// SYNC_FLUSH. It is safe for concurrent use.
 //
 // hot: 0 allocs, no locks, one atomic load unless the reader sleeps.
 func (d *Dispatcher) Wake() {
@@ -144,7 +145,8 @@ func (d *Dispatcher) Wake() {
 	}
 }
 
-// LowWater is the position below which every record is in its queue and announced, by every shard. It never goes back.
+// LowWater returns the offset before which every record is queued and announced. It never
+// decreases.
 //
 // hot: one atomic load.
 func (d *Dispatcher) LowWater() message.PhyOffset {
@@ -158,17 +160,19 @@ func (d *Dispatcher) lowMoved() {
 	}
 }
 
-// LowMark is LowWater with the newest record below it.
+// LowMark returns LowWater and the last record before it.
 func (d *Dispatcher) LowMark() Mark { return d.progress.mark() }
 
-// BehindBytes is how much is confirmed and not dispatched (dispatchBehindBytes of the original).
+// LagBytes returns the bytes confirmed but not dispatched
+// (DefaultMessageStore.dispatchBehindBytes).
 //
 // hot: two atomic loads.
 func (d *Dispatcher) BehindBytes() int64 {
 	return max(0, int64(d.log.Confirmed()-d.LowWater()))
 }
 
-// BehindMs is how long ago the newest dispatched record was stored, in milliseconds, if something is behind it; else 0.
+// LagMs returns the age of the last dispatched record in milliseconds, or 0 if dispatch has caught
+// up.
 func (d *Dispatcher) BehindMs() int64 {
 	mark := d.LowMark()
 	if mark.Newest == NoRecord || d.log.Confirmed() <= mark.Pos {
@@ -177,20 +181,19 @@ func (d *Dispatcher) BehindMs() int64 {
 	return max(0, time.Now().UnixMilli()-int64(mark.StoreTime))
 }
 
-// CaughtUp blocks until everything below target is dispatched. A zero deadline is none. It returns nil, ErrTimeout,
-// ErrStopped or the error that ended the dispatcher.
+// CaughtUp blocks until LowWater reaches target. A zero deadline means no limit. It returns nil,
+// ErrTimeout, ErrStopped or the error that stopped the dispatcher.
 func (d *Dispatcher) CaughtUp(target message.PhyOffset, deadline time.Time) error {
 	return d.progress.wait(target, deadline)
 }
 
-// Err returns nil, a *RecordError or a *QueueError. While it is not nil no sends should be accepted. It goes back to nil only
-// when a full disk has room again.
+// Err returns nil, a *RecordError or a *QueueError. Only a full-disk error ever clears.
 //
 // hot: one atomic load.
 func (d *Dispatcher) Err() error { return d.alarm.err() }
 
-// Stop ends the dispatcher. Until the deadline it dispatches what is confirmed; what is confirmed later may be left. It
-// returns whether everything confirmed is dispatched, that is whether the stop was clean and `abort` may be removed.
+// Stop drains the confirmed records until the deadline and stops the dispatcher. The shutdown is
+// clean only if it returns true.
 func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 	d.stopping.Store(true)
 	if !d.started {
@@ -208,27 +211,27 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 		select {
 		case <-d.done:
 		case <-timer.C:
-			d.logger.Error("dispatch does not end: a queue's file cannot be written", "behindBytes", d.BehindBytes())
+			d.logger.Error("dispatch is blocked on a queue write at shutdown", "lagBytes", d.BehindBytes())
 			return false
 		}
 	}
 	return d.Err() == nil && d.BehindBytes() == 0
 }
 
-// endNow makes all goroutines end at their next look.
+// endNow makes all goroutines exit without draining.
 func (d *Dispatcher) endNow() { d.quitOnce.Do(func() { close(d.quit) }) }
 
-// fail makes err the last word.
+// fail records a permanent error.
 func (d *Dispatcher) fail(err error) {
-	d.logger.Error("dispatch has stopped; nothing sent from now on becomes visible", "error", err)
+	d.logger.Error("dispatch stopped; new messages will not become visible", "err", err)
 	d.alarm.final(err)
 }
 
-// alarm holds what Err returns.
+// alarm holds the result of Err.
 type alarm struct {
-	current atomic.Pointer[error] // nil while everything is well
+	current atomic.Pointer[error]
 
-	mu      sync.Mutex // guards the rest; a leaf, except that told is called inside, so that the calls keep their order
+	mu      sync.Mutex // guards the fields below; held during notify to keep calls in order
 	stalled int        // shards that wait for space
 	ended   bool       // final was called
 	told    func(error)
@@ -241,7 +244,7 @@ func (a *alarm) err() error {
 	return nil
 }
 
-// final sets an error that stays. The first one wins.
+// final sets a permanent error, unless there already is one.
 func (a *alarm) final(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -251,7 +254,7 @@ func (a *alarm) final(err error) {
 	}
 }
 
-// raise says that a shard waits for space, with the reason.
+// raise records that a shard is waiting for disk space.
 func (a *alarm) raise(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -260,7 +263,7 @@ func (a *alarm) raise(err error) {
 	}
 }
 
-// clear takes one raise back.
+// clear undoes one raise.
 func (a *alarm) clear() {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -1,44 +1,43 @@
-// Package dispatch is reput: it follows the log, tells every queue which records are its own, and announces what became
-// visible. It appends to ConsumeQueues through store.Queue.AppendUnits and knows nothing of consumers.
+// Package dispatch implements reput: it follows the CommitLog, appends a unit for each record to
+// its ConsumeQueue and announces the new messages. It also maintains the checkpoint and the key
+// index. Package broker/engine assembles these parts.
+//
+// It corresponds to DefaultMessageStore.ReputMessageService, CommitLogDispatcherBuildConsumeQueue
+// and FlushConsumeQueueService in Apache RocketMQ 5.5.0, but shards the queues across goroutines.
 //
 // # Goroutines
 //
-//	reader       1   reads confirmed records once, in order, and collects them into one batch per shard
-//	shard        n   appends the units of its batches to their queues and announces them; a queue never changes shard
-//	checkpoint   1   syncs the queues' files and moves the checkpoint (Keeper, started on its own)
-//	index        1   follows LowWater and adds keys to the index (Indexer, started on its own); nothing waits for it
+//	reader        1  parses confirmed records in order into one batch per shard
+//	shard         n  appends and announces units; a queue always uses the same shard
+//	Checkpointer  1  syncs queue files and advances the checkpoint
+//	Indexer       1  follows LowWater and indexes keys; nothing waits for it
 //
-// Reader and shards belong to the Dispatcher: Start begins them, Stop or a final error ends them. They own their state; what
-// they share is a bounded ring of batches per shard (two channels) and the progress table (one mutex, taken per
-// batch). Nothing is done per record that allocates, locks or reads a clock.
+// The reader and the shards share a fixed set of batches and the progress table. There is no
+// allocation, lock or clock read per record.
 //
 // # Order and visibility
 //
-//   - A unit is appended only if its record ends at or below Store.Confirmed, which is the flushed position in SYNC_FLUSH.
-//   - Units of one queue are appended in log order, each once: AppendUnits passes over what is there already, so a
-//     start from an older position (after kill -9) repairs and repeats nothing.
-//   - Announcer.Arrived is called after the queue's maximum shows the units, per queue in offset order.
-//   - LowWater is the position below which every record is done by every shard. The checkpoint, the lag and the question
-//     whether the stop was clean use it, never the reader's position.
+//   - A record is dispatched only if it ends at or before Store.Confirmed, which is the flushed
+//     offset in SYNC_FLUSH.
+//   - The units of a queue are appended in log order. AppendUnits skips existing units, so
+//     dispatching a range again after a crash is harmless.
+//   - Announcer.Arrived is called after the units are readable, in offset order for each queue.
+//   - LowWater is the offset before which all shards are done. The checkpoint, the lag and clean
+//     shutdown depend on it, never on the reader's position.
 //
-// # Sleeping and waking
+// # Wakeups
 //
-// The reader sleeps on a channel when it has read up to Confirmed. It sets parked, then reads Confirmed again; whoever
-// advances Confirmed does that first and then calls Wake, which looks at parked. One of the two sees the other. The
-// compare-and-swap on parked decides who sends the one token. Nobody polls.
+// The reader sets parked and then rechecks Confirmed. A writer advances Confirmed and then checks
+// parked in Wake. At least one of them sees the other, so no wakeup is lost and nothing polls.
 //
 // # Locks
 //
-// progress.mu is a leaf. alarm.mu is held while Options.OnError runs and otherwise a leaf. No lock is held while a queue is
-// appended to or an announcement is made.
+// progress.mu is a leaf. alarm.mu is held during Options.OnError. No lock is held while appending
+// or announcing.
 //
-// It mirrors DefaultMessageStore.ReputMessageService, CommitLogDispatcherBuildConsumeQueue and FlushConsumeQueueService of
-// RocketMQ 5.5.0, except that queues are sharded over goroutines and that a bad record stops it (there the rest of
-// the readable bytes of that file is passed over).
+// # Corruption
 //
-// # Damage
-//
-// What recovery has stepped over is stepped over here as well: the ranges that its report lists, and below the end that it
-// found also the rest of a file behind bytes that are no record (it lists a bounded number). Above that end every record
-// was written by this process, and bytes that are no record are an error that ends dispatching, with their position.
+// The corrupt ranges in the recovery report are skipped. That list is bounded, so any other invalid
+// record before the recovered end skips the rest of its file. This process wrote everything after
+// that end, so an invalid record there stops dispatch, where Apache would skip it.
 package dispatch

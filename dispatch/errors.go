@@ -8,39 +8,39 @@ import (
 )
 
 var (
-	// ErrTimeout says that CaughtUp's deadline passed first.
+	// ErrTimeout is returned by CaughtUp when its deadline passes.
 	ErrTimeout = errors.New("dispatch: not caught up before the deadline")
 
-	// ErrStopped says that the dispatcher was stopped before it got there.
+	// ErrStopped is returned by CaughtUp when the dispatcher stops first.
 	ErrStopped = errors.New("dispatch: stopped")
 
-	// ErrBadRecord is the kind of a *RecordError.
+	// ErrBadRecord matches any *RecordError.
 	ErrBadRecord = errors.New("dispatch: bad record")
 
-	// ErrQueueWrite is the kind of a *QueueError.
+	// ErrQueueWrite matches any *QueueError.
 	ErrQueueWrite = errors.New("dispatch: queue could not be written")
 
-	errPhyOffset   = errors.New("its position field names another place")
-	errPastFileEnd = errors.New("its length passes the end of the file")
-	errNoEndOfFile = errors.New("the file ends without an end-of-file mark")
+	errPhyOffset   = errors.New("PHYSICALOFFSET does not match the record's offset")
+	errPastFileEnd = errors.New("record extends past the end of the file")
+	errNoEndOfFile = errors.New("missing end-of-file marker")
 )
 
-// RecordError says where the log cannot be read. It is final: everything behind is unreachable, because only a record
-// tells where the next one begins.
+// RecordError reports an unreadable record. It is permanent, because the next record cannot be
+// located.
 type RecordError struct {
 	Phy   message.PhyOffset
 	Cause error
 }
 
 func (e *RecordError) Error() string {
-	return fmt.Sprintf("dispatch: record at log position %d cannot be read: %v", e.Phy, e.Cause)
+	return fmt.Sprintf("dispatch: cannot read the record at log offset %d: %v", e.Phy, e.Cause)
 }
 
-// Unwrap gives the kind and the cause.
+// Unwrap returns ErrBadRecord and the cause.
 func (e *RecordError) Unwrap() []error { return []error{ErrBadRecord, e.Cause} }
 
-// QueueError says which queue could not be written for retryTimeMax. If the disk is full, the attempts go on and
-// Dispatcher.Err becomes nil when one succeeds; any other cause is final.
+// QueueError reports that writes to a queue have failed for retryTimeMax. It is permanent unless
+// the disk is full, in which case the retries continue.
 type QueueError struct {
 	Topic   string
 	QueueID message.QueueID
@@ -49,8 +49,8 @@ type QueueError struct {
 }
 
 func (e *QueueError) Error() string {
-	return fmt.Sprintf("dispatch: units from %d on of queue %d of topic %s cannot be written: %v", e.First, e.QueueID, e.Topic, e.Cause)
+	return fmt.Sprintf("dispatch: cannot write offset %d of queue %d of topic %s: %v", e.First, e.QueueID, e.Topic, e.Cause)
 }
 
-// Unwrap gives the kind and the cause.
+// Unwrap returns ErrQueueWrite and the cause.
 func (e *QueueError) Unwrap() []error { return []error{ErrQueueWrite, e.Cause} }

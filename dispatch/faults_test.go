@@ -15,12 +15,13 @@ import (
 	"peregrine/store"
 )
 
-// queueWrites is the fault of writing to ConsumeQueue files: their names are digits, and the mapped log is not written to.
+// queueWrites fails writes to ConsumeQueue files. Log files have similar names but are written
+// through mappings.
 func queueWrites(err error, times int) faultfs.Fault {
 	return faultfs.Fault{Op: faultfs.OpWrite, Path: "0*", Err: err, Times: times}
 }
 
-// alarms collects what OnError is told.
+// alarms records the calls to OnError.
 type alarms struct {
 	mu   sync.Mutex
 	told []error
@@ -38,7 +39,7 @@ func (a *alarms) all() []error {
 	return slices.Clone(a.told)
 }
 
-// faulty is a dispatcher over a store on a disk that can be told to fail.
+// faulty starts a dispatcher on a fault-injecting file system.
 func faulty(t testing.TB, shards int) (*faultfs.FS, *running, *alarms) {
 	disk := faultfs.New()
 	r := &running{store: openStore(t, storeOptions{fs: disk, keepsOpen: true}), witness: newWitness(t)}
@@ -70,7 +71,7 @@ func TestAQueueMayBeUnwritableForAMoment(t *testing.T) {
 				}
 				checkQueues(t, r.store, false)
 				if len(a.all()) != 0 {
-					t.Fatal("an alarm for what went away by itself:", a.all())
+					t.Fatal("OnError was called for a transient error:", a.all())
 				}
 				r.stop(t, true)
 			})
@@ -78,7 +79,8 @@ func TestAQueueMayBeUnwritableForAMoment(t *testing.T) {
 	}
 }
 
-// Rule 9 of store.md 5.7: what cannot be made visible must not be accepted. A full disk heals, in order and without a gap.
+// Sends are rejected while they cannot become visible. Once space is free, dispatch resumes without
+// a gap.
 func TestAFullDiskRefusesSendsUntilThereIsRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, r, a := faulty(t, 4)
@@ -146,7 +148,7 @@ func TestABrokenDiskIsFinal(t *testing.T) {
 			t.Fatal("sends are accepted")
 		}
 		if r.dispatcher.Stop(soon()) {
-			t.Fatal("a stop with something left is not clean")
+			t.Fatal("Stop reported a clean drain")
 		}
 		r.stop(t, false)
 	})
@@ -167,7 +169,7 @@ func TestStopDoesNotWaitForAFullDisk(t *testing.T) {
 	})
 }
 
-// A disk that hangs inside a write holds up its shard; Stop comes back all the same.
+// Stop returns even if a shard is blocked in a write.
 func TestStopDoesNotWaitForAHangingDisk(t *testing.T) {
 	disk, r, _ := faulty(t, 1)
 	gate := faultfs.NewGate()
@@ -186,7 +188,7 @@ func TestStopDoesNotWaitForAHangingDisk(t *testing.T) {
 	r.stop(t, false)
 }
 
-// What recovery has stepped over, dispatch steps over; the messages around it are there.
+// Dispatch skips the ranges that recovery skipped and delivers the messages around them.
 func TestDamageThatRecoverySteppedOver(t *testing.T) {
 	disk := faultfs.New()
 	rnd := rand.New(rand.NewPCG(6, 6))
@@ -201,7 +203,7 @@ func TestDamageThatRecoverySteppedOver(t *testing.T) {
 	if err := r.store.Close(false); err != nil {
 		t.Fatal(err)
 	}
-	// A body that its CRC contradicts in the first file, and a header that is nonsense in the second.
+	// Corrupt a body in the first file and a header in the second.
 	for _, place := range places {
 		f, err := crashed.OpenFile(place.path, syscall.O_RDWR, 0)
 		if err != nil {
@@ -228,11 +230,11 @@ func TestDamageThatRecoverySteppedOver(t *testing.T) {
 				t.Fatal(err)
 			}
 			if u[0].IsPreBlank() {
-				continue // it keeps the place of one that is lost
+				continue // placeholder for a lost record
 			}
 			for _, d := range report.Damaged {
 				if u[0].Phy >= d.Phy && u[0].Phy < d.Phy+message.PhyOffset(d.Bytes) {
-					t.Errorf("%s-%d shows a damaged record", q.Topic(), q.ID())
+					t.Errorf("%s-%d points to a corrupt record", q.Topic(), q.ID())
 				}
 			}
 			shown++
@@ -240,7 +242,7 @@ func TestDamageThatRecoverySteppedOver(t *testing.T) {
 		return true
 	})
 	if shown == 0 {
-		t.Fatal("nothing is shown")
+		t.Fatal("no message is visible")
 	}
 	again.stop(t, true)
 }

@@ -13,22 +13,24 @@ import (
 	"peregrine/store"
 )
 
-// KeyIndex is the part of the store that an Indexer fills; *store.Index is one.
+// KeyIndex is the index that an Indexer fills. *store.Index implements it.
 type KeyIndex interface {
-	// Recover makes the index agree with the log and returns where Add has to begin. It ends early when quit says yes.
+	// Recover reconciles the index with the log and returns the offset at which to resume. It
+	// returns early if quit returns true.
 	Recover(quit func() bool) (message.PhyOffset, error)
-	// Add indexes records in the order of the log and returns how many are done; store.ErrIndexFull asks for NextFile.
+	// Add indexes records in log order and returns how many it processed. After store.ErrIndexFull,
+	// call NextFile.
 	Add(records []store.IndexRecord) (int, error)
-	// NextFile makes room. It may take long, so no slice of the log may be held.
+	// NextFile opens a new index file. It may block, so the caller must not hold a slice of the
+	// log.
 	NextFile() error
 	// Flush makes what was added durable.
 	Flush() error
 }
 
-// Indexer is the index stage: one goroutine that follows LowWater and adds every record to the index, in the order of the log.
-// It reads the log by itself, so nothing ever waits for it, however far it is behind: after a start it begins at its own mark,
-// which may be the begin of the log. A file that cannot be made pauses it, with an alarm, for RetryInterval at a time; a stop ends a pause for one more
-// attempt.
+// Indexer adds dispatched records to the key index. It reads the log independently, from its own
+// offset, so a lagging index delays nothing else. After an error it retries every RetryInterval,
+// and one last time at Stop.
 type Indexer struct {
 	d      *Dispatcher
 	index  KeyIndex
@@ -36,27 +38,27 @@ type Indexer struct {
 	logger *slog.Logger
 
 	_ [cacheLinePad]byte
-	// mark is L_index: everything below is in the index. -1 until Recover is through.
+	// mark is the offset before which everything is indexed, or -1 until Recover completes.
 	mark atomic.Int64
-	// parked says that the indexer sleeps, or is about to look at LowWater a last time. Read with every hand-over of a batch.
+	// parked is set while the indexer sleeps or makes its last check before sleeping.
 	parked atomic.Bool
 	_      [cacheLinePad]byte
 
-	wake     chan struct{} // capacity 1; one token for each sleep that somebody ended
-	stopping atomic.Bool   // index up to LowWater, then end
-	quit     chan struct{} // closed: end now
+	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
+	stopping atomic.Bool   // drain up to LowWater, then exit
+	quit     chan struct{} // closed to exit immediately
 	quitOnce sync.Once
 	stopped  chan struct{} // closed by Stop: ends pauses and sleeps
 	stopOnce sync.Once
 	done     chan struct{}
 	started  bool
 
-	failure                              atomic.Pointer[error] // why it pauses, nil while it does not
+	failure                              atomic.Pointer[error] // non-nil while paused
 	records, coldBytes, pauses, newFiles atomic.Int64
 
-	// Only the goroutine's.
+	// Owned by the indexer goroutine.
 	at        message.PhyOffset
-	need      int64 // bytes the next block has to have, if more than blockBytesMax
+	need      int64 // minimum size of the next block, for a large record
 	block     []byte
 	batch     []store.IndexRecord
 	view      message.View
@@ -64,10 +66,10 @@ type Indexer struct {
 	lastFlush time.Time
 	unflushed bool
 	worked    bool // since the last rest
-	lastTry   bool // a pause has ended early because of Stop
+	lastTry   bool // Stop has already triggered the final retry
 }
 
-// IndexerOptions say when an Indexer does what does not depend on records.
+// IndexerOptions configure an Indexer.
 type IndexerOptions struct {
 	FlushInterval time.Duration
 	RetryInterval time.Duration
@@ -88,7 +90,7 @@ func NewIndexer(d *Dispatcher, index KeyIndex, opts IndexerOptions) *Indexer {
 	return x
 }
 
-// Start begins. Call it once, after Dispatcher.Start.
+// Start starts the indexer. Call it once, after Dispatcher.Start.
 func (x *Indexer) Start() {
 	x.started = true
 	x.damaged = x.d.opts.Store.Recovery().Damaged
@@ -96,9 +98,9 @@ func (x *Indexer) Start() {
 	go x.run()
 }
 
-// Stop ends the indexer. Until the deadline it indexes what is dispatched; call it after Dispatcher.Stop. It returns whether
-// everything dispatched is in the index and durable: only then may `abort` be removed, for the original rebuilds no index after
-// a clean stop.
+// Stop drains the dispatched records until the deadline and reports whether the index is complete
+// and durable. Call it after Dispatcher.Stop. If it returns false the abort file must stay, because
+// Apache RocketMQ does not rebuild the index after a clean shutdown.
 func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 	if !x.started {
 		return false
@@ -112,20 +114,21 @@ func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 	case <-x.done:
 	case <-timer.C:
 		x.quitOnce.Do(func() { close(x.quit) })
-		<-x.done // within a block of the log, or one sync
+		<-x.done // takes at most one block or one sync
 	}
 	return x.Err() == nil && x.BehindBytes() == 0 && x.Mark() >= 0
 }
 
-// Mark is the position below which everything is in the index; -1 while recovery of the index is not through.
+// Mark returns the offset before which everything is indexed, or -1 during index recovery.
 func (x *Indexer) Mark() message.PhyOffset { return message.PhyOffset(x.mark.Load()) }
 
-// BehindBytes is how much is visible and not in the index. While the index recovers, all of the log counts.
+// LagBytes returns the bytes dispatched but not indexed. During index recovery that is the whole
+// log.
 func (x *Indexer) BehindBytes() int64 {
 	return max(0, int64(x.d.LowWater()-max(x.Mark(), x.d.log.MinPhy())))
 }
 
-// Err says why indexing pauses; nil: it does not.
+// Err returns the error that paused indexing, or nil.
 func (x *Indexer) Err() error {
 	if e := x.failure.Load(); e != nil {
 		return *e
@@ -137,10 +140,10 @@ func (x *Indexer) Err() error {
 type IndexerStats struct {
 	Mark        message.PhyOffset
 	BehindBytes int64
-	Records     int64 // looked at, indexed or found to be in the index
+	Records     int64 // processed, including those already indexed
 	ColdBytes   int64 // read with pread
-	Pauses      int64 // times it paused because something failed
-	NewFiles    int64 // opened or made
+	Pauses      int64 // pauses after an error
+	NewFiles    int64 // opened or created
 	Paused      bool
 }
 
@@ -150,7 +153,7 @@ func (x *Indexer) Stats() IndexerStats {
 		Pauses: x.pauses.Load(), NewFiles: x.newFiles.Load(), Paused: x.failure.Load() != nil}
 }
 
-// advanced says that LowWater has moved.
+// advanced wakes the indexer after LowWater has moved.
 //
 // hot: 0 allocs, no locks, one atomic load unless the indexer sleeps.
 func (x *Indexer) advanced() {
@@ -159,7 +162,6 @@ func (x *Indexer) advanced() {
 	}
 }
 
-// run is the indexer's goroutine.
 func (x *Indexer) run() {
 	defer close(x.done)
 	if !x.recover() {
@@ -168,7 +170,7 @@ func (x *Indexer) run() {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for !x.quitting() {
-		stopping := x.stopping.Load() // before LowWater: then all that was dispatched before Stop is indexed
+		stopping := x.stopping.Load() // load before LowWater, to cover everything dispatched before Stop
 		low := x.d.LowWater()
 		switch {
 		case x.at < low:
@@ -193,10 +195,10 @@ func (x *Indexer) run() {
 			}
 		}
 	}
-	_ = x.index.Flush() // the stop is not clean as it is
+	_ = x.index.Flush() // the shutdown is already unclean
 }
 
-// recover tries until it succeeds; false: it is time to end.
+// recover retries index recovery until it succeeds. It returns false if the indexer must exit.
 func (x *Indexer) recover() bool {
 	began := time.Now()
 	for {
@@ -206,7 +208,7 @@ func (x *Indexer) recover() bool {
 			x.mark.Store(int64(at))
 			x.succeed()
 			if behind := x.BehindBytes(); behind > indexBehindTold {
-				x.logger.Info("the index of keys is completed from the log; queries by key are incomplete until then", "from", int64(at), "bytes", behind)
+				x.logger.Info("index is catching up; key queries are incomplete", "from", int64(at), "bytes", behind)
 			}
 			x.logger.Debug("index recovered", "from", int64(at), "took", time.Since(began))
 			return true
@@ -222,7 +224,7 @@ func (x *Indexer) flush() error {
 	return x.index.Flush()
 }
 
-// step indexes the records of one block that begins at at. An error leaves at where it has to go on.
+// step indexes one block starting at x.at. After an error, x.at is the offset to resume from.
 //
 // hot: 0 allocs and no clock per record.
 func (x *Indexer) step(low message.PhyOffset) error {
@@ -246,7 +248,7 @@ func (x *Indexer) step(low message.PhyOffset) error {
 	for len(b) > 0 {
 		if err := message.ParseView(b, &x.view); err != nil || x.view.PhyOffset != pos {
 			if errors.Is(err, message.ErrTornTail) && pos > x.at {
-				break // goes on behind the block
+				break // the record continues in the next block
 			}
 			if errors.Is(err, message.ErrTornTail) && len(b) >= message.BlankBytes {
 				if size := int64(int32(binary.BigEndian.Uint32(b))); size > int64(len(b)) && pos+message.PhyOffset(size) <= min(low, fileEnd) {
@@ -254,7 +256,7 @@ func (x *Indexer) step(low message.PhyOffset) error {
 					return nil
 				}
 			}
-			// The end of the file, or what dispatch has stepped over as well: all of this was dispatched.
+			// This is the end of the file, or corruption that dispatch also skipped.
 			if err := x.add(); err != nil {
 				return err
 			}
@@ -280,8 +282,8 @@ func (x *Indexer) step(low message.PhyOffset) error {
 	return nil
 }
 
-// add gives the batch to the index. When it needs another file, the rest of the batch is forgotten and read again: its slices must
-// not be held for so long.
+// add indexes the batch. If the file fills up, the rest is dropped and read again later, because
+// mapped slices must not be held across NextFile.
 func (x *Indexer) add() error {
 	if len(x.batch) == 0 {
 		return nil
@@ -304,7 +306,7 @@ func (x *Indexer) add() error {
 	return errNextFile
 }
 
-// errNextFile ends a step in favour of NextFile.
+// errNextFile ends a step so that NextFile can be called.
 var errNextFile = errors.New("dispatch: the index needs its next file")
 
 func (x *Indexer) moveTo(pos message.PhyOffset) {
@@ -312,15 +314,15 @@ func (x *Indexer) moveTo(pos message.PhyOffset) {
 	x.mark.Store(int64(pos))
 }
 
-// succeed takes the alarm back.
+// succeed clears the error.
 func (x *Indexer) succeed() {
 	if x.failure.Load() != nil {
 		x.failure.Store(nil)
-		x.logger.Info("indexing goes on", "position", int64(x.at))
+		x.logger.Info("indexing resumed", "phyOffset", int64(x.at))
 	}
 }
 
-// read returns n bytes of one file of the log: out of the mapping where they are taken to be in memory.
+// read returns n bytes within one log file, from the mapping if they are hot.
 func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 	if x.d.log.IsHot(pos) {
 		if b := x.d.log.Slice(pos, n); b != nil {
@@ -338,8 +340,8 @@ func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 	return nil, &RecordError{Phy: pos, Cause: err}
 }
 
-// nextDamage returns where the next range begins that recovery stepped over, pos if it lies in one: what was indexed last may
-// lie in the middle of one.
+// nextDamage returns the start of the next corrupt range, or pos if it is inside one. The index may
+// resume in the middle of such a range.
 func (x *Indexer) nextDamage(pos message.PhyOffset) message.PhyOffset {
 	for len(x.damaged) > 0 && endOf(x.damaged[0]) <= pos {
 		x.damaged = x.damaged[1:]
@@ -352,7 +354,7 @@ func (x *Indexer) nextDamage(pos message.PhyOffset) message.PhyOffset {
 
 func endOf(d store.DamagedRange) message.PhyOffset { return d.Phy + message.PhyOffset(d.Bytes) }
 
-// pause deals with what ended a step. False: it is time to end.
+// pause handles an error from step. It returns false if the indexer must exit.
 func (x *Indexer) pause(err error) bool {
 	if err == errNextFile {
 		if err = x.index.NextFile(); err == nil {
@@ -368,23 +370,23 @@ func (x *Indexer) pause(err error) bool {
 	case <-timer.C:
 		return true
 	case <-x.stopped:
-		// What failed may be over by now, and a stop without a complete index is not clean: once more.
+		// An incomplete index makes the shutdown unclean, so try one last time.
 		last := x.lastTry
 		x.lastTry = true
 		return !last
 	}
 }
 
-// fail raises the alarm, with a line when it is a new one.
+// fail records err and logs it unless it repeats the previous error.
 func (x *Indexer) fail(err error) {
 	x.pauses.Add(1)
 	if old := x.Err(); old == nil || old.Error() != err.Error() {
-		x.logger.Error("keys are not indexed for the time being; messages flow, queries by key are incomplete", "error", err, "retryAfter", x.opts.RetryInterval)
+		x.logger.Error("indexing paused; key queries are incomplete", "err", err, "retryAfter", x.opts.RetryInterval)
 	}
 	x.failure.Store(&err)
 }
 
-// rest lets more records come together: being woken for each few of them would cost more than indexing them.
+// rest lets records accumulate, since a wakeup costs more than indexing a few of them.
 func (x *Indexer) rest(timer *time.Timer) {
 	timer.Reset(indexRest)
 	select {
@@ -393,11 +395,11 @@ func (x *Indexer) rest(timer *time.Timer) {
 	}
 }
 
-// park sleeps until LowWater is not seen any more, something has to be synced, or Stop was called.
+// park sleeps until LowWater differs from seen, a flush is due or Stop is called.
 func (x *Indexer) park(seen message.PhyOffset, timer *time.Timer) {
 	x.block = nil
 	x.parked.Store(true)
-	// Look again after parked is published: who moved LowWater before will not wake us.
+	// Recheck after setting parked: an earlier advance sent no wakeup.
 	if x.d.LowWater() != seen || x.stopping.Load() {
 		x.unpark()
 		return
@@ -415,14 +417,13 @@ func (x *Indexer) park(seen message.PhyOffset, timer *time.Timer) {
 	}
 }
 
-// unpark takes the announcement of a sleep back, and the token of whoever ended it already.
+// unpark clears parked, or consumes the token if a waker cleared it first.
 func (x *Indexer) unpark() {
 	if !x.parked.CompareAndSwap(true, false) {
 		<-x.wake
 	}
 }
 
-// quitting tells whether everything has to end now.
 func (x *Indexer) quitting() bool {
 	select {
 	case <-x.quit:

@@ -18,20 +18,20 @@ import (
 	"peregrine/store"
 )
 
-// fakeIndex notes what it is given. A file of it takes perFile records.
+// fakeIndex records its input. Each of its files holds perFile records.
 type fakeIndex struct {
 	from    message.PhyOffset
 	perFile int
-	hold    chan struct{} // not nil: Add waits until it is closed
+	hold    chan struct{} // if set, Add blocks until it is closed
 
 	mu       sync.Mutex
 	got      []message.PhyOffset
-	left     int   // records that the open file takes
-	noFile   error // what NextFile fails with
+	left     int   // free slots in the current file
+	noFile   error // returned by NextFile
 	attempts int
 	flushed  int // records that Flush has made durable
 
-	refused atomic.Int64 // NextFile failed so often
+	refused atomic.Int64 // failed NextFile calls
 }
 
 func (f *fakeIndex) Recover(func() bool) (message.PhyOffset, error) { return f.from, nil }
@@ -129,7 +129,7 @@ func TestIndexGetsEveryRecordOnceInOrder(t *testing.T) {
 	}
 }
 
-// An index that takes nothing holds nobody up, and is complete when it takes again.
+// A blocked index does not delay dispatch, and catches up when it is unblocked.
 func TestConsumptionNeverWaitsForTheIndex(t *testing.T) {
 	b := begin(t, 2, nil)
 	b.log.fill(rand.New(rand.NewPCG(3, 3)), 30_000)
@@ -138,7 +138,7 @@ func TestConsumptionNeverWaitsForTheIndex(t *testing.T) {
 	x := startIndexer(t, b, f, time.Hour)
 	b.mustCatchUp(t, b.log.end())
 	if x.BehindBytes() < int64(b.log.end())/2 {
-		t.Errorf("%d bytes behind, nothing was taken", x.BehindBytes())
+		t.Errorf("lag is %d bytes although the index is blocked", x.BehindBytes())
 	}
 	close(f.hold)
 	if !b.Stop(soon()) || !x.Stop(soon()) {
@@ -149,7 +149,8 @@ func TestConsumptionNeverWaitsForTheIndex(t *testing.T) {
 	}
 }
 
-// Case R09: at most one attempt per interval, messages flow, and a stop in between makes one more: it is clean if that succeeds.
+// A failing index is retried once per interval while dispatch continues. Stop retries too, and is
+// clean if that succeeds.
 func TestIndexThatCannotBeMadePauses(t *testing.T) {
 	for _, healed := range []bool{false, true} {
 		t.Run(fmt.Sprint("healed ", healed), func(t *testing.T) {
@@ -223,7 +224,7 @@ func indexedStore(t testing.TB, items int) *store.Store {
 	return s
 }
 
-// The budget is 0.01 of an allocation a record.
+// The limit is 0.01 allocations per record.
 func TestIndexingAllocatesNothingPerRecord(t *testing.T) {
 	records := 200_000
 	if testing.Short() {
@@ -254,8 +255,8 @@ func TestIndexingAllocatesNothingPerRecord(t *testing.T) {
 	}
 }
 
-// BenchmarkIndex is the index stage alone, on records that are dispatched already, with real files of the usual geometry. The
-// rate per second of processor time is the one to look at on a busy machine.
+// BenchmarkIndex measures the indexer alone, with real files of default size. On a busy machine,
+// use the rate per CPU second.
 func BenchmarkIndex(b *testing.B) {
 	const records = 2_000_000
 	source := onDisk(b, 1)

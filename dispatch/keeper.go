@@ -9,19 +9,19 @@ import (
 	"peregrine/internal/message"
 )
 
-// QueueFiles is the part of the store that a Keeper drives; *store.Store is one.
+// QueueFiles is the Keeper's view of the store. *store.Store implements it.
 type QueueFiles interface {
 	// FlushQueues syncs the files of every queue that has at least leastPages unsynced pages (0: everything unsynced).
 	// After an error, nothing of this call counts as durable.
 	FlushQueues(leastPages int) error
 	// Flushed is the durable end of the log.
 	Flushed() message.PhyOffset
-	// SaveCheckpoint stores the newest record whose unit, and that of every record before it, is durable, and syncs the
-	// checkpoint.
+	// SaveCheckpoint durably records that the units of the record at phy and of all earlier records
+	// are durable.
 	SaveCheckpoint(storeTime message.Millis, phy message.PhyOffset) error
 }
 
-// KeeperPace says how long appended units wait for a sync.
+// KeeperPace controls how often queues are synced.
 type KeeperPace struct {
 	// Interval (flushIntervalConsumeQueue, 1 s) is the time between new units and the sync of queues with LeastPages.
 	Interval time.Duration
@@ -32,24 +32,24 @@ type KeeperPace struct {
 	ThoroughInterval time.Duration
 }
 
-// KeeperOptions says when a Keeper syncs.
+// KeeperOptions configure a Keeper.
 type KeeperOptions struct {
-	// KeeperPace is how often queues are synced, until Configure.
+	// KeeperPace applies until Configure is called.
 	KeeperPace
-	// DistanceMax is how many bytes may be dispatched beyond the checkpoint before a thorough pass is made out of turn: it
-	// bounds what a start after kill -9 reads. 0: no bound.
+	// DistanceMax forces a thorough pass when dispatch is this many bytes past the checkpoint,
+	// which bounds crash recovery. 0 means no limit.
 	DistanceMax int64
 	// Logger may be nil.
 	Logger *slog.Logger
 }
 
-// Keeper makes the queues durable and keeps the checkpoint behind them: a thorough pass takes the low-water mark, then syncs
-// all queues, then stores the mark, so that the checkpoint never names a record of which some queue's unit could be
-// lost. It also waits until the log is durable up to the mark (ASYNC_FLUSH): recovery begins to look for damage at the
-// checkpoint. It sleeps without a tick while no unit is unsynced and no mark waits.
+// Keeper syncs the queues and advances the checkpoint. A thorough pass reads the low-water mark,
+// syncs all queues and then saves the mark, so the checkpoint never covers a unit that could be
+// lost. The save also waits until the log is durable up to the mark, because recovery starts
+// validating there. An idle Keeper runs no timer.
 //
-// A failed sync of a queue is final, as that of the log is: the kernel may have dropped the pages, and a later success
-// would let the checkpoint pass over a hole. The checkpoint then stays where it is until the next start.
+// A failed sync is permanent: the kernel may have dropped the pages, and a later success would move
+// the checkpoint past a hole.
 type Keeper struct {
 	dispatcher *Dispatcher
 	files      QueueFiles
@@ -57,13 +57,13 @@ type Keeper struct {
 	logger     *slog.Logger
 
 	_ [cacheLinePad]byte
-	// dirty says that units were appended since the last pass began. Set by shards, taken by the keeper.
+	// dirty is set by shards when they append units, and cleared at the start of a pass.
 	dirty atomic.Bool
-	// parked says that the keeper sleeps until something is dirty.
+	// parked is set while the checkpointer waits for dirty.
 	parked atomic.Bool
 	_      [cacheLinePad]byte
 
-	wake     chan struct{} // capacity 1; one token for each sleep that somebody ended
+	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
 	pace     atomic.Pointer[KeeperPace]
 	stopping chan struct{}
 	stopOnce sync.Once
@@ -71,13 +71,13 @@ type Keeper struct {
 	started  bool
 
 	passes, thoroughPasses atomic.Int64
-	saved                  atomic.Int64 // position of the mark stored last
+	saved                  atomic.Int64 // offset of the last saved mark
 	failure                atomic.Pointer[error]
 
-	// Only the keeper's goroutine:
+	// Owned by the checkpointer goroutine.
 	unsynced     bool // units were appended since the last thorough pass began
 	lastThorough time.Time
-	waiting      Mark // all queues are durable up to here, the log is not yet; Newest is NoRecord if there is none
+	waiting      Mark // durable in the queues but not yet in the log; Newest is NoRecord if none
 }
 
 // keeperIntervalMin keeps a configured interval of 0 from becoming a busy loop.
@@ -106,13 +106,14 @@ func NewKeeper(d *Dispatcher, files QueueFiles, opts KeeperOptions) *Keeper {
 	return k
 }
 
-// Configure changes the pace, from the next sleep on. Any goroutine.
+// Configure changes the pace after the current sleep. It is safe for concurrent use.
 func (k *Keeper) Configure(p KeeperPace) {
 	p.Interval = max(p.Interval, keeperIntervalMin)
 	k.pace.Store(&p)
 }
 
-// Start begins. What the dispatcher did before counts as unsynced. Call it once, after Dispatcher.Start.
+// Start starts the checkpointer, treating all earlier units as unsynced. Call it once, after
+// Dispatcher.Start.
 func (k *Keeper) Start() {
 	k.started = true
 	k.saved.Store(int64(k.dispatcher.LowWater()))
@@ -120,8 +121,8 @@ func (k *Keeper) Start() {
 	go k.run()
 }
 
-// Stop makes a last thorough pass and ends the keeper. Call it after Dispatcher.Stop. It returns why the queues or the
-// checkpoint are not durable, nil if they are; only then may `abort` be removed.
+// Stop runs a final thorough pass. Call it after Dispatcher.Stop. The shutdown is clean only if it
+// returns nil.
 func (k *Keeper) Stop() error {
 	k.stopOnce.Do(func() { close(k.stopping) })
 	if k.started {
@@ -141,12 +142,12 @@ func (k *Keeper) Err() error {
 // KeeperStats is a snapshot for metrics.
 type KeeperStats struct {
 	Passes, ThoroughPasses int64
-	// SavedTo is the low-water mark that the checkpoint was stored for last.
+	// SavedTo is the low-water mark of the last saved checkpoint.
 	SavedTo message.PhyOffset
 	Failed  bool
 }
 
-// Stats returns the counters. Any goroutine.
+// Stats is safe for concurrent use.
 func (k *Keeper) Stats() KeeperStats {
 	return KeeperStats{
 		Passes:         k.passes.Load(),
@@ -156,7 +157,7 @@ func (k *Keeper) Stats() KeeperStats {
 	}
 }
 
-// dirtied says that a shard has appended units. Called once per batch.
+// dirtied is called by a shard after each batch.
 //
 // hot: 0 allocs, no locks, two atomic loads in the common case.
 func (k *Keeper) dirtied() {
@@ -168,13 +169,12 @@ func (k *Keeper) dirtied() {
 	}
 }
 
-// run is the keeper's goroutine.
 func (k *Keeper) run() {
 	defer close(k.done)
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for k.sleep(timer) {
-		if k.dirty.Swap(false) { // before the pass: what comes during it is for the next one
+		if k.dirty.Swap(false) { // clear first, so that units appended during the pass trigger the next one
 			k.unsynced = true
 		}
 		k.saveWaiting()
@@ -186,7 +186,7 @@ func (k *Keeper) run() {
 	k.pass(true, time.Now())
 }
 
-// sleep waits until there is a pass to make; false: it is time to stop.
+// sleep waits until a pass is due. It returns false when stopping.
 func (k *Keeper) sleep(timer *time.Timer) bool {
 	for {
 		if k.Err() != nil {
@@ -202,14 +202,14 @@ func (k *Keeper) sleep(timer *time.Timer) bool {
 				return false
 			}
 		}
-		// Nothing new. What is left unsynced by the last passes waits for the thorough one.
+		// There are no new units. Any that earlier passes skipped wait for the thorough pass.
 		var expired <-chan time.Time
 		if k.unsynced {
 			timer.Reset(max(0, k.pace.Load().ThoroughInterval-time.Since(k.lastThorough)))
 			expired = timer.C
 		}
 		k.parked.Store(true)
-		// Look again after parked is published: who appended before will not wake us.
+		// Recheck after setting parked: an earlier append sent no wakeup.
 		if k.dirty.Load() {
 			k.unpark()
 			continue
@@ -225,14 +225,14 @@ func (k *Keeper) sleep(timer *time.Timer) bool {
 	}
 }
 
-// unpark takes the announcement of a sleep back, and the token of whoever ended it already.
+// unpark clears parked, or consumes the token if a waker cleared it first.
 func (k *Keeper) unpark() {
 	if !k.parked.CompareAndSwap(true, false) {
 		<-k.wake
 	}
 }
 
-// tooFar tells whether a start after a crash would have to read too much.
+// tooFar reports whether dispatch is DistanceMax or more past the checkpoint.
 func (k *Keeper) tooFar() bool {
 	return k.opts.DistanceMax > 0 && int64(k.dispatcher.LowWater())-k.saved.Load() >= k.opts.DistanceMax
 }
@@ -250,7 +250,7 @@ func (k *Keeper) pass(thorough bool, now time.Time) {
 	k.passes.Add(1)
 	mark := k.dispatcher.LowMark() // before the queues are synced
 	if err := k.files.FlushQueues(leastPages); err != nil {
-		k.fail("sync of the queues failed; the checkpoint stays where it is", err)
+		k.fail("queue sync failed; the checkpoint will not advance", err)
 		return
 	}
 	if !thorough {
@@ -261,7 +261,7 @@ func (k *Keeper) pass(thorough bool, now time.Time) {
 	if mark.Newest == NoRecord {
 		return
 	}
-	// An older mark that waits is saved first if it can be: under a steady load the newest one is never durable at once.
+	// Do not replace a waiting mark: under steady load the newest one is never durable yet.
 	k.saveWaiting()
 	if k.waiting.Newest == NoRecord {
 		k.waiting = mark
@@ -269,7 +269,7 @@ func (k *Keeper) pass(thorough bool, now time.Time) {
 	}
 }
 
-// saveWaiting moves the checkpoint to the mark that waits, if the log is durable up to there.
+// saveWaiting saves the waiting mark if the log is durable up to it.
 func (k *Keeper) saveWaiting() {
 	mark := k.waiting
 	if mark.Newest == NoRecord || k.Err() != nil || k.files.Flushed() < mark.Pos {
@@ -277,7 +277,7 @@ func (k *Keeper) saveWaiting() {
 	}
 	k.waiting = Mark{Newest: NoRecord}
 	if err := k.files.SaveCheckpoint(mark.StoreTime, mark.Newest); err != nil {
-		k.fail("the checkpoint cannot be stored", err)
+		k.fail("checkpoint write failed", err)
 		return
 	}
 	k.saved.Store(int64(mark.Pos))
@@ -285,5 +285,5 @@ func (k *Keeper) saveWaiting() {
 
 func (k *Keeper) fail(what string, err error) {
 	k.failure.Store(&err)
-	k.logger.Error(what, "error", err)
+	k.logger.Error(what, "err", err)
 }

@@ -13,12 +13,12 @@ import (
 	"peregrine/internal/message"
 )
 
-// fakeFiles notes what the keeper does and when.
+// fakeFiles records the checkpointer's calls.
 type fakeFiles struct {
 	mu      sync.Mutex
 	did     seen
 	fail    error
-	behind  bool // the log is durable up to flushed only, else as far as anybody asks
+	behind  bool // if false, the whole log counts as durable
 	flushed message.PhyOffset
 	during  func() // runs inside FlushQueues; fixed before Start
 }
@@ -73,7 +73,7 @@ func (f *fakeFiles) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffs
 	return nil
 }
 
-// keeping returns a keeper over a dispatcher that is driven by hand: arrive dispatches one record that begins at phy.
+// keeping returns a checkpointer and a function that simulates dispatching the record at phy.
 func keeping(t *testing.T, files *fakeFiles, opts KeeperOptions) (k *Keeper, arrive func(phy message.PhyOffset)) {
 	d := New(Options{})
 	k = NewKeeper(d, files, opts)
@@ -101,19 +101,19 @@ func TestKeeperSyncsAsTheOriginalDoes(t *testing.T) {
 		if len(files.seen().flushes) != 1 || files.seen().flushes[0] != 0 || len(files.seen().saves) != 1 || files.seen().saves[0] != 0 || files.seen().times[0] != 1000 {
 			t.Fatalf("the first pass is thorough: %+v", files.seen())
 		}
-		for i := range 59 { // behind the pass that is due at each instant
+		for i := range 59 { // each arrives just after a pass
 			arrive(message.PhyOffset(10 + 10*i))
 			time.Sleep(time.Second)
 			synctest.Wait()
 		}
 		synctest.Wait()
 		if len(files.seen().flushes) != 60 || files.seen().flushes[59] != 2 || len(files.seen().saves) != 1 {
-			t.Fatalf("then one a second with the least pages: %d %v", len(files.seen().flushes), files.seen().saves)
+			t.Fatalf("want one partial pass per second: %d %v", len(files.seen().flushes), files.seen().saves)
 		}
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if len(files.seen().flushes) != 61 || files.seen().flushes[60] != 0 || files.seen().saves[1] != 590 {
-			t.Fatalf("and a thorough one after a minute: %v %v", files.seen().flushes[59:], files.seen().saves)
+			t.Fatalf("want a thorough pass after a minute: %v %v", files.seen().flushes[59:], files.seen().saves)
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestKeeperIsIdleWhileNothingIsUnsynced(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait() // a pass that is due at this instant comes first
 		arrive(10)
-		time.Sleep(time.Second) // one pass with the least pages: what it left has to wait for the thorough one
+		time.Sleep(time.Second) // one partial pass; the rest waits for the thorough one
 		synctest.Wait()
 		if len(files.seen().flushes) != 2 {
 			t.Fatal(files.seen().flushes)
@@ -134,7 +134,7 @@ func TestKeeperIsIdleWhileNothingIsUnsynced(t *testing.T) {
 		time.Sleep(58 * time.Second)
 		synctest.Wait()
 		if len(files.seen().flushes) != 2 {
-			t.Fatal("it ticked:", files.seen().flushes)
+			t.Fatal("flushed while idle:", files.seen().flushes)
 		}
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
@@ -144,7 +144,7 @@ func TestKeeperIsIdleWhileNothingIsUnsynced(t *testing.T) {
 	})
 }
 
-// What is dispatched while the queues are being synced may have missed its sync.
+// Units dispatched during a sync may not be covered by it.
 func TestCheckpointNeverPassesWhatWasDispatchedBeforeTheSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
@@ -163,12 +163,12 @@ func TestCheckpointNeverPassesWhatWasDispatchedBeforeTheSync(t *testing.T) {
 		time.Sleep(61 * time.Second)
 		synctest.Wait()
 		if len(files.seen().saves) != 2 || files.seen().saves[1] != 10 {
-			t.Fatalf("what arrived meanwhile is forgotten: %v", files.seen().saves)
+			t.Fatalf("units dispatched during the sync were never checkpointed: %v", files.seen().saves)
 		}
 	})
 }
 
-// Recovery looks for damage from the checkpoint on: what lies before it has to be durable in the log as well.
+// Recovery trusts the log before the checkpoint, so that part must be durable.
 func TestCheckpointWaitsForTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{behind: true}
@@ -177,7 +177,7 @@ func TestCheckpointWaitsForTheLog(t *testing.T) {
 		time.Sleep(time.Second)
 		synctest.Wait()
 		arrive(10)
-		files.setFlushed(9) // the first record is not durable as a whole
+		files.setFlushed(9) // the first record is only partly durable
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if files.seen().saves != nil {

@@ -6,46 +6,45 @@ const (
 	// ShardsMax bounds peregrine.reputShards. More shards than cores only add wake-ups.
 	ShardsMax = 64
 
-	// batchRecordsMax bounds a batch. Large enough that the write of a queue's units and two channel operations are small
-	// change per record, small enough that a batch of all shards stays in the second-level cache (28 bytes a record).
-	// 8192 and 16384 were tried with BenchmarkDispatch: no faster with 8 queues, slower with 512.
+	// batchRecordsMax amortizes queue writes and channel operations while keeping batches, at 28
+	// bytes per record, in the L2 cache. In BenchmarkDispatch, larger values are no faster with 8
+	// queues and slower with 512.
 	batchRecordsMax = 4096
 
-	// batchLogBytesMax is how much of the log may be read before the open batches are handed out although none is full: with
-	// large records it is what bounds the delay of the first one in a batch.
+	// batchLogBytesMax is the amount of log after which partial batches are submitted. It bounds
+	// the delay with large records.
 	batchLogBytesMax = 4 << 20
 
-	// batchesPerShard bounds what one shard has open, queued and in work. More would make the batches smaller, not the
-	// queue faster: while a shard is busy the reader should collect.
+	// batchesPerShard bounds a shard's open, queued and active batches. More would only make them
+	// smaller.
 	batchesPerShard = 4
 
-	// blockBytesMax is how much of the log is looked at before Confirmed and the end of the work are asked again, and what one
-	// pread covers when the log is not mapped there. A larger record makes a larger block.
+	// blockBytesMax is the amount of log read at a time, unless a single record is larger.
 	blockBytesMax = 1 << 20
 
-	// A look that found at least paceRecordsMin records is followed by a rest of paceInterval instead of by going to sleep:
-	// under load every turn of every event loop would wake the reader, the shard and with them preempt a loop. Single
-	// messages are not delayed; in a burst a message becomes visible up to paceInterval later, or a millisecond, which
-	// is the shortest sleep of Go's runtime while a processor is idle.
+	// After reading paceRecordsMin or more records, the reader sleeps for paceInterval instead of
+	// parking. Otherwise every event loop iteration would wake it under load. Single messages are
+	// not delayed. In a burst the delay can reach 1 ms, the runtime's timer resolution on an idle
+	// processor.
 	paceRecordsMin = 16
 	paceInterval   = 200 * time.Microsecond
 
-	// Retries of a failed append to a queue. The original tries 30 times, one second apart; what fails for a moment
-	// should not hold up visibility for a second, so the pauses begin short.
+	// Backoff for failed queue writes. Apache retries 30 times at one-second intervals; starting
+	// shorter hides transient errors.
 	retryPauseMin = 10 * time.Millisecond
 	retryPauseMax = time.Second
 	retryTimeMax  = 30 * time.Second
 
-	// readTriesMax bounds the attempts to read a block of the log before the error is final, with the pauses above.
+	// readTriesMax is the number of failed log reads after which the error is permanent.
 	readTriesMax = 8
 
-	// indexBatchMax is how many records the indexer adds with one call, during which queries wait for it (about 1 ms).
+	// indexBatchMax bounds one call to Add, which blocks queries for about 1 ms.
 	indexBatchMax = 1024
 
-	// indexRest is how long the indexer lets records come together when it has caught up: how late a query may be.
+	// indexRest is how long the indexer sleeps after catching up, and so how stale a query can be.
 	indexRest = 10 * time.Millisecond
 
-	// indexBehindTold is the least distance of the index that a start says a line about.
+	// indexBehindTold is the index lag, in bytes, above which startup logs a message.
 	indexBehindTold = 64 << 20
 
 	// stopGrace is how long Stop waits, past its deadline, for goroutines that are inside a system call.

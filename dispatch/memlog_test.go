@@ -14,8 +14,7 @@ import (
 	"peregrine/store"
 )
 
-// memLog is a Log in memory whose Confirmed the test moves. Its files are as long as those of the store whose queues are
-// filled, so that the reader's arithmetic is the same.
+// memLog is an in-memory Log whose Confirmed is set by the test. Its file size matches the store's.
 type memLog struct {
 	bytes     []byte // from position base on
 	base      message.PhyOffset
@@ -65,11 +64,11 @@ type sample struct {
 	tags  string
 	body  int
 	flag  int32 // sysFlag
-	// unique adds the properties that a Java client sends besides.
+	// unique adds the properties of a Java client.
 	unique bool
 }
 
-// put appends a record, with the end of the file before it where it does not fit, and returns its position.
+// put appends a record, starting a new file if needed, and returns its offset.
 func (l *memLog) put(s sample) message.PhyOffset {
 	var props []byte
 	if s.unique {
@@ -111,13 +110,14 @@ func (l *memLog) putBlank(left message.PhyOffset) {
 // confirm makes everything up to end visible.
 func (l *memLog) confirm(end message.PhyOffset) { l.confirmed.Store(int64(end)) }
 
-// witness is an Announcer that checks what it is told: per queue in order, without a gap, and only what the queue shows.
+// witness is an Announcer that checks that units arrive in order, without gaps and already
+// readable.
 type witness struct {
 	t    testing.TB
 	mu   sync.Mutex
 	next map[*store.Queue]message.QueueOffset
-	gaps bool          // gaps are no error
-	hold chan struct{} // not nil: Arrived waits until it is closed
+	gaps bool          // allow gaps
+	hold chan struct{} // if set, Arrived blocks until it is closed
 }
 
 func newWitness(t testing.TB) *witness {

@@ -11,28 +11,28 @@ import (
 // NoRecord is Mark.Newest of a dispatcher that has read no record yet.
 const NoRecord message.PhyOffset = -1
 
-// Mark is a position in the log with the record before it.
+// Mark is a log offset together with the last record before it.
 type Mark struct {
-	Pos       message.PhyOffset // everything below is meant
+	Pos       message.PhyOffset // exclusive
 	Newest    message.PhyOffset // start of the newest record below Pos, NoRecord if none was read since the start
 	StoreTime message.Millis    // of that record
 }
 
-// progress knows what the reader has handed out and the shards have done. Low is exact: the first record of the oldest
-// batch that is not done, or the reader's position when all are. It never goes back, because a new batch begins at
-// or behind the reader's position at the time of the last handing-out.
+// progress tracks submitted and completed batches. The low-water mark is the start of the oldest
+// incomplete batch, or the reader's position if there is none. It never decreases, because a new
+// batch starts at or after the last submitted position.
 type progress struct {
-	low atomic.Int64 // Mark.Pos of the low-water mark, for those who need no more
+	low atomic.Int64 // lowMark.Pos, for lock-free reads
 
 	mu      sync.Mutex // guards everything below
-	read    Mark       // everything below was handed out
+	read    Mark       // everything before it was submitted
 	lowMark Mark
 	pending []pendingRing // by shard
 	waiters []progressWaiter
-	ended   error // why nothing will move any more
+	ended   error // set when the dispatcher has exited
 }
 
-// pendingRing holds the begins of the batches of one shard that are handed out and not done, oldest first.
+// pendingRing holds the start marks of a shard's incomplete batches, oldest first.
 type pendingRing struct {
 	marks [batchesPerShard]Mark
 	head  int
@@ -46,7 +46,7 @@ type progressWaiter struct {
 
 func newProgress(shards int) *progress { return &progress{pending: make([]pendingRing, shards)} }
 
-// begin sets the position that everything starts from.
+// begin sets the initial offset.
 func (p *progress) begin(from message.PhyOffset) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,8 +55,8 @@ func (p *progress) begin(from message.PhyOffset) {
 	p.low.Store(int64(from))
 }
 
-// handOut notes the batches that the shards are about to get (nil: none for that shard) and that everything below read
-// is in them or done. It has to be called before the shards get them.
+// handOut records one batch or nil per shard, covering the log up to read. It must be called before
+// the shards receive them.
 func (p *progress) handOut(batches []*batch, read Mark) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -71,7 +71,7 @@ func (p *progress) handOut(batches []*batch, read Mark) {
 	p.settle()
 }
 
-// done notes that a shard has done its oldest batch.
+// done records that a shard has completed its oldest batch.
 func (p *progress) done(shard int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -81,7 +81,7 @@ func (p *progress) done(shard int) {
 	p.settle()
 }
 
-// settle computes the low-water mark. Under mu.
+// settle recomputes the low-water mark and releases waiters. The caller holds mu.
 func (p *progress) settle() {
 	low := p.read
 	for i := range p.pending {
@@ -90,7 +90,7 @@ func (p *progress) settle() {
 		}
 	}
 	if low.Pos < p.lowMark.Pos {
-		panic("BUG: dispatch: the low-water mark goes back")
+		panic("BUG: dispatch: the low-water mark decreased")
 	}
 	p.lowMark = low
 	p.low.Store(int64(low.Pos))
@@ -109,7 +109,7 @@ func (p *progress) mark() Mark {
 	return p.lowMark
 }
 
-// wait blocks until the low-water mark is at least target. A zero deadline is none.
+// wait blocks until the low-water mark reaches target. A zero deadline means no limit.
 func (p *progress) wait(target message.PhyOffset, deadline time.Time) error {
 	p.mu.Lock()
 	if p.lowMark.Pos >= target || p.ended != nil {
@@ -152,7 +152,7 @@ func (p *progress) removeWaiter(i int) {
 	p.waiters = p.waiters[:last]
 }
 
-// end releases all waiters and all later ones with err, unless they got what they wanted.
+// end fails all current and future waiters whose target has not been reached.
 func (p *progress) end(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

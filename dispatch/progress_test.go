@@ -11,7 +11,7 @@ import (
 	"peregrine/internal/message"
 )
 
-// The low-water mark against its definition: the smallest position of a record that is not done, else what is read.
+// The low-water mark is the offset of the oldest incomplete record, or the reader's position.
 func TestLowWaterIsTheOldestRecordNotDone(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		shards := rapid.IntRange(1, 4).Draw(t, "shards")
@@ -31,7 +31,7 @@ func TestLowWaterIsTheOldestRecordNotDone(t *testing.T) {
 				filled := make([][]*record, shards)
 				for range rapid.IntRange(0, 8).Draw(t, "records") {
 					sh := rapid.IntRange(0, shards).Draw(t, "shard")
-					if sh < shards { // else a record that no queue shows
+					if sh < shards { // otherwise the record is in no queue
 						if len(pending[sh]) == batchesPerShard {
 							break
 						}
@@ -103,7 +103,7 @@ func TestCaughtUpWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 		p.end(ErrStopped)
-		p.end(ErrTimeout) // the first one stays
+		p.end(ErrTimeout) // the first error wins
 		if err := <-never; !errors.Is(err, ErrStopped) {
 			t.Fatal(err)
 		}

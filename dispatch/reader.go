@@ -10,7 +10,7 @@ import (
 	"peregrine/store"
 )
 
-// reader reads the log in order. Everything in it belongs to its goroutine.
+// reader parses the log in order. Its fields are owned by its goroutine.
 type reader struct {
 	d       *Dispatcher
 	log     Log
@@ -18,17 +18,17 @@ type reader struct {
 	segment message.PhyOffset // bytes of a log file
 
 	at     Mark     // everything below is in a batch or done
-	handed Mark     // at, when batches were handed out last
-	open   []*batch // by shard; nil: none
-	full   bool     // one of them is
+	handed Mark     // at as of the last submit
+	open   []*batch // by shard; may be nil
+	full   bool     // an open batch is full
 	serial uint64   // of the last batch opened
 
 	starved int               // shard that had no batch free, -1 if none
-	tornAt  message.PhyOffset // Confirmed when it ended inside a record; nothing to read before it moves. -1 if it did not
-	need    int64             // bytes the next block has to have, if more than blockBytesMax
+	tornAt  message.PhyOffset // Confirmed if it ends inside a record, otherwise -1
+	need    int64             // minimum size of the next block, for a large record
 	block   []byte            // for preads, nil while the log is read from its mapping
 	view    message.View
-	damaged []store.DamagedRange // what recovery stepped over and is not passed yet, in order
+	damaged []store.DamagedRange // remaining ranges from the recovery report, in order
 
 	records, skipped, coldBytes int64 // not yet in d.counters
 }
@@ -48,7 +48,6 @@ func newReader(d *Dispatcher, from message.PhyOffset, damaged []store.DamagedRan
 	}
 }
 
-// run is the reader goroutine.
 func (r *reader) run() {
 	defer func() {
 		for _, s := range r.d.shards {
@@ -56,7 +55,7 @@ func (r *reader) run() {
 		}
 	}()
 	for !r.quitting() {
-		stopping := r.d.stopping.Load() // before Confirmed: then all that was confirmed before Stop is read
+		stopping := r.d.stopping.Load() // load before Confirmed, to cover everything confirmed before Stop
 		confirmed := r.log.Confirmed()
 		r.passExpired()
 		switch {
@@ -67,7 +66,7 @@ func (r *reader) run() {
 				return
 			}
 			if burst {
-				time.Sleep(paceInterval) // let the next batch grow instead of being woken by every turn of every loop
+				time.Sleep(paceInterval) // see paceRecordsMin
 				continue
 			}
 			r.park(confirmed)
@@ -86,8 +85,8 @@ func (r *reader) run() {
 	}
 }
 
-// readBlock reads from at up to limit, the end of the file or the end of a block, whatever comes first, and advances at. It
-// stops early where a shard has no batch free.
+// readBlock advances r.at to limit, the end of the file or the end of a block, whichever is first.
+// It stops early if a shard has no free batch.
 //
 // hot: 0 allocs and no clock per record.
 func (r *reader) readBlock(limit message.PhyOffset) error {
@@ -105,7 +104,7 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 		b = r.log.Slice(pos, int(end-pos))
 	}
 	if b == nil {
-		// A page that is not in memory would stop this goroutine's processor, a system call does not.
+		// A major page fault would block the Go processor; a system call releases it.
 		var err error
 		if b, err = r.pread(pos, int(end-pos)); b == nil {
 			return err
@@ -135,7 +134,7 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 	return nil
 }
 
-// odd decides what bytes mean that are no whole record. b begins at r.at.Pos and is not empty.
+// odd handles a parse error for the non-empty b, which starts at r.at.Pos.
 func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) error {
 	pos := r.at.Pos
 	switch {
@@ -145,7 +144,7 @@ func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) erro
 	case !errors.Is(err, message.ErrTornTail):
 		return r.bad(err, fileEnd)
 	}
-	// The record, or the end-of-file mark, goes on behind b. How long it is stands in its first four bytes.
+	// The record or end-of-file marker extends past b. Its first four bytes hold its length.
 	size := message.PhyOffset(message.BlankBytes)
 	if len(b) >= message.BlankBytes {
 		size = message.PhyOffset(int32(binary.BigEndian.Uint32(b)))
@@ -156,7 +155,7 @@ func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) erro
 	case pos+size > fileEnd:
 		return r.bad(errPastFileEnd, fileEnd)
 	case pos+size > limit:
-		// Confirmed ends inside it; it comes when Confirmed has moved.
+		// Wait for the rest of the record to be confirmed.
 		r.tornAt = limit
 	default:
 		r.need = int64(size)
@@ -164,13 +163,13 @@ func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) erro
 	return nil
 }
 
-// bad decides about bytes at at.Pos that are no record.
+// bad handles an invalid record at r.at.Pos. See Corruption in the package documentation.
 func (r *reader) bad(cause error, fileEnd message.PhyOffset) error {
 	err := &RecordError{Phy: r.at.Pos, Cause: cause}
 	if r.at.Pos >= r.d.recovered {
 		return err
 	}
-	r.d.logger.Warn("stepped over the rest of a log file", "error", err)
+	r.d.logger.Warn("skipping the rest of a corrupt log file", "err", err)
 	r.stepOver(fileEnd)
 	return nil
 }
@@ -180,7 +179,7 @@ func (r *reader) stepOver(to message.PhyOffset) {
 	r.at.Pos = to
 }
 
-// nextDamage returns where the next range begins that recovery stepped over, at or behind pos.
+// nextDamage returns the start of the first corrupt range at or after pos.
 func (r *reader) nextDamage(pos message.PhyOffset) message.PhyOffset {
 	for len(r.damaged) > 0 && r.damaged[0].Phy < pos {
 		r.damaged = r.damaged[1:]
@@ -191,7 +190,7 @@ func (r *reader) nextDamage(pos message.PhyOffset) message.PhyOffset {
 	return r.damaged[0].Phy
 }
 
-// take puts the record in r.view, which begins at pos, into its shard's batch. False: there is none free now.
+// take adds r.view, the record at pos, to its shard's batch. It returns false if no batch is free.
 //
 // hot: 0 allocs, except for the first record of a queue.
 func (r *reader) take(pos message.PhyOffset) bool {
@@ -220,7 +219,7 @@ func (r *reader) take(pos message.PhyOffset) bool {
 	return true
 }
 
-// openBatch opens a batch for the shard that begins behind at; nil: all are in use, and starved is set.
+// openBatch opens a batch for the shard. If all are in use, it sets starved and returns nil.
 func (r *reader) openBatch(shard int) *batch {
 	select {
 	case b := <-r.d.shards[shard].free:
@@ -252,7 +251,7 @@ func (r *reader) awaitBatch() bool {
 	}
 }
 
-// handOut gives all open batches to their shards and publishes how far the log is read.
+// handOut sends the open batches to their shards and publishes the reader's position.
 func (r *reader) handOut() {
 	if r.at == r.handed {
 		return
@@ -261,21 +260,21 @@ func (r *reader) handOut() {
 	for i, b := range r.open {
 		if b != nil {
 			r.open[i] = nil
-			r.d.shards[i].in <- b // never blocks: it has room for all batches of the shard
+			r.d.shards[i].in <- b // never blocks: the channel can hold all of the shard's batches
 		}
 	}
-	r.d.lowMoved() // when no shard has anything to do with it
+	r.d.lowMoved() // the mark may have moved without any shard being involved
 	r.handed, r.full = r.at, false
 	r.d.counters.add(r.records, r.skipped, r.coldBytes)
 	r.records, r.skipped, r.coldBytes = 0, 0, 0
 }
 
-// park sleeps until Confirmed is not seen any more or Stop was called.
+// park sleeps until Confirmed differs from seen or Stop is called.
 func (r *reader) park(seen message.PhyOffset) {
 	d := r.d
 	r.block = nil
 	d.parked.Store(true)
-	// Look again after parked is published: who advanced Confirmed before will not wake us.
+	// Recheck after setting parked: an earlier advance sent no wakeup.
 	if r.log.Confirmed() != seen || d.stopping.Load() {
 		if !d.parked.CompareAndSwap(true, false) {
 			<-d.wake
@@ -289,10 +288,10 @@ func (r *reader) park(seen message.PhyOffset) {
 	}
 }
 
-// passExpired steps over what retention has removed before it was dispatched. Its units would point to nothing.
+// passExpired skips log files that retention deleted before they were dispatched.
 func (r *reader) passExpired() {
 	if oldest := r.log.MinPhy(); r.at.Pos < oldest {
-		r.d.logger.Warn("log files were removed before they were dispatched; their messages are not in any queue",
+		r.d.logger.Warn("log files were deleted before dispatch; their messages are lost",
 			"from", int64(r.at.Pos), "to", int64(oldest))
 		r.d.counters.expiredBytes.Add(int64(oldest - r.at.Pos))
 		r.at.Pos = oldest
@@ -300,7 +299,8 @@ func (r *reader) passExpired() {
 	}
 }
 
-// pread reads n bytes at pos with system calls. A nil slice without an error means: look at the positions again.
+// pread reads n bytes at pos, with retries. It returns nil, nil if the file was deleted or the
+// dispatcher is exiting.
 func (r *reader) pread(pos message.PhyOffset, n int) ([]byte, error) {
 	if cap(r.block) < n {
 		r.block = make([]byte, max(n, min(blockBytesMax, int(r.segment))))
@@ -318,7 +318,7 @@ func (r *reader) pread(pos message.PhyOffset, n int) ([]byte, error) {
 		if try == readTriesMax {
 			return nil, &RecordError{Phy: pos, Cause: err}
 		}
-		r.d.logger.Warn("the log cannot be read, trying again", "position", int64(pos), "bytes", n, "error", err)
+		r.d.logger.Warn("log read failed, retrying", "phyOffset", int64(pos), "bytes", n, "err", err)
 		if !r.d.pause(pause) {
 			return nil, nil
 		}
@@ -326,7 +326,6 @@ func (r *reader) pread(pos message.PhyOffset, n int) ([]byte, error) {
 	}
 }
 
-// quitting tells whether everything has to end now.
 func (r *reader) quitting() bool {
 	select {
 	case <-r.d.quit:
@@ -336,7 +335,7 @@ func (r *reader) quitting() bool {
 	}
 }
 
-// pause waits; false: everything has to end now.
+// pause sleeps for t. It returns false if the dispatcher is exiting.
 func (d *Dispatcher) pause(t time.Duration) bool {
 	timer := time.NewTimer(t)
 	defer timer.Stop()

@@ -13,7 +13,7 @@ import (
 	"peregrine/store"
 )
 
-// fill puts n records of random sizes into random queues, a few of which no queue shows.
+// fill appends n random records, a few of which belong in no queue.
 func (l *memLog) fill(rnd *rand.Rand, n int) {
 	for range n {
 		s := sample{
@@ -152,7 +152,7 @@ func TestNothingBeyondConfirmedIsShown(t *testing.T) {
 	}
 }
 
-// A start from an older position, as after kill -9, repeats nothing.
+// Dispatching a range again, as after kill -9, adds no duplicates.
 func TestDispatchingAgainChangesNothing(t *testing.T) {
 	s := openStore(t, storeOptions{})
 	log := newMemLog(s)
@@ -205,11 +205,11 @@ func TestABadRecordStopsLoudly(t *testing.T) {
 					t.Fatal("the callback got", told)
 				}
 				if b.LowWater() != bad || b.BehindBytes() != int64(b.log.end()-bad) || !b.Stats().Failed {
-					t.Fatalf("what lies before it must be there: %+v", b.Stats())
+					t.Fatalf("earlier records were not dispatched: %+v", b.Stats())
 				}
 				b.log.checkUnits(t, b.store, bad)
 				if b.Stop(soon()) {
-					t.Fatal("a stop with something left is not clean")
+					t.Fatal("Stop reported a clean drain")
 				}
 			})
 		}
@@ -272,7 +272,7 @@ func TestScheduledRecordsGetTheirTagsFromTheFunction(t *testing.T) {
 	}
 }
 
-// A shard that is held up holds up the reader after a bounded number of batches, and nothing is lost when it goes on.
+// A blocked shard blocks the reader after a bounded number of batches, and nothing is lost.
 func TestASlowShardHoldsUpTheReader(t *testing.T) {
 	b := begin(t, 1, nil)
 	b.witness.hold = make(chan struct{})
@@ -304,7 +304,7 @@ func TestStop(t *testing.T) {
 		if err := b.CaughtUp(b.log.end()+1, soon()); !errors.Is(err, ErrStopped) {
 			t.Fatal(err)
 		}
-		b.Wake() // a late one does nothing
+		b.Wake() // harmless after Stop
 		if !b.Stop(soon()) {
 			t.Fatal("the second Stop disagrees")
 		}

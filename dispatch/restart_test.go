@@ -14,7 +14,7 @@ import (
 	"peregrine/store"
 )
 
-// running is a store with everything that belongs to this package, as broker puts it together.
+// running is a store with a dispatcher and a checkpointer.
 type running struct {
 	store      *store.Store
 	dispatcher *Dispatcher
@@ -38,7 +38,7 @@ func run(t testing.TB, o storeOptions, shards int, ko KeeperOptions) *running {
 	return r
 }
 
-// stop ends it; clean as a broker does on SIGTERM, or roughly, for a test that has no more use for it.
+// stop shuts down, cleanly as on SIGTERM or abruptly.
 func (r *running) stop(t testing.TB, clean bool) {
 	t.Helper()
 	drained := r.dispatcher.Stop(soon())
@@ -75,7 +75,8 @@ func (r *running) append(rnd *rand.Rand) (end message.PhyOffset, sent int, err e
 	return end, sent, err
 }
 
-// send appends one batch and wakes who has to be woken. Without sync, the log is synced now and then only, as in ASYNC_FLUSH.
+// send appends one batch and wakes the dispatcher. Without sync, the log is synced only
+// occasionally.
 func (r *running) send(rnd *rand.Rand, sync bool) (sent int, err error) {
 	end, sent, err := r.append(rnd)
 	if sync || rnd.IntN(30) == 0 {
@@ -87,13 +88,13 @@ func (r *running) send(rnd *rand.Rand, sync bool) (sent int, err error) {
 	return sent, err
 }
 
-// checkQueues walks the log and compares every queue with it: each record once, in order, without a gap, and nothing else. The
-// log is whole, unless torn says that a crash may have left places in it that are no record: their offsets are held by
-// pre-blank units. (FaultFS.Kill copies one file after the other while others write, so it leaves such places too.)
+// checkQueues checks that the queues hold exactly the records of the log, in order. With torn, the
+// log may have corrupt ranges whose queue offsets hold placeholders. Even Kill can leave those,
+// because it copies files while they are written.
 func checkQueues(t testing.TB, s *store.Store, torn bool) (records int) {
 	t.Helper()
 	next := make(map[*store.Queue]message.QueueOffset)
-	limit := make(map[*store.Queue]message.QueueOffset) // behind the newest record, damaged ones included
+	limit := make(map[*store.Queue]message.QueueOffset) // after the last record, corrupt or not
 	segment := message.PhyOffset(s.SegmentBytes())
 	var v message.View
 	steps := make(map[message.PhyOffset]message.PhyOffset)
@@ -113,7 +114,7 @@ func checkQueues(t testing.TB, s *store.Store, torn bool) (records int) {
 			}
 			if err != nil && torn {
 				if steps[phy] == 0 {
-					t.Fatalf("the log at %d: %v, and recovery did not say so", phy, err)
+					t.Fatalf("log offset %d: %v, not reported by recovery", phy, err)
 				}
 				phy += steps[phy]
 				break
@@ -131,12 +132,12 @@ func checkQueues(t testing.TB, s *store.Store, torn bool) (records int) {
 			var u [1]store.Unit
 			for torn && next[q] < v.QueueOffset {
 				if n, err := q.ReadUnits(u[:], max(next[q], q.Min())); n != 1 || err != nil || next[q] >= q.Min() && !u[0].IsPreBlank() {
-					t.Fatalf("%s-%d: unit %d names no record of the log: %+v %v", q.Topic(), q.ID(), next[q], u[0], err)
+					t.Fatalf("%s-%d: unit %d points to no record: %+v %v", q.Topic(), q.ID(), next[q], u[0], err)
 				}
 				next[q]++
 			}
 			if v.QueueOffset != next[q] {
-				t.Fatalf("the log itself jumps: %s-%d has %d after %d", q.Topic(), q.ID(), v.QueueOffset, next[q])
+				t.Fatalf("gap in the log: %s-%d has %d after %d", q.Topic(), q.ID(), v.QueueOffset, next[q])
 			}
 			if n, err := q.ReadUnits(u[:], next[q]); n != 1 || err != nil {
 				t.Fatalf("%s-%d: unit %d: %v (max %d)", q.Topic(), q.ID(), next[q], err, q.Max())
@@ -151,23 +152,22 @@ func checkQueues(t testing.TB, s *store.Store, torn bool) (records int) {
 		}
 	}
 	s.Queues(func(q *store.Queue) bool {
-		kept := len(steps) > 0 // offsets of records that cannot be read are not given out again
+		kept := len(steps) > 0 // the offsets of corrupt records are not reused
 		if q.Max() < next[q] || q.Next() < q.Max() || (q.Next() > limit[q] && !kept) {
-			t.Errorf("%s-%d shows %d units and gives out %d, the log has %d", q.Topic(), q.ID(), q.Max(), q.Next(), next[q])
+			t.Errorf("%s-%d: max %d, next %d, but the log has %d", q.Topic(), q.ID(), q.Max(), q.Next(), next[q])
 		}
 		return true
 	})
 	return records
 }
 
-// hasty syncs and moves the checkpoint as often as possible, so that crashes find it in every state.
+// hasty checkpoints as often as possible, so that crashes hit every state.
 func hasty() KeeperOptions {
 	return KeeperOptions{KeeperPace: KeeperPace{Interval: time.Millisecond, LeastPages: 1, ThoroughInterval: 5 * time.Millisecond}}
 }
 
-// Kill -9 and power cuts in the middle of sends, again and again on the same directory. Afterwards every queue has each
-// record of the log once, in order and without a gap; the log has everything that was acknowledged, except after a power cut
-// in ASYNC_FLUSH.
+// After repeated kills and power cuts during sends, the queues match the log. No acknowledged
+// message is lost, except by a power cut in ASYNC_FLUSH.
 func TestQueuesSurviveCrashes(t *testing.T) {
 	rounds := 12
 	if testing.Short() {
@@ -235,7 +235,7 @@ func TestQueuesSurviveCrashes(t *testing.T) {
 // waitGroup is sync.WaitGroup under a name that the parameter sync does not hide.
 type waitGroup = sync.WaitGroup
 
-// A clean stop leaves nothing to do for the next start, and it too shows everything.
+// After a clean shutdown all messages are visible without recovery.
 func TestCleanRestart(t *testing.T) {
 	disk := faultfs.New()
 	rnd := rand.New(rand.NewPCG(9, 9))
@@ -286,7 +286,7 @@ func TestSyncFlushShowsNothingThatIsNotSynced(t *testing.T) {
 	}
 }
 
-// checkQueuesUpTo checks that no queue names a record beyond Confirmed.
+// checkQueuesUpTo checks that no unit points past Confirmed.
 func checkQueuesUpTo(t testing.TB, s *store.Store) {
 	t.Helper()
 	s.Queues(func(q *store.Queue) bool {

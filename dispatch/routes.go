@@ -5,10 +5,10 @@ import (
 	"peregrine/store"
 )
 
-// queueIDDenseMax is below which a topic's routes are found by index; RocketMQ's own topics have up to 1024 queues.
+// queueIDDenseMax is the queue id below which routes are kept in a slice instead of a map.
 const queueIDDenseMax = 1024
 
-// route is where the records of one queue go. Only the reader touches it.
+// route maps a queue to its shard. It is owned by the reader.
 type route struct {
 	queue  *store.Queue
 	shard  int
@@ -24,7 +24,7 @@ type topicRoutes struct {
 	sparse map[message.QueueID]*route
 }
 
-// topicKind says how a topic's tags codes are made.
+// topicKind selects how tags codes are computed.
 type topicKind uint8
 
 const (
@@ -45,8 +45,8 @@ func newRouteTable(s *store.Store, shards int) routeTable {
 	return routeTable{store: s, shards: shards, topics: make(map[string]*topicRoutes), last: &topicRoutes{}}
 }
 
-// find returns the route and its topic. Both stay valid until the table is dropped. A queue that was deleted is asked for
-// again: the store may have made another one of its name.
+// find returns the route of a queue and its topic. A deleted queue is looked up again, since the
+// topic may have been recreated.
 //
 // hot: 0 allocs except for the first record of a queue.
 func (t *routeTable) find(topic []byte, id message.QueueID) (*route, *topicRoutes) {
@@ -93,8 +93,7 @@ func (t *routeTable) addRoute(tr *topicRoutes, id message.QueueID) *route {
 	return r
 }
 
-// shardOf spreads queues over shards by FNV-1a of topic and queue id: the same queue always has the same shard, and the
-// queues of one topic, often all there is, are spread as well.
+// shardOf assigns a queue to a fixed shard, using the FNV-1a hash of its topic.
 func shardOf(topic string, id message.QueueID, shards int) int {
 	const offset, prime = 2166136261, 16777619
 	h := uint32(offset)

@@ -9,7 +9,7 @@ import (
 	"peregrine/store"
 )
 
-// shard appends the units of its queues. The channels move the same few batches round and round.
+// shard appends the units of its queues. A fixed set of batches circulates through in and free.
 type shard struct {
 	d       *Dispatcher
 	index   int
@@ -34,7 +34,6 @@ func newShard(d *Dispatcher, index int) *shard {
 	return s
 }
 
-// run is the shard's goroutine.
 func (s *shard) run() {
 	for b := range s.in {
 		if !s.process(b) {
@@ -53,7 +52,7 @@ func (s *shard) run() {
 	}
 }
 
-// process appends and announces everything in b. False: the dispatcher ends.
+// process appends and announces b. It returns false if the shard must exit.
 //
 // hot: 0 allocs, one AppendUnits and one Arrived per queue.
 func (s *shard) process(b *batch) bool {
@@ -78,29 +77,30 @@ func (s *shard) process(b *batch) bool {
 	return true
 }
 
-// passOver decides about units that their queue will never take. A record that recovery found may have a header that names an
-// impossible place (no CRC covers it); one message is then not shown, and the broker starts. Above that it is our mistake.
+// passOver reports whether units that their queue permanently rejected can be dropped. No CRC
+// covers a record's header, so a recovered record may have an impossible queue offset, which must
+// not prevent startup. For a record written by this process it would be a bug.
 func (s *shard) passOver(g *group, run []store.Unit, err error) bool {
 	if !hopeless(err) || run[len(run)-1].Phy >= s.d.recovered {
 		return false
 	}
 	s.counters.refused.Add(int64(len(run)))
-	s.d.logger.Error("records of the log name a place in a queue that cannot be theirs; they are not shown", "topic", g.queue.Topic(),
-		"queue", int32(g.queue.ID()), "offset", int64(g.first), "records", len(run), "position", int64(run[0].Phy), "error", err)
+	s.d.logger.Error("skipping records with an invalid queue or offset", "topic", g.queue.Topic(),
+		"queue", int32(g.queue.ID()), "offset", int64(g.first), "records", len(run), "phyOffset", int64(run[0].Phy), "err", err)
 	return true
 }
 
-// hopeless tells errors that come again however often the append is tried.
+// hopeless reports whether retrying the append is pointless.
 func hopeless(err error) bool {
 	return errors.Is(err, store.ErrQueueGap) || errors.Is(err, store.ErrBadTopic) || errors.Is(err, store.ErrShutdown)
 }
 
-// retry tries again what failed with err, until it succeeds, the dispatcher ends (false), or nothing can come of it (false).
-// AppendUnits passes over what an earlier attempt has written, so nothing is there twice.
+// retry repeats a failed append and reports whether it eventually succeeded. AppendUnits skips
+// units that an earlier attempt wrote.
 func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 	d := s.d
 	topic, id := g.queue.Topic(), g.queue.ID()
-	d.logger.Warn("a queue cannot be written, trying again", "topic", topic, "queue", int32(id), "error", err)
+	d.logger.Warn("queue write failed, retrying", "topic", topic, "queue", int32(id), "err", err)
 	since := time.Now()
 	pause := retryPauseMin
 	raised := false
@@ -114,7 +114,7 @@ func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 				return false
 			}
 			raised = true
-			d.logger.Error("the disk is full: messages do not become visible, sends have to be refused", "error", failure)
+			d.logger.Error("dispatch blocked by a full disk; rejecting sends", "err", failure)
 			d.alarm.raise(failure)
 		}
 		if !d.pause(pause) {
@@ -126,13 +126,12 @@ func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 			if raised {
 				d.alarm.clear()
 			}
-			d.logger.Info("the queue can be written again", "topic", topic, "queue", int32(id), "afterMs", time.Since(since).Milliseconds())
+			d.logger.Info("queue writes resumed", "topic", topic, "queue", int32(id), "afterMs", time.Since(since).Milliseconds())
 			return true
 		}
 	}
 }
 
-// diskFull tells errors that go away by themselves once somebody has made room.
 func diskFull(err error) bool {
 	return errors.Is(err, store.ErrDiskFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }

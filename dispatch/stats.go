@@ -6,7 +6,7 @@ import (
 	"peregrine/internal/message"
 )
 
-// readerCounters are written by the reader, once per handing-out or rarer, and read by Stats.
+// readerCounters are updated at most once per submit.
 type readerCounters struct {
 	_                                                            [cacheLinePad]byte
 	records, skipped, coldBytes, expiredBytes, handOuts, starved atomic.Int64
@@ -20,22 +20,21 @@ func (c *readerCounters) add(records, skipped, coldBytes int64) {
 	c.handOuts.Add(1)
 }
 
-// Stats is a snapshot for metrics. The fields are read one after the other, not at one instant.
+// Stats holds counters for metrics. The fields are not read atomically as a set.
 type Stats struct {
-	Confirmed message.PhyOffset // what may become visible
-	LowWater  message.PhyOffset // what is dispatched by every shard
-	// BehindBytes is Confirmed less LowWater (dispatchBehindBytes); BehindMs the age of the newest dispatched record while
-	// something is behind it.
+	Confirmed message.PhyOffset // see Log.Confirmed
+	LowWater  message.PhyOffset // see Dispatcher.LowWater
+	// See the Dispatcher methods of the same names.
 	BehindBytes, BehindMs int64
 
-	Records      int64 // that entered a batch
-	Skipped      int64 // prepared and rolled-back ones, which no queue shows
+	Records      int64 // added to a batch
+	Skipped      int64 // prepared or rolled back, and so in no queue
 	HandOuts     int64 // times batches were given to the shards
 	Parks        int64 // times the reader went to sleep
 	Starved      int64 // times the reader waited for a shard
 	ColdBytes    int64 // read with pread because they were not mapped
 	ExpiredBytes int64 // removed by retention before they were dispatched
-	DamagedBytes int64 // stepped over because recovery had done so
+	DamagedBytes int64 // skipped as corrupt
 	Failed       bool  // see Dispatcher.Err
 
 	Shards []ShardStats
@@ -45,13 +44,13 @@ type Stats struct {
 type ShardStats struct {
 	Batches int64 // done
 	Runs    int64 // calls of AppendUnits that succeeded
-	Units   int64 // appended, or found to be there
+	Units   int64 // appended or already present
 	Retries int64 // attempts after a failed append
-	Refused int64 // units that no queue will ever take, of records found by recovery
-	Queued  int   // batches that wait
+	Refused int64 // units of recovered records that their queue rejected
+	Queued  int   // batches waiting
 }
 
-// Stats returns the counters. Any goroutine.
+// Stats is safe for concurrent use.
 func (d *Dispatcher) Stats() Stats {
 	s := Stats{
 		LowWater:     d.LowWater(),

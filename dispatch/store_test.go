@@ -11,7 +11,6 @@ import (
 	"peregrine/store"
 )
 
-// storeOptions says what kind of store a test wants.
 type storeOptions struct {
 	fs        sysio.FS // nil: a new one in memory
 	root      string   // "": /data
@@ -19,7 +18,7 @@ type storeOptions struct {
 	queueFile int64 // bytes; 0: 4000, so that tests cross files
 	segment   int64 // bytes; 0: 256 KiB
 	keepsOpen bool  // the test closes it
-	gaps      bool  // the witness may see gaps: there is damage
+	gaps      bool  // allow gaps left by corruption
 }
 
 // openStore opens a store that is closed with the test.
@@ -65,7 +64,7 @@ func testConfig(o storeOptions) *config.Config {
 	return cfg
 }
 
-// place is where a test writes into a file of the log.
+// place is a location in a log file.
 type place struct {
 	path string
 	at   int64

@@ -29,11 +29,11 @@ func onDisk(t testing.TB, shards int) *begun {
 	return b
 }
 
-// The budget is 0.01 of an allocation a record, everything included: queues, rings, files, batches.
+// The limit is 0.01 allocations per record, including queues, rings, files and batches.
 func TestDispatchAllocatesNothingPerRecord(t *testing.T) {
 	warm, measured := 100_000, 300_000
 	if testing.Short() {
-		warm, measured = warm/3, measured/3 // of fewer, what the runtime allocates by itself counts
+		warm, measured = warm/3, measured/3 // with fewer, the runtime's own allocations would dominate
 	}
 	for _, shards := range []int{1, 4} {
 		b := onDisk(t, shards)
@@ -56,8 +56,8 @@ func TestDispatchAllocatesNothingPerRecord(t *testing.T) {
 	}
 }
 
-// BenchmarkDispatch is the whole way from confirmed records to visible units, with real files. Run it with -cpu 1 for the
-// rate of reader and shard on one core. The rate per second of processor time is the one to look at on a busy machine.
+// BenchmarkDispatch measures the path from confirmed records to visible units, with real files. On
+// a busy machine, use the rate per CPU second.
 func BenchmarkDispatch(b *testing.B) {
 	const records = 500_000
 	for _, c := range []struct{ shards, queues int }{{1, 8}, {4, 8}, {1, 512}, {4, 512}} {
@@ -89,7 +89,7 @@ func BenchmarkDispatch(b *testing.B) {
 	}
 }
 
-// processorTime is what this process has used.
+// processorTime returns the CPU time used by this process.
 func processorTime(t testing.TB) time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {

@@ -9,8 +9,8 @@ import (
 	"peregrine/internal/message"
 )
 
-// A lost wake-up leaves the reader asleep in front of confirmed records. Each round confirms one record and waits until it
-// is dispatched, so that the reader goes to sleep all the time and no later Wake repairs a loss.
+// Each round confirms one record and waits for it, so the reader parks constantly and no later Wake
+// can hide a lost one.
 func TestNoWakeUpIsLost(t *testing.T) {
 	rounds := int64(200_000)
 	if testing.Short() {
@@ -22,8 +22,8 @@ func TestNoWakeUpIsLost(t *testing.T) {
 			for i := range rounds + 1 {
 				s := sample{topic: "T", queue: message.QueueID(i % 7)}
 				if i%4 != 0 {
-					// No shard has work with these: the reader itself moves the low-water mark, and the next record is
-					// confirmed just when it goes to sleep. With all others it sleeps long before.
+					// These records bypass the shards, so the next one is confirmed just as the
+					// reader parks.
 					s.flag = message.SysFlagTransactionPrepared
 				}
 				b.log.put(s)
