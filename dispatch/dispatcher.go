@@ -38,7 +38,8 @@ type Options struct {
 	Store *store.Store
 	// Log defaults to Store.
 	Log Log
-	// Shards (peregrine.reputShards) is the number of goroutines that append to queues, 1 to ShardsMax.
+	// Shards (peregrine.reputShards) is the number of goroutines that append to queues, 1 to
+	// ShardsMax.
 	Shards int
 	// Announcer may be nil.
 	Announcer Announcer
@@ -56,13 +57,13 @@ type Options struct {
 
 // Dispatcher builds the ConsumeQueues from the log. See the package documentation.
 type Dispatcher struct {
-	opts     Options
-	log      Log
-	logger   *slog.Logger
-	progress *progress
-	shards   []*shard
-	keeper   *Keeper  // nil or set before Start
-	indexer  *Indexer // nil or set before Start
+	opts         Options
+	log          Log
+	logger       *slog.Logger
+	progress     *progress
+	shards       []*shard
+	checkpointer *Checkpointer // nil or set before Start
+	indexer      *Indexer      // nil or set before Start
 
 	_ [cacheLinePad]byte
 	// parked is set while the reader sleeps or makes its last check before sleeping.
@@ -101,7 +102,7 @@ func New(opts Options) *Dispatcher {
 	if d.logger == nil {
 		d.logger = slog.New(slog.DiscardHandler)
 	}
-	d.alarm.told = opts.OnError
+	d.alarm.notify = opts.OnError
 	for i := range opts.Shards {
 		d.shards = append(d.shards, newShard(d, i))
 	}
@@ -206,7 +207,7 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 	select {
 	case <-d.done:
 	case <-timer.C:
-		d.endNow()
+		d.abort()
 		timer.Reset(stopGrace)
 		select {
 		case <-d.done:
@@ -218,8 +219,8 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 	return d.Err() == nil && d.BehindBytes() == 0
 }
 
-// endNow makes all goroutines exit without draining.
-func (d *Dispatcher) endNow() { d.quitOnce.Do(func() { close(d.quit) }) }
+// abort makes all goroutines exit without draining.
+func (d *Dispatcher) abort() { d.quitOnce.Do(func() { close(d.quit) }) }
 
 // fail records a permanent error.
 func (d *Dispatcher) fail(err error) {
@@ -234,7 +235,7 @@ type alarm struct {
 	mu      sync.Mutex // guards the fields below; held during notify to keep calls in order
 	stalled int        // shards that wait for space
 	ended   bool       // final was called
-	told    func(error)
+	notify  func(error)
 }
 
 func (a *alarm) err() error {
@@ -278,7 +279,7 @@ func (a *alarm) set(err error) {
 	} else {
 		a.current.Store(&err)
 	}
-	if a.told != nil {
-		a.told(err)
+	if a.notify != nil {
+		a.notify(err)
 	}
 }

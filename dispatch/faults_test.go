@@ -23,38 +23,38 @@ func queueWrites(err error, times int) faultfs.Fault {
 
 // alarms records the calls to OnError.
 type alarms struct {
-	mu   sync.Mutex
-	told []error
+	mu       sync.Mutex
+	reported []error
 }
 
-func (a *alarms) tell(err error) {
+func (a *alarms) notify(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.told = append(a.told, err)
+	a.reported = append(a.reported, err)
 }
 
 func (a *alarms) all() []error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return slices.Clone(a.told)
+	return slices.Clone(a.reported)
 }
 
 // faulty starts a dispatcher on a fault-injecting file system.
 func faulty(t testing.TB, shards int) (*faultfs.FS, *running, *alarms) {
 	disk := faultfs.New()
-	r := &running{store: openStore(t, storeOptions{fs: disk, keepsOpen: true}), witness: newWitness(t)}
+	r := &running{store: openStore(t, storeOptions{fs: disk, keepsOpen: true}), arrivalChecker: newArrivalChecker(t)}
 	a := &alarms{}
-	r.dispatcher = New(Options{Store: r.store, Shards: shards, Announcer: r.witness, OnError: func(err error) {
-		a.tell(err)
+	r.dispatcher = New(Options{Store: r.store, Shards: shards, Announcer: r.arrivalChecker, OnError: func(err error) {
+		a.notify(err)
 		r.store.SetDispatchError(err)
 	}})
-	r.keeper = NewKeeper(r.dispatcher, r.store, hasty())
+	r.checkpointer = NewCheckpointer(r.dispatcher, r.store, eagerCheckpoints())
 	r.dispatcher.Start(0)
-	r.keeper.Start()
+	r.checkpointer.Start()
 	return disk, r, a
 }
 
-func TestAQueueMayBeUnwritableForAMoment(t *testing.T) {
+func TestTransientWriteErrorIsRetried(t *testing.T) {
 	for name, cause := range map[string]error{"full": syscall.ENOSPC, "error": syscall.EIO} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -81,7 +81,7 @@ func TestAQueueMayBeUnwritableForAMoment(t *testing.T) {
 
 // Sends are rejected while they cannot become visible. Once space is free, dispatch resumes without
 // a gap.
-func TestAFullDiskRefusesSendsUntilThereIsRoom(t *testing.T) {
+func TestFullDiskRejectsSendsUntilFreed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, r, a := faulty(t, 4)
 		rnd := rand.New(rand.NewPCG(2, 2))
@@ -110,8 +110,8 @@ func TestAFullDiskRefusesSendsUntilThereIsRoom(t *testing.T) {
 		if err := r.dispatcher.CaughtUp(r.store.Wrote(), time.Now().Add(2*retryPauseMax)); err != nil {
 			t.Fatal(err)
 		}
-		if told := a.all(); len(told) != 2 || told[0] == nil || told[1] != nil || r.dispatcher.Err() != nil {
-			t.Fatal("told", told)
+		if reported := a.all(); len(reported) != 2 || reported[0] == nil || reported[1] != nil || r.dispatcher.Err() != nil {
+			t.Fatal("told", reported)
 		}
 		if _, err := r.send(rnd, false); err != nil {
 			t.Fatal("still refused:", err)
@@ -124,7 +124,7 @@ func TestAFullDiskRefusesSendsUntilThereIsRoom(t *testing.T) {
 	})
 }
 
-func TestABrokenDiskIsFinal(t *testing.T) {
+func TestWriteErrorIsPermanent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk, r, a := faulty(t, 4)
 		rnd := rand.New(rand.NewPCG(3, 3))
@@ -141,8 +141,8 @@ func TestABrokenDiskIsFinal(t *testing.T) {
 		heal()
 		r.dispatcher.Wake()
 		time.Sleep(time.Hour)
-		if told := a.all(); len(told) != 1 || r.dispatcher.Err() != err {
-			t.Fatal(told)
+		if reported := a.all(); len(reported) != 1 || r.dispatcher.Err() != err {
+			t.Fatal(reported)
 		}
 		if sent, err := r.send(rnd, false); err == nil || sent != 0 {
 			t.Fatal("sends are accepted")
@@ -189,7 +189,7 @@ func TestStopDoesNotWaitForAHangingDisk(t *testing.T) {
 }
 
 // Dispatch skips the ranges that recovery skipped and delivers the messages around them.
-func TestDamageThatRecoverySteppedOver(t *testing.T) {
+func TestCorruptRangesAreSkipped(t *testing.T) {
 	disk := faultfs.New()
 	rnd := rand.New(rand.NewPCG(6, 6))
 	r := &running{store: openStore(t, storeOptions{fs: disk, keepsOpen: true}), dispatcher: New(Options{})} // never started
@@ -199,27 +199,27 @@ func TestDamageThatRecoverySteppedOver(t *testing.T) {
 		}
 	}
 	crashed := disk.Kill()
-	places := damageablePlaces(t, r.store)
+	locations := corruptionTargets(t, r.store)
 	if err := r.store.Close(false); err != nil {
 		t.Fatal(err)
 	}
 	// Corrupt a body in the first file and a header in the second.
-	for _, place := range places {
-		f, err := crashed.OpenFile(place.path, syscall.O_RDWR, 0)
+	for _, location := range locations {
+		f, err := crashed.OpenFile(location.path, syscall.O_RDWR, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := f.WriteAt([]byte{0xEE, 0xEE, 0xEE}, place.at); err != nil {
+		if _, err := f.WriteAt([]byte{0xEE, 0xEE, 0xEE}, location.at); err != nil {
 			t.Fatal(err)
 		}
 		f.Close()
 	}
-	again := run(t, storeOptions{fs: crashed, gaps: true}, 4, hasty())
+	again := run(t, storeOptions{fs: crashed, gaps: true}, 4, eagerCheckpoints())
 	report := again.store.Recovery()
 	if report.DamagedCount != 2 || report.End < 3*256<<10 {
 		t.Fatalf("%+v", report)
 	}
-	if s := again.dispatcher.Stats(); s.Failed || s.DamagedBytes != report.Damaged[0].Bytes+report.Damaged[1].Bytes {
+	if s := again.dispatcher.Stats(); s.Failed || s.CorruptBytes != report.Damaged[0].Bytes+report.Damaged[1].Bytes {
 		t.Fatalf("%+v, %+v", s, report)
 	}
 	shown := 0

@@ -62,7 +62,7 @@ type Indexer struct {
 	block     []byte
 	batch     []store.IndexRecord
 	view      message.View
-	damaged   []store.DamagedRange
+	corrupt   []store.DamagedRange
 	lastFlush time.Time
 	unflushed bool
 	worked    bool // since the last rest
@@ -93,7 +93,7 @@ func NewIndexer(d *Dispatcher, index KeyIndex, opts IndexerOptions) *Indexer {
 // Start starts the indexer. Call it once, after Dispatcher.Start.
 func (x *Indexer) Start() {
 	x.started = true
-	x.damaged = x.d.opts.Store.Recovery().Damaged
+	x.corrupt = x.d.opts.Store.Recovery().Damaged
 	x.lastFlush = time.Now()
 	go x.run()
 }
@@ -207,8 +207,8 @@ func (x *Indexer) recover() bool {
 			x.at = at
 			x.mark.Store(int64(at))
 			x.succeed()
-			if behind := x.BehindBytes(); behind > indexBehindTold {
-				x.logger.Info("index is catching up; key queries are incomplete", "from", int64(at), "bytes", behind)
+			if lag := x.BehindBytes(); lag > indexLagLogMin {
+				x.logger.Info("index is catching up; key queries are incomplete", "from", int64(at), "bytes", lag)
 			}
 			x.logger.Debug("index recovered", "from", int64(at), "took", time.Since(began))
 			return true
@@ -235,12 +235,12 @@ func (x *Indexer) step(low message.PhyOffset) error {
 	segment := message.PhyOffset(x.d.opts.Store.SegmentBytes())
 	pos := x.at
 	fileEnd := pos - pos%segment + segment
-	damage := x.nextDamage(pos)
-	if pos == damage {
-		x.moveTo(endOf(x.damaged[0]))
+	corruptAt := x.nextCorrupt(pos)
+	if pos == corruptAt {
+		x.moveTo(endOf(x.corrupt[0]))
 		return nil
 	}
-	b, err := x.read(pos, int(min(low, fileEnd, damage, pos+message.PhyOffset(max(blockBytesMax, x.need)))-pos))
+	b, err := x.read(pos, int(min(low, fileEnd, corruptAt, pos+message.PhyOffset(max(blockBytesMax, x.need)))-pos))
 	if err != nil {
 		return err
 	}
@@ -251,7 +251,8 @@ func (x *Indexer) step(low message.PhyOffset) error {
 				break // the record continues in the next block
 			}
 			if errors.Is(err, message.ErrTornTail) && len(b) >= message.BlankBytes {
-				if size := int64(int32(binary.BigEndian.Uint32(b))); size > int64(len(b)) && pos+message.PhyOffset(size) <= min(low, fileEnd) {
+				if size := int64(int32(binary.BigEndian.Uint32(b))); size > int64(len(b)) &&
+					pos+message.PhyOffset(size) <= min(low, fileEnd) {
 					x.need = size
 					return nil
 				}
@@ -264,7 +265,8 @@ func (x *Indexer) step(low message.PhyOffset) error {
 			return nil
 		}
 		if x.view.SysFlag&message.SysFlagTransactionMask != message.SysFlagTransactionRollback {
-			x.batch = append(x.batch, store.IndexRecord{Phy: pos, StoreTime: x.view.StoreTimestamp, Topic: x.view.Topic, Properties: x.view.Properties})
+			x.batch = append(x.batch, store.IndexRecord{Phy: pos, StoreTime: x.view.StoreTimestamp, Topic: x.view.Topic,
+				Properties: x.view.Properties})
 		}
 		pos += message.PhyOffset(x.view.Size)
 		b = b[x.view.Size:]
@@ -340,16 +342,16 @@ func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 	return nil, &RecordError{Phy: pos, Cause: err}
 }
 
-// nextDamage returns the start of the next corrupt range, or pos if it is inside one. The index may
-// resume in the middle of such a range.
-func (x *Indexer) nextDamage(pos message.PhyOffset) message.PhyOffset {
-	for len(x.damaged) > 0 && endOf(x.damaged[0]) <= pos {
-		x.damaged = x.damaged[1:]
+// nextCorrupt returns the start of the next corrupt range, or pos if it is inside one. The index
+// may resume in the middle of such a range.
+func (x *Indexer) nextCorrupt(pos message.PhyOffset) message.PhyOffset {
+	for len(x.corrupt) > 0 && endOf(x.corrupt[0]) <= pos {
+		x.corrupt = x.corrupt[1:]
 	}
-	if len(x.damaged) == 0 {
+	if len(x.corrupt) == 0 {
 		return math.MaxInt64
 	}
-	return max(pos, x.damaged[0].Phy)
+	return max(pos, x.corrupt[0].Phy)
 }
 
 func endOf(d store.DamagedRange) message.PhyOffset { return d.Phy + message.PhyOffset(d.Bytes) }

@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -31,7 +32,7 @@ type fakeIndex struct {
 	attempts int
 	flushed  int // records that Flush has made durable
 
-	refused atomic.Int64 // failed NextFile calls
+	rejected atomic.Int64 // failed NextFile calls
 }
 
 func (f *fakeIndex) Recover(func() bool) (message.PhyOffset, error) { return f.from, nil }
@@ -57,7 +58,7 @@ func (f *fakeIndex) NextFile() error {
 	defer f.mu.Unlock()
 	f.attempts++
 	if f.noFile != nil {
-		f.refused.Add(1)
+		f.rejected.Add(1)
 		return f.noFile
 	}
 	f.left = f.perFile
@@ -71,7 +72,7 @@ func (f *fakeIndex) Flush() error {
 	return nil
 }
 
-func startIndexer(t testing.TB, b *begun, index KeyIndex, retry time.Duration) *Indexer {
+func startIndexer(t testing.TB, b *fixture, index KeyIndex, retry time.Duration) *Indexer {
 	x := NewIndexer(b.Dispatcher, index, IndexerOptions{FlushInterval: time.Millisecond, RetryInterval: retry})
 	b.Start(0)
 	x.Start()
@@ -151,7 +152,7 @@ func TestConsumptionNeverWaitsForTheIndex(t *testing.T) {
 
 // A failing index is retried once per interval while dispatch continues. Stop retries too, and is
 // clean if that succeeds.
-func TestIndexThatCannotBeMadePauses(t *testing.T) {
+func TestIndexCreationErrorPausesIndexing(t *testing.T) {
 	for _, healed := range []bool{false, true} {
 		t.Run(fmt.Sprint("healed ", healed), func(t *testing.T) {
 			b := begin(t, 1, nil)
@@ -160,7 +161,7 @@ func TestIndexThatCannotBeMadePauses(t *testing.T) {
 			f := &fakeIndex{perFile: 1_000_000, noFile: os.ErrPermission}
 			x := startIndexer(t, b, f, time.Hour)
 			b.mustCatchUp(t, b.log.starts[2500])
-			for f.refused.Load() == 0 {
+			for f.rejected.Load() == 0 {
 				runtime.Gosched()
 			}
 			b.log.confirm(b.log.end())
@@ -186,13 +187,13 @@ func TestIndexThatCannotBeMadePauses(t *testing.T) {
 	}
 }
 
-func TestIndexingGoesOnAfterAPause(t *testing.T) {
+func TestIndexingResumesAfterPause(t *testing.T) {
 	b := begin(t, 1, nil)
 	b.log.fill(rand.New(rand.NewPCG(5, 5)), 5_000)
 	b.log.confirm(b.log.end())
 	f := &fakeIndex{perFile: 1_000_000, noFile: os.ErrPermission}
 	x := startIndexer(t, b, f, time.Millisecond)
-	for f.refused.Load() < 3 {
+	for f.rejected.Load() < 3 {
 		runtime.Gosched()
 	}
 	f.mu.Lock()
@@ -227,11 +228,11 @@ func indexedStore(t testing.TB, items int) *store.Store {
 // The limit is 0.01 allocations per record.
 func TestIndexingAllocatesNothingPerRecord(t *testing.T) {
 	records := 200_000
-	if testing.Short() {
+	if testutil.Scale(true, false) {
 		records /= 10
 	}
 	s := indexedStore(t, 1_000_000)
-	b := &begun{log: newMemLog(s), store: s}
+	b := &fixture{log: newMemLog(s), store: s}
 	b.Dispatcher = New(Options{Store: s, Log: b.log, Shards: 1})
 	x := NewIndexer(b.Dispatcher, s.Index(), IndexerOptions{FlushInterval: time.Hour, RetryInterval: time.Hour})
 	manyRecords(b, records, 16)

@@ -44,12 +44,14 @@ const (
 	// indexRest is how long the indexer sleeps after catching up, and so how stale a query can be.
 	indexRest = 10 * time.Millisecond
 
-	// indexBehindTold is the index lag, in bytes, above which startup logs a message.
-	indexBehindTold = 64 << 20
+	// indexLagLogMin is the index lag, in bytes, above which startup logs a message.
+	indexLagLogMin = 64 << 20
 
-	// stopGrace is how long Stop waits, past its deadline, for goroutines that are inside a system call.
+	// stopGrace is how long Stop waits, past its deadline, for goroutines that are inside a system
+	// call.
 	stopGrace = time.Second
 
-	// cacheLinePad keeps two atomics on different pairs of cache lines (adjacent-line prefetch makes it 128).
+	// cacheLinePad keeps two atomics on different pairs of cache lines (adjacent-line prefetch
+	// makes it 128).
 	cacheLinePad = 128
 )

@@ -110,9 +110,9 @@ func (l *memLog) putBlank(left message.PhyOffset) {
 // confirm makes everything up to end visible.
 func (l *memLog) confirm(end message.PhyOffset) { l.confirmed.Store(int64(end)) }
 
-// witness is an Announcer that checks that units arrive in order, without gaps and already
+// arrivalChecker is an Announcer that checks that units arrive in order, without gaps and already
 // readable.
-type witness struct {
+type arrivalChecker struct {
 	t    testing.TB
 	mu   sync.Mutex
 	next map[*store.Queue]message.QueueOffset
@@ -120,11 +120,11 @@ type witness struct {
 	hold chan struct{} // if set, Arrived blocks until it is closed
 }
 
-func newWitness(t testing.TB) *witness {
-	return &witness{t: t, next: make(map[*store.Queue]message.QueueOffset)}
+func newArrivalChecker(t testing.TB) *arrivalChecker {
+	return &arrivalChecker{t: t, next: make(map[*store.Queue]message.QueueOffset)}
 }
 
-func (w *witness) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
+func (w *arrivalChecker) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
 	if w.hold != nil {
 		<-w.hold
 	}
@@ -155,7 +155,8 @@ func (l *memLog) checkUnits(t testing.TB, s *store.Store, upTo message.PhyOffset
 		if err := message.ParseView(l.bytes[phy-l.base:], &v); err != nil {
 			t.Fatal(err)
 		}
-		if k := v.SysFlag & message.SysFlagTransactionMask; k == message.SysFlagTransactionPrepared || k == message.SysFlagTransactionRollback {
+		if k := v.SysFlag & message.SysFlagTransactionMask; k == message.SysFlagTransactionPrepared ||
+			k == message.SysFlagTransactionRollback {
 			continue
 		}
 		q := s.Queue(string(v.Topic), v.QueueID)

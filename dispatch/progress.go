@@ -55,9 +55,9 @@ func (p *progress) begin(from message.PhyOffset) {
 	p.low.Store(int64(from))
 }
 
-// handOut records one batch or nil per shard, covering the log up to read. It must be called before
+// submit records one batch or nil per shard, covering the log up to read. It must be called before
 // the shards receive them.
-func (p *progress) handOut(batches []*batch, read Mark) {
+func (p *progress) submit(batches []*batch, read Mark) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, b := range batches {
@@ -68,7 +68,7 @@ func (p *progress) handOut(batches []*batch, read Mark) {
 		}
 	}
 	p.read = read
-	p.settle()
+	p.updateLow()
 }
 
 // done records that a shard has completed its oldest batch.
@@ -78,11 +78,11 @@ func (p *progress) done(shard int) {
 	ring := &p.pending[shard]
 	ring.head = (ring.head + 1) % batchesPerShard
 	ring.count--
-	p.settle()
+	p.updateLow()
 }
 
-// settle recomputes the low-water mark and releases waiters. The caller holds mu.
-func (p *progress) settle() {
+// updateLow recomputes the low-water mark and releases waiters. The caller holds mu.
+func (p *progress) updateLow() {
 	low := p.read
 	for i := range p.pending {
 		if ring := &p.pending[i]; ring.count > 0 && ring.marks[ring.head].Pos < low.Pos {

@@ -44,7 +44,7 @@ func TestLowWaterIsTheOldestRecordNotDone(t *testing.T) {
 					}
 					read = Mark{Pos: read.Pos + 10, Newest: read.Pos, StoreTime: message.Millis(read.Pos)}
 				}
-				p.handOut(open, read)
+				p.submit(open, read)
 				for sh, f := range filled {
 					if f != nil {
 						pending[sh] = append(pending[sh], f)
@@ -71,7 +71,8 @@ func TestLowWaterIsTheOldestRecordNotDone(t *testing.T) {
 			if got.Pos != want || message.PhyOffset(p.low.Load()) != want {
 				t.Fatalf("low is %d, want %d", got.Pos, want)
 			}
-			if got.Newest == NoRecord != (want == start) || got.Newest != NoRecord && (got.Newest != want-10 || got.StoreTime != message.Millis(want-10)) {
+			if got.Newest == NoRecord != (want == start) ||
+				got.Newest != NoRecord && (got.Newest != want-10 || got.StoreTime != message.Millis(want-10)) {
 				t.Fatalf("the record before %d is %+v", want, got)
 			}
 		}
@@ -92,7 +93,7 @@ func TestCaughtUpWaits(t *testing.T) {
 		go func() { reached <- p.wait(150, time.Time{}) }()
 		go func() { never <- p.wait(151, time.Now().Add(time.Hour)) }()
 		synctest.Wait()
-		p.handOut([]*batch{{before: Mark{Pos: 100}}}, Mark{Pos: 150})
+		p.submit([]*batch{{before: Mark{Pos: 100}}}, Mark{Pos: 150})
 		select {
 		case <-reached:
 			t.Fatal("released although a batch is pending")

@@ -17,34 +17,34 @@ type reader struct {
 	routes  routeTable
 	segment message.PhyOffset // bytes of a log file
 
-	at     Mark     // everything below is in a batch or done
-	handed Mark     // at as of the last submit
-	open   []*batch // by shard; may be nil
-	full   bool     // an open batch is full
-	serial uint64   // of the last batch opened
+	at        Mark     // everything below is in a batch or done
+	submitted Mark     // at as of the last submit
+	open      []*batch // by shard; may be nil
+	full      bool     // an open batch is full
+	serial    uint64   // of the last batch opened
 
 	starved int               // shard that had no batch free, -1 if none
 	tornAt  message.PhyOffset // Confirmed if it ends inside a record, otherwise -1
 	need    int64             // minimum size of the next block, for a large record
 	block   []byte            // for preads, nil while the log is read from its mapping
 	view    message.View
-	damaged []store.DamagedRange // remaining ranges from the recovery report, in order
+	corrupt []store.DamagedRange // remaining ranges from the recovery report, in order
 
 	records, skipped, coldBytes int64 // not yet in d.counters
 }
 
-func newReader(d *Dispatcher, from message.PhyOffset, damaged []store.DamagedRange) *reader {
+func newReader(d *Dispatcher, from message.PhyOffset, corrupt []store.DamagedRange) *reader {
 	return &reader{
-		d:       d,
-		log:     d.log,
-		routes:  newRouteTable(d.opts.Store, len(d.shards)),
-		segment: message.PhyOffset(d.opts.Store.SegmentBytes()),
-		at:      Mark{Pos: from, Newest: NoRecord},
-		handed:  Mark{Pos: from, Newest: NoRecord},
-		open:    make([]*batch, len(d.shards)),
-		starved: -1,
-		tornAt:  -1,
-		damaged: damaged,
+		d:         d,
+		log:       d.log,
+		routes:    newRouteTable(d.opts.Store, len(d.shards)),
+		segment:   message.PhyOffset(d.opts.Store.SegmentBytes()),
+		at:        Mark{Pos: from, Newest: NoRecord},
+		submitted: Mark{Pos: from, Newest: NoRecord},
+		open:      make([]*batch, len(d.shards)),
+		starved:   -1,
+		tornAt:    -1,
+		corrupt:   corrupt,
 	}
 }
 
@@ -57,11 +57,11 @@ func (r *reader) run() {
 	for !r.quitting() {
 		stopping := r.d.stopping.Load() // load before Confirmed, to cover everything confirmed before Stop
 		confirmed := r.log.Confirmed()
-		r.passExpired()
+		r.skipExpired()
 		switch {
 		case r.at.Pos >= confirmed || r.tornAt == confirmed:
 			burst := r.records >= paceRecordsMin
-			r.handOut()
+			r.submit()
 			if stopping {
 				return
 			}
@@ -71,13 +71,13 @@ func (r *reader) run() {
 			}
 			r.park(confirmed)
 		case r.starved >= 0:
-			r.handOut()
+			r.submit()
 			if !r.awaitBatch() {
 				return
 			}
 		default:
 			if err := r.readBlock(confirmed); err != nil {
-				r.handOut()
+				r.submit()
 				r.d.fail(err)
 				return
 			}
@@ -92,9 +92,9 @@ func (r *reader) run() {
 func (r *reader) readBlock(limit message.PhyOffset) error {
 	pos := r.at.Pos
 	fileEnd := pos - pos%r.segment + r.segment
-	damage := r.nextDamage(pos)
-	if pos == damage {
-		r.stepOver(pos + message.PhyOffset(r.damaged[0].Bytes))
+	corruptAt := r.nextCorrupt(pos)
+	if pos == corruptAt {
+		r.skipTo(pos + message.PhyOffset(r.corrupt[0].Bytes))
 		return nil
 	}
 	end := min(limit, fileEnd, pos+message.PhyOffset(max(blockBytesMax, r.need)))
@@ -110,13 +110,13 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 			return err
 		}
 	}
-	for len(b) > 0 && pos != damage {
+	for len(b) > 0 && pos != corruptAt {
 		if err := message.ParseView(b, &r.view); err != nil {
-			return r.odd(err, b, limit, fileEnd)
+			return r.handleParseError(err, b, limit, fileEnd)
 		}
 		size := int(r.view.Size)
 		if r.view.PhyOffset != pos {
-			return r.bad(errPhyOffset, fileEnd)
+			return r.handleCorrupt(errPhyOffset, fileEnd)
 		}
 		if !r.take(pos) {
 			return nil
@@ -125,24 +125,24 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 		pos = r.at.Pos
 		b = b[size:]
 		if r.full {
-			r.handOut()
+			r.submit()
 		}
 	}
-	if r.at.Pos-r.handed.Pos >= batchLogBytesMax {
-		r.handOut()
+	if r.at.Pos-r.submitted.Pos >= batchLogBytesMax {
+		r.submit()
 	}
 	return nil
 }
 
-// odd handles a parse error for the non-empty b, which starts at r.at.Pos.
-func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) error {
+// handleParseError handles a parse error for the non-empty b, which starts at r.at.Pos.
+func (r *reader) handleParseError(err error, b []byte, limit, fileEnd message.PhyOffset) error {
 	pos := r.at.Pos
 	switch {
 	case errors.Is(err, message.ErrBlank):
 		r.at.Pos = fileEnd
 		return nil
 	case !errors.Is(err, message.ErrTornTail):
-		return r.bad(err, fileEnd)
+		return r.handleCorrupt(err, fileEnd)
 	}
 	// The record or end-of-file marker extends past b. Its first four bytes hold its length.
 	size := message.PhyOffset(message.BlankBytes)
@@ -151,9 +151,9 @@ func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) erro
 	}
 	switch {
 	case pos+message.BlankBytes > fileEnd:
-		return r.bad(errNoEndOfFile, fileEnd)
+		return r.handleCorrupt(errNoEndOfFile, fileEnd)
 	case pos+size > fileEnd:
-		return r.bad(errPastFileEnd, fileEnd)
+		return r.handleCorrupt(errPastFileEnd, fileEnd)
 	case pos+size > limit:
 		// Wait for the rest of the record to be confirmed.
 		r.tornAt = limit
@@ -163,31 +163,31 @@ func (r *reader) odd(err error, b []byte, limit, fileEnd message.PhyOffset) erro
 	return nil
 }
 
-// bad handles an invalid record at r.at.Pos. See Corruption in the package documentation.
-func (r *reader) bad(cause error, fileEnd message.PhyOffset) error {
+// handleCorrupt handles an invalid record at r.at.Pos. See Corruption in the package documentation.
+func (r *reader) handleCorrupt(cause error, fileEnd message.PhyOffset) error {
 	err := &RecordError{Phy: r.at.Pos, Cause: cause}
 	if r.at.Pos >= r.d.recovered {
 		return err
 	}
 	r.d.logger.Warn("skipping the rest of a corrupt log file", "err", err)
-	r.stepOver(fileEnd)
+	r.skipTo(fileEnd)
 	return nil
 }
 
-func (r *reader) stepOver(to message.PhyOffset) {
-	r.d.counters.damagedBytes.Add(int64(to - r.at.Pos))
+func (r *reader) skipTo(to message.PhyOffset) {
+	r.d.counters.corruptBytes.Add(int64(to - r.at.Pos))
 	r.at.Pos = to
 }
 
-// nextDamage returns the start of the first corrupt range at or after pos.
-func (r *reader) nextDamage(pos message.PhyOffset) message.PhyOffset {
-	for len(r.damaged) > 0 && r.damaged[0].Phy < pos {
-		r.damaged = r.damaged[1:]
+// nextCorrupt returns the start of the first corrupt range at or after pos.
+func (r *reader) nextCorrupt(pos message.PhyOffset) message.PhyOffset {
+	for len(r.corrupt) > 0 && r.corrupt[0].Phy < pos {
+		r.corrupt = r.corrupt[1:]
 	}
-	if len(r.damaged) == 0 {
+	if len(r.corrupt) == 0 {
 		return math.MaxInt64
 	}
-	return r.damaged[0].Phy
+	return r.corrupt[0].Phy
 }
 
 // take adds r.view, the record at pos, to its shard's batch. It returns false if no batch is free.
@@ -238,7 +238,8 @@ func (r *reader) opened(shard int, b *batch) {
 	r.open[shard] = b
 }
 
-// awaitBatch blocks until the starved shard has a batch free. No slice of the mapping is held meanwhile.
+// awaitBatch blocks until the starved shard has a batch free. No slice of the mapping is held
+// meanwhile.
 func (r *reader) awaitBatch() bool {
 	r.d.counters.starved.Add(1)
 	select {
@@ -251,12 +252,12 @@ func (r *reader) awaitBatch() bool {
 	}
 }
 
-// handOut sends the open batches to their shards and publishes the reader's position.
-func (r *reader) handOut() {
-	if r.at == r.handed {
+// submit sends the open batches to their shards and publishes the reader's position.
+func (r *reader) submit() {
+	if r.at == r.submitted {
 		return
 	}
-	r.d.progress.handOut(r.open, r.at)
+	r.d.progress.submit(r.open, r.at)
 	for i, b := range r.open {
 		if b != nil {
 			r.open[i] = nil
@@ -264,7 +265,7 @@ func (r *reader) handOut() {
 		}
 	}
 	r.d.lowMoved() // the mark may have moved without any shard being involved
-	r.handed, r.full = r.at, false
+	r.submitted, r.full = r.at, false
 	r.d.counters.add(r.records, r.skipped, r.coldBytes)
 	r.records, r.skipped, r.coldBytes = 0, 0, 0
 }
@@ -288,8 +289,8 @@ func (r *reader) park(seen message.PhyOffset) {
 	}
 }
 
-// passExpired skips log files that retention deleted before they were dispatched.
-func (r *reader) passExpired() {
+// skipExpired skips log files that retention deleted before they were dispatched.
+func (r *reader) skipExpired() {
 	if oldest := r.log.MinPhy(); r.at.Pos < oldest {
 		r.d.logger.Warn("log files were deleted before dispatch; their messages are lost",
 			"from", int64(r.at.Pos), "to", int64(oldest))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -40,18 +41,18 @@ func (l *memLog) fill(rnd *rand.Rand, n int) {
 	}
 }
 
-// begun is a dispatcher over a memLog and an empty store.
-type begun struct {
+// fixture is a dispatcher over a memLog and an empty store.
+type fixture struct {
 	*Dispatcher
-	log     *memLog
-	store   *store.Store
-	witness *witness
+	log            *memLog
+	store          *store.Store
+	arrivalChecker *arrivalChecker
 }
 
-func begin(t testing.TB, shards int, tweak func(*Options)) *begun {
+func begin(t testing.TB, shards int, tweak func(*Options)) *fixture {
 	s := openStore(t, storeOptions{})
-	b := &begun{log: newMemLog(s), store: s, witness: newWitness(t)}
-	opts := Options{Store: s, Log: b.log, Shards: shards, Announcer: b.witness}
+	b := &fixture{log: newMemLog(s), store: s, arrivalChecker: newArrivalChecker(t)}
+	opts := Options{Store: s, Log: b.log, Shards: shards, Announcer: b.arrivalChecker}
 	if tweak != nil {
 		tweak(&opts)
 	}
@@ -60,7 +61,7 @@ func begin(t testing.TB, shards int, tweak func(*Options)) *begun {
 	return b
 }
 
-func (b *begun) mustCatchUp(t testing.TB, target message.PhyOffset) {
+func (b *fixture) mustCatchUp(t testing.TB, target message.PhyOffset) {
 	t.Helper()
 	if err := b.CaughtUp(target, soon()); err != nil {
 		t.Fatal(err, b.Err(), b.LowWater(), target)
@@ -69,7 +70,7 @@ func (b *begun) mustCatchUp(t testing.TB, target message.PhyOffset) {
 
 func TestEveryQueueGetsItsRecordsInOrder(t *testing.T) {
 	records := 30_000
-	if testing.Short() {
+	if testutil.Scale(true, false) {
 		records /= 3
 	}
 	for _, shards := range []int{1, 4} {
@@ -101,7 +102,8 @@ func TestEveryQueueGetsItsRecordsInOrder(t *testing.T) {
 	}
 }
 
-// Confirmed may stop anywhere: within a record, within its first bytes, at the end of a file, before the end-of-file mark.
+// Confirmed may stop anywhere: within a record, within its first bytes, at the end of a file,
+// before the end-of-file mark.
 func TestNothingBeyondConfirmedIsShown(t *testing.T) {
 	for _, shards := range []int{1, 4} {
 		b := begin(t, shards, nil)
@@ -160,7 +162,7 @@ func TestDispatchingAgainChangesNothing(t *testing.T) {
 	for range 6 {
 		log.fill(rnd, 2000)
 		log.confirm(log.end())
-		w := newWitness(t)
+		w := newArrivalChecker(t)
 		d := New(Options{Store: s, Log: log, Shards: 1 + rnd.IntN(4), Announcer: w})
 		d.Start(log.starts[rnd.IntN(len(log.starts)-1999)])
 		if err := d.CaughtUp(log.end(), soon()); err != nil {
@@ -173,8 +175,8 @@ func TestDispatchingAgainChangesNothing(t *testing.T) {
 	}
 }
 
-func TestABadRecordStopsLoudly(t *testing.T) {
-	for name, damage := range map[string]func(rec []byte){
+func TestCorruptRecordStopsDispatch(t *testing.T) {
+	for name, corruptAt := range map[string]func(rec []byte){
 		"magic":       func(rec []byte) { rec[4]++ },
 		"zeros":       func(rec []byte) { clear(rec[:64]) },
 		"small size":  func(rec []byte) { binary.BigEndian.PutUint32(rec, 3) },
@@ -186,14 +188,14 @@ func TestABadRecordStopsLoudly(t *testing.T) {
 	} {
 		for _, cold := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, cold), func(t *testing.T) {
-				var told error
-				b := begin(t, 4, func(o *Options) { o.OnError = func(err error) { told = err } })
+				var reported error
+				b := begin(t, 4, func(o *Options) { o.OnError = func(err error) { reported = err } })
 				b.log.cold.Store(cold)
 				for i := range 5000 {
 					b.log.put(sample{topic: "T", queue: message.QueueID(i % 8), tags: "TagA", body: 100})
 				}
 				bad := b.log.starts[3000]
-				damage(b.log.bytes[bad:])
+				corruptAt(b.log.bytes[bad:])
 				b.log.confirm(b.log.end())
 				b.Start(0)
 				err := b.CaughtUp(b.log.end(), soon())
@@ -201,8 +203,8 @@ func TestABadRecordStopsLoudly(t *testing.T) {
 				if !errors.Is(err, ErrBadRecord) || !errors.As(err, &re) || re.Phy != bad || b.Err() != err {
 					t.Fatalf("got %v, want it at %d", err, bad)
 				}
-				if told != err {
-					t.Fatal("the callback got", told)
+				if reported != err {
+					t.Fatal("the callback got", reported)
 				}
 				if b.LowWater() != bad || b.BehindBytes() != int64(b.log.end()-bad) || !b.Stats().Failed {
 					t.Fatalf("earlier records were not dispatched: %+v", b.Stats())
@@ -216,7 +218,7 @@ func TestABadRecordStopsLoudly(t *testing.T) {
 	}
 }
 
-func TestTheLogMayBeUnreadableForAMoment(t *testing.T) {
+func TestTransientReadErrorIsRetried(t *testing.T) {
 	b := begin(t, 1, nil)
 	b.log.cold.Store(true)
 	b.log.fill(rand.New(rand.NewPCG(4, 4)), 100)
@@ -231,7 +233,7 @@ func TestTheLogMayBeUnreadableForAMoment(t *testing.T) {
 	b.mustCatchUp(t, b.log.end())
 }
 
-func TestRemovedFilesArePassedOver(t *testing.T) {
+func TestDeletedFilesAreSkipped(t *testing.T) {
 	for _, cold := range []bool{false, true} {
 		b := begin(t, 1, nil)
 		for range 3000 {
@@ -273,9 +275,9 @@ func TestScheduledRecordsGetTheirTagsFromTheFunction(t *testing.T) {
 }
 
 // A blocked shard blocks the reader after a bounded number of batches, and nothing is lost.
-func TestASlowShardHoldsUpTheReader(t *testing.T) {
+func TestSlowShardBlocksReader(t *testing.T) {
 	b := begin(t, 1, nil)
-	b.witness.hold = make(chan struct{})
+	b.arrivalChecker.hold = make(chan struct{})
 	for range 3 * batchesPerShard * batchRecordsMax {
 		b.log.put(sample{topic: "T"})
 	}
@@ -287,7 +289,7 @@ func TestASlowShardHoldsUpTheReader(t *testing.T) {
 	if s := b.Stats(); s.Records > batchesPerShard*batchRecordsMax || s.LowWater != 0 {
 		t.Fatalf("%+v", s)
 	}
-	close(b.witness.hold)
+	close(b.arrivalChecker.hold)
 	b.mustCatchUp(t, b.log.end())
 	b.log.checkUnits(t, b.store, b.log.end())
 }
@@ -311,13 +313,13 @@ func TestStop(t *testing.T) {
 	})
 	t.Run("gives up at the deadline", func(t *testing.T) {
 		b := begin(t, 1, nil)
-		b.witness.hold = make(chan struct{})
+		b.arrivalChecker.hold = make(chan struct{})
 		for range 3 * batchesPerShard * batchRecordsMax {
 			b.log.put(sample{topic: "T"})
 		}
 		b.log.confirm(b.log.end())
 		b.Start(0)
-		go func() { <-b.quit; close(b.witness.hold) }() // not before Stop has given up
+		go func() { <-b.quit; close(b.arrivalChecker.hold) }() // not before Stop has given up
 		if b.Stop(time.Now().Add(10 * time.Millisecond)) {
 			t.Fatal("drained?")
 		}

@@ -11,27 +11,28 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
 // running is a store with a dispatcher and a checkpointer.
 type running struct {
-	store      *store.Store
-	dispatcher *Dispatcher
-	keeper     *Keeper
-	witness    *witness
+	store          *store.Store
+	dispatcher     *Dispatcher
+	checkpointer   *Checkpointer
+	arrivalChecker *arrivalChecker
 }
 
-func run(t testing.TB, o storeOptions, shards int, ko KeeperOptions) *running {
+func run(t testing.TB, o storeOptions, shards int, ko CheckpointerOptions) *running {
 	t.Helper()
 	o.keepsOpen = true
-	r := &running{store: openStore(t, o), witness: newWitness(t)}
-	r.witness.gaps = o.gaps
-	r.dispatcher = New(Options{Store: r.store, Shards: shards, Announcer: r.witness, OnError: r.store.SetDispatchError})
-	r.keeper = NewKeeper(r.dispatcher, r.store, ko)
+	r := &running{store: openStore(t, o), arrivalChecker: newArrivalChecker(t)}
+	r.arrivalChecker.gaps = o.gaps
+	r.dispatcher = New(Options{Store: r.store, Shards: shards, Announcer: r.arrivalChecker, OnError: r.store.SetDispatchError})
+	r.checkpointer = NewCheckpointer(r.dispatcher, r.store, ko)
 	report := r.store.Recovery()
 	r.dispatcher.Start(report.RedispatchFrom)
-	r.keeper.Start()
+	r.checkpointer.Start()
 	if err := r.dispatcher.CaughtUp(report.End, soon()); err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +43,7 @@ func run(t testing.TB, o storeOptions, shards int, ko KeeperOptions) *running {
 func (r *running) stop(t testing.TB, clean bool) {
 	t.Helper()
 	drained := r.dispatcher.Stop(soon())
-	err := r.keeper.Stop()
+	err := r.checkpointer.Stop()
 	if clean && (!drained || err != nil) {
 		t.Fatal(drained, err)
 	}
@@ -161,18 +162,16 @@ func checkQueues(t testing.TB, s *store.Store, torn bool) (records int) {
 	return records
 }
 
-// hasty checkpoints as often as possible, so that crashes hit every state.
-func hasty() KeeperOptions {
-	return KeeperOptions{KeeperPace: KeeperPace{Interval: time.Millisecond, LeastPages: 1, ThoroughInterval: 5 * time.Millisecond}}
+// eagerCheckpoints checkpoints as often as possible, so that crashes hit every state.
+func eagerCheckpoints() CheckpointerOptions {
+	return CheckpointerOptions{CheckpointPace: CheckpointPace{Interval: time.Millisecond, LeastPages: 1,
+		ThoroughInterval: 5 * time.Millisecond}}
 }
 
 // After repeated kills and power cuts during sends, the queues match the log. No acknowledged
 // message is lost, except by a power cut in ASYNC_FLUSH.
 func TestQueuesSurviveCrashes(t *testing.T) {
-	rounds := 12
-	if testing.Short() {
-		rounds = 4
-	}
+	rounds := testutil.Scale(4, 12)
 	for _, shards := range []int{1, 4} {
 		for _, sync := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d shards sync %v", shards, sync), func(t *testing.T) {
@@ -181,7 +180,7 @@ func TestQueuesSurviveCrashes(t *testing.T) {
 				disk := faultfs.New()
 				acked := 0
 				for round := range rounds {
-					r := run(t, storeOptions{fs: disk, sync: sync, gaps: true}, shards, hasty())
+					r := run(t, storeOptions{fs: disk, sync: sync, gaps: true}, shards, eagerCheckpoints())
 					if n := checkQueues(t, r.store, true); n < acked {
 						t.Fatalf("round %d: %d records are left of %d acknowledged ones", round, n, acked)
 					}
@@ -224,7 +223,7 @@ func TestQueuesSurviveCrashes(t *testing.T) {
 					}
 					disk = next
 				}
-				r := run(t, storeOptions{fs: disk, sync: sync, gaps: true}, shards, hasty())
+				r := run(t, storeOptions{fs: disk, sync: sync, gaps: true}, shards, eagerCheckpoints())
 				checkQueues(t, r.store, true)
 				r.stop(t, true)
 			})
@@ -240,7 +239,7 @@ func TestCleanRestart(t *testing.T) {
 	disk := faultfs.New()
 	rnd := rand.New(rand.NewPCG(9, 9))
 	for range 4 {
-		r := run(t, storeOptions{fs: disk}, 4, hasty())
+		r := run(t, storeOptions{fs: disk}, 4, eagerCheckpoints())
 		checkQueues(t, r.store, false)
 		if !r.store.Recovery().Clean {
 			t.Fatal("the start after a clean stop is not clean")
@@ -257,7 +256,7 @@ func TestCleanRestart(t *testing.T) {
 
 func TestSyncFlushShowsNothingThatIsNotSynced(t *testing.T) {
 	for _, shards := range []int{1, 4} {
-		r := run(t, storeOptions{sync: true}, shards, hasty())
+		r := run(t, storeOptions{sync: true}, shards, eagerCheckpoints())
 		rnd := rand.New(rand.NewPCG(3, 3))
 		for range 20 {
 			before := r.dispatcher.LowWater()

@@ -32,8 +32,8 @@ const (
 	scheduled
 )
 
-// routeTable finds routes without allocating and, for runs of one topic, without hashing. It holds no more than the
-// store's own table of queues. Only the reader touches it.
+// routeTable finds routes without allocating and, for runs of one topic, without hashing. It holds
+// no more than the store's own table of queues. Only the reader touches it.
 type routeTable struct {
 	store  *store.Store
 	shards int

@@ -22,8 +22,8 @@ type shard struct {
 
 // shardCounters are written by the shard, once per batch, and read by Stats.
 type shardCounters struct {
-	_                                      [cacheLinePad]byte
-	batches, runs, units, retries, refused atomic.Int64
+	_                                       [cacheLinePad]byte
+	batches, runs, units, retries, rejected atomic.Int64
 }
 
 func newShard(d *Dispatcher, index int) *shard {
@@ -40,8 +40,8 @@ func (s *shard) run() {
 			return
 		}
 		s.d.progress.done(s.index)
-		if s.d.keeper != nil {
-			s.d.keeper.dirtied()
+		if s.d.checkpointer != nil {
+			s.d.checkpointer.dirtied()
 		}
 		s.d.lowMoved()
 		s.counters.batches.Add(1)
@@ -63,7 +63,7 @@ func (s *shard) process(b *batch) bool {
 		run := units[:g.count]
 		units = units[g.count:]
 		if err := g.queue.AppendUnits(g.first, run); err != nil {
-			if s.passOver(g, run, err) {
+			if s.dropRejected(g, run, err) {
 				continue
 			}
 			if !s.retry(g, run, err) {
@@ -77,21 +77,21 @@ func (s *shard) process(b *batch) bool {
 	return true
 }
 
-// passOver reports whether units that their queue permanently rejected can be dropped. No CRC
+// dropRejected reports whether units that their queue permanently rejected can be dropped. No CRC
 // covers a record's header, so a recovered record may have an impossible queue offset, which must
 // not prevent startup. For a record written by this process it would be a bug.
-func (s *shard) passOver(g *group, run []store.Unit, err error) bool {
-	if !hopeless(err) || run[len(run)-1].Phy >= s.d.recovered {
+func (s *shard) dropRejected(g *group, run []store.Unit, err error) bool {
+	if !isPermanent(err) || run[len(run)-1].Phy >= s.d.recovered {
 		return false
 	}
-	s.counters.refused.Add(int64(len(run)))
+	s.counters.rejected.Add(int64(len(run)))
 	s.d.logger.Error("skipping records with an invalid queue or offset", "topic", g.queue.Topic(),
 		"queue", int32(g.queue.ID()), "offset", int64(g.first), "records", len(run), "phyOffset", int64(run[0].Phy), "err", err)
 	return true
 }
 
-// hopeless reports whether retrying the append is pointless.
-func hopeless(err error) bool {
+// isPermanent reports whether retrying the append is pointless.
+func isPermanent(err error) bool {
 	return errors.Is(err, store.ErrQueueGap) || errors.Is(err, store.ErrBadTopic) || errors.Is(err, store.ErrShutdown)
 }
 
@@ -106,11 +106,11 @@ func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 	raised := false
 	for {
 		full := diskFull(err)
-		if hopeless(err) || time.Since(since) >= retryTimeMax && !(full && raised) {
+		if isPermanent(err) || time.Since(since) >= retryTimeMax && !(full && raised) {
 			failure := &QueueError{Topic: topic, QueueID: id, First: g.first, Cause: err}
 			if !full {
 				d.fail(failure)
-				d.endNow()
+				d.abort()
 				return false
 			}
 			raised = true

@@ -64,16 +64,17 @@ func testConfig(o storeOptions) *config.Config {
 	return cfg
 }
 
-// place is a location in a log file.
-type place struct {
+// location is a location in a log file.
+type location struct {
 	path string
 	at   int64
 }
 
-// damageablePlaces picks a byte of a body in the first file of the log and the magic of a record in the second one.
-func damageablePlaces(t testing.TB, s *store.Store) []place {
+// corruptionTargets picks a byte of a body in the first file of the log and the magic of a record
+// in the second one.
+func corruptionTargets(t testing.TB, s *store.Store) []location {
 	t.Helper()
-	places := make([]place, 0, 2)
+	locations := make([]location, 0, 2)
 	for file := range 2 {
 		start := message.PhyOffset(int64(file) * s.SegmentBytes())
 		b := make([]byte, 64<<10)
@@ -87,11 +88,11 @@ func damageablePlaces(t testing.TB, s *store.Store) []place {
 			}
 			if nth > 10 && len(v.Body) > 10 {
 				const magic, body = 4, 88
-				places = append(places, place{fmt.Sprintf("/data/commitlog/%020d", start), int64(at) + []int64{body, magic}[file]})
+				locations = append(locations, location{fmt.Sprintf("/data/commitlog/%020d", start), int64(at) + []int64{body, magic}[file]})
 				break
 			}
 			at += int(v.Size)
 		}
 	}
-	return places
+	return locations
 }

@@ -9,10 +9,12 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
-// manyRecords is a log of n small records over the given number of queues, with the properties that a Java client sends.
-func manyRecords(b *begun, n, queues int) {
+// manyRecords is a log of n small records over the given number of queues, with the properties that
+// a Java client sends.
+func manyRecords(b *fixture, n, queues int) {
 	for i := range n {
 		q := i % queues
 		b.log.put(sample{topic: fmt.Sprint("BenchmarkTopic", q/8), queue: message.QueueID(q % 8), tags: "TagA", body: 128, unique: true})
@@ -21,9 +23,9 @@ func manyRecords(b *begun, n, queues int) {
 }
 
 // onDisk is a store in a directory of its own with files of the usual size.
-func onDisk(t testing.TB, shards int) *begun {
+func onDisk(t testing.TB, shards int) *fixture {
 	s := openStore(t, storeOptions{fs: sysio.OS{}, root: t.TempDir(), queueFile: 6_000_000, segment: 64 << 20})
-	b := &begun{log: newMemLog(s), store: s}
+	b := &fixture{log: newMemLog(s), store: s}
 	b.Dispatcher = New(Options{Store: s, Log: b.log, Shards: shards})
 	t.Cleanup(func() { b.Stop(time.Now()) })
 	return b
@@ -32,7 +34,7 @@ func onDisk(t testing.TB, shards int) *begun {
 // The limit is 0.01 allocations per record, including queues, rings, files and batches.
 func TestDispatchAllocatesNothingPerRecord(t *testing.T) {
 	warm, measured := 100_000, 300_000
-	if testing.Short() {
+	if testutil.Scale(true, false) {
 		warm, measured = warm/3, measured/3 // with fewer, the runtime's own allocations would dominate
 	}
 	for _, shards := range []int{1, 4} {

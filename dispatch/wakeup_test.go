@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 // Each round confirms one record and waits for it, so the reader parks constantly and no later Wake
 // can hide a lost one.
 func TestNoWakeUpIsLost(t *testing.T) {
 	rounds := int64(200_000)
-	if testing.Short() {
+	if testutil.Scale(true, false) {
 		rounds /= 20
 	}
 	for _, shards := range []int{1, 4} {

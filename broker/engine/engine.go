@@ -62,7 +62,7 @@ type Engine struct {
 type stages struct {
 	flusher      *flush.Committer
 	dispatcher   *dispatch.Dispatcher
-	checkpointer *dispatch.Keeper
+	checkpointer *dispatch.Checkpointer
 	indexer      *dispatch.Indexer // nil if keys are not indexed
 }
 
@@ -94,10 +94,10 @@ func (e *Engine) newStages(previous *stages) *stages {
 		Store: st, Shards: reputShards(cfg), Announcer: e.opts.Announcer, ScheduleTags: e.levels.TagsCode,
 		OnError: st.SetDispatchError, Logger: logger,
 	})
-	s.checkpointer = dispatch.NewKeeper(s.dispatcher, st, dispatch.KeeperOptions{
-		KeeperPace:  checkpointPace(cfg),
-		DistanceMax: min(checkpointDistanceMax, checkpointDistanceFiles*cfg.MappedFileSizeCommitLog),
-		Logger:      logger,
+	s.checkpointer = dispatch.NewCheckpointer(s.dispatcher, st, dispatch.CheckpointerOptions{
+		CheckpointPace: checkpointPace(cfg),
+		DistanceMax:    min(checkpointDistanceMax, checkpointDistanceFiles*cfg.MappedFileSizeCommitLog),
+		Logger:         logger,
 	})
 	if x := st.Index(); x != nil && x.Writes() {
 		var index dispatch.KeyIndex = x

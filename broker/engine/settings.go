@@ -50,7 +50,7 @@ func flushPace(c *config.Config) flush.Pace {
 		ThoroughInterval: time.Duration(c.FlushCommitLogThoroughInterval) * time.Millisecond}
 }
 
-func checkpointPace(c *config.Config) dispatch.KeeperPace {
-	return dispatch.KeeperPace{Interval: time.Duration(c.FlushIntervalConsumeQueue) * time.Millisecond, LeastPages: c.FlushConsumeQueueLeastPages,
+func checkpointPace(c *config.Config) dispatch.CheckpointPace {
+	return dispatch.CheckpointPace{Interval: time.Duration(c.FlushIntervalConsumeQueue) * time.Millisecond, LeastPages: c.FlushConsumeQueueLeastPages,
 		ThoroughInterval: time.Duration(c.FlushConsumeQueueThoroughInterval) * time.Millisecond}
 }

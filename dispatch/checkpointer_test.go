@@ -18,7 +18,7 @@ type fakeFiles struct {
 	mu      sync.Mutex
 	did     seen
 	fail    error
-	behind  bool // if false, the whole log counts as durable
+	lag     bool // if false, the whole log counts as durable
 	flushed message.PhyOffset
 	during  func() // runs inside FlushQueues; fixed before Start
 }
@@ -38,7 +38,7 @@ func (f *fakeFiles) seen() seen {
 func (f *fakeFiles) Flushed() message.PhyOffset {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.behind {
+	if f.lag {
 		return f.flushed
 	}
 	return math.MaxInt64
@@ -73,32 +73,34 @@ func (f *fakeFiles) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffs
 	return nil
 }
 
-// keeping returns a checkpointer and a function that simulates dispatching the record at phy.
-func keeping(t *testing.T, files *fakeFiles, opts KeeperOptions) (k *Keeper, arrive func(phy message.PhyOffset)) {
+// startCheckpointer returns a checkpointer and a function that simulates dispatching the record at
+// phy.
+func startCheckpointer(t *testing.T, files *fakeFiles, opts CheckpointerOptions) (k *Checkpointer, arrive func(phy message.PhyOffset)) {
 	d := New(Options{})
-	k = NewKeeper(d, files, opts)
+	k = NewCheckpointer(d, files, opts)
 	d.progress.begin(0)
 	k.Start()
 	t.Cleanup(func() { k.Stop() })
 	return k, func(phy message.PhyOffset) {
-		d.progress.handOut([]*batch{{before: d.LowMark()}}, Mark{Pos: phy + 10, Newest: phy, StoreTime: message.Millis(1000 + phy)})
+		d.progress.submit([]*batch{{before: d.LowMark()}}, Mark{Pos: phy + 10, Newest: phy, StoreTime: message.Millis(1000 + phy)})
 		d.progress.done(0)
 		k.dirtied()
 	}
 }
 
-func originalKeeper() KeeperOptions {
-	return KeeperOptions{KeeperPace: KeeperPace{Interval: time.Second, LeastPages: 2, ThoroughInterval: time.Minute}}
+func defaultCheckpointOptions() CheckpointerOptions {
+	return CheckpointerOptions{CheckpointPace: CheckpointPace{Interval: time.Second, LeastPages: 2, ThoroughInterval: time.Minute}}
 }
 
-func TestKeeperSyncsAsTheOriginalDoes(t *testing.T) {
+func TestCheckpointerFollowsApacheSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
-		_, arrive := keeping(t, files, originalKeeper())
+		_, arrive := startCheckpointer(t, files, defaultCheckpointOptions())
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		if len(files.seen().flushes) != 1 || files.seen().flushes[0] != 0 || len(files.seen().saves) != 1 || files.seen().saves[0] != 0 || files.seen().times[0] != 1000 {
+		if len(files.seen().flushes) != 1 || files.seen().flushes[0] != 0 || len(files.seen().saves) != 1 ||
+			files.seen().saves[0] != 0 || files.seen().times[0] != 1000 {
 			t.Fatalf("the first pass is thorough: %+v", files.seen())
 		}
 		for i := range 59 { // each arrives just after a pass
@@ -118,10 +120,10 @@ func TestKeeperSyncsAsTheOriginalDoes(t *testing.T) {
 	})
 }
 
-func TestKeeperIsIdleWhileNothingIsUnsynced(t *testing.T) {
+func TestCheckpointerIsIdleWhileNothingIsUnsynced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
-		k, arrive := keeping(t, files, originalKeeper())
+		k, arrive := startCheckpointer(t, files, defaultCheckpointOptions())
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait() // a pass that is due at this instant comes first
@@ -153,7 +155,7 @@ func TestCheckpointNeverPassesWhatWasDispatchedBeforeTheSync(t *testing.T) {
 			files.during = nil
 			arrive(10)
 		}
-		_, arrive = keeping(t, files, originalKeeper())
+		_, arrive = startCheckpointer(t, files, defaultCheckpointOptions())
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -171,8 +173,8 @@ func TestCheckpointNeverPassesWhatWasDispatchedBeforeTheSync(t *testing.T) {
 // Recovery trusts the log before the checkpoint, so that part must be durable.
 func TestCheckpointWaitsForTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		files := &fakeFiles{behind: true}
-		k, arrive := keeping(t, files, originalKeeper())
+		files := &fakeFiles{lag: true}
+		k, arrive := startCheckpointer(t, files, defaultCheckpointOptions())
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -199,10 +201,10 @@ func TestCheckpointWaitsForTheLog(t *testing.T) {
 	})
 }
 
-func TestKeeperStopIsThorough(t *testing.T) {
+func TestCheckpointerStopIsThorough(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
-		k, arrive := keeping(t, files, originalKeeper())
+		k, arrive := startCheckpointer(t, files, defaultCheckpointOptions())
 		arrive(0)
 		arrive(10)
 		if err := k.Stop(); err != nil {
@@ -217,12 +219,12 @@ func TestKeeperStopIsThorough(t *testing.T) {
 	})
 }
 
-func TestKeeperLimitsTheDistanceToTheCheckpoint(t *testing.T) {
+func TestCheckpointerLimitsTheDistanceToTheCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
-		opts := originalKeeper()
+		opts := defaultCheckpointOptions()
 		opts.DistanceMax = 1000
-		_, arrive := keeping(t, files, opts)
+		_, arrive := startCheckpointer(t, files, opts)
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait() // a pass that is due at this instant comes first
@@ -241,7 +243,7 @@ func TestKeeperLimitsTheDistanceToTheCheckpoint(t *testing.T) {
 func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
-		k, arrive := keeping(t, files, originalKeeper())
+		k, arrive := startCheckpointer(t, files, defaultCheckpointOptions())
 		arrive(0)
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -261,10 +263,10 @@ func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 	})
 }
 
-func TestKeeperWithoutARecordLeavesTheCheckpointAlone(t *testing.T) {
+func TestCheckpointerWithoutARecordLeavesTheCheckpointAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files := &fakeFiles{}
-		k, _ := keeping(t, files, originalKeeper())
+		k, _ := startCheckpointer(t, files, defaultCheckpointOptions())
 		time.Sleep(time.Hour)
 		if err := k.Stop(); err != nil || len(files.seen().saves) != 0 {
 			t.Fatalf("%v %+v", err, files.seen())
