@@ -66,12 +66,12 @@ func TestACallGoesToTheClientAndBack(t *testing.T) {
 			t.Errorf("%d %s %s", cmd.Code, cmd.Remark, cmd.Body)
 		}
 		<-done
-		consumer.conn.Close()
+		consumer.Close()
 		waitUntil(t, func() bool { return b.Stats().ClientConnections == 0 })
 		if cmd := admin.call(wire.RequestGetConsumerRunningInfo, header, nil); cmd.Code != 1 {
 			t.Errorf("of a client that is gone: %d %s", cmd.Code, cmd.Remark)
 		}
-		if s := b.relay.Stats(); s.Waiting != 0 {
+		if s := b.Stats().Relay; s.Waiting != 0 {
 			t.Errorf("%+v", s)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
@@ -161,7 +162,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 		queueID message.QueueID
 	}{
 		"delayed": {"DELAY\x0118\x02", 0, []byte(message.ScheduleTopic), 17},
-		"half":    {"TRAN_MSG\x01true\x02PGROUP\x01p\x02", message.SysFlagTransactionPrepared, halfTopic, 0},
+		"half":    {"TRAN_MSG\x01true\x02PGROUP\x01p\x02", message.SysFlagTransactionPrepared, []byte(topics.HalfTopic), 0},
 	} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", name, enc), func(t *testing.T) {
@@ -210,47 +211,4 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 			})
 		}
 	}
-}
-
-// The parts of the send path, function by function.
-func TestSendPathFunctionsAllocateNothing(t *testing.T) {
-	b := startBroker(t, sysio.OS{}, t.TempDir(), oneFile())
-	dial(t, b.addr, wire.EncodingJSON).makeTopic("Func", 4)
-	properties := "UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02"
-	for name, text := range map[string]string{"as Java sends": properties, "without UNIQ_KEY": "TAGS\x01TagA\x02", "to rewrite": properties + "CLUSTER\x01x\x02", "none": "",
-		"delayed": properties + "DELAY\x0118\x02", "half": properties + "TRAN_MSG\x01true\x02PGROUP\x01p\x02"} {
-		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
-			h := sendHeader("Func", 1, text)
-			if name == "half" {
-				h.SysFlag = message.SysFlagTransactionPrepared
-			}
-			frame := wire.AppendSendRequestV2(nil, enc, 1, 0, h, make([]byte, 128))[4:]
-			var d wire.Decoder
-			var cmd wire.Command
-			var turn sendTurn
-			turn.uniqIDs = b.newUniqIDs()
-			var out []byte
-			host := message.HostOf(b.server.Addrs()[0])
-			from := sender{host: &host, opaque: 1, enc: enc}
-			got := testing.AllocsPerRun(1000, func() {
-				if err := d.Decode(frame, &cmd); err != nil {
-					t.Fatal(err)
-				}
-				if how, r := b.admitSend(&turn, &cmd, &from); how != admitted {
-					t.Fatal(r)
-				}
-				b.announce(b.store.Append(turn.messages))
-				out = b.appendSendAnswer(out[:0], &turn, &turn.pending[0], wire.ResponseSuccess)
-				turn.reset()
-			})
-			if got != 0 {
-				t.Errorf("%s, %v: %v allocations a send", name, enc, got)
-			}
-		}
-	}
-	var p sendProperties
-	if got := testing.AllocsPerRun(1000, func() { p.scan([]byte(properties)) }); got > 1 { // the conversion in this line
-		t.Errorf("scan: %v allocations", got)
-	}
-	waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
 }

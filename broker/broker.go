@@ -1,71 +1,46 @@
-// Package broker serves producers and consumers: the send path, the pull path with long polling, and the tables behind
-// them. It puts store, flush, dispatch and netio together; its sub-packages hold one subject each.
+// Package broker assembles a broker from its sub-packages, and starts and stops them in order. It
+// serves no requests itself.
 //
-// # Where to look
+//	remoting   the Remoting front end, where every request arrives
+//	produce    validates, routes and appends messages
+//	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
+//	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
+//	delay, transaction                             background services that append messages
+//	topics, groups, offsets, clients, locks, stats the tables
 //
-//	handler.go      every request arrives here, on its event loop
-//	send.go         the send path from header to append and answer (sendcheck.go: what is refused, sendproperties.go)
-//	syncanswers.go  SYNC_FLUSH: answers that wait for the flusher
-//	pull.go         the pull path (holds.go and longpoll: pulls that wait; coldread.go: pulls that need the disk)
-//	internalsend.go records that the broker makes itself
-//	controlpool.go  everything else, on control workers (package control has the processors)
-//	broker.go       construction, start and stop
-//
-// # Goroutines
-//
-// Event loops (netio) run sends and pulls; control workers run the rest; cold readers run pulls that need the disk; one
-// goroutine keeps time (expiry, persisting). The flusher and the dispatcher's goroutines call back into Flushed and
-// into the long-poll table and only post to mailboxes.
-//
-// # Lock order
-//
-// The table locks of topics, groups, clients and offsets, then store's append lock, then a stripe of longpoll, then a
-// mailbox. None is held while another package's callback runs, besides what those packages document themselves.
+// Lock order: the tables, then the store's append lock, then a longpoll stripe, then a mailbox. No
+// lock is held during a callback into another package, unless its package documents it.
 package broker
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/netip"
-	"os"
 	"path/filepath"
-	"sync/atomic"
 	"time"
 
 	"peregrine/broker/clients"
 	"peregrine/broker/delay"
 	"peregrine/broker/engine"
-	"peregrine/broker/filter"
+	"peregrine/broker/fetch"
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
+	"peregrine/broker/produce"
+	"peregrine/broker/remoting"
 	"peregrine/broker/remoting/processor"
-	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
-
-// Nameserver is the name-server role of this process.
-type Nameserver interface {
-	// Process answers one request. conn identifies the connection it came on; it is comparable.
-	Process(cmd *wire.Command, conn any, remote netip.AddrPort) wire.Reply
-	// ConnClosed says that a connection that may have registered a broker is gone.
-	ConnClosed(conn any)
-	// Scan drops brokers that have been silent for too long.
-	Scan(now time.Time)
-}
 
 // Options are what a Broker is made of.
 type Options struct {
@@ -73,10 +48,10 @@ type Options struct {
 	ConfigFile string // the broker.conf that changes are written to; "": there is none
 	FS         sysio.FS
 	Store      *store.Store
-	Nameserver Nameserver       // nil: this process has no name-server role
-	Registrar  topics.Registrar // told of every change of the topic table; may be nil
-	Addr       string           // host:port that clients are told
-	StoreHost  netip.AddrPort   // the same as numbers, for records and message ids
+	Nameserver remoting.Nameserver // nil: this process has no name-server role
+	Registrar  topics.Registrar    // told of every change of the topic table; may be nil
+	Addr       string              // host:port that clients are told
+	StoreHost  netip.AddrPort      // the same as numbers, for records and message ids
 	Logger     *slog.Logger
 	// Fatal is called once, from any goroutine, when the broker cannot go on: a sync failed, or the network engine ended.
 	Fatal func(error)
@@ -84,107 +59,76 @@ type Options struct {
 
 // Broker is one broker. New opens its tables, Recover brings the queues up to the log, Start opens the ports, Stop ends it.
 type Broker struct {
-	cfg    *config.Config // as of the start: for keys that stay
-	live   *config.Live
-	set    atomic.Pointer[settings] // what can change at run time
-	file   string                   // Options.ConfigFile
-	fs     sysio.FS
-	addr   string // that clients are told
-	logger *slog.Logger
-	fatal  func(error)
+	cfg       *config.Config // as of the start, for keys that cannot change
+	live      *config.Live
+	file      string // Options.ConfigFile
+	fs        sysio.FS
+	addr      string
+	storeHost message.Host
+	logger    *slog.Logger
+	fatal     func(error)
+	bootTime  message.Millis
 
-	store  *store.Store
-	engine *engine.Engine
-	gate   *engine.Gate
-	server *netio.Server
-	roles  []role // by netio.Conn.Listener
+	topics  *topics.Table
+	groups  *groups.Table
+	clients *clients.Registry
+	offsets *offsets.Table
+	pulled  *offsets.Positions
+	locks   *locks.Table
+	polls   *longpoll.Table
+	stats   *stats.Table
+	losses  *losses
 
-	topics       *topics.Table
-	groups       *groups.Table
-	clients      *clients.Registry
-	offsets      *offsets.Table
-	locks        *locks.Table
-	relay        *relay.Table
-	stats        *stats.Table
-	pulled       *offsets.Positions // where each group's next pull begins
-	losses       *losses
+	store        *store.Store
+	engine       *engine.Engine
+	produce      *produce.Service
+	fetch        *fetch.Service
 	delays       *delay.Service
-	retries      processor.Retries
 	transactions *transaction.Service
-	filters      *filter.Cache
-	polls        *longpoll.Table
-	namesrv      Nameserver
+	namesrv      remoting.Nameserver
+	server       *remoting.Server // nil until Start
 
-	control    *controlPool
-	cold       *coldReaders
-	processors map[wire.RequestCode]processor.Processor
-	rates      *processor.Rates
-	loops      []*loopState
 	stopTimers chan struct{}
 	timersDone chan struct{}
-
-	// Fixed by New; read on the hot path.
-	dispatchLagMax int64
-	storeHost      message.Host
-
-	stopping atomic.Bool // sends are refused
-
-	brokerPuts, brokerGets *stats.Item
-	userPuts, userGets     *stats.Item // system topics left out
-	slow                   slowCounters
-	made                   madeCounters
-
-	bootTime   message.Millis
-	panics     atomic.Uint64
-	coldErrors atomic.Uint64
-
-	repliesFailed atomic.Uint64
 }
+
+func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }
 
 // New opens the state files and builds everything that needs no port. Nothing on disk is changed.
 func New(o Options) (*Broker, error) {
 	cfg := o.Config.Get()
 	b := &Broker{
-		cfg: cfg, live: o.Config, file: o.ConfigFile, fs: o.FS, addr: o.Addr, logger: o.Logger, fatal: o.Fatal, store: o.Store, namesrv: o.Nameserver, filters: filter.NewCache(),
+		cfg: cfg, live: o.Config, file: o.ConfigFile, fs: o.FS, addr: o.Addr, logger: o.Logger, fatal: o.Fatal, store: o.Store,
+		namesrv:    o.Nameserver,
 		stopTimers: make(chan struct{}), timersDone: make(chan struct{}), bootTime: now(),
-		dispatchLagMax: cfg.DispatchLagMaxBytes,
-		storeHost:      message.HostOf(o.StoreHost),
+		storeHost: message.HostOf(o.StoreHost),
 	}
 	physical, err := sysio.PhysicalMemory()
 	if err != nil {
 		return nil, fmt.Errorf("asking for the size of the memory: %w", err)
 	}
-	b.set.Store(settingsOf(cfg, uint64(physical)))
 	if err := b.openTables(o); err != nil {
 		return nil, err
 	}
 	if b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal, Logger: b.logger}); err != nil {
 		return nil, err
 	}
-	b.gate = b.engine.Gate()
+	b.produce = produce.New(produce.Options{
+		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
+		StoreHost: b.storeHost,
+	})
+	b.fetch = fetch.New(fetch.Options{
+		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
+		Polls: b.polls, Stats: b.stats, MemoryBytes: physical,
+	})
+	b.transactions = b.buildTransactions()
 	if err := b.openDelays(); err != nil {
 		return nil, err
 	}
 	b.losses = newLosses(b.offsets, b.logger)
 	b.store.OnTrim(b.losses.trimmed)
-	b.polls = longpoll.New(b.wakeHeld)
-	b.live.Watch(func(cfg *config.Config) { b.configure(cfg, uint64(physical)) })
+	b.live.Watch(b.configure)
 	return b, nil
-}
-
-// automatic is a configured count, or what stands for 0.
-func automatic(configured, otherwise int) int {
-	if configured > 0 {
-		return configured
-	}
-	return otherwise
-}
-
-func boolText(v bool) string {
-	if v {
-		return "true"
-	}
-	return "false"
 }
 
 func (b *Broker) openTables(o Options) (err error) {
@@ -207,28 +151,24 @@ func (b *Broker) openTables(o Options) (err error) {
 	if b.offsets, err = offsets.Open(offsets.Options{FS: o.FS, Path: filepath.Join(dir, "consumerOffset.json"), Logger: b.logger, Now: now}); err != nil {
 		return err
 	}
-	b.relay = relay.New(pusher{b})
 	b.stats = stats.New(now())
-	b.brokerPuts = b.stats.Item(stats.BrokerPutNums, []byte(cfg.BrokerClusterName))
-	b.brokerGets = b.stats.Item(stats.BrokerGetNums, []byte(cfg.BrokerClusterName))
-	b.userPuts = b.stats.Item(stats.UserPutNums, []byte(cfg.BrokerClusterName))
-	b.userGets = b.stats.Item(stats.UserGetNums, []byte(cfg.BrokerClusterName))
+	b.polls = longpoll.New()
 	b.pulled = offsets.NewPositions()
 	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose})
 	b.clients = clients.NewRegistry(clients.Options{
 		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
 		Notify: func(group string) bool {
 			g := b.groups.Find(group)
-			return b.set.Load().NotifyConsumerIdsChangedEnable && g != nil && g.Config().NotifyConsumerIDsChangedEnable
+			return b.live.Get().NotifyConsumerIdsChangedEnable && g != nil && g.Config().NotifyConsumerIDsChangedEnable
 		},
-		Resubscribed: b.wakeAllPulls,
+		Resubscribed: func(topic string) { b.fetch.WakeTopic(topic) },
 	})
 	return nil
 }
 
 func (b *Broker) openDelays() (err error) {
 	b.delays, err = delay.Open(delay.Options{FS: b.fs, Path: filepath.Join(b.configDir(), "delayOffset.json"), Store: b.store,
-		Appender: internalSender{b}, Levels: b.engine.DelayLevels(), PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
+		Appender: b.produce, Levels: b.engine.DelayLevels(), PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
 		VersionStep: b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now, Crashed: !b.store.Recovery().Clean})
 	return err
 }
@@ -279,59 +219,27 @@ func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDi
 
 // Start opens the ports. addrs are the addresses to listen on, by role: broker, fast, name server; an empty one is left out.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
-	var addrs []string
-	for _, l := range []struct {
-		addr string
-		role role
-	}{{broker, roleBroker}, {fast, roleFast}, {nameserver, roleNamesrv}} {
-		if l.addr != "" {
-			addrs = append(addrs, l.addr)
-			b.roles = append(b.roles, l.role)
-		}
-	}
-	server, err := netio.New(netio.Options{
-		Addrs: addrs, EventLoops: b.eventLoops(), Handler: handler{b}, Logger: b.logger,
-		Limits: netio.Limits{Connections: b.cfg.MaxConnections, OutboundSoftBytes: int(b.cfg.OutboundSoftBytes), OutboundHardBytes: int(b.cfg.OutboundHardBytes),
-			IdleTimeout: time.Duration(b.cfg.ServerChannelMaxIdleTimeSeconds) * time.Second},
+	server, err := remoting.New(remoting.Options{
+		Deps: processor.Deps{
+			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
+			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
+			Addr: b.addr, Boot: b.bootTime, Logger: b.logger,
+		},
+		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
+		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal,
 	})
 	if err != nil {
 		return err
 	}
 	b.server = server
-	for i := range server.Loops() {
-		ls := &loopState{loop: server.Loop(i)}
-		ls.send.uniqIDs = b.newUniqIDs()
-		server.Loop(i).State = ls
-		b.loops = append(b.loops, ls)
-	}
-	b.gate.Subscribe(b.flushed)
-	b.rates = processor.NewRates(b.rateCounters)
-	b.transactions = b.buildTransactions()
-	b.processors = processor.Processors(processor.Deps{
-		Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets,
-		Locks: b.locks, Relay: b.relay, Stats: b.stats, Pulled: b.pulled, WakePulls: b.wakePulls, Rates: b.rates,
-		Delays: b.delays, Sender: internalSender{b}, Retries: &b.retries, Transactions: b.transactions,
-		Addr: b.addr, Dispatched: b.Dispatched, IndexBehind: b.engine.IndexLag, MemoryWindow: func() int64 { return int64(b.set.Load().memoryWindow) }, Boot: b.bootTime,
-		Logger: b.logger, Now: now,
-	})
-	b.control = startControlPool(b, automatic(b.cfg.ControlWorkers, controlWorkersAuto))
-	b.cold = startColdReaders(b, automatic(b.cfg.ColdReaders, coldReadersAuto))
 	b.transactions.Recover()
 	if err := server.Start(ctx); err != nil {
-		b.control.stop()
-		b.cold.stop()
 		b.server = nil // Stop has nothing more to end than what Recover began
 		return err
 	}
 	b.delays.Start()
 	b.transactions.Start()
 	go b.keepTime()
-	go func() {
-		<-server.Done()
-		if err := server.Err(); err != nil {
-			b.fatal(err)
-		}
-	}()
 	return nil
 }
 
@@ -340,12 +248,8 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	deadline := time.Now().Add(drain)
 	if b.server != nil {
-		b.stopping.Store(true)
-		b.relay.Stop() // nobody waits for a client any more
-		b.server.Shutdown(drain, func() bool { return b.server.Stats().InFlight == 0 && b.waitingForSync() == 0 })
-		b.control.stop()
-		b.relay.Stop()
-		b.cold.stop()
+		b.produce.Shutdown()
+		b.server.Stop(drain)
 		b.delays.Stop()
 		if err := b.transactions.Stop(); err != nil {
 			b.logger.Warn("ended transactions will be checked once more", "err", err)
@@ -364,7 +268,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 	cfg := b.live.Get()
 	return transaction.New(transaction.Options{
 		Settings: transactionSettings(cfg),
-		Store:    b.store, Log: internalSender{b}, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
+		Store:    b.store, Log: b.produce, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, refusal := b.topics.CreateDiscardTopic()
 			return refusal
@@ -388,7 +292,7 @@ func (b *Broker) keepTime() {
 		case <-b.stopTimers:
 			return
 		case <-sample.C:
-			b.rates.Sample(now())
+			b.server.SampleRates()
 			b.stats.Sample(now())
 		case t := <-scan.C:
 			b.clients.Scan(now())
@@ -409,26 +313,6 @@ func (b *Broker) persist() {
 	}
 }
 
-// flushed is called by the flusher after each sync: it tells the loops whose answers wait and lets the dispatcher go on.
-func (b *Broker) flushed(upTo message.PhyOffset) {
-	for i, ls := range b.loops {
-		if ls.answers.waiting.Load() > 0 {
-			b.server.Post(i, netio.Mail{Kind: netio.MailFlushed, Pos: int64(upTo)})
-		}
-	}
-}
-
-// eventLoops is peregrine.eventLoops; automatic is half of the CPUs: the other half is for dispatch, syncs and the kernel.
-func (b *Broker) eventLoops() int { return cmp.Or(b.cfg.EventLoops, max(1, sysio.CPUCount()/2)) }
-
-// waitingForSync is how many sends of all loops wait for the flusher.
-func (b *Broker) waitingForSync() (n int64) {
-	for _, ls := range b.loops {
-		n += ls.answers.waiting.Load()
-	}
-	return n
-}
-
 // announcer passes on what dispatch made visible.
 type announcer struct{ *Broker }
 
@@ -437,30 +321,4 @@ func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []st
 	if q.Topic() == message.ScheduleTopic {
 		a.delays.Arrived(q.ID())
 	}
-}
-
-// wakeHeld posts an arrival to the loop of a held pull.
-func (b *Broker) wakeHeld(h *longpoll.Held) {
-	p := h.Owner.(*heldPull)
-	b.server.Post(int(p.request.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: p.request.ref, Held: p})
-}
-
-func (b *Broker) newUniqIDs() message.UniqIDGen {
-	return message.NewUniqIDGen(b.storeHost, os.Getpid(), rand.Uint32())
-}
-
-// pusher sends requests of the broker's own to clients.
-type pusher struct{ *Broker }
-
-func (p pusher) Push(ref netio.ConnRef, frame []byte) bool {
-	buf := netio.GetBuffer(len(frame))
-	buf.B = append(buf.B, frame...)
-	return p.server.Post(int(ref.Loop), netio.Mail{Kind: netio.MailAnswer, Ref: ref, Buf: buf})
-}
-
-// closeOrder asks a loop to close a connection.
-type closeOrder struct{ reason error }
-
-func (p pusher) Close(ref netio.ConnRef, reason string) {
-	p.server.Post(int(ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: ref, Held: &closeOrder{errors.New(reason)}})
 }

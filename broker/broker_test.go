@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/remoting/processor"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -219,13 +220,13 @@ func TestEveryCodeAnswers(t *testing.T) {
 			case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestPullMessage, wire.RequestLitePullMessage,
 				wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
 			default:
-				if b.processors[row.Code] == nil {
+				if processor.Processors(processor.Deps{})[row.Code] == nil {
 					t.Errorf("%s is in the table of served codes but has no processor", row.Name)
 				}
 			}
 		}
 	}
-	for code := range b.processors {
+	for code := range processor.Processors(processor.Deps{}) {
 		if !served[code] {
 			t.Errorf("code %d has a processor but is not in the table of served codes", code)
 		}
@@ -339,7 +340,7 @@ func TestHeldPullWakesAndExpires(t *testing.T) {
 			t.Errorf("answered after %v", took)
 		}
 		h.SuspendTimeoutMillis = 20000
-		c.write(wire.AppendPullRequest(nil, c.enc, wire.RequestPullMessage, c.next(), h))
+		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), h))
 		waitUntil(t, func() bool { return b.polls.Held() > 0 }) // the pull is on its way through a socket
 		producer.mustSend(sendHeader("Held", 0, "TAGS\x01No\x02"), []byte("no"))
 		producer.mustSend(sendHeader("Held", 0, "TAGS\x01Want\x02"), []byte("yes"))
@@ -348,9 +349,9 @@ func TestHeldPullWakesAndExpires(t *testing.T) {
 			t.Errorf("code %d, %d records", cmd.Code, len(got))
 		}
 		// A connection that closes takes its held pulls along.
-		c.write(wire.AppendPullRequest(nil, c.enc, wire.RequestPullMessage, c.next(), pullHeaderAt(h, 3)))
+		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), pullHeaderAt(h, 3)))
 		waitUntil(t, func() bool { return b.polls.Held() > 0 })
-		c.conn.Close()
+		c.Close()
 		waitUntil(t, func() bool { return b.polls.Held() == 0 })
 	})
 }

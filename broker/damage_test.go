@@ -129,7 +129,7 @@ func edit(t *testing.T, fsys sysio.FS, path string, at int64, n int, change func
 }
 
 // expect pulls queue 0 of a topic from its start to its end: exactly these bodies.
-func (c *client) expect(topic string, bodies []string) {
+func (c *testClient) expect(topic string, bodies []string) {
 	c.t.Helper()
 	var got []string
 	for from := int64(0); ; {

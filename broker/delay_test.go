@@ -52,13 +52,13 @@ func TestADelayedSendComesLater(t *testing.T) {
 }
 
 // first waits for the first record of a queue.
-func (c *client) first(topic string, queueID int32) message.View {
+func (c *testClient) first(topic string, queueID int32) message.View {
 	c.t.Helper()
 	return c.at(topic, queueID, 0)
 }
 
 // at waits for the record at an offset of a queue.
-func (c *client) at(topic string, queueID int32, offset int64) message.View {
+func (c *testClient) at(topic string, queueID int32, offset int64) message.View {
 	c.t.Helper()
 	for deadline := time.Now().Add(waitMax); time.Now().Before(deadline); {
 		h := pullHeader(topic, queueID, offset, "*")
@@ -130,7 +130,7 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 	if v := c.first("%DLQ%Orderly", 0); string(v.Body) != "0" {
 		t.Errorf("%q", v.Body)
 	}
-	if n := b.retries.DeadLetters.Load(); n != 2 {
+	if n := b.Stats().DeadLetters; n != 2 {
 		t.Errorf("%d dead letters counted", n)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"peregrine/broker/fetch"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
@@ -55,7 +56,7 @@ func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
 		if got != expected || answer.Opaque != request.Opaque {
 			t.Errorf("%s, code %d:\n got %s\nwant %s", e.Client, e.Code, got, expected)
 		}
-		c.conn.Close()
+		c.Close()
 		b.stop()
 	}
 }
@@ -72,14 +73,14 @@ func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
 	requester := dial(t, b.addr, wire.EncodingJSON)
 	requester.request(wire.RequestHeartBeat, fmt.Appendf(nil, `{"clientID":%q,"producerDataSet":[{"groupName":"p"}]}`, properties.Get(message.PropertyReplyToClient)))
 	go func() {
-		if pushed, err := requester.tryReceive(waitMax); err == nil {
-			_, _ = requester.conn.Write(wire.AppendCommand(nil, &wire.Command{Encoding: wire.EncodingJSON, Opaque: pushed.Opaque, Flag: 1}))
+		if pushed, err := requester.ReadCommand(waitMax); err == nil {
+			_ = requester.WriteRaw(wire.AppendCommand(nil, &wire.Command{Encoding: wire.EncodingJSON, Opaque: pushed.Opaque, Flag: 1}), 0)
 		}
 	}()
 }
 
 // makeWhatIsPulled makes the topic, the group and the messages of a pull that was answered so.
-func (c *client) makeWhatIsPulled(b *testBroker, request, answer *wire.Command) {
+func (c *testClient) makeWhatIsPulled(b *testBroker, request, answer *wire.Command) {
 	c.t.Helper()
 	var h wire.PullMessageHeader
 	if err := h.Decode(request); err != nil {
@@ -93,7 +94,7 @@ func (c *client) makeWhatIsPulled(b *testBroker, request, answer *wire.Command) 
 	switch status := string(answer.Remark); {
 	case wire.ResponseCode(answer.Code) == wire.ResponseSubscriptionNotLatest:
 		version--
-	case status == statusNames[statusFound]:
+	case status == fetch.StatusFound.String():
 		count = h.QueueOffset + 1
 	case status == "NO_MATCHED_MESSAGE":
 		tag, count = "Other", h.QueueOffset+1

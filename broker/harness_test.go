@@ -1,30 +1,29 @@
 package broker
 
 import (
-	"bufio"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"log/slog"
 	"math/rand/v2"
-	"net"
 	"net/netip"
 	"os"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 
+	"peregrine/broker/internal/brokertest"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 func TestMain(m *testing.M) {
@@ -43,7 +42,7 @@ type testBroker struct {
 	addr  string
 	fatal atomic.Pointer[error]
 	ended bool
-	lines testLines // what it logged
+	lines testutil.Log // what it logged
 	began time.Time
 }
 
@@ -106,116 +105,66 @@ func (l testLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// testLines keeps a broker's warnings.
-type testLines struct {
-	mu   sync.Mutex // guards text
-	text strings.Builder
-}
-
-func (l *testLines) Write(line []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(line)
-}
-
-func (l *testLines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
-}
-
-// client is a raw connection for one goroutine.
-type client struct {
+// testClient is a connection whose errors fail the test. Unlike Conn.Do, it treats an unexpected
+// frame as an error.
+type testClient struct {
+	*client.Conn
 	t      testing.TB
-	conn   net.Conn
-	in     *bufio.Reader
-	enc    wire.Encoding
-	dec    wire.Decoder
-	cmd    wire.Command
-	frame  []byte
-	out    []byte
-	opaque int32
+	opaque int32 // of the last request
 }
 
-func dial(t testing.TB, addr string, enc wire.Encoding) *client {
+func dial(t testing.TB, addr string, enc wire.Encoding) *testClient {
 	t.Helper()
-	conn, err := net.Dial("tcp", addr)
+	conn, err := client.Dial(addr, enc, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	return &client{t: t, conn: conn, in: bufio.NewReaderSize(conn, 256<<10), enc: enc}
+	return &testClient{Conn: conn, t: t}
 }
 
-// tryReceive reads one frame, valid until the next read.
-func (c *client) tryReceive(within time.Duration) (*wire.Command, error) {
-	_ = c.conn.SetReadDeadline(time.Now().Add(within))
-	var prefix [4]byte
-	if _, err := io.ReadFull(c.in, prefix[:]); err != nil {
-		return nil, err
-	}
-	n, err := wire.FrameLength(int32(binary.BigEndian.Uint32(prefix[:])))
-	if err != nil {
-		return nil, err
-	}
-	if cap(c.frame) < n {
-		c.frame = make([]byte, n)
-	}
-	c.frame = c.frame[:n]
-	if _, err := io.ReadFull(c.in, c.frame); err != nil {
-		return nil, err
-	}
-	return &c.cmd, c.dec.Decode(c.frame, &c.cmd)
-}
-
-func (c *client) receive() *wire.Command {
+func (c *testClient) receive() *wire.Command {
 	c.t.Helper()
-	cmd, err := c.tryReceive(20 * time.Second)
+	cmd, err := c.ReadCommand(20 * time.Second)
 	if err != nil {
 		c.t.Fatalf("no answer: %v", err)
 	}
 	return cmd
 }
 
-func (c *client) write(b []byte) {
+func (c *testClient) write(b []byte) {
 	c.t.Helper()
-	if _, err := c.conn.Write(b); err != nil {
+	if err := c.WriteRaw(b, 0); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-func (c *client) next() int32 {
-	c.opaque++
+func (c *testClient) next() int32 {
+	c.opaque = c.NextOpaque()
 	return c.opaque
 }
 
 // call sends a cold request and waits for its answer.
-func (c *client) call(code wire.RequestCode, header any, body []byte) *wire.Command {
+func (c *testClient) call(code wire.RequestCode, header any, body []byte) *wire.Command {
 	c.t.Helper()
-	c.write(wire.AppendRequest(nil, c.enc, code, c.next(), 0, wire.LanguageGo, wire.Version, header, body))
+	c.write(wire.AppendRequest(nil, c.Encoding, code, c.next(), 0, wire.LanguageGo, wire.Version, header, body))
 	cmd := c.receive()
-	if cmd.Opaque != c.opaque || !cmd.IsResponse() || cmd.Encoding != c.enc {
+	if cmd.Opaque != c.opaque || !cmd.IsResponse() || cmd.Encoding != c.Encoding {
 		c.t.Fatalf("request %d: answer with opaque %d instead of %d, response %v, encoding %v", code, cmd.Opaque, c.opaque, cmd.IsResponse(), cmd.Encoding)
 	}
 	return cmd
 }
 
-// sendHeader is a send as the Java client makes it.
-func sendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {
-	return &wire.SendMessageHeader{ProducerGroup: []byte("p"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: 8, QueueID: queueID,
-		BornTimestamp: time.Now().UnixMilli(), Properties: []byte(properties)}
-}
-
 // trySend is send for goroutines that may not end the test.
-func (c *client) trySend(h *wire.SendMessageHeader, body []byte) (*wire.Command, error) {
-	c.out = wire.AppendSendRequestV2(c.out[:0], c.enc, c.next(), 0, h, body)
-	if _, err := c.conn.Write(c.out); err != nil {
+func (c *testClient) trySend(h *wire.SendMessageHeader, body []byte) (*wire.Command, error) {
+	var err error
+	if c.opaque, err = c.WriteRequest(client.Send(h, body), 0); err != nil {
 		return nil, err
 	}
-	return c.tryReceive(20 * time.Second)
+	return c.ReadCommand(20 * time.Second)
 }
 
-func (c *client) send(h *wire.SendMessageHeader, body []byte) *wire.Command {
+func (c *testClient) send(h *wire.SendMessageHeader, body []byte) *wire.Command {
 	c.t.Helper()
 	cmd, err := c.trySend(h, body)
 	if err != nil {
@@ -227,7 +176,7 @@ func (c *client) send(h *wire.SendMessageHeader, body []byte) *wire.Command {
 	return cmd
 }
 
-func (c *client) mustSend(h *wire.SendMessageHeader, body []byte) *wire.Command {
+func (c *testClient) mustSend(h *wire.SendMessageHeader, body []byte) *wire.Command {
 	c.t.Helper()
 	cmd := c.send(h, body)
 	if wire.ResponseCode(cmd.Code) != wire.ResponseSuccess {
@@ -236,15 +185,9 @@ func (c *client) mustSend(h *wire.SendMessageHeader, body []byte) *wire.Command 
 	return cmd
 }
 
-// pullHeader is a pull with an inline subscription, as mqadmin makes it.
-func pullHeader(topic string, queueID int32, offset int64, expression string) *wire.PullMessageHeader {
-	return &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"), Topic: []byte(topic), QueueID: queueID, QueueOffset: offset, MaxMsgNums: 32,
-		SysFlag: wire.PullSysFlagSubscription, Subscription: []byte(expression), ExpressionType: []byte("TAG")}
-}
-
-func (c *client) pull(h *wire.PullMessageHeader) *wire.Command {
+func (c *testClient) pull(h *wire.PullMessageHeader) *wire.Command {
 	c.t.Helper()
-	c.write(wire.AppendPullRequest(nil, c.enc, wire.RequestPullMessage, c.next(), h))
+	c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), h))
 	return c.receive()
 }
 
@@ -267,7 +210,7 @@ func records(t testing.TB, body []byte) []message.View {
 }
 
 // drain pulls a queue from an offset until n messages came.
-func (c *client) drain(topic string, queueID int32, from int64, n int) (bodies []string) {
+func (c *testClient) drain(topic string, queueID int32, from int64, n int) (bodies []string) {
 	c.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
 	for len(bodies) < n {
@@ -296,7 +239,7 @@ func (c *client) drain(topic string, queueID int32, from int64, n int) (bodies [
 }
 
 // makeTopic creates a topic with n queues.
-func (c *client) makeTopic(topic string, n int32) {
+func (c *testClient) makeTopic(topic string, n int32) {
 	c.t.Helper()
 	cmd := c.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102", ReadQueueNums: n, WriteQueueNums: n, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
 	if cmd.Code != 0 {
@@ -315,3 +258,5 @@ func shapes(t *testing.T, run func(t *testing.T, settings ...string)) {
 }
 
 func newRand(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, seed)) }
+
+var sendHeader, pullHeader = brokertest.SendHeader, brokertest.PullHeader

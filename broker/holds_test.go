@@ -32,7 +32,7 @@ func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
 		producer.makeTopic("Held", queues)
 		var next [queues]int64
 		park := func(q int32) {
-			consumer.write(wire.AppendPullRequest(nil, consumer.enc, wire.RequestPullMessage, q, heldPullHeader("Held", q, next[q], "*")))
+			consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, q, heldPullHeader("Held", q, next[q], "*")))
 		}
 		for q := range int32(queues) {
 			park(q)
@@ -80,13 +80,13 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 			c := dial(t, b.addr, wire.EncodingBinary)
 			consumers.Go(func() {
 				for offset := int64(0); offset < int64(each); {
-					if _, err := c.conn.Write(wire.AppendPullRequest(nil, c.enc, wire.RequestPullMessage, c.next(), heldPullHeader("Burst", q, offset, "*"))); err != nil {
+					if err := c.WriteRaw(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), heldPullHeader("Burst", q, offset, "*")), 0); err != nil {
 						t.Error(err)
 						return
 					}
-					cmd, err := c.tryReceive(waitMax)
+					cmd, err := c.ReadCommand(waitMax)
 					if err != nil || cmd.Code != 0 && wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
-						t.Errorf("queue %d at %d: %v, code %d", q, offset, err, c.cmd.Code)
+						t.Errorf("queue %d at %d: %v, response %+v", q, offset, err, cmd)
 						return
 					}
 					before := offset
@@ -195,7 +195,7 @@ func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 		consumer.join("g", "consumer", "T", "old", 1)
 		h := heldPullHeader("T", 1, 0, "")
 		h.ConsumerGroup, h.SysFlag, h.Subscription, h.SubVersion = []byte("g"), wire.PullSysFlagSuspend, nil, 1
-		consumer.write(wire.AppendPullRequest(nil, consumer.enc, wire.RequestPullMessage, 100, h))
+		consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, 100, h))
 		waitUntil(t, func() bool { return b.polls.Held() == 1 })
 		producer.mustSend(sendHeader("T", 1, "TAGS\x01new\x02"), []byte("m"))
 		producer.drain("T", 1, 0, 1)
@@ -239,7 +239,7 @@ func TestAHeldPullIsForbiddenLater(t *testing.T) {
 		consumer := dial(t, b.addr, wire.EncodingJSON)
 		h := heldPullHeader(name, 0, 0, "*")
 		h.ConsumerGroup = []byte(name)
-		consumer.write(wire.AppendPullRequest(nil, consumer.enc, wire.RequestPullMessage, 100, h))
+		consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, 100, h))
 		waitUntil(t, func() bool { return b.polls.Held() == 1 })
 		c.forbid(name)
 		admin.mustSend(sendHeader(name, 0, ""), []byte("m"))

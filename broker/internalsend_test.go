@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -21,7 +20,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		t.Run(mode, func(t *testing.T) {
 			b := startBroker(t, faultfs.New(), "store", mode)
-			s := internalSender{b.Broker}
+			s := b.produce
 			one := internalMessage("Inner", 3, "one")
 			if err := s.Send(&one, true); err != nil {
 				t.Fatal(err)
@@ -52,7 +51,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 // A queue that was deleted a moment ago is no reason to lose what belongs to its topic.
 func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
-	s := internalSender{b.Broker}
+	s := b.produce
 	for i := range 3 {
 		m := internalMessage("Gone", 0, "m")
 		if err := s.Send(&m, true); err != nil || m.QueueOffset != 0 {
@@ -64,21 +63,5 @@ func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
 		if err := b.store.DeleteTopic("Gone"); err != nil {
 			t.Fatal(err)
 		}
-	}
-}
-
-func TestInternalSendTellsWhyItIsRefused(t *testing.T) {
-	b := startBroker(t, faultfs.New(), "store")
-	s := internalSender{b.Broker}
-	m := internalMessage("a/b", 0, "m")
-	var refusal *wire.Error
-	if err := s.Send(&m, true); !errors.As(err, &refusal) || refusal.Code != wire.ResponseMessageIllegal || !errors.Is(m.Err, store.ErrBadTopic) {
-		t.Errorf("a topic that cannot be stored: %v, %v", err, m.Err)
-	}
-	b.dispatchLagMax = -1 << 40
-	m = internalMessage("T", 0, "m")
-	before := b.store.Wrote()
-	if err := s.Send(&m, true); !errors.As(err, &refusal) || refusal.Code != wire.ResponseSystemBusy || b.store.Wrote() != before {
-		t.Errorf("overloaded: %v", err)
 	}
 }

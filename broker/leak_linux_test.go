@@ -65,7 +65,7 @@ func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
 					t.Fatalf("delete: %d %s", cmd.Code, cmd.Remark)
 				}
 			}
-			c.conn.Close()
+			c.Close()
 			if !b.stop() {
 				t.Fatal("the stop was not clean")
 			}

@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
-	"peregrine/netio"
-	"peregrine/wire"
 )
 
 var generator = flag.String("generator", "../bin/peregrine", "the binary whose load generator BenchmarkDispatchCost runs")
@@ -58,31 +56,6 @@ func BenchmarkDispatchCost(b *testing.B) {
 			b.Fail()
 		}
 		fmt.Printf("sends/s, medians, %s : no dispatch = %.0f : %.0f = %.2f, asked for at least %g: %s\n", f.name, with, without, with/without, ratioMin, verdict)
-	}
-}
-
-// BenchmarkPullAssembly is a hot pull of 32 messages from its decoded frame to its answer in the output; the records lie among those of
-// seven other queues.
-func BenchmarkPullAssembly(b *testing.B) {
-	broker := startBroker(b, sysio.OS{}, b.TempDir())
-	c := dial(b, broker.addr, wire.EncodingBinary)
-	c.makeTopic("T", 8)
-	for i := range int32(8 * 32) {
-		c.mustSend(sendHeader("T", i%8, "TAGS\x01TagA\x02"), make([]byte, 128))
-	}
-	c.drain("T", 0, 0, 32)
-	ls, conn := &loopState{}, &netio.Conn{}
-	h, r := pullHeader("T", 0, 0, "TagA"), &pullRequest{enc: wire.EncodingBinary}
-	for b.Loop() {
-		if _, refusal := broker.admitPull(h, &ls.command, r); refusal != nil {
-			b.Fatal(refusal)
-		}
-		found := broker.lookUp(ls, r)
-		if found.messages != 32 || !broker.resident(ls.parts) || !ls.sliceParts(broker.Broker) {
-			b.Fatalf("%+v", found)
-		}
-		conn.Out = conn.Out[:0]
-		broker.answerPull(ls, conn, r, wire.ResponseSuccess, &found)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 		pull := heldPullHeader("T", 0, 0, "*")
 		pull.ConsumerGroup = []byte("g")
 		for i := range int32(3) {
-			gone.write(wire.AppendPullRequest(nil, gone.enc, wire.RequestPullMessage, 100+i, pull))
+			gone.write(wire.AppendPullRequest(nil, gone.Encoding, wire.RequestPullMessage, 100+i, pull))
 		}
 		waitUntil(t, func() bool { return b.polls.Held() == 3 })
 		b.clients.Scan(now())
@@ -38,7 +38,7 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 			t.Errorf("members: %v", ids)
 		}
 		waitUntil(t, func() bool { return b.polls.Held() == 0 })
-		there.write(wire.AppendPullRequest(nil, there.enc, wire.RequestPullMessage, 200, pull))
+		there.write(wire.AppendPullRequest(nil, there.Encoding, wire.RequestPullMessage, 200, pull))
 		waitUntil(t, func() bool { return b.polls.Held() == 1 })
 		producer.mustSend(sendHeader("T", 0, ""), []byte("m"))
 		for {
@@ -53,7 +53,7 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 		}
 		// What the vanished one gets to see, should it come back, is the end of its connection and no message.
 		for {
-			cmd, err := gone.tryReceive(waitMax)
+			cmd, err := gone.ReadCommand(waitMax)
 			if err != nil {
 				break
 			}
@@ -77,7 +77,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 		body := func(id string) []byte {
 			return []byte(`{"clientId":"` + id + `","consumerGroup":"g","mqSet":[` + strings.Join(queues, ",") + `]}`)
 		}
-		lock := func(c *client, id string) int {
+		lock := func(c *testClient, id string) int {
 			cmd := c.call(wire.RequestLockBatchMQ, nil, body(id))
 			if cmd.Code != 0 {
 				t.Fatalf("%d %s", cmd.Code, cmd.Remark)
@@ -92,7 +92,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 				t.Fatalf("two got %d queues of one", n)
 			}
 		}
-		one.conn.Close()
+		one.Close()
 		closed := time.Now()
 		waitUntil(t, func() bool { return lock(two, "two") == 8 })
 		if took := time.Since(closed); took > 10*time.Second {
@@ -151,7 +151,7 @@ func TestEveryLanguageIsServed(t *testing.T) {
 				t.Errorf("%s gets %q", id, got[0])
 			}
 			sent++
-			c.conn.Close()
+			c.Close()
 		}
 	}
 	// A name that is no language at all.

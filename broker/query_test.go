@@ -16,7 +16,7 @@ import (
 )
 
 // query asks for a key and returns code and bodies.
-func (c *client) query(topic, key string, unique bool) (wire.ResponseCode, []string) {
+func (c *testClient) query(topic, key string, unique bool) (wire.ResponseCode, []string) {
 	c.t.Helper()
 	cmd := c.call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique}, nil)
 	var bodies []string

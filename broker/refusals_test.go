@@ -44,7 +44,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		},
 		{
 			name:    "the store is shutting down",
-			provoke: func(b *testBroker, fsys *faultfs.FS) { b.stopping.Store(true) },
+			provoke: func(b *testBroker, fsys *faultfs.FS) { b.produce.Shutdown() },
 			code:    wire.ResponseServiceNotAvailable,
 			says:    []string{"the broker is shutting down"}, silent: []string{"disk", "%"},
 		},

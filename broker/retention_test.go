@@ -91,7 +91,7 @@ func TestColdPullOfDeletedFiles(t *testing.T) {
 		t.Errorf("below the minimum: %d %s", r.Code, r.Remark)
 	}
 	c.drain("Cold", 0, int64(q.Min()), 40-int(q.Min()))
-	if n := b.coldErrors.Load(); n != 0 {
+	if n := b.Stats().ColdErrors; n != 0 {
 		t.Errorf("%d cold pulls failed", n)
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // join makes the connection a member of a consumer group that subscribes one topic.
-func (c *client) join(group, id, topic, expression string, version int) {
+func (c *testClient) join(group, id, topic, expression string, version int) {
 	c.t.Helper()
 	body := fmt.Sprintf(`{"clientID":%q,"consumerDataSet":[{"groupName":%q,"consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",`+
 		`"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":%q,"subString":%q,"tagsSet":[%q],"codeSet":[],"subVersion":%d}]}]}`,
@@ -19,9 +19,9 @@ func (c *client) join(group, id, topic, expression string, version int) {
 }
 
 // request sends a request without a header and reads until its answer: the broker may tell this client something in between.
-func (c *client) request(code wire.RequestCode, body []byte) {
+func (c *testClient) request(code wire.RequestCode, body []byte) {
 	c.t.Helper()
-	c.write(wire.AppendRequest(nil, c.enc, code, c.next(), 0, wire.LanguageJava, wire.Version, nil, body))
+	c.write(wire.AppendRequest(nil, c.Encoding, code, c.next(), 0, wire.LanguageJava, wire.Version, nil, body))
 	for {
 		cmd := c.receive()
 		if !cmd.IsResponse() {
@@ -61,7 +61,7 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	}
 	h := pullHeader("T", 0, 0, "")
 	h.ConsumerGroup, h.SysFlag, h.Subscription = []byte("g"), 0, nil
-	one.write(wire.AppendPullRequest(nil, one.enc, wire.RequestPullMessage, one.next(), h))
+	one.write(wire.AppendPullRequest(nil, one.Encoding, wire.RequestPullMessage, one.next(), h))
 	cmd := one.receive()
 	for !cmd.IsResponse() {
 		cmd = one.receive()
@@ -72,7 +72,7 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	three := dial(t, b.addr, wire.EncodingJSON)
 	three.join("g", "member-3", "U", "*", 3)
 	listed("[{g  3}]")
-	three.conn.Close()
+	three.Close()
 	two.join("g", "member-2", "T", "tag1", 3)
 	waitUntil(t, func() bool { return len(b.GroupStats().Conflicts) == 0 })
 }

@@ -51,9 +51,9 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 
 		gate := faultfs.NewGate()
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})()
-		c.write(wire.AppendSendRequestV2(nil, c.enc, c.next(), 0, sendHeader("Sync", 0, ""), []byte("held")))
+		c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), 0, sendHeader("Sync", 0, ""), []byte("held")))
 		gate.Await(1) // the sync of this send is under way
-		if cmd, err := c.tryReceive(100 * time.Millisecond); err == nil {
+		if cmd, err := c.ReadCommand(100 * time.Millisecond); err == nil {
 			t.Fatalf("answered before the sync ended: code %d", cmd.Code)
 		}
 		if cmd := reader.pull(pullHeader("Sync", 0, 1, "*")); wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
@@ -63,14 +63,14 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 		later := dial(t, b.addr, wire.EncodingJSON)
 		second := faultfs.NewGate()
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: second, Times: 1})()
-		later.write(wire.AppendSendRequestV2(nil, later.enc, later.next(), 0, sendHeader("Sync", 0, ""), []byte("later")))
-		waitUntil(t, func() bool { return b.store.Wrote() > b.store.Flushed() && b.waitingForSync() >= 2 }) // it is on its way through a socket
+		later.write(wire.AppendSendRequestV2(nil, later.Encoding, later.next(), 0, sendHeader("Sync", 0, ""), []byte("later")))
+		waitUntil(t, func() bool { return b.store.Wrote() > b.store.Flushed() && b.server.Stats().WaitingForSync >= 2 }) // it is on its way through a socket
 		gate.Open()
 		if cmd := c.receive(); cmd.Code != 0 {
 			t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
 		}
 		second.Await(1)
-		if cmd, err := later.tryReceive(100 * time.Millisecond); err == nil {
+		if cmd, err := later.ReadCommand(100 * time.Millisecond); err == nil {
 			t.Fatalf("answered by a sync that began too early: code %d", cmd.Code)
 		}
 		second.Open()
@@ -89,7 +89,7 @@ func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 		b := startBroker(t, faultfs.New(), "store", settings...)
 		c, reader := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
 		c.makeTopic("Unwaited", 1)
-		c.write(wire.AppendSendRequestV2(nil, c.enc, 1, wire.FlagOneway, sendHeader("Unwaited", 0, ""), []byte("one-way")))
+		c.write(wire.AppendSendRequestV2(nil, c.Encoding, 1, wire.FlagOneway, sendHeader("Unwaited", 0, ""), []byte("one-way")))
 		if got := fmt.Sprint(reader.drain("Unwaited", 0, 0, 1)); got != "[one-way]" {
 			t.Errorf("got %s", got)
 		}
@@ -177,11 +177,11 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 				all.Go(func() {
 					for i := range each {
 						body := fmt.Sprintf("%d-%d", p, i)
-						c.out = wire.AppendSendRequestV2(c.out[:0], c.enc, c.next(), 0, sendHeader("Cut", int32(p), ""), []byte(body))
-						if _, err := c.conn.Write(c.out); err != nil {
+						frame := wire.AppendSendRequestV2(nil, c.Encoding, c.next(), 0, sendHeader("Cut", int32(p), ""), []byte(body))
+						if err := c.WriteRaw(frame, 0); err != nil {
 							return
 						}
-						cmd, err := c.tryReceive(waitMax)
+						cmd, err := c.ReadCommand(waitMax)
 						if err != nil || cmd.Code != 0 {
 							t.Errorf("send %s: %v", body, err)
 							return

@@ -64,10 +64,10 @@ func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
 		t.Errorf("sent back: %d, want 3", got)
 	}
 	// Plain, Soon, Done, two retries; the reply topic is one of the system's.
-	if got := b.userPuts.Value(); got != 6 {
+	if got := b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); got != 6 {
 		t.Errorf("messages of users: %d, want 6", got)
 	}
-	if all, users := b.brokerPuts.Value(), b.userPuts.Value(); all < users+2+3+1 {
+	if all, users := b.stats.Item(stats.BrokerPutNums, []byte("DefaultCluster")).Value(), b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); all < users+2+3+1 {
 		t.Errorf("all messages: %d, those of users %d", all, users)
 	}
 	info := string(c.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)

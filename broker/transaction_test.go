@@ -17,7 +17,7 @@ import (
 var quickChecks = []string{"transactionTimeOut=300", "transactionCheckInterval=200", "transactionOpBatchInterval=100"}
 
 // transactional is a client that sends half messages and answers checks.
-type transactional struct{ *client }
+type transactional struct{ *testClient }
 
 // begin sends a half message and returns the end that belongs to it.
 func (c transactional) begin(topic string, queueID int32, body string, more string) *wire.EndTransactionRequestHeader {
@@ -40,7 +40,7 @@ func (c transactional) begin(topic string, queueID int32, body string, more stri
 func (c transactional) end(h *wire.EndTransactionRequestHeader, state int32) {
 	c.t.Helper()
 	h.CommitOrRollback = state
-	c.write(wire.AppendRequest(nil, c.enc, wire.RequestEndTransaction, c.next(), wire.FlagOneway, wire.LanguageJava, wire.Version, h, nil))
+	c.write(wire.AppendRequest(nil, c.Encoding, wire.RequestEndTransaction, c.next(), wire.FlagOneway, wire.LanguageJava, wire.Version, h, nil))
 }
 
 func (c transactional) join() {

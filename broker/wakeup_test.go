@@ -34,19 +34,19 @@ func TestNoWakeUpIsLost(t *testing.T) {
 				for i := range rounds {
 					h.QueueOffset = int64(i)
 					pull = wire.AppendPullRequest(pull[:0], wire.EncodingBinary, wire.RequestPullMessage, 1, h)
-					if _, err := consumer.conn.Write(pull); err != nil {
+					if err := consumer.WriteRaw(pull, 0); err != nil {
 						t.Error(err)
 						return
 					}
-					if _, err := producer.conn.Write(send); err != nil {
+					if err := producer.WriteRaw(send, 0); err != nil {
 						t.Error(err)
 						return
 					}
-					if cmd, err := consumer.tryReceive(waitMax); err != nil || cmd.Code != 0 {
-						t.Errorf("queue %d round %d: %v, code %d: lost wake-up", q, i, err, consumer.cmd.Code)
+					if cmd, err := consumer.ReadCommand(waitMax); err != nil || cmd.Code != 0 {
+						t.Errorf("queue %d round %d: %v, response %+v: lost wake-up", q, i, err, cmd)
 						return
 					}
-					if cmd, err := producer.tryReceive(waitMax); err != nil || cmd.Code != 0 {
+					if cmd, err := producer.ReadCommand(waitMax); err != nil || cmd.Code != 0 {
 						t.Errorf("queue %d round %d: send: %v", q, i, err)
 						return
 					}

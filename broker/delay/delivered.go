@@ -33,9 +33,8 @@ func (s *Service) countDelivered() {
 func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
 	from := end
 	for _, l := range s.levels {
-		var unit [1]store.Unit
-		if n, err := l.open().ReadUnits(unit[:], l.next); n == 1 && err == nil && message.Millis(unit[0].Tags) <= s.opts.Now() {
-			from = min(from, unit[0].Phy)
+		if unit, err := l.open().UnitAt(l.next); err == nil && message.Millis(unit.Tags) <= s.opts.Now() {
+			from = min(from, unit.Phy)
 		}
 	}
 	return max(from, message.PhyOffset(s.position.Load()), s.opts.Store.MinPhy())
@@ -127,20 +126,19 @@ func (c *copySearch) look() {
 // isCopyOfNext compares the record in c.copied with the next message of l.
 func (c *copySearch) isCopyOfNext(l *level) bool {
 	q := l.open()
-	var unit [1]store.Unit
 	for l.next < q.Max() {
-		n, err := q.ReadUnits(unit[:], l.next)
-		if n != 1 || err != nil {
+		unit, err := q.UnitAt(l.next)
+		if err != nil {
 			return false
 		}
 		var v message.View
-		c.original, err = q.ReadRecord(c.original[:0], l.next, unit[0], &v)
+		c.original, err = q.ReadRecord(c.original[:0], l.next, unit, &v)
 		var record message.Record
 		deliverable := false
 		if err == nil {
 			record, deliverable = Restore(&v)
 		}
-		if unit[0].IsPreBlank() || errors.Is(err, store.ErrNoRecord) || err == nil && !deliverable {
+		if unit.IsPreBlank() || errors.Is(err, store.ErrNoRecord) || err == nil && !deliverable {
 			l.advance(l.next + 1) // it has no copy
 			continue
 		}

@@ -132,15 +132,9 @@ func (l *level) stretch() (sleep time.Duration, idle bool) {
 	if l.next >= q.Max() {
 		return 0, true
 	}
-	n, hot := q.Units(l.units[:], l.next)
-	if !hot {
-		var err error
-		if n, err = q.ReadUnits(l.units[:], l.next); err != nil {
-			return l.failed(err), false
-		}
-	}
-	for i := range l.units[:n] {
-		u := &l.units[i]
+	c := q.Cursor(l.next, l.next+unitsPerLook, l.units[:], store.Blocking)
+	for c.Next() {
+		u := c.Unit()
 		if !u.IsPreBlank() {
 			due, sleep := l.dueTime(q, l.planned(q, u))
 			if sleep > 0 {
@@ -155,6 +149,9 @@ func (l *level) stretch() (sleep time.Duration, idle bool) {
 		if l.s.stopping() {
 			break
 		}
+	}
+	if err := c.Err(); err != nil {
+		return l.failed(err), false
 	}
 	return 0, false
 }

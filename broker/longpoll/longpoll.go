@@ -38,7 +38,9 @@ type Held struct {
 	Queue  *store.Queue
 	Offset message.QueueOffset // the queue offset that the pull waits for
 	Filter Filter
-	Owner  any // the owner's own record of this pull, handed through untouched
+	// Wake is called once, with no lock held, when the table releases the Held. It must not block.
+	Wake  func(*Held)
+	Owner any // the owner's own record of this pull, handed through untouched
 
 	parked     bool // guarded by the stripe's mutex: still in the table
 	next, prev *Held
@@ -52,7 +54,6 @@ type stripe struct {
 
 // Table holds every parked pull of the broker. All methods may be called from any goroutine.
 type Table struct {
-	wake    func(*Held)
 	held    atomic.Int64 // parked pulls; read by Arrived without a lock
 	woken   atomic.Uint64
 	stripes [stripeCount]stripe
@@ -60,8 +61,8 @@ type Table struct {
 
 // New makes a table. wake is called by Arrived, outside of any lock, once for each Held that it took out; it must not
 // block (it posts to the mailbox of the Held's event loop).
-func New(wake func(*Held)) *Table {
-	t := &Table{wake: wake}
+func New() *Table {
+	t := &Table{}
 	for i := range t.stripes {
 		t.stripes[i].queues = make(map[*store.Queue]*Held)
 	}
@@ -146,7 +147,7 @@ func (t *Table) Arrived(q *store.Queue, first message.QueueOffset, units []store
 		h := taken
 		taken, h.next = h.next, nil
 		t.woken.Add(1)
-		t.wake(h)
+		h.Wake(h)
 	}
 }
 
@@ -163,7 +164,7 @@ func (t *Table) Wake(q *store.Queue) {
 	for h := woken; h != nil; {
 		following := h.next
 		h.next = nil
-		t.wake(h)
+		h.Wake(h)
 		h = following
 	}
 }

@@ -1,6 +1,7 @@
 package transaction
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -364,26 +365,23 @@ func (o *opOrder) doneBelow(progress, begin message.QueueOffset) message.QueueOf
 	return done
 }
 
-// units reads ConsumeQueue entries some at a time.
+// units reads a queue at increasing offsets. Unlike a bare cursor it continues after a gap or an error.
 type units struct {
-	queue *store.Queue
-	have  []store.Unit
-	first message.QueueOffset
-	room  [64]store.Unit
+	queue  *store.Queue
+	cursor store.Cursor
+	buf    [64]store.Unit
 }
 
-// at returns the entry at offset, which is below end.
+// at returns the unit at offset, which is before end.
 func (u *units) at(offset, end message.QueueOffset) (store.Unit, error) {
-	if i := offset - u.first; i < 0 || i >= message.QueueOffset(len(u.have)) {
-		u.have = u.have[:0]
-		n, err := u.queue.ReadUnits(u.room[:min(message.QueueOffset(len(u.room)), end-offset)], offset)
-		if n == 0 && err == nil {
-			err = store.ErrNoRecord
+	c := &u.cursor
+	for offset-c.Offset() <= message.QueueOffset(len(u.buf)) && c.Offset() < offset && c.Next() {
+		if c.Offset() == offset {
+			return *c.Unit(), nil
 		}
-		if n == 0 {
-			return store.Unit{}, err
-		}
-		u.have, u.first = u.room[:n], offset
 	}
-	return u.have[offset-u.first], nil
+	if *c = u.queue.Cursor(offset, end, u.buf[:], store.Blocking); !c.Next() {
+		return store.Unit{}, cmp.Or(c.Err(), store.ErrNoRecord)
+	}
+	return *c.Unit(), nil
 }

@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/transaction"
 	"peregrine/flush"
 	"peregrine/internal/stagetime"
+	"peregrine/netio"
 	"peregrine/perf"
 )
 
@@ -117,7 +118,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	counter("log_lines_dropped_total", "log lines dropped because the output was too slow", func(*stats) uint64 { return s.log.Dropped() })
 	counter("log_lines_suppressed_total", "repeated log lines suppressed by the rate limit", func(*stats) uint64 { return s.log.Suppressed() })
 	s.registerNamesrv(r)
-	for _, reason := range broker.CloseReasons() {
+	for _, reason := range netio.Labels() {
 		counter(fmt.Sprintf("connections_closed_total{reason=%q}", reason), "connections closed", func(s *stats) uint64 { return s.Network.Closed[reason] })
 	}
 }

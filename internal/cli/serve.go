@@ -281,9 +281,7 @@ func (s *service) openNamesrv() (err error) {
 		Facts:  map[string]string{"kvConfigPath": filepath.Join(dir, "kvConfig.json"), "configStorePath": filepath.Join(dir, "namesrv.properties"), "listenPort": s.cfg.NamesrvListen},
 		Logger: s.logger, Now: func() message.Millis { return message.Millis(time.Now().UnixMilli()) },
 		Close: func(conn any, reason string) {
-			if ref, ok := conn.(netio.ConnRef); ok {
-				s.broker.CloseConn(ref, reason)
-			}
+			s.broker.CloseConn(conn, reason)
 		},
 	})
 	return err

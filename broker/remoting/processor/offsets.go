@@ -149,13 +149,6 @@ func ofQueue(topic string, id int32, header any) wire.Reply {
 
 // unitAt returns one unit that has a record.
 func unitAt(q *store.Queue, at message.QueueOffset) (store.Unit, bool) {
-	var unit [1]store.Unit
-	n, hot := q.Units(unit[:], at)
-	if !hot {
-		var err error
-		if n, err = q.ReadUnits(unit[:], at); err != nil {
-			return store.Unit{}, false
-		}
-	}
-	return unit[0], n == 1 && !unit[0].Hidden()
+	unit, err := q.UnitAt(at)
+	return unit, err == nil && !unit.Hidden()
 }

@@ -56,24 +56,17 @@ func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	if from < q.Min() || from >= q.Max() {
 		return wire.Reply{Code: wire.ResponseSuccess, Remark: fmt.Sprintf("Index %d of %d@%s is not exist!", h.Index, h.QueueID, names.Quote(h.Topic))}
 	}
-	var units [256]store.Unit
-	for at := from; at < min(to, q.Max()); {
-		n, err := q.ReadUnits(units[:min(len(units), int(to-at))], at)
-		if err != nil {
-			return failure(wire.ResponseSystemError, "the queue cannot be read: "+err.Error())
+	c := q.Cursor(from, to, make([]store.Unit, 256), store.Blocking)
+	for c.Next() {
+		u := c.Unit()
+		data := wire.ConsumeQueueData{PhysicOffset: int64(u.Phy), PhysicSize: u.Size, TagsCode: int64(u.Tags)}
+		if u.Tags.IsExtAddress() {
+			data.Msg = fmt.Sprint("Cq extend not exist!addr: ", int64(u.Tags))
 		}
-		if n == 0 {
-			break
-		}
-		for i := range units[:n] {
-			u := &units[i]
-			data := wire.ConsumeQueueData{PhysicOffset: int64(u.Phy), PhysicSize: u.Size, TagsCode: int64(u.Tags)}
-			if u.Tags.IsExtAddress() {
-				data.Msg = fmt.Sprint("Cq extend not exist!addr: ", int64(u.Tags))
-			}
-			body.QueueData = append(body.QueueData, data)
-		}
-		at += message.QueueOffset(n)
+		body.QueueData = append(body.QueueData, data)
+	}
+	if err := c.Err(); err != nil {
+		return failure(wire.ResponseSystemError, "the queue cannot be read: "+err.Error())
 	}
 	return success(nil, wire.EncodeBody(body))
 }

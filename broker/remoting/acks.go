@@ -1,9 +1,10 @@
-package broker
+package remoting
 
 import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/produce"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -39,25 +40,31 @@ type syncAnswers struct {
 // full says that no further send may be admitted in SYNC_FLUSH, with admitted ones of this turn still to come.
 func (a *syncAnswers) full(admitted int) bool { return len(a.queue)-a.head+admitted >= syncAnswersMax }
 
-// push adds p, which was appended at that time, behind the others.
+// queueAck encodes the response to a stored send and queues it.
 //
-// hot: 0 allocs once the queue has grown to its load.
-func (a *syncAnswers) push(b *Broker, t *sendTurn, p *pendingSend, appended time.Time) {
-	last := &t.messages[p.first+p.n-1]
+// hot: 0 allocs once the queue has grown.
+func (ls *loopState) queueAck(s *Server, to *sender, r *produce.Result, appended time.Time) {
+	a := &ls.answers
 	start := len(a.bytes)
-	a.bytes = b.appendSendAnswer(a.bytes, t, p, wire.ResponseSuccess)
-	a.queue = append(a.queue, syncAnswer{end: last.PhyOffset + message.PhyOffset(last.Size()), ref: p.conn.Ref, opaque: p.opaque, enc: p.enc,
-		since: appended.UnixNano(), deadline: message.Millis(appended.UnixMilli()) + message.Millis(b.set.Load().syncFlushTimeout.Milliseconds()), size: int32(len(a.bytes) - start)})
+	a.bytes = s.appendSendResponse(a.bytes, &ls.codec, to, r, wire.ResponseSuccess)
+	a.queue = append(a.queue, syncAnswer{
+		end: r.End(), ref: to.conn.Ref, opaque: to.opaque, enc: to.enc, size: int32(len(a.bytes) - start),
+		since: appended.UnixNano(), deadline: message.Millis(appended.UnixMilli() + s.produce.AckTimeout().Milliseconds()),
+	})
 	a.waiting.Store(int64(len(a.queue) - a.head))
 }
 
 // answerFlushed answers every send that flushed covers.
 //
 // hot: 0 allocs.
-func (ls *loopState) answerFlushed(b *Broker, flushed message.PhyOffset) {
-	a := &ls.answers
+func (ls *loopState) releaseAcks(s *Server) {
+	if err := s.gate.Err(); err != nil {
+		ls.refuseAll(s, produce.StoreError(err))
+		return
+	}
+	a, acked := &ls.answers, s.gate.Acked()
 	now := time.Now().UnixNano()
-	for a.head < len(a.queue) && a.queue[a.head].end <= flushed {
+	for a.head < len(a.queue) && a.queue[a.head].end <= acked {
 		w := &a.queue[a.head]
 		ls.syncWait.Took(time.Duration(now-w.since), 1)
 		if c := ls.loop.Conn(w.ref); c != nil {
@@ -65,11 +72,11 @@ func (ls *loopState) answerFlushed(b *Broker, flushed message.PhyOffset) {
 		}
 		a.pop()
 	}
-	a.settle(b, ls)
+	a.settle(s, ls)
 }
 
 // answerOverdue answers the sends whose deadline passed: they are stored, and nobody knows yet how durably.
-func (ls *loopState) answerOverdue(b *Broker) {
+func (ls *loopState) answerOverdue(s *Server) {
 	a := &ls.answers
 	a.armed = false
 	for now := now(); a.head < len(a.queue) && a.queue[a.head].deadline <= now; a.pop() {
@@ -79,11 +86,11 @@ func (ls *loopState) answerOverdue(b *Broker) {
 		}
 		ls.count[countFlushTimeouts]++
 	}
-	a.settle(b, ls)
+	a.settle(s, ls)
 }
 
 // refuseAll answers every waiting send with r: a sync failed, and with it their durability.
-func (ls *loopState) refuseAll(b *Broker, r *wire.Error) {
+func (ls *loopState) refuseAll(s *Server, r *wire.Error) {
 	a := &ls.answers
 	for ; a.head < len(a.queue); a.pop() {
 		w := &a.queue[a.head]
@@ -91,7 +98,7 @@ func (ls *loopState) refuseAll(b *Broker, r *wire.Error) {
 			c.Out = wire.AppendResponse(c.Out, w.enc, w.opaque, r.Code, r.Remark, nil, nil)
 		}
 	}
-	a.settle(b, ls)
+	a.settle(s, ls)
 }
 
 func (a *syncAnswers) pop() {
@@ -100,7 +107,7 @@ func (a *syncAnswers) pop() {
 }
 
 // settle moves what waits to the front when more is done than left, publishes the count and sees to the timer.
-func (a *syncAnswers) settle(b *Broker, ls *loopState) {
+func (a *syncAnswers) settle(s *Server, ls *loopState) {
 	if left := len(a.queue) - a.head; a.head > left {
 		copy(a.queue, a.queue[a.head:])
 		a.queue, a.head = a.queue[:left], 0
@@ -116,7 +123,7 @@ func (a *syncAnswers) settle(b *Broker, ls *loopState) {
 	a.armed = true
 	if a.timer == nil {
 		index := ls.loop.Index
-		a.timer = time.AfterFunc(wait, func() { b.server.Post(index, netio.Mail{Kind: netio.MailRerun, Held: a}) })
+		a.timer = time.AfterFunc(wait, func() { s.net.Post(index, netio.Mail{Kind: netio.MailRerun, Held: a}) })
 		return
 	}
 	a.timer.Reset(wait)
@@ -126,8 +133,25 @@ func (a *syncAnswers) settle(b *Broker, ls *loopState) {
 func appendRecoded(dst, frame []byte, code wire.ResponseCode, d *wire.Decoder) []byte {
 	var cmd wire.Command
 	if err := d.Decode(frame[4:], &cmd); err != nil {
-		panic("BUG: broker: own answer does not decode: " + err.Error())
+		panic("BUG: remoting: own answer does not decode: " + err.Error())
 	}
 	cmd.Code = int32(code)
 	return wire.AppendCommand(dst, &cmd)
+}
+
+// postAcked is called by the flusher after each sync: it tells the loops whose answers wait and lets the dispatcher go on.
+func (s *Server) postAcked(upTo message.PhyOffset) {
+	for i, ls := range s.loops {
+		if ls.answers.waiting.Load() > 0 {
+			s.net.Post(i, netio.Mail{Kind: netio.MailFlushed, Pos: int64(upTo)})
+		}
+	}
+}
+
+// waitingForSync is how many sends of all loops wait for the flusher.
+func (s *Server) waitingForSync() (n int64) {
+	for _, ls := range s.loops {
+		n += ls.answers.waiting.Load()
+	}
+	return n
 }

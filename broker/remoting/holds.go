@@ -1,10 +1,9 @@
-package broker
+package remoting
 
 import (
 	"container/heap"
 	"time"
 
-	"peregrine/broker/clients"
 	"peregrine/broker/longpoll"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -52,41 +51,30 @@ func (h *holds) Pop() any {
 	return p
 }
 
-// connState is what the broker keeps of a connection on its loop.
-type connState struct {
-	id        clients.ConnID
-	host      message.Host // the client's address as it is stored in records
-	held      *heldPull    // head of the list of its held pulls
-	heldCount int
-}
-
 // hold parks r until a message arrives in its queue or the deadline passes. moved: the queue got ahead meanwhile. Neither:
 // too much is held already.
 //
 // hot: 0 allocs once the loop has held as many before.
-func (ls *loopState) hold(b *Broker, c *netio.Conn, r *pullRequest, deadline message.Millis) (kept, moved bool) {
+func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline message.Millis) (kept, moved bool) {
 	state := c.State.(*connState)
-	if state.heldCount >= heldPullsPerConnMax || b.polls.Held() >= heldPullsMax {
+	if state.heldCount >= heldPullsPerConnMax || s.polls.Held() >= heldPullsMax {
 		ls.count[countHoldsRefused]++
 		return false, false
 	}
 	p := ls.holds.take()
 	p.request, p.deadline = *r, deadline
-	p.Held = longpoll.Held{Queue: r.queue, Offset: r.offset, Owner: p}
-	if !r.filter.All() {
-		p.Held.Filter = r.filter
-	}
-	if !b.polls.Park(&p.Held) {
+	p.Wake, p.Owner = s.wake, p
+	if !s.fetch.Park(&r.Request, &p.Held) {
 		ls.holds.give(p)
 		return false, true
 	}
 	p.parked = true
-	ls.keep(b, state, p)
+	ls.keep(s, state, p)
 	return true, false
 }
 
 // setAside keeps r while its connection does not read. MailDrained runs it; a connection that stays above its mark is closed.
-func (ls *loopState) setAside(b *Broker, c *netio.Conn, r *pullRequest, mayHold bool) {
+func (ls *loopState) setAside(s *Server, c *netio.Conn, r *pullRequest) {
 	state := c.State.(*connState)
 	if state.heldCount >= heldPullsPerConnMax {
 		c.CloseAfterTurn(netio.ErrOutboundHard)
@@ -94,12 +82,11 @@ func (ls *loopState) setAside(b *Broker, c *netio.Conn, r *pullRequest, mayHold 
 	}
 	p := ls.holds.take()
 	p.request, p.deadline, p.setAside = *r, now()+message.Millis(slowReaderPatience.Milliseconds()), true
-	p.request.maySuspend = r.maySuspend && mayHold
 	ls.count[countSetAside]++
-	ls.keep(b, state, p)
+	ls.keep(s, state, p)
 }
 
-func (ls *loopState) keep(b *Broker, state *connState, p *heldPull) {
+func (ls *loopState) keep(s *Server, state *connState, p *heldPull) {
 	if state.held != nil {
 		state.held.prev = p
 	}
@@ -107,7 +94,7 @@ func (ls *loopState) keep(b *Broker, state *connState, p *heldPull) {
 	state.held = p
 	state.heldCount++
 	heap.Push(&ls.holds, p)
-	ls.armHoldTimer(b)
+	ls.armHoldTimer(s)
 }
 
 func (h *holds) take() *heldPull {
@@ -144,7 +131,7 @@ func (ls *loopState) release(state *connState, p *heldPull) {
 }
 
 // wakeHeld runs a pull that an arrival took out of the table. A stale one (its connection closed) is forgotten.
-func (ls *loopState) wakeHeld(b *Broker, p *heldPull) {
+func (ls *loopState) wakeHeld(s *Server, p *heldPull) {
 	p.parked = false
 	c := ls.loop.Conn(p.request.ref)
 	if c == nil {
@@ -154,15 +141,15 @@ func (ls *loopState) wakeHeld(b *Broker, p *heldPull) {
 	ls.release(c.State.(*connState), p)
 	r := p.request
 	ls.holds.give(p)
-	b.rerun(ls, c, &r, false)
+	s.rerun(ls, c, &r)
 }
 
 // runDueHolds answers the pulls whose deadline passed and closes connections that have not read for slowReaderPatience.
-func (ls *loopState) runDueHolds(b *Broker) {
+func (ls *loopState) runDueHolds(s *Server) {
 	ls.holds.armedFor = 0
 	for now := now(); len(ls.holds.byDeadline) > 0 && ls.holds.byDeadline[0].deadline <= now; {
 		p := ls.holds.byDeadline[0]
-		if p.parked && !b.polls.Remove(&p.Held) {
+		if p.parked && !s.polls.Remove(&p.Held) {
 			// Arrived has it: its wake-up runs it. It stays in the connection's list, out of the heap.
 			heap.Remove(&ls.holds, p.index)
 			continue
@@ -170,23 +157,23 @@ func (ls *loopState) runDueHolds(b *Broker) {
 		p.parked = false
 		c := ls.loop.Conn(p.request.ref)
 		if c == nil {
-			panic("BUG: broker: a closed connection kept a held pull")
+			panic("BUG: remoting: a closed connection kept a held pull")
 		}
 		if p.setAside {
-			ls.dropHolds(b, c.State.(*connState))
+			ls.dropHolds(s, c.State.(*connState))
 			c.CloseAfterTurn(netio.ErrNotReading)
 			continue
 		}
 		ls.release(c.State.(*connState), p)
 		r := p.request
 		ls.holds.give(p)
-		b.rerun(ls, c, &r, false)
+		s.rerun(ls, c, &r)
 	}
-	ls.armHoldTimer(b)
+	ls.armHoldTimer(s)
 }
 
 // runSetAside goes on with the pulls of a connection that has drained.
-func (ls *loopState) runSetAside(b *Broker, c *netio.Conn) {
+func (ls *loopState) runSetAside(s *Server, c *netio.Conn) {
 	state := c.State.(*connState)
 	for p := state.held; p != nil; {
 		following := p.next
@@ -194,7 +181,7 @@ func (ls *loopState) runSetAside(b *Broker, c *netio.Conn) {
 			ls.release(state, p)
 			r := p.request
 			ls.holds.give(p)
-			if b.rerun(ls, c, &r, r.maySuspend); c.IsBackedUp() {
+			if s.rerun(ls, c, &r); c.IsBackedUp() {
 				return // the rest waits for the next MailDrained
 			}
 		}
@@ -203,7 +190,7 @@ func (ls *loopState) runSetAside(b *Broker, c *netio.Conn) {
 }
 
 // armHoldTimer makes the loop look at its holds when the nearest deadline comes.
-func (ls *loopState) armHoldTimer(b *Broker) {
+func (ls *loopState) armHoldTimer(s *Server) {
 	h := &ls.holds
 	if len(h.byDeadline) == 0 {
 		return
@@ -216,20 +203,26 @@ func (ls *loopState) armHoldTimer(b *Broker) {
 	wait := max(time.Duration(next-now())*time.Millisecond, time.Millisecond)
 	if h.timer == nil {
 		index := ls.loop.Index
-		h.timer = time.AfterFunc(wait, func() { b.server.Post(index, netio.Mail{Kind: netio.MailRerun, Held: h}) })
+		h.timer = time.AfterFunc(wait, func() { s.net.Post(index, netio.Mail{Kind: netio.MailRerun, Held: h}) })
 		return
 	}
 	h.timer.Reset(wait)
 }
 
 // dropHolds forgets the held pulls of a connection that closed.
-func (ls *loopState) dropHolds(b *Broker, state *connState) {
+func (ls *loopState) dropHolds(s *Server, state *connState) {
 	for state.held != nil {
 		p := state.held
-		onItsWay := p.parked && !b.polls.Remove(&p.Held)
+		onItsWay := p.parked && !s.polls.Remove(&p.Held)
 		ls.release(state, p)
 		if !onItsWay {
 			ls.holds.give(p)
 		}
 	}
+}
+
+// postWake posts an arrival to the loop of a held pull.
+func (s *Server) postWake(h *longpoll.Held) {
+	p := h.Owner.(*heldPull)
+	s.net.Post(int(p.request.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: p.request.ref, Held: p})
 }

@@ -1,4 +1,4 @@
-package broker
+package remoting
 
 import (
 	"bytes"
@@ -17,7 +17,7 @@ const replyPushTimeout = 10 * time.Second
 
 // pendingReply is a reply on its way to its requester. Nothing in it belongs to a frame.
 type pendingReply struct {
-	broker  *Broker
+	server  *Server
 	record  store.Message
 	queueID message.QueueID
 	enc     wire.Encoding
@@ -29,16 +29,20 @@ type pendingReply struct {
 // sendReply is SEND_REPLY_MESSAGE (324, 325; ReplyMessageProcessor of 5.5.0): a send whose message goes to the client that asked
 // for it, by the id in its property REPLY_TO_CLIENT, and then, with storeReplyMessageEnable, into the log. later gives the function
 // that ends the request; a frame is an answer already, then later was not called.
-func (b *Broker) sendReply(t *sendTurn, cmd *wire.Command, from *sender, later func() func(*netio.Buffer)) (refusal []byte) {
-	if r := b.admitSlowly(t, cmd, from); r != nil {
-		return b.appendSendRefusal(nil, from.enc, from.opaque, r)
+func (s *Server) sendReply(w *controlWorker, cmd *wire.Command, from *sender, host *message.Host, later func() func(*netio.Buffer)) (refusal []byte) {
+	if err := w.codec.decode(cmd, host); err != nil {
+		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
-	defer t.reset()
-	h, p := t.header, &t.pending[0]
-	if p.n != 1 {
-		return b.appendSendRefusal(nil, from.enc, from.opaque, wire.NewError(wire.ResponseMessageIllegal, "a reply is no batch"))
+	defer w.batch.Reset()
+	h := w.codec.request.Header
+	p, err := w.batch.Prepare(&w.codec.request)
+	if err != nil {
+		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
-	reply := &pendingReply{broker: b, record: t.messages[0], queueID: p.queueID, enc: from.enc, opaque: from.opaque,
+	if len(p.Records) != 1 {
+		return s.appendSendError(nil, from.enc, from.opaque, wire.NewError(wire.ResponseMessageIllegal, "a reply is no batch"))
+	}
+	reply := &pendingReply{server: s, record: p.Records[0], queueID: p.QueueID, enc: from.enc, opaque: from.opaque,
 		oneway: from.oneway, done: later()}
 	m := &reply.record
 	m.Body = bytes.Clone(m.Body)
@@ -50,19 +54,19 @@ func (b *Broker) sendReply(t *sendTurn, cmd *wire.Command, from *sender, later f
 		reply.pushed("reply message properties[" + message.PropertyReplyToClient + "] is null")
 		return nil
 	}
-	requester, ok := b.clients.FindProducer(to)
+	requester, ok := s.clients.FindProducer(to)
 	if !ok {
 		reply.pushed("push reply message fail, channel of <" + to + "> not found.")
 		return nil
 	}
 	properties.Set([]byte(message.PropertyPushReplyTime), strconv.AppendInt(nil, int64(now()), 10))
-	properties.Set([]byte(message.PropertyMsgRegion), []byte(b.cfg.RegionId))
-	properties.Set([]byte(message.PropertyTraceSwitch), []byte(b.set.Load().traceOn))
+	properties.Set([]byte(message.PropertyMsgRegion), []byte(s.region()))
+	properties.Set([]byte(message.PropertyTraceSwitch), []byte(s.traceOn()))
 	header := wire.ReplyMessageRequestHeader{ProducerGroup: string(h.ProducerGroup), Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic),
-		DefaultTopicQueueNums: h.DefaultTopicQueueNums, QueueID: int32(p.queueID), SysFlag: h.SysFlag, BornTimestamp: h.BornTimestamp, Flag: h.Flag,
-		Properties: string(properties.AppendTo(nil)), ReconsumeTimes: h.ReconsumeTimes, UnitMode: h.UnitMode, BornHost: from.host.String(),
-		StoreHost: b.storeHost.String(), StoreTimestamp: int64(now())}
-	b.relay.Call(requester, wire.RequestPushReplyMessageToClient, header, m.Body, replyPushTimeout, func(a *relay.Answer, err error) {
+		DefaultTopicQueueNums: h.DefaultTopicQueueNums, QueueID: int32(p.QueueID), SysFlag: h.SysFlag, BornTimestamp: h.BornTimestamp, Flag: h.Flag,
+		Properties: string(properties.AppendTo(nil)), ReconsumeTimes: h.ReconsumeTimes, UnitMode: h.UnitMode, BornHost: host.String(),
+		StoreHost: s.storeHost.String(), StoreTimestamp: int64(now())}
+	s.relay.Call(requester, wire.RequestPushReplyMessageToClient, header, m.Body, replyPushTimeout, func(a *relay.Answer, err error) {
 		if err != nil || a.Code != wire.ResponseSuccess {
 			reply.pushed("push reply message to " + to + "fail.")
 			return
@@ -93,13 +97,13 @@ func replyProperties(m *store.Message, sent *message.PropertyMap) []byte {
 // pushed goes on when the requester has the reply, or with the reason why it has not: that is the answer's, and the message is
 // stored all the same.
 func (r *pendingReply) pushed(failure string) {
-	b := r.broker
+	s := r.server
 	code := wire.ResponseSuccess
 	if failure != "" {
 		code = wire.ResponseSystemError
-		b.repliesFailed.Add(1)
+		s.repliesFailed.Add(1)
 	}
-	response := wire.SendMessageResponse{MsgID: []byte("0"), QueueID: int32(r.queueID), Region: b.cfg.RegionId, TraceOn: b.set.Load().traceOn}
+	response := wire.SendMessageResponse{MsgID: []byte("0"), QueueID: int32(r.queueID), Region: s.region(), TraceOn: s.traceOn()}
 	finish := func() {
 		if r.oneway {
 			r.done(nil)
@@ -109,29 +113,29 @@ func (r *pendingReply) pushed(failure string) {
 		buf.B = wire.AppendSendResponse(buf.B, r.enc, r.opaque, code, failure, &response)
 		r.done(buf)
 	}
-	if !b.set.Load().StoreReplyMessageEnable {
+	if !s.config.Get().StoreReplyMessageEnable {
 		finish()
 		return
 	}
 	batch := []store.Message{r.record}
-	end, err := internalSender{b}.Append(batch)
+	end, err := s.produce.Append(batch)
 	if err == nil {
 		err = batch[0].Err
 	}
 	if err != nil {
-		b.logger.Warn("a reply reached its requester but is not stored", "topic", string(r.record.Topic), "err", err)
+		s.logger.Warn("a reply reached its requester but is not stored", "topic", string(r.record.Topic), "err", err)
 		finish()
 		return
 	}
-	response.MsgID, response.StoreHost, response.PhyOffsets = nil, b.storeHost, []message.PhyOffset{batch[0].PhyOffset}
+	response.MsgID, response.StoreHost, response.PhyOffsets = nil, s.storeHost, []message.PhyOffset{batch[0].PhyOffset}
 	response.QueueOffset = int64(batch[0].QueueOffset)
-	if b.gate.Immediate() {
+	if s.gate.Immediate() {
 		finish()
 		return
 	}
 	go func() { // whoever brought the requester's answer must not wait for a disk
-		if err := (internalSender{b}).Await(end); err != nil {
-			b.logger.Warn("a reply reached its requester but is not durable", "topic", string(r.record.Topic), "err", err)
+		if err := s.produce.Await(end); err != nil {
+			s.logger.Warn("a reply reached its requester but is not durable", "topic", string(r.record.Topic), "err", err)
 		}
 		finish()
 	}()

@@ -1,36 +1,36 @@
-package broker
+package remoting
 
 import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/clients"
+	"peregrine/broker/fetch"
+	"peregrine/broker/produce"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
-	"peregrine/store"
 	"peregrine/wire"
 )
 
 // loopState is what the broker keeps for one event loop. Only that loop touches it, besides published and
 // answers.waiting.
 type loopState struct {
-	statsKey []byte // topic@group of the pull at hand
-	loop     *netio.Loop
-	decoder  wire.Decoder
-	command  wire.Command
+	loop    *netio.Loop
+	decoder wire.Decoder
+	command wire.Command
 
-	send     sendTurn
+	batch    *produce.Batch
+	senders  []sender // one per send in batch
+	codec    sendCodec
 	appended bool        // the dispatcher is to hear of it when the turn's answers are written
 	answers  syncAnswers // sends that wait for a sync
 	recode   wire.Decoder
 
-	pullHeader   wire.PullMessageHeader
-	pullRequest  pullRequest
-	pullResponse wire.PullMessageResponse
-	units        [unitsPerLook]store.Unit
-	parts        []part
-	slices       [][]byte
-	holds        holds // pulls that wait
+	pullHeader  wire.PullMessageHeader
+	pullRequest pullRequest
+	pullResult  fetch.Result
+	holds       holds // pulls that wait
 
 	count     [countKinds]uint64        // since start, of this loop
 	published [countKinds]atomic.Uint64 // count as of the end of the last turn, for metrics
@@ -39,12 +39,17 @@ type loopState struct {
 	syncWait   stagetime.Stage // of sends: from their append until their sync
 }
 
+// connState is what the broker keeps of a connection on its loop.
+type connState struct {
+	id        clients.ConnID
+	host      message.Host // the client's address as it is stored in records
+	held      *heldPull    // head of the list of its held pulls
+	heldCount int
+}
+
 // Kinds of events that loops count.
 const (
-	countSent        = iota
-	countSentBytes   // of bodies
-	countStoredBytes // of their records
-	countSendFailed
+	countSendsRejected = iota
 	countFlushTimeouts
 	countPulls
 	countPullsFound

@@ -1,13 +1,15 @@
-package broker
+package remoting
 
 import (
 	"net/netip"
 	"runtime/debug"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/produce"
 	"peregrine/broker/remoting/processor"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -29,7 +31,7 @@ type controlJob struct {
 // worker, so that its requests and its end are worked off in their order: a heartbeat cannot register a connection that
 // is known to be gone.
 type controlPool struct {
-	broker  *Broker
+	server  *Server
 	workers []controlWorker
 	bytes   atomic.Int64 // of the frames that wait
 	done    sync.WaitGroup
@@ -44,16 +46,17 @@ type controlWorker struct {
 
 	decoder wire.Decoder
 	command wire.Command
-	send    sendTurn
+	batch   *produce.Batch
+	codec   sendCodec
 	waited  stagetime.Stage // of requests: until the worker takes them
 }
 
-func startControlPool(b *Broker, count int) *controlPool {
-	p := &controlPool{broker: b, workers: make([]controlWorker, count)}
+func startControlPool(s *Server, count int) *controlPool {
+	p := &controlPool{server: s, workers: make([]controlWorker, count)}
 	for i := range p.workers {
 		w := &p.workers[i]
 		w.wake = make(chan struct{}, 1)
-		w.send.uniqIDs = b.newUniqIDs()
+		w.batch = s.produce.NewBatch()
 		p.done.Add(1)
 		go p.run(w)
 	}
@@ -145,14 +148,14 @@ func (p *controlPool) run(w *controlWorker) {
 }
 
 func (p *controlPool) work(w *controlWorker, job *controlJob) {
-	b := p.broker
+	s := p.server
 	if job.frame == nil {
-		if b.roles[job.listener] == roleNamesrv {
-			b.namesrv.ConnClosed(job.ref)
+		if s.roles[job.listener] == roleNamesrv {
+			s.namesrv.ConnClosed(job.ref)
 		} else {
-			b.locks.ConnClosed(job.conn)
-			b.relay.ConnClosed(job.ref)
-			b.clients.ConnClosed(job.conn)
+			s.locks.ConnClosed(job.conn)
+			s.relay.ConnClosed(job.ref)
+			s.clients.ConnClosed(job.conn)
 		}
 		return
 	}
@@ -170,7 +173,7 @@ func (p *controlPool) work(w *controlWorker, job *controlJob) {
 
 // post ends a request with its answer frame; nil: it gets none.
 func (p *controlPool) post(ref netio.ConnRef, answer *netio.Buffer) {
-	p.broker.server.Post(int(ref.Loop), netio.Mail{Kind: netio.MailAnswer, Done: 1, Ref: ref, Buf: answer})
+	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailAnswer, Done: 1, Ref: ref, Buf: answer})
 }
 
 func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
@@ -185,20 +188,20 @@ func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply)
 // serve gives the answer frame, nil when there is none; with later set somebody else posts it. A panic is one request's
 // SYSTEM_ERROR, not the broker's end.
 func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Buffer, later bool) {
-	b, cmd := p.broker, &w.command
+	s, cmd := p.server, &w.command
 	if err := w.decoder.Decode(job.frame.B, cmd); err != nil {
-		panic("BUG: broker: a frame that was decoded before does not decode: " + err.Error())
+		panic("BUG: remoting: a frame that was decoded before does not decode: " + err.Error())
 	}
 	if cmd.IsResponse() {
-		b.relay.Answered(job.ref, cmd)
+		s.relay.Answered(job.ref, cmd)
 		return nil, false
 	}
 	reply := wire.Reply{None: true}
 	var end func(*netio.Buffer) // ends the request later
 	defer func() {
 		if v := recover(); v != nil {
-			b.panics.Add(1)
-			b.logger.Error("BUG: panic in a request processor", "code", cmd.Code, "panic", v, "stack", string(debug.Stack()))
+			s.panics.Add(1)
+			s.logger.Error("BUG: panic in a request processor", "code", cmd.Code, "panic", v, "stack", string(debug.Stack()))
 			reply = wire.Reply{Code: wire.ResponseSystemError, Remark: "internal error, see the broker's log"}
 		}
 		if later = end != nil; !later && answer == nil {
@@ -207,8 +210,8 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 			end(replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply))
 		}
 	}()
-	if b.roles[job.listener] == roleNamesrv {
-		reply = b.namesrv.Process(cmd, job.ref, job.remote)
+	if s.roles[job.listener] == roleNamesrv {
+		reply = s.namesrv.Process(cmd, job.ref, job.remote)
 		return nil, false
 	}
 	answerLater := func() func(*netio.Buffer) {
@@ -218,19 +221,19 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 		return end
 	}
 	host := message.HostOf(job.remote)
-	from := &sender{host: &host, opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
+	from := &sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
 	switch code := wire.RequestCode(cmd.Code); code {
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-		answer = sendFrame(b.runSend(&w.send, cmd, from), from.oneway)
+		answer = sendFrame(s.blockingSend(w, cmd, from, &host), from.oneway)
 	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
-		answer = sendFrame(b.sendReply(&w.send, cmd, from, answerLater), from.oneway)
+		answer = sendFrame(s.sendReply(w, cmd, from, &host, answerLater), from.oneway)
 	default:
-		process := b.processors[code]
-		if process == nil || code == wire.RequestPopLiteMessage && b.roles[job.listener] == roleFast {
-			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + itoa(cmd.Code) + " not supported"}
+		process := s.processors[code]
+		if process == nil || code == wire.RequestPopLiteMessage && s.roles[job.listener] == roleFast {
+			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
 			break
 		}
-		reply = process(&processor.Request{Cmd: cmd, Conn: job.conn, Peer: b.relay.Peer(job.ref), Remote: job.remote, Later: func() func(wire.Reply) {
+		reply = process(&processor.Request{Cmd: cmd, Conn: job.conn, Peer: s.relay.Peer(job.ref), Remote: job.remote, Later: func() func(wire.Reply) {
 			end := answerLater()
 			return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
 		}})

@@ -1,4 +1,4 @@
-package broker
+package produce
 
 import (
 	"bytes"
@@ -24,4 +24,12 @@ func FuzzUntidyPropertiesAreRewritten(f *testing.F) {
 			t.Fatalf("%q would be stored, not %q", stored, tidy)
 		}
 	})
+}
+
+func TestScanAllocatesNothing(t *testing.T) {
+	var p sendProperties
+	text := []byte("UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02")
+	if got := testing.AllocsPerRun(1000, func() { p.scan(text) }); got != 0 {
+		t.Errorf("%v allocations, want 0", got)
+	}
 }

@@ -1,7 +1,8 @@
-package broker
+package produce
 
 import (
 	"fmt"
+	"strconv"
 	"time"
 
 	"peregrine/broker/topics"
@@ -23,16 +24,14 @@ var (
 	refusalInner    = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: property INNER_NUM is the broker's own")
 	refusalStopping = wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: the broker is shutting down")
 	refusalEmpty    = wire.NewError(wire.ResponseMessageIllegal, "the message body is empty")
-
-	refusalSyncQueueFull = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]too many sends wait for the disk, start flow control for a while (limit syncAnswersMax)")
 )
 
 // checkSendTopic makes the checks 1 to 4 of a send (spec of the original: preSend and msgCheck): may this broker take a
 // message of this topic at all. topic is nil when the name is not known.
 //
 // hot: 0 allocs without refusal.
-func (b *Broker) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic) *wire.Error {
-	if from := b.set.Load().acceptSendsFrom; from > 0 && now() < from {
+func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic) *wire.Error {
+	if from := message.Millis(s.settings.Load().StartAcceptSendRequestTimeStamp); from > 0 && now() < from {
 		return wire.NewError(wire.ResponseSystemError, "broker unable to service, until "+time.UnixMilli(int64(from)).Format(time.DateTime))
 	}
 	if topic == nil {
@@ -45,8 +44,8 @@ func (b *Broker) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic) 
 	if topic.SendForbidden() {
 		return topics.SendForbiddenRefusal(topic.Name())
 	}
-	if !b.set.Load().writable && topic.Config().Order {
-		return wire.NewError(wire.ResponseNoPermission, "the broker["+b.cfg.BrokerIP1+"] sending message is forbidden: brokerPermission is "+itoa(int32(b.set.Load().BrokerPermission))+
+	if set := s.settings.Load(); int32(set.BrokerPermission)&topics.PermWrite == 0 && topic.Config().Order {
+		return wire.NewError(wire.ResponseNoPermission, "the broker["+set.BrokerIP1+"] sending message is forbidden: brokerPermission is "+strconv.Itoa(set.BrokerPermission)+
 			", the topic is ordered")
 	}
 	return nil
@@ -55,13 +54,13 @@ func (b *Broker) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic) 
 // checkSendContent makes the checks behind the queue id: sizes, and what is asked for beyond an ordinary message.
 //
 // hot: 0 allocs without refusal.
-func (b *Broker) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, config *wire.TopicConfig, body []byte) *wire.Error {
+func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, config *wire.TopicConfig, body []byte) *wire.Error {
 	if h.Batch && len(h.Topic) > topics.NameBytesMax {
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message topic length over %d", topics.NameBytesMax))
 	}
 	switch transaction := h.SysFlag & message.SysFlagTransactionMask; {
-	case p.half && b.set.Load().RejectTransactionMessage:
-		return wire.NewError(wire.ResponseNoPermission, "the broker["+b.cfg.BrokerIP1+"] sending transaction message is forbidden")
+	case p.half && s.settings.Load().RejectTransactionMessage:
+		return wire.NewError(wire.ResponseNoPermission, "the broker["+s.settings.Load().BrokerIP1+"] sending transaction message is forbidden")
 	case p.half && h.Batch:
 		return refusalHalf
 	case p.half && (p.level > 0 || p.timed):
@@ -76,8 +75,8 @@ func (b *Broker) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, 
 	switch {
 	case len(body) == 0:
 		return refusalEmpty
-	case int64(len(body)) > int64(b.set.Load().MaxMessageSize):
-		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d", len(body), b.set.Load().MaxMessageSize))
+	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):
+		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d", len(body), s.settings.Load().MaxMessageSize))
 	}
 	return nil
 }
@@ -100,12 +99,12 @@ func (p *sendProperties) unbuilt() *wire.Error {
 // checkRetrySend is SendMessageProcessor.handleRetryAndDLQ (5.5.0) for a send to a retry topic: dead says that the message has
 // used up its retries and goes to the group's dead letter queue. The group of an orderly consumer retries in place, so what
 // it sends here is dead whatever its number.
-func (b *Broker) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead bool, refusal *wire.Error) {
+func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead bool, refusal *wire.Error) {
 	if h.Batch {
 		return false, wire.NewError(wire.ResponseMessageIllegal, "batch messages to a retry topic are not allowed")
 	}
 	group := string(h.Topic[len(retryPrefix):])
-	known := b.groups.LookupOrCreate(group)
+	known := s.groups.LookupOrCreate(group)
 	if known == nil {
 		return false, wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, "+group+" \n"+topics.Hint)
 	}
@@ -113,7 +112,7 @@ func (b *Broker) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead 
 	if h.HasMaxReconsumeTimes && version >= wire.VersionMaxReconsume {
 		retriesMax = h.MaxReconsumeTimes
 	}
-	return h.ReconsumeTimes > retriesMax || b.locks.Held(group, now()), nil
+	return h.ReconsumeTimes > retriesMax || s.locks.Held(group, now()), nil
 }
 
 func invalidQueueID(h *wire.SendMessageHeader, config *wire.TopicConfig) *wire.Error {
@@ -132,21 +131,21 @@ func batchTooMany() *wire.Error {
 // overloaded tells whether dispatch or write-back is so far behind that a send has to be refused, with the reason.
 //
 // hot: 0 allocs without refusal, a few atomic loads.
-func (b *Broker) overloaded() *wire.Error {
-	if b.stopping.Load() {
+func (s *Service) overloaded() *wire.Error {
+	if s.stopping.Load() {
 		return refusalStopping
 	}
-	return b.lagging()
+	return s.lagging()
 }
 
 // lagging is overloaded without regard to a shutdown, during which the broker still ends what it began.
 //
 // hot: 0 allocs without refusal, a few atomic loads.
-func (b *Broker) lagging() *wire.Error {
-	if lag := b.engine.DispatchLag(); lag > b.dispatchLagMax {
-		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, b.dispatchLagMax))
+func (s *Service) lagging() *wire.Error {
+	if lag, limit := s.engine.DispatchLag(), s.settings.Load().DispatchLagMaxBytes; lag > limit {
+		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))
 	}
-	if lag, limit := b.engine.Unflushed(); lag > limit {
+	if lag, limit := s.engine.Unflushed(); lag > limit {
 		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, limit))
 	}
 	return nil

@@ -1,4 +1,4 @@
-package broker
+package remoting
 
 import (
 	"peregrine/broker/clients"
@@ -17,7 +17,7 @@ const (
 )
 
 // handler is the broker as netio sees it. All its methods run on event loops.
-type handler struct{ *Broker }
+type handler struct{ *Server }
 
 func (h handler) Opened(c *netio.Conn) {
 	c.State = &connState{id: clients.NewConnID(), host: message.HostOf(c.Remote)}
@@ -27,59 +27,33 @@ func (h handler) Opened(c *netio.Conn) {
 //
 // hot: 0 allocs for sends and hot pulls.
 func (h handler) Frame(c *netio.Conn, frame []byte) {
-	b, ls := h.Broker, c.Loop().State.(*loopState)
+	s, ls := h.Server, c.Loop().State.(*loopState)
 	cmd := &ls.command
 	if err := ls.decoder.Decode(frame, cmd); err != nil {
 		ls.count[countUndecodable]++
-		b.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Remote, "err", err)
+		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Remote, "err", err)
 		c.CloseAfterTurn(err)
 		return
 	}
 	if cmd.IsResponse() {
-		if b.relay.Waits() {
-			b.control.submit(ls, c, cmd, frame)
+		if s.relay.Waits() {
+			s.control.submit(ls, c, cmd, frame)
 		}
 		return
 	}
-	if role := b.roles[c.Listener]; role != roleNamesrv {
+	if role := s.roles[c.Listener]; role != roleNamesrv {
 		switch wire.RequestCode(cmd.Code) {
 		case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-			b.send(ls, c, cmd, frame)
+			s.send(ls, c, cmd, frame)
 			return
 		case wire.RequestPullMessage, wire.RequestLitePullMessage:
 			if role == roleBroker {
-				b.pull(ls, c, cmd)
+				s.pull(ls, c, cmd)
 				return
 			}
 		}
 	}
-	b.control.submit(ls, c, cmd, frame)
-}
-
-// send admits one send to the turn, or hands it to a control worker when its topic has to be made first.
-//
-// hot: 0 allocs.
-func (b *Broker) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []byte) {
-	if len(ls.send.messages) >= turnMessagesMax {
-		b.commitSends(ls)
-	}
-	from := sender{conn: c, host: &c.State.(*connState).host, opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
-	how, refusal := refused, refusalSyncQueueFull
-	if b.gate.Immediate() || !ls.answers.full(len(ls.send.pending)) {
-		how, refusal = b.admitSend(&ls.send, cmd, &from)
-	}
-	switch how {
-	case topicUnknown:
-		b.control.submit(ls, c, cmd, frame)
-	case refused:
-		if refusal.Code == wire.ResponseSystemBusy {
-			ls.count[countBusy]++
-		}
-		ls.count[countSendFailed]++
-		if !from.oneway {
-			c.Out = b.appendSendRefusal(c.Out, from.enc, from.opaque, refusal)
-		}
-	}
+	s.control.submit(ls, c, cmd, frame)
 }
 
 // TurnEnd appends what the turn collected.
@@ -87,7 +61,7 @@ func (b *Broker) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []b
 // hot: 0 allocs, one hold of the append lock.
 func (h handler) TurnEnd(l *netio.Loop) {
 	ls := l.State.(*loopState)
-	if len(ls.send.pending) > 0 {
+	if len(ls.senders) > 0 {
 		h.commitSends(ls)
 	}
 	ls.publish()
@@ -108,19 +82,15 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 	ls := l.State.(*loopState)
 	switch m.Kind {
 	case netio.MailFlushed:
-		if err := h.gate.Err(); err != nil {
-			ls.refuseAll(h.Broker, storeRefusal(err))
-			return
-		}
-		ls.answerFlushed(h.Broker, message.PhyOffset(m.Pos))
+		ls.releaseAcks(h.Server)
 	case netio.MailRerun:
 		switch held := m.Held.(type) {
 		case *heldPull:
-			ls.wakeHeld(h.Broker, held)
+			ls.wakeHeld(h.Server, held)
 		case *syncAnswers:
-			ls.answerOverdue(h.Broker)
+			ls.answerOverdue(h.Server)
 		case *holds:
-			ls.runDueHolds(h.Broker)
+			ls.runDueHolds(h.Server)
 		case *closeOrder:
 			if c := l.Conn(m.Ref); c != nil {
 				c.CloseAfterTurn(held.reason)
@@ -128,7 +98,7 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 		}
 	case netio.MailDrained:
 		if c := l.Conn(m.Ref); c != nil {
-			ls.runSetAside(h.Broker, c)
+			ls.runSetAside(h.Server, c)
 		}
 	}
 }
@@ -136,7 +106,7 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 func (h handler) Closed(c *netio.Conn, _ error) {
 	ls := c.Loop().State.(*loopState)
 	if state, ok := c.State.(*connState); ok {
-		ls.dropHolds(h.Broker, state)
+		ls.dropHolds(h.Server, state)
 		h.control.connClosed(c)
 	}
 }

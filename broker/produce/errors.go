@@ -1,18 +1,20 @@
-package broker
+package produce
 
 import (
 	"errors"
-	"strconv"
 
 	"peregrine/flush"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
-// storeRefusal maps what the store says to the answer of a send: the original's code (PutMessageStatus to ResponseCode in
+// ErrTopicMissing is returned by Batch.Add when a topic must be created first. Compare with ==.
+var ErrTopicMissing = wire.NewError(wire.ResponseTopicNotExist, "the topic must be created first")
+
+// StoreError maps what the store says to the answer of a send: the original's code (PutMessageStatus to ResponseCode in
 // SendMessageProcessor, 5.5.0), the true cause in the remark. A failed sync is answered with a code that no client counts
 // as stored.
-func storeRefusal(err error) *wire.Error {
+func StoreError(err error) *wire.Error {
 	switch {
 	case errors.Is(err, store.ErrTooLarge), errors.Is(err, store.ErrProperties), errors.Is(err, store.ErrBadTopic):
 		return wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: "+err.Error())
@@ -26,5 +28,3 @@ func storeRefusal(err error) *wire.Error {
 	}
 	return wire.NewError(wire.ResponseSystemError, err.Error())
 }
-
-func itoa(n int32) string { return strconv.FormatInt(int64(n), 10) }

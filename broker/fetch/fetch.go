@@ -1,0 +1,125 @@
+// Package fetch validates pulls and reads their messages from a queue. It knows nothing about
+// connections. The rules are those of PullMessageProcessor and DefaultMessageStore.getMessage in
+// Apache RocketMQ 5.5.0.
+//
+// A front end calls Accept, then Scan, and Delivered when it responds. If Scan finds nothing, it
+// may park the request in the long-poll table; after the wake-up it calls Revalidate and scans
+// again.
+package fetch
+
+import (
+	"sync/atomic"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/filter"
+	"peregrine/broker/groups"
+	"peregrine/broker/longpoll"
+	"peregrine/broker/offsets"
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Options are the dependencies of a Service. All are required.
+type Options struct {
+	Config      *config.Config
+	Store       *store.Store
+	Topics      *topics.Table
+	Groups      *groups.Table
+	Clients     *clients.Registry
+	Offsets     *offsets.Table
+	Pulled      *offsets.Positions // where each group's next pull starts
+	Polls       *longpoll.Table
+	Stats       *stats.Table
+	MemoryBytes int64 // physical memory of the machine
+}
+
+// Service serves pulls. It is safe for concurrent use.
+type Service struct {
+	store       *store.Store
+	topics      *topics.Table
+	groups      *groups.Table
+	clients     *clients.Registry
+	offsets     *offsets.Table
+	pulled      *offsets.Positions
+	polls       *longpoll.Table
+	stats       *stats.Table
+	filters     *filter.Cache
+	memoryBytes int64
+	config      atomic.Pointer[config.Config]
+
+	brokerGets *stats.Item
+	userGets   *stats.Item // excludes system topics
+}
+
+// New returns a Service.
+func New(o Options) *Service {
+	cluster := []byte(o.Config.BrokerClusterName)
+	s := &Service{
+		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
+		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
+		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
+	}
+	s.Configure(o.Config)
+	return s
+}
+
+// Configure applies a changed configuration.
+func (s *Service) Configure(c *config.Config) { s.config.Store(c) }
+
+// MemoryWindow returns how many bytes at the end of the log count as in memory for the transfer
+// limits (accessMessageInMemoryMaxRatio).
+func (s *Service) MemoryWindow() int64 {
+	return s.memoryBytes / 100 * int64(s.config.Load().AccessMessageInMemoryMaxRatio)
+}
+
+// Delivered records that res was sent to the consumer: it updates the group's pull offset and the
+// traffic statistics.
+//
+// hot: 0 allocs once the group is known.
+func (s *Service) Delivered(r *Request, res *Result) {
+	s.pulled.Commit(r.group.NameBytes(), r.topic.NameBytes(), r.queue.ID(), res.Next)
+	if res.Messages == 0 {
+		return
+	}
+	res.statsKey = append(append(append(res.statsKey[:0], r.topic.NameBytes()...), '@'), r.group.NameBytes()...)
+	s.stats.Add(stats.GroupGetNums, res.statsKey, int64(res.Messages))
+	s.stats.Add(stats.GroupGetSize, res.statsKey, int64(res.Bytes))
+	s.brokerGets.Add(int64(res.Messages))
+	if !s.topics.IsSystemName(r.topic.NameBytes()) {
+		s.userGets.Add(int64(res.Messages))
+	}
+}
+
+// UserDelivered returns the number of delivered messages outside system topics.
+func (s *Service) UserDelivered() uint64 { return uint64(s.userGets.Value()) }
+
+// Park adds h to the long-poll table to wait for a message that matches r. The caller has set
+// h.Wake and owns the deadline. If Park returns false, the queue has grown: scan again.
+//
+// hot: 0 allocs.
+func (s *Service) Park(r *Request, h *longpoll.Held) bool {
+	h.Queue, h.Offset, h.Filter = r.queue, r.Offset, nil
+	if !r.filter.All() {
+		h.Filter = r.filter
+	}
+	return s.polls.Park(h)
+}
+
+// WakeQueue runs the held pulls of a queue again.
+func (s *Service) WakeQueue(topic string, id message.QueueID) {
+	if q := s.store.LookupQueue([]byte(topic), id); q != nil {
+		s.polls.Wake(q)
+	}
+}
+
+// WakeTopic runs the held pulls of a topic again: what a group wants of it has changed.
+func (s *Service) WakeTopic(topic string) {
+	if t := s.topics.Find(topic); t != nil {
+		for id := range min(t.Config().ReadQueueNums, topics.QueueNumsMax) {
+			s.WakeQueue(topic, message.QueueID(id))
+		}
+	}
+}

@@ -1,0 +1,192 @@
+package fetch
+
+import (
+	"fmt"
+	"time"
+
+	"peregrine/broker/filter"
+	"peregrine/broker/groups"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Request is an accepted pull. It does not refer to the header it came from, so it may be copied,
+// kept and passed to another goroutine.
+type Request struct {
+	Offset  message.QueueOffset
+	Count   int           // maximum number of messages
+	Suspend time.Duration // how long to wait if there are none; 0 means respond at once
+
+	TopicSysFlag, GroupSysFlag int32 // for the response
+
+	group  *groups.Group
+	topic  *topics.Topic
+	queue  *store.Queue
+	filter *filter.Matcher
+	// inline is set if the filter came with the request. Otherwise it comes from the group's
+	// heartbeats and must be at least as new as subVersion.
+	inline     bool
+	subVersion int64
+}
+
+// Queue returns the queue that r reads.
+func (r *Request) Queue() *store.Queue { return r.queue }
+
+// Values of forbiddenType in an answer with NO_PERMISSION (ForbiddenType of 5.5.0).
+const (
+	forbiddenBroker       = 1
+	forbiddenGroup        = 2
+	forbiddenTopic        = 3
+	forbiddenBroadcast    = 4
+	forbiddenSubscription = 5
+)
+
+// Accept makes the checks of PullMessageProcessor (5.5.0) in its order and fills r.
+//
+// hot: 0 allocs without refusal.
+func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forbidden int32, err *wire.Error) {
+	if forbidden, err = s.checkReadable(); err != nil {
+		return forbidden, err
+	}
+	if lite && !s.config.Load().LitePullMessageEnable {
+		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+s.config.Load().BrokerIP1+"] for lite pull consumer is forbidden")
+	}
+	group := s.groups.Lookup(h.ConsumerGroup)
+	if group == nil {
+		if group = s.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
+			return 0, wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+string(h.ConsumerGroup)+"] does not exist, \n"+topics.Hint)
+		}
+	}
+	groupConfig := group.Config()
+	if forbidden, err = checkGroupPull(group); err != nil {
+		return forbidden, err
+	}
+	topic := s.topics.Lookup(h.Topic)
+	if topic == nil {
+		return 0, wire.NewError(wire.ResponseTopicNotExist, "topic["+string(h.Topic)+"] not exist, apply first please! \n"+topics.Hint)
+	}
+	config := topic.Config()
+	if forbidden, err = checkTopicPull(topic, h.QueueID); err != nil {
+		return forbidden, err
+	}
+	var f *filter.Matcher
+	if r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0; r.inline {
+		f, err = s.inlineFilter(h)
+	} else {
+		f, forbidden, err = s.heartbeatFilter(h, topic, groupConfig)
+	}
+	if err != nil {
+		return forbidden, err
+	}
+	r.group, r.topic = group, topic
+	r.queue, r.filter = topic.Queue(message.QueueID(h.QueueID)), f
+	r.Offset, r.Count, r.subVersion = message.QueueOffset(h.QueueOffset), int(h.MaxMsgNums), h.SubVersion
+	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
+	r.Suspend = s.suspendOf(h)
+	commit := h.SysFlag&wire.PullSysFlagCommitOffset != 0 && h.CommitOffset >= 0
+	if id := message.QueueID(h.QueueID); commit && !s.offsets.ResetWaits(h.ConsumerGroup, h.Topic, id) {
+		s.offsets.Commit(h.ConsumerGroup, h.Topic, id, message.QueueOffset(h.CommitOffset))
+	}
+	return 0, nil
+}
+
+// Revalidate checks a pull that was kept, and gives it the filter that its group has by now: by an older one the answer would step
+// over messages that the group has subscribed meanwhile.
+func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
+	if forbidden, err = s.checkReadable(); err != nil {
+		return forbidden, err
+	}
+	if forbidden, err = checkGroupPull(r.group); err != nil {
+		return forbidden, err
+	}
+	if forbidden, err = checkTopicPull(r.topic, int32(r.queue.ID())); err != nil || r.inline {
+		return forbidden, err
+	}
+	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion}
+	r.filter, forbidden, err = s.heartbeatFilter(&h, r.topic, r.group.Config())
+	return forbidden, err
+}
+
+// checkReadable, checkGroupPull and checkTopicPull are what an administrator may forbid, also while a pull is held.
+//
+// hot: 0 allocs without refusal.
+func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
+	if int32(s.config.Load().BrokerPermission)&topics.PermRead == 0 {
+		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+s.config.Load().BrokerIP1+"] pulling message is forbidden")
+	}
+	return 0, nil
+}
+
+func checkGroupPull(group *groups.Group) (forbidden int32, err *wire.Error) {
+	if !group.Config().ConsumeEnable {
+		return forbiddenGroup, wire.NewError(wire.ResponseNoPermission, "subscription group no permission, "+group.Name())
+	}
+	return 0, nil
+}
+
+func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *wire.Error) {
+	config := topic.Config()
+	if config.Perm&topics.PermRead == 0 {
+		return forbiddenTopic, wire.NewError(wire.ResponseNoPermission, "the topic["+topic.Name()+"] pulling message is forbidden")
+	}
+	if queueID < 0 || queueID >= config.ReadQueueNums {
+		return 0, wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("queueId[%d] is illegal, topic:[%s] topicConfig.readQueueNums:[%d]",
+			queueID, topic.Name(), config.ReadQueueNums))
+	}
+	return 0, nil
+}
+
+// inlineFilter compiles the expression that the request brings along.
+func (s *Service) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Error) {
+	if len(h.ExpressionType) > 0 && string(h.ExpressionType) != filter.ExpressionTag {
+		return nil, noPropertyFilter(string(h.ExpressionType))
+	}
+	f, err := s.filters.Tags(h.Subscription)
+	if err != nil {
+		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
+	}
+	return f, nil
+}
+
+// heartbeatFilter takes the group's subscription from its heartbeats.
+func (s *Service) heartbeatFilter(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) (f *filter.Matcher, forbidden int32, err *wire.Error) {
+	group := s.clients.LookupGroup(h.ConsumerGroup)
+	if group == nil {
+		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's group info not exist\n"+topics.Hint)
+	}
+	if !config.ConsumeBroadcastEnable && group.Broadcasting() {
+		return nil, forbiddenBroadcast, wire.NewError(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] can not consume by broadcast way")
+	}
+	if s.groups.ReadForbidden(h.ConsumerGroup, topic.Name()) {
+		return nil, forbiddenSubscription, wire.NewError(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
+	}
+	subscription := group.Subscription(h.Topic)
+	if subscription == nil {
+		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's subscription not exist\n"+topics.Hint)
+	}
+	if subscription.SubVersion < h.SubVersion {
+		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
+	}
+	if !filter.IsTag(subscription.ExpressionType) {
+		return nil, 0, noPropertyFilter(subscription.ExpressionType)
+	}
+	return &subscription.Matcher, 0, nil
+}
+
+// noPropertyFilter is the original's answer with enablePropertyFilter=false, its default.
+func noPropertyFilter(expressionType string) *wire.Error {
+	return wire.NewError(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType)
+}
+
+// suspendOf is how long this request may be held.
+func (s *Service) suspendOf(h *wire.PullMessageHeader) time.Duration {
+	if h.SysFlag&wire.PullSysFlagSuspend == 0 {
+		return 0
+	}
+	if set := s.config.Load(); !set.LongPollingEnable {
+		return time.Duration(set.ShortPollingTimeMills) * time.Millisecond
+	}
+	return time.Duration(min(max(h.SuspendTimeoutMillis, 0), suspendMax.Milliseconds())) * time.Millisecond
+}

@@ -1,0 +1,190 @@
+package fetch
+
+import (
+	"errors"
+
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Result is the outcome of a Scan. Reuse it: it also holds the scratch space.
+type Result struct {
+	Status   Status
+	Code     wire.ResponseCode
+	Next     message.QueueOffset // where the next pull starts
+	Min, Max message.QueueOffset // bounds of the queue
+	Messages int
+	Bytes    int // total size of the records
+
+	// Mapped holds the records of a NonBlocking scan; adjacent ones share a slice. The slices point
+	// into the log's mapping, which is not pinned. Write or copy them before waiting for anything.
+	Mapped [][]byte
+	// Copied is the buffer that a Blocking scan appends the records to. The caller owns and resets it.
+	Copied []byte
+
+	units    [unitsPerLook]store.Unit
+	parts    []part
+	statsKey []byte
+}
+
+// Scan reads the messages of an accepted request, in commit log format, into res. If an
+// administrator has reset the group's offset, it returns that offset instead.
+//
+// A NonBlocking scan is safe on an event loop. Its only error is store.ErrWouldBlock: repeat it as
+// Blocking on another goroutine. A Blocking scan validates each record and skips corrupt ones.
+//
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
+	start := len(res.Copied)
+	err := s.scan(r, mode, res)
+	// If retention deleted the units during the read, the queue has a new minimum.
+	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < coldTriesMax; tries++ {
+		res.Copied = res.Copied[:start]
+		err = s.scan(r, mode, res)
+	}
+	res.Code = res.Status.code(r.Offset)
+	return err
+}
+
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
+	res.Min, res.Max, res.Messages, res.Bytes = r.queue.Min(), r.queue.Max(), 0, 0
+	res.parts, res.Mapped = res.parts[:0], res.Mapped[:0]
+	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.queue.ID()); ok {
+		res.Status, res.Next = StatusOffsetReset, offset
+		return nil
+	}
+	if res.outOfRange(r.Offset) {
+		return nil
+	}
+	res.Status = StatusNoMatchedMessage
+	err := s.collect(r, mode, res)
+	if res.Messages == 0 || err != nil && err != store.ErrWouldBlock {
+		return err
+	}
+	res.Status = StatusFound // what is in memory goes first; the next pull continues on disk
+	if !s.resident(res.parts) {
+		return store.ErrWouldBlock
+	}
+	for _, p := range res.parts {
+		data := s.store.Slice(p.from, p.size)
+		if data == nil {
+			return store.ErrWouldBlock
+		}
+		res.Mapped = append(res.Mapped, data)
+	}
+	return nil
+}
+
+// collect adds matching records to res until it is full, and sets res.Next.
+//
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err error) {
+	cfg, wanted := s.config.Load(), max(r.Count, 1)
+	memoryFrom := s.store.Wrote() - message.PhyOffset(s.MemoryWindow())
+	scanMax := message.QueueOffset(max(cfg.MaxFilterMessageSize/unitBytes, r.Count))
+	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
+	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
+	for c.Next() {
+		u := c.Unit()
+		if u.Hidden() || !r.filter.Match(u.Tags) {
+			continue
+		}
+		// The limits of DefaultMessageStore.isTheBatchFull. The first message always fits.
+		count, bytes := cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferBytesOnMessageInMemory
+		if u.Phy < memoryFrom {
+			count, bytes = cfg.MaxTransferCountOnMessageInDisk, cfg.MaxTransferBytesOnMessageInDisk
+		}
+		if res.Messages > 0 && (res.Messages >= min(count, wanted) || res.Bytes+int(u.Size) > min(bytes, pullBodyMax)) {
+			break
+		}
+		switch {
+		case mode == store.Blocking:
+			err = res.addCopy(r.queue, c.Offset(), u)
+		case s.store.IsHot(u.Phy):
+			res.addPart(u)
+		default:
+			err = store.ErrWouldBlock
+		}
+		if err != nil {
+			break
+		}
+	}
+	res.Next = c.Offset()
+	if err != nil {
+		return err
+	}
+	return c.Err()
+}
+
+// addCopy reads a record into res.Copied, unless it is corrupt or deleted.
+func (res *Result) addCopy(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {
+	var view message.View
+	switch res.Copied, err = q.ReadRecord(res.Copied, offset, *u, &view); {
+	case err == nil:
+		res.Messages++
+		res.Bytes += int(u.Size)
+	case errors.Is(err, store.ErrOutOfRange):
+		res.Status = StatusMessageWasRemoving
+	case !errors.Is(err, store.ErrNoRecord):
+		return err
+	}
+	return nil
+}
+
+// outOfRange answers a pull that asks outside of what the queue has.
+func (res *Result) outOfRange(offset message.QueueOffset) bool {
+	switch {
+	case res.Max == 0:
+		res.Status, res.Next = StatusNoMessageInQueue, 0
+	case offset < res.Min:
+		res.Status, res.Next = StatusOffsetTooSmall, res.Min
+	case offset == res.Max:
+		res.Status, res.Next = StatusOffsetOverflowOne, offset
+	case offset > res.Max:
+		res.Status, res.Next = StatusOffsetOverflowBadly, res.Max
+	default:
+		return false
+	}
+	return true
+}
+
+// part is a stretch of the log that goes into an answer.
+type part struct {
+	from message.PhyOffset
+	size int
+}
+
+func (p part) end() message.PhyOffset { return p.from + message.PhyOffset(p.size) }
+
+// addPart adds a record to the answer; one that lies right behind the last shares its part (never across files: the last
+// record of a file is always followed by at least 8 other bytes).
+//
+// hot: 0 allocs once res.parts has grown.
+func (res *Result) addPart(u *store.Unit) {
+	res.Messages++
+	res.Bytes += int(u.Size)
+	if n := len(res.parts); n > 0 && res.parts[n-1].end() == u.Phy {
+		res.parts[n-1].size += int(u.Size)
+		return
+	}
+	res.parts = append(res.parts, part{u.Phy, int(u.Size)})
+}
+
+// resident tells whether all parts are still in memory. Those that lie close together are asked for at once.
+//
+// hot: 0 allocs.
+func (s *Service) resident(parts []part) bool {
+	for len(parts) > 0 {
+		n := 1
+		for n < len(parts) && parts[n].from-parts[n-1].end() <= residentGapMax {
+			n++
+		}
+		if !s.store.CommitLog().IsResident(parts[0].from, parts[n-1].end()) {
+			return false
+		}
+		parts = parts[n:]
+	}
+	return true
+}

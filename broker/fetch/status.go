@@ -1,0 +1,43 @@
+package fetch
+
+import (
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// Status is the original's GetMessageStatus; its name is the remark of the answer.
+type Status uint8
+
+const (
+	StatusFound Status = iota
+	StatusNoMatchedMessage
+	StatusMessageWasRemoving
+	StatusOffsetFoundNull
+	StatusOffsetOverflowBadly
+	StatusOffsetOverflowOne
+	StatusOffsetTooSmall
+	StatusNoMessageInQueue
+	StatusOffsetReset
+)
+
+var statusNames = [...]string{"FOUND", "NO_MATCHED_MESSAGE", "MESSAGE_WAS_REMOVING", "OFFSET_FOUND_NULL",
+	"OFFSET_OVERFLOW_BADLY", "OFFSET_OVERFLOW_ONE", "OFFSET_TOO_SMALL", "NO_MESSAGE_IN_QUEUE", "OFFSET_RESET"}
+
+// code is the answer for a status (PullMessageProcessor.composeResponseHeader, 5.5.0).
+func (s Status) code(offset message.QueueOffset) wire.ResponseCode {
+	switch s {
+	case StatusFound:
+		return wire.ResponseSuccess
+	case StatusNoMatchedMessage, StatusMessageWasRemoving:
+		return wire.ResponsePullRetryImmediately
+	case StatusOffsetFoundNull, StatusOffsetOverflowOne:
+		return wire.ResponsePullNotFound
+	case StatusNoMessageInQueue:
+		if offset == 0 {
+			return wire.ResponsePullNotFound
+		}
+	}
+	return wire.ResponsePullOffsetMoved
+}
+
+func (s Status) String() string { return statusNames[s] }

@@ -1,0 +1,108 @@
+// Package brokertest builds the parts of a broker that tests of produce, fetch and the front ends
+// need, on an in-memory disk and without sockets.
+package brokertest
+
+import (
+	"log/slog"
+	"net/netip"
+	"os"
+	"testing"
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/engine"
+	"peregrine/broker/groups"
+	"peregrine/broker/locks"
+	"peregrine/broker/longpoll"
+	"peregrine/broker/offsets"
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Host is the address of the test broker and its clients.
+var Host = message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
+
+// Parts are a store, its running engine and the tables.
+type Parts struct {
+	Config  *config.Config
+	Disk    *faultfs.FS
+	Store   *store.Store
+	Engine  *engine.Engine
+	Topics  *topics.Table
+	Groups  *groups.Table
+	Offsets *offsets.Table
+	Clients *clients.Registry
+	Locks   *locks.Table
+	Polls   *longpoll.Table
+	Stats   *stats.Table
+}
+
+// Open opens the data directory on disk with broker.conf settings, and makes sure that it has a
+// topic "T" with eight queues. Everything is closed when the test ends.
+func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	args := []string{"storePathRootDir=/data", "brokerName=test", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
+		"mappedFileSizeConsumeQueue=400000", "messageIndexEnable=false"}
+	cfg, _, err := config.Load(append(args, settings...), func(string) string { return "" }, os.ReadFile)
+	must(err)
+	quiet := slog.New(slog.DiscardHandler)
+	now := func() message.Millis { return message.Millis(time.Now().UnixMilli()) }
+	p := &Parts{Config: cfg, Disk: disk, Locks: locks.New(locks.Options{}), Polls: longpoll.New(), Stats: stats.New(now())}
+	p.Store, err = store.Open(store.Options{FS: disk, Config: cfg})
+	must(err)
+	p.Engine, err = engine.New(p.Store, cfg, engine.Options{Announcer: p.Polls})
+	must(err)
+	must(p.Engine.Start())
+	t.Cleanup(func() { _ = p.Store.Close(p.Engine.Stop(time.Now().Add(time.Minute)) == nil) }) // tests may break the disk
+	p.WaitDispatched(t)
+
+	must(disk.MkdirAll("/data/config", 0o755))
+	p.Topics, err = topics.Open(topics.Options{
+		FS: disk, Path: "/data/config/topics.json", Queues: p.Store, Logger: quiet, Now: now,
+		Settings: topics.Settings{Cluster: cfg.BrokerClusterName, Broker: cfg.BrokerName, AutoCreate: true, DefaultQueueNums: 8},
+	})
+	must(err)
+	p.Groups, err = groups.Open(groups.Options{
+		FS: disk, Path: "/data/config/subscriptionGroup.json", Logger: quiet, Now: now, AutoCreate: cfg.AutoCreateSubscriptionGroup,
+	})
+	must(err)
+	p.Offsets, err = offsets.Open(offsets.Options{FS: disk, Path: "/data/config/consumerOffset.json", Logger: quiet, Now: now})
+	must(err)
+	p.Clients = clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return false }})
+	if _, err := p.Topics.CreateOnSend(topics.SendCreation{Topic: "T", DefaultTopic: "TBW102", QueueNums: 8}); err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+// WaitDispatched blocks until every record of the log is in its queue.
+func (p *Parts) WaitDispatched(t testing.TB) {
+	t.Helper()
+	p.Engine.WakeDispatcher()
+	if err := p.Engine.WaitDispatched(p.Store.Wrote(), time.Now().Add(time.Minute)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// SendHeader is a send as the Java client makes it.
+func SendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {
+	return &wire.SendMessageHeader{ProducerGroup: []byte("p"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: 8, QueueID: queueID,
+		BornTimestamp: time.Now().UnixMilli(), Properties: []byte(properties)}
+}
+
+// PullHeader is a pull with an inline subscription, as mqadmin makes it.
+func PullHeader(topic string, queueID int32, offset int64, expression string) *wire.PullMessageHeader {
+	return &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"), Topic: []byte(topic), QueueID: queueID, QueueOffset: offset, MaxMsgNums: 32,
+		SysFlag: wire.PullSysFlagSubscription, Subscription: []byte(expression), ExpressionType: []byte("TAG")}
+}

@@ -1,0 +1,245 @@
+package produce
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"time"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Request is one send. Body and Header.Properties must stay valid until Batch.Reset, unless
+// PropertiesBorrowed is set for the latter. Everything else is borrowed for the call only.
+type Request struct {
+	Header   *wire.SendMessageHeader
+	Body     []byte // the message, or the encoded messages if Header.Batch is set
+	BornHost *message.Host
+	Version  int32 // of the client; old ones cannot override the group's retry limit
+	// PropertiesBorrowed makes the batch copy Header.Properties.
+	PropertiesBorrowed bool
+}
+
+// Result describes an accepted send. It is valid until the next Add or Reset.
+type Result struct {
+	// Records has one element per message. Commit fills in their offsets.
+	Records []store.Message
+	// QueueID is the queue to report to the producer, even if the record was routed elsewhere.
+	QueueID message.QueueID
+	// UniqKey is the message id. It is generated for a single message that has none.
+	UniqKey []byte
+	// Wait reports whether the producer wants its response held until the gate passes End.
+	Wait bool
+	// Err is set by Commit if the store rejected the records.
+	Err *wire.Error
+
+	first, end int // Records is Batch.messages[first:end]
+}
+
+// End returns the log offset after the last record of a committed send.
+func (r *Result) End() message.PhyOffset {
+	last := &r.Records[len(r.Records)-1]
+	return last.PhyOffset + message.PhyOffset(last.Size())
+}
+
+// Batch collects sends so that one acquisition of the append lock stores them all. It is meant to
+// be reused, and is not safe for concurrent use.
+type Batch struct {
+	s        *Service
+	messages []store.Message
+	results  []Result
+	arena    []byte // properties that were copied or rewritten
+	uniqIDs  message.UniqIDGen
+
+	topic        *topics.Topic // result of the last lookup, valid while the table has topicVersion
+	topicVersion uint64
+
+	// Scratch space for the send that is being added.
+	deadLetter bool
+	props      sendProperties
+	element    sendProperties // of one message of a batch send
+	rewritten  message.PropertyMap
+}
+
+// NewBatch returns an empty batch.
+func (s *Service) NewBatch() *Batch {
+	return &Batch{s: s, uniqIDs: message.NewUniqIDGen(s.storeHost, os.Getpid(), rand.Uint32())}
+}
+
+// Add validates a send and adds its records to the batch. If it returns ErrTopicMissing, repeat the
+// request with Send on a goroutine that may block; any other error is the response to the producer.
+//
+// hot: 0 allocs, no locks besides the read lock of the topic table.
+func (b *Batch) Add(req *Request) *wire.Error {
+	err := b.add(req)
+	if err != nil && err != ErrTopicMissing {
+		b.s.count.failed.Add(1)
+	}
+	return err
+}
+
+// Len returns the number of accepted sends.
+func (b *Batch) Len() int { return len(b.results) }
+
+// Result returns the i-th accepted send.
+func (b *Batch) Result(i int) *Result {
+	r := &b.results[i]
+	r.Records = b.messages[r.first:r.end]
+	return r
+}
+
+// Commit appends the accepted records and notifies the gate. It returns when the append ended and
+// how long it took. The caller then reads the results, and calls Reset and Engine.WakeDispatcher.
+//
+// hot: 0 allocs, one acquisition of the append lock.
+func (b *Batch) Commit() (appended time.Time, took time.Duration) {
+	began := time.Now()
+	end := b.s.store.Append(b.messages[:b.Records()])
+	appended = time.Now()
+	b.s.gate.Appended(end)
+	var sum tally
+	for i := range b.results {
+		r := b.Result(i)
+		if err := r.Records[0].Err; err != nil {
+			r.Err = StoreError(err)
+			b.s.count.failed.Add(uint64(len(r.Records)))
+			continue
+		}
+		sum.add(b.s, r.Records)
+	}
+	sum.flush(b.s)
+	return appended, appended.Sub(began)
+}
+
+// Reset empties the batch and releases the memory of its requests.
+func (b *Batch) Reset() {
+	clear(b.messages)
+	clear(b.results)
+	b.messages, b.results, b.arena = b.messages[:0], b.results[:0], b.arena[:0]
+	if cap(b.arena) > arenaKeepBytes {
+		b.arena = nil
+	}
+}
+
+// admitSend checks one send, in the order of SendMessageProcessor (5.5.0), and adds its records to the turn.
+//
+// hot: 0 allocs, no locks besides the read lock of the topic table.
+func (b *Batch) add(req *Request) *wire.Error {
+	h := req.Header
+	b.deadLetter = false
+	if err := b.s.overloaded(); err != nil {
+		return err
+	}
+	topic := b.lookUp(b.s.topics, h.Topic)
+	if err := b.s.checkSendTopic(h, topic); err != nil {
+		return err
+	}
+	if topic == nil {
+		return ErrTopicMissing
+	}
+	config := topic.Config()
+	queueID := message.QueueID(h.QueueID)
+	if queueID < 0 {
+		queueID = message.QueueID(rand.IntN(max(1, int(config.WriteQueueNums))))
+	} else if int32(queueID) >= max(config.ReadQueueNums, config.WriteQueueNums) {
+		return invalidQueueID(h, config)
+	}
+	if bytes.HasPrefix(h.Topic, retryPrefix) {
+		var err *wire.Error
+		if b.deadLetter, err = b.s.checkRetrySend(h, req.Version); err != nil {
+			return err
+		}
+		if b.deadLetter {
+			if topic = b.s.topics.Find(topics.DLQPrefix + string(h.Topic[len(retryPrefix):])); topic == nil {
+				return ErrTopicMissing
+			}
+			config = topic.Config()
+		}
+	}
+	b.props.scan(h.Properties)
+	if !h.Batch {
+		queueID = b.props.takePriority(queueID, config.WriteQueueNums)
+	}
+	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0) // such a retry is none, there either
+	if err := b.s.checkSendContent(h, &b.props, config, req.Body); err != nil {
+		return err
+	}
+	sysFlag := h.SysFlag
+	if config.TopicFilterType == wire.TopicFilterMultiTag {
+		sysFlag |= message.SysFlagMultiTags
+	}
+	storedIn := queueID
+	if b.deadLetter {
+		storedIn = 0
+	}
+	first := b.Records()
+	b.messages = b.messages[:first] // what a refused send, or one that met a bug, has begun goes
+	m := b.addMessage()
+	m.Queue, m.Topic, m.QueueID, m.SysFlag = topic.Queue(storedIn).Sequence(), topic.NameBytes(), storedIn, sysFlag
+	m.BornTimestamp, m.BornHost, m.StoreHost = message.Millis(h.BornTimestamp), *req.BornHost, b.s.storeHost
+	if h.Batch {
+		if b.props.level > 0 {
+			return refusalDelayBatch
+		}
+		if err := b.admitBatch(req.Body); err != nil {
+			return err
+		}
+		b.props.uniqKey = b.keep(b.props.uniqKey, req.PropertiesBorrowed)
+	} else if err := b.admitSingle(m, req); err != nil {
+		return err
+	}
+	n := len(b.results)
+	b.results = slices.Grow(b.results, 1)[:n+1]
+	res := &b.results[n]
+	res.QueueID, res.Wait, res.UniqKey = queueID, b.props.wait, b.props.uniqKey
+	res.first, res.end = first, len(b.messages)
+	return nil
+}
+
+// lookUp finds a topic, without the table's lock when the last send was for the same one and the table has not changed since.
+//
+// hot: 0 allocs.
+func (b *Batch) lookUp(table *topics.Table, name []byte) *topics.Topic {
+	version := table.Version()
+	if b.topic == nil || b.topicVersion != version || string(name) != b.topic.Name() {
+		b.topic, b.topicVersion = table.Lookup(name), version
+	}
+	return b.topic
+}
+
+// Records returns the number of records of the accepted sends.
+func (b *Batch) Records() int {
+	if len(b.results) == 0 {
+		return 0
+	}
+	return b.results[len(b.results)-1].end
+}
+
+// addMessage gives an empty message at the end of the turn. It is filled in where it lies: a copy of something just written costs more than
+// writing it. The pointer is good until the next one is added.
+//
+// hot: 0 allocs once the turn has grown.
+func (b *Batch) addMessage() *store.Message {
+	n := len(b.messages)
+	b.messages = slices.Grow(b.messages, 1)[:n+1]
+	m := &b.messages[n]
+	*m = store.Message{}
+	return m
+}
+
+// keep gives a copy of b that lives until the end of the turn, if b does not (a JSON header's text sits in scratch memory
+// that the next frame overwrites).
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) keep(text []byte, borrowed bool) []byte {
+	if len(text) == 0 || !borrowed {
+		return text
+	}
+	at := len(b.arena)
+	b.arena = append(b.arena, text...)
+	return b.arena[at:len(b.arena):len(b.arena)]
+}

@@ -1,0 +1,97 @@
+// Package produce validates messages, routes them to their queues and appends them to the log. It
+// knows nothing about connections: a front end passes a decoded send header and a body, and gets
+// back offsets or a *wire.Error with RocketMQ's response code. The rules and their order are those
+// of SendMessageProcessor in Apache RocketMQ 5.5.0.
+//
+// There are three ways in:
+//
+//   - Event loops collect sends with Batch.Add and append them with one Batch.Commit. Neither
+//     blocks or allocates.
+//   - Goroutines that may block call Batch.Send, which also creates missing topics and waits for
+//     the acknowledgement.
+//   - The broker's own writers (delay, transactions, retries) call Service.Append or Service.Send
+//     with finished records, which are not validated or routed again.
+package produce
+
+import (
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/engine"
+	"peregrine/broker/groups"
+	"peregrine/broker/locks"
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Options are the dependencies of a Service. All are required.
+type Options struct {
+	Config    *config.Config
+	Store     *store.Store
+	Engine    *engine.Engine
+	Topics    *topics.Table
+	Groups    *groups.Table
+	Locks     *locks.Table
+	Stats     *stats.Table
+	StoreHost message.Host // this broker's address, as written into records
+}
+
+// Service is the state shared by all batches. It is safe for concurrent use.
+type Service struct {
+	store     *store.Store
+	engine    *engine.Engine
+	gate      *engine.Gate
+	topics    *topics.Table
+	groups    *groups.Table
+	locks     *locks.Table
+	stats     *stats.Table
+	storeHost message.Host
+	settings  atomic.Pointer[settings]
+	stopping  atomic.Bool
+
+	brokerPuts *stats.Item
+	userPuts   *stats.Item // excludes system topics
+
+	_     [64]byte // keeps the counters off the cache lines that every send reads
+	count counters
+}
+
+// settings is an immutable snapshot of the configuration.
+type settings struct {
+	*config.Config
+	propertiesSuffix []byte // MSG_REGION, TRACE_ON and CLUSTER, added to every non-batch message
+}
+
+// New returns a Service that accepts sends as soon as the engine is started.
+func New(o Options) *Service {
+	cluster := []byte(o.Config.BrokerClusterName)
+	s := &Service{
+		store: o.Store, engine: o.Engine, gate: o.Engine.Gate(), topics: o.Topics, groups: o.Groups, locks: o.Locks,
+		stats: o.Stats, storeHost: o.StoreHost,
+		brokerPuts: o.Stats.Item(stats.BrokerPutNums, cluster), userPuts: o.Stats.Item(stats.UserPutNums, cluster),
+	}
+	s.Configure(o.Config)
+	return s
+}
+
+// Configure applies a changed configuration.
+func (s *Service) Configure(c *config.Config) {
+	suffix := message.AppendProperty(nil, message.PropertyMsgRegion, c.RegionId)
+	suffix = message.AppendProperty(suffix, message.PropertyTraceSwitch, strconv.FormatBool(c.TraceOn))
+	suffix = message.AppendProperty(suffix, message.PropertyCluster, c.BrokerClusterName)
+	s.settings.Store(&settings{Config: c, propertiesSuffix: suffix})
+}
+
+// Shutdown rejects all further client sends. Internal writers may still finish their work.
+func (s *Service) Shutdown() { s.stopping.Store(true) }
+
+// AckTimeout returns how long a send may wait for the gate (syncFlushTimeout).
+func (s *Service) AckTimeout() time.Duration {
+	return time.Duration(s.settings.Load().SyncFlushTimeout) * time.Millisecond
+}
+
+func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

@@ -1,0 +1,107 @@
+package produce
+
+import (
+	"bytes"
+
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// admitSingle completes the record of a send that is no batch.
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) admitSingle(m *store.Message, req *Request) *wire.Error {
+	h := req.Header
+	m.Body, m.BodyCRC = req.Body, message.BodyCRC(req.Body)
+	m.Flag, m.ReconsumeTimes = h.Flag, h.ReconsumeTimes
+	m.Properties, m.PropertiesSuffix = b.storedProperties(h.Properties, req.PropertiesBorrowed), b.s.settings.Load().propertiesSuffix
+	if err := b.route(m); err != nil {
+		return err
+	}
+	if n := len(m.Properties) + len(m.PropertiesSuffix); n > message.PropertiesBytesMax {
+		return propertiesTooLong(n)
+	}
+	return nil
+}
+
+// admitBatch makes the turn's last message one joined run: each element of body becomes a record of its own, stored as it was sent.
+//
+// hot: 0 allocs.
+func (b *Batch) admitBatch(body []byte) *wire.Error {
+	first := len(b.messages) - 1
+	it := message.Batch(body)
+	var e message.BatchElement
+	n := 0
+	for ; it.Next(&e); n++ {
+		if n == batchElementsMax {
+			return batchTooMany()
+		}
+		if len(e.Properties) > message.PropertiesBytesMax {
+			return propertiesTooLong(len(e.Properties))
+		}
+		b.element.scan(e.Properties)
+		if err := b.element.unbuilt(); err != nil {
+			return err
+		}
+		if b.element.level > 0 {
+			return refusalDelayBatch
+		}
+		if b.element.half {
+			return refusalHalf
+		}
+		m := &b.messages[first]
+		if n > 0 {
+			m = b.addMessage()
+			*m = b.messages[first]
+			m.Joined = true
+		}
+		m.Body, m.BodyCRC, m.Flag, m.Properties = e.Body, message.BodyCRC(e.Body), e.Flag, e.Properties
+	}
+	if err := it.Err(); err != nil {
+		return wire.NewError(wire.ResponseMessageIllegal, "the batch cannot be read: "+err.Error())
+	}
+	b.messages = b.messages[:first+n]
+	return nil
+}
+
+// storedProperties gives the text that is stored for a single message (5.x edits: UNIQ_KEY generated if absent; MSG_REGION,
+// TRACE_ON and CLUSTER follow as the constant suffix; POP_CK removed) and leaves the message's UNIQ_KEY in b.props.
+// The result aliases the frame when nothing has to be changed, else the arena.
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
+	p := &b.props
+	if !p.rewrite && !p.endless && p.uniqKey != nil && !borrowed {
+		return text
+	}
+	start := len(b.arena)
+	if p.rewrite {
+		drop := droppedProperties[:len(droppedProperties)-1]
+		if p.outranked {
+			drop = droppedProperties[:]
+		}
+		b.arena = message.AppendPropertiesWithout(b.arena, text, drop...)
+	} else {
+		b.arena = append(b.arena, text...)
+		if p.endless {
+			b.arena = append(b.arena, message.PropertySeparator)
+		}
+	}
+	if p.uniqKey == nil {
+		b.arena = append(b.arena, message.PropertyUniqKey...)
+		b.arena = append(b.arena, message.NameValueSeparator)
+		at := len(b.arena)
+		b.arena = b.uniqIDs.Append(b.arena, now())
+		p.uniqKey = b.arena[at:len(b.arena):len(b.arena)]
+		b.arena = append(b.arena, message.PropertySeparator)
+	} else if at := bytes.Index(b.arena[start:], p.uniqKey); at >= 0 {
+		at += start
+		p.uniqKey = b.arena[at : at+len(p.uniqKey) : at+len(p.uniqKey)]
+	}
+	return b.arena[start:len(b.arena):len(b.arena)]
+}
+
+// droppedProperties are not stored as they were sent: MSG_REGION, TRACE_ON and CLUSTER follow in the suffix; the last one goes only
+// where a priority counts for nothing.
+var droppedProperties = [...]string{message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyCluster, message.PropertyPopCK, message.PropertyPriority}

@@ -1,0 +1,61 @@
+package produce
+
+import (
+	"slices"
+
+	"peregrine/broker/delay"
+	"peregrine/broker/topics"
+	"peregrine/broker/transaction"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+var (
+	halfTopic = []byte(topics.HalfTopic)
+	nameDelay = []byte(message.PropertyDelay)
+	noDelay   = []byte("-1")
+)
+
+// route rewrites a message that is not stored as it was addressed: a half message, a dead letter or
+// a delayed message.
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) route(m *store.Message) *wire.Error {
+	if !b.props.half && !b.deadLetter && b.props.level <= 0 {
+		return nil
+	}
+	b.rewritten.Parse(m.Properties)
+	b.rewritten.Add(m.PropertiesSuffix)
+	m.PropertiesSuffix = nil
+	switch {
+	case b.props.half:
+		topic := b.s.topics.Lookup(halfTopic)
+		if topic == nil {
+			return topics.NotExist(topics.HalfTopic)
+		}
+		b.arena, m.Properties = transaction.AppendHalfProperties(b.arena, &b.rewritten, m.Topic, m.QueueID)
+		m.Queue, m.Topic, m.QueueID = topic.Queue(0).Sequence(), topic.NameBytes(), 0
+		m.SysFlag &^= message.SysFlagTransactionMask
+	case b.deadLetter:
+		// add has chosen the topic, because the remaining checks apply to it. Apache RocketMQ sets
+		// DELAY to -1 so that no later step delays the message.
+		b.s.count.deadLetters.Add(1)
+		b.rewritten.Set(nameDelay, noDelay)
+		start := len(b.arena)
+		b.arena = b.rewritten.AppendTo(b.arena)
+		m.Properties = slices.Clip(b.arena[start:])
+	default:
+		b.arena = delay.Divert(b.s.engine.DelayLevels(), &m.Record, b.props.level, &b.rewritten, b.arena)
+		m.Queue = b.s.queueOf(m).Sequence()
+	}
+	return nil
+}
+
+// queueOf finds the queue of a record by its topic and id. Topics need no configuration here, as in the original's store.
+func (s *Service) queueOf(m *store.Message) *store.Queue {
+	if q := s.store.LookupQueue(m.Topic, m.QueueID); q != nil && !q.Gone() {
+		return q
+	}
+	return s.store.Queue(string(m.Topic), m.QueueID)
+}

@@ -1,0 +1,68 @@
+package produce
+
+import (
+	"bytes"
+	"errors"
+
+	"peregrine/broker/topics"
+	"peregrine/flush"
+	"peregrine/wire"
+)
+
+// Send stores one request and blocks until it may be acknowledged. It creates missing topics.
+// status is SUCCESS, or FLUSH_DISK_TIMEOUT if the message is stored but not known to be durable.
+// The batch must be empty; Reset it after reading the result.
+func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wire.Error) {
+	if r, err = b.Prepare(req); err != nil {
+		b.s.count.failed.Add(1)
+		return nil, 0, err
+	}
+	b.Commit()
+	b.s.engine.WakeDispatcher()
+	if r.Err != nil {
+		return nil, 0, r.Err
+	}
+	if r.Wait {
+		if err := b.s.Await(r.End()); errors.Is(err, flush.ErrFlushTimeout) {
+			return r, wire.ResponseFlushDiskTimeout, nil
+		} else if err != nil {
+			return nil, 0, StoreError(err)
+		}
+	}
+	return r, wire.ResponseSuccess, nil
+}
+
+// Prepare is like Add, but creates missing topics, which blocks on the disk.
+func (b *Batch) Prepare(req *Request) (*Result, *wire.Error) {
+	for created := 0; ; created++ {
+		switch err := b.add(req); {
+		case err == nil:
+			return b.Result(b.Len() - 1), nil
+		case err != ErrTopicMissing:
+			return nil, err
+		case created == 2: // a send needs at most a retry topic and a DLQ, so they are being deleted
+			return nil, topics.NotExist(string(req.Header.Topic))
+		}
+		if err := b.createTopic(req); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// createTopic creates the topic for which add has just returned ErrTopicMissing.
+func (b *Batch) createTopic(req *Request) *wire.Error {
+	h := req.Header
+	if b.deadLetter {
+		_, err := b.s.topics.CreateDeadLetterTopic(string(h.Topic[len(retryPrefix):]))
+		return err
+	}
+	if bytes.HasPrefix(h.Topic, retryPrefix) {
+		if _, err := b.s.checkRetrySend(h, req.Version); err != nil {
+			return err
+		}
+	}
+	_, err := b.s.topics.CreateOnSend(topics.SendCreation{
+		Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic), QueueNums: h.DefaultTopicQueueNums, UnitMode: h.UnitMode,
+	})
+	return err
+}

@@ -1,0 +1,97 @@
+package remoting
+
+import (
+	"testing"
+
+	"peregrine/broker/fetch"
+	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/offsets"
+	"peregrine/broker/produce"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/netio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// testLoop is one event loop with one connection, without a socket.
+type testLoop struct {
+	*Server
+	parts *brokertest.Parts
+	state loopState
+	conn  netio.Conn
+}
+
+func newTestLoop(t testing.TB) *testLoop {
+	p := brokertest.Open(t, faultfs.New(), "mappedFileSizeCommitLog=8388608")
+	s := &Server{config: config.NewLive(p.Config, nil), gate: p.Engine.Gate(), storeHost: brokertest.Host}
+	s.produce = produce.New(produce.Options{
+		Config: p.Config, Store: p.Store, Engine: p.Engine, Topics: p.Topics, Groups: p.Groups, Locks: p.Locks, Stats: p.Stats,
+		StoreHost: brokertest.Host,
+	})
+	s.fetch = fetch.New(fetch.Options{
+		Config: p.Config, Store: p.Store, Topics: p.Topics, Groups: p.Groups, Clients: p.Clients, Offsets: p.Offsets,
+		Pulled: offsets.NewPositions(), Polls: p.Polls, Stats: p.Stats, MemoryBytes: 1 << 30,
+	})
+	l := &testLoop{Server: s, parts: p}
+	l.state.batch, l.conn.State = s.produce.NewBatch(), &connState{host: brokertest.Host}
+	return l
+}
+
+// sendFrame runs a send from its frame to its response.
+func (l *testLoop) sendFrame(t testing.TB, frame []byte) {
+	if err := l.state.decoder.Decode(frame[4:], &l.state.command); err != nil {
+		t.Fatal(err)
+	}
+	l.conn.Out = l.conn.Out[:0]
+	l.send(&l.state, &l.conn, &l.state.command, frame[4:])
+	l.commitSends(&l.state)
+	l.parts.Engine.WakeDispatcher()
+	if l.produce.Stats().Failed+l.state.count[countSendsRejected] > 0 {
+		t.Fatalf("rejected: %q", l.conn.Out)
+	}
+}
+
+func TestSendPathFunctionsAllocateNothing(t *testing.T) {
+	l := newTestLoop(t)
+	const java = "UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02"
+	for name, properties := range map[string]string{
+		"Java client": java, "no UNIQ_KEY": "TAGS\x01TagA\x02", "rewritten": java + "CLUSTER\x01x\x02", "none": "",
+		"delayed": java + "DELAY\x0118\x02", "half": java + "TRAN_MSG\x01true\x02PGROUP\x01p\x02",
+	} {
+		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
+			h := brokertest.SendHeader("T", 1, properties)
+			if name == "half" {
+				h.SysFlag = message.SysFlagTransactionPrepared
+			}
+			frame := wire.AppendSendRequestV2(nil, enc, 1, 0, h, make([]byte, 128))
+			if got := testing.AllocsPerRun(1000, func() { l.sendFrame(t, frame) }); got != 0 {
+				t.Errorf("%s, %v: %v allocations per send", name, enc, got)
+			}
+		}
+	}
+	l.parts.WaitDispatched(t)
+}
+
+// BenchmarkPullAssembly measures a hot pull of 32 messages, from the decoded header to the response
+// in the output buffer. The records are interleaved with those of seven other queues.
+func BenchmarkPullAssembly(b *testing.B) {
+	l := newTestLoop(b)
+	for i := range int32(8 * 32) {
+		h := brokertest.SendHeader("T", i%8, "TAGS\x01TagA\x02")
+		l.sendFrame(b, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, h, make([]byte, 128)))
+	}
+	l.parts.WaitDispatched(b)
+	h, r, res := brokertest.PullHeader("T", 0, 0, "TagA"), &pullRequest{enc: wire.EncodingBinary}, new(fetch.Result)
+	for b.Loop() {
+		if _, err := l.fetch.Accept(h, false, &r.Request); err != nil {
+			b.Fatal(err)
+		}
+		if err := l.fetch.Scan(&r.Request, store.NonBlocking, res); err != nil || res.Messages != 32 {
+			b.Fatal(res.Messages, err)
+		}
+		l.conn.Out = l.conn.Out[:0]
+		l.writePull(&l.state, &l.conn, r, res)
+	}
+}

@@ -1,0 +1,131 @@
+package remoting
+
+import (
+	"peregrine/broker/fetch"
+	"peregrine/internal/message"
+	"peregrine/netio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// pullRequest is an accepted pull and the destination of its response.
+type pullRequest struct {
+	fetch.Request
+	ref    netio.ConnRef
+	opaque int32
+	enc    wire.Encoding
+}
+
+// pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
+//
+// hot: 0 allocs, no locks besides the read locks of the tables and the queue.
+func (s *Server) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
+	h, r := &ls.pullHeader, &ls.pullRequest
+	if err := h.Decode(cmd); err != nil {
+		ls.refuse(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
+		return
+	}
+	r.ref, r.opaque, r.enc = c.Ref, cmd.Opaque, cmd.Encoding
+	forbidden, err := s.fetch.Accept(h, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
+	if err == nil {
+		ls.count[countPulls]++
+	}
+	switch {
+	case cmd.IsOneway():
+	case err != nil:
+		c.Out = r.appendError(c.Out, forbidden, err)
+	default:
+		s.runPull(ls, c, r)
+	}
+}
+
+// rerun serves a pull that was held or deferred.
+//
+// hot: 0 allocs on success.
+func (s *Server) rerun(ls *loopState, c *netio.Conn, r *pullRequest) {
+	if forbidden, err := s.fetch.Revalidate(&r.Request); err != nil {
+		c.Out = r.appendError(c.Out, forbidden, err)
+		return
+	}
+	s.runPull(ls, c, r)
+}
+
+// runPull scans the queue and responds, holds the pull, or passes it to a cold reader.
+//
+// hot: 0 allocs.
+func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) {
+	if c.IsBackedUp() {
+		ls.setAside(s, c, r)
+		return
+	}
+	for res := &ls.pullResult; ; {
+		if s.fetch.Scan(&r.Request, store.NonBlocking, res) != nil {
+			s.cold.submit(ls, c, r)
+			return
+		}
+		if res.Code == wire.ResponsePullNotFound && r.Suspend > 0 {
+			deadline := now() + message.Millis(r.Suspend.Milliseconds())
+			r.Suspend = 0 // a pull is held only once
+			if held, grown := ls.hold(s, c, r, deadline); held {
+				return
+			} else if grown {
+				continue
+			}
+		}
+		s.writePull(ls, c, r, res)
+		return
+	}
+}
+
+// writePull copies a small response into the output buffer and writes a large one from the mapping.
+//
+// hot: 0 allocs.
+func (s *Server) writePull(ls *loopState, c *netio.Conn, r *pullRequest, res *fetch.Result) {
+	s.fetch.Delivered(&r.Request, res)
+	c.Out = r.appendHeader(c.Out, res)
+	if res.Bytes == 0 {
+		ls.count[countPullsMissed]++
+		return
+	}
+	ls.count[countPullsFound]++
+	ls.count[countPulled] += uint64(res.Messages)
+	ls.count[countPulledBytes] += uint64(res.Bytes)
+	if res.Bytes > copiedBodyMax {
+		c.Writev(res.Mapped)
+	} else {
+		prefetch(res.Mapped)
+		for _, data := range res.Mapped {
+			c.Out = append(c.Out, data...)
+		}
+	}
+	clear(res.Mapped)
+}
+
+// appendHeader encodes the response frame up to its body.
+//
+// hot: 0 allocs.
+func (r *pullRequest) appendHeader(dst []byte, res *fetch.Result) []byte {
+	h := wire.PullMessageResponse{
+		NextBeginOffset: int64(res.Next), MinOffset: int64(res.Min), MaxOffset: int64(res.Max),
+		TopicSysFlag: r.TopicSysFlag, GroupSysFlag: r.GroupSysFlag,
+	}
+	return wire.AppendPullResponse(dst, r.enc, r.opaque, res.Code, res.Status.String(), &h, res.Bytes)
+}
+
+func (r *pullRequest) appendError(dst []byte, forbidden int32, err *wire.Error) []byte {
+	return wire.AppendPullResponse(dst, r.enc, r.opaque, err.Code, err.Remark, &wire.PullMessageResponse{ForbiddenType: forbidden}, 0)
+}
+
+// prefetch reads a byte of each cache line. The records of a queue lie scattered over the log: copied one by one, each waits for memory
+// by itself, here many wait at once. Not inlined, or the reads would be dropped with their unused sum.
+//
+//go:noinline
+func prefetch(records [][]byte) (sum byte) {
+	const cacheLineBytes = 64
+	for _, data := range records {
+		for at := 0; at < len(data); at += cacheLineBytes {
+			sum += data[at]
+		}
+	}
+	return sum
+}

@@ -1,0 +1,67 @@
+package remoting
+
+import (
+	"peregrine/broker/remoting/processor"
+	"peregrine/broker/remoting/relay"
+	"peregrine/internal/stagetime"
+	"peregrine/netio"
+)
+
+// Stats is a snapshot of the front end. Counters are totals since the start.
+type Stats struct {
+	SendsRejected  uint64 // before they reached package produce
+	FlushTimeouts  uint64
+	WaitingForSync int64
+
+	Pulls, Pulled, PulledBytes  uint64
+	ColdPulls, ColdErrors       uint64
+	PullsSetAside, HoldsRefused uint64
+
+	Control, Busy, Undecodable, Panics    uint64
+	SentBack, SentBackDead, RepliesFailed uint64
+
+	Relay   relay.Stats
+	Network netio.Stats
+
+	AppendTimes, SyncWaits, ControlWaits stagetime.Times
+}
+
+// Stats returns the counters. They are not read atomically as a set.
+func (s *Server) Stats() Stats {
+	st := Stats{
+		SendsRejected: s.total(countSendsRejected), FlushTimeouts: s.total(countFlushTimeouts), WaitingForSync: s.waitingForSync(),
+		Pulls: s.total(countPulls), Pulled: s.total(countPulled), PulledBytes: s.total(countPulledBytes),
+		ColdPulls: s.total(countColdPulls), ColdErrors: s.coldErrors.Load(),
+		PullsSetAside: s.total(countSetAside), HoldsRefused: s.total(countHoldsRefused),
+		Control: s.total(countControl), Busy: s.total(countBusy), Undecodable: s.total(countUndecodable), Panics: s.panics.Load(),
+		SentBack: s.retries.SentBack.Load(), SentBackDead: s.retries.DeadLetters.Load(), RepliesFailed: s.repliesFailed.Load(),
+		Relay: s.relay.Stats(), Network: s.net.Stats(),
+	}
+	for _, ls := range s.loops {
+		ls.appendTime.AddTo(&st.AppendTimes)
+		ls.syncWait.AddTo(&st.SyncWaits)
+	}
+	for i := range s.control.workers {
+		s.control.workers[i].waited.AddTo(&st.ControlWaits)
+	}
+	return st
+}
+
+func (s *Server) total(kind int) (sum uint64) {
+	for _, ls := range s.loops {
+		sum += ls.published[kind].Load()
+	}
+	return sum
+}
+
+// SampleRates takes a sample for the rates in GET_BROKER_RUNTIME_INFO. Call it once a second.
+func (s *Server) SampleRates() { s.rates.Sample(now()) }
+
+func (s *Server) rateCounters() processor.Counters {
+	p := s.produce.Stats()
+	return processor.Counters{
+		Puts: p.Stored, PutBytes: p.StoredBytes, PutsRefused: p.Failed + s.total(countSendsRejected), UserPuts: p.UserStored,
+		GetsFound: s.total(countPullsFound), GetsMissed: s.total(countPullsMissed), Gets: s.total(countPulled),
+		UserGets: s.fetch.UserDelivered(),
+	}
+}
