@@ -14,6 +14,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -111,17 +112,11 @@ func measure(t *testing.T, b *testBroker, requests, inflight int, frame func(con
 
 // oneFile makes the log's files as long as the longest run needs, so that none ends in between.
 func oneFile() string {
-	if testing.Short() {
-		return "mappedFileSizeCommitLog=67108864"
-	}
-	return "mappedFileSizeCommitLog=1073741824"
+	return testutil.Scale("mappedFileSizeCommitLog=67108864", "mappedFileSizeCommitLog=1073741824")
 }
 
 func TestSendAllocatesNothingEndToEnd(t *testing.T) {
-	messages := allocMessages / 2
-	if testing.Short() {
-		messages /= 20
-	}
+	messages := allocMessages / 2 / testutil.Scale(20, 1)
 	properties := "UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02"
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
@@ -151,10 +146,7 @@ func sendsAllocateNothing(t *testing.T, b *testBroker, enc wire.Encoding, messag
 // Delayed messages and half messages ride the send path: they are rewritten on the loop, without an allocation, and so are the
 // services behind them that are told of each arrival.
 func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
-	messages := allocMessages / 4
-	if testing.Short() {
-		messages /= 20
-	}
+	messages := allocMessages / 4 / testutil.Scale(20, 1)
 	for name, c := range map[string]struct {
 		more    string
 		sysFlag int32
@@ -183,10 +175,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 }
 
 func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
-	pulls := 100_000
-	if testing.Short() {
-		pulls /= 20
-	}
+	pulls := 100_000 / testutil.Scale(20, 1)
 	for _, size := range []int{128, 4096} { // copied answers, and answers written from the mapping
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%d B %v", size, enc), func(t *testing.T) {

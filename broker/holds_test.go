@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/longpoll"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -67,10 +68,7 @@ func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
 // within ten times the promised second after it. How late messages come then is the machine's: it is told, not judged.
 func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 	const queues = 8
-	each := 40_000
-	if testing.Short() {
-		each /= 10
-	}
+	each := 40_000 / testutil.Scale(10, 1)
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=268435456")...)
 		dial(t, b.addr, wire.EncodingBinary).makeTopic("Burst", queues)

@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -80,7 +81,7 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 		}
 		for wreck, damage := range wrecks {
 			for backup, rest := range backups {
-				if testing.Short() && (wreck != "half" || backup == "half") && (wreck != "gone" || backup != "none") {
+				if quick := testutil.Scale(true, false); quick && (wreck != "half" || backup == "half") && (wreck != "gone" || backup != "none") {
 					continue
 				}
 				t.Run(fmt.Sprintf("%s %s, backup %s", name, wreck, backup), func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -164,10 +165,7 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 			b := startBroker(t, fsys, "store", settings...)
 			dial(t, b.addr, wire.EncodingBinary).makeTopic("Cut", 4)
 			const producers = 4
-			each := 200
-			if testing.Short() {
-				each = 40
-			}
+			each := testutil.Scale(40, 200)
 			var mu sync.Mutex
 			acked := map[string]bool{}
 			var all sync.WaitGroup

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -15,10 +16,7 @@ const wakeRounds = 200_000
 // until its deadline, which is far behind the moment at which this test gives up.
 func TestNoWakeUpIsLost(t *testing.T) {
 	const queues = 8
-	rounds := wakeRounds / 2 / queues
-	if testing.Short() {
-		rounds /= 20
-	}
+	rounds := wakeRounds / 2 / queues / testutil.Scale(20, 1)
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=67108864")...)
 		dial(t, b.addr, wire.EncodingBinary).makeTopic("Wake", queues)

@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -279,10 +280,7 @@ func TestRetentionOvertakesALevel(t *testing.T) {
 // Killed or cut off from power at any moment: every message that the log has is delivered, and exactly once unless the power
 // cut damaged the copy of one that was delivered before: then it is delivered again, and so are those behind it.
 func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
-	seeds := uint64(60)
-	if testing.Short() {
-		seeds = 12
-	}
+	seeds := testutil.Scale(12, uint64(60))
 	for seed := range seeds {
 		synctest.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 9))

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -106,10 +107,7 @@ func (m *model) lock(group, client string, queues []wire.MessageQueue, ref clien
 // Case C12: three clients, four queues, two groups, any order of lock, renew, unlock, disconnect, restart and time. What a
 // client believes is derived from its answers alone: never do two of a group believe in the same queue.
 func TestNeverTwoOwners(t *testing.T) {
-	steps := 100_000
-	if testing.Short() {
-		steps /= 20
-	}
+	steps := 100_000 / testutil.Scale(20, 1)
 	for _, keep := range []bool{false, true} {
 		r := rand.New(rand.NewPCG(1, 2))
 		table, m := New(Options{KeepOnClose: keep}), &model{map[string]lock{}}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // writerEnv makes this test binary a process that saves the state files of a folder over and over, until it is killed.
@@ -22,10 +23,7 @@ const writerEnv = "PEREGRINE_TEST_STATEFILES"
 
 // kills is how many such processes are killed (case S05).
 func kills() int {
-	if testing.Short() {
-		return 20
-	}
-	return 200
+	return testutil.Scale(20, 200)
 }
 
 func writtenFiles() []string {
