@@ -13,23 +13,24 @@ import (
 
 const (
 	profileBytesMax   = 256 << 20
-	profileSecondsMax = 30 // of the sampled time; a broker's own limit may be lower
+	profileSecondsMax = 30 // a broker may impose a lower limit
 	profileSlack      = 10 * time.Second
 )
 
-// capture fetches profiles of a broker while it is under load, from the address that serves its /debug/pprof/ (peregrine's http address).
+// capture fetches profiles from a broker's /debug/pprof/ during a run.
 type capture struct {
 	dir, addr string
 	done      chan error
 }
 
-// begin makes the folder and waits in the background for from before it samples; so a broker that serves no profiles is noticed at the end only.
+// begin creates the directory and starts profiling in the background after the delay from. Fetch
+// errors are reported through c.done.
 func (c *capture) begin(ctx context.Context, from time.Duration, seconds int) error {
 	if err := os.MkdirAll(c.dir, 0o755); err != nil {
 		return fmt.Errorf("--profile: %w", err)
 	}
 	c.done = make(chan error, 1)
-	go func() { // ends when all are fetched, or with ctx
+	go func() {
 		select {
 		case <-ctx.Done():
 			c.done <- ctx.Err()

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-func TestProfilesLieBesideTheReport(t *testing.T) {
+func TestProfilesAreSavedWithReport(t *testing.T) {
 	profiles := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, r.URL.Path, " ", r.FormValue("seconds"))
 	}))
@@ -19,11 +19,13 @@ func TestProfilesLieBesideTheReport(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	dir := filepath.Join(t.TempDir(), "profiles")
 	var out, errs strings.Builder
-	args := []string{"send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--profile", dir, "--profile-http", strings.TrimPrefix(profiles.URL, "http://")}
-	if code := Main(args, &out, &errs); code != exitGood {
+	args := []string{"send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--profile", dir, "--profile-http",
+		strings.TrimPrefix(profiles.URL, "http://")}
+	if code := Main(args, &out, &errs); code != exitOK {
 		t.Fatalf("exit %d\n%s%s", code, out.String(), errs.String())
 	}
-	for name, want := range map[string]string{"cpu.pprof": "profile 1", "block.pprof": "block 1", "mutex.pprof": "mutex 1", "heap.pprof": "heap "} {
+	for name, want := range map[string]string{"cpu.pprof": "profile 1", "block.pprof": "block 1", "mutex.pprof": "mutex 1",
+		"heap.pprof": "heap "} {
 		if got, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(got) != "/debug/pprof/"+want {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
@@ -35,7 +37,6 @@ func TestProfilesLieBesideTheReport(t *testing.T) {
 	}
 }
 
-// A broker without profiles costs a warning, not the run.
 func TestNoProfilesIsAWarning(t *testing.T) {
 	none := httptest.NewServer(http.NotFoundHandler())
 	defer none.Close()
@@ -43,7 +44,7 @@ func TestNoProfilesIsAWarning(t *testing.T) {
 	o := shortLoad(f)
 	o.Duration, o.ProfileDir, o.ProfileHTTP = 100*time.Millisecond, t.TempDir(), strings.TrimPrefix(none.URL, "http://")
 	rep := send(t, o)
-	if said := strings.Join(rep.Warnings, "\n"); len(rep.Failures) > 0 || !strings.Contains(said, "profile cpu: 404") {
-		t.Errorf("%q, %v", said, rep.Failures)
+	if got := strings.Join(rep.Warnings, "\n"); len(rep.Failures) > 0 || !strings.Contains(got, "profile cpu: 404") {
+		t.Errorf("%q, %v", got, rep.Failures)
 	}
 }

@@ -16,28 +16,28 @@ import (
 	"peregrine/wire"
 )
 
-// ceiling answers every send with the same success, every pull with the same messages, and stores nothing. What the load generator reaches
-// against it is the most that any broker on this event loop library could do on this machine with the same bytes on the wire.
+// ceiling is a server that returns canned responses to sends and pulls and stores nothing. Its
+// throughput is an upper bound for any gnet-based broker on the same machine.
 type ceiling struct {
 	gnet.BuiltinEventEngine
-	ready   func(gnet.Engine)
-	answers [2][]byte // by encoding: a whole answer frame
-	places  [2]int    // where its opaque stands
-	host    message.Host
+	ready     func(gnet.Engine)
+	responses [2][]byte // a send response frame per encoding
+	opaqueAt  [2]int    // offset of the opaque in each frame
+	host      message.Host
 
-	records     []byte // what pulls are answered with
-	recordBytes int    // of each
+	records     []byte // returned by pulls
+	recordBytes int    // size of one record
 
-	commit *groupCommit // nil = answers go at once
+	commit *groupCommit // if nil, responses are sent immediately
 }
 
-// ceilingConn is what one connection needs; its loop owns it.
+// ceilingConn is the per-connection state, owned by the event loop.
 type ceilingConn struct {
 	dec  wire.Decoder
 	cmd  wire.Command
-	out  []byte        // answers that are not written
-	held []heldAnswers // which of them wait for a sync
-	sent bool          // this turn brought sends
+	out  []byte          // unwritten responses
+	held []heldResponses // the parts of out that await a sync
+	sent bool            // the current read contained sends
 
 	pull  wire.PullMessageHeader
 	found wire.PullMessageResponse
@@ -48,7 +48,7 @@ func ceilingCommand() *cobra.Command {
 	fs := cmd.Flags()
 	listen := fs.String("listen", "127.0.0.1:10999", "address to listen on, host:port")
 	loops := fs.Int("loops", max(1, sysio.CPUCount()/2), "event loops")
-	syncDir := fs.String("sync-dir", "", "copy sends to a file in this folder, and sync it before they are answered")
+	syncDir := fs.String("sync-dir", "", "write sends to a file in this directory and sync it before responding")
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		if *loops < 1 || *loops > threadsMax {
 			return usageErrorf("--loops %d: expected 1 to %d", *loops, threadsMax)
@@ -57,15 +57,15 @@ func ceilingCommand() *cobra.Command {
 			return serveCeiling(ctx, *listen, *loops, commit, func(string) {
 				how := "without storing anything"
 				if commit != nil {
-					how = "sends after a sync in " + *syncDir
+					how = "syncing sends in " + *syncDir
 				}
-				fmt.Fprintf(stdout, "ready, answering sends and pulls on %s, %s\n", *listen, how)
+				fmt.Fprintf(stdout, "ready, serving sends and pulls on %s, %s\n", *listen, how)
 			})
 		})
 	})
 }
 
-// serveCeiling serves until ctx ends. ready is called once the port is open, with its address as asked for.
+// serveCeiling serves until ctx ends. It calls ready with listen once the port is open.
 func serveCeiling(ctx context.Context, listen string, loops int, commit *groupCommit, ready func(addr string)) error {
 	ap, err := resolve(listen)
 	if err != nil {
@@ -74,23 +74,23 @@ func serveCeiling(ctx context.Context, listen string, loops int, commit *groupCo
 	s := &ceiling{host: message.HostOf(ap), commit: commit}
 	s.records, s.recordBytes = ceilingRecords(s.host)
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
-		frame := s.answer(nil, enc, opaqueSentinel)
-		s.answers[enc] = frame
+		frame := s.appendResponse(nil, enc, opaqueSentinel)
+		s.responses[enc] = frame
 		needle := []byte(fmt.Sprint(opaqueSentinel))
 		if enc == wire.EncodingBinary {
 			needle = binary.BigEndian.AppendUint32(nil, opaqueSentinel)
 		}
-		if s.places[enc] = uniqueIndex(frame, needle); s.places[enc] < 0 {
-			return fmt.Errorf("BUG: the answer has no unique place for its opaque")
+		if s.opaqueAt[enc] = uniqueIndex(frame, needle); s.opaqueAt[enc] < 0 {
+			return fmt.Errorf("BUG: cannot locate the opaque in the response template")
 		}
 	}
 	stopped := make(chan struct{})
 	s.ready = func(eng gnet.Engine) {
 		ready(listen)
-		go func() { // ends when the server does
+		go func() {
 			select {
 			case <-ctx.Done():
-				_ = eng.Stop(ctx) // asks for the stop and, ctx being over, does not wait for it: Run returning is what counts
+				_ = eng.Stop(ctx) // only signals, since ctx is done; Run returns once stopped
 			case <-stopped:
 			}
 		}()
@@ -104,7 +104,7 @@ func serveCeiling(ctx context.Context, listen string, loops int, commit *groupCo
 	return nil
 }
 
-// silent drops what gnet has to say: errors of listening come back from Run, the rest is about peers.
+// silent discards gnet's log. Listen errors are returned by Run.
 type silent struct{}
 
 var _ logging.Logger = silent{}
@@ -115,19 +115,19 @@ func (silent) Warnf(string, ...any)  {}
 func (silent) Errorf(string, ...any) {}
 func (silent) Fatalf(string, ...any) {}
 
-// OnBoot tells that the port is open.
+// OnBoot signals that the port is open.
 func (s *ceiling) OnBoot(eng gnet.Engine) gnet.Action {
 	s.ready(eng)
 	return gnet.None
 }
 
-// OnOpen gives the connection its state.
+// OnOpen allocates the connection's state.
 func (s *ceiling) OnOpen(c gnet.Conn) ([]byte, gnet.Action) {
 	c.SetContext(&ceilingConn{})
 	return nil, gnet.None
 }
 
-// OnTraffic answers all whole frames that are there, in one write.
+// OnTraffic responds to all complete frames with one write.
 //
 // hot: 0 allocs
 func (s *ceiling) OnTraffic(c gnet.Conn) gnet.Action {
@@ -152,13 +152,13 @@ func (s *ceiling) OnTraffic(c gnet.Conn) gnet.Action {
 	}
 	ready := len(state.out)
 	if s.commit != nil {
-		if state.sent || len(state.held) > 0 && used > 0 { // answers keep their order
+		if state.sent || len(state.held) > 0 && used > 0 { // keep responses in order
 			s.commit.append(c, state, buf[:used])
 			state.sent = false
 		}
 		ready = s.commit.release(state)
 	}
-	if used > 0 { // gnet takes 0 for everything
+	if used > 0 { // Discard(0) would discard everything
 		_, _ = c.Discard(used)
 	}
 	if ready > 0 {
@@ -171,7 +171,7 @@ func (s *ceiling) OnTraffic(c gnet.Conn) gnet.Action {
 	return gnet.None
 }
 
-// frame appends the answer to one request; false = the bytes make no sense.
+// frame appends the response to one request. It returns false if the request is invalid.
 func (s *ceiling) frame(state *ceilingConn, frame []byte) bool {
 	const binaryHeaderBytes = 21
 	if wire.Encoding(frame[0]) == wire.EncodingBinary && len(frame) >= 4+binaryHeaderBytes {
@@ -179,8 +179,8 @@ func (s *ceiling) frame(state *ceilingConn, frame []byte) bool {
 		if isSend(int32(binary.BigEndian.Uint16(h))) {
 			state.sent = true
 			start := len(state.out)
-			state.out = append(state.out, s.answers[wire.EncodingBinary]...)
-			copy(state.out[start+s.places[wire.EncodingBinary]:], h[5:9])
+			state.out = append(state.out, s.responses[wire.EncodingBinary]...)
+			copy(state.out[start+s.opaqueAt[wire.EncodingBinary]:], h[5:9])
 			return true
 		}
 	}
@@ -188,8 +188,8 @@ func (s *ceiling) frame(state *ceilingConn, frame []byte) bool {
 		if opaque, ok := quickOpaque(frame[4:]); ok {
 			state.sent = true
 			start := len(state.out)
-			state.out = append(state.out, s.answers[wire.EncodingJSON]...)
-			copy(state.out[start+s.places[wire.EncodingJSON]:], opaque)
+			state.out = append(state.out, s.responses[wire.EncodingJSON]...)
+			copy(state.out[start+s.opaqueAt[wire.EncodingJSON]:], opaque)
 			return true
 		}
 	}
@@ -202,7 +202,7 @@ func (s *ceiling) frame(state *ceilingConn, frame []byte) bool {
 	}
 	if isSend(cmd.Code) {
 		state.sent = true
-		state.out = s.answer(state.out, cmd.Encoding, cmd.Opaque)
+		state.out = s.appendResponse(state.out, cmd.Encoding, cmd.Opaque)
 		return true
 	}
 	var header any
@@ -211,20 +211,19 @@ func (s *ceiling) frame(state *ceilingConn, frame []byte) bool {
 	case wire.RequestPullMessage:
 		return s.pull(state, cmd)
 	case wire.RequestGetMinOffset:
-		header = offsetAnswer{}
+		header = offsetResponse{}
 	case wire.RequestGetMaxOffset:
-		header = offsetAnswer{Offset: ceilingQueueEnd}
+		header = offsetResponse{Offset: ceilingQueueEnd}
 	case wire.RequestUpdateAndCreateTopic:
 	default:
-		code, remark = wire.ResponseRequestCodeNotSupported, "this server only answers sends and pulls"
+		code, remark = wire.ResponseRequestCodeNotSupported, "this server supports only sends and pulls"
 	}
 	state.out = wire.AppendResponse(state.out, cmd.Encoding, cmd.Opaque, code, remark, header, nil)
 	return true
 }
 
-// quickOpaque finds the ten digits of the opaque in the JSON header of a send that this generator wrote, without reading
-// the rest: a broker has to, but this is the bar that no broker can pass. Text inside of the header cannot be mistaken for
-// the key, because its quotation marks are escaped.
+// quickOpaque extracts the ten-digit opaque from a JSON send header written by this generator,
+// without parsing it. String values cannot match the key, because their quotes are escaped.
 func quickOpaque(header []byte) (digits []byte, ok bool) {
 	const key = `"opaque":`
 	if !bytes.HasPrefix(header, []byte(`{"code":310,`)) && !bytes.HasPrefix(header, []byte(`{"code":320,`)) {
@@ -245,8 +244,8 @@ func isSend(code int32) bool {
 	return false
 }
 
-// answer is as long as a real broker's.
-func (s *ceiling) answer(dst []byte, enc wire.Encoding, opaque int32) []byte {
+// appendResponse appends a send response of realistic size.
+func (s *ceiling) appendResponse(dst []byte, enc wire.Encoding, opaque int32) []byte {
 	return wire.AppendSendResponse(dst, enc, opaque, wire.ResponseSuccess, "", &wire.SendMessageResponse{
 		StoreHost: s.host, PhyOffsets: []message.PhyOffset{1 << 40}, QueueID: 3, QueueOffset: 123_456_789,
 		TransactionID: []byte(uniqSentinel), Region: "DefaultRegion", TraceOn: "true",

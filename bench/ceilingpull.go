@@ -5,13 +5,15 @@ import (
 	"peregrine/wire"
 )
 
-// ceilingQueueEnd is the maximum offset of each queue of the ceiling; all of its queues hold the same messages.
+// ceilingQueueEnd is the maximum offset of every queue. All queues hold the same messages.
 const ceilingQueueEnd = 1 << 15
 
-// ceilingRecords are the messages of a queue as a broker stores them, of this generator's default kind, size bytes each.
+// ceilingRecords returns a queue's worth of default messages as stored records, and the size of
+// each.
 func ceilingRecords(host message.Host) (records []byte, size int) {
 	o := DefaultOptions()
-	r := message.Record{Topic: []byte(o.Topic), Body: filler(o.Size), Properties: frameSpec{tags: o.Tags}.properties(), BornHost: host, StoreHost: host}
+	r := message.Record{Topic: []byte(o.Topic), Body: filler(o.Size), Properties: frameSpec{tags: o.Tags}.properties(),
+		BornHost: host, StoreHost: host}
 	stamp{}.put(r.Body)
 	r.BodyCRC = message.BodyCRC(r.Body)
 	size = r.Size()
@@ -23,7 +25,7 @@ func ceilingRecords(host message.Host) (records []byte, size int) {
 	return records, size
 }
 
-// pull appends the answer to a pull.
+// pull appends the response to a pull.
 //
 // hot: 0 allocs
 func (s *ceiling) pull(state *ceilingConn, cmd *wire.Command) bool {

@@ -11,33 +11,33 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// groupCommit is the least that a server does which syncs before it answers: requests are copied into a file, over blocks that hold data already, and their answers
-// wait for a sync that covers them, one sync after the other. What the load generator reaches against it is what device, kernel and event loop allow together with so
-// many in flight.
+// groupCommit is a minimal SYNC_FLUSH implementation. It copies requests into a prewritten file and
+// holds their responses until a sync covers them. It shows the throughput that the device, kernel
+// and event loop allow.
 type groupCommit struct {
-	mapping sysio.Mapping // written round and round
-	data    []byte        // of mapping
+	mapping sysio.Mapping // used as a ring
+	data    []byte        // the mapped bytes
 	wake    chan struct{} // capacity 1
-	synced  atomic.Int64  // of the bytes ever appended
+	synced  atomic.Int64  // total bytes synced
 
-	mu      sync.Mutex // guards what follows
-	wrote   int64      // bytes ever appended
+	mu      sync.Mutex // guards the fields below
+	wrote   int64      // total bytes appended
 	waiting []gnet.Conn
 }
 
-// heldAnswers are those of one turn of the event loop.
-type heldAnswers struct {
-	due   int64 // they may go when so much is synced
+// heldResponses describes the responses to one read.
+type heldResponses struct {
+	due   int64 // released when synced reaches this value
 	bytes int
 }
 
-// withGroupCommit gives use a running groupCommit with a file in dir, which is removed afterwards; nil if dir is empty. The first failed sync ends it, and the context
-// that use gets.
+// withGroupCommit calls use with a running groupCommit on a temporary file in dir, or with nil if
+// dir is empty. A failed sync cancels the context passed to use.
 func withGroupCommit(ctx context.Context, dir string, use func(context.Context, *groupCommit) error) error {
 	if dir == "" {
 		return use(ctx, nil)
 	}
-	var served error // not the file's
+	var served error // kept separate so that it is not reported as a file error
 	err := withProbeFile(dir, func(f sysio.File) error {
 		g, err := newGroupCommit(f, probeWrites*probeWriteBytes)
 		if err != nil {
@@ -57,8 +57,8 @@ func withGroupCommit(ctx context.Context, dir string, use func(context.Context, 
 	return errors.Join(err, served)
 }
 
-// newGroupCommit writes all blocks of the file, so that later writes change no metadata. In small pieces: a sync writes a whole folio of the page cache, which is as
-// large as the write that made it.
+// newGroupCommit prewrites the file, so that later syncs change no metadata. It uses small writes
+// because folios take the size of the write that created them, and a sync writes whole folios.
 func newGroupCommit(f sysio.File, size int64) (*groupCommit, error) {
 	block := filler(probeSyncBytes)
 	for at := int64(0); at < size; at += probeSyncBytes {
@@ -73,13 +73,15 @@ func newGroupCommit(f sysio.File, size int64) (*groupCommit, error) {
 	if err != nil {
 		return nil, err
 	}
-	// While the server waits for its turn the kernel may drop the pages, and would read them back in large folios. Wishes, both.
+	// Best effort: if the kernel evicted the pages while idle, it would read them back as large
+	// folios.
 	_ = m.AdviseRandom(0, size)
 	_ = m.Lock(0, size)
 	return &groupCommit{mapping: m, data: m.Bytes(), wake: make(chan struct{}, 1)}, nil
 }
 
-// append copies the requests of one turn of c, whose answers are the last bytes of state.out, and has c woken once they are synced.
+// append stores requests, holds the responses at the end of state.out, and wakes c after the next
+// sync.
 func (g *groupCommit) append(c gnet.Conn, state *ceilingConn, requests []byte) {
 	g.mu.Lock()
 	copied := copy(g.data[g.wrote%int64(len(g.data)):], requests)
@@ -88,18 +90,19 @@ func (g *groupCommit) append(c gnet.Conn, state *ceilingConn, requests []byte) {
 	due := g.wrote
 	g.waiting = append(g.waiting, c)
 	g.mu.Unlock()
-	answers := len(state.out)
+	responses := len(state.out)
 	for _, h := range state.held {
-		answers -= h.bytes
+		responses -= h.bytes
 	}
-	state.held = append(state.held, heldAnswers{due, answers})
+	state.held = append(state.held, heldResponses{due, responses})
 	select {
 	case g.wake <- struct{}{}:
 	default:
 	}
 }
 
-// release tells how many bytes of answers may go, and forgets them: all that do not wait, or those whose sends are synced.
+// release returns the number of bytes at the start of state.out that may be sent, and stops
+// tracking them.
 func (g *groupCommit) release(state *ceilingConn) (bytes int) {
 	if len(state.held) == 0 {
 		return len(state.out)
@@ -113,7 +116,7 @@ func (g *groupCommit) release(state *ceilingConn) (bytes int) {
 	return bytes
 }
 
-// run syncs what was appended, until ctx ends.
+// run syncs appended data until ctx ends.
 func (g *groupCommit) run(ctx context.Context) error {
 	var woken []gnet.Conn
 	size := int64(len(g.data))
@@ -137,7 +140,7 @@ func (g *groupCommit) run(ctx context.Context) error {
 		g.synced.Store(to)
 		for i, c := range woken {
 			if i == 0 || c != woken[i-1] {
-				_ = c.Wake(nil) // one that is gone needs no answer
+				_ = c.Wake(nil) // fails only for a closed connection
 			}
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"peregrine/wire"
 )
 
-// startGroupCommit serves with a group commit in a file of x, of one page.
+// startGroupCommit starts a ceiling server that syncs to a one-page file on x.
 func startGroupCommit(t *testing.T, x *faultfs.FS) (addr string, failed chan error) {
 	t.Helper()
 	f, err := x.OpenFile("/log", os.O_CREATE|os.O_RDWR, 0o600)
@@ -37,8 +37,7 @@ func startGroupCommit(t *testing.T, x *faultfs.FS) (addr string, failed chan err
 	return addr, failed
 }
 
-// Answers of the bare server with a group commit wait for a sync that covers their requests, and then all go.
-func TestGroupCommitAnswersAfterTheSync(t *testing.T) {
+func TestGroupCommitRespondsAfterSync(t *testing.T) {
 	x := faultfs.New()
 	addr, _ := startGroupCommit(t, x)
 	gate := faultfs.NewGate()
@@ -48,8 +47,9 @@ func TestGroupCommitAnswersAfterTheSync(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	const requests = 100 // more than the file holds: it is written round and round
-	frame := wire.AppendCommand(nil, &wire.Command{Code: int32(wire.RequestSendMessageV2), Encoding: wire.EncodingBinary, Body: make([]byte, 100)})
+	const requests = 100 // enough to wrap around the file
+	frame := wire.AppendCommand(nil,
+		&wire.Command{Code: int32(wire.RequestSendMessageV2), Encoding: wire.EncodingBinary, Body: make([]byte, 100)})
 	var all []byte
 	for range requests {
 		all = append(all, frame...)
@@ -63,18 +63,19 @@ func TestGroupCommitAnswersAfterTheSync(t *testing.T) {
 	if n, err := c.Read(b[:]); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("%d bytes before the sync ended, %v", n, err)
 	}
-	// Pulls wait for no sync, as on a broker.
+	// Other requests do not wait for the sync.
 	reader, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer reader.Close()
 	_ = reader.SetDeadline(time.Now().Add(10 * time.Second))
-	if _, err := reader.Write(wire.AppendCommand(nil, &wire.Command{Code: int32(wire.RequestGetMinOffset), Encoding: wire.EncodingBinary})); err != nil {
+	if _, err := reader.Write(wire.AppendCommand(nil,
+		&wire.Command{Code: int32(wire.RequestGetMinOffset), Encoding: wire.EncodingBinary})); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := reader.Read(b[:]); err != nil {
-		t.Errorf("a question beside held sends: %v", err)
+		t.Errorf("request while sends are held: %v", err)
 	}
 	gate.Open()
 	_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -88,7 +89,6 @@ func TestGroupCommitAnswersAfterTheSync(t *testing.T) {
 	}
 }
 
-// A failed sync ends it: nothing is answered that is not on the device.
 func TestGroupCommitEndsWithAFailedSync(t *testing.T) {
 	x := faultfs.New()
 	addr, failed := startGroupCommit(t, x)
@@ -98,7 +98,8 @@ func TestGroupCommitEndsWithAFailedSync(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := c.Write(wire.AppendCommand(nil, &wire.Command{Code: int32(wire.RequestSendMessageV2), Encoding: wire.EncodingBinary})); err != nil {
+	if _, err := c.Write(wire.AppendCommand(nil,
+		&wire.Command{Code: int32(wire.RequestSendMessageV2), Encoding: wire.EncodingBinary})); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-failed; !errors.Is(err, syscall.EIO) {
@@ -106,7 +107,7 @@ func TestGroupCommitEndsWithAFailedSync(t *testing.T) {
 	}
 }
 
-// With a folder the ceiling's command makes a file there, answers, and takes the file away.
+// The sync file is removed afterwards.
 func TestCeilingWithSyncDir(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := startCeiling(t, func(ctx context.Context, addr string, ready func(string)) error {
@@ -119,6 +120,6 @@ func TestCeilingWithSyncDir(t *testing.T) {
 	}
 	stop()
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("left in the folder: %v, %v", left, err)
+		t.Errorf("left in the directory: %v, %v", left, err)
 	}
 }

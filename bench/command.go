@@ -18,9 +18,9 @@ import (
 
 // Exit codes of the bench commands.
 const (
-	exitGood  = 0 // measured, and nothing speaks against the numbers
-	exitBad   = 1 // errors, a missed target, dispatch behind, or nothing could be measured
-	exitUsage = 2
+	exitOK     = 0 // all checks passed
+	exitFailed = 1 // errors, a missed target, lagging dispatch or no result
+	exitUsage  = 2
 )
 
 var errInterrupted = errors.New("interrupted")
@@ -37,7 +37,7 @@ func (e *exitError) Error() string { return e.text }
 func (e *exitError) ExitCode() int { return e.code }
 
 // errChecksFailed ends a command whose report lists failures.
-var errChecksFailed = &exitError{code: exitBad}
+var errChecksFailed = &exitError{code: exitFailed}
 
 func usageErrorf(format string, args ...any) error {
 	return &exitError{exitUsage, fmt.Sprintf(format, args...)}
@@ -48,7 +48,7 @@ func commandError(cmd *cobra.Command, err error) error {
 	if err == nil || errors.Is(err, errChecksFailed) {
 		return err
 	}
-	code := exitBad
+	code := exitFailed
 	if exit, ok := errors.AsType[*exitError](err); ok {
 		code = exit.code
 	}
@@ -98,7 +98,8 @@ func addWorkload(parent, workload *cobra.Command) {
 	parent.AddCommand(workload)
 }
 
-// Main runs Command in this process with the arguments that follow "bench" and returns the exit code.
+// Main runs Command in this process with the arguments that follow "bench" and returns the exit
+// code.
 func Main(args []string, stdout, stderr io.Writer) int {
 	return execute(context.Background(), args, stdout, stderr)
 }
@@ -111,7 +112,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	root.SetErr(stderr)
 	err := root.ExecuteContext(ctx)
 	if err == nil {
-		return exitGood
+		return exitOK
 	}
 	if err.Error() != "" {
 		fmt.Fprintln(stderr, err)
@@ -119,7 +120,7 @@ func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if exit, ok := errors.AsType[*exitError](err); ok {
 		return exit.code
 	}
-	return exitBad
+	return exitFailed
 }
 
 // withRun completes cmd as a command that takes only flags and calls run. The first signal cancels

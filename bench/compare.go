@@ -10,20 +10,20 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// comparison is one load on two brokers in turn, the order changing from round to round.
+// comparison runs one workload on two brokers, alternating which goes first.
 type comparison struct {
 	A      []*Report `json:"a"`
 	B      []*Report `json:"b"`
 	Ratios []Ratio   `json:"ratios"`
-	Ended  string    `json:"ended,omitempty"` // why it ended early: an interrupt, a broker that is gone
+	Ended  string    `json:"ended,omitempty"` // reason for ending early
 }
 
-// Ratio is one figure of b as a multiple of a's, round by round.
+// Ratio compares one metric between brokers B and A.
 type Ratio struct {
 	Name string `json:"name"`
 	A    Spread `json:"a"`
 	B    Spread `json:"b"`
-	Of   Spread `json:"ratio"` // b : a, of the runs of one round
+	Of   Spread `json:"ratio"` // B/A per round
 }
 
 func compareCommand(name string, m *mode) *cobra.Command {
@@ -37,8 +37,8 @@ The default workload is send.`,
 	}
 	fs := cmd.Flags()
 	options := m.bindFlags(fs, append([]string{"namesrv"}, singleLoadFlags...))
-	fs.StringVar(&with, "with", "", "the other broker, host:port; ratios are its figures to those of --addr")
-	fs.IntVar(&rounds, "rounds", rounds, "runs on each")
+	fs.StringVar(&with, "with", "", "second broker, host:port; ratios are --with divided by --addr")
+	fs.IntVar(&rounds, "rounds", rounds, "runs per broker")
 	out.flags(fs)
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		o, err := options()
@@ -59,7 +59,7 @@ The default workload is send.`,
 				return fmt.Errorf("no round was measured: %w", err)
 			}
 			fmt.Fprintln(stderr, "peregrine bench compare:", err)
-			c.A, c.B, c.Ended = c.A[:n], c.B[:n], err.Error() // the whole rounds are reported
+			c.A, c.B, c.Ended = c.A[:n], c.B[:n], err.Error() // report the completed rounds
 		}
 		c.fill()
 		if err := out.write(stdout, c.write, c, c.page); err != nil {
@@ -73,7 +73,7 @@ The default workload is send.`,
 }
 
 func (c *comparison) run(ctx context.Context, o Options, with string, rounds int, notes io.Writer) error {
-	for _, addr := range []string{o.Addr, with} { // a round takes long: look first
+	for _, addr := range []string{o.Addr, with} { // fail before the first long run
 		control, err := dialControl(addr)
 		if err != nil {
 			return err
@@ -85,8 +85,8 @@ func (c *comparison) run(ctx context.Context, o Options, with string, rounds int
 		}
 	}
 	for i := range rounds {
-		for turn := range 2 {
-			first := turn == i%2 // the one at --addr begins every other round
+		for position := range 2 {
+			first := position == i%2 // --addr goes first in even rounds
 			load := o
 			if !first {
 				load.Addr = with
@@ -127,9 +127,10 @@ func (c *comparison) fill() {
 
 func (c *comparison) table() table.Writer {
 	a, b := c.A[0].Conditions.Brokers[0].Addr, c.B[0].Conditions.Brokers[0].Addr
-	t := newTable("medians of "+fmt.Sprint(len(c.A)), a, b, "ratio", "least", "most")
+	t := newTable("medians of "+fmt.Sprint(len(c.A)), a, b, "ratio", "min", "max")
 	for _, r := range c.Ratios {
-		t.AppendRow(table.Row{r.Name, r.A.show(r.A.Median), r.B.show(r.B.Median), digits3(r.Of.Median), digits3(r.Of.Min), digits3(r.Of.Max)})
+		t.AppendRow(table.Row{r.Name, r.A.show(r.A.Median), r.B.show(r.B.Median), digits3(r.Of.Median), digits3(r.Of.Min),
+			digits3(r.Of.Max)})
 	}
 	rightAlign(t, 2, 6)
 	return t
@@ -153,8 +154,8 @@ func (c *comparison) write(w io.Writer, markdown bool) {
 	for _, b := range c.B[0].Conditions.Brokers {
 		fmt.Fprintf(w, "- with: %s\n", b)
 	}
-	fmt.Fprintf(w, "\n%s\n\n- ratios are medians of the rounds' own ratios\n", render(c.table(), markdown))
-	objections(c.A[0].caveat(), warnings(slices.Concat(c.A, c.B)), c.failures()).write(w)
+	fmt.Fprintf(w, "\n%s\n\n- each ratio is the median of the per-round ratios\n", render(c.table(), markdown))
+	problems(c.A[0].caveat(), warnings(slices.Concat(c.A, c.B)), c.failures()).write(w)
 }
 
 func (c *comparison) page() *page {
@@ -163,7 +164,8 @@ func (c *comparison) page() *page {
 	p.Facts = append(p.Facts, "with: "+c.B[0].Conditions.Brokers[0].String())
 	p.add(c.table())
 	for i := range c.A {
-		p.Lines = append(p.Lines, lineOf(fmt.Sprintf("%s, %d", c.A[i].Conditions.Brokers[0].Addr, i+1), c.A[i]), lineOf(fmt.Sprintf("%s, %d", c.B[i].Conditions.Brokers[0].Addr, i+1), c.B[i]))
+		p.Lines = append(p.Lines, lineOf(fmt.Sprintf("%s, %d", c.A[i].Conditions.Brokers[0].Addr, i+1), c.A[i]),
+			lineOf(fmt.Sprintf("%s, %d", c.B[i].Conditions.Brokers[0].Addr, i+1), c.B[i]))
 	}
 	return p
 }

@@ -12,17 +12,18 @@ import (
 	"peregrine/internal/message"
 )
 
-// A compressed body is one zlib stream, as the Java client sends it. Compressing each message would cost the generator more than the message costs the
-// broker, so the stream is made once: the stamp lies in a block of its own that is only stored, and is replaced in place with the checksum at the end.
+// A compressed body is a zlib stream, as in the Java client. Compressing every message would make
+// the generator the bottleneck, so the stream is built once with the stamp in an uncompressed
+// block. Only the stamp and checksum are patched per message.
 const (
-	compressBytesMin  = 4096 // shorter bodies stay as they are (DefaultMQProducer.compressMsgBodyOverHowmuch)
-	compressLevel     = 5    // the Java client's
+	compressBytesMin  = 4096 // DefaultMQProducer.compressMsgBodyOverHowmuch
+	compressLevel     = 5    // as in the Java client
 	sysFlagZlib       = message.SysFlagCompressed | message.SysFlagCompressionZLIB
-	zlibStampAt       = 2 + 5 // behind the stream's header and that of a stored block
+	zlibStampAt       = 2 + 5 // after the zlib and stored-block headers
 	zlibChecksumBytes = 4
 )
 
-// compressible is a body of n bytes that becomes about share of that when it is compressed.
+// compressible returns n bytes that compress to about n*share.
 func compressible(n int, share float64) []byte {
 	b := filler(n)
 	noise := rand.New(rand.NewPCG(1, 2))
@@ -32,20 +33,20 @@ func compressible(n int, share float64) []byte {
 	return b
 }
 
-// compressed is the zlib stream of plain, whose first stampBytes are stored.
+// compressed returns plain as a zlib stream whose first stampBytes are uncompressed.
 func compressed(plain []byte) []byte {
 	var b bytes.Buffer
 	b.Write([]byte{0x78, 0x5E}) // deflate with a window of 32 KiB, level 5
 	b.Write(binary.LittleEndian.AppendUint16([]byte{0}, stampBytes))
 	b.Write(binary.LittleEndian.AppendUint16(nil, ^uint16(stampBytes)))
 	b.Write(plain[:stampBytes])
-	w, _ := flate.NewWriter(&b, compressLevel) // fails for other levels only, and a buffer takes all
+	w, _ := flate.NewWriter(&b, compressLevel) // the level is valid, and buffer writes cannot fail
 	_, _ = w.Write(plain[stampBytes:])
 	_ = w.Close()
 	return binary.BigEndian.AppendUint32(b.Bytes(), adler32.Checksum(plain))
 }
 
-// restamp puts the stamp of plain into its stream.
+// restamp copies the stamp of plain into stream and updates the checksum.
 //
 // hot: 0 allocs
 func restamp(stream, plain []byte) {
@@ -53,14 +54,14 @@ func restamp(stream, plain []byte) {
 	binary.BigEndian.PutUint32(stream[len(stream)-zlibChecksumBytes:], adler32.Checksum(plain))
 }
 
-// inflater reads compressed bodies. The zero inflater is ready; it belongs to one goroutine.
+// inflater decompresses bodies, reusing its buffers. The zero value is ready to use.
 type inflater struct {
 	stream io.ReadCloser
 	in     bytes.Reader
 	plain  bytes.Buffer
 }
 
-// body returns what was compressed, valid until the next call.
+// body decompresses stream. The result is valid until the next call.
 func (f *inflater) body(stream []byte) ([]byte, error) {
 	f.in.Reset(stream)
 	var err error

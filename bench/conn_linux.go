@@ -10,35 +10,35 @@ import (
 type connState uint8
 
 const (
-	connDown       connState = iota // waits for its time to connect
+	connDown       connState = iota // waiting to reconnect
 	connConnecting                  // a non-blocking connect is under way
 	connUp
 )
 
-// conn is one connection of the load. It belongs to one worker.
+// conn is a non-blocking connection owned by one worker.
 type conn struct {
-	index  int // in its worker; what epoll reports
+	index  int // in worker.conns; used as the epoll key
 	target *target
 	state  connState
 	fd     int
 
 	frames *sizedFrames
 	queue  int     // next queue to send to
-	stream *stream // what it sent; nil of one that consumes
-	left   int     // closed loop: requests that it may still send
-	puller *puller // nil of one that sends
+	stream *stream // nil for consumers
+	left   int     // closed loop: remaining requests
+	puller *puller // nil for producers
 	table  inflight
-	answer answerReader
+	reader responseReader
 
 	rx             []byte
 	rxFrom, rxTo   int // unread bytes of rx
 	tx             []byte
 	txFrom         int // unsent bytes are tx[txFrom:]
 	wantsWritable  bool
-	dirty          bool  // has composed frames that flush has not seen
-	downSinceNs    int64 // when the connection was lost; 0 = it never was
+	dirty          bool  // has unflushed frames
+	downSinceNs    int64 // when the connection was last lost, or 0
 	retryNs        int64 // when to connect again
-	connectUntilNs int64 // when to give up a connect
+	connectUntilNs int64 // connect deadline
 }
 
 func socketAddress(ap netip.AddrPort) (family int, sa unix.Sockaddr) {
@@ -68,7 +68,7 @@ func (c *conn) dial() error {
 	return nil
 }
 
-// connected asks how a connect ended, once the descriptor is writable.
+// connected completes a connect once the descriptor is writable.
 func (c *conn) connected() error {
 	code, err := unix.GetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_ERROR)
 	if err == nil && code != 0 {
@@ -81,8 +81,9 @@ func (c *conn) connected() error {
 	return nil
 }
 
-// hangUp closes the descriptor (which also takes it out of the epoll set) and forgets what was buffered.
-func (c *conn) hangUp() {
+// disconnect closes the descriptor, which removes it from the epoll set, and discards buffered
+// data.
+func (c *conn) disconnect() {
 	if c.state != connDown {
 		_ = unix.Close(c.fd)
 	}
@@ -94,13 +95,13 @@ func (c *conn) hangUp() {
 
 func (c *conn) unsent() int { return len(c.tx) - c.txFrom }
 
-// room tells that one more frame may be composed now.
-func (c *conn) room() bool {
+// canSend reports whether another request may be queued.
+func (c *conn) canSend() bool {
 	return c.state == connUp && !c.table.full() && c.unsent() < writeSoftBytes
 }
 
-// makeRoom makes space for need more bytes of one frame behind rxTo, moving or growing the buffer if it must.
-func (c *conn) makeRoom(need int) {
+// reserve compacts or grows the read buffer so that it can hold a frame of need bytes.
+func (c *conn) reserve(need int) {
 	if c.rxFrom == c.rxTo {
 		c.rxFrom, c.rxTo = 0, 0
 	}

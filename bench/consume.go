@@ -1,38 +1,38 @@
 package bench
 
-// consumeKind says what the consumers of a run do.
+// consumeKind selects the behavior of a run's consumers.
 type consumeKind uint8
 
 const (
-	consumeNothing  consumeKind = iota // there are none
-	consumeArriving                    // hold their pulls until messages arrive, as push consumers do
-	consumeAgain                       // read what is there, from the begin once more at its end
-	consumeOnce                        // read what is there up to its end
+	consumeNothing    consumeKind = iota // no consumers
+	consumeArriving                      // long-poll for new messages, like push consumers
+	consumeRepeatedly                    // read the backlog repeatedly
+	consumeOnce                          // read the backlog once
 )
 
-// ConsumeResult is what consumers got.
+// ConsumeResult holds the consumer results of a run.
 type ConsumeResult struct {
-	Rate      float64       `json:"rate"`               // messages a second of all groups, in the measured part
-	BytesRate float64       `json:"bytesRate"`          // their bodies, bytes a second
-	Requests  uint64        `json:"requests"`           // answers to pulls
-	Delivery  *Latency      `json:"delivery,omitempty"` // from the intended send time to the arrival at a consumer; groups that are behind and delayed messages apart
-	Pull      *Latency      `json:"pull,omitempty"`     // from a pull to its answer with messages
+	Rate      float64       `json:"rate"`               // messages/s over all groups in the measured period
+	BytesRate float64       `json:"bytesRate"`          // body bytes/s
+	Requests  uint64        `json:"requests"`           // completed pulls
+	Delivery  *Latency      `json:"delivery,omitempty"` // since the intended send time; excludes backlog groups and delayed messages
+	Pull      *Latency      `json:"pull,omitempty"`     // round trip of non-empty pulls
 	Groups    []GroupResult `json:"groups"`
 }
 
-// GroupResult is what one consumer group got of the messages that the run sent, warm-up and drain included.
+// GroupResult holds one consumer group's message counts, including warm-up and drain.
 type GroupResult struct {
 	Name       string `json:"name"`
-	Behind     bool   `json:"behind,omitempty"` // began with what was there before the load
+	Lagging    bool   `json:"behind,omitempty"` // started with the backlog
 	Received   uint64 `json:"received"`
-	Lost       uint64 `json:"lost"` // acknowledged and not received; of a backlog: offsets that were passed over
+	Lost       uint64 `json:"lost"` // acknowledged but not received, or skipped in a backlog
 	Duplicates uint64 `json:"duplicates"`
-	Reordered  uint64 `json:"reordered"` // behind one that was sent later to the same queue by the same connection
+	Reordered  uint64 `json:"reordered"` // relative to the same connection and queue
 	Corrupt    uint64 `json:"corrupt"`
 	Foreign    uint64 `json:"foreign"` // messages that this run did not send
 }
 
-// groupResults counts, after the end, what the groups got of what was sent.
+// groupResults compares the messages received with those sent. The workers must have stopped.
 func groupResults(r *run, workers []*worker) []GroupResult {
 	groups := make([]GroupResult, r.opts.Groups)
 	streams := map[uint32]*streamKind{}
@@ -49,7 +49,7 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 		for _, c := range w.pullers {
 			p := c.puller
 			g := &groups[p.group]
-			g.Name, g.Behind = r.groupName(p.group), r.behind(p.group)
+			g.Name, g.Lagging = r.groupName(p.group), r.lags(p.group)
 			g.Received += p.counts.messages
 			g.Corrupt += p.counts.corrupt
 			g.Foreign += p.counts.foreign
@@ -68,7 +68,7 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 					if int(number) < len(q.streams) {
 						s = q.streams[number]
 					}
-					g.Lost += s.lost(kind.sent[q.id], kind.unsure[q.id])
+					g.Lost += s.lost(kind.sent[q.id], kind.unacked[q.id])
 					g.Duplicates += s.duplicates
 					g.Reordered += s.reordered
 				}
@@ -78,7 +78,7 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 	return groups
 }
 
-// received is the rate of the consumers, 0 without.
+// received returns the consumers' rate, or 0 if there are none.
 func (rep *Report) received() float64 {
 	if rep.Consume == nil {
 		return 0
@@ -86,14 +86,15 @@ func (rep *Report) received() float64 {
 	return rep.Consume.Rate
 }
 
-// fillConsume computes what consumers got.
+// fillConsume computes rep.Consume.
 func (rep *Report) fillConsume(r *run, out *outcome) {
 	if r.opts.consumes == consumeNothing {
 		return
 	}
-	c := &ConsumeResult{Requests: out.whole.pulls, Delivery: latencyOf(out.whole.delivery), Pull: latencyOf(out.whole.pull), Groups: out.groups}
+	c := &ConsumeResult{Requests: out.whole.pulls, Delivery: latencyOf(out.whole.delivery), Pull: latencyOf(out.whole.pull),
+		Groups: out.groups}
 	rep.Consume = c
-	if done := r.doneNs.Load(); done > 0 { // the run lasted until everything was read, whenever the next cut was
+	if done := r.doneNs.Load(); done > 0 { // the run ended when the backlog was read, not at an interval boundary
 		rep.Seconds = float64(done-r.warmNs) / 1e9
 	}
 	if rep.Seconds > 0 {
@@ -101,8 +102,8 @@ func (rep *Report) fillConsume(r *run, out *outcome) {
 	}
 }
 
-// judgeConsume collects what is wrong with what consumers got.
-func (rep *Report) judgeConsume(r *run, warn, fail func(format string, args ...any)) {
+// validateConsume reports lost, duplicated, corrupt and reordered messages.
+func (rep *Report) validateConsume(r *run, warn, fail func(format string, args ...any)) {
 	c := rep.Consume
 	if c == nil {
 		return
@@ -111,25 +112,25 @@ func (rep *Report) judgeConsume(r *run, warn, fail func(format string, args ...a
 	for _, g := range c.Groups {
 		received += g.Received
 		if g.Lost > 0 && r.opts.consumes == consumeArriving {
-			fail("group %s did not get %d acknowledged messages until %v after the last send", g.Name, g.Lost, r.opts.Drain)
+			fail("group %s did not receive %d acknowledged messages within %v of the last send", g.Name, g.Lost, r.opts.Drain)
 		} else if g.Lost > 0 {
-			fail("group %s got answers that passed over %d offsets", g.Name, g.Lost)
+			fail("pull responses for group %s skipped %d offsets", g.Name, g.Lost)
 		}
 		if g.Duplicates > 0 {
-			fail("group %s got %d messages twice", g.Name, g.Duplicates)
+			fail("group %s received %d duplicate messages", g.Name, g.Duplicates)
 		}
 		if g.Corrupt > 0 {
-			fail("group %s got %d messages that are not what was sent", g.Name, g.Corrupt)
+			fail("group %s received %d corrupt messages", g.Name, g.Corrupt)
 		}
 		if g.Reordered > 0 {
-			warn("group %s got %d messages behind later ones of their connection", g.Name, g.Reordered)
+			warn("group %s received %d messages out of order", g.Name, g.Reordered)
 		}
-		if g.Foreign > 0 && !g.Behind {
-			warn("group %s got %d messages that others sent", g.Name, g.Foreign)
+		if g.Foreign > 0 && !g.Lagging {
+			warn("group %s received %d messages from other producers", g.Name, g.Foreign)
 		}
 	}
-	if r.unsureTooMany.Load() {
-		fail("too many sends failed to tell what was lost")
+	if r.unackedOverflow.Load() {
+		fail("too many sends failed to check for message loss")
 	}
 	if received == 0 && !rep.Interrupted {
 		fail("nothing was received")

@@ -17,17 +17,17 @@ import (
 	"peregrine/wire"
 )
 
-// Each message of a run is in one of the sets at its end, whatever order, repeats and gaps the consumers saw.
-func TestSequenceIsItsModel(t *testing.T) {
+// Compares with a simple model for any combination of reordering, duplicates and gaps.
+func TestSequenceMatchesModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sent := rapid.IntRange(0, 60).Draw(t, "sent")
 		arrivals := rapid.SliceOfN(rapid.IntRange(0, max(sent-1, 0)), 0, 90).Draw(t, "arrivals")
 		if sent == 0 {
 			arrivals = nil
 		}
-		unsure := map[uint64]struct{}{}
+		unacked := map[uint64]struct{}{}
 		for _, n := range rapid.SliceOfN(rapid.IntRange(0, 59), 0, 5).Draw(t, "unsure") {
-			unsure[uint64(n)] = struct{}{}
+			unacked[uint64(n)] = struct{}{}
 		}
 		var s sequence
 		seen, highest := map[int]bool{}, -1
@@ -46,17 +46,18 @@ func TestSequenceIsItsModel(t *testing.T) {
 		}
 		lost := 0
 		for n := range sent {
-			if _, doubtful := unsure[uint64(n)]; !doubtful && !seen[n] {
+			if _, excused := unacked[uint64(n)]; !excused && !seen[n] {
 				lost++
 			}
 		}
-		if got := s.lost(uint64(sent), unsure); got != uint64(lost) || s.duplicates != uint64(duplicates) || s.reordered != uint64(reordered) {
+		if got := s.lost(uint64(sent), unacked); got != uint64(lost) || s.duplicates != uint64(duplicates) ||
+			s.reordered != uint64(reordered) {
 			t.Fatalf("lost %d, twice %d, out of order %d; want %d, %d, %d", got, s.duplicates, s.reordered, lost, duplicates, reordered)
 		}
 	})
 }
 
-// A gap of any length is counted and does not fill the memory.
+// A huge gap is counted in bounded memory.
 func TestSequenceIsBounded(t *testing.T) {
 	var s sequence
 	s.observe(math.MaxUint32)
@@ -73,14 +74,14 @@ func TestStampsShowEveryChangedByte(t *testing.T) {
 		t.Fatalf("%+v %v %v", got, stamped, good)
 	}
 	for i := range body {
-		spoiled := slices.Clone(body)
-		spoiled[i] ^= 0x20
-		if _, stamped, good := stampOf(spoiled); stamped && good {
-			t.Errorf("byte %d is changed, and nobody sees it", i)
+		corrupted := slices.Clone(body)
+		corrupted[i] ^= 0x20
+		if _, stamped, good := stampOf(corrupted); stamped && good {
+			t.Errorf("corruption of byte %d was not detected", i)
 		}
 	}
 	if _, stamped, _ := stampOf(filler(100)); stamped {
-		t.Error("a body of others counts as ours")
+		t.Error("found a stamp in an unstamped body")
 	}
 }
 
@@ -100,17 +101,18 @@ func TestPoissonArrivalsHaveTheRateAndNoPattern(t *testing.T) {
 	}
 }
 
-// consuming is an e2e load that a test can afford. The fake broker answers a connection's pulls one after the other, so each has one queue.
+// consuming returns a short e2e workload. The fake broker serves a connection's pulls sequentially,
+// so each connection gets one queue.
 func consuming(f *fakeBroker) Options {
 	o := shortLoad(f)
 	o.Mode, o.consumes, o.Rate, o.Queues, o.PullConnections, o.Groups = "e2e", consumeArriving, 2000, 2, 2, 2
 	return o
 }
 
-// besidesRate are the failures that a slow machine does not explain.
+// besidesRate returns the failures that a slow machine cannot cause.
 func besidesRate(rep *Report) []string {
 	return slices.DeleteFunc(slices.Clone(rep.Failures), func(s string) bool {
-		return strings.HasPrefix(s, "target missed") || strings.HasPrefix(s, "the generator was so late")
+		return strings.HasPrefix(s, "target missed") || strings.HasPrefix(s, "generator lag")
 	})
 }
 
@@ -136,7 +138,7 @@ func TestConsumersGetWhatIsSent(t *testing.T) {
 	}
 }
 
-func TestConsumersSeeWhatABrokerDoesToMessages(t *testing.T) {
+func TestConsumersDetectDeliveryFaults(t *testing.T) {
 	once := func(change func(offsets []int) []int) func(*fakeBroker) {
 		done := false
 		return func(f *fakeBroker) {
@@ -154,9 +156,9 @@ func TestConsumersSeeWhatABrokerDoesToMessages(t *testing.T) {
 		broker func(*fakeBroker)
 		want   string
 	}{
-		"loses one":      {once(func(o []int) []int { return o[1:] }), "did not get 1 acknowledged"},
-		"gives it twice": {once(func(o []int) []int { return append(o, o[0]) }), "got 1 messages twice"},
-		"overtakes": {func(f *fakeBroker) {
+		"loss":      {once(func(o []int) []int { return o[1:] }), "did not receive 1 acknowledged"},
+		"duplicate": {once(func(o []int) []int { return append(o, o[0]) }), "received 1 duplicate"},
+		"reordering": {func(f *fakeBroker) {
 			f.deliver = func(queue int32, offsets []int) []int {
 				if queue != 1 {
 					return offsets
@@ -170,32 +172,32 @@ func TestConsumersSeeWhatABrokerDoesToMessages(t *testing.T) {
 				}
 				return offsets
 			}
-		}, "behind later ones"},
-		"spoils one": {func(f *fakeBroker) {
+		}, "out of order"},
+		"corrupt body": {func(f *fakeBroker) {
 			done := false
-			f.spoil = func(records []byte) {
+			f.corrupt = func(records []byte) {
 				if i := bytes.Index(records, []byte("peregrine")); !done && i >= 0 {
 					done, records[i] = true, 'P'
 				}
 			}
-		}, "not what was sent"},
+		}, "corrupt messages"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := startFakeBroker(t, c.broker)
 			o := consuming(f)
 			o.Groups, o.Connections, o.Size, o.Drain = 1, 1, 200, 200*time.Millisecond
 			rep := send(t, o)
-			if said := strings.Join(append(rep.Failures, rep.Warnings...), "\n"); !strings.Contains(said, c.want) {
-				t.Errorf("the report says %q and %+v", said, rep.Consume.Groups)
+			if got := strings.Join(append(rep.Failures, rep.Warnings...), "\n"); !strings.Contains(got, c.want) {
+				t.Errorf("the report says %q and %+v", got, rep.Consume.Groups)
 			}
 		})
 	}
 }
 
-// Sends that were not acknowledged are no loss when they do not come, and no surprise when they do.
-func TestWhatWasNotAcknowledgedIsNotMissed(t *testing.T) {
+// An unacknowledged message may or may not be delivered.
+func TestUnacknowledgedMessagesAreNotLost(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.answer = func(n uint64) (code wire.ResponseCode, remark string) {
+		f.respond = func(n uint64) (code wire.ResponseCode, remark string) {
 			if n%100 == 7 {
 				return 2, "busy"
 			}
@@ -213,19 +215,19 @@ func TestWhatWasNotAcknowledgedIsNotMissed(t *testing.T) {
 	}
 }
 
-func TestPullAndCatchupReadWhatIsThere(t *testing.T) {
-	for _, kind := range []consumeKind{consumeAgain, consumeOnce} {
+func TestPullAndCatchupReadBacklog(t *testing.T) {
+	for _, kind := range []consumeKind{consumeRepeatedly, consumeOnce} {
 		f := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 2 })
 		o := consuming(f)
 		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = kind, 0, 0, 1, 3000, 0, 3*time.Second
 		o.HistogramFile = filepath.Join(t.TempDir(), "pull.hlog")
 		rep := send(t, o)
-		got, there := rep.Consume.Groups[0], f.messages.Load()
-		if len(rep.Failures) > 0 || there != 3000 || got.Lost+got.Duplicates+got.Corrupt+got.Foreign > 0 {
-			t.Fatalf("%+v, %v, %d there", got, rep.Failures, there)
+		got, available := rep.Consume.Groups[0], f.messages.Load()
+		if len(rep.Failures) > 0 || available != 3000 || got.Lost+got.Duplicates+got.Corrupt+got.Foreign > 0 {
+			t.Fatalf("%+v, %v, %d there", got, rep.Failures, available)
 		}
-		if kind == consumeOnce && got.Received != there || kind == consumeAgain && got.Received < 2*there {
-			t.Errorf("kind %d: %d received of %d", kind, got.Received, there)
+		if kind == consumeOnce && got.Received != available || kind == consumeRepeatedly && got.Received < 2*available {
+			t.Errorf("kind %d: %d received of %d", kind, got.Received, available)
 		}
 		if rep.Seconds <= 0 || rep.Consume.Rate <= 0 || rep.Consume.Pull.Count == 0 {
 			t.Errorf("%+v", rep.Consume)
@@ -233,7 +235,7 @@ func TestPullAndCatchupReadWhatIsThere(t *testing.T) {
 		if logged, _ := loggedTimes(t, o.HistogramFile); logged.TotalCount() != rep.Consume.Pull.Count {
 			t.Errorf("kind %d: the histogram log has %d pulls, the report %d", kind, logged.TotalCount(), rep.Consume.Pull.Count)
 		}
-		if o.Backlog, o.HistogramFile = 1000, ""; kind == consumeOnce { // what is there beyond the backlog stays unread
+		if o.Backlog, o.HistogramFile = 1000, ""; kind == consumeOnce { // messages in excess of the backlog are skipped
 			if got := send(t, o).Consume.Groups[0].Received; got != 1000 || f.messages.Load() != 3000 {
 				t.Errorf("%d received of a backlog of 1000, %d there", got, f.messages.Load())
 			}
@@ -241,11 +243,11 @@ func TestPullAndCatchupReadWhatIsThere(t *testing.T) {
 	}
 }
 
-func TestABacklogThatLacksSomethingFails(t *testing.T) {
+func TestBacklogFaultsAreReported(t *testing.T) {
 	for want, change := range map[string]func(offsets []int) []int{
-		"passed over 1 offsets": func(o []int) []int { return o[1:] },
-		"got 1 messages twice":  func(o []int) []int { return append(o, o[len(o)-1]) },
-		"got 1 messages behind": func(o []int) []int { o[0], o[1] = o[1], o[0]; return o },
+		"skipped 1 offsets":                func(o []int) []int { return o[1:] },
+		"received 1 duplicate":             func(o []int) []int { return append(o, o[len(o)-1]) },
+		"received 1 messages out of order": func(o []int) []int { o[0], o[1] = o[1], o[0]; return o },
 	} {
 		done := false
 		f := startFakeBroker(t, func(f *fakeBroker) {
@@ -261,14 +263,15 @@ func TestABacklogThatLacksSomethingFails(t *testing.T) {
 		o := consuming(f)
 		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = consumeOnce, 0, 0, 1, 300, 0, 3*time.Second
 		rep := send(t, o)
-		if g := rep.Consume.Groups[0]; !strings.Contains(fmt.Sprint(rep.Failures, rep.Warnings), want) || g.Lost+g.Duplicates+g.Reordered != 1 {
+		if g := rep.Consume.Groups[0]; !strings.Contains(fmt.Sprint(rep.Failures, rep.Warnings), want) ||
+			g.Lost+g.Duplicates+g.Reordered != 1 {
 			t.Errorf("the report says %q %q, not %q; %+v", rep.Failures, rep.Warnings, want, g)
 		}
 	}
 }
 
-// Who only reads a topic of others sends nothing to their consumers.
-func TestTopicsOfOthersAreNotFilled(t *testing.T) {
+// A read-only workload must not write to a topic that may have real consumers.
+func TestForeignTopicsAreNotFilled(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 2 })
 	o := consuming(f)
 	o.Topic, o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup = "Orders", consumeOnce, 0, 0, 1, 100, 0
@@ -277,7 +280,7 @@ func TestTopicsOfOthersAreNotFilled(t *testing.T) {
 	}
 }
 
-// Consumers of a topic that nobody has made yet begin when its first message has: their pulls would be refused.
+// Pulls of a missing topic would fail, so a send must create it first.
 func TestConsumersWaitForTheirTopic(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	o := consuming(f)
@@ -296,7 +299,8 @@ func TestReadingABacklogForTooLongFails(t *testing.T) {
 		}
 	})
 	o := consuming(f)
-	o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration, o.PullBatch = consumeOnce, 0, 0, 1, 3000, 0, 50*time.Millisecond, 1
+	o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration, o.PullBatch = consumeOnce, 0, 0,
+		1, 3000, 0, 50*time.Millisecond, 1
 	rep, err := Run(context.Background(), o, &bytes.Buffer{})
 	if err != nil || !strings.Contains(strings.Join(rep.Failures, " "), "was not read to its end") {
 		t.Errorf("%v, %v", err, rep.Failures)

@@ -27,7 +27,7 @@ func dialControl(addr string) (*control, error) {
 	return &control{Conn: conn, addr: addr}, nil
 }
 
-// rootCause drops the words that package net puts around the kernel's.
+// rootCause strips the net.OpError and os.SyscallError wrappers from err.
 func rootCause(err error) error {
 	var op *net.OpError
 	if errors.As(err, &op) {
@@ -75,7 +75,7 @@ func (c *control) wrap(err error) error {
 	return fmt.Errorf("%s: %w", c.addr, rootCause(err))
 }
 
-// answerError is an answer other than success, as an error.
-func answerError(what string, c *wire.Command) error {
+// responseError converts an unsuccessful response to an error.
+func responseError(what string, c *wire.Command) error {
 	return fmt.Errorf("%s: code %s %.*s", what, codeName(c.Code), remarkBytesMax, c.Remark)
 }

@@ -18,19 +18,19 @@ import (
 	"peregrine/wire/client"
 )
 
-// delayOptions describes the measurement of how punctually delayed messages come.
+// delayOptions configures `bench delay`.
 type delayOptions struct {
 	addr   string
 	topic  string
 	group  string
-	delays []time.Duration // of levels 1, 2, 3 …, as the broker has them
-	count  int             // messages of each level
-	spread time.Duration   // the sends are spread over it
-	limit  time.Duration   // of the 99th percentile
+	delays []time.Duration // the broker's delays, starting at level 1
+	count  int             // messages per level
+	spread time.Duration   // duration of the send phase
+	limit  time.Duration   // for p99 lateness
 }
 
-// delayLevelReport is the result of one level. Times count from when the message was due, which is its delay after the
-// first byte of its send was written, to the last byte of the answer that brings it to a held pull.
+// delayLevelReport is the result for one level. A message is due at its send time plus the delay;
+// lateness runs from then until a held pull has received it.
 type delayLevelReport struct {
 	Level   int           `json:"level"`
 	Delay   time.Duration `json:"delayNs"`
@@ -45,13 +45,14 @@ func delayCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "delay", Short: "Measure how late delayed messages arrive"}
 	fs := cmd.Flags()
 	fs.StringVar(&o.addr, "addr", "127.0.0.1:10911", "broker, host:port")
-	fs.StringVar(&o.topic, "topic", DefaultTopic+"Delay", "topic; each level uses a queue of it, and nobody else should")
+	fs.StringVar(&o.topic, "topic", DefaultTopic+"Delay", "topic; needs one otherwise unused queue per level")
 	fs.StringVar(&o.group, "group", "peregrine_bench", "producer and consumer group")
-	fs.DurationSliceVar(&o.delays, "delays", []time.Duration{time.Second, 5 * time.Second, 10 * time.Second}, "delays of the broker's levels 1, 2, 3 …")
-	fs.IntVar(&o.count, "count", 1000, "messages of each level")
-	fs.DurationVar(&o.spread, "spread", 5*time.Second, "the sends are spread over this time")
-	fs.DurationVar(&o.limit, "limit", 50*time.Millisecond, "the check fails if the 99th percentile of a level is later")
-	jsonFile := fs.String("json", "", "write the result to this file; - = standard output instead of the table")
+	fs.DurationSliceVar(&o.delays, "delays", []time.Duration{time.Second, 5 * time.Second, 10 * time.Second},
+		"delays of the broker's levels 1, 2, 3 …")
+	fs.IntVar(&o.count, "count", 1000, "messages per level")
+	fs.DurationVar(&o.spread, "spread", 5*time.Second, "time over which to spread the sends")
+	fs.DurationVar(&o.limit, "limit", 50*time.Millisecond, "fail if the p99 lateness of any level exceeds this")
+	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		err := checkAddress("addr", o.addr)
 		switch {
@@ -74,7 +75,7 @@ func delayCommand() *cobra.Command {
 			return err
 		}
 		good := true
-		t := newTable("level", "messages", "early", "late p50", "p99", "max", "promised p99", "verdict")
+		t := newTable("level", "messages", "early", "late p50", "p99", "max", "p99 limit", "result")
 		for _, l := range levels {
 			word := "ok"
 			if l.Early > 0 || l.Arrived < o.count || l.Late == nil || l.Late.P99Ns > int64(o.limit) || l.Err != "" {
@@ -84,7 +85,8 @@ func delayCommand() *cobra.Command {
 			if late == nil {
 				late = &Latency{}
 			}
-			t.AppendRow(table.Row{fmt.Sprintf("%d (%v)", l.Level, l.Delay), l.Arrived, l.Early, short(late.P50Ns), short(late.P99Ns), short(late.MaxNs), "under " + o.limit.String(), word})
+			t.AppendRow(table.Row{fmt.Sprintf("%d (%v)", l.Level, l.Delay), l.Arrived, l.Early, short(late.P50Ns),
+				short(late.P99Ns), short(late.MaxNs), "under " + o.limit.String(), word})
 		}
 		if *jsonFile != "-" {
 			fmt.Fprintln(stdout, t.Render())
@@ -114,7 +116,8 @@ func measureDelays(ctx context.Context, o delayOptions, notes io.Writer) ([]dela
 		fmt.Fprintln(notes, note)
 	}
 	if t.queues < len(o.delays) {
-		return nil, fmt.Errorf("topic %s has %d queues, and each of %d delays needs one: choose another --topic", o.topic, t.queues, len(o.delays))
+		return nil, fmt.Errorf("topic %s has %d queues, and each of %d delays needs one: choose another --topic",
+			o.topic, t.queues, len(o.delays))
 	}
 	levels := make([]delayLevelReport, len(o.delays))
 	var consumers sync.WaitGroup
@@ -151,34 +154,36 @@ func measureDelays(ctx context.Context, o delayOptions, notes io.Writer) ([]dela
 	return levels, nil
 }
 
-// queueEnd is where the next message of a queue comes.
+// queueEnd returns the maximum offset of a queue.
 func queueEnd(c *control, topic string, queue int) (int64, error) {
-	answer, err := c.call(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: topic, QueueID: int32(queue)})
+	res, err := c.call(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: topic, QueueID: int32(queue)})
 	if err != nil {
 		return 0, err
 	}
 	var header wire.OffsetResponseHeader
-	if err := wire.DecodeHeader(answer, &header); err != nil {
+	if err := wire.DecodeHeader(res, &header); err != nil {
 		return 0, err
 	}
 	return header.Offset, nil
 }
 
-// sendDelayed sends a message of a level into the queue of its own; its body is the time just before.
+// sendDelayed sends a message to the level's queue, with the current time as its body.
 func sendDelayed(c *control, o delayOptions, level int) error {
 	now := time.Now()
-	properties := message.AppendProperty(message.AppendProperty(nil, message.PropertyDelay, fmt.Sprint(level+1)), message.PropertyWait, "true")
+	properties := message.AppendProperty(message.AppendProperty(nil, message.PropertyDelay, fmt.Sprint(level+1)),
+		message.PropertyWait, "true")
 	request := client.Send(&wire.SendMessageHeader{ProducerGroup: []byte(o.group), Topic: []byte(o.topic),
-		DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: int32(len(o.delays)), QueueID: int32(level), BornTimestamp: now.UnixMilli(), Properties: properties},
+		DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: int32(len(o.delays)), QueueID: int32(level),
+		BornTimestamp: now.UnixMilli(), Properties: properties},
 		binary.BigEndian.AppendUint64(nil, uint64(now.UnixNano())))
-	answer, err := c.do(request, controlTimeout)
-	if err == nil && answer.Code != 0 {
-		err = orCode(nil, answer.Code, string(answer.Remark))
+	res, err := c.do(request, controlTimeout)
+	if err == nil && res.Code != 0 {
+		err = orCode(nil, res.Code, string(res.Remark))
 	}
 	return err
 }
 
-// receive pulls the level's queue until all messages came, or none does for a long time.
+// receive pulls the level's queue until all messages have arrived or it times out.
 func (l *delayLevelReport) receive(ctx context.Context, c *control, o delayOptions, from int64) error {
 	late := hdr.New(1, latencyMaxNs, latencyDigits)
 	defer func() { l.Late = latencyOf(late) }()
@@ -187,28 +192,29 @@ func (l *delayLevelReport) receive(ctx context.Context, c *control, o delayOptio
 			return errInterrupted
 		}
 		if time.Now().After(silence) {
-			return errors.New("messages stay away")
+			return errors.New("timed out waiting for messages")
 		}
 		request := client.Pull(&wire.PullMessageHeader{
 			ConsumerGroup: []byte(o.group), Topic: []byte(o.topic), QueueID: int32(l.Level - 1), QueueOffset: from, MaxMsgNums: 32,
-			SysFlag: wire.PullSysFlagSuspend | wire.PullSysFlagSubscription, SuspendTimeoutMillis: 1000, Subscription: []byte("*"), ExpressionType: []byte("TAG"),
+			SysFlag: wire.PullSysFlagSuspend | wire.PullSysFlagSubscription, SuspendTimeoutMillis: 1000, Subscription: []byte("*"),
+			ExpressionType: []byte("TAG"),
 		})
-		answer, err := c.do(request, time.Second+controlTimeout)
+		res, err := c.do(request, time.Second+controlTimeout)
 		at := time.Now()
 		if err != nil {
 			return err
 		}
-		for body := answer.Body; answer.Code == 0 && len(body) > 0; {
+		for body := res.Body; res.Code == 0 && len(body) > 0; {
 			var v message.View
 			if err := message.ParseView(body, &v); err != nil || len(v.Body) != 8 {
-				return fmt.Errorf("a pulled message does not parse: %w", err)
+				return fmt.Errorf("invalid message in pull response: %w", err)
 			}
 			due := time.Unix(0, int64(binary.BigEndian.Uint64(v.Body))).Add(l.Delay)
 			body = body[v.Size:]
 			from = int64(v.QueueOffset) + 1
 			l.Arrived++
 			silence = at.Add(l.Delay + o.spread + controlTimeout)
-			// Store times are whole milliseconds, cut off: a message is due up to one before its delay has passed since it was sent.
+			// Store times are truncated to milliseconds, so a message may be due up to 1 ms early.
 			if at.Add(time.Millisecond).Before(due) {
 				l.Early++
 			}

@@ -1,26 +1,28 @@
-// Package bench is the load generator behind `peregrine bench`. It speaks the Remoting protocol and nothing else: it imports
-// no part of the broker, so it measures any RocketMQ-compatible server in the same way.
+// Package bench implements `peregrine bench`, a load generator. It uses only the Remoting protocol,
+// so it measures any RocketMQ-compatible broker in the same way.
 //
-// What makes its numbers honest:
-//   - Open loop (`--rate`): each message has an intended send time from a fixed schedule, and its response time counts from
-//     then, whether or not the generator, the socket or the broker was ready. A broker that stands still for a second shows
-//     as a second of slow samples, not as one (coordinated omission).
-//   - Closed loop says that it is one: its response time is the service time, and stalls are under-represented.
-//   - A rate counts acknowledged messages only; errors are counted by code beside it, skipped arrivals beside that.
-//   - With `--check-dispatch` a rate counts only if the messages are visible to consumers within dispatchLevelMax.
-//   - Each message is what the Java client sends: its own UNIQ_KEY, WAIT, TAGS.
-//   - Each body says where it comes from (stamp.go); consumers verify all of them (sequence.go, consume.go).
+// # Method
 //
-// A load is Options (options.go) that a mode fills (modes.go). Run (load.go) prepares topic and backlog, run.load drives the workers
-// (worker_linux.go; what consumers do is in pull_linux.go) and folds their intervals, Report.fill says what it means. sweep.go, compare.go and
-// plan.go are made of several loads; table.go and html.go show them.
+// In an open loop (--rate), each message has a scheduled send time and its response time counts
+// from then. A one-second stall therefore yields a second's worth of slow samples, which avoids
+// coordinated omission. A closed loop measures only service time and under-represents stalls; the
+// report says so.
 //
-// How it stays out of the way: a worker is one goroutine on one thread of its own with an epoll set, non-blocking sockets
-// and waits of nanosecond resolution (the runtime's timers round a short wait up to a millisecond when the process is
-// idle). Frames are prebuilt and patched in place; all frames due in one turn of a connection leave in one write; answers
-// are parsed in a large buffer. A message costs no allocation, no lock and no channel operation.
+// Rates count acknowledged messages only. Errors and skipped arrivals are reported separately. With
+// --check-dispatch, a rate is valid only if all messages become visible within dispatchLagMax.
 //
-// Goroutines of a send run: the workers, and the caller, which collects one interval a second from each. A worker owns its
-// connections, tables and histograms; an interval changes hands through a channel and comes back empty through another.
-// The only state shared by writing is the atomic end of the run (run.endNs), which an interrupt moves forward.
+// Messages carry the same properties as the Java client's. Each body starts with a stamp (stamp.go)
+// that consumers use to detect loss, duplicates, reordering and corruption.
+//
+// # Structure
+//
+// A mode (modes.go) provides the [Options] for a workload. [Run] prepares the topic and backlog,
+// drives the workers (worker_linux.go, pull_linux.go) and returns a [Report], which table.go and
+// html.go render. sweep.go, compare.go and plan.go combine several runs.
+//
+// A worker is a goroutine locked to a thread, with its own epoll set, sockets and histograms. It
+// avoids the runtime's timers, which round short waits up to a millisecond in an idle process.
+// Frames are prebuilt, patched in place and written in batches, so a message costs no allocation,
+// lock or channel operation. Once a second each worker passes an interval of statistics to the
+// caller of Run, which merges and recycles it. Workers otherwise share only the atomics in run.
 package bench

@@ -15,25 +15,25 @@ import (
 	"peregrine/wire"
 )
 
-// fakeBroker serves one topic in memory: sends, maximum offsets, topic questions, routes and held pulls. It decodes with
-// package wire, so it checks the generator's frames, too.
+// fakeBroker serves one in-memory topic. It decodes requests with package wire, which also
+// validates the generator's frames.
 type fakeBroker struct {
 	t    *testing.T
 	ln   net.Listener
 	done sync.WaitGroup
 
-	answer     func(n uint64) (wire.ResponseCode, string) // of the n-th send request; nil = success
-	before     func(n uint64)                             // runs before the n-th send is answered
-	deliver    func(queue int32, offsets []int) []int     // what of the messages a pull gets; nil = all, in order
-	spoil      func(records []byte)                       // changes what a pull gets
-	hideFor    func() bool                                // true: maximum offsets stay at what they were before the load
+	respond    func(n uint64) (wire.ResponseCode, string) // result of the n-th send; nil means success
+	before     func(n uint64)                             // runs before the n-th send is processed
+	deliver    func(queue int32, offsets []int) []int     // selects the messages that a pull returns
+	corrupt    func(records []byte)                       // modifies a pull response
+	hideFor    func() bool                                // while true, maximum offsets are reported as 0
 	topicKnown int                                        // write queues of an existing topic; 0 = it does not exist
-	routeBody  string                                     // answer to GET_ROUTEINFO_BY_TOPIC
+	routeBody  string                                     // response to GET_ROUTEINFO_BY_TOPIC
 	routeOf    string                                     // for this topic only
-	isNamesrv  bool                                       // it knows clusters, and nothing that a broker knows
-	keepsTopic bool                                       // it refuses to delete one
+	isNamesrv  bool                                       // behave like a name server
+	keepsTopic bool                                       // reject topic deletion
 
-	frozen sync.RWMutex // held for writing while the broker stands still
+	frozen sync.RWMutex // write-lock to stall the broker
 
 	mu       sync.Mutex
 	conns    map[net.Conn]bool
@@ -83,7 +83,7 @@ func startFakeBroker(t *testing.T, configure func(*fakeBroker)) *fakeBroker {
 		f.closed = true
 		f.arrived.Broadcast()
 		f.mu.Unlock()
-		f.hangUp()
+		f.disconnect()
 		f.done.Wait()
 		for _, p := range f.problems {
 			t.Error("fake broker:", p)
@@ -94,15 +94,15 @@ func startFakeBroker(t *testing.T, configure func(*fakeBroker)) *fakeBroker {
 
 func (f *fakeBroker) addr() string { return f.ln.Addr().String() }
 
-// look lets a test read what the broker has got: its goroutines may be busy with a connection's end still.
-func (f *fakeBroker) look(at func()) {
+// locked calls at with f.mu held, since connection goroutines may still be running.
+func (f *fakeBroker) locked(at func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	at()
 }
 
-// hangUp closes all connections that are open now.
-func (f *fakeBroker) hangUp() {
+// disconnect closes all connections that are open now.
+func (f *fakeBroker) disconnect() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for c := range f.conns {
@@ -175,7 +175,7 @@ func (f *fakeBroker) handle(dst []byte, cmd *wire.Command) []byte {
 	case wire.RequestPullMessage:
 		return f.pull(dst, cmd)
 	case wire.RequestGetMinOffset:
-		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", offsetAnswer{}, nil)
+		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", offsetResponse{}, nil)
 	case wire.RequestGetMaxOffset:
 		var h offsetHeader
 		if err := wire.DecodeHeader(cmd, &h); err != nil {
@@ -187,7 +187,7 @@ func (f *fakeBroker) handle(dst []byte, cmd *wire.Command) []byte {
 			offset = int64(len(f.queues[h.QueueID]))
 			f.mu.Unlock()
 		}
-		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", offsetAnswer{Offset: offset}, nil)
+		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", offsetResponse{Offset: offset}, nil)
 	case wire.RequestGetTopicConfig:
 		if f.topicKnown == 0 {
 			return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseTopicNotExist, "no such topic", nil, nil)
@@ -221,7 +221,8 @@ func (f *fakeBroker) handle(dst []byte, cmd *wire.Command) []byte {
 		body := fmt.Appendf(nil, `{"table":{"brokerVersionDesc":"V5_5_0","commitLogMaxOffset":"%d"}}`, 300*f.messages.Load())
 		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil, body)
 	case wire.RequestGetBrokerConfig:
-		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil, []byte("flushDiskType=ASYNC_FLUSH\nother=1\n"))
+		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil,
+			[]byte("flushDiskType=ASYNC_FLUSH\nother=1\n"))
 	}
 	return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseRequestCodeNotSupported, "not here", nil, nil)
 }
@@ -243,8 +244,8 @@ func (f *fakeBroker) send(dst []byte, cmd *wire.Command) []byte {
 	if err := h.DecodeV2(cmd); err != nil {
 		f.problem("%v", err)
 	}
-	if f.answer != nil {
-		if code, remark := f.answer(n); code != wire.ResponseSuccess {
+	if f.respond != nil {
+		if code, remark := f.respond(n); code != wire.ResponseSuccess {
 			return wire.AppendSendResponse(dst, cmd.Encoding, cmd.Opaque, code, remark, nil)
 		}
 	}
@@ -312,9 +313,10 @@ func (f *fakeBroker) pull(dst []byte, cmd *wire.Command) []byte {
 		stored = append(stored, make([]byte, record.Size())...)
 		record.EncodeTo(stored[at:])
 	}
-	if f.spoil != nil {
-		f.spoil(stored)
+	if f.corrupt != nil {
+		f.corrupt(stored)
 	}
-	dst = wire.AppendPullResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "FOUND", &wire.PullMessageResponse{NextBeginOffset: int64(to), MaxOffset: int64(to)}, len(stored))
+	dst = wire.AppendPullResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess,
+		"FOUND", &wire.PullMessageResponse{NextBeginOffset: int64(to), MaxOffset: int64(to)}, len(stored))
 	return append(dst, stored...)
 }

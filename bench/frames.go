@@ -11,37 +11,37 @@ import (
 	"peregrine/wire"
 )
 
-// frames makes the send requests of one worker for one broker. A frame is built once for each queue by package wire and
-// then only copied and patched: opaque, born time, UNIQ_KEY and, if wanted, KEYS. All of these have a fixed width, so no
-// length in the frame ever changes. It belongs to one worker.
+// frames generates one worker's send requests for one broker. It encodes a template per queue, then
+// copies it and patches the opaque, born time, UNIQ_KEY and KEYS. These have fixed widths, so no
+// length changes.
 type frames struct {
-	heads  []head // one per queue; behind them, if some are delayed, as many with a delay level
-	queues int
-	body   []byte // of a single message, or the whole batch
-	marks  []mark // what to patch in a batch body
-	bodies []int  // where the bodies of messages begin in body
-	size   int    // of one of them
-	plain  []byte // of a message whose body is compressed: what is; nil = it is not
-	sent   int    // body bytes of one request
-	binary bool   // header encoding
+	headers []headerTemplate // one per queue, then one per queue for delayed messages
+	queues  int
+	body    []byte // of a single message, or the whole batch
+	marks   []mark // patch locations in a batch body
+	bodies  []int  // offset of each message body in body
+	size    int    // size of one message body
+	plain   []byte // the uncompressed body, or nil without compression
+	sent    int    // body bytes of one request
+	binary  bool   // header encoding
 
 	ids      message.UniqIDGen
-	keySalt  uint32 // tells the keys of the workers apart
+	keySalt  uint32 // makes keys unique across workers
 	keyCount uint64
 
 	bornMs   int64
-	bornText [bornDigits]byte // decimal of bornMs, renewed once a millisecond at most
+	bornText [bornDigits]byte // bornMs in decimal
 }
 
-// head is length word and header of a frame for one queue.
-type head struct {
+// headerTemplate is the length field and header of a frame for one queue.
+type headerTemplate struct {
 	bytes    []byte
 	opaqueAt int
 	bornAt   int
 	marks    []mark
 }
 
-// mark is where a value that differs from message to message stands.
+// mark is the location of a per-message value.
 type mark struct {
 	at    int
 	isKey bool // KEYS, otherwise UNIQ_KEY
@@ -54,8 +54,8 @@ const (
 	keyWidth    = 24 // salt and counter in hexadecimal
 )
 
-// Texts that stand in a template for what is patched later. None can occur by chance: every one is searched for and has to
-// be found exactly as often as it was put in.
+// Placeholders for the patched values. newFrames checks how often each occurs, so an accidental
+// match is detected.
 const (
 	uniqSentinel   = "UNIQUNIQUNIQUNIQUNIQUNIQUNIQUNIQ"
 	keySentinel    = "KEYSKEYSKEYSKEYSKEYSKEYS"
@@ -63,7 +63,7 @@ const (
 	opaqueSentinel = 1_919_191_919
 )
 
-// frameSpec says what a message looks like.
+// frameSpec describes the messages to generate.
 type frameSpec struct {
 	encoding   wire.Encoding
 	group      string
@@ -73,15 +73,16 @@ type frameSpec struct {
 	bodyBytes  int
 	batch      int // messages in one request; 1 = no batch
 	tags       string
-	delayLevel int     // of the delayed ones; 0 = there are none
-	keys       bool    // a key of its own for each message; or
-	key        string  // the same for all; "" = none
-	compress   float64 // to which share of their size bodies are compressed; 0 = they are not
+	delayLevel int     // 0 if no messages are delayed
+	keys       bool    // a unique key per message
+	key        string  // one key for all messages, if not empty
+	compress   float64 // target compression ratio; 0 disables compression
 }
 
-// newFrames builds the templates. salt tells this worker's ids from those of the other workers of this process.
+// newFrames builds the templates. salt must be unique within the process.
 func newFrames(spec frameSpec, host message.Host, pid int, salt uint32) (*frames, error) {
-	f := &frames{binary: spec.encoding == wire.EncodingBinary, ids: message.NewUniqIDGen(host, pid, salt), keySalt: salt, size: spec.bodyBytes, queues: spec.queues, bodies: []int{0}}
+	f := &frames{binary: spec.encoding == wire.EncodingBinary, ids: message.NewUniqIDGen(host, pid, salt), keySalt: salt,
+		size: spec.bodyBytes, queues: spec.queues, bodies: []int{0}}
 	var properties []byte
 	if spec.batch == 1 {
 		properties = spec.properties()
@@ -92,7 +93,8 @@ func newFrames(spec frameSpec, host message.Host, pid int, salt uint32) (*frames
 		}
 		f.sent = len(f.body)
 	} else {
-		// The header of a batch names one id of its own, each element carries the rest (DefaultMQProducer.batch of 5.x).
+		// The batch header has its own id, and the elements carry the other properties
+		// (DefaultMQProducer.batch of 5.x).
 		properties = message.AppendProperty(nil, message.PropertyUniqKey, uniqSentinel)
 		properties = message.AppendProperty(properties, message.PropertyWait, "true")
 		element := message.AppendBatchElement(nil, 0, filler(spec.bodyBytes), spec.properties())
@@ -108,16 +110,16 @@ func newFrames(spec frameSpec, host message.Host, pid int, salt uint32) (*frames
 		}
 	}
 	kinds := [][]byte{properties}
-	if spec.delayLevel > 0 { // of single messages only: brokers refuse batches with a delay
+	if spec.delayLevel > 0 { // never set for batches, which cannot be delayed
 		kinds = append(kinds, message.AppendProperty(slices.Clone(properties), message.PropertyDelay, strconv.Itoa(spec.delayLevel)))
 	}
 	for _, properties := range kinds {
 		for q := range spec.queues {
-			h, err := spec.head(q, properties, f.body)
+			h, err := spec.header(q, properties, f.body)
 			if err != nil {
 				return nil, err
 			}
-			f.heads = append(f.heads, h)
+			f.headers = append(f.headers, h)
 		}
 	}
 	return f, nil
@@ -134,7 +136,7 @@ func (s frameSpec) marksPerMessage() int {
 	return 1
 }
 
-// properties is the property text in the order in which the Java client writes it.
+// properties returns the encoded properties in the Java client's order.
 func (s frameSpec) properties() []byte {
 	var p []byte
 	if s.keys {
@@ -150,10 +152,10 @@ func (s frameSpec) properties() []byte {
 	return p
 }
 
-// head builds the frame for queue q and finds the places to patch.
-func (s frameSpec) head(q int, properties, body []byte) (head, error) {
+// header builds the template for queue q.
+func (s frameSpec) header(q int, properties, body []byte) (headerTemplate, error) {
 	frame := appendSendFrame(nil, s, q, properties, body)
-	h := head{bytes: frame[:len(frame)-len(body)]}
+	h := headerTemplate{bytes: frame[:len(frame)-len(body)]}
 	if s.encoding == wire.EncodingBinary {
 		h.opaqueAt = uniqueIndex(h.bytes, binary.BigEndian.AppendUint32(nil, opaqueSentinel))
 	} else {
@@ -166,12 +168,12 @@ func (s frameSpec) head(q int, properties, body []byte) (head, error) {
 		want = s.marksPerMessage()
 	}
 	if h.opaqueAt < 0 || h.bornAt < 0 || len(h.marks) != want {
-		return head{}, fmt.Errorf("bench: BUG: the frame template for queue %d has no unique place for opaque, born time or ids", q)
+		return headerTemplate{}, fmt.Errorf("bench: BUG: cannot locate the opaque, born time or ids in the template for queue %d", q)
 	}
 	return h, nil
 }
 
-// uniqueIndex is the only index of part in b, -1 if there is none or more than one.
+// uniqueIndex returns the index of part in b, or -1 unless it occurs exactly once.
 func uniqueIndex(b, part []byte) int {
 	at := bytes.Index(b, part)
 	if at < 0 || bytes.Contains(b[at+1:], part) {
@@ -199,7 +201,7 @@ func findMarks(b []byte) []mark {
 	return out
 }
 
-// filler is a message body: printable, and the same in every run, so that two runs send the same bytes.
+// filler returns a deterministic, printable message body.
 func filler(n int) []byte {
 	const text = "peregrine bench 0123456789abcdefghijklmnopqrstuvwxyz "
 	b := make([]byte, n)
@@ -209,14 +211,15 @@ func filler(n int) []byte {
 	return b
 }
 
-// append appends one whole frame for queue q to dst. Its messages are stamped with what follows from, unless they are too short.
+// append appends a frame for queue q to dst. Bodies of at least stampBytes get consecutive stamps,
+// starting with from.
 //
-// hot: 0 allocs when dst has room
+// hot: 0 allocs when dst has capacity
 func (f *frames) append(dst []byte, q int, delayed bool, opaque int32, bornMs int64, from stamp) []byte {
 	if delayed {
 		q += f.queues
 	}
-	h := &f.heads[q]
+	h := &f.headers[q]
 	start := len(dst)
 	dst = append(dst, h.bytes...)
 	dst = append(dst, f.body...)
@@ -277,8 +280,8 @@ func putHex(b []byte, v uint64) {
 	}
 }
 
-// appendSendFrame appends the template frame for queue q: single messages go as SEND_MESSAGE_V2, batches as SEND_BATCH_MESSAGE,
-// like the Java client's.
+// appendSendFrame appends the template frame for queue q: single messages go as SEND_MESSAGE_V2,
+// batches as SEND_BATCH_MESSAGE, like the Java client's.
 func appendSendFrame(dst []byte, s frameSpec, q int, properties, body []byte) []byte {
 	sysFlag := int32(0)
 	if s.compresses() {

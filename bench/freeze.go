@@ -9,11 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// freezeSlowPart divides the length of a freeze: requests that took at least so much of it count as slow.
+// A request counts as slow if it takes at least 1/freezeSlowPart of the freeze.
 const freezeSlowPart = 100
 
-// Freeze is a drill: a process stands still during the load. Every message that was meant to be sent meanwhile is late, so an open loop has to see
-// as many slow samples as there were arrivals.
+// Freeze is the result of suspending the broker during a run. An open loop should record a slow
+// sample for every message scheduled in that time.
 type Freeze struct {
 	Pid      int           `json:"pid"`
 	Length   time.Duration `json:"lengthNs"`
@@ -21,8 +21,8 @@ type Freeze struct {
 	Expected float64       `json:"expected"` // rate times length
 }
 
-// freeze stops a process in the middle of the load and lets it go on. end makes sure that it does, however the load ended: a broker that stands
-// still would stay so for good.
+// freeze suspends a process in the middle of the run. The caller must call end, which resumes the
+// process even if the run ends early.
 func (r *run) freeze(ctx context.Context) (end func(), err error) {
 	o := &r.opts
 	if err := unix.Kill(o.FreezePid, 0); err != nil {
@@ -39,7 +39,7 @@ func (r *run) freeze(ctx context.Context) (end func(), err error) {
 	}
 	middle := time.Duration(r.warmNs-r.nowNs()) + (o.Duration-o.Freeze)/2
 	over := make(chan struct{})
-	go func() { // ends with the freeze, or with end
+	go func() {
 		defer close(over)
 		if wait(middle) && unix.Kill(o.FreezePid, unix.SIGSTOP) == nil {
 			began := time.Now()

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// A load that is interrupted during the drill leaves nobody standing still.
+// An interrupt during the freeze must resume the process.
 func TestAnInterruptedFreezeEnds(t *testing.T) {
 	other := startOther(t)
 	stopped := func() bool {
@@ -40,16 +40,16 @@ func TestAnInterruptedFreezeEnds(t *testing.T) {
 		t.Fatal(err)
 	}
 	if stopped() {
-		t.Error("the process stands still after the load")
+		t.Error("the process is still suspended")
 	}
 }
 
-// What is sent before the load, here the message that makes the topic, is no drill.
+// The preparatory run that creates the topic must not freeze the process.
 func TestAFreezeWaitsForTheLoad(t *testing.T) {
 	o := consuming(startFakeBroker(t, nil))
 	o.Topic, o.Freeze, o.FreezePid = "Orders", 10*time.Millisecond, startOther(t).Process.Pid
 	if rep := send(t, o); rep.Freeze == nil {
-		t.Error("no drill")
+		t.Error("the report has no freeze")
 	}
 }
 

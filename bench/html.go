@@ -22,9 +22,9 @@ var pageText string
 
 var pageTemplate = template.Must(template.New("page").Parse(pageText))
 
-// page is a report as one HTML file that needs nothing else.
+// page is a self-contained HTML report.
 type page struct {
-	Title    string // the load, or a verdict about it
+	Title    string // the workload or a summary of the result
 	Load     string
 	Headline []pageFigure
 	Results  statements
@@ -37,18 +37,18 @@ type page struct {
 	Points   []pagePoint // of a sweep
 }
 
-// pageFigure is a number that is seen first.
+// pageFigure is a headline number.
 type pageFigure struct{ Name, Value string }
 
 // pageLine is one run in the charts.
 type pageLine struct {
-	Label  string        `json:"label"` // runs that are named alike up to a comma share a colour
-	What   string        `json:"what"`  // of which times curve and series are
+	Label  string        `json:"label"` // labels that match up to the first comma share a color
+	What   string        `json:"what"`  // the kind of latency shown
 	Curve  []float64     `json:"curve"` // milliseconds at percentiles: see curveOf
 	Series []SeriesPoint `json:"series"`
 }
 
-// pagePoint is one load of a sweep.
+// pagePoint is one step of a sweep.
 type pagePoint struct {
 	Rate float64 `json:"rate"`
 	P50  float64 `json:"p50"` // milliseconds
@@ -56,13 +56,12 @@ type pagePoint struct {
 	P999 float64 `json:"p999"`
 }
 
-// lineOf is a run in the charts of a page.
 func lineOf(label string, r *Report) pageLine {
 	l, what := r.MainLatency()
 	return pageLine{Label: label, What: what, Curve: l.Curve, Series: r.Series}
 }
 
-// MainLatency is the distribution that a run is about, and its name.
+// MainLatency returns the run's primary latency distribution and its name.
 func (rep *Report) MainLatency() (*Latency, string) {
 	if c := rep.Consume; c != nil {
 		if c.Delivery != nil {
@@ -76,19 +75,20 @@ func (rep *Report) MainLatency() (*Latency, string) {
 	return rep.Service, "service"
 }
 
-// line is a run in one line.
+// line returns a one-line summary.
 func (rep *Report) line() string {
 	l, what := rep.MainLatency()
-	return fmt.Sprintf("%s messages/s, %s p50 %s, p99 %s", grouped(int64(max(rep.Rate, rep.received()))), what, short(l.P50Ns), short(l.P99Ns))
+	return fmt.Sprintf("%s messages/s, %s p50 %s, p99 %s", grouped(int64(max(rep.Rate, rep.received()))), what, short(l.P50Ns),
+		short(l.P99Ns))
 }
 
-// newPage is a page with the conditions and warnings of a run, and no figures yet.
+// newPage returns a page with only the conditions and warnings of rep.
 func newPage(rep *Report) *page {
 	load := rep.Conditions.title()
 	return &page{Title: load, Load: load, Facts: rep.conditions(), Caveat: rep.caveat(), Warnings: rep.Warnings}
 }
 
-// headline is the rates and the times that the runs are about, of several runs their medians.
+// headline returns the rates and primary latencies, as medians over the reports.
 func headline(reports []*Report) (all []pageFigure) {
 	_, what := reports[0].MainLatency()
 	for _, s := range spreads(reports) {
@@ -104,7 +104,7 @@ func headline(reports []*Report) (all []pageFigure) {
 	return all
 }
 
-// pageOf is the page of one or several runs.
+// pageOf returns the page for one or more runs.
 func pageOf(rs *runs) *page {
 	first := rs.Rounds[0]
 	p := newPage(first)
@@ -132,7 +132,7 @@ func pageOf(rs *runs) *page {
 func (p *page) add(t table.Writer) {
 	t.Style().HTML = table.DefaultHTMLOptions
 	t.Style().HTML.CSSClass = "figures"
-	p.Tables = append(p.Tables, template.HTML(t.RenderHTML())) // escaped by its library
+	p.Tables = append(p.Tables, template.HTML(t.RenderHTML())) // go-pretty escapes the cells
 }
 
 func (p *page) write(w io.Writer) error {

@@ -17,7 +17,7 @@ import (
 	"peregrine/wire"
 )
 
-// The charts' library is what its authors released (see uplot/README.md).
+// See uplot/README.md.
 func TestEmbeddedLibraryIsUnmodified(t *testing.T) {
 	for text, want := range map[string]string{
 		uplotScript: "19c8d4c6ad88929a79f4ae49d6f7161566dfd0ba3d15cc495e974f787eb78f1f",
@@ -29,7 +29,7 @@ func TestEmbeddedLibraryIsUnmodified(t *testing.T) {
 	}
 }
 
-// A page loads nothing, holds the figures of its run, and what a broker says in it stays text.
+// A page loads no external resources, embeds its data and escapes text from the broker.
 func TestPagesStandAlone(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	o := shortLoad(f)
@@ -55,18 +55,22 @@ func TestPagesStandAlone(t *testing.T) {
 	if err := json.Unmarshal([]byte(data), &charts); err != nil {
 		t.Fatal(err)
 	}
-	if line := charts.Lines[0]; line.What != "response" || len(line.Curve) < 20 || line.Curve[3]*1e6 < float64(rep.Response.P50Ns)*0.9 || len(line.Series) != len(rep.Series) {
+	if line := charts.Lines[0]; line.What != "response" || len(line.Curve) < 20 ||
+		line.Curve[3]*1e6 < float64(rep.Response.P50Ns)*0.9 || len(line.Series) != len(rep.Series) {
 		t.Errorf("%+v", charts.Lines[0])
 	}
 }
 
-// A page says all that the text report says, the result above the charts.
-func TestPagesSayWhatTheTextSays(t *testing.T) {
+// A page contains everything in the text report, with the results above the charts.
+func TestPageMatchesTextReport(t *testing.T) {
 	times := &Latency{Count: 90, P50Ns: 111_000, P99Ns: 2_220_000, P999Ns: 3_330_000, MaxNs: 4_440_000}
 	open := &Report{
-		Conditions: Conditions{Command: "send", Connections: 1, TargetRate: 5432, Brokers: []Broker{{Addr: "broker:1"}}, Probe: &Probe{SyncWritten: times, SyncFresh: times}},
-		Rate:       5431, Offered: 100, Skipped: 7, Sent: 93, Acked: 90, Reconnects: 3, OutageMax: time.Second, Response: times, Service: times,
-		Freeze: &Freeze{Pid: 42, Length: time.Second}, Dispatch: &DispatchResult{}, Warnings: []string{"a < b"}, Failures: []string{"skipped"},
+		Conditions: Conditions{Command: "send", Connections: 1, TargetRate: 5432, Brokers: []Broker{{Addr: "broker:1"}},
+			Probe: &Probe{SyncWritten: times, SyncFresh: times}},
+		Rate: 5431, Offered: 100, Skipped: 7, Sent: 93, Acked: 90, Reconnects: 3, OutageMax: time.Second, Response: times,
+		Service: times,
+		Freeze:  &Freeze{Pid: 42, Length: time.Second}, Dispatch: &DispatchResult{}, Warnings: []string{"a < b"},
+		Failures: []string{"skipped"},
 	}
 	closed := &Report{Conditions: Conditions{Command: "send", Connections: 1}, Rate: 5431, Service: times}
 	for _, rep := range []*Report{open, closed} {
@@ -77,8 +81,8 @@ func TestPagesSayWhatTheTextSays(t *testing.T) {
 		}
 		page := html.UnescapeString(b.String())
 		for _, line := range strings.Split(text.String(), "\n") {
-			if said, ok := strings.CutPrefix(line, "- "); ok && !strings.Contains(strings.ToLower(page), strings.ToLower(said)) {
-				t.Errorf("the page lacks %q", said)
+			if got, ok := strings.CutPrefix(line, "- "); ok && !strings.Contains(strings.ToLower(page), strings.ToLower(got)) {
+				t.Errorf("the page lacks %q", got)
 			}
 		}
 		top, _, _ := strings.Cut(page, `<div id="charts">`)
@@ -88,12 +92,12 @@ func TestPagesSayWhatTheTextSays(t *testing.T) {
 			}
 		}
 		if strings.Contains(page, "<li></li>") || strings.Contains(page, "<li>- ") {
-			t.Error("a list has an empty line, or two marks before one")
+			t.Error("a list item is empty or has two bullets")
 		}
 	}
 }
 
-// Of several runs the headline has the medians.
+// The headline shows medians.
 func TestHeadlineOfSeveralRuns(t *testing.T) {
 	var rounds []*Report
 	for _, rate := range []float64{300, 100, 200} {
@@ -109,9 +113,10 @@ func TestCompareGivesRatios(t *testing.T) {
 	fast := startFakeBroker(t, nil)
 	dir := t.TempDir()
 	var stdout, stderr bytes.Buffer
-	code := Main([]string{"compare", "send", "--addr", slow.addr(), "--with", fast.addr(), "--rounds", "2", "--duration", "100ms", "--warmup", "0s", "--connections", "1", "--inflight", "1",
+	code := Main([]string{"compare", "send", "--addr", slow.addr(), "--with", fast.addr(), "--rounds", "2", "--duration",
+		"100ms", "--warmup", "0s", "--connections", "1", "--inflight", "1",
 		"--json", filepath.Join(dir, "c.json"), "--html", filepath.Join(dir, "c.html"), "--markdown"}, &stdout, &stderr)
-	if code != exitGood {
+	if code != exitOK {
 		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	var c comparison
@@ -135,7 +140,7 @@ func TestCompareGivesRatios(t *testing.T) {
 	}
 }
 
-// A broker that answers a request a millisecond, one at a time, keeps up with less than 1,000 messages/s.
+// The fake broker takes 1 ms per request, so it sustains less than 1,000 messages/s.
 func TestSweepFindsTheLargestRate(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) {
 		gate := make(chan struct{}, 1)
@@ -151,7 +156,7 @@ func TestSweepFindsTheLargestRate(t *testing.T) {
 	if err := s.run(context.Background(), o, 100, 10_000, 2, time.Second, &bytes.Buffer{}); err != nil {
 		t.Fatal(err)
 	}
-	// The machine may be slow, never faster than the gate.
+	// Only the upper bound is certain, since the machine may be slow.
 	if s.Largest >= 1100 || s.Largest == 0 && len(s.HoldTimes) < sweepHoldsMax && s.Points[0].Good {
 		t.Errorf("%+v\n%+v", s.Points, s.HoldTimes)
 	}
@@ -165,10 +170,10 @@ func TestSweepFindsTheLargestRate(t *testing.T) {
 	}
 }
 
-// One bad try is no limit: something else may have had the machine.
-func TestSweepTriesAgainWhatWasDisturbed(t *testing.T) {
+// A single failed attempt must not end the search.
+func TestSweepRetriesFailedStep(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.answer = func(n uint64) (wire.ResponseCode, string) {
+		f.respond = func(n uint64) (wire.ResponseCode, string) {
 			if n == 1 {
 				return wire.ResponseSystemBusy, "once"
 			}
@@ -181,13 +186,13 @@ func TestSweepTriesAgainWhatWasDisturbed(t *testing.T) {
 	if err := s.run(context.Background(), o, 100, 100, 2, 300*time.Millisecond, io.Discard); err != nil {
 		t.Fatal(err)
 	}
-	// A busy machine may speak against the rate as well, but not by what the broker said once.
+	// The rate may still fail on a busy machine, but not because of the one error.
 	if len(s.Points) != 1 || strings.Contains(s.Points[0].Why, "failed") {
 		t.Errorf("%+v", s.Points)
 	}
 }
 
-// A late generator makes times longer: what keeps the limit in spite of it is kept, and nothing else is excused.
+// Generator lag is tolerated only if it is the sole failure and p99 is within the limit.
 func TestSweepExcusesALateGeneratorWithinTheLimit(t *testing.T) {
 	s := &sweep{LimitNs: 10 * time.Millisecond}
 	for _, c := range []struct {
@@ -202,25 +207,26 @@ func TestSweepExcusesALateGeneratorWithinTheLimit(t *testing.T) {
 		{9 * time.Millisecond, []string{"10 messages failed"}, false, false},
 	} {
 		rep := &Report{Response: &Latency{P99Ns: int64(c.p99)}, Service: &Latency{}, Failures: c.failures, late: c.late}
-		if p := s.judge(1000, rep); p.Good != c.good {
+		if p := s.evaluate(1000, rep); p.Good != c.good {
 			t.Errorf("%+v: %+v", c, p)
 		}
 	}
 }
 
-// The end of the search is not the broker's.
-func TestSweepTellsThatNoHigherRateWasTried(t *testing.T) {
+// Reaching --up-to must not be reported as the broker's limit.
+func TestSweepReportsReachingUpperBound(t *testing.T) {
 	s := &sweep{LimitNs: time.Second, Largest: 500, Hold: &Report{}, upTo: 500}
-	if said := s.verdict(); strings.Contains(said, "largest") || !strings.Contains(said, "--up-to") {
-		t.Error(said)
+	if got := s.summary(); strings.Contains(got, "largest") || !strings.Contains(got, "--up-to") {
+		t.Error(got)
 	}
-	if s.upTo = 1000; !strings.Contains(s.verdict(), "500 messages/s is the largest rate") {
-		t.Error(s.verdict())
+	if s.upTo = 1000; !strings.Contains(s.summary(), "500 messages/s is the largest rate") {
+		t.Error(s.summary())
 	}
 }
 
 func TestKnee(t *testing.T) {
-	points := []SweepPoint{{Rate: 100, P99Ns: 100}, {Rate: 200, P99Ns: 110}, {Rate: 400, P99Ns: 120}, {Rate: 500, P99Ns: 4_000}, {Rate: 550, P99Ns: 100_000}}
+	points := []SweepPoint{{Rate: 100, P99Ns: 100}, {Rate: 200, P99Ns: 110}, {Rate: 400, P99Ns: 120}, {Rate: 500, P99Ns: 4_000},
+		{Rate: 550, P99Ns: 100_000}}
 	if got := kneeOf(points); got != 400 {
 		t.Errorf("the knee is at %v", got)
 	}

@@ -2,27 +2,27 @@ package bench
 
 import "math/bits"
 
-// Opaques are ten decimal digits long, always: a JSON frame can then be patched in place. They lie in
-// [opaqueBase, opaqueBase + 1<<opaqueBits).
+// Opaques lie in [opaqueBase, opaqueBase + 1<<opaqueBits). They always have ten digits, so JSON
+// frames can be patched in place.
 const (
 	opaqueBase = 1_000_000_000
 	opaqueBits = 30
 )
 
-// request is what is remembered of one request until its answer comes.
+// request is the state of a request in flight.
 type request struct {
-	intendedNs int64  // when the schedule wanted it sent; equal to sentNs in a closed loop
-	sentNs     int64  // when it was composed for the socket
+	intendedNs int64  // scheduled send time; equals sentNs in a closed loop
+	sentNs     int64  // when it was added to the send buffer
 	sequence   uint64 // of its first message
 	bytes      int32  // of its bodies
-	queue      int32  // sent to; of a pull: index in the puller's
+	queue      int32  // queue id or, for a pull, index in puller.queues
 	generation uint32
 	waiting    bool
 	delayed    bool // its messages carry a delay level
 }
 
-// inflight is the table of one connection's unanswered requests. Answers may come in any order, so a request owns a slot,
-// and its opaque is the slot plus a generation that tells a late or foreign answer from the right one.
+// inflight tracks a connection's pending requests. Responses may arrive in any order, so each
+// opaque encodes a slot and a generation, which detects stale or unknown responses.
 type inflight struct {
 	slots    []request
 	free     []uint32 // stack of free slots
@@ -40,10 +40,10 @@ func newInflight(capacity int) inflight {
 func (t *inflight) full() bool   { return len(t.free) == 0 }
 func (t *inflight) waiting() int { return len(t.slots) - len(t.free) }
 
-// take claims a slot for a request, of which generation and waiting are the table's; the table must not be full.
+// add stores a request and returns its opaque. The table must not be full.
 //
 // hot: 0 allocs
-func (t *inflight) take(what request) (opaque int32) {
+func (t *inflight) add(what request) (opaque int32) {
 	last := len(t.free) - 1
 	slot := t.free[last]
 	t.free = t.free[:last]
@@ -53,10 +53,10 @@ func (t *inflight) take(what request) (opaque int32) {
 	return opaqueBase + int32((r.generation<<t.slotBits|slot)&(1<<opaqueBits-1))
 }
 
-// give returns the request that opaque names and frees its slot; false if no such request waits for an answer.
+// remove removes and returns the pending request with the given opaque, if any.
 //
 // hot: 0 allocs
-func (t *inflight) give(opaque int32) (r request, ok bool) {
+func (t *inflight) remove(opaque int32) (r request, ok bool) {
 	n := uint32(opaque - opaqueBase)
 	slot := n & (1<<t.slotBits - 1)
 	if opaque < opaqueBase || n >= 1<<opaqueBits || int(slot) >= len(t.slots) {
@@ -72,8 +72,8 @@ func (t *inflight) give(opaque int32) (r request, ok bool) {
 	return *p, true
 }
 
-// giveAll frees every waiting slot, oldest knowledge lost, and returns how many there were: the connection is gone.
-func (t *inflight) giveAll(each func(r request)) {
+// removeAll removes all pending requests and calls each for every one.
+func (t *inflight) removeAll(each func(r request)) {
 	for i := range t.slots {
 		if p := &t.slots[i]; p.waiting {
 			p.waiting = false

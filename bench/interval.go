@@ -2,20 +2,21 @@ package bench
 
 import hdr "github.com/HdrHistogram/hdrhistogram-go"
 
-// interval is what one worker saw between two cuts. Counts are messages (a batch counts each of its messages) unless they say requests; they go
-// by the time at which a thing happened, latencies by whether the message was meant for the measured part of the run.
+// interval holds a worker's statistics between two boundaries. Counts are in messages unless noted
+// and belong to the interval in which the event occurred. Latencies are recorded only for messages
+// scheduled after the warm-up.
 type interval struct {
-	startNs, endNs int64 // of the interval, on the run's clock; the workers' intervals with one number have equal bounds
+	startNs, endNs int64 // on the run's clock; the same for all workers
 	measured       bool  // inside the measured part: counts towards the rate
 
-	offered  uint64 // arrivals due (open loop)
-	skipped  uint64 // arrivals refused because too many requests were unfinished (open loop)
-	sent     uint64 // if meant for the measured part
-	acked    uint64 // answered with code 0
-	strange  uint64 // answers that nobody waited for, in frames
-	pulls    uint64 // answers to pulls
-	received uint64 // by consumers, of all groups
-	errors   tally
+	offered   uint64 // arrivals due (open loop)
+	skipped   uint64 // arrivals dropped at the in-flight limit (open loop)
+	sent      uint64 // excludes messages scheduled during warm-up
+	acked     uint64 // succeeded
+	unmatched uint64 // responses that matched no request
+	pulls     uint64 // completed pulls
+	received  uint64 // by consumers, of all groups
+	errors    tally
 
 	ackedBytes    uint64 // bodies, as sent
 	receivedBytes uint64
@@ -25,10 +26,10 @@ type interval struct {
 	clampedCount uint64
 
 	response *hdr.Histogram // ns from the intended send time; nil in a closed loop
-	service  *hdr.Histogram // ns from the real send time
-	lag      *hdr.Histogram // ns that the generator noticed an arrival late; nil in a closed loop
-	delivery *hdr.Histogram // ns from the intended send time to the arrival at a consumer that keeps up; nil without consumers
-	pull     *hdr.Histogram // ns from a pull to its answer with messages; nil where pulls are held, or without consumers
+	service  *hdr.Histogram // ns from the actual send time
+	lag      *hdr.Histogram // ns by which the generator was late; nil in a closed loop
+	delivery *hdr.Histogram // ns from the intended send time to consumption; consumeArriving only
+	pull     *hdr.Histogram // ns per non-empty pull; only when reading a backlog
 }
 
 func newHistogram() *hdr.Histogram { return hdr.New(1, latencyMaxNs, latencyDigits) }
@@ -48,8 +49,8 @@ func newInterval(o *Options) *interval {
 	return iv
 }
 
-// chief are the times that matter most: of deliveries, else pulls, else responses (open loop), else service times.
-func (iv *interval) chief() *hdr.Histogram {
+// primary returns the first available of the delivery, pull, response and service histograms.
+func (iv *interval) primary() *hdr.Histogram {
 	for _, h := range []*hdr.Histogram{iv.delivery, iv.pull, iv.response} {
 		if h != nil {
 			return h
@@ -58,7 +59,7 @@ func (iv *interval) chief() *hdr.Histogram {
 	return iv.service
 }
 
-// record counts one latency; what is longer than the histogram reaches counts as its maximum.
+// record adds a latency to h, clamped to latencyMaxNs.
 //
 // hot: 0 allocs
 func (iv *interval) record(h *hdr.Histogram, ns int64) {
@@ -66,7 +67,7 @@ func (iv *interval) record(h *hdr.Histogram, ns int64) {
 		ns = latencyMaxNs
 		iv.clampedCount++
 	}
-	_ = h.RecordValue(max(ns, 1)) // in range by the two lines above
+	_ = h.RecordValue(max(ns, 1)) // cannot fail after clamping
 }
 
 // reset empties the interval for its next use.
@@ -80,19 +81,19 @@ func (iv *interval) reset() {
 	*iv = kept
 }
 
-// merge adds what another worker saw in the same time.
+// merge adds another worker's statistics for the same interval.
 func (iv *interval) merge(from *interval) {
 	iv.startNs, iv.endNs, iv.measured = from.startNs, from.endNs, from.measured
 	iv.add(from)
 }
 
-// add adds counts and latencies, not bounds: it is how intervals become the whole run.
+// add accumulates counts and latencies, leaving the bounds unchanged.
 func (iv *interval) add(from *interval) {
 	iv.offered += from.offered
 	iv.skipped += from.skipped
 	iv.sent += from.sent
 	iv.acked += from.acked
-	iv.strange += from.strange
+	iv.unmatched += from.unmatched
 	iv.pulls += from.pulls
 	iv.received += from.received
 	iv.ackedBytes += from.ackedBytes

@@ -2,22 +2,22 @@ package bench
 
 import "time"
 
-// The bounds of one run. Flags above them are refused, not cut.
+// Limits of a run. Flags that exceed them are rejected.
 const (
 	connectionsMax  = 10_000
 	threadsMax      = 64
 	queuesMax       = 1024
 	batchMax        = 4096
-	bodyBytesMax    = 4 << 20 // of one message; brokers refuse more by default
+	bodyBytesMax    = 4 << 20 // the default message size limit of brokers
 	keyBytesMax     = 255
-	inflightPerMax  = 1 << 17  // requests of one connection without an answer
-	inflightSumMax  = 1 << 21  // of all connections together
-	frameBytesMax   = 16 << 20 // of one answer
+	inflightPerMax  = 1 << 17  // pending requests per connection
+	inflightSumMax  = 1 << 21  // pending requests in total
+	frameBytesMax   = 16 << 20 // of one response
 	rateMax         = 50_000_000
-	errorCodesMax   = 32 // distinct error codes that are counted apart; the rest counts as "other"
+	errorCodesMax   = 32 // distinct error codes; further ones count as "other"
 	remarkBytesMax  = 200
 	targetsMax      = 64      // brokers of one topic
-	unsureMax       = 1 << 16 // messages of one connection and queue that were not acknowledged; more, and what is lost cannot be told
+	unackedMax      = 1 << 16 // unacknowledged messages tracked per connection and queue
 	groupsMax       = 64
 	roundsMax       = 100
 	backlogMax      = 1_000_000_000
@@ -28,25 +28,25 @@ const (
 )
 
 const (
-	readBufferBytes = 256 << 10 // per connection; grows up to frameBytesMax for a larger answer
+	readBufferBytes = 256 << 10 // per connection; grows up to frameBytesMax for a larger response
 	writeSoftBytes  = 1 << 20   // unsent bytes of one connection above which no further frame is composed
 
-	latencyMaxNs  = int64(120 * time.Second) // longer ones count as this long
+	latencyMaxNs  = int64(120 * time.Second) // longer latencies are clamped
 	latencyDigits = 3                        // significant digits of every histogram
 
 	connectTimeout   = 3 * time.Second
 	reconnectPause   = 100 * time.Millisecond
-	fillStep         = 500 * time.Millisecond // one load of the sends that make a backlog
-	fillInflight     = 128                    // of each of its connections
-	pullPause        = 100 * time.Millisecond // before a queue is asked again that could not be read, or had nothing yet
-	quietMin         = time.Second            // without an arrival, after which nothing more is expected of sends that were not acknowledged
-	controlTimeout   = 5 * time.Second        // of one question beside the load: routes, offsets, versions
-	deleteTimeout    = time.Minute            // of the deletion of a topic: a broker syncs a folder for each of its queues
-	drainMax         = 3 * time.Hour          // for the last answers and deliveries after the last send
-	dispatchLevelMax = time.Second            // a rate counts only if dispatch is level by then
-	dispatchWaitMax  = 60 * time.Second       // how long a late dispatch is watched to report how late
-	dispatchPollGap  = 2 * time.Millisecond   // between two looks at the offsets
-	lateGeneratorMax = 500 * time.Microsecond // p99 of the generator's own lag above which the report warns
-	lateGeneratorBad = 5 * time.Millisecond   // and above which, if that is what the response times consist of, the run does not count
-	targetRateShare  = 0.99                   // an open loop that reaches less of the rate it was asked for has missed it
+	fillStep         = 500 * time.Millisecond // duration of each run that fills a backlog
+	fillInflight     = 128                    // requests in flight per connection while filling
+	pullPause        = 100 * time.Millisecond // backoff after a failed or empty pull
+	quietMin         = time.Second            // how long to wait for unacknowledged messages
+	controlTimeout   = 5 * time.Second        // per request on a control connection
+	deleteTimeout    = time.Minute            // deleting a topic syncs a directory per queue
+	drainMax         = 3 * time.Hour          // limit of Options.Drain
+	dispatchLagMax   = time.Second            // a rate is valid only if dispatch catches up this fast
+	dispatchWaitMax  = 60 * time.Second       // how long to wait for dispatch at all
+	dispatchPollGap  = 2 * time.Millisecond   // between offset polls
+	lateGeneratorMax = 500 * time.Microsecond // p99 generator lag that causes a warning
+	lateGeneratorBad = 5 * time.Millisecond   // lag that fails the run if it dominates the latency
+	targetRateShare  = 0.99                   // fraction of its target rate that an open loop must reach
 )

@@ -13,9 +13,9 @@ import (
 	"peregrine/wire"
 )
 
-// Run puts the load on and reports. Notes that a user should see at once go to notes, a line each. When ctx ends, the load
-// ends early and what was measured is reported as interrupted. An error means that nothing worth reporting was measured;
-// a bad result is no error: see Report.Failures.
+// Run runs a workload and returns its report. Progress and notices are written to notes. If ctx
+// ends, the partial result is reported as interrupted. An error means that there is no result;
+// failed checks are listed in Report.Failures instead.
 func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	if err := opts.check(); err != nil {
 		return nil, err
@@ -36,7 +36,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	}
 	for _, connections := range []int{opts.Connections, opts.PullConnections} {
 		if connections > 0 && connections < len(r.targets) {
-			fmt.Fprintf(notes, "%d connections do not reach all of the %d brokers of topic %s\n", connections, len(r.targets), opts.Topic)
+			fmt.Fprintf(notes, "%d connections are too few for all %d brokers of topic %s\n", connections, len(r.targets), opts.Topic)
 			r.targets = r.targets[:connections]
 		}
 	}
@@ -59,7 +59,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 			return nil, err
 		}
 		controls = append(controls, c)
-		note, err := prepareTopic(c, t, opts.Topic, !exists && isOurs(opts.Topic))
+		note, err := prepareTopic(c, t, opts.Topic, !exists && isBenchTopic(opts.Topic))
 		if err != nil {
 			return nil, err
 		}
@@ -67,7 +67,8 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 			fmt.Fprintln(notes, note)
 		}
 		version, settings := brokerFacts(c)
-		rep.Conditions.Brokers = append(rep.Conditions.Brokers, Broker{Addr: t.addr, Name: t.brokerName, Version: version, Settings: settings, Queues: t.queues})
+		rep.Conditions.Brokers = append(rep.Conditions.Brokers,
+			Broker{Addr: t.addr, Name: t.brokerName, Version: version, Settings: settings, Queues: t.queues})
 		if opts.CheckDispatch {
 			n, err := maxOffsets(c, t, opts.Topic)
 			if err != nil {
@@ -111,7 +112,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 			rep.Warnings = append(rep.Warnings, err.Error())
 		}
 	}
-	over := r.base.Add(time.Duration(out.lastAnswerNs))
+	over := r.base.Add(time.Duration(out.lastResponseNs))
 	if opts.CheckDispatch {
 		if rep.Dispatch, err = watchDispatch(ctx, controls, r.targets, opts.Topic, before, out.ackedTotal, over); err != nil {
 			return nil, fmt.Errorf("--check-dispatch: %w", err)
@@ -123,28 +124,31 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 		if out.whole.delivery != nil {
 			of = out.whole.delivery
 		}
-		rep.Freeze = &Freeze{Pid: opts.FreezePid, Length: r.frozen, Slow: slowIn(of, int64(r.frozen/freezeSlowPart)), Expected: opts.Rate * r.frozen.Seconds()}
+		rep.Freeze = &Freeze{Pid: opts.FreezePid, Length: r.frozen, Slow: slowIn(of, int64(r.frozen/freezeSlowPart)),
+			Expected: opts.Rate * r.frozen.Seconds()}
 	}
 	return rep, nil
 }
 
-// passOver lets the queues, which have there messages, begin so much later that excess of them are left out, as many of each queue as it is long.
-func (r *run) passOver(there, excess int64) {
+// skipOldest advances the queues' start offsets to skip excess of their available messages, in
+// proportion to their lengths.
+func (r *run) skipOldest(available, excess int64) {
 	for _, t := range r.targets {
 		for q := range t.ends {
 			if n := t.ends[q] - t.begins[q]; n > 0 {
-				left := excess * n / there // the last queue gets exactly what remains
+				left := excess * n / available // the last queue gets exactly what remains
 				t.begins[q] += left
-				excess, there = excess-left, there-n
+				excess, available = excess-left, available-n
 			}
 		}
 	}
 }
 
-// findOffsets sees to it that the backlog is there and asks where the queues begin and end. Of what is there beyond the backlog only the newest counts.
+// findOffsets fills the backlog if necessary and records each queue's offset range. If the topic
+// holds more than the backlog, only the newest messages are used.
 func (r *run) findOffsets(ctx context.Context, controls []*control, notes io.Writer) error {
-	for told := false; ; told = true {
-		there, missing := int64(0), false
+	for notified := false; ; notified = true {
+		available, missing := int64(0), false
 		for i, t := range r.targets {
 			var err error
 			if t.begins, err = offsets(controls[i], t, r.opts.Topic, wire.RequestGetMinOffset); err == nil {
@@ -156,30 +160,31 @@ func (r *run) findOffsets(ctx context.Context, controls []*control, notes io.Wri
 			missing = missing || t.missing
 			t.missing = false
 			for q := range t.ends {
-				there += t.ends[q] - t.begins[q]
+				available += t.ends[q] - t.begins[q]
 			}
 		}
-		lacking := int64(r.opts.Backlog) - there
+		lacking := int64(r.opts.Backlog) - available
 		if lacking <= 0 && !missing {
 			if r.opts.Backlog > 0 {
-				r.passOver(there, -lacking)
+				r.skipOldest(available, -lacking)
 			}
 			return nil
 		}
-		if lacking > 0 && r.opts.Connections == 0 && !isOurs(r.opts.Topic) {
-			if there == 0 {
+		if lacking > 0 && r.opts.Connections == 0 && !isBenchTopic(r.opts.Topic) {
+			if available == 0 {
 				return fmt.Errorf("topic %s has no messages; only topics whose names begin with %s are filled", r.opts.Topic, DefaultTopic)
 			}
-			return nil // others read it: what is there has to do
+			return nil // never write to a topic that may have real consumers
 		}
-		if !told && lacking > 0 {
-			fmt.Fprintf(notes, "topic %s has %s messages; %s are sent first\n", r.opts.Topic, grouped(there), grouped(lacking))
+		if !notified && lacking > 0 {
+			fmt.Fprintf(notes, "topic %s has %s messages; sending %s more first\n", r.opts.Topic, grouped(available), grouped(lacking))
 		}
 		fill := r.opts
 		fill.Mode, fill.consumes, fill.Groups, fill.Backlog, fill.Rate, fill.Delayed, fill.ProbeDir = "send", consumeNothing, 0, 0, 0, 0, ""
-		fill.Connections, fill.Inflight, fill.HistogramFile, fill.ProfileDir, fill.Freeze = max(fill.Connections, len(r.targets)), fillInflight, "", "", 0
+		fill.Connections, fill.Inflight, fill.HistogramFile, fill.ProfileDir, fill.Freeze = max(fill.Connections, len(r.targets)),
+			fillInflight, "", "", 0
 		fill.Warmup, fill.Duration, fill.CheckDispatch = 0, fillStep, true
-		fill.most = max(int(lacking), fill.Connections) // one at least for each broker: pulls of a topic that is not there would fail
+		fill.messageLimit = max(int(lacking), fill.Connections) // at least one per broker, to create the topic
 		rep, err := Run(ctx, fill, io.Discard)
 		if err != nil {
 			return fmt.Errorf("backlog: %w", err)

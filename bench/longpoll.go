@@ -15,30 +15,31 @@ import (
 	"peregrine/wire/client"
 )
 
-// longpollOptions describes the measurement of one message that reaches one held pull, again and again.
+// longpollOptions configures `bench longpoll`.
 type longpollOptions struct {
 	addr     string
 	topic    string
 	group    string
 	size     int
 	rounds   int
-	pause    time.Duration // between the pull and the send: the broker has parked the pull by then
-	limit    time.Duration // no round may take longer
+	pause    time.Duration // gives the broker time to hold the pull
+	limit    time.Duration // maximum latency of any round
 	encoding wire.Encoding
 }
 
-// longpollReport is its result. Times count from just before the send is written.
+// longpollReport is the result of `bench longpoll`. Latencies start just before the send is
+// written.
 type longpollReport struct {
 	Machine   string       `json:"machine"`
 	Broker    Broker       `json:"broker"`
 	Rounds    int          `json:"rounds"`
-	Delivered *Latency     `json:"delivered"` // until the pull's answer with the message is complete
-	Acked     *Latency     `json:"acked"`     // until the send's answer is complete
+	Delivered *Latency     `json:"delivered"` // until the pull's response with the message is complete
+	Acked     *Latency     `json:"acked"`     // until the send's response is complete
 	Late      int          `json:"late"`      // rounds above the limit
-	Early     int          `json:"early"`     // pulls answered before the message was sent: the broker did not hold them
+	Early     int          `json:"early"`     // pulls that returned before the send
 	Errors    []ErrorCount `json:"errors,omitempty"`
 	LimitNs   int64        `json:"limitNs"`
-	Ended     string       `json:"ended,omitempty"` // why it ended early
+	Ended     string       `json:"ended,omitempty"` // reason for ending early
 }
 
 func longpollCommand() *cobra.Command {
@@ -46,14 +47,14 @@ func longpollCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "longpoll", Aliases: []string{"wake"}, Short: "Measure the time from a send to its delivery by a held pull"}
 	fs := cmd.Flags()
 	fs.StringVar(&o.addr, "addr", "127.0.0.1:10911", "broker, host:port")
-	fs.StringVar(&o.topic, "topic", DefaultTopic+"Longpoll", "topic; queue 0 is used, and nobody else should")
+	fs.StringVar(&o.topic, "topic", DefaultTopic+"Longpoll", "topic; its queue 0 must be otherwise unused")
 	fs.StringVar(&o.group, "group", "peregrine_bench", "producer and consumer group")
-	fs.IntVar(&o.size, "size", 128, "body bytes of a message")
-	fs.IntVar(&o.rounds, "rounds", 200, "messages, one after the other")
-	fs.DurationVar(&o.pause, "pause", 20*time.Millisecond, "time between the pull and the send, in which the broker parks the pull")
-	fs.DurationVar(&o.limit, "limit", 10*time.Millisecond, "the check fails if one message takes longer")
+	fs.IntVar(&o.size, "size", 128, "message body size in bytes")
+	fs.IntVar(&o.rounds, "rounds", 200, "number of messages, sent one at a time")
+	fs.DurationVar(&o.pause, "pause", 20*time.Millisecond, "delay between each pull and send, so that the broker holds the pull")
+	fs.DurationVar(&o.limit, "limit", 10*time.Millisecond, "fail if any delivery takes longer than this")
 	encoding := fs.String("encoding", "json", "header encoding: json or binary")
-	jsonFile := fs.String("json", "", "write the result to this file; - = standard output instead of the table")
+	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		var err error
 		if o.encoding, err = encodingOf(*encoding); err == nil {
@@ -90,9 +91,9 @@ func longpollCommand() *cobra.Command {
 	})
 }
 
-// pulled is what the puller saw of one pull.
+// pulled is the result of one pull.
 type pulled struct {
-	at   time.Time // when its answer was complete
+	at   time.Time // when its response was complete
 	code int32
 	next int64 // where to pull next
 	err  error
@@ -114,7 +115,7 @@ func measureLongpoll(ctx context.Context, o longpollOptions, notes io.Writer) (*
 	}
 	defer consumer.close()
 	consumer.Encoding = o.encoding
-	note, err := prepareTopic(producer, t, o.topic, isOurs(o.topic))
+	note, err := prepareTopic(producer, t, o.topic, isBenchTopic(o.topic))
 	if err != nil {
 		return nil, err
 	}
@@ -131,11 +132,11 @@ func measureLongpoll(ctx context.Context, o longpollOptions, notes io.Writer) (*
 		return nil, err
 	}
 	sender := &longpollSender{c: producer, frames: frames}
-	// One message first: it creates the topic where the broker would not, and shows that sends work.
+	// An initial message creates the topic if necessary and checks that sends work.
 	if code, remark, err := sender.send(); err != nil || code != 0 {
 		return nil, fmt.Errorf("the first send failed: %w", orCode(err, code, remark))
 	}
-	offset, err := settledOffset(ctx, producer, t, o.topic)
+	offset, err := stableOffset(ctx, producer, t, o.topic)
 	if err != nil {
 		return nil, err
 	}
@@ -151,7 +152,7 @@ func measureLongpoll(ctx context.Context, o longpollOptions, notes io.Writer) (*
 	}()
 	for rep.Rounds < o.rounds && ctx.Err() == nil {
 		pulls <- offset
-		time.Sleep(o.pause) // the pull has to be parked before the message comes; the protocol has no sign of that
+		time.Sleep(o.pause) // the protocol does not signal that the pull is being held
 		start := time.Now()
 		code, remark, err := sender.send()
 		ackedAt := time.Now()
@@ -171,7 +172,7 @@ func measureLongpoll(ctx context.Context, o longpollOptions, notes io.Writer) (*
 		switch {
 		case got.code != 0:
 			errors.add(got.code, 1, nil)
-			if offset, err = settledOffset(ctx, producer, t, o.topic); err != nil {
+			if offset, err = stableOffset(ctx, producer, t, o.topic); err != nil {
 				return nil, err
 			}
 		case got.at.Before(start):
@@ -204,8 +205,8 @@ func orCode(err error, code int32, remark string) error {
 	return fmt.Errorf("code %s %s", codeName(code), remark)
 }
 
-// settledOffset is the maximum offset of queue 0 once it has stopped growing, which is at once on a broker that is level.
-func settledOffset(ctx context.Context, c *control, t *target, topic string) (int64, error) {
+// stableOffset returns the maximum offset of queue 0 once it has stopped growing.
+func stableOffset(ctx context.Context, c *control, t *target, topic string) (int64, error) {
 	last, err := maxOffsets(c, t, topic)
 	for err == nil && ctx.Err() == nil {
 		time.Sleep(50 * time.Millisecond) // long enough for a broker that dispatches by polling
@@ -238,10 +239,11 @@ func (s *longpollSender) send() (code int32, remark string, err error) {
 	return res.Code, string(res.Remark), nil
 }
 
-// pull asks for messages from offset on and lets the broker hold the request, as the push consumers of all clients do.
+// pull sends a long-polling pull, like a push consumer.
 func pull(c *control, o longpollOptions, from int64) pulled {
 	request := client.Pull(&wire.PullMessageHeader{
-		ConsumerGroup: []byte(o.group), Topic: []byte(o.topic), QueueOffset: from, MaxMsgNums: 32, SysFlag: wire.PullSysFlagSuspend | wire.PullSysFlagSubscription,
+		ConsumerGroup: []byte(o.group), Topic: []byte(o.topic), QueueOffset: from, MaxMsgNums: 32,
+		SysFlag:              wire.PullSysFlagSuspend | wire.PullSysFlagSubscription,
 		SuspendTimeoutMillis: longpollHoldMax.Milliseconds(), Subscription: []byte("*"), ExpressionType: []byte("TAG"),
 	})
 	res, err := c.do(request, longpollHoldMax+controlTimeout)
@@ -260,34 +262,34 @@ func pull(c *control, o longpollOptions, from int64) pulled {
 	}
 	var view message.View
 	if err := message.ParseView(res.Body, &view); err != nil {
-		return pulled{err: fmt.Errorf("the pulled message does not parse: %w", err)}
+		return pulled{err: fmt.Errorf("invalid message in pull response: %w", err)}
 	}
 	return p
 }
 
 func (rep *longpollReport) writeText(w io.Writer) {
 	fmt.Fprintf(w, "send during a held pull, %d rounds\n  broker   %s\n  machine  %s\n", rep.Rounds, rep.Broker, rep.Machine)
-	t := newTable("from the send's first byte to", "p50", "p90", "p99", "max")
+	t := newTable("time from send to", "p50", "p90", "p99", "max")
 	for _, row := range []struct {
 		name string
 		l    *Latency
-	}{{"the delivery by the held pull", rep.Delivered}, {"the acknowledgement of the send", rep.Acked}} {
+	}{{"delivery by the held pull", rep.Delivered}, {"acknowledgement", rep.Acked}} {
 		t.AppendRow(table.Row{row.name, short(row.l.P50Ns), short(row.l.P90Ns), short(row.l.P99Ns), short(row.l.MaxNs)})
 	}
 	rightAlign(t, 2, 5)
 	fmt.Fprintln(w, t.Render())
 	for _, e := range rep.Errors {
-		fmt.Fprintf(w, "FAILED: %d pulls were answered with %s\n", e.Count, e.Name)
+		fmt.Fprintf(w, "FAILED: %d pulls returned %s\n", e.Count, e.Name)
 	}
 	if rep.Early > 0 {
-		fmt.Fprintf(w, "FAILED: %d pulls were answered before their message was sent\n", rep.Early)
+		fmt.Fprintf(w, "FAILED: %d pulls returned before their message was sent\n", rep.Early)
 	}
 	if rep.Ended != "" {
 		fmt.Fprintln(w, "FAILED:", rep.Ended)
 	}
-	verdict := "within"
+	status := "within"
 	if rep.Late > 0 {
-		verdict = fmt.Sprintf("FAILED: %d rounds above", rep.Late)
+		status = fmt.Sprintf("FAILED: %d rounds above", rep.Late)
 	}
-	fmt.Fprintf(w, "%s the limit of %v\n", verdict, time.Duration(rep.LimitNs))
+	fmt.Fprintf(w, "%s the limit of %v\n", status, time.Duration(rep.LimitNs))
 }

@@ -13,19 +13,19 @@ import (
 	"peregrine/internal/message"
 )
 
-// What cannot be an address is wrong usage; all commands say of which flag.
-func TestAddressesThatCannotBeAreRefused(t *testing.T) {
+// Every command reports a usage error that names the flag.
+func TestInvalidAddressesAreRejected(t *testing.T) {
 	for _, command := range []string{"send", "pull", "sweep", "compare", "plan", "longpoll", "delay"} {
 		for _, addr := range []string{"127.0.0.1", ":99999", "127.0.0.1:", ""} {
 			var stdout, stderr bytes.Buffer
-			if code := Main([]string{command, "--addr", addr}, &stdout, &stderr); code != exitUsage || !strings.Contains(stderr.String(), "--addr") {
+			if code := Main([]string{command, "--addr", addr}, &stdout, &stderr); code != exitUsage ||
+				!strings.Contains(stderr.String(), "--addr") {
 				t.Errorf("%s --addr %q: exit %d, %s", command, addr, code, stderr.String())
 			}
 		}
 	}
 }
 
-// A port of something else is told before the load, not by its errors.
 func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 	web, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -52,18 +52,17 @@ func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 				args = []string{command, "--addr", broker.addr(), "--with", addr}
 			}
 			var stdout, stderr bytes.Buffer
-			if code := Main(args, &stdout, &stderr); code != exitBad || !strings.Contains(stderr.String(), want) {
+			if code := Main(args, &stdout, &stderr); code != exitFailed || !strings.Contains(stderr.String(), want) {
 				t.Errorf("%v: exit %d, %s", args, code, stderr.String())
 			}
 		}
 	}
 	if n := broker.sends.Load(); n > 0 {
-		t.Errorf("%d sends to one broker before the other was looked at", n)
+		t.Errorf("%d sends to the first broker before the second was checked", n)
 	}
 }
 
-// What would spoil a comparison or be lost after the load is refused before it.
-func TestFlagsWithoutSenseAreRefused(t *testing.T) {
+func TestConflictingFlagsAreRejected(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	for _, args := range [][]string{
 		{"compare", "--with", f.addr(), "--freeze", "1s", "--freeze-pid", "1"},
@@ -81,7 +80,6 @@ func TestFlagsWithoutSenseAreRefused(t *testing.T) {
 	}
 }
 
-// A table that nobody gets is a failure, as a file is that cannot be written.
 func TestAReportThatCannotBeWrittenIsAFailure(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
@@ -90,12 +88,12 @@ func TestAReportThatCannotBeWrittenIsAFailure(t *testing.T) {
 	}
 	defer full.Close()
 	var stderr bytes.Buffer
-	if code := Main([]string{"send", "--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}, full, &stderr); code != exitBad || !strings.Contains(stderr.String(), "no space") {
+	if code := Main([]string{"send", "--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}, full, &stderr); code != exitFailed ||
+		!strings.Contains(stderr.String(), "no space") {
 		t.Errorf("exit %d, %s", code, stderr.String())
 	}
 }
 
-// Who interrupts a command is told that this is why there is no result, or half of one.
 func TestInterruptIsNamed(t *testing.T) {
 	over, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -108,7 +106,8 @@ func TestInterruptIsNamed(t *testing.T) {
 		"delay":    short[:2],
 	} {
 		var out bytes.Buffer
-		if code := execute(over, append([]string{name}, flags...), &out, &out); code != exitBad || !strings.Contains(out.String(), "measured: interrupted") {
+		if code := execute(over, append([]string{name}, flags...), &out, &out); code != exitFailed ||
+			!strings.Contains(out.String(), "measured: interrupted") {
 			t.Errorf("%s: exit %d, %s", name, code, out.String())
 		}
 	}
@@ -123,12 +122,13 @@ func TestInterruptIsNamed(t *testing.T) {
 		}
 	})
 	var out bytes.Buffer
-	if code := execute(ctx, []string{"longpoll", "--addr", f.addr(), "--pause", "1ms"}, &out, &out); code != exitBad || !strings.Contains(out.String(), "FAILED: interrupted after 4 of 200 rounds") {
+	if code := execute(ctx, []string{"longpoll", "--addr", f.addr(), "--pause", "1ms"}, &out, &out); code != exitFailed ||
+		!strings.Contains(out.String(), "FAILED: interrupted after 4 of 200 rounds") {
 		t.Errorf("exit %d, %s", code, out.String())
 	}
 }
 
-// Brokers refuse a batch by all of its bytes, not only by those of the bodies.
+// The size limit applies to the encoded batch, not only to its bodies.
 func TestLargestBatchFitsABroker(t *testing.T) {
 	o, _ := OptionsOf("send")
 	o.Batch, o.Keys = 64, true
@@ -139,7 +139,7 @@ func TestLargestBatchFitsABroker(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(f.body) > bodyBytesMax || len(f.body)+o.Batch <= bodyBytesMax {
-		t.Errorf("%d bodies of %d bytes make %d", o.Batch, o.Size, len(f.body))
+		t.Errorf("%d bodies of %d bytes encode to %d", o.Batch, o.Size, len(f.body))
 	}
 }
 
@@ -162,9 +162,9 @@ func TestCommandSelection(t *testing.T) {
 		want string // on stdout after success, otherwise on stderr
 	}{
 		{"", exitUsage, "catchup"},
-		{"help", exitGood, "catchup"},
-		{"wake --help", exitGood, "--pause"},
-		{"sweep e2e --help", exitGood, "--pull-batch"},
+		{"help", exitOK, "catchup"},
+		{"wake --help", exitOK, "--pause"},
+		{"sweep e2e --help", exitOK, "--pull-batch"},
 		{"sweep pull", exitUsage, `"pull"`},
 		{"compare pull --rate 1", exitUsage, "peregrine bench compare pull: unknown flag: --rate"},
 		{"compare --topic pull --rate 1", exitUsage, "peregrine bench compare: --with"},
@@ -172,7 +172,7 @@ func TestCommandSelection(t *testing.T) {
 		var stdout, stderr bytes.Buffer
 		code := Main(strings.Fields(c.args), &stdout, &stderr)
 		used, unused := &stdout, &stderr
-		if c.code != exitGood {
+		if c.code != exitOK {
 			used, unused = unused, used
 		}
 		if code != c.code || !strings.Contains(used.String(), c.want) || unused.Len() > 0 {

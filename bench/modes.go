@@ -15,81 +15,93 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// mode is one kind of load with the options that make it.
+// mode is a named workload and its default options.
 type mode struct {
-	name   string
-	intro  string
-	change func(o *Options)
+	name    string
+	summary string
+	change  func(o *Options)
 
-	sends, consumes bool // which flags there are
+	sends, consumes bool // select the producer and consumer flags
 }
 
 var modes = []mode{
-	{name: "send", intro: "measure sends", sends: true, change: func(*Options) {}},
-	{name: "sync", intro: "measure sends to a broker with flushDiskType=SYNC_FLUSH, and syncs of the device under --probe-dir", sends: true, change: func(o *Options) {
-		o.Connections, o.Inflight, o.ProbeDir = 1, 1, "."
+	{name: "send", summary: "Measure sends at a fixed rate (open loop) or at full speed (closed loop)", sends: true,
+		change: func(*Options) {}},
+	{name: "sync", summary: "Measure sends to a SYNC_FLUSH broker, and the sync latency of --probe-dir", sends: true,
+		change: func(o *Options) {
+			o.Connections, o.Inflight, o.ProbeDir = 1, 1, "."
+		}},
+	{name: "pull", summary: "Measure pulls by reading a backlog repeatedly", consumes: true, change: func(o *Options) {
+		o.consumes, o.Connections, o.Backlog = consumeRepeatedly, 0, 200_000
 	}},
-	{name: "pull", intro: "measure pulls of what is there, again and again", consumes: true, change: func(o *Options) {
-		o.consumes, o.Connections, o.Backlog = consumeAgain, 0, 200_000
-	}},
-	{name: "catchup", intro: "measure how fast a backlog is read once; --duration is the most that it may take", consumes: true, change: func(o *Options) {
+	{name: "catchup", summary: "Measure how fast a backlog is read once, within --duration", consumes: true, change: func(o *Options) {
 		o.consumes, o.Connections, o.Backlog, o.Warmup, o.Duration = consumeOnce, 0, 1_000_000, 0, 10*time.Minute
 	}},
-	{name: "e2e", intro: "measure the time from a message's intended send to its arrival by a held pull", sends: true, consumes: true, change: func(o *Options) {
-		o.consumes, o.Rate = consumeArriving, 20_000
-	}},
-	{name: "mixed", intro: "measure deliveries beside a group that is behind, keys and delayed messages", sends: true, consumes: true, change: func(o *Options) {
-		o.consumes, o.Rate, o.Groups, o.Backlog, o.Keys, o.Delayed = consumeArriving, 20_000, 3, 1_000_000, true, 0.05
-	}},
+	{name: "e2e", summary: "Measure the latency from the intended send time to delivery", sends: true, consumes: true,
+		change: func(o *Options) {
+			o.consumes, o.Rate = consumeArriving, 20_000
+		}},
+	{name: "mixed", summary: "Like e2e, with several groups (one lagging), keys and delayed messages", sends: true,
+		consumes: true, change: func(o *Options) {
+			o.consumes, o.Rate, o.Groups, o.Backlog, o.Keys, o.Delayed = consumeArriving, 20_000, 3, 1_000_000, true, 0.05
+		}},
 }
 
-// flags are those of the mode.
+// flags defines the mode's flags on fs.
 func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 	fs.StringVar(&o.Addr, "addr", o.Addr, "broker, host:port")
-	fs.StringVar(&o.Namesrv, "namesrv", "", "name servers, host:port;host:port: the brokers that they name for the topic, instead of --addr")
-	fs.StringVar(&o.Topic, "topic", o.Topic, "topic; one that begins with "+DefaultTopic+" is created with --queues queues")
-	fs.IntVar(&o.Queues, "queues", o.Queues, "queues to send to, in turn, and to pull from")
-	fs.IntVar(&o.Size, "size", o.Size, "body bytes of a message")
+	fs.StringVar(&o.Namesrv,
+		"namesrv", "", "look up the topic's brokers at these name servers (host:port;host:port) instead of using --addr")
+	fs.StringVar(&o.Topic, "topic", o.Topic, "topic; if its name starts with "+DefaultTopic+" it is created with --queues queues")
+	fs.IntVar(&o.Queues, "queues", o.Queues, "number of queues to use")
+	fs.IntVar(&o.Size, "size", o.Size, "message body size in bytes")
 	if m.sends {
-		fs.Var(&o.SizeMix, "size-mix", "body sizes with their weights instead of --size, for example 128:70,1024:25,4096:5")
-		fs.Float64Var(&o.Compression, "compression", 0, fmt.Sprintf("share of its size to which a body of %d bytes or more is compressed (zlib, as Java clients do); 0 = none is", compressBytesMin))
-		fs.StringVar(&o.Group, "group", o.Group, "producer group; consumer groups add a number to it")
-		fs.IntVar(&o.Connections, "connections", o.Connections, "connections that send")
-		fs.IntVar(&o.Inflight, "inflight", o.Inflight, "closed loop: unanswered requests per connection")
-		fs.Float64Var(&o.Rate, "rate", o.Rate, "open loop: messages a second on a schedule; response times count from the intended send time. 0 = closed loop")
-		fs.BoolVar(&o.Poisson, "poisson", false, "open loop: arrivals at random, as of many independent clients, instead of evenly spaced")
-		fs.IntVar(&o.MaxInflight, "max-inflight", o.MaxInflight, "open loop: unfinished requests in all; arrivals beyond are skipped and counted")
-		fs.IntVar(&o.Batch, "batch", o.Batch, "messages in a request")
-		fs.StringVar(&o.Tags, "tags", o.Tags, "TAGS of every message; empty = none")
-		fs.BoolVar(&o.Keys, "keys", o.Keys, "give every message a unique key in KEYS, too")
-		fs.StringVar(&o.Key, "key", "", "give every message this one key in KEYS; empty = none")
-		fs.BoolVar(&o.CheckDispatch, "check-dispatch", false, "wait until all acknowledged messages are visible to consumers; the rate counts only if that is so within "+dispatchLevelMax.String())
+		fs.Var(&o.SizeMix, "size-mix", "weighted body sizes, such as 128:70,1024:25,4096:5; overrides --size")
+		fs.Float64Var(&o.Compression, "compression", 0,
+			fmt.Sprintf("compress bodies of at least %d bytes to this fraction of their size with zlib; 0 disables", compressBytesMin))
+		fs.StringVar(&o.Group, "group", o.Group, "producer group, and prefix of the consumer groups")
+		fs.IntVar(&o.Connections, "connections", o.Connections, "producer connections")
+		fs.IntVar(&o.Inflight, "inflight", o.Inflight, "closed loop: requests in flight per connection")
+		fs.Float64Var(&o.Rate, "rate", o.Rate,
+			"messages per second in an open loop, timed from the intended send time; 0 selects a closed loop")
+		fs.BoolVar(&o.Poisson, "poisson", false, "open loop: use Poisson arrivals instead of even spacing")
+		fs.IntVar(&o.MaxInflight, "max-inflight", o.MaxInflight,
+			"open loop: limit on pending requests; further arrivals are skipped and counted")
+		fs.IntVar(&o.Batch, "batch", o.Batch, "messages per request")
+		fs.StringVar(&o.Tags, "tags", o.Tags, "TAGS of every message; may be empty")
+		fs.BoolVar(&o.Keys, "keys", o.Keys, "give every message a unique key in KEYS")
+		fs.StringVar(&o.Key, "key", "", "give every message this key in KEYS")
+		fs.BoolVar(&o.CheckDispatch, "check-dispatch", false, "fail unless all acknowledged messages are visible to consumers within "+
+			dispatchLagMax.String())
 	}
 	if m.consumes {
-		fs.IntVar(&o.Groups, "groups", o.Groups, "consumer groups, each of which gets every message")
-		fs.IntVar(&o.PullConnections, "pull-connections", o.PullConnections, "connections of each group; a queue is read by one of them")
-		fs.IntVar(&o.PullBatch, "pull-batch", o.PullBatch, "messages that a pull asks for")
-		fs.IntVar(&o.Backlog, "backlog", o.Backlog, "messages that have to be there before; what lacks is sent first"+map[bool]string{true: ". The last group begins with them", false: ""}[m.sends])
+		fs.IntVar(&o.Groups, "groups", o.Groups, "consumer groups; each receives every message")
+		fs.IntVar(&o.PullConnections, "pull-connections", o.PullConnections, "connections per consumer group")
+		fs.IntVar(&o.PullBatch, "pull-batch", o.PullBatch, "maximum messages per pull")
+		fs.IntVar(&o.Backlog, "backlog", o.Backlog, "messages required in the topic before the run; any shortfall is sent first"+
+			map[bool]string{true: "; the last group starts by reading them", false: ""}[m.sends])
 	}
 	if m.sends && m.consumes {
-		fs.Float64Var(&o.Delayed, "delayed", o.Delayed, "share of messages with a delay level, 0 to 1; they count as lost if they do not come, not in the times")
-		fs.IntVar(&o.DelayLevel, "delay-level", o.DelayLevel, "their delay level")
+		fs.Float64Var(&o.Delayed, "delayed", o.Delayed,
+			"fraction of messages to delay, 0 to 1; checked for loss but excluded from latencies")
+		fs.IntVar(&o.DelayLevel, "delay-level", o.DelayLevel, "delay level of the delayed messages")
 	}
-	fs.DurationVar(&o.Duration, "duration", o.Duration, "measured time")
-	fs.DurationVar(&o.Warmup, "warmup", o.Warmup, "time before, not measured")
-	fs.DurationVar(&o.Drain, "drain", o.Drain, "most time after it, for the last answers and deliveries")
-	fs.IntVar(&o.Threads, "threads", 0, "threads of the generator; 0 = half the cores")
+	fs.DurationVar(&o.Duration, "duration", o.Duration, "length of the measurement")
+	fs.DurationVar(&o.Warmup, "warmup", o.Warmup, "unmeasured time before the measurement")
+	fs.DurationVar(&o.Drain, "drain", o.Drain, "maximum wait for responses and deliveries after the last send")
+	fs.IntVar(&o.Threads, "threads", 0, "generator threads; 0 uses half the cores")
 	if m.sends {
-		fs.DurationVar(&o.Freeze, "freeze", 0, "drill, open loop: the process --freeze-pid stands still for this time in the middle of the load (SIGSTOP, SIGCONT)")
-		fs.IntVar(&o.FreezePid, "freeze-pid", 0, "process of the broker, on this machine")
+		fs.DurationVar(&o.Freeze, "freeze", 0, "open loop: suspend --freeze-pid for this long in the middle of the run (SIGSTOP, SIGCONT)")
+		fs.IntVar(&o.FreezePid, "freeze-pid", 0, "process id of a local broker, for --freeze")
 	}
-	fs.StringVar(&o.ProfileDir, "profile", "", "folder for CPU, block, mutex and heap profiles of the broker during the load, beside report.json and report.html")
+	fs.StringVar(&o.ProfileDir,
+		"profile", "", "save the broker's CPU, block, mutex and heap profiles, report.json and report.html in this directory")
 	fs.StringVar(&o.ProfileHTTP, "profile-http", "127.0.0.1:10920", "address that serves the broker's /debug/pprof/")
-	fs.StringVar(&o.ProbeDir, "probe-dir", o.ProbeDir, "measure writes and syncs of the device that this folder is on, before the load; empty = do not")
-	fs.StringVar(&o.HistogramFile, "hdr", "", "write an HdrHistogram log (.hlog), one histogram a second, to this file")
+	fs.StringVar(&o.ProbeDir, "probe-dir", o.ProbeDir, "measure the write and sync speed of this directory before the run; empty disables")
+	fs.StringVar(&o.HistogramFile, "hdr", "", "write an HdrHistogram log (.hlog) with one histogram per second to this file")
 }
 
-// OptionsOf are the defaults of a load by its name: send, sync, pull, catchup, e2e or mixed.
+// OptionsOf returns the default options of a workload: send, sync, pull, catchup, e2e or mixed.
 func OptionsOf(name string) (o Options, ok bool) {
 	m := modeNamed(name)
 	if m == nil {
@@ -110,7 +122,7 @@ func modeNamed(name string) *mode {
 	return nil
 }
 
-// singleLoadFlags have a sense for one load on one broker only: a command that makes several of them does without.
+// singleLoadFlags apply only to a single run, so sweep, compare and plan omit them.
 var singleLoadFlags = []string{"hdr", "freeze", "freeze-pid", "profile", "profile-http"}
 
 // bindFlags adds the mode's flags to fs, except those in omit. After parsing, the returned function
@@ -142,10 +154,10 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 func (m *mode) command() *cobra.Command {
 	rounds := 1
 	var out outputs
-	cmd := &cobra.Command{Use: m.name, Short: m.intro}
+	cmd := &cobra.Command{Use: m.name, Short: m.summary}
 	fs := cmd.Flags()
 	options := m.bindFlags(fs, nil)
-	fs.IntVar(&rounds, "rounds", rounds, "runs, one after the other; more than one are reported with their spread")
+	fs.IntVar(&rounds, "rounds", rounds, "number of runs; several are reported as median, minimum and maximum")
 	out.flags(fs)
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		o, err := options()
@@ -155,11 +167,12 @@ func (m *mode) command() *cobra.Command {
 		if rounds < 1 || rounds > roundsMax || rounds > 1 && (o.HistogramFile != "" || o.ProfileDir != "") {
 			return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
 		}
-		if o.ProfileDir != "" { // the report belongs to its profiles
-			out.jsonFile, out.htmlFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json")), cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
+		if o.ProfileDir != "" { // keep the report with its profiles
+			out.jsonFile, out.htmlFile = cmp.Or(out.jsonFile, filepath.Join(o.ProfileDir, "report.json")),
+				cmp.Or(out.htmlFile, filepath.Join(o.ProfileDir, "report.html"))
 		}
 		if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
-			return usageErrorf("--hdr %s: another report goes there", hdr)
+			return usageErrorf("--hdr %s: already used for another report", hdr)
 		}
 		var all runs
 		for i := range rounds {
@@ -189,7 +202,7 @@ func (m *mode) command() *cobra.Command {
 	})
 }
 
-// outputs is where a report goes.
+// outputs holds the report destinations.
 type outputs struct {
 	jsonFile, htmlFile string
 	markdown           bool
@@ -201,14 +214,16 @@ func (out *outputs) flags(fs *pflag.FlagSet) {
 }
 
 func (out *outputs) textFlags(fs *pflag.FlagSet) {
-	fs.Var(reportFile{&out.jsonFile, true, &out.htmlFile}, "json", "write the report to this file; - = standard output instead of the table")
-	fs.BoolVar(&out.markdown, "markdown", false, "tables in Markdown")
+	fs.Var(reportFile{&out.jsonFile, true, &out.htmlFile},
+		"json", "write the report as JSON to this file; - prints it instead of the table")
+	fs.BoolVar(&out.markdown, "markdown", false, "print tables as Markdown")
 }
 
-// reportFile is the flag of a file whose folder has to be there before the load, not only after it.
+// reportFile is a flag for an output path. It validates the path up front, so that a typo does not
+// waste a run.
 type reportFile struct {
 	path   *string
-	stdout bool // - is standard output
+	stdout bool // "-" selects standard output
 	other  *string
 }
 
@@ -220,20 +235,20 @@ func (f reportFile) Set(path string) error {
 		return errors.New("expected a file")
 	}
 	if path == *f.other && path != "" {
-		return errors.New("another report goes there")
+		return errors.New("already used for another report")
 	}
 	if info, err := os.Stat(filepath.Dir(path)); err != nil {
 		return err
 	} else if !info.IsDir() {
-		return fmt.Errorf("%s is not a folder", filepath.Dir(path))
+		return fmt.Errorf("%s is not a directory", filepath.Dir(path))
 	}
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		return fmt.Errorf("%s is a folder", path)
+		return fmt.Errorf("%s is a directory", path)
 	}
 	return nil
 }
 
-// write puts a report where it is wanted: text for people, doc as JSON, page as HTML.
+// write writes the report in each requested format.
 func (out *outputs) write(stdout io.Writer, text func(w io.Writer, markdown bool), doc any, page func() *page) error {
 	if out.jsonFile != "-" {
 		text(stdout, out.markdown)

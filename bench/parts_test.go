@@ -16,8 +16,9 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Importing gnet starts two goroutines of its worker pool, once a process.
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*poolCommon).purgeStaleWorkers"), goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*poolCommon).ticktock"))
+	// Importing gnet starts two goroutines of its worker pool.
+	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*poolCommon).purgeStaleWorkers"),
+		goleak.IgnoreAnyFunction("github.com/panjf2000/ants/v2.(*poolCommon).ticktock"))
 }
 
 func TestOpaqueFindsItsRequestInAnyOrder(t *testing.T) {
@@ -31,9 +32,9 @@ func TestOpaqueFindsItsRequestInAnyOrder(t *testing.T) {
 				t.Fatalf("waiting %d, want %d", table.waiting(), len(live))
 			}
 			if !table.full() && rapid.Bool().Draw(t, "take") {
-				opaque := table.take(request{intendedNs: i, sentNs: i + 1})
+				opaque := table.add(request{intendedNs: i, sentNs: i + 1})
 				if len(fmt.Sprint(opaque)) != opaqueWidth {
-					t.Fatalf("opaque %d has not %d digits", opaque, opaqueWidth)
+					t.Fatalf("opaque %d does not have %d digits", opaque, opaqueWidth)
 				}
 				if _, dup := live[opaque]; dup {
 					t.Fatalf("opaque %d is in use", opaque)
@@ -42,9 +43,9 @@ func TestOpaqueFindsItsRequestInAnyOrder(t *testing.T) {
 				continue
 			}
 			for opaque, at := range live { // any one
-				r, ok := table.give(opaque)
+				r, ok := table.remove(opaque)
 				if !ok || r.intendedNs != at || r.sentNs != at+1 {
-					t.Fatalf("give(%d) = %+v %v", opaque, r, ok)
+					t.Fatalf("remove(%d) = %+v %v", opaque, r, ok)
 				}
 				delete(live, opaque)
 				gone = append(gone, opaque)
@@ -52,8 +53,8 @@ func TestOpaqueFindsItsRequestInAnyOrder(t *testing.T) {
 			}
 			if len(gone) > 0 {
 				if _, again := live[gone[len(gone)-1]]; !again {
-					if _, ok := table.give(gone[len(gone)-1]); ok {
-						t.Fatal("an answer counted twice")
+					if _, ok := table.remove(gone[len(gone)-1]); ok {
+						t.Fatal("a response counted twice")
 					}
 				}
 			}
@@ -61,11 +62,11 @@ func TestOpaqueFindsItsRequestInAnyOrder(t *testing.T) {
 	})
 }
 
-func TestForeignOpaquesAreRefused(t *testing.T) {
+func TestUnknownOpaquesAreRejected(t *testing.T) {
 	table := newInflight(5)
-	table.take(request{})
+	table.add(request{})
 	for _, opaque := range []int32{0, -1, 1, opaqueBase - 1, math.MaxInt32, math.MinInt32, opaqueBase + 7, opaqueBase + 5} {
-		if _, ok := table.give(opaque); ok {
+		if _, ok := table.remove(opaque); ok {
 			t.Errorf("took %d", opaque)
 		}
 	}
@@ -100,15 +101,16 @@ func TestScheduleAdmitsEveryArrivalOnceAtItsTime(t *testing.T) {
 	}
 }
 
-// The arrivals that found room keep their place and their intended time; the newer ones are skipped, not the ones that wait.
+// Queued arrivals keep their order and intended times.
 func TestScheduleSkipsNewArrivalsWhenTooManyAreUnfinished(t *testing.T) {
 	s, seen := newSchedule(0, math.MaxInt64, 1e6, 0, 10), newInterval(&Options{Rate: 1})
 	due, skipped := s.admit(99_999, 99_999, 4, 10, seen)
 	if due != 100 || skipped != 94 || s.len != 6 {
 		t.Fatalf("due %d skipped %d queued %d", due, skipped, s.len)
 	}
-	// A generator that stood still is late for every arrival of that time, not only for the first.
-	if n, p50, most := seen.lag.TotalCount(), seen.lag.ValueAtPercentile(50), seen.lag.Max(); n != 100 || p50 < 49_000 || p50 > 51_000 || most < 99_000 {
+	// After a generator stall, lag is recorded for every overdue arrival.
+	if n, p50, most := seen.lag.TotalCount(), seen.lag.ValueAtPercentile(50), seen.lag.Max(); n != 100 || p50 < 49_000 ||
+		p50 > 51_000 || most < 99_000 {
 		t.Errorf("lag of %d arrivals, p50 %d, max %d", n, p50, most)
 	}
 	for i := range int64(6) {
@@ -137,7 +139,8 @@ func TestTallyKeepsItsSizeUnderAnyCodes(t *testing.T) {
 
 func testFrames(t testing.TB, change func(*frameSpec)) *frames {
 	t.Helper()
-	spec := frameSpec{encoding: wire.EncodingBinary, group: "g", topic: "T", brokerName: "b", queues: 12, bodyBytes: 100, batch: 1, tags: "TagA"}
+	spec := frameSpec{encoding: wire.EncodingBinary, group: "g", topic: "T", brokerName: "b", queues: 12, bodyBytes: 100,
+		batch: 1, tags: "TagA"}
 	if change != nil {
 		change(&spec)
 	}
@@ -148,7 +151,7 @@ func testFrames(t testing.TB, change func(*frameSpec)) *frames {
 	return f
 }
 
-// --key: every message has the one key, its own UNIQ_KEY, and nothing else is different.
+// With --key, messages share KEYS but still have distinct UNIQ_KEYs.
 func TestFramesWithOneKey(t *testing.T) {
 	for _, batch := range []int{1, 7} {
 		f := testFrames(t, func(s *frameSpec) { s.batch, s.key = batch, "hot" })
@@ -162,7 +165,8 @@ func TestFramesWithOneKey(t *testing.T) {
 			ids[string(id)] = true
 		}
 		for i := range 100 {
-			frame, _, err := wire.SplitFrame(f.append([]byte{}, i%12, false, int32(opaqueBase+i), 1_795_984_496_940, stamp{sequence: uint64(i)}))
+			frame, _, err := wire.SplitFrame(f.append([]byte{}, i%12, false, int32(opaqueBase+i), 1_795_984_496_940,
+				stamp{sequence: uint64(i)}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -199,7 +203,7 @@ func TestFramesWithOneKey(t *testing.T) {
 	}
 }
 
-func TestFramesAreWhatTheJavaClientSends(t *testing.T) {
+func TestFramesMatchJavaClient(t *testing.T) {
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		for _, batch := range []int{1, 7} {
 			t.Run(fmt.Sprintf("%s batch %d", enc, batch), func(t *testing.T) {
@@ -227,7 +231,8 @@ func TestFramesAreWhatTheJavaClientSends(t *testing.T) {
 					if cmd.Code != int32(wantCode) || cmd.Opaque != opaque || cmd.Flag != 0 || cmd.Encoding != enc {
 						t.Fatalf("code %d opaque %d flag %d", cmd.Code, cmd.Opaque, cmd.Flag)
 					}
-					if h.QueueID != int32(q) || h.BornTimestamp != born || string(h.Topic) != "T" || string(h.BrokerName) != "b" || string(h.DefaultTopic) != templateTopic || h.Batch != (batch > 1) {
+					if h.QueueID != int32(q) || h.BornTimestamp != born || string(h.Topic) != "T" || string(h.BrokerName) != "b" ||
+						string(h.DefaultTopic) != templateTopic || h.Batch != (batch > 1) {
 						t.Fatalf("header %+v", h)
 					}
 					check := func(properties []byte, names ...string) {
@@ -240,7 +245,8 @@ func TestFramesAreWhatTheJavaClientSends(t *testing.T) {
 							got = append(got, string(name))
 							switch string(name) {
 							case message.PropertyUniqKey, message.PropertyKeys:
-								if seen[string(value)] || len(value) != uniqWidth && len(value) != keyWidth || bytes.ContainsAny(value, "GHIJKLMNOPQRSTUVWXYZ") {
+								if seen[string(value)] || len(value) != uniqWidth && len(value) != keyWidth ||
+									bytes.ContainsAny(value, "GHIJKLMNOPQRSTUVWXYZ") {
 									t.Fatalf("%s %q", name, value)
 								}
 								seen[string(value)] = true
@@ -280,8 +286,9 @@ func TestFramesAreWhatTheJavaClientSends(t *testing.T) {
 	}
 }
 
-func TestNumbersReadWell(t *testing.T) {
-	for ns, want := range map[int64]string{7: "7 ns", 1500: "1.50 us", 31_400: "31.4 us", 999_000: "999 us", 12_800_000: "12.8 ms", 1_050_000_000: "1.05 s"} {
+func TestNumberFormatting(t *testing.T) {
+	for ns, want := range map[int64]string{7: "7 ns", 1500: "1.50 us", 31_400: "31.4 us", 999_000: "999 us", 12_800_000: "12.8 ms",
+		1_050_000_000: "1.05 s"} {
 		if got := short(ns); got != want {
 			t.Errorf("short(%d) = %q, want %q", ns, got, want)
 		}
@@ -293,40 +300,43 @@ func TestNumbersReadWell(t *testing.T) {
 	}
 }
 
-// NaN is neither below nor above any limit; a schedule with it would never come to its end. A report that cannot be written is not worth a load.
-func TestValuesThatCannotBeAreRefused(t *testing.T) {
+// NaN passes naive range checks and would make a schedule endless. Bad report paths must fail
+// before the run.
+func TestInvalidValuesAreRejected(t *testing.T) {
 	for _, args := range []string{
 		"send --rate NaN", "e2e --delayed NaN", "plan --disk NaN", "plan --disk Inf", "plan --plan-rate NaN", "plan --pid -1",
 		"plan --disk 0", "plan --namesrv 127.0.0.1:1", "plan --html x.html",
-		"sweep --from NaN", "sweep --up-to NaN", "sweep --factor NaN", "sweep --factor 1", "sweep --from 0", "sweep --p99 0s", "sweep --hold 0s", "sweep --rate 100",
-		"compare --with 127.0.0.1", "compare --namesrv 127.0.0.1:1", "delay --count 0", "delay --spread -1s", "send --poisson", "send --namesrv 127.0.0.1", "send --html -",
+		"sweep --from NaN", "sweep --up-to NaN", "sweep --factor NaN", "sweep --factor 1", "sweep --from 0", "sweep --p99 0s",
+		"sweep --hold 0s", "sweep --rate 100",
+		"compare --with 127.0.0.1", "compare --namesrv 127.0.0.1:1", "delay --count 0", "delay --spread -1s", "send --poisson",
+		"send --namesrv 127.0.0.1", "send --html -",
 		"send --json /no/such/report.json", "plan --json /no/such/report.json", "compare --html /no/such/report.html",
 	} {
 		words := strings.Fields(args)
 		var stdout, stderr bytes.Buffer
-		code := Main(append(words, "--addr", "127.0.0.1:1"), &stdout, &stderr) // where no broker listens: who got so far says so
+		code := Main(append(words, "--addr", "127.0.0.1:1"), &stdout, &stderr) // a closed port, so passing validation gives exit code 1
 		if code != exitUsage || !strings.Contains(stderr.String(), words[1]) {
 			t.Errorf("%s: exit %d, %s", args, code, stderr.String())
 		}
 	}
 }
 
-// A schedule of arrivals at random seldom has as many as its rate says: only what it had can be missed.
-func TestRandomArrivalsAreMeasuredByTheirOwnNumber(t *testing.T) {
+// With Poisson arrivals, the target is the offered rate rather than the nominal one.
+func TestPoissonTargetIsOfferedRate(t *testing.T) {
 	for _, c := range []struct {
 		poisson bool
 		reached float64
 		missed  bool
 	}{{true, 283, false}, {true, 270, true}, {false, 283, true}, {false, 300, false}} {
 		rep := &Report{Seconds: 1, Offered: 283, Sent: 283, Acked: 283, Rate: c.reached}
-		rep.judge(&run{opts: Options{Connections: 1, Rate: 300, Poisson: c.poisson}})
+		rep.validate(&run{opts: Options{Connections: 1, Rate: 300, Poisson: c.poisson}})
 		if missed := strings.Contains(strings.Join(rep.Failures, "\n"), "target missed"); missed != c.missed {
 			t.Errorf("%+v: %v", c, rep.Failures)
 		}
 	}
 }
 
-func TestSizesTakeTurnsByTheirWeights(t *testing.T) {
+func TestSizeMixFollowsWeights(t *testing.T) {
 	var m SizeMix
 	if err := m.Set("128:70,1024:25,4096:5"); err != nil || m.String() != "128:70,1024:25,4096:5" {
 		t.Fatal(m, err)
@@ -348,7 +358,7 @@ func TestSizesTakeTurnsByTheirWeights(t *testing.T) {
 	}
 }
 
-// What is patched in place has to stay a zlib stream that any client can read, with the body's own stamp.
+// A patched body must remain a valid zlib stream with the right stamp.
 func TestCompressedBodiesAreWholeStreams(t *testing.T) {
 	var reader inflater
 	for _, share := range []float64{0.01, 0.4, 1} {

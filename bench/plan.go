@@ -19,20 +19,20 @@ import (
 	"peregrine/wire/client"
 )
 
-// capacity is what a broker needs for the messages of a load: what a capacity planner multiplies.
+// capacity is the result of `bench plan`: a broker's resource needs for a workload.
 type capacity struct {
 	Conditions Conditions `json:"conditions"`
-	Rate       float64    `json:"rate"` // messages a second that are planned with
+	Rate       float64    `json:"rate"` // planned messages/s
 
-	LogBytes     float64 `json:"logBytes"`     // of the CommitLog, per message, as it grew
-	QueueBytes   float64 `json:"queueBytes"`   // of the ConsumeQueue, per message
-	IndexBytes   float64 `json:"indexBytes"`   // of index files, per message
-	DiskBytes    float64 `json:"diskBytes"`    // of the disk that is planned with
-	DiskRatio    float64 `json:"diskRatio"`    // the part of it from which the broker deletes early
-	DiskDays     float64 `json:"diskDays"`     // how long that lasts
-	ReservedDays float64 `json:"reservedDays"` // fileReservedTime: older files are deleted even if there is room
+	LogBytes     float64 `json:"logBytes"`     // measured CommitLog growth per message
+	QueueBytes   float64 `json:"queueBytes"`   // ConsumeQueue bytes per message
+	IndexBytes   float64 `json:"indexBytes"`   // index bytes per message
+	DiskBytes    float64 `json:"diskBytes"`    // planned disk size
+	DiskRatio    float64 `json:"diskRatio"`    // usage at which the broker deletes early
+	DiskDays     float64 `json:"diskDays"`     // days until that usage is reached
+	ReservedDays float64 `json:"reservedDays"` // fileReservedTime
 
-	CPUPer100k      *float64 `json:"cpuPer100k,omitempty"`      // cores that 100,000 messages a second take; with --pid, as the next
+	CPUPer100k      *float64 `json:"cpuPer100k,omitempty"`      // cores per 100,000 messages/s; these three need --pid
 	ConnectionBytes *float64 `json:"connectionBytes,omitempty"` // anonymous memory of an idle connection
 	QueueMemory     *float64 `json:"queueMemory,omitempty"`     // anonymous memory of a queue with a message
 	Warnings        []string `json:"warnings,omitempty"`
@@ -43,11 +43,11 @@ type capacity struct {
 const (
 	planConnections = 1000
 	planQueues      = 1000
-	planSettle      = time.Second // before memory is looked at
-	queueUnitBytes  = 20          // of a ConsumeQueue, for each message
+	planMemoryDelay = time.Second // wait before reading memory usage
+	queueUnitBytes  = 20
 	indexItemBytes  = 20
 	indexSlotBytes  = 4
-	planGrowthMin   = 2 << 20 // bytes; where they grow by less, what was freed before is used again
+	planGrowthMin   = 2 << 20 // smaller growth suggests reuse of freed memory
 	planTopic       = DefaultTopic + "PlanQueues"
 )
 
@@ -62,9 +62,9 @@ With --pid, also create a temporary topic with many queues.`,
 	}
 	fs := cmd.Flags()
 	options := modes[0].bindFlags(fs, append([]string{"namesrv", "check-dispatch"}, singleLoadFlags...))
-	fs.Float64Var(&disk, "disk", disk, "bytes of the disk that is planned with")
-	fs.Float64Var(&rate, "plan-rate", 0, "messages a second that disk and retention are planned with, if this machine cannot send as many; 0 = those of the load, which --rate sets")
-	fs.IntVar(&pid, "pid", 0, "process of the broker on this machine, best a fresh one: for CPU and memory")
+	fs.Float64Var(&disk, "disk", disk, "disk size to plan for, in bytes")
+	fs.Float64Var(&rate, "plan-rate", 0, "messages per second to plan for; 0 uses the measured rate")
+	fs.IntVar(&pid, "pid", 0, "process id of a local broker, ideally just started, to measure CPU and memory")
 	out.textFlags(fs)
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		o, err := options()
@@ -75,7 +75,7 @@ With --pid, also create a temporary topic with many queues.`,
 		case !(disk > 0 && disk <= math.MaxInt64):
 			err = fmt.Errorf("--disk %g: expected a number of bytes above 0", disk)
 		case !(rate >= 0 && rate <= rateMax):
-			err = fmt.Errorf("--plan-rate %g: expected 0 (that of the load) to %d messages a second", rate, rateMax)
+			err = fmt.Errorf("--plan-rate %g: expected 0 (the measured rate) to %d messages/s", rate, rateMax)
 		case pid < 0:
 			err = fmt.Errorf("--pid %d: expected the process id of the broker, 0 = none", pid)
 		}
@@ -108,7 +108,7 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 		if err := expectProcess(pid, o.Addr); err != nil {
 			return err
 		}
-		c.measureMemory(ctx, o, pid) // before the load, which leaves memory that would be used again
+		c.measureMemory(ctx, o, pid) // first, because the run leaves free memory that would be reused
 	}
 	before, err := runtimeNumber(control, "commitLogMaxOffset")
 	if err != nil {
@@ -129,7 +129,7 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 		return errors.New(strings.Join(rep.Failures, "; "))
 	}
 	c.load, c.Conditions, c.Warnings = rep, rep.Conditions, append(c.Warnings, rep.Warnings...)
-	if err := control.redial(); err != nil { // brokers hang up on who is silent for two minutes
+	if err := control.redial(); err != nil { // brokers close connections after two idle minutes
 		return err
 	}
 	after, err := runtimeNumber(control, "commitLogMaxOffset")
@@ -143,10 +143,11 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 		if o.Keys || o.Key != "" {
 			keys++
 		}
-		if o.Tags != "" { // as 5.5.0 does; 4.9 needs that much less
+		if o.Tags != "" { // 5.5.0 indexes tags; 4.9 does not
 			keys++
 		}
-		c.IndexBytes = keys * (indexItemBytes + indexSlotBytes*settingOr(settings, "maxHashSlotNum", 5_000_000)/settingOr(settings, "maxIndexNum", 20_000_000))
+		c.IndexBytes = keys * (indexItemBytes +
+			indexSlotBytes*settingOr(settings, "maxHashSlotNum", 5_000_000)/settingOr(settings, "maxIndexNum", 20_000_000))
 	}
 	if c.Rate == 0 {
 		c.Rate = rep.Rate
@@ -167,14 +168,14 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 	return nil
 }
 
-// measureMemory looks at what connections and queues take. What fails is a warning: there is something to report without it.
+// measureMemory measures the memory per connection and per queue. Failures become warnings.
 func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 	warn := func(what string, err error) {
 		if err != nil {
 			c.Warnings = append(c.Warnings, what+": "+err.Error())
 		}
 	}
-	var open []*control // until the queues are measured, too, or these would get the memory of the connections
+	var open []*control // kept open so that the queues cannot reuse their memory
 	defer func() {
 		for _, idle := range open {
 			idle.close()
@@ -194,7 +195,7 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 		}
 		return nil
 	})
-	warn("memory of a connection", err)
+	warn("memory per connection", err)
 
 	o.Topic = fmt.Sprint(planTopic, time.Now().Unix())
 	o.Queues, o.Connections, o.Inflight, o.Rate, o.Warmup, o.Duration, o.ProbeDir = planQueues, 1, 1, 0, 0, 2*time.Second, ""
@@ -205,11 +206,11 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 		}
 		return err
 	})
-	warn("memory of a queue", err)
-	warn("topic "+o.Topic+" may be left", deleteTopic(o.Addr, o.Topic))
+	warn("memory per queue", err)
+	warn("topic "+o.Topic+" may not have been deleted", deleteTopic(o.Addr, o.Topic))
 }
 
-// expectProcess refuses a process that is not the broker's.
+// expectProcess checks that process pid listens on addr.
 func expectProcess(pid int, addr string) error {
 	ap, err := resolve(addr)
 	if err != nil {
@@ -217,15 +218,15 @@ func expectProcess(pid int, addr string) error {
 	}
 	listens, err := sysio.ListensOn(pid, ap.Port())
 	if errors.Is(err, fs.ErrPermission) {
-		return nil // there is no telling
+		return nil // cannot be checked
 	}
 	if !listens && (err == nil || errors.Is(err, fs.ErrNotExist)) {
-		return fmt.Errorf("--pid %d: no process that listens on port %d; expected that of the broker at --addr", pid, ap.Port())
+		return fmt.Errorf("--pid %d: the process does not listen on port %d; expected the broker at --addr", pid, ap.Port())
 	}
 	return err
 }
 
-// growth is by how much the anonymous memory of a process grows for each of count things that add makes.
+// growth returns the increase in the anonymous memory of a process caused by add, divided by count.
 func growth(pid, count int, add func() error) (*float64, error) {
 	before, err := sysio.RssAnonOf(pid)
 	if err == nil {
@@ -234,13 +235,13 @@ func growth(pid, count int, add func() error) (*float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	time.Sleep(planSettle)
+	time.Sleep(planMemoryDelay)
 	after, err := sysio.RssAnonOf(pid)
 	if err != nil {
 		return nil, err
 	}
 	if after-before < planGrowthMin {
-		return nil, errors.New("not measurable, the broker reuses memory: restart it")
+		return nil, errors.New("cannot be measured because the broker is reusing freed memory; restart it")
 	}
 	each := float64(after-before) / float64(count)
 	return &each, nil
@@ -254,12 +255,12 @@ func deleteTopic(addr, topic string) error {
 	defer c.close()
 	res, err := c.do(client.Request{Code: wire.RequestDeleteTopicInBroker, Header: topicHeader{Topic: topic}}, deleteTimeout)
 	if err == nil && res.Code != 0 {
-		err = answerError("delete topic", res)
+		err = responseError("delete topic", res)
 	}
 	return err
 }
 
-// settingOr is a setting that is a number above 0.
+// settingOr returns a positive numeric setting, or otherwise.
 func settingOr(settings map[string]string, key string, otherwise float64) float64 {
 	if v, err := strconv.ParseFloat(settings[key], 64); err == nil && v > 0 {
 		return v
@@ -267,7 +268,7 @@ func settingOr(settings map[string]string, key string, otherwise float64) float6
 	return otherwise
 }
 
-// runtimeNumber is one of the numbers that a broker tells of itself.
+// runtimeNumber returns a numeric entry of the broker's runtime info.
 func runtimeNumber(c *control, key string) (float64, error) {
 	_, table, err := runtimeInfo(c)
 	if err != nil {
@@ -275,7 +276,7 @@ func runtimeNumber(c *control, key string) (float64, error) {
 	}
 	v, err := strconv.ParseFloat(table[key], 64)
 	if err != nil {
-		return 0, fmt.Errorf("the broker does not tell its %s", key)
+		return 0, fmt.Errorf("the broker does not report %s", key)
 	}
 	return v, nil
 }
@@ -285,8 +286,8 @@ func (c *capacity) write(w io.Writer, markdown bool) {
 	t := newTable("capacity", "", "")
 	row := func(name, value, note string) { t.AppendRow(table.Row{name, value, note}) }
 	perMessage := c.LogBytes + c.QueueBytes + c.IndexBytes
-	row("CommitLog", fmt.Sprintf("%.0f bytes a message", c.LogBytes), "as it grew; whoever else sends counts, too")
-	row("ConsumeQueue", fmt.Sprintf("%.0f bytes a message", c.QueueBytes), "")
+	row("CommitLog", fmt.Sprintf("%.0f bytes per message", c.LogBytes), "measured growth, including other producers")
+	row("ConsumeQueue", fmt.Sprintf("%.0f bytes per message", c.QueueBytes), "")
 	indexed := "with UNIQ_KEY"
 	switch {
 	case c.IndexBytes == 0:
@@ -297,14 +298,17 @@ func (c *capacity) write(w io.Writer, markdown bool) {
 	if c.IndexBytes > 0 && c.Conditions.Tags != "" {
 		indexed += " and TAGS"
 	}
-	row("index files", fmt.Sprintf("%.1f bytes a message", c.IndexBytes), indexed)
-	row("disk", fmt.Sprintf("%.1f GB a day", perMessage*c.Rate*24*3600/1e9), fmt.Sprintf("at %s messages/s", grouped(int64(c.Rate))))
-	row("the disk lasts", fmt.Sprintf("%s days", digits3(c.DiskDays)), fmt.Sprintf("%.0f GB up to %.0f %%, from where the broker deletes early", c.DiskBytes/1e9, 100*c.DiskRatio))
-	row("retention", fmt.Sprintf("%s days", digits3(min(c.DiskDays, c.ReservedDays))), fmt.Sprintf("fileReservedTime keeps at most %s days", digits3(c.ReservedDays)))
+	row("index files", fmt.Sprintf("%.1f bytes per message", c.IndexBytes), indexed)
+	row("disk", fmt.Sprintf("%.1f GB per day", perMessage*c.Rate*24*3600/1e9), fmt.Sprintf("at %s messages/s", grouped(int64(c.Rate))))
+	row("disk fills in", fmt.Sprintf("%s days", digits3(c.DiskDays)), fmt.Sprintf("%.0f GB; early deletion starts at %.0f %%",
+		c.DiskBytes/1e9, 100*c.DiskRatio))
+	row("retention", fmt.Sprintf("%s days", digits3(min(c.DiskDays, c.ReservedDays))),
+		fmt.Sprintf("fileReservedTime keeps at most %s days", digits3(c.ReservedDays)))
 	if c.CPUPer100k == nil {
-		row("CPU, memory", "not measured", "give --pid of a broker on this machine")
+		row("CPU, memory", "not measured", "needs the --pid of a local broker")
 	} else {
-		row("CPU", fmt.Sprintf("%.2f cores for 100,000 messages/s", *c.CPUPer100k), fmt.Sprintf("of the broker at %s messages/s; a message costs more at lower rates (--rate)", grouped(int64(c.load.Rate))))
+		row("CPU", fmt.Sprintf("%.2f cores for 100,000 messages/s", *c.CPUPer100k),
+			fmt.Sprintf("measured at %s messages/s; lower rates (--rate) cost more per message", grouped(int64(c.load.Rate))))
 		memory := func(name string, each *float64, note string) {
 			if each == nil {
 				row(name, "not measured", "see the warning")
@@ -312,9 +316,9 @@ func (c *capacity) write(w io.Writer, markdown bool) {
 			}
 			row(name, fmt.Sprintf("%.1f KiB", *each/1024), note)
 		}
-		memory("memory of a connection", c.ConnectionBytes, fmt.Sprintf("anonymous, %d idle ones", planConnections))
-		memory("memory of a queue", c.QueueMemory, fmt.Sprintf("anonymous, %d with messages", planQueues))
+		memory("memory per connection", c.ConnectionBytes, fmt.Sprintf("anonymous memory, %d idle connections", planConnections))
+		memory("memory per queue", c.QueueMemory, fmt.Sprintf("anonymous memory, %d non-empty queues", planQueues))
 	}
 	fmt.Fprintf(w, "\n%s\n", render(t, markdown))
-	objections("", c.Warnings, nil).write(w)
+	problems("", c.Warnings, nil).write(w)
 }

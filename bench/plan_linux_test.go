@@ -10,14 +10,15 @@ import (
 	"testing"
 )
 
-// The fake broker stores 300 bytes a message; this process plays its process. That a topic stays behind spoils no result.
-func TestPlanMultipliesWhatItMeasured(t *testing.T) {
+// The fake broker reports 300 bytes per message and runs in this process. Failing to delete the
+// topic is only a warning.
+func TestPlanExtrapolatesMeasurements(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) { f.keepsTopic = true })
 	file := filepath.Join(t.TempDir(), "plan.json")
 	var stdout, stderr bytes.Buffer
 	args := []string{"plan", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s", "--disk", "1e9",
 		"--plan-rate", "1000", "--pid", fmt.Sprint(os.Getpid()), "--json", file}
-	if code := Main(args, &stdout, &stderr); code != exitGood {
+	if code := Main(args, &stdout, &stderr); code != exitOK {
 		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	var c capacity
@@ -36,15 +37,16 @@ func TestPlanMultipliesWhatItMeasured(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	warnings := strings.Join(c.Warnings, "\n")
-	for what, each := range map[string]*float64{"memory of a connection": c.ConnectionBytes, "memory of a queue": c.QueueMemory} {
-		if measured := each != nil; measured == strings.Contains(warnings, what) { // other tests may have left memory to this process
+	for what, each := range map[string]*float64{"memory per connection": c.ConnectionBytes, "memory per queue": c.QueueMemory} {
+		// freed memory from other tests may prevent the measurement
+		if measured := each != nil; measured == strings.Contains(warnings, what) {
 			t.Errorf("%s: %v, %s", what, each, warnings)
 		}
 	}
 	if !strings.Contains(warnings, planTopic) || !strings.Contains(stdout.String(), "with UNIQ_KEY ") {
 		t.Errorf("%s\n%s", warnings, stdout.String())
 	}
-	f.look(func() {
+	f.locked(func() {
 		if len(f.deleted) != 1 || !strings.HasPrefix(f.deleted[0], planTopic) {
 			t.Errorf("deleted topics: %q", f.deleted)
 		}
@@ -54,15 +56,15 @@ func TestPlanMultipliesWhatItMeasured(t *testing.T) {
 	}
 }
 
-// Memory that is used again is no measurement, and neither is another process.
-func TestPlanMeasuresTheBrokerOrNothing(t *testing.T) {
+// Neither reused memory nor an unrelated process yields a measurement.
+func TestPlanRejectsInvalidMeasurements(t *testing.T) {
 	if each, err := growth(os.Getpid(), 1, func() error { return nil }); err == nil {
-		t.Errorf("nothing takes %.0f bytes", *each)
+		t.Errorf("a no-op was measured as %.0f bytes", *each)
 	}
 	f := startFakeBroker(t, nil)
 	var stdout, stderr bytes.Buffer
 	code := Main([]string{"plan", "--addr", f.addr(), "--pid", fmt.Sprint(os.Getppid())}, &stdout, &stderr)
-	if code != exitBad || !strings.Contains(stderr.String(), "--pid") || f.sends.Load() > 0 {
+	if code != exitFailed || !strings.Contains(stderr.String(), "--pid") || f.sends.Load() > 0 {
 		t.Errorf("exit %d after %d sends, %s", code, f.sends.Load(), stderr.String())
 	}
 }

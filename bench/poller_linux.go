@@ -10,7 +10,7 @@ import (
 type poller struct {
 	fd     int
 	events [256]unix.EpollEvent
-	coarse bool // the kernel has no epoll_pwait2 (before 5.11): waits are cut to whole milliseconds, the rest is spun
+	coarse bool // no epoll_pwait2 (Linux < 5.11): wait whole milliseconds and spin for the rest
 }
 
 func newPoller() (*poller, error) {
@@ -23,7 +23,7 @@ func newPoller() (*poller, error) {
 
 func (p *poller) close() { _ = unix.Close(p.fd) }
 
-// watch sets what is reported of fd; index comes back with each event.
+// watch adds or modifies fd in the epoll set. Its events carry index.
 func (p *poller) watch(op, fd, index int, writable bool) error {
 	ev := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(index)}
 	if writable {
@@ -32,7 +32,7 @@ func (p *poller) watch(op, fd, index int, writable bool) error {
 	return unix.EpollCtl(p.fd, op, fd, &ev)
 }
 
-// wait returns the events that are there, waiting at most waitNs for the first; none after that time is no error.
+// wait waits up to waitNs for events. On timeout it returns none and no error.
 //
 // hot: 0 allocs
 func (p *poller) wait(waitNs int64) ([]unix.EpollEvent, error) {
@@ -46,7 +46,7 @@ func (p *poller) wait(waitNs int64) ([]unix.EpollEvent, error) {
 			return p.events[:n], nil
 		case unix.EINTR:
 			return nil, nil
-		case unix.ENOSYS, unix.EPERM: // old kernel, or a sandbox that does not know the call
+		case unix.ENOSYS, unix.EPERM: // old kernel or seccomp filter
 			p.coarse = true
 		default:
 			return nil, errno

@@ -10,13 +10,13 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// Probe is what a device does for a program that writes and syncs as a log does. No broker takes part.
+// Probe holds a device's raw performance for log-style writes and syncs.
 type Probe struct {
 	Dir         string   `json:"dir"`
 	FileSystem  string   `json:"fileSystem"`
 	SyncWritten *Latency `json:"syncWritten"` // fdatasync of 4 KiB over blocks that hold data
-	SyncFresh   *Latency `json:"syncFresh"`   // fdatasync of 4 KiB into blocks that are allocated only: their first write back changes the file system
-	WriteRate   float64  `json:"writeRate"`   // bytes a second of sequential writes, synced every 32 MiB
+	SyncFresh   *Latency `json:"syncFresh"`   // fdatasync of 4 KiB into unwritten extents, which also updates metadata
+	WriteRate   float64  `json:"writeRate"`   // sequential bytes/s, synced every 32 MiB
 }
 
 const (
@@ -24,11 +24,12 @@ const (
 	probeSyncBytes  = 4 << 10
 	probeWriteBytes = 1 << 20
 	probeWrites     = 256
-	// probeWritesPerSync are too few for the kernel to begin their write-back by itself.
+	// probeWritesPerSync stays below the kernel's background writeback threshold.
 	probeWritesPerSync = 32
 )
 
-// withProbeFile gives use an allocated file of probeWrites*probeWriteBytes bytes in dir. It has no name any more, so that it is gone however the process ends.
+// withProbeFile calls use with a preallocated file in dir. The file is unlinked first, so it cannot
+// outlive the process.
 func withProbeFile(dir string, use func(f sysio.File) error) (err error) {
 	path := filepath.Join(dir, fmt.Sprintf(".peregrine-bench-probe-%d", os.Getpid()))
 	f, err := sysio.OS{}.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
@@ -42,12 +43,12 @@ func withProbeFile(dir string, use func(f sysio.File) error) (err error) {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("probe of the device: %w", err)
+		return fmt.Errorf("device probe: %w", err)
 	}
 	return nil
 }
 
-// ProbeDevice measures in a file of its own, which it removes. It writes some 260 MB.
+// ProbeDevice measures the device that holds dir by writing about 260 MB to a temporary file.
 func ProbeDevice(dir string) (*Probe, error) {
 	p := &Probe{Dir: dir, FileSystem: sysio.Fingerprint(dir).FileSystem}
 	err := withProbeFile(dir, p.measure)
@@ -90,7 +91,7 @@ func (p *Probe) measure(f sysio.File) (err error) {
 			synced += time.Since(began)
 		}
 	}
-	// A broker copies into the page cache while the device writes: the slower of the two is its limit, not their sum.
+	// A broker overlaps copying with writeback, so the slower of the two is the limit.
 	p.WriteRate = probeWrites * probeWriteBytes / max(synced, time.Since(start)-synced).Seconds()
 	return nil
 }

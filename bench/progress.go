@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// progress shows each second of a load in one line of a terminal. It writes nothing anywhere else.
+// progress updates a status line once a second if the output is a terminal.
 type progress struct {
-	w       io.Writer // nil: nobody looks
+	w       io.Writer // nil if not a terminal
 	written bool
 }
 
@@ -37,12 +37,13 @@ func (p *progress) show(of float64, at SeriesPoint) {
 	if rate == 0 {
 		rate = at.Received
 	}
-	fmt.Fprintf(p.w, "\r\033[K%3.0f of %.0f s  %s messages/s  p50 %s  p99 %s  max %s%s", at.Second+at.Length, of, grouped(int64(float64(rate)/max(at.Length, 1e-9))),
+	fmt.Fprintf(p.w, "\r\033[K%3.0f of %.0f s  %s messages/s  p50 %s  p99 %s  max %s%s",
+		at.Second+at.Length, of, grouped(int64(float64(rate)/max(at.Length, 1e-9))),
 		short(at.P50Ns), short(at.P99Ns), short(at.MaxNs), errors)
 	p.written = true
 }
 
-// end takes the line away.
+// end clears the status line.
 func (p *progress) end() {
 	if p.written {
 		fmt.Fprint(p.w, "\r\033[K")

@@ -8,45 +8,45 @@ import (
 	"peregrine/wire"
 )
 
-// puller is what a connection that consumes needs beside a connection that sends: the queues that it asks for, one request each at a time, and what it
-// found in them. It belongs to one worker.
+// puller is the state of a consumer connection. It keeps one pull in flight per queue.
 type puller struct {
-	group  int // number of its consumer group
-	queues []pullQueue
-	header wire.PullMessageHeader
-	answer wire.PullMessageResponse
-	view   message.View
-	plain  inflater
-	counts consumed
-	told   uint64 // of counts.messages, what the run knows
+	group     int // number of its consumer group
+	queues    []pullQueue
+	header    wire.PullMessageHeader
+	result    wire.PullMessageResponse
+	view      message.View
+	plain     inflater
+	counts    consumed
+	published uint64 // the part of counts.messages added to run.received
 }
 
-// pullQueue is a queue that one connection of a group reads.
+// pullQueue is a consumer's progress in one queue.
 type pullQueue struct {
 	id      int32
-	next    int64    // the offset to ask for
-	begin   int64    // where a pull goes on that has reached end, if the run reads the same again and again
-	end     int64    // where the messages ended when the run began
-	order   sequence // of a backlog: its offsets, from first on
+	next    int64    // next offset to pull
+	begin   int64    // start of the backlog
+	end     int64    // maximum offset at the start of the run
+	order   sequence // backlog offsets seen, relative to first
 	first   int64
-	asked   bool  // a request waits for its answer
-	done    bool  // nothing is left that the run wants of it
-	retryNs int64 // not asked before
+	pending bool  // a pull is in flight
+	done    bool  // the backlog has been read
+	retryNs int64 // earliest time of the next pull
 	streams []sequence
 }
 
-// consumed is what a consumer saw over the whole run.
+// consumed holds a consumer's totals for the run.
 type consumed struct {
-	messages uint64 // arrived, for the first time where that can be told
-	corrupt  uint64 // a record that does not parse, or a body that is not what was sent
-	foreign  uint64 // not of this run
+	messages uint64 // excludes duplicates of this run's messages
+	corrupt  uint64 // invalid record or checksum
+	foreign  uint64 // not sent by this run
 }
 
-// newPuller makes the consumer of connection number i of a group, which has count of them: it reads every count-th queue.
+// newPuller returns consumer i of count in a group. It reads every count-th queue.
 func newPuller(r *run, t *target, group, i, count int) *puller {
 	o := &r.opts
 	p := &puller{group: group, header: wire.PullMessageHeader{
-		ConsumerGroup: []byte(r.groupName(group)), Topic: []byte(o.Topic), MaxMsgNums: int32(o.PullBatch), SysFlag: wire.PullSysFlagSubscription,
+		ConsumerGroup: []byte(r.groupName(group)), Topic: []byte(o.Topic), MaxMsgNums: int32(o.PullBatch),
+		SysFlag:      wire.PullSysFlagSubscription,
 		Subscription: []byte("*"), ExpressionType: []byte("TAG"), BrokerName: []byte(t.brokerName),
 	}}
 	if t.brokerName == "" {
@@ -58,7 +58,7 @@ func newPuller(r *run, t *target, group, i, count int) *puller {
 	}
 	for id := i; id < t.queues; id += count {
 		q := pullQueue{id: int32(id), next: t.ends[id], begin: t.begins[id], end: t.ends[id]}
-		if o.consumes != consumeArriving || r.behind(group) {
+		if o.consumes != consumeArriving || r.lags(group) {
 			q.next = q.begin
 		}
 		q.first = q.next
@@ -67,22 +67,22 @@ func newPuller(r *run, t *target, group, i, count int) *puller {
 	return p
 }
 
-// ask composes a request for every queue of the connection that has none, and writes.
+// sendPulls sends a pull for every queue of c that is ready for one.
 //
 // hot: 0 allocs
-func (w *worker) ask(c *conn, now int64) {
+func (w *worker) sendPulls(c *conn, now int64) {
 	p := c.puller
 	if c.state != connUp || !w.pulling {
 		return
 	}
 	for i := range p.queues {
 		q := &p.queues[i]
-		if q.asked || q.done || q.retryNs > now || c.table.full() || c.unsent() >= writeSoftBytes {
+		if q.pending || q.done || q.retryNs > now || c.table.full() || c.unsent() >= writeSoftBytes {
 			continue
 		}
-		q.asked = true
+		q.pending = true
 		p.header.QueueID, p.header.QueueOffset = q.id, q.next
-		opaque := c.table.take(request{intendedNs: now, sentNs: now, queue: int32(i)})
+		opaque := c.table.add(request{intendedNs: now, sentNs: now, queue: int32(i)})
 		c.tx = wire.AppendPullRequest(c.tx, w.run.opts.Encoding, wire.RequestPullMessage, opaque, &p.header)
 	}
 	if c.unsent() > 0 {
@@ -90,74 +90,74 @@ func (w *worker) ask(c *conn, now int64) {
 	}
 }
 
-// askLater leaves a queue alone for a while.
-func (w *worker) askLater(q *pullQueue, now int64) {
+// backOff delays the next pull of q.
+func (w *worker) backOff(q *pullQueue, now int64) {
 	q.retryNs = now + int64(pullPause)
-	w.askNs = min(w.askNs, q.retryNs)
+	w.nextRetryNs = min(w.nextRetryNs, q.retryNs)
 }
 
-// askAgain asks for the queues whose pause is over.
-func (w *worker) askAgain(now int64) {
-	if now < w.askNs {
+// retryPulls sends the pulls whose backoff has expired.
+func (w *worker) retryPulls(now int64) {
+	if now < w.nextRetryNs {
 		return
 	}
-	w.askNs = math.MaxInt64
+	w.nextRetryNs = math.MaxInt64
 	for _, c := range w.pullers {
-		w.ask(c, now)
+		w.sendPulls(c, now)
 		for i := range c.puller.queues {
 			if q := &c.puller.queues[i]; q.retryNs > now {
-				w.askNs = min(w.askNs, q.retryNs)
+				w.nextRetryNs = min(w.nextRetryNs, q.retryNs)
 			}
 		}
 	}
 }
 
-// takePulls accounts for every whole answer in the read buffer of a consuming connection.
+// readPulls processes every complete response in a consumer's read buffer.
 //
 // hot: 0 allocs
-func (w *worker) takePulls(c *conn, now int64) {
+func (w *worker) readPulls(c *conn, now int64) {
 	for c.state == connUp {
 		frame, size, err := wire.SplitFrame(c.rx[c.rxFrom:c.rxTo])
 		if err == nil && frame == nil {
-			c.makeRoom(size)
+			c.reserve(size)
 			return
 		}
 		if err == nil {
-			err = c.answer.dec.Decode(frame, &c.answer.cmd)
+			err = c.reader.dec.Decode(frame, &c.reader.cmd)
 		}
 		if err != nil {
-			w.lose(c, err)
+			w.fail(c, err)
 			return
 		}
 		c.rxFrom += size
-		if cmd := &c.answer.cmd; cmd.IsResponse() {
+		if cmd := &c.reader.cmd; cmd.IsResponse() {
 			w.pulled(c, cmd, now)
 		}
 	}
 }
 
-// pulled takes one answer to a pull.
+// pulled processes one pull response.
 //
 // hot: 0 allocs on success
 func (w *worker) pulled(c *conn, cmd *wire.Command, now int64) {
-	req, known := c.table.give(cmd.Opaque)
+	req, known := c.table.remove(cmd.Opaque)
 	if !known {
-		w.cur.strange++
+		w.cur.unmatched++
 		return
 	}
 	w.cur.pulls++
-	w.lastAnswerNs = now
+	w.lastResponseNs = now
 	q := &c.puller.queues[req.queue]
-	q.asked = false
-	answer := &c.puller.answer
+	q.pending = false
+	result := &c.puller.result
 	code := wire.ResponseCode(cmd.Code)
 	switch code {
 	case wire.ResponseSuccess, wire.ResponsePullNotFound, wire.ResponsePullRetryImmediately, wire.ResponsePullOffsetMoved:
-		if err := answer.Decode(cmd); err != nil {
-			w.lose(c, fmt.Errorf("a pull's answer: %w", err))
+		if err := result.Decode(cmd); err != nil {
+			w.fail(c, fmt.Errorf("invalid pull response: %w", err))
 			return
 		}
-		q.next = answer.NextBeginOffset
+		q.next = result.NextBeginOffset
 	}
 	switch code {
 	case wire.ResponseSuccess:
@@ -167,24 +167,24 @@ func (w *worker) pulled(c *conn, cmd *wire.Command, now int64) {
 		w.arrived(c.puller, q, cmd.Body, now)
 	case wire.ResponsePullNotFound, wire.ResponsePullRetryImmediately:
 		if w.run.opts.consumes != consumeArriving {
-			w.askLater(q, now)
+			w.backOff(q, now)
 		}
 	default:
 		w.cur.errors.add(cmd.Code, 1, cmd.Remark)
-		w.askLater(q, now)
+		w.backOff(q, now)
 	}
-	w.pass(q)
+	w.checkEnd(q)
 }
 
-// pass decides how a queue goes on that was read up to q.next.
-func (w *worker) pass(q *pullQueue) {
+// checkEnd rewinds or completes q if it has reached the end of the backlog.
+func (w *worker) checkEnd(q *pullQueue) {
 	switch o := &w.run.opts; {
 	case q.next < q.end || o.consumes == consumeArriving:
-	case o.consumes == consumeAgain && q.end > q.begin:
-		q.settle()
+	case o.consumes == consumeRepeatedly && q.end > q.begin:
+		q.endPass()
 		q.next, q.first = q.begin, q.begin
 	default:
-		q.settle()
+		q.endPass()
 		q.done = true
 		if w.run.queuesLeft.Add(-1) == 0 {
 			w.run.finish()
@@ -192,23 +192,23 @@ func (w *worker) pass(q *pullQueue) {
 	}
 }
 
-// follow notes the offset of a message of a backlog.
+// observe records the offset of a backlog message.
 //
 // hot: 0 allocs while the broker keeps the order
-func (q *pullQueue) follow(offset int64) {
+func (q *pullQueue) observe(offset int64) {
 	if offset < q.first {
-		q.order.duplicates++ // of an earlier answer, or never asked for
+		q.order.duplicates++ // before the requested range
 		return
 	}
 	q.order.observe(uint64(offset - q.first))
 }
 
-// settle ends the reading of a backlog: what did not come by now is lost.
-func (q *pullQueue) settle() {
-	q.order = sequence{duplicates: q.order.duplicates, reordered: q.order.reordered, given: q.order.lost(uint64(q.end-q.first), nil)}
+// endPass completes a pass over the backlog, counting missing offsets as lost.
+func (q *pullQueue) endPass() {
+	q.order = sequence{duplicates: q.order.duplicates, reordered: q.order.reordered, untracked: q.order.lost(uint64(q.end-q.first), nil)}
 }
 
-// content is the body of the current record as it was before it was compressed; nil: in a way that this generator does not use.
+// content returns the uncompressed body of the current record, or nil for codecs other than zlib.
 func (p *puller) content() ([]byte, error) {
 	v := &p.view
 	switch kind := v.SysFlag & message.SysFlagCompressionMask; {
@@ -220,7 +220,7 @@ func (p *puller) content() ([]byte, error) {
 	return nil, nil
 }
 
-// arrived takes the records of an answer.
+// arrived verifies and counts the records of a pull response.
 //
 // hot: 0 allocs while the broker keeps the order
 func (w *worker) arrived(p *puller, q *pullQueue, body []byte, now int64) {
@@ -233,7 +233,7 @@ func (w *worker) arrived(p *puller, q *pullQueue, body []byte, now int64) {
 		}
 		body = body[v.Size:]
 		if r.opts.consumes != consumeArriving {
-			q.follow(int64(v.QueueOffset))
+			q.observe(int64(v.QueueOffset))
 		}
 		content, err := p.content()
 		s, stamped, good := stampOf(content)
@@ -260,7 +260,7 @@ func (w *worker) arrived(p *puller, q *pullQueue, body []byte, now int64) {
 		iv.received++
 		iv.receivedBytes += uint64(len(v.Body))
 		w.lastArrivalNs = now
-		if s.intendedNs >= r.warmNs && !r.behind(p.group) && !r.isDelayed(s.stream) {
+		if s.intendedNs >= r.warmNs && !r.lags(p.group) && !r.isDelayed(s.stream) {
 			iv.record(iv.delivery, now-s.intendedNs)
 		}
 	}

@@ -11,20 +11,21 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// Report is the result of one load, in the form of the --json file. Times are nanoseconds unless a name says seconds.
+// Report is the result of one run, as written by --json. Times are in nanoseconds unless the name
+// says otherwise.
 type Report struct {
 	Conditions Conditions `json:"conditions"`
 
 	Seconds     float64 `json:"seconds"`     // measured length
 	Interrupted bool    `json:"interrupted"` // ended early by the user
-	Rate        float64 `json:"rate"`        // acknowledged messages a second, errors excluded
-	BytesRate   float64 `json:"bytesRate"`   // their bodies as sent, bytes a second
+	Rate        float64 `json:"rate"`        // acknowledged messages/s
+	BytesRate   float64 `json:"bytesRate"`   // body bytes/s, after compression
 
-	Offered uint64 `json:"offered,omitempty"` // open loop: messages that the schedule wanted sent
-	Skipped uint64 `json:"skipped,omitempty"` // open loop: of these, not sent because too many were unfinished
-	Sent    uint64 `json:"sent"`
-	Acked   uint64 `json:"acked"` // answered with code 0, drain included, warm-up excluded
-	Strange uint64 `json:"strange,omitempty"`
+	Offered   uint64 `json:"offered,omitempty"` // open loop: scheduled messages
+	Skipped   uint64 `json:"skipped,omitempty"` // open loop: dropped at the in-flight limit
+	Sent      uint64 `json:"sent"`
+	Acked     uint64 `json:"acked"` // includes the drain but not the warm-up
+	Unmatched uint64 `json:"strange,omitempty"`
 
 	Consume *ConsumeResult `json:"consume,omitempty"`
 	Freeze  *Freeze        `json:"freeze,omitempty"`
@@ -33,36 +34,36 @@ type Report struct {
 	Reconnects   int           `json:"reconnects,omitempty"`
 	OutageMax    time.Duration `json:"outageMaxNs,omitempty"` // longest time without a connection
 	Response     *Latency      `json:"response,omitempty"`    // open loop: from the intended send time
-	Service      *Latency      `json:"service"`               // from the real send time
+	Service      *Latency      `json:"service"`               // from the actual send time
 	GeneratorLag *Latency      `json:"generatorLag,omitempty"`
-	Clamped      uint64        `json:"clamped,omitempty"` // latencies longer than the histogram reaches
+	Clamped      uint64        `json:"clamped,omitempty"` // latencies above the histogram's range
 
-	GeneratorCores float64         `json:"generatorCores"` // processors that the generator used on average
+	GeneratorCores float64         `json:"generatorCores"` // the generator's average CPU use
 	Dispatch       *DispatchResult `json:"dispatch,omitempty"`
 	Series         []SeriesPoint   `json:"series"`
 	Warnings       []string        `json:"warnings,omitempty"`
-	Failures       []string        `json:"failures,omitempty"` // why the exit code is not 0
+	Failures       []string        `json:"failures,omitempty"` // any entry makes the exit code 1
 
-	late bool // the generator was so late that it is a failure
+	late bool // one of the failures is generator lag
 }
 
-// Conditions are what a number means nothing without.
+// Conditions describes the workload and environment of a run.
 type Conditions struct {
 	Machine     sysio.Machine `json:"machine"`
 	Time        time.Time     `json:"time"`
 	Brokers     []Broker      `json:"brokers"`
-	Probe       *Probe        `json:"probe,omitempty"`    // of a device
+	Probe       *Probe        `json:"probe,omitempty"`
 	Command     string        `json:"command"`            // send, pull …
 	Mode        string        `json:"mode"`               // "open loop" or "closed loop"
 	Arrivals    string        `json:"arrivals,omitempty"` // open loop: "constant" or "Poisson"
 	TargetRate  float64       `json:"targetRate,omitempty"`
 	Topic       string        `json:"topic"`
-	BodyBytes   int           `json:"bodyBytes,omitempty"` // of each message that is sent; or
+	BodyBytes   int           `json:"bodyBytes,omitempty"` // 0 with SizeMix or without producers
 	SizeMix     SizeMix       `json:"sizeMix,omitempty"`
-	Compression float64       `json:"compression,omitempty"` // to which share of their size bodies are compressed
+	Compression float64       `json:"compression,omitempty"` // target compression ratio
 	Batch       int           `json:"batch"`
 	Connections int           `json:"connections"`
-	Inflight    int           `json:"inflight"` // per connection (closed loop) or in all (open loop)
+	Inflight    int           `json:"inflight"` // per connection (closed loop) or total (open loop)
 	Encoding    string        `json:"encoding"`
 	Tags        string        `json:"tags"`
 	Keys        bool          `json:"keys"`
@@ -77,7 +78,7 @@ type Conditions struct {
 	Delayed         float64 `json:"delayed,omitempty"` // share of messages
 }
 
-// Broker is a server under load, as far as it tells.
+// Broker describes a broker under test. Fields that it does not report are empty.
 type Broker struct {
 	Addr     string            `json:"addr"`
 	Name     string            `json:"name,omitempty"`
@@ -86,7 +87,7 @@ type Broker struct {
 	Queues   int               `json:"queues"`
 }
 
-// ErrorCount is how often one outcome other than success was seen, in messages.
+// ErrorCount is the number of messages that failed with one code.
 type ErrorCount struct {
 	Code   int32  `json:"code"`
 	Name   string `json:"name"`
@@ -94,7 +95,7 @@ type ErrorCount struct {
 	Remark string `json:"remark,omitempty"` // an example
 }
 
-// Latency is a distribution of requests, in nanoseconds.
+// Latency is a latency distribution in nanoseconds.
 type Latency struct {
 	Count  int64   `json:"count"`
 	MeanNs float64 `json:"meanNs"`
@@ -118,11 +119,13 @@ func latencyOf(h *hdr.Histogram) *Latency {
 	}
 	return &Latency{
 		Count: h.TotalCount(), MeanNs: h.Mean(), MinNs: h.Min(), P50Ns: h.ValueAtPercentile(50), P90Ns: h.ValueAtPercentile(90),
-		P99Ns: h.ValueAtPercentile(99), P999Ns: h.ValueAtPercentile(99.9), P9999: h.ValueAtPercentile(99.99), MaxNs: h.Max(), Curve: curveOf(h),
+		P99Ns: h.ValueAtPercentile(99), P999Ns: h.ValueAtPercentile(99.9), P9999: h.ValueAtPercentile(99.99), MaxNs: h.Max(),
+		Curve: curveOf(h),
 	}
 }
 
-// curveOf is the distribution for a chart: milliseconds at 0, 0.1, 0.2 … nines (50 % has 0.3, 99 % has 2), as far as the samples tell.
+// curveOf returns latencies in milliseconds at 0, 0.1, 0.2, ... nines (p50 is 0.3 nines, p99 is 2),
+// as far as the sample count allows.
 func curveOf(h *hdr.Histogram) (curve []float64) {
 	for i := 0; ; i++ {
 		beyond := math.Pow(10, -float64(i)/10)
@@ -135,8 +138,10 @@ func curveOf(h *hdr.Histogram) (curve []float64) {
 
 func conditionsOf(o *Options) Conditions {
 	c := Conditions{
-		Machine: sysio.Fingerprint(""), Time: time.Now().Round(time.Second), Mode: "closed loop", Topic: o.Topic, BodyBytes: o.Size, SizeMix: o.SizeMix, Compression: o.Compression, Batch: o.Batch,
-		Connections: o.Connections, Inflight: o.Inflight, Encoding: o.Encoding.String(), Tags: o.Tags, Keys: o.Keys, Key: o.Key, Threads: o.Threads, Warmup: o.Warmup.Seconds(),
+		Machine: sysio.Fingerprint(""), Time: time.Now().Round(time.Second), Mode: "closed loop", Topic: o.Topic,
+		BodyBytes: o.Size, SizeMix: o.SizeMix, Compression: o.Compression, Batch: o.Batch,
+		Connections: o.Connections, Inflight: o.Inflight, Encoding: o.Encoding.String(), Tags: o.Tags, Keys: o.Keys,
+		Key: o.Key, Threads: o.Threads, Warmup: o.Warmup.Seconds(),
 	}
 	c.Command = o.Mode
 	if len(o.SizeMix) > 0 || o.Connections == 0 {
@@ -154,7 +159,7 @@ func conditionsOf(o *Options) Conditions {
 	return c
 }
 
-// title is the load in one line.
+// title describes the workload in one line.
 func (c *Conditions) title() string {
 	load := fmt.Sprintf("closed loop, %d in flight each", c.Inflight)
 	if c.TargetRate > 0 {
@@ -176,16 +181,17 @@ func (c *Conditions) title() string {
 		batch = fmt.Sprintf(" compressed to %.0f %%", 100*c.Compression)
 	}
 	title := fmt.Sprintf("%s %s B%s, %d connection%s, %s, %s headers", c.Command, size, batch, c.Connections, many, load, c.Encoding)
-	if c.Connections == 0 { // what is read may be of any size
+	if c.Connections == 0 { // the size of existing messages is unknown
 		title = fmt.Sprintf("%s, %s headers", c.Command, c.Encoding)
 	}
 	if c.Groups > 0 {
-		title += fmt.Sprintf("; consumer groups: %d, of %d connections, %d messages a pull", c.Groups, c.PullConnections, c.PullBatch)
+		title += fmt.Sprintf("; consumer groups: %d, with %d connections each, %d messages per pull",
+			c.Groups, c.PullConnections, c.PullBatch)
 	}
 	return title
 }
 
-// fill computes what the run means.
+// fill computes the report from a finished run.
 func (rep *Report) fill(r *run, out *outcome) {
 	w := out.whole
 	rep.Interrupted = out.interrupted
@@ -194,7 +200,7 @@ func (rep *Report) fill(r *run, out *outcome) {
 		rep.Rate = float64(out.ackedInWindow) / rep.Seconds
 		rep.BytesRate = float64(out.ackedBytes) / rep.Seconds
 	}
-	rep.Offered, rep.Skipped, rep.Sent, rep.Strange = w.offered, w.skipped, w.sent+out.warmup.sent, w.strange
+	rep.Offered, rep.Skipped, rep.Sent, rep.Unmatched = w.offered, w.skipped, w.sent+out.warmup.sent, w.unmatched
 	rep.Acked = uint64(w.service.TotalCount()+out.warmup.service.TotalCount()) * uint64(r.opts.Batch)
 	all := w.errors
 	all.merge(&out.warmup.errors)
@@ -206,11 +212,11 @@ func (rep *Report) fill(r *run, out *outcome) {
 	rep.GeneratorCores = out.cores
 	rep.Series = out.measured
 	rep.fillConsume(r, out)
-	rep.judge(r)
+	rep.validate(r)
 }
 
-// wantedRate is what an open loop had to reach. Arrivals at random are now more and now fewer than the rate says, in a short run by
-// several percent, so those that came are what counts.
+// wantedRate returns the rate that an open loop must reach. In a short run, Poisson arrivals can
+// fall several percent below the target, so the offered rate caps it.
 func (rep *Report) wantedRate(r *run) float64 {
 	if r.opts.Poisson && rep.Seconds > 0 {
 		return min(r.opts.Rate, float64(rep.Offered)/rep.Seconds)
@@ -218,54 +224,55 @@ func (rep *Report) wantedRate(r *run) float64 {
 	return r.opts.Rate
 }
 
-// judge collects what makes the numbers doubtful, and what makes the run a failure.
-func (rep *Report) judge(r *run) {
+// validate fills in Warnings and Failures.
+func (rep *Report) validate(r *run) {
 	warn := func(format string, args ...any) { rep.Warnings = append(rep.Warnings, fmt.Sprintf(format, args...)) }
 	fail := func(format string, args ...any) { rep.Failures = append(rep.Failures, fmt.Sprintf(format, args...)) }
 	m := rep.Conditions.Machine
 	if m.Load[0] > 0.5*float64(m.LogicalCores) {
-		warn("the machine was not quiet: load average %.1f on %d cores before the run", m.Load[0], m.LogicalCores)
+		warn("the machine was busy: load average %.1f on %d cores before the run", m.Load[0], m.LogicalCores)
 	}
 	for _, t := range r.targets {
 		if t.ap.Addr().IsLoopback() {
-			warn("broker and generator share one machine: both rates and latencies include the other's use of %d cores", runtime.NumCPU())
+			warn("broker and generator share this machine's %d cores, which affects rates and latencies", runtime.NumCPU())
 			break
 		}
 	}
 	if rep.GeneratorLag != nil && rep.GeneratorLag.P99Ns > int64(lateGeneratorMax) {
-		warn("the generator itself was late, which response times include: p99 %s; service times, which do not, have %s", short(rep.GeneratorLag.P99Ns), short(rep.Service.P99Ns))
+		warn("response times include generator lag (p99 %s); the p99 service time, which excludes it, is %s",
+			short(rep.GeneratorLag.P99Ns), short(rep.Service.P99Ns))
 		if main, _ := rep.MainLatency(); rep.GeneratorLag.P99Ns > int64(lateGeneratorBad) && rep.GeneratorLag.P99Ns*2 > main.P99Ns {
-			fail("the generator was so late (p99 %s) that the times are its own, not the broker's", short(rep.GeneratorLag.P99Ns))
+			fail("generator lag (p99 %s) dominates the measured latencies", short(rep.GeneratorLag.P99Ns))
 			rep.late = true
 		}
 	}
 	if rep.Clamped > 0 {
-		warn("%d latencies were longer than %v and count as that", rep.Clamped, time.Duration(latencyMaxNs))
+		warn("%d latencies were clamped to %v", rep.Clamped, time.Duration(latencyMaxNs))
 	}
-	if rep.Strange > 0 {
-		warn("%d answers belonged to no request", rep.Strange)
+	if rep.Unmatched > 0 {
+		warn("%d responses matched no request", rep.Unmatched)
 	}
 	for _, b := range rep.Conditions.Brokers {
 		switch flush := b.Settings["flushDiskType"]; {
 		case rep.Conditions.Command != "sync" || flush == "SYNC_FLUSH":
 		case flush == "":
-			warn("%s does not tell its flushDiskType: it may answer without a sync", b.Addr)
+			warn("%s does not report its flushDiskType and may respond without syncing", b.Addr)
 		default:
-			fail("%s answers without a sync: flushDiskType is %q", b.Addr, flush)
+			fail("%s responds without syncing: flushDiskType is %q", b.Addr, flush)
 		}
 	}
 	if rep.Interrupted {
 		fail("interrupted after %.1f of %.1f measured seconds", rep.Seconds, r.opts.Duration.Seconds())
 	}
-	rep.judgeConsume(r, warn, fail)
+	rep.validateConsume(r, warn, fail)
 	what := "messages"
 	if r.opts.consumes != consumeNothing {
 		what = "messages or pulls"
 	}
 	for _, e := range rep.Errors {
 		fail("%d %s failed, warm-up included: %s", e.Count, what, e.Name)
-		if e.Code == codeUnanswered {
-			warn("times are of answered requests only: the longest waits are not among them")
+		if e.Code == codeNoResponse {
+			warn("latencies exclude requests that got no response, so the longest waits are missing")
 		}
 	}
 	if rep.Acked == 0 && r.opts.Connections > 0 && !rep.Interrupted {
@@ -273,16 +280,16 @@ func (rep *Report) judge(r *run) {
 	}
 	if r.opts.Rate > 0 && !rep.Interrupted {
 		if rep.Skipped > 0 {
-			fail("target missed: %d of %d messages were skipped because %d were unfinished", rep.Skipped, rep.Offered, r.opts.MaxInflight)
+			fail("target missed: %d of %d messages were skipped at the limit of %d in flight", rep.Skipped, rep.Offered, r.opts.MaxInflight)
 		} else if wanted := rep.wantedRate(r); rep.Rate < targetRateShare*wanted {
 			fail("target missed: %.0f of %.0f messages/s", rep.Rate, wanted)
 		}
 	}
 	if d := rep.Dispatch; d != nil && !d.InTime {
-		if d.Level {
-			fail("dispatch was level only %.2f s after the run (at most %v): the rate does not count", d.AfterSeconds, dispatchLevelMax)
+		if d.CaughtUp {
+			fail("dispatch caught up %.2f s after the run (limit %v): the rate does not count", d.AfterSeconds, dispatchLagMax)
 		} else {
-			fail("dispatch is not level: %d of %d messages are visible after %.0f s", d.Grown, d.Acknowledged, d.AfterSeconds)
+			fail("dispatch is lagging: %d of %d messages are visible after %.0f s", d.Grown, d.Acknowledged, d.AfterSeconds)
 		}
 	}
 }

@@ -13,48 +13,49 @@ import (
 	"peregrine/internal/message"
 )
 
-// run is what the workers of one load share. Everything but endCut is set before they start.
+// run is the state shared by the workers. While they are running, they modify only its atomics.
 type run struct {
-	opts    Options
-	base    time.Time // time 0 of the run's clock; all ...Ns are nanoseconds since then
-	baseMs  int64     // the same, in milliseconds since 1970
-	cuts    []int64   // bounds of the intervals: once a second from the start of the load, and again from the end of the warm-up
-	warmNs  int64     // end of the warm-up: messages meant for before are not measured
-	targets []*target
-	frozen  time.Duration // how long a process stood still (Options.Freeze); after the load
+	opts       Options
+	base       time.Time // time 0 of the run's clock; all ...Ns are nanoseconds since then
+	baseMs     int64     // the same, in milliseconds since 1970
+	boundaries []int64   // interval boundaries, one per second, realigned at the end of the warm-up
+	warmNs     int64     // end of the warm-up
+	targets    []*target
+	frozen     time.Duration // actual length of the freeze; valid after the run
 
-	id uint32 // in the stamps of its messages
+	id uint32 // identifies this run in stamps
 
-	// What the workers tell each other at the end: whose sends are over, what was acknowledged, what each group received.
-	sendersBusy   atomic.Int64
-	acked         atomic.Uint64
-	unsure        atomic.Bool // some sends were not acknowledged
-	unsureTooMany atomic.Bool
-	received      []atomic.Uint64 // by group
-	queuesLeft    atomic.Int64    // that are not read to their end
-	doneNs        atomic.Int64    // when there were none left
+	// Totals that let the workers agree on when the drain is complete.
+	sendersBusy     atomic.Int64
+	acked           atomic.Uint64
+	unacked         atomic.Bool // some sends were not acknowledged
+	unackedOverflow atomic.Bool
+	received        []atomic.Uint64 // by group
+	queuesLeft      atomic.Int64    // queues with unread backlog
+	doneNs          atomic.Int64    // when queuesLeft reached 0
 
-	// endCut is the index in cuts at which sending ends. It starts at the last one; an interrupt moves it to one that no
-	// worker has reached. It publishes nothing else.
-	endCut atomic.Int64
+	// endBoundary is the index in boundaries at which sending stops. It starts as the last index;
+	// interrupt lowers it to one that no worker has reached.
+	endBoundary atomic.Int64
 }
 
 func (r *run) nowNs() int64              { return int64(time.Since(r.base)) }
 func (r *run) epochMs(nowNs int64) int64 { return r.baseMs + nowNs/1e6 }
-func (r *run) endNs() int64              { return r.cuts[r.endCut.Load()] }
+func (r *run) endNs() int64              { return r.boundaries[r.endBoundary.Load()] }
 
 func (r *run) pullConnections() int         { return r.opts.Groups * r.opts.PullConnections }
 func (r *run) streams() int                 { return 2 * r.opts.Connections }
 func (r *run) isDelayed(stream uint32) bool { return int(stream) >= r.opts.Connections }
 
-// behind tells that a group begins with what was there before the load.
-func (r *run) behind(group int) bool {
+// lags reports whether a group starts with the backlog.
+func (r *run) lags(group int) bool {
 	return r.opts.consumes == consumeArriving && r.opts.Backlog > 0 && group == r.opts.Groups-1
 }
 
 func (r *run) groupName(group int) string { return fmt.Sprintf("%s_%d", r.opts.Group, group) }
 
-// streamOf numbers what arrives in order: a connection's messages, and its delayed ones.
+// streamOf returns the id of an ordered stream. Each connection has one for immediate and one for
+// delayed messages.
 func (r *run) streamOf(connection uint32, delayed bool) uint32 {
 	if delayed {
 		return connection + uint32(r.opts.Connections)
@@ -68,51 +69,51 @@ func (r *run) finish() {
 	r.interrupt()
 }
 
-// plan fixes the bounds of the run, starting at startNs.
+// plan computes the interval boundaries, starting at startNs.
 func (r *run) plan(startNs int64) {
-	r.cuts = []int64{startNs}
+	r.boundaries = []int64{startNs}
 	r.warmNs = startNs + int64(r.opts.Warmup)
 	for at := startNs + int64(time.Second); at < r.warmNs; at += int64(time.Second) {
-		r.cuts = append(r.cuts, at) // an interrupt ends the load at a cut
+		r.boundaries = append(r.boundaries, at) // lets an interrupt end the warm-up
 	}
 	if r.opts.Warmup > 0 {
-		r.cuts = append(r.cuts, r.warmNs)
+		r.boundaries = append(r.boundaries, r.warmNs)
 	}
 	end := r.warmNs + int64(r.opts.Duration)
 	for at := r.warmNs + int64(time.Second); at < end; at += int64(time.Second) {
-		r.cuts = append(r.cuts, at)
+		r.boundaries = append(r.boundaries, at)
 	}
-	r.cuts = append(r.cuts, end)
-	r.endCut.Store(int64(len(r.cuts) - 1))
+	r.boundaries = append(r.boundaries, end)
+	r.endBoundary.Store(int64(len(r.boundaries) - 1))
 }
 
-// interrupt ends the sending early, at the first cut that every worker still has before it.
+// interrupt stops sending at the first boundary that is safely ahead of all workers.
 func (r *run) interrupt() {
 	soonest := r.nowNs() + int64(200*time.Millisecond)
-	for i, at := range r.cuts {
-		if at > soonest && int64(i) < r.endCut.Load() {
-			r.endCut.Store(int64(i))
+	for i, at := range r.boundaries {
+		if at > soonest && int64(i) < r.endBoundary.Load() {
+			r.endBoundary.Store(int64(i))
 			return
 		}
 	}
 }
 
-// outcome is a finished load, summed over workers.
+// outcome holds the totals of a finished run.
 type outcome struct {
 	whole    *interval // all measured counts and latencies, drain included
 	warmup   *interval // counts before the measured part
 	measured []SeriesPoint
 
-	windowNs      int64  // length of the measured part
-	ackedInWindow uint64 // messages acknowledged within it: what the rate is made of
-	ackedBytes    uint64 // their bodies
-	ackedTotal    uint64 // messages acknowledged at any time
-	receivedIn    uint64 // messages received within it
-	receivedBytes uint64 // their bodies
-	groups        []GroupResult
-	lastAnswerNs  int64   // when the load was over, drain included
-	cores         float64 // that the generator used on average, drain included
-	interrupted   bool
+	windowNs       int64  // length of the measurement window
+	ackedInWindow  uint64 // the basis of the rate
+	ackedBytes     uint64 // body bytes acknowledged in the window
+	ackedTotal     uint64 // messages acknowledged at any time
+	receivedIn     uint64 // messages received in the window
+	receivedBytes  uint64 // body bytes received in the window
+	groups         []GroupResult
+	lastResponseNs int64   // end of the run, including the drain
+	cores          float64 // the generator's average CPU use, including the drain
+	interrupted    bool
 }
 
 // SeriesPoint is one second of the run.
@@ -124,12 +125,12 @@ type SeriesPoint struct {
 	Offered  uint64            `json:"offered,omitempty"`
 	Skipped  uint64            `json:"skipped,omitempty"`
 	Errors   map[string]uint64 `json:"errors,omitempty"`
-	P50Ns    int64             `json:"p50Ns"` // of what matters most: deliveries, pulls, response times (open loop) or service times
+	P50Ns    int64             `json:"p50Ns"` // see Report.MainLatency
 	P99Ns    int64             `json:"p99Ns"`
 	MaxNs    int64             `json:"maxNs"`
 }
 
-// load runs the workers and folds what they report. log gets one interval histogram after the other when it is not nil.
+// load runs the workers and merges their intervals. log, if not nil, receives each interval.
 func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*outcome, error) {
 	workers, err := r.startWorkers()
 	if err != nil {
@@ -146,7 +147,7 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	}
 	finished := make(chan struct{})
 	defer close(finished)
-	go func() { // ends with the load
+	go func() {
 		select {
 		case <-ctx.Done():
 			r.interrupt()
@@ -166,7 +167,7 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 		for _, w := range workers {
 			iv, ok := <-w.full
 			if !ok {
-				continue // its channel is closed after its last interval, in step with the others
+				continue // the worker has finished
 			}
 			got++
 			merged.merge(iv)
@@ -176,12 +177,12 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 		if got == 0 {
 			break
 		}
-		out.take(r, merged)
+		out.add(r, merged)
 		if merged.measured {
 			seen.show(r.opts.Duration.Seconds(), out.measured[len(out.measured)-1])
 		}
 		if log != nil && logErr == nil {
-			logErr = log.write(r, merged) // the load goes on; the caller learns of it at the end
+			logErr = log.write(r, merged) // reported after the run
 		}
 	}
 	seen.end()
@@ -189,7 +190,7 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 		if w.err != nil {
 			return nil, w.err
 		}
-		out.lastAnswerNs = max(out.lastAnswerNs, w.lastAnswerNs)
+		out.lastResponseNs = max(out.lastResponseNs, w.lastResponseNs)
 	}
 	if logErr != nil {
 		return nil, fmt.Errorf("histogram log: %w", logErr)
@@ -201,8 +202,8 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	return out, nil
 }
 
-// take folds one interval, which is over for all workers.
-func (o *outcome) take(r *run, iv *interval) {
+// add accumulates an interval merged from all workers.
+func (o *outcome) add(r *run, iv *interval) {
 	o.ackedTotal += iv.acked
 	switch {
 	case iv.measured:
@@ -214,13 +215,13 @@ func (o *outcome) take(r *run, iv *interval) {
 		o.whole.add(iv)
 	case iv.startNs < r.warmNs:
 		o.warmup.add(iv)
-	default: // the drain: its latencies belong to measured messages, its acknowledgements are too late for the rate
+	default: // the drain counts for latencies but not for the rate
 		o.whole.add(iv)
 	}
 }
 
 func pointOf(r *run, iv *interval) SeriesPoint {
-	h := iv.chief()
+	h := iv.primary()
 	p := SeriesPoint{
 		Second: float64(iv.startNs-r.warmNs) / 1e9, Length: float64(iv.endNs-iv.startNs) / 1e9,
 		Acked: iv.acked, Received: iv.received, Offered: iv.offered, Skipped: iv.skipped,
@@ -235,7 +236,7 @@ func pointOf(r *run, iv *interval) SeriesPoint {
 	return p
 }
 
-// startWorkers builds and connects the workers; none runs yet.
+// startWorkers creates and connects the workers without running them.
 func (r *run) startWorkers() ([]*worker, error) {
 	o := &r.opts
 	threads := min(o.Threads, o.Connections+r.pullConnections())
@@ -244,7 +245,7 @@ func (r *run) startWorkers() ([]*worker, error) {
 	var workers []*worker
 	fail := func(err error) ([]*worker, error) {
 		for _, w := range workers {
-			w.hangUpAll()
+			w.disconnectAll()
 		}
 		return nil, err
 	}
@@ -268,11 +269,11 @@ func (r *run) startWorkers() ([]*worker, error) {
 	return workers, nil
 }
 
-// localHost is the address from which this machine talks to remote, for the ids of messages. Ids are made in the IPv4 form,
-// as by a client that was told to; of an IPv6 address the low bytes tell machines apart.
+// localHost returns the local address used to reach remote, for message ids. Ids always use the
+// IPv4 form, so an IPv6 address is reduced to its low bytes.
 func localHost(remote netip.AddrPort) message.Host {
 	ap := remote
-	if probe, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(remote)); err == nil { // sends nothing: only asks for the way
+	if probe, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(remote)); err == nil { // only a route lookup
 		ap = probe.LocalAddr().(*net.UDPAddr).AddrPort()
 		_ = probe.Close()
 	}
@@ -284,7 +285,8 @@ func localHost(remote netip.AddrPort) message.Host {
 	return message.HostOf(netip.AddrPortFrom(addr, ap.Port()))
 }
 
-// histogramLog writes interval histograms in the HdrHistogram log format, which the usual plotters read.
+// histogramLog writes interval histograms in the HdrHistogram log format, which the usual plotters
+// read.
 type histogramLog struct {
 	w *hdr.HistogramLogWriter
 }
@@ -306,18 +308,18 @@ func (l *histogramLog) begin(startMs int64, comment string) error {
 	return l.w.OutputLegend()
 }
 
-// write logs the measured intervals and the drain. Without a tag stands what matters most in such a run, as in the series; response and
-// service times follow with a tag where they are not that.
+// write logs an interval after the warm-up. The primary histogram is untagged; response and service
+// times, if different, follow with tags.
 func (l *histogramLog) write(r *run, iv *interval) error {
 	if iv.startNs < r.warmNs {
 		return nil
 	}
-	chief := iv.chief()
+	primary := iv.primary()
 	for _, part := range []struct {
 		tag string
 		h   *hdr.Histogram
-	}{{"", chief}, {"response", iv.response}, {"service", iv.service}} {
-		if part.h == nil || part.h.TotalCount() == 0 || part.h == chief && part.tag != "" {
+	}{{"", primary}, {"response", iv.response}, {"service", iv.service}} {
+		if part.h == nil || part.h.TotalCount() == 0 || part.h == primary && part.tag != "" {
 			continue
 		}
 		part.h.SetStartTimeMs(r.epochMs(iv.startNs))

@@ -5,30 +5,30 @@ import (
 	"math/rand/v2"
 )
 
-// schedule is the arrival plan of one worker in an open loop: intended send times, evenly spaced or at random, and the queue of
-// arrivals that were admitted but could not be composed yet. Memory is bounded by the queue's fixed capacity: an arrival
-// that finds as many requests unfinished as may be is skipped and counted, the ones before it keep their places.
+// schedule generates a worker's open-loop arrivals and queues them until they can be sent. The
+// queue has a fixed capacity. At the in-flight limit, new arrivals are skipped and counted.
 type schedule struct {
 	firstNs   int64      // intended time of arrival 0
 	gapNs     float64    // between two arrivals
-	next      int64      // number of the next arrival, of a fixed grid
+	next      int64      // index of the next arrival
 	nextAt    int64      // its intended time
-	random    *rand.Rand // nil = a fixed grid
-	atNs      float64    // nextAt, with what is below a nanosecond
+	random    *rand.Rand // nil for even spacing
+	atNs      float64    // nextAt without rounding
 	endNs     int64      // no arrival at or after this time
 	queue     []int64    // ring of intended times
 	head, len int
 }
 
-// newSchedule plans rate messages a second from startNs on. phase, 0 to 1, shifts the grid by a part of the gap, so that
-// several workers do not fire together. capacity bounds the queue.
+// newSchedule schedules rate evenly spaced arrivals per second. phase, from 0 to 1, offsets them by
+// a fraction of the gap so that workers do not send simultaneously.
 func newSchedule(startNs, endNs int64, rate, phase float64, capacity int) *schedule {
 	gap := 1e9 / rate
 	first := startNs + int64(gap*phase)
 	return &schedule{firstNs: first, nextAt: first, gapNs: gap, endNs: endNs, queue: make([]int64, capacity)}
 }
 
-// newPoisson plans rate messages a second on average, with exponentially distributed gaps: what many independent clients do together.
+// newPoisson is like newSchedule, with exponentially distributed gaps that model many independent
+// clients.
 func newPoisson(startNs, endNs int64, rate float64, seed uint64, capacity int) *schedule {
 	s := newSchedule(startNs, endNs, rate, 0, capacity)
 	s.random, s.atNs = rand.New(rand.NewPCG(seed, uint64(startNs))), float64(startNs)
@@ -36,7 +36,7 @@ func newPoisson(startNs, endNs int64, rate float64, seed uint64, capacity int) *
 	return s
 }
 
-// advance goes on to the next arrival.
+// advance moves to the next arrival.
 func (s *schedule) advance() {
 	s.next++
 	if s.random == nil {
@@ -47,7 +47,7 @@ func (s *schedule) advance() {
 	s.nextAt = int64(s.atNs)
 }
 
-// nextNs is the intended time of the next arrival, math.MaxInt64 when there is none any more.
+// nextNs returns the time of the next arrival, or math.MaxInt64 after the last.
 func (s *schedule) nextNs() int64 {
 	if s.nextAt < s.endNs {
 		return s.nextAt
@@ -55,12 +55,12 @@ func (s *schedule) nextNs() int64 {
 	return math.MaxInt64
 }
 
-// admit takes all arrivals up to and including dueNs, which is not later than nowNs. unanswered is how many requests are on
-// the wire, max how many unfinished ones there may be. It returns how many arrivals were due and how many of them were skipped;
-// how late each was noticed goes into seen.
+// admit queues the arrivals due by dueNs <= nowNs, skipping those that would take pending plus
+// queued requests above max. It records the generator's lag in seen and returns the numbers due and
+// skipped.
 //
 // hot: 0 allocs
-func (s *schedule) admit(dueNs, nowNs int64, unanswered, max int, seen *interval) (due, skipped int) {
+func (s *schedule) admit(dueNs, nowNs int64, pending, max int, seen *interval) (due, skipped int) {
 	for {
 		t := s.nextAt
 		if t > dueNs || t >= s.endNs {
@@ -69,7 +69,7 @@ func (s *schedule) admit(dueNs, nowNs int64, unanswered, max int, seen *interval
 		seen.record(seen.lag, nowNs-t)
 		s.advance()
 		due++
-		if unanswered+s.len >= max || s.len == len(s.queue) {
+		if pending+s.len >= max || s.len == len(s.queue) {
 			skipped++
 			continue
 		}

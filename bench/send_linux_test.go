@@ -20,7 +20,7 @@ import (
 	"peregrine/wire"
 )
 
-// shortLoad is a load that a test can afford.
+// shortLoad returns a brief closed-loop workload for f.
 func shortLoad(f *fakeBroker) Options {
 	o := DefaultOptions()
 	o.Addr, o.Warmup, o.Duration = f.addr(), 50*time.Millisecond, 300*time.Millisecond
@@ -49,13 +49,14 @@ func TestClosedLoopCountsExactlyWhatTheBrokerStored(t *testing.T) {
 				if len(rep.Failures) > 0 {
 					t.Fatal(rep.Failures)
 				}
-				if stored := f.messages.Load(); rep.Dispatch.Acknowledged != stored || rep.Dispatch.Grown != int64(stored) || !rep.Dispatch.InTime {
+				if stored := f.messages.Load(); rep.Dispatch.Acknowledged != stored || rep.Dispatch.Grown != int64(stored) ||
+					!rep.Dispatch.InTime {
 					t.Errorf("stored %d, dispatch %+v", stored, rep.Dispatch)
 				}
 				if rep.Acked == 0 || rep.Service.Count == 0 || rep.Response != nil {
 					t.Errorf("acked %d rate %v", rep.Acked, rep.Rate)
 				}
-				f.look(func() {
+				f.locked(func() {
 					if len(f.uniq) != int(f.messages.Load()) {
 						t.Errorf("%d distinct UNIQ_KEYs in %d messages", len(f.uniq), f.messages.Load())
 					}
@@ -65,7 +66,7 @@ func TestClosedLoopCountsExactlyWhatTheBrokerStored(t *testing.T) {
 				})
 				var page bytes.Buffer
 				rep.WriteText(&page)
-				for _, want := range []string{"closed loop", "V5_5_0", "flushDiskType=ASYNC_FLUSH", "dispatch: level"} {
+				for _, want := range []string{"closed loop", "V5_5_0", "flushDiskType=ASYNC_FLUSH", "dispatch: caught up"} {
 					if !strings.Contains(page.String(), want) {
 						t.Errorf("the report does not mention %q:\n%s", want, page.String())
 					}
@@ -75,7 +76,7 @@ func TestClosedLoopCountsExactlyWhatTheBrokerStored(t *testing.T) {
 	}
 }
 
-// loggedTimes adds up the intervals without a tag of a histogram log.
+// loggedTimes merges the untagged intervals of a histogram log.
 func loggedTimes(t *testing.T, file string) (all *hdr.Histogram, intervals int) {
 	t.Helper()
 	log, err := os.Open(file)
@@ -100,17 +101,18 @@ func loggedTimes(t *testing.T, file string) (all *hdr.Histogram, intervals int) 
 	}
 }
 
-// Case B01: the broker stands still for a second. Every message that the schedule wanted sent in that second is a slow
-// sample, by as much as was left of the second; nothing is left out because the generator was waiting.
+// The broker stalls for a second. Every message scheduled in that second must be recorded with the
+// remainder of the stall as its latency.
 func TestStallIsSeenByEveryMessageItDelays(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	o := shortLoad(f)
-	o.Rate, o.Warmup, o.Duration, o.HistogramFile = 1000, 200*time.Millisecond, 2500*time.Millisecond, filepath.Join(t.TempDir(), "b01.hlog")
+	o.Rate, o.Warmup, o.Duration, o.HistogramFile = 1000, 200*time.Millisecond, 2500*time.Millisecond,
+		filepath.Join(t.TempDir(), "stall.hlog")
 	frozen := make(chan struct{})
 	go func() {
 		defer close(frozen)
 		for f.sends.Load() < 700 {
-			time.Sleep(time.Millisecond) // until half a second of the measured part is over
+			time.Sleep(time.Millisecond) // until 500 ms into the measurement
 		}
 		f.frozen.Lock()
 		time.Sleep(time.Second) // the stall itself
@@ -128,7 +130,8 @@ func TestStallIsSeenByEveryMessageItDelays(t *testing.T) {
 	if all.TotalCount() != rep.Response.Count || intervals < 3 {
 		t.Errorf("the histogram log has %d samples in %d intervals, the report %d", all.TotalCount(), intervals, rep.Response.Count)
 	}
-	// 1,000 messages fall into the stall, 100 of them into each tenth of it; lower bounds only, a busy machine adds slow ones.
+	// Each 100 ms of the stall covers 100 messages. Check only lower bounds, since a busy machine
+	// adds slow samples.
 	for tenth := range int64(9) {
 		n := int64(0)
 		for _, b := range all.Distribution() {
@@ -145,8 +148,8 @@ func TestStallIsSeenByEveryMessageItDelays(t *testing.T) {
 	}
 }
 
-// Case B03: ten times more is offered than the broker can take.
-func TestOverloadIsBoundedAndSaidSo(t *testing.T) {
+// The offered rate is ten times the broker's capacity.
+func TestOverloadIsBoundedAndReported(t *testing.T) {
 	const perSecond = 2000
 	var tokens atomic.Int64
 	f := startFakeBroker(t, func(f *fakeBroker) {
@@ -188,10 +191,9 @@ func TestOverloadIsBoundedAndSaidSo(t *testing.T) {
 	}
 }
 
-// Case B10: errors are counted by code and are no part of the rate.
 func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.answer = func(n uint64) (wire.ResponseCode, string) {
+		f.respond = func(n uint64) (wire.ResponseCode, string) {
 			switch {
 			case n%10 == 0:
 				return wire.ResponseSystemBusy, "[REJECTREQUEST]too busy"
@@ -209,7 +211,8 @@ func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
 		counts[e.Name+" "+e.Remark] = e.Count
 	}
 	n := f.sends.Load()
-	if counts["2 SYSTEM_BUSY [REJECTREQUEST]too busy"] != n/10 || counts["14 SERVICE_NOT_AVAILABLE disk full"] != (n+5)/10 || len(counts) != 2 {
+	if counts["2 SYSTEM_BUSY [REJECTREQUEST]too busy"] != n/10 || counts["14 SERVICE_NOT_AVAILABLE disk full"] != (n+5)/10 ||
+		len(counts) != 2 {
 		t.Errorf("%d sends, errors %v", n, counts)
 	}
 	if rep.Dispatch.Acknowledged != f.messages.Load() {
@@ -220,7 +223,7 @@ func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
 	}
 }
 
-func TestLostConnectionsAreErrorsAndComeBack(t *testing.T) {
+func TestLostConnectionsAreCountedAndReopened(t *testing.T) {
 	for _, rate := range []float64{0, 5000} {
 		t.Run(fmt.Sprintf("rate %v", rate), func(t *testing.T) {
 			var f *fakeBroker
@@ -228,7 +231,7 @@ func TestLostConnectionsAreErrorsAndComeBack(t *testing.T) {
 			f = startFakeBroker(t, func(f *fakeBroker) {
 				f.before = func(n uint64) {
 					if n == 200 && hung.CompareAndSwap(false, true) {
-						f.hangUp()
+						f.disconnect()
 					}
 				}
 			})
@@ -249,17 +252,17 @@ func TestLostConnectionsAreErrorsAndComeBack(t *testing.T) {
 				t.Errorf("%d lost, failures %v", lost, rep.Failures)
 			}
 			if rep.Acked < 400 {
-				t.Errorf("acked %d: the load did not go on", rep.Acked)
+				t.Errorf("acked %d: sending did not resume", rep.Acked)
 			}
 		})
 	}
 }
 
-func TestRateDoesNotCountWhileDispatchIsBehind(t *testing.T) {
+func TestDispatchLagFailsRun(t *testing.T) {
 	var begun atomic.Int64
 	f := startFakeBroker(t, func(f *fakeBroker) {
 		f.hideFor = func() bool {
-			if begun.Load() == 0 { // the look before the load
+			if begun.Load() == 0 { // the query before the run
 				return false
 			}
 			return time.Now().UnixNano() < begun.Load()+int64(2*time.Second)
@@ -269,7 +272,7 @@ func TestRateDoesNotCountWhileDispatchIsBehind(t *testing.T) {
 	o := shortLoad(f)
 	o.CheckDispatch = true
 	rep := send(t, o)
-	if !rep.Dispatch.Level || rep.Dispatch.InTime || rep.Dispatch.AfterSeconds < 1 {
+	if !rep.Dispatch.CaughtUp || rep.Dispatch.InTime || rep.Dispatch.AfterSeconds < 1 {
 		t.Errorf("%+v", rep.Dispatch)
 	}
 	if !strings.Contains(strings.Join(rep.Failures, "\n"), "does not count") {
@@ -282,14 +285,14 @@ func TestForeignTopicsAreNeverChanged(t *testing.T) {
 	o := shortLoad(f)
 	o.Topic = "Orders"
 	send(t, o)
-	f.look(func() {
+	f.locked(func() {
 		if len(f.created) != 0 {
 			t.Errorf("created %v", f.created)
 		}
 	})
 	o.Topic = DefaultTopic + "Mine"
 	send(t, o)
-	f.look(func() {
+	f.locked(func() {
 		if len(f.created) != 1 || f.created[0].WriteQueueNums != int32(o.Queues) || f.created[0].Topic != o.Topic {
 			t.Errorf("created %+v", f.created)
 		}
@@ -300,14 +303,14 @@ func TestForeignTopicsAreNeverChanged(t *testing.T) {
 	if _, err := Run(context.Background(), o, &notes); err != nil {
 		t.Fatal(err)
 	}
-	g.look(func() {
+	g.locked(func() {
 		if len(g.created) != 0 || len(g.queues) != 3 || !strings.Contains(notes.String(), "3 queues") {
 			t.Errorf("created %v, %d queues used, notes %q", g.created, len(g.queues), notes.String())
 		}
 	})
 }
 
-func TestNameServerTellsTheBrokers(t *testing.T) {
+func TestBrokersAreFoundThroughNameServer(t *testing.T) {
 	broker := startFakeBroker(t, nil)
 	for name, keys := range map[string]string{"standard JSON": `{"0":"%s","1":"192.0.2.9:1"}`, "bare keys": `{0:"%s",1:"192.0.2.9:1"}`} {
 		t.Run(name, func(t *testing.T) {
@@ -331,7 +334,7 @@ func TestNameServerTellsTheBrokers(t *testing.T) {
 	}
 }
 
-func TestInterruptReportsWhatThereIs(t *testing.T) {
+func TestInterruptReportsPartialResult(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	o := shortLoad(f)
 	o.Warmup, o.Duration = 0, time.Hour
@@ -351,8 +354,8 @@ func TestInterruptReportsWhatThereIs(t *testing.T) {
 	}
 }
 
-// A broker that is gone ends a sweep as an interrupt does: what was measured before is reported, and not as a result.
-func TestWhatEndsEarlyReportsWhatThereIs(t *testing.T) {
+// If the broker disappears, the completed runs are reported and marked as incomplete.
+func TestBrokerLossReportsCompletedRuns(t *testing.T) {
 	load := []string{"--warmup", "0s", "--duration", "200ms", "--json"}
 	for _, args := range [][]string{{"sweep", "--from", "100", "--p99", "10s"}, {"compare", "--rounds", "50", "--rate", "100"}} {
 		for again := true; again; {
@@ -374,11 +377,11 @@ func TestWhatEndsEarlyReportsWhatThereIs(t *testing.T) {
 			if err == nil {
 				err = json.Unmarshal(text, &doc)
 			}
-			if err != nil || code != exitBad {
+			if err != nil || code != exitFailed {
 				t.Fatalf("%s: exit %d, %v\n%s", args[0], code, err, notes)
 			}
 			if again = len(doc.Points) == 1 && !doc.Points[0].Good; again {
-				continue // a busy machine: with its first rate not kept the sweep was over before the broker was gone
+				continue // on a busy machine the first rate can fail and end the sweep too soon
 			}
 			if len(doc.Points) > 0 && (len(doc.Conditions.Brokers) != 1 || doc.Conditions.Machine.LogicalCores == 0) {
 				t.Errorf("a sweep without its conditions: %s", text)
@@ -390,7 +393,7 @@ func TestWhatEndsEarlyReportsWhatThereIs(t *testing.T) {
 	}
 }
 
-// notesUntil does something when so many lines were written: that many loads are over.
+// notesUntil calls then once the given number of runs has been reported.
 type notesUntil struct {
 	bytes.Buffer
 	lines int
@@ -415,7 +418,8 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 		code := Main(args, &stdout, &stderr)
 		return code, stdout.String(), stderr.String()
 	}
-	code, out, errs := run("send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--rate", "2000", "--encoding", "binary", "--json", file, "--hdr", filepath.Join(dir, "out.hlog"))
+	code, out, errs := run("send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--rate", "2000",
+		"--encoding", "binary", "--json", file, "--hdr", filepath.Join(dir, "out.hlog"))
 	if !strings.Contains(out, "open loop") || !strings.Contains(out, "p99.9") {
 		t.Fatalf("exit %d\n%s%s", code, out, errs)
 	}
@@ -427,20 +431,23 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	if err := json.Unmarshal(text, &rep); err != nil {
 		t.Fatal(err)
 	}
-	// On a busy machine these 200 ms may miss their rate, or the generator be late, which is a failure of the run, not of the command.
-	if bad := besidesRate(&rep); len(bad) > 0 || (code == exitGood) != (len(rep.Failures) == 0) {
+	// On a busy machine the run may miss its rate or report generator lag.
+	if bad := besidesRate(&rep); len(bad) > 0 || (code == exitOK) != (len(rep.Failures) == 0) {
 		t.Errorf("exit %d: %q", code, rep.Failures)
 	}
-	if rep.Acked != 400 || rep.Response.Count != 400 || rep.Conditions.Mode != "open loop" || rep.Conditions.Machine.CPU == "" || len(rep.Series) == 0 {
+	if rep.Acked != 400 || rep.Response.Count != 400 || rep.Conditions.Mode != "open loop" || rep.Conditions.Machine.CPU == "" ||
+		len(rep.Series) == 0 {
 		t.Errorf("%+v", rep)
 	}
-	if code, out, errs = run("send", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s"); code != exitGood || !strings.Contains(out, "closed loop") {
+	if code, out, errs = run("send", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s"); code != exitOK ||
+		!strings.Contains(out, "closed loop") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
-	refusing := startFakeBroker(t, func(f *fakeBroker) {
-		f.answer = func(uint64) (wire.ResponseCode, string) { return wire.ResponseMessageIllegal, "no" }
+	rejecting := startFakeBroker(t, func(f *fakeBroker) {
+		f.respond = func(uint64) (wire.ResponseCode, string) { return wire.ResponseMessageIllegal, "no" }
 	})
-	if code, out, _ = run("send", "--addr", refusing.addr(), "--duration", "100ms", "--warmup", "0s"); code != exitBad || !strings.Contains(out, "FAILED") {
+	if code, out, _ = run("send", "--addr", rejecting.addr(), "--duration", "100ms", "--warmup", "0s"); code != exitFailed ||
+		!strings.Contains(out, "FAILED") {
 		t.Errorf("exit %d with errors only\n%s", code, out)
 	}
 
@@ -448,12 +455,14 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	nobody := ln.Addr().String()
+	closedAddr := ln.Addr().String()
 	ln.Close()
-	if code, _, errs = run("send", "--addr", nobody); code != exitBad || strings.Count(errs, "\n") != 1 || !strings.Contains(errs, "refused") {
+	if code, _, errs = run("send", "--addr", closedAddr); code != exitFailed || strings.Count(errs, "\n") != 1 ||
+		!strings.Contains(errs, "refused") {
 		t.Errorf("exit %d, %q", code, errs)
 	}
-	for _, args := range [][]string{{}, {"nonsense"}, {"send", "--nonsense"}, {"send", "extra"}, {"send", "--size", "0"}, {"send", "--encoding", "xml"}, {"send", "--rate", "-1"},
+	for _, args := range [][]string{{}, {"nonsense"}, {"send", "--nonsense"}, {"send", "extra"}, {"send", "--size", "0"},
+		{"send", "--encoding", "xml"}, {"send", "--rate", "-1"},
 		{"send", "--connections", "100000"}, {"e2e", "--connections", "0"}, {"mixed", "--connections", "0"},
 		{"send", "--batch", "4096", "--size", "4096"}, {"longpoll", "--rounds", "0"}, {"ceiling", "--loops", "0"}} {
 		if code, _, errs = run(args...); code != exitUsage || errs == "" {
@@ -461,7 +470,7 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 		}
 	}
 	for _, args := range [][]string{{"help"}, {"send", "--help"}, {"longpoll", "--help"}} {
-		if code, out, _ = run(args...); code != exitGood || out == "" {
+		if code, out, _ = run(args...); code != exitOK || out == "" {
 			t.Errorf("%v: exit %d", args, code)
 		}
 	}
@@ -471,26 +480,28 @@ func TestLongpollMeasuresEveryRound(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	var stdout, stderr bytes.Buffer
 	code := Main([]string{"longpoll", "--addr", f.addr(), "--rounds", "20", "--pause", "5ms", "--limit", "10s"}, &stdout, &stderr)
-	if code != exitGood || !strings.Contains(stdout.String(), "20 rounds") || !strings.Contains(stdout.String(), "within the limit") {
+	if code != exitOK || !strings.Contains(stdout.String(), "20 rounds") || !strings.Contains(stdout.String(), "within the limit") {
 		t.Errorf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	stdout.Reset()
-	if code = Main([]string{"longpoll", "--addr", f.addr(), "--rounds", "3", "--pause", "1ms", "--limit", "1ns"}, &stdout, &stderr); code != exitBad {
+	if code = Main([]string{"longpoll", "--addr", f.addr(), "--rounds", "3", "--pause", "1ms", "--limit", "1ns"},
+		&stdout, &stderr); code != exitFailed {
 		t.Errorf("exit %d with every round late", code)
 	}
 }
 
-// A broker that knows no delays brings everything too early, and that is a failure.
-func TestDelaySeesWhatComesTooEarly(t *testing.T) {
+// The fake broker ignores delays, so every message is early.
+func TestDelayDetectsEarlyDelivery(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	var stdout, stderr bytes.Buffer
 	code := Main([]string{"delay", "--addr", f.addr(), "--delays", "1h", "--count", "5", "--spread", "5ms"}, &stdout, &stderr)
-	if code != exitBad || !strings.Contains(stdout.String(), "MISSED") {
+	if code != exitFailed || !strings.Contains(stdout.String(), "MISSED") {
 		t.Errorf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 }
 
-// startCeiling runs serve until stop, or the end of the test, and fails the test if serve does. It returns once the port is open.
+// startCeiling runs serve until stop, or the end of the test, and fails the test if serve does. It
+// returns once the port is open.
 func startCeiling(t *testing.T, serve func(ctx context.Context, addr string, ready func(string)) error) (addr string, stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -513,7 +524,7 @@ func startCeiling(t *testing.T, serve func(ctx context.Context, addr string, rea
 	return addr, stop
 }
 
-// End to end over sockets, generator and ceiling server together: what is allocated does not grow with the messages.
+// Covers the generator and the ceiling server over real sockets.
 func TestLoadAllocatesNothingPerMessage(t *testing.T) {
 	addr, _ := startCeiling(t, func(ctx context.Context, addr string, ready func(string)) error {
 		return serveCeiling(ctx, addr, 1, nil, ready)

@@ -1,22 +1,23 @@
 package bench
 
-// holesMax bounds what is remembered of one stream in one queue: so many messages may be overtaken at a time. Beyond, the oldest count as lost.
+// holesMax limits the missing numbers tracked per stream and queue. Further gaps count as lost.
 const holesMax = 1 << 16
 
-// sequence follows the messages of one stream through one queue, as one consumer group sees them. The zero value expects number 0.
+// sequence tracks the numbers that a group has received from one stream and queue. The zero value
+// expects 0 next.
 type sequence struct {
-	next  uint64              // behind the highest number seen
+	next  uint64              // highest number seen, plus 1
 	holes map[uint64]struct{} // below next, not seen yet
 
 	duplicates uint64
-	reordered  uint64 // came behind a higher number
-	given      uint64 // holes that were given up: more than holesMax were open
+	reordered  uint64 // arrived after a higher number
+	untracked  uint64 // gaps no longer tracked, counted as lost
 }
 
-// observe notes that number n arrived, and tells whether that is the first time.
+// observe records the arrival of n and reports whether it is new.
 func (s *sequence) observe(n uint64) (first bool) {
 	switch {
-	case n == s.next: // hot: the only case of a broker that keeps the order
+	case n == s.next: // hot: in-order delivery
 		s.next++
 		return true
 	case n > s.next:
@@ -25,7 +26,7 @@ func (s *sequence) observe(n uint64) (first bool) {
 		}
 		for ; s.next < n; s.next++ {
 			if len(s.holes) == holesMax {
-				s.given += n - s.next
+				s.untracked += n - s.next
 				s.next = n
 				break
 			}
@@ -43,22 +44,22 @@ func (s *sequence) observe(n uint64) (first bool) {
 	return true
 }
 
-// lost counts what of the numbers below sent has not arrived. unsure are numbers that the broker did not acknowledge: whether they were
-// stored nobody knows, so they are not missed.
-func (s *sequence) lost(sent uint64, unsure map[uint64]struct{}) (n uint64) {
+// lost counts the numbers below sent that have not arrived. It excludes those in unacked, which may
+// never have been stored.
+func (s *sequence) lost(sent uint64, unacked map[uint64]struct{}) (n uint64) {
 	missing := func(number uint64) {
-		if _, ok := unsure[number]; !ok {
+		if _, ok := unacked[number]; !ok {
 			n++
 		}
 	}
 	for number := range s.holes {
 		missing(number)
 	}
-	if len(unsure) == 0 && sent > s.next {
-		return n + s.given + sent - s.next
+	if len(unacked) == 0 && sent > s.next {
+		return n + s.untracked + sent - s.next
 	}
 	for number := s.next; number < sent; number++ {
 		missing(number)
 	}
-	return n + s.given
+	return n + s.untracked
 }

@@ -12,16 +12,16 @@ const (
 	mixWeightMax = 1000
 )
 
-// SizeMix is how many of the messages have which body size. It is the flag --size-mix: 128:70,1024:25,4096:5.
+// SizeMix is a weighted distribution of body sizes, written as 128:70,1024:25,4096:5.
 type SizeMix []SizeShare
 
-// SizeShare is one size of a mix; Weight messages of the sum of all weights have it.
+// SizeShare is a body size and its relative weight.
 type SizeShare struct {
 	Bytes  int `json:"bytes"`
 	Weight int `json:"weight"`
 }
 
-// String is the flag's text.
+// String implements pflag.Value.
 func (m *SizeMix) String() string {
 	parts := make([]string, 0, len(*m))
 	for _, s := range *m {
@@ -30,10 +30,10 @@ func (m *SizeMix) String() string {
 	return strings.Join(parts, ",")
 }
 
-// Type names the flag's value in the help.
+// Type implements pflag.Value.
 func (m *SizeMix) Type() string { return "bytes:weight,..." }
 
-// Set reads the flag's text.
+// Set implements pflag.Value.
 func (m *SizeMix) Set(text string) error {
 	*m = nil
 	for part := range strings.SplitSeq(text, ",") {
@@ -51,7 +51,7 @@ func (m *SizeMix) Set(text string) error {
 	return nil
 }
 
-// sizes are the mix, or the one size of all messages.
+// sizes returns SizeMix, or a mix that contains only Size.
 func (o *Options) sizes() SizeMix {
 	if len(o.SizeMix) > 0 {
 		return o.SizeMix
@@ -59,7 +59,7 @@ func (o *Options) sizes() SizeMix {
 	return SizeMix{{o.Size, 1}}
 }
 
-// bounds are the smallest and the largest size.
+// bounds returns the smallest and largest size.
 func (m SizeMix) bounds() (least, most int) {
 	least = m[0].Bytes
 	for _, s := range m {
@@ -68,7 +68,7 @@ func (m SizeMix) bounds() (least, most int) {
 	return least, most
 }
 
-// order is the sequence in which the sizes take turns: each as often as it weighs, spread evenly.
+// order returns one cycle of a smooth weighted round-robin over the indexes of m.
 func (m SizeMix) order() (order []uint8) {
 	sum := 0
 	for _, s := range m {
@@ -88,7 +88,8 @@ func (m SizeMix) order() (order []uint8) {
 	return order
 }
 
-// sizedFrames makes the requests of one worker for one broker, of each size in its turn. A batch is of one size.
+// sizedFrames cycles through the frame generators of a size mix. All messages of a batch have the
+// same size.
 type sizedFrames struct {
 	kinds []*frames
 	order []uint8
@@ -110,7 +111,7 @@ func newSizedFrames(o *Options, t *target, salt uint32) (*sizedFrames, error) {
 	return s, nil
 }
 
-// next are the frames of the next request.
+// next returns the generator for the next request.
 //
 // hot: 0 allocs
 func (s *sizedFrames) next() *frames {

@@ -10,15 +10,15 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 )
 
-// figure is a number that runs are compared by.
+// figure is a metric by which runs are compared.
 type figure struct {
 	name   string
 	value  func(*Report) (v float64, ok bool)
 	show   func(float64) string
-	higher bool // is better
+	higher bool // higher is better
 }
 
-// figures are those of all commands; a run has some of them.
+// figures returns all metrics. Not every run has each of them.
 func figures() []figure {
 	rate := func(v float64) string { return grouped(int64(v)) }
 	nanoseconds := func(v float64) string { return short(int64(v)) }
@@ -75,7 +75,7 @@ func figures() []figure {
 	return append(all, figure{"cores of the generator", func(r *Report) (float64, bool) { return r.GeneratorCores, true }, digits3, false})
 }
 
-// Spread is one figure over several runs.
+// Spread summarizes one metric over several runs.
 type Spread struct {
 	Name   string    `json:"name"`
 	Values []float64 `json:"values"` // in the order of the runs; times in nanoseconds
@@ -90,7 +90,7 @@ func spreadOf(name string, values []float64, show func(float64) string) Spread {
 	return Spread{Name: name, Values: values, Median: Median(values), Min: slices.Min(values), Max: slices.Max(values), show: show}
 }
 
-// Median is the one in the middle, or what is half-way between the two there; 0 of none. It leaves values as they are.
+// Median returns the median of values, or 0 if there are none. It does not modify values.
 func Median(values []float64) float64 {
 	if len(values) == 0 {
 		return 0
@@ -100,7 +100,7 @@ func Median(values []float64) float64 {
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2
 }
 
-// spreads are the figures that every one of the runs has.
+// spreads summarizes the metrics present in all reports.
 func spreads(reports []*Report) (all []Spread) {
 	for _, f := range figures() {
 		var values []float64
@@ -116,14 +116,14 @@ func spreads(reports []*Report) (all []Spread) {
 	return all
 }
 
-// runs are several runs of one load.
+// runs holds repeated runs of one workload.
 type runs struct {
 	Rounds []*Report `json:"rounds"`
 	Spread []Spread  `json:"spread"`
 }
 
 func (rs *runs) table() table.Writer {
-	t := newTable(fmt.Sprintf("%d runs", len(rs.Rounds)), "median", "least", "most")
+	t := newTable(fmt.Sprintf("%d runs", len(rs.Rounds)), "median", "min", "max")
 	for _, s := range rs.Spread {
 		t.AppendRow(table.Row{s.Name, s.show(s.Median), s.show(s.Min), s.show(s.Max)})
 	}
@@ -131,7 +131,7 @@ func (rs *runs) table() table.Writer {
 	return t
 }
 
-// failures of all rounds, each with its number.
+// failures returns the failures of all runs, prefixed with the run number.
 func (rs *runs) failures() (all []string) {
 	for i, r := range rs.Rounds {
 		for _, s := range r.Failures {
@@ -148,10 +148,11 @@ func (rs *runs) write(w io.Writer, markdown bool) {
 	}
 	rs.Rounds[0].writeConditions(w)
 	fmt.Fprintln(w, render(rs.table(), markdown))
-	objections(rs.Rounds[0].caveat(), warnings(rs.Rounds), rs.failures()).write(w)
+	problems(rs.Rounds[0].caveat(), warnings(rs.Rounds), rs.failures()).write(w)
 }
 
-// warnings are those of several runs, of each kind the first: they differ in numbers.
+// warnings merges the reports' warnings, dropping those that differ only from their first number
+// on.
 func warnings(reports []*Report) (all []string) {
 	seen := map[string]bool{}
 	for _, r := range reports {

@@ -5,21 +5,22 @@ import (
 	"hash/crc32"
 )
 
-// stampBytes is what the begin of every body says about it; a shorter body carries nothing, and cannot be verified.
+// stampBytes is the size of the stamp at the start of each body. Shorter bodies cannot be verified.
 //
-//	CRC-32C of all that follows in the body  4
-//	stampMagic                               4
-//	run                                      4   tells the messages of this run from those of others
-//	stream                                   4   the connection that sent it; see run.streamOf
-//	sequence                                 8   counts a stream's messages to one queue, from 0
-//	intended                                 8   ns on the run's clock: when the schedule wanted it sent
+//	size  field
+//	4     CRC-32C of the rest of the body
+//	4     stampMagic
+//	4     run id
+//	4     stream; see run.streamOf
+//	8     sequence number within the stream and queue, from 0
+//	8     intended send time, in ns on the run's clock
 const stampBytes = 32
 
 const stampMagic = 0x50674231
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// stamp is the place of a message in what was sent.
+// stamp identifies a generated message.
 type stamp struct {
 	run        uint32
 	stream     uint32
@@ -27,7 +28,7 @@ type stamp struct {
 	intendedNs int64
 }
 
-// put writes the stamp over the begin of body, which has at least stampBytes.
+// put writes the stamp at the start of body, which must hold stampBytes.
 //
 // hot: 0 allocs
 func (s stamp) put(body []byte) {
@@ -40,8 +41,8 @@ func (s stamp) put(body []byte) {
 	be.PutUint32(body, crc32.Checksum(body[4:], castagnoli))
 }
 
-// stampOf reads the stamp of a body. stamped is false when it has none (another program sent it), good is false when it has one and a byte of
-// the body is not what was sent.
+// stampOf parses the stamp of body. stamped reports whether there is one, and good whether its
+// checksum matches.
 //
 // hot: 0 allocs
 func stampOf(body []byte) (s stamp, stamped, good bool) {
@@ -49,6 +50,7 @@ func stampOf(body []byte) (s stamp, stamped, good bool) {
 	if len(body) < stampBytes || be.Uint32(body[4:]) != stampMagic {
 		return stamp{}, false, false
 	}
-	s = stamp{run: be.Uint32(body[8:]), stream: be.Uint32(body[12:]), sequence: be.Uint64(body[16:]), intendedNs: int64(be.Uint64(body[24:]))}
+	s = stamp{run: be.Uint32(body[8:]), stream: be.Uint32(body[12:]), sequence: be.Uint64(body[16:]),
+		intendedNs: int64(be.Uint64(body[24:]))}
 	return s, true, be.Uint32(body) == crc32.Checksum(body[4:], castagnoli)
 }

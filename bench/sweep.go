@@ -15,37 +15,37 @@ import (
 const (
 	sweepPointsMax = 40
 	sweepFactorMax = 100
-	sweepHoldsMax  = 8    // confirmations that are tried, each at a lower rate
-	sweepPrecision = 1.05 // the search ends when good and bad rates are so near
-	sweepHoldStep  = 0.8  // from a rate that did not hold to the next one
+	sweepHoldsMax  = 8    // confirmation attempts, at decreasing rates
+	sweepPrecision = 1.05 // ratio of failing to passing rate at which the search stops
+	sweepHoldStep  = 0.8  // rate multiplier after a failed confirmation
 )
 
-// sweep is rate against latency, and the largest rate that keeps a promise.
+// sweep measures latency by rate and finds the largest rate within a latency limit.
 type sweep struct {
-	Conditions *Conditions `json:"conditions"` // of the first load; the others differ in their rates
+	Conditions *Conditions `json:"conditions"` // of the first step; only the rate varies
 
 	LimitNs   time.Duration `json:"limitNs"` // of the 99th percentile
 	Points    []SweepPoint  `json:"points"`  // by rate
-	Knee      float64       `json:"knee"`    // the rate behind which the time grows faster than the rate; 0 = none was seen
-	Largest   float64       `json:"largest"` // the largest rate that keeps the limit, confirmed; 0 = none
+	Knee      float64       `json:"knee"`    // see kneeOf; 0 if none
+	Largest   float64       `json:"largest"` // largest confirmed rate; 0 if none
 	Hold      *Report       `json:"hold,omitempty"`
-	HoldTimes []SweepPoint  `json:"holds,omitempty"` // every confirmation that was tried
-	Ended     string        `json:"ended,omitempty"` // why it ended early: an interrupt, a broker that is gone
+	HoldTimes []SweepPoint  `json:"holds,omitempty"` // all confirmation attempts
+	Ended     string        `json:"ended,omitempty"` // reason for ending early
 
 	first *Report
-	upTo  float64 // no higher rate was tried
+	upTo  float64 // upper bound of the search
 }
 
-// SweepPoint is one load of a sweep.
+// SweepPoint is one step of a sweep.
 type SweepPoint struct {
-	Rate    float64 `json:"rate"` // asked for
+	Rate    float64 `json:"rate"` // target rate
 	Reached float64 `json:"reached"`
 	P50Ns   int64   `json:"p50Ns"`
 	P99Ns   int64   `json:"p99Ns"`
 	P999Ns  int64   `json:"p99_9Ns"`
 	MaxNs   int64   `json:"maxNs"`
 	Good    bool    `json:"good"`          // reached its rate within the limit, without failures
-	Why     string  `json:"why,omitempty"` // it is not good
+	Why     string  `json:"why,omitempty"` // reason if not Good
 	Seconds float64 `json:"seconds"`
 }
 
@@ -60,11 +60,11 @@ confirm it with a longer run. --duration applies to each step. The default workl
 	}
 	fs := cmd.Flags()
 	options := m.bindFlags(fs, append([]string{"rate"}, singleLoadFlags...))
-	fs.Float64Var(&from, "from", from, "first rate, messages a second")
-	fs.Float64Var(&upTo, "up-to", upTo, "largest rate that is tried")
-	fs.Float64Var(&factor, "factor", factor, "from one rate to the next")
-	fs.DurationVar(&limit, "p99", limit, "the 99th percentile has to stay below this (of deliveries in e2e and mixed, else of responses)")
-	fs.DurationVar(&hold, "hold", hold, "length of the confirmation")
+	fs.Float64Var(&from, "from", from, "first rate, in messages per second")
+	fs.Float64Var(&upTo, "up-to", upTo, "highest rate to try")
+	fs.Float64Var(&factor, "factor", factor, "rate multiplier between steps")
+	fs.DurationVar(&limit, "p99", limit, "limit on p99 latency (delivery time for e2e and mixed, otherwise response time)")
+	fs.DurationVar(&hold, "hold", hold, "length of the confirmation run")
 	out.flags(fs)
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		o, err := options()
@@ -73,9 +73,9 @@ confirm it with a longer run. --duration applies to each step. The default workl
 		}
 		switch {
 		case !(upTo > 0 && upTo <= rateMax):
-			err = fmt.Errorf("--up-to %g: expected messages a second above 0, at most %d", upTo, rateMax)
+			err = fmt.Errorf("--up-to %g: expected a rate above 0 and at most %d", upTo, rateMax)
 		case !(from > 0 && from <= upTo):
-			err = fmt.Errorf("--from %g: expected messages a second above 0, at most --up-to %g", from, upTo)
+			err = fmt.Errorf("--from %g: expected a rate above 0 and at most --up-to %g", from, upTo)
 		case !(factor >= sweepPrecision && factor <= sweepFactorMax):
 			err = fmt.Errorf("--factor %g: expected %g to %d", factor, sweepPrecision, sweepFactorMax)
 		case limit <= 0:
@@ -92,7 +92,7 @@ confirm it with a longer run. --duration applies to each step. The default workl
 				return fmt.Errorf("nothing was measured: %w", err)
 			}
 			fmt.Fprintln(stderr, "peregrine bench sweep:", err)
-			s.Ended = err.Error() // minutes may have gone into the steps before: they are reported
+			s.Ended = err.Error() // still report the completed steps
 		}
 		if err := out.write(stdout, s.write, s, s.page); err != nil {
 			return err
@@ -104,7 +104,7 @@ confirm it with a longer run. --duration applies to each step. The default workl
 	})
 }
 
-// run tries rates upwards until one is not good, looks between the last two, and confirms.
+// run raises the rate until a step fails, bisects, and confirms the result with a longer run.
 func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, hold time.Duration, notes io.Writer) error {
 	try := func(rate float64, duration time.Duration) (SweepPoint, *Report, error) {
 		load := o
@@ -122,22 +122,24 @@ func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, 
 		if s.first == nil {
 			s.first, s.Conditions = rep, &rep.Conditions
 		}
-		p := s.judge(rate, rep)
-		fmt.Fprintf(notes, "%9s messages/s: p50 %s, p99 %s, p99.9 %s%s\n", grouped(int64(rate)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns), map[bool]string{false: "  " + p.Why}[p.Good])
+		p := s.evaluate(rate, rep)
+		fmt.Fprintf(notes, "%9s messages/s: p50 %s, p99 %s, p99.9 %s%s\n",
+			grouped(int64(rate)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns), map[bool]string{false: "  " + p.Why}[p.Good])
 		return p, rep, nil
 	}
 	defer func() {
 		slices.SortFunc(s.Points, func(a, b SweepPoint) int { return int(math.Copysign(1, a.Rate-b.Rate)) })
 		s.Knee = kneeOf(s.Points)
 	}()
-	// settle is a rate's point, that of the last try. Two of three tries have to speak against a rate: a pause of the machine is no limit of the broker.
-	settle := func(rate float64) (p SweepPoint, err error) {
+	// measure returns the last attempt at a rate. A rate fails only if two of three attempts do, so
+	// that one machine hiccup does not end the search.
+	measure := func(rate float64) (p SweepPoint, err error) {
 		for n := range 3 {
 			next, _, err := try(rate, o.Duration)
 			if err != nil {
 				return p, err
 			}
-			if p = next; p.Good == (n == 0) { // good at once, or bad again
+			if p = next; p.Good == (n == 0) { // passed the first attempt, or failed a second one
 				break
 			}
 		}
@@ -145,8 +147,8 @@ func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, 
 	}
 	good, bad := 0.0, 0.0
 	for rate := from; len(s.Points) < sweepPointsMax; {
-		p, err := settle(rate)
-		if p.Rate > 0 { // also where a later try was cut short
+		p, err := measure(rate)
+		if p.Rate > 0 { // even if a retry was interrupted
 			s.Points = append(s.Points, p)
 		}
 		if err != nil {
@@ -159,7 +161,7 @@ func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, 
 		}
 		switch {
 		case bad == 0 && rate >= upTo, bad > 0 && good == 0:
-			rate = 0 // the highest is good, or not even the lowest
+			rate = 0 // the highest rate passed, or the lowest failed
 		case bad == 0:
 			rate = min(rate*factor, upTo)
 		case bad/good <= sweepPrecision:
@@ -184,10 +186,10 @@ func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, 
 	return nil
 }
 
-func (s *sweep) judge(rate float64, rep *Report) SweepPoint {
+func (s *sweep) evaluate(rate float64, rep *Report) SweepPoint {
 	l, what := rep.MainLatency()
 	p := SweepPoint{Rate: rate, Reached: rep.Rate, P50Ns: l.P50Ns, P99Ns: l.P99Ns, P999Ns: l.P999Ns, MaxNs: l.MaxNs, Seconds: rep.Seconds}
-	// A generator that is late makes times longer, never shorter: those that keep the limit all the same count.
+	// Generator lag only increases latencies, so a step within the limit still passes.
 	lateOnly := rep.late && len(rep.Failures) == 1 && l.P99Ns <= int64(s.LimitNs)
 	switch {
 	case len(rep.Failures) > 0 && !lateOnly:
@@ -200,8 +202,9 @@ func (s *sweep) judge(rate float64, rep *Report) SweepPoint {
 	return p
 }
 
-// kneeOf finds the rate that lies farthest below the line from the first point to the last one, both axes scaled to 1 and the 99th percentile taken by
-// its logarithm: up to there more load costs little. Points by rate; 0 where none stands out.
+// kneeOf returns the rate after which latency rises steeply, or 0 if there is no clear one. It
+// picks the point farthest below the chord of log(p99) over rate, with both axes normalized. points
+// must be sorted by rate.
 func kneeOf(points []SweepPoint) (rate float64) {
 	if len(points) < 3 {
 		return 0
@@ -229,12 +232,13 @@ func (s *sweep) table() table.Writer {
 		if !p.Good {
 			word = p.Why
 		}
-		t.AppendRow(table.Row{grouped(int64(p.Rate)), grouped(int64(p.Reached)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns), short(p.MaxNs), digits3(p.Seconds), word})
+		t.AppendRow(table.Row{grouped(int64(p.Rate)), grouped(int64(p.Reached)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns),
+			short(p.MaxNs), digits3(p.Seconds), word})
 	}
 	for _, p := range s.Points {
 		word := ""
 		if p.Rate == s.Knee {
-			word = "the knee"
+			word = "knee"
 		}
 		row(p, word)
 	}
@@ -245,34 +249,37 @@ func (s *sweep) table() table.Writer {
 	return t
 }
 
-func (s *sweep) verdict() string {
+func (s *sweep) summary() string {
 	if s.Ended != "" {
 		return "ended early (" + s.Ended + "), no rate is confirmed"
 	}
 	if s.Largest == 0 {
-		return fmt.Sprintf("no rate was seen to keep p99 below %v", s.LimitNs)
+		return fmt.Sprintf("no rate keeps p99 below %v", s.LimitNs)
 	}
 	if s.Largest == s.upTo {
-		return fmt.Sprintf("%s messages/s and perhaps more keep p99 below %v, confirmed over %.0f s; higher rates were not tried (--up-to)", grouped(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
+		return fmt.Sprintf("%s messages/s keeps p99 below %v, confirmed over %.0f s; higher rates were not tried (--up-to)",
+			grouped(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
 	}
-	return fmt.Sprintf("%s messages/s is the largest rate that keeps p99 below %v, confirmed over %.0f s", grouped(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
+	return fmt.Sprintf("%s messages/s is the largest rate that keeps p99 below %v, confirmed over %.0f s",
+		grouped(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
 }
 
 func (s *sweep) write(w io.Writer, markdown bool) {
 	s.first.writeConditions(w)
-	fmt.Fprintf(w, "\n%s\n\n- %s\n", render(s.table(), markdown), s.verdict())
+	fmt.Fprintf(w, "\n%s\n\n- %s\n", render(s.table(), markdown), s.summary())
 	if s.Knee > 0 {
-		fmt.Fprintf(w, "- up to %s messages/s more load costs little time\n", grouped(int64(s.Knee)))
+		fmt.Fprintf(w, "- latency rises steeply above %s messages/s\n", grouped(int64(s.Knee)))
 	}
-	objections("", s.first.Warnings, nil).write(w)
+	problems("", s.first.Warnings, nil).write(w)
 }
 
 func (s *sweep) page() *page {
 	p := newPage(s.first)
-	p.Title = "sweep: " + s.verdict()
+	p.Title = "sweep: " + s.summary()
 	p.add(s.table())
 	for _, x := range s.Points {
-		p.Points = append(p.Points, pagePoint{Rate: x.Rate, P50: float64(x.P50Ns) / 1e6, P99: float64(x.P99Ns) / 1e6, P999: float64(x.P999Ns) / 1e6})
+		p.Points = append(p.Points, pagePoint{Rate: x.Rate, P50: float64(x.P50Ns) / 1e6, P99: float64(x.P99Ns) / 1e6,
+			P999: float64(x.P999Ns) / 1e6})
 	}
 	if s.Hold != nil {
 		p.Headline = headline([]*Report{s.Hold})

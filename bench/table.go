@@ -11,7 +11,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// statements are lines of a report, without the marks of the list in which they stand.
+// statements holds the items of a bulleted list.
 type statements []string
 
 func (s *statements) add(format string, args ...any) { *s = append(*s, fmt.Sprintf(format, args...)) }
@@ -22,8 +22,8 @@ func (s statements) write(w io.Writer) {
 	}
 }
 
-// objections are what speaks against the numbers.
-func objections(caveat string, warnings, failures []string) (all statements) {
+// problems lists a report's caveat, warnings and failures.
+func problems(caveat string, warnings, failures []string) (all statements) {
 	if caveat != "" {
 		all.add("%s", caveat)
 	}
@@ -36,7 +36,7 @@ func objections(caveat string, warnings, failures []string) (all statements) {
 	return all
 }
 
-// WriteText prints the report for people: conditions, rate, latencies, errors, verdict.
+// WriteText writes the report as plain text.
 func (rep *Report) WriteText(w io.Writer) { rep.write(w, false) }
 
 func (rep *Report) write(w io.Writer, markdown bool) {
@@ -47,40 +47,44 @@ func (rep *Report) write(w io.Writer, markdown bool) {
 		fmt.Fprintf(w, "\n%s\n", render(t, markdown))
 	}
 	fmt.Fprintln(w)
-	objections(rep.caveat(), rep.Warnings, rep.Failures).write(w)
+	problems(rep.caveat(), rep.Warnings, rep.Failures).write(w)
 }
 
-// caveat is what the times of a closed loop leave out; empty for other loads.
+// caveat returns a note on coordinated omission for a closed loop, and "" otherwise.
 func (rep *Report) caveat() string {
 	if rep.Response != nil || rep.Conditions.Connections == 0 {
 		return ""
 	}
-	return "closed loop: a slow answer delays the next request, so stalls are under-represented; use --rate for response times"
+	return "closed loop: a slow response delays the next request, so stalls are under-represented; use --rate for response times"
 }
 
-// results are what came of the load.
+// results lists the rates and counts.
 func (rep *Report) results() (all statements) {
 	c := &rep.Conditions
 	if c.Connections > 0 {
 		all.add("rate: %s messages/s acknowledged, %.1f MB/s of bodies", grouped(int64(rep.Rate)), rep.BytesRate/1e6)
 	}
 	if got := rep.Consume; got != nil {
-		all.add("received: %s messages/s of %.0f B, %.1f MB/s, %s answers to pulls", grouped(int64(got.Rate)), got.BytesRate/max(got.Rate, 1), got.BytesRate/1e6, grouped(int64(got.Requests)))
+		all.add("received: %s messages/s of %.0f B, %.1f MB/s, %s pull responses",
+			grouped(int64(got.Rate)), got.BytesRate/max(got.Rate, 1), got.BytesRate/1e6, grouped(int64(got.Requests)))
 	}
 	if c.TargetRate > 0 {
-		all.add("messages: offered %s, skipped %s, sent %s, acknowledged %s", grouped(int64(rep.Offered)), grouped(int64(rep.Skipped)), grouped(int64(rep.Sent)), grouped(int64(rep.Acked)))
+		all.add("messages: offered %s, skipped %s, sent %s, acknowledged %s",
+			grouped(int64(rep.Offered)), grouped(int64(rep.Skipped)), grouped(int64(rep.Sent)), grouped(int64(rep.Acked)))
 	} else if c.Connections > 0 {
 		all.add("messages: sent %s, acknowledged %s", grouped(int64(rep.Sent)), grouped(int64(rep.Acked)))
 	}
 	if d := rep.Dispatch; d != nil {
-		state := "level"
-		if !d.Level {
-			state = "NOT level"
+		state := "caught up"
+		if !d.CaughtUp {
+			state = "NOT caught up"
 		}
-		all.add("dispatch: %s %.3f s after the last answer (%s of %s visible)", state, d.AfterSeconds, grouped(d.Grown), grouped(int64(d.Acknowledged)))
+		all.add("dispatch: %s %.3f s after the last response (%s of %s visible)",
+			state, d.AfterSeconds, grouped(d.Grown), grouped(int64(d.Acknowledged)))
 	}
 	if f := rep.Freeze; f != nil {
-		all.add("process %d stood still for %v: %s slow samples (above %v); a generator without coordinated omission sees about %s", f.Pid, f.Length, grouped(f.Slow),
+		all.add("process %d was suspended for %v: %s slow samples (above %v); about %s are expected without coordinated omission",
+			f.Pid, f.Length, grouped(f.Slow),
 			f.Length/freezeSlowPart, grouped(int64(f.Expected)))
 	}
 	if rep.Reconnects > 0 || rep.OutageMax > 0 {
@@ -89,13 +93,13 @@ func (rep *Report) results() (all statements) {
 	return all
 }
 
-// writeConditions prints what the load was and where it ran.
+// writeConditions describes the workload and its environment.
 func (rep *Report) writeConditions(w io.Writer) {
 	fmt.Fprintf(w, "%s\n\n", rep.Conditions.title())
 	rep.conditions().write(w)
 }
 
-// conditions are where and for how long the load ran.
+// conditions lists the brokers, machine, device and run length.
 func (rep *Report) conditions() (all statements) {
 	c := &rep.Conditions
 	for _, b := range c.Brokers {
@@ -103,14 +107,15 @@ func (rep *Report) conditions() (all statements) {
 	}
 	all.add("machine: %s; load %.2f", c.Machine, c.Machine.Load[0])
 	if p := c.Probe; p != nil {
-		all.add("device: %s (%s): a sync of 4 KiB takes p50 %s, p99 %s over written blocks, p50 %s, p99 %s over allocated ones; %.0f MB/s written in a row", p.Dir, p.FileSystem,
+		all.add("device: %s (%s): a 4 KiB sync takes p50 %s, p99 %s on written blocks and p50 %s, p99 %s on unwritten ones; "+
+			"sequential writes %.0f MB/s", p.Dir, p.FileSystem,
 			short(p.SyncWritten.P50Ns), short(p.SyncWritten.P99Ns), short(p.SyncFresh.P50Ns), short(p.SyncFresh.P99Ns), p.WriteRate/1e6)
 	}
-	all.add("run: topic %s, %.1f s after %.1f s of warm-up, generator on %d threads using %.2f cores", c.Topic, rep.Seconds, c.Warmup, c.Threads, rep.GeneratorCores)
+	all.add("run: topic %s, %.1f s after %.1f s of warm-up, generator on %d threads using %.2f cores",
+		c.Topic, rep.Seconds, c.Warmup, c.Threads, rep.GeneratorCores)
 	return all
 }
 
-// tables are what the report shows in rows and columns.
 func (rep *Report) tables() []table.Writer {
 	all := []table.Writer{rep.latencyTable()}
 	if rep.Consume != nil {
@@ -129,7 +134,7 @@ func render(t table.Writer, markdown bool) string {
 	return t.Render()
 }
 
-// String is a broker in one line.
+// String describes the broker in one line.
 func (b Broker) String() string {
 	parts := []string{b.Addr}
 	if b.Name != "" {
@@ -150,7 +155,7 @@ func (b Broker) String() string {
 	return strings.Join(parts, ", ")
 }
 
-// newTable is a table in the one style of all reports.
+// newTable returns a table in the style shared by all reports.
 func newTable(header ...any) table.Writer {
 	t := table.NewWriter()
 	style := table.StyleLight
@@ -161,16 +166,17 @@ func newTable(header ...any) table.Writer {
 }
 
 func (rep *Report) latencyTable() table.Writer {
-	t := newTable("time of a request", "count", "mean", "p50", "p90", "p99", "p99.9", "p99.99", "max")
+	t := newTable("latency", "count", "mean", "p50", "p90", "p99", "p99.9", "p99.99", "max")
 	row := func(name string, l *Latency) {
 		if l == nil {
 			return
 		}
-		t.AppendRow(table.Row{name, grouped(l.Count), short(int64(l.MeanNs)), short(l.P50Ns), short(l.P90Ns), short(l.P99Ns), short(l.P999Ns), short(l.P9999), short(l.MaxNs)})
+		t.AppendRow(table.Row{name, grouped(l.Count), short(int64(l.MeanNs)), short(l.P50Ns), short(l.P90Ns), short(l.P99Ns),
+			short(l.P999Ns), short(l.P9999), short(l.MaxNs)})
 	}
 	row("response (from the intended send time)", rep.Response)
 	if rep.Conditions.Connections > 0 {
-		row("service (from the real send time)", rep.Service)
+		row("service (from the actual send time)", rep.Service)
 	}
 	if got := rep.Consume; got != nil {
 		row("delivery (from the intended send time)", got.Delivery)
@@ -182,13 +188,14 @@ func (rep *Report) latencyTable() table.Writer {
 }
 
 func (c *ConsumeResult) table() table.Writer {
-	t := newTable("consumer group, warm-up included", "received", "lost", "twice", "out of order", "corrupt", "of others")
+	t := newTable("consumer group, warm-up included", "received", "lost", "duplicates", "out of order", "corrupt", "other producers")
 	for _, g := range c.Groups {
 		name := g.Name
-		if g.Behind {
-			name += " (was behind)"
+		if g.Lagging {
+			name += " (with backlog)"
 		}
-		t.AppendRow(table.Row{name, grouped(int64(g.Received)), grouped(int64(g.Lost)), grouped(int64(g.Duplicates)), grouped(int64(g.Reordered)), grouped(int64(g.Corrupt)), grouped(int64(g.Foreign))})
+		t.AppendRow(table.Row{name, grouped(int64(g.Received)), grouped(int64(g.Lost)), grouped(int64(g.Duplicates)),
+			grouped(int64(g.Reordered)), grouped(int64(g.Corrupt)), grouped(int64(g.Foreign))})
 	}
 	rightAlign(t, 2, 7)
 	return t
@@ -211,7 +218,7 @@ func rightAlign(t table.Writer, from, to int) {
 	t.SetColumnConfigs(configs)
 }
 
-// short is a time with three significant digits and its unit.
+// short formats a duration with three significant digits.
 func short(ns int64) string {
 	switch v := float64(ns); {
 	case v < 1e3:
@@ -235,7 +242,7 @@ func digits3(v float64) string {
 	return fmt.Sprintf("%.0f", v)
 }
 
-// grouped writes thousands apart: 1,234,567.
+// grouped formats n with thousands separators.
 func grouped(n int64) string {
 	s := fmt.Sprint(n)
 	start := 0

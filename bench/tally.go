@@ -2,14 +2,15 @@ package bench
 
 import "strconv"
 
-// Outcomes that no broker sends are counted under negative codes.
+// Client-side failures use negative codes.
 const (
-	codeConnectionLost = -1 // the connection ended before the answer came
-	codeUnanswered     = -2 // no answer until drainMax after the last send
+	codeConnectionLost = -1 // the connection closed before the response
+	codeNoResponse     = -2 // still pending at the end of the drain
 	codeOther          = -3 // the table of distinct codes is full
 )
 
-// tally counts errors by code in fixed space, and keeps the first remark of each code as an example.
+// tally counts errors by code in fixed space, and keeps the first remark of each code as an
+// example.
 type tally struct {
 	rows [errorCodesMax]tallyRow
 	n    int
@@ -50,12 +51,12 @@ func (t *tally) sum() (n uint64) {
 	return n
 }
 
-// codeName is what a report calls an outcome.
+// codeName returns the name of an error code. The names are keys in the JSON report.
 func codeName(code int32) string {
 	switch code {
 	case codeConnectionLost:
 		return "connection lost"
-	case codeUnanswered:
+	case codeNoResponse:
 		return "no answer"
 	case codeOther:
 		return "other codes"

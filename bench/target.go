@@ -13,21 +13,22 @@ import (
 	"peregrine/wire"
 )
 
-// templateTopic is the topic whose settings a broker copies when it creates a topic on its first message.
+// templateTopic is the topic whose settings a broker copies when it creates a topic on its first
+// message.
 const templateTopic = "TBW102"
 
-// target is one broker that takes part of the load.
+// target is a broker under test.
 type target struct {
-	addr       string // as asked for or as the name server says
+	addr       string // from --addr or the route
 	ap         netip.AddrPort
 	brokerName string
 	queues     int // queues 0 … queues-1 are sent to and pulled from
 
-	missing      bool    // it does not have the topic; the first message creates it
-	begins, ends []int64 // offsets of its queues before the load; set where somebody consumes
+	missing      bool    // the topic does not exist yet
+	begins, ends []int64 // queue offsets before the run; set only with consumers
 }
 
-// The request headers of the few questions.
+// Headers of the control requests.
 type (
 	routeHeader struct {
 		Topic    string `wire:"topic"`
@@ -50,12 +51,12 @@ type (
 		Topic   string `wire:"topic"`
 		QueueID int32  `wire:"queueId"`
 	}
-	offsetAnswer struct {
+	offsetResponse struct {
 		Offset int64 `wire:"offset,required"`
 	}
 )
 
-// checkAddress refuses what cannot be an address, naming the flag. Whether there is such a host shows when it is called.
+// checkAddress validates the syntax of a host:port flag without resolving the host.
 func checkAddress(flag, addr string) error {
 	_, name, err := net.SplitHostPort(addr)
 	port := 0
@@ -84,7 +85,7 @@ func resolve(addr string) (netip.AddrPort, error) {
 	return ap, nil
 }
 
-// directTarget is the broker behind --addr.
+// directTarget returns the target at addr.
 func directTarget(addr string, queues int) (*target, error) {
 	ap, err := resolve(addr)
 	if err != nil {
@@ -93,8 +94,8 @@ func directTarget(addr string, queues int) (*target, error) {
 	return &target{addr: addr, ap: ap, queues: queues}, nil
 }
 
-// lookUpTargets asks the name servers, in order, who serves the topic; a topic that does not exist yet goes where the
-// template topic is, with the number of queues asked for.
+// lookUpTargets returns the topic's brokers from the first name server that has a route. If the
+// topic does not exist, it uses the brokers of the template topic.
 func lookUpTargets(namesrvs string, topic string, queues int) (targets []*target, exists bool, err error) {
 	var failed error
 	for _, addr := range nameServers(namesrvs) {
@@ -110,7 +111,7 @@ func lookUpTargets(namesrvs string, topic string, queues int) (targets []*target
 	return nil, false, failed
 }
 
-// nameServers takes a list of them apart.
+// nameServers splits a list of addresses.
 func nameServers(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' || r == ' ' })
 }
@@ -130,15 +131,16 @@ func lookUpAt(addr, topic string, queues int) ([]*target, bool, error) {
 			continue
 		}
 		if res.Code != 0 {
-			return nil, false, answerError("route of "+name, res)
+			return nil, false, responseError("route of "+name, res)
 		}
 		targets, err := targetsOf(res.Body, name == topic, queues)
 		return targets, name == topic, err
 	}
-	return nil, false, fmt.Errorf("name server %s knows neither topic %s nor %s: no broker would create it", addr, topic, templateTopic)
+	return nil, false, fmt.Errorf("name server %s has no route for topic %s or the template %s; create the topic first",
+		addr, topic, templateTopic)
 }
 
-// targetsOf takes the writable masters out of a route.
+// targetsOf returns the writable masters of a route.
 func targetsOf(body []byte, exists bool, queues int) ([]*target, error) {
 	text, err := wire.StandardJSON(body)
 	if err != nil {
@@ -182,23 +184,25 @@ func targetsOf(body []byte, exists bool, queues int) ([]*target, error) {
 		targets = append(targets, t)
 	}
 	if len(targets) == 0 || len(targets) > targetsMax {
-		return nil, fmt.Errorf("the route names %d writable masters; 1 to %d are of use", len(targets), targetsMax)
+		return nil, fmt.Errorf("the route has %d writable masters; expected 1 to %d", len(targets), targetsMax)
 	}
 	sort.Slice(targets, func(i, j int) bool { return targets[i].brokerName < targets[j].brokerName })
 	return targets, nil
 }
 
-// expectBroker refuses a name server: only these know the question for the cluster.
+// expectBroker fails if c is connected to a name server. Only name servers serve
+// GET_BROKER_CLUSTER_INFO.
 func expectBroker(c *control) error {
 	res, err := c.call(wire.RequestGetBrokerClusterInfo, nil)
 	if err == nil && res.Code == 0 {
-		err = fmt.Errorf("%s is a name server: expected a broker, by default on port 10911, or --namesrv where there is that flag", c.addr)
+		err = fmt.Errorf("%s is a name server; use a broker's address (default port 10911), or --namesrv if the command supports it",
+			c.addr)
 	}
 	return err
 }
 
-// prepareTopic sees to it that the topic has the queues that are sent to. An existing topic is never changed. A broker that
-// cannot say whether it exists is asked to create it only if create is set, which the caller does for topics of our own.
+// prepareTopic limits t.queues to those of an existing topic, which it never modifies. If the topic
+// is not known to exist and create is set, it creates it.
 func prepareTopic(c *control, t *target, topic string, create bool) (note string, err error) {
 	res, err := c.call(wire.RequestGetTopicConfig, topicHeader{Topic: topic})
 	if err != nil {
@@ -213,36 +217,38 @@ func prepareTopic(c *control, t *target, topic string, create bool) (note string
 			err = json.Unmarshal(text, &config)
 		}
 		if err != nil || config.WriteQueueNums < 1 {
-			return "", fmt.Errorf("%s: the settings of topic %s make no sense: %s", t.addr, topic, text)
+			return "", fmt.Errorf("%s: invalid configuration for topic %s: %s", t.addr, topic, text)
 		}
 		if config.WriteQueueNums < t.queues {
-			note = fmt.Sprintf("topic %s on %s has %d queues; the load uses these", topic, t.addr, config.WriteQueueNums)
+			note = fmt.Sprintf("topic %s on %s has only %d queues; using those", topic, t.addr, config.WriteQueueNums)
 			t.queues = config.WriteQueueNums
 		}
 		return note, nil
 	}
-	if res.Code == int32(wire.ResponseRequestCodeNotSupported) { // by old brokers, too
+	if res.Code == int32(wire.ResponseRequestCodeNotSupported) { // a name server or an old broker
 		if err := expectBroker(c); err != nil {
 			return "", err
 		}
 	}
 	if !create {
 		t.missing = true
-		return "", nil // the broker creates it on the first message, or refuses that message
+		return "", nil // rely on automatic topic creation
 	}
 	res, err = c.call(wire.RequestUpdateAndCreateTopic, createTopicHeader{
-		Topic: topic, DefaultTopic: templateTopic, ReadQueueNums: int32(t.queues), WriteQueueNums: int32(t.queues), Perm: 6, TopicFilterType: "SINGLE_TAG",
+		Topic: topic, DefaultTopic: templateTopic, ReadQueueNums: int32(t.queues), WriteQueueNums: int32(t.queues),
+		Perm: 6, TopicFilterType: "SINGLE_TAG",
 	})
 	if err != nil {
 		return "", err
 	}
 	if res.Code != 0 {
-		return fmt.Sprintf("%s would not create topic %s (code %s); left to the first message", t.addr, topic, codeName(res.Code)), nil
+		return fmt.Sprintf("%s did not create topic %s (code %s); relying on automatic creation", t.addr, topic, codeName(res.Code)), nil
 	}
 	return "", nil
 }
 
-// offsets asks for the minimum or maximum offsets that consumers can see, of all queues of the topic that are sent to. A topic that is not there has zeros.
+// offsets returns the minimum or maximum offset of each queue in use, or zeros if the topic does
+// not exist.
 func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int64, error) {
 	all := make([]int64, t.queues)
 	for q := range all {
@@ -254,9 +260,9 @@ func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int6
 			return all, nil
 		}
 		if res.Code != 0 {
-			return nil, answerError("offset of queue "+strconv.Itoa(q), res)
+			return nil, responseError("offset of queue "+strconv.Itoa(q), res)
 		}
-		var a offsetAnswer
+		var a offsetResponse
 		if err := wire.DecodeHeader(res, &a); err != nil {
 			return nil, err
 		}
@@ -265,7 +271,7 @@ func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int6
 	return all, nil
 }
 
-// maxOffsets is the sum of the maximum offsets.
+// maxOffsets returns the sum of the maximum offsets.
 func maxOffsets(c *control, t *target, topic string) (sum int64, err error) {
 	all, err := offsets(c, t, topic, wire.RequestGetMaxOffset)
 	for _, offset := range all {
@@ -274,13 +280,13 @@ func maxOffsets(c *control, t *target, topic string) (sum int64, err error) {
 	return sum, err
 }
 
-// brokerFacts asks a broker who it is and how it is set. What it does not tell stays empty.
+// brokerFacts returns a broker's version and relevant settings, as far as available.
 func brokerFacts(c *control) (version string, settings map[string]string) {
-	answered, info, err := runtimeInfo(c)
-	if answered == nil {
+	res, info, err := runtimeInfo(c)
+	if res == nil {
 		return "", nil
 	}
-	version = fmt.Sprintf("protocol version %d", answered.Version)
+	version = fmt.Sprintf("protocol version %d", res.Version)
 	if err == nil && info["brokerVersionDesc"] != "" {
 		version = info["brokerVersionDesc"]
 	}
@@ -289,12 +295,13 @@ func brokerFacts(c *control) (version string, settings map[string]string) {
 		return version, nil
 	}
 	for key := range all {
-		if strings.HasPrefix(key, "peregrine.") { // it answers with the original's version, since tools go by that
+		if strings.HasPrefix(key, "peregrine.") { // peregrine reports an Apache RocketMQ version for compatibility
 			version = "peregrine as " + version
 			break
 		}
 	}
-	for _, key := range []string{"brokerName", "brokerRole", "flushDiskType", "mappedFileSizeCommitLog", "mapedFileSizeCommitLog", "transientStorePoolEnable",
+	for _, key := range []string{"brokerName", "brokerRole", "flushDiskType", "mappedFileSizeCommitLog", "mapedFileSizeCommitLog",
+		"transientStorePoolEnable",
 		"writeWithoutMmap", "useTLS", "messageIndexEnable"} {
 		if value, ok := all[key]; ok {
 			if settings == nil {
@@ -306,28 +313,29 @@ func brokerFacts(c *control) (version string, settings map[string]string) {
 	return version, settings
 }
 
-// runtimeInfo asks for what a broker tells of its state. The answer is nil if none came; it is valid until the next question.
-func runtimeInfo(c *control) (answer *wire.Command, table map[string]string, err error) {
-	if answer, err = c.call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
+// runtimeInfo fetches the broker's runtime info. res is nil after an I/O error and otherwise valid
+// until the next request.
+func runtimeInfo(c *control) (res *wire.Command, table map[string]string, err error) {
+	if res, err = c.call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
 		return nil, nil, err
 	}
-	if answer.Code != 0 {
-		return answer, nil, answerError("runtime info", answer)
+	if res.Code != 0 {
+		return res, nil, responseError("runtime info", res)
 	}
 	var info struct {
 		Table map[string]string `json:"table"`
 	}
-	text, err := wire.StandardJSON(answer.Body)
+	text, err := wire.StandardJSON(res.Body)
 	if err == nil {
 		err = json.Unmarshal(text, &info)
 	}
 	if err != nil {
-		return answer, nil, fmt.Errorf("runtime info: %w", err)
+		return res, nil, fmt.Errorf("runtime info: %w", err)
 	}
-	return answer, info.Table, nil
+	return res, info.Table, nil
 }
 
-// brokerSettings asks for a broker's configuration; a broker that does not tell it has none.
+// brokerSettings returns the broker's configuration, or nil if it rejects the request.
 func brokerSettings(c *control) (settings map[string]string, err error) {
 	res, err := c.call(wire.RequestGetBrokerConfig, nil)
 	if err != nil || res.Code != 0 {

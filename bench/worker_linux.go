@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// worker drives some of the connections: one goroutine on one thread. Nothing in it is shared while it works, but for the
-// two channels through which intervals travel.
+// worker drives a subset of the connections on one thread. It shares only its two interval
+// channels.
 type worker struct {
 	run   *run
 	id    int
@@ -20,33 +20,35 @@ type worker struct {
 	conns []*conn
 	plan  *schedule // nil in a closed loop
 
-	unfinishedMax int     // open loop: requests on the wire and admitted arrivals together
-	senders       []*conn // of conns
-	pullers       []*conn // of conns
-	waiting       int     // sends on the wire
-	nextSender    int     // open loop: whose turn it is
-	brokenCount   int     // connections that were lost and are not back yet
-	delayedDue    float64 // grows by the share of delayed messages with each message
+	unfinishedMax int     // open loop: limit on requests in flight plus queued arrivals
+	senders       []*conn // the producers in conns
+	pullers       []*conn // the consumers in conns
+	waiting       int     // sends in flight
+	nextSender    int     // open loop: round-robin index
+	brokenCount   int     // connections awaiting a reconnect
+	delayedDue    float64 // accumulates Options.Delayed per message
 	dirty         []*conn
 	sending       bool
 	pulling       bool
-	askNs         int64  // when a queue is asked again that had a pause
-	lastArrivalNs int64  // of a message that was sent in this run
+	nextRetryNs   int64  // earliest end of a pull backoff
+	lastArrivalNs int64  // last receipt of a message from this run
 	acked         uint64 // of the whole run
-	sendsOver     bool   // every send is answered or given up; run knows
+	sendsDone     bool   // publishSendsDone has run
 
-	cur          *interval
-	cut          int // index of the current interval's start in run.cuts; past endCut while draining
-	full         chan *interval
-	empty        chan *interval
-	lastAnswerNs int64
-	err          error // why the worker gave up; read after full is closed
+	cur            *interval
+	boundary       int // index of the current interval's start in run.boundaries
+	full           chan *interval
+	empty          chan *interval
+	lastResponseNs int64
+	err            error // read only after full is closed
 }
 
-// intervalsPerWorker circulate between a worker and the collector, so that a cut never waits for a merge.
+// intervalsPerWorker intervals circulate between a worker and the collector, so that the worker
+// need not wait for a merge.
 const intervalsPerWorker = 3
 
-// newWorker makes worker id of count, with its share of connections, of the rate and of the requests in flight.
+// newWorker creates worker id of count, with its share of the connections, rate and in-flight
+// limit.
 func newWorker(r *run, id, count int) (*worker, error) {
 	o := &r.opts
 	w := &worker{run: r, id: id, full: make(chan *interval, intervalsPerWorker), empty: make(chan *interval, intervalsPerWorker)}
@@ -57,18 +59,19 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	for range intervalsPerWorker - 1 {
 		w.empty <- newInterval(o)
 	}
-	w.cur, w.askNs = newInterval(o), math.MaxInt64
+	w.cur, w.nextRetryNs = newInterval(o), math.MaxInt64
 	perConn := o.Inflight
 	if o.Rate > 0 {
 		perConn = (o.MaxInflight + o.Connections - 1) / o.Connections
 	}
 	for i := id; i < o.Connections; i += count {
 		t := r.targets[i%len(r.targets)]
-		c := &conn{target: t, table: newInflight(perConn), rx: make([]byte, readBufferBytes), queue: i % t.queues, stream: newStream(uint32(i), t.queues), left: math.MaxInt}
-		if o.most > 0 {
-			c.left = ((o.most+o.Batch-1)/o.Batch + o.Connections - 1 - i) / o.Connections
+		c := &conn{target: t, table: newInflight(perConn), rx: make([]byte, readBufferBytes), queue: i % t.queues,
+			stream: newStream(uint32(i), t.queues), left: math.MaxInt}
+		if o.messageLimit > 0 {
+			c.left = ((o.messageLimit+o.Batch-1)/o.Batch + o.Connections - 1 - i) / o.Connections
 		}
-		// Connections of one worker and one broker share the templates: both belong to this goroutine.
+		// A worker's connections to the same broker share their templates.
 		for _, other := range w.senders {
 			if other.target == t {
 				c.frames = other.frames
@@ -77,7 +80,7 @@ func newWorker(r *run, id, count int) (*worker, error) {
 		if c.frames == nil {
 			salt := uint32(r.base.UnixNano()>>10) + uint32(id*targetsMax+i%len(r.targets))
 			if c.frames, err = newSizedFrames(o, t, salt*mixSizesMax); err != nil {
-				w.hangUpAll()
+				w.disconnectAll()
 				return nil, err
 			}
 		}
@@ -99,14 +102,14 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	return w, nil
 }
 
-func (w *worker) hangUpAll() {
+func (w *worker) disconnectAll() {
 	for _, c := range w.conns {
-		c.hangUp()
+		c.disconnect()
 	}
 	w.poll.close()
 }
 
-// connectAll opens all connections; one that cannot be opened ends the run before it began.
+// connectAll opens all connections and fails if any cannot be opened.
 func (w *worker) connectAll() error {
 	deadline := w.run.nowNs() + int64(connectTimeout)
 	for _, c := range w.conns {
@@ -153,27 +156,27 @@ func (w *worker) opened(c *conn) error {
 	return w.poll.watch(unix.EPOLL_CTL_MOD, c.fd, c.index, false)
 }
 
-// work is the worker's goroutine, from the first message to the last answer.
+// work runs the worker until the drain ends.
 func (w *worker) work() {
-	// A thread of its own, with the shortest timer slack: a wait then ends within microseconds of its time. The thread ends
-	// with the goroutine, because it was never unlocked.
+	// Minimal timer slack makes waits accurate to microseconds. The thread stays locked, so it
+	// exits with the goroutine.
 	runtime.LockOSThread()
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) // a wish: without it waits are some 50 us longer
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) // best effort; saves about 50 us per wait
 	defer close(w.full)
-	defer w.hangUpAll()
+	defer w.disconnectAll()
 	w.begin()
-	for w.turn() {
+	for w.step() {
 	}
 }
 
 func (w *worker) begin() {
 	r := w.run
-	start := r.cuts[0]
-	w.cut, w.sending, w.pulling, w.lastAnswerNs = 0, true, true, start
+	start := r.boundaries[0]
+	w.boundary, w.sending, w.pulling, w.lastResponseNs = 0, true, true, start
 	w.cur.startNs, w.cur.measured = start, start >= r.warmNs
 	now := r.nowNs()
 	for _, c := range w.pullers {
-		w.ask(c, now)
+		w.sendPulls(c, now)
 	}
 	if r.opts.Rate == 0 {
 		for _, c := range w.senders {
@@ -183,7 +186,7 @@ func (w *worker) begin() {
 		share := float64(len(w.senders)) / float64(r.opts.Connections)
 		threads := min(r.opts.Threads, r.opts.Connections)
 		rate := r.opts.Rate / float64(r.opts.Batch) * share
-		if end := r.cuts[len(r.cuts)-1]; r.opts.Poisson {
+		if end := r.boundaries[len(r.boundaries)-1]; r.opts.Poisson {
 			w.plan = newPoisson(start, end, rate, uint64(w.id), w.unfinishedMax)
 		} else {
 			w.plan = newSchedule(start, end, rate, float64(w.id)/float64(threads), w.unfinishedMax)
@@ -191,12 +194,12 @@ func (w *worker) begin() {
 	}
 }
 
-// turn is one round: what the clock asks for, what is due, one wait, what came in. It returns false when all is done.
+// step runs one iteration of the event loop. It returns false when the worker is done.
 //
-// hot: 0 allocs, two clock reads a round and one a read call
-func (w *worker) turn() bool {
+// hot: 0 allocs; two clock reads per iteration and one per read.
+func (w *worker) step() bool {
 	now := w.run.nowNs()
-	if !w.passCuts(now) {
+	if !w.advance(now) {
 		return false
 	}
 	if w.plan != nil {
@@ -204,7 +207,7 @@ func (w *worker) turn() bool {
 		w.distribute(now)
 	}
 	w.reconnect(now)
-	w.askAgain(now)
+	w.retryPulls(now)
 	events, err := w.poll.wait(w.wakeNs(now) - w.run.nowNs())
 	if err != nil {
 		w.err = fmt.Errorf("epoll: %w", err)
@@ -222,19 +225,20 @@ func (w *worker) turn() bool {
 	return true
 }
 
-// passCuts hands over the interval when its end has come, and ends the sending and finally the drain.
-func (w *worker) passCuts(now int64) bool {
+// advance publishes completed intervals and moves from sending to draining. It returns false once
+// the drain is over.
+func (w *worker) advance(now int64) bool {
 	r := w.run
-	for w.sending && now >= r.cuts[w.cut+1] {
+	for w.sending && now >= r.boundaries[w.boundary+1] {
 		if w.plan != nil {
-			w.admit(r.cuts[w.cut+1]-1, now) // arrivals belong to the interval in which they were due
+			w.admit(r.boundaries[w.boundary+1]-1, now) // arrivals belong to the interval in which they were due
 		}
-		w.cut++
-		w.handOver(r.cuts[w.cut])
-		if int64(w.cut) >= r.endCut.Load() {
+		w.boundary++
+		w.handOver(r.boundaries[w.boundary])
+		if int64(w.boundary) >= r.endBoundary.Load() {
 			w.sending = false
 			if w.plan != nil {
-				w.plan.endNs = min(w.plan.endNs, r.cuts[w.cut])
+				w.plan.endNs = min(w.plan.endNs, r.boundaries[w.boundary])
 			}
 		}
 	}
@@ -245,44 +249,45 @@ func (w *worker) passCuts(now int64) bool {
 	if w.plan != nil {
 		queued = w.plan.len
 	}
-	if !w.drained(queued, now) && now < r.cuts[w.cut]+int64(w.run.opts.Drain) {
+	if !w.drained(queued, now) && now < r.boundaries[w.boundary]+int64(w.run.opts.Drain) {
 		return true
 	}
 	w.pulling = false
 	for _, c := range w.senders {
-		w.lost(c, codeUnanswered, "")
+		w.failPending(c, codeNoResponse, "")
 	}
 	for _, c := range w.conns {
-		if c.state != connUp { // nobody will say any more how long that outage was
+		if c.state != connUp { // record outages that are still ongoing
 			w.cur.outageMaxNs = max(w.cur.outageMaxNs, now-c.downSinceNs)
 		}
 	}
-	w.tellSendsOver()
+	w.publishSendsDone()
 	if queued > 0 {
-		why := "never sent: too many requests without an answer"
+		why := "never sent: too many requests in flight"
 		if slices.ContainsFunc(w.senders, func(c *conn) bool { return c.state != connUp }) {
 			why = "never sent: no connection"
 		}
-		w.cur.errors.add(codeUnanswered, uint64(queued*r.opts.Batch), []byte(why))
+		w.cur.errors.add(codeNoResponse, uint64(queued*r.opts.Batch), []byte(why))
 	}
 	w.handOver(now)
 	return false
 }
 
-// drained tells whether every send is answered and every acknowledged message has reached the consumers.
+// drained reports whether all sends have completed and every acknowledged message has been
+// consumed.
 func (w *worker) drained(queued int, now int64) bool {
 	if w.waiting+queued > 0 {
 		return false
 	}
-	w.tellSendsOver()
+	w.publishSendsDone()
 	r := w.run
 	if len(w.pullers) == 0 || r.opts.consumes != consumeArriving {
 		return true
 	}
 	for _, c := range w.pullers {
 		p := c.puller
-		r.received[p.group].Add(p.counts.messages - p.told)
-		p.told = p.counts.messages
+		r.received[p.group].Add(p.counts.messages - p.published)
+		p.published = p.counts.messages
 	}
 	if r.sendersBusy.Load() > 0 {
 		return false
@@ -292,13 +297,13 @@ func (w *worker) drained(queued int, now int64) bool {
 			return false
 		}
 	}
-	return !r.unsure.Load() || now-max(w.lastArrivalNs, r.cuts[w.cut]) > int64(quietMin)
+	return !r.unacked.Load() || now-max(w.lastArrivalNs, r.boundaries[w.boundary]) > int64(quietMin)
 }
 
-// tellSendsOver tells the other workers what this one's sends came to.
-func (w *worker) tellSendsOver() {
-	if !w.sendsOver {
-		w.sendsOver = true
+// publishSendsDone adds this worker's final count to the run's totals, once.
+func (w *worker) publishSendsDone() {
+	if !w.sendsDone {
+		w.sendsDone = true
 		w.run.acked.Add(w.acked)
 		w.run.sendersBusy.Add(-1)
 	}
@@ -311,25 +316,25 @@ func (w *worker) handOver(endNs int64) {
 	w.cur = <-w.empty
 	w.cur.startNs = endNs
 	r := w.run
-	w.cur.measured = endNs >= r.warmNs && int64(w.cut) < r.endCut.Load()
+	w.cur.measured = endNs >= r.warmNs && int64(w.boundary) < r.endBoundary.Load()
 }
 
-// wakeNs is when the next wait has to end at the latest.
+// wakeNs returns the deadline of the next wait.
 func (w *worker) wakeNs(now int64) int64 {
 	r := w.run
-	at := r.cuts[w.cut] + int64(w.run.opts.Drain)
+	at := r.boundaries[w.boundary] + int64(w.run.opts.Drain)
 	if w.sending {
-		at = r.cuts[w.cut+1]
+		at = r.boundaries[w.boundary+1]
 		if w.plan != nil {
 			at = min(at, w.plan.nextNs())
 		}
 	} else if w.waiting == 0 && (w.plan == nil || w.plan.len == 0) {
 		at = now
 		if len(w.pullers) > 0 {
-			at += int64(time.Millisecond) // other workers may be about to tell that theirs is over
+			at += int64(time.Millisecond) // poll for the other workers to finish
 		}
 	}
-	at = min(at, w.askNs)
+	at = min(at, w.nextRetryNs)
 	if w.brokenCount == 0 {
 		return at
 	}
@@ -346,7 +351,7 @@ func (w *worker) wakeNs(now int64) int64 {
 	return at
 }
 
-// admit takes the arrivals up to dueNs.
+// admit queues the arrivals due by dueNs.
 func (w *worker) admit(dueNs, now int64) {
 	due, skipped := w.plan.admit(dueNs, now, w.waiting, w.unfinishedMax, w.cur)
 	batch := w.run.opts.Batch
@@ -354,10 +359,10 @@ func (w *worker) admit(dueNs, now int64) {
 	w.cur.skipped += uint64(skipped * batch)
 }
 
-// distribute composes admitted arrivals on the connections in turn, past those that have no room, and writes.
+// distribute sends queued arrivals round-robin, skipping connections that are full.
 func (w *worker) distribute(now int64) {
 	for w.plan.len > 0 {
-		c := w.roomiest()
+		c := w.nextAvailable()
 		if c == nil {
 			break
 		}
@@ -374,27 +379,28 @@ func (w *worker) distribute(now int64) {
 	w.dirty = w.dirty[:0]
 }
 
-// roomiest is the next connection in turn that can take a frame, nil if none can.
-func (w *worker) roomiest() *conn {
+// nextAvailable returns the next connection that can take a request, or nil.
+func (w *worker) nextAvailable() *conn {
 	for range w.senders {
 		c := w.senders[w.nextSender]
 		w.nextSender++
 		if w.nextSender == len(w.senders) {
 			w.nextSender = 0
 		}
-		if c.room() {
+		if c.canSend() {
 			return c
 		}
 	}
 	return nil
 }
 
-// drive fills a connection of a closed loop up to its requests in flight, or up to what the socket takes, and writes.
+// drive sends on a closed-loop connection until its in-flight limit is reached or the socket is
+// full.
 //
 // hot: 0 allocs
 func (w *worker) drive(c *conn, now int64) {
 	for c.state == connUp {
-		for w.sending && c.left > 0 && c.room() {
+		for w.sending && c.left > 0 && c.canSend() {
 			c.left--
 			w.compose(c, now, now)
 		}
@@ -403,7 +409,7 @@ func (w *worker) drive(c *conn, now int64) {
 		}
 		w.flush(c)
 		if c.unsent() > 0 {
-			return // the socket is full; writability brings us back
+			return // resumes when the socket is writable
 		}
 	}
 }
@@ -416,7 +422,8 @@ func (w *worker) compose(c *conn, intendedNs, now int64) {
 	delayed := w.delays()
 	number := &c.stream.kind(delayed).sent[c.queue]
 	frames := c.frames.next()
-	opaque := c.table.take(request{intendedNs: intendedNs, sentNs: now, queue: int32(c.queue), sequence: *number, delayed: delayed, bytes: int32(frames.sent)})
+	opaque := c.table.add(request{intendedNs: intendedNs, sentNs: now, queue: int32(c.queue), sequence: *number, delayed: delayed,
+		bytes: int32(frames.sent)})
 	c.tx = frames.append(c.tx, c.queue, delayed, opaque, w.run.epochMs(now),
 		stamp{run: w.run.id, stream: w.run.streamOf(c.stream.number, delayed), sequence: *number, intendedNs: intendedNs})
 	*number += uint64(o.Batch)
@@ -430,7 +437,7 @@ func (w *worker) compose(c *conn, intendedNs, now int64) {
 	}
 }
 
-// delays tells whether the next message is one of those that get a delay level: they are spread evenly.
+// delays reports whether to delay the next message. Delayed messages are evenly spaced.
 func (w *worker) delays() bool {
 	share := w.run.opts.Delayed
 	if share == 0 {
@@ -444,7 +451,7 @@ func (w *worker) delays() bool {
 	return true
 }
 
-// flush writes what the socket takes.
+// flush writes as much as the socket accepts.
 //
 // hot: 0 allocs
 func (w *worker) flush(c *conn) {
@@ -461,7 +468,7 @@ func (w *worker) flush(c *conn) {
 			}
 			return
 		default:
-			w.lose(c, err)
+			w.fail(c, err)
 			return
 		}
 	}
@@ -472,20 +479,20 @@ func (w *worker) flush(c *conn) {
 	}
 }
 
-// check keeps an error that can only come from a mistake of ours; the run ends with it.
+// check records an epoll error, which indicates a bug and fails the run.
 func (w *worker) check(err error) {
 	if err != nil && w.err == nil {
 		w.err = fmt.Errorf("epoll: %w", err)
 	}
 }
 
-// writable goes on with a connect or with unsent bytes.
+// writable completes a connect or resumes writing.
 func (w *worker) writable(c *conn) {
 	now := w.run.nowNs()
 	switch c.state {
 	case connConnecting:
 		if err := w.opened(c); err != nil {
-			w.lose(c, err)
+			w.fail(c, err)
 			return
 		}
 		w.brokenCount--
@@ -496,22 +503,22 @@ func (w *worker) writable(c *conn) {
 	case connDown:
 		return
 	}
-	w.goOn(c, now)
+	w.refill(c, now)
 }
 
-// goOn composes what a connection can take now, unless a schedule decides that.
+// refill sends further requests on c, unless an open-loop schedule controls it.
 //
 // hot: 0 allocs
-func (w *worker) goOn(c *conn, now int64) {
+func (w *worker) refill(c *conn, now int64) {
 	switch {
 	case c.puller != nil:
-		w.ask(c, now)
+		w.sendPulls(c, now)
 	case w.plan == nil:
 		w.drive(c, now)
 	}
 }
 
-// readable takes all answers that are there; a closed loop sends as many new requests in one write.
+// readable processes all available responses and refills the connection.
 //
 // hot: 0 allocs
 func (w *worker) readable(c *conn) {
@@ -524,38 +531,38 @@ func (w *worker) readable(c *conn) {
 		case err == unix.EAGAIN:
 			return
 		case err != nil:
-			w.lose(c, err)
+			w.fail(c, err)
 			return
 		case n == 0:
-			w.lose(c, errors.New("closed by the broker"))
+			w.fail(c, errors.New("closed by the broker"))
 			return
 		}
 		filled := n == len(c.rx)-c.rxTo
 		c.rxTo += n
 		if c.puller != nil {
-			w.takePulls(c, now)
+			w.readPulls(c, now)
 		} else {
-			w.take(c, now)
+			w.readResponses(c, now)
 		}
-		w.goOn(c, now)
+		w.refill(c, now)
 		if !filled {
-			return // the socket was empty; epoll says when there is more
+			return // the socket is drained
 		}
 	}
 }
 
-// take accounts for every whole answer in the read buffer.
+// readResponses processes every complete response in a producer's read buffer.
 //
 // hot: 0 allocs
-func (w *worker) take(c *conn, now int64) {
+func (w *worker) readResponses(c *conn, now int64) {
 	for {
-		a, size, need, ok, err := c.answer.next(c.rx[c.rxFrom:c.rxTo])
+		a, size, need, ok, err := c.reader.next(c.rx[c.rxFrom:c.rxTo])
 		switch {
 		case err != nil:
-			w.lose(c, err)
+			w.fail(c, err)
 			return
 		case size == 0:
-			c.makeRoom(need)
+			c.reserve(need)
 			return
 		}
 		c.rxFrom += size
@@ -566,21 +573,21 @@ func (w *worker) take(c *conn, now int64) {
 	}
 }
 
-// account counts one answer.
+// account counts one response.
 //
 // hot: 0 allocs
-func (w *worker) account(c *conn, a answer, now int64) {
-	req, known := c.table.give(a.opaque)
+func (w *worker) account(c *conn, a response, now int64) {
+	req, known := c.table.remove(a.opaque)
 	if !known {
-		w.cur.strange++
+		w.cur.unmatched++
 		return
 	}
 	w.waiting--
-	w.lastAnswerNs = now
+	w.lastResponseNs = now
 	iv, batch := w.cur, uint64(w.run.opts.Batch)
 	if a.code != 0 {
 		iv.errors.add(a.code, batch, a.remark)
-		w.doubt(c, &req)
+		w.markUnacked(c, &req)
 		return
 	}
 	iv.acked += batch
@@ -595,47 +602,48 @@ func (w *worker) account(c *conn, a answer, now int64) {
 	}
 }
 
-// lose gives a broken connection up for now: what waited on it is lost, a new one is tried after a pause.
-func (w *worker) lose(c *conn, why error) {
+// fail closes a broken connection, fails its pending requests and schedules a reconnect.
+func (w *worker) fail(c *conn, why error) {
 	now := w.run.nowNs()
 	if c.state == connUp {
 		w.brokenCount++
 		c.downSinceNs = now
 	}
-	w.lost(c, codeConnectionLost, why.Error())
-	c.hangUp()
+	w.failPending(c, codeConnectionLost, why.Error())
+	c.disconnect()
 	c.retryNs = now + int64(reconnectPause)
 }
 
-// doubt notes a send that was not acknowledged. Codes that say that the message was stored and only not synced yet are among them.
-func (w *worker) doubt(c *conn, req *request) {
+// markUnacked records a failed send. Its messages may still have been stored, as with
+// FLUSH_DISK_TIMEOUT.
+func (w *worker) markUnacked(c *conn, req *request) {
 	if w.run.opts.consumes == consumeArriving {
-		w.run.unsure.Store(true)
-		if !c.stream.doubt(req, w.run.opts.Batch) {
-			w.run.unsureTooMany.Store(true)
+		w.run.unacked.Store(true)
+		if !c.stream.markUnacked(req, w.run.opts.Batch) {
+			w.run.unackedOverflow.Store(true)
 		}
 	}
 }
 
-// lost counts everything that waits on a connection as failed.
-func (w *worker) lost(c *conn, code int32, why string) {
+// failPending counts all pending requests of c as failed.
+func (w *worker) failPending(c *conn, code int32, why string) {
 	if c.puller != nil {
-		asked := uint64(0)
-		c.table.giveAll(func(r request) {
+		pending := uint64(0)
+		c.table.removeAll(func(r request) {
 			q := &c.puller.queues[r.queue]
-			q.asked = false
-			w.askLater(q, w.run.nowNs())
-			asked++
+			q.pending = false
+			w.backOff(q, w.run.nowNs())
+			pending++
 		})
-		if asked > 0 {
+		if pending > 0 {
 			w.cur.errors.add(code, 1, []byte(why))
 		}
 		return
 	}
 	n := uint64(0)
-	c.table.giveAll(func(r request) {
+	c.table.removeAll(func(r request) {
 		n++
-		w.doubt(c, &r)
+		w.markUnacked(c, &r)
 	})
 	w.waiting -= int(n)
 	if n > 0 {
@@ -643,27 +651,27 @@ func (w *worker) lost(c *conn, code int32, why string) {
 	}
 }
 
-// reconnect dials what is due and gives up connects that take too long.
+// reconnect starts due connects and aborts those that have timed out.
 func (w *worker) reconnect(now int64) {
 	if w.brokenCount == 0 {
 		return
 	}
 	for _, c := range w.conns {
 		if c.state == connConnecting && now >= c.connectUntilNs {
-			w.lose(c, errors.New("connect timed out"))
+			w.fail(c, errors.New("connect timed out"))
 		}
 		if c.state == connDown && now >= c.retryNs && w.needed(c) {
 			if err := w.dial(c, now+int64(connectTimeout)); err != nil {
-				w.lose(c, err)
+				w.fail(c, err)
 			}
 		}
 	}
 }
 
-// needed tells whether a lost connection is worth a new one: after the last send only consumers go on.
+// needed reports whether to reconnect c. After the last send, only consumers reconnect.
 func (w *worker) needed(c *conn) bool { return w.sending || c.puller != nil && w.pulling }
 
-// processCPU is the processor time that this process has used, user and system.
+// processCPU returns the user and system CPU time of this process.
 func processCPU() time.Duration {
 	var u unix.Rusage
 	if unix.Getrusage(unix.RUSAGE_SELF, &u) != nil {

@@ -49,7 +49,7 @@ func measureBurst(ctx context.Context, o options, ours *interop.Peregrine) (good
 		held := verdict("received : sent a second", fmt.Sprintf("%.0f : %.0f", rep.Consume.Rate, rep.Rate), fmt.Sprintf("at least %g", burstReceivedMin), keepsUp(rep))
 		held = verdict("deliveries p99", late.String(), "under "+burstDeliveryMax.String(), late < burstDeliveryMax) && held
 		level := time.Duration(rep.Dispatch.AfterSeconds * float64(time.Second))
-		held = verdict("ConsumeQueues level after the last answer", level.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), rep.Dispatch.Level && level < dispatchLevelMax) && held
+		held = verdict("ConsumeQueues level after the last answer", level.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), rep.Dispatch.CaughtUp && level < dispatchLevelMax) && held
 		held = held && len(rep.Failures) == 0
 		if share == burstShare {
 			good = held

@@ -31,7 +31,7 @@ func measureDispatch(ctx context.Context, o options, ours *interop.Peregrine) (g
 	}
 	machine := burst.Conditions.Machine
 	fmt.Printf("%s; load average %.2f before.\n%d messages in %v, %.0f/s%s\n", machine, machine.Load[0], burst.Acked, o.burst, burst.Rate, failures(burst))
-	good = verdict("ConsumeQueues level after the last answer", queues.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), burst.Dispatch.Level && queues < dispatchLevelMax)
+	good = verdict("ConsumeQueues level after the last answer", queues.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), burst.Dispatch.CaughtUp && queues < dispatchLevelMax)
 	good = verdict("index level after the last answer, at most", index.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), index < dispatchLevelMax) && good
 	return good && len(burst.Failures) == 0, nil
 }
