@@ -3,7 +3,6 @@ package bench
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"math"
 	"path/filepath"
@@ -117,6 +116,7 @@ func besidesRate(rep *Report) []string {
 }
 
 func TestConsumersGetWhatIsSent(t *testing.T) {
+	t.Parallel()
 	for _, batch := range []int{1, 4} {
 		f := startFakeBroker(t, nil)
 		o := consuming(f)
@@ -139,6 +139,7 @@ func TestConsumersGetWhatIsSent(t *testing.T) {
 }
 
 func TestConsumersDetectDeliveryFaults(t *testing.T) {
+	t.Parallel()
 	once := func(change func(offsets []int) []int) func(*fakeBroker) {
 		done := false
 		return func(f *fakeBroker) {
@@ -196,6 +197,7 @@ func TestConsumersDetectDeliveryFaults(t *testing.T) {
 
 // An unacknowledged message may or may not be delivered.
 func TestUnacknowledgedMessagesAreNotLost(t *testing.T) {
+	t.Parallel()
 	f := startFakeBroker(t, func(f *fakeBroker) {
 		f.respond = func(n uint64) (code wire.ResponseCode, remark string) {
 			if n%100 == 7 {
@@ -215,61 +217,6 @@ func TestUnacknowledgedMessagesAreNotLost(t *testing.T) {
 	}
 }
 
-func TestPullAndCatchupReadBacklog(t *testing.T) {
-	for _, kind := range []consumeKind{consumeRepeatedly, consumeOnce} {
-		f := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 2 })
-		o := consuming(f)
-		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = kind, 0, 0, 1, 3000, 0, 3*time.Second
-		o.HistogramFile = filepath.Join(t.TempDir(), "pull.hlog")
-		rep := send(t, o)
-		got, available := rep.Consume.Groups[0], f.messages.Load()
-		if len(rep.Failures) > 0 || available != 3000 || got.Lost+got.Duplicates+got.Corrupt+got.Foreign > 0 {
-			t.Fatalf("%+v, %v, %d there", got, rep.Failures, available)
-		}
-		if kind == consumeOnce && got.Received != available || kind == consumeRepeatedly && got.Received < 2*available {
-			t.Errorf("kind %d: %d received of %d", kind, got.Received, available)
-		}
-		if rep.Seconds <= 0 || rep.Consume.Rate <= 0 || rep.Consume.Pull.Count == 0 {
-			t.Errorf("%+v", rep.Consume)
-		}
-		if logged, _ := loggedTimes(t, o.HistogramFile); logged.TotalCount() != rep.Consume.Pull.Count {
-			t.Errorf("kind %d: the histogram log has %d pulls, the report %d", kind, logged.TotalCount(), rep.Consume.Pull.Count)
-		}
-		if o.Backlog, o.HistogramFile = 1000, ""; kind == consumeOnce { // messages in excess of the backlog are skipped
-			if got := send(t, o).Consume.Groups[0].Received; got != 1000 || f.messages.Load() != 3000 {
-				t.Errorf("%d received of a backlog of 1000, %d there", got, f.messages.Load())
-			}
-		}
-	}
-}
-
-func TestBacklogFaultsAreReported(t *testing.T) {
-	for want, change := range map[string]func(offsets []int) []int{
-		"skipped 1 offsets":                func(o []int) []int { return o[1:] },
-		"received 1 duplicate":             func(o []int) []int { return append(o, o[len(o)-1]) },
-		"received 1 messages out of order": func(o []int) []int { o[0], o[1] = o[1], o[0]; return o },
-	} {
-		done := false
-		f := startFakeBroker(t, func(f *fakeBroker) {
-			f.topicKnown = 2
-			f.deliver = func(queue int32, offsets []int) []int {
-				if done || queue != 1 || len(offsets) < 2 {
-					return offsets
-				}
-				done = true
-				return change(offsets)
-			}
-		})
-		o := consuming(f)
-		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = consumeOnce, 0, 0, 1, 300, 0, 3*time.Second
-		rep := send(t, o)
-		if g := rep.Consume.Groups[0]; !strings.Contains(fmt.Sprint(rep.Failures, rep.Warnings), want) ||
-			g.Lost+g.Duplicates+g.Reordered != 1 {
-			t.Errorf("the report says %q %q, not %q; %+v", rep.Failures, rep.Warnings, want, g)
-		}
-	}
-}
-
 // A read-only workload must not write to a topic that may have real consumers.
 func TestForeignTopicsAreNotFilled(t *testing.T) {
 	f := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 2 })
@@ -282,6 +229,7 @@ func TestForeignTopicsAreNotFilled(t *testing.T) {
 
 // Pulls of a missing topic would fail, so a send must create it first.
 func TestConsumersWaitForTheirTopic(t *testing.T) {
+	t.Parallel()
 	f := startFakeBroker(t, nil)
 	o := consuming(f)
 	o.Topic = "Orders"
@@ -291,6 +239,7 @@ func TestConsumersWaitForTheirTopic(t *testing.T) {
 }
 
 func TestReadingABacklogForTooLongFails(t *testing.T) {
+	t.Parallel()
 	f := startFakeBroker(t, func(f *fakeBroker) {
 		f.topicKnown = 2
 		f.deliver = func(_ int32, offsets []int) []int {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package bench
 
 import (
@@ -8,6 +10,8 @@ import (
 	"os/exec"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
 // An interrupt during the freeze must resume the process.
@@ -30,11 +34,7 @@ func TestAnInterruptedFreezeEnds(t *testing.T) {
 		_, err := Run(ctx, o, &bytes.Buffer{})
 		over <- err
 	}()
-	for deadline := time.Now().Add(20 * time.Second); !stopped(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("the process was never stopped")
-		}
-	}
+	testutil.Eventually(t, "the process to be suspended", stopped)
 	interrupt()
 	if err := <-over; err != nil {
 		t.Fatal(err)

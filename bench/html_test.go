@@ -140,38 +140,9 @@ func TestCompareGivesRatios(t *testing.T) {
 	}
 }
 
-// The fake broker takes 1 ms per request, so it sustains less than 1,000 messages/s.
-func TestSweepFindsTheLargestRate(t *testing.T) {
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		gate := make(chan struct{}, 1)
-		f.before = func(uint64) {
-			gate <- struct{}{}
-			time.Sleep(time.Millisecond)
-			<-gate
-		}
-	})
-	s := &sweep{LimitNs: 50 * time.Millisecond}
-	o := shortLoad(f)
-	o.Mode, o.Warmup, o.Duration, o.Drain = "send", 100*time.Millisecond, 700*time.Millisecond, 100*time.Millisecond
-	if err := s.run(context.Background(), o, 100, 10_000, 2, time.Second, &bytes.Buffer{}); err != nil {
-		t.Fatal(err)
-	}
-	// Only the upper bound is certain, since the machine may be slow.
-	if s.Largest >= 1100 || s.Largest == 0 && len(s.HoldTimes) < sweepHoldsMax && s.Points[0].Good {
-		t.Errorf("%+v\n%+v", s.Points, s.HoldTimes)
-	}
-	if last := s.Points[len(s.Points)-1]; last.Good || last.Why == "" {
-		t.Errorf("the highest rate is good: %+v", last)
-	}
-	var b bytes.Buffer
-	s.write(&b, true)
-	if !strings.Contains(b.String(), "messages/s |") {
-		t.Error(b.String())
-	}
-}
-
 // A single failed attempt must not end the search.
 func TestSweepRetriesFailedStep(t *testing.T) {
+	t.Parallel()
 	f := startFakeBroker(t, func(f *fakeBroker) {
 		f.respond = func(n uint64) (wire.ResponseCode, string) {
 			if n == 1 {

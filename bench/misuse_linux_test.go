@@ -144,6 +144,7 @@ func TestLargestBatchFitsABroker(t *testing.T) {
 }
 
 func TestAnInterruptDoesNotWaitForTheWarmUp(t *testing.T) {
+	t.Parallel()
 	o := shortLoad(startFakeBroker(t, nil))
 	o.Rate, o.Warmup = 100, time.Minute
 	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)

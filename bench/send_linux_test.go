@@ -101,55 +101,9 @@ func loggedTimes(t *testing.T, file string) (all *hdr.Histogram, intervals int) 
 	}
 }
 
-// The broker stalls for a second. Every message scheduled in that second must be recorded with the
-// remainder of the stall as its latency.
-func TestStallIsSeenByEveryMessageItDelays(t *testing.T) {
-	f := startFakeBroker(t, nil)
-	o := shortLoad(f)
-	o.Rate, o.Warmup, o.Duration, o.HistogramFile = 1000, 200*time.Millisecond, 2500*time.Millisecond,
-		filepath.Join(t.TempDir(), "stall.hlog")
-	frozen := make(chan struct{})
-	go func() {
-		defer close(frozen)
-		for f.sends.Load() < 700 {
-			time.Sleep(time.Millisecond) // until 500 ms into the measurement
-		}
-		f.frozen.Lock()
-		time.Sleep(time.Second) // the stall itself
-		f.frozen.Unlock()
-	}()
-	rep := send(t, o)
-	<-frozen
-	if len(rep.Errors) > 0 || rep.Skipped > 0 {
-		t.Fatal(rep.Failures)
-	}
-	if rep.Offered < 2498 || rep.Offered > 2502 || rep.Acked < rep.Offered || rep.Response.Count != int64(rep.Offered) {
-		t.Errorf("offered %d acked %d samples %d, want 2500", rep.Offered, rep.Acked, rep.Response.Count)
-	}
-	all, intervals := loggedTimes(t, o.HistogramFile)
-	if all.TotalCount() != rep.Response.Count || intervals < 3 {
-		t.Errorf("the histogram log has %d samples in %d intervals, the report %d", all.TotalCount(), intervals, rep.Response.Count)
-	}
-	// Each 100 ms of the stall covers 100 messages. Check only lower bounds, since a busy machine
-	// adds slow samples.
-	for tenth := range int64(9) {
-		n := int64(0)
-		for _, b := range all.Distribution() {
-			if b.From >= (tenth+1)*1e8 && b.From < (tenth+2)*1e8 {
-				n += b.Count
-			}
-		}
-		if n < 70 {
-			t.Errorf("%d samples between %d and %d ms, want about 100", n, (tenth+1)*100, (tenth+2)*100)
-		}
-	}
-	if rep.Response.MaxNs < 950e6 || rep.Response.P90Ns < 500e6 {
-		t.Errorf("max %v p90 %v", rep.Response.MaxNs, rep.Response.P90Ns)
-	}
-}
-
 // The offered rate is ten times the broker's capacity.
 func TestOverloadIsBoundedAndReported(t *testing.T) {
+	t.Parallel()
 	const perSecond = 2000
 	var tokens atomic.Int64
 	f := startFakeBroker(t, func(f *fakeBroker) {
@@ -223,42 +177,8 @@ func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
 	}
 }
 
-func TestLostConnectionsAreCountedAndReopened(t *testing.T) {
-	for _, rate := range []float64{0, 5000} {
-		t.Run(fmt.Sprintf("rate %v", rate), func(t *testing.T) {
-			var f *fakeBroker
-			var hung atomic.Bool
-			f = startFakeBroker(t, func(f *fakeBroker) {
-				f.before = func(n uint64) {
-					if n == 200 && hung.CompareAndSwap(false, true) {
-						f.disconnect()
-					}
-				}
-			})
-			o := shortLoad(f)
-			o.Rate, o.Duration = rate, time.Second
-			rep := send(t, o)
-			lost := uint64(0)
-			for _, e := range rep.Errors {
-				if e.Code != codeConnectionLost {
-					t.Errorf("error %+v", e)
-				}
-				lost += e.Count
-			}
-			if rep.Reconnects != o.Connections || rep.OutageMax < reconnectPause {
-				t.Errorf("%d reconnects, outage %v", rep.Reconnects, rep.OutageMax)
-			}
-			if lost == 0 && rate == 0 || len(rep.Failures) == 0 && lost > 0 {
-				t.Errorf("%d lost, failures %v", lost, rep.Failures)
-			}
-			if rep.Acked < 400 {
-				t.Errorf("acked %d: sending did not resume", rep.Acked)
-			}
-		})
-	}
-}
-
 func TestDispatchLagFailsRun(t *testing.T) {
+	t.Parallel()
 	var begun atomic.Int64
 	f := startFakeBroker(t, func(f *fakeBroker) {
 		f.hideFor = func() bool {
@@ -356,6 +276,7 @@ func TestInterruptReportsPartialResult(t *testing.T) {
 
 // If the broker disappears, the completed runs are reported and marked as incomplete.
 func TestBrokerLossReportsCompletedRuns(t *testing.T) {
+	t.Parallel()
 	load := []string{"--warmup", "0s", "--duration", "200ms", "--json"}
 	for _, args := range [][]string{{"sweep", "--from", "100", "--p99", "10s"}, {"compare", "--rounds", "50", "--rate", "100"}} {
 		for again := true; again; {

@@ -13,7 +13,8 @@ func sampleSend() *SendMessageHeader {
 		ProducerGroup: []byte("PGWjava550"), Topic: []byte("Wirejava550"), DefaultTopic: []byte("TBW102"),
 		DefaultTopicQueueNums: 4, QueueID: 2, BornTimestamp: 1795984496992,
 		Properties: []byte(
-			"KEYS\x01key1 key2\x02UNIQ_KEY\x01FD0000000000000000000000000000020F0C5FFD2B27949CB1600007\x02WAIT\x01true\x02TAGS\x01TagA\x02"),
+			"KEYS\x01key1 key2\x02" +
+				"UNIQ_KEY\x01FD0000000000000000000000000000020F0C5FFD2B27949CB1600007\x02WAIT\x01true\x02TAGS\x01TagA\x02"),
 		BrokerName: []byte("broker-a"),
 	}
 }

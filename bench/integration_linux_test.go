@@ -1,0 +1,249 @@
+//go:build integration
+
+package bench
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// Each of these tests generates load for several seconds or writes a large file.
+
+// The sync file is removed afterwards.
+func TestCeilingWithSyncDir(t *testing.T) {
+	dir := t.TempDir()
+	addr, stop := startCeiling(t, func(ctx context.Context, addr string, ready func(string)) error {
+		return withGroupCommit(ctx, dir, func(ctx context.Context, g *groupCommit) error { return serveCeiling(ctx, addr, 1, g, ready) })
+	})
+	o, _ := OptionsOf("send")
+	o.Addr, o.Warmup, o.Duration = addr, 0, 200*time.Millisecond
+	if rep := send(t, o); rep.Acked == 0 || len(rep.Failures) > 0 {
+		t.Errorf("%d acknowledged, %v", rep.Acked, rep.Failures)
+	}
+	stop()
+	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
+		t.Errorf("left in the directory: %v, %v", left, err)
+	}
+}
+
+func TestPullAndCatchupReadBacklog(t *testing.T) {
+	for _, kind := range []consumeKind{consumeRepeatedly, consumeOnce} {
+		f := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 2 })
+		o := consuming(f)
+		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = kind, 0, 0, 1, 3000, 0, 3*time.Second
+		o.HistogramFile = filepath.Join(t.TempDir(), "pull.hlog")
+		rep := send(t, o)
+		got, available := rep.Consume.Groups[0], f.messages.Load()
+		if len(rep.Failures) > 0 || available != 3000 || got.Lost+got.Duplicates+got.Corrupt+got.Foreign > 0 {
+			t.Fatalf("%+v, %v, %d there", got, rep.Failures, available)
+		}
+		if kind == consumeOnce && got.Received != available || kind == consumeRepeatedly && got.Received < 2*available {
+			t.Errorf("kind %d: %d received of %d", kind, got.Received, available)
+		}
+		if rep.Seconds <= 0 || rep.Consume.Rate <= 0 || rep.Consume.Pull.Count == 0 {
+			t.Errorf("%+v", rep.Consume)
+		}
+		if logged, _ := loggedTimes(t, o.HistogramFile); logged.TotalCount() != rep.Consume.Pull.Count {
+			t.Errorf("kind %d: the histogram log has %d pulls, the report %d", kind, logged.TotalCount(), rep.Consume.Pull.Count)
+		}
+		if o.Backlog, o.HistogramFile = 1000, ""; kind == consumeOnce { // messages in excess of the backlog are skipped
+			if got := send(t, o).Consume.Groups[0].Received; got != 1000 || f.messages.Load() != 3000 {
+				t.Errorf("%d received of a backlog of 1000, %d there", got, f.messages.Load())
+			}
+		}
+	}
+}
+
+// The fake broker takes 1 ms per request, so it sustains less than 1,000 messages/s.
+func TestSweepFindsTheLargestRate(t *testing.T) {
+	f := startFakeBroker(t, func(f *fakeBroker) {
+		gate := make(chan struct{}, 1)
+		f.before = func(uint64) {
+			gate <- struct{}{}
+			time.Sleep(time.Millisecond)
+			<-gate
+		}
+	})
+	s := &sweep{LimitNs: 50 * time.Millisecond}
+	o := shortLoad(f)
+	o.Mode, o.Warmup, o.Duration, o.Drain = "send", 100*time.Millisecond, 700*time.Millisecond, 100*time.Millisecond
+	if err := s.run(context.Background(), o, 100, 10_000, 2, time.Second, &bytes.Buffer{}); err != nil {
+		t.Fatal(err)
+	}
+	// Only the upper bound is certain, since the machine may be slow.
+	if s.Largest >= 1100 || s.Largest == 0 && len(s.HoldTimes) < sweepHoldsMax && s.Points[0].Good {
+		t.Errorf("%+v\n%+v", s.Points, s.HoldTimes)
+	}
+	if last := s.Points[len(s.Points)-1]; last.Good || last.Why == "" {
+		t.Errorf("the highest rate is good: %+v", last)
+	}
+	var b bytes.Buffer
+	s.write(&b, true)
+	if !strings.Contains(b.String(), "messages/s |") {
+		t.Error(b.String())
+	}
+}
+
+// The fake broker reports 300 bytes per message and runs in this process. Failing to delete the
+// topic is only a warning.
+func TestPlanExtrapolatesMeasurements(t *testing.T) {
+	f := startFakeBroker(t, func(f *fakeBroker) { f.keepsTopic = true })
+	file := filepath.Join(t.TempDir(), "plan.json")
+	var stdout, stderr bytes.Buffer
+	args := []string{"plan", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s", "--disk", "1e9",
+		"--plan-rate", "1000", "--pid", fmt.Sprint(os.Getpid()), "--json", file}
+	if code := Main(args, &stdout, &stderr); code != exitOK {
+		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
+	}
+	var c capacity
+	text, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(text, &c)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	// 362 bytes for each of 86,400,000 messages a day, on three quarters of 10^9 bytes.
+	if c.LogBytes != 300 || c.QueueBytes != 20 || c.IndexBytes != 42 || c.DiskDays < 0.0239 || c.DiskDays > 0.0240 || c.ReservedDays != 3 {
+		t.Errorf("%+v", c)
+	}
+	if c.CPUPer100k == nil || *c.CPUPer100k < 0 {
+		t.Errorf("%+v", c)
+	}
+	warnings := strings.Join(c.Warnings, "\n")
+	for what, each := range map[string]*float64{"memory per connection": c.ConnectionBytes, "memory per queue": c.QueueMemory} {
+		// freed memory from other tests may prevent the measurement
+		if measured := each != nil; measured == strings.Contains(warnings, what) {
+			t.Errorf("%s: %v, %s", what, each, warnings)
+		}
+	}
+	if !strings.Contains(warnings, planTopic) || !strings.Contains(stdout.String(), "with UNIQ_KEY ") {
+		t.Errorf("%s\n%s", warnings, stdout.String())
+	}
+	f.locked(func() {
+		if len(f.deleted) != 1 || !strings.HasPrefix(f.deleted[0], planTopic) {
+			t.Errorf("deleted topics: %q", f.deleted)
+		}
+	})
+	if !strings.Contains(stdout.String(), "0.02 days") && !strings.Contains(stdout.String(), "0.03 days") {
+		t.Error(stdout.String())
+	}
+}
+
+// The broker stalls for a second. Every message scheduled in that second must be recorded with the
+// remainder of the stall as its latency.
+func TestStallIsSeenByEveryMessageItDelays(t *testing.T) {
+	f := startFakeBroker(t, nil)
+	o := shortLoad(f)
+	o.Rate, o.Warmup, o.Duration, o.HistogramFile = 1000, 200*time.Millisecond, 2500*time.Millisecond,
+		filepath.Join(t.TempDir(), "stall.hlog")
+	frozen := make(chan struct{})
+	go func() {
+		defer close(frozen)
+		for f.sends.Load() < 700 {
+			time.Sleep(time.Millisecond) // until 500 ms into the measurement
+		}
+		f.frozen.Lock()
+		time.Sleep(time.Second) // the stall itself
+		f.frozen.Unlock()
+	}()
+	rep := send(t, o)
+	<-frozen
+	if len(rep.Errors) > 0 || rep.Skipped > 0 {
+		t.Fatal(rep.Failures)
+	}
+	if rep.Offered < 2498 || rep.Offered > 2502 || rep.Acked < rep.Offered || rep.Response.Count != int64(rep.Offered) {
+		t.Errorf("offered %d acked %d samples %d, want 2500", rep.Offered, rep.Acked, rep.Response.Count)
+	}
+	all, intervals := loggedTimes(t, o.HistogramFile)
+	if all.TotalCount() != rep.Response.Count || intervals < 3 {
+		t.Errorf("the histogram log has %d samples in %d intervals, the report %d", all.TotalCount(), intervals, rep.Response.Count)
+	}
+	// Each 100 ms of the stall covers 100 messages. Check only lower bounds, since a busy machine
+	// adds slow samples.
+	for tenth := range int64(9) {
+		n := int64(0)
+		for _, b := range all.Distribution() {
+			if b.From >= (tenth+1)*1e8 && b.From < (tenth+2)*1e8 {
+				n += b.Count
+			}
+		}
+		if n < 70 {
+			t.Errorf("%d samples between %d and %d ms, want about 100", n, (tenth+1)*100, (tenth+2)*100)
+		}
+	}
+	if rep.Response.MaxNs < 950e6 || rep.Response.P90Ns < 500e6 {
+		t.Errorf("max %v p90 %v", rep.Response.MaxNs, rep.Response.P90Ns)
+	}
+}
+
+func TestBacklogFaultsAreReported(t *testing.T) {
+	t.Parallel()
+	for want, change := range map[string]func(offsets []int) []int{
+		"skipped 1 offsets":                func(o []int) []int { return o[1:] },
+		"received 1 duplicate":             func(o []int) []int { return append(o, o[len(o)-1]) },
+		"received 1 messages out of order": func(o []int) []int { o[0], o[1] = o[1], o[0]; return o },
+	} {
+		done := false
+		f := startFakeBroker(t, func(f *fakeBroker) {
+			f.topicKnown = 2
+			f.deliver = func(queue int32, offsets []int) []int {
+				if done || queue != 1 || len(offsets) < 2 {
+					return offsets
+				}
+				done = true
+				return change(offsets)
+			}
+		})
+		o := consuming(f)
+		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = consumeOnce, 0, 0, 1, 300, 0, 3*time.Second
+		rep := send(t, o)
+		if g := rep.Consume.Groups[0]; !strings.Contains(fmt.Sprint(rep.Failures, rep.Warnings), want) ||
+			g.Lost+g.Duplicates+g.Reordered != 1 {
+			t.Errorf("the report says %q %q, not %q; %+v", rep.Failures, rep.Warnings, want, g)
+		}
+	}
+}
+
+func TestLostConnectionsAreCountedAndReopened(t *testing.T) {
+	for _, rate := range []float64{0, 5000} {
+		t.Run(fmt.Sprintf("rate %v", rate), func(t *testing.T) {
+			var f *fakeBroker
+			var hung atomic.Bool
+			f = startFakeBroker(t, func(f *fakeBroker) {
+				f.before = func(n uint64) {
+					if n == 200 && hung.CompareAndSwap(false, true) {
+						f.disconnect()
+					}
+				}
+			})
+			o := shortLoad(f)
+			o.Rate, o.Duration = rate, time.Second
+			rep := send(t, o)
+			lost := uint64(0)
+			for _, e := range rep.Errors {
+				if e.Code != codeConnectionLost {
+					t.Errorf("error %+v", e)
+				}
+				lost += e.Count
+			}
+			if rep.Reconnects != o.Connections || rep.OutageMax < reconnectPause {
+				t.Errorf("%d reconnects, outage %v", rep.Reconnects, rep.OutageMax)
+			}
+			if lost == 0 && rate == 0 || len(rep.Failures) == 0 && lost > 0 {
+				t.Errorf("%d lost, failures %v", lost, rep.Failures)
+			}
+			if rep.Acked < 400 {
+				t.Errorf("acked %d: sending did not resume", rep.Acked)
+			}
+		})
+	}
+}
