@@ -358,7 +358,8 @@ func TestTopicLists(t *testing.T) {
 	expect(t, "unknown cluster", send(t, s, 1, 224, "", "cluster", "x"), 0, "", `{"topicList":[]}`)
 	expect(t, "register", send(t, s, 1, 217, `{"queueDatas":[{"brokerName":"broker-a","perm":6,"readQueueNums":1,"writeQueueNums":1},`+
 		`{"brokerName":"unknown","perm":6}]}`, "topic", "R"), 0, "", "")
-	if got := send(t, s, 1, 105, "", "topic", "R").Body; !bytes.Contains(got, []byte("broker-a")) || bytes.Contains(got, []byte("unknown")) {
+	if got := send(t, s, 1, 105, "", "topic", "R").Body; !bytes.Contains(got, []byte("broker-a")) ||
+		bytes.Contains(got, []byte("unknown")) {
 		t.Errorf("%s", got)
 	}
 	expect(t, "other cluster", send(t, s, 1, 216, "", "topic", "R", "clusterName", "x"), 0, "", "")

@@ -204,7 +204,7 @@ func (r rejectingLoop) Execute(ctx context.Context, run gnet.Runnable) error { r
 
 func TestLoopWithoutAWakerIsWokenByExecute(t *testing.T) {
 	for name, el := range map[string]rejectingLoop{
-		"refused":      {err: errors.New("no")},
+		"rejected":     {err: errors.New("no")},
 		"failed":       {result: &gnet.RegisteredResult{Err: errors.New("no")}},
 		"never opened": {result: &gnet.RegisteredResult{}},
 		"no result":    {},
