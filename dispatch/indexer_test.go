@@ -227,10 +227,7 @@ func indexedStore(t testing.TB, items int) *store.Store {
 
 // The limit is 0.01 allocations per record.
 func TestIndexingAllocatesNothingPerRecord(t *testing.T) {
-	records := 200_000
-	if testutil.Scale(true, false) {
-		records /= 10
-	}
+	records := testutil.Scale(20_000, 200_000)
 	s := indexedStore(t, 1_000_000)
 	b := &fixture{log: newMemLog(s), store: s}
 	b.Dispatcher = New(Options{Store: s, Log: b.log, Shards: 1})

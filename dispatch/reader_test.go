@@ -69,10 +69,7 @@ func (b *fixture) mustCatchUp(t testing.TB, target message.PhyOffset) {
 }
 
 func TestEveryQueueGetsItsRecordsInOrder(t *testing.T) {
-	records := 30_000
-	if testutil.Scale(true, false) {
-		records /= 3
-	}
+	records := testutil.Scale(10_000, 30_000)
 	for _, shards := range []int{1, 4} {
 		for _, cold := range []bool{false, true} {
 			t.Run(fmt.Sprint(shards, "-", cold), func(t *testing.T) {

@@ -33,10 +33,7 @@ func onDisk(t testing.TB, shards int) *fixture {
 
 // The limit is 0.01 allocations per record, including queues, rings, files and batches.
 func TestDispatchAllocatesNothingPerRecord(t *testing.T) {
-	warm, measured := 100_000, 300_000
-	if testutil.Scale(true, false) {
-		warm, measured = warm/3, measured/3 // with fewer, the runtime's own allocations would dominate
-	}
+	warm, measured := 100_000, testutil.Scale(100_000, 300_000)
 	for _, shards := range []int{1, 4} {
 		b := onDisk(t, shards)
 		manyRecords(b, warm+measured, 16)

@@ -13,10 +13,7 @@ import (
 // Each round confirms one record and waits for it, so the reader parks constantly and no later Wake
 // can hide a lost one.
 func TestNoWakeUpIsLost(t *testing.T) {
-	rounds := int64(200_000)
-	if testutil.Scale(true, false) {
-		rounds /= 20
-	}
+	rounds := testutil.Scale[int64](10_000, 200_000)
 	for _, shards := range []int{1, 4} {
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			b := begin(t, shards, nil)

@@ -94,7 +94,7 @@ func record(scenario, client string, passed bool) {
 }
 
 const (
-	matrixFile  = "../COMPATIBILITY.md"
+	matrixFile  = "../docs/compatibility.md"
 	matrixBegin = "<!-- matrix of clients: written by make interop-matrix -->\n"
 	matrixEnd   = "<!-- end of the matrix -->\n"
 )
