@@ -1,0 +1,177 @@
+package lint
+
+import (
+	"errors"
+	"fmt"
+	"os/exec"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// tree is a package and its sub-packages. Lists are separated by spaces.
+type tree struct {
+	// imports are the packages outside the tree that it may use.
+	imports string
+	// layers order the tree's packages from the bottom up; "." is its root. A package may import
+	// only lower layers. A tree without sub-packages needs none.
+	layers []string
+}
+
+const foundation = "internal/config internal/message internal/stagetime internal/sysio "
+
+// trees is the import graph of the non-test code.
+var trees = map[string]tree{
+	".":                  {imports: "internal/cli"},
+	"internal/config":    {},
+	"internal/message":   {},
+	"internal/stagetime": {},
+	"internal/lint":      {},
+	"internal/crashtest": {},
+	"internal/sysio":     {layers: []string{".", "faultfs"}},
+	"internal/testutil":  {layers: []string{". gotest"}},
+	"wire":               {imports: "internal/message", layers: []string{".", "client wiretest"}},
+	"netio":              {imports: "wire"},
+	"flush":              {imports: "internal/message internal/stagetime"},
+	"dispatch":           {imports: "internal/message store"},
+	"namesrv":            {imports: "internal/message wire"},
+	"perf":               {imports: "internal/sysio"},
+	"bench":              {imports: "internal/message internal/sysio wire wire/client"},
+	"store": {imports: foundation, layers: []string{
+		"format",
+		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
+		"datadir repair storetest",
+		"commitlog",
+		"consumequeue index",
+		"recovery",
+		".",
+	}},
+	"broker": {imports: foundation + "dispatch flush netio store wire", layers: []string{
+		"attribute engine filter longpoll names statefile stats",
+		"clients groups offsets topics",
+		"delay locks transaction",
+		"fetch produce internal/brokertest",
+		"remoting/relay",
+		"remoting/processor",
+		"remoting",
+		".",
+	}},
+	"internal/cli": {
+		imports: foundation + "bench broker broker/* dispatch flush namesrv netio perf store store/inspect store/repair wire",
+		layers:  []string{"exit", "dump", "."},
+	},
+	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
+}
+
+// testOnly packages may be imported by tests and by each other.
+const testOnly = "internal/testutil internal/sysio/faultfs wire/wiretest store/storetest broker/internal/brokertest"
+
+// importers further restricts who may import a package.
+var importers = map[string]string{
+	"netio":         "broker/remoting broker/remoting/* internal/cli", // the core serves any protocol
+	"store/inspect": "store/repair internal/cli/dump",
+}
+
+func listed(patterns, pkg string) bool {
+	return slices.ContainsFunc(strings.Fields(patterns), func(pattern string) bool {
+		ok, _ := path.Match(pattern, pkg)
+		return ok
+	})
+}
+
+// locate returns the tree of a package and its layer, which is -1 if it has none.
+func locate(pkg string) (name string, layer int) {
+	for name = pkg; ; name = path.Dir(name) {
+		if t, ok := trees[name]; ok {
+			if pkg == name && t.layers == nil {
+				return name, 0
+			}
+			relative := path.Clean("." + strings.TrimPrefix(pkg, name))
+			return name, slices.IndexFunc(t.layers, func(l string) bool { return listed(l, relative) })
+		}
+	}
+}
+
+func checkImport(from, to string) error {
+	fromTree, fromLayer := locate(from)
+	toTree, toLayer := locate(to)
+	switch {
+	case listed(testOnly, to):
+		if !listed(testOnly, from) {
+			return errors.New("it is for tests only")
+		}
+	case importers[to] != "" && !listed(importers[to], from):
+		return fmt.Errorf("only %s may", importers[to])
+	case fromTree == toTree && toLayer >= fromLayer:
+		return errors.New("it is not in a lower layer")
+	case fromTree != toTree && !listed(trees[fromTree].imports, to):
+		return fmt.Errorf("it is not listed for %s", fromTree)
+	}
+	return nil
+}
+
+// goList returns the lines printed by `go list` in the root of the repository.
+func goList(t *testing.T, args ...string) []string {
+	t.Helper()
+	sources(t, ".go") // makes the test cache depend on the files that go list reads
+	cmd := exec.Command("go", append([]string{"list", "-pgo=off"}, args...)...)
+	cmd.Dir = root
+	out, err := cmd.Output()
+	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
+	if err != nil || len(lines) < 10 {
+		t.Fatalf("go list: %v\n%s", err, out)
+	}
+	return lines
+}
+
+func TestImportRules(t *testing.T) {
+	for _, line := range goList(t, "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./...") {
+		fields := strings.Fields(line)
+		from := path.Clean("." + strings.TrimPrefix(fields[0], "peregrine"))
+		if _, layer := locate(from); layer < 0 {
+			t.Errorf("package %s is missing from trees", from)
+			continue
+		}
+		for _, imported := range fields[1:] {
+			if to, ours := strings.CutPrefix(imported, "peregrine/"); ours {
+				if err := checkImport(from, to); err != nil {
+					t.Errorf("%s may not import %s: %v", from, to, err)
+				}
+			}
+		}
+	}
+}
+
+func TestImportRulesRejectViolations(t *testing.T) {
+	for _, edge := range [][2]string{
+		{"store/commitlog", "store/consumequeue"},
+		{"store/recovery", "store/inspect"},
+		{"store", "internal/sysio/faultfs"},
+		{"broker/fetch", "broker/produce"},
+		{"broker/fetch", "store/recovery"},
+		{"broker/produce", "netio"},
+		{"bench", "broker"},
+	} {
+		if checkImport(edge[0], edge[1]) == nil {
+			t.Errorf("%s is allowed to import %s", edge[0], edge[1])
+		}
+	}
+}
+
+// Without these packages, no configuration change can lead to command execution.
+func TestBinaryStartsNoProcess(t *testing.T) {
+	for _, pkg := range goList(t, "-deps", ".") {
+		if pkg == "os/exec" || pkg == "plugin" {
+			t.Errorf("the binary links %s", pkg)
+		}
+	}
+}
+
+func TestEveryPackageIsDocumented(t *testing.T) {
+	for _, line := range goList(t, "-f", "{{.ImportPath}} {{.Doc}}", "./...") {
+		if len(strings.Fields(line)) == 1 {
+			t.Errorf("%s has no package comment", line)
+		}
+	}
+}
