@@ -42,22 +42,23 @@ import (
 	"peregrine/wire"
 )
 
-// Options are what a Broker is made of.
+// Options are the dependencies of a Broker.
 type Options struct {
 	Config     *config.Live
-	ConfigFile string // the broker.conf that changes are written to; "": there is none
+	ConfigFile string // the broker.conf to which setting changes are saved; may be empty
 	FS         sysio.FS
 	Store      *store.Store
-	Nameserver remoting.Nameserver // nil: this process has no name-server role
-	Registrar  topics.Registrar    // told of every change of the topic table; may be nil
-	Addr       string              // host:port that clients are told
-	StoreHost  netip.AddrPort      // the same as numbers, for records and message ids
+	Nameserver remoting.Nameserver // nil if this process is not a name server
+	Registrar  topics.Registrar    // notified of every change to the topic table; may be nil
+	Addr       string              // host:port advertised to clients
+	StoreHost  netip.AddrPort      // Addr resolved, for records and message ids
 	Logger     *slog.Logger
-	// Fatal is called once, from any goroutine, when the broker cannot go on: a sync failed, or the network engine ended.
+	// Fatal is called, from any goroutine, when a sync or the network engine fails and the broker
+	// cannot continue.
 	Fatal func(error)
 }
 
-// Broker is one broker. New opens its tables, Recover brings the queues up to the log, Start opens the ports, Stop ends it.
+// Broker is a complete broker. Call New, Recover, Start and Stop in that order.
 type Broker struct {
 	cfg       *config.Config // as of the start, for keys that cannot change
 	live      *config.Live
@@ -94,7 +95,8 @@ type Broker struct {
 
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }
 
-// New opens the state files and builds everything that needs no port. Nothing on disk is changed.
+// New reads the state files and builds everything except the front end. It modifies no existing
+// file.
 func New(o Options) (*Broker, error) {
 	cfg := o.Config.Get()
 	b := &Broker{
@@ -105,7 +107,7 @@ func New(o Options) (*Broker, error) {
 	}
 	physical, err := sysio.PhysicalMemory()
 	if err != nil {
-		return nil, fmt.Errorf("asking for the size of the memory: %w", err)
+		return nil, fmt.Errorf("reading the physical memory size: %w", err)
 	}
 	if err := b.openTables(o); err != nil {
 		return nil, err
@@ -134,7 +136,7 @@ func New(o Options) (*Broker, error) {
 func (b *Broker) openTables(o Options) (err error) {
 	cfg, dir := b.cfg, b.configDir()
 	if err := errors.Join(o.FS.MkdirAll(dir, 0o755), o.FS.SyncDir(cfg.StorePathRootDir)); err != nil {
-		return err // without the sync a power cut takes the directory, and every durable file in it
+		return err // without the sync, a power cut could lose the directory and its files
 	}
 	if b.topics, err = topics.Open(topics.Options{
 		FS: o.FS, Path: filepath.Join(dir, "topics.json"), Queues: b.store, Registrar: o.Registrar, Logger: b.logger, Now: now,
@@ -173,13 +175,14 @@ func (b *Broker) openDelays() (err error) {
 	return err
 }
 
-// Recover starts flusher and dispatcher and returns when every record of the log is in its queue. The index may take longer.
+// Recover starts the engine and returns when every record of the log is in its queue. The index may
+// take longer.
 func (b *Broker) Recover(report store.RecoveryReport) error {
 	for _, topic := range report.WithoutFolder {
 		if b.topics.Find(topic) != nil || b.topics.Found() != sysio.SourceMain {
-			continue // it was not deleted, or there is no telling
+			continue // not deleted, or topics.json may be out of date
 		}
-		b.logger.Info("a topic that neither topics.json nor a folder of queues knows was deleted by another broker; its messages in the log stay out", "topic", topic)
+		b.logger.Info("skipping records of deleted topic", "topic", topic)
 		if err := b.store.DeleteTopic(topic); err != nil {
 			return err
 		}
@@ -188,26 +191,27 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 		return err
 	}
 	if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}); err != nil {
-		return fmt.Errorf("bringing the queues up to the log: %w", err)
+		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
 	b.settle()
 	return nil
 }
 
-// settle makes up for state files that are lost with what the store and the other files know, and names them.
+// reconcile reports lost state files and rebuilds what it can from the store and the remaining
+// files.
 func (b *Broker) settle() {
 	for _, lost := range []struct {
 		name  string
 		found sysio.Source
 		then  string
 	}{
-		{"topics.json", b.topics.Found(), "topics are those that have messages"},
-		{"subscriptionGroup.json", b.groups.Found(), "groups are those that have offsets or a retry topic, with default settings"},
-		{"consumerOffset.json", b.offsets.Found(), "no group has an offset: each begins where its consumers say (consumeFromWhere)"},
-		{"delayOffset.json", b.delays.Found(), "which delayed messages were delivered is looked for in the log"},
+		{"topics.json", b.topics.Found(), "topics that have messages are restored"},
+		{"subscriptionGroup.json", b.groups.Found(), "groups that have offsets or a retry topic are restored with default settings"},
+		{"consumerOffset.json", b.offsets.Found(), "all offsets are lost; each group starts at its consumeFromWhere"},
+		{"delayOffset.json", b.delays.Found(), "the log is scanned for delayed messages that were already delivered"},
 	} {
 		if lost.found == sysio.SourceNone && b.store.Wrote() > 0 {
-			b.logger.Warn("a state file is not there, or damaged, though the log has messages", "file", filepath.Join(b.configDir(), lost.name), "so", lost.then)
+			b.logger.Warn("state file is missing or corrupt", "file", filepath.Join(b.configDir(), lost.name), "so", lost.then)
 		}
 	}
 	b.topics.Settle()
@@ -217,7 +221,8 @@ func (b *Broker) settle() {
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }
 
-// Start opens the ports. addrs are the addresses to listen on, by role: broker, fast, name server; an empty one is left out.
+// Start opens the ports and starts the background services. The addresses are host:port; an empty
+// one is not opened.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
 	server, err := remoting.New(remoting.Options{
 		Deps: processor.Deps{
@@ -234,7 +239,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	b.server = server
 	b.transactions.Recover()
 	if err := server.Start(ctx); err != nil {
-		b.server = nil // Stop has nothing more to end than what Recover began
+		b.server = nil // Stop must stop only the engine
 		return err
 	}
 	b.delays.Start()
@@ -243,8 +248,8 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	return nil
 }
 
-// Stop takes no new connection, answers what is in flight, makes everything durable and says whether the stop was clean:
-// every record is in its queue and on disk.
+// Stop drains the requests in flight and makes everything durable. It reports whether the shutdown
+// was clean: every record is synced, dispatched and indexed, and the state files are saved.
 func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	deadline := time.Now().Add(drain)
 	if b.server != nil {
@@ -252,13 +257,13 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 		b.server.Stop(drain)
 		b.delays.Stop()
 		if err := b.transactions.Stop(); err != nil {
-			b.logger.Warn("ended transactions will be checked once more", "err", err)
+			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
 		}
 		close(b.stopTimers)
 		<-b.timersDone
 	}
 	if err := errors.Join(b.engine.Stop(deadline), b.delays.Persist(), b.offsets.Persist(), b.groups.Save(), b.topics.Save()); err != nil {
-		b.logger.Error("the stop is not clean, the next start recovers", "err", err)
+		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)
 		return false
 	}
 	return true
@@ -277,7 +282,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 	})
 }
 
-// keepTime does what comes round: expiry of clients and brokers, persisting of offsets.
+// runScheduler runs the periodic tasks: sampling, expiry and saving of state files.
 func (b *Broker) keepTime() {
 	defer close(b.timersDone)
 	scan := time.NewTicker(scanInterval)
@@ -286,7 +291,7 @@ func (b *Broker) keepTime() {
 	defer sample.Stop()
 	persist := time.NewTicker(max(time.Duration(b.cfg.FlushConsumerOffsetInterval)*time.Millisecond, time.Second))
 	defer persist.Stop()
-	b.persist() // from now on a state file that is not there was lost
+	b.persist() // so that from now on a missing state file is a lost one
 	for {
 		select {
 		case <-b.stopTimers:
@@ -306,14 +311,14 @@ func (b *Broker) keepTime() {
 	}
 }
 
-// persist writes the state files that changed and that no other goroutine writes.
+// persist saves the changed state files that have no writer of their own.
 func (b *Broker) persist() {
 	if err := errors.Join(b.topics.Save(), b.groups.Save(), b.offsets.Persist()); err != nil {
-		b.logger.Error("state files could not be written", "err", err)
+		b.logger.Error("saving state files failed", "err", err)
 	}
 }
 
-// announcer passes on what dispatch made visible.
+// announcer notifies held pulls and the delay service of newly visible units.
 type announcer struct{ *Broker }
 
 func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {

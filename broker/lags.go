@@ -12,16 +12,17 @@ type GroupSeries struct {
 	Value        float64
 }
 
-// GroupStats is what a scrape shows about groups. It is made for each scrape, so that deleted groups vanish with the next.
+// GroupStats holds the per-group metrics. They are computed for each scrape, so deleted groups
+// disappear.
 type GroupStats struct {
-	Lag       []GroupSeries // messages that are there and not consumed, by group and topic
-	Age       []GroupSeries // of the oldest of them, in seconds; only where there is one
+	Lag       []GroupSeries // unconsumed messages, by group and topic
+	Age       []GroupSeries // age of the oldest one in seconds, if there is one
 	Lost      []GroupSeries // messages that retention deleted before they were consumed, by group
-	Conflicts []GroupSeries // different subscriptions of the members, by group; only where there are several
-	LeftOut   int           // series over groupSeriesMax, and ages for which lagAgesTime was too short
+	Conflicts []GroupSeries // distinct subscriptions within a group, if there are several
+	LeftOut   int           // series omitted because of groupSeriesMax or lagAgesTime
 }
 
-// GroupStats looks at the committed offsets of all groups. It may read the disk: not for event loops.
+// GroupStats computes the metrics from the committed offsets. It may block on the disk.
 func (b *Broker) GroupStats() GroupStats {
 	var s GroupStats
 	pairs, total := b.offsets.Pairs(lagPairsMax)

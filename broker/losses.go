@@ -12,8 +12,8 @@ import (
 	"peregrine/store"
 )
 
-// losses counts, per group, the messages that retention deleted before the group consumed them (case R05). Groups without a
-// committed offset of the queue are not known to have wanted them.
+// losses counts, per group, the messages that retention deleted before they were consumed. Only
+// queues for which the group has a committed offset count.
 type losses struct {
 	offsets *offsets.Table
 	logger  *slog.Logger
@@ -26,15 +26,15 @@ type losses struct {
 
 type groupLoss struct {
 	lost   uint64
-	told   uint64    // of these, named in the log
-	toldAt time.Time // zero: never
+	told   uint64    // the part of lost that has been logged
+	toldAt time.Time // zero if never
 }
 
 func newLosses(table *offsets.Table, logger *slog.Logger) *losses {
 	return &losses{offsets: table, logger: logger, now: time.Now, groups: map[string]*groupLoss{}}
 }
 
-// trimmed is called by the store's cleaner after it deleted files of the log.
+// trimmed is called by the store's cleaner after it has deleted log segments.
 func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 	groupsOf := map[string][]string{}
 	lost := map[string]uint64{}
@@ -55,7 +55,7 @@ func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 	l.count(lost)
 }
 
-// count adds what groups lost and names them in the log, each not more often than every lossRepeatInterval.
+// count adds the losses and logs them, at most once per group and lossRepeatInterval.
 func (l *losses) count(lost map[string]uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,14 +72,14 @@ func (l *losses) count(lost map[string]uint64) {
 			continue
 		}
 		lines++
-		l.logger.Warn("retention deleted messages that a group has not consumed; it goes on behind them", "group", group,
+		l.logger.Warn("retention deleted unconsumed messages", "group", group,
 			"messages", g.lost-g.told, "sinceStart", g.lost)
 		g.told, g.toldAt = g.lost, now
 	}
 }
 
-// series returns the losses by group, those of the most at the top of the alphabet, and how many groups are left out. Groups
-// that exists does not know any more are forgotten.
+// series returns the losses of the first groupSeriesMax groups by name, and the number of groups
+// omitted. It drops groups that no longer exist.
 func (l *losses) series(exists func(group string) bool) (series []GroupSeries, leftOut int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -9,9 +9,9 @@ import (
 	"peregrine/internal/message"
 )
 
-// configure puts a changed configuration into effect, see config.Live.Watch.
+// configure applies a changed configuration.
 func (b *Broker) configure(c *config.Config) {
-	b.store.Configure(c) // first: it must take what sends may carry
+	b.store.Configure(c) // first, so that it accepts every size that produce does
 	b.produce.Configure(c)
 	b.fetch.Configure(c)
 	b.topics.Configure(topicSettings(c))

@@ -12,7 +12,7 @@ import (
 	"peregrine/wire"
 )
 
-// Stats is a snapshot for metrics; the fields are read one after the other, not at one instant.
+// Stats is a snapshot for metrics. The fields are not read atomically as a set.
 type Stats struct {
 	remoting.Stats
 
@@ -25,7 +25,7 @@ type Stats struct {
 	QueueLocks                                        int
 	LocksDenied                                       uint64
 
-	Damaged        int64 // places in the log, and entries of queues, that the start or a reader stepped over
+	Damaged        int64 // log ranges and queue units that recovery or a reader skipped
 	RecoveryMillis int64
 
 	Wrote, Flushed, MinPhy message.PhyOffset
@@ -73,7 +73,8 @@ func (b *Broker) Stats() Stats {
 	return s
 }
 
-// Err says why the broker is not healthy: a failed sync, or records that cannot be made visible. nil: it is.
+// Err returns nil if the broker is healthy, and otherwise why records cannot be stored, synced or
+// dispatched.
 func (b *Broker) Err() error {
 	if err := b.engine.Gate().Err(); err != nil {
 		return err
@@ -81,7 +82,7 @@ func (b *Broker) Err() error {
 	return b.store.Health()
 }
 
-// Topics is the topic table's content, for the registration with the name server.
+// Topics returns the topic table for registration with the name server.
 func (b *Broker) Topics() (configs []wire.TopicConfig, version wire.DataVersion) {
 	all, version := b.topics.Snapshot()
 	for _, t := range all {
@@ -90,11 +91,11 @@ func (b *Broker) Topics() (configs []wire.TopicConfig, version wire.DataVersion)
 	return configs, version
 }
 
-// Dispatched is the position below which every record is in its queue.
+// Dispatched returns the offset before which every record is in its queue.
 func (b *Broker) Dispatched() message.PhyOffset { return b.engine.Dispatched() }
 
-// DispatchedRecords is how many records were dispatched since the start: right behind Recover, those whose queue entries had to be looked
-// at again.
+// DispatchedRecords returns the number of records dispatched since the start. Right after Recover,
+// these are the redispatched ones.
 func (b *Broker) DispatchedRecords() int64 { return b.engine.Stats().Dispatch.Records }
 
 // NamesrvAddr returns the name server's bound address, or "" if there is none. Call it after Start.

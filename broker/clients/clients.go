@@ -1,13 +1,14 @@
-// Package clients knows who is connected: consumers and producers by group, as their heartbeats say, with what each
-// consumer group subscribes. It mirrors ConsumerManager, ConsumerGroupInfo and ProducerManager of RocketMQ 5.5.0.
+// Package clients tracks connected consumers and producers by group, and the subscriptions of each
+// consumer group, from their heartbeats. It follows ConsumerManager, ConsumerGroupInfo and
+// ProducerManager of Apache RocketMQ 5.5.0.
 //
-// A member is a connection, not a client id: instances of one host may share an id. The scalars of a group and its
-// subscriptions follow the last heartbeat, whoever sent it. When the members of a group change, or the topics it subscribes,
-// every member is sent NOTIFY_CONSUMER_IDS_CHANGED and rebalances at once.
+// A member is a connection, not a client id, because instances on one host may share an id. A
+// group's settings and subscriptions follow the latest heartbeat of any member. When its members or
+// topics change, every member is asked to rebalance.
 //
-// Goroutines: LookupGroup and the methods of ConsumerGroup are for event loops and read copy-on-write snapshots. Heartbeat,
-// Unregister, ConnClosed and Scan may be called from anywhere. Lock order: Registry.change (one change at a time, never held
-// during a push) → Registry.mu (the map of consumer groups).
+// All methods are safe for concurrent use. LookupGroup and the methods of ConsumerGroup read
+// copy-on-write snapshots and may run on event loops. Lock order: Registry.change, then
+// Registry.mu. Neither is held while a Peer is called.
 package clients
 
 import (
@@ -23,14 +24,16 @@ import (
 	"peregrine/wire"
 )
 
-// Options are what a Registry is made of.
+// Options configure a Registry.
 type Options struct {
 	Logger *slog.Logger
-	// Notify says whether changes of a group are told to its members: notifyConsumerIdsChangedEnable of broker and group.
+	// Notify reports whether the members of a group are notified of changes
+	// (notifyConsumerIdsChangedEnable of both broker and group).
 	Notify func(group string) bool
-	// Resubscribed hears of a topic that a group wants other messages of than before; nil: nobody asks. No lock is held.
+	// Resubscribed, if set, is called with no lock held when a group changes its filter expression
+	// for a topic.
 	Resubscribed func(topic string)
-	// RealTime is realTimeNotifyConsumerChange: tell at once, else with the next Scan.
+	// RealTime is realTimeNotifyConsumerChange. Without it, notifications wait for the next Scan.
 	RealTime bool
 	// ExpiredAfter is channelExpiredTimeout in ms; 0 means the default of 120 s.
 	ExpiredAfter message.Millis
@@ -57,10 +60,10 @@ type Registry struct {
 
 	change        sync.Mutex // guards the fields below and the member tables of groups
 	producers     map[string]map[ConnID]*Client
-	producerIDs   map[string]*Client // by client id: the connection that came last
+	producerIDs   map[string]*Client // by client id; the most recent connection wins
 	connections   map[ConnID]*membership
 	registrations int
-	pending       map[string]bool // groups whose change is told at the next scan
+	pending       map[string]bool // groups to notify at the next scan
 	full          warning
 
 	mu        sync.RWMutex // guards consumers
@@ -75,28 +78,28 @@ type membership struct {
 // ConsumerGroup is the live state of a group with at least one member. Its exported methods read snapshots.
 type ConsumerGroup struct {
 	name          string
-	subscriptions atomic.Pointer[map[string]*filter.Subscription] // copy-on-write; publishes the whole set
+	subscriptions atomic.Pointer[map[string]*filter.Subscription] // copy-on-write
 	scalars       atomic.Pointer[Scalars]
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
-	fingerprint int32 // of heartbeats V2; 0 means none was seen
+	fingerprint int32 // from V2 heartbeats; 0 if none was seen
 	conflict    warning
 }
 
 type member struct {
 	Client
-	declared string // canonical text of the subscriptions it last named; "" when it named none yet
+	declared string // canonical text of its latest subscriptions; empty until it sends some
 }
 
-// Scalars are what the last heartbeat said of a group as a whole.
+// GroupSettings are the group-wide fields of the latest heartbeat.
 type Scalars struct {
 	ConsumeType      string // CONSUME_ACTIVELY, CONSUME_PASSIVELY, CONSUME_POP
 	MessageModel     string // CLUSTERING, BROADCASTING
 	ConsumeFromWhere string
 }
 
-// NewRegistry makes an empty registry.
+// NewRegistry returns an empty registry.
 func NewRegistry(o Options) *Registry {
 	expiry := o.ExpiredAfter
 	if expiry <= 0 {
@@ -111,10 +114,10 @@ func NewRegistry(o Options) *Registry {
 	return r
 }
 
-// Configure changes realTimeNotifyConsumerChange. Any goroutine.
+// Configure sets realTimeNotifyConsumerChange.
 func (r *Registry) Configure(realTime bool) { r.realTime.Store(realTime) }
 
-// LookupGroup returns a consumer group that has members, nil when there is none.
+// LookupGroup returns a consumer group, or nil if it has no members.
 //
 // hot: 0 allocs, one read lock.
 func (r *Registry) LookupGroup(group []byte) *ConsumerGroup {
@@ -124,14 +127,14 @@ func (r *Registry) LookupGroup(group []byte) *ConsumerGroup {
 	return g
 }
 
-// Subscription returns what the group wants of a topic, nil when it does not subscribe it.
+// Subscription returns the group's subscription to a topic, or nil.
 //
 // hot: 0 allocs.
 func (g *ConsumerGroup) Subscription(topic []byte) *filter.Subscription {
 	return (*g.subscriptions.Load())[string(topic)]
 }
 
-// Broadcasting says that every member reads every queue.
+// Broadcasting reports whether every member reads every queue.
 //
 // hot: 0 allocs.
 func (g *ConsumerGroup) Broadcasting() bool {
@@ -141,10 +144,11 @@ func (g *ConsumerGroup) Broadcasting() bool {
 // Name returns the group's name.
 func (g *ConsumerGroup) Name() string { return g.name }
 
-// Scalars returns what the last heartbeat said of the group.
+// Settings returns the group-wide fields of the latest heartbeat.
 func (g *ConsumerGroup) Scalars() Scalars { return *g.scalars.Load() }
 
-// Subscriptions returns what the group subscribes, by topic. The map is shared and must not be changed.
+// Subscriptions returns the group's subscriptions by topic. The map is shared and must not be
+// modified.
 func (g *ConsumerGroup) Subscriptions() map[string]*filter.Subscription {
 	return *g.subscriptions.Load()
 }
@@ -237,7 +241,8 @@ func (r *Registry) AllProducers() map[string][]Client {
 	return list
 }
 
-// Subscribes says whether a group that is online subscribes a topic; online is false for a group without subscriptions.
+// Subscribes reports whether a group subscribes to a topic. online is false if the group has no
+// subscriptions.
 func (r *Registry) Subscribes(group, topic string) (subscribes, online bool) {
 	g := r.find(group)
 	if g == nil {
@@ -247,7 +252,7 @@ func (r *Registry) Subscribes(group, topic string) (subscribes, online bool) {
 	return all[topic] != nil, len(all) > 0
 }
 
-// GroupsOf returns the consumer groups with members that subscribe a topic, sorted.
+// GroupsOf returns the sorted names of the online groups that subscribe to a topic.
 func (r *Registry) GroupsOf(topic string) []string {
 	r.mu.RLock()
 	groups := slices.Collect(maps.Values(r.consumers))

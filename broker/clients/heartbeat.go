@@ -9,19 +9,21 @@ import (
 	"peregrine/wire"
 )
 
-// Beat is one heartbeat after the broker sorted out the groups that may not exist.
+// Heartbeat is a client's heartbeat without the groups that the broker rejected.
 type Beat struct {
 	Client    Client // LastSeen is the time of the heartbeat
 	Consumers []wire.ConsumerData
 	Producers []string // group names
-	// Fingerprint is 0 for heartbeats of the first kind; WithoutSub says that the subscription sets were left out.
+	// Fingerprint is 0 in a V1 heartbeat. WithoutSub is set if a V2 heartbeat omits the
+	// subscriptions.
 	Fingerprint int32
 	WithoutSub  bool
 }
 
-// Heartbeat registers the client in its groups. It returns what the answer's IS_SUB_CHANGE says: for the first kind always
-// true; for the second whether a group was known with another fingerprint, or has no subscription although the client left
-// its own out (after a restart of the broker, where the original stays silent and the group would pull nothing).
+// Heartbeat registers the client in its groups and returns the response's IS_SUB_CHANGE. That is
+// always true for V1. For V2 it is true if a group's fingerprint changed, or if the client omitted
+// subscriptions that the broker does not have. The latter happens after a broker restart; Apache
+// RocketMQ does not report it, and the group then pulls nothing.
 func (r *Registry) Heartbeat(b *Beat) (subscriptionChanged bool) {
 	if len(b.Client.ID) > ClientIDBytesMax {
 		b.Client.ID = b.Client.ID[:ClientIDBytesMax]
@@ -64,8 +66,8 @@ func (r *Registry) Heartbeat(b *Beat) (subscriptionChanged bool) {
 	return subscriptionChanged
 }
 
-// join makes the client a member and takes over the scalars. isNew says that the connection was no member before; a nil
-// group that a limit was reached.
+// join adds the client to a group and updates the group's settings. isNew reports whether the
+// connection is a new member. g is nil if a limit was reached.
 func (r *Registry) join(b *Beat, data *wire.ConsumerData) (g *ConsumerGroup, isNew bool) {
 	g = r.find(data.GroupName)
 	var known *member
@@ -94,7 +96,7 @@ func (r *Registry) join(b *Beat, data *wire.ConsumerData) (g *ConsumerGroup, isN
 	return g, isNew
 }
 
-// canonicalModel is the original's spelling: the Go client's constants are `Clustering` and `BroadCasting`.
+// canonicalModel returns the Java spelling; the Go client sends "Clustering" and "BroadCasting".
 func canonicalModel(model string) string {
 	for _, known := range []string{wire.ModelClustering, wire.ModelBroadcasting} {
 		if strings.EqualFold(model, known) {
@@ -120,7 +122,7 @@ func (r *Registry) joinProducers(b *Beat, group string) {
 	r.producerIDs[client.ID] = &client
 }
 
-// admit counts a new pair of connection and group, or refuses it.
+// admit registers a new (connection, group) pair unless a limit is reached.
 func (r *Registry) admit(b *Beat, group string, producer bool) bool {
 	m := r.connections[b.Client.Conn]
 	groups := 0
@@ -129,8 +131,8 @@ func (r *Registry) admit(b *Beat, group string, producer bool) bool {
 	}
 	if r.registrations >= RegistrationsMax || groups >= GroupsPerConnectionMax {
 		if suppressed, write := r.full.due(b.Client.LastSeen); write {
-			r.logger.Warn("a client is not registered: too many registrations", "client", b.Client.ID, "remote", b.Client.Remote,
-				"group", group, "registrations", r.registrations, "groups of the connection", groups, "suppressed", suppressed)
+			r.logger.Warn("client not registered: too many registrations", "client", b.Client.ID, "remote", b.Client.Remote,
+				"group", group, "registrations", r.registrations, "connectionGroups", groups, "suppressed", suppressed)
 		}
 		return false
 	}
@@ -147,9 +149,10 @@ func (r *Registry) admit(b *Beat, group string, producer bool) bool {
 	return true
 }
 
-// subscribe replaces the group's subscription set by the one in the heartbeat: new topics are added, known ones replaced
-// when their version is newer, others removed. It returns whether the set of topics changed, and the topics whose expression did. A
-// newer version of a known topic is no change that members are told (observed on 5.5.0).
+// subscribe replaces the group's subscriptions with those in the heartbeat. An existing
+// subscription is replaced only by a newer version. It returns whether the set of topics changed,
+// and the topics whose expression changed. As observed on 5.5.0, only the former triggers a
+// rebalance.
 func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Client) (changed bool, rewritten []string) {
 	old := *g.subscriptions.Load()
 	wanted := data.SubscriptionDataSet
@@ -190,8 +193,8 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	return changed, rewritten
 }
 
-// compare warns when a member of the group subscribes something else than another: nothing is refused, but messages get
-// lost silently (case C09).
+// warnOnConflict logs a warning if two members have different subscriptions. That is allowed, but
+// the group silently loses messages.
 func (r *Registry) compare(g *ConsumerGroup, wanted []wire.SubscriptionData, from *Client) {
 	declared := declaration(wanted)
 	g.members[from.Conn].declared = declared
@@ -200,8 +203,8 @@ func (r *Registry) compare(g *ConsumerGroup, wanted []wire.SubscriptionData, fro
 			continue
 		}
 		if suppressed, write := g.conflict.due(from.LastSeen); write {
-			r.logger.Warn("members of a consumer group subscribe differently: messages are lost for some of them",
-				"group", g.name, "client", from.ID, "subscribes", names.Quote(declared), "other", other.ID, "other subscribes", names.Quote(other.declared),
+			r.logger.Warn("members of a consumer group subscribe differently and may lose messages",
+				"group", g.name, "client", from.ID, "subscribes", names.Quote(declared), "other", other.ID, "otherSubscribes", names.Quote(other.declared),
 				"suppressed", suppressed)
 		}
 		return
@@ -223,7 +226,7 @@ type Conflict struct {
 	Subscriptions int
 }
 
-// Conflicting returns the groups whose members subscribe differently at the moment, sorted by name. Any goroutine.
+// Conflicting returns the groups whose members currently subscribe differently, sorted by name.
 func (r *Registry) Conflicting() []Conflict {
 	r.change.Lock()
 	defer r.change.Unlock()

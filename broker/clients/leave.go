@@ -2,7 +2,7 @@ package clients
 
 import "peregrine/internal/message"
 
-// Unregister is code 35: the connection leaves the named groups; an empty name means none.
+// Unregister removes a connection from the given groups. An empty name is ignored.
 func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) {
 	var changed []string
 	r.change.Lock()
@@ -19,7 +19,7 @@ func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) 
 	r.tell(changed)
 }
 
-// ConnClosed removes a connection from all its groups and tells the members that remain.
+// ConnClosed removes a connection from all its groups and notifies the remaining members.
 func (r *Registry) ConnClosed(conn ConnID) {
 	var changed []string
 	r.change.Lock()
@@ -38,8 +38,9 @@ func (r *Registry) ConnClosed(conn ConnID) {
 	r.tell(changed)
 }
 
-// Scan removes the members whose last heartbeat is too old and closes their connections, as the original without telling
-// the others, who notice at their next rebalance. It also sends what is pending without RealTime. Call it every ScanEvery.
+// Scan removes and disconnects members whose last heartbeat is too old. As in Apache RocketMQ, the
+// others find out at their next rebalance. Scan also sends pending notifications. Call it every
+// ScanEvery.
 func (r *Registry) Scan(now message.Millis) {
 	silent := make(map[ConnID]Client)
 	var late []string
@@ -65,9 +66,9 @@ func (r *Registry) Scan(now message.Millis) {
 	}
 	r.change.Unlock()
 	for _, c := range silent {
-		r.logger.Warn("a client sent no heartbeat for too long, its connection is closed", "client", c.ID, "remote", c.Remote,
+		r.logger.Warn("closing connection after heartbeat timeout", "client", c.ID, "remote", c.Remote,
 			"silent", (now-c.LastSeen)/1000)
-		c.Peer.Close("the client sent no heartbeat for too long")
+		c.Peer.Close("heartbeat timeout")
 	}
 	for _, group := range late {
 		r.push(group)
@@ -107,7 +108,7 @@ func (r *Registry) forget(conn ConnID, m *membership) {
 	}
 }
 
-// tell sends NOTIFY_CONSUMER_IDS_CHANGED to the members of the changed groups, or remembers to.
+// notifyGroups notifies the members of the changed groups, now or at the next Scan.
 func (r *Registry) tell(changed []string) {
 	if len(changed) == 0 {
 		return
@@ -125,8 +126,8 @@ func (r *Registry) tell(changed []string) {
 	}
 }
 
-// push tells all members of a group, the one that caused the change included. A member that cannot be reached is left to
-// its own rebalance timer, as in the original.
+// push notifies all members of a group, including the one that caused the change. A member that
+// cannot be reached relies on its own rebalance timer.
 func (r *Registry) push(group string) {
 	r.change.Lock()
 	g := r.find(group)

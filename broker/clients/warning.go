@@ -2,14 +2,14 @@ package clients
 
 import "peregrine/internal/message"
 
-// warning lets one line a minute through and counts the rest.
+// warning limits a log message to one per minute.
 type warning struct {
 	written    bool
 	last       message.Millis
 	suppressed int
 }
 
-// due says whether to write the line now, and how many were left out since the last one.
+// due reports whether to log now, and how many messages were suppressed since the last one.
 func (w *warning) due(now message.Millis) (suppressed int, write bool) {
 	if w.written && now-w.last < warnEvery {
 		w.suppressed++

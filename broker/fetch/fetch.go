@@ -108,14 +108,14 @@ func (s *Service) Park(r *Request, h *longpoll.Held) bool {
 	return s.polls.Park(h)
 }
 
-// WakeQueue runs the held pulls of a queue again.
+// WakeQueue wakes the held pulls of a queue, for example after an offset reset.
 func (s *Service) WakeQueue(topic string, id message.QueueID) {
 	if q := s.store.LookupQueue([]byte(topic), id); q != nil {
 		s.polls.Wake(q)
 	}
 }
 
-// WakeTopic runs the held pulls of a topic again: what a group wants of it has changed.
+// WakeTopic wakes the held pulls of a topic after a subscription to it has changed.
 func (s *Service) WakeTopic(topic string) {
 	if t := s.topics.Find(topic); t != nil {
 		for id := range min(t.Config().ReadQueueNums, topics.QueueNumsMax) {

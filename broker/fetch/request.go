@@ -34,7 +34,7 @@ type Request struct {
 // Queue returns the queue that r reads.
 func (r *Request) Queue() *store.Queue { return r.queue }
 
-// Values of forbiddenType in an answer with NO_PERMISSION (ForbiddenType of 5.5.0).
+// Values of forbiddenType in a NO_PERMISSION response (ForbiddenType in 5.5.0).
 const (
 	forbiddenBroker       = 1
 	forbiddenGroup        = 2
@@ -43,7 +43,9 @@ const (
 	forbiddenSubscription = 5
 )
 
-// Accept makes the checks of PullMessageProcessor (5.5.0) in its order and fills r.
+// Accept validates a pull in the order of PullMessageProcessor, fills in r, and commits the
+// consumer offset that the pull carries. lite marks a LITE_PULL_MESSAGE. With a NO_PERMISSION
+// error, forbidden is the response's forbiddenType. h is borrowed for the call.
 //
 // hot: 0 allocs without refusal.
 func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forbidden int32, err *wire.Error) {
@@ -92,8 +94,8 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 	return 0, nil
 }
 
-// Revalidate checks a pull that was kept, and gives it the filter that its group has by now: by an older one the answer would step
-// over messages that the group has subscribed meanwhile.
+// Revalidate repeats the permission checks for a pull that has waited, and refreshes its filter. A
+// stale filter would skip messages that the group has subscribed to in the meantime.
 func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	if forbidden, err = s.checkReadable(); err != nil {
 		return forbidden, err
@@ -109,8 +111,6 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	return forbidden, err
 }
 
-// checkReadable, checkGroupPull and checkTopicPull are what an administrator may forbid, also while a pull is held.
-//
 // hot: 0 allocs without refusal.
 func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
 	if int32(s.config.Load().BrokerPermission)&topics.PermRead == 0 {
@@ -138,7 +138,7 @@ func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *w
 	return 0, nil
 }
 
-// inlineFilter compiles the expression that the request brings along.
+// inlineFilter compiles the expression in the request.
 func (s *Service) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Error) {
 	if len(h.ExpressionType) > 0 && string(h.ExpressionType) != filter.ExpressionTag {
 		return nil, noPropertyFilter(string(h.ExpressionType))
@@ -175,12 +175,12 @@ func (s *Service) heartbeatFilter(h *wire.PullMessageHeader, topic *topics.Topic
 	return &subscription.Matcher, 0, nil
 }
 
-// noPropertyFilter is the original's answer with enablePropertyFilter=false, its default.
+// noPropertyFilter returns Apache RocketMQ's error for enablePropertyFilter=false, its default.
 func noPropertyFilter(expressionType string) *wire.Error {
 	return wire.NewError(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType)
 }
 
-// suspendOf is how long this request may be held.
+// suspendOf returns how long the pull may be held.
 func (s *Service) suspendOf(h *wire.PullMessageHeader) time.Duration {
 	if h.SysFlag&wire.PullSysFlagSuspend == 0 {
 		return 0

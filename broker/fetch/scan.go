@@ -133,7 +133,7 @@ func (res *Result) addCopy(q *store.Queue, offset message.QueueOffset, u *store.
 	return nil
 }
 
-// outOfRange answers a pull that asks outside of what the queue has.
+// outOfRange reports whether offset is outside the queue, and if so sets Status and Next.
 func (res *Result) outOfRange(offset message.QueueOffset) bool {
 	switch {
 	case res.Max == 0:
@@ -150,7 +150,7 @@ func (res *Result) outOfRange(offset message.QueueOffset) bool {
 	return true
 }
 
-// part is a stretch of the log that goes into an answer.
+// part is a contiguous range of the log.
 type part struct {
 	from message.PhyOffset
 	size int
@@ -158,8 +158,8 @@ type part struct {
 
 func (p part) end() message.PhyOffset { return p.from + message.PhyOffset(p.size) }
 
-// addPart adds a record to the answer; one that lies right behind the last shares its part (never across files: the last
-// record of a file is always followed by at least 8 other bytes).
+// addPart adds a record to the result and merges it with the previous one if they are adjacent. A
+// part never spans segments, because at least 8 bytes follow a segment's last record.
 //
 // hot: 0 allocs once res.parts has grown.
 func (res *Result) addPart(u *store.Unit) {
@@ -172,7 +172,7 @@ func (res *Result) addPart(u *store.Unit) {
 	res.parts = append(res.parts, part{u.Phy, int(u.Size)})
 }
 
-// resident tells whether all parts are still in memory. Those that lie close together are asked for at once.
+// resident reports whether all parts are in the page cache. Nearby parts are checked together.
 //
 // hot: 0 allocs.
 func (s *Service) resident(parts []part) bool {

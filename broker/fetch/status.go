@@ -5,7 +5,7 @@ import (
 	"peregrine/wire"
 )
 
-// Status is the original's GetMessageStatus; its name is the remark of the answer.
+// Status is Apache RocketMQ's GetMessageStatus. Its name is the remark of a pull response.
 type Status uint8
 
 const (
@@ -23,7 +23,7 @@ const (
 var statusNames = [...]string{"FOUND", "NO_MATCHED_MESSAGE", "MESSAGE_WAS_REMOVING", "OFFSET_FOUND_NULL",
 	"OFFSET_OVERFLOW_BADLY", "OFFSET_OVERFLOW_ONE", "OFFSET_TOO_SMALL", "NO_MESSAGE_IN_QUEUE", "OFFSET_RESET"}
 
-// code is the answer for a status (PullMessageProcessor.composeResponseHeader, 5.5.0).
+// code returns the response code for a pull at offset (PullMessageProcessor.composeResponseHeader).
 func (s Status) code(offset message.QueueOffset) wire.ResponseCode {
 	switch s {
 	case StatusFound:

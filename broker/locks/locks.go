@@ -1,10 +1,11 @@
-// Package locks is the table of queue locks of orderly consumers (RebalanceLockManager of RocketMQ 5.5.0): which client of a
-// group may work on a queue. A broker never looks at it when it serves pulls; clients of one group keep each other away by it.
+// Package locks holds the queue locks of orderly consumers (RebalanceLockManager in Apache RocketMQ
+// 5.5.0). The locks are advisory: pulls do not check them.
 //
-// A lock belongs to a client id and lives for LiveTime after its owner last asked for it. Unlike in the original it ends with
-// the connection that last asked, too, unless Options.KeepOnClose: a crashed consumer does not block its queues for a minute.
+// A lock belongs to a client id and expires LiveTime after its last renewal. Unlike in Apache, it
+// is also released when the connection that renewed it closes, so a crashed consumer does not block
+// its queues for a minute; see Options.KeepOnClose.
 //
-// Goroutines: all methods, from anywhere. Nothing is persisted: after a restart every client locks anew.
+// All methods are safe for concurrent use. Locks are not persisted.
 package locks
 
 import (
@@ -16,7 +17,7 @@ import (
 	"peregrine/wire"
 )
 
-// Options are what a Table is made of.
+// Options configure a Table.
 type Options struct {
 	// KeepOnClose keeps locks of closed connections until they expire, as the original does.
 	KeepOnClose bool
@@ -28,12 +29,12 @@ type Table struct {
 
 	mu     sync.Mutex // guards the fields below
 	groups map[string]map[wire.MessageQueue]lock
-	held   map[clients.ConnID]map[place]struct{} // what each connection asked for last
+	held   map[clients.ConnID]map[place]struct{} // the locks that each connection renewed last
 	count  int
 	denied uint64
 }
 
-// lock is one entry; expired ones stay until somebody asks for the queue or Scan removes them.
+// lock is one entry. An expired one stays until it is replaced or Scan removes it.
 type lock struct {
 	client string
 	conn   clients.ConnID // of the last request
@@ -45,16 +46,15 @@ type place struct {
 	queue wire.MessageQueue
 }
 
-// New makes an empty table.
+// New returns an empty table.
 func New(o Options) *Table {
 	return &Table{keepOnClose: o.KeepOnClose, groups: make(map[string]map[wire.MessageQueue]lock), held: make(map[clients.ConnID]map[place]struct{})}
 }
 
 func (l *lock) expired(now message.Millis) bool { return now-l.last > LiveTime }
 
-// Lock is code 41: it returns the queues, of those asked for, that the client owns now (tryLockBatch). A queue is given when
-// it is free, when its lock has expired, or when the client has it already, which renews it. What a limit refuses is not in the
-// answer either; the client tries again.
+// Lock acquires or renews locks and returns the queues that were granted (tryLockBatch). A queue is
+// denied if another client holds an unexpired lock on it or LocksMax is reached.
 func (t *Table) Lock(group, client string, queues []wire.MessageQueue, conn clients.ConnID, now message.Millis) []wire.MessageQueue {
 	granted := make([]wire.MessageQueue, 0, len(queues))
 	t.mu.Lock()
@@ -73,7 +73,7 @@ func (t *Table) Lock(group, client string, queues []wire.MessageQueue, conn clie
 	return granted
 }
 
-// Unlock is code 42: the queues that the client owns are free at once; others stay as they are (unlockBatch).
+// Unlock releases those of the queues that the client holds (unlockBatch).
 func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -84,7 +84,7 @@ func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
 	}
 }
 
-// ConnClosed frees what the connection was the last to ask for. A client that has asked again on another one keeps it.
+// ConnClosed releases the locks that were last renewed on conn.
 func (t *Table) ConnClosed(conn clients.ConnID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -96,7 +96,8 @@ func (t *Table) ConnClosed(conn clients.ConnID) {
 	delete(t.held, conn)
 }
 
-// Held says whether a client of the group owns any queue (isLockAllExpired, negated): the group consumes in order.
+// Held reports whether the group holds any lock, which means that it consumes in order (the
+// negation of isLockAllExpired).
 func (t *Table) Held(group string, now message.Millis) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -108,7 +109,7 @@ func (t *Table) Held(group string, now message.Millis) bool {
 	return false
 }
 
-// Scan removes what has expired, so that groups that are gone cost nothing. Call it about once in LiveTime.
+// Scan removes expired locks. Call it at least once per LiveTime.
 func (t *Table) Scan(now message.Millis) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -121,14 +122,15 @@ func (t *Table) Scan(now message.Millis) {
 	}
 }
 
-// Counts returns how many locks there are, expired ones that nobody removed yet included, and how many queues were ever refused.
+// Counts returns the number of locks, including expired ones, and the total number of queues
+// denied.
 func (t *Table) Counts() (locks int, denied uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.count, t.denied
 }
 
-// put enters a lock in both tables. The caller holds mu.
+// put adds a lock to both maps. The caller holds mu.
 func (t *Table) put(group string, queue wire.MessageQueue, l lock) {
 	p := place{group, queue}
 	queues := t.groups[group]
@@ -148,7 +150,7 @@ func (t *Table) put(group string, queue wire.MessageQueue, l lock) {
 	t.held[l.conn][p] = struct{}{}
 }
 
-// remove takes a lock out of both tables. The caller holds mu.
+// remove deletes a lock from both maps. The caller holds mu.
 func (t *Table) remove(p place) {
 	queues := t.groups[p.group]
 	had, taken := queues[p.queue]

@@ -1,12 +1,12 @@
-// Package longpoll is the table of held pulls: requests that found nothing and wait for a message of their queue.
+// Package longpoll holds pulls that found nothing and wait for a message in their queue.
 //
-// It mirrors PullRequestHoldService of RocketMQ 5.5.0 in what a client sees, not in how: nothing is polled. The
-// dispatcher publishes a queue's maximum first and then takes the waiters; a pull inserts itself first and then reads
-// the maximum again. Both sides use sequentially consistent atomics, so at least one of them sees the other and no
-// wake-up is lost. Deadlines and connection life belong to the event loop that owns the pull (package broker);
-// this table only answers "who waits for this queue".
+// Clients see the behaviour of PullRequestHoldService in Apache RocketMQ 5.5.0, but nothing is
+// polled. The dispatcher publishes a queue's maximum and then takes the waiters; a pull inserts
+// itself and then reads the maximum again. Both use sequentially consistent atomics, so at least
+// one sees the other and no wake-up is lost. Deadlines and closed connections are handled by the
+// front end that owns the pull.
 //
-// Lock order: one stripe mutex, innermost; no other lock is taken and no I/O is done under it.
+// The stripe mutexes are leaf locks and are never held during I/O.
 package longpoll
 
 import (
@@ -19,28 +19,29 @@ import (
 )
 
 const (
-	// stripeCount spreads queues over mutexes, so that shards announcing different queues do not meet. A power of two.
+	// stripeCount is the number of mutexes, which keeps dispatch shards from contending. It must be
+	// a power of two.
 	stripeCount = 64
 
-	// SkippedUnitsMax is how far a queue may run ahead of a held pull whose filter matches nothing before the pull is
-	// woken all the same: it then answers 20 with an advanced offset (one scan of maxFilterMessageSize covers 800 units).
+	// SkippedUnitsMax is the number of non-matching units after which a held pull is woken anyway,
+	// so that its offset advances. One scan with the default maxFilterMessageSize covers 800 units.
 	SkippedUnitsMax = 800
 )
 
-// Filter decides by tags code whether an arriving message interests a held pull; nil means everything does.
+// Filter selects, by tags code, the messages that wake a held pull. A nil Filter matches all.
 type Filter interface {
 	Match(code message.TagsCode) bool
 }
 
-// Held is one waiting pull. The owner (the event loop that parked it) fills the fields before Park and must not change
-// them until the Held came back: from Park (false), from Remove (true) or through the wake function.
+// Held is a waiting pull. The owner sets the fields before Park and must not change them until Park
+// returns false, Remove returns true, or Wake is called.
 type Held struct {
 	Queue  *store.Queue
 	Offset message.QueueOffset // the queue offset that the pull waits for
 	Filter Filter
 	// Wake is called once, with no lock held, when the table releases the Held. It must not block.
 	Wake  func(*Held)
-	Owner any // the owner's own record of this pull, handed through untouched
+	Owner any // for use by Wake
 
 	parked     bool // guarded by the stripe's mutex: still in the table
 	next, prev *Held
@@ -59,8 +60,7 @@ type Table struct {
 	stripes [stripeCount]stripe
 }
 
-// New makes a table. wake is called by Arrived, outside of any lock, once for each Held that it took out; it must not
-// block (it posts to the mailbox of the Held's event loop).
+// New returns an empty table.
 func New() *Table {
 	t := &Table{}
 	for i := range t.stripes {
@@ -74,8 +74,8 @@ func (t *Table) stripeOf(q *store.Queue) *stripe {
 	return &t.stripes[(p>>6^p>>13)&(stripeCount-1)]
 }
 
-// Park inserts h and then looks at the queue once more. False means that the queue moved on meanwhile and h is not
-// parked: run the pull now. True means that h belongs to the table until it is woken or removed.
+// Park inserts h, which then belongs to the table until it is woken or removed. If the queue has
+// already grown past h.Offset, Park returns false and the caller runs the pull again.
 func (t *Table) Park(h *Held) bool {
 	s := t.stripeOf(h.Queue)
 	s.mu.Lock()
@@ -90,11 +90,11 @@ func (t *Table) Park(h *Held) bool {
 	if h.Queue.Max() <= h.Offset {
 		return true
 	}
-	return !t.Remove(h) // false from Remove: Arrived has it already and the wake-up is on its way
+	return !t.Remove(h) // if Remove fails, Arrived has taken h and will wake it
 }
 
-// Remove takes h out, for example because its deadline passed or its connection closed. False means that it was taken
-// before: a wake-up for it is on its way to its loop.
+// Remove takes h out of the table. If it returns false, h was already taken and its Wake has been
+// or will be called.
 func (t *Table) Remove(h *Held) bool {
 	s := t.stripeOf(h.Queue)
 	s.mu.Lock()
@@ -106,7 +106,7 @@ func (t *Table) Remove(h *Held) bool {
 	return true
 }
 
-// unlink needs s.mu.
+// unlink requires s.mu to be held.
 func (t *Table) unlink(s *stripe, h *Held) {
 	if h.prev != nil {
 		h.prev.next = h.next
@@ -122,8 +122,8 @@ func (t *Table) unlink(s *stripe, h *Held) {
 	t.held.Add(-1)
 }
 
-// Arrived wakes the pulls that wait for one of the units [first, first+len(units)) of q, or that the queue has left too
-// far behind. The caller has published q's maximum before. Called by dispatch shards, in order per queue.
+// Arrived wakes the pulls that match one of the units [first, first+len(units)) of q, or that lag
+// by SkippedUnitsMax. Dispatch shards call it in queue order, after publishing q's maximum.
 //
 // hot: 0 allocs; one atomic load when nothing is held, else one stripe lock per batch of a queue.
 func (t *Table) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
@@ -131,7 +131,7 @@ func (t *Table) Arrived(q *store.Queue, first message.QueueOffset, units []store
 		return
 	}
 	s := t.stripeOf(q)
-	var taken *Held // chained through next, called outside of the lock
+	var taken *Held // linked through next, and woken after the unlock
 	s.mu.Lock()
 	for h := s.queues[q]; h != nil; {
 		following := h.next
@@ -151,7 +151,7 @@ func (t *Table) Arrived(q *store.Queue, first message.QueueOffset, units []store
 	}
 }
 
-// Wake takes out every pull that waits for q: something other than a message has changed for them.
+// Wake wakes every pull that waits for q.
 func (t *Table) Wake(q *store.Queue) {
 	s := t.stripeOf(q)
 	var woken *Held
@@ -186,6 +186,6 @@ func interested(h *Held, first message.QueueOffset, units []store.Unit) bool {
 	return false
 }
 
-// Held is the number of parked pulls; Woken counts the pulls that an arrival took out.
+// Held returns the number of parked pulls, and Woken the total woken by Arrived.
 func (t *Table) Held() int64   { return t.held.Load() }
 func (t *Table) Woken() uint64 { return t.woken.Load() }

@@ -125,7 +125,7 @@ func (b *Batch) Reset() {
 	}
 }
 
-// admitSend checks one send, in the order of SendMessageProcessor (5.5.0), and adds its records to the turn.
+// add applies the checks of SendMessageProcessor in its order.
 //
 // hot: 0 allocs, no locks besides the read lock of the topic table.
 func (b *Batch) add(req *Request) *wire.Error {
@@ -164,7 +164,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 	if !h.Batch {
 		queueID = b.props.takePriority(queueID, config.WriteQueueNums)
 	}
-	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0) // such a retry is none, there either
+	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0) // as in Apache, a retry is not a half message
 	if err := b.s.checkSendContent(h, &b.props, config, req.Body); err != nil {
 		return err
 	}
@@ -177,7 +177,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 		storedIn = 0
 	}
 	first := b.Records()
-	b.messages = b.messages[:first] // what a refused send, or one that met a bug, has begun goes
+	b.messages = b.messages[:first] // drop the records of a send that was rejected or panicked
 	m := b.addMessage()
 	m.Queue, m.Topic, m.QueueID, m.SysFlag = topic.Queue(storedIn).Sequence(), topic.NameBytes(), storedIn, sysFlag
 	m.BornTimestamp, m.BornHost, m.StoreHost = message.Millis(h.BornTimestamp), *req.BornHost, b.s.storeHost
@@ -200,7 +200,8 @@ func (b *Batch) add(req *Request) *wire.Error {
 	return nil
 }
 
-// lookUp finds a topic, without the table's lock when the last send was for the same one and the table has not changed since.
+// lookupTopic avoids the table's lock if the previous send had the same topic and the table is
+// unchanged.
 //
 // hot: 0 allocs.
 func (b *Batch) lookUp(table *topics.Table, name []byte) *topics.Topic {
@@ -219,10 +220,10 @@ func (b *Batch) Records() int {
 	return b.results[len(b.results)-1].end
 }
 
-// addMessage gives an empty message at the end of the turn. It is filled in where it lies: a copy of something just written costs more than
-// writing it. The pointer is good until the next one is added.
+// addMessage appends an empty message, to be filled in place: copying a struct that was just
+// written stalls the CPU. The pointer is valid until the next call.
 //
-// hot: 0 allocs once the turn has grown.
+// hot: 0 allocs once the batch has grown.
 func (b *Batch) addMessage() *store.Message {
 	n := len(b.messages)
 	b.messages = slices.Grow(b.messages, 1)[:n+1]
@@ -231,8 +232,7 @@ func (b *Batch) addMessage() *store.Message {
 	return m
 }
 
-// keep gives a copy of b that lives until the end of the turn, if b does not (a JSON header's text sits in scratch memory
-// that the next frame overwrites).
+// retain copies text into the arena if it is borrowed.
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) keep(text []byte, borrowed bool) []byte {

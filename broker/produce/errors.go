@@ -11,9 +11,9 @@ import (
 // ErrTopicMissing is returned by Batch.Add when a topic must be created first. Compare with ==.
 var ErrTopicMissing = wire.NewError(wire.ResponseTopicNotExist, "the topic must be created first")
 
-// StoreError maps what the store says to the answer of a send: the original's code (PutMessageStatus to ResponseCode in
-// SendMessageProcessor, 5.5.0), the true cause in the remark. A failed sync is answered with a code that no client counts
-// as stored.
+// StoreError converts an append or sync error to a response. The code is the one that
+// SendMessageProcessor uses for the matching PutMessageStatus, and the remark names the cause. A
+// failed sync gets a code that no client treats as stored.
 func StoreError(err error) *wire.Error {
 	switch {
 	case errors.Is(err, store.ErrTooLarge), errors.Is(err, store.ErrProperties), errors.Is(err, store.ErrBadTopic):

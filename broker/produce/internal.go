@@ -8,13 +8,12 @@ import (
 	"peregrine/store"
 )
 
-// Append appends the records of batch under one hold of the append lock, asks for the sync that makes them visible in
-// SYNC_FLUSH, and returns the end of the log behind them. It fills in StoreHost and, from Topic and QueueID, Queue; topics
-// need no configuration here, as in the original's store. Err of each element says whether it is stored (see StoreError
-// for the causes); an element whose topic was deleted a moment ago goes into the new queue of that name.
+// Append stores records that the broker creates itself, notifies the gate and returns the end of
+// the log. It fills in StoreHost and Queue; the topic need not be configured. Each record's Err
+// reports whether it was stored. A record whose topic has just been deleted goes into a new queue
+// of the same name. batch is borrowed for the call.
 //
-// A returned error is a *wire.Refusal that a send would get now (overload): nothing was tried, try again later.
-// Everything in batch is borrowed until Append returns.
+// An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
 	if refusal := s.lagging(); refusal != nil {
 		return 0, refusal
@@ -41,18 +40,20 @@ func (s *Service) address(m *store.Message) {
 	m.Queue, m.StoreHost = s.queueOf(m).Sequence(), s.storeHost
 }
 
-// Await is Durable in SYNC_FLUSH and returns at once in ASYNC_FLUSH.
+// Await blocks until the records before end may be acknowledged. The errors are those of Durable.
 func (s *Service) Await(end message.PhyOffset) error {
 	return s.gate.Wait(end, time.Now().Add(s.AckTimeout()))
 }
 
-// Durable returns when everything below end is durable; in ASYNC_FLUSH it asks for the sync. Errors: flush.ErrFlushTimeout
-// after syncFlushTimeout (the records are stored and may become durable yet), anything else means that they are lost.
+// Durable blocks until the log is synced up to end, in either flush mode. After AckTimeout it
+// returns flush.ErrFlushTimeout, and the records may still become durable. After any other error,
+// treat them as lost.
 func (s *Service) Durable(end message.PhyOffset) error {
 	return s.engine.WaitDurable(end, time.Now().Add(s.AckTimeout()))
 }
 
-// Send is Append and, if wait is set, Await of one record. The error is the refusal, or the failure of the sync.
+// Send appends one record and, if wait is set, awaits it. The error is a *wire.Error or that of
+// Await.
 func (s *Service) Send(m *store.Message, wait bool) error {
 	batch := []store.Message{*m}
 	end, err := s.Append(batch)

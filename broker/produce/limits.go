@@ -4,6 +4,6 @@ const (
 	// batchElementsMax bounds the messages of one batch send; its bytes are bounded by maxMessageSize.
 	batchElementsMax = 65536
 
-	// arenaKeepBytes is how much memory a loop keeps between turns for rewritten properties.
+	// arenaKeepBytes is the largest arena that survives Reset.
 	arenaKeepBytes = 1 << 20
 )

@@ -6,25 +6,26 @@ import (
 	"peregrine/internal/message"
 )
 
-// sendProperties is what the send path needs to know of a message's properties text. The slices alias the text.
+// sendProperties holds the properties that affect a send. The slices alias the encoded properties.
 type sendProperties struct {
 	uniqKey []byte // value of UNIQ_KEY, nil if the client sent none
-	wait    bool   // WAIT is absent or "true": the producer wants the flush awaited
+	wait    bool   // WAIT is absent or "true"
 	half    bool   // TRAN_MSG=true
 	level   int32  // DELAY, 0 if absent
-	noLevel bool   // DELAY is no number
-	timed   bool   // a timer property is set; with a level it counts for nothing
+	noLevel bool   // DELAY is not a number
+	timed   bool   // a timer property is set; a delay level overrides it
 	inner   bool   // INNER_NUM is set: only a broker may pack messages into one
-	rewrite bool   // malformed, doubled or reserved entries: the text must be normalised before it is stored
+	rewrite bool   // malformed, duplicate or reserved entries must be removed
 	endless bool   // the last entry lacks its 0x02
 
-	priority  int32 // _SYS_MSG_PRIORITY_, -1 if absent or no number
-	ranked    bool  // DELAY or __SHARDINGKEY is set, which rank before a priority
-	outranked bool  // the priority counts for nothing and is not stored
+	priority  int32 // _SYS_MSG_PRIORITY_; -1 if absent or not a number
+	ranked    bool  // DELAY or __SHARDINGKEY is set
+	outranked bool  // the priority is ignored and not stored
 }
 
-// scan reads text. An entry that only Java's map would tidy away (no separator, empty name or value, a doubled
-// name) or that the broker sets itself asks for a rewrite; everything else is stored as it was sent.
+// scan parses text. It requests a rewrite for entries that Java's map would drop (no separator,
+// empty name or value, duplicate name) and for those that the broker sets. Any other text is stored
+// unchanged.
 //
 // hot: 0 allocs.
 func (p *sendProperties) scan(text []byte) {
@@ -42,11 +43,11 @@ func endless(text []byte) bool {
 	return len(text) > 0 && text[len(text)-1] != message.PropertySeparator
 }
 
-// scanOthers reads the part of the text that has more than the usual properties.
+// scanOthers parses the part of the text that contains uncommon properties.
 //
 // hot: 0 allocs.
 func (p *sendProperties) scanOthers(text []byte) {
-	var names uint64 // a Bloom filter of one bit a name: doubled names always collide, others seldom
+	var names uint64 // Bloom filter with one bit per name; a false positive only costs a rewrite
 	kept := 0
 	it := message.Properties(text)
 	for {
@@ -88,8 +89,9 @@ func (p *sendProperties) scanOthers(text []byte) {
 	}
 }
 
-// takePriority decides what a priority asks for (TopicMessageType.parseFromMessageProperty of 5.5.0): the queue of that number, or the
-// last one; nothing, and it is not stored, for a half, delayed or ordered message.
+// applyPriority returns the queue whose id is the message's priority, capped at the last queue.
+// Half, delayed and ordered messages keep queueID and lose their priority
+// (TopicMessageType.parseFromMessageProperty).
 //
 // hot: 0 allocs.
 func (p *sendProperties) takePriority(queueID message.QueueID, writeQueueNums int32) message.QueueID {
@@ -103,4 +105,4 @@ func (p *sendProperties) takePriority(queueID message.QueueID, writeQueueNums in
 	return message.QueueID(max(0, min(p.priority, writeQueueNums-1)))
 }
 
-var textTrue = []byte("true") // what Boolean.parseBoolean takes, in any case
+var textTrue = []byte("true") // compared case-insensitively, like Boolean.parseBoolean

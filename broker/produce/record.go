@@ -8,7 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-// admitSingle completes the record of a send that is no batch.
+// addSingle completes the record of a non-batch send.
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) admitSingle(m *store.Message, req *Request) *wire.Error {
@@ -25,7 +25,8 @@ func (b *Batch) admitSingle(m *store.Message, req *Request) *wire.Error {
 	return nil
 }
 
-// admitBatch makes the turn's last message one joined run: each element of body becomes a record of its own, stored as it was sent.
+// addElements adds one record per element of body, using the last message as the template. The
+// records are joined, and their properties are stored unchanged.
 //
 // hot: 0 allocs.
 func (b *Batch) admitBatch(body []byte) *wire.Error {
@@ -65,9 +66,9 @@ func (b *Batch) admitBatch(body []byte) *wire.Error {
 	return nil
 }
 
-// storedProperties gives the text that is stored for a single message (5.x edits: UNIQ_KEY generated if absent; MSG_REGION,
-// TRACE_ON and CLUSTER follow as the constant suffix; POP_CK removed) and leaves the message's UNIQ_KEY in b.props.
-// The result aliases the frame when nothing has to be changed, else the arena.
+// storedProperties returns the properties to store for a non-batch message, without the suffix, and
+// sets b.props.uniqKey. Like Apache RocketMQ 5.x, it generates a missing UNIQ_KEY and removes
+// droppedProperties. The result aliases text or the arena.
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
@@ -102,6 +103,6 @@ func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 	return b.arena[start:len(b.arena):len(b.arena)]
 }
 
-// droppedProperties are not stored as they were sent: MSG_REGION, TRACE_ON and CLUSTER follow in the suffix; the last one goes only
-// where a priority counts for nothing.
+// droppedProperties are removed from what the client sent; the suffix replaces the first three. The
+// priority must be last, because it is removed only if dropPriority is set.
 var droppedProperties = [...]string{message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyCluster, message.PropertyPopCK, message.PropertyPriority}

@@ -52,7 +52,8 @@ func (b *Batch) route(m *store.Message) *wire.Error {
 	return nil
 }
 
-// queueOf finds the queue of a record by its topic and id. Topics need no configuration here, as in the original's store.
+// queueOf returns the queue of a record, creating it if needed. As in Apache's store, the topic
+// need not be configured.
 func (s *Service) queueOf(m *store.Message) *store.Queue {
 	if q := s.store.LookupQueue(m.Topic, m.QueueID); q != nil && !q.Gone() {
 		return q

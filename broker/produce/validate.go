@@ -16,18 +16,17 @@ var (
 	refusalNoLevel    = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
 	refusalDelayBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: messages of a batch cannot be delayed (property DELAY)")
 
-	// What the original answers with code 13 it answers because a message cannot be stored; these are asked of a broker
-	// that cannot do them yet, and storing them as ordinary messages would deliver them too early or too often.
+	// Storing these as ordinary messages would deliver them too early or too often.
 	refusalTimer    = wire.NewError(wire.ResponseMessageIllegal, "timer messages (properties TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS) are not supported by this version of peregrine")
 	refusalHalf     = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag prepared or rollback without property TRAN_MSG, or a half message in a batch")
 	refusalHalfLate = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: a half message (property TRAN_MSG) cannot be delayed")
-	refusalInner    = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: property INNER_NUM is the broker's own")
+	refusalInner    = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: property INNER_NUM is reserved for the broker")
 	refusalStopping = wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: the broker is shutting down")
 	refusalEmpty    = wire.NewError(wire.ResponseMessageIllegal, "the message body is empty")
 )
 
-// checkSendTopic makes the checks 1 to 4 of a send (spec of the original: preSend and msgCheck): may this broker take a
-// message of this topic at all. topic is nil when the name is not known.
+// checkSendTopic checks that the broker accepts messages for the topic (preSend and msgCheck in
+// Apache RocketMQ). topic is nil if it does not exist.
 //
 // hot: 0 allocs without refusal.
 func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic) *wire.Error {
@@ -51,7 +50,7 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 	return nil
 }
 
-// checkSendContent makes the checks behind the queue id: sizes, and what is asked for beyond an ordinary message.
+// checkSendContent checks the sizes and the message type.
 //
 // hot: 0 allocs without refusal.
 func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, config *wire.TopicConfig, body []byte) *wire.Error {
@@ -64,7 +63,7 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	case p.half && h.Batch:
 		return refusalHalf
 	case p.half && (p.level > 0 || p.timed):
-		return refusalHalfLate // the original stores it where no check finds it, and drops it when its time comes
+		return refusalHalfLate // Apache stores it where no check finds it, and drops it when it is due
 	case p.half:
 	case transaction == message.SysFlagTransactionPrepared, transaction == message.SysFlagTransactionRollback:
 		return refusalHalf
@@ -81,7 +80,7 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	return nil
 }
 
-// unbuilt refuses what properties ask for and is not built yet, or not a client's to ask.
+// validate rejects invalid, unsupported and reserved properties.
 //
 // hot: 0 allocs.
 func (p *sendProperties) unbuilt() *wire.Error {
@@ -96,9 +95,9 @@ func (p *sendProperties) unbuilt() *wire.Error {
 	return nil
 }
 
-// checkRetrySend is SendMessageProcessor.handleRetryAndDLQ (5.5.0) for a send to a retry topic: dead says that the message has
-// used up its retries and goes to the group's dead letter queue. The group of an orderly consumer retries in place, so what
-// it sends here is dead whatever its number.
+// checkRetrySend reports whether a send to a retry topic has exhausted its retries and belongs in
+// the dead letter queue (SendMessageProcessor.handleRetryAndDLQ). Orderly consumers retry locally,
+// so their messages always do.
 func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead bool, refusal *wire.Error) {
 	if h.Batch {
 		return false, wire.NewError(wire.ResponseMessageIllegal, "batch messages to a retry topic are not allowed")
@@ -128,7 +127,7 @@ func batchTooMany() *wire.Error {
 	return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("the batch has more than %d messages", batchElementsMax))
 }
 
-// overloaded tells whether dispatch or write-back is so far behind that a send has to be refused, with the reason.
+// checkAvailable rejects sends during shutdown and overload.
 //
 // hot: 0 allocs without refusal, a few atomic loads.
 func (s *Service) overloaded() *wire.Error {
@@ -138,7 +137,7 @@ func (s *Service) overloaded() *wire.Error {
 	return s.lagging()
 }
 
-// lagging is overloaded without regard to a shutdown, during which the broker still ends what it began.
+// checkLag rejects appends while the dispatcher or the flusher lags too far.
 //
 // hot: 0 allocs without refusal, a few atomic loads.
 func (s *Service) lagging() *wire.Error {

@@ -10,34 +10,34 @@ import (
 	"peregrine/wire"
 )
 
-// syncAnswer is one send of a loop that waits for the flushed position to cover it.
+// pendingAck is a stored send whose response waits for the gate.
 type syncAnswer struct {
 	end      message.PhyOffset
 	ref      netio.ConnRef
-	since    int64 // UnixNano of its append
+	since    int64 // time of the append, in Unix nanoseconds
 	deadline message.Millis
 	opaque   int32
 	enc      wire.Encoding
-	size     int32 // bytes of its prepared answer
+	size     int32 // length of the encoded response
 }
 
-// syncAnswers is a loop's queue of sends that wait for a sync, in the order of the log. Their answers are written when
-// they are appended, since everything that they say is known then, and lie back to back in one byte queue. A refusal or
-// a time-out replaces the prepared answer.
+// ackQueue holds a loop's pending responses in log order. They are encoded at append time, when all
+// their fields are known, and stored back to back. An error or a timeout replaces the encoded
+// response.
 //
-// Only its loop touches it, besides waiting.
+// Only waiting may be accessed from outside the loop.
 type syncAnswers struct {
-	queue []syncAnswer // queue[head:] waits
+	queue []syncAnswer // queue[head:] is pending
 	head  int
-	bytes []byte // answers of queue[head:] from at on
+	bytes []byte // bytes[at:] holds their responses
 	at    int
 
-	waiting atomic.Int64 // len(queue[head:]), for the flusher: whom to tell
+	waiting atomic.Int64 // len(queue[head:]), for postAcked
 	timer   *time.Timer  // fires at the oldest deadline; nil until first needed
 	armed   bool
 }
 
-// full says that no further send may be admitted in SYNC_FLUSH, with admitted ones of this turn still to come.
+// full reports whether the queue is at its limit once the sends in the current batch are added.
 func (a *syncAnswers) full(admitted int) bool { return len(a.queue)-a.head+admitted >= syncAnswersMax }
 
 // queueAck encodes the response to a stored send and queues it.
@@ -54,7 +54,8 @@ func (ls *loopState) queueAck(s *Server, to *sender, r *produce.Result, appended
 	a.waiting.Store(int64(len(a.queue) - a.head))
 }
 
-// answerFlushed answers every send that flushed covers.
+// releaseAcks writes the responses that the gate has passed, or fails all of them after a sync
+// error.
 //
 // hot: 0 allocs.
 func (ls *loopState) releaseAcks(s *Server) {
@@ -75,7 +76,7 @@ func (ls *loopState) releaseAcks(s *Server) {
 	a.settle(s, ls)
 }
 
-// answerOverdue answers the sends whose deadline passed: they are stored, and nobody knows yet how durably.
+// expireAcks responds to overdue sends. They are stored, but not known to be durable.
 func (ls *loopState) answerOverdue(s *Server) {
 	a := &ls.answers
 	a.armed = false
@@ -89,7 +90,6 @@ func (ls *loopState) answerOverdue(s *Server) {
 	a.settle(s, ls)
 }
 
-// refuseAll answers every waiting send with r: a sync failed, and with it their durability.
 func (ls *loopState) refuseAll(s *Server, r *wire.Error) {
 	a := &ls.answers
 	for ; a.head < len(a.queue); a.pop() {
@@ -106,7 +106,8 @@ func (a *syncAnswers) pop() {
 	a.head++
 }
 
-// settle moves what waits to the front when more is done than left, publishes the count and sees to the timer.
+// update compacts the queue once more than half of it is done, publishes its length and arms the
+// timer.
 func (a *syncAnswers) settle(s *Server, ls *loopState) {
 	if left := len(a.queue) - a.head; a.head > left {
 		copy(a.queue, a.queue[a.head:])
@@ -129,17 +130,17 @@ func (a *syncAnswers) settle(s *Server, ls *loopState) {
 	a.timer.Reset(wait)
 }
 
-// appendRecoded writes the prepared answer frame once more with another code, its fields untouched.
+// appendRecoded appends a copy of a response frame with a different code.
 func appendRecoded(dst, frame []byte, code wire.ResponseCode, d *wire.Decoder) []byte {
 	var cmd wire.Command
 	if err := d.Decode(frame[4:], &cmd); err != nil {
-		panic("BUG: remoting: own answer does not decode: " + err.Error())
+		panic("BUG: remoting: cannot decode a queued response: " + err.Error())
 	}
 	cmd.Code = int32(code)
 	return wire.AppendCommand(dst, &cmd)
 }
 
-// postAcked is called by the flusher after each sync: it tells the loops whose answers wait and lets the dispatcher go on.
+// postAcked is the gate's subscriber. It wakes the loops that have pending responses.
 func (s *Server) postAcked(upTo message.PhyOffset) {
 	for i, ls := range s.loops {
 		if ls.answers.waiting.Load() > 0 {
@@ -148,7 +149,7 @@ func (s *Server) postAcked(upTo message.PhyOffset) {
 	}
 }
 
-// waitingForSync is how many sends of all loops wait for the flusher.
+// waitingForSync returns the number of pending responses on all loops.
 func (s *Server) waitingForSync() (n int64) {
 	for _, ls := range s.loops {
 		n += ls.answers.waiting.Load()

@@ -10,8 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// coldReaders answer the pulls whose units or records are not in memory: a page fault would stop a loop with all its
-// connections, a goroutine blocked in pread stops nobody.
+// coldReaders serve pulls whose units or records are not in memory. A page fault on an event loop
+// would stall all its connections.
 type coldReaders struct {
 	server *Server
 	jobs   chan pullRequest
@@ -27,13 +27,13 @@ func startColdReaders(s *Server, count int) *coldReaders {
 	return r
 }
 
-// stop ends the readers after the jobs that they have. Nothing may be submitted any more.
+// stop waits for the queued jobs. submit must not be called afterwards.
 func (r *coldReaders) stop() {
 	close(r.jobs)
 	r.done.Wait()
 }
 
-// submit hands a pull over, or refuses it when too many wait.
+// submit queues a pull, or rejects it if the queue is full.
 func (r *coldReaders) submit(ls *loopState, c *netio.Conn, req *pullRequest) {
 	select {
 	case r.jobs <- *req:
@@ -63,7 +63,7 @@ func (r *coldReaders) read(req *pullRequest, res *fetch.Result) *netio.Buffer {
 	buf.B, res.Copied = res.Copied, nil
 	if err != nil {
 		s.coldErrors.Add(1)
-		s.logger.Warn("a pull could not read the store", "topic", req.Queue().Topic(), "queue", req.Queue().ID(), "offset", req.Offset, "err", err)
+		s.logger.Warn("reading messages for a pull failed", "topic", req.Queue().Topic(), "queue", req.Queue().ID(), "offset", req.Offset, "err", err)
 		buf.B = wire.AppendPullResponse(buf.B[:0], req.enc, req.opaque, wire.ResponseSystemError, "the store cannot be read: "+err.Error(), nil, 0)
 		return buf
 	}

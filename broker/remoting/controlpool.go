@@ -17,23 +17,23 @@ import (
 	"peregrine/wire"
 )
 
-// controlJob is one request, or the end of a connection, on its way to a control worker.
+// controlJob is a frame or a close event for a control worker.
 type controlJob struct {
 	ref      netio.ConnRef
 	conn     clients.ConnID
 	remote   netip.AddrPort
 	listener int
-	frame    *netio.Buffer // nil: the connection has closed
-	since    time.Time     // of a request: it came
+	frame    *netio.Buffer // nil if the connection has closed
+	since    time.Time     // arrival time of the frame
 }
 
-// controlPool runs everything that is not a send or a pull: tables, JSON, files. A connection always meets the same
-// worker, so that its requests and its end are worked off in their order: a heartbeat cannot register a connection that
-// is known to be gone.
+// controlPool serves the requests that may block. A connection always maps to the same worker,
+// which keeps its requests and its close event in order: a heartbeat cannot register a connection
+// that has already been cleaned up.
 type controlPool struct {
 	server  *Server
 	workers []controlWorker
-	bytes   atomic.Int64 // of the frames that wait
+	bytes   atomic.Int64 // total size of the queued frames
 	done    sync.WaitGroup
 }
 
@@ -48,7 +48,7 @@ type controlWorker struct {
 	command wire.Command
 	batch   *produce.Batch
 	codec   sendCodec
-	waited  stagetime.Stage // of requests: until the worker takes them
+	waited  stagetime.Stage // time that requests spend in the queue
 }
 
 func startControlPool(s *Server, count int) *controlPool {
@@ -63,7 +63,7 @@ func startControlPool(s *Server, count int) *controlPool {
 	return p
 }
 
-// stop ends the workers after the jobs that they have.
+// stop waits for the queued jobs and ends the workers.
 func (p *controlPool) stop() {
 	for i := range p.workers {
 		w := &p.workers[i]
@@ -86,7 +86,8 @@ func (p *controlPool) workerOf(ref netio.ConnRef) *controlWorker {
 	return &p.workers[(uint(ref.Slot)+uint(ref.Loop))%uint(len(p.workers))]
 }
 
-// submit copies the frame and hands it to the connection's worker, or refuses it when too much waits.
+// submit queues a copy of the frame for the connection's worker, or rejects it if the queue is
+// full.
 func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []byte) {
 	w := p.workerOf(c.Ref)
 	full := p.bytes.Load() > controlBytesMax
@@ -116,7 +117,8 @@ func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, fr
 
 var refusalControlBusy = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]system busy, start flow control for a while")
 
-// connClosed tells the worker that the connection is gone; never refused, there is one for each connection.
+// connClosed queues the close event. It is exempt from the limits, since there is only one per
+// connection.
 func (p *controlPool) connClosed(c *netio.Conn) {
 	w := p.workerOf(c.Ref)
 	w.mu.Lock()
@@ -171,7 +173,7 @@ func (p *controlPool) work(w *controlWorker, job *controlJob) {
 	}
 }
 
-// post ends a request with its answer frame; nil: it gets none.
+// post completes a request. response is nil if there is nothing to write.
 func (p *controlPool) post(ref netio.ConnRef, answer *netio.Buffer) {
 	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailAnswer, Done: 1, Ref: ref, Buf: answer})
 }
@@ -185,19 +187,19 @@ func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply)
 	return buf
 }
 
-// serve gives the answer frame, nil when there is none; with later set somebody else posts it. A panic is one request's
-// SYSTEM_ERROR, not the broker's end.
+// serve returns the response frame, or nil if there is none. If later is true, the processor
+// completes the request itself. A panic fails only this request.
 func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Buffer, later bool) {
 	s, cmd := p.server, &w.command
 	if err := w.decoder.Decode(job.frame.B, cmd); err != nil {
-		panic("BUG: remoting: a frame that was decoded before does not decode: " + err.Error())
+		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
 	}
 	if cmd.IsResponse() {
 		s.relay.Answered(job.ref, cmd)
 		return nil, false
 	}
 	reply := wire.Reply{None: true}
-	var end func(*netio.Buffer) // ends the request later
+	var end func(*netio.Buffer) // set if the request is completed asynchronously
 	defer func() {
 		if v := recover(); v != nil {
 			s.panics.Add(1)
@@ -241,7 +243,7 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 	return answer, false
 }
 
-// sendFrame puts the answer to a send into a buffer; nil when there is none to give.
+// sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.
 func sendFrame(frame []byte, oneway bool) *netio.Buffer {
 	if frame == nil || oneway {
 		return nil

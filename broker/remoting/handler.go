@@ -7,16 +7,16 @@ import (
 	"peregrine/wire"
 )
 
-// role is what a listening address serves.
+// role selects the requests that a listener serves.
 type role uint8
 
 const (
-	roleBroker role = iota // everything of a broker
-	roleFast               // the VIP port: everything but pulls and pops
+	roleBroker role = iota // all broker requests
+	roleFast               // the VIP port: no pulls or pops
 	roleNamesrv
 )
 
-// handler is the broker as netio sees it. All its methods run on event loops.
+// handler implements netio.Handler. Its methods run on event loops.
 type handler struct{ *Server }
 
 func (h handler) Opened(c *netio.Conn) {
@@ -56,9 +56,9 @@ func (h handler) Frame(c *netio.Conn, frame []byte) {
 	s.control.submit(ls, c, cmd, frame)
 }
 
-// TurnEnd appends what the turn collected.
+// IterationEnd appends the sends collected during the loop iteration.
 //
-// hot: 0 allocs, one hold of the append lock.
+// hot: 0 allocs, one acquisition of the append lock.
 func (h handler) TurnEnd(l *netio.Loop) {
 	ls := l.State.(*loopState)
 	if len(ls.senders) > 0 {
@@ -67,7 +67,8 @@ func (h handler) TurnEnd(l *netio.Loop) {
 	ls.publish()
 }
 
-// TurnWritten wakes the dispatcher for what the turn appended: a system call that no answer waits for.
+// IterationWritten wakes the dispatcher. It runs after the responses are written, so none waits for
+// the system call.
 //
 // hot: 0 allocs, one atomic load while the dispatcher is awake.
 func (h handler) TurnWritten(l *netio.Loop) {
@@ -77,7 +78,7 @@ func (h handler) TurnWritten(l *netio.Loop) {
 	}
 }
 
-// Mail takes what other goroutines and timers have for this loop.
+// Mail handles an event posted by another goroutine or a timer.
 func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 	ls := l.State.(*loopState)
 	switch m.Kind {

@@ -9,26 +9,25 @@ import (
 	"peregrine/netio"
 )
 
-// heldPull is a pull that is kept by its loop: parked in the long-poll table until a message arrives or its deadline
-// passes, or set aside until its connection has read what was written before. Only its loop touches it, besides the
-// embedded Held while that is in the table.
+// heldPull is a pull that is either parked in the long-poll table or deferred until its connection
+// drains. It belongs to its loop, except for the embedded Held while that is in the table.
 type heldPull struct {
 	longpoll.Held
 	request  pullRequest
 	deadline message.Millis
 	parked   bool // in the long-poll table as far as this loop knows
-	setAside bool // waits for the connection to drain; its deadline is the end of the connection
-	index    int  // in the loop's heap, -1 when not
+	setAside bool // waits for the connection to drain, which is closed at the deadline
+	index    int  // in the loop's heap, or -1
 
-	next, prev *heldPull // of the same connection
+	next, prev *heldPull // list of the connection's pulls
 }
 
-// holds are a loop's held pulls by deadline, with one timer for the nearest. It implements heap.Interface.
+// holds is a heap of a loop's held pulls by deadline, with one timer for the earliest.
 type holds struct {
 	byDeadline []*heldPull
 	free       []*heldPull
 	timer      *time.Timer
-	armedFor   message.Millis // 0: the timer is not running
+	armedFor   message.Millis // 0 if the timer is not running
 }
 
 func (h *holds) Len() int           { return len(h.byDeadline) }
@@ -51,10 +50,10 @@ func (h *holds) Pop() any {
 	return p
 }
 
-// hold parks r until a message arrives in its queue or the deadline passes. moved: the queue got ahead meanwhile. Neither:
-// too much is held already.
+// hold parks r until a message arrives or the deadline passes. grown reports that the queue has
+// grown in the meantime. If both results are false, too many pulls are held.
 //
-// hot: 0 allocs once the loop has held as many before.
+// hot: 0 allocs once the free list has grown.
 func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline message.Millis) (kept, moved bool) {
 	state := c.State.(*connState)
 	if state.heldCount >= heldPullsPerConnMax || s.polls.Held() >= heldPullsMax {
@@ -73,7 +72,7 @@ func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline mes
 	return true, false
 }
 
-// setAside keeps r while its connection does not read. MailDrained runs it; a connection that stays above its mark is closed.
+// deferPull keeps r until the connection has drained its output. If it does not, it is closed.
 func (ls *loopState) setAside(s *Server, c *netio.Conn, r *pullRequest) {
 	state := c.State.(*connState)
 	if state.heldCount >= heldPullsPerConnMax {
@@ -106,7 +105,7 @@ func (h *holds) take() *heldPull {
 	return &heldPull{index: -1}
 }
 
-// give returns a pull that nobody else can see any more.
+// recycle returns p to the free list. No other goroutine may refer to it.
 func (h *holds) give(p *heldPull) {
 	*p = heldPull{index: -1}
 	if len(h.free) < freeHoldsMax {
@@ -114,7 +113,8 @@ func (h *holds) give(p *heldPull) {
 	}
 }
 
-// release takes p out of the heap and of its connection's list. It must have left the table already.
+// release removes p from the heap and from its connection's list. It must not be in the long-poll
+// table.
 func (ls *loopState) release(state *connState, p *heldPull) {
 	if p.index >= 0 {
 		heap.Remove(&ls.holds, p.index)
@@ -130,12 +130,12 @@ func (ls *loopState) release(state *connState, p *heldPull) {
 	state.heldCount--
 }
 
-// wakeHeld runs a pull that an arrival took out of the table. A stale one (its connection closed) is forgotten.
+// wakeHeld runs a pull that the long-poll table has released, unless its connection has closed.
 func (ls *loopState) wakeHeld(s *Server, p *heldPull) {
 	p.parked = false
 	c := ls.loop.Conn(p.request.ref)
 	if c == nil {
-		ls.holds.give(p) // dropConn left it to the wake-up that was on its way
+		ls.holds.give(p) // dropHolds left it to this wake-up
 		return
 	}
 	ls.release(c.State.(*connState), p)
@@ -144,13 +144,14 @@ func (ls *loopState) wakeHeld(s *Server, p *heldPull) {
 	s.rerun(ls, c, &r)
 }
 
-// runDueHolds answers the pulls whose deadline passed and closes connections that have not read for slowReaderPatience.
+// runDueHolds responds to expired pulls and closes connections that have not drained within
+// slowReaderTimeout.
 func (ls *loopState) runDueHolds(s *Server) {
 	ls.holds.armedFor = 0
 	for now := now(); len(ls.holds.byDeadline) > 0 && ls.holds.byDeadline[0].deadline <= now; {
 		p := ls.holds.byDeadline[0]
 		if p.parked && !s.polls.Remove(&p.Held) {
-			// Arrived has it: its wake-up runs it. It stays in the connection's list, out of the heap.
+			// A wake-up is in flight and will run it, so it stays in the connection's list.
 			heap.Remove(&ls.holds, p.index)
 			continue
 		}
@@ -172,7 +173,7 @@ func (ls *loopState) runDueHolds(s *Server) {
 	ls.armHoldTimer(s)
 }
 
-// runSetAside goes on with the pulls of a connection that has drained.
+// runDeferred resumes the deferred pulls of a connection that has drained.
 func (ls *loopState) runSetAside(s *Server, c *netio.Conn) {
 	state := c.State.(*connState)
 	for p := state.held; p != nil; {
@@ -189,7 +190,7 @@ func (ls *loopState) runSetAside(s *Server, c *netio.Conn) {
 	}
 }
 
-// armHoldTimer makes the loop look at its holds when the nearest deadline comes.
+// armHoldTimer schedules runDueHolds for the earliest deadline.
 func (ls *loopState) armHoldTimer(s *Server) {
 	h := &ls.holds
 	if len(h.byDeadline) == 0 {
@@ -209,7 +210,7 @@ func (ls *loopState) armHoldTimer(s *Server) {
 	h.timer.Reset(wait)
 }
 
-// dropHolds forgets the held pulls of a connection that closed.
+// dropHolds discards the held pulls of a closed connection.
 func (ls *loopState) dropHolds(s *Server, state *connState) {
 	for state.held != nil {
 		p := state.held
@@ -221,7 +222,7 @@ func (ls *loopState) dropHolds(s *Server, state *connState) {
 	}
 }
 
-// postWake posts an arrival to the loop of a held pull.
+// postWake posts a woken pull to its loop.
 func (s *Server) postWake(h *longpoll.Held) {
 	p := h.Owner.(*heldPull)
 	s.net.Post(int(p.request.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: p.request.ref, Held: p})

@@ -3,41 +3,44 @@ package remoting
 import "time"
 
 const (
-	// turnMessagesMax bounds the messages that one turn hands to one append; a fuller turn appends several times.
+	// batchRecordsMax is the batch size at which a loop commits before the end of its iteration.
 	turnMessagesMax = 1024
 
-	// syncAnswersMax bounds the sends of one loop that wait for a sync. Beyond it: SYSTEM_BUSY.
+	// pendingAcksMax bounds a loop's responses that wait for the gate. Further sends get
+	// SYSTEM_BUSY.
 	syncAnswersMax = 1 << 17
 
-	// heldPullsPerConnMax and heldPullsMax bound long polling. Beyond them a pull that found nothing is answered at once.
+	// heldPullsPerConnMax and heldPullsMax bound long polling. Further empty pulls return at once.
 	heldPullsPerConnMax = 8192
 	heldPullsMax        = 1 << 18
 
-	// slowReaderPatience is how long a pull waits for its connection to read what was written before; then it is closed.
+	// slowReaderTimeout is how long a pull is deferred before its connection is closed.
 	slowReaderPatience = 30 * time.Second
 
-	// coldAnswerBytes is the buffer that a cold reader begins an answer with, coldHeadBytes the room for its head in there.
+	// coldBufferBytes is the initial buffer size for a cold response; coldHeaderBytes of it are
+	// reserved for the header.
 	coldAnswerBytes = 64 << 10
 	coldHeadBytes   = 512
 
 	// freeHoldsMax is how many held pulls a loop keeps for reuse.
 	freeHoldsMax = 1024
 
-	// copiedBodyMax is the largest answer body that is copied into the output buffer; larger ones are written from the
-	// mapping with one vectored write. Below it a copy costs less than
-	// another entry in the vector of a system call; netio merges smaller ones for the same reason.
+	// copiedBodyMax is the largest response body that is copied into the output buffer. Up to this
+	// size a copy is cheaper than a vectored write from the mapping.
 	copiedBodyMax = 32 << 10
 
-	// controlJobsMax bounds the requests waiting for one control worker, coldJobsMax the pulls waiting for a cold
-	// reader. Beyond them: SYSTEM_BUSY.
+	// controlJobsMax bounds the queue of each control worker, and coldJobsMax that of the cold
+	// readers. Further requests get SYSTEM_BUSY.
 	controlJobsMax = 4096
 	coldJobsMax    = 1024
 
-	// controlWorkersAuto and coldReadersAuto are the numbers of goroutines when the configuration says 0. A control worker waits for the disk when it makes a
-	// topic, and with it those whose connections it serves: hence more of them than processors.
+	// controlWorkersAuto and coldReadersAuto are the default pool sizes. A control worker that
+	// creates a topic blocks all its connections on the disk, so there are more workers than a
+	// small machine has CPUs.
 	controlWorkersAuto = 8
 	coldReadersAuto    = 4
 
-	// controlBytesMax bounds the bytes of requests that wait for all control workers together. Beyond it: SYSTEM_BUSY.
+	// controlBytesMax bounds the bytes queued for all control workers. Further requests get
+	// SYSTEM_BUSY.
 	controlBytesMax = 64 << 20
 )

@@ -13,8 +13,8 @@ import (
 	"peregrine/wire"
 )
 
-// loopState is what the broker keeps for one event loop. Only that loop touches it, besides published and
-// answers.waiting.
+// loopState is the state of one event loop. Other goroutines read only published, acks.waiting and
+// the histograms.
 type loopState struct {
 	loop    *netio.Loop
 	decoder wire.Decoder
@@ -23,23 +23,23 @@ type loopState struct {
 	batch    *produce.Batch
 	senders  []sender // one per send in batch
 	codec    sendCodec
-	appended bool        // the dispatcher is to hear of it when the turn's answers are written
-	answers  syncAnswers // sends that wait for a sync
+	appended bool // the dispatcher must be woken after the responses are written
+	answers  syncAnswers
 	recode   wire.Decoder
 
 	pullHeader  wire.PullMessageHeader
 	pullRequest pullRequest
 	pullResult  fetch.Result
-	holds       holds // pulls that wait
+	holds       holds
 
-	count     [countKinds]uint64        // since start, of this loop
-	published [countKinds]atomic.Uint64 // count as of the end of the last turn, for metrics
+	count     [countKinds]uint64        // totals since the start
+	published [countKinds]atomic.Uint64 // count at the end of the last iteration, for metrics
 
-	appendTime stagetime.Stage // of turns: the append lock, copies, page faults
-	syncWait   stagetime.Stage // of sends: from their append until their sync
+	appendTime stagetime.Stage // per batch: lock wait, copies and page faults
+	syncWait   stagetime.Stage // per send: from the append to the acknowledgement
 }
 
-// connState is what the broker keeps of a connection on its loop.
+// connState is the state of one connection. It belongs to the connection's loop.
 type connState struct {
 	id        clients.ConnID
 	host      message.Host // the client's address as it is stored in records
@@ -65,9 +65,9 @@ const (
 	countKinds
 )
 
-// publish makes the turn's counts visible.
+// publish makes the counters visible to other goroutines.
 //
-// hot: one compare a kind, one store for each that changed.
+// hot: one comparison per counter, one store per change.
 func (ls *loopState) publish() {
 	for i, n := range ls.count {
 		if n != ls.published[i].Load() {
@@ -76,12 +76,11 @@ func (ls *loopState) publish() {
 	}
 }
 
-// refuse answers a request with a refusal.
+// reject writes an error response, unless the request is one-way.
 func (ls *loopState) refuse(c *netio.Conn, cmd *wire.Command, r *wire.Error) {
 	if !cmd.IsOneway() {
 		c.Out = wire.AppendResponse(c.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
 	}
 }
 
-// now is the broker's clock.
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

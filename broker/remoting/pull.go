@@ -116,8 +116,9 @@ func (r *pullRequest) appendError(dst []byte, forbidden int32, err *wire.Error) 
 	return wire.AppendPullResponse(dst, r.enc, r.opaque, err.Code, err.Remark, &wire.PullMessageResponse{ForbiddenType: forbidden}, 0)
 }
 
-// prefetch reads a byte of each cache line. The records of a queue lie scattered over the log: copied one by one, each waits for memory
-// by itself, here many wait at once. Not inlined, or the reads would be dropped with their unused sum.
+// prefetch reads one byte of each cache line. A queue's records are scattered over the log, and
+// this overlaps the cache misses that copying would take one by one. Inlining would let the
+// compiler drop the reads.
 //
 //go:noinline
 func prefetch(records [][]byte) (sum byte) {

@@ -12,10 +12,10 @@ import (
 	"peregrine/wire"
 )
 
-// replyPushTimeout is how long a requester has to take the reply (Broker2Client.callClient).
+// replyPushTimeout is how long a requester has to acknowledge a reply (Broker2Client.callClient).
 const replyPushTimeout = 10 * time.Second
 
-// pendingReply is a reply on its way to its requester. Nothing in it belongs to a frame.
+// pendingReply is a reply that is being pushed to its requester. It aliases no frame.
 type pendingReply struct {
 	server  *Server
 	record  store.Message
@@ -26,9 +26,9 @@ type pendingReply struct {
 	done    func(frame *netio.Buffer)
 }
 
-// sendReply is SEND_REPLY_MESSAGE (324, 325; ReplyMessageProcessor of 5.5.0): a send whose message goes to the client that asked
-// for it, by the id in its property REPLY_TO_CLIENT, and then, with storeReplyMessageEnable, into the log. later gives the function
-// that ends the request; a frame is an answer already, then later was not called.
+// sendReply serves SEND_REPLY_MESSAGE (324, 325; ReplyMessageProcessor). It pushes the message to
+// the client named by REPLY_TO_CLIENT and then stores it if storeReplyMessageEnable is set. It
+// either returns an error frame, or calls later and completes the request asynchronously.
 func (s *Server) sendReply(w *controlWorker, cmd *wire.Command, from *sender, host *message.Host, later func() func(*netio.Buffer)) (refusal []byte) {
 	if err := w.codec.decode(cmd, host); err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
@@ -40,7 +40,7 @@ func (s *Server) sendReply(w *controlWorker, cmd *wire.Command, from *sender, ho
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
 	if len(p.Records) != 1 {
-		return s.appendSendError(nil, from.enc, from.opaque, wire.NewError(wire.ResponseMessageIllegal, "a reply is no batch"))
+		return s.appendSendError(nil, from.enc, from.opaque, wire.NewError(wire.ResponseMessageIllegal, "a reply cannot be a batch"))
 	}
 	reply := &pendingReply{server: s, record: p.Records[0], queueID: p.QueueID, enc: from.enc, opaque: from.opaque,
 		oneway: from.oneway, done: later()}
@@ -76,10 +76,11 @@ func (s *Server) sendReply(w *controlWorker, cmd *wire.Command, from *sender, ho
 	return nil
 }
 
-// notForReplies are properties that a send makes, replaces or takes out, a reply at the original not.
+// notForReplies are the properties that Apache RocketMQ rewrites for sends but not for replies.
 var notForReplies = [...]string{message.PropertyUniqKey, message.PropertyCluster, message.PropertyPopCK}
 
-// replyProperties is the text that is stored with a reply: that of a send, with the properties notForReplies as they were sent.
+// replyProperties returns the properties to store for a reply: those of m, with notForReplies
+// restored from sent.
 func replyProperties(m *store.Message, sent *message.PropertyMap) []byte {
 	var stored message.PropertyMap
 	stored.Parse(m.Properties)
@@ -94,8 +95,8 @@ func replyProperties(m *store.Message, sent *message.PropertyMap) []byte {
 	return stored.AppendTo(nil)
 }
 
-// pushed goes on when the requester has the reply, or with the reason why it has not: that is the answer's, and the message is
-// stored all the same.
+// pushed stores the reply and responds. failure is the remark if the push failed; the message is
+// stored regardless.
 func (r *pendingReply) pushed(failure string) {
 	s := r.server
 	code := wire.ResponseSuccess
@@ -123,7 +124,7 @@ func (r *pendingReply) pushed(failure string) {
 		err = batch[0].Err
 	}
 	if err != nil {
-		s.logger.Warn("a reply reached its requester but is not stored", "topic", string(r.record.Topic), "err", err)
+		s.logger.Warn("storing a reply message failed", "topic", string(r.record.Topic), "err", err)
 		finish()
 		return
 	}
@@ -133,9 +134,9 @@ func (r *pendingReply) pushed(failure string) {
 		finish()
 		return
 	}
-	go func() { // whoever brought the requester's answer must not wait for a disk
+	go func() { // a relay callback must not block
 		if err := s.produce.Await(end); err != nil {
-			s.logger.Warn("a reply reached its requester but is not durable", "topic", string(r.record.Topic), "err", err)
+			s.logger.Warn("syncing a reply message failed", "topic", string(r.record.Topic), "err", err)
 		}
 		finish()
 	}()

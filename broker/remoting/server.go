@@ -39,11 +39,11 @@ import (
 
 // Nameserver is the name-server role of this process.
 type Nameserver interface {
-	// Process answers one request. conn identifies the connection it came on; it is comparable.
+	// Process serves one request. conn is a comparable value that identifies its connection.
 	Process(cmd *wire.Command, conn any, remote netip.AddrPort) wire.Reply
-	// ConnClosed says that a connection that may have registered a broker is gone.
+	// ConnClosed drops the brokers that were registered through conn.
 	ConnClosed(conn any)
-	// Scan drops brokers that have been silent for too long.
+	// Scan drops brokers whose registration has expired.
 	Scan(now time.Time)
 }
 
@@ -182,7 +182,7 @@ func (s *Server) CloseConn(conn any, reason string) {
 	}
 }
 
-// pusher sends requests of the broker's own to clients.
+// pusher implements relay.Pusher with the loops' mailboxes.
 type pusher struct{ *Server }
 
 func (p pusher) Push(ref netio.ConnRef, frame []byte) bool {

@@ -8,14 +8,15 @@ import (
 	"peregrine/wire"
 )
 
-// assignment is an entry of the answer to code 400 (common.message.MessageQueueAssignment). Mode is PULL: there is no POP.
+// assignment is common.message.MessageQueueAssignment. Mode is always PULL.
 type assignment struct {
 	MessageQueue wire.MessageQueue `json:"messageQueue"`
 	Mode         string            `json:"mode"`
 }
 
-// queryAssignment is code 400 (QueryAssignmentProcessor.queryAssignment): the queues that a consumer has to pull, for clients
-// that leave rebalancing to the broker. Where nobody can say, the answer is a success without a list.
+// queryAssignment is code 400 (QueryAssignmentProcessor.queryAssignment). It assigns queues to
+// clients that leave rebalancing to the broker. If there is no assignment, it succeeds without a
+// list.
 func (s *service) queryAssignment(r *Request) wire.Reply {
 	var q struct {
 		Topic         *string `json:"topic"`
@@ -61,8 +62,9 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// shareOf says which of a topic's queues belong to a member of a group: from first on every step-th below end. ok is false
-// when there is nothing to share or no such strategy (AllocateMessageQueueAveragely and AllocateMessageQueueAveragelyByCircle).
+// shareOf returns a member's queue ids: every step-th one in [first, end). ok is false if there is
+// nothing to assign or the strategy is unknown (AllocateMessageQueueAveragely,
+// AllocateMessageQueueAveragelyByCircle).
 func shareOf(strategy, client string, members []string, queues int) (first, end, step int, ok bool) {
 	if client == "" || len(members) == 0 || queues <= 0 || strategy != "AVG" && strategy != "AVG_BY_CIRCLE" {
 		return 0, 0, 1, false

@@ -10,8 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// deleteTopic is code 215: the topic leaves the table, its queues and everybody's offsets of it go, and so do the retry topics
-// that POP consumers of it had (clearRetryTopicWhenDeleteTopic, 5.5.0). An unknown topic is fine.
+// deleteTopic is code 215. It deletes the topic, its queues, its consumer offsets and its POP retry
+// topics (clearRetryTopicWhenDeleteTopic). An unknown topic is not an error.
 func (s *service) deleteTopic(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -24,7 +24,7 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	}
 	deleted := []string{h.Topic}
 	for _, group := range s.Offsets.GroupsOf(h.Topic) {
-		for _, separator := range []string{"_", "+"} { // of the retry topics' first and second form (KeyBuilder, 5.5.0)
+		for _, separator := range []string{"_", "+"} { // retry topic names V1 and V2 (KeyBuilder)
 			if name := topics.RetryPrefix + group + separator + h.Topic; s.Topics.Find(name) != nil && s.Topics.Delete(name) == nil {
 				deleted = append(deleted, name)
 			}
@@ -38,14 +38,14 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 		s.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
 	}
 	if failed != nil {
-		s.Logger.Error("the queues of a deleted topic could not be deleted", "topic", names.Quote(h.Topic), "error", failed)
-		return failure(wire.ResponseSystemError, "the topic is deleted, its queues could not be: "+failed.Error()+"; delete it once more")
+		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(h.Topic), "error", failed)
+		return failure(wire.ResponseSystemError, "the topic was deleted, but not its queues: "+failed.Error()+"; delete it again")
 	}
 	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(h.Topic), "remote", r.Remote)
 	return success(nil, nil)
 }
 
-// cleanUnusedTopics is code 316: queues of topics that are not in the table go.
+// cleanUnusedTopics is code 316. It deletes the queues of topics that are not configured.
 func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 	var failed error
 	deleted := 0
@@ -63,17 +63,18 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 	return cleaned(failed)
 }
 
-// cleanExpiredQueues is code 306: queues of which every message has left the log go; they begin at offset 0 again.
+// cleanExpiredQueues is code 306. It deletes queues whose messages have all expired; they restart
+// at offset 0.
 func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	deleted, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
 	return cleaned(err)
 }
 
-// deleteExpiredLog is code 329. It is answered at once; the files go on the cleaner's goroutine.
+// deleteExpiredLog is code 329. It responds at once, and the cleaner deletes the files later.
 func (s *service) deleteExpiredLog(r *Request) wire.Reply {
 	s.Store.DeleteExpiredLog()
-	s.Logger.Info("deletion of expired files asked for by an administrator", "remote", r.Remote)
+	s.Logger.Info("deletion of expired files requested by an administrator", "remote", r.Remote)
 	return success(nil, nil)
 }
 

@@ -40,14 +40,15 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	}
 	s.saveGroups()
 	changed := s.Clients.Heartbeat(&beat)
-	if producerNameless { // the original has registered the consumers by then
+	if producerNameless { // Apache fails only after registering the consumers
 		return failure(wire.ResponseSystemError, "a producer of the heartbeat has no groupName")
 	}
 	return success(wire.HeartbeatResponseHeader{SupportHeartbeatV2: true, SubChange: changed}, nil)
 }
 
-// nameless tells whether an entry's groupName is missing or null. An empty one is a name to the original: that of no consumer group,
-// whose entry is skipped, and of a producer group like others. Only a heartbeat with an empty name is read a second time.
+// nameless reports whether an entry's groupName is missing or null. Apache RocketMQ treats an empty
+// name differently: it skips such a consumer and registers such a producer. The body is decoded
+// again only if some name is empty.
 func nameless(body []byte, data *wire.HeartbeatData) (consumer, producer bool) {
 	if !slices.ContainsFunc(data.ConsumerDataSet, func(d wire.ConsumerData) bool { return d.GroupName == "" }) &&
 		!slices.ContainsFunc(data.ProducerDataSet, func(d wire.ProducerData) bool { return d.GroupName == "" }) {
@@ -60,12 +61,13 @@ func nameless(body []byte, data *wire.HeartbeatData) (consumer, producer bool) {
 		Consumers []entry `json:"consumerDataSet"`
 		Producers []entry `json:"producerDataSet"`
 	}
-	_ = wire.DecodeBody(body, &names) // it was read before
+	_ = wire.DecodeBody(body, &names) // the body has been decoded before
 	missing := func(e entry) bool { return e.GroupName == nil }
 	return slices.ContainsFunc(names.Consumers, missing), slices.ContainsFunc(names.Producers, missing)
 }
 
-// admitConsumer sees to what a consumer group needs on this broker; false when its entry is skipped.
+// admitConsumer creates the consumer's group and retry topic if needed. It returns false if the
+// entry must be skipped.
 func (s *service) admitConsumer(c *wire.ConsumerData) bool {
 	if s.Config.Get().RejectPullConsumerEnable && c.ConsumeType == wire.ConsumeActively {
 		return false
@@ -76,13 +78,14 @@ func (s *service) admitConsumer(c *wire.ConsumerData) bool {
 	}
 	if queues := group.Config().RetryQueueNums; queues > 0 {
 		order := slices.ContainsFunc(c.SubscriptionDataSet, func(d wire.SubscriptionData) bool { return s.Topics.IsOrder(d.Topic) })
-		// A retry topic that cannot be made must not keep the consumer from its messages.
+		// The consumer can work without its retry topic.
 		_, _ = s.Topics.CreateRetryTopic(c.GroupName, queues, order, c.UnitMode)
 	}
 	return true
 }
 
-// saveGroups writes the group table if a client made a group. A failure is left to the timer, with a warning a minute.
+// saveGroups saves the group table if it has changed. A failure is logged at most once a minute,
+// and the scheduler retries.
 func (s *service) saveGroups() {
 	err := s.Groups.Save()
 	if err == nil {
@@ -91,7 +94,7 @@ func (s *service) saveGroups() {
 	const everyMs = 60_000
 	now, last := int64(s.Now()), s.saveWarned.Load()
 	if now-last >= everyMs && s.saveWarned.CompareAndSwap(last, now) {
-		s.Logger.Error("subscription groups are not saved, the timer tries again", "error", err)
+		s.Logger.Error("saving subscription groups failed; will retry", "error", err)
 	}
 }
 
@@ -118,7 +121,7 @@ func (s *service) consumerList(r *Request) wire.Reply {
 	return success(noFields{}, wire.EncodeBody(wire.ConsumerListBody{ConsumerIDList: ids}))
 }
 
-// checkClientConfig is code 46. SQL92 filters are not built, which is what the original's default says, too.
+// checkClientConfig is code 46. It rejects SQL92 filters, as Apache RocketMQ does by default.
 func (s *service) checkClientConfig(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return success(nil, nil)
@@ -253,7 +256,8 @@ func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// topicConsumeByWho is code 300: groups that subscribe the topic now, and those that have offsets of it.
+// topicConsumeByWho is code 300. It lists the groups that subscribe to the topic or have offsets
+// for it.
 func (s *service) topicConsumeByWho(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

@@ -10,7 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// consumeStats is code 208 (AdminBrokerProcessor.getConsumeStats): how far a group is in each queue of its topics.
+// consumeStats is code 208 (AdminBrokerProcessor.getConsumeStats). It returns a group's progress in
+// each queue.
 func (s *service) consumeStats(r *Request) wire.Reply {
 	var h wire.GetConsumeStatsRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -34,7 +35,8 @@ func (s *service) consumeStats(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// shownTo returns a topic unless it is unknown, or the group is online and does not subscribe it.
+// shownTo returns a topic, or nil if it is unknown or the group is online without subscribing to
+// it.
 func (s *service) shownTo(group, topic string) *topics.Topic {
 	if subscribes, online := s.Clients.Subscribes(group, topic); online && !subscribes {
 		return nil
@@ -76,8 +78,9 @@ func minuteTPS(item *stats.Item) float64 {
 	return item.Minute().TPS
 }
 
-// brokerConsumeStats is code 317 (AdminBrokerProcessor.fetchAllConsumeStatsInBroker): the same for all groups. The original leaves
-// pullOffset at 0 here, so its total of messages in flight is not to be planned with; it is the same sum here.
+// brokerConsumeStats is code 317 (AdminBrokerProcessor.fetchAllConsumeStatsInBroker). Apache
+// RocketMQ leaves pullOffset at 0 here, which makes the in-flight total meaningless; the same value
+// is returned for compatibility.
 func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 	var h wire.GetBrokerConsumeStatsRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -100,7 +103,7 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 				body.TotalInflightDiff += o.PullOffset - o.ConsumerOffset
 			}
 			if left -= len(one.OffsetTable); left < 0 {
-				return failure(wire.ResponseSystemError, "too many queues with consumers for one answer (limit consumeStatsQueuesMax); ask group by group")
+				return failure(wire.ResponseSystemError, "too many queues for one response (limit consumeStatsQueuesMax); query each group separately")
 			}
 			list = append(list, one)
 		}
@@ -109,10 +112,12 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// consumeStatsQueuesMax bounds the queues in one answer of code 317: some 150 bytes each have to fit into a frame.
+// consumeStatsQueuesMax keeps the response of brokerConsumeStats, about 150 bytes per queue, within
+// one frame.
 const consumeStatsQueuesMax = 80_000
 
-// consumeTimeSpan is code 303 (AdminBrokerProcessor.queryConsumeTimeSpan): how old the messages are that a group has reached.
+// consumeTimeSpan is code 303 (AdminBrokerProcessor.queryConsumeTimeSpan). It returns the store
+// times at a group's offsets.
 func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 	var h wire.TopicGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

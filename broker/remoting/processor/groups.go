@@ -54,7 +54,7 @@ func (s *service) deleteGroup(r *Request) wire.Reply {
 		s.Offsets.RemoveGroup(h.GroupName)
 		s.Pulled.RemoveGroup(h.GroupName)
 	}
-	s.Logger.Info("subscription group deleted by an administrator", "group", names.Quote(h.GroupName), "offsets too", h.CleanOffset, "remote", r.Remote)
+	s.Logger.Info("subscription group deleted by an administrator", "group", names.Quote(h.GroupName), "cleanOffset", h.CleanOffset, "remote", r.Remote)
 	return success(nil, nil)
 }
 
@@ -75,7 +75,7 @@ func (s *service) allGroupConfig(r *Request) wire.Reply {
 	return success(wire.GetAllSubscriptionGroupResponseHeader{TotalGroupNum: &n}, wire.EncodeBody(wrapper))
 }
 
-// groupConfig is code 352. It makes the group if groups may be made, as the original's lookup does.
+// groupConfig is code 352. As in Apache RocketMQ, the lookup may auto-create the group.
 func (s *service) groupConfig(r *Request) wire.Reply {
 	var h wire.GroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -89,7 +89,7 @@ func (s *service) groupConfig(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(group.Config()))
 }
 
-// groupForbidden is code 353: sets, when readable is given, and tells whether a group may read a topic.
+// groupForbidden is code 353. It returns, and optionally sets, whether a group may read a topic.
 func (s *service) groupForbidden(r *Request) wire.Reply {
 	var h wire.GroupForbiddenRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

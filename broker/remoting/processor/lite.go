@@ -13,23 +13,23 @@ import (
 	"peregrine/wire"
 )
 
-// Lite topics (PopLiteMessageProcessor, LiteSubscriptionCtlProcessor and LiteManagerProcessor of 5.5.0) are answered as by an
-// original with enableLmq and enableMultiDispatch off, its default: topics and groups may say that they are lite, but no
-// message ever gets into a lite topic.
+// Requests for lite topics (PopLiteMessageProcessor, LiteSubscriptionCtlProcessor,
+// LiteManagerProcessor) behave as in Apache RocketMQ 5.5.0 with enableLmq and enableMultiDispatch
+// off, the default: topics and groups can be marked as lite, but no message reaches a lite topic.
 
 const (
 	lmqPrefix    = "%LMQ%"
-	lmqQueuesMax = 20000 // default of maxLmqConsumeQueueNum, told only
-	// liteReviveQueue is what the original says where there is no revive queue.
+	lmqQueuesMax = 20000 // default of maxLmqConsumeQueueNum; only reported
+	// liteReviveQueue is Apache's id for "no revive queue".
 	liteReviveQueue = 999
 
 	popMessagesMax = 32
-	litePopsMax    = 4096 // pops that wait; each costs some 300 bytes
-	popLateMs      = 500  // a pop that is so late for its poll time has no reader any more
+	litePopsMax    = 4096 // pending pops; each costs about 300 bytes
+	popLateMs      = 500  // this long after its poll time, the client has given up
 )
 
-// popLite is code 200070. There never is a message, but a client that is answered at once asks again at once: it is kept
-// waiting like one that polls where long polling is off.
+// popLite is code 200070. There is never a message. The response is delayed as in short polling,
+// because the client would otherwise retry in a tight loop.
 func (s *service) popLite(r *Request) wire.Reply {
 	var h wire.PopLiteMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -62,7 +62,7 @@ func (s *service) popLite(r *Request) wire.Reply {
 	return Pending
 }
 
-// admitPopLite makes the original's checks in its order.
+// admitPopLite applies Apache's checks in the same order.
 func (s *service) admitPopLite(h *wire.PopLiteMessageRequestHeader, now int64) *wire.Error {
 	config := s.Config.Get()
 	broker := "the broker[" + config.BrokerIP1 + "] pop message"
@@ -104,8 +104,8 @@ type liteSubscription struct {
 	Topic    string `json:"topic"`
 }
 
-// liteSubscriptionCtl is code 200071. Subscriptions are not kept: taking one away is done, adding one is refused, which the
-// original does not do.
+// liteSubscriptionCtl is code 200071. Subscriptions are not stored, so removing one succeeds and,
+// unlike in Apache RocketMQ, adding one fails.
 func (s *service) liteSubscriptionCtl(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return failure(wire.ResponseIllegalOperation, "Request body is null.")
@@ -252,7 +252,7 @@ func (s *service) liteClientInfo(r *Request) wire.Reply {
 	}{ClientID: *h.ClientID, Group: *h.Group, LastAccessTime: -1, LiteTopicCount: -1, ParentTopic: h.ParentTopic}))
 }
 
-// liteLag is an entry of the lists in the answer to code 200078, which stay empty.
+// liteLag is the element type of the lists in liteGroupInfo, which are always empty.
 type liteLag struct{}
 
 // liteGroupInfo is code 200078.
@@ -285,7 +285,7 @@ func (s *service) liteGroupInfo(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// triggerLiteDispatch is code 200079. Nobody subscribes, so that there is nothing to tell anybody.
+// triggerLiteDispatch is code 200079. There are no subscribers to notify.
 func (s *service) triggerLiteDispatch(r *Request) wire.Reply {
 	var h wire.TriggerLiteDispatchRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -320,14 +320,14 @@ func (s *service) liteGroup(name string) (*groups.Group, *wire.Error) {
 	return group, nil
 }
 
-// groupOf makes the group if groups may be made, as the original's lookup does.
+// groupOf looks up a group and, as in Apache RocketMQ, may auto-create it.
 func (s *service) groupOf(name string) *groups.Group {
 	group := s.Groups.LookupOrCreate(name)
 	s.saveGroups()
 	return group
 }
 
-// lmqQueues counts the queues of topics that only by their name are light message queues.
+// lmqQueues counts the queues of topics that have the name prefix of light message queues.
 func (s *service) lmqQueues() (n int) {
 	s.Store.Queues(func(q *store.Queue) bool {
 		if strings.HasPrefix(q.Topic(), lmqPrefix) {
@@ -342,7 +342,7 @@ func isLite(topic *topics.Topic) bool { return topic.Config().Attributes["messag
 
 func boundTopic(group *groups.Group) string { return group.Config().Attributes["lite.bind.topic"] }
 
-// liteMinutes is how long messages of a lite topic are kept; -1: for ever.
+// liteMinutes returns the retention of a lite topic, or -1 if it is unlimited.
 func liteMinutes(topic *topics.Topic) int {
 	if minutes, err := strconv.Atoi(topic.Config().Attributes["lite.topic.expiration"]); err == nil {
 		return minutes

@@ -5,8 +5,8 @@ import (
 	"peregrine/wire"
 )
 
-// lockQueues is code 41 (AdminBrokerProcessor.lockBatchMQ). An older lock of another client is no error: the answer names the
-// queues that the client got.
+// lockQueues is code 41 (AdminBrokerProcessor.lockBatchMQ). The response lists the granted queues;
+// a denied one is not an error.
 func (s *service) lockQueues(r *Request) wire.Reply {
 	body, refusal := lockBody(r)
 	if refusal != nil {
@@ -26,7 +26,7 @@ func (s *service) unlockQueues(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// lockBody reads and checks the body of both.
+// lockBody decodes and validates the body of a lock or unlock request.
 func lockBody(r *Request) (*wire.LockBatchBody, *wire.Error) {
 	var body wire.LockBatchBody
 	if err := wire.DecodeBody(r.Cmd.Body, &body); err != nil {

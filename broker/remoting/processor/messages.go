@@ -13,15 +13,16 @@ import (
 
 // Limits of queries.
 const (
-	// queryBytesMax bounds the records of one answer: with its header it has to fit into a frame.
+	// queryBytesMax keeps the records and the header of a response within one frame.
 	queryBytesMax = wire.MaxFrameSize - 64<<10
-	// indexBehindTold is how far the index may be behind before an answer says that it is incomplete: some milliseconds of sends
-	// always are.
+	// indexLagReported is the index lag at which a response is marked incomplete. A small lag is
+	// normal.
 	indexBehindTold = 16 << 20
 )
 
-// queryMessage is code 12 (QueryMessageProcessor.queryMessage): the newest messages with a key, oldest of them first. The
-// original answers with whatever has the same hash and leaves it to clients to look at topic and key; here both are right.
+// queryMessage is code 12 (QueryMessageProcessor.queryMessage). It returns the newest messages with
+// a key, oldest first. Apache RocketMQ also returns hash collisions and lets the client filter
+// them; here topic and key are compared.
 func (s *service) queryMessage(r *Request) wire.Reply {
 	var h wire.QueryMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -38,7 +39,7 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 		q.Kind = store.IndexUnique
 	}
 	switch {
-	case h.MaxNum < 0 && !h.UniqueKeyQuery: // the original fails to make a list of that size
+	case h.MaxNum < 0 && !h.UniqueKeyQuery: // Apache fails to allocate the list
 		return failure(wire.ResponseSystemError, "maxNum is negative: "+strconv.Itoa(int(h.MaxNum)))
 	case h.Topic == "":
 		return queryNotFound("topic is empty or missing")
@@ -47,15 +48,15 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	case q.Max <= 0:
 		return queryNotFound("maxNum is " + strconv.Itoa(int(h.MaxNum)))
 	case q.Begin > q.End:
-		return queryNotFound(fmt.Sprintf("beginTimestamp %d lies behind endTimestamp %d", h.BeginTimestamp, h.EndTimestamp))
+		return queryNotFound(fmt.Sprintf("beginTimestamp %d is after endTimestamp %d", h.BeginTimestamp, h.EndTimestamp))
 	}
-	behind, mending := s.IndexBehind() // before the search: what comes in meanwhile may be found or not
+	behind, mending := s.IndexBehind() // read first: records that arrive during the query may be missed
 	index := s.Store.Index()
 	var found *store.IndexResult
 	if index != nil {
 		var err error
 		if found, err = index.Query(q); err != nil {
-			s.Logger.Error("a query by key failed", "topic", names.Quote(h.Topic), "error", err)
+			s.Logger.Error("query by key failed", "topic", names.Quote(h.Topic), "error", err)
 			return failure(wire.ResponseSystemError, "the index cannot be read: "+err.Error())
 		}
 	}
@@ -66,7 +67,7 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	if found.Recovering || mending || behind >= indexBehindTold {
 		why = fmt.Sprintf("the index is incomplete, %d bytes of the log are not in it yet", behind)
 	} else if found.Broken {
-		why = "a file of the index is damaged, there may be more messages; the next start makes it again"
+		why = "an index file is corrupt, so there may be more messages; the next start rebuilds it"
 	} else if found.Cut {
 		why = "the search ended at a limit, there may be older messages"
 	}
@@ -81,7 +82,7 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	return reply
 }
 
-// queryNotFound is the original's answer, with the reason where it is known.
+// queryNotFound returns Apache's response, extended by the reason if there is one.
 func queryNotFound(why string) wire.Reply {
 	remark := "can not find message, maybe time range not correct"
 	if why != "" {
@@ -90,8 +91,8 @@ func queryNotFound(why string) wire.Reply {
 	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: remark, Header: wire.QueryMessageResponseHeader{}}
 }
 
-// viewMessage is code 33 (QueryMessageProcessor.viewMessageById): the message that begins at a position of the log. What is
-// damaged or not visible yet is not there.
+// viewMessage is code 33 (QueryMessageProcessor.viewMessageById). It returns the record at a log
+// offset, unless it is corrupt or not yet visible.
 func (s *service) viewMessage(r *Request) wire.Reply {
 	var h wire.ViewMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -104,7 +105,7 @@ func (s *service) viewMessage(r *Request) wire.Reply {
 	}
 	remark := "can not find message by the offset, " + strconv.FormatInt(h.Offset, 10)
 	if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-		s.Logger.Error("a message cannot be read", "position", h.Offset, "error", err)
+		s.Logger.Error("reading a message failed", "position", h.Offset, "error", err)
 		remark += ": " + err.Error()
 	}
 	return failure(wire.ResponseSystemError, remark)

@@ -10,9 +10,10 @@ import (
 	"peregrine/wire"
 )
 
-// queryOffset is code 14. Without a stored offset, 0 is the answer when the queue still begins at 0 and its first message
-// counts as lying in memory: a new group then starts at the beginning of a young queue, whatever it asked for. Otherwise 22,
-// and the client decides (ConsumerManageProcessor.queryConsumerOffset).
+// queryOffset is code 14. Without a stored offset it returns 0 if the queue still starts at 0 and
+// that message counts as in memory, so a new group reads a young queue from the start regardless of
+// consumeFromWhere. Otherwise it returns QUERY_NOT_FOUND and the client decides
+// (ConsumerManageProcessor.queryConsumerOffset).
 func (s *service) queryOffset(r *Request) wire.Reply {
 	var h wire.QueryConsumerOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -25,18 +26,18 @@ func (s *service) queryOffset(r *Request) wire.Reply {
 		s.Logger.Debug("a group without an offset begins "+where, "because", because, "group", names.Quote(h.ConsumerGroup), "topic", names.Quote(h.Topic), "queue", h.QueueID)
 	}
 	if h.SetZeroIfNotFound != nil && !*h.SetZeroIfNotFound {
-		begins("where its client decides", "the client asked for that")
+		begins("consumeFromWhere", "setZeroIfNotFound is false")
 		return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, do not set to zero, maybe this group boot first", Header: noFields{}}
 	}
 	if s.beginsInMemory(s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))) {
-		begins("at offset 0, whatever its client asked for", "the queue still begins at 0 and its first message counts as lying in memory")
+		begins("0", "offset 0 of the queue is still in memory")
 		return success(wire.OffsetResponseHeader{}, nil)
 	}
-	begins("where its client decides", "the queue is empty, does not begin at 0 any more, or its first message lies too far back in the log")
+	begins("consumeFromWhere", "offset 0 of the queue does not exist or is no longer in memory")
 	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first", Header: noFields{}}
 }
 
-// beginsInMemory says whether a queue has its message 0 and that one is near the end of the log.
+// beginsInMemory reports whether offset 0 of the queue exists and is within the memory window.
 func (s *service) beginsInMemory(q *store.Queue) bool {
 	if q == nil || q.Min() > 0 || q.Max() == 0 {
 		return false
@@ -45,7 +46,7 @@ func (s *service) beginsInMemory(q *store.Queue) bool {
 	return ok && int64(s.Store.Wrote()-unit.Phy) <= s.MemoryWindow()
 }
 
-// updateOffset is code 15. A lower offset than the stored one counts.
+// updateOffset is code 15. The offset may move backwards.
 func (s *service) updateOffset(r *Request) wire.Reply {
 	var h wire.UpdateConsumerOffsetRequestHeader
 	err := wire.DecodeHeader(r.Cmd, &h)
@@ -78,7 +79,8 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 // allOffsets is code 43.
 func (s *service) allOffsets(*Request) wire.Reply { return success(nil, s.Offsets.Body()) }
 
-// allDelayOffsets is code 45: the text of delayOffset.json, which a slave of the original asks for.
+// allDelayOffsets is code 45. It returns the content of delayOffset.json, which Apache slaves
+// fetch.
 func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.Delays.Body()) }
 
 // maxOffset is code 30.
@@ -134,20 +136,20 @@ func (s *service) searchOffset(r *Request) wire.Reply {
 	return ofQueue(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: int64(offset)})
 }
 
-// ofQueue is the answer to a question about a queue. The original answers with code 0 whatever the queue is called; the remark says that there
-// can be none of that name.
+// queueResponse returns a successful response about a queue. Apache RocketMQ succeeds even for an
+// invalid topic or queue id; the remark points that out.
 func ofQueue(topic string, id int32, header any) wire.Reply {
 	reply := success(header, nil)
 	switch {
 	case topic == "":
-		reply.Remark = "topic is empty, no queue is of it"
+		reply.Remark = "topic is empty"
 	case id < 0:
 		reply.Remark = "queueId is negative: " + strconv.Itoa(int(id))
 	}
 	return reply
 }
 
-// unitAt returns one unit that has a record.
+// unitAt returns the unit at an offset, unless it is hidden or unreadable.
 func unitAt(q *store.Queue, at message.QueueOffset) (store.Unit, bool) {
 	unit, err := q.UnitAt(at)
 	return unit, err == nil && !unit.Hidden()

@@ -1,10 +1,10 @@
-// Package processor answers what is neither a send nor a pull: heartbeats, consumer offsets, queue bounds, messages sent
-// back, and the administrators' requests about topics, groups, clients and the broker itself. It mirrors ClientManageProcessor,
-// ConsumerManageProcessor and AdminBrokerProcessor of RocketMQ 5.5.0; codes and remarks are the original's.
+// Package processor serves the Remoting requests other than sends and pulls: heartbeats, consumer
+// offsets, retries, and administration. Codes and remarks follow ClientManageProcessor,
+// ConsumerManageProcessor and AdminBrokerProcessor of Apache RocketMQ 5.5.0. To add a request code,
+// add a row to Processors and to the table in wire/supported.go.
 //
-// It holds no state of its own but the samples behind the rates of code 28: the tables are in their packages.
-//
-// Every processor may block on a disk and make bodies of megabytes, so control workers call them, never event loops.
+// A processor may block on the disk or build a large body, so it runs on a control worker, never on
+// an event loop.
 package processor
 
 import (
@@ -29,10 +29,10 @@ import (
 	"peregrine/wire"
 )
 
-// Deps are what the processors work on.
+// Deps are the dependencies of the processors.
 type Deps struct {
 	Config *config.Live
-	// ConfigFile is the broker.conf that changed settings are written to; "": there is none.
+	// ConfigFile is the broker.conf to which setting changes are saved. It may be empty.
 	ConfigFile string
 	FS         sysio.FS
 	Store      *store.Store
@@ -49,19 +49,17 @@ type Deps struct {
 	WakePulls func(topic string, id message.QueueID)
 	Rates     *Rates
 	Delays    *delay.Service
-	// Sender stores what is sent back; Retries counts it.
-	Sender  Sender
-	Retries *Retries
-	// Transactions ends and resumes transactions.
+	// Sender stores the messages that consumers send back, and Retries counts them.
+	Sender       Sender
+	Retries      *Retries
 	Transactions *transaction.Service
-	// Addr is the address that clients are told, host:port.
+	// Addr is the host:port advertised to clients.
 	Addr string
-	// Dispatched is the position up to which every record is in its queue.
+	// Dispatched is engine.Engine.Dispatched.
 	Dispatched func() message.PhyOffset
-	// IndexBehind is how many bytes of the log are visible and not in the index; mending says that it does not yet hold what was
-	// there at the start.
+	// IndexLag is engine.Engine.IndexLag.
 	IndexBehind func() (behind int64, mending bool)
-	// MemoryWindow is how many bytes at the end of the log count as lying in memory (accessMessageInMemoryMaxRatio of it).
+	// MemoryWindow is fetch.Service.MemoryWindow.
 	MemoryWindow func() int64
 	Boot         message.Millis
 	Logger       *slog.Logger
@@ -74,15 +72,15 @@ type Request struct {
 	Conn   clients.ConnID
 	Peer   clients.Peer
 	Remote netip.AddrPort
-	// Later is for a processor that does not have its answer yet: it calls Later, returns Pending, and calls what Later returned
-	// once with the answer, from any goroutine.
+	// Later makes the response asynchronous. The processor calls Later, returns Pending, and then
+	// calls the returned function once, from any goroutine.
 	Later func() func(wire.Reply)
 }
 
-// Pending is what a processor returns that answers later.
+// Pending is returned by a processor that has called Request.Later.
 var Pending = wire.Reply{None: true}
 
-// Processor answers one kind of request.
+// Processor serves one request code.
 type Processor func(*Request) wire.Reply
 
 // service is the receiver of all processors.
@@ -90,7 +88,7 @@ type service struct {
 	Deps
 	saveWarned      atomic.Int64 // time of the last warning about a failed save
 	settingsChanged atomic.Int64 // time of the last change of settings
-	litePops        atomic.Int64 // pops of lite topics that wait
+	litePops        atomic.Int64 // pending pops of lite topics
 }
 
 // Processors returns the processors by request code.
@@ -163,7 +161,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 	}
 }
 
-// noFields makes an answer carry an empty ext map, as some of the original's do.
+// noFields is a header that encodes as an empty extFields map, which some Apache responses have.
 type noFields struct{}
 
 func success(header any, body []byte) wire.Reply {
@@ -181,7 +179,7 @@ func refused(r *wire.Error) wire.Reply {
 	return r.Reply()
 }
 
-// missing says whether err is about a header field that was not there, and which.
+// missing reports whether err is about a missing header field, and returns its name.
 func missing(err error) (field string, ok bool) {
 	var headerErr *wire.HeaderError
 	if errors.As(err, &headerErr) && headerErr.Reason == wire.ReasonMissing {

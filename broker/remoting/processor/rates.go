@@ -7,16 +7,16 @@ import (
 	"peregrine/internal/message"
 )
 
-// Counters are sums since the start of the broker.
+// Counters are totals since the broker started.
 type Counters struct {
-	Puts        uint64 // messages stored, those that the broker made itself, too
+	Puts        uint64 // messages stored, including the broker's own
 	PutBytes    uint64 // bytes of their records
 	PutsRefused uint64
 	GetsFound   uint64 // pulls that found messages
 	GetsMissed  uint64 // pulls that found none
-	Gets        uint64 // messages handed out
-	UserPuts    uint64 // as Puts, system topics left out
-	UserGets    uint64 // as Gets, system topics left out
+	Gets        uint64 // messages delivered
+	UserPuts    uint64 // Puts outside system topics
+	UserGets    uint64 // Gets outside system topics
 }
 
 const (
@@ -24,14 +24,15 @@ const (
 	samplesMax  = 601  // ten minutes
 )
 
-// Rates samples the counters for the rates and the day's sums of code 28. It may be used from any goroutine.
+// Rates samples the counters for the rates and daily totals in GET_BROKER_RUNTIME_INFO. It is safe
+// for concurrent use.
 type Rates struct {
 	counters func() Counters
 
 	mu        sync.Mutex // leaf
 	samples   []sample   // ring, oldest at next once it is full
 	next      int
-	day       int // of the year, of the last sample
+	day       int // day of the year of the last sample
 	today     Counters
 	yesterday Counters
 }
@@ -41,7 +42,7 @@ type sample struct {
 	counters Counters
 }
 
-// NewRates makes a Rates that reads counters, which must be cheap and safe to call from any goroutine.
+// NewRates returns a Rates that samples counters, which must be cheap and safe for concurrent use.
 func NewRates(counters func() Counters) *Rates { return &Rates{counters: counters, day: -1} }
 
 // Sample takes a sample. Call it every second, or less often for coarser rates.
@@ -66,8 +67,8 @@ func (r *Rates) Sample(now message.Millis) {
 	r.next = (r.next + 1) % samplesMax
 }
 
-// over returns how fast a counter grew during the last window: the newest value against the youngest sample that is old
-// enough, or the oldest there is.
+// over returns a counter's growth per second since the newest sample that is at least window old,
+// or since the oldest sample.
 func (r *Rates) over(now, window message.Millis, current uint64, value func(*Counters) uint64) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -88,7 +89,7 @@ func (r *Rates) over(now, window message.Millis, current uint64, value func(*Cou
 	return float64(current-value(&then.counters)) * 1000 / float64(now-then.at)
 }
 
-// triple is the text of the rates over 10 s, 1 min and 10 min.
+// triple formats the rates over 10 s, 1 min and 10 min.
 func (r *Rates) triple(now message.Millis, current *Counters, value func(*Counters) uint64) string {
 	var text []byte
 	for i, window := range []message.Millis{10_000, 60_000, 600_000} {
@@ -100,7 +101,8 @@ func (r *Rates) triple(now message.Millis, current *Counters, value func(*Counte
 	return string(text)
 }
 
-// mornings are the counters at yesterday's and today's midnight; since the start only, as the original's.
+// mornings returns the counters at the start of yesterday and today. As in Apache RocketMQ, they
+// are not persisted.
 func (r *Rates) mornings() (yesterday, today Counters) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,16 +14,16 @@ import (
 	"peregrine/wire"
 )
 
-// How long clients have for an answer (AdminBrokerProcessor.callConsumer, Broker2Client.getConsumeStatus).
+// Timeouts of calls to clients (AdminBrokerProcessor.callConsumer, Broker2Client.getConsumeStatus).
 const (
 	relayTimeout  = 10 * time.Second
 	statusTimeout = 5 * time.Second
 )
 
-// clientsAskedMax bounds the clients that one request for code 223 asks.
+// statusClientsMax bounds the clients that consumerStatus calls.
 const clientsAskedMax = 1024
 
-// runningInfo is code 307: what a consumer says of itself, handed on as it is.
+// runningInfo is code 307. It forwards the consumer's report unchanged.
 func (s *service) runningInfo(r *Request) wire.Reply {
 	var h wire.GetConsumerRunningInfoRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -32,7 +32,7 @@ func (s *service) runningInfo(r *Request) wire.Reply {
 	return s.callConsumer(r, wire.RequestGetConsumerRunningInfo, h.ConsumerGroup, h.ClientID, h, nil)
 }
 
-// consumeDirectly is code 309: a consumer works on one message now, whatever its offsets are.
+// consumeDirectly is code 309. It makes a consumer process one message regardless of its offsets.
 func (s *service) consumeDirectly(r *Request) wire.Reply {
 	var h wire.ConsumeMessageDirectlyRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -59,10 +59,11 @@ func (s *service) consumeDirectly(r *Request) wire.Reply {
 	return s.callConsumer(r, wire.RequestConsumeMessageDirectly, h.ConsumerGroup, h.ClientID, h, body)
 }
 
-// versionCalled is the oldest client that may be called (V3_1_8_SNAPSHOT).
+// callableVersionMin is the oldest client version that accepts calls (V3_1_8_SNAPSHOT).
 const versionCalled = 62
 
-// callConsumer asks the member of a group and answers with what it says (AdminBrokerProcessor.callConsumer).
+// callConsumer calls a member of a group and forwards its response
+// (AdminBrokerProcessor.callConsumer).
 func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientID string, header any, body []byte) wire.Reply {
 	client, ok := s.Clients.FindConsumer(group, clientID)
 	switch {
@@ -85,8 +86,8 @@ func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientI
 	return Pending
 }
 
-// consumerStatus is code 223 (Broker2Client.getConsumeStatus): the offsets that the members of a group believe in, by client id.
-// One that does not answer is left out.
+// consumerStatus is code 223 (Broker2Client.getConsumeStatus). It collects the local offsets of a
+// group's members by client id, omitting those that do not respond.
 func (s *service) consumerStatus(r *Request) wire.Reply {
 	var h wire.GetConsumerStatusRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -131,7 +132,7 @@ func (s *service) consumerStatus(r *Request) wire.Reply {
 	return Pending
 }
 
-// clientOffsets reads what a client answers to code 221: a map with queues as keys.
+// clientOffsets decodes a response to GET_CONSUMER_STATUS_FROM_CLIENT, a map keyed by queue.
 func clientOffsets(body []byte) (map[wire.MessageQueue]int64, error) {
 	var raw struct {
 		MessageQueueTable map[string]int64 `json:"messageQueueTable"`

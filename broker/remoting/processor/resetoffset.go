@@ -11,8 +11,9 @@ import (
 	"peregrine/wire"
 )
 
-// resetOffset is code 222 (AdminBrokerProcessor.resetOffset). With useServerSideResetOffset the broker keeps the offsets and the
-// group's next pull is told; without, as up to 4.9, the members are told at once and commit by themselves.
+// resetOffset is code 222 (AdminBrokerProcessor.resetOffset). With useServerSideResetOffset, the
+// broker stores the offsets and returns them to the group's next pulls. Otherwise, as in 4.x, it
+// pushes them to the members, which commit them.
 func (s *service) resetOffset(r *Request) wire.Reply {
 	var h wire.ResetOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -55,7 +56,8 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// resetTarget is the offset for one queue: the one given, if the queue can have it, or that of the timestamp.
+// resetTarget returns the new offset of one queue: the explicit one if given, otherwise the one at
+// the timestamp.
 func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64, *wire.Error) {
 	q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id))
 	if h.Offset == nil || *h.Offset == -1 {
@@ -71,7 +73,8 @@ func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64
 	return *h.Offset, nil
 }
 
-// offsetAt is the first message stored at or after a time, the queue's end for a negative one.
+// offsetAt returns the offset of the first message stored at or after timestamp, or the end of the
+// queue if timestamp is negative.
 func (s *service) offsetAt(q *store.Queue, timestamp int64) int64 {
 	switch {
 	case q == nil:
@@ -82,8 +85,8 @@ func (s *service) offsetAt(q *store.Queue, timestamp int64) int64 {
 	return int64(q.OffsetAtTime(message.Millis(timestamp), false))
 }
 
-// resetByClients is Broker2Client.resetOffset: 220 to each member, which sets its offsets anew. Without isForce an offset only
-// goes back.
+// resetByClients pushes the new offsets to each member (Broker2Client.resetOffset). Without
+// isForce, offsets only move backwards.
 func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, queues int32) wire.Reply {
 	table := make(map[wire.MessageQueue]int64)
 	for id := range min(queues, topics.QueueNumsMax) {
@@ -108,7 +111,7 @@ func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, q
 		}
 		s.Relay.Oneway(members[i].Peer, wire.RequestResetConsumerClientOffset, header, resetBody(&members[i], table))
 	}
-	s.Logger.Info("offsets reset by an administrator, members told", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp, "members", len(members), "remote", r.Remote)
+	s.Logger.Info("offsets reset by an administrator and pushed to clients", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp, "members", len(members), "remote", r.Remote)
 	return success(nil, wire.EncodeBody(wire.ResetOffsetBody{OffsetTable: table}))
 }
 
@@ -123,8 +126,9 @@ func resetBody(c *clients.Client, table map[wire.MessageQueue]int64) []byte {
 	return wire.EncodeBody(wire.ResetOffsetBodyForC{OffsetTable: list})
 }
 
-// cloneOffset is code 314 (AdminBrokerProcessor.cloneGroupOffset): a group takes over the offsets of another. Topics that the
-// source is online for and does not subscribe are left out, unless offline is set.
+// cloneOffset is code 314 (AdminBrokerProcessor.cloneGroupOffset). It copies one group's offsets to
+// another. Unless offline is set, it skips topics that an online source group does not subscribe
+// to.
 func (s *service) cloneOffset(r *Request) wire.Reply {
 	var h wire.CloneGroupOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

@@ -8,8 +8,8 @@ import (
 	"peregrine/wire"
 )
 
-// runtimeInfo is code 28. It tells what peregrine can measure; the original's latency histograms and thread pools have no
-// counterpart here. A pool that does not exist has no request waiting in it: its size and waiting time are 0.
+// runtimeInfo is code 28. Apache's latency histograms have no counterpart here, and its thread
+// pools are reported as idle.
 func (s *service) runtimeInfo(*Request) wire.Reply {
 	now := s.Now()
 	c := s.Rates.counters()
@@ -74,14 +74,14 @@ func (s *service) addDiskInfo(info map[string]string) {
 		ratio := decimal(float64(u.UsedPercent()) / 100)
 		info["commitLogDiskRatio"] = ratio
 		info["commitLogDiskRatio_"+dir] = ratio
-		info["commitLogDirCapacity"] = "Total : " + byteText(float64(u.Total)) + ", Free : " + byteText(float64(u.Total-u.Used)) + "." // of the device, as getFreeSpace
+		info["commitLogDirCapacity"] = "Total : " + byteText(float64(u.Total)) + ", Free : " + byteText(float64(u.Total-u.Used)) + "." // free space of the device, like getFreeSpace
 	}
 	if u, err := s.FS.DiskUsage(s.Config.Get().StorePathRootDir); err == nil {
 		info["consumeQueueDiskRatio"] = decimal(float64(u.UsedPercent()) / 100)
 	}
 }
 
-// earliestMessage is the store time of the first record of the log, −1 without one.
+// earliestMessage returns the store time of the first record of the log, or -1.
 func (s *service) earliestMessage() message.Millis {
 	first := s.Store.MinPhy()
 	if first >= s.Store.Wrote() {
@@ -100,7 +100,7 @@ func (s *service) earliestMessage() message.Millis {
 
 func number(n int64) string { return strconv.FormatInt(n, 10) }
 
-// decimal writes a float as Java does, with a point.
+// decimal formats a float like Java, always with a decimal point.
 func decimal(f float64) string {
 	text := strconv.FormatFloat(f, 'f', -1, 64)
 	if f == float64(int64(f)) {

@@ -16,17 +16,15 @@ import (
 	"peregrine/wire"
 )
 
-// Sender stores records that the broker makes.
+// Sender stores the broker's own records; see produce.Service.Send.
 type Sender interface {
-	// Send stores one record and fills in where; wait asks for its durability in SYNC_FLUSH. The error is a *wire.Refusal, or
-	// a sync that failed.
 	Send(m *store.Message, wait bool) error
 }
 
-// Retries counts messages that were consumed in vain. Any goroutine may add.
+// Retries counts CONSUMER_SEND_MSG_BACK requests.
 type Retries struct {
-	SentBack    atomic.Uint64 // CONSUMER_SEND_MSG_BACK, dead letters included
-	DeadLetters atomic.Uint64 // messages that went to a dead letter queue, sent ones included
+	SentBack    atomic.Uint64 // including dead letters
+	DeadLetters atomic.Uint64 // those that went to a dead letter queue
 }
 
 // retryLevelFirst is the delay level of the first retry; each further one has the next level (10 s, 30 s, 1 min …).
@@ -40,9 +38,9 @@ var (
 	textFalse           = []byte("false")
 )
 
-// sendBack is code 36 (AbstractSendMessageProcessor.consumerSendMsgBack): a consumer could not consume a message. It is stored
-// once more, for its group's retry topic after a delay, or in its dead letter queue. Like the original it does not wait
-// for a sync (WAIT=false is in the record).
+// sendBack is code 36 (AbstractSendMessageProcessor.consumerSendMsgBack). A message that a consumer
+// failed to process is stored again, in the group's retry topic after a delay or in its dead letter
+// queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for a sync.
 func (s *service) sendBack(r *Request) wire.Reply {
 	var h wire.ConsumerSendMsgBackRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -70,7 +68,7 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if _, err := s.Store.ReadRecord(nil, message.PhyOffset(h.Offset), &v); err != nil {
 		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
 		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-			s.Logger.Error("a message that is sent back cannot be read", "position", h.Offset, "error", err)
+			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "error", err)
 			remark += ": " + err.Error()
 		}
 		return failure(wire.ResponseSystemError, remark)
@@ -107,8 +105,8 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// sendBackFailed is the answer when nothing could be stored. Code 1 makes every client send the message by itself, as it
-// does with the original; flow control keeps its own code.
+// sendBackFailed maps a store failure to SYSTEM_ERROR, on which clients resend the message
+// themselves. SYSTEM_BUSY is kept for flow control.
 func sendBackFailed(err error) error {
 	var refusal *wire.Error
 	if errors.As(err, &refusal) && refusal.Code != wire.ResponseSystemBusy {
@@ -117,8 +115,8 @@ func sendBackFailed(err error) error {
 	return err
 }
 
-// retryOf makes the record that v becomes: in the topic and queue that are given, or with a level above 0 in the schedule
-// topic on its way there. A level of 0 takes the delay from it. The record aliases v.
+// retryOf returns a copy of v addressed to topic and queueID, by way of the schedule topic if level
+// is above 0. The result aliases v.
 func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID, level int32) store.Message {
 	m := store.Message{Record: v.Record()}
 	var p message.PropertyMap

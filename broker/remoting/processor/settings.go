@@ -13,9 +13,9 @@ import (
 	"peregrine/wire"
 )
 
-// updateConfig is code 25 (AdminBrokerProcessor.updateBrokerConfig): it changes settings at run time, all or none, and in the
-// broker.conf that the broker was started with. What may never be changed over the wire is refused as the original does (case X01). The
-// original takes anything else; here a key must be one that has an effect at run time, and its value one that a start would take.
+// updateConfig is code 25 (AdminBrokerProcessor.updateBrokerConfig). It changes all the settings or
+// none, and saves them to broker.conf. Blacklisted keys are rejected as in Apache RocketMQ. Unlike
+// Apache, it also rejects invalid values and keys that have no effect at run time.
 func (s *service) updateConfig(r *Request) wire.Reply {
 	settings, err := config.ParseChange(r.Cmd.Body)
 	if err != nil {
@@ -24,7 +24,7 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 	protected := append(strings.Split(s.Config.Get().ConfigBlackList, ";"), "configBlackList", "brokerConfigPath", "rocketmqHome")
 	for key := range settings {
 		if slices.Contains(protected, key) {
-			s.Logger.Warn("a protected setting was to be changed over the wire", "key", names.Quote(key), "remote", r.Remote)
+			s.Logger.Warn("rejected change of a protected setting", "key", names.Quote(key), "remote", r.Remote)
 			return failure(wire.ResponseNoPermission, "Can not update config in black list.")
 		}
 	}
@@ -53,14 +53,14 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 	return wire.Reply{Code: wire.ResponseSuccess, Remark: strings.Join(notes, "; ")}
 }
 
-// unsavedError says that broker.conf could not be written.
+// unsavedError reports that broker.conf could not be written.
 type unsavedError struct{ cause error }
 
 func (e *unsavedError) Error() string { return "broker.conf: " + e.cause.Error() }
 func (e *unsavedError) Unwrap() error { return e.cause }
 
-// persistSettings writes changes into broker.conf: as a whole and durably, before they are in effect. Comments, unknown keys and what
-// somebody edited meanwhile stay.
+// persistSettings updates broker.conf atomically and durably before the changes take effect. It
+// preserves comments, unknown keys and manual edits.
 func (s *service) persistSettings(changes []config.Change) error {
 	if s.ConfigFile == "" {
 		return nil

@@ -53,8 +53,8 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 	return refused(refusal)
 }
 
-// pageOf is where a paged answer starts: at the sequence number asked for if the table is still the one that the client
-// began with, else at the beginning.
+// pageOf returns the range of a paged response. It restarts at 0 if the table has changed since the
+// client's first page.
 func pageOf(seq, count *int32, theirs *string, current wire.DataVersion) (from, n int) {
 	if seq == nil || count == nil {
 		return 0, 0
@@ -125,12 +125,12 @@ func (s *service) topicStats(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// messageQueue names a queue of this broker.
 func (s *service) messageQueue(topic string, id int32) wire.MessageQueue {
 	return wire.MessageQueue{BrokerName: s.Config.Get().BrokerName, QueueID: id, Topic: topic}
 }
 
-// storeTimeOf is when the message of an offset was stored, in epoch ms; 0 when there is none.
+// storeTimeOf returns the store time of the message at offset in Unix milliseconds, or 0 if there
+// is none.
 func (s *service) storeTimeOf(q *store.Queue, offset message.QueueOffset) int64 {
 	if offset < 0 || offset >= q.Max() {
 		return 0

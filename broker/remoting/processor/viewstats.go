@@ -30,10 +30,11 @@ func (s *service) viewStats(r *Request) wire.Reply {
 	}{item.Day(), item.Hour(), item.Minute()}))
 }
 
-// unitsShownMax bounds the units in one answer of code 321.
+// unitsShownMax bounds the units that queryConsumeQueue returns.
 const unitsShownMax = 10_000
 
-// queryConsumeQueue is code 321 (AdminBrokerProcessor.queryConsumeQueue): units of a queue as they are.
+// queryConsumeQueue is code 321 (AdminBrokerProcessor.queryConsumeQueue). It returns the raw units
+// of a queue.
 func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	var h wire.QueryConsumeQueueRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

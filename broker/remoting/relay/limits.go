@@ -1,4 +1,4 @@
 package relay
 
-// CallsMax bounds the calls that wait for clients. Each costs some 300 bytes and lasts as long as the client needs, 10 s at most.
+// CallsMax bounds the pending calls. Each costs about 300 bytes for at most 10 s.
 const CallsMax = 4096

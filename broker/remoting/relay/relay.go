@@ -1,9 +1,8 @@
-// Package relay asks clients for something and hands their answer on: what an administrator wants to know of a consumer, what a
-// requester is told (Broker2Client of RocketMQ 5.5.0). A call never blocks; done is called exactly once, with the answer, or
-// with the reason why there is none.
+// Package relay sends the broker's own requests to Remoting clients and matches their responses
+// (Broker2Client in Apache RocketMQ 5.5.0). It implements clients.Peer for Remoting.
 //
-// Goroutines: all methods, from anywhere. done runs on the goroutine that brought the answer, on a timer's, or on the
-// caller's own before Call returns; it must not block. The lock is a leaf and not held while done runs.
+// All methods are safe for concurrent use and do not block. The table's lock is a leaf and is not
+// held during callbacks.
 package relay
 
 import (
@@ -17,11 +16,11 @@ import (
 	"peregrine/wire"
 )
 
-// Reasons why a call has no answer.
+// Errors passed to the callback of Call.
 var (
-	ErrTimeout = errors.New("the client did not answer in time")
+	ErrTimeout = errors.New("the client did not respond in time")
 	ErrGone    = errors.New("the client is not connected")
-	ErrLimit   = errors.New("too many calls wait for clients (limit CallsMax)")
+	ErrLimit   = errors.New("too many pending calls to clients (limit CallsMax)")
 )
 
 // Pusher is the transport. Its methods do not block and are safe for concurrent use.
@@ -31,14 +30,14 @@ type Pusher interface {
 	Close(ref netio.ConnRef, reason string)
 }
 
-// Answer is what a client answered. Body is a copy and the receiver's.
+// Response is a client's response. The receiver owns Body.
 type Answer struct {
 	Code   wire.ResponseCode
 	Remark string
 	Body   []byte
 }
 
-// Table holds the calls that wait.
+// Table holds the pending calls.
 type Table struct {
 	pusher  Pusher
 	opaque  atomic.Int32
@@ -56,10 +55,12 @@ type call struct {
 	done  func(*Answer, error)
 }
 
-// New makes an empty table.
+// New returns an empty table.
 func New(p Pusher) *Table { return &Table{pusher: p, calls: make(map[int32]*call)} }
 
-// Call sends a request to a connection. header is a wire struct or nil; body is borrowed until Call returns.
+// Call sends a request to a client. header is a wire struct or nil; body is borrowed for the call.
+// done is called exactly once, on any goroutine and possibly before Call returns, and must not
+// block. A peer of another protocol yields ErrGone.
 func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(*Answer, error)) {
 	p, ok := to.(peer)
 	if !ok {
@@ -85,12 +86,13 @@ func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []
 	}
 }
 
-// Waits says whether any call waits: without one, an answer is nobody's.
+// HasPending reports whether any call is pending. If not, incoming responses can be dropped.
 //
 // hot: one atomic load.
 func (t *Table) Waits() bool { return t.waiting.Load() > 0 }
 
-// Answered takes a response that came in. Only the connection that was asked can answer. cmd is borrowed.
+// Complete delivers a response, provided it came from the connection that was called. cmd is
+// borrowed.
 func (t *Table) Answered(ref netio.ConnRef, cmd *wire.Command) {
 	t.mu.Lock()
 	c := t.calls[cmd.Opaque]
@@ -101,7 +103,7 @@ func (t *Table) Answered(ref netio.ConnRef, cmd *wire.Command) {
 	t.end(cmd.Opaque, c, &Answer{Code: wire.ResponseCode(cmd.Code), Remark: string(cmd.Remark), Body: append([]byte(nil), cmd.Body...)}, nil)
 }
 
-// ConnClosed ends the calls to a connection.
+// ConnClosed fails the pending calls to a connection.
 func (t *Table) ConnClosed(ref netio.ConnRef) {
 	if !t.Waits() {
 		return
@@ -119,7 +121,7 @@ func (t *Table) ConnClosed(ref netio.ConnRef) {
 	}
 }
 
-// Stop ends the calls that wait.
+// Stop fails all pending calls.
 func (t *Table) Stop() {
 	t.mu.Lock()
 	all := t.calls
@@ -132,7 +134,7 @@ func (t *Table) Stop() {
 	}
 }
 
-// end calls done, unless somebody else was first.
+// end calls done unless the call has already ended.
 func (t *Table) end(opaque int32, c *call, answer *Answer, err error) {
 	t.mu.Lock()
 	if t.calls[opaque] != c {
@@ -149,7 +151,7 @@ func (t *Table) end(opaque int32, c *call, answer *Answer, err error) {
 	c.done(answer, err)
 }
 
-// Stats are the sums since the start, and what waits now.
+// Stats holds the number of pending calls and totals since the start.
 type Stats struct {
 	Waiting           int64
 	Timeouts, Refused uint64
