@@ -10,7 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// A pull that is held while an administrator resets the group's offset is told at once, and only once.
+// An offset reset wakes a held pull and is returned exactly once.
 func TestAHeldPullIsToldOfAReset(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir())
 	admin, consumer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
@@ -34,7 +34,7 @@ func TestAHeldPullIsToldOfAReset(t *testing.T) {
 		t.Errorf("the held pull: %d %s, next %s", cmd.Code, cmd.Remark, next)
 	}
 	if offset, _ := b.offsets.Query(h.ConsumerGroup, h.Topic, 0); offset != 0 {
-		t.Errorf("the group stands at %d", offset)
+		t.Errorf("the committed offset is %d", offset)
 	}
 	h.QueueOffset = 0
 	if cmd := consumer.pull(h); cmd.Code != 0 {
@@ -42,14 +42,14 @@ func TestAHeldPullIsToldOfAReset(t *testing.T) {
 	}
 }
 
-// A request that waits for a client is answered with what the client says, through both connections' loops.
+// A relayed request returns the client's response, across the loops of both connections.
 func TestACallGoesToTheClientAndBack(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), settings...)
 		admin, consumer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
 		beat := []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING"}]}`)
 		consumer.write(wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestHeartBeat, 1, 0, wire.LanguageJava, wire.Version, nil, beat))
-		for cmd := consumer.receive(); !cmd.IsResponse(); cmd = consumer.receive() { // the group is told of its own change
+		for cmd := consumer.receive(); !cmd.IsResponse(); cmd = consumer.receive() { // skip the rebalance notification
 		}
 		done := make(chan struct{})
 		go func() {
@@ -69,7 +69,7 @@ func TestACallGoesToTheClientAndBack(t *testing.T) {
 		consumer.Close()
 		waitUntil(t, func() bool { return b.Stats().ClientConnections == 0 })
 		if cmd := admin.call(wire.RequestGetConsumerRunningInfo, header, nil); cmd.Code != 1 {
-			t.Errorf("of a client that is gone: %d %s", cmd.Code, cmd.Remark)
+			t.Errorf("disconnected client: %d %s", cmd.Code, cmd.Remark)
 		}
 		if s := b.Stats().Relay; s.Waiting != 0 {
 			t.Errorf("%+v", s)
@@ -92,7 +92,8 @@ func replyHeader(properties string) any {
 	}{"p", "DefaultCluster_REPLY_TOPIC", "TBW102", 4, 0, 0, 5, 7, properties}
 }
 
-// The reply is at its requester before the replier has its answer; it is stored either way.
+// The requester receives the reply before the replier gets its response. The reply is stored even
+// if the push fails.
 func TestReplies(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		b := startBroker(t, faultfs.New(), "store", mode)
@@ -122,7 +123,7 @@ func TestReplies(t *testing.T) {
 				}
 			}
 		default:
-			t.Errorf("%s: the answer came before the requester had the reply", mode)
+			t.Errorf("%s: the response arrived before the requester had the reply", mode)
 		}
 		cmd = replier.call(wire.RequestSendReplyMessage, replyHeader(strings.Replace(properties, "asks", "nobody", 1)), []byte("to nobody"))
 		if cmd.Code != 1 || string(cmd.Remark) != "push reply message fail, channel of <nobody> not found." {
@@ -135,7 +136,7 @@ func TestReplies(t *testing.T) {
 		if stored := replier.drain("DefaultCluster_REPLY_TOPIC", 0, 0, 3); !slices.Equal(stored, []string{"the reply", "to nobody", "to whom"}) {
 			t.Errorf("%s: stored %q", mode, stored)
 		}
-		// What 5.5.0 stores of the same properties.
+		// The properties that Apache RocketMQ 5.5.0 stores for the same input.
 		for i, c := range [][2]string{
 			{"MSG_TYPE=reply|REPLY_TO_CLIENT=gone|", "MSG_REGION=DefaultRegion|MSG_TYPE=reply|REPLY_TO_CLIENT=gone|TRACE_ON=true|"},
 			{"MSG_TYPE=reply|REPLY_TO_CLIENT=gone|UNIQ_KEY=FD00|CORRELATION_ID=c|",

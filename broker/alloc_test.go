@@ -18,15 +18,16 @@ import (
 	"peregrine/wire"
 )
 
-// allocMessages is how many messages are sent in each flush mode and header encoding, by the one and by the four loops together.
+// allocMessages is the number of messages per flush mode and encoding in the full tier.
 const allocMessages = 1_000_000
 
-// mallocsPerMessageMax is what one message may cost in all, over a real connection. Our own code allocates nothing per message;
-// what is left is gnet's: two per drain of a mailbox (Execute's closure and queue node), and the runtime's own.
+// mallocsPerMessageMax is the allocation budget per message over a real connection. The broker
+// allocates nothing per message; the budget covers the runtime and gnet, which allocates twice per
+// mailbox drain.
 const mallocsPerMessageMax = 0.05
 
-// pipeline sends prepared frames over one connection, always inflight of them unanswered, and reads the answers without
-// looking further than their length. It allocates nothing once it runs.
+// pipeline keeps inflight copies of a frame outstanding on one connection and discards the
+// responses. It does not allocate while it runs.
 type pipeline struct {
 	conn     net.Conn
 	frames   []byte // inflight frames back to back
@@ -76,11 +77,12 @@ func (p *pipeline) run(requests int) error {
 	return nil
 }
 
-// timerMallocsPerSecond is what the timers of an idle broker may allocate (they read the free memory of the machine, and save state
-// files). On a slow machine a run takes seconds, and this is no message's doing.
+// timerMallocsPerSecond is the allowance for an idle broker's periodic tasks, which add up when a
+// run takes seconds.
 const timerMallocsPerSecond = 150
 
-// measure runs requests over 4 connections with inflight each and returns the growth of the runtime's Mallocs, less that of timers.
+// measure runs requests over 4 connections and returns the number of allocations minus the timers'
+// allowance.
 func measure(t *testing.T, b *testBroker, requests, inflight int, frame func(conn int) []byte) uint64 {
 	t.Helper()
 	const conns = 4
@@ -99,7 +101,7 @@ func measure(t *testing.T, b *testBroker, requests, inflight int, frame func(con
 		}
 		done.Wait()
 	}
-	all(requests / conns / 10) // pools, rings and arenas grow to their size
+	all(requests / conns / 10) // warm up pools, rings and arenas
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	began := time.Now()
@@ -110,7 +112,7 @@ func measure(t *testing.T, b *testBroker, requests, inflight int, frame func(con
 	return mallocs - min(mallocs, timers)
 }
 
-// oneFile makes the log's files as long as the longest run needs, so that none ends in between.
+// oneFile returns a segment size large enough that no run rolls over.
 func oneFile() string {
 	return testutil.Scale("mappedFileSizeCommitLog=67108864", "mappedFileSizeCommitLog=1073741824")
 }
@@ -131,7 +133,7 @@ func TestSendAllocatesNothingEndToEnd(t *testing.T) {
 	}
 }
 
-// sendsAllocateNothing measures so many sends of 128 B to the queues 0 to 3.
+// sendsAllocateNothing checks the budget for 128-byte sends to queues 0 to 3.
 func sendsAllocateNothing(t *testing.T, b *testBroker, enc wire.Encoding, messages int, header func(queueID int32) *wire.SendMessageHeader) {
 	t.Helper()
 	body := make([]byte, 128)
@@ -139,12 +141,11 @@ func sendsAllocateNothing(t *testing.T, b *testBroker, enc wire.Encoding, messag
 	per := float64(mallocs) / float64(messages)
 	t.Logf("%d mallocs for %d messages: %.4f each", mallocs, messages, per)
 	if per > mallocsPerMessageMax {
-		t.Errorf("%.4f mallocs a message, at most %v are allowed", per, mallocsPerMessageMax)
+		t.Errorf("%.4f mallocs per message, want at most %v", per, mallocsPerMessageMax)
 	}
 }
 
-// Delayed messages and half messages ride the send path: they are rewritten on the loop, without an allocation, and so are the
-// services behind them that are told of each arrival.
+// Rewriting delayed and half messages and notifying their services must not allocate either.
 func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 	messages := allocMessages / 4 / testutil.Scale(20, 1)
 	for name, c := range map[string]struct {
@@ -167,7 +168,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 				})
 				waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
 				if q := b.store.LookupQueue(c.stored, c.queueID); q == nil || int(q.Max()) < messages {
-					t.Errorf("they are not in %s", c.stored)
+					t.Errorf("the messages are not in %s", c.stored)
 				}
 			})
 		}
@@ -176,7 +177,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 
 func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 	pulls := 100_000 / testutil.Scale(20, 1)
-	for _, size := range []int{128, 4096} { // copied answers, and answers written from the mapping
+	for _, size := range []int{128, 4096} { // copied responses, and responses written from the mapping
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%d B %v", size, enc), func(t *testing.T) {
 				b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=67108864")
@@ -195,7 +196,7 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 				per := float64(mallocs) / float64(pulls)
 				t.Logf("%d mallocs for %d pulls of 32: %.4f each", mallocs, pulls, per)
 				if per > mallocsPerMessageMax {
-					t.Errorf("%.4f mallocs a pull, at most %v are allowed", per, mallocsPerMessageMax)
+					t.Errorf("%.4f mallocs per pull, want at most %v", per, mallocsPerMessageMax)
 				}
 			})
 		}

@@ -182,7 +182,7 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 		if b.topics.Find(topic) != nil || b.topics.Found() != sysio.SourceMain {
 			continue // not deleted, or topics.json may be out of date
 		}
-		b.logger.Info("skipping records of deleted topic", "topic", topic)
+		b.logger.Info("skipping records of deleted topic", "topic", topic, "reason", "not in topics.json or consumequeue/")
 		if err := b.store.DeleteTopic(topic); err != nil {
 			return err
 		}
@@ -211,7 +211,7 @@ func (b *Broker) settle() {
 		{"delayOffset.json", b.delays.Found(), "the log is scanned for delayed messages that were already delivered"},
 	} {
 		if lost.found == sysio.SourceNone && b.store.Wrote() > 0 {
-			b.logger.Warn("state file is missing or corrupt", "file", filepath.Join(b.configDir(), lost.name), "so", lost.then)
+			b.logger.Warn("state file is missing or corrupt", "file", filepath.Join(b.configDir(), lost.name), "consequence", lost.then)
 		}
 	}
 	b.topics.Settle()

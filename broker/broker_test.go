@@ -15,7 +15,7 @@ import (
 
 const smallFiles = "mappedFileSizeCommitLog=1048576"
 
-// A message comes back as it was sent, whichever header form and send code was used.
+// A message is pulled unchanged, for every header encoding and send code.
 func TestSentIsPulledUnchanged(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
@@ -45,14 +45,15 @@ func TestSentIsPulledUnchanged(t *testing.T) {
 	}
 }
 
-// What the broker sets itself cannot be forged, what Java's map would drop is dropped, and a missing UNIQ_KEY is made.
+// Broker-owned properties cannot be forged, malformed entries are dropped, and a missing UNIQ_KEY
+// is generated.
 func TestPropertiesAreEditedAsTheOriginalDoes(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	cmd := c.mustSend(sendHeader("Edit", 0, "CLUSTER\x01evil\x02A\x011\x02junk\x02A\x012\x02POP_CK\x01x\x02E\x01\x02LAST\x01end"), []byte("x"))
 	id, _ := cmd.GetExt("transactionId")
 	if len(id) != 32 {
-		t.Errorf("made UNIQ_KEY %q", id)
+		t.Errorf("generated UNIQ_KEY %q", id)
 	}
 	uniq := string(id)
 	c.drain("Edit", 0, 0, 1)
@@ -71,7 +72,8 @@ func TestPropertiesAreEditedAsTheOriginalDoes(t *testing.T) {
 	}
 }
 
-// A priority is the number of the queue, or the last one; a half, delayed or ordered message has none (TopicMessageType of 5.5.0).
+// A priority selects the queue with that id, or the last one. Half, delayed and ordered messages
+// ignore it.
 func TestPriorityChoosesTheQueue(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)
@@ -95,7 +97,7 @@ func TestPriorityChoosesTheQueue(t *testing.T) {
 	for _, v := range records(t, c.pull(pullHeader("Ranks", 1, 0, "*")).Body) {
 		priority, _ := message.GetProperty(v.Properties, message.PropertyPriority)
 		if n := string(priority); n != "-1" && n != "x" && n != "" {
-			t.Errorf("a priority that counts for nothing is kept: %q", v.Properties)
+			t.Errorf("an ignored priority was stored: %q", v.Properties)
 		}
 	}
 	if v := records(t, c.pull(pullHeader("Ranks", 3, 0, "*")).Body); len(v) != 1 || !strings.Contains(string(v[0].Properties), "_SYS_MSG_PRIORITY_\x018") || v[0].QueueID != 3 {
@@ -133,7 +135,7 @@ func TestBatchBecomesSingleRecords(t *testing.T) {
 	}
 }
 
-// Case W05: the limits are the configured ones, the refusal names them, and the connection lives on.
+// The configured limit is exact, the remark states it, and the connection stays open.
 func TestBodyLimitIsExactAndNamed(t *testing.T) {
 	for _, limit := range []int{4194304, 65536} {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=16777216", fmt.Sprintf("maxMessageSize=%d", limit))
@@ -152,8 +154,8 @@ func TestBodyLimitIsExactAndNamed(t *testing.T) {
 	}
 }
 
-// Compressed bodies (case W07): what the broker stores and hands out are the bytes and the flags that were sent. Flags of hosts are
-// the broker's own, as the addresses are.
+// The bytes and flags of a compressed body are preserved. Only the host flags are set by the
+// broker.
 func TestCompressedBodiesAreUntouched(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=16777216")
 	random := newRand(7)
@@ -183,7 +185,7 @@ func TestCompressedBodiesAreUntouched(t *testing.T) {
 	}
 }
 
-// What is not built yet is refused, never stored as if it were an ordinary message.
+// Unsupported message types are rejected instead of being stored as ordinary messages.
 func TestUnbuiltFeaturesAreRefused(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -198,7 +200,7 @@ func TestUnbuiltFeaturesAreRefused(t *testing.T) {
 		}
 	}
 	if cmd := c.send(sendHeader("Later", 0, "DELAY\x010\x02"), []byte("second")); cmd.Code != 0 {
-		t.Errorf("DELAY 0 is no delay: code %d %s", cmd.Code, cmd.Remark)
+		t.Errorf("DELAY=0: code %d %s", cmd.Code, cmd.Remark)
 	}
 	if cmd := c.send(sendHeader("Later", 0, ""), nil); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
 		t.Errorf("empty body: code %d", cmd.Code)
@@ -208,7 +210,7 @@ func TestUnbuiltFeaturesAreRefused(t *testing.T) {
 	}
 }
 
-// Case W03: every code answers; none is met with silence or a close.
+// Every request code gets a response, and none closes the connection.
 func TestEveryCodeAnswers(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -256,7 +258,7 @@ func TestEveryCodeAnswers(t *testing.T) {
 	}
 }
 
-// Case C17: pulls outside of a queue.
+// Pulls outside the bounds of a queue.
 func TestPullOffsetsAnswerAsTheOriginal(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -288,7 +290,8 @@ func TestPullOffsetsAnswerAsTheOriginal(t *testing.T) {
 	}
 }
 
-// Tags are compared by hash: the matching ones and their hash twins come, the offset moves over the others.
+// Tags are compared by hash, so collisions are returned too. The offset advances past the other
+// messages.
 func TestTagFilterSkipsAndMovesOn(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -322,7 +325,7 @@ func TestTagFilterSkipsAndMovesOn(t *testing.T) {
 	}
 }
 
-// A held pull is answered by the message it waits for, and at its deadline when none comes.
+// A held pull returns when a message arrives or its deadline passes.
 func TestHeldPullWakesAndExpires(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
@@ -336,19 +339,19 @@ func TestHeldPullWakesAndExpires(t *testing.T) {
 		if cmd := c.pull(h); wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
 			t.Fatalf("code %d", cmd.Code)
 		}
-		if took := time.Since(began); took < 300*time.Millisecond || took > 800*time.Millisecond { // 50 ms are promised
-			t.Errorf("answered after %v", took)
+		if took := time.Since(began); took < 300*time.Millisecond || took > 800*time.Millisecond { // the target is 50 ms
+			t.Errorf("responded after %v", took)
 		}
 		h.SuspendTimeoutMillis = 20000
 		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), h))
-		waitUntil(t, func() bool { return b.polls.Held() > 0 }) // the pull is on its way through a socket
+		waitUntil(t, func() bool { return b.polls.Held() > 0 })
 		producer.mustSend(sendHeader("Held", 0, "TAGS\x01No\x02"), []byte("no"))
 		producer.mustSend(sendHeader("Held", 0, "TAGS\x01Want\x02"), []byte("yes"))
 		cmd := c.receive()
 		if got := records(t, cmd.Body); cmd.Code != 0 || len(got) != 1 || string(got[0].Body) != "yes" {
 			t.Errorf("code %d, %d records", cmd.Code, len(got))
 		}
-		// A connection that closes takes its held pulls along.
+		// Closing a connection drops its held pulls.
 		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), pullHeaderAt(h, 3)))
 		waitUntil(t, func() bool { return b.polls.Held() > 0 })
 		c.Close()
@@ -362,7 +365,7 @@ func pullHeaderAt(h *wire.PullMessageHeader, offset int64) *wire.PullMessageHead
 	return &moved
 }
 
-// A stop after which the next start needs no recovery keeps everything: messages, topics, groups, offsets.
+// A clean restart keeps messages, topics, groups and offsets, and needs no recovery.
 func TestRestartKeepsEverything(t *testing.T) {
 	dir := t.TempDir()
 	b := startBroker(t, sysio.OS{}, dir, smallFiles)
@@ -380,7 +383,7 @@ func TestRestartKeepsEverything(t *testing.T) {
 	}
 	b = startBroker(t, sysio.OS{}, dir, smallFiles)
 	if !b.store.Recovery().Clean {
-		t.Error("the start does not count as one after a clean stop")
+		t.Error("recovery did not see a clean shutdown")
 	}
 	c = dial(t, b.addr, wire.EncodingJSON)
 	for q := range int32(4) {

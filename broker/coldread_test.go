@@ -11,8 +11,8 @@ import (
 	"peregrine/wire"
 )
 
-// A consumer that has fallen behind what a queue keeps in memory (4,096 units) is served by its loop, as long as the page cache
-// has the rest: were it handed to the cold readers, which wait for a processor under load, it would fall behind for good.
+// A consumer that lags beyond the queue's ring (4,096 units) stays on its loop while the page cache
+// has the units. Cold readers compete for CPU under load, so with them it would never catch up.
 func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	const count = 12_000
 	dir := t.TempDir()
@@ -27,7 +27,7 @@ func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	for offset := int64(0); offset < count; {
 		for _, v := range records(t, c.pull(pullHeader("Behind", 0, offset, "*")).Body) {
 			if int64(v.QueueOffset) != offset {
-				t.Fatalf("offset %d where %d is due", v.QueueOffset, offset)
+				t.Fatalf("offset %d, want %d", v.QueueOffset, offset)
 			}
 			offset++
 		}
@@ -37,7 +37,8 @@ func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	}
 }
 
-// forgetfulFS is the real one, but its mappings say that the byte at forgot is not in memory.
+// evictingFS is the real file system, except that its mappings report the byte at evicted as not
+// resident.
 type forgetfulFS struct {
 	sysio.OS
 	forgot atomic.Int64

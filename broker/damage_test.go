@@ -15,9 +15,9 @@ import (
 	"peregrine/wire"
 )
 
-// A start that takes the directory as the last run left it looks at no record. What was damaged meanwhile is met by pulls: they step
-// over that record or entry alone, whatever is wrong with it, and say so; the next start looks at everything, after which a damaged
-// entry is whole again and a damaged record is one known place.
+// Recovery after a clean shutdown reads no records, so pulls are the first to find corruption. They
+// skip and log only the affected record or unit. The next start runs a full scan, which repairs a
+// corrupt unit and records a corrupt range.
 func TestDamageBehindATrustedStart(t *testing.T) {
 	const count, hit = 100, 50
 	const unitBytes = 20
@@ -33,24 +33,24 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 	}
 	for name, damage := range map[string]struct {
 		do    func(record, unit []byte)
-		entry bool // the queue's entry is damaged, not the record
+		entry bool // the queue unit is corrupt, not the record
 	}{
-		"head of zeros":         {do: func(record, _ []byte) { clear(record[:48]) }},
-		"all zeros":             {do: func(record, _ []byte) { clear(record) }},
-		"total size":            {do: flip(3)},
-		"total size huge":       {do: flip(1)},
-		"magic":                 {do: flip(5)},
-		"position":              {do: flip(34)},
-		"body":                  {do: func(record, _ []byte) { record[len(record)/2] ^= 1 }},
-		"queue offset":          {do: flip(27)},
-		"queue":                 {do: flip(15)},
-		"entry of zeros":        {do: unit(store.Unit{}), entry: true},
-		"entry behind the log":  {do: unit(store.Unit{Phy: 1 << 40, Size: 200}), entry: true},
-		"entry with a negative": {do: unit(store.Unit{Phy: -5, Size: 200}), entry: true},
-		"entry without size":    {do: unit(store.Unit{Phy: 300, Size: -1}), entry: true},
-		"entry of a huge size":  {do: func(_, unit []byte) { unit[9] ^= 0x04 }, entry: true},
-		"entry of a size less":  {do: func(_, unit []byte) { unit[11]-- }, entry: true},
-		"entry of the first":    {do: func(_, unit []byte) { clear(unit[:8]) }, entry: true},
+		"zeroed header":             {do: func(record, _ []byte) { clear(record[:48]) }},
+		"all zeros":                 {do: func(record, _ []byte) { clear(record) }},
+		"total size":                {do: flip(3)},
+		"total size huge":           {do: flip(1)},
+		"magic":                     {do: flip(5)},
+		"position":                  {do: flip(34)},
+		"body":                      {do: func(record, _ []byte) { record[len(record)/2] ^= 1 }},
+		"queue offset":              {do: flip(27)},
+		"queue":                     {do: flip(15)},
+		"zeroed unit":               {do: unit(store.Unit{}), entry: true},
+		"unit past the log":         {do: unit(store.Unit{Phy: 1 << 40, Size: 200}), entry: true},
+		"unit with negative offset": {do: unit(store.Unit{Phy: -5, Size: 200}), entry: true},
+		"unit with negative size":   {do: unit(store.Unit{Phy: 300, Size: -1}), entry: true},
+		"unit with huge size":       {do: func(_, unit []byte) { unit[9] ^= 0x04 }, entry: true},
+		"unit one byte short":       {do: func(_, unit []byte) { unit[11]-- }, entry: true},
+		"unit of the first record":  {do: func(_, unit []byte) { clear(unit[:8]) }, entry: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsys := faultfs.New()
@@ -78,7 +78,7 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 			less := slices.Delete(slices.Clone(want), hit, hit+1)
 			b = startBroker(t, fsys, "/s", settings...)
 			if from := b.store.Recovery().From; from != b.store.Recovery().End {
-				t.Fatalf("the start looked at records from %d on", from)
+				t.Fatalf("recovery scanned from %d", from)
 			}
 			c = dial(t, b.addr, wire.EncodingBinary)
 			for range 2 {
@@ -86,18 +86,18 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 			}
 			c.expect("Other", want)
 			if got := b.Stats().Damaged; got != 1 {
-				t.Errorf("%d damaged places, not 1", got)
+				t.Errorf("%d corrupt ranges, want 1", got)
 			}
 			if lines := b.lines.String(); strings.Count(lines, "stepped over") != 1 || !strings.Contains(lines, "topic=Hit") || !strings.Contains(lines, "offset=50") ||
 				!damage.entry && !strings.Contains(lines, "/s/commitlog/0") || !strings.Contains(lines, "/s/consumequeue/Hit/0/0") {
-				t.Errorf("it said:\n%s", lines)
+				t.Errorf("log:\n%s", lines)
 			}
 			b.stop()
 
 			b = startBroker(t, fsys, "/s", settings...)
 			c = dial(t, b.addr, wire.EncodingBinary)
 			if from := b.store.Recovery().From; from != 0 {
-				t.Errorf("the start after it looked at records from %d on only", from)
+				t.Errorf("the next recovery scanned only from %d", from)
 			}
 			if damage.entry {
 				c.expect("Hit", want)
@@ -128,7 +128,7 @@ func edit(t *testing.T, fsys sysio.FS, path string, at int64, n int, change func
 	}
 }
 
-// expect pulls queue 0 of a topic from its start to its end: exactly these bodies.
+// expect pulls all of queue 0 and compares the bodies.
 func (c *testClient) expect(topic string, bodies []string) {
 	c.t.Helper()
 	var got []string
@@ -139,13 +139,13 @@ func (c *testClient) expect(topic string, bodies []string) {
 			for _, v := range records(c.t, cmd.Body) {
 				got = append(got, string(v.Body))
 				if int64(v.QueueOffset) < from {
-					c.t.Fatalf("%s: offset %d behind %d", topic, v.QueueOffset, from)
+					c.t.Fatalf("%s: offset %d after %d", topic, v.QueueOffset, from)
 				}
 			}
 		case wire.ResponsePullRetryImmediately:
 		case wire.ResponsePullNotFound:
 			if !slices.Equal(got, bodies) {
-				c.t.Errorf("%s: %d messages, not the %d that are due", topic, len(got), len(bodies))
+				c.t.Errorf("%s: %d messages, want %d", topic, len(got), len(bodies))
 			}
 			return
 		default:
@@ -154,7 +154,7 @@ func (c *testClient) expect(topic string, bodies []string) {
 		next, _ := cmd.GetExt("nextBeginOffset")
 		at, err := strconv.ParseInt(string(next), 10, 64)
 		if err != nil || at <= from {
-			c.t.Fatalf("%s: pull at %d goes on at %q", topic, from, next)
+			c.t.Fatalf("%s: pull at %d has next offset %q", topic, from, next)
 		}
 		from = at
 	}

@@ -18,8 +18,8 @@ func plain(text []byte) string {
 	return strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(text))
 }
 
-// A delayed send is answered with its own queue, lies in the schedule topic with the original's properties, and comes when
-// its second is over.
+// The response to a delayed send has the requested queue. The message waits in the schedule topic
+// with Apache's properties and is delivered after one second.
 func TestADelayedSendComesLater(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
@@ -68,11 +68,11 @@ func (c *testClient) at(topic string, queueID int32, offset int64) message.View 
 			return records(c.t, append([]byte(nil), cmd.Body...))[0]
 		}
 	}
-	c.t.Fatalf("nothing comes in %s queue %d at %d", topic, queueID, offset)
+	c.t.Fatalf("no message in %s queue %d at %d", topic, queueID, offset)
 	return message.View{}
 }
 
-// What is no level is refused, and so is a delay in a batch; no refusal stores anything.
+// An invalid level and a delay in a batch are rejected, and nothing is stored.
 func TestIllegalDelays(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -97,8 +97,8 @@ func TestIllegalDelays(t *testing.T) {
 	}
 }
 
-// A client that resends what it could not consume: up to the last retry it is delayed, then it is a dead letter at once (case
-// C13), without a delay, with the original topic and ids.
+// A message that the client resends is delayed up to its last retry. After that it goes straight to
+// the dead letter queue, with its first topic and ids.
 func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -124,7 +124,7 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 	if config := b.topics.Find("%DLQ%G").Config(); config.Perm != 6 || config.ReadQueueNums != 1 || config.WriteQueueNums != 1 {
 		t.Errorf("%+v", config)
 	}
-	// The group of an orderly consumer retries in place: what it sends is dead.
+	// Orderly consumers retry locally, so whatever they resend is a dead letter.
 	b.locks.Lock("Orderly", "client", []wire.MessageQueue{{Topic: "T", BrokerName: "test"}}, clients.NewConnID(), now())
 	resend("Orderly", 0, 16)
 	if v := c.first("%DLQ%Orderly", 0); string(v.Body) != "0" {
@@ -135,7 +135,7 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 	}
 }
 
-// Code 36 end to end: a poison message goes round until it is dead, and those behind it are consumed meanwhile.
+// A poison message is sent back until it becomes a dead letter, without blocking later messages.
 func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", "messageDelayLevel=1s")
 	c := dial(t, b.addr, wire.EncodingBinary)
@@ -154,7 +154,7 @@ func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
 	origin := string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	back(v)
 	if got := fmt.Sprint(c.drain("T", 0, 1, 1)); got != "[next]" {
-		t.Errorf("behind the poison: %s", got)
+		t.Errorf("after the poison message: %s", got)
 	}
 	v = c.first("%RETRY%G", 0)
 	if v.ReconsumeTimes != 1 || string(v.Body) != "poison" {
@@ -167,8 +167,8 @@ func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
 	}
 }
 
-// Case S15, the part about delays: what waits in a directory of the original comes, once, and what it had delivered stays as
-// it is; and so again after a second start.
+// Pending delayed messages in an Apache directory are delivered once, and delivered ones are not
+// repeated, even after a second start.
 func TestDelaysOfTheOriginalsDirectoriesAreTakenOver(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "killed-5.5.0", "clean-4.9.4"} {
 		t.Run(name, func(t *testing.T) {

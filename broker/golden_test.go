@@ -11,8 +11,9 @@ import (
 	"peregrine/wire/wiretest"
 )
 
-// Captured sends and pulls of the Java and Go clients and of mqadmin to a 5.5.0 broker get answers of the same shape. What is there
-// to pull is made as the captured answer says. (All other codes: broker/remoting/processor. Left out: pulls by SQL92, and those that would be held.)
+// Sends and pulls captured between Apache RocketMQ 5.5.0 and the Java client, the Go client and
+// mqadmin get responses of the same shape. SQL92 and held pulls are omitted; package processor
+// covers the other codes.
 func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
 	if err != nil {
@@ -61,7 +62,7 @@ func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
 	}
 }
 
-// takeReply connects the client that a reply is for, and takes the reply.
+// takeReply connects as the requester of a reply and acknowledges the push.
 func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
 	t.Helper()
 	var h wire.SendMessageHeader
@@ -79,7 +80,7 @@ func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
 	}()
 }
 
-// makeWhatIsPulled makes the topic, the group and the messages of a pull that was answered so.
+// preparePull creates the topic, group and messages that a captured response implies.
 func (c *testClient) makeWhatIsPulled(b *testBroker, request, answer *wire.Command) {
 	c.t.Helper()
 	var h wire.PullMessageHeader

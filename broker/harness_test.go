@@ -27,7 +27,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Importing gnet starts two goroutines of its pool library, and a worker of it enrolled a waker: it idles for seconds.
+	// gnet's pool library starts two goroutines on import, and its workers idle for seconds before
+	// they exit.
 	goleak.VerifyTestMain(m,
 		goleak.IgnoreTopFunction("github.com/panjf2000/ants/v2.(*goWorker).run.func1"),
 		goleak.IgnoreTopFunction("github.com/panjf2000/ants/v2.(*poolCommon).purgeStaleWorkers"),
@@ -42,14 +43,14 @@ type testBroker struct {
 	addr  string
 	fatal atomic.Pointer[error]
 	ended bool
-	lines testutil.Log // what it logged
+	lines testutil.Log
 	began time.Time
 }
 
 // startBroker starts a broker in dir on fsys with the given broker.conf settings.
 func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *testBroker {
 	t.Helper()
-	if _, onHeap := fsys.(*faultfs.FS); onHeap { // where clearing a file of the usual GiB takes seconds
+	if _, onHeap := fsys.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
 		settings = append([]string{"mappedFileSizeCommitLog=16777216"}, settings...)
 	}
 	args := append([]string{"storePathRootDir=" + dir, "listenPort=10911", "brokerName=test", "brokerIP1=127.0.0.1",
@@ -144,7 +145,7 @@ func (c *testClient) next() int32 {
 	return c.opaque
 }
 
-// call sends a cold request and waits for its answer.
+// call sends a request and waits for its response.
 func (c *testClient) call(code wire.RequestCode, header any, body []byte) *wire.Command {
 	c.t.Helper()
 	c.write(wire.AppendRequest(nil, c.Encoding, code, c.next(), 0, wire.LanguageGo, wire.Version, header, body))
@@ -155,7 +156,7 @@ func (c *testClient) call(code wire.RequestCode, header any, body []byte) *wire.
 	return cmd
 }
 
-// trySend is send for goroutines that may not end the test.
+// trySend is send for goroutines that must not call t.Fatal.
 func (c *testClient) trySend(h *wire.SendMessageHeader, body []byte) (*wire.Command, error) {
 	var err error
 	if c.opaque, err = c.WriteRequest(client.Send(h, body), 0); err != nil {
@@ -209,13 +210,13 @@ func records(t testing.TB, body []byte) []message.View {
 	return views
 }
 
-// drain pulls a queue from an offset until n messages came.
+// drain pulls n messages, starting at an offset.
 func (c *testClient) drain(topic string, queueID int32, from int64, n int) (bodies []string) {
 	c.t.Helper()
 	deadline := time.Now().Add(20 * time.Second)
 	for len(bodies) < n {
 		if time.Now().After(deadline) {
-			c.t.Fatalf("%s queue %d: %d of %d messages came", topic, queueID, len(bodies), n)
+			c.t.Fatalf("%s queue %d: got %d of %d messages", topic, queueID, len(bodies), n)
 		}
 		h := pullHeader(topic, queueID, from, "*")
 		h.SysFlag |= wire.PullSysFlagSuspend
@@ -225,7 +226,7 @@ func (c *testClient) drain(topic string, queueID int32, from int64, n int) (bodi
 		case wire.ResponseSuccess:
 			for _, v := range records(c.t, cmd.Body) {
 				if int64(v.QueueOffset) != from {
-					c.t.Fatalf("%s queue %d: offset %d where %d is due", topic, queueID, v.QueueOffset, from)
+					c.t.Fatalf("%s queue %d: offset %d, want %d", topic, queueID, v.QueueOffset, from)
 				}
 				bodies = append(bodies, string(v.Body))
 				from++
@@ -247,7 +248,7 @@ func (c *testClient) makeTopic(topic string, n int32) {
 	}
 }
 
-// shapes are the numbers of event loops and reput shards that every concurrency test runs with: the defaults of a
+// shapes runs a test with one and with four event loops and shards, because the defaults on a
 // 2-core machine hide races.
 func shapes(t *testing.T, run func(t *testing.T, settings ...string)) {
 	for _, n := range []int{1, 4} {

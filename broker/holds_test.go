@@ -23,8 +23,9 @@ func heldPullHeader(topic string, queueID int32, offset int64, expression string
 	return h
 }
 
-// Twenty queues with a pull held on each (case C05): a message answers the pull of its queue at once and no other. Half of
-// them come within ten times the promised 5 ms, and none waits for a tick of anything: this machine runs other tests as well (the times are make bench-longpoll's).
+// With a pull held on each of twenty queues, a message wakes only the pull of its own queue. The
+// median must be within ten times the 5 ms target, which rules out polling but tolerates a busy
+// machine.
 func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
 	const queues, rounds = 20, 400
 	shapes(t, func(t *testing.T, settings ...string) {
@@ -47,11 +48,11 @@ func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
 			cmd := consumer.receive()
 			took = append(took, time.Since(began))
 			if got := records(t, cmd.Body); cmd.Opaque != q || len(got) != 1 || string(got[0].Body) != fmt.Sprint(i) {
-				t.Fatalf("message %d of queue %d: the pull of queue %d is answered, code %d, with %d messages", i, q, cmd.Opaque, cmd.Code, len(got))
+				t.Fatalf("message %d of queue %d: the pull of queue %d returned code %d with %d messages", i, q, cmd.Opaque, cmd.Code, len(got))
 			}
 			next[q]++
 			if held := b.polls.Held(); held != queues-1 {
-				t.Fatalf("%d pulls are held beside the one that was answered", held)
+				t.Fatalf("%d other pulls are held", held)
 			}
 			park(q)
 			waitUntil(t, func() bool { return b.polls.Held() == queues })
@@ -64,8 +65,8 @@ func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
 	})
 }
 
-// Producers send as fast as they can (case C21) while eight consumers read from the tail: these keep up while it lasts, and are level
-// within ten times the promised second after it. How late messages come then is the machine's: it is told, not judged.
+// Eight consumers keep up with producers that send at full speed, and catch up within ten times the
+// one-second target afterwards. Latency depends on the machine and is only logged.
 func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 	const queues = 8
 	each := 40_000 / testutil.Scale(10, 1)
@@ -90,7 +91,7 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 					before := offset
 					for _, v := range records(t, cmd.Body) {
 						if int64(v.QueueOffset) != offset {
-							t.Errorf("queue %d: offset %d where %d is due", q, v.QueueOffset, offset)
+							t.Errorf("queue %d: offset %d, want %d", q, v.QueueOffset, offset)
 							return
 						}
 						offset++
@@ -113,18 +114,18 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 		dispatched := time.Since(ended)
 		consumers.Wait()
 		behind := time.Since(ended)
-		t.Logf("%d messages in %v, %d consumed by then; dispatch level after %v, consumers after %v", queues*each, ended.Sub(began), during, dispatched, behind)
-		if during < int64(queues*each/10) { // all but the last moments, on an idle machine
+		t.Logf("%d messages in %v, %d consumed by then; dispatch caught up after %v, consumers after %v", queues*each, ended.Sub(began), during, dispatched, behind)
+		if during < int64(queues*each/10) { // nearly all on an idle machine
 			t.Errorf("consumers had %d of %d messages when the burst ended", during, queues*each)
 		}
 		if behind > 10*time.Second {
-			t.Errorf("consumers were level %v after the burst", behind)
+			t.Errorf("consumers caught up %v after the burst", behind)
 		}
 	})
 }
 
-// One message in a thousand has the tag that a consumer wants (case C07), all others pass by at full speed: each comes within ten times
-// the promised 100 ms, in order, and what is dropped wakes nobody.
+// One message in a thousand matches. Each arrives in order within ten times the 100 ms target, and
+// the others do not wake the pull.
 func TestRareTagsComeAtOnce(t *testing.T) {
 	const messages, every = 20_000, 1_000
 	shapes(t, func(t *testing.T, settings ...string) {
@@ -159,7 +160,7 @@ func TestRareTagsComeAtOnce(t *testing.T) {
 			}
 			for _, v := range records(t, cmd.Body) {
 				if string(v.Body) != fmt.Sprint(want) {
-					t.Fatalf("got %s where %d is due", v.Body, want)
+					t.Fatalf("got %s, want %d", v.Body, want)
 				}
 				want += every
 				last = max(last, arrived.Sub(<-sent))
@@ -167,7 +168,7 @@ func TestRareTagsComeAtOnce(t *testing.T) {
 			next, _ := cmd.GetExt("nextBeginOffset")
 			before := offset
 			if _, err := fmt.Sscan(string(next), &offset); err != nil || offset <= before {
-				t.Fatalf("a pull at %d goes on at %q", before, next)
+				t.Fatalf("pull at %d has next offset %q", before, next)
 			}
 		}
 		woken := b.polls.Woken()
@@ -175,16 +176,16 @@ func TestRareTagsComeAtOnce(t *testing.T) {
 		if last > time.Second {
 			t.Errorf("a message took %v", last)
 		}
-		// A held pull is woken by each message that it wants, and when so many that its filter drops have gone by, not by each of them. What a
-		// pull finds when it comes is another matter: how often that is depends on who is faster, consumer or producer.
+		// A held pull is woken once per match and once per SkippedUnitsMax other messages. Pulls
+		// that find units immediately depend on timing and are not counted.
 		if most := uint64(messages/every + messages/longpoll.SkippedUnitsMax); woken > most {
 			t.Errorf("held pulls were woken %d times for %d messages, at most %d expected", woken, messages/every, most)
 		}
 	})
 }
 
-// A group changes its tags while a pull of it is held: the pull goes by what the group wants now. By the filter that it came with it
-// would wait for its end, and then step over the message that the group has subscribed meanwhile.
+// A held pull uses the group's current subscription. With its old filter it would time out and then
+// skip the newly subscribed message.
 func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
@@ -198,13 +199,13 @@ func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 		producer.mustSend(sendHeader("T", 1, "TAGS\x01new\x02"), []byte("m"))
 		producer.drain("T", 1, 0, 1)
 		if held := b.polls.Held(); held != 1 {
-			t.Fatalf("%d pulls are held: the tags of the message are not the group's yet", held)
+			t.Fatalf("%d pulls are held, although the group does not subscribe to the tag yet", held)
 		}
 		other.join("g", "other", "T", "new", 2)
 		for {
 			cmd := consumer.receive()
 			if !cmd.IsResponse() {
-				continue // the group's change
+				continue // rebalance notification
 			}
 			if got := records(t, cmd.Body); cmd.Opaque != 100 || len(got) != 1 || string(got[0].Body) != "m" {
 				t.Errorf("answer to %d: code %d %s with %d messages", cmd.Opaque, cmd.Code, cmd.Remark, len(got))
@@ -214,7 +215,7 @@ func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 	})
 }
 
-// What an administrator forbids while a pull is held is forbidden for that pull, too: a message that comes afterwards is not its answer.
+// A permission that is revoked while a pull is held applies to that pull.
 func TestAHeldPullIsForbiddenLater(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	admin := dial(t, b.addr, wire.EncodingJSON)

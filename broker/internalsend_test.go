@@ -15,7 +15,8 @@ func internalMessage(topic string, queueID message.QueueID, body string) store.M
 	return store.Message{Record: message.Record{Topic: []byte(topic), QueueID: queueID, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}
 }
 
-// A record that the broker makes becomes visible without other traffic in all flush modes; its topic needs no configuration.
+// An internal record becomes visible without other traffic in both flush modes, even if its topic
+// is not configured.
 func TestInternalSendsBecomeVisible(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		t.Run(mode, func(t *testing.T) {
@@ -26,7 +27,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 				t.Fatal(err)
 			}
 			if mode == syncFlush && b.store.Flushed() < one.PhyOffset+message.PhyOffset(one.Size()) {
-				t.Error("Send came back before the sync")
+				t.Error("Send returned before the sync")
 			}
 			batch := []store.Message{internalMessage("Inner", 3, "two"), internalMessage("Other", 0, "three")}
 			end, err := s.Append(batch)
@@ -37,7 +38,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 				t.Fatal(err)
 			}
 			c := dial(t, b.addr, wire.EncodingBinary)
-			c.makeTopic("Inner", 4) // pulls ask the table of topics
+			c.makeTopic("Inner", 4) // pulls need a configured topic
 			if got := fmt.Sprint(c.drain("Inner", 3, 0, 2)); got != "[one two]" {
 				t.Errorf("got %s", got)
 			}
@@ -48,7 +49,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 	}
 }
 
-// A queue that was deleted a moment ago is no reason to lose what belongs to its topic.
+// A record whose topic has just been deleted goes into a new queue.
 func TestInternalSendOutlivesADeletedTopic(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
 	s := b.produce

@@ -12,7 +12,7 @@ import (
 	"peregrine/wire"
 )
 
-// holdings is what a process holds.
+// resources is the resource usage of this process.
 type holdings struct {
 	goroutines, descriptors, mappings int
 	memoryBytes                       int64 // reachable heap and stacks
@@ -22,14 +22,14 @@ func (h holdings) exceeds(base holdings) bool {
 	return h.goroutines > base.goroutines || h.descriptors > base.descriptors || h.memoryBytes > base.memoryBytes+heldBytesMax
 }
 
-// heldBytesMax is how much more memory may be held after any number of brokers: pools, and what the allocator splits badly. One
-// broker that is kept holds more.
+// heldBytesMax is the memory growth allowed for pools and fragmentation. One leaked broker exceeds
+// it.
 const heldBytesMax = 2 << 20
 
-// holdingsNow counts, of mappings those of files below dir.
+// currentResources measures the usage. It counts only mappings of files below dir.
 func holdingsNow(t *testing.T, dir string) holdings {
 	t.Helper()
-	runtime.GC() // twice: pools let go of what they hold with the second
+	runtime.GC() // pools are emptied by the second cycle
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -44,11 +44,11 @@ func holdingsNow(t *testing.T, dir string) holdings {
 	return holdings{runtime.NumGoroutine(), len(files), strings.Count(string(maps), dir), int64(m.HeapAlloc + m.StackInuse)}
 }
 
-// A broker that has stopped gives everything back: goroutines, descriptors, mappings, memory.
+// A stopped broker releases its goroutines, descriptors, mappings and memory.
 func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
 	dir := t.TempDir()
 	round := func(n int) {
-		t.Run(fmt.Sprint(n), func(t *testing.T) { // whose end lets go of what the test itself holds of the broker
+		t.Run(fmt.Sprint(n), func(t *testing.T) { // a subtest, so that its cleanups drop their references
 			b := startBroker(t, sysio.OS{}, dir, smallFiles, "enableConsumeQueueExt=true")
 			c := dial(t, b.addr, wire.EncodingBinary)
 			topic := fmt.Sprint("Topic", n%3)
@@ -58,7 +58,7 @@ func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
 			}
 			c.drain(topic, 0, 0, 30)
 			if holdingsNow(t, dir).mappings == 0 {
-				t.Fatal("a running broker has no mapping: this test looks at the wrong place")
+				t.Fatal("found no mapping of a running broker, so the test cannot detect leaks")
 			}
 			if n%3 == 2 {
 				if cmd := c.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: topic}, nil); cmd.Code != 0 {
@@ -83,7 +83,7 @@ func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
 		time.Sleep(100 * time.Millisecond) // workers of gnet's pool end after seconds of idling
 	}
 	if after.exceeds(base) || after.mappings != 0 {
-		t.Errorf("more is held than before")
+		t.Errorf("resource usage has grown")
 	}
 	t.Logf("after 5 brokers: %+v, after 25: %+v", base, after)
 }

@@ -17,7 +17,7 @@ import (
 
 const configFolder = "/s/config/"
 
-// stateFiles are the files of the config folder that hold more than the store knows.
+// stateFiles returns the files in the config directory.
 func stateFiles() []string {
 	return []string{"topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json"}
 }
@@ -45,7 +45,7 @@ func keptStore(t *testing.T) *faultfs.FS {
 	return disk
 }
 
-// overwrite replaces a file by what a crash may leave of it; nil removes it.
+// overwrite replaces a file's content, or removes the file if content is nil.
 func overwrite(t *testing.T, disk *faultfs.FS, path string, content []byte) {
 	t.Helper()
 	err := disk.Remove(path)
@@ -60,8 +60,8 @@ func overwrite(t *testing.T, disk *faultfs.FS, path string, content []byte) {
 	}
 }
 
-// Case S05: whatever becomes of a state file, with and without its backup, the broker starts, serves what the store holds, names the
-// file, and the next start finds nothing wrong.
+// With any state file lost or corrupt, with or without its backup, the broker starts, serves all
+// messages and logs the file. The next start is silent.
 func TestLostStateFilesCostNoMessages(t *testing.T) {
 	kept := keptStore(t)
 	wrecks := map[string]func(good []byte) []byte{
@@ -97,9 +97,9 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 						t.Errorf("queue 5 holds %q", got)
 					}
 					c.mustSend(sendHeader("Kept", 5, ""), []byte("next"))
-					c.mustSend(sendHeader("One", 0, ""), []byte("behind the delayed one"))
-					if got := c.drain("One", 0, 0, 2); got[1] != "behind the delayed one" {
-						t.Errorf("the delayed message came again: %q", got)
+					c.mustSend(sendHeader("One", 0, ""), []byte("after the delayed one"))
+					if got := c.drain("One", 0, 0, 2); got[1] != "after the delayed one" {
+						t.Errorf("the delayed message was redelivered: %q", got)
 					}
 					if b.groups.Find("g") == nil {
 						t.Error("the group is not known any more")
@@ -117,7 +117,7 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 					b.stop()
 					b = startBroker(t, disk, "/s", smallFiles)
 					if text := b.lines.String(); strings.Contains(text, configFolder) {
-						t.Errorf("the start behind that says %s", text)
+						t.Errorf("the next start logged %s", text)
 					}
 					b.stop()
 				})
@@ -126,7 +126,7 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 	}
 }
 
-// A start with everything in its place, and the first start of all, say nothing about state files.
+// Neither the first start nor a clean restart warns about state files.
 func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
 	disk := keptStore(t)
 	b := startBroker(t, disk, "/s", smallFiles)
@@ -141,7 +141,7 @@ func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
 	if text := b.lines.String(); text != "" {
 		t.Errorf("the first start: %s", text)
 	}
-	for _, name := range stateFiles() { // kill -9 from here on finds all of them
+	for _, name := range stateFiles() { // they must exist before a possible kill -9
 		for until := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 			if _, err := disk.Stat(configFolder + name); err == nil {
 				break
@@ -152,7 +152,8 @@ func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
 	}
 }
 
-// A topic deleted by the original leaves its records in the log; without topics.json nobody can tell it from one that was lost.
+// A topic that Apache deleted leaves its records in the log. Only topics.json distinguishes it from
+// one whose queues were lost.
 func TestOnlyTopicsFileTellsDeletedTopics(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		disk := keptStore(t)
@@ -182,7 +183,8 @@ func TestOnlyTopicsFileTellsDeletedTopics(t *testing.T) {
 	}
 }
 
-// Numbers that no topic can have are replaced and named: the original serves a topic with them, but nobody can send to it.
+// Out-of-range topic settings are replaced and logged. Apache RocketMQ loads such a topic, but
+// sends to it fail.
 func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 	disk := keptStore(t)
 	good, err := sysio.ReadFile(disk, configFolder+"topics.json")
@@ -192,7 +194,7 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 	text := string(good)
 	for _, topic := range []struct{ name, from, to string }{
 		{"Kept", `"readQueueNums":8`, `"readQueueNums":-4`}, {"Kept", `"writeQueueNums":8`, `"writeQueueNums":2000000000`},
-		{"Empty", `"perm":6`, `"perm":-1`}, {"One", `"writeQueueNums":1`, `"writeQueueNums":0`}, // 0 is possible
+		{"Empty", `"perm":6`, `"perm":-1`}, {"One", `"writeQueueNums":1`, `"writeQueueNums":0`}, // 0 is valid
 	} {
 		at := strings.Index(text, `"`+topic.name+`":{`)
 		text = text[:at] + strings.Replace(text[at:], topic.from, topic.to, 1)
@@ -203,7 +205,7 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 	for _, want := range []string{"topic=Kept field=readQueueNums stored=-4 taken=16", "topic=Kept field=writeQueueNums stored=2000000000 taken=65536",
 		"topic=Empty field=perm stored=-1 taken=6", "file=" + configFolder + "topics.json"} {
 		if !strings.Contains(lines, want) {
-			t.Errorf("no line says %s:\n%s", want, lines)
+			t.Errorf("the log lacks %s:\n%s", want, lines)
 		}
 	}
 	if strings.Count(lines, "impossible") != 3 {
@@ -225,11 +227,12 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 	b.stop()
 	b = startBroker(t, disk, "/s", smallFiles)
 	if lines := b.lines.String(); lines != "" {
-		t.Errorf("the start behind that says %s", lines)
+		t.Errorf("the next start logged %s", lines)
 	}
 }
 
-// Consumer offsets that the original keeps and peregrine cannot use stop no start, and stay in the file.
+// Invalid consumer offsets that Apache accepts do not prevent a start and are preserved in the
+// file.
 func TestImpossibleConsumerOffsetsStay(t *testing.T) {
 	disk := faultfs.New()
 	if err := disk.MkdirAll("/s/config", os.ModePerm); err != nil {
@@ -240,7 +243,7 @@ func TestImpossibleConsumerOffsetsStay(t *testing.T) {
 		b := startBroker(t, disk, "/s", smallFiles)
 		for _, want := range []string{"queue=-1", "queue=70000", "entry=nogroup"} {
 			if lines := b.lines.String(); !strings.Contains(lines, want) {
-				t.Errorf("no line says %s: %s", want, lines)
+				t.Errorf("the log lacks %s: %s", want, lines)
 			}
 		}
 		if offset, ok := b.offsets.Query([]byte("g"), []byte("T"), 0); !ok || offset != 7 {

@@ -14,8 +14,8 @@ import (
 
 var generator = flag.String("generator", "../bin/peregrine", "the binary whose load generator BenchmarkDispatchCost runs")
 
-// BenchmarkDispatchCost sends at full rate to brokers with all of dispatch, without the index, and with none of it, in turn (make
-// bench-dispatch). It lives here because no setting switches ConsumeQueues off, and none should.
+// BenchmarkDispatchCost compares the send rate without dispatch, with queues only, and with queues
+// and index. It runs in process because no setting disables the consume queues.
 func BenchmarkDispatchCost(b *testing.B) {
 	const rounds, ratioMin = 9, 0.85
 	sysio.AddSpareProcessors(1) // as serve does
@@ -44,7 +44,7 @@ func BenchmarkDispatchCost(b *testing.B) {
 				b.ReportMetric(report.Rate, "sends/s")
 			})
 			if len(f.rates) <= round {
-				return // it failed, or -bench left it out
+				return // failed, or excluded by -bench
 			}
 		}
 	}
@@ -55,7 +55,7 @@ func BenchmarkDispatchCost(b *testing.B) {
 			verdict = "MISSED"
 			b.Fail()
 		}
-		fmt.Printf("sends/s, medians, %s : no dispatch = %.0f : %.0f = %.2f, asked for at least %g: %s\n", f.name, with, without, with/without, ratioMin, verdict)
+		fmt.Printf("sends/s, medians, %s : no dispatch = %.0f : %.0f = %.2f, want at least %g: %s\n", f.name, with, without, with/without, ratioMin, verdict)
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 	"peregrine/wire"
 )
 
-// A client that is gone without a word (case C20) leaves the list of its group when it was silent for too long. The pulls that it
-// left behind swallow nothing: they go with it, and the next message comes to who is still there.
+// A silent client expires from its group together with its held pulls, and the next message goes to
+// the remaining member.
 func TestAVanishedClientSwallowsNothing(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles, "channelExpiredTimeout=1000")...)
@@ -29,7 +29,7 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 		waitUntil(t, func() bool { return b.polls.Held() == 3 })
 		b.clients.Scan(now())
 		if ids := b.clients.ConsumerIDs("g"); !slices.Equal(ids, []string{"gone"}) {
-			t.Fatalf("before its time: %v", ids)
+			t.Fatalf("members before the timeout: %v", ids)
 		}
 		waitUntil(t, func() bool { return time.Since(joined) > 1100*time.Millisecond })
 		there.join("g", "there", "T", "*", 1)
@@ -44,27 +44,27 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 		for {
 			cmd := there.receive()
 			if !cmd.IsResponse() {
-				continue // the group's change
+				continue // rebalance notification
 			}
 			if got := records(t, cmd.Body); cmd.Opaque != 200 || len(got) != 1 {
 				t.Errorf("answer to %d: code %d, %d messages", cmd.Opaque, cmd.Code, len(got))
 			}
 			break
 		}
-		// What the vanished one gets to see, should it come back, is the end of its connection and no message.
+		// The expired client sees its connection close and receives no message.
 		for {
 			cmd, err := gone.ReadCommand(waitMax)
 			if err != nil {
 				break
 			}
 			if cmd.IsResponse() {
-				t.Errorf("its pull %d was answered: code %d", cmd.Opaque, cmd.Code)
+				t.Errorf("pull %d of the expired client returned code %d", cmd.Opaque, cmd.Code)
 			}
 		}
 	})
 }
 
-// Queue locks over connections (case C11): who is killed or unlocks makes way at once, who is silent does not.
+// A lock is released at once by an unlock or a closed connection, but not by silence.
 func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
@@ -111,7 +111,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 	})
 }
 
-// A client in a language that nobody has heard of is served like any other (case W09), in both header forms.
+// A client with an unknown language is served normally, in both encodings.
 func TestEveryLanguageIsServed(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	dial(t, b.addr, wire.EncodingJSON).makeTopic("T", 1)
@@ -154,7 +154,7 @@ func TestEveryLanguageIsServed(t *testing.T) {
 			c.Close()
 		}
 	}
-	// A name that is no language at all.
+	// An unknown language name.
 	c := dial(t, b.addr, wire.EncodingJSON)
 	header := `{"code":30,"extFields":{"topic":"T","queueId":"0"},"flag":0,"language":"KLINGON","opaque":7,"version":1}`
 	c.write(append([]byte{0, 0, 0, byte(4 + len(header)), 0, 0, 0, byte(len(header))}, header...))

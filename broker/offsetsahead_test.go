@@ -9,8 +9,8 @@ import (
 	"peregrine/wire"
 )
 
-// Case S07 with ASYNC_FLUSH: a group consumed what a power cut took from the log. Its offsets do not stay ahead of the queues, one of which is gone
-// as a whole, so that it gets the next message.
+// With ASYNC_FLUSH, a power cut loses consumed messages, including a whole queue. The group's
+// offsets are moved back so that it gets the next message.
 func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "/s", smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000")
@@ -46,16 +46,16 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 			c.mustSend(sendHeader("Cut", int32(id), ""), []byte("next"))
 			got, known := dead.offsets.Query([]byte("g"), []byte("Cut"), id)
 			if !known || got != at {
-				t.Errorf("seed %d: queue %d goes on at %d, the group at %d, known %v", seed, id, at, got, known)
+				t.Errorf("seed %d: queue %d ends at %d, the group is at %d, known %v", seed, id, at, got, known)
 			}
 			if at < end {
 				lost++
-				if !strings.Contains(dead.lines.String(), "a group had consumed messages that the log lost") {
-					t.Errorf("seed %d: no line says so", seed)
+				if !strings.Contains(dead.lines.String(), "consumer offset is past the end of the queue") {
+					t.Errorf("seed %d: the correction was not logged", seed)
 				}
 			}
 			if got, _ := dead.offsets.Query([]byte("g"), []byte("Unknown"), id); got != end {
-				t.Errorf("seed %d: the offset of a topic that is not there is %d", seed, got)
+				t.Errorf("seed %d: the offset of an unknown topic changed to %d", seed, got)
 			}
 		}
 		dead.stop()

@@ -15,7 +15,7 @@ import (
 	"peregrine/wire"
 )
 
-// query asks for a key and returns code and bodies.
+// query looks up a key and returns the response code and the bodies.
 func (c *testClient) query(topic, key string, unique bool) (wire.ResponseCode, []string) {
 	c.t.Helper()
 	cmd := c.call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique}, nil)
@@ -36,14 +36,13 @@ func (b *testBroker) awaitIndex() {
 	deadline := time.Now().Add(20 * time.Second)
 	for b.engine.Indexed() < b.store.Confirmed() {
 		if time.Now().After(deadline) {
-			b.t.Fatalf("the index does not follow: %+v", b.engine.Stats().Indexer)
+			b.t.Fatalf("the index did not catch up: %+v", b.engine.Stats().Indexer)
 		}
 		runtime.Gosched()
 	}
 }
 
-// What was sent is found by key, by the id that the answer names and by position; after a clean stop without reading the log
-// again.
+// Messages are found by key, id and offset. After a clean restart that needs no reindexing.
 func TestSentMessagesAreFound(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		dir := t.TempDir()
@@ -81,7 +80,7 @@ func TestSentMessagesAreFound(t *testing.T) {
 				t.Errorf("round %d: a key that was not sent: %d", round, code)
 			}
 			if s := b.engine.Stats().Indexer; round == 1 && s.Records > 1 {
-				t.Errorf("after a clean stop %d records were looked at again", s.Records)
+				t.Errorf("%d records were reindexed after a clean shutdown", s.Records)
 			}
 			if !b.stop() {
 				t.Error("the stop is not clean")
@@ -90,7 +89,8 @@ func TestSentMessagesAreFound(t *testing.T) {
 	})
 }
 
-// Case R09: the index cannot be made. Messages flow, the alarm is visible, the next start completes the index.
+// If the index cannot be created, messages still flow, the failure is reported, and the next start
+// completes the index.
 func TestMessagesFlowWithoutAnIndex(t *testing.T) {
 	fsys := faultfs.New()
 	lift := fsys.Inject(faultfs.Fault{Op: faultfs.OpMkdir | faultfs.OpOpen, Path: "index", Err: syscall.EROFS})
@@ -107,10 +107,10 @@ func TestMessagesFlowWithoutAnIndex(t *testing.T) {
 		t.Errorf("%+v %+v", s.Indexer, s.Index)
 	}
 	if b.stop() {
-		t.Error("the stop counts as clean although the index lacks everything")
+		t.Error("the shutdown was clean despite an incomplete index")
 	}
-	if lines := b.lines.String(); !strings.Contains(lines[max(0, strings.LastIndex(lines, "the stop is not clean")):], "the index is not complete") ||
-		!strings.Contains(lines[max(0, strings.LastIndex(lines, "the stop is not clean")):], syscall.EROFS.Error()) {
+	if lines := b.lines.String(); !strings.Contains(lines[max(0, strings.LastIndex(lines, "unclean shutdown")):], "the index is not complete") ||
+		!strings.Contains(lines[max(0, strings.LastIndex(lines, "unclean shutdown")):], syscall.EROFS.Error()) {
 		t.Errorf("the log does not say why the stop is not clean: %s", lines)
 	}
 	lift()

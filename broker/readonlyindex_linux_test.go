@@ -18,9 +18,9 @@ import (
 	"peregrine/wire"
 )
 
-// Case R09 on a real directory that cannot be written: a read-only mount for root, permissions for others. Messages flow, there is
-// one alarm and one attempt, nothing is left on the disk but log and queues, and the next start with a writable directory completes
-// the index.
+// The index directory is really read-only: by a mount for root, by permissions otherwise. Messages
+// flow, there is one attempt and one error, no stray files remain, and the next start completes the
+// index.
 func TestReadOnlyIndexDirectory(t *testing.T) {
 	dir := t.TempDir()
 	index := filepath.Join(dir, "index")
@@ -29,15 +29,15 @@ func TestReadOnlyIndexDirectory(t *testing.T) {
 	}
 	lift := func() error { return os.Chmod(index, 0o755) }
 	if os.Getuid() == 0 {
-		if err := syscall.Mount("peregrine-test", index, "tmpfs", syscall.MS_RDONLY, "size=4m"); err != nil { // a container's root: the kernel's answer is put in
+		if err := syscall.Mount("peregrine-test", index, "tmpfs", syscall.MS_RDONLY, "size=4m"); err != nil { // root in a container
 			x := faultfs.New()
-			t.Logf("no mounts here (%v): EROFS by the simulated disk", err)
+			t.Logf("cannot mount (%v); simulating EROFS", err)
 			heal := x.Inject(faultfs.Fault{Op: faultfs.OpMkdir | faultfs.OpOpen, Path: "2*", Err: syscall.EROFS})
 			readOnlyIndex(t, x, "store", func() error { heal(); return nil })
 			return
 		}
 		unmount := func() error { return syscall.Unmount(index, syscall.MNT_DETACH) }
-		t.Cleanup(func() { _ = unmount() }) // where the test ended early
+		t.Cleanup(func() { _ = unmount() }) // in case the test ends early
 		lift = func() error { return errors.Join(unmount(), os.Chmod(index, 0o755)) }
 	}
 	readOnlyIndex(t, sysio.OS{}, dir, lift)
@@ -63,7 +63,7 @@ func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 	if took := time.Since(b.began); s.Indexer.Pauses > 1+int64(took/store.IndexRetryInterval) {
 		t.Errorf("%d attempts in %v", s.Indexer.Pauses, took)
 	}
-	if n := strings.Count(b.lines.String(), "keys are not indexed"); n != 1 {
+	if n := strings.Count(b.lines.String(), "indexing paused"); n != 1 {
 		t.Errorf("%d alarms:\n%s", n, b.lines.String())
 	}
 	if _, onDisk := fsys.(sysio.OS); onDisk {
@@ -73,14 +73,14 @@ func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 				return err
 			}
 			if filepath.Base(filepath.Dir(path)) == "index" {
-				t.Errorf("%s is there", path)
+				t.Errorf("unexpected file %s", path)
 			}
 			if info, err := e.Info(); err == nil && !e.IsDir() {
 				used += info.Sys().(*syscall.Stat_t).Blocks * 512
 			}
 			return nil
 		})
-		// 1 MB of messages, 64 MiB ahead of them at most, a queue file.
+		// 1 MB of messages, at most 64 MiB preallocated, and a queue file.
 		if err != nil || used > 80<<20 {
 			t.Errorf("%d bytes on the disk, %v", used, err)
 		}

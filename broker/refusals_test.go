@@ -11,8 +11,8 @@ import (
 	"peregrine/wire"
 )
 
-// Case R03: every reason for which sends are refused is named as what it is, with path, used share and threshold where it is about
-// the disk, and nowhere stands a share below 0.
+// Each rejection states its real cause. Disk problems include the path, the usage and the
+// threshold, and no percentage is negative.
 func TestRefusalsNameTheirCause(t *testing.T) {
 	negative := regexp.MustCompile(`(^|[ =:(])-[0-9.]+ ?%|(?i)(percent|ratio|used)[^ =:,]*[ =:"]+-[0-9]`)
 	const total = 64 << 20
@@ -22,8 +22,8 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		provoke   func(b *testBroker, fsys *faultfs.FS)
 		code      wire.ResponseCode
 		says      []string
-		silent    []string // what is not the cause
-		log       string   // a part of a line
+		silent    []string // must not appear in the remark
+		log       string   // must appear in the log
 		unhealthy bool
 	}{
 		{
@@ -49,7 +49,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 			says:    []string{"the broker is shutting down"}, silent: []string{"disk", "%"},
 		},
 		{
-			name:     "the broker may only be read",
+			name:     "read-only broker",
 			settings: []string{"brokerPermission=4"},
 			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				c := dial(b.t, b.addr, wire.EncodingJSON)
@@ -69,7 +69,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 			log: "nothing can be prepared ahead",
 		},
 		{
-			name: "no space, and the disk does not tell its use",
+			name: "no space and statfs fails",
 			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
@@ -112,15 +112,15 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 			}
 			for _, part := range c.says {
 				if !strings.Contains(remark, part) {
-					t.Errorf("the refusal %q does not say %q", remark, part)
+					t.Errorf("remark %q lacks %q", remark, part)
 				}
 				if c.unhealthy && !strings.Contains(health, part) {
-					t.Errorf("the health %q does not say %q", health, part)
+					t.Errorf("health %q lacks %q", health, part)
 				}
 			}
 			for _, part := range c.silent {
 				if strings.Contains(remark, part) {
-					t.Errorf("the refusal %q speaks of %q", remark, part)
+					t.Errorf("remark %q contains %q", remark, part)
 				}
 			}
 			for _, text := range []string{remark, health, b.lines.String(), string(client.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)} {
@@ -138,8 +138,8 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 	}
 }
 
-// A send to a topic that only the broker writes is refused and leaves no trace, also where that topic is made by its first use: the
-// original makes TRANS_CHECK_MAX_TIME_TOPIC with one queue when it gives up a half message, never for a producer.
+// A send to a broker-only topic is rejected and does not create it. That matters for
+// TRANS_CHECK_MAX_TIME_TOPIC, which is created on first use.
 func TestForbiddenSendsMakeNoTopic(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)

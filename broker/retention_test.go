@@ -12,8 +12,8 @@ import (
 	"peregrine/wire"
 )
 
-// Forced cleaning takes messages that a group has not consumed: the group is told once that its offset moved and goes on at
-// the new minimum; a line and a metric say how many it lost (R05).
+// Forced cleaning deletes unconsumed messages. The group gets PULL_OFFSET_MOVED once and continues
+// at the new minimum, and the loss is logged and counted.
 func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", smallFiles, "cleanResourceInterval=100", "deleteCommitLogFilesInterval=0")
@@ -48,7 +48,7 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	next, _ := r.GetExt("nextBeginOffset")
 	lowest := q.Min()
 	if string(next) != fmt.Sprint(lowest) || lowest > 30 {
-		t.Errorf("it goes on at %s, the minimum is %d", next, lowest)
+		t.Errorf("next offset %s, want the minimum %d", next, lowest)
 	}
 	c.drain("Lossy", 0, int64(lowest), count-int(lowest))
 	stats = b.GroupStats()
@@ -61,12 +61,12 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	b.groups.Delete("late")
 	b.offsets.RemoveGroup("late")
 	if stats := b.GroupStats(); len(stats.Lost) != 0 || len(stats.Lag) != 1 {
-		t.Errorf("the deleted group is there: %+v", stats)
+		t.Errorf("the deleted group is still reported: %+v", stats)
 	}
 	fsys.SetCapacity(0, 0)
 }
 
-// A cold pull of records whose files were deleted steps over them; it is not an error.
+// A cold pull skips records whose segment was deleted.
 func TestColdPullOfDeletedFiles(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", smallFiles)
@@ -77,7 +77,7 @@ func TestColdPullOfDeletedFiles(t *testing.T) {
 	c.drain("Cold", 0, 0, 40)
 	b.stop()
 
-	// The log begins later than the queue says: its oldest file is gone, as by hand.
+	// Delete the oldest segment by hand, so that the queue points before the start of the log.
 	if err := fsys.Remove(fmt.Sprintf("store/commitlog/%020d", 0)); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,8 @@ func TestColdPullOfDeletedFiles(t *testing.T) {
 	}
 }
 
-// A group that loses again and again is named now and then, with the sum; many groups cost a bounded number of lines.
+// Repeated losses of a group are summed into occasional warnings, and the number of warnings is
+// bounded.
 func TestLossLinesAreBounded(t *testing.T) {
 	var lines []string
 	now := time.Now()
@@ -138,7 +139,7 @@ func (f writerFunc) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// The committed offsets of more pairs than a scrape looks at give no series, and say so.
+// Above the limit, Pairs returns only the total.
 func TestPairsAreBounded(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	for i := range 5 {
@@ -152,7 +153,8 @@ func TestPairsAreBounded(t *testing.T) {
 	}
 }
 
-// Delete and make a topic again, with and without a restart between: no old message, offsets from 0, no old offsets (C15).
+// A recreated topic has no old messages or consumer offsets and starts at 0, with or without a
+// restart in between.
 func TestTopicMadeAgainIsEmpty(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
@@ -169,7 +171,7 @@ func TestTopicMadeAgainIsEmpty(t *testing.T) {
 				return ok
 			}
 			if !pulled() {
-				t.Fatal("the table of pulls knows nothing of the topic's")
+				t.Fatal("no pull offset was recorded")
 			}
 			if r := c.call(wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Again"}, nil); r.Code != 0 {
 				t.Fatalf("delete: %d %s", r.Code, r.Remark)
@@ -180,13 +182,13 @@ func TestTopicMadeAgainIsEmpty(t *testing.T) {
 				c = dial(t, b.addr, wire.EncodingBinary)
 			}
 			if _, err := fsys.Stat("store/consumequeue/Again"); err == nil {
-				t.Error("the folder of the deleted topic is there")
+				t.Error("the directory of the deleted topic remains")
 			}
 			if _, ok := b.offsets.Query([]byte("g"), []byte("Again"), 0); ok {
-				t.Error("the group's old offset is there")
+				t.Error("the old consumer offset remains")
 			}
 			if pulled() {
-				t.Error("the old offset of a pull is there")
+				t.Error("the old pull offset remains")
 			}
 			for i := range 5 {
 				answer := c.mustSend(sendHeader("Again", 0, ""), fmt.Append(nil, "new", i))

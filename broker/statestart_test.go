@@ -10,8 +10,8 @@ import (
 	"peregrine/internal/sysio/faultfs"
 )
 
-// Case S17: killed at any moment of a start, with all intervals of saving as short as they get, the state files say no less than
-// before.
+// A kill at any point of a start, with the shortest save intervals, loses nothing from the state
+// files.
 func TestStartNeverEmptiesAStateFile(t *testing.T) {
 	fsys := faultfs.New()
 	startBroker(t, fsys, "/s").stop()
@@ -19,7 +19,7 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 		"consumerOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{"Elsewhere@G":{0:7}}}`,
 		"subscriptionGroup.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"subscriptionGroupTable":{"G":{"groupName":"G",` +
 			`"consumeEnable":true,"retryQueueNums":1,"retryMaxTimes":16}}}`,
-		"delayOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{1:9,30:4}}`, // 1 is corrected, 30 is no level of this table
+		"delayOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{1:9,30:4}}`, // level 1 is corrected; level 30 is not configured
 	}
 	for name, text := range files {
 		if err := sysio.AtomicWriteFile(fsys, filepath.Join("/s/config", name), []byte(text), false); err != nil {
@@ -33,12 +33,12 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 		for name := range files {
 			loaded := sysio.ReadFileWithBackup(fsys, filepath.Join("/s/config", name), nil)
 			if text := strings.ReplaceAll(string(loaded.Data), " ", ""); !strings.Contains(text, says[name]) {
-				t.Errorf("killed at %s: %s says %q, %v", when, name, loaded.Data, loaded.MainErr)
+				t.Errorf("killed at %s: %s contains %q, %v", when, name, loaded.Data, loaded.MainErr)
 			}
 		}
 	}
 	var steps atomic.Int64
-	var looking atomic.Bool // a look is made of steps, too
+	var looking atomic.Bool // the check itself triggers the hook
 	fsys.Observe(func(e faultfs.Event) {
 		if strings.HasPrefix(e.Path, "/s/config/") && looking.CompareAndSwap(false, true) {
 			steps.Add(1)

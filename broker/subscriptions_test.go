@@ -9,7 +9,7 @@ import (
 	"peregrine/wire"
 )
 
-// join makes the connection a member of a consumer group that subscribes one topic.
+// join adds the connection to a consumer group that subscribes to one topic.
 func (c *testClient) join(group, id, topic, expression string, version int) {
 	c.t.Helper()
 	body := fmt.Sprintf(`{"clientID":%q,"consumerDataSet":[{"groupName":%q,"consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",`+
@@ -18,7 +18,7 @@ func (c *testClient) join(group, id, topic, expression string, version int) {
 	c.request(wire.RequestHeartBeat, []byte(body))
 }
 
-// request sends a request without a header and reads until its answer: the broker may tell this client something in between.
+// request sends a request without a header and waits for its response, skipping notifications.
 func (c *testClient) request(code wire.RequestCode, body []byte) {
 	c.t.Helper()
 	c.write(wire.AppendRequest(nil, c.Encoding, code, c.next(), 0, wire.LanguageJava, wire.Version, nil, body))
@@ -34,8 +34,8 @@ func (c *testClient) request(code wire.RequestCode, body []byte) {
 	}
 }
 
-// Members of one group that want different things (case C09): as in the original the last heartbeat speaks for all, so one of them
-// loses messages. The group is warned about and listed until they agree, or one is gone.
+// If members subscribe differently, the last heartbeat wins, as in Apache RocketMQ, and one of them
+// loses messages. The conflict is logged and reported until it is resolved.
 func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	one, two, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
@@ -67,7 +67,7 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 		cmd = one.receive()
 	}
 	if got := records(t, cmd.Body); len(got) != 1 || string(got[0].Body) != "tag2" {
-		t.Errorf("member 1 gets %d messages, as the original it gets what member 2 wants", len(got))
+		t.Errorf("member 1 got %d messages, want those that member 2 subscribes to", len(got))
 	}
 	three := dial(t, b.addr, wire.EncodingJSON)
 	three.join("g", "member-3", "U", "*", 3)

@@ -14,7 +14,7 @@ import (
 	"peregrine/wire"
 )
 
-// waitMax is far above anything that a test waits for when all is well.
+// waitMax is a timeout that only a failing test reaches.
 const waitMax = 30 * time.Second
 
 // waitUntil looks again and again whether something that tells nobody has happened.
@@ -29,7 +29,7 @@ func waitUntil(t testing.TB, done func() bool) {
 
 const syncFlush = "flushDiskType=SYNC_FLUSH"
 
-// forms are the two ways in which the log is appended and synced.
+// writeModes runs a test with a mapped log and with pwrite.
 func forms(t *testing.T, run func(t *testing.T, settings ...string)) {
 	for _, form := range []string{"writeWithoutMmap=false", "writeWithoutMmap=true"} {
 		t.Run(form, func(t *testing.T) { run(t, syncFlush, smallFiles, form) })
@@ -38,10 +38,10 @@ func forms(t *testing.T, run func(t *testing.T, settings ...string)) {
 
 const logSyncs = faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync
 
-// firstFile is where the log begins. What lies behind it is written ahead in SYNC_FLUSH, by syncs of its own.
+// firstFile is the first segment. Faults are limited to it because prewriting syncs the later ones.
 const firstFile = "00000000000000000000"
 
-// A send is answered, and its message seen, only after a sync that began after its bytes were written and covers them.
+// A send is acknowledged and visible only after a sync that started after it was written.
 func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
 		fsys := faultfs.New()
@@ -55,24 +55,24 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 		c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), 0, sendHeader("Sync", 0, ""), []byte("held")))
 		gate.Await(1) // the sync of this send is under way
 		if cmd, err := c.ReadCommand(100 * time.Millisecond); err == nil {
-			t.Fatalf("answered before the sync ended: code %d", cmd.Code)
+			t.Fatalf("acknowledged before the sync ended: code %d", cmd.Code)
 		}
 		if cmd := reader.pull(pullHeader("Sync", 0, 1, "*")); wire.ResponseCode(cmd.Code) != wire.ResponsePullNotFound {
 			t.Fatalf("visible before the sync ended: code %d", cmd.Code)
 		}
-		// What is written while a sync runs is not covered by it.
+		// A sync does not cover bytes written while it runs.
 		later := dial(t, b.addr, wire.EncodingJSON)
 		second := faultfs.NewGate()
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: second, Times: 1})()
 		later.write(wire.AppendSendRequestV2(nil, later.Encoding, later.next(), 0, sendHeader("Sync", 0, ""), []byte("later")))
-		waitUntil(t, func() bool { return b.store.Wrote() > b.store.Flushed() && b.server.Stats().WaitingForSync >= 2 }) // it is on its way through a socket
+		waitUntil(t, func() bool { return b.store.Wrote() > b.store.Flushed() && b.server.Stats().WaitingForSync >= 2 })
 		gate.Open()
 		if cmd := c.receive(); cmd.Code != 0 {
 			t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
 		}
 		second.Await(1)
 		if cmd, err := later.ReadCommand(100 * time.Millisecond); err == nil {
-			t.Fatalf("answered by a sync that began too early: code %d", cmd.Code)
+			t.Fatalf("acknowledged by a sync that started too early: code %d", cmd.Code)
 		}
 		second.Open()
 		if cmd := later.receive(); cmd.Code != 0 {
@@ -101,8 +101,8 @@ func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 	})
 }
 
-// A failed sync is final: the waiting send and all later ones get a refusal that no client counts as stored, and nothing of
-// it becomes visible.
+// A failed sync is final: the waiting send and all later ones are rejected, and none becomes
+// visible.
 func TestFailedSyncIsFinal(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
 		fsys := faultfs.New()
@@ -121,16 +121,16 @@ func TestFailedSyncIsFinal(t *testing.T) {
 			t.Errorf("pull: code %d", cmd.Code)
 		}
 		if b.Err() == nil || b.fatal.Load() == nil {
-			t.Error("nobody was told")
+			t.Error("the failure was not reported")
 		}
 		if b.stop() {
-			t.Error("the stop counts as clean")
+			t.Error("the shutdown was clean despite the failure")
 		}
 	})
 }
 
-// A sync that takes longer than syncFlushTimeout is answered FLUSH_DISK_TIMEOUT with the full header: stored, nobody knows how
-// durably.
+// After syncFlushTimeout the response is FLUSH_DISK_TIMEOUT with the full header, since the message
+// is stored.
 func TestSlowSyncTimesOut(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", syncFlush, smallFiles, "syncFlushTimeout=200")
@@ -151,12 +151,11 @@ func TestSlowSyncTimesOut(t *testing.T) {
 			t.Errorf("%v: msgId %s, transactionId %s, queueOffset %s after %s", enc, id, transaction, offset, before)
 		}
 		gate.Open()
-		c.mustSend(sendHeader("Slow", 0, ""), []byte("y")) // and the connection goes on
+		c.mustSend(sendHeader("Slow", 0, ""), []byte("y")) // the connection is still usable
 	}
 }
 
-// Under concurrent load every answer follows a sync that covers it: the file system watches which bytes were synced when.
-// A lying sync changes nothing of what is answered when, and is found by the power cut that follows.
+// Under concurrent load, every acknowledged message survives a power cut.
 func TestAckedSurvivesPowerCut(t *testing.T) {
 	forms(t, func(t *testing.T, settings ...string) {
 		shapes(t, func(t *testing.T, shape ...string) {
@@ -225,7 +224,7 @@ func anyOf(set map[string]bool) string {
 	return ""
 }
 
-// A disk that acknowledges from a volatile cache loses what it acknowledged: the harness sees that, so it would see ours.
+// A disk that ignores syncs must lose messages, which shows that the power cut tests can fail.
 func TestPowerCutFindsALyingDisk(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", syncFlush, smallFiles)
@@ -245,18 +244,19 @@ func TestPowerCutFindsALyingDisk(t *testing.T) {
 		b.stop()
 	}
 	if !lost {
-		t.Error("no seed lost a message that a lying disk acknowledged: the model of the disk is too kind")
+		t.Error("no seed lost a message although the disk ignored syncs")
 	}
 }
 
-// A full disk refuses sends with the original's code and the cause, pulls go on, and it heals by itself.
+// A full disk rejects sends with Apache's code and the cause. Pulls continue, and sends resume once
+// there is space.
 func TestFullDiskRefusesAndHeals(t *testing.T) {
 	fsys := faultfs.New()
 	fsys.SetCapacity(64<<20, 0)
 	b := startBroker(t, fsys, "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)
 	c.mustSend(sendHeader("Full", 0, ""), []byte("before"))
-	c.drain("Full", 0, 0, 1) // it is in its queue, which needs space as well
+	c.drain("Full", 0, 0, 1) // wait for dispatch, which also needs space
 	fsys.SetCapacity(64<<20, 63<<20)
 	refused := func() bool {
 		cmd := c.send(sendHeader("Full", 0, ""), make([]byte, 100<<10))

@@ -10,8 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// What brokerStatus, statsAll and code 315 count of messages that take more than one step is what 5.5.0 counted of the same requests:
-// each stored record for the topic that it lies in, sums without system topics.
+// Delayed, transactional and retried messages are counted as in Apache RocketMQ 5.5.0: each record
+// for the topic it is stored in, and the totals without system topics.
 func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", append([]string{"messageDelayLevel=1s 2h"}, quickChecks...)...)
 	c := transactional{dial(t, b.addr, wire.EncodingJSON)}
@@ -57,13 +57,13 @@ func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
 			t.Errorf("%s: %d bytes", topic, size)
 		}
 	}
-	if got := value(stats.TopicPutNums, "RMQ_SYS_TRANS_HALF_TOPIC"); got < 3 { // copies of the open one come with the rounds
+	if got := value(stats.TopicPutNums, "RMQ_SYS_TRANS_HALF_TOPIC"); got < 3 { // check rounds add copies of the open one
 		t.Errorf("halves: %d", got)
 	}
 	if got := value(stats.SendBackNums, "Plain@G"); got != 3 {
 		t.Errorf("sent back: %d, want 3", got)
 	}
-	// Plain, Soon, Done, two retries; the reply topic is one of the system's.
+	// Plain, Soon, Done and two retries. The reply topic is a system topic.
 	if got := b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); got != 6 {
 		t.Errorf("messages of users: %d, want 6", got)
 	}

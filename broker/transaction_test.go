@@ -13,13 +13,13 @@ import (
 	"peregrine/wire"
 )
 
-// quickChecks makes rounds that a test can wait for.
+// quickChecks shortens the check intervals.
 var quickChecks = []string{"transactionTimeOut=300", "transactionCheckInterval=200", "transactionOpBatchInterval=100"}
 
-// transactional is a client that sends half messages and answers checks.
+// transactional is a client that sends half messages and responds to checks.
 type transactional struct{ *testClient }
 
-// begin sends a half message and returns the end that belongs to it.
+// begin sends a half message and returns the header that ends its transaction.
 func (c transactional) begin(topic string, queueID int32, body string, more string) *wire.EndTransactionRequestHeader {
 	c.t.Helper()
 	h := sendHeader(topic, queueID, "UNIQ_KEY\x01KEY"+body+"\x02TRAN_MSG\x01true\x02PGROUP\x01PG\x02"+more)
@@ -50,7 +50,7 @@ func (c transactional) join() {
 	}
 }
 
-// answerChecks answers n checks with what decide says.
+// respondToChecks responds to n checks with the state that decide returns.
 func (c transactional) answerChecks(n int, decide func(body string) int32) {
 	c.t.Helper()
 	for range n {
@@ -69,7 +69,8 @@ func (c transactional) answerChecks(n int, decide func(body string) int32) {
 	}
 }
 
-// A transaction by each of its ways, in both flush modes: the half is invisible and keeps what was sent, the commit shows it.
+// Every outcome of a transaction, in both flush modes. The half message is invisible until the
+// commit, which preserves its content.
 func TestTransactionsEndToEnd(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
@@ -108,18 +109,19 @@ func TestTransactionsEndToEnd(t *testing.T) {
 					t.Errorf("%+v", s)
 				}
 				if cmd := d.call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 8, MsgID: "x"}, nil); cmd.Code != 1 || len(cmd.Remark) == 0 {
-					t.Errorf("an end of nothing: %d %s", cmd.Code, cmd.Remark)
+					t.Errorf("unknown transaction: %d %s", cmd.Code, cmd.Remark)
 				}
 				cmd := d.call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 5, MsgID: "x"}, nil)
 				if cmd.Code != 1 || !strings.Contains(string(cmd.Remark), "commitOrRollback") {
-					t.Errorf("an end that is none: %d %s", cmd.Code, cmd.Remark)
+					t.Errorf("invalid state: %d %s", cmd.Code, cmd.Remark)
 				}
 			})
 		}
 	}
 }
 
-// What the original would lose or store raw is refused; a delayed retry is no half message, there either.
+// Half messages that Apache would lose or store as ordinary ones are rejected. As in Apache, a
+// delayed retry is not a half message.
 func TestHalfMessagesThatAreRefused(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -138,7 +140,7 @@ func TestHalfMessagesThatAreRefused(t *testing.T) {
 	}
 }
 
-// Case D13 without the process: what was acknowledged is checked after a restart, whatever its end was.
+// An acknowledged half message is checked after a restart, clean or not.
 func TestTransactionsSurviveRestarts(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", append([]string{smallFiles}, quickChecks...)...)
@@ -171,8 +173,9 @@ func TestTransactionsSurviveRestarts(t *testing.T) {
 	}
 }
 
-// Cases D09 and D11 with a broker and its clock: within their immunity halves are not checked, then exactly so often, then they lie where an
-// operator finds them with all that is needed; one that is resumed is checked again and can commit.
+// On the real clock: a half message is not checked during its immunity, then checked the configured
+// number of times, then moved to the discard topic with its properties. After a resume it is
+// checked again and can commit.
 func TestHalvesThatAreGivenUpAreFoundAndResumed(t *testing.T) {
 	const halves, checks = 3, 3
 	b := startBroker(t, sysio.OS{}, t.TempDir(), append([]string{smallFiles, "transactionCheckMax=3"}, quickChecks...)...)
@@ -206,7 +209,7 @@ func TestHalvesThatAreGivenUpAreFoundAndResumed(t *testing.T) {
 		}
 	}
 	if n := b.transactions.Stats().Checks; len(gone) != halves || n != halves*checks {
-		t.Fatalf("%d halves are there, %d checks were sent", len(gone), n)
+		t.Fatalf("%d half messages discarded, %d checks sent", len(gone), n)
 	}
 	id := string(message.AppendOffsetMsgID(nil, gone[1].StoreHost, gone[1].PhyOffset))
 	if cmd := d.call(wire.RequestResumeCheckHalfMessage, &wire.ResumeCheckHalfMessageRequestHeader{MsgID: id}, nil); cmd.Code != 0 {

@@ -9,11 +9,11 @@ import (
 	"peregrine/wire"
 )
 
-// wakeRounds is the number of rounds of TestNoWakeUpIsLost in all, over both shapes.
+// wakeRounds is the total number of rounds in the full tier.
 const wakeRounds = 200_000
 
-// Each round sends a message while the pull that waits for it is being parked. A lost wake-up would leave the pull held
-// until its deadline, which is far behind the moment at which this test gives up.
+// Each round races a send against the parking of a pull. After a lost wake-up the pull would stay
+// held beyond the test's timeout.
 func TestNoWakeUpIsLost(t *testing.T) {
 	const queues = 8
 	rounds := wakeRounds / 2 / queues / testutil.Scale(20, 1)

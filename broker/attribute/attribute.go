@@ -1,9 +1,8 @@
-// Package attribute knows the attributes of topics and subscription groups: which keys exist, which values they take,
-// whether they may change later, and how a list of changes is written.
+// Package attribute defines and validates the attributes of topics and subscription groups. In a
+// list of changes, "+key=value" sets an attribute and "-key" removes it; stored keys have no sign.
 //
-// It mirrors AttributeParser, AttributeUtil, TopicAttributes and SubscriptionGroupAttributes of RocketMQ 5.5.0; error texts
-// are the original's, because mqadmin shows them to its user. Stored attributes carry no sign; changes do: `+key=value`
-// sets, `-key` removes. All functions are pure and may be called from any goroutine.
+// It follows AttributeParser, AttributeUtil, TopicAttributes and SubscriptionGroupAttributes of
+// Apache RocketMQ 5.5.0, including the error texts, which mqadmin prints. All functions are pure.
 package attribute
 
 import (
@@ -20,7 +19,7 @@ const ListBytesMax = 64 << 10
 
 // Definition is one attribute.
 type Definition struct {
-	Changeable bool // may be changed after the topic or group was made
+	Changeable bool // may be changed after the topic or group was created
 	verify     func(value string) error
 }
 
@@ -84,7 +83,7 @@ func ParseList(text string) (map[string]string, error) {
 		return nil, fmt.Errorf("attributes text has %d bytes, at most %d", len(text), ListBytesMax)
 	}
 	changes := make(map[string]string)
-	// Java's split drops empty texts at the end, and only there.
+	// Java's split drops only trailing empty strings.
 	items := strings.Split(text, ",")
 	for len(items) > 0 && items[len(items)-1] == "" {
 		items = items[:len(items)-1]
@@ -111,15 +110,15 @@ func ParseList(text string) (map[string]string, error) {
 	return changes, nil
 }
 
-// remark is an error whose text goes to the client as it is, capitals and full stops of the original included.
+// remark is an error that keeps Apache's capitalization and punctuation.
 type remark string
 
 func (r remark) Error() string { return string(r) }
 
 const errKey = remark("kv string format wrong.")
 
-// Alter applies changes (keys with signs) to current and returns the new attributes, never nil; neither argument is
-// changed. create says that the object is being made, when only additions are legal.
+// Alter returns a new, non-nil map with changes (signed keys) applied to current. If create is set,
+// only additions are allowed.
 func (s Set) Alter(create bool, current, changes map[string]string) (map[string]string, error) {
 	result := make(map[string]string, len(current)+len(changes))
 	maps.Copy(result, current)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Every text was asked of a running 5.5.0 broker.
+// The expected texts were captured from Apache RocketMQ 5.5.0.
 func TestListsAreReadAsTheOriginalReadsThem(t *testing.T) {
 	cases := []struct {
 		create  bool

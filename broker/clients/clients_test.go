@@ -16,7 +16,7 @@ import (
 	"peregrine/wire"
 )
 
-// fakePeers records what reaches which connection.
+// fakePeers records the events sent to each connection.
 type fakePeers struct {
 	mu     sync.Mutex
 	told   map[ConnID][]string // groups of NOTIFY_CONSUMER_IDS_CHANGED
@@ -48,7 +48,7 @@ func (p fakePeer) Close(string) {
 	p.closed = append(p.closed, p.conn)
 }
 
-// take returns who was told of a group since the last call, sorted by slot.
+// take returns the sorted connections notified about a group since the last call.
 func (p *fakePeers) take(t *testing.T, group string) []uint32 {
 	t.Helper()
 	p.mu.Lock()
@@ -92,14 +92,14 @@ func beat(c Client, consumers ...wire.ConsumerData) *Beat {
 	return &Beat{Client: c, Consumers: consumers}
 }
 
-// When 5.5.0 sends NOTIFY_CONSUMER_IDS_CHANGED, observed on a running one.
+// The cases in which Apache RocketMQ 5.5.0 was observed to send NOTIFY_CONSUMER_IDS_CHANGED.
 func TestMembersAreToldOfChanges(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	check := func(what string, want ...uint32) {
 		t.Helper()
 		if got := p.take(t, "g"); !slices.Equal(got, want) {
-			t.Errorf("%s: %v were told, want %v", what, got, want)
+			t.Errorf("%s: notified %v, want %v", what, got, want)
 		}
 	}
 	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
@@ -109,11 +109,11 @@ func TestMembersAreToldOfChanges(t *testing.T) {
 	r.Heartbeat(beat(p.client(1, "a", 3), consumer("g", subscription("T", "A", 2))))
 	check("a newer expression")
 	if s := r.LookupGroup([]byte("g")).Subscription([]byte("T")); s.SubString != "A" || s.Match(66) || !s.Match(65) {
-		t.Errorf("the newer expression does not count: %+v", s)
+		t.Errorf("the newer expression was ignored: %+v", s)
 	}
 	r.Heartbeat(beat(p.client(1, "a", 4), consumer("g", subscription("T", "B", 1))))
 	if s := r.LookupGroup([]byte("g")).Subscription([]byte("T")); s.SubString != "A" {
-		t.Errorf("an older expression counts: %+v", s)
+		t.Errorf("an older expression was applied: %+v", s)
 	}
 	check("an older expression")
 	r.Heartbeat(beat(p.client(2, "a", 5), consumer("g", subscription("T", "A", 2))))
@@ -142,10 +142,10 @@ func TestSomeGroupsAreNotTold(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	broadcast := consumer("g", subscription("T", "*", 1))
-	broadcast.MessageModel = "BroadCasting" // the Go client's own name for it
+	broadcast.MessageModel = "BroadCasting" // the Go client's spelling
 	r.Heartbeat(beat(p.client(1, "a", 1), broadcast, consumer("quiet", subscription("T", "*", 1))))
 	if len(p.take(t, "g"))+len(p.take(t, "quiet")) != 0 {
-		t.Error("they were told")
+		t.Error("the members were notified")
 	}
 	if !r.LookupGroup([]byte("g")).Broadcasting() || r.LookupGroup([]byte("quiet")).Broadcasting() {
 		t.Error("the model is not understood")
@@ -158,16 +158,16 @@ func TestWithoutRealTimeTheScanTells(t *testing.T) {
 	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
 	r.Heartbeat(beat(p.client(2, "b", 1), consumer("g", subscription("T", "*", 1))))
 	if got := p.take(t, "g"); len(got) != 0 {
-		t.Errorf("%v were told at once", got)
+		t.Errorf("%v were notified at once", got)
 	}
 	r.Scan(2)
 	if got := p.take(t, "g"); !slices.Equal(got, []uint32{1, 2}) {
-		t.Errorf("%v were told by the scan", got)
+		t.Errorf("%v were notified by the scan", got)
 	}
 }
 
-// The answers of 5.5.0 to the same heartbeats, but for the last two: the original says false there and the group would have
-// no subscription.
+// The results match Apache RocketMQ 5.5.0 except for the last two, where it returns false and
+// leaves the group without a subscription.
 func TestSecondKindOfHeartbeats(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
@@ -178,8 +178,8 @@ func TestSecondKindOfHeartbeats(t *testing.T) {
 		beat Beat
 		want bool
 	}{
-		{"first kind", Beat{Consumers: []wire.ConsumerData{consumer("G1")}}, true},
-		{"first kind ignores withoutSub", Beat{Consumers: []wire.ConsumerData{consumer("G1")}, WithoutSub: true}, true},
+		{"V1", Beat{Consumers: []wire.ConsumerData{consumer("G1")}}, true},
+		{"V1 ignores withoutSub", Beat{Consumers: []wire.ConsumerData{consumer("G1")}, WithoutSub: true}, true},
 		{"unknown group", Beat{Consumers: []wire.ConsumerData{one}, Fingerprint: 77}, false},
 		{"same fingerprint", Beat{Consumers: []wire.ConsumerData{short}, Fingerprint: 77, WithoutSub: true}, false},
 		{"other fingerprint", Beat{Consumers: []wire.ConsumerData{short}, Fingerprint: 78, WithoutSub: true}, true},
@@ -219,9 +219,9 @@ func TestSilentClientsGoWithoutWord(t *testing.T) {
 	if len(p.closed) != 1 || p.closed[0] != 1 || len(p.take(t, "g")) != 0 {
 		t.Errorf("closed %v", p.closed)
 	}
-	r.ConnClosed(p.client(1, "a", 0).Conn) // what the close brings
+	r.ConnClosed(p.client(1, "a", 0).Conn) // follows from Peer.Close
 	if len(p.take(t, "g")) != 0 {
-		t.Error("the end of an expired connection was told")
+		t.Error("closing an expired connection caused a notification")
 	}
 }
 
@@ -309,7 +309,7 @@ func TestLookupsAllocateNothing(t *testing.T) {
 	}
 }
 
-// Heartbeats, ends of connections, scans and lookups from many goroutines; nothing is left at the end.
+// After concurrent heartbeats, disconnects, scans and lookups, the registry is empty.
 func TestConcurrentLife(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
@@ -345,13 +345,14 @@ func TestConcurrentLife(t *testing.T) {
 	}
 }
 
-// modelGroup is what a group is, written the simplest way.
+// modelGroup is the reference model of a group.
 type modelGroup struct {
 	members map[uint32]message.Millis // slot → last seen
 	topics  map[string]int64          // topic → version
 }
 
-// Random heartbeats, ends and scans against the simplest model: who is in which list, what is subscribed, who is told.
+// Random heartbeats, disconnects and scans yield the model's members, subscriptions and
+// notifications.
 func TestModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		p := &fakePeers{}
@@ -454,7 +455,7 @@ func TestModel(t *testing.T) {
 				for _, name := range []string{"g", "h"} {
 					slices.Sort(told[name])
 					if got := p.take(t, name); !slices.Equal(got, told[name]) {
-						rt.Fatalf("%s: %v were told, want %v", name, got, told[name])
+						rt.Fatalf("%s: notified %v, want %v", name, got, told[name])
 					}
 					told[name] = nil
 					var ids []string

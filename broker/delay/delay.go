@@ -1,27 +1,26 @@
-// Package delay delivers messages with a delay level: they wait in the queues of SCHEDULE_TOPIC_XXXX, level n in queue n-1,
-// and are stored once more under their own topic when they are due. It mirrors ScheduleMessageService of RocketMQ 5.5.0 in
-// what a client and a directory see, not in how: nothing is polled.
+// Package delay delivers messages that have a delay level. A message of level n waits in queue n-1
+// of SCHEDULE_TOPIC_XXXX and is copied to its real topic when it is due. Behaviour and files match
+// ScheduleMessageService of Apache RocketMQ 5.5.0, but nothing is polled.
 //
-// # How a level works
+// # Delivery
 //
-// Each level has one goroutine. A level's queue is in the order of its due times (up to changes of the table and of the
-// clock), so the goroutine looks at the next unit only: it sleeps until that is due, or, at the end of the queue, until
-// dispatch announces a unit. Due messages are delivered one by one, in order; what cannot be delivered now is tried again
-// after a pause, what can never be delivered is dropped with a line in the log. A level that waits does not hold up others.
+// Each level has its own goroutine. Its queue is ordered by delivery time, apart from changes of
+// the level table or the clock, so it sleeps until the next unit is due or dispatch announces a new
+// one. Messages are delivered in order. A temporary failure is retried with backoff; a message that
+// can never be delivered is logged and skipped.
 //
-// # What survives
+// # Durability
 //
-// delayOffset.json holds the next offset of each level. It is written every flushDelayOffsetInterval and at the stop, and
-// only after everything is durable that the offsets call delivered: no message is lost to a power cut. Beside the offsets
-// it says from which position of the log on copies may lie that the offsets do not count (peregrineLogPosition, a member that
-// the original ignores and drops). A start reads the log from there and counts them, so that a crash delivers nothing twice;
-// in a directory that the original left behind a crash, the search begins at the oldest message that was due. So it is when the file,
-// or its newest version, is lost.
+// delayOffset.json holds the next offset of each level. It is saved every flushDelayOffsetInterval
+// and at shutdown, and only once the delivered copies are durable, so a power cut loses no message.
+// It also records the log offset from which copies are not yet counted (peregrineLogPosition, which
+// Apache ignores). After a crash the log is scanned from there, so nothing is delivered twice. If
+// that field or the file is missing, the scan starts at the oldest due message.
 //
-// # Goroutines and locks
+// # Concurrency
 //
-// One goroutine a level, one that persists. Any goroutine may call Arrived, Stats, Body and Persist. Lock order: persistMu →
-// the levels' mu, in order → the locks of the store. A level's mu is held while one record is appended.
+// Arrived, Stats, Body and Persist are safe for concurrent use. Lock order: persistMu, the levels'
+// mu in ascending order, the store's locks. A level's mu is held while it appends a record.
 package delay
 
 import (
@@ -39,28 +38,29 @@ import (
 	"peregrine/wire"
 )
 
-// Appender takes records into the log.
+// Appender is the part of produce.Service that delivery needs.
 type Appender interface {
-	// Append appends records; each one's Err says whether it is stored. An error means that nothing was tried: later.
+	// Append sets Err in each record that is not stored. After an error, nothing was stored; retry
+	// later.
 	Append(batch []store.Message) (end message.PhyOffset, err error)
-	// Durable returns when everything below end is durable, or with the reason why it is not known to be.
+	// Durable blocks until the log is synced up to end.
 	Durable(end message.PhyOffset) error
 }
 
-// Options are what a Service is made of.
+// Options are the dependencies and settings of a Service.
 type Options struct {
 	FS       sysio.FS
 	Path     string // of delayOffset.json; its directory exists
 	Store    *store.Store
 	Appender Appender
 	Levels   dispatch.DelayLevels
-	// PersistInterval is flushDelayOffsetInterval; VersionStep (delayOffsetUpdateVersionStep) is after how many deliveries
-	// the data version grows.
+	// PersistInterval is flushDelayOffsetInterval. VersionStep (delayOffsetUpdateVersionStep) is
+	// the number of deliveries per data version.
 	PersistInterval time.Duration
 	VersionStep     int64
 	Logger          *slog.Logger
 	Now             func() message.Millis
-	// Crashed says that the last run of the broker did not end cleanly.
+	// Crashed is set if the previous run did not shut down cleanly.
 	Crashed bool
 }
 
@@ -74,20 +74,21 @@ type Service struct {
 	source    sysio.Source  // which copy of it was read; immutable after Open
 	persistMu sync.Mutex    // one write at a time; guards saved
 	saved     uint64        // generation that is on disk
-	changes   atomic.Uint64 // generation: +1 with each change of an offset
-	counted   atomic.Bool   // all deliveries in the log are in the offsets: before that, no file may say that the rest lies behind its end
-	updates   atomic.Int64  // advances of offsets since the start
-	corrected atomic.Uint64 // stored offsets that lay outside of their queue
-	found     atomic.Uint64 // deliveries of before a crash that the offsets did not count
-	position  atomic.Int64  // peregrineLogPosition as read or written last, -1 if the file has none
+	changes   atomic.Uint64 // generation, incremented by each offset change
+	counted   atomic.Bool   // the crash scan has finished; the file must not be saved before
+	updates   atomic.Int64  // offset increments since the start
+	corrected atomic.Uint64 // stored offsets that were outside their queue
+	found     atomic.Uint64 // deliveries found by the crash scan
+	position  atomic.Int64  // peregrineLogPosition in the file, or -1
 
-	// outside says that there are messages of levels that the table does not have. What a level delivered before a crash and no
-	// offset counts is found behind position once the table has the level again: it stays where it is. Set by Start.
+	// hasUnknownLevels is set by Start if messages wait at levels beyond the table. position is
+	// then frozen, so that their uncounted copies can still be found once the levels are configured
+	// again.
 	outside bool
 
 	mu      sync.Mutex // guards the rest; leaf
 	version wire.DataVersion
-	unknown map[int]message.QueueOffset // levels in the file that the table does not have
+	unknown map[int]message.QueueOffset // offsets in the file for levels beyond the table
 	extra   statefile.Extra
 
 	quit     chan struct{}
@@ -110,22 +111,22 @@ func Open(o Options) (*Service, error) {
 // Levels returns the table of delay levels.
 func (s *Service) Levels() dispatch.DelayLevels { return s.opts.Levels }
 
-// Found says which copy of delayOffset.json was read.
+// Found reports which copy of delayOffset.json was read.
 func (s *Service) Found() sysio.Source { return s.source }
 
-// Start begins to deliver. The queues of the store are complete: dispatch has caught up.
+// Start starts delivery. Dispatch must have caught up with the log.
 func (s *Service) Start() {
 	for _, l := range s.levels {
 		l.correct()
 	}
 	s.outside = s.warnUnknown()
-	// A clean end leaves a position in front of the log's end when there were messages outside of the table.
+	// Even a clean shutdown leaves position before the end of the log if hasUnknownLevels was set.
 	uncounted := s.position.Load() >= 0 && message.PhyOffset(s.position.Load()) < s.opts.Store.Wrote()
 	s.done.Go(func() {
 		if s.opts.Crashed || s.source != sysio.SourceMain || uncounted {
 			s.countDelivered()
 			if s.stopping() {
-				return // perhaps in the middle of it
+				return // the scan may be incomplete
 			}
 		}
 		s.counted.Store(true)
@@ -136,13 +137,13 @@ func (s *Service) Start() {
 	})
 }
 
-// Stop ends all goroutines. The offsets are written by Persist, when everything delivered is durable.
+// Stop stops delivery. Call Persist afterwards to save the offsets.
 func (s *Service) Stop() {
 	s.quitOnce.Do(func() { close(s.quit) })
 	s.done.Wait()
 }
 
-// Arrived says that a queue of the schedule topic has new units. It does not block.
+// Arrived signals that a schedule queue has new units. It does not block.
 //
 // hot: one atomic load.
 func (s *Service) Arrived(id message.QueueID) {
@@ -151,20 +152,21 @@ func (s *Service) Arrived(id message.QueueID) {
 	}
 }
 
-// warnUnknown names messages that no level delivers, and tells whether there are any: the original leaves them where they are, too.
+// warnUnknown logs messages at levels beyond the table and reports whether there are any. Apache
+// RocketMQ does not deliver them either.
 func (s *Service) warnUnknown() (any bool) {
 	s.opts.Store.Queues(func(q *store.Queue) bool {
 		if q.Topic() == message.ScheduleTopic && int(q.ID()) >= len(s.levels) && s.unknown[int(q.ID())+1] < q.Max() {
 			any = true
-			s.logger.Warn("messages wait for a delay level that messageDelayLevel does not have; they stay until it does", "level", q.ID()+1,
-				"messages at most", q.Max()-max(s.unknown[int(q.ID())+1], q.Min()))
+			s.logger.Warn("delayed messages wait at a level that is not in messageDelayLevel", "level", q.ID()+1,
+				"maxMessages", q.Max()-max(s.unknown[int(q.ID())+1], q.Min()))
 		}
 		return true
 	})
 	return any
 }
 
-// stopping tells whether Stop was called.
+// stopping reports whether Stop was called.
 func (s *Service) stopping() bool {
 	select {
 	case <-s.quit:
@@ -174,7 +176,7 @@ func (s *Service) stopping() bool {
 	}
 }
 
-// advanced counts n offsets that moved on.
+// advanced records that an offset has advanced by n.
 func (s *Service) advanced(n int64) {
 	s.changes.Add(1)
 	step := max(s.opts.VersionStep, 1)
@@ -186,7 +188,7 @@ func (s *Service) advanced(n int64) {
 	}
 }
 
-// persistAgain is the goroutine that writes the offsets.
+// persistLoop saves the offsets periodically until Stop.
 func (s *Service) persistAgain() {
 	persist := time.NewTicker(s.opts.PersistInterval)
 	defer persist.Stop()
@@ -194,7 +196,7 @@ func (s *Service) persistAgain() {
 	defer look.Stop()
 	for {
 		if err := s.Persist(); err != nil {
-			s.logger.Error("delayOffset.json could not be written", "err", err)
+			s.logger.Error("saving delayOffset.json failed", "err", err)
 		}
 		for due := false; !due; {
 			select {
@@ -209,9 +211,9 @@ func (s *Service) persistAgain() {
 	}
 }
 
-// Persist writes delayOffset.json if an offset changed since the last write, as soon as all that it calls delivered is
-// durable. It waits for the disk. While a start still counts what was delivered before a crash it writes nothing: the file that is
-// there tells the next start where to begin with that.
+// Persist saves delayOffset.json if an offset has changed, after waiting for the delivered copies
+// to become durable. It does nothing until the crash scan has finished, because the next start
+// would need the old file to repeat the scan.
 func (s *Service) Persist() error {
 	if !s.counted.Load() {
 		return nil

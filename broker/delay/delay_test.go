@@ -17,7 +17,7 @@ import (
 	"peregrine/store"
 )
 
-// On a virtual clock, where nothing but waiting takes time, every message is stored at the millisecond when it is due.
+// On a virtual clock, every message is delivered at exactly its due time.
 func TestMessagesComeWhenTheyAreDue(t *testing.T) {
 	for _, syncFlush := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -47,7 +47,8 @@ func TestMessagesComeWhenTheyAreDue(t *testing.T) {
 	}
 }
 
-// A broker without delayed messages does nothing for them; with one that waits it looks at the clock now and then.
+// An idle service never reads the clock. With a pending message it does so once per
+// clockCheckInterval.
 func TestNothingIsPolled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
@@ -57,17 +58,17 @@ func TestNothingIsPolled(t *testing.T) {
 		b.service.opts.Now = func() message.Millis { looks.Add(1); return b.now() }
 		time.Sleep(time.Hour)
 		if n := looks.Load(); n != 0 {
-			t.Errorf("%d looks at the clock in an idle hour", n)
+			t.Errorf("%d clock reads in an idle hour", n)
 		}
 		b.send(4, "in two hours")
 		time.Sleep(time.Hour)
 		if n := looks.Load(); n > int64(time.Hour/clockLookInterval)+2 {
-			t.Errorf("%d looks at the clock while one message waits", n)
+			t.Errorf("%d clock reads while one message is pending", n)
 		}
 	})
 }
 
-// What cannot be stored now is tried again, in order, and holds up no other level.
+// A rejected delivery is retried in order and does not block other levels.
 func TestARefusedMessageWaitsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
@@ -101,7 +102,7 @@ func TestARefusedMessageWaitsAlone(t *testing.T) {
 	})
 }
 
-// A record that can never be delivered does not stop those behind it.
+// An undeliverable record does not block later ones.
 func TestAPoisonedRecordIsPassedOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
@@ -116,13 +117,14 @@ func TestAPoisonedRecordIsPassedOver(t *testing.T) {
 		if got, _ := b.arrived(1); fmt.Sprint(got) != "[before behind]" {
 			t.Errorf("got %v", got)
 		}
-		if n := b.service.Stats().Levels[0].Undeliverable; n != 3 || !b.log.has("cannot be delivered") {
+		if n := b.service.Stats().Levels[0].Undeliverable; n != 3 || !b.log.has("skipping undeliverable") {
 			t.Errorf("%d undeliverable", n)
 		}
 	})
 }
 
-// Case D01: offsets outside of the queue are corrected, logged and written back within one interval; what is sent then comes.
+// Offsets outside the queue are corrected, logged and saved within one interval, and new messages
+// are delivered.
 func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
@@ -142,13 +144,13 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 		text, err := sysio.ReadFile(disk, stateFile)
 		must(t, err)
 		if l, _, err := parse(text); err != nil || l.OffsetTable[2] != 4 || l.OffsetTable[3] < 3 || l.OffsetTable[3] > 4 {
-			t.Errorf("after one interval the file says %s", text)
+			t.Errorf("after one interval the file contains %s", text)
 		}
 		if b.service.Stats().Corrected != 2 || !b.log.has("stored=-5 corrected=0") || !b.log.has("stored=1000000000 corrected=3") {
 			t.Errorf("%d corrected; %s", b.service.Stats().Corrected, b.log.text.String())
 		}
 		time.Sleep(time.Second)
-		// Level 2 began again at 0, as in the original.
+		// Level 2 restarted at 0, as in Apache RocketMQ.
 		if got, _ := b.arrived(2); fmt.Sprint(got) != "[old old old old old old new]" {
 			t.Errorf("level 2: %v", got)
 		}
@@ -158,7 +160,7 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 	})
 }
 
-// A shorter delay in the table counts at once for messages that were stored with the longer one, and levels that are gone stay.
+// Shortening a level applies to pending messages at once. Messages at a removed level are kept.
 func TestAnotherTableOfLevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
@@ -171,20 +173,21 @@ func TestAnotherTableOfLevels(t *testing.T) {
 		if got, _ := b.arrived(1); fmt.Sprint(got) != "[long]" {
 			t.Errorf("the shorter level has %v", got)
 		}
-		if !b.log.has("messageDelayLevel does not have") {
-			t.Error("nobody says that a message has no level")
+		if !b.log.has("not in messageDelayLevel") {
+			t.Error("the removed level was not logged")
 		}
 		b.stop()
 		b = start(t, disk, options{levels: "5s 10s 1h"})
 		defer b.stop()
 		time.Sleep(time.Hour)
 		if got, _ := b.arrived(3); fmt.Sprint(got) != "[gone]" {
-			t.Errorf("the level that is back has %v", got)
+			t.Errorf("the restored level delivered %v", got)
 		}
 	})
 }
 
-// What a level delivered before a kill is found in the log also when the starts in between had no such level.
+// The crash scan finds a level's deliveries even if that level was not configured for some starts
+// in between.
 func TestDeliveredBeforeTheLevelWasGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
@@ -209,10 +212,10 @@ func TestDeliveredBeforeTheLevelWasGone(t *testing.T) {
 		b.send(3, "3")
 		time.Sleep(2 * time.Hour)
 		if got, _ := b.arrived(3); fmt.Sprint(got) != "[0 1 2 3]" {
-			t.Errorf("the level that is back has %v", got)
+			t.Errorf("the restored level delivered %v", got)
 		}
 		if got, _ := b.arrived(1); fmt.Sprint(got) != "[short short]" {
-			t.Errorf("the level that was there has %v", got)
+			t.Errorf("the unchanged level delivered %v", got)
 		}
 		if got, _ := b.arrived(4); fmt.Sprint(got) != "[late]" {
 			t.Errorf("the late one: %v", got)
@@ -220,7 +223,7 @@ func TestDeliveredBeforeTheLevelWasGone(t *testing.T) {
 	})
 }
 
-// A clock that is set back makes nothing early. What waits then waits for its whole delay again at most.
+// Setting the clock back delivers nothing early, and adds at most one full delay.
 func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
@@ -237,7 +240,7 @@ func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 		if got, _ := b.arrived(3); fmt.Sprint(got) != "[before after]" {
 			t.Errorf("after 20 s: %v", got)
 		}
-		// Set forward again: seen within clockLookInterval.
+		// A jump forward is noticed within clockCheckInterval.
 		b.send(4, "in two hours")
 		synctest.Wait()
 		b.skew.Store(4 * 3_600_000)
@@ -248,7 +251,7 @@ func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 	})
 }
 
-// Retention that overtakes a level is counted and named; the level goes on behind it.
+// Messages that retention deletes are counted and logged, and the level continues after them.
 func TestRetentionOvertakesALevel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
@@ -277,8 +280,9 @@ func TestRetentionOvertakesALevel(t *testing.T) {
 	})
 }
 
-// Killed or cut off from power at any moment: every message that the log has is delivered, and exactly once unless the power
-// cut damaged the copy of one that was delivered before: then it is delivered again, and so are those behind it.
+// After a kill or power cut at any point, every message in the log is delivered exactly once. The
+// exception is a copy corrupted by the power cut: that message and the later ones are delivered
+// again.
 func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 	seeds := testutil.Scale(12, uint64(60))
 	for seed := range seeds {
@@ -318,7 +322,7 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 					_, err := q.ReadUnits(unit[:], offset)
 					must(t, err)
 					if unit[0].IsPreBlank() {
-						continue // its record was damaged by the cut
+						continue // the power cut corrupted its record
 					}
 					var v message.View
 					_, err = b.store.ReadRecord(nil, unit[0].Phy, &v)
@@ -342,8 +346,7 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 	}
 }
 
-// The offsets are never ahead of what is durable, so a power cut right behind a write loses nothing (above); and a disk that
-// fails keeps them from being written at all.
+// Saved offsets never count a copy that is not durable, so a failed sync prevents the save.
 func TestOffsetsAreNotWrittenBeforeTheirMessagesAreDurable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
@@ -359,7 +362,7 @@ func TestOffsetsAreNotWrittenBeforeTheirMessagesAreDurable(t *testing.T) {
 		remove()
 		b.kill(disk.Kill)
 		if text, err := sysio.ReadFile(disk, stateFile); err == nil && strings.Contains(string(text), `"1":2`) {
-			t.Errorf("the file says %s", text)
+			t.Errorf("the file contains %s", text)
 		}
 	})
 }
@@ -403,7 +406,7 @@ func TestTheDataVersionGrowsWithDeliveries(t *testing.T) {
 	})
 }
 
-// Arrivals race with a level that falls asleep: no wake-up is lost.
+// No wake-up is lost when arrivals race with a level that is parking.
 func TestNoArrivalIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
@@ -414,7 +417,7 @@ func TestNoArrivalIsLost(t *testing.T) {
 		}
 		time.Sleep(2 * time.Second)
 		if got, _ := b.arrived(1); len(got) != 300 {
-			t.Errorf("%d of 300 came", len(got))
+			t.Errorf("%d of 300 delivered", len(got))
 		}
 	})
 }
@@ -438,7 +441,7 @@ func FuzzDelayOffsetFile(f *testing.F) {
 	})
 }
 
-// Times of delivery lie in ext files where they are written. Without such a file the time is reckoned from the record: not at once.
+// If the ext file that holds a delivery time is lost, the time is recomputed from the record.
 func TestLostExtFilesMakeNothingEarly(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		t.Run(fmt.Sprint("lost=", lost), func(t *testing.T) {

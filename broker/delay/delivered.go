@@ -9,10 +9,10 @@ import (
 	"peregrine/store"
 )
 
-// countDelivered moves the offsets over what was delivered before a crash and is not counted in delayOffset.json: the copies
-// are in the log, behind the position that the file names. A copy is known by its properties, which are those of the record
-// that it was made from; the record that it is compared with is always the next of its level, so that a message is
-// passed over only when its own copy was found.
+// countDelivered is the crash scan. It advances the offsets past messages whose copies are in the
+// log but are not counted in delayOffset.json. A copy has the same properties as its source. It is
+// compared only with the next message of its level, so a message is skipped only if its own copy
+// exists.
 func (s *Service) countDelivered() {
 	end := s.opts.Store.Confirmed()
 	from := s.searchFrom(end)
@@ -21,15 +21,15 @@ func (s *Service) countDelivered() {
 	}
 	search := &copySearch{s: s}
 	if err := search.run(from, end); err != nil && !s.stopping() {
-		s.logger.Warn("the log could not be searched for delayed messages that were delivered before the crash; some may be delivered twice", "from", from, "end", end, "cause", err)
+		s.logger.Warn("scan for delivered delayed messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
 	if n := s.found.Load(); n > 0 {
-		s.logger.Info("delayed messages that were delivered before the crash are in the log and are not delivered again", "messages", n, "from", from, "end", end)
+		s.logger.Info("skipping delayed messages that were delivered before the crash", "messages", n, "from", from, "end", end)
 	}
 }
 
-// searchFrom returns from where on uncounted copies can lie: behind the position in the file, and behind the record of the
-// oldest message that is due. Without such a message it is end.
+// searchFrom returns the first offset at which an uncounted copy can be: after both the saved
+// position and the oldest due message. If no message is due, it returns end.
 func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
 	from := end
 	for _, l := range s.levels {
@@ -40,7 +40,7 @@ func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
 	return max(from, message.PhyOffset(s.position.Load()), s.opts.Store.MinPhy())
 }
 
-// copySearch reads a part of the log.
+// copySearch holds the buffers of the crash scan.
 type copySearch struct {
 	s        *Service
 	block    []byte
@@ -55,7 +55,8 @@ func (c *copySearch) run(at, end message.PhyOffset) error {
 		n := int(min(scanBlockBytes, end-at, fileEnd-at))
 		used, err := c.readBlock(at, n)
 		if used == 0 && errors.Is(err, message.ErrTornTail) && n == scanBlockBytes {
-			// A record that is longer than a block, or damage: the rest of its file shows which.
+			// The record is either longer than a block or corrupt. Read the rest of the segment to
+			// find out.
 			used, err = c.readBlock(at, int(min(end, fileEnd)-at))
 		}
 		switch {
@@ -72,7 +73,7 @@ func (c *copySearch) run(at, end message.PhyOffset) error {
 	return nil
 }
 
-// behindDamage returns where the log goes on behind bytes at at that are no record.
+// skipCorrupt returns the offset at which records resume after invalid bytes.
 func (c *copySearch) behindDamage(at, fileEnd message.PhyOffset) message.PhyOffset {
 	for _, d := range c.s.opts.Store.Recovery().Damaged {
 		if d.Phy == at && d.Bytes > 0 {
@@ -82,8 +83,8 @@ func (c *copySearch) behindDamage(at, fileEnd message.PhyOffset) message.PhyOffs
 	return fileEnd
 }
 
-// readBlock looks at the whole records among n bytes at at and returns how many bytes they have; what stopped it is in err
-// when there were none.
+// readBlock visits the complete records in the n bytes starting at at, and returns their total
+// size. err is the reason it stopped early.
 func (c *copySearch) readBlock(at message.PhyOffset, n int) (used int, err error) {
 	if cap(c.block) < n {
 		c.block = make([]byte, n)
@@ -105,7 +106,7 @@ func (c *copySearch) readBlock(at message.PhyOffset, n int) (used int, err error
 	return used, nil
 }
 
-// look counts the record in c.copied if it is the copy of the next message of a level.
+// visit counts c.copied if it is the copy of a level's next message.
 func (c *copySearch) look() {
 	text := c.copied.Properties
 	if !bytes.Contains(text, nameRealTopic) || string(c.copied.Topic) == message.ScheduleTopic {

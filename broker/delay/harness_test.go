@@ -20,11 +20,10 @@ import (
 const (
 	root      = "/data"
 	stateFile = root + "/config/delayOffset.json"
-	patience  = time.Hour // virtual: nothing that goes well takes as long
+	patience  = time.Hour // virtual time; only a failure reaches it
 )
 
-// bench is a store with flush, dispatch and the service, put together as package broker does it, on a simulated disk. Tests
-// run it on the clock of synctest.
+// fixture is a store, its engine and the service on a simulated disk. It runs under synctest.
 type bench struct {
 	t       *testing.T
 	disk    *faultfs.FS
@@ -32,7 +31,7 @@ type bench struct {
 	engine  *engine.Engine
 	service *Service
 	log     lines
-	skew    atomic.Int64 // ms that the wall clock is off
+	skew    atomic.Int64 // wall clock offset in ms
 	refuse  atomic.Pointer[func(m *store.Message) error]
 	ended   bool
 }
@@ -64,7 +63,6 @@ type options struct {
 
 func (b *bench) now() message.Millis { return message.Millis(time.Now().UnixMilli() + b.skew.Load()) }
 
-// start starts everything on disk.
 func start(t *testing.T, disk *faultfs.FS, o options) *bench {
 	t.Helper()
 	b := &bench{t: t, disk: disk}
@@ -135,7 +133,7 @@ func (b *bench) Durable(end message.PhyOffset) error {
 	return b.engine.WaitDurable(end, time.Now().Add(5*time.Second))
 }
 
-// send stores a message of a level for a queue of topic T.
+// send stores a delayed message for topic T, with the level as its queue id.
 func (b *bench) send(level int32, body string) store.Message {
 	b.t.Helper()
 	m := store.Message{Record: message.Record{Topic: []byte("T"), QueueID: message.QueueID(level), Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)),
@@ -169,7 +167,7 @@ func (b *bench) arrived(queue message.QueueID) (bodies []string, stored []messag
 	return bodies, stored
 }
 
-// stop ends everything as the broker does.
+// stop shuts down in the broker's order.
 func (b *bench) stop() {
 	b.t.Helper()
 	if b.ended {
@@ -182,7 +180,7 @@ func (b *bench) stop() {
 	must(b.t, b.store.Close(true))
 }
 
-// kill ends everything without a trace; what is written from here on goes to a disk that nobody looks at again.
+// kill returns a crash image of the disk and then stops the goroutines.
 func (b *bench) kill(picture func() *faultfs.FS) *faultfs.FS {
 	b.t.Helper()
 	disk := picture()

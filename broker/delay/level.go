@@ -18,21 +18,21 @@ type level struct {
 	wait message.Millis  // the delay
 
 	wake chan struct{} // capacity 1
-	// asleep says that run waits for a unit, or is about to look at the queue a last time. Read by Arrived.
+	// asleep is set before run checks the queue for the last time and parks.
 	asleep atomic.Bool
 
 	mu    sync.Mutex          // guards next and known; held while a record is appended
 	next  message.QueueOffset // written by run only, after Start
-	known bool                // the file has, or gets, an entry
+	known bool                // the level has an entry in the file, or will get one
 	shown atomic.Int64        // next, for Stats
 
-	// Of run's goroutine.
+	// Owned by run.
 	queue  *store.Queue
 	units  [unitsPerLook]store.Unit
 	record []byte
 	batch  [1]store.Message
-	pause  time.Duration // after the last failure, 0 after a success
-	// clockBehind is about a clock that was set back: the units below heldBelow are delivered at heldUntil at the latest.
+	pause  time.Duration // current backoff; 0 after a success
+	// After the clock was set back, the units before heldBelow are delivered by heldUntil.
 	heldBelow message.QueueOffset
 	heldUntil time.Time
 
@@ -43,7 +43,7 @@ func newLevel(s *Service, id message.QueueID, wait message.Millis) *level {
 	return &level{s: s, id: id, wait: wait, wake: make(chan struct{}, 1)}
 }
 
-// rouse wakes run if it waits for a unit.
+// notify wakes run if it is parked.
 func (l *level) rouse() {
 	if l.asleep.Load() && l.asleep.CompareAndSwap(true, false) {
 		select {
@@ -53,7 +53,7 @@ func (l *level) rouse() {
 	}
 }
 
-// open returns the level's queue, another one if it was deleted meanwhile.
+// open returns the level's queue, reopening it if it was deleted.
 func (l *level) open() *store.Queue {
 	if l.queue == nil || l.queue.Gone() {
 		l.queue = l.s.opts.Store.Queue(message.ScheduleTopic, l.id)
@@ -61,7 +61,7 @@ func (l *level) open() *store.Queue {
 	return l.queue
 }
 
-// correct moves an offset that lies outside of the queue to its bound (case D01; ScheduleMessageService.correctDelayOffset).
+// correct clamps the offset to the bounds of the queue (ScheduleMessageService.correctDelayOffset).
 func (l *level) correct() {
 	q := l.open()
 	l.mu.Lock()
@@ -74,11 +74,11 @@ func (l *level) correct() {
 	l.shown.Store(int64(to))
 	l.s.changes.Add(1)
 	if !l.known {
-		l.known = true // there was no offset: nothing is corrected, the queue just begins behind 0
+		l.known = true // no offset was stored, so this is not a correction
 		return
 	}
 	l.s.corrected.Add(1)
-	l.s.logger.Warn("the stored offset of a delay level lies outside of its queue, it is corrected", "level", l.id+1, "stored", from, "corrected", to,
+	l.s.logger.Warn("correcting delay offset outside its queue", "level", l.id+1, "stored", from, "corrected", to,
 		"min", q.Min(), "max", q.Max())
 }
 
@@ -109,7 +109,7 @@ func (l *level) park() {
 		l.record = nil
 	}
 	l.asleep.Store(true)
-	// Look again after asleep is published: a unit that came before wakes nobody.
+	// Check again: a unit that arrived before asleep was set sent no wake-up.
 	if l.queue.Max() > l.next || l.queue.Gone() {
 		l.asleep.Store(false)
 		return
@@ -120,8 +120,8 @@ func (l *level) park() {
 	}
 }
 
-// stretch delivers what is due, at most stretchMax messages. It returns how long to sleep before the next one, or that the
-// queue is at its end.
+// deliverBatch delivers up to batchMax due messages. It returns how long to sleep, or idle at the
+// end of the queue.
 func (l *level) stretch() (sleep time.Duration, idle bool) {
 	q := l.open()
 	if first := q.Min(); l.next < first {
@@ -156,8 +156,8 @@ func (l *level) stretch() (sleep time.Duration, idle bool) {
 	return 0, false
 }
 
-// planned is the time of delivery that dispatch gave a unit. Where its ext unit cannot be read it is reckoned once more, from the
-// record. A record that cannot be read is due: deliver decides about it.
+// planned returns the delivery time in a unit. If its ext unit is unreadable, the time is
+// recomputed from the record. An unreadable record counts as due, so that deliver handles it.
 func (l *level) planned(q *store.Queue, u *store.Unit) message.Millis {
 	if !u.Tags.IsExtAddress() {
 		return message.Millis(u.Tags)
@@ -170,19 +170,21 @@ func (l *level) planned(q *store.Queue, u *store.Unit) message.Millis {
 	return message.Millis(l.s.opts.Levels.TagsCode(&v))
 }
 
-// dueTime returns when a unit is due and how long that is from now, at most clockLookInterval: 0 is now.
+// dueTime returns when a unit is due and how long to sleep until then, capped at
+// clockCheckInterval.
 func (l *level) dueTime(q *store.Queue, due message.Millis) (message.Millis, time.Duration) {
 	now := l.s.opts.Now()
 	if due <= now {
 		return due, 0
 	}
 	if due > now+l.wait {
-		// The original delivers at once where its clock was set back, or the table of levels had a longer delay before. Here
-		// the two are told apart: store times never run backwards, so only a change of the table puts a time further ahead.
+		// Either the level was shortened or the clock was set back. Apache RocketMQ delivers at
+		// once in both cases. Store times never decrease, so only a shortened level puts due this
+		// far past the log's time.
 		if logTime := l.s.opts.Store.LastStoreTime(); due > max(now, logTime)+l.wait {
 			return now, 0
 		}
-		// The clock is behind the log. A message that is here now waits for its delay from now on, and no longer.
+		// The clock was set back. The queued messages wait for at most one full delay from now.
 		if l.next >= l.heldBelow {
 			l.heldBelow, l.heldUntil = q.Max(), time.Now().Add(time.Duration(l.wait)*time.Millisecond)
 		}
@@ -195,7 +197,7 @@ func (l *level) dueTime(q *store.Queue, due message.Millis) (message.Millis, tim
 	return due, time.Duration(min(due-now, message.Millis(clockLookInterval.Milliseconds()))) * time.Millisecond
 }
 
-// deliver stores the message of u under its own topic and moves on. An error means that it has to be tried again.
+// deliver copies the message to its real topic and advances the offset. An error means retry.
 func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error {
 	var v message.View
 	var err error
@@ -228,7 +230,7 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 	return nil
 }
 
-// drop passes a unit over that can never be delivered, so that it does not stop those behind it.
+// drop skips a unit that can never be delivered, so that it does not block the level.
 func (l *level) drop(u *store.Unit, cause error) error {
 	l.dropped(u, cause)
 	l.advance(l.next + 1)
@@ -237,7 +239,7 @@ func (l *level) drop(u *store.Unit, cause error) error {
 
 func (l *level) dropped(u *store.Unit, cause error) {
 	l.counters.undeliverable.Add(1)
-	l.warn("a delayed message cannot be delivered and is passed over; its record stays where it is", "position", u.Phy, "offset", l.next, "cause", cause)
+	l.warn("skipping undeliverable delayed message", "position", u.Phy, "offset", l.next, "err", cause)
 }
 
 func (l *level) advance(to message.QueueOffset) {
@@ -254,18 +256,17 @@ func (l *level) move(to message.QueueOffset) {
 	l.s.advanced(n)
 }
 
-// failed says how long to wait after a failure.
+// failed records a failure and returns the backoff.
 func (l *level) failed(err error) time.Duration {
 	l.counters.failures.Add(1)
-	l.warn("delayed messages wait: one cannot be delivered now", "offset", l.next, "cause", err)
+	l.warn("delivering a delayed message failed; will retry", "offset", l.next, "err", err)
 	l.pause = min(max(2*l.pause, retryPauseMin), retryPauseMax)
 	return l.pause
 }
 
-// warn writes a line; the logger bounds how many.
+// warn logs a warning about this level. The logger limits the rate.
 func (l *level) warn(text string, args ...any) {
 	l.s.logger.Warn(text, append(args, "level", l.id+1)...)
 }
 
-// errNowhere is what is wrong with a record that Restore does not take.
-var errNowhere = errors.New("it names no topic and queue that a message may go to")
+var errNowhere = errors.New("the record has no valid REAL_TOPIC and REAL_QID")

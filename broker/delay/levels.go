@@ -15,11 +15,11 @@ var (
 	nameRealQueue = []byte(message.PropertyRealQueueID)
 )
 
-// Divert turns r, a message with a level above 0, into the record of the schedule topic that stands for it until it is due.
-// p has r's properties and is changed; the new text is appended to dst, which is returned. r aliases it, and p aliases r's
-// old topic. It mirrors HookUtils.transformDelayLevelMessage: the original calls it with every put whose DELAY is above 0.
+// Divert readdresses r, whose level is above 0, to the schedule topic
+// (HookUtils.transformDelayLevelMessage). p holds r's properties and is modified. The new
+// properties are appended to dst, which is returned; r aliases dst, and p aliases r's old topic.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func Divert(l dispatch.DelayLevels, r *message.Record, level int32, p *message.PropertyMap, dst []byte) []byte {
 	if level > l.Max() {
 		level = l.Max()
@@ -27,7 +27,7 @@ func Divert(l dispatch.DelayLevels, r *message.Record, level int32, p *message.P
 		dst = strconv.AppendInt(dst, int64(level), 10)
 		p.Set(nameDelay, dst[at:])
 	}
-	// The level wins over a time of delivery.
+	// A delay level overrides the timer properties.
 	p.Delete(message.PropertyTimerDeliverMs)
 	p.Delete(message.PropertyTimerDelaySec)
 	p.Delete(message.PropertyTimerDelayMs)
@@ -42,9 +42,10 @@ func Divert(l dispatch.DelayLevels, r *message.Record, level int32, p *message.P
 	return dst
 }
 
-// Restore turns the record of the schedule topic in v into the message that is due (ScheduleMessageService.messageTimeUp).
-// The text of the properties stays, DELAY, REAL_TOPIC and REAL_QID included: so it does in the original, which takes DELAY
-// out in memory only. ok is false when the record names no place that a message may go to.
+// Restore returns the record to deliver for a record of the schedule topic
+// (ScheduleMessageService.messageTimeUp). The properties keep DELAY, REAL_TOPIC and REAL_QID,
+// because Apache RocketMQ removes DELAY only from its in-memory map. ok is false if the destination
+// is invalid.
 func Restore(v *message.View) (r message.Record, ok bool) {
 	topic, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
 	text, _ := message.GetProperty(v.Properties, message.PropertyRealQueueID)
@@ -52,7 +53,7 @@ func Restore(v *message.View) (r message.Record, ok bool) {
 	switch {
 	case len(topic) == 0, len(topic) > message.TopicBytesMaxV2, !isNumber, queueID < 0:
 		return r, false
-	// A half message goes nowhere by itself; the original discards such a record as well.
+	// Apache RocketMQ also discards a record that is addressed to the half topic.
 	case string(topic) == message.ScheduleTopic, string(topic) == topics.HalfTopic:
 		return r, false
 	}

@@ -63,7 +63,7 @@ func TestLevelTextsAreJavas(t *testing.T) {
 	}
 }
 
-// goldenRecords calls visit with the records of a directory of the original, in the order of its log.
+// goldenRecords visits the records of an Apache directory in log order.
 func goldenRecords(t *testing.T, name string, visit func(v *message.View)) {
 	t.Helper()
 	testutil.WalkArchive(t, filepath.Join("..", "..", "store", "testdata", name+".tar.gz"), func(path string, content []byte) error {
@@ -89,8 +89,8 @@ func defaultLevels(t testing.TB) dispatch.DelayLevels {
 	return dispatch.DelayLevels(delays)
 }
 
-// Each record of the schedule topic of a 5.5.0 broker is what Divert makes of its message, and what it delivered is what
-// Restore makes of that, byte for byte up to the place in the log.
+// Divert and Restore reproduce the scheduled and delivered records of Apache RocketMQ 5.5.0 byte
+// for byte, apart from their offsets.
 func TestDivertAndRestoreMakeTheOriginalsRecords(t *testing.T) {
 	levels := defaultLevels(t)
 	var scheduled []message.View
@@ -131,7 +131,7 @@ func TestDivertAndRestoreMakeTheOriginalsRecords(t *testing.T) {
 	}
 }
 
-// compare encodes r at the place of v and compares the bytes.
+// compare encodes r with the offsets of v and compares the bytes.
 func compare(t *testing.T, r *message.Record, v *message.View) {
 	t.Helper()
 	want := v.Record()

@@ -12,7 +12,7 @@ import (
 	"peregrine/internal/sysio/faultfs"
 )
 
-// delayOffset.json is lost after a clean stop, or its newest version is: what was delivered is found in the log.
+// If delayOffset.json or its latest version is lost, the delivered messages are found in the log.
 func TestALostFileDeliversNothingTwice(t *testing.T) {
 	remove := func(paths ...string) func(*faultfs.FS) error {
 		return func(disk *faultfs.FS) (err error) {
@@ -40,14 +40,14 @@ func TestALostFileDeliversNothingTwice(t *testing.T) {
 		{"the file is lost", remove(stateFile), sysio.SourceBackup},
 		{"both are lost", remove(stateFile, backup), sysio.SourceNone},
 		{"both are damaged", write(`{"offsetTable":{1:999`, stateFile, backup), sysio.SourceNone},
-		{"both say nothing", write("{}", stateFile, backup), sysio.SourceNone},
+		{"both are empty objects", write("{}", stateFile, backup), sysio.SourceNone},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			disk := faultfs.New()
 			b := start(t, disk, options{})
 			for i := range 20 {
 				b.send(1, fmt.Sprint(i))
-				time.Sleep(700 * time.Millisecond) // some intervals of writing
+				time.Sleep(700 * time.Millisecond) // spans several save intervals
 			}
 			time.Sleep(time.Minute)
 			b.stop()
@@ -70,8 +70,8 @@ func TestALostFileDeliversNothingTwice(t *testing.T) {
 	}
 }
 
-// Before a start has counted what was delivered before a crash no file is written: it would tell the next start that nothing
-// uncounted lies before its position.
+// The file is not saved during the crash scan. Its new position would make the next start miss
+// uncounted copies.
 func TestNothingIsWrittenBeforeAllIsCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
@@ -89,7 +89,7 @@ func TestNothingIsWrittenBeforeAllIsCounted(t *testing.T) {
 		if got, _ := b.arrived(1); len(got) != 1 {
 			t.Fatalf("delivered %v", got)
 		}
-		must(t, next.Persist()) // as a stop in the middle of the start does
+		must(t, next.Persist()) // like a shutdown during startup
 		if got, err := sysio.ReadFile(disk, stateFile); err != nil || string(got) != string(before) {
 			t.Errorf("written too early: %s, %v", got, err)
 		}

@@ -16,8 +16,8 @@ import (
 type layout struct {
 	DataVersion *wire.DataVersion           `json:"dataVersion"`
 	OffsetTable map[int]message.QueueOffset `json:"offsetTable"`
-	// LogPosition is peregrine's own: the copies of all messages that OffsetTable does not count as delivered begin here or
-	// behind it. The original ignores it and writes the file without.
+	// LogPosition is a peregrine extension: every copy that OffsetTable does not count is at or
+	// after this offset. Apache RocketMQ ignores the field and drops it when it saves.
 	LogPosition *message.PhyOffset `json:"peregrineLogPosition,omitempty"`
 }
 
@@ -30,7 +30,7 @@ func parse(data []byte) (l layout, extra statefile.Extra, err error) {
 		return l, nil, err
 	}
 	if l.OffsetTable == nil {
-		return l, nil, errors.New("there is no offsetTable in it")
+		return l, nil, errors.New("offsetTable is missing")
 	}
 	if len(l.OffsetTable) > levelsInFileMax {
 		return l, nil, fmt.Errorf("%d delay levels", len(l.OffsetTable))
@@ -49,9 +49,9 @@ func (s *Service) load() error {
 		return err
 	}
 	if s.source == sysio.SourceNone {
-		l, s.extra = layout{}, nil // not what a damaged file says
+		l, s.extra = layout{}, nil // discard anything parsed from a corrupt file
 	}
-	s.changes.Store(1) // so that there is a file soon
+	s.changes.Store(1) // makes the next Persist create the file
 	s.version = wire.DataVersion{Timestamp: int64(s.opts.Now())}
 	if l.DataVersion != nil {
 		s.version = *l.DataVersion
@@ -78,7 +78,7 @@ type snapshot struct {
 	layout     layout
 	extra      statefile.Extra
 	generation uint64
-	wrote      message.PhyOffset // the copies of what it calls delivered lie below
+	wrote      message.PhyOffset // all counted copies are before this offset
 	position   message.PhyOffset // layout.LogPosition
 }
 
@@ -89,7 +89,7 @@ func (s *Service) snapshot() *snapshot {
 	shot.layout = layout{DataVersion: &version, OffsetTable: maps.Clone(s.unknown), LogPosition: &shot.position}
 	shot.extra = s.extra
 	s.mu.Unlock()
-	// With all levels held no copy is on its way into the log: those that the offsets count lie below its end, others behind.
+	// With all levels locked no append is in progress, so the log holds exactly the counted copies.
 	for _, l := range s.levels {
 		l.mu.Lock()
 	}
@@ -114,5 +114,5 @@ func (shot *snapshot) encode(pretty bool) []byte {
 	return text
 }
 
-// Body is the answer of GET_ALL_DELAY_OFFSET: the same as the file, compact.
+// Body returns the response body of GET_ALL_DELAY_OFFSET: the file's content as compact JSON.
 func (s *Service) Body() []byte { return s.snapshot().encode(false) }

@@ -6,10 +6,11 @@ import (
 	"peregrine/internal/message"
 )
 
-// LatenessBounds are the upper bounds of the classes of lateness, in milliseconds; a last class has the rest.
+// LatenessBounds are the upper bounds of the lateness histogram in ms. A final bucket holds the
+// rest.
 var LatenessBounds = [...]message.Millis{0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 5000, 60_000}
 
-// levelCounters are written by a level's goroutine and read by anybody.
+// levelCounters are written by a level's goroutine and read by Stats.
 type levelCounters struct {
 	lateness      [len(LatenessBounds) + 1]atomic.Uint64
 	latenessSum   atomic.Uint64 // ms
@@ -18,7 +19,6 @@ type levelCounters struct {
 	failures      atomic.Uint64
 }
 
-// delivered counts one delivery, late by so much.
 func (c *levelCounters) delivered(late message.Millis) {
 	late = max(late, 0)
 	class := 0
@@ -29,26 +29,26 @@ func (c *levelCounters) delivered(late message.Millis) {
 	c.latenessSum.Add(uint64(late))
 }
 
-// LevelStats is what one level did since the start.
+// LevelStats holds one level's offsets and its totals since the start.
 type LevelStats struct {
 	Level         int
-	Next, Max     message.QueueOffset // delivered is what lies below Next; Max is the end of the level's queue
+	Next, Max     message.QueueOffset // next offset to deliver, and the end of the queue
 	Delivered     uint64
-	Lateness      [len(LatenessBounds) + 1]uint64 // deliveries by class of LatenessBounds
+	Lateness      [len(LatenessBounds) + 1]uint64 // deliveries per bucket of LatenessBounds
 	LatenessSumMs uint64
-	Undeliverable uint64 // passed over: no later attempt can deliver them
+	Undeliverable uint64 // skipped permanently
 	Expired       uint64 // retention deleted them before they were due
-	Failures      uint64 // attempts that will be made again
+	Failures      uint64 // failed attempts, which are retried
 }
 
-// Pending is how many messages wait.
+// Pending returns the number of undelivered messages.
 func (s *LevelStats) Pending() int64 { return max(0, int64(s.Max-s.Next)) }
 
 // Stats is a snapshot for metrics.
 type Stats struct {
 	Levels    []LevelStats // level 1 first
-	Corrected uint64       // stored offsets that lay outside of their queue
-	Found     uint64       // deliveries of before a crash that were found in the log
+	Corrected uint64       // stored offsets that were outside their queue
+	Found     uint64       // deliveries found by the crash scan
 }
 
 // Stats may be called by any goroutine.

@@ -47,7 +47,7 @@ const (
 // consumer offset that the pull carries. lite marks a LITE_PULL_MESSAGE. With a NO_PERMISSION
 // error, forbidden is the response's forbiddenType. h is borrowed for the call.
 //
-// hot: 0 allocs without refusal.
+// hot: 0 allocs on success.
 func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forbidden int32, err *wire.Error) {
 	if forbidden, err = s.checkReadable(); err != nil {
 		return forbidden, err
@@ -111,7 +111,7 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	return forbidden, err
 }
 
-// hot: 0 allocs without refusal.
+// hot: 0 allocs on success.
 func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
 	if int32(s.config.Load().BrokerPermission)&topics.PermRead == 0 {
 		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+s.config.Load().BrokerIP1+"] pulling message is forbidden")

@@ -9,24 +9,25 @@ import (
 const (
 	// CachedExpressionsMax bounds a Cache.
 	CachedExpressionsMax = 1024
-	// CachedExpressionBytesMax is the longest expression that is kept: a pull's header can hold one of megabytes.
+	// CachedExpressionBytesMax is the longest expression that is cached. A pull can carry
+	// megabytes.
 	CachedExpressionBytesMax = 2048
 )
 
-// Cache keeps the matchers of tag expressions that pulls carry inline, by their text. Lite pull and pull consumers send
-// the same few expressions with every pull. It may be used from any goroutine.
+// Cache maps inline tag expressions to matchers, since pull consumers send the same few with every
+// request. It is safe for concurrent use.
 type Cache struct {
 	mu       sync.RWMutex // leaf
 	matchers map[string]*Matcher
 }
 
-// NewCache makes an empty cache.
+// NewCache returns an empty cache.
 func NewCache() *Cache {
 	return &Cache{matchers: make(map[string]*Matcher)}
 }
 
-// Tags returns the matcher of a tag expression (nil, empty or `*` pass everything). The error says why it does not parse;
-// the answer to the pull is then 23.
+// Tags returns the matcher for a tag expression, or a parse error. An empty expression or "*"
+// matches everything.
 //
 // hot: 0 allocs for an expression that is cached, one read lock.
 func (c *Cache) Tags(expression []byte) (*Matcher, error) {
@@ -54,7 +55,7 @@ func (c *Cache) compile(expression string) (*Matcher, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.matchers) >= CachedExpressionsMax {
-		clear(c.matchers) // what is in use comes back with the next pulls, at the price of one parse
+		clear(c.matchers) // expressions in use cost one more parse
 	}
 	c.matchers[expression] = &m
 	return &m, nil

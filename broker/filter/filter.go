@@ -1,8 +1,9 @@
-// Package filter decides by tags code whether a message interests a subscription: the first of RocketMQ's two stages. The
-// second, comparing the tags' text, is the client's: twins of a hash pass here on purpose (ExpressionMessageFilter, 5.5.0).
+// Package filter matches messages against a subscription by tags code. Hash collisions pass,
+// because the client compares the tag strings afterwards (ExpressionMessageFilter in Apache
+// RocketMQ 5.5.0).
 //
-// Tag codes are computed here from the tags' text. What clients send as codeSet is not used when there is a tagsSet: the Go
-// client sends its items as text, and a wrong code would lose messages silently.
+// Codes are computed from the subscription's tagsSet if it has one, and its codeSet is ignored: the
+// Go client sends that as strings, and a wrong code would silently lose messages.
 package filter
 
 import (
@@ -15,31 +16,31 @@ import (
 // ExpressionTag is the type of tag expressions; an absent type means the same.
 const ExpressionTag = "TAG"
 
-// IsTag says whether an expression type is that of tag expressions.
+// IsTag reports whether expressionType denotes a tag expression.
 func IsTag(expressionType string) bool {
 	return expressionType == "" || expressionType == ExpressionTag
 }
 
-// scanMax is up to how many codes a linear scan is used.
+// scanMax is the largest number of codes that is searched linearly.
 const scanMax = 12
 
-// Matcher is the compiled form of a tag expression. The zero Matcher passes nothing. It is immutable.
+// Matcher is an immutable compiled tag expression. The zero value matches nothing.
 type Matcher struct {
 	all   bool
 	codes []int32 // sorted, without duplicates
 }
 
-// everything is the matcher of `*`; nobody writes to it.
+// everything is the shared matcher for "*".
 var everything = Matcher{all: true}
 
-// Match says whether a message of this tags code may interest the subscriber.
+// Match reports whether a message with this tags code may match the subscription.
 //
 // hot: 0 allocs.
 func (m *Matcher) Match(code message.TagsCode) bool {
 	if m.all || code.IsExtAddress() {
-		return true // an ext unit that cannot be read: nobody knows the tags
+		return true // the ext unit is unreadable, so the tag is unknown
 	}
-	hash := int32(code) // the original compares the low half, too
+	hash := int32(code) // Apache also compares only the low 32 bits
 	if len(m.codes) > scanMax {
 		_, found := slices.BinarySearch(m.codes, hash)
 		return found
@@ -52,10 +53,11 @@ func (m *Matcher) Match(code message.TagsCode) bool {
 	return false
 }
 
-// All says that nothing is filtered out.
+// All reports whether the matcher accepts every message.
 func (m *Matcher) All() bool { return m.all }
 
-// Compile makes the matcher of a subscription. Anything but a tag expression passes here: it is decided from the message.
+// Compile returns the matcher for a subscription. Other expression types need the record, so they
+// match every code.
 func Compile(s *wire.SubscriptionData) Matcher {
 	if !IsTag(s.ExpressionType) || s.ClassFilterMode || s.SubString == "*" {
 		return everything
@@ -71,7 +73,7 @@ func Compile(s *wire.SubscriptionData) Matcher {
 	return Matcher{codes: slices.Compact(codes)}
 }
 
-// Subscription is what a consumer group wants of one topic, with its matcher. It is immutable.
+// Subscription is a group's immutable subscription to one topic, with its matcher.
 type Subscription struct {
 	wire.SubscriptionData
 	Matcher

@@ -25,10 +25,10 @@ func TestTagsAreComparedByHash(t *testing.T) {
 		{wire.SubscriptionData{SubString: "*"}, []message.TagsCode{0, 1, -1}, nil},
 		{wire.SubscriptionData{SubString: "A || B", TagsSet: []string{"A", "B"}, CodeSet: []int32{65, 66}, ExpressionType: "TAG"},
 			[]message.TagsCode{code("A"), code("B")}, []message.TagsCode{0, code("C")}},
-		// The codes of a Go client that did not parse, or wrong ones: the tags decide.
+		// tagsSet overrides a wrong or unparsed codeSet.
 		{wire.SubscriptionData{SubString: "A", TagsSet: []string{"A"}, CodeSet: []int32{7}}, []message.TagsCode{65}, []message.TagsCode{7}},
 		{wire.SubscriptionData{SubString: "A", CodeSet: []int32{65}}, []message.TagsCode{65}, []message.TagsCode{7}},
-		// Twins of a hash pass: the client compares the text.
+		// Hash collisions match; the client compares the strings.
 		{wire.SubscriptionData{SubString: "Aa", TagsSet: []string{"Aa"}}, []message.TagsCode{code("BB"), code("Aa")}, []message.TagsCode{code("Ab")}},
 		{wire.SubscriptionData{SubString: "polygenelubricants", TagsSet: []string{"polygenelubricants"}}, []message.TagsCode{-2147483648}, []message.TagsCode{0}},
 		{wire.SubscriptionData{SubString: strings.Join(many, "||"), TagsSet: many}, []message.TagsCode{code("tag0"), code("tag57"), code("tag99")}, []message.TagsCode{code("tag100"), 0}},

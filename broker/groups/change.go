@@ -9,8 +9,8 @@ import (
 	"peregrine/wire"
 )
 
-// CheckName tests the name of a new group by the rules of TopicValidator.validateGroup (5.5.0): nil, or the refusal with
-// code 29 and the original's text.
+// CheckName validates the name of a new group (TopicValidator.validateGroup). The error is
+// INVALID_PARAMETER with Apache's remark.
 func CheckName(name string) *wire.Error {
 	switch {
 	case strings.TrimSpace(name) == "":
@@ -23,12 +23,13 @@ func CheckName(name string) *wire.Error {
 	return nil
 }
 
-// Update is code 200: Attributes holds signed changes, not values.
+// Update creates or updates a group. config.Attributes holds signed changes, not values.
 func (t *Table) Update(config wire.SubscriptionGroupConfig) *wire.Error {
 	return t.UpdateAll([]wire.SubscriptionGroupConfig{config})
 }
 
-// UpdateAll is code 225. Unlike the original, which stores the groups before a bad one, it changes all or none.
+// UpdateAll updates all the groups or none. Apache RocketMQ keeps those before the first invalid
+// one.
 func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Error {
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many groups in one request")
@@ -47,7 +48,7 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 	added := 0
 	for _, config := range configs {
 		current := t.byName[config.GroupName]
-		// A name that is too long for a new group is honoured where the table has it.
+		// An existing group may have a name that is too long for a new one.
 		if current == nil {
 			added++
 			if refusal := CheckName(config.GroupName); refusal != nil {
@@ -79,7 +80,7 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 	return true, nil
 }
 
-// Delete is the table's part of code 207. An unknown group is fine.
+// Delete removes a group, if it exists.
 func (t *Table) Delete(name string) {
 	t.mu.Lock()
 	_, there := t.byName[name]
@@ -97,7 +98,7 @@ func (t *Table) Delete(name string) {
 	}
 }
 
-// SetReadForbidden is the changing form of code 353.
+// SetReadForbidden forbids or allows a group's pulls from a topic.
 func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Error {
 	t.mu.Lock()
 	current := (*t.forbidden.Load())[group]

@@ -1,11 +1,10 @@
-// Package groups is the table of subscription groups: which consumer groups may consume and how, what is forbidden to them,
-// and the state file subscriptionGroup.json. It mirrors SubscriptionGroupManager of RocketMQ 5.5.0.
+// Package groups holds the configuration of subscription groups and stores it in
+// subscriptionGroup.json, like SubscriptionGroupManager in Apache RocketMQ 5.5.0. A group exists
+// whether or not it has members; package clients tracks those.
 //
-// Who is connected at the moment is in package clients; a group stays here when its last member goes.
-//
-// Goroutines: Lookup, Group.Config and ReadForbidden are for event loops, and so is LookupOrCreate, which writes no file.
-// The administrators' changes write the file and are for control workers. Lock order: the state file's lock → mu (never held
-// during I/O).
+// Lookup, LookupOrCreate, Group.Config and ReadForbidden do no I/O and may run on event loops.
+// Administrative changes write the file. Lock order: the state file's lock, then mu, which is never
+// held during I/O.
 package groups
 
 import (
@@ -38,7 +37,7 @@ func systemGroups() []string {
 		"CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER", "CID_RMQ_SYS_TRANS"}
 }
 
-// Options are what a Table is made of.
+// Options are the dependencies and settings of a Table.
 type Options struct {
 	FS     sysio.FS
 	Path   string // of subscriptionGroup.json; its directory exists
@@ -58,7 +57,7 @@ type Table struct {
 	autoSystem bool
 	attributes attribute.Set
 
-	generation atomic.Uint64                               // +1 with every change
+	generation atomic.Uint64                               // incremented by every change
 	forbidden  atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under mu
 
 	mu      sync.RWMutex // guards the fields below
@@ -72,7 +71,7 @@ type Group struct {
 	name   string
 	bytes  []byte // the name
 	config atomic.Pointer[wire.SubscriptionGroupConfig]
-	extra  statefile.Extra // members of the state file that this version does not know; immutable
+	extra  statefile.Extra // unknown JSON fields from the state file; immutable
 }
 
 // Name returns the group's name.
@@ -97,7 +96,7 @@ type fileLayout struct {
 // Configure changes autoCreateSubscriptionGroup.
 func (t *Table) Configure(autoCreate bool) { t.autoCreate.Store(autoCreate) }
 
-// content is what subscriptionGroup.json holds.
+// content is the parsed subscriptionGroup.json.
 type content struct {
 	version   *wire.DataVersion
 	forbidden map[string]map[string]int32
@@ -106,8 +105,8 @@ type content struct {
 	rest      statefile.Extra
 }
 
-// Open reads subscriptionGroup.json (or its backup) and adds the groups that every broker has. It changes nothing on disk. Settle
-// follows when others know which groups there are.
+// Open reads subscriptionGroup.json or its backup and adds the system groups. It changes nothing on
+// disk. Call Reconcile once the other tables are open.
 func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now, autoSystem: o.AutoCreateSystem,
@@ -143,8 +142,9 @@ func Open(o Options) (_ *Table, err error) {
 	return t, nil
 }
 
-// Settle makes groups again, with default settings, that others know and subscriptionGroup.json does not because it, or its newest
-// version, is lost. It says so in the log and writes the file. To be called once, before anybody but the caller knows the table.
+// Reconcile restores the known groups, with default settings, if subscriptionGroup.json or its
+// latest version was lost. It logs them and saves the file. Call it once, before the table is
+// shared.
 func (t *Table) Settle(known []string) {
 	if t.source == sysio.SourceMain {
 		return
@@ -164,12 +164,13 @@ func (t *Table) Settle(known []string) {
 	if len(made) == 0 {
 		return
 	}
-	t.logger.Warn("groups that subscriptionGroup.json lacks are made again with default settings, as they have offsets or a retry topic; check their settings",
-		"file", t.file.Path(), "used instead", t.source.String(), "groups", len(made), "names", made[:min(len(made), namesShownMax)])
+	t.logger.Warn("restored missing groups with default settings",
+		"file", t.file.Path(), "fallback", t.source.String(), "groups", len(made), "names", made[:min(len(made), namesShownMax)],
+		"hint", "check their settings")
 	t.persist()
 }
 
-// Found says which copy of subscriptionGroup.json was read.
+// Found reports which copy of subscriptionGroup.json was read.
 func (t *Table) Found() sysio.Source { return t.source }
 
 func parse(data []byte) (content, error) {
@@ -182,7 +183,7 @@ func parse(data []byte) (content, error) {
 		return content{}, err
 	}
 	if l.SubscriptionGroupTable == nil {
-		return content{}, errors.New("there is no subscriptionGroupTable in it")
+		return content{}, errors.New("subscriptionGroupTable is missing")
 	}
 	c := content{version: l.DataVersion, forbidden: l.ForbiddenTable, configs: make(map[string]wire.SubscriptionGroupConfig),
 		extras: make(map[string]statefile.Extra), rest: statefile.Unknown(standard, l)}
@@ -200,7 +201,7 @@ func parse(data []byte) (content, error) {
 	return c, nil
 }
 
-// insert adds or replaces a group. The caller holds mu, or nobody else knows the table yet.
+// insert adds or replaces a group. The caller holds mu, unless the table is not shared yet.
 func (t *Table) insert(config wire.SubscriptionGroupConfig, extra statefile.Extra) *Group {
 	if config.Attributes == nil {
 		config.Attributes = map[string]string{}
@@ -214,7 +215,7 @@ func (t *Table) insert(config wire.SubscriptionGroupConfig, extra statefile.Extr
 	return g
 }
 
-// Lookup returns the group of that name, nil when there is none.
+// Lookup returns the named group, or nil.
 //
 // hot: 0 allocs, one read lock.
 func (t *Table) Lookup(name []byte) *Group {
@@ -231,9 +232,8 @@ func (t *Table) Find(name string) *Group {
 	return t.byName[name]
 }
 
-// LookupOrCreate returns the group, making it with default settings when that is allowed and the name is legal; nil
-// otherwise (the caller answers 26 or skips). It writes no file: a new group is on disk with the next Save, which a timer and
-// the control workers call.
+// LookupOrCreate returns a group, creating it with default settings if auto-creation is on and the
+// name is valid. Otherwise it returns nil. A new group reaches the disk with the next Save.
 func (t *Table) LookupOrCreate(name string) *Group {
 	if g := t.Find(name); g != nil {
 		return g
@@ -254,7 +254,7 @@ func (t *Table) LookupOrCreate(name string) *Group {
 	}
 	g := t.insert(wire.NewSubscriptionGroupConfig(strings.Clone(name)), nil)
 	t.bumpLocked()
-	t.logger.Info("subscription group made by a client", "group", name)
+	t.logger.Info("subscription group auto-created", "group", name)
 	return g
 }
 
@@ -264,7 +264,7 @@ func (t *Table) bumpLocked() {
 	t.generation.Add(1)
 }
 
-// ReadForbidden says that pulls of a topic are forbidden to a group (code 353).
+// ReadForbidden reports whether a group is forbidden to pull from a topic.
 //
 // hot: 0 allocs, no locks.
 func (t *Table) ReadForbidden(group []byte, topic string) bool {
@@ -288,8 +288,8 @@ func (t *Table) Snapshot() ([]*Group, wire.DataVersion, map[string]map[string]in
 	return groups, version, forbidden
 }
 
-// Page is the answer of code 201: groups [from, from+count) in the order of their names, what is forbidden to them, and how
-// many groups there are. A count of 0 or less means all.
+// Page returns the groups [from, from+count) in name order, their forbidden entries and the total
+// number of groups. A count of 0 or less means all.
 func (t *Table) Page(from, count int) (page []wire.SubscriptionGroupConfig, forbidden map[string]map[string]int32, total int, version wire.DataVersion) {
 	groups, version, all := t.Snapshot()
 	total = len(groups)
@@ -310,15 +310,15 @@ func (t *Table) Page(from, count int) (page []wire.SubscriptionGroupConfig, forb
 // Save writes subscriptionGroup.json if something changed since the last write. It does file I/O.
 func (t *Table) Save() error { return t.file.Save(t.generation.Load(), t.encode) }
 
-// persist is Save after a change that is answered anyway.
+// persist is Save for a change that succeeds even if the write fails.
 func (t *Table) persist() {
 	if err := t.Save(); err != nil {
-		t.logger.Error("subscription groups are not saved; the next change or the shutdown tries again", "error", err)
+		t.logger.Error("saving subscription groups failed; will retry", "err", err)
 	}
 }
 
 func (t *Table) encode() ([]byte, uint64) {
-	// Read before the groups: what is written may be newer than this says, never older.
+	// Read the generation first, so that the saved content is at least that new.
 	generation := t.generation.Load()
 	groups, version, forbidden := t.Snapshot()
 	l := fileLayout{DataVersion: &version, ForbiddenTable: forbidden, SubscriptionGroupTable: make(map[string]json.RawMessage, len(groups))}

@@ -60,11 +60,11 @@ func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
 	}
 	for _, bad := range []string{"", " ", "a b", "a.b", strings.Repeat("x", 121)} {
 		if table.LookupOrCreate(bad) != nil {
-			t.Errorf("%.20q was made", bad)
+			t.Errorf("%.20q was created", bad)
 		}
 	}
 	if table.LookupOrCreate(strings.Repeat("x", 120)) == nil {
-		t.Error("120 characters are too many")
+		t.Error("a name of 120 characters was rejected")
 	}
 	o = options(faultfs.New())
 	o.AutoCreate = false
@@ -74,7 +74,7 @@ func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
 	}
 }
 
-// The texts were asked of a running 5.5.0 broker.
+// The expected remarks were captured from Apache RocketMQ 5.5.0.
 func TestUpdatesAreRefusedWithTheOriginalsTexts(t *testing.T) {
 	table := open(t, options(faultfs.New()))
 	long := strings.Repeat("x", 121)
@@ -210,7 +210,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 		must(t, table.Save())
 		second := open(t, options(x))
 		if second.Count() != table.Count() || second.DataVersion() != table.DataVersion() {
-			t.Errorf("%s: saved and loaded again it is another table", version)
+			t.Errorf("%s: the table differs after a save and load", version)
 		}
 	}
 }
@@ -244,7 +244,7 @@ func TestSavedGroupsSurvivePowerCut(t *testing.T) {
 			after := open(t, options(x.PowerCut(r)))
 			for j := range i + 1 {
 				if after.Find(fmt.Sprint("g", j)) == nil {
-					t.Fatalf("seed %d: g%d was answered and is lost", seed, j)
+					t.Fatalf("seed %d: acknowledged group g%d was lost", seed, j)
 				}
 			}
 		}
@@ -261,7 +261,7 @@ func TestConcurrentUse(t *testing.T) {
 			for i := range 40 {
 				name := fmt.Sprint("g", i)
 				if g := table.LookupOrCreate(name); g == nil {
-					t.Errorf("%s is not made", name)
+					t.Errorf("%s was not created", name)
 				}
 				table.SetReadForbidden(name, "t", w%2 == 0)
 				table.ReadForbidden([]byte(name), "t")

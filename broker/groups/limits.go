@@ -1,17 +1,17 @@
 package groups
 
 const (
-	// NameBytesMax bounds the name of a new group (Validators.validateGroup, 5.5.0). A longer one that a directory of an older
-	// broker has keeps working.
+	// NameBytesMax bounds the name of a new group (Validators.validateGroup). Longer names
+	// inherited from an older broker keep working.
 	NameBytesMax = 120
-	// CountMax bounds the groups of a broker: heartbeats and pulls make them, so names come from the network.
+	// CountMax bounds the number of groups, which any heartbeat or pull can create.
 	CountMax = 200_000
 	// forbiddenMax bounds the pairs of group and topic in the forbidden table.
 	forbiddenMax = 100_000
 	// listMax bounds the groups of one UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST.
 	listMax = 100_000
-	// namesShownMax bounds the names in one line of the log.
+	// namesShownMax bounds the names in one log message.
 	namesShownMax = 20
-	// pageMax bounds one answer of GET_ALL_SUBSCRIPTIONGROUP_CONFIG (AdminBrokerProcessor, 5.5.0).
+	// pageMax bounds a page of GET_ALL_SUBSCRIPTIONGROUP_CONFIG (AdminBrokerProcessor).
 	pageMax = 2000
 )

@@ -18,7 +18,7 @@ func queue(id int32) wire.MessageQueue {
 
 func conn(slot uint32) clients.ConnID { return clients.ConnID(slot) }
 
-// A hand-over takes no longer than the next try (case C11), but for a client that went without a word.
+// A lock is available at the next attempt, unless its owner has merely gone silent.
 func TestHandOver(t *testing.T) {
 	all := []wire.MessageQueue{queue(0), queue(1), queue(2)}
 	for _, c := range []struct {
@@ -31,7 +31,7 @@ func TestHandOver(t *testing.T) {
 		{"close", false, func(t *Table) { t.ConnClosed(conn(1)) }, 0},
 		{"close, kept", true, func(t *Table) { t.ConnClosed(conn(1)) }, LiveTime + 1},
 		{"silence", false, func(*Table) {}, LiveTime + 1},
-		{"somebody else unlocks", false, func(t *Table) { t.Unlock("g", "B", all) }, LiveTime + 1},
+		{"another client unlocks", false, func(t *Table) { t.Unlock("g", "B", all) }, LiveTime + 1},
 		{"another group unlocks", false, func(t *Table) { t.Unlock("h", "A", all) }, LiveTime + 1},
 		{"another connection closes", false, func(t *Table) { t.ConnClosed(conn(2)) }, LiveTime + 1},
 	} {
@@ -53,7 +53,7 @@ func TestHandOver(t *testing.T) {
 	}
 }
 
-// A client that came back on another connection keeps its locks when the old one ends.
+// A client that has reconnected keeps its locks when the old connection closes.
 func TestTheLastConnectionCounts(t *testing.T) {
 	table := New(Options{})
 	table.Lock("g", "A", []wire.MessageQueue{queue(0), queue(1)}, conn(1), 0)
@@ -85,7 +85,7 @@ func TestLocksAreBounded(t *testing.T) {
 	}
 }
 
-// model is the table as simple as can be.
+// model is the reference implementation of the table.
 type model struct {
 	locks map[string]lock // by group and queue
 }
@@ -104,8 +104,9 @@ func (m *model) lock(group, client string, queues []wire.MessageQueue, ref clien
 	return granted
 }
 
-// Case C12: three clients, four queues, two groups, any order of lock, renew, unlock, disconnect, restart and time. What a
-// client believes is derived from its answers alone: never do two of a group believe in the same queue.
+// Three clients, four queues and two groups lock, renew, unlock, disconnect and wait in random
+// order, with broker restarts. Going by the responses alone, two clients of a group never own the
+// same queue.
 func TestNeverTwoOwners(t *testing.T) {
 	steps := 100_000 / testutil.Scale(20, 1)
 	for _, keep := range []bool{false, true} {
@@ -156,7 +157,7 @@ func TestNeverTwoOwners(t *testing.T) {
 						delete(m.locks, key)
 					}
 				}
-			case n < 80: // the client's connection ends; with KeepOnClose it still believes in what it had
+			case n < 80: // disconnect; with KeepOnClose the client still owns its queues
 				table.ConnClosed(refs[client])
 				for key, l := range m.locks {
 					if l.conn == refs[client] && !keep {
@@ -170,7 +171,7 @@ func TestNeverTwoOwners(t *testing.T) {
 				if r.IntN(4) == 0 {
 					table.Scan(now)
 				}
-			default: // the broker starts again: all locks are free, every client has to ask
+			default: // a broker restart releases all locks
 				table = New(Options{KeepOnClose: keep})
 				m.locks = map[string]lock{}
 				clear(believes)

@@ -1,10 +1,10 @@
-// Package names tests and quotes the names that clients give to topics and groups. All functions are pure.
+// Package names validates and quotes topic and group names. All functions are pure.
 package names
 
 import "strings"
 
-// Legal tells whether a name holds nothing but the characters of ^[%|a-zA-Z0-9_-]+$ (TopicValidator); the empty name is the
-// caller's to refuse.
+// Legal reports whether s contains only the characters [%|a-zA-Z0-9_-] (TopicValidator). The caller
+// must reject the empty name.
 func Legal(s string) bool {
 	for i := range len(s) {
 		switch c := s[i]; {
@@ -16,7 +16,7 @@ func Legal(s string) bool {
 	return true
 }
 
-// Quote keeps a remark that quotes a hostile name within a line: at most 1024 bytes of it, valid UTF-8.
+// Quote returns at most 1024 bytes of an untrusted name as valid UTF-8, for use in a remark or log.
 func Quote(name string) string {
 	const quotedMax = 1024
 	if len(name) > quotedMax {

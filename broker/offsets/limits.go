@@ -1,13 +1,14 @@
 package offsets
 
 const (
-	// QueueIDMax bounds the queue ids that offsets are kept for: they come from the network, and each topic of each group keeps
-	// an array up to its highest id. A commit beyond it is refused.
+	// QueueIDMax is the highest queue id that accepts commits. Clients choose the id, and each
+	// (group, topic) pair has an array up to its highest one.
 	QueueIDMax = 1<<16 - 1
-	// PairsMax bounds the pairs of group and topic. Each costs about 300 bytes. A commit that would exceed it is refused.
+	// PairsMax bounds the (group, topic) pairs, each of which costs about 300 bytes. Commits for
+	// further pairs fail.
 	PairsMax = 1_000_000
-	// versionStep is after how many commits the data version grows (consumerOffsetUpdateVersionStep, 5.5.0).
+	// versionStep is the number of commits per data version (consumerOffsetUpdateVersionStep).
 	versionStep = 500
-	// ResetsMax bounds the resets that wait for a pull of their group. One more is committed and not handed out by a pull.
+	// ResetsMax bounds the pending resets. Further ones are committed but not returned to a pull.
 	ResetsMax = 1_000_000
 )

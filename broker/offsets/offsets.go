@@ -1,13 +1,12 @@
-// Package offsets keeps the committed offsets of consumer groups, the next queue offset that a group will read of each
-// queue, and their state file consumerOffset.json (Table). It mirrors ConsumerOffsetManager of RocketMQ 5.5.0. Positions are the
-// same without file, resets and data version: where pulls begin, which a restart may forget.
+// Package offsets holds the next offset that each consumer group will read from each queue. Table
+// stores committed offsets in consumerOffset.json, like ConsumerOffsetManager in Apache RocketMQ
+// 5.5.0. Positions is its in-memory part, also used for pull offsets.
 //
-// There is no monotonic rule: a commit below the stored offset counts. What is committed here is on disk after the next
-// Persist, which a timer calls every flushConsumerOffsetInterval (5 s), and the shutdown; kill -9 loses up to that much, as
-// in the original.
+// An offset may move backwards. Persist runs every flushConsumerOffsetInterval (5 s) and at
+// shutdown, so kill -9 loses at most that interval of commits, as in Apache.
 //
-// Goroutines: Commit and Query are for event loops. Lock order: the state file's lock → mu (the maps, never held during
-// I/O). An offset itself is an atomic; it publishes nothing else.
+// Commit and Query may run on event loops. Lock order: the state file's lock, then mu, which guards
+// the maps and is never held during I/O. The offsets themselves are atomics.
 package offsets
 
 import (
@@ -23,10 +22,10 @@ import (
 	"peregrine/wire"
 )
 
-// ErrLimit says that a commit was refused because of QueueIDMax or PairsMax.
+// ErrLimit reports that an offset exceeds QueueIDMax or PairsMax.
 var ErrLimit = errors.New("too many queues or group and topic pairs to keep offsets for")
 
-// Options are what a Table is made of.
+// Options are the dependencies of a Table.
 type Options struct {
 	FS     sysio.FS
 	Path   string // of consumerOffset.json; its directory exists
@@ -39,12 +38,12 @@ type Table struct {
 	Positions
 	file    *statefile.File
 	source  sysio.Source                                       // which copy of it was read; immutable after Open
-	unused  map[string]map[message.QueueID]message.QueueOffset // entries of the file that no commit can make; immutable after Open
+	unused  map[string]map[message.QueueID]message.QueueOffset // invalid entries, preserved in the file; immutable after Open
 	logger  *slog.Logger
 	now     func() message.Millis
 	commits atomic.Uint64 // since the start; every versionStep-th raises the data version
 
-	waiting atomic.Int64 // resets that wait, for a look without the lock
+	waiting atomic.Int64 // number of pending resets, readable without the lock
 
 	// Guarded by Positions.mu.
 	resets  map[string]map[string]map[message.QueueID]message.QueueOffset
@@ -66,7 +65,7 @@ func Open(o Options) (*Table, error) {
 	}
 	t.groups = make(map[string]map[string]*pair)
 	t.version = wire.DataVersion{Timestamp: int64(t.now())}
-	t.changes.Store(1) // so that there is a file soon
+	t.changes.Store(1) // makes the next Persist create the file
 	if t.source == sysio.SourceNone {
 		return t, nil
 	}
@@ -82,18 +81,18 @@ func Open(o Options) (*Table, error) {
 	return t, nil
 }
 
-// adopt takes over one entry of the file. What cannot be an offset here stays in the file, with a warning.
+// adopt loads one entry of the file. An invalid entry is logged and preserved.
 func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset) error {
 	topic, group, ok := strings.Cut(key, "@")
 	if !ok {
-		t.logger.Warn("an entry of the consumer offsets is no topic@group; it is not used", "file", t.file.Path(), "entry", key)
+		t.logger.Warn("ignoring consumer offset whose key is not topic@group", "file", t.file.Path(), "entry", key)
 		t.unused[key] = queues
 		return nil
 	}
 	for id, offset := range queues {
 		switch {
 		case id < 0 || id > QueueIDMax:
-			t.logger.Warn("an entry of the consumer offsets has an impossible queue id; it is not used", "file", t.file.Path(), "entry", key, "queue", id)
+			t.logger.Warn("ignoring consumer offset with an invalid queue id", "file", t.file.Path(), "entry", key, "queue", id)
 			if t.unused[key] == nil {
 				t.unused[key] = make(map[message.QueueID]message.QueueOffset)
 			}
@@ -105,7 +104,7 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 	return nil
 }
 
-// Found says which copy of consumerOffset.json was read.
+// Found reports which copy of consumerOffset.json was read.
 func (t *Table) Found() sysio.Source { return t.source }
 
 // Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing was stored.
@@ -128,7 +127,7 @@ func (t *Table) nextVersion() {
 	t.version.Timestamp = int64(t.now())
 }
 
-// RemoveTopic forgets a topic for all groups.
+// RemoveTopic deletes the offsets and pending resets of a topic.
 func (t *Table) RemoveTopic(topic string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -138,7 +137,7 @@ func (t *Table) RemoveTopic(topic string) {
 	t.removeTopic(topic)
 }
 
-// RemoveGroup forgets all offsets of a group.
+// RemoveGroup deletes the offsets and pending resets of a group.
 func (t *Table) RemoveGroup(group string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

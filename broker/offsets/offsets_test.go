@@ -59,7 +59,7 @@ func TestTheLastCommitCounts(t *testing.T) {
 	}
 	table.Commit([]byte("g"), []byte("t"), 3, -5)
 	if got := query(table, "g", "t", 3); got != -1 {
-		t.Errorf("a negative offset is handed out as %d", got)
+		t.Errorf("a negative offset was returned as %d", got)
 	}
 }
 
@@ -67,15 +67,15 @@ func TestLimitsRefuseAndKeepNothing(t *testing.T) {
 	table := open(t, faultfs.New())
 	for _, id := range []message.QueueID{-1, QueueIDMax + 1, 1<<31 - 1} {
 		if table.Commit([]byte("g"), []byte("t"), id, 1) {
-			t.Errorf("queue %d was taken", id)
+			t.Errorf("queue %d was accepted", id)
 		}
 	}
 	if table.pairs != 0 || len(table.GroupsOf("t")) != 0 {
-		t.Error("refused commits left something behind")
+		t.Error("rejected commits changed the table")
 	}
 	table.pairs = PairsMax
 	if table.Commit([]byte("g"), []byte("t"), 0, 1) {
-		t.Error("one pair too many was taken")
+		t.Error("a pair above the limit was accepted")
 	}
 }
 
@@ -175,7 +175,7 @@ func TestCommitAndQueryAllocateNothing(t *testing.T) {
 	}
 }
 
-// Commits of many queues at once, while the arrays grow and the table is written: none is lost.
+// No commit is lost while the arrays grow and the table is saved concurrently.
 func TestNoConcurrentCommitIsLost(t *testing.T) {
 	x := faultfs.New()
 	table := open(t, x)
@@ -226,7 +226,7 @@ func TestPersistedSurvivesPowerCut(t *testing.T) {
 			must(t, table.Persist())
 			for _, y := range cuts {
 				if got := query(open(t, y), "g", "t", 0); got != persisted && got != next {
-					t.Fatalf("seed %d: %d after a cut between %d and %d", seed, got, persisted, next)
+					t.Fatalf("seed %d: %d after a power cut between %d and %d", seed, got, persisted, next)
 				}
 			}
 			persisted = next

@@ -12,12 +12,13 @@ import (
 	"peregrine/internal/message"
 )
 
-// absent marks a queue without an offset. Negative offsets are stored like others (and count as absent when asked for).
+// absent marks a queue without an offset. Other negative offsets are stored, but Query ignores
+// them.
 const absent = math.MinInt64
 
-// Positions are an offset for each queue of each group and topic.
+// Positions holds one offset per group, topic and queue, in memory.
 type Positions struct {
-	changes atomic.Uint64 // generation: +1 with each commit that changed something and with each removal
+	changes atomic.Uint64 // generation, incremented by each change
 
 	mu     sync.RWMutex // guards the maps below, not the offsets in them
 	groups map[string]map[string]*pair
@@ -26,12 +27,12 @@ type Positions struct {
 
 // pair is the offsets of one topic for one group.
 type pair struct {
-	// By queue id. The slice is grown copy-on-write under Positions.mu; the cells are shared by old and new slice, so that a commit
-	// which holds the old one is not lost.
+	// Indexed by queue id and grown copy-on-write under Positions.mu. The old and new slices share
+	// their cells, so a concurrent commit is not lost.
 	offsets atomic.Pointer[[]*atomic.Int64]
 }
 
-// NewPositions makes an empty set.
+// NewPositions returns an empty set.
 func NewPositions() *Positions {
 	return &Positions{groups: make(map[string]map[string]*pair)}
 }
@@ -52,7 +53,7 @@ func (t *Positions) Commit(group, topic []byte, id message.QueueID, offset messa
 	return ok
 }
 
-// store writes into the array at hand; false when it is too short.
+// store sets an offset, or returns false if the slice must grow first.
 func (p *pair) store(t *Positions, id message.QueueID, offset message.QueueOffset) bool {
 	offsets := *p.offsets.Load()
 	if uint32(id) >= uint32(len(offsets)) {
@@ -64,7 +65,7 @@ func (p *pair) store(t *Positions, id message.QueueID, offset message.QueueOffse
 	return true
 }
 
-// commit is the slow form: it makes what is missing.
+// commit is the slow path of Commit, which creates missing entries.
 func (t *Positions) commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) bool {
 	if id < 0 || id > QueueIDMax {
 		return false
@@ -121,7 +122,7 @@ func (t *Positions) Query(group, topic []byte, id message.QueueID) (offset messa
 	return 0, false
 }
 
-// RemoveTopic forgets a topic for all groups.
+// RemoveTopic deletes the offsets of a topic.
 func (t *Positions) RemoveTopic(topic string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -143,7 +144,7 @@ func (t *Positions) removeTopic(topic string) {
 	t.changes.Add(1)
 }
 
-// RemoveGroup forgets all offsets of a group.
+// RemoveGroup deletes the offsets of a group.
 func (t *Positions) RemoveGroup(group string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -164,7 +165,7 @@ func (t *Positions) Groups() []string {
 	return slices.Sorted(maps.Keys(t.groups))
 }
 
-// GroupsOf returns the groups that have offsets of a topic, sorted.
+// GroupsOf returns the sorted groups that have offsets for a topic.
 func (t *Positions) GroupsOf(topic string) []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -178,7 +179,7 @@ func (t *Positions) GroupsOf(topic string) []string {
 	return names
 }
 
-// Pair is a group and a topic that it has offsets of.
+// Pair is a group and a topic for which it has offsets.
 type Pair struct {
 	Group, Topic string
 	offsets      *pair
@@ -193,7 +194,8 @@ func (p Pair) Each(yield func(id message.QueueID, offset message.QueueOffset)) {
 	}
 }
 
-// Pairs returns all pairs by group and topic; none, and how many there are, if these are more than limit.
+// Pairs returns all pairs, sorted by group and topic, and their number. If that exceeds limit,
+// pairs is empty.
 func (t *Positions) Pairs(limit int) (pairs []Pair, total int) {
 	t.mu.RLock()
 	total = t.pairs
@@ -212,7 +214,7 @@ func (t *Positions) Pairs(limit int) (pairs []Pair, total int) {
 	return pairs, total
 }
 
-// TopicsOf returns the topics that a group has offsets of, sorted.
+// TopicsOf returns the sorted topics for which a group has offsets.
 func (t *Positions) TopicsOf(group string) []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -2,9 +2,9 @@ package offsets
 
 import "peregrine/internal/message"
 
-// Reset commits an offset that an administrator chose and keeps it for the group's next pull of the queue
-// (ConsumerOffsetManager.assignResetOffset). Until that pull came, commits of clients do not count: they do not know of it yet.
-// ok is false when a limit was reached and nothing was done.
+// Reset commits an administrator's offset and keeps it pending for the group's next pull
+// (ConsumerOffsetManager.assignResetOffset). Until then client commits are stale and must be
+// ignored. ok is false if a limit was reached and nothing changed.
 func (t *Table) Reset(group, topic string, id message.QueueID, offset message.QueueOffset) (ok bool) {
 	if !t.Commit([]byte(group), []byte(topic), id, offset) {
 		return false
@@ -34,9 +34,9 @@ func (t *Table) Reset(group, topic string, id message.QueueID, offset message.Qu
 	return true
 }
 
-// ResetWaits says whether a reset of the queue waits for its pull.
+// ResetPending reports whether the queue has a pending reset.
 //
-// hot: one atomic load while no reset waits.
+// hot: one atomic load while no reset is pending.
 func (t *Table) ResetWaits(group, topic []byte, id message.QueueID) bool {
 	if t.waiting.Load() == 0 {
 		return false
@@ -47,9 +47,9 @@ func (t *Table) ResetWaits(group, topic []byte, id message.QueueID) bool {
 	return waits
 }
 
-// TakeReset hands out a reset, once (ConsumerOffsetManager.queryThenEraseResetOffset).
+// TakeReset returns and clears a pending reset (ConsumerOffsetManager.queryThenEraseResetOffset).
 //
-// hot: one atomic load while no reset waits, else 0 allocs.
+// hot: 0 allocs; one atomic load while no reset is pending.
 func (t *Table) TakeReset(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
 	if !t.ResetWaits(group, topic, id) {
 		return 0, false
@@ -70,7 +70,8 @@ func (t *Table) TakeReset(group, topic []byte, id message.QueueID) (offset messa
 	return offset, ok
 }
 
-// forgetResets drops what waits for a topic of a group, "" for all of its topics. The caller holds mu.
+// forgetResets drops a group's pending resets for one topic, or for all if topic is empty. The
+// caller holds mu.
 func (t *Table) forgetResets(group, topic string) {
 	for name, queues := range t.resets[group] {
 		if topic == "" || name == topic {
@@ -83,7 +84,7 @@ func (t *Table) forgetResets(group, topic string) {
 	}
 }
 
-// Clone gives a group the offsets that another one has of a topic (ConsumerOffsetManager.cloneOffset).
+// Clone copies a topic's offsets from one group to another (ConsumerOffsetManager.cloneOffset).
 func (t *Table) Clone(from, to, topic string) {
 	t.mu.RLock()
 	p := t.groups[from][topic]

@@ -11,15 +11,15 @@ import (
 	"peregrine/wire"
 )
 
-// content is what consumerOffset.json holds.
+// content is the parsed consumerOffset.json.
 type content struct {
 	version *wire.DataVersion
 	offsets map[string]map[message.QueueID]message.QueueOffset // by topic@group
 	rest    statefile.Extra
 }
 
-// layout is the file's top level. groupTopicMap is derived and ignored when read, as in the original; a pullOffsetTable is
-// kept as it was found until peregrine has one of its own.
+// layout is the top level of the file. As in Apache RocketMQ, groupTopicMap is derived and ignored
+// on load. A pullOffsetTable is preserved unchanged.
 type layout struct {
 	DataVersion   *wire.DataVersion                                  `json:"dataVersion"`
 	GroupTopicMap map[string][]string                                `json:"groupTopicMap"`
@@ -39,7 +39,7 @@ func parse(data []byte) (content, error) {
 		return content{}, err
 	}
 	if l.OffsetTable == nil {
-		return content{}, errors.New("there is no offsetTable in it")
+		return content{}, errors.New("offsetTable is missing")
 	}
 	return content{version: l.DataVersion, offsets: l.OffsetTable, rest: statefile.Unknown(standard, layout{})}, nil
 }
@@ -48,13 +48,13 @@ func parse(data []byte) (content, error) {
 func (t *Table) Persist() error { return t.file.Save(t.changes.Load(), t.encode) }
 
 func (t *Table) encode() ([]byte, uint64) {
-	// Read before the offsets: what is written may be newer than this says, never older.
+	// Read the generation first, so that the saved content is at least that new.
 	generation := t.changes.Load()
 	l, rest := t.snapshot()
 	return statefile.AppendPretty(nil, statefile.Merge(l, rest)), generation
 }
 
-// Body is the answer of GET_ALL_CONSUMER_OFFSET: the same as the file, compact.
+// Body returns the response body of GET_ALL_CONSUMER_OFFSET: the file's content as compact JSON.
 func (t *Table) Body() []byte {
 	l, rest := t.snapshot()
 	return statefile.Merge(l, rest)

@@ -7,7 +7,7 @@ import (
 	"peregrine/internal/message"
 )
 
-// What is stored as it was sent has to be what Java's map would have left of it.
+// Properties that are stored unchanged must equal the result of a round trip through Java's map.
 func FuzzUntidyPropertiesAreRewritten(f *testing.F) {
 	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01b\x02", "TAGS\x01a\x02\x02", "WAIT\x01\x02KEYS\x01k", "TAGS\x01a\x02x",
 		"x\x011\x02TAGS\x01a\x02x\x012", "x\x011\x02TAGS\x01a\x02y\x012\x02TAGS\x01b"} {

@@ -28,7 +28,7 @@ var (
 // checkSendTopic checks that the broker accepts messages for the topic (preSend and msgCheck in
 // Apache RocketMQ). topic is nil if it does not exist.
 //
-// hot: 0 allocs without refusal.
+// hot: 0 allocs on success.
 func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic) *wire.Error {
 	if from := message.Millis(s.settings.Load().StartAcceptSendRequestTimeStamp); from > 0 && now() < from {
 		return wire.NewError(wire.ResponseSystemError, "broker unable to service, until "+time.UnixMilli(int64(from)).Format(time.DateTime))
@@ -52,7 +52,7 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 
 // checkSendContent checks the sizes and the message type.
 //
-// hot: 0 allocs without refusal.
+// hot: 0 allocs on success.
 func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, config *wire.TopicConfig, body []byte) *wire.Error {
 	if h.Batch && len(h.Topic) > topics.NameBytesMax {
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message topic length over %d", topics.NameBytesMax))
@@ -129,7 +129,7 @@ func batchTooMany() *wire.Error {
 
 // checkAvailable rejects sends during shutdown and overload.
 //
-// hot: 0 allocs without refusal, a few atomic loads.
+// hot: 0 allocs on success, a few atomic loads.
 func (s *Service) overloaded() *wire.Error {
 	if s.stopping.Load() {
 		return refusalStopping
@@ -139,7 +139,7 @@ func (s *Service) overloaded() *wire.Error {
 
 // checkLag rejects appends while the dispatcher or the flusher lags too far.
 //
-// hot: 0 allocs without refusal, a few atomic loads.
+// hot: 0 allocs on success, a few atomic loads.
 func (s *Service) lagging() *wire.Error {
 	if lag, limit := s.engine.DispatchLag(), s.settings.Load().DispatchLagMaxBytes; lag > limit {
 		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))

@@ -10,7 +10,7 @@ import (
 )
 
 var errAckQueueFull = wire.NewError(wire.ResponseSystemBusy,
-	"[OVERLOAD]too many sends wait for the disk, start flow control for a while (limit syncAnswersMax)")
+	"[OVERLOAD]too many sends wait for the disk, start flow control for a while (limit pendingAcksMax)")
 
 // sender holds what is needed to respond to a send.
 type sender struct {

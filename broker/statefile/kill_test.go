@@ -18,10 +18,10 @@ import (
 	"peregrine/internal/testutil"
 )
 
-// writerEnv makes this test binary a process that saves the state files of a folder over and over, until it is killed.
+// writerEnv makes the test binary save the state files of a directory in a loop until it is killed.
 const writerEnv = "PEREGRINE_TEST_STATEFILES"
 
-// kills is how many such processes are killed (case S05).
+// kills returns the number of writer processes to kill.
 func kills() int {
 	return testutil.Scale(20, 200)
 }
@@ -30,17 +30,18 @@ func writtenFiles() []string {
 	return []string{"topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json"}
 }
 
-// versioned is the content of a file's version: some pages, so that a save is more than one moment.
+// versioned returns the content of a version. It spans several pages, so that a kill can interrupt
+// the save.
 func versioned(version int) string {
 	return fmt.Sprintf(`{"version":%d,"filling":%q,"again":%d}`, version, strings.Repeat("x", 20_000), version)
 }
 
-// versionOf returns the version of a whole content.
+// versionOf returns the version of a complete file.
 func versionOf(data []byte) (int, error) {
 	text, _, _ := strings.Cut(strings.TrimPrefix(string(data), `{"version":`), ",")
 	version, err := strconv.Atoi(text)
 	if err != nil || string(data) != versioned(version) {
-		return 0, fmt.Errorf("%d bytes that are no version", len(data))
+		return 0, fmt.Errorf("%d bytes match no version", len(data))
 	}
 	return version, nil
 }
@@ -54,7 +55,7 @@ func loadVersion(dir, name string, logger *slog.Logger) (f *File, source sysio.S
 	return f, source, version, err
 }
 
-// saveForEver is the process: it says which version of which file it is about to save, and that it has.
+// saveForEver is the writer process. It prints the file and version before and after each save.
 func saveForEver(dir string) error {
 	var files []*File
 	next := 1
@@ -76,8 +77,8 @@ func saveForEver(dir string) error {
 	}
 }
 
-// Case S05: whenever kill -9 comes while state files are being saved, each file is whole afterwards: the version saved last or the
-// one that was being saved. Its backup is whole, too.
+// After kill -9 during saves, each file holds the last saved version or the one in progress, and
+// its backup is complete.
 func TestKillsLeaveWholeFiles(t *testing.T) {
 	dir := t.TempDir()
 	seed := rand.Uint64()
@@ -96,7 +97,7 @@ func TestKillsLeaveWholeFiles(t *testing.T) {
 			var what string
 			var i, version int
 			if _, err := fmt.Sscan(line, &what, &i, &version); err != nil {
-				t.Fatalf("the writer says %q", line)
+				t.Fatalf("the writer printed %q", line)
 			}
 			if what == "saving" {
 				saving[i] = version
@@ -104,7 +105,7 @@ func TestKillsLeaveWholeFiles(t *testing.T) {
 				saved[i] = version
 			}
 		}
-		for range 1 + random.IntN(20) { // any step; behind it a moment
+		for range 1 + random.IntN(20) { // kill shortly after a random step
 			if !lines.Scan() {
 				t.Fatalf("the writer ended: %v", cmd.Wait())
 			}

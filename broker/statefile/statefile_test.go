@@ -56,7 +56,7 @@ func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
 	if err := f.Save(1, always(`"empty"`, 1)); !errors.Is(err, ErrNotLoaded) {
 		t.Errorf("got %v", err)
 	}
-	// A file that is there but cannot be read is as good as not loaded.
+	// An unreadable file counts as not loaded.
 	x.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "f", Err: syscall.EIO})
 	if _, err := f.Load(valid); err == nil {
 		t.Error("an unreadable file counts as an empty one")
@@ -69,7 +69,7 @@ func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
 	}
 }
 
-// Case S05: each wreck of the main file, with and without a backup.
+// Each kind of corruption of the main file, with and without a backup.
 func TestDamagedFilesAreSurvivedAndKept(t *testing.T) {
 	wrecks := map[string]string{"empty": "", "half": `{"a":`, "zeros": strings.Repeat("\x00", 50), "garbage": "\xff\xfe{{{"}
 	for name, wreck := range wrecks {
@@ -129,7 +129,7 @@ func TestMissingFilesStartEmpty(t *testing.T) {
 	}
 }
 
-// Nobody has to delete anything by hand: with both copies broken the owner starts without, and both are kept.
+// If both copies are corrupt, the owner starts empty and both are kept.
 func TestTwoDamagedCopiesAreKept(t *testing.T) {
 	for _, main := range []string{"{", "", "-"} {
 		x := faultfs.New()
@@ -144,7 +144,7 @@ func TestTwoDamagedCopiesAreKept(t *testing.T) {
 			t.Errorf("%q: source %v, %v", main, source, err)
 		}
 		if !strings.Contains(lines.String(), "file=f.bak ") || strings.Contains(lines.String(), "file=f ") != (main != "-") {
-			t.Errorf("%q: it said %s", main, lines.String())
+			t.Errorf("%q: logged %s", main, lines.String())
 		}
 		for i := uint64(1); i <= 2; i++ {
 			must(t, f.Save(i, always(fmt.Sprint(i), i)))
@@ -209,7 +209,7 @@ func TestAFailedSaveIsTriedAgain(t *testing.T) {
 	}
 }
 
-// Whenever the power goes, the next start finds the last saved state or the one being saved.
+// After a power cut at any point, the file holds the last saved state or the one being saved.
 func TestSavedSurvivesPowerCut(t *testing.T) {
 	for seed := range uint64(40) {
 		x := faultfs.New()
@@ -231,7 +231,7 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 				got := "0"
 				source, err := New(y, "f", quiet()).Load(func(data []byte) error { got = string(data); return valid(data) })
 				if err != nil || got != fmt.Sprint(i) && got != fmt.Sprint(i-1) || source == sysio.SourceNone && i > 1 {
-					t.Fatalf("seed %d, save %d, cut %d: source %v %q, %v", seed, i, n, source, got, err)
+					t.Fatalf("seed %d, save %d, power cut %d: source %v %q, %v", seed, i, n, source, got, err)
 				}
 			}
 		}
@@ -267,6 +267,6 @@ func TestUnknownMembersSurvive(t *testing.T) {
 		t.Error(got)
 	}
 	if Unknown(json.RawMessage(`{"a":1}`), known{}) != nil || Unknown(json.RawMessage(`[`), known{}) != nil {
-		t.Error("members out of nothing")
+		t.Error("unexpected unknown members")
 	}
 }

@@ -12,11 +12,12 @@ import (
 	"peregrine/wire"
 )
 
-// Extra holds the members of a JSON object that this version has no field for, so that a file of a newer broker keeps them.
+// Extra holds the unknown members of a JSON object, so that those written by a newer broker are
+// preserved.
 type Extra map[string]json.RawMessage
 
-// Unknown returns the members of the object raw whose names are not JSON fields of the struct type of known (a struct or a
-// pointer to one); nil when there are none or raw is no object.
+// Unknown returns the members of raw that are not JSON fields of known, a struct or a pointer to
+// one. It returns nil if there are none or raw is not an object.
 func Unknown(raw json.RawMessage, known any) Extra {
 	var all map[string]json.RawMessage
 	if json.Unmarshal(raw, &all) != nil {
@@ -31,8 +32,8 @@ func Unknown(raw json.RawMessage, known any) Extra {
 	return all
 }
 
-// Merge returns the JSON object text of v with the members of extra added, keys in alphabetical order as the original
-// writes them. v wins where both have a member.
+// Merge encodes v together with the members of extra, with sorted keys like Apache RocketMQ. v
+// takes precedence.
 func Merge(v any, extra Extra) json.RawMessage {
 	text := json.RawMessage(wire.EncodeBody(v))
 	if len(extra) == 0 {
@@ -41,14 +42,15 @@ func Merge(v any, extra Extra) json.RawMessage {
 	all := maps.Clone(map[string]json.RawMessage(extra))
 	var own map[string]json.RawMessage
 	if err := json.Unmarshal(text, &own); err != nil {
-		panic(fmt.Sprintf("BUG: %T is no JSON object: %v", v, err))
+		panic(fmt.Sprintf("BUG: %T is not a JSON object: %v", v, err))
 	}
 	maps.Copy(all, own)
-	return wire.EncodeBody(all) // map entries come sorted
+	return wire.EncodeBody(all) // sorts the keys
 }
 
-// Standard returns the content of a file as standard JSON. Files of peregrine are that already, of any size; those of the
-// original have bare integer keys and are converted within wire.StandardJSONBytesMax.
+// Standard returns a file's content as standard JSON. Apache's files have unquoted integer keys and
+// are converted, up to wire.StandardJSONBytesMax; peregrine's need no conversion and may have any
+// size.
 func Standard(data []byte) (json.RawMessage, error) {
 	if json.Valid(data) && !bytes.Contains(data, []byte(`"$ref"`)) {
 		return data, nil
@@ -81,11 +83,11 @@ func fieldNames(v any) []string {
 	return names
 }
 
-// AppendPretty appends compact JSON text in the layout of the original's files: one member a line, indented by tabs, no
-// blank behind a colon, empty objects and lists on one line (fastjson2's PrettyFormat, 5.5.0). src must be valid JSON.
+// AppendPretty appends valid, compact JSON in the layout of fastjson2's PrettyFormat: one member
+// per line, tab indentation, no space after a colon, empty objects and arrays on one line.
 func AppendPretty(dst, src []byte) []byte { return AppendPrettyAt(dst, src, 0) }
 
-// AppendPrettyAt is AppendPretty for a value that lies depth objects deep in a file.
+// AppendPrettyAt is AppendPretty for a value at the given nesting depth.
 func AppendPrettyAt(dst, src []byte, depth int) []byte {
 	dst = slices.Grow(dst, len(src)*2)
 	inText := false

@@ -1,7 +1,8 @@
-// Package stats counts traffic by topic and by group, as administrators ask for it (BrokerStatsManager, StatsItem of RocketMQ
-// 5.5.0): sums over a minute, an hour and a day, from samples that are taken now and then.
+// Package stats counts traffic by topic and group, and derives sums over the last minute, hour and
+// day from periodic samples (BrokerStatsManager and StatsItem in Apache RocketMQ 5.5.0).
 //
-// Goroutines: all methods, from anywhere; Add is for event loops. The lock of the table is a leaf.
+// All methods are safe for concurrent use, and Add may run on event loops. The table's lock is a
+// leaf.
 package stats
 
 import (
@@ -14,24 +15,24 @@ import (
 // Kind is one family of items; its key is a topic, or topic@group.
 type Kind uint8
 
-// Kinds, with the names that VIEW_BROKER_STATS_DATA knows them by (Stats).
+// The kinds available through VIEW_BROKER_STATS_DATA (Stats in Apache RocketMQ).
 const (
 	TopicPutNums  Kind = iota // messages stored, by topic
 	TopicPutSize              // bytes of their records
-	GroupGetNums              // messages handed out, by topic@group
+	GroupGetNums              // messages delivered, by topic@group
 	GroupGetSize              // bytes of their records
 	SendBackNums              // messages that a group sent back, by topic@group
 	BrokerPutNums             // messages stored, by cluster
-	BrokerGetNums             // messages handed out, by cluster
-	UserPutNums               // as BrokerPutNums, system topics left out
-	UserGetNums               // as BrokerGetNums, system topics left out
+	BrokerGetNums             // messages delivered, by cluster
+	UserPutNums               // BrokerPutNums without system topics
+	UserGetNums               // BrokerGetNums without system topics
 	kinds
 )
 
 var names = [kinds]string{"TOPIC_PUT_NUMS", "TOPIC_PUT_SIZE", "GROUP_GET_NUMS", "GROUP_GET_SIZE", "SNDBCK_PUT_NUMS", "BROKER_PUT_NUMS", "BROKER_GET_NUMS",
 	"BROKER_PUT_NUMS_WITHOUT_SYSTEM_TOPIC", "BROKER_GET_NUMS_WITHOUT_SYSTEM_TOPIC"}
 
-// String is the original's name.
+// String returns Apache RocketMQ's name for the kind.
 func (k Kind) String() string { return names[k] }
 
 // KindOf finds a kind by its name.
@@ -44,7 +45,7 @@ func KindOf(name string) (Kind, bool) {
 	return 0, false
 }
 
-// Item counts one thing. The zero Item is ready.
+// Item is one counter with its samples. The zero value is ready to use.
 type Item struct {
 	value, times atomic.Int64
 
@@ -52,7 +53,7 @@ type Item struct {
 	minute, hour, day window
 }
 
-// Add counts value, as one of the times that Data.Average divides by.
+// Add adds value. Data.Average divides by the number of calls.
 //
 // hot: 0 allocs, two atomic additions.
 func (i *Item) Add(value int64) {
@@ -63,7 +64,7 @@ func (i *Item) Add(value int64) {
 // Value is the sum since the start.
 func (i *Item) Value() int64 { return i.value.Load() }
 
-// window holds the newest samples of one spacing, oldest first.
+// window holds the latest samples at one interval, oldest first.
 type window struct {
 	samples []sample
 }
@@ -73,7 +74,7 @@ type sample struct {
 	value, times int64
 }
 
-// Spacing and number of the samples: a minute, an hour, a day.
+// Sampling interval and sample count of the minute, hour and day windows.
 const (
 	MinuteEvery message.Millis = 10_000
 	HourEvery   message.Millis = 600_000
@@ -86,16 +87,16 @@ const (
 
 func (w *window) take(s sample, every message.Millis, keep int) {
 	if len(w.samples) == 0 {
-		w.samples = append(w.samples, sample{at: s.at - every}) // nothing was counted before the first one
+		w.samples = append(w.samples, sample{at: s.at - every}) // the counter started at zero
 	}
 	if w.samples = append(w.samples, s); len(w.samples) > keep {
 		w.samples = append(w.samples[:0], w.samples[1:]...)
 	}
 }
 
-// Data is what a window says.
+// Data summarizes a window.
 type Data struct {
-	Average float64 `json:"avgpt"` // per time counted
+	Average float64 `json:"avgpt"` // per call of Add
 	Sum     int64   `json:"sum"`
 	TPS     float64 `json:"tps"` // per second
 }
@@ -143,14 +144,14 @@ func (i *Item) sample(now message.Millis, minute, hour, day bool) {
 
 // Table holds the items of a broker.
 type Table struct {
-	mu      sync.RWMutex // guards the fields below, not what is in items
+	mu      sync.RWMutex // guards the fields below, but not the items' contents
 	items   [kinds]map[string]*Item
 	count   int
 	refused uint64
-	last    [3]message.Millis // of minute, hour, day: when sampled
+	last    [3]message.Millis // time of the last sample of each window
 }
 
-// New makes an empty table. now is when the first windows begin.
+// New returns an empty table whose windows start at now.
 func New(now message.Millis) *Table {
 	t := &Table{last: [3]message.Millis{now, now, now}}
 	for k := range t.items {
@@ -159,7 +160,7 @@ func New(now message.Millis) *Table {
 	return t
 }
 
-// Item returns the item of a key, which it makes when there is none. nil: there are too many.
+// Item returns the item for a key, creating it if needed. It returns nil if ItemsMax is reached.
 //
 // hot: 0 allocs once the item is there, one read lock.
 func (t *Table) Item(k Kind, key []byte) *Item {
@@ -197,14 +198,14 @@ func (t *Table) Add(k Kind, key []byte, value int64) {
 	}
 }
 
-// Find returns the item of a key, nil when nothing was ever counted for it.
+// Find returns the item for a key, or nil.
 func (t *Table) Find(k Kind, key string) *Item {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.items[k][key]
 }
 
-// Remove forgets the items whose key matches (a deleted topic or group).
+// Remove deletes the matching items.
 func (t *Table) Remove(matches func(k Kind, key string) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -242,7 +243,7 @@ func (t *Table) Sample(now message.Millis) {
 	}
 }
 
-// Counts returns how many items there are, and how often one was refused.
+// Counts returns the number of items and of creations rejected by ItemsMax.
 func (t *Table) Counts() (items int, refused uint64) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

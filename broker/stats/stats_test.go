@@ -8,7 +8,7 @@ import (
 	"peregrine/internal/message"
 )
 
-// A model that keeps everything that was ever counted says the same as the windows, at every second of two days.
+// The windows agree with a model that keeps the full history, at every second of two days.
 func TestWindowsAgreeWithAFullHistory(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	table := New(0)
@@ -62,7 +62,7 @@ func TestItemsAreBoundedAndRemoved(t *testing.T) {
 			break
 		}
 	}
-	table.count = ItemsMax // as if the rest were there
+	table.count = ItemsMax // simulate a full table
 	table.Add(TopicPutNums, []byte("one more"), 1)
 	if _, refused := table.Counts(); refused != 1 || table.Find(TopicPutNums, "one more") != nil {
 		t.Error("over the limit")
@@ -77,7 +77,7 @@ func TestItemsAreBoundedAndRemoved(t *testing.T) {
 		}
 	}
 	if _, ok := KindOf("NOTHING"); ok {
-		t.Error("NOTHING is no kind")
+		t.Error("KindOf accepted an unknown name")
 	}
 }
 

@@ -9,15 +9,16 @@ import (
 	"peregrine/wire"
 )
 
-// Hint is what the original appends to remarks about missing topics and groups.
+// Hint is the suffix of Apache's remarks about missing topics and groups.
 const Hint = "See https://rocketmq.apache.org/docs/bestPractice/06FAQ for further details."
 
-// NotExist is the refusal of a send to a topic that is not there and cannot be made (AbstractSendMessageProcessor, 5.5.0).
+// NotExist returns the error for a send to a topic that cannot be created
+// (AbstractSendMessageProcessor).
 func NotExist(topic string) *wire.Error {
 	return wire.NewError(wire.ResponseTopicNotExist, "topic["+names.Quote(topic)+"] not exist, apply first please!\n"+Hint)
 }
 
-// SendForbiddenRefusal is the refusal of a send to a topic that only the broker writes.
+// SendForbiddenError returns the error for a send to a topic that only the broker writes.
 func SendForbiddenRefusal(topic string) *wire.Error {
 	return wire.NewError(wire.ResponseNoPermission, "Sending message to topic["+topic+"] is forbidden.")
 }
@@ -29,15 +30,15 @@ func defaultConfig(name string) wire.TopicConfig {
 	}
 }
 
-// SendCreation is a send to a topic that Lookup did not find.
+// SendCreation describes a send to a topic that does not exist.
 type SendCreation struct {
 	Topic, DefaultTopic string
 	QueueNums           int32 // defaultTopicQueueNums of the header
 	UnitMode            bool
 }
 
-// CreateOnSend makes the topic that a send asks for, by the rules of TopicConfigManager.createTopicInSendMessageMethod and
-// the retry case behind it (5.5.0), or returns the one that is there by now. nil, with the refusal, when it may not be made.
+// CreateOnSend returns the topic of a send, creating it from its template
+// (TopicConfigManager.createTopicInSendMessageMethod) or, failing that, as a retry topic.
 func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 	if refusal := CheckName(c.Topic); refusal != nil {
 		return nil, refusal
@@ -70,7 +71,8 @@ func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 	}
 	model := *template.Config()
 	if c.DefaultTopic == AutoCreateTopic && !t.settings.Load().AutoCreate && model.Perm != PermRead|PermWrite {
-		// The table of an earlier run had auto-creation on: the template loses its inherit bit for good.
+		// The template is left over from a run with auto-creation on. Clear its inherit bit
+		// permanently.
 		model.Perm = PermRead | PermWrite
 		t.insert(model, nil)
 		return nil, t.bump([]wire.TopicConfig{model}, "")
@@ -87,7 +89,7 @@ func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 		config.TopicSysFlag = wire.TopicSysFlagUnit
 	}
 	topic := t.insert(config, nil)
-	t.logger.Info("topic made by a send", "topic", c.Topic, "queues", queues, "template", c.DefaultTopic)
+	t.logger.Info("topic auto-created", "topic", c.Topic, "queues", queues, "template", c.DefaultTopic)
 	return topic, t.bump([]wire.TopicConfig{config}, "")
 }
 
@@ -95,22 +97,23 @@ func (t *Table) full() bool {
 	if t.Count() < CountMax {
 		return false
 	}
-	t.logger.Warn("the topic table is full, a topic is not made", "topics", CountMax)
+	t.logger.Warn("topic not created: too many topics", "topics", CountMax)
 	return true
 }
 
-// CreateRetryTopic makes `%RETRY%group` for a group that subscribes, or returns it (createTopicInSendMessageBackMethod,
-// 5.5.0). order follows the group's subscription and is updated on an existing topic.
+// CreateRetryTopic returns %RETRY%group, creating it if needed
+// (createTopicInSendMessageBackMethod). order is also applied to an existing topic.
 func (t *Table) CreateRetryTopic(group string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
 	return t.createPlain(RetryPrefix+group, queueNums, order, unitMode)
 }
 
-// CreateDeadLetterTopic makes `%DLQ%group`, one queue to read and write, or returns it.
+// CreateDeadLetterTopic returns %DLQ%group, creating it with one queue if needed.
 func (t *Table) CreateDeadLetterTopic(group string) (*Topic, *wire.Error) {
 	return t.createPlain(DLQPrefix+group, 1, false, false)
 }
 
-// CreateDiscardTopic makes TRANS_CHECK_MAX_TIME_TOPIC, or returns it (createTopicOfTranCheckMaxTime, 5.5.0).
+// CreateDiscardTopic returns TRANS_CHECK_MAX_TIME_TOPIC, creating it if needed
+// (createTopicOfTranCheckMaxTime).
 func (t *Table) CreateDiscardTopic() (*Topic, *wire.Error) {
 	return t.createPlain(CheckMaxTimeTopic, 1, false, false)
 }
@@ -138,7 +141,7 @@ func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) 
 		config = *topic.Config()
 	} else {
 		config = defaultConfig(name)
-		queueNums = max(queueNums, 0) // a group without retries may say less
+		queueNums = max(queueNums, 0) // may be negative for a group without retries
 		config.ReadQueueNums, config.WriteQueueNums = queueNums, queueNums
 		if unitMode {
 			config.TopicSysFlag = wire.TopicSysFlagUnitSub
@@ -152,12 +155,13 @@ func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) 
 	return topic, nil
 }
 
-// UpdateOrCreate is code 17: config.Attributes holds signed changes, not values. Equal to what is there: nothing happens.
+// UpdateOrCreate sets a topic's configuration, unless it is unchanged. config.Attributes holds
+// signed changes, not values.
 func (t *Table) UpdateOrCreate(config wire.TopicConfig) *wire.Error {
 	return t.UpdateOrCreateAll([]wire.TopicConfig{config})
 }
 
-// UpdateOrCreateAll is code 18: either every configuration is acceptable and all take effect with one data version, or none.
+// UpdateOrCreateAll applies all the configurations under one data version, or none.
 func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Error {
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many topics in one request")
@@ -217,7 +221,8 @@ func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Er
 		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 		}
-		// The original stores these and changes its storage; serving such a topic as an ordinary one would break the promise.
+		// Apache RocketMQ stores such topics differently, so they cannot be served as ordinary
+		// ones.
 		if err := servable(&config); err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 		}
@@ -237,7 +242,7 @@ func equalConfigs(a, b *wire.TopicConfig) bool {
 		maps.Equal(a.Attributes, b.Attributes)
 }
 
-// ParseAttributes reads the `attributes` header field of code 17 into signed changes.
+// ParseAttributes parses the attributes field of UPDATE_AND_CREATE_TOPIC into signed changes.
 func ParseAttributes(text string) (map[string]string, *wire.Error) {
 	changes, err := attribute.ParseList(text)
 	if err != nil {
@@ -246,7 +251,7 @@ func ParseAttributes(text string) (map[string]string, *wire.Error) {
 	return changes, nil
 }
 
-// Delete is the table's part of code 215: a blank or a system topic is refused, an unknown one is fine.
+// Delete removes a topic from the table, if it exists. Blank names and system topics are rejected.
 func (t *Table) Delete(name string) *wire.Error {
 	if isBlank(name) {
 		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
@@ -272,8 +277,8 @@ func (t *Table) Delete(name string) *wire.Error {
 	return nil
 }
 
-// Page is the answer of code 21: topics [from, from+count) in the order of their names, and how many there are. A count of
-// 0 or less means all.
+// Page returns the topics [from, from+count) in name order and the total number of topics. A count
+// of 0 or less means all.
 func (t *Table) Page(from, count int) (page []wire.TopicConfig, total int, version wire.DataVersion) {
 	topics, version := t.Snapshot()
 	total = len(topics)

@@ -8,9 +8,9 @@ import (
 	"peregrine/wire"
 )
 
-// Names that mean something to the broker (TopicValidator, MixAll, 5.5.0).
+// Reserved names (TopicValidator and MixAll in 5.5.0).
 const (
-	AutoCreateTopic   = "TBW102" // the template of topics made by a send
+	AutoCreateTopic   = "TBW102" // template for auto-created topics
 	SelfTestTopic     = "SELF_TEST_TOPIC"
 	BenchmarkTopic    = "BenchmarkTest"
 	OffsetMovedTopic  = "OFFSET_MOVED_EVENT"
@@ -26,7 +26,7 @@ const (
 
 	RetryPrefix       = "%RETRY%"
 	DLQPrefix         = "%DLQ%"
-	LightQueuePrefix  = "%LMQ%" // of light message queues, which are no topics
+	LightQueuePrefix  = "%LMQ%" // light message queues, which are not topics
 	systemPrefix      = "rmq_sys_"
 	replySuffix       = "_REPLY_TOPIC"
 	revivePrefix      = "rmq_sys_REVIVE_LOG_"
@@ -34,7 +34,7 @@ const (
 	scheduleQueueNums = 18 // constant, however many levels are configured
 )
 
-// alwaysSystem are system topics whatever the configuration; the ones named after cluster and broker are added at start.
+// alwaysSystem returns the system topics that do not depend on the configuration.
 func alwaysSystem() map[string]bool {
 	return map[string]bool{
 		AutoCreateTopic: true, ScheduleTopic: true, BenchmarkTopic: true, HalfTopic: true, TraceTopic: true, OpHalfTopic: true,
@@ -43,7 +43,7 @@ func alwaysSystem() map[string]bool {
 	}
 }
 
-// SendForbidden tells the topics that only the broker itself writes. No send makes one of them.
+// SendForbidden reports whether only the broker may write to a topic. A send never creates one.
 func SendForbidden(name string) bool {
 	switch name {
 	case ScheduleTopic, HalfTopic, OpHalfTopic, rocksHalfTopic, rocksOpHalfTopic, CheckMaxTimeTopic, SelfTestTopic, OffsetMovedTopic:
@@ -52,8 +52,8 @@ func SendForbidden(name string) bool {
 	return false
 }
 
-// CheckName tests a topic name by the rules of TopicValidator.validateTopic (5.5.0): nil, or the refusal with code 29 and
-// the original's text. It allocates only for a refusal.
+// CheckName validates a topic name (TopicValidator.validateTopic). The error is INVALID_PARAMETER
+// with Apache's remark. It allocates only on error.
 func CheckName(name string) *wire.Error {
 	switch {
 	case isBlank(name):

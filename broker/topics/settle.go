@@ -11,10 +11,10 @@ import (
 	"peregrine/wire"
 )
 
-// Settle makes the table agree with what the store holds, and writes it if that changes it: numbers of topics.json that no topic can
-// have are replaced, and where topics.json is lost, or its newest version, topics that the store has messages of are made again:
-// as many queues as have messages, to read and write. It says so in the log. To be called once, before anybody but the caller knows
-// the table, when every record of the log is in its queue.
+// Reconcile makes the table consistent with the store, and logs and saves any change. It replaces
+// out-of-range values. If topics.json or its latest version was lost, it restores every topic that
+// has messages, readable and writable and with enough queues to cover them. Call it once, after
+// dispatch has caught up and before the table is shared.
 func (t *Table) Settle() {
 	stored := t.storedQueues()
 	changed := t.replaceNumbers(stored)
@@ -40,7 +40,7 @@ func (t *Table) GroupsNamed() (groups []string) {
 	return groups
 }
 
-// Found says which copy of topics.json was read.
+// Found reports which copy of topics.json was read.
 func (t *Table) Found() sysio.Source { return t.source }
 
 // storedQueues returns for each topic one more than the highest queue that ever had a message.
@@ -55,8 +55,8 @@ func (t *Table) storedQueues() map[string]int32 {
 	return stored
 }
 
-// checkNumbers calls report with each number of a topic that no topic can have, with the place of it and what a topic has without
-// it. The original takes any.
+// checkNumbers calls report for each out-of-range field, with a pointer to it and its default.
+// Apache RocketMQ accepts any value.
 func checkNumbers(config *wire.TopicConfig, report func(field string, number *int32, otherwise int32)) {
 	normal := defaultConfig(config.TopicName)
 	for _, n := range []struct {
@@ -88,9 +88,9 @@ func (t *Table) replaceNumbers(stored map[string]int32) (changed []wire.TopicCon
 				otherwise = max(otherwise, stored[topic.name])
 			}
 			if *number == otherwise {
-				return // that many queues have messages, whatever a new topic may have
+				return // above the limit, but these queues have messages
 			}
-			t.logger.Warn("a number of a topic is impossible and replaced", "file", t.file.Path(), "topic", topic.name, "field", field, "stored", *number, "taken", otherwise)
+			t.logger.Warn("replacing out-of-range topic setting", "file", t.file.Path(), "topic", topic.name, "field", field, "stored", *number, "taken", otherwise)
 			*number, wrong = otherwise, true
 		})
 		if wrong {
@@ -118,12 +118,13 @@ func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 	for _, config := range made[:min(len(made), namesShownMax)] {
 		shown = append(shown, config.TopicName)
 	}
-	t.logger.Warn("topics that topics.json lacks are made again from the queues that have messages; check their number of queues and their permissions",
-		"file", t.file.Path(), "used instead", t.source.String(), "topics", len(made), "names", shown)
+	t.logger.Warn("restored missing topics from their queues",
+		"file", t.file.Path(), "fallback", t.source.String(), "topics", len(made), "names", shown,
+		"hint", "check their queue counts and permissions")
 	return made
 }
 
-// refuseNumbers is the answer to an administrator who wants a topic with impossible numbers, nil if they are possible.
+// validateNumbers returns an error if a field of config is out of range.
 func refuseNumbers(config wire.TopicConfig) (refusal *wire.Error) {
 	checkNumbers(&config, func(field string, number *int32, _ int32) {
 		if refusal == nil {

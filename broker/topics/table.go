@@ -1,14 +1,11 @@
-// Package topics is the table of the broker's topics: which exist, their configuration, how they come into being, and the
-// state file topics.json.
+// Package topics holds the configuration of the broker's topics, creates them, and stores them in
+// topics.json, like TopicConfigManager and TopicValidator in Apache RocketMQ 5.5.0. A Registrar is
+// notified of each change before the call returns, so an auto-created topic has a route by the time
+// the send is acknowledged.
 //
-// It mirrors TopicConfigManager and TopicValidator of RocketMQ 5.5.0. It knows nothing of requests, connections or name
-// servers; a Registrar is told of every change before the call that made it returns, so that a topic made by a send can be
-// routed as soon as that send is answered.
-//
-// Goroutines: Lookup, Topic.Config and Topic.Queue are for event loops. Everything that changes the table writes topics.json
-// and is for control workers. Lock order: change (one change at a time, waited for at most 3 s) → mu (the map; never held
-// during I/O or a call out). The state file has its own lock, taken after change was given back, so that creations that
-// come together share one write.
+// Lookup, Topic.Config and Topic.Queue may run on event loops; changes write the file. Lock order:
+// the change token, then mu, which is never held during I/O or callbacks. The state file's lock is
+// taken after the token is released, so that concurrent creations share one write.
 package topics
 
 import (
@@ -32,15 +29,15 @@ import (
 	"peregrine/wire"
 )
 
-// QueueOpener gives the handle of a queue, making it in memory when it was never seen (*store.Store does).
+// QueueOpener returns queue handles, creating them in memory if needed. *store.Store implements it.
 type QueueOpener interface {
 	Queue(topic string, id message.QueueID) *store.Queue
-	// Queues calls yield with the queues that were seen until it returns false.
+	// Queues calls yield for each known queue until it returns false.
 	Queues(yield func(*store.Queue) bool)
 }
 
-// Registrar is told what changed, in order of the data versions, before the change is answered. Its methods must not call
-// back into the table's changing methods and must return quickly.
+// Registrar is notified of changes in data version order. Its methods must return quickly and must
+// not modify the table.
 type Registrar interface {
 	TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion)
 	TopicDeleted(name string, version wire.DataVersion)
@@ -62,13 +59,13 @@ type Settings struct {
 	Permission          int32
 }
 
-// Options are what a Table is made of. All fields but Registrar are required.
+// Options are the dependencies of a Table. All but Registrar are required.
 type Options struct {
 	FS        sysio.FS
 	Path      string // of topics.json; its directory exists
 	Settings  Settings
 	Queues    QueueOpener
-	Registrar Registrar // nil: nobody is told
+	Registrar Registrar
 	Logger    *slog.Logger
 	Now       func() message.Millis
 }
@@ -84,9 +81,9 @@ type Table struct {
 	attributes attribute.Set
 	system     map[string]bool // immutable after Open
 
-	change     chan struct{} // holds one token: who has it may change the table
+	change     chan struct{} // holds the token that serializes changes
 	registrar  Registrar     // guarded by change
-	generation atomic.Uint64 // +1 with every change; published after the map shows it
+	generation atomic.Uint64 // incremented after each change of the map
 
 	mu        sync.RWMutex // guards the fields below
 	byName    map[string]*Topic
@@ -94,8 +91,8 @@ type Table struct {
 	restExtra statefile.Extra // unknown members of topics.json
 }
 
-// Open reads topics.json (or its backup), adds the topics that every broker has, and refuses what it cannot serve. It
-// changes nothing on disk. Settle follows when the store is complete.
+// Open reads topics.json or its backup and adds the system topics. It fails if a topic needs an
+// unsupported kind of storage. It changes nothing on disk. Call Reconcile after recovery.
 func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		queues: o.Queues, logger: o.Logger, now: o.Now, registrar: o.Registrar,
@@ -122,7 +119,7 @@ func Open(o Options) (_ *Table, err error) {
 	return t, nil
 }
 
-// content is what topics.json holds.
+// content is the parsed topics.json.
 type content struct {
 	version wire.DataVersion
 	configs map[string]wire.TopicConfig
@@ -146,7 +143,7 @@ func parse(data []byte) (content, error) {
 		return c, err
 	}
 	if layout.TopicConfigTable == nil {
-		return c, errors.New("there is no topicConfigTable in it")
+		return c, errors.New("topicConfigTable is missing")
 	}
 	if layout.DataVersion != nil {
 		c.version = *layout.DataVersion
@@ -177,7 +174,7 @@ func (t *Table) adopt(c content) error {
 	return nil
 }
 
-// servable refuses the kinds of topics whose storage is another one.
+// servable rejects topics that need an unsupported kind of storage.
 func servable(config *wire.TopicConfig) error {
 	for key, plain := range map[string]string{"queue.type": "SimpleCQ", "cleanup.policy": "DELETE"} {
 		if v, set := config.Attributes[key]; set && v != plain {
@@ -187,7 +184,8 @@ func servable(config *wire.TopicConfig) error {
 	return nil
 }
 
-// insert adds or replaces a topic in the map. The caller has the change token, or nobody else knows the table yet.
+// insert adds or replaces a topic. The caller has the change token, unless the table is not shared
+// yet.
 func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	if config.Attributes == nil {
 		config.Attributes = map[string]string{}
@@ -239,7 +237,7 @@ func (t *Table) addSystemTopics() {
 	add(s.TimerWheel, TimerTopic, 1, readWrite)
 }
 
-// Lookup returns the topic of that name, nil when there is none.
+// Lookup returns the named topic, or nil.
 //
 // hot: 0 allocs, one read lock.
 func (t *Table) Lookup(name []byte) *Topic {
@@ -256,15 +254,15 @@ func (t *Table) Find(name string) *Topic {
 	return t.byName[name]
 }
 
-// Version is a number that grows with every change. Who keeps *Topic values compares it to know when to look them up again.
+// Version increases with every change. Callers that cache a *Topic use it for invalidation.
 //
 // hot: 0 allocs.
 func (t *Table) Version() uint64 { return t.generation.Load() }
 
-// IsSystem tells the topics that administrators may not change.
+// IsSystem reports whether name is a system topic, which administrators may not change.
 func (t *Table) IsSystem(name string) bool { return t.IsSystemName([]byte(name)) }
 
-// IsSystemName is IsSystem of bytes.
+// IsSystemName is IsSystem for a byte slice.
 //
 // hot: 0 allocs.
 func (t *Table) IsSystemName(name []byte) bool {
@@ -273,13 +271,13 @@ func (t *Table) IsSystemName(name []byte) bool {
 
 var systemPrefixBytes = []byte(systemPrefix)
 
-// IsOrder says that a topic exists and is marked as ordered.
+// IsOrder reports whether a topic exists and is ordered.
 func (t *Table) IsOrder(name string) bool {
 	topic := t.Find(name)
 	return topic != nil && topic.Config().Order
 }
 
-// SystemNames returns the names that IsSystem knows without a prefix, sorted.
+// SystemNames returns the sorted system topics, except those recognized only by a prefix.
 func (t *Table) SystemNames() []string { return slices.Sorted(maps.Keys(t.system)) }
 
 // Count returns how many topics there are.
@@ -309,7 +307,7 @@ func (t *Table) Configs() ([]wire.TopicConfig, wire.DataVersion) {
 	return configs, version
 }
 
-// registered applies brokerPermission as BrokerController.registerBrokerAll does: routes never promise more than the broker allows.
+// registered masks a topic's permission with brokerPermission (BrokerController.registerBrokerAll).
 func (t *Table) registered(config wire.TopicConfig) wire.TopicConfig {
 	if allowed := t.settings.Load().Permission; allowed&(PermRead|PermWrite) != PermRead|PermWrite {
 		config.Perm &= allowed
@@ -317,7 +315,7 @@ func (t *Table) registered(config wire.TopicConfig) wire.TopicConfig {
 	return config
 }
 
-// Configure puts settings into effect that can change at run time. With another Permission all topics are registered again.
+// Configure applies changed settings. A new Permission re-registers all topics.
 func (t *Table) Configure(s Settings) {
 	<-t.change
 	old := t.settings.Swap(&s)
@@ -335,7 +333,7 @@ func (t *Table) SetRegistrar(r Registrar) {
 	t.change <- struct{}{}
 }
 
-// acquire takes the change token, or gives up when it is not free for the original's 3 seconds.
+// acquire takes the change token, waiting at most createWaitMax.
 func (t *Table) acquire() bool {
 	select {
 	case <-t.change:
@@ -348,14 +346,14 @@ func (t *Table) acquire() bool {
 	case <-t.change:
 		return true
 	case <-timer.C:
-		t.logger.Warn("the topic table is busy, a change is given up", "waited", createWaitMax)
+		t.logger.Warn("timed out waiting to change the topic table", "waited", createWaitMax)
 		return false
 	}
 }
 
 func (t *Table) release() { t.change <- struct{}{} }
 
-// bump gives the change just made its data version and tells the registrar. The caller has the change token.
+// bump advances the data version and notifies the registrar. The caller has the change token.
 func (t *Table) bump(changed []wire.TopicConfig, deleted string) (generation uint64) {
 	t.mu.Lock()
 	t.version.Timestamp = int64(t.now())
@@ -378,11 +376,11 @@ func (t *Table) bump(changed []wire.TopicConfig, deleted string) (generation uin
 	return generation
 }
 
-// persist writes the table if generation is not on disk yet. A failure is logged and left to the next save: the topic
-// works, and a full disk must not refuse what needs no space.
+// persist saves the table up to generation. A failure is only logged and left to the next save, so
+// that a full disk does not block topic changes.
 func (t *Table) persist(generation uint64) {
 	if err := t.file.Save(generation, t.encode); err != nil {
-		t.logger.Error("topics are not saved; the next change or the shutdown tries again", "error", err)
+		t.logger.Error("saving topics failed; will retry", "err", err)
 	}
 }
 
@@ -390,7 +388,7 @@ func (t *Table) persist(generation uint64) {
 func (t *Table) Save() error { return t.file.Save(t.generation.Load(), t.encode) }
 
 func (t *Table) encode() ([]byte, uint64) {
-	// The generation is read before the topics: what is written may be newer than it says, never older.
+	// Read the generation first, so that the saved content is at least that new.
 	generation := t.generation.Load()
 	topics, version := t.Snapshot()
 	t.mu.RLock()
@@ -401,7 +399,7 @@ func (t *Table) encode() ([]byte, uint64) {
 	if len(topics) == 0 {
 		return text, generation
 	}
-	// The table's place is the one member of that name with a single tab before it; the texts of its entries are ready.
+	// Splice in the pre-encoded entries. Only the top-level member is indented by a single tab.
 	const table = "\n\t\"topicConfigTable\":{"
 	at := bytes.Index(text, []byte(table+"}")) + len(table)
 	size := len(text)

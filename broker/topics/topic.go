@@ -17,22 +17,22 @@ const (
 	PermRead    = wire.PermRead
 )
 
-// Topic is one topic of this broker. It may be kept as long as Table.Version does not change; a deleted topic stays usable
-// for whoever still holds it but takes part in nothing any more.
+// Topic is one topic. It may be cached while Table.Version is unchanged. A deleted Topic remains
+// safe to use but is no longer updated.
 type Topic struct {
 	name      string
 	nameBytes []byte
 	forbidden bool
 	opener    QueueOpener
-	extra     statefile.Extra // JSON members of the state file that this version does not know; immutable
+	extra     statefile.Extra // unknown JSON fields from the state file; immutable
 	state     atomic.Pointer[topicState]
 
-	queues atomic.Pointer[[]*store.Queue] // copy-on-write, at most cachedQueuesMax; publishes handles that were opened
+	queues atomic.Pointer[[]*store.Queue] // copy-on-write cache of at most cachedQueuesMax handles
 	mu     sync.Mutex                     // serialises growth of queues; innermost
 }
 
-// topicState is one configuration with its text in the state file, so that a save of many topics copies texts instead of
-// making them: with 30,000 topics that takes 56 ms instead of 290 (BenchmarkSaveOf30kTopics). Immutable.
+// topicState is an immutable configuration with its encoded form. Caching that reduces a save of
+// 30,000 topics from 290 ms to 56 ms (BenchmarkSaveOf30kTopics).
 type topicState struct {
 	config wire.TopicConfig
 	text   []byte
@@ -56,15 +56,15 @@ func (t *Topic) NameBytes() []byte { return t.nameBytes }
 // hot: 0 allocs.
 func (t *Topic) Config() *wire.TopicConfig { return &t.state.Load().config }
 
-// SendForbidden says that producers may not send to this topic (answer 16).
+// SendForbidden reports whether only the broker may write to this topic.
 //
 // hot: 0 allocs.
 func (t *Topic) SendForbidden() bool { return t.forbidden }
 
-// Queue returns the store's handle of a queue. The caller has checked the id against the configuration; a negative id
-// gives nil.
+// Queue returns the store's handle of a queue, or nil for a negative id. The caller checks id
+// against the configuration.
 //
-// hot: 0 allocs once the queue was asked for.
+// hot: 0 allocs after the first call for a queue.
 func (t *Topic) Queue(id message.QueueID) *store.Queue {
 	if known := t.queues.Load(); known != nil && uint32(id) < uint32(len(*known)) {
 		if q := (*known)[id]; q != nil && !q.Gone() {

@@ -7,7 +7,7 @@ import (
 	"peregrine/internal/sysio/faultfs"
 )
 
-// BenchmarkSaveOf30kTopics is what one creation costs where there are many topics, the disk aside.
+// BenchmarkSaveOf30kTopics measures the cost of one creation in a large table, excluding the disk.
 func BenchmarkSaveOf30kTopics(b *testing.B) {
 	table, err := Open(options(faultfs.New(), nil))
 	if err != nil {

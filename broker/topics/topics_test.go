@@ -22,7 +22,7 @@ import (
 	"peregrine/wire"
 )
 
-// fakeQueues hands out queue handles like the store.
+// fakeQueues is a QueueOpener for an empty store.
 type fakeQueues struct {
 	mu     sync.Mutex
 	queues map[string]*store.Queue
@@ -43,10 +43,9 @@ func (f *fakeQueues) Queue(topic string, id message.QueueID) *store.Queue {
 	return f.queues[key]
 }
 
-// Queues: the store has nothing.
 func (f *fakeQueues) Queues(func(*store.Queue) bool) {}
 
-// recorder is a registrar that keeps what it was told.
+// recorder is a Registrar that records its calls.
 type recorder struct {
 	mu       sync.Mutex
 	perms    map[string]int32
@@ -116,7 +115,7 @@ func config(t *testing.T, table *Table, name string) wire.TopicConfig {
 	return *topic.Config()
 }
 
-// The texts were asked of a running 5.5.0 broker.
+// The expected remarks were captured from Apache RocketMQ 5.5.0.
 func TestNamesAreRefusedWithTheOriginalsTexts(t *testing.T) {
 	long := strings.Repeat("x", 128)
 	cases := []struct{ name, remark string }{
@@ -164,7 +163,7 @@ func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
 	}
 	for name := range want {
 		if !table.IsSystem(name) {
-			t.Errorf("%s is no system topic", name)
+			t.Errorf("%s is not a system topic", name)
 		}
 	}
 	if !table.IsSystem("rmq_sys_anything") || table.IsSystem("T") {
@@ -178,7 +177,7 @@ func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
 	}
 }
 
-// What 5.5.0 made of the same sends.
+// The expected topics are those that Apache RocketMQ 5.5.0 created for the same sends.
 func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
 	told := &recorder{}
 	table := open(t, options(faultfs.New(), told))
@@ -189,7 +188,7 @@ func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
 		code        wire.ResponseCode
 	}{
 		{SendCreation{"AC1", AutoCreateTopic, 4, false}, 4, 6, 0, 0},
-		{SendCreation{"AC1", "NODEF", 4, false}, 4, 6, 0, 0}, // it is there by now
+		{SendCreation{"AC1", "NODEF", 4, false}, 4, 6, 0, 0}, // already exists
 		{SendCreation{"AC2", "NODEF", 4, false}, 0, 0, 0, wire.ResponseTopicNotExist},
 		{SendCreation{"AC3", "AC1", 4, false}, 0, 0, 0, wire.ResponseTopicNotExist},
 		{SendCreation{"AC4", "DefaultCluster", 40, false}, 16, 6, 0, 0},
@@ -221,7 +220,7 @@ func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
 			t.Errorf("%v: %+v", c.creation, got)
 		}
 		if !told.knows(c.creation.Topic) {
-			t.Errorf("%v: the registrar was not told before the answer", c.creation)
+			t.Errorf("%v: the registrar was not notified before the call returned", c.creation)
 		}
 		if table.Lookup([]byte(c.creation.Topic)) != topic {
 			t.Errorf("%v: Lookup finds another topic", c.creation)
@@ -267,7 +266,7 @@ func TestUpdatesFollowTheOriginal(t *testing.T) {
 		{topic("T1"), 0, "", 1},
 		{topic("T1"), 0, "", 0},
 		{topic("T1", "+message.type=FIFO"), 0, "", 1},
-		{topic("T1"), 0, "", 0}, // no change of attributes asked for
+		{topic("T1"), 0, "", 0}, // no attribute changes
 		{topic("T1", "-message.type"), 0, "", 1},
 		{topic("T1", "-message.type"), 1, "attempt to delete a nonexistent key: message.type", 0},
 		{topic("T3", "-message.type"), 1, "only add attribute is supported while creating topic. key: message.type", 0},
@@ -277,7 +276,7 @@ func TestUpdatesFollowTheOriginal(t *testing.T) {
 		{topic("a b"), 29, "The specified topic: a b, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$", 0},
 		{topic("T5", "+queue.type=SimpleCQ"), 0, "", 1},
 		{topic("T5", "+queue.type=BatchCQ"), 1, "attempt to update an unchangeable attribute. key: queue.type", 0},
-		// Where peregrine differs: the original stores these and changes its storage.
+		// Apache RocketMQ accepts these and uses a different storage.
 		{topic("T6", "+queue.type=BatchCQ"), 1, "attribute queue.type=BatchCQ is not supported", 0},
 		{topic("T6", "+cleanup.policy=COMPACTION"), 1, "attribute cleanup.policy=COMPACTION is not supported", 0},
 	}
@@ -292,7 +291,7 @@ func TestUpdatesFollowTheOriginal(t *testing.T) {
 			t.Errorf("case %d: the counter went from %d to %d", i, before.Counter, after.Counter)
 		}
 		if c.remark != "" && c.config.TopicName == "T6" && table.Find("T6") != nil {
-			t.Errorf("case %d: a refused topic is there", i)
+			t.Errorf("case %d: a rejected topic exists", i)
 		}
 	}
 	if !slices.IsSorted(told.counters) {
@@ -343,7 +342,7 @@ func TestRetryTopicsFollowTheirGroup(t *testing.T) {
 		t.Errorf("the order flag does not follow: %+v", again.Config())
 	}
 	if topic, refusal := table.CreateRetryTopic(strings.Repeat("g", 249), 1, false, false); topic != nil || refusal == nil {
-		t.Error("an endless name was taken")
+		t.Error("an overlong name was accepted")
 	}
 }
 
@@ -379,7 +378,7 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 		a, _ := table.Configs()
 		b, _ := second.Configs()
 		if !slices.EqualFunc(a, b, func(a, b wire.TopicConfig) bool { return equalConfigs(&a, &b) }) || second.DataVersion() != table.DataVersion() {
-			t.Errorf("%s: saved and loaded again it is another table", version)
+			t.Errorf("%s: the table differs after a save and load", version)
 		}
 	}
 }
@@ -436,7 +435,7 @@ func TestRoutesPromiseNoMoreThanTheBroker(t *testing.T) {
 	}
 }
 
-// kill -9 and power cuts at every step of creations: what was answered is there after the next start.
+// An acknowledged creation survives kill -9 and power cuts at every step.
 func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 	for seed := range uint64(2) {
 		x := faultfs.New()
@@ -447,7 +446,7 @@ func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 			after := open(t, options(y, nil))
 			for i := range answered {
 				if after.Find(fmt.Sprintf("T%d", i)) == nil {
-					t.Fatalf("seed %d: T%d was answered and is lost", seed, i)
+					t.Fatalf("seed %d: acknowledged topic T%d was lost", seed, i)
 				}
 			}
 		}
@@ -505,7 +504,7 @@ func TestQueuesAreAskedForOnce(t *testing.T) {
 		}
 	}
 	if queues.calls != 2 {
-		t.Errorf("the store was asked %d times", queues.calls)
+		t.Errorf("the store was called %d times", queues.calls)
 	}
 	far := topic.Queue(1 << 30)
 	if topic.Queue(-1) != nil || far == nil || topic.Queue(1<<30) != far {
@@ -516,7 +515,7 @@ func TestQueuesAreAskedForOnce(t *testing.T) {
 	}
 }
 
-// Concurrent sends to the same unknown topics, lookups and administrators: one topic each, every change registered in order.
+// Concurrent sends, lookups and updates create each topic once and register every change in order.
 func TestConcurrentCreation(t *testing.T) {
 	told := &recorder{}
 	x := faultfs.New()
@@ -534,7 +533,7 @@ func TestConcurrentCreation(t *testing.T) {
 					t.Errorf("%s: %v", name, refusal)
 				}
 				if !told.knows(name) {
-					t.Errorf("%s is answered before it is registered", name)
+					t.Errorf("%s was returned before it was registered", name)
 				}
 				if refusal := table.UpdateOrCreate(wire.TopicConfig{TopicName: "A", ReadQueueNums: int32(i), WriteQueueNums: 1, Perm: 6}); refusal != nil {
 					t.Error(refusal)
@@ -571,6 +570,6 @@ func TestPagesCoverTheTable(t *testing.T) {
 		t.Errorf("pages have %d topics", len(paged))
 	}
 	if page, _, _ := table.Page(1<<30, 5); len(page) != 0 {
-		t.Errorf("%d topics behind the end", len(page))
+		t.Errorf("%d topics past the end", len(page))
 	}
 }

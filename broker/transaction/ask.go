@@ -7,15 +7,15 @@ import (
 	"peregrine/wire"
 )
 
-// ask sends CHECK_TRANSACTION_STATE for a half whose copy was stored to one connection of its producer group, the next one
-// if the first cannot be reached (AbstractTransactionalMessageCheckListener.sendCheckMessage). Nobody there: the next round
-// asks again.
+// sendCheck asks one reachable producer of the group for the outcome of a copied half message
+// (AbstractTransactionalMessageCheckListener.sendCheckMessage). If there is none, the next round
+// tries again.
 func (s *Service) ask(h *half, copied *message.Record) {
 	topic, id, ok := h.realPlace()
 	group := h.props.Get(message.PropertyProducerGroup)
 	if !ok || len(group) == 0 {
 		s.stats.unaskable.Add(1)
-		s.logger.Warn("a half message cannot be checked: it does not say where it belongs or whose it is", "offset", copied.QueueOffset)
+		s.logger.Warn("cannot check a half message without real topic or producer group", "offset", copied.QueueOffset)
 		return
 	}
 	producers, _ := s.producers.Producers(string(group))
@@ -34,7 +34,8 @@ func (s *Service) ask(h *half, copied *message.Record) {
 	s.stats.unasked.Add(1)
 }
 
-// checkRequest is the request: the message as its consumers would see it, at the place of the copy.
+// checkRequest builds a check. The record has the real topic and queue, and the offsets of the
+// copy.
 func (s *Service) checkRequest(h *half, copied *message.Record, topic []byte, id message.QueueID) (*wire.CheckTransactionStateRequestHeader, []byte) {
 	record := *copied
 	record.Topic, record.QueueID = topic, id

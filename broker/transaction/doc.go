@@ -1,28 +1,30 @@
-// Package transaction holds half messages until their producer says what becomes of them: END_TRANSACTION commits or rolls
-// back, and rounds of checks ask the producers that say nothing. It mirrors TransactionalMessageServiceImpl,
-// TransactionalMessageBridge, EndTransactionProcessor and the check listener of RocketMQ 5.5.0, on its topics and formats, so
-// that a directory can go from one broker to the other with transactions open.
+// Package transaction holds half messages until their producer commits or rolls back, and
+// periodically checks back with producers that have done neither. It uses the topics and formats of
+// Apache RocketMQ 5.5.0 (TransactionalMessageServiceImpl, TransactionalMessageBridge,
+// EndTransactionProcessor), so a directory can move between the two with open transactions.
 //
-//	record.go   what a half, a committed, a copied and a given-up message look like
+//	record.go   half, committed, copied and discarded records
 //	op.go       the body of op messages: half offsets, each followed by a comma
-//	ledger.go   which halves have ended and are not read back yet; the batch of op messages; where copies lie
+//	ledger.go   recent outcomes, unwritten op messages and the newest copy of each half message
 //	end.go      END_TRANSACTION and RESUME_CHECK_HALF_MESSAGE
 //	round.go    one round of checks
-//	ask.go      CHECK_TRANSACTION_STATE to a live producer
+//	check.go    CHECK_TRANSACTION_STATE
 //	service.go  the two goroutines, start and stop
 //
-// # How a half ends
+// # Checks
 //
-// A half lies in queue 0 of RMQ_SYS_TRANS_HALF_TOPIC. Its end is an op message that names its queue offset there. A round goes
-// over the halves from its own progress on (consumer offsets of CID_RMQ_SYS_TRANS on both topics), leaves out those with an
-// op, and moves each undecided one on: it is appended once more at the end of the half queue, then its producer is asked about
-// that copy. So progress never waits for a half.
+// Half messages are stored in queue 0 of RMQ_SYS_TRANS_HALF_TOPIC. A commit or rollback is recorded
+// by an op message that holds the half message's queue offset. A round scans both queues from its
+// progress, the consumer offsets of CID_RMQ_SYS_TRANS. It copies each undecided half message to the
+// end of the queue and asks the producer about the copy, so an open transaction never blocks
+// progress.
 //
-// Where the original delivers twice, this does not: ends that are not in the op queue yet are known to the round (Ledger), an end
-// that names an older copy ends the newest one too, and a half whose copy a killed round left behind is not copied again.
+// Three rules avoid duplicates that Apache delivers: a round knows the outcomes that are not yet in
+// the op queue; ending an older copy also ends the newest; and a half message that was copied just
+// before a crash is not copied again.
 //
-// # Goroutines
+// # Concurrency
 //
-// End and Resume run on control workers. The checker makes rounds, the op writer writes batches of op messages. Ledger.mu is a
-// leaf: nothing is called with it held.
+// End and Resume may block and are safe for concurrent use. The checker goroutine runs the rounds,
+// and the op writer appends op messages in batches. ledger.mu is a leaf lock.
 package transaction

@@ -10,8 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// End is END_TRANSACTION (EndTransactionProcessor). The state "unknown" is not answered at all.
-// A commit is answered when the message is appended; like the original it does not wait for the flush.
+// End serves END_TRANSACTION (EndTransactionProcessor). The state "unknown" gets no response. As in
+// Apache RocketMQ, a commit does not wait for the flush.
 func (s *Service) End(h *wire.EndTransactionRequestHeader) wire.Reply {
 	commit := h.CommitOrRollback == message.SysFlagTransactionCommit
 	switch {
@@ -34,9 +34,9 @@ var notFound = wire.Reply{Code: wire.ResponseSystemError, Remark: "Find prepared
 func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Reply {
 	var m half
 	if _, err := s.store.ReadRecord(nil, message.PhyOffset(h.CommitLogOffset), &m.View); err != nil || string(m.Topic) != string(halfTopic) {
-		// The original takes any record that lies there. Only halves have an end.
+		// Apache RocketMQ accepts any record at the offset; here it must be a half message.
 		if err != nil && !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-			s.logger.Error("a half message cannot be read", "position", h.CommitLogOffset, "err", err)
+			s.logger.Error("reading a half message failed", "position", h.CommitLogOffset, "err", err)
 		}
 		return notFound
 	}
@@ -75,12 +75,12 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 func (s *Service) commit(m *half) *wire.Error {
 	record, ok := m.committed()
 	if !ok {
-		return wire.NewError(wire.ResponseSystemError, "the half message does not say where it belongs (REAL_TOPIC, REAL_QID)")
+		return wire.NewError(wire.ResponseSystemError, "the half message has no valid REAL_TOPIC and REAL_QID")
 	}
 	return s.append(&store.Message{Record: record})
 }
 
-// append appends one record that nobody waits for.
+// append stores one record without waiting for the flush.
 func (s *Service) append(m *store.Message) *wire.Error {
 	err := s.log.Send(m, false)
 	if err == nil {
@@ -93,8 +93,8 @@ func (s *Service) append(m *store.Message) *wire.Error {
 	return wire.NewError(wire.ResponseSystemError, err.Error())
 }
 
-// Resume is RESUME_CHECK_HALF_MESSAGE: the message with the offset id, which was given up, becomes a half that was never
-// checked. The original takes any message; here it has to be one of TRANS_CHECK_MAX_TIME_TOPIC.
+// Resume serves RESUME_CHECK_HALF_MESSAGE: it turns a discarded message back into an unchecked half
+// message. Unlike Apache RocketMQ, it accepts only messages in TRANS_CHECK_MAX_TIME_TOPIC.
 func (s *Service) Resume(offsetID string) *wire.Error {
 	_, at, err := message.ParseOffsetMsgID([]byte(strings.TrimSpace(offsetID)))
 	if err != nil {

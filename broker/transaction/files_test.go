@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// sysioRead reads a file of the bench's file system.
+// sysioRead reads a file from the fixture's disk.
 func sysioRead(b *bench, path string) ([]byte, error) {
 	f, err := b.fs.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
@@ -23,7 +23,7 @@ func sysioRead(b *bench, path string) ([]byte, error) {
 	return data, nil
 }
 
-// sysioWrite puts back what sysioRead gave.
+// sysioWrite restores the result of sysioRead.
 func sysioWrite(b *bench, path string, data []byte, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		must(b.t, b.fs.Remove(path))

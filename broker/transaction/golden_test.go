@@ -14,7 +14,7 @@ import (
 	"peregrine/wire"
 )
 
-// originals reads the records of a log of the original, by position.
+// apacheRecords returns the records of an Apache log by offset.
 func originals(t *testing.T, name string) map[message.PhyOffset]message.View {
 	t.Helper()
 	views := map[message.PhyOffset]message.View{}
@@ -35,7 +35,7 @@ func originals(t *testing.T, name string) map[message.PhyOffset]message.View {
 	return views
 }
 
-// Every half, committed and op message of the original's directory comes out of ours byte for byte, place and time apart.
+// Half, committed and op messages match Apache's byte for byte, apart from offsets and store times.
 func TestRecordsAreTheOriginals(t *testing.T) {
 	views := originals(t, "clean-5.5.0")
 	halves, commits, ops := 0, 0, 0
@@ -102,7 +102,7 @@ func reencoded(v *message.View) []byte {
 	return encoded(&r)
 }
 
-// The check that the original sent for the half of a Java client: from the half of the same message ours is the same, body byte for byte.
+// For the same half message, the check has the same header and body as the captured one.
 func TestChecksAreTheOriginals(t *testing.T) {
 	for _, name := range []string{"frames-java-5.5.0.jsonl", "frames-java-4.9.4.jsonl", "frames-go-2.1.2.jsonl"} {
 		data, err := os.ReadFile(filepath.Join("..", "..", "wire", "testdata", "frames", name))

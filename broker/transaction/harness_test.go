@@ -20,7 +20,7 @@ import (
 	"peregrine/wire"
 )
 
-// bench is a Service on a real store, with a clock of its own and producers that answer what the test wants.
+// fixture is a Service on a real store, with a manual clock and fake producers.
 type bench struct {
 	t     *testing.T
 	fs    sysio.FS
@@ -32,9 +32,9 @@ type bench struct {
 	settings Settings
 
 	online map[string]int             // connections of each producer group
-	dead   map[clients.ConnID]bool    // connections that Push does not reach
-	checks []check                    // sent and not looked at yet
-	refuse func(*store.Message) error // set: what the log says to a record
+	dead   map[clients.ConnID]bool    // unreachable connections
+	checks []check                    // sent since the last takeChecks
+	refuse func(*store.Message) error // if set, returns the append error of a record
 }
 
 // check is one CHECK_TRANSACTION_STATE.
@@ -77,7 +77,8 @@ func (b *bench) open() {
 	b.Recover()
 }
 
-// restart ends the service, with its last op messages if it is a clean end, and opens everything again.
+// restart reopens the store and the service. Only a clean restart writes the pending op messages
+// first.
 func (b *bench) restart(clean bool) {
 	if clean {
 		must(b.t, b.flushOps())
@@ -142,13 +143,13 @@ func (p producer) CheckTransaction(h *wire.CheckTransactionStateRequestHeader, r
 	return true
 }
 
-// place says where a half or a copy of it lies.
+// location holds the offsets of a half message or one of its copies.
 type place struct {
 	offset message.QueueOffset
 	phy    message.PhyOffset
 }
 
-// half sends one half message of group with further properties.
+// half stores a half message for group, with additional properties.
 func (b *bench) half(group, body string, more ...string) place {
 	b.t.Helper()
 	var p message.PropertyMap
@@ -182,7 +183,7 @@ const (
 	rollback = message.SysFlagTransactionRollback
 )
 
-// takeChecks gives the checks since the last call.
+// takeChecks returns the checks since the last call.
 func (b *bench) takeChecks() []check {
 	c := b.checks
 	b.checks = nil
@@ -193,7 +194,7 @@ func (c *check) place() place {
 	return place{message.QueueOffset(c.header.TranStateTableOffset), message.PhyOffset(c.header.CommitLogOffset)}
 }
 
-// read gives the records of a queue.
+// read returns the records of a queue.
 func (b *bench) read(topic string, id message.QueueID) (views []message.View) {
 	b.t.Helper()
 	q := b.store.LookupQueue([]byte(topic), id)
@@ -220,7 +221,7 @@ func (b *bench) bodies(topic string, id message.QueueID) string {
 	return fmt.Sprint(list)
 }
 
-// progressed gives the stored progress on half and op topic.
+// progressed returns the saved progress in the half and op queues.
 func (b *bench) progressed() (half, op message.QueueOffset) {
 	half, _ = b.table.Query(groupBytes, halfTopic, 0)
 	op, _ = b.table.Query(groupBytes, opTopic, 0)
@@ -232,7 +233,7 @@ func property(v *message.View, name string) string {
 	return string(value)
 }
 
-// defaults are the original's, with a clock that tests move.
+// defaults returns Apache's default settings.
 func defaults() Settings {
 	return Settings{BrokerName: "broker-a", TimeOut: 6000, Interval: 30 * time.Second, CheckMax: 15, OpBytesMax: 4096, OpInterval: 3000, ReservedTime: 72 * 3600_000}
 }

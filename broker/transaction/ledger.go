@@ -6,20 +6,20 @@ import (
 	"peregrine/internal/message"
 )
 
-// ledger is what is known of ends before a round reads it back from the op queue.
+// ledger tracks the outcomes of transactions until a round reads them from the op queue.
 type ledger struct {
 	mu sync.Mutex // guards the fields below
-	// ending counts the ends that are being carried out, by half offset. A round waits for them.
+	// ending counts the End calls in progress, by half offset. A round waits for them.
 	ending map[message.QueueOffset]int
-	settle *sync.Cond // on mu: ending got smaller
-	// ended has the offsets whose op message may be missing from what the running round reads.
+	settle *sync.Cond // signalled under mu when ending shrinks
+	// ended holds the offsets whose op message the current round may not see.
 	ended map[message.QueueOffset]struct{}
-	// ops is the text of the op messages that are not written yet; since is the time of its first offset.
+	// ops holds the unwritten op entries, and since the time of the oldest.
 	ops   []byte
 	since message.Millis
-	// newest has the offset of the newest copy of each half that was copied.
+	// newest maps each copied half message to the offset of its newest copy.
 	newest map[identity]message.QueueOffset
-	lost   uint64 // ends forgotten because of opPendingBytesMax
+	lost   uint64 // outcomes dropped because of opPendingBytesMax
 }
 
 func newLedger() *ledger {
@@ -28,15 +28,15 @@ func newLedger() *ledger {
 	return l
 }
 
-// begin says that an end of the half is being carried out.
+// begin marks an End of the half message as in progress.
 func (l *ledger) begin(offset message.QueueOffset) {
 	l.mu.Lock()
 	l.ending[offset]++
 	l.mu.Unlock()
 }
 
-// done is the end of what begin began. If it worked the half has ended, and so has its newest copy. wake says that the op writer
-// has something to wait for, or more than fits into one op message.
+// done completes begin. On success the half message and its newest copy have ended. wake reports
+// that the op writer has its first entry or a full message.
 func (l *ledger) done(offset message.QueueOffset, id identity, worked bool, now message.Millis, opBytesMax int) (wake bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -70,7 +70,7 @@ func (l *ledger) note(offset message.QueueOffset, now message.Millis) {
 	l.ops = appendOp(l.ops, offset)
 }
 
-// hasEnded waits for an end of the half that is being carried out, then tells whether it is known to have ended.
+// hasEnded waits for any End in progress and reports whether the half message has ended.
 func (l *ledger) hasEnded(offset message.QueueOffset) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -81,7 +81,7 @@ func (l *ledger) hasEnded(offset message.QueueOffset) bool {
 	return ended
 }
 
-// copied remembers the newest copy of a half. An identity without key is none.
+// copied records the newest copy of a half message. Identities without a key are ignored.
 func (l *ledger) copied(id identity, offset message.QueueOffset) {
 	if id.uniqKey == "" {
 		return
@@ -93,14 +93,14 @@ func (l *ledger) copied(id identity, offset message.QueueOffset) {
 	}
 }
 
-// superseded tells whether a newer copy of the half at offset exists.
+// superseded reports whether the half message at offset has a newer copy.
 func (l *ledger) superseded(id identity, offset message.QueueOffset) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.newest[id] > offset
 }
 
-// passed drops what is remembered of copies below the progress: they have ended, were given up or copied again.
+// passed forgets the copies before progress, which have ended, been discarded or been copied again.
 func (l *ledger) passed(progress message.QueueOffset) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,8 +111,8 @@ func (l *ledger) passed(progress message.QueueOffset) {
 	}
 }
 
-// startRound takes the ends known so far away, for a round that reads all op messages written by now. They come back with
-// merge if the round does not happen.
+// startRound removes and returns the known outcomes, which the round will find in the op queue. If
+// the round is aborted, merge restores them.
 func (l *ledger) startRound() (taken map[message.QueueOffset]struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,14 +128,15 @@ func (l *ledger) merge(taken map[message.QueueOffset]struct{}) {
 	}
 }
 
-// full says that the running round should end, so that the next one begins with an empty set.
+// full reports whether the round should end early so that ended is emptied.
 func (l *ledger) full() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.ended) >= endedMax
 }
 
-// takeOps takes the text of the waiting op messages; putBack returns what could not be written.
+// takeOps removes and returns the unwritten op entries. putBack restores those that could not be
+// written.
 func (l *ledger) takeOps() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -150,7 +151,7 @@ func (l *ledger) putBack(ops []byte, now message.Millis) {
 	l.ops, l.since = append(ops, l.ops...), now
 }
 
-// waiting tells how much op text waits and since when.
+// waiting returns the size of the unwritten op entries and the time of the oldest.
 func (l *ledger) waiting() (bytes int, since message.Millis) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

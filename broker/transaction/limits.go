@@ -7,27 +7,29 @@ import (
 )
 
 const (
-	// roundTimeMax ends a round of checks; the next one goes on where it stopped (MAX_PROCESS_TIME_LIMIT).
+	// roundTimeMax bounds a round; the next one continues where it stopped
+	// (MAX_PROCESS_TIME_LIMIT).
 	roundTimeMax message.Millis = 60_000
 
-	// windowMax bounds the halves that one round looks at: each is a bit while it runs.
+	// windowMax bounds the half messages of one round, each of which takes a bit of memory.
 	windowMax = 1 << 24
 
-	// opStepsMax bounds what a round remembers of the op queue's order; with more op messages it remembers it coarser.
+	// opStepsMax bounds the steps of an opOrder. With more op messages it becomes coarser.
 	opStepsMax = 1 << 16
 
-	// opPendingBytesMax bounds the ends whose op message is not written, because the store refuses. Beyond it ends are
-	// forgotten, which costs a further check, as a crash does (a queue of 20,000 in the original).
+	// opPendingBytesMax bounds the unwritten op entries while the store rejects appends. Further
+	// outcomes are dropped, which costs an extra check, as a crash does. Apache RocketMQ queues
+	// 20,000.
 	opPendingBytesMax = 512 << 10
 
-	// endedMax bounds the ends that a running round has to know besides the op queue. Beyond it the round ends early.
+	// endedMax bounds ledger.ended. When it is reached, the round ends early.
 	endedMax = 1 << 20
 
-	// copiesMax bounds the halves whose newest copy is remembered, some 150 bytes each. An older copy's end then ends
-	// only itself, as in the original.
+	// copiesMax bounds ledger.newest, at about 150 bytes per entry. Above it, ending an older copy
+	// ends only that copy, as in Apache RocketMQ.
 	copiesMax = 1 << 17
 
-	// recoverMax bounds the halves that a start reads, the newest ones.
+	// recoverMax is how many of the newest half messages Recover reads.
 	recoverMax = 1 << 20
 
 	// batchMax and batchBytesMax bound the copies that are appended at once.
@@ -37,12 +39,12 @@ const (
 	// producersAskedMax is how many connections of a group are tried for one check (3 in the original).
 	producersAskedMax = 16
 
-	// readTriesMax is how many rounds a half that cannot be read is waited for.
+	// readTriesMax is the number of rounds after which an unreadable half message is skipped.
 	readTriesMax = 3
 
-	// dispatchWait is how long a round waits at its begin for what was appended to be in the queues.
+	// dispatchWait is how long a round waits for dispatch to catch up before it starts.
 	dispatchWait = 5 * time.Second
 
-	// retryPause is the pause of the op writer after a refusal of the store.
+	// retryPause is the op writer's backoff after a failed append.
 	retryPause = 100 * time.Millisecond
 )

@@ -12,16 +12,16 @@ import (
 // modelHalf is one transaction as its producer sees it.
 type modelHalf struct {
 	body      string
-	places    []place // where it was sent, and every copy that the producer was asked for
-	committed bool    // the producer said so, once
+	places    []place // of the half message and of every copy that was checked
+	committed bool    // the producer has committed
 	rolled    bool
-	unwritten bool // ended since the last flush of op messages: a kill may forget it
-	forgiven  bool // its end was forgotten by a kill, and the producer answered again
+	unwritten bool // its op message is unwritten, so a kill may lose it
+	forgiven  bool // a kill lost its op message and the producer ended it again
 }
 
-// TestEachCommitIsSeenOnce lets random producers begin, commit, roll back and stay silent, in time, too late or when asked,
-// while rounds, clean restarts and kills happen. What is committed once is visible once, what is rolled back or open never, and
-// everything open is asked for in the end. Only an end that a kill forgot with its unwritten op message may be repeated.
+// Random producers begin, commit, roll back and stay silent during rounds, restarts and kills. A
+// committed message is visible once, any other never, and every open transaction is eventually
+// checked. A commit may be repeated only if a kill lost its op message.
 func TestEachCommitIsSeenOnce(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		s := defaults()
@@ -37,11 +37,11 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			}
 			again := h.committed || h.rolled
 			if again && !h.forgiven {
-				return // the producer has said it, and was not asked again
+				return // already ended, and not checked again
 			}
 			if reply := b.end("p", at, state, fromCheck); reply.Code != 0 {
 				if reply.Code == 604 {
-					return // only the answer to a check counts now
+					return // only the response to a check is accepted now
 				}
 				r.Fatalf("end of %s: %+v", h.body, reply)
 			}
@@ -51,7 +51,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			for _, c := range b.takeChecks() {
 				h := byBody[string(c.record.Body)]
 				if (h.committed || h.rolled) && !h.forgiven {
-					r.Fatalf("%s has ended and is asked for", h.body)
+					r.Fatalf("%s was checked after it ended", h.body)
 				}
 				h.places = append(h.places, c.place())
 				if rapid.IntRange(0, 3).Draw(r, "answer") > 0 {
@@ -72,7 +72,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				}
 				h.places = append(h.places, b.half("p", h.body, more...))
 				all, byBody[h.body] = append(all, h), h
-			case step < 7: // by any place that the producer knows, a copy may exist
+			case step < 7: // use any known location; a newer copy may exist
 				h := some()
 				finish(h, h.places[rapid.IntRange(0, len(h.places)-1).Draw(r, "place")], false)
 			case step < 10:
@@ -95,13 +95,13 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				}
 			}
 		}
-		for range 30 { // everything is asked for in the end
+		for range 30 { // enough rounds to check everything
 			b.clock += 60_000
 			b.Round()
 			for _, c := range b.takeChecks() {
 				h := byBody[string(c.record.Body)]
 				if (h.committed || h.rolled) && !h.forgiven {
-					r.Fatalf("%s has ended and is asked for", h.body)
+					r.Fatalf("%s was checked after it ended", h.body)
 				}
 				finish(h, c.place(), true)
 			}
@@ -114,7 +114,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			n := seen[h.body]
 			switch {
 			case !h.committed && !h.rolled:
-				r.Fatalf("%s was never asked for", h.body)
+				r.Fatalf("%s was never checked", h.body)
 			case h.rolled && n != 0, h.committed && n == 0, n > 1 && !h.forgiven:
 				r.Fatalf("%s: committed %v, seen %d times", h.body, h.committed, n)
 			}

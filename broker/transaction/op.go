@@ -7,7 +7,7 @@ import (
 	"peregrine/internal/message"
 )
 
-// opProperties is the text of every op message of 5.x.
+// opProperties are the properties of every op message in 5.x.
 var opProperties = message.AppendProperty(message.AppendProperty(nil, message.PropertyWait, "true"), message.PropertyTags, opTag)
 
 const opTag = "d"
@@ -17,8 +17,8 @@ func appendOp(body []byte, half message.QueueOffset) []byte {
 	return append(strconv.AppendInt(body, int64(half), 10), ',')
 }
 
-// eachOp calls visit with the half offsets in the body of an op message, which may be one number without comma (4.9). What is
-// no number, or negative, is left out: it names no half.
+// eachOp calls visit for each half offset in the body of an op message, skipping invalid and
+// negative ones. 4.9 writes a single number without a comma.
 func eachOp(body []byte, visit func(half message.QueueOffset)) {
 	for len(body) > 0 {
 		part := body
@@ -33,7 +33,7 @@ func eachOp(body []byte, visit func(half message.QueueOffset)) {
 	}
 }
 
-// parseNumber is Long.parseLong for the texts that occur.
+// parseNumber matches Long.parseLong for the inputs that occur.
 func parseNumber(text []byte) (int64, bool) {
 	if len(text) == 0 || len(text) > 20 {
 		return 0, false
@@ -42,7 +42,8 @@ func parseNumber(text []byte) (int64, bool) {
 	return n, err == nil
 }
 
-// cutOps splits pending op text into bodies as the original fills them: a body is full with the offset that reaches bytesMax.
+// splitOps splits off the body of one op message. As in Apache RocketMQ, it ends with the entry
+// that reaches bytesMax.
 func cutOps(pending []byte, bytesMax int) (body, rest []byte) {
 	if len(pending) <= bytesMax {
 		return pending, nil

@@ -24,7 +24,7 @@ func TestOpBodies(t *testing.T) {
 	}
 }
 
-// A body is closed by the offset that reaches the size, as the original fills it.
+// As in Apache RocketMQ, a body ends with the entry that reaches the size.
 func TestOpBodiesAreCutAtTheSize(t *testing.T) {
 	for text, want := range map[string]string{"1,2,3,": "1,2,3,|", "11,22,33,": "11,22,|33,", "1,2,3,4,": "1,2,3,|4,", "1234567,8,": "1234567,|8,"} {
 		body, rest := cutOps([]byte(text), 6)
@@ -53,7 +53,7 @@ func FuzzOpBody(f *testing.F) {
 			var part []byte
 			part, rest = cutOps(rest, 10)
 			if len(part) == 0 {
-				t.Fatal("nothing is cut off")
+				t.Fatal("the split made no progress")
 			}
 			whole = append(whole, part...)
 		}
@@ -63,7 +63,7 @@ func FuzzOpBody(f *testing.F) {
 	})
 }
 
-// The order of op messages is remembered coarser when there are many, never wrongly: no op message that is needed is passed.
+// With many op messages opOrder becomes coarser, but never skips one that is still needed.
 func TestOpOrderForgetsNothing(t *testing.T) {
 	var o opOrder
 	const count = 3*opStepsMax + 17

@@ -18,10 +18,11 @@ var (
 	discardTopic      = []byte(topics.CheckMaxTimeTopic)
 )
 
-// AppendHalfProperties appends the properties of the half message for a message of topic and queue (parseHalfMessageInner): p
-// has the message's own, complete, and is changed. The result is dst and the text within it.
+// AppendHalfProperties appends the properties of a half message whose real destination is topic and
+// id (parseHalfMessageInner). p holds all of the message's properties and is modified. It returns
+// the extended dst and the properties within it.
 //
-// hot: 0 allocs when dst has room.
+// hot: 0 allocs when dst has capacity.
 func AppendHalfProperties(dst []byte, p *message.PropertyMap, topic []byte, id message.QueueID) (all, text []byte) {
 	if key := p.Get(message.PropertyUniqKey); len(key) > 0 {
 		p.Set(nameTransactionID, key)
@@ -35,13 +36,13 @@ func AppendHalfProperties(dst []byte, p *message.PropertyMap, topic []byte, id m
 	return dst, dst[at:len(dst):len(dst)]
 }
 
-// half is a half message as it was read, with its properties taken apart. Everything aliases the record.
+// half is a stored half message with parsed properties. It aliases the record.
 type half struct {
 	message.View
 	props message.PropertyMap
 }
 
-// realPlace is where the message belongs; ok is false when the half does not say so.
+// destination returns the real topic and queue. ok is false if they are missing or invalid.
 func (h *half) realPlace() (topic []byte, id message.QueueID, ok bool) {
 	topic = h.props.Get(message.PropertyRealTopic)
 	n, isNumber := parseNumber(h.props.Get(message.PropertyRealQueueID))
@@ -50,8 +51,8 @@ func (h *half) realPlace() (topic []byte, id message.QueueID, ok bool) {
 
 const queueIDMax = 1<<31 - 1
 
-// committed is the message that consumers see (endMessageTransaction). The original takes TRAN_MSG out of its map after it
-// has made the text, so that the text keeps it.
+// committed returns the record that consumers see (endMessageTransaction). It keeps TRAN_MSG,
+// because Apache RocketMQ removes that only after encoding the properties.
 func (h *half) committed() (r message.Record, ok bool) {
 	topic, id, ok := h.realPlace()
 	r = h.View.Record()
@@ -64,22 +65,23 @@ func (h *half) committed() (r message.Record, ok bool) {
 	return r, ok
 }
 
-// renewed is the half once more, for the end of the half queue (renewHalfMessageInner). Unlike the original it keeps the
-// user's flag and the number of retries.
+// renewed returns a copy for the end of the half queue (renewHalfMessageInner). Unlike Apache
+// RocketMQ, it keeps the user's flag and the retry count.
 func (h *half) renewed() message.Record {
 	r := h.View.Record()
 	r.Properties = h.props.AppendTo(nil)
 	return r
 }
 
-// givenUp is the half for the topic of those that were checked too often; its text is as it was.
+// discarded returns the record for the discard topic, with unchanged properties.
 func (h *half) givenUp() message.Record {
 	r := h.renewed()
 	r.Topic, r.QueueID = discardTopic, 0
 	return r
 }
 
-// checkTimes is how often the half was checked; a text that is no number counts as -1, as there.
+// checkTimes returns the number of checks so far. An invalid value counts as -1, as in Apache
+// RocketMQ.
 func (h *half) checkTimes() (times int64, checked bool) {
 	text := h.props.Get(message.PropertyTransactionCheckTimes)
 	if text == nil {
@@ -92,20 +94,22 @@ func (h *half) checkTimes() (times int64, checked bool) {
 	return times, true
 }
 
-// countCheck raises the number of checks.
+// countCheck increments the number of checks.
 func (h *half) countCheck() {
 	times, _ := h.checkTimes()
 	h.props.Set(nameCheckTimes, strconv.AppendInt(nil, times+1, 10))
 }
 
-// notePrepared keeps the offset of the first copy in one that is made because of immunity (renewImmunityHalfMessageInner).
+// notePrepared records the first offset of a message that is copied during its immunity
+// (renewImmunityHalfMessageInner).
 func (h *half) notePrepared() {
 	if _, ok := parseNumber(h.props.Get(message.PropertyTranPreparedQueueOffset)); !ok {
 		h.props.Set(namePreparedAt, strconv.AppendInt(nil, int64(h.QueueOffset), 10))
 	}
 }
 
-// immunity is the age at which the half may be checked, and whether it asks for one of its own.
+// immunity returns the age at which the message may be checked, and whether the message sets it
+// itself.
 func (h *half) immunity(otherwise message.Millis) (age message.Millis, own bool) {
 	text := h.props.Get(message.PropertyCheckImmunitySeconds)
 	if text == nil {
@@ -118,8 +122,8 @@ func (h *half) immunity(otherwise message.Millis) (age message.Millis, own bool)
 	return inMillis(seconds), true
 }
 
-// endsTooLate says that only an answer to a check may end the half: its own immunity, at least timeOut, is over
-// (rejectCommitOrRollback, 604).
+// endsTooLate reports whether the message's own immunity, at least timeOut, has expired. Then only
+// a response to a check may end it (rejectCommitOrRollback, code 604).
 func (h *half) endsTooLate(now, timeOut message.Millis) bool {
 	text := h.props.Get(message.PropertyCheckImmunitySeconds)
 	if len(text) == 0 {
@@ -129,13 +133,14 @@ func (h *half) endsTooLate(now, timeOut message.Millis) bool {
 	return now-h.BornTimestamp > max(inMillis(seconds), timeOut)
 }
 
-// inMillis is seconds in ms; what does not fit is as long as can be.
+// inMillis converts seconds to milliseconds, saturating on overflow.
 func inMillis(seconds int64) message.Millis {
 	const most = 1 << 50
 	return message.Millis(min(max(seconds, -most), most) * 1000)
 }
 
-// identity tells copies of one half from other halves. UNIQ_KEY alone would do for honest clients.
+// identity is equal for all copies of a half message. UNIQ_KEY alone would suffice for well-behaved
+// clients.
 func (h *half) identity() identity {
 	return identity{string(h.props.Get(message.PropertyUniqKey)), h.BornTimestamp, h.BodyCRC}
 }

@@ -9,14 +9,14 @@ import (
 	"peregrine/store"
 )
 
-// round is one pass over the halves from the progress on.
+// round is one pass over the half queue, starting at the saved progress.
 type round struct {
 	*Service
 	started   message.Millis
 	halves    *store.Queue
 	begin, at message.QueueOffset
-	end       message.QueueOffset // halves from here on came later, or are the copies that this round makes
-	bits      []uint64            // halves that have ended, from begin on
+	end       message.QueueOffset // later offsets are new messages or this round's copies
+	bits      []uint64            // bitmap of ended half messages, starting at begin
 	ops       opOrder
 	opBegin   message.QueueOffset
 	units     units
@@ -26,7 +26,7 @@ type round struct {
 	early     bool
 }
 
-// move is one half on its way to the end of the half queue, or out of it.
+// move is a half message that is about to be copied or discarded.
 type move struct {
 	half
 	offset message.QueueOffset
@@ -43,8 +43,8 @@ const (
 	moveGiveUp
 )
 
-// Round makes one round and says whether the next one should follow at once, because a limit ended this one. For the checker,
-// and for tests that did not call Start.
+// Round runs one round of checks. again reports that a limit ended it and the next should follow at
+// once. Only the checker, or a test that has not called Start, may call it.
 func (s *Service) Round() (again bool) {
 	r := &round{Service: s, started: s.now()}
 	if !r.prepare() {
@@ -54,7 +54,7 @@ func (s *Service) Round() (again bool) {
 	s.save(halfTopic, r.begin, progress)
 	s.save(opTopic, r.opBegin, r.ops.doneBelow(progress, r.opBegin))
 	if err := s.progress.Persist(); err != nil {
-		s.logger.Error("the progress of transaction checks could not be written", "err", err)
+		s.logger.Error("saving the progress of transaction checks failed", "err", err)
 	}
 	s.ledger.passed(progress)
 	s.stats.rounds.Add(1)
@@ -62,7 +62,7 @@ func (s *Service) Round() (again bool) {
 	return s.goesOn
 }
 
-// prepare gets all ends so far into the op queue and reads it.
+// prepare writes all known outcomes to the op queue and then reads it.
 func (r *round) prepare() bool {
 	known := r.ledger.startRound()
 	err := r.flushOps()
@@ -70,10 +70,10 @@ func (r *round) prepare() bool {
 		err = r.caughtUp(r.store.Wrote(), time.Now().Add(dispatchWait))
 	}
 	if err != nil {
-		// Without the op messages, halves that have ended would be checked.
+		// Without the op messages, finished transactions would be checked.
 		r.ledger.merge(known)
 		if !r.stopped() {
-			r.logger.Warn("no transactions are checked in this round", "err", err)
+			r.logger.Warn("skipping a round of transaction checks", "err", err)
 		}
 		return false
 	}
@@ -93,7 +93,7 @@ func (r *round) prepare() bool {
 	return !r.stopped()
 }
 
-// progressOf is the stored offset of a queue, corrected into what the queue has; without one the begin.
+// progressOf returns the saved offset, clamped to the queue, or its minimum if there is none.
 func (s *Service) progressOf(topic []byte, q *store.Queue) message.QueueOffset {
 	offset, ok := s.progress.Query(groupBytes, topic, 0)
 	if !ok {
@@ -110,7 +110,7 @@ func (s *Service) save(topic []byte, before, now message.QueueOffset) {
 	s.progress.Commit(groupBytes, topic, 0, now)
 }
 
-// readOps marks the halves that op messages name.
+// readOps marks the half messages that have an op entry.
 func (r *round) readOps() {
 	q := r.store.LookupQueue(opTopic, 0)
 	if q == nil || q.Gone() {
@@ -136,8 +136,8 @@ func (r *round) readOps() {
 	}
 }
 
-// mark notes that a half has ended. It returns the offset if the op message is still needed for it: not for halves behind the
-// progress, nor for those that do not exist.
+// mark records that a half message has ended. It returns offset if the op message is still needed,
+// or -1 if the offset is before the progress or does not exist.
 func (r *round) mark(offset message.QueueOffset) message.QueueOffset {
 	if offset < r.begin || offset >= r.halves.Max() {
 		return -1
@@ -149,7 +149,8 @@ func (r *round) mark(offset message.QueueOffset) message.QueueOffset {
 	return offset
 }
 
-// run goes over the halves and returns the progress: everything below has ended, was given up, or has a copy.
+// run scans the half messages and returns the new progress: all before it have ended, been
+// discarded or been copied.
 func (r *round) run() (progress message.QueueOffset) {
 	for ; r.at < r.end; r.at++ {
 		if r.stopped() {
@@ -182,7 +183,8 @@ func (r *round) marked(offset message.QueueOffset) bool {
 	return r.bits[i/64]>>(i%64)&1 != 0
 }
 
-// look decides about the half at r.at. false ends the round in front of it.
+// visit decides what happens to the half message at r.at. If it returns false, the round ends
+// before that message.
 func (r *round) look() bool {
 	m := move{offset: r.at}
 	if found, stop := r.read(&m.half); !found {
@@ -201,11 +203,12 @@ func (r *round) look() bool {
 	case checked && times >= int64(r.settings.Load().CheckMax), age > r.settings.Load().ReservedTime:
 		m.kind, m.record = moveGiveUp, m.givenUp()
 	case own && age <= immunity:
-		// The original counts a check here, so that a long immunity ends in the discard topic without one.
+		// Apache RocketMQ counts a check here, so a message with a long immunity is discarded
+		// unchecked.
 		m.notePrepared()
 		m.kind, m.record = moveImmune, m.renewed()
 	case !own && age >= 0 && age <= immunity:
-		return false // younger ones follow
+		return false // the remaining messages are younger
 	default:
 		m.countCheck()
 		m.kind, m.record = moveCheck, m.renewed()
@@ -215,8 +218,8 @@ func (r *round) look() bool {
 	return true
 }
 
-// read reads the half at r.at into its own memory. What is damaged or gone is stepped over; what the disk does not give stops
-// the round, and is stepped over when a few rounds did not get it.
+// read reads the half message at r.at into new memory. A corrupt or deleted one is skipped. An I/O
+// error stops the round, until readTriesMax is reached.
 func (r *round) read(h *half) (found, stop bool) {
 	u, err := r.units.at(r.at, r.end)
 	if err == nil && u.Hidden() {
@@ -232,16 +235,16 @@ func (r *round) read(h *half) (found, stop bool) {
 			r.unread, r.readFails = r.at, 0
 		}
 		if r.readFails++; r.readFails < readTriesMax {
-			r.logger.Warn("a half message cannot be read, trying again in the next round", "offset", r.at, "err", err)
+			r.logger.Warn("reading a half message failed; will retry", "offset", r.at, "err", err)
 			return false, true
 		}
 	}
 	r.stats.damaged.Add(1)
-	r.logger.Error("a half message is damaged or gone, its transaction cannot be finished", "offset", r.at, "err", err)
+	r.logger.Error("skipping corrupt or deleted half message; its transaction is lost", "offset", r.at, "err", err)
 	return false, false
 }
 
-// flush appends the batch, then asks the producers. ok is false when the round has to end; progress is where.
+// flush appends the batch and sends the checks. If ok is false, the round must end at progress.
 func (r *round) flush() (progress message.QueueOffset, ok bool) {
 	if len(r.batch) == 0 {
 		return 0, true
@@ -252,25 +255,25 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 		messages[i].Record = r.batch[i].record
 		if r.batch[i].kind == moveGiveUp {
 			if refusal := r.discardTopic(); refusal != nil {
-				r.logger.Warn("transactions wait: the topic of those that are given up cannot be made", "err", refusal)
+				r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", refusal)
 				return r.batch[0].offset, false
 			}
 		}
 	}
 	end, err := r.log.Append(messages)
 	if err != nil {
-		r.logger.Warn("transactions wait: half messages cannot be moved on", "err", err)
+		r.logger.Warn("transaction checks paused: copying half messages failed", "err", err)
 		return r.batch[0].offset, false
 	}
-	// A producer may answer at once, and its answer needs the copy readable. Copies that no sync confirmed in time are asked for
-	// in the next round.
+	// A producer may respond at once, so the copy must be readable first. Copies that are not
+	// confirmed in time are checked in the next round.
 	durable := r.log.Await(end) == nil
 	progress, ok = 0, true
 	for i := range r.batch {
 		m := &r.batch[i]
 		if err := messages[i].Err; err != nil {
 			if err = r.moveFailed(m, err); err != nil && ok {
-				r.logger.Warn("transactions wait: a half message cannot be moved on", "offset", m.offset, "err", err)
+				r.logger.Warn("transaction checks paused: copying a half message failed", "offset", m.offset, "err", err)
 				progress, ok = m.offset, false
 			}
 			continue
@@ -292,12 +295,13 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 
 func (r *round) gaveUp(m *move) {
 	r.stats.givenUp.Add(1)
-	r.logger.Warn("a transaction is given up, its message goes to "+string(discardTopic), "offset", m.offset, "topic", string(m.props.Get(message.PropertyRealTopic)),
+	r.logger.Warn("discarding undecided transaction", "movedTo", string(discardTopic), "offset", m.offset, "topic", string(m.props.Get(message.PropertyRealTopic)),
 		"producerGroup", string(m.props.Get(message.PropertyProducerGroup)), "uniqKey", m.id.uniqKey)
 }
 
-// moveFailed sees to a half that the store does not take. One that it can never take (a copy has more properties than the half)
-// is given up as it is; nothing blocks the halves behind it. An error means: later.
+// moveFailed handles a copy that the store rejected. If it can never be stored, for example because
+// its properties have grown too long, the message is discarded unchanged so that it does not block
+// the queue. An error means retry later.
 func (r *round) moveFailed(m *move, err error) error {
 	if !errors.Is(err, store.ErrTooLarge) && !errors.Is(err, store.ErrProperties) && !errors.Is(err, store.ErrBadTopic) {
 		return err
@@ -312,26 +316,27 @@ func (r *round) moveFailed(m *move, err error) error {
 			return failed
 		}
 		r.stats.damaged.Add(1)
-		r.logger.Error("a half message cannot be stored again, its transaction cannot be finished", "offset", m.offset, "err", failed)
+		r.logger.Error("discarding a half message failed; its transaction is lost", "offset", m.offset, "err", failed)
 		return nil
 	}
 	r.gaveUp(m)
 	return nil
 }
 
-// opOrder knows up to where op messages are needed: from each of its steps on, the largest half offset named before.
+// opOrder determines which op messages are still needed. Each step pairs an op offset with the
+// largest half offset referenced before it.
 type opOrder struct {
 	steps         []opStep
 	stride, since int
 	named         message.QueueOffset // largest so far
-	end           message.QueueOffset // behind the last one read
+	end           message.QueueOffset // after the last one read
 }
 
 type opStep struct {
 	next, named message.QueueOffset
 }
 
-// add takes the next op message; last is the largest half offset in it that matters, -1 for none.
+// add records the next op message. last is the largest relevant half offset in it, or -1.
 func (o *opOrder) add(op, last message.QueueOffset) {
 	if o.stride == 0 {
 		o.stride, o.named = 1, -1
@@ -350,7 +355,8 @@ func (o *opOrder) add(op, last message.QueueOffset) {
 	o.steps, o.stride = o.steps[:opStepsMax/2], o.stride*2
 }
 
-// doneBelow is the first op message that may name a half at or behind progress.
+// doneBelow returns the offset of the first op message that may refer to a half message at or after
+// progress.
 func (o *opOrder) doneBelow(progress, begin message.QueueOffset) message.QueueOffset {
 	if o.end == 0 || o.named < progress {
 		return max(o.end, begin)

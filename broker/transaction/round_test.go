@@ -10,14 +10,14 @@ import (
 	"peregrine/wire"
 )
 
-// Commit, rollback and unknown, and what each leaves in the log.
+// The records written for commit, rollback and unknown.
 func TestEndsLeaveTheOriginalsRecords(t *testing.T) {
 	b := newBench(t, defaults())
 	one, two, three := b.half("p", "one"), b.half("p", "two"), b.half("p", "three")
 	b.mustEnd(one, commit)
 	b.mustEnd(two, rollback)
 	if r := b.end("p", three, 0, false); !r.None {
-		t.Errorf("an unknown state is answered: %+v", r)
+		t.Errorf("the unknown state got a response: %+v", r)
 	}
 	must(t, b.flushOps())
 	if got := b.bodies("T", 1); got != "[one]" {
@@ -53,7 +53,7 @@ func TestEndsAreRefusedInTheOriginalsWords(t *testing.T) {
 		{"beyond the log", "p", place{at.offset, 1 << 40}, false, 1, "Find prepared transaction message failed"},
 		{"no half", "", place{0, plain.PhyOffset}, false, 1, "Find prepared transaction message failed"},
 		{"immunity is over", "p", immune, false, wire.ResponseIllegalOperation, ""},
-		{"immunity is over, asked", "p", immune, true, 0, ""},
+		{"immunity is over, from a check", "p", immune, true, 0, ""},
 	} {
 		if r := b.end(c.group, c.at, commit, c.fromCheck); r.Code != c.code || r.Remark != c.remark {
 			t.Errorf("%s: %d %q", c.name, r.Code, r.Remark)
@@ -61,7 +61,8 @@ func TestEndsAreRefusedInTheOriginalsWords(t *testing.T) {
 	}
 }
 
-// Case D09: no check during the immunity, then exactly the configured number, then the discard topic; none is lost.
+// A half message is not checked during its immunity, then checked the configured number of times,
+// then moved to the discard topic.
 func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 	s := defaults()
 	s.CheckMax = 5
@@ -82,7 +83,7 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 			}
 		}
 		if b.clock-born > 100_000 {
-			t.Fatalf("not given up after %d checks", checked)
+			t.Fatalf("not discarded after %d checks", checked)
 		}
 	}
 	gone := b.read("TRANS_CHECK_MAX_TIME_TOPIC", 0)[0]
@@ -91,9 +92,9 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 	}
 	b.clock += 30_000
 	if b.Round(); len(b.takeChecks()) != 0 {
-		t.Error("checked after it was given up")
+		t.Error("checked after it was discarded")
 	}
-	// Case D11: resumed, it is checked again and can commit.
+	// After a resume it is checked again and can commit.
 	if r := b.Resume(string(message.AppendOffsetMsgID(nil, gone.StoreHost, gone.PhyOffset))); r != nil {
 		t.Fatal(r)
 	}
@@ -116,7 +117,8 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 	}
 }
 
-// Case D10: a dead group, damaged halves and one that cannot be copied hold nobody up, and both progresses go on.
+// An offline group, corrupt half messages and one that cannot be copied do not block progress in
+// either queue.
 func TestBadHalvesBlockNobody(t *testing.T) {
 	b := newBench(t, defaults())
 	b.half("nobody", "dead group")
@@ -152,7 +154,7 @@ func TestBadHalvesBlockNobody(t *testing.T) {
 	}
 	for i := range 1000 {
 		if n := seen[fmt.Sprint(i)]; n != 4 {
-			t.Fatalf("half %d was asked for %d times in 4 rounds", i, n)
+			t.Fatalf("half message %d was checked %d times in 4 rounds", i, n)
 		}
 	}
 	if seen["dead group"] != 0 || seen["no number"] != 4 || seen["immune and damaged"] != 0 {
@@ -170,11 +172,11 @@ func TestBadHalvesBlockNobody(t *testing.T) {
 		found = found || string(c.record.Body) == "dead group" && c.conn == 2 && property(&c.record, "TRANSACTION_CHECK_TIMES") == "5"
 	}
 	if !found {
-		t.Error("the group came back and was not asked over its living connection")
+		t.Error("the reconnected group was not checked on its live connection")
 	}
 }
 
-// A store that refuses only delays: nothing is skipped, nothing asked twice.
+// Rejected appends only delay the checks: none is skipped or repeated.
 func TestRefusalsOfTheStoreDelay(t *testing.T) {
 	b := newBench(t, defaults())
 	for i := range 200 {
@@ -200,7 +202,8 @@ func TestRefusalsOfTheStoreDelay(t *testing.T) {
 	}
 }
 
-// Ends that are not in the op queue yet are known to a round; an end of an older copy ends the newest.
+// A round knows outcomes that are not yet in the op queue, and ending an older copy ends the
+// newest.
 func TestNothingThatEndedIsChecked(t *testing.T) {
 	b := newBench(t, defaults())
 	one, late := b.half("p", "one"), b.half("p", "late")
@@ -211,7 +214,7 @@ func TestNothingThatEndedIsChecked(t *testing.T) {
 	if len(checks) != 1 || string(checks[0].record.Body) != "late" {
 		t.Fatalf("%d checks", len(checks))
 	}
-	b.mustEnd(late, commit) // by the first place, though a copy exists
+	b.mustEnd(late, commit) // by its first location, although a copy exists
 	for range 3 {
 		b.clock += 30_000
 		b.Round()
@@ -228,7 +231,7 @@ func TestNothingThatEndedIsChecked(t *testing.T) {
 	}
 }
 
-// A run that was killed between its copies and its saved progress leaves both; the half is asked for once.
+// After a kill between copying and saving the progress, each half message is checked only once.
 func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
 	b := newBench(t, defaults())
 	for i := range 100 {
@@ -249,9 +252,9 @@ func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
 	}
 	for i, c := range second {
 		if property(&c.record, "TRANSACTION_CHECK_TIMES") != "2" {
-			t.Fatal("the first copy was asked for again")
+			t.Fatal("the first copy was checked again")
 		}
-		// Answers to both checks: the older one ends the newest copy, too.
+		// Respond to both checks. The older one also ends the newest copy.
 		b.mustEnd(first[i].place(), rollback)
 	}
 	b.clock += 30_000
@@ -263,7 +266,7 @@ func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
 	}
 }
 
-// Progress that points out of its queue is corrected, and written back.
+// Progress outside its queue is corrected and saved.
 func TestProgressIsCorrected(t *testing.T) {
 	b := newBench(t, defaults())
 	b.half("p", "x")

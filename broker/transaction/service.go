@@ -13,26 +13,27 @@ import (
 	"peregrine/wire"
 )
 
-// Group is the "consumer" whose offsets are the progress of the checks (TransactionalMessageUtil.buildConsumerGroup).
+// Group is the consumer group whose offsets hold the progress of the checks
+// (TransactionalMessageUtil.buildConsumerGroup).
 const Group = "CID_RMQ_SYS_TRANS"
 
 var groupBytes = []byte(Group)
 
-// Log takes the records that the broker makes itself.
+// Log is the part of produce.Service that transactions need.
 type Log interface {
 	Append(batch []store.Message) (end message.PhyOffset, err error)
 	Await(end message.PhyOffset) error
 	Send(m *store.Message, wait bool) error
 }
 
-// Progress keeps offsets of consumers.
+// Progress is the part of offsets.Table that transactions need.
 type Progress interface {
 	Query(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool)
 	Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool)
 	Persist() error
 }
 
-// Producers knows who is connected.
+// Producers is the part of clients.Registry that transactions need.
 type Producers interface {
 	Producers(group string) (members []clients.Client, known bool)
 }
@@ -40,31 +41,31 @@ type Producers interface {
 // Settings are the configured values.
 type Settings struct {
 	BrokerName   string
-	TimeOut      message.Millis // transactionTimeOut: age of a half at its first check
+	TimeOut      message.Millis // transactionTimeOut: age at the first check
 	Interval     time.Duration  // transactionCheckInterval
 	CheckMax     int            // transactionCheckMax
 	OpBytesMax   int            // transactionOpMsgMaxSize
 	OpInterval   message.Millis // transactionOpBatchInterval
-	ReservedTime message.Millis // fileReservedTime: older halves are given up unchecked
+	ReservedTime message.Millis // fileReservedTime: older half messages are discarded unchecked
 }
 
-// Options are what a Service is made of.
+// Options are the dependencies of a Service.
 type Options struct {
 	Settings  Settings
 	Store     *store.Store
 	Log       Log
 	Progress  Progress
 	Producers Producers
-	// CaughtUp waits until everything below a position of the log is in its queue.
+	// CaughtUp blocks until every record before target is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
-	// DiscardTopic makes TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
+	// DiscardTopic creates TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
 	DiscardTopic func() *wire.Error
 	Host         message.Host // of this broker
 	Logger       *slog.Logger
 	Now          func() message.Millis
 }
 
-// Service is the transactions of a broker.
+// Service manages the transactions of a broker.
 type Service struct {
 	settings     atomic.Pointer[Settings]
 	store        *store.Store
@@ -78,14 +79,14 @@ type Service struct {
 	now          func() message.Millis
 
 	ledger  *ledger
-	opWrite sync.Mutex // held while ops are taken and appended, so that a round knows them written
+	opWrite sync.Mutex // held from takeOps to the append, so that a round sees every op
 	wakeOps chan struct{}
 	stats   counters
 
-	// Of the checker only.
+	// Owned by the checker.
 	goesOn    bool                // the last round ended early
-	cycleEnd  message.QueueOffset // rounds that go on do not look at halves behind it: those are copies of before
-	unread    message.QueueOffset // half that could not be read, readFails times
+	cycleEnd  message.QueueOffset // continued rounds stop here, before the copies they made
+	unread    message.QueueOffset // half message that has failed to read readFails times
 	readFails int
 
 	stop chan struct{}
@@ -100,12 +101,12 @@ type counters struct {
 type Stats struct {
 	Commits, Rollbacks, Unknown, EndsRefused uint64
 	Checks, Unasked, GivenUp, Damaged        uint64
-	EndsForgotten                            uint64 // over opPendingBytesMax: such halves are checked once more
-	Pending                                  int64  // halves that the checks have not passed: undecided, or ended since the last round
-	OpBytes                                  int    // op text that is not written yet
+	EndsForgotten                            uint64 // dropped above opPendingBytesMax, and checked again
+	Pending                                  int64  // half messages after the progress: undecided or recently ended
+	OpBytes                                  int    // size of the unwritten op entries
 }
 
-// New makes a Service; Start begins its work.
+// New returns a Service that does nothing until Start.
 func New(o Options) *Service {
 	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
 		discardTopic: o.DiscardTopic, host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1), stop: make(chan struct{}), unread: -1}
@@ -113,11 +114,12 @@ func New(o Options) *Service {
 	return s
 }
 
-// Configure changes the settings; a new interval counts from the next round on. Any goroutine.
+// Configure applies changed settings. A new interval takes effect after the next round.
 func (s *Service) Configure(settings Settings) { s.settings.Store(&settings) }
 
-// Recover looks for the copies that earlier runs made and whose halves are open: a run that was killed left copies behind its
-// saved progress, and an end may name an older copy. Call it after recovery of the queues and before the first request.
+// Recover finds the newest copy of each open half message. A crash can leave copies after the saved
+// progress, and a producer may end an older copy. Call it after dispatch has caught up and before
+// the first request.
 func (s *Service) Recover() {
 	q := s.store.LookupQueue(halfTopic, 0)
 	if q == nil {
@@ -133,7 +135,7 @@ func (s *Service) Recover() {
 		}
 		var h half
 		if buf, err = q.ReadRecord(buf[:0], at, u, &h.View); err != nil {
-			continue // the round that comes to it says so
+			continue // the next round reports it
 		}
 		_, checked := message.GetProperty(h.Properties, message.PropertyTransactionCheckTimes)
 		_, immune := message.GetProperty(h.Properties, message.PropertyTranPreparedQueueOffset)
@@ -144,14 +146,15 @@ func (s *Service) Recover() {
 	}
 }
 
-// Start begins the rounds of checks and the writing of op messages.
+// Start starts the checker and the op writer.
 func (s *Service) Start() {
 	s.done.Add(2)
 	go s.writeOps()
 	go s.check()
 }
 
-// Stop ends both and writes the op messages that wait. Ends that come later are written by nobody: the ports are closed.
+// Stop stops both goroutines and writes the remaining op messages. End must not be called
+// afterwards.
 func (s *Service) Stop() error {
 	close(s.stop)
 	s.done.Wait()
@@ -181,7 +184,7 @@ func (s *Service) Stats() Stats {
 	return out
 }
 
-// check makes a round every interval.
+// check runs a round every interval.
 func (s *Service) check() {
 	defer s.done.Done()
 	timer := time.NewTimer(s.settings.Load().Interval)
@@ -200,7 +203,7 @@ func (s *Service) check() {
 	}
 }
 
-// writeOps writes an op message when the first of its offsets is old enough, or enough of them wait.
+// writeOps writes op messages when the oldest entry is due or a message is full.
 func (s *Service) writeOps() {
 	defer s.done.Done()
 	timer := time.NewTimer(0)
@@ -221,7 +224,7 @@ func (s *Service) writeOps() {
 			continue
 		}
 		if err := s.flushOps(); err != nil {
-			s.logger.Warn("op messages of ended transactions cannot be written, trying again", "err", err)
+			s.logger.Warn("writing op messages failed; will retry", "err", err)
 			timer.Reset(retryPause)
 		}
 	}
@@ -234,7 +237,7 @@ func (s *Service) wakeOpWriter() {
 	}
 }
 
-// flushOps appends the op messages for everything that waits; what cannot be appended waits on.
+// flushOps appends all unwritten op entries and keeps those that fail.
 func (s *Service) flushOps() error {
 	s.opWrite.Lock()
 	defer s.opWrite.Unlock()

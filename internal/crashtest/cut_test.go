@@ -24,29 +24,29 @@ const (
 
 func (p phase) String() string { return [...]string{"start", "work", "stop"}[p] }
 
-// traceLength is how many operations before the cut a failure shows.
+// traceLength is the number of operations before the crash that a failure prints.
 const traceLength = 60
 
-// changing are the operations that can make a difference for what is left.
+// changing are the operations that affect the disk image.
 const changing = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove |
 	faultfs.OpLink | faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
 
-// cutter takes the picture of the disk that the next process gets, at the moment that the seed chose.
+// crasher takes the disk image for the next process at the point that the seed chose.
 type cutter struct {
 	disk  *faultfs.FS
 	model *model
 	p     *process
 	phase atomic.Int32
 
-	power bool // else kill -9
-	all   bool // a power cut that leaves nothing that was not synced
+	power bool // power cut instead of kill -9
+	all   bool // the power cut loses all unsynced data
 	seed  uint64
 	ops   faultfs.Op
-	only  phase // count only operations of this phase, -1: all
+	only  phase // count only operations of this phase; -1 for all
 	after int
-	short string // of a write: cut inside of it
+	short string // crash in the middle of a write to these files
 
-	mu     sync.Mutex // below
+	mu     sync.Mutex // guards the fields below
 	seen   int
 	result *faultfs.FS
 	trace  [traceLength]faultfs.Event // a ring
@@ -54,7 +54,7 @@ type cutter struct {
 	at     cutPoint
 }
 
-// planCut decides when and how the next cut comes.
+// planCrash chooses the time and kind of the next crash.
 func planCut(r *rand.Rand, disk *faultfs.FS, m *model, p *process) *cutter {
 	c := &cutter{disk: disk, model: m, p: p, power: r.IntN(5) < 3, all: r.IntN(8) == 0, seed: r.Uint64(), only: -1}
 	switch r.IntN(7) {
@@ -81,8 +81,8 @@ func planCut(r *rand.Rand, disk *faultfs.FS, m *model, p *process) *cutter {
 	return c
 }
 
-// errCut is what a write meets in the middle of which the cut comes. Nobody lives to see it.
-var errCut = fmt.Errorf("the cut came in the middle of a write")
+// errCrash fails the write that the crash interrupts.
+var errCut = fmt.Errorf("crashed in the middle of a write")
 
 func (c *cutter) observe(e faultfs.Event) {
 	c.mu.Lock()
@@ -123,7 +123,7 @@ func describe(e faultfs.Event) string {
 	return what
 }
 
-// operations returns the last operations before the cut, for a failure.
+// operations formats the last operations before the crash.
 func (c *cutter) operations() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,7 +134,8 @@ func (c *cutter) operations() string {
 	return strings.Join(lines, "\n  ")
 }
 
-// cut takes the picture. The caller holds mu. What was promised is taken down first: nobody learns of more afterwards.
+// crash freezes the model and then takes the image, so that no later acknowledgement counts. The
+// caller holds mu.
 func (c *cutter) cut(where string) {
 	kind := "kill -9"
 	if c.power {
@@ -151,7 +152,7 @@ func (c *cutter) cut(where string) {
 	}
 }
 
-// finish returns the picture; it is taken now if its moment has not come.
+// finish returns the image, crashing now if the chosen point was not reached.
 func (c *cutter) finish() *faultfs.FS {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -162,7 +163,7 @@ func (c *cutter) finish() *faultfs.FS {
 	return c.result
 }
 
-// cutPoint is a kind of moments, for the table of what was covered.
+// crashPoint is a row of the coverage table.
 type cutPoint struct {
 	phase  phase
 	op     faultfs.Op
@@ -170,12 +171,12 @@ type cutPoint struct {
 	moment string
 }
 
-// classOf tells what kind of file a path names.
+// classOf returns the kind of file at path.
 func classOf(path string) string {
 	rel := strings.TrimPrefix(path, root)
 	switch {
 	case rel == "":
-		return "store folder"
+		return "store directory"
 	case strings.HasPrefix(rel, "/commitlog/"):
 		return "commitlog"
 	case strings.HasPrefix(rel, "/consumequeue/") && strings.Count(rel, "/") == 4:
@@ -186,7 +187,7 @@ func classOf(path string) string {
 	return filepath.Dir(rel) + "/..."
 }
 
-// coverage counts the moments of all cuts.
+// coverage counts crashes by crashPoint.
 type coverage struct {
 	mu     sync.Mutex
 	points map[cutPoint]int

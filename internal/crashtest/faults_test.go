@@ -13,15 +13,15 @@ import (
 	"peregrine/internal/sysio/faultfs"
 )
 
-// trouble is what goes wrong with a disk besides the cut.
+// injector injects disk faults other than the crash itself.
 type trouble struct {
 	r        *rand.Rand
 	disk     *faultfs.FS
 	removers []func()
 	gates    []*faultfs.Gate
-	hit      bool // something fails: errors are no surprise
+	hit      bool // a failure was injected, so errors are expected
 	did      []string
-	lies     bool // syncs are acknowledged and not done: for the test of the harness itself
+	lies     bool // syncs do nothing; for testing the harness
 }
 
 const (
@@ -38,14 +38,14 @@ func (t *trouble) inject(f faultfs.Fault) {
 	t.hit = t.hit || f.Err != nil
 }
 
-// slow makes the operations that meet f take their time.
+// slow delays the operations that match f.
 func (t *trouble) slow(f faultfs.Fault) {
 	if strings.HasPrefix(f.Path, "/data/commitlog") {
 		f.Gate = faultfs.NewGate()
 		time.AfterFunc(time.Duration(1+t.r.IntN(8))*time.Millisecond, f.Gate.Open)
 	} else {
-		// Virtual time stands still while anybody waits for a mutex, and here others may wait for one that the slow one holds. So no time
-		// passes, but everybody else gets ahead.
+		// Virtual time stops while a goroutine waits for a mutex, which the slow operation may
+		// hold. So yield instead of sleeping.
 		yields := 1 + t.r.IntN(2000)
 		f.Wait = func() {
 			for range yields {
@@ -56,7 +56,7 @@ func (t *trouble) slow(f faultfs.Fault) {
 	t.inject(f)
 }
 
-// before is what goes wrong during a start.
+// before injects faults for startup.
 func (t *trouble) before() {
 	if t.lies {
 		t.removers = append(t.removers, t.disk.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Lie: true}))
@@ -75,17 +75,17 @@ func (t *trouble) cause() error {
 	return []error{syscall.EIO, syscall.ENOSPC, syscall.EIO, syscall.EMFILE}[t.r.IntN(4)]
 }
 
-// synced are the files and folders whose syncs may be slow.
+// synced picks a pattern of files or directories whose syncs are delayed.
 func (t *trouble) synced() string {
 	return [...]string{logFiles, queueFiles, "/data/commitlog", "/data/checkpoint"}[t.r.IntN(4)]
 }
 
-// deletable are the files, and the folders of files, that retention and administrators delete.
+// deletable picks a pattern of files or directories that retention or an administrator deletes.
 func (t *trouble) deletable() string {
 	return [...]string{logFiles, "/data/commitlog", queueFiles, "/data/consumequeue/*", "/data/consumequeue", "/data/index/*", "/data/peregrine.deleted*"}[t.r.IntN(7)]
 }
 
-// next is what goes wrong at work, now and then. It does not come back before time has passed where that is needed.
+// next injects a random fault during normal work. Some faults advance the clock before it returns.
 func (t *trouble) next() {
 	switch t.r.IntN(15) {
 	case 0, 1, 2: // slow syncs: the log grows while one is under way
@@ -98,22 +98,22 @@ func (t *trouble) next() {
 		t.inject(faultfs.Fault{Op: faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpMkdir | faultfs.OpOpen, Path: queueFiles, Times: 1 + t.r.IntN(5), Err: t.cause(), Short: t.r.IntN(100)})
 	case 7:
 		t.inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: queueFiles, After: t.r.IntN(3), Times: 1, Err: syscall.EIO})
-	case 8: // the next files of the log cannot be made
+	case 8: // new segments cannot be created
 		t.inject(faultfs.Fault{Op: faultfs.OpAllocate | faultfs.OpOpen | faultfs.OpTruncate | faultfs.OpMap | faultfs.OpPopulate, Path: logFiles, Times: 1 + t.r.IntN(3), Err: t.cause()})
-	case 9: // only the written form meets this
+	case 9: // affects only pwrite mode
 		t.inject(faultfs.Fault{Op: faultfs.OpWrite, Path: logFiles, After: t.r.IntN(3), Times: 1, Err: t.cause(), Short: t.r.IntN(4000)})
-	case 10: // the disk is full, and has room again
+	case 10: // the disk is full for a while
 		t.hit = true
 		u, _ := t.disk.DiskUsage(root)
 		t.did = append(t.did, "the disk is nearly full for a while")
 		t.disk.SetCapacity(u.Used+int64(t.r.IntN(8))*sysio.PageSize, 0)
 		t.removers = append(t.removers, func() { t.disk.SetCapacity(0, 0) })
 		time.AfterFunc(time.Duration(t.r.IntN(3000))*time.Millisecond, func() { t.disk.SetCapacity(0, 0) })
-	case 11: // index files cannot be made, written or synced
+	case 11: // index files cannot be created, written or synced
 		t.inject(faultfs.Fault{Op: changing, Path: "/data/index/*", After: t.r.IntN(5), Times: 1 + t.r.IntN(3), Err: t.cause(), Short: t.r.IntN(100)})
-	case 12: // files cannot be deleted, or nobody knows whether their names are gone
+	case 12: // deletions or their directory syncs fail
 		t.inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpSyncDir, Path: t.deletable(), After: t.r.IntN(4), Times: 1 + t.r.IntN(3), Err: syscall.EIO})
-	case 13: // a deletion takes long
+	case 13: // slow deletions
 		t.slow(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpSyncDir, Path: t.deletable(), After: t.r.IntN(4), Times: 1})
 	case 14:
 		t.inject(faultfs.Fault{Op: 1 << t.r.IntN(20), After: t.r.IntN(10), Times: 1, Err: t.cause(), Short: t.r.IntN(4000)})
@@ -126,7 +126,7 @@ func (t *trouble) openGates() {
 	}
 }
 
-// end takes all faults away and lets go who is held.
+// end removes all faults and releases blocked operations.
 func (t *trouble) end() {
 	for _, remove := range t.removers {
 		remove()

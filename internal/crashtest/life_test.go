@@ -14,29 +14,29 @@ import (
 	"peregrine/store"
 )
 
-// generations bounds how many processes a life has.
+// generations bounds the number of processes in a run.
 const generations = 6
 
-// life is one data directory from its first start to its last, as a seed decides.
+// simulation is the run of one seed: a data directory from its first start to its last.
 type life struct {
 	seed    uint64
 	r       *rand.Rand
 	form    form
 	model   *model
 	ext     *rand.Rand
-	healthy bool // no troubles, only cuts
+	healthy bool // crashes only, no other faults
 	ids     uint64
 	covered *coverage
 	spoil   spoiler
-	cutter  *cutter  // of the present process
-	history []string // what happened so far, for a failure
+	cutter  *cutter  // of the current process
+	history []string // printed on failure
 }
 
-// spoiler is how the tests of the harness itself make a broker that breaks its word.
+// defect is a deliberate bug with which the harness itself is tested.
 type spoiler struct {
 	lies  bool                   // syncs do nothing
 	early bool                   // sends are acknowledged before they are durable
-	after func(disk *faultfs.FS) // damages what a cut has left
+	after func(disk *faultfs.FS) // corrupts the image after a crash
 }
 
 func newLife(seed uint64, covered *coverage, spoil spoiler) *life {
@@ -46,14 +46,14 @@ func newLife(seed uint64, covered *coverage, spoil spoiler) *life {
 		segment: []int64{8 << 10, 8 << 10, 16 << 10, 32 << 10}[r.IntN(4)], queueFile: []int64{60, 140, 500, 4000}[r.IntN(4)], pages: r.IntN(3), index: r.IntN(2) * (3 + r.IntN(40)),
 		retain: r.IntN(2) * (1 + r.IntN(5)),
 	}}
-	l.ext = rand.New(rand.NewPCG(seed, 0x657874)) // of its own, so that a seed's life stays what it was
+	l.ext = rand.New(rand.NewPCG(seed, 0x657874)) // a separate source, so that ext files do not change a seed's other choices
 	l.form.extFile = []int64{0, 0, 44, 64, 500}[l.ext.IntN(5)]
 	l.healthy = r.IntN(3) == 0
 	l.model = newModel(l.form.syncFlush || spoil.early)
 	return l
 }
 
-// run lives the life. It runs in a bubble of virtual time.
+// run must be called in a synctest bubble.
 func (l *life) run() error {
 	disk := faultfs.New()
 	for range 2 + l.r.IntN(generations-1) {
@@ -72,21 +72,21 @@ func (l *life) run() error {
 	return nil
 }
 
-// explain adds to an error what led to it.
+// explain adds the history to an error.
 func (l *life) explain(err error) error {
-	return fmt.Errorf("%w\n%s\nthis life:\n  %s\nthe last operations before the last cut:\n  %s", err, l.form, strings.Join(l.history, "\n  "),
+	return fmt.Errorf("%w\n%s\nhistory:\n  %s\noperations before the last crash:\n  %s", err, l.form, strings.Join(l.history, "\n  "),
 		l.cutter.operations())
 }
 
-// note adds a line to the life's history.
+// note adds a line to the history.
 func (l *life) note(format string, args ...any) {
 	l.history = append(l.history, fmt.Sprintf(format, args...))
 }
 
-// generation is one process from its start to its cut. It returns the disk that the next one finds.
+// generation runs one process until it crashes and returns the disk image.
 func (l *life) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	l.model.next()
-	disk.SetCapacity(0, 0) // somebody has made room meanwhile
+	disk.SetCapacity(0, 0) // an operator has freed space
 	l.form.ext = l.form.extFile > 0 && l.ext.IntN(4) > 0
 	p := &process{form: l.form, model: l.model}
 	l.cutter = planCut(l.r, disk, l.model, p)
@@ -113,7 +113,7 @@ func (l *life) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	return next, errors.Join(err, l.leftOver(disk))
 }
 
-// cut takes the picture, if that is not done yet, and notes what there is to know about it.
+// crash returns the disk image and records the crash in the history.
 func (l *life) cut(t *trouble) *faultfs.FS {
 	next := l.cutter.finish()
 	l.covered.add(l.cutter.at)
@@ -122,7 +122,7 @@ func (l *life) cut(t *trouble) *faultfs.FS {
 	return next
 }
 
-// atWork checks what the start found, sends, and perhaps stops.
+// exercise verifies the recovered state, sends messages, and sometimes shuts down.
 func (l *life) atWork(p *process, t *trouble) error {
 	s := p.store.Load()
 	if _, err := l.model.verify(s); err != nil {
@@ -134,7 +134,7 @@ func (l *life) atWork(p *process, t *trouble) error {
 		}
 	}
 	report := s.Recovery()
-	l.note("started: ext files %v, clean %v, scanned from %d to %d, dispatched from %d, %d damaged, %d bytes and %d files and %d units cut, %d rewritten, durable to %d",
+	l.note("started: ext files %v, clean %v, scanned %d to %d, dispatched from %d, %d corrupt, truncated %d bytes, %d files, %d units, %d rewritten, durable to %d",
 		l.form.ext, report.Clean, report.From, report.End, report.RedispatchFrom, report.DamagedCount, report.Cut, report.CutFiles, report.UnitsCut, report.Rewritten, s.Flushed())
 	for _, d := range report.Damaged {
 		l.note("damaged at %d: %d bytes: %s", d.Phy, d.Bytes, d.Reason)
@@ -158,7 +158,7 @@ func (l *life) atWork(p *process, t *trouble) error {
 	return nil
 }
 
-// checkIndex compares the answers of the index with what was found.
+// checkIndex compares index queries with the recovered messages.
 func (l *life) checkIndex(p *process) error {
 	if err := p.indexed(); err != nil {
 		return err
@@ -166,7 +166,7 @@ func (l *life) checkIndex(p *process) error {
 	return l.model.checkQueries(p.store.Load())
 }
 
-// leftOver checks what a process has left behind.
+// checkLeaks checks what a stopped process has left open.
 func (l *life) leftOver(disk *faultfs.FS) error {
 	if files, mappings := disk.Open(); files != 0 || mappings != 0 {
 		return fmt.Errorf("%d files and %d mappings are left open", files, mappings)
@@ -174,7 +174,7 @@ func (l *life) leftOver(disk *faultfs.FS) error {
 	return disk.CheckSpace()
 }
 
-// last starts twice on what the last cut has left, without any faults, and stops cleanly.
+// last recovers the final image twice, without faults, and shuts down cleanly.
 func (l *life) last(disk *faultfs.FS) error {
 	disk.SetCapacity(0, 0)
 	again := disk.Kill()
@@ -214,7 +214,7 @@ func (l *life) last(disk *faultfs.FS) error {
 	return nil
 }
 
-// work sends until the cut has come or the seed has had enough.
+// work performs random operations until the crash or a random limit.
 func (l *life) work(p *process, t *trouble) error {
 	for range 1 + l.r.IntN(60) {
 		if l.model.isFrozen() || p.engine.Gate().Err() != nil {
@@ -242,7 +242,7 @@ func (l *life) work(p *process, t *trouble) error {
 		case 0:
 			synctest.Wait()
 		case 1:
-			time.Sleep(time.Second + time.Millisecond) // the ticker's work
+			time.Sleep(time.Second + time.Millisecond) // let the store's ticker run
 		case 2, 3, 4, 5:
 			time.Sleep(time.Duration(l.r.IntN(3000)) * time.Microsecond)
 		case 6:
@@ -256,7 +256,7 @@ func (l *life) work(p *process, t *trouble) error {
 	return nil
 }
 
-// deleteTopic is what an administrator asks for now and then. Mostly the next sends make the topic again.
+// deleteTopic deletes a topic. Later sends usually recreate it.
 func (l *life) deleteTopic(p *process, t *trouble) error {
 	topic := l.topic()
 	if l.r.IntN(3) > 0 {
@@ -295,7 +295,7 @@ func (l *life) cleanExpired(p *process, t *trouble) error {
 
 func (l *life) topic() string { return fmt.Sprint("T", l.r.IntN(3)) }
 
-// send appends one batch and does what the broker does behind it.
+// send appends one batch and notifies the engine.
 func (l *life) send(p *process, t *trouble) error {
 	s := p.store.Load()
 	batch := make([]store.Message, 1+l.r.IntN(6)*l.r.IntN(2))
@@ -321,7 +321,8 @@ func (l *life) send(p *process, t *trouble) error {
 	return nil
 }
 
-// compose makes a record that goes to position at if it fits there. Its size often ends a sector, a page or a file.
+// compose builds a record for offset at. Its size often makes it end at a sector, page or segment
+// boundary.
 func (l *life) compose(s *store.Store, m *store.Message, at message.PhyOffset) *sent {
 	l.ids++
 	r := &sent{id: l.ids, queue: queueKey{l.topic(), message.QueueID(l.r.IntN(2))}}
@@ -349,7 +350,7 @@ func (l *life) compose(s *store.Store, m *store.Message, at message.PhyOffset) *
 	return r
 }
 
-// bodyBytes chooses the length of a body for a record at position at with bare bytes around it.
+// bodyBytes chooses the body length for a record at offset at whose other parts take bare bytes.
 func (l *life) bodyBytes(at, bare int64) int64 {
 	left := l.form.segment - at%l.form.segment
 	n := int64(l.r.IntN(300))
@@ -375,8 +376,8 @@ func (l *life) bodyBytes(at, bare int64) int64 {
 	return n
 }
 
-// forge puts a valid record that nobody sent into a body, which is about to lie at position at (nearly: the body begins in front
-// of the topic and the properties).
+// forge embeds a valid record that was never sent in a body. at is only approximately the body's
+// offset, because topic and properties follow it.
 func (l *life) forge(body []byte, at message.PhyOffset) {
 	place := l.r.IntN(len(body) - 250)
 	forged := message.Record{Topic: []byte("T0"), Body: []byte("forged"), BodyCRC: message.BodyCRC([]byte("forged")),

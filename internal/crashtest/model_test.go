@@ -12,7 +12,6 @@ import (
 	"peregrine/store"
 )
 
-// queueKey names a queue.
 type queueKey struct {
 	topic string
 	id    message.QueueID
@@ -20,13 +19,12 @@ type queueKey struct {
 
 func (q queueKey) String() string { return fmt.Sprintf("%s-%d", q.topic, q.id) }
 
-// unitKey names a place in a queue.
 type unitKey struct {
 	queue  queueKey
 	offset message.QueueOffset
 }
 
-// sent is one record that was given to Append. All fields but the flags are fixed once the model has it.
+// sent is a record passed to Append. Only its flags change once the model has it.
 type sent struct {
 	id         uint64
 	queue      queueKey
@@ -34,19 +32,19 @@ type sent struct {
 	properties []byte
 	key        string
 	tags       message.TagsCode
-	refused    bool // Append said no; the bytes may be in the log all the same
+	refused    bool // Append failed, but the bytes may still be in the log
 	offset     message.QueueOffset
 	phy        message.PhyOffset
 	size       int32
 
-	stored message.Millis // the store time that was seen, 0 before
+	stored message.Millis // store time; 0 until it is read back
 
 	acked   bool
-	durable bool // it ended below the durable position once
-	lost    bool // a start did not find it: it must never come back
-	dropped bool // its topic or queue was deleted: likewise
-	heir    bool // sent when its topic was doomed: if that was deleted, to the next one of its name
-	expired bool // retention has deleted it: it may come back when the deletion was not durable
+	durable bool // it has been before the flushed offset
+	lost    bool // missing after a recovery, so it must never reappear
+	dropped bool // its topic or queue was deleted, so it must never reappear
+	heir    bool // sent while a deletion was pending, so it survives that deletion
+	expired bool // deleted by retention; it may reappear if that was not durable
 }
 
 func (s *sent) end() message.PhyOffset { return s.phy + message.PhyOffset(s.size) }
@@ -56,7 +54,7 @@ func (s *sent) String() string {
 		s.id, s.queue, s.offset, s.phy, s.size, s.acked, s.durable, s.refused)
 }
 
-// model knows what was sent, and what of it has to be there after a cut.
+// model tracks what was sent and what must survive a crash.
 type model struct {
 	syncFlush bool
 
@@ -64,15 +62,15 @@ type model struct {
 	records map[uint64]*sent
 	live    map[queueKey][]*sent                      // sent and not known to be lost, in order
 	shown   map[unitKey]message.PhyOffset             // units that were visible
-	blanks  map[queueKey]map[message.QueueOffset]bool // pre-blank at the last look
+	blanks  map[queueKey]map[message.QueueOffset]bool // pre-blank units in the last snapshot
 	waiting []*sent                                   // not acknowledged yet
-	flushed message.PhyOffset                         // what the flusher told this process
-	begin   message.PhyOffset                         // the log began there once: what lies below may be gone
-	doomed  map[string]bool                           // topics whose deletion may or may not have happened
-	reset   map[queueKey]bool                         // queues that may have been deleted because all in them had expired
-	frozen  bool                                      // the cut has happened: what is told now is told to nobody
-	judged  bool                                      // live holds what this process found: its durable position means something
-	power   bool                                      // one of the cuts since the last look was a power cut
+	flushed message.PhyOffset                         // last offset reported by the gate
+	begin   message.PhyOffset                         // highest start of the log; earlier records may be gone
+	doomed  map[string]bool                           // topics whose deletion has an unknown outcome
+	reset   map[queueKey]bool                         // queues that may have been deleted as expired
+	frozen  bool                                      // the crash has happened, so further acknowledgements do not count
+	judged  bool                                      // live matches this process's log, so its flushed offset applies
+	power   bool                                      // there was a power cut since the last snapshot
 	lastCut string
 }
 
@@ -88,7 +86,8 @@ func (m *model) next() {
 	m.frozen, m.judged, m.waiting, m.flushed = false, false, nil, 0
 }
 
-// freeze is the moment of the cut: the model takes down what was promised. durable is the durable position, begin the log's.
+// freeze records the guarantees at the time of the crash. durable is the flushed offset and begin
+// the start of the log.
 func (m *model) freeze(power bool, durable, begin message.PhyOffset, what string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -112,7 +111,7 @@ func (m *model) isFrozen() bool {
 	return m.frozen
 }
 
-// appended notes what Append did. With acknowledge they are acknowledged at once.
+// appended records the result of Append, and acknowledges it at once if acknowledge is set.
 func (m *model) appended(records []*sent, acknowledge bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -130,7 +129,7 @@ func (m *model) appended(records []*sent, acknowledge bool) {
 	}
 }
 
-// flushedTo acknowledges what is durable, as the broker does in SYNC_FLUSH.
+// flushedTo acknowledges the records that the gate has passed.
 func (m *model) flushedTo(upTo message.PhyOffset) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -166,7 +165,8 @@ func (m *model) Arrived(q *store.Queue, first message.QueueOffset, units []store
 	}
 }
 
-// deleting says that the deletion of a topic begins. False: it must not, for nobody knows what became of the last one.
+// deleting records the start of a topic deletion. It returns false if the outcome of the previous
+// one is still unknown.
 func (m *model) deleting(topic string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -177,8 +177,9 @@ func (m *model) deleting(topic string) bool {
 	return true
 }
 
-// deleted says how it ended. After an error it has happened all the same if a queue of the topic is gone, for what remembers
-// the deletion is written first. What a dead process was told does not count: the next start shows what has happened.
+// deleted records the result of a deletion. If a queue is gone, the deletion took effect despite an
+// error, because the tombstone is written first. After the crash the result is ignored and the next
+// recovery decides.
 func (m *model) deleted(s *store.Store, topic string, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -194,7 +195,7 @@ func (m *model) deleted(s *store.Store, topic string, err error) {
 	}
 }
 
-// dropTopic takes note of a deleted topic. The caller holds mu.
+// dropTopic records a deleted topic. The caller holds mu.
 func (m *model) dropTopic(topic string) {
 	delete(m.doomed, topic)
 	for key := range m.live {
@@ -204,7 +205,7 @@ func (m *model) dropTopic(topic string) {
 	}
 }
 
-// drop takes note of a deleted queue. The caller holds mu.
+// drop records a deleted queue. The caller holds mu.
 func (m *model) drop(key queueKey) {
 	var heirs []*sent
 	for _, r := range m.live[key] {
@@ -222,7 +223,7 @@ func (m *model) drop(key queueKey) {
 	delete(m.reset, key)
 }
 
-// cleaning says that queues without messages are about to be deleted, but for one topic's.
+// cleaning records that expired queues, except those of topic kept, are about to be deleted.
 func (m *model) cleaning(kept string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -233,7 +234,7 @@ func (m *model) cleaning(kept string) {
 	}
 }
 
-// cleaned says that it is over.
+// cleaned records the end of the cleaning.
 func (m *model) cleaned(s *store.Store) {
 	begin := s.MinPhy()
 	m.mu.Lock()
@@ -244,7 +245,7 @@ func (m *model) cleaned(s *store.Store) {
 	}
 }
 
-// settleReset sorts out which queues were deleted. The caller holds mu.
+// resolveResets determines which queues were deleted. The caller holds mu.
 func (m *model) settleReset(gone func(queueKey) bool) {
 	for key := range m.reset {
 		expired := true
@@ -258,7 +259,7 @@ func (m *model) settleReset(gone func(queueKey) bool) {
 	clear(m.reset)
 }
 
-// required tells whether r has to be there.
+// required reports whether r must have survived.
 func (m *model) required(r *sent, power bool) bool {
 	if r.refused {
 		return false
@@ -268,7 +269,7 @@ func (m *model) required(r *sent, power bool) bool {
 	return r.durable || promised && (m.syncFlush || !power)
 }
 
-// queueView is what one queue serves: the ids by offset, 0 for pre-blank.
+// queueView holds a queue's record ids by offset, with 0 for a pre-blank unit.
 type queueView struct {
 	ids       []uint64
 	min, next message.QueueOffset
@@ -283,13 +284,13 @@ func (v *queueView) messages() (n int) {
 	return n
 }
 
-// look is what a start shows, record by record.
+// snapshot is everything that a recovered store serves.
 type look struct {
 	queues     map[queueKey]*queueView
 	begin, end message.PhyOffset
 }
 
-// of tells what is in a queue.
+// of describes one queue.
 func (l *look) of(key queueKey) string {
 	if v := l.queues[key]; v != nil {
 		return fmt.Sprintf("%d from %d on, next %d", v.ids, v.min, v.next)
@@ -297,8 +298,8 @@ func (l *look) of(key queueKey) string {
 	return "nothing"
 }
 
-// compare tells what differs between two looks, "" if nothing does. Without next, the offsets that come next may differ: a
-// clean stop forgets that the last record of a queue was a damaged one.
+// compare describes the difference between two snapshots, or returns "". Unless next is set, next
+// offsets may differ: a clean shutdown forgets that a queue's last record was corrupt.
 func (a *look) compare(b *look, next bool) string {
 	if a.begin != b.begin || a.end != b.end {
 		return fmt.Sprintf("the log goes from %d to %d, then from %d to %d", a.begin, a.end, b.begin, b.end)
@@ -310,7 +311,7 @@ func (a *look) compare(b *look, next bool) string {
 				y = &queueView{}
 			}
 			if !next && x.messages() == 0 && y.messages() == 0 {
-				continue // kill -9 came in the middle of its deletion, and what was deleted by then has come back with the power
+				continue // a kill interrupted its deletion, and the power cut undid the deleted part
 			}
 			if next && x.next != y.next || x.min != y.min || fmt.Sprint(x.ids) != fmt.Sprint(y.ids) {
 				return fmt.Sprintf("%s has %v from %d next %d, then %v from %d next %d", key, x.ids, x.min, x.next, y.ids, y.min, y.next)
@@ -320,7 +321,7 @@ func (a *look) compare(b *look, next bool) string {
 	return ""
 }
 
-// lookAt reads everything that s serves and checks each record by itself.
+// takeSnapshot reads and validates every record that s serves.
 func (m *model) lookAt(s *store.Store) (*look, error) {
 	l := &look{queues: map[queueKey]*queueView{}, begin: s.MinPhy(), end: s.Wrote()}
 	var failed error
@@ -341,7 +342,7 @@ func (m *model) lookAt(s *store.Store) (*look, error) {
 				}
 				v.ids[int(at)+i], err = m.identify(s, key, at+message.QueueOffset(i), u)
 				if err != nil && u.Phy >= l.begin && u.Phy < s.MinPhy() {
-					v.ids[int(at)+i] = 0 // deleted while we looked: the disk is full
+					v.ids[int(at)+i] = 0 // deleted during the scan because the disk is full
 				} else if err != nil {
 					failed = fmt.Errorf("%s offset %d, unit %+v: %w", key, int(at)+i, u, err)
 					return false
@@ -354,7 +355,8 @@ func (m *model) lookAt(s *store.Store) (*look, error) {
 	return l, failed
 }
 
-// identify reads the record that a unit names and finds out which one it is, to the last byte.
+// identify reads the record that a unit points to, compares it with what was sent, and returns its
+// id.
 func (m *model) identify(s *store.Store, key queueKey, offset message.QueueOffset, u store.Unit) (uint64, error) {
 	buf := make([]byte, u.Size)
 	if n, err := s.ReadAt(buf, u.Phy); err != nil || n != len(buf) {
@@ -362,19 +364,19 @@ func (m *model) identify(s *store.Store, key queueKey, offset message.QueueOffse
 	}
 	var v message.View
 	if err := message.ParseView(buf, &v); err != nil {
-		return 0, fmt.Errorf("it names no record: %w", err)
+		return 0, fmt.Errorf("it points to no record: %w", err)
 	}
 	text, _ := message.GetProperty(v.Properties, message.PropertyUniqKey)
 	var id uint64
 	if _, err := fmt.Sscanf(string(text), "%016x", &id); err != nil {
-		return 0, fmt.Errorf("a record that nobody sent: %q", v.Properties)
+		return 0, fmt.Errorf("record was never sent: %q", v.Properties)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	r := m.records[id]
 	switch {
 	case r == nil:
-		return 0, fmt.Errorf("record %d, which nobody sent", id)
+		return 0, fmt.Errorf("record %d was never sent", id)
 	case r.dropped:
 		return 0, fmt.Errorf("%v was deleted with its topic or queue and has come back", r)
 	case r.stored != 0 && r.stored != v.StoreTimestamp:
@@ -382,9 +384,9 @@ func (m *model) identify(s *store.Store, key queueKey, offset message.QueueOffse
 	case r.lost:
 		return 0, fmt.Errorf("%v was lost and has come back", r)
 	case v.PhyOffset != u.Phy || string(v.Topic) != key.topic || v.QueueID != key.id || v.QueueOffset != offset || key != r.queue:
-		return 0, fmt.Errorf("%v is served out of its place: header says %s-%d offset %d position %d", r, v.Topic, v.QueueID, v.QueueOffset, v.PhyOffset)
+		return 0, fmt.Errorf("%v is served from the wrong unit: its header has %s-%d offset %d position %d", r, v.Topic, v.QueueID, v.QueueOffset, v.PhyOffset)
 	case !r.refused && (r.offset != offset || r.phy != u.Phy || r.size != u.Size):
-		return 0, fmt.Errorf("%v is served elsewhere than its sender was told", r)
+		return 0, fmt.Errorf("%v is not at the offset returned to its sender", r)
 	case u.Tags != r.tags:
 		return 0, fmt.Errorf("%v has the tags code %d instead of %d", r, u.Tags, r.tags)
 	case !bytes.Equal(v.Body, r.body) || !bytes.Equal(v.Properties, r.properties):
@@ -394,8 +396,8 @@ func (m *model) identify(s *store.Store, key queueKey, offset message.QueueOffse
 	return id, nil
 }
 
-// verify judges what a start found, and makes it the new truth. It does nothing when the cut has come already: then what
-// can be seen is no longer what was promised at that moment.
+// verify checks the recovered state and adopts it as the model's. It does nothing after the crash,
+// when the store has moved on from the frozen guarantees.
 func (m *model) verify(s *store.Store) (*look, error) {
 	m.mu.Lock()
 	power, frozen, cut := m.power, m.frozen, m.lastCut
@@ -422,7 +424,7 @@ func (m *model) verify(s *store.Store) (*look, error) {
 	return l, nil
 }
 
-// checkTimes asks the queues for the store time at every offset, which searches by time are made of.
+// checkTimes checks the store time at every queue offset, on which searches by time depend.
 func (m *model) checkTimes(s *store.Store, l *look) error {
 	for key, v := range l.queues {
 		q := s.LookupQueue([]byte(key.topic), key.id)
@@ -442,7 +444,7 @@ func (m *model) checkTimes(s *store.Store, l *look) error {
 				continue // deleted meanwhile
 			}
 			if stored != r.stored || int(at) != offset || stored < before {
-				return fmt.Errorf("%v: asked for the store time at its offset, %s says %d at %d; it has %d, the one before %d", r, key, stored, at, r.stored, before)
+				return fmt.Errorf("%v: %s returns store time %d at %d; want %d, previous %d", r, key, stored, at, r.stored, before)
 			}
 			before = stored
 		}
@@ -450,10 +452,10 @@ func (m *model) checkTimes(s *store.Store, l *look) error {
 	return nil
 }
 
-// judge compares a look with what was promised. The caller holds mu.
+// validate checks a snapshot against the guarantees. The caller holds mu.
 func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
 	if l.begin > m.begin {
-		return fmt.Errorf("the log begins at %d although nothing behind %d was deleted", l.begin, m.begin)
+		return fmt.Errorf("the log starts at %d although nothing after %d was deleted", l.begin, m.begin)
 	}
 	found := map[uint64]bool{}
 	for key, v := range l.queues {
@@ -463,10 +465,10 @@ func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
 				continue
 			}
 			if found[id] {
-				return fmt.Errorf("%s: record %d is there twice", key, id)
+				return fmt.Errorf("%s: record %d is duplicated", key, id)
 			}
 			if id < last {
-				return fmt.Errorf("%s: record %d at offset %d behind record %d", key, id, offset, last)
+				return fmt.Errorf("%s: record %d at offset %d follows record %d", key, id, offset, last)
 			}
 			found[id], last = true, id
 		}
@@ -490,7 +492,7 @@ func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
 				kept = append(kept, r)
 			case r.expired:
 				if v := l.queues[key]; m.required(r, power) && (v == nil || v.next <= r.offset) {
-					return fmt.Errorf("%v has expired, and its offset would be given once more: its queue has %s, the log begins at %d", r, l.of(key), l.begin)
+					return fmt.Errorf("%v has expired and its offset would be reused: its queue has %s, the log starts at %d", r, l.of(key), l.begin)
 				}
 				kept = append(kept, r)
 			case m.required(r, power):
@@ -517,7 +519,7 @@ func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
 				continue
 			}
 			offset := message.QueueOffset(slices.Index(v.ids, r.id))
-			r.offset, r.refused = offset, false // one that was refused and is there is a message like any other now
+			r.offset, r.refused = offset, false // a rejected record that survived is now an ordinary message
 			m.shown[unitKey{key, offset}] = r.phy
 		}
 	}
@@ -534,12 +536,12 @@ func (m *model) ofTopic(topic string) (records []*sent) {
 	return records
 }
 
-// judgeBlanks demands a damaged record for every offset without a message.
+// validateBlanks requires a corrupt record for every offset without a message.
 func (m *model) judgeBlanks(key queueKey, v *queueView, records []*sent, report store.RecoveryReport) error {
 	blanks := map[message.QueueOffset]bool{}
 	max := message.QueueOffset(len(v.ids))
 	if v.next < max {
-		return fmt.Errorf("%s shows %d units and gives out offset %d next", key, max, v.next)
+		return fmt.Errorf("%s has %d units and next offset %d", key, max, v.next)
 	}
 	for offset := v.min; offset < v.next; offset++ {
 		if offset < max && v.ids[offset] != 0 {
@@ -553,8 +555,9 @@ func (m *model) judgeBlanks(key queueKey, v *queueView, records []*sent, report 
 		for _, r := range records {
 			excused = excused || r.offset == offset && (r.phy < m.begin || damaged(report, r))
 		}
-		// The unit of a record that an earlier cut took may come back with the next one, if its cutting was not durable. Where it names
-		// something in a damaged range nobody can tell it from a unit of what was there, so its offset is kept.
+		// The unit of a record lost in an earlier crash may reappear if its truncation was not
+		// durable. If it points into a corrupt range, recovery cannot tell that it is stale and
+		// keeps its offset.
 		for _, r := range m.records {
 			excused = excused || r.lost && r.queue == key && r.offset == offset && damaged(report, r)
 		}
@@ -575,7 +578,8 @@ func damaged(report store.RecoveryReport, r *sent) bool {
 	return false
 }
 
-// checkQueries asks for every key and for every record by its own, and demands exactly what the last look found.
+// checkQueries queries every key and unique key, and expects exactly the records of the last
+// snapshot.
 func (m *model) checkQueries(s *store.Store) error {
 	type question struct {
 		topic, key string
@@ -594,7 +598,7 @@ func (m *model) checkQueries(s *store.Store) error {
 	for key, records := range m.live {
 		for _, r := range records {
 			if r.phy < m.begin {
-				continue // expired; where the log file has come back, the index need not have
+				continue // expired; the segment may have reappeared without its index entries
 			}
 			expect(question{key.topic, r.key, store.IndexAnyKey}, r.id)
 			if r.id%5 == 0 {
@@ -610,7 +614,7 @@ func (m *model) checkQueries(s *store.Store) error {
 			return fmt.Errorf("query %+v: %w", q, err)
 		}
 		if answer.Recovering {
-			return fmt.Errorf("query %+v: the index still recovers although it is through", q)
+			return fmt.Errorf("query %+v: the index has caught up but still reports recovery", q)
 		}
 		found := map[uint64]bool{}
 		for b := answer.Body; len(b) > 0; {
@@ -623,13 +627,13 @@ func (m *model) checkQueries(s *store.Store) error {
 			id, _ := strconv.ParseUint(string(text), 16, 64)
 			r := m.records[id]
 			if r != nil && (r.phy < m.begin || r.dropped) && r.queue.topic == q.topic {
-				continue // the log has it still, or again: the index tells what is in the log, whatever became of the queue
+				continue // still in the log, which the index follows regardless of the queue
 			}
 			if r != nil && r.lost && damaged(s.Recovery(), r) {
-				continue // whole, but in a range that no queue entry leads into: the index may know more than the queues
+				continue // intact within a corrupt range, where only the index points to it
 			}
 			if found[id] || !ids[id] {
-				return fmt.Errorf("query %+v: record %d at %d is returned, twice: %v, asked for are %v", q, id, v.PhyOffset, found[id], ids)
+				return fmt.Errorf("query %+v returned record %d at %d (duplicate: %v), want %v", q, id, v.PhyOffset, found[id], ids)
 			}
 			found[id] = true
 		}

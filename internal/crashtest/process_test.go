@@ -16,10 +16,10 @@ import (
 
 const (
 	root     = "/data"
-	patience = time.Hour // virtual: nothing that goes well takes as long
+	patience = time.Hour // virtual time; only a failure reaches it
 )
 
-// form is how a life keeps its store. Sizes are bytes.
+// setup is the store configuration of a run. Sizes are in bytes.
 type form struct {
 	syncFlush, direct bool
 	shards            int
@@ -33,7 +33,7 @@ type form struct {
 }
 
 func (f form) String() string {
-	return fmt.Sprintf("sync %v, direct %v, %d shards, files of %d and %d bytes, %d entries in an index file, ext files of %d bytes, %d files deleted at a time",
+	return fmt.Sprintf("sync %v, pwrite %v, %d shards, files of %d and %d bytes, %d index items, ext files of %d bytes, deletion batch %d",
 		f.syncFlush, f.direct, f.shards, f.segment, f.queueFile, f.index, f.extFile, f.retain)
 }
 
@@ -58,14 +58,14 @@ func (f form) config() *config.Config {
 	cfg.MaxHashSlotNum, cfg.MaxIndexNum = 1+f.index/2, f.index
 	cfg.DiskSpaceWarningLevelRatio = 90
 	cfg.DiskSpaceCleanForciblyRatio = 85
-	if f.retain > 0 { // no hour is due and every file is old: files go when they are asked to, or when the disk is full
+	if f.retain > 0 { // every file is expired, but deleted only on request or when the disk is full
 		cfg.CleanResourceInterval, cfg.DeleteFileBatchMax, cfg.DeleteCommitLogFilesInterval, cfg.DeleteConsumeQueueFilesInterval = 20, f.retain, 1, 1
 		cfg.DiskMaxUsedSpaceRatio, cfg.CleanFileForciblyEnable = 75, true
 	}
 	return cfg
 }
 
-// process is one run of the broker's storage, put together as package broker does it.
+// process is a store with its engine, from one start to the crash.
 type process struct {
 	form   form
 	model  *model
@@ -73,7 +73,7 @@ type process struct {
 	engine *engine.Engine
 }
 
-// durable is what a power cut must leave, as far as this process knows.
+// durable returns the offset up to which the log must survive a power cut.
 func (p *process) durable() message.PhyOffset {
 	if s := p.store.Load(); s != nil {
 		return s.Flushed()
@@ -81,7 +81,7 @@ func (p *process) durable() message.PhyOffset {
 	return 0
 }
 
-// begin is below what nothing has to be there any more, as far as this process knows.
+// begin returns the offset before which records may have been deleted.
 func (p *process) begin() message.PhyOffset {
 	if s := p.store.Load(); s != nil {
 		return s.MinPhy()
@@ -89,7 +89,7 @@ func (p *process) begin() message.PhyOffset {
 	return 0
 }
 
-// start opens the store, recovers it and brings the queues up to the log. Without an error, stop has to be called.
+// start opens the store and waits for dispatch. On success the caller must call stop.
 func (p *process) start(disk *faultfs.FS) error {
 	s, err := store.Open(store.Options{FS: disk, Config: p.form.config()})
 	if err != nil {
@@ -109,7 +109,7 @@ func (p *process) start(disk *faultfs.FS) error {
 	}
 	if err := p.engine.WaitDispatched(s.Confirmed(), time.Now().Add(patience)); err != nil {
 		p.stop()
-		return fmt.Errorf("bringing the queues up to the log: %w", err)
+		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func (p *process) indexed() error {
 	return nil
 }
 
-// close is what the broker does on SIGTERM.
+// close shuts down cleanly, as on SIGTERM.
 func (p *process) close() error {
 	s := p.store.Load()
 	s.RefuseAppends()
@@ -133,7 +133,8 @@ func (p *process) close() error {
 	return errors.Join(err, s.Close(err == nil))
 }
 
-// stop ends the goroutines of a process that is dead already: what it does to its disk nobody sees any more.
+// stop ends the goroutines of a crashed process. The image is already taken, so their writes do not
+// matter.
 func (p *process) stop() {
 	p.engine.Stop(time.Now())
 	p.store.Load().Close(false)

@@ -17,14 +17,14 @@ import (
 )
 
 var (
-	seedsFlag   = flag.Uint64("crash.seeds", testutil.Scale[uint64](100, 400), "how many lives, at most")
-	secondsFlag = flag.Float64("crash.seconds", 8, "how long, at most")
+	seedsFlag   = flag.Uint64("crash.seeds", testutil.Scale[uint64](100, 400), "maximum number of seeds")
+	secondsFlag = flag.Float64("crash.seconds", 8, "time limit in seconds")
 	seedFlag    = flag.Uint64("crash.seed", 0, "run this seed only")
 	firstFlag   = flag.Uint64("crash.first", 1, "the first seed")
 )
 
-// TestMain lets garbage grow, up to a point: a life is short and drops whole disks. No allocation is sampled: what the runtime notes of
-// each place is never given back.
+// TestMain relaxes the GC, since runs are short and discard whole disks. It disables heap
+// profiling, whose records are never freed.
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400)
 	debug.SetMemoryLimit(512 << 20)
@@ -32,10 +32,10 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// lifeTimeMax is how long a life may take on a busy machine before it counts as hanging. The longest takes some 100 ms.
+// runTimeout is the real time after which a run counts as hung. The longest takes about 100 ms.
 const lifeTimeMax = 2 * time.Minute
 
-// live runs a seed in a bubble of its own and returns what went wrong.
+// runSeed runs one seed in its own synctest bubble.
 func live(t *testing.T, seed uint64, covered *coverage, spoil spoiler) (err error) {
 	watchdog := time.AfterFunc(lifeTimeMax, func() {
 		buf := make([]byte, 1<<20)
@@ -55,7 +55,7 @@ func rerun(seed uint64) string {
 	return fmt.Sprintf("run it again with: go test ./internal/crashtest -run TestSeeds -crash.seed=%d -v -count=1", seed)
 }
 
-// TestSeeds lives as many lives as the flags say.
+// TestSeeds runs the seeds that the -crash flags select.
 func TestSeeds(t *testing.T) {
 	if *seedFlag != 0 {
 		covered := &coverage{}
@@ -88,40 +88,40 @@ func TestSeeds(t *testing.T) {
 		}
 	})
 	took := time.Since(began)
-	t.Logf("%d lives in %v, %.0f a second; cuts by phase, operation, file and moment:\n%s", lives.Load(), took.Round(time.Millisecond),
+	t.Logf("%d runs in %v, %.0f per second; crashes by phase, operation, file and moment:\n%s", lives.Load(), took.Round(time.Millisecond),
 		float64(lives.Load())/took.Seconds(), covered)
 	after := residue()
-	t.Logf("before the lives: %+v, after them: %+v", before, after)
+	t.Logf("before the runs: %+v, after: %+v", before, after)
 	if after.goroutines > before.goroutines {
-		t.Errorf("the lives left %d goroutines behind", after.goroutines-before.goroutines)
+		t.Errorf("leaked %d goroutines", after.goroutines-before.goroutines)
 	}
 	if more := after.heapBytes - before.heapBytes; more > heapGrowthMax {
-		t.Errorf("the lives left %d bytes on the heap behind", more)
+		t.Errorf("leaked %d heap bytes", more)
 	}
-	if more := after.otherBytes - before.otherBytes; more > otherGrowthMax && !raceEnabled { // its shadow memory is anonymous, too
-		t.Errorf("the lives left the process %d bytes larger", more)
+	if more := after.otherBytes - before.otherBytes; more > otherGrowthMax && !raceEnabled { // the race detector's shadow memory is anonymous too
+		t.Errorf("leaked %d bytes outside the heap", more)
 	}
 }
 
-// What may be left of the memory of any number of lives: the table of coverage, pools, stacks.
+// Memory growth allowed for the coverage table, pools and stacks.
 const (
 	heapGrowthMax  = 4 << 20
 	otherGrowthMax = 8 << 20
 )
 
-// leftBehind is what a process holds when nothing is going on.
+// usage is the resource usage of the idle test process.
 type leftBehind struct {
 	goroutines int
 	heapBytes  int64 // reachable
-	anonBytes  int64 // RssAnon, 0 where the system does not tell
-	otherBytes int64 // anonBytes less the heap and what the runtime holds for itself
+	anonBytes  int64 // RssAnon, or 0 if unavailable
+	otherBytes int64 // anonBytes not accounted for by the runtime
 }
 
-// residue measures what is held after all garbage is gone. (Goroutines of a life cannot outlive it: its bubble waits for them.
-// Files and mappings are counted by the disk, life by life.) What the runtime holds for itself grows by some 1.1 KB a life: it forgets
-// to give back its notes of which sync.WaitGroup belonged to which bubble (runtime.removespecial of go1.26 frees none).
+// idleUsage measures the usage after garbage collection. The runtime's own memory is excluded
+// because it grows by about 1.1 KB per run: Go 1.26 does not free the association of a
+// sync.WaitGroup with its bubble (runtime.removespecial).
 func residue() leftBehind {
-	runtime.GC() // twice: pools let go of what they hold with the second
+	runtime.GC() // pools are emptied by the second cycle
 	debug.FreeOSMemory()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -132,7 +132,7 @@ func residue() leftBehind {
 	return r
 }
 
-// firstNoticed returns the first of some seeds in which the harness notices something, 0 if it never does.
+// firstFailure returns the first seed that fails with the defect, or 0.
 func firstNoticed(t *testing.T, spoil spoiler) (uint64, error) {
 	for seed := uint64(1); seed <= 200; seed++ {
 		if err := live(t, seed, &coverage{}, spoil); err != nil {
@@ -145,7 +145,7 @@ func firstNoticed(t *testing.T, spoil spoiler) (uint64, error) {
 func TestTheHarnessNoticesALyingDisk(t *testing.T) {
 	seed, err := firstNoticed(t, spoiler{lies: true})
 	if err == nil {
-		t.Fatal("a disk that acknowledges and does not write goes unnoticed")
+		t.Fatal("a disk that ignores syncs was not detected")
 	}
 	t.Logf("seed %d: %.200s", seed, err)
 }
@@ -153,12 +153,12 @@ func TestTheHarnessNoticesALyingDisk(t *testing.T) {
 func TestTheHarnessNoticesEarlyAcknowledgements(t *testing.T) {
 	seed, err := firstNoticed(t, spoiler{early: true})
 	if err == nil {
-		t.Fatal("ASYNC_FLUSH that is taken for SYNC_FLUSH goes unnoticed")
+		t.Fatal("acknowledgements before the sync were not detected")
 	}
 	t.Logf("seed %d: %.200s", seed, err)
 }
 
-// One byte of a body, of something durable, changes.
+// One byte of a durable body is flipped.
 func TestTheHarnessNoticesDamage(t *testing.T) {
 	spoil := spoiler{after: func(disk *faultfs.FS) {
 		f, err := disk.OpenFile("/data/commitlog/00000000000000000000", 2, 0)
@@ -174,7 +174,7 @@ func TestTheHarnessNoticesDamage(t *testing.T) {
 	}}
 	seed, err := firstNoticed(t, spoil)
 	if err == nil {
-		t.Fatal("a changed byte goes unnoticed")
+		t.Fatal("a flipped byte was not detected")
 	}
 	t.Logf("seed %d: %.200s", seed, err)
 }

@@ -12,7 +12,8 @@ import (
 	"peregrine/wire"
 )
 
-// withQueue makes topic T of two queues with three messages in queue 0, and a group that consumed two of them.
+// withQueue creates topic T with two queues, three messages in queue 0, and a group that has
+// consumed two of them.
 func withQueue(t *testing.T, settings ...string) *bench {
 	b := newBench(t, settings...)
 	b.ask(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "2", "writeQueueNums", "2", "perm", "6", "topicFilterType", "SINGLE_TAG")
@@ -43,7 +44,7 @@ func TestConsumeStats(t *testing.T) {
 	}
 	b.expect("no group", b.ask(208, ""), wire.ResponseSystemError, "consumerGroup", "")
 
-	// The original leaves pullOffset at 0 here and sums it up nevertheless.
+	// Apache RocketMQ leaves pullOffset at 0 here but still sums it.
 	r := b.ask(317, "", "isOrder", "false")
 	part := strings.Replace(want, `"pullOffset":3`, `"pullOffset":0`, 1)
 	if !strings.Contains(string(r.Body), `{"g":[`+part+`]}`) || !strings.HasSuffix(string(r.Body), `"totalDiff":1,"totalInflightDiff":-2}`) ||
@@ -95,7 +96,7 @@ func TestResetOffset(t *testing.T) {
 	if string(r.Body) != `{"offsetTable":{`+mq0+`:1,`+mq1+`:0}}` || committed(0) != 1 || !slices.Equal(slices.Sorted(slices.Values(b.woken)), []message.QueueID{0, 1}) {
 		t.Errorf("by time: %s, committed %d, woken %v", r.Body, committed(0), b.woken)
 	}
-	b.expect("a commit of who does not know yet", b.ask(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "3"), 0, "Offset has been previously reset", "")
+	b.expect("a stale commit", b.ask(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "3"), 0, "Offset has been previously reset", "")
 	if committed(0) != 1 {
 		t.Errorf("committed %d", committed(0))
 	}
@@ -103,7 +104,7 @@ func TestResetOffset(t *testing.T) {
 		t.Errorf("the pull gets %d, %v", o, ok)
 	}
 	if _, ok := b.deps.Offsets.TakeReset([]byte("g"), []byte("T"), 0); ok {
-		t.Error("handed out twice")
+		t.Error("the reset was returned twice")
 	}
 	b.expect("a commit after it", b.ask(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "3"), 0, "", "")
 	for name, c := range map[string]struct {
@@ -113,8 +114,8 @@ func TestResetOffset(t *testing.T) {
 		"to the end":             {[]string{"timestamp", "-1", "queueId", "-1", "offset", "-1"}, `{"offsetTable":{` + mq0 + `:3,` + mq1 + `:0}}`},
 		"to an offset":           {[]string{"timestamp", "-1", "queueId", "0", "offset", "2"}, `{"offsetTable":{` + mq0 + `:2}}`},
 		"one queue by time":      {[]string{"timestamp", fmt.Sprint(begin), "queueId", "0"}, `{"offsetTable":{` + mq0 + `:0}}`},
-		"behind all":             {[]string{"timestamp", fmt.Sprint(begin + 99_000), "queueId", "0"}, `{"offsetTable":{` + mq0 + `:3}}`},
-		"one behind the maximum": {[]string{"timestamp", "0", "queueId", "0", "offset", "4"}, `{"offsetTable":{` + mq0 + `:4}}`},
+		"after the last message": {[]string{"timestamp", fmt.Sprint(begin + 99_000), "queueId", "0"}, `{"offsetTable":{` + mq0 + `:3}}`},
+		"one past the maximum":   {[]string{"timestamp", "0", "queueId", "0", "offset", "4"}, `{"offsetTable":{` + mq0 + `:4}}`},
 	} {
 		if r := reset(c.ext...); string(r.Body) != c.want {
 			t.Errorf("%s: %d %s %s", name, r.Code, r.Remark, r.Body)
@@ -126,13 +127,14 @@ func TestResetOffset(t *testing.T) {
 	b.expect("no time", b.ask(222, "", "topic", "T", "group", "g"), 1, "timestamp", "")
 }
 
-// Without useServerSideResetOffset the members are told, and only forced resets go forward.
+// Without useServerSideResetOffset the offsets are pushed to the members, and only a forced reset
+// moves forward.
 func TestResetOffsetByClients(t *testing.T) {
 	b := withQueue(t, "useServerSideResetOffset=false")
 	end := fmt.Sprint(int64(b.deps.Now()) + 99_000)
 	b.expect("a queue without an offset", b.ask(222, "", "topic", "T", "group", "g", "timestamp", end), 1, "not exist", "")
 	b.ask(15, "", "consumerGroup", "g", "topic", "T", "queueId", "1", "commitOffset", "0")
-	b.expect("nobody there", b.ask(222, "", "topic", "T", "group", "g", "timestamp", end), 206, "not online", "")
+	b.expect("no members", b.ask(222, "", "topic", "T", "group", "g", "timestamp", end), 206, "not online", "")
 	b.askFrom(7, 34, heartbeat("g", "T", ""))
 	var bodies []string
 	b.client = func(_ netio.ConnRef, request *wire.Command) *wire.Command {
@@ -176,7 +178,8 @@ func TestUnitsOfAQueueAreAnsweredAsByTheOriginal(t *testing.T) {
 	}
 }
 
-// What a client says goes back as it is; one that is not there, too old or silent has an answer of its own.
+// A client's response is forwarded unchanged. An offline, outdated or silent client yields a
+// specific error.
 func TestCallsToClients(t *testing.T) {
 	b := withQueue(t)
 	b.expect("offline", b.ask(307, "", "consumerGroup", "g", "clientId", "c1"), 1, "The Consumer <g> <c1> not online", "")
@@ -186,7 +189,7 @@ func TestCallsToClients(t *testing.T) {
 	var body string
 	b.client = func(ref netio.ConnRef, request *wire.Command) *wire.Command {
 		if ref.Slot != 7 {
-			t.Errorf("asked %v", ref)
+			t.Errorf("called %v", ref)
 		}
 		asked, body = request, string(request.Body)
 		return &wire.Command{Code: 0, Remark: []byte("said"), Body: []byte(`{"mqTable":{` + mq0 + `:{}}}`)}
@@ -203,7 +206,7 @@ func TestCallsToClients(t *testing.T) {
 		t.Errorf("%+v", asked)
 	}
 	b.expect("a broken id", b.ask(309, "", "consumerGroup", "g", "clientId", "c1", "msgId", "xyz"), 1, "msgId", "")
-	b.expect("an id of nothing", b.ask(309, "", "consumerGroup", "g", "clientId", "c1", "msgId", string(message.AppendOffsetMsgID(nil, message.Host{IPLen: 4}, 1<<40))), 1, "no message", "")
+	b.expect("an unknown id", b.ask(309, "", "consumerGroup", "g", "clientId", "c1", "msgId", string(message.AppendOffsetMsgID(nil, message.Host{IPLen: 4}, 1<<40))), 1, "no message", "")
 
 	b.client = func(netio.ConnRef, *wire.Command) *wire.Command {
 		return &wire.Command{Body: []byte(`{"messageQueueTable":{` + mq0 + `:17}}`)}
@@ -219,7 +222,7 @@ func TestCallsToClients(t *testing.T) {
 	b.expect("gone meanwhile", b.ask(307, "", "consumerGroup", "g", "clientId", "c1"), 1, "invoke consumer <g> <c1> Exception", "")
 }
 
-// A list that is not there is no empty list: the original answers with code 1, too.
+// A missing list is an error, unlike an empty one, as in Apache RocketMQ.
 func TestListsThatAreMissingAreNamed(t *testing.T) {
 	b := newBench(t)
 	for code, field := range map[wire.RequestCode]string{wire.RequestUpdateAndCreateTopicList: "topicConfigList",

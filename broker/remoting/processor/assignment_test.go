@@ -14,7 +14,7 @@ func TestAssignmentsAreTheOriginals(t *testing.T) {
 	}
 }
 
-// Whatever the numbers, every queue has exactly one owner, and no member has two more than another.
+// Every queue has exactly one owner, and the members' shares differ by at most one.
 func TestQueuesAreSharedOutFairly(t *testing.T) {
 	for members := 1; members <= 9; members++ {
 		ids := make([]string, members)

@@ -10,7 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// deleteTopic is code 215. It deletes the topic, its queues, its consumer offsets and its POP retry
+// deleteTopic serves DELETE_TOPIC_IN_BROKER (215). It deletes the topic, its queues, its consumer offsets and its POP retry
 // topics (clearRetryTopicWhenDeleteTopic). An unknown topic is not an error.
 func (s *service) deleteTopic(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
@@ -38,14 +38,14 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 		s.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
 	}
 	if failed != nil {
-		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(h.Topic), "error", failed)
+		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(h.Topic), "err", failed)
 		return failure(wire.ResponseSystemError, "the topic was deleted, but not its queues: "+failed.Error()+"; delete it again")
 	}
 	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(h.Topic), "remote", r.Remote)
 	return success(nil, nil)
 }
 
-// cleanUnusedTopics is code 316. It deletes the queues of topics that are not configured.
+// cleanUnusedTopics serves CLEAN_UNUSED_TOPIC (316). It deletes the queues of topics that are not configured.
 func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 	var failed error
 	deleted := 0
@@ -63,7 +63,7 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 	return cleaned(failed)
 }
 
-// cleanExpiredQueues is code 306. It deletes queues whose messages have all expired; they restart
+// cleanExpiredQueues serves CLEAN_EXPIRED_CONSUMEQUEUE (306). It deletes queues whose messages have all expired; they restart
 // at offset 0.
 func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	deleted, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
@@ -71,7 +71,7 @@ func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	return cleaned(err)
 }
 
-// deleteExpiredLog is code 329. It responds at once, and the cleaner deletes the files later.
+// deleteExpiredLog serves DELETE_EXPIRED_COMMITLOG (329). It responds at once, and the cleaner deletes the files later.
 func (s *service) deleteExpiredLog(r *Request) wire.Reply {
 	s.Store.DeleteExpiredLog()
 	s.Logger.Info("deletion of expired files requested by an administrator", "remote", r.Remote)

@@ -11,7 +11,7 @@ import (
 	"peregrine/wire"
 )
 
-// heartbeat is code 34 (ClientManageProcessor.heartBeat).
+// heartbeat serves HEART_BEAT (34; ClientManageProcessor.heartBeat).
 func (s *service) heartbeat(r *Request) wire.Reply {
 	var data *wire.HeartbeatData
 	if err := wire.DecodeBody(r.Cmd.Body, &data); err != nil {
@@ -94,11 +94,11 @@ func (s *service) saveGroups() {
 	const everyMs = 60_000
 	now, last := int64(s.Now()), s.saveWarned.Load()
 	if now-last >= everyMs && s.saveWarned.CompareAndSwap(last, now) {
-		s.Logger.Error("saving subscription groups failed; will retry", "error", err)
+		s.Logger.Error("saving subscription groups failed; will retry", "err", err)
 	}
 }
 
-// unregisterClient is code 35.
+// unregisterClient serves UNREGISTER_CLIENT (35).
 func (s *service) unregisterClient(r *Request) wire.Reply {
 	var h wire.UnregisterClientRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -108,7 +108,7 @@ func (s *service) unregisterClient(r *Request) wire.Reply {
 	return success(noFields{}, nil)
 }
 
-// consumerList is code 38.
+// consumerList serves GET_CONSUMER_LIST_BY_GROUP (38).
 func (s *service) consumerList(r *Request) wire.Reply {
 	var h wire.ConsumerGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -121,7 +121,7 @@ func (s *service) consumerList(r *Request) wire.Reply {
 	return success(noFields{}, wire.EncodeBody(wire.ConsumerListBody{ConsumerIDList: ids}))
 }
 
-// checkClientConfig is code 46. It rejects SQL92 filters, as Apache RocketMQ does by default.
+// checkClientConfig serves CHECK_CLIENT_CONFIG (46). It rejects SQL92 filters, as Apache RocketMQ does by default.
 func (s *service) checkClientConfig(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return success(nil, nil)
@@ -166,7 +166,7 @@ func compare(a, b string) int {
 	return 1
 }
 
-// consumerConnections is code 203.
+// consumerConnections serves GET_CONSUMER_CONNECTION_LIST (203).
 func (s *service) consumerConnections(r *Request) wire.Reply {
 	var h wire.ConsumerGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -190,7 +190,7 @@ func (s *service) consumerConnections(r *Request) wire.Reply {
 	}{connectionsOf(members), scalars.ConsumeFromWhere, scalars.ConsumeType, scalars.MessageModel, table}))
 }
 
-// producerConnections is code 204.
+// producerConnections serves GET_PRODUCER_CONNECTION_LIST (204).
 func (s *service) producerConnections(r *Request) wire.Reply {
 	var h wire.ProducerGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -214,7 +214,7 @@ type producerInfo struct {
 	Version             int32          `json:"version"`
 }
 
-// allProducers is code 328.
+// allProducers serves GET_ALL_PRODUCER_INFO (328).
 func (s *service) allProducers(*Request) wire.Reply {
 	data := make(map[string][]producerInfo)
 	for group, members := range s.Clients.AllProducers() {
@@ -228,7 +228,7 @@ func (s *service) allProducers(*Request) wire.Reply {
 	}{data}))
 }
 
-// topicsByConsumer is code 343.
+// topicsByConsumer serves QUERY_TOPICS_BY_CONSUMER (343).
 func (s *service) topicsByConsumer(r *Request) wire.Reply {
 	var h wire.GroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -237,7 +237,7 @@ func (s *service) topicsByConsumer(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.TopicList{BrokerAddr: s.Addr, TopicList: s.Offsets.TopicsOf(h.Group)}))
 }
 
-// subscriptionByConsumer is code 345.
+// subscriptionByConsumer serves QUERY_SUBSCRIPTION_BY_CONSUMER (345).
 func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
 	var h wire.TopicGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -256,7 +256,7 @@ func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// topicConsumeByWho is code 300. It lists the groups that subscribe to the topic or have offsets
+// topicConsumeByWho serves QUERY_TOPIC_CONSUME_BY_WHO (300). It lists the groups that subscribe to the topic or have offsets
 // for it.
 func (s *service) topicConsumeByWho(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader

@@ -10,7 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// consumeStats is code 208 (AdminBrokerProcessor.getConsumeStats). It returns a group's progress in
+// consumeStats serves GET_CONSUME_STATS (208; AdminBrokerProcessor.getConsumeStats). It returns a group's progress in
 // each queue.
 func (s *service) consumeStats(r *Request) wire.Reply {
 	var h wire.GetConsumeStatsRequestHeader
@@ -78,7 +78,7 @@ func minuteTPS(item *stats.Item) float64 {
 	return item.Minute().TPS
 }
 
-// brokerConsumeStats is code 317 (AdminBrokerProcessor.fetchAllConsumeStatsInBroker). Apache
+// brokerConsumeStats serves GET_BROKER_CONSUME_STATS (317; AdminBrokerProcessor.fetchAllConsumeStatsInBroker). Apache
 // RocketMQ leaves pullOffset at 0 here, which makes the in-flight total meaningless; the same value
 // is returned for compatibility.
 func (s *service) brokerConsumeStats(r *Request) wire.Reply {
@@ -116,7 +116,7 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 // one frame.
 const consumeStatsQueuesMax = 80_000
 
-// consumeTimeSpan is code 303 (AdminBrokerProcessor.queryConsumeTimeSpan). It returns the store
+// consumeTimeSpan serves QUERY_CONSUME_TIME_SPAN (303; AdminBrokerProcessor.queryConsumeTimeSpan). It returns the store
 // times at a group's offsets.
 func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 	var h wire.TopicGroupRequestHeader

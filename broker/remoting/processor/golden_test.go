@@ -15,8 +15,8 @@ import (
 	"peregrine/wire/wiretest"
 )
 
-// Every captured request of the Java and Go clients and of mqadmin to a 5.5.0 broker gets an answer of the same shape, where
-// the state that the captured broker had can be made here.
+// Requests captured between Apache RocketMQ 5.5.0 and the Java client, the Go client and mqadmin
+// get responses of the same shape, wherever the captured state can be reproduced.
 func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
 	must(t, err)
@@ -54,13 +54,13 @@ func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
 	}
 }
 
-// differs names the codes that are answered otherwise here for a reason: the captured broker had SQL92 filters switched on,
-// and took changes of its settings.
+// differs reports the codes that differ on purpose: the captured broker had SQL92 enabled and
+// accepted setting changes.
 func differs(code wire.RequestCode) bool {
 	return code == wire.RequestCheckClientConfig || code == wire.RequestUpdateBrokerConfig
 }
 
-// trim leaves out what is known to differ, see the processors.
+// trim removes known differences from a shape.
 func trim(e wiretest.Exchange, shape string) string {
 	if wire.RequestCode(e.Code) == wire.RequestGetTopicStatsInfo {
 		shape = strings.Replace(shape, " topicPutTps number", "", 1)
@@ -68,7 +68,7 @@ func trim(e wiretest.Exchange, shape string) string {
 	return shape
 }
 
-// fieldOf reads ext fields of a request, "" where one is missing.
+// fieldOf returns a getter for a request's ext fields, which yields "" for a missing one.
 func fieldOf(request *wire.Command) func(name string) string {
 	return func(name string) string {
 		value, _ := request.GetExt(name)
@@ -76,7 +76,8 @@ func fieldOf(request *wire.Command) func(name string) string {
 	}
 }
 
-// worlds make what requests of a code speak of, in a bench of their own: places in the log and what is told of all topics and groups.
+// setups prepare a separate fixture for the codes that depend on log offsets or list all topics or
+// groups.
 var worlds = map[wire.RequestCode]func(b *bench, field func(string) string, e wiretest.Exchange){
 	wire.RequestQueryMessage: func(b *bench, field func(string) string, e wiretest.Exchange) {
 		if answeredWith(b, e) != wire.ResponseSuccess {
@@ -100,7 +101,7 @@ var worlds = map[wire.RequestCode]func(b *bench, field func(string) string, e wi
 		b.consumed(cmp.Or(field("topic"), "T"), field("consumerGroup"))
 	},
 	wire.RequestGetBrokerConsumeStats: func(b *bench, _ func(string) string, e wiretest.Exchange) {
-		// The answer is a list of groups by name: the only one here has the name of the captured one that comes first.
+		// The response is keyed by group, so keep one group with the first captured name.
 		all, _, _ := b.deps.Groups.Snapshot()
 		for _, group := range all {
 			b.deps.Groups.Delete(group.Name())
@@ -141,7 +142,7 @@ func answeredWith(b *bench, e wiretest.Exchange) wire.ResponseCode {
 	return wire.ResponseCode(answer.Code)
 }
 
-// recordAt makes a record begin at a position of an empty log.
+// recordAt stores a record at the given offset of an empty log.
 func (b *bench) recordAt(position string) {
 	b.t.Helper()
 	at, err := strconv.Atoi(position)
@@ -156,7 +157,7 @@ func (b *bench) recordAt(position string) {
 	b.send("T", 0, "the record")
 }
 
-// consumed makes a topic with a message that a group has consumed.
+// consumed creates a topic with one message that the group has consumed.
 func (b *bench) consumed(topic, group string) {
 	b.t.Helper()
 	b.deps.Topics.CreateOnSend(topics.SendCreation{Topic: topic, DefaultTopic: topics.AutoCreateTopic, QueueNums: 4})
@@ -167,7 +168,8 @@ func (b *bench) consumed(topic, group string) {
 	}
 }
 
-// prepare makes what the captured broker had: topics, groups, members, offsets and messages that answers speak of.
+// prepare creates the topics, groups, members, offsets and messages that the captured responses
+// refer to.
 func prepare(t *testing.T, b *bench, exchanges []wiretest.Exchange, client string) {
 	for _, e := range exchanges {
 		if e.Client != client {

@@ -8,7 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-// updateGroup is code 200. Without a body nothing happens, as in the original.
+// updateGroup serves UPDATE_AND_CREATE_SUBSCRIPTIONGROUP (200). Without a body nothing happens, as in the original.
 func (s *service) updateGroup(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return success(nil, nil)
@@ -24,7 +24,7 @@ func (s *service) updateGroup(r *Request) wire.Reply {
 	return refused(refusal)
 }
 
-// updateGroupList is code 225.
+// updateGroupList serves UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST (225).
 func (s *service) updateGroupList(r *Request) wire.Reply {
 	var body struct {
 		GroupConfigList []wire.SubscriptionGroupConfig `json:"groupConfigList"`
@@ -42,7 +42,7 @@ func (s *service) updateGroupList(r *Request) wire.Reply {
 	return refused(refusal)
 }
 
-// deleteGroup is code 207.
+// deleteGroup serves DELETE_SUBSCRIPTIONGROUP (207).
 func (s *service) deleteGroup(r *Request) wire.Reply {
 	var h wire.DeleteSubscriptionGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -58,7 +58,7 @@ func (s *service) deleteGroup(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// allGroupConfig is code 201.
+// allGroupConfig serves GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201).
 func (s *service) allGroupConfig(r *Request) wire.Reply {
 	var h wire.GetAllSubscriptionGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -75,7 +75,7 @@ func (s *service) allGroupConfig(r *Request) wire.Reply {
 	return success(wire.GetAllSubscriptionGroupResponseHeader{TotalGroupNum: &n}, wire.EncodeBody(wrapper))
 }
 
-// groupConfig is code 352. As in Apache RocketMQ, the lookup may auto-create the group.
+// groupConfig serves GET_SUBSCRIPTIONGROUP_CONFIG (352). As in Apache RocketMQ, the lookup may auto-create the group.
 func (s *service) groupConfig(r *Request) wire.Reply {
 	var h wire.GroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -89,7 +89,7 @@ func (s *service) groupConfig(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(group.Config()))
 }
 
-// groupForbidden is code 353. It returns, and optionally sets, whether a group may read a topic.
+// groupForbidden serves UPDATE_AND_GET_GROUP_FORBIDDEN (353). It returns, and optionally sets, whether a group may read a topic.
 func (s *service) groupForbidden(r *Request) wire.Reply {
 	var h wire.GroupForbiddenRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

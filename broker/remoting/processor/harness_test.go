@@ -26,7 +26,7 @@ import (
 	"peregrine/wire"
 )
 
-// bench is the processors with everything behind them but the network.
+// fixture is the processors with their dependencies, without a network.
 type bench struct {
 	t          *testing.T
 	deps       Deps
@@ -44,7 +44,7 @@ type bench struct {
 
 	mu     sync.Mutex
 	told   []netio.ConnRef
-	client func(ref netio.ConnRef, request *wire.Command) *wire.Command // what a client answers; nil: nothing
+	client func(ref netio.ConnRef, request *wire.Command) *wire.Command // returns a client's response, or nil
 }
 
 func (b *bench) Push(ref netio.ConnRef, frame []byte) bool {
@@ -116,13 +116,13 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// ask sends a request of connection 1 with ext fields given as name, value, name, value …
+// call sends a request from connection 1. ext alternates field names and values.
 func (b *bench) ask(code wire.RequestCode, body string, ext ...string) wire.Reply {
 	b.t.Helper()
 	return b.askFrom(1, code, body, ext...)
 }
 
-// command is a request with ext fields given as name, value, name, value …
+// command builds a request. ext alternates field names and values.
 func (b *bench) command(code wire.RequestCode, body string, ext ...string) *wire.Command {
 	b.t.Helper()
 	fields := make([]string, 0, len(ext)/2)
@@ -144,11 +144,11 @@ func (b *bench) askFrom(slot uint32, code wire.RequestCode, body string, ext ...
 		b.t.Fatalf("code %d is not served", code)
 	}
 	reply := b.run(process, b.request(b.command(code, body, ext...), slot, "10.0.0.9:40000"))
-	wire.AppendReply(nil, wire.EncodingJSON, 1, &reply) // it must be writable
+	wire.AppendReply(nil, wire.EncodingJSON, 1, &reply) // must be encodable
 	return reply
 }
 
-// run waits for a reply that comes later.
+// run calls a processor and waits for its reply, even an asynchronous one.
 func (b *bench) run(process Processor, r *Request) wire.Reply {
 	later := make(chan wire.Reply, 1)
 	asked := false
@@ -170,7 +170,7 @@ func (b *bench) expect(what string, r wire.Reply, code wire.ResponseCode, remark
 	}
 }
 
-// send stores a message at the bench's time and makes it visible, as dispatch would.
+// send stores a message at the fixture's time and adds it to its queue.
 func (b *bench) send(topic string, id message.QueueID, body string) {
 	b.t.Helper()
 	q := b.deps.Store.Queue(topic, id)

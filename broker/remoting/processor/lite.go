@@ -28,7 +28,7 @@ const (
 	popLateMs      = 500  // this long after its poll time, the client has given up
 )
 
-// popLite is code 200070. There is never a message. The response is delayed as in short polling,
+// popLite serves POP_LITE_MESSAGE (200070). There is never a message. The response is delayed as in short polling,
 // because the client would otherwise retry in a tight loop.
 func (s *service) popLite(r *Request) wire.Reply {
 	var h wire.PopLiteMessageRequestHeader
@@ -104,7 +104,7 @@ type liteSubscription struct {
 	Topic    string `json:"topic"`
 }
 
-// liteSubscriptionCtl is code 200071. Subscriptions are not stored, so removing one succeeds and,
+// liteSubscriptionCtl serves LITE_SUBSCRIPTION_CTL (200071). Subscriptions are not stored, so removing one succeeds and,
 // unlike in Apache RocketMQ, adding one fails.
 func (s *service) liteSubscriptionCtl(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
@@ -140,7 +140,7 @@ func (s *service) liteSubscriptionCtl(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// brokerLiteInfo is code 200074.
+// brokerLiteInfo serves GET_BROKER_LITE_INFO (200074).
 func (s *service) brokerLiteInfo(*Request) wire.Reply {
 	lifetimes, groupsOf := map[string]int{}, map[string][]string{}
 	all, _ := s.Topics.Snapshot()
@@ -171,7 +171,7 @@ func (s *service) brokerLiteInfo(*Request) wire.Reply {
 		StoreType: "default", TopicMeta: lifetimes}))
 }
 
-// parentTopicInfo is code 200075.
+// parentTopicInfo serves GET_PARENT_TOPIC_INFO (200075).
 func (s *service) parentTopicInfo(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -197,7 +197,7 @@ func (s *service) parentTopicInfo(r *Request) wire.Reply {
 	}{Groups: bound, LmqNum: s.lmqQueues(), Topic: h.Topic, TTL: liteMinutes(topic)}))
 }
 
-// liteTopicInfo is code 200076.
+// liteTopicInfo serves GET_LITE_TOPIC_INFO (200076).
 func (s *service) liteTopicInfo(r *Request) wire.Reply {
 	var h wire.GetLiteTopicInfoRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -218,7 +218,7 @@ func (s *service) liteTopicInfo(r *Request) wire.Reply {
 	}{LiteTopic: h.LiteTopic, ParentTopic: h.ParentTopic, ShardingToBroker: true, Subscriber: []struct{}{}}))
 }
 
-// liteClientInfo is code 200077: no client has a lite subscription.
+// liteClientInfo serves GET_LITE_CLIENT_INFO (200077): no client has a lite subscription.
 func (s *service) liteClientInfo(r *Request) wire.Reply {
 	h := wire.GetLiteClientInfoRequestHeader{MaxCount: 1}
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -255,7 +255,7 @@ func (s *service) liteClientInfo(r *Request) wire.Reply {
 // liteLag is the element type of the lists in liteGroupInfo, which are always empty.
 type liteLag struct{}
 
-// liteGroupInfo is code 200078.
+// liteGroupInfo serves GET_LITE_GROUP_INFO (200078).
 func (s *service) liteGroupInfo(r *Request) wire.Reply {
 	var h wire.GetLiteGroupInfoRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -285,7 +285,7 @@ func (s *service) liteGroupInfo(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// triggerLiteDispatch is code 200079. There are no subscribers to notify.
+// triggerLiteDispatch serves TRIGGER_LITE_DISPATCH (200079). There are no subscribers to notify.
 func (s *service) triggerLiteDispatch(r *Request) wire.Reply {
 	var h wire.TriggerLiteDispatchRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

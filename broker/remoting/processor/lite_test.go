@@ -16,7 +16,7 @@ func TestLiteTopicsAreAnsweredAsByAnOriginalThatHasThemOff(t *testing.T) {
 	}
 }
 
-// What the original does in memory and this broker does not do at all is refused, whatever stands before it in the list.
+// Adding a lite subscription is rejected wherever it appears in the list.
 func TestLiteSubscriptionsAreRefusedNotForgotten(t *testing.T) {
 	b := newBench(t)
 	add := `{"action":"PARTIAL_ADD","clientId":"c","group":"G","topic":"TL","liteTopicSet":["l"]}`
@@ -27,7 +27,7 @@ func TestLiteSubscriptionsAreRefusedNotForgotten(t *testing.T) {
 	b.expect(remove, b.ask(wire.RequestLiteSubscriptionCtl, `{"subscriptionSet":[`+remove+`]}`), wire.ResponseSuccess, "", "")
 }
 
-// A client that polls a lite topic would ask again and again if it were answered at once.
+// An immediate response would make the client poll in a tight loop.
 func TestPopsOfLiteTopicsWait(t *testing.T) {
 	b := newBench(t, "shortPollingTimeMills=1")
 	b.expect("topic", b.ask(wire.RequestUpdateAndCreateTopic, "", "topic", "TL", "defaultTopic", "", "readQueueNums", "1", "writeQueueNums", "1", "perm", "6",

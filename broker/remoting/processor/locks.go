@@ -5,7 +5,7 @@ import (
 	"peregrine/wire"
 )
 
-// lockQueues is code 41 (AdminBrokerProcessor.lockBatchMQ). The response lists the granted queues;
+// lockQueues serves LOCK_BATCH_MQ (41; AdminBrokerProcessor.lockBatchMQ). The response lists the granted queues;
 // a denied one is not an error.
 func (s *service) lockQueues(r *Request) wire.Reply {
 	body, refusal := lockBody(r)
@@ -16,7 +16,7 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
 }
 
-// unlockQueues is code 42, often one-way.
+// unlockQueues serves UNLOCK_BATCH_MQ (42), often one-way.
 func (s *service) unlockQueues(r *Request) wire.Reply {
 	body, refusal := lockBody(r)
 	if refusal != nil {

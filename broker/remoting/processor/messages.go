@@ -20,7 +20,7 @@ const (
 	indexBehindTold = 16 << 20
 )
 
-// queryMessage is code 12 (QueryMessageProcessor.queryMessage). It returns the newest messages with
+// queryMessage serves QUERY_MESSAGE (12; QueryMessageProcessor.queryMessage). It returns the newest messages with
 // a key, oldest first. Apache RocketMQ also returns hash collisions and lets the client filter
 // them; here topic and key are compared.
 func (s *service) queryMessage(r *Request) wire.Reply {
@@ -56,7 +56,7 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	if index != nil {
 		var err error
 		if found, err = index.Query(q); err != nil {
-			s.Logger.Error("query by key failed", "topic", names.Quote(h.Topic), "error", err)
+			s.Logger.Error("query by key failed", "topic", names.Quote(h.Topic), "err", err)
 			return failure(wire.ResponseSystemError, "the index cannot be read: "+err.Error())
 		}
 	}
@@ -91,7 +91,7 @@ func queryNotFound(why string) wire.Reply {
 	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: remark, Header: wire.QueryMessageResponseHeader{}}
 }
 
-// viewMessage is code 33 (QueryMessageProcessor.viewMessageById). It returns the record at a log
+// viewMessage serves VIEW_MESSAGE_BY_ID (33; QueryMessageProcessor.viewMessageById). It returns the record at a log
 // offset, unless it is corrupt or not yet visible.
 func (s *service) viewMessage(r *Request) wire.Reply {
 	var h wire.ViewMessageRequestHeader
@@ -105,7 +105,7 @@ func (s *service) viewMessage(r *Request) wire.Reply {
 	}
 	remark := "can not find message by the offset, " + strconv.FormatInt(h.Offset, 10)
 	if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-		s.Logger.Error("reading a message failed", "position", h.Offset, "error", err)
+		s.Logger.Error("reading a message failed", "position", h.Offset, "err", err)
 		remark += ": " + err.Error()
 	}
 	return failure(wire.ResponseSystemError, remark)

@@ -40,7 +40,7 @@ func (b *bench) keyed(topic, uniq, keys, tags string) message.PhyOffset {
 	}
 }
 
-// indexed is a bench whose index is ready.
+// indexed returns a fixture whose index is ready.
 func indexed(t *testing.T, settings ...string) *bench {
 	b := newBench(t, settings...)
 	_, err := b.deps.Store.Index().Recover(noQuit)
@@ -62,7 +62,7 @@ func queryFields(topic, key string, more ...string) []string {
 	return ext
 }
 
-// bodies are those of the records in an answer.
+// bodies returns the message bodies in a response.
 func bodies(t *testing.T, answer []byte) []string {
 	t.Helper()
 	var list []string
@@ -109,7 +109,7 @@ func TestMessagesAreFoundByKey(t *testing.T) {
 	}
 }
 
-// Case I03: an error names its cause, and nothing found is no success.
+// An empty result is an error, and each error states its cause.
 func TestQueriesThatFindNothingSaySo(t *testing.T) {
 	b := indexed(t)
 	b.keyed("T", "id-1", "a", "red")
@@ -128,7 +128,7 @@ func TestQueriesThatFindNothingSaySo(t *testing.T) {
 		reply := b.ask(wire.RequestQueryMessage, "", queryFields("T", "a", field, "-", "begin", "0", "end", "9")...)
 		want := wire.ResponseSystemError
 		if field == "topic" || field == "key" {
-			want = wire.ResponseQueryNotFound // as the original
+			want = wire.ResponseQueryNotFound // as in Apache
 		}
 		if reply.Code != want || !strings.Contains(reply.Remark, field) {
 			t.Errorf("without %s: %d %q", field, reply.Code, reply.Remark)
@@ -167,10 +167,10 @@ func TestAnIncompleteIndexSaysSo(t *testing.T) {
 	b.indexBehind = 1 << 30
 	reply = b.ask(wire.RequestQueryMessage, "", queryFields("T", "a")...)
 	b.expect("behind", reply, wire.ResponseSuccess, "1073741824 bytes", "id-1")
-	b.indexBehind, b.indexMending = 100, true // however little it is: it was found before the start
+	b.indexBehind, b.indexMending = 100, true // during a rebuild, any lag is reported
 	b.expect("mending", b.ask(wire.RequestQueryMessage, "", queryFields("T", "b")...), wire.ResponseQueryNotFound, "the index is incomplete, 100 bytes", "")
 	b.indexMending = false
-	b.expect("some sends behind", b.ask(wire.RequestQueryMessage, "", queryFields("T", "a")...), wire.ResponseSuccess, "", "id-1")
+	b.expect("normal lag", b.ask(wire.RequestQueryMessage, "", queryFields("T", "a")...), wire.ResponseSuccess, "", "id-1")
 	b = newBench(t, "indexFileReadEnable=false")
 	b.expect("off", b.ask(wire.RequestQueryMessage, "", queryFields("T", "a")...), wire.ResponseSystemError, "indexFileReadEnable", "")
 	b = newBench(t, "indexFileReadEnable=false", "messageIndexEnable=false")

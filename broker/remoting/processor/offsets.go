@@ -10,7 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// queryOffset is code 14. Without a stored offset it returns 0 if the queue still starts at 0 and
+// queryOffset serves QUERY_CONSUMER_OFFSET (14). Without a stored offset it returns 0 if the queue still starts at 0 and
 // that message counts as in memory, so a new group reads a young queue from the start regardless of
 // consumeFromWhere. Otherwise it returns QUERY_NOT_FOUND and the client decides
 // (ConsumerManageProcessor.queryConsumerOffset).
@@ -22,18 +22,18 @@ func (s *service) queryOffset(r *Request) wire.Reply {
 	if offset, ok := s.Offsets.Query([]byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID)); ok {
 		return success(wire.OffsetResponseHeader{Offset: int64(offset)}, nil)
 	}
-	begins := func(where, because string) {
-		s.Logger.Debug("a group without an offset begins "+where, "because", because, "group", names.Quote(h.ConsumerGroup), "topic", names.Quote(h.Topic), "queue", h.QueueID)
+	logStart := func(start, reason string) {
+		s.Logger.Debug("group has no offset", "start", start, "reason", reason, "group", names.Quote(h.ConsumerGroup), "topic", names.Quote(h.Topic), "queue", h.QueueID)
 	}
 	if h.SetZeroIfNotFound != nil && !*h.SetZeroIfNotFound {
-		begins("consumeFromWhere", "setZeroIfNotFound is false")
+		logStart("consumeFromWhere", "setZeroIfNotFound is false")
 		return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, do not set to zero, maybe this group boot first", Header: noFields{}}
 	}
 	if s.beginsInMemory(s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))) {
-		begins("0", "offset 0 of the queue is still in memory")
+		logStart("0", "offset 0 of the queue is still in memory")
 		return success(wire.OffsetResponseHeader{}, nil)
 	}
-	begins("consumeFromWhere", "offset 0 of the queue does not exist or is no longer in memory")
+	logStart("consumeFromWhere", "offset 0 of the queue does not exist or is no longer in memory")
 	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first", Header: noFields{}}
 }
 
@@ -46,7 +46,7 @@ func (s *service) beginsInMemory(q *store.Queue) bool {
 	return ok && int64(s.Store.Wrote()-unit.Phy) <= s.MemoryWindow()
 }
 
-// updateOffset is code 15. The offset may move backwards.
+// updateOffset serves UPDATE_CONSUMER_OFFSET (15). The offset may move backwards.
 func (s *service) updateOffset(r *Request) wire.Reply {
 	var h wire.UpdateConsumerOffsetRequestHeader
 	err := wire.DecodeHeader(r.Cmd, &h)
@@ -76,14 +76,14 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	return reply(wire.ResponseSuccess, "")
 }
 
-// allOffsets is code 43.
+// allOffsets serves GET_ALL_CONSUMER_OFFSET (43).
 func (s *service) allOffsets(*Request) wire.Reply { return success(nil, s.Offsets.Body()) }
 
-// allDelayOffsets is code 45. It returns the content of delayOffset.json, which Apache slaves
+// allDelayOffsets serves GET_ALL_DELAY_OFFSET (45). It returns the content of delayOffset.json, which Apache slaves
 // fetch.
 func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.Delays.Body()) }
 
-// maxOffset is code 30.
+// maxOffset serves GET_MAX_OFFSET (30).
 func (s *service) maxOffset(r *Request) wire.Reply {
 	var h wire.GetMaxOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -96,7 +96,7 @@ func (s *service) maxOffset(r *Request) wire.Reply {
 	return ofQueue(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
 }
 
-// minOffset is code 31.
+// minOffset serves GET_MIN_OFFSET (31).
 func (s *service) minOffset(r *Request) wire.Reply {
 	var h wire.TopicQueueRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -109,7 +109,7 @@ func (s *service) minOffset(r *Request) wire.Reply {
 	return ofQueue(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
 }
 
-// earliestStoreTime is code 32: −1 when there is no message.
+// earliestStoreTime serves GET_EARLIEST_MSG_STORETIME (32): −1 when there is no message.
 func (s *service) earliestStoreTime(r *Request) wire.Reply {
 	var h wire.TopicQueueRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -122,7 +122,7 @@ func (s *service) earliestStoreTime(r *Request) wire.Reply {
 	return ofQueue(h.Topic, h.QueueID, wire.GetEarliestMsgStoretimeResponseHeader{Timestamp: int64(stored)})
 }
 
-// searchOffset is code 29.
+// searchOffset serves SEARCH_OFFSET_BY_TIMESTAMP (29).
 func (s *service) searchOffset(r *Request) wire.Reply {
 	var h wire.SearchOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

@@ -36,7 +36,7 @@ func TestTheTableOfServedCodesIsTrue(t *testing.T) {
 	}
 }
 
-// Whatever arrives, an answer comes, and never code 3 for a code that is served (code 25 apart, of which only a part is).
+// Any input gets a response, and a supported code does not return REQUEST_CODE_NOT_SUPPORTED.
 func TestEveryCodeSurvivesNonsense(t *testing.T) {
 	b := newBench(t)
 	bodies := []string{"", "{", "[]", "null", "{}", `{"a":`, "\x00\xff", `{"consumerDataSet":[null,{}],"producerDataSet":[null]}`, `{"topicConfigList":[{}]}`, `{"groupConfigList":[null]}`}
@@ -44,7 +44,7 @@ func TestEveryCodeSurvivesNonsense(t *testing.T) {
 		for _, body := range bodies {
 			for _, ext := range [][]string{nil, {"topic", "", "group", "", "consumerGroup", "", "queueId", "-1", "timestamp", "-1"}, {"queueId", "x", "topic", "T", "consumerGroup", "g"}} {
 				if r := b.ask(code, body, ext...); r.Code == wire.ResponseRequestCodeNotSupported {
-					t.Errorf("code %d with %q answers 3", code, body)
+					t.Errorf("code %d with %q returned 3", code, body)
 				}
 			}
 		}
@@ -60,7 +60,8 @@ func TestMissingFieldsAreNamed(t *testing.T) {
 	}
 }
 
-// What the original has no error for is an answer with its code, and a remark that names the field (the interop suite compares all).
+// Where Apache RocketMQ accepts an empty field, the response has the same code and a remark that
+// names the field.
 func TestEmptyFieldsOfQueriesAreNamed(t *testing.T) {
 	b := newBench(t)
 	for _, q := range []struct {
@@ -99,7 +100,7 @@ func TestAHeartbeatMakesEverythingItsGroupNeeds(t *testing.T) {
 	if h := r.Header.(wire.HeartbeatResponseHeader); !h.SupportHeartbeatV2 || !h.SubChange {
 		t.Errorf("%+v", h)
 	}
-	b.expect("the own id is listed at once", b.ask(38, "", "consumerGroup", "g"), 0, "", `{"consumerIdList":["c1"]}`)
+	b.expect("the client is listed at once", b.ask(38, "", "consumerGroup", "g"), 0, "", `{"consumerIdList":["c1"]}`)
 	b.expect("group", b.ask(352, "", "group", "g"), 0, "", `"groupName":"g"`)
 	b.expect("retry topic", b.ask(351, "", "topic", "%RETRY%g"), 0, "",
 		`{"attributes":{},"order":false,"perm":6,"readQueueNums":1,"topicFilterType":"SINGLE_TAG","topicName":"%RETRY%g","topicSysFlag":2,"writeQueueNums":1}`)
@@ -113,7 +114,7 @@ func TestAHeartbeatMakesEverythingItsGroupNeeds(t *testing.T) {
 	b.expect("subscription", b.ask(345, "", "group", "g", "topic", "T"), 0, "", `"subscriptionData":{"classFilterMode":false`)
 	b.expect("no subscription", b.ask(345, "", "group", "no", "topic", "T"), 0, "", `{"group":"no","topic":"T"}`)
 	if !slices.Contains(b.told, netio.ConnRef{Slot: 1, Gen: 1}) {
-		t.Error("the new member was not told to rebalance")
+		t.Error("the new member was not notified")
 	}
 	b.expect("unregister", b.ask(35, "", "clientID", "c1", "consumerGroup", "g", "producerGroup", "P"), 0, "", "")
 	b.expect("nobody", b.ask(38, "", "consumerGroup", "g"), 1, "no consumer for this group, g", "")
@@ -137,7 +138,7 @@ func TestHeartbeatsOfImpossibleGroupsAreSkipped(t *testing.T) {
 	b.expect("no name", b.ask(34, strings.Replace(heartbeat("g", "T", ""), `"groupName":"g"`, `"groupName":null`, 1)), 1, "groupName", "")
 }
 
-// What 5.5.0 answers when a name is missing or empty, and what it knows afterwards.
+// The responses and resulting state of Apache RocketMQ 5.5.0 for missing and empty names.
 func TestHeartbeatsWithoutNames(t *testing.T) {
 	b := newBench(t)
 	b.expect("null", b.ask(34, "null"), 1, "the heartbeat is null", "")
@@ -170,7 +171,7 @@ func TestRetryTopicsFollowTheGroupsSettings(t *testing.T) {
 	b.expect("but a member", b.ask(38, "", "consumerGroup", "g0"), 0, "", "c1")
 }
 
-// The answers of 5.5.0 to the same requests.
+// The expected responses were captured from Apache RocketMQ 5.5.0.
 func TestOffsetsAreCommittedAndAskedFor(t *testing.T) {
 	b := newBench(t)
 	b.ask(200, `{"groupName":"g"}`)
@@ -211,7 +212,7 @@ func TestOffsetsAreCommittedAndAskedFor(t *testing.T) {
 	b.expect("topics", b.ask(343, "", "group", "g"), 0, "", `{"brokerAddr":"127.0.0.1:10911","topicList":["T"]}`)
 }
 
-// Why a new group begins where it begins stands in the log (case C01), where that is asked for.
+// At debug level, the log explains where a new group starts.
 func TestTheLogSaysWhereANewGroupBegins(t *testing.T) {
 	b := newBench(t)
 	b.ask(200, `{"groupName":"g"}`)
@@ -220,9 +221,9 @@ func TestTheLogSaysWhereANewGroupBegins(t *testing.T) {
 		fields []string
 		want   string
 	}{
-		{[]string{"queueId", "0"}, `msg="a group without an offset begins at offset 0, whatever its client asked for" because="the queue still begins at 0`},
-		{[]string{"queueId", "0", "setZeroIfNotFound", "false"}, `begins where its client decides" because="the client asked for that"`},
-		{[]string{"queueId", "1"}, `begins where its client decides" because="the queue is empty`},
+		{[]string{"queueId", "0"}, `msg="group has no offset" start=0 reason="offset 0 of the queue is still in memory`},
+		{[]string{"queueId", "0", "setZeroIfNotFound", "false"}, `start=consumeFromWhere reason="setZeroIfNotFound is false"`},
+		{[]string{"queueId", "1"}, `start=consumeFromWhere reason="offset 0 of the queue does not exist`},
 	} {
 		for _, level := range []slog.Level{slog.LevelInfo, slog.LevelDebug} {
 			var log strings.Builder
@@ -255,7 +256,8 @@ func TestQueueBoundsAndSearchByTime(t *testing.T) {
 			t.Errorf("queue %s: %+v", queue, r)
 		}
 	}
-	// Store times 0, 10, 10, 10, 20, 30, …, 990 after the begin; more messages than one look at the queue takes.
+	// Relative store times 0, 10, 10, 10, 20, 30, …, 990: more messages than one read of the queue
+	// returns.
 	times := []int64{0, 10, 10, 10}
 	for i := int64(20); i < 1000; i += 10 {
 		times = append(times, i)
@@ -320,7 +322,7 @@ func TestTopicsByAdministrators(t *testing.T) {
 	if len(all.TopicConfigTable) != total || all.TopicConfigTable["L2"].Perm != 4 || all.DataVersion.Counter != 3 {
 		t.Errorf("%d of %d topics at %+v", len(all.TopicConfigTable), total, all.DataVersion)
 	}
-	// As mqadmin pages: the version of the first answer goes with the next requests.
+	// Like mqadmin, pass the version of the first response with the following requests.
 	paged, version := map[string]bool{}, ""
 	for seq := 0; seq < total; seq += 5 {
 		r := b.ask(21, "", "topicSeq", fmt.Sprint(seq), "maxTopicNum", "5", "dataVersion", version)
@@ -337,7 +339,7 @@ func TestTopicsByAdministrators(t *testing.T) {
 	r = b.ask(21, "", "topicSeq", "5", "maxTopicNum", "2", "dataVersion", `{"counter":1,"timestamp":1}`)
 	first := b.ask(21, "", "topicSeq", "0", "maxTopicNum", "2", "dataVersion", "")
 	if string(r.Body) != string(first.Body) {
-		t.Error("a page of an old table is not begun anew")
+		t.Error("paging did not restart after the table changed")
 	}
 
 	b.ask(200, `{"groupName":"g"}`)
@@ -373,8 +375,8 @@ func TestGroupsByAdministrators(t *testing.T) {
 	b.expect("no body", b.ask(200, ""), 0, "", "")
 	b.expect("blank", b.ask(200, "{}"), 29, "The specified group is blank.", "")
 	b.expect("list", b.ask(225, `{"groupConfigList":[{"groupName":"l1"},{"groupName":"l2"}]}`), 0, "", "")
-	b.expect("made by asking", b.ask(352, "", "group", "new"), 0, "", `"groupName":"new"`)
-	b.expect("not made", b.ask(352, "", "group", "b ad"), 26, "No group in this broker", "")
+	b.expect("created by the lookup", b.ask(352, "", "group", "new"), 0, "", `"groupName":"new"`)
+	b.expect("not created", b.ask(352, "", "group", "b ad"), 26, "No group in this broker", "")
 	b.expect("forbid", b.ask(353, "", "group", "g", "topic", "T", "readable", "false"), 0, "", `{"group":"g","readable":false,"topic":"T"}`)
 	b.expect("forbidden", b.ask(353, "", "group", "g", "topic", "T"), 0, "", `"readable":false`)
 	r := b.ask(201, "")
@@ -388,12 +390,12 @@ func TestGroupsByAdministrators(t *testing.T) {
 	b.deps.Pulled.Commit([]byte("g"), []byte("T"), 0, 9)
 	b.expect("delete, keep offsets", b.ask(207, "", "groupName", "g"), 0, "", "")
 	if _, kept := b.deps.Pulled.Query([]byte("g"), []byte("T"), 0); !kept {
-		t.Error("where its pulls begin is forgotten")
+		t.Error("the pull offset was deleted")
 	}
 	b.expect("kept", b.ask(343, "", "group", "g"), 0, "", `"topicList":["T"]`)
 	b.expect("offsets too", b.ask(207, "", "groupName", "g", "cleanOffset", "true"), 0, "", "")
 	if _, kept := b.deps.Pulled.Query([]byte("g"), []byte("T"), 0); kept {
-		t.Error("where its pulls begin is kept")
+		t.Error("the pull offset was kept")
 	}
 	b.expect("gone", b.ask(343, "", "group", "g"), 0, "", `"topicList":[]`)
 	b.expect("unknown", b.ask(207, "", "groupName", "nog"), 0, "", "")
@@ -408,7 +410,7 @@ func TestClientConfigChecks(t *testing.T) {
 
 func TestSettingsOverTheWire(t *testing.T) {
 	b := newBench(t)
-	// Case X01.
+	// Blacklisted keys.
 	for _, key := range []string{"rocketmqHome", "brokerConfigPath", "configBlackList"} {
 		b.expect(key, b.ask(25, "maxMessageSize=1\n"+key+"=/tmp/$(x)\n"), 16, "Can not update config in black list.", "")
 	}
@@ -449,7 +451,7 @@ func TestSettingsOverTheWire(t *testing.T) {
 	}
 }
 
-// What is changed at run time is in broker.conf before it is in effect, and what else stands there stays.
+// A change is saved to broker.conf before it takes effect, and the rest of the file is preserved.
 func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
 	b := newBench(t)
 	b.deps.ConfigFile = b.deps.Config.Get().StorePathRootDir + "/broker.conf"
@@ -461,7 +463,7 @@ func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
 	if want := "# ours\r\nfileReservedTime=50\r\nmine=1\r\ndeleteWhen=05\r\n"; string(text) != want {
 		t.Errorf("broker.conf is %q, want %q", text, want)
 	}
-	// A crash of somebody who writes the file in place left its backup only: that is what is changed.
+	// If a crash left only the backup, the change is applied to its content.
 	must(t, b.deps.FS.Rename(b.deps.ConfigFile, b.deps.ConfigFile+".bak"))
 	b.expect("change", b.ask(25, "deleteWhen=06\n"), 0, "", "")
 	text, err = sysio.ReadFile(b.deps.FS, b.deps.ConfigFile)

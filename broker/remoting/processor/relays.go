@@ -23,7 +23,7 @@ const (
 // statusClientsMax bounds the clients that consumerStatus calls.
 const clientsAskedMax = 1024
 
-// runningInfo is code 307. It forwards the consumer's report unchanged.
+// runningInfo serves GET_CONSUMER_RUNNING_INFO (307). It forwards the consumer's report unchanged.
 func (s *service) runningInfo(r *Request) wire.Reply {
 	var h wire.GetConsumerRunningInfoRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -32,7 +32,7 @@ func (s *service) runningInfo(r *Request) wire.Reply {
 	return s.callConsumer(r, wire.RequestGetConsumerRunningInfo, h.ConsumerGroup, h.ClientID, h, nil)
 }
 
-// consumeDirectly is code 309. It makes a consumer process one message regardless of its offsets.
+// consumeDirectly serves CONSUME_MESSAGE_DIRECTLY (309). It makes a consumer process one message regardless of its offsets.
 func (s *service) consumeDirectly(r *Request) wire.Reply {
 	var h wire.ConsumeMessageDirectlyRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -86,7 +86,7 @@ func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientI
 	return Pending
 }
 
-// consumerStatus is code 223 (Broker2Client.getConsumeStatus). It collects the local offsets of a
+// consumerStatus serves INVOKE_BROKER_TO_GET_CONSUMER_STATUS (223; Broker2Client.getConsumeStatus). It collects the local offsets of a
 // group's members by client id, omitting those that do not respond.
 func (s *service) consumerStatus(r *Request) wire.Reply {
 	var h wire.GetConsumerStatusRequestHeader

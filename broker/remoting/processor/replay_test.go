@@ -11,8 +11,9 @@ import (
 	"peregrine/wire/wiretest"
 )
 
-// replay asks everything that an original 5.5.0 with its default settings was asked, in that order and beginning with as
-// little, and compares the answers: code, remark, ext fields and body. The client of an exchange is its connection.
+// replay repeats, in order, the requests captured from a fresh Apache RocketMQ 5.5.0 with default
+// settings, and compares code, remark, ext fields and body. Each captured client gets its own
+// connection.
 func replay(t *testing.T, path string) map[wire.RequestCode]int {
 	t.Helper()
 	exchanges, err := wiretest.Load(path)
@@ -27,7 +28,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 			b.send(fieldOf(request)("b"), 0, string(request.Body))
 			continue
 		}
-		reply := wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(e.Code)) + " not supported"} // what the broker says
+		reply := wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(e.Code)) + " not supported"}
 		if process := b.processors[code]; process != nil {
 			reply = b.run(process, b.request(request, uint32(e.Client[len(e.Client)-1]), "127.0.0.1:40000"))
 		}
@@ -36,7 +37,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 		want, err := wiretest.Decode(e.Response)
 		must(t, err)
 		if code == wire.RequestHeartBeat {
-			continue // made the members, compared elsewhere
+			continue // only registers members; compared in another test
 		}
 		compared[code]++
 		if got, want := said(answer), said(want); got != want {
@@ -46,8 +47,8 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 	return compared
 }
 
-// said describes an answer in full. Left out are the time, where records lie, the number of topics that an idle broker has queues of, and the remarks that
-// say nothing or are a Java exception.
+// describe formats a response for comparison. It omits times, log offsets, the number of topics
+// with queues, and remarks that are placeholders or Java exceptions.
 func said(c *wire.Command) string {
 	remark := string(c.Remark)
 	if c.Code == int32(wire.ResponseSystemError) && !strings.HasSuffix(remark, "is not exist!") || remark == "not set any response code" {
@@ -64,7 +65,7 @@ func said(c *wire.Command) string {
 					delete(u.(map[string]any), "physicOffset")
 					delete(u.(map[string]any), "physicSize")
 				}
-				if set, ok := object["messageQueueAssignments"].([]any); ok { // of a hash set
+				if set, ok := object["messageQueueAssignments"].([]any); ok { // unordered
 					slices.SortFunc(set, func(a, b any) int { return strings.Compare(asJSON(a), asJSON(b)) })
 				}
 			}

@@ -11,7 +11,7 @@ import (
 	"peregrine/wire"
 )
 
-// resetOffset is code 222 (AdminBrokerProcessor.resetOffset). With useServerSideResetOffset, the
+// resetOffset serves INVOKE_BROKER_TO_RESET_OFFSET (222; AdminBrokerProcessor.resetOffset). With useServerSideResetOffset, the
 // broker stores the offsets and returns them to the group's next pulls. Otherwise, as in 4.x, it
 // pushes them to the members, which commit them.
 func (s *service) resetOffset(r *Request) wire.Reply {
@@ -126,7 +126,7 @@ func resetBody(c *clients.Client, table map[wire.MessageQueue]int64) []byte {
 	return wire.EncodeBody(wire.ResetOffsetBodyForC{OffsetTable: list})
 }
 
-// cloneOffset is code 314 (AdminBrokerProcessor.cloneGroupOffset). It copies one group's offsets to
+// cloneOffset serves CLONE_GROUP_OFFSET (314; AdminBrokerProcessor.cloneGroupOffset). It copies one group's offsets to
 // another. Unless offline is set, it skips topics that an online source group does not subscribe
 // to.
 func (s *service) cloneOffset(r *Request) wire.Reply {

@@ -8,7 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-// runtimeInfo is code 28. Apache's latency histograms have no counterpart here, and its thread
+// runtimeInfo serves GET_BROKER_RUNTIME_INFO (28). Apache's latency histograms have no counterpart here, and its thread
 // pools are reported as idle.
 func (s *service) runtimeInfo(*Request) wire.Reply {
 	now := s.Now()

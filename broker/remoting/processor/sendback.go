@@ -38,7 +38,7 @@ var (
 	textFalse           = []byte("false")
 )
 
-// sendBack is code 36 (AbstractSendMessageProcessor.consumerSendMsgBack). A message that a consumer
+// sendBack serves CONSUMER_SEND_MSG_BACK (36; AbstractSendMessageProcessor.consumerSendMsgBack). A message that a consumer
 // failed to process is stored again, in the group's retry topic after a delay or in its dead letter
 // queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for a sync.
 func (s *service) sendBack(r *Request) wire.Reply {
@@ -68,7 +68,7 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if _, err := s.Store.ReadRecord(nil, message.PhyOffset(h.Offset), &v); err != nil {
 		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
 		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "error", err)
+			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "err", err)
 			remark += ": " + err.Error()
 		}
 		return failure(wire.ResponseSystemError, remark)

@@ -13,7 +13,7 @@ import (
 	"peregrine/wire"
 )
 
-// Send makes a bench the Sender: what is sent lies in sent.
+// Send implements Sender and records the message in sent.
 func (b *bench) Send(m *store.Message, wait bool) error {
 	if b.refuseSend != nil {
 		return b.refuseSend
@@ -30,7 +30,7 @@ func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
 }
 func (b *bench) Durable(message.PhyOffset) error { return nil }
 
-// stored puts a message into the log as if a consumer had got it from there and returns its position.
+// stored appends a message for a consumer to send back and returns its log offset.
 func (b *bench) stored(topic string, reconsumeTimes int32, properties string) string {
 	b.t.Helper()
 	text := strings.NewReplacer("=", "\x01", "|", "\x02").Replace(properties)
@@ -48,7 +48,7 @@ func (b *bench) lastSent() (m store.Message, properties string) {
 	return m, strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(m.Properties))
 }
 
-// The rules of CONSUMER_SEND_MSG_BACK: which level, which topic, when it is dead.
+// CONSUMER_SEND_MSG_BACK chooses the delay level and topic from the retry count.
 func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
 	b := newBench(t)
 	for _, c := range []struct {
@@ -67,8 +67,8 @@ func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
 		{"used up", 513, 16, "0", "16", "%DLQ%G 0", "DELAY=0|"},
 		{"used up although a level is given", 513, 2, "2", "2", "%DLQ%G 0", "DELAY=0|"},
 		{"negative level", 513, 0, "-1", "16", "%DLQ%G 0", "DELAY=0|"},
-		{"no number of its own", 513, 16, "0", "", "%DLQ%G 0", "DELAY=0|"},
-		{"an old client's number does not count", 120, 3, "0", "2", message.ScheduleTopic + " 5", "DELAY=6|"},
+		{"the group's limit", 513, 16, "0", "", "%DLQ%G 0", "DELAY=0|"},
+		{"an old client's limit is ignored", 120, 3, "0", "2", message.ScheduleTopic + " 5", "DELAY=6|"},
 		{"unlimited", 513, 100, "0", "2147483647", message.ScheduleTopic + " 17", "DELAY=18|"},
 	} {
 		position := b.stored("T", c.reconsumeTimes, "UNIQ_KEY=U|TAGS=a|WAIT=true|")
@@ -137,9 +137,9 @@ func TestSendBackIsRefusedAsByTheOriginal(t *testing.T) {
 	if r := b.deps.Topics.UpdateOrCreate(wire.TopicConfig{TopicName: "%RETRY%G", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 4, TopicFilterType: wire.TopicFilterSingleTag}); r != nil {
 		t.Fatal(r)
 	}
-	b.expect("a retry topic that nobody may write", ask("G"), wire.ResponseNoPermission, "the topic[%RETRY%G] sending message is forbidden", "")
+	b.expect("read-only retry topic", ask("G"), wire.ResponseNoPermission, "the topic[%RETRY%G] sending message is forbidden", "")
 	b.deps.Config.Get().BrokerPermission = 4
-	b.expect("a broker that may not be written", ask("H"), wire.ResponseNoPermission, "the broker[127.0.0.1] sending message is forbidden", "")
+	b.expect("read-only broker", ask("H"), wire.ResponseNoPermission, "the broker[127.0.0.1] sending message is forbidden", "")
 	b.deps.Config.Get().BrokerPermission = 6
 	b.refuseSend = wire.NewError(wire.ResponseServiceNotAvailable, "disk full")
 	b.expect("a full disk", ask("H"), wire.ResponseSystemError, "disk full", "")
@@ -148,8 +148,8 @@ func TestSendBackIsRefusedAsByTheOriginal(t *testing.T) {
 	}
 }
 
-// What a 5.5.0 broker stored for messages that were sent back: the record of the original, read at the position that the id
-// in ORIGIN_MESSAGE_ID names, becomes the record of the schedule topic; that one's copy becomes the dead letter.
+// Sent-back records match those of Apache RocketMQ 5.5.0: the record at ORIGIN_MESSAGE_ID becomes
+// the scheduled one, and the delivered copy becomes the dead letter.
 func TestSentBackRecordsAreTheOriginals(t *testing.T) {
 	b := newBench(t)
 	s := &service{Deps: b.deps}

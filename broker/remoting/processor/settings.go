@@ -13,7 +13,7 @@ import (
 	"peregrine/wire"
 )
 
-// updateConfig is code 25 (AdminBrokerProcessor.updateBrokerConfig). It changes all the settings or
+// updateConfig serves UPDATE_BROKER_CONFIG (25; AdminBrokerProcessor.updateBrokerConfig). It changes all the settings or
 // none, and saves them to broker.conf. Blacklisted keys are rejected as in Apache RocketMQ. Unlike
 // Apache, it also rejects invalid values and keys that have no effect at run time.
 func (s *service) updateConfig(r *Request) wire.Reply {
@@ -79,7 +79,7 @@ func (s *service) persistSettings(changes []config.Change) error {
 	return nil
 }
 
-// getConfig is code 26: the effective configuration as properties, sorted by key.
+// getConfig serves GET_BROKER_CONFIG (26): the effective configuration as properties, sorted by key.
 func (s *service) getConfig(*Request) wire.Reply {
 	values := make(map[string]string)
 	cfg, changes := s.Config.Get(), s.Config.Changes()

@@ -8,7 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-// updateTopic is code 17.
+// updateTopic serves UPDATE_AND_CREATE_TOPIC (17).
 func (s *service) updateTopic(r *Request) wire.Reply {
 	var h wire.CreateTopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -35,7 +35,7 @@ func (s *service) updateTopic(r *Request) wire.Reply {
 	return refused(refusal)
 }
 
-// updateTopicList is code 18.
+// updateTopicList serves UPDATE_AND_CREATE_TOPIC_LIST (18).
 func (s *service) updateTopicList(r *Request) wire.Reply {
 	var body struct {
 		TopicConfigList []wire.TopicConfig `json:"topicConfigList"`
@@ -68,7 +68,7 @@ func pageOf(seq, count *int32, theirs *string, current wire.DataVersion) (from, 
 	return from, max(int(*count), 1)
 }
 
-// allTopicConfig is code 21.
+// allTopicConfig serves GET_ALL_TOPIC_CONFIG (21).
 func (s *service) allTopicConfig(r *Request) wire.Reply {
 	var h wire.GetAllTopicConfigRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -84,7 +84,7 @@ func (s *service) allTopicConfig(r *Request) wire.Reply {
 	return success(wire.GetAllTopicConfigResponseHeader{TotalTopicNum: &n}, wire.EncodeBody(wrapper))
 }
 
-// topicConfig is code 351.
+// topicConfig serves GET_TOPIC_CONFIG (351).
 func (s *service) topicConfig(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -97,12 +97,12 @@ func (s *service) topicConfig(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(topic.Config()))
 }
 
-// systemTopics is code 305.
+// systemTopics serves GET_SYSTEM_TOPIC_LIST_FROM_BROKER (305).
 func (s *service) systemTopics(*Request) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.TopicList{TopicList: s.Topics.SystemNames()}))
 }
 
-// topicStats is code 202.
+// topicStats serves GET_TOPIC_STATS_INFO (202).
 func (s *service) topicStats(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

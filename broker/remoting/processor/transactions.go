@@ -2,7 +2,7 @@ package processor
 
 import "peregrine/wire"
 
-// endTransaction is code 37 (EndTransactionProcessor).
+// endTransaction serves END_TRANSACTION (37; EndTransactionProcessor).
 func (s *service) endTransaction(r *Request) wire.Reply {
 	var h wire.EndTransactionRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -11,7 +11,7 @@ func (s *service) endTransaction(r *Request) wire.Reply {
 	return s.Transactions.End(&h)
 }
 
-// resumeCheckHalfMessage is code 323 (AdminBrokerProcessor.resumeCheckHalfMessage).
+// resumeCheckHalfMessage serves RESUME_CHECK_HALF_MESSAGE (323; AdminBrokerProcessor.resumeCheckHalfMessage).
 func (s *service) resumeCheckHalfMessage(r *Request) wire.Reply {
 	var h wire.ResumeCheckHalfMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

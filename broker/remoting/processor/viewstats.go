@@ -10,7 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// viewStats is code 315 (AdminBrokerProcessor.ViewBrokerStatsData).
+// viewStats serves VIEW_BROKER_STATS_DATA (315; AdminBrokerProcessor.ViewBrokerStatsData).
 func (s *service) viewStats(r *Request) wire.Reply {
 	var h wire.ViewBrokerStatsDataRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -33,7 +33,7 @@ func (s *service) viewStats(r *Request) wire.Reply {
 // unitsShownMax bounds the units that queryConsumeQueue returns.
 const unitsShownMax = 10_000
 
-// queryConsumeQueue is code 321 (AdminBrokerProcessor.queryConsumeQueue). It returns the raw units
+// queryConsumeQueue serves QUERY_CONSUME_QUEUE (321; AdminBrokerProcessor.queryConsumeQueue). It returns the raw units
 // of a queue.
 func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	var h wire.QueryConsumeQueueRequestHeader

@@ -12,7 +12,7 @@ import (
 	"peregrine/wire"
 )
 
-// fakeClients takes the frames of calls.
+// fakeClients records the opaques of calls.
 type fakeClients struct {
 	mu     sync.Mutex
 	opaque []int32
@@ -25,7 +25,7 @@ func (f *fakeClients) Push(_ netio.ConnRef, frame []byte) bool {
 	var d wire.Decoder
 	var c wire.Command
 	if err := d.Decode(frame[4:], &c); err != nil || c.IsOneway() || c.IsResponse() {
-		panic("a call is no request")
+		panic("the frame is not a two-way request")
 	}
 	f.opaque = append(f.opaque, c.Opaque)
 	return !f.gone
@@ -37,7 +37,7 @@ func response(opaque int32, body string) *wire.Command {
 	return &wire.Command{Opaque: opaque, Code: 7, Remark: []byte("said"), Body: []byte(body)}
 }
 
-// Each call ends once, in its own way, whoever else tries to end it.
+// Each call completes exactly once, with the first outcome that applies.
 func TestEachCallEndsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeClients{}
@@ -73,9 +73,9 @@ func TestEachCallEndsOnce(t *testing.T) {
 		}
 		call()
 		if !table.Waits() {
-			t.Error("a call waits")
+			t.Error("a call is still pending")
 		}
-		table.Answered(other, response(f.opaque[0], "from a stranger"))
+		table.Answered(other, response(f.opaque[0], "from another connection"))
 		table.Answered(ref, response(f.opaque[0]+1, "to nothing"))
 		expect("not yet")
 		table.Answered(ref, response(f.opaque[0], "yes "))
@@ -94,7 +94,7 @@ func TestEachCallEndsOnce(t *testing.T) {
 
 		call()
 		table.ConnClosed(other)
-		expect("somebody else closed")
+		expect("another connection closed")
 		table.ConnClosed(ref)
 		expect("closed", ErrGone.Error())
 
