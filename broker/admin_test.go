@@ -7,14 +7,15 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
 // An offset reset wakes a held pull and is returned exactly once.
-func TestAHeldPullIsToldOfAReset(t *testing.T) {
+func TestResetWakesHeldPull(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir())
 	admin, consumer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
-	admin.makeTopic("Reset", 1)
+	admin.createTopic("Reset", 1)
 	for range 3 {
 		admin.mustSend(sendHeader("Reset", 0, ""), []byte("m"))
 	}
@@ -24,8 +25,9 @@ func TestAHeldPullIsToldOfAReset(t *testing.T) {
 	h.CommitOffset = 3
 	h.SuspendTimeoutMillis = 60_000
 	consumer.write(wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 77, h))
-	waitUntil(t, func() bool { return b.polls.Held() > 0 })
-	if cmd := admin.call(wire.RequestInvokeBrokerToResetOffset, wire.ResetOffsetRequestHeader{Topic: "Reset", Group: string(h.ConsumerGroup), Timestamp: 0}, nil); cmd.Code != 0 {
+	testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() > 0 })
+	if cmd := admin.call(wire.RequestInvokeBrokerToResetOffset,
+		wire.ResetOffsetRequestHeader{Topic: "Reset", Group: string(h.ConsumerGroup), Timestamp: 0}, nil); cmd.Code != 0 {
 		t.Fatalf("%d %s", cmd.Code, cmd.Remark)
 	}
 	cmd := consumer.receive()
@@ -43,11 +45,12 @@ func TestAHeldPullIsToldOfAReset(t *testing.T) {
 }
 
 // A relayed request returns the client's response, across the loops of both connections.
-func TestACallGoesToTheClientAndBack(t *testing.T) {
+func TestRelayedCallRoundTrip(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), settings...)
 		admin, consumer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
-		beat := []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING"}]}`)
+		beat := []byte(
+			`{"clientID":"c","consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING"}]}`)
 		consumer.write(wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestHeartBeat, 1, 0, wire.LanguageJava, wire.Version, nil, beat))
 		for cmd := consumer.receive(); !cmd.IsResponse(); cmd = consumer.receive() { // skip the rebalance notification
 		}
@@ -58,8 +61,9 @@ func TestACallGoesToTheClientAndBack(t *testing.T) {
 			for wire.RequestCode(request.Code) == wire.RequestNotifyConsumerIDsChanged {
 				request = consumer.receive()
 			}
-			answer := &wire.Command{Encoding: wire.EncodingJSON, Code: 0, Opaque: request.Opaque, Flag: 1, Version: wire.Version, Body: []byte(`{"it":"is me"}`)}
-			consumer.write(wire.AppendCommand(nil, answer))
+			response := &wire.Command{Encoding: wire.EncodingJSON, Code: 0, Opaque: request.Opaque, Flag: 1, Version: wire.Version,
+				Body: []byte(`{"it":"is me"}`)}
+			consumer.write(wire.AppendCommand(nil, response))
 		}()
 		header := wire.GetConsumerRunningInfoRequestHeader{ConsumerGroup: "g", ClientID: "c"}
 		if cmd := admin.call(wire.RequestGetConsumerRunningInfo, header, nil); cmd.Code != 0 || string(cmd.Body) != `{"it":"is me"}` {
@@ -67,7 +71,7 @@ func TestACallGoesToTheClientAndBack(t *testing.T) {
 		}
 		<-done
 		consumer.Close()
-		waitUntil(t, func() bool { return b.Stats().ClientConnections == 0 })
+		testutil.Eventually(t, "the disconnect", func() bool { return b.Stats().ClientConnections == 0 })
 		if cmd := admin.call(wire.RequestGetConsumerRunningInfo, header, nil); cmd.Code != 1 {
 			t.Errorf("disconnected client: %d %s", cmd.Code, cmd.Remark)
 		}
@@ -98,7 +102,8 @@ func TestReplies(t *testing.T) {
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		b := startBroker(t, faultfs.New(), "store", mode)
 		requester, replier := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingBinary)
-		if cmd := requester.call(wire.RequestHeartBeat, nil, []byte(`{"clientID":"asks","producerDataSet":[{"groupName":"p"}]}`)); cmd.Code != 0 {
+		if cmd := requester.call(wire.RequestHeartBeat, nil,
+			[]byte(`{"clientID":"asks","producerDataSet":[{"groupName":"p"}]}`)); cmd.Code != 0 {
 			t.Fatal(cmd.Code)
 		}
 		const properties = "MSG_TYPE\x01reply\x02REPLY_TO_CLIENT\x01asks\x02UNIQ_KEY\x01FD00\x02CORRELATION_ID\x01c\x02"
@@ -117,7 +122,8 @@ func TestReplies(t *testing.T) {
 		}
 		select {
 		case pushed := <-got:
-			for _, part := range []string{"PUSH_REPLY_TIME\x01", "CORRELATION_ID\x01c", "MSG_REGION\x01DefaultRegion", "TRACE_ON\x01true", "|7|the reply"} {
+			for _, part := range []string{"PUSH_REPLY_TIME\x01", "CORRELATION_ID\x01c", "MSG_REGION\x01DefaultRegion",
+				"TRACE_ON\x01true", "|7|the reply"} {
 				if !strings.Contains(pushed, part) {
 					t.Errorf("%s: the requester got %q, which lacks %q", mode, pushed, part)
 				}
@@ -125,15 +131,16 @@ func TestReplies(t *testing.T) {
 		default:
 			t.Errorf("%s: the response arrived before the requester had the reply", mode)
 		}
-		cmd = replier.call(wire.RequestSendReplyMessage, replyHeader(strings.Replace(properties, "asks", "nobody", 1)), []byte("to nobody"))
-		if cmd.Code != 1 || string(cmd.Remark) != "push reply message fail, channel of <nobody> not found." {
+		cmd = replier.call(wire.RequestSendReplyMessage, replyHeader(strings.Replace(properties, "asks", "absent", 1)), []byte("to absent"))
+		if cmd.Code != 1 || string(cmd.Remark) != "push reply message fail, channel of <absent> not found." {
 			t.Errorf("%s: %d %s", mode, cmd.Code, cmd.Remark)
 		}
 		cmd = replier.call(wire.RequestSendReplyMessage, replyHeader("MSG_TYPE\x01reply\x02"), []byte("to whom"))
 		if cmd.Code != 1 || string(cmd.Remark) != "reply message properties[REPLY_TO_CLIENT] is null" {
 			t.Errorf("%s: %d %s", mode, cmd.Code, cmd.Remark)
 		}
-		if stored := replier.drain("DefaultCluster_REPLY_TOPIC", 0, 0, 3); !slices.Equal(stored, []string{"the reply", "to nobody", "to whom"}) {
+		if stored := replier.drain("DefaultCluster_REPLY_TOPIC", 0, 0, 3); !slices.Equal(stored,
+			[]string{"the reply", "to absent", "to whom"}) {
 			t.Errorf("%s: stored %q", mode, stored)
 		}
 		// The properties that Apache RocketMQ 5.5.0 stores for the same input.
@@ -141,8 +148,8 @@ func TestReplies(t *testing.T) {
 			{"MSG_TYPE=reply|REPLY_TO_CLIENT=gone|", "MSG_REGION=DefaultRegion|MSG_TYPE=reply|REPLY_TO_CLIENT=gone|TRACE_ON=true|"},
 			{"MSG_TYPE=reply|REPLY_TO_CLIENT=gone|UNIQ_KEY=FD00|CORRELATION_ID=c|",
 				"MSG_REGION=DefaultRegion|UNIQ_KEY=FD00|CORRELATION_ID=c|MSG_TYPE=reply|REPLY_TO_CLIENT=gone|TRACE_ON=true|"},
-			{"MSG_TYPE=reply|REPLY_TO_CLIENT=nobody|A=1|A=2|MSG_REGION=x|CLUSTER=y|TRACE_ON=false|POP_CK=z|",
-				"MSG_REGION=DefaultRegion|CLUSTER=y|MSG_TYPE=reply|POP_CK=z|A=2|REPLY_TO_CLIENT=nobody|TRACE_ON=true|"},
+			{"MSG_TYPE=reply|REPLY_TO_CLIENT=absent|A=1|A=2|MSG_REGION=x|CLUSTER=y|TRACE_ON=false|POP_CK=z|",
+				"MSG_REGION=DefaultRegion|CLUSTER=y|MSG_TYPE=reply|POP_CK=z|A=2|REPLY_TO_CLIENT=absent|TRACE_ON=true|"},
 			{"", "MSG_REGION=DefaultRegion|TRACE_ON=true|"},
 		} {
 			sent := strings.NewReplacer("=", "\x01", "|", "\x02").Replace(c[0])

@@ -49,8 +49,8 @@ func newPipeline(t *testing.T, b *testBroker, inflight int, frame []byte) *pipel
 func (p *pipeline) run(requests int) error {
 	have, pending := 0, 0
 	frameSize := len(p.frames) / p.inflight
-	for answered := 0; answered < requests; {
-		if n := min(p.inflight-pending, requests-answered-pending); n > 0 {
+	for completed := 0; completed < requests; {
+		if n := min(p.inflight-pending, requests-completed-pending); n > 0 {
 			if _, err := p.conn.Write(p.frames[:n*frameSize]); err != nil {
 				return err
 			}
@@ -68,7 +68,7 @@ func (p *pipeline) run(requests int) error {
 				break
 			}
 			at += size
-			answered++
+			completed++
 			pending--
 		}
 		copy(p.in, p.in[at:have])
@@ -125,8 +125,10 @@ func TestSendAllocatesNothingEndToEnd(t *testing.T) {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
 				shapes(t, func(t *testing.T, settings ...string) {
 					b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, mode, oneFile())...)
-					dial(t, b.addr, enc).makeTopic("Alloc", 4)
-					sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader { return sendHeader("Alloc", queueID, properties) })
+					dial(t, b.addr, enc).createTopic("Alloc", 4)
+					sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
+						return sendHeader("Alloc", queueID, properties)
+					})
 				})
 			})
 		}
@@ -134,10 +136,14 @@ func TestSendAllocatesNothingEndToEnd(t *testing.T) {
 }
 
 // sendsAllocateNothing checks the budget for 128-byte sends to queues 0 to 3.
-func sendsAllocateNothing(t *testing.T, b *testBroker, enc wire.Encoding, messages int, header func(queueID int32) *wire.SendMessageHeader) {
+func sendsAllocateNothing(
+	t *testing.T, b *testBroker, enc wire.Encoding, messages int, header func(queueID int32) *wire.SendMessageHeader,
+) {
 	t.Helper()
 	body := make([]byte, 128)
-	mallocs := measure(t, b, messages, 32, func(conn int) []byte { return wire.AppendSendRequestV2(nil, enc, 1, 0, header(int32(conn)), body) })
+	mallocs := measure(t, b, messages, 32, func(conn int) []byte {
+		return wire.AppendSendRequestV2(nil, enc, 1, 0, header(int32(conn)), body)
+	})
 	per := float64(mallocs) / float64(messages)
 	t.Logf("%d mallocs for %d messages: %.4f each", mallocs, messages, per)
 	if per > mallocsPerMessageMax {
@@ -160,13 +166,14 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", name, enc), func(t *testing.T) {
 				b := startBroker(t, sysio.OS{}, t.TempDir(), oneFile())
-				dial(t, b.addr, enc).makeTopic("Alloc", 4)
+				dial(t, b.addr, enc).createTopic("Alloc", 4)
 				sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
-					h := sendHeader("Alloc", queueID, "UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02"+c.more)
+					h := sendHeader("Alloc", queueID,
+						"UNIQ_KEY\x010123456789ABCDEF0123456789ABCDEF\x02WAIT\x01true\x02TAGS\x01TagA\x02"+c.more)
 					h.SysFlag = c.sysFlag
 					return h
 				})
-				waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
+				testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
 				if q := b.store.LookupQueue(c.stored, c.queueID); q == nil || int(q.Max()) < messages {
 					t.Errorf("the messages are not in %s", c.stored)
 				}
@@ -182,7 +189,7 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 			t.Run(fmt.Sprintf("%d B %v", size, enc), func(t *testing.T) {
 				b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=67108864")
 				c := dial(t, b.addr, enc)
-				c.makeTopic("Hot", 4)
+				c.createTopic("Hot", 4)
 				body := make([]byte, size)
 				for q := range int32(4) {
 					for range 32 {

@@ -112,7 +112,8 @@ func New(o Options) (*Broker, error) {
 	if err := b.openTables(o); err != nil {
 		return nil, err
 	}
-	if b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal, Logger: b.logger}); err != nil {
+	if b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal,
+		Logger: b.logger}); err != nil {
 		return nil, err
 	}
 	b.produce = produce.New(produce.Options{
@@ -150,7 +151,8 @@ func (b *Broker) openTables(o Options) (err error) {
 	}); err != nil {
 		return err
 	}
-	if b.offsets, err = offsets.Open(offsets.Options{FS: o.FS, Path: filepath.Join(dir, "consumerOffset.json"), Logger: b.logger, Now: now}); err != nil {
+	if b.offsets, err = offsets.Open(offsets.Options{FS: o.FS, Path: filepath.Join(dir, "consumerOffset.json"), Logger: b.logger,
+		Now: now}); err != nil {
 		return err
 	}
 	b.stats = stats.New(now())
@@ -170,8 +172,9 @@ func (b *Broker) openTables(o Options) (err error) {
 
 func (b *Broker) openDelays() (err error) {
 	b.delays, err = delay.Open(delay.Options{FS: b.fs, Path: filepath.Join(b.configDir(), "delayOffset.json"), Store: b.store,
-		Appender: b.produce, Levels: b.engine.DelayLevels(), PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
-		VersionStep: b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now, Crashed: !b.store.Recovery().Clean})
+		Appender: b.produce, Levels: b.engine.DelayLevels(),
+		PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
+		VersionStep:     b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now, Crashed: !b.store.Recovery().Clean})
 	return err
 }
 
@@ -193,17 +196,17 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}); err != nil {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
-	b.settle()
+	b.reconcile()
 	return nil
 }
 
 // reconcile reports lost state files and rebuilds what it can from the store and the remaining
 // files.
-func (b *Broker) settle() {
+func (b *Broker) reconcile() {
 	for _, lost := range []struct {
-		name  string
-		found sysio.Source
-		then  string
+		name        string
+		found       sysio.Source
+		consequence string
 	}{
 		{"topics.json", b.topics.Found(), "topics that have messages are restored"},
 		{"subscriptionGroup.json", b.groups.Found(), "groups that have offsets or a retry topic are restored with default settings"},
@@ -211,12 +214,13 @@ func (b *Broker) settle() {
 		{"delayOffset.json", b.delays.Found(), "the log is scanned for delayed messages that were already delivered"},
 	} {
 		if lost.found == sysio.SourceNone && b.store.Wrote() > 0 {
-			b.logger.Warn("state file is missing or corrupt", "file", filepath.Join(b.configDir(), lost.name), "consequence", lost.then)
+			b.logger.Warn("state file is missing or corrupt",
+				"file", filepath.Join(b.configDir(), lost.name), "consequence", lost.consequence)
 		}
 	}
-	b.topics.Settle()
-	b.groups.Settle(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
-	b.takeBackOffsets()
+	b.topics.Reconcile()
+	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
+	b.clampOffsets()
 }
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }
@@ -244,7 +248,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	}
 	b.delays.Start()
 	b.transactions.Start()
-	go b.keepTime()
+	go b.runScheduler()
 	return nil
 }
 
@@ -275,15 +279,15 @@ func (b *Broker) buildTransactions() *transaction.Service {
 		Settings: transactionSettings(cfg),
 		Store:    b.store, Log: b.produce, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
-			_, refusal := b.topics.CreateDiscardTopic()
-			return refusal
+			_, rejection := b.topics.CreateDiscardTopic()
+			return rejection
 		},
 		Host: b.storeHost, Logger: b.logger, Now: now,
 	})
 }
 
 // runScheduler runs the periodic tasks: sampling, expiry and saving of state files.
-func (b *Broker) keepTime() {
+func (b *Broker) runScheduler() {
 	defer close(b.timersDone)
 	scan := time.NewTicker(scanInterval)
 	defer scan.Stop()

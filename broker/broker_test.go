@@ -10,6 +10,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -25,7 +26,7 @@ func TestSentIsPulledUnchanged(t *testing.T) {
 		cmd := c.mustSend(sendHeader(topic, 1, properties), []byte("hällo"))
 		for _, name := range []string{"msgId", "queueId", "queueOffset", "MSG_REGION", "TRACE_ON", "transactionId"} {
 			if _, ok := cmd.GetExt(name); !ok {
-				t.Errorf("%v: the answer lacks %s", enc, name)
+				t.Errorf("%v: the response lacks %s", enc, name)
 			}
 		}
 		if cmd.Version != wire.Version {
@@ -35,7 +36,8 @@ func TestSentIsPulledUnchanged(t *testing.T) {
 		h.SysFlag |= wire.PullSysFlagSuspend
 		h.SuspendTimeoutMillis = 5000
 		got := records(t, c.pull(h).Body)
-		if len(got) != 1 || string(got[0].Body) != "hällo" || string(got[0].Topic) != topic || got[0].QueueID != 1 || got[0].QueueOffset != 0 {
+		if len(got) != 1 || string(got[0].Body) != "hällo" || string(got[0].Topic) != topic || got[0].QueueID != 1 ||
+			got[0].QueueOffset != 0 {
 			t.Fatalf("%v: got %+v", enc, got)
 		}
 		want := properties + "MSG_REGION\x01DefaultRegion\x02TRACE_ON\x01true\x02CLUSTER\x01DefaultCluster\x02"
@@ -47,10 +49,11 @@ func TestSentIsPulledUnchanged(t *testing.T) {
 
 // Broker-owned properties cannot be forged, malformed entries are dropped, and a missing UNIQ_KEY
 // is generated.
-func TestPropertiesAreEditedAsTheOriginalDoes(t *testing.T) {
+func TestStoredPropertiesMatchApache(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
-	cmd := c.mustSend(sendHeader("Edit", 0, "CLUSTER\x01evil\x02A\x011\x02junk\x02A\x012\x02POP_CK\x01x\x02E\x01\x02LAST\x01end"), []byte("x"))
+	cmd := c.mustSend(sendHeader("Edit", 0, "CLUSTER\x01evil\x02A\x011\x02junk\x02A\x012\x02POP_CK\x01x\x02E\x01\x02LAST\x01end"),
+		[]byte("x"))
 	id, _ := cmd.GetExt("transactionId")
 	if len(id) != 32 {
 		t.Errorf("generated UNIQ_KEY %q", id)
@@ -58,7 +61,8 @@ func TestPropertiesAreEditedAsTheOriginalDoes(t *testing.T) {
 	uniq := string(id)
 	c.drain("Edit", 0, 0, 1)
 	text := records(t, c.pull(pullHeader("Edit", 0, 0, "*")).Body)[0].Properties
-	want := map[string]string{"CLUSTER": "DefaultCluster", "A": "2", "LAST": "end", "UNIQ_KEY": uniq, "MSG_REGION": "DefaultRegion", "TRACE_ON": "true"}
+	want := map[string]string{"CLUSTER": "DefaultCluster", "A": "2", "LAST": "end", "UNIQ_KEY": uniq, "MSG_REGION": "DefaultRegion",
+		"TRACE_ON": "true"}
 	it := message.Properties(text)
 	n := 0
 	for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
@@ -77,7 +81,7 @@ func TestPropertiesAreEditedAsTheOriginalDoes(t *testing.T) {
 func TestPriorityChoosesTheQueue(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingBinary)
-	c.makeTopic("Ranks", 4)
+	c.createTopic("Ranks", 4)
 	for properties, want := range map[string]string{
 		"_SYS_MSG_PRIORITY_\x010\x02":                       "0",
 		"_SYS_MSG_PRIORITY_\x012\x02":                       "2",
@@ -100,7 +104,8 @@ func TestPriorityChoosesTheQueue(t *testing.T) {
 			t.Errorf("an ignored priority was stored: %q", v.Properties)
 		}
 	}
-	if v := records(t, c.pull(pullHeader("Ranks", 3, 0, "*")).Body); len(v) != 1 || !strings.Contains(string(v[0].Properties), "_SYS_MSG_PRIORITY_\x018") || v[0].QueueID != 3 {
+	if v := records(t, c.pull(pullHeader("Ranks", 3, 0, "*")).Body); len(v) != 1 ||
+		!strings.Contains(string(v[0].Properties), "_SYS_MSG_PRIORITY_\x018") || v[0].QueueID != 3 {
 		t.Errorf("the last queue has %+v", v)
 	}
 }
@@ -131,7 +136,7 @@ func TestBatchBecomesSingleRecords(t *testing.T) {
 		t.Errorf("a torn batch: code %d %s", cmd.Code, cmd.Remark)
 	}
 	if got := len(c.drain("Batch", 2, 0, 5)); got != 5 {
-		t.Errorf("%d messages after a refused batch", got)
+		t.Errorf("%d messages after a rejected batch", got)
 	}
 }
 
@@ -143,7 +148,8 @@ func TestBodyLimitIsExactAndNamed(t *testing.T) {
 		body := []byte(strings.Repeat("x", limit+1))
 		c.mustSend(sendHeader("Large", 0, ""), body[:limit])
 		cmd := c.send(sendHeader("Large", 0, ""), body)
-		if wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal || !strings.Contains(string(cmd.Remark), fmt.Sprint(limit)) || !strings.Contains(string(cmd.Remark), fmt.Sprint(limit+1)) {
+		if wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal || !strings.Contains(string(cmd.Remark), fmt.Sprint(limit)) ||
+			!strings.Contains(string(cmd.Remark), fmt.Sprint(limit+1)) {
 			t.Errorf("one over %d: code %d %s", limit, cmd.Code, cmd.Remark)
 		}
 		c.mustSend(sendHeader("Large", 0, ""), []byte("small"))
@@ -163,8 +169,10 @@ func TestCompressedBodiesAreUntouched(t *testing.T) {
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		c := dial(t, b.addr, enc)
 		for _, kind := range []int32{0, message.SysFlagCompressionZLIB, message.SysFlagCompressionLZ4, message.SysFlagCompressionZSTD} {
-			for _, more := range []int32{0, message.SysFlagCompressed, message.SysFlagCompressed | message.SysFlagMultiTags | message.SysFlagNeedUnwrap,
-				message.SysFlagCompressed | message.SysFlagInnerBatch, message.SysFlagCompressed | message.SysFlagBornHostV6 | message.SysFlagStoreHostV6} {
+			for _, more := range []int32{0, message.SysFlagCompressed,
+				message.SysFlagCompressed | message.SysFlagMultiTags | message.SysFlagNeedUnwrap,
+				message.SysFlagCompressed | message.SysFlagInnerBatch,
+				message.SysFlagCompressed | message.SysFlagBornHostV6 | message.SysFlagStoreHostV6} {
 				for _, size := range []int{100, 5 << 10, 1 << 20} {
 					body := make([]byte, size)
 					for i := range body {
@@ -177,7 +185,8 @@ func TestCompressedBodiesAreUntouched(t *testing.T) {
 					n++
 					want := h.SysFlag &^ (message.SysFlagBornHostV6 | message.SysFlagStoreHostV6)
 					if v.SysFlag != want || string(v.Body) != string(body) {
-						t.Errorf("flags %#x became %#x, want %#x; %d bytes are the same: %v", h.SysFlag, v.SysFlag, want, size, string(v.Body) == string(body))
+						t.Errorf("flags %#x became %#x, want %#x; %d bytes are the same: %v",
+							h.SysFlag, v.SysFlag, want, size, string(v.Body) == string(body))
 					}
 				}
 			}
@@ -186,7 +195,7 @@ func TestCompressedBodiesAreUntouched(t *testing.T) {
 }
 
 // Unsupported message types are rejected instead of being stored as ordinary messages.
-func TestUnbuiltFeaturesAreRefused(t *testing.T) {
+func TestUnsupportedFeaturesAreRejected(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.mustSend(sendHeader("Later", 0, ""), []byte("first"))
@@ -211,7 +220,7 @@ func TestUnbuiltFeaturesAreRefused(t *testing.T) {
 }
 
 // Every request code gets a response, and none closes the connection.
-func TestEveryCodeAnswers(t *testing.T) {
+func TestEveryCodeGetsAResponse(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	served := map[wire.RequestCode]bool{}
@@ -219,7 +228,8 @@ func TestEveryCodeAnswers(t *testing.T) {
 		if row.Role == wire.RoleBroker {
 			served[row.Code] = true
 			switch row.Code {
-			case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestPullMessage, wire.RequestLitePullMessage,
+			case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage, wire.RequestPullMessage,
+				wire.RequestLitePullMessage,
 				wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
 			default:
 				if processor.Processors(processor.Deps{})[row.Code] == nil {
@@ -239,27 +249,27 @@ func TestEveryCodeAnswers(t *testing.T) {
 		}
 		cmd := c.call(code, nil, nil)
 		if unknown := wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported; unknown == served[code] {
-			t.Errorf("code %d: answer %d %s, served %v", code, cmd.Code, cmd.Remark, served[code])
+			t.Errorf("code %d: response %d %s, served %v", code, cmd.Code, cmd.Remark, served[code])
 		} else if unknown && string(cmd.Remark) != fmt.Sprintf(" request type %d not supported", code) {
 			t.Errorf("code %d: remark %q", code, cmd.Remark)
 		}
 	}
 	for _, code := range []wire.RequestCode{99999, -7} {
 		if cmd := c.call(code, nil, nil); wire.ResponseCode(cmd.Code) != wire.ResponseRequestCodeNotSupported {
-			t.Errorf("code %d: answer %d", code, cmd.Code)
+			t.Errorf("code %d: response %d", code, cmd.Code)
 		}
 	}
 	fast := dial(t, b.server.Addrs()[1].String(), wire.EncodingJSON)
 	for code := range served {
 		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage
 		if cmd := fast.call(code, nil, nil); pops != (wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported) {
-			t.Errorf("code %d on the VIP port: answer %d", code, cmd.Code)
+			t.Errorf("code %d on the VIP port: response %d", code, cmd.Code)
 		}
 	}
 }
 
 // Pulls outside the bounds of a queue.
-func TestPullOffsetsAnswerAsTheOriginal(t *testing.T) {
+func TestPullOutsideQueueBounds(t *testing.T) {
 	b := startBroker(t, sysio.OS{}, t.TempDir(), smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	for range 3 {
@@ -344,7 +354,7 @@ func TestHeldPullWakesAndExpires(t *testing.T) {
 		}
 		h.SuspendTimeoutMillis = 20000
 		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), h))
-		waitUntil(t, func() bool { return b.polls.Held() > 0 })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() > 0 })
 		producer.mustSend(sendHeader("Held", 0, "TAGS\x01No\x02"), []byte("no"))
 		producer.mustSend(sendHeader("Held", 0, "TAGS\x01Want\x02"), []byte("yes"))
 		cmd := c.receive()
@@ -353,9 +363,9 @@ func TestHeldPullWakesAndExpires(t *testing.T) {
 		}
 		// Closing a connection drops its held pulls.
 		c.write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), pullHeaderAt(h, 3)))
-		waitUntil(t, func() bool { return b.polls.Held() > 0 })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() > 0 })
 		c.Close()
-		waitUntil(t, func() bool { return b.polls.Held() == 0 })
+		testutil.Eventually(t, "held pulls to be dropped", func() bool { return b.polls.Held() == 0 })
 	})
 }
 
@@ -370,12 +380,13 @@ func TestRestartKeepsEverything(t *testing.T) {
 	dir := t.TempDir()
 	b := startBroker(t, sysio.OS{}, dir, smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
-	c.makeTopic("Kept", 4)
+	c.createTopic("Kept", 4)
 	for i := range 400 {
 		c.mustSend(sendHeader("Kept", int32(i%4), ""), fmt.Appendf(nil, "m%d", i))
 	}
 	b.groups.LookupOrCreate("g")
-	if cmd := c.call(wire.RequestUpdateConsumerOffset, &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "Kept", QueueID: 1, CommitOffset: 7}, nil); cmd.Code != 0 {
+	if cmd := c.call(wire.RequestUpdateConsumerOffset,
+		&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "Kept", QueueID: 1, CommitOffset: 7}, nil); cmd.Code != 0 {
 		t.Fatalf("commit: %d %s", cmd.Code, cmd.Remark)
 	}
 	if !b.stop() {

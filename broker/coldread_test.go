@@ -7,23 +7,25 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/store/storetest"
 	"peregrine/wire"
 )
 
 // A consumer that lags beyond the queue's ring (4,096 units) stays on its loop while the page cache
 // has the units. Cold readers compete for CPU under load, so with them it would never catch up.
-func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
+func TestBacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 	const count = 12_000
 	dir := t.TempDir()
 	b := startBroker(t, sysio.OS{}, dir)
 	c := dial(t, b.addr, wire.EncodingBinary)
-	c.makeTopic("Behind", 1)
-	p := newPipeline(t, b, 64, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, sendHeader("Behind", 0, "UNIQ_KEY\x01k\x02"), make([]byte, 128)))
+	c.createTopic("Behind", 1)
+	p := newPipeline(t, b, 64, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, sendHeader("Behind", 0, "UNIQ_KEY\x01k\x02"),
+		make([]byte, 128)))
 	if err := p.run(count); err != nil {
 		t.Fatal(err)
 	}
-	waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
+	testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
 	for offset := int64(0); offset < count; {
 		for _, v := range records(t, c.pull(pullHeader("Behind", 0, offset, "*")).Body) {
 			if int64(v.QueueOffset) != offset {
@@ -39,58 +41,59 @@ func TestABacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 
 // evictingFS is the real file system, except that its mappings report the byte at evicted as not
 // resident.
-type forgetfulFS struct {
+type evictingFS struct {
 	sysio.OS
-	forgot atomic.Int64
+	evicted atomic.Int64
 }
 
-type forgetfulFile struct {
+type evictingFile struct {
 	sysio.File
-	fs *forgetfulFS
+	fs *evictingFS
 }
 
-func (x *forgetfulFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
+func (x *evictingFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
 	f, err := x.OS.OpenFile(path, flag, perm)
 	if err != nil {
 		return nil, err
 	}
-	return forgetfulFile{f, x}, nil
+	return evictingFile{f, x}, nil
 }
 
-type forgetfulMapping struct {
+type evictingMapping struct {
 	sysio.Mapping
-	fs *forgetfulFS
+	fs *evictingFS
 }
 
-func (f forgetfulFile) Map(size int64) (sysio.Mapping, error) {
+func (f evictingFile) Map(size int64) (sysio.Mapping, error) {
 	m, err := f.File.Map(size)
-	return forgetfulMapping{m, f.fs}, err
+	return evictingMapping{m, f.fs}, err
 }
 
-func (m forgetfulMapping) Resident(off, n int64) bool {
-	at := m.fs.forgot.Load()
+func (m evictingMapping) Resident(off, n int64) bool {
+	at := m.fs.evicted.Load()
 	return at < off || at >= off+n
 }
 
-func TestWhatLeftMemoryInsideTheHotWindowIsReadByAColdReader(t *testing.T) {
-	fsys := &forgetfulFS{}
+func TestEvictedRecordsUseAColdReader(t *testing.T) {
+	fsys := &evictingFS{}
 	b := startBroker(t, fsys, t.TempDir())
 	c := dial(t, b.addr, wire.EncodingBinary)
-	c.makeTopic("T", 2)
+	c.createTopic("T", 2)
 	bodies, at := []string{"first", "middle", "third", "new"}, []int64{}
-	for i, mibBehind := range []int{1, 1, 129, 0} {
+	for i, mibAfter := range []int{1, 1, 129, 0} {
 		at = append(at, int64(b.store.Wrote()))
 		c.mustSend(sendHeader("T", 0, ""), []byte(bodies[i]))
-		for range mibBehind {
+		for range mibAfter {
 			c.mustSend(sendHeader("T", 1, ""), make([]byte, 1<<20))
 		}
 	}
 	for _, step := range []struct {
-		what   string
-		forgot int64
-		cold   uint64
-	}{{"another queue's", at[1] - 1, 0}, {"one of the newest, which are trusted", at[3], 0}, {"the first", at[0], 1}, {"one in the middle", at[1], 2}} {
-		fsys.forgot.Store(step.forgot)
+		what    string
+		evicted int64
+		cold    uint64
+	}{{"another queue's", at[1] - 1, 0}, {"one of the newest, which are trusted", at[3], 0}, {"the first", at[0], 1},
+		{"one in the middle", at[1], 2}} {
+		fsys.evicted.Store(step.evicted)
 		got := c.drain("T", 0, 0, len(bodies))
 		if cold := b.Stats().ColdPulls; !slices.Equal(got, bodies) || cold != step.cold {
 			t.Fatalf("without %s: %q after %d cold pulls", step.what, got, cold)

@@ -20,20 +20,23 @@ func plain(text []byte) string {
 
 // The response to a delayed send has the requested queue. The message waits in the schedule topic
 // with Apache's properties and is delivered after one second.
-func TestADelayedSendComesLater(t *testing.T) {
+func TestDelayedSend(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", syncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprint(mode, enc), func(t *testing.T) {
 				b := startBroker(t, faultfs.New(), "store", mode, "messageDelayLevel=1s 1h")
 				c := dial(t, b.addr, enc)
-				c.makeTopic("Later", 4)
-				cmd := c.mustSend(sendHeader("Later", 3, "TAGS\x01a\x02DELAY\x011\x02UNIQ_KEY\x01U\x02TIMER_DELAY_SEC\x019\x02"), []byte("m"))
-				var answer wire.SendMessageResponseHeader
-				if err := wire.DecodeHeader(cmd, &answer); err != nil || answer.QueueID != 3 || answer.QueueOffset != 0 {
-					t.Errorf("answer %+v, %v", answer, err)
+				c.createTopic("Later", 4)
+				cmd := c.mustSend(sendHeader("Later", 3, "TAGS\x01a\x02DELAY\x011\x02UNIQ_KEY\x01U\x02TIMER_DELAY_SEC\x019\x02"),
+					[]byte("m"))
+				var response wire.SendMessageResponseHeader
+				if err := wire.DecodeHeader(cmd, &response); err != nil || response.QueueID != 3 || response.QueueOffset != 0 {
+					t.Errorf("response %+v, %v", response, err)
 				}
 				c.mustSend(sendHeader("Later", 0, "DELAY\x0199\x02UNIQ_KEY\x01V\x02"), []byte("clamped"))
-				want := "MSG_REGION=DefaultRegion|UNIQ_KEY=U|CLUSTER=DefaultCluster|DELAY=1|TAGS=a|TRACE_ON=true|REAL_TOPIC=Later|REAL_QID=3|"
+				want := "MSG_REGION=DefaultRegion|UNIQ_KEY=U|CLUSTER=DefaultCluster|DELAY=1|TAGS=a|" +
+					"TRACE_ON=true|REAL_TOPIC=Later|REAL_QID=3|"
 				v := c.first(message.ScheduleTopic, 0)
 				due := v.StoreTimestamp + 1000
 				if got := plain(v.Properties); got != want {
@@ -76,7 +79,7 @@ func (c *testClient) at(topic string, queueID int32, offset int64) message.View 
 func TestIllegalDelays(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
-	c.makeTopic("Later", 1)
+	c.createTopic("Later", 1)
 	if cmd := c.send(sendHeader("Later", 0, "DELAY\x01soon\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseSystemError {
 		t.Errorf("no number: %d %s", cmd.Code, cmd.Remark)
 	}
@@ -118,7 +121,10 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 	resend("G", 3, 2)
 	v := c.first("%DLQ%G", 0)
 	t.Logf("a dead letter after %s", time.Since(began))
-	if got := plain(v.Properties); got != "ORIGIN_MESSAGE_ID=M|RETRY_TOPIC=T|MSG_REGION=DefaultRegion|UNIQ_KEY=U|CLUSTER=DefaultCluster|DELAY=-1|TRACE_ON=true|" || v.ReconsumeTimes != 3 {
+	if got := plain(
+		v.Properties); got !=
+		"ORIGIN_MESSAGE_ID=M|RETRY_TOPIC=T|MSG_REGION=DefaultRegion|UNIQ_KEY=U|CLUSTER=DefaultCluster|DELAY=-1|TRACE_ON=true|" ||
+		v.ReconsumeTimes != 3 {
 		t.Errorf("the dead letter has %s, %d times", got, v.ReconsumeTimes)
 	}
 	if config := b.topics.Find("%DLQ%G").Config(); config.Perm != 6 || config.ReadQueueNums != 1 || config.WriteQueueNums != 1 {
@@ -136,10 +142,11 @@ func TestResentMessagesBecomeDeadLetters(t *testing.T) {
 }
 
 // A poison message is sent back until it becomes a dead letter, without blocking later messages.
-func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
+func TestSendBackUntilDeadLetter(t *testing.T) {
+	t.Parallel()
 	b := startBroker(t, faultfs.New(), "store", "messageDelayLevel=1s")
 	c := dial(t, b.addr, wire.EncodingBinary)
-	c.makeTopic("T", 1)
+	c.createTopic("T", 1)
 	c.mustSend(sendHeader("T", 0, "UNIQ_KEY\x01U\x02"), []byte("poison"))
 	c.mustSend(sendHeader("T", 0, ""), []byte("next"))
 	v := c.first("T", 0)
@@ -162,21 +169,25 @@ func TestASentBackMessageGoesRoundUntilItIsDead(t *testing.T) {
 	}
 	back(v)
 	v = c.first("%DLQ%G", 0)
-	if got := plain(v.Properties); v.ReconsumeTimes != 2 || !strings.Contains(got, "ORIGIN_MESSAGE_ID="+origin+"|RETRY_TOPIC=T|") || !strings.Contains(got, "|DELAY=0|") {
+	if got := plain(v.Properties); v.ReconsumeTimes != 2 || !strings.Contains(got, "ORIGIN_MESSAGE_ID="+origin+"|RETRY_TOPIC=T|") ||
+		!strings.Contains(got, "|DELAY=0|") {
 		t.Errorf("%d times, %s", v.ReconsumeTimes, got)
 	}
 }
 
 // Pending delayed messages in an Apache directory are delivered once, and delivered ones are not
 // repeated, even after a second start.
-func TestDelaysOfTheOriginalsDirectoriesAreTakenOver(t *testing.T) {
+func TestDelayedMessagesInApacheDirectories(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "killed-5.5.0", "clean-4.9.4"} {
 		t.Run(name, func(t *testing.T) {
 			root := testutil.Unpack(t, "../store/testdata/"+name+".tar.gz", t.TempDir())
 			for start := range 2 {
-				b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000",
+				b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+					"maxHashSlotNum=200", "maxIndexNum=1000",
 					"fileReservedTime=876000", "cleanFileForciblyEnable=false")
-				waitUntil(t, func() bool { return b.delays.Stats().Levels[17].Pending()+b.delays.Stats().Levels[16].Pending() == 0 })
+				testutil.Eventually(t, "delivery", func() bool {
+					return b.delays.Stats().Levels[17].Pending()+b.delays.Stats().Levels[16].Pending() == 0
+				})
 				if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(waitMax)); err != nil {
 					t.Fatal(err)
 				}

@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/fetch"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/wiretest"
 )
@@ -14,7 +15,8 @@ import (
 // Sends and pulls captured between Apache RocketMQ 5.5.0 and the Java client, the Go client and
 // mqadmin get responses of the same shape. SQL92 and held pulls are omitted; package processor
 // covers the other codes.
-func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
+func TestSendAndPullResponsesMatchApache(t *testing.T) {
+	t.Parallel()
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
 	if err != nil {
 		t.Fatal(err)
@@ -35,26 +37,26 @@ func TestSendsAndPullsAreAnsweredAsByTheOriginal(t *testing.T) {
 		c := dial(t, b.addr, request.Encoding)
 		switch wire.RequestCode(e.Code) {
 		case wire.RequestPullMessage:
-			c.makeWhatIsPulled(b, request, want)
+			c.preparePull(b, request, want)
 		case wire.RequestSendBatchMessage:
 			var h wire.SendMessageHeader
 			if err := h.DecodeV2(request); err != nil {
 				t.Fatal(err)
 			}
-			c.makeTopic(string(h.Topic), 8)
+			c.createTopic(string(h.Topic), 8)
 		case wire.RequestSendReplyMessageV2:
 			takeReply(t, b, request)
 		}
 		c.write(e.Request)
-		answer := c.receive()
-		for !answer.IsResponse() {
-			answer = c.receive()
+		response := c.receive()
+		for !response.IsResponse() {
+			response = c.receive()
 		}
-		got, expected := wiretest.Shape(answer, "table"), wiretest.Shape(want, "table")
-		if wire.RequestCode(e.Code) == wire.RequestPullMessage && answer.Code != int32(wire.ResponseSubscriptionNotLatest) {
-			got, expected = got+" "+string(answer.Remark), expected+" "+string(want.Remark)
+		got, expected := wiretest.Shape(response, "table"), wiretest.Shape(want, "table")
+		if wire.RequestCode(e.Code) == wire.RequestPullMessage && response.Code != int32(wire.ResponseSubscriptionNotLatest) {
+			got, expected = got+" "+string(response.Remark), expected+" "+string(want.Remark)
 		}
-		if got != expected || answer.Opaque != request.Opaque {
+		if got != expected || response.Opaque != request.Opaque {
 			t.Errorf("%s, code %d:\n got %s\nwant %s", e.Client, e.Code, got, expected)
 		}
 		c.Close()
@@ -72,7 +74,8 @@ func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
 	var properties message.PropertyMap
 	properties.Parse(h.Properties)
 	requester := dial(t, b.addr, wire.EncodingJSON)
-	requester.request(wire.RequestHeartBeat, fmt.Appendf(nil, `{"clientID":%q,"producerDataSet":[{"groupName":"p"}]}`, properties.Get(message.PropertyReplyToClient)))
+	requester.request(wire.RequestHeartBeat,
+		fmt.Appendf(nil, `{"clientID":%q,"producerDataSet":[{"groupName":"p"}]}`, properties.Get(message.PropertyReplyToClient)))
 	go func() {
 		if pushed, err := requester.ReadCommand(waitMax); err == nil {
 			_ = requester.WriteRaw(wire.AppendCommand(nil, &wire.Command{Encoding: wire.EncodingJSON, Opaque: pushed.Opaque, Flag: 1}), 0)
@@ -81,19 +84,19 @@ func takeReply(t *testing.T, b *testBroker, reply *wire.Command) {
 }
 
 // preparePull creates the topic, group and messages that a captured response implies.
-func (c *testClient) makeWhatIsPulled(b *testBroker, request, answer *wire.Command) {
+func (c *testClient) preparePull(b *testBroker, request, response *wire.Command) {
 	c.t.Helper()
 	var h wire.PullMessageHeader
 	if err := h.Decode(request); err != nil {
 		c.t.Fatal(err)
 	}
 	topic := string(h.Topic)
-	c.makeTopic(topic, 8)
+	c.createTopic(topic, 8)
 	b.groups.LookupOrCreate(string(h.ConsumerGroup))
 	tag, version := "TagA", int(h.SubVersion)
 	count := int64(1)
-	switch status := string(answer.Remark); {
-	case wire.ResponseCode(answer.Code) == wire.ResponseSubscriptionNotLatest:
+	switch status := string(response.Remark); {
+	case wire.ResponseCode(response.Code) == wire.ResponseSubscriptionNotLatest:
 		version--
 	case status == fetch.StatusFound.String():
 		count = h.QueueOffset + 1
@@ -111,7 +114,7 @@ func (c *testClient) makeWhatIsPulled(b *testBroker, request, answer *wire.Comma
 		c.mustSend(sendHeader(topic, h.QueueID, "TAGS\x01"+tag+"\x02"), []byte("m"))
 	}
 	if count > 0 {
-		waitUntil(c.t, func() bool {
+		testutil.Eventually(c.t, "the messages", func() bool {
 			q := b.store.LookupQueue(h.Topic, message.QueueID(h.QueueID))
 			return q != nil && int64(q.Max()) == count
 		})

@@ -35,7 +35,8 @@ func TestMain(m *testing.M) {
 		goleak.IgnoreTopFunction("github.com/panjf2000/ants/v2.(*poolCommon).ticktock"))
 }
 
-// testBroker is a whole broker in this process, over real sockets and a real or a simulated file system.
+// testBroker is a whole broker in this process, over real sockets and a real or a simulated file
+// system.
 type testBroker struct {
 	*Broker
 	t     testing.TB
@@ -67,8 +68,9 @@ func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *t
 		t.Fatal(err)
 	}
 	b.store = st
-	b.Broker, err = New(Options{Config: config.NewLive(cfg, nil), FS: fsys, Store: st, Addr: "127.0.0.1:10911", StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"),
-		Logger: logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
+	b.Broker, err = New(Options{Config: config.NewLive(cfg, nil), FS: fsys, Store: st, Addr: "127.0.0.1:10911",
+		StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"),
+		Logger:    logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -128,7 +130,7 @@ func (c *testClient) receive() *wire.Command {
 	c.t.Helper()
 	cmd, err := c.ReadCommand(20 * time.Second)
 	if err != nil {
-		c.t.Fatalf("no answer: %v", err)
+		c.t.Fatalf("no response: %v", err)
 	}
 	return cmd
 }
@@ -151,7 +153,8 @@ func (c *testClient) call(code wire.RequestCode, header any, body []byte) *wire.
 	c.write(wire.AppendRequest(nil, c.Encoding, code, c.next(), 0, wire.LanguageGo, wire.Version, header, body))
 	cmd := c.receive()
 	if cmd.Opaque != c.opaque || !cmd.IsResponse() || cmd.Encoding != c.Encoding {
-		c.t.Fatalf("request %d: answer with opaque %d instead of %d, response %v, encoding %v", code, cmd.Opaque, c.opaque, cmd.IsResponse(), cmd.Encoding)
+		c.t.Fatalf("request %d: response with opaque %d instead of %d, response %v, encoding %v",
+			code, cmd.Opaque, c.opaque, cmd.IsResponse(), cmd.Encoding)
 	}
 	return cmd
 }
@@ -172,7 +175,7 @@ func (c *testClient) send(h *wire.SendMessageHeader, body []byte) *wire.Command 
 		c.t.Fatal(err)
 	}
 	if cmd.Opaque != c.opaque {
-		c.t.Fatalf("send: answer with opaque %d instead of %d", cmd.Opaque, c.opaque)
+		c.t.Fatalf("send: response with opaque %d instead of %d", cmd.Opaque, c.opaque)
 	}
 	return cmd
 }
@@ -192,7 +195,7 @@ func (c *testClient) pull(h *wire.PullMessageHeader) *wire.Command {
 	return c.receive()
 }
 
-// records parses the records of a pull's answer.
+// records parses the records of a pull's response.
 func records(t testing.TB, body []byte) []message.View {
 	t.Helper()
 	var views []message.View
@@ -239,10 +242,11 @@ func (c *testClient) drain(topic string, queueID int32, from int64, n int) (bodi
 	return bodies
 }
 
-// makeTopic creates a topic with n queues.
-func (c *testClient) makeTopic(topic string, n int32) {
+// createTopic creates a topic with n queues.
+func (c *testClient) createTopic(topic string, n int32) {
 	c.t.Helper()
-	cmd := c.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102", ReadQueueNums: n, WriteQueueNums: n, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
+	cmd := c.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102",
+		ReadQueueNums: n, WriteQueueNums: n, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
 	if cmd.Code != 0 {
 		c.t.Fatalf("create %s: %d %s", topic, cmd.Code, cmd.Remark)
 	}

@@ -26,20 +26,21 @@ func heldPullHeader(topic string, queueID int32, offset int64, expression string
 // With a pull held on each of twenty queues, a message wakes only the pull of its own queue. The
 // median must be within ten times the 5 ms target, which rules out polling but tolerates a busy
 // machine.
-func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
+func TestMessageWakesOnlyItsQueue(t *testing.T) {
 	const queues, rounds = 20, 400
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
 		consumer, producer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
-		producer.makeTopic("Held", queues)
+		producer.createTopic("Held", queues)
 		var next [queues]int64
 		park := func(q int32) {
-			consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, q, heldPullHeader("Held", q, next[q], "*")))
+			consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, q,
+				heldPullHeader("Held", q, next[q], "*")))
 		}
 		for q := range int32(queues) {
 			park(q)
 		}
-		waitUntil(t, func() bool { return b.polls.Held() == queues })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() == queues })
 		random, took := newRand(5), make([]time.Duration, 0, rounds)
 		for i := range rounds {
 			q := random.Int32N(queues)
@@ -48,14 +49,15 @@ func TestAMessageAnswersThePullOfItsQueue(t *testing.T) {
 			cmd := consumer.receive()
 			took = append(took, time.Since(began))
 			if got := records(t, cmd.Body); cmd.Opaque != q || len(got) != 1 || string(got[0].Body) != fmt.Sprint(i) {
-				t.Fatalf("message %d of queue %d: the pull of queue %d returned code %d with %d messages", i, q, cmd.Opaque, cmd.Code, len(got))
+				t.Fatalf("message %d of queue %d: the pull of queue %d returned code %d with %d messages",
+					i, q, cmd.Opaque, cmd.Code, len(got))
 			}
 			next[q]++
 			if held := b.polls.Held(); held != queues-1 {
 				t.Fatalf("%d other pulls are held", held)
 			}
 			park(q)
-			waitUntil(t, func() bool { return b.polls.Held() == queues })
+			testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() == queues })
 		}
 		slices.Sort(took)
 		t.Logf("p50 %v, p99 %v, max %v", took[rounds/2], took[rounds*99/100], took[rounds-1])
@@ -72,14 +74,15 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 	each := 40_000 / testutil.Scale(10, 1)
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=268435456")...)
-		dial(t, b.addr, wire.EncodingBinary).makeTopic("Burst", queues)
+		dial(t, b.addr, wire.EncodingBinary).createTopic("Burst", queues)
 		var consumed atomic.Int64
 		var producers, consumers sync.WaitGroup
 		for q := range int32(queues) {
 			c := dial(t, b.addr, wire.EncodingBinary)
 			consumers.Go(func() {
 				for offset := int64(0); offset < int64(each); {
-					if err := c.WriteRaw(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(), heldPullHeader("Burst", q, offset, "*")), 0); err != nil {
+					if err := c.WriteRaw(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, c.next(),
+						heldPullHeader("Burst", q, offset, "*")), 0); err != nil {
 						t.Error(err)
 						return
 					}
@@ -99,7 +102,8 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 					consumed.Add(offset - before)
 				}
 			})
-			p := newPipeline(t, b, 64, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, sendHeader("Burst", q, "UNIQ_KEY\x01k\x02"), make([]byte, 128)))
+			p := newPipeline(t, b, 64, wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0,
+				sendHeader("Burst", q, "UNIQ_KEY\x01k\x02"), make([]byte, 128)))
 			producers.Go(func() {
 				if err := p.run(each); err != nil {
 					t.Error(err)
@@ -110,28 +114,29 @@ func TestConsumptionKeepsUpWithABurst(t *testing.T) {
 		producers.Wait()
 		ended := time.Now()
 		during := consumed.Load()
-		waitUntil(t, func() bool { return b.engine.DispatchLag() == 0 })
+		testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
 		dispatched := time.Since(ended)
 		consumers.Wait()
-		behind := time.Since(ended)
-		t.Logf("%d messages in %v, %d consumed by then; dispatch caught up after %v, consumers after %v", queues*each, ended.Sub(began), during, dispatched, behind)
+		lag := time.Since(ended)
+		t.Logf("%d messages in %v, %d consumed by then; dispatch caught up after %v, consumers after %v",
+			queues*each, ended.Sub(began), during, dispatched, lag)
 		if during < int64(queues*each/10) { // nearly all on an idle machine
 			t.Errorf("consumers had %d of %d messages when the burst ended", during, queues*each)
 		}
-		if behind > 10*time.Second {
-			t.Errorf("consumers caught up %v after the burst", behind)
+		if lag > 10*time.Second {
+			t.Errorf("consumers caught up %v after the burst", lag)
 		}
 	})
 }
 
 // One message in a thousand matches. Each arrives in order within ten times the 100 ms target, and
 // the others do not wake the pull.
-func TestRareTagsComeAtOnce(t *testing.T) {
+func TestRareTagsArrivePromptly(t *testing.T) {
 	const messages, every = 20_000, 1_000
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=67108864")...)
 		consumer, producer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
-		producer.makeTopic("Rare", 1)
+		producer.createTopic("Rare", 1)
 		sent := make(chan time.Time, messages/every)
 		go func() {
 			for i := range messages {
@@ -139,8 +144,8 @@ func TestRareTagsComeAtOnce(t *testing.T) {
 				if i%every == every-1 {
 					tag = "Want"
 				}
-				answer, err := producer.trySend(sendHeader("Rare", 0, "UNIQ_KEY\x01k\x02TAGS\x01"+tag+"\x02"), fmt.Append(nil, i))
-				if err != nil || answer.Code != 0 {
+				response, err := producer.trySend(sendHeader("Rare", 0, "UNIQ_KEY\x01k\x02TAGS\x01"+tag+"\x02"), fmt.Append(nil, i))
+				if err != nil || response.Code != 0 {
 					t.Errorf("send %d: %v", i, err)
 					close(sent)
 					return
@@ -155,7 +160,8 @@ func TestRareTagsComeAtOnce(t *testing.T) {
 			pulls++
 			cmd := consumer.pull(heldPullHeader("Rare", 0, offset, "Want"))
 			arrived := time.Now()
-			if code := wire.ResponseCode(cmd.Code); code != wire.ResponseSuccess && code != wire.ResponsePullNotFound && code != wire.ResponsePullRetryImmediately {
+			if code := wire.ResponseCode(cmd.Code); code != wire.ResponseSuccess && code != wire.ResponsePullNotFound &&
+				code != wire.ResponsePullRetryImmediately {
 				t.Fatalf("pull at %d: %d %s", offset, cmd.Code, cmd.Remark)
 			}
 			for _, v := range records(t, cmd.Body) {
@@ -186,16 +192,17 @@ func TestRareTagsComeAtOnce(t *testing.T) {
 
 // A held pull uses the group's current subscription. With its old filter it would time out and then
 // skip the newly subscribed message.
-func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
+func TestHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
-		consumer, other, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
-		producer.makeTopic("T", 2)
+		consumer, other, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON),
+			dial(t, b.addr, wire.EncodingJSON)
+		producer.createTopic("T", 2)
 		consumer.join("g", "consumer", "T", "old", 1)
 		h := heldPullHeader("T", 1, 0, "")
 		h.ConsumerGroup, h.SysFlag, h.Subscription, h.SubVersion = []byte("g"), wire.PullSysFlagSuspend, nil, 1
 		consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, 100, h))
-		waitUntil(t, func() bool { return b.polls.Held() == 1 })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() == 1 })
 		producer.mustSend(sendHeader("T", 1, "TAGS\x01new\x02"), []byte("m"))
 		producer.drain("T", 1, 0, 1)
 		if held := b.polls.Held(); held != 1 {
@@ -208,7 +215,7 @@ func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 				continue // rebalance notification
 			}
 			if got := records(t, cmd.Body); cmd.Opaque != 100 || len(got) != 1 || string(got[0].Body) != "m" {
-				t.Errorf("answer to %d: code %d %s with %d messages", cmd.Opaque, cmd.Code, cmd.Remark, len(got))
+				t.Errorf("response to %d: code %d %s with %d messages", cmd.Opaque, cmd.Code, cmd.Remark, len(got))
 			}
 			return
 		}
@@ -216,20 +223,22 @@ func TestAHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 }
 
 // A permission that is revoked while a pull is held applies to that pull.
-func TestAHeldPullIsForbiddenLater(t *testing.T) {
+func TestHeldPullIsForbiddenLater(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	admin := dial(t, b.addr, wire.EncodingJSON)
 	topic := func(name string, perm, queues int32) {
-		admin.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: "TBW102", ReadQueueNums: queues, WriteQueueNums: 1,
-			Perm: perm, TopicFilterType: "SINGLE_TAG"}, nil)
+		admin.call(wire.RequestUpdateAndCreateTopic,
+			&wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: "TBW102", ReadQueueNums: queues, WriteQueueNums: 1,
+				Perm: perm, TopicFilterType: "SINGLE_TAG"}, nil)
 	}
 	for name, c := range map[string]struct {
 		forbid func(name string)
 		code   wire.ResponseCode
 		remark string
 	}{
-		"Perm":  {func(name string) { topic(name, 2, 1) }, wire.ResponseNoPermission, "the topic[Perm] pulling message is forbidden"},
-		"Fewer": {func(name string) { topic(name, 6, 0) }, wire.ResponseInvalidParameter, "queueId[0] is illegal, topic:[Fewer] topicConfig.readQueueNums:[0]"},
+		"Perm": {func(name string) { topic(name, 2, 1) }, wire.ResponseNoPermission, "the topic[Perm] pulling message is forbidden"},
+		"Fewer": {func(name string) { topic(name, 6, 0) }, wire.ResponseInvalidParameter,
+			"queueId[0] is illegal, topic:[Fewer] topicConfig.readQueueNums:[0]"},
 		"Group": {func(name string) {
 			admin.request(wire.RequestUpdateAndCreateSubscriptionGroup, []byte(`{"groupName":"`+name+`","consumeEnable":false}`))
 		}, wire.ResponseNoPermission, "subscription group no permission, Group"},
@@ -239,7 +248,7 @@ func TestAHeldPullIsForbiddenLater(t *testing.T) {
 		h := heldPullHeader(name, 0, 0, "*")
 		h.ConsumerGroup = []byte(name)
 		consumer.write(wire.AppendPullRequest(nil, consumer.Encoding, wire.RequestPullMessage, 100, h))
-		waitUntil(t, func() bool { return b.polls.Held() == 1 })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() == 1 })
 		c.forbid(name)
 		admin.mustSend(sendHeader(name, 0, ""), []byte("m"))
 		if cmd := consumer.receive(); wire.ResponseCode(cmd.Code) != c.code || string(cmd.Remark) != c.remark || len(cmd.Body) != 0 {

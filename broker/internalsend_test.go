@@ -12,7 +12,8 @@ import (
 )
 
 func internalMessage(topic string, queueID message.QueueID, body string) store.Message {
-	return store.Message{Record: message.Record{Topic: []byte(topic), QueueID: queueID, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}
+	return store.Message{Record: message.Record{Topic: []byte(topic), QueueID: queueID, Body: []byte(body),
+		BodyCRC: message.BodyCRC([]byte(body))}}
 }
 
 // An internal record becomes visible without other traffic in both flush modes, even if its topic
@@ -38,7 +39,7 @@ func TestInternalSendsBecomeVisible(t *testing.T) {
 				t.Fatal(err)
 			}
 			c := dial(t, b.addr, wire.EncodingBinary)
-			c.makeTopic("Inner", 4) // pulls need a configured topic
+			c.createTopic("Inner", 4) // pulls need a configured topic
 			if got := fmt.Sprint(c.drain("Inner", 3, 0, 2)); got != "[one two]" {
 				t.Errorf("got %s", got)
 			}

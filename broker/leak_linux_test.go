@@ -13,12 +13,12 @@ import (
 )
 
 // resources is the resource usage of this process.
-type holdings struct {
+type resources struct {
 	goroutines, descriptors, mappings int
 	memoryBytes                       int64 // reachable heap and stacks
 }
 
-func (h holdings) exceeds(base holdings) bool {
+func (h resources) exceeds(base resources) bool {
 	return h.goroutines > base.goroutines || h.descriptors > base.descriptors || h.memoryBytes > base.memoryBytes+heldBytesMax
 }
 
@@ -27,7 +27,7 @@ func (h holdings) exceeds(base holdings) bool {
 const heldBytesMax = 2 << 20
 
 // currentResources measures the usage. It counts only mappings of files below dir.
-func holdingsNow(t *testing.T, dir string) holdings {
+func currentResources(t *testing.T, dir string) resources {
 	t.Helper()
 	runtime.GC() // pools are emptied by the second cycle
 	runtime.GC()
@@ -41,11 +41,11 @@ func holdingsNow(t *testing.T, dir string) holdings {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return holdings{runtime.NumGoroutine(), len(files), strings.Count(string(maps), dir), int64(m.HeapAlloc + m.StackInuse)}
+	return resources{runtime.NumGoroutine(), len(files), strings.Count(string(maps), dir), int64(m.HeapAlloc + m.StackInuse)}
 }
 
 // A stopped broker releases its goroutines, descriptors, mappings and memory.
-func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
+func TestStopReleasesResources(t *testing.T) {
 	dir := t.TempDir()
 	round := func(n int) {
 		t.Run(fmt.Sprint(n), func(t *testing.T) { // a subtest, so that its cleanups drop their references
@@ -57,7 +57,7 @@ func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
 				c.mustSend(sendHeader(topic, 0, "DELAY\x011\x02"), []byte("later"))
 			}
 			c.drain(topic, 0, 0, 30)
-			if holdingsNow(t, dir).mappings == 0 {
+			if currentResources(t, dir).mappings == 0 {
 				t.Fatal("found no mapping of a running broker, so the test cannot detect leaks")
 			}
 			if n%3 == 2 {
@@ -74,12 +74,12 @@ func TestAStoppedBrokerGivesEverythingBack(t *testing.T) {
 	for n := range 5 {
 		round(n)
 	}
-	base := holdingsNow(t, dir)
+	base := currentResources(t, dir)
 	for n := range 20 {
 		round(n)
 	}
-	after := holdingsNow(t, dir)
-	for deadline := time.Now().Add(30 * time.Second); after.exceeds(base) && time.Now().Before(deadline); after = holdingsNow(t, dir) {
+	after := currentResources(t, dir)
+	for deadline := time.Now().Add(30 * time.Second); after.exceeds(base) && time.Now().Before(deadline); after = currentResources(t, dir) {
 		time.Sleep(100 * time.Millisecond) // workers of gnet's pool end after seconds of idling
 	}
 	if after.exceeds(base) || after.mappings != 0 {

@@ -25,9 +25,9 @@ type losses struct {
 }
 
 type groupLoss struct {
-	lost   uint64
-	told   uint64    // the part of lost that has been logged
-	toldAt time.Time // zero if never
+	lost     uint64
+	logged   uint64    // the part of lost that has been logged
+	loggedAt time.Time // zero if never
 }
 
 func newLosses(table *offsets.Table, logger *slog.Logger) *losses {
@@ -68,13 +68,13 @@ func (l *losses) count(lost map[string]uint64) {
 			l.groups[group] = g
 		}
 		g.lost += lost[group]
-		if lines == lossLinesMax || (!g.toldAt.IsZero() && now.Sub(g.toldAt) < lossRepeatInterval) {
+		if lines == lossLinesMax || (!g.loggedAt.IsZero() && now.Sub(g.loggedAt) < lossRepeatInterval) {
 			continue
 		}
 		lines++
 		l.logger.Warn("retention deleted unconsumed messages", "group", group,
-			"messages", g.lost-g.told, "sinceStart", g.lost)
-		g.told, g.toldAt = g.lost, now
+			"messages", g.lost-g.logged, "sinceStart", g.lost)
+		g.logged, g.loggedAt = g.lost, now
 	}
 }
 

@@ -15,28 +15,30 @@ import (
 	"peregrine/wire"
 )
 
-const configFolder = "/s/config/"
+const configPath = "/s/config/"
 
 // stateFiles returns the files in the config directory.
 func stateFiles() []string {
 	return []string{"topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json"}
 }
 
-// keptStore is a directory with three topics, a group with an offset and a delivered delayed message, closed cleanly.
-func keptStore(t *testing.T) *faultfs.FS {
+// populatedStore is a directory with three topics, a group with an offset and a delivered delayed
+// message, closed cleanly.
+func populatedStore(t *testing.T) *faultfs.FS {
 	t.Helper()
 	disk := faultfs.New()
 	b := startBroker(t, disk, "/s", smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
-	c.makeTopic("Kept", 8)
-	c.makeTopic("One", 1)
-	c.makeTopic("Empty", 4)
+	c.createTopic("Kept", 8)
+	c.createTopic("One", 1)
+	c.createTopic("Empty", 4)
 	c.mustSend(sendHeader("Kept", 0, ""), []byte("first"))
 	c.mustSend(sendHeader("Kept", 5, ""), []byte("sixth"))
 	c.mustSend(sendHeader("One", 0, "DELAY\x011\x02"), []byte("delayed"))
 	c.drain("One", 0, 0, 1)
 	b.groups.LookupOrCreate("g")
-	if cmd := c.call(wire.RequestUpdateConsumerOffset, &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "Kept", QueueID: 5, CommitOffset: 1}, nil); cmd.Code != 0 {
+	if cmd := c.call(wire.RequestUpdateConsumerOffset,
+		&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "g", Topic: "Kept", QueueID: 5, CommitOffset: 1}, nil); cmd.Code != 0 {
 		t.Fatalf("commit: %d %s", cmd.Code, cmd.Remark)
 	}
 	if !b.stop() {
@@ -63,8 +65,9 @@ func overwrite(t *testing.T, disk *faultfs.FS, path string, content []byte) {
 // With any state file lost or corrupt, with or without its backup, the broker starts, serves all
 // messages and logs the file. The next start is silent.
 func TestLostStateFilesCostNoMessages(t *testing.T) {
-	kept := keptStore(t)
-	wrecks := map[string]func(good []byte) []byte{
+	t.Parallel()
+	kept := populatedStore(t)
+	variants := map[string]func(good []byte) []byte{
 		"empty":  func([]byte) []byte { return []byte{} },
 		"half":   func(good []byte) []byte { return good[:len(good)/2] },
 		"zeros":  func(good []byte) []byte { return make([]byte, len(good)) },
@@ -72,24 +75,25 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 		"object": func([]byte) []byte { return []byte("{}") },
 	}
 	backups := map[string]func(good []byte) []byte{
-		"good": func(good []byte) []byte { return good }, "none": wrecks["gone"], "half": wrecks["half"],
+		"good": func(good []byte) []byte { return good }, "none": variants["gone"], "half": variants["half"],
 	}
 	for _, name := range stateFiles() {
-		good, err := sysio.ReadFile(kept, configFolder+name)
+		good, err := sysio.ReadFile(kept, configPath+name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for wreck, damage := range wrecks {
+		for variant, corruption := range variants {
 			for backup, rest := range backups {
-				if quick := testutil.Scale(true, false); quick && (wreck != "half" || backup == "half") && (wreck != "gone" || backup != "none") {
+				if quick := testutil.Scale(true, false); quick && (variant != "half" || backup == "half") &&
+					(variant != "gone" || backup != "none") {
 					continue
 				}
-				t.Run(fmt.Sprintf("%s %s, backup %s", name, wreck, backup), func(t *testing.T) {
+				t.Run(fmt.Sprintf("%s %s, backup %s", name, variant, backup), func(t *testing.T) {
 					disk := kept.Kill()
-					overwrite(t, disk, configFolder+name, damage(good))
-					overwrite(t, disk, configFolder+name+".bak", rest(good))
+					overwrite(t, disk, configPath+name, corruption(good))
+					overwrite(t, disk, configPath+name+".bak", rest(good))
 					b := startBroker(t, disk, "/s", smallFiles, "autoCreateTopicEnable=false", "autoCreateSubscriptionGroup=false")
-					if text := b.lines.String(); !strings.Contains(text, configFolder+name) {
+					if text := b.lines.String(); !strings.Contains(text, configPath+name) {
 						t.Errorf("the log does not name the file: %s", text)
 					}
 					c := dial(t, b.addr, wire.EncodingJSON)
@@ -116,7 +120,7 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 					}
 					b.stop()
 					b = startBroker(t, disk, "/s", smallFiles)
-					if text := b.lines.String(); strings.Contains(text, configFolder) {
+					if text := b.lines.String(); strings.Contains(text, configPath) {
 						t.Errorf("the next start logged %s", text)
 					}
 					b.stop()
@@ -127,8 +131,9 @@ func TestLostStateFilesCostNoMessages(t *testing.T) {
 }
 
 // Neither the first start nor a clean restart warns about state files.
-func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
-	disk := keptStore(t)
+func TestNormalStartLogsNoLostStateFiles(t *testing.T) {
+	t.Parallel()
+	disk := populatedStore(t)
 	b := startBroker(t, disk, "/s", smallFiles)
 	if text := b.lines.String(); text != "" {
 		t.Errorf("after a clean stop: %s", text)
@@ -143,7 +148,7 @@ func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
 	}
 	for _, name := range stateFiles() { // they must exist before a possible kill -9
 		for until := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
-			if _, err := disk.Stat(configFolder + name); err == nil {
+			if _, err := disk.Stat(configPath + name); err == nil {
 				break
 			} else if time.Now().After(until) {
 				t.Fatal(err)
@@ -154,9 +159,10 @@ func TestStateFilesThatWereNeverThereAreNoLoss(t *testing.T) {
 
 // A topic that Apache deleted leaves its records in the log. Only topics.json distinguishes it from
 // one whose queues were lost.
-func TestOnlyTopicsFileTellsDeletedTopics(t *testing.T) {
+func TestTopicsFileIdentifiesDeletedTopics(t *testing.T) {
+	t.Parallel()
 	for _, lost := range []bool{false, true} {
-		disk := keptStore(t)
+		disk := populatedStore(t)
 		for _, name := range []string{"peregrine.state", "consumequeue/One/0/00000000000000000000"} {
 			if err := disk.Remove("/s/" + name); err != nil {
 				t.Fatal(err)
@@ -165,15 +171,15 @@ func TestOnlyTopicsFileTellsDeletedTopics(t *testing.T) {
 		if err := errors.Join(disk.Remove("/s/consumequeue/One/0"), disk.Remove("/s/consumequeue/One")); err != nil {
 			t.Fatal(err)
 		}
-		good, err := sysio.ReadFile(disk, configFolder+"topics.json")
+		good, err := sysio.ReadFile(disk, configPath+"topics.json")
 		if err != nil {
 			t.Fatal(err)
 		}
-		overwrite(t, disk, configFolder+"topics.json.bak", nil)
+		overwrite(t, disk, configPath+"topics.json.bak", nil)
 		if lost {
-			overwrite(t, disk, configFolder+"topics.json", nil)
+			overwrite(t, disk, configPath+"topics.json", nil)
 		} else {
-			overwrite(t, disk, configFolder+"topics.json", []byte(strings.ReplaceAll(string(good), `"One"`, `"Other"`)))
+			overwrite(t, disk, configPath+"topics.json", []byte(strings.ReplaceAll(string(good), `"One"`, `"Other"`)))
 		}
 		b := startBroker(t, disk, "/s", smallFiles)
 		if there := b.topics.Find("One") != nil; there != lost {
@@ -185,9 +191,10 @@ func TestOnlyTopicsFileTellsDeletedTopics(t *testing.T) {
 
 // Out-of-range topic settings are replaced and logged. Apache RocketMQ loads such a topic, but
 // sends to it fail.
-func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
-	disk := keptStore(t)
-	good, err := sysio.ReadFile(disk, configFolder+"topics.json")
+func TestOutOfRangeTopicSettingsAreReplaced(t *testing.T) {
+	t.Parallel()
+	disk := populatedStore(t)
+	good, err := sysio.ReadFile(disk, configPath+"topics.json")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -199,16 +206,17 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 		at := strings.Index(text, `"`+topic.name+`":{`)
 		text = text[:at] + strings.Replace(text[at:], topic.from, topic.to, 1)
 	}
-	overwrite(t, disk, configFolder+"topics.json", []byte(text))
+	overwrite(t, disk, configPath+"topics.json", []byte(text))
 	b := startBroker(t, disk, "/s", smallFiles)
 	lines := b.lines.String()
-	for _, want := range []string{"topic=Kept field=readQueueNums stored=-4 taken=16", "topic=Kept field=writeQueueNums stored=2000000000 taken=65536",
-		"topic=Empty field=perm stored=-1 taken=6", "file=" + configFolder + "topics.json"} {
+	for _, want := range []string{"topic=Kept field=readQueueNums stored=-4 taken=16",
+		"topic=Kept field=writeQueueNums stored=2000000000 taken=65536",
+		"topic=Empty field=perm stored=-1 taken=6", "file=" + configPath + "topics.json"} {
 		if !strings.Contains(lines, want) {
 			t.Errorf("the log lacks %s:\n%s", want, lines)
 		}
 	}
-	if strings.Count(lines, "impossible") != 3 {
+	if strings.Count(lines, "out-of-range topic setting") != 3 {
 		t.Error(lines)
 	}
 	c := dial(t, b.addr, wire.EncodingJSON)
@@ -216,11 +224,13 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 		t.Errorf("queue 5 holds %q", got)
 	}
 	for field, h := range map[string]wire.CreateTopicRequestHeader{
-		"readQueueNums": {ReadQueueNums: -4, WriteQueueNums: 1, Perm: 6}, "writeQueueNums": {ReadQueueNums: 1, WriteQueueNums: 65537, Perm: 6},
-		"perm": {ReadQueueNums: 1, WriteQueueNums: 1, Perm: 64},
+		"readQueueNums":  {ReadQueueNums: -4, WriteQueueNums: 1, Perm: 6},
+		"writeQueueNums": {ReadQueueNums: 1, WriteQueueNums: 65537, Perm: 6},
+		"perm":           {ReadQueueNums: 1, WriteQueueNums: 1, Perm: 64},
 	} {
 		h.Topic, h.DefaultTopic, h.TopicFilterType = "Made", "TBW102", "SINGLE_TAG"
-		if cmd := c.call(wire.RequestUpdateAndCreateTopic, &h, nil); wire.ResponseCode(cmd.Code) != wire.ResponseInvalidParameter || !strings.Contains(string(cmd.Remark), field) {
+		if cmd := c.call(wire.RequestUpdateAndCreateTopic, &h, nil); wire.ResponseCode(cmd.Code) != wire.ResponseInvalidParameter ||
+			!strings.Contains(string(cmd.Remark), field) {
 			t.Errorf("%s: code %d %s", field, cmd.Code, cmd.Remark)
 		}
 	}
@@ -233,12 +243,13 @@ func TestImpossibleNumbersOfTopicsAreReplaced(t *testing.T) {
 
 // Invalid consumer offsets that Apache accepts do not prevent a start and are preserved in the
 // file.
-func TestImpossibleConsumerOffsetsStay(t *testing.T) {
+func TestInvalidConsumerOffsetsArePreserved(t *testing.T) {
+	t.Parallel()
 	disk := faultfs.New()
 	if err := disk.MkdirAll("/s/config", os.ModePerm); err != nil {
 		t.Fatal(err)
 	}
-	overwrite(t, disk, configFolder+"consumerOffset.json", []byte(`{"offsetTable":{"T@g":{-1:3,0:7,70000:5},"nogroup":{0:9}}}`))
+	overwrite(t, disk, configPath+"consumerOffset.json", []byte(`{"offsetTable":{"T@g":{-1:3,0:7,70000:5},"nogroup":{0:9}}}`))
 	for range 2 {
 		b := startBroker(t, disk, "/s", smallFiles)
 		for _, want := range []string{"queue=-1", "queue=70000", "entry=nogroup"} {
@@ -250,7 +261,7 @@ func TestImpossibleConsumerOffsetsStay(t *testing.T) {
 			t.Errorf("offset %d %v", offset, ok)
 		}
 		b.stop()
-		data, err := sysio.ReadFile(disk, configFolder+"consumerOffset.json")
+		data, err := sysio.ReadFile(disk, configPath+"consumerOffset.json")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,3 +1,5 @@
+//go:build measure
+
 package broker
 
 import (
@@ -34,7 +36,8 @@ func BenchmarkDispatchCost(b *testing.B) {
 				if !f.queues {
 					defer flushOnly(broker)()
 				}
-				out, err := exec.Command(*generator, "bench", "send", "--addr", broker.addr, "--encoding", "binary", "--warmup", "1s", "--duration", "3s",
+				out, err := exec.Command(*generator, "bench", "send", "--addr", broker.addr,
+					"--encoding", "binary", "--warmup", "1s", "--duration", "3s",
 					fmt.Sprint("--check-dispatch=", f.queues), "--json", "-").Output()
 				var report struct{ Rate float64 }
 				if err != nil || json.Unmarshal(out, &report) != nil {
@@ -50,12 +53,13 @@ func BenchmarkDispatchCost(b *testing.B) {
 	}
 	median := func(rates []float64) float64 { return slices.Sorted(slices.Values(rates))[len(rates)/2] }
 	for _, f := range forms[1:] {
-		with, without, verdict := median(f.rates), median(forms[0].rates), "holds"
+		with, without, outcome := median(f.rates), median(forms[0].rates), "holds"
 		if with/without < ratioMin {
-			verdict = "MISSED"
+			outcome = "MISSED"
 			b.Fail()
 		}
-		fmt.Printf("sends/s, medians, %s : no dispatch = %.0f : %.0f = %.2f, want at least %g: %s\n", f.name, with, without, with/without, ratioMin, verdict)
+		fmt.Printf("sends/s, medians, %s : no dispatch = %.0f : %.0f = %.2f, want at least %g: %s\n",
+			f.name, with, without, with/without, ratioMin, outcome)
 	}
 }
 

@@ -9,16 +9,18 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
 // A silent client expires from its group together with its held pulls, and the next message goes to
 // the remaining member.
-func TestAVanishedClientSwallowsNothing(t *testing.T) {
+func TestExpiredClientReceivesNothing(t *testing.T) {
+	t.Parallel()
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles, "channelExpiredTimeout=1000")...)
 		gone, there, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
-		producer.makeTopic("T", 1)
+		producer.createTopic("T", 1)
 		gone.join("g", "gone", "T", "*", 1)
 		joined := time.Now()
 		pull := heldPullHeader("T", 0, 0, "*")
@@ -26,20 +28,20 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 		for i := range int32(3) {
 			gone.write(wire.AppendPullRequest(nil, gone.Encoding, wire.RequestPullMessage, 100+i, pull))
 		}
-		waitUntil(t, func() bool { return b.polls.Held() == 3 })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() == 3 })
 		b.clients.Scan(now())
 		if ids := b.clients.ConsumerIDs("g"); !slices.Equal(ids, []string{"gone"}) {
 			t.Fatalf("members before the timeout: %v", ids)
 		}
-		waitUntil(t, func() bool { return time.Since(joined) > 1100*time.Millisecond })
+		testutil.Eventually(t, "the heartbeat timeout", func() bool { return time.Since(joined) > 1100*time.Millisecond })
 		there.join("g", "there", "T", "*", 1)
 		b.clients.Scan(now())
 		if ids := b.clients.ConsumerIDs("g"); !slices.Equal(ids, []string{"there"}) {
 			t.Errorf("members: %v", ids)
 		}
-		waitUntil(t, func() bool { return b.polls.Held() == 0 })
+		testutil.Eventually(t, "held pulls to be dropped", func() bool { return b.polls.Held() == 0 })
 		there.write(wire.AppendPullRequest(nil, there.Encoding, wire.RequestPullMessage, 200, pull))
-		waitUntil(t, func() bool { return b.polls.Held() == 1 })
+		testutil.Eventually(t, "held pulls", func() bool { return b.polls.Held() == 1 })
 		producer.mustSend(sendHeader("T", 0, ""), []byte("m"))
 		for {
 			cmd := there.receive()
@@ -47,7 +49,7 @@ func TestAVanishedClientSwallowsNothing(t *testing.T) {
 				continue // rebalance notification
 			}
 			if got := records(t, cmd.Body); cmd.Opaque != 200 || len(got) != 1 {
-				t.Errorf("answer to %d: code %d, %d messages", cmd.Opaque, cmd.Code, len(got))
+				t.Errorf("response to %d: code %d, %d messages", cmd.Opaque, cmd.Code, len(got))
 			}
 			break
 		}
@@ -69,7 +71,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, smallFiles)...)
 		one, two := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
-		one.makeTopic("T", 8)
+		one.createTopic("T", 8)
 		var queues []string
 		for i := range 8 {
 			queues = append(queues, fmt.Sprintf(`{"brokerName":"test","queueId":%d,"topic":"T"}`, i))
@@ -94,7 +96,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 		}
 		one.Close()
 		closed := time.Now()
-		waitUntil(t, func() bool { return lock(two, "two") == 8 })
+		testutil.Eventually(t, "the locks", func() bool { return lock(two, "two") == 8 })
 		if took := time.Since(closed); took > 10*time.Second {
 			t.Errorf("two waited %v after the connection was closed", took)
 		}
@@ -114,7 +116,7 @@ func TestQueueLocksChangeHandsAtOnce(t *testing.T) {
 // A client with an unknown language is served normally, in both encodings.
 func TestEveryLanguageIsServed(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
-	dial(t, b.addr, wire.EncodingJSON).makeTopic("T", 1)
+	dial(t, b.addr, wire.EncodingJSON).createTopic("T", 1)
 	sent := int64(0)
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		for _, language := range []wire.Language{0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 99, 255} {
@@ -131,8 +133,10 @@ func TestEveryLanguageIsServed(t *testing.T) {
 					}
 				}
 			}
-			ask(wire.RequestHeartBeat, nil, []byte(`{"clientID":"`+id+`","producerDataSet":[{"groupName":"p"}],"consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY",`+
-				`"messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":"T","subString":"*","subVersion":1}]}]}`))
+			ask(wire.RequestHeartBeat, nil, []byte(`{"clientID":"`+id+
+				`","producerDataSet":[{"groupName":"p"}],"consumerDataSet":[{"groupName":"g","consumeType":"CONSUME_PASSIVELY",`+
+				`"messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":"T",`+
+				`"subString":"*","subVersion":1}]}]}`))
 			list := ask(wire.RequestGetConsumerConnectionList, wire.ConsumerGroupRequestHeader{ConsumerGroup: "g"}, nil)
 			if !strings.Contains(string(list.Body), `"clientId":"`+id+`"`) {
 				t.Errorf("%s is not in %s", id, list.Body)

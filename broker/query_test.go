@@ -18,7 +18,8 @@ import (
 // query looks up a key and returns the response code and the bodies.
 func (c *testClient) query(topic, key string, unique bool) (wire.ResponseCode, []string) {
 	c.t.Helper()
-	cmd := c.call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique}, nil)
+	cmd := c.call(wire.RequestQueryMessage,
+		&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique}, nil)
 	var bodies []string
 	for _, v := range records(c.t, cmd.Body) {
 		bodies = append(bodies, string(v.Body))
@@ -69,11 +70,13 @@ func TestSentMessagesAreFound(t *testing.T) {
 				if err != nil || !host.AddrPort().IsValid() {
 					t.Fatal(ids[i], err)
 				}
-				if cmd := c.call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: int64(phy)}, nil); cmd.Code != 0 || string(records(t, cmd.Body)[0].Body) != want {
+				if cmd := c.call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Offset: int64(phy)}, nil); cmd.Code != 0 ||
+					string(records(t, cmd.Body)[0].Body) != want {
 					t.Fatalf("round %d: by id: %d %q", round, cmd.Code, cmd.Remark)
 				}
 			}
-			if code, got := c.query("T", "common", false); code != wire.ResponseSuccess || len(got) != 64 || got[63] != fmt.Sprint("body ", n-1) {
+			if code, got := c.query("T", "common", false); code != wire.ResponseSuccess || len(got) != 64 ||
+				got[63] != fmt.Sprint("body ", n-1) {
 				t.Errorf("round %d: %d, %d messages", round, code, len(got))
 			}
 			if code, _ := c.query("T", "no such key", false); code != wire.ResponseQueryNotFound {
@@ -109,7 +112,8 @@ func TestMessagesFlowWithoutAnIndex(t *testing.T) {
 	if b.stop() {
 		t.Error("the shutdown was clean despite an incomplete index")
 	}
-	if lines := b.lines.String(); !strings.Contains(lines[max(0, strings.LastIndex(lines, "unclean shutdown")):], "the index is not complete") ||
+	if lines := b.lines.String(); !strings.Contains(lines[max(0, strings.LastIndex(lines, "unclean shutdown")):],
+		"the index is not complete") ||
 		!strings.Contains(lines[max(0, strings.LastIndex(lines, "unclean shutdown")):], syscall.EROFS.Error()) {
 		t.Errorf("the log does not say why the stop is not clean: %s", lines)
 	}

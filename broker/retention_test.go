@@ -9,6 +9,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -40,7 +41,7 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	total := (use.Used - 2<<20 + 1) * 100 / 85
 	fsys.SetCapacity(total, 0)
 	q := b.store.Queue("Lossy", 0)
-	waitUntil(t, func() bool { return q.Min() > 0 })
+	testutil.Eventually(t, "retention", func() bool { return q.Min() > 0 })
 	r := c.pull(pullHeader("Lossy", 0, 1, "*"))
 	if r.Code != int32(wire.ResponsePullOffsetMoved) {
 		t.Fatalf("pull below the minimum: %d %s", r.Code, r.Remark)
@@ -52,7 +53,8 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	}
 	c.drain("Lossy", 0, int64(lowest), count-int(lowest))
 	stats = b.GroupStats()
-	if len(stats.Lost) != 1 || stats.Lost[0] != (GroupSeries{Group: "late", Value: float64(lowest - 1)}) || b.Stats().Lost != uint64(lowest-1) {
+	if len(stats.Lost) != 1 || stats.Lost[0] != (GroupSeries{Group: "late", Value: float64(lowest - 1)}) ||
+		b.Stats().Lost != uint64(lowest-1) {
 		t.Errorf("lost: %+v, the minimum is %d", stats.Lost, lowest)
 	}
 	if b.Stats().OldestStored < 0 || b.Stats().Retention.Forced == 0 {
@@ -127,7 +129,8 @@ func TestLossLinesAreBounded(t *testing.T) {
 	if series, leftOut := l.series(func(string) bool { return true }); len(series) != groupSeriesMax || leftOut != 51 {
 		t.Errorf("%d series, %d left out", len(series), leftOut)
 	}
-	if series, _ := l.series(func(group string) bool { return group == "g" }); len(series) != 1 || series[0].Value != 56 || l.sum() != 56+groupSeriesMax+50 {
+	if series, _ := l.series(func(group string) bool { return group == "g" }); len(series) != 1 || series[0].Value != 56 ||
+		l.sum() != 56+groupSeriesMax+50 {
 		t.Errorf("%v", series)
 	}
 }
@@ -155,7 +158,7 @@ func TestPairsAreBounded(t *testing.T) {
 
 // A recreated topic has no old messages or consumer offsets and starts at 0, with or without a
 // restart in between.
-func TestTopicMadeAgainIsEmpty(t *testing.T) {
+func TestRecreatedTopicIsEmpty(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		t.Run(fmt.Sprint("restart=", restart), func(t *testing.T) {
 			fsys := faultfs.New()
@@ -191,8 +194,8 @@ func TestTopicMadeAgainIsEmpty(t *testing.T) {
 				t.Error("the old pull offset remains")
 			}
 			for i := range 5 {
-				answer := c.mustSend(sendHeader("Again", 0, ""), fmt.Append(nil, "new", i))
-				if offset, _ := answer.GetExt("queueOffset"); string(offset) != fmt.Sprint(i) {
+				response := c.mustSend(sendHeader("Again", 0, ""), fmt.Append(nil, "new", i))
+				if offset, _ := response.GetExt("queueOffset"); string(offset) != fmt.Sprint(i) {
 					t.Errorf("message %d got offset %s", i, offset)
 				}
 			}

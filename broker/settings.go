@@ -33,7 +33,8 @@ func topicSettings(c *config.Config) topics.Settings {
 
 func transactionSettings(c *config.Config) transaction.Settings {
 	return transaction.Settings{
-		BrokerName: c.BrokerName, TimeOut: message.Millis(c.TransactionTimeOut), Interval: time.Duration(c.TransactionCheckInterval) * time.Millisecond,
+		BrokerName: c.BrokerName, TimeOut: message.Millis(c.TransactionTimeOut),
+		Interval: time.Duration(c.TransactionCheckInterval) * time.Millisecond,
 		CheckMax: c.TransactionCheckMax, OpBytesMax: c.TransactionOpMsgMaxSize, OpInterval: message.Millis(c.TransactionOpBatchInterval),
 		ReservedTime: message.Millis(c.FileReservedTime) * 3600_000,
 	}

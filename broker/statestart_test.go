@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 // A kill at any point of a start, with the shortest save intervals, loses nothing from the state
@@ -17,9 +18,11 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 	startBroker(t, fsys, "/s").stop()
 	files := map[string]string{
 		"consumerOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{"Elsewhere@G":{0:7}}}`,
-		"subscriptionGroup.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"subscriptionGroupTable":{"G":{"groupName":"G",` +
+		"subscriptionGroup.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},` +
+			`"subscriptionGroupTable":{"G":{"groupName":"G",` +
 			`"consumeEnable":true,"retryQueueNums":1,"retryMaxTimes":16}}}`,
-		"delayOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{1:9,30:4}}`, // level 1 is corrected; level 30 is not configured
+		// level 1 is corrected; level 30 is not configured
+		"delayOffset.json": `{"dataVersion":{"counter":3,"stateVersion":0,"timestamp":1},"offsetTable":{1:9,30:4}}`,
 	}
 	for name, text := range files {
 		if err := sysio.AtomicWriteFile(fsys, filepath.Join("/s/config", name), []byte(text), false); err != nil {
@@ -27,28 +30,29 @@ func TestStartNeverEmptiesAStateFile(t *testing.T) {
 		}
 	}
 	files["topics.json"] = "SELF_TEST_TOPIC"
-	says := map[string]string{"consumerOffset.json": ":7", "subscriptionGroup.json": `"G"`, "delayOffset.json": ":4", "topics.json": "SELF_TEST_TOPIC"}
+	contains := map[string]string{"consumerOffset.json": ":7", "subscriptionGroup.json": `"G"`, "delayOffset.json": ":4",
+		"topics.json": "SELF_TEST_TOPIC"}
 
-	look := func(when string) {
+	check := func(when string) {
 		for name := range files {
 			loaded := sysio.ReadFileWithBackup(fsys, filepath.Join("/s/config", name), nil)
-			if text := strings.ReplaceAll(string(loaded.Data), " ", ""); !strings.Contains(text, says[name]) {
+			if text := strings.ReplaceAll(string(loaded.Data), " ", ""); !strings.Contains(text, contains[name]) {
 				t.Errorf("killed at %s: %s contains %q, %v", when, name, loaded.Data, loaded.MainErr)
 			}
 		}
 	}
 	var steps atomic.Int64
-	var looking atomic.Bool // the check itself triggers the hook
+	var checking atomic.Bool // the check itself triggers the hook
 	fsys.Observe(func(e faultfs.Event) {
-		if strings.HasPrefix(e.Path, "/s/config/") && looking.CompareAndSwap(false, true) {
+		if strings.HasPrefix(e.Path, "/s/config/") && checking.CompareAndSwap(false, true) {
 			steps.Add(1)
-			look(e.Op.String() + " " + e.Path)
-			looking.Store(false)
+			check(e.Op.String() + " " + e.Path)
+			checking.Store(false)
 		}
 	})
 	b := startBroker(t, fsys, "/s", "flushConsumerOffsetInterval=10", "flushDelayOffsetInterval=10")
-	waitUntil(t, func() bool { return steps.Load() >= 20 })
+	testutil.Eventually(t, "disk operations", func() bool { return steps.Load() >= 20 })
 	b.stop()
 	fsys.Observe(nil)
-	look("the end")
+	check("the end")
 }

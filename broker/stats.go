@@ -25,7 +25,7 @@ type Stats struct {
 	QueueLocks                                        int
 	LocksDenied                                       uint64
 
-	Damaged        int64 // log ranges and queue units that recovery or a reader skipped
+	Corrupt        int64 // log ranges and queue units that recovery or a reader skipped
 	RecoveryMillis int64
 
 	Wrote, Flushed, MinPhy message.PhyOffset
@@ -68,7 +68,7 @@ func (b *Broker) Stats() Stats {
 	s.ConsumerGroups, s.ProducerGroups, s.ClientConnections = b.clients.Counts()
 	s.QueueLocks, s.LocksDenied = b.locks.Counts()
 	recovered := b.store.Recovery()
-	s.Damaged, s.RecoveryMillis = recovered.DamagedCount+b.store.DamageNoted(), recovered.Took.Milliseconds()
+	s.Corrupt, s.RecoveryMillis = recovered.DamagedCount+b.store.DamageNoted(), recovered.Took.Milliseconds()
 	b.store.AddStageTimes(&s.LockWaits, &s.PopulateTimes)
 	return s
 }

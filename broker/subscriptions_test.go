@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -13,7 +14,8 @@ import (
 func (c *testClient) join(group, id, topic, expression string, version int) {
 	c.t.Helper()
 	body := fmt.Sprintf(`{"clientID":%q,"consumerDataSet":[{"groupName":%q,"consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",`+
-		`"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":%q,"subString":%q,"tagsSet":[%q],"codeSet":[],"subVersion":%d}]}]}`,
+		`"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":%q,"subString":%q,"tagsSet":[%q],`+
+		`"codeSet":[],"subVersion":%d}]}]}`,
 		id, group, topic, expression, expression, version)
 	c.request(wire.RequestHeartBeat, []byte(body))
 }
@@ -28,7 +30,7 @@ func (c *testClient) request(code wire.RequestCode, body []byte) {
 			continue
 		}
 		if cmd.Code != 0 || cmd.Opaque != c.opaque {
-			c.t.Fatalf("code %d: answer %d %s", code, cmd.Code, cmd.Remark)
+			c.t.Fatalf("code %d: response %d %s", code, cmd.Code, cmd.Remark)
 		}
 		return
 	}
@@ -39,7 +41,7 @@ func (c *testClient) request(code wire.RequestCode, body []byte) {
 func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	one, two, producer := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
-	producer.makeTopic("T", 1)
+	producer.createTopic("T", 1)
 	for _, tag := range []string{"tag1", "tag2"} {
 		producer.mustSend(sendHeader("T", 0, "TAGS\x01"+tag+"\x02"), []byte(tag))
 	}
@@ -74,5 +76,5 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	listed("[{g  3}]")
 	three.Close()
 	two.join("g", "member-2", "T", "tag1", 3)
-	waitUntil(t, func() bool { return len(b.GroupStats().Conflicts) == 0 })
+	testutil.Eventually(t, "the conflict to clear", func() bool { return len(b.GroupStats().Conflicts) == 0 })
 }

@@ -17,20 +17,10 @@ import (
 // waitMax is a timeout that only a failing test reaches.
 const waitMax = 30 * time.Second
 
-// waitUntil looks again and again whether something that tells nobody has happened.
-func waitUntil(t testing.TB, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(waitMax); !done(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("waited too long")
-		}
-	}
-}
-
 const syncFlush = "flushDiskType=SYNC_FLUSH"
 
 // writeModes runs a test with a mapped log and with pwrite.
-func forms(t *testing.T, run func(t *testing.T, settings ...string)) {
+func writeModes(t *testing.T, run func(t *testing.T, settings ...string)) {
 	for _, form := range []string{"writeWithoutMmap=false", "writeWithoutMmap=true"} {
 		t.Run(form, func(t *testing.T) { run(t, syncFlush, smallFiles, form) })
 	}
@@ -42,8 +32,8 @@ const logSyncs = faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync
 const firstFile = "00000000000000000000"
 
 // A send is acknowledged and visible only after a sync that started after it was written.
-func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
-	forms(t, func(t *testing.T, settings ...string) {
+func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
+	writeModes(t, func(t *testing.T, settings ...string) {
 		fsys := faultfs.New()
 		b := startBroker(t, fsys, "store", settings...)
 		c, reader := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingJSON)
@@ -65,7 +55,8 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 		second := faultfs.NewGate()
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: second, Times: 1})()
 		later.write(wire.AppendSendRequestV2(nil, later.Encoding, later.next(), 0, sendHeader("Sync", 0, ""), []byte("later")))
-		waitUntil(t, func() bool { return b.store.Wrote() > b.store.Flushed() && b.server.Stats().WaitingForSync >= 2 })
+		testutil.Eventually(t, "both sends to await the sync",
+			func() bool { return b.store.Wrote() > b.store.Flushed() && b.server.Stats().WaitingForSync >= 2 })
 		gate.Open()
 		if cmd := c.receive(); cmd.Code != 0 {
 			t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
@@ -84,12 +75,13 @@ func TestSyncFlushAnswersAfterTheSync(t *testing.T) {
 	})
 }
 
-// One-way sends and sends with WAIT=false request the sync that makes them visible, without any other traffic.
+// One-way sends and sends with WAIT=false request the sync that makes them visible, without any
+// other traffic.
 func TestUnwaitedSendsBecomeVisible(t *testing.T) {
-	forms(t, func(t *testing.T, settings ...string) {
+	writeModes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, faultfs.New(), "store", settings...)
 		c, reader := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
-		c.makeTopic("Unwaited", 1)
+		c.createTopic("Unwaited", 1)
 		c.write(wire.AppendSendRequestV2(nil, c.Encoding, 1, wire.FlagOneway, sendHeader("Unwaited", 0, ""), []byte("one-way")))
 		if got := fmt.Sprint(reader.drain("Unwaited", 0, 0, 1)); got != "[one-way]" {
 			t.Errorf("got %s", got)
@@ -104,7 +96,7 @@ func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 // A failed sync is final: the waiting send and all later ones are rejected, and none becomes
 // visible.
 func TestFailedSyncIsFinal(t *testing.T) {
-	forms(t, func(t *testing.T, settings ...string) {
+	writeModes(t, func(t *testing.T, settings ...string) {
 		fsys := faultfs.New()
 		b := startBroker(t, fsys, "store", settings...)
 		c := dial(t, b.addr, wire.EncodingJSON)
@@ -157,12 +149,12 @@ func TestSlowSyncTimesOut(t *testing.T) {
 
 // Under concurrent load, every acknowledged message survives a power cut.
 func TestAckedSurvivesPowerCut(t *testing.T) {
-	forms(t, func(t *testing.T, settings ...string) {
+	writeModes(t, func(t *testing.T, settings ...string) {
 		shapes(t, func(t *testing.T, shape ...string) {
 			fsys := faultfs.New()
 			settings := append(append([]string{}, settings...), shape...)
 			b := startBroker(t, fsys, "store", settings...)
-			dial(t, b.addr, wire.EncodingBinary).makeTopic("Cut", 4)
+			dial(t, b.addr, wire.EncodingBinary).createTopic("Cut", 4)
 			const producers = 4
 			each := testutil.Scale(40, 200)
 			var mu sync.Mutex
@@ -250,7 +242,8 @@ func TestPowerCutFindsALyingDisk(t *testing.T) {
 
 // A full disk rejects sends with Apache's code and the cause. Pulls continue, and sends resume once
 // there is space.
-func TestFullDiskRefusesAndHeals(t *testing.T) {
+func TestFullDiskRejectsAndRecovers(t *testing.T) {
+	t.Parallel()
 	fsys := faultfs.New()
 	fsys.SetCapacity(64<<20, 0)
 	b := startBroker(t, fsys, "store", smallFiles)
@@ -258,7 +251,7 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 	c.mustSend(sendHeader("Full", 0, ""), []byte("before"))
 	c.drain("Full", 0, 0, 1) // wait for dispatch, which also needs space
 	fsys.SetCapacity(64<<20, 63<<20)
-	refused := func() bool {
+	rejected := func() bool {
 		cmd := c.send(sendHeader("Full", 0, ""), make([]byte, 100<<10))
 		switch wire.ResponseCode(cmd.Code) {
 		case wire.ResponseSuccess:
@@ -269,10 +262,10 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 		t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
 		return false
 	}
-	waitUntil(t, refused)
+	testutil.Eventually(t, "a rejection", rejected)
 	c.drain("Full", 0, 0, 1)
 	fsys.SetCapacity(1<<30, 0)
-	waitUntil(t, func() bool { return !refused() })
+	testutil.Eventually(t, "sends to succeed", func() bool { return !rejected() })
 	if err := fsys.CheckSpace(); err != nil {
 		t.Errorf("stored through a mapping without blocks: %v", err)
 	}

@@ -7,16 +7,17 @@ import (
 	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
 // Delayed, transactional and retried messages are counted as in Apache RocketMQ 5.5.0: each record
 // for the topic it is stored in, and the totals without system topics.
-func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
+func TestTrafficIsCountedByStoredTopic(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", append([]string{"messageDelayLevel=1s 2h"}, quickChecks...)...)
 	c := transactional{dial(t, b.addr, wire.EncodingJSON)}
 	for _, topic := range []string{"Plain", "Soon", "Later", "Open", "Done", "Undone"} {
-		c.makeTopic(topic, 1)
+		c.createTopic(topic, 1)
 	}
 	value := func(kind stats.Kind, key string) int64 {
 		if item := b.stats.Find(kind, key); item != nil {
@@ -44,11 +45,12 @@ func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
 	c.first("Soon", 0)
 	c.first("Done", 0)
 	c.at("%RETRY%G", 0, 1)
-	waitUntil(t, func() bool { return value(stats.TopicPutNums, "RMQ_SYS_TRANS_OP_HALF_TOPIC") > 0 })
-	if cmd := c.call(wire.RequestSendReplyMessage, replyHeader("REPLY_TO_CLIENT\x01nobody\x02"), []byte("r")); cmd.Code != 1 {
-		t.Fatalf("reply to nobody: %d %s", cmd.Code, cmd.Remark)
+	testutil.Eventually(t, "an op message", func() bool { return value(stats.TopicPutNums, "RMQ_SYS_TRANS_OP_HALF_TOPIC") > 0 })
+	if cmd := c.call(wire.RequestSendReplyMessage, replyHeader("REPLY_TO_CLIENT\x01absent\x02"), []byte("r")); cmd.Code != 1 {
+		t.Fatalf("reply to absent: %d %s", cmd.Code, cmd.Remark)
 	}
-	for topic, want := range map[string]int64{"Plain": 2, "Soon": 1, "Later": 0, "Open": 0, "Done": 1, "Undone": 0, "%RETRY%G": 2, "%DLQ%G": 0,
+	for topic, want := range map[string]int64{"Plain": 2, "Soon": 1, "Later": 0, "Open": 0, "Done": 1, "Undone": 0,
+		"%RETRY%G": 2, "%DLQ%G": 0,
 		message.ScheduleTopic: 4, "DefaultCluster_REPLY_TOPIC": 1} {
 		if got := value(stats.TopicPutNums, topic); got != want {
 			t.Errorf("%s: %d, want %d", topic, got, want)
@@ -67,7 +69,8 @@ func TestTrafficIsCountedWhereTheRecordsLie(t *testing.T) {
 	if got := b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); got != 6 {
 		t.Errorf("messages of users: %d, want 6", got)
 	}
-	if all, users := b.stats.Item(stats.BrokerPutNums, []byte("DefaultCluster")).Value(), b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); all < users+2+3+1 {
+	if all, users := b.stats.Item(stats.BrokerPutNums, []byte("DefaultCluster")).Value(),
+		b.stats.Item(stats.UserPutNums, []byte("DefaultCluster")).Value(); all < users+2+3+1 {
 		t.Errorf("all messages: %d, those of users %d", all, users)
 	}
 	info := string(c.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)

@@ -10,6 +10,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -25,33 +26,36 @@ func (c transactional) begin(topic string, queueID int32, body string, more stri
 	h := sendHeader(topic, queueID, "UNIQ_KEY\x01KEY"+body+"\x02TRAN_MSG\x01true\x02PGROUP\x01PG\x02"+more)
 	h.SysFlag = message.SysFlagTransactionPrepared
 	cmd := c.mustSend(h, []byte(body))
-	var answer wire.SendMessageResponseHeader
-	if err := wire.DecodeHeader(cmd, &answer); err != nil {
+	var response wire.SendMessageResponseHeader
+	if err := wire.DecodeHeader(cmd, &response); err != nil {
 		c.t.Fatal(err)
 	}
-	_, at, err := message.ParseOffsetMsgID([]byte(answer.MsgID))
-	if err != nil || answer.QueueID != queueID || answer.TransactionID == nil || *answer.TransactionID != "KEY"+body {
-		c.t.Fatalf("answer to a half message: %+v, %v", answer, err)
+	_, at, err := message.ParseOffsetMsgID([]byte(response.MsgID))
+	if err != nil || response.QueueID != queueID || response.TransactionID == nil || *response.TransactionID != "KEY"+body {
+		c.t.Fatalf("response to a half message: %+v, %v", response, err)
 	}
-	return &wire.EndTransactionRequestHeader{ProducerGroup: "PG", TranStateTableOffset: answer.QueueOffset, CommitLogOffset: int64(at), MsgID: "KEY" + body}
+	return &wire.EndTransactionRequestHeader{ProducerGroup: "PG", TranStateTableOffset: response.QueueOffset,
+		CommitLogOffset: int64(at), MsgID: "KEY" + body}
 }
 
 // end ends a transaction one-way, as the Java client does.
 func (c transactional) end(h *wire.EndTransactionRequestHeader, state int32) {
 	c.t.Helper()
 	h.CommitOrRollback = state
-	c.write(wire.AppendRequest(nil, c.Encoding, wire.RequestEndTransaction, c.next(), wire.FlagOneway, wire.LanguageJava, wire.Version, h, nil))
+	c.write(wire.AppendRequest(nil, c.Encoding, wire.RequestEndTransaction, c.next(), wire.FlagOneway, wire.LanguageJava,
+		wire.Version, h, nil))
 }
 
 func (c transactional) join() {
 	c.t.Helper()
-	if cmd := c.call(wire.RequestHeartBeat, nil, []byte(`{"clientID":"tx","producerDataSet":[{"groupName":"PG"}],"consumerDataSet":[]}`)); cmd.Code != 0 {
+	if cmd := c.call(wire.RequestHeartBeat, nil,
+		[]byte(`{"clientID":"tx","producerDataSet":[{"groupName":"PG"}],"consumerDataSet":[]}`)); cmd.Code != 0 {
 		c.t.Fatalf("heartbeat: %d %s", cmd.Code, cmd.Remark)
 	}
 }
 
 // respondToChecks responds to n checks with the state that decide returns.
-func (c transactional) answerChecks(n int, decide func(body string) int32) {
+func (c transactional) respondToChecks(n int, decide func(body string) int32) {
 	c.t.Helper()
 	for range n {
 		cmd := c.receive()
@@ -64,7 +68,8 @@ func (c transactional) answerChecks(n int, decide func(body string) int32) {
 			c.t.Fatal(err)
 		}
 		yes := true
-		c.end(&wire.EndTransactionRequestHeader{ProducerGroup: "PG", TranStateTableOffset: h.TranStateTableOffset, CommitLogOffset: h.CommitLogOffset, MsgID: *h.MsgID,
+		c.end(&wire.EndTransactionRequestHeader{ProducerGroup: "PG", TranStateTableOffset: h.TranStateTableOffset,
+			CommitLogOffset: h.CommitLogOffset, MsgID: *h.MsgID,
 			FromTransactionCheck: &yes}, decide(string(v.Body)))
 	}
 }
@@ -77,17 +82,18 @@ func TestTransactionsEndToEnd(t *testing.T) {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
 				b := startBroker(t, faultfs.New(), "store", append([]string{mode, smallFiles}, quickChecks...)...)
 				c := transactional{dial(t, b.addr, enc)}
-				c.makeTopic("Tx", 4)
+				c.createTopic("Tx", 4)
 				c.join()
 				dial(t, b.addr, enc).mustSend(sendHeader("Tx", 0, ""), []byte("first of the log"))
-				c.end(c.begin("Tx", 2, "commit", "TAGS\x01a\x02KEYS\x01k\x02CLUSTER\x01lie\x02REAL_TOPIC\x01lie\x02"), message.SysFlagTransactionCommit)
+				c.end(c.begin("Tx", 2, "commit", "TAGS\x01a\x02KEYS\x01k\x02CLUSTER\x01lie\x02REAL_TOPIC\x01lie\x02"),
+					message.SysFlagTransactionCommit)
 				c.end(c.begin("Tx", 2, "rollback", ""), message.SysFlagTransactionRollback)
 				c.end(c.begin("Tx", 2, "unknown", ""), 0)
 				if got := fmt.Sprint(dial(t, b.addr, enc).drain("Tx", 2, 0, 1)); got != "[commit]" {
 					t.Errorf("visible: %s", got)
 				}
 				asked := 0
-				c.answerChecks(2, func(body string) int32 {
+				c.respondToChecks(2, func(body string) int32 {
 					if body != "unknown" {
 						t.Errorf("%s is checked", body)
 					}
@@ -101,17 +107,21 @@ func TestTransactionsEndToEnd(t *testing.T) {
 					t.Errorf("visible: %s", got)
 				}
 				v := records(t, d.pull(pullHeader("Tx", 2, 0, "a")).Body)[0]
-				want := "MSG_REGION=DefaultRegion|UNIQ_KEY=KEYcommit|CLUSTER=DefaultCluster|PGROUP=PG|__transactionId__=KEYcommit|TAGS=a|TRAN_MSG=true|KEYS=k|TRACE_ON=true|"
-				if got := strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(v.Properties)); got != want || v.SysFlag != message.SysFlagTransactionCommit || v.PreparedTransactionOffset == 0 {
+				want := "MSG_REGION=DefaultRegion|UNIQ_KEY=KEYcommit|CLUSTER=DefaultCluster|PGROUP=PG|" +
+					"__transactionId__=KEYcommit|TAGS=a|TRAN_MSG=true|KEYS=k|TRACE_ON=true|"
+				if got := strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(v.Properties)); got != want ||
+					v.SysFlag != message.SysFlagTransactionCommit || v.PreparedTransactionOffset == 0 {
 					t.Errorf("committed: sysFlag %d, half at %d\n%s instead of\n%s", v.SysFlag, v.PreparedTransactionOffset, got, want)
 				}
 				if s := b.Stats().Transactions; s.Commits != 2 || s.Rollbacks != 1 || s.Unknown != 2 || s.Checks != 2 {
 					t.Errorf("%+v", s)
 				}
-				if cmd := d.call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 8, MsgID: "x"}, nil); cmd.Code != 1 || len(cmd.Remark) == 0 {
+				if cmd := d.call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1,
+					CommitOrRollback: 8, MsgID: "x"}, nil); cmd.Code != 1 || len(cmd.Remark) == 0 {
 					t.Errorf("unknown transaction: %d %s", cmd.Code, cmd.Remark)
 				}
-				cmd := d.call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 5, MsgID: "x"}, nil)
+				cmd := d.call(wire.RequestEndTransaction,
+					&wire.EndTransactionRequestHeader{CommitLogOffset: 1, CommitOrRollback: 5, MsgID: "x"}, nil)
 				if cmd.Code != 1 || !strings.Contains(string(cmd.Remark), "commitOrRollback") {
 					t.Errorf("invalid state: %d %s", cmd.Code, cmd.Remark)
 				}
@@ -122,19 +132,20 @@ func TestTransactionsEndToEnd(t *testing.T) {
 
 // Half messages that Apache would lose or store as ordinary ones are rejected. As in Apache, a
 // delayed retry is not a half message.
-func TestHalfMessagesThatAreRefused(t *testing.T) {
+func TestInvalidHalfMessagesAreRejected(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c := dial(t, b.addr, wire.EncodingJSON)
-	c.makeTopic("Tx", 1)
+	c.createTopic("Tx", 1)
 	for _, more := range []string{"DELAY\x011\x02", "TIMER_DELAY_SEC\x0110\x02"} {
-		if cmd := c.send(sendHeader("Tx", 0, "TRAN_MSG\x01TRUE\x02"+more), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
+		if cmd := c.send(sendHeader("Tx", 0, "TRAN_MSG\x01TRUE\x02"+more),
+			[]byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
 			t.Errorf("%q: code %d", more, cmd.Code)
 		}
 	}
 	b.stop()
 	b = startBroker(t, faultfs.New(), "store2", smallFiles, "rejectTransactionMessage=true")
 	c = dial(t, b.addr, wire.EncodingJSON)
-	c.makeTopic("Tx", 1)
+	c.createTopic("Tx", 1)
 	if cmd := c.send(sendHeader("Tx", 0, "TRAN_MSG\x01true\x02"), []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission {
 		t.Errorf("forbidden: code %d", cmd.Code)
 	}
@@ -145,20 +156,20 @@ func TestTransactionsSurviveRestarts(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "store", append([]string{smallFiles}, quickChecks...)...)
 	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
-	c.makeTopic("Tx", 1)
+	c.createTopic("Tx", 1)
 	var last *wire.EndTransactionRequestHeader
 	for i := range 100 {
 		last = c.begin("Tx", 0, fmt.Sprint(i), "")
 	}
 	c.end(last, message.SysFlagTransactionCommit)
-	waitUntil(t, func() bool { return b.transactions.Stats().Commits > 0 })
+	testutil.Eventually(t, "a commit", func() bool { return b.transactions.Stats().Commits > 0 })
 	if !b.stop() {
 		t.Fatal("the stop was not clean")
 	}
 	b = startBroker(t, fsys, "store", append([]string{smallFiles}, quickChecks...)...)
 	c = transactional{dial(t, b.addr, wire.EncodingBinary)}
 	c.join()
-	c.answerChecks(99, func(body string) int32 {
+	c.respondToChecks(99, func(body string) int32 {
 		if len(body)%2 == 0 {
 			return message.SysFlagTransactionCommit
 		}
@@ -176,18 +187,18 @@ func TestTransactionsSurviveRestarts(t *testing.T) {
 // On the real clock: a half message is not checked during its immunity, then checked the configured
 // number of times, then moved to the discard topic with its properties. After a resume it is
 // checked again and can commit.
-func TestHalvesThatAreGivenUpAreFoundAndResumed(t *testing.T) {
+func TestDiscardedTransactionsCanBeResumed(t *testing.T) {
 	const halves, checks = 3, 3
 	b := startBroker(t, sysio.OS{}, t.TempDir(), append([]string{smallFiles, "transactionCheckMax=3"}, quickChecks...)...)
 	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
-	c.makeTopic("Tx", 2)
+	c.createTopic("Tx", 2)
 	c.join()
 	began := time.Now()
 	for i := range halves {
 		c.begin("Tx", 1, fmt.Sprint(i), "CHECK_IMMUNITY_TIME_IN_SECONDS\x011\x02")
 	}
 	asked := map[string]int{}
-	c.answerChecks(halves*checks, func(body string) int32 {
+	c.respondToChecks(halves*checks, func(body string) int32 {
 		if age := time.Since(began); age < time.Second {
 			t.Errorf("%s is checked after %v", body, age)
 		}
@@ -197,7 +208,7 @@ func TestHalvesThatAreGivenUpAreFoundAndResumed(t *testing.T) {
 	if want := map[string]int{"0": checks, "1": checks, "2": checks}; !maps.Equal(asked, want) {
 		t.Errorf("checks: %v", asked)
 	}
-	waitUntil(t, func() bool { return b.transactions.Stats().GivenUp == halves })
+	testutil.Eventually(t, "the discard", func() bool { return b.transactions.Stats().Discarded == halves })
 	d := dial(t, b.addr, wire.EncodingBinary)
 	d.drain("TRANS_CHECK_MAX_TIME_TOPIC", 0, 0, halves)
 	gone := records(t, d.pull(pullHeader("TRANS_CHECK_MAX_TIME_TOPIC", 0, 0, "*")).Body)
@@ -215,7 +226,7 @@ func TestHalvesThatAreGivenUpAreFoundAndResumed(t *testing.T) {
 	if cmd := d.call(wire.RequestResumeCheckHalfMessage, &wire.ResumeCheckHalfMessageRequestHeader{MsgID: id}, nil); cmd.Code != 0 {
 		t.Fatalf("resume: %d %s", cmd.Code, cmd.Remark)
 	}
-	c.answerChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
+	c.respondToChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
 	if got := fmt.Sprint(d.drain("Tx", 1, 0, 1)); got != fmt.Sprintf("[%s]", gone[1].Body) {
 		t.Errorf("visible: %s", got)
 	}

@@ -19,7 +19,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 	rounds := wakeRounds / 2 / queues / testutil.Scale(20, 1)
 	shapes(t, func(t *testing.T, settings ...string) {
 		b := startBroker(t, sysio.OS{}, t.TempDir(), append(settings, "mappedFileSizeCommitLog=67108864")...)
-		dial(t, b.addr, wire.EncodingBinary).makeTopic("Wake", queues)
+		dial(t, b.addr, wire.EncodingBinary).createTopic("Wake", queues)
 		var all sync.WaitGroup
 		for q := range int32(queues) {
 			consumer, producer := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)

@@ -27,7 +27,7 @@ func dialQuiet(t testing.TB, addr string) *client {
 func responseTo(ref ConnRef, frame []byte, done int32) Mail {
 	b := GetBuffer(len(frame) + 4)
 	b.B = appendFrame(b.B, frame)
-	return Mail{Kind: MailAnswer, Ref: ref, Buf: b, Done: done}
+	return Mail{Kind: MailResponse, Ref: ref, Buf: b, Done: done}
 }
 
 // The second client reuses the descriptor and slot of the first. gnet does not guard against writes
@@ -59,7 +59,7 @@ func TestResponseNeverReachesReusedDescriptor(t *testing.T) {
 			dead.Out = append(dead.Out, "stolen"...)
 			dead.Writev([][]byte{[]byte("stolen")})
 			dead.flushOut()
-			dead.CloseAfterTurn(io.EOF)
+			dead.CloseAfterIteration(io.EOF)
 			tried <- struct{}{}
 		},
 	}

@@ -85,7 +85,7 @@ func (c *Conn) Touch() {
 // CloseAfterIteration closes c at the end of the iteration and ignores any further frames. Pending
 // output is still sent, for at most Limits.CloseLinger. The reason is counted and passed to
 // Handler.Closed.
-func (c *Conn) CloseAfterTurn(reason error) {
+func (c *Conn) CloseAfterIteration(reason error) {
 	if c.closed || c.closing {
 		return
 	}

@@ -141,8 +141,8 @@ func (l *Loop) releaseGather(b *Buffer, cost int64) {
 // reject closes c because of an invalid length field.
 func (l *Loop) reject(c *Conn, word [lengthWordBytes]byte) {
 	if c.sawValidLength {
-		c.CloseAfterTurn(ErrFrameLength)
+		c.CloseAfterIteration(ErrFrameLength)
 		return
 	}
-	c.CloseAfterTurn(detectProtocol(word))
+	c.CloseAfterIteration(detectProtocol(word))
 }

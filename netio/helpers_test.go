@@ -58,13 +58,13 @@ func (h *scripted) Frame(c *Conn, frame []byte) {
 	c.Out = appendFrame(c.Out, frame)
 }
 
-func (h *scripted) TurnEnd(l *Loop) {
+func (h *scripted) IterationEnd(l *Loop) {
 	if h.iterationEnd != nil {
 		h.iterationEnd(l)
 	}
 }
 
-func (h *scripted) TurnWritten(l *Loop) {
+func (h *scripted) IterationWritten(l *Loop) {
 	if h.iterationWritten != nil {
 		h.iterationWritten(l)
 	}

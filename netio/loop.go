@@ -135,7 +135,7 @@ func (l *Loop) callIterationEnd(c *Conn) {
 			l.panicked(c, "IterationEnd", v)
 		}
 	}()
-	l.handler.TurnEnd(l)
+	l.handler.IterationEnd(l)
 }
 
 func (l *Loop) callIterationWritten(c *Conn) {
@@ -144,7 +144,7 @@ func (l *Loop) callIterationWritten(c *Conn) {
 			l.panicked(c, "IterationWritten", v)
 		}
 	}()
-	l.handler.TurnWritten(l)
+	l.handler.IterationWritten(l)
 }
 
 func (l *Loop) callMail(m Mail) {
@@ -182,7 +182,7 @@ func (l *Loop) panicked(c *Conn, where string, v any) {
 			"suppressed", suppressed, "stack", string(debug.Stack()))
 	}
 	if c != nil {
-		c.CloseAfterTurn(ErrPanic)
+		c.CloseAfterIteration(ErrPanic)
 	}
 }
 

@@ -12,7 +12,7 @@ type MailKind uint8
 const (
 	// MailResponse carries whole frames for the connection Ref. netio writes them without calling
 	// the handler. Buf may be nil if the mail only reports Done.
-	MailAnswer MailKind = iota + 1
+	MailResponse MailKind = iota + 1
 	// MailFlushed reports that the log is durable up to Pos. Queued mails without Held are merged
 	// into one with the largest Pos, which is delivered first.
 	MailFlushed
@@ -93,7 +93,7 @@ func (s *Server) Post(loop int, m Mail) bool {
 		}
 		b.hasFlushed = true
 	case m.Kind != MailRerun && (b.limited >= s.limits.MailboxLen || b.bytes+size > s.limits.MailboxBytes && b.bytes > 0):
-		if m.Kind == MailAnswer && len(b.lost) < lostResponsesMax {
+		if m.Kind == MailResponse && len(b.lost) < lostResponsesMax {
 			b.lost = append(b.lost, m.Ref)
 		}
 		b.lostDone += int64(m.Done)
@@ -198,7 +198,7 @@ func (l *Loop) drain(got batch, control uint32) {
 		l.callMail(Mail{Kind: MailFlushed, Pos: got.flushedPos})
 	}
 	for i := range got.mails {
-		if m := &got.mails[i]; m.Kind == MailAnswer {
+		if m := &got.mails[i]; m.Kind == MailResponse {
 			l.writeResponse(m)
 		} else {
 			if m.Done != 0 {

@@ -286,7 +286,7 @@ func TestRequestsEndWithoutResponse(t *testing.T) {
 	c.send(appendFrame(nil, frameOf(1, 8)))
 	ref := <-refs
 	s.Post(0, Mail{Kind: MailRerun, Ref: ref})
-	s.Post(0, Mail{Kind: MailAnswer, Ref: ref, Done: 1})
+	s.Post(0, Mail{Kind: MailResponse, Ref: ref, Done: 1})
 	s.Post(0, Mail{Kind: MailRerun, Ref: ref})
 	if a, b := <-inFlight, <-inFlight; a != 1 || b != 0 {
 		t.Errorf("in flight %d, then %d", a, b)

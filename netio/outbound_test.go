@@ -125,7 +125,7 @@ func TestLastResponsePrecedesClose(t *testing.T) {
 	const size = 6 << 20 // more than the socket buffers hold
 	s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 		c.Out = appendFrame(c.Out, make([]byte, size))
-		c.CloseAfterTurn(io.EOF)
+		c.CloseAfterIteration(io.EOF)
 	}}, nil)
 	c := dial(t, s.addr)
 	c.send(requestOfSize(1))
@@ -143,7 +143,7 @@ func TestLastResponsePrecedesClose(t *testing.T) {
 func TestLingeringEndsWithoutAReader(t *testing.T) {
 	s := startServer(t, &scripted{frame: func(c *Conn, f []byte) {
 		c.Out = appendFrame(c.Out, make([]byte, 8<<20))
-		c.CloseAfterTurn(io.EOF)
+		c.CloseAfterIteration(io.EOF)
 	}}, func(o *Options) { o.Limits.CloseLinger = 50 * time.Millisecond })
 	dial(t, s.addr).send(requestOfSize(1))
 	testutil.Eventually(t, "the connection to close", func() bool { return s.Stats().Closed["handler"] == 1 })

@@ -23,10 +23,10 @@ type Handler interface {
 	Frame(c *Conn, frame []byte)
 	// IterationEnd is called before the iteration's output is written. It may still append to
 	// Conn.Out.
-	TurnEnd(l *Loop)
+	IterationEnd(l *Loop)
 	// IterationWritten is called after the output is written and before connections are closed. Use
 	// it for work that should not delay responses, such as waking other goroutines.
-	TurnWritten(l *Loop)
+	IterationWritten(l *Loop)
 	// Mail receives every kind of mail except MailResponse.
 	Mail(l *Loop, m Mail)
 	// Closed is called once per opened connection, after its ConnRef has become invalid. reason is
@@ -248,7 +248,7 @@ func (s *Server) finish(err error) {
 		}
 		for _, m := range rest {
 			PutBuffer(m.Buf)
-			if m.Kind == MailAnswer {
+			if m.Kind == MailResponse {
 				l.stats.responsesDropped.Add(1)
 			} else if s.opts.Dropped != nil {
 				s.opts.Dropped(m)

@@ -29,9 +29,10 @@ type Set map[string]Definition
 // TopicSet returns the attributes of topics.
 func TopicSet() Set {
 	return Set{
-		"queue.type":            {verify: oneOf("SimpleCQ", "BatchCQ")},
-		"cleanup.policy":        {verify: oneOf("DELETE", "COMPACTION")},
-		"message.type":          {Changeable: true, verify: oneOf("UNSPECIFIED", "MIXED", "TRANSACTION", "PRIORITY", "FIFO", "DELAY", "LITE", "NORMAL")},
+		"queue.type":     {verify: oneOf("SimpleCQ", "BatchCQ")},
+		"cleanup.policy": {verify: oneOf("DELETE", "COMPACTION")},
+		"message.type": {Changeable: true,
+			verify: oneOf("UNSPECIFIED", "MIXED", "TRANSACTION", "PRIORITY", "FIFO", "DELAY", "LITE", "NORMAL")},
 		"reserve.time":          {Changeable: true, verify: within(-1, math.MaxInt64)},
 		"lite.topic.expiration": {Changeable: true, verify: within(-1, 43200)},
 	}
@@ -74,7 +75,8 @@ func within(low, high int64) func(string) error {
 	}
 }
 
-// ParseList reads a comma separated list of changes into a map whose keys carry the sign; a removed key has an empty value.
+// ParseList reads a comma separated list of changes into a map whose keys carry the sign; a removed
+// key has an empty value.
 func ParseList(text string) (map[string]string, error) {
 	if text == "" {
 		return nil, nil

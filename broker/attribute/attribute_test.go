@@ -6,7 +6,7 @@ import (
 )
 
 // The expected texts were captured from Apache RocketMQ 5.5.0.
-func TestListsAreReadAsTheOriginalReadsThem(t *testing.T) {
+func TestListParsingMatchesApache(t *testing.T) {
 	cases := []struct {
 		create  bool
 		current map[string]string
@@ -25,7 +25,8 @@ func TestListsAreReadAsTheOriginalReadsThem(t *testing.T) {
 		{true, nil, "+message.type", nil, "delete attribute format is wrong: +message.type"},
 		{true, nil, "+queue.type=bad", nil, "value is not in set: [SimpleCQ, BatchCQ]"},
 		{true, nil, "+cleanup.policy=bad", nil, "value is not in set: [DELETE, COMPACTION]"},
-		{true, nil, "+message.type=BAD", nil, "value is not in set: [UNSPECIFIED, MIXED, TRANSACTION, PRIORITY, FIFO, DELAY, LITE, NORMAL]"},
+		{true, nil, "+message.type=BAD", nil,
+			"value is not in set: [UNSPECIFIED, MIXED, TRANSACTION, PRIORITY, FIFO, DELAY, LITE, NORMAL]"},
 		{true, nil, "+reserve.time=abc", nil, `For input string: "abc"`},
 		{true, nil, "+reserve.time=-5", nil, "value is not in range(-1, 9223372036854775807)"},
 		{true, nil, "+lite.topic.expiration=99999999", nil, "value is not in range(-1, 43200)"},
@@ -36,11 +37,13 @@ func TestListsAreReadAsTheOriginalReadsThem(t *testing.T) {
 		{true, nil, "-message.type=FIFO", nil, "add/alter attribute format is wrong: -message.type"},
 		{true, nil, " +message.type=FIFO , ", nil, "delete attribute format is wrong:  "},
 		{true, nil, "x+message.type=FIFO", nil, "kv string format wrong."},
-		{false, map[string]string{"message.type": "FIFO"}, "+message.type=DELAY,-message.type", nil, "alter duplication key. key: message.type"},
+		{false, map[string]string{"message.type": "FIFO"}, "+message.type=DELAY,-message.type", nil,
+			"alter duplication key. key: message.type"},
 		{false, map[string]string{"message.type": "FIFO"}, "-message.type", map[string]string{}, ""},
 		{false, nil, "-nokey", nil, "attempt to delete a nonexistent key: nokey"},
 		{false, nil, "+queue.type=BatchCQ", nil, "attempt to update an unchangeable attribute. key: queue.type"},
-		{false, map[string]string{"queue.type": "BatchCQ"}, "-queue.type", nil, "attempt to update an unchangeable attribute. key: queue.type"},
+		{false, map[string]string{"queue.type": "BatchCQ"}, "-queue.type", nil,
+			"attempt to update an unchangeable attribute. key: queue.type"},
 	}
 	for _, c := range cases {
 		changes, err := ParseList(c.list)
@@ -53,16 +56,19 @@ func TestListsAreReadAsTheOriginalReadsThem(t *testing.T) {
 			text = err.Error()
 		}
 		if text != c.wantErr || !maps.Equal(got, c.want) {
-			t.Errorf("%q (create %v, current %v): got %v, error %q; want %v, error %q", c.list, c.create, c.current, got, text, c.want, c.wantErr)
+			t.Errorf("%q (create %v, current %v): got %v, error %q; want %v, error %q",
+				c.list, c.create, c.current, got, text, c.want, c.wantErr)
 		}
 	}
 }
 
-func TestKeysWithoutSignAreRefusedForGroups(t *testing.T) {
-	if _, err := GroupSet().Alter(false, nil, map[string]string{"priority.factor": "50"}); err == nil || err.Error() != "wrong format key: riority.factor" {
+func TestKeysWithoutSignAreRejectedForGroups(t *testing.T) {
+	if _, err := GroupSet().Alter(false, nil, map[string]string{"priority.factor": "50"}); err == nil ||
+		err.Error() != "wrong format key: riority.factor" {
 		t.Errorf("got %v", err)
 	}
-	if _, err := GroupSet().Alter(false, nil, map[string]string{"+priority.factor": "101"}); err == nil || err.Error() != "value is not in range(0, 100)" {
+	if _, err := GroupSet().Alter(false, nil, map[string]string{"+priority.factor": "101"}); err == nil ||
+		err.Error() != "value is not in range(0, 100)" {
 		t.Errorf("got %v", err)
 	}
 }

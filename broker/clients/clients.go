@@ -75,11 +75,12 @@ type membership struct {
 	consumers, producers map[string]bool
 }
 
-// ConsumerGroup is the live state of a group with at least one member. Its exported methods read snapshots.
+// ConsumerGroup is the live state of a group with at least one member. Its exported methods read
+// snapshots.
 type ConsumerGroup struct {
 	name          string
 	subscriptions atomic.Pointer[map[string]*filter.Subscription] // copy-on-write
-	scalars       atomic.Pointer[Scalars]
+	settings      atomic.Pointer[GroupSettings]
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
@@ -93,7 +94,7 @@ type member struct {
 }
 
 // GroupSettings are the group-wide fields of the latest heartbeat.
-type Scalars struct {
+type GroupSettings struct {
 	ConsumeType      string // CONSUME_ACTIVELY, CONSUME_PASSIVELY, CONSUME_POP
 	MessageModel     string // CLUSTERING, BROADCASTING
 	ConsumeFromWhere string
@@ -138,14 +139,14 @@ func (g *ConsumerGroup) Subscription(topic []byte) *filter.Subscription {
 //
 // hot: 0 allocs.
 func (g *ConsumerGroup) Broadcasting() bool {
-	return g.scalars.Load().MessageModel == wire.ModelBroadcasting
+	return g.settings.Load().MessageModel == wire.ModelBroadcasting
 }
 
 // Name returns the group's name.
 func (g *ConsumerGroup) Name() string { return g.name }
 
 // Settings returns the group-wide fields of the latest heartbeat.
-func (g *ConsumerGroup) Scalars() Scalars { return *g.scalars.Load() }
+func (g *ConsumerGroup) Settings() GroupSettings { return *g.settings.Load() }
 
 // Subscriptions returns the group's subscriptions by topic. The map is shared and must not be
 // modified.
@@ -204,7 +205,8 @@ func (r *Registry) Producers(group string) ([]Client, bool) {
 	return list, known
 }
 
-// FindConsumer returns the member of a consumer group with a client id (ConsumerManager.findChannel).
+// FindConsumer returns the member of a consumer group with a client id
+// (ConsumerManager.findChannel).
 func (r *Registry) FindConsumer(group, clientID string) (Client, bool) {
 	r.change.Lock()
 	defer r.change.Unlock()
@@ -218,7 +220,8 @@ func (r *Registry) FindConsumer(group, clientID string) (Client, bool) {
 	return Client{}, false
 }
 
-// FindProducer returns the connection of the producer with a client id (ProducerManager.findChannel).
+// FindProducer returns the connection of the producer with a client id
+// (ProducerManager.findChannel).
 func (r *Registry) FindProducer(clientID string) (Peer, bool) {
 	r.change.Lock()
 	defer r.change.Unlock()

@@ -18,9 +18,9 @@ import (
 
 // fakePeers records the events sent to each connection.
 type fakePeers struct {
-	mu     sync.Mutex
-	told   map[ConnID][]string // groups of NOTIFY_CONSUMER_IDS_CHANGED
-	closed []ConnID
+	mu       sync.Mutex
+	notified map[ConnID][]string // groups of NOTIFY_CONSUMER_IDS_CHANGED
+	closed   []ConnID
 }
 
 // fakePeer is one connection of a fakePeers.
@@ -32,10 +32,10 @@ type fakePeer struct {
 func (p fakePeer) ConsumersChanged(group string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.told == nil {
-		p.told = make(map[ConnID][]string)
+	if p.notified == nil {
+		p.notified = make(map[ConnID][]string)
 	}
-	p.told[p.conn] = append(p.told[p.conn], group)
+	p.notified[p.conn] = append(p.notified[p.conn], group)
 }
 
 func (p fakePeer) CheckTransaction(*wire.CheckTransactionStateRequestHeader, []byte) bool {
@@ -54,24 +54,26 @@ func (p *fakePeers) take(t *testing.T, group string) []uint32 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var slots []uint32
-	for conn, groups := range p.told {
+	for conn, groups := range p.notified {
 		for _, g := range groups {
 			if g == group {
 				slots = append(slots, uint32(conn))
 			}
 		}
-		p.told[conn] = slices.DeleteFunc(groups, func(g string) bool { return g == group })
+		p.notified[conn] = slices.DeleteFunc(groups, func(g string) bool { return g == group })
 	}
 	slices.Sort(slots)
 	return slots
 }
 
 func registry() *Registry {
-	return NewRegistry(Options{Logger: slog.New(slog.DiscardHandler), Notify: func(g string) bool { return !strings.HasPrefix(g, "quiet") }, RealTime: true})
+	return NewRegistry(Options{Logger: slog.New(slog.DiscardHandler),
+		Notify: func(g string) bool { return !strings.HasPrefix(g, "quiet") }, RealTime: true})
 }
 
 func (p *fakePeers) client(slot uint32, id string, seen message.Millis) Client {
-	return Client{Conn: ConnID(slot), Peer: fakePeer{p, ConnID(slot)}, Remote: netip.MustParseAddrPort("10.0.0.1:1000"), ID: id, Version: 513, LastSeen: seen}
+	return Client{Conn: ConnID(slot), Peer: fakePeer{p, ConnID(slot)}, Remote: netip.MustParseAddrPort("10.0.0.1:1000"),
+		ID: id, Version: 513, LastSeen: seen}
 }
 
 func subscription(topic, expression string, version int64) wire.SubscriptionData {
@@ -88,12 +90,12 @@ func consumer(group string, subscriptions ...wire.SubscriptionData) wire.Consume
 		ConsumeFromWhere: wire.ConsumeFromLastOffset, SubscriptionDataSet: subscriptions}
 }
 
-func beat(c Client, consumers ...wire.ConsumerData) *Beat {
-	return &Beat{Client: c, Consumers: consumers}
+func beat(c Client, consumers ...wire.ConsumerData) *Heartbeat {
+	return &Heartbeat{Client: c, Consumers: consumers}
 }
 
 // The cases in which Apache RocketMQ 5.5.0 was observed to send NOTIFY_CONSUMER_IDS_CHANGED.
-func TestMembersAreToldOfChanges(t *testing.T) {
+func TestMembersAreNotifiedOfChanges(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	check := func(what string, want ...uint32) {
@@ -138,7 +140,7 @@ func TestMembersAreToldOfChanges(t *testing.T) {
 	}
 }
 
-func TestSomeGroupsAreNotTold(t *testing.T) {
+func TestSomeGroupsAreNotNotified(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	broadcast := consumer("g", subscription("T", "*", 1))
@@ -152,7 +154,7 @@ func TestSomeGroupsAreNotTold(t *testing.T) {
 	}
 }
 
-func TestWithoutRealTimeTheScanTells(t *testing.T) {
+func TestWithoutRealTimeScanNotifies(t *testing.T) {
 	p := &fakePeers{}
 	r := NewRegistry(Options{Logger: slog.New(slog.DiscardHandler), Notify: func(string) bool { return true }})
 	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
@@ -168,25 +170,26 @@ func TestWithoutRealTimeTheScanTells(t *testing.T) {
 
 // The results match Apache RocketMQ 5.5.0 except for the last two, where it returns false and
 // leaves the group without a subscription.
-func TestSecondKindOfHeartbeats(t *testing.T) {
+func TestHeartbeatV2(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	one := consumer("GV2", subscription("T", "*", 1))
 	short := consumer("GV2")
 	cases := []struct {
 		what string
-		beat Beat
+		beat Heartbeat
 		want bool
 	}{
-		{"V1", Beat{Consumers: []wire.ConsumerData{consumer("G1")}}, true},
-		{"V1 ignores withoutSub", Beat{Consumers: []wire.ConsumerData{consumer("G1")}, WithoutSub: true}, true},
-		{"unknown group", Beat{Consumers: []wire.ConsumerData{one}, Fingerprint: 77}, false},
-		{"same fingerprint", Beat{Consumers: []wire.ConsumerData{short}, Fingerprint: 77, WithoutSub: true}, false},
-		{"other fingerprint", Beat{Consumers: []wire.ConsumerData{short}, Fingerprint: 78, WithoutSub: true}, true},
-		{"producers only", Beat{Producers: []string{"p"}, Fingerprint: 78}, false},
-		{"one of two changed", Beat{Consumers: []wire.ConsumerData{one, consumer("GV9", subscription("T", "*", 1))}, Fingerprint: 79}, true},
-		{"no subscription known", Beat{Consumers: []wire.ConsumerData{consumer("GV3")}, Fingerprint: 78, WithoutSub: true}, true},
-		{"still none", Beat{Consumers: []wire.ConsumerData{consumer("GV3")}, Fingerprint: 78, WithoutSub: true}, true},
+		{"V1", Heartbeat{Consumers: []wire.ConsumerData{consumer("G1")}}, true},
+		{"V1 ignores withoutSub", Heartbeat{Consumers: []wire.ConsumerData{consumer("G1")}, WithoutSub: true}, true},
+		{"unknown group", Heartbeat{Consumers: []wire.ConsumerData{one}, Fingerprint: 77}, false},
+		{"same fingerprint", Heartbeat{Consumers: []wire.ConsumerData{short}, Fingerprint: 77, WithoutSub: true}, false},
+		{"other fingerprint", Heartbeat{Consumers: []wire.ConsumerData{short}, Fingerprint: 78, WithoutSub: true}, true},
+		{"producers only", Heartbeat{Producers: []string{"p"}, Fingerprint: 78}, false},
+		{"one of two changed", Heartbeat{Consumers: []wire.ConsumerData{one, consumer("GV9", subscription("T", "*", 1))},
+			Fingerprint: 79}, true},
+		{"no subscription known", Heartbeat{Consumers: []wire.ConsumerData{consumer("GV3")}, Fingerprint: 78, WithoutSub: true}, true},
+		{"still none", Heartbeat{Consumers: []wire.ConsumerData{consumer("GV3")}, Fingerprint: 78, WithoutSub: true}, true},
 	}
 	for _, c := range cases {
 		c.beat.Client = p.client(1, "a", 1)
@@ -199,11 +202,11 @@ func TestSecondKindOfHeartbeats(t *testing.T) {
 	}
 }
 
-func TestSilentClientsGoWithoutWord(t *testing.T) {
+func TestExpiryNotifiesNoMembers(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
-	r.Heartbeat(&Beat{Client: p.client(1, "a", 1000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
-	r.Heartbeat(&Beat{Client: p.client(2, "b", 50_000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
+	r.Heartbeat(&Heartbeat{Client: p.client(1, "a", 1000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
+	r.Heartbeat(&Heartbeat{Client: p.client(2, "b", 50_000), Consumers: []wire.ConsumerData{consumer("g")}, Producers: []string{"p"}})
 	p.take(t, "g")
 	r.Scan(121_000)
 	if got := r.ConsumerIDs("g"); !slices.Equal(got, []string{"a", "b"}) {
@@ -225,15 +228,16 @@ func TestSilentClientsGoWithoutWord(t *testing.T) {
 	}
 }
 
-func TestTheLastHeartbeatSpeaksForTheGroup(t *testing.T) {
+func TestLastHeartbeatWins(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "*", 1))))
 	other := consumer("g", subscription("T", "*", 1))
 	other.ConsumeType, other.ConsumeFromWhere = wire.ConsumeActively, wire.ConsumeFromFirstOffset
 	r.Heartbeat(beat(p.client(2, "b", 2), other))
-	want := Scalars{ConsumeType: wire.ConsumeActively, MessageModel: wire.ModelClustering, ConsumeFromWhere: wire.ConsumeFromFirstOffset}
-	if got := r.LookupGroup([]byte("g")).Scalars(); got != want {
+	want := GroupSettings{ConsumeType: wire.ConsumeActively, MessageModel: wire.ModelClustering,
+		ConsumeFromWhere: wire.ConsumeFromFirstOffset}
+	if got := r.LookupGroup([]byte("g")).Settings(); got != want {
 		t.Errorf("%+v", got)
 	}
 }
@@ -266,7 +270,7 @@ func TestDifferentSubscriptionsAreNoticed(t *testing.T) {
 func TestHostileHeartbeatsAreBounded(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
-	b := &Beat{Client: p.client(1, strings.Repeat("x", 1<<20), 1)}
+	b := &Heartbeat{Client: p.client(1, strings.Repeat("x", 1<<20), 1)}
 	for i := range 2 * GroupsPerConnectionMax {
 		b.Consumers = append(b.Consumers, consumer(fmt.Sprint("c", i)))
 		b.Producers = append(b.Producers, fmt.Sprint("p", i))
@@ -302,7 +306,7 @@ func TestLookupsAllocateNothing(t *testing.T) {
 	if n := testing.AllocsPerRun(1000, func() {
 		g := r.LookupGroup(group)
 		if g.Broadcasting() || !g.Subscription(topic).Match(66) {
-			t.Fatal("wrong answer")
+			t.Fatal("wrong response")
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -310,7 +314,7 @@ func TestLookupsAllocateNothing(t *testing.T) {
 }
 
 // After concurrent heartbeats, disconnects, scans and lookups, the registry is empty.
-func TestConcurrentLife(t *testing.T) {
+func TestConcurrentUse(t *testing.T) {
 	p := &fakePeers{}
 	r := registry()
 	var wg sync.WaitGroup
@@ -321,7 +325,8 @@ func TestConcurrentLife(t *testing.T) {
 			for i := range uint32(60) {
 				c := p.client(w*1000+i, fmt.Sprint(w), message.Millis(i))
 				group := fmt.Sprint("g", i%5)
-				r.Heartbeat(&Beat{Client: c, Consumers: []wire.ConsumerData{consumer(group, subscription("T", "*", int64(i)))}, Producers: []string{group}})
+				r.Heartbeat(&Heartbeat{Client: c, Consumers: []wire.ConsumerData{consumer(group, subscription("T", "*", int64(i)))},
+					Producers: []string{group}})
 				if !slices.Contains(r.ConsumerIDs(group), c.ID) {
 					t.Errorf("%s is not in its own list", c.ID)
 				}
@@ -341,7 +346,8 @@ func TestConcurrentLife(t *testing.T) {
 	wg.Wait()
 	consumers, producers, connections := r.Counts()
 	if consumers+producers+connections+r.registrations != 0 {
-		t.Errorf("left: %d consumer groups, %d producer groups, %d connections, %d registrations", consumers, producers, connections, r.registrations)
+		t.Errorf("left: %d consumer groups, %d producer groups, %d connections, %d registrations",
+			consumers, producers, connections, r.registrations)
 	}
 }
 
@@ -360,10 +366,10 @@ func TestModel(t *testing.T) {
 		groups := map[string]*modelGroup{}
 		producers := map[string]map[uint32]message.Millis{}
 		now := message.Millis(0)
-		told := map[string][]uint32{}
-		tell := func(group string) {
+		notified := map[string][]uint32{}
+		notifyGroups := func(group string) {
 			if g := groups[group]; g != nil {
-				told[group] = append(told[group], slices.Collect(maps.Keys(g.members))...)
+				notified[group] = append(notified[group], slices.Collect(maps.Keys(g.members))...)
 			}
 		}
 		remove := func(group string, slot uint32) (was bool) {
@@ -404,7 +410,7 @@ func TestModel(t *testing.T) {
 				changed := !known || !maps.EqualFunc(fresh, g.topics, func(int64, int64) bool { return true })
 				g.topics = fresh
 				if changed {
-					tell(name)
+					notifyGroups(name)
 				}
 				r.Heartbeat(beat(p.client(slot, fmt.Sprint(slot), now), data))
 			},
@@ -414,12 +420,12 @@ func TestModel(t *testing.T) {
 					producers[name] = map[uint32]message.Millis{}
 				}
 				producers[name][slot] = now
-				r.Heartbeat(&Beat{Client: p.client(slot, fmt.Sprint(slot), now), Producers: []string{name}})
+				r.Heartbeat(&Heartbeat{Client: p.client(slot, fmt.Sprint(slot), now), Producers: []string{name}})
 			},
 			"unregister": func(rt *rapid.T) {
 				slot, name := slots.Draw(rt, "slot"), names.Draw(rt, "group")
 				if remove(name, slot) {
-					tell(name)
+					notifyGroups(name)
 				}
 				r.Unregister(p.client(slot, "", 0).Conn, "", name)
 			},
@@ -427,7 +433,7 @@ func TestModel(t *testing.T) {
 				slot := slots.Draw(rt, "slot")
 				for _, name := range []string{"g", "h"} {
 					if remove(name, slot) {
-						tell(name)
+						notifyGroups(name)
 					}
 					delete(producers[name], slot)
 				}
@@ -453,11 +459,11 @@ func TestModel(t *testing.T) {
 			},
 			"": func(rt *rapid.T) {
 				for _, name := range []string{"g", "h"} {
-					slices.Sort(told[name])
-					if got := p.take(t, name); !slices.Equal(got, told[name]) {
-						rt.Fatalf("%s: notified %v, want %v", name, got, told[name])
+					slices.Sort(notified[name])
+					if got := p.take(t, name); !slices.Equal(got, notified[name]) {
+						rt.Fatalf("%s: notified %v, want %v", name, got, notified[name])
 					}
-					told[name] = nil
+					notified[name] = nil
 					var ids []string
 					want := map[string]int64{}
 					if g := groups[name]; g != nil {

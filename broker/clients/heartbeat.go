@@ -10,7 +10,7 @@ import (
 )
 
 // Heartbeat is a client's heartbeat without the groups that the broker rejected.
-type Beat struct {
+type Heartbeat struct {
 	Client    Client // LastSeen is the time of the heartbeat
 	Consumers []wire.ConsumerData
 	Producers []string // group names
@@ -24,13 +24,13 @@ type Beat struct {
 // always true for V1. For V2 it is true if a group's fingerprint changed, or if the client omitted
 // subscriptions that the broker does not have. The latter happens after a broker restart; Apache
 // RocketMQ does not report it, and the group then pulls nothing.
-func (r *Registry) Heartbeat(b *Beat) (subscriptionChanged bool) {
+func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 	if len(b.Client.ID) > ClientIDBytesMax {
 		b.Client.ID = b.Client.ID[:ClientIDBytesMax]
 	}
 	var changed, resubscribed []string
-	second := b.Fingerprint != 0
-	subscriptionChanged = !second
+	v2 := b.Fingerprint != 0
+	subscriptionChanged = !v2
 	r.change.Lock()
 	for i := range b.Consumers {
 		data := &b.Consumers[i]
@@ -38,14 +38,14 @@ func (r *Registry) Heartbeat(b *Beat) (subscriptionChanged bool) {
 		if g == nil {
 			continue
 		}
-		if !(second && b.WithoutSub) {
+		if !(v2 && b.WithoutSub) {
 			topicsChanged, rewritten := r.subscribe(g, data, &b.Client)
 			isNew = topicsChanged || isNew
 			resubscribed = append(resubscribed, rewritten...)
 		} else if len(*g.subscriptions.Load()) == 0 {
 			subscriptionChanged = true
 		}
-		if second {
+		if v2 {
 			subscriptionChanged = subscriptionChanged || g.fingerprint != 0 && g.fingerprint != b.Fingerprint
 			g.fingerprint = b.Fingerprint
 		}
@@ -57,7 +57,7 @@ func (r *Registry) Heartbeat(b *Beat) (subscriptionChanged bool) {
 		r.joinProducers(b, group)
 	}
 	r.change.Unlock()
-	r.tell(changed)
+	r.notifyGroups(changed)
 	if r.resubscribed != nil {
 		for _, topic := range resubscribed {
 			r.resubscribed(topic)
@@ -68,7 +68,7 @@ func (r *Registry) Heartbeat(b *Beat) (subscriptionChanged bool) {
 
 // join adds the client to a group and updates the group's settings. isNew reports whether the
 // connection is a new member. g is nil if a limit was reached.
-func (r *Registry) join(b *Beat, data *wire.ConsumerData) (g *ConsumerGroup, isNew bool) {
+func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup, isNew bool) {
 	g = r.find(data.GroupName)
 	var known *member
 	if g != nil {
@@ -87,7 +87,8 @@ func (r *Registry) join(b *Beat, data *wire.ConsumerData) (g *ConsumerGroup, isN
 		isNew = true
 	}
 	known.Client = b.Client
-	g.scalars.Store(&Scalars{ConsumeType: data.ConsumeType, MessageModel: canonicalModel(data.MessageModel), ConsumeFromWhere: data.ConsumeFromWhere})
+	g.settings.Store(&GroupSettings{ConsumeType: data.ConsumeType, MessageModel: canonicalModel(data.MessageModel),
+		ConsumeFromWhere: data.ConsumeFromWhere})
 	if r.find(g.name) != g {
 		r.mu.Lock()
 		r.consumers[g.name] = g
@@ -106,7 +107,7 @@ func canonicalModel(model string) string {
 	return model
 }
 
-func (r *Registry) joinProducers(b *Beat, group string) {
+func (r *Registry) joinProducers(b *Heartbeat, group string) {
 	clients := r.producers[group]
 	if clients[b.Client.Conn] == nil {
 		if !r.admit(b, group, true) {
@@ -123,7 +124,7 @@ func (r *Registry) joinProducers(b *Beat, group string) {
 }
 
 // admit registers a new (connection, group) pair unless a limit is reached.
-func (r *Registry) admit(b *Beat, group string, producer bool) bool {
+func (r *Registry) admit(b *Heartbeat, group string, producer bool) bool {
 	m := r.connections[b.Client.Conn]
 	groups := 0
 	if m != nil {
@@ -164,8 +165,8 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	for i := range wanted {
 		s := &wanted[i]
 		had := old[s.Topic]
-		if twin := fresh[s.Topic]; twin != nil {
-			had = twin
+		if duplicate := fresh[s.Topic]; duplicate != nil {
+			had = duplicate
 		}
 		switch {
 		case had == nil:
@@ -189,13 +190,13 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	if changed || replaced {
 		g.subscriptions.Store(&fresh)
 	}
-	r.compare(g, wanted, from)
+	r.warnOnConflict(g, wanted, from)
 	return changed, rewritten
 }
 
 // warnOnConflict logs a warning if two members have different subscriptions. That is allowed, but
 // the group silently loses messages.
-func (r *Registry) compare(g *ConsumerGroup, wanted []wire.SubscriptionData, from *Client) {
+func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionData, from *Client) {
 	declared := declaration(wanted)
 	g.members[from.Conn].declared = declared
 	for conn, other := range g.members {
@@ -204,7 +205,8 @@ func (r *Registry) compare(g *ConsumerGroup, wanted []wire.SubscriptionData, fro
 		}
 		if suppressed, write := g.conflict.due(from.LastSeen); write {
 			r.logger.Warn("members of a consumer group subscribe differently and may lose messages",
-				"group", g.name, "client", from.ID, "subscribes", names.Quote(declared), "other", other.ID, "otherSubscribes", names.Quote(other.declared),
+				"group", g.name, "client", from.ID, "subscribes", names.Quote(declared), "other", other.ID,
+				"otherSubscribes", names.Quote(other.declared),
 				"suppressed", suppressed)
 		}
 		return
@@ -220,7 +222,8 @@ func declaration(wanted []wire.SubscriptionData) string {
 	return strings.Join(parts, "; ") + "."
 }
 
-// Conflict is a group whose members subscribe differently, and how many different subscriptions they have.
+// Conflict is a group whose members subscribe differently, and how many different subscriptions
+// they have.
 type Conflict struct {
 	Group         string
 	Subscriptions int

@@ -16,7 +16,7 @@ func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) 
 		r.forget(conn, m)
 	}
 	r.change.Unlock()
-	r.tell(changed)
+	r.notifyGroups(changed)
 }
 
 // ConnClosed removes a connection from all its groups and notifies the remaining members.
@@ -35,7 +35,7 @@ func (r *Registry) ConnClosed(conn ConnID) {
 		r.forget(conn, m)
 	}
 	r.change.Unlock()
-	r.tell(changed)
+	r.notifyGroups(changed)
 }
 
 // Scan removes and disconnects members whose last heartbeat is too old. As in Apache RocketMQ, the
@@ -109,7 +109,7 @@ func (r *Registry) forget(conn ConnID, m *membership) {
 }
 
 // notifyGroups notifies the members of the changed groups, now or at the next Scan.
-func (r *Registry) tell(changed []string) {
+func (r *Registry) notifyGroups(changed []string) {
 	if len(changed) == 0 {
 		return
 	}

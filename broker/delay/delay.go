@@ -84,7 +84,7 @@ type Service struct {
 	// hasUnknownLevels is set by Start if messages wait at levels beyond the table. position is
 	// then frozen, so that their uncounted copies can still be found once the levels are configured
 	// again.
-	outside bool
+	hasUnknownLevels bool
 
 	mu      sync.Mutex // guards the rest; leaf
 	version wire.DataVersion
@@ -119,7 +119,7 @@ func (s *Service) Start() {
 	for _, l := range s.levels {
 		l.correct()
 	}
-	s.outside = s.warnUnknown()
+	s.hasUnknownLevels = s.warnUnknown()
 	// Even a clean shutdown leaves position before the end of the log if hasUnknownLevels was set.
 	uncounted := s.position.Load() >= 0 && message.PhyOffset(s.position.Load()) < s.opts.Store.Wrote()
 	s.done.Go(func() {
@@ -133,7 +133,7 @@ func (s *Service) Start() {
 		for _, l := range s.levels {
 			s.done.Go(l.run)
 		}
-		s.persistAgain()
+		s.persistLoop()
 	})
 }
 
@@ -148,7 +148,7 @@ func (s *Service) Stop() {
 // hot: one atomic load.
 func (s *Service) Arrived(id message.QueueID) {
 	if id >= 0 && int(id) < len(s.levels) {
-		s.levels[id].rouse()
+		s.levels[id].notify()
 	}
 }
 
@@ -189,11 +189,11 @@ func (s *Service) advanced(n int64) {
 }
 
 // persistLoop saves the offsets periodically until Stop.
-func (s *Service) persistAgain() {
+func (s *Service) persistLoop() {
 	persist := time.NewTicker(s.opts.PersistInterval)
 	defer persist.Stop()
-	look := time.NewTicker(logLookInterval)
-	defer look.Stop()
+	check := time.NewTicker(logCheckInterval)
+	defer check.Stop()
 	for {
 		if err := s.Persist(); err != nil {
 			s.logger.Error("saving delayOffset.json failed", "err", err)
@@ -202,8 +202,8 @@ func (s *Service) persistAgain() {
 			select {
 			case <-s.quit:
 				return
-			case <-look.C:
-				due = !s.outside && int64(s.opts.Store.Wrote())-s.position.Load() >= scanDistanceMax
+			case <-check.C:
+				due = !s.hasUnknownLevels && int64(s.opts.Store.Wrote())-s.position.Load() >= scanDistanceMax
 			case <-persist.C:
 				due = true
 			}

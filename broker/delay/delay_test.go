@@ -18,7 +18,7 @@ import (
 )
 
 // On a virtual clock, every message is delivered at exactly its due time.
-func TestMessagesComeWhenTheyAreDue(t *testing.T) {
+func TestMessagesAreDeliveredWhenDue(t *testing.T) {
 	for _, syncFlush := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			b := start(t, faultfs.New(), options{syncFlush: syncFlush})
@@ -28,7 +28,8 @@ func TestMessagesComeWhenTheyAreDue(t *testing.T) {
 			for i := range 200 {
 				level := 1 + r.Int32N(4)
 				m := b.send(level, fmt.Sprint(i))
-				due[message.QueueID(level)] = append(due[message.QueueID(level)], m.StoreTimestamp+message.Millis(b.service.Levels()[level-1]))
+				due[message.QueueID(level)] = append(due[message.QueueID(level)],
+					m.StoreTimestamp+message.Millis(b.service.Levels()[level-1]))
 				time.Sleep(time.Duration(r.IntN(900)) * time.Millisecond)
 			}
 			time.Sleep(2*time.Hour + time.Second)
@@ -53,23 +54,23 @@ func TestNothingIsPolled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
 		defer b.stop()
-		var looks atomic.Int64
+		var reads atomic.Int64
 		synctest.Wait()
-		b.service.opts.Now = func() message.Millis { looks.Add(1); return b.now() }
+		b.service.opts.Now = func() message.Millis { reads.Add(1); return b.now() }
 		time.Sleep(time.Hour)
-		if n := looks.Load(); n != 0 {
+		if n := reads.Load(); n != 0 {
 			t.Errorf("%d clock reads in an idle hour", n)
 		}
 		b.send(4, "in two hours")
 		time.Sleep(time.Hour)
-		if n := looks.Load(); n > int64(time.Hour/clockLookInterval)+2 {
+		if n := reads.Load(); n > int64(time.Hour/clockCheckInterval)+2 {
 			t.Errorf("%d clock reads while one message is pending", n)
 		}
 	})
 }
 
 // A rejected delivery is retried in order and does not block other levels.
-func TestARefusedMessageWaitsAlone(t *testing.T) {
+func TestRejectedDeliveryBlocksOnlyItsLevel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
 		defer b.stop()
@@ -79,14 +80,14 @@ func TestARefusedMessageWaitsAlone(t *testing.T) {
 			}
 			return nil
 		}
-		b.refuse.Store(&full)
+		b.reject.Store(&full)
 		for i := range 3 {
 			b.send(1, fmt.Sprint(i))
 			b.send(2, fmt.Sprint(i))
 		}
 		time.Sleep(time.Minute)
 		if got, _ := b.arrived(1); len(got) != 0 {
-			t.Errorf("refused and stored: %v", got)
+			t.Errorf("rejected and stored: %v", got)
 		}
 		if got, _ := b.arrived(2); fmt.Sprint(got) != "[0 1 2]" {
 			t.Errorf("the other level has %v", got)
@@ -94,22 +95,24 @@ func TestARefusedMessageWaitsAlone(t *testing.T) {
 		if n := b.service.Stats().Levels[0].Failures; n < uint64(time.Minute/retryPauseMax)-2 || n > uint64(time.Minute/retryPauseMin) {
 			t.Errorf("%d attempts in a minute", n)
 		}
-		b.refuse.Store(nil)
+		b.reject.Store(nil)
 		time.Sleep(retryPauseMax)
 		if got, _ := b.arrived(1); fmt.Sprint(got) != "[0 1 2]" {
-			t.Errorf("after the refusals: %v", got)
+			t.Errorf("after the rejections: %v", got)
 		}
 	})
 }
 
 // An undeliverable record does not block later ones.
-func TestAPoisonedRecordIsPassedOver(t *testing.T) {
+func TestUndeliverableRecordIsSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
 		defer b.stop()
 		b.send(1, "before")
-		for _, text := range []string{"DELAY\x011\x02", "DELAY\x011\x02REAL_TOPIC\x01a/b\x02REAL_QID\x010\x02", "DELAY\x011\x02REAL_TOPIC\x01SCHEDULE_TOPIC_XXXX\x02REAL_QID\x010\x02"} {
-			b.append([]store.Message{{Record: message.Record{Topic: scheduleTopic, Body: []byte("x"), BodyCRC: message.BodyCRC([]byte("x")), Properties: []byte(text),
+		for _, text := range []string{"DELAY\x011\x02", "DELAY\x011\x02REAL_TOPIC\x01a/b\x02REAL_QID\x010\x02",
+			"DELAY\x011\x02REAL_TOPIC\x01SCHEDULE_TOPIC_XXXX\x02REAL_QID\x010\x02"} {
+			b.append([]store.Message{{Record: message.Record{Topic: scheduleTopic, Body: []byte("x"),
+				BodyCRC: message.BodyCRC([]byte("x")), Properties: []byte(text),
 				BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}})
 		}
 		b.send(1, "behind")
@@ -117,7 +120,7 @@ func TestAPoisonedRecordIsPassedOver(t *testing.T) {
 		if got, _ := b.arrived(1); fmt.Sprint(got) != "[before behind]" {
 			t.Errorf("got %v", got)
 		}
-		if n := b.service.Stats().Levels[0].Undeliverable; n != 3 || !b.log.has("skipping undeliverable") {
+		if n := b.service.Stats().Levels[0].Undeliverable; n != 3 || b.log.Count("skipping undeliverable") == 0 {
 			t.Errorf("%d undeliverable", n)
 		}
 	})
@@ -146,8 +149,9 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 		if l, _, err := parse(text); err != nil || l.OffsetTable[2] != 4 || l.OffsetTable[3] < 3 || l.OffsetTable[3] > 4 {
 			t.Errorf("after one interval the file contains %s", text)
 		}
-		if b.service.Stats().Corrected != 2 || !b.log.has("stored=-5 corrected=0") || !b.log.has("stored=1000000000 corrected=3") {
-			t.Errorf("%d corrected; %s", b.service.Stats().Corrected, b.log.text.String())
+		if b.service.Stats().Corrected != 2 || b.log.Count("stored=-5 corrected=0") == 0 ||
+			b.log.Count("stored=1000000000 corrected=3") == 0 {
+			t.Errorf("%d corrected; %s", b.service.Stats().Corrected, b.log.String())
 		}
 		time.Sleep(time.Second)
 		// Level 2 restarted at 0, as in Apache RocketMQ.
@@ -161,7 +165,7 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 }
 
 // Shortening a level applies to pending messages at once. Messages at a removed level are kept.
-func TestAnotherTableOfLevels(t *testing.T) {
+func TestChangedLevels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
 		b := start(t, disk, options{levels: "1h 1h 1h"})
@@ -173,7 +177,7 @@ func TestAnotherTableOfLevels(t *testing.T) {
 		if got, _ := b.arrived(1); fmt.Sprint(got) != "[long]" {
 			t.Errorf("the shorter level has %v", got)
 		}
-		if !b.log.has("not in messageDelayLevel") {
+		if b.log.Count("not in messageDelayLevel") == 0 {
 			t.Error("the removed level was not logged")
 		}
 		b.stop()
@@ -224,7 +228,7 @@ func TestDeliveredBeforeTheLevelWasGone(t *testing.T) {
 }
 
 // Setting the clock back delivers nothing early, and adds at most one full delay.
-func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
+func TestClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
 		defer b.stop()
@@ -244,7 +248,7 @@ func TestAClockThatIsSetBackMakesNothingEarly(t *testing.T) {
 		b.send(4, "in two hours")
 		synctest.Wait()
 		b.skew.Store(4 * 3_600_000)
-		time.Sleep(clockLookInterval)
+		time.Sleep(clockCheckInterval)
 		if got, _ := b.arrived(4); fmt.Sprint(got) != "[in two hours]" {
 			t.Errorf("after the clock jumped: %v", got)
 		}
@@ -260,7 +264,8 @@ func TestRetentionOvertakesALevel(t *testing.T) {
 		defer b.stop()
 		b.send(4, "expired")
 		for range 40 {
-			b.append([]store.Message{{Record: message.Record{Topic: []byte("Filler"), Body: make([]byte, 8000), BodyCRC: message.BodyCRC(make([]byte, 8000)),
+			b.append([]store.Message{{Record: message.Record{Topic: []byte("Filler"), Body: make([]byte, 8000),
+				BodyCRC:  message.BodyCRC(make([]byte, 8000)),
 				BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}})
 		}
 		time.Sleep(90 * time.Minute)
@@ -274,7 +279,7 @@ func TestRetentionOvertakesALevel(t *testing.T) {
 		if got, _ := b.arrived(4); fmt.Sprint(got) != "[kept]" {
 			t.Errorf("got %v", got)
 		}
-		if n := b.service.Stats().Levels[3].Expired; n != 1 || !b.log.has("retention deleted delayed messages") {
+		if n := b.service.Stats().Levels[3].Expired; n != 1 || b.log.Count("retention deleted delayed messages") == 0 {
 			t.Errorf("%d expired", n)
 		}
 	})
@@ -283,17 +288,17 @@ func TestRetentionOvertakesALevel(t *testing.T) {
 // After a kill or power cut at any point, every message in the log is delivered exactly once. The
 // exception is a copy corrupted by the power cut: that message and the later ones are delivered
 // again.
-func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
+func TestCrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 	seeds := testutil.Scale(12, uint64(60))
 	for seed := range seeds {
 		synctest.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 9))
 			o := options{syncFlush: seed%2 == 1, segment: 1 << (15 + seed%3)}
 			disk := faultfs.New()
-			sent, damaged := 0, int64(0)
+			sent, corrupt := 0, int64(0)
 			for range 4 {
 				b := start(t, disk, o)
-				damaged += b.store.Recovery().DamagedCount
+				corrupt += b.store.Recovery().DamagedCount
 				for range r.IntN(60) {
 					b.send(1+r.Int32N(3), fmt.Sprint(sent))
 					sent++
@@ -312,7 +317,7 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 			}
 			b := start(t, disk, o)
 			defer b.stop()
-			damaged += b.store.Recovery().DamagedCount
+			corrupt += b.store.Recovery().DamagedCount
 			time.Sleep(time.Minute)
 			for level := range message.QueueID(3) {
 				var want []string
@@ -330,7 +335,7 @@ func TestACrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 					want = append(want, string(v.Body))
 				}
 				got, _ := b.arrived(level + 1)
-				if damaged > 0 {
+				if corrupt > 0 {
 					for _, body := range want {
 						if !slices.Contains(got, body) {
 							t.Fatalf("seed %d, level %d: %s is not delivered", seed, level+1, body)
@@ -367,7 +372,7 @@ func TestOffsetsAreNotWrittenBeforeTheirMessagesAreDurable(t *testing.T) {
 	})
 }
 
-func TestBothBrokersFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
+func TestApacheFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
 	for version, want := range map[string]map[int]message.QueueOffset{"5.5.0": {1: 8, 2: 1, 17: 0, 18: 0}, "4.9.4": {1: 8, 2: 1}} {
 		synctest.Test(t, func(t *testing.T) {
 			text, err := sysio.ReadFile(sysio.OS{}, "testdata/delayOffset-"+version+".json")
@@ -385,14 +390,15 @@ func TestBothBrokersFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
 			b.stop()
 			text, err = sysio.ReadFile(disk, stateFile)
 			must(t, err)
-			if l, extra, err = parse(text); err != nil || l.OffsetTable[9] != 4 || l.OffsetTable[1] != 1 || !strings.Contains(string(extra["newer"]), "1") || l.DataVersion == nil {
+			if l, extra, err = parse(text); err != nil || l.OffsetTable[9] != 4 || l.OffsetTable[1] != 1 ||
+				!strings.Contains(string(extra["newer"]), "1") || l.DataVersion == nil {
 				t.Errorf("%s, %v", text, err)
 			}
 		})
 	}
 }
 
-func TestTheDataVersionGrowsWithDeliveries(t *testing.T) {
+func TestDataVersionGrowsWithDeliveries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{}) // VersionStep 2
 		defer b.stop()

@@ -42,10 +42,10 @@ func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
 
 // copySearch holds the buffers of the crash scan.
 type copySearch struct {
-	s        *Service
-	block    []byte
-	copied   message.View // in block
-	original []byte
+	s      *Service
+	block  []byte
+	copied message.View // in block
+	source []byte
 }
 
 func (c *copySearch) run(at, end message.PhyOffset) error {
@@ -65,7 +65,7 @@ func (c *copySearch) run(at, end message.PhyOffset) error {
 		case errors.Is(err, message.ErrBlank):
 			at = fileEnd
 		case errors.Is(err, message.ErrNoRecord), errors.Is(err, message.ErrCorrupt), errors.Is(err, message.ErrTornTail):
-			at = c.behindDamage(at, fileEnd)
+			at = c.skipCorrupt(at, fileEnd)
 		default:
 			return err
 		}
@@ -74,7 +74,7 @@ func (c *copySearch) run(at, end message.PhyOffset) error {
 }
 
 // skipCorrupt returns the offset at which records resume after invalid bytes.
-func (c *copySearch) behindDamage(at, fileEnd message.PhyOffset) message.PhyOffset {
+func (c *copySearch) skipCorrupt(at, fileEnd message.PhyOffset) message.PhyOffset {
 	for _, d := range c.s.opts.Store.Recovery().Damaged {
 		if d.Phy == at && d.Bytes > 0 {
 			return at + message.PhyOffset(d.Bytes)
@@ -100,14 +100,14 @@ func (c *copySearch) readBlock(at message.PhyOffset, n int) (used int, err error
 		if err = message.ParseView(b, &c.copied); err != nil {
 			return used, err
 		}
-		c.look()
+		c.visit()
 		used += int(c.copied.Size)
 	}
 	return used, nil
 }
 
 // visit counts c.copied if it is the copy of a level's next message.
-func (c *copySearch) look() {
+func (c *copySearch) visit() {
 	text := c.copied.Properties
 	if !bytes.Contains(text, nameRealTopic) || string(c.copied.Topic) == message.ScheduleTopic {
 		return
@@ -133,7 +133,7 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 			return false
 		}
 		var v message.View
-		c.original, err = q.ReadRecord(c.original[:0], l.next, unit, &v)
+		c.source, err = q.ReadRecord(c.source[:0], l.next, unit, &v)
 		var record message.Record
 		deliverable := false
 		if err == nil {
@@ -144,7 +144,8 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 			continue
 		}
 		k := &c.copied
-		return err == nil && bytes.Equal(record.Topic, k.Topic) && record.QueueID == k.QueueID && bytes.Equal(record.Properties, k.Properties) &&
+		return err == nil && bytes.Equal(record.Topic, k.Topic) && record.QueueID == k.QueueID &&
+			bytes.Equal(record.Properties, k.Properties) &&
 			record.BornTimestamp == k.BornTimestamp && record.BornHost == k.BornHost && record.BodyCRC == k.BodyCRC &&
 			record.ReconsumeTimes == k.ReconsumeTimes && record.Flag == k.Flag
 	}

@@ -2,9 +2,6 @@ package delay
 
 import (
 	"fmt"
-	"log/slog"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -14,44 +11,27 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
 const (
 	root      = "/data"
 	stateFile = root + "/config/delayOffset.json"
-	patience  = time.Hour // virtual time; only a failure reaches it
+	timeout   = time.Hour // virtual time; only a failure reaches it
 )
 
 // fixture is a store, its engine and the service on a simulated disk. It runs under synctest.
-type bench struct {
+type fixture struct {
 	t       *testing.T
 	disk    *faultfs.FS
 	store   *store.Store
 	engine  *engine.Engine
 	service *Service
-	log     lines
+	log     testutil.Log
 	skew    atomic.Int64 // wall clock offset in ms
-	refuse  atomic.Pointer[func(m *store.Message) error]
+	reject  atomic.Pointer[func(m *store.Message) error]
 	ended   bool
-}
-
-// lines keeps what was logged.
-type lines struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (l *lines) Write(b []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.Write(b)
-}
-
-func (l *lines) has(text string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Contains(l.text.String(), text)
 }
 
 type options struct {
@@ -61,11 +41,11 @@ type options struct {
 	ext       bool
 }
 
-func (b *bench) now() message.Millis { return message.Millis(time.Now().UnixMilli() + b.skew.Load()) }
+func (b *fixture) now() message.Millis { return message.Millis(time.Now().UnixMilli() + b.skew.Load()) }
 
-func start(t *testing.T, disk *faultfs.FS, o options) *bench {
+func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	t.Helper()
-	b := &bench{t: t, disk: disk}
+	b := &fixture{t: t, disk: disk}
 	cfg := &config.Config{}
 	cfg.StorePathRootDir = root
 	cfg.MappedFileSizeCommitLog, cfg.MappedFileSizeConsumeQueue = 1<<20, 6000
@@ -94,32 +74,33 @@ func start(t *testing.T, disk *faultfs.FS, o options) *bench {
 	cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueLeastPages, cfg.FlushConsumeQueueThoroughInterval = 1000, 2, 60_000
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
 	must(t, err)
-	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(), PersistInterval: 10 * time.Second,
-		VersionStep: 2, Logger: slog.New(slog.NewTextHandler(&b.log, nil)), Now: b.now, Crashed: !b.store.Recovery().Clean})
+	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(),
+		PersistInterval: 10 * time.Second,
+		VersionStep:     2, Logger: b.log.Logger(), Now: b.now, Crashed: !b.store.Recovery().Clean})
 	must(t, err)
 	must(t, b.engine.Start())
-	must(t, b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(patience)))
+	must(t, b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(timeout)))
 	b.service.Start()
 	return b
 }
 
-func (b *bench) Arrived(q *store.Queue, _ message.QueueOffset, _ []store.Unit) {
+func (b *fixture) Arrived(q *store.Queue, _ message.QueueOffset, _ []store.Unit) {
 	if q.Topic() == message.ScheduleTopic {
 		b.service.Arrived(q.ID())
 	}
 }
 
 // Append is the service's appender.
-func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
-	if refuse := b.refuse.Load(); refuse != nil {
-		if err := (*refuse)(&batch[0]); err != nil {
+func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
+	if reject := b.reject.Load(); reject != nil {
+		if err := (*reject)(&batch[0]); err != nil {
 			return 0, err
 		}
 	}
 	return b.append(batch), nil
 }
 
-func (b *bench) append(batch []store.Message) message.PhyOffset {
+func (b *fixture) append(batch []store.Message) message.PhyOffset {
 	for i := range batch {
 		batch[i].Queue = b.store.Queue(string(batch[i].Topic), batch[i].QueueID).Sequence()
 	}
@@ -129,14 +110,15 @@ func (b *bench) append(batch []store.Message) message.PhyOffset {
 	return end
 }
 
-func (b *bench) Durable(end message.PhyOffset) error {
+func (b *fixture) Durable(end message.PhyOffset) error {
 	return b.engine.WaitDurable(end, time.Now().Add(5*time.Second))
 }
 
 // send stores a delayed message for topic T, with the level as its queue id.
-func (b *bench) send(level int32, body string) store.Message {
+func (b *fixture) send(level int32, body string) store.Message {
 	b.t.Helper()
-	m := store.Message{Record: message.Record{Topic: []byte("T"), QueueID: message.QueueID(level), Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)),
+	m := store.Message{Record: message.Record{Topic: []byte("T"), QueueID: message.QueueID(level), Body: []byte(body),
+		BodyCRC:       message.BodyCRC([]byte(body)),
 		BornTimestamp: 1, BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}
 	var p message.PropertyMap
 	p.Parse(fmt.Appendf(nil, "UNIQ_KEY\x01%s\x02DELAY\x01%d\x02", body, level))
@@ -148,7 +130,7 @@ func (b *bench) send(level int32, body string) store.Message {
 }
 
 // arrived returns the bodies of a queue of T with their store times.
-func (b *bench) arrived(queue message.QueueID) (bodies []string, stored []message.Millis) {
+func (b *fixture) arrived(queue message.QueueID) (bodies []string, stored []message.Millis) {
 	b.t.Helper()
 	synctest.Wait()
 	q := b.store.Queue("T", queue)
@@ -168,25 +150,25 @@ func (b *bench) arrived(queue message.QueueID) (bodies []string, stored []messag
 }
 
 // stop shuts down in the broker's order.
-func (b *bench) stop() {
+func (b *fixture) stop() {
 	b.t.Helper()
 	if b.ended {
 		return
 	}
 	b.ended = true
 	b.service.Stop()
-	must(b.t, b.engine.Stop(time.Now().Add(patience)))
+	must(b.t, b.engine.Stop(time.Now().Add(timeout)))
 	must(b.t, b.service.Persist())
 	must(b.t, b.store.Close(true))
 }
 
 // kill returns a crash image of the disk and then stops the goroutines.
-func (b *bench) kill(picture func() *faultfs.FS) *faultfs.FS {
+func (b *fixture) kill(image func() *faultfs.FS) *faultfs.FS {
 	b.t.Helper()
-	disk := picture()
+	disk := image()
 	b.ended = true
 	b.service.Stop()
-	_ = b.engine.Stop(time.Now().Add(patience))
+	_ = b.engine.Stop(time.Now().Add(timeout))
 	_ = b.store.Close(false)
 	return disk
 }

@@ -21,14 +21,14 @@ type level struct {
 	// asleep is set before run checks the queue for the last time and parks.
 	asleep atomic.Bool
 
-	mu    sync.Mutex          // guards next and known; held while a record is appended
-	next  message.QueueOffset // written by run only, after Start
-	known bool                // the level has an entry in the file, or will get one
-	shown atomic.Int64        // next, for Stats
+	mu        sync.Mutex          // guards next and known; held while a record is appended
+	next      message.QueueOffset // written by run only, after Start
+	known     bool                // the level has an entry in the file, or will get one
+	published atomic.Int64        // next, for Stats
 
 	// Owned by run.
 	queue  *store.Queue
-	units  [unitsPerLook]store.Unit
+	units  [unitsPerRead]store.Unit
 	record []byte
 	batch  [1]store.Message
 	pause  time.Duration // current backoff; 0 after a success
@@ -44,7 +44,7 @@ func newLevel(s *Service, id message.QueueID, wait message.Millis) *level {
 }
 
 // notify wakes run if it is parked.
-func (l *level) rouse() {
+func (l *level) notify() {
 	if l.asleep.Load() && l.asleep.CompareAndSwap(true, false) {
 		select {
 		case l.wake <- struct{}{}:
@@ -71,7 +71,7 @@ func (l *level) correct() {
 		return
 	}
 	l.next = to
-	l.shown.Store(int64(to))
+	l.published.Store(int64(to))
 	l.s.changes.Add(1)
 	if !l.known {
 		l.known = true // no offset was stored, so this is not a correction
@@ -87,7 +87,7 @@ func (l *level) run() {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for !l.s.stopping() {
-		sleep, idle := l.stretch()
+		sleep, idle := l.deliverBatch()
 		switch {
 		case idle:
 			l.park()
@@ -122,7 +122,7 @@ func (l *level) park() {
 
 // deliverBatch delivers up to batchMax due messages. It returns how long to sleep, or idle at the
 // end of the queue.
-func (l *level) stretch() (sleep time.Duration, idle bool) {
+func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 	q := l.open()
 	if first := q.Min(); l.next < first {
 		l.counters.expired.Add(uint64(first - l.next))
@@ -132,7 +132,7 @@ func (l *level) stretch() (sleep time.Duration, idle bool) {
 	if l.next >= q.Max() {
 		return 0, true
 	}
-	c := q.Cursor(l.next, l.next+unitsPerLook, l.units[:], store.Blocking)
+	c := q.Cursor(l.next, l.next+unitsPerRead, l.units[:], store.Blocking)
 	for c.Next() {
 		u := c.Unit()
 		if !u.IsPreBlank() {
@@ -192,9 +192,9 @@ func (l *level) dueTime(q *store.Queue, due message.Millis) (message.Millis, tim
 		if left <= 0 {
 			return due, 0
 		}
-		return due, min(left, clockLookInterval)
+		return due, min(left, clockCheckInterval)
 	}
-	return due, time.Duration(min(due-now, message.Millis(clockLookInterval.Milliseconds()))) * time.Millisecond
+	return due, time.Duration(min(due-now, message.Millis(clockCheckInterval.Milliseconds()))) * time.Millisecond
 }
 
 // deliver copies the message to its real topic and advances the offset. An error means retry.
@@ -209,7 +209,7 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 	}
 	record, ok := Restore(&v)
 	if !ok {
-		return l.drop(u, errNowhere)
+		return l.drop(u, errNoDestination)
 	}
 	m := &l.batch[0]
 	*m = store.Message{Record: record}
@@ -252,7 +252,7 @@ func (l *level) advance(to message.QueueOffset) {
 func (l *level) move(to message.QueueOffset) {
 	n := int64(to - l.next)
 	l.next, l.known, l.pause = to, true, 0
-	l.shown.Store(int64(to))
+	l.published.Store(int64(to))
 	l.s.advanced(n)
 }
 
@@ -269,4 +269,4 @@ func (l *level) warn(text string, args ...any) {
 	l.s.logger.Warn(text, append(args, "level", l.id+1)...)
 }
 
-var errNowhere = errors.New("the record has no valid REAL_TOPIC and REAL_QID")
+var errNoDestination = errors.New("the record has no valid REAL_TOPIC and REAL_QID")

@@ -5,9 +5,9 @@ import "time"
 const (
 	// batchMax is how many messages a level delivers before it yields, so that a large backlog does
 	// not starve the event loops.
-	stretchMax = 64
+	batchMax = 64
 	// unitsPerRead is the size of a level's cursor buffer.
-	unitsPerLook = stretchMax
+	unitsPerRead = batchMax
 
 	// bufferKeepBytes is the largest record buffer that an idle level keeps.
 	bufferKeepBytes = 64 << 10
@@ -18,12 +18,12 @@ const (
 	retryPauseMax = 2 * time.Second
 
 	// clockCheckInterval caps a level's sleep, so that it notices changes of the wall clock.
-	clockLookInterval = 5 * time.Second
+	clockCheckInterval = 5 * time.Second
 
 	// scanDistanceMax bounds the crash scan: changed offsets are saved early once the log has grown
 	// by this many bytes. That is checked every logCheckInterval.
-	scanDistanceMax = 256 << 20
-	logLookInterval = time.Second
+	scanDistanceMax  = 256 << 20
+	logCheckInterval = time.Second
 
 	// scanBlockBytes is the read size of the crash scan.
 	scanBlockBytes = 1 << 20

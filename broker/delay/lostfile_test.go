@@ -13,7 +13,7 @@ import (
 )
 
 // If delayOffset.json or its latest version is lost, the delivered messages are found in the log.
-func TestALostFileDeliversNothingTwice(t *testing.T) {
+func TestLostFileDeliversNothingTwice(t *testing.T) {
 	remove := func(paths ...string) func(*faultfs.FS) error {
 		return func(disk *faultfs.FS) (err error) {
 			for _, path := range paths {
@@ -39,7 +39,7 @@ func TestALostFileDeliversNothingTwice(t *testing.T) {
 		{"nothing is lost", remove(), sysio.SourceMain},
 		{"the file is lost", remove(stateFile), sysio.SourceBackup},
 		{"both are lost", remove(stateFile, backup), sysio.SourceNone},
-		{"both are damaged", write(`{"offsetTable":{1:999`, stateFile, backup), sysio.SourceNone},
+		{"both are corrupt", write(`{"offsetTable":{1:999`, stateFile, backup), sysio.SourceNone},
 		{"both are empty objects", write("{}", stateFile, backup), sysio.SourceNone},
 	} {
 		synctest.Test(t, func(t *testing.T) {

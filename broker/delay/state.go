@@ -12,7 +12,8 @@ import (
 	"peregrine/wire"
 )
 
-// layout is delayOffset.json (DelayOffsetSerializeWrapper, 5.5.0; 4.9.4 has no dataVersion). Offsets are by level, from 1.
+// layout is delayOffset.json (DelayOffsetSerializeWrapper, 5.5.0; 4.9.4 has no dataVersion).
+// Offsets are by level, from 1.
 type layout struct {
 	DataVersion *wire.DataVersion           `json:"dataVersion"`
 	OffsetTable map[int]message.QueueOffset `json:"offsetTable"`
@@ -68,7 +69,7 @@ func (s *Service) load() error {
 		}
 		level := s.levels[number-1]
 		level.next, level.known = offset, true
-		level.shown.Store(int64(offset))
+		level.published.Store(int64(offset))
 	}
 	return nil
 }
@@ -94,7 +95,7 @@ func (s *Service) snapshot() *snapshot {
 		l.mu.Lock()
 	}
 	shot.wrote = s.opts.Store.Wrote()
-	if shot.position = shot.wrote; s.outside {
+	if shot.position = shot.wrote; s.hasUnknownLevels {
 		shot.position = message.PhyOffset(max(s.position.Load(), 0))
 	}
 	for _, l := range s.levels {

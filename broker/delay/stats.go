@@ -57,7 +57,7 @@ func (s *Service) Stats() Stats {
 	for i, l := range s.levels {
 		st := &stats.Levels[i]
 		st.Level = i + 1
-		st.Next = message.QueueOffset(l.shown.Load())
+		st.Next = message.QueueOffset(l.published.Load())
 		if q := s.opts.Store.LookupQueue(scheduleTopic, l.id); q != nil {
 			st.Max = q.Max()
 		}

@@ -100,7 +100,8 @@ func TestFailedSyncClosesTheGateAndPreventsRestart(t *testing.T) {
 		e := start(t, disk, Options{OnSyncError: func(error) { reported.Store(true) }}, "flushDiskType=SYNC_FLUSH")
 		e.Gate().Subscribe(func(message.PhyOffset) { notified.Store(true) })
 		synctest.Wait()
-		disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000", Err: syscall.EIO})
+		disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000",
+			Err: syscall.EIO})
 		if err := e.Gate().Wait(put(t, e, "T", ""), soon()); !errors.Is(err, flush.ErrFlushFailed) {
 			t.Fatalf("Wait = %v, want the sync error", err)
 		}

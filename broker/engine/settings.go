@@ -51,6 +51,7 @@ func flushPace(c *config.Config) flush.Pace {
 }
 
 func checkpointPace(c *config.Config) dispatch.CheckpointPace {
-	return dispatch.CheckpointPace{Interval: time.Duration(c.FlushIntervalConsumeQueue) * time.Millisecond, LeastPages: c.FlushConsumeQueueLeastPages,
+	return dispatch.CheckpointPace{Interval: time.Duration(c.FlushIntervalConsumeQueue) * time.Millisecond,
+		LeastPages:       c.FlushConsumeQueueLeastPages,
 		ThoroughInterval: time.Duration(c.FlushConsumeQueueThoroughInterval) * time.Millisecond}
 }

@@ -7,7 +7,7 @@ const (
 	suspendMax = 2 * time.Minute
 
 	// scanAttemptsMax bounds the attempts of a blocking scan that races with retention.
-	coldTriesMax = 3
+	scanAttemptsMax = 3
 
 	// unitBytes is the size of a ConsumeQueue unit, in which maxFilterMessageSize is counted.
 	unitBytes = 20
@@ -16,7 +16,7 @@ const (
 	residentGapMax = 32 << 10
 
 	// unitsPerRead is the size of the cursor's buffer.
-	unitsPerLook = 64
+	unitsPerRead = 64
 
 	// pullBodyMax is the hard limit of a result. The first message is exempt; it is no larger than
 	// the frame it arrived in.

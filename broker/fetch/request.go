@@ -53,12 +53,14 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 		return forbidden, err
 	}
 	if lite && !s.config.Load().LitePullMessageEnable {
-		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+s.config.Load().BrokerIP1+"] for lite pull consumer is forbidden")
+		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission,
+			"the broker["+s.config.Load().BrokerIP1+"] for lite pull consumer is forbidden")
 	}
 	group := s.groups.Lookup(h.ConsumerGroup)
 	if group == nil {
 		if group = s.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
-			return 0, wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+string(h.ConsumerGroup)+"] does not exist, \n"+topics.Hint)
+			return 0, wire.NewError(wire.ResponseSubscriptionGroupNotExist,
+				"subscription group ["+string(h.ConsumerGroup)+"] does not exist, \n"+topics.Hint)
 		}
 	}
 	groupConfig := group.Config()
@@ -88,7 +90,7 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
 	r.Suspend = s.suspendOf(h)
 	commit := h.SysFlag&wire.PullSysFlagCommitOffset != 0 && h.CommitOffset >= 0
-	if id := message.QueueID(h.QueueID); commit && !s.offsets.ResetWaits(h.ConsumerGroup, h.Topic, id) {
+	if id := message.QueueID(h.QueueID); commit && !s.offsets.ResetPending(h.ConsumerGroup, h.Topic, id) {
 		s.offsets.Commit(h.ConsumerGroup, h.Topic, id, message.QueueOffset(h.CommitOffset))
 	}
 	return 0, nil
@@ -114,7 +116,8 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 // hot: 0 allocs on success.
 func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
 	if int32(s.config.Load().BrokerPermission)&topics.PermRead == 0 {
-		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission, "the broker["+s.config.Load().BrokerIP1+"] pulling message is forbidden")
+		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission,
+			"the broker["+s.config.Load().BrokerIP1+"] pulling message is forbidden")
 	}
 	return 0, nil
 }
@@ -132,8 +135,9 @@ func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *w
 		return forbiddenTopic, wire.NewError(wire.ResponseNoPermission, "the topic["+topic.Name()+"] pulling message is forbidden")
 	}
 	if queueID < 0 || queueID >= config.ReadQueueNums {
-		return 0, wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("queueId[%d] is illegal, topic:[%s] topicConfig.readQueueNums:[%d]",
-			queueID, topic.Name(), config.ReadQueueNums))
+		return 0, wire.NewError(wire.ResponseInvalidParameter,
+			fmt.Sprintf("queueId[%d] is illegal, topic:[%s] topicConfig.readQueueNums:[%d]",
+				queueID, topic.Name(), config.ReadQueueNums))
 	}
 	return 0, nil
 }
@@ -151,16 +155,20 @@ func (s *Service) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wir
 }
 
 // heartbeatFilter takes the group's subscription from its heartbeats.
-func (s *Service) heartbeatFilter(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) (f *filter.Matcher, forbidden int32, err *wire.Error) {
+func (s *Service) heartbeatFilter(
+	h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig,
+) (f *filter.Matcher, forbidden int32, err *wire.Error) {
 	group := s.clients.LookupGroup(h.ConsumerGroup)
 	if group == nil {
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's group info not exist\n"+topics.Hint)
 	}
 	if !config.ConsumeBroadcastEnable && group.Broadcasting() {
-		return nil, forbiddenBroadcast, wire.NewError(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] can not consume by broadcast way")
+		return nil, forbiddenBroadcast, wire.NewError(wire.ResponseNoPermission,
+			"the consumer group["+string(h.ConsumerGroup)+"] can not consume by broadcast way")
 	}
 	if s.groups.ReadForbidden(h.ConsumerGroup, topic.Name()) {
-		return nil, forbiddenSubscription, wire.NewError(wire.ResponseNoPermission, "the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
+		return nil, forbiddenSubscription, wire.NewError(wire.ResponseNoPermission,
+			"the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
 	}
 	subscription := group.Subscription(h.Topic)
 	if subscription == nil {

@@ -20,10 +20,11 @@ type Result struct {
 	// Mapped holds the records of a NonBlocking scan; adjacent ones share a slice. The slices point
 	// into the log's mapping, which is not pinned. Write or copy them before waiting for anything.
 	Mapped [][]byte
-	// Copied is the buffer that a Blocking scan appends the records to. The caller owns and resets it.
+	// Copied is the buffer that a Blocking scan appends the records to. The caller owns and resets
+	// it.
 	Copied []byte
 
-	units    [unitsPerLook]store.Unit
+	units    [unitsPerRead]store.Unit
 	parts    []part
 	statsKey []byte
 }
@@ -39,7 +40,7 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 	start := len(res.Copied)
 	err := s.scan(r, mode, res)
 	// If retention deleted the units during the read, the queue has a new minimum.
-	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < coldTriesMax; tries++ {
+	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < scanAttemptsMax; tries++ {
 		res.Copied = res.Copied[:start]
 		err = s.scan(r, mode, res)
 	}

@@ -29,9 +29,12 @@ func TestTagsAreComparedByHash(t *testing.T) {
 		{wire.SubscriptionData{SubString: "A", TagsSet: []string{"A"}, CodeSet: []int32{7}}, []message.TagsCode{65}, []message.TagsCode{7}},
 		{wire.SubscriptionData{SubString: "A", CodeSet: []int32{65}}, []message.TagsCode{65}, []message.TagsCode{7}},
 		// Hash collisions match; the client compares the strings.
-		{wire.SubscriptionData{SubString: "Aa", TagsSet: []string{"Aa"}}, []message.TagsCode{code("BB"), code("Aa")}, []message.TagsCode{code("Ab")}},
-		{wire.SubscriptionData{SubString: "polygenelubricants", TagsSet: []string{"polygenelubricants"}}, []message.TagsCode{-2147483648}, []message.TagsCode{0}},
-		{wire.SubscriptionData{SubString: strings.Join(many, "||"), TagsSet: many}, []message.TagsCode{code("tag0"), code("tag57"), code("tag99")}, []message.TagsCode{code("tag100"), 0}},
+		{wire.SubscriptionData{SubString: "Aa", TagsSet: []string{"Aa"}}, []message.TagsCode{code("BB"), code("Aa")},
+			[]message.TagsCode{code("Ab")}},
+		{wire.SubscriptionData{SubString: "polygenelubricants", TagsSet: []string{"polygenelubricants"}},
+			[]message.TagsCode{-2147483648}, []message.TagsCode{0}},
+		{wire.SubscriptionData{SubString: strings.Join(many, "||"), TagsSet: many},
+			[]message.TagsCode{code("tag0"), code("tag57"), code("tag99")}, []message.TagsCode{code("tag100"), 0}},
 		{wire.SubscriptionData{SubString: "a > 1", ExpressionType: "SQL92"}, []message.TagsCode{0, 5}, nil},
 		{wire.SubscriptionData{SubString: "x", ClassFilterMode: true}, []message.TagsCode{0, 5}, nil},
 		{wire.SubscriptionData{SubString: "A"}, nil, []message.TagsCode{0, 65}},
@@ -95,14 +98,14 @@ func TestMatchingAllocatesNothing(t *testing.T) {
 	if n := testing.AllocsPerRun(1000, func() {
 		m, err := cache.Tags(expression)
 		if err != nil || !m.Match(66) || !s.Match(65) {
-			t.Fatal("wrong answer")
+			t.Fatal("wrong response")
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
 
-func TestTheCacheIsShared(t *testing.T) {
+func TestCacheIsShared(t *testing.T) {
 	cache := NewCache()
 	var wg sync.WaitGroup
 	for range 4 {

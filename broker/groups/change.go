@@ -16,9 +16,11 @@ func CheckName(name string) *wire.Error {
 	case strings.TrimSpace(name) == "":
 		return wire.NewError(wire.ResponseInvalidParameter, "The specified group is blank.")
 	case !names.Legal(name):
-		return wire.NewError(wire.ResponseInvalidParameter, "The specified group: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
+		return wire.NewError(wire.ResponseInvalidParameter,
+			"The specified group: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
 	case len(name) > NameBytesMax:
-		return wire.NewError(wire.ResponseInvalidParameter, "The specified group: "+names.Quote(name)+", is longer than group max length: 120")
+		return wire.NewError(wire.ResponseInvalidParameter,
+			"The specified group: "+names.Quote(name)+", is longer than group max length: 120")
 	}
 	return nil
 }
@@ -34,14 +36,14 @@ func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Error {
 	if len(configs) > listMax {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many groups in one request")
 	}
-	changed, refusal := t.change(configs)
+	changed, rejection := t.change(configs)
 	if changed {
 		t.persist()
 	}
-	return refusal
+	return rejection
 }
 
-func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, refusal *wire.Error) {
+func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, rejection *wire.Error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var result []wire.SubscriptionGroupConfig
@@ -51,8 +53,8 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 		// An existing group may have a name that is too long for a new one.
 		if current == nil {
 			added++
-			if refusal := CheckName(config.GroupName); refusal != nil {
-				return false, refusal
+			if rejection := CheckName(config.GroupName); rejection != nil {
+				return false, rejection
 			}
 		}
 		var attributes map[string]string

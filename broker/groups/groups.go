@@ -27,7 +27,8 @@ import (
 
 const (
 	systemPrefix = "CID_RMQ_SYS_"
-	// readForbiddenBit is the bit of the forbidden table that stops pulls (PermName.INDEX_PERM_READ).
+	// readForbiddenBit is the bit of the forbidden table that stops pulls
+	// (PermName.INDEX_PERM_READ).
 	readForbiddenBit = 1 << 2
 )
 
@@ -145,7 +146,7 @@ func Open(o Options) (_ *Table, err error) {
 // Reconcile restores the known groups, with default settings, if subscriptionGroup.json or its
 // latest version was lost. It logs them and saves the file. Call it once, before the table is
 // shared.
-func (t *Table) Settle(known []string) {
+func (t *Table) Reconcile(known []string) {
 	if t.source == sysio.SourceMain {
 		return
 	}
@@ -278,7 +279,8 @@ func (t *Table) Count() int {
 	return len(t.byName)
 }
 
-// Snapshot returns all groups, sorted by name, with the data version and the forbidden table (which must not be changed).
+// Snapshot returns all groups, sorted by name, with the data version and the forbidden table (which
+// must not be changed).
 func (t *Table) Snapshot() ([]*Group, wire.DataVersion, map[string]map[string]int32) {
 	t.mu.RLock()
 	groups := slices.Collect(maps.Values(t.byName))
@@ -290,7 +292,9 @@ func (t *Table) Snapshot() ([]*Group, wire.DataVersion, map[string]map[string]in
 
 // Page returns the groups [from, from+count) in name order, their forbidden entries and the total
 // number of groups. A count of 0 or less means all.
-func (t *Table) Page(from, count int) (page []wire.SubscriptionGroupConfig, forbidden map[string]map[string]int32, total int, version wire.DataVersion) {
+func (t *Table) Page(
+	from, count int,
+) (page []wire.SubscriptionGroupConfig, forbidden map[string]map[string]int32, total int, version wire.DataVersion) {
 	groups, version, all := t.Snapshot()
 	total = len(groups)
 	if count > 0 {

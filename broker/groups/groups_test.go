@@ -27,8 +27,9 @@ func must(t *testing.T, err error) {
 }
 
 func options(fsys sysio.FS) Options {
-	return Options{FS: fsys, Path: "subscriptionGroup.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true, AutoCreateSystem: true,
-		Now: func() message.Millis { return 1_700_000_000_000 }}
+	return Options{FS: fsys, Path: "subscriptionGroup.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true,
+		AutoCreateSystem: true,
+		Now:              func() message.Millis { return 1_700_000_000_000 }}
 }
 
 func open(t *testing.T, o Options) *Table {
@@ -38,10 +39,11 @@ func open(t *testing.T, o Options) *Table {
 	return table
 }
 
-func TestAFreshBrokerHasTheSystemGroups(t *testing.T) {
+func TestFreshBrokerHasTheSystemGroups(t *testing.T) {
 	table := open(t, options(faultfs.New()))
 	for _, name := range systemGroups() {
-		if g := table.Find(name); g == nil || !g.Config().ConsumeBroadcastEnable || !g.Config().ConsumeEnable || g.Config().RetryMaxTimes != 16 {
+		if g := table.Find(name); g == nil || !g.Config().ConsumeBroadcastEnable || !g.Config().ConsumeEnable ||
+			g.Config().RetryMaxTimes != 16 {
 			t.Errorf("%s: %v", name, g)
 		}
 	}
@@ -50,7 +52,7 @@ func TestAFreshBrokerHasTheSystemGroups(t *testing.T) {
 	}
 }
 
-func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
+func TestAutoCreation(t *testing.T) {
 	o := options(faultfs.New())
 	table := open(t, o)
 	before := table.DataVersion().Counter
@@ -75,7 +77,7 @@ func TestGroupsAreMadeWhenTheyMayBe(t *testing.T) {
 }
 
 // The expected remarks were captured from Apache RocketMQ 5.5.0.
-func TestUpdatesAreRefusedWithTheOriginalsTexts(t *testing.T) {
+func TestUpdateErrorsMatchApache(t *testing.T) {
 	table := open(t, options(faultfs.New()))
 	long := strings.Repeat("x", 121)
 	cases := []struct {
@@ -97,14 +99,15 @@ func TestUpdatesAreRefusedWithTheOriginalsTexts(t *testing.T) {
 	for i, c := range cases {
 		config := wire.NewSubscriptionGroupConfig(c.name)
 		config.Attributes = c.attributes
-		refusal := table.Update(config)
-		if c.remark == "" && refusal != nil || c.remark != "" && (refusal == nil || refusal.Code != c.code || refusal.Remark != c.remark) {
-			t.Errorf("case %d: %v", i, refusal)
+		rejection := table.Update(config)
+		if c.remark == "" && rejection != nil ||
+			c.remark != "" && (rejection == nil || rejection.Code != c.code || rejection.Remark != c.remark) {
+			t.Errorf("case %d: %v", i, rejection)
 		}
 	}
 }
 
-func TestAnEqualUpdateChangesNothing(t *testing.T) {
+func TestEqualUpdateChangesNothing(t *testing.T) {
 	table := open(t, options(faultfs.New()))
 	config := wire.NewSubscriptionGroupConfig("g")
 	config.RetryQueueNums = 3
@@ -116,13 +119,15 @@ func TestAnEqualUpdateChangesNothing(t *testing.T) {
 	}
 }
 
-func TestAListIsTakenAsAWholeOrNotAtAll(t *testing.T) {
+func TestListUpdateIsAtomic(t *testing.T) {
 	table := open(t, options(faultfs.New()))
-	if refusal := table.UpdateAll([]wire.SubscriptionGroupConfig{wire.NewSubscriptionGroupConfig("a"), wire.NewSubscriptionGroupConfig("b c")}); refusal == nil || table.Find("a") != nil {
-		t.Errorf("%v", refusal)
+	if rejection := table.UpdateAll([]wire.SubscriptionGroupConfig{wire.NewSubscriptionGroupConfig("a"),
+		wire.NewSubscriptionGroupConfig("b c")}); rejection == nil || table.Find("a") != nil {
+		t.Errorf("%v", rejection)
 	}
-	if refusal := table.UpdateAll([]wire.SubscriptionGroupConfig{wire.NewSubscriptionGroupConfig("a"), wire.NewSubscriptionGroupConfig("b")}); refusal != nil || table.Find("b") == nil {
-		t.Errorf("%v", refusal)
+	if rejection := table.UpdateAll([]wire.SubscriptionGroupConfig{wire.NewSubscriptionGroupConfig("a"),
+		wire.NewSubscriptionGroupConfig("b")}); rejection != nil || table.Find("b") == nil {
+		t.Errorf("%v", rejection)
 	}
 }
 
@@ -151,7 +156,7 @@ func TestForbiddenTopics(t *testing.T) {
 	}
 	if n := testing.AllocsPerRun(100, func() {
 		if !table.ReadForbidden(group, "t") || table.Lookup(group) != nil {
-			t.Fatal("wrong answer")
+			t.Fatal("wrong response")
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -162,7 +167,7 @@ func TestForbiddenTopics(t *testing.T) {
 	}
 }
 
-func TestDeletingAGroupForgetsWhatIsForbiddenToIt(t *testing.T) {
+func TestDeleteClearsForbiddenTopics(t *testing.T) {
 	x := faultfs.New()
 	table := open(t, options(x))
 	table.LookupOrCreate("g")
@@ -177,7 +182,7 @@ func TestDeletingAGroupForgetsWhatIsForbiddenToIt(t *testing.T) {
 	}
 }
 
-func TestBothBrokersFilesLoad(t *testing.T) {
+func TestApacheFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "subscriptionGroup-"+version+".json"))
 		must(t, err)
@@ -215,15 +220,16 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 	}
 }
 
-func TestALongNameThatIsThereMayBeChanged(t *testing.T) {
+func TestExistingLongNameCanBeUpdated(t *testing.T) {
 	x := faultfs.New()
 	long := strings.Repeat("g", 160)
-	must(t, sysio.AtomicWriteFile(x, "subscriptionGroup.json", []byte(`{"subscriptionGroupTable":{"`+long+`":{"groupName":"`+long+`","newer":1}}}`), false))
+	must(t, sysio.AtomicWriteFile(x,
+		"subscriptionGroup.json", []byte(`{"subscriptionGroupTable":{"`+long+`":{"groupName":"`+long+`","newer":1}}}`), false))
 	table := open(t, options(x))
 	config := wire.NewSubscriptionGroupConfig(long)
 	config.RetryMaxTimes = 3
-	if refusal := table.Update(config); refusal != nil {
-		t.Fatal(refusal)
+	if rejection := table.Update(config); rejection != nil {
+		t.Fatal(rejection)
 	}
 	data, err := sysio.ReadFile(x, "subscriptionGroup.json")
 	must(t, err)
@@ -238,8 +244,8 @@ func TestSavedGroupsSurvivePowerCut(t *testing.T) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		table := open(t, options(x))
 		for i := range 3 {
-			if refusal := table.Update(wire.NewSubscriptionGroupConfig(fmt.Sprint("g", i))); refusal != nil {
-				t.Fatal(refusal)
+			if rejection := table.Update(wire.NewSubscriptionGroupConfig(fmt.Sprint("g", i))); rejection != nil {
+				t.Fatal(rejection)
 			}
 			after := open(t, options(x.PowerCut(r)))
 			for j := range i + 1 {

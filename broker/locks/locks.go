@@ -19,7 +19,7 @@ import (
 
 // Options configure a Table.
 type Options struct {
-	// KeepOnClose keeps locks of closed connections until they expire, as the original does.
+	// KeepOnClose keeps locks of closed connections until they expire, as in Apache RocketMQ.
 	KeepOnClose bool
 }
 
@@ -29,7 +29,7 @@ type Table struct {
 
 	mu     sync.Mutex // guards the fields below
 	groups map[string]map[wire.MessageQueue]lock
-	held   map[clients.ConnID]map[place]struct{} // the locks that each connection renewed last
+	held   map[clients.ConnID]map[lockKey]struct{} // the locks that each connection renewed last
 	count  int
 	denied uint64
 }
@@ -41,14 +41,15 @@ type lock struct {
 	last   message.Millis
 }
 
-type place struct {
+type lockKey struct {
 	group string
 	queue wire.MessageQueue
 }
 
 // New returns an empty table.
 func New(o Options) *Table {
-	return &Table{keepOnClose: o.KeepOnClose, groups: make(map[string]map[wire.MessageQueue]lock), held: make(map[clients.ConnID]map[place]struct{})}
+	return &Table{keepOnClose: o.KeepOnClose, groups: make(map[string]map[wire.MessageQueue]lock),
+		held: make(map[clients.ConnID]map[lockKey]struct{})}
 }
 
 func (l *lock) expired(now message.Millis) bool { return now-l.last > LiveTime }
@@ -79,7 +80,7 @@ func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
 	defer t.mu.Unlock()
 	for _, queue := range queues {
 		if had, taken := t.groups[group][queue]; taken && had.client == client {
-			t.remove(place{group, queue})
+			t.remove(lockKey{group, queue})
 		}
 	}
 }
@@ -116,7 +117,7 @@ func (t *Table) Scan(now message.Millis) {
 	for group, queues := range t.groups {
 		for queue, l := range queues {
 			if l.expired(now) {
-				t.remove(place{group, queue})
+				t.remove(lockKey{group, queue})
 			}
 		}
 	}
@@ -132,32 +133,32 @@ func (t *Table) Counts() (locks int, denied uint64) {
 
 // put adds a lock to both maps. The caller holds mu.
 func (t *Table) put(group string, queue wire.MessageQueue, l lock) {
-	p := place{group, queue}
+	p := lockKey{group, queue}
 	queues := t.groups[group]
 	if queues == nil {
 		queues = make(map[wire.MessageQueue]lock)
 		t.groups[group] = queues
 	}
 	if had, taken := queues[queue]; taken {
-		t.letGo(had.conn, p)
+		t.unindex(had.conn, p)
 	} else {
 		t.count++
 	}
 	queues[queue] = l
 	if t.held[l.conn] == nil {
-		t.held[l.conn] = make(map[place]struct{})
+		t.held[l.conn] = make(map[lockKey]struct{})
 	}
 	t.held[l.conn][p] = struct{}{}
 }
 
 // remove deletes a lock from both maps. The caller holds mu.
-func (t *Table) remove(p place) {
+func (t *Table) remove(p lockKey) {
 	queues := t.groups[p.group]
 	had, taken := queues[p.queue]
 	if !taken {
 		return
 	}
-	t.letGo(had.conn, p)
+	t.unindex(had.conn, p)
 	delete(queues, p.queue)
 	t.count--
 	if len(queues) == 0 {
@@ -165,7 +166,7 @@ func (t *Table) remove(p place) {
 	}
 }
 
-func (t *Table) letGo(conn clients.ConnID, p place) {
+func (t *Table) unindex(conn clients.ConnID, p lockKey) {
 	delete(t.held[conn], p)
 	if len(t.held[conn]) == 0 {
 		delete(t.held, conn)

@@ -54,7 +54,7 @@ func TestHandOver(t *testing.T) {
 }
 
 // A client that has reconnected keeps its locks when the old connection closes.
-func TestTheLastConnectionCounts(t *testing.T) {
+func TestLastConnectionCounts(t *testing.T) {
 	table := New(Options{})
 	table.Lock("g", "A", []wire.MessageQueue{queue(0), queue(1)}, conn(1), 0)
 	table.Lock("g", "A", []wire.MessageQueue{queue(0)}, conn(2), 1)
@@ -69,7 +69,8 @@ func TestLocksAreBounded(t *testing.T) {
 	for i := range int32(LocksMax) {
 		table.Lock("g", "A", []wire.MessageQueue{queue(i)}, conn(1), 0)
 	}
-	if got := table.Lock("g", "A", []wire.MessageQueue{queue(LocksMax), queue(7)}, conn(1), 0); !slices.Equal(got, []wire.MessageQueue{queue(7)}) {
+	if got := table.Lock("g", "A", []wire.MessageQueue{queue(LocksMax), queue(7)}, conn(1), 0); !slices.Equal(got,
+		[]wire.MessageQueue{queue(7)}) {
 		t.Errorf("got %v", got)
 	}
 	if count, denied := table.Counts(); count != LocksMax || denied != 1 {
@@ -90,7 +91,9 @@ type model struct {
 	locks map[string]lock // by group and queue
 }
 
-func (m *model) lock(group, client string, queues []wire.MessageQueue, ref clients.ConnID, now message.Millis) (granted []wire.MessageQueue) {
+func (m *model) lock(
+	group, client string, queues []wire.MessageQueue, ref clients.ConnID, now message.Millis,
+) (granted []wire.MessageQueue) {
 	for _, q := range queues {
 		key := fmt.Sprint(group, q)
 		if l, ok := m.locks[key]; ok && l.client != client && now-l.last <= LiveTime {

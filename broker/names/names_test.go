@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 )
 
-func TestLegalIsTheExpressionOfTheOriginal(t *testing.T) {
+func TestLegalMatchesApachePattern(t *testing.T) {
 	original := regexp.MustCompile(`^[%|a-zA-Z0-9_-]+$`)
 	for c := range 256 {
 		name := "a" + string([]byte{byte(c)}) + "Z"

@@ -51,9 +51,11 @@ type Table struct {
 	rest    statefile.Extra
 }
 
-// Open reads consumerOffset.json or its backup; without either the table is empty. It changes nothing on disk.
+// Open reads consumerOffset.json or its backup; without either the table is empty. It changes
+// nothing on disk.
 func Open(o Options) (*Table, error) {
-	t := &Table{file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now, unused: make(map[string]map[message.QueueID]message.QueueOffset)}
+	t := &Table{file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now,
+		unused: make(map[string]map[message.QueueID]message.QueueOffset)}
 	var loaded content
 	var err error
 	t.source, err = t.file.Load(func(data []byte) (err error) {
@@ -107,7 +109,8 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 // Found reports which copy of consumerOffset.json was read.
 func (t *Table) Found() sysio.Source { return t.source }
 
-// Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing was stored.
+// Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing
+// was stored.
 //
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {

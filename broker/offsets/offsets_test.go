@@ -28,7 +28,8 @@ func must(t testing.TB, err error) {
 }
 
 func options(fsys sysio.FS) Options {
-	return Options{FS: fsys, Path: "consumerOffset.json", Logger: slog.New(slog.DiscardHandler), Now: func() message.Millis { return 1_700_000_000_000 }}
+	return Options{FS: fsys, Path: "consumerOffset.json", Logger: slog.New(slog.DiscardHandler),
+		Now: func() message.Millis { return 1_700_000_000_000 }}
 }
 
 func open(t testing.TB, fsys sysio.FS) *Table {
@@ -45,7 +46,7 @@ func query(table *Table, group, topic string, id message.QueueID) message.QueueO
 	return -1
 }
 
-func TestTheLastCommitCounts(t *testing.T) {
+func TestLastCommitCounts(t *testing.T) {
 	table := open(t, faultfs.New())
 	for _, offset := range []message.QueueOffset{0, 10, 5, 7} {
 		if !table.Commit([]byte("g"), []byte("t"), 3, offset) || query(table, "g", "t", 3) != offset {
@@ -63,7 +64,7 @@ func TestTheLastCommitCounts(t *testing.T) {
 	}
 }
 
-func TestLimitsRefuseAndKeepNothing(t *testing.T) {
+func TestCommitsAboveLimitsAreRejected(t *testing.T) {
 	table := open(t, faultfs.New())
 	for _, id := range []message.QueueID{-1, QueueIDMax + 1, 1<<31 - 1} {
 		if table.Commit([]byte("g"), []byte("t"), id, 1) {
@@ -79,7 +80,7 @@ func TestLimitsRefuseAndKeepNothing(t *testing.T) {
 	}
 }
 
-func TestBothBrokersFilesLoad(t *testing.T) {
+func TestApacheFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "consumerOffset-"+version+".json"))
 		must(t, err)
@@ -148,7 +149,7 @@ func TestNothingChangedNothingWritten(t *testing.T) {
 	}
 }
 
-func TestTheDataVersionGrowsEvery500Commits(t *testing.T) {
+func TestDataVersionGrowsEvery500Commits(t *testing.T) {
 	table := open(t, faultfs.New())
 	before := table.Version().Counter
 	for i := range 1000 {

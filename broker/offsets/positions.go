@@ -37,7 +37,8 @@ func NewPositions() *Positions {
 	return &Positions{groups: make(map[string]map[string]*pair)}
 }
 
-// Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing was stored.
+// Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing
+// was stored.
 //
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Positions) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
@@ -102,7 +103,8 @@ func (t *Positions) commit(group, topic []byte, id message.QueueID, offset messa
 	return true
 }
 
-// Query returns the committed offset of a queue. Negative offsets, which a client may commit, count as none.
+// Query returns the committed offset of a queue. Negative offsets, which a client may commit, count
+// as none.
 //
 // hot: 0 allocs, one read lock.
 func (t *Positions) Query(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {

@@ -37,7 +37,7 @@ func (t *Table) Reset(group, topic string, id message.QueueID, offset message.Qu
 // ResetPending reports whether the queue has a pending reset.
 //
 // hot: one atomic load while no reset is pending.
-func (t *Table) ResetWaits(group, topic []byte, id message.QueueID) bool {
+func (t *Table) ResetPending(group, topic []byte, id message.QueueID) bool {
 	if t.waiting.Load() == 0 {
 		return false
 	}
@@ -51,7 +51,7 @@ func (t *Table) ResetWaits(group, topic []byte, id message.QueueID) bool {
 //
 // hot: 0 allocs; one atomic load while no reset is pending.
 func (t *Table) TakeReset(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
-	if !t.ResetWaits(group, topic, id) {
+	if !t.ResetPending(group, topic, id) {
 		return 0, false
 	}
 	t.mu.Lock()

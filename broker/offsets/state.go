@@ -44,7 +44,8 @@ func parse(data []byte) (content, error) {
 	return content{version: l.DataVersion, offsets: l.OffsetTable, rest: statefile.Unknown(standard, layout{})}, nil
 }
 
-// Persist writes consumerOffset.json if anything was committed or removed since the last write. It does file I/O.
+// Persist writes consumerOffset.json if anything was committed or removed since the last write. It
+// does file I/O.
 func (t *Table) Persist() error { return t.file.Save(t.changes.Load(), t.encode) }
 
 func (t *Table) encode() ([]byte, uint64) {

@@ -131,10 +131,10 @@ func (b *Batch) Reset() {
 func (b *Batch) add(req *Request) *wire.Error {
 	h := req.Header
 	b.deadLetter = false
-	if err := b.s.overloaded(); err != nil {
+	if err := b.s.checkAvailable(); err != nil {
 		return err
 	}
-	topic := b.lookUp(b.s.topics, h.Topic)
+	topic := b.lookupTopic(b.s.topics, h.Topic)
 	if err := b.s.checkSendTopic(h, topic); err != nil {
 		return err
 	}
@@ -162,9 +162,10 @@ func (b *Batch) add(req *Request) *wire.Error {
 	}
 	b.props.scan(h.Properties)
 	if !h.Batch {
-		queueID = b.props.takePriority(queueID, config.WriteQueueNums)
+		queueID = b.props.applyPriority(queueID, config.WriteQueueNums)
 	}
-	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0) // as in Apache, a retry is not a half message
+	// as in Apache, a retry is not a half message
+	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0)
 	if err := b.s.checkSendContent(h, &b.props, config, req.Body); err != nil {
 		return err
 	}
@@ -183,13 +184,13 @@ func (b *Batch) add(req *Request) *wire.Error {
 	m.BornTimestamp, m.BornHost, m.StoreHost = message.Millis(h.BornTimestamp), *req.BornHost, b.s.storeHost
 	if h.Batch {
 		if b.props.level > 0 {
-			return refusalDelayBatch
+			return errDelayedBatch
 		}
-		if err := b.admitBatch(req.Body); err != nil {
+		if err := b.addElements(req.Body); err != nil {
 			return err
 		}
-		b.props.uniqKey = b.keep(b.props.uniqKey, req.PropertiesBorrowed)
-	} else if err := b.admitSingle(m, req); err != nil {
+		b.props.uniqKey = b.retain(b.props.uniqKey, req.PropertiesBorrowed)
+	} else if err := b.addSingle(m, req); err != nil {
 		return err
 	}
 	n := len(b.results)
@@ -204,7 +205,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 // unchanged.
 //
 // hot: 0 allocs.
-func (b *Batch) lookUp(table *topics.Table, name []byte) *topics.Topic {
+func (b *Batch) lookupTopic(table *topics.Table, name []byte) *topics.Topic {
 	version := table.Version()
 	if b.topic == nil || b.topicVersion != version || string(name) != b.topic.Name() {
 		b.topic, b.topicVersion = table.Lookup(name), version
@@ -235,7 +236,7 @@ func (b *Batch) addMessage() *store.Message {
 // retain copies text into the arena if it is borrowed.
 //
 // hot: 0 allocs once the arena has grown.
-func (b *Batch) keep(text []byte, borrowed bool) []byte {
+func (b *Batch) retain(text []byte, borrowed bool) []byte {
 	if len(text) == 0 || !borrowed {
 		return text
 	}

@@ -15,8 +15,8 @@ import (
 //
 // An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
-	if refusal := s.lagging(); refusal != nil {
-		return 0, refusal
+	if rejection := s.checkLag(); rejection != nil {
+		return 0, rejection
 	}
 	for i := range batch {
 		s.address(&batch[i])

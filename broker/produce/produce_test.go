@@ -29,7 +29,8 @@ func open(t *testing.T, settings ...string) (*Service, *brokertest.Parts) {
 // request returns a send to queue 1 of topic. properties are written as "NAME=value;".
 func request(topic, properties string, edits ...func(*Request)) *Request {
 	properties = strings.NewReplacer("=", "\x01", ";", "\x02").Replace(properties)
-	r := &Request{Header: brokertest.SendHeader(topic, 1, properties), Body: []byte("body"), BornHost: &brokertest.Host, Version: wire.Version}
+	r := &Request{Header: brokertest.SendHeader(topic, 1, properties), Body: []byte("body"), BornHost: &brokertest.Host,
+		Version: wire.Version}
 	for _, edit := range edits {
 		edit(r)
 	}
@@ -136,7 +137,8 @@ func TestBorrowedPropertiesAreCopied(t *testing.T) {
 	}
 }
 
-// A send that is rejected, or panics, after its first record was added must leave nothing to append.
+// A send that is rejected, or panics, after its first record was added must leave nothing to
+// append.
 func TestOnlyAcceptedSendsAreAppended(t *testing.T) {
 	s, p := open(t)
 	b := s.NewBatch()
@@ -185,7 +187,8 @@ func TestSendWaitsForTheGate(t *testing.T) {
 		expect("", wire.ResponseSuccess, true)
 		synctest.Wait()
 		stalled := make(chan struct{})
-		p.Disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000", Wait: func() { <-stalled }, Err: syscall.EIO})
+		p.Disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000",
+			Wait: func() { <-stalled }, Err: syscall.EIO})
 		expect("WAIT=false;", wire.ResponseSuccess, false)
 		expect("", wire.ResponseFlushDiskTimeout, false)
 		time.AfterFunc(time.Second, func() { close(stalled) })
@@ -201,19 +204,22 @@ func TestInternalSendErrors(t *testing.T) {
 		}
 		var rejection *wire.Error
 		m := record("a/b", 1)
-		if err := s.Send(m, true); !errors.As(err, &rejection) || rejection.Code != wire.ResponseMessageIllegal || !errors.Is(m.Err, store.ErrBadTopic) {
+		if err := s.Send(m, true); !errors.As(err, &rejection) || rejection.Code != wire.ResponseMessageIllegal ||
+			!errors.Is(m.Err, store.ErrBadTopic) {
 			t.Errorf("invalid topic: %v, %v", err, m.Err)
 		}
 		synctest.Wait()
 		stalled := make(chan struct{})
 		defer close(stalled)
-		p.Disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000", Wait: func() { <-stalled }})
+		p.Disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000",
+			Wait: func() { <-stalled }})
 		s.Shutdown() // does not affect internal sends
 		if err := s.Send(record("T", 1<<20), true); err != nil {
 			t.Fatal(err)
 		}
 		before := p.Store.Wrote()
-		if err := s.Send(record("T", 1), true); !errors.As(err, &rejection) || rejection.Code != wire.ResponseSystemBusy || p.Store.Wrote() != before {
+		if err := s.Send(record("T", 1), true); !errors.As(err, &rejection) || rejection.Code != wire.ResponseSystemBusy ||
+			p.Store.Wrote() != before {
 			t.Errorf("above the unflushed limit: %v", err)
 		}
 	})

@@ -8,19 +8,19 @@ import (
 
 // sendProperties holds the properties that affect a send. The slices alias the encoded properties.
 type sendProperties struct {
-	uniqKey []byte // value of UNIQ_KEY, nil if the client sent none
-	wait    bool   // WAIT is absent or "true"
-	half    bool   // TRAN_MSG=true
-	level   int32  // DELAY, 0 if absent
-	noLevel bool   // DELAY is not a number
-	timed   bool   // a timer property is set; a delay level overrides it
-	inner   bool   // INNER_NUM is set: only a broker may pack messages into one
-	rewrite bool   // malformed, duplicate or reserved entries must be removed
-	endless bool   // the last entry lacks its 0x02
+	uniqKey      []byte // value of UNIQ_KEY, nil if the client sent none
+	wait         bool   // WAIT is absent or "true"
+	half         bool   // TRAN_MSG=true
+	level        int32  // DELAY, 0 if absent
+	badLevel     bool   // DELAY is not a number
+	timed        bool   // a timer property is set; a delay level overrides it
+	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
+	rewrite      bool   // malformed, duplicate or reserved entries must be removed
+	unterminated bool   // the last entry lacks its 0x02
 
-	priority  int32 // _SYS_MSG_PRIORITY_; -1 if absent or not a number
-	ranked    bool  // DELAY or __SHARDINGKEY is set
-	outranked bool  // the priority is ignored and not stored
+	priority          int32 // _SYS_MSG_PRIORITY_; -1 if absent or not a number
+	overridesPriority bool  // DELAY or __SHARDINGKEY is set
+	dropPriority      bool  // the priority is ignored and not stored
 }
 
 // scan parses text. It requests a rewrite for entries that Java's map would drop (no separator,
@@ -32,14 +32,14 @@ func (p *sendProperties) scan(text []byte) {
 	var usual message.UsualProperties
 	usual.Find(text)
 	*p = sendProperties{priority: -1}
-	p.uniqKey, p.rewrite, p.endless = usual.UniqKey, usual.Doubled, endless(text)
+	p.uniqKey, p.rewrite, p.unterminated = usual.UniqKey, usual.Doubled, unterminated(text)
 	p.wait = usual.Wait == nil || string(usual.Wait) == "true" || bytes.EqualFold(usual.Wait, textTrue)
 	if usual.Others != nil {
 		p.scanOthers(usual.Others)
 	}
 }
 
-func endless(text []byte) bool {
+func unterminated(text []byte) bool {
 	return len(text) > 0 && text[len(text)-1] != message.PropertySeparator
 }
 
@@ -68,9 +68,9 @@ func (p *sendProperties) scanOthers(text []byte) {
 			p.half = bytes.EqualFold(value, textTrue)
 		case message.PropertyDelay:
 			level, ok := message.ParseInt32(value)
-			p.level, p.noLevel, p.ranked = level, !ok, true
+			p.level, p.badLevel, p.overridesPriority = level, !ok, true
 		case message.PropertyShardingKey:
-			p.ranked = true
+			p.overridesPriority = true
 		case message.PropertyPriority:
 			if n, ok := message.ParseInt32(value); ok {
 				p.priority = n
@@ -81,7 +81,7 @@ func (p *sendProperties) scanOthers(text []byte) {
 			p.rewrite = true
 		}
 	}
-	if endless(text) {
+	if unterminated(text) {
 		kept--
 	}
 	if kept != len(text) {
@@ -94,12 +94,12 @@ func (p *sendProperties) scanOthers(text []byte) {
 // (TopicMessageType.parseFromMessageProperty).
 //
 // hot: 0 allocs.
-func (p *sendProperties) takePriority(queueID message.QueueID, writeQueueNums int32) message.QueueID {
+func (p *sendProperties) applyPriority(queueID message.QueueID, writeQueueNums int32) message.QueueID {
 	switch {
 	case p.priority < 0:
 		return queueID
-	case p.half || p.ranked || p.timed:
-		p.outranked, p.rewrite = true, true
+	case p.half || p.overridesPriority || p.timed:
+		p.dropPriority, p.rewrite = true, true
 		return queueID
 	}
 	return message.QueueID(max(0, min(p.priority, writeQueueNums-1)))

@@ -9,7 +9,8 @@ import (
 
 // Properties that are stored unchanged must equal the result of a round trip through Java's map.
 func FuzzUntidyPropertiesAreRewritten(f *testing.F) {
-	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01b\x02", "TAGS\x01a\x02\x02", "WAIT\x01\x02KEYS\x01k", "TAGS\x01a\x02x",
+	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01b\x02", "TAGS\x01a\x02\x02", "WAIT\x01\x02KEYS\x01k",
+		"TAGS\x01a\x02x",
 		"x\x011\x02TAGS\x01a\x02x\x012", "x\x011\x02TAGS\x01a\x02y\x012\x02TAGS\x01b"} {
 		f.Add([]byte(text))
 	}
@@ -17,11 +18,11 @@ func FuzzUntidyPropertiesAreRewritten(f *testing.F) {
 		var p sendProperties
 		p.scan(text)
 		stored := bytes.Clone(text)
-		if p.endless {
+		if p.unterminated {
 			stored = append(stored, message.PropertySeparator)
 		}
-		if tidy := message.NormalizeProperties(nil, text); !p.rewrite && !bytes.Equal(stored, tidy) {
-			t.Fatalf("%q would be stored, not %q", stored, tidy)
+		if normalized := message.NormalizeProperties(nil, text); !p.rewrite && !bytes.Equal(stored, normalized) {
+			t.Fatalf("%q would be stored, not %q", stored, normalized)
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 // addSingle completes the record of a non-batch send.
 //
 // hot: 0 allocs once the arena has grown.
-func (b *Batch) admitSingle(m *store.Message, req *Request) *wire.Error {
+func (b *Batch) addSingle(m *store.Message, req *Request) *wire.Error {
 	h := req.Header
 	m.Body, m.BodyCRC = req.Body, message.BodyCRC(req.Body)
 	m.Flag, m.ReconsumeTimes = h.Flag, h.ReconsumeTimes
@@ -29,7 +29,7 @@ func (b *Batch) admitSingle(m *store.Message, req *Request) *wire.Error {
 // records are joined, and their properties are stored unchanged.
 //
 // hot: 0 allocs.
-func (b *Batch) admitBatch(body []byte) *wire.Error {
+func (b *Batch) addElements(body []byte) *wire.Error {
 	first := len(b.messages) - 1
 	it := message.Batch(body)
 	var e message.BatchElement
@@ -42,14 +42,14 @@ func (b *Batch) admitBatch(body []byte) *wire.Error {
 			return propertiesTooLong(len(e.Properties))
 		}
 		b.element.scan(e.Properties)
-		if err := b.element.unbuilt(); err != nil {
+		if err := b.element.validate(); err != nil {
 			return err
 		}
 		if b.element.level > 0 {
-			return refusalDelayBatch
+			return errDelayedBatch
 		}
 		if b.element.half {
-			return refusalHalf
+			return errBadHalf
 		}
 		m := &b.messages[first]
 		if n > 0 {
@@ -73,19 +73,19 @@ func (b *Batch) admitBatch(body []byte) *wire.Error {
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 	p := &b.props
-	if !p.rewrite && !p.endless && p.uniqKey != nil && !borrowed {
+	if !p.rewrite && !p.unterminated && p.uniqKey != nil && !borrowed {
 		return text
 	}
 	start := len(b.arena)
 	if p.rewrite {
 		drop := droppedProperties[:len(droppedProperties)-1]
-		if p.outranked {
+		if p.dropPriority {
 			drop = droppedProperties[:]
 		}
 		b.arena = message.AppendPropertiesWithout(b.arena, text, drop...)
 	} else {
 		b.arena = append(b.arena, text...)
-		if p.endless {
+		if p.unterminated {
 			b.arena = append(b.arena, message.PropertySeparator)
 		}
 	}
@@ -105,4 +105,5 @@ func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 
 // droppedProperties are removed from what the client sent; the suffix replaces the first three. The
 // priority must be last, because it is removed only if dropPriority is set.
-var droppedProperties = [...]string{message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyCluster, message.PropertyPopCK, message.PropertyPriority}
+var droppedProperties = [...]string{message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyCluster,
+	message.PropertyPopCK, message.PropertyPriority}

@@ -13,16 +13,20 @@ import (
 var (
 	retryPrefix = []byte(topics.RetryPrefix)
 
-	refusalNoLevel    = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
-	refusalDelayBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: messages of a batch cannot be delayed (property DELAY)")
+	errBadLevel     = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
+	errDelayedBatch = wire.NewError(wire.ResponseMessageIllegal,
+		"the message is illegal: messages of a batch cannot be delayed (property DELAY)")
 
 	// Storing these as ordinary messages would deliver them too early or too often.
-	refusalTimer    = wire.NewError(wire.ResponseMessageIllegal, "timer messages (properties TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS) are not supported by this version of peregrine")
-	refusalHalf     = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag prepared or rollback without property TRAN_MSG, or a half message in a batch")
-	refusalHalfLate = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: a half message (property TRAN_MSG) cannot be delayed")
-	refusalInner    = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: property INNER_NUM is reserved for the broker")
-	refusalStopping = wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: the broker is shutting down")
-	refusalEmpty    = wire.NewError(wire.ResponseMessageIllegal, "the message body is empty")
+	errTimer = wire.NewError(wire.ResponseMessageIllegal,
+		"timer messages (properties TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS) are not supported by this version of peregrine")
+	errBadHalf = wire.NewError(wire.ResponseMessageIllegal,
+		"the message is illegal: sysFlag prepared or rollback without property TRAN_MSG, or a half message in a batch")
+	errDelayedHalf = wire.NewError(wire.ResponseMessageIllegal,
+		"the message is illegal: a half message (property TRAN_MSG) cannot be delayed")
+	errInnerNum  = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: property INNER_NUM is reserved for the broker")
+	errStopping  = wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: the broker is shutting down")
+	errEmptyBody = wire.NewError(wire.ResponseMessageIllegal, "the message body is empty")
 )
 
 // checkSendTopic checks that the broker accepts messages for the topic (preSend and msgCheck in
@@ -36,16 +40,17 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 	if topic == nil {
 		name := string(h.Topic)
 		if topics.SendForbidden(name) {
-			return topics.SendForbiddenRefusal(name)
+			return topics.SendForbiddenError(name)
 		}
 		return topics.CheckName(name)
 	}
 	if topic.SendForbidden() {
-		return topics.SendForbiddenRefusal(topic.Name())
+		return topics.SendForbiddenError(topic.Name())
 	}
 	if set := s.settings.Load(); int32(set.BrokerPermission)&topics.PermWrite == 0 && topic.Config().Order {
-		return wire.NewError(wire.ResponseNoPermission, "the broker["+set.BrokerIP1+"] sending message is forbidden: brokerPermission is "+strconv.Itoa(set.BrokerPermission)+
-			", the topic is ordered")
+		return wire.NewError(wire.ResponseNoPermission,
+			"the broker["+set.BrokerIP1+"] sending message is forbidden: brokerPermission is "+strconv.Itoa(set.BrokerPermission)+
+				", the topic is ordered")
 	}
 	return nil
 }
@@ -59,23 +64,25 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	}
 	switch transaction := h.SysFlag & message.SysFlagTransactionMask; {
 	case p.half && s.settings.Load().RejectTransactionMessage:
-		return wire.NewError(wire.ResponseNoPermission, "the broker["+s.settings.Load().BrokerIP1+"] sending transaction message is forbidden")
+		return wire.NewError(wire.ResponseNoPermission,
+			"the broker["+s.settings.Load().BrokerIP1+"] sending transaction message is forbidden")
 	case p.half && h.Batch:
-		return refusalHalf
+		return errBadHalf
 	case p.half && (p.level > 0 || p.timed):
-		return refusalHalfLate // Apache stores it where no check finds it, and drops it when it is due
+		return errDelayedHalf // Apache stores it where no check finds it, and drops it when it is due
 	case p.half:
 	case transaction == message.SysFlagTransactionPrepared, transaction == message.SysFlagTransactionRollback:
-		return refusalHalf
+		return errBadHalf
 	}
-	if r := p.unbuilt(); r != nil {
+	if r := p.validate(); r != nil {
 		return r
 	}
 	switch {
 	case len(body) == 0:
-		return refusalEmpty
+		return errEmptyBody
 	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):
-		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d", len(body), s.settings.Load().MaxMessageSize))
+		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d",
+			len(body), s.settings.Load().MaxMessageSize))
 	}
 	return nil
 }
@@ -83,14 +90,14 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 // validate rejects invalid, unsupported and reserved properties.
 //
 // hot: 0 allocs.
-func (p *sendProperties) unbuilt() *wire.Error {
+func (p *sendProperties) validate() *wire.Error {
 	switch {
-	case p.noLevel:
-		return refusalNoLevel
+	case p.badLevel:
+		return errBadLevel
 	case p.timed && p.level <= 0:
-		return refusalTimer
+		return errTimer
 	case p.inner:
-		return refusalInner
+		return errInnerNum
 	}
 	return nil
 }
@@ -98,7 +105,7 @@ func (p *sendProperties) unbuilt() *wire.Error {
 // checkRetrySend reports whether a send to a retry topic has exhausted its retries and belongs in
 // the dead letter queue (SendMessageProcessor.handleRetryAndDLQ). Orderly consumers retry locally,
 // so their messages always do.
-func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead bool, refusal *wire.Error) {
+func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead bool, rejection *wire.Error) {
 	if h.Batch {
 		return false, wire.NewError(wire.ResponseMessageIllegal, "batch messages to a retry topic are not allowed")
 	}
@@ -115,12 +122,14 @@ func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead
 }
 
 func invalidQueueID(h *wire.SendMessageHeader, config *wire.TopicConfig) *wire.Error {
-	return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("request queueId[%d] is illegal, TopicConfig [topicName=%s, readQueueNums=%d, writeQueueNums=%d, perm=%d]",
-		h.QueueID, h.Topic, config.ReadQueueNums, config.WriteQueueNums, config.Perm))
+	return wire.NewError(wire.ResponseInvalidParameter,
+		fmt.Sprintf("request queueId[%d] is illegal, TopicConfig [topicName=%s, readQueueNums=%d, writeQueueNums=%d, perm=%d]",
+			h.QueueID, h.Topic, config.ReadQueueNums, config.WriteQueueNums, config.Perm))
 }
 
 func propertiesTooLong(n int) *wire.Error {
-	return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("the message is illegal, the properties have %d bytes, at most %d are allowed", n, message.PropertiesBytesMax))
+	return wire.NewError(wire.ResponseMessageIllegal,
+		fmt.Sprintf("the message is illegal, the properties have %d bytes, at most %d are allowed", n, message.PropertiesBytesMax))
 }
 
 func batchTooMany() *wire.Error {
@@ -130,22 +139,24 @@ func batchTooMany() *wire.Error {
 // checkAvailable rejects sends during shutdown and overload.
 //
 // hot: 0 allocs on success, a few atomic loads.
-func (s *Service) overloaded() *wire.Error {
+func (s *Service) checkAvailable() *wire.Error {
 	if s.stopping.Load() {
-		return refusalStopping
+		return errStopping
 	}
-	return s.lagging()
+	return s.checkLag()
 }
 
 // checkLag rejects appends while the dispatcher or the flusher lags too far.
 //
 // hot: 0 allocs on success, a few atomic loads.
-func (s *Service) lagging() *wire.Error {
+func (s *Service) checkLag() *wire.Error {
 	if lag, limit := s.engine.DispatchLag(), s.settings.Load().DispatchLagMaxBytes; lag > limit {
-		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))
+		return wire.NewError(wire.ResponseSystemBusy,
+			fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))
 	}
 	if lag, limit := s.engine.Unflushed(); lag > limit {
-		return wire.NewError(wire.ResponseSystemBusy, fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, limit))
+		return wire.NewError(wire.ResponseSystemBusy,
+			fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, limit))
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // pendingAck is a stored send whose response waits for the gate.
-type syncAnswer struct {
+type pendingAck struct {
 	end      message.PhyOffset
 	ref      netio.ConnRef
 	since    int64 // time of the append, in Unix nanoseconds
@@ -26,8 +26,8 @@ type syncAnswer struct {
 // response.
 //
 // Only waiting may be accessed from outside the loop.
-type syncAnswers struct {
-	queue []syncAnswer // queue[head:] is pending
+type ackQueue struct {
+	queue []pendingAck // queue[head:] is pending
 	head  int
 	bytes []byte // bytes[at:] holds their responses
 	at    int
@@ -38,16 +38,16 @@ type syncAnswers struct {
 }
 
 // full reports whether the queue is at its limit once the sends in the current batch are added.
-func (a *syncAnswers) full(admitted int) bool { return len(a.queue)-a.head+admitted >= syncAnswersMax }
+func (a *ackQueue) full(batched int) bool { return len(a.queue)-a.head+batched >= pendingAcksMax }
 
 // queueAck encodes the response to a stored send and queues it.
 //
 // hot: 0 allocs once the queue has grown.
 func (ls *loopState) queueAck(s *Server, to *sender, r *produce.Result, appended time.Time) {
-	a := &ls.answers
+	a := &ls.acks
 	start := len(a.bytes)
 	a.bytes = s.appendSendResponse(a.bytes, &ls.codec, to, r, wire.ResponseSuccess)
-	a.queue = append(a.queue, syncAnswer{
+	a.queue = append(a.queue, pendingAck{
 		end: r.End(), ref: to.conn.Ref, opaque: to.opaque, enc: to.enc, size: int32(len(a.bytes) - start),
 		since: appended.UnixNano(), deadline: message.Millis(appended.UnixMilli() + s.produce.AckTimeout().Milliseconds()),
 	})
@@ -60,10 +60,10 @@ func (ls *loopState) queueAck(s *Server, to *sender, r *produce.Result, appended
 // hot: 0 allocs.
 func (ls *loopState) releaseAcks(s *Server) {
 	if err := s.gate.Err(); err != nil {
-		ls.refuseAll(s, produce.StoreError(err))
+		ls.failAcks(s, produce.StoreError(err))
 		return
 	}
-	a, acked := &ls.answers, s.gate.Acked()
+	a, acked := &ls.acks, s.gate.Acked()
 	now := time.Now().UnixNano()
 	for a.head < len(a.queue) && a.queue[a.head].end <= acked {
 		w := &a.queue[a.head]
@@ -73,12 +73,12 @@ func (ls *loopState) releaseAcks(s *Server) {
 		}
 		a.pop()
 	}
-	a.settle(s, ls)
+	a.update(s, ls)
 }
 
 // expireAcks responds to overdue sends. They are stored, but not known to be durable.
-func (ls *loopState) answerOverdue(s *Server) {
-	a := &ls.answers
+func (ls *loopState) expireAcks(s *Server) {
+	a := &ls.acks
 	a.armed = false
 	for now := now(); a.head < len(a.queue) && a.queue[a.head].deadline <= now; a.pop() {
 		w := &a.queue[a.head]
@@ -87,28 +87,28 @@ func (ls *loopState) answerOverdue(s *Server) {
 		}
 		ls.count[countFlushTimeouts]++
 	}
-	a.settle(s, ls)
+	a.update(s, ls)
 }
 
-func (ls *loopState) refuseAll(s *Server, r *wire.Error) {
-	a := &ls.answers
+func (ls *loopState) failAcks(s *Server, r *wire.Error) {
+	a := &ls.acks
 	for ; a.head < len(a.queue); a.pop() {
 		w := &a.queue[a.head]
 		if c := ls.loop.Conn(w.ref); c != nil {
 			c.Out = wire.AppendResponse(c.Out, w.enc, w.opaque, r.Code, r.Remark, nil, nil)
 		}
 	}
-	a.settle(s, ls)
+	a.update(s, ls)
 }
 
-func (a *syncAnswers) pop() {
+func (a *ackQueue) pop() {
 	a.at += int(a.queue[a.head].size)
 	a.head++
 }
 
-// update compacts the queue once more than half of it is done, publishes its length and arms the
+// update compacts the queue when over half of it is done, publishes its length and arms the
 // timer.
-func (a *syncAnswers) settle(s *Server, ls *loopState) {
+func (a *ackQueue) update(s *Server, ls *loopState) {
 	if left := len(a.queue) - a.head; a.head > left {
 		copy(a.queue, a.queue[a.head:])
 		a.queue, a.head = a.queue[:left], 0
@@ -143,7 +143,7 @@ func appendRecoded(dst, frame []byte, code wire.ResponseCode, d *wire.Decoder) [
 // postAcked is the gate's subscriber. It wakes the loops that have pending responses.
 func (s *Server) postAcked(upTo message.PhyOffset) {
 	for i, ls := range s.loops {
-		if ls.answers.waiting.Load() > 0 {
+		if ls.acks.waiting.Load() > 0 {
 			s.net.Post(i, netio.Mail{Kind: netio.MailFlushed, Pos: int64(upTo)})
 		}
 	}
@@ -152,7 +152,7 @@ func (s *Server) postAcked(upTo message.PhyOffset) {
 // waitingForSync returns the number of pending responses on all loops.
 func (s *Server) waitingForSync() (n int64) {
 	for _, ls := range s.loops {
-		n += ls.answers.waiting.Load()
+		n += ls.acks.waiting.Load()
 	}
 	return n
 }

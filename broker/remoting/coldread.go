@@ -51,23 +51,25 @@ func (r *coldReaders) run() {
 	var res fetch.Result
 	for req := range r.jobs {
 		buf := r.read(&req, &res)
-		r.server.net.Post(int(req.ref.Loop), netio.Mail{Kind: netio.MailAnswer, Done: 1, Ref: req.ref, Buf: buf})
+		r.server.net.Post(int(req.ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: req.ref, Buf: buf})
 	}
 }
 
 // read returns the response frame. Its header depends on the records, so space is reserved for it.
 func (r *coldReaders) read(req *pullRequest, res *fetch.Result) *netio.Buffer {
-	s, buf := r.server, netio.GetBuffer(coldAnswerBytes)
-	res.Copied = buf.B[:coldHeadBytes]
+	s, buf := r.server, netio.GetBuffer(coldBufferBytes)
+	res.Copied = buf.B[:coldHeaderBytes]
 	err := s.fetch.Scan(&req.Request, store.Blocking, res)
 	buf.B, res.Copied = res.Copied, nil
 	if err != nil {
 		s.coldErrors.Add(1)
-		s.logger.Warn("reading messages for a pull failed", "topic", req.Queue().Topic(), "queue", req.Queue().ID(), "offset", req.Offset, "err", err)
-		buf.B = wire.AppendPullResponse(buf.B[:0], req.enc, req.opaque, wire.ResponseSystemError, "the store cannot be read: "+err.Error(), nil, 0)
+		s.logger.Warn("reading messages for a pull failed", "topic", req.Queue().Topic(), "queue", req.Queue().ID(),
+			"offset", req.Offset, "err", err)
+		buf.B = wire.AppendPullResponse(buf.B[:0], req.enc, req.opaque, wire.ResponseSystemError,
+			"the store cannot be read: "+err.Error(), nil, 0)
 		return buf
 	}
 	s.fetch.Delivered(&req.Request, res)
-	buf.B = slices.Replace(buf.B, 0, coldHeadBytes, req.appendHeader(make([]byte, 0, coldHeadBytes), res)...)
+	buf.B = slices.Replace(buf.B, 0, coldHeaderBytes, req.appendHeader(make([]byte, 0, coldHeaderBytes), res)...)
 	return buf
 }

@@ -70,12 +70,12 @@ func (p *controlPool) stop() {
 		w.mu.Lock()
 		w.stopped = true
 		w.mu.Unlock()
-		w.rouse()
+		w.notify()
 	}
 	p.done.Wait()
 }
 
-func (w *controlWorker) rouse() {
+func (w *controlWorker) notify() {
 	select {
 	case w.wake <- struct{}{}:
 	default:
@@ -92,7 +92,8 @@ func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, fr
 	w := p.workerOf(c.Ref)
 	full := p.bytes.Load() > controlBytesMax
 	if !full {
-		job := controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener, frame: netio.GetBuffer(len(frame)), since: time.Now()}
+		job := controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener,
+			frame: netio.GetBuffer(len(frame)), since: time.Now()}
 		job.frame.B = append(job.frame.B, frame...)
 		w.mu.Lock()
 		if full = w.frames >= controlJobsMax; !full {
@@ -104,18 +105,18 @@ func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, fr
 		if !full {
 			c.BeginRequest()
 			ls.count[countControl]++
-			w.rouse()
+			w.notify()
 			return
 		}
 		netio.PutBuffer(job.frame)
 	}
 	ls.count[countBusy]++
 	if !cmd.IsResponse() {
-		ls.refuse(c, cmd, refusalControlBusy)
+		ls.reject(c, cmd, errControlBusy)
 	}
 }
 
-var refusalControlBusy = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]system busy, start flow control for a while")
+var errControlBusy = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]system busy, start flow control for a while")
 
 // connClosed queues the close event. It is exempt from the limits, since there is only one per
 // connection.
@@ -124,7 +125,7 @@ func (p *controlPool) connClosed(c *netio.Conn) {
 	w.mu.Lock()
 	w.jobs = append(w.jobs, controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener})
 	w.mu.Unlock()
-	w.rouse()
+	w.notify()
 }
 
 func (p *controlPool) run(w *controlWorker) {
@@ -162,20 +163,20 @@ func (p *controlPool) work(w *controlWorker, job *controlJob) {
 		return
 	}
 	w.waited.Took(time.Since(job.since), 1)
-	answer, later := p.serve(w, job)
+	response, later := p.serve(w, job)
 	w.mu.Lock()
 	w.frames--
 	w.mu.Unlock()
 	p.bytes.Add(-int64(len(job.frame.B)))
 	netio.PutBuffer(job.frame)
 	if !later {
-		p.post(job.ref, answer)
+		p.post(job.ref, response)
 	}
 }
 
 // post completes a request. response is nil if there is nothing to write.
-func (p *controlPool) post(ref netio.ConnRef, answer *netio.Buffer) {
-	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailAnswer, Done: 1, Ref: ref, Buf: answer})
+func (p *controlPool) post(ref netio.ConnRef, response *netio.Buffer) {
+	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: ref, Buf: response})
 }
 
 func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
@@ -189,13 +190,13 @@ func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply)
 
 // serve returns the response frame, or nil if there is none. If later is true, the processor
 // completes the request itself. A panic fails only this request.
-func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Buffer, later bool) {
+func (p *controlPool) serve(w *controlWorker, job *controlJob) (response *netio.Buffer, later bool) {
 	s, cmd := p.server, &w.command
 	if err := w.decoder.Decode(job.frame.B, cmd); err != nil {
 		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
 	}
 	if cmd.IsResponse() {
-		s.relay.Answered(job.ref, cmd)
+		s.relay.Complete(job.ref, cmd)
 		return nil, false
 	}
 	reply := wire.Reply{None: true}
@@ -206,8 +207,8 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 			s.logger.Error("BUG: panic in a request processor", "code", cmd.Code, "panic", v, "stack", string(debug.Stack()))
 			reply = wire.Reply{Code: wire.ResponseSystemError, Remark: "internal error, see the broker's log"}
 		}
-		if later = end != nil; !later && answer == nil {
-			answer = replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply)
+		if later = end != nil; !later && response == nil {
+			response = replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply)
 		} else if later && !reply.None {
 			end(replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply))
 		}
@@ -216,31 +217,33 @@ func (p *controlPool) serve(w *controlWorker, job *controlJob) (answer *netio.Bu
 		reply = s.namesrv.Process(cmd, job.ref, job.remote)
 		return nil, false
 	}
-	answerLater := func() func(*netio.Buffer) {
+	respondLater := func() func(*netio.Buffer) {
 		ref := job.ref
 		var once sync.Once
-		end = func(answer *netio.Buffer) { once.Do(func() { p.post(ref, answer) }) }
+		end = func(response *netio.Buffer) { once.Do(func() { p.post(ref, response) }) }
 		return end
 	}
 	host := message.HostOf(job.remote)
 	from := &sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
 	switch code := wire.RequestCode(cmd.Code); code {
 	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-		answer = sendFrame(s.blockingSend(w, cmd, from, &host), from.oneway)
+		response = sendFrame(s.blockingSend(w, cmd, from, &host), from.oneway)
 	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
-		answer = sendFrame(s.sendReply(w, cmd, from, &host, answerLater), from.oneway)
+		response = sendFrame(s.sendReply(w, cmd, from, &host, respondLater), from.oneway)
 	default:
 		process := s.processors[code]
 		if process == nil || code == wire.RequestPopLiteMessage && s.roles[job.listener] == roleFast {
-			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
+			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
+				Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
 			break
 		}
-		reply = process(&processor.Request{Cmd: cmd, Conn: job.conn, Peer: s.relay.Peer(job.ref), Remote: job.remote, Later: func() func(wire.Reply) {
-			end := answerLater()
-			return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
-		}})
+		reply = process(&processor.Request{Cmd: cmd, Conn: job.conn, Peer: s.relay.Peer(job.ref), Remote: job.remote,
+			Later: func() func(wire.Reply) {
+				end := respondLater()
+				return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
+			}})
 	}
-	return answer, false
+	return response, false
 }
 
 // sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.

@@ -32,11 +32,11 @@ func (h handler) Frame(c *netio.Conn, frame []byte) {
 	if err := ls.decoder.Decode(frame, cmd); err != nil {
 		ls.count[countUndecodable]++
 		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Remote, "err", err)
-		c.CloseAfterTurn(err)
+		c.CloseAfterIteration(err)
 		return
 	}
 	if cmd.IsResponse() {
-		if s.relay.Waits() {
+		if s.relay.HasPending() {
 			s.control.submit(ls, c, cmd, frame)
 		}
 		return
@@ -59,7 +59,7 @@ func (h handler) Frame(c *netio.Conn, frame []byte) {
 // IterationEnd appends the sends collected during the loop iteration.
 //
 // hot: 0 allocs, one acquisition of the append lock.
-func (h handler) TurnEnd(l *netio.Loop) {
+func (h handler) IterationEnd(l *netio.Loop) {
 	ls := l.State.(*loopState)
 	if len(ls.senders) > 0 {
 		h.commitSends(ls)
@@ -71,7 +71,7 @@ func (h handler) TurnEnd(l *netio.Loop) {
 // the system call.
 //
 // hot: 0 allocs, one atomic load while the dispatcher is awake.
-func (h handler) TurnWritten(l *netio.Loop) {
+func (h handler) IterationWritten(l *netio.Loop) {
 	if ls := l.State.(*loopState); ls.appended {
 		ls.appended = false
 		h.engine.WakeDispatcher()
@@ -88,18 +88,18 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 		switch held := m.Held.(type) {
 		case *heldPull:
 			ls.wakeHeld(h.Server, held)
-		case *syncAnswers:
-			ls.answerOverdue(h.Server)
+		case *ackQueue:
+			ls.expireAcks(h.Server)
 		case *holds:
 			ls.runDueHolds(h.Server)
-		case *closeOrder:
+		case *closeRequest:
 			if c := l.Conn(m.Ref); c != nil {
-				c.CloseAfterTurn(held.reason)
+				c.CloseAfterIteration(held.reason)
 			}
 		}
 	case netio.MailDrained:
 		if c := l.Conn(m.Ref); c != nil {
-			ls.runSetAside(h.Server, c)
+			ls.runDeferred(h.Server, c)
 		}
 	}
 }

@@ -16,7 +16,7 @@ type heldPull struct {
 	request  pullRequest
 	deadline message.Millis
 	parked   bool // in the long-poll table as far as this loop knows
-	setAside bool // waits for the connection to drain, which is closed at the deadline
+	deferred bool // waits for the connection to drain, which is closed at the deadline
 	index    int  // in the loop's heap, or -1
 
 	next, prev *heldPull // list of the connection's pulls
@@ -54,17 +54,17 @@ func (h *holds) Pop() any {
 // grown in the meantime. If both results are false, too many pulls are held.
 //
 // hot: 0 allocs once the free list has grown.
-func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline message.Millis) (kept, moved bool) {
+func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline message.Millis) (held, grown bool) {
 	state := c.State.(*connState)
 	if state.heldCount >= heldPullsPerConnMax || s.polls.Held() >= heldPullsMax {
-		ls.count[countHoldsRefused]++
+		ls.count[countHoldsRejected]++
 		return false, false
 	}
 	p := ls.holds.take()
 	p.request, p.deadline = *r, deadline
 	p.Wake, p.Owner = s.wake, p
 	if !s.fetch.Park(&r.Request, &p.Held) {
-		ls.holds.give(p)
+		ls.holds.recycle(p)
 		return false, true
 	}
 	p.parked = true
@@ -73,15 +73,15 @@ func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline mes
 }
 
 // deferPull keeps r until the connection has drained its output. If it does not, it is closed.
-func (ls *loopState) setAside(s *Server, c *netio.Conn, r *pullRequest) {
+func (ls *loopState) deferPull(s *Server, c *netio.Conn, r *pullRequest) {
 	state := c.State.(*connState)
 	if state.heldCount >= heldPullsPerConnMax {
-		c.CloseAfterTurn(netio.ErrOutboundHard)
+		c.CloseAfterIteration(netio.ErrOutboundHard)
 		return
 	}
 	p := ls.holds.take()
-	p.request, p.deadline, p.setAside = *r, now()+message.Millis(slowReaderPatience.Milliseconds()), true
-	ls.count[countSetAside]++
+	p.request, p.deadline, p.deferred = *r, now()+message.Millis(slowReaderTimeout.Milliseconds()), true
+	ls.count[countDeferred]++
 	ls.keep(s, state, p)
 }
 
@@ -106,7 +106,7 @@ func (h *holds) take() *heldPull {
 }
 
 // recycle returns p to the free list. No other goroutine may refer to it.
-func (h *holds) give(p *heldPull) {
+func (h *holds) recycle(p *heldPull) {
 	*p = heldPull{index: -1}
 	if len(h.free) < freeHoldsMax {
 		h.free = append(h.free, p)
@@ -135,12 +135,12 @@ func (ls *loopState) wakeHeld(s *Server, p *heldPull) {
 	p.parked = false
 	c := ls.loop.Conn(p.request.ref)
 	if c == nil {
-		ls.holds.give(p) // dropHolds left it to this wake-up
+		ls.holds.recycle(p) // dropHolds left it to this wake-up
 		return
 	}
 	ls.release(c.State.(*connState), p)
 	r := p.request
-	ls.holds.give(p)
+	ls.holds.recycle(p)
 	s.rerun(ls, c, &r)
 }
 
@@ -160,28 +160,28 @@ func (ls *loopState) runDueHolds(s *Server) {
 		if c == nil {
 			panic("BUG: remoting: a closed connection kept a held pull")
 		}
-		if p.setAside {
+		if p.deferred {
 			ls.dropHolds(s, c.State.(*connState))
-			c.CloseAfterTurn(netio.ErrNotReading)
+			c.CloseAfterIteration(netio.ErrNotReading)
 			continue
 		}
 		ls.release(c.State.(*connState), p)
 		r := p.request
-		ls.holds.give(p)
+		ls.holds.recycle(p)
 		s.rerun(ls, c, &r)
 	}
 	ls.armHoldTimer(s)
 }
 
 // runDeferred resumes the deferred pulls of a connection that has drained.
-func (ls *loopState) runSetAside(s *Server, c *netio.Conn) {
+func (ls *loopState) runDeferred(s *Server, c *netio.Conn) {
 	state := c.State.(*connState)
 	for p := state.held; p != nil; {
 		following := p.next
-		if p.setAside {
+		if p.deferred {
 			ls.release(state, p)
 			r := p.request
-			ls.holds.give(p)
+			ls.holds.recycle(p)
 			if s.rerun(ls, c, &r); c.IsBackedUp() {
 				return // the rest waits for the next MailDrained
 			}
@@ -214,10 +214,10 @@ func (ls *loopState) armHoldTimer(s *Server) {
 func (ls *loopState) dropHolds(s *Server, state *connState) {
 	for state.held != nil {
 		p := state.held
-		onItsWay := p.parked && !s.polls.Remove(&p.Held)
+		waking := p.parked && !s.polls.Remove(&p.Held)
 		ls.release(state, p)
-		if !onItsWay {
-			ls.holds.give(p)
+		if !waking {
+			ls.holds.recycle(p)
 		}
 	}
 }

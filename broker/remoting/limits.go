@@ -4,23 +4,23 @@ import "time"
 
 const (
 	// batchRecordsMax is the batch size at which a loop commits before the end of its iteration.
-	turnMessagesMax = 1024
+	batchRecordsMax = 1024
 
 	// pendingAcksMax bounds a loop's responses that wait for the gate. Further sends get
 	// SYSTEM_BUSY.
-	syncAnswersMax = 1 << 17
+	pendingAcksMax = 1 << 17
 
 	// heldPullsPerConnMax and heldPullsMax bound long polling. Further empty pulls return at once.
 	heldPullsPerConnMax = 8192
 	heldPullsMax        = 1 << 18
 
 	// slowReaderTimeout is how long a pull is deferred before its connection is closed.
-	slowReaderPatience = 30 * time.Second
+	slowReaderTimeout = 30 * time.Second
 
 	// coldBufferBytes is the initial buffer size for a cold response; coldHeaderBytes of it are
 	// reserved for the header.
-	coldAnswerBytes = 64 << 10
-	coldHeadBytes   = 512
+	coldBufferBytes = 64 << 10
+	coldHeaderBytes = 512
 
 	// freeHoldsMax is how many held pulls a loop keeps for reuse.
 	freeHoldsMax = 1024

@@ -24,7 +24,7 @@ type loopState struct {
 	senders  []sender // one per send in batch
 	codec    sendCodec
 	appended bool // the dispatcher must be woken after the responses are written
-	answers  syncAnswers
+	acks     ackQueue
 	recode   wire.Decoder
 
 	pullHeader  wire.PullMessageHeader
@@ -57,8 +57,8 @@ const (
 	countPulled
 	countPulledBytes
 	countColdPulls
-	countSetAside
-	countHoldsRefused
+	countDeferred
+	countHoldsRejected
 	countBusy
 	countControl
 	countUndecodable
@@ -77,7 +77,7 @@ func (ls *loopState) publish() {
 }
 
 // reject writes an error response, unless the request is one-way.
-func (ls *loopState) refuse(c *netio.Conn, cmd *wire.Command, r *wire.Error) {
+func (ls *loopState) reject(c *netio.Conn, cmd *wire.Command, r *wire.Error) {
 	if !cmd.IsOneway() {
 		c.Out = wire.AppendResponse(c.Out, cmd.Encoding, cmd.Opaque, r.Code, r.Remark, nil, nil)
 	}

@@ -22,7 +22,7 @@ type pullRequest struct {
 func (s *Server) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
 	h, r := &ls.pullHeader, &ls.pullRequest
 	if err := h.Decode(cmd); err != nil {
-		ls.refuse(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
+		ls.reject(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
 	r.ref, r.opaque, r.enc = c.Ref, cmd.Opaque, cmd.Encoding
@@ -55,7 +55,7 @@ func (s *Server) rerun(ls *loopState, c *netio.Conn, r *pullRequest) {
 // hot: 0 allocs.
 func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) {
 	if c.IsBackedUp() {
-		ls.setAside(s, c, r)
+		ls.deferPull(s, c, r)
 		return
 	}
 	for res := &ls.pullResult; ; {

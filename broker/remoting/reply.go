@@ -29,7 +29,9 @@ type pendingReply struct {
 // sendReply serves SEND_REPLY_MESSAGE (324, 325; ReplyMessageProcessor). It pushes the message to
 // the client named by REPLY_TO_CLIENT and then stores it if storeReplyMessageEnable is set. It
 // either returns an error frame, or calls later and completes the request asynchronously.
-func (s *Server) sendReply(w *controlWorker, cmd *wire.Command, from *sender, host *message.Host, later func() func(*netio.Buffer)) (refusal []byte) {
+func (s *Server) sendReply(
+	w *controlWorker, cmd *wire.Command, from *sender, host *message.Host, later func() func(*netio.Buffer),
+) (rejection []byte) {
 	if err := w.codec.decode(cmd, host); err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
@@ -62,11 +64,13 @@ func (s *Server) sendReply(w *controlWorker, cmd *wire.Command, from *sender, ho
 	properties.Set([]byte(message.PropertyPushReplyTime), strconv.AppendInt(nil, int64(now()), 10))
 	properties.Set([]byte(message.PropertyMsgRegion), []byte(s.region()))
 	properties.Set([]byte(message.PropertyTraceSwitch), []byte(s.traceOn()))
-	header := wire.ReplyMessageRequestHeader{ProducerGroup: string(h.ProducerGroup), Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic),
-		DefaultTopicQueueNums: h.DefaultTopicQueueNums, QueueID: int32(p.QueueID), SysFlag: h.SysFlag, BornTimestamp: h.BornTimestamp, Flag: h.Flag,
+	header := wire.ReplyMessageRequestHeader{ProducerGroup: string(h.ProducerGroup), Topic: string(h.Topic),
+		DefaultTopic:          string(h.DefaultTopic),
+		DefaultTopicQueueNums: h.DefaultTopicQueueNums, QueueID: int32(p.QueueID), SysFlag: h.SysFlag,
+		BornTimestamp: h.BornTimestamp, Flag: h.Flag,
 		Properties: string(properties.AppendTo(nil)), ReconsumeTimes: h.ReconsumeTimes, UnitMode: h.UnitMode, BornHost: host.String(),
 		StoreHost: s.storeHost.String(), StoreTimestamp: int64(now())}
-	s.relay.Call(requester, wire.RequestPushReplyMessageToClient, header, m.Body, replyPushTimeout, func(a *relay.Answer, err error) {
+	s.relay.Call(requester, wire.RequestPushReplyMessageToClient, header, m.Body, replyPushTimeout, func(a *relay.Response, err error) {
 		if err != nil || a.Code != wire.ResponseSuccess {
 			reply.pushed("push reply message to " + to + "fail.")
 			return

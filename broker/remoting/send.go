@@ -56,11 +56,11 @@ func (c *sendCodec) decode(cmd *wire.Command, bornHost *message.Host) *wire.Erro
 //
 // hot: 0 allocs.
 func (s *Server) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []byte) {
-	if ls.batch.Records() >= turnMessagesMax {
+	if ls.batch.Records() >= batchRecordsMax {
 		s.commitSends(ls)
 	}
 	err := errAckQueueFull
-	if !ls.answers.full(len(ls.senders)) {
+	if !ls.acks.full(len(ls.senders)) {
 		err = ls.codec.decode(cmd, &c.State.(*connState).host)
 	}
 	if err == nil {
@@ -108,7 +108,8 @@ func (s *Server) commitSends(ls *loopState) {
 	ls.senders = ls.senders[:0]
 	if queued {
 		// The gate may have advanced or failed before the responses were queued, in which case
-		// postAcked skipped this loop. Both sides publish first and read second, so one sees the other.
+		// postAcked skipped this loop. Both sides publish first and read second, so one sees the
+		// other.
 		ls.releaseAcks(s)
 	}
 }

@@ -65,7 +65,8 @@ type Options struct {
 	OnError func(error)
 }
 
-// Server serves the Remoting ports. Its methods are safe for concurrent use once Start has returned.
+// Server serves the Remoting ports. Its methods are safe for concurrent use once Start has
+// returned.
 type Server struct {
 	config    *config.Live
 	logger    *slog.Logger
@@ -130,7 +131,7 @@ func New(o Options) (*Server, error) {
 	d := o.Deps
 	d.Relay, d.Rates, d.Retries, d.Sender = s.relay, s.rates, &s.retries, s.produce
 	d.WakePulls, d.MemoryWindow, d.Now = s.fetch.WakeQueue, s.fetch.MemoryWindow, now
-	d.Dispatched, d.IndexBehind = s.engine.Dispatched, s.engine.IndexLag
+	d.Dispatched, d.IndexLag = s.engine.Dispatched, s.engine.IndexLag
 	s.processors = processor.Processors(d)
 	s.gate.Subscribe(s.postAcked)
 	return s, nil
@@ -188,12 +189,12 @@ type pusher struct{ *Server }
 func (p pusher) Push(ref netio.ConnRef, frame []byte) bool {
 	buf := netio.GetBuffer(len(frame))
 	buf.B = append(buf.B, frame...)
-	return p.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailAnswer, Ref: ref, Buf: buf})
+	return p.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailResponse, Ref: ref, Buf: buf})
 }
 
-// closeOrder asks a loop to close a connection.
-type closeOrder struct{ reason error }
+// closeRequest asks a loop to close a connection.
+type closeRequest struct{ reason error }
 
 func (p pusher) Close(ref netio.ConnRef, reason string) {
-	p.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: ref, Held: &closeOrder{errors.New(reason)}})
+	p.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: ref, Held: &closeRequest{errors.New(reason)}})
 }

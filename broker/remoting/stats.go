@@ -13,9 +13,9 @@ type Stats struct {
 	FlushTimeouts  uint64
 	WaitingForSync int64
 
-	Pulls, Pulled, PulledBytes  uint64
-	ColdPulls, ColdErrors       uint64
-	PullsSetAside, HoldsRefused uint64
+	Pulls, Pulled, PulledBytes   uint64
+	ColdPulls, ColdErrors        uint64
+	PullsDeferred, HoldsRejected uint64
 
 	Control, Busy, Undecodable, Panics    uint64
 	SentBack, SentBackDead, RepliesFailed uint64
@@ -32,7 +32,7 @@ func (s *Server) Stats() Stats {
 		SendsRejected: s.total(countSendsRejected), FlushTimeouts: s.total(countFlushTimeouts), WaitingForSync: s.waitingForSync(),
 		Pulls: s.total(countPulls), Pulled: s.total(countPulled), PulledBytes: s.total(countPulledBytes),
 		ColdPulls: s.total(countColdPulls), ColdErrors: s.coldErrors.Load(),
-		PullsSetAside: s.total(countSetAside), HoldsRefused: s.total(countHoldsRefused),
+		PullsDeferred: s.total(countDeferred), HoldsRejected: s.total(countHoldsRejected),
 		Control: s.total(countControl), Busy: s.total(countBusy), Undecodable: s.total(countUndecodable), Panics: s.panics.Load(),
 		SentBack: s.retries.SentBack.Load(), SentBackDead: s.retries.DeadLetters.Load(), RepliesFailed: s.repliesFailed.Load(),
 		Relay: s.relay.Stats(), Network: s.net.Stats(),
@@ -60,7 +60,7 @@ func (s *Server) SampleRates() { s.rates.Sample(now()) }
 func (s *Server) rateCounters() processor.Counters {
 	p := s.produce.Stats()
 	return processor.Counters{
-		Puts: p.Stored, PutBytes: p.StoredBytes, PutsRefused: p.Failed + s.total(countSendsRejected), UserPuts: p.UserStored,
+		Puts: p.Stored, PutBytes: p.StoredBytes, PutsRejected: p.Failed + s.total(countSendsRejected), UserPuts: p.UserStored,
 		GetsFound: s.total(countPullsFound), GetsMissed: s.total(countPullsMissed), Gets: s.total(countPulled),
 		UserGets: s.fetch.UserDelivered(),
 	}

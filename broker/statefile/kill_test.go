@@ -124,8 +124,10 @@ func TestKillsLeaveWholeFiles(t *testing.T) {
 			if saving[i] == 0 && source == sysio.SourceNone && err == nil {
 				continue
 			}
-			if err != nil || version != saved[i] && version != saving[i] || source == sysio.SourceNone && saved[i] > 0 || source == sysio.SourceBackup {
-				t.Fatalf("%s: version %d from %v, %v; saved was %d, and %d was being saved", name, version, source, err, saved[i], saving[i])
+			if err != nil || version != saved[i] && version != saving[i] || source == sysio.SourceNone && saved[i] > 0 ||
+				source == sysio.SourceBackup {
+				t.Fatalf("%s: version %d from %v, %v; saved was %d, and %d was being saved",
+					name, version, source, err, saved[i], saving[i])
 			}
 			saved[i] = version
 			if data, err := os.ReadFile(filepath.Join(dir, name+backupSuffix)); err == nil {

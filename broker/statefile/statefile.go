@@ -22,7 +22,7 @@ import (
 
 const (
 	backupSuffix  = ".bak" // of sysio.AtomicWriteFile
-	damagedSuffix = ".damaged"
+	corruptSuffix = ".damaged"
 )
 
 // ErrNotLoaded is returned by Save before a successful Load.
@@ -38,7 +38,7 @@ type File struct {
 
 	// Guarded by mu.
 	loaded  bool
-	damaged []string // unusable files, which the next save renames
+	corrupt []string // unusable files, which the next save renames
 	saved   uint64   // generation of the owner's state that is on disk
 }
 
@@ -68,13 +68,13 @@ func (f *File) Load(parse func([]byte) error) (sysio.Source, error) {
 	}
 	used := loaded.Source.String()
 	if loaded.MainErr != nil && !errors.Is(loaded.MainErr, fs.ErrNotExist) {
-		f.damaged = append(f.damaged, f.path)
+		f.corrupt = append(f.corrupt, f.path)
 		f.logger.Warn("state file is corrupt", "file", f.path, "fallback", used, "err", loaded.MainErr)
 	} else if loaded.Source == sysio.SourceBackup {
 		f.logger.Warn("state file is missing; using its backup", "file", f.path, "backup", f.path+backupSuffix)
 	}
 	if loaded.BackupErr != nil && !errors.Is(loaded.BackupErr, fs.ErrNotExist) {
-		f.damaged = append(f.damaged, f.path+backupSuffix)
+		f.corrupt = append(f.corrupt, f.path+backupSuffix)
 		f.logger.Warn("state file is corrupt", "file", f.path+backupSuffix, "fallback", used, "err", loaded.BackupErr)
 	}
 	f.loaded = true
@@ -93,12 +93,12 @@ func (f *File) Save(want uint64, encode func() (data []byte, generation uint64))
 		return nil
 	}
 	data, generation := encode()
-	for len(f.damaged) > 0 {
-		path := f.damaged[0]
-		if err := f.fsys.Rename(path, path+damagedSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	for len(f.corrupt) > 0 {
+		path := f.corrupt[0]
+		if err := f.fsys.Rename(path, path+corruptSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("rename corrupt %s: %w", filepath.Base(path), err)
 		}
-		f.damaged = f.damaged[1:]
+		f.corrupt = f.corrupt[1:]
 	}
 	if err := sysio.AtomicWriteFile(f.fsys, f.path, data, true); err != nil {
 		return fmt.Errorf("save %s: %w", f.path, err)

@@ -70,14 +70,14 @@ func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
 }
 
 // Each kind of corruption of the main file, with and without a backup.
-func TestDamagedFilesAreSurvivedAndKept(t *testing.T) {
-	wrecks := map[string]string{"empty": "", "half": `{"a":`, "zeros": strings.Repeat("\x00", 50), "garbage": "\xff\xfe{{{"}
-	for name, wreck := range wrecks {
+func TestCorruptFilesAreSurvivedAndKept(t *testing.T) {
+	variants := map[string]string{"empty": "", "half": `{"a":`, "zeros": strings.Repeat("\x00", 50), "garbage": "\xff\xfe{{{"}
+	for name, variant := range variants {
 		for _, backup := range []string{"", `{"a":1}`} {
 			x := faultfs.New()
 			w, err := x.OpenFile("f", os.O_RDWR|os.O_CREATE, 0o644)
 			must(t, err)
-			_, err = w.WriteAt([]byte(wreck), 0)
+			_, err = w.WriteAt([]byte(variant), 0)
 			must(t, err)
 			must(t, w.Close())
 			if backup != "" {
@@ -95,12 +95,12 @@ func TestDamagedFilesAreSurvivedAndKept(t *testing.T) {
 			if err != nil || (source == sysio.SourceBackup) != (backup != "") || source == sysio.SourceMain || used != backup {
 				t.Errorf("%s: source %v, used %q, %v", name, source, used, err)
 			}
-			if got := read(t, x, "f"); got != wreck {
+			if got := read(t, x, "f"); got != variant {
 				t.Errorf("%s: loading changed the file to %q", name, got)
 			}
 			must(t, f.Save(1, always(`{"a":2}`, 1)))
 			must(t, f.Save(2, always(`{"a":3}`, 2)))
-			want := `{"a":3}|{"a":2}|` + wreck
+			want := `{"a":3}|{"a":2}|` + variant
 			if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged"); got != want {
 				t.Errorf("%s: %q, want %q", name, got, want)
 			}
@@ -108,7 +108,7 @@ func TestDamagedFilesAreSurvivedAndKept(t *testing.T) {
 	}
 }
 
-func TestTheFirstSaveAfterDamageLeavesTheGoodBackup(t *testing.T) {
+func TestSaveAfterCorruptionKeepsTheGoodBackup(t *testing.T) {
 	x := faultfs.New()
 	must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
 	must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(`{"a":1}`), false))
@@ -130,7 +130,7 @@ func TestMissingFilesStartEmpty(t *testing.T) {
 }
 
 // If both copies are corrupt, the owner starts empty and both are kept.
-func TestTwoDamagedCopiesAreKept(t *testing.T) {
+func TestTwoCorruptCopiesAreKept(t *testing.T) {
 	for _, main := range []string{"{", "", "-"} {
 		x := faultfs.New()
 		if main != "-" {
@@ -149,13 +149,14 @@ func TestTwoDamagedCopiesAreKept(t *testing.T) {
 		for i := uint64(1); i <= 2; i++ {
 			must(t, f.Save(i, always(fmt.Sprint(i), i)))
 		}
-		if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged") + "|" + read(t, x, "f.bak.damaged"); got != "2|1|"+main+"|{{" {
+		if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged") + "|" +
+			read(t, x, "f.bak.damaged"); got != "2|1|"+main+"|{{" {
 			t.Errorf("%q: %s", main, got)
 		}
 	}
 }
 
-func TestACopyThatCannotBeReadStopsTheStart(t *testing.T) {
+func TestCopyThatCannotBeReadStopsTheStart(t *testing.T) {
 	for _, path := range []string{"f", "f.bak"} {
 		x := faultfs.New()
 		must(t, sysio.AtomicWriteFile(x, path, []byte("1"), false))
@@ -189,7 +190,7 @@ func TestSavesOfOneFileShareWrites(t *testing.T) {
 	}
 }
 
-func TestAFailedSaveIsTriedAgain(t *testing.T) {
+func TestFailedSaveIsTriedAgain(t *testing.T) {
 	x := faultfs.New()
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
@@ -239,7 +240,7 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 	}
 }
 
-func TestPrettyTextIsTheOriginals(t *testing.T) {
+func TestPrettyFormatMatchesApache(t *testing.T) {
 	for _, file := range []string{"topics/testdata/topics-5.5.0.json", "groups/testdata/subscriptionGroup-5.5.0.json"} {
 		want, err := os.ReadFile(filepath.Join("..", filepath.FromSlash(file)))
 		must(t, err)
@@ -249,7 +250,8 @@ func TestPrettyTextIsTheOriginals(t *testing.T) {
 			t.Errorf("%s differs after compacting and laying out", file)
 		}
 	}
-	if got := string(AppendPretty(nil, []byte(`{"a":[],"b":{},"c":["x{\"},y",1],"d":[ ]}`))); got != "{\n\t\"a\":[],\n\t\"b\":{},\n\t\"c\":[\n\t\t\"x{\\\"},y\",\n\t\t1\n\t],\n\t\"d\":[]\n}" {
+	if got := string(AppendPretty(nil, []byte(`{"a":[],"b":{},"c":["x{\"},y",1],"d":[ ]}`))); got !=
+		"{\n\t\"a\":[],\n\t\"b\":{},\n\t\"c\":[\n\t\t\"x{\\\"},y\",\n\t\t1\n\t],\n\t\"d\":[]\n}" {
 		t.Errorf("%q", got)
 	}
 }

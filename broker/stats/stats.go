@@ -29,7 +29,8 @@ const (
 	kinds
 )
 
-var names = [kinds]string{"TOPIC_PUT_NUMS", "TOPIC_PUT_SIZE", "GROUP_GET_NUMS", "GROUP_GET_SIZE", "SNDBCK_PUT_NUMS", "BROKER_PUT_NUMS", "BROKER_GET_NUMS",
+var names = [kinds]string{"TOPIC_PUT_NUMS", "TOPIC_PUT_SIZE", "GROUP_GET_NUMS", "GROUP_GET_SIZE", "SNDBCK_PUT_NUMS",
+	"BROKER_PUT_NUMS", "BROKER_GET_NUMS",
 	"BROKER_PUT_NUMS_WITHOUT_SYSTEM_TOPIC", "BROKER_GET_NUMS_WITHOUT_SYSTEM_TOPIC"}
 
 // String returns Apache RocketMQ's name for the kind.
@@ -144,11 +145,11 @@ func (i *Item) sample(now message.Millis, minute, hour, day bool) {
 
 // Table holds the items of a broker.
 type Table struct {
-	mu      sync.RWMutex // guards the fields below, but not the items' contents
-	items   [kinds]map[string]*Item
-	count   int
-	refused uint64
-	last    [3]message.Millis // time of the last sample of each window
+	mu       sync.RWMutex // guards the fields below, but not the items' contents
+	items    [kinds]map[string]*Item
+	count    int
+	rejected uint64
+	last     [3]message.Millis // time of the last sample of each window
 }
 
 // New returns an empty table whose windows start at now.
@@ -179,7 +180,7 @@ func (t *Table) add(k Kind, key string) *Item {
 	i := t.items[k][key]
 	if i == nil {
 		if t.count >= ItemsMax {
-			t.refused++
+			t.rejected++
 			return nil
 		}
 		i = &Item{}
@@ -219,7 +220,8 @@ func (t *Table) Remove(matches func(k Kind, key string) bool) {
 	}
 }
 
-// Sample takes the samples that are due. Call it at least every MinuteEvery; a late call takes one sample, not several.
+// Sample takes the samples that are due. Call it at least every MinuteEvery; a late call takes one
+// sample, not several.
 func (t *Table) Sample(now message.Millis) {
 	var due [3]bool
 	t.mu.Lock()
@@ -244,8 +246,8 @@ func (t *Table) Sample(now message.Millis) {
 }
 
 // Counts returns the number of items and of creations rejected by ItemsMax.
-func (t *Table) Counts() (items int, refused uint64) {
+func (t *Table) Counts() (items int, rejected uint64) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.count, t.refused
+	return t.count, t.rejected
 }

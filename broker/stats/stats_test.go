@@ -31,7 +31,8 @@ func TestWindowsAgreeWithAFullHistory(t *testing.T) {
 		if got.Sum != want || got.TPS != float64(want)*1000/float64(last-first) {
 			t.Fatalf("%d: %+v, want sum %d over %d ms", now, got, want, last-first)
 		}
-		if times := history[last].times - history[first].times; times > 0 && got.Average != float64(want)/float64(times) || times == 0 && got.Average != 0 {
+		if times := history[last].times - history[first].times; times > 0 && got.Average != float64(want)/float64(times) ||
+			times == 0 && got.Average != 0 {
 			t.Fatalf("%d: average %v of %d in %d", now, got.Average, want, times)
 		}
 	}
@@ -64,7 +65,7 @@ func TestItemsAreBoundedAndRemoved(t *testing.T) {
 	}
 	table.count = ItemsMax // simulate a full table
 	table.Add(TopicPutNums, []byte("one more"), 1)
-	if _, refused := table.Counts(); refused != 1 || table.Find(TopicPutNums, "one more") != nil {
+	if _, rejected := table.Counts(); rejected != 1 || table.Find(TopicPutNums, "one more") != nil {
 		t.Error("over the limit")
 	}
 	table.Remove(func(k Kind, key string) bool { return k == GroupGetNums })

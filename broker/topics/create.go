@@ -19,7 +19,7 @@ func NotExist(topic string) *wire.Error {
 }
 
 // SendForbiddenError returns the error for a send to a topic that only the broker writes.
-func SendForbiddenRefusal(topic string) *wire.Error {
+func SendForbiddenError(topic string) *wire.Error {
 	return wire.NewError(wire.ResponseNoPermission, "Sending message to topic["+topic+"] is forbidden.")
 }
 
@@ -40,8 +40,8 @@ type SendCreation struct {
 // CreateOnSend returns the topic of a send, creating it from its template
 // (TopicConfigManager.createTopicInSendMessageMethod) or, failing that, as a retry topic.
 func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
-	if refusal := CheckName(c.Topic); refusal != nil {
-		return nil, refusal
+	if rejection := CheckName(c.Topic); rejection != nil {
+		return nil, rejection
 	}
 	if !t.acquire() {
 		return nil, NotExist(c.Topic)
@@ -60,7 +60,8 @@ func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 	return topic, nil
 }
 
-// createFromTemplate returns the topic, and the generation to persist if it changed the table. The caller has the token.
+// createFromTemplate returns the topic, and the generation to persist if it changed the table. The
+// caller has the token.
 func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 	if topic := t.Find(c.Topic); topic != nil {
 		return topic, 0
@@ -122,8 +123,8 @@ func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) 
 	if topic := t.Find(name); topic != nil && topic.Config().Order == order {
 		return topic, nil
 	}
-	if refusal := CheckName(name); refusal != nil {
-		return nil, refusal
+	if rejection := CheckName(name); rejection != nil {
+		return nil, rejection
 	}
 	if !t.acquire() {
 		return nil, NotExist(name)
@@ -167,17 +168,17 @@ func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Error {
 		return wire.NewError(wire.ResponseInvalidParameter, "too many topics in one request")
 	}
 	for i := range configs {
-		if refusal := t.checkUpdate(&configs[i]); refusal != nil {
-			return refusal
+		if rejection := t.checkUpdate(&configs[i]); rejection != nil {
+			return rejection
 		}
 	}
 	if !t.acquire() {
 		return wire.NewError(wire.ResponseSystemError, "the topic table is busy, try again")
 	}
-	changed, refusal := t.merged(configs)
-	if refusal != nil || len(changed) == 0 {
+	changed, rejection := t.merged(configs)
+	if rejection != nil || len(changed) == 0 {
 		t.release()
-		return refusal
+		return rejection
 	}
 	for _, config := range changed {
 		t.insert(config, nil)
@@ -189,14 +190,14 @@ func (t *Table) UpdateOrCreateAll(configs []wire.TopicConfig) *wire.Error {
 }
 
 func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
-	if refusal := CheckName(config.TopicName); refusal != nil {
-		return refusal
+	if rejection := CheckName(config.TopicName); rejection != nil {
+		return rejection
 	}
 	if t.settings.Load().ProtectSystemTopics && t.IsSystem(config.TopicName) {
 		return wire.NewError(wire.ResponseInvalidParameter, "The topic["+config.TopicName+"] is conflict with system topic.")
 	}
-	if refusal := refuseNumbers(*config); refusal != nil {
-		return refusal
+	if rejection := validateNumbers(*config); rejection != nil {
+		return rejection
 	}
 	if config.Attributes["+message.type"] == "MIXED" && !t.settings.Load().MixedMessageType {
 		return wire.NewError(wire.ResponseInvalidParameter, "MIXED message type is not supported.")
@@ -204,7 +205,8 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 	return nil
 }
 
-// merged turns changes into whole configurations and drops those that change nothing. The caller has the token.
+// merged turns changes into whole configurations and drops those that change nothing. The caller
+// has the token.
 func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Error) {
 	var changed []wire.TopicConfig
 	added := 0

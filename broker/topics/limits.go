@@ -3,9 +3,11 @@ package topics
 import "time"
 
 const (
-	// NameBytesMax bounds the name of an ordinary topic (Validators/TopicValidator.TOPIC_MAX_LENGTH, 5.5.0).
+	// NameBytesMax bounds the name of an ordinary topic
+	// (Validators/TopicValidator.TOPIC_MAX_LENGTH, 5.5.0).
 	NameBytesMax = 127
-	// RetryNameBytesMax bounds `%RETRY%…` and `%DLQ%…` names, which hold a group name (RETRY_OR_DLQ_TOPIC_MAX_LENGTH, 5.5.0).
+	// RetryNameBytesMax bounds `%RETRY%…` and `%DLQ%…` names, which hold a group name
+	// (RETRY_OR_DLQ_TOPIC_MAX_LENGTH, 5.5.0).
 	RetryNameBytesMax = 255
 	// CountMax bounds the number of topics, which clients can create. Each costs about 1 KiB and an
 	// entry in every route table.
@@ -18,7 +20,8 @@ const (
 	permMax = 15
 	// namesShownMax bounds the names in one log message.
 	namesShownMax = 20
-	// createWaitMax is how long a creation waits for another change of the table (TopicConfigManager.LOCK_TIMEOUT_MILLIS).
+	// createWaitMax is how long a creation waits for another change of the table
+	// (TopicConfigManager.LOCK_TIMEOUT_MILLIS).
 	createWaitMax = 3 * time.Second
 	// cachedQueuesMax bounds the queue handles that a topic caches. Higher ids are looked up in the
 	// store.

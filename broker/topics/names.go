@@ -59,13 +59,16 @@ func CheckName(name string) *wire.Error {
 	case isBlank(name):
 		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
 	case !names.Legal(name):
-		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
+		return wire.NewError(wire.ResponseInvalidParameter,
+			"The specified topic: "+names.Quote(name)+", contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$")
 	case strings.HasPrefix(name, RetryPrefix) || strings.HasPrefix(name, DLQPrefix):
 		if len(name) > RetryNameBytesMax {
-			return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is DLQ or Retry topic: "+names.Quote(name)+", and it's longer than topic max length: 255")
+			return wire.NewError(wire.ResponseInvalidParameter,
+				"The specified topic is DLQ or Retry topic: "+names.Quote(name)+", and it's longer than topic max length: 255")
 		}
 	case len(name) > NameBytesMax:
-		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic: "+names.Quote(name)+", is longer than topic max length: 127")
+		return wire.NewError(wire.ResponseInvalidParameter,
+			"The specified topic: "+names.Quote(name)+", is longer than topic max length: 127")
 	}
 	return nil
 }

@@ -194,7 +194,8 @@ func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	defer t.mu.Unlock()
 	topic := t.byName[config.TopicName]
 	if topic == nil {
-		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), forbidden: SendForbidden(config.TopicName), opener: t.queues, extra: extra}
+		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), forbidden: SendForbidden(config.TopicName),
+			opener: t.queues, extra: extra}
 		t.byName[config.TopicName] = topic
 	}
 	topic.setConfig(config)
@@ -297,7 +298,8 @@ func (t *Table) Snapshot() ([]*Topic, wire.DataVersion) {
 	return topics, version
 }
 
-// Configs returns the configurations of all topics as they are registered with a name server, with their data version.
+// Configs returns the configurations of all topics as they are registered with a name server, with
+// their data version.
 func (t *Table) Configs() ([]wire.TopicConfig, wire.DataVersion) {
 	topics, version := t.Snapshot()
 	configs := make([]wire.TopicConfig, len(topics))
@@ -368,11 +370,11 @@ func (t *Table) bump(changed []wire.TopicConfig, deleted string) (generation uin
 		t.registrar.TopicDeleted(deleted, version)
 		return generation
 	}
-	told := make([]wire.TopicConfig, len(changed))
+	notified := make([]wire.TopicConfig, len(changed))
 	for i, config := range changed {
-		told[i] = t.registered(config)
+		notified[i] = t.registered(config)
 	}
-	t.registrar.TopicsChanged(told, version)
+	t.registrar.TopicsChanged(notified, version)
 	return generation
 }
 

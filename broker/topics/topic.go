@@ -51,7 +51,8 @@ func (t *Topic) Name() string { return t.name }
 // hot: 0 allocs.
 func (t *Topic) NameBytes() []byte { return t.nameBytes }
 
-// Config returns the current configuration. It is shared and must not be changed; a later update publishes another one.
+// Config returns the current configuration. It is shared and must not be changed; a later update
+// publishes another one.
 //
 // hot: 0 allocs.
 func (t *Topic) Config() *wire.TopicConfig { return &t.state.Load().config }

@@ -79,8 +79,9 @@ func (r *recorder) knows(topic string) bool {
 }
 
 func stock() Settings {
-	return Settings{Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
-		TraceTopic: TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}
+	return Settings{Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true,
+		BrokerTopic: true,
+		TraceTopic:  TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}
 }
 
 func options(fsys sysio.FS, registrar Registrar) Options {
@@ -116,7 +117,7 @@ func config(t *testing.T, table *Table, name string) wire.TopicConfig {
 }
 
 // The expected remarks were captured from Apache RocketMQ 5.5.0.
-func TestNamesAreRefusedWithTheOriginalsTexts(t *testing.T) {
+func TestNameErrorsMatchApache(t *testing.T) {
 	long := strings.Repeat("x", 128)
 	cases := []struct{ name, remark string }{
 		{"T", ""}, {"%RETRY%g|h-1_2", ""}, {long[:127], ""},
@@ -126,24 +127,26 @@ func TestNamesAreRefusedWithTheOriginalsTexts(t *testing.T) {
 		{"../x", "The specified topic: ../x, contains illegal characters, allowing only ^[%|a-zA-Z0-9_-]+$"},
 		{long, "The specified topic: " + long + ", is longer than topic max length: 127"},
 		{"%RETRY%" + strings.Repeat("x", 248), ""}, {"%DLQ%" + strings.Repeat("x", 250), ""},
-		{"%RETRY%" + strings.Repeat("x", 249), "The specified topic is DLQ or Retry topic: %RETRY%" + strings.Repeat("x", 249) + ", and it's longer than topic max length: 255"},
+		{"%RETRY%" + strings.Repeat("x", 249), "The specified topic is DLQ or Retry topic: %RETRY%" + strings.Repeat("x", 249) +
+			", and it's longer than topic max length: 255"},
 	}
 	for _, c := range cases {
-		refusal := CheckName(c.name)
-		if c.remark == "" && refusal == nil {
+		rejection := CheckName(c.name)
+		if c.remark == "" && rejection == nil {
 			continue
 		}
-		if refusal == nil || refusal.Remark != c.remark || refusal.Code != wire.ResponseInvalidParameter {
-			t.Errorf("%.40q: %v", c.name, refusal)
+		if rejection == nil || rejection.Remark != c.remark || rejection.Code != wire.ResponseInvalidParameter {
+			t.Errorf("%.40q: %v", c.name, rejection)
 		}
 	}
 }
 
-func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
+func TestSystemTopicsMatchApache(t *testing.T) {
 	want := map[string][2]int32{
 		SelfTestTopic: {1, 6}, AutoCreateTopic: {8, 7}, BenchmarkTopic: {1024, 6}, "DefaultCluster": {16, 7}, "broker-a": {1, 7},
 		OffsetMovedTopic: {1, 6}, ScheduleTopic: {18, 6}, "DefaultCluster_REPLY_TOPIC": {1, 6}, "rmq_sys_REVIVE_LOG_DefaultCluster": {8, 6},
-		"rmq_sys_SYNC_BROKER_MEMBER_broker-a": {1, 1}, HalfTopic: {1, 6}, OpHalfTopic: {1, 6}, rocksHalfTopic: {1, 6}, rocksOpHalfTopic: {1, 6}, TimerTopic: {1, 6},
+		"rmq_sys_SYNC_BROKER_MEMBER_broker-a": {1, 1}, HalfTopic: {1, 6}, OpHalfTopic: {1, 6}, rocksHalfTopic: {1, 6},
+		rocksOpHalfTopic: {1, 6}, TimerTopic: {1, 6},
 	}
 	table := open(t, options(faultfs.New(), nil))
 	topics, version := table.Snapshot()
@@ -172,15 +175,16 @@ func TestAFreshBrokerHasTheOriginalsTopics(t *testing.T) {
 	o := options(faultfs.New(), nil)
 	o.Settings.AutoCreate, o.Settings.TimerWheel, o.Settings.Trace, o.Settings.ClusterTopic = false, false, true, false
 	table = open(t, o)
-	if table.Find(AutoCreateTopic) != nil || table.Find(TimerTopic) != nil || table.Find(TraceTopic) == nil || config(t, table, "DefaultCluster").Perm != 1 {
+	if table.Find(AutoCreateTopic) != nil || table.Find(TimerTopic) != nil || table.Find(TraceTopic) == nil ||
+		config(t, table, "DefaultCluster").Perm != 1 {
 		t.Error("the conditions do not hold")
 	}
 }
 
 // The expected topics are those that Apache RocketMQ 5.5.0 created for the same sends.
-func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
-	told := &recorder{}
-	table := open(t, options(faultfs.New(), told))
+func TestAutoCreationMatchesApache(t *testing.T) {
+	notified := &recorder{}
+	table := open(t, options(faultfs.New(), notified))
 	cases := []struct {
 		creation    SendCreation
 		queues      int32
@@ -201,34 +205,35 @@ func TestSendsCreateTopicsAsTheOriginalDoes(t *testing.T) {
 	}
 	for _, c := range cases {
 		before := table.Version()
-		topic, refusal := table.CreateOnSend(c.creation)
+		topic, rejection := table.CreateOnSend(c.creation)
 		if c.code != 0 {
-			if topic != nil || refusal == nil || refusal.Code != c.code {
-				t.Errorf("%v: %v, %v", c.creation, topic, refusal)
+			if topic != nil || rejection == nil || rejection.Code != c.code {
+				t.Errorf("%v: %v, %v", c.creation, topic, rejection)
 			}
 			if table.Version() != before {
 				t.Errorf("%v changed the table", c.creation)
 			}
 			continue
 		}
-		if refusal != nil {
-			t.Errorf("%v: %v", c.creation, refusal)
+		if rejection != nil {
+			t.Errorf("%v: %v", c.creation, rejection)
 			continue
 		}
 		got := topic.Config()
-		if got.ReadQueueNums != c.queues || got.WriteQueueNums != c.queues || got.Perm != c.perm || got.TopicSysFlag != c.flags || got.TopicFilterType != wire.TopicFilterSingleTag {
+		if got.ReadQueueNums != c.queues || got.WriteQueueNums != c.queues || got.Perm != c.perm || got.TopicSysFlag != c.flags ||
+			got.TopicFilterType != wire.TopicFilterSingleTag {
 			t.Errorf("%v: %+v", c.creation, got)
 		}
-		if !told.knows(c.creation.Topic) {
+		if !notified.knows(c.creation.Topic) {
 			t.Errorf("%v: the registrar was not notified before the call returned", c.creation)
 		}
 		if table.Lookup([]byte(c.creation.Topic)) != topic {
 			t.Errorf("%v: Lookup finds another topic", c.creation)
 		}
 	}
-	if _, refusal := table.CreateOnSend(SendCreation{Topic: "no", DefaultTopic: "no"}); refusal.Remark !=
+	if _, rejection := table.CreateOnSend(SendCreation{Topic: "no", DefaultTopic: "no"}); rejection.Remark !=
 		"topic[no] not exist, apply first please!\nSee https://rocketmq.apache.org/docs/bestPractice/06FAQ for further details." {
-		t.Errorf("remark %q", refusal.Remark)
+		t.Errorf("remark %q", rejection.Remark)
 	}
 }
 
@@ -238,19 +243,21 @@ func TestAutoCreationSwitchedOffClosesAnOldTemplate(t *testing.T) {
 	o := options(x, nil)
 	o.Settings.AutoCreate = false
 	table := open(t, o)
-	if _, refusal := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false}); refusal == nil || refusal.Code != wire.ResponseTopicNotExist {
-		t.Errorf("got %v", refusal)
+	if _, rejection := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false}); rejection == nil ||
+		rejection.Code != wire.ResponseTopicNotExist {
+		t.Errorf("got %v", rejection)
 	}
 	if got := config(t, table, AutoCreateTopic).Perm; got != 6 {
 		t.Errorf("the template has perm %d", got)
 	}
 }
 
-func TestUpdatesFollowTheOriginal(t *testing.T) {
-	told := &recorder{}
-	table := open(t, options(faultfs.New(), told))
+func TestUpdatesMatchApache(t *testing.T) {
+	notified := &recorder{}
+	table := open(t, options(faultfs.New(), notified))
 	topic := func(name string, attributes ...string) wire.TopicConfig {
-		c := wire.TopicConfig{TopicName: name, ReadQueueNums: 4, WriteQueueNums: 4, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag, Attributes: map[string]string{}}
+		c := wire.TopicConfig{TopicName: name, ReadQueueNums: 4, WriteQueueNums: 4, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag,
+			Attributes: map[string]string{}}
 		for _, a := range attributes {
 			key, value, _ := strings.Cut(a, "=")
 			c.Attributes[key] = value
@@ -282,10 +289,11 @@ func TestUpdatesFollowTheOriginal(t *testing.T) {
 	}
 	for i, c := range cases {
 		before := table.DataVersion()
-		refusal := table.UpdateOrCreate(c.config)
+		rejection := table.UpdateOrCreate(c.config)
 		after := table.DataVersion()
-		if c.remark == "" && refusal != nil || c.remark != "" && (refusal == nil || refusal.Code != c.code || refusal.Remark != c.remark) {
-			t.Errorf("case %d: %v", i, refusal)
+		if c.remark == "" && rejection != nil ||
+			c.remark != "" && (rejection == nil || rejection.Code != c.code || rejection.Remark != c.remark) {
+			t.Errorf("case %d: %v", i, rejection)
 		}
 		if after.Counter-before.Counter != c.bumps {
 			t.Errorf("case %d: the counter went from %d to %d", i, before.Counter, after.Counter)
@@ -294,44 +302,46 @@ func TestUpdatesFollowTheOriginal(t *testing.T) {
 			t.Errorf("case %d: a rejected topic exists", i)
 		}
 	}
-	if !slices.IsSorted(told.counters) {
-		t.Errorf("registrations out of order: %v", told.counters)
+	if !slices.IsSorted(notified.counters) {
+		t.Errorf("registrations out of order: %v", notified.counters)
 	}
 }
 
-func TestAListIsTakenAsAWholeOrNotAtAll(t *testing.T) {
+func TestListUpdateIsAtomic(t *testing.T) {
 	table := open(t, options(faultfs.New(), nil))
 	list := []wire.TopicConfig{{TopicName: "L1", ReadQueueNums: 2, WriteQueueNums: 2, Perm: 6}, {TopicName: "L 2"}}
-	if refusal := table.UpdateOrCreateAll(list); refusal == nil || table.Find("L1") != nil {
-		t.Errorf("%v, L1 there: %v", refusal, table.Find("L1") != nil)
+	if rejection := table.UpdateOrCreateAll(list); rejection == nil || table.Find("L1") != nil {
+		t.Errorf("%v, L1 there: %v", rejection, table.Find("L1") != nil)
 	}
 	list[1].TopicName = "L2"
 	before := table.DataVersion().Counter
-	if refusal := table.UpdateOrCreateAll(list); refusal != nil || table.Find("L2") == nil || table.DataVersion().Counter != before+1 {
-		t.Errorf("%v, L2 there: %v", refusal, table.Find("L2") != nil)
+	if rejection := table.UpdateOrCreateAll(list); rejection != nil || table.Find("L2") == nil || table.DataVersion().Counter != before+1 {
+		t.Errorf("%v, L2 there: %v", rejection, table.Find("L2") != nil)
 	}
 }
 
 func TestDeleting(t *testing.T) {
-	told := &recorder{}
-	table := open(t, options(faultfs.New(), told))
+	notified := &recorder{}
+	table := open(t, options(faultfs.New(), notified))
 	table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false})
-	for name, remark := range map[string]string{"": "The specified topic is blank.", AutoCreateTopic: "The topic[TBW102] is conflict with system topic.", "unknown": "", "T": ""} {
-		refusal := table.Delete(name)
-		if remark == "" && refusal != nil || remark != "" && (refusal == nil || refusal.Remark != remark || refusal.Code != 29) {
-			t.Errorf("%q: %v", name, refusal)
+	for name, remark := range map[string]string{"": "The specified topic is blank.",
+		AutoCreateTopic: "The topic[TBW102] is conflict with system topic.", "unknown": "", "T": ""} {
+		rejection := table.Delete(name)
+		if remark == "" && rejection != nil || remark != "" && (rejection == nil || rejection.Remark != remark || rejection.Code != 29) {
+			t.Errorf("%q: %v", name, rejection)
 		}
 	}
-	if table.Find("T") != nil || told.knows("T") {
+	if table.Find("T") != nil || notified.knows("T") {
 		t.Error("T is still there")
 	}
 }
 
 func TestRetryTopicsFollowTheirGroup(t *testing.T) {
 	table := open(t, options(faultfs.New(), nil))
-	topic, refusal := table.CreateRetryTopic("g", 3, false, true)
-	if refusal != nil || topic.Name() != "%RETRY%g" || topic.Config().ReadQueueNums != 3 || topic.Config().TopicSysFlag != 2 || topic.Config().Perm != 6 {
-		t.Fatalf("%+v, %v", topic, refusal)
+	topic, rejection := table.CreateRetryTopic("g", 3, false, true)
+	if rejection != nil || topic.Name() != "%RETRY%g" || topic.Config().ReadQueueNums != 3 || topic.Config().TopicSysFlag != 2 ||
+		topic.Config().Perm != 6 {
+		t.Fatalf("%+v, %v", topic, rejection)
 	}
 	version := table.Version()
 	again, _ := table.CreateRetryTopic("g", 5, false, false)
@@ -341,12 +351,12 @@ func TestRetryTopicsFollowTheirGroup(t *testing.T) {
 	if again, _ = table.CreateRetryTopic("g", 5, true, false); !again.Config().Order || again.Config().ReadQueueNums != 3 {
 		t.Errorf("the order flag does not follow: %+v", again.Config())
 	}
-	if topic, refusal := table.CreateRetryTopic(strings.Repeat("g", 249), 1, false, false); topic != nil || refusal == nil {
+	if topic, rejection := table.CreateRetryTopic(strings.Repeat("g", 249), 1, false, false); topic != nil || rejection == nil {
 		t.Error("an overlong name was accepted")
 	}
 }
 
-func TestBothBrokersFilesLoad(t *testing.T) {
+func TestApacheFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "topics-"+version+".json"))
 		must(t, err)
@@ -377,7 +387,8 @@ func TestBothBrokersFilesLoad(t *testing.T) {
 		second := open(t, options(x, nil))
 		a, _ := table.Configs()
 		b, _ := second.Configs()
-		if !slices.EqualFunc(a, b, func(a, b wire.TopicConfig) bool { return equalConfigs(&a, &b) }) || second.DataVersion() != table.DataVersion() {
+		if !slices.EqualFunc(a, b, func(a, b wire.TopicConfig) bool { return equalConfigs(&a, &b) }) ||
+			second.DataVersion() != table.DataVersion() {
 			t.Errorf("%s: the table differs after a save and load", version)
 		}
 	}
@@ -388,11 +399,12 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(`{"future":{"a":[1]},"dataVersion":{"counter":5,"timestamp":7},`+
 		`"topicConfigTable":{"T":{"perm":"6","colour":"red","writeQueueNums":3}}}`), false))
 	table := open(t, options(x, nil))
-	if got := config(t, table, "T"); got.WriteQueueNums != 3 || got.ReadQueueNums != 16 || got.Perm != 6 || got.TopicFilterType != wire.TopicFilterSingleTag {
+	if got := config(t, table, "T"); got.WriteQueueNums != 3 || got.ReadQueueNums != 16 || got.Perm != 6 ||
+		got.TopicFilterType != wire.TopicFilterSingleTag {
 		t.Errorf("%+v", got)
 	}
-	if refusal := table.UpdateOrCreate(wire.TopicConfig{TopicName: "T", Perm: 4, ReadQueueNums: 3, WriteQueueNums: 3}); refusal != nil {
-		t.Fatal(refusal)
+	if rejection := table.UpdateOrCreate(wire.TopicConfig{TopicName: "T", Perm: 4, ReadQueueNums: 3, WriteQueueNums: 3}); rejection != nil {
+		t.Fatal(rejection)
 	}
 	data, err := sysio.ReadFile(x, "topics.json")
 	must(t, err)
@@ -401,7 +413,8 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 		TopicConfigTable map[string]map[string]json.RawMessage `json:"topicConfigTable"`
 	}
 	must(t, json.Unmarshal(data, &file))
-	if string(file.TopicConfigTable["T"]["colour"]) != `"red"` || string(file.TopicConfigTable["T"]["perm"]) != "4" || !strings.Contains(string(file.Future), "1") {
+	if string(file.TopicConfigTable["T"]["colour"]) != `"red"` || string(file.TopicConfigTable["T"]["perm"]) != "4" ||
+		!strings.Contains(string(file.Future), "1") {
 		t.Errorf("%s", data)
 	}
 }
@@ -410,7 +423,8 @@ func TestTopicsWithAnotherStorageStopTheStart(t *testing.T) {
 	x := faultfs.New()
 	text := `{"topicConfigTable":{"T":{"topicName":"T","attributes":{"queue.type":"BatchCQ"}}}}`
 	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(text), false))
-	if _, err := Open(options(x, nil)); err == nil || !strings.Contains(err.Error(), "topics.json: topic T: attribute queue.type=BatchCQ is not supported") {
+	if _, err := Open(options(x, nil)); err == nil ||
+		!strings.Contains(err.Error(), "topics.json: topic T: attribute queue.type=BatchCQ is not supported") {
 		t.Errorf("got %v", err)
 	}
 	if data, _ := sysio.ReadFile(x, "topics.json"); string(data) != text {
@@ -419,13 +433,13 @@ func TestTopicsWithAnotherStorageStopTheStart(t *testing.T) {
 }
 
 func TestRoutesPromiseNoMoreThanTheBroker(t *testing.T) {
-	told := &recorder{}
-	o := options(faultfs.New(), told)
+	notified := &recorder{}
+	o := options(faultfs.New(), notified)
 	o.Settings.Permission = 4
 	table := open(t, o)
 	topic, _ := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false})
-	if told.perms["T"] != 4 || topic.Config().Perm != 6 {
-		t.Errorf("registered %d, stored %d", told.perms["T"], topic.Config().Perm)
+	if notified.perms["T"] != 4 || topic.Config().Perm != 6 {
+		t.Errorf("registered %d, stored %d", notified.perms["T"], topic.Config().Perm)
 	}
 	configs, _ := table.Configs()
 	for _, c := range configs {
@@ -441,10 +455,10 @@ func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 		x := faultfs.New()
 		r := rand.New(rand.NewPCG(seed, 2))
 		table := open(t, options(x, nil))
-		answered := 0
+		completed := 0
 		check := func(y *faultfs.FS) {
 			after := open(t, options(y, nil))
-			for i := range answered {
+			for i := range completed {
 				if after.Find(fmt.Sprintf("T%d", i)) == nil {
 					t.Fatalf("seed %d: acknowledged topic T%d was lost", seed, i)
 				}
@@ -452,21 +466,22 @@ func TestCreatedTopicsSurviveCrashes(t *testing.T) {
 		}
 		x.Observe(func(faultfs.Event) { check(x.Kill()); check(x.PowerCut(r)) })
 		for range 4 {
-			if _, refusal := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d", answered), AutoCreateTopic, 4, false}); refusal != nil {
-				t.Fatal(refusal)
+			if _, rejection := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d", completed), AutoCreateTopic, 4,
+				false}); rejection != nil {
+				t.Fatal(rejection)
 			}
-			answered++
+			completed++
 		}
 		x.Observe(nil)
 	}
 }
 
-func TestAFullDiskDoesNotStopCreation(t *testing.T) {
+func TestFullDiskDoesNotStopCreation(t *testing.T) {
 	x := faultfs.New()
 	table := open(t, options(x, nil))
 	lift := x.Inject(faultfs.Fault{Op: faultfs.OpWrite, Err: syscall.ENOSPC})
-	if topic, refusal := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false}); topic == nil {
-		t.Fatal(refusal)
+	if topic, rejection := table.CreateOnSend(SendCreation{"T", AutoCreateTopic, 4, false}); topic == nil {
+		t.Fatal(rejection)
 	}
 	if err := table.Save(); !sysio.IsNoSpace(err) {
 		t.Errorf("got %v", err)
@@ -485,14 +500,14 @@ func TestLookupsAllocateNothing(t *testing.T) {
 	if n := testing.AllocsPerRun(1000, func() {
 		topic := table.Lookup(name)
 		if topic.Queue(7) == nil || topic.Config().Perm != 6 || topic.SendForbidden() || table.Version() == 0 || CheckName("abc") != nil {
-			t.Fatal("wrong answer")
+			t.Fatal("wrong response")
 		}
 	}); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
 
-func TestQueuesAreAskedForOnce(t *testing.T) {
+func TestQueueHandlesAreCached(t *testing.T) {
 	o := options(faultfs.New(), nil)
 	queues := &fakeQueues{}
 	o.Queues = queues
@@ -517,9 +532,9 @@ func TestQueuesAreAskedForOnce(t *testing.T) {
 
 // Concurrent sends, lookups and updates create each topic once and register every change in order.
 func TestConcurrentCreation(t *testing.T) {
-	told := &recorder{}
+	notified := &recorder{}
 	x := faultfs.New()
-	table := open(t, options(x, told))
+	table := open(t, options(x, notified))
 	const names, senders = 20, 8
 	var wg sync.WaitGroup
 	for range senders {
@@ -528,28 +543,30 @@ func TestConcurrentCreation(t *testing.T) {
 			defer wg.Done()
 			for i := range names {
 				name := fmt.Sprintf("C%d", i)
-				topic, refusal := table.CreateOnSend(SendCreation{name, AutoCreateTopic, 4, false})
-				if refusal != nil || table.Find(name) != topic || topic.Queue(message.QueueID(i%4)) == nil {
-					t.Errorf("%s: %v", name, refusal)
+				topic, rejection := table.CreateOnSend(SendCreation{name, AutoCreateTopic, 4, false})
+				if rejection != nil || table.Find(name) != topic || topic.Queue(message.QueueID(i%4)) == nil {
+					t.Errorf("%s: %v", name, rejection)
 				}
-				if !told.knows(name) {
+				if !notified.knows(name) {
 					t.Errorf("%s was returned before it was registered", name)
 				}
-				if refusal := table.UpdateOrCreate(wire.TopicConfig{TopicName: "A", ReadQueueNums: int32(i), WriteQueueNums: 1, Perm: 6}); refusal != nil {
-					t.Error(refusal)
+				if rejection := table.UpdateOrCreate(wire.TopicConfig{TopicName: "A", ReadQueueNums: int32(i), WriteQueueNums: 1,
+					Perm: 6}); rejection != nil {
+					t.Error(rejection)
 				}
 			}
 		}()
 	}
 	wg.Wait()
-	for i, counter := range told.counters {
+	for i, counter := range notified.counters {
 		if counter != int64(i+1) {
 			t.Fatalf("registration %d has counter %d", i, counter)
 		}
 	}
 	after := open(t, options(x.PowerCut(nil), nil))
 	if after.Count() != table.Count() || after.DataVersion() != table.DataVersion() {
-		t.Errorf("%d topics at %v in the file, %d at %v in the table", after.Count(), after.DataVersion(), table.Count(), table.DataVersion())
+		t.Errorf("%d topics at %v in the file, %d at %v in the table",
+			after.Count(), after.DataVersion(), table.Count(), table.DataVersion())
 	}
 }
 

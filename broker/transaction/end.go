@@ -19,12 +19,12 @@ func (s *Service) End(h *wire.EndTransactionRequestHeader) wire.Reply {
 		s.stats.unknown.Add(1)
 		return wire.Reply{None: true}
 	case !commit && h.CommitOrRollback != message.SysFlagTransactionRollback:
-		s.stats.refused.Add(1)
+		s.stats.rejected.Add(1)
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: fmt.Sprintf("commitOrRollback field wrong: %d", h.CommitOrRollback)}
 	}
 	reply := s.end(h, commit)
 	if reply.Code != wire.ResponseSuccess {
-		s.stats.refused.Add(1)
+		s.stats.rejected.Add(1)
 	}
 	return reply
 }
@@ -33,7 +33,8 @@ var notFound = wire.Reply{Code: wire.ResponseSystemError, Remark: "Find prepared
 
 func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Reply {
 	var m half
-	if _, err := s.store.ReadRecord(nil, message.PhyOffset(h.CommitLogOffset), &m.View); err != nil || string(m.Topic) != string(halfTopic) {
+	if _, err := s.store.ReadRecord(nil, message.PhyOffset(h.CommitLogOffset), &m.View); err != nil ||
+		string(m.Topic) != string(halfTopic) {
 		// Apache RocketMQ accepts any record at the offset; here it must be a half message.
 		if err != nil && !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
 			s.logger.Error("reading a half message failed", "position", h.CommitLogOffset, "err", err)
@@ -53,16 +54,16 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 	}
 	id, offset := m.identity(), m.QueueOffset
 	s.ledger.begin(offset)
-	var refusal *wire.Error
+	var rejection *wire.Error
 	if commit {
-		refusal = s.commit(&m)
+		rejection = s.commit(&m)
 	}
-	if s.ledger.done(offset, id, refusal == nil, s.now(), s.settings.Load().OpBytesMax) {
+	if s.ledger.done(offset, id, rejection == nil, s.now(), s.settings.Load().OpBytesMax) {
 		s.wakeOpWriter()
 	}
 	switch {
-	case refusal != nil:
-		return refusal.Reply()
+	case rejection != nil:
+		return rejection.Reply()
 	case commit:
 		s.stats.commits.Add(1)
 	default:
@@ -86,9 +87,9 @@ func (s *Service) append(m *store.Message) *wire.Error {
 	if err == nil {
 		return nil
 	}
-	var refusal *wire.Error
-	if errors.As(err, &refusal) {
-		return refusal
+	var rejection *wire.Error
+	if errors.As(err, &rejection) {
+		return rejection
 	}
 	return wire.NewError(wire.ResponseSystemError, err.Error())
 }

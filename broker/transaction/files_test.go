@@ -8,7 +8,7 @@ import (
 )
 
 // sysioRead reads a file from the fixture's disk.
-func sysioRead(b *bench, path string) ([]byte, error) {
+func sysioRead(b *fixture, path string) ([]byte, error) {
 	f, err := b.fs.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
@@ -24,7 +24,7 @@ func sysioRead(b *bench, path string) ([]byte, error) {
 }
 
 // sysioWrite restores the result of sysioRead.
-func sysioWrite(b *bench, path string, data []byte, err error) {
+func sysioWrite(b *fixture, path string, data []byte, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		must(b.t, b.fs.Remove(path))
 		if err := b.fs.Remove(path + ".bak"); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -15,7 +15,7 @@ import (
 )
 
 // apacheRecords returns the records of an Apache log by offset.
-func originals(t *testing.T, name string) map[message.PhyOffset]message.View {
+func apacheRecords(t *testing.T, name string) map[message.PhyOffset]message.View {
 	t.Helper()
 	views := map[message.PhyOffset]message.View{}
 	testutil.WalkArchive(t, filepath.Join("..", "..", "store", "testdata", name+".tar.gz"), func(path string, content []byte) error {
@@ -36,8 +36,8 @@ func originals(t *testing.T, name string) map[message.PhyOffset]message.View {
 }
 
 // Half, committed and op messages match Apache's byte for byte, apart from offsets and store times.
-func TestRecordsAreTheOriginals(t *testing.T) {
-	views := originals(t, "clean-5.5.0")
+func TestRecordsMatchApache(t *testing.T) {
+	views := apacheRecords(t, "clean-5.5.0")
 	halves, commits, ops := 0, 0, 0
 	for _, v := range views {
 		switch {
@@ -50,7 +50,8 @@ func TestRecordsAreTheOriginals(t *testing.T) {
 			for _, added := range []string{"REAL_TOPIC", "REAL_QID", "__transactionId__"} {
 				p.Delete(added)
 			}
-			if _, text := AppendHalfProperties(nil, &p, topic, message.QueueID(id)); !bytes.Equal(text, v.Properties) || v.SysFlag&message.SysFlagTransactionMask != 0 || v.QueueID != 0 {
+			if _, text := AppendHalfProperties(nil, &p, topic, message.QueueID(id)); !bytes.Equal(text, v.Properties) ||
+				v.SysFlag&message.SysFlagTransactionMask != 0 || v.QueueID != 0 {
 				t.Errorf("half at %d: %q instead of %q", v.PhyOffset, text, v.Properties)
 			}
 		case v.SysFlag&message.SysFlagTransactionMask == commit:
@@ -71,7 +72,8 @@ func TestRecordsAreTheOriginals(t *testing.T) {
 			for _, o := range offsets {
 				body = appendOp(body, o)
 			}
-			if !bytes.Equal(body, v.Body) || len(offsets) != 6 || !bytes.Equal(opProperties, v.Properties) || v.Flag != 0 || v.SysFlag != 0 {
+			if !bytes.Equal(body, v.Body) || len(offsets) != 6 || !bytes.Equal(opProperties, v.Properties) || v.Flag != 0 ||
+				v.SysFlag != 0 {
 				t.Errorf("op message: %q, properties %q", v.Body, v.Properties)
 			}
 		}
@@ -80,7 +82,7 @@ func TestRecordsAreTheOriginals(t *testing.T) {
 		t.Errorf("%d halves, %d commits, %d ops", halves, commits, ops)
 	}
 	old := 0
-	for _, v := range originals(t, "clean-4.9.4") {
+	for _, v := range apacheRecords(t, "clean-4.9.4") {
 		if string(v.Topic) == string(opTopic) {
 			eachOp(v.Body, func(message.QueueOffset) { old++ })
 		}
@@ -98,12 +100,13 @@ func encoded(r *message.Record) []byte {
 
 func reencoded(v *message.View) []byte {
 	r := v.Record()
-	r.PhyOffset, r.QueueOffset, r.StoreTimestamp, r.StoreHost, r.PreparedTransactionOffset = v.PhyOffset, v.QueueOffset, v.StoreTimestamp, v.StoreHost, v.PreparedTransactionOffset
+	r.PhyOffset, r.QueueOffset, r.StoreTimestamp, r.StoreHost, r.PreparedTransactionOffset = v.PhyOffset, v.QueueOffset,
+		v.StoreTimestamp, v.StoreHost, v.PreparedTransactionOffset
 	return encoded(&r)
 }
 
 // For the same half message, the check has the same header and body as the captured one.
-func TestChecksAreTheOriginals(t *testing.T) {
+func TestChecksMatchApache(t *testing.T) {
 	for _, name := range []string{"frames-java-5.5.0.jsonl", "frames-java-4.9.4.jsonl", "frames-go-2.1.2.jsonl"} {
 		data, err := os.ReadFile(filepath.Join("..", "..", "wire", "testdata", "frames", name))
 		must(t, err)
@@ -133,8 +136,8 @@ func TestChecksAreTheOriginals(t *testing.T) {
 			copied.QueueOffset, copied.PhyOffset, copied.StoreHost = asked.QueueOffset, asked.PhyOffset, asked.StoreHost
 			asked.props.Parse(asked.Properties)
 			copied.Properties = asked.props.AppendTo(nil)
-			b := newBench(t, defaults())
-			topic, id, _ := asked.realPlace()
+			b := newFixture(t, defaults())
+			topic, id, _ := asked.destination()
 			header, body := b.checkRequest(&asked, &copied, topic, id)
 			gotJSON, _ := json.Marshal(header)
 			wantJSON, _ := json.Marshal(want)

@@ -21,7 +21,7 @@ import (
 )
 
 // fixture is a Service on a real store, with a manual clock and fake producers.
-type bench struct {
+type fixture struct {
 	t     *testing.T
 	fs    sysio.FS
 	cfg   *config.Config
@@ -34,7 +34,7 @@ type bench struct {
 	online map[string]int             // connections of each producer group
 	dead   map[clients.ConnID]bool    // unreachable connections
 	checks []check                    // sent since the last takeChecks
-	refuse func(*store.Message) error // if set, returns the append error of a record
+	reject func(*store.Message) error // if set, returns the append error of a record
 }
 
 // check is one CHECK_TRANSACTION_STATE.
@@ -51,19 +51,21 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func newBench(t *testing.T, settings Settings) *bench {
+func newFixture(t *testing.T, settings Settings) *fixture {
 	t.Helper()
-	cfg, _, err := config.Load([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
+	cfg, _, err := config.Load([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1",
+		"mappedFileSizeCommitLog=1048576",
 		"mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=100", "maxIndexNum=1000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	cfg.Resolve(config.ThisMachine())
-	b := &bench{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1}, dead: map[clients.ConnID]bool{}}
+	b := &fixture{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1},
+		dead: map[clients.ConnID]bool{}}
 	b.open()
 	t.Cleanup(func() { must(t, b.store.Close(true)) })
 	return b
 }
 
-func (b *bench) open() {
+func (b *fixture) open() {
 	t := b.t
 	st, err := store.Open(store.Options{FS: b.fs, Config: b.cfg, Now: b.now})
 	must(t, err)
@@ -72,14 +74,16 @@ func (b *bench) open() {
 	quiet := slog.New(slog.DiscardHandler)
 	b.table, err = offsets.Open(offsets.Options{FS: b.fs, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
-	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b, CaughtUp: func(message.PhyOffset, time.Time) error { return nil },
-		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")), Logger: quiet, Now: b.now})
+	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
+		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },
+		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),
+		Logger: quiet, Now: b.now})
 	b.Recover()
 }
 
 // restart reopens the store and the service. Only a clean restart writes the pending op messages
 // first.
-func (b *bench) restart(clean bool) {
+func (b *fixture) restart(clean bool) {
 	if clean {
 		must(b.t, b.flushOps())
 		must(b.t, b.table.Persist())
@@ -88,14 +92,14 @@ func (b *bench) restart(clean bool) {
 	b.open()
 }
 
-func (b *bench) now() message.Millis { return b.clock }
+func (b *fixture) now() message.Millis { return b.clock }
 
 // Append stores records and makes them visible at once, as dispatch would.
-func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
+func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 	for i := range batch {
 		m := &batch[i]
-		if b.refuse != nil {
-			if m.Err = b.refuse(m); m.Err != nil {
+		if b.reject != nil {
+			if m.Err = b.reject(m); m.Err != nil {
 				continue
 			}
 		}
@@ -103,22 +107,23 @@ func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
 		m.StoreHost = message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 		b.store.Append(batch[i : i+1])
 		if m.Err == nil {
-			must(b.t, b.store.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset, []store.Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
+			must(b.t, b.store.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset,
+				[]store.Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
 		}
 	}
 	return b.store.Wrote(), nil
 }
 
-func (b *bench) Await(message.PhyOffset) error { return nil }
+func (b *fixture) Await(message.PhyOffset) error { return nil }
 
-func (b *bench) Send(m *store.Message, _ bool) error {
+func (b *fixture) Send(m *store.Message, _ bool) error {
 	batch := []store.Message{*m}
 	_, err := b.Append(batch)
 	*m = batch[0]
 	return errors.Join(err, m.Err)
 }
 
-func (b *bench) Producers(group string) ([]clients.Client, bool) {
+func (b *fixture) Producers(group string) ([]clients.Client, bool) {
 	var members []clients.Client
 	for i := range b.online[group] {
 		members = append(members, clients.Client{Peer: producer{b: b, conn: clients.ConnID(i + 1)}})
@@ -129,7 +134,7 @@ func (b *bench) Producers(group string) ([]clients.Client, bool) {
 // producer is a connection that records the checks it receives.
 type producer struct {
 	clients.Peer
-	b    *bench
+	b    *fixture
 	conn clients.ConnID
 }
 
@@ -144,13 +149,13 @@ func (p producer) CheckTransaction(h *wire.CheckTransactionStateRequestHeader, r
 }
 
 // location holds the offsets of a half message or one of its copies.
-type place struct {
+type location struct {
 	offset message.QueueOffset
 	phy    message.PhyOffset
 }
 
 // half stores a half message for group, with additional properties.
-func (b *bench) half(group, body string, more ...string) place {
+func (b *fixture) half(group, body string, more ...string) location {
 	b.t.Helper()
 	var p message.PropertyMap
 	text := message.AppendProperty(nil, message.PropertyUniqKey, "KEY"+body)
@@ -160,18 +165,20 @@ func (b *bench) half(group, body string, more ...string) place {
 	}
 	p.Parse(text)
 	_, properties := AppendHalfProperties(nil, &p, []byte("T"), 1)
-	m := store.Message{Record: message.Record{Topic: halfTopic, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)), Properties: properties, BornTimestamp: b.clock, Flag: 5,
+	m := store.Message{Record: message.Record{Topic: halfTopic, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)),
+		Properties: properties, BornTimestamp: b.clock, Flag: 5,
 		BornHost: message.HostOf(netip.MustParseAddrPort("10.0.0.9:4000"))}}
 	must(b.t, b.Send(&m, false))
-	return place{m.QueueOffset, m.PhyOffset}
+	return location{m.QueueOffset, m.PhyOffset}
 }
 
-func (b *bench) end(group string, at place, state int32, fromCheck bool) wire.Reply {
-	return b.End(&wire.EndTransactionRequestHeader{ProducerGroup: group, TranStateTableOffset: int64(at.offset), CommitLogOffset: int64(at.phy), CommitOrRollback: state,
+func (b *fixture) end(group string, at location, state int32, fromCheck bool) wire.Reply {
+	return b.End(&wire.EndTransactionRequestHeader{ProducerGroup: group, TranStateTableOffset: int64(at.offset),
+		CommitLogOffset: int64(at.phy), CommitOrRollback: state,
 		FromTransactionCheck: &fromCheck, MsgID: "m"})
 }
 
-func (b *bench) mustEnd(at place, state int32) {
+func (b *fixture) mustEnd(at location, state int32) {
 	b.t.Helper()
 	if r := b.end("p", at, state, false); r.Code != 0 || r.None {
 		b.t.Fatalf("end: %+v", r)
@@ -184,18 +191,18 @@ const (
 )
 
 // takeChecks returns the checks since the last call.
-func (b *bench) takeChecks() []check {
+func (b *fixture) takeChecks() []check {
 	c := b.checks
 	b.checks = nil
 	return c
 }
 
-func (c *check) place() place {
-	return place{message.QueueOffset(c.header.TranStateTableOffset), message.PhyOffset(c.header.CommitLogOffset)}
+func (c *check) location() location {
+	return location{message.QueueOffset(c.header.TranStateTableOffset), message.PhyOffset(c.header.CommitLogOffset)}
 }
 
 // read returns the records of a queue.
-func (b *bench) read(topic string, id message.QueueID) (views []message.View) {
+func (b *fixture) read(topic string, id message.QueueID) (views []message.View) {
 	b.t.Helper()
 	q := b.store.LookupQueue([]byte(topic), id)
 	if q == nil {
@@ -213,7 +220,7 @@ func (b *bench) read(topic string, id message.QueueID) (views []message.View) {
 	return views
 }
 
-func (b *bench) bodies(topic string, id message.QueueID) string {
+func (b *fixture) bodies(topic string, id message.QueueID) string {
 	var list []string
 	for _, v := range b.read(topic, id) {
 		list = append(list, string(v.Body))
@@ -222,7 +229,7 @@ func (b *bench) bodies(topic string, id message.QueueID) string {
 }
 
 // progressed returns the saved progress in the half and op queues.
-func (b *bench) progressed() (half, op message.QueueOffset) {
+func (b *fixture) progressed() (half, op message.QueueOffset) {
 	half, _ = b.table.Query(groupBytes, halfTopic, 0)
 	op, _ = b.table.Query(groupBytes, opTopic, 0)
 	return half, op
@@ -235,5 +242,6 @@ func property(v *message.View, name string) string {
 
 // defaults returns Apache's default settings.
 func defaults() Settings {
-	return Settings{BrokerName: "broker-a", TimeOut: 6000, Interval: 30 * time.Second, CheckMax: 15, OpBytesMax: 4096, OpInterval: 3000, ReservedTime: 72 * 3600_000}
+	return Settings{BrokerName: "broker-a", TimeOut: 6000, Interval: 30 * time.Second, CheckMax: 15, OpBytesMax: 4096,
+		OpInterval: 3000, ReservedTime: 72 * 3600_000}
 }

@@ -10,8 +10,8 @@ import (
 type ledger struct {
 	mu sync.Mutex // guards the fields below
 	// ending counts the End calls in progress, by half offset. A round waits for them.
-	ending map[message.QueueOffset]int
-	settle *sync.Cond // signalled under mu when ending shrinks
+	ending     map[message.QueueOffset]int
+	endingDone *sync.Cond // signalled under mu when ending shrinks
 	// ended holds the offsets whose op message the current round may not see.
 	ended map[message.QueueOffset]struct{}
 	// ops holds the unwritten op entries, and since the time of the oldest.
@@ -23,8 +23,9 @@ type ledger struct {
 }
 
 func newLedger() *ledger {
-	l := &ledger{ending: make(map[message.QueueOffset]int), ended: make(map[message.QueueOffset]struct{}), newest: make(map[identity]message.QueueOffset)}
-	l.settle = sync.NewCond(&l.mu)
+	l := &ledger{ending: make(map[message.QueueOffset]int), ended: make(map[message.QueueOffset]struct{}),
+		newest: make(map[identity]message.QueueOffset)}
+	l.endingDone = sync.NewCond(&l.mu)
 	return l
 }
 
@@ -37,14 +38,14 @@ func (l *ledger) begin(offset message.QueueOffset) {
 
 // done completes begin. On success the half message and its newest copy have ended. wake reports
 // that the op writer has its first entry or a full message.
-func (l *ledger) done(offset message.QueueOffset, id identity, worked bool, now message.Millis, opBytesMax int) (wake bool) {
+func (l *ledger) done(offset message.QueueOffset, id identity, succeeded bool, now message.Millis, opBytesMax int) (wake bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ending[offset]--; l.ending[offset] == 0 {
 		delete(l.ending, offset)
 	}
-	l.settle.Broadcast()
-	if !worked {
+	l.endingDone.Broadcast()
+	if !succeeded {
 		return false
 	}
 	wasEmpty := len(l.ops) == 0
@@ -75,7 +76,7 @@ func (l *ledger) hasEnded(offset message.QueueOffset) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for l.ending[offset] > 0 {
-		l.settle.Wait()
+		l.endingDone.Wait()
 	}
 	_, ended := l.ended[offset]
 	return ended

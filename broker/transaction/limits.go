@@ -36,8 +36,9 @@ const (
 	batchMax      = 64
 	batchBytesMax = 1 << 20
 
-	// producersAskedMax is how many connections of a group are tried for one check (3 in the original).
-	producersAskedMax = 16
+	// checkAttemptsMax is how many connections of a group are tried for one check (3 in Apache
+	// RocketMQ).
+	checkAttemptsMax = 16
 
 	// readTriesMax is the number of rounds after which an unreadable half message is skipped.
 	readTriesMax = 3

@@ -12,8 +12,8 @@ import (
 // modelHalf is one transaction as its producer sees it.
 type modelHalf struct {
 	body      string
-	places    []place // of the half message and of every copy that was checked
-	committed bool    // the producer has committed
+	locations []location // of the half message and of every copy that was checked
+	committed bool       // the producer has committed
 	rolled    bool
 	unwritten bool // its op message is unwritten, so a kill may lose it
 	forgiven  bool // a kill lost its op message and the producer ended it again
@@ -27,10 +27,10 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 		s := defaults()
 		s.CheckMax = 1000
 		s.OpBytesMax = rapid.SampledFrom([]int{64, 4096}).Draw(r, "opBytesMax")
-		b := newBench(t, s)
+		b := newFixture(t, s)
 		var all []*modelHalf
 		byBody := map[string]*modelHalf{}
-		finish := func(h *modelHalf, at place, fromCheck bool) {
+		finish := func(h *modelHalf, at location, fromCheck bool) {
 			state := rollback
 			if h.committed || !h.rolled && rapid.Bool().Draw(r, "commit") {
 				state = commit
@@ -47,15 +47,15 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			}
 			h.committed, h.rolled, h.unwritten = state == commit, state == rollback, true
 		}
-		answer := func() {
+		response := func() {
 			for _, c := range b.takeChecks() {
 				h := byBody[string(c.record.Body)]
 				if (h.committed || h.rolled) && !h.forgiven {
 					r.Fatalf("%s was checked after it ended", h.body)
 				}
-				h.places = append(h.places, c.place())
-				if rapid.IntRange(0, 3).Draw(r, "answer") > 0 {
-					finish(h, c.place(), true)
+				h.locations = append(h.locations, c.location())
+				if rapid.IntRange(0, 3).Draw(r, "response") > 0 {
+					finish(h, c.location(), true)
 				}
 			}
 		}
@@ -70,17 +70,17 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				if rapid.Bool().Draw(r, "immune") {
 					more = []string{message.PropertyCheckImmunitySeconds, fmt.Sprint(rapid.IntRange(1, 40).Draw(r, "seconds"))}
 				}
-				h.places = append(h.places, b.half("p", h.body, more...))
+				h.locations = append(h.locations, b.half("p", h.body, more...))
 				all, byBody[h.body] = append(all, h), h
 			case step < 7: // use any known location; a newer copy may exist
 				h := some()
-				finish(h, h.places[rapid.IntRange(0, len(h.places)-1).Draw(r, "place")], false)
+				finish(h, h.locations[rapid.IntRange(0, len(h.locations)-1).Draw(r, "place")], false)
 			case step < 10:
 				b.Round()
 				for _, h := range all {
 					h.unwritten = false
 				}
-				answer()
+				response()
 			case step == 10:
 				must(t, b.flushOps())
 				for _, h := range all {
@@ -103,7 +103,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				if (h.committed || h.rolled) && !h.forgiven {
 					r.Fatalf("%s was checked after it ended", h.body)
 				}
-				finish(h, c.place(), true)
+				finish(h, c.location(), true)
 			}
 		}
 		seen := map[string]int{}
@@ -120,7 +120,8 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			}
 		}
 		half, op := b.progressed()
-		if halfMax, opMax := b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).Max(), b.store.Queue("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0).Max(); half != halfMax || op != opMax {
+		if halfMax, opMax := b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).Max(),
+			b.store.Queue("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0).Max(); half != halfMax || op != opMax {
 			r.Fatalf("progress %d of %d and %d of %d", half, halfMax, op, opMax)
 		}
 	})

@@ -44,7 +44,7 @@ func parseNumber(text []byte) (int64, bool) {
 
 // splitOps splits off the body of one op message. As in Apache RocketMQ, it ends with the entry
 // that reaches bytesMax.
-func cutOps(pending []byte, bytesMax int) (body, rest []byte) {
+func splitOps(pending []byte, bytesMax int) (body, rest []byte) {
 	if len(pending) <= bytesMax {
 		return pending, nil
 	}

@@ -25,9 +25,10 @@ func TestOpBodies(t *testing.T) {
 }
 
 // As in Apache RocketMQ, a body ends with the entry that reaches the size.
-func TestOpBodiesAreCutAtTheSize(t *testing.T) {
-	for text, want := range map[string]string{"1,2,3,": "1,2,3,|", "11,22,33,": "11,22,|33,", "1,2,3,4,": "1,2,3,|4,", "1234567,8,": "1234567,|8,"} {
-		body, rest := cutOps([]byte(text), 6)
+func TestOpBodiesAreSplitAtTheSize(t *testing.T) {
+	for text, want := range map[string]string{"1,2,3,": "1,2,3,|", "11,22,33,": "11,22,|33,", "1,2,3,4,": "1,2,3,|4,",
+		"1234567,8,": "1234567,|8,"} {
+		body, rest := splitOps([]byte(text), 6)
 		if got := string(body) + "|" + string(rest); got != want {
 			t.Errorf("%q: %q", text, got)
 		}
@@ -51,7 +52,7 @@ func FuzzOpBody(f *testing.F) {
 		var whole []byte
 		for rest := again; len(rest) > 0; {
 			var part []byte
-			part, rest = cutOps(rest, 10)
+			part, rest = splitOps(rest, 10)
 			if len(part) == 0 {
 				t.Fatal("the split made no progress")
 			}

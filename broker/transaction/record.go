@@ -43,7 +43,7 @@ type half struct {
 }
 
 // destination returns the real topic and queue. ok is false if they are missing or invalid.
-func (h *half) realPlace() (topic []byte, id message.QueueID, ok bool) {
+func (h *half) destination() (topic []byte, id message.QueueID, ok bool) {
 	topic = h.props.Get(message.PropertyRealTopic)
 	n, isNumber := parseNumber(h.props.Get(message.PropertyRealQueueID))
 	return topic, message.QueueID(n), len(topic) > 0 && isNumber && n >= 0 && n <= queueIDMax
@@ -54,7 +54,7 @@ const queueIDMax = 1<<31 - 1
 // committed returns the record that consumers see (endMessageTransaction). It keeps TRAN_MSG,
 // because Apache RocketMQ removes that only after encoding the properties.
 func (h *half) committed() (r message.Record, ok bool) {
-	topic, id, ok := h.realPlace()
+	topic, id, ok := h.destination()
 	r = h.View.Record()
 	r.Topic, r.QueueID = topic, id
 	r.SysFlag = r.SysFlag&^message.SysFlagTransactionMask | message.SysFlagTransactionCommit
@@ -74,7 +74,7 @@ func (h *half) renewed() message.Record {
 }
 
 // discarded returns the record for the discard topic, with unchanged properties.
-func (h *half) givenUp() message.Record {
+func (h *half) discarded() message.Record {
 	r := h.renewed()
 	r.Topic, r.QueueID = discardTopic, 0
 	return r

@@ -40,7 +40,7 @@ type moveKind uint8
 const (
 	moveCheck  moveKind = iota // copy, then ask its producer
 	moveImmune                 // copy only
-	moveGiveUp
+	moveDiscard
 )
 
 // Round runs one round of checks. again reports that a limit ended it and the next should follow at
@@ -58,8 +58,8 @@ func (s *Service) Round() (again bool) {
 	}
 	s.ledger.passed(progress)
 	s.stats.rounds.Add(1)
-	s.goesOn = r.early && progress > r.begin
-	return s.goesOn
+	s.continued = r.early && progress > r.begin
+	return s.continued
 }
 
 // prepare writes all known outcomes to the op queue and then reads it.
@@ -82,7 +82,7 @@ func (r *round) prepare() bool {
 	}
 	r.begin = r.progressOf(halfTopic, r.halves)
 	r.at = r.begin
-	if r.cycleEnd < r.begin || !r.goesOn {
+	if r.cycleEnd < r.begin || !r.continued {
 		r.cycleEnd = r.halves.Max()
 	}
 	r.end = min(r.cycleEnd, r.halves.Max(), r.begin+windowMax)
@@ -129,7 +129,7 @@ func (r *round) readOps() {
 					eachOp(v.Body, func(half message.QueueOffset) { last = max(last, r.mark(half)) })
 				}
 			} else {
-				r.stats.damaged.Add(1)
+				r.stats.corrupt.Add(1)
 			}
 		}
 		r.ops.add(op, last)
@@ -163,7 +163,7 @@ func (r *round) run() (progress message.QueueOffset) {
 		if r.marked(r.at) {
 			continue
 		}
-		if !r.look() {
+		if !r.visit() {
 			break
 		}
 		if len(r.batch) >= batchMax || r.size >= batchBytesMax {
@@ -185,7 +185,7 @@ func (r *round) marked(offset message.QueueOffset) bool {
 
 // visit decides what happens to the half message at r.at. If it returns false, the round ends
 // before that message.
-func (r *round) look() bool {
+func (r *round) visit() bool {
 	m := move{offset: r.at}
 	if found, stop := r.read(&m.half); !found {
 		return !stop
@@ -201,7 +201,7 @@ func (r *round) look() bool {
 	times, checked := m.checkTimes()
 	switch {
 	case checked && times >= int64(r.settings.Load().CheckMax), age > r.settings.Load().ReservedTime:
-		m.kind, m.record = moveGiveUp, m.givenUp()
+		m.kind, m.record = moveDiscard, m.discarded()
 	case own && age <= immunity:
 		// Apache RocketMQ counts a check here, so a message with a long immunity is discarded
 		// unchecked.
@@ -239,7 +239,7 @@ func (r *round) read(h *half) (found, stop bool) {
 			return false, true
 		}
 	}
-	r.stats.damaged.Add(1)
+	r.stats.corrupt.Add(1)
 	r.logger.Error("skipping corrupt or deleted half message; its transaction is lost", "offset", r.at, "err", err)
 	return false, false
 }
@@ -253,9 +253,9 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 	messages := make([]store.Message, len(r.batch))
 	for i := range r.batch {
 		messages[i].Record = r.batch[i].record
-		if r.batch[i].kind == moveGiveUp {
-			if refusal := r.discardTopic(); refusal != nil {
-				r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", refusal)
+		if r.batch[i].kind == moveDiscard {
+			if rejection := r.discardTopic(); rejection != nil {
+				r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", rejection)
 				return r.batch[0].offset, false
 			}
 		}
@@ -279,14 +279,14 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 			continue
 		}
 		switch m.kind {
-		case moveGiveUp:
+		case moveDiscard:
 			r.gaveUp(m)
 		case moveImmune:
 			r.ledger.copied(m.id, messages[i].QueueOffset)
 		case moveCheck:
 			r.ledger.copied(m.id, messages[i].QueueOffset)
 			if durable {
-				r.ask(&m.half, &messages[i].Record)
+				r.sendCheck(&m.half, &messages[i].Record)
 			}
 		}
 	}
@@ -294,8 +294,9 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 }
 
 func (r *round) gaveUp(m *move) {
-	r.stats.givenUp.Add(1)
-	r.logger.Warn("discarding undecided transaction", "movedTo", string(discardTopic), "offset", m.offset, "topic", string(m.props.Get(message.PropertyRealTopic)),
+	r.stats.discarded.Add(1)
+	r.logger.Warn("discarding undecided transaction", "movedTo", string(discardTopic), "offset", m.offset,
+		"topic", string(m.props.Get(message.PropertyRealTopic)),
 		"producerGroup", string(m.props.Get(message.PropertyProducerGroup)), "uniqKey", m.id.uniqKey)
 }
 
@@ -306,8 +307,8 @@ func (r *round) moveFailed(m *move, err error) error {
 	if !errors.Is(err, store.ErrTooLarge) && !errors.Is(err, store.ErrProperties) && !errors.Is(err, store.ErrBadTopic) {
 		return err
 	}
-	if refusal := r.discardTopic(); refusal != nil {
-		return refusal
+	if rejection := r.discardTopic(); rejection != nil {
+		return rejection
 	}
 	whole := store.Message{Record: m.View.Record()}
 	whole.Topic, whole.QueueID = discardTopic, 0
@@ -315,7 +316,7 @@ func (r *round) moveFailed(m *move, err error) error {
 		if whole.Err == nil {
 			return failed
 		}
-		r.stats.damaged.Add(1)
+		r.stats.corrupt.Add(1)
 		r.logger.Error("discarding a half message failed; its transaction is lost", "offset", m.offset, "err", failed)
 		return nil
 	}
@@ -371,7 +372,8 @@ func (o *opOrder) doneBelow(progress, begin message.QueueOffset) message.QueueOf
 	return done
 }
 
-// units reads a queue at increasing offsets. Unlike a bare cursor it continues after a gap or an error.
+// units reads a queue at increasing offsets. Unlike a bare cursor it continues after a gap or an
+// error.
 type units struct {
 	queue  *store.Queue
 	cursor store.Cursor

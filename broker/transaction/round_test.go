@@ -11,8 +11,8 @@ import (
 )
 
 // The records written for commit, rollback and unknown.
-func TestEndsLeaveTheOriginalsRecords(t *testing.T) {
-	b := newBench(t, defaults())
+func TestEndRecordsMatchApache(t *testing.T) {
+	b := newFixture(t, defaults())
 	one, two, three := b.half("p", "one"), b.half("p", "two"), b.half("p", "three")
 	b.mustEnd(one, commit)
 	b.mustEnd(two, rollback)
@@ -24,7 +24,8 @@ func TestEndsLeaveTheOriginalsRecords(t *testing.T) {
 		t.Errorf("visible: %s", got)
 	}
 	v := b.read("T", 1)[0]
-	if v.SysFlag != commit || v.PreparedTransactionOffset != one.phy || v.Flag != 5 || property(&v, "REAL_TOPIC") != "" || property(&v, "TRAN_MSG") != "true" {
+	if v.SysFlag != commit || v.PreparedTransactionOffset != one.phy || v.Flag != 5 || property(&v, "REAL_TOPIC") != "" ||
+		property(&v, "TRAN_MSG") != "true" {
 		t.Errorf("committed: %+v %q", v, v.Properties)
 	}
 	op := b.read("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0)
@@ -33,8 +34,8 @@ func TestEndsLeaveTheOriginalsRecords(t *testing.T) {
 	}
 }
 
-func TestEndsAreRefusedInTheOriginalsWords(t *testing.T) {
-	b := newBench(t, defaults())
+func TestEndErrorsMatchApache(t *testing.T) {
+	b := newFixture(t, defaults())
 	at := b.half("p", "x")
 	immune := b.half("p", "y", "CHECK_IMMUNITY_TIME_IN_SECONDS", "10")
 	plain := store.Message{Record: message.Record{Topic: []byte("T"), Body: []byte("z"), BodyCRC: message.BodyCRC([]byte("z"))}}
@@ -42,16 +43,16 @@ func TestEndsAreRefusedInTheOriginalsWords(t *testing.T) {
 	b.clock += 10_001
 	for _, c := range []struct {
 		name, group string
-		at          place
+		at          location
 		fromCheck   bool
 		code        wire.ResponseCode
 		remark      string
 	}{
 		{"group", "q", at, false, 1, "The producer group wrong"},
-		{"offset", "p", place{at.offset + 1, at.phy}, false, 1, "The transaction state table offset wrong"},
-		{"no record", "p", place{at.offset, at.phy + 1}, false, 1, "Find prepared transaction message failed"},
-		{"beyond the log", "p", place{at.offset, 1 << 40}, false, 1, "Find prepared transaction message failed"},
-		{"no half", "", place{0, plain.PhyOffset}, false, 1, "Find prepared transaction message failed"},
+		{"offset", "p", location{at.offset + 1, at.phy}, false, 1, "The transaction state table offset wrong"},
+		{"no record", "p", location{at.offset, at.phy + 1}, false, 1, "Find prepared transaction message failed"},
+		{"beyond the log", "p", location{at.offset, 1 << 40}, false, 1, "Find prepared transaction message failed"},
+		{"no half", "", location{0, plain.PhyOffset}, false, 1, "Find prepared transaction message failed"},
 		{"immunity is over", "p", immune, false, wire.ResponseIllegalOperation, ""},
 		{"immunity is over, from a check", "p", immune, true, 0, ""},
 	} {
@@ -63,10 +64,10 @@ func TestEndsAreRefusedInTheOriginalsWords(t *testing.T) {
 
 // A half message is not checked during its immunity, then checked the configured number of times,
 // then moved to the discard topic.
-func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
+func TestImmunityChecksAndDiscard(t *testing.T) {
 	s := defaults()
 	s.CheckMax = 5
-	b := newBench(t, s)
+	b := newFixture(t, s)
 	b.half("p", "x", "CHECK_IMMUNITY_TIME_IN_SECONDS", "20")
 	born := b.clock
 	for checked := 0; b.bodies("TRANS_CHECK_MAX_TIME_TOPIC", 0) != "[x]"; {
@@ -78,7 +79,8 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 		}
 		for _, c := range checks {
 			checked++
-			if got := property(&c.record, "TRANSACTION_CHECK_TIMES"); got != fmt.Sprint(checked) || string(c.record.Topic) != "T" || c.record.QueueID != 1 || c.record.Flag != 5 {
+			if got := property(&c.record, "TRANSACTION_CHECK_TIMES"); got != fmt.Sprint(checked) || string(c.record.Topic) != "T" ||
+				c.record.QueueID != 1 || c.record.Flag != 5 {
 				t.Errorf("check %d: times %s, %s-%d, flag %d", checked, got, c.record.Topic, c.record.QueueID, c.record.Flag)
 			}
 		}
@@ -87,7 +89,8 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 		}
 	}
 	gone := b.read("TRANS_CHECK_MAX_TIME_TOPIC", 0)[0]
-	if b.Stats().Checks != 5 || property(&gone, "TRANSACTION_CHECK_TIMES") != "5" || property(&gone, "REAL_TOPIC") != "T" || property(&gone, "TRAN_PREPARED_QUEUE_OFFSET") != "0" {
+	if b.Stats().Checks != 5 || property(&gone, "TRANSACTION_CHECK_TIMES") != "5" || property(&gone, "REAL_TOPIC") != "T" ||
+		property(&gone, "TRAN_PREPARED_QUEUE_OFFSET") != "0" {
 		t.Errorf("%d checks, %q", b.Stats().Checks, gone.Properties)
 	}
 	b.clock += 30_000
@@ -104,13 +107,14 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 	if len(checks) != 1 {
 		t.Fatalf("%d checks after resume", len(checks))
 	}
-	if r := b.end("p", checks[0].place(), commit, true); r.Code != 0 {
+	if r := b.end("p", checks[0].location(), commit, true); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	if got := b.bodies("T", 1); got != "[x]" {
 		t.Errorf("visible: %s", got)
 	}
-	for _, id := range []string{"", "xyz", string(message.AppendOffsetMsgID(nil, gone.StoreHost, 1<<40)), string(message.AppendOffsetMsgID(nil, gone.StoreHost, 0))} {
+	for _, id := range []string{"", "xyz", string(message.AppendOffsetMsgID(nil, gone.StoreHost, 1<<40)),
+		string(message.AppendOffsetMsgID(nil, gone.StoreHost, 0))} {
 		if r := b.Resume(id); r == nil || r.Code != wire.ResponseSystemError {
 			t.Errorf("resume %q: %v", id, r)
 		}
@@ -119,16 +123,18 @@ func TestImmunityThenAllChecksThenGivenUp(t *testing.T) {
 
 // An offline group, corrupt half messages and one that cannot be copied do not block progress in
 // either queue.
-func TestBadHalvesBlockNobody(t *testing.T) {
-	b := newBench(t, defaults())
-	b.half("nobody", "dead group")
+func TestBadHalfMessagesDoNotBlockChecks(t *testing.T) {
+	b := newFixture(t, defaults())
+	b.half("absent", "dead group")
 	b.half("p", "no number", "TRANSACTION_CHECK_TIMES", "abc", "TRAN_PREPARED_QUEUE_OFFSET", "x", "CHECK_IMMUNITY_TIME_IN_SECONDS", "later")
-	b.half("p", "immune and damaged", "TRAN_PREPARED_QUEUE_OFFSET", "x", "CHECK_IMMUNITY_TIME_IN_SECONDS", "3600")
+	b.half("p", "immune and corrupt", "TRAN_PREPARED_QUEUE_OFFSET", "x", "CHECK_IMMUNITY_TIME_IN_SECONDS", "3600")
 	b.half("p", "too long", "long", strings.Repeat("x", message.PropertiesBytesMax-200))
-	nowhere := store.Message{Record: message.Record{Topic: halfTopic, Body: []byte("n"), BodyCRC: message.BodyCRC([]byte("n")), BornTimestamp: b.clock}}
+	nowhere := store.Message{Record: message.Record{Topic: halfTopic, Body: []byte("n"), BodyCRC: message.BodyCRC([]byte("n")),
+		BornTimestamp: b.clock}}
 	must(t, b.Send(&nowhere, false))
-	must(t, b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).AppendUnits(5, []store.Unit{{Phy: nowhere.PhyOffset + 1, Size: 100}})) // no record begins there
-	b.refuse = func(m *store.Message) error {
+	// no record begins there
+	must(t, b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).AppendUnits(5, []store.Unit{{Phy: nowhere.PhyOffset + 1, Size: 100}}))
+	b.reject = func(m *store.Message) error {
 		if len(m.Properties) > message.PropertiesBytesMax-60 && string(m.Topic) == string(halfTopic) {
 			return store.ErrProperties
 		}
@@ -157,13 +163,13 @@ func TestBadHalvesBlockNobody(t *testing.T) {
 			t.Fatalf("half message %d was checked %d times in 4 rounds", i, n)
 		}
 	}
-	if seen["dead group"] != 0 || seen["no number"] != 4 || seen["immune and damaged"] != 0 {
-		t.Errorf("%d, %d, %d", seen["dead group"], seen["no number"], seen["immune and damaged"])
+	if seen["dead group"] != 0 || seen["no number"] != 4 || seen["immune and corrupt"] != 0 {
+		t.Errorf("%d, %d, %d", seen["dead group"], seen["no number"], seen["immune and corrupt"])
 	}
-	if b.Stats().Damaged == 0 || b.Stats().Unasked != 8 {
+	if b.Stats().Corrupt == 0 || b.Stats().ChecksUnsent != 8 {
 		t.Errorf("%+v", b.Stats())
 	}
-	b.online["nobody"] = 2
+	b.online["absent"] = 2
 	b.dead[1] = true
 	b.clock += 30_000
 	b.Round()
@@ -177,14 +183,14 @@ func TestBadHalvesBlockNobody(t *testing.T) {
 }
 
 // Rejected appends only delay the checks: none is skipped or repeated.
-func TestRefusalsOfTheStoreDelay(t *testing.T) {
-	b := newBench(t, defaults())
+func TestRejectedAppendsOnlyDelayChecks(t *testing.T) {
+	b := newFixture(t, defaults())
 	for i := range 200 {
 		b.half("p", fmt.Sprint(i))
 	}
 	b.clock += 30_000
 	left := 100
-	b.refuse = func(*store.Message) error {
+	b.reject = func(*store.Message) error {
 		if left--; left < 0 {
 			return store.ErrDiskFull
 		}
@@ -194,7 +200,7 @@ func TestRefusalsOfTheStoreDelay(t *testing.T) {
 	if half, _ := b.progressed(); half != 100 || len(b.takeChecks()) != 100 {
 		t.Errorf("progress %d", half)
 	}
-	b.refuse = nil
+	b.reject = nil
 	b.Round()
 	// The other hundred, and the copies of the first.
 	if half, _ := b.progressed(); half != 300 || len(b.takeChecks()) != 200 {
@@ -205,7 +211,7 @@ func TestRefusalsOfTheStoreDelay(t *testing.T) {
 // A round knows outcomes that are not yet in the op queue, and ending an older copy ends the
 // newest.
 func TestNothingThatEndedIsChecked(t *testing.T) {
-	b := newBench(t, defaults())
+	b := newFixture(t, defaults())
 	one, late := b.half("p", "one"), b.half("p", "late")
 	b.clock += 7000
 	b.mustEnd(one, commit)
@@ -227,13 +233,13 @@ func TestNothingThatEndedIsChecked(t *testing.T) {
 		t.Errorf("progress %d and %d", half, op)
 	}
 	if r := b.end("p", late, commit, false); r.Code != 0 || b.bodies("T", 1) != "[one late late]" {
-		t.Errorf("a second commit delivers again, as in the original: %+v %s", r, b.bodies("T", 1))
+		t.Errorf("a second commit delivers again, as in Apache RocketMQ: %+v %s", r, b.bodies("T", 1))
 	}
 }
 
 // After a kill between copying and saving the progress, each half message is checked only once.
 func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
-	b := newBench(t, defaults())
+	b := newFixture(t, defaults())
 	for i := range 100 {
 		b.half("p", fmt.Sprint(i))
 	}
@@ -255,7 +261,7 @@ func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
 			t.Fatal("the first copy was checked again")
 		}
 		// Respond to both checks. The older one also ends the newest copy.
-		b.mustEnd(first[i].place(), rollback)
+		b.mustEnd(first[i].location(), rollback)
 	}
 	b.clock += 30_000
 	if b.Round(); len(b.takeChecks()) != 0 {
@@ -268,7 +274,7 @@ func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
 
 // Progress outside its queue is corrected and saved.
 func TestProgressIsCorrected(t *testing.T) {
-	b := newBench(t, defaults())
+	b := newFixture(t, defaults())
 	b.half("p", "x")
 	b.table.Commit(groupBytes, halfTopic, 0, 1_000_000_000)
 	b.table.Commit(groupBytes, opTopic, 0, 77)

@@ -84,7 +84,7 @@ type Service struct {
 	stats   counters
 
 	// Owned by the checker.
-	goesOn    bool                // the last round ended early
+	continued bool                // the last round ended early
 	cycleEnd  message.QueueOffset // continued rounds stop here, before the copies they made
 	unread    message.QueueOffset // half message that has failed to read readFails times
 	readFails int
@@ -94,22 +94,23 @@ type Service struct {
 }
 
 type counters struct {
-	commits, rollbacks, unknown, refused, checks, unasked, unaskable, givenUp, damaged, rounds atomic.Uint64
+	commits, rollbacks, unknown, rejected, checks, noProducer, uncheckable, discarded, corrupt, rounds atomic.Uint64
 }
 
 // Stats is a snapshot for metrics.
 type Stats struct {
-	Commits, Rollbacks, Unknown, EndsRefused uint64
-	Checks, Unasked, GivenUp, Damaged        uint64
-	EndsForgotten                            uint64 // dropped above opPendingBytesMax, and checked again
-	Pending                                  int64  // half messages after the progress: undecided or recently ended
-	OpBytes                                  int    // size of the unwritten op entries
+	Commits, Rollbacks, Unknown, EndsRejected uint64
+	Checks, ChecksUnsent, Discarded, Corrupt  uint64
+	EndsForgotten                             uint64 // dropped above opPendingBytesMax, and checked again
+	Pending                                   int64  // half messages after the progress: undecided or recently ended
+	OpBytes                                   int    // size of the unwritten op entries
 }
 
 // New returns a Service that does nothing until Start.
 func New(o Options) *Service {
 	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
-		discardTopic: o.DiscardTopic, host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1), stop: make(chan struct{}), unread: -1}
+		discardTopic: o.DiscardTopic, host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1),
+		stop: make(chan struct{}), unread: -1}
 	s.Configure(o.Settings)
 	return s
 }
@@ -173,8 +174,9 @@ func (s *Service) stopped() bool {
 // Stats may be called by any goroutine.
 func (s *Service) Stats() Stats {
 	c := &s.stats
-	out := Stats{Commits: c.commits.Load(), Rollbacks: c.rollbacks.Load(), Unknown: c.unknown.Load(), EndsRefused: c.refused.Load(),
-		Checks: c.checks.Load(), Unasked: c.unasked.Load() + c.unaskable.Load(), GivenUp: c.givenUp.Load(), Damaged: c.damaged.Load()}
+	out := Stats{Commits: c.commits.Load(), Rollbacks: c.rollbacks.Load(), Unknown: c.unknown.Load(), EndsRejected: c.rejected.Load(),
+		Checks: c.checks.Load(), ChecksUnsent: c.noProducer.Load() + c.uncheckable.Load(), Discarded: c.discarded.Load(),
+		Corrupt: c.corrupt.Load()}
 	if q := s.store.LookupQueue(halfTopic, 0); q != nil {
 		out.Pending = max(0, int64(q.Max()-s.progressOf(halfTopic, q)))
 	}
@@ -242,9 +244,10 @@ func (s *Service) flushOps() error {
 	s.opWrite.Lock()
 	defer s.opWrite.Unlock()
 	for ops := s.ledger.takeOps(); len(ops) > 0; {
-		body, rest := cutOps(ops, s.settings.Load().OpBytesMax)
+		body, rest := splitOps(ops, s.settings.Load().OpBytesMax)
 		now := s.now()
-		m := store.Message{Record: message.Record{Topic: opTopic, Body: body, BodyCRC: message.BodyCRC(body), Properties: opProperties, BornTimestamp: now}}
+		m := store.Message{Record: message.Record{Topic: opTopic, Body: body, BodyCRC: message.BodyCRC(body), Properties: opProperties,
+			BornTimestamp: now}}
 		m.BornHost = s.host
 		if err := s.log.Send(&m, false); err != nil {
 			s.ledger.putBack(ops, now)

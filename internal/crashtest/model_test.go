@@ -32,58 +32,58 @@ type sent struct {
 	properties []byte
 	key        string
 	tags       message.TagsCode
-	refused    bool // Append failed, but the bytes may still be in the log
+	rejected   bool // Append failed, but the bytes may still be in the log
 	offset     message.QueueOffset
 	phy        message.PhyOffset
 	size       int32
 
 	stored message.Millis // store time; 0 until it is read back
 
-	acked   bool
-	durable bool // it has been before the flushed offset
-	lost    bool // missing after a recovery, so it must never reappear
-	dropped bool // its topic or queue was deleted, so it must never reappear
-	heir    bool // sent while a deletion was pending, so it survives that deletion
-	expired bool // deleted by retention; it may reappear if that was not durable
+	acked         bool
+	durable       bool // it has been before the flushed offset
+	lost          bool // missing after a recovery, so it must never reappear
+	dropped       bool // its topic or queue was deleted, so it must never reappear
+	afterDeletion bool // sent while a deletion was pending, so it survives that deletion
+	expired       bool // deleted by retention; it may reappear if that was not durable
 }
 
 func (s *sent) end() message.PhyOffset { return s.phy + message.PhyOffset(s.size) }
 
 func (s *sent) String() string {
-	return fmt.Sprintf("record %d of %s, offset %d, position %d+%d (acknowledged %v, durable %v, refused %v)",
-		s.id, s.queue, s.offset, s.phy, s.size, s.acked, s.durable, s.refused)
+	return fmt.Sprintf("record %d of %s, offset %d, position %d+%d (acknowledged %v, durable %v, rejected %v)",
+		s.id, s.queue, s.offset, s.phy, s.size, s.acked, s.durable, s.rejected)
 }
 
 // model tracks what was sent and what must survive a crash.
 type model struct {
 	syncFlush bool
 
-	mu      sync.Mutex
-	records map[uint64]*sent
-	live    map[queueKey][]*sent                      // sent and not known to be lost, in order
-	shown   map[unitKey]message.PhyOffset             // units that were visible
-	blanks  map[queueKey]map[message.QueueOffset]bool // pre-blank units in the last snapshot
-	waiting []*sent                                   // not acknowledged yet
-	flushed message.PhyOffset                         // last offset reported by the gate
-	begin   message.PhyOffset                         // highest start of the log; earlier records may be gone
-	doomed  map[string]bool                           // topics whose deletion has an unknown outcome
-	reset   map[queueKey]bool                         // queues that may have been deleted as expired
-	frozen  bool                                      // the crash has happened, so further acknowledgements do not count
-	judged  bool                                      // live matches this process's log, so its flushed offset applies
-	power   bool                                      // there was a power cut since the last snapshot
-	lastCut string
+	mu              sync.Mutex
+	records         map[uint64]*sent
+	live            map[queueKey][]*sent                      // sent and not known to be lost, in order
+	shown           map[unitKey]message.PhyOffset             // units that were visible
+	blanks          map[queueKey]map[message.QueueOffset]bool // pre-blank units in the last snapshot
+	waiting         []*sent                                   // not acknowledged yet
+	flushed         message.PhyOffset                         // last offset reported by the gate
+	begin           message.PhyOffset                         // highest start of the log; earlier records may be gone
+	pendingDeletion map[string]bool                           // topics whose deletion has an unknown outcome
+	reset           map[queueKey]bool                         // queues that may have been deleted as expired
+	frozen          bool                                      // the crash has happened, so further acknowledgements do not count
+	validated       bool                                      // live matches this process's log, so its flushed offset applies
+	power           bool                                      // there was a power cut since the last snapshot
+	lastCrash       string
 }
 
 func newModel(syncFlush bool) *model {
 	return &model{syncFlush: syncFlush, records: map[uint64]*sent{}, live: map[queueKey][]*sent{}, shown: map[unitKey]message.PhyOffset{},
-		blanks: map[queueKey]map[message.QueueOffset]bool{}, doomed: map[string]bool{}, reset: map[queueKey]bool{}}
+		blanks: map[queueKey]map[message.QueueOffset]bool{}, pendingDeletion: map[string]bool{}, reset: map[queueKey]bool{}}
 }
 
 // next starts the next process.
 func (m *model) next() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.frozen, m.judged, m.waiting, m.flushed = false, false, nil, 0
+	m.frozen, m.validated, m.waiting, m.flushed = false, false, nil, 0
 }
 
 // freeze records the guarantees at the time of the crash. durable is the flushed offset and begin
@@ -93,14 +93,14 @@ func (m *model) freeze(power bool, durable, begin message.PhyOffset, what string
 	defer m.mu.Unlock()
 	m.frozen = true
 	m.power = m.power || power
-	m.lastCut = what
+	m.lastCrash = what
 	m.begin = max(m.begin, begin)
-	if !m.judged {
+	if !m.validated {
 		return
 	}
 	for _, records := range m.live {
 		for _, r := range records {
-			r.durable = r.durable || !r.refused && r.end() <= durable
+			r.durable = r.durable || !r.rejected && r.end() <= durable
 		}
 	}
 }
@@ -117,10 +117,10 @@ func (m *model) appended(records []*sent, acknowledge bool) {
 	defer m.mu.Unlock()
 	for _, r := range records {
 		m.records[r.id] = r
-		r.heir = m.doomed[r.queue.topic]
+		r.afterDeletion = m.pendingDeletion[r.queue.topic]
 		m.live[r.queue] = append(m.live[r.queue], r)
 		switch {
-		case r.refused || m.frozen:
+		case r.rejected || m.frozen:
 		case acknowledge || m.syncFlush && r.end() <= m.flushed:
 			r.acked = true
 		default:
@@ -170,10 +170,10 @@ func (m *model) Arrived(q *store.Queue, first message.QueueOffset, units []store
 func (m *model) deleting(topic string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.doomed[topic] {
+	if m.pendingDeletion[topic] {
 		return false
 	}
-	m.doomed[topic] = true
+	m.pendingDeletion[topic] = true
 	return true
 }
 
@@ -197,7 +197,7 @@ func (m *model) deleted(s *store.Store, topic string, err error) {
 
 // dropTopic records a deleted topic. The caller holds mu.
 func (m *model) dropTopic(topic string) {
-	delete(m.doomed, topic)
+	delete(m.pendingDeletion, topic)
 	for key := range m.live {
 		if key.topic == topic {
 			m.drop(key)
@@ -207,16 +207,16 @@ func (m *model) dropTopic(topic string) {
 
 // drop records a deleted queue. The caller holds mu.
 func (m *model) drop(key queueKey) {
-	var heirs []*sent
+	var survivors []*sent
 	for _, r := range m.live[key] {
-		if r.heir {
-			heirs = append(heirs, r)
+		if r.afterDeletion {
+			survivors = append(survivors, r)
 			continue
 		}
 		r.dropped = true
 		delete(m.shown, unitKey{key, r.offset})
 	}
-	if m.live[key] = heirs; len(heirs) == 0 {
+	if m.live[key] = survivors; len(survivors) == 0 {
 		delete(m.live, key)
 	}
 	delete(m.blanks, key)
@@ -241,16 +241,16 @@ func (m *model) cleaned(s *store.Store) {
 	defer m.mu.Unlock()
 	if !m.frozen {
 		m.begin = max(m.begin, begin)
-		m.settleReset(func(key queueKey) bool { return s.LookupQueue([]byte(key.topic), key.id) == nil })
+		m.resolveResets(func(key queueKey) bool { return s.LookupQueue([]byte(key.topic), key.id) == nil })
 	}
 }
 
 // resolveResets determines which queues were deleted. The caller holds mu.
-func (m *model) settleReset(gone func(queueKey) bool) {
+func (m *model) resolveResets(gone func(queueKey) bool) {
 	for key := range m.reset {
 		expired := true
 		for _, r := range m.live[key] {
-			expired = expired && (r.phy < m.begin || r.refused)
+			expired = expired && (r.phy < m.begin || r.rejected)
 		}
 		if expired && gone(key) {
 			m.drop(key)
@@ -261,7 +261,7 @@ func (m *model) settleReset(gone func(queueKey) bool) {
 
 // required reports whether r must have survived.
 func (m *model) required(r *sent, power bool) bool {
-	if r.refused {
+	if r.rejected {
 		return false
 	}
 	phy, shown := m.shown[unitKey{r.queue, r.offset}]
@@ -285,13 +285,13 @@ func (v *queueView) messages() (n int) {
 }
 
 // snapshot is everything that a recovered store serves.
-type look struct {
+type snapshot struct {
 	queues     map[queueKey]*queueView
 	begin, end message.PhyOffset
 }
 
 // of describes one queue.
-func (l *look) of(key queueKey) string {
+func (l *snapshot) of(key queueKey) string {
 	if v := l.queues[key]; v != nil {
 		return fmt.Sprintf("%d from %d on, next %d", v.ids, v.min, v.next)
 	}
@@ -300,11 +300,11 @@ func (l *look) of(key queueKey) string {
 
 // compare describes the difference between two snapshots, or returns "". Unless next is set, next
 // offsets may differ: a clean shutdown forgets that a queue's last record was corrupt.
-func (a *look) compare(b *look, next bool) string {
+func (a *snapshot) compare(b *snapshot, next bool) string {
 	if a.begin != b.begin || a.end != b.end {
 		return fmt.Sprintf("the log goes from %d to %d, then from %d to %d", a.begin, a.end, b.begin, b.end)
 	}
-	for _, pair := range [][2]*look{{a, b}, {b, a}} {
+	for _, pair := range [][2]*snapshot{{a, b}, {b, a}} {
 		for key, x := range pair[0].queues {
 			y := pair[1].queues[key]
 			if y == nil {
@@ -322,8 +322,8 @@ func (a *look) compare(b *look, next bool) string {
 }
 
 // takeSnapshot reads and validates every record that s serves.
-func (m *model) lookAt(s *store.Store) (*look, error) {
-	l := &look{queues: map[queueKey]*queueView{}, begin: s.MinPhy(), end: s.Wrote()}
+func (m *model) takeSnapshot(s *store.Store) (*snapshot, error) {
+	l := &snapshot{queues: map[queueKey]*queueView{}, begin: s.MinPhy(), end: s.Wrote()}
 	var failed error
 	s.Queues(func(q *store.Queue) bool {
 		key := queueKey{q.Topic(), q.ID()}
@@ -384,8 +384,9 @@ func (m *model) identify(s *store.Store, key queueKey, offset message.QueueOffse
 	case r.lost:
 		return 0, fmt.Errorf("%v was lost and has come back", r)
 	case v.PhyOffset != u.Phy || string(v.Topic) != key.topic || v.QueueID != key.id || v.QueueOffset != offset || key != r.queue:
-		return 0, fmt.Errorf("%v is served from the wrong unit: its header has %s-%d offset %d position %d", r, v.Topic, v.QueueID, v.QueueOffset, v.PhyOffset)
-	case !r.refused && (r.offset != offset || r.phy != u.Phy || r.size != u.Size):
+		return 0, fmt.Errorf("%v is served from the wrong unit: its header has %s-%d offset %d position %d",
+			r, v.Topic, v.QueueID, v.QueueOffset, v.PhyOffset)
+	case !r.rejected && (r.offset != offset || r.phy != u.Phy || r.size != u.Size):
 		return 0, fmt.Errorf("%v is not at the offset returned to its sender", r)
 	case u.Tags != r.tags:
 		return 0, fmt.Errorf("%v has the tags code %d instead of %d", r, u.Tags, r.tags)
@@ -398,9 +399,9 @@ func (m *model) identify(s *store.Store, key queueKey, offset message.QueueOffse
 
 // verify checks the recovered state and adopts it as the model's. It does nothing after the crash,
 // when the store has moved on from the frozen guarantees.
-func (m *model) verify(s *store.Store) (*look, error) {
+func (m *model) verify(s *store.Store) (*snapshot, error) {
 	m.mu.Lock()
-	power, frozen, cut := m.power, m.frozen, m.lastCut
+	power, frozen, crash := m.power, m.frozen, m.lastCrash
 	if !frozen {
 		m.power = false
 	}
@@ -408,24 +409,24 @@ func (m *model) verify(s *store.Store) (*look, error) {
 	if frozen {
 		return nil, nil
 	}
-	l, err := m.lookAt(s)
+	l, err := m.takeSnapshot(s)
 	if err != nil {
-		return nil, fmt.Errorf("after %s: %w", cut, err)
+		return nil, fmt.Errorf("after %s: %w", crash, err)
 	}
 	if err := m.checkTimes(s, l); err != nil {
-		return nil, fmt.Errorf("after %s: %w", cut, err)
+		return nil, fmt.Errorf("after %s: %w", crash, err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.judge(l, power, s.Recovery()); err != nil {
-		return nil, fmt.Errorf("after %s: %w", cut, err)
+	if err := m.validate(l, power, s.Recovery()); err != nil {
+		return nil, fmt.Errorf("after %s: %w", crash, err)
 	}
-	m.judged = true
+	m.validated = true
 	return l, nil
 }
 
 // checkTimes checks the store time at every queue offset, on which searches by time depend.
-func (m *model) checkTimes(s *store.Store, l *look) error {
+func (m *model) checkTimes(s *store.Store, l *snapshot) error {
 	for key, v := range l.queues {
 		q := s.LookupQueue([]byte(key.topic), key.id)
 		if q == nil {
@@ -453,7 +454,7 @@ func (m *model) checkTimes(s *store.Store, l *look) error {
 }
 
 // validate checks a snapshot against the guarantees. The caller holds mu.
-func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
+func (m *model) validate(l *snapshot, power bool, report store.RecoveryReport) error {
 	if l.begin > m.begin {
 		return fmt.Errorf("the log starts at %d although nothing after %d was deleted", l.begin, m.begin)
 	}
@@ -473,35 +474,37 @@ func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
 			found[id], last = true, id
 		}
 	}
-	for topic := range m.doomed {
-		if !slices.ContainsFunc(m.ofTopic(topic), func(r *sent) bool { return found[r.id] && !r.heir }) {
+	for topic := range m.pendingDeletion {
+		if !slices.ContainsFunc(m.ofTopic(topic), func(r *sent) bool { return found[r.id] && !r.afterDeletion }) {
 			m.dropTopic(topic)
 		}
 		for _, r := range m.ofTopic(topic) {
-			r.heir = false
+			r.afterDeletion = false
 		}
 	}
-	clear(m.doomed)
-	m.settleReset(func(key queueKey) bool { return l.queues[key] == nil || l.queues[key].next == 0 })
+	clear(m.pendingDeletion)
+	m.resolveResets(func(key queueKey) bool { return l.queues[key] == nil || l.queues[key].next == 0 })
 	for key, records := range m.live {
 		kept := records[:0:0]
 		for _, r := range records {
-			r.expired = !found[r.id] && r.phy < m.begin && !r.refused
+			r.expired = !found[r.id] && r.phy < m.begin && !r.rejected
 			switch {
 			case found[r.id]:
 				kept = append(kept, r)
 			case r.expired:
 				if v := l.queues[key]; m.required(r, power) && (v == nil || v.next <= r.offset) {
-					return fmt.Errorf("%v has expired and its offset would be reused: its queue has %s, the log starts at %d", r, l.of(key), l.begin)
+					return fmt.Errorf("%v has expired and its offset would be reused: its queue has %s, the log starts at %d",
+						r, l.of(key), l.begin)
 				}
 				kept = append(kept, r)
 			case m.required(r, power):
 				phy, shown := m.shown[unitKey{key, r.offset}]
-				return fmt.Errorf("%v is lost (visible %v, the log ends at %d, its queue has %s)", r, shown && phy == r.phy, l.end, l.of(key))
+				return fmt.Errorf("%v is lost (visible %v, the log ends at %d, its queue has %s)",
+					r, shown && phy == r.phy, l.end, l.of(key))
 			}
 		}
 		if v := l.queues[key]; v != nil {
-			if err := m.judgeBlanks(key, v, records, report); err != nil {
+			if err := m.validateBlanks(key, v, records, report); err != nil {
 				return err
 			}
 		}
@@ -519,7 +522,7 @@ func (m *model) judge(l *look, power bool, report store.RecoveryReport) error {
 				continue
 			}
 			offset := message.QueueOffset(slices.Index(v.ids, r.id))
-			r.offset, r.refused = offset, false // a rejected record that survived is now an ordinary message
+			r.offset, r.rejected = offset, false // a rejected record that survived is now an ordinary message
 			m.shown[unitKey{key, offset}] = r.phy
 		}
 	}
@@ -537,7 +540,7 @@ func (m *model) ofTopic(topic string) (records []*sent) {
 }
 
 // validateBlanks requires a corrupt record for every offset without a message.
-func (m *model) judgeBlanks(key queueKey, v *queueView, records []*sent, report store.RecoveryReport) error {
+func (m *model) validateBlanks(key queueKey, v *queueView, records []*sent, report store.RecoveryReport) error {
 	blanks := map[message.QueueOffset]bool{}
 	max := message.QueueOffset(len(v.ids))
 	if v.next < max {
@@ -553,23 +556,24 @@ func (m *model) judgeBlanks(key queueKey, v *queueView, records []*sent, report 
 		}
 		excused := false
 		for _, r := range records {
-			excused = excused || r.offset == offset && (r.phy < m.begin || damaged(report, r))
+			excused = excused || r.offset == offset && (r.phy < m.begin || inCorruptRange(report, r))
 		}
 		// The unit of a record lost in an earlier crash may reappear if its truncation was not
 		// durable. If it points into a corrupt range, recovery cannot tell that it is stale and
 		// keeps its offset.
 		for _, r := range m.records {
-			excused = excused || r.lost && r.queue == key && r.offset == offset && damaged(report, r)
+			excused = excused || r.lost && r.queue == key && r.offset == offset && inCorruptRange(report, r)
 		}
 		if !excused {
-			return fmt.Errorf("%s: offset %d (of %d) is empty although no record of it is damaged (%+v); sent were %v", key, offset, v.next, report.Damaged, records)
+			return fmt.Errorf("%s: offset %d (of %d) is empty although no record of it is corrupt (%+v); sent were %v",
+				key, offset, v.next, report.Damaged, records)
 		}
 	}
 	m.blanks[key] = blanks
 	return nil
 }
 
-func damaged(report store.RecoveryReport, r *sent) bool {
+func inCorruptRange(report store.RecoveryReport, r *sent) bool {
 	for _, d := range report.Damaged {
 		if r.phy < d.Phy+message.PhyOffset(d.Bytes) && r.end() > d.Phy {
 			return true
@@ -581,12 +585,12 @@ func damaged(report store.RecoveryReport, r *sent) bool {
 // checkQueries queries every key and unique key, and expects exactly the records of the last
 // snapshot.
 func (m *model) checkQueries(s *store.Store) error {
-	type question struct {
+	type query struct {
 		topic, key string
 		kind       store.IndexKind
 	}
-	want := map[question]map[uint64]bool{}
-	expect := func(q question, id uint64) {
+	want := map[query]map[uint64]bool{}
+	expect := func(q query, id uint64) {
 		if want[q] == nil {
 			want[q] = map[uint64]bool{}
 		}
@@ -600,24 +604,25 @@ func (m *model) checkQueries(s *store.Store) error {
 			if r.phy < m.begin {
 				continue // expired; the segment may have reappeared without its index entries
 			}
-			expect(question{key.topic, r.key, store.IndexAnyKey}, r.id)
+			expect(query{key.topic, r.key, store.IndexAnyKey}, r.id)
 			if r.id%5 == 0 {
-				expect(question{key.topic, fmt.Sprintf("%016x", r.id), store.IndexUnique}, r.id)
+				expect(query{key.topic, fmt.Sprintf("%016x", r.id), store.IndexUnique}, r.id)
 			}
 		}
-		expect(question{key.topic, "nobody's", store.IndexAnyKey}, 0)
+		expect(query{key.topic, "unused", store.IndexAnyKey}, 0)
 	}
 	m.mu.Unlock()
 	for q, ids := range want {
-		answer, err := s.Index().Query(store.IndexQuery{Topic: q.topic, Key: q.key, Kind: q.kind, End: math.MaxInt64, Max: math.MaxInt32, BytesMax: math.MaxInt32})
+		response, err := s.Index().Query(store.IndexQuery{Topic: q.topic, Key: q.key, Kind: q.kind, End: math.MaxInt64,
+			Max: math.MaxInt32, BytesMax: math.MaxInt32})
 		if err != nil {
 			return fmt.Errorf("query %+v: %w", q, err)
 		}
-		if answer.Recovering {
+		if response.Recovering {
 			return fmt.Errorf("query %+v: the index has caught up but still reports recovery", q)
 		}
 		found := map[uint64]bool{}
-		for b := answer.Body; len(b) > 0; {
+		for b := response.Body; len(b) > 0; {
 			var v message.View
 			if err := message.ParseView(b, &v); err != nil {
 				return fmt.Errorf("query %+v: %w", q, err)
@@ -629,7 +634,7 @@ func (m *model) checkQueries(s *store.Store) error {
 			if r != nil && (r.phy < m.begin || r.dropped) && r.queue.topic == q.topic {
 				continue // still in the log, which the index follows regardless of the queue
 			}
-			if r != nil && r.lost && damaged(s.Recovery(), r) {
+			if r != nil && r.lost && inCorruptRange(s.Recovery(), r) {
 				continue // intact within a corrupt range, where only the index points to it
 			}
 			if found[id] || !ids[id] {
@@ -637,7 +642,7 @@ func (m *model) checkQueries(s *store.Store) error {
 			}
 			found[id] = true
 		}
-		if len(found) != len(ids) && !answer.Cut {
+		if len(found) != len(ids) && !response.Cut {
 			for id := range ids {
 				if !found[id] && m.records[id].phy >= s.MinPhy() {
 					return fmt.Errorf("query %+v: %v is not returned", q, m.records[id])

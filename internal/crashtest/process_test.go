@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	root     = "/data"
-	patience = time.Hour // virtual time; only a failure reaches it
+	root    = "/data"
+	timeout = time.Hour // virtual time; only a failure reaches it
 )
 
 // setup is the store configuration of a run. Sizes are in bytes.
-type form struct {
-	syncFlush, direct bool
+type setup struct {
+	syncFlush, pwrite bool
 	shards            int
 	segment           int64
 	queueFile         int64
@@ -32,19 +32,19 @@ type form struct {
 	retain            int  // deleteFileBatchMax, 0: nothing is deleted
 }
 
-func (f form) String() string {
+func (f setup) String() string {
 	return fmt.Sprintf("sync %v, pwrite %v, %d shards, files of %d and %d bytes, %d index items, ext files of %d bytes, deletion batch %d",
-		f.syncFlush, f.direct, f.shards, f.segment, f.queueFile, f.index, f.extFile, f.retain)
+		f.syncFlush, f.pwrite, f.shards, f.segment, f.queueFile, f.index, f.extFile, f.retain)
 }
 
-func (f form) config() *config.Config {
+func (f setup) config() *config.Config {
 	cfg := &config.Config{}
 	cfg.StorePathRootDir = root
 	cfg.MappedFileSizeCommitLog = f.segment
 	cfg.MappedFileSizeConsumeQueue = f.queueFile
 	cfg.EnableConsumeQueueExt, cfg.MappedFileSizeConsumeQueueExt = f.ext, f.extFile
 	cfg.MaxMessageSize = int(f.segment)
-	cfg.WriteWithoutMmap = f.direct
+	cfg.WriteWithoutMmap = f.pwrite
 	cfg.FlushDiskType = config.AsyncFlush
 	if f.syncFlush {
 		cfg.FlushDiskType = config.SyncFlush
@@ -59,7 +59,8 @@ func (f form) config() *config.Config {
 	cfg.DiskSpaceWarningLevelRatio = 90
 	cfg.DiskSpaceCleanForciblyRatio = 85
 	if f.retain > 0 { // every file is expired, but deleted only on request or when the disk is full
-		cfg.CleanResourceInterval, cfg.DeleteFileBatchMax, cfg.DeleteCommitLogFilesInterval, cfg.DeleteConsumeQueueFilesInterval = 20, f.retain, 1, 1
+		cfg.CleanResourceInterval, cfg.DeleteFileBatchMax, cfg.DeleteCommitLogFilesInterval, cfg.DeleteConsumeQueueFilesInterval = 20,
+			f.retain, 1, 1
 		cfg.DiskMaxUsedSpaceRatio, cfg.CleanFileForciblyEnable = 75, true
 	}
 	return cfg
@@ -67,7 +68,7 @@ func (f form) config() *config.Config {
 
 // process is a store with its engine, from one start to the crash.
 type process struct {
-	form   form
+	setup  setup
 	model  *model
 	store  atomic.Pointer[store.Store] // nil while it is being opened
 	engine *engine.Engine
@@ -91,12 +92,12 @@ func (p *process) begin() message.PhyOffset {
 
 // start opens the store and waits for dispatch. On success the caller must call stop.
 func (p *process) start(disk *faultfs.FS) error {
-	s, err := store.Open(store.Options{FS: disk, Config: p.form.config()})
+	s, err := store.Open(store.Options{FS: disk, Config: p.setup.config()})
 	if err != nil {
 		return err
 	}
 	p.store.Store(s)
-	p.engine, err = engine.New(s, p.form.config(), engine.Options{
+	p.engine, err = engine.New(s, p.setup.config(), engine.Options{
 		Announcer: p.model,
 		Indexer:   dispatch.IndexerOptions{FlushInterval: 3 * time.Millisecond, RetryInterval: time.Millisecond},
 	})
@@ -107,7 +108,7 @@ func (p *process) start(disk *faultfs.FS) error {
 	if err != nil {
 		return errors.Join(err, s.Close(false))
 	}
-	if err := p.engine.WaitDispatched(s.Confirmed(), time.Now().Add(patience)); err != nil {
+	if err := p.engine.WaitDispatched(s.Confirmed(), time.Now().Add(timeout)); err != nil {
 		p.stop()
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
@@ -116,7 +117,7 @@ func (p *process) start(disk *faultfs.FS) error {
 
 // indexed waits until everything visible is in the index.
 func (p *process) indexed() error {
-	for deadline := time.Now().Add(patience); p.engine.Indexed() < p.engine.Dispatched(); {
+	for deadline := time.Now().Add(timeout); p.engine.Indexed() < p.engine.Dispatched(); {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("the index stays at %d of %d: %w", p.engine.Indexed(), p.engine.Dispatched(), p.engine.IndexErr())
 		}
@@ -129,7 +130,7 @@ func (p *process) indexed() error {
 func (p *process) close() error {
 	s := p.store.Load()
 	s.RefuseAppends()
-	err := p.engine.Stop(time.Now().Add(patience))
+	err := p.engine.Stop(time.Now().Add(timeout))
 	return errors.Join(err, s.Close(err == nil))
 }
 

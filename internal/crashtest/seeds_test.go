@@ -33,11 +33,11 @@ func TestMain(m *testing.M) {
 }
 
 // runTimeout is the real time after which a run counts as hung. The longest takes about 100 ms.
-const lifeTimeMax = 2 * time.Minute
+const runTimeout = 2 * time.Minute
 
 // runSeed runs one seed in its own synctest bubble.
-func live(t *testing.T, seed uint64, covered *coverage, spoil spoiler) (err error) {
-	watchdog := time.AfterFunc(lifeTimeMax, func() {
+func runSeed(t *testing.T, seed uint64, covered *coverage, bug defect) (err error) {
+	watchdog := time.AfterFunc(runTimeout, func() {
 		buf := make([]byte, 1<<20)
 		panic(fmt.Sprintf("seed %d hangs: %s\n%s", seed, rerun(seed), buf[:runtime.Stack(buf, true)]))
 	})
@@ -47,7 +47,7 @@ func live(t *testing.T, seed uint64, covered *coverage, spoil spoiler) (err erro
 			panic(fmt.Sprintf("seed %d, %s: %v", seed, rerun(seed), p))
 		}
 	}()
-	synctest.Test(t, func(t *testing.T) { err = newLife(seed, covered, spoil).run() })
+	synctest.Test(t, func(t *testing.T) { err = newSimulation(seed, covered, bug).run() })
 	return err
 }
 
@@ -59,18 +59,18 @@ func rerun(seed uint64) string {
 func TestSeeds(t *testing.T) {
 	if *seedFlag != 0 {
 		covered := &coverage{}
-		if err := live(t, *seedFlag, covered, spoiler{}); err != nil {
+		if err := runSeed(t, *seedFlag, covered, defect{}); err != nil {
 			t.Fatalf("seed %d: %v", *seedFlag, err)
 		}
 		return
 	}
 	covered := &coverage{}
-	before := residue()
+	before := idleUsage()
 	began := time.Now()
 	deadline := began.Add(time.Duration(*secondsFlag * float64(time.Second)))
-	next, lives := atomic.Uint64{}, atomic.Uint64{}
+	next, runs := atomic.Uint64{}, atomic.Uint64{}
 	next.Store(*firstFlag - 1)
-	t.Run("lives", func(t *testing.T) {
+	t.Run("runs", func(t *testing.T) {
 		for worker := range runtime.GOMAXPROCS(0) {
 			t.Run(fmt.Sprint(worker), func(t *testing.T) {
 				t.Parallel()
@@ -79,18 +79,18 @@ func TestSeeds(t *testing.T) {
 					if seed >= *firstFlag+*seedsFlag {
 						return
 					}
-					if err := live(t, seed, covered, spoiler{}); err != nil {
+					if err := runSeed(t, seed, covered, defect{}); err != nil {
 						t.Errorf("seed %d: %v\n%s", seed, err, rerun(seed))
 					}
-					lives.Add(1)
+					runs.Add(1)
 				}
 			})
 		}
 	})
 	took := time.Since(began)
-	t.Logf("%d runs in %v, %.0f per second; crashes by phase, operation, file and moment:\n%s", lives.Load(), took.Round(time.Millisecond),
-		float64(lives.Load())/took.Seconds(), covered)
-	after := residue()
+	t.Logf("%d runs in %v, %.0f per second; crashes by phase, operation, file and moment:\n%s", runs.Load(), took.Round(time.Millisecond),
+		float64(runs.Load())/took.Seconds(), covered)
+	after := idleUsage()
 	t.Logf("before the runs: %+v, after: %+v", before, after)
 	if after.goroutines > before.goroutines {
 		t.Errorf("leaked %d goroutines", after.goroutines-before.goroutines)
@@ -98,7 +98,8 @@ func TestSeeds(t *testing.T) {
 	if more := after.heapBytes - before.heapBytes; more > heapGrowthMax {
 		t.Errorf("leaked %d heap bytes", more)
 	}
-	if more := after.otherBytes - before.otherBytes; more > otherGrowthMax && !raceEnabled { // the race detector's shadow memory is anonymous too
+	// the race detector's shadow memory is anonymous too
+	if more := after.otherBytes - before.otherBytes; more > otherGrowthMax && !raceEnabled {
 		t.Errorf("leaked %d bytes outside the heap", more)
 	}
 }
@@ -110,7 +111,7 @@ const (
 )
 
 // usage is the resource usage of the idle test process.
-type leftBehind struct {
+type usage struct {
 	goroutines int
 	heapBytes  int64 // reachable
 	anonBytes  int64 // RssAnon, or 0 if unavailable
@@ -120,12 +121,12 @@ type leftBehind struct {
 // idleUsage measures the usage after garbage collection. The runtime's own memory is excluded
 // because it grows by about 1.1 KB per run: Go 1.26 does not free the association of a
 // sync.WaitGroup with its bubble (runtime.removespecial).
-func residue() leftBehind {
+func idleUsage() usage {
 	runtime.GC() // pools are emptied by the second cycle
 	debug.FreeOSMemory()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	r := leftBehind{goroutines: runtime.NumGoroutine(), heapBytes: int64(m.HeapAlloc)}
+	r := usage{goroutines: runtime.NumGoroutine(), heapBytes: int64(m.HeapAlloc)}
 	if anon, err := sysio.RssAnon(); err == nil {
 		r.anonBytes, r.otherBytes = anon, anon-int64(m.Sys-m.HeapReleased)
 	}
@@ -133,25 +134,25 @@ func residue() leftBehind {
 }
 
 // firstFailure returns the first seed that fails with the defect, or 0.
-func firstNoticed(t *testing.T, spoil spoiler) (uint64, error) {
+func firstFailure(t *testing.T, bug defect) (uint64, error) {
 	for seed := uint64(1); seed <= 200; seed++ {
-		if err := live(t, seed, &coverage{}, spoil); err != nil {
+		if err := runSeed(t, seed, &coverage{}, bug); err != nil {
 			return seed, err
 		}
 	}
 	return 0, nil
 }
 
-func TestTheHarnessNoticesALyingDisk(t *testing.T) {
-	seed, err := firstNoticed(t, spoiler{lies: true})
+func TestHarnessDetectsALyingDisk(t *testing.T) {
+	seed, err := firstFailure(t, defect{lies: true})
 	if err == nil {
 		t.Fatal("a disk that ignores syncs was not detected")
 	}
 	t.Logf("seed %d: %.200s", seed, err)
 }
 
-func TestTheHarnessNoticesEarlyAcknowledgements(t *testing.T) {
-	seed, err := firstNoticed(t, spoiler{early: true})
+func TestHarnessDetectsEarlyAcknowledgements(t *testing.T) {
+	seed, err := firstFailure(t, defect{early: true})
 	if err == nil {
 		t.Fatal("acknowledgements before the sync were not detected")
 	}
@@ -159,8 +160,8 @@ func TestTheHarnessNoticesEarlyAcknowledgements(t *testing.T) {
 }
 
 // One byte of a durable body is flipped.
-func TestTheHarnessNoticesDamage(t *testing.T) {
-	spoil := spoiler{after: func(disk *faultfs.FS) {
+func TestHarnessDetectsCorruption(t *testing.T) {
+	bug := defect{after: func(disk *faultfs.FS) {
 		f, err := disk.OpenFile("/data/commitlog/00000000000000000000", 2, 0)
 		if err != nil {
 			return
@@ -172,7 +173,7 @@ func TestTheHarnessNoticesDamage(t *testing.T) {
 			f.WriteAt(b[:], 89)
 		}
 	}}
-	seed, err := firstNoticed(t, spoil)
+	seed, err := firstFailure(t, bug)
 	if err == nil {
 		t.Fatal("a flipped byte was not detected")
 	}

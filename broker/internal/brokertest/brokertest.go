@@ -95,14 +95,16 @@ func (p *Parts) WaitDispatched(t testing.TB) {
 	}
 }
 
-// SendHeader is a send as the Java client makes it.
+// SendHeader returns a send header like the Java client's.
 func SendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {
-	return &wire.SendMessageHeader{ProducerGroup: []byte("p"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: 8, QueueID: queueID,
+	return &wire.SendMessageHeader{ProducerGroup: []byte("p"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),
+		DefaultTopicQueueNums: 8, QueueID: queueID,
 		BornTimestamp: time.Now().UnixMilli(), Properties: []byte(properties)}
 }
 
-// PullHeader is a pull with an inline subscription, as mqadmin makes it.
+// PullHeader returns a pull header with an inline subscription, like mqadmin's.
 func PullHeader(topic string, queueID int32, offset int64, expression string) *wire.PullMessageHeader {
-	return &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"), Topic: []byte(topic), QueueID: queueID, QueueOffset: offset, MaxMsgNums: 32,
+	return &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"), Topic: []byte(topic), QueueID: queueID,
+		QueueOffset: offset, MaxMsgNums: 32,
 		SysFlag: wire.PullSysFlagSubscription, Subscription: []byte(expression), ExpressionType: []byte("TAG")}
 }

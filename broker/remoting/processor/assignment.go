@@ -14,9 +14,9 @@ type assignment struct {
 	Mode         string            `json:"mode"`
 }
 
-// queryAssignment serves QUERY_ASSIGNMENT (400; QueryAssignmentProcessor.queryAssignment). It assigns queues to
-// clients that leave rebalancing to the broker. If there is no assignment, it succeeds without a
-// list.
+// queryAssignment serves QUERY_ASSIGNMENT (400; QueryAssignmentProcessor.queryAssignment). It
+// assigns queues to clients that leave rebalancing to the broker. If there is no assignment, it
+// succeeds without a list.
 func (s *service) queryAssignment(r *Request) wire.Reply {
 	var q struct {
 		Topic         *string `json:"topic"`

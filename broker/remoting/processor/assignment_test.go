@@ -8,7 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-func TestAssignmentsAreTheOriginals(t *testing.T) {
+func TestAssignmentsMatchApache(t *testing.T) {
 	if compared := replay(t, "testdata/assignment.jsonl"); compared[wire.RequestQueryAssignment] < 40 {
 		t.Errorf("compared: %v", compared)
 	}
@@ -31,11 +31,12 @@ func TestQueuesAreSharedOutFairly(t *testing.T) {
 						counts[at]++
 					}
 					if !ok {
-						t.Errorf("%s, %d members, %d queues: no answer", strategy, members, queues)
+						t.Errorf("%s, %d members, %d queues: no response", strategy, members, queues)
 					}
 				}
 				if slices.Min(owners) != 1 || slices.Max(owners) != 1 || slices.Max(counts)-slices.Min(counts) > 1 {
-					t.Errorf("%s, %d members, %d queues: owners of each queue %v, queues of each member %v", strategy, members, queues, owners, counts)
+					t.Errorf("%s, %d members, %d queues: owners of each queue %v, queues of each member %v",
+						strategy, members, queues, owners, counts)
 				}
 			}
 		}

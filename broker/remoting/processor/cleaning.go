@@ -10,8 +10,9 @@ import (
 	"peregrine/wire"
 )
 
-// deleteTopic serves DELETE_TOPIC_IN_BROKER (215). It deletes the topic, its queues, its consumer offsets and its POP retry
-// topics (clearRetryTopicWhenDeleteTopic). An unknown topic is not an error.
+// deleteTopic serves DELETE_TOPIC_IN_BROKER (215). It deletes the topic, its queues, its consumer
+// offsets and its POP retry topics (clearRetryTopicWhenDeleteTopic). An unknown topic is not an
+// error.
 func (s *service) deleteTopic(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -19,8 +20,8 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 			return wire.ReplyOf(err)
 		}
 	}
-	if refusal := s.Topics.Delete(h.Topic); refusal != nil {
-		return refusal.Reply()
+	if rejection := s.Topics.Delete(h.Topic); rejection != nil {
+		return rejection.Reply()
 	}
 	deleted := []string{h.Topic}
 	for _, group := range s.Offsets.GroupsOf(h.Topic) {
@@ -45,7 +46,8 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// cleanUnusedTopics serves CLEAN_UNUSED_TOPIC (316). It deletes the queues of topics that are not configured.
+// cleanUnusedTopics serves CLEAN_UNUSED_TOPIC (316). It deletes the queues of topics that are not
+// configured.
 func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 	var failed error
 	deleted := 0
@@ -63,15 +65,16 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 	return cleaned(failed)
 }
 
-// cleanExpiredQueues serves CLEAN_EXPIRED_CONSUMEQUEUE (306). It deletes queues whose messages have all expired; they restart
-// at offset 0.
+// cleanExpiredQueues serves CLEAN_EXPIRED_CONSUMEQUEUE (306). It deletes queues whose messages have
+// all expired; they restart at offset 0.
 func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	deleted, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
 	return cleaned(err)
 }
 
-// deleteExpiredLog serves DELETE_EXPIRED_COMMITLOG (329). It responds at once, and the cleaner deletes the files later.
+// deleteExpiredLog serves DELETE_EXPIRED_COMMITLOG (329). It responds at once, and the cleaner
+// deletes the files later.
 func (s *service) deleteExpiredLog(r *Request) wire.Reply {
 	s.Store.DeleteExpiredLog()
 	s.Logger.Info("deletion of expired files requested by an administrator", "remote", r.Remote)

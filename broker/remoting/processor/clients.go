@@ -24,8 +24,9 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if consumerNameless {
 		return failure(wire.ResponseSystemError, "a consumer of the heartbeat has no groupName")
 	}
-	beat := clients.Beat{
-		Client:      clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: r.Remote, ID: data.ClientID, Language: r.Cmd.Language, Version: r.Cmd.Version, LastSeen: s.Now()},
+	beat := clients.Heartbeat{
+		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: r.Remote, ID: data.ClientID, Language: r.Cmd.Language,
+			Version: r.Cmd.Version, LastSeen: s.Now()},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}
 	for i := range data.ConsumerDataSet {
@@ -116,12 +117,14 @@ func (s *service) consumerList(r *Request) wire.Reply {
 	}
 	ids := s.Clients.ConsumerIDs(h.ConsumerGroup)
 	if len(ids) == 0 {
-		return wire.Reply{Code: wire.ResponseSystemError, Remark: "no consumer for this group, " + names.Quote(h.ConsumerGroup), Header: noFields{}}
+		return wire.Reply{Code: wire.ResponseSystemError, Remark: "no consumer for this group, " + names.Quote(h.ConsumerGroup),
+			Header: noFields{}}
 	}
 	return success(noFields{}, wire.EncodeBody(wire.ConsumerListBody{ConsumerIDList: ids}))
 }
 
-// checkClientConfig serves CHECK_CLIENT_CONFIG (46). It rejects SQL92 filters, as Apache RocketMQ does by default.
+// checkClientConfig serves CHECK_CLIENT_CONFIG (46). It rejects SQL92 filters, as Apache RocketMQ
+// does by default.
 func (s *service) checkClientConfig(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return success(nil, nil)
@@ -176,7 +179,7 @@ func (s *service) consumerConnections(r *Request) wire.Reply {
 	if group == nil || len(members) == 0 {
 		return failure(wire.ResponseConsumerNotOnline, "the consumer group["+names.Quote(h.ConsumerGroup)+"] not online")
 	}
-	scalars := group.Scalars()
+	settings := group.Settings()
 	table := make(map[string]wire.SubscriptionData)
 	for topic, subscription := range group.Subscriptions() {
 		table[topic] = subscription.SubscriptionData
@@ -187,7 +190,7 @@ func (s *service) consumerConnections(r *Request) wire.Reply {
 		ConsumeType       string                           `json:"consumeType"`
 		MessageModel      string                           `json:"messageModel"`
 		SubscriptionTable map[string]wire.SubscriptionData `json:"subscriptionTable"`
-	}{connectionsOf(members), scalars.ConsumeFromWhere, scalars.ConsumeType, scalars.MessageModel, table}))
+	}{connectionsOf(members), settings.ConsumeFromWhere, settings.ConsumeType, settings.MessageModel, table}))
 }
 
 // producerConnections serves GET_PRODUCER_CONNECTION_LIST (204).
@@ -256,8 +259,8 @@ func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// topicConsumeByWho serves QUERY_TOPIC_CONSUME_BY_WHO (300). It lists the groups that subscribe to the topic or have offsets
-// for it.
+// topicConsumeByWho serves QUERY_TOPIC_CONSUME_BY_WHO (300). It lists the groups that subscribe to
+// the topic or have offsets for it.
 func (s *service) topicConsumeByWho(r *Request) wire.Reply {
 	var h wire.TopicRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

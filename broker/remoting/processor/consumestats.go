@@ -10,8 +10,8 @@ import (
 	"peregrine/wire"
 )
 
-// consumeStats serves GET_CONSUME_STATS (208; AdminBrokerProcessor.getConsumeStats). It returns a group's progress in
-// each queue.
+// consumeStats serves GET_CONSUME_STATS (208; AdminBrokerProcessor.getConsumeStats). It returns a
+// group's progress in each queue.
 func (s *service) consumeStats(r *Request) wire.Reply {
 	var h wire.GetConsumeStatsRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -78,9 +78,9 @@ func minuteTPS(item *stats.Item) float64 {
 	return item.Minute().TPS
 }
 
-// brokerConsumeStats serves GET_BROKER_CONSUME_STATS (317; AdminBrokerProcessor.fetchAllConsumeStatsInBroker). Apache
-// RocketMQ leaves pullOffset at 0 here, which makes the in-flight total meaningless; the same value
-// is returned for compatibility.
+// brokerConsumeStats serves GET_BROKER_CONSUME_STATS (317;
+// AdminBrokerProcessor.fetchAllConsumeStatsInBroker). Apache RocketMQ leaves pullOffset at 0 here,
+// which makes the in-flight total meaningless; the same value is returned for compatibility.
 func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 	var h wire.GetBrokerConsumeStatsRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -103,7 +103,8 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 				body.TotalInflightDiff += o.PullOffset - o.ConsumerOffset
 			}
 			if left -= len(one.OffsetTable); left < 0 {
-				return failure(wire.ResponseSystemError, "too many queues for one response (limit consumeStatsQueuesMax); query each group separately")
+				return failure(wire.ResponseSystemError,
+					"too many queues for one response (limit consumeStatsQueuesMax); query each group separately")
 			}
 			list = append(list, one)
 		}
@@ -116,8 +117,8 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 // one frame.
 const consumeStatsQueuesMax = 80_000
 
-// consumeTimeSpan serves QUERY_CONSUME_TIME_SPAN (303; AdminBrokerProcessor.queryConsumeTimeSpan). It returns the store
-// times at a group's offsets.
+// consumeTimeSpan serves QUERY_CONSUME_TIME_SPAN (303; AdminBrokerProcessor.queryConsumeTimeSpan).
+// It returns the store times at a group's offsets.
 func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 	var h wire.TopicGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

@@ -17,27 +17,28 @@ import (
 
 // Requests captured between Apache RocketMQ 5.5.0 and the Java client, the Go client and mqadmin
 // get responses of the same shape, wherever the captured state can be reproduced.
-func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
+func TestResponseShapesMatchApache(t *testing.T) {
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
 	must(t, err)
-	tables := []string{"table", "topicConfigTable", "subscriptionGroupTable", "forbiddenTable", "subscriptionTable", "offsetTable", "data", "attributes",
+	tables := []string{"table", "topicConfigTable", "subscriptionGroupTable", "forbiddenTable", "subscriptionTable",
+		"offsetTable", "data", "attributes",
 		"topicQueueMappingDetailMap", "topicQueueMappingInfoMap"}
-	benches := map[string]*bench{}
+	fixtures := map[string]*fixture{}
 	compared := 0
 	for _, e := range exchanges {
 		request, err := wiretest.Decode(e.Request)
 		must(t, err)
-		b := benches[e.Client]
-		if makeWorld := worlds[wire.RequestCode(e.Code)]; makeWorld != nil {
+		b := fixtures[e.Client]
+		if setup := setups[wire.RequestCode(e.Code)]; setup != nil {
 			b = indexed(t)
-			makeWorld(b, fieldOf(request), e)
+			setup(b, fieldOf(request), e)
 		} else if b == nil {
-			b = newBench(t)
-			benches[e.Client] = b
+			b = newFixture(t)
+			fixtures[e.Client] = b
 			prepare(t, b, exchanges, e.Client)
 		}
 		reply := b.run(b.processors[wire.RequestCode(e.Code)], b.request(request, 1, "127.0.0.1:40000"))
-		answer, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
+		response, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
 		must(t, err)
 		if e.Response == nil || differs(wire.RequestCode(e.Code)) {
 			continue
@@ -45,7 +46,7 @@ func TestAnswersHaveTheShapeOfTheOriginals(t *testing.T) {
 		want, err := wiretest.Decode(e.Response)
 		must(t, err)
 		compared++
-		if got, want := trim(e, wiretest.Shape(answer, tables...)), trim(e, wiretest.Shape(want, tables...)); got != want {
+		if got, want := trim(e, wiretest.Shape(response, tables...)), trim(e, wiretest.Shape(want, tables...)); got != want {
 			t.Errorf("%s, code %d:\n got %s\nwant %s", e.Client, e.Code, got, want)
 		}
 	}
@@ -78,9 +79,9 @@ func fieldOf(request *wire.Command) func(name string) string {
 
 // setups prepare a separate fixture for the codes that depend on log offsets or list all topics or
 // groups.
-var worlds = map[wire.RequestCode]func(b *bench, field func(string) string, e wiretest.Exchange){
-	wire.RequestQueryMessage: func(b *bench, field func(string) string, e wiretest.Exchange) {
-		if answeredWith(b, e) != wire.ResponseSuccess {
+var setups = map[wire.RequestCode]func(b *fixture, field func(string) string, e wiretest.Exchange){
+	wire.RequestQueryMessage: func(b *fixture, field func(string) string, e wiretest.Exchange) {
+		if capturedCode(b, e) != wire.ResponseSuccess {
 			return
 		}
 		begin, _ := strconv.ParseInt(field("beginTimestamp"), 10, 64)
@@ -91,16 +92,16 @@ var worlds = map[wire.RequestCode]func(b *bench, field func(string) string, e wi
 			b.keyed(field("topic"), "U", field("key"), "")
 		}
 	},
-	wire.RequestViewMessageByID: func(b *bench, field func(string) string, _ wiretest.Exchange) {
+	wire.RequestViewMessageByID: func(b *fixture, field func(string) string, _ wiretest.Exchange) {
 		b.recordAt(field("offset"))
 	},
-	wire.RequestConsumerSendMsgBack: func(b *bench, field func(string) string, _ wiretest.Exchange) {
+	wire.RequestConsumerSendMsgBack: func(b *fixture, field func(string) string, _ wiretest.Exchange) {
 		b.recordAt(field("offset"))
 	},
-	wire.RequestGetConsumeStats: func(b *bench, field func(string) string, _ wiretest.Exchange) {
+	wire.RequestGetConsumeStats: func(b *fixture, field func(string) string, _ wiretest.Exchange) {
 		b.consumed(cmp.Or(field("topic"), "T"), field("consumerGroup"))
 	},
-	wire.RequestGetBrokerConsumeStats: func(b *bench, _ func(string) string, e wiretest.Exchange) {
+	wire.RequestGetBrokerConsumeStats: func(b *fixture, _ func(string) string, e wiretest.Exchange) {
 		// The response is keyed by group, so keep one group with the first captured name.
 		all, _, _ := b.deps.Groups.Snapshot()
 		for _, group := range all {
@@ -110,20 +111,21 @@ var worlds = map[wire.RequestCode]func(b *bench, field func(string) string, e wi
 		name, _, _ := strings.Cut(rest, `"`)
 		b.consumed("T", name)
 	},
-	wire.RequestInvokeBrokerToResetOffset: func(b *bench, field func(string) string, _ wiretest.Exchange) {
+	wire.RequestInvokeBrokerToResetOffset: func(b *fixture, field func(string) string, _ wiretest.Exchange) {
 		b.consumed(field("topic"), field("group"))
 	},
-	wire.RequestQueryConsumeQueue: func(b *bench, field func(string) string, _ wiretest.Exchange) {
+	wire.RequestQueryConsumeQueue: func(b *fixture, field func(string) string, _ wiretest.Exchange) {
 		b.consumed(field("topic"), field("consumerGroup"))
-		b.askFrom(7, wire.RequestHeartBeat, heartbeat(field("consumerGroup"), field("topic"), ""))
+		b.callFrom(7, wire.RequestHeartBeat, heartbeat(field("consumerGroup"), field("topic"), ""))
 	},
-	wire.RequestViewBrokerStatsData: func(b *bench, field func(string) string, e wiretest.Exchange) {
-		if answeredWith(b, e) == wire.ResponseSuccess {
+	wire.RequestViewBrokerStatsData: func(b *fixture, field func(string) string, e wiretest.Exchange) {
+		if capturedCode(b, e) == wire.ResponseSuccess {
 			b.deps.Stats.Item(stats.TopicPutNums, []byte(field("statsKey"))).Add(1)
 		}
 	},
-	wire.RequestGetConsumerRunningInfo: func(b *bench, field func(string) string, e wiretest.Exchange) {
-		b.askFrom(7, wire.RequestHeartBeat, strings.Replace(heartbeat(field("consumerGroup"), "T", ""), `"c1"`, strconv.Quote(field("clientId")), 1))
+	wire.RequestGetConsumerRunningInfo: func(b *fixture, field func(string) string, e wiretest.Exchange) {
+		b.callFrom(7, wire.RequestHeartBeat, strings.Replace(heartbeat(field("consumerGroup"), "T", ""),
+			`"c1"`, strconv.Quote(field("clientId")), 1))
 		want, err := wiretest.Decode(e.Response)
 		must(b.t, err)
 		b.client = func(_ netio.ConnRef, request *wire.Command) *wire.Command {
@@ -133,17 +135,17 @@ var worlds = map[wire.RequestCode]func(b *bench, field func(string) string, e wi
 			return &wire.Command{Flag: 1, Body: want.Body}
 		}
 	},
-	wire.RequestCleanUnusedTopic: func(*bench, func(string) string, wiretest.Exchange) {},
+	wire.RequestCleanUnusedTopic: func(*fixture, func(string) string, wiretest.Exchange) {},
 }
 
-func answeredWith(b *bench, e wiretest.Exchange) wire.ResponseCode {
-	answer, err := wiretest.Decode(e.Response)
+func capturedCode(b *fixture, e wiretest.Exchange) wire.ResponseCode {
+	response, err := wiretest.Decode(e.Response)
 	must(b.t, err)
-	return wire.ResponseCode(answer.Code)
+	return wire.ResponseCode(response.Code)
 }
 
 // recordAt stores a record at the given offset of an empty log.
-func (b *bench) recordAt(position string) {
+func (b *fixture) recordAt(position string) {
 	b.t.Helper()
 	at, err := strconv.Atoi(position)
 	must(b.t, err)
@@ -158,7 +160,7 @@ func (b *bench) recordAt(position string) {
 }
 
 // consumed creates a topic with one message that the group has consumed.
-func (b *bench) consumed(topic, group string) {
+func (b *fixture) consumed(topic, group string) {
 	b.t.Helper()
 	b.deps.Topics.CreateOnSend(topics.SendCreation{Topic: topic, DefaultTopic: topics.AutoCreateTopic, QueueNums: 4})
 	b.deps.Groups.LookupOrCreate(group)
@@ -170,7 +172,7 @@ func (b *bench) consumed(topic, group string) {
 
 // prepare creates the topics, groups, members, offsets and messages that the captured responses
 // refer to.
-func prepare(t *testing.T, b *bench, exchanges []wiretest.Exchange, client string) {
+func prepare(t *testing.T, b *fixture, exchanges []wiretest.Exchange, client string) {
 	for _, e := range exchanges {
 		if e.Client != client {
 			continue
@@ -178,12 +180,12 @@ func prepare(t *testing.T, b *bench, exchanges []wiretest.Exchange, client strin
 		request, err := wiretest.Decode(e.Request)
 		must(t, err)
 		field := fieldOf(request)
-		answered := int32(-1)
+		completed := int32(-1)
 		found := true
 		if e.Response != nil {
 			want, err := wiretest.Decode(e.Response)
 			must(t, err)
-			answered = want.Code
+			completed = want.Code
 			offset, ok := want.GetExt("offset")
 			found = ok && string(offset) != "0"
 		}
@@ -196,18 +198,18 @@ func prepare(t *testing.T, b *bench, exchanges []wiretest.Exchange, client strin
 			b.deps.Groups.LookupOrCreate(group)
 		}
 		switch {
-		case code == wire.RequestQueryConsumerOffset && answered == 0 && found:
+		case code == wire.RequestQueryConsumerOffset && completed == 0 && found:
 			b.deps.Offsets.Commit([]byte(group), []byte(field("topic")), queueID(field("queueId")), 3)
-		case code == wire.RequestQueryConsumerOffset && answered == 0, code == wire.RequestGetTopicStatsInfo:
+		case code == wire.RequestQueryConsumerOffset && completed == 0, code == wire.RequestGetTopicStatsInfo:
 			b.send(field("topic"), max(queueID(field("queueId")), 0), "x")
-		case code == wire.RequestGetConsumerListByGroup && answered == 0, code == wire.RequestGetConsumerConnectionList && answered == 0:
-			b.askFrom(7, wire.RequestHeartBeat, heartbeat(group, "T", ""))
-		case code == wire.RequestGetProducerConnectionList && answered == 0:
-			b.askFrom(7, wire.RequestHeartBeat, strings.Replace(heartbeat("g", "T", ""), `"P"`, `"`+field("producerGroup")+`"`, 1))
+		case code == wire.RequestGetConsumerListByGroup && completed == 0, code == wire.RequestGetConsumerConnectionList && completed == 0:
+			b.callFrom(7, wire.RequestHeartBeat, heartbeat(group, "T", ""))
+		case code == wire.RequestGetProducerConnectionList && completed == 0:
+			b.callFrom(7, wire.RequestHeartBeat, strings.Replace(heartbeat("g", "T", ""), `"P"`, `"`+field("producerGroup")+`"`, 1))
 		case code == wire.RequestQueryTopicConsumeByWho:
 			b.deps.Offsets.Commit([]byte("g"), []byte(field("topic")), 0, 1)
 		case code == wire.RequestGetAllProducerInfo:
-			b.askFrom(7, wire.RequestHeartBeat, heartbeat("g", "T", ""))
+			b.callFrom(7, wire.RequestHeartBeat, heartbeat("g", "T", ""))
 		}
 	}
 }

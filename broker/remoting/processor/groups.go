@@ -8,7 +8,8 @@ import (
 	"peregrine/wire"
 )
 
-// updateGroup serves UPDATE_AND_CREATE_SUBSCRIPTIONGROUP (200). Without a body nothing happens, as in the original.
+// updateGroup serves UPDATE_AND_CREATE_SUBSCRIPTIONGROUP (200). Without a body nothing happens, as
+// in Apache RocketMQ.
 func (s *service) updateGroup(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return success(nil, nil)
@@ -17,11 +18,11 @@ func (s *service) updateGroup(r *Request) wire.Reply {
 	if err := wire.DecodeBody(r.Cmd.Body, &config); err != nil {
 		return wire.ReplyOf(err)
 	}
-	refusal := s.Groups.Update(config)
-	if refusal == nil {
+	rejection := s.Groups.Update(config)
+	if rejection == nil {
 		s.Logger.Info("subscription group set by an administrator", "group", config.GroupName, "remote", r.Remote)
 	}
-	return refused(refusal)
+	return replyOf(rejection)
 }
 
 // updateGroupList serves UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST (225).
@@ -35,11 +36,11 @@ func (s *service) updateGroupList(r *Request) wire.Reply {
 	if body.GroupConfigList == nil {
 		return failure(wire.ResponseSystemError, "the body lacks groupConfigList")
 	}
-	refusal := s.Groups.UpdateAll(body.GroupConfigList)
-	if refusal == nil {
+	rejection := s.Groups.UpdateAll(body.GroupConfigList)
+	if rejection == nil {
 		s.Logger.Info("subscription groups set by an administrator", "groups", len(body.GroupConfigList), "remote", r.Remote)
 	}
-	return refused(refusal)
+	return replyOf(rejection)
 }
 
 // deleteGroup serves DELETE_SUBSCRIPTIONGROUP (207).
@@ -54,7 +55,8 @@ func (s *service) deleteGroup(r *Request) wire.Reply {
 		s.Offsets.RemoveGroup(h.GroupName)
 		s.Pulled.RemoveGroup(h.GroupName)
 	}
-	s.Logger.Info("subscription group deleted by an administrator", "group", names.Quote(h.GroupName), "cleanOffset", h.CleanOffset, "remote", r.Remote)
+	s.Logger.Info("subscription group deleted by an administrator",
+		"group", names.Quote(h.GroupName), "cleanOffset", h.CleanOffset, "remote", r.Remote)
 	return success(nil, nil)
 }
 
@@ -75,7 +77,8 @@ func (s *service) allGroupConfig(r *Request) wire.Reply {
 	return success(wire.GetAllSubscriptionGroupResponseHeader{TotalGroupNum: &n}, wire.EncodeBody(wrapper))
 }
 
-// groupConfig serves GET_SUBSCRIPTIONGROUP_CONFIG (352). As in Apache RocketMQ, the lookup may auto-create the group.
+// groupConfig serves GET_SUBSCRIPTIONGROUP_CONFIG (352). As in Apache RocketMQ, the lookup may
+// auto-create the group.
 func (s *service) groupConfig(r *Request) wire.Reply {
 	var h wire.GroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -89,15 +92,16 @@ func (s *service) groupConfig(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(group.Config()))
 }
 
-// groupForbidden serves UPDATE_AND_GET_GROUP_FORBIDDEN (353). It returns, and optionally sets, whether a group may read a topic.
+// groupForbidden serves UPDATE_AND_GET_GROUP_FORBIDDEN (353). It returns, and optionally sets,
+// whether a group may read a topic.
 func (s *service) groupForbidden(r *Request) wire.Reply {
 	var h wire.GroupForbiddenRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
 	if h.Readable != nil {
-		if refusal := s.Groups.SetReadForbidden(h.Group, h.Topic, !*h.Readable); refusal != nil {
-			return refusal.Reply()
+		if rejection := s.Groups.SetReadForbidden(h.Group, h.Topic, !*h.Readable); rejection != nil {
+			return rejection.Reply()
 		}
 	}
 	return success(nil, wire.EncodeBody(struct {

@@ -27,29 +27,29 @@ import (
 )
 
 // fixture is the processors with their dependencies, without a network.
-type bench struct {
+type fixture struct {
 	t          *testing.T
 	deps       Deps
 	processors map[wire.RequestCode]Processor
 	clock      atomic.Int64
 	counters   Counters
 
-	indexBehind  int64
-	indexMending bool
-	version      int32 // of the client
-	sent         []store.Message
-	refuseSend   error
+	indexLag        int64
+	indexRebuilding bool
+	version         int32 // of the client
+	sent            []store.Message
+	sendErr         error
 
 	woken []message.QueueID // queues whose held pulls were run again
 
-	mu     sync.Mutex
-	told   []netio.ConnRef
-	client func(ref netio.ConnRef, request *wire.Command) *wire.Command // returns a client's response, or nil
+	mu       sync.Mutex
+	notified []netio.ConnRef
+	client   func(ref netio.ConnRef, request *wire.Command) *wire.Command // returns a client's response, or nil
 }
 
-func (b *bench) Push(ref netio.ConnRef, frame []byte) bool {
+func (b *fixture) Push(ref netio.ConnRef, frame []byte) bool {
 	b.mu.Lock()
-	b.told = append(b.told, ref)
+	b.notified = append(b.notified, ref)
 	client := b.client
 	b.mu.Unlock()
 	if client == nil {
@@ -58,20 +58,20 @@ func (b *bench) Push(ref netio.ConnRef, frame []byte) bool {
 	var d wire.Decoder
 	var request wire.Command
 	must(b.t, d.Decode(frame[4:], &request))
-	if answer := client(ref, &request); answer != nil {
-		answer.Opaque = request.Opaque
-		go b.deps.Relay.Answered(ref, answer)
+	if response := client(ref, &request); response != nil {
+		response.Opaque = request.Opaque
+		go b.deps.Relay.Complete(ref, response)
 	}
 	return true
 }
 
-func (b *bench) Close(netio.ConnRef, string) {}
+func (b *fixture) Close(netio.ConnRef, string) {}
 
-func (b *bench) now() message.Millis { return message.Millis(b.clock.Load()) }
+func (b *fixture) now() message.Millis { return message.Millis(b.clock.Load()) }
 
-func newBench(t *testing.T, settings ...string) *bench {
+func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Helper()
-	b := &bench{t: t, version: 513}
+	b := &fixture{t: t, version: 513}
 	b.clock.Store(1_700_000_000_000)
 	args := append([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
 		"maxHashSlotNum=100", "maxIndexNum=1000"}, settings...)
@@ -84,26 +84,31 @@ func newBench(t *testing.T, settings ...string) *bench {
 	t.Cleanup(func() { must(t, st.Close(true)) })
 	must(t, x.MkdirAll("data/config", 0o755))
 	quiet := slog.New(slog.DiscardHandler)
-	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Queues: st, Logger: quiet, Now: b.now, Settings: topics.Settings{
-		Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
-		TraceTopic: topics.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
+	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Queues: st, Logger: quiet,
+		Now: b.now, Settings: topics.Settings{
+			Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
+			TraceTopic: topics.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
 	must(t, err)
-	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Logger: quiet, Now: b.now, AutoCreate: cfg.AutoCreateSubscriptionGroup})
+	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Logger: quiet,
+		Now: b.now, AutoCreate: cfg.AutoCreateSubscriptionGroup})
 	must(t, err)
 	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
-	b.deps = Deps{Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry, Offsets: offsetTable,
-		Locks: locks.New(locks.Options{}), Relay: relay.New(b), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
+	b.deps = Deps{Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
+		Offsets: offsetTable,
+		Locks:   locks.New(locks.Options{}), Relay: relay.New(b), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
 		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) },
 
-		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Dispatched: st.Wrote, IndexBehind: func() (int64, bool) { return b.indexBehind, b.indexMending },
+		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Dispatched: st.Wrote,
+		IndexLag:     func() (int64, bool) { return b.indexLag, b.indexRebuilding },
 		MemoryWindow: func() int64 { return 1 << 30 },
 		Boot:         b.now(), Logger: quiet, Now: b.now}
 	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
 	must(t, err)
 	b.deps.Sender, b.deps.Retries = b, &Retries{}
-	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b, Levels: levels, Logger: quiet, Now: b.now})
+	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b,
+		Levels: levels, Logger: quiet, Now: b.now})
 	must(t, err)
 	b.processors = Processors(b.deps)
 	return b
@@ -117,19 +122,20 @@ func must(t *testing.T, err error) {
 }
 
 // call sends a request from connection 1. ext alternates field names and values.
-func (b *bench) ask(code wire.RequestCode, body string, ext ...string) wire.Reply {
+func (b *fixture) call(code wire.RequestCode, body string, ext ...string) wire.Reply {
 	b.t.Helper()
-	return b.askFrom(1, code, body, ext...)
+	return b.callFrom(1, code, body, ext...)
 }
 
 // command builds a request. ext alternates field names and values.
-func (b *bench) command(code wire.RequestCode, body string, ext ...string) *wire.Command {
+func (b *fixture) command(code wire.RequestCode, body string, ext ...string) *wire.Command {
 	b.t.Helper()
 	fields := make([]string, 0, len(ext)/2)
 	for i := 0; i < len(ext); i += 2 {
 		fields = append(fields, fmt.Sprintf("%q:%q", ext[i], ext[i+1]))
 	}
-	header := fmt.Sprintf(`{"code":%d,"extFields":{%s},"flag":0,"language":"JAVA","opaque":1,"version":%d}`, code, strings.Join(fields, ","), b.version)
+	header := fmt.Sprintf(`{"code":%d,"extFields":{%s},"flag":0,"language":"JAVA","opaque":1,"version":%d}`, code,
+		strings.Join(fields, ","), b.version)
 	frame := append([]byte{0, byte(len(header) >> 16), byte(len(header) >> 8), byte(len(header))}, header...)
 	var d wire.Decoder
 	c := new(wire.Command)
@@ -137,7 +143,7 @@ func (b *bench) command(code wire.RequestCode, body string, ext ...string) *wire
 	return c
 }
 
-func (b *bench) askFrom(slot uint32, code wire.RequestCode, body string, ext ...string) wire.Reply {
+func (b *fixture) callFrom(slot uint32, code wire.RequestCode, body string, ext ...string) wire.Reply {
 	b.t.Helper()
 	process := b.processors[code]
 	if process == nil {
@@ -149,21 +155,21 @@ func (b *bench) askFrom(slot uint32, code wire.RequestCode, body string, ext ...
 }
 
 // run calls a processor and waits for its reply, even an asynchronous one.
-func (b *bench) run(process Processor, r *Request) wire.Reply {
+func (b *fixture) run(process Processor, r *Request) wire.Reply {
 	later := make(chan wire.Reply, 1)
-	asked := false
+	called := false
 	r.Later = func() func(wire.Reply) {
-		asked = true
+		called = true
 		return func(reply wire.Reply) { later <- reply }
 	}
 	reply := process(r)
-	if !asked {
+	if !called {
 		return reply
 	}
 	return <-later
 }
 
-func (b *bench) expect(what string, r wire.Reply, code wire.ResponseCode, remark, body string) {
+func (b *fixture) expect(what string, r wire.Reply, code wire.ResponseCode, remark, body string) {
 	b.t.Helper()
 	if r.Code != code || !strings.Contains(r.Remark, remark) || remark == "" && r.Remark != "" || !strings.Contains(string(r.Body), body) {
 		b.t.Errorf("%s: %d %q %s", what, r.Code, r.Remark, r.Body)
@@ -171,17 +177,18 @@ func (b *bench) expect(what string, r wire.Reply, code wire.ResponseCode, remark
 }
 
 // send stores a message at the fixture's time and adds it to its queue.
-func (b *bench) send(topic string, id message.QueueID, body string) {
+func (b *fixture) send(topic string, id message.QueueID, body string) {
 	b.t.Helper()
 	q := b.deps.Store.Queue(topic, id)
-	batch := []store.Message{{Queue: q.Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: id, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}}
+	batch := []store.Message{{Queue: q.Sequence(),
+		Record: message.Record{Topic: []byte(topic), QueueID: id, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
 	must(b.t, q.AppendUnits(batch[0].QueueOffset, []store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
 }
 
 // request wraps cmd as a request from the connection in slot.
-func (b *bench) request(cmd *wire.Command, slot uint32, remote string) *Request {
+func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Request {
 	peer := b.deps.Relay.Peer(netio.ConnRef{Slot: slot, Gen: 1})
 	return &Request{Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
 }

@@ -28,8 +28,8 @@ const (
 	popLateMs      = 500  // this long after its poll time, the client has given up
 )
 
-// popLite serves POP_LITE_MESSAGE (200070). There is never a message. The response is delayed as in short polling,
-// because the client would otherwise retry in a tight loop.
+// popLite serves POP_LITE_MESSAGE (200070). There is never a message. The response is delayed as in
+// short polling, because the client would otherwise retry in a tight loop.
 func (s *service) popLite(r *Request) wire.Reply {
 	var h wire.PopLiteMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -39,8 +39,8 @@ func (s *service) popLite(r *Request) wire.Reply {
 	if h.BornTime == 0 {
 		h.BornTime = now
 	}
-	if refusal := s.admitPopLite(&h, now); refusal != nil {
-		reply := refusal.Reply()
+	if rejection := s.admitPopLite(&h, now); rejection != nil {
+		reply := rejection.Reply()
 		reply.Header = wire.PopLiteMessageResponseHeader{}
 		return reply
 	}
@@ -87,7 +87,8 @@ func (s *service) admitPopLite(h *wire.PopLiteMessageRequestHeader, now int64) *
 	group := s.groupOf(h.ConsumerGroup)
 	switch {
 	case group == nil:
-		return wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+names.Quote(h.ConsumerGroup)+"] not exist, \n"+topics.Hint)
+		return wire.NewError(wire.ResponseSubscriptionGroupNotExist,
+			"subscription group ["+names.Quote(h.ConsumerGroup)+"] not exist, \n"+topics.Hint)
 	case !group.Config().ConsumeEnable:
 		return wire.NewError(wire.ResponseNoPermission, "subscription group no permission, "+h.ConsumerGroup)
 	case boundTopic(group) != h.Topic:
@@ -104,8 +105,8 @@ type liteSubscription struct {
 	Topic    string `json:"topic"`
 }
 
-// liteSubscriptionCtl serves LITE_SUBSCRIPTION_CTL (200071). Subscriptions are not stored, so removing one succeeds and,
-// unlike in Apache RocketMQ, adding one fails.
+// liteSubscriptionCtl serves LITE_SUBSCRIPTION_CTL (200071). Subscriptions are not stored, so
+// removing one succeeds and, unlike in Apache RocketMQ, adding one fails.
 func (s *service) liteSubscriptionCtl(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return failure(wire.ResponseIllegalOperation, "Request body is null.")
@@ -127,7 +128,7 @@ func (s *service) liteSubscriptionCtl(r *Request) wire.Reply {
 			return failure(wire.ResponseSystemError, "an entry of subscriptionSet is null")
 		}
 		if d.ClientID == "" || d.Group == "" || d.Topic == "" {
-			continue // as the original does
+			continue // as in Apache RocketMQ
 		}
 		switch d.Action {
 		case "PARTIAL_REMOVE", "COMPLETE_REMOVE":
@@ -167,8 +168,9 @@ func (s *service) brokerLiteInfo(*Request) wire.Reply {
 		OrderInfoCount        int                 `json:"orderInfoCount"`
 		StoreType             string              `json:"storeType"`
 		TopicMeta             map[string]int      `json:"topicMeta"`
-	}{CqTableSize: len(s.Store.Topics()), CurrentLmqNum: s.lmqQueues(), GroupMeta: groupsOf, MaxLmqNum: lmqQueuesMax, OffsetTableSize: offsets,
-		StoreType: "default", TopicMeta: lifetimes}))
+	}{CqTableSize: len(s.Store.Topics()), CurrentLmqNum: s.lmqQueues(), GroupMeta: groupsOf, MaxLmqNum: lmqQueuesMax,
+		OffsetTableSize: offsets,
+		StoreType:       "default", TopicMeta: lifetimes}))
 }
 
 // parentTopicInfo serves GET_PARENT_TOPIC_INFO (200075).
@@ -177,9 +179,9 @@ func (s *service) parentTopicInfo(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	topic, refusal := s.liteTopic(h.Topic)
-	if refusal != nil {
-		return refusal.Reply()
+	topic, rejection := s.liteTopic(h.Topic)
+	if rejection != nil {
+		return rejection.Reply()
 	}
 	var bound []string
 	subscribers, _, _ := s.Groups.Snapshot()
@@ -203,8 +205,8 @@ func (s *service) liteTopicInfo(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	if _, refusal := s.liteTopic(h.ParentTopic); refusal != nil {
-		return refusal.Reply()
+	if _, rejection := s.liteTopic(h.ParentTopic); rejection != nil {
+		return rejection.Reply()
 	}
 	if h.LiteTopic == "" {
 		return fieldMissing("liteTopic")
@@ -227,8 +229,8 @@ func (s *service) liteClientInfo(r *Request) wire.Reply {
 	if h.MaxCount <= 0 {
 		return failure(wire.ResponseSystemError, "[maxCount] field invalid")
 	}
-	if _, refusal := s.liteTopic(h.ParentTopic); refusal != nil {
-		return refusal.Reply()
+	if _, rejection := s.liteTopic(h.ParentTopic); rejection != nil {
+		return rejection.Reply()
 	}
 	if h.Group == nil {
 		return fieldMissing("group")
@@ -261,9 +263,9 @@ func (s *service) liteGroupInfo(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	group, refusal := s.liteGroup(h.Group)
-	if refusal != nil {
-		return refusal.Reply()
+	group, rejection := s.liteGroup(h.Group)
+	if rejection != nil {
+		return rejection.Reply()
 	}
 	body := struct {
 		EarliestUnconsumedTimestamp int64      `json:"earliestUnconsumedTimestamp"`
@@ -291,8 +293,8 @@ func (s *service) triggerLiteDispatch(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	_, refusal := s.liteGroup(h.Group)
-	return refused(refusal)
+	_, rejection := s.liteGroup(h.Group)
+	return replyOf(rejection)
 }
 
 // liteTopic finds a topic whose message.type is LITE.

@@ -5,12 +5,12 @@ import (
 	"peregrine/wire"
 )
 
-// lockQueues serves LOCK_BATCH_MQ (41; AdminBrokerProcessor.lockBatchMQ). The response lists the granted queues;
-// a denied one is not an error.
+// lockQueues serves LOCK_BATCH_MQ (41; AdminBrokerProcessor.lockBatchMQ). The response lists the
+// granted queues; a denied one is not an error.
 func (s *service) lockQueues(r *Request) wire.Reply {
-	body, refusal := lockBody(r)
-	if refusal != nil {
-		return refusal.Reply()
+	body, rejection := lockBody(r)
+	if rejection != nil {
+		return rejection.Reply()
 	}
 	granted := s.Locks.Lock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.Now())
 	return success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
@@ -18,9 +18,9 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 
 // unlockQueues serves UNLOCK_BATCH_MQ (42), often one-way.
 func (s *service) unlockQueues(r *Request) wire.Reply {
-	body, refusal := lockBody(r)
-	if refusal != nil {
-		return refusal.Reply()
+	body, rejection := lockBody(r)
+	if rejection != nil {
+		return rejection.Reply()
 	}
 	s.Locks.Unlock(body.ConsumerGroup, body.ClientID, body.MQSet)
 	return success(nil, nil)

@@ -17,12 +17,12 @@ const (
 	queryBytesMax = wire.MaxFrameSize - 64<<10
 	// indexLagReported is the index lag at which a response is marked incomplete. A small lag is
 	// normal.
-	indexBehindTold = 16 << 20
+	indexLagReported = 16 << 20
 )
 
-// queryMessage serves QUERY_MESSAGE (12; QueryMessageProcessor.queryMessage). It returns the newest messages with
-// a key, oldest first. Apache RocketMQ also returns hash collisions and lets the client filter
-// them; here topic and key are compared.
+// queryMessage serves QUERY_MESSAGE (12; QueryMessageProcessor.queryMessage). It returns the newest
+// messages with a key, oldest first. Apache RocketMQ also returns hash collisions and lets the
+// client filter them; here topic and key are compared.
 func (s *service) queryMessage(r *Request) wire.Reply {
 	var h wire.QueryMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -50,7 +50,7 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	case q.Begin > q.End:
 		return queryNotFound(fmt.Sprintf("beginTimestamp %d is after endTimestamp %d", h.BeginTimestamp, h.EndTimestamp))
 	}
-	behind, mending := s.IndexBehind() // read first: records that arrive during the query may be missed
+	lag, rebuilding := s.IndexLag() // read first: records that arrive during the query may be missed
 	index := s.Store.Index()
 	var found *store.IndexResult
 	if index != nil {
@@ -64,8 +64,8 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 		return failure(wire.ResponseSystemError, "queries by key are switched off: indexFileReadEnable is false")
 	}
 	why := ""
-	if found.Recovering || mending || behind >= indexBehindTold {
-		why = fmt.Sprintf("the index is incomplete, %d bytes of the log are not in it yet", behind)
+	if found.Recovering || rebuilding || lag >= indexLagReported {
+		why = fmt.Sprintf("the index is incomplete, %d bytes of the log are not in it yet", lag)
 	} else if found.Broken {
 		why = "an index file is corrupt, so there may be more messages; the next start rebuilds it"
 	} else if found.Cut {
@@ -77,7 +77,8 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	if found.Records == 0 {
 		return queryNotFound(why)
 	}
-	reply := success(wire.QueryMessageResponseHeader{IndexLastUpdateTimestamp: int64(found.LastTime), IndexLastUpdatePhyoffset: int64(found.LastPhy)}, found.Body)
+	reply := success(wire.QueryMessageResponseHeader{IndexLastUpdateTimestamp: int64(found.LastTime),
+		IndexLastUpdatePhyoffset: int64(found.LastPhy)}, found.Body)
 	reply.Remark = why
 	return reply
 }
@@ -91,8 +92,8 @@ func queryNotFound(why string) wire.Reply {
 	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: remark, Header: wire.QueryMessageResponseHeader{}}
 }
 
-// viewMessage serves VIEW_MESSAGE_BY_ID (33; QueryMessageProcessor.viewMessageById). It returns the record at a log
-// offset, unless it is corrupt or not yet visible.
+// viewMessage serves VIEW_MESSAGE_BY_ID (33; QueryMessageProcessor.viewMessageById). It returns the
+// record at a log offset, unless it is corrupt or not yet visible.
 func (s *service) viewMessage(r *Request) wire.Reply {
 	var h wire.ViewMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {

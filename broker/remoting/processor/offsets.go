@@ -10,10 +10,10 @@ import (
 	"peregrine/wire"
 )
 
-// queryOffset serves QUERY_CONSUMER_OFFSET (14). Without a stored offset it returns 0 if the queue still starts at 0 and
-// that message counts as in memory, so a new group reads a young queue from the start regardless of
-// consumeFromWhere. Otherwise it returns QUERY_NOT_FOUND and the client decides
-// (ConsumerManageProcessor.queryConsumerOffset).
+// queryOffset serves QUERY_CONSUMER_OFFSET (14). Without a stored offset it returns 0 if the queue
+// still starts at 0 and that message counts as in memory, so a new group reads a young queue from
+// the start regardless of consumeFromWhere. Otherwise it returns QUERY_NOT_FOUND and the client
+// decides (ConsumerManageProcessor.queryConsumerOffset).
 func (s *service) queryOffset(r *Request) wire.Reply {
 	var h wire.QueryConsumerOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -23,18 +23,21 @@ func (s *service) queryOffset(r *Request) wire.Reply {
 		return success(wire.OffsetResponseHeader{Offset: int64(offset)}, nil)
 	}
 	logStart := func(start, reason string) {
-		s.Logger.Debug("group has no offset", "start", start, "reason", reason, "group", names.Quote(h.ConsumerGroup), "topic", names.Quote(h.Topic), "queue", h.QueueID)
+		s.Logger.Debug("group has no offset", "start", start, "reason", reason, "group", names.Quote(h.ConsumerGroup),
+			"topic", names.Quote(h.Topic), "queue", h.QueueID)
 	}
 	if h.SetZeroIfNotFound != nil && !*h.SetZeroIfNotFound {
 		logStart("consumeFromWhere", "setZeroIfNotFound is false")
-		return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, do not set to zero, maybe this group boot first", Header: noFields{}}
+		return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, do not set to zero, maybe this group boot first",
+			Header: noFields{}}
 	}
 	if s.beginsInMemory(s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))) {
 		logStart("0", "offset 0 of the queue is still in memory")
 		return success(wire.OffsetResponseHeader{}, nil)
 	}
 	logStart("consumeFromWhere", "offset 0 of the queue does not exist or is no longer in memory")
-	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first", Header: noFields{}}
+	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first",
+		Header: noFields{}}
 }
 
 // beginsInMemory reports whether offset 0 of the queue exists and is within the memory window.
@@ -67,7 +70,7 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	case absent:
 		return reply(wire.ResponseInvalidParameter, "Offset is null, topic is "+h.Topic)
 	}
-	if s.Offsets.ResetWaits([]byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID)) {
+	if s.Offsets.ResetPending([]byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID)) {
 		return reply(wire.ResponseSuccess, "Offset has been previously reset")
 	}
 	if !s.Offsets.Commit([]byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID), message.QueueOffset(h.CommitOffset)) {
@@ -79,8 +82,8 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 // allOffsets serves GET_ALL_CONSUMER_OFFSET (43).
 func (s *service) allOffsets(*Request) wire.Reply { return success(nil, s.Offsets.Body()) }
 
-// allDelayOffsets serves GET_ALL_DELAY_OFFSET (45). It returns the content of delayOffset.json, which Apache slaves
-// fetch.
+// allDelayOffsets serves GET_ALL_DELAY_OFFSET (45). It returns the content of delayOffset.json,
+// which Apache slaves fetch.
 func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.Delays.Body()) }
 
 // maxOffset serves GET_MAX_OFFSET (30).
@@ -93,7 +96,7 @@ func (s *service) maxOffset(r *Request) wire.Reply {
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		offset = int64(q.Max())
 	}
-	return ofQueue(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
+	return queueResponse(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
 }
 
 // minOffset serves GET_MIN_OFFSET (31).
@@ -106,7 +109,7 @@ func (s *service) minOffset(r *Request) wire.Reply {
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		offset = int64(q.Min())
 	}
-	return ofQueue(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
+	return queueResponse(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
 }
 
 // earliestStoreTime serves GET_EARLIEST_MSG_STORETIME (32): −1 when there is no message.
@@ -119,7 +122,7 @@ func (s *service) earliestStoreTime(r *Request) wire.Reply {
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		stored, _ = q.StoreTimeAt(q.Min())
 	}
-	return ofQueue(h.Topic, h.QueueID, wire.GetEarliestMsgStoretimeResponseHeader{Timestamp: int64(stored)})
+	return queueResponse(h.Topic, h.QueueID, wire.GetEarliestMsgStoretimeResponseHeader{Timestamp: int64(stored)})
 }
 
 // searchOffset serves SEARCH_OFFSET_BY_TIMESTAMP (29).
@@ -133,12 +136,12 @@ func (s *service) searchOffset(r *Request) wire.Reply {
 		upper := h.BoundaryType != nil && strings.EqualFold(*h.BoundaryType, "UPPER")
 		offset = q.OffsetAtTime(message.Millis(h.Timestamp), upper)
 	}
-	return ofQueue(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: int64(offset)})
+	return queueResponse(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: int64(offset)})
 }
 
 // queueResponse returns a successful response about a queue. Apache RocketMQ succeeds even for an
 // invalid topic or queue id; the remark points that out.
-func ofQueue(topic string, id int32, header any) wire.Reply {
+func queueResponse(topic string, id int32, header any) wire.Reply {
 	reply := success(header, nil)
 	switch {
 	case topic == "":

@@ -58,7 +58,7 @@ type Deps struct {
 	// Dispatched is engine.Engine.Dispatched.
 	Dispatched func() message.PhyOffset
 	// IndexLag is engine.Engine.IndexLag.
-	IndexBehind func() (behind int64, mending bool)
+	IndexLag func() (lag int64, rebuilding bool)
 	// MemoryWindow is fetch.Service.MemoryWindow.
 	MemoryWindow func() int64
 	Boot         message.Millis
@@ -172,7 +172,7 @@ func failure(code wire.ResponseCode, remark string) wire.Reply {
 	return wire.Reply{Code: code, Remark: remark}
 }
 
-func refused(r *wire.Error) wire.Reply {
+func replyOf(r *wire.Error) wire.Reply {
 	if r == nil {
 		return success(nil, nil)
 	}

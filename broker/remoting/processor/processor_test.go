@@ -16,10 +16,12 @@ import (
 	"peregrine/wire"
 )
 
-func TestTheTableOfServedCodesIsTrue(t *testing.T) {
-	b := newBench(t)
-	elsewhere := map[wire.RequestCode]bool{wire.RequestSendMessage: true, wire.RequestSendMessageV2: true, wire.RequestSendBatchMessage: true,
-		wire.RequestSendReplyMessage: true, wire.RequestSendReplyMessageV2: true, wire.RequestPullMessage: true, wire.RequestLitePullMessage: true}
+func TestSupportedCodesMatchProcessors(t *testing.T) {
+	b := newFixture(t)
+	elsewhere := map[wire.RequestCode]bool{wire.RequestSendMessage: true, wire.RequestSendMessageV2: true,
+		wire.RequestSendBatchMessage: true,
+		wire.RequestSendReplyMessage: true, wire.RequestSendReplyMessageV2: true, wire.RequestPullMessage: true,
+		wire.RequestLitePullMessage: true}
 	served := map[wire.RequestCode]bool{}
 	for _, row := range wire.SupportedCodes() {
 		if row.Role == wire.RoleBroker && !elsewhere[row.Code] {
@@ -38,12 +40,14 @@ func TestTheTableOfServedCodesIsTrue(t *testing.T) {
 
 // Any input gets a response, and a supported code does not return REQUEST_CODE_NOT_SUPPORTED.
 func TestEveryCodeSurvivesNonsense(t *testing.T) {
-	b := newBench(t)
-	bodies := []string{"", "{", "[]", "null", "{}", `{"a":`, "\x00\xff", `{"consumerDataSet":[null,{}],"producerDataSet":[null]}`, `{"topicConfigList":[{}]}`, `{"groupConfigList":[null]}`}
+	b := newFixture(t)
+	bodies := []string{"", "{", "[]", "null", "{}", `{"a":`, "\x00\xff", `{"consumerDataSet":[null,{}],"producerDataSet":[null]}`,
+		`{"topicConfigList":[{}]}`, `{"groupConfigList":[null]}`}
 	for code := range b.processors {
 		for _, body := range bodies {
-			for _, ext := range [][]string{nil, {"topic", "", "group", "", "consumerGroup", "", "queueId", "-1", "timestamp", "-1"}, {"queueId", "x", "topic", "T", "consumerGroup", "g"}} {
-				if r := b.ask(code, body, ext...); r.Code == wire.ResponseRequestCodeNotSupported {
+			for _, ext := range [][]string{nil, {"topic", "", "group", "", "consumerGroup", "", "queueId", "-1", "timestamp", "-1"},
+				{"queueId", "x", "topic", "T", "consumerGroup", "g"}} {
+				if r := b.call(code, body, ext...); r.Code == wire.ResponseRequestCodeNotSupported {
 					t.Errorf("code %d with %q returned 3", code, body)
 				}
 			}
@@ -52,27 +56,31 @@ func TestEveryCodeSurvivesNonsense(t *testing.T) {
 }
 
 func TestMissingFieldsAreNamed(t *testing.T) {
-	b := newBench(t)
-	for code, field := range map[wire.RequestCode]string{14: "consumerGroup", 15: "consumerGroup", 17: "topic", 29: "topic", 30: "topic", 31: "topic", 32: "topic",
-		38: "consumerGroup", 35: "clientID", 202: "topic", 203: "consumerGroup", 204: "producerGroup", 207: "groupName", 300: "topic", 351: "topic", 352: "group", 353: "group",
+	b := newFixture(t)
+	for code, field := range map[wire.RequestCode]string{14: "consumerGroup", 15: "consumerGroup", 17: "topic", 29: "topic",
+		30: "topic", 31: "topic", 32: "topic",
+		38: "consumerGroup", 35: "clientID", 202: "topic", 203: "consumerGroup", 204: "producerGroup", 207: "groupName",
+		300: "topic", 351: "topic", 352: "group", 353: "group",
 		200070: "clientId", 200075: "topic", 200076: "parentTopic", 200077: "parentTopic", 200078: "group", 200079: "group"} {
-		b.expect(fmt.Sprint(code), b.ask(code, ""), 1, field, "")
+		b.expect(fmt.Sprint(code), b.call(code, ""), 1, field, "")
 	}
 }
 
 // Where Apache RocketMQ accepts an empty field, the response has the same code and a remark that
 // names the field.
 func TestEmptyFieldsOfQueriesAreNamed(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	for _, q := range []struct {
 		code  wire.RequestCode
 		ext   []string
 		want  wire.ResponseCode
 		field string
 	}{
-		{12, []string{"topic", "", "key", "k", "maxNum", "1", "beginTimestamp", "0", "endTimestamp", "1"}, wire.ResponseQueryNotFound, "topic"},
+		{12, []string{"topic", "", "key", "k", "maxNum", "1", "beginTimestamp", "0", "endTimestamp", "1"},
+			wire.ResponseQueryNotFound, "topic"},
 		{12, []string{"key", "k", "maxNum", "1", "beginTimestamp", "0", "endTimestamp", "1"}, wire.ResponseQueryNotFound, "topic"},
-		{12, []string{"topic", "T", "key", "", "maxNum", "1", "beginTimestamp", "0", "endTimestamp", "1"}, wire.ResponseQueryNotFound, "key"},
+		{12, []string{"topic", "T", "key", "", "maxNum", "1", "beginTimestamp", "0", "endTimestamp", "1"},
+			wire.ResponseQueryNotFound, "key"},
 		{12, []string{"topic", "T", "maxNum", "1", "beginTimestamp", "0", "endTimestamp", "1"}, wire.ResponseQueryNotFound, "key"},
 		{12, []string{"topic", "T", "key", "k", "beginTimestamp", "0", "endTimestamp", "1"}, wire.ResponseSystemError, "maxNum"},
 		{29, []string{"topic", "", "queueId", "0", "timestamp", "0"}, wire.ResponseSuccess, "topic"},
@@ -84,100 +92,111 @@ func TestEmptyFieldsOfQueriesAreNamed(t *testing.T) {
 		{32, []string{"topic", "T", "queueId", ""}, wire.ResponseSystemError, "queueId"},
 		{33, []string{"topic", "T", "offset", ""}, wire.ResponseSystemError, "offset"},
 	} {
-		b.expect(fmt.Sprint(q.code, q.ext), b.ask(q.code, "", q.ext...), q.want, q.field, "")
+		b.expect(fmt.Sprint(q.code, q.ext), b.call(q.code, "", q.ext...), q.want, q.field, "")
 	}
 }
 
 func heartbeat(group, topic, more string) string {
-	return `{"clientID":"c1","producerDataSet":[{"groupName":"P"}],"consumerDataSet":[{"groupName":"` + group + `","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",` +
-		`"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":"` + topic + `","subString":"A","tagsSet":["A"],"codeSet":["65"],"subVersion":3}]` + more + `}]}`
+	return `{"clientID":"c1","producerDataSet":[{"groupName":"P"}],"consumerDataSet":[{"groupName":"` + group +
+		`","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING",` +
+		`"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[{"topic":"` + topic +
+		`","subString":"A","tagsSet":["A"],"codeSet":["65"],"subVersion":3}]` + more + `}]}`
 }
 
-func TestAHeartbeatMakesEverythingItsGroupNeeds(t *testing.T) {
-	b := newBench(t)
-	r := b.ask(34, heartbeat("g", "T", `,"unitMode":true`))
+func TestHeartbeatCreatesGroupAndRetryTopic(t *testing.T) {
+	b := newFixture(t)
+	r := b.call(34, heartbeat("g", "T", `,"unitMode":true`))
 	b.expect("heartbeat", r, 0, "", "")
 	if h := r.Header.(wire.HeartbeatResponseHeader); !h.SupportHeartbeatV2 || !h.SubChange {
 		t.Errorf("%+v", h)
 	}
-	b.expect("the client is listed at once", b.ask(38, "", "consumerGroup", "g"), 0, "", `{"consumerIdList":["c1"]}`)
-	b.expect("group", b.ask(352, "", "group", "g"), 0, "", `"groupName":"g"`)
-	b.expect("retry topic", b.ask(351, "", "topic", "%RETRY%g"), 0, "",
-		`{"attributes":{},"order":false,"perm":6,"readQueueNums":1,"topicFilterType":"SINGLE_TAG","topicName":"%RETRY%g","topicSysFlag":2,"writeQueueNums":1}`)
-	b.expect("connection", b.ask(203, "", "consumerGroup", "g"), 0, "",
-		`{"connectionSet":[{"clientAddr":"10.0.0.9:40000","clientId":"c1","language":"JAVA","version":513}],"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET",`+
-			`"consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","subscriptionTable":{"T":{"classFilterMode":false,"codeSet":[65],`+
+	b.expect("the client is listed at once", b.call(38, "", "consumerGroup", "g"), 0, "", `{"consumerIdList":["c1"]}`)
+	b.expect("group", b.call(352, "", "group", "g"), 0, "", `"groupName":"g"`)
+	b.expect("retry topic", b.call(351, "", "topic", "%RETRY%g"), 0, "",
+		`{"attributes":{},"order":false,"perm":6,"readQueueNums":1,"topicFilterType":"SINGLE_TAG","topicName":"%RETRY%g",`+
+			`"topicSysFlag":2,"writeQueueNums":1}`)
+	b.expect("connection", b.call(203, "", "consumerGroup", "g"), 0, "",
+		`{"connectionSet":[{"clientAddr":"10.0.0.9:40000","clientId":"c1","language":"JAVA","version":513}],`+
+			`"consumeFromWhere":"CONSUME_FROM_LAST_OFFSET",`+
+			`"consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","subscriptionTable":{"T":{"classFilterMode":false,`+
+			`"codeSet":[65],`+
 			`"expressionType":"TAG","subString":"A","subVersion":3,"tagsSet":["A"],"topic":"T"}}}`)
-	b.expect("producer", b.ask(204, "", "producerGroup", "P"), 0, "", `{"connectionSet":[{"clientAddr":"10.0.0.9:40000","clientId":"c1","language":"JAVA","version":513}]}`)
-	b.expect("all producers", b.ask(328, ""), 0, "", `{"data":{"P":[{"clientId":"c1","language":"JAVA","lastUpdateTimestamp":1700000000000,"remoteIP":"/10.0.0.9:40000","version":513}]}}`)
-	b.expect("who consumes", b.ask(300, "", "topic", "T"), 0, "", `{"groupList":["g"]}`)
-	b.expect("subscription", b.ask(345, "", "group", "g", "topic", "T"), 0, "", `"subscriptionData":{"classFilterMode":false`)
-	b.expect("no subscription", b.ask(345, "", "group", "no", "topic", "T"), 0, "", `{"group":"no","topic":"T"}`)
-	if !slices.Contains(b.told, netio.ConnRef{Slot: 1, Gen: 1}) {
+	b.expect("producer", b.call(204, "", "producerGroup", "P"), 0,
+		"", `{"connectionSet":[{"clientAddr":"10.0.0.9:40000","clientId":"c1","language":"JAVA","version":513}]}`)
+	b.expect("all producers", b.call(328, ""), 0, "", `{"data":{"P":[{"clientId":"c1","language":"JAVA",`+
+		`"lastUpdateTimestamp":1700000000000,"remoteIP":"/10.0.0.9:40000","version":513}]}}`)
+	b.expect("who consumes", b.call(300, "", "topic", "T"), 0, "", `{"groupList":["g"]}`)
+	b.expect("subscription", b.call(345, "", "group", "g", "topic", "T"), 0, "", `"subscriptionData":{"classFilterMode":false`)
+	b.expect("no subscription", b.call(345, "", "group", "no", "topic", "T"), 0, "", `{"group":"no","topic":"T"}`)
+	if !slices.Contains(b.notified, netio.ConnRef{Slot: 1, Gen: 1}) {
 		t.Error("the new member was not notified")
 	}
-	b.expect("unregister", b.ask(35, "", "clientID", "c1", "consumerGroup", "g", "producerGroup", "P"), 0, "", "")
-	b.expect("nobody", b.ask(38, "", "consumerGroup", "g"), 1, "no consumer for this group, g", "")
-	b.expect("offline", b.ask(203, "", "consumerGroup", "g"), 206, "the consumer group[g] not online", "")
-	b.expect("no producer", b.ask(204, "", "producerGroup", "P"), 1, "the producer group[P] not exist", "")
-	b.expect("the group stays", b.ask(352, "", "group", "g"), 0, "", `"groupName":"g"`)
+	b.expect("unregister", b.call(35, "", "clientID", "c1", "consumerGroup", "g", "producerGroup", "P"), 0, "", "")
+	b.expect("absent", b.call(38, "", "consumerGroup", "g"), 1, "no consumer for this group, g", "")
+	b.expect("offline", b.call(203, "", "consumerGroup", "g"), 206, "the consumer group[g] not online", "")
+	b.expect("no producer", b.call(204, "", "producerGroup", "P"), 1, "the producer group[P] not exist", "")
+	b.expect("the group stays", b.call(352, "", "group", "g"), 0, "", `"groupName":"g"`)
 }
 
 func TestHeartbeatsOfImpossibleGroupsAreSkipped(t *testing.T) {
-	b := newBench(t, "autoCreateSubscriptionGroup=false", "rejectPullConsumerEnable=true", "enableRegisterProducer=false")
-	b.expect("unknown group", b.ask(34, heartbeat("g", "T", "")), 0, "", "")
-	b.expect("not listed", b.ask(38, "", "consumerGroup", "g"), 1, "no consumer", "")
-	b.expect("no retry topic", b.ask(351, "", "topic", "%RETRY%g"), 17, "No topic in this broker. topic: %RETRY%g", "")
-	b.expect("no producers", b.ask(204, "", "producerGroup", "P"), 1, "not exist", "")
+	b := newFixture(t, "autoCreateSubscriptionGroup=false", "rejectPullConsumerEnable=true", "enableRegisterProducer=false")
+	b.expect("unknown group", b.call(34, heartbeat("g", "T", "")), 0, "", "")
+	b.expect("not listed", b.call(38, "", "consumerGroup", "g"), 1, "no consumer", "")
+	b.expect("no retry topic", b.call(351, "", "topic", "%RETRY%g"), 17, "No topic in this broker. topic: %RETRY%g", "")
+	b.expect("no producers", b.call(204, "", "producerGroup", "P"), 1, "not exist", "")
 	pull := strings.ReplaceAll(heartbeat("TOOLS_CONSUMER", "T", ""), "CONSUME_PASSIVELY", "CONSUME_ACTIVELY")
-	b.expect("pull consumer", b.ask(34, pull), 0, "", "")
-	b.expect("rejected", b.ask(38, "", "consumerGroup", "TOOLS_CONSUMER"), 1, "no consumer", "")
-	b.expect("push consumer", b.ask(34, heartbeat("TOOLS_CONSUMER", "T", "")), 0, "", "")
-	b.expect("accepted", b.ask(38, "", "consumerGroup", "TOOLS_CONSUMER"), 0, "", "c1")
-	b.expect("nonsense", b.ask(34, "{bad"), 1, "does not parse", "")
-	b.expect("no name", b.ask(34, strings.Replace(heartbeat("g", "T", ""), `"groupName":"g"`, `"groupName":null`, 1)), 1, "groupName", "")
+	b.expect("pull consumer", b.call(34, pull), 0, "", "")
+	b.expect("rejected", b.call(38, "", "consumerGroup", "TOOLS_CONSUMER"), 1, "no consumer", "")
+	b.expect("push consumer", b.call(34, heartbeat("TOOLS_CONSUMER", "T", "")), 0, "", "")
+	b.expect("accepted", b.call(38, "", "consumerGroup", "TOOLS_CONSUMER"), 0, "", "c1")
+	b.expect("nonsense", b.call(34, "{bad"), 1, "does not parse", "")
+	b.expect("no name", b.call(34, strings.Replace(heartbeat("g", "T", ""), `"groupName":"g"`, `"groupName":null`, 1)), 1, "groupName", "")
 }
 
 // The responses and resulting state of Apache RocketMQ 5.5.0 for missing and empty names.
 func TestHeartbeatsWithoutNames(t *testing.T) {
-	b := newBench(t)
-	b.expect("null", b.ask(34, "null"), 1, "the heartbeat is null", "")
+	b := newFixture(t)
+	b.expect("null", b.call(34, "null"), 1, "the heartbeat is null", "")
 	for i, entry := range []string{`{}`, `{"groupName":null}`, `null`} {
 		group := fmt.Sprint("g", i)
-		b.expect(entry, b.ask(34, strings.Replace(heartbeat(group, "T", ""), `{"groupName":"P"}`, entry, 1)), 1, "a producer of the heartbeat has no groupName", "")
-		b.expect("its consumer", b.ask(38, "", "consumerGroup", group), 0, "", `{"consumerIdList":["c1"]}`)
+		b.expect(entry, b.call(34, strings.Replace(heartbeat(group, "T", ""), `{"groupName":"P"}`, entry, 1)), 1,
+			"a producer of the heartbeat has no groupName", "")
+		b.expect("its consumer", b.call(38, "", "consumerGroup", group), 0, "", `{"consumerIdList":["c1"]}`)
 	}
-	b.expect("no producers", b.ask(328, ""), 0, "", `{"data":{}}`)
-	b.expect("empty consumer", b.ask(34, strings.Replace(heartbeat("e", "T", ""), `"consumerDataSet":[`, `"consumerDataSet":[{"groupName":""},`, 1)), 0, "", "")
-	b.expect("the entry beside it", b.ask(38, "", "consumerGroup", "e"), 0, "", `{"consumerIdList":["c1"]}`)
-	b.expect("its producer", b.ask(204, "", "producerGroup", "P"), 0, "", `"clientId":"c1"`)
-	b.expect("not listed", b.ask(38, "", "consumerGroup", ""), 1, "no consumer for this group, ", "")
-	b.expect("no group", b.ask(352, "", "group", ""), 26, "No group", "")
-	b.expect("no retry topic", b.ask(351, "", "topic", "%RETRY%"), 17, "No topic", "")
-	b.expect("empty producer", b.ask(34, strings.Replace(heartbeat("e", "T", ""), `"groupName":"P"`, `"groupName":""`, 1)), 0, "", "")
-	b.expect("listed", b.ask(204, "", "producerGroup", ""), 0, "", `"clientId":"c1"`)
+	b.expect("no producers", b.call(328, ""), 0, "", `{"data":{}}`)
+	b.expect("empty consumer",
+		b.call(34, strings.Replace(heartbeat("e", "T", ""), `"consumerDataSet":[`, `"consumerDataSet":[{"groupName":""},`, 1)), 0, "", "")
+	b.expect("the entry beside it", b.call(38, "", "consumerGroup", "e"), 0, "", `{"consumerIdList":["c1"]}`)
+	b.expect("its producer", b.call(204, "", "producerGroup", "P"), 0, "", `"clientId":"c1"`)
+	b.expect("not listed", b.call(38, "", "consumerGroup", ""), 1, "no consumer for this group, ", "")
+	b.expect("no group", b.call(352, "", "group", ""), 26, "No group", "")
+	b.expect("no retry topic", b.call(351, "", "topic", "%RETRY%"), 17, "No topic", "")
+	b.expect("empty producer", b.call(34, strings.Replace(heartbeat("e", "T", ""), `"groupName":"P"`, `"groupName":""`, 1)), 0, "", "")
+	b.expect("listed", b.call(204, "", "producerGroup", ""), 0, "", `"clientId":"c1"`)
 }
 
 func TestRetryTopicsFollowTheGroupsSettings(t *testing.T) {
-	b := newBench(t)
-	b.expect("five queues", b.ask(200, `{"groupName":"g5","retryQueueNums":5}`), 0, "", "")
-	b.expect("no queue", b.ask(200, `{"groupName":"g0","retryQueueNums":0}`), 0, "", "")
-	b.expect("ordered topic", b.ask(17, "", "topic", "O",
-		"defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6", "topicFilterType", "SINGLE_TAG", "order", "true"), 0, "", "")
-	b.ask(34, heartbeat("g5", "O", ""))
-	b.ask(34, heartbeat("g0", "T", ""))
-	b.expect("five", b.ask(351, "", "topic", "%RETRY%g5"), 0, "", `"order":true,"perm":6,"readQueueNums":5`)
-	b.expect("none", b.ask(351, "", "topic", "%RETRY%g0"), 17, "No topic", "")
-	b.expect("but a member", b.ask(38, "", "consumerGroup", "g0"), 0, "", "c1")
+	b := newFixture(t)
+	b.expect("five queues", b.call(200, `{"groupName":"g5","retryQueueNums":5}`), 0, "", "")
+	b.expect("no queue", b.call(200, `{"groupName":"g0","retryQueueNums":0}`), 0, "", "")
+	b.expect("ordered topic", b.call(17, "", "topic", "O",
+		"defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6", "topicFilterType", "SINGLE_TAG",
+		"order", "true"), 0, "", "")
+	b.call(34, heartbeat("g5", "O", ""))
+	b.call(34, heartbeat("g0", "T", ""))
+	b.expect("five", b.call(351, "", "topic", "%RETRY%g5"), 0, "", `"order":true,"perm":6,"readQueueNums":5`)
+	b.expect("none", b.call(351, "", "topic", "%RETRY%g0"), 17, "No topic", "")
+	b.expect("but a member", b.call(38, "", "consumerGroup", "g0"), 0, "", "c1")
 }
 
 // The expected responses were captured from Apache RocketMQ 5.5.0.
-func TestOffsetsAreCommittedAndAskedFor(t *testing.T) {
-	b := newBench(t)
-	b.ask(200, `{"groupName":"g"}`)
-	b.ask(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6", "topicFilterType", "SINGLE_TAG")
+func TestCommitAndQueryOffsets(t *testing.T) {
+	b := newFixture(t)
+	b.call(200, `{"groupName":"g"}`)
+	b.call(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6",
+		"topicFilterType", "SINGLE_TAG")
 	commit := func(group, topic string, more ...string) wire.Reply {
-		return b.ask(15, "", append([]string{"consumerGroup", group, "topic", topic}, more...)...)
+		return b.call(15, "", append([]string{"consumerGroup", group, "topic", topic}, more...)...)
 	}
 	b.expect("commit", commit("g", "T", "queueId", "0", "commitOffset", "5"), 0, "", "")
 	b.expect("no group", commit("nog", "T", "queueId", "0", "commitOffset", "5"), 26, "Group nog not exist!", "")
@@ -187,7 +206,7 @@ func TestOffsetsAreCommittedAndAskedFor(t *testing.T) {
 	b.expect("a queue beyond", commit("g", "T", "queueId", "99", "commitOffset", "5"), 0, "", "")
 	b.expect("far beyond", commit("g", "T", "queueId", "2000000000", "commitOffset", "5"), 29, "queue id out of range", "")
 	query := func(queue string, more ...string) wire.Reply {
-		return b.ask(14, "", append([]string{"consumerGroup", "g", "topic", "T", "queueId", queue}, more...)...)
+		return b.call(14, "", append([]string{"consumerGroup", "g", "topic", "T", "queueId", queue}, more...)...)
 	}
 	if r := query("0"); r.Code != 0 || r.Header.(wire.OffsetResponseHeader).Offset != 5 {
 		t.Errorf("%+v", r)
@@ -208,14 +227,14 @@ func TestOffsetsAreCommittedAndAskedFor(t *testing.T) {
 	b.processors = Processors(b.deps)
 	b.send("T", 2, strings.Repeat("x", 1000))
 	b.expect("begins too far back", query("1"), 22, "Not found", "")
-	b.expect("all", b.ask(43, ""), 0, "", `"T@g":{"0":-5,"99":5}`)
-	b.expect("topics", b.ask(343, "", "group", "g"), 0, "", `{"brokerAddr":"127.0.0.1:10911","topicList":["T"]}`)
+	b.expect("all", b.call(43, ""), 0, "", `"T@g":{"0":-5,"99":5}`)
+	b.expect("topics", b.call(343, "", "group", "g"), 0, "", `{"brokerAddr":"127.0.0.1:10911","topicList":["T"]}`)
 }
 
 // At debug level, the log explains where a new group starts.
-func TestTheLogSaysWhereANewGroupBegins(t *testing.T) {
-	b := newBench(t)
-	b.ask(200, `{"groupName":"g"}`)
+func TestStartOfNewGroupIsLogged(t *testing.T) {
+	b := newFixture(t)
+	b.call(200, `{"groupName":"g"}`)
 	b.send("T", 0, "x")
 	for _, c := range []struct {
 		fields []string
@@ -229,8 +248,9 @@ func TestTheLogSaysWhereANewGroupBegins(t *testing.T) {
 			var log strings.Builder
 			b.deps.Logger = slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: level}))
 			b.processors = Processors(b.deps)
-			b.ask(14, "", append([]string{"consumerGroup", "g", "topic", "T"}, c.fields...)...)
-			if got := log.String(); level == slog.LevelInfo && got != "" || level == slog.LevelDebug && (!strings.Contains(got, c.want) || !strings.Contains(got, "group=g topic=T queue=")) {
+			b.call(14, "", append([]string{"consumerGroup", "g", "topic", "T"}, c.fields...)...)
+			if got := log.String(); level == slog.LevelInfo && got != "" ||
+				level == slog.LevelDebug && (!strings.Contains(got, c.want) || !strings.Contains(got, "group=g topic=T queue=")) {
 				t.Errorf("%v at %v: %q", c.fields, level, got)
 			}
 		}
@@ -238,21 +258,22 @@ func TestTheLogSaysWhereANewGroupBegins(t *testing.T) {
 }
 
 func TestQueueBoundsAndSearchByTime(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	begin := b.clock.Load()
 	offsetOf := func(code wire.RequestCode, more ...string) int64 {
 		t.Helper()
-		r := b.ask(code, "", append([]string{"topic", "T"}, more...)...)
+		r := b.call(code, "", append([]string{"topic", "T"}, more...)...)
 		if r.Code != 0 {
 			t.Fatalf("%d: %+v", code, r)
 		}
 		return r.Header.(wire.OffsetResponseHeader).Offset
 	}
 	for _, queue := range []string{"0", "99", "-1"} {
-		if got := []int64{offsetOf(30, "queueId", queue), offsetOf(31, "queueId", queue), offsetOf(29, "queueId", queue, "timestamp", "0")}; !slices.Equal(got, []int64{0, 0, 0}) {
+		if got := []int64{offsetOf(30, "queueId", queue), offsetOf(31, "queueId", queue),
+			offsetOf(29, "queueId", queue, "timestamp", "0")}; !slices.Equal(got, []int64{0, 0, 0}) {
 			t.Errorf("queue %s without messages: %v", queue, got)
 		}
-		if r := b.ask(32, "", "topic", "T", "queueId", queue); r.Header.(wire.GetEarliestMsgStoretimeResponseHeader).Timestamp != -1 {
+		if r := b.call(32, "", "topic", "T", "queueId", queue); r.Header.(wire.GetEarliestMsgStoretimeResponseHeader).Timestamp != -1 {
 			t.Errorf("queue %s: %+v", queue, r)
 		}
 	}
@@ -270,7 +291,7 @@ func TestQueueBoundsAndSearchByTime(t *testing.T) {
 	if lowest, highest := offsetOf(31, "queueId", "0"), offsetOf(30, "queueId", "0", "committed", "true"); lowest != 0 || highest != n {
 		t.Errorf("bounds %d to %d", lowest, highest)
 	}
-	if r := b.ask(32, "", "topic", "T", "queueId", "0"); r.Header.(wire.GetEarliestMsgStoretimeResponseHeader).Timestamp != begin {
+	if r := b.call(32, "", "topic", "T", "queueId", "0"); r.Header.(wire.GetEarliestMsgStoretimeResponseHeader).Timestamp != begin {
 		t.Errorf("%+v", r)
 	}
 	for at := int64(-5); at < 1005; at++ {
@@ -291,31 +312,37 @@ func TestQueueBoundsAndSearchByTime(t *testing.T) {
 			t.Errorf("at %d, upper: %d, want %d", at, got, upper)
 		}
 	}
-	b.ask(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "2", "writeQueueNums", "1", "perm", "6", "topicFilterType", "SINGLE_TAG")
-	b.expect("stats", b.ask(202, "", "topic", "T"), 0, "", fmt.Sprintf(
+	b.call(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "2", "writeQueueNums", "1", "perm", "6",
+		"topicFilterType", "SINGLE_TAG")
+	b.expect("stats", b.call(202, "", "topic", "T"), 0, "", fmt.Sprintf(
 		`{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"T"}:{"lastUpdateTimestamp":%d,"maxOffset":%d,"minOffset":0},`+
-			`{"brokerName":"broker-a","queueId":1,"topic":"T"}:{"lastUpdateTimestamp":0,"maxOffset":0,"minOffset":0}},"topicPutTps":0.0}`, begin+990, n))
-	b.expect("no stats", b.ask(202, "", "topic", "nope"), 17, "topic[nope] not exist", "")
+			`{"brokerName":"broker-a","queueId":1,"topic":"T"}:{"lastUpdateTimestamp":0,"maxOffset":0,"minOffset":0}},`+
+			`"topicPutTps":0.0}`, begin+990, n))
+	b.expect("no stats", b.call(202, "", "topic", "nope"), 17, "topic[nope] not exist", "")
 }
 
 func TestTopicsByAdministrators(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	update := func(topic string, more ...string) wire.Reply {
-		return b.ask(17, "", append([]string{"topic", topic, "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6", "topicSysFlag", "0", "order", "false"}, more...)...)
+		return b.call(17, "", append([]string{"topic", topic, "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums",
+			"4", "perm", "6", "topicSysFlag", "0", "order", "false"}, more...)...)
 	}
 	b.expect("create", update("T", "topicFilterType", "SINGLE_TAG"), 0, "", "")
 	b.expect("filter type", update("T", "topicFilterType", "FOO"), 1, "topicFilterType = [FOO] value invalid", "")
 	b.expect("system", update("TBW102", "topicFilterType", "SINGLE_TAG"), 29, "The topic[TBW102] is conflict with system topic.", "")
 	b.expect("attributes", update("T", "topicFilterType", "SINGLE_TAG", "attributes", "+message.type=FIFO"), 0, "", "")
-	b.expect("wrong list", update("T", "topicFilterType", "SINGLE_TAG", "attributes", "message.type=FIFO"), 1, "add/alter attribute format is wrong: message.type", "")
-	b.expect("config", b.ask(351, "", "topic", "T"), 0, "", `"attributes":{"message.type":"FIFO"}`)
-	b.expect("list", b.ask(18, `{"topicConfigList":[{"topicName":"L1"},{"topicName":"L2","attributes":{"+message.type":"DELAY"},"perm":4}]}`), 0, "", "")
-	b.expect("L1", b.ask(351, "", "topic", "L1"), 0, "", `"perm":6,"readQueueNums":16`)
-	b.expect("L2", b.ask(351, "", "topic", "L2"), 0, "", `"attributes":{"message.type":"DELAY"},"order":false,"perm":4`)
-	b.expect("bad list", b.ask(18, `{"topicConfigList":[{"topicName":"L3"},{"topicName":"L 4"}]}`), 29, "The specified topic: L 4, contains illegal characters", "")
-	b.expect("none of it", b.ask(351, "", "topic", "L3"), 17, "No topic", "")
+	b.expect("wrong list", update("T", "topicFilterType", "SINGLE_TAG", "attributes", "message.type=FIFO"), 1,
+		"add/alter attribute format is wrong: message.type", "")
+	b.expect("config", b.call(351, "", "topic", "T"), 0, "", `"attributes":{"message.type":"FIFO"}`)
+	b.expect("list", b.call(18,
+		`{"topicConfigList":[{"topicName":"L1"},{"topicName":"L2","attributes":{"+message.type":"DELAY"},"perm":4}]}`), 0, "", "")
+	b.expect("L1", b.call(351, "", "topic", "L1"), 0, "", `"perm":6,"readQueueNums":16`)
+	b.expect("L2", b.call(351, "", "topic", "L2"), 0, "", `"attributes":{"message.type":"DELAY"},"order":false,"perm":4`)
+	b.expect("bad list", b.call(18, `{"topicConfigList":[{"topicName":"L3"},{"topicName":"L 4"}]}`), 29,
+		"The specified topic: L 4, contains illegal characters", "")
+	b.expect("none of it", b.call(351, "", "topic", "L3"), 17, "No topic", "")
 
-	r := b.ask(21, "")
+	r := b.call(21, "")
 	var all wire.TopicConfigSerializeWrapper
 	must(t, wire.DecodeBody(r.Body, &all))
 	total := int(*r.Header.(wire.GetAllTopicConfigResponseHeader).TotalTopicNum)
@@ -325,7 +352,7 @@ func TestTopicsByAdministrators(t *testing.T) {
 	// Like mqadmin, pass the version of the first response with the following requests.
 	paged, version := map[string]bool{}, ""
 	for seq := 0; seq < total; seq += 5 {
-		r := b.ask(21, "", "topicSeq", fmt.Sprint(seq), "maxTopicNum", "5", "dataVersion", version)
+		r := b.call(21, "", "topicSeq", fmt.Sprint(seq), "maxTopicNum", "5", "dataVersion", version)
 		var page wire.TopicConfigSerializeWrapper
 		must(t, wire.DecodeBody(r.Body, &page))
 		for name := range page.TopicConfigTable {
@@ -336,85 +363,92 @@ func TestTopicsByAdministrators(t *testing.T) {
 	if len(paged) != total {
 		t.Errorf("the pages have %d of %d topics", len(paged), total)
 	}
-	r = b.ask(21, "", "topicSeq", "5", "maxTopicNum", "2", "dataVersion", `{"counter":1,"timestamp":1}`)
-	first := b.ask(21, "", "topicSeq", "0", "maxTopicNum", "2", "dataVersion", "")
+	r = b.call(21, "", "topicSeq", "5", "maxTopicNum", "2", "dataVersion", `{"counter":1,"timestamp":1}`)
+	first := b.call(21, "", "topicSeq", "0", "maxTopicNum", "2", "dataVersion", "")
 	if string(r.Body) != string(first.Body) {
 		t.Error("paging did not restart after the table changed")
 	}
 
-	b.ask(200, `{"groupName":"g"}`)
-	b.ask(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "5")
+	b.call(200, `{"groupName":"g"}`)
+	b.call(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "5")
 	b.send("T", 0, "old")
 	b.send("Unknown", 0, "without a topic")
-	b.ask(17, "", "topic", "%RETRY%g+T", "defaultTopic", "TBW102", "readQueueNums", "1", "writeQueueNums", "1", "perm", "6", "topicFilterType", "SINGLE_TAG")
-	b.expect("delete", b.ask(215, "", "topic", "T"), 0, "", "")
+	b.call(17, "", "topic", "%RETRY%g+T", "defaultTopic", "TBW102", "readQueueNums", "1", "writeQueueNums", "1", "perm",
+		"6", "topicFilterType", "SINGLE_TAG")
+	b.expect("delete", b.call(215, "", "topic", "T"), 0, "", "")
 	if b.deps.Store.LookupQueue([]byte("T"), 0) != nil {
 		t.Error("the deleted topic has a queue")
 	}
-	b.expect("its retry topic", b.ask(351, "", "topic", "%RETRY%g+T"), 17, "No topic", "")
+	b.expect("its retry topic", b.call(351, "", "topic", "%RETRY%g+T"), 17, "No topic", "")
 	b.send("BenchmarkTest", 0, "a system topic")
-	b.expect("clean unused topics", b.ask(316, ""), 0, "", "")
+	b.expect("clean unused topics", b.call(316, ""), 0, "", "")
 	if got := strings.Join(b.deps.Store.Topics(), " "); got != "BenchmarkTest" {
 		t.Errorf("topics with queues: %s", got)
 	}
-	b.expect("clean expired queues", b.ask(306, ""), 0, "", "")
-	b.expect("delete expired files", b.ask(329, ""), 0, "", "")
-	b.expect("gone", b.ask(351, "", "topic", "T"), 17, "No topic", "")
-	b.expect("offsets gone", b.ask(343, "", "group", "g"), 0, "", `"topicList":[]`)
-	b.expect("unknown", b.ask(215, "", "topic", "nope"), 0, "", "")
-	b.expect("blank", b.ask(215, "", "topic", " "), 29, "The specified topic is blank.", "")
-	b.expect("absent", b.ask(215, ""), 29, "The specified topic is blank.", "")
-	b.expect("system topics", b.ask(305, ""), 0, "", `{"topicList":["BenchmarkTest","CHECKPOINT_TOPIC","DefaultCluster"`)
+	b.expect("clean expired queues", b.call(306, ""), 0, "", "")
+	b.expect("delete expired files", b.call(329, ""), 0, "", "")
+	b.expect("gone", b.call(351, "", "topic", "T"), 17, "No topic", "")
+	b.expect("offsets gone", b.call(343, "", "group", "g"), 0, "", `"topicList":[]`)
+	b.expect("unknown", b.call(215, "", "topic", "nope"), 0, "", "")
+	b.expect("blank", b.call(215, "", "topic", " "), 29, "The specified topic is blank.", "")
+	b.expect("absent", b.call(215, ""), 29, "The specified topic is blank.", "")
+	b.expect("system topics", b.call(305, ""), 0, "", `{"topicList":["BenchmarkTest","CHECKPOINT_TOPIC","DefaultCluster"`)
 }
 
 func TestGroupsByAdministrators(t *testing.T) {
-	b := newBench(t)
-	b.expect("create", b.ask(200, `{"groupName":"g","retryMaxTimes":3,"groupRetryPolicy":{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":5000,"max":7200000,"multiplier":2}}}`), 0, "", "")
-	b.expect("config", b.ask(352, "", "group", "g"), 0, "",
-		`"groupRetryPolicy":{"exponentialRetryPolicy":{"initial":5000,"max":7200000,"multiplier":2},"type":"EXPONENTIAL"},"groupSysFlag":0,"notifyConsumerIdsChangedEnable":true,"retryMaxTimes":3,`)
-	b.expect("no body", b.ask(200, ""), 0, "", "")
-	b.expect("blank", b.ask(200, "{}"), 29, "The specified group is blank.", "")
-	b.expect("list", b.ask(225, `{"groupConfigList":[{"groupName":"l1"},{"groupName":"l2"}]}`), 0, "", "")
-	b.expect("created by the lookup", b.ask(352, "", "group", "new"), 0, "", `"groupName":"new"`)
-	b.expect("not created", b.ask(352, "", "group", "b ad"), 26, "No group in this broker", "")
-	b.expect("forbid", b.ask(353, "", "group", "g", "topic", "T", "readable", "false"), 0, "", `{"group":"g","readable":false,"topic":"T"}`)
-	b.expect("forbidden", b.ask(353, "", "group", "g", "topic", "T"), 0, "", `"readable":false`)
-	r := b.ask(201, "")
+	b := newFixture(t)
+	b.expect("create", b.call(200, `{"groupName":"g","retryMaxTimes":3,"groupRetryPolicy":{"type":"EXPONENTIAL",`+
+		`"exponentialRetryPolicy":{"initial":5000,"max":7200000,"multiplier":2}}}`), 0, "", "")
+	b.expect("config", b.call(352, "", "group", "g"), 0, "",
+		`"groupRetryPolicy":{"exponentialRetryPolicy":{"initial":5000,"max":7200000,"multiplier":2},"type":"EXPONENTIAL"},`+
+			`"groupSysFlag":0,"notifyConsumerIdsChangedEnable":true,"retryMaxTimes":3,`)
+	b.expect("no body", b.call(200, ""), 0, "", "")
+	b.expect("blank", b.call(200, "{}"), 29, "The specified group is blank.", "")
+	b.expect("list", b.call(225, `{"groupConfigList":[{"groupName":"l1"},{"groupName":"l2"}]}`), 0, "", "")
+	b.expect("created by the lookup", b.call(352, "", "group", "new"), 0, "", `"groupName":"new"`)
+	b.expect("not created", b.call(352, "", "group", "b ad"), 26, "No group in this broker", "")
+	b.expect("forbid", b.call(353, "", "group", "g", "topic", "T", "readable", "false"), 0,
+		"", `{"group":"g","readable":false,"topic":"T"}`)
+	b.expect("forbidden", b.call(353, "", "group", "g", "topic", "T"), 0, "", `"readable":false`)
+	r := b.call(201, "")
 	var all wire.SubscriptionGroupWrapper
 	must(t, wire.DecodeBody(r.Body, &all))
-	if total := int(*r.Header.(wire.GetAllSubscriptionGroupResponseHeader).TotalGroupNum); total != 12 || len(all.SubscriptionGroupTable) != total || all.ForbiddenTable["g"]["T"] != 4 {
+	if total := int(*r.Header.(wire.GetAllSubscriptionGroupResponseHeader).TotalGroupNum); total != 12 ||
+		len(all.SubscriptionGroupTable) != total || all.ForbiddenTable["g"]["T"] != 4 {
 		t.Errorf("%d groups, forbidden %v", total, all.ForbiddenTable)
 	}
-	b.ask(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6", "topicFilterType", "SINGLE_TAG")
-	b.ask(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "5")
+	b.call(17, "", "topic", "T", "defaultTopic", "TBW102", "readQueueNums", "4", "writeQueueNums", "4", "perm", "6",
+		"topicFilterType", "SINGLE_TAG")
+	b.call(15, "", "consumerGroup", "g", "topic", "T", "queueId", "0", "commitOffset", "5")
 	b.deps.Pulled.Commit([]byte("g"), []byte("T"), 0, 9)
-	b.expect("delete, keep offsets", b.ask(207, "", "groupName", "g"), 0, "", "")
+	b.expect("delete, keep offsets", b.call(207, "", "groupName", "g"), 0, "", "")
 	if _, kept := b.deps.Pulled.Query([]byte("g"), []byte("T"), 0); !kept {
 		t.Error("the pull offset was deleted")
 	}
-	b.expect("kept", b.ask(343, "", "group", "g"), 0, "", `"topicList":["T"]`)
-	b.expect("offsets too", b.ask(207, "", "groupName", "g", "cleanOffset", "true"), 0, "", "")
+	b.expect("kept", b.call(343, "", "group", "g"), 0, "", `"topicList":["T"]`)
+	b.expect("offsets too", b.call(207, "", "groupName", "g", "cleanOffset", "true"), 0, "", "")
 	if _, kept := b.deps.Pulled.Query([]byte("g"), []byte("T"), 0); kept {
 		t.Error("the pull offset was kept")
 	}
-	b.expect("gone", b.ask(343, "", "group", "g"), 0, "", `"topicList":[]`)
-	b.expect("unknown", b.ask(207, "", "groupName", "nog"), 0, "", "")
+	b.expect("gone", b.call(343, "", "group", "g"), 0, "", `"topicList":[]`)
+	b.expect("unknown", b.call(207, "", "groupName", "nog"), 0, "", "")
 }
 
 func TestClientConfigChecks(t *testing.T) {
-	b := newBench(t)
-	b.expect("tags", b.ask(46, `{"clientId":"c","group":"g","subscriptionData":{"topic":"T","subString":"A"}}`), 0, "", "")
-	b.expect("SQL", b.ask(46, `{"subscriptionData":{"topic":"T","subString":"a > 1","expressionType":"SQL92"}}`), 1, "The broker does not support consumer to filter message by SQL92", "")
-	b.expect("nothing", b.ask(46, ""), 0, "", "")
+	b := newFixture(t)
+	b.expect("tags", b.call(46, `{"clientId":"c","group":"g","subscriptionData":{"topic":"T","subString":"A"}}`), 0, "", "")
+	b.expect("SQL", b.call(46, `{"subscriptionData":{"topic":"T","subString":"a > 1","expressionType":"SQL92"}}`),
+		1, "The broker does not support consumer to filter message by SQL92", "")
+	b.expect("nothing", b.call(46, ""), 0, "", "")
 }
 
 func TestSettingsOverTheWire(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	// Blacklisted keys.
 	for _, key := range []string{"rocketmqHome", "brokerConfigPath", "configBlackList"} {
-		b.expect(key, b.ask(25, "maxMessageSize=1\n"+key+"=/tmp/$(x)\n"), 16, "Can not update config in black list.", "")
+		b.expect(key, b.call(25, "maxMessageSize=1\n"+key+"=/tmp/$(x)\n"), 16, "Can not update config in black list.", "")
 	}
-	b.expect("nothing", b.ask(25, "# remark\n\n"), 0, "", "")
+	b.expect("nothing", b.call(25, "# remark\n\n"), 0, "", "")
 	before := *b.deps.Config.Get()
 	for body, remark := range map[string]string{
 		"maxMessageSize=0":                        "nothing was changed: maxMessageSize=0: expected a whole number",
@@ -424,20 +458,21 @@ func TestSettingsOverTheWire(t *testing.T) {
 		"traceOn=false\nlistenPort=1":             "nothing was changed: listenPort: cannot be changed at run time",
 		"traceOn=false\nmessageIndexEnable=false": "nothing was changed: messageIndexEnable: cannot be changed at run time",
 		"waitTimeMillsInSendQueue=500":            "nothing was changed: waitTimeMillsInSendQueue: has no effect yet",
-		"sendMessageThreadPoolNums=16":            "nothing was changed: sendMessageThreadPoolNums: has no effect here: there are no thread pools",
-		"traceOff=true":                           "nothing was changed: traceOff: no such key; did you mean traceOn?",
-		"traceOn=\\u12":                           "line 1: not a line of a properties file",
+		"sendMessageThreadPoolNums=16": "nothing was changed: sendMessageThreadPoolNums: has no effect here: " +
+			"there are no thread pools",
+		"traceOff=true": "nothing was changed: traceOff: no such key; did you mean traceOn?",
+		"traceOn=\\u12": "line 1: not a line of a properties file",
 	} {
-		b.expect(body, b.ask(25, body), wire.ResponseInvalidParameter, remark, "")
+		b.expect(body, b.call(25, body), wire.ResponseInvalidParameter, remark, "")
 	}
 	if now := *b.deps.Config.Get(); now != before || b.deps.Config.Changes() != 0 {
-		t.Error("a refused change changed something")
+		t.Error("a rejected change changed something")
 	}
-	b.expect("in memory only", b.ask(25, "maxMessageSize=5000\ntraceOn = false\n"), 0, "kept in memory only until the next start", "")
+	b.expect("in memory only", b.call(25, "maxMessageSize=5000\ntraceOn = false\n"), 0, "kept in memory only until the next start", "")
 	if now := b.deps.Config.Get(); now.MaxMessageSize != 5000 || now.TraceOn || before.MaxMessageSize == 5000 {
 		t.Error("the change is not in effect, or the old configuration was written to")
 	}
-	r := b.ask(26, "")
+	r := b.call(26, "")
 	b.expect("the change", r, 0, "", "\nmaxMessageSize=5000\n")
 	b.expect("get", r, 0, "", "\nbrokerName=broker-a\n")
 	lines := strings.Split(strings.TrimSuffix(string(r.Body), "\n"), "\n")
@@ -453,11 +488,11 @@ func TestSettingsOverTheWire(t *testing.T) {
 
 // A change is saved to broker.conf before it takes effect, and the rest of the file is preserved.
 func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.deps.ConfigFile = b.deps.Config.Get().StorePathRootDir + "/broker.conf"
 	b.processors = Processors(b.deps)
 	must(t, sysio.AtomicWriteFile(b.deps.FS, b.deps.ConfigFile, []byte("# ours\r\nfileReservedTime = 48\r\nmine=1"), false))
-	b.expect("change", b.ask(25, "fileReservedTime=50\ndeleteWhen=05\n"), 0, "", "")
+	b.expect("change", b.call(25, "fileReservedTime=50\ndeleteWhen=05\n"), 0, "", "")
 	text, err := sysio.ReadFile(b.deps.FS, b.deps.ConfigFile)
 	must(t, err)
 	if want := "# ours\r\nfileReservedTime=50\r\nmine=1\r\ndeleteWhen=05\r\n"; string(text) != want {
@@ -465,7 +500,7 @@ func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
 	}
 	// If a crash left only the backup, the change is applied to its content.
 	must(t, b.deps.FS.Rename(b.deps.ConfigFile, b.deps.ConfigFile+".bak"))
-	b.expect("change", b.ask(25, "deleteWhen=06\n"), 0, "", "")
+	b.expect("change", b.call(25, "deleteWhen=06\n"), 0, "", "")
 	text, err = sysio.ReadFile(b.deps.FS, b.deps.ConfigFile)
 	must(t, err)
 	if want := "# ours\r\nfileReservedTime=50\r\nmine=1\r\ndeleteWhen=06\r\n"; string(text) != want {
@@ -473,14 +508,15 @@ func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
 	}
 	b.deps.ConfigFile += "/nowhere"
 	b.processors = Processors(b.deps)
-	b.expect("a file that cannot be written", b.ask(25, "fileReservedTime=60"), wire.ResponseSystemError, "nothing was changed: broker.conf: ", "")
+	b.expect("a file that cannot be written", b.call(25, "fileReservedTime=60"), wire.ResponseSystemError,
+		"nothing was changed: broker.conf: ", "")
 	if got := b.deps.Config.Get().FileReservedTime; got != 50 {
 		t.Errorf("fileReservedTime is %d though it could not be saved", got)
 	}
 }
 
-func TestRuntimeInfoTellsTheTruth(t *testing.T) {
-	b := newBench(t)
+func TestRuntimeInfo(t *testing.T) {
+	b := newFixture(t)
 	begin := b.now()
 	b.deps.Rates.Sample(begin)
 	for i := range 20 {
@@ -498,14 +534,18 @@ func TestRuntimeInfoTellsTheTruth(t *testing.T) {
 			b.deps.Rates.Sample(b.now())
 		}
 	}
-	r := b.ask(28, "")
+	r := b.call(28, "")
 	var body wire.KVTable
 	must(t, wire.DecodeBody(r.Body, &body))
 	for key, want := range map[string]string{
-		"putTps": "1.0 1.0 1.0", "getTransferredTps": "2.0 2.0 2.0", "getFoundTps": "1.0 1.0 1.0", "getMissTps": "0.0 0.0 0.0", "getTotalTps": "1.0 1.0 1.0",
-		"runtime": "[ 0 days, 0 hours, 0 minutes, 20 seconds ]", "bootTimestamp": "1700000000000", "putMessageTimesTotal": "20", "putMessageAverageSize": "100.0",
-		"msgPutTotalTodayNow": "10", "msgGetTotalTodayNow": "20", "msgPutTotalTodayMorning": "0", "brokerVersionDesc": "V5_5_0", "brokerActive": "true",
-		"earliestMessageTimeStamp": "1700000000000", "commitLogMinOffset": "0", "commitLogMaxOffset": fmt.Sprint(b.deps.Store.Wrote()), "dispatchBehindBytes": "0",
+		"putTps": "1.0 1.0 1.0", "getTransferredTps": "2.0 2.0 2.0", "getFoundTps": "1.0 1.0 1.0", "getMissTps": "0.0 0.0 0.0",
+		"getTotalTps": "1.0 1.0 1.0",
+		"runtime":     "[ 0 days, 0 hours, 0 minutes, 20 seconds ]", "bootTimestamp": "1700000000000", "putMessageTimesTotal": "20",
+		"putMessageAverageSize": "100.0",
+		"msgPutTotalTodayNow":   "10", "msgGetTotalTodayNow": "20", "msgPutTotalTodayMorning": "0", "brokerVersionDesc": "V5_5_0",
+		"brokerActive":             "true",
+		"earliestMessageTimeStamp": "1700000000000", "commitLogMinOffset": "0", "commitLogMaxOffset": fmt.Sprint(b.deps.Store.Wrote()),
+		"dispatchBehindBytes":     "0",
 		"sendThreadPoolQueueSize": "0", "timerReadBehind": "0",
 	} {
 		if body.Table[key] != want {
@@ -520,12 +560,12 @@ func TestRuntimeInfoTellsTheTruth(t *testing.T) {
 	if ratio, err := strconv.ParseFloat(body.Table["commitLogDiskRatio"], 64); err != nil || ratio < 0 || ratio > 1 {
 		t.Errorf("commitLogDiskRatio is %q", body.Table["commitLogDiskRatio"])
 	}
-	if empty := newBench(t); !strings.Contains(string(empty.ask(28, "").Body), `"earliestMessageTimeStamp":"-1"`) {
+	if empty := newFixture(t); !strings.Contains(string(empty.call(28, "").Body), `"earliestMessageTimeStamp":"-1"`) {
 		t.Error("an empty log has an earliest message")
 	}
 }
 
-func TestRatesLookAtTheirWindow(t *testing.T) {
+func TestRateWindows(t *testing.T) {
 	var c Counters
 	r := NewRates(func() Counters { return c })
 	start := message.Millis(time.Date(2024, 3, 1, 12, 0, 0, 0, time.Local).UnixMilli())
@@ -566,7 +606,7 @@ func TestCountersOfTheDay(t *testing.T) {
 	}
 }
 
-func TestSizesReadAsTheOriginalWritesThem(t *testing.T) {
+func TestSizeFormatMatchesApache(t *testing.T) {
 	for n, want := range map[float64]string{0: "0 B", 1023: "1023 B", 1843: "1.8 KiB", 252 << 30: "252.0 GiB"} {
 		if got := byteText(n); got != want {
 			t.Errorf("%v is %q", n, got)

@@ -9,14 +9,14 @@ import (
 
 // Counters are totals since the broker started.
 type Counters struct {
-	Puts        uint64 // messages stored, including the broker's own
-	PutBytes    uint64 // bytes of their records
-	PutsRefused uint64
-	GetsFound   uint64 // pulls that found messages
-	GetsMissed  uint64 // pulls that found none
-	Gets        uint64 // messages delivered
-	UserPuts    uint64 // Puts outside system topics
-	UserGets    uint64 // Gets outside system topics
+	Puts         uint64 // messages stored, including the broker's own
+	PutBytes     uint64 // bytes of their records
+	PutsRejected uint64
+	GetsFound    uint64 // pulls that found messages
+	GetsMissed   uint64 // pulls that found none
+	Gets         uint64 // messages delivered
+	UserPuts     uint64 // Puts outside system topics
+	UserGets     uint64 // Gets outside system topics
 }
 
 const (

@@ -21,7 +21,7 @@ const (
 )
 
 // statusClientsMax bounds the clients that consumerStatus calls.
-const clientsAskedMax = 1024
+const statusClientsMax = 1024
 
 // runningInfo serves GET_CONSUMER_RUNNING_INFO (307). It forwards the consumer's report unchanged.
 func (s *service) runningInfo(r *Request) wire.Reply {
@@ -32,7 +32,8 @@ func (s *service) runningInfo(r *Request) wire.Reply {
 	return s.callConsumer(r, wire.RequestGetConsumerRunningInfo, h.ConsumerGroup, h.ClientID, h, nil)
 }
 
-// consumeDirectly serves CONSUME_MESSAGE_DIRECTLY (309). It makes a consumer process one message regardless of its offsets.
+// consumeDirectly serves CONSUME_MESSAGE_DIRECTLY (309). It makes a consumer process one message
+// regardless of its offsets.
 func (s *service) consumeDirectly(r *Request) wire.Reply {
 	var h wire.ConsumeMessageDirectlyRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -60,7 +61,7 @@ func (s *service) consumeDirectly(r *Request) wire.Reply {
 }
 
 // callableVersionMin is the oldest client version that accepts calls (V3_1_8_SNAPSHOT).
-const versionCalled = 62
+const callableVersionMin = 62
 
 // callConsumer calls a member of a group and forwards its response
 // (AdminBrokerProcessor.callConsumer).
@@ -68,17 +69,21 @@ func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientI
 	client, ok := s.Clients.FindConsumer(group, clientID)
 	switch {
 	case !ok:
-		return failure(wire.ResponseSystemError, fmt.Sprintf("The Consumer <%s> <%s> not online", names.Quote(group), names.Quote(clientID)))
-	case client.Version < versionCalled:
-		return failure(wire.ResponseSystemError, fmt.Sprintf("The Consumer <%s> Version <%d> too low to finish, please upgrade it to V3_1_8_SNAPSHOT", names.Quote(clientID), client.Version))
+		return failure(wire.ResponseSystemError, fmt.Sprintf("The Consumer <%s> <%s> not online",
+			names.Quote(group), names.Quote(clientID)))
+	case client.Version < callableVersionMin:
+		return failure(wire.ResponseSystemError, fmt.Sprintf("The Consumer <%s> Version <%d> too low to finish, "+
+			"please upgrade it to V3_1_8_SNAPSHOT", names.Quote(clientID), client.Version))
 	}
 	later := r.Later()
-	s.Relay.Call(client.Peer, code, header, body, relayTimeout, func(a *relay.Answer, err error) {
+	s.Relay.Call(client.Peer, code, header, body, relayTimeout, func(a *relay.Response, err error) {
 		switch {
 		case errors.Is(err, relay.ErrTimeout):
-			later(failure(wire.ResponseConsumeMsgTimeout, fmt.Sprintf("consumer <%s> <%s> Timeout: %s", names.Quote(group), names.Quote(clientID), err)))
+			later(failure(wire.ResponseConsumeMsgTimeout, fmt.Sprintf("consumer <%s> <%s> Timeout: %s",
+				names.Quote(group), names.Quote(clientID), err)))
 		case err != nil:
-			later(failure(wire.ResponseSystemError, fmt.Sprintf("invoke consumer <%s> <%s> Exception: %s", names.Quote(group), names.Quote(clientID), err)))
+			later(failure(wire.ResponseSystemError, fmt.Sprintf("invoke consumer <%s> <%s> Exception: %s",
+				names.Quote(group), names.Quote(clientID), err)))
 		default:
 			later(wire.Reply{Code: a.Code, Remark: a.Remark, Body: a.Body})
 		}
@@ -86,8 +91,9 @@ func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientI
 	return Pending
 }
 
-// consumerStatus serves INVOKE_BROKER_TO_GET_CONSUMER_STATUS (223; Broker2Client.getConsumeStatus). It collects the local offsets of a
-// group's members by client id, omitting those that do not respond.
+// consumerStatus serves INVOKE_BROKER_TO_GET_CONSUMER_STATUS (223; Broker2Client.getConsumeStatus).
+// It collects the local offsets of a group's members by client id, omitting those that do not
+// respond.
 func (s *service) consumerStatus(r *Request) wire.Reply {
 	var h wire.GetConsumerStatusRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -97,26 +103,28 @@ func (s *service) consumerStatus(r *Request) wire.Reply {
 	if len(members) == 0 {
 		return failure(wire.ResponseSystemError, "No Any Consumer online in the consumer group: ["+names.Quote(h.Group)+"]")
 	}
-	var asked []clients.Client
+	var called []clients.Client
 	for i := range members {
 		if members[i].Version < wire.VersionResetOffsetPush {
-			return failure(wire.ResponseSystemError, fmt.Sprintf("the client does not support this feature. version=%d", members[i].Version))
+			return failure(wire.ResponseSystemError, fmt.Sprintf("the client does not support this feature. version=%d",
+				members[i].Version))
 		}
 		if h.ClientAddr == "" || h.ClientAddr == members[i].ID {
-			asked = append(asked, members[i])
+			called = append(called, members[i])
 		}
 	}
-	asked = asked[:min(len(asked), clientsAskedMax)]
-	body := wire.ConsumerStatusBody{ConsumerTable: map[string]map[wire.MessageQueue]int64{}, MessageQueueTable: map[wire.MessageQueue]int64{}}
-	if len(asked) == 0 {
+	called = called[:min(len(called), statusClientsMax)]
+	body := wire.ConsumerStatusBody{ConsumerTable: map[string]map[wire.MessageQueue]int64{},
+		MessageQueueTable: map[wire.MessageQueue]int64{}}
+	if len(called) == 0 {
 		return success(nil, wire.EncodeBody(body))
 	}
 	later := r.Later()
 	var mu sync.Mutex // guards body and left
-	left := len(asked)
+	left := len(called)
 	header := wire.GetConsumerStatusRequestHeader{Topic: h.Topic, Group: h.Group}
-	for _, client := range asked {
-		s.Relay.Call(client.Peer, wire.RequestGetConsumerStatusFromClient, header, nil, statusTimeout, func(a *relay.Answer, err error) {
+	for _, client := range called {
+		s.Relay.Call(client.Peer, wire.RequestGetConsumerStatusFromClient, header, nil, statusTimeout, func(a *relay.Response, err error) {
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil && a.Code == wire.ResponseSuccess {

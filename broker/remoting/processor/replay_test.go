@@ -18,7 +18,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 	t.Helper()
 	exchanges, err := wiretest.Load(path)
 	must(t, err)
-	b := newBench(t)
+	b := newFixture(t)
 	compared := map[wire.RequestCode]int{}
 	for _, e := range exchanges {
 		code := wire.RequestCode(e.Code)
@@ -28,11 +28,12 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 			b.send(fieldOf(request)("b"), 0, string(request.Body))
 			continue
 		}
-		reply := wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: " request type " + strconv.Itoa(int(e.Code)) + " not supported"}
+		reply := wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
+			Remark: " request type " + strconv.Itoa(int(e.Code)) + " not supported"}
 		if process := b.processors[code]; process != nil {
 			reply = b.run(process, b.request(request, uint32(e.Client[len(e.Client)-1]), "127.0.0.1:40000"))
 		}
-		answer, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
+		response, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
 		must(t, err)
 		want, err := wiretest.Decode(e.Response)
 		must(t, err)
@@ -40,7 +41,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 			continue // only registers members; compared in another test
 		}
 		compared[code]++
-		if got, want := said(answer), said(want); got != want {
+		if got, want := describe(response), describe(want); got != want {
 			t.Errorf("code %d %s%s\n got %s\nwant %s", e.Code, extOf(request), request.Body, got, want)
 		}
 	}
@@ -49,7 +50,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 
 // describe formats a response for comparison. It omits times, log offsets, the number of topics
 // with queues, and remarks that are placeholders or Java exceptions.
-func said(c *wire.Command) string {
+func describe(c *wire.Command) string {
 	remark := string(c.Remark)
 	if c.Code == int32(wire.ResponseSystemError) && !strings.HasSuffix(remark, "is not exist!") || remark == "not set any response code" {
 		remark = ""

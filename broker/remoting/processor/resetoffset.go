@@ -11,9 +11,9 @@ import (
 	"peregrine/wire"
 )
 
-// resetOffset serves INVOKE_BROKER_TO_RESET_OFFSET (222; AdminBrokerProcessor.resetOffset). With useServerSideResetOffset, the
-// broker stores the offsets and returns them to the group's next pulls. Otherwise, as in 4.x, it
-// pushes them to the members, which commit them.
+// resetOffset serves INVOKE_BROKER_TO_RESET_OFFSET (222; AdminBrokerProcessor.resetOffset). With
+// useServerSideResetOffset, the broker stores the offsets and returns them to the group's next
+// pulls. Otherwise, as in 4.x, it pushes them to the members, which commit them.
 func (s *service) resetOffset(r *Request) wire.Reply {
 	var h wire.ResetOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -31,9 +31,9 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 	}
 	targets := map[int32]int64{}
 	if h.QueueID != nil && *h.QueueID >= 0 {
-		target, refusal := s.resetTarget(&h, *h.QueueID)
-		if refusal != nil {
-			return refusal.Reply()
+		target, rejection := s.resetTarget(&h, *h.QueueID)
+		if rejection != nil {
+			return rejection.Reply()
 		}
 		targets[*h.QueueID] = target
 	} else {
@@ -47,12 +47,14 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 	body := wire.ResetOffsetBody{OffsetTable: make(map[wire.MessageQueue]int64, len(targets))}
 	for id, target := range targets {
 		if !s.Offsets.Reset(h.Group, h.Topic, message.QueueID(id), message.QueueOffset(target)) {
-			return failure(wire.ResponseSystemError, fmt.Sprintf("the offset of queue %d is not kept: queue id out of range, or too many offsets", id))
+			return failure(wire.ResponseSystemError,
+				fmt.Sprintf("the offset of queue %d is not kept: queue id out of range, or too many offsets", id))
 		}
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = target
 		s.WakePulls(h.Topic, message.QueueID(id))
 	}
-	s.Logger.Info("offsets reset by an administrator", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp, "queues", len(targets), "remote", r.Remote)
+	s.Logger.Info("offsets reset by an administrator", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp,
+		"queues", len(targets), "remote", r.Remote)
 	return success(nil, wire.EncodeBody(body))
 }
 
@@ -68,7 +70,8 @@ func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64
 		lowest, highest = int64(q.Min()), int64(q.Max())
 	}
 	if *h.Offset < lowest || *h.Offset > highest+1 {
-		return 0, wire.NewError(wire.ResponseSystemError, fmt.Sprintf("Target offset %d not in consume queue range [%d-%d]", *h.Offset, lowest, highest))
+		return 0, wire.NewError(wire.ResponseSystemError, fmt.Sprintf("Target offset %d not in consume queue range [%d-%d]",
+			*h.Offset, lowest, highest))
 	}
 	return *h.Offset, nil
 }
@@ -102,16 +105,19 @@ func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, q
 	}
 	members := s.Clients.Consumers(h.Group)
 	if len(members) == 0 {
-		return failure(wire.ResponseConsumerNotOnline, fmt.Sprintf("Consumer not online, so can not reset offset, Group: %s Topic: %s Timestamp: %d", names.Quote(h.Group), h.Topic, h.Timestamp))
+		return failure(wire.ResponseConsumerNotOnline, fmt.Sprintf(
+			"Consumer not online, so can not reset offset, Group: %s Topic: %s Timestamp: %d", names.Quote(h.Group), h.Topic, h.Timestamp))
 	}
 	header := wire.ResetOffsetRequestHeader{Topic: h.Topic, Group: h.Group, Timestamp: h.Timestamp, IsForce: h.IsForce}
 	for i := range members {
 		if members[i].Version < wire.VersionResetOffsetPush {
-			return failure(wire.ResponseSystemError, fmt.Sprintf("the client does not support this feature. version=%d", members[i].Version))
+			return failure(wire.ResponseSystemError, fmt.Sprintf("the client does not support this feature. version=%d",
+				members[i].Version))
 		}
 		s.Relay.Oneway(members[i].Peer, wire.RequestResetConsumerClientOffset, header, resetBody(&members[i], table))
 	}
-	s.Logger.Info("offsets reset by an administrator and pushed to clients", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp, "members", len(members), "remote", r.Remote)
+	s.Logger.Info("offsets reset by an administrator and pushed to clients",
+		"topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp, "members", len(members), "remote", r.Remote)
 	return success(nil, wire.EncodeBody(wire.ResetOffsetBody{OffsetTable: table}))
 }
 
@@ -126,9 +132,9 @@ func resetBody(c *clients.Client, table map[wire.MessageQueue]int64) []byte {
 	return wire.EncodeBody(wire.ResetOffsetBodyForC{OffsetTable: list})
 }
 
-// cloneOffset serves CLONE_GROUP_OFFSET (314; AdminBrokerProcessor.cloneGroupOffset). It copies one group's offsets to
-// another. Unless offline is set, it skips topics that an online source group does not subscribe
-// to.
+// cloneOffset serves CLONE_GROUP_OFFSET (314; AdminBrokerProcessor.cloneGroupOffset). It copies one
+// group's offsets to another. Unless offline is set, it skips topics that an online source group
+// does not subscribe to.
 func (s *service) cloneOffset(r *Request) wire.Reply {
 	var h wire.CloneGroupOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -147,6 +153,7 @@ func (s *service) cloneOffset(r *Request) wire.Reply {
 		}
 		s.Offsets.Clone(h.SrcGroup, h.DestGroup, name)
 	}
-	s.Logger.Info("offsets cloned by an administrator", "from", names.Quote(h.SrcGroup), "to", names.Quote(h.DestGroup), "topic", names.Quote(h.Topic), "remote", r.Remote)
+	s.Logger.Info("offsets cloned by an administrator", "from", names.Quote(h.SrcGroup), "to", names.Quote(h.DestGroup),
+		"topic", names.Quote(h.Topic), "remote", r.Remote)
 	return success(nil, nil)
 }

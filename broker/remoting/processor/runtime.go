@@ -8,8 +8,8 @@ import (
 	"peregrine/wire"
 )
 
-// runtimeInfo serves GET_BROKER_RUNTIME_INFO (28). Apache's latency histograms have no counterpart here, and its thread
-// pools are reported as idle.
+// runtimeInfo serves GET_BROKER_RUNTIME_INFO (28). Apache's latency histograms have no counterpart
+// here, and its thread pools are reported as idle.
 func (s *service) runtimeInfo(*Request) wire.Reply {
 	now := s.Now()
 	c := s.Rates.counters()
@@ -24,7 +24,7 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 
 		"putMessageTimesTotal":  number(int64(c.Puts)),
 		"putMessageSizeTotal":   number(int64(c.PutBytes)),
-		"putMessageFailedTimes": number(int64(c.PutsRefused)),
+		"putMessageFailedTimes": number(int64(c.PutsRejected)),
 		"putMessageAverageSize": decimal(float64(c.PutBytes) / max(float64(c.Puts), 1)),
 		"putTps":                s.Rates.triple(now, &c, func(c *Counters) uint64 { return c.Puts }),
 		"getFoundTps":           s.Rates.triple(now, &c, func(c *Counters) uint64 { return c.GetsFound }),
@@ -74,7 +74,8 @@ func (s *service) addDiskInfo(info map[string]string) {
 		ratio := decimal(float64(u.UsedPercent()) / 100)
 		info["commitLogDiskRatio"] = ratio
 		info["commitLogDiskRatio_"+dir] = ratio
-		info["commitLogDirCapacity"] = "Total : " + byteText(float64(u.Total)) + ", Free : " + byteText(float64(u.Total-u.Used)) + "." // free space of the device, like getFreeSpace
+		// free space of the device, like getFreeSpace
+		info["commitLogDirCapacity"] = "Total : " + byteText(float64(u.Total)) + ", Free : " + byteText(float64(u.Total-u.Used)) + "."
 	}
 	if u, err := s.FS.DiskUsage(s.Config.Get().StorePathRootDir); err == nil {
 		info["consumeQueueDiskRatio"] = decimal(float64(u.UsedPercent()) / 100)

@@ -27,7 +27,8 @@ type Retries struct {
 	DeadLetters atomic.Uint64 // those that went to a dead letter queue
 }
 
-// retryLevelFirst is the delay level of the first retry; each further one has the next level (10 s, 30 s, 1 min …).
+// retryLevelFirst is the delay level of the first retry; each further one has the next level (10 s,
+// 30 s, 1 min …).
 const retryLevelFirst = 3
 
 var (
@@ -38,9 +39,10 @@ var (
 	textFalse           = []byte("false")
 )
 
-// sendBack serves CONSUMER_SEND_MSG_BACK (36; AbstractSendMessageProcessor.consumerSendMsgBack). A message that a consumer
-// failed to process is stored again, in the group's retry topic after a delay or in its dead letter
-// queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for a sync.
+// sendBack serves CONSUMER_SEND_MSG_BACK (36; AbstractSendMessageProcessor.consumerSendMsgBack). A
+// message that a consumer failed to process is stored again, in the group's retry topic after a
+// delay or in its dead letter queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for
+// a sync.
 func (s *service) sendBack(r *Request) wire.Reply {
 	var h wire.ConsumerSendMsgBackRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -57,8 +59,8 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if config.RetryQueueNums <= 0 {
 		return success(nil, nil)
 	}
-	topic, refusal := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, false, h.UnitMode)
-	if refusal != nil {
+	topic, rejection := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, false, h.UnitMode)
+	if rejection != nil {
 		return failure(wire.ResponseSystemError, "topic["+topics.RetryPrefix+names.Quote(h.Group)+"] not exist")
 	}
 	if topic.Config().Perm&topics.PermWrite == 0 {
@@ -82,7 +84,7 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	queueID := message.QueueID(rand.Int32N(config.RetryQueueNums))
 	switch {
 	case dead:
-		if topic, refusal = s.Topics.CreateDeadLetterTopic(h.Group); refusal != nil {
+		if topic, rejection = s.Topics.CreateDeadLetterTopic(h.Group); rejection != nil {
 			return failure(wire.ResponseSystemError, "topic["+topics.DLQPrefix+names.Quote(h.Group)+"] not exist")
 		}
 		level, queueID = 0, 0
@@ -108,9 +110,9 @@ func (s *service) sendBack(r *Request) wire.Reply {
 // sendBackFailed maps a store failure to SYSTEM_ERROR, on which clients resend the message
 // themselves. SYSTEM_BUSY is kept for flow control.
 func sendBackFailed(err error) error {
-	var refusal *wire.Error
-	if errors.As(err, &refusal) && refusal.Code != wire.ResponseSystemBusy {
-		return wire.NewError(wire.ResponseSystemError, refusal.Remark)
+	var rejection *wire.Error
+	if errors.As(err, &rejection) && rejection.Code != wire.ResponseSystemBusy {
+		return wire.NewError(wire.ResponseSystemError, rejection.Remark)
 	}
 	return err
 }

@@ -14,9 +14,9 @@ import (
 )
 
 // Send implements Sender and records the message in sent.
-func (b *bench) Send(m *store.Message, wait bool) error {
-	if b.refuseSend != nil {
-		return b.refuseSend
+func (b *fixture) Send(m *store.Message, wait bool) error {
+	if b.sendErr != nil {
+		return b.sendErr
 	}
 	m.Queue = b.deps.Store.Queue(string(m.Topic), m.QueueID).Sequence()
 	batch := []store.Message{*m}
@@ -25,24 +25,26 @@ func (b *bench) Send(m *store.Message, wait bool) error {
 	return batch[0].Err
 }
 
-func (b *bench) Append(batch []store.Message) (message.PhyOffset, error) {
+func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 	return b.deps.Store.Append(batch), nil
 }
-func (b *bench) Durable(message.PhyOffset) error { return nil }
+func (b *fixture) Durable(message.PhyOffset) error { return nil }
 
 // stored appends a message for a consumer to send back and returns its log offset.
-func (b *bench) stored(topic string, reconsumeTimes int32, properties string) string {
+func (b *fixture) stored(topic string, reconsumeTimes int32, properties string) string {
 	b.t.Helper()
 	text := strings.NewReplacer("=", "\x01", "|", "\x02").Replace(properties)
-	batch := []store.Message{{Record: message.Record{Topic: []byte(topic), QueueID: 1, Body: []byte("body"), BodyCRC: message.BodyCRC([]byte("body")), Flag: 7,
-		ReconsumeTimes: reconsumeTimes, BornTimestamp: 5, BornHost: message.Host{IPLen: 4, Port: 1}, StoreHost: message.Host{IPLen: 4, Port: 2}, Properties: []byte(text),
+	batch := []store.Message{{Record: message.Record{Topic: []byte(topic), QueueID: 1, Body: []byte("body"),
+		BodyCRC: message.BodyCRC([]byte("body")), Flag: 7,
+		ReconsumeTimes: reconsumeTimes, BornTimestamp: 5, BornHost: message.Host{IPLen: 4, Port: 1},
+		StoreHost: message.Host{IPLen: 4, Port: 2}, Properties: []byte(text),
 		SysFlag: message.SysFlagTransactionCommit, PreparedTransactionOffset: 3}, Queue: b.deps.Store.Queue(topic, 1).Sequence()}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
 	return strconv.FormatInt(int64(batch[0].PhyOffset), 10)
 }
 
-func (b *bench) lastSent() (m store.Message, properties string) {
+func (b *fixture) lastSent() (m store.Message, properties string) {
 	b.t.Helper()
 	m = b.sent[len(b.sent)-1]
 	return m, strings.NewReplacer("\x01", "=", "\x02", "|").Replace(string(m.Properties))
@@ -50,7 +52,7 @@ func (b *bench) lastSent() (m store.Message, properties string) {
 
 // CONSUMER_SEND_MSG_BACK chooses the delay level and topic from the retry count.
 func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	for _, c := range []struct {
 		name           string
 		version        int32
@@ -72,13 +74,14 @@ func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
 		{"unlimited", 513, 100, "0", "2147483647", message.ScheduleTopic + " 17", "DELAY=18|"},
 	} {
 		position := b.stored("T", c.reconsumeTimes, "UNIQ_KEY=U|TAGS=a|WAIT=true|")
-		ext := []string{"offset", position, "group", "G", "delayLevel", c.level, "originMsgId", "x", "originTopic", "T", "unitMode", "false"}
+		ext := []string{"offset", position, "group", "G", "delayLevel", c.level, "originMsgId", "x", "originTopic",
+			"T", "unitMode", "false"}
 		if c.max != "" {
 			ext = append(ext, "maxReconsumeTimes", c.max)
 		}
 		before := len(b.sent)
 		b.version = c.version
-		b.expect(c.name, b.ask(36, "", ext...), 0, "", "")
+		b.expect(c.name, b.call(36, "", ext...), 0, "", "")
 		if len(b.sent) != before+1 {
 			t.Fatalf("%s: %d records", c.name, len(b.sent)-before)
 		}
@@ -86,17 +89,21 @@ func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
 		if got := string(m.Topic) + " " + strconv.Itoa(int(m.QueueID)); got != c.topic {
 			t.Errorf("%s: in %s, want %s", c.name, got, c.topic)
 		}
-		for _, part := range append(strings.SplitAfter(c.props, "|"), "RETRY_TOPIC=T|", "WAIT=false|", "UNIQ_KEY=U|", "TAGS=a|", "ORIGIN_MESSAGE_ID=0000000000000002") { // store host 0.0.0.0:2
+		// store host 0.0.0.0:2
+		for _, part := range append(strings.SplitAfter(c.props, "|"),
+			"RETRY_TOPIC=T|", "WAIT=false|", "UNIQ_KEY=U|", "TAGS=a|", "ORIGIN_MESSAGE_ID=0000000000000002") {
 			if !strings.Contains(text, part) {
 				t.Errorf("%s: %s lacks %s", c.name, text, part)
 			}
 		}
-		if m.ReconsumeTimes != c.reconsumeTimes+1 || m.BornTimestamp != 5 || m.Flag != 7 || m.PreparedTransactionOffset != 0 || m.SysFlag != message.SysFlagTransactionCommit {
+		if m.ReconsumeTimes != c.reconsumeTimes+1 || m.BornTimestamp != 5 || m.Flag != 7 || m.PreparedTransactionOffset != 0 ||
+			m.SysFlag != message.SysFlagTransactionCommit {
 			t.Errorf("%s: %+v", c.name, m.Record)
 		}
 	}
 	for name, queues := range map[string]int32{"%RETRY%G": 1, "%DLQ%G": 1} {
-		if topic := b.deps.Topics.Find(name); topic == nil || topic.Config().Perm != 6 || topic.Config().WriteQueueNums != queues || topic.Config().ReadQueueNums != queues {
+		if topic := b.deps.Topics.Find(name); topic == nil || topic.Config().Perm != 6 || topic.Config().WriteQueueNums != queues ||
+			topic.Config().ReadQueueNums != queues {
 			t.Errorf("%s: %+v", name, topic)
 		}
 	}
@@ -107,42 +114,44 @@ func TestSentBackGoesToTheRetryTopicOrTheDeadLetters(t *testing.T) {
 
 // The first topic and the first id stay through all retries.
 func TestSentBackAgainKeepsItsOrigin(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	position := b.stored("%RETRY%G", 1, "RETRY_TOPIC=T|ORIGIN_MESSAGE_ID=FIRST|DELAY=3|REAL_TOPIC=%RETRY%G|REAL_QID=0|WAIT=false|")
-	b.expect("again", b.ask(36, "", "offset", position, "group", "G", "delayLevel", "0", "originTopic", "T"), 0, "", "")
+	b.expect("again", b.call(36, "", "offset", position, "group", "G", "delayLevel", "0", "originTopic", "T"), 0, "", "")
 	if _, text := b.lastSent(); text != "ORIGIN_MESSAGE_ID=FIRST|RETRY_TOPIC=T|DELAY=4|WAIT=false|REAL_TOPIC=%RETRY%G|REAL_QID=0|" {
 		t.Error(text)
 	}
 }
 
-func TestSendBackIsRefusedAsByTheOriginal(t *testing.T) {
-	b := newBench(t)
+func TestSendBackErrorsMatchApache(t *testing.T) {
+	b := newFixture(t)
 	position := b.stored("T", 0, "")
-	ask := func(group string) wire.Reply {
-		return b.ask(36, "", "offset", position, "group", group, "delayLevel", "0")
+	call := func(group string) wire.Reply {
+		return b.call(36, "", "offset", position, "group", group, "delayLevel", "0")
 	}
-	if r := b.ask(36, "", "group", "G"); r.Code != wire.ResponseSystemError || !strings.Contains(r.Remark, "offset") {
+	if r := b.call(36, "", "group", "G"); r.Code != wire.ResponseSystemError || !strings.Contains(r.Remark, "offset") {
 		t.Errorf("no header: %d %q", r.Code, r.Remark)
 	}
-	b.expect("missing message", b.ask(36, "", "offset", "999999", "group", "G", "delayLevel", "0"), wire.ResponseSystemError, "look message by offset failed, 999999", "")
-	b.expect("illegal group", ask("no good"), wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, no good "+"See", "")
+	b.expect("missing message", b.call(36, "", "offset", "999999", "group", "G", "delayLevel", "0"), wire.ResponseSystemError,
+		"look message by offset failed, 999999", "")
+	b.expect("illegal group", call("no good"), wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, no good "+"See", "")
 
 	config := *b.deps.Groups.LookupOrCreate("NoRetry").Config()
 	config.RetryQueueNums = 0
 	if r := b.deps.Groups.Update(config); r != nil {
 		t.Fatal(r)
 	}
-	b.expect("a group without retry queues", ask("NoRetry"), 0, "", "")
-	b.expect("first", ask("G"), 0, "", "")
-	if r := b.deps.Topics.UpdateOrCreate(wire.TopicConfig{TopicName: "%RETRY%G", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 4, TopicFilterType: wire.TopicFilterSingleTag}); r != nil {
+	b.expect("a group without retry queues", call("NoRetry"), 0, "", "")
+	b.expect("first", call("G"), 0, "", "")
+	if r := b.deps.Topics.UpdateOrCreate(wire.TopicConfig{TopicName: "%RETRY%G", ReadQueueNums: 1, WriteQueueNums: 1,
+		Perm: 4, TopicFilterType: wire.TopicFilterSingleTag}); r != nil {
 		t.Fatal(r)
 	}
-	b.expect("read-only retry topic", ask("G"), wire.ResponseNoPermission, "the topic[%RETRY%G] sending message is forbidden", "")
+	b.expect("read-only retry topic", call("G"), wire.ResponseNoPermission, "the topic[%RETRY%G] sending message is forbidden", "")
 	b.deps.Config.Get().BrokerPermission = 4
-	b.expect("read-only broker", ask("H"), wire.ResponseNoPermission, "the broker[127.0.0.1] sending message is forbidden", "")
+	b.expect("read-only broker", call("H"), wire.ResponseNoPermission, "the broker[127.0.0.1] sending message is forbidden", "")
 	b.deps.Config.Get().BrokerPermission = 6
-	b.refuseSend = wire.NewError(wire.ResponseServiceNotAvailable, "disk full")
-	b.expect("a full disk", ask("H"), wire.ResponseSystemError, "disk full", "")
+	b.sendErr = wire.NewError(wire.ResponseServiceNotAvailable, "disk full")
+	b.expect("a full disk", call("H"), wire.ResponseSystemError, "disk full", "")
 	if len(b.sent) != 1 {
 		t.Errorf("%d records", len(b.sent))
 	}
@@ -150,23 +159,24 @@ func TestSendBackIsRefusedAsByTheOriginal(t *testing.T) {
 
 // Sent-back records match those of Apache RocketMQ 5.5.0: the record at ORIGIN_MESSAGE_ID becomes
 // the scheduled one, and the delivered copy becomes the dead letter.
-func TestSentBackRecordsAreTheOriginals(t *testing.T) {
-	b := newBench(t)
+func TestSentBackRecordsMatchApache(t *testing.T) {
+	b := newFixture(t)
 	s := &service{Deps: b.deps}
 	byPosition := map[message.PhyOffset]message.View{}
 	var order []message.View
-	testutil.WalkArchive(t, filepath.Join("..", "..", "..", "store", "testdata", "clean-5.5.0.tar.gz"), func(path string, content []byte) error {
-		for log := content; strings.Contains(path, "/commitlog/") && len(log) > 0; {
-			var v message.View
-			if message.ParseView(log, &v) != nil {
-				break
+	testutil.WalkArchive(t, filepath.Join("..", "..", "..", "store", "testdata", "clean-5.5.0.tar.gz"),
+		func(path string, content []byte) error {
+			for log := content; strings.Contains(path, "/commitlog/") && len(log) > 0; {
+				var v message.View
+				if message.ParseView(log, &v) != nil {
+					break
+				}
+				byPosition[v.PhyOffset] = v
+				order = append(order, v)
+				log = log[v.Size:]
 			}
-			byPosition[v.PhyOffset] = v
-			order = append(order, v)
-			log = log[v.Size:]
-		}
-		return nil
-	})
+			return nil
+		})
 	compare := func(m store.Message, want *message.View) {
 		t.Helper()
 		x := want.Record()
@@ -208,7 +218,7 @@ func TestSentBackRecordsAreTheOriginals(t *testing.T) {
 	}
 }
 
-func TestDelayOffsetsAreTold(t *testing.T) {
-	b := newBench(t)
-	b.expect("45", b.ask(45, ""), 0, "", `"offsetTable":{}`)
+func TestAllDelayOffsets(t *testing.T) {
+	b := newFixture(t)
+	b.expect("45", b.call(45, ""), 0, "", `"offsetTable":{}`)
 }

@@ -13,9 +13,10 @@ import (
 	"peregrine/wire"
 )
 
-// updateConfig serves UPDATE_BROKER_CONFIG (25; AdminBrokerProcessor.updateBrokerConfig). It changes all the settings or
-// none, and saves them to broker.conf. Blacklisted keys are rejected as in Apache RocketMQ. Unlike
-// Apache, it also rejects invalid values and keys that have no effect at run time.
+// updateConfig serves UPDATE_BROKER_CONFIG (25; AdminBrokerProcessor.updateBrokerConfig). It
+// changes all the settings or none, and saves them to broker.conf. Blacklisted keys are rejected as
+// in Apache RocketMQ. Unlike Apache, it also rejects invalid values and keys that have no effect at
+// run time.
 func (s *service) updateConfig(r *Request) wire.Reply {
 	settings, err := config.ParseChange(r.Cmd.Body)
 	if err != nil {
@@ -42,7 +43,8 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 	s.settingsChanged.Store(int64(s.Now()))
 	var notes []string
 	for _, c := range changes {
-		s.Logger.Info("a setting was changed by an administrator", "key", c.Key, "from", c.From, "to", c.To, "note", c.Note, "remote", r.Remote)
+		s.Logger.Info("a setting was changed by an administrator",
+			"key", c.Key, "from", c.From, "to", c.To, "note", c.Note, "remote", r.Remote)
 		if c.Note != "" {
 			notes = append(notes, c.Key+": "+c.Note)
 		}
@@ -79,7 +81,8 @@ func (s *service) persistSettings(changes []config.Change) error {
 	return nil
 }
 
-// getConfig serves GET_BROKER_CONFIG (26): the effective configuration as properties, sorted by key.
+// getConfig serves GET_BROKER_CONFIG (26): the effective configuration as properties, sorted by
+// key.
 func (s *service) getConfig(*Request) wire.Reply {
 	values := make(map[string]string)
 	cfg, changes := s.Config.Get(), s.Config.Changes()

@@ -23,16 +23,17 @@ func (s *service) updateTopic(r *Request) wire.Reply {
 		config.TopicSysFlag = *h.TopicSysFlag
 	}
 	if h.Attributes != nil {
-		var refusal *wire.Error
-		if config.Attributes, refusal = topics.ParseAttributes(*h.Attributes); refusal != nil {
-			return refusal.Reply()
+		var rejection *wire.Error
+		if config.Attributes, rejection = topics.ParseAttributes(*h.Attributes); rejection != nil {
+			return rejection.Reply()
 		}
 	}
-	refusal := s.Topics.UpdateOrCreate(config)
-	if refusal == nil {
-		s.Logger.Info("topic set by an administrator", "topic", h.Topic, "read", h.ReadQueueNums, "write", h.WriteQueueNums, "perm", h.Perm, "remote", r.Remote)
+	rejection := s.Topics.UpdateOrCreate(config)
+	if rejection == nil {
+		s.Logger.Info("topic set by an administrator", "topic", h.Topic, "read", h.ReadQueueNums, "write", h.WriteQueueNums,
+			"perm", h.Perm, "remote", r.Remote)
 	}
-	return refused(refusal)
+	return replyOf(rejection)
 }
 
 // updateTopicList serves UPDATE_AND_CREATE_TOPIC_LIST (18).
@@ -46,11 +47,11 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 	if body.TopicConfigList == nil {
 		return failure(wire.ResponseSystemError, "the body lacks topicConfigList")
 	}
-	refusal := s.Topics.UpdateOrCreateAll(body.TopicConfigList)
-	if refusal == nil {
+	rejection := s.Topics.UpdateOrCreateAll(body.TopicConfigList)
+	if rejection == nil {
 		s.Logger.Info("topics set by an administrator", "topics", len(body.TopicConfigList), "remote", r.Remote)
 	}
-	return refused(refusal)
+	return replyOf(rejection)
 }
 
 // pageOf returns the range of a paged response. It restarts at 0 if the table has changed since the

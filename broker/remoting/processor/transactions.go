@@ -11,11 +11,12 @@ func (s *service) endTransaction(r *Request) wire.Reply {
 	return s.Transactions.End(&h)
 }
 
-// resumeCheckHalfMessage serves RESUME_CHECK_HALF_MESSAGE (323; AdminBrokerProcessor.resumeCheckHalfMessage).
+// resumeCheckHalfMessage serves RESUME_CHECK_HALF_MESSAGE (323;
+// AdminBrokerProcessor.resumeCheckHalfMessage).
 func (s *service) resumeCheckHalfMessage(r *Request) wire.Reply {
 	var h wire.ResumeCheckHalfMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	return refused(s.Transactions.Resume(h.MsgID))
+	return replyOf(s.Transactions.Resume(h.MsgID))
 }

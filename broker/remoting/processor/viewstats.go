@@ -21,7 +21,8 @@ func (s *service) viewStats(r *Request) wire.Reply {
 		item = s.Stats.Find(kind, h.StatsKey)
 	}
 	if item == nil {
-		return failure(wire.ResponseSystemError, fmt.Sprintf("The stats <%s> <%s> not exist", names.Quote(h.StatsName), names.Quote(h.StatsKey)))
+		return failure(wire.ResponseSystemError, fmt.Sprintf("The stats <%s> <%s> not exist",
+			names.Quote(h.StatsName), names.Quote(h.StatsKey)))
 	}
 	return success(nil, wire.EncodeBody(struct {
 		StatsDay    stats.Data `json:"statsDay"`
@@ -33,8 +34,8 @@ func (s *service) viewStats(r *Request) wire.Reply {
 // unitsShownMax bounds the units that queryConsumeQueue returns.
 const unitsShownMax = 10_000
 
-// queryConsumeQueue serves QUERY_CONSUME_QUEUE (321; AdminBrokerProcessor.queryConsumeQueue). It returns the raw units
-// of a queue.
+// queryConsumeQueue serves QUERY_CONSUME_QUEUE (321; AdminBrokerProcessor.queryConsumeQueue). It
+// returns the raw units of a queue.
 func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	var h wire.QueryConsumeQueueRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
@@ -55,7 +56,8 @@ func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	}
 	from, to := message.QueueOffset(h.Index), message.QueueOffset(h.Index)+message.QueueOffset(min(max(h.Count, 0), unitsShownMax))
 	if from < q.Min() || from >= q.Max() {
-		return wire.Reply{Code: wire.ResponseSuccess, Remark: fmt.Sprintf("Index %d of %d@%s is not exist!", h.Index, h.QueueID, names.Quote(h.Topic))}
+		return wire.Reply{Code: wire.ResponseSuccess, Remark: fmt.Sprintf("Index %d of %d@%s is not exist!",
+			h.Index, h.QueueID, names.Quote(h.Topic))}
 	}
 	c := q.Cursor(from, to, make([]store.Unit, 256), store.Blocking)
 	for c.Next() {

@@ -22,7 +22,8 @@ func (t *Table) Oneway(to clients.Peer, code wire.RequestCode, header any, body 
 	if !ok {
 		return false
 	}
-	frame := wire.AppendRequest(nil, wire.EncodingJSON, code, t.opaque.Add(1), wire.FlagOneway, wire.LanguageJava, wire.Version, header, body)
+	frame := wire.AppendRequest(nil, wire.EncodingJSON, code, t.opaque.Add(1), wire.FlagOneway, wire.LanguageJava,
+		wire.Version, header, body)
 	return t.pusher.Push(p.ref, frame)
 }
 

@@ -31,7 +31,7 @@ type Pusher interface {
 }
 
 // Response is a client's response. The receiver owns Body.
-type Answer struct {
+type Response struct {
 	Code   wire.ResponseCode
 	Remark string
 	Body   []byte
@@ -46,13 +46,13 @@ type Table struct {
 	mu       sync.Mutex // guards the fields below
 	calls    map[int32]*call
 	timeouts uint64
-	refused  uint64
+	rejected uint64
 }
 
 type call struct {
 	ref   netio.ConnRef
 	timer *time.Timer
-	done  func(*Answer, error)
+	done  func(*Response, error)
 }
 
 // New returns an empty table.
@@ -61,7 +61,7 @@ func New(p Pusher) *Table { return &Table{pusher: p, calls: make(map[int32]*call
 // Call sends a request to a client. header is a wire struct or nil; body is borrowed for the call.
 // done is called exactly once, on any goroutine and possibly before Call returns, and must not
 // block. A peer of another protocol yields ErrGone.
-func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(*Answer, error)) {
+func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(*Response, error)) {
 	p, ok := to.(peer)
 	if !ok {
 		done(nil, ErrGone)
@@ -71,7 +71,7 @@ func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []
 	c := &call{ref: ref, done: done}
 	t.mu.Lock()
 	if len(t.calls) >= CallsMax {
-		t.refused++
+		t.rejected++
 		t.mu.Unlock()
 		done(nil, ErrLimit)
 		return
@@ -89,23 +89,24 @@ func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []
 // HasPending reports whether any call is pending. If not, incoming responses can be dropped.
 //
 // hot: one atomic load.
-func (t *Table) Waits() bool { return t.waiting.Load() > 0 }
+func (t *Table) HasPending() bool { return t.waiting.Load() > 0 }
 
 // Complete delivers a response, provided it came from the connection that was called. cmd is
 // borrowed.
-func (t *Table) Answered(ref netio.ConnRef, cmd *wire.Command) {
+func (t *Table) Complete(ref netio.ConnRef, cmd *wire.Command) {
 	t.mu.Lock()
 	c := t.calls[cmd.Opaque]
 	t.mu.Unlock()
 	if c == nil || c.ref != ref {
 		return
 	}
-	t.end(cmd.Opaque, c, &Answer{Code: wire.ResponseCode(cmd.Code), Remark: string(cmd.Remark), Body: append([]byte(nil), cmd.Body...)}, nil)
+	t.end(cmd.Opaque, c,
+		&Response{Code: wire.ResponseCode(cmd.Code), Remark: string(cmd.Remark), Body: append([]byte(nil), cmd.Body...)}, nil)
 }
 
 // ConnClosed fails the pending calls to a connection.
 func (t *Table) ConnClosed(ref netio.ConnRef) {
-	if !t.Waits() {
+	if !t.HasPending() {
 		return
 	}
 	gone := make(map[int32]*call)
@@ -135,7 +136,7 @@ func (t *Table) Stop() {
 }
 
 // end calls done unless the call has already ended.
-func (t *Table) end(opaque int32, c *call, answer *Answer, err error) {
+func (t *Table) end(opaque int32, c *call, response *Response, err error) {
 	t.mu.Lock()
 	if t.calls[opaque] != c {
 		t.mu.Unlock()
@@ -148,18 +149,18 @@ func (t *Table) end(opaque int32, c *call, answer *Answer, err error) {
 	}
 	t.mu.Unlock()
 	c.timer.Stop()
-	c.done(answer, err)
+	c.done(response, err)
 }
 
 // Stats holds the number of pending calls and totals since the start.
 type Stats struct {
-	Waiting           int64
-	Timeouts, Refused uint64
+	Waiting            int64
+	Timeouts, Rejected uint64
 }
 
 // Stats returns a snapshot.
 func (t *Table) Stats() Stats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return Stats{Waiting: t.waiting.Load(), Timeouts: t.timeouts, Refused: t.refused}
+	return Stats{Waiting: t.waiting.Load(), Timeouts: t.timeouts, Rejected: t.rejected}
 }

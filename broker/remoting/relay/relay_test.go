@@ -46,7 +46,7 @@ func TestEachCallEndsOnce(t *testing.T) {
 		var mu sync.Mutex // guards ended: timers end calls, too
 		var ended []string
 		call := func() {
-			table.Call(table.Peer(ref), wire.RequestGetConsumerRunningInfo, nil, nil, 10*time.Second, func(a *Answer, err error) {
+			table.Call(table.Peer(ref), wire.RequestGetConsumerRunningInfo, nil, nil, 10*time.Second, func(a *Response, err error) {
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
@@ -72,24 +72,24 @@ func TestEachCallEndsOnce(t *testing.T) {
 			ended = nil
 		}
 		call()
-		if !table.Waits() {
+		if !table.HasPending() {
 			t.Error("a call is still pending")
 		}
-		table.Answered(other, response(f.opaque[0], "from another connection"))
-		table.Answered(ref, response(f.opaque[0]+1, "to nothing"))
+		table.Complete(other, response(f.opaque[0], "from another connection"))
+		table.Complete(ref, response(f.opaque[0]+1, "to nothing"))
 		expect("not yet")
-		table.Answered(ref, response(f.opaque[0], "yes "))
-		table.Answered(ref, response(f.opaque[0], "again "))
+		table.Complete(ref, response(f.opaque[0], "yes "))
+		table.Complete(ref, response(f.opaque[0], "again "))
 		table.ConnClosed(ref)
 		time.Sleep(time.Minute)
-		expect("answered", "yes said")
+		expect("completed", "yes said")
 
 		call()
 		time.Sleep(9999 * time.Millisecond)
 		expect("before the time")
 		time.Sleep(time.Millisecond)
 		expect("timeout", ErrTimeout.Error())
-		table.Answered(ref, response(f.opaque[1], "late"))
+		table.Complete(ref, response(f.opaque[1], "late"))
 		expect("late")
 
 		call()
@@ -106,7 +106,7 @@ func TestEachCallEndsOnce(t *testing.T) {
 		call()
 		table.Stop()
 		expect("stop", ErrGone.Error(), ErrGone.Error())
-		if s := table.Stats(); s.Waiting != 0 || s.Timeouts != 1 || table.Waits() {
+		if s := table.Stats(); s.Waiting != 0 || s.Timeouts != 1 || table.HasPending() {
 			t.Errorf("%+v", s)
 		}
 	})
@@ -114,16 +114,16 @@ func TestEachCallEndsOnce(t *testing.T) {
 
 func TestCallsAreBounded(t *testing.T) {
 	table := New(&fakeClients{})
-	refused := 0
+	rejected := 0
 	for range CallsMax + 1 {
-		table.Call(table.Peer(netio.ConnRef{}), wire.RequestGetConsumerRunningInfo, nil, nil, time.Hour, func(_ *Answer, err error) {
+		table.Call(table.Peer(netio.ConnRef{}), wire.RequestGetConsumerRunningInfo, nil, nil, time.Hour, func(_ *Response, err error) {
 			if errors.Is(err, ErrLimit) {
-				refused++
+				rejected++
 			}
 		})
 	}
-	if refused != 1 || table.Stats().Refused != 1 {
-		t.Error(refused)
+	if rejected != 1 || table.Stats().Rejected != 1 {
+		t.Error(rejected)
 	}
 	table.Stop()
 }

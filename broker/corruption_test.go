@@ -18,7 +18,8 @@ import (
 // Recovery after a clean shutdown reads no records, so pulls are the first to find corruption. They
 // skip and log only the affected record or unit. The next start runs a full scan, which repairs a
 // corrupt unit and records a corrupt range.
-func TestDamageBehindATrustedStart(t *testing.T) {
+func TestCorruptionAfterCleanShutdown(t *testing.T) {
+	t.Parallel()
 	const count, hit = 100, 50
 	const unitBytes = 20
 	flip := func(at int64) func(record, unit []byte) {
@@ -31,7 +32,7 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 			binary.BigEndian.PutUint64(b[12:], uint64(u.Tags))
 		}
 	}
-	for name, damage := range map[string]struct {
+	for name, corruption := range map[string]struct {
 		do    func(record, unit []byte)
 		entry bool // the queue unit is corrupt, not the record
 	}{
@@ -73,7 +74,9 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 			b.stop()
 
 			edit(t, fsys, "/s/commitlog/00000000000000000000", int64(one[0].Phy), int(one[0].Size), func(record []byte) {
-				edit(t, fsys, "/s/consumequeue/Hit/0/00000000000000000000", hit*unitBytes, unitBytes, func(unit []byte) { damage.do(record, unit) })
+				edit(t, fsys, "/s/consumequeue/Hit/0/00000000000000000000", hit*unitBytes, unitBytes, func(unit []byte) {
+					corruption.do(record, unit)
+				})
 			})
 			less := slices.Delete(slices.Clone(want), hit, hit+1)
 			b = startBroker(t, fsys, "/s", settings...)
@@ -85,11 +88,12 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 				c.expect("Hit", less)
 			}
 			c.expect("Other", want)
-			if got := b.Stats().Damaged; got != 1 {
+			if got := b.Stats().Corrupt; got != 1 {
 				t.Errorf("%d corrupt ranges, want 1", got)
 			}
-			if lines := b.lines.String(); strings.Count(lines, "stepped over") != 1 || !strings.Contains(lines, "topic=Hit") || !strings.Contains(lines, "offset=50") ||
-				!damage.entry && !strings.Contains(lines, "/s/commitlog/0") || !strings.Contains(lines, "/s/consumequeue/Hit/0/0") {
+			if lines := b.lines.String(); strings.Count(lines, "stepped over") != 1 || !strings.Contains(lines, "topic=Hit") ||
+				!strings.Contains(lines, "offset=50") ||
+				!corruption.entry && !strings.Contains(lines, "/s/commitlog/0") || !strings.Contains(lines, "/s/consumequeue/Hit/0/0") {
 				t.Errorf("log:\n%s", lines)
 			}
 			b.stop()
@@ -99,7 +103,7 @@ func TestDamageBehindATrustedStart(t *testing.T) {
 			if from := b.store.Recovery().From; from != 0 {
 				t.Errorf("the next recovery scanned only from %d", from)
 			}
-			if damage.entry {
+			if corruption.entry {
 				c.expect("Hit", want)
 			} else {
 				c.expect("Hit", less)

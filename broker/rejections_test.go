@@ -13,7 +13,8 @@ import (
 
 // Each rejection states its real cause. Disk problems include the path, the usage and the
 // threshold, and no percentage is negative.
-func TestRefusalsNameTheirCause(t *testing.T) {
+func TestRejectionsStateTheirCause(t *testing.T) {
+	t.Parallel()
 	negative := regexp.MustCompile(`(^|[ =:(])-[0-9.]+ ?%|(?i)(percent|ratio|used)[^ =:,]*[ =:"]+-[0-9]`)
 	const total = 64 << 20
 	for _, c := range []struct {
@@ -21,8 +22,8 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 		settings  []string
 		provoke   func(b *testBroker, fsys *faultfs.FS)
 		code      wire.ResponseCode
-		says      []string
-		silent    []string // must not appear in the remark
+		contains  []string
+		omits     []string // must not appear in the remark
 		log       string   // must appear in the log
 		unhealthy bool
 	}{
@@ -30,7 +31,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 			name:    "disk over the ratio",
 			provoke: func(b *testBroker, fsys *faultfs.FS) { fsys.SetCapacity(total, total*93/100) },
 			code:    wire.ResponseServiceNotAvailable, unhealthy: true,
-			says: []string{"disk full: store/commitlog is ", " % used, threshold 90 %"}, log: "disk full: sends are refused",
+			contains: []string{"disk full: store/commitlog is ", " % used, threshold 90 %"}, log: "disk full: sends are refused",
 		},
 		{
 			name: "no space although the ratio allows it",
@@ -39,25 +40,26 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
-			says: []string{"disk full: no space for store/commitlog/0", " % used, threshold 90 %", syscall.ENOSPC.Error()},
-			log:  "nothing can be prepared ahead",
+			contains: []string{"disk full: no space for store/commitlog/0", " % used, threshold 90 %", syscall.ENOSPC.Error()},
+			log:      "nothing can be prepared ahead",
 		},
 		{
-			name:    "the store is shutting down",
-			provoke: func(b *testBroker, fsys *faultfs.FS) { b.produce.Shutdown() },
-			code:    wire.ResponseServiceNotAvailable,
-			says:    []string{"the broker is shutting down"}, silent: []string{"disk", "%"},
+			name:     "the store is shutting down",
+			provoke:  func(b *testBroker, fsys *faultfs.FS) { b.produce.Shutdown() },
+			code:     wire.ResponseServiceNotAvailable,
+			contains: []string{"the broker is shutting down"}, omits: []string{"disk", "%"},
 		},
 		{
 			name:     "read-only broker",
 			settings: []string{"brokerPermission=4"},
 			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				c := dial(b.t, b.addr, wire.EncodingJSON)
-				c.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Refused", DefaultTopic: "TBW102", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
-					TopicFilterType: "SINGLE_TAG", Order: true}, nil)
+				c.call(wire.RequestUpdateAndCreateTopic,
+					&wire.CreateTopicRequestHeader{Topic: "Refused", DefaultTopic: "TBW102", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
+						TopicFilterType: "SINGLE_TAG", Order: true}, nil)
 			},
-			code: wire.ResponseNoPermission,
-			says: []string{"the broker[127.0.0.1] sending message is forbidden", "brokerPermission is 4"}, silent: []string{"disk", "%"},
+			code:     wire.ResponseNoPermission,
+			contains: []string{"the broker[127.0.0.1] sending message is forbidden", "brokerPermission is 4"}, omits: []string{"disk", "%"},
 		},
 		{
 			name: "a directory that cannot be written",
@@ -65,7 +67,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpOpen | faultfs.OpAllocate, Path: "0*", Err: syscall.EROFS})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
-			says: []string{"write failed", "store/commitlog/0", syscall.EROFS.Error()}, silent: []string{"disk full", "%"},
+			contains: []string{"write failed", "store/commitlog/0", syscall.EROFS.Error()}, omits: []string{"disk full", "%"},
 			log: "nothing can be prepared ahead",
 		},
 		{
@@ -75,15 +77,15 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
-			says:   []string{"no space for store/commitlog/0", "the disk does not tell its use, threshold 90 %", syscall.ENOSPC.Error()},
-			silent: []string{"% used"}, log: "the disk does not tell its space",
+			contains: []string{"no space for store/commitlog/0", "the disk does not tell its use, threshold 90 %", syscall.ENOSPC.Error()},
+			omits:    []string{"% used"}, log: "the disk does not tell its space",
 		},
 		{
 			name: "only statfs fails",
 			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
 			},
-			code: wire.ResponseSuccess, silent: []string{"disk"}, log: "the disk does not tell its space",
+			code: wire.ResponseSuccess, omits: []string{"disk"}, log: "the disk does not tell its space",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -97,7 +99,7 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 			body := make([]byte, 100<<10)
 			var remark string
 			health := ""
-			settled := func() bool {
+			done := func() bool {
 				r := client.send(sendHeader("Refused", 0, ""), body)
 				remark = string(r.Remark)
 				if err := b.store.Health(); err != nil {
@@ -105,12 +107,12 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 				}
 				return wire.ResponseCode(r.Code) == c.code && (health != "") == c.unhealthy && strings.Contains(b.lines.String(), c.log)
 			}
-			for deadline := time.Now().Add(waitMax); !settled(); time.Sleep(10 * time.Millisecond) {
+			for deadline := time.Now().Add(waitMax); !done(); time.Sleep(10 * time.Millisecond) {
 				if time.Now().After(deadline) {
 					t.Fatalf("last remark %q, health %q, log:\n%s", remark, health, b.lines.String())
 				}
 			}
-			for _, part := range c.says {
+			for _, part := range c.contains {
 				if !strings.Contains(remark, part) {
 					t.Errorf("remark %q lacks %q", remark, part)
 				}
@@ -118,12 +120,13 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 					t.Errorf("health %q lacks %q", health, part)
 				}
 			}
-			for _, part := range c.silent {
+			for _, part := range c.omits {
 				if strings.Contains(remark, part) {
 					t.Errorf("remark %q contains %q", remark, part)
 				}
 			}
-			for _, text := range []string{remark, health, b.lines.String(), string(client.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)} {
+			for _, text := range []string{remark, health, b.lines.String(),
+				string(client.call(wire.RequestGetBrokerRuntimeInfo, nil, nil).Body)} {
 				if found := negative.FindString(text); found != "" {
 					t.Errorf("%q in %s", found, text)
 				}
@@ -140,17 +143,19 @@ func TestRefusalsNameTheirCause(t *testing.T) {
 
 // A send to a broker-only topic is rejected and does not create it. That matters for
 // TRANS_CHECK_MAX_TIME_TOPIC, which is created on first use.
-func TestForbiddenSendsMakeNoTopic(t *testing.T) {
+func TestForbiddenSendsCreateNoTopic(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store")
 	c := dial(t, b.addr, wire.EncodingJSON)
 	before := b.topics.Count()
-	for _, topic := range []string{"TRANS_CHECK_MAX_TIME_TOPIC", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC", "RMQ_SYS_TRANS_OP_HALF_TOPIC", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"} {
+	for _, topic := range []string{"TRANS_CHECK_MAX_TIME_TOPIC", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC",
+		"RMQ_SYS_TRANS_OP_HALF_TOPIC", "SELF_TEST_TOPIC", "OFFSET_MOVED_EVENT"} {
 		cmd := c.send(sendHeader(topic, 0, ""), []byte("body"))
-		if want := "Sending message to topic[" + topic + "] is forbidden."; wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission || string(cmd.Remark) != want {
+		if want := "Sending message to topic[" + topic + "] is forbidden."; wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission ||
+			string(cmd.Remark) != want {
 			t.Errorf("%s: code %d %q, want 16 %q", topic, cmd.Code, cmd.Remark, want)
 		}
 	}
 	if after := b.topics.Count(); after != before {
-		t.Errorf("%d topics before, %d after refused sends", before, after)
+		t.Errorf("%d topics before, %d after rejected sends", before, after)
 	}
 }

@@ -28,11 +28,12 @@ func (p phase) String() string { return [...]string{"start", "work", "stop"}[p] 
 const traceLength = 60
 
 // changing are the operations that affect the disk image.
-const changing = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove |
+const changing = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir |
+	faultfs.OpRename | faultfs.OpRemove |
 	faultfs.OpLink | faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
 
 // crasher takes the disk image for the next process at the point that the seed chose.
-type cutter struct {
+type crasher struct {
 	disk  *faultfs.FS
 	model *model
 	p     *process
@@ -51,12 +52,12 @@ type cutter struct {
 	result *faultfs.FS
 	trace  [traceLength]faultfs.Event // a ring
 	events int
-	at     cutPoint
+	at     crashPoint
 }
 
 // planCrash chooses the time and kind of the next crash.
-func planCut(r *rand.Rand, disk *faultfs.FS, m *model, p *process) *cutter {
-	c := &cutter{disk: disk, model: m, p: p, power: r.IntN(5) < 3, all: r.IntN(8) == 0, seed: r.Uint64(), only: -1}
+func planCrash(r *rand.Rand, disk *faultfs.FS, m *model, p *process) *crasher {
+	c := &crasher{disk: disk, model: m, p: p, power: r.IntN(5) < 3, all: r.IntN(8) == 0, seed: r.Uint64(), only: -1}
 	switch r.IntN(7) {
 	case 0:
 		c.ops, c.after = ^faultfs.Op(0), r.IntN(1500)
@@ -75,16 +76,16 @@ func planCut(r *rand.Rand, disk *faultfs.FS, m *model, p *process) *cutter {
 	}
 	if r.IntN(8) == 0 {
 		c.short = [...]string{"/data/*", "/data/commitlog/*", "/data/consumequeue/*/*/*"}[r.IntN(3)]
-		c.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: c.short, After: r.IntN(60), Times: 1, Err: errCut, Short: r.IntN(3000)})
+		c.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: c.short, After: r.IntN(60), Times: 1, Err: errCrash, Short: r.IntN(3000)})
 	}
 	disk.Observe(c.observe)
 	return c
 }
 
 // errCrash fails the write that the crash interrupts.
-var errCut = fmt.Errorf("crashed in the middle of a write")
+var errCrash = fmt.Errorf("crashed in the middle of a write")
 
-func (c *cutter) observe(e faultfs.Event) {
+func (c *crasher) observe(e faultfs.Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.result != nil {
@@ -93,7 +94,7 @@ func (c *cutter) observe(e faultfs.Event) {
 	phase := phase(c.phase.Load())
 	c.trace[c.events%traceLength] = e
 	c.events++
-	inside := errors.Is(e.Err, errCut)
+	inside := errors.Is(e.Err, errCrash)
 	if !inside {
 		if e.Op&c.ops == 0 || c.only >= 0 && c.only != phase {
 			return
@@ -102,14 +103,14 @@ func (c *cutter) observe(e faultfs.Event) {
 			return
 		}
 	}
-	c.at = cutPoint{phase: phase, op: e.Op, class: classOf(e.Path), moment: "before"}
+	c.at = crashPoint{phase: phase, op: e.Op, class: classOf(e.Path), moment: "before"}
 	switch {
 	case inside:
 		c.at.moment = "inside"
 	case e.Done:
 		c.at.moment = "after"
 	}
-	c.cut(fmt.Sprintf("at %s, operation %d, %s", phase, c.seen, describe(e)))
+	c.crash(fmt.Sprintf("at %s, operation %d, %s", phase, c.seen, describe(e)))
 }
 
 func describe(e faultfs.Event) string {
@@ -124,7 +125,7 @@ func describe(e faultfs.Event) string {
 }
 
 // operations formats the last operations before the crash.
-func (c *cutter) operations() string {
+func (c *crasher) operations() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var lines []string
@@ -136,7 +137,7 @@ func (c *cutter) operations() string {
 
 // crash freezes the model and then takes the image, so that no later acknowledgement counts. The
 // caller holds mu.
-func (c *cutter) cut(where string) {
+func (c *crasher) crash(where string) {
 	kind := "kill -9"
 	if c.power {
 		kind = "a power cut"
@@ -153,18 +154,18 @@ func (c *cutter) cut(where string) {
 }
 
 // finish returns the image, crashing now if the chosen point was not reached.
-func (c *cutter) finish() *faultfs.FS {
+func (c *crasher) finish() *faultfs.FS {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.result == nil {
-		c.at = cutPoint{phase: phase(c.phase.Load()), class: "between operations"}
-		c.cut("at the end")
+		c.at = crashPoint{phase: phase(c.phase.Load()), class: "between operations"}
+		c.crash("at the end")
 	}
 	return c.result
 }
 
 // crashPoint is a row of the coverage table.
-type cutPoint struct {
+type crashPoint struct {
 	phase  phase
 	op     faultfs.Op
 	class  string
@@ -190,14 +191,14 @@ func classOf(path string) string {
 // coverage counts crashes by crashPoint.
 type coverage struct {
 	mu     sync.Mutex
-	points map[cutPoint]int
+	points map[crashPoint]int
 }
 
-func (c *coverage) add(p cutPoint) {
+func (c *coverage) add(p crashPoint) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.points == nil {
-		c.points = map[cutPoint]int{}
+		c.points = map[crashPoint]int{}
 	}
 	c.points[p]++
 }

@@ -18,51 +18,52 @@ import (
 const generations = 6
 
 // simulation is the run of one seed: a data directory from its first start to its last.
-type life struct {
+type simulation struct {
 	seed    uint64
 	r       *rand.Rand
-	form    form
+	setup   setup
 	model   *model
 	ext     *rand.Rand
 	healthy bool // crashes only, no other faults
 	ids     uint64
 	covered *coverage
-	spoil   spoiler
-	cutter  *cutter  // of the current process
+	bug     defect
+	crasher *crasher // of the current process
 	history []string // printed on failure
 }
 
 // defect is a deliberate bug with which the harness itself is tested.
-type spoiler struct {
+type defect struct {
 	lies  bool                   // syncs do nothing
 	early bool                   // sends are acknowledged before they are durable
 	after func(disk *faultfs.FS) // corrupts the image after a crash
 }
 
-func newLife(seed uint64, covered *coverage, spoil spoiler) *life {
+func newSimulation(seed uint64, covered *coverage, bug defect) *simulation {
 	r := rand.New(rand.NewPCG(seed, 0x6c6f67))
-	l := &life{seed: seed, r: r, covered: covered, spoil: spoil, form: form{
-		syncFlush: r.IntN(2) == 0, direct: r.IntN(2) == 0, shards: 1 + 3*r.IntN(2),
-		segment: []int64{8 << 10, 8 << 10, 16 << 10, 32 << 10}[r.IntN(4)], queueFile: []int64{60, 140, 500, 4000}[r.IntN(4)], pages: r.IntN(3), index: r.IntN(2) * (3 + r.IntN(40)),
+	l := &simulation{seed: seed, r: r, covered: covered, bug: bug, setup: setup{
+		syncFlush: r.IntN(2) == 0, pwrite: r.IntN(2) == 0, shards: 1 + 3*r.IntN(2),
+		segment: []int64{8 << 10, 8 << 10, 16 << 10, 32 << 10}[r.IntN(4)], queueFile: []int64{60, 140, 500, 4000}[r.IntN(4)],
+		pages: r.IntN(3), index: r.IntN(2) * (3 + r.IntN(40)),
 		retain: r.IntN(2) * (1 + r.IntN(5)),
 	}}
 	l.ext = rand.New(rand.NewPCG(seed, 0x657874)) // a separate source, so that ext files do not change a seed's other choices
-	l.form.extFile = []int64{0, 0, 44, 64, 500}[l.ext.IntN(5)]
+	l.setup.extFile = []int64{0, 0, 44, 64, 500}[l.ext.IntN(5)]
 	l.healthy = r.IntN(3) == 0
-	l.model = newModel(l.form.syncFlush || spoil.early)
+	l.model = newModel(l.setup.syncFlush || bug.early)
 	return l
 }
 
 // run must be called in a synctest bubble.
-func (l *life) run() error {
+func (l *simulation) run() error {
 	disk := faultfs.New()
 	for range 2 + l.r.IntN(generations-1) {
 		next, err := l.generation(disk)
 		if err != nil {
 			return l.explain(err)
 		}
-		if l.spoil.after != nil {
-			l.spoil.after(next)
+		if l.bug.after != nil {
+			l.bug.after(next)
 		}
 		disk = next
 	}
@@ -73,24 +74,24 @@ func (l *life) run() error {
 }
 
 // explain adds the history to an error.
-func (l *life) explain(err error) error {
-	return fmt.Errorf("%w\n%s\nhistory:\n  %s\noperations before the last crash:\n  %s", err, l.form, strings.Join(l.history, "\n  "),
-		l.cutter.operations())
+func (l *simulation) explain(err error) error {
+	return fmt.Errorf("%w\n%s\nhistory:\n  %s\noperations before the last crash:\n  %s", err, l.setup, strings.Join(l.history, "\n  "),
+		l.crasher.operations())
 }
 
 // note adds a line to the history.
-func (l *life) note(format string, args ...any) {
+func (l *simulation) note(format string, args ...any) {
 	l.history = append(l.history, fmt.Sprintf(format, args...))
 }
 
 // generation runs one process until it crashes and returns the disk image.
-func (l *life) generation(disk *faultfs.FS) (*faultfs.FS, error) {
+func (l *simulation) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	l.model.next()
 	disk.SetCapacity(0, 0) // an operator has freed space
-	l.form.ext = l.form.extFile > 0 && l.ext.IntN(4) > 0
-	p := &process{form: l.form, model: l.model}
-	l.cutter = planCut(l.r, disk, l.model, p)
-	t := &trouble{r: l.r, disk: disk, lies: l.spoil.lies}
+	l.setup.ext = l.setup.extFile > 0 && l.ext.IntN(4) > 0
+	p := &process{setup: l.setup, model: l.model}
+	l.crasher = planCrash(l.r, disk, l.model, p)
+	t := &injector{r: l.r, disk: disk, lies: l.bug.lies}
 	if !l.healthy || t.lies {
 		t.before()
 	}
@@ -101,45 +102,47 @@ func (l *life) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	switch {
 	case err != nil && l.model.isFrozen(), err != nil && t.hit && !errors.Is(err, store.ErrRefused):
 		l.note("start failed: %v", err)
-		return l.cut(t), l.leftOver(disk)
+		return l.crash(t), l.checkLeaks(disk)
 	case err != nil:
 		return nil, fmt.Errorf("the start failed: %w", err)
 	}
-	err = l.atWork(p, t)
-	next := l.cut(t)
+	err = l.exercise(p, t)
+	next := l.crash(t)
 	t.lies = false
 	t.end()
 	p.stop()
-	return next, errors.Join(err, l.leftOver(disk))
+	return next, errors.Join(err, l.checkLeaks(disk))
 }
 
 // crash returns the disk image and records the crash in the history.
-func (l *life) cut(t *trouble) *faultfs.FS {
-	next := l.cutter.finish()
-	l.covered.add(l.cutter.at)
+func (l *simulation) crash(t *injector) *faultfs.FS {
+	next := l.crasher.finish()
+	l.covered.add(l.crasher.at)
 	l.history = append(l.history, t.did...)
-	l.note("%s", l.model.lastCut)
+	l.note("%s", l.model.lastCrash)
 	return next
 }
 
 // exercise verifies the recovered state, sends messages, and sometimes shuts down.
-func (l *life) atWork(p *process, t *trouble) error {
+func (l *simulation) exercise(p *process, t *injector) error {
 	s := p.store.Load()
 	if _, err := l.model.verify(s); err != nil {
 		return fmt.Errorf("%w\n%+v", err, s.Recovery())
 	}
-	if l.form.index > 0 && l.r.IntN(3) == 0 && !l.model.isFrozen() {
+	if l.setup.index > 0 && l.r.IntN(3) == 0 && !l.model.isFrozen() {
 		if err := l.checkIndex(p); err != nil && !l.model.isFrozen() {
 			return err
 		}
 	}
 	report := s.Recovery()
-	l.note("started: ext files %v, clean %v, scanned %d to %d, dispatched from %d, %d corrupt, truncated %d bytes, %d files, %d units, %d rewritten, durable to %d",
-		l.form.ext, report.Clean, report.From, report.End, report.RedispatchFrom, report.DamagedCount, report.Cut, report.CutFiles, report.UnitsCut, report.Rewritten, s.Flushed())
+	l.note("started: ext files %v, clean %v, scanned %d to %d, dispatched from %d, %d corrupt, truncated %d bytes, "+
+		"%d files, %d units, %d rewritten, durable to %d",
+		l.setup.ext, report.Clean, report.From, report.End, report.RedispatchFrom, report.DamagedCount, report.Cut,
+		report.CutFiles, report.UnitsCut, report.Rewritten, s.Flushed())
 	for _, d := range report.Damaged {
-		l.note("damaged at %d: %d bytes: %s", d.Phy, d.Bytes, d.Reason)
+		l.note("corrupt at %d: %d bytes: %s", d.Phy, d.Bytes, d.Reason)
 	}
-	l.cutter.phase.Store(int32(working))
+	l.crasher.phase.Store(int32(working))
 	if l.r.IntN(4) > 0 {
 		if err := l.work(p, t); err != nil {
 			return err
@@ -148,7 +151,7 @@ func (l *life) atWork(p *process, t *trouble) error {
 	if l.model.isFrozen() || p.engine.Gate().Err() != nil || l.r.IntN(2) == 0 {
 		return nil
 	}
-	l.cutter.phase.Store(int32(stopping))
+	l.crasher.phase.Store(int32(stopping))
 	t.end()
 	if err := p.close(); err != nil && !l.model.isFrozen() && !t.hit {
 		return fmt.Errorf("the stop failed: %w", err)
@@ -159,7 +162,7 @@ func (l *life) atWork(p *process, t *trouble) error {
 }
 
 // checkIndex compares index queries with the recovered messages.
-func (l *life) checkIndex(p *process) error {
+func (l *simulation) checkIndex(p *process) error {
 	if err := p.indexed(); err != nil {
 		return err
 	}
@@ -167,7 +170,7 @@ func (l *life) checkIndex(p *process) error {
 }
 
 // checkLeaks checks what a stopped process has left open.
-func (l *life) leftOver(disk *faultfs.FS) error {
+func (l *simulation) checkLeaks(disk *faultfs.FS) error {
 	if files, mappings := disk.Open(); files != 0 || mappings != 0 {
 		return fmt.Errorf("%d files and %d mappings are left open", files, mappings)
 	}
@@ -175,17 +178,17 @@ func (l *life) leftOver(disk *faultfs.FS) error {
 }
 
 // last recovers the final image twice, without faults, and shuts down cleanly.
-func (l *life) last(disk *faultfs.FS) error {
+func (l *simulation) last(disk *faultfs.FS) error {
 	disk.SetCapacity(0, 0)
 	again := disk.Kill()
-	var first *look
+	var first *snapshot
 	for _, d := range []*faultfs.FS{disk, again, nil} {
 		if d == nil {
 			d = disk.PowerCut(nil) // a clean stop has made everything durable
 			l.note("clean stop, then a power cut")
 		}
 		l.model.next()
-		p := &process{form: l.form, model: l.model}
+		p := &process{setup: l.setup, model: l.model}
 		if err := p.start(d); err != nil {
 			return fmt.Errorf("the last start failed: %w", err)
 		}
@@ -197,7 +200,7 @@ func (l *life) last(disk *faultfs.FS) error {
 			}
 		}
 		first = seen
-		if err == nil && l.form.index > 0 {
+		if err == nil && l.setup.index > 0 {
 			err = l.checkIndex(p)
 		}
 		if err != nil {
@@ -207,7 +210,7 @@ func (l *life) last(disk *faultfs.FS) error {
 		if err := p.close(); err != nil {
 			return fmt.Errorf("the last stop failed: %w", err)
 		}
-		if err := l.leftOver(d); err != nil {
+		if err := l.checkLeaks(d); err != nil {
 			return err
 		}
 	}
@@ -215,7 +218,7 @@ func (l *life) last(disk *faultfs.FS) error {
 }
 
 // work performs random operations until the crash or a random limit.
-func (l *life) work(p *process, t *trouble) error {
+func (l *simulation) work(p *process, t *injector) error {
 	for range 1 + l.r.IntN(60) {
 		if l.model.isFrozen() || p.engine.Gate().Err() != nil {
 			return nil
@@ -228,7 +231,7 @@ func (l *life) work(p *process, t *trouble) error {
 		}
 		switch l.r.IntN(23) {
 		case 20:
-			if l.form.retain > 0 {
+			if l.setup.retain > 0 {
 				p.store.Load().DeleteExpiredLog()
 			}
 		case 21:
@@ -246,7 +249,7 @@ func (l *life) work(p *process, t *trouble) error {
 		case 2, 3, 4, 5:
 			time.Sleep(time.Duration(l.r.IntN(3000)) * time.Microsecond)
 		case 6:
-			p.engine.WaitDurable(p.store.Load().Wrote(), time.Now().Add(patience))
+			p.engine.WaitDurable(p.store.Load().Wrote(), time.Now().Add(timeout))
 		default:
 			if err := l.send(p, t); err != nil {
 				return err
@@ -257,7 +260,7 @@ func (l *life) work(p *process, t *trouble) error {
 }
 
 // deleteTopic deletes a topic. Later sends usually recreate it.
-func (l *life) deleteTopic(p *process, t *trouble) error {
+func (l *simulation) deleteTopic(p *process, t *injector) error {
 	topic := l.topic()
 	if l.r.IntN(3) > 0 {
 		return nil
@@ -277,7 +280,7 @@ func (l *life) deleteTopic(p *process, t *trouble) error {
 }
 
 // cleanExpired deletes the queues that retention has emptied.
-func (l *life) cleanExpired(p *process, t *trouble) error {
+func (l *simulation) cleanExpired(p *process, t *injector) error {
 	s := p.store.Load()
 	kept := l.topic()
 	t.openGates() // as for a deletion
@@ -293,10 +296,10 @@ func (l *life) cleanExpired(p *process, t *trouble) error {
 	return nil
 }
 
-func (l *life) topic() string { return fmt.Sprint("T", l.r.IntN(3)) }
+func (l *simulation) topic() string { return fmt.Sprint("T", l.r.IntN(3)) }
 
 // send appends one batch and notifies the engine.
-func (l *life) send(p *process, t *trouble) error {
+func (l *simulation) send(p *process, t *injector) error {
 	s := p.store.Load()
 	batch := make([]store.Message, 1+l.r.IntN(6)*l.r.IntN(2))
 	records := make([]*sent, len(batch))
@@ -310,12 +313,12 @@ func (l *life) send(p *process, t *trouble) error {
 	end := s.Append(batch)
 	for i := range batch {
 		m, r := &batch[i], records[i]
-		r.offset, r.phy, r.refused = m.QueueOffset, m.PhyOffset, m.Err != nil
+		r.offset, r.phy, r.rejected = m.QueueOffset, m.PhyOffset, m.Err != nil
 		if m.Err != nil && !t.hit && !l.model.isFrozen() && !errors.Is(m.Err, store.ErrTooLarge) {
 			return fmt.Errorf("append without any fault: %w", m.Err)
 		}
 	}
-	l.model.appended(records, !l.form.syncFlush)
+	l.model.appended(records, !l.setup.syncFlush)
 	p.engine.Gate().Appended(end)
 	p.engine.WakeDispatcher()
 	return nil
@@ -323,7 +326,7 @@ func (l *life) send(p *process, t *trouble) error {
 
 // compose builds a record for offset at. Its size often makes it end at a sector, page or segment
 // boundary.
-func (l *life) compose(s *store.Store, m *store.Message, at message.PhyOffset) *sent {
+func (l *simulation) compose(s *store.Store, m *store.Message, at message.PhyOffset) *sent {
 	l.ids++
 	r := &sent{id: l.ids, queue: queueKey{l.topic(), message.QueueID(l.r.IntN(2))}}
 	tag := fmt.Sprint("Tag", l.r.IntN(3))
@@ -351,8 +354,8 @@ func (l *life) compose(s *store.Store, m *store.Message, at message.PhyOffset) *
 }
 
 // bodyBytes chooses the body length for a record at offset at whose other parts take bare bytes.
-func (l *life) bodyBytes(at, bare int64) int64 {
-	left := l.form.segment - at%l.form.segment
+func (l *simulation) bodyBytes(at, bare int64) int64 {
+	left := l.setup.segment - at%l.setup.segment
 	n := int64(l.r.IntN(300))
 	switch l.r.IntN(12) {
 	case 0:
@@ -360,7 +363,7 @@ func (l *life) bodyBytes(at, bare int64) int64 {
 	case 1:
 		n = left - bare - int64(l.r.IntN(40)) // about as large
 	case 2:
-		n = l.form.segment - bare - 8 - int64(l.r.IntN(2))*int64(l.r.IntN(100))
+		n = l.setup.segment - bare - 8 - int64(l.r.IntN(2))*int64(l.r.IntN(100))
 	case 3:
 		n = sysio.PageSize - (at+bare)%sysio.PageSize
 	case 4, 5:
@@ -378,7 +381,7 @@ func (l *life) bodyBytes(at, bare int64) int64 {
 
 // forge embeds a valid record that was never sent in a body. at is only approximately the body's
 // offset, because topic and properties follow it.
-func (l *life) forge(body []byte, at message.PhyOffset) {
+func (l *simulation) forge(body []byte, at message.PhyOffset) {
 	place := l.r.IntN(len(body) - 250)
 	forged := message.Record{Topic: []byte("T0"), Body: []byte("forged"), BodyCRC: message.BodyCRC([]byte("forged")),
 		QueueOffset: message.QueueOffset(l.r.IntN(30)), PhyOffset: at + message.PhyOffset(place), StoreTimestamp: 1, BornTimestamp: 1,

@@ -9,7 +9,7 @@ import (
 // clampOffsets moves consumer offsets that are past the end of their queue back to it. With
 // ASYNC_FLUSH a power cut can lose consumed messages but keep the offset, and the group would then
 // skip as many new messages. Dispatch must have caught up. A missing queue ends at 0.
-func (b *Broker) takeBackOffsets() {
+func (b *Broker) clampOffsets() {
 	pairs, _ := b.offsets.Pairs(math.MaxInt)
 	for _, p := range pairs {
 		if b.topics.Find(p.Topic) == nil {

@@ -10,33 +10,35 @@ import (
 // sendCheck asks one reachable producer of the group for the outcome of a copied half message
 // (AbstractTransactionalMessageCheckListener.sendCheckMessage). If there is none, the next round
 // tries again.
-func (s *Service) ask(h *half, copied *message.Record) {
-	topic, id, ok := h.realPlace()
+func (s *Service) sendCheck(h *half, copied *message.Record) {
+	topic, id, ok := h.destination()
 	group := h.props.Get(message.PropertyProducerGroup)
 	if !ok || len(group) == 0 {
-		s.stats.unaskable.Add(1)
+		s.stats.uncheckable.Add(1)
 		s.logger.Warn("cannot check a half message without real topic or producer group", "offset", copied.QueueOffset)
 		return
 	}
 	producers, _ := s.producers.Producers(string(group))
 	if len(producers) == 0 {
-		s.stats.unasked.Add(1)
+		s.stats.noProducer.Add(1)
 		return
 	}
 	header, record := s.checkRequest(h, copied, topic, id)
 	first := rand.IntN(len(producers))
-	for i := range min(len(producers), producersAskedMax) {
+	for i := range min(len(producers), checkAttemptsMax) {
 		if producers[(first+i)%len(producers)].Peer.CheckTransaction(header, record) {
 			s.stats.checks.Add(1)
 			return
 		}
 	}
-	s.stats.unasked.Add(1)
+	s.stats.noProducer.Add(1)
 }
 
 // checkRequest builds a check. The record has the real topic and queue, and the offsets of the
 // copy.
-func (s *Service) checkRequest(h *half, copied *message.Record, topic []byte, id message.QueueID) (*wire.CheckTransactionStateRequestHeader, []byte) {
+func (s *Service) checkRequest(
+	h *half, copied *message.Record, topic []byte, id message.QueueID,
+) (*wire.CheckTransactionStateRequestHeader, []byte) {
 	record := *copied
 	record.Topic, record.QueueID = topic, id
 	record.StoreTimestamp, record.StoreHost = h.StoreTimestamp, h.StoreHost
@@ -44,6 +46,7 @@ func (s *Service) checkRequest(h *half, copied *message.Record, topic []byte, id
 	record.EncodeTo(body)
 	uniqKey, half, name := string(h.props.Get(message.PropertyUniqKey)), string(halfTopic), s.settings.Load().BrokerName
 	offsetID := string(message.AppendOffsetMsgID(nil, copied.StoreHost, copied.PhyOffset))
-	return &wire.CheckTransactionStateRequestHeader{Topic: &half, TranStateTableOffset: int64(copied.QueueOffset), CommitLogOffset: int64(copied.PhyOffset),
-		MsgID: &uniqKey, TransactionID: &uniqKey, OffsetMsgID: &offsetID, BrokerName: &name}, body
+	return &wire.CheckTransactionStateRequestHeader{Topic: &half, TranStateTableOffset: int64(copied.QueueOffset),
+		CommitLogOffset: int64(copied.PhyOffset),
+		MsgID:           &uniqKey, TransactionID: &uniqKey, OffsetMsgID: &offsetID, BrokerName: &name}, body
 }

@@ -15,7 +15,7 @@ import (
 	"peregrine/internal/testutil"
 )
 
-func TestLevelsAreTheOriginals(t *testing.T) {
+func TestLevelsMatchApache(t *testing.T) {
 	data, err := os.ReadFile("testdata/delay-level.json")
 	must(t, err)
 	var file struct {
@@ -50,8 +50,9 @@ func TestLevelsAreTheOriginals(t *testing.T) {
 	}
 }
 
-func TestLevelTextsAreJavas(t *testing.T) {
-	for text, want := range map[string]int32{"0": 0, "3": 3, "+3": 3, "-1": -1, "007": 7, "2147483647": 2147483647, "-2147483648": -2147483648} {
+func TestLevelParsingMatchesJava(t *testing.T) {
+	for text, want := range map[string]int32{"0": 0, "3": 3, "+3": 3, "-1": -1, "007": 7, "2147483647": 2147483647,
+		"-2147483648": -2147483648} {
 		if got, ok := message.ParseInt32([]byte(text)); !ok || got != want {
 			t.Errorf("%q: %d, %v", text, got, ok)
 		}
@@ -91,7 +92,7 @@ func defaultLevels(t testing.TB) dispatch.DelayLevels {
 
 // Divert and Restore reproduce the scheduled and delivered records of Apache RocketMQ 5.5.0 byte
 // for byte, apart from their offsets.
-func TestDivertAndRestoreMakeTheOriginalsRecords(t *testing.T) {
+func TestDivertAndRestoreMatchApache(t *testing.T) {
 	levels := defaultLevels(t)
 	var scheduled []message.View
 	delivered := 0
@@ -160,8 +161,9 @@ func TestDivertClampsAndTheLevelWins(t *testing.T) {
 	}
 }
 
-func TestRestoreRefusesWhatNamesNoPlace(t *testing.T) {
-	for _, text := range []string{"", "REAL_TOPIC\x01T\x02", "REAL_QID\x010\x02", "REAL_TOPIC\x01T\x02REAL_QID\x01x\x02", "REAL_TOPIC\x01T\x02REAL_QID\x01-1\x02",
+func TestRestoreRejectsInvalidDestinations(t *testing.T) {
+	for _, text := range []string{"", "REAL_TOPIC\x01T\x02", "REAL_QID\x010\x02", "REAL_TOPIC\x01T\x02REAL_QID\x01x\x02",
+		"REAL_TOPIC\x01T\x02REAL_QID\x01-1\x02",
 		"REAL_TOPIC\x01SCHEDULE_TOPIC_XXXX\x02REAL_QID\x010\x02", "REAL_TOPIC\x01RMQ_SYS_TRANS_HALF_TOPIC\x02REAL_QID\x010\x02"} {
 		if r, ok := Restore(&message.View{Properties: []byte(text)}); ok {
 			t.Errorf("%q: %s %d", text, r.Topic, r.QueueID)
@@ -171,7 +173,8 @@ func TestRestoreRefusesWhatNamesNoPlace(t *testing.T) {
 
 func TestTagsOfTheScheduleTopicAreDueTimes(t *testing.T) {
 	levels := dispatch.DelayLevels{1000, 2000}
-	for text, want := range map[string]message.TagsCode{"DELAY\x012\x02": 5000, "DELAY\x019\x02": 5000, "DELAY\x011\x02TAGS\x01a\x02": 4000, "DELAY\x010\x02TAGS\x01a\x02": 97, "TAGS\x01a\x02": 97} {
+	for text, want := range map[string]message.TagsCode{"DELAY\x012\x02": 5000, "DELAY\x019\x02": 5000,
+		"DELAY\x011\x02TAGS\x01a\x02": 4000, "DELAY\x010\x02TAGS\x01a\x02": 97, "TAGS\x01a\x02": 97} {
 		if got := levels.TagsCode(&message.View{Properties: []byte(text), StoreTimestamp: 3000}); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
 		}

@@ -15,7 +15,7 @@ import (
 // out-of-range values. If topics.json or its latest version was lost, it restores every topic that
 // has messages, readable and writable and with enough queues to cover them. Call it once, after
 // dispatch has caught up and before the table is shared.
-func (t *Table) Settle() {
+func (t *Table) Reconcile() {
 	stored := t.storedQueues()
 	changed := t.replaceNumbers(stored)
 	if t.source != sysio.SourceMain {
@@ -90,7 +90,8 @@ func (t *Table) replaceNumbers(stored map[string]int32) (changed []wire.TopicCon
 			if *number == otherwise {
 				return // above the limit, but these queues have messages
 			}
-			t.logger.Warn("replacing out-of-range topic setting", "file", t.file.Path(), "topic", topic.name, "field", field, "stored", *number, "taken", otherwise)
+			t.logger.Warn("replacing out-of-range topic setting",
+				"file", t.file.Path(), "topic", topic.name, "field", field, "stored", *number, "taken", otherwise)
 			*number, wrong = otherwise, true
 		})
 		if wrong {
@@ -125,11 +126,11 @@ func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 }
 
 // validateNumbers returns an error if a field of config is out of range.
-func refuseNumbers(config wire.TopicConfig) (refusal *wire.Error) {
+func validateNumbers(config wire.TopicConfig) (rejection *wire.Error) {
 	checkNumbers(&config, func(field string, number *int32, _ int32) {
-		if refusal == nil {
-			refusal = wire.NewError(wire.ResponseInvalidParameter, field+" "+strconv.Itoa(int(*number))+" is out of range")
+		if rejection == nil {
+			rejection = wire.NewError(wire.ResponseInvalidParameter, field+" "+strconv.Itoa(int(*number))+" is out of range")
 		}
 	})
-	return refusal
+	return rejection
 }

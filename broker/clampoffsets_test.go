@@ -15,7 +15,7 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	fsys := faultfs.New()
 	b := startBroker(t, fsys, "/s", smallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000")
 	c := dial(t, b.addr, wire.EncodingBinary)
-	c.makeTopic("Cut", 2)
+	c.createTopic("Cut", 2)
 	send := func(queue int32, n int) {
 		for range n {
 			c.mustSend(sendHeader("Cut", queue, ""), make([]byte, 2000))
