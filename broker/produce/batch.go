@@ -78,6 +78,9 @@ func (b *Batch) Add(req *Request) *wire.Error {
 	err := b.add(req)
 	if err != nil && err != ErrTopicMissing {
 		b.s.count.failed.Add(1)
+		if b.Len() == 0 {
+			b.Reset() // the caller does not reset an empty batch
+		}
 	}
 	return err
 }

@@ -224,3 +224,12 @@ func TestInternalSendErrors(t *testing.T) {
 		}
 	})
 }
+
+// A batch without accepted sends is never committed or reset, so it must not accumulate memory.
+func TestRejectedSendsDoNotGrowTheArena(t *testing.T) {
+	s, _ := open(t)
+	b := s.NewBatch()
+	if b.Add(request("T", "a="+strings.Repeat("x", message.PropertiesBytesMax))) == nil || len(b.arena) != 0 {
+		t.Errorf("%d sends accepted, %d bytes kept", b.Len(), len(b.arena))
+	}
+}
