@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// Both take seconds on an idle machine.
+// Startup and shutdown each take a few seconds on an idle machine.
 const (
 	apacheStartMax = 2 * time.Minute
 	apacheStopMax  = 2 * time.Minute
 )
 
-// shippedBrokerConf is what conf/broker.conf of the original's release says, key by key.
+// shippedBrokerConf returns the settings of conf/broker.conf in the Apache release.
 func shippedBrokerConf() map[string]string {
 	return map[string]string{
 		"brokerClusterName": "DefaultCluster",
@@ -30,29 +30,29 @@ func shippedBrokerConf() map[string]string {
 	}
 }
 
-// ApacheOptions says how to start the original.
+// ApacheOptions configures StartApache.
 type ApacheOptions struct {
-	// ClassPath as ServerClassPath returns it.
+	// ClassPath is the result of Toolchain.ServerClassPath.
 	ClassPath string
 	// Dir holds store, logs and configuration; it must exist.
 	Dir string
 	// Heap is the value of both -Xms and -Xmx of the broker, such as "512m" or "4g".
 	Heap string
-	// JVM are further options of the broker's JVM, before the class name.
+	// JVM lists additional options for the broker's JVM.
 	JVM []string
 	// Settings are added to the shipped broker.conf or replace its values.
 	Settings map[string]string
 }
 
-// Apache is a running original: one name server and one broker.
+// Apache is an Apache RocketMQ name server and broker.
 type Apache struct {
 	options            ApacheOptions
 	ports              brokerPorts
 	nameServer, broker *Process
 }
 
-// StartApache starts the original's name server and broker on free loopback ports and returns when the broker is registered.
-// The caller stops it with Stop, and starts it again in the same place with Start.
+// StartApache starts a name server and a broker on free loopback ports and returns once the broker
+// has registered. The caller must call Stop.
 func StartApache(options ApacheOptions) (*Apache, error) {
 	ports, err := newBrokerPorts()
 	if err != nil {
@@ -69,10 +69,10 @@ func (a *Apache) NameServer() string { return address(a.ports.nameServer) }
 func (a *Apache) Addr() string       { return address(a.ports.broker) }
 func (a *Apache) StoreDir() string   { return filepath.Join(a.options.Dir, "store") }
 
-// BrokerPID is the process to measure.
+// BrokerPID returns the process id of the broker's JVM.
 func (a *Apache) BrokerPID() int { return a.broker.cmd.Process.Pid }
 
-// Logs shows both consoles and the broker's own log.
+// Logs returns the tails of both consoles and of the broker's log file.
 func (a *Apache) Logs() string {
 	return strings.Join([]string{LogTail(filepath.Join(a.options.Dir, "namesrv.log")), LogTail(filepath.Join(a.options.Dir, "broker.log")),
 		LogTail(filepath.Join(a.options.Dir, "logs", "rocketmqlogs", "broker.log"))}, "\n")
@@ -92,12 +92,13 @@ func (a *Apache) Start() error {
 		return err
 	}
 	nameServerConf, err := a.writeConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.ports.nameServer),
-		"kvConfigPath": filepath.Join(a.options.Dir, "kvConfig.json"), "configStorePath": filepath.Join(a.options.Dir, "namesrv.properties")})
+		"kvConfigPath":    filepath.Join(a.options.Dir, "kvConfig.json"),
+		"configStorePath": filepath.Join(a.options.Dir, "namesrv.properties")})
 	if err != nil {
 		return err
 	}
 	a.nameServer, err = StartProcess("Apache name server", filepath.Join(a.options.Dir, "namesrv.log"),
-		a.java(briefJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", nameServerConf), nil)
+		a.java(shortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", nameServerConf), nil)
 	if err != nil {
 		return err
 	}
@@ -108,25 +109,25 @@ func (a *Apache) Start() error {
 		a.nameServer.kill()
 		return err
 	}
-	if err := awaitRegistration(a.NameServer(), apacheStartMax, a.broker.Ended()); err != nil {
+	if err := awaitRegistration(a.NameServer(), apacheStartMax, a.broker.Exited()); err != nil {
 		logs := a.Logs()
 		_ = a.Stop(syscall.SIGKILL)
-		return fmt.Errorf("the original did not start: %w\n%s", err, logs)
+		return fmt.Errorf("starting Apache RocketMQ: %w\n%s", err, logs)
 	}
 	return nil
 }
 
-// Stop ends the broker by the signal, then its name server, which has nothing to lose, by SIGKILL.
+// Stop signals the broker and waits for it to exit, then kills the name server, which is stateless.
 func (a *Apache) Stop(signal syscall.Signal) error {
 	err := a.broker.Stop(signal, apacheStopMax)
 	a.nameServer.kill()
 	return err
 }
 
-// java runs a class of the original with everything that it writes below Dir.
+// java returns a command that runs an Apache class and keeps all its files under Dir.
 func (a *Apache) java(jvm []string, class string, arguments ...string) *exec.Cmd {
 	line := append([]string{
-		// What the release's start scripts add for Java 9 and later.
+		// The release's start scripts add these for Java 9 and later.
 		"--add-opens=java.base/java.nio=ALL-UNNAMED", "--add-opens=java.base/sun.nio.ch=ALL-UNNAMED",
 		"--add-exports=java.base/jdk.internal.ref=ALL-UNNAMED",
 		"-Duser.home=" + a.options.Dir, "-Drocketmq.home.dir=" + a.options.Dir, "-Djava.io.tmpdir=" + a.options.Dir,
@@ -149,7 +150,7 @@ func (a *Apache) writeConf(name string, settings map[string]string) (string, err
 	return file, os.WriteFile(file, []byte(text.String()), 0o644)
 }
 
-// command is a child that works in dir and calls it home.
+// command returns a command with dir as its working and home directory.
 func command(dir, program string, arguments ...string) *exec.Cmd {
 	cmd := exec.Command(program, arguments...)
 	cmd.Dir = dir

@@ -15,56 +15,58 @@ import (
 	"time"
 )
 
-// Broker is a running broker with its name server: peregrine or the original.
+// Broker is a broker and its name server, either peregrine or Apache RocketMQ.
 type Broker interface {
-	// NameServer and Addr are HOST:PORT as clients are told. They survive a restart.
+	// NameServer and Addr return the advertised HOST:PORT, which is stable across restarts.
 	NameServer() string
 	Addr() string
 	// StoreDir is storePathRootDir.
 	StoreDir() string
-	// Stop ends the broker with that signal and waits. The name server of the original ends with it, as peregrine's does.
+	// Stop signals the broker and waits until it and its name server have exited.
 	Stop(signal syscall.Signal) error
-	// Start starts it again after Stop: same ports, same directory. It returns when clients can work.
+	// Start restarts a stopped broker on the same ports and directory and waits until it is ready.
 	Start() error
-	// Logs is the end of what it wrote, for a failure message.
+	// Logs returns the tail of the broker's output, for failure messages.
 	Logs() string
 }
 
 const (
 	peregrineFetchMax = 20 * time.Second
 	peregrineStopMax  = 30 * time.Second
-	peregrineStartMax = 20 * time.Second // far above its own promise; the harness only wants to end
+	peregrineStartMax = 20 * time.Second // only guards against a hang
 )
 
-// PeregrineOptions chooses the binary, the directory and the settings of one broker.
+// PeregrineOptions configures StartPeregrine.
 type PeregrineOptions struct {
 	Binary string
-	// Dir holds store and log; it must exist and be empty at the first start.
+	// Dir holds the store and the log file. It must exist.
 	Dir string
-	// Settings are broker.conf keys, given as trailing key=value arguments. Without bindAddress and brokerIP1 both are 127.0.0.1.
+	// Settings are broker.conf keys, passed as key=value arguments. bindAddress and brokerIP1
+	// default to 127.0.0.1.
 	Settings map[string]string
 }
 
-// Peregrine is one running peregrine.
+// Peregrine is a peregrine child process.
 type Peregrine struct {
 	options PeregrineOptions
 	ports   brokerPorts
 	process *Process
-	// ReadyLine is what it printed when it was ready, ReadyAfter how long that took.
+	// ReadyLine is the ready line of the latest start, and ReadyAfter the time until it was
+	// printed.
 	ReadyLine  string
 	ReadyAfter time.Duration
 }
 
-// HTTPAddr is HOST:PORT of metrics and profiles, as the ready line names it.
+// HTTPAddr returns the HOST:PORT of the HTTP server, taken from the ready line.
 func (p *Peregrine) HTTPAddr() string {
 	_, addr, _ := strings.Cut(p.ReadyLine, "http on ")
 	addr, _, _ = strings.Cut(addr, ",")
 	return addr
 }
 
-// Fetch gets a page of HTTPAddr.
+// Fetch returns the body of a GET request for path on HTTPAddr.
 func (p *Peregrine) Fetch(path string) (string, error) {
-	// A connection of its own, gone afterwards: a kept one would be a goroutine more in the broker.
+	// An idle keep-alive connection would show up in the broker's goroutine count.
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: peregrineFetchMax}
 	response, err := client.Get("http://" + p.HTTPAddr() + path)
 	if err != nil {
@@ -78,7 +80,7 @@ func (p *Peregrine) Fetch(path string) (string, error) {
 	return string(body), err
 }
 
-// StartPeregrine starts it on free loopback ports and returns when it printed its ready line and answers.
+// StartPeregrine starts a broker on free loopback ports and waits until it is ready.
 func StartPeregrine(options PeregrineOptions) (*Peregrine, error) {
 	ports, err := newBrokerPorts()
 	if err != nil {
@@ -128,22 +130,22 @@ func (p *Peregrine) Start() error {
 		return err
 	}
 	go func(p *Process) {
-		<-p.Ended()
+		<-p.Exited()
 		log.Close()
 	}(p.process)
 	select {
 	case p.ReadyLine = <-ready:
 		p.ReadyAfter = time.Since(start)
-	case <-p.process.Ended():
-		return fmt.Errorf("peregrine ended with code %d before it was ready\n%s", p.process.ExitCode(), p.Logs())
+	case <-p.process.Exited():
+		return fmt.Errorf("peregrine exited with code %d before it was ready\n%s", p.process.ExitCode(), p.Logs())
 	case <-time.After(peregrineStartMax):
 		p.process.kill()
 		return fmt.Errorf("peregrine printed no ready line within %v\n%s", peregrineStartMax, p.Logs())
 	}
-	// After "ready" there is nothing left to wait for: one question must be enough.
+	// No retry: the first request after the ready line must succeed.
 	if _, err := call(p.NameServer(), requestBrokerClusterInfo, nil, nil); err != nil {
 		p.process.kill()
-		return fmt.Errorf("peregrine said %q, but its name server does not answer: %w", p.ReadyLine, err)
+		return fmt.Errorf("peregrine printed %q, but its name server does not respond: %w", p.ReadyLine, err)
 	}
 	return nil
 }
@@ -151,10 +153,10 @@ func (p *Peregrine) Start() error {
 func (p *Peregrine) Stop(signal syscall.Signal) error {
 	err := p.process.Stop(signal, peregrineStopMax)
 	if err == nil && signal == syscall.SIGTERM && p.process.ExitCode() != 0 {
-		return fmt.Errorf("peregrine ended with code %d after SIGTERM", p.process.ExitCode())
+		return fmt.Errorf("peregrine exited with code %d after SIGTERM", p.process.ExitCode())
 	}
 	return err
 }
 
-// Process is the running child (its pid, its end).
+// Process returns the current child process.
 func (p *Peregrine) Process() *Process { return p.process }

@@ -21,10 +21,10 @@ func TestPythonClient(t *testing.T) {
 	scriptSuite(t, pythonClient(need(t, "python", bed.tools.PythonProgram)))
 }
 
-// scriptSuite makes the topics first: the Node client fails on the first send into a topic without a route, the Python client on some
-// of them when several producers of a process send at once; on the original too.
+// scriptSuite creates the topics in advance. With either broker, the first send to a topic without
+// a route fails in the Node client, and sometimes in the Python client.
 func scriptSuite(t *testing.T, c client) {
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			broker := startBroker(t, s, false)
@@ -38,14 +38,14 @@ func scriptSuite(t *testing.T, c client) {
 			r := c.start(t, broker, run, scenarios...)
 			r.finish()
 			for _, scenario := range scenarios {
-				t.Run(scenario, func(t *testing.T) { judge(t, c.name, scenario, r.Of(scenario)) })
+				t.Run(scenario, func(t *testing.T) { validate(t, c.name, scenario, r.Of(scenario)) })
 			}
-			r.explain()
+			r.logOnFailure()
 		})
 	}
 }
 
-// All clients and both header encodings on one topic (case W04): everybody gets everything, byte for byte.
+// Clients with both header encodings share a topic, and each receives all messages unchanged.
 func TestClientsReadEachOther(t *testing.T) {
 	t.Parallel()
 	const suite = "exchange"
@@ -61,7 +61,7 @@ func TestClientsReadEachOther(t *testing.T) {
 		"go":             goClient(binary),
 		"node":           nodeClient(script),
 	}
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			broker := startBroker(t, s, false)
@@ -69,7 +69,7 @@ func TestClientsReadEachOther(t *testing.T) {
 			if err := createTopic(broker.Addr(), "exchange-"+run, 6); err != nil {
 				t.Fatal(err)
 			}
-			processes := map[string]*running{}
+			processes := map[string]*clientProcess{}
 			for name, c := range clients {
 				processes[name] = c.start(t, broker, run, "self="+name, fmt.Sprintf("peers=%d", len(clients)), "exchange")
 			}
@@ -78,9 +78,9 @@ func TestClientsReadEachOther(t *testing.T) {
 				r.finish()
 				transcripts[name] = r.Of("exchange")
 			}
-			complain(t, exchanged(transcripts))
+			reportProblems(t, checkExchange(transcripts))
 			for _, r := range processes {
-				r.explain()
+				r.logOnFailure()
 			}
 		})
 	}

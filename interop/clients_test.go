@@ -18,8 +18,9 @@ import (
 
 func TestJavaClient550(t *testing.T) { javaSuite(t, "5.5.0") }
 
-// javaSuite runs everything with JSON headers and again with binary ones. The compressions differ so that all three travel. Of the two versions, two
-// encodings and two shapes of the broker any two meet in `make test`, which has minutes; `make interop` runs all eight.
+// javaSuite runs all scenarios with JSON and with binary headers, varying the compression to cover
+// all three algorithms. The integration tier uses each encoding with one broker configuration; the
+// full tier runs every combination.
 func javaSuite(t *testing.T, version string) {
 	t.Parallel()
 	suite := "java-" + version
@@ -29,11 +30,12 @@ func javaSuite(t *testing.T, version string) {
 		options []string
 	}{
 		{"json", []string{"-Drocketmq.message.compressType=ZLIB"}},
-		{"binary", []string{"-Drocketmq.serialize.type=ROCKETMQ", "-Drocketmq.message.compressType=" + map[string]string{"4.9.4": "LZ4", "5.5.0": "ZSTD"}[version]}},
+		{"binary", []string{"-Drocketmq.serialize.type=ROCKETMQ",
+			"-Drocketmq.message.compressType=" + map[string]string{"4.9.4": "LZ4", "5.5.0": "ZSTD"}[version]}},
 	}
-	for i, s := range matrix() {
+	for i, s := range brokerConfigs() {
 		for k, encoding := range encodings {
-			if pairs := testutil.Scale(true, false) && !bed.apache; pairs && (i+k)%2 != map[string]int{"4.9.4": 0, "5.5.0": 1}[version] {
+			if testutil.Scale(i == k && !bed.apache, false) {
 				continue
 			}
 			t.Run(s.name+"/"+encoding.name, func(t *testing.T) {
@@ -49,7 +51,7 @@ func javaSuite(t *testing.T, version string) {
 func TestGoClient(t *testing.T) {
 	t.Parallel()
 	binary := need(t, "go", func() (string, error) { return bed.tools.GoClient(bed.dir) })
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			runScenarios(t, goClient(binary), startBroker(t, s, false), nil, scenariosOf("go")...)
@@ -57,13 +59,13 @@ func TestGoClient(t *testing.T) {
 	}
 }
 
-// maxMessageSize is the operator's: the refusal must quote the configured limit, not the usual one (case W05).
+// The rejection must state the configured maxMessageSize, not the default.
 func TestConfiguredBodyLimit(t *testing.T) {
 	t.Parallel()
 	const suite = "body-limit"
 	current := need(t, suite, func() (string, error) { return bed.tools.ClientClassPath("5.5.0") })
 	binary := need(t, suite, func() (string, error) { return bed.tools.GoClient(bed.dir) })
-	s := matrix()[0]
+	s := brokerConfigs()[0]
 	values := map[string]string{"maxMessageSize": "65536"}
 	maps.Copy(values, s.values)
 	broker := startBroker(t, settings{s.name, values}, true)
@@ -74,13 +76,13 @@ func TestConfiguredBodyLimit(t *testing.T) {
 
 func TestMqadmin550(t *testing.T) { mqadminSuite(t, "5.5.0") }
 
-// mqadminSuite runs the tool as an operator would: exit code 0 and data that is right. The tool exits with 0 after most
-// failures as well, so the data is what counts. A process takes seconds to start and to end: two commands have one alone, the others share one.
+// mqadminSuite checks mqadmin's output, because the tool exits with 0 after most failures. To save
+// JVM startups, only two commands run in their own process.
 func mqadminSuite(t *testing.T, version string) {
 	t.Parallel()
 	classPath := need(t, "mqadmin-"+version, func() (string, error) { return bed.tools.ClientClassPath(version) })
-	row := matrix()[0]
-	named := settings{row.name, map[string]string{"brokerName": "broker-a"}} // what the original's broker.conf says
+	row := brokerConfigs()[0]
+	named := settings{row.name, map[string]string{"brokerName": "broker-a"}} // as in Apache's broker.conf
 	maps.Copy(named.values, row.values)
 	broker := startBroker(t, named, false)
 	home := t.TempDir()
@@ -103,7 +105,8 @@ func mqadminSuite(t *testing.T, version string) {
 	alone := func(arguments ...string) string {
 		t.Helper()
 		var out strings.Builder
-		line := append(append(toolsLine(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...), "-n", broker.NameServer())
+		line := append(append(toolsArgs(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...),
+			"-n", broker.NameServer())
 		p, err := StartProcess("mqadmin", filepath.Join(home, "alone.log"), command(home, "java", line...), func(l []byte) {
 			out.Write(l)
 			out.WriteByte('\n')
@@ -134,9 +137,9 @@ func mqadminSuite(t *testing.T, version string) {
 	expect(admin("topicList", "-c"), "DefaultCluster", topic)
 	expect(admin("clusterList"), "DefaultCluster", broker.Addr(), "broker-a")
 
-	// A message is found by each of its names. The index follows within milliseconds; the first query's process takes longer to start.
-	// Its sends give up after 3 s, which a machine full of Java starting up can take: what was given up may be stored, so each try has
-	// keys of its own.
+	// Query a message by key, unique key and offset id. Indexing is faster than the first query's
+	// JVM startup. On a busy machine a send may hit its 3 s timeout and still be stored, so each
+	// attempt uses new keys.
 	var own, shared string
 	for try, sent := 1, false; !sent; try++ {
 		own, shared = fmt.Sprintf("order-1-%d", try), fmt.Sprintf("order-2-%d", try)
@@ -150,7 +153,8 @@ func mqadminSuite(t *testing.T, version string) {
 	if len(rows) != 1 {
 		t.Fatalf("queryMsgByKey finds %d messages, want 1", len(rows))
 	}
-	if both := regexp.MustCompile(`(?m)^([0-9A-F]{32,}) `).FindAllString(admin("queryMsgByKey", "-t", topic, "-k", shared), -1); len(both) != 2 {
+	if both := regexp.MustCompile(`(?m)^([0-9A-F]{32,}) `).FindAllString(admin("queryMsgByKey", "-t", topic, "-k", shared),
+		-1); len(both) != 2 {
 		t.Errorf("queryMsgByKey finds %d messages, want 2", len(both))
 	}
 	unique := admin("queryMsgByUniqueKey", "-t", topic, "-i", rows[0][1])

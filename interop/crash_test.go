@@ -14,29 +14,29 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
 const (
-	crashRounds   = 30
 	crashQueues   = 8
 	crashInFlight = 64
 	crashTopic    = "Crash"
-	// crashTopicHeader is in wire's table; 1 MiB segments make every round cross many file borders.
+	// Small segments make every round cross many file boundaries.
 	crashSegment = "1048576"
 )
 
-// ack is one acknowledged message: where the broker said that it is.
+// ack is an acknowledged message and its queue offset.
 type ack struct {
 	offset int64
 	id     uint64
 }
 
-// burst is one connection that sends to one queue, with a number of sends unanswered, until it is cut off.
+// burst pipelines sends to one queue until its connection breaks.
 type burst struct {
 	queue int32
 	acks  []ack
-	err   error // anything but the cut
+	err   error // any failure other than the broken connection
 }
 
 func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
@@ -73,7 +73,7 @@ func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
 		offset, _ := cmd.GetExt("queueOffset")
 		var at int64
 		if _, err := fmt.Sscan(string(offset), &at); err != nil || !known || cmd.Code != 0 {
-			b.err = fmt.Errorf("queue %d: answer %d %s to opaque %d", b.queue, cmd.Code, cmd.Remark, cmd.Opaque)
+			b.err = fmt.Errorf("queue %d: response %d %s to opaque %d", b.queue, cmd.Code, cmd.Remark, cmd.Opaque)
 			return
 		}
 		delete(sent, cmd.Opaque)
@@ -81,13 +81,11 @@ func (b *burst) run(c *RawClient, next func() uint64, stop <-chan struct{}) {
 	}
 }
 
-// Case S01: records that were acknowledged but not yet dispatched when the process was killed are there after the restart, at
-// the offsets that the answers named, without a gap, in both flush modes and with 1 and 4 of loops and shards.
+// After kill -9, every acknowledged message is at its acknowledged offset, even if it had not been
+// dispatched, and the queues have no gaps.
 func TestAckedSurvivesKill(t *testing.T) {
-	if bed.apache {
-		t.Skip("the crash harness is for peregrine")
-	}
-	for _, s := range matrix() {
+	peregrineOnly(t)
+	for _, s := range brokerConfigs() {
 		for _, flush := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
 			t.Run(s.name+"/"+flush, func(t *testing.T) {
 				t.Parallel()
@@ -95,7 +93,7 @@ func TestAckedSurvivesKill(t *testing.T) {
 				for k, v := range s.values {
 					row.values[k] = v
 				}
-				crashRun(t, startBroker(t, row, true), crashRounds)
+				crashRun(t, startBroker(t, row, true), testutil.Scale(10, 30))
 			})
 		}
 	}
@@ -105,7 +103,7 @@ func crashRun(t *testing.T, broker Broker, rounds int) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, seed))
-	if err := makeCrashTopic(broker.Addr()); err != nil {
+	if err := createCrashTopic(broker.Addr()); err != nil {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex
@@ -130,7 +128,7 @@ func crashRun(t *testing.T, broker Broker, rounds int) {
 			}
 			all.Go(func() { bursts[q].run(c, next, stop) })
 		}
-		time.Sleep(time.Duration(20+random.IntN(180)) * time.Millisecond) // the moment of death is what is random here
+		time.Sleep(time.Duration(20+random.IntN(180)) * time.Millisecond) // kill at a random time
 		if err := broker.Stop(syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
@@ -154,16 +152,16 @@ func crashRun(t *testing.T, broker Broker, rounds int) {
 	for q := range read {
 		end, err := verify(broker.Addr(), int32(q), 0, nil)
 		if err != nil || end != read[q] {
-			t.Fatalf("queue %d from its beginning: ends at %d, %v; it ended at %d before", q, end, err, read[q])
+			t.Fatalf("rereading queue %d: end %d, error %v; want end %d", q, end, err, read[q])
 		}
 	}
 	if !strings.Contains(broker.Logs(), " redispatched=") {
-		t.Errorf("the start does not say how many records were dispatched again:\n%s", broker.Logs())
+		t.Errorf("the startup log lacks the number of redispatched records:\n%s", broker.Logs())
 	}
 	t.Logf("%d acknowledged messages in %d rounds", total, rounds)
 }
 
-// verify reads a queue from an offset to its end and finds each acknowledged message where its answer said.
+// verify reads a queue to its end and checks that each acknowledged message is at its offset.
 func verify(addr string, queue int32, from int64, acks []ack) (end int64, err error) {
 	c, err := DialRaw(addr)
 	if err != nil {
@@ -185,20 +183,21 @@ func verify(addr string, queue int32, from int64, acks []ack) (end int64, err er
 	}
 	for _, a := range acks {
 		if id, there := ids[a.offset]; !there || id != a.id {
-			return end, fmt.Errorf("queue %d: acknowledged message %d is not at offset %d (found %d, present %v); the queue ends at %d", queue, a.id, a.offset, id, there, end)
+			return end, fmt.Errorf("queue %d: acknowledged message %d is not at offset %d (found %d, present %v); the queue ends at %d",
+				queue, a.id, a.offset, id, there, end)
 		}
 	}
 	seen := make(map[uint64]bool, len(ids))
 	for offset, id := range ids {
 		if seen[id] {
-			return end, fmt.Errorf("queue %d: message %d is there twice, the second time at offset %d", queue, id, offset)
+			return end, fmt.Errorf("queue %d: message %d is duplicated at offset %d", queue, id, offset)
 		}
 		seen[id] = true
 	}
 	return end, nil
 }
 
-func makeCrashTopic(addr string) error {
+func createCrashTopic(addr string) error {
 	c, err := DialRaw(addr)
 	if err != nil {
 		return err

@@ -20,28 +20,29 @@ import (
 )
 
 const (
-	// crossSegment makes a phase of writing fill several files, each with a blank end.
+	// crossSegment is small enough for each phase to fill several segments.
 	crossSegment   = 1 << 20
 	crossBodyMax   = 512 << 10
 	crossPerPhase  = 120
 	crossDiffsMax  = 20
-	crossDelay     = "18" // two hours: not within the test
+	crossDelay     = "18" // two hours, so never due during the test
 	sysFlagHalf    = 4
 	crossTimerSecs = "7200"
 )
 
-// crossSettings are those of both brokers. Small files of queues and index, so that these roll over, too; nothing expires and nothing
-// is checked while the test runs.
+// crossSettings returns the settings for both brokers. Queue and index files are small so that they
+// roll over, and retention and transaction checks never trigger.
 func crossSettings(more map[string]string) map[string]string {
-	all := map[string]string{"mappedFileSizeCommitLog": strconv.Itoa(crossSegment), "mappedFileSizeConsumeQueue": "1000", "maxMessageSize": strconv.Itoa(crossBodyMax),
+	all := map[string]string{"mappedFileSizeCommitLog": strconv.Itoa(crossSegment), "mappedFileSizeConsumeQueue": "1000",
+		"maxMessageSize": strconv.Itoa(crossBodyMax),
 		"maxHashSlotNum": "200", "maxIndexNum": "250", "fileReservedTime": "720", "cleanFileForciblyEnable": "false",
-		// The original loses the keys of its newest index file with a crash unless it is told not to.
+		// Without messageIndexSafe, Apache loses the keys of its newest index file in a crash.
 		"messageIndexSafe": "true", "transactionTimeOut": "3600000", "transactionCheckInterval": "3600000"}
 	maps.Copy(all, more)
 	return all
 }
 
-// crossTopics are the topics with settings of their own.
+// crossTopics have non-default settings.
 var crossTopics = []wire.CreateTopicRequestHeader{
 	{Topic: "CrossPlain", ReadQueueNums: 4, WriteQueueNums: 4, Perm: 6},
 	{Topic: "CrossKeyed", ReadQueueNums: 3, WriteQueueNums: 2, Perm: 6, Order: true},
@@ -49,71 +50,72 @@ var crossTopics = []wire.CreateTopicRequestHeader{
 	{Topic: "CrossLarge", ReadQueueNums: 2, WriteQueueNums: 2, Perm: 6, TopicSysFlag: new(int32(1))},
 }
 
-// crossing is a directory that goes from broker to broker, and what it has to hold.
-type crossing struct {
+// sharedStore is a store directory that the brokers open alternately, and its expected contents.
+type sharedStore struct {
 	t       *testing.T
 	dir     string
-	v6      string // the other address to listen on and to store
+	v6      string // IPv6 loopback, if available
 	phase   int
-	sent    map[string]string // the name of a message's fact: what its text has to contain
-	written int               // messages that the last phase added, those of brokers too
-	known   facts
+	sent    map[string]string // snapshot key -> required substring of its value
+	written int               // messages added in this phase, including the broker's own
+	known   snapshot
 }
 
-// Issue of cross-opening: what one broker wrote the other serves as it was, in both directions, after a clean stop and after kill -9:
-// messages byte for byte, offsets, topics, groups, consumer offsets, keys, searches by time; and nothing is there twice.
-func TestDirectoryGoesBackAndForth(t *testing.T) {
-	if bed.apache {
-		t.Skip("both brokers take part")
-	}
+// Each broker serves the other's directory unchanged, after a clean shutdown and after kill -9:
+// messages, queue offsets, topics, groups, consumer offsets, key queries and searches by time.
+func TestStoreInterchangeWithApache(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
 	need(t, "cross-open", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
 	v6 := "::1"
 	if l, err := net.Listen("tcp", "[::1]:0"); err == nil {
 		l.Close()
 	} else {
-		t.Logf("this machine has no IPv6 (%v): all of it over IPv4", err)
+		t.Logf("IPv6 is unavailable (%v); using only IPv4", err)
 		v6 = loopback
 	}
-	x := &crossing{t: t, v6: v6, dir: t.TempDir(), sent: map[string]string{}}
-	x.with("peregrine, new", x.peregrine(v6, loopback), syscall.SIGTERM, func(addr string) {
+	x := &sharedStore{t: t, v6: v6, dir: t.TempDir(), sent: map[string]string{}}
+	x.runPhase("peregrine, new", x.peregrine(v6, loopback), syscall.SIGTERM, func(addr string) {
 		x.create(addr)
 		x.write(addr, false, true)
-		x.dieAndComeBack(addr)
+		x.deleteAndRecreate(addr)
 	})
 	state := x.read("peregrine.state")
-	x.with("the original after a clean stop of peregrine", x.apache(v6), syscall.SIGTERM, func(addr string) {
+	x.runPhase("Apache after a clean stop of peregrine", x.apache(v6), syscall.SIGTERM, func(addr string) {
 		x.write(addr, true, true)
 		x.writeSpecial(addr)
-		x.dieAndComeBack(addr)
+		x.deleteAndRecreate(addr)
 	})
 	if !bytes.Equal(state, x.read("peregrine.state")) || len(x.read("peregrine.deleted")) == 0 {
-		t.Error("the original touched peregrine's own files")
+		t.Error("Apache touched peregrine's own files")
 	}
-	x.with("peregrine after a clean stop of the original", x.peregrine(loopback, v6), syscall.SIGKILL, func(addr string) {
+	x.runPhase("peregrine after a clean stop of Apache", x.peregrine(loopback, v6), syscall.SIGKILL, func(addr string) {
 		x.write(addr, false, true)
-		x.makeAgain(addr, "CrossNobody2")
+		x.recreate(addr, "CrossDeleted2")
 	})
-	x.with("the original after kill -9 of peregrine", x.apache(loopback), syscall.SIGKILL, func(addr string) {
+	x.runPhase("Apache after kill -9 of peregrine", x.apache(loopback), syscall.SIGKILL, func(addr string) {
 		x.write(addr, true, false)
 		x.writeSpecial(addr)
 	})
-	x.with("peregrine after kill -9 of the original", x.peregrine(v6, v6), syscall.SIGTERM, func(addr string) { x.write(addr, false, false) })
-	x.with("the original, which adds nothing to the log", x.apache(loopback), syscall.SIGTERM, func(addr string) { x.forget(addr, "CrossDoomed1") })
-	x.with("peregrine over a log of the length that it left", x.peregrine(loopback, loopback), syscall.SIGTERM, func(addr string) { x.makeAgain(addr, "CrossDoomed1") })
-	x.with("peregrine after itself", x.peregrine(loopback, loopback), syscall.SIGTERM, func(string) {})
-	t.Logf("%d facts about %d messages in %d files of the log", len(x.known), x.known.count("message"), len(logFiles(t, x.dir)))
+	x.runPhase("peregrine after kill -9 of Apache", x.peregrine(v6, v6), syscall.SIGTERM, func(addr string) { x.write(addr, false, false) })
+	x.runPhase("Apache, without appending",
+		x.apache(loopback), syscall.SIGTERM, func(addr string) { x.deleteTopic(addr, "CrossRecreated1") })
+	x.runPhase("peregrine with the log unchanged", x.peregrine(loopback, loopback), syscall.SIGTERM, func(addr string) {
+		x.recreate(addr, "CrossRecreated1")
+	})
+	x.runPhase("peregrine after itself", x.peregrine(loopback, loopback), syscall.SIGTERM, func(string) {})
+	t.Logf("%d snapshot entries, %d messages, %d segments", len(x.known), x.known.count("message"), len(logFiles(t, x.dir)))
 }
 
 func logFiles(t *testing.T, dir string) []string {
 	files, err := filepath.Glob(filepath.Join(dir, "store", "commitlog", "0*"))
 	if err != nil || len(files) < 4 {
-		t.Errorf("%d files of the log, %v", len(files), err)
+		t.Errorf("%d segments, want at least 4: %v", len(files), err)
 	}
 	return files
 }
 
-func (x *crossing) read(name string) []byte {
+func (x *sharedStore) read(name string) []byte {
 	x.t.Helper()
 	b, err := os.ReadFile(filepath.Join(x.dir, "store", name))
 	if err != nil {
@@ -122,24 +124,26 @@ func (x *crossing) read(name string) []byte {
 	return b
 }
 
-// peregrine listens on one address and stores the other as its own.
-func (x *crossing) peregrine(listen, own string) func() (Broker, error) {
+// peregrine returns a function that starts peregrine on listen, with own as its store host.
+func (x *sharedStore) peregrine(listen, own string) func() (Broker, error) {
 	return func() (Broker, error) {
 		binary, err := bed.tools.PeregrineBinary(bed.dir)
 		if err != nil {
 			return nil, err
 		}
-		return StartPeregrine(PeregrineOptions{Binary: binary, Dir: x.dir, Settings: crossSettings(map[string]string{"bindAddress": listen, "brokerIP1": own})})
+		return StartPeregrine(PeregrineOptions{Binary: binary, Dir: x.dir,
+			Settings: crossSettings(map[string]string{"bindAddress": listen, "brokerIP1": own})})
 	}
 }
 
-// apache listens on both kinds of addresses.
-func (x *crossing) apache(own string) func() (Broker, error) {
+// apache returns a function that starts Apache, which listens on both IPv4 and IPv6.
+func (x *sharedStore) apache(own string) func() (Broker, error) {
 	return func() (Broker, error) { return startApache(x.dir, crossSettings(map[string]string{"brokerIP1": own})) }
 }
 
-// with opens the directory with a broker, compares what it answers with what the one before answered, lets it write, and stops it.
-func (x *crossing) with(name string, start func() (Broker, error), signal syscall.Signal, write func(addr string)) {
+// runPhase starts a broker, compares its snapshot with the previous broker's, calls write and stops
+// the broker.
+func (x *sharedStore) runPhase(name string, start func() (Broker, error), signal syscall.Signal, write func(addr string)) {
 	t := x.t
 	t.Helper()
 	began := time.Now()
@@ -158,14 +162,14 @@ func (x *crossing) with(name string, start func() (Broker, error), signal syscal
 		}
 	}()
 	started := time.Since(began)
-	now, err := observe(b.Addr())
+	now, err := takeSnapshot(b.Addr())
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
 	if x.known != nil {
-		for i, difference := range factsDiffer(x.known, now) {
+		for i, difference := range diffSnapshots(x.known, now) {
 			if i == crossDiffsMax {
-				t.Fatalf("%s: and more", name)
+				t.Fatalf("%s: too many differences", name)
 			}
 			t.Errorf("%s: %s", name, difference)
 		}
@@ -175,28 +179,29 @@ func (x *crossing) with(name string, start func() (Broker, error), signal syscal
 	if t.Failed() {
 		t.FailNow()
 	}
-	x.settle(name, b, signal)
+	x.awaitWrites(name, b, signal)
 	if err := b.Stop(signal); err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
 	stopped = true
 	if !t.Failed() {
-		t.Logf("%s: started in %v, %d messages then, %d written, all in %v", name, started.Round(time.Millisecond), now.count("message"), x.written, time.Since(began).Round(time.Millisecond))
+		t.Logf("%s: started in %v with %d messages, wrote %d, took %v",
+			name, started.Round(time.Millisecond), now.count("message"), x.written, time.Since(began).Round(time.Millisecond))
 	}
 }
 
-// settle waits until the broker has dispatched and indexed what was written and has persisted its consumer offsets, and checks that the
-// writes added what they should to what was there before.
-func (x *crossing) settle(name string, b Broker, signal syscall.Signal) {
+// awaitWrites waits until the phase's writes are dispatched and indexed and, before a kill, until
+// consumer offsets are persisted.
+func (x *sharedStore) awaitWrites(name string, b Broker, signal syscall.Signal) {
 	t := x.t
 	t.Helper()
 	deadline := time.Now().Add(persistMax)
 	for {
-		now, err := observe(b.Addr())
+		now, err := takeSnapshot(b.Addr())
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		problem := x.grown(x.known, now)
+		problem := x.checkGrowth(x.known, now)
 		if problem == "" {
 			x.known = now
 			break
@@ -204,13 +209,13 @@ func (x *crossing) settle(name string, b Broker, signal syscall.Signal) {
 		if time.Now().After(deadline) {
 			t.Fatalf("%s: %s", name, problem)
 		}
-		time.Sleep(50 * time.Millisecond) // dispatch and index announce nothing to a client
+		time.Sleep(50 * time.Millisecond)
 	}
 	if signal != syscall.SIGKILL {
 		return
 	}
-	for fact, want := range x.known {
-		if key, found := strings.CutPrefix(fact, "consumer offsets "); found {
+	for entry, want := range x.known {
+		if key, found := strings.CutPrefix(entry, "consumer offsets "); found {
 			var sum int64
 			for _, part := range strings.FieldsFunc(want, func(r rune) bool { return r == ',' || r == '{' || r == '}' }) {
 				_, number, _ := strings.Cut(part, ":")
@@ -227,30 +232,32 @@ func (x *crossing) settle(name string, b Broker, signal syscall.Signal) {
 	}
 }
 
-// grown says what is wrong with the facts after a phase of writing, "" when nothing is.
-func (x *crossing) grown(before, now facts) string {
+// checkGrowth returns "" if now equals before plus the phase's writes, and otherwise describes a
+// difference.
+func (x *sharedStore) checkGrowth(before, now snapshot) string {
 	if had, has := before.count("message"), now.count("message"); has != had+x.written {
-		return fmt.Sprintf("%d messages and %d written make %d", had, x.written, has)
+		return fmt.Sprintf("had %d messages and wrote %d, but found %d", had, x.written, has)
 	}
 	for name, was := range before {
-		if is := now[name]; is != was && (strings.HasPrefix(name, "message ") || strings.HasPrefix(name, "key ") && !strings.HasPrefix(is, strings.TrimSuffix(was, "]"))) {
+		if is := now[name]; is != was && (strings.HasPrefix(name, "message ") ||
+			strings.HasPrefix(name, "key ") && !strings.HasPrefix(is, strings.TrimSuffix(was, "]"))) {
 			return fmt.Sprintf("%s: %s; it was %s", name, is, was)
 		}
 	}
 	for name, part := range x.sent {
 		if is := now[name]; !strings.Contains(is, part) {
-			return fmt.Sprintf("%s: %s; sent was %s", name, is, part)
+			return fmt.Sprintf("%s: got %s, want %s", name, is, part)
 		}
 	}
 	for name, is := range now {
-		if strings.HasPrefix(name, "key ") && !strings.HasPrefix(is, "answer 0: [") || strings.HasSuffix(is, "[]") {
+		if strings.HasPrefix(name, "key ") && !strings.HasPrefix(is, "response 0: [") || strings.HasSuffix(is, "[]") {
 			return fmt.Sprintf("%s: %s", name, is)
 		}
 	}
 	return ""
 }
 
-func (x *crossing) dial(addr string) *RawClient {
+func (x *sharedStore) dial(addr string) *RawClient {
 	x.t.Helper()
 	c, err := DialRaw(addr)
 	if err != nil {
@@ -260,8 +267,8 @@ func (x *crossing) dial(addr string) *RawClient {
 	return c
 }
 
-// ask sends one request that has to succeed.
-func (x *crossing) ask(c *RawClient, code wire.RequestCode, header any, body string) {
+// mustCall sends a request and fails the test unless it succeeds.
+func (x *sharedStore) mustCall(c *RawClient, code wire.RequestCode, header any, body string) {
 	x.t.Helper()
 	cmd, err := c.Call(code, header, []byte(body))
 	if err != nil || cmd.Code != 0 {
@@ -269,21 +276,24 @@ func (x *crossing) ask(c *RawClient, code wire.RequestCode, header any, body str
 	}
 }
 
-// create makes topics and groups with settings.
-func (x *crossing) create(addr string) {
+// create creates the topics and groups.
+func (x *sharedStore) create(addr string) {
 	c := x.dial(addr)
 	for _, h := range crossTopics {
-		x.makeTopic(c, h)
+		x.createTopic(c, h)
 	}
 	for i := range 3 {
-		x.ask(c, wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Sprintf(`{"groupName":"CrossGroup%d","consumeEnable":true,"consumeFromMinEnable":false,`+
-			`"consumeBroadcastEnable":%v,"consumeMessageOrderly":false,"retryQueueNums":%d,"retryMaxTimes":%d,"brokerId":0,"whichBrokerWhenConsumeSlowly":1,`+
-			`"notifyConsumerIdsChangedEnable":true,"groupSysFlag":0,"consumeTimeoutMinute":%d}`, i, i == 1, 1+i, 5+i, 20+i))
+		x.mustCall(c, wire.RequestUpdateAndCreateSubscriptionGroup, nil,
+			fmt.Sprintf(`{"groupName":"CrossGroup%d","consumeEnable":true,"consumeFromMinEnable":false,`+
+				`"consumeBroadcastEnable":%v,"consumeMessageOrderly":false,"retryQueueNums":%d,"retryMaxTimes":%d,"brokerId":0,`+
+				`"whichBrokerWhenConsumeSlowly":1,`+
+				`"notifyConsumerIdsChangedEnable":true,"groupSysFlag":0,"consumeTimeoutMinute":%d}`, i, i == 1, 1+i, 5+i, 20+i))
 	}
 }
 
-// write sends messages of all kinds, over both kinds of addresses where the broker listens on both, and lets groups commit offsets.
-func (x *crossing) write(addr string, both, commit bool) {
+// write sends messages of all kinds, over IPv4 and IPv6 if both is set, and optionally commits
+// consumer offsets.
+func (x *sharedStore) write(addr string, both, commit bool) {
 	x.t.Helper()
 	clients := []*RawClient{x.dial(addr), x.dial(addr)}
 	clients[1].Encoding = wire.EncodingBinary
@@ -304,7 +314,8 @@ func (x *crossing) write(addr string, both, commit bool) {
 		case 2:
 			x.send(c, "CrossKeyed", i/6%2, properties("KEYS", "order-"+name, "WAIT", "true"), "keyed "+name)
 		case 3:
-			x.send(c, "CrossKeyed", i/6%2, properties("KEYS", "first-"+name+" 订单-"+name+" every-"+strconv.Itoa(i%5), "TAGS", "é", "UNIQ_KEY", "U"+name), "several keys "+name)
+			x.send(c, "CrossKeyed", i/6%2, properties("KEYS", "first-"+name+" 订单-"+name+" every-"+strconv.Itoa(i%5),
+				"TAGS", "é", "UNIQ_KEY", "U"+name), "several keys "+name)
 		case 4:
 			if i%24 == 4 {
 				x.sendBatch(c, 7, name)
@@ -320,8 +331,9 @@ func (x *crossing) write(addr string, both, commit bool) {
 			break
 		}
 		for queue := range 2 {
-			x.ask(clients[0], wire.RequestUpdateConsumerOffset, &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: fmt.Sprint("CrossGroup", i), Topic: "CrossKeyed",
-				QueueID: int32(queue), CommitOffset: int64(x.phase*3 + i + queue)}, "")
+			x.mustCall(clients[0], wire.RequestUpdateConsumerOffset,
+				&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: fmt.Sprint("CrossGroup", i), Topic: "CrossKeyed",
+					QueueID: int32(queue), CommitOffset: int64(x.phase*3 + i + queue)}, "")
 		}
 	}
 }
@@ -334,13 +346,12 @@ func properties(pairs ...string) string {
 	return string(text)
 }
 
-// send sends one message and remembers where it has to be.
-func (x *crossing) send(c *RawClient, topic string, queue int, properties, body string) {
+func (x *sharedStore) send(c *RawClient, topic string, queue int, properties, body string) {
 	x.t.Helper()
-	x.note(c, SendHeader(topic, int32(queue), properties), []byte(body), 1)
+	x.sendAndRecord(c, SendHeader(topic, int32(queue), properties), []byte(body), 1)
 }
 
-func (x *crossing) sendBatch(c *RawClient, count int, name string) {
+func (x *sharedStore) sendBatch(c *RawClient, count int, name string) {
 	x.t.Helper()
 	var body []byte
 	for i := range count {
@@ -349,108 +360,112 @@ func (x *crossing) sendBatch(c *RawClient, count int, name string) {
 	}
 	h := SendHeader("CrossBatch", 0, "")
 	h.Batch = true
-	x.note(c, h, body, count)
+	x.sendAndRecord(c, h, body, count)
 }
 
-// note sends and keeps what the answer promised.
-func (x *crossing) note(c *RawClient, h *wire.SendMessageHeader, body []byte, count int) {
+// sendAndRecord sends count messages in one request and records their acknowledged offsets.
+func (x *sharedStore) sendAndRecord(c *RawClient, h *wire.SendMessageHeader, body []byte, count int) {
 	x.t.Helper()
 	cmd, err := c.Send(h, body)
 	if err != nil || cmd.Code != 0 {
 		x.t.Fatalf("send to %s: %v %v", h.Topic, cmd, err)
 	}
-	var answer wire.SendMessageResponseHeader
-	if err := wire.DecodeHeader(cmd, &answer); err != nil {
+	var resp wire.SendMessageResponseHeader
+	if err := wire.DecodeHeader(cmd, &resp); err != nil {
 		x.t.Fatal(err)
 	}
 	x.written += count
-	for i, id := range strings.Split(answer.MsgID, ",") {
+	for i, id := range strings.Split(resp.MsgID, ",") {
 		_, phy, err := message.ParseOffsetMsgID([]byte(id))
 		if err != nil {
 			x.t.Fatalf("message id %q: %v", id, err)
 		}
-		x.sent[fmt.Sprintf("message %s-%d at %d", h.Topic, answer.QueueID, answer.QueueOffset+int64(i))] = fmt.Sprintf("PhyOffset:%d ", phy)
+		x.sent[fmt.Sprintf("message %s-%d at %d", h.Topic, resp.QueueID, resp.QueueOffset+int64(i))] = fmt.Sprintf("PhyOffset:%d ", phy)
 	}
 }
 
-// dieAndComeBack fills two topics and deletes them; one is made again and gets fewer messages than it had.
-func (x *crossing) dieAndComeBack(addr string) {
+// deleteAndRecreate fills and deletes two topics, then recreates one with fewer messages.
+func (x *sharedStore) deleteAndRecreate(addr string) {
 	c := x.dial(addr)
-	doomed := wire.CreateTopicRequestHeader{Topic: fmt.Sprint("CrossDoomed", x.phase), ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6}
-	nobody := doomed
-	nobody.Topic = fmt.Sprint("CrossNobody", x.phase)
+	recreated := wire.CreateTopicRequestHeader{Topic: fmt.Sprint("CrossRecreated", x.phase), ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6}
+	deleted := recreated
+	deleted.Topic = fmt.Sprint("CrossDeleted", x.phase)
 	before, sent := x.written, maps.Clone(x.sent)
-	for _, h := range []wire.CreateTopicRequestHeader{doomed, nobody} {
-		x.makeTopic(c, h)
+	for _, h := range []wire.CreateTopicRequestHeader{recreated, deleted} {
+		x.createTopic(c, h)
 		for i := range 9 {
-			x.send(c, h.Topic, 0, "", fmt.Sprintf("of an earlier life, %d-%d", x.phase, i))
+			x.send(c, h.Topic, 0, "", fmt.Sprintf("previous generation, %d-%d", x.phase, i))
 		}
-		x.ask(c, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: h.Topic}, "")
+		x.mustCall(c, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: h.Topic}, "")
 	}
 	x.written, x.sent = before, sent
-	x.makeTopic(c, doomed)
+	x.createTopic(c, recreated)
 	for i := range 4 {
-		x.send(c, doomed.Topic, 0, "", fmt.Sprintf("of a new life, %d-%d", x.phase, i))
+		x.send(c, recreated.Topic, 0, "", fmt.Sprintf("new generation, %d-%d", x.phase, i))
 	}
 }
 
-// makeAgain makes a topic that the broker before deleted: it begins at 0, whatever the log has of it.
-func (x *crossing) makeAgain(addr, topic string) {
+// recreate creates a topic that the previous broker deleted. It must start at offset 0 although the
+// log still has its old records.
+func (x *sharedStore) recreate(addr, topic string) {
 	c := x.dial(addr)
-	x.makeTopic(c, wire.CreateTopicRequestHeader{Topic: topic, ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6})
+	x.createTopic(c, wire.CreateTopicRequestHeader{Topic: topic, ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6})
 	for i := range 2 {
-		x.send(c, topic, 0, "", "made again")
+		x.send(c, topic, 0, "", "recreated")
 		if name := fmt.Sprintf("message %s-0 at %d", topic, i); x.sent[name] == "" {
-			x.t.Errorf("there is no %s: it went elsewhere", name)
+			x.t.Errorf("%s is missing: the send got another offset", name)
 		}
 	}
 }
 
-// forget deletes a topic and what is known of it.
-func (x *crossing) forget(addr, topic string) {
-	x.ask(x.dial(addr), wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: topic}, "")
-	for fact := range x.sent {
-		if strings.Contains(fact, " "+topic) {
-			delete(x.sent, fact)
+// deleteTopic deletes a topic and drops it from the expected contents.
+func (x *sharedStore) deleteTopic(addr, topic string) {
+	x.mustCall(x.dial(addr), wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: topic}, "")
+	for entry := range x.sent {
+		if strings.Contains(entry, " "+topic) {
+			delete(x.sent, entry)
 		}
 	}
-	for fact := range x.known {
-		if strings.Contains(fact, " "+topic) {
-			delete(x.known, fact)
+	for entry := range x.known {
+		if strings.Contains(entry, " "+topic) {
+			delete(x.known, entry)
 		}
 	}
 }
 
-func (x *crossing) makeTopic(c *RawClient, h wire.CreateTopicRequestHeader) {
+func (x *sharedStore) createTopic(c *RawClient, h wire.CreateTopicRequestHeader) {
 	x.t.Helper()
 	h.DefaultTopic, h.TopicFilterType = templateTopic, "SINGLE_TAG"
-	x.ask(c, wire.RequestUpdateAndCreateTopic, &h, "")
+	x.mustCall(c, wire.RequestUpdateAndCreateTopic, &h, "")
 }
 
-// writeSpecial makes the original write what peregrine has to keep, whatever it does with it: a delayed message, a timer message, a
-// half message, a retry, and a message that was sent back.
-func (x *crossing) writeSpecial(addr string) {
+// writeSpecial has Apache write records that peregrine must preserve: delayed, timer, half, retry
+// and sent-back messages.
+func (x *sharedStore) writeSpecial(addr string) {
 	x.t.Helper()
 	c := x.dial(addr)
 	half := SendHeader("CrossPlain", 0, properties("TRAN_MSG", "true", "PGROUP", "CrossProducers", "UNIQ_KEY", fmt.Sprint("H", x.phase)))
 	half.SysFlag = sysFlagHalf
-	for _, h := range []*wire.SendMessageHeader{half, SendHeader("CrossPlain", 1, properties("DELAY", crossDelay, "KEYS", fmt.Sprint("delayed-", x.phase))),
-		SendHeader("CrossPlain", 1, properties("TIMER_DELAY_SEC", crossTimerSecs)), SendHeader("%RETRY%CrossGroup0", 0, properties("RETRY_TOPIC", "CrossPlain"))} {
+	for _, h := range []*wire.SendMessageHeader{half,
+		SendHeader("CrossPlain", 1, properties("DELAY", crossDelay, "KEYS", fmt.Sprint("delayed-", x.phase))),
+		SendHeader("CrossPlain", 1, properties("TIMER_DELAY_SEC", crossTimerSecs)),
+		SendHeader("%RETRY%CrossGroup0", 0, properties("RETRY_TOPIC", "CrossPlain"))} {
 		if cmd, err := c.Send(h, []byte("special")); err != nil || cmd.Code != 0 {
 			x.t.Fatalf("send %s: %v %v", h.Properties, cmd, err)
 		}
 		x.written++
 	}
-	back, err := call(addr, int(wire.RequestConsumerSendMsgBack), map[string]string{"group": "CrossGroup1", "offset": x.anyPosition(), "delayLevel": crossDelay,
-		"originTopic": "CrossKeyed", "originMsgId": "", "unitMode": "false", "maxReconsumeTimes": "16"}, nil)
+	back, err := call(addr, int(wire.RequestConsumerSendMsgBack),
+		map[string]string{"group": "CrossGroup1", "offset": x.anyPosition(), "delayLevel": crossDelay,
+			"originTopic": "CrossKeyed", "originMsgId": "", "unitMode": "false", "maxReconsumeTimes": "16"}, nil)
 	if err != nil || back.Code != 0 {
 		x.t.Fatalf("send back: %+v %v", back, err)
 	}
 	x.written++
 }
 
-// anyPosition is the position of a message that is known.
-func (x *crossing) anyPosition() string {
+// anyPosition returns the commit log offset of a known message.
+func (x *sharedStore) anyPosition() string {
 	text := x.known["message CrossKeyed-0 at 0"]
 	_, rest, _ := strings.Cut(text, "PhyOffset:")
 	position, _, _ := strings.Cut(rest, " ")

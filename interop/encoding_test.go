@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// Frames by hand, in both header encodings, so that no codec of ours judges itself.
+// This file encodes frames without package wire, so that the codec is not tested against itself.
 
 const (
 	jsonHeader   = 0
@@ -35,21 +35,21 @@ type header struct {
 }
 
 func (h header) frame() ([]byte, error) {
-	var head []byte
+	var encoded []byte
 	if h.encoding == jsonHeader {
 		var err error
-		head, err = json.Marshal(map[string]any{"code": h.code, "language": "JAVA", "version": 513, "opaque": h.opaque, "flag": h.flag,
+		encoded, err = json.Marshal(map[string]any{"code": h.code, "language": "JAVA", "version": 513, "opaque": h.opaque, "flag": h.flag,
 			"extFields": h.fields, "serializeTypeCurrentRPC": "JSON"})
 		if err != nil {
 			return nil, err
 		}
 	} else {
-		head = binary.BigEndian.AppendUint16(head, uint16(h.code))
-		head = append(head, 0) // JAVA
-		head = binary.BigEndian.AppendUint16(head, 513)
-		head = binary.BigEndian.AppendUint32(head, uint32(h.opaque))
-		head = binary.BigEndian.AppendUint32(head, uint32(h.flag))
-		head = binary.BigEndian.AppendUint32(head, 0) // no remark
+		encoded = binary.BigEndian.AppendUint16(encoded, uint16(h.code))
+		encoded = append(encoded, 0) // JAVA
+		encoded = binary.BigEndian.AppendUint16(encoded, 513)
+		encoded = binary.BigEndian.AppendUint32(encoded, uint32(h.opaque))
+		encoded = binary.BigEndian.AppendUint32(encoded, uint32(h.flag))
+		encoded = binary.BigEndian.AppendUint32(encoded, 0) // no remark
 		var fields []byte
 		for key, value := range h.fields {
 			fields = binary.BigEndian.AppendUint16(fields, uint16(len(key)))
@@ -57,36 +57,36 @@ func (h header) frame() ([]byte, error) {
 			fields = binary.BigEndian.AppendUint32(fields, uint32(len(value)))
 			fields = append(fields, value...)
 		}
-		head = binary.BigEndian.AppendUint32(head, uint32(len(fields)))
-		head = append(head, fields...)
+		encoded = binary.BigEndian.AppendUint32(encoded, uint32(len(fields)))
+		encoded = append(encoded, fields...)
 	}
-	frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(head)+len(h.body)))
-	frame = binary.BigEndian.AppendUint32(frame, uint32(h.encoding)<<24|uint32(len(head)))
-	return append(append(frame, head...), h.body...), nil
+	frame := binary.BigEndian.AppendUint32(nil, uint32(4+len(encoded)+len(h.body)))
+	frame = binary.BigEndian.AppendUint32(frame, uint32(h.encoding)<<24|uint32(len(encoded)))
+	return append(append(frame, encoded...), h.body...), nil
 }
 
-func readAnswer(conn net.Conn) (header, error) {
+func readResponse(conn net.Conn) (header, error) {
 	var prefix [8]byte
 	if _, err := io.ReadFull(conn, prefix[:]); err != nil {
 		return header{}, err
 	}
-	length, headLength := int(binary.BigEndian.Uint32(prefix[:4])), int(binary.BigEndian.Uint32(prefix[4:])&0xFFFFFF)
-	if length > answerMax || headLength > length-4 {
-		return header{}, fmt.Errorf("frame length %d, header length %d", length, headLength)
+	length, headerLength := int(binary.BigEndian.Uint32(prefix[:4])), int(binary.BigEndian.Uint32(prefix[4:])&0xFFFFFF)
+	if length > responseMax || headerLength > length-4 {
+		return header{}, fmt.Errorf("frame length %d, header length %d", length, headerLength)
 	}
 	rest := make([]byte, length-4)
 	if _, err := io.ReadFull(conn, rest); err != nil {
 		return header{}, err
 	}
-	h := header{encoding: prefix[4], body: rest[headLength:], fields: map[string]string{}}
-	head := rest[:headLength]
+	h := header{encoding: prefix[4], body: rest[headerLength:], fields: map[string]string{}}
+	encoded := rest[:headerLength]
 	if h.encoding == jsonHeader {
-		var a answer
-		err := json.Unmarshal(head, &a)
+		var a response
+		err := json.Unmarshal(encoded, &a)
 		h.code, h.opaque, h.flag, h.remark, h.fields = a.Code, a.Opaque, a.Flag, a.Remark, a.ExtFields
 		return h, err
 	}
-	return h, h.readBinary(bytes.NewReader(head))
+	return h, h.readBinary(bytes.NewReader(encoded))
 }
 
 func (h *header) readBinary(r *bytes.Reader) error {
@@ -103,7 +103,7 @@ func (h *header) readBinary(r *bytes.Reader) error {
 	h.code, h.opaque, h.flag = int(fixed.Code), int(fixed.Opaque), int(fixed.Flag)
 	text := func(length int) (string, error) {
 		if length < 0 || length > r.Len() {
-			return "", fmt.Errorf("a text of %d bytes in %d", length, r.Len())
+			return "", fmt.Errorf("string of %d bytes, but only %d remain", length, r.Len())
 		}
 		b := make([]byte, length)
 		_, err := io.ReadFull(r, b)
@@ -118,7 +118,7 @@ func (h *header) readBinary(r *bytes.Reader) error {
 		return err
 	}
 	if int(total) != r.Len() {
-		return fmt.Errorf("fields of %d bytes in %d", total, r.Len())
+		return fmt.Errorf("fields of %d bytes, but %d remain", total, r.Len())
 	}
 	for r.Len() > 0 {
 		var keyLength uint16
@@ -140,14 +140,11 @@ func (h *header) readBinary(r *bytes.Reader) error {
 	return nil
 }
 
-// Case W04: one connection that changes the header encoding with each request. Each answer comes in the encoding of its request
-// (the original 5.x answers in its own; its clients read both), and text outside ASCII and empty values survive either way.
+// A connection may switch header encodings between requests. Each response uses its request's
+// encoding (Apache 5.x uses a fixed one), and non-ASCII and empty values are preserved.
 func TestOneConnectionAlternatesEncodings(t *testing.T) {
 	t.Parallel()
-	if bed.apache {
-		need(t, "encodings", func() (string, error) { return "", nil })
-	}
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			broker := startBroker(t, s, false)
@@ -170,7 +167,7 @@ func alternate(t *testing.T, addr, topic string) {
 		t.Fatal(err)
 	}
 	opaque := 0
-	ask := func(encoding byte, code int, fields map[string]string, body []byte) header {
+	roundTrip := func(encoding byte, code int, fields map[string]string, body []byte) header {
 		t.Helper()
 		opaque++
 		frame, err := header{encoding: encoding, code: code, opaque: opaque, fields: fields, body: body}.frame()
@@ -180,40 +177,44 @@ func alternate(t *testing.T, addr, topic string) {
 		if _, err := conn.Write(frame); err != nil {
 			t.Fatal(err)
 		}
-		answer, err := readAnswer(conn)
+		resp, err := readResponse(conn)
 		if err != nil {
 			t.Fatalf("request %d in encoding %d: %v", code, encoding, err)
 		}
-		if answer.opaque != opaque || answer.flag&1 != 1 {
-			t.Fatalf("request %d: answer with opaque %d, flag %d", code, answer.opaque, answer.flag)
+		if resp.opaque != opaque || resp.flag&1 != 1 {
+			t.Fatalf("request %d: response with opaque %d, flag %d", code, resp.opaque, resp.flag)
 		}
-		if answer.encoding != encoding && !bed.apache {
-			t.Errorf("request %d in encoding %d was answered in %d", code, encoding, answer.encoding)
+		if resp.encoding != encoding && !bed.apache {
+			t.Errorf("request %d in encoding %d got a response in encoding %d", code, encoding, resp.encoding)
 		}
-		if answer.code != 0 {
-			t.Fatalf("request %d in encoding %d: code %d %s", code, encoding, answer.code, answer.remark)
+		if resp.code != 0 {
+			t.Fatalf("request %d in encoding %d: code %d %s", code, encoding, resp.code, resp.remark)
 		}
-		return answer
+		return resp
 	}
 	pairs := []string{"KEYS\x01ключ 键", "名字\x01值 é \U0001F426", "json\x01{\"a\":\"\\\"}"}
 	for round := range 8 {
 		encoding := byte(round % 2)
 		body := fmt.Appendf(nil, "body %d", round)
-		answer := ask(encoding, requestSendMessageV2, map[string]string{"a": "G-alternate", "b": topic, "c": templateTopic, "d": "4", "e": "0", "f": "0",
-			"g": strconv.FormatInt(time.Now().UnixMilli(), 10), "h": "0", "i": pairs[0] + "\x02" + pairs[1] + "\x02" + pairs[2], "j": "0", "k": "false",
+		resp := roundTrip(encoding, requestSendMessageV2, map[string]string{"a": "G-alternate", "b": topic, "c": templateTopic,
+			"d": "4", "e": "0", "f": "0",
+			"g": strconv.FormatInt(time.Now().UnixMilli(), 10), "h": "0", "i": pairs[0] + "\x02" + pairs[1] + "\x02" + pairs[2],
+			"j": "0", "k": "false",
 			"m": "false", "n": "", "an unknown key": "", "ключ": ""}, body)
-		if answer.fields["queueOffset"] != strconv.Itoa(round) {
-			t.Errorf("send %d: queue offset %q", round, answer.fields["queueOffset"])
+		if resp.fields["queueOffset"] != strconv.Itoa(round) {
+			t.Errorf("send %d: queue offset %q", round, resp.fields["queueOffset"])
 		}
-		// The queue entry follows the acknowledgement; a pull that may wait is answered once it is there. Read with the other encoding.
-		answer = ask(1-encoding, requestPullMessage, map[string]string{"consumerGroup": "G-alternate-pull", "topic": topic, "queueId": "0",
+		// Pull with the other encoding. Long polling covers the delay between acknowledgement and
+		// dispatch.
+		resp = roundTrip(1-encoding, requestPullMessage, map[string]string{"consumerGroup": "G-alternate-pull", "topic": topic,
+			"queueId":     "0",
 			"queueOffset": strconv.Itoa(round), "maxMsgNums": "32", "sysFlag": "6", "commitOffset": "0", "suspendTimeoutMillis": "15000",
 			"subscription": "*", "subVersion": "0", "expressionType": "TAG", "bname": ""}, nil)
-		if answer.fields["nextBeginOffset"] != strconv.Itoa(round+1) {
-			t.Errorf("pull %d: next offset %q", round, answer.fields["nextBeginOffset"])
+		if resp.fields["nextBeginOffset"] != strconv.Itoa(round+1) {
+			t.Errorf("pull %d: next offset %q", round, resp.fields["nextBeginOffset"])
 		}
 		for _, part := range append([]string{string(body)}, pairs...) {
-			if !bytes.Contains(answer.body, []byte(part)) {
+			if !bytes.Contains(resp.body, []byte(part)) {
 				t.Errorf("message %d came back without %q", round, part)
 			}
 		}

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// Event is one fact that a client program printed. Which members it has depends on its name E; README.md has the table.
-// Absent members are zero; where zero is a value as well (queue, offset) the member is a pointer.
+// Event is one line of a client program's output. Its kind E determines which fields are set; see
+// README.md. Queue and Offset are pointers because zero is a valid value for them.
 type Event struct {
 	Scenario string `json:"s"`
 	E        string `json:"e"`
@@ -24,19 +24,19 @@ type Event struct {
 	Tag       string            `json:"tags"`    // sent, got
 	Keys      string            `json:"keys"`    // sent, got
 	Flag      int               `json:"flag"`    // sent, got
-	Props     map[string]string `json:"props"`   // sent, got: what the application put there
+	Props     map[string]string `json:"props"`   // sent, got: user properties
 	Born      string            `json:"born"`    // got: HOST:PORT that the broker saw
 	StoredMs  int64             `json:"st"`      // got: store timestamp, epoch ms
 	SysFlag   int               `json:"sys"`     // got
 	Stored    int               `json:"size"`    // got: bytes of the stored record; batch: elements
-	Again     int               `json:"again"`   // got: which retry this is
-	BornMs    int64             `json:"bt"`      // got: when it was sent, epoch ms
+	Again     int               `json:"again"`   // got: reconsume count
+	BornMs    int64             `json:"bt"`      // got: born timestamp, epoch ms
 	AtMs      int64             `json:"at"`      // got, finished: the client's clock, epoch ms
 	Origin    string            `json:"origin"`  // got: ORIGIN_MESSAGE_ID
 	RetryOf   string            `json:"retryOf"` // got: RETRY_TOPIC
 
 	Name      string   `json:"name"`      // value, phase
-	Group     string   `json:"group"`     // phase: whose offsets are to be reset
+	Group     string   `json:"group"`     // phase: the group to reset
 	Value     int64    `json:"value"`     // value
 	When      string   `json:"when"`      // assigned
 	Ms        int64    `json:"ms"`        // assigned (-1: it never happened), done
@@ -45,34 +45,35 @@ type Event struct {
 	Code      int      `json:"code"`      // refused
 	Remark    string   `json:"remark"`    // refused
 	Limit     int      `json:"limit"`     // refused
-	From      int64    `json:"from"`      // pulled: offset asked for
+	From      int64    `json:"from"`      // pulled: requested offset
 	Next      int64    `json:"next"`      // pulled
 	Min       int64    `json:"min"`       // pulled
 	Max       int64    `json:"max"`       // pulled
-	TimeMs    int64    `json:"t"`         // search, phase of a reset: epoch ms asked for
-	IDs       int      `json:"ids"`       // batch: ids in the answer
-	OffsetIDs int      `json:"offsetIds"` // batch: offset ids in the answer
+	TimeMs    int64    `json:"t"`         // search, reset phase: requested time, epoch ms
+	IDs       int      `json:"ids"`       // batch: ids in the response
+	OffsetIDs int      `json:"offsetIds"` // batch: offset ids in the response
 	Error     string   `json:"error"`     // failed, retry, client-error
 	Out       string   `json:"out"`       // ran
 	Expected  int      `json:"expected"`  // missing
 	Arrived   int      `json:"arrived"`   // missing
 }
 
-// Transcript collects the events of one client process. Its methods may be called from any goroutine.
+// Transcript collects the events of one client process. It is safe for concurrent use.
 type Transcript struct {
 	mu     sync.Mutex
 	events []Event
-	noise  []string // lines that are no events: an old client may print to standard output
+	noise  []string // other output; old clients print to stdout
 	ready  chan struct{}
 	once   sync.Once
-	// reset is called, if it is set, when a client asks its administrator for a reset of offsets (a phase with a group).
+	// reset, if set, is called when the client requests an offset reset (a phase event with a
+	// group).
 	reset func(Event)
 }
 
 func newTranscript() *Transcript { return &Transcript{ready: make(chan struct{})} }
 
-// take is the sink of a process: one line.
-func (t *Transcript) take(line []byte) {
+// addLine records one line of the client's stdout.
+func (t *Transcript) addLine(line []byte) {
 	var event Event
 	if err := json.Unmarshal(line, &event); err != nil || event.E == "" {
 		t.mu.Lock()
@@ -91,14 +92,14 @@ func (t *Transcript) take(line []byte) {
 	}
 }
 
-// add appends events that the harness saw itself.
+// add appends events observed by the harness.
 func (t *Transcript) add(events ...Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.events = append(t.events, events...)
 }
 
-// Ready is closed at the first event "ready": a scenario waits for a broker restart.
+// Ready is closed at the first "ready" event, when a scenario pauses for a broker restart.
 func (t *Transcript) Ready() <-chan struct{} { return t.ready }
 
 // Of returns the events of a scenario in the order in which they were printed.
@@ -114,7 +115,7 @@ func (t *Transcript) Of(scenario string) []Event {
 	return some
 }
 
-// where picks events.
+// where returns the events that satisfy keep.
 func where(events []Event, keep func(Event) bool) []Event {
 	var some []Event
 	for _, event := range events {
@@ -125,7 +126,7 @@ func where(events []Event, keep func(Event) bool) []Event {
 	return some
 }
 
-// named picks the events of one name.
+// named returns the events of one kind.
 func named(events []Event, name string) []Event {
 	return where(events, func(e Event) bool { return e.E == name })
 }

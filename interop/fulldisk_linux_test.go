@@ -1,4 +1,4 @@
-//go:build integration
+//go:build full
 
 package interop
 
@@ -17,16 +17,14 @@ import (
 	"peregrine/wire"
 )
 
-// A real full disk (R01, R07, and the first of R03): somebody else's file fills it, sends are refused with the cause, pulls go on;
-// within two seconds after the file is gone sends are accepted, and everything acknowledged is there.
-func TestRealDiskFillsUpAndHeals(t *testing.T) {
-	if bed.apache {
-		t.Skip("what peregrine does on a full disk")
-	}
+// While an unrelated file fills the disk, sends are rejected with the cause and pulls return all
+// acknowledged messages. Sends resume once the file is deleted.
+func TestFullDiskRecovery(t *testing.T) {
+	peregrineOnly(t)
 	dir := need(t, "full disk", func() (string, error) {
 		dir := t.TempDir()
 		if err := syscall.Mount("peregrine-test", dir, "tmpfs", 0, "size=300m"); err != nil {
-			return "", fmt.Errorf("mounting a tmpfs: %w (be root)", err)
+			return "", fmt.Errorf("mounting a tmpfs requires root: %w", err)
 		}
 		t.Cleanup(func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) })
 		return dir, nil
@@ -35,7 +33,8 @@ func TestRealDiskFillsUpAndHeals(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: map[string]string{"mappedFileSizeCommitLog": "16777216", "maxHashSlotNum": "1000", "maxIndexNum": "4000"}})
+	p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir,
+		Settings: map[string]string{"mappedFileSizeCommitLog": "16777216", "maxHashSlotNum": "1000", "maxIndexNum": "4000"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,16 +47,16 @@ func TestRealDiskFillsUpAndHeals(t *testing.T) {
 	acknowledged := int64(0)
 	send := func() (wire.ResponseCode, string) {
 		t.Helper()
-		answer, err := c.Send(SendHeader("Full", 0, "TAGS\x01a\x02KEYS\x01k\x02"), make([]byte, 1000))
+		resp, err := c.Send(SendHeader("Full", 0, "TAGS\x01a\x02KEYS\x01k\x02"), make([]byte, 1000))
 		if err != nil {
 			t.Fatalf("%v\n%s", err, p.Logs())
 		}
-		if wire.ResponseCode(answer.Code) == wire.ResponseSuccess {
+		if wire.ResponseCode(resp.Code) == wire.ResponseSuccess {
 			acknowledged++
 		}
-		return wire.ResponseCode(answer.Code), string(answer.Remark)
+		return wire.ResponseCode(resp.Code), string(resp.Remark)
 	}
-	// sendUntil sends until the answer has the code and returns its remark.
+	// sendUntil sends until a response has the code, and returns its remark.
 	sendUntil := func(code wire.ResponseCode, within time.Duration) string {
 		t.Helper()
 		for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
@@ -66,7 +65,7 @@ func TestRealDiskFillsUpAndHeals(t *testing.T) {
 				return remark
 			}
 			if time.Since(began) > within {
-				t.Fatalf("still code %d %s after %v, expected is %d\n%s", got, remark, within, code, p.Logs())
+				t.Fatalf("still code %d %s after %v, want %d\n%s", got, remark, within, code, p.Logs())
 			}
 		}
 	}
@@ -80,29 +79,29 @@ func TestRealDiskFillsUpAndHeals(t *testing.T) {
 				t.Errorf("round %d: %q is missing in %q", round, part, remark)
 			}
 		}
-		// Case R07: not ready for old and for new topics, with a reason for machines, in every look.
-		for look := range 3 {
-			for _, topic := range []string{"Full", fmt.Sprintf("New%d%d", round, look)} {
-				answer, err := c.Send(SendHeader(topic, 0, ""), make([]byte, 1000))
+		// Existing and new topics are both rejected, and /readyz consistently reports the reason.
+		for attempt := range 3 {
+			for _, topic := range []string{"Full", fmt.Sprintf("New%d%d", round, attempt)} {
+				resp, err := c.Send(SendHeader(topic, 0, ""), make([]byte, 1000))
 				if err != nil {
 					t.Fatalf("%v\n%s", err, p.Logs())
 				}
-				if code := wire.ResponseCode(answer.Code); code != wire.ResponseServiceNotAvailable {
+				if code := wire.ResponseCode(resp.Code); code != wire.ResponseServiceNotAvailable {
 					t.Errorf("round %d: a send to %s on the full disk: code %d", round, topic, code)
 				}
 				if ready, code := readiness(t, p); ready || code != "disk_full" {
 					t.Errorf("round %d: /readyz on the full disk: ready %v, code %q", round, ready, code)
 				}
 			}
-			time.Sleep(300 * time.Millisecond) // so that the looks lie on both sides of the broker's own one
+			time.Sleep(300 * time.Millisecond) // straddle the broker's disk check
 		}
 		if next, err := c.ReadQueue("Full", 0, 0, func(*message.View) error { return nil }); err != nil || next != acknowledged {
-			t.Errorf("round %d: pulls on the full disk came to %d of %d, %v", round, next, acknowledged, err)
+			t.Errorf("round %d: pulled %d of %d messages on the full disk: %v", round, next, acknowledged, err)
 		}
 		if err := os.Remove(foreign); err != nil {
 			t.Fatal(err)
 		}
-		sendUntil(wire.ResponseSuccess, 10*time.Second) // the disk is looked at once a second
+		sendUntil(wire.ResponseSuccess, 10*time.Second) // the broker checks the disk every second
 		for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
 			ready, code := readiness(t, p)
 			if ready {
@@ -118,7 +117,7 @@ func TestRealDiskFillsUpAndHeals(t *testing.T) {
 	}
 }
 
-// readiness asks /readyz as a machine does.
+// readiness queries /readyz in JSON format.
 func readiness(t *testing.T, p *Peregrine) (ready bool, code string) {
 	t.Helper()
 	response, err := http.Get("http://" + p.HTTPAddr() + "/readyz?format=json")
@@ -126,17 +125,17 @@ func readiness(t *testing.T, p *Peregrine) (ready bool, code string) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
-	var answer struct {
+	var resp struct {
 		Ready bool
 		Code  string
 	}
-	if err := json.NewDecoder(response.Body).Decode(&answer); err != nil || answer.Ready != (response.StatusCode == http.StatusOK) {
-		t.Fatalf("status %d, %+v, %v", response.StatusCode, answer, err)
+	if err := json.NewDecoder(response.Body).Decode(&resp); err != nil || resp.Ready != (response.StatusCode == http.StatusOK) {
+		t.Fatalf("status %d, %+v, %v", response.StatusCode, resp, err)
 	}
-	return answer.Ready, answer.Code
+	return resp.Ready, resp.Code
 }
 
-// fillTo writes a file until the partition of dir is used to that share.
+// fillTo grows a file until the file system of dir is percent full.
 func fillTo(t *testing.T, dir, path string, percent uint64) {
 	t.Helper()
 	file, err := os.Create(path)
@@ -154,7 +153,7 @@ func fillTo(t *testing.T, dir, path string, percent uint64) {
 			return
 		}
 		if _, err := file.Write(block); err != nil {
-			return // fuller than that it does not get
+			return // completely full
 		}
 	}
 }

@@ -5,6 +5,7 @@ package interop
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"encoding/json"
 	"flag"
 	"fmt"
 	"maps"
@@ -17,19 +18,23 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
 )
 
 const (
 	// clientMax bounds one client process with all its scenarios.
 	clientMax = 200 * time.Second
-	// parallelSuites: clients mostly wait for their own timers, so more of them than cores run side by side. The original needs
-	// a core of its own while it starts.
+	// Clients mostly wait on timers, so more suites than cores run in parallel. Apache needs a
+	// whole core during startup.
 	parallelSuites       = 4
 	parallelSuitesApache = 2
 )
 
-// testbed is what the suites of one run share: the prepared programs and, for the original, one broker for the suites that do
-// not restart it (it takes seconds and half a gigabyte to start; peregrine gets one process per suite).
+// testbed holds the state shared by all suites. Apache takes seconds and 512 MiB to start, so
+// suites share one instance where possible. peregrine is started per suite.
 type testbed struct {
 	tools  *Toolchain
 	dir    string
@@ -87,13 +92,14 @@ func need(t *testing.T, suite string, get func() (string, error)) string {
 	return value
 }
 
-// settings is one row of the matrix. The defaults of a small machine hide races, so 1 and 4 of each both run.
+// settings is a broker configuration. Suites run with 1 and with 4 event loops and reput shards,
+// because the defaults on a small machine hide races.
 type settings struct {
 	name   string
 	values map[string]string
 }
 
-func matrix() []settings {
+func brokerConfigs() []settings {
 	if bed.apache {
 		return []settings{{"apache", nil}}
 	}
@@ -103,12 +109,13 @@ func matrix() []settings {
 	return []settings{row("1"), row("4")}
 }
 
-// startBroker gives the suite its broker; alone means that it will be stopped or needs settings of its own.
-func startBroker(t *testing.T, s settings, alone bool) Broker {
+// startBroker returns a broker for the test. Set exclusive if the test stops it or depends on its
+// settings.
+func startBroker(t *testing.T, s settings, exclusive bool) Broker {
 	t.Helper()
 	var broker Broker
 	switch {
-	case bed.apache && !alone:
+	case bed.apache && !exclusive:
 		bed.once.Do(func() { bed.shared, bed.err = startApache(filepath.Join(bed.dir, "apache"), nil) })
 		if bed.err != nil {
 			t.Fatal(bed.err)
@@ -151,14 +158,15 @@ func startApache(dir string, values map[string]string) (*Apache, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	// A busy machine must not make the original refuse: its flow control (200 ms in a queue, 1 s in the log's lock) is not what
-	// is looked at here.
-	all := map[string]string{"waitTimeMillsInSendQueue": "20000", "waitTimeMillsInPullQueue": "20000", "osPageCacheBusyTimeOutMills": "20000"}
+	// Relax Apache's flow control (200 ms queued, 1 s in the append lock), which a busy machine
+	// would trigger.
+	all := map[string]string{"waitTimeMillsInSendQueue": "20000", "waitTimeMillsInPullQueue": "20000",
+		"osPageCacheBusyTimeOutMills": "20000"}
 	maps.Copy(all, values)
-	return StartApache(ApacheOptions{ClassPath: classPath, Dir: dir, Heap: "512m", JVM: briefJVM("512m"), Settings: all})
+	return StartApache(ApacheOptions{ClassPath: classPath, Dir: dir, Heap: "512m", JVM: shortLivedJVM("512m"), Settings: all})
 }
 
-// client is one client program: how to start it with options and scenarios.
+// client describes how to start a client program.
 type client struct {
 	name    string
 	command func(dir string, arguments ...string) (program string, line []string)
@@ -170,20 +178,10 @@ func javaClient(version, classPath string, options ...string) client {
 		name += " binary"
 	}
 	return client{name, func(dir string, arguments ...string) (string, []string) {
-		line := append(briefJVM("512m"), "-Duser.home="+dir, "-Dfile.encoding=UTF-8")
+		line := append(shortLivedJVM("512m"), "-Duser.home="+dir, "-Dfile.encoding=UTF-8")
 		line = append(append(line, options...), "-cp", classPath, "peregrine.interop.Main")
 		return "java", append(line, arguments...)
 	}}
-}
-
-// threeClients are Java 5.5.0, Java 4.9.4 and Go, for the suites that all of them go through.
-func threeClients(t *testing.T, suite string) (current, old, golang client) {
-	t.Helper()
-	class := func(version string) string {
-		return need(t, suite, func() (string, error) { return bed.tools.ClientClassPath(version) })
-	}
-	return javaClient("5.5.0", class("5.5.0")), javaClient("4.9.4", class("4.9.4")),
-		goClient(need(t, suite, func() (string, error) { return bed.tools.GoClient(bed.dir) }))
 }
 
 func goClient(binary string) client {
@@ -205,8 +203,8 @@ func pythonClient(script string) client {
 	}}
 }
 
-// running is a client process and what it has printed so far.
-type running struct {
+// clientProcess is a running client and its transcript.
+type clientProcess struct {
 	*Transcript
 	t       *testing.T
 	name    string
@@ -214,21 +212,22 @@ type running struct {
 	process *Process
 }
 
-// start starts a client process against the broker. It is killed at the end of the test if it is still there.
-func (c client) start(t *testing.T, broker Broker, run string, arguments ...string) *running {
+// start runs the client against broker. The process is killed when the test ends.
+func (c client) start(t *testing.T, broker Broker, run string, arguments ...string) *clientProcess {
 	t.Helper()
 	dir := t.TempDir()
-	r := &running{Transcript: newTranscript(), t: t, name: c.name, dir: dir}
-	r.reset = func(asked Event) {
-		found, err := resetOffsets(broker.Addr(), asked)
+	r := &clientProcess{Transcript: newTranscript(), t: t, name: c.name, dir: dir}
+	r.reset = func(request Event) {
+		found, err := resetOffsets(broker.Addr(), request)
 		if err != nil {
 			t.Error(err)
 		}
 		r.add(found...)
 	}
-	program, line := c.command(dir, append([]string{"namesrv=" + broker.NameServer(), "broker=" + broker.Addr(), "run=" + run}, arguments...)...)
+	program, line := c.command(dir, append([]string{"namesrv=" + broker.NameServer(), "broker=" + broker.Addr(), "run=" + run},
+		arguments...)...)
 	var err error
-	r.process, err = StartProcess(c.name, filepath.Join(dir, "client.log"), command(dir, program, line...), r.take)
+	r.process, err = StartProcess(c.name, filepath.Join(dir, "client.log"), command(dir, program, line...), r.addLine)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,28 +235,28 @@ func (c client) start(t *testing.T, broker Broker, run string, arguments ...stri
 	return r
 }
 
-// finish waits for the end of the process.
-func (r *running) finish() {
+// finish waits for the process to exit.
+func (r *clientProcess) finish() {
 	r.t.Helper()
 	if err := r.process.Wait(clientMax); err != nil {
 		r.t.Errorf("%s: %v", r.name, err)
 	}
 }
 
-// awaitReady waits until the client says that its scenario has come to the point where the harness acts.
-func (r *running) awaitReady(scenario string) {
+// awaitReady waits until the scenario pauses for the harness.
+func (r *clientProcess) awaitReady(scenario string) {
 	r.t.Helper()
 	select {
 	case <-r.Ready():
-	case <-r.process.Ended():
-		r.t.Fatalf("%s ended before it was ready: %q", r.name, ended(r.Of(scenario)))
+	case <-r.process.Exited():
+		r.t.Fatalf("%s exited before it was ready: %q", r.name, checkCompleted(r.Of(scenario)))
 	case <-time.After(clientMax):
-		r.t.Fatalf("%s never got ready", r.name)
+		r.t.Fatalf("timed out waiting for %s to become ready", r.name)
 	}
 }
 
-// explain prints what the client wrote besides its events, once, when the test failed.
-func (r *running) explain() {
+// logOnFailure prints the client's logs if the test has failed.
+func (r *clientProcess) logOnFailure() {
 	if !r.t.Failed() {
 		return
 	}
@@ -272,7 +271,7 @@ func fileExists(file string) bool {
 	return err == nil
 }
 
-// newRun names one run, so that several can share a broker.
+// newRun returns a unique suffix for topics and groups, so that runs can share a broker.
 func newRun() string {
 	var b [4]byte
 	rand.Read(b[:])
@@ -281,31 +280,97 @@ func newRun() string {
 
 func expectation() Expectation { return Expectation{SizeInRemark: !bed.apache, BatchOne: !bed.apache} }
 
-// complain makes a failure of each problem.
-func complain(t *testing.T, found problems) {
+func reportProblems(t *testing.T, found problems) {
 	t.Helper()
 	for _, problem := range found {
 		t.Error(problem)
 	}
 }
 
-// judge makes failures of what is wrong with a scenario and notes the outcome.
-func judge(t *testing.T, client, scenario string, events []Event) {
+// validate checks a scenario and records the outcome for the matrix.
+func validate(t *testing.T, client, scenario string, events []Event) {
 	t.Helper()
-	complain(t, verdict(scenario, events, expectation()))
+	reportProblems(t, checkScenario(scenario, events, expectation()))
 	record(scenario, client, !t.Failed())
 }
 
-// runScenarios runs all scenarios in one client process and judges each as a sub-test.
+// runScenarios runs the scenarios in one client process and validates each in a subtest.
 func runScenarios(t *testing.T, c client, broker Broker, options []string, scenarios ...string) {
 	t.Helper()
 	if chosen := os.Getenv("INTEROP_SCENARIOS"); chosen != "" {
-		scenarios = slices.DeleteFunc(slices.Clone(scenarios), func(name string) bool { return !slices.Contains(strings.Split(chosen, ","), name) })
+		scenarios = slices.DeleteFunc(slices.Clone(scenarios), func(name string) bool {
+			return !slices.Contains(strings.Split(chosen, ","), name)
+		})
 	}
 	r := c.start(t, broker, newRun(), append(options, scenarios...)...)
 	r.finish()
 	for _, scenario := range scenarios {
-		t.Run(scenario, func(t *testing.T) { judge(t, c.name, scenario, r.Of(scenario)) })
+		t.Run(scenario, func(t *testing.T) { validate(t, c.name, scenario, r.Of(scenario)) })
 	}
-	r.explain()
+	r.logOnFailure()
+}
+
+// record stores the outcome of one scenario with one client.
+func record(scenario, client string, passed bool) {
+	if bed.apache {
+		client = "apache"
+	}
+	outcomes.mu.Lock()
+	defer outcomes.mu.Unlock()
+	cell := scenario + " " + client
+	before, known := outcomes.passed[cell]
+	outcomes.passed[cell] = passed && (before || !known)
+}
+
+// callOK sends a request and turns an unsuccessful response into an error. The response is valid
+// until the next read.
+func callOK(c *RawClient, code wire.RequestCode, header any, body string) (*wire.Command, error) {
+	cmd, err := c.Call(code, header, []byte(body))
+	if err == nil && cmd.Code != 0 {
+		err = fmt.Errorf("code %d: response %d, %s", code, cmd.Code, cmd.Remark)
+	}
+	return cmd, err
+}
+
+// retry calls try until it succeeds or the time is up, and returns the last error. Unlike
+// testutil.Eventually it can run outside the test's goroutine.
+func retry(within time.Duration, try func() error) error {
+	for deadline := time.Now().Add(within); ; time.Sleep(readyPoll) {
+		if err := try(); err == nil || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
+
+// stored is a record with a copy of its body.
+type stored struct {
+	message.View
+	body string
+}
+
+// unmarshalFastjson is json.Unmarshal for the dialect that Apache RocketMQ writes.
+func unmarshalFastjson(data []byte, v any) error {
+	standard, err := wire.StandardJSON(data)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(standard, v)
+}
+
+// peregrineOnly skips a test of peregrine's own behaviour when INTEROP_TARGET is apache.
+func peregrineOnly(t *testing.T) {
+	t.Helper()
+	if bed.apache {
+		t.Skip("does not apply to INTEROP_TARGET=apache")
+	}
+}
+
+// javaAndGoClients returns Java 5.5.0, Java 4.9.4 (in the full tier only) and Go, in that order.
+func javaAndGoClients(t *testing.T, suite string) (clients []client) {
+	t.Helper()
+	for _, version := range testutil.Scale([]string{"5.5.0"}, []string{"5.5.0", "4.9.4"}) {
+		classPath := need(t, suite, func() (string, error) { return bed.tools.ClientClassPath(version) })
+		clients = append(clients, javaClient(version, classPath))
+	}
+	return append(clients, goClient(need(t, suite, func() (string, error) { return bed.tools.GoClient(bed.dir) })))
 }

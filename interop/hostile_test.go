@@ -18,10 +18,10 @@ import (
 	"peregrine/wire"
 )
 
-// hostileTries is how often each kind of garbage is sent (cases W11 and X03 count the memory per 1,000 tries).
+// hostileTries is the number of times each malformed input is sent.
 const hostileTries = 1000
 
-// garbage are byte strings that no client sends. Each has to end its own connection, or be answered, and nothing else.
+// garbage returns malformed inputs by name.
 func garbage() map[string][]byte {
 	frame := func(encoding byte, headerLen int, header, body []byte) []byte {
 		b := binary.BigEndian.AppendUint32(nil, uint32(4+len(header)+len(body)))
@@ -38,35 +38,35 @@ func garbage() map[string][]byte {
 	good := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, SendHeader("Hostile", 0, ""), nil)
 	batch := SendHeader("Hostile", 0, "")
 	batch.Batch = true
-	badBatch := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, batch, []byte{255, 255, 255, 250, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 0, 0, 0, 0})
+	badBatch := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, batch,
+		[]byte{255, 255, 255, 250, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 255, 255, 0, 0, 0, 0})
 	return map[string][]byte{
-		"HTTP/2 preface":            []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
-		"HTTP request":              []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
-		"TLS ClientHello":           {0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03},
-		"frame length 0":            {0, 0, 0, 0},
-		"frame length negative":     {0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0},
-		"frame length over 16 MiB":  {0x01, 0x00, 0x00, 0x00, 0, 0, 0, 0},
-		"header length 0xFFFFFF":    frame(0, 0xFFFFFF, []byte(`{"code":105}`), nil),
-		"header length over frame":  frame(1, 30, []byte("0123456789"), nil),
-		"unknown encoding":          frame(7, 12, []byte(`{"code":105}`), nil),
-		"remark of 2 GiB":           frame(1, 21, binaryHeader(1<<31-1, 0, nil), nil),
-		"ext fields longer than it": frame(1, 25, binaryHeader(0, 1<<30, []byte{0, 1, 'a', 0}), nil),
-		"ext value of 2 GiB":        frame(1, 28, binaryHeader(0, 7, []byte{0, 1, 'a', 0x7f, 0xff, 0xff, 0xff}), nil),
-		"JSON depth 10,000":         frame(0, len(deep), deep, nil),
-		"JSON that ends early":      frame(0, 20, []byte(`{"code":34,"opaque":1`)[:20], nil),
-		"no JSON":                   frame(0, 9, []byte("\x00\xff{[}]\"\\u"), nil),
-		"batch of negative sizes":   badBatch,
-		"send without body":         good,
+		"HTTP/2 preface":           []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+		"HTTP request":             []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
+		"TLS ClientHello":          {0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03},
+		"frame length 0":           {0, 0, 0, 0},
+		"frame length negative":    {0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0},
+		"frame length over 16 MiB": {0x01, 0x00, 0x00, 0x00, 0, 0, 0, 0},
+		"header length 0xFFFFFF":   frame(0, 0xFFFFFF, []byte(`{"code":105}`), nil),
+		"header length over frame": frame(1, 30, []byte("0123456789"), nil),
+		"unknown encoding":         frame(7, 12, []byte(`{"code":105}`), nil),
+		"remark of 2 GiB":          frame(1, 21, binaryHeader(1<<31-1, 0, nil), nil),
+		"ext fields exceed header": frame(1, 25, binaryHeader(0, 1<<30, []byte{0, 1, 'a', 0}), nil),
+		"ext value of 2 GiB":       frame(1, 28, binaryHeader(0, 7, []byte{0, 1, 'a', 0x7f, 0xff, 0xff, 0xff}), nil),
+		"JSON depth 10,000":        frame(0, len(deep), deep, nil),
+		"truncated JSON":           frame(0, 20, []byte(`{"code":34,"opaque":1`)[:20], nil),
+		"invalid JSON":             frame(0, 9, []byte("\x00\xff{[}]\"\\u"), nil),
+		"batch of negative sizes":  badBatch,
+		"send without body":        good,
 	}
 }
 
-// Cases W11, W13 and X03: garbage ends its own connection or is answered; memory stays where it is; others work on; no panic.
-func TestGarbageHurtsNobodyElse(t *testing.T) {
-	if bed.apache {
-		t.Skip("what peregrine does with garbage")
-	}
+// Malformed input gets a response or closes its connection. It must not leak memory, panic or
+// affect other clients.
+func TestMalformedInputIsIsolated(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
 			broker := startBroker(t, s, true).(*Peregrine)
 			bystander, err := DialRaw(broker.Addr())
@@ -91,7 +91,7 @@ func TestGarbageHurtsNobodyElse(t *testing.T) {
 					if i%2 == 1 {
 						addr = broker.NameServer()
 					}
-					if err := poke(addr, bytes); err != nil {
+					if err := sendRaw(addr, bytes); err != nil {
 						t.Fatalf("%s, try %d: %v", name, i, err)
 					}
 				}
@@ -103,7 +103,7 @@ func TestGarbageHurtsNobodyElse(t *testing.T) {
 					t.Errorf("%s: %d bytes more anonymous memory after %d tries", name, grown, tries)
 				}
 				if cmd, err := bystander.Send(SendHeader("Hostile", 0, ""), []byte("after "+name)); err != nil || cmd.Code != 0 {
-					t.Fatalf("%s: another client is disturbed: %v", name, err)
+					t.Fatalf("%s: another client's send failed: %v", name, err)
 				}
 			}
 			logs := broker.Logs()
@@ -117,8 +117,8 @@ func TestGarbageHurtsNobodyElse(t *testing.T) {
 	}
 }
 
-// poke writes bytes and waits until the peer closed or answered.
-func poke(addr string, b []byte) error {
+// sendRaw writes b and waits until the peer responds or closes the connection.
+func sendRaw(addr string, b []byte) error {
 	conn, err := net.DialTimeout("tcp", addr, 5*time.Second)
 	if err != nil {
 		return err
@@ -131,20 +131,18 @@ func poke(addr string, b []byte) error {
 	var one [1]byte
 	if _, err := conn.Read(one[:]); err != nil {
 		if ne, ok := err.(net.Error); ok && ne.Timeout() {
-			return fmt.Errorf("neither an answer nor a close: %w", err)
+			return fmt.Errorf("no response and connection still open: %w", err)
 		}
 	}
 	return nil
 }
 
-// Case P14: clients that pull 100 MB and never read are closed or held with bounded memory, and nobody else waits for them.
+// Clients that pull 100 MB without reading use bounded memory and do not block other clients.
 func TestClientsThatDoNotReadAreBounded(t *testing.T) {
-	if bed.apache {
-		t.Skip("what peregrine does with slow readers")
-	}
+	peregrineOnly(t)
 	t.Parallel()
 	const readers, outboundMax = 50, 256 << 20
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
 			broker := startBroker(t, s, true).(*Peregrine)
 			c, err := DialRaw(broker.Addr())
@@ -164,7 +162,7 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 			}
 			pull := wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, PullHeader("Slow", 0, 0))
 			var requests []byte
-			for range 400 { // of some 256 KiB each: 100 MB
+			for range 400 { // about 256 KiB each, 100 MB in total
 				requests = append(requests, pull...)
 			}
 			for range readers {
@@ -181,30 +179,28 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 			for deadline := time.Now().Add(3 * time.Second); time.Now().Before(deadline); {
 				began := time.Now()
 				if cmd, err := c.Send(SendHeader("Slow", 1, ""), []byte("x")); err != nil || cmd.Code != 0 {
-					t.Fatalf("another client is disturbed: %v", err)
+					t.Fatalf("another client's send failed: %v", err)
 				}
 				worst = max(worst, time.Since(began))
 			}
 			if anon, err := sysio.RssAnonOf(broker.Process().Pid()); err != nil || anon > outboundMax+(64<<20) {
 				t.Errorf("%d bytes of anonymous memory, %v", anon, err)
 			}
-			if worst > 10*time.Second { // a hang, not a rate: other processes share the machine
+			if worst > 10*time.Second { // only detects a hang, since the machine is shared
 				t.Errorf("a send of another client took %v", worst)
 			}
 		})
 	}
 }
 
-// Case P15: connections that close with answers in flight leave nothing behind.
-func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
-	if bed.apache {
-		t.Skip("what peregrine keeps of closed connections")
-	}
+// Connections that close with responses in flight leak nothing.
+func TestCloseWithResponsesInFlight(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
 	const rounds, conns, requests = 50, 100, 100
-	for _, s := range matrix() {
+	for _, s := range brokerConfigs() {
 		t.Run(s.name, func(t *testing.T) {
-			row := settings{s.name, map[string]string{"flushDiskType": "SYNC_FLUSH"}} // answers wait outside of the loop
+			row := settings{s.name, map[string]string{"flushDiskType": "SYNC_FLUSH"}} // responses wait outside the event loop
 			for k, v := range s.values {
 				row.values[k] = v
 			}
@@ -213,7 +209,8 @@ func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
 			held := PullHeader("Close", 1, 0)
 			held.SysFlag |= wire.PullSysFlagSuspend
 			held.SuspendTimeoutMillis = 60_000
-			burst := append(bytes.Repeat(one, requests), wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 2, held)...)
+			burst := append(bytes.Repeat(one, requests),
+				wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 2, held)...)
 			round := func() {
 				var all sync.WaitGroup
 				for range conns {
@@ -229,11 +226,11 @@ func TestClosingWithAnswersInFlightLeavesNothing(t *testing.T) {
 				}
 				all.Wait()
 			}
-			base := gauges(t, broker, func(map[string]float64) bool { return true })
+			base := awaitMetrics(t, broker, func(map[string]float64) bool { return true })
 			for range rounds {
 				round()
 			}
-			after := gauges(t, broker, func(g map[string]float64) bool {
+			after := awaitMetrics(t, broker, func(g map[string]float64) bool {
 				return g["peregrine_connections"] == 0 && g["peregrine_pulls_held"] == 0 && g["peregrine_requests_in_flight"] == 0 &&
 					g["peregrine_sends_waiting_for_sync"] == 0 && g["peregrine_outbound_pending_bytes"] == 0
 			})

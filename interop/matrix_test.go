@@ -9,19 +9,19 @@ import (
 	"testing"
 )
 
-// The columns of the matrix of clients: what a client calls itself in the harness. The last one is all of them against the original.
-var matrixColumns = []string{"java-4.9.4", "java-4.9.4 binary", "java-5.5.0", "java-5.5.0 binary", "go", "node", "python", "original"}
+// matrixColumns lists the clients by name. The last column is all clients against Apache RocketMQ.
+var matrixColumns = []string{"java-4.9.4", "java-4.9.4 binary", "java-5.5.0", "java-5.5.0 binary", "go", "node", "python", "apache"}
 
 var (
 	bothJava   = []string{"java-4.9.4", "java-4.9.4 binary", "java-5.5.0", "java-5.5.0 binary"}
 	jsonJava   = []string{"java-4.9.4", "java-5.5.0"}
 	javaAndGo  = append(slices.Clone(bothJava), "go")
 	withPython = append(slices.Clone(javaAndGo), "python")
-	everybody  = append(slices.Clone(javaAndGo), "node", "python")
+	allClients = append(slices.Clone(javaAndGo), "node", "python")
 )
 
-// scenarioTable is the list of scenarios, in the order of the matrix: which clients run them, and what they are, for a reader. Those with
-// a suite of their own need a broker of their own; the others share one process of a client.
+// scenarioTable lists the scenarios in matrix order. Those with ownTest need a dedicated broker;
+// the others share one client process.
 var scenarioTable = []struct {
 	name    string
 	about   string
@@ -29,43 +29,43 @@ var scenarioTable = []struct {
 	ownTest bool
 }{
 	{"send", "send: synchronous, asynchronous, one-way, batch", withPython, false},
-	{"topics", "topics made by a send and by an administrator", javaAndGo, false},
-	{"bodies", "bodies up to the exact limit, one byte over it refused", javaAndGo, false},
-	{"compressed", "compressed bodies", everybody, false},
-	{"push-one", "push consumption, held pulls", everybody, false},
-	{"push-two", "two members, one leaves, one joins", javaAndGo, false},
+	{"topics", "automatic and explicit topic creation", javaAndGo, false},
+	{"bodies", "body size limit", javaAndGo, false},
+	{"compressed", "compressed bodies", allClients, false},
+	{"push-one", "push consumer, long polling", allClients, false},
+	{"push-two", "rebalance as members leave and join", javaAndGo, false},
 	{"broadcast", "broadcasting", javaAndGo, false},
-	{"tags", "tags", everybody, false},
-	{"consumer-restart", "a consumer goes on where the group had stopped", everybody, false},
-	{"consumer-first", "a consumer is there before its topic", bothJava, false},
-	{"pull", "pull by hand: statuses, long polling, offsets, search by time", javaAndGo, false},
-	{"pull-all", "pull of whole topics: everything, then what is new, one tag", []string{"python"}, false},
+	{"tags", "tags", allClients, false},
+	{"consumer-restart", "resuming from committed offsets", allClients, false},
+	{"consumer-first", "consumer started before its topic exists", bothJava, false},
+	{"pull", "pull consumer: statuses, long polling, offsets, search by time", javaAndGo, false},
+	{"pull-all", "pulling whole topics: all, new, by tag", []string{"python"}, false},
 	{"lite", "lite pull: subscribe, commit, assign", bothJava, false},
-	{"seek", "lite pull: seek to begin, middle, end, time", bothJava, false},
-	{"delay", "delay levels 1 to 3: never early, each once", withPython, false},
-	{"retry", "failed deliveries come again, others do not wait", javaAndGo, false},
-	{"dead-letter", "the last failure goes into the dead-letter topic at once", javaAndGo, false},
-	{"orderly", "orderly: one owner, order kept, suspended queues, a hand-over", javaAndGo, false},
-	{"ordered", "sends into the queue of a key, consumed in order by one member", []string{"python"}, false},
-	{"request-reply", "request and reply, eight at once, one that nobody answers", javaAndGo, false},
-	{"reset", "offsets reset while the consumer works", javaAndGo, false},
-	{"where", "where a new group begins on an old topic", javaAndGo, false},
-	{"strategies", "queues shared in a circle and by consistent hash", javaAndGo, false},
-	{"subscriptions", "members that subscribe differently: what was said last counts", bothJava, false},
-	{"heartbeats", "heartbeats with fingerprints, subscriptions that change, leaving", []string{"java-5.5.0", "java-5.5.0 binary"}, false},
-	{"config-check", "client configuration checked: tags and SQL92", bothJava, false},
+	{"seek", "lite pull: seek to start, middle, end, timestamp", bothJava, false},
+	{"delay", "delay levels 1 to 3", withPython, false},
+	{"retry", "retries of failed deliveries", javaAndGo, false},
+	{"dead-letter", "dead-letter queue", javaAndGo, false},
+	{"orderly", "orderly consumption: locks, suspension, handover", javaAndGo, false},
+	{"ordered", "ordered sends by sharding key", []string{"python"}, false},
+	{"request-reply", "request-reply: single, concurrent, timeout", javaAndGo, false},
+	{"reset", "offset reset with the consumer online", javaAndGo, false},
+	{"where", "start offset of a new group", javaAndGo, false},
+	{"strategies", "circle and consistent hash allocation", javaAndGo, false},
+	{"subscriptions", "conflicting subscriptions in a group", bothJava, false},
+	{"heartbeats", "fingerprint heartbeats, subscription changes, unregistration", []string{"java-5.5.0", "java-5.5.0 binary"}, false},
+	{"config-check", "client configuration check: tags and SQL92", bothJava, false},
 	{"relay", "running info, consume directly, consumer status", bothJava, false},
 	{"time-span", "consume time span of a group", bothJava, false},
-	{"clone", "offsets cloned, by the tool and by the broker", bothJava, false},
-	{"skip", "a backlog skipped while the consumer works", bothJava, false},
+	{"clone", "cloning offsets, by the tool and by the broker", bothJava, false},
+	{"skip", "skipping a backlog with the consumer online", bothJava, false},
 	{"trace", "message trace of producer and consumer", bothJava, false},
-	{"light", "messages for light queues and lite topics where these are off", bothJava, false},
-	{"trimmed", "where a new group begins when the oldest messages are deleted", append(slices.Clone(jsonJava), "go"), true},
+	{"light", "LMQ and lite topic properties with those features disabled", bothJava, false},
+	{"trimmed", "start offset of a new group after retention", append(slices.Clone(jsonJava), "go"), true},
 	{"transaction", "transactions: committed, rolled back, checked", append(slices.Clone(jsonJava), "go"), true},
-	{"restart", "clients live through SIGTERM and SIGKILL of the broker", append(slices.Clone(jsonJava), "go"), true},
+	{"restart", "broker restart after SIGTERM and SIGKILL", append(slices.Clone(jsonJava), "go"), true},
 }
 
-// scenariosOf lists what one client runs in one process.
+// scenariosOf returns the scenarios that a client runs in one process.
 func scenariosOf(client string) (names []string) {
 	for _, row := range scenarioTable {
 		if !row.ownTest && slices.Contains(row.clients, client) {
@@ -75,23 +75,11 @@ func scenariosOf(client string) (names []string) {
 	return names
 }
 
-// outcomes are what this run of the tests saw: by "scenario column", whether every row of the settings passed.
+// outcomes maps "scenario column" to whether it passed with every broker configuration.
 var outcomes = struct {
 	mu     sync.Mutex
 	passed map[string]bool
 }{passed: map[string]bool{}}
-
-// record notes the outcome of one scenario with one client.
-func record(scenario, client string, passed bool) {
-	if bed.apache {
-		client = "original"
-	}
-	outcomes.mu.Lock()
-	defer outcomes.mu.Unlock()
-	cell := scenario + " " + client
-	before, known := outcomes.passed[cell]
-	outcomes.passed[cell] = passed && (before || !known)
-}
 
 const (
 	matrixFile  = "../docs/compatibility.md"
@@ -99,7 +87,8 @@ const (
 	matrixEnd   = "<!-- end of the matrix -->\n"
 )
 
-// renderMatrix writes the table. A cell that this run did not decide stays as it was; one that no run ever decided is "?".
+// renderMatrix returns the table. Cells without a new result keep their old text, or show "?" if
+// they have none.
 func renderMatrix(old map[string]string, passed map[string]bool) string {
 	var out strings.Builder
 	out.WriteString("| scenario | | " + strings.Join(matrixColumns, " | ") + " |\n")
@@ -113,7 +102,7 @@ func renderMatrix(old map[string]string, passed map[string]bool) string {
 				text = "passes"
 			} else if decided {
 				text = "FAILS"
-			} else if column != "original" && !slices.Contains(row.clients, column) {
+			} else if column != "apache" && !slices.Contains(row.clients, column) {
 				text = "–"
 			} else if before != "" && before != "–" {
 				text = before
@@ -125,7 +114,7 @@ func renderMatrix(old map[string]string, passed map[string]bool) string {
 	return out.String()
 }
 
-// parseMatrix reads a table back: the cells by "scenario column".
+// parseMatrix returns the cells of a table, keyed by "scenario column".
 func parseMatrix(text string) map[string]string {
 	cells := map[string]string{}
 	var columns []string
@@ -155,7 +144,7 @@ func cutMatrix(document string) (before, table, after string, err error) {
 	return before, table, after, nil
 }
 
-// writeMatrix puts the outcomes of this run into COMPATIBILITY.md.
+// writeMatrix updates matrixFile with the outcomes of this run.
 func writeMatrix() error {
 	document, err := os.ReadFile(matrixFile)
 	if err != nil {
@@ -171,8 +160,7 @@ func writeMatrix() error {
 	return os.WriteFile(matrixFile, []byte(before+matrixBegin+table+matrixEnd+after), 0o644)
 }
 
-// The table that the document shows is the one that these scenarios give when all is well.
-func TestMatrixOfClientsIsFresh(t *testing.T) {
+func TestMatrixIsUpToDate(t *testing.T) {
 	document, err := os.ReadFile(matrixFile)
 	if err != nil {
 		t.Fatal(err)
@@ -182,11 +170,12 @@ func TestMatrixOfClientsIsFresh(t *testing.T) {
 		t.Fatal(err)
 	}
 	if problem := matrixProblem(table); problem != "" {
-		t.Errorf("%s: make interop-matrix writes the matrix anew: %s", matrixFile, problem)
+		t.Errorf("%s is out of date; run make interop-matrix: %s", matrixFile, problem)
 	}
 }
 
-// matrixProblem says what is wrong with a table: a row, a column or a text that the code has not, or a cell that is not decided or fails.
+// matrixProblem returns "" if the table matches scenarioTable and all its cells pass, and otherwise
+// describes the problem.
 func matrixProblem(table string) string {
 	if want := renderMatrix(parseMatrix(table), nil); table != want {
 		return fmt.Sprintf("it shows\n%sthe scenarios are\n%s", table, want)
@@ -199,15 +188,15 @@ func matrixProblem(table string) string {
 	return ""
 }
 
-func TestAStaleMatrixIsSeen(t *testing.T) {
+func TestStaleMatrixIsDetected(t *testing.T) {
 	all := map[string]bool{}
 	for _, row := range scenarioTable {
-		for _, client := range append(slices.Clone(row.clients), "original") {
+		for _, client := range append(slices.Clone(row.clients), "apache") {
 			all[row.name+" "+client] = true
 		}
 	}
-	right := renderMatrix(nil, all)
-	if problem := matrixProblem(right); problem != "" {
+	valid := renderMatrix(nil, all)
+	if problem := matrixProblem(valid); problem != "" {
 		t.Errorf("a complete table: %s", problem)
 	}
 	rejectsTable := func(what, because, table string) {
@@ -220,14 +209,14 @@ func TestAStaleMatrixIsSeen(t *testing.T) {
 	failing := renderMatrix(nil, all)
 	rejectsTable("a failure", "delay go: FAILS", failing)
 	if again := renderMatrix(parseMatrix(failing), nil); again != failing {
-		t.Errorf("what a run did not decide changed:\n%s\n%s", failing, again)
+		t.Errorf("cells without a new result changed:\n%s\n%s", failing, again)
 	}
 	delete(all, "delay go")
 	rejectsTable("never run", "delay go: ?", renderMatrix(nil, all))
-	rejectsTable("a client left out", "the scenarios are", strings.Replace(right, "passes | – | passes |", "– | – | passes |", 1))
-	lines := slices.Collect(strings.Lines(right))
+	rejectsTable("a client left out", "the scenarios are", strings.Replace(valid, "passes | – | passes |", "– | – | passes |", 1))
+	lines := slices.Collect(strings.Lines(valid))
 	rejectsTable("a row too few", "the scenarios are", strings.Join(slices.Delete(slices.Clone(lines), 5, 6), ""))
-	rejectsTable("a row too many", "the scenarios are", right+strings.Replace(lines[5], "push", "shove", 1))
-	rejectsTable("another column", "the scenarios are", strings.Replace(right, " node |", " nodejs |", 1))
+	rejectsTable("a row too many", "the scenarios are", valid+strings.Replace(lines[5], "push", "shove", 1))
+	rejectsTable("another column", "the scenarios are", strings.Replace(valid, " node |", " nodejs |", 1))
 	rejectsTable("nothing", "the scenarios are", "")
 }

@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// gauges scrapes /metrics until the values are as wished, at most 30 seconds, and returns them by series.
-func gauges(t *testing.T, broker *Peregrine, wished func(map[string]float64) bool) map[string]float64 {
+// awaitMetrics scrapes /metrics for up to 30 seconds until done accepts the values, and returns
+// them by series.
+func awaitMetrics(t *testing.T, broker *Peregrine, done func(map[string]float64) bool) map[string]float64 {
 	t.Helper()
 	var last map[string]float64
 	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(100 * time.Millisecond) {
@@ -21,11 +22,11 @@ func gauges(t *testing.T, broker *Peregrine, wished func(map[string]float64) boo
 		if err != nil {
 			t.Fatal(err)
 		}
-		if last = values; wished(values) {
+		if last = values; done(values) {
 			return values
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("the metrics do not settle: %v", interesting(last))
+			t.Fatalf("timed out waiting for metrics: %v", interesting(last))
 		}
 	}
 }
@@ -40,7 +41,7 @@ func interesting(values map[string]float64) map[string]float64 {
 	return some
 }
 
-// scrape reads /metrics once; the address stands in the ready line.
+// scrape returns the values of /metrics by series.
 func scrape(broker *Peregrine) (map[string]float64, error) {
 	response, err := http.Get("http://" + broker.HTTPAddr() + "/metrics")
 	if err != nil {

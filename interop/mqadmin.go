@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// toolsLogging is all that mqadmin 4.9.4 needs of its home: it refuses to start without this file. Quiet.
+// toolsLogging disables logging. mqadmin 4.9.4 does not start without a logback configuration.
 const toolsLogging = `<?xml version="1.0" encoding="UTF-8"?>
 <configuration><root level="OFF"/></configuration>
 `
@@ -19,7 +19,7 @@ const toolsLogging = `<?xml version="1.0" encoding="UTF-8"?>
 // commandMax bounds one mqadmin command; most take a second.
 const commandMax = 60 * time.Second
 
-// writeToolsLogging makes dir a home that mqadmin accepts.
+// writeToolsLogging prepares dir as a home directory for mqadmin.
 func writeToolsLogging(dir string) error {
 	conf := filepath.Join(dir, "conf")
 	if err := os.MkdirAll(conf, 0o755); err != nil {
@@ -28,24 +28,24 @@ func writeToolsLogging(dir string) error {
 	return os.WriteFile(filepath.Join(conf, "logback_tools.xml"), []byte(toolsLogging), 0o644)
 }
 
-// briefJVM are the options of a JVM that lives for seconds beside others: it has no time to gain by a second compiler and a thread
-// for each collector.
-func briefJVM(heap string) []string {
+// shortLivedJVM returns options for a JVM that runs for seconds on a shared machine, where the
+// optimizing compiler and parallel GC cost more than they save.
+func shortLivedJVM(heap string) []string {
 	return []string{"-Xmx" + heap, "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"}
 }
 
-// toolsLine is the start of a command line for a class of the tools.
-func toolsLine(home, classPath, class string) []string {
-	return append(briefJVM("128m"), "-Duser.home="+home, "-Drocketmq.home.dir="+home, "-cp", classPath, class)
+// toolsArgs returns the java arguments that run a class of rocketmq-tools.
+func toolsArgs(home, classPath, class string) []string {
+	return append(shortLivedJVM("128m"), "-Duser.home="+home, "-Drocketmq.home.dir="+home, "-cp", classPath, class)
 }
 
-// Mqadmin is a JVM that runs one mqadmin command after the other. One goroutine uses it.
+// Mqadmin runs successive mqadmin commands in one JVM. It is not safe for concurrent use.
 type Mqadmin struct {
 	process *Process
 	events  chan Event
 }
 
-// StartMqadmin starts the JVM; home is a directory of its own. The caller closes it.
+// StartMqadmin starts the JVM with home as its private directory. The caller must call Close.
 func StartMqadmin(classPath, home string) (*Mqadmin, error) {
 	if err := writeToolsLogging(home); err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func StartMqadmin(classPath, home string) (*Mqadmin, error) {
 	m := &Mqadmin{events: make(chan Event, 1)}
 	var err error
 	m.process, err = StartProcess("mqadmin", filepath.Join(home, "mqadmin.log"),
-		command(home, "java", toolsLine(home, classPath, "peregrine.interop.Tools")...), func(line []byte) {
+		command(home, "java", toolsArgs(home, classPath, "peregrine.interop.Tools")...), func(line []byte) {
 			var event Event
 			if err := json.Unmarshal(line, &event); err == nil && event.E == "ran" {
 				m.events <- event
@@ -62,23 +62,24 @@ func StartMqadmin(classPath, home string) (*Mqadmin, error) {
 	return m, err
 }
 
-// Run runs one command and returns what it printed. The tool ends with 0 after most failures, so there is no code to look at.
+// Run runs one command and returns its output. There is no exit code, because mqadmin exits with 0
+// after most failures.
 func (m *Mqadmin) Run(arguments ...string) (out, stderr string, err error) {
 	if strings.ContainsAny(strings.Join(arguments, ""), "\t\n") {
-		return "", "", errors.New("tabs separate the arguments")
+		return "", "", errors.New("mqadmin arguments must not contain tabs or newlines")
 	}
-	if err := m.process.Say(strings.Join(arguments, "\t")); err != nil {
+	if err := m.process.WriteLine(strings.Join(arguments, "\t")); err != nil {
 		return "", "", err
 	}
 	select {
 	case event := <-m.events:
 		return event.Out, event.Error, nil
-	case <-m.process.Ended():
-		return "", "", fmt.Errorf("mqadmin %v ended the JVM with code %d\n%s", arguments, m.process.ExitCode(), LogTail(m.process.LogFile))
+	case <-m.process.Exited():
+		return "", "", fmt.Errorf("mqadmin %v: JVM exited with code %d\n%s", arguments, m.process.ExitCode(), LogTail(m.process.LogFile))
 	case <-time.After(commandMax):
-		return "", "", fmt.Errorf("mqadmin %v did not end within %v\n%s", arguments, commandMax, LogTail(m.process.LogFile))
+		return "", "", fmt.Errorf("mqadmin %v timed out after %v\n%s", arguments, commandMax, LogTail(m.process.LogFile))
 	}
 }
 
-// Close ends the JVM.
+// Close kills the JVM.
 func (m *Mqadmin) Close() { _ = m.process.Stop(syscall.SIGKILL, killGrace) }

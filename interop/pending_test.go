@@ -21,17 +21,15 @@ const (
 	pendingTopic    = "Pending"
 	pendingMessages = 300
 	pendingLevels   = 3
-	pendingMax      = 2 * time.Minute // for what takes seconds
+	pendingMax      = 2 * time.Minute // only guards against a hang
 )
 
-// Delayed messages that wait while the process is killed, again and again: each comes once and not before its time, and those of one
-// level in the order in which they were sent.
+// Across repeated kills, each delayed message is delivered exactly once, not early, and in order
+// within its level. Apache would repeat the last few seconds of deliveries.
 func TestPendingDelaysSurviveKills(t *testing.T) {
-	if bed.apache {
-		t.Skip("the original delivers the last seconds before a kill again")
-	}
+	peregrineOnly(t)
 	t.Parallel()
-	for _, row := range matrix() {
+	for _, row := range brokerConfigs() {
 		for _, mode := range []string{"ASYNC_FLUSH", "SYNC_FLUSH"} {
 			t.Run(row.name+"/"+mode, func(t *testing.T) {
 				t.Parallel()
@@ -55,7 +53,8 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 		t.Fatal(err)
 	}
 	for i := range pendingMessages {
-		cmd, err := c.Send(SendHeader(pendingTopic, 0, fmt.Sprintf("DELAY\x01%d\x02UNIQ_KEY\x01%032X\x02", 1+i%pendingLevels, i)), fmt.Append(nil, i))
+		cmd, err := c.Send(SendHeader(pendingTopic, 0, fmt.Sprintf("DELAY\x01%d\x02UNIQ_KEY\x01%032X\x02", 1+i%pendingLevels, i)),
+			fmt.Append(nil, i))
 		if err != nil || cmd.Code != 0 {
 			t.Fatalf("send %d: %v %+v", i, err, cmd)
 		}
@@ -77,7 +76,7 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 	if _, err := awaitQueue(broker.Addr(), pendingTopic, pendingMessages); err != nil {
 		t.Fatal(err)
 	}
-	gauges(t, broker, func(values map[string]float64) bool {
+	awaitMetrics(t, broker, func(values map[string]float64) bool {
 		for level := 1; level <= pendingLevels; level++ {
 			if values[fmt.Sprintf(`peregrine_delayed_pending{level="%d"}`, level)] != 0 {
 				return false
@@ -100,7 +99,7 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 		}
 		level := i % pendingLevels
 		if i != next[level] {
-			t.Fatalf("level %d: message %d where %d is due", 1+level, i, next[level])
+			t.Fatalf("level %d: message %d, want %d", 1+level, i, next[level])
 		}
 		next[level] += pendingLevels
 		if early := m.BornTimestamp + message.Millis(1000*(1+level)) - m.StoreTimestamp; early > 0 {
@@ -112,14 +111,14 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 	}
 }
 
-// awaitQueue reads queue 0 of a topic from its begin until it has so many messages.
+// awaitQueue reads queue 0 of a topic until it has returned the given minimum number of messages.
 func awaitQueue(addr, topic string, least int) (all []stored, err error) {
 	c, err := DialRaw(addr)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	return all, eventually(pendingMax, func() error {
+	return all, retry(pendingMax, func() error {
 		if _, err := c.ReadQueue(topic, 0, int64(len(all)), func(v *message.View) error {
 			all = append(all, stored{*v, string(v.Body)})
 			return nil
@@ -127,18 +126,16 @@ func awaitQueue(addr, topic string, least int) (all []stored, err error) {
 			return err
 		}
 		if len(all) < least {
-			return fmt.Errorf("%d of %d messages of %s are there", len(all), least, topic)
+			return fmt.Errorf("found %d of %d messages in %s", len(all), least, topic)
 		}
 		return nil
 	})
 }
 
-// Case S15, the part about transactions: what a directory of the original holds undecided is asked for and decided, also when
-// peregrine is killed on the way; what the original had decided stays as it is.
-func TestHalfMessagesOfTheOriginalsDirectoriesAreDecided(t *testing.T) {
-	if bed.apache {
-		t.Skip("about directories that peregrine takes over")
-	}
+// Open transactions in an Apache directory are checked and resolved, even across a kill. Those that
+// Apache had resolved are unaffected.
+func TestOpenTransactionsInApacheFixtures(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
 	binary, err := bed.tools.PeregrineBinary(bed.dir)
 	if err != nil {
@@ -149,9 +146,11 @@ func TestHalfMessagesOfTheOriginalsDirectoriesAreDecided(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			testutil.Unpack(t, "../store/testdata/"+name+".tar.gz", dir)
-			values := map[string]string{"mappedFileSizeCommitLog": "65536", "mappedFileSizeConsumeQueue": "4000", "maxHashSlotNum": "200", "maxIndexNum": "1000",
+			values := map[string]string{"mappedFileSizeCommitLog": "65536", "mappedFileSizeConsumeQueue": "4000",
+				"maxHashSlotNum": "200", "maxIndexNum": "1000",
 				"fileReservedTime": "876000", "cleanFileForciblyEnable": "false"}
-			broker, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: quickTransactions(settings{name, values}).values})
+			broker, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir,
+				Settings: quickTransactions(settings{name, values}).values})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -164,16 +163,16 @@ func TestHalfMessagesOfTheOriginalsDirectoriesAreDecided(t *testing.T) {
 				}
 			})
 			undecided := []string{"tx2", "tx5", "tx8"}
-			decide(t, broker, undecided, map[string]int32{"tx2": message.SysFlagTransactionCommit})
+			resolveTransactions(t, broker, undecided, map[string]int32{"tx2": message.SysFlagTransactionCommit})
 			if err := broker.Stop(syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
 			if err := broker.Start(); err != nil {
 				t.Fatal(err)
 			}
-			decide(t, broker, undecided[1:], map[string]int32{"tx5": message.SysFlagTransactionCommit, "tx8": message.SysFlagTransactionRollback})
-			// Then a round finds nothing open any more: nobody is asked again.
-			gauges(t, broker, func(values map[string]float64) bool { return values["peregrine_transaction_halves_pending"] == 0 })
+			resolveTransactions(t, broker, undecided[1:], map[string]int32{"tx5": message.SysFlagTransactionCommit,
+				"tx8": message.SysFlagTransactionRollback})
+			awaitMetrics(t, broker, func(values map[string]float64) bool { return values["peregrine_transaction_halves_pending"] == 0 })
 			var keys []string
 			c, err := DialRaw(broker.Addr())
 			if err != nil {
@@ -196,16 +195,16 @@ func TestHalfMessagesOfTheOriginalsDirectoriesAreDecided(t *testing.T) {
 	}
 }
 
-// keysOf is the KEYS property of a record.
+// keysOf returns the KEYS property of a record.
 func keysOf(v *message.View) string {
 	_, rest, _ := strings.Cut(string(v.Properties), "KEYS\x01")
 	keys, _, _ := strings.Cut(rest, "\x02")
 	return keys
 }
 
-// decide joins the producer group of the fixtures, waits until the broker has asked for each of the undecided halves, by their keys,
-// and for no other, ends those that have an end, and returns when the op messages of the ends are written.
-func decide(t *testing.T, broker Broker, undecided []string, ends map[string]int32) {
+// resolveTransactions joins the fixtures' producer group and expects checks for exactly the
+// undecided keys. It ends the transactions listed in ends and waits for their op message.
+func resolveTransactions(t *testing.T, broker Broker, undecided []string, ends map[string]int32) {
 	t.Helper()
 	c, err := DialRaw(broker.Addr())
 	if err != nil {
@@ -213,26 +212,28 @@ func decide(t *testing.T, broker Broker, undecided []string, ends map[string]int
 	}
 	defer c.Close()
 	ops := func() string {
-		a, err := call(broker.Addr(), int(wire.RequestGetMaxOffset), map[string]string{"topic": "RMQ_SYS_TRANS_OP_HALF_TOPIC", "queueId": "0"}, nil)
+		a, err := call(broker.Addr(), int(wire.RequestGetMaxOffset),
+			map[string]string{"topic": "RMQ_SYS_TRANS_OP_HALF_TOPIC", "queueId": "0"}, nil)
 		if err != nil || a.Code != 0 {
 			t.Fatalf("%+v, %v", a, err)
 		}
 		return a.ExtFields["offset"]
 	}
 	before := ops()
-	if _, err := ask(c, wire.RequestHeartBeat, nil, `{"clientID":"decides","producerDataSet":[{"groupName":"PFixTx"}],"consumerDataSet":[]}`); err != nil {
+	if _, err := callOK(c, wire.RequestHeartBeat, nil,
+		`{"clientID":"decides","producerDataSet":[{"groupName":"PFixTx"}],"consumerDataSet":[]}`); err != nil {
 		t.Fatal(err)
 	}
-	asked := map[string]bool{}
-	for len(asked) < len(undecided) {
+	checked := map[string]bool{}
+	for len(checked) < len(undecided) {
 		cmd, err := c.Receive()
 		if err != nil {
-			t.Fatalf("asked for %v only: %v", asked, err)
+			t.Fatalf("only %v were checked: %v", checked, err)
 		}
 		var h wire.CheckTransactionStateRequestHeader
 		var v message.View
 		if wire.RequestCode(cmd.Code) != wire.RequestCheckTransactionState {
-			t.Fatalf("no check: %+v", cmd)
+			t.Fatalf("got %+v, want a transaction check", cmd)
 		}
 		if err := wire.DecodeHeader(cmd, &h); err != nil {
 			t.Fatal(err)
@@ -242,21 +243,23 @@ func decide(t *testing.T, broker Broker, undecided []string, ends map[string]int
 		}
 		key := keysOf(&v)
 		if !slices.Contains(undecided, key) || string(v.Topic) != "FixTx" {
-			t.Errorf("asked for %s of %s", key, v.Topic)
+			t.Errorf("unexpected check of %s in %s", key, v.Topic)
 		}
-		if end, decided := ends[key]; decided && !asked[key] {
+		if end, decided := ends[key]; decided && !checked[key] {
 			yes := true
-			header := wire.EndTransactionRequestHeader{ProducerGroup: "PFixTx", TranStateTableOffset: h.TranStateTableOffset, CommitLogOffset: h.CommitLogOffset,
-				MsgID: *h.MsgID, FromTransactionCheck: &yes, CommitOrRollback: end}
-			if err := c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestEndTransaction, c.NextOpaque(), wire.FlagOneway, wire.LanguageJava, wire.Version, &header, nil)); err != nil {
+			header := wire.EndTransactionRequestHeader{ProducerGroup: "PFixTx", TranStateTableOffset: h.TranStateTableOffset,
+				CommitLogOffset: h.CommitLogOffset,
+				MsgID:           *h.MsgID, FromTransactionCheck: &yes, CommitOrRollback: end}
+			if err := c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestEndTransaction, c.NextOpaque(), wire.FlagOneway,
+				wire.LanguageJava, wire.Version, &header, nil)); err != nil {
 				t.Fatal(err)
 			}
 		}
-		asked[key] = true
+		checked[key] = true
 	}
-	if err := eventually(pendingMax, func() error {
+	if err := retry(pendingMax, func() error {
 		if ops() == before {
-			return fmt.Errorf("no op message behind offset %s", before)
+			return fmt.Errorf("no op message after offset %s", before)
 		}
 		return nil
 	}); err != nil {

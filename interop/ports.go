@@ -8,34 +8,34 @@ import (
 	"sync"
 )
 
-// The range lies below the ephemeral ports of common systems, so that an outgoing connection cannot take a port between our
-// look and the child's bind, not even while a broker is restarted on the ports it had.
+// The range is below the usual ephemeral ports, so that an outgoing connection cannot take a port
+// before the child binds it or while a broker restarts.
 const (
 	portFrom  = 12000
 	portTo    = 31000
 	portTries = 200
 )
 
-// loopback is the only address that anything here listens on.
 const loopback = "127.0.0.1"
 
-// givenPorts are the ports that this process has given away: a broker that is stopped, or not yet started, holds none of its own.
-var givenPorts = struct {
+// reservedPorts records the ports already handed out. They appear free while their broker is not
+// running.
+var reservedPorts = struct {
 	mu  sync.Mutex
 	set map[int]bool
 }{set: map[int]bool{}}
 
-// freePorts finds a port whose neighbours at the given distances are free as well, and gives none of them away again. A RocketMQ
-// broker on port p also takes p-2 (VIP) and p+1 (HA).
+// freePorts reserves a free port together with its neighbours at the given distances. A broker on
+// port p also uses p-2 (VIP) and p+1 (HA).
 func freePorts(distances ...int) (int, error) {
 	distances = append(distances, 0)
-	givenPorts.mu.Lock()
-	defer givenPorts.mu.Unlock()
+	reservedPorts.mu.Lock()
+	defer reservedPorts.mu.Unlock()
 	for range portTries {
 		port := portFrom + rand.IntN(portTo-portFrom)
 		if portsFree(port, distances) {
 			for _, distance := range distances {
-				givenPorts.set[port+distance] = true
+				reservedPorts.set[port+distance] = true
 			}
 			return port, nil
 		}
@@ -45,7 +45,7 @@ func freePorts(distances ...int) (int, error) {
 
 func portsFree(port int, distances []int) bool {
 	for _, distance := range distances {
-		if givenPorts.set[port+distance] {
+		if reservedPorts.set[port+distance] {
 			return false
 		}
 		listener, err := net.Listen("tcp", address(port+distance))
@@ -62,7 +62,7 @@ func address(port int) string { return net.JoinHostPort(loopback, strconv.Itoa(p
 // brokerPorts are the ports of one broker and its name server.
 type brokerPorts struct{ broker, nameServer int }
 
-// FreePort returns a loopback port that nobody uses and no other caller in this process was given.
+// FreePort returns a free loopback port. It never returns the same port twice.
 func FreePort() (int, error) { return freePorts() }
 
 func newBrokerPorts() (ports brokerPorts, err error) {

@@ -1,12 +1,13 @@
-// Package interop runs real, unmodified RocketMQ clients and tools against the built peregrine binary, or against the original
-// broker, as child processes, and judges what they saw.
+// Package interop tests the peregrine binary, or Apache RocketMQ, with unmodified RocketMQ clients
+// and tools running as child processes.
 //
-// The judging of clients knows nothing of peregrine's packages on purpose: what it asks a broker itself goes through a tiny
-// Remoting client (remoting.go), so that a mistake in the code under test cannot hide behind the same mistake in the test.
-// RawClient, for tests that need thousands of frames, does use the wire package.
+// The client programs in java, go, node and python only print events, which the checkers in
+// check*.go validate. The client suites send their own requests through an independent Remoting
+// client (remoting.go), so that a codec bug cannot cancel itself out. RawClient, for tests that
+// need many frames, does use package wire.
 //
-// Every child gets a process group of its own, a bounded time to live and a directory of its own; ports are free ones below the
-// ephemeral range. The programs under java, go, node and python only print facts; judge.go decides. README.md says how to run it.
+// Each child has its own process group, directory and time limit. README.md explains how to run the
+// tests.
 package interop
 
 import (
@@ -24,29 +25,30 @@ import (
 )
 
 const (
-	logTailBytes = 6 << 10 // of each log in a failure message
+	logTailBytes = 6 << 10 // per log in a failure message
 	killGrace    = 5 * time.Second
 )
 
-// Process is a running child with its own process group, so that a kill reaches what it started, too. Its standard error goes
-// to LogFile; its standard output goes to the same file unless a sink was given.
+// Process is a child in its own process group, so that killing it also kills its descendants. Its
+// stderr goes to LogFile, as does its stdout unless it has a sink.
 type Process struct {
 	Name    string
 	LogFile string
 	cmd     *exec.Cmd
 	stdin   io.WriteCloser
-	ended   chan struct{}
-	err     error // valid once ended is closed
+	exited  chan struct{}
+	err     error // valid once exited is closed
 }
 
-// StartProcess starts the command. sink, if not nil, gets each line of standard output (without its line feed) on a goroutine of
-// its own and may not keep the slice; done lines all reach it before Wait returns.
+// StartProcess starts cmd. If sink is not nil, it is called on another goroutine with each line of
+// stdout, without the newline, and must not retain the slice. All lines are delivered before Wait
+// returns.
 func StartProcess(name, logFile string, cmd *exec.Cmd, sink func(line []byte)) (*Process, error) {
 	log, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return nil, err
 	}
-	p := &Process{Name: name, LogFile: logFile, cmd: cmd, ended: make(chan struct{})}
+	p := &Process{Name: name, LogFile: logFile, cmd: cmd, exited: make(chan struct{})}
 	cmd.Stderr = log
 	cmd.Stdout = log
 	var lines *lineSplitter
@@ -54,7 +56,7 @@ func StartProcess(name, logFile string, cmd *exec.Cmd, sink func(line []byte)) (
 		lines = &lineSplitter{sink: sink}
 		cmd.Stdout = lines
 	}
-	// A grandchild that keeps the pipe must not keep us.
+	// Do not wait forever for a grandchild that holds the pipe open.
 	cmd.WaitDelay = killGrace
 	cmd.SysProcAttr = ownGroup()
 	if p.stdin, err = cmd.StdinPipe(); err != nil {
@@ -68,16 +70,16 @@ func StartProcess(name, logFile string, cmd *exec.Cmd, sink func(line []byte)) (
 	go func() {
 		p.err = cmd.Wait()
 		if lines != nil {
-			lines.rest()
+			lines.flush()
 		}
 		log.Close()
-		close(p.ended)
+		close(p.exited)
 	}()
 	return p, nil
 }
 
-// Say writes one line to the child's standard input.
-func (p *Process) Say(line string) error {
+// WriteLine writes one line to the child's standard input.
+func (p *Process) WriteLine(line string) error {
 	_, err := io.WriteString(p.stdin, line+"\n")
 	return err
 }
@@ -85,44 +87,45 @@ func (p *Process) Say(line string) error {
 // Pid is the child's process id.
 func (p *Process) Pid() int { return p.cmd.Process.Pid }
 
-// Ended is closed when the child has ended and all its output was taken.
-func (p *Process) Ended() <-chan struct{} { return p.ended }
+// Exited is closed once the child has exited and its output has been consumed.
+func (p *Process) Exited() <-chan struct{} { return p.exited }
 
-// Wait waits for the end, at most that long; then it kills the group and says so.
+// Wait waits for the child to exit. On timeout it kills the process group and returns an error.
 func (p *Process) Wait(within time.Duration) error {
 	select {
-	case <-p.ended:
+	case <-p.exited:
 		return p.err
 	case <-time.After(within):
 		p.kill()
-		return fmt.Errorf("%s did not end within %v", p.Name, within)
+		return fmt.Errorf("%s did not exit within %v", p.Name, within)
 	}
 }
 
-// Stop sends the signal and waits for the end, at most the grace; then it kills the group and returns an error.
+// Stop signals the child and waits for it to exit. After grace it kills the process group and
+// returns an error.
 func (p *Process) Stop(signal syscall.Signal, grace time.Duration) error {
 	_ = p.cmd.Process.Signal(signal)
 	select {
-	case <-p.ended:
+	case <-p.exited:
 		return nil
 	case <-time.After(grace):
 		p.kill()
-		return fmt.Errorf("%s did not end within %v after %v", p.Name, grace, signal)
+		return fmt.Errorf("%s did not exit within %v after %v", p.Name, grace, signal)
 	}
 }
 
-// ExitCode is valid after the end: -1 for an end by a signal.
+// ExitCode waits for the child and returns its exit code, or -1 if a signal terminated it.
 func (p *Process) ExitCode() int {
-	<-p.ended
+	<-p.exited
 	return p.cmd.ProcessState.ExitCode()
 }
 
 func (p *Process) kill() {
 	_ = killGroup(p.cmd.Process.Pid)
-	<-p.ended
+	<-p.exited
 }
 
-// lineSplitter is an io.Writer that hands on whole lines.
+// lineSplitter is an io.Writer that passes complete lines to sink.
 type lineSplitter struct {
 	mu   sync.Mutex
 	part []byte
@@ -143,7 +146,7 @@ func (s *lineSplitter) Write(b []byte) (int, error) {
 	}
 }
 
-func (s *lineSplitter) rest() {
+func (s *lineSplitter) flush() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.part) > 0 {
@@ -152,7 +155,7 @@ func (s *lineSplitter) rest() {
 	}
 }
 
-// LogTail is the end of a log file for a failure message; what cannot be read says why.
+// LogTail returns the end of a log file, or the text of the read error.
 func LogTail(file string) string {
 	f, err := os.Open(file)
 	if err != nil {
@@ -171,7 +174,8 @@ func LogTail(file string) string {
 	return fmt.Sprintf("--- %s (last %d of %d bytes)\n%s", filepath.Base(file), len(tail), size, tail)
 }
 
-// cleanEnvironment is ours without what would change a broker or a client behind the test's back.
+// cleanEnvironment returns the environment without the variables that configure brokers and
+// clients, followed by add.
 func cleanEnvironment(add ...string) []string {
 	var kept []string
 	for _, entry := range os.Environ() {

@@ -7,14 +7,15 @@ import (
 	"syscall"
 )
 
-// ownGroup: a group of its own for killGroup, and death with the test binary, which may be ended by its own time limit.
+// ownGroup gives a child its own process group and has it killed when the test binary exits, for
+// example on a timeout.
 func ownGroup() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
 func killGroup(pid int) error { return syscall.Kill(-pid, syscall.SIGKILL) }
 
-// starts gives commands to the one thread that starts them all.
+// starts returns the queue of the thread that starts all children.
 var starts = sync.OnceValue(func() chan<- start {
 	commands := make(chan start)
 	go func() {
@@ -31,8 +32,8 @@ type start struct {
 	err chan error
 }
 
-// startCommand starts a command whose attributes are those of ownGroup. The kernel sends Pdeathsig when the starting thread ends, not the
-// process, and threads end here: each worker of the load generator takes its own along. So one thread that never ends starts them all.
+// startCommand starts cmd from a thread that never exits. The kernel sends Pdeathsig when the
+// parent thread exits, not the process, and the load generator's workers terminate their threads.
 func startCommand(cmd *exec.Cmd) error {
 	s := start{cmd, make(chan error)}
 	starts() <- s

@@ -16,18 +16,20 @@ import (
 	"peregrine/wire"
 )
 
-// question is one request of the query family with the fields that a client sends.
-type question struct {
+// query is a request code and its header fields.
+type query struct {
 	code    int
 	fields  map[string]string
-	numbers []string // the fields that hold one
+	numbers []string // names of the numeric fields
 }
 
-// questions are right requests about a topic that has messages in queue 0.
-func questions(topic string) []question {
-	return []question{
-		{12, map[string]string{"topic": topic, "key": "k1", "maxNum": "32", "beginTimestamp": "0", "endTimestamp": "9223372036854775807"}, []string{"maxNum", "beginTimestamp", "endTimestamp"}},
-		{29, map[string]string{"topic": topic, "queueId": "0", "timestamp": "0", "boundaryType": "LOWER"}, []string{"queueId", "timestamp"}},
+// validQueries returns queries for a topic with messages in queue 0.
+func validQueries(topic string) []query {
+	return []query{
+		{12, map[string]string{"topic": topic, "key": "k1", "maxNum": "32", "beginTimestamp": "0",
+			"endTimestamp": "9223372036854775807"}, []string{"maxNum", "beginTimestamp", "endTimestamp"}},
+		{29, map[string]string{"topic": topic, "queueId": "0", "timestamp": "0", "boundaryType": "LOWER"},
+			[]string{"queueId", "timestamp"}},
 		{30, map[string]string{"topic": topic, "queueId": "0", "committed": "true"}, []string{"queueId"}},
 		{31, map[string]string{"topic": topic, "queueId": "0"}, []string{"queueId"}},
 		{32, map[string]string{"topic": topic, "queueId": "0"}, []string{"queueId"}},
@@ -35,15 +37,15 @@ func questions(topic string) []question {
 	}
 }
 
-// variant is a request with one field that is not as it should be.
+// variant is a query with one field changed or removed.
 type variant struct {
 	name, field string
 	fields      map[string]string
 }
 
-// variants returns the request as it is, without each field, and with values that mean nothing.
-func (q question) variants() []variant {
-	all := []variant{{"as it should be", "", q.fields}}
+// variants returns the query unchanged, without each field, and with invalid values.
+func (q query) variants() []variant {
+	all := []variant{{"valid", "", q.fields}}
 	vary := func(field, value string) {
 		fields := maps.Clone(q.fields)
 		fields[field] = value
@@ -56,35 +58,38 @@ func (q question) variants() []variant {
 		vary(field, "")
 	}
 	for _, field := range q.numbers {
-		for _, value := range []string{"x", "1.5", "-1", "-9", "0", "99", "2147483647", "2147483648", "9223372036854775807", "9223372036854775808", " 1"} {
+		for _, value := range []string{"x", "1.5", "-1", "-9", "0", "99", "2147483647", "2147483648", "9223372036854775807",
+			"9223372036854775808", " 1"} {
 			vary(field, value)
 		}
 	}
 	vary("topic", "NoSuchTopic")
 	vary("topic", "a b/../c")
 	vary("boundaryType", "x")
-	vary("key", "nobody")
+	vary("key", "unknown")
 	return all
 }
 
-// answered is what one broker said to one request: the parts that do not depend on when and where its messages were stored.
-type answered struct {
+// queryResponse holds the parts of a response that do not depend on store times and commit log
+// offsets.
+type queryResponse struct {
 	code   int
 	fields string
 	empty  bool // no body
 	remark string
 }
 
-// askQuestions sends all variants of all questions over one connection. The answers are by code and name of the variant.
-func askQuestions(addr, topic string) (map[string]answered, error) {
+// sendQueries sends every variant of every query and returns the responses by code and variant
+// name.
+func sendQueries(addr, topic string) (map[string]queryResponse, error) {
 	conn, err := net.DialTimeout("tcp", addr, callTimeout)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	answers := map[string]answered{}
+	responses := map[string]queryResponse{}
 	opaque := 0
-	for _, q := range questions(topic) {
+	for _, q := range validQueries(topic) {
 		for _, v := range q.variants() {
 			opaque++
 			frame, err := header{encoding: jsonHeader, code: q.code, opaque: opaque, fields: v.fields}.frame()
@@ -95,7 +100,7 @@ func askQuestions(addr, topic string) (map[string]answered, error) {
 			if _, err := conn.Write(frame); err != nil {
 				return nil, err
 			}
-			a, err := readAnswer(conn)
+			a, err := readResponse(conn)
 			if err != nil {
 				return nil, fmt.Errorf("code %d, %s: %w", q.code, v.name, err)
 			}
@@ -104,13 +109,13 @@ func askQuestions(addr, topic string) (map[string]answered, error) {
 					a.fields[field] = "some"
 				}
 			}
-			answers[fmt.Sprintf("%d %s", q.code, v.name)] = answered{a.code, fmt.Sprint(a.fields), len(a.body) == 0, a.remark}
+			responses[fmt.Sprintf("%d %s", q.code, v.name)] = queryResponse{a.code, fmt.Sprint(a.fields), len(a.body) == 0, a.remark}
 		}
 	}
-	return answers, nil
+	return responses, nil
 }
 
-// lacks tells whether the variant's field is one that nothing can be without, and is not there, empty or below what it can be.
+// lacks reports whether the variant's field is required but missing, empty or negative.
 func (v variant) lacks(code int) bool {
 	switch v.field {
 	case "", "boundaryType", "committed":
@@ -123,19 +128,19 @@ func (v variant) lacks(code int) bool {
 	return v.fields[v.field] == ""
 }
 
-// Queries with missing, unreadable or impossible parameters get the code and the fields of the original; where that is an error of
-// a field, or what nothing can be without is not there, the remark names it.
-func TestWrongQueriesAreAnsweredAsByTheOriginal(t *testing.T) {
+// Invalid queries get Apache's response code and fields, and the remark names the malformed or
+// missing field.
+func TestInvalidQueriesMatchApache(t *testing.T) {
 	t.Parallel()
-	const topic = "Asked"
+	const topic = "Queried"
 	need(t, "queries", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	original, err := startApache(t.TempDir(), nil)
+	apache, err := startApache(t.TempDir(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = original.Stop(syscall.SIGKILL) })
-	var answers [2]map[string]answered
-	for i, broker := range []Broker{startBroker(t, matrix()[0], true), original} {
+	t.Cleanup(func() { _ = apache.Stop(syscall.SIGKILL) })
+	var responses [2]map[string]queryResponse
+	for i, broker := range []Broker{startBroker(t, brokerConfigs()[0], true), apache} {
 		if err := createTopic(broker.Addr(), topic, 2); err != nil {
 			t.Fatal(err)
 		}
@@ -145,29 +150,31 @@ func TestWrongQueriesAreAnsweredAsByTheOriginal(t *testing.T) {
 		}
 		defer c.Close()
 		for n := range 3 {
-			if cmd, err := c.Send(SendHeader(topic, 0, properties("KEYS", "k"+strconv.Itoa(n))), []byte("body")); err != nil || cmd.Code != 0 {
+			if cmd, err := c.Send(SendHeader(topic, 0, properties("KEYS", "k"+strconv.Itoa(n))), []byte("body")); err != nil ||
+				cmd.Code != 0 {
 				t.Fatalf("send %d: %v %+v", n, err, cmd)
 			}
 		}
-		if err := eventually(indexMax, func() error { // until queue and index have all three
-			cmd, err := c.Call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: topic, Key: "k2", MaxNum: 1, EndTimestamp: math.MaxInt64}, nil)
+		if err := retry(indexMax, func() error { // until all three are indexed
+			cmd, err := c.Call(wire.RequestQueryMessage,
+				&wire.QueryMessageRequestHeader{Topic: topic, Key: "k2", MaxNum: 1, EndTimestamp: math.MaxInt64}, nil)
 			if err == nil && len(cmd.Body) == 0 {
-				err = fmt.Errorf("answer %d %s", cmd.Code, cmd.Remark)
+				err = fmt.Errorf("response %d %s", cmd.Code, cmd.Remark)
 			}
 			return err
 		}); err != nil {
 			t.Fatal(err)
 		}
-		if answers[i], err = askQuestions(broker.Addr(), topic); err != nil {
+		if responses[i], err = sendQueries(broker.Addr(), topic); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, q := range questions(topic) {
+	for _, q := range validQueries(topic) {
 		for _, v := range q.variants() {
 			name := fmt.Sprintf("%d %s", q.code, v.name)
-			ours, theirs := answers[0][name], answers[1][name]
+			ours, theirs := responses[0][name], responses[1][name]
 			if ours.code != theirs.code || ours.code == 0 && (ours.fields != theirs.fields || ours.empty != theirs.empty) {
-				t.Errorf("%s: here %+v, there %+v", name, ours, theirs)
+				t.Errorf("%s: peregrine %+v, Apache %+v", name, ours, theirs)
 			}
 			if (ours.code == 1 || v.lacks(q.code)) && !strings.Contains(ours.remark, v.field) {
 				t.Errorf("%s: the remark does not name the field: %s", name, ours.remark)

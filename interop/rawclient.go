@@ -12,8 +12,8 @@ import (
 // rawTimeout limits each read and write of a RawClient.
 const rawTimeout = time.Minute
 
-// RawClient adds test shorthands to a wireclient.Conn, for tests that need the codes and bytes that real
-// clients hide. A returned command is valid until the next read.
+// RawClient adds test shorthands to a wireclient.Conn, for tests that need the codes and bytes that
+// real clients hide. A returned command is valid until the next read.
 type RawClient struct{ *wireclient.Conn }
 
 // DialRaw connects to a broker or name server, using JSON headers.
@@ -49,20 +49,22 @@ func (c *RawClient) Write(b []byte) error { return c.WriteRaw(b, rawTimeout) }
 // Receive reads the next frame.
 func (c *RawClient) Receive() (*wire.Command, error) { return c.ReadCommand(rawTimeout) }
 
-// SendHeader is a SEND_MESSAGE_V2 header as the Java client makes it.
+// SendHeader returns a SEND_MESSAGE_V2 header like the Java client's.
 func SendHeader(topic string, queueID int32, properties string) *wire.SendMessageHeader {
-	return &wire.SendMessageHeader{ProducerGroup: []byte("RawProducer"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: 8,
-		QueueID: queueID, BornTimestamp: time.Now().UnixMilli(), Properties: []byte(properties)}
+	return &wire.SendMessageHeader{ProducerGroup: []byte("RawProducer"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),
+		DefaultTopicQueueNums: 8,
+		QueueID:               queueID, BornTimestamp: time.Now().UnixMilli(), Properties: []byte(properties)}
 }
 
-// PullHeader is a pull with an inline subscription to everything, as mqadmin makes it.
+// PullHeader returns a pull header like mqadmin's, with an inline "*" subscription.
 func PullHeader(topic string, queueID int32, offset int64) *wire.PullMessageHeader {
 	return &wire.PullMessageHeader{ConsumerGroup: []byte("TOOLS_CONSUMER"), Topic: []byte(topic), QueueID: queueID, QueueOffset: offset,
 		MaxMsgNums: 32, SysFlag: wire.PullSysFlagSubscription, Subscription: []byte("*"), ExpressionType: []byte("TAG")}
 }
 
-// ReadQueue pulls everything of a queue from offset on, until the broker says that there is nothing more, and calls each
-// for every message. A queue offset that is not the next one is an error: a gap or a repeat.
+// ReadQueue calls each for every message from the given offset to the end of the queue, and returns
+// the next offset. Gaps, duplicates and CRC mismatches are errors. The view is valid only during
+// the call.
 func (c *RawClient) ReadQueue(topic string, queueID int32, from int64, each func(*message.View) error) (next int64, err error) {
 	next = from
 	for {
@@ -86,7 +88,7 @@ func (c *RawClient) ReadQueue(topic string, queueID int32, from int64, each func
 				return next, fmt.Errorf("%s queue %d offset %d: wrong body CRC", topic, queueID, v.QueueOffset)
 			}
 			if int64(v.QueueOffset) != next {
-				return next, fmt.Errorf("%s queue %d: offset %d where %d is due", topic, queueID, v.QueueOffset, next)
+				return next, fmt.Errorf("%s queue %d: offset %d, want %d", topic, queueID, v.QueueOffset, next)
 			}
 			if err := each(&v); err != nil {
 				return next, err

@@ -10,7 +10,6 @@ import (
 	"time"
 )
 
-// The first program that a newcomer copies out of README.md sends and receives its message.
 func TestReadmeExampleWorks(t *testing.T) {
 	t.Parallel()
 	classPath := need(t, "readme", func() (string, error) { return bed.tools.ClientClassPath("5.5.0") })
@@ -24,9 +23,9 @@ func TestReadmeExampleWorks(t *testing.T) {
 		t.Fatal("README.md has no Java example")
 	}
 	if runs, err := os.ReadFile("java/First.java"); err != nil || string(runs) != program {
-		t.Errorf("make first-message runs another program than README.md shows (%v)", err)
+		t.Errorf("java/First.java differs from the example in README.md (%v)", err)
 	}
-	broker := startBroker(t, matrix()[0], false)
+	broker := startBroker(t, brokerConfigs()[0], false)
 	program = strings.ReplaceAll(program, "127.0.0.1:9876", broker.NameServer())
 	program = strings.ReplaceAll(program, "FirstTopic", "FirstTopicOfTheReadme")
 	dir := t.TempDir()
@@ -35,9 +34,10 @@ func TestReadmeExampleWorks(t *testing.T) {
 	}
 	out := filepath.Join(dir, "out.log")
 	var lines []string
-	p, err := StartProcess("First", out, command(dir, "java", append(briefJVM("256m"), "-Duser.home="+dir, "-cp", classPath, "First.java")...), func(line []byte) {
-		lines = append(lines, string(line))
-	})
+	p, err := StartProcess("First", out,
+		command(dir, "java", append(shortLivedJVM("256m"), "-Duser.home="+dir, "-cp", classPath, "First.java")...), func(line []byte) {
+			lines = append(lines, string(line))
+		})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,25 +21,20 @@ const (
 	repairSegment  = 1 << 18
 	repairMessages = 400
 	repairQueues   = 4
-	// repairDelayMax is how long delayed messages are waited for; they are due while the broker is stopped, or a little later.
+	// repairDelayMax limits the wait for the messages delayed by one minute.
 	repairDelayMax = 2 * time.Minute
 )
 
-var repairSettings = map[string]string{"mappedFileSizeCommitLog": fmt.Sprint(repairSegment), "mappedFileSizeConsumeQueue": "2000", "maxHashSlotNum": "200",
-	"maxIndexNum": "1000", "fileReservedTime": "720", "cleanFileForciblyEnable": "false", "timerWheelEnable": "false"}
+var repairSettings = map[string]string{"mappedFileSizeCommitLog": fmt.Sprint(repairSegment), "mappedFileSizeConsumeQueue": "2000",
+	"maxHashSlotNum": "200",
+	"maxIndexNum":    "1000", "fileReservedTime": "720", "cleanFileForciblyEnable": "false", "timerWheelEnable": "false"}
 
-// stored is a record as it lies in the log of a directory at rest.
-type stored struct {
-	message.View
-	body string
-}
-
-// storedRecords reads the log, from file to file.
+// storedRecords returns all records in the commit log.
 func storedRecords(t *testing.T, dir string) (all []stored) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(dir, "store", "commitlog", "0*"))
 	if err != nil || len(files) < 2 {
-		t.Fatalf("%d files of the log: %v", len(files), err)
+		t.Fatalf("%d segments, want at least 2: %v", len(files), err)
 	}
 	for _, name := range files {
 		b, err := os.ReadFile(name)
@@ -71,25 +66,23 @@ func overwrite(t *testing.T, dir string, phy message.PhyOffset, b []byte) {
 	}
 }
 
-// The original starts on a directory that dump --repair --fill mended: its recovery does not cut the log at the fillers, after a clean
-// stop and after a crash, every message keeps its queue offset, also when the original makes the queues again from the log, and its
-// delay service gets past a filler.
-func TestTheOriginalTakesRepairedDirectories(t *testing.T) {
-	if bed.apache {
-		t.Skip("both brokers take part")
-	}
+// Apache accepts a directory repaired by dump --repair --fill. It does not truncate the log at a
+// filler, keeps all queue offsets even when it rebuilds the queues, and delivers the delayed
+// messages after a filler.
+func TestApacheOpensRepairedStore(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
 	need(t, "repair", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	made := filepath.Join(t.TempDir(), "made")
-	makeDirectory(t, made)
-	records := storedRecords(t, made)
+	source := filepath.Join(t.TempDir(), "made")
+	writeApacheStore(t, source)
+	records := storedRecords(t, source)
 	plain := slices.DeleteFunc(slices.Clone(records), func(r stored) bool { return string(r.Topic) != "Repair" })
 	delayed := slices.DeleteFunc(slices.Clone(records), func(r stored) bool { return string(r.Topic) != message.ScheduleTopic })
 	if len(plain) != repairMessages || len(delayed) != 3 {
 		t.Fatalf("%d and %d records", len(plain), len(delayed))
 	}
-	// A body, a page and the records that it cuts, the end of a file, and one of the delayed messages.
-	damage := func(t *testing.T, dir string) {
+	// Corrupt a body, a page spanning several records, the end of a segment and a delayed message.
+	corrupt := func(t *testing.T, dir string) {
 		overwrite(t, dir, plain[50].PhyOffset+100, []byte{^plain[50].body[12], ^plain[50].body[13]})
 		overwrite(t, dir, plain[70].PhyOffset+300, make([]byte, 4096))
 		overwrite(t, dir, repairSegment-3000, make([]byte, 3000))
@@ -113,28 +106,28 @@ func TestTheOriginalTakesRepairedDirectories(t *testing.T) {
 		}
 	}
 	for _, c := range []struct {
-		name  string // no comma: the original takes a path with one for several
+		name  string // no commas: Apache splits store paths at them
 		after func(*testing.T, string)
 	}{
-		{"clean", nothing}, {"crashed", crash}, {"the original makes the queues", bare},
+		{"clean", nothing}, {"crashed", crash}, {"queues rebuilt", bare},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := filepath.Join(t.TempDir(), "copy")
-			if err := os.CopyFS(filepath.Join(dir, "store"), os.DirFS(filepath.Join(made, "store"))); err != nil {
+			if err := os.CopyFS(filepath.Join(dir, "store"), os.DirFS(filepath.Join(source, "store"))); err != nil {
 				t.Fatal(err)
 			}
-			damage(t, dir)
+			corrupt(t, dir)
 			repairWithBinary(t, dir)
 			c.after(t, dir)
-			takesRepaired(t, dir, records)
+			verifyWithApache(t, dir, records)
 		})
 	}
 }
 
-// makeDirectory lets the original write messages, delayed ones too, and stops it.
-func makeDirectory(t *testing.T, dir string) {
+// writeApacheStore has Apache write plain and delayed messages to dir.
+func writeApacheStore(t *testing.T, dir string) {
 	t.Helper()
-	a, c := startRepairOriginal(t, dir)
+	a, c := startAndDialApache(t, dir)
 	defer a.Stop(syscall.SIGKILL)
 	defer c.Close()
 	send := func(topic string, queue int32, properties, body string) {
@@ -147,7 +140,8 @@ func makeDirectory(t *testing.T, dir string) {
 		}
 	}
 	for i := range repairMessages {
-		send("Repair", int32(i%repairQueues), fmt.Sprintf("KEYS\x01k%d\x02TAGS\x01t%d\x02", i, i%3), fmt.Sprintf("message %d %s", i, strings.Repeat("x", 200+i*7%900)))
+		send("Repair", int32(i%repairQueues), fmt.Sprintf("KEYS\x01k%d\x02TAGS\x01t%d\x02", i, i%3), fmt.Sprintf("message %d %s",
+			i, strings.Repeat("x", 200+i*7%900)))
 		if i == 100 || i == 150 || i == 200 {
 			send("RepairDelayed", 0, "DELAY\x015\x02", fmt.Sprint("delayed ", i, strings.Repeat("y", 30))) // a minute
 		}
@@ -157,8 +151,9 @@ func makeDirectory(t *testing.T, dir string) {
 	}
 }
 
-// startRepairOriginal starts the original on a directory, with a connection to it. The caller ends both.
-func startRepairOriginal(t *testing.T, dir string) (*Apache, *RawClient) {
+// startAndDialApache starts Apache on dir and connects to it. The caller must stop the broker and
+// close the client.
+func startAndDialApache(t *testing.T, dir string) (*Apache, *RawClient) {
 	t.Helper()
 	a, err := startApache(dir, repairSettings)
 	if err != nil {
@@ -185,15 +180,18 @@ func repairWithBinary(t *testing.T, dir string) {
 	}
 }
 
-// takesRepaired starts the original and expects every record of before at its place, or a filler there, and that offsets go on.
-func takesRepaired(t *testing.T, dir string, before []stored) {
+// verifyWithApache checks that Apache serves each record of before, or a filler, at its old offset
+// and appends after them.
+func verifyWithApache(t *testing.T, dir string, before []stored) {
 	t.Helper()
-	a, c := startRepairOriginal(t, dir)
+	a, c := startAndDialApache(t, dir)
 	defer a.Stop(syscall.SIGKILL)
 	defer c.Close()
 	fillers := 0
 	for queue := range int32(repairQueues) {
-		want := slices.DeleteFunc(slices.Clone(before), func(r stored) bool { return string(r.Topic) != "Repair" || r.QueueID != message.QueueID(queue) })
+		want := slices.DeleteFunc(slices.Clone(before), func(r stored) bool {
+			return string(r.Topic) != "Repair" || r.QueueID != message.QueueID(queue)
+		})
 		i := 0
 		next, err := c.ReadQueue("Repair", queue, 0, func(v *message.View) error {
 			w := &want[i]
@@ -217,16 +215,16 @@ func takesRepaired(t *testing.T, dir string, before []stored) {
 		if err != nil || wire.ResponseCode(cmd.Code) != wire.ResponseSuccess {
 			t.Fatalf("send: %v", err)
 		}
-		var answer wire.SendMessageResponseHeader
-		if err := wire.DecodeHeader(cmd, &answer); err != nil || answer.QueueOffset != next {
-			t.Errorf("queue %d: the next message got offset %d of %d: %v", queue, answer.QueueOffset, next, err)
+		var resp wire.SendMessageResponseHeader
+		if err := wire.DecodeHeader(cmd, &resp); err != nil || resp.QueueOffset != next {
+			t.Errorf("queue %d: the next message got offset %d of %d: %v", queue, resp.QueueOffset, next, err)
 		}
 	}
 	t.Logf("%d fillers served", fillers)
 	awaitDelayed(t, c, a, before)
 }
 
-// awaitDelayed expects that the delayed messages that were not damaged are delivered, those behind a filler too.
+// awaitDelayed waits for the intact delayed messages, including the one after the filler.
 func awaitDelayed(t *testing.T, c *RawClient, a *Apache, before []stored) {
 	t.Helper()
 	due := map[string]bool{}
@@ -244,7 +242,7 @@ func awaitDelayed(t *testing.T, c *RawClient, a *Apache, before []stored) {
 			return nil
 		})
 		if len(due) == 1 && all == 3 && from == 2 {
-			t.Logf("two of three delayed messages, and none that is damaged")
+			t.Logf("both intact delayed messages were delivered")
 			return
 		}
 		if time.Now().After(deadline) {

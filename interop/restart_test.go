@@ -8,35 +8,27 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
-// persistMax covers the broker's first persist of consumer offsets (10 s after start) and one more interval (5 s), doubled.
+// persistMax is twice the time to the second write of consumer offsets (10 s after startup, then
+// every 5 s).
 const persistMax = 30 * time.Second
 
-// A broker restart between two runs loses nothing (case C03): a topic that nobody read is complete, a group that had consumed
-// and committed gets only what is new, and clients that live through the restart go on.
+// A restart loses neither messages nor committed offsets, and running clients reconnect.
 func TestBrokerRestart(t *testing.T) {
 	t.Parallel()
-	current, old, golang := threeClients(t, "restart")
-	rows := matrix()
-	first, last := rows[0], rows[len(rows)-1]
-	for _, test := range []struct {
-		client client
-		name   string
-		signal syscall.Signal
-		settings
-	}{
-		{current, "SIGTERM", syscall.SIGTERM, first},
-		{current, "SIGKILL", syscall.SIGKILL, last},
-		{old, "SIGTERM", syscall.SIGTERM, last},
-		{old, "SIGKILL", syscall.SIGKILL, first},
-		{golang, "SIGTERM", syscall.SIGTERM, first},
-		{golang, "SIGKILL", syscall.SIGKILL, last},
-	} {
-		t.Run(test.client.name+"/"+test.name+"/"+test.settings.name, func(t *testing.T) {
-			t.Parallel()
-			restart(t, test.client, test.signal, startBroker(t, test.settings, true))
-		})
+	configs := brokerConfigs()
+	signals := map[string]syscall.Signal{"SIGKILL": syscall.SIGKILL, "SIGTERM": syscall.SIGTERM}
+	for i, c := range javaAndGoClients(t, "restart") {
+		for k, signal := range testutil.Scale([]string{"SIGKILL"}, []string{"SIGKILL", "SIGTERM"}) {
+			s := configs[(i+k+1)%len(configs)] // alternate instead of running every combination
+			t.Run(c.name+"/"+signal+"/"+s.name, func(t *testing.T) {
+				t.Parallel()
+				restart(t, c, signals[signal], startBroker(t, s, true))
+			})
+		}
 	}
 }
 
@@ -47,7 +39,7 @@ func restart(t *testing.T, c client, signal syscall.Signal, broker Broker) {
 	before.finish()
 	survive.awaitReady("survive")
 	if signal == syscall.SIGKILL {
-		// What was committed in the last seconds before a kill may be repeated; what is on disk may not. So wait for that.
+		// Offsets not yet on disk would be lost in the kill and cause duplicates.
 		for _, group := range []string{"consumed-" + run + "@G-consumed-" + run, "survive-t-" + run + "@G-survive-g-" + run} {
 			if err := awaitPersisted(broker.StoreDir(), group, 50); err != nil {
 				t.Fatal(err)
@@ -61,23 +53,23 @@ func restart(t *testing.T, c client, signal syscall.Signal, broker Broker) {
 	if err := broker.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("back after %v", time.Since(start).Round(time.Millisecond))
+	t.Logf("restarted in %v", time.Since(start).Round(time.Millisecond))
 	after := c.start(t, broker, run, "after")
-	if err := survive.process.Say("continue"); err != nil {
+	if err := survive.process.WriteLine("continue"); err != nil {
 		t.Error(err)
 	}
 	after.finish()
 	survive.finish()
-	complain(t, afterRestart(before.Of("before"), after.Of("after")))
-	complain(t, survived(survive.Of("survive"), false))
+	reportProblems(t, checkRestart(before.Of("before"), after.Of("after")))
+	reportProblems(t, checkSurvive(survive.Of("survive"), false))
 	record("restart", c.name, !t.Failed())
-	for _, r := range []*running{before, survive, after} {
-		r.explain()
+	for _, r := range []*clientProcess{before, survive, after} {
+		r.logOnFailure()
 	}
 }
 
-// awaitPersisted polls config/consumerOffset.json, which both brokers write in the same form, until the committed offsets of a
-// "topic@group" add up to total.
+// awaitPersisted polls config/consumerOffset.json, which both brokers write in the same form, until
+// the committed offsets of a "topic@group" add up to total.
 func awaitPersisted(storeDir, key string, total int64) error {
 	file := filepath.Join(storeDir, "config", "consumerOffset.json")
 	deadline := time.Now().Add(persistMax)
@@ -89,7 +81,6 @@ func awaitPersisted(storeDir, key string, total int64) error {
 		if time.Now().After(deadline) {
 			return &os.PathError{Op: "waiting for offsets in", Path: file, Err: os.ErrDeadlineExceeded}
 		}
-		// A file that another process replaces tells nobody when it does.
 		time.Sleep(100 * time.Millisecond)
 	}
 }

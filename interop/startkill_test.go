@@ -16,16 +16,16 @@ import (
 	"peregrine/wire"
 )
 
-// startKillTopics times 8 are the queues of the directory (case S17 has 10,000: INTEROP_START_KILL_TOPICS=1250), startKillStep is
-// how much later each start is killed than the one before it.
+// Each topic has 8 queues; set INTEROP_START_KILL_TOPICS=1250 for 10,000 queues. Each startup is
+// killed startKillStep later than the previous one.
 const (
 	startKillTopics = 40
 	startKillStep   = 10 * time.Millisecond
 	startKillSteps  = 20
 )
 
-// stateTexts returns what the state files of a store say, by name.
-func stateTexts(store string) (map[string]string, error) {
+// readStateFiles returns the contents of the store's state files by name.
+func readStateFiles(store string) (map[string]string, error) {
 	texts := map[string]string{}
 	for _, name := range []string{"topics.json", "subscriptionGroup.json", "consumerOffset.json", "delayOffset.json"} {
 		data, err := os.ReadFile(filepath.Join(store, "config", name))
@@ -37,20 +37,19 @@ func stateTexts(store string) (map[string]string, error) {
 	return texts, nil
 }
 
-// Case S17: kill -9 at any moment of a start, with all intervals of saving at a second, leaves no state file that says less than before.
-func TestKillsDuringStartsEmptyNoStateFile(t *testing.T) {
-	if bed.apache {
-		t.Skip("the crash harness is for peregrine")
-	}
+// A kill -9 at any point of startup loses nothing from the state files.
+func TestKillDuringStartupKeepsStateFiles(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
 	topics := startKillTopics
 	step := startKillStep
 	if n, err := strconv.Atoi(os.Getenv("INTEROP_START_KILL_TOPICS")); err == nil {
 		topics, step = n, 500*time.Millisecond
 	}
-	s := settings{"start kills", map[string]string{"mappedFileSizeCommitLog": "1048576", "mappedFileSizeConsumeQueue": "4000", "defaultTopicQueueNums": "8",
+	s := settings{"start kills", map[string]string{"mappedFileSizeCommitLog": "1048576", "mappedFileSizeConsumeQueue": "4000",
+		"defaultTopicQueueNums":       "8",
 		"flushConsumerOffsetInterval": "1000", "flushDelayOffsetInterval": "1000", "maxHashSlotNum": "1000", "maxIndexNum": "20000"}}
-	maps.Copy(s.values, matrix()[0].values)
+	maps.Copy(s.values, brokerConfigs()[0].values)
 	broker := startBroker(t, s, true).(*Peregrine)
 	c, err := DialRaw(broker.Addr())
 	if err != nil {
@@ -68,7 +67,8 @@ func TestKillsDuringStartsEmptyNoStateFile(t *testing.T) {
 			if cmd, err := c.Send(SendHeader(topic, 0, "DELAY\x0118\x02"), []byte("later")); err != nil || cmd.Code != 0 {
 				t.Fatalf("send: %v %+v", err, cmd)
 			}
-			if cmd, err := c.Call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, []byte(`{"groupName":"GStartKill"}`)); err != nil || cmd.Code != 0 {
+			if cmd, err := c.Call(wire.RequestUpdateAndCreateSubscriptionGroup, nil,
+				[]byte(`{"groupName":"GStartKill"}`)); err != nil || cmd.Code != 0 {
 				t.Fatalf("group: %v %+v", err, cmd)
 			}
 		}
@@ -80,7 +80,7 @@ func TestKillsDuringStartsEmptyNoStateFile(t *testing.T) {
 	if err := broker.Stop(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	before, err := stateTexts(broker.StoreDir())
+	before, err := readStateFiles(broker.StoreDir())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,17 +88,19 @@ func TestKillsDuringStartsEmptyNoStateFile(t *testing.T) {
 	for key, value := range s.values {
 		arguments = append(arguments, key+"="+value)
 	}
-	arguments = append(arguments, "listenPort="+strconv.Itoa(broker.ports.broker), "bindAddress="+loopback, "brokerIP1="+loopback, "peregrine.namesrvListen="+broker.NameServer())
+	arguments = append(arguments, "listenPort="+strconv.Itoa(broker.ports.broker), "bindAddress="+loopback, "brokerIP1="+loopback,
+		"peregrine.namesrvListen="+broker.NameServer())
 	for i := range startKillSteps {
-		p, err := StartProcess("peregrine", filepath.Join(t.TempDir(), "peregrine.log"), command(t.TempDir(), broker.options.Binary, arguments...), nil)
+		p, err := StartProcess("peregrine", filepath.Join(t.TempDir(), "peregrine.log"),
+			command(t.TempDir(), broker.options.Binary, arguments...), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Duration(i+1) * step) // the moment of death is what is looked at here
+		time.Sleep(time.Duration(i+1) * step) // vary the time of the kill
 		if err := p.Stop(syscall.SIGKILL, killGrace); err != nil {
 			t.Fatal(err)
 		}
-		now, err := stateTexts(broker.StoreDir())
+		now, err := readStateFiles(broker.StoreDir())
 		if err != nil {
 			t.Fatalf("killed after %v: %v", time.Duration(i+1)*step, err)
 		}
@@ -106,7 +108,8 @@ func TestKillsDuringStartsEmptyNoStateFile(t *testing.T) {
 			if len(text) < len(before[name]) {
 				t.Errorf("killed after %v: %s has %d bytes, it had %d", time.Duration(i+1)*step, name, len(text), len(before[name]))
 			}
-			if name == "topics.json" && strings.Count(text, `"StartKill`) < topics || name == "consumerOffset.json" && strings.Count(text, `"StartKill`) < topics {
+			if name == "topics.json" && strings.Count(text, `"StartKill`) < topics ||
+				name == "consumerOffset.json" && strings.Count(text, `"StartKill`) < topics {
 				t.Errorf("killed after %v: %s has lost topics", time.Duration(i+1)*step, name)
 			}
 		}

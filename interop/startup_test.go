@@ -18,7 +18,8 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// failedStart runs the binary, expects it to end by itself with that code within two seconds, and returns its one line.
+// failedStart runs the binary, expects it to exit promptly with code want, and returns its error
+// lines.
 func failedStart(t *testing.T, as *syscall.Credential, want int, args ...string) string {
 	t.Helper()
 	binary, err := bed.tools.PeregrineBinary(bed.dir)
@@ -28,7 +29,7 @@ func failedStart(t *testing.T, as *syscall.Credential, want int, args ...string)
 	cmd := exec.Command(binary, args...)
 	cmd.Dir = t.TempDir()
 	if as != nil {
-		// The work directory and the binary have to be reachable for the other user.
+		// The other user needs access to the binary and the working directory.
 		reachable := filepath.Join(os.TempDir(), fmt.Sprintf("peregrine-test-%d", os.Getpid()))
 		data, err := os.ReadFile(binary)
 		if err == nil {
@@ -54,12 +55,12 @@ func failedStart(t *testing.T, as *syscall.Credential, want int, args ...string)
 	if code := cmd.ProcessState.ExitCode(); code != want {
 		t.Errorf("exit code %d, want %d\n%s%s", code, want, &stdout, &stderr)
 	}
-	// The promise is a second; a loaded machine gets ten.
+	// The target is one second; allow ten on a busy machine.
 	if took := time.Since(began); took > 10*time.Second {
 		t.Errorf("took %v", took)
 	}
 	if strings.Contains(stdout.String(), "ready") {
-		t.Errorf("said ready:\n%s", &stdout)
+		t.Errorf("unexpected ready line:\n%s", &stdout)
 	}
 	var line string
 	for _, l := range strings.Split(stderr.String(), "\n") {
@@ -82,11 +83,9 @@ func freePort(t *testing.T) int {
 	return port
 }
 
-// Case U07: each port in use is named, and nothing is left half started.
+// The error names the port, and the store is not left marked as crashed.
 func TestPortInUseIsNamed(t *testing.T) {
-	if bed.apache {
-		t.Skip("the start of peregrine")
-	}
+	peregrineOnly(t)
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -95,10 +94,14 @@ func TestPortInUseIsNamed(t *testing.T) {
 	defer taken.Close()
 	port := taken.Addr().(*net.TCPAddr).Port
 	for name, set := range map[string][]string{
-		"broker":      {fmt.Sprintf("listenPort=%d", port), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off"},
-		"fast":        {fmt.Sprintf("listenPort=%d", port+2), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off"},
-		"name server": {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", port), "peregrine.http=off"},
-		"http":        {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), fmt.Sprintf("peregrine.http=127.0.0.1:%d", port)},
+		"broker": {fmt.Sprintf("listenPort=%d", port), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
+			"peregrine.http=off"},
+		"fast": {fmt.Sprintf("listenPort=%d", port+2), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
+			"peregrine.http=off"},
+		"name server": {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", port),
+			"peregrine.http=off"},
+		"http": {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
+			fmt.Sprintf("peregrine.http=127.0.0.1:%d", port)},
 	} {
 		dir := t.TempDir()
 		line := failedStart(t, nil, 4, append([]string{"serve", "--store", dir, "bindAddress=127.0.0.1"}, set...)...)
@@ -106,16 +109,14 @@ func TestPortInUseIsNamed(t *testing.T) {
 			t.Errorf("%s port: %s", name, line)
 		}
 		if _, err := os.Stat(filepath.Join(dir, "abort")); err == nil {
-			t.Errorf("%s port: the directory looks as after a crash", name)
+			t.Errorf("%s port: the abort file was not removed", name)
 		}
 	}
 }
 
-// Cases U07, U08: what is wrong with the configuration is said with file, line, key and expectation.
-func TestWrongConfigurationIsNamed(t *testing.T) {
-	if bed.apache {
-		t.Skip("the start of peregrine")
-	}
+// A configuration error names the file, line, key and expected value.
+func TestInvalidConfigurationIsReported(t *testing.T) {
+	peregrineOnly(t)
 	t.Parallel()
 	conf := filepath.Join(t.TempDir(), "broker.conf")
 	for text, want := range map[string][]string{
@@ -138,7 +139,7 @@ func TestWrongConfigurationIsNamed(t *testing.T) {
 			}
 		}
 		if _, err := os.Stat(dir); err == nil {
-			t.Errorf("%q: the store directory was made", text)
+			t.Errorf("%q: the store directory was created", text)
 		}
 	}
 	failedStart(t, nil, 2, "serve", "-c", filepath.Join(t.TempDir(), "nowhere.conf"))
@@ -146,21 +147,20 @@ func TestWrongConfigurationIsNamed(t *testing.T) {
 	failedStart(t, nil, 2, "serve", "-n", "192.0.2.1:9876")
 }
 
-// Case U06: a directory without permission, below a file, and one of another uid.
+// The store path is under a regular file, or belongs to another user.
 func TestUnusableDirectoryIsExplained(t *testing.T) {
-	if bed.apache {
-		t.Skip("the start of peregrine")
-	}
+	peregrineOnly(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if line := failedStart(t, nil, 3, "serve", "--store", filepath.Join(file, "store"), "peregrine.http=off"); !strings.Contains(line, file) {
+	if line := failedStart(t, nil, 3, "serve", "--store", filepath.Join(file, "store"),
+		"peregrine.http=off"); !strings.Contains(line, file) {
 		t.Errorf("below a file: %s", line)
 	}
 	if os.Getuid() != 0 {
-		return // only root can become somebody else
+		return // only root can switch users
 	}
 	dir, err := os.MkdirTemp("", "peregrine-foreign-")
 	if err != nil {
@@ -170,10 +170,10 @@ func TestUnusableDirectoryIsExplained(t *testing.T) {
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	nobody := &syscall.Credential{Uid: 65534, Gid: 65534}
+	otherUser := &syscall.Credential{Uid: 65534, Gid: 65534}
 	foreign := func(unusable string) {
 		t.Helper()
-		line := failedStart(t, nobody, 3, "serve", "--store", dir, "bindAddress=127.0.0.1", fmt.Sprintf("listenPort=%d", freePort(t)),
+		line := failedStart(t, otherUser, 3, "serve", "--store", dir, "bindAddress=127.0.0.1", fmt.Sprintf("listenPort=%d", freePort(t)),
 			fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off")
 		for _, part := range []string{unusable, "65534", "permission", "chown"} {
 			if !strings.Contains(line, part) {
@@ -186,32 +186,32 @@ func TestUnusableDirectoryIsExplained(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, sub := range []string{"commitlog", "consumequeue", "config"} {
-		folder := filepath.Join(dir, sub)
-		if err := os.Mkdir(folder, 0o755); err != nil {
+		subdir := filepath.Join(dir, sub)
+		if err := os.Mkdir(subdir, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		foreign(folder)
-		if err := os.Remove(folder); err != nil {
+		foreign(subdir)
+		if err := os.Remove(subdir); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// Case S13: a second process on the same directory ends at once, names the holder and does no harm; a killed one leaves no lock
-// behind.
+// A second process on the same directory exits, names the lock holder and does not disturb it. A
+// killed process leaves no stale lock.
 func TestSecondProcessNamesTheHolder(t *testing.T) {
-	if bed.apache {
-		t.Skip("the start of peregrine")
-	}
+	peregrineOnly(t)
 	t.Parallel()
-	broker := startBroker(t, matrix()[0], true).(*Peregrine)
-	args := []string{"serve", "--store", broker.StoreDir(), fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off"}
+	broker := startBroker(t, brokerConfigs()[0], true).(*Peregrine)
+	args := []string{"serve", "--store", broker.StoreDir(), fmt.Sprintf("listenPort=%d", freePort(t)),
+		fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)), "peregrine.http=off"}
 	line := failedStart(t, nil, 3, args...)
 	if !strings.Contains(line, broker.StoreDir()) || !strings.Contains(line, strconv.Itoa(broker.Process().Pid())) {
 		t.Errorf("%s (the holder is %d)", line, broker.Process().Pid())
 	}
-	// A copied configuration with another root but the same log, and a lock file that somebody deleted.
-	other := append([]string{"serve", "--store", t.TempDir(), "storePathCommitLog=" + filepath.Join(broker.StoreDir(), "commitlog")}, args[3:]...)
+	// The lock also holds for another root with the same log, and after the lock file is deleted.
+	other := append([]string{"serve", "--store", t.TempDir(), "storePathCommitLog=" + filepath.Join(broker.StoreDir(), "commitlog")},
+		args[3:]...)
 	if line := failedStart(t, nil, 3, other...); !strings.Contains(line, filepath.Join(broker.StoreDir(), "commitlog")) {
 		t.Errorf("another root, the same log: %s", line)
 	}
@@ -227,7 +227,7 @@ func TestSecondProcessNamesTheHolder(t *testing.T) {
 	}
 	defer c.Close()
 	if cmd, err := c.Send(SendHeader("AfterSecond", 0, ""), []byte("x")); err != nil || cmd.Code != 0 {
-		t.Errorf("the first one is harmed: %v", err)
+		t.Errorf("send to the first broker failed: %v", err)
 	}
 	if err := broker.Stop(syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -237,13 +237,11 @@ func TestSecondProcessNamesTheHolder(t *testing.T) {
 	}
 }
 
-// A broker that had nothing to recover says ready within a tenth of a second (here ten times that: the machine is shared) and
-// idles below 40 MiB of anonymous memory.
+// On an empty store the broker is ready within 100 ms (1 s here, since the machine is shared) and
+// uses less than 40 MiB of anonymous memory.
 func TestStartIsQuickAndSmall(t *testing.T) {
-	if bed.apache {
-		t.Skip("the start of peregrine")
-	}
-	broker := startBroker(t, matrix()[0], true).(*Peregrine)
+	peregrineOnly(t)
+	broker := startBroker(t, brokerConfigs()[0], true).(*Peregrine)
 	if broker.ReadyAfter > time.Second {
 		t.Errorf("ready after %v", broker.ReadyAfter)
 	}

@@ -16,13 +16,13 @@ import (
 	"time"
 )
 
-// apacheVersion is the original that peregrine is compared with.
+// apacheVersion is the Apache RocketMQ release that peregrine is compared with.
 const apacheVersion = "5.5.0"
 
-// prepareMax bounds one step of preparation; the first one of a fresh machine downloads some hundred jars.
+// prepareMax limits one build step. The first on a new machine downloads hundreds of jars.
 const prepareMax = 10 * time.Minute
 
-// Toolchain prepares the client programs, each at most once in a process. Root is the folder of this package.
+// Toolchain builds each client program at most once per process. Root is this package's directory.
 type Toolchain struct {
 	Root string
 
@@ -35,7 +35,8 @@ type preparation struct {
 	err   error
 }
 
-// once serialises and remembers. Maven runs must not overlap anyway: they share a target folder.
+// once caches the result of prepare. Calls are serialized because Maven runs share a target
+// directory.
 func (c *Toolchain) once(key string, prepare func() (string, error)) (string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -50,7 +51,8 @@ func (c *Toolchain) once(key string, prepare func() (string, error)) (string, er
 	return value, err
 }
 
-// ClientClassPath compiles the Java program against the client of that version and returns a class path that also holds mqadmin.
+// ClientClassPath compiles the Java program against the client of that version and returns a class
+// path that also holds mqadmin.
 func (c *Toolchain) ClientClassPath(version string) (string, error) {
 	return c.once("client "+version, func() (string, error) {
 		dir := filepath.Join(c.Root, "java", "target", version)
@@ -62,7 +64,7 @@ func (c *Toolchain) ClientClassPath(version string) (string, error) {
 	})
 }
 
-// ServerClassPath is the class path of the original's broker and name server.
+// ServerClassPath returns the class path of Apache's broker and name server.
 func (c *Toolchain) ServerClassPath(version string) (string, error) {
 	return c.once("server "+version, func() (string, error) {
 		file := filepath.Join(c.Root, "java", "target", version+"-server", "classpath.txt")
@@ -70,7 +72,7 @@ func (c *Toolchain) ServerClassPath(version string) (string, error) {
 	})
 }
 
-// ExampleClassPath is the class path of the original's benchmark programs and their client.
+// ExampleClassPath returns the class path of Apache's benchmark programs.
 func (c *Toolchain) ExampleClassPath(version string) (string, error) {
 	return c.once("example "+version, func() (string, error) {
 		file := filepath.Join(c.Root, "java", "target", version+"-example", "classpath.txt")
@@ -78,7 +80,8 @@ func (c *Toolchain) ExampleClassPath(version string) (string, error) {
 	})
 }
 
-// maven leaves a class path in classPathFile and returns it. It runs only when sources or pom changed since, or a jar is gone.
+// maven returns the class path cached in classPathFile. It runs Maven only if the sources or the
+// pom have changed or a jar is missing.
 func (c *Toolchain) maven(classPathFile, phase string, options ...string) (string, error) {
 	if err := haveAll("java", "mvn"); err != nil {
 		return "", err
@@ -98,7 +101,7 @@ func (c *Toolchain) maven(classPathFile, phase string, options ...string) (strin
 		arguments = append(arguments, phase)
 	}
 	arguments = append(arguments, "dependency:build-classpath")
-	// Offline first: fast, and enough on any machine that did it before.
+	// Try offline first, which is faster when the jars are cached.
 	err = run(c.Root, "mvn", append([]string{"-o"}, arguments...)...)
 	if err != nil {
 		err = run(c.Root, "mvn", arguments...)
@@ -127,7 +130,7 @@ func readClassPath(file string) (string, error) {
 	return classPath, nil
 }
 
-// GoClient builds the program that uses the Go client and returns its path below dir.
+// GoClient builds the Go client program in dir and returns its path.
 func (c *Toolchain) GoClient(dir string) (string, error) {
 	return c.once("go", func() (string, error) {
 		binary := filepath.Join(dir, "go-client-scenarios")
@@ -141,7 +144,8 @@ func (c *Toolchain) GoClient(dir string) (string, error) {
 	})
 }
 
-// NodeProgram installs the Node client if it is not there in the locked version, and returns the script.
+// NodeProgram installs the locked version of the Node client if necessary and returns the script's
+// path.
 func (c *Toolchain) NodeProgram() (string, error) {
 	return c.once("node", func() (string, error) {
 		if err := haveAll("node", "npm"); err != nil {
@@ -170,7 +174,8 @@ func (c *Toolchain) NodeProgram() (string, error) {
 	})
 }
 
-// PythonProgram makes an environment with the Python client if there is none with the locked version, and returns the script.
+// PythonProgram installs the locked version of the Python client in a virtual environment if
+// necessary and returns the script's path.
 func (c *Toolchain) PythonProgram() (string, error) {
 	return c.once("python", func() (string, error) {
 		if err := haveAll("python3"); err != nil {
@@ -182,7 +187,7 @@ func (c *Toolchain) PythonProgram() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		// The environment points at the machine's Python and C++ libraries, which may have changed since.
+		// The environment depends on the system's Python and C++ libraries, which may have changed.
 		loads := func() error { return run(dir, python, "-c", "import rocketmq.client") }
 		sum := sha256.Sum256(lock)
 		stamp, stampFile := hex.EncodeToString(sum[:]), filepath.Join(dir, "venv", ".peregrine-lock")
@@ -205,7 +210,8 @@ func (c *Toolchain) PythonProgram() (string, error) {
 
 func venvPython(dir string) string { return filepath.Join(dir, "venv", "bin", "python") }
 
-// PeregrineBinary is PEREGRINE_BIN (a relative one counts from the top of the repository), or a fresh build below dir.
+// PeregrineBinary returns $PEREGRINE_BIN, resolved against the repository root. If that is unset,
+// it builds the binary in dir.
 func (c *Toolchain) PeregrineBinary(dir string) (string, error) {
 	return c.once("peregrine", func() (string, error) {
 		if given := os.Getenv("PEREGRINE_BIN"); given != "" {
@@ -226,7 +232,7 @@ func (c *Toolchain) PeregrineBinary(dir string) (string, error) {
 func haveAll(programs ...string) error {
 	for _, program := range programs {
 		if _, err := exec.LookPath(program); err != nil {
-			return fmt.Errorf("no %s on the PATH", program)
+			return fmt.Errorf("%s not found in PATH; see interop/README.md for the prerequisites", program)
 		}
 	}
 	return nil
@@ -238,7 +244,7 @@ func run(dir, program string, arguments ...string) error {
 	return runCommand(cmd)
 }
 
-// runCommand runs a preparation step; its error is one line, whatever the program wrote.
+// runCommand runs a build step and condenses a failure into a one-line error.
 func runCommand(cmd *exec.Cmd) error {
 	ctx, cancel := context.WithTimeout(context.Background(), prepareMax)
 	defer cancel()
@@ -254,10 +260,10 @@ func runCommand(cmd *exec.Cmd) error {
 	return fmt.Errorf("%s: %w: %s", filepath.Base(cmd.Path), err, firstProblem(string(out)))
 }
 
-// colours of Maven's output, which it writes even where nobody sees them.
+// colours strips the escape sequences that Maven prints even without a terminal.
 var colours = strings.NewReplacer("\x1b[0m", "", "\x1b[m", "", "\x1b[1m", "", "\x1b[1;31m", "")
 
-// firstProblem picks the line of a build's output that a person would read first.
+// firstProblem returns the first line that mentions an error, or else the first non-empty line.
 func firstProblem(out string) string {
 	var first string
 	for line := range strings.Lines(out) {
@@ -275,7 +281,8 @@ func firstProblem(out string) string {
 	return first
 }
 
-// digestTree is a hash over names and contents of all files below dir, without the named sub-folder.
+// digestTree hashes the names and contents of the files under dir, skipping directories named
+// without.
 func digestTree(dir, without string) (string, error) {
 	var files []string
 	err := filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -17,33 +16,30 @@ import (
 	"peregrine/wire"
 )
 
-// trimMax covers the minute that the original waits before its first look at old files.
+// trimMax covers Apache's one-minute delay before its first retention pass.
 const trimMax = 3 * time.Minute
 
-// New groups on a topic whose oldest messages retention has deleted (case C01): now the client's own choice of where to begin counts.
+// Once retention has deleted a topic's oldest messages, a new group starts where its
+// ConsumeFromWhere setting specifies.
 func TestNewGroupsOnATrimmedTopic(t *testing.T) {
 	t.Parallel()
-	current, old, golang := threeClients(t, "trimmed")
-	rows := matrix()
-	first, last := rows[0], rows[len(rows)-1]
-	for _, test := range []struct {
-		client client
-		settings
-	}{{current, last}, {old, first}, {golang, last}} {
-		t.Run(test.client.name+"/"+test.settings.name, func(t *testing.T) {
+	configs := brokerConfigs()
+	for i, c := range javaAndGoClients(t, "trimmed") {
+		s := configs[(i+1)%len(configs)]
+		t.Run(c.name+"/"+s.name, func(t *testing.T) {
 			t.Parallel()
 			values := map[string]string{"mappedFileSizeCommitLog": "1048576", "maxMessageSize": "262144", "fileReservedTime": "1",
 				"cleanResourceInterval": "1000", "deletePhysicFilesInterval": "10",
 				"deleteWhen": "00;01;02;03;04;05;06;07;08;09;10;11;12;13;14;15;16;17;18;19;20;21;22;23"}
-			maps.Copy(values, test.values)
-			trimmed(t, test.client, startBroker(t, settings{test.settings.name, values}, true))
+			maps.Copy(values, s.values)
+			trimmed(t, c, startBroker(t, settings{s.name, values}, true))
 		})
 	}
 }
 
 func trimmed(t *testing.T, c client, broker Broker) {
 	r := c.start(t, broker, newRun(), "trimmed")
-	defer r.explain()
+	defer r.logOnFailure()
 	r.awaitReady("trimmed")
 	sent := named(r.Of("trimmed"), "sent")
 	kept := sent[slices.IndexFunc(sent, func(e Event) bool { return e.Tag != "gone" })]
@@ -65,18 +61,18 @@ func trimmed(t *testing.T, c client, broker Broker) {
 			t.Fatal(err)
 		}
 	}
-	pullsOutside(t, broker.Addr(), kept.Topic, *kept.Offset, 25)
-	if err := r.process.Say("continue"); err != nil {
+	pullOutOfRange(t, broker.Addr(), kept.Topic, *kept.Offset, 25)
+	if err := r.process.WriteLine("continue"); err != nil {
 		t.Error(err)
 	}
 	r.finish()
-	complain(t, trimmedGroups(r.Of("trimmed")))
+	reportProblems(t, checkTrimmed(r.Of("trimmed")))
 	record("trimmed", c.name, !t.Failed())
 }
 
-// pullsOutside (case C17): pulls at impossible offsets of queue 0 get the original's code and are led back into the queue at once; only
-// one at its end waits.
-func pullsOutside(t *testing.T, addr, topic string, from, to int64) {
+// pullOutOfRange verifies that pulls outside [from, to] of queue 0 are redirected immediately with
+// Apache's code, and that only a pull at the end is held.
+func pullOutOfRange(t *testing.T, addr, topic string, from, to int64) {
 	t.Helper()
 	c, err := DialRaw(addr)
 	if err != nil {
@@ -91,7 +87,8 @@ func pullsOutside(t *testing.T, addr, topic string, from, to int64) {
 	}{
 		{from - 1, wire.ResponsePullOffsetMoved, from}, {0, wire.ResponsePullOffsetMoved, from}, {-1, wire.ResponsePullOffsetMoved, from},
 		{from, wire.ResponseSuccess, to}, {to - 1, wire.ResponseSuccess, to}, {to, wire.ResponsePullNotFound, to},
-		{to + 1, wire.ResponsePullOffsetMoved, to}, {to + 1000, wire.ResponsePullOffsetMoved, to}, {1 << 62, wire.ResponsePullOffsetMoved, to},
+		{to + 1, wire.ResponsePullOffsetMoved, to}, {to + 1000, wire.ResponsePullOffsetMoved, to},
+		{1 << 62, wire.ResponsePullOffsetMoved, to},
 	} {
 		h := PullHeader(topic, 0, p.offset)
 		h.SysFlag |= wire.PullSysFlagSuspend
@@ -105,15 +102,18 @@ func pullsOutside(t *testing.T, addr, topic string, from, to int64) {
 		next, _ := cmd.GetExt("nextBeginOffset")
 		least, _ := cmd.GetExt("minOffset")
 		most, _ := cmd.GetExt("maxOffset")
-		if wire.ResponseCode(cmd.Code) != p.code || string(next) != fmt.Sprint(p.next) || string(least) != fmt.Sprint(from) || string(most) != fmt.Sprint(to) ||
+		if wire.ResponseCode(cmd.Code) != p.code || string(next) != fmt.Sprint(p.next) || string(least) != fmt.Sprint(from) ||
+			string(most) != fmt.Sprint(to) ||
 			held != (p.code == wire.ResponsePullNotFound) {
-			t.Errorf("pull at %d of %d to %d: code %d, next %s, from %s to %s, after %v; want %d, %d", p.offset, from, to, cmd.Code, next, least, most,
+			t.Errorf("pull at %d of %d to %d: code %d, next %s, from %s to %s, after %v; want %d, %d",
+				p.offset, from, to, cmd.Code, next, least, most,
 				time.Since(began), p.code, p.next)
 		}
 	}
 }
 
-// ageLog makes the files of a stopped broker's log that end before a position older than retention allows.
+// ageLog backdates the segments that end at or before keep, so that they expire. The broker must be
+// stopped.
 func ageLog(storeDir string, keep, fileBytes int64) error {
 	files, err := filepath.Glob(filepath.Join(storeDir, "commitlog", "*"))
 	if err != nil {
@@ -136,7 +136,7 @@ func ageLog(storeDir string, keep, fileBytes int64) error {
 	return nil
 }
 
-// awaitMinOffset polls until a queue begins at an offset: nothing announces what retention did.
+// awaitMinOffset polls until the queue's minimum offset is want.
 func awaitMinOffset(broker, topic string, queue int, want int64) error {
 	fields := map[string]string{"topic": topic, "queueId": strconv.Itoa(queue)}
 	for deadline := time.Now().Add(trimMax); ; time.Sleep(100 * time.Millisecond) {
@@ -148,37 +148,4 @@ func awaitMinOffset(broker, topic string, queue int, want int64) error {
 			return fmt.Errorf("queue %d of %s begins at %q, want %d (%s %v)", queue, topic, a.ExtFields["offset"], want, a.Remark, err)
 		}
 	}
-}
-
-// trimmedGroups judges the scenario "trimmed": each new group begins where it asked to, and what retention deleted comes to nobody.
-func trimmedGroups(events []Event) (found problems) {
-	found.all(ended(events))
-	sent, got := named(events, "sent"), named(events, "got")
-	for name, tags := range map[string]string{"FIRST": "early late new", "TIMESTAMP": "late new", "LAST": "new"} {
-		due := where(sent, func(e Event) bool { return slices.Contains(strings.Fields(tags), e.Tag) })
-		if len(due) < 10 {
-			found.addf("%d messages for %s", len(due), name)
-		}
-		for _, problem := range once(due, where(got, func(e Event) bool { return e.By == name })) {
-			found.addf("%s: %s", name, problem)
-		}
-	}
-	return found
-}
-
-func TestATrimmedTopicHidesNothingElse(t *testing.T) {
-	var sent, got []Event
-	for i, tag := range []string{"gone", "early", "late", "new"} {
-		s, g := twoQueues("", tag, int64(5*i), int64(5*i+5))
-		sent, got = append(sent, s...), append(got, g...)
-	}
-	run := func(first, timestamp, last []Event) []Event {
-		return slices.Concat(sent, relabel("FIRST", first), relabel("TIMESTAMP", timestamp), relabel("LAST", last), []Event{{E: "done"}})
-	}
-	accepts(t, "right", trimmedGroups(run(got[10:], got[20:], got[30:])))
-	rejects(t, "undeleted", "FIRST: FIRST got", trimmedGroups(run(got, got[20:], got[30:])))
-	rejects(t, "everything to everybody", "LAST", trimmedGroups(run(got[10:], got[20:], got[10:])))
-	rejects(t, "the last one lost", "LAST: of 10 sent: 2 lost", trimmedGroups(run(got[10:], got[20:], got[32:])))
-	rejects(t, "not from that time", "TIMESTAMP", trimmedGroups(run(got[10:], got[10:], got[30:])))
-	rejects(t, "nothing", "did not end well", trimmedGroups(nil))
 }

@@ -23,22 +23,22 @@ import (
 	"peregrine/wire"
 )
 
-// The servers that a row of the budget can be measured on.
+// Names of the servers under test.
 const (
-	original     = "original"
-	peregrine    = "peregrine"
-	peregrineOwn = "peregrine, SYNC_FLUSH"
-	bareGnet     = "bare gnet"         // answers the same frames with fixed answers, stores nothing
-	bareSynced   = "bare gnet, synced" // does so after a sync of the requests
+	apache        = "apache"
+	peregrine     = "peregrine"
+	peregrineSync = "peregrine, SYNC_FLUSH"
+	bareGnet      = "bare gnet"         // sends canned responses and stores nothing
+	bareSynced    = "bare gnet, synced" // also syncs the requests to disk first
 )
 
-// budgetRow is one load of the budget and what is asked of peregrine in it.
+// budgetRow is a workload and peregrine's targets for it.
 type budgetRow struct {
-	name   string
-	mode   string // of the load generator
-	change func(*bench.Options)
-	on     []string
-	claims []claim
+	name    string
+	mode    string // of the load generator
+	change  func(*bench.Options)
+	on      []string
+	targets []target
 }
 
 func (r budgetRow) options() bench.Options {
@@ -47,8 +47,8 @@ func (r budgetRow) options() bench.Options {
 	return o
 }
 
-// loadOn is the row's load for one server. Pulls get a topic for each run: what earlier ones have sent lies far behind, and brokers answer
-// with less of that.
+// loadOn returns the row's workload for one server. Each pull run gets a new topic, because brokers
+// return smaller batches of old messages.
 func (r budgetRow) loadOn(s server, run string, duration time.Duration) bench.Options {
 	o := r.options()
 	if r.mode == "pull" {
@@ -58,29 +58,30 @@ func (r budgetRow) loadOn(s server, run string, duration time.Duration) bench.Op
 	return o
 }
 
-// judged is the server that the row is about.
-func (r budgetRow) judged() string {
-	if slices.Contains(r.on, peregrineOwn) {
-		return peregrineOwn
+// subject returns the server that the targets apply to.
+func (r budgetRow) subject() string {
+	if slices.Contains(r.on, peregrineSync) {
+		return peregrineSync
 	}
 	return peregrine
 }
 
-// cpuRatioMax is the share of the original's processor time that a message may take.
+// cpuRatioMax is the target CPU time per message, relative to Apache.
 const cpuRatioMax = 0.2
 
-// claim is one figure of a row with its bound.
-type claim struct {
+// target is a metric and its bounds.
+type target struct {
 	what   string
-	figure func(*bench.Report) float64
+	metric func(*bench.Report) float64
 	show   func(float64) string
-	of     string  // the server whose figure ours is divided by; "" = ours as it is
-	synced bool    // the device's sync is added to what ours is divided by
+	of     string  // baseline server; "" for an absolute bound
+	synced bool    // add the device's sync latency to the baseline
 	least  float64 // 0 = no bound
 	most   float64 // 0 = no bound
 }
 
-// rateOf is the rate that counts, messages a second. Of sends whose dispatch was not level in time that is what consumers could see of them until it was.
+// rateOf returns the effective rate in messages per second. If dispatch lagged, the time it took to
+// catch up is included.
 func rateOf(r *bench.Report) float64 {
 	if d := r.Dispatch; d != nil && !d.InTime && r.Rate > 0 {
 		return float64(d.Grown) / (float64(d.Acknowledged)/r.Rate + d.AfterSeconds)
@@ -88,7 +89,7 @@ func rateOf(r *bench.Report) float64 {
 	return handledRate(r)
 }
 
-// handledRate is how many messages a second the broker received, or sent if there are consumers.
+// handledRate returns the consume rate if the workload has consumers, and otherwise the send rate.
 func handledRate(r *bench.Report) float64 {
 	if r.Consume != nil {
 		return r.Consume.Rate
@@ -107,12 +108,12 @@ func p999Of(r *bench.Report) float64 { return float64(timesOf(r).P999Ns) }
 
 func showRate(v float64) string { return fmt.Sprintf("%.0f/s", v) }
 
-func rate(of string, least float64) claim {
-	return claim{what: "messages", figure: rateOf, show: showRate, of: of, least: least}
+func rate(of string, least float64) target {
+	return target{what: "messages", metric: rateOf, show: showRate, of: of, least: least}
 }
 
-func times(what string, figure func(*bench.Report) float64, of string, most float64) claim {
-	return claim{what: what, figure: figure, show: showTime, of: of, most: most}
+func times(what string, metric func(*bench.Report) float64, of string, most float64) target {
+	return target{what: what, metric: metric, show: showTime, of: of, most: most}
 }
 
 func budgetRows() []budgetRow {
@@ -121,54 +122,66 @@ func budgetRows() []budgetRow {
 			o.Size, o.Connections, o.Inflight, o.Encoding = size, connections, inflight, encoding
 		}
 	}
-	all := []string{original, peregrine, bareGnet}
+	all := []string{apache, peregrine, bareGnet}
 	sync := func(connections, inflight int) func(*bench.Options) {
 		return func(o *bench.Options) {
 			o.Connections, o.Inflight, o.Encoding, o.ProbeDir = connections, inflight, wire.EncodingBinary, ""
 		}
 	}
-	plusSync := func(c claim) claim { c.synced = true; return c }
+	plusSync := func(c target) target { c.synced = true; return c }
 	return []budgetRow{
-		{"send 128 B, 4 x 32, binary", "send", shape(128, 4, 32, wire.EncodingBinary), all, []claim{rate(original, 10), rate(bareGnet, 0.6)}},
-		{"send 128 B, 8 x 128, binary", "send", shape(128, 8, 128, wire.EncodingBinary), all, []claim{rate(original, 10), rate(bareGnet, 0.5)}},
-		{"send 128 B, 4 x 32, JSON", "send", shape(128, 4, 32, wire.EncodingJSON), all, []claim{rate(original, 8), rate(bareGnet, 0)}},
-		{"send 1 KiB, 4 x 32, binary", "send", shape(1024, 4, 32, wire.EncodingBinary), all, []claim{rate(original, 10), rate(bareGnet, 0)}},
-		{"send 4 KiB, 4 x 32, binary", "send", shape(4096, 4, 32, wire.EncodingBinary), all, []claim{rate(original, 8), rate(bareGnet, 0.8)}},
-		{"send 128 B, one in flight, binary", "send", shape(128, 1, 1, wire.EncodingBinary), all, []claim{
-			times("p50", p50Of, bareGnet, 1.5), times("p99", p99Of, bareGnet, 2), times("p99", p99Of, original, 0)}},
-		{"open loop, 50,000/s, 8 connections, binary", "send", func(o *bench.Options) { o.Connections, o.Rate, o.Encoding = 8, 50_000, wire.EncodingBinary },
-			[]string{peregrine, bareGnet}, []claim{times("p99", p99Of, bareGnet, 2), times("p99.9", p999Of, bareGnet, 3)}},
-		{"SYNC_FLUSH, one in flight, binary", "send", sync(1, 1), []string{peregrine, peregrineOwn, bareGnet, bareSynced}, []claim{
+		{"send 128 B, 4 x 32, binary", "send", shape(128, 4, 32, wire.EncodingBinary), all,
+			[]target{rate(apache, 10), rate(bareGnet, 0.6)}},
+		{"send 128 B, 8 x 128, binary", "send", shape(128, 8, 128, wire.EncodingBinary), all,
+			[]target{rate(apache, 10), rate(bareGnet, 0.5)}},
+		{"send 128 B, 4 x 32, JSON", "send", shape(128, 4, 32, wire.EncodingJSON), all, []target{rate(apache, 8), rate(bareGnet, 0)}},
+		{"send 1 KiB, 4 x 32, binary", "send", shape(1024, 4, 32, wire.EncodingBinary), all, []target{rate(apache, 10), rate(bareGnet, 0)}},
+		{"send 4 KiB, 4 x 32, binary", "send", shape(4096, 4, 32, wire.EncodingBinary), all,
+			[]target{rate(apache, 8), rate(bareGnet, 0.8)}},
+		{"send 128 B, one in flight, binary", "send", shape(128, 1, 1, wire.EncodingBinary), all, []target{
+			times("p50", p50Of, bareGnet, 1.5), times("p99", p99Of, bareGnet, 2), times("p99", p99Of, apache, 0)}},
+		{"open loop, 50,000/s, 8 connections, binary", "send", func(o *bench.Options) {
+			o.Connections, o.Rate, o.Encoding = 8, 50_000, wire.EncodingBinary
+		},
+			[]string{peregrine, bareGnet}, []target{times("p99", p99Of, bareGnet, 2), times("p99.9", p999Of, bareGnet, 3)}},
+		{"SYNC_FLUSH, one in flight, binary", "send", sync(1, 1), []string{peregrine, peregrineSync, bareGnet, bareSynced}, []target{
 			plusSync(times("p50", p50Of, bareGnet, 1.5)), times("p50", p50Of, bareSynced, 0), times("p99", p99Of, bareSynced, 0)}},
-		{"SYNC_FLUSH, 4 x 32, binary", "send", sync(4, 32), []string{peregrine, peregrineOwn, bareSynced}, []claim{rate(peregrine, 0.7), rate(bareSynced, 0)}},
-		{"SYNC_FLUSH, 8 x 128, binary", "send", sync(8, 128), []string{peregrine, peregrineOwn, bareSynced}, []claim{rate(peregrine, 0.8), rate(bareSynced, 0)}},
-		{"batch 32 x 128 B, 4 x 4, binary", "send", func(o *bench.Options) { o.Batch, o.Inflight, o.Encoding = 32, 4, wire.EncodingBinary }, all, []claim{
-			rate(original, 5), {what: "messages", figure: rateOf, show: showRate, least: 600_000}, rate(bareGnet, 0)}},
-		{"pull hot, 32 a request, 4 connections", "pull", func(o *bench.Options) { o.Encoding = wire.EncodingBinary }, all, []claim{rate(original, 5), rate(bareGnet, 0)}},
-		{"end to end, 20,000/s", "e2e", func(o *bench.Options) { o.Encoding = wire.EncodingBinary }, []string{original, peregrine}, []claim{times("p99", p99Of, original, 0.2)}},
+		{"SYNC_FLUSH, 4 x 32, binary", "send", sync(4, 32), []string{peregrine, peregrineSync, bareSynced},
+			[]target{rate(peregrine, 0.7), rate(bareSynced, 0)}},
+		{"SYNC_FLUSH, 8 x 128, binary", "send", sync(8, 128), []string{peregrine, peregrineSync, bareSynced},
+			[]target{rate(peregrine, 0.8), rate(bareSynced, 0)}},
+		{"batch 32 x 128 B, 4 x 4, binary", "send", func(o *bench.Options) {
+			o.Batch, o.Inflight, o.Encoding = 32, 4, wire.EncodingBinary
+		}, all, []target{
+			rate(apache, 5), {what: "messages", metric: rateOf, show: showRate, least: 600_000}, rate(bareGnet, 0)}},
+		{"pull hot, 32 per request, 4 connections", "pull", func(o *bench.Options) { o.Encoding = wire.EncodingBinary },
+			all, []target{rate(apache, 5), rate(bareGnet, 0)}},
+		{"end to end, 20,000/s", "e2e", func(o *bench.Options) { o.Encoding = wire.EncodingBinary }, []string{apache, peregrine},
+			[]target{times("p99", p99Of, apache, 0.2)}},
 	}
 }
 
-// taken is one run of one row.
-type taken struct {
+// sample is one run of one row.
+type sample struct {
 	Row    string        `json:"row"`
 	On     string        `json:"on"`
 	Round  int           `json:"round"`
-	CPU    float64       `json:"coresPer100k,omitempty"` // of the broker, for 100,000 messages a second
+	CPU    float64       `json:"coresPer100k,omitempty"` // broker cores per 100,000 messages/s
 	Report *bench.Report `json:"report"`
 }
 
-// server is something that a row is measured on.
+// server is a process under test.
 type server struct {
 	name string
 	addr string
 	pid  int
 	logs func() string
-	http string // of a peregrine
+	http string // peregrine only
 }
 
-// compareBudget measures every row of the budget on its servers, in turn, and judges. The table goes to stdout and, with all reports, to perf/results.
-func compareBudget(ctx context.Context, o options, dir string, theirs *interop.Apache, ours *interop.Peregrine) (good bool, err error) {
+// compareBudget measures each row on its servers in alternating order and checks the targets. It
+// prints the table and saves it with the reports.
+func compareBudget(ctx context.Context, o options, dir string, theirs *interop.Apache, ours *interop.Peregrine) (passed bool, err error) {
 	own, err := startPeregrine(o.binary, filepath.Join(dir, "sync"), map[string]string{"flushDiskType": "SYNC_FLUSH"})
 	if err != nil {
 		return false, err
@@ -185,21 +198,23 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 	}
 	defer synced.stop()
 	servers := map[string]server{
-		original: {original, theirs.Addr(), theirs.BrokerPID(), theirs.Logs, ""}, peregrine: {peregrine, ours.Addr(), ours.Process().Pid(), ours.Logs, ours.HTTPAddr()},
-		peregrineOwn: {peregrineOwn, own.Addr(), own.Process().Pid(), own.Logs, own.HTTPAddr()}, bareGnet: bare.as(bareGnet), bareSynced: synced.as(bareSynced),
+		apache:        {apache, theirs.Addr(), theirs.BrokerPID(), theirs.Logs, ""},
+		peregrine:     {peregrine, ours.Addr(), ours.Process().Pid(), ours.Logs, ours.HTTPAddr()},
+		peregrineSync: {peregrineSync, own.Addr(), own.Process().Pid(), own.Logs, own.HTTPAddr()}, bareGnet: bare.as(bareGnet),
+		bareSynced: synced.as(bareSynced),
 	}
 	dev, err := probeDevice(dir)
 	if err != nil {
 		return false, err
 	}
 	rows := slices.DeleteFunc(budgetRows(), func(r budgetRow) bool { return !strings.Contains(r.name, o.only) })
-	var all []taken
+	var all []sample
 	if len(rows) == 0 {
-		return false, fmt.Errorf("--only %q: no row has that in its name", o.only)
+		return false, fmt.Errorf("--only %q matches no row", o.only)
 	}
 	for _, r := range rows {
-		if slices.Contains(r.on, original) {
-			if err := warmOriginal(ctx, o, theirs, r.loadOn(servers[original], "Warm", o.warm)); err != nil {
+		if slices.Contains(r.on, apache) {
+			if err := warmApache(ctx, o, theirs, r.loadOn(servers[apache], "Warm", o.warm)); err != nil {
 				return false, err
 			}
 		}
@@ -209,7 +224,7 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 				slices.Reverse(order)
 			}
 			for _, name := range order {
-				m, err := takeRow(ctx, o, r, servers[name], round)
+				m, err := measureRow(ctx, o, r, servers[name], round)
 				if err != nil {
 					return false, fmt.Errorf("%s, %s: %w\n%s", r.name, name, err, servers[name].logs())
 				}
@@ -219,34 +234,36 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 			}
 		}
 	}
-	text, missed, good := budgetTable(rows, all, dev, o.memory.said())
-	profiles, profileErr := profileRows(ctx, o, missed, servers, filepath.Join(cmp.Or(o.results, dir), time.Now().Format(resultName)+"-profiles"))
-	text += profiles // the table is worth having without them
-	for _, s := range []side{{original, theirs}, {peregrine, ours}, {peregrineOwn, own}} {
+	text, missed, passed := budgetTable(rows, all, dev, o.memory.summary())
+	profiles, profileErr := profileRows(ctx, o, missed, servers,
+		filepath.Join(cmp.Or(o.results, dir), time.Now().Format(resultName)+"-profiles"))
+	text += profiles // print the table even if profiling failed
+	for _, s := range []side{{apache, theirs}, {peregrine, ours}, {peregrineSync, own}} {
 		stopBroker(s.broker)
-		said, whole := verifyStore(ctx, o.binary, s.broker.StoreDir())
-		text += fmt.Sprintf("\nStore of %s: %s\n", s.name, said)
-		good = good && (whole || s.name == original)
+		summary, complete := verifyStore(ctx, o.binary, s.broker.StoreDir())
+		text += fmt.Sprintf("\nStore of %s: %s\n", s.name, summary)
+		passed = passed && (complete || s.name == apache)
 	}
 	fmt.Print(text)
-	return good, errors.Join(profileErr, keepResults(o, text, all))
+	return passed, errors.Join(profileErr, saveResults(o, text, all))
 }
 
-// verifyStore reads all records that a broker has stored and looks whether its queues and its index lead to each of them.
-func verifyStore(ctx context.Context, binary, dir string) (said string, whole bool) {
+// verifyStore runs dump --verify on dir. It returns a summary, and whether every record ever
+// written was verified without problems.
+func verifyStore(ctx context.Context, binary, dir string) (summary string, complete bool) {
 	fmt.Fprintln(os.Stderr, "verifying", dir)
 	out, err := exec.CommandContext(ctx, binary, "dump", "--verify", "--store", dir).CombinedOutput()
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
-	said = strings.Join(lines[max(0, len(lines)-2):], "; ")
+	summary = strings.Join(lines[max(0, len(lines)-2):], "; ")
 	if err == nil && !strings.Contains(string(out), "log 0 to ") {
-		return said + "; NOT ALL was verified: its oldest files were deleted, as on a disk that fills up", false
+		return summary + "; NOT ALL was verified: its oldest files were deleted, as on a disk that fills up", false
 	}
-	return said, err == nil
+	return summary, err == nil
 }
 
-// warmOriginal gives the original the load before anything counts.
-func warmOriginal(ctx context.Context, o options, theirs interop.Broker, warm bench.Options) error {
-	fmt.Fprintf(os.Stderr, "warming the original for %v\n", o.warm)
+// warmApache runs an unmeasured load to warm up the JVM.
+func warmApache(ctx context.Context, o options, theirs interop.Broker, warm bench.Options) error {
+	fmt.Fprintf(os.Stderr, "warming Apache for %v\n", o.warm)
 	if o.warm <= 0 {
 		return nil
 	}
@@ -257,9 +274,9 @@ func warmOriginal(ctx context.Context, o options, theirs interop.Broker, warm be
 	return ctx.Err()
 }
 
-func takeRow(ctx context.Context, o options, r budgetRow, s server, round int) (m taken, err error) {
+func measureRow(ctx context.Context, o options, r budgetRow, s server, round int) (m sample, err error) {
 	opts := r.loadOn(s, fmt.Sprint(round), o.duration)
-	if r.mode == "pull" { // filling the topic is no part of what pulls cost
+	if r.mode == "pull" { // fill the topic outside the measurement
 		fill := opts
 		fill.Warmup, fill.Duration = 0, time.Second
 		if _, err := bench.Run(ctx, fill, io.Discard); err != nil {
@@ -269,7 +286,7 @@ func takeRow(ctx context.Context, o options, r budgetRow, s server, round int) (
 	if err := o.prepare(ctx); err != nil {
 		return m, err
 	}
-	m = taken{Row: r.name, On: s.name, Round: round + 1}
+	m = sample{Row: r.name, On: s.name, Round: round + 1}
 	before, err := sysio.CPUOf(s.pid)
 	if err != nil {
 		return m, err
@@ -277,26 +294,26 @@ func takeRow(ctx context.Context, o options, r budgetRow, s server, round int) (
 	if m.Report, err = bench.Run(ctx, opts, io.Discard); err != nil {
 		return m, err
 	}
-	if d := m.Report.Dispatch; d != nil && s.name != original { // whose index is level when its queues are
-		_, index, err := levelAfter(s.addr, m.Report)
+	if d := m.Report.Dispatch; d != nil && s.name != apache { // Apache builds its index together with the queues
+		_, index, err := catchUpTimes(s.addr, m.Report)
 		if err != nil {
 			return m, err
 		}
-		if index > dispatchLevelMax {
+		if index > catchUpMax {
 			d.AfterSeconds, d.InTime = index.Seconds(), false
-			m.Report.Failures = append(m.Report.Failures, fmt.Sprintf("the index was level only after %v", index.Round(time.Millisecond)))
+			m.Report.Failures = append(m.Report.Failures, fmt.Sprintf("the index took %v to catch up", index.Round(time.Millisecond)))
 		}
 	}
 	after, err := sysio.CPUOf(s.pid)
 	if err != nil {
 		return m, err
 	}
-	// Warm-up and drain are in the time, and the rate of the warm-up is that of the run.
+	// The CPU time includes warm-up and drain. The warm-up is assumed to run at the measured rate.
 	m.CPU = perRate((after-before).Seconds()/(opts.Warmup+opts.Duration).Seconds(), m.Report)
 	return m, ctx.Err()
 }
 
-// perRate is what 100,000 messages a second take of something, dispatched in time or not.
+// perRate scales v to 100,000 handled messages per second.
 func perRate(v float64, r *bench.Report) float64 {
 	if rate := handledRate(r); rate > 0 {
 		return v / rate * 100_000
@@ -304,28 +321,28 @@ func perRate(v float64, r *bench.Report) float64 {
 	return 0
 }
 
-// budgetTable is Markdown with a line for each claim.
-func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (text string, missed []budgetRow, good bool) {
-	good = true
-	median := func(row, on string, figure func(taken) float64) float64 {
+// budgetTable renders one Markdown row per target.
+func budgetTable(rows []budgetRow, all []sample, dev *device, memory string) (text string, missed []budgetRow, passed bool) {
+	passed = true
+	median := func(row, on string, metric func(sample) float64) float64 {
 		var values []float64
 		for _, m := range all {
 			if m.Row == row && m.On == on {
-				values = append(values, figure(m))
+				values = append(values, metric(m))
 			}
 		}
 		return bench.Median(values)
 	}
 	t := table.NewWriter()
-	t.AppendHeader(table.Row{"row", "figure", "beside", "theirs", "ours", "ratio", "asked for", "verdict"})
+	t.AppendHeader(table.Row{"row", "metric", "baseline", "baseline value", "peregrine", "ratio", "target", "result"})
 	for _, r := range rows {
-		judged, held := r.judged(), true
-		for _, c := range r.claims {
-			figure := func(m taken) float64 { return c.figure(m.Report) }
-			ours := median(r.name, judged, figure)
+		subject, met := r.subject(), true
+		for _, c := range r.targets {
+			metric := func(m sample) float64 { return c.metric(m.Report) }
+			ours := median(r.name, subject, metric)
 			value, theirs, ratio := ours, "", ""
 			if c.of != "" {
-				base := median(r.name, c.of, figure)
+				base := median(r.name, c.of, metric)
 				theirs = c.show(base)
 				if c.synced {
 					base += dev.syncP50
@@ -334,65 +351,67 @@ func budgetTable(rows []budgetRow, all []taken, dev *device, memory string) (tex
 				value = ours / base
 				ratio = fmt.Sprintf("%.2f", value)
 			}
-			asked, verdict := "", ""
+			goal, result := "", ""
 			switch {
 			case c.least > 0:
-				asked = fmt.Sprintf(">= %g", c.least)
+				goal = fmt.Sprintf(">= %g", c.least)
 			case c.most > 0:
-				asked = fmt.Sprintf("<= %g", c.most)
+				goal = fmt.Sprintf("<= %g", c.most)
 			}
-			if asked != "" {
-				verdict = "holds"
+			if goal != "" {
+				result = "met"
 				if c.least > 0 && value < c.least || c.most > 0 && value > c.most {
-					if verdict = ""; r.mode == "send" && c.least > 0 {
-						verdict = dev.excuse(r, ours, median(r.name, bareSynced, figure))
+					if result = ""; r.mode == "send" && c.least > 0 {
+						result = dev.boundResult(r, ours, median(r.name, bareSynced, metric))
 					}
-					if verdict == "" {
-						verdict, held = "MISSED", false
+					if result == "" {
+						result, met = "MISSED", false
 					}
 				}
 			}
-			t.AppendRow(table.Row{r.name, c.what, c.of, theirs, c.show(ours), ratio, asked, verdict})
+			t.AppendRow(table.Row{r.name, c.what, c.of, theirs, c.show(ours), ratio, goal, result})
 		}
-		cpu := func(m taken) float64 { return m.CPU }
+		cpu := func(m sample) float64 { return m.CPU }
 		cores := func(of string, theirs float64) {
-			ours, asked, verdict := median(r.name, judged, cpu), "", ""
-			if of == original {
-				if asked, verdict = fmt.Sprintf("<= %g", cpuRatioMax), "holds"; ours/theirs > cpuRatioMax {
-					verdict, held = "MISSED", false
+			ours, goal, result := median(r.name, subject, cpu), "", ""
+			if of == apache {
+				if goal, result = fmt.Sprintf("<= %g", cpuRatioMax), "met"; ours/theirs > cpuRatioMax {
+					result, met = "MISSED", false
 				}
 			}
-			t.AppendRow(table.Row{r.name, "cores per 100,000/s", of, fmt.Sprintf("%.2f", theirs), fmt.Sprintf("%.2f", ours), fmt.Sprintf("%.2f", ours/theirs), asked, verdict})
+			t.AppendRow(table.Row{r.name, "cores per 100,000/s", of, fmt.Sprintf("%.2f", theirs), fmt.Sprintf("%.2f", ours),
+				fmt.Sprintf("%.2f", ours/theirs), goal, result})
 		}
 		for _, of := range r.on {
-			if of != peregrine && of != peregrineOwn {
+			if of != peregrine && of != peregrineSync {
 				cores(of, median(r.name, of, cpu))
 			}
 		}
-		cores("the generator", median(r.name, judged, func(m taken) float64 { return perRate(m.Report.GeneratorCores, m.Report) }))
-		if !held {
-			missed, good = append(missed, r), false
+		cores("the generator", median(r.name, subject, func(m sample) float64 { return perRate(m.Report.GeneratorCores, m.Report) }))
+		if !met {
+			missed, passed = append(missed, r), false
 		}
 	}
 	var b strings.Builder
 	first := all[0].Report.Conditions
 	fmt.Fprintf(&b, "Medians of %d interleaved runs; %s; load average %.2f before the first. %s %s\n\n%s\n",
-		all[len(all)-1].Round, first.Machine, first.Machine.Load[0], memory, dev.said(), t.RenderMarkdown())
+		all[len(all)-1].Round, first.Machine, first.Machine.Load[0], memory, dev.summary(), t.RenderMarkdown())
 	for _, m := range all {
 		for _, f := range m.Report.Failures {
-			// What went wrong with the original is worth a line, but it is no failure of ours.
-			good = good && m.On == original
-			fmt.Fprintf(&b, "\nNot clean: %s, %s, round %d, %.0f/s acknowledged, %.0f/s counted: %s", m.On, m.Row, m.Round, m.Report.Rate, rateOf(m.Report), f)
+			// Apache's failures are reported but do not fail the comparison.
+			passed = passed && m.On == apache
+			fmt.Fprintf(&b, "\nNot clean: %s, %s, round %d, %.0f/s acknowledged, %.0f/s counted: %s",
+				m.On, m.Row, m.Round, m.Report.Rate, rateOf(m.Report), f)
 		}
 	}
-	return b.String() + "\n", missed, good
+	return b.String() + "\n", missed, passed
 }
 
-// resultName is the form of the time that results are named by.
+// resultName is the time layout of result file names.
 const resultName = "20060102-150405"
 
-// keepResults writes table and reports to perf/results, named by the time.
-func keepResults(o options, text string, all []taken) error {
+// saveResults writes the table and the reports to the results directory.
+func saveResults(o options, text string, all []sample) error {
 	if o.results == "" {
 		return nil
 	}

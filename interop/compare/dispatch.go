@@ -11,11 +11,12 @@ import (
 	"peregrine/wire"
 )
 
-// dispatchLevelMax is how long queues and index may need after the last answer.
-const dispatchLevelMax = time.Second
+// catchUpMax is the time allowed for the queues and the index to catch up after the last response.
+const catchUpMax = time.Second
 
-// measureDispatch sends at full rate and looks how long queues and index need to become level.
-func measureDispatch(ctx context.Context, o options, ours *interop.Peregrine) (good bool, err error) {
+// measureDispatch sends at full rate and measures how long the queues and the index take to catch
+// up.
+func measureDispatch(ctx context.Context, o options, ours *interop.Peregrine) (passed bool, err error) {
 	load := bench.DefaultOptions()
 	load.Addr, load.Encoding, load.CheckDispatch, load.Duration = ours.Addr(), wire.EncodingBinary, true, o.burst
 	burst, err := o.load(ctx, load, os.Stderr)
@@ -25,21 +26,25 @@ func measureDispatch(ctx context.Context, o options, ours *interop.Peregrine) (g
 	if err != nil {
 		return false, err
 	}
-	queues, index, err := levelAfter(ours.Addr(), burst)
+	queues, index, err := catchUpTimes(ours.Addr(), burst)
 	if err != nil {
 		return false, err
 	}
 	machine := burst.Conditions.Machine
-	fmt.Printf("%s; load average %.2f before.\n%d messages in %v, %.0f/s%s\n", machine, machine.Load[0], burst.Acked, o.burst, burst.Rate, failures(burst))
-	good = verdict("ConsumeQueues level after the last answer", queues.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), burst.Dispatch.CaughtUp && queues < dispatchLevelMax)
-	good = verdict("index level after the last answer, at most", index.Round(100*time.Microsecond).String(), "under "+dispatchLevelMax.String(), index < dispatchLevelMax) && good
-	return good && len(burst.Failures) == 0, nil
+	fmt.Printf("%s; load average %.2f before.\n%d messages in %v, %.0f/s%s\n",
+		machine, machine.Load[0], burst.Acked, o.burst, burst.Rate, failures(burst))
+	passed = printResult("ConsumeQueue catch-up time", queues.Round(100*time.Microsecond).String(), "under "+catchUpMax.String(),
+		burst.Dispatch.CaughtUp && queues < catchUpMax)
+	passed = printResult("index catch-up time (upper bound)", index.Round(100*time.Microsecond).String(), "under "+catchUpMax.String(),
+		index < catchUpMax) && passed
+	return passed && len(burst.Failures) == 0, nil
 }
 
-// levelAfter is how long after the last answer of a load that has just ended the queues were level, and the index at the latest.
-func levelAfter(addr string, rep *bench.Report) (queues, index time.Duration, err error) {
+// catchUpTimes returns the queues' catch-up time and an upper bound on the index's. It must be
+// called right after the load ends.
+func catchUpTimes(addr string, rep *bench.Report) (queues, index time.Duration, err error) {
 	queues = time.Duration(rep.Dispatch.AfterSeconds * float64(time.Second))
-	lastAnswer := time.Now().Add(-queues)
-	err = withClient(addr, awaitProbe)
-	return queues, time.Since(lastAnswer), err
+	lastResponse := time.Now().Add(-queues)
+	err = withClient(addr, awaitIndexed)
+	return queues, time.Since(lastResponse), err
 }

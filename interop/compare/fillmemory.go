@@ -13,34 +13,34 @@ import (
 )
 
 const (
-	fillFileBytes   = 8 << 40   // of the file without data: more than all runs together read
-	fillPieceBytes  = 4 << 20   // of one read
-	fillLeavesBytes = 768 << 20 // free memory that stays; the kernel takes pages back only when there is less
+	fillFileBytes   = 8 << 40   // sparse; more than all runs read in total
+	fillPieceBytes  = 4 << 20   // per read
+	fillLeavesBytes = 768 << 20 // left free; the kernel reclaims only below this
 )
 
-// memoryFiller brings the machine into the state of one that has run a broker for a while: what memory is free becomes page cache, of a
-// file without data, which the kernel takes back for whoever needs pages. Virtual machines that give free memory back to their
-// host get each page from it again otherwise while a broker is measured, which can cost more than all that the broker does with it. A
-// nil filler leaves memory as it is.
+// memoryFiller turns free memory into page cache by reading a sparse file, as on a machine that has
+// run a broker for a while. Otherwise a virtual machine that returns free pages to its host must
+// fault them back in during the measurement, which can cost more than the broker's work. A nil
+// filler does nothing.
 type memoryFiller struct {
 	file *os.File
-	at   int64 // what lies before was read already
+	at   int64 // next offset to read
 	buf  []byte
 }
 
-// newMemoryFiller makes the file in dir, which goes with dir.
+// newMemoryFiller creates the sparse file in dir, which the caller removes.
 func newMemoryFiller(dir string) (*memoryFiller, error) {
 	f, err := os.Create(filepath.Join(dir, "nothing"))
 	if err == nil {
 		err = f.Truncate(fillFileBytes)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("memory cannot be filled, --fill-memory=false leaves it as it is: %w", err)
+		return nil, fmt.Errorf("filling memory (disable with --fill-memory=false): %w", err)
 	}
 	return &memoryFiller{file: f, buf: make([]byte, fillPieceBytes)}, nil
 }
 
-// fill reads as much of the file as memory is free.
+// fill reads the file until only fillLeavesBytes of memory are free.
 func (m *memoryFiller) fill(ctx context.Context) error {
 	if m == nil {
 		return nil
@@ -54,14 +54,14 @@ func (m *memoryFiller) fill(ctx context.Context) error {
 	return err
 }
 
-func (m *memoryFiller) said() string {
+func (m *memoryFiller) summary() string {
 	if m == nil {
-		return "Free memory was left as it was."
+		return "Free memory was not filled."
 	}
 	return "Free memory was filled with page cache before each run."
 }
 
-// prepare brings the machine into the state that a run is to meet: quiet, its memory filled.
+// prepare waits for the machine to become idle and fills its memory.
 func (o options) prepare(ctx context.Context) error {
 	awaitQuiet(ctx)
 	return o.memory.fill(ctx)

@@ -14,22 +14,22 @@ import (
 	"peregrine/wire"
 )
 
-// The promises of case I07, and how they are measured.
+// Parameters and targets of the hot key benchmark.
 const (
 	hotKey          = "hot"
 	hotMessagesMin  = 1_000_000
-	hotRoundsMax    = 100 // pairs, if the machine is too slow for hotMessagesMin in fewer
+	hotRoundsMax    = 100 // limit for machines too slow to reach hotMessagesMin
 	hotQueries      = 100
 	hotQueryMax     = 50 * time.Millisecond // p99
-	hotSendRatioMax = 1.2                   // p99 of sends, of that with unique keys
-	hotNewest       = 64                    // messages of one answer
+	hotSendRatioMax = 1.2                   // send p99, relative to unique keys
+	hotNewest       = 64                    // messages per response
 	indexWaitMax    = 2 * time.Minute
 	indexPollGap    = 2 * time.Millisecond
 )
 
-// measureHotKey sends messages with unique keys and with one and the same in turn, at full speed, until 1,000,000 have the latter,
-// and then asks for it.
-func measureHotKey(ctx context.Context, o options, addr string) (good bool, err error) {
+// measureHotKey alternates full-rate loads with unique keys and with a single key until
+// hotMessagesMin messages have that key, then queries it.
+func measureHotKey(ctx context.Context, o options, addr string) (passed bool, err error) {
 	c, err := interop.DialRaw(addr)
 	if err != nil {
 		return false, err
@@ -49,8 +49,8 @@ func measureHotKey(ctx context.Context, o options, addr string) (good bool, err 
 			err = fmt.Errorf("key %q: %s", key, failures(rep))
 		}
 		if err == nil {
-			// The next load meets a level index, so that none pays for the one before.
-			err = awaitProbe(c)
+			// Let the index catch up, so that the next load does not pay for this one.
+			err = awaitIndexed(c)
 		}
 		return rep, err
 	}
@@ -77,12 +77,12 @@ func measureHotKey(ctx context.Context, o options, addr string) (good bool, err 
 	}
 	fmt.Printf("%s\n\n", hot[0].Conditions.Machine)
 
-	good = verdict("messages with the hot key", fmt.Sprint(sent), fmt.Sprintf("at least %d", hotMessagesMin), sent >= hotMessagesMin)
+	passed = printResult("messages with the hot key", fmt.Sprint(sent), fmt.Sprintf("at least %d", hotMessagesMin), sent >= hotMessagesMin)
 	a, b := medianP99(unique), medianP99(hot)
 	ratio := b / a
-	good = verdict("median of send p99, the hot key : unique keys", fmt.Sprintf("%s : %s = %.2f", showTime(b), showTime(a), ratio),
-		fmt.Sprintf("at most %.1f", hotSendRatioMax), ratio <= hotSendRatioMax) && good
-	var pairs []float64 // neighbours in time had the same machine, whatever else ran on it
+	passed = printResult("median of send p99, the hot key : unique keys", fmt.Sprintf("%s : %s = %.2f", showTime(b), showTime(a), ratio),
+		fmt.Sprintf("at most %.1f", hotSendRatioMax), ratio <= hotSendRatioMax) && passed
+	var pairs []float64 // consecutive runs see similar background load
 	for i := range hot {
 		pairs = append(pairs, float64(hot[i].Service.P99Ns)/float64(unique[i].Service.P99Ns))
 	}
@@ -93,9 +93,11 @@ func measureHotKey(ctx context.Context, o options, addr string) (good bool, err 
 		return false, err
 	}
 	p99 := times[len(times)*99/100-1]
-	good = verdict(fmt.Sprintf("%d queries for it, p99 (p50 %v, max %v)", len(times), times[len(times)/2].Round(time.Microsecond), times[len(times)-1].Round(time.Microsecond)),
-		p99.Round(time.Microsecond).String(), "under "+hotQueryMax.String(), p99 < hotQueryMax) && good
-	return verdict(fmt.Sprintf("answers that are not the newest %d, in order", hotNewest), fmt.Sprint(wrong), "0", wrong == 0) && good, nil
+	passed = printResult(fmt.Sprintf("%d queries for it, p99 (p50 %v, max %v)",
+		len(times), times[len(times)/2].Round(time.Microsecond), times[len(times)-1].Round(time.Microsecond)),
+		p99.Round(time.Microsecond).String(), "under "+hotQueryMax.String(), p99 < hotQueryMax) && passed
+	return printResult(fmt.Sprintf("responses that are not the newest %d, in order", hotNewest), fmt.Sprint(wrong), "0", wrong == 0) &&
+		passed, nil
 }
 
 func medianP99(reports []*bench.Report) float64 {
@@ -106,8 +108,8 @@ func medianP99(reports []*bench.Report) float64 {
 	return bench.Median(values)
 }
 
-// queryHotKey sends as many messages with the key as one answer holds, one after another, and then counts the answers that are not exactly
-// these. The times are sorted.
+// queryHotKey sends hotNewest messages with the hot key and queries it repeatedly. It returns the
+// sorted latencies and the number of responses that were not exactly those messages.
 func queryHotKey(ctx context.Context, c *interop.RawClient) (times []time.Duration, wrong int, err error) {
 	var want []message.PhyOffset
 	for range hotNewest {
@@ -117,7 +119,7 @@ func queryHotKey(ctx context.Context, c *interop.RawClient) (times []time.Durati
 		}
 		want = append(want, at)
 	}
-	if err := awaitProbe(c); err != nil {
+	if err := awaitIndexed(c); err != nil {
 		return nil, 0, err
 	}
 	for range hotQueries {
@@ -138,8 +140,9 @@ func queryHotKey(ctx context.Context, c *interop.RawClient) (times []time.Durati
 	return times, wrong, nil
 }
 
-// awaitProbe sends a message with a key of its own and returns when a query finds it: then the index has all that was sent before.
-func awaitProbe(c *interop.RawClient) error {
+// awaitIndexed waits until all earlier messages are indexed, by sending a message with a new key
+// and polling for it.
+func awaitIndexed(c *interop.RawClient) error {
 	start := time.Now()
 	key := fmt.Sprint("probe", start.UnixNano())
 	at, err := sendWithKey(c, key)
@@ -156,11 +159,12 @@ func awaitProbe(c *interop.RawClient) error {
 		}
 		time.Sleep(indexPollGap)
 	}
-	return fmt.Errorf("a message is not found by its key within %v", indexWaitMax)
+	return fmt.Errorf("probe message not indexed within %v", indexWaitMax)
 }
 
 func sendWithKey(c *interop.RawClient, key string) (message.PhyOffset, error) {
-	cmd, err := c.Send(interop.SendHeader(bench.DefaultTopic, 0, string(message.AppendProperty(nil, message.PropertyKeys, key))), []byte("x"))
+	cmd, err := c.Send(interop.SendHeader(bench.DefaultTopic, 0, string(message.AppendProperty(nil, message.PropertyKeys, key))),
+		[]byte("x"))
 	if err != nil {
 		return 0, err
 	}
@@ -175,9 +179,10 @@ func sendWithKey(c *interop.RawClient, key string) (message.PhyOffset, error) {
 	return at, err
 }
 
-// queryKey returns where the messages with a key stand, in the order of the answer.
+// queryKey returns the commit log offsets of the messages with key, in response order.
 func queryKey(c *interop.RawClient, key string) ([]message.PhyOffset, error) {
-	cmd, err := c.Call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: bench.DefaultTopic, Key: key, MaxNum: hotNewest, EndTimestamp: math.MaxInt64}, nil)
+	cmd, err := c.Call(wire.RequestQueryMessage,
+		&wire.QueryMessageRequestHeader{Topic: bench.DefaultTopic, Key: key, MaxNum: hotNewest, EndTimestamp: math.MaxInt64}, nil)
 	if err != nil {
 		return nil, err
 	}

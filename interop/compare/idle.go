@@ -12,19 +12,19 @@ import (
 	"peregrine/interop"
 )
 
-// The promises of a broker that has nothing to do.
+// Targets for an idle broker.
 const (
 	startRuns     = 9
 	startMax      = 100 * time.Millisecond // median from exec to the ready line, empty store
 	idleFor       = 30 * time.Second
 	idleCPUMax    = 0.01 // cores
 	idleAnonMax   = 40 << 20
-	settleAtStart = 3 * time.Second
+	stabilizeTime = 3 * time.Second
 	bytesPerMiB   = 1 << 20
 )
 
-// measureIdle starts peregrine several times on an empty store and then watches one that has nothing to do.
-func measureIdle(ctx context.Context, binary, dir string) (good bool, err error) {
+// measureIdle measures startup time on an empty store, and CPU and memory use while idle.
+func measureIdle(ctx context.Context, binary, dir string) (passed bool, err error) {
 	var ready []time.Duration
 	var broker *interop.Peregrine
 	for i := range startRuns {
@@ -41,7 +41,8 @@ func measureIdle(ctx context.Context, binary, dir string) (good bool, err error)
 	defer stopBroker(broker)
 	slices.Sort(ready)
 	median := ready[len(ready)/2]
-	good = verdict("start to ready, empty store, median of "+fmt.Sprint(startRuns), median.Round(100*time.Microsecond).String(), "at most "+startMax.String(), median <= startMax)
+	passed = printResult("start to ready, empty store, median of "+fmt.Sprint(startRuns), median.Round(100*time.Microsecond).String(),
+		"at most "+startMax.String(), median <= startMax)
 	fmt.Printf("  (all: %v)\n", ready)
 
 	pid := broker.Process().Pid()
@@ -53,7 +54,7 @@ func measureIdle(ctx context.Context, binary, dir string) (good bool, err error)
 			return nil
 		}
 	}
-	if err := wait(settleAtStart); err != nil {
+	if err := wait(stabilizeTime); err != nil {
 		return false, err
 	}
 	before, err := sysio.CPUOf(pid)
@@ -68,20 +69,22 @@ func measureIdle(ctx context.Context, binary, dir string) (good bool, err error)
 		return false, err
 	}
 	cores := (after - before).Seconds() / idleFor.Seconds()
-	good = verdict(fmt.Sprintf("CPU while idle, %v", idleFor), fmt.Sprintf("%.2f %% of a core", cores*100), fmt.Sprintf("below %.0f %%", idleCPUMax*100), cores < idleCPUMax) && good
+	passed = printResult(fmt.Sprintf("CPU while idle, %v", idleFor), fmt.Sprintf("%.2f %% of a core", cores*100),
+		fmt.Sprintf("below %.0f %%", idleCPUMax*100), cores < idleCPUMax) && passed
 	anon, err := sysio.RssAnonOf(pid)
 	if err != nil {
 		return false, err
 	}
-	good = verdict("anonymous memory while idle (RssAnon)", fmt.Sprintf("%.1f MiB", float64(anon)/bytesPerMiB), fmt.Sprintf("below %d MiB", idleAnonMax/bytesPerMiB), anon < idleAnonMax) && good
-	return good, nil
+	passed = printResult("anonymous memory while idle (RssAnon)", fmt.Sprintf("%.1f MiB", float64(anon)/bytesPerMiB),
+		fmt.Sprintf("below %d MiB", idleAnonMax/bytesPerMiB), anon < idleAnonMax) && passed
+	return passed, nil
 }
 
-func verdict(what, value, promise string, holds bool) bool {
+func printResult(what, value, goal string, met bool) bool {
 	word := "ok"
-	if !holds {
+	if !met {
 		word = "MISSED"
 	}
-	fmt.Printf("%-50s %-20s %-20s %s\n", what, value, promise, word)
-	return holds
+	fmt.Printf("%-50s %-20s %-20s %s\n", what, value, goal, word)
+	return met
 }

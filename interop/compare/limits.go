@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	copyBytes     = 256 << 20 // of the mapping that is copied into, some times over
+	copyBytes     = 256 << 20 // size of the destination mapping
 	copyRounds    = 8
 	copyPiece     = 64 << 10
 	loopbackBytes = 4 << 30
 	loopbackPiece = 256 << 10
 )
 
-// measureLimits prints what this machine can do at most, whatever a broker does.
+// measureLimits prints the machine's network, disk and memory limits.
 func measureLimits(ctx context.Context, o options, dir string) error {
 	t := table.NewWriter()
 	t.AppendHeader(table.Row{"limit", "measured"})
@@ -54,21 +54,24 @@ func measureLimits(ctx context.Context, o options, dir string) error {
 		if err != nil {
 			return err
 		}
-		t.AppendRow(table.Row{s.name + ": " + r.name, fmt.Sprintf("%.0f/s, p50 %s, p99 %s, generator %.2f cores", rateOf(rep), showTime(p50Of(rep)), showTime(p99Of(rep)), rep.GeneratorCores)})
+		t.AppendRow(table.Row{s.name + ": " + r.name, fmt.Sprintf("%.0f/s, p50 %s, p99 %s, generator %.2f cores",
+			rateOf(rep), showTime(p50Of(rep)), showTime(p99Of(rep)), rep.GeneratorCores)})
 	}
 	probe, err := bench.ProbeDevice(dir)
 	if err != nil {
 		return err
 	}
-	for name, l := range map[string]*bench.Latency{"fdatasync of 4 KiB over written blocks": probe.SyncWritten, "fdatasync of 4 KiB into allocated blocks": probe.SyncFresh} {
-		t.AppendRow(table.Row{name, fmt.Sprintf("p50 %s, p99 %s, max %s", showTime(float64(l.P50Ns)), showTime(float64(l.P99Ns)), showTime(float64(l.MaxNs)))})
+	for name, l := range map[string]*bench.Latency{"fdatasync of 4 KiB over written blocks": probe.SyncWritten,
+		"fdatasync of 4 KiB into allocated blocks": probe.SyncFresh} {
+		t.AppendRow(table.Row{name, fmt.Sprintf("p50 %s, p99 %s, max %s",
+			showTime(float64(l.P50Ns)), showTime(float64(l.P99Ns)), showTime(float64(l.MaxNs)))})
 	}
 	t.AppendRow(table.Row{"sequential writes in syncs of 32 MiB", fmt.Sprintf("%.0f MB/s", probe.WriteRate/1e6)})
 	copied, err := copyRate(dir)
 	if err != nil {
 		return err
 	}
-	t.AppendRow(table.Row{"copies of 64 KiB into a mapping whose pages are there", fmt.Sprintf("%.1f GB/s", copied/1e9)})
+	t.AppendRow(table.Row{"64 KiB copies into a resident mapping", fmt.Sprintf("%.1f GB/s", copied/1e9)})
 	looped, err := loopbackRate()
 	if err != nil {
 		return err
@@ -87,7 +90,7 @@ func measureLimits(ctx context.Context, o options, dir string) error {
 	return os.WriteFile(filepath.Join(o.results, "limits-"+time.Now().Format("20060102-150405")+".md"), []byte(text), 0o644)
 }
 
-// copyRate is bytes a second into a shared mapping of a file, second time over.
+// copyRate returns the bytes per second copied into a resident shared file mapping.
 func copyRate(dir string) (float64, error) {
 	f, err := sysio.OS{}.OpenFile(filepath.Join(dir, "copies"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -108,7 +111,7 @@ func copyRate(dir string) (float64, error) {
 			copy(to[at:], piece)
 		}
 	}
-	round() // pages get there
+	round() // fault the pages in
 	began := time.Now()
 	for range copyRounds {
 		round()

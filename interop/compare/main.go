@@ -1,23 +1,10 @@
-// Command compare measures peregrine beside the original on this machine: `make compare`, `make compare-recovery`, `make bench-vs-apache`, `make bench-limits`, `make bench-tails`,
-// `make bench-longpoll`, `make bench-delay`, `make bench-hotkey`, `make bench-idle`, `make bench-producer`, `make bench-memory`, `make bench-dispatch`, `make bench-burst`.
+// Command compare benchmarks peregrine against its targets and against Apache RocketMQ on the same
+// machine. Run it with `make bench NAME=MODE`, or without arguments to list the modes.
 //
-//	compare speed      sends per second and latency of both brokers, interleaved, with ratios and verdicts
-//	compare budget     every row of the budget on the original, peregrine and a bare gnet server, interleaved
-//	compare producer   what the original's own benchmark Producer says of both brokers, interleaved
-//	compare memory     anonymous memory of both with nothing, with 1,000 connections and with 10,000 queues
-//	compare dispatch   how long queues and index of peregrine need after sends at full rate
-//	compare burst      whether consumers keep up with producers at 80 % of what the machine sustains, and how late messages come
-//	compare limits     what this machine can do at most: a bare gnet server, syncs, copies into a mapping, loopback
-//	compare tails      whether the 99.9th percentile of deliveries at half load stays while something else goes on
-//	compare recovery   how long starts of both take on one directory of some GB, found in three ways
-//	compare delay      how late delayed messages come, with and without other load
-//	compare hotkey     sends whose messages all have one key beside sends with unique ones, and queries for that key
-//	compare longpoll   how fast a message reaches a held pull of peregrine
-//	compare idle       start, CPU and memory of a peregrine that has nothing to do
-//
-// The rules: the original runs with its shipped broker.conf and the collector settings of its start script, a heap of at
-// least 4 GiB, and gets the warm-up load before anything counts. Both stores lie on one disk. Both brokers stay up (not for
-// recovery, which gives them one directory in turn), only one is under load at a time, and the order alternates from round to round. A rate counts only if dispatch is level within a second.
+// Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap,
+// and is warmed up first. Both stores are on one disk. Except in recovery mode, both brokers stay
+// up and are loaded one at a time, in alternating order. A rate is valid only if dispatch catches
+// up within a second.
 package main
 
 import (
@@ -28,6 +15,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -39,10 +27,12 @@ import (
 
 const apacheVersion = "5.5.0"
 
-// apacheJVM is what bin/runbroker.sh of the original's release adds for Java 9 and later, heap size apart.
+// apacheJVM returns the options of Apache's bin/runbroker.sh for Java 9 and later, except the heap
+// size.
 func apacheJVM() []string {
 	return []string{"-XX:+UseG1GC", "-XX:G1HeapRegionSize=16m", "-XX:G1ReservePercent=25", "-XX:InitiatingHeapOccupancyPercent=30",
-		"-XX:SoftRefLRUPolicyMSPerMB=0", "-XX:-OmitStackTraceInFastThrow", "-XX:+AlwaysPreTouch", "-XX:MaxDirectMemorySize=15g", "-XX:-UseLargePages"}
+		"-XX:SoftRefLRUPolicyMSPerMB=0", "-XX:-OmitStackTraceInFastThrow", "-XX:+AlwaysPreTouch", "-XX:MaxDirectMemorySize=15g",
+		"-XX:-UseLargePages"}
 }
 
 type options struct {
@@ -68,26 +58,53 @@ func main() {
 	os.Exit(code)
 }
 
+// mode is a benchmark. Its defaults are flags that the command line can override.
+type mode struct{ name, about, defaults string }
+
+var modes = []mode{
+	{"speed", "send rate and latency against Apache", ""},
+	{"budget", "all performance targets, against Apache and a bare gnet server", "--rounds=5 --duration=5s"},
+	{"producer", "Apache's benchmark Producer against both brokers", "--duration=20s"},
+	{"memory", "anonymous memory against Apache: idle, 1,000 connections, 10,000 queues", ""},
+	{"recovery", "startup time on a large store against Apache", ""},
+	{"dispatch", "catch-up time of the queues and the index after a full-rate load", ""},
+	{"burst", "delivery latency at 80 % of the maximum sustained rate", "--burst=5m"},
+	{"tails", "p99.9 delivery latency during background work", "--rounds=5 --duration=5s"},
+	{"delay", "lateness of delayed messages, idle and under load", ""},
+	{"hotkey", "sends and queries with one very frequent key", "--rounds=9 --duration=3s"},
+	{"longpoll", "wakeup latency of a held pull", ""},
+	{"idle", "startup time, CPU and memory of an idle broker", ""},
+	{"limits", "the machine's network, disk and memory limits", "--duration=5s"},
+}
+
 func run(ctx context.Context, args []string) int {
-	if len(args) == 0 || !slices.Contains([]string{"speed", "budget", "limits", "tails", "recovery", "longpoll", "idle", "delay", "hotkey", "producer", "memory", "dispatch", "burst"}, args[0]) {
-		fmt.Fprintln(os.Stderr, "usage: compare speed|budget|limits|tails|recovery|longpoll|idle|delay|hotkey|producer|memory|dispatch|burst [--help]")
+	selected := slices.IndexFunc(modes, func(m mode) bool { return len(args) > 0 && m.name == args[0] })
+	if selected < 0 {
+		fmt.Fprintln(os.Stderr, "usage: compare MODE [flags]; compare MODE --help lists the flags\n\nmodes:")
+		for _, m := range modes {
+			fmt.Fprintf(os.Stderr, "  %-9s %s\n", m.name, m.about)
+		}
 		return 2
 	}
 	var o options
 	fs := pflag.NewFlagSet("compare "+args[0], pflag.ContinueOnError)
 	fs.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
-	fs.StringVar(&o.dir, "dir", os.TempDir(), "where both stores lie; the folders made there are removed at the end")
-	fs.StringVar(&o.heap, "heap", "4g", "heap of the original's broker (-Xms and -Xmx)")
-	fs.DurationVar(&o.warm, "warm", 60*time.Second, "load on the original before anything counts; budget: of each row")
+	fs.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
+	fs.StringVar(&o.heap, "heap", "4g", "heap size of the Apache broker (-Xms and -Xmx)")
+	fs.DurationVar(&o.warm, "warm", 60*time.Second, "warm-up time for Apache (per row in budget mode)")
 	fs.DurationVar(&o.duration, "duration", 10*time.Second, "measured time of one run")
 	fs.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
-	fs.IntVar(&o.segments, "segments", 3, "recovery: files of 1 GiB in the log")
+	fs.IntVar(&o.segments, "segments", 3, "recovery: number of 1 GiB log segments")
 	fs.IntVar(&o.topics, "topics", 1250, "memory: topics with a message in each of their 8 queues")
-	fs.DurationVar(&o.burst, "burst", 60*time.Second, "dispatch and burst: how long the load lasts that is judged")
-	fs.StringVar(&o.only, "only", "", "budget and tails: rows whose name has this")
-	fs.StringVar(&o.results, "results", filepath.Join("perf", "results"), "budget and limits: folder for table and reports; empty = none")
+	fs.DurationVar(&o.burst, "burst", 60*time.Second, "dispatch, burst: duration of the measured load")
+	fs.StringVar(&o.only, "only", "", "budget, tails: run only rows whose name contains this text")
+	fs.StringVar(&o.results, "results", filepath.Join("perf", "results"), "budget, limits: directory for results; empty disables saving")
 	fs.StringVar(&o.jsonFile, "json", "", "write all reports to this file")
-	fill := fs.Bool("fill-memory", true, "runs under load: make page cache of what memory is free first, as on a machine that has run for a while")
+	fill := fs.Bool("fill-memory", true, "fill free memory with page cache before each load")
+	if err := fs.Parse(strings.Fields(modes[selected].defaults)); err != nil {
+		panic("BUG: " + err.Error())
+	}
+	fs.Visit(func(f *pflag.Flag) { f.DefValue = f.Value.String() }) // for --help
 	if err := fs.Parse(args[1:]); err != nil {
 		if !errors.Is(err, pflag.ErrHelp) {
 			fmt.Fprintln(os.Stderr, err)
@@ -155,12 +172,12 @@ func run(ctx context.Context, args []string) int {
 	}
 }
 
-// exitCode says what went wrong, if anything did.
-func exitCode(good bool, err error) int {
+// exitCode prints err, if any, and returns the process exit code.
+func exitCode(passed bool, err error) int {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
-	if err != nil || !good {
+	if err != nil || !passed {
 		return 1
 	}
 	return 0
@@ -185,7 +202,7 @@ func startApache(o options, dir string) (*interop.Apache, error) {
 	}
 	classPath, err := tools.ServerClassPath(apacheVersion)
 	if err != nil {
-		return nil, fmt.Errorf("the original cannot be started (run from the project's folder): %w", err)
+		return nil, fmt.Errorf("resolving Apache RocketMQ (run from the repository root): %w", err)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err

@@ -19,35 +19,38 @@ const (
 	memoryConnections = 1000
 	memoryTopic       = bench.DefaultTopic + "Memory"
 	memoryTopicQueues = 8
-	memoryRatioMax    = 0.2 // of the original's
+	memoryRatioMax    = 0.2 // relative to Apache
 	queueVisibleMax   = 30 * time.Second
 )
 
-// memoryState is something that a broker holds. reach returns what gives it back.
+// memoryState is a broker state to measure. reach sets it up and returns a function that releases
+// it.
 type memoryState struct {
 	name  string
 	reach func(ctx context.Context, b interop.Broker) (release func(), err error)
 }
 
-// compareMemory brings both brokers, just started, to the same states, one after the other, and looks at their anonymous memory in each.
-func compareMemory(ctx context.Context, o options, dir string, theirs *interop.Apache, ours *interop.Peregrine) (good bool, err error) {
+// compareMemory takes both newly started brokers through the same states and compares their
+// anonymous memory.
+func compareMemory(ctx context.Context, o options, dir string, theirs *interop.Apache, ours *interop.Peregrine) (passed bool, err error) {
 	machine := sysio.Fingerprint(dir)
 	t := table.NewWriter()
-	t.AppendHeader(table.Row{"RssAnon with", original + ", MiB", peregrine + ", MiB", "ratio", "asked for", "verdict"})
+	t.AppendHeader(table.Row{"RssAnon with", apache + ", MiB", peregrine + ", MiB", "ratio", "target", "result"})
 	states := []memoryState{
 		{"nothing", func(context.Context, interop.Broker) (func(), error) { return func() {}, nil }},
 		{fmt.Sprintf("%d open connections that each sent a heartbeat", memoryConnections), openConnections},
-		{fmt.Sprintf("%d queues that each hold a message, no connection", o.topics*memoryTopicQueues), func(ctx context.Context, b interop.Broker) (func(), error) {
-			return func() {}, withClient(b.Addr(), func(c *interop.RawClient) error { return fillQueues(ctx, c, o.topics) })
-		}},
+		{fmt.Sprintf("%d queues that each hold a message, no connection", o.topics*memoryTopicQueues),
+			func(ctx context.Context, b interop.Broker) (func(), error) {
+				return func() {}, withClient(b.Addr(), func(c *interop.RawClient) error { return fillQueues(ctx, c, o.topics) })
+			}},
 	}
-	good = true
+	passed = true
 	for _, s := range states {
 		memory := map[string]float64{}
 		for _, on := range []struct {
 			side
 			pid int
-		}{{side{original, theirs}, theirs.BrokerPID()}, {side{peregrine, ours}, ours.Process().Pid()}} {
+		}{{side{apache, theirs}, theirs.BrokerPID()}, {side{peregrine, ours}, ours.Process().Pid()}} {
 			began := time.Now()
 			release, err := s.reach(ctx, on.broker)
 			if err != nil {
@@ -56,7 +59,7 @@ func compareMemory(ctx context.Context, o options, dir string, theirs *interop.A
 			select {
 			case <-ctx.Done():
 				err = ctx.Err()
-			case <-time.After(settleAtStart):
+			case <-time.After(stabilizeTime):
 			}
 			anon, failed := sysio.RssAnonOf(on.pid)
 			release()
@@ -64,17 +67,19 @@ func compareMemory(ctx context.Context, o options, dir string, theirs *interop.A
 				return false, err
 			}
 			memory[on.name] = float64(anon) / bytesPerMiB
-			fmt.Fprintf(os.Stderr, "%-10s %-55s %8.1f MiB, reached in %v\n", on.name, s.name, memory[on.name], time.Since(began).Round(time.Millisecond))
+			fmt.Fprintf(os.Stderr, "%-10s %-55s %8.1f MiB, reached in %v\n",
+				on.name, s.name, memory[on.name], time.Since(began).Round(time.Millisecond))
 		}
-		ratio, verdict := memory[peregrine]/memory[original], "holds"
+		ratio, result := memory[peregrine]/memory[apache], "met"
 		if ratio > memoryRatioMax {
-			verdict, good = "MISSED", false
+			result, passed = "MISSED", false
 		}
-		t.AppendRow(table.Row{s.name, fmt.Sprintf("%.1f", memory[original]), fmt.Sprintf("%.1f", memory[peregrine]), fmt.Sprintf("%.4f", ratio), fmt.Sprintf("<= %g", memoryRatioMax), verdict})
+		t.AppendRow(table.Row{s.name, fmt.Sprintf("%.1f", memory[apache]), fmt.Sprintf("%.1f", memory[peregrine]),
+			fmt.Sprintf("%.4f", ratio), fmt.Sprintf("<= %g", memoryRatioMax), result})
 	}
-	fmt.Printf("%s; load average %.2f before. The original's JVM heap (%s, touched at its start as its start script asks) is part of its RssAnon.\n\n%s\n",
+	fmt.Printf("%s; initial load average %.2f. Apache's RssAnon includes its heap (%s, pre-touched as by its start script).\n\n%s\n",
 		machine, machine.Load[0], o.heap, t.RenderMarkdown())
-	return good, nil
+	return passed, nil
 }
 
 func openConnections(ctx context.Context, b interop.Broker) (release func(), err error) {
@@ -88,7 +93,7 @@ func openConnections(ctx context.Context, b interop.Broker) (release func(), err
 		c, err := interop.DialRaw(b.Addr())
 		if err == nil {
 			open = append(open, c)
-			err = answered(c.Call(wire.RequestHeartBeat, nil, wire.EncodeBody(wire.HeartbeatData{ClientID: fmt.Sprint("memory", n),
+			err = responseError(c.Call(wire.RequestHeartBeat, nil, wire.EncodeBody(wire.HeartbeatData{ClientID: fmt.Sprint("memory", n),
 				ProducerDataSet: []wire.ProducerData{{GroupName: memoryTopic}}})))
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
@@ -99,14 +104,15 @@ func openConnections(ctx context.Context, b interop.Broker) (release func(), err
 	return release, nil
 }
 
-// fillQueues makes the topics, sends a message to each of their queues, and returns when a consumer could see them all.
+// fillQueues creates the topics, sends one message to each queue and waits until all are
+// dispatched.
 func fillQueues(ctx context.Context, c *interop.RawClient, topics int) error {
 	name := func(n int) string { return fmt.Sprint(memoryTopic, n) }
 	for n := range topics {
-		err := answered(c.Call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: name(n), DefaultTopic: "TBW102",
+		err := responseError(c.Call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: name(n), DefaultTopic: "TBW102",
 			ReadQueueNums: memoryTopicQueues, WriteQueueNums: memoryTopicQueues, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil))
 		for q := int32(0); q < memoryTopicQueues && err == nil; q++ {
-			err = answered(c.Send(interop.SendHeader(name(n), q, ""), []byte("x")))
+			err = responseError(c.Send(interop.SendHeader(name(n), q, ""), []byte("x")))
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", name(n), err)
@@ -116,7 +122,7 @@ func fillQueues(ctx context.Context, c *interop.RawClient, topics int) error {
 	for n := range topics {
 		for q := int32(0); q < memoryTopicQueues; {
 			cmd, err := c.Call(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: name(n), QueueID: q}, nil)
-			if err = errors.Join(answered(cmd, err), ctx.Err()); err != nil {
+			if err = errors.Join(responseError(cmd, err), ctx.Err()); err != nil {
 				return err
 			}
 			var h wire.OffsetResponseHeader
@@ -126,9 +132,9 @@ func fillQueues(ctx context.Context, c *interop.RawClient, topics int) error {
 			if h.Offset > 0 {
 				q++
 			} else if time.Now().After(deadline) {
-				return fmt.Errorf("%s, queue %d: nothing to be seen within %v", name(n), q, queueVisibleMax)
+				return fmt.Errorf("%s, queue %d: still empty after %v", name(n), q, queueVisibleMax)
 			} else {
-				time.Sleep(indexPollGap) // the broker needs the processor more than we need the answer
+				time.Sleep(indexPollGap) // leave the CPU to the broker
 			}
 		}
 	}

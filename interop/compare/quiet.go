@@ -8,24 +8,24 @@ import (
 )
 
 const (
-	quietLook    = 500 * time.Millisecond // both brokers write back as often
-	quietIdleMin = 0.85                   // share of the processors' time; waiting for the device is not idle
-	quietWaitMax = 10 * time.Second
+	quietInterval = 500 * time.Millisecond // the flush interval of both brokers
+	quietIdleMin  = 0.85                   // fraction of CPU time; iowait counts as busy
+	quietWaitMax  = 10 * time.Second
 )
 
-// awaitQuiet waits until the last run's broker has dispatched, indexed and written back, which the next one would else pay for. A
-// machine that does not get quiet, or does not tell, is measured as it is.
+// awaitQuiet waits up to quietWaitMax for the previous run's dispatch, indexing and writeback to
+// finish. Without /proc/stat it assumes that the machine is idle.
 func awaitQuiet(ctx context.Context) {
 	for began := time.Now(); time.Since(began) < quietWaitMax && ctx.Err() == nil; {
 		idleBefore, allBefore := processorTicks()
-		time.Sleep(quietLook)
+		time.Sleep(quietInterval)
 		if idle, all := processorTicks(); idle-idleBefore >= quietIdleMin*(all-allBefore) {
 			return
 		}
 	}
 }
 
-// processorTicks is the first line of /proc/stat, zeros without one.
+// processorTicks returns the CPU counters of /proc/stat, or zeros if it is unavailable.
 func processorTicks() (idle, all float64) {
 	text, _ := os.ReadFile("/proc/stat")
 	var user, nice, system, device float64

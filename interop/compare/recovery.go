@@ -21,18 +21,19 @@ import (
 )
 
 const (
-	recoveryRatioMin = 5.0              // the original's time, as a multiple of peregrine's
-	lastWordsRate    = 4000             // messages a second written before each stop
-	lastWords        = 3 * time.Second  // for that long
-	fillStep         = 2 * time.Second  // of one kind of load
-	readBlockBytes   = 1 << 20          // of the plain read of the log
-	levelWithin      = 30 * time.Second // until the queues show what was written
+	recoveryRatioMin  = 5.0  // target speedup over Apache
+	finalLoadRate     = 4000 // messages per second before each shutdown
+	finalLoadDuration = 3 * time.Second
+	fillStep          = 2 * time.Second  // per workload
+	readBlockBytes    = 1 << 20          // for the baseline read of the log
+	dispatchTimeout   = 30 * time.Second // limit on the wait for dispatch
 )
 
-// situations are the ways in which a broker finds a directory, in the order of one round.
+// situations lists the states of the directory at startup, in the order of a round.
 var situations = []string{"closed by the other broker", "closed by itself", "killed (-9)"}
 
-// recoveryLoads fill a directory: small and larger messages, keyed and not, on few and on many queues.
+// recoveryLoads returns the workloads that fill the directory: small keyed messages on many queues
+// and larger ones on a few.
 func recoveryLoads() []bench.Options {
 	small, large := bench.DefaultOptions(), bench.DefaultOptions()
 	small.Topic, small.Queues, small.Size, small.Keys = "RecoverySmall", 64, 128, true
@@ -40,25 +41,25 @@ func recoveryLoads() []bench.Options {
 	return []bench.Options{small, large}
 }
 
-// recovery is one directory that both brokers open in turn.
+// recovery is a directory that the brokers open alternately.
 type recovery struct {
 	o     options
 	dir   string
-	ends  string // what the queues held at the last stop
+	ends  string // queue ends at the last shutdown
 	bytes int64  // of the log
 	took  map[string]map[string][]time.Duration
 	read  []float64 // plain reads of the log, bytes per second
 }
 
-// compareRecovery fills a directory with peregrine and then starts both brokers on it in turn, each in all situations, from a cold
-// page cache, until the broker answers and its queues are complete.
-func compareRecovery(ctx context.Context, o options, dir string) (good bool, err error) {
-	r := &recovery{o: o, dir: dir, took: map[string]map[string][]time.Duration{"original": {}, "peregrine": {}}}
+// compareRecovery fills a directory and measures each broker's startup on it in every situation,
+// with a cold page cache. The queues must be complete once the broker responds.
+func compareRecovery(ctx context.Context, o options, dir string) (passed bool, err error) {
+	r := &recovery{o: o, dir: dir, took: map[string]map[string][]time.Duration{"apache": {}, "peregrine": {}}}
 	if err := r.fill(ctx); err != nil {
 		return false, err
 	}
 	for round := range o.rounds {
-		for _, name := range []string{"original", "peregrine"} {
+		for _, name := range []string{"apache", "peregrine"} {
 			for i, situation := range situations {
 				if err := ctx.Err(); err != nil {
 					return false, err
@@ -72,15 +73,14 @@ func compareRecovery(ctx context.Context, o options, dir string) (good bool, err
 	return r.summarise(), nil
 }
 
-// start starts a broker on the directory.
 func (r *recovery) start(name string) (interop.Broker, error) {
-	if name == "original" {
+	if name == "apache" {
 		return startApache(r.o, r.dir)
 	}
 	return startPeregrine(r.o.binary, r.dir, nil)
 }
 
-// fill writes until the log has as many files as were asked for.
+// fill writes until the log has the requested number of segments.
 func (r *recovery) fill(ctx context.Context) error {
 	b, err := r.start("peregrine")
 	if err != nil {
@@ -98,21 +98,22 @@ func (r *recovery) fill(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if len(files) > r.o.segments { // one lies ahead
+		if len(files) > r.o.segments { // one is preallocated
 			break
 		}
 	}
 	return r.await(b)
 }
 
-// round makes one measured start. killNext says that this run of the broker is to be ended by kill -9.
+// round measures one startup, writes some messages and stops the broker, with SIGKILL if killNext
+// is set.
 func (r *recovery) round(ctx context.Context, name, situation string, killNext bool) error {
 	rate, err := r.coldRead()
 	if err != nil {
 		return err
 	}
 	r.read = append(r.read, rate)
-	if err := r.forget(); err != nil {
+	if err := r.evict(); err != nil {
 		return err
 	}
 	began := time.Now()
@@ -132,12 +133,13 @@ func (r *recovery) round(ctx context.Context, name, situation string, killNext b
 		return err
 	}
 	if now != r.ends {
-		return fmt.Errorf("the queues end at\n%s\nthey ended at\n%s", now, r.ends)
+		return fmt.Errorf("queue ends are\n%s\nwant\n%s", now, r.ends)
 	}
 	r.took[name][situation] = append(r.took[name][situation], took)
-	fmt.Fprintf(os.Stderr, "%-10s %-28s %10v   (a plain read of %.2f GB: %.2f GB/s)\n", name, situation, took.Round(time.Millisecond), float64(r.bytes)/1e9, rate/1e9)
+	fmt.Fprintf(os.Stderr, "%-10s %-28s %10v   (a plain read of %.2f GB: %.2f GB/s)\n",
+		name, situation, took.Round(time.Millisecond), float64(r.bytes)/1e9, rate/1e9)
 	load := recoveryLoads()[0]
-	load.Addr, load.Warmup, load.Duration, load.Rate = b.Addr(), 0, lastWords, lastWordsRate
+	load.Addr, load.Warmup, load.Duration, load.Rate = b.Addr(), 0, finalLoadDuration, finalLoadRate
 	if _, err := bench.Run(ctx, load, io.Discard); err != nil {
 		return fmt.Errorf("sending before the stop: %w", err)
 	}
@@ -152,9 +154,9 @@ func (r *recovery) round(ctx context.Context, name, situation string, killNext b
 	return b.Stop(signal)
 }
 
-// await waits until the ends of the queues stand still, and keeps them.
+// await waits until the queues stop growing and records their ends.
 func (r *recovery) await(b interop.Broker) error {
-	deadline := time.Now().Add(levelWithin)
+	deadline := time.Now().Add(dispatchTimeout)
 	for {
 		now, err := queueEnds(b.Addr())
 		if err != nil {
@@ -166,13 +168,13 @@ func (r *recovery) await(b interop.Broker) error {
 		}
 		r.ends = now
 		if time.Now().After(deadline) {
-			return errors.New("the queues do not come to rest")
+			return errors.New("the queues are still growing")
 		}
 		time.Sleep(time.Second) // longer than any pause of dispatch
 	}
 }
 
-// queueEnds asks for the largest offset of every queue.
+// queueEnds returns the maximum offsets of all queues as text.
 func queueEnds(addr string) (string, error) {
 	c, err := interop.DialRaw(addr)
 	if err != nil {
@@ -199,7 +201,7 @@ func queueEnds(addr string) (string, error) {
 	return text, nil
 }
 
-// logEnd asks for the end of the log, which begins at 0.
+// logEnd returns the end offset of the log, which is also its size here.
 func logEnd(addr string) (int64, error) {
 	c, err := interop.DialRaw(addr)
 	if err != nil {
@@ -234,14 +236,14 @@ func (r *recovery) eachFile(do func(path string, f *os.File) error) error {
 	})
 }
 
-// forget makes the kernel drop the pages of the store's files.
-func (r *recovery) forget() error {
-	return r.eachFile(func(_ string, f *os.File) error { return forgetPages(f) })
+// evict drops the store's files from the page cache.
+func (r *recovery) evict() error {
+	return r.eachFile(func(_ string, f *os.File) error { return evictPages(f) })
 }
 
-// coldRead reads the log once from the disk, one block after the other, and returns bytes per second.
+// coldRead reads the log sequentially from disk and returns bytes per second.
 func (r *recovery) coldRead() (float64, error) {
-	if err := r.forget(); err != nil {
+	if err := r.evict(); err != nil {
 		return 0, err
 	}
 	left := r.bytes
@@ -259,30 +261,31 @@ func (r *recovery) coldRead() (float64, error) {
 }
 
 // summarise prints the medians as Markdown.
-func (r *recovery) summarise() (good bool) {
-	good = true
+func (r *recovery) summarise() (passed bool) {
+	passed = true
 	slices.Sort(r.read)
 	disk := r.read[len(r.read)/2]
-	fmt.Printf("Start until the first answer with complete queues, medians of %d interleaved rounds; %.2f GB of log, %d and %d queues, page cache dropped before each start; heap of the original %s.\n",
+	fmt.Printf("Startup time, median of %d interleaved rounds; %.2f GB of log, %d and %d queues, cold page cache, Apache heap %s.\n",
 		r.o.rounds, float64(r.bytes)/1e9, recoveryLoads()[0].Queues, recoveryLoads()[1].Queues, r.o.heap)
 	fmt.Printf("A plain read of the log from the disk: %.2f GB/s (%.2f to %.2f).\n\n", disk/1e9, r.read[0]/1e9, r.read[len(r.read)-1]/1e9)
 	t := table.NewWriter()
-	t.AppendHeader(table.Row{"the directory was", "original", "peregrine", "ratio", "asked for", "verdict", "peregrine, log per second"})
+	t.AppendHeader(table.Row{"the directory was", "apache", "peregrine", "ratio", "target", "result", "peregrine, log per second"})
 	for _, situation := range situations {
-		theirs, ours := medianTime(r.took["original"][situation]), medianTime(r.took["peregrine"][situation])
+		theirs, ours := medianTime(r.took["apache"][situation]), medianTime(r.took["peregrine"][situation])
 		ratio := theirs.Seconds() / ours.Seconds()
-		verdict := "holds"
+		result := "met"
 		if ratio < recoveryRatioMin {
-			verdict, good = "FAILS", false
+			result, passed = "FAILS", false
 		}
 		scanned := ""
-		if situation == situations[0] { // the only one that reads all of it
+		if situation == situations[0] { // the only case that scans the whole log
 			scanned = fmt.Sprintf("%.2f GB/s", float64(r.bytes)/ours.Seconds()/1e9)
 		}
-		t.AppendRow(table.Row{situation, theirs.Round(time.Millisecond), ours.Round(time.Millisecond), fmt.Sprintf("%.1f", ratio), fmt.Sprintf(">= %.0f", recoveryRatioMin), verdict, scanned})
+		t.AppendRow(table.Row{situation, theirs.Round(time.Millisecond), ours.Round(time.Millisecond), fmt.Sprintf("%.1f", ratio),
+			fmt.Sprintf(">= %.0f", recoveryRatioMin), result, scanned})
 	}
 	fmt.Println(t.RenderMarkdown())
-	return good
+	return passed
 }
 
 func medianTime(all []time.Duration) time.Duration {

@@ -16,19 +16,20 @@ import (
 	"peregrine/wire"
 )
 
-// row is one load that both brokers get, and what peregrine has to reach in it.
+// row is a workload and peregrine's targets for it.
 type row struct {
 	name   string
 	change func(*bench.Options)
 
-	rateRatioMin float64 // sends a second, as a multiple of the original's; 0 = not asked for
-	p99RatioMax  float64 // p99 of the service time, as a part of the original's; 0 = not asked for
+	rateRatioMin float64 // send rate relative to Apache; 0 for no target
+	p99RatioMax  float64 // p99 service time relative to Apache; 0 for no target
 }
 
 func rows() []row {
 	return []row{
 		{name: "128 B, 4 x 32 in flight, JSON headers", rateRatioMin: 5, change: func(o *bench.Options) {}},
-		{name: "128 B, 4 x 32 in flight, binary headers", rateRatioMin: 5, change: func(o *bench.Options) { o.Encoding = wire.EncodingBinary }},
+		{name: "128 B, 4 x 32 in flight, binary headers", rateRatioMin: 5,
+			change: func(o *bench.Options) { o.Encoding = wire.EncodingBinary }},
 		{name: "128 B, one in flight, JSON headers", p99RatioMax: 0.5, change: func(o *bench.Options) { o.Connections, o.Inflight = 1, 1 }},
 	}
 }
@@ -46,16 +47,16 @@ type side struct {
 	broker interop.Broker
 }
 
-// compareSpeed measures, prints and judges; good means that every row holds.
-func compareSpeed(ctx context.Context, o options, theirs, ours interop.Broker) (good bool, err error) {
-	sides := []side{{"original", theirs}, {"peregrine", ours}}
+// compareSpeed measures and prints all rows, and reports whether they meet their targets.
+func compareSpeed(ctx context.Context, o options, theirs, ours interop.Broker) (passed bool, err error) {
+	sides := []side{{"apache", theirs}, {"peregrine", ours}}
 	load := func(s side, r row, duration time.Duration) (*bench.Report, error) {
 		opts := bench.DefaultOptions()
 		opts.Addr, opts.Duration, opts.CheckDispatch = s.broker.Addr(), duration, true
 		r.change(&opts)
 		return o.load(ctx, opts, os.Stderr)
 	}
-	fmt.Fprintf(os.Stderr, "warming the original for %v\n", o.warm)
+	fmt.Fprintf(os.Stderr, "warming Apache for %v\n", o.warm)
 	if o.warm > 0 {
 		if _, err := load(sides[0], rows()[0], o.warm); err != nil {
 			return false, fmt.Errorf("%w\n%s", err, theirs.Logs())
@@ -102,45 +103,46 @@ func failures(rep *bench.Report) string {
 }
 
 // summarise prints the medians of all rounds as Markdown.
-func summarise(o options, all []measurement) (good bool) {
-	good = true
+func summarise(o options, all []measurement) (passed bool) {
+	passed = true
 	machine := all[0].Report.Conditions.Machine
 	fmt.Printf("Medians of %d interleaved runs of %v; %s.\n", o.rounds, o.duration, machine)
-	fmt.Printf("Original: %s, heap %s, shipped broker.conf, %v of load first.\n\n", brokerLine(all, "original"), o.heap, o.warm)
+	fmt.Printf("Apache: %s, heap %s, shipped broker.conf, %v warm-up.\n\n", brokerLine(all, "apache"), o.heap, o.warm)
 	t := table.NewWriter()
-	t.AppendHeader(table.Row{"load", "original", "peregrine", "ratio", "asked for", "verdict"})
+	t.AppendHeader(table.Row{"load", "apache", "peregrine", "ratio", "target", "result"})
 	for _, r := range rows() {
-		add := func(what string, value func(*bench.Report) float64, show func(float64) string, asked string, holds func(ratio float64) bool) {
-			a, b := medianOf(all, r.name, "original", value), medianOf(all, r.name, "peregrine", value)
+		add := func(what string, value func(*bench.Report) float64, show func(float64) string, goal string, holds func(ratio float64) bool) {
+			a, b := medianOf(all, r.name, "apache", value), medianOf(all, r.name, "peregrine", value)
 			ratio := b / a
-			verdict := ""
+			result := ""
 			if holds != nil {
-				verdict = "holds"
+				result = "met"
 				if !holds(ratio) {
-					verdict, good = "FAILS", false
+					result, passed = "FAILS", false
 				}
 			}
-			t.AppendRow(table.Row{r.name + ": " + what, show(a), show(b), fmt.Sprintf("%.2f", ratio), asked, verdict})
+			t.AppendRow(table.Row{r.name + ": " + what, show(a), show(b), fmt.Sprintf("%.2f", ratio), goal, result})
 		}
 		var rateHolds, p99Holds func(float64) bool
-		rateAsked, p99Asked := "", ""
+		rateGoal, p99Goal := "", ""
 		if r.rateRatioMin > 0 {
-			rateAsked, rateHolds = fmt.Sprintf(">= %.0f", r.rateRatioMin), func(x float64) bool { return x >= r.rateRatioMin }
+			rateGoal, rateHolds = fmt.Sprintf(">= %.0f", r.rateRatioMin), func(x float64) bool { return x >= r.rateRatioMin }
 		}
 		if r.p99RatioMax > 0 {
-			p99Asked, p99Holds = fmt.Sprintf("<= %.1f", r.p99RatioMax), func(x float64) bool { return x <= r.p99RatioMax }
+			p99Goal, p99Holds = fmt.Sprintf("<= %.1f", r.p99RatioMax), func(x float64) bool { return x <= r.p99RatioMax }
 		}
-		add("messages/s", func(rep *bench.Report) float64 { return rep.Rate }, func(v float64) string { return fmt.Sprintf("%.0f", v) }, rateAsked, rateHolds)
+		add("messages/s", func(rep *bench.Report) float64 { return rep.Rate }, func(v float64) string { return fmt.Sprintf("%.0f", v) },
+			rateGoal, rateHolds)
 		add("p50", func(rep *bench.Report) float64 { return float64(rep.Service.P50Ns) }, showTime, "", nil)
-		add("p99", func(rep *bench.Report) float64 { return float64(rep.Service.P99Ns) }, showTime, p99Asked, p99Holds)
+		add("p99", func(rep *bench.Report) float64 { return float64(rep.Service.P99Ns) }, showTime, p99Goal, p99Holds)
 		add("p99.9", func(rep *bench.Report) float64 { return float64(rep.Service.P999Ns) }, showTime, "", nil)
-		add("dispatch level after", func(rep *bench.Report) float64 { return rep.Dispatch.AfterSeconds * 1e9 }, showTime, "", nil)
+		add("dispatch catch-up time", func(rep *bench.Report) float64 { return rep.Dispatch.AfterSeconds * 1e9 }, showTime, "", nil)
 	}
 	fmt.Println(t.RenderMarkdown())
 	for _, m := range all {
 		for _, f := range m.Report.Failures {
-			// What went wrong with the original is worth a line, but it is no failure of ours.
-			good = good && m.Broker != "peregrine"
+			// Apache's failures are reported but do not fail the comparison.
+			passed = passed && m.Broker != "peregrine"
 			fmt.Printf("\nNot clean: %s, %s, round %d: %s", m.Broker, m.Row, m.Round, f)
 		}
 	}
@@ -148,7 +150,7 @@ func summarise(o options, all []measurement) (good bool) {
 		fmt.Printf("\nThe machine was not quiet: load average %.2f before the first run.", load)
 	}
 	fmt.Println()
-	return good
+	return passed
 }
 
 func showTime(ns float64) string { return time.Duration(ns).Round(100 * time.Nanosecond).String() }

@@ -20,24 +20,25 @@ import (
 	"peregrine/wire"
 )
 
-// What may happen to the tail of deliveries at half load while something else goes on.
+// Parameters and targets of the tail latency benchmark.
 const (
 	tailRatioMax  = 2.0 // of p99.9
 	tailWarmup    = time.Second
 	tailColdTopic = bench.DefaultTopic + "Cold"
 	tailColdCount = 300_000
-	tailSlowPulls = 1024 // of one connection that does not read: more than socket and broker take for it
+	tailSlowPulls = 1024 // enough to fill the socket and the broker's outbound buffer
 )
 
-// disturbance is something that goes on beside the load. begin returns what ends it.
+// disturbance is a background activity. begin starts it and returns a function that stops it.
 type disturbance struct {
 	name  string
-	small bool // the load runs on the broker with small files, which roll all the time
+	small bool // use the broker with small, frequently rolling files
 	begin func(ctx context.Context) (end func() error, err error)
 }
 
-// measureTails runs deliveries at half load without and with each disturbance, in turn, and compares p99.9 and the longest one.
-func measureTails(ctx context.Context, o options, dir string) (good bool, err error) {
+// measureTails compares p99.9 and maximum delivery latency at half load, with and without each
+// disturbance.
+func measureTails(ctx context.Context, o options, dir string) (passed bool, err error) {
 	plain, err := startPeregrine(o.binary, filepath.Join(dir, "plain"), nil)
 	if err != nil {
 		return false, err
@@ -61,11 +62,13 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 	}
 	load.Rate, load.Duration = most/2, o.duration
 	longest := float64(max(probe.SyncWritten.MaxNs, probe.SyncFresh.MaxNs))
-	fmt.Printf("deliveries at %.0f/s, half of the %.0f/s that an open loop sustains; the longest sync of the device was %s\n\n", load.Rate, most, showTime(longest))
+	fmt.Printf("deliveries at %.0f/s, half of the %.0f/s that an open loop sustains; the longest sync of the device was %s\n\n",
+		load.Rate, most, showTime(longest))
 
 	t := table.NewWriter()
-	t.AppendHeader(table.Row{"beside", "p99.9 without", "with", "ratio", "verdict", "longest without", "with", "within the longest sync"})
-	good = true
+	t.AppendHeader(table.Row{"disturbance", "p99.9 without", "with", "ratio", "result", "longest without", "with",
+		"within the longest sync"})
+	passed = true
 	unclean := ""
 	for _, d := range disturbances(plain) {
 		if !strings.Contains(d.name, o.only) {
@@ -73,8 +76,8 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 		}
 		var without, with, withoutMax, withMax []float64
 		for round := range o.rounds {
-			for turn := range 2 {
-				disturbed := turn == round%2
+			for pass := range 2 {
+				disturbed := pass == round%2
 				run := load
 				end := func() error { return nil }
 				if err := o.prepare(ctx); err != nil {
@@ -92,10 +95,12 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 					return false, fmt.Errorf("%s: %w", d.name, err)
 				}
 				for _, f := range rep.Failures {
-					good, unclean = false, unclean+fmt.Sprintf("\nNot clean: %s, disturbed %v, round %d: %s", d.name, disturbed, round+1, f)
+					passed, unclean = false, unclean+fmt.Sprintf("\nNot clean: %s, disturbed %v, round %d: %s",
+						d.name, disturbed, round+1, f)
 				}
 				l := rep.Consume.Delivery
-				fmt.Fprintf(os.Stderr, "%-40s disturbed %-5v p50 %s p99 %s p99.9 %s max %s%s\n", d.name, disturbed, showTime(float64(l.P50Ns)), showTime(float64(l.P99Ns)),
+				fmt.Fprintf(os.Stderr, "%-40s disturbed %-5v p50 %s p99 %s p99.9 %s max %s%s\n",
+					d.name, disturbed, showTime(float64(l.P50Ns)), showTime(float64(l.P99Ns)),
 					showTime(float64(l.P999Ns)), showTime(float64(l.MaxNs)), failures(rep))
 				if disturbed {
 					with, withMax = append(with, float64(l.P999Ns)), append(withMax, float64(l.MaxNs))
@@ -105,24 +110,24 @@ func measureTails(ctx context.Context, o options, dir string) (good bool, err er
 			}
 		}
 		a, b := bench.Median(without), bench.Median(with)
-		judge := func(holds bool) string {
+		result := func(holds bool) string {
 			if holds {
-				return "holds"
+				return "met"
 			}
-			good = false
+			passed = false
 			return "MISSED"
 		}
 		stall := slices.Max(withMax)
-		t.AppendRow(table.Row{d.name, showTime(a), showTime(b), fmt.Sprintf("%.2f", b/a), judge(b/a <= tailRatioMax),
-			showTime(slices.Max(withoutMax)), showTime(stall), judge(stall <= longest)})
+		t.AppendRow(table.Row{d.name, showTime(a), showTime(b), fmt.Sprintf("%.2f", b/a), result(b/a <= tailRatioMax),
+			showTime(slices.Max(withoutMax)), showTime(stall), result(stall <= longest)})
 	}
 	fmt.Println(t.RenderMarkdown() + "\n" + unclean)
-	return good, nil
+	return passed, nil
 }
 
 func disturbances(p *interop.Peregrine) []disturbance {
-	// often does something at a pace until it is ended.
-	often := func(pause time.Duration, do func(n int) error) func(context.Context) (func() error, error) {
+	// repeat returns a disturbance that calls do periodically.
+	repeat := func(pause time.Duration, do func(n int) error) func(context.Context) (func() error, error) {
 		return func(ctx context.Context) (func() error, error) {
 			ctx, stop := context.WithCancel(ctx)
 			ended := make(chan error, 1)
@@ -150,29 +155,31 @@ func disturbances(p *interop.Peregrine) []disturbance {
 		}
 	}
 	return []disturbance{
-		{name: "files of log, queues and index that end all the time", small: true},
-		{name: "ten new topics a second", begin: often(100*time.Millisecond, func(n int) error {
+		{name: "frequent log, queue and index file rolls", small: true},
+		{name: "ten new topics per second", begin: repeat(100*time.Millisecond, func(n int) error {
 			return withClient(p.Addr(), func(c *interop.RawClient) error {
-				return answered(c.Call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: fmt.Sprint("Tail", time.Now().UnixNano()), DefaultTopic: "TBW102",
-					ReadQueueNums: 8, WriteQueueNums: 8, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil))
+				return responseError(c.Call(wire.RequestUpdateAndCreateTopic,
+					&wire.CreateTopicRequestHeader{Topic: fmt.Sprint("Tail", time.Now().UnixNano()), DefaultTopic: "TBW102",
+						ReadQueueNums: 8, WriteQueueNums: 8, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil))
 			})
 		})},
-		{name: "settings written ten times a second", begin: often(100*time.Millisecond, func(n int) error {
+		{name: "ten configuration updates per second", begin: repeat(100*time.Millisecond, func(n int) error {
 			return withClient(p.Addr(), func(c *interop.RawClient) error {
-				return answered(c.Call(wire.RequestUpdateBrokerConfig, nil, fmt.Appendf(nil, "fileReservedTime=%d\n", 70+n%2)))
+				return responseError(c.Call(wire.RequestUpdateBrokerConfig, nil, fmt.Appendf(nil, "fileReservedTime=%d\n", 70+n%2)))
 			})
 		})},
-		{name: "ten scrapes a second", begin: often(100*time.Millisecond, get("/metrics"))},
-		{name: "CPU and heap profiles", begin: often(0, func(n int) error {
+		{name: "ten scrapes per second", begin: repeat(100*time.Millisecond, get("/metrics"))},
+		{name: "CPU and heap profiles", begin: repeat(0, func(n int) error {
 			return errors.Join(get("/debug/pprof/profile?seconds=1")(n), get("/debug/pprof/heap")(n))
 		})},
 		{name: "a consumer that does not read", begin: slowReader(p)},
-		{name: "a consumer of what has left memory", begin: coldReader(p)},
+		{name: "a consumer of cold messages", begin: coldReader(p)},
 		{name: "retention deletes a file of 1 GiB", begin: deletion(p)},
 	}
 }
 
-// expectGrowth returns a check that fails unless a counter has moved since: a disturbance that did not happen proves nothing.
+// expectGrowth returns a check that fails unless the counter has changed, to confirm that a
+// disturbance took place.
 func expectGrowth(p *interop.Peregrine, counter string) (check func() error, err error) {
 	read := func() (string, error) {
 		text, err := p.Fetch("/metrics")
@@ -190,8 +197,8 @@ func expectGrowth(p *interop.Peregrine, counter string) (check func() error, err
 	}, err
 }
 
-// restart leaves the log's files unmapped, as those of some days ago are. The kernel drops no mapped page when asked to, and a mapped file
-// that is deleted keeps its blocks until long after the run.
+// restart restarts the broker so that its segments are unmapped, like old ones. Mapped pages cannot
+// be evicted on request, and a deleted file keeps its blocks while mapped.
 func restart(ctx context.Context, p *interop.Peregrine) error {
 	defer awaitQuiet(ctx)
 	return errors.Join(p.Stop(syscall.SIGTERM), p.Start())
@@ -210,7 +217,7 @@ func withClient(addr string, do func(*interop.RawClient) error) error {
 	return do(c)
 }
 
-func answered(cmd *wire.Command, err error) error {
+func responseError(cmd *wire.Command, err error) error {
 	if err == nil && cmd.Code != 0 {
 		err = fmt.Errorf("code %d %s", cmd.Code, cmd.Remark)
 	}
@@ -220,7 +227,7 @@ func answered(cmd *wire.Command, err error) error {
 // slowReader pulls more than the socket holds and reads none of it.
 func slowReader(p *interop.Peregrine) func(context.Context) (func() error, error) {
 	return func(context.Context) (func() error, error) {
-		setAside, err := expectGrowth(p, "peregrine_pulls_set_aside_total")
+		wasDeferred, err := expectGrowth(p, "peregrine_pulls_set_aside_total")
 		if err != nil {
 			return nil, err
 		}
@@ -230,7 +237,7 @@ func slowReader(p *interop.Peregrine) func(context.Context) (func() error, error
 		}
 		var end wire.OffsetResponseHeader
 		cmd, err := c.Call(wire.RequestGetMaxOffset, &wire.GetMaxOffsetRequestHeader{Topic: bench.DefaultTopic}, nil)
-		if err = answered(cmd, err); err == nil {
+		if err = responseError(cmd, err); err == nil {
 			err = wire.DecodeHeader(cmd, &end)
 		}
 		if err != nil {
@@ -245,11 +252,11 @@ func slowReader(p *interop.Peregrine) func(context.Context) (func() error, error
 				return nil, err
 			}
 		}
-		return func() error { c.Close(); return setAside() }, nil
+		return func() error { c.Close(); return wasDeferred() }, nil
 	}
 }
 
-// coldReader reads old messages whose pages the kernel has dropped, from the begin again and again.
+// coldReader repeatedly evicts the log from the page cache and reads old messages.
 func coldReader(p *interop.Peregrine) func(context.Context) (func() error, error) {
 	return func(ctx context.Context) (func() error, error) {
 		fill, _ := bench.OptionsOf("catchup")
@@ -273,7 +280,7 @@ func coldReader(p *interop.Peregrine) func(context.Context) (func() error, error
 					for _, name := range files {
 						f, err := os.Open(name)
 						if err == nil {
-							err = errors.Join(forgetPages(f), f.Close())
+							err = errors.Join(evictPages(f), f.Close())
 						}
 						if err != nil {
 							return err
@@ -293,9 +300,9 @@ func coldReader(p *interop.Peregrine) func(context.Context) (func() error, error
 	}
 }
 
-// deletion has the log's oldest file expire when the warm-up is over.
+// deletion expires the oldest segment at the end of the warm-up.
 func deletion(p *interop.Peregrine) func(context.Context) (func() error, error) {
-	const filesMin = 4 // to delete, being written, and those allocated ahead
+	const filesMin = 4 // the one to delete, the active one and those preallocated
 	return func(ctx context.Context) (func() error, error) {
 		files, err := logFiles(p)
 		for ; err == nil && len(files) < filesMin; files, err = logFiles(p) {
@@ -312,14 +319,14 @@ func deletion(p *interop.Peregrine) func(context.Context) (func() error, error) 
 		if err := errors.Join(restart(ctx, p), os.Chtimes(files[0], expired, expired)); err != nil {
 			return nil, err
 		}
-		asked := make(chan error, 1)
+		requested := make(chan error, 1)
 		time.AfterFunc(tailWarmup, func() {
-			asked <- withClient(p.Addr(), func(c *interop.RawClient) error {
-				return answered(c.Call(wire.RequestDeleteExpiredCommitLog, nil, nil))
+			requested <- withClient(p.Addr(), func(c *interop.RawClient) error {
+				return responseError(c.Call(wire.RequestDeleteExpiredCommitLog, nil, nil))
 			})
 		})
 		return func() error {
-			err := <-asked
+			err := <-requested
 			if _, gone := os.Stat(files[0]); err == nil && gone == nil {
 				err = fmt.Errorf("%s was not deleted", files[0])
 			}

@@ -1,7 +1,7 @@
-// Command scenarios drives the unmodified Apache RocketMQ Go client through the same scenarios as the Java program beside it
-// and prints what it saw. The harness in the parent folder starts it and judges.
+// Command scenarios runs the interop scenarios with the unmodified Apache RocketMQ Go client and
+// prints events for the harness in the parent directory.
 //
-// Usage: scenarios namesrv=HOST:PORT broker=HOST:PORT run=ID [limit=BYTES] [peers=N] SCENARIO…
+// Usage: scenarios namesrv=HOST:PORT broker=HOST:PORT run=ID [limit=BYTES] [peers=N] SCENARIO...
 package main
 
 import (
@@ -19,7 +19,8 @@ func scenarios() map[string]func(*session) error {
 	return map[string]func(*session) error{
 		"send": send, "bodies": bodies, "compressed": compressed, "push-one": pushOne, "push-two": pushTwo, "broadcast": broadcast,
 		"tags": tags, "consumer-restart": consumerRestart, "pull": pull, "exchange": exchange, "survive": survive, "before": before,
-		"after": after, "topics": topics, "transaction": transaction, "delay": delay, "retry": retry, "dead-letter": deadLetter, "orderly": orderly,
+		"after": after, "topics": topics, "transaction": transaction, "delay": delay, "retry": retry, "dead-letter": deadLetter,
+		"orderly":       orderly,
 		"request-reply": requestReply, "where": where, "trimmed": trimmed, "reset": reset,
 		"strategies": strategies,
 	}
@@ -36,7 +37,7 @@ func main() {
 		} else if all[argument] != nil {
 			chosen = append(chosen, argument)
 		} else {
-			fmt.Fprintln(os.Stderr, "no scenario", argument)
+			fmt.Fprintln(os.Stderr, "unknown scenario", argument)
 			os.Exit(2)
 		}
 	}

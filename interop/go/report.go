@@ -8,14 +8,13 @@ import (
 	"sync"
 )
 
-// fields are the members of one event besides its scenario and name.
+// fields holds an event's data, apart from its scenario and kind.
 type fields map[string]any
 
-// report writes facts, one JSON object a line, to standard output; the harness judges them. The vocabulary stands in
-// interop/README.md and is the same for the Java and Node programs.
+// report prints events to stdout as JSON lines. interop/README.md lists them.
 type report struct{ scenario string }
 
-// stdout serialises whole lines of all scenarios.
+// lineWriter keeps the lines of concurrent scenarios from interleaving.
 type lineWriter struct {
 	mu sync.Mutex
 }

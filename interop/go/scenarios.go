@@ -14,10 +14,10 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/producer"
 )
 
-// rebalanceTime: the client rebalances every 20 s by itself; what the broker announces must be much faster.
+// rebalanceTime covers the client's 20 s rebalance timer.
 const rebalanceTime = 25 * time.Second
 
-// send: synchronous, asynchronous, one-way and batch into a topic that the first send creates.
+// send sends synchronous, asynchronous, one-way and batch messages to an auto-created topic.
 func send(s *session) error {
 	const each = 8
 	topic := s.topic("t")
@@ -75,11 +75,11 @@ func send(s *session) error {
 		return err
 	}
 	s.awaitArrivals(number)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// topics: what auto-creation and explicit creation give, as another client sees it.
+// topics reports the queue counts of an auto-created and an explicitly created topic.
 func topics(s *session) error {
 	automatic, explicit := s.topic("auto"), s.topic("explicit")
 	p, err := s.producer()
@@ -111,10 +111,11 @@ func topics(s *session) error {
 	return nil
 }
 
-// refusal is how this client words an error answer of the broker.
-var refusal = regexp.MustCompile(`(?s)^CODE: (\d+), DESC: (.*)$`)
+// rejection matches the client's error text for an unsuccessful response.
+var rejection = regexp.MustCompile(`(?s)^CODE: (\d+), DESC: (.*)$`)
 
-// bodies: 1 B, 4 KiB, 1 MiB, exactly the broker's limit, one byte over it, and one more on the same connection.
+// bodies sends 1 B, 4 KiB, 1 MiB, the broker's limit and one byte over it, then another message on
+// the same connection.
 func bodies(s *session) error {
 	limit := s.number("limit", 4<<20)
 	topic := s.topic("t")
@@ -139,7 +140,7 @@ func bodies(s *session) error {
 	r, err := p.SendSync(context.Background(), m)
 	if err == nil {
 		s.sent("sync", m, r)
-	} else if parts := refusal.FindStringSubmatch(err.Error()); parts != nil {
+	} else if parts := rejection.FindStringSubmatch(err.Error()); parts != nil {
 		code, _ := strconv.Atoi(parts[1])
 		s.event("refused", fields{"what": "one over", "code": code, "remark": parts[2], "n": limit + 1, "limit": limit})
 	} else {
@@ -155,7 +156,7 @@ func bodies(s *session) error {
 		return err
 	}
 	s.awaitArrivals(accepted)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
@@ -179,7 +180,7 @@ func compressed(s *session) error {
 		return err
 	}
 	s.awaitArrivals(len(sizes))
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
@@ -201,16 +202,16 @@ func pushOne(s *session) error {
 		return err
 	}
 	s.awaitArrivals(100)
-	// Now the pulls are held by the broker: these must wake them.
+	// These messages must wake the held pulls.
 	if err := s.sendMany(p, topic, "t", 100, 200); err != nil {
 		return err
 	}
 	s.awaitArrivals(200)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// pushTwo: eight queues, two members: four each. One leaves: eight for the other. One joins: four each again.
+// pushTwo shares eight queues between two members, then has one leave and another join.
 func pushTwo(s *session) error {
 	topic, group := s.topic("t"), s.group("g")
 	if err := s.createTopic(topic, 8); err != nil {
@@ -231,11 +232,11 @@ func pushTwo(s *session) error {
 	ms := until(rebalanceTime, func() bool { return len(s.share("A")) == 4 && len(s.share("B")) == 4 })
 	s.assigned("both", ms, "A", "B")
 	s.event("value", fields{"name": "members", "value": s.members})
-	if err := s.sendMany(p, topic, "calm", 0, 160); err != nil {
+	if err := s.sendMany(p, topic, "awaitQuiet", 0, 160); err != nil {
 		return err
 	}
 	s.awaitArrivals(160)
-	s.calm()
+	s.awaitQuiet()
 
 	s.event("phase", fields{"name": "A leaves"})
 	if err := a.Shutdown(); err != nil {
@@ -243,11 +244,11 @@ func pushTwo(s *session) error {
 	}
 	ms = until(rebalanceTime, func() bool { return len(s.share("B")) == 8 })
 	s.assigned("after A left", ms, "B")
-	if err := s.sendMany(p, topic, "calm", 160, 240); err != nil {
+	if err := s.sendMany(p, topic, "awaitQuiet", 160, 240); err != nil {
 		return err
 	}
 	s.awaitArrivals(240)
-	s.calm()
+	s.awaitQuiet()
 
 	s.event("phase", fields{"name": "C joins"})
 	if _, err := s.consumer("C", group, topic, "*"); err != nil {
@@ -256,7 +257,7 @@ func pushTwo(s *session) error {
 	ms = until(rebalanceTime, func() bool { return len(s.share("B")) == 4 && len(s.share("C")) == 4 })
 	s.assigned("after C joined", ms, "B", "C")
 
-	// A member leaves while messages keep coming: nothing may be lost (repeats are allowed then).
+	// A member leaves under load. Duplicates are allowed, but losses are not.
 	s.event("phase", fields{"name": "busy"})
 	for i := range 20 {
 		if err := s.sendMany(p, topic, "busy", 240+10*i, 250+10*i); err != nil {
@@ -269,8 +270,8 @@ func pushTwo(s *session) error {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	until(patience, func() bool { return s.differentIDs() >= 440 })
-	s.calm()
+	until(waitTimeout, func() bool { return s.differentIDs() >= 440 })
+	s.awaitQuiet()
 	return nil
 }
 
@@ -292,12 +293,13 @@ func broadcast(s *session) error {
 		return err
 	}
 	s.awaitArrivals(80)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// tags: the broker compares hashes, the client texts; "Aa" and "BB" have the same hash. A subscription to a tag outside ASCII
-// is left out: this client hashes the tag's UTF-8 bytes, not its UTF-16 units, so no broker can match it.
+// tags tests filtering by hash in the broker and by text in the client; "Aa" and "BB" collide. It
+// subscribes to no non-ASCII tag, because this client hashes UTF-8 bytes instead of UTF-16 units
+// and no broker can match that.
 func tags(s *session) error {
 	topic := s.topic("t")
 	p, err := s.producer()
@@ -328,12 +330,12 @@ func tags(s *session) error {
 		return err
 	}
 	s.awaitArrivals(12 + 12)
-	// With the pulls held: unmatched ones must not disturb, matched ones must wake.
+	// Only matching messages may wake the held pulls.
 	if err := sendTags("C", "BB", "", "标签", "A", "D"); err != nil {
 		return err
 	}
 	s.awaitArrivals(12 + 12 + 2)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
@@ -351,7 +353,7 @@ func consumerRestart(s *session) error {
 		return err
 	}
 	s.awaitArrivals(50)
-	s.calm()
+	s.awaitQuiet()
 	if err := first.Shutdown(); err != nil {
 		return err
 	}
@@ -363,11 +365,11 @@ func consumerRestart(s *session) error {
 		return err
 	}
 	s.awaitArrivals(80)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// exchange: several processes with different clients share one topic; each has a group of its own.
+// exchange shares a topic with other client processes, each in its own group.
 func exchange(s *session) error {
 	topic, self := "exchange-"+s.run(), s.options["self"]
 	if _, err := s.consumer(self, "G-exchange-"+self+"-"+s.run(), topic, "*"); err != nil {
@@ -381,7 +383,7 @@ func exchange(s *session) error {
 		m := s.message(topic, self, i, 64)
 		m.WithProperty("from", self)
 		if i%10 == 9 {
-			m.Body = text(5<<10, i) // travels compressed
+			m.Body = text(5<<10, i) // large enough to be compressed
 		}
 		r, err := p.SendSync(context.Background(), m)
 		if err != nil {
@@ -390,6 +392,6 @@ func exchange(s *session) error {
 		s.sent("sync", m, r)
 	}
 	s.awaitArrivals(30 * s.number("peers", 1))
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }

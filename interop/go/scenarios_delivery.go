@@ -11,7 +11,7 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/producer"
 )
 
-// delay: levels 1, 2 and 3 mean 1, 5 and 10 seconds; the tag names the level. Without one in between, so that both kinds mix.
+// delay mixes undelayed messages with levels 1 to 3 (1, 5 and 10 s). The tag records the level.
 func delay(s *session) error {
 	topic := s.topic("t")
 	if err := s.createTopic(topic, 4); err != nil {
@@ -36,14 +36,15 @@ func delay(s *session) error {
 		s.sent("sync", m, r)
 	}
 	s.awaitArrivals(40)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// retryTopic makes a group's retry topic ahead of its consumer: this client looks for a new one every half minute only.
+// retryTopic creates a group's retry topic in advance, because the client refreshes routes only
+// every 30 s.
 func (s *session) retryTopic(group string) error { return s.createTopic("%RETRY%"+group, 1) }
 
-// retry: messages with the tag "fails" succeed at their third delivery only.
+// retry fails the first two deliveries of messages tagged "fails".
 func retry(s *session) error {
 	topic, group := s.topic("t"), s.group("g")
 	if err := s.createTopic(topic, 4); err != nil {
@@ -69,7 +70,7 @@ func retry(s *session) error {
 		if c, known := primitive.GetConcurrentlyCtx(ctx); known {
 			c.DelayLevelWhenNextConsume = 1
 		}
-		m := messages[0] // one at a time unless told otherwise
+		m := messages[0] // the default batch size is 1
 		s.got("A", m)
 		if m.GetTags() == "fails" && m.ReconsumeTimes < 2 {
 			return consumer.ConsumeRetryLater, nil
@@ -80,12 +81,12 @@ func retry(s *session) error {
 		return err
 	}
 	s.awaitDeliveries(60 + 2*10)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// deadLetter: a group that fails always and gives up after one retry. Its last failure asks for a delay of a minute: a dead letter
-// must not wait for it.
+// deadLetter fails every delivery and allows one retry. The last failure requests a one-minute
+// delay, which the dead letter must ignore.
 func deadLetter(s *session) error {
 	topic, group := s.topic("t"), s.group("g")
 	if err := s.retryTopic(group); err != nil {
@@ -112,16 +113,16 @@ func deadLetter(s *session) error {
 		return err
 	}
 	s.awaitDeliveries(16)
-	s.calm() // the last answer has to be on its way before its topic is there for sure
+	s.awaitQuiet() // the dead-letter topic exists only after a send-back
 	if _, err := s.consumer("D", s.group("dead"), "%DLQ%"+group, "*"); err != nil {
 		return err
 	}
 	s.awaitDeliveries(24)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// orderly: four queues, two members: two each. Then messages keep coming while A leaves: all four for B. Every tenth message
+// orderly shares four queues between two members, then has A leave under load. Every tenth message
 // suspends its queue twice.
 func orderly(s *session) error {
 	topic, group := s.topic("t"), s.group("g")
@@ -144,11 +145,13 @@ func orderly(s *session) error {
 			if c, known := primitive.GetOrderlyCtx(ctx); known {
 				c.SuspendCurrentQueueTimeMillis = 100
 			}
-			s.event("finished", fields{"by": name, "q": m.Queue.QueueId, "o": m.QueueOffset, "status": status, "at": time.Now().UnixMilli()})
+			s.event("finished", fields{"by": name, "q": m.Queue.QueueId, "o": m.QueueOffset, "status": status,
+				"at": time.Now().UnixMilli()})
 			return result, nil
 		}
 	}
-	// A queue that this client gives away without shutting down stays locked for a minute, so both have to be there first.
+	// Wait for both members: a queue that this client loses in a rebalance stays locked for a
+	// minute.
 	s.waitForMembers(2)
 	a, err := s.pushConsumer("A", group, topic, "*", member("A"), consumer.WithConsumerOrder(true))
 	if err != nil {
@@ -157,7 +160,7 @@ func orderly(s *session) error {
 	if _, err := s.pushConsumer("B", group, topic, "*", member("B"), consumer.WithConsumerOrder(true)); err != nil {
 		return err
 	}
-	s.assigned("both", until(patience, func() bool { return len(s.share("A")) == 2 && len(s.share("B")) == 2 }), "A", "B")
+	s.assigned("both", until(waitTimeout, func() bool { return len(s.share("A")) == 2 && len(s.share("B")) == 2 }), "A", "B")
 	send := func(from, to int) error {
 		for i := from; i < to; i++ {
 			m := s.message(topic, "t", i, 64)
@@ -174,7 +177,7 @@ func orderly(s *session) error {
 		return err
 	}
 	s.awaitArrivals(80)
-	s.calm()
+	s.awaitQuiet()
 
 	s.event("phase", fields{"name": "busy"})
 	s.waitForMembers(1)
@@ -191,18 +194,19 @@ func orderly(s *session) error {
 	if err := <-left; err != nil {
 		return err
 	}
-	s.assigned("after A left", until(patience, func() bool { return len(s.share("B")) == 4 }), "B")
+	s.assigned("after A left", until(waitTimeout, func() bool { return len(s.share("B")) == 4 }), "B")
 	if err := send(160, 200); err != nil {
 		return err
 	}
-	until(patience, func() bool { return s.differentIDs() >= 200 })
-	s.calm()
+	until(waitTimeout, func() bool { return s.differentIDs() >= 200 })
+	s.awaitQuiet()
 	return nil
 }
 
-// requestReply: one request by itself, eight at once from two producers, one that nobody answers.
+// requestReply sends a single request, eight concurrent ones from two producers, and one that gets
+// no reply.
 func requestReply(s *session) error {
-	const nobody, heartbeat = 3 * time.Second, 30 * time.Second
+	const unknown, heartbeat = 3 * time.Second, 30 * time.Second
 	topic := s.topic("t")
 	if err := s.createTopic(topic, 4); err != nil {
 		return err
@@ -222,13 +226,13 @@ func requestReply(s *session) error {
 				s.event("failed", fields{"error": "reply: " + err.Error()})
 				continue
 			}
-			answer.Body = []byte("reply to " + digest(m.Body)) // this client forgets the body
+			answer.Body = []byte("reply to " + digest(m.Body)) // CreateReplyMessage drops the body
 			r, err := replier.SendSync(context.Background(), answer)
 			if err != nil || r.Status != primitive.SendOK {
 				s.event("failed", fields{"error": fmt.Sprint("reply: ", r, err)})
 				continue
 			}
-			s.event("answered", fields{"flag": m.Flag, "status": "SEND_OK"})
+			s.event("reply-sent", fields{"flag": m.Flag, "status": "SEND_OK"})
 		}
 		return consumer.ConsumeSuccess, nil
 	}
@@ -239,16 +243,17 @@ func requestReply(s *session) error {
 		m := s.message(topic, tag, number, 100+number)
 		limit := sendTimeout
 		if tag == "silent" {
-			limit = nobody
+			limit = unknown
 		}
-		s.event("asked", fields{"name": tag, "flag": number, "n": len(m.Body), "sha": digest(m.Body)})
+		s.event("request", fields{"name": tag, "flag": number, "n": len(m.Body), "sha": digest(m.Body)})
 		start := time.Now()
 		answer, err := p.Request(context.Background(), limit, m)
 		switch {
 		case err == nil:
 			s.event("reply", fields{"flag": number, "remark": string(answer.Body)})
 		case tag == "silent":
-			s.event("unanswered", fields{"flag": number, "ms": time.Since(start).Milliseconds(), "limit": nobody.Milliseconds(), "remark": err.Error()})
+			s.event("reply-timeout", fields{"flag": number, "ms": time.Since(start).Milliseconds(), "limit": unknown.Milliseconds(),
+				"remark": err.Error()})
 		default:
 			s.event("failed", fields{"error": fmt.Sprint("request ", number, ": ", err)})
 		}
@@ -266,7 +271,8 @@ func requestReply(s *session) error {
 			return err
 		}
 	}
-	// A producer of this client tells only brokers that it knows of itself: a second after its start, and every 30 s.
+	// The producer sends heartbeats only to brokers it already knows, 1 s after startup and then
+	// every 30 s.
 	time.Sleep(heartbeat + 2*time.Second)
 	ask(askers[0], "alone", 0)
 	done := make(chan struct{})
@@ -281,6 +287,6 @@ func requestReply(s *session) error {
 	}
 	ask(askers[0], "silent", 9)
 	s.awaitArrivals(10)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }

@@ -5,7 +5,7 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/producer"
 )
 
-// strategies: two members under each of two other strategies than the usual one.
+// strategies runs two members with the circle strategy and two with consistent hashing.
 func strategies(s *session) error {
 	p, err := s.producer(producer.WithQueueSelector(producer.NewRoundRobinQueueSelector()))
 	if err != nil {
@@ -13,7 +13,7 @@ func strategies(s *session) error {
 	}
 	s.waitFor = 2
 	sent := 0
-	// So many queues for the hash that hardly any pair of names leaves a member without one.
+	// Hashing needs many queues, or a member might get none.
 	for _, kind := range []struct {
 		name     string
 		queues   int
@@ -33,7 +33,7 @@ func strategies(s *session) error {
 			}
 		}
 		first, second := kind.members[0], kind.members[1]
-		ms := until(patience, func() bool {
+		ms := until(waitTimeout, func() bool {
 			return len(s.share(first)) > 0 && len(s.share(second)) > 0 && len(s.share(first))+len(s.share(second)) == kind.queues
 		})
 		s.assigned(kind.name, ms, first, second)
@@ -43,6 +43,6 @@ func strategies(s *session) error {
 		sent += 2 * kind.queues
 		s.awaitArrivals(sent)
 	}
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }

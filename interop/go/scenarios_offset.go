@@ -27,7 +27,8 @@ func (s *session) fill(p rocketmq.Producer, topic, tag string, from, to int) err
 	return nil
 }
 
-// where: new groups on an old topic. The time of ConsumeFromTimestamp is in whole seconds.
+// where starts new groups on an existing topic. ConsumeFromTimestamp has a resolution of one
+// second.
 func where(s *session) error {
 	topic := s.topic("t")
 	if err := s.createTopic(topic, 2); err != nil {
@@ -44,7 +45,8 @@ func where(s *session) error {
 	return s.newGroups(p, topic, begin)
 }
 
-// fillOld makes an old topic: what is early from that offset to 20, and later five more. It returns a time between the two.
+// fillOld sends "early" messages up to offset 20 and then five "late" ones, and returns a time
+// between the two.
 func (s *session) fillOld(p rocketmq.Producer, topic string, from int) (begin string, err error) {
 	if err := s.fill(p, topic, "early", from, 20); err != nil {
 		return "", err
@@ -54,7 +56,7 @@ func (s *session) fillOld(p rocketmq.Producer, topic string, from int) (begin st
 	return begin, s.fill(p, topic, "late", 20, 25)
 }
 
-// trimmed is the same on a topic whose oldest messages are gone: the harness sees to that, while the broker is stopped.
+// trimmed is like where, but first pauses while the harness expires the oldest messages.
 func trimmed(s *session) error {
 	topic := s.topic("t")
 	for name, queues := range map[string]int{topic: 2, s.topic("filler"): 1} {
@@ -87,26 +89,28 @@ func trimmed(s *session) error {
 }
 
 func (s *session) newGroups(p rocketmq.Producer, topic, begin string) error {
-	for name, from := range map[string]consumer.ConsumeFromWhere{"FIRST": consumer.ConsumeFromFirstOffset, "LAST": consumer.ConsumeFromLastOffset,
+	for name, from := range map[string]consumer.ConsumeFromWhere{"FIRST": consumer.ConsumeFromFirstOffset,
+		"LAST":      consumer.ConsumeFromLastOffset,
 		"TIMESTAMP": consumer.ConsumeFromTimestamp} {
-		if _, err := s.consumer(name, s.group(name), topic, "*", consumer.WithConsumeFromWhere(from), consumer.WithConsumeTimestamp(begin)); err != nil {
+		if _, err := s.consumer(name, s.group(name), topic, "*", consumer.WithConsumeFromWhere(from),
+			consumer.WithConsumeTimestamp(begin)); err != nil {
 			return err
 		}
 	}
-	// Which offset a consumer begins at is asked when it gets its queues.
-	until(patience, func() bool {
+	// A consumer determines its start offset when it is assigned a queue.
+	until(waitTimeout, func() bool {
 		return len(s.share("FIRST")) == 2 && len(s.share("LAST")) == 2 && len(s.share("TIMESTAMP")) == 2
 	})
-	s.calm()
+	s.awaitQuiet()
 	if err := s.fill(p, topic, "new", 25, 30); err != nil {
 		return err
 	}
 	s.awaitTagged("new", 3*2*5)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// reset: the harness, as an administrator, sends a group back in time while its consumer works: it goes on from there by itself.
+// reset has the harness rewind a group while its consumer is running.
 func reset(s *session) error {
 	topic, group := s.topic("t"), s.group("g")
 	if err := s.createTopic(topic, 2); err != nil {
@@ -129,14 +133,14 @@ func reset(s *session) error {
 		return err
 	}
 	s.awaitArrivals(2 * 25)
-	s.calm()
+	s.awaitQuiet()
 	s.event("phase", fields{"name": "reset", "topic": topic, "group": group, "t": begin})
 	s.awaitDeliveries(2*25 + 2*5)
-	// It goes on as usual: what is new comes once.
+	// New messages must still arrive exactly once.
 	if err := s.fill(p, topic, "new", 25, 30); err != nil {
 		return err
 	}
 	s.awaitArrivals(2 * 30)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }

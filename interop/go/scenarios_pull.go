@@ -19,7 +19,7 @@ func (s *session) puller(group, topic string) (rocketmq.PullConsumer, error) {
 		consumer.WithGroupName(group),
 		consumer.WithInstance(fmt.Sprintf("puller%d-%s-%s", s.clients, s.scenario, s.run())),
 		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset),
-		// This client leaves the batch size of a pull consumer 0 unless told, and asks the broker for 0 messages then.
+		// The client's default batch size is 0, which requests no messages.
 		consumer.WithPullBatchSize(32),
 	)
 	if err != nil {
@@ -35,7 +35,7 @@ func (s *session) puller(group, topic string) (rocketmq.PullConsumer, error) {
 	return c, nil
 }
 
-// pull: by hand with offsets of the caller's, then a subscribed consumer that polls and acknowledges, then its successor.
+// pull pulls at explicit offsets, then polls with a subscribed consumer and with its successor.
 func pull(s *session) error {
 	const perQueue = 20
 	topic := s.topic("t")
@@ -106,7 +106,7 @@ func pull(s *session) error {
 }
 
 func (s *session) poll(c rocketmq.PullConsumer, by string, count int) error {
-	end := time.Now().Add(patience)
+	end := time.Now().Add(waitTimeout)
 	calmUntil := time.Time{}
 	for seen := 0; time.Now().Before(end); {
 		request, err := c.Poll(context.Background(), 500*time.Millisecond)
@@ -121,7 +121,7 @@ func (s *session) poll(c rocketmq.PullConsumer, by string, count int) error {
 			c.ACK(context.Background(), request, consumer.ConsumeSuccess)
 		}
 		if seen >= count && calmUntil.IsZero() {
-			calmUntil = time.Now().Add(calmTime)
+			calmUntil = time.Now().Add(quietTime)
 		}
 		if !calmUntil.IsZero() && time.Now().After(calmUntil) {
 			return nil
@@ -131,7 +131,7 @@ func (s *session) poll(c rocketmq.PullConsumer, by string, count int) error {
 	return nil
 }
 
-// pulled names the statuses as the Java client does.
+// pulled reports a pull result using the Java client's status names.
 func (s *session) pulled(by string, queue int, from int64, r *primitive.PullResult) {
 	names := map[primitive.PullStatus]string{primitive.PullFound: "FOUND", primitive.PullNoNewMsg: "NO_NEW_MSG",
 		primitive.PullNoMsgMatched: "NO_MATCHED_MSG", primitive.PullOffsetIllegal: "OFFSET_ILLEGAL"}

@@ -13,12 +13,12 @@ func (s *session) differentIDs() int {
 	defer s.mu.Unlock()
 	ids := map[string]bool{}
 	for key := range s.unique {
-		ids[key[1:]] = true // names of consumers are one letter here
+		ids[key[1:]] = true // strip the one-letter consumer name
 	}
 	return len(ids)
 }
 
-// survive: producer and consumer stay while the broker goes away and comes back.
+// survive keeps a producer and a consumer running across a broker restart.
 func survive(s *session) error {
 	topic := s.topic("t")
 	p, err := s.producer()
@@ -32,24 +32,24 @@ func survive(s *session) error {
 		return err
 	}
 	s.awaitArrivals(50)
-	s.calm()
+	s.awaitQuiet()
 	if err := s.pauseForRestart(); err != nil {
 		return err
 	}
 	for i := 50; i < 100; i++ {
 		m := s.message(topic, "late", i, 64+i)
-		r, err := s.stubborn(p, m)
+		r, err := s.sendWithRetry(p, m)
 		if err != nil {
 			return err
 		}
 		s.sent("sync", m, r)
 	}
 	s.awaitArrivals(100)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// before: 100 messages for nobody yet, and a group that consumed its 50 and left.
+// before leaves 100 unread messages in one topic and 50 consumed ones in another.
 func before(s *session) error {
 	waiting, consumed := "waiting-"+s.run(), "consumed-"+s.run()
 	p, err := s.producer()
@@ -67,11 +67,12 @@ func before(s *session) error {
 		return err
 	}
 	s.awaitArrivals(50)
-	s.calm()
+	s.awaitQuiet()
 	return c.Shutdown()
 }
 
-// after: another process, the broker restarted: all of the one topic, only what is new of the other.
+// after runs in a new process after the restart. It expects all of the unread topic and only new
+// messages of the other.
 func after(s *session) error {
 	waiting, consumed := "waiting-"+s.run(), "consumed-"+s.run()
 	if _, err := s.consumer("waiting", "G-waiting-"+s.run(), waiting, "*"); err != nil {
@@ -88,13 +89,13 @@ func after(s *session) error {
 		return err
 	}
 	s.awaitArrivals(100 + 20)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }
 
-// stubborn is an application that must not lose its message: it sends until the broker says it has it.
-func (s *session) stubborn(p rocketmq.Producer, m *primitive.Message) (*primitive.SendResult, error) {
-	end := time.Now().Add(patience)
+// sendWithRetry resends a message until it is acknowledged.
+func (s *session) sendWithRetry(p rocketmq.Producer, m *primitive.Message) (*primitive.SendResult, error) {
+	end := time.Now().Add(waitTimeout)
 	for failures := 1; ; failures++ {
 		r, err := p.SendSync(context.Background(), m)
 		if err == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/apache/rocketmq-client-go/v2/producer"
 )
 
-// listener ends transactions as their tag says: at once, or when the broker asks.
+// listener ends each transaction as its tag specifies, either immediately or when checked.
 type listener struct{ *session }
 
 func (l listener) ExecuteLocalTransaction(m *primitive.Message) primitive.LocalTransactionState {
@@ -23,11 +23,13 @@ func (l listener) ExecuteLocalTransaction(m *primitive.Message) primitive.LocalT
 }
 
 func (l listener) CheckLocalTransaction(m *primitive.MessageExt) primitive.LocalTransactionState {
-	l.event("checked", fields{"topic": m.Topic, "tags": m.GetTags(), "id": m.GetProperty(primitive.PropertyUniqueClientMessageIdKeyIndex), "sha": digest(m.Body)})
+	l.event("checked", fields{"topic": m.Topic, "tags": m.GetTags(),
+		"id": m.GetProperty(primitive.PropertyUniqueClientMessageIdKeyIndex), "sha": digest(m.Body)})
 	return primitive.CommitMessageState
 }
 
-// transaction: a third is committed, a third rolled back, a third committed when checked.
+// transaction commits a third of its transactions, rolls back a third and commits the rest when
+// checked.
 func transaction(s *session) error {
 	count, topic := s.number("transactions", 300), s.topic("t")
 	if err := s.createTopic(topic, 4); err != nil {
@@ -36,7 +38,8 @@ func transaction(s *session) error {
 	if _, err := s.consumer("A", s.group("g"), topic, "*"); err != nil {
 		return err
 	}
-	p, err := rocketmq.NewTransactionProducer(listener{s}, producer.WithNameServer(s.servers()), producer.WithGroupName("G-transactions-"+s.run()),
+	p, err := rocketmq.NewTransactionProducer(listener{s}, producer.WithNameServer(s.servers()),
+		producer.WithGroupName("G-transactions-"+s.run()),
 		producer.WithInstanceName("transactions-"+s.run()), producer.WithSendMsgTimeout(sendTimeout))
 	if err != nil {
 		return err
@@ -48,7 +51,7 @@ func transaction(s *session) error {
 	for i := range count {
 		tag := [...]string{"commit", "rollback", "check"}[i%3]
 		m := s.message(topic, tag, i, 64+i)
-		m.Flag = 0 // the original's copies of half messages lose it
+		m.Flag = 0 // Apache drops the flag when it copies a half message
 		r, err := p.SendMessageInTransaction(context.Background(), m)
 		if err != nil {
 			return fmt.Errorf("transaction %d: %w", i, err)
@@ -56,6 +59,6 @@ func transaction(s *session) error {
 		s.sent(tag, m, r.SendResult)
 	}
 	s.awaitArrivals(count / 3 * 2)
-	s.calm()
+	s.awaitQuiet()
 	return nil
 }

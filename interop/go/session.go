@@ -19,15 +19,16 @@ import (
 )
 
 const (
-	// sendTimeout is far above the usual 3 s, so that a busy machine does not cause retries, which are duplicates.
+	// sendTimeout is far above the usual 3 s, so that a busy machine does not cause retries, which
+	// are duplicates.
 	sendTimeout = 20 * time.Second
-	// calmTime is how long to listen for one message too many.
-	calmTime = 1500 * time.Millisecond
-	// patience covers one heartbeat (30 s) plus one rebalance (20 s) of the client.
-	patience = 75 * time.Second
+	// quietTime is how long to watch for unexpected messages.
+	quietTime = 1500 * time.Millisecond
+	// waitTimeout covers one heartbeat (30 s) and one rebalance (20 s) of the client.
+	waitTimeout = 75 * time.Second
 )
 
-// session is what one scenario needs: names of its own, clients, messages with known content and its report.
+// session holds the names, clients and report of one scenario.
 type session struct {
 	report
 	out     *lineWriter
@@ -37,11 +38,11 @@ type session struct {
 	mu         sync.Mutex
 	changed    chan struct{} // closed and replaced at each arrival
 	unique     map[string]bool
-	tagged     map[string]int // arrivals by tag, repeats counted as well
+	tagged     map[string]int // deliveries by tag, including duplicates
 	deliveries int
-	shares     map[string][]int // consumer name -> queues that its last rebalance gave it
-	members    int              // of the group, as the last rebalance saw it
-	waitFor    int              // nobody takes a queue before the group has so many members
+	shares     map[string][]int // assigned queues by consumer name
+	members    int              // group size at the last rebalance
+	waitFor    int              // minimum group size before queues are assigned
 	closers    []func()
 	clients    int
 }
@@ -91,21 +92,24 @@ func (s *session) producer(more ...producer.Option) (rocketmq.Producer, error) {
 	return p, nil
 }
 
-// listenFunc is what an application does with messages.
+// listenFunc is a message listener.
 type listenFunc = func(context.Context, ...*primitive.MessageExt) (consumer.ConsumeResult, error)
 
-// consumer starts a push consumer that takes everything.
+// consumer starts a push consumer that accepts every message.
 func (s *session) consumer(name, group, topic, expression string, more ...consumer.Option) (rocketmq.PushConsumer, error) {
-	return s.pushConsumer(name, group, topic, expression, func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
-		for _, message := range messages {
-			s.got(name, message)
-		}
-		return consumer.ConsumeSuccess, nil
-	}, more...)
+	return s.pushConsumer(name, group, topic, expression,
+		func(_ context.Context, messages ...*primitive.MessageExt) (consumer.ConsumeResult, error) {
+			for _, message := range messages {
+				s.got(name, message)
+			}
+			return consumer.ConsumeSuccess, nil
+		}, more...)
 }
 
-// pushConsumer starts a push consumer with the client's usual strategy.
-func (s *session) pushConsumer(name, group, topic, expression string, listen listenFunc, more ...consumer.Option) (rocketmq.PushConsumer, error) {
+// pushConsumer starts a push consumer with the default allocation strategy.
+func (s *session) pushConsumer(
+	name, group, topic, expression string, listen listenFunc, more ...consumer.Option,
+) (rocketmq.PushConsumer, error) {
 	c, err := rocketmq.NewPushConsumer(append([]consumer.Option{
 		consumer.WithNameServer(s.servers()),
 		consumer.WithGroupName(group),
@@ -126,7 +130,7 @@ func (s *session) pushConsumer(name, group, topic, expression string, listen lis
 	return c, nil
 }
 
-// watch is that strategy, wrapped only to see what it decided.
+// watch wraps strategy to record its assignments.
 func (s *session) watch(name, topic string, strategy consumer.AllocateStrategy) consumer.AllocateStrategy {
 	return func(group, self string, all []*primitive.MessageQueue, members []string) []*primitive.MessageQueue {
 		s.mu.Lock()
@@ -148,7 +152,7 @@ func (s *session) watch(name, topic string, strategy consumer.AllocateStrategy) 
 	}
 }
 
-// createTopic asks the broker named in the options: the client's admin wants its address.
+// createTopic creates a topic on the broker given in the options.
 func (s *session) createTopic(topic string, queues int) error {
 	a, err := admin.NewAdmin(admin.WithResolver(primitive.NewPassthroughResolver(s.servers())))
 	if err != nil {
@@ -159,7 +163,7 @@ func (s *session) createTopic(topic string, queues int) error {
 		admin.WithReadQueueNums(queues), admin.WithWriteQueueNums(queues))
 }
 
-// message has content that is a function of its number, so that a wrong body cannot be right by chance.
+// message derives its content from number, so that mixed-up bodies are detected.
 func (s *session) message(topic, tag string, number, sizeBytes int) *primitive.Message {
 	body := make([]byte, sizeBytes)
 	rand.New(rand.NewSource(int64(31*number + sizeBytes))).Read(body)
@@ -198,7 +202,7 @@ func (s *session) sent(how string, m *primitive.Message, r *primitive.SendResult
 	s.event("sent", f)
 }
 
-// sentBatch: this client gives the elements of a batch no id of their own, so the broker's offset ids are all there is.
+// sentBatch reports a batch by offset ids, since this client assigns no ids to its elements.
 func (s *session) sentBatch(batch []*primitive.Message, r *primitive.SendResult) {
 	ids := strings.Split(r.OffsetMsgID, ",")
 	s.event("batch", fields{"size": len(batch), "ids": len(ids), "offsetIds": len(ids), "o": r.QueueOffset})
@@ -219,9 +223,11 @@ func sentFields(how string, m *primitive.Message) fields {
 
 func (s *session) got(by string, m *primitive.MessageExt) {
 	s.event("got", fields{"by": by, "topic": m.Topic, "id": m.MsgId, "mid": m.OffsetMsgId, "q": m.Queue.QueueId, "o": m.QueueOffset,
-		"n": len(m.Body), "sha": digest(m.Body), "tags": m.GetTags(), "keys": m.GetKeys(), "flag": m.Flag, "props": userProperties(&m.Message),
-		"born": m.BornHost, "st": m.StoreTimestamp, "sys": m.SysFlag, "size": m.StoreSize, "again": m.ReconsumeTimes,
-		"bt": m.BornTimestamp, "at": time.Now().UnixMilli(), "origin": m.GetProperty("ORIGIN_MESSAGE_ID"), "retryOf": m.GetProperty("RETRY_TOPIC")})
+		"n": len(m.Body), "sha": digest(m.Body), "tags": m.GetTags(), "keys": m.GetKeys(), "flag": m.Flag,
+		"props": userProperties(&m.Message),
+		"born":  m.BornHost, "st": m.StoreTimestamp, "sys": m.SysFlag, "size": m.StoreSize, "again": m.ReconsumeTimes,
+		"bt": m.BornTimestamp, "at": time.Now().UnixMilli(), "origin": m.GetProperty("ORIGIN_MESSAGE_ID"),
+		"retryOf": m.GetProperty("RETRY_TOPIC")})
 	s.mu.Lock()
 	s.deliveries++
 	s.tagged[m.GetTags()]++
@@ -237,9 +243,10 @@ func (s *session) arrivals() (count int, changed <-chan struct{}) {
 	return len(s.unique), s.changed
 }
 
-// awaitArrivals waits until count different messages arrived (per consumer name, summed) and says so if they do not.
+// awaitArrivals waits for count distinct (consumer, message) pairs and reports a timeout as an
+// event.
 func (s *session) awaitArrivals(count int) {
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	for {
 		have, changed := s.arrivals()
@@ -261,12 +268,12 @@ func (s *session) waitForMembers(count int) {
 	s.waitFor = count
 }
 
-// awaitDeliveries waits until count messages arrived, repeats counted as well.
+// awaitDeliveries waits for count deliveries, including duplicates.
 func (s *session) awaitDeliveries(count int) {
 	s.await("deliveries", count, func() int { return s.deliveries })
 }
 
-// awaitTagged is the same for the messages of one tag.
+// awaitTagged waits for count deliveries with the tag.
 func (s *session) awaitTagged(tag string, count int) {
 	s.await(tag, count, func() int { return s.tagged[tag] })
 }
@@ -277,14 +284,14 @@ func (s *session) await(what string, count int, have func() int) {
 		defer s.mu.Unlock()
 		return have()
 	}
-	if until(patience, func() bool { return locked() >= count }) < 0 {
+	if until(waitTimeout, func() bool { return locked() >= count }) < 0 {
 		s.event("missing", fields{"by": what, "expected": count, "arrived": locked()})
 	}
 }
 
-func (s *session) calm() { time.Sleep(calmTime) }
+func (s *session) awaitQuiet() { time.Sleep(quietTime) }
 
-// until polls a condition of the client that nothing announces; it returns the milliseconds it took, or -1.
+// until polls a condition and returns the elapsed milliseconds, or -1 on timeout.
 func until(within time.Duration, holds func() bool) int64 {
 	start := time.Now()
 	for !holds() {
@@ -308,7 +315,7 @@ func (s *session) assigned(when string, ms int64, names ...string) {
 	}
 }
 
-// chosenQueue sends into the queue whose number the message names.
+// chosenQueue selects the queue specified in the message.
 type chosenQueue struct{}
 
 func (chosenQueue) Select(m *primitive.Message, queues []*primitive.MessageQueue, _ string) *primitive.MessageQueue {
@@ -332,13 +339,13 @@ func (s *session) sendMany(p rocketmq.Producer, topic, tag string, from, to int)
 	return nil
 }
 
-// pauseForRestart tells the harness that the broker may be restarted now, and waits for its word that it was.
+// pauseForRestart signals the harness and waits until it has restarted the broker.
 func (s *session) pauseForRestart() error {
 	s.event("ready", nil)
 	select {
 	case <-s.gate:
 		return nil
 	case <-time.After(180 * time.Second):
-		return errors.New("nobody said continue")
+		return errors.New("timed out waiting for the harness to continue")
 	}
 }

@@ -8,10 +8,9 @@
   <name>Scenarios driven by the unmodified Java client</name>
 
   <!--
-    One source tree, compiled once for each client version (-Drocketmq.version=4.9.4 or 5.5.0). rocketmq-tools is the only
-    direct dependency: it brings the client of the same version and is what mqadmin is made of. The profile "server" swaps it
-    for the broker and the name server, whose class path the harness uses to start the original for comparison. The profile
-    "example" adds the benchmark programs of the original's release.
+    The sources are compiled once per client version (-Drocketmq.version=4.9.4 or 5.5.0).
+    rocketmq-tools provides mqadmin and the matching client. The "server" profile replaces it with
+    Apache's broker and name server, and the "example" profile adds Apache's benchmark programs.
   -->
   <properties>
     <rocketmq.version>5.5.0</rocketmq.version>

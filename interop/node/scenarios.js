@@ -1,21 +1,23 @@
 'use strict';
 
-// Drives the unmodified ali-ons client through the scenarios it can do and prints what it saw, one JSON object a line; the
-// harness in the parent folder judges. Usage: node scenarios.js namesrv=HOST:PORT run=ID [self=NAME] [peers=N] SCENARIO…
+// Runs scenarios with the unmodified ali-ons client and prints events as JSON lines for the Go
+// harness.
+//
+// Usage: node scenarios.js namesrv=HOST:PORT run=ID [self=NAME] [peers=N] SCENARIO...
 
 const crypto = require('crypto');
 const { Producer, Consumer, Message } = require('ali-ons');
 
 // Covers one heartbeat (30 s) plus one rebalance (10 s) of this client.
-const PATIENCE_MS = 75000;
-// After the last expected message: how long to listen for one too many.
-const CALM_MS = 1500;
+const WAIT_MS = 75000;
+// How long to watch for unexpected messages.
+const QUIET_MS = 1500;
 const USER_PROPERTIES = [ '名字', 'emoji', 'json', 'Ключ с пробелом', 'from' ];
 
 const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 const sha256 = bytes => crypto.createHash('sha256').update(bytes).digest('hex');
 
-// Client chatter goes to standard error: standard output is for facts only.
+// Log to stderr; stdout is reserved for events.
 const logger = { info() {}, debug() {}, warn: (...a) => console.error(...a), error: (...a) => console.error(...a) };
 
 class Session {
@@ -64,7 +66,7 @@ class Session {
     return { close };
   }
 
-  // Content is a function of the number, so that a wrong body cannot be right by chance.
+  // Derives the content from the number, so that mixed-up bodies are detected.
   message(topic, tag, number, body) {
     const message = new Message(topic, tag, body || Buffer.from(`body ${number} 消息 \u{1F426}`));
     message.keys = [ `key-${number}`, `键-é-${number}` ];
@@ -76,7 +78,7 @@ class Session {
     return message;
   }
 
-  facts(message) {
+  eventFields(message) {
     const props = {};
     for (const key of USER_PROPERTIES) {
       if (message.properties[key] !== undefined) props[key] = message.properties[key];
@@ -87,22 +89,22 @@ class Session {
 
   async send(producer, message) {
     // The client compresses the body in place.
-    const facts = this.facts(message);
+    const eventFields = this.eventFields(message);
     const result = await producer.send(message);
-    this.event('sent', { how: 'sync', ...facts, mid: result.msgId, q: Number(result.messageQueue.queueId), o: Number(result.queueOffset),
+    this.event('sent', { how: 'sync', ...eventFields, mid: result.msgId, q: Number(result.messageQueue.queueId), o: Number(result.queueOffset),
       status: result.sendStatus });
   }
 
   got(by, message) {
-    this.event('got', { by, ...this.facts(message), id: message.properties.UNIQ_KEY, mid: message.msgId, q: message.queueId,
+    this.event('got', { by, ...this.eventFields(message), id: message.properties.UNIQ_KEY, mid: message.msgId, q: message.queueId,
       o: Number(message.queueOffset), st: Number(message.storeTimestamp), again: message.reconsumeTimes });
     this.unique.add(by + message.msgId);
     if (this.waiting) this.waiting();
   }
 
-  // Waits until count different messages arrived (per consumer name, summed) and says so if they do not.
+  // Waits for count distinct (consumer, message) pairs and reports a timeout as an event.
   async awaitArrivals(count) {
-    const deadline = Date.now() + PATIENCE_MS;
+    const deadline = Date.now() + WAIT_MS;
     while (this.unique.size < count) {
       const leftMs = deadline - Date.now();
       if (leftMs <= 0) {
@@ -135,7 +137,7 @@ const scenarios = {
     await s.awaitArrivals(50);
     for (let i = 50; i < 80; i++) await s.send(producer, s.message(topic, 't', i));
     await s.awaitArrivals(80);
-    await sleep(CALM_MS);
+    await sleep(QUIET_MS);
   },
 
   async compressed(s) {
@@ -147,7 +149,7 @@ const scenarios = {
     }
     await s.consumer('A', s.group('g'), topic, '*');
     await s.awaitArrivals(number);
-    await sleep(CALM_MS);
+    await sleep(QUIET_MS);
   },
 
   async tags(s) {
@@ -164,7 +166,7 @@ const scenarios = {
     await s.awaitArrivals(12 + 6);
     for (const tag of [ 'C', '', 'A', '标签' ]) await s.send(producer, s.message(topic, tag, number++));
     await s.awaitArrivals(12 + 6 + 2);
-    await sleep(CALM_MS);
+    await sleep(QUIET_MS);
   },
 
   async 'consumer-restart'(s) {
@@ -173,28 +175,28 @@ const scenarios = {
     for (let i = 0; i < 30; i++) await s.send(producer, s.message(topic, 'first', i));
     const first = await s.consumer('A', s.group('g'), topic, '*');
     await s.awaitArrivals(30);
-    await sleep(CALM_MS);
+    await sleep(QUIET_MS);
     await first.close();
     s.event('phase', { name: 'restarted' });
     for (let i = 30; i < 50; i++) await s.send(producer, s.message(topic, 'second', i));
     await s.consumer('B', s.group('g'), topic, '*');
     await s.awaitArrivals(50);
-    await sleep(CALM_MS);
+    await sleep(QUIET_MS);
   },
 
-  // Several processes with different clients share one topic; each has a group of its own.
+  // Shares a topic with other client processes, each in its own group.
   async exchange(s) {
     const topic = `exchange-${s.run}`;
     const self = s.options.self;
     await s.consumer(self, `G-exchange-${self}-${s.run}`, topic, '*');
     const producer = await s.producer();
     for (let i = 0; i < 30; i++) {
-      const message = s.message(topic, self, i, i % 10 === 9 ? text(5 << 10) : undefined); // every tenth travels compressed
+      const message = s.message(topic, self, i, i % 10 === 9 ? text(5 << 10) : undefined); // every tenth is compressed
       message.properties.from = self;
       await s.send(producer, message);
     }
     await s.awaitArrivals(30 * Number(s.options.peers || 1));
-    await sleep(CALM_MS);
+    await sleep(QUIET_MS);
   },
 };
 
@@ -224,7 +226,7 @@ async function main() {
     else throw new Error(`no scenario ${argument}`);
   }
   await Promise.all(chosen.map(name => runOne(name, options)));
-  // Timers of the client would keep the process.
+  // The client's timers would keep the process alive.
   process.exit(0);
 }
 

@@ -1,6 +1,9 @@
-"""Drives the unmodified C++ based Python client (package rocketmq, whose wheel brings librocketmq) through the scenarios it can do and
-prints what it saw, one JSON object a line; the harness in the parent folder judges.
-Usage: python scenarios.py namesrv=HOST:PORT run=ID [batch=whole] SCENARIO...; whole: the broker stores a batch as one message."""
+"""Runs scenarios with the unmodified Python client, which wraps librocketmq, and prints events as JSON
+lines for the Go harness.
+
+Usage: python scenarios.py namesrv=HOST:PORT run=ID [batch=whole] SCENARIO...
+
+Pass batch=whole if the broker stores a batch as one message."""
 
 import hashlib
 import json
@@ -14,8 +17,8 @@ from rocketmq.client import Message, Producer, PullConsumer, PushConsumer
 from rocketmq.exceptions import ProducerException
 from rocketmq.ffi import dll
 
-PATIENCE_S = 75  # covers one heartbeat (30 s) plus one rebalance of this client
-CALM_S = 1.5  # after the last expected message: how long to listen for one too many
+WAIT_S = 75  # covers one heartbeat (30 s) plus one rebalance of this client
+QUIET_S = 1.5  # how long to watch for unexpected messages
 USER_PROPERTIES = ["名字", "emoji", "json", "Ключ с пробелом"]
 
 printing = threading.Lock()
@@ -30,7 +33,7 @@ class Session:
     def __init__(self, scenario, options):
         self.scenario, self.options = scenario, options
         self.arrived, self.changed = set(), threading.Condition()
-        # Whatever the library still uses: the package gives it back to the library when Python forgets it.
+        # Keeps objects alive while the native library still uses them.
         self.kept = []
 
     def event(self, what, **fields):
@@ -51,7 +54,8 @@ class Session:
     def producer(self):
         p = Producer(self.group("p"), timeout=20000, max_message_size=4 << 20)
         p.set_namesrv_addr(self.options["namesrv"])
-        # Producers that share an instance and ask for routes at once get none, some of them. The class has no method for the name.
+        # Concurrent route lookups fail in producers that share an instance. The wrapper has no
+        # setter for the instance name.
         dll.SetProducerInstanceName(p._handle, self.instance("p").encode())
         p.start()
         self.kept.append(p)
@@ -67,7 +71,7 @@ class Session:
         return c
 
     def message(self, tag, number, body=None, delay=0):
-        """Content is a function of the number, so that a wrong body cannot be right by chance. Also what to tell of it."""
+        """Returns a message derived from the number, and its event fields."""
         body = body or "body %d 消息 \U0001F426" % number
         keys = "key-%d 键-é-%d" % (number, number)
         props = dict(zip(USER_PROPERTIES, ["值 é ñ %d" % number, "\U0001F426 peregrine", '{"a":"b\\c"}\t\n/\x7f', " leading, trailing "]))
@@ -81,23 +85,23 @@ class Session:
             m.set_delay_time_level(delay)
         m.set_body(body)
         self.kept.append(m)
-        return m, self.facts(body.encode(), tag, keys, props)
+        return m, self.eventFields(body.encode(), tag, keys, props)
 
-    def facts(self, body, tag, keys, props):
-        # The sender is told no id of a one-way message or of a batch's elements: the first key names a message here.
+    def eventFields(self, body, tag, keys, props):
+        # The client returns no id for one-way and batch messages, so use the first key.
         return {"topic": self.topic(), "id": keys.split(" ")[0], "n": len(body), "sha": hashlib.sha256(body).hexdigest(), "tags": tag, "keys": keys,
                 "props": props}
 
-    def sent(self, how, facts, result):
-        self.event("sent", how=how, **facts, mid=result.msg_id, o=result.offset, status="SEND_OK" if result.status == 0 else result.status.name)
+    def sent(self, how, eventFields, result):
+        self.event("sent", how=how, **eventFields, mid=result.msg_id, o=result.offset, status="SEND_OK" if result.status == 0 else result.status.name)
 
     def send(self, producer, tag, number, **rest):
-        message, facts = self.message(tag, number, **rest)
-        self.sent("sync", facts, self.routed(lambda: producer.send_sync(message)))
+        message, eventFields = self.message(tag, number, **rest)
+        self.sent("sync", eventFields, self.routed(lambda: producer.send_sync(message)))
 
     def routed(self, send):
-        """Where several producers begin at once some may find no route for their first message, which is not sent then."""
-        deadline = time.time() + PATIENCE_S
+        """Retries, because producers that start concurrently may find no route at first."""
+        deadline = time.time() + WAIT_S
         while True:
             try:
                 return send()
@@ -109,16 +113,16 @@ class Session:
 
     def got(self, by, m):
         props = {key: m.get_property(key).decode() for key in USER_PROPERTIES if m.get_property(key)}
-        self.event("got", by=by, **{**self.facts(m.body, m.tags.decode(), m.keys.decode(), props), "topic": m.topic}, mid=m.id, q=m.queue_id,
+        self.event("got", by=by, **{**self.eventFields(m.body, m.tags.decode(), m.keys.decode(), props), "topic": m.topic}, mid=m.id, q=m.queue_id,
                    o=m.queue_offset, size=m.store_size, again=m.reconsume_times, bt=m.born_timestamp, st=m.store_timestamp, at=int(time.time() * 1000))
         with self.changed:
             self.arrived.add((by, m.queue_id, m.queue_offset))
             self.changed.notify_all()
 
     def await_arrivals(self, count):
-        """Waits until so many different messages arrived (per consumer, summed) and says so if they do not."""
+        """Waits for distinct (consumer, message) pairs and reports a timeout as an event."""
         with self.changed:
-            if not self.changed.wait_for(lambda: len(self.arrived) >= count, PATIENCE_S):
+            if not self.changed.wait_for(lambda: len(self.arrived) >= count, WAIT_S):
                 self.event("missing", expected=count, arrived=len(self.arrived))
 
 
@@ -128,11 +132,11 @@ def send(s):
         s.send(p, "sync", i)
     answers = []
     for i in range(8, 16):
-        message, facts = s.message("async", i)
+        message, eventFields = s.message("async", i)
         answered, refused = threading.Event(), []
 
-        def on_success(result, facts=facts, answered=answered):
-            s.sent("async", facts, result)
+        def on_success(result, eventFields=eventFields, answered=answered):
+            s.sent("async", eventFields, result)
             answered.set()
 
         def on_exception(error, refused=refused, answered=answered):
@@ -142,21 +146,21 @@ def send(s):
         p.send_async(message, on_success, on_exception)
         answers.append((answered, refused))
     for answered, refused in answers:
-        if not answered.wait(PATIENCE_S) or refused:
-            raise Exception("no answer to an asynchronous send: %r" % refused)
+        if not answered.wait(WAIT_S) or refused:
+            raise Exception("no response to an asynchronous send: %r" % refused)
     for i in range(16, 24):
-        message, facts = s.message("oneway", i)
+        message, eventFields = s.message("oneway", i)
         p.send_oneway(message)
-        s.event("sent", how="oneway", **facts)
+        s.event("sent", how="oneway", **eventFields)
     batch = [s.message("batch", i) for i in range(24, 32)]
     result = p.send_batch([message for message, _ in batch])
-    for _, facts in batch:
-        s.event("sent", how="batch", **facts, status="SEND_OK" if result.status == 0 else result.status.name)
-    # The client keeps what the answer says about ids to itself.
+    for _, eventFields in batch:
+        s.event("sent", how="batch", **eventFields, status="SEND_OK" if result.status == 0 else result.status.name)
+    # The client does not expose the ids of a batch.
     s.event("batch", size=len(batch), ids=-1, offsetIds=-1, o=result.offset)
     s.consumer("A", s.group("g"))
     s.await_arrivals(25 if s.options.get("batch") == "whole" else 32)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 def compressed(s):
@@ -165,7 +169,7 @@ def compressed(s):
         s.send(p, "z", i, body=text(size))
     s.consumer("A", s.group("g"))
     s.await_arrivals(3)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 def push_one(s):
@@ -177,11 +181,11 @@ def push_one(s):
     for i in range(50, 80):
         s.send(p, "t", i)
     s.await_arrivals(80)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 def tags(s):
-    """The broker compares hashes, the client texts; "Aa" and "BB" have the same hash."""
+    """The broker filters by hash and the client by text; "Aa" and "BB" collide."""
     p, number = s.producer(), 0
     for tag in ["A", "B", "C", "", "Aa", "BB", "标签"] * 6:
         s.send(p, tag, number)
@@ -195,7 +199,7 @@ def tags(s):
         s.send(p, tag, number)
         number += 1
     s.await_arrivals(12 + 12 + 2)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 def consumer_restart(s):
@@ -204,18 +208,18 @@ def consumer_restart(s):
         s.send(p, "first", i)
     first = s.consumer("A", s.group("g"))
     s.await_arrivals(30)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
     first.shutdown()
     s.event("phase", name="restarted")
     for i in range(30, 50):
         s.send(p, "second", i)
     s.consumer("B", s.group("g"))
     s.await_arrivals(50)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 def pull_all(s):
-    """This client pulls whole topics and goes on where it had stopped; two consumers would share their places in a topic."""
+    """The client pulls whole topics from its last offsets, which all consumers share."""
     p = s.producer()
     c = PullConsumer(s.group("g"))
     c.set_namesrv_addr(s.options["namesrv"])
@@ -229,28 +233,28 @@ def pull_all(s):
 
 
 def delay(s):
-    """Levels 1, 2 and 3 mean 1, 5 and 10 seconds; the tag names the level. Some without one in between, so that both kinds mix."""
+    """Mixes undelayed messages with levels 1 to 3 (1, 5 and 10 s). The tag records the level."""
     p = s.producer()
     s.consumer("A", s.group("g"))
     for i in range(40):
         s.send(p, "level%d" % (i % 4), i, delay=i % 4)
     s.await_arrivals(40)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 def ordered(s):
-    """Five chains of messages, each by its number into one queue, every fourth message one-way."""
+    """Sends five sequences, each to one queue. Every fourth message is one-way."""
     p = s.producer()
     for i in range(60):
-        message, facts = s.message("chain%d" % (i % 5), i)
+        message, eventFields = s.message("chain%d" % (i % 5), i)
         if i % 4 == 3:
             p.send_oneway_orderly(message, i % 5)
-            s.event("sent", how="oneway", **facts)
+            s.event("sent", how="oneway", **eventFields)
         else:
-            s.sent("ordered", facts, s.routed(lambda: p.send_orderly(message, i % 5)))
+            s.sent("ordered", eventFields, s.routed(lambda: p.send_orderly(message, i % 5)))
     s.consumer("A", s.group("g"), orderly=True)
     s.await_arrivals(60)
-    time.sleep(CALM_S)
+    time.sleep(QUIET_S)
 
 
 SCENARIOS = {"send": send, "compressed": compressed, "push-one": push_one, "tags": tags, "consumer-restart": consumer_restart, "pull-all": pull_all,
@@ -274,7 +278,7 @@ def main():
         thread.start()
     for thread in threads:
         thread.join()
-    # Nobody says goodbye here: each shutdown would take this client seconds, and one of the scenarios has one.
+    # Skip the clients' shutdown, which takes seconds each. One scenario covers it.
     os._exit(0)
 
 

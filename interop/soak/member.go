@@ -23,17 +23,17 @@ const (
 	sentBackMax    = 16
 )
 
-// member is one consumer: of a group that shares queues (with locks if it is orderly), or a broadcasting one, which has all queues
-// and keeps its offsets itself.
+// member is a consumer. Group members share the queues, with locks if orderly. A broadcasting
+// member reads all queues and keeps its own offsets.
 type member struct {
-	w      *world
-	id     string
-	number int
-	reader reader
-	rng    *rand.Rand // the member's own goroutine; sessions get theirs from it
-	kept   [queueCount]int64
+	w            *harness
+	id           string
+	number       int
+	reader       reader
+	rng          *rand.Rand // used only by the member's goroutine; seeds the sessions
+	localOffsets [queueCount]int64
 
-	life   *connection
+	conn   *connection
 	work   map[int]*work
 	wakeUp chan struct{}
 }
@@ -61,13 +61,13 @@ func (m *member) topicOf(queue int) (name string, queueID int32) {
 	return topic, int32(queue)
 }
 
-// run consumes until ctx ends; then the member leaves in good order, or drops its connection with nothing committed or unlocked.
-func (m *member) run(ctx context.Context, politely bool) {
+// run consumes until ctx is done, reconnecting as needed, and then leaves.
+func (m *member) run(ctx context.Context, graceful bool) {
 	for ctx.Err() == nil {
-		life, err := m.w.dial(m.number, m.notified)
+		conn, err := m.w.dial(m.number, m.notified)
 		if err == nil {
-			m.live(ctx, life, politely)
-			life.client.Close()
+			m.serve(ctx, conn, graceful)
+			conn.client.Close()
 		}
 		sleep(ctx, redialAfter)
 	}
@@ -80,7 +80,7 @@ func (m *member) notified(_ *client.Client, f *wire.Command) wire.Reply {
 	return wire.Reply{None: true}
 }
 
-// wake makes the member look at its share again.
+// wake triggers a rebalance.
 func (m *member) wake() {
 	select {
 	case m.wakeUp <- struct{}{}:
@@ -88,25 +88,25 @@ func (m *member) wake() {
 	}
 }
 
-// live is the life of one connection.
-func (m *member) live(ctx context.Context, life *connection, politely bool) {
-	m.life, m.work = life, map[int]*work{}
+// serve sends heartbeats and rebalances until the connection or ctx ends.
+func (m *member) serve(ctx context.Context, conn *connection, graceful bool) {
+	m.conn, m.work = conn, map[int]*work{}
 	tick := time.NewTicker(rebalanceEvery)
 	defer tick.Stop()
 	var lastBeat, lastLock time.Time
 	for {
 		if ctx.Err() != nil {
-			m.leave(politely)
+			m.leave(graceful)
 			return
 		}
-		if m.w.judge.life() != life.epoch { // the broker is being killed
+		if m.w.checker.currentEpoch() != conn.epoch { // the broker is being killed
 			m.leave(false)
 			return
 		}
 		var err error
 		if now := time.Now(); now.Sub(lastBeat) >= beatEvery {
 			lastBeat = now
-			_, err = life.client.Call(context.Background(), wire.RequestHeartBeat, nil, m.heartbeat())
+			_, err = conn.client.Call(context.Background(), wire.RequestHeartBeat, nil, m.heartbeat())
 		}
 		if now := time.Now(); err == nil && m.reader == orderly && now.Sub(lastLock) >= lockEvery {
 			lastLock = now
@@ -116,13 +116,13 @@ func (m *member) live(ctx context.Context, life *connection, politely bool) {
 			err = m.rebalance()
 		}
 		if err != nil {
-			m.w.note(err)
+			m.w.reportError(err)
 			m.leave(false)
 			return
 		}
 		select {
 		case <-ctx.Done():
-		case <-life.client.Done():
+		case <-conn.client.Done():
 			m.leave(false)
 			return
 		case <-m.wakeUp:
@@ -132,7 +132,8 @@ func (m *member) live(ctx context.Context, life *connection, politely bool) {
 }
 
 func (m *member) heartbeat() []byte {
-	data := wire.ConsumerData{ConsumeFromWhere: wire.ConsumeFromFirstOffset, ConsumeType: wire.ConsumePassively, GroupName: m.group(), MessageModel: wire.ModelClustering}
+	data := wire.ConsumerData{ConsumeFromWhere: wire.ConsumeFromFirstOffset, ConsumeType: wire.ConsumePassively, GroupName: m.group(),
+		MessageModel: wire.ModelClustering}
 	topics := []string{topic}
 	if m.reader.group() {
 		retry, _ := m.topicOf(retryQueue)
@@ -141,15 +142,16 @@ func (m *member) heartbeat() []byte {
 		data.MessageModel = wire.ModelBroadcasting
 	}
 	for _, name := range topics {
-		data.SubscriptionDataSet = append(data.SubscriptionDataSet, wire.SubscriptionData{ExpressionType: wire.ExpressionTag, SubString: wire.SubscribeAll,
-			SubVersion: m.life.since.UnixMilli(), Topic: name})
+		data.SubscriptionDataSet = append(data.SubscriptionDataSet,
+			wire.SubscriptionData{ExpressionType: wire.ExpressionTag, SubString: wire.SubscribeAll,
+				SubVersion: m.conn.since.UnixMilli(), Topic: name})
 	}
 	return wire.EncodeBody(wire.HeartbeatData{ClientID: m.id, ConsumerDataSet: []wire.ConsumerData{data}})
 }
 
-// rebalance lets queues go that are another member's now, and takes those that are this one's.
+// rebalance releases queues that are no longer assigned and starts sessions for new ones.
 func (m *member) rebalance() error {
-	mine, err := m.share()
+	mine, err := m.assignment()
 	if err != nil {
 		return err
 	}
@@ -185,21 +187,23 @@ func (m *member) rebalance() error {
 		ctx, stop := context.WithCancel(context.Background())
 		w := &work{stop: stop, done: make(chan struct{})}
 		m.work[queue] = w
-		c := consumption{m: m, life: m.life, queue: queue, rng: rand.New(rand.NewPCG(m.rng.Uint64(), m.rng.Uint64()))}
+		c := consumption{m: m, conn: m.conn, queue: queue, rng: rand.New(rand.NewPCG(m.rng.Uint64(), m.rng.Uint64()))}
 		go func() {
 			c.run(ctx)
 			close(w.done)
-			m.wake() // it is restarted if it is still wanted
+			m.wake() // restarts the session if the queue is still assigned
 		}()
 	}
 	return nil
 }
 
-// share is what belongs to this member: an equal part of neighbouring queues by the order of the ids (AllocateMessageQueueAveragely).
-func (m *member) share() (mine []int, err error) {
+// assignment returns the member's contiguous share of the queues, like
+// AllocateMessageQueueAveragely.
+func (m *member) assignment() (mine []int, err error) {
 	ids, me := []string{m.id}, 0
 	if m.reader.group() {
-		f, err := m.life.client.Call(context.Background(), wire.RequestGetConsumerListByGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: m.group()}, nil)
+		f, err := m.conn.client.Call(context.Background(), wire.RequestGetConsumerListByGroup,
+			wire.ConsumerGroupRequestHeader{ConsumerGroup: m.group()}, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -231,9 +235,9 @@ func (m *member) stop(queue int) {
 	}
 }
 
-// leave ends everything. Impolitely, nothing is committed, unlocked or said.
-func (m *member) leave(politely bool) {
-	m.life.abrupt.Store(!politely)
+// leave stops all sessions. Only a graceful leave commits, unlocks and unregisters.
+func (m *member) leave(graceful bool) {
+	m.conn.abrupt.Store(!graceful)
 	var had []int
 	for queue, w := range m.work {
 		had = append(had, queue)
@@ -242,15 +246,16 @@ func (m *member) leave(politely bool) {
 	for _, queue := range had {
 		m.stop(queue)
 	}
-	if !politely {
+	if !graceful {
 		return
 	}
 	err := m.unlock(had)
 	if err == nil {
-		_, err = m.life.client.Call(context.Background(), wire.RequestUnregisterClient, wire.UnregisterClientRequestHeader{ClientID: m.id, ConsumerGroup: m.group()}, nil)
+		_, err = m.conn.client.Call(context.Background(), wire.RequestUnregisterClient,
+			wire.UnregisterClientRequestHeader{ClientID: m.id, ConsumerGroup: m.group()}, nil)
 	}
 	if err != nil {
-		m.w.note(err)
+		m.w.reportError(err)
 	}
 }
 
@@ -262,17 +267,17 @@ func (m *member) lockBody(queues []int) []byte {
 	return wire.EncodeBody(body)
 }
 
-// lock asks for queues and says which of them it got.
+// lock tries to lock queues and returns those granted.
 func (m *member) lock(queues []int) (got []int, err error) {
-	f, err := m.life.client.Call(context.Background(), wire.RequestLockBatchMQ, nil, m.lockBody(queues))
+	f, err := m.conn.client.Call(context.Background(), wire.RequestLockBatchMQ, nil, m.lockBody(queues))
 	if err != nil {
 		return nil, err
 	}
-	var answer wire.LockBatchResponseBody
-	if err := wire.DecodeBody(f.Body, &answer); err != nil {
+	var resp wire.LockBatchResponseBody
+	if err := wire.DecodeBody(f.Body, &resp); err != nil {
 		return nil, err
 	}
-	for _, q := range answer.LockOKMQSet {
+	for _, q := range resp.LockOKMQSet {
 		got = append(got, int(q.QueueID))
 	}
 	return got, nil
@@ -282,11 +287,11 @@ func (m *member) unlock(queues []int) error {
 	if m.reader != orderly || len(queues) == 0 {
 		return nil
 	}
-	_, err := m.life.client.Call(context.Background(), wire.RequestUnlockBatchMQ, nil, m.lockBody(queues))
+	_, err := m.conn.client.Call(context.Background(), wire.RequestUnlockBatchMQ, nil, m.lockBody(queues))
 	return err
 }
 
-// renew locks again what is locked; what its owner asks for in time stays its own.
+// renew renews the member's locks. The broker must grant all of them.
 func (m *member) renew() error {
 	var held []int
 	for queue := range m.work {
@@ -307,36 +312,36 @@ func (m *member) renew() error {
 	return nil
 }
 
-var errLock = errors.New("lock taken away")
+var errLock = errors.New("lock lost")
 
 // consumption is the goroutine of one session.
 type consumption struct {
-	m       *member
-	life    *connection
-	queue   int
-	rng     *rand.Rand
-	session *session
-	next    int64
-	told    int64 // the last offset that was committed
+	m             *member
+	conn          *connection
+	queue         int
+	rng           *rand.Rand
+	session       *session
+	next          int64
+	lastCommitted int64 // the last offset that was committed
 }
 
 func (c *consumption) run(ctx context.Context) {
 	err := c.consume(ctx)
-	if err == nil && c.session != nil && !c.life.abrupt.Load() {
+	if err == nil && c.session != nil && !c.conn.abrupt.Load() {
 		err = c.commit()
 	}
 	if c.session != nil {
-		c.m.w.judge.close(c.session)
+		c.m.w.checker.close(c.session)
 	}
 	if err != nil {
-		c.m.w.note(err)
+		c.m.w.reportError(err)
 	}
 }
 
-// consume works until ctx ends (nil), the session is void (nil) or something fails.
+// consume pulls until an error occurs. It returns nil if ctx is done or the session is stale.
 func (c *consumption) consume(ctx context.Context) error {
-	m, judge := c.m, c.m.w.judge
-	floor := judge.floor(m.reader, c.queue)
+	m, checker := c.m, c.m.w.checker
+	floor := checker.floor(m.reader, c.queue)
 	if m.reader.group() {
 		from, err := c.groupOffset()
 		if err != nil {
@@ -344,10 +349,10 @@ func (c *consumption) consume(ctx context.Context) error {
 		}
 		c.next = from
 	} else {
-		c.next = m.kept[c.queue]
+		c.next = m.localOffsets[c.queue]
 	}
-	c.told = c.next
-	if c.session = judge.open(m.reader, c.queue, m.id, c.life.epoch, floor, c.next); c.session == nil {
+	c.lastCommitted = c.next
+	if c.session = checker.open(m.reader, c.queue, m.id, c.conn.epoch, floor, c.next); c.session == nil {
 		return nil
 	}
 	lastCommit := time.Now()
@@ -356,7 +361,7 @@ func (c *consumption) consume(ctx context.Context) error {
 		if err != nil || f == nil {
 			return err
 		}
-		if live, err := c.take(f); err != nil || !live {
+		if live, err := c.handleResponse(f); err != nil || !live {
 			return err
 		}
 		if now := time.Now(); now.Sub(lastCommit) >= commitEvery {
@@ -369,10 +374,11 @@ func (c *consumption) consume(ctx context.Context) error {
 	return nil
 }
 
-// groupOffset asks where the group stands; a group that never committed begins at the first message.
+// groupOffset returns the group's committed offset, or 0 if it has none.
 func (c *consumption) groupOffset() (int64, error) {
 	name, queueID := c.m.topicOf(c.queue)
-	f, err := c.life.client.Call(context.Background(), wire.RequestQueryConsumerOffset, wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID}, nil)
+	f, err := c.conn.client.Call(context.Background(), wire.RequestQueryConsumerOffset,
+		wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID}, nil)
 	var refused *client.ResponseError
 	if errors.As(err, &refused) && refused.Code == wire.ResponseQueryNotFound {
 		return 0, nil
@@ -385,14 +391,16 @@ func (c *consumption) groupOffset() (int64, error) {
 	return h.Offset, err
 }
 
-// pull sends one pull that may be held; nil without an error: ctx ended first, nobody looks at the answer.
+// pull sends a long-polling pull. It returns nil, nil if ctx is done or the connection closes
+// first.
 func (c *consumption) pull(ctx context.Context) (*wire.Command, error) {
 	name, queueID := c.m.topicOf(c.queue)
-	h := wire.PullMessageHeader{ConsumerGroup: []byte(c.m.group()), Topic: []byte(name), QueueID: queueID, QueueOffset: c.next, MaxMsgNums: pullMessages,
-		SysFlag: wire.PullSysFlagSuspend, SuspendTimeoutMillis: pullHeld.Milliseconds(), SubVersion: c.life.since.UnixMilli()}
+	h := wire.PullMessageHeader{ConsumerGroup: []byte(c.m.group()), Topic: []byte(name), QueueID: queueID, QueueOffset: c.next,
+		MaxMsgNums: pullMessages,
+		SysFlag:    wire.PullSysFlagSuspend, SuspendTimeoutMillis: pullHeld.Milliseconds(), SubVersion: c.conn.since.UnixMilli()}
 	held, cancel := context.WithTimeout(ctx, pullHeld+callTimeout)
 	defer cancel()
-	f, err := c.life.client.Do(held, client.Pull(&h))
+	f, err := c.conn.client.Do(held, client.Pull(&h))
 	switch {
 	case err == nil:
 		return f, nil
@@ -402,8 +410,8 @@ func (c *consumption) pull(ctx context.Context) (*wire.Command, error) {
 	return nil, fmt.Errorf("pull of %s queue %d: %w", name, queueID, err)
 }
 
-// take consumes what an answer brings; live is false once the session is void.
-func (c *consumption) take(f *wire.Command) (live bool, err error) {
+// handleResponse consumes the messages of a pull response. live is false if the session is stale.
+func (c *consumption) handleResponse(f *wire.Command) (live bool, err error) {
 	var h wire.PullMessageResponse
 	if err := h.Decode(f); err != nil {
 		return false, err
@@ -416,7 +424,7 @@ func (c *consumption) take(f *wire.Command) (live bool, err error) {
 				return false, err
 			}
 			body = body[v.Size:]
-			if live, err := c.one(&v); !live || err != nil {
+			if live, err := c.handleMessage(&v); !live || err != nil {
 				return false, err
 			}
 		}
@@ -425,20 +433,21 @@ func (c *consumption) take(f *wire.Command) (live bool, err error) {
 		return false, client.Check(wire.RequestPullMessage, f)
 	}
 	if h.NextBeginOffset != c.next {
-		c.m.w.judge.complain("loss", "%v, queue %d: code %d says to go on at %d, the next message is %d", c.m.reader, c.queue, f.Code, h.NextBeginOffset, c.next)
+		c.m.w.checker.fail("loss", "%v, queue %d: code %d has next offset %d, want %d",
+			c.m.reader, c.queue, f.Code, h.NextBeginOffset, c.next)
 	}
 	return true, nil
 }
 
-// one consumes one message, or fails to.
-func (c *consumption) one(v *message.View) (live bool, err error) {
+// handleMessage consumes a message, occasionally simulating a failure.
+func (c *consumption) handleMessage(v *message.View) (live bool, err error) {
 	content, err := parseContent(v.Body)
 	if err != nil || !v.CheckCRC() {
-		c.m.w.judge.complain("content", "%v, queue %d, offset %d: %v, CRC right: %t", c.m.reader, c.queue, v.QueueOffset, err, v.CheckCRC())
+		c.m.w.checker.fail("content", "%v, queue %d, offset %d: %v, CRC valid: %t", c.m.reader, c.queue, v.QueueOffset, err, v.CheckCRC())
 		c.next = int64(v.QueueOffset) + 1
 		return true, nil
 	}
-	if !c.m.w.judge.delivered(c.session, int64(v.QueueOffset), content, time.Now()) {
+	if !c.m.w.checker.delivered(c.session, int64(v.QueueOffset), content, time.Now()) {
 		return false, nil
 	}
 	if c.m.reader == concurrent && c.rng.IntN(100) < failingPercent {
@@ -448,12 +457,13 @@ func (c *consumption) one(v *message.View) (live bool, err error) {
 	}
 	c.next = int64(v.QueueOffset) + 1
 	if !c.m.reader.group() {
-		c.m.kept[c.queue] = c.next
+		c.m.localOffsets[c.queue] = c.next
 	}
 	return true, nil
 }
 
-// sendBack is code 36, with a level of its own or the broker's choice (10 s for the first time, 30 s for the second …).
+// sendBack requests a retry with an explicit delay level or the broker's default (10 s, then 30 s,
+// ...).
 func (c *consumption) sendBack(v *message.View, m content) error {
 	level := c.rng.IntN(3)
 	wait := delays[level]
@@ -461,26 +471,28 @@ func (c *consumption) sendBack(v *message.View, m content) error {
 		wait = delays[min(3+int(v.ReconsumeTimes), len(delays)-1)]
 	}
 	retries := int32(sentBackMax)
-	c.m.w.judge.sendingBack(m.identity, time.Now().Add(wait))
-	_, err := c.life.client.Call(context.Background(), wire.RequestConsumerSendMsgBack, wire.ConsumerSendMsgBackRequestHeader{Offset: int64(v.PhyOffset), Group: c.m.group(), DelayLevel: int32(level),
-		OriginMsgID: strconv.FormatInt(int64(v.PhyOffset), 10), OriginTopic: topic, MaxReconsumeTimes: &retries}, nil)
+	c.m.w.checker.sendingBack(m.identity, time.Now().Add(wait))
+	_, err := c.conn.client.Call(context.Background(), wire.RequestConsumerSendMsgBack,
+		wire.ConsumerSendMsgBackRequestHeader{Offset: int64(v.PhyOffset), Group: c.m.group(), DelayLevel: int32(level),
+			OriginMsgID: strconv.FormatInt(int64(v.PhyOffset), 10), OriginTopic: topic, MaxReconsumeTimes: &retries}, nil)
 	if err == nil {
-		c.m.w.judge.sentBack(m.identity)
+		c.m.w.checker.sentBack(m.identity)
 	}
 	return err
 }
 
-// commit tells the broker how far the group is.
+// commit commits the group's offset if it has advanced.
 func (c *consumption) commit() error {
-	if !c.m.reader.group() || c.next == c.told || !c.m.w.judge.committing(c.session, c.next) {
+	if !c.m.reader.group() || c.next == c.lastCommitted || !c.m.w.checker.committing(c.session, c.next) {
 		return nil
 	}
 	name, queueID := c.m.topicOf(c.queue)
-	if _, err := c.life.client.Call(context.Background(), wire.RequestUpdateConsumerOffset,
-		wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID, CommitOffset: c.next}, nil); err != nil {
+	if _, err := c.conn.client.Call(context.Background(), wire.RequestUpdateConsumerOffset,
+		wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: c.m.group(), Topic: name, QueueID: queueID, CommitOffset: c.next},
+		nil); err != nil {
 		return err
 	}
-	c.told = c.next
-	c.m.w.judge.committed(c.session, c.next, time.Now())
+	c.lastCommitted = c.next
+	c.m.w.checker.committed(c.session, c.next, time.Now())
 	return nil
 }

@@ -21,8 +21,8 @@ const (
 	busyPause     = 10 * time.Millisecond
 )
 
-// pace spreads sends over time. It can be changed while it is used.
-type pace struct{ interval atomic.Int64 } // of one producer, in ns; 0: as fast as it goes
+// pace is the send rate. It may be changed concurrently.
+type pace struct{ interval atomic.Int64 } // ns between a producer's sends; 0 is unlimited
 
 func (p *pace) set(ratePerSec float64) {
 	interval := int64(0)
@@ -32,21 +32,21 @@ func (p *pace) set(ratePerSec float64) {
 	p.interval.Store(interval)
 }
 
-// producer sends one message after the other, so that the order of what it sends to a queue is known. All producers are one
-// group: each may be asked about the transactions of all.
+// producer sends synchronously, so that its order within a queue is known. All producers share a
+// group, so any of them may receive the check for a transaction.
 type producer struct {
-	w      *world
+	w      *harness
 	number int
 	rng    *rand.Rand
 	props  []byte
 	body   []byte
 }
 
-// run sends until sending ends, and answers checks until ctx does.
+// run sends until sending is done, and handles transaction checks until ctx is done.
 func (p *producer) run(ctx, sending context.Context) {
 	for ctx.Err() == nil {
 		c, err := p.w.dial(p.number, func(c *client.Client, f *wire.Command) wire.Reply {
-			p.answerChecks(c, f)
+			p.handleCheck(c, f)
 			return wire.Reply{None: true}
 		})
 		if err == nil {
@@ -57,15 +57,16 @@ func (p *producer) run(ctx, sending context.Context) {
 	}
 }
 
-// work is the life of one connection.
+// work uses one connection until it fails or ctx is done.
 func (p *producer) work(ctx, sending context.Context, c *client.Client) {
-	beat := wire.EncodeBody(wire.HeartbeatData{ClientID: "producer" + strconv.Itoa(p.number), ProducerDataSet: []wire.ProducerData{{GroupName: producerGroup}}})
+	beat := wire.EncodeBody(wire.HeartbeatData{ClientID: "producer" + strconv.Itoa(p.number),
+		ProducerDataSet: []wire.ProducerData{{GroupName: producerGroup}}})
 	lastBeat := time.Time{}
 	due := time.Now()
 	for ctx.Err() == nil {
 		if time.Since(lastBeat) >= beatEvery {
 			if _, err := c.Call(context.Background(), wire.RequestHeartBeat, nil, beat); err != nil {
-				p.w.note(err)
+				p.w.reportError(err)
 				return
 			}
 			lastBeat = time.Now()
@@ -80,11 +81,11 @@ func (p *producer) work(ctx, sending context.Context, c *client.Client) {
 			continue
 		}
 		if err := p.send(c); err != nil {
-			p.w.note(err)
+			p.w.reportError(err)
 			return
 		}
 		interval := time.Duration(p.w.pace.interval.Load())
-		// Nothing is caught up on: a second without a broker must not become a burst.
+		// Drop missed sends, so that an outage is not followed by a burst.
 		due = later(due.Add(interval), time.Now().Add(-interval))
 		sleep(sending, time.Until(due))
 	}
@@ -97,11 +98,11 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// choose says what becomes of the next message.
+// choose picks the kind and delay level of the next message.
 func (p *producer) choose() (k kind, level uint8) {
 	switch n := p.rng.IntN(100); {
 	case n < halfPercent:
-		return firstHalf + kind(p.rng.IntN(halvesKeptApart)), 0
+		return firstHalf + kind(p.rng.IntN(transactionKinds)), 0
 	case n < halfPercent+delayedPercent:
 		return delayed, uint8(1 + p.rng.IntN(sentLevelMax))
 	}
@@ -113,7 +114,7 @@ func (p *producer) send(c *client.Client) error {
 	k, level := p.choose()
 	queue := p.rng.IntN(queueCount)
 	now := time.Now()
-	m := content{identity: p.w.judge.begin(p.number, queue, k), kind: k, level: level, born: now.UnixMilli()}
+	m := content{identity: p.w.checker.begin(p.number, queue, k), kind: k, level: level, born: now.UnixMilli()}
 	key := fmt.Sprintf("%d-%d-%d-%d", m.producer, m.queue, m.seq, m.born)
 	p.body = m.appendTo(p.body[:0])
 	p.props = message.AppendProperty(p.props[:0], message.PropertyUniqKey, key)
@@ -126,8 +127,9 @@ func (p *producer) send(c *client.Client) error {
 	case level > 0:
 		p.props = message.AppendProperty(p.props, message.PropertyDelay, strconv.Itoa(int(level)))
 	}
-	h := wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(topic), DefaultTopic: []byte("TBW102"), DefaultTopicQueueNums: queueCount,
-		QueueID: int32(queue), SysFlag: sysFlag, BornTimestamp: m.born, Properties: p.props}
+	h := wire.SendMessageHeader{ProducerGroup: []byte(producerGroup), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),
+		DefaultTopicQueueNums: queueCount,
+		QueueID:               int32(queue), SysFlag: sysFlag, BornTimestamp: m.born, Properties: p.props}
 	f, err := c.Do(context.Background(), client.Send(&h, p.body))
 	if err != nil {
 		return err
@@ -136,27 +138,28 @@ func (p *producer) send(c *client.Client) error {
 	case wire.ResponseSuccess:
 	case wire.ResponseSystemBusy, wire.ResponseFlowControl: // not stored
 		p.w.refused.Add(1)
-		time.Sleep(busyPause) // what a client does that is told to slow down
+		time.Sleep(busyPause) // back off
 		return nil
 	default:
 		return client.Check(wire.RequestSendMessageV2, f)
 	}
-	p.w.judge.ack(m.identity)
+	p.w.checker.ack(m.identity)
 	if !k.half() {
 		return nil
 	}
-	var answer wire.SendMessageResponseHeader
-	if err := wire.DecodeHeader(f, &answer); err != nil {
+	var resp wire.SendMessageResponseHeader
+	if err := wire.DecodeHeader(f, &resp); err != nil {
 		return err
 	}
-	_, phy, err := message.ParseOffsetMsgID([]byte(answer.MsgID))
+	_, phy, err := message.ParseOffsetMsgID([]byte(resp.MsgID))
 	if err != nil {
 		return err
 	}
-	return p.end(c, m, wire.EndTransactionRequestHeader{TranStateTableOffset: answer.QueueOffset, CommitLogOffset: int64(phy), MsgID: key}, false)
+	return p.end(c, m, wire.EndTransactionRequestHeader{TranStateTableOffset: resp.QueueOffset, CommitLogOffset: int64(phy),
+		MsgID: key}, false)
 }
 
-// end sends END_TRANSACTION as clients do, without asking for an answer.
+// end sends a one-way END_TRANSACTION, as real clients do.
 func (p *producer) end(c *client.Client, m content, h wire.EndTransactionRequestHeader, checked bool) error {
 	switch {
 	case m.kind == committed || checked && m.kind == openCommitted:
@@ -165,15 +168,15 @@ func (p *producer) end(c *client.Client, m content, h wire.EndTransactionRequest
 		h.CommitOrRollback = message.SysFlagTransactionRollback
 	}
 	if h.CommitOrRollback != 0 {
-		p.w.judge.ending(m.identity, time.Now())
+		p.w.checker.ending(m.identity, time.Now())
 	}
 	h.ProducerGroup, h.TransactionID, h.FromTransactionCheck = producerGroup, &h.MsgID, &checked
 	return c.Oneway(context.Background(), client.Request{Code: wire.RequestEndTransaction, Header: h})
 }
 
-// answerChecks answers CHECK_TRANSACTION_STATE by what the message itself says. It runs on the reading goroutine, and its
-// write is short: there is one check for some hundred sends.
-func (p *producer) answerChecks(c *client.Client, f *wire.Command) {
+// handleCheck resolves a transaction as its body specifies. It writes from the reader goroutine,
+// which is acceptable because checks are rare and small.
+func (p *producer) handleCheck(c *client.Client, f *wire.Command) {
 	if wire.RequestCode(f.Code) != wire.RequestCheckTransactionState {
 		return
 	}
@@ -185,9 +188,10 @@ func (p *producer) answerChecks(c *client.Client, f *wire.Command) {
 	}
 	m, bodyErr := parseContent(v.Body)
 	if err = errors.Join(err, bodyErr); err != nil || !m.kind.half() || h.MsgID == nil {
-		p.w.judge.complain("transaction", "a check of %+v (%v)", m, err)
+		p.w.checker.fail("transaction", "invalid check of %+v (%v)", m, err)
 		return
 	}
 	p.w.checks.Add(1)
-	_ = p.end(c, m, wire.EndTransactionRequestHeader{TranStateTableOffset: h.TranStateTableOffset, CommitLogOffset: h.CommitLogOffset, MsgID: *h.MsgID}, true)
+	_ = p.end(c, m, wire.EndTransactionRequestHeader{TranStateTableOffset: h.TranStateTableOffset, CommitLogOffset: h.CommitLogOffset,
+		MsgID: *h.MsgID}, true)
 }

@@ -16,14 +16,14 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
-/** What an administrator asks about a group or does to it. */
+/** Admin requests that inspect or change a consumer group. */
 final class AdminScenarios {
     private static final int PER_QUEUE = 10;
 
     private AdminScenarios() {
     }
 
-    /** Calls that the broker hands on to a consumer and whose answer it hands back. */
+    /** Requests that the broker relays to a consumer. */
     static void relay(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -34,20 +34,20 @@ final class AdminScenarios {
         session.awaitArrivals(2 * PER_QUEUE);
         DefaultMQAdminExt admin = session.admin();
         session.awaitOnline(admin, group);
-        session.calm(); // the client's offsets follow the listener
+        session.awaitQuiet(); // the client advances its offsets after the listener returns
         String client = consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId();
 
         var info = admin.getConsumerRunningInfo(group, client, true);
-        session.told("running: type", () -> info.getProperties().get("PROP_CONSUME_TYPE"));
-        session.told("running: queues", () -> count(info.getMqTable().keySet(), topic));
-        session.told("running: subscribed", () -> info.getSubscriptionSet().stream().anyMatch(s -> s.getTopic().equals(topic)));
-        session.told("running: threads", () -> info.getJstack() != null && info.getJstack().contains("ConsumeMessageThread"));
-        session.told("running without threads", () -> String.valueOf(admin.getConsumerRunningInfo(group, client, false).getJstack()));
-        session.told("running: nobody", () -> admin.getConsumerRunningInfo(group, "nobody", false));
+        session.reportQuery("running: type", () -> info.getProperties().get("PROP_CONSUME_TYPE"));
+        session.reportQuery("running: queues", () -> count(info.getMqTable().keySet(), topic));
+        session.reportQuery("running: subscribed", () -> info.getSubscriptionSet().stream().anyMatch(s -> s.getTopic().equals(topic)));
+        session.reportQuery("running: threads", () -> info.getJstack() != null && info.getJstack().contains("ConsumeMessageThread"));
+        session.reportQuery("running without threads", () -> String.valueOf(admin.getConsumerRunningInfo(group, client, false).getJstack()));
+        session.reportQuery("running: unknown", () -> admin.getConsumerRunningInfo(group, "unknown", false));
 
-        session.told("status", () -> offsets(admin.getConsumeStatus(topic, group, "").values()));
-        session.told("status of one", () -> offsets(admin.getConsumeStatus(topic, group, client).values()));
-        session.told("status of nobody", () -> offsets(admin.getConsumeStatus(topic, group, "nobody").values()));
+        session.reportQuery("status", () -> offsets(admin.getConsumeStatus(topic, group, "").values()));
+        session.reportQuery("status of one", () -> offsets(admin.getConsumeStatus(topic, group, client).values()));
+        session.reportQuery("status of unknown", () -> offsets(admin.getConsumeStatus(topic, group, "unknown").values()));
 
         MessageExt one;
         synchronized (session.arrived) {
@@ -55,22 +55,22 @@ final class AdminScenarios {
         }
         session.report.event("phase", "name", "directly");
         session.report.event("value", "name", "directly: number", "value", one.getFlag());
-        session.told("directly", () -> {
+        session.reportQuery("directly", () -> {
             var result = admin.consumeMessageDirectly(group, client, topic, one.getMsgId());
             return result.getConsumeResult() + " orderly " + result.isOrder();
         });
-        session.told("directly: nobody", () -> admin.consumeMessageDirectly(group, "nobody", topic, one.getMsgId()).getConsumeResult());
+        session.reportQuery("directly: unknown", () -> admin.consumeMessageDirectly(group, "unknown", topic, one.getMsgId()).getConsumeResult());
         consumer.shutdown();
-        session.calm();
-        session.told("running: offline", () -> admin.getConsumerRunningInfo(group, client, false));
-        session.told("status: offline", () -> offsets(admin.getConsumeStatus(topic, group, "").values()));
+        session.awaitQuiet();
+        session.reportQuery("running: offline", () -> admin.getConsumerRunningInfo(group, client, false));
+        session.reportQuery("status: offline", () -> offsets(admin.getConsumeStatus(topic, group, "").values()));
     }
 
     private static long count(Collection<MessageQueue> queues, String topic) {
         return queues.stream().filter(queue -> queue.getTopic().equals(topic)).count();
     }
 
-    /** Of each client, its offsets by queue. */
+    /** Returns each client's offsets by queue. */
     private static List<Map<Integer, Long>> offsets(Collection<Map<MessageQueue, Long>> clients) {
         List<Map<Integer, Long>> all = new ArrayList<>();
         for (Map<MessageQueue, Long> table : clients) {
@@ -81,7 +81,7 @@ final class AdminScenarios {
         return all;
     }
 
-    /** How old the messages are that a group has reached: it has consumed some, and some came later. */
+    /** Queries the consume time span of a group with a backlog. */
     static void timeSpan(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -96,30 +96,30 @@ final class AdminScenarios {
         DefaultMQPushConsumer second = session.consumer("B", group, topic, "*");
         second.start();
         session.awaitArrivals(2 * PER_QUEUE + 2 * 5);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** New groups go on from where another one stands: by the tool, which commits for them, and by the broker. */
+    /** Clones a group's offsets, once as mqadmin does and once through the broker. */
     static void cloneOffsets(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
         DefaultMQAdminExt admin = halfConsumed(session, topic, group);
-        session.told("to an unknown group", () -> commit(session, admin, group, session.group("tool"), topic));
+        session.reportQuery("to an unknown group", () -> commit(session, admin, group, session.group("tool"), topic));
         var config = admin.examineSubscriptionGroupConfig(session.broker, group);
         config.setGroupName(session.group("tool"));
         admin.createAndUpdateSubscriptionGroupConfig(session.broker, config);
-        session.told("by the tool", () -> commit(session, admin, group, session.group("tool"), topic));
-        session.told("by the broker", () -> {
+        session.reportQuery("by the tool", () -> commit(session, admin, group, session.group("tool"), topic));
+        session.reportQuery("by the broker", () -> {
             admin.cloneGroupOffset(group, session.group("broker"), topic, true);
             return "done";
         });
         session.consumer("T", session.group("tool"), topic, "*").start();
         session.consumer("B", session.group("broker"), topic, "*").start();
         session.awaitArrivals(2 * PER_QUEUE + 2 * 2 * 5);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** A group has consumed and committed what was there, and is gone when more comes. */
+    /** Leaves an offline group with committed offsets and a backlog. */
     private static DefaultMQAdminExt halfConsumed(Session session, String topic, String group) throws Exception {
         DefaultMQProducer producer = session.producer();
         OffsetScenarios.fill(session, producer, topic, "first", 0, PER_QUEUE);
@@ -133,17 +133,17 @@ final class AdminScenarios {
         return admin;
     }
 
-    /** Until the broker has all the offsets of a consumer: commits are one-way. */
+    /** Waits until the broker has a consumer's offsets, since commits are one-way. */
     private static void committed(Session session, DefaultMQAdminExt admin, DefaultMQPushConsumer consumer, String group, String topic) throws Exception {
         session.awaitOnline(admin, group);
-        session.until(Session.PATIENCE_MS, () -> {
+        session.until(Session.WAIT_MS, () -> {
             consumer.getDefaultMQPushConsumerImpl().persistConsumerOffset();
             Thread.sleep(100);
             return admin.examineConsumeStats(group, topic).getOffsetTable().values().stream().mapToLong(offset -> offset.getConsumerOffset()).sum() == 2 * PER_QUEUE;
         });
     }
 
-    /** What mqadmin cloneGroupOffset does. */
+    /** Mimics mqadmin cloneGroupOffset. */
     private static String commit(Session session, DefaultMQAdminExt admin, String from, String to, String topic) throws Exception {
         for (var entry : admin.examineConsumeStats(from, topic).getOffsetTable().entrySet()) {
             admin.updateConsumeOffset(session.broker, to, entry.getKey(), entry.getValue().getConsumerOffset());
@@ -151,7 +151,7 @@ final class AdminScenarios {
         return "done";
     }
 
-    /** A working consumer is stuck in a backlog; it is skipped and goes on with what comes. */
+    /** Skips the backlog of a blocked consumer, which must then receive new messages. */
     static void skip(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -171,7 +171,7 @@ final class AdminScenarios {
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
         consumer.start();
-        session.awaitDeliveries(2); // it has two threads
+        session.awaitDeliveries(2); // two consumer threads
         List<ProcessQueue> held = new ArrayList<>();
         consumer.getDefaultMQPushConsumerImpl().getRebalanceImpl().getProcessQueueTable().forEach((queue, process) -> {
             if (queue.getTopic().equals(topic)) {
@@ -179,15 +179,16 @@ final class AdminScenarios {
             }
         });
         Map<MessageQueue, Long> skipped = session.admin().resetOffsetByTimestamp(topic, group, -1, true);
-        session.told("skipped to", () -> offsets(List.of(skipped)));
-        session.until(Session.PATIENCE_MS, () -> held.stream().allMatch(ProcessQueue::isDropped));
+        session.reportQuery("skipped to", () -> offsets(List.of(skipped)));
+        session.until(Session.WAIT_MS, () -> held.stream().allMatch(ProcessQueue::isDropped));
         stuck.countDown();
         OffsetScenarios.fill(session, producer, topic, "new", PER_QUEUE, PER_QUEUE + 5);
-        // The client lets go of the queues 10 s later, and the old one takes them back at its next rebalance only.
+        // The client drops its queues after 10 s, and 4.9.4 reacquires them only at its next
+        // rebalance.
         var rebalance = consumer.getDefaultMQPushConsumerImpl().getRebalanceImpl();
-        session.until(Session.PATIENCE_MS, () -> held.stream().noneMatch(rebalance.getProcessQueueTable()::containsValue));
+        session.until(Session.WAIT_MS, () -> held.stream().noneMatch(rebalance.getProcessQueueTable()::containsValue));
         consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().rebalanceImmediately();
         session.awaitTagged("new", 2 * 5);
-        session.calm();
+        session.awaitQuiet();
     }
 }

@@ -8,12 +8,12 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
-/** Messages that come later: delay levels, deliveries that failed, dead letters. */
+/** Delayed messages, retries and dead letters. */
 final class DeliveryScenarios {
     private DeliveryScenarios() {
     }
 
-    /** Levels 1, 2 and 3 mean 1, 5 and 10 seconds; the tag names the level. Without one in between, so that both kinds mix. */
+    /** Mixes undelayed messages with levels 1 to 3 (1, 5 and 10 s). The tag records the level. */
     static void delay(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
@@ -27,10 +27,10 @@ final class DeliveryScenarios {
             session.sent(message, producer.send(message), "sync");
         }
         session.awaitArrivals(40);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** Messages with the tag "fails" succeed at their third delivery only. */
+    /** Fails the first two deliveries of messages tagged "fails". */
     static void retry(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -43,7 +43,7 @@ final class DeliveryScenarios {
         DefaultMQPushConsumer consumer = session.consumer("A", group, topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             context.setDelayLevelWhenNextConsume(1);
-            MessageExt message = messages.get(0); // one at a time unless told otherwise
+            MessageExt message = messages.get(0); // the default batch size is 1
             session.got("A", message);
             boolean fails = "fails".equals(message.getTags()) && message.getReconsumeTimes() < 2;
             return fails ? ConsumeConcurrentlyStatus.RECONSUME_LATER : ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
@@ -51,12 +51,12 @@ final class DeliveryScenarios {
         consumer.start();
         watchRetries(session, consumer, group);
         session.awaitDeliveries(60 + 2 * 10);
-        session.calm();
+        session.awaitQuiet();
     }
 
     /**
-     * A group that fails always and gives up after one retry. Its last failure asks for a delay of a minute: a dead letter must
-     * not wait for it.
+     * Fails every delivery and allows one retry. The last failure requests a one-minute delay,
+     * which the dead letter must ignore.
      */
     static void deadLetter(Session session) throws Exception {
         String topic = session.topic("t");
@@ -77,14 +77,14 @@ final class DeliveryScenarios {
         DefaultMQPushConsumer undertaker = session.consumer("D", session.group("dead"), "%DLQ%" + group, "*");
         undertaker.start();
         session.awaitDeliveries(24);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** A client learns of its new retry topic within half a minute by itself. It is asked to look at once. */
+    /** Refreshes the retry topic's route, which would otherwise take up to 30 s. */
     private static void watchRetries(Session session, DefaultMQPushConsumer consumer, String group) throws Exception {
         MQClientInstance client = consumer.getDefaultMQPushConsumerImpl().getmQClientFactory();
         String retryTopic = "%RETRY%" + group;
-        session.until(Session.PATIENCE_MS, () -> {
+        session.until(Session.WAIT_MS, () -> {
             client.updateTopicRouteInfoFromNameServer(retryTopic);
             client.rebalanceImmediately();
             Thread.sleep(200);

@@ -18,18 +18,18 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
-/** What the members of a group and the broker know of each other. */
+/** Group membership, queue allocation and subscriptions. */
 final class GroupScenarios {
     private GroupScenarios() {
     }
 
-    /** Two members under each of two other strategies than the usual one. */
+    /** Runs two members with the circle strategy and two with consistent hashing. */
     static void strategies(Session session) throws Exception {
         DefaultMQProducer producer = session.producer();
         share(session, producer, "circle", 8, new AllocateMessageQueueAveragelyByCircle(), "A", "B");
-        // So many queues that hardly any pair of names leaves a member without one.
+        // Hashing needs many queues, or a member might get none.
         share(session, producer, "hash", 32, new AllocateMessageQueueConsistentHash(), "C", "D");
-        session.calm();
+        session.awaitQuiet();
     }
 
     private static void share(Session session, DefaultMQProducer producer, String name, int queues, AllocateMessageQueueStrategy strategy,
@@ -42,11 +42,11 @@ final class GroupScenarios {
             consumer.setAllocateMessageQueueStrategy(strategy);
             consumer.start();
         }
-        // Queues change hands one by one, so only the shares that the strategy itself gives show that they have.
+        // Queues move one at a time, so wait for the assignment that the strategy computes.
         List<String> members = new ArrayList<>(List.of(id(a), id(b)));
         Collections.sort(members);
         List<MessageQueue> all = new ArrayList<>(new TreeSet<>(producer.fetchPublishMessageQueues(topic)));
-        long ms = session.until(Session.PATIENCE_MS, () -> {
+        long ms = session.until(Session.WAIT_MS, () -> {
             for (DefaultMQPushConsumer consumer : List.of(a, b)) {
                 TreeSet<Integer> share = new TreeSet<>();
                 strategy.allocate(session.group(name), id(consumer), all, members).forEach(queue -> share.add(queue.getQueueId()));
@@ -66,7 +66,10 @@ final class GroupScenarios {
         return consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId();
     }
 
-    /** Members that want different tags: the broker filters for all of them by what was said last. Each holds one of two queues. */
+    /**
+     * Two members with one queue each subscribe to different tags. The broker filters by the latest
+     * subscription.
+     */
     static void subscriptions(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -76,9 +79,9 @@ final class GroupScenarios {
         a.start();
         DefaultMQPushConsumer b = session.consumer("B", group, topic, "blue");
         b.start();
-        long ms = session.until(Session.PATIENCE_MS, () -> PushScenarios.queues(a, topic).size() == 1 && PushScenarios.queues(b, topic).size() == 1);
+        long ms = session.until(Session.WAIT_MS, () -> PushScenarios.queues(a, topic).size() == 1 && PushScenarios.queues(b, topic).size() == 1);
         PushScenarios.assigned(session, "both", ms, topic, a, b);
-        session.calm(); // each change of its queues makes a member say again what it wants
+        session.awaitQuiet(); // every rebalance resends the subscription
         DefaultMQAdminExt admin = session.admin();
         last(session, admin, producer, b, "blue", 0);
         last(session, admin, producer, a, "red", 40);
@@ -88,26 +91,27 @@ final class GroupScenarios {
         String topic = session.topic("t");
         session.report.event("phase", "name", tag + " last");
         who.subscribe(topic, tag);
-        session.until(Session.PATIENCE_MS, () -> tag.equals(wanted(admin, session.group("g"), topic)));
-        session.told(tag + " last", () -> wanted(admin, session.group("g"), topic));
+        session.until(Session.WAIT_MS, () -> tag.equals(wanted(admin, session.group("g"), topic)));
+        session.reportQuery(tag + " last", () -> wanted(admin, session.group("g"), topic));
         List<MessageQueue> queues = new ArrayList<>(producer.fetchPublishMessageQueues(topic));
         Collections.sort(queues);
         int before = session.arrivals();
         String other = tag.equals("red") ? "blue" : "red";
         for (int i = from; i < from + 40; i++) {
-            // What passes comes last, so that no queue ends with messages that would pass when the members say something else.
+            // End each queue with a matching message, so that no filtered one is left for the next
+            // subscription.
             Message message = session.message(topic, i % 2 == 0 ? other : tag, i, 64);
             session.sent(message, producer.send(message, queues.get(i / 2 % 2)), "sync");
         }
         session.awaitArrivals(before + 10);
-        session.calm();
+        session.awaitQuiet();
     }
 
     private static String wanted(DefaultMQAdminExt admin, String group, String topic) throws Exception {
         return admin.examineConsumerConnectionInfo(group).getSubscriptionTable().get(topic).getSubString();
     }
 
-    /** Heartbeats that carry a fingerprint in place of the subscriptions; the client 4.9.4 has none. */
+    /** Heartbeats with a fingerprint instead of subscriptions. Not supported by 4.9.4. */
     static void heartbeats(Session session) throws Exception {
         String topic = session.topic("t");
         String other = session.topic("other");
@@ -124,20 +128,20 @@ final class GroupScenarios {
         DefaultMQAdminExt admin = session.admin();
         session.awaitOnline(admin, group);
         MQClientInstance client = consumer.getDefaultMQPushConsumerImpl().getmQClientFactory();
-        session.told("brokers that know fingerprints", () -> ((Set<?>) field(client, "brokerSupportV2HeartbeatSet")).size());
-        session.calm(); // some heartbeats without subscriptions
-        session.told("subscribed", () -> subscribed(session, admin, group));
+        session.reportQuery("brokers that know fingerprints", () -> ((Set<?>) field(client, "brokerSupportV2HeartbeatSet")).size());
+        session.awaitQuiet(); // some heartbeats without subscriptions
+        session.reportQuery("subscribed", () -> subscribed(session, admin, group));
         consumer.subscribe(other, "X");
-        session.until(Session.PATIENCE_MS, () -> subscribed(session, admin, group).contains("other"));
-        session.told("subscribed to another", () -> subscribed(session, admin, group));
+        session.until(Session.WAIT_MS, () -> subscribed(session, admin, group).contains("other"));
+        session.reportQuery("subscribed to another", () -> subscribed(session, admin, group));
         consumer.unsubscribe(other);
-        session.until(Session.PATIENCE_MS, () -> !subscribed(session, admin, group).contains("other"));
-        session.told("unsubscribed", () -> subscribed(session, admin, group));
+        session.until(Session.WAIT_MS, () -> !subscribed(session, admin, group).contains("other"));
+        session.reportQuery("unsubscribed", () -> subscribed(session, admin, group));
         PushScenarios.sendMany(session, producer, topic, "t", 10, 20);
         session.awaitArrivals(20);
         consumer.shutdown();
-        session.calm();
-        session.told("unregistered", () -> subscribed(session, admin, group));
+        session.awaitQuiet();
+        session.reportQuery("unregistered", () -> subscribed(session, admin, group));
     }
 
     private static Object field(Object owner, String name) throws Exception {
@@ -146,7 +150,7 @@ final class GroupScenarios {
         return field.get(owner);
     }
 
-    /** The topics of a group but for its retry topic, by the names that the scenario gave them. */
+    /** Returns the scenario's names for a group's topics, excluding the retry topic. */
     private static TreeSet<String> subscribed(Session session, DefaultMQAdminExt admin, String group) throws Exception {
         TreeSet<String> names = new TreeSet<>();
         for (String topic : admin.examineConsumerConnectionInfo(group).getSubscriptionTable().keySet()) {
@@ -157,7 +161,7 @@ final class GroupScenarios {
         return names;
     }
 
-    /** The client itself asks only about what is no tag. */
+    /** CHECK_CLIENT_CONFIG, which the client normally sends only for non-tag expressions. */
     static void configCheck(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
@@ -166,14 +170,14 @@ final class GroupScenarios {
         tags.start();
         MQClientInstance client = tags.getDefaultMQPushConsumerImpl().getmQClientFactory();
         var wanted = tags.getDefaultMQPushConsumerImpl().getSubscriptionInner().get(topic);
-        session.told("tags", () -> {
+        session.reportQuery("tags", () -> {
             client.getMQClientAPIImpl().checkClientInBroker(session.broker, session.group("tags"), client.getClientId(), wanted, Session.SEND_TIMEOUT_MS);
             return "accepted";
         });
         for (String expression : new String[] {"a > 1", "a > > 1"}) {
             DefaultMQPushConsumer sql = session.consumer("sql" + expression.length(), session.group("sql"), topic, "*");
             sql.subscribe(topic, MessageSelector.bySql(expression));
-            session.told(expression, () -> {
+            session.reportQuery(expression, () -> {
                 sql.start();
                 return "accepted";
             });

@@ -9,7 +9,7 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageAccessor;
 import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 
-/** Light queues and lite topics while the broker has neither: the messages are like any others, and nothing else comes of them. */
+/** LMQ and lite topic properties must have no effect while those features are disabled. */
 final class LightScenarios {
     private static final int COUNT = 10;
 
@@ -29,14 +29,14 @@ final class LightScenarios {
         }
         session.consumer("A", session.group("g"), topic, "*").start();
         session.awaitArrivals(2 * COUNT);
-        session.calm();
+        session.awaitQuiet();
         synchronized (session.arrived) {
             long numbered = session.arrived.stream().filter(message -> message.getProperty("INNER_MULTI_QUEUE_OFFSET") != null).count();
             session.report.event("value", "name", "with offsets in light queues", "value", numbered);
         }
-        session.told("pull of a light queue", () -> ask(session, producer, 11, Map.of("consumerGroup", session.group("g"), "topic", queue, "queueId", "0",
+        session.reportQuery("pull of a light queue", () -> ask(session, producer, 11, Map.of("consumerGroup", session.group("g"), "topic", queue, "queueId", "0",
             "queueOffset", "0", "maxMsgNums", "32", "sysFlag", "4", "commitOffset", "0", "suspendTimeoutMillis", "0", "subscription", "*", "subVersion", "0")));
-        session.told("end of a light queue", () -> ask(session, producer, 30, Map.of("topic", queue, "queueId", "0")));
+        session.reportQuery("end of a light queue", () -> ask(session, producer, 30, Map.of("topic", queue, "queueId", "0")));
     }
 
     private static void send(Session session, DefaultMQProducer producer, Message message, String property, String value) throws Exception {
@@ -44,7 +44,7 @@ final class LightScenarios {
         session.sent(message, producer.send(message), "sync");
     }
 
-    /** What no client asks with these features off. */
+    /** Sends a raw request that clients do not send while these features are disabled. */
     private static String ask(Session session, DefaultMQProducer producer, int code, Map<String, String> fields) throws Exception {
         RemotingCommand request = RemotingCommand.createRequestCommand(code, null);
         request.setExtFields(new HashMap<>(fields));

@@ -12,18 +12,20 @@ import java.util.TreeMap;
 import java.util.concurrent.CountDownLatch;
 
 /**
- * Runs the named scenarios side by side in one JVM (most of their time is waiting for the clients' own timers) and exits 0 when
- * all have ended, however they ended: standard output says how. A line "continue" on standard input releases the scenarios that
- * wait for a broker restart.
+ * Runs the named scenarios concurrently, since they mostly wait on client timers. The exit code is
+ * 0 even if they fail; results are events on stdout. A "continue" line on stdin resumes scenarios
+ * that wait for a broker restart.
  *
- * <p>Usage: Main namesrv=HOST:PORT broker=HOST:PORT run=ID [limit=BYTES] [peers=N] SCENARIO…
+ * <p>Usage: Main namesrv=HOST:PORT broker=HOST:PORT run=ID [limit=BYTES] [peers=N] SCENARIO...
  */
 public final class Main {
     interface Scenario {
         void run(Session session) throws Exception;
     }
 
-    /** Between the starts of two scenarios: the clients give their first look-ups 3 s, which thirty at once on a busy machine exceed. */
+    /**
+     * Staggers the scenarios, whose first route lookups could otherwise exceed their 3 s timeout.
+     */
     private static final long START_STEP_MS = 200;
 
     private static Map<String, Scenario> scenarios() {
@@ -98,7 +100,7 @@ public final class Main {
         for (Thread thread : threads) {
             thread.join();
         }
-        // Client threads that are not daemons would keep the JVM.
+        // Non-daemon client threads would keep the JVM alive.
         System.exit(0);
     }
 

@@ -17,14 +17,14 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
-/** Where a consumer begins: seeks, a reset while it works, a new group on an old topic. */
+/** Seeks, offset resets and the start offsets of new groups. */
 final class OffsetScenarios {
     private static final int PER_QUEUE = 20;
 
     private OffsetScenarios() {
     }
 
-    /** A lite pull consumer that goes back to the begin, to the end, and to a time. */
+    /** Seeks a lite pull consumer to the start, the middle, the end and a timestamp. */
     static void seek(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
@@ -42,7 +42,7 @@ final class OffsetScenarios {
             consumer.seekToBegin(queue);
             consumer.seekToEnd(queue);
         });
-        session.calm();
+        session.awaitQuiet();
         fill(session, producer, topic, "new", PER_QUEUE, PER_QUEUE + 5);
         poll(session, consumer, "end", 2 * 5);
         long time = new ArrayList<>(times).get(times.size() / 2);
@@ -58,7 +58,7 @@ final class OffsetScenarios {
         void to(MessageQueue queue) throws Exception;
     }
 
-    /** Seeks while nothing is pulled: in the client a pull that is on its way may put its messages before those of the new place. */
+    /** Seeks while paused, because a pull in flight could deliver messages from the old offset. */
     private static void seek(DefaultLitePullConsumer consumer, List<MessageQueue> queues, Seek seek) throws Exception {
         consumer.pause(queues);
         Thread.sleep(1_000);
@@ -68,7 +68,7 @@ final class OffsetScenarios {
         consumer.resume(queues);
     }
 
-    /** An administrator sends a group back in time while its consumer works: it goes on from there by itself. */
+    /** Rewinds a group while its consumer is running. */
     static void reset(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -81,27 +81,30 @@ final class OffsetScenarios {
         DefaultMQPushConsumer consumer = session.consumer("A", group, topic, "*");
         consumer.start();
         session.awaitArrivals(2 * (PER_QUEUE + 5));
-        session.calm();
+        session.awaitQuiet();
         DefaultMQAdminExt admin = session.admin();
         session.report.event("phase", "name", "reset");
         for (Map.Entry<MessageQueue, Long> entry : admin.resetOffsetByTimestamp(topic, group, time, true).entrySet()) {
             session.report.event("search", "q", entry.getKey().getQueueId(), "t", time, "o", entry.getValue());
         }
         session.awaitDeliveries(2 * (PER_QUEUE + 5) + 2 * 5);
-        // It goes on as usual: what is new comes once.
+        // New messages must still arrive exactly once.
         fill(session, producer, topic, "new", PER_QUEUE + 5, PER_QUEUE + 10);
         session.awaitArrivals(2 * (PER_QUEUE + 10));
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** New groups on an old topic. The time of CONSUME_FROM_TIMESTAMP is in whole seconds. */
+    /**
+     * Starts new groups on an existing topic. CONSUME_FROM_TIMESTAMP has a resolution of one
+     * second.
+     */
     static void where(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
         newGroups(session, producer, topic, fillOld(session, producer, topic, 0));
     }
 
-    /** Makes an old topic: what is early from that offset on, and later five more. Returns a time between the two. */
+    /** Sends "early" messages and then five "late" ones, and returns a time between the two. */
     private static String fillOld(Session session, DefaultMQProducer producer, String topic, int from) throws Exception {
         fill(session, producer, topic, "early", from, PER_QUEUE);
         Thread.sleep(1_100);
@@ -110,7 +113,7 @@ final class OffsetScenarios {
         return time;
     }
 
-    /** The same on a topic whose oldest messages are gone: the harness sees to that, while the broker is stopped. */
+    /** Like where, but first pauses while the harness expires the oldest messages. */
     static void trimmed(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
@@ -137,13 +140,13 @@ final class OffsetScenarios {
             consumers.add(consumer);
         }
         for (DefaultMQPushConsumer consumer : consumers) {
-            // Which offset it begins at is asked when it gets its queues.
-            session.until(Session.PATIENCE_MS, () -> PushScenarios.queues(consumer, topic).size() == 2);
+            // A consumer determines its start offset when it is assigned a queue.
+            session.until(Session.WAIT_MS, () -> PushScenarios.queues(consumer, topic).size() == 2);
         }
-        session.calm();
+        session.awaitQuiet();
         fill(session, producer, topic, "new", PER_QUEUE + 5, PER_QUEUE + 10);
         session.awaitTagged("new", 3 * 2 * 5);
-        session.calm();
+        session.awaitQuiet();
     }
 
     /** Fills both queues with messages from..to. */
@@ -162,18 +165,18 @@ final class OffsetScenarios {
         return queues;
     }
 
-    /** Polls until so many messages came, then a calm while longer. */
+    /** Polls until count messages have arrived, then watches for unexpected ones. */
     private static List<MessageExt> poll(Session session, DefaultLitePullConsumer consumer, String by, int count) {
         List<MessageExt> messages = new ArrayList<>();
-        long end = System.nanoTime() + Session.PATIENCE_MS * 1_000_000;
-        long calmEnd = end;
-        while (System.nanoTime() < calmEnd) {
+        long end = System.nanoTime() + Session.WAIT_MS * 1_000_000;
+        long quietEnd = end;
+        while (System.nanoTime() < quietEnd) {
             for (MessageExt message : consumer.poll(200)) {
                 session.got(by, message);
                 messages.add(message);
             }
-            if (messages.size() >= count && calmEnd == end) {
-                calmEnd = System.nanoTime() + Session.CALM_MS * 1_000_000;
+            if (messages.size() >= count && quietEnd == end) {
+                quietEnd = System.nanoTime() + Session.QUIET_MS * 1_000_000;
             }
         }
         if (messages.size() < count) {

@@ -13,14 +13,14 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 
-/** Orderly consumption: one owner a queue, order kept, over a suspended queue and a hand-over. */
+/** Orderly consumption across suspended queues and a handover. */
 final class OrderlyScenarios {
     private static final long REBALANCE_MS = 60_000;
 
     private OrderlyScenarios() {
     }
 
-    /** Four queues, two members: two each. Then messages keep coming while A leaves: all four for B. */
+    /** Shares four queues between two members, then has A leave under load. */
     static void orderly(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -41,7 +41,7 @@ final class OrderlyScenarios {
         PushScenarios.assigned(session, "both", ms, topic, a, b);
         send(session, producer, topic, queues, 0, 80);
         session.awaitArrivals(80);
-        session.calm();
+        session.awaitQuiet();
 
         session.report.event("phase", "name", "busy");
         Thread leaver = new Thread(a::shutdown, "A leaves");
@@ -56,11 +56,14 @@ final class OrderlyScenarios {
         ms = session.until(REBALANCE_MS, () -> PushScenarios.queues(b, topic).size() == 4);
         PushScenarios.assigned(session, "after A left", ms, topic, b);
         send(session, producer, topic, queues, 160, 200);
-        session.until(Session.PATIENCE_MS, () -> PushScenarios.differentIds(session) >= 200);
-        session.calm();
+        session.until(Session.WAIT_MS, () -> PushScenarios.differentIds(session) >= 200);
+        session.awaitQuiet();
     }
 
-    /** Every tenth message suspends its queue twice. What begins and ends is reported, so that two owners at a time are seen. */
+    /**
+     * Every tenth message suspends its queue twice. Reporting both start and end reveals
+     * overlapping owners.
+     */
     private static DefaultMQPushConsumer member(Session session, String name, String group, String topic) throws Exception {
         DefaultMQPushConsumer consumer = session.consumer(name, group, topic, "*");
         consumer.setConsumeThreadMin(4);

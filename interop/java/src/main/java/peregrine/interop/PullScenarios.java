@@ -15,7 +15,7 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 
-/** The two pull consumers and the questions that clients ask about offsets. */
+/** The pull and lite pull consumers, and offset queries. */
 @SuppressWarnings("deprecation")
 final class PullScenarios {
     private static final int PER_QUEUE = 20;
@@ -68,7 +68,7 @@ final class PullScenarios {
         }
         record(session, "at the end", first, PER_QUEUE, consumer.pull(first, "*", PER_QUEUE, 32));
         record(session, "beyond the end", first, PER_QUEUE + 100, consumer.pull(first, "*", PER_QUEUE + 100, 32));
-        record(session, "no such tag", first, 0, consumer.pull(first, "nobody", 0, 32));
+        record(session, "no such tag", first, 0, consumer.pull(first, "unknown", 0, 32));
 
         longPoll(session, consumer, producer, first);
         committed(session, consumer, first);
@@ -80,7 +80,7 @@ final class PullScenarios {
         long[] sendAt = new long[1];
         Thread sender = new Thread(() -> {
             try {
-                Thread.sleep(700); // the pull must be parked at the broker by then; if not, the check is weaker, never wrong
+                Thread.sleep(700); // let the broker hold the pull; a late pull only weakens the check
                 sendAt[0] = System.nanoTime();
                 session.sent(late, producer.send(late, queue), "sync");
             } catch (Exception e) {
@@ -101,7 +101,7 @@ final class PullScenarios {
         session.report.event("value", "name", "committed before", "value", consumer.fetchConsumeOffset(queue, true));
         consumer.getDefaultMQPullConsumerImpl().getOffsetStore().updateConsumeOffsetToBroker(queue, 13, false);
         session.report.event("value", "name", "committed after 13", "value", consumer.fetchConsumeOffset(queue, true));
-        // Lower than what is stored: the broker has no monotonic rule.
+        // Committed offsets may move backwards.
         consumer.getDefaultMQPullConsumerImpl().getOffsetStore().updateConsumeOffsetToBroker(queue, 5, false);
         session.report.event("value", "name", "committed after 5", "value", consumer.fetchConsumeOffset(queue, true));
     }
@@ -143,7 +143,7 @@ final class PullScenarios {
         return consumer;
     }
 
-    /** Lite pull consumer: subscribe and poll, go on where another instance committed, assign and seek. */
+    /** Lite pull consumer: subscribe, poll, resume from a commit, assign and seek. */
     static void lite(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -170,7 +170,7 @@ final class PullScenarios {
         startPaused(assigned, queues);
         assigned.seek(queue, 5);
         assigned.resume(queues);
-        long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.PATIENCE_MS);
+        long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.WAIT_MS);
         long last = -1;
         while (last < 19 && System.nanoTime() < end) {
             for (MessageExt message : assigned.poll(500)) {
@@ -191,22 +191,22 @@ final class PullScenarios {
         return consumer;
     }
 
-    /** Starts a consumer that pulls nothing before it is resumed: the client can lose a seek that meets a pull (see interop/README.md). */
+    /** Starts a consumer paused, because the client can lose a seek that races with a pull. */
     static void startPaused(DefaultLitePullConsumer consumer, List<MessageQueue> queues) throws Exception {
         consumer.assign(queues);
         consumer.pause(queues);
         consumer.start();
     }
 
-    /** Polls until the scenario saw so many different messages, then a calm while longer. */
+    /** Polls until enough distinct messages have arrived, then watches for unexpected ones. */
     private static void poll(Session session, DefaultLitePullConsumer consumer, String by, int total) {
-        long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.PATIENCE_MS);
+        long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.WAIT_MS);
         while (session.arrivals() < total && System.nanoTime() < end) {
             for (MessageExt message : consumer.poll(500)) {
                 session.got(by, message);
             }
         }
-        for (MessageExt message : consumer.poll(Session.CALM_MS)) {
+        for (MessageExt message : consumer.poll(Session.QUIET_MS)) {
             session.got(by, message);
         }
     }

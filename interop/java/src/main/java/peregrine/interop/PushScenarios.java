@@ -10,9 +10,9 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageQueue;
 
-/** Push consumption: one, two, broadcasting, tags, restarts of the consumer. */
+/** Push consumers: rebalancing, broadcasting, tags and restarts. */
 final class PushScenarios {
-    /** The clients rebalance every 20 s by themselves; what is notified must be much faster than that, what is not may need it. */
+    /** Covers the clients' 20 s rebalance timer. */
     private static final long REBALANCE_MS = 25_000;
 
     private PushScenarios() {
@@ -25,13 +25,13 @@ final class PushScenarios {
         DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
         consumer.start();
         session.awaitArrivals(100);
-        // Now the pulls are held by the broker: these must wake them.
+        // These messages must wake the held pulls.
         sendMany(session, producer, topic, "t", 100, 200);
         session.awaitArrivals(200);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** Eight queues, two members: four each. One leaves: eight for the other. One joins: four each again. */
+    /** Shares eight queues between two members, then has one leave and another join. */
     static void two(Session session) throws Exception {
         String topic = session.topic("t");
         String group = session.group("g");
@@ -47,17 +47,17 @@ final class PushScenarios {
         MQClientInstance client = a.getDefaultMQPushConsumerImpl().getmQClientFactory();
         session.report.event("value", "name", "members", "value", client.findConsumerIdList(topic, group).size());
 
-        sendMany(session, producer, topic, "calm", 0, 160);
+        sendMany(session, producer, topic, "awaitQuiet", 0, 160);
         session.awaitArrivals(160);
-        session.calm();
+        session.awaitQuiet();
 
         session.report.event("phase", "name", "A leaves");
         a.shutdown();
         ms = session.until(REBALANCE_MS, () -> queues(b, topic).size() == 8);
         assigned(session, "after A left", ms, topic, b);
-        sendMany(session, producer, topic, "calm", 160, 240);
+        sendMany(session, producer, topic, "awaitQuiet", 160, 240);
         session.awaitArrivals(240);
-        session.calm();
+        session.awaitQuiet();
 
         session.report.event("phase", "name", "C joins");
         DefaultMQPushConsumer c = session.consumer("C", group, topic, "*");
@@ -65,7 +65,7 @@ final class PushScenarios {
         ms = session.until(REBALANCE_MS, () -> queues(b, topic).size() == 4 && queues(c, topic).size() == 4);
         assigned(session, "after C joined", ms, topic, b, c);
 
-        // A member leaves while messages keep coming: nothing may be lost (repeats are allowed then).
+        // A member leaves under load. Duplicates are allowed, but losses are not.
         session.report.event("phase", "name", "busy");
         int number = 240;
         for (int i = 0; i < 20; i++) {
@@ -76,8 +76,8 @@ final class PushScenarios {
             }
             Thread.sleep(20);
         }
-        session.until(Session.PATIENCE_MS, () -> differentIds(session) >= 440);
-        session.calm();
+        session.until(Session.WAIT_MS, () -> differentIds(session) >= 440);
+        session.awaitQuiet();
     }
 
     static void broadcast(Session session) throws Exception {
@@ -96,10 +96,10 @@ final class PushScenarios {
         assigned(session, "both", ms, topic, consumers.get(0), consumers.get(1));
         sendMany(session, producer, topic, "t", 0, 40);
         session.awaitArrivals(80);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** The broker compares hashes, the client texts: "Aa" and "BB" have the same hash. */
+    /** The broker filters by hash and the client by text. "Aa" and "BB" collide. */
     static void tags(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
@@ -117,13 +117,13 @@ final class PushScenarios {
         DefaultMQPushConsumer twin = session.consumer("twin", session.group("twin"), topic, "Aa||标签");
         twin.start();
         session.awaitArrivals(12 + 12);
-        // With the pulls held: unmatched ones must not disturb, matched ones must wake.
+        // Only matching messages may wake the held pulls.
         for (String tag : new String[] {"C", "BB", null, "A", "标签"}) {
             Message message = session.message(topic, tag, number++, 50);
             session.sent(message, producer.send(message), "sync");
         }
         session.awaitArrivals(12 + 12 + 2);
-        session.calm();
+        session.awaitQuiet();
     }
 
     static void consumerRestart(Session session) throws Exception {
@@ -134,17 +134,17 @@ final class PushScenarios {
         DefaultMQPushConsumer first = session.consumer("A", group, topic, "*");
         first.start();
         session.awaitArrivals(50);
-        session.calm();
+        session.awaitQuiet();
         first.shutdown();
         session.report.event("phase", "name", "restarted");
         sendMany(session, producer, topic, "second", 50, 80);
         DefaultMQPushConsumer second = session.consumer("B", group, topic, "*");
         second.start();
         session.awaitArrivals(80);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** The consumer of a topic that does not exist yet, as most first steps of a newcomer go. */
+    /** Starts a consumer before its topic exists. */
     static void consumerFirst(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
@@ -152,10 +152,10 @@ final class PushScenarios {
         DefaultMQProducer producer = session.producer();
         sendMany(session, producer, topic, "t", 0, 20);
         session.awaitArrivals(20);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** Several processes with different clients and header encodings share one topic; each has a group of its own. */
+    /** Shares a topic with other client processes, each in its own group. */
     static void exchange(Session session) throws Exception {
         String topic = "exchange-" + session.run;
         String self = session.options.get("self");
@@ -167,12 +167,12 @@ final class PushScenarios {
             Message message = session.message(topic, self, i, 64);
             message.putUserProperty("from", self);
             if (i % 10 == 9) {
-                message.setBody(SendScenarios.text(5 << 10, i)); // travels compressed
+                message.setBody(SendScenarios.text(5 << 10, i)); // large enough to be compressed
             }
             session.sent(message, producer.send(message), "sync");
         }
         session.awaitArrivals(30 * peers);
-        session.calm();
+        session.awaitQuiet();
     }
 
     static void sendMany(Session session, DefaultMQProducer producer, String topic, String tag, int from, int to) throws Exception {

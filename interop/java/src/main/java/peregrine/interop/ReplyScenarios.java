@@ -13,17 +13,19 @@ import org.apache.rocketmq.client.utils.MessageUtil;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
-/** Request-reply: the requester gets the answer of whoever consumes its message. */
+/** Request-reply messaging. */
 final class ReplyScenarios {
-    private static final long NOBODY_MS = 3_000;
+    private static final long NO_REPLY_TIMEOUT_MS = 3_000;
 
-    /** A consumer whose first rebalance came too early has its queues with the next one, 20 s later. */
-    private static final long SOMEBODY_MS = 60_000;
+    /** Allows for a consumer that gets its queues only at its second rebalance, after 20 s. */
+    private static final long REPLY_TIMEOUT_MS = 60_000;
 
     private ReplyScenarios() {
     }
 
-    /** One request by itself, eight at once from two producers, one that nobody answers. */
+    /**
+     * Sends a single request, eight concurrent ones from two producers, and one that gets no reply.
+     */
     static void requestReply(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer first = session.producer();
@@ -55,13 +57,13 @@ final class ReplyScenarios {
         }
         ask(session, first, topic, "silent", 9);
         session.awaitArrivals(10);
-        session.calm();
+        session.awaitQuiet();
     }
 
     private static void reply(Session session, DefaultMQProducer replier, MessageExt message) {
         try {
             Message reply = MessageUtil.createReplyMessage(message, ("reply to " + Report.sha256(message.getBody())).getBytes(StandardCharsets.UTF_8));
-            session.report.event("answered", "flag", message.getFlag(), "status", replier.send(reply).getSendStatus().name());
+            session.report.event("reply-sent", "flag", message.getFlag(), "status", replier.send(reply).getSendStatus().name());
         } catch (Exception e) {
             session.report.event("failed", "error", "reply: " + e);
         }
@@ -72,13 +74,13 @@ final class ReplyScenarios {
         long start = System.nanoTime();
         try {
             boolean silent = tag.equals("silent");
-            session.report.event("asked", "name", tag, "flag", number, "n", message.getBody().length, "sha", Report.sha256(message.getBody()));
+            session.report.event("request", "name", tag, "flag", number, "n", message.getBody().length, "sha", Report.sha256(message.getBody()));
             // Without a selector the client 4.9.4 returns its own request as soon as it is sent.
             Message reply = producer.request(message, (queues, sent, queue) -> queues.get((int) queue % queues.size()), number,
-                silent ? NOBODY_MS : SOMEBODY_MS);
+                silent ? NO_REPLY_TIMEOUT_MS : REPLY_TIMEOUT_MS);
             session.report.event("reply", "flag", number, "remark", new String(reply.getBody(), StandardCharsets.UTF_8));
         } catch (RequestTimeoutException e) {
-            session.report.event("unanswered", "flag", number, "ms", (System.nanoTime() - start) / 1_000_000, "limit", NOBODY_MS);
+            session.report.event("reply-timeout", "flag", number, "ms", (System.nanoTime() - start) / 1_000_000, "limit", NO_REPLY_TIMEOUT_MS);
         } catch (Exception e) {
             session.report.event("failed", "error", "request " + number + ": " + e);
         }

@@ -8,8 +8,8 @@ import java.util.LinkedHashMap;
 import java.util.Map;
 
 /**
- * Writes facts, one JSON object a line, to standard output. Nothing is judged here: what was sent, what arrived and what was
- * refused is printed, and the Go side decides whether that was right. The vocabulary stands in interop/README.md.
+ * Prints events to stdout as JSON lines, for the Go harness to validate. interop/README.md lists
+ * them.
  */
 final class Report {
     private static final PrintStream OUT = utf8(System.out);

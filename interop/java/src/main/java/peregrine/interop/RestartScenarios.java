@@ -7,12 +7,12 @@ import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
 
-/** Broker restarts, seen by clients that live through them and by clients of a later process. */
+/** Broker restarts, with running clients and with a new client process. */
 final class RestartScenarios {
     private RestartScenarios() {
     }
 
-    /** Producer and consumer stay while the broker goes away and comes back. */
+    /** Keeps a producer and a consumer running across a broker restart. */
     static void survive(Session session) throws Exception {
         String topic = session.topic("t");
         DefaultMQProducer producer = session.producer();
@@ -20,17 +20,17 @@ final class RestartScenarios {
         PushScenarios.sendMany(session, producer, topic, "early", 0, 50);
         consumer.start();
         session.awaitArrivals(50);
-        session.calm();
+        session.awaitQuiet();
         session.pauseForRestart();
         for (int i = 50; i < 100; i++) {
             Message message = session.message(topic, "late", i, 64 + i);
-            session.sent(message, stubborn(session, producer, message), "sync");
+            session.sent(message, sendWithRetry(session, producer, message), "sync");
         }
         session.awaitArrivals(100);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** First run: 100 messages for nobody yet, and a group that consumed its 50 and left. */
+    /** Leaves 100 unread messages in one topic and 50 consumed ones in another. */
     static void before(Session session) throws Exception {
         String waiting = "waiting-" + session.run;
         String consumed = "consumed-" + session.run;
@@ -40,11 +40,11 @@ final class RestartScenarios {
         DefaultMQPushConsumer consumer = session.consumer("before", "G-consumed-" + session.run, consumed, "*");
         consumer.start();
         session.awaitArrivals(50);
-        session.calm();
+        session.awaitQuiet();
         consumer.shutdown();
     }
 
-    /** Second run, another process, the broker restarted: all of the one topic, only what is new of the other. */
+    /** After the restart, expects all of the unread topic and only new messages of the other. */
     static void after(Session session) throws Exception {
         String waiting = "waiting-" + session.run;
         String consumed = "consumed-" + session.run;
@@ -55,12 +55,12 @@ final class RestartScenarios {
         DefaultMQProducer producer = session.producer();
         PushScenarios.sendMany(session, producer, consumed, "c", 150, 170);
         session.awaitArrivals(100 + 20);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** An application that must not lose its message: sends until the broker says it has it. */
-    private static SendResult stubborn(Session session, DefaultMQProducer producer, Message message) throws Exception {
-        long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.PATIENCE_MS);
+    /** Resends a message until it is acknowledged. */
+    private static SendResult sendWithRetry(Session session, DefaultMQProducer producer, Message message) throws Exception {
+        long end = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(Session.WAIT_MS);
         int failures = 0;
         while (true) {
             try {

@@ -13,7 +13,7 @@ import org.apache.rocketmq.client.producer.SendCallback;
 import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
 
-/** Ways to send and sizes of bodies. */
+/** Send modes and body sizes. */
 final class SendScenarios {
     private static final int EACH = 8;
 
@@ -47,7 +47,7 @@ final class SendScenarios {
             });
         }
         if (!answered.await(Session.SEND_TIMEOUT_MS, TimeUnit.MILLISECONDS)) {
-            throw new IllegalStateException("asynchronous sends without an answer: " + answered.getCount());
+            throw new IllegalStateException("asynchronous sends without a response: " + answered.getCount());
         }
         for (int i = 0; i < EACH; i++) {
             Message message = session.message(topic, "oneway", number++, 300 + i);
@@ -63,10 +63,12 @@ final class SendScenarios {
         DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
         consumer.start();
         session.awaitArrivals(number);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** Auto-creation gives what the template allows; explicit creation gives what was asked; both are in the route. */
+    /**
+     * Reports the queue counts in the routes of an auto-created and an explicitly created topic.
+     */
     static void topics(Session session) throws Exception {
         DefaultMQProducer producer = session.producer();
         // Another client: its view comes from the name server, not from the sender's copy of TBW102.
@@ -86,7 +88,7 @@ final class SendScenarios {
         queues(session, other, explicit, "queues after widening to 9", 9);
     }
 
-    /** The original registers a changed topic with its name server a moment later. */
+    /** Polls, because Apache registers topic changes asynchronously. */
     private static void queues(Session session, DefaultMQProducer client, String topic, String what, int expected) throws Exception {
         long ms = session.until(5_000, () -> routed(client, topic) == expected);
         session.report.event("value", "name", what, "value", routed(client, topic), "ms", ms);
@@ -118,8 +120,8 @@ final class SendScenarios {
         try {
             Message message = session.message(topic, "over", 99, limit + 1);
             session.sent(message, producer.send(message), "sync");
-        } catch (MQBrokerException refusal) {
-            session.report.event("refused", "what", "one over", "code", refusal.getResponseCode(), "remark", refusal.getErrorMessage(),
+        } catch (MQBrokerException rejection) {
+            session.report.event("refused", "what", "one over", "code", rejection.getResponseCode(), "remark", rejection.getErrorMessage(),
                 "n", limit + 1, "limit", limit);
         }
         Message last = session.message(topic, "after", accepted++, 10);
@@ -128,12 +130,12 @@ final class SendScenarios {
         DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
         consumer.start();
         session.awaitArrivals(accepted);
-        session.calm();
+        session.awaitQuiet();
     }
 
     /**
-     * Bodies that the client compresses, but for the first. The largest is above the broker's limit before compression: only the
-     * bytes that travel count.
+     * The client compresses all bodies but the first. The largest fits the broker's limit only when
+     * compressed.
      */
     static void compressed(Session session) throws Exception {
         String topic = session.topic("t");
@@ -148,7 +150,7 @@ final class SendScenarios {
         DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
         consumer.start();
         session.awaitArrivals(number);
-        session.calm();
+        session.awaitQuiet();
     }
 
     /** A body that compresses well. */

@@ -27,14 +27,14 @@ import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
-/** What one scenario needs: names of its own, started clients, messages with known content, and its report. */
+/** The names, clients and report of one scenario. */
 final class Session {
     /** Client calls get far more than their usual 3 s, so that a busy machine does not cause retries, which are duplicates. */
     static final int SEND_TIMEOUT_MS = 20_000;
-    /** After the last expected message: how long to listen for one too many. */
-    static final long CALM_MS = 1_500;
+    /** How long to watch for unexpected messages. */
+    static final long QUIET_MS = 1_500;
     /** How long to wait for messages that must come. Covers one heartbeat (30 s) plus one rebalance (20 s) of the clients. */
-    static final long PATIENCE_MS = 75_000;
+    static final long WAIT_MS = 75_000;
 
     final String namesrv;
     final String broker;
@@ -80,7 +80,7 @@ final class Session {
         return producer;
     }
 
-    /** Not started yet; the caller may still change it. */
+    /** Returns a consumer that has not been started. */
     DefaultMQPushConsumer consumer(String name, String group, String topic, String expression) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
         consumer.setNamesrvAddr(namesrv);
@@ -109,9 +109,12 @@ final class Session {
         return admin;
     }
 
-    /** Until the broker knows the group, and the name server its retry topic, by which administrators look for the broker. */
+    /**
+     * Waits until the group is online and its retry topic has a route, which admin requests use to
+     * find the broker.
+     */
     void awaitOnline(DefaultMQAdminExt admin, String group) throws Exception {
-        until(PATIENCE_MS, () -> {
+        until(WAIT_MS, () -> {
             try {
                 return !admin.examineConsumerConnectionInfo(group).getConnectionSet().isEmpty();
             } catch (MQClientException | MQBrokerException e) {
@@ -120,18 +123,18 @@ final class Session {
         });
     }
 
-    interface Question {
+    interface Query {
         Object ask() throws Exception;
     }
 
-    /** Reports an answer as text, or the code and the remark of the refusal. */
-    void told(String name, Question question) throws Exception {
+    /** Reports a query's result as text, or the code and remark of its rejection. */
+    void reportQuery(String name, Query query) throws Exception {
         try {
-            report.event("told", "name", name, "out", String.valueOf(question.ask()));
+            report.event("query", "name", name, "out", String.valueOf(query.ask()));
         } catch (MQClientException e) {
-            report.event("told", "name", name, "code", e.getResponseCode(), "remark", e.getErrorMessage());
+            report.event("query", "name", name, "code", e.getResponseCode(), "remark", e.getErrorMessage());
         } catch (MQBrokerException e) {
-            report.event("told", "name", name, "code", e.getResponseCode(), "remark", e.getErrorMessage());
+            report.event("query", "name", name, "code", e.getResponseCode(), "remark", e.getErrorMessage());
         }
     }
 
@@ -149,7 +152,7 @@ final class Session {
         closers.add(closer);
     }
 
-    /** Content is a function of the number, so that a wrong body cannot be right by chance. */
+    /** Derives the content from the number, so that mixed-up bodies are detected. */
     Message message(String topic, String tag, int number, int sizeBytes) {
         byte[] body = new byte[sizeBytes];
         new Random(31L * number + sizeBytes).nextBytes(body);
@@ -172,7 +175,7 @@ final class Session {
         sent(message, "oneway", MessageClientIDSetter.getUniqID(message), null, null, null, null);
     }
 
-    /** The answer to a batch: ids joined by commas, the offset of the first element. */
+    /** Reports a batch. Its result has comma-separated ids and the first element's offset. */
     void sentBatch(List<Message> batch, SendResult result) {
         String[] ids = result.getMsgId().split(",");
         String[] offsetIds = result.getOffsetMsgId().split(",");
@@ -209,7 +212,7 @@ final class Session {
         return message.getBornHost() instanceof java.net.InetSocketAddress ? ((java.net.InetSocketAddress) message.getBornHost()).getPort() : -1;
     }
 
-    /** Only what the application put there: the rest differs by client and broker version. */
+    /** Omits system properties, which vary by client and broker version. */
     private static Map<String, String> userProperties(Message message) {
         Map<String, String> kept = new TreeMap<>();
         for (String key : new String[] {"名字", "emoji", "json", "Ключ с пробелом", "from"}) {
@@ -221,9 +224,9 @@ final class Session {
         return kept;
     }
 
-    /** Waits until count different messages arrived (per consumer name, summed). Says so if they do not. */
+    /** Waits for count distinct (consumer, message) pairs and reports a timeout as an event. */
     boolean awaitArrivals(int count) throws InterruptedException {
-        long deadline = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(PATIENCE_MS);
+        long deadline = System.nanoTime() + TimeUnit.MILLISECONDS.toNanos(WAIT_MS);
         synchronized (arrived) {
             while (uniqueIds.size() < count) {
                 long leftMs = TimeUnit.NANOSECONDS.toMillis(deadline - System.nanoTime());
@@ -237,12 +240,12 @@ final class Session {
         return true;
     }
 
-    /** Waits until count messages arrived, repeats counted as well. */
+    /** Waits for count deliveries, including duplicates. */
     boolean awaitDeliveries(int count) throws Exception {
         return await("deliveries", count, () -> arrived.size());
     }
 
-    /** The same for the messages of one tag. */
+    /** Waits for count deliveries with the tag. */
     boolean awaitTagged(String tag, int count) throws Exception {
         return await(tag, count, () -> (int) arrived.stream().filter(message -> tag.equals(message.getTags())).count());
     }
@@ -253,7 +256,7 @@ final class Session {
                 return have.getAsInt();
             }
         };
-        if (until(PATIENCE_MS, () -> locked.getAsInt() >= count) >= 0) {
+        if (until(WAIT_MS, () -> locked.getAsInt() >= count) >= 0) {
             return true;
         }
         report.event("missing", "by", what, "expected", count, "arrived", locked.getAsInt());
@@ -266,15 +269,15 @@ final class Session {
         }
     }
 
-    void calm() throws InterruptedException {
-        Thread.sleep(CALM_MS);
+    void awaitQuiet() throws InterruptedException {
+        Thread.sleep(QUIET_MS);
     }
 
     interface Check {
         boolean holds() throws Exception;
     }
 
-    /** Polls a condition of the client that nothing announces. Returns the milliseconds it took, or -1. */
+    /** Polls a condition and returns the elapsed milliseconds, or -1 on timeout. */
     long until(long withinMs, Check check) throws Exception {
         long start = System.nanoTime();
         while (true) {
@@ -289,11 +292,11 @@ final class Session {
         }
     }
 
-    /** Tells the harness that the broker may be restarted now, and waits for its word that it was. */
+    /** Signals the harness and waits until it has restarted the broker. */
     void pauseForRestart() throws InterruptedException {
         report.event("ready");
         if (!gate.await(180, TimeUnit.SECONDS)) {
-            throw new IllegalStateException("nobody said continue");
+            throw new IllegalStateException("timed out waiting for the harness to continue");
         }
     }
 
@@ -313,7 +316,7 @@ final class Session {
                 return;
             }
         }
-        throw new IllegalStateException("this client has no createTopic that we know");
+        throw new IllegalStateException("unsupported createTopic signature");
     }
 
     /** The enumeration MessageModel moved to another package in 5.x. */

@@ -12,15 +12,15 @@ import java.util.List;
 import org.apache.rocketmq.tools.command.MQAdminStartup;
 
 /**
- * Runs one mqadmin command after the other in this JVM: a line of standard input is a command, its arguments separated by tabs.
- * After each, one event says what the command printed to standard output and to standard error.
+ * Runs mqadmin commands from stdin, one per line with tab-separated arguments, and reports the
+ * stdout and stderr of each as an event.
  */
 public final class Tools {
     public static void main(String[] none) throws Exception {
         Report report = new Report("mqadmin"); // keeps the real standard output
         PrintStream realOut = System.out;
         PrintStream realErr = System.err;
-        hurry(Thread.currentThread());
+        shortenShutdown(Thread.currentThread());
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             ByteArrayOutputStream out = new ByteArrayOutputStream();
@@ -28,7 +28,7 @@ public final class Tools {
             System.setOut(new PrintStream(out, true, "UTF-8"));
             System.setErr(new PrintStream(err, true, "UTF-8"));
             try {
-                forgetCommands();
+                resetCommands();
                 MQAdminStartup.main0(line.split("\t"), null);
             } finally {
                 System.setOut(realOut);
@@ -39,11 +39,8 @@ public final class Tools {
         System.exit(0);
     }
 
-    /**
-     * A 5.x client that shuts down waits for its event thread, which looks up every three seconds only. With the command's work
-     * done there is nothing to wait for.
-     */
-    private static void hurry(Thread main) {
+    /** Shortens a 5.x client's shutdown, which waits for an event thread that polls every 3 s. */
+    private static void shortenShutdown(Thread main) {
         Thread thread = new Thread(() -> {
             while (true) {
                 for (StackTraceElement frame : main.getStackTrace()) {
@@ -57,13 +54,13 @@ public final class Tools {
                     return;
                 }
             }
-        }, "hurry");
+        }, "shortenShutdown");
         thread.setDaemon(true);
         thread.start();
     }
 
-    /** Commands keep state in their fields; a new process would have new ones. main0 fills the list. */
-    private static void forgetCommands() throws IllegalAccessException {
+    /** Discards the stateful command objects. main0 creates new ones. */
+    private static void resetCommands() throws IllegalAccessException {
         for (Field field : MQAdminStartup.class.getDeclaredFields()) {
             if (Modifier.isStatic(field.getModifiers()) && List.class.isAssignableFrom(field.getType())) {
                 field.setAccessible(true);

@@ -15,7 +15,7 @@ import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
-/** What a client writes into the trace topic about each message, found there by the message's id. */
+/** Message trace records, queried by message id. */
 final class TraceScenarios {
     private static final String TRACE_TOPIC = "RMQ_SYS_TRACE_TOPIC";
 
@@ -48,11 +48,11 @@ final class TraceScenarios {
         Message message = session.message(topic, "t", 1, 64);
         SendResult result = producer.send(message);
         session.sent(message, result, "sync");
-        session.told("trace", () -> result.isTraceOn() + " " + result.getRegionId());
+        session.reportQuery("trace", () -> result.isTraceOn() + " " + result.getRegionId());
         session.awaitArrivals(1);
         DefaultMQAdminExt admin = session.admin();
-        session.until(Session.PATIENCE_MS, () -> records(admin, result.getMsgId()).size() >= 3);
-        session.calm();
+        session.until(Session.WAIT_MS, () -> records(admin, result.getMsgId()).size() >= 3);
+        session.awaitQuiet();
         for (String record : records(admin, result.getMsgId())) {
             String[] parts = record.split("\u0001");
             switch (parts[0]) {
@@ -68,7 +68,7 @@ final class TraceScenarios {
         }
     }
 
-    /** The records about one message; the index follows its sends. */
+    /** Returns the trace records of a message that have been indexed so far. */
     private static Set<String> records(DefaultMQAdminExt admin, String id) throws InterruptedException {
         Set<String> found = new HashSet<>();
         try {
@@ -85,7 +85,7 @@ final class TraceScenarios {
         return found;
     }
 
-    /** The trace is a setting in 5.x and an argument of the constructor before. */
+    /** Tracing is a setting in 5.x and a constructor argument in 4.x. */
     private static <T> T traced(Class<T> client, String group) throws Exception {
         try {
             T made = client.getConstructor(String.class).newInstance(group);

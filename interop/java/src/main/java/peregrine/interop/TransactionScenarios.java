@@ -8,12 +8,14 @@ import org.apache.rocketmq.client.producer.TransactionSendResult;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
-/** Transactions whose tag says how they end: at once, or when the broker asks. */
+/** Transactions that end as their tag specifies, either immediately or when checked. */
 final class TransactionScenarios {
     private TransactionScenarios() {
     }
 
-    /** A third is committed, a third rolled back, a third committed when checked; the consumer is there from the beginning. */
+    /**
+     * Commits a third of the transactions, rolls back a third and commits the rest when checked.
+     */
     static void transaction(Session session) throws Exception {
         int count = (int) session.number("transactions", 300);
         String topic = session.topic("t");
@@ -23,10 +25,10 @@ final class TransactionScenarios {
         TransactionMQProducer producer = producer(session);
         begin(session, producer, topic, count, "commit", "rollback", "check");
         session.awaitArrivals(count / 3 * 2);
-        session.calm();
+        session.awaitQuiet();
     }
 
-    /** First run: halves that nobody decides about; the process then waits to be killed with the broker. */
+    /** Leaves transactions open before the broker is killed. */
     static void undecided(Session session) throws Exception {
         String topic = "undecided-" + session.run;
         session.createTopic(session.producer(), topic, 4);
@@ -34,16 +36,16 @@ final class TransactionScenarios {
         begin(session, producer, topic, 100, "check", "refuse");
     }
 
-    /** Second run, the broker restarted: the same producer group answers the checks. */
+    /** After the restart, resolves the open transactions when they are checked. */
     static void decided(Session session) throws Exception {
         String topic = "undecided-" + session.run;
         DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
         consumer.start();
-        // A producer tells a broker of itself only when it has sent something there.
+        // A producer sends heartbeats only to brokers that it has sent a message to.
         begin(session, producer(session), topic, 1, "commit");
         session.awaitArrivals(51);
-        Thread.sleep(8_000); // a round of checks would bring one too many
-        session.calm();
+        Thread.sleep(8_000); // another round of checks would reveal duplicates
+        session.awaitQuiet();
     }
 
     private static TransactionMQProducer producer(Session session) throws Exception {
@@ -73,7 +75,7 @@ final class TransactionScenarios {
     private static void begin(Session session, TransactionMQProducer producer, String topic, int count, String... tags) throws Exception {
         for (int i = 0; i < count; i++) {
             Message message = session.message(topic, tags[i % tags.length], i, 64 + i);
-            message.setFlag(0); // the original's copies of half messages lose it
+            message.setFlag(0); // Apache drops the flag when it copies a half message
             TransactionSendResult result = producer.sendMessageInTransaction(message, null);
             session.sent(message, result, tags[i % tags.length]);
         }

@@ -17,17 +17,18 @@ import (
 	"peregrine/wire"
 )
 
-// facts is what a broker answers about its directory, an entry for each question: two brokers that answer alike have equal facts.
-type facts map[string]string
+// snapshot maps queries about a store to their results. Brokers that serve the same contents have
+// equal snapshots.
+type snapshot map[string]string
 
-// observer asks one broker everything.
+// observer builds a snapshot.
 type observer struct {
-	c     *RawClient
-	facts facts
-	asked map[string]bool // topic and key of the questions 12 so far
+	c        *RawClient
+	snapshot snapshot
+	queried  map[string]bool // key queries already sent
 }
 
-// testTopics tells which topics count: those of the test, and those of the brokers that hold its messages.
+// testTopic reports whether name is a topic of the test or a system topic that holds its messages.
 func testTopic(name string) bool {
 	switch name {
 	case message.ScheduleTopic, "RMQ_SYS_TRANS_HALF_TOPIC", "rmq_sys_wheel_timer":
@@ -36,15 +37,15 @@ func testTopic(name string) bool {
 	return strings.HasPrefix(strings.TrimPrefix(name, "%RETRY%"), "Cross")
 }
 
-// observe asks a broker for topics, groups, consumer offsets, the ends of all queues, every message by queue, by key and by
-// position, and searches by time. Messages are compared as stored bytes: bodies, properties, hosts, times, positions.
-func observe(addr string) (facts, error) {
+// takeSnapshot queries topics, groups, consumer offsets, queue bounds, searches by time, and every
+// message by queue, key and commit log offset.
+func takeSnapshot(addr string) (snapshot, error) {
 	c, err := DialRaw(addr)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	o := &observer{c: c, facts: facts{}, asked: map[string]bool{}}
+	o := &observer{c: c, snapshot: snapshot{}, queried: map[string]bool{}}
 	topics, err := o.topics()
 	if err != nil {
 		return nil, err
@@ -62,10 +63,10 @@ func observe(addr string) (facts, error) {
 			}
 		}
 	}
-	return o.facts, nil
+	return o.snapshot, nil
 }
 
-// table notes the members of one object of a JSON answer, each as it is apart from the order of its members.
+// table records each entry of a table in a JSON response, with its fields sorted.
 func (o *observer) table(what string, code wire.RequestCode, member string, each func(name string, value map[string]any)) error {
 	cmd, err := o.c.Call(code, nil, nil)
 	if err != nil {
@@ -90,7 +91,7 @@ func (o *observer) table(what string, code wire.RequestCode, member string, each
 		if err != nil {
 			return err
 		}
-		o.facts[what+" "+name] = string(text)
+		o.snapshot[what+" "+name] = string(text)
 	}
 	return nil
 }
@@ -108,7 +109,7 @@ func (o *observer) topics() (map[string]int32, error) {
 	return queues, err
 }
 
-// offset asks one of the questions whose answer is an offset.
+// offset sends a request whose response is an offset.
 func (o *observer) offset(code wire.RequestCode, header any) (int64, error) {
 	cmd, err := o.c.Call(code, header, nil)
 	if err != nil {
@@ -116,7 +117,7 @@ func (o *observer) offset(code wire.RequestCode, header any) (int64, error) {
 	}
 	var h wire.OffsetResponseHeader
 	if cmd.Code != 0 {
-		return 0, fmt.Errorf("code %d: answer %d %s", code, cmd.Code, cmd.Remark)
+		return 0, fmt.Errorf("code %d: response %d %s", code, cmd.Code, cmd.Remark)
 	}
 	return h.Offset, decodeOffset(cmd, &h)
 }
@@ -134,19 +135,19 @@ func (o *observer) queue(topic string, id int32) error {
 	if err != nil {
 		return err
 	}
-	o.facts[fmt.Sprintf("queue %s-%d", topic, id)] = fmt.Sprintf("from %d to %d", least, most)
+	o.snapshot[fmt.Sprintf("queue %s-%d", topic, id)] = fmt.Sprintf("from %d to %d", least, most)
 	if least == most {
 		return nil
 	}
-	type question struct {
+	type lookup struct {
 		view message.View // its slices are not valid
 		keys []string
 		uniq string
 		sum  string
 	}
-	var found []question
+	var found []lookup
 	next, err := o.c.ReadQueue(topic, id, least, func(v *message.View) error {
-		q := question{view: *v, sum: recordSum(v)}
+		q := lookup{view: *v, sum: recordSum(v)}
 		keys, _ := message.GetProperty(v.Properties, message.PropertyKeys)
 		uniq, _ := message.GetProperty(v.Properties, message.PropertyUniqKey)
 		q.keys, q.uniq = strings.Fields(string(keys)), string(uniq)
@@ -162,19 +163,21 @@ func (o *observer) queue(topic string, id int32) error {
 	times := map[message.Millis]bool{}
 	for i := range found {
 		q := &found[i]
-		o.facts[fmt.Sprintf("message %s-%d at %d", topic, id, q.view.QueueOffset)] = q.sum
+		o.snapshot[fmt.Sprintf("message %s-%d at %d", topic, id, q.view.QueueOffset)] = q.sum
 		if i%7 == 0 || i == len(found)-1 {
 			for d := message.Millis(-1); d <= 1; d++ {
 				times[q.view.StoreTimestamp+d] = true
 			}
 		}
-		cmd, err := o.c.Call(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{Topic: &topic, Offset: int64(q.view.PhyOffset)}, nil)
+		cmd, err := o.c.Call(wire.RequestViewMessageByID,
+			&wire.ViewMessageRequestHeader{Topic: &topic, Offset: int64(q.view.PhyOffset)}, nil)
 		if err != nil {
 			return err
 		}
 		var v message.View
 		if cmd.Code != 0 || message.ParseView(cmd.Body, &v) != nil || recordSum(&v) != q.sum {
-			return fmt.Errorf("by its position %d the message at %d is not the same: answer %d %s", q.view.PhyOffset, q.view.QueueOffset, cmd.Code, cmd.Remark)
+			return fmt.Errorf("the record at commit log offset %d differs from queue offset %d: code %d %s",
+				q.view.PhyOffset, q.view.QueueOffset, cmd.Code, cmd.Remark)
 		}
 		for _, key := range q.keys {
 			if err := o.byKey(topic, key, false); err != nil {
@@ -189,19 +192,19 @@ func (o *observer) queue(topic string, id int32) error {
 	}
 	for t := range times {
 		for _, boundary := range []string{"LOWER", "UPPER"} {
-			at, err := o.offset(wire.RequestSearchOffsetByTimestamp, &wire.SearchOffsetRequestHeader{Topic: topic, QueueID: id, Timestamp: int64(t), BoundaryType: &boundary})
+			at, err := o.offset(wire.RequestSearchOffsetByTimestamp,
+				&wire.SearchOffsetRequestHeader{Topic: topic, QueueID: id, Timestamp: int64(t), BoundaryType: &boundary})
 			if err != nil {
 				return err
 			}
-			o.facts[fmt.Sprintf("search %s %s-%d at time %d", boundary, topic, id, t)] = fmt.Sprint(at)
+			o.snapshot[fmt.Sprintf("search %s %s-%d at time %d", boundary, topic, id, t)] = fmt.Sprint(at)
 		}
 	}
 	return nil
 }
 
-// recordSum names a stored record: the same text means the same bytes.
+// recordSum returns a fingerprint that covers every field of a record.
 func recordSum(v *message.View) string {
-	// The three slices and the fixed fields are all there is in a record.
 	fixed := *v
 	fixed.Topic, fixed.Body, fixed.Properties = nil, nil, nil
 	sum := sha256.New()
@@ -209,28 +212,32 @@ func recordSum(v *message.View) string {
 	return fmt.Sprintf("%+v topic %q properties %q body of %d bytes %x", fixed, v.Topic, v.Properties, len(v.Body), sum.Sum(nil)[:8])
 }
 
-// indexMax is how long an index may need after a start.
+// indexMax limits the wait for the index after startup.
 const indexMax = time.Minute
 
-// byKey notes the positions of a topic's messages with that key.
+// byKey records the commit log offsets of the topic's messages with the key.
 func (o *observer) byKey(topic, key string, unique bool) error {
-	question := fmt.Sprintf("key %s %q unique %v", topic, key, unique)
-	if o.asked[question] {
+	lookup := fmt.Sprintf("key %s %q unique %v", topic, key, unique)
+	if o.queried[lookup] {
 		return nil
 	}
-	o.asked[question] = true
-	cmd, err := o.c.Call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64,
-		UniqueKeyQuery: unique}, nil)
-	// peregrine checks its index behind the ready line, and says so until it is through.
-	for until := time.Now().Add(indexMax); err == nil && bytes.Contains(cmd.Remark, []byte("the index is incomplete")) && time.Now().Before(until); {
-		time.Sleep(50 * time.Millisecond)
-		cmd, err = o.c.Call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64,
+	o.queried[lookup] = true
+	cmd, err := o.c.Call(wire.RequestQueryMessage,
+		&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64,
 			UniqueKeyQuery: unique}, nil)
+	// peregrine validates its index in the background after startup, and reports that in the
+	// remark.
+	for until := time.Now().Add(indexMax); err == nil && bytes.Contains(cmd.Remark, []byte("the index is incomplete")) &&
+		time.Now().Before(until); {
+		time.Sleep(50 * time.Millisecond)
+		cmd, err = o.c.Call(wire.RequestQueryMessage,
+			&wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: 64, EndTimestamp: math.MaxInt64,
+				UniqueKeyQuery: unique}, nil)
 	}
 	if err != nil {
 		return err
 	}
-	// The original answers with what has the same hash, as often as its index names it; its clients filter, and so does this.
+	// Apache also returns hash collisions and duplicates. Filter them as its clients do.
 	at := map[message.PhyOffset]bool{}
 	for body := cmd.Body; len(body) > 0; {
 		var v message.View
@@ -247,12 +254,12 @@ func (o *observer) byKey(topic, key string, unique bool) error {
 			at[v.PhyOffset] = true
 		}
 	}
-	o.facts[question] = fmt.Sprintf("answer %d: %v", cmd.Code, slices.Sorted(maps.Keys(at)))
+	o.snapshot[lookup] = fmt.Sprintf("response %d: %v", cmd.Code, slices.Sorted(maps.Keys(at)))
 	return nil
 }
 
-// count says how many facts begin with a word.
-func (f facts) count(what string) (n int) {
+// count returns the number of entries of one kind.
+func (f snapshot) count(what string) (n int) {
 	for name := range f {
 		if strings.HasPrefix(name, what+" ") {
 			n++
@@ -261,8 +268,8 @@ func (f facts) count(what string) (n int) {
 	return n
 }
 
-// factsDiffer lists what is not the same in both.
-func factsDiffer(before, after facts) (list []string) {
+// diffSnapshots returns the sorted differences between two snapshots.
+func diffSnapshots(before, after snapshot) (list []string) {
 	for name, was := range before {
 		if is, there := after[name]; !there {
 			list = append(list, name+": gone; it was "+was)
@@ -277,13 +284,4 @@ func factsDiffer(before, after facts) (list []string) {
 	}
 	slices.Sort(list)
 	return list
-}
-
-// unmarshalFastjson is json.Unmarshal for the dialect that Apache RocketMQ writes.
-func unmarshalFastjson(data []byte, v any) error {
-	standard, err := wire.StandardJSON(data)
-	if err != nil {
-		return err
-	}
-	return json.Unmarshal(standard, v)
 }

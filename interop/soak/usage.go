@@ -16,7 +16,7 @@ const (
 	mib        = 1 << 20
 )
 
-// usage is what a broker holds.
+// usage is the broker's resource usage.
 type usage struct {
 	goroutines int
 	anonBytes  int64 // RssAnon: heap and stacks, no mapped files
@@ -26,7 +26,7 @@ func (u usage) String() string {
 	return fmt.Sprintf("%d goroutines, %d MiB of anonymous memory", u.goroutines, u.anonBytes/mib)
 }
 
-// measure asks a broker, after a collection: garbage is no leak.
+// measure forces a garbage collection in the broker and returns its usage.
 func measure(broker *interop.Peregrine) (u usage, err error) {
 	if _, err := broker.Fetch("/debug/pprof/heap?gc=1"); err != nil {
 		return u, err
@@ -51,8 +51,8 @@ func measure(broker *interop.Peregrine) (u usage, err error) {
 	return u, nil
 }
 
-// backToBase waits until a broker that nobody uses any more holds about what it held before.
-func backToBase(ctx context.Context, broker *interop.Peregrine, base usage) error {
+// awaitBaseline waits until the idle broker's usage is back near base.
+func awaitBaseline(ctx context.Context, broker *interop.Peregrine, base usage) error {
 	for deadline := time.Now().Add(baseWithin); ; sleep(ctx, basePoll) {
 		now, err := measure(broker)
 		if err != nil {
@@ -71,7 +71,7 @@ func backToBase(ctx context.Context, broker *interop.Peregrine, base usage) erro
 
 const stacksShown = 4 << 10 // bytes
 
-// within says whether this is about what base was.
+// within reports whether u exceeds base by no more than the allowed slack.
 func (u usage) within(base usage) bool {
 	return u.goroutines <= base.goroutines+goroutinesOver && u.anonBytes <= base.anonBytes+anonOver
 }

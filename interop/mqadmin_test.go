@@ -17,9 +17,10 @@ import (
 	"peregrine/wire"
 )
 
-// dozen are the commands of an operator's day. TRAFFIC stands for what clients do meanwhile, SAMPLES for the wait until the broker's
-// statistics have seen it. {t} is a topic with traffic; On and Off are groups of it, the latter offline by now.
-const dozen = `
+// adminScript lists common mqadmin commands. TRAFFIC generates client traffic, and SAMPLES waits
+// until the statistics include it. {t} is the topic with traffic; On and Off are its online and
+// offline groups.
+const adminScript = `
 updateTopic -b {broker} -t {t} -r 4 -w 4
 updateTopic -c DefaultCluster -t Empty{run} -r 2 -w 3 -p 4
 updateSubGroup -b {broker} -g On{run}
@@ -45,10 +46,10 @@ producerConnection -g P{run} -t {t}
 producerConnection -g Never{run} -t {t}
 queryMsgByKey -t {t} -k order-3
 queryMsgByKey -t {t} -k shared
-queryMsgByKey -t {t} -k nobody
+queryMsgByKey -t {t} -k unknown
 queryMsgById -i {id}
 queryMsgByUniqueKey -i {unique} -t {t}
-queryMsgByUniqueKey -i nobody -t {t}
+queryMsgByUniqueKey -i unknown -t {t}
 queryMsgByOffset -t {t} -b broker-a -i 1 -o 2
 queryMsgByOffset -t {t} -b broker-a -i 1 -o 9
 printMsg -t {t} -d true
@@ -86,26 +87,29 @@ topicList
 topicRoute -t {t}
 `
 
-// Rows of these come in the order of hash tables.
-var unorderedCommands = []string{"topicList", "consumerProgress", "brokerConsumeStats", "statsAll", "resetOffsetByTime", "skipAccumulatedMessage"}
+// unorderedCommands print their rows in hash table order.
+var unorderedCommands = []string{"topicList", "consumerProgress", "brokerConsumeStats", "statsAll", "resetOffsetByTime",
+	"skipAccumulatedMessage"}
 
-// differentStatus are the lines of brokerStatus that COMPATIBILITY.md says something about: the original's thread pools and the
-// times of single puts and gets have no counterpart.
-var differentStatus = regexp.MustCompile(`ThreadPoolQueueCapacity$|^(getMessageEntireTimeMax|putLatency99|putLatency999|putMessageDistributeTime|putMessageEntireTimeMax)$`)
+// differentStatus matches the brokerStatus lines that peregrine omits: thread pool capacities and
+// put and get latencies.
+var differentStatus = regexp.MustCompile(
+	`ThreadPoolQueueCapacity$|^(getMessageEntireTimeMax|putLatency99|putLatency999|putMessageDistributeTime|putMessageEntireTimeMax)$`)
 
-// differentSettings are keys that need not have equal values: places, addresses, what the harness sets, keys that the original does
-// not print without a value, and one that it computes for filters.
-var differentSettings = regexp.MustCompile(`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|waitTimeMillsIn(Send|Pull)Queue|` +
-	`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tlsServerMode|bitMapLengthConsumeQueueExt)$`)
+// differentSettings matches the keys whose values may differ: paths, addresses, harness overrides,
+// keys that Apache omits when unset, and one that it computes.
+var differentSettings = regexp.MustCompile(
+	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|waitTimeMillsIn(Send|Pull)Queue|` +
+		`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tlsServerMode|bitMapLengthConsumeQueueExt)$`)
 
 const (
-	dozenQueues   = 4
-	dozenMessages = 12
-	// samplesWait is how long the statistics may need to see the traffic; both brokers sample every 10 s.
+	adminQueues   = 4
+	adminMessages = 12
+	// samplesWait limits the wait for statistics. Both brokers sample every 10 s.
 	samplesWait = 60 * time.Second
 )
 
-// operator is one mqadmin at one broker.
+// operator runs one mqadmin version against one broker.
 type operator struct {
 	broker  Broker
 	tools   *Mqadmin
@@ -113,32 +117,27 @@ type operator struct {
 	run     string // distinguishes topics and groups of the two versions of mqadmin
 	online  *RawClient
 	id      string            // offset id of a message
-	counted map[string]string // by statistics and key: what code 315 says after the traffic
+	counted map[string]string // result of code 315 for each entry of statistics
 }
 
-func (o *operator) topic() string { return "Dozen" + o.run }
+func (o *operator) topic() string { return "Admin" + o.run }
 
-// uniqueKey of message n: what a client would have made, the same on both brokers.
+// uniqueKey returns a UNIQ_KEY for message n that is the same for both brokers.
 func (o *operator) uniqueKey(n int) string { return fmt.Sprintf("7F000001AA%s%020X", o.run, n) }
 
-// ask sends one request that has to succeed; the answer is valid until the next one.
-func ask(c *RawClient, code wire.RequestCode, header any, body string) (*wire.Command, error) {
-	cmd, err := c.Call(code, header, []byte(body))
-	if err == nil && cmd.Code != 0 {
-		err = fmt.Errorf("code %d: answer %d, %s", code, cmd.Code, cmd.Remark)
-	}
-	return cmd, err
-}
-
-// consumer makes the connection a consumer of the group, and a producer if one is named.
+// consumer registers the connection as a member of group and of the given producer groups.
 func (o *operator) consumer(c *RawClient, group, producers string) error {
-	_, err := ask(c, wire.RequestHeartBeat, nil, `{"clientID":"127.0.0.1@`+group+`","producerDataSet":[`+producers+`],"consumerDataSet":[{"groupName":"`+group+
-		`","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET","subscriptionDataSet":[`+
-		`{"topic":"`+o.topic()+`","subString":"red || blue","tagsSet":["red","blue"],"codeSet":[112785,3027034],"subVersion":1,"expressionType":"TAG"}]}]}`)
+	_, err := callOK(c, wire.RequestHeartBeat, nil,
+		`{"clientID":"127.0.0.1@`+group+`","producerDataSet":[`+producers+`],"consumerDataSet":[{"groupName":"`+group+
+			`","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING","consumeFromWhere":"CONSUME_FROM_LAST_OFFSET",`+
+			`"subscriptionDataSet":[`+
+			`{"topic":"`+o.topic()+
+			`","subString":"red || blue","tagsSet":["red","blue"],"codeSet":[112785,3027034],"subVersion":1,"expressionType":"TAG"}]}]}`)
 	return err
 }
 
-// traffic gives the broker what the commands speak of, and returns when queues and index know it.
+// traffic creates the clients, messages and offsets that the commands inspect, and waits until the
+// messages are indexed.
 func (o *operator) traffic() error {
 	var err error
 	if o.online, err = DialRaw(o.broker.Addr()); err != nil {
@@ -157,9 +156,10 @@ func (o *operator) traffic() error {
 	if err != nil {
 		return err
 	}
-	for n := range dozenMessages {
-		properties := fmt.Sprintf("KEYS\x01order-%d shared\x02UNIQ_KEY\x01%s\x02WAIT\x01true\x02TAGS\x01%s\x02", n, o.uniqueKey(n), []string{"red", "blue"}[n%2])
-		cmd, err := c.Send(SendHeader(o.topic(), int32(n%dozenQueues), properties), fmt.Appendf(nil, "body %d", n))
+	for n := range adminMessages {
+		properties := fmt.Sprintf("KEYS\x01order-%d shared\x02UNIQ_KEY\x01%s\x02WAIT\x01true\x02TAGS\x01%s\x02",
+			n, o.uniqueKey(n), []string{"red", "blue"}[n%2])
+		cmd, err := c.Send(SendHeader(o.topic(), int32(n%adminQueues), properties), fmt.Appendf(nil, "body %d", n))
 		if err != nil || cmd.Code != 0 {
 			return fmt.Errorf("send %d: %v %w", n, cmd, err)
 		}
@@ -169,20 +169,22 @@ func (o *operator) traffic() error {
 	// Each group has committed on three of four queues.
 	for group, offsets := range map[string][]int64{"On": {3, 3, 1}, "Off": {1, 2, 3}} {
 		for id, offset := range offsets {
-			if _, err := ask(c, wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group + o.run, Topic: o.topic(),
-				QueueID: int32(id), CommitOffset: offset}, ""); err != nil {
+			if _, err := callOK(c, wire.RequestUpdateConsumerOffset,
+				wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group + o.run, Topic: o.topic(),
+					QueueID: int32(id), CommitOffset: offset}, ""); err != nil {
 				return err
 			}
 		}
 	}
-	last := fmt.Sprintf("order-%d", dozenMessages-1)
-	if err := eventually(clientMax, func() error {
-		_, err := ask(c, wire.RequestQueryMessage, wire.QueryMessageRequestHeader{Topic: o.topic(), Key: last, MaxNum: 1, EndTimestamp: 1 << 60}, "")
+	last := fmt.Sprintf("order-%d", adminMessages-1)
+	if err := retry(clientMax, func() error {
+		_, err := callOK(c, wire.RequestQueryMessage, wire.QueryMessageRequestHeader{Topic: o.topic(), Key: last,
+			MaxNum: 1, EndTimestamp: 1 << 60}, "")
 		return err
 	}); err != nil {
 		return err
 	}
-	for id := range dozenQueues {
+	for id := range adminQueues {
 		h := PullHeader(o.topic(), int32(id), 0)
 		h.ConsumerGroup = []byte("On" + o.run)
 		cmd, err := c.Pull(h)
@@ -193,19 +195,21 @@ func (o *operator) traffic() error {
 	return nil
 }
 
-// statistics are names that code 315 is asked for. The original measures how far pulls fall behind (FALL), but does not tell it by
-// this code.
-var statistics = []string{"TOPIC_PUT_NUMS {t}", "TOPIC_PUT_SIZE {t}", "TOPIC_PUT_NUMS Made{run}", "TOPIC_PUT_NUMS NoSuch", "GROUP_GET_NUMS {t}@On{run}",
+// statistics lists the names and keys requested with code 315. Apache tracks the FALL statistics
+// but does not serve them with this code.
+var statistics = []string{"TOPIC_PUT_NUMS {t}", "TOPIC_PUT_SIZE {t}", "TOPIC_PUT_NUMS Made{run}", "TOPIC_PUT_NUMS NoSuch",
+	"GROUP_GET_NUMS {t}@On{run}",
 	"GROUP_GET_SIZE {t}@On{run}", "GROUP_GET_NUMS {t}@Never{run}", "GROUP_GET_FALL_SIZE 1@{t}@On{run}", "GROUP_GET_FALL_SIZE {t}@On{run}",
 	"GROUP_GET_FALL_TIME 1@{t}@On{run}", "GROUP_GET_FALL_TIME {t}@On{run}", "SNDBCK_PUT_NUMS {t}@On{run}", "NO_SUCH_NUMS {t}"}
 
-// samples waits until the statistics have what the commands before have sent and the group has got, and keeps them.
+// samples waits until the statistics include the traffic so far, and records them.
 func (o *operator) samples() error {
-	return eventually(samplesWait, func() error {
+	return retry(samplesWait, func() error {
 		o.counted = map[string]string{}
 		for _, line := range statistics {
 			name, key, _ := strings.Cut(o.fill(line), " ")
-			cmd, err := o.online.Call(wire.RequestViewBrokerStatsData, wire.ViewBrokerStatsDataRequestHeader{StatsName: name, StatsKey: key}, nil)
+			cmd, err := o.online.Call(wire.RequestViewBrokerStatsData,
+				wire.ViewBrokerStatsDataRequestHeader{StatsName: name, StatsKey: key}, nil)
 			if err != nil {
 				return err
 			}
@@ -221,7 +225,7 @@ func (o *operator) samples() error {
 			}
 			o.counted[line] = fmt.Sprint(data.StatsMinute.Sum)
 		}
-		for line, want := range map[string]int{statistics[0]: dozenMessages + 1, statistics[2]: 1, statistics[4]: dozenMessages} {
+		for line, want := range map[string]int{statistics[0]: adminMessages + 1, statistics[2]: 1, statistics[4]: adminMessages} {
 			if got := o.counted[line]; got != fmt.Sprint(want) {
 				return fmt.Errorf("%s: %s, want %d", line, got, want)
 			}
@@ -230,19 +234,10 @@ func (o *operator) samples() error {
 	})
 }
 
-// eventually tries until there is no error any more, or the time is over.
-func eventually(within time.Duration, try func() error) error {
-	for deadline := time.Now().Add(within); ; time.Sleep(readyPoll) {
-		if err := try(); err == nil || time.Now().After(deadline) {
-			return err
-		}
-	}
-}
-
-// day runs all commands and returns what each printed.
-func (o *operator) day() (pages []string, err error) {
-	for _, line := range dozenLines() {
-		page := ""
+// runScript runs adminScript and returns the output of each line.
+func (o *operator) runScript() (outputs []string, err error) {
+	for _, line := range adminLines() {
+		output := ""
 		switch line {
 		case "TRAFFIC":
 			err = o.traffic()
@@ -250,28 +245,30 @@ func (o *operator) day() (pages []string, err error) {
 			err = o.samples()
 		default:
 			var stderr string
-			page, stderr, err = o.tools.Run(append(strings.Fields(o.fill(line)), "-n", o.broker.NameServer())...)
-			page += stderr
+			output, stderr, err = o.tools.Run(append(strings.Fields(o.fill(line)), "-n", o.broker.NameServer())...)
+			output += stderr
 		}
 		if err != nil {
-			return pages, fmt.Errorf("%s: %w", line, err)
+			return outputs, fmt.Errorf("%s: %w", line, err)
 		}
-		pages = append(pages, page)
+		outputs = append(outputs, output)
 	}
-	return pages, nil
+	return outputs, nil
 }
 
-func dozenLines() []string { return strings.Split(strings.TrimSpace(dozen), "\n") }
+func adminLines() []string { return strings.Split(strings.TrimSpace(adminScript), "\n") }
 
 func (o *operator) fill(line string) string {
 	id := o.id
 	if o.version != "4.9.4" {
 		id += " -t " + o.topic()
 	}
-	return strings.NewReplacer("{broker}", o.broker.Addr(), "{t}", o.topic(), "{run}", o.run, "{id}", id, "{unique}", o.uniqueKey(5)).Replace(line)
+	return strings.NewReplacer("{broker}", o.broker.Addr(), "{t}", o.topic(), "{run}", o.run, "{id}", id,
+		"{unique}", o.uniqueKey(5)).Replace(line)
 }
 
-// What has to differ between two brokers that do the same: addresses, times, rates, sizes of the disk, and ids made of them.
+// masks hide values that always differ between brokers: addresses, times, rates, disk sizes and ids
+// derived from them.
 var masks = []struct {
 	what *regexp.Regexp
 	mask string
@@ -281,39 +278,39 @@ var masks = []struct {
 	{regexp.MustCompile(`\b1\d{12}\b`), "MS"},
 	{regexp.MustCompile(`127\.0\.0\.1:\d+`), "ADDRESS"},
 	{regexp.MustCompile(`7F000001[0-9A-F]{8}([0-9A-F]{16})`), "7F000001PORT$1"},
-	{regexp.MustCompile(`(SEND_OK +)[0-9A-F]{32,}`), "${1}ID"}, // made by the tool
+	{regexp.MustCompile(`(SEND_OK +)[0-9A-F]{32,}`), "${1}ID"}, // generated by mqadmin
 	{regexp.MustCompile(`\d+\.\d{2,}`), "RATE"},
-	{regexp.MustCompile(`\d+-\d+(\(\d+\.\dw)`), "TIMER$1"}, // of clusterList: how far behind its timers are
-	{regexp.MustCompile(`(CLUSTERING +)\d+`), "${1}RATE"},  // of consumerProgress, a whole number
+	{regexp.MustCompile(`\d+-\d+(\(\d+\.\dw)`), "TIMER$1"}, // timer lag in clusterList
+	{regexp.MustCompile(`(CLUSTERING +)\d+`), "${1}RATE"},  // integer rate in consumerProgress
 	{regexp.MustCompile(`[ \t]+`), " "},
 	{regexp.MustCompile(`(?m) $`), ""},
 }
 
 var propertiesPattern = regexp.MustCompile(`\{[A-Z_]+=[^{}\n]*\}`)
 
-// comparable is a page without what has to differ.
-func comparable(command, page string) string {
+// normalize masks and sorts a command's output for comparison.
+func normalize(command, output string) string {
 	for _, m := range masks {
-		page = m.what.ReplaceAllString(page, m.mask)
+		output = m.what.ReplaceAllString(output, m.mask)
 	}
-	// The original stores properties in the order of a hash table, which shows where two collide.
-	page = propertiesPattern.ReplaceAllStringFunc(page, func(properties string) string {
+	// Apache stores properties in hash table order.
+	output = propertiesPattern.ReplaceAllStringFunc(output, func(properties string) string {
 		list := strings.Split(strings.Trim(properties, "{}"), ", ")
 		slices.Sort(list)
 		return "{" + strings.Join(list, ", ") + "}"
 	})
 	if slices.Contains(unorderedCommands, command) {
-		lines := strings.Split(page, "\n")
+		lines := strings.Split(output, "\n")
 		slices.Sort(lines)
-		page = strings.Join(lines, "\n")
+		output = strings.Join(lines, "\n")
 	}
-	return page
+	return output
 }
 
-// table reads the lines NAME SEPARATOR VALUE of a page.
-func table(page, separator string) map[string]string {
+// table parses lines of the form NAME SEPARATOR VALUE.
+func table(output, separator string) map[string]string {
 	values := map[string]string{}
-	for line := range strings.Lines(page) {
+	for line := range strings.Lines(output) {
 		if name, value, ok := strings.Cut(line, separator); ok {
 			values[strings.TrimSpace(name)] = strings.TrimSpace(value)
 		}
@@ -321,8 +318,9 @@ func table(page, separator string) map[string]string {
 	return values
 }
 
-// sameStatus compares two pages of brokerStatus: the same lines, numbers where numbers are, and equal sums.
-func sameStatus(ours, theirs string) (found problems) {
+// diffStatus compares two outputs of brokerStatus. Counters must be equal; volatile values need
+// only have the same format.
+func diffStatus(ours, theirs string) (found problems) {
 	number := regexp.MustCompile(`\d+(\.\d+)?`)
 	o, t := table(ours, ":"), table(theirs, ":")
 	for name, want := range t {
@@ -333,7 +331,7 @@ func sameStatus(ours, theirs string) (found problems) {
 		switch {
 		case !ok:
 			found.addf("%s is missing", name)
-		case strings.HasSuffix(name, "Tps"): // the original prints what it has sampled: none to three numbers
+		case strings.HasSuffix(name, "Tps"): // Apache prints up to three samples
 			if fields := strings.Fields(got); len(fields) != 3 && !strings.HasPrefix(name, "timer") {
 				found.addf("%s is %q, three numbers expected", name, got)
 			}
@@ -352,15 +350,15 @@ func sameStatus(ours, theirs string) (found problems) {
 	}
 	for name := range o {
 		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") {
-			found.addf("%s is not in the original's page", name)
+			found.addf("%s is not in Apache's output", name)
 		}
 	}
 	return found
 }
 
-// sameSettings compares two pages of getBrokerConfig: every key that peregrine has in common with the original has the same value. The
-// original has some hundred more, about parts that peregrine does not have.
-func sameSettings(ours, theirs string) (found problems) {
+// diffSettings verifies that peregrine's keys in getBrokerConfig have Apache's values. Apache
+// prints hundreds of other keys.
+func diffSettings(ours, theirs string) (found problems) {
 	o, t := table(ours, "="), table(theirs, "=")
 	common := 0
 	for name, got := range o {
@@ -368,7 +366,7 @@ func sameSettings(ours, theirs string) (found problems) {
 		switch {
 		case strings.HasPrefix(name, "peregrine."), differentSettings.MatchString(name):
 		case !ok:
-			found.addf("%s is not a key of the original", name)
+			found.addf("%s is not a key of Apache", name)
 		case got != want:
 			found.addf("%s is %q, want %q", name, got, want)
 		default:
@@ -381,60 +379,60 @@ func sameSettings(ours, theirs string) (found problems) {
 	return found
 }
 
-// sameDay compares all pages.
-func sameDay(ours, theirs []string) (found problems) {
-	speaking := 0
-	for i, line := range dozenLines() {
+// diffOutputs compares two runs of adminScript.
+func diffOutputs(ours, theirs []string) (found problems) {
+	nonEmpty := 0
+	for i, line := range adminLines() {
 		command, _, _ := strings.Cut(line, " ")
 		switch command {
 		case "TRAFFIC", "SAMPLES":
 		case "brokerStatus":
-			for _, p := range sameStatus(ours[i], theirs[i]) {
+			for _, p := range diffStatus(ours[i], theirs[i]) {
 				found.addf("%s: %s", line, p)
 			}
 		case "getBrokerConfig":
-			for _, p := range sameSettings(ours[i], theirs[i]) {
+			for _, p := range diffSettings(ours[i], theirs[i]) {
 				found.addf("%s: %s", line, p)
 			}
 		default:
-			if got, want := comparable(command, ours[i]), comparable(command, theirs[i]); got != want {
+			if got, want := normalize(command, ours[i]), normalize(command, theirs[i]); got != want {
 				found.addf("%s prints\n%s\nwant\n%s", line, got, want)
 			} else if strings.TrimSpace(got) != "" {
-				speaking++
+				nonEmpty++
 			}
 		}
 	}
-	if speaking < 50 { // queryMsgByOffset beyond the end prints nothing
-		found.addf("only %d commands printed anything", speaking)
+	if nonEmpty < 50 { // queryMsgByOffset beyond the end prints nothing
+		found.addf("only %d commands printed anything", nonEmpty)
 	}
 	return found
 }
 
-// Both versions of mqadmin print the same about peregrine and about the original after the same traffic: what an operator does all
-// day, mistakes included.
-func TestOperatorsDailyDozen(t *testing.T) {
+// After the same traffic, mqadmin prints the same output for both brokers, including for invalid
+// commands.
+func TestMqadminOutputMatchesApache(t *testing.T) {
 	t.Parallel()
-	const suite = "dozen"
+	const suite = "mqadmin"
 	versions := []string{"4.9.4", "5.5.0"}
 	paths := map[string]string{}
 	for _, version := range versions {
 		paths[version] = need(t, suite, func() (string, error) { return bed.tools.ClientClassPath(version) })
 	}
 	need(t, suite, func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
-	original, err := startApache(t.TempDir(), nil)
+	apache, err := startApache(t.TempDir(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = original.Stop(syscall.SIGKILL) })
-	row := matrix()[0]
+	t.Cleanup(func() { _ = apache.Stop(syscall.SIGKILL) })
+	row := brokerConfigs()[0]
 	values := shippedBrokerConf()
 	maps.Copy(values, row.values)
 	ours := startBroker(t, settings{row.name, values}, true)
 	for run, version := range versions {
-		var pages [2][]string
+		var outputs [2][]string
 		var counted [2]map[string]string
 		var wg sync.WaitGroup
-		for i, broker := range []Broker{ours, original} {
+		for i, broker := range []Broker{ours, apache} {
 			wg.Go(func() {
 				tools, err := StartMqadmin(paths[version], t.TempDir())
 				if err != nil {
@@ -443,7 +441,7 @@ func TestOperatorsDailyDozen(t *testing.T) {
 				}
 				defer tools.Close()
 				o := &operator{broker: broker, tools: tools, version: version, run: fmt.Sprint(10 + run)}
-				if pages[i], err = o.day(); err != nil {
+				if outputs[i], err = o.runScript(); err != nil {
 					t.Error(err)
 				}
 				counted[i] = o.counted
@@ -456,7 +454,7 @@ func TestOperatorsDailyDozen(t *testing.T) {
 		if t.Failed() {
 			return
 		}
-		for _, problem := range sameDay(pages[0], pages[1]) {
+		for _, problem := range diffOutputs(outputs[0], outputs[1]) {
 			t.Errorf("mqadmin %s: %s", version, problem)
 		}
 		for _, line := range statistics {

@@ -7,6 +7,6 @@ import (
 	"os"
 )
 
-func forgetPages(*os.File) error {
+func evictPages(*os.File) error {
 	return errors.New("the page cache can be dropped on Linux only")
 }

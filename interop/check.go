@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Judgements are pure functions from events to problems; no problem is an empty list. problemsMax bounds each list: the first
-// few say it all.
+// problemsMax limits the number of problems that a checker reports. Checkers are pure functions
+// from events to problems.
 const problemsMax = 12
 
 type problems []string
@@ -19,23 +19,23 @@ func (p *problems) addf(format string, arguments ...any) {
 	}
 }
 
-func (p *problems) all(more problems) {
+func (p *problems) addAll(more problems) {
 	for _, problem := range more {
 		p.addf("%s", problem)
 	}
 }
 
-// ended: the scenario ran to its end, no client call failed, nothing that it waited for stayed away.
-func ended(events []Event) (found problems) {
+// checkCompleted verifies that the scenario finished without a failed call or a timeout.
+func checkCompleted(events []Event) (found problems) {
 	if len(named(events, "done")) != 1 {
-		found.addf("the scenario did not end well")
+		found.addf("the scenario did not complete")
 	}
 	for _, event := range events {
 		switch event.E {
 		case "failed":
 			found.addf("failed: %s", firstLines(event.Error, 12))
 		case "missing":
-			found.addf("%s waited in vain: %d of %d arrived", event.By, event.Arrived, event.Expected)
+			found.addf("%s timed out: %d of %d arrived", event.By, event.Arrived, event.Expected)
 		}
 	}
 	for _, event := range named(events, "sent") {
@@ -46,14 +46,14 @@ func ended(events []Event) (found problems) {
 	return found
 }
 
-// index finds what was sent by what arrived. The offset id is the stronger name, but a one-way send knows none; the id of the
-// client is missing where a client has none.
-type index struct {
+// sentIndex maps a delivery to its send. It prefers the offset id and falls back to the client's
+// id: one-way sends have no offset id, and some clients assign no id.
+type sentIndex struct {
 	byOffsetID, byID map[string]Event
 }
 
-func indexOf(sent []Event) index {
-	x := index{map[string]Event{}, map[string]Event{}}
+func indexOf(sent []Event) sentIndex {
+	x := sentIndex{map[string]Event{}, map[string]Event{}}
 	for _, event := range sent {
 		if event.OffsetID != "" {
 			x.byOffsetID[event.OffsetID] = event
@@ -65,7 +65,7 @@ func indexOf(sent []Event) index {
 	return x
 }
 
-func (x index) find(got Event) (Event, bool) {
+func (x sentIndex) find(got Event) (Event, bool) {
 	if event, ok := x.byOffsetID[got.OffsetID]; ok {
 		return event, true
 	}
@@ -73,16 +73,16 @@ func (x index) find(got Event) (Event, bool) {
 	return event, ok
 }
 
-// sameContent: each arrival is a message that was sent, byte for byte, at the place the send answer named.
-func sameContent(sent, got []Event) (found problems) {
+// checkContent verifies that each delivery matches a send in content, queue and offset.
+func checkContent(sent, got []Event) (found problems) {
 	x := indexOf(sent)
 	for _, arrival := range got {
-		original, ok := x.find(arrival)
+		send, ok := x.find(arrival)
 		if !ok {
-			found.addf("%s got %s, which nobody sent", arrival.By, label(arrival))
+			found.addf("%s got %s, which was not sent", arrival.By, label(arrival))
 			continue
 		}
-		found.all(differences(original, arrival))
+		found.addAll(differences(send, arrival))
 	}
 	return found
 }
@@ -95,45 +95,47 @@ func differences(sent, got Event) (found problems) {
 		found.addf("topic of %s: sent to %q, got from %q", label(got), sent.Topic, got.Topic)
 	}
 	if got.Tag != sent.Tag || got.Keys != sent.Keys || got.Flag != sent.Flag {
-		found.addf("%s: sent tag %q, keys %q, flag %d; got %q, %q, %d", label(got), sent.Tag, sent.Keys, sent.Flag, got.Tag, got.Keys, got.Flag)
+		found.addf("%s: sent tag %q, keys %q, flag %d; got %q, %q, %d",
+			label(got), sent.Tag, sent.Keys, sent.Flag, got.Tag, got.Keys, got.Flag)
 	}
 	if !maps.Equal(got.Props, sent.Props) {
 		found.addf("properties of %s: sent %q, got %q", label(got), sent.Props, got.Props)
 	}
 	if sent.OffsetID != "" && got.OffsetID != sent.OffsetID {
-		found.addf("%s: the answer named offset id %s, delivered with %s", label(got), sent.OffsetID, got.OffsetID)
+		found.addf("%s: acknowledged with offset id %s, delivered with %s", label(got), sent.OffsetID, got.OffsetID)
 	}
-	if sent.Queue != nil && sent.Offset == nil && *got.Queue != *sent.Queue { // the answer to a half message names no offset of the real queue
-		found.addf("%s: the answer named queue %d, delivered from queue %d", label(got), *sent.Queue, *got.Queue)
+	if sent.Queue != nil && sent.Offset == nil && *got.Queue != *sent.Queue { // a half message has no offset in the real queue
+		found.addf("%s: acknowledged with queue %d, delivered from queue %d", label(got), *sent.Queue, *got.Queue)
 	}
 	if sent.Queue == nil && sent.Offset != nil && *got.Offset != *sent.Offset { // Python
-		found.addf("%s: the answer named offset %d, delivered from offset %d", label(got), *sent.Offset, *got.Offset)
+		found.addf("%s: acknowledged with offset %d, delivered from offset %d", label(got), *sent.Offset, *got.Offset)
 	}
 	if sent.Queue != nil && sent.Offset != nil && (*got.Queue != *sent.Queue || *got.Offset != *sent.Offset) {
-		found.addf("%s: the answer named queue %d offset %d, delivered from queue %d offset %d", label(got), *sent.Queue, *sent.Offset, *got.Queue, *got.Offset)
+		found.addf("%s: acknowledged with queue %d offset %d, delivered from queue %d offset %d",
+			label(got), *sent.Queue, *sent.Offset, *got.Queue, *got.Offset)
 	}
 	return found
 }
 
-// once: what arrived is exactly what was sent, each message one time.
-func once(sent, got []Event) (found problems) {
-	found.all(sameContent(sent, got))
+// checkExactlyOnce verifies that the deliveries are exactly the sent messages.
+func checkExactlyOnce(sent, got []Event) (found problems) {
+	found.addAll(checkContent(sent, got))
 	x := indexOf(sent)
 	times := map[string]int{}
 	for _, arrival := range got {
-		if original, ok := x.find(arrival); ok {
-			times[key(original)]++
+		if send, ok := x.find(arrival); ok {
+			times[key(send)]++
 		}
 	}
 	lost, repeated := 0, 0
-	for _, original := range sent {
-		switch n := times[key(original)]; {
+	for _, send := range sent {
+		switch n := times[key(send)]; {
 		case n == 0:
 			lost++
-			found.addf("lost: %s", label(original))
+			found.addf("lost: %s", label(send))
 		case n > 1:
 			repeated++
-			found.addf("%d times: %s", n, label(original))
+			found.addf("%d times: %s", n, label(send))
 		}
 	}
 	if lost+repeated > 0 {
@@ -142,26 +144,27 @@ func once(sent, got []Event) (found problems) {
 	return found
 }
 
-// atLeastOnce: nothing is lost and nothing is wrong; repeats are allowed.
-func atLeastOnce(sent, got []Event) (found problems) {
-	found.all(sameContent(sent, got))
+// checkAtLeastOnce is like checkExactlyOnce but allows duplicates.
+func checkAtLeastOnce(sent, got []Event) (found problems) {
+	found.addAll(checkContent(sent, got))
 	x := indexOf(sent)
 	seen := map[string]bool{}
 	for _, arrival := range got {
-		if original, ok := x.find(arrival); ok {
-			seen[key(original)] = true
+		if send, ok := x.find(arrival); ok {
+			seen[key(send)] = true
 		}
 	}
-	for _, original := range sent {
-		if !seen[key(original)] {
-			found.addf("lost: %s", label(original))
+	for _, send := range sent {
+		if !seen[key(send)] {
+			found.addf("lost: %s", label(send))
 		}
 	}
 	return found
 }
 
-// noGaps: the queue offsets of a topic that was consumed completely are 0, 1, 2 … in each queue, each one time.
-func noGaps(got []Event) (found problems) {
+// checkNoGaps verifies that the delivered offsets of each queue are 0, 1, 2, ... without
+// duplicates.
+func checkNoGaps(got []Event) (found problems) {
 	type queue struct {
 		topic string
 		id    int
@@ -175,7 +178,7 @@ func noGaps(got []Event) (found problems) {
 		slices.Sort(list)
 		for want, offset := range list {
 			if offset != int64(want) {
-				found.addf("queue %d of %s: offset %d where %d is due", q.id, q.topic, offset, want)
+				found.addf("queue %d of %s: offset %d, want %d", q.id, q.topic, offset, want)
 				break
 			}
 		}
@@ -183,17 +186,18 @@ func noGaps(got []Event) (found problems) {
 	return found
 }
 
-// fair: the consumers of a moment hold disjoint queues, so many each, and got them in time.
-func fair(events []Event, when string, share int, withinMs int64, consumers ...string) (found problems) {
+// checkAssignment verifies that at the point named when, each consumer held share queues, that no
+// queue had two owners, and that the rebalance took at most withinMs.
+func checkAssignment(events []Event, when string, share int, withinMs int64, consumers ...string) (found problems) {
 	held := map[int]string{}
 	for _, name := range consumers {
 		about := where(events, func(e Event) bool { return e.E == "assigned" && e.When == when && e.By == name })
 		if len(about) != 1 {
-			found.addf("%s: nothing known of consumer %s", when, name)
+			found.addf("%s: no assignment reported for consumer %s", when, name)
 			continue
 		}
 		if about[0].Ms < 0 || about[0].Ms > withinMs {
-			found.addf("%s: queues took %d ms (-1: never), at most %d allowed", when, about[0].Ms, withinMs)
+			found.addf("%s: rebalance took %d ms (-1: timed out), want at most %d", when, about[0].Ms, withinMs)
 		}
 		if len(about[0].Queues) != share {
 			found.addf("%s: consumer %s holds queues %v, %d expected", when, name, about[0].Queues, share)
@@ -208,8 +212,8 @@ func fair(events []Event, when string, share int, withinMs int64, consumers ...s
 	return found
 }
 
-// value: the named value was reported once and is that.
-func value(events []Event, name string, want int64) (found problems) {
+// checkValue verifies that the named value was reported once and equals want.
+func checkValue(events []Event, name string, want int64) (found problems) {
 	reported := where(events, func(e Event) bool { return e.E == "value" && e.Name == name })
 	if len(reported) != 1 {
 		found.addf("%s: reported %d times", name, len(reported))
@@ -227,11 +231,11 @@ func key(sent Event) string {
 }
 
 func label(event Event) string {
-	place := ""
+	location := ""
 	if event.Queue != nil && event.Offset != nil {
-		place = fmt.Sprintf(" (queue %d offset %d)", *event.Queue, *event.Offset)
+		location = fmt.Sprintf(" (queue %d offset %d)", *event.Queue, *event.Offset)
 	}
-	return fmt.Sprintf("%s %s%s of %s", event.Keys, key(event), place, event.Topic)
+	return fmt.Sprintf("%s %s%s of %s", event.Keys, key(event), location, event.Topic)
 }
 
 func firstLines(text string, count int) string {

@@ -2,28 +2,29 @@ package interop
 
 import (
 	"slices"
+	"strings"
 )
 
-// orderly judges the scenario "orderly": in each queue one message at a time, in order, with retries in place; no message is worked on
-// by two members at once; what a leaver had comes to the other within its announced rebalance.
-func orderly(events []Event) (found problems) {
+// checkOrderly verifies that each queue is consumed in order by one member at a time, that retries
+// block the queue, and that a leaving member's queues move promptly.
+func checkOrderly(events []Event) (found problems) {
 	sent := named(events, "sent")
 	if len(sent) != 200 {
 		found.addf("%d messages sent, 200 expected", len(sent))
 	}
-	found.all(atLeastOnce(sent, named(events, "got")))
-	found.all(fair(events, "both", 2, lockedMs, "A", "B"))
-	found.all(fair(events, "after A left", 4, announcedMs, "B"))
+	found.addAll(checkAtLeastOnce(sent, named(events, "got")))
+	found.addAll(checkAssignment(events, "both", 2, orderlyRebalanceMs, "A", "B"))
+	found.addAll(checkAssignment(events, "after A left", 4, notifiedRebalanceMs, "B"))
 	busy := slices.IndexFunc(events, func(e Event) bool { return e.E == "phase" && e.Name == "busy" })
 	if busy < 0 {
 		found.addf("A never left")
 		return found
 	}
 	type queue struct {
-		working string // who works on the message at next
-		owner   string // who worked last
-		next    int64  // the offset that is due
-		again   int    // how often it was suspended
+		working string // the member processing offset next
+		owner   string // the member that processed the last message
+		next    int64  // the expected offset
+		again   int    // suspensions at that offset
 	}
 	queues := map[int]*queue{}
 	for i, event := range events {
@@ -52,13 +53,14 @@ func orderly(events []Event) (found problems) {
 		}
 		if q.owner != "" && q.owner != event.By {
 			if i < busy {
-				found.addf("queue %d went from %s to %s although nobody left", *event.Queue, q.owner, event.By)
+				found.addf("queue %d went from %s to %s although no member left", *event.Queue, q.owner, event.By)
 			}
-			// The next owner goes on where the last one had committed; it may repeat some, never skip. Its count of retries is its own.
+			// The new owner resumes at the committed offset and restarts the retry count. It may
+			// repeat messages but not skip any.
 			q.next, q.again = min(q.next, *event.Offset), 0
 		}
 		if *event.Offset != q.next {
-			found.addf("%s got %s where offset %d is due", event.By, label(event), q.next)
+			found.addf("%s got %s, want offset %d", event.By, label(event), q.next)
 			q.next = *event.Offset
 		}
 		if event.Again != q.again {
@@ -80,31 +82,32 @@ func orderly(events []Event) (found problems) {
 	return found
 }
 
-// inEachQueue: the named consumer's arrivals in both queues are from..to, in order.
-func inEachQueue(got []Event, from, to int64) (found problems) {
+// checkBothQueues applies checkOffsetRange to queues 0 and 1.
+func checkBothQueues(got []Event, from, to int64) (found problems) {
 	for queue := range 2 {
-		found.all(offsetsFrom(where(got, func(e Event) bool { return *e.Queue == queue }), from, to))
+		found.addAll(checkOffsetRange(where(got, func(e Event) bool { return *e.Queue == queue }), from, to))
 	}
 	return found
 }
 
-// sought judges the scenario "seek" over two queues of 20 and later 25 messages.
-func sought(events, sent, got []Event) (found problems) {
+// checkSeek validates the "seek" scenario, whose two queues grow from 20 to 25 messages.
+func checkSeek(events, sent, got []Event) (found problems) {
 	by := func(name string) []Event { return where(got, func(e Event) bool { return e.By == name }) }
-	found.all(sameContent(sent, got))
-	found.all(inEachQueue(by("begin"), 0, 20))
-	found.all(inEachQueue(by("middle"), 17, 20))
-	found.all(inEachQueue(by("end"), 20, 25))
+	found.addAll(checkContent(sent, got))
+	found.addAll(checkBothQueues(by("begin"), 0, 20))
+	found.addAll(checkBothQueues(by("middle"), 17, 20))
+	found.addAll(checkBothQueues(by("end"), 20, 25))
 	searches := named(events, "search")
-	found.all(foundByTime(searches, append(by("begin"), by("end")...)))
+	found.addAll(checkOffsetsByTime(searches, append(by("begin"), by("end")...)))
 	for _, search := range searches {
-		found.all(offsetsFrom(where(by("time"), func(e Event) bool { return *e.Queue == *search.Queue }), *search.Offset, 25))
+		found.addAll(checkOffsetRange(where(by("time"), func(e Event) bool { return *e.Queue == *search.Queue }), *search.Offset, 25))
 	}
 	return found
 }
 
-// foundByTime: both queues were searched, and each answer is the first message stored at or after the time.
-func foundByTime(searches, stored []Event) (found problems) {
+// checkOffsetsByTime verifies that a search in each of two queues found the first message stored at
+// or after its time.
+func checkOffsetsByTime(searches, stored []Event) (found problems) {
 	if len(searches) != 2 || *searches[0].Queue == *searches[1].Queue {
 		found.addf("%d searches, one in each of 2 queues expected", len(searches))
 	}
@@ -122,16 +125,17 @@ func foundByTime(searches, stored []Event) (found problems) {
 	return found
 }
 
-// resetOnline judges the scenario "reset": before it everything once, after it once more what lies behind the reset, then what is new.
-func resetOnline(events []Event) (found problems) {
+// checkReset verifies that a reset redelivers exactly the messages after the reset time, and that
+// new messages still arrive.
+func checkReset(events []Event) (found problems) {
 	reset := slices.IndexFunc(events, func(e Event) bool { return e.E == "phase" && e.Name == "reset" })
 	if reset < 0 {
 		found.addf("there was no reset")
 		return found
 	}
 	before, after := events[:reset], events[reset:]
-	found.all(once(named(before, "sent"), named(before, "got")))
-	found.all(foundByTime(named(after, "search"), named(before, "got")))
+	found.addAll(checkExactlyOnce(named(before, "sent"), named(before, "got")))
+	found.addAll(checkOffsetsByTime(named(after, "search"), named(before, "got")))
 	var due []Event
 	for _, event := range named(events, "sent") {
 		if event.Tag != "early" {
@@ -139,28 +143,28 @@ func resetOnline(events []Event) (found problems) {
 		}
 	}
 	if len(due) != 20 {
-		found.addf("%d messages lie behind the reset, 20 expected", len(due))
+		found.addf("%d messages after the reset time, 20 expected", len(due))
 	}
-	found.all(once(due, named(after, "got")))
+	found.addAll(checkExactlyOnce(due, named(after, "got")))
 	return found
 }
 
-// newGroups judges the scenario "where". The topic's queues begin at 0 and what they hold is recent, so the broker knows better than
-// the client: every new group begins at 0, as the original has it.
-func newGroups(sent, got []Event) (found problems) {
+// checkNewGroups validates the "where" scenario. As in Apache, every new group starts at 0
+// regardless of its own setting, because the queues start at 0 and their messages are recent.
+func checkNewGroups(sent, got []Event) (found problems) {
 	for _, name := range []string{"FIRST", "LAST", "TIMESTAMP"} {
-		found.all(once(sent, where(got, func(e Event) bool { return e.By == name })))
+		found.addAll(checkExactlyOnce(sent, where(got, func(e Event) bool { return e.By == name })))
 	}
 	return found
 }
 
-// chained judges the scenario "ordered": a chain of messages, which the tag names, lies in one queue and arrives as it was sent. What was
-// sent one-way may be overtaken: its sender did not wait.
-func chained(sent, got []Event) (found problems) {
+// checkOrdered verifies that messages with the same tag share a queue and arrive in send order.
+// One-way messages may be overtaken.
+func checkOrdered(sent, got []Event) (found problems) {
 	if len(sent) != 60 {
 		found.addf("%d messages sent, 60 expected", len(sent))
 	}
-	found.all(once(sent, got))
+	found.addAll(checkExactlyOnce(sent, got))
 	x, queues := indexOf(sent), map[string]int{}
 	next, due := map[int]int64{}, map[string][]string{}
 	for _, event := range sent {
@@ -174,15 +178,15 @@ func chained(sent, got []Event) (found problems) {
 		}
 		queues[event.Tag] = *event.Queue
 		if *event.Offset != next[*event.Queue] {
-			found.addf("%s arrived where offset %d is due", label(event), next[*event.Queue])
+			found.addf("%s arrived, want offset %d", label(event), next[*event.Queue])
 		}
 		next[*event.Queue] = *event.Offset + 1
-		original, _ := x.find(event)
-		if original.How == "oneway" {
+		send, _ := x.find(event)
+		if send.How == "oneway" {
 			continue
 		}
 		if rest := due[event.Tag]; len(rest) == 0 || rest[0] != event.ID {
-			found.addf("%s arrived, due of %s are %q", label(event), event.Tag, rest)
+			found.addf("%s arrived, next expected in %s: %q", label(event), event.Tag, rest)
 		} else {
 			due[event.Tag] = rest[1:]
 		}
@@ -193,15 +197,33 @@ func chained(sent, got []Event) (found problems) {
 	return found
 }
 
-// pullAll judges the scenario "pull-all": a pull hands over the whole topic, the next one only what is new, the last one only one tag.
-func pullAll(sent, got []Event) (found problems) {
+// checkPullAll verifies that three successive pulls return the whole topic, only the new messages,
+// and only one tag.
+func checkPullAll(sent, got []Event) (found problems) {
 	if len(sent) != 120 {
 		found.addf("%d messages sent, 120 expected", len(sent))
 		return found
 	}
 	even := where(sent, func(e Event) bool { return e.Tag == "even" })
 	for name, want := range map[string][]Event{"first": sent[:40], "second": sent[40:80], "even": even} {
-		found.all(once(want, where(got, func(e Event) bool { return e.By == name })))
+		found.addAll(checkExactlyOnce(want, where(got, func(e Event) bool { return e.By == name })))
+	}
+	return found
+}
+
+// checkTrimmed verifies that each new group starts at its configured position and receives no
+// deleted message.
+func checkTrimmed(events []Event) (found problems) {
+	found.addAll(checkCompleted(events))
+	sent, got := named(events, "sent"), named(events, "got")
+	for name, tags := range map[string]string{"FIRST": "early late new", "TIMESTAMP": "late new", "LAST": "new"} {
+		due := where(sent, func(e Event) bool { return slices.Contains(strings.Fields(tags), e.Tag) })
+		if len(due) < 10 {
+			found.addf("%d messages for %s", len(due), name)
+		}
+		for _, problem := range checkExactlyOnce(due, where(got, func(e Event) bool { return e.By == name })) {
+			found.addf("%s: %s", name, problem)
+		}
 	}
 	return found
 }

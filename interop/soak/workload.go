@@ -6,48 +6,48 @@ import (
 	"time"
 )
 
-// The fixed shape of a soak.
+// Workload dimensions.
 const (
 	topic         = "Soak"
 	producerCount = 8
 	queueCount    = 8
-	retryQueue    = queueCount // the place of a group's retry topic in the judge's tables; it has one queue
+	retryQueue    = queueCount // index of the retry topic's only queue in the checker's tables
 	bodyBytes     = 64
 )
 
-// delays are the broker's default levels, as far as a soak uses them: sends take 1 to 3, messages sent back any.
+// delays are the first default delay levels. Producers use levels 1 to 3, and retries any.
 var delays = [...]time.Duration{0, time.Second, 5 * time.Second, 10 * time.Second, 30 * time.Second, time.Minute}
 
 const sentLevelMax = 3
 
-// kind is what a producer does with a message.
+// kind is the type of a message and, for a transaction, its outcome.
 type kind uint8
 
 const (
-	plain           kind = iota
-	delayed              // carries a delay level
-	committed            // a half, committed at once
-	rolledBack           // a half, rolled back at once
-	openCommitted        // a half, ended as unknown, committed when the broker asks
-	openRolledBack       // a half, ended as unknown, rolled back when the broker asks
-	kindsEnd             // no kind
-	firstHalf       = committed
-	delayedPercent  = 5
-	halfPercent     = 2
-	failingPercent  = 1
-	halvesKeptApart = int(kindsEnd - firstHalf)
+	plain            kind = iota
+	delayed               // carries a delay level
+	committed             // transaction, committed immediately
+	rolledBack            // transaction, rolled back immediately
+	openCommitted         // transaction, committed when checked
+	openRolledBack        // transaction, rolled back when checked
+	kindsEnd              // number of kinds
+	firstHalf        = committed
+	delayedPercent   = 5
+	halfPercent      = 2
+	failingPercent   = 1
+	transactionKinds = int(kindsEnd - firstHalf)
 )
 
 func (k kind) half() bool    { return k >= firstHalf }
 func (k kind) visible() bool { return k != rolledBack && k != openRolledBack }
 
-// identity names a message: the sequence counts what this producer sent to this queue.
+// identity identifies a message. seq counts per producer and queue.
 type identity struct {
 	producer, queue uint8
 	seq             uint32
 }
 
-// content is what the body of a message says about it.
+// content is a decoded message body.
 type content struct {
 	identity
 	kind  kind
@@ -55,12 +55,11 @@ type content struct {
 	born  int64 // epoch ms, before the send
 }
 
-// errBody: not a body that appendTo made.
-var errBody = errors.New("a body that no producer made")
+var errBody = errors.New("invalid message body")
 
 const bodyMark = 0x50534f41
 
-// appendTo appends the body: the facts, and padding that follows from them.
+// appendTo appends the encoded fields and padding derived from them.
 func (c content) appendTo(dst []byte) []byte {
 	start := len(dst)
 	dst = binary.BigEndian.AppendUint32(dst, bodyMark)
@@ -73,7 +72,7 @@ func (c content) appendTo(dst []byte) []byte {
 	return dst
 }
 
-// parseContent reads a body, every byte of it.
+// parseContent decodes a body and validates it, including the padding.
 func parseContent(body []byte) (content, error) {
 	if len(body) != bodyBytes || binary.BigEndian.Uint32(body) != bodyMark {
 		return content{}, errBody
