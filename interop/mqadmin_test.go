@@ -99,7 +99,8 @@ var differentStatus = regexp.MustCompile(
 // differentSettings matches the keys whose values may differ: paths, addresses, harness overrides,
 // keys that Apache omits when unset, and one that it computes.
 var differentSettings = regexp.MustCompile(
-	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|waitTimeMillsIn(Send|Pull)Queue|` +
+	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|` +
+		`waitTimeMillsIn(Send|Pull)Queue|` +
 		`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tlsServerMode|bitMapLengthConsumeQueueExt)$`)
 
 const (

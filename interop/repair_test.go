@@ -174,7 +174,9 @@ func repairWithBinary(t *testing.T, dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	out, err := command(dir, binary, "dump", "--repair", "--fill", "--yes", "--store", filepath.Join(dir, "store")).CombinedOutput()
+	// Rewriting schedule queues requires the delay levels. Apache ran with its defaults.
+	const levels = "messageDelayLevel=1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h"
+	out, err := command(dir, binary, "dump", "--repair", "--fill", "--yes", "--store", filepath.Join(dir, "store"), levels).CombinedOutput()
 	if err != nil || !bytes.Contains(out, []byte("plan done: ")) {
 		t.Fatalf("%v\n%s", err, out)
 	}

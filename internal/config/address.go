@@ -9,12 +9,12 @@ import (
 	"strings"
 )
 
-// Address is what clients are told, and why.
+// Address is the address advertised to clients.
 type Address struct {
-	Host    string // IP address or, if somebody said so, a host name
+	Host    string // IP address, or a configured host name
 	Port    int    // 0 = listenPort
 	Reason  string // how it was chosen, for the log
-	Warning string // "" or why clients elsewhere may not reach it
+	Warning string // why remote clients may not reach it, or ""
 }
 
 // HostPort returns the address as host:port, for a broker that listens on listenPort.
@@ -26,7 +26,7 @@ func (a Address) HostPort(listenPort int) string {
 	return net.JoinHostPort(a.Host, strconv.Itoa(port))
 }
 
-// Interface is a network interface as the choice needs it.
+// Interface describes a network interface.
 type Interface struct {
 	Name     string
 	Up       bool
@@ -34,15 +34,15 @@ type Interface struct {
 	Addrs    []netip.Addr
 }
 
-// Machine is what Resolve asks the computer.
+// Machine provides the host information that Resolve needs.
 type Machine struct {
 	Hostname   func() (string, error)
 	Interfaces func() ([]Interface, error)
-	// RouteAddr returns the source address that packets to a far target would have; nothing is sent.
+	// RouteAddr returns the source address for packets to target, without sending any.
 	RouteAddr func(target netip.AddrPort) (netip.Addr, error)
 }
 
-// ThisMachine asks the operating system.
+// ThisMachine returns a Machine backed by the operating system.
 func ThisMachine() Machine {
 	return Machine{Hostname: os.Hostname, Interfaces: interfaces, RouteAddr: routeAddr}
 }
@@ -69,7 +69,7 @@ func interfaces() ([]Interface, error) {
 	return found, nil
 }
 
-// routeAddr connects a UDP socket, which makes the kernel choose route and source address and sends nothing.
+// routeAddr connects a UDP socket, which selects a source address without sending a packet.
 func routeAddr(target netip.AddrPort) (netip.Addr, error) {
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(target))
 	if err != nil {
@@ -79,13 +79,13 @@ func routeAddr(target netip.AddrPort) (netip.Addr, error) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
 }
 
-// farTargets are addresses of documentation networks (RFC 5737, RFC 3849): nobody has them, so the default route answers.
-var farTargets = [...]netip.AddrPort{
+// routeProbes are documentation addresses (RFC 5737, RFC 3849), which match only the default route.
+var routeProbes = [...]netip.AddrPort{
 	netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, 1}), 9),
 	netip.AddrPortFrom(netip.AddrFrom16([16]byte{0x20, 0x01, 0x0d, 0xb8, 15: 1}), 9),
 }
 
-// virtualPrefixes are the names of interfaces that only containers and virtual machines on this computer reach.
+// virtualPrefixes match interfaces that only local containers and virtual machines can reach.
 var virtualPrefixes = [...]string{"docker", "br-", "veth", "virbr", "cni", "flannel", "cali", "lxc", "lxdbr", "podman", "kube-"}
 
 func virtual(name string) bool {
@@ -97,7 +97,7 @@ func virtual(name string) bool {
 	return false
 }
 
-// Resolve fills in what only the machine knows: brokerName, Advertised, brokerIP1 and brokerIP2.
+// Resolve fills in the host-dependent values: brokerName, Advertised, brokerIP1 and brokerIP2.
 func (c *Config) Resolve(m Machine) {
 	if c.BrokerName == "" {
 		c.BrokerName = hostName(m)
@@ -109,7 +109,7 @@ func (c *Config) Resolve(m Machine) {
 	}
 }
 
-// hostName is BrokerIdentity.localHostName of the original (5.5.0), which falls back to this text too.
+// hostName follows BrokerIdentity.localHostName, including its fallback.
 func hostName(m Machine) string {
 	name, err := m.Hostname()
 	if err != nil || !validName(name) {
@@ -121,16 +121,16 @@ func hostName(m Machine) string {
 func (c *Config) chooseAddress(m Machine) Address {
 	list, err := m.Interfaces()
 	if host, port, _ := splitAdvertise(c.Advertise); host != "" {
-		return warned(Address{Host: host, Port: port, Reason: "said by peregrine.advertise"}, list)
+		return withWarning(Address{Host: host, Port: port, Reason: "set by peregrine.advertise"}, list)
 	}
 	if c.BrokerIP1 != "" {
-		return warned(Address{Host: c.BrokerIP1, Reason: "said by brokerIP1"}, list)
+		return withWarning(Address{Host: c.BrokerIP1, Reason: "set by brokerIP1"}, list)
 	}
-	// Listening on one address only: clients can reach no other.
+	// A broker bound to one address is reachable only there.
 	if bind, perr := netip.ParseAddr(c.BindAddress); perr == nil && !bind.IsUnspecified() {
-		return warned(Address{Host: bind.String(), Reason: "bindAddress"}, list)
+		return withWarning(Address{Host: bind.String(), Reason: "bindAddress"}, list)
 	}
-	for _, target := range farTargets {
+	for _, target := range routeProbes {
 		addr, rerr := m.RouteAddr(target)
 		if rerr != nil || !reachable(addr) {
 			continue
@@ -151,11 +151,11 @@ func (c *Config) chooseAddress(m Machine) Address {
 			}
 		}
 	}
-	reason := "no address but loopback and bridges found"
+	reason := "only loopback and bridge addresses found"
 	if err != nil {
-		reason = fmt.Sprintf("network interfaces are not readable (%v)", err)
+		reason = fmt.Sprintf("cannot list network interfaces (%v)", err)
 	}
-	return warned(Address{Host: "127.0.0.1", Reason: reason}, list)
+	return withWarning(Address{Host: "127.0.0.1", Reason: reason}, list)
 }
 
 func onInterface(i *Interface) string {
@@ -165,7 +165,7 @@ func onInterface(i *Interface) string {
 	return " on " + i.Name
 }
 
-// reachable leaves out addresses that other machines cannot use.
+// reachable reports whether other machines could connect to addr.
 func reachable(addr netip.Addr) bool {
 	return addr.IsValid() && !addr.IsLoopback() && !addr.IsUnspecified() && !addr.IsLinkLocalUnicast() && !addr.IsMulticast()
 }
@@ -181,17 +181,17 @@ func ownerOf(addr netip.Addr, list []Interface) *Interface {
 	return nil
 }
 
-// warned adds a warning where clients on other machines cannot reach the address.
-func warned(a Address, list []Interface) Address {
+// withWarning sets a.Warning if remote clients cannot reach the address.
+func withWarning(a Address, list []Interface) Address {
 	addr, err := netip.ParseAddr(a.Host)
 	owner := ownerOf(addr, list)
 	switch {
 	case a.Host == "localhost" || err == nil && addr.IsLoopback():
-		a.Warning = "clients on other machines cannot reach a loopback address; set --advertise HOST if there are any"
+		a.Warning = "remote clients cannot reach a loopback address; set --advertise HOST to serve them"
 	case err == nil && (addr.IsUnspecified() || addr.IsMulticast()):
 		a.Warning = "no client can connect to this address; set --advertise HOST"
 	case owner != nil && virtual(owner.Name):
-		a.Warning = "clients on other machines cannot reach the bridge " + owner.Name + "; set --advertise HOST if there are any"
+		a.Warning = "remote clients cannot reach the bridge " + owner.Name + "; set --advertise HOST to serve them"
 	}
 	return a
 }

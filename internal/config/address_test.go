@@ -15,7 +15,8 @@ func iface(name string, flags string, addrs ...string) Interface {
 	return i
 }
 
-// machine answers with these interfaces and, for a route, with the address given for the family ("" = no route).
+// machine returns a fake Machine. route4 and route6 are the source addresses of its default routes,
+// or "" for no route.
 func machine(route4, route6 string, list ...Interface) Machine {
 	return Machine{
 		Hostname:   func() (string, error) { return "host-1.example.org", nil },
@@ -52,22 +53,26 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"default route", machine("10.1.2.3", "", lo, docker, vpn, eth, eth1), nil, "10.1.2.3", "default route on eth0", ""},
 		{"second card has the route", machine("192.168.7.7", "", lo, docker, eth, eth1), nil, "192.168.7.7", "default route on eth1", ""},
 		{"IPv4 before IPv6", machine("10.1.2.3", "2001:db8:1::5", lo, eth), nil, "10.1.2.3", "default route", ""},
-		{"IPv6 only", machine("", "2001:db8:1::5", lo, iface("eth0", "", "fe80::1", "2001:db8:1::5")), nil, "2001:db8:1::5", "default route", ""},
+		{"IPv6 only", machine("", "2001:db8:1::5", lo, iface("eth0", "", "fe80::1", "2001:db8:1::5")), nil, "2001:db8:1::5",
+			"default route", ""},
 		{"route over a bridge", machine("172.17.0.1", "", lo, docker, eth), nil, "10.1.2.3", "first address on eth0", ""},
 		{"route over a link that is down", machine("10.9.9.9", "", lo, down, eth), nil, "10.1.2.3", "first address on eth0", ""},
-		{"no route", machine("", "", lo, docker, bridge, down, eth1, eth), nil, "192.168.7.7", "no default route; first address on eth1", ""},
+		{"no route", machine("", "", lo, docker, bridge, down, eth1, eth), nil, "192.168.7.7",
+			"no default route; first address on eth1", ""},
 		{"no route, IPv4 preferred", machine("", "", lo, iface("eth0", "", "2001:db8:1::5"), eth1), nil, "192.168.7.7", "eth1", ""},
 		{"no route, IPv6 only", machine("", "", lo, iface("eth0", "", "fe80::1", "2001:db8:1::5")), nil, "2001:db8:1::5", "eth0", ""},
-		{"nothing", machine("", "", lo, docker, down), nil, "127.0.0.1", "no address but loopback and bridges", "loopback"},
-		{"route says loopback", machine("127.0.0.1", "", lo), nil, "127.0.0.1", "no address but loopback", "loopback"},
-		{"address of nobody in the list", machine("10.5.5.5", "", lo, eth), nil, "10.5.5.5", "default route", ""},
-		{"brokerIP1", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=192.168.7.7"}, "192.168.7.7", "said by brokerIP1", ""},
-		{"brokerIP1 is a bridge", machine("10.1.2.3", "", lo, eth, docker), []string{"brokerIP1=172.17.0.1"}, "172.17.0.1", "said", "bridge docker0"},
-		{"brokerIP1 is loopback", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=127.0.0.1"}, "127.0.0.1", "said", "loopback"},
-		{"localhost", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=localhost"}, "localhost", "said", "loopback"},
-		{"nowhere", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=0.0.0.0"}, "0.0.0.0", "said", "no client can connect"},
-		{"advertise", machine("10.1.2.3", "", lo, eth), []string{"--advertise", "mq.example.org:20911"}, "mq.example.org", "said by peregrine.advertise", ""},
-		{"advertise IPv6", machine("10.1.2.3", "", lo, eth), []string{"--advertise", "2001:db8::9"}, "2001:db8::9", "said", ""},
+		{"nothing", machine("", "", lo, docker, down), nil, "127.0.0.1", "only loopback and bridge addresses", "loopback"},
+		{"route over loopback", machine("127.0.0.1", "", lo), nil, "127.0.0.1", "only loopback", "loopback"},
+		{"route over an unlisted interface", machine("10.5.5.5", "", lo, eth), nil, "10.5.5.5", "default route", ""},
+		{"brokerIP1", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=192.168.7.7"}, "192.168.7.7", "set by brokerIP1", ""},
+		{"brokerIP1 is a bridge", machine("10.1.2.3", "", lo, eth, docker), []string{"brokerIP1=172.17.0.1"}, "172.17.0.1",
+			"set by", "bridge docker0"},
+		{"brokerIP1 is loopback", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=127.0.0.1"}, "127.0.0.1", "set by", "loopback"},
+		{"localhost", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=localhost"}, "localhost", "set by", "loopback"},
+		{"nowhere", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=0.0.0.0"}, "0.0.0.0", "set by", "no client can connect"},
+		{"advertise", machine("10.1.2.3", "", lo, eth), []string{"--advertise", "mq.example.org:20911"}, "mq.example.org",
+			"set by peregrine.advertise", ""},
+		{"advertise IPv6", machine("10.1.2.3", "", lo, eth), []string{"--advertise", "2001:db8::9"}, "2001:db8::9", "set by", ""},
 		{"bindAddress", machine("10.1.2.3", "", lo, eth, eth1), []string{"bindAddress=192.168.7.7"}, "192.168.7.7", "bindAddress", ""},
 		{"bound to loopback", machine("10.1.2.3", "", lo, eth), []string{"bindAddress=127.0.0.1"}, "127.0.0.1", "bindAddress", "loopback"},
 	} {
@@ -75,7 +80,8 @@ func TestAdvertisedAddress(t *testing.T) {
 			cfg, _ := mustLoad(t, "", c.args...)
 			cfg.Resolve(c.m)
 			a := cfg.Advertised
-			if a.Host != c.want || !strings.Contains(a.Reason, c.reason) || (a.Warning == "") != (c.warning == "") || !strings.Contains(a.Warning, c.warning) {
+			if a.Host != c.want || !strings.Contains(a.Reason, c.reason) || (a.Warning == "") != (c.warning == "") ||
+				!strings.Contains(a.Warning, c.warning) {
 				t.Fatalf("%s: %+v", c.name, a)
 			}
 			if cfg.BrokerIP1 != c.want || cfg.BrokerIP2 != c.want {
@@ -87,7 +93,8 @@ func TestAdvertisedAddress(t *testing.T) {
 
 func TestAdvertisedPort(t *testing.T) {
 	for arg, want := range map[string]string{
-		"mq:20911": "mq:20911", "mq": "mq:10911", "10.0.0.1:5": "10.0.0.1:5", "[2001:db8::9]:5": "[2001:db8::9]:5", "[2001:db8::9]": "[2001:db8::9]:10911",
+		"mq:20911": "mq:20911", "mq": "mq:10911", "10.0.0.1:5": "10.0.0.1:5", "[2001:db8::9]:5": "[2001:db8::9]:5",
+		"[2001:db8::9]": "[2001:db8::9]:10911",
 	} {
 		c, _ := mustLoad(t, "", "--advertise", arg)
 		c.Resolve(machine("10.1.2.3", ""))
@@ -123,7 +130,7 @@ func TestUnreadableInterfaces(t *testing.T) {
 	}
 }
 
-func TestThisMachineAnswers(t *testing.T) {
+func TestResolveOnThisMachine(t *testing.T) {
 	c, _ := mustLoad(t, "")
 	c.Resolve(ThisMachine())
 	if c.BrokerName == "" || c.Advertised.Host == "" || c.Advertised.Reason == "" {

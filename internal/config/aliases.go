@@ -3,24 +3,25 @@ package config
 // alias is another spelling of a key.
 type alias struct{ from, to, note string }
 
-// aliases lists old and hoped-for spellings. Where a file has both, the proper key wins.
+// aliases lists obsolete and commonly mistaken spellings. If a file has both, the canonical key
+// wins.
 var aliases = [...]alias{
-	{"mapedFileSizeCommitLog", "mappedFileSizeCommitLog", "old spelling, the original 5.x ignores it"},
-	{"mapedFileSizeConsumeQueue", "mappedFileSizeConsumeQueue", "old spelling, the original 5.x ignores it"},
-	{"mapedFileSizeConsumeQueueExt", "mappedFileSizeConsumeQueueExt", "old spelling, the original 5.x ignores it"},
-	{"destroyMappedFileIntervalForcibly", "destroyMapedFileIntervalForcibly", "the original spells it with one p"},
-	{"tls.server.mode", "tlsServerMode", "in the original a property of the JVM"},
-	{"reputMessageServiceThreadNum", "peregrine.reputShards", "the original has no such key, though articles recommend it"},
+	{"mapedFileSizeCommitLog", "mappedFileSizeCommitLog", "old spelling that Apache 5.x ignores"},
+	{"mapedFileSizeConsumeQueue", "mappedFileSizeConsumeQueue", "old spelling that Apache 5.x ignores"},
+	{"mapedFileSizeConsumeQueueExt", "mappedFileSizeConsumeQueueExt", "old spelling that Apache 5.x ignores"},
+	{"destroyMappedFileIntervalForcibly", "destroyMapedFileIntervalForcibly", "Apache spells it with one p"},
+	{"tls.server.mode", "tlsServerMode", "a JVM property in Apache"},
+	{"reputMessageServiceThreadNum", "peregrine.reputShards", "not an Apache RocketMQ key, although tuning guides mention it"},
 }
 
-// indexFlushKey is another key that articles recommend; there is nothing to set.
+// indexFlushKey appears in tuning guides but exists in neither broker.
 const (
 	indexFlushKey  = "indexFile.forceFlushInterval"
-	indexFlushHint = "the original has no such key, though articles recommend it: index files are flushed when they are full and at a clean stop. " +
-		"To have the index complete after a crash set messageIndexSafe=true"
+	indexFlushHint = "not an Apache RocketMQ key; index files are flushed when full and at shutdown, " +
+		"and the index is always completed after a crash"
 )
 
-func properName(key string) (name, note string) {
+func canonicalName(key string) (name, note string) {
 	for _, a := range aliases {
 		if a.from == key {
 			return a.to, a.note
@@ -29,9 +30,9 @@ func properName(key string) (name, note string) {
 	return key, ""
 }
 
-// suggest returns the key that was meant by an unknown one, or "".
+// suggest returns the name closest to an unknown key, or "" if none is close.
 func suggest(unknown string, names []string) string {
-	best, bestDistance := "", 3 // more than two letters apart is another word
+	best, bestDistance := "", 3 // at most two edits
 	for _, name := range names {
 		if d := editDistance(lower(unknown), lower(name), bestDistance); d < bestDistance {
 			best, bestDistance = name, d
@@ -50,7 +51,7 @@ func lower(s string) string {
 	return string(b)
 }
 
-// editDistance counts the insertions, deletions and replacements that make a into b, up to limit.
+// editDistance returns the Levenshtein distance, or limit if the lengths alone rule out a match.
 func editDistance(a, b string, limit int) int {
 	if len(a)-len(b) >= limit || len(b)-len(a) >= limit || len(a) > keyNameMax {
 		return limit

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// frameBodyMax is what a frame of 16 MiB can carry for one body, with room for its header.
+	// frameBodyMax is the largest body that fits in a 16 MiB frame with its header.
 	frameBodyMax = 16<<20 - 64<<10
 	// consumeQueueUnit is the size of a ConsumeQueue entry in bytes.
 	consumeQueueUnit = 20
@@ -17,13 +17,14 @@ const (
 	nameMax = 127
 )
 
-// check looks at values that depend on each other or have a form of their own, and completes c.
+// check validates structured and interdependent values, and fills in derived ones.
 func (l *loader) check(c *Config) {
 	l.checkIdentity(c)
 	l.checkAddresses(c)
 	l.checkStore(c)
 	if c.OutboundHardBytes < c.OutboundSoftBytes {
-		l.failKey("peregrine.outboundHardBytes", c, "expected at least peregrine.outboundSoftBytes, which is "+strconv.FormatInt(c.OutboundSoftBytes, 10))
+		l.failKey("peregrine.outboundHardBytes", c, "expected at least peregrine.outboundSoftBytes, which is "+
+			strconv.FormatInt(c.OutboundSoftBytes, 10))
 	}
 	if hours := strings.Split(c.DeleteWhen, ";"); !validHours(hours) {
 		l.failKey("deleteWhen", c, "expected hours from 0 to 23, separated by ;")
@@ -34,7 +35,7 @@ func (l *loader) check(c *Config) {
 	l.checkNamesrv(c)
 }
 
-// failKey reports the effective value of a key, wherever it comes from.
+// failKey records an error for the effective value of key.
 func (l *loader) failKey(key string, c *Config, reason string) { l.fail(l.setting(key, c), reason) }
 
 func (l *loader) setting(key string, c *Config) Setting {
@@ -51,21 +52,22 @@ func (l *loader) setting(key string, c *Config) Setting {
 
 func (l *loader) checkIdentity(c *Config) {
 	if c.BrokerId != 0 {
-		l.warn(l.setting("brokerId", c), "taken as 0: a master is always 0, as in the original")
+		l.warn(l.setting("brokerId", c), "using 0: a master always has id 0")
 		c.BrokerId = 0
 	}
 	for _, key := range []string{"brokerName", "brokerClusterName"} {
 		s := l.setting(key, c)
 		if !validName(s.Value) && !(s.Value == "" && key == "brokerName") {
-			l.fail(s, fmt.Sprintf("expected 1 to %d bytes without blanks and slashes", nameMax))
+			l.fail(s, fmt.Sprintf("expected 1 to %d bytes without whitespace or slashes", nameMax))
 		}
 	}
 	if p := c.BrokerPermission; p&1 != 0 {
-		l.warn(l.setting("brokerPermission", c), "only 4 (read) and 2 (write) mean something")
+		l.warn(l.setting("brokerPermission", c), "only the bits 4 (read) and 2 (write) have an effect")
 	}
 }
 
-// validName leaves out what cannot be a directory (the names become topics) or breaks lines of text. The original checks nothing.
+// validName rejects names that are unsafe in paths (they become topics) or in text output. Apache
+// does not validate them.
 func validName(name string) bool {
 	return name != "" && len(name) <= nameMax && !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r == 0x7f || r == '/' })
 }
@@ -91,22 +93,22 @@ func (l *loader) checkAddresses(c *Config) {
 	l.checkPorts(c)
 }
 
-// chooseAdvertised leaves one of two answers to the same question: the one from the stronger place.
+// chooseAdvertised resolves a conflict between peregrine.advertise and brokerIP1 by precedence.
 func (l *loader) chooseAdvertised(c *Config) {
 	if c.Advertise == "" || c.BrokerIP1 == "" {
 		return
 	}
 	advertise, ip1 := l.setting("peregrine.advertise", c), l.setting("brokerIP1", c)
 	if ip1.Origin.Rank > advertise.Origin.Rank {
-		l.warn(advertise, "has no effect beside "+ip1.String())
+		l.warn(advertise, "overridden by "+ip1.String())
 		c.Advertise = ""
 	} else {
-		l.warn(ip1, "has no effect beside "+advertise.String())
+		l.warn(ip1, "overridden by "+advertise.String())
 		c.BrokerIP1 = ""
 	}
 }
 
-// checkPorts finds two listeners on one port before the second one fails to open.
+// checkPorts rejects two listeners on the same port.
 func (l *loader) checkPorts(c *Config) {
 	taken := map[int]string{}
 	claim := func(what, key, addr string, ok bool) {
@@ -116,7 +118,7 @@ func (l *loader) checkPorts(c *Config) {
 			return
 		}
 		if other, twice := taken[port]; twice {
-			l.failKey(key, c, fmt.Sprintf("port %d of %s is already that of %s", port, what, other))
+			l.failKey(key, c, fmt.Sprintf("port %d of %s is already used by %s", port, what, other))
 			return
 		}
 		taken[port] = what
@@ -130,7 +132,7 @@ func (l *loader) checkPorts(c *Config) {
 	claim("HTTP", "peregrine.http", http, ok)
 }
 
-// splitListen understands "off", "PORT", ":PORT" and "HOST:PORT".
+// splitListen parses "off", "PORT", ":PORT" or "HOST:PORT".
 func splitListen(value string) (host string, port int, ok bool) {
 	if value == Off {
 		return "", 0, true
@@ -146,7 +148,8 @@ func splitListen(value string) (host string, port int, ok bool) {
 	return host, port, ok
 }
 
-// splitAdvertise understands "", "HOST" and "HOST:PORT"; an IPv6 address with a port needs brackets. Port 0 = none given.
+// splitAdvertise parses "", "HOST" or "HOST:PORT". The port is 0 if absent. An IPv6 address with a
+// port needs brackets.
 func splitAdvertise(value string) (host string, port int, ok bool) {
 	if value == "" {
 		return "", 0, true
@@ -170,7 +173,7 @@ func parsePort(text string) (int, bool) {
 	return int(port), err == nil
 }
 
-// validHost accepts IP addresses and names as DNS and the hosts file have them.
+// validHost reports whether host is an IP address or a well-formed host name.
 func validHost(host string) bool {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return true
@@ -185,16 +188,17 @@ func (l *loader) checkStore(c *Config) {
 		l.failKey("storePathRootDir", c, "expected a directory")
 	}
 	if strings.Contains(c.StorePathCommitLog, ",") {
-		l.failKey("storePathCommitLog", c, whyNot("directories"))
+		l.failKey("storePathCommitLog", c, unsupportedReason("directories"))
 	}
 	if rest := c.MappedFileSizeConsumeQueue % consumeQueueUnit; rest != 0 {
-		c.MappedFileSizeConsumeQueue += consumeQueueUnit - rest // as the original, without a word
+		c.MappedFileSizeConsumeQueue += consumeQueueUnit - rest // silently, like Apache
 	}
 	if c.MaxMessageSize > frameBodyMax {
-		l.warn(l.setting("maxMessageSize", c), fmt.Sprintf("a frame holds at most 16 MiB, so bodies above about %d bytes do not arrive", frameBodyMax))
+		l.warn(l.setting("maxMessageSize", c),
+			fmt.Sprintf("frames are limited to 16 MiB, so bodies above about %d bytes cannot be sent", frameBodyMax))
 	}
 	if c.WarmMapedFileEnable && c.WriteWithoutMmap {
-		l.warn(l.setting("warmMapedFileEnable", c), "has no effect beside writeWithoutMmap=true: there is no mapping to warm")
+		l.warn(l.setting("warmMapedFileEnable", c), "has no effect with writeWithoutMmap=true: there is no mapping to warm")
 	}
 	if c.HaListenPort == 0 {
 		c.HaListenPort = c.ListenPort + 1
@@ -210,8 +214,8 @@ func validHours(hours []string) bool {
 	return true
 }
 
-// checkNamesrv stops a start that promises to register somewhere. A list that names only the embedded name server is no such
-// promise: every broker.conf for one machine has it.
+// checkNamesrv rejects external name servers. It accepts a list of only the embedded one, which is
+// common in single-machine configurations.
 func (l *loader) checkNamesrv(c *Config) {
 	if c.NamesrvAddr == "" {
 		return
@@ -233,14 +237,15 @@ func (l *loader) checkNamesrv(c *Config) {
 			return
 		}
 		if port != ownPort || !c.isSelf(host) {
-			l.fail(s, fmt.Sprintf("%s; leave namesrvAddr out, then the embedded name server serves clients (peregrine.namesrvListen, port 9876)", whyNot("namesrv")))
+			l.fail(s, fmt.Sprintf("%s; remove namesrvAddr to use the embedded name server (peregrine.namesrvListen, port 9876)",
+				unsupportedReason("namesrv")))
 			return
 		}
 	}
-	l.warn(s, "this is the embedded name server: nothing else is registered with")
+	l.warn(s, "refers to the embedded name server; no external registration takes place")
 }
 
-// isSelf reports whether a host surely means this process: loopback, or what clients are told.
+// isSelf reports whether host is a loopback or the advertised address.
 func (c *Config) isSelf(host string) bool {
 	if addr, err := netip.ParseAddr(host); err == nil && addr.IsLoopback() {
 		return true

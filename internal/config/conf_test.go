@@ -12,16 +12,16 @@ import (
 	"peregrine/internal/testutil"
 )
 
-// deliberate lists where the effective value differs from the reference's objects, with the reason.
+// deliberate lists the intended differences from the .reference files, with reasons.
 var deliberate = map[string]string{
-	"02-trailing-blanks autoCreateTopicEnable":    "true with blanks behind it is true; the original reads false",
-	"02-trailing-blanks listenPort":               "10921 with blanks behind it is a number; the original keeps 10911",
+	"02-trailing-blanks autoCreateTopicEnable":    "trailing whitespace is trimmed; Apache reads false",
+	"02-trailing-blanks listenPort":               "trailing whitespace is trimmed; Apache keeps 10911",
 	"02-trailing-blanks fileReservedTime":         "the same",
-	"05-old-spellings mappedFileSizeCommitLog":    "old spellings mean what they say; the original 5.x ignores them",
+	"05-old-spellings mappedFileSizeCommitLog":    "old spellings take effect; Apache 5.x ignores them",
 	"05-old-spellings mappedFileSizeConsumeQueue": "the same",
-	"17-articles peregrine.reputShards":           "the key that articles recommend does what they say",
-	"19-ratios brokerId":                          "a master is 0; the original sets it later in its start",
-	"19-ratios diskSpaceCleanForciblyRatio":       "clamped when read; the original clamps when it is used",
+	"17-articles peregrine.reputShards":           "set through an alias",
+	"19-ratios brokerId":                          "a master has id 0; Apache resets it later during startup",
+	"19-ratios diskSpaceCleanForciblyRatio":       "clamped when read; Apache clamps when it is used",
 	"19-ratios diskSpaceWarningLevelRatio":        "the same",
 }
 
@@ -33,7 +33,7 @@ func confFiles(t testing.TB) []string {
 	return files
 }
 
-func TestRealWorldFilesMeanWhatTheyMeanToTheOriginal(t *testing.T) {
+func TestConfFilesMatchApache(t *testing.T) {
 	for _, path := range confFiles(t) {
 		name := strings.TrimSuffix(filepath.Base(path), ".conf")
 		t.Run(name, func(t *testing.T) {
@@ -51,13 +51,13 @@ func TestRealWorldFilesMeanWhatTheyMeanToTheOriginal(t *testing.T) {
 					continue // derived
 				}
 				if got := k.Get(c); got != want && deliberate[name+" "+k.Name] == "" {
-					t.Errorf("%s = %q, the original has %q", k.Name, got, want)
+					t.Errorf("%s = %q, Apache has %q", k.Name, got, want)
 				}
 				delete(reference, k.Name)
 			}
 			for key := range reference {
 				if !slices.ContainsFunc(report.NotApplicable, func(r Remark) bool { return r.Key == key }) {
-					t.Errorf("%s means something to the original and is not listed as without effect", key)
+					t.Errorf("%s affects Apache but is not reported as inapplicable", key)
 				}
 			}
 			var keys []string

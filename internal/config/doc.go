@@ -1,31 +1,31 @@
-// Package config reads what an operator says - broker.conf, flags, environment, trailing key=value arguments - and gives the
-// other rooms one Config. It opens no port and touches no file but the one that the caller's readFile opens.
+// Package config builds a Config from broker.conf, flags, the environment and key=value arguments.
+// It reads files only through a function that the caller provides.
 //
 // # Keys
 //
-// A key is a field of BrokerConfig, ServerConfig, StoreConfig or PeregrineConfig: its name is the original's, the field's name
-// is the key with a capital first letter, everything else about it stands in the field's tags:
+// Each key is a field of BrokerConfig, ServerConfig, StoreConfig or PeregrineConfig, named after
+// the key and described by these tags:
 //
-//	key        the name in broker.conf
-//	default    its value when nobody sets it; what the original 5.5.0 has, unless doc says otherwise
-//	unit       of the number: the field holds the number as written, never converted
-//	range      "least..most", both allowed; a number outside stops the start
-//	clamp      "least..most": a number outside is moved to the border with a warning, as the original does
-//	values     "A|B|C": the texts allowed, upper and lower case as written
-//	only       the values that are served; any other one stops the start with why, for it changes a promise
-//	why        the sentence for a value that is not served
-//	pending    read and checked, but what it controls is not built yet: listed once at start
-//	reload     "yes" if a change at run time (code 25) takes effect at once
+//	key        name in broker.conf
+//	default    default value; the same as in Apache RocketMQ 5.5.0 unless doc notes otherwise
+//	unit       unit of a number, which is stored unconverted
+//	range      "min..max", inclusive; other values are errors
+//	clamp      "min..max"; other values are clamped, as in Apache, with a warning
+//	values     "A|B|C": the valid strings, case-sensitive
+//	only       the supported values; others are errors, since ignoring them would be unsafe
+//	why        selects the explanation for an unsupported value
+//	pending    the unimplemented feature that the key controls; reported at startup
+//	reload     "yes" if UPDATE_BROKER_CONFIG can change it at run time
 //	important  "yes" if -m prints it
-//	doc        its meaning, for the table in OPERATIONS.md
+//	doc        description for docs/reference/configuration.md
 //
-// Own keys begin with "peregrine.". Keys of the original that have no field are in known.go with the reason why they do not
-// apply. All other keys are unknown: listed once, never an error, except below "peregrine.", where it can only be a mistake.
+// Keys specific to peregrine start with "peregrine.". known.go lists the Apache keys that do not
+// apply. Unknown keys are reported and ignored, except that unknown "peregrine." keys are errors.
 //
-// # Where a value comes from
+// # Precedence
 //
-// Trailing arguments, flags, PEREGRINE_ variables, the file, NAMESRV_ADDR, the default: the first of these that names a key
-// wins. The file is read as java.util.Properties reads it: see properties.go.
+// From highest to lowest: key=value arguments, flags, PEREGRINE_ variables, the file, NAMESRV_ADDR,
+// defaults. The file has the syntax of java.util.Properties.
 //
-// A Config is written by Load and Resolve and only read afterwards: any goroutine may read it.
+// After Load and Resolve, a Config is immutable and safe for concurrent use.
 package config

@@ -2,11 +2,11 @@ package config
 
 import "strings"
 
-// knownKey is a key of the original (5.5.0, and a few of 4.9) that has no field here, with the reason. Setting it changes no
-// promise to clients or operators: it is listed once at start.
+// knownKey is an Apache RocketMQ key (5.5.0 or 4.9) that is safe to ignore. If set, it is reported
+// at startup with the reason.
 type knownKey struct{ name, reason string }
 
-// knownKeys returns them. Together with the fields they are all keys that Apache 5.5.0 has setters for.
+// knownKeys returns the ignored keys. With Keys, they cover every setter in Apache 5.5.0.
 func knownKeys() []knownKey {
 	var keys []knownKey
 	for _, group := range knownGroups {
@@ -18,7 +18,7 @@ func knownKeys() []knownKey {
 }
 
 var knownGroups = [...]struct{ reason, names string }{
-	{"there are no thread pools and no pool queues; work is bounded by other limits", `
+	{"peregrine has no such thread pools", `
 		ackMessageThreadPoolNums ackThreadPoolQueueCapacity adminBrokerThreadPoolNums adminBrokerThreadPoolQueueCapacity
 		asyncSendEnable batchDispatchRequestThreadPoolNums clientAsyncSemaphoreValue clientCallbackExecutorThreads
 		clientManageThreadPoolNums clientManagerThreadPoolQueueCapacity clientOnewaySemaphoreValue clientWorkerThreads
@@ -31,21 +31,21 @@ var knownGroups = [...]struct{ reason, names string }{
 		serverAsyncSemaphoreValue serverCallbackExecutorThreads serverNettyWorkerGroupEnable serverOnewaySemaphoreValue
 		serverSelectorThreads serverWorkerThreads timerReputServiceQueueCapacity transactionCheckRocksdbQueueCapacity
 		waitTimeMillsInAckQueue waitTimeMillsInTransactionQueue`},
-	{"buffers and sockets are handled by another engine", `
+	{"peregrine does not use Netty", `
 		channelNotActiveInterval clientChannelMaxIdleTimeSeconds clientCloseSocketIfTimeout clientPooledByteBufAllocatorEnable
 		clientSocketRcvBufSize clientSocketSndBufSize connectTimeoutMillis enableFastChannelEventProcess enableNetWorkFlowControl
 		enableReconnectForGoAway enableShutdownGracefully highSpeedMode isolateLogEnable maxClientEventCount
 		maxReconnectIntervalTimeSeconds serverLoadBalancerEnable serverPooledByteBufAllocatorEnable serverSocketBacklog
 		serverSocketRcvBufSize serverSocketSndBufSize shutdownWaitTimeSeconds socksProxyConfig transferMsgByHeap
 		useEpollNativeSelector writeBufferHighWaterMark writeBufferLowWaterMark`},
-	{"access control is not built yet, and not asked for by its switches", `
+	{"access control is not implemented", `
 		aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationMetadataProvider
 		authenticationProvider authenticationStrategy authenticationWhitelist authorizationMetadataProvider authorizationProvider
 		authorizationStrategy authorizationWhitelist clusterName configName initAuthenticationUser
 		innerClientAuthenticationCredentials migrateAuthFromV1Enabled statefulAuthenticationCacheExpiredSecond
 		statefulAuthenticationCacheMaxNum statefulAuthorizationCacheExpiredSecond statefulAuthorizationCacheMaxNum
 		userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond`},
-	{"RocksDB is not supported, and not asked for by its switches", `
+	{"RocksDB is not supported", `
 		bottomMostCompressionTypeForConsumeQueueStore cleanRocksDBDirtyCQIntervalMin combineAssignOffsetCQType
 		combineCQEnableCheckSelf combineCQLoadingCQTypes combineCQMaxExtraSearchCommitLogFiles combineCQPreferCQType
 		combineCQUseRocksdbForLmq enableRocksDBLog iteratorWhenUseRocksdbConsumeQueue maxRocksDBIndexQueryDays
@@ -55,11 +55,11 @@ var knownGroups = [...]struct{ reason, names string }{
 		timerRocksDBRollIntervalHours timerRocksDBRollMaxTps timerRocksDBRollRangeHours timerRocksDBStopScan
 		timerRocksDBTimeExpiredMaxTps transWriteOriginTransHalfEnable transactionCheckRocksdbCoreThreads
 		transactionCheckRocksdbMaxThreads useSeparateStorePathForRocksdbCQ useSingleRocksDBForAllConfigs`},
-	{"one reput, always parallel, writes queues with pwrite", `
+	{"dispatch is always parallel and writes queues with pwrite", `
 		dispatchCqCacheNum dispatchCqThreads dispatchFromSenderThread enableAsyncReput enableBuildConsumeQueueConcurrently
 		pullBatchMaxMessageCount putConsumeQueueDataByFileChannel putMsgIndexHightWater readUnCommitted recheckReputOffsetFromCq
 		travelCqFileNumWhenGetMessage`},
-	{"the log is appended, flushed and mapped in another way", `
+	{"specific to Apache's commit log implementation", `
 		accessMessageInMemoryHotRatio autoMessageVersionOnTopicLen cgColdReadThreshold cleanSwapedMapInterval coldCtrStrategyEnable
 		coldDataFlowControlEnable coldDataScanEnable commitCommitLogLeastPages commitCommitLogThoroughInterval
 		commitIntervalCommitLog commitLogForceSwapMapInterval commitLogSwapMapInterval commitLogSwapMapReserveFileNum
@@ -70,10 +70,10 @@ var knownGroups = [...]struct{ reason, names string }{
 		replicasPerDiskPartition sampleSteps sharedByteBufferNum spinLockCollisionRetreatOptimalDegree timerColdDataCheckIntervalMs
 		topicQueueLockNum transientStorePoolSize useABSLock usePIDColdCtrStrategy useReentrantLockWhenPutMessage
 		wakeCommitWhenPutMessage`},
-	{"recovery works in another way", `
+	{"specific to Apache's recovery", `
 		checkCommitLogOffsetOnRecover commitLogRecoverMaxNum enableAcceleratedRecovery
 		enableLogConsumeQueueRepeatedlyBuildWhenRecover maxRecoveryCommitlogFiles recoverConcurrently`},
-	{"replication is not built yet, and not asked for by brokerRole", `
+	{"replication is not implemented", `
 		allAckInSyncStateSet asyncLearner brokerElectionPriority brokerHeartbeatInterval brokerNotActiveTimeoutMillis
 		checkSyncStateSetPeriod cleanOfflineBrokerInterval controllerAddr controllerHeartBeatTimeoutMills dLegerGroup dLegerPeers
 		dLegerSelfId enableAutoInSyncReplicas enableBatchPush fetchControllerAddrByDnsLookup forwardTimeout haFlowControlEnable
@@ -82,11 +82,11 @@ var knownGroups = [...]struct{ reason, names string }{
 		maxSlaveResendLength minInSyncReplicas preferredLeaderId sendHeartbeatTimeoutMillis skipPreOnline slaveReadEnable
 		slaveTimeout storePathBrokerIdentity storePathDLedgerCommitLog storePathEpochFile syncBrokerMemberGroupPeriod
 		syncBrokerMetadataPeriod syncControllerMetadataPeriod syncFromLastFile syncMasterFlushOffsetWhenStartup totalReplicas`},
-	{"registration with external name servers is not built yet", `
+	{"registration with external name servers is not implemented", `
 		compatibleWithOldNameSrv enableSingleTopicRegister enableSplitMetadata enableSplitRegistration fetchNamesrvAddrInterval
 		isScanAvailableNameSrv loadBalancePollNameServerInterval rmqAddressServerDomain rmqAddressServerSubGroup
 		scanAvailableNameSrv splitMetadataSize splitRegistrationSize updateNameServerAddrPeriod`},
-	{"POP consumption is not built yet", `
+	{"POP consumption is not implemented", `
 		appendAckAsync appendCkAsync defaultMessageRequestMode defaultPopShareQueueNum enableLitePopLog
 		enableNotifyAfterPopOrderLockRelease enableNotifyBeforePopCalculateLag enablePopBatchAck enablePopBufferMerge enablePopLog
 		enablePopMessageThreshold enablePopMetrics enableRetryTopicV2 enableSkipLongAwaitingAck initPopOffsetByCheckMsgInMem
@@ -97,24 +97,24 @@ var knownGroups = [...]struct{ reason, names string }{
 		popReviveMaxAttemptTimes popReviveMaxReturnSizePerRead popReviveSkipIfGroupAbsent priorityOrderAsc
 		retrieveMessageFromPopRetryTopicV1 reviveAckWaitMs reviveInterval reviveMaxSlow reviveQueueNum reviveScanTime
 		skipWhenCKRePutReachMaxTimes useMessageFilterForNotification useSeparateRetryQueue`},
-	{"light topics and light message queues are not built", `
+	{"light topics and light message queues are not implemented", `
 		enableLiteEventMode enableLmqQuota enableLmqStats liteEventCheckInterval liteEventFullDispatchDelayTime
 		liteEventFullDispatchDelayTimeForWildcardGroup liteLagCountMetricsEnable liteLagLatencyCollectEnable
 		liteLagLatencyMetricsEnable liteLagLatencyTopK liteSubscriptionCheckInterval liteSubscriptionCheckTimeoutMills
 		liteTtlCheckInterval maxLiteSubscriptionCount maxLmqConsumeQueueNum minLiteTTl`},
-	{"queue types other than the plain one are not built yet", `
+	{"only the simple queue type is implemented", `
 		compactionCqMappedFileSize compactionMappedFileSize compactionScheduleInternal
 		compactionThreadNum correctLogicMinOffsetForceInterval correctLogicMinOffsetSleepInterval enableCompaction
 		mapperFileSizeBatchConsumeQueue
 		maxOffsetMapSize searchBcqByCacheEnable`},
-	{"timer and scheduled messages are not built yet", `
+	{"specific to Apache's timer and schedule services", `
 		allowRecallWhenBrokerNotWriteable appendTopicForTimerDeleteKey commercialTimerCount enableScheduleAsyncDeliver
 		enableScheduleMessageStats mappedFileSizeTimerLog scheduleAsyncDeliverMaxPendingLimit
 		scheduleAsyncDeliverMaxResendNum2Blocked timerCheckMetricsWhen timerCongestNumEachSlot timerEnableCheckMetrics
 		timerEnableDisruptor timerEnableRetryUntilSuccess timerFlushIntervalMs timerGetMessageThreadNum timerInterceptDelayLevel
 		timerMetricSmallThreshold timerProgressLogIntervalMs timerPutMessageThreadNum timerSkipUnknownError timerStopDequeue
 		timerStopEnqueue timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs`},
-	{"a deleted file leaves its readers alone and keeps its space until the last one is done", `
+	{"a deleted file is freed when its last reader finishes", `
 		destroyMapedFileIntervalForcibly redeleteHangedFileInterval`},
 	{"metrics are served by peregrine.http", `
 		accountStatsEnable accountStatsPrintZeroValues autoDeleteUnusedStats commercialBaseCount commercialBigCount
@@ -124,7 +124,7 @@ var knownGroups = [...]struct{ reason, names string }{
 		metricGrpcExporterTimeOutInMills metricLoggingExporterIntervalInMills metricsExportBatchMaxDataPoints metricsExporterType
 		metricsGrpcExporterHeader metricsGrpcExporterTarget metricsInDelta metricsLabel metricsOtelCardinalityLimit
 		metricsPromExporterHost metricsPromExporterPort sampleCountThreshold transactionMetricFlushInterval`},
-	{"it does not apply here", `
+	{"not applicable to peregrine", `
 		broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath enableBroadcastOffsetStore
 		filterDataCleanTimeSpan filterServerNums flushConsumerOffsetHistoryInterval flushLeastPagesWhenWarmMappedFile
 		lockInStrictMode maxDelayTime printChannelGroups printChannelGroupsMinNum rocketmqHome useStaticSubscription

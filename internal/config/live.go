@@ -11,57 +11,59 @@ import (
 	"sync/atomic"
 )
 
-// changeMax bounds the body of one change in bytes, changedKeysMax its keys.
+// Limits on one update: its size in bytes and its number of keys.
 const (
 	changeMax      = 64 << 10
 	changedKeysMax = 256
 )
 
-// Live is the configuration of a running broker: one immutable Config at a time, replaced as a whole. Get may be called by any
-// goroutine; who needs two keys that belong together takes both from one Get.
+// Live holds a running broker's Config and replaces it atomically. It is safe for concurrent use.
+// To read several keys consistently, call Get once.
 type Live struct {
 	current atomic.Pointer[Config]
-	changes atomic.Int64 // since the start
+	changes atomic.Int64 // since startup
 	origins map[string]Origin
 
-	mu       sync.Mutex // one change at a time; held during persist and the watchers
+	mu       sync.Mutex // serializes changes, including persist and the watchers
 	watchers []func(*Config)
 }
 
-// NewLive starts with c, which nobody may change any more. origins says where keys were set (Report.Origins), nil: nowhere.
+// NewLive returns a Live that takes ownership of c. origins is Report.Origins and may be nil.
 func NewLive(c *Config, origins map[string]Origin) *Live {
 	l := &Live{origins: maps.Clone(origins)}
 	l.current.Store(c)
 	return l
 }
 
-// Get returns what is in effect.
+// Get returns the current configuration.
 //
 // hot: 0 allocs, one atomic load.
 func (l *Live) Get() *Config { return l.current.Load() }
 
-// Changes is how often something was changed since the start.
+// Changes returns the number of updates since startup.
 func (l *Live) Changes() int64 { return l.changes.Load() }
 
-// Watch adds a function that is called with each new configuration, one at a time, before Change returns. It must not call
-// Change.
+// Watch registers f to be called with each new configuration before Change returns. Calls are
+// serialized, and f must not call Change.
 func (l *Live) Watch(f func(*Config)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.watchers = append(l.watchers, f)
 }
 
-// Change is one setting as it is in effect now.
+// Change describes the update of one key.
 type Change struct {
 	Key, From, To string
-	// Note is "" or what a user should know: a number that was moved, or that a stronger place will win at the next start.
+	// Note warns that the value was clamped or will be overridden at the next startup. It may be
+	// empty.
 	Note string
 }
 
-// ParseChange reads the body of UPDATE_BROKER_CONFIG: a properties file. The last of several values of a key counts.
+// ParseChange parses the body of UPDATE_BROKER_CONFIG, a properties file. The last value of a key
+// wins.
 func ParseChange(body []byte) (map[string]string, error) {
 	if len(body) > changeMax {
-		return nil, fmt.Errorf("%d bytes of settings, at most %d", len(body), changeMax)
+		return nil, fmt.Errorf("settings are %d bytes long, the limit is %d", len(body), changeMax)
 	}
 	entries, _, err := readProperties(body)
 	if err != nil {
@@ -76,9 +78,9 @@ func ParseChange(body []byte) (map[string]string, error) {
 	return changes, nil
 }
 
-// Change puts settings into effect, all or none. Every key must be one that can be changed at run time, and every value one that a
-// start would take; the error has a line for each that is not. persist is called with what will change, before it does; its error
-// ends the change.
+// Change applies all settings or none. The error has one line for each key that is not reloadable
+// or has an invalid value. persist is called before the changes take effect, and its error aborts
+// them.
 func (l *Live) Change(settings map[string]string, persist func([]Change) error) ([]Change, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -98,7 +100,7 @@ func (l *Live) Change(settings map[string]string, persist func([]Change) error) 
 	return changes, nil
 }
 
-// changed checks settings as the loader does and returns the configuration that has them.
+// changed validates settings and returns a copy of old with them applied.
 func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Change, error) {
 	load := newLoader()
 	keys := map[string]Key{}
@@ -109,7 +111,7 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 	var errs []error
 	values := map[string]string{}
 	for _, written := range slices.Sorted(maps.Keys(settings)) {
-		name, _ := properName(written)
+		name, _ := canonicalName(written)
 		k, known := keys[name]
 		switch _, twice := values[name]; {
 		case !known:
@@ -117,7 +119,7 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 		case twice:
 			errs = append(errs, fmt.Errorf("%s: given twice, in two spellings", name))
 		case k.Pending != "":
-			errs = append(errs, fmt.Errorf("%s: has no effect yet (not built: %s)", name, k.Pending))
+			errs = append(errs, fmt.Errorf("%s: has no effect yet (not implemented: %s)", name, k.Pending))
 		case !k.Reload:
 			errs = append(errs, fmt.Errorf("%s: cannot be changed at run time, change broker.conf and restart", name))
 		default:
@@ -129,7 +131,7 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 	load.check(built)
 	for _, err := range load.errs {
 		var wrong *Error
-		// The rest of the configuration was taken by the start.
+		// The other keys were validated at startup.
 		if errors.As(err, &wrong) {
 			if _, mine := values[wrong.Key]; mine {
 				errs = append(errs, fmt.Errorf("%s=%s: %s", wrong.Key, shorten(wrong.Value), wrong.Reason))
@@ -157,24 +159,24 @@ func (l *Live) note(key string, warnings []Remark) string {
 		}
 	}
 	if o := l.origins[key]; o.Rank > FromFile {
-		notes = append(notes, "the next start reads "+o.String()+" again, which is stronger than broker.conf")
+		notes = append(notes, "the next start reads "+o.String()+" again, which overrides broker.conf")
 	}
 	return strings.Join(notes, "; ")
 }
 
-// whyUnknown says what is wrong with a key that has no field.
+// whyUnknown returns the error text for a key that has no field.
 func (l *loader) whyUnknown(key string) string {
 	if reason, ok := l.reasons[key]; ok {
 		return key + ": has no effect here: " + reason
 	}
 	text := shorten(key) + ": no such key"
-	if meant := suggest(key, slices.Sorted(maps.Keys(l.fields))); meant != "" {
-		text += "; did you mean " + meant + "?"
+	if suggestion := suggest(key, slices.Sorted(maps.Keys(l.fields))); suggestion != "" {
+		text += "; did you mean " + suggestion + "?"
 	}
 	return text
 }
 
-// shorten keeps what somebody sent from filling a remark.
+// shorten sanitizes and truncates client input for use in a remark.
 func shorten(text string) string {
 	const most = 100
 	text = strings.Map(func(r rune) rune {
@@ -189,11 +191,11 @@ func shorten(text string) string {
 	return text
 }
 
-// EditFile returns the text of a broker.conf with the values of the given keys; everything else stays byte for byte: comments, unknown
-// keys, order, line ends. A key that stands in the file under its proper name is changed where it counts, at its last place; another is
-// added at the end. The error says why the file cannot be read.
+// EditFile applies changes to the contents of a broker.conf and preserves all other bytes. It
+// replaces the last entry with a key's canonical name, or appends one. It fails if data cannot be
+// parsed.
 func EditFile(data []byte, changes []Change) ([]byte, error) {
-	places, err := lastPlaces(data)
+	spans, err := lastSpans(data)
 	if err != nil {
 		return nil, err
 	}
@@ -202,7 +204,7 @@ func EditFile(data []byte, changes []Change) ([]byte, error) {
 	from := 0
 	var edits []edit
 	for _, c := range changes {
-		if p, ok := places[c.Key]; ok {
+		if p, ok := spans[c.Key]; ok {
 			edits = append(edits, edit{p, c})
 		} else {
 			added = append(added, c)
@@ -224,9 +226,9 @@ func EditFile(data []byte, changes []Change) ([]byte, error) {
 		if len(body) == len(edited) {
 			edited = append(edited, lineEnd...)
 		}
-		if continues(body) { // an entry that goes on for ever would swallow the first one
+		if continues(body) { // a trailing continuation would absorb the first new entry
 			if lineEnd == "\n" && edited[len(edited)-1] == '\r' {
-				edited = append(edited, '\n') // with the next one it would be one line end, not two
+				edited = append(edited, '\n') // CR and the next LF would count as one line ending
 			}
 			edited = append(edited, lineEnd...)
 		}
@@ -238,15 +240,15 @@ func EditFile(data []byte, changes []Change) ([]byte, error) {
 }
 
 type edit struct {
-	place
+	span
 	Change
 }
 
-// place is where an entry stands in a file, its line end not included.
-type place struct{ begin, end int }
+// span is the byte range of an entry, excluding its line ending.
+type span struct{ begin, end int }
 
-// lastPlaces finds the last entry of each key.
-func lastPlaces(data []byte) (map[string]place, error) {
+// lastSpans locates the last entry of each key.
+func lastSpans(data []byte) (map[string]span, error) {
 	entries, _, err := readProperties(data)
 	if err != nil {
 		return nil, fmt.Errorf("line %w", err)
@@ -259,13 +261,13 @@ func lastPlaces(data []byte) (map[string]place, error) {
 		at += length + terminator
 		begins = append(begins, at)
 	}
-	places := map[string]place{}
+	spans := map[string]span{}
 	for _, e := range entries {
 		last := e.line - 1
 		for last < len(ends)-1 && continues(data[begins[last]:ends[last]]) {
 			last++
 		}
-		places[e.key] = place{begins[e.line-1], ends[last]}
+		spans[e.key] = span{begins[e.line-1], ends[last]}
 	}
-	return places, nil
+	return spans, nil
 }

@@ -18,8 +18,8 @@ func liveOf(t *testing.T, arguments ...string) *Live {
 
 func keep([]Change) error { return nil }
 
-// Every key that is said to change at run time takes its own value again, and every other key is refused by name.
-func TestEveryKeyIsChangedOrRefused(t *testing.T) {
+// Reloadable keys accept their current value. All others are rejected by name.
+func TestOnlyReloadableKeysChange(t *testing.T) {
 	l := liveOf(t)
 	for _, k := range Keys() {
 		_, err := l.Change(map[string]string{k.Name: k.Get(l.Get())}, keep)
@@ -30,16 +30,16 @@ func TestEveryKeyIsChangedOrRefused(t *testing.T) {
 	}
 }
 
-func TestAChangeKnowsWhatIsStronger(t *testing.T) {
+func TestChangeWarnsOfOverride(t *testing.T) {
 	l := liveOf(t, "traceOn=true", "fileReservedTime=7")
 	changes, err := l.Change(map[string]string{"traceOn": "false", "deleteWhen": "05"}, keep)
-	if err != nil || len(changes) != 2 || changes[0].Key != "deleteWhen" || changes[0].Note != "" || !strings.Contains(changes[1].Note, "argument") {
+	if err != nil || len(changes) != 2 || changes[0].Key != "deleteWhen" || changes[0].Note != "" ||
+		!strings.Contains(changes[1].Note, "argument") {
 		t.Errorf("%+v, %v", changes, err)
 	}
 }
 
-// Readers see the old configuration or the new one, never a part of each.
-func TestChangesAreWhole(t *testing.T) {
+func TestChangesAreAtomic(t *testing.T) {
 	l := liveOf(t)
 	if _, err := l.Change(map[string]string{"fileReservedTime": "1", "deleteFileBatchMax": "1"}, keep); err != nil {
 		t.Fatal(err)
@@ -70,17 +70,18 @@ func TestChangesAreWhole(t *testing.T) {
 	close(stop)
 	readers.Wait()
 	if watched != 200 {
-		t.Errorf("%d changes were told", watched)
+		t.Errorf("the watcher saw %d changes, want 200", watched)
 	}
 }
 
-func TestEditFileKeepsWhatItDoesNotKnow(t *testing.T) {
+func TestEditFilePreservesOtherLines(t *testing.T) {
 	changes := []Change{{Key: "deleteWhen", To: "05"}, {Key: "traceOn", To: "false"}}
 	for in, want := range map[string]string{
 		"":                                    "deleteWhen=05\ntraceOn=false\n",
 		"a=1":                                 "a=1\ndeleteWhen=05\ntraceOn=false\n",
 		"# deleteWhen=1\ndeleteWhen 04\n!x\n": "# deleteWhen=1\ndeleteWhen=05\n!x\ntraceOn=false\n",
-		"deleteWhen=1\ndeleteWhen=2\r\ntraceOn\\\n  = \\\n true\n\nmine = 1 \n": "deleteWhen=1\ndeleteWhen=05\r\ntraceOn=false\n\nmine = 1 \n",
+		"deleteWhen=1\ndeleteWhen=2\r\ntraceOn\\\n  = \\\n " +
+			"true\n\nmine = 1 \n": "deleteWhen=1\ndeleteWhen=05\r\ntraceOn=false\n\nmine = 1 \n",
 	} {
 		if got, err := EditFile([]byte(in), changes); err != nil || string(got) != want {
 			t.Errorf("%q became %q, want %q", in, got, want)
@@ -88,7 +89,7 @@ func TestEditFileKeepsWhatItDoesNotKnow(t *testing.T) {
 	}
 }
 
-// Whatever the file is: afterwards it is read with the new value, and everything else as before.
+// Editing any valid file changes the given key and no other.
 func FuzzEditFile(f *testing.F) {
 	f.Add([]byte("deleteWhen=04\n# x\nmine=\\\n 1"))
 	f.Add([]byte("deleteWhen\\\r\n:04\r\r\\\n\\"))

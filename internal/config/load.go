@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Variables that the loader asks for beside PEREGRINE_<FLAG>.
+// Environment variables.
 const (
 	envPrefix  = "PEREGRINE_"
 	namesrvEnv = "NAMESRV_ADDR"
@@ -22,23 +22,23 @@ const (
 // flagSpec is a flag of serve, which also reads PEREGRINE_<NAME> with dashes as underscores.
 type flagSpec struct {
 	name, short string
-	original    string // the original's long form
-	key         string // that it sets; "" for those with a meaning of their own
-	value       string // what the usage calls the value; "" for switches
+	apacheName  string // Apache's long option
+	key         string // the key it sets, if any
+	value       string // placeholder in the usage text; "" for boolean flags
 	usage       string
 }
 
 var flagSpecs = [...]flagSpec{
-	{"config", "c", "configFile", "", "FILE", "broker.conf of the original, read as it is"},
-	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "LIST", "external name servers, separated by ; (not built yet)"},
-	{"print-config", "p", "printConfigItem", "", "", "print the configuration and end"},
-	{"print-important", "m", "printImportantConfig", "", "", "print the important keys and end"},
-	{"store", "", "", "storePathRootDir", "DIR", "root of all data (default ./peregrine-data)"},
+	{"config", "c", "configFile", "", "FILE", "Apache RocketMQ broker.conf to read"},
+	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "LIST", "external name servers, separated by ; (not implemented)"},
+	{"print-config", "p", "printConfigItem", "", "", "print the configuration and exit"},
+	{"print-important", "m", "printImportantConfig", "", "", "print the important keys and exit"},
+	{"store", "", "", "storePathRootDir", "DIR", "data directory (default ./peregrine-data)"},
 	{"http", "", "", "peregrine.http", "ADDR", "metrics, health and profiles: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
-	{"advertise", "", "", "peregrine.advertise", "HOST", "host, or HOST:PORT, that clients are told (default: address of the default route)"},
+	{"advertise", "", "", "peregrine.advertise", "HOST", "HOST or HOST:PORT advertised to clients (default: address of the default route)"},
 }
 
-// ErrHelp says that help was asked for; Usage is the text.
+// ErrHelp is returned by Load for -h and --help.
 var ErrHelp = pflag.ErrHelp
 
 // Flags returns a new set of the flags that Load accepts.
@@ -49,7 +49,7 @@ func Flags() *pflag.FlagSet {
 	flags.SortFlags = false
 	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 		for _, spec := range flagSpecs {
-			if name == spec.original && name != "" {
+			if name == spec.apacheName && name != "" {
 				name = spec.name
 			}
 		}
@@ -69,9 +69,9 @@ func (s flagSpec) variable() string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(s.name, "-", "_"))
 }
 
-// Load reads the arguments of serve (without the command), the environment and the configuration file, whose content readFile
-// returns. The error joins one line for each thing that is wrong: *Error for settings. The Report is usable beside an error.
-// The Config is nil then. Nothing on the machine is asked: see Resolve.
+// Load builds a Config from the arguments after "serve", the environment and the configuration
+// file. On failure the Config is nil, the Report is still valid, and the error joins all problems,
+// with an *Error for each invalid setting. Call Resolve to fill in the host-dependent values.
 func Load(args []string, env func(string) string, readFile func(path string) ([]byte, error)) (*Config, Report, error) {
 	l := newLoader()
 	flags, err := l.readArguments(args, env)
@@ -94,8 +94,8 @@ func Load(args []string, env func(string) string, readFile func(path string) ([]
 type loader struct {
 	keys     []Key
 	fields   map[string]bool    // the names of keys
-	reasons  map[string]string  // of known keys without a field
-	settings map[string]Setting // by proper key: the one that wins so far
+	reasons  map[string]string  // why each known key is ignored
+	settings map[string]Setting // the winning setting by canonical key
 	report   Report
 	errs     []error
 }
@@ -112,7 +112,8 @@ func newLoader() *loader {
 	return l
 }
 
-// readArguments takes flags, their variables and the trailing arguments. It returns the flags without a key of their own.
+// readArguments processes flags, their environment variables and key=value arguments. It returns
+// the flags that do not map to a key.
 func (l *loader) readArguments(args []string, env func(string) string) (map[string]string, error) {
 	flags := Flags()
 	if err := flags.Parse(args); err != nil {
@@ -132,7 +133,7 @@ func (l *loader) readArguments(args []string, env func(string) string) (map[stri
 			continue
 		}
 		if spec.key != "" {
-			l.take(Setting{Key: spec.key, Value: trim(value), Origin: origin})
+			l.add(Setting{Key: spec.key, Value: trim(value), Origin: origin})
 		} else {
 			own[spec.name] = trim(value)
 		}
@@ -144,14 +145,14 @@ func (l *loader) readArguments(args []string, env func(string) string) (map[stri
 		l.report.Print = PrintImportant
 	}
 	if value := trim(env(namesrvEnv)); value != "" {
-		l.take(Setting{Key: "namesrvAddr", Value: value, Origin: Origin{FromNamesrvEnv, namesrvEnv, 0}})
+		l.add(Setting{Key: "namesrvAddr", Value: value, Origin: Origin{FromNamesrvEnv, namesrvEnv, 0}})
 	}
 	for _, arg := range flags.Args() {
 		key, value, ok := strings.Cut(arg, "=")
 		if key = trim(key); !ok || key == "" {
 			return nil, fmt.Errorf("argument %q: expected key=value, for example listenPort=10911", arg)
 		}
-		l.take(Setting{Key: key, Value: trim(value), Origin: Origin{FromArgument, "", 0}})
+		l.add(Setting{Key: key, Value: trim(value), Origin: Origin{FromArgument, "", 0}})
 	}
 	return own, nil
 }
@@ -164,7 +165,7 @@ func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
 	if err != nil {
 		var pathErr *fs.PathError
 		if errors.As(err, &pathErr) {
-			err = pathErr.Err // the path stands in front already
+			err = pathErr.Err // avoid repeating the path
 		}
 		l.errs = append(l.errs, fmt.Errorf("configuration file %s: %w", path, err))
 		return
@@ -180,33 +181,34 @@ func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
 	seen := map[string]int{}
 	for _, e := range entries {
 		if first, twice := seen[e.key]; twice {
-			l.report.Notes = append(l.report.Notes, fmt.Sprintf("%s:%d: %s is given twice, this line wins over line %d", path, e.line, e.key, first))
+			l.report.Notes = append(l.report.Notes, fmt.Sprintf("%s:%d: %s is given twice, this line wins over line %d",
+				path, e.line, e.key, first))
 		}
 		seen[e.key] = e.line
 	}
 	for _, e := range entries {
 		if seen[e.key] == e.line {
 			value := trim(e.value)
-			l.take(Setting{e.key, value, Origin{FromFile, path, e.line}, value != e.value})
+			l.add(Setting{e.key, value, Origin{FromFile, path, e.line}, value != e.value})
 		}
 	}
 }
 
-// take keeps a setting if nothing stronger named the key before, and sorts out keys without a field.
-func (l *loader) take(s Setting) {
-	name, _ := properName(s.Key)
+// add records a setting unless an earlier one takes precedence.
+func (l *loader) add(s Setting) {
+	name, _ := canonicalName(s.Key)
 	if !l.fields[name] {
-		l.setAside(s)
+		l.reportIgnored(s)
 		return
 	}
-	if before, set := l.settings[name]; !set || beats(s, before, name) {
+	if before, set := l.settings[name]; !set || overrides(s, before, name) {
 		l.settings[name] = s
 	}
 }
 
-// beats reports whether s wins over before: a stronger place, or the later one in the same place, but the proper spelling
-// wins over another one wherever it stands.
-func beats(s, before Setting, name string) bool {
+// overrides reports whether s takes precedence over before. The higher rank wins, then the
+// canonical spelling, then the later setting.
+func overrides(s, before Setting, name string) bool {
 	if s.Origin.Rank != before.Origin.Rank {
 		return s.Origin.Rank > before.Origin.Rank
 	}
@@ -221,11 +223,11 @@ func (l *loader) fail(s Setting, reason string) {
 	l.errs = append(l.errs, &Error{s, reason})
 }
 
-// suggestMax bounds the unknown keys that are compared with all known ones.
+// suggestMax limits the number of unknown keys that get a suggestion.
 const suggestMax = 50
 
-// setAside lists a key that has no field.
-func (l *loader) setAside(s Setting) {
+// reportIgnored reports a key that has no field.
+func (l *loader) reportIgnored(s Setting) {
 	if s.Key == indexFlushKey {
 		l.warn(s, indexFlushHint)
 		return
@@ -234,29 +236,29 @@ func (l *loader) setAside(s Setting) {
 		l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, reason})
 		return
 	}
-	meant := ""
+	suggestion := ""
 	if len(l.report.Unknown) < suggestMax {
-		meant = suggest(s.Key, slices.Sorted(maps.Keys(l.fields)))
+		suggestion = suggest(s.Key, slices.Sorted(maps.Keys(l.fields)))
 	}
-	if meant == "" && len(l.report.Unknown) < suggestMax {
-		meant = suggest(s.Key, slices.Sorted(maps.Keys(l.reasons)))
+	if suggestion == "" && len(l.report.Unknown) < suggestMax {
+		suggestion = suggest(s.Key, slices.Sorted(maps.Keys(l.reasons)))
 	}
 	if strings.HasPrefix(lower(s.Key), "peregrine.") {
 		reason := "no such key"
-		if meant != "" {
-			reason += "; did you mean " + meant + "?"
+		if suggestion != "" {
+			reason += "; did you mean " + suggestion + "?"
 		}
 		l.fail(s, reason)
 		return
 	}
 	text := ""
-	if meant != "" {
-		text = "did you mean " + meant + "?"
+	if suggestion != "" {
+		text = "did you mean " + suggestion + "?"
 	}
 	l.report.Unknown = append(l.report.Unknown, Remark{s, text})
 }
 
-// build makes a Config of the settings and the defaults.
+// build returns a Config from the settings and the defaults.
 func (l *loader) build() *Config {
 	c := &Config{}
 	for _, k := range l.keys {
@@ -271,7 +273,7 @@ func (l *loader) build() *Config {
 		}
 		l.report.Origins[k.Name] = s.Origin
 		if s.Key != k.Name {
-			_, note := properName(s.Key)
+			_, note := canonicalName(s.Key)
 			l.warn(s, note+"; read as "+k.Name)
 		}
 		value, warning, err := k.parse(s.Value)
@@ -283,13 +285,13 @@ func (l *loader) build() *Config {
 			l.warn(s, warning)
 		}
 		if s.padded && k.Type == "number" {
-			l.warn(s, "there are blanks behind the number, for which the original keeps its default")
+			l.warn(s, "trailing whitespace ignored; Apache would keep its default")
 		}
 		if s.padded && value == true {
-			l.warn(s, "there are blanks behind the value, for which the original reads false")
+			l.warn(s, "trailing whitespace ignored; Apache would read false")
 		}
 		if text := fmt.Sprint(value); k.Only != nil && !contains(k.Only, text) {
-			l.fail(s, fmt.Sprintf("%s; remove the line or write %s", k.Why, onlyText(k)))
+			l.fail(s, fmt.Sprintf("%s; remove the line or set %s", k.Why, onlyText(k)))
 			continue
 		}
 		k.set(c, value)

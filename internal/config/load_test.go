@@ -63,7 +63,8 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 		equal(t, "path", path, "my.conf")
 		return []byte(conf), nil
 	}
-	for _, args := range [][]string{{"-c", "my.conf"}, {"--config", "my.conf"}, {"--configFile", "my.conf"}, {"--configFile=my.conf"}, {"-cmy.conf"}} {
+	for _, args := range [][]string{{"-c", "my.conf"}, {"--config", "my.conf"}, {"--configFile", "my.conf"}, {"--configFile=my.conf"},
+		{"-cmy.conf"}} {
 		c, report, err := Load(args, noEnv, read)
 		if err != nil || c.ListenPort != 1234 || report.File != "my.conf" {
 			t.Errorf("%q: %v %v", args, report, err)
@@ -76,7 +77,8 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 	}
 	for _, args := range [][]string{{"-n", "10.1.1.1:9876"}, {"--namesrv", "10.1.1.1:9876"}, {"--namesrvAddr=10.1.1.1:9876"}} {
 		_, _, err := load("", args...)
-		if err == nil || !strings.Contains(err.Error(), "flag --namesrv: namesrvAddr=10.1.1.1:9876: registration with external name servers is not built yet") {
+		if err == nil || !strings.Contains(err.Error(),
+			"flag --namesrv: namesrvAddr=10.1.1.1:9876: registration with external name servers is not implemented") {
 			t.Errorf("%q: %v", args, err)
 		}
 	}
@@ -90,12 +92,12 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 	}
 	for _, spec := range flagSpecs {
 		if !strings.Contains(Flags().FlagUsages(), "--"+spec.name) {
-			t.Errorf("help does not know --%s:\n%s", spec.name, Flags().FlagUsages())
+			t.Errorf("help lacks --%s:\n%s", spec.name, Flags().FlagUsages())
 		}
 	}
 }
 
-func TestStrongerPlacesWin(t *testing.T) {
+func TestPrecedence(t *testing.T) {
 	env := map[string]string{}
 	args := []string{"-c", "broker.conf"}
 	get := func() string {
@@ -138,7 +140,7 @@ func TestEveryFlagHasAVariable(t *testing.T) {
 	equal(t, "variable", flagSpecs[3].variable(), "PEREGRINE_PRINT_IMPORTANT")
 }
 
-func TestNamesrvAddrOfTheEnvironmentIsTheWeakest(t *testing.T) {
+func TestFileOverridesNamesrvEnv(t *testing.T) {
 	env := func(name string) string {
 		if name == "NAMESRV_ADDR" {
 			return "10.9.9.9:9876"
@@ -150,18 +152,20 @@ func TestNamesrvAddrOfTheEnvironmentIsTheWeakest(t *testing.T) {
 	if err != nil || c.NamesrvAddr != "127.0.0.1:9876" {
 		t.Error(err)
 	}
-	if _, _, err := Load(nil, env, read); err == nil || !strings.Contains(err.Error(), "environment NAMESRV_ADDR: namesrvAddr=10.9.9.9:9876") {
+	if _, _, err := Load(nil, env, read); err == nil ||
+		!strings.Contains(err.Error(), "environment NAMESRV_ADDR: namesrvAddr=10.9.9.9:9876") {
 		t.Error(err)
 	}
 }
 
-func TestOurOwnNameServerIsNoForeignOne(t *testing.T) {
+func TestOnlyEmbeddedNameServerIsAccepted(t *testing.T) {
 	for _, args := range [][]string{
 		{"namesrvAddr=127.0.0.1:9876"}, {"namesrvAddr=localhost:9876"}, {"namesrvAddr=[::1]:9876;127.0.0.1:9876; "},
 		{"namesrvAddr=192.168.1.5:9876", "brokerIP1=192.168.1.5"}, {"namesrvAddr=mq:9876", "peregrine.advertise=mq:20911"},
 		{"namesrvAddr=127.0.0.1:19876", "peregrine.namesrvListen=19876"},
 	} {
-		if _, report := mustLoad(t, "", args...); len(report.Warnings) != 1 || !strings.Contains(report.Warnings[0].Text, "embedded name server") {
+		if _, report := mustLoad(t, "", args...); len(report.Warnings) != 1 ||
+			!strings.Contains(report.Warnings[0].Text, "embedded name server") {
 			t.Errorf("%q: %q", args, report.Lines())
 		}
 	}
@@ -169,7 +173,8 @@ func TestOurOwnNameServerIsNoForeignOne(t *testing.T) {
 		{"namesrvAddr=127.0.0.1:9877"}, {"namesrvAddr=10.0.0.1:9876"}, {"namesrvAddr=127.0.0.1:9876;10.0.0.1:9876"},
 		{"namesrvAddr=127.0.0.1:9876", "peregrine.namesrvListen=off"}, {"namesrvAddr=rmqnamesrv:9876"},
 	} {
-		if _, _, err := load("", args...); err == nil || !strings.Contains(err.Error(), "not built yet") || strings.Count(err.Error(), "\n") > 0 {
+		if _, _, err := load("", args...); err == nil || !strings.Contains(err.Error(), "not implemented") ||
+			strings.Count(err.Error(), "\n") > 0 {
 			t.Errorf("%q: %v", args, err)
 		}
 	}
@@ -182,23 +187,23 @@ func TestOurOwnNameServerIsNoForeignOne(t *testing.T) {
 
 func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 	for line, expect := range map[string]string{
-		"listenPort=abc":                        "expected a whole number from 0 to 65535",
-		"listenPort=65536":                      "expected a whole number from 0 to 65535",
-		"listenPort=-1":                         "expected a whole number from 0 to 65535",
-		"listenPort=":                           "expected a whole number from 0 to 65535",
-		"listenPort=1 0911":                     "expected a whole number from 0 to 65535",
-		"fileReservedTime=3 days":               "expected a whole number from 1 to 8760000 (h)",
-		"fileReservedTime=99999999999999999999": "expected a whole number from 1 to 8760000 (h)",
-		"mappedFileSizeCommitLog=1G":            "expected a whole number from 4096 to 2147483647 (bytes)",
-		"mapedFileSizeCommitLog=1G":             "expected a whole number from 4096 to 2147483647 (bytes)",
+		"listenPort=abc":                        "expected an integer from 0 to 65535",
+		"listenPort=65536":                      "expected an integer from 0 to 65535",
+		"listenPort=-1":                         "expected an integer from 0 to 65535",
+		"listenPort=":                           "expected an integer from 0 to 65535",
+		"listenPort=1 0911":                     "expected an integer from 0 to 65535",
+		"fileReservedTime=3 days":               "expected an integer from 1 to 8760000 (h)",
+		"fileReservedTime=99999999999999999999": "expected an integer from 1 to 8760000 (h)",
+		"mappedFileSizeCommitLog=1G":            "expected an integer from 4096 to 2147483647 (bytes)",
+		"mapedFileSizeCommitLog=1G":             "expected an integer from 4096 to 2147483647 (bytes)",
 		"flushDiskType=sync_flush":              "expected one of ASYNC_FLUSH, SYNC_FLUSH",
 		"flushDiskType=":                        "expected one of ASYNC_FLUSH, SYNC_FLUSH",
 		"brokerRole=MASTER":                     "expected one of ASYNC_MASTER, SYNC_MASTER, SLAVE",
-		"diskMaxUsedSpaceRatio=0.75":            "expected a whole number from 10 to 95 (%)",
-		"transactionCheckMax=2147483648":        "expected a whole number from 0 to 2147483647",
-		"brokerName=a/b":                        "expected 1 to 127 bytes without blanks and slashes",
-		"brokerName=a b":                        "expected 1 to 127 bytes without blanks and slashes",
-		"brokerClusterName=":                    "expected 1 to 127 bytes without blanks and slashes",
+		"diskMaxUsedSpaceRatio=0.75":            "expected an integer from 10 to 95 (%)",
+		"transactionCheckMax=2147483648":        "expected an integer from 0 to 2147483647",
+		"brokerName=a/b":                        "expected 1 to 127 bytes without whitespace or slashes",
+		"brokerName=a b":                        "expected 1 to 127 bytes without whitespace or slashes",
+		"brokerClusterName=":                    "expected 1 to 127 bytes without whitespace or slashes",
 		"bindAddress=eth0":                      "expected an IP address",
 		"brokerIP1=10.0.0":                      "expected an IP address or a host name",
 		"brokerIP1=10.0.0.1:10911":              "expected an IP address or a host name",
@@ -210,21 +215,22 @@ func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 		"peregrine.advertise=host:x":            "expected HOST or HOST:PORT",
 		"peregrine.advertise=host:0":            "expected HOST or HOST:PORT",
 		"peregrine.advertise=:10911":            "expected HOST or HOST:PORT",
-		"peregrine.eventLoops=257":              "expected a whole number from 0 to 256",
-		"reputMessageServiceThreadNum=65":       "expected a whole number from 0 to 64",
+		"peregrine.eventLoops=257":              "expected an integer from 0 to 256",
+		"reputMessageServiceThreadNum=65":       "expected an integer from 0 to 64",
 		"peregrine.outboundHardBytes=4096":      "expected at least peregrine.outboundSoftBytes, which is 1048576",
 		"storePathRootDir=":                     "expected a directory",
 		"deleteWhen=24":                         "expected hours from 0 to 23",
 		"deleteWhen=":                           "expected hours from 0 to 23",
-		"messageDelayLevel=1s 5x":               `"5x" is none`,
-		"messageDelayLevel=s":                   `"s" is none`,
-		"messageDelayLevel=0s":                  `"0s" is none`,
+		"messageDelayLevel=1s 5x":               `"5x" is invalid`,
+		"messageDelayLevel=s":                   `"s" is invalid`,
+		"messageDelayLevel=0s":                  `"0s" is invalid`,
 		"peregrine.htp=1":                       "no such key; did you mean peregrine.http?",
 		"Peregrine.whatever=1":                  "no such key",
 	} {
 		_, report, err := load("# first\nautoCreateTopicEnable=true\n" + line + "\n")
 		key, _, _ := strings.Cut(line, "=")
-		if err == nil || !strings.HasPrefix(err.Error(), "broker.conf:3: "+key+"=") || !strings.Contains(err.Error(), expect) || strings.Contains(err.Error(), "\n") {
+		if err == nil || !strings.HasPrefix(err.Error(), "broker.conf:3: "+key+"=") || !strings.Contains(err.Error(), expect) ||
+			strings.Contains(err.Error(), "\n") {
 			t.Errorf("%s: %v, want %s", line, err, expect)
 		}
 		var setting *Error
@@ -232,19 +238,19 @@ func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 			t.Errorf("%s: %#v", line, err)
 		}
 		if report.File != "broker.conf" {
-			t.Errorf("%s: no report beside the error", line)
+			t.Errorf("%s: no report with the error", line)
 		}
 	}
 }
 
-func TestAllMistakesAreToldAtOnce(t *testing.T) {
+func TestAllErrorsAreReported(t *testing.T) {
 	_, _, err := load("listenPort=a\nflushDiskType=b\n\naclEnable=true\n", "fileReservedTime=c")
 	if got := errorLines(err); len(got) != 4 {
 		t.Errorf("%d lines:\n%v", len(got), err)
 	}
 }
 
-func TestPortsThatCollideAreFound(t *testing.T) {
+func TestPortConflicts(t *testing.T) {
 	for args, key := range map[string]string{
 		"listenPort=9876":                       "peregrine.namesrvListen",
 		"listenPort=9878":                       "peregrine.namesrvListen", // its VIP port
@@ -255,14 +261,14 @@ func TestPortsThatCollideAreFound(t *testing.T) {
 	} {
 		_, _, err := load("", args)
 		var setting *Error
-		if !errors.As(err, &setting) || setting.Key != key || !strings.Contains(setting.Reason, "is already that of") {
+		if !errors.As(err, &setting) || setting.Key != key || !strings.Contains(setting.Reason, "is already used by") {
 			t.Errorf("%s: %v", args, err)
 		}
 	}
 	mustLoad(t, "", "listenPort=0", "peregrine.http=0", "peregrine.namesrvListen=0")
 }
 
-func TestArgumentMistakes(t *testing.T) {
+func TestInvalidArguments(t *testing.T) {
 	for _, c := range []struct{ arg, want string }{
 		{"--nosuch", "unknown flag: --nosuch; see peregrine serve --help"},
 		{"-x", "unknown shorthand flag: 'x' in -x; see peregrine serve --help"},
@@ -285,13 +291,13 @@ func TestArgumentMistakes(t *testing.T) {
 		t.Error(err)
 	}
 	_, _, err = load("a=1\nb=\\u00\n")
-	if err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: not a line of a properties file") {
+	if err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: invalid properties syntax") {
 		t.Error(err)
 	}
 }
 
-// Each of these changes what users are promised; none may be ignored.
-func TestPromisesThatCannotBeKeptStopTheStart(t *testing.T) {
+// Ignoring any of these would silently weaken a guarantee.
+func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 	stops := []string{
 		"aclEnable=true", "authenticationEnabled=TRUE", "authorizationEnabled=true", "tlsServerMode=enforcing", "tls.server.mode=enforcing",
 		"useTLS=true", "brokerRole=SYNC_MASTER", "brokerRole=SLAVE", "enableControllerMode=true", "enableDLegerCommitLog=true",
@@ -307,7 +313,7 @@ func TestPromisesThatCannotBeKeptStopTheStart(t *testing.T) {
 		if err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: "+line+": ") || !strings.Contains(err.Error(), "not ") {
 			t.Errorf("%s: %v", line, err)
 		}
-		name, _ := properName(strings.Split(line, "=")[0])
+		name, _ := canonicalName(strings.Split(line, "=")[0])
 		tested[name] = true
 	}
 	for _, k := range Keys() {
@@ -315,20 +321,22 @@ func TestPromisesThatCannotBeKeptStopTheStart(t *testing.T) {
 			t.Errorf("%s is not in this test", k.Name)
 		}
 	}
-	for _, line := range []string{"aclEnable=false", "aclEnable=yes", "tlsServerMode=permissive", "storeType=default", "brokerRole=ASYNC_MASTER", "enablePropertyFilter=true"} {
+	for _, line := range []string{"aclEnable=false", "aclEnable=yes", "tlsServerMode=permissive", "storeType=default",
+		"brokerRole=ASYNC_MASTER", "enablePropertyFilter=true"} {
 		mustLoad(t, line)
 	}
 }
 
 func TestKeysWithoutEffectAreListedOnce(t *testing.T) {
-	_, report := mustLoad(t, "sendMessageThreadPoolNums=8\nfoo.bar=1\nsendMessageThreadPoolNums=16\nlistenport=5\nfileReservedTimes=3\nenablePropertyFilter=true\n")
+	_, report := mustLoad(t,
+		"sendMessageThreadPoolNums=8\nfoo.bar=1\nsendMessageThreadPoolNums=16\nlistenport=5\nfileReservedTimes=3\nenablePropertyFilter=true\n")
 	want := []string{
 		"broker.conf:3: sendMessageThreadPoolNums is given twice, this line wins over line 1",
 		"unknown keys, ignored: foo.bar (broker.conf:2)",
 		"unknown keys, ignored (did you mean listenPort?): listenport (broker.conf:4)",
 		"unknown keys, ignored (did you mean fileReservedTime?): fileReservedTimes (broker.conf:5)",
-		"keys without effect (there are no thread pools and no pool queues; work is bounded by other limits): sendMessageThreadPoolNums (broker.conf:3)",
-		"keys whose subject is not built yet (SQL92 filters): enablePropertyFilter (broker.conf:6)",
+		"keys without effect (peregrine has no such thread pools): sendMessageThreadPoolNums (broker.conf:3)",
+		"keys of unimplemented features (SQL92 filters): enablePropertyFilter (broker.conf:6)",
 	}
 	if got := report.Lines(); !slices.Equal(got, want) {
 		t.Errorf("%s\nwant\n%s", lines(got), lines(want))
@@ -338,14 +346,15 @@ func TestKeysWithoutEffectAreListedOnce(t *testing.T) {
 
 func TestWarmingNeedsAMapping(t *testing.T) {
 	_, report := mustLoad(t, "warmMapedFileEnable=true\nwriteWithoutMmap=true\n")
-	if got := report.Lines(); len(got) != 1 || !strings.HasPrefix(got[0], "broker.conf:1: warmMapedFileEnable=true: has no effect beside writeWithoutMmap=true") {
+	if got := report.Lines(); len(got) != 1 ||
+		!strings.HasPrefix(got[0], "broker.conf:1: warmMapedFileEnable=true: has no effect with writeWithoutMmap=true") {
 		t.Errorf("%q", got)
 	}
 	_, report = mustLoad(t, "warmMapedFileEnable=true\n")
 	equal(t, "lines without it", len(report.Lines()), 0)
 }
 
-// A broker.conf that a crash took is read from its backup, with a line that names both; what is wrong without one is an error.
+// A broker.conf lost in a crash is read from its backup, with a note that names both files.
 func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 	const good = "listenPort=20911\n"
 	for _, c := range []struct{ main, backup, note, fails string }{
@@ -358,7 +367,7 @@ func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 		{"", "", "", ""},
 		{"-", "-", "", "broker.conf: file does not exist"},
 		{"-", "\x00", "", "broker.conf: file does not exist"},
-		{"\x00", "-", "", "broker.conf: damaged: a zero byte at position 0"},
+		{"\x00", "-", "", "broker.conf: corrupt: zero byte at position 0"},
 	} {
 		files := map[string]string{"broker.conf": c.main, "broker.conf.bak": c.backup}
 		cfg, report, err := Load([]string{"-c", "broker.conf"}, noEnv, func(path string) ([]byte, error) {
@@ -382,24 +391,25 @@ func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 			t.Errorf("%sport %d", what, cfg.ListenPort)
 		}
 		notes := strings.Join(report.Lines(), "\n")
-		if (notes == "") != (c.note == "") || !strings.Contains(notes, c.note) || c.note != "" && !strings.Contains(notes, "broker.conf.bak") {
-			t.Errorf("%sit says %q", what, notes)
+		if (notes == "") != (c.note == "") || !strings.Contains(notes, c.note) ||
+			c.note != "" && !strings.Contains(notes, "broker.conf.bak") {
+			t.Errorf("%snotes are %q", what, notes)
 		}
 	}
 }
 
 func TestSpellingsOfOneKey(t *testing.T) {
 	c, report := mustLoad(t, "mappedFileSizeCommitLog=8192\nmapedFileSizeCommitLog=4096\nreputMessageServiceThreadNum=3\n")
-	equal(t, "the proper spelling wins", c.MappedFileSizeCommitLog, 8192)
+	equal(t, "the canonical spelling wins", c.MappedFileSizeCommitLog, 8192)
 	equal(t, "shards", c.ReputShards, 3)
 	equal(t, "warnings", len(report.Warnings), 1)
 	c, _ = mustLoad(t, "reputMessageServiceThreadNum=3\n", "peregrine.reputShards=5")
 	equal(t, "shards", c.ReputShards, 5)
 	c, _ = mustLoad(t, "peregrine.reputShards=5\n", "reputMessageServiceThreadNum=3")
-	equal(t, "a stronger place wins over the proper spelling", c.ReputShards, 3)
+	equal(t, "rank wins over the canonical spelling", c.ReputShards, 3)
 }
 
-func TestValuesThatAreCompleted(t *testing.T) {
+func TestDerivedValues(t *testing.T) {
 	c, _ := mustLoad(t, "mappedFileSizeConsumeQueue=5999\nlistenPort=20911\n")
 	equal(t, "rounded up to whole units", c.MappedFileSizeConsumeQueue, 6000)
 	equal(t, "HA port", c.HaListenPort, 20912)
@@ -408,7 +418,7 @@ func TestValuesThatAreCompleted(t *testing.T) {
 	equal(t, "maxMessageSize", c.MaxMessageSize, 32<<20)
 }
 
-func TestTwoAnswersToWhatClientsAreTold(t *testing.T) {
+func TestAdvertiseConflictsWithBrokerIP1(t *testing.T) {
 	c, report := mustLoad(t, "brokerIP1=10.0.0.1\n", "--advertise", "mq:1234")
 	equal(t, "the flag wins", c.Advertise+c.BrokerIP1, "mq:1234")
 	equal(t, "warnings", len(report.Warnings), 1)
@@ -428,12 +438,12 @@ func FuzzLoad(f *testing.F) {
 	f.Fuzz(func(t *testing.T, file []byte, arg string) {
 		c, report, err := Load([]string{"-c", "f", arg}, noEnv, func(string) ([]byte, error) { return file, nil })
 		if (c == nil) == (err == nil) {
-			t.Fatalf("%v beside %v", c, err)
+			t.Fatalf("config %v, error %v; want exactly one", c, err)
 		}
 		report.Lines()
 		if err != nil {
 			if strings.TrimSpace(err.Error()) == "" {
-				t.Fatal("an error without words")
+				t.Fatal("empty error message")
 			}
 			return
 		}

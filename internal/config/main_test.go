@@ -12,7 +12,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func noEnv(string) string { return "" }
 
-// load runs Load on a file with this content (none for "") and on these arguments.
+// load calls Load with args and, unless conf is empty, a broker.conf with that content.
 func load(conf string, args ...string) (*Config, Report, error) {
 	if conf != "" {
 		args = append([]string{"-c", "broker.conf"}, args...)
@@ -34,7 +34,6 @@ func mustLoad(t *testing.T, conf string, args ...string) (*Config, Report) {
 	return c, r
 }
 
-// settingErrors returns the lines of an error.
 func errorLines(err error) []string {
 	if err == nil {
 		return nil

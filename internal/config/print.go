@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Write prints the effective configuration as a properties file that Java and Load read back: sorted key=value lines.
+// Write prints the configuration as sorted key=value lines that both Load and Java can parse.
 func (c *Config) Write(w io.Writer, importantOnly bool) error {
 	var lines []string
 	for _, k := range Keys() {
@@ -20,7 +20,7 @@ func (c *Config) Write(w io.Writer, importantOnly bool) error {
 	return err
 }
 
-// escapeValue writes a value as java.util.Properties.store does, as far as it has to be: values are ASCII afterwards.
+// escapeValue encodes a value as ASCII with the escapes of java.util.Properties.
 func escapeValue(value string) string {
 	var b strings.Builder
 	for i, r := range value {

@@ -10,7 +10,7 @@ import (
 	"unicode/utf16"
 )
 
-// escapeUnits writes text as testdata/java-properties.txt has it.
+// escapeUnits encodes text in the format of testdata/java-properties.txt.
 func escapeUnits(text string) string {
 	var b strings.Builder
 	for _, u := range utf16.Encode([]rune(text)) {
@@ -52,7 +52,7 @@ func TestFilesReadAsJavaReadsThem(t *testing.T) {
 			}
 			got = strings.Join(sorted(pairs), " ")
 		}
-		// A value without a key is no setting; here it is dropped, in Java its key is "".
+		// We drop values without a key; Java gives them the key "".
 		pairs := slices.DeleteFunc(strings.Fields(want), func(p string) bool { return strings.HasPrefix(p, "=") })
 		if want = strings.Join(sorted(pairs), " "); got != want {
 			t.Errorf("%q: %v\n got %s\nwant %s", file, err, got, want)
@@ -68,7 +68,7 @@ func sorted(list []string) []string {
 	return list
 }
 
-func TestLineNumbersAreThoseOfAnEditor(t *testing.T) {
+func TestLineNumbers(t *testing.T) {
 	file := "# one\n\na=1\nb=2\\\n  2\\\n  2\nc=3\r\nd=4\re=5\\\r\n5\n!x\\\nf=6"
 	entries, notes, err := readProperties([]byte(file))
 	if err != nil || notes != nil {
@@ -86,11 +86,11 @@ func TestLineNumbersAreThoseOfAnEditor(t *testing.T) {
 func TestFileRemarks(t *testing.T) {
 	for _, c := range []struct{ name, file, note, err string }{
 		{"byte order mark", "\xef\xbb\xbfa=1\n", "1: the byte order mark", ""},
-		{"UTF-8 text", "a=1\nb=\xc3\xa9\n", "2: bytes beyond ASCII", ""},
+		{"UTF-8 text", "a=1\nb=\xc3\xa9\n", "2: non-ASCII bytes", ""},
 		{"no key", "a=1\n\n = x\n", "3: a line without a key", ""},
 		{"bad escape", "a=1\n\nb=\\u12\n", "", "3: "},
 		{"bad escape after a continuation", "a=1\\\n1\nb=\\\n\\uzzzz\n", "", "3: "},
-		{"endless", strings.Repeat("#", configFileMax+1), "", "this is no broker.conf"},
+		{"endless", strings.Repeat("#", configFileMax+1), "", "file too large"},
 	} {
 		_, notes, err := readProperties([]byte(c.file))
 		if c.note != "" && (len(notes) != 1 || !strings.HasPrefix(notes[0], c.note)) || c.note == "" && notes != nil {

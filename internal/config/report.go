@@ -6,19 +6,19 @@ import (
 	"strings"
 )
 
-// Rank orders the places a value can come from; the highest that names a key wins.
+// Rank is the precedence of a configuration source. The highest wins.
 type Rank int
 
 const (
 	FromDefault    Rank = iota
-	FromNamesrvEnv      // NAMESRV_ADDR, which the original lets the file override
+	FromNamesrvEnv      // NAMESRV_ADDR; the file overrides it, as in Apache
 	FromFile
 	FromEnv
 	FromFlag
 	FromArgument
 )
 
-// Origin says where a value was written.
+// Origin is the source of a value.
 type Origin struct {
 	Rank Rank
 	Name string // file, variable or flag; "" for defaults and arguments
@@ -39,26 +39,26 @@ func (o Origin) String() string {
 	return "default"
 }
 
-// Setting is one value as somebody wrote it, trimmed.
+// Setting is an unparsed key and value, with whitespace trimmed.
 type Setting struct {
 	Key    string // as written
 	Value  string
 	Origin Origin
 
-	padded bool // blanks were trimmed
+	padded bool // whitespace was trimmed
 }
 
 func (s Setting) String() string { return fmt.Sprintf("%s: %s=%s", s.Origin, s.Key, s.Value) }
 
-// Error is a setting that stops the start.
+// Error is a setting that prevents startup.
 type Error struct {
 	Setting
-	Reason string // what is expected, or why the value is not served
+	Reason string // the expected value, or why this one is unsupported
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("%s: %s", e.Setting, e.Reason) }
 
-// Remark is a setting that works, with something to know about it.
+// Remark is a non-fatal message about a setting.
 type Remark struct {
 	Setting
 	Text string
@@ -66,29 +66,29 @@ type Remark struct {
 
 func (r Remark) String() string { return r.Setting.String() + ": " + r.Text }
 
-// Print says what to do instead of starting.
+// Print selects what to print instead of starting the broker.
 type Print int
 
 const (
 	PrintNothing   Print = iota // start
-	PrintAll                    // -p: print the configuration and end
+	PrintAll                    // -p: all keys
 	PrintImportant              // -m: the important keys only
 )
 
-// Report is what Load found out beside the configuration. Every setting is in at most one of the lists.
+// Report holds the diagnostics of Load. A setting appears in at most one list.
 type Report struct {
 	File          string // the configuration file, "" for none
 	Print         Print
-	Warnings      []Remark // a value that means something else than it seems to
-	Notes         []string // about the file as such, each beginning with "FILE:LINE: " or "FILE: "
-	Unknown       []Remark // keys that neither peregrine nor the original knows
-	NotApplicable []Remark // keys of the original without effect here
-	Pending       []Remark // read and checked; what they control is not built yet
-	// Origins tells for each key that somebody set where its effective value was written.
+	Warnings      []Remark // values with a possibly unexpected effect
+	Notes         []string // about the file itself; each starts with "FILE:LINE: " or "FILE: "
+	Unknown       []Remark // keys unknown to both peregrine and Apache
+	NotApplicable []Remark // Apache keys that have no effect
+	Pending       []Remark // valid keys of unimplemented features
+	// Origins maps each explicitly set key to the source of its effective value.
 	Origins map[string]Origin
 }
 
-// Lines returns what to log once at start: one line for each warning, one for each list of keys.
+// Lines returns the messages to log at startup.
 func (r *Report) Lines() []string {
 	var lines []string
 	lines = append(lines, r.Notes...)
@@ -97,10 +97,10 @@ func (r *Report) Lines() []string {
 	}
 	lines = appendGroups(lines, "unknown keys, ignored", r.Unknown)
 	lines = appendGroups(lines, "keys without effect", r.NotApplicable)
-	return appendGroups(lines, "keys whose subject is not built yet", r.Pending)
+	return appendGroups(lines, "keys of unimplemented features", r.Pending)
 }
 
-// appendGroups writes one line for each text that the remarks share. Keys stand there with the place where they were written.
+// appendGroups appends one line per distinct remark text, listing its keys and their origins.
 func appendGroups(lines []string, title string, remarks []Remark) []string {
 	var texts []string
 	keys := map[string][]string{}

@@ -14,13 +14,13 @@ type Key struct {
 	Type      string // "text", "number", "yes/no"
 	Default   string
 	Unit      string
-	Least     int64 // of numbers
-	Most      int64
-	Clamped   bool     // a number outside is moved to Least or Most
-	Values    []string // of texts; nil = any
-	Only      []string // the values served; nil = all
-	Why       string   // why not the others
-	Pending   string   // what is not built yet
+	Min       int64 // bounds of a number
+	Max       int64
+	Clamped   bool     // out-of-range numbers are clamped
+	Values    []string // valid strings; nil for any
+	Only      []string // supported values; nil for all
+	Why       string   // why other values are unsupported
+	Pending   string   // the unimplemented feature, if any
 	Reload    bool
 	Important bool
 	Doc       string
@@ -28,37 +28,37 @@ type Key struct {
 	index []int // of the field in Config
 }
 
-// whyNot holds the sentences behind the why tags.
-func whyNot(tag string) string {
+// unsupportedReason returns the explanation for a why tag.
+func unsupportedReason(tag string) string {
 	switch tag {
 	case "access":
-		return "access control is not built yet: everybody could read and write"
+		return "access control is not implemented: any client could read and write"
 	case "controller":
-		return "the controller is not built yet: no other broker would take over"
+		return "the controller is not implemented: no other broker would take over"
 	case "replication":
-		return "replication is not built yet: no second copy would be kept"
+		return "replication is not implemented: no second copy would be kept"
 	case "escape":
-		return "writing to another broker is not built: messages would not be saved there"
+		return "remote escape is not implemented: messages would not be forwarded"
 	case "rocksdb":
-		return "RocksDB is not supported: data would be looked for in the wrong place"
+		return "RocksDB is not supported: its data would not be read"
 	case "namesrv":
-		return "registration with external name servers is not built yet: clients would not find this broker"
+		return "registration with external name servers is not implemented: clients would not find this broker"
 	case "tls":
-		return "TLS is not built yet: connections would not be encrypted"
+		return "TLS is not implemented: connections would not be encrypted"
 	case "directories":
-		return "a log over several directories is not built yet"
+		return "multiple commit log directories are not implemented"
 	case "plugin":
 		return "store plug-ins are Java classes and cannot be loaded"
 	case "pool":
-		return "the off-heap pool is not built: messages go to the mapped file at once"
+		return "the transient store pool is not implemented: messages are written directly to the log"
 	case "propcrc":
-		return "the CRC over properties is not built yet: records would be stored and read without it"
+		return "property CRCs are not implemented: they would be neither written nor verified"
 	case "duplication":
 		return "external replication is not supported"
 	case "dledger":
 		return "DLedger is not supported: no second copy would be kept"
 	case "lmq":
-		return "light message queues are not built: messages would be missing in them"
+		return "light message queues are not implemented: they would receive no messages"
 	}
 	return ""
 }
@@ -82,10 +82,10 @@ func collectKeys(t reflect.Type, at []int, keys *[]Key) {
 	}
 }
 
-// keyOf reads the tags. A tag that makes no sense is a mistake in this package; TestTagsMakeSense finds it.
+// keyOf parses a field's tags, which TestTagsAreValid validates.
 func keyOf(name string, f reflect.StructField, index []int) Key {
 	k := Key{
-		Name: name, Default: f.Tag.Get("default"), Unit: f.Tag.Get("unit"), Why: whyNot(f.Tag.Get("why")),
+		Name: name, Default: f.Tag.Get("default"), Unit: f.Tag.Get("unit"), Why: unsupportedReason(f.Tag.Get("why")),
 		Pending: f.Tag.Get("pending"), Reload: f.Tag.Get("reload") == "yes", Important: f.Tag.Get("important") == "yes",
 		Doc: f.Tag.Get("doc"), index: index,
 	}
@@ -104,7 +104,7 @@ func keyOf(name string, f reflect.StructField, index []int) Key {
 		if !ok {
 			limits, k.Clamped = f.Tag.Lookup("clamp")
 		}
-		k.Least, k.Most = parseLimits(limits, f.Type.Kind())
+		k.Min, k.Max = parseLimits(limits, f.Type.Kind())
 	default:
 		k.Type = "text"
 	}
@@ -116,7 +116,7 @@ func parseLimits(text string, kind reflect.Kind) (least, most int64) {
 	least, _ = strconv.ParseInt(low, 10, 64)
 	most = math.MaxInt64
 	if kind == reflect.Int {
-		most = math.MaxInt32 // a Java int; also what keeps int the same on all machines
+		most = math.MaxInt32 // Java's int, on every platform
 	}
 	if high != "" {
 		most, _ = strconv.ParseInt(high, 10, 64)
@@ -124,15 +124,15 @@ func parseLimits(text string, kind reflect.Kind) (least, most int64) {
 	return least, most
 }
 
-// Expect says in words which values the key takes.
+// Expect describes the valid values.
 func (k Key) Expect() string {
 	switch {
 	case k.Type == "yes/no":
 		return "true or false"
 	case k.Type == "number":
-		text := fmt.Sprintf("a whole number from %d to %d", k.Least, k.Most)
-		if k.Most == math.MaxInt64 {
-			text = fmt.Sprintf("a whole number, at least %d", k.Least)
+		text := fmt.Sprintf("an integer from %d to %d", k.Min, k.Max)
+		if k.Max == math.MaxInt64 {
+			text = fmt.Sprintf("an integer, at least %d", k.Min)
 		}
 		if k.Unit != "" {
 			text += " (" + k.Unit + ")"
@@ -141,10 +141,10 @@ func (k Key) Expect() string {
 	case k.Values != nil:
 		return "one of " + strings.Join(k.Values, ", ")
 	}
-	return "a text"
+	return "a string"
 }
 
-// parse reads a value, trimmed already. warning is "" or what a user should know about it.
+// parse converts a trimmed value. warning is non-empty if the value was reinterpreted.
 func (k Key) parse(text string) (value any, warning string, err error) {
 	switch k.Type {
 	case "yes/no":
@@ -152,7 +152,7 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 			return true, "", nil
 		}
 		if !strings.EqualFold(text, "false") {
-			warning = "only true means true, so this is false"
+			warning = "read as false, like any value other than true"
 		}
 		return false, warning, nil
 	case "number":
@@ -160,11 +160,11 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		if err != nil {
 			return nil, "", fmt.Errorf("expected %s", k.Expect())
 		}
-		if k.Clamped && (n < k.Least || n > k.Most) {
-			moved := min(max(n, k.Least), k.Most)
-			return moved, fmt.Sprintf("taken as %d: %d to %d is possible", moved, k.Least, k.Most), nil
+		if k.Clamped && (n < k.Min || n > k.Max) {
+			moved := min(max(n, k.Min), k.Max)
+			return moved, fmt.Sprintf("clamped to %d: the range is %d to %d", moved, k.Min, k.Max), nil
 		}
-		if n < k.Least || n > k.Most {
+		if n < k.Min || n > k.Max {
 			return nil, "", fmt.Errorf("expected %s", k.Expect())
 		}
 		return n, "", nil
@@ -184,7 +184,7 @@ func contains(list []string, text string) bool {
 	return false
 }
 
-// set stores a parsed value; text is how get would show it.
+// set stores a value returned by parse.
 func (k Key) set(c *Config, value any) {
 	field := reflect.ValueOf(c).Elem().FieldByIndex(k.index)
 	switch v := value.(type) {

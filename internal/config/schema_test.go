@@ -14,14 +14,14 @@ import (
 
 func readAll(path string) ([]byte, error) { return os.ReadFile(path) }
 
-func TestTagsMakeSense(t *testing.T) {
+func TestTagsAreValid(t *testing.T) {
 	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "reload", "important", "doc"}
 	tagNames := regexp.MustCompile(`(\w+):"`)
 	seen := map[string]bool{}
 	for _, k := range Keys() {
 		f := reflect.TypeFor[Config]().FieldByIndex(k.index)
 		if seen[k.Name] || seen[f.Name] {
-			t.Errorf("%s is there twice", k.Name)
+			t.Errorf("duplicate key %s", k.Name)
 		}
 		seen[k.Name], seen[f.Name] = true, true
 		own := strings.TrimPrefix(k.Name, "peregrine.")
@@ -42,20 +42,20 @@ func TestTagsMakeSense(t *testing.T) {
 			}
 		}
 		if (k.Only != nil) != (k.Why != "") {
-			t.Errorf("%s: only without why or the other way round", k.Name)
+			t.Errorf("%s: the only and why tags must be used together", k.Name)
 		}
 		if k.Doc == "" || strings.HasSuffix(k.Doc, ".") {
 			t.Errorf("%s: doc %q", k.Name, k.Doc)
 		}
 		_, ranged := f.Tag.Lookup("range")
 		_, clamped := f.Tag.Lookup("clamp")
-		if number := k.Type == "number"; number != (ranged != clamped) || number && k.Least >= k.Most {
+		if number := k.Type == "number"; number != (ranged != clamped) || number && k.Min >= k.Max {
 			t.Errorf("%s: range of a %s", k.Name, k.Type)
 		}
 	}
 	for _, k := range knownKeys() {
 		if seen[k.name] {
-			t.Errorf("%s is a field and without effect, or without effect twice", k.name)
+			t.Errorf("ignored key %s is a duplicate or has a field", k.name)
 		}
 		seen[k.name] = true
 		if k.reason == "" {
@@ -76,7 +76,8 @@ func TestEditDistance(t *testing.T) {
 	for _, c := range []struct {
 		a, b string
 		want int
-	}{{"", "", 0}, {"abc", "abc", 0}, {"abc", "abd", 1}, {"abc", "ab", 1}, {"ab", "abc", 1}, {"listnport", "listenport", 1}, {"abc", "xyz", 3},
+	}{{"", "", 0}, {"abc", "abc", 0}, {"abc", "abd", 1}, {"abc", "ab", 1}, {"ab", "abc", 1}, {"listnport", "listenport", 1},
+		{"abc", "xyz", 3},
 		{"a", "abcdef", 3}, {strings.Repeat("x", 5000), "x", 3}} {
 		if got := editDistance(c.a, c.b, 3); got != c.want {
 			t.Errorf("%.20q %q: %d, want %d", c.a, c.b, got, c.want)
@@ -86,7 +87,8 @@ func TestEditDistance(t *testing.T) {
 
 func TestReferenceListsEveryKey(t *testing.T) {
 	testutil.Golden(t, "../../docs/reference/configuration.md", "# Configuration keys\n\n"+
-		"Generated from `internal/config` by `make generate`. See [operations](../operations.md#configure) for how to set them.\n\n"+Table())
+		"Generated from `internal/config` by `make generate`. See [operations](../operations.md#configure) for how to set them.\n\n"+
+		Table())
 }
 
 func TestTableHasARowForEachKey(t *testing.T) {
@@ -101,7 +103,7 @@ func TestTableHasARowForEachKey(t *testing.T) {
 		}
 	}
 	for _, want := range []string{
-		"| `listenPort` | `10911` | 0 to 65535 |  | port for everything;",
+		"| `listenPort` | `10911` | 0 to 65535 |  | broker port;",
 		"| `flushIntervalCommitLog` | `500` | 1 to 3600000 (ms) | yes |",
 		"| `brokerRole` | `ASYNC_MASTER` | only ASYNC_MASTER |",
 		"| `flushDiskType` | `ASYNC_FLUSH` | ASYNC_FLUSH, SYNC_FLUSH |",

@@ -4,10 +4,10 @@ import (
 	"strings"
 )
 
-// Table renders all keys as a Markdown table for OPERATIONS.md.
+// Table renders all keys as the Markdown table of docs/reference/configuration.md.
 func Table() string {
 	var b strings.Builder
-	b.WriteString("| key | default | values | at run time | meaning |\n|---|---|---|---|---|\n")
+	b.WriteString("| key | default | values | reloadable | description |\n|---|---|---|---|---|\n")
 	for _, k := range Keys() {
 		reload := ""
 		if k.Reload && k.Pending == "" {
@@ -40,14 +40,14 @@ func (k Key) values() string {
 	case k.Type == "text" && k.Values == nil:
 		return "text"
 	}
-	text := strings.TrimPrefix(strings.TrimPrefix(k.Expect(), "a whole number, "), "a whole number from ")
+	text := strings.TrimPrefix(strings.TrimPrefix(k.Expect(), "an integer, "), "an integer from ")
 	return strings.TrimPrefix(text, "one of ")
 }
 
 func (k Key) meaning() string {
 	text := k.Doc
 	if k.Pending != "" {
-		text += " (not built yet: " + k.Pending + ")"
+		text += " (not implemented: " + k.Pending + ")"
 	}
 	if k.Only != nil {
 		text += " (" + k.Why + ")"

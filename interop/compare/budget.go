@@ -252,11 +252,21 @@ func compareBudget(ctx context.Context, o options, dir string, theirs *interop.A
 // written was verified without problems.
 func verifyStore(ctx context.Context, binary, dir string) (summary string, complete bool) {
 	fmt.Fprintln(os.Stderr, "verifying", dir)
-	out, err := exec.CommandContext(ctx, binary, "dump", "--verify", "--store", dir).CombinedOutput()
+	cmd := exec.CommandContext(ctx, binary, "dump", "--verify", "--json", "--store", dir)
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
 	lines := strings.Split(strings.TrimSpace(string(out)), "\n")
-	summary = strings.Join(lines[max(0, len(lines)-2):], "; ")
-	if err == nil && !strings.Contains(string(out), "log 0 to ") {
-		return summary + "; NOT ALL was verified: its oldest files were deleted, as on a disk that fills up", false
+	var total struct {
+		Level                                string
+		Begin, End, Records, Findings, Notes int64
+	}
+	if json.Unmarshal([]byte(lines[len(lines)-1]), &total) != nil || total.Level != "total" {
+		return fmt.Sprintf("dump --verify printed no totals (%v)", err), false
+	}
+	summary = fmt.Sprintf("log %d to %d: %d records, %d findings, %d notes",
+		total.Begin, total.End, total.Records, total.Findings, total.Notes)
+	if total.Begin != 0 {
+		return summary + "; INCOMPLETE: retention deleted the oldest files, possibly because the disk filled up", false
 	}
 	return summary, err == nil
 }

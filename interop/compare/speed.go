@@ -111,7 +111,8 @@ func summarise(o options, all []measurement) (passed bool) {
 	t := table.NewWriter()
 	t.AppendHeader(table.Row{"load", "apache", "peregrine", "ratio", "target", "result"})
 	for _, r := range rows() {
-		add := func(what string, value func(*bench.Report) float64, show func(float64) string, goal string, holds func(ratio float64) bool) {
+		add := func(what string, value func(*bench.Report) float64, show func(float64) string, goal string,
+			holds func(ratio float64) bool) {
 			a, b := medianOf(all, r.name, "apache", value), medianOf(all, r.name, "peregrine", value)
 			ratio := b / a
 			result := ""

@@ -129,7 +129,7 @@ type connection struct {
 
 // dial connects; every second client uses binary headers.
 func (w *harness) dial(number int, onRequest client.Handler) (*connection, error) {
-	life := &connection{epoch: w.checker.currentEpoch(), since: time.Now()}
+	c := &connection{epoch: w.checker.currentEpoch(), since: time.Now()}
 	enc := wire.EncodingJSON
 	if number%2 == 1 {
 		enc = wire.EncodingBinary
@@ -138,8 +138,8 @@ func (w *harness) dial(number int, onRequest client.Handler) (*connection, error
 	if err != nil {
 		return nil, err
 	}
-	life.client = client.New(conn, client.Options{Timeout: callTimeout, Handler: onRequest})
-	return life, nil
+	c.client = client.New(conn, client.Options{Timeout: callTimeout, Handler: onRequest})
+	return c, nil
 }
 
 // reportError records err as a violation unless it is a broken connection. Broker crashes are
@@ -210,12 +210,12 @@ func soak(ctx context.Context, o options) (err error) {
 }
 
 func (w *harness) createTopic() error {
-	life, err := w.dial(0, nil)
+	conn, err := w.dial(0, nil)
 	if err != nil {
 		return err
 	}
-	defer life.client.Close()
-	_, err = life.client.Call(context.Background(), wire.RequestUpdateAndCreateTopic,
+	defer conn.client.Close()
+	_, err = conn.client.Call(context.Background(), wire.RequestUpdateAndCreateTopic,
 		wire.CreateTopicRequestHeader{Topic: topic, DefaultTopic: "TBW102", ReadQueueNums: queueCount,
 			WriteQueueNums: queueCount, Perm: 6, TopicFilterType: "SINGLE_TAG"}, nil)
 	return err
@@ -325,12 +325,12 @@ func (w *harness) member(id string, number int, r reader) *member {
 func (w *harness) churn(ctx, churning context.Context, number int, r reader) {
 	rng := w.rng(1000 + number)
 	m := w.member(fmt.Sprintf("leaver%d", number), number, r)
-	for life := 0; ctx.Err() == nil; life++ {
+	for n := 0; ctx.Err() == nil; n++ {
 		if r.group() {
 			if churning.Err() != nil {
 				return
 			}
-			m = w.member(fmt.Sprintf("leaver%d-%d", number, life), number+life*2000, r)
+			m = w.member(fmt.Sprintf("leaver%d-%d", number, n), number+n*2000, r)
 		}
 		online, leave := context.WithCancel(ctx)
 		stay := onlineMin + time.Duration(rng.Int64N(int64(onlineSpread)))

@@ -451,17 +451,17 @@ func TestSettingsOverTheWire(t *testing.T) {
 	b.expect("nothing", b.call(25, "# remark\n\n"), 0, "", "")
 	before := *b.deps.Config.Get()
 	for body, remark := range map[string]string{
-		"maxMessageSize=0":                        "nothing was changed: maxMessageSize=0: expected a whole number",
-		"maxMessageSize=much":                     "nothing was changed: maxMessageSize=much: expected a whole number",
+		"maxMessageSize=0":                        "nothing was changed: maxMessageSize=0: expected an integer",
+		"maxMessageSize=much":                     "nothing was changed: maxMessageSize=much: expected an integer",
 		"deleteWhen=25":                           "nothing was changed: deleteWhen=25: expected hours",
 		"traceOn=false\ndeleteWhen=25":            "nothing was changed: deleteWhen=25: expected hours",
 		"traceOn=false\nlistenPort=1":             "nothing was changed: listenPort: cannot be changed at run time",
 		"traceOn=false\nmessageIndexEnable=false": "nothing was changed: messageIndexEnable: cannot be changed at run time",
 		"waitTimeMillsInSendQueue=500":            "nothing was changed: waitTimeMillsInSendQueue: has no effect yet",
 		"sendMessageThreadPoolNums=16": "nothing was changed: sendMessageThreadPoolNums: has no effect here: " +
-			"there are no thread pools",
+			"peregrine has no such thread pools",
 		"traceOff=true": "nothing was changed: traceOff: no such key; did you mean traceOn?",
-		"traceOn=\\u12": "line 1: not a line of a properties file",
+		"traceOn=\\u12": "line 1: invalid properties syntax",
 	} {
 		b.expect(body, b.call(25, body), wire.ResponseInvalidParameter, remark, "")
 	}
