@@ -40,8 +40,8 @@ type BrokerConfig struct {
 	ConsumerOffsetUpdateVersionStep    int64 `key:"consumerOffsetUpdateVersionStep" default:"500" range:"1.." doc:"commits per increment of the data version"`
 	UseServerSideResetOffset           bool  `key:"useServerSideResetOffset" default:"true" reload:"yes" doc:"reset offsets on the broker and return them with the next pull"`
 	StoreReplyMessageEnable            bool  `key:"storeReplyMessageEnable" default:"true" reload:"yes" doc:"store reply messages as well as forwarding them"`
-	ConsumerFallbehindThreshold        int64 `key:"consumerFallbehindThreshold" default:"17179869184" unit:"bytes" range:"0.." reload:"yes" pending:"slow consumer detection" doc:"lag limit of a group"`
-	DisableConsumeIfConsumerReadSlowly bool  `key:"disableConsumeIfConsumerReadSlowly" default:"false" reload:"yes" pending:"slow consumer detection" doc:"disable consumption for slow groups"`
+	ConsumerFallbehindThreshold        int64 `key:"consumerFallbehindThreshold" default:"17179869184" unit:"bytes" range:"0.." reload:"yes" pending:"slow groups" doc:"lag limit of a group"`
+	DisableConsumeIfConsumerReadSlowly bool  `key:"disableConsumeIfConsumerReadSlowly" default:"false" reload:"yes" pending:"slow groups" doc:"disable consumption for slow groups"`
 
 	BrokerFastFailureEnable         bool  `key:"brokerFastFailureEnable" default:"true" reload:"yes" pending:"queue timeouts" doc:"reject requests that have been queued too long"`
 	WaitTimeMillsInSendQueue        int64 `key:"waitTimeMillsInSendQueue" default:"200" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"send queue timeout"`

@@ -329,7 +329,8 @@ func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 
 func TestKeysWithoutEffectAreListedOnce(t *testing.T) {
 	_, report := mustLoad(t,
-		"sendMessageThreadPoolNums=8\nfoo.bar=1\nsendMessageThreadPoolNums=16\nlistenport=5\nfileReservedTimes=3\nenablePropertyFilter=true\n")
+		"sendMessageThreadPoolNums=8\nfoo.bar=1\nsendMessageThreadPoolNums=16\n"+
+			"listenport=5\nfileReservedTimes=3\nenablePropertyFilter=true\n")
 	want := []string{
 		"broker.conf:3: sendMessageThreadPoolNums is given twice, this line wins over line 1",
 		"unknown keys, ignored: foo.bar (broker.conf:2)",

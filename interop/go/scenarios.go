@@ -38,12 +38,12 @@ func send(s *session) error {
 		}
 		s.sent("sync", m, r)
 	}
-	var answered sync.WaitGroup
+	var responded sync.WaitGroup
 	for range each {
 		m := next("async", 200)
-		answered.Add(1)
+		responded.Add(1)
 		err := p.SendAsync(context.Background(), func(_ context.Context, r *primitive.SendResult, err error) {
-			defer answered.Done()
+			defer responded.Done()
 			if err != nil {
 				s.event("refused", fields{"what": "async send", "remark": err.Error()})
 				return
@@ -54,7 +54,7 @@ func send(s *session) error {
 			return err
 		}
 	}
-	answered.Wait()
+	responded.Wait()
 	for range each {
 		m := next("oneway", 300)
 		if err := p.SendOneWay(context.Background(), m); err != nil {

@@ -206,7 +206,7 @@ func orderly(s *session) error {
 // requestReply sends a single request, eight concurrent ones from two producers, and one that gets
 // no reply.
 func requestReply(s *session) error {
-	const unknown, heartbeat = 3 * time.Second, 30 * time.Second
+	const noReplyTimeout, heartbeat = 3 * time.Second, 30 * time.Second
 	topic := s.topic("t")
 	if err := s.createTopic(topic, 4); err != nil {
 		return err
@@ -221,13 +221,13 @@ func requestReply(s *session) error {
 			if m.GetTags() == "silent" {
 				continue
 			}
-			answer, err := consumer.CreateReplyMessage(m, nil)
+			replyMsg, err := consumer.CreateReplyMessage(m, nil)
 			if err != nil {
 				s.event("failed", fields{"error": "reply: " + err.Error()})
 				continue
 			}
-			answer.Body = []byte("reply to " + digest(m.Body)) // CreateReplyMessage drops the body
-			r, err := replier.SendSync(context.Background(), answer)
+			replyMsg.Body = []byte("reply to " + digest(m.Body)) // CreateReplyMessage drops the body
+			r, err := replier.SendSync(context.Background(), replyMsg)
 			if err != nil || r.Status != primitive.SendOK {
 				s.event("failed", fields{"error": fmt.Sprint("reply: ", r, err)})
 				continue
@@ -243,30 +243,30 @@ func requestReply(s *session) error {
 		m := s.message(topic, tag, number, 100+number)
 		limit := sendTimeout
 		if tag == "silent" {
-			limit = unknown
+			limit = noReplyTimeout
 		}
 		s.event("request", fields{"name": tag, "flag": number, "n": len(m.Body), "sha": digest(m.Body)})
 		start := time.Now()
-		answer, err := p.Request(context.Background(), limit, m)
+		replyMsg, err := p.Request(context.Background(), limit, m)
 		switch {
 		case err == nil:
-			s.event("reply", fields{"flag": number, "remark": string(answer.Body)})
+			s.event("reply", fields{"flag": number, "remark": string(replyMsg.Body)})
 		case tag == "silent":
-			s.event("reply-timeout", fields{"flag": number, "ms": time.Since(start).Milliseconds(), "limit": unknown.Milliseconds(),
+			s.event("reply-timeout", fields{"flag": number, "ms": time.Since(start).Milliseconds(), "limit": noReplyTimeout.Milliseconds(),
 				"remark": err.Error()})
 		default:
 			s.event("failed", fields{"error": fmt.Sprint("request ", number, ": ", err)})
 		}
 	}
-	var askers []rocketmq.Producer
+	var requesters []rocketmq.Producer
 	for range 2 {
 		p, err := s.producer()
 		if err != nil {
 			return err
 		}
-		askers = append(askers, p)
+		requesters = append(requesters, p)
 	}
-	for _, p := range askers {
+	for _, p := range requesters {
 		if err := s.sendMany(p, s.topic("other"), "t", 0, 1); err != nil {
 			return err
 		}
@@ -274,18 +274,18 @@ func requestReply(s *session) error {
 	// The producer sends heartbeats only to brokers it already knows, 1 s after startup and then
 	// every 30 s.
 	time.Sleep(heartbeat + 2*time.Second)
-	ask(askers[0], "alone", 0)
+	ask(requesters[0], "alone", 0)
 	done := make(chan struct{})
 	for i := 1; i <= 8; i++ {
 		go func() {
-			ask(askers[i%2], "at once", i)
+			ask(requesters[i%2], "at once", i)
 			done <- struct{}{}
 		}()
 	}
 	for range 8 {
 		<-done
 	}
-	ask(askers[0], "silent", 9)
+	ask(requesters[0], "silent", 9)
 	s.awaitArrivals(10)
 	s.awaitQuiet()
 	return nil

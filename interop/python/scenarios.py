@@ -85,19 +85,19 @@ class Session:
             m.set_delay_time_level(delay)
         m.set_body(body)
         self.kept.append(m)
-        return m, self.eventFields(body.encode(), tag, keys, props)
+        return m, self.event_fields(body.encode(), tag, keys, props)
 
-    def eventFields(self, body, tag, keys, props):
+    def event_fields(self, body, tag, keys, props):
         # The client returns no id for one-way and batch messages, so use the first key.
         return {"topic": self.topic(), "id": keys.split(" ")[0], "n": len(body), "sha": hashlib.sha256(body).hexdigest(), "tags": tag, "keys": keys,
                 "props": props}
 
-    def sent(self, how, eventFields, result):
-        self.event("sent", how=how, **eventFields, mid=result.msg_id, o=result.offset, status="SEND_OK" if result.status == 0 else result.status.name)
+    def sent(self, how, event_fields, result):
+        self.event("sent", how=how, **event_fields, mid=result.msg_id, o=result.offset, status="SEND_OK" if result.status == 0 else result.status.name)
 
     def send(self, producer, tag, number, **rest):
-        message, eventFields = self.message(tag, number, **rest)
-        self.sent("sync", eventFields, self.routed(lambda: producer.send_sync(message)))
+        message, event_fields = self.message(tag, number, **rest)
+        self.sent("sync", event_fields, self.routed(lambda: producer.send_sync(message)))
 
     def routed(self, send):
         """Retries, because producers that start concurrently may find no route at first."""
@@ -113,7 +113,7 @@ class Session:
 
     def got(self, by, m):
         props = {key: m.get_property(key).decode() for key in USER_PROPERTIES if m.get_property(key)}
-        self.event("got", by=by, **{**self.eventFields(m.body, m.tags.decode(), m.keys.decode(), props), "topic": m.topic}, mid=m.id, q=m.queue_id,
+        self.event("got", by=by, **{**self.event_fields(m.body, m.tags.decode(), m.keys.decode(), props), "topic": m.topic}, mid=m.id, q=m.queue_id,
                    o=m.queue_offset, size=m.store_size, again=m.reconsume_times, bt=m.born_timestamp, st=m.store_timestamp, at=int(time.time() * 1000))
         with self.changed:
             self.arrived.add((by, m.queue_id, m.queue_offset))
@@ -132,30 +132,30 @@ def send(s):
         s.send(p, "sync", i)
     answers = []
     for i in range(8, 16):
-        message, eventFields = s.message("async", i)
-        answered, refused = threading.Event(), []
+        message, event_fields = s.message("async", i)
+        responded, refused = threading.Event(), []
 
-        def on_success(result, eventFields=eventFields, answered=answered):
-            s.sent("async", eventFields, result)
-            answered.set()
+        def on_success(result, event_fields=event_fields, responded=responded):
+            s.sent("async", event_fields, result)
+            responded.set()
 
-        def on_exception(error, refused=refused, answered=answered):
+        def on_exception(error, refused=refused, responded=responded):
             refused.append(error)
-            answered.set()
+            responded.set()
 
         p.send_async(message, on_success, on_exception)
-        answers.append((answered, refused))
-    for answered, refused in answers:
-        if not answered.wait(WAIT_S) or refused:
+        answers.append((responded, refused))
+    for responded, refused in answers:
+        if not responded.wait(WAIT_S) or refused:
             raise Exception("no response to an asynchronous send: %r" % refused)
     for i in range(16, 24):
-        message, eventFields = s.message("oneway", i)
+        message, event_fields = s.message("oneway", i)
         p.send_oneway(message)
-        s.event("sent", how="oneway", **eventFields)
+        s.event("sent", how="oneway", **event_fields)
     batch = [s.message("batch", i) for i in range(24, 32)]
     result = p.send_batch([message for message, _ in batch])
-    for _, eventFields in batch:
-        s.event("sent", how="batch", **eventFields, status="SEND_OK" if result.status == 0 else result.status.name)
+    for _, event_fields in batch:
+        s.event("sent", how="batch", **event_fields, status="SEND_OK" if result.status == 0 else result.status.name)
     # The client does not expose the ids of a batch.
     s.event("batch", size=len(batch), ids=-1, offsetIds=-1, o=result.offset)
     s.consumer("A", s.group("g"))
@@ -246,12 +246,12 @@ def ordered(s):
     """Sends five sequences, each to one queue. Every fourth message is one-way."""
     p = s.producer()
     for i in range(60):
-        message, eventFields = s.message("chain%d" % (i % 5), i)
+        message, event_fields = s.message("chain%d" % (i % 5), i)
         if i % 4 == 3:
             p.send_oneway_orderly(message, i % 5)
-            s.event("sent", how="oneway", **eventFields)
+            s.event("sent", how="oneway", **event_fields)
         else:
-            s.sent("ordered", eventFields, s.routed(lambda: p.send_orderly(message, i % 5)))
+            s.sent("ordered", event_fields, s.routed(lambda: p.send_orderly(message, i % 5)))
     s.consumer("A", s.group("g"), orderly=True)
     s.await_arrivals(60)
     time.sleep(QUIET_S)
