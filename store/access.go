@@ -5,56 +5,64 @@ import (
 	"peregrine/internal/stagetime"
 )
 
-// Recovery returns what Open found and did.
+// Recovery returns the report of the recovery that Open ran.
 func (s *Store) Recovery() RecoveryReport { return s.report }
 
 // CommitLog returns the log, which implements flush.Log.
 func (s *Store) CommitLog() *CommitLog { return s.log }
 
-// Index returns the index, nil when it is switched off.
+// Index returns the key index, or nil if it is disabled.
 func (s *Store) Index() *Index { return s.index }
 
-// SegmentBytes is the length of the log's files: the file of position p ends at (p/SegmentBytes+1)*SegmentBytes.
+// SegmentBytes returns the size of a log file. Files start at multiples of it.
 func (s *Store) SegmentBytes() int64 { return s.set.SegmentBytes }
 
-// Append is CommitLog.Append.
-// hot: see there
+// Append appends a batch to the log; see CommitLog.Append.
+//
+// hot: 0 allocs
 func (s *Store) Append(batch []Message) message.PhyOffset { return s.log.Append(batch) }
 
-// Refusal returns why appends are refused now (ErrDiskFull, ErrSyncFailed, ErrShutdown), nil when they are not.
+// Refusal returns the error that appends currently fail with (such as ErrDiskFull, ErrSyncFailed or
+// ErrShutdown), or nil.
 func (s *Store) Refusal() error { return s.log.AppendError() }
 
-// RefuseAppends refuses all further appends with ErrShutdown. Reading goes on.
+// RefuseAppends makes all further appends fail with ErrShutdown. Reads continue to work.
 func (s *Store) RefuseAppends() { s.log.RejectAppends() }
 
-// Wrote, Flushed, Confirmed and MinPhy are the log's positions, see CommitLog.
+// Wrote returns the end of the appended data.
 func (s *Store) Wrote() message.PhyOffset { return s.log.Wrote() }
 
+// Flushed returns the end of the durable data.
 func (s *Store) Flushed() message.PhyOffset { return s.log.Flushed() }
 
+// Confirmed returns the end of the data that consumers may see.
 func (s *Store) Confirmed() message.PhyOffset { return s.log.Confirmed() }
 
+// MinPhy returns the start of the log.
 func (s *Store) MinPhy() message.PhyOffset { return s.log.MinPhy() }
 
-// Slice, ReadAt and IsHot read the log, see CommitLog.
+// Slice returns n bytes of the log's mapping, or nil; see CommitLog.Slice for their lifetime.
 func (s *Store) Slice(phy message.PhyOffset, n int) []byte { return s.log.Slice(phy, n) }
 
+// ReadAt reads the log with pread; see CommitLog.ReadAt.
 func (s *Store) ReadAt(b []byte, phy message.PhyOffset) (int, error) { return s.log.ReadAt(b, phy) }
 
+// IsHot reports whether phy is probably in memory.
 func (s *Store) IsHot(phy message.PhyOffset) bool { return s.log.IsHot(phy) }
 
-// LookupQueue returns a queue, nil if it was never seen. Any goroutine.
+// LookupQueue returns a queue, or nil if it does not exist.
+//
 // hot: 0 allocs, no locks
 func (s *Store) LookupQueue(topic []byte, id message.QueueID) *Queue {
 	return s.queues.Lookup(topic, id)
 }
 
-// Queue returns a queue and makes it, in memory, if it was never seen. Any goroutine.
+// Queue returns a queue, creating it in memory if necessary.
 func (s *Store) Queue(topic string, id message.QueueID) *Queue {
 	return s.queues.Queue(topic, id)
 }
 
-// Queues calls yield with every queue until it returns false, in no order. Queues made meanwhile may be missed.
+// Queues iterates over all queues in no particular order. It may miss queues created concurrently.
 func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 
 // LastStoreTime returns the store time of the newest record, or 0. It never decreases.
@@ -90,5 +98,5 @@ func (s *Store) AddStageTimes(lockWaits, populate *stagetime.Times) {
 // FlushQueues syncs the queues with at least leastPages dirty pages (0: all); see consumequeue.Table.Flush. After a failure SaveCheckpoint fails for the rest of the run.
 func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastPages) }
 
-// CorruptionCount returns the number of corrupt records and units that readers have found since Open.
+// DamageNoted returns the number of corrupt records and units that readers have found since Open.
 func (s *Store) DamageNoted() int64 { return s.queues.CorruptionCount() }

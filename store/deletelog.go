@@ -6,7 +6,7 @@ import "peregrine/store/format"
 func (c *cleaner) deleteLogFile(f *format.Segment, gone bool) bool {
 	d, err := c.s.log.DeleteOldest(gone)
 	if err != nil && !c.removeFailed {
-		c.s.logger.Error("a commitlog file cannot be deleted; it is tried again with every look", "file", f.Path, "error", err)
+		c.s.logger.Error("commitlog file deletion failed; will retry", "file", f.Path, "err", err)
 	}
 	if c.removeFailed = err != nil; err != nil {
 		return false
@@ -20,15 +20,16 @@ func (c *cleaner) deleteLogFile(f *format.Segment, gone bool) bool {
 	return true
 }
 
-// freeDeleted is a wake-up by the ticker: mappings were closed.
+// freeDeleted runs after the ticker has closed mappings.
 func (c *cleaner) freeDeleted() {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()
 	c.freeUnmapped()
 }
 
-// freeUnmapped gives the blocks of deleted files back, those that nobody has mapped. In steps: to free a whole
-// file at once keeps the journal of the file system busy, and with it the syncs of the log. The caller holds passMu.
+// freeUnmapped frees the blocks of deleted files that are no longer mapped. It works in steps
+// because freeing a whole file at once stalls the file system journal, and with it the log's syncs.
+// The caller holds passMu.
 func (c *cleaner) freeUnmapped() {
 	kept := c.pendingDeletion[:0]
 	for _, d := range c.pendingDeletion {
@@ -39,7 +40,7 @@ func (c *cleaner) freeUnmapped() {
 		for d.Size() > 0 {
 			step := min(d.Size(), shrinkStepBytes)
 			if err := d.Shrink(step); err != nil {
-				break // Close gives back the rest
+				break // Close frees the rest
 			}
 			c.pending.Add(-step)
 			c.counts.bytes.Add(step)
@@ -55,7 +56,7 @@ func (c *cleaner) freeUnmapped() {
 	c.pendingDeletion = kept
 }
 
-// closeDeleted closes the descriptors of deleted files: the store is being closed, the system gives their blocks back.
+// closeDeleted closes the deleted files at shutdown and leaves freeing them to the kernel.
 func (c *cleaner) closeDeleted() {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()

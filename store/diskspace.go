@@ -2,15 +2,15 @@ package store
 
 import "peregrine/store/commitlog"
 
-// diskUse is what a look at the partitions gave.
+// diskUse is the usage of the fuller of the log and queue partitions.
 type diskUse struct {
-	path  string // of the fuller partition
-	pct   int    // its used share, rounded up
+	path  string
+	pct   int // rounded up
 	known bool
 }
 
-// measureDisk looks at the partitions of log and queues. coming is how many bytes of the log's partition are about to be
-// given back. An error tells which partition does not say.
+// measureDisk returns the disk usage as it will be once pendingFree bytes of the log are freed. On
+// error, path identifies the partition that failed.
 func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	worst := diskUse{known: true}
 	var total int64
@@ -22,7 +22,7 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 		if i == 0 {
 			total = u.Total
 		}
-		if u.Total == total { // the queues mostly lie on the log's partition
+		if u.Total == total { // the queues usually share the log's partition
 			freed := min(pendingFree, u.Used)
 			u.Used -= freed
 			u.Usable += freed
@@ -34,16 +34,16 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	return worst, nil
 }
 
-// checkDisk looks at the space of the partitions. Above diskSpaceWarningLevelRatio sends are refused, until the share is at
-// most diskSpaceCleanForciblyRatio again: between the two everything stays as it was (CleanCommitLogService, 5.5.0).
+// checkDisk rejects appends once usage exceeds diskSpaceWarningLevelRatio and accepts them again
+// when it falls to diskSpaceCleanForciblyRatio (CleanCommitLogService, 5.5.0).
 func (s *Store) checkDisk() {
 	worst, err := s.measureDisk(0)
 	if err != nil {
-		// Not a reason to refuse: a write that finds no space says so itself. Nor one to accept again.
+		// Keep the current state. If the disk is full, writes will report it.
 		s.usedPct.Store(-1)
 		if !s.diskUnknown {
 			s.diskUnknown = true
-			s.logger.Warn("the disk does not tell its space; the last known state is kept", "path", worst.path, "error", err)
+			s.logger.Warn("disk usage unavailable; keeping the last known state", "path", worst.path, "err", err)
 		}
 		return
 	}
@@ -58,20 +58,20 @@ func (s *Store) checkDisk() {
 	switch {
 	case worst.pct > s.set.Current().WarnPct:
 		if !s.diskFull {
-			s.logger.Error("disk full: sends are refused", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.Current().WarnPct)
+			s.logger.Error("disk full; rejecting sends", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.Current().WarnPct)
 		}
 		s.diskFull = true
 		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.Current().WarnPct})
 	case worst.pct <= s.set.Current().ForcePct && s.diskFull:
-		s.logger.Info("disk has space again: sends are accepted", "path", worst.path, "usedPercent", worst.pct)
+		s.logger.Info("disk space available; accepting sends", "path", worst.path, "usedPercent", worst.pct)
 		s.diskFull = false
 		s.log.SetDiskFull(nil)
 	}
 }
 
-// expiringFiles is how many files may go next: the mappings of these end early, so that deleting them frees space at once. A mapping takes
-// unmapGraceTicks to end; so what a disk that is written quickly will have too much by then counts, too: it would be full before. Called with
-// every tick.
+// expiringFiles estimates how many log files retention will delete soon. They are unmapped early so
+// that deletion frees space immediately. Unmapping takes UnmapGraceTicks, so the estimate includes
+// the growth expected in that time. It must be called on every tick.
 func (s *Store) expiringFiles() int {
 	wrote := s.Wrote()
 	before := &s.wroteHistory[s.ticks%paceTicks]

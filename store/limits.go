@@ -3,23 +3,23 @@ package store
 import "time"
 
 const (
-	// recordOverheadMax is what a record may have beyond maxMessageSize (topic, properties, header).
+	// recordOverheadMax is the allowance on top of maxMessageSize for header, topic and properties.
 	recordOverheadMax = 64 << 10
-	// openFilesMax bounds the descriptors of ConsumeQueue files and of cold CommitLog files together.
+	// openFilesMax bounds the cached descriptors of queue files and unmapped log files together.
 	openFilesMax = 512
-	// tickInterval is the rhythm of the disk check, the hot window and the checkpoint file.
+	// tickInterval is the period of the disk check, the hot window update and the checkpoint write.
 	tickInterval = time.Second
-	// paceTicks is over how many ticks the pace of appends is taken that says how full the disk will be.
+	// paceTicks is the window over which the append rate is measured to predict disk usage.
 	paceTicks = 10
-	// firstPassIntervals is after how many cleanResourceIntervals the first pass comes: a minute with the default of 10 s. Unless
-	// the disk is full by then: see onInterval.
+	// firstPassIntervals delays the first retention pass, in units of cleanResourceInterval: one
+	// minute by default.
 	firstPassIntervals = 6
-	// manualPasses is how many passes code 329 makes look for expired files (20 in the original as well).
+	// manualPasses is the number of passes that ignore deleteWhen after DeleteExpiredLog, as in
+	// Apache RocketMQ.
 	manualPasses = 20
-	// shrinkStepBytes is what is given back of a deleted file at a time, shrinkPause what lies between: a file of 1 GiB takes
-	// 0.2 s.
+	// A deleted file is freed in steps of shrinkStepBytes, shrinkPause apart: 0.2 s for 1 GiB.
 	shrinkStepBytes = 64 << 20
 	shrinkPause     = 10 * time.Millisecond
-	// stateInterval is the least time between two state files of a running store.
+	// stateInterval is the minimum time between periodic writes of the state file.
 	stateInterval = 10 * time.Second
 )

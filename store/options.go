@@ -14,28 +14,29 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Options is what Open needs.
+// Options configures Open.
 type Options struct {
-	FS     sysio.FS       // nil: the machine's file system
-	Config *config.Config // required; only read
-	Logger *slog.Logger   // nil: no lines
-	// Now is the clock of store times, nil the machine's. Called under the append lock once per batch: it must be quick.
+	FS     sysio.FS       // nil means the operating system's
+	Config *config.Config // required; not modified
+	Logger *slog.Logger   // nil discards the output
+	// Now supplies store times; nil means the wall clock. It is called under the append lock, once
+	// per batch, and must be fast.
 	Now func() message.Millis
-	// Progress is called about once per second while Open recovers, on a goroutine of its own; nil is allowed.
+	// Progress, if set, is called about once a second during recovery, on a separate goroutine.
 	Progress func(RecoveryProgress)
-	// Prepare may change the directory before it is recovered, for `peregrine dump --repair`: it is called with the lock held, on a
-	// directory that is not refused. begin marks the directory as one that crashed, of an unknown run, so that whatever becomes of
-	// the changes, the next start looks at everything: call it before the first one. An error of Prepare is Open's. May be nil.
+	// Prepare, if set, lets dump --repair modify the directory before recovery. It runs with the
+	// lock held, provided the directory is valid or repairable. It must call begin before its first
+	// change: that forces a full scan at the next start even if the repair is interrupted. Open
+	// returns its error.
 	Prepare func(begin func() error) error
 }
 
-// Open takes the directory that the configuration names, makes it if it is missing, recovers it and makes it ready to append.
-// The lock is taken before anything is looked at. Errors: a *LockedError (at once) when another process works on the directory,
-// a *RefusedError when its content cannot be taken over, else what the file system said. A directory that is refused is left
-// as it was.
+// Open locks the configured directory, creating it if necessary, recovers it and prepares it for
+// appends. It returns a *LockedError without waiting if another process uses the directory, and a
+// *RefusedError, with nothing changed, if the contents cannot be served.
 //
-// Dispatch has to begin at Recovery().RedispatchFrom. Next offsets are right from the beginning; Max of a queue is complete
-// when dispatch has reached Recovery().End.
+// The caller must start dispatch at Recovery().RedispatchFrom. Queue.Next is correct immediately;
+// Queue.Max catches up when dispatch reaches Recovery().End.
 func Open(o Options) (*Store, error) {
 	if o.FS == nil {
 		o.FS = sysio.OS{}
@@ -54,8 +55,8 @@ func Open(o Options) (*Store, error) {
 	return open(o.FS, set, o.Logger, o.Now, o.Progress)
 }
 
-// Check tells whether Open would refuse the directory that the configuration names: a *RefusedError. It changes nothing and does
-// not look at the lock.
+// Check returns the *RefusedError that Open would return, if any. It is read-only and ignores the
+// lock.
 func Check(fsys sysio.FS, c *config.Config) error {
 	set, err := settingsOf(c)
 	if err == nil {
@@ -64,8 +65,8 @@ func Check(fsys sysio.FS, c *config.Config) error {
 	return err
 }
 
-// DamagedHeads returns the records, by position with their lengths, that the last start stepped over because their heads are damaged: what
-// nobody can tell any more once their queues are made again. The state file knows them, as long as it is there.
+// DamagedHeads returns the records with corrupt headers that the state file lists, as sizes by log
+// offset. Once their queues have been rebuilt, nothing else identifies them.
 func DamagedHeads(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
 	st, err := datadir.ReadState(fsys, c.StorePathRootDir)
 	if err != nil || st == nil {
@@ -109,7 +110,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		return set, err
 	}
 	if strings.Contains(c.StorePathCommitLog, ",") {
-		return set, base.Refuse(c.StorePathCommitLog, "storePathCommitLog names several directories; a log over several directories is not supported, name one")
+		return set, base.Refuse(c.StorePathCommitLog, "storePathCommitLog lists several directories, which is not supported; configure one")
 	}
 	return set, nil
 }
@@ -129,12 +130,12 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 	return a, err
 }
 
-// Configure puts settings into effect that can change at run time: the size of records, retention and the marks of the disk.
-// The configuration has been checked (config.Live). Any goroutine.
+// Configure applies the settings that can change at run time: record size limit, retention and disk
+// thresholds. c must have been validated (config.Live).
 func (s *Store) Configure(c *config.Config) {
 	a, err := adjustableOf(c)
 	if err != nil {
-		s.logger.Error("settings are not in effect", "err", err)
+		s.logger.Error("store settings not applied", "err", err)
 		return
 	}
 	s.set.Update(a)

@@ -23,42 +23,43 @@ func parseHours(text string) (hours [24]bool, err error) {
 		}
 		hour, err := strconv.Atoi(part)
 		if err != nil || hour < 0 || hour > 23 {
-			return hours, fmt.Errorf("store: deleteWhen=%s: %q is no hour; expected are hours from 0 to 23 separated by semicolons, such as 04 or 02;14", text, part)
+			return hours, fmt.Errorf("store: deleteWhen=%s: %q is not an hour; use hours from 0 to 23 separated by semicolons, such as 04 or 02;14", text, part)
 		}
 		hours[hour] = true
 	}
 	return hours, nil
 }
 
-// cleaner deletes what is too old, and on a nearly full disk the oldest, on a goroutine of its own.
+// cleaner implements retention on its own goroutine. It deletes expired log files and, on a nearly
+// full disk, the oldest ones.
 //
-// A file of the log goes in three steps, so that nobody meets it half gone: it leaves the file table, its name is removed, and
-// when no mapping of it is left its blocks are given back a piece at a time (deletelog.go). Then the queues, and whoever
-// else subscribed, are trimmed to the new begin of the log (trimqueues.go).
+// Deletion has three steps so that readers never see a partial file: the file leaves the file
+// table, it is unlinked, and once it is unmapped its blocks are freed. The queues and the index are
+// then trimmed to the new start of the log.
 type cleaner struct {
 	s      *Store
 	wakeup chan struct{} // capacity 1
 
-	manual        atomic.Int32 // passes that an administrator asked for and that are left
-	passRequested atomic.Bool  // the next wake-up is for a pass, not only for unmapped files
-	began         atomic.Bool  // the first pass was made: from now on a disk that fills up brings the next one forward
+	manual        atomic.Int32 // passes left that ignore deleteWhen
+	passRequested atomic.Bool  // the next wake-up runs a full pass
+	began         atomic.Bool  // the initial delay is over; a filling disk may now trigger a pass
 
-	intervals int // that are over; only the goroutine of run
+	intervals int // elapsed since Open; owned by run
 
-	// pending is how many bytes of deleted files have their blocks still.
+	// pending counts the bytes of deleted files that are not yet freed.
 	pending atomic.Int64
 	counts  retentionCounts
-	// onTrim is told of a new begin of the log, see Store.OnTrim.
+	// See Store.OnTrim.
 	onTrim atomic.Pointer[func(message.PhyOffset, []Trim)]
-	// lowWater tells up to where every record is in its queue, see Store.DispatchedTo; nil: all are.
+	// See Store.DispatchedTo. If nil, every record counts as dispatched.
 	lowWater atomic.Pointer[func() message.PhyOffset]
 
-	passMu          sync.Mutex // one pass at a time; guards the rest
+	passMu          sync.Mutex // serializes passes and guards the fields below
 	pendingDeletion []*commitlog.DeletedFile
-	trimmed         message.PhyOffset // what the queues were trimmed to last
-	leftovers       bool              // files below the queues' minimum may be there from an earlier run
-	removeFailed    bool              // the last removal failed and was reported
-	syncFailed      bool              // likewise that the queues cannot be made durable
+	trimmed         message.PhyOffset // log start at the last successful trim
+	leftovers       bool              // queue or index files may still need deleting
+	removeFailed    bool              // suppresses repeated log lines
+	syncFailed      bool              // likewise, for queue syncs
 }
 
 // retentionCounts are read by Store.Retention.
@@ -70,7 +71,7 @@ func newCleaner(s *Store) *cleaner {
 	return &cleaner{s: s, wakeup: make(chan struct{}, 1), trimmed: s.log.MinPhy(), leftovers: true}
 }
 
-// set is how files are deleted, as configured now.
+// set returns the current retention settings.
 func (c *cleaner) set() *base.Retention { return &c.s.set.Current().Retention }
 
 func (c *cleaner) wake() {
@@ -80,13 +81,12 @@ func (c *cleaner) wake() {
 	}
 }
 
-// requestPass asks for a pass now.
+// requestPass triggers a pass without waiting for the interval.
 func (c *cleaner) requestPass() {
 	c.passRequested.Store(true)
 	c.wake()
 }
 
-// run is the cleaner's goroutine.
 func (c *cleaner) run() {
 	defer c.s.running.Done()
 	timer := time.NewTimer(c.set().Interval)
@@ -109,8 +109,8 @@ func (c *cleaner) run() {
 	}
 }
 
-// onInterval makes a pass. The first one comes late: a broker that has just started has better things to do, and its operator a minute
-// to stop it. But sends that are refused because the disk is full wait for one interval at most.
+// onInterval runs the periodic pass. The first one is delayed to keep start-up fast and to give an
+// operator time to stop a misconfigured broker, unless a full disk is blocking sends.
 func (c *cleaner) onInterval() {
 	if c.intervals++; c.intervals >= firstPassIntervals || errors.Is(c.s.Refusal(), ErrDiskFull) {
 		c.began.Store(true)
@@ -120,7 +120,7 @@ func (c *cleaner) onInterval() {
 	}
 }
 
-// pass is one look at files and disk (CleanCommitLogService.run).
+// pass applies the retention rules once (CleanCommitLogService.run).
 func (c *cleaner) pass() {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()
@@ -139,25 +139,26 @@ func (c *cleaner) pass() {
 	c.trim()
 }
 
-// deleteExpired deletes up to batch files, oldest first: those last changed longer than keep ago, and younger ones as long
-// as the disk is above diskSpaceCleanForciblyRatio. The newest file that holds records stays, whatever its age.
+// deleteExpired deletes up to Batch files, oldest first: those last modified more than Keep ago,
+// and newer ones while usage exceeds diskSpaceCleanForciblyRatio. The newest file with records is
+// always kept.
 //
-// The original looks at the disk once and then deletes a whole batch of young files; here every young one needs the reason
-// anew, so that no more is thrown away than the disk asks for. And here no file goes before the queue entries of all its records are
-// durable: a crash would leave queues without them, which would give their offsets out once more.
+// There are two differences from Apache RocketMQ. Usage is rechecked before each unexpired file, so
+// no more is deleted than necessary. And a file is kept until the units of all its records are
+// durable; otherwise their queue offsets could be reused after a crash.
 func (c *cleaner) deleteExpired(now time.Time) {
 	l := c.s.log
 	deleted, forced := 0, 0
-	durableEnd := message.PhyOffset(-1) // durable up to here; -1: not asked yet
+	durableEnd := message.PhyOffset(-1) // computed on first use
 	for deleted < c.set().Batch {
 		f := l.OldestDeletable()
 		if f == nil {
 			break
 		}
 		info, err := c.s.fsys.Stat(f.Path)
-		gone := errors.Is(err, fs.ErrNotExist) // by hand: the table must follow
+		gone := errors.Is(err, fs.ErrNotExist) // deleted externally; still drop it from the table
 		if err != nil && !gone {
-			c.s.logger.Warn("a commitlog file cannot be looked at; nothing is deleted", "file", f.Path, "error", err)
+			c.s.logger.Warn("cannot stat commitlog file; skipping retention", "file", f.Path, "err", err)
 			break
 		}
 		young := !gone && now.Sub(info.ModTime) < c.set().Keep
@@ -193,7 +194,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		"usedPercent", disk.pct, "path", disk.path)
 }
 
-// syncQueues makes the queues durable and returns up to where every record has its entry there. 0 when that is not possible.
+// syncQueues syncs the queues and returns the log offset below which every record has a durable
+// unit, or 0 on failure.
 func (c *cleaner) syncQueues() message.PhyOffset {
 	upTo := c.s.Confirmed()
 	if low := c.lowWater.Load(); low != nil {
@@ -201,23 +203,23 @@ func (c *cleaner) syncQueues() message.PhyOffset {
 	}
 	err := c.s.FlushQueues(0)
 	if err == nil && c.s.queues.SyncFailed() {
-		err = ErrSyncFailed // earlier: what it left behind no later sync writes
+		err = ErrSyncFailed // a later sync does not write the pages that an earlier one lost
 	}
 	if err == nil {
 		return upTo
 	}
 	if !c.syncFailed {
 		c.syncFailed = true
-		c.s.logger.Error("queues cannot be made durable; until the next start no file is deleted", "error", err)
+		c.s.logger.Error("consume queue sync failed; retention is disabled until restart", "err", err)
 	}
 	return 0
 }
 
-// DispatchedTo sets who tells up to where every record is in its queue. Retention goes no further. The store calls it on the cleaner's
-// goroutine.
+// DispatchedTo registers a function that returns the log offset below which every record has been
+// dispatched. Retention deletes nothing past it. It is called on the cleaner's goroutine.
 func (s *Store) DispatchedTo(lowWater func() message.PhyOffset) { s.cleaner.lowWater.Store(&lowWater) }
 
-// pause waits; false: the store is being closed.
+// pause sleeps for d. It returns false if the store is closing.
 func (c *cleaner) pause(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -229,32 +231,32 @@ func (c *cleaner) pause(d time.Duration) bool {
 	}
 }
 
-// disk is the use of the fuller one of the partitions, as it will be when the blocks of deleted files are given back.
+// disk returns the disk usage, counting deleted files as already freed.
 func (c *cleaner) disk() diskUse {
 	worst, _ := c.s.measureDisk(c.pending.Load())
 	return worst
 }
 
-// RetentionStats is what retention did since the start, for metrics.
+// RetentionStats counts the work of retention since Open.
 type RetentionStats struct {
 	Passes       int64
 	Files        int64 // log files deleted
 	Forced       int64 // of these, younger than fileReservedTime
-	Bytes        int64 // of these files, given back to the disk
-	PendingBytes int64 // of these files, not given back yet: somebody may still read them
+	Bytes        int64 // freed
+	PendingBytes int64 // deleted but not yet freed, because the file is still mapped
 	QueueFiles   int64
-	UsedPercent  int // of the fuller partition at the last look, -1 when it does not tell
+	UsedPercent  int // of the fuller partition; -1 if unknown
 }
 
-// Retention may be called by any goroutine.
+// Retention returns the retention counters.
 func (s *Store) Retention() RetentionStats {
 	n := &s.cleaner.counts
 	return RetentionStats{Passes: n.passes.Load(), Files: n.files.Load(), Forced: n.forced.Load(), Bytes: n.bytes.Load(),
 		PendingBytes: s.cleaner.pending.Load(), QueueFiles: n.queueFiles.Load(), UsedPercent: int(s.usedPct.Load())}
 }
 
-// DeleteExpiredLog is what an administrator asks for with code 329: the next passes, the first one now, look for expired
-// files whatever the hour.
+// DeleteExpiredLog starts a pass now and makes the next passes ignore deleteWhen (request code
+// 329).
 func (s *Store) DeleteExpiredLog() {
 	s.cleaner.manual.Store(manualPasses)
 	s.cleaner.requestPass()

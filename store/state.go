@@ -9,15 +9,15 @@ import (
 	"peregrine/store/datadir"
 )
 
-// saveState replaces the state file. It is an aid, not a need: when it cannot be written, an older one must not speak for
-// this run, and the next start looks at more.
+// saveState replaces the state file. Failure is not fatal: the stale file is removed and the next
+// start does a full scan.
 func (s *Store) saveState(running bool) {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	s.saveStateLocked(running)
 }
 
-// saveStateThrottled is saveState of a running store, not more often than every stateInterval.
+// saveStateThrottled saves the running state at most once per stateInterval.
 func (s *Store) saveStateThrottled() {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
@@ -36,13 +36,13 @@ func (s *Store) saveStateLocked(running bool) {
 	if err == nil {
 		return
 	}
-	s.logger.Warn("the state file cannot be written; the next start will take longer", "file", path, "error", err)
+	s.logger.Warn("state file write failed; the next start will be slower", "file", path, "err", err)
 	if err := s.fsys.Remove(path); err == nil {
 		_ = s.fsys.SyncDir(s.set.Root)
 	}
 }
 
-// stateOf collects what the state file says about the store now.
+// stateOf snapshots the store for the state file.
 func (s *Store) stateOf(running bool) (*datadir.State, error) {
 	st := &datadir.State{
 		Running: running, Boot: datadir.BootID(s.fsys), Run: s.dir.Run,
@@ -67,9 +67,9 @@ func (s *Store) stateOf(running bool) (*datadir.State, error) {
 	return st, err
 }
 
-// SaveCheckpoint stores, durably, the newest record whose unit is durable like those of all records before it: where it
-// begins and its store time. The next start after a crash begins its scan in the file of phy. Take the mark before
-// FlushQueues(0) and call this after it. Positions only move forward.
+// SaveCheckpoint durably records that the record at phy and all earlier ones have durable units.
+// Crash recovery scans from there. Callers choose the record, then call FlushQueues(0), then
+// SaveCheckpoint. The checkpoint never moves backwards.
 func (s *Store) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffset) error {
 	if s.queues.SyncFailed() {
 		return fmt.Errorf("store: checkpoint: %w", ErrSyncFailed)

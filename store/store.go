@@ -17,7 +17,7 @@ import (
 	"peregrine/store/recovery"
 )
 
-// Store is an open store directory.
+// Store is an open store directory. Its methods are safe for concurrent use.
 type Store struct {
 	fsys   sysio.FS
 	set    base.Settings
@@ -27,21 +27,21 @@ type Store struct {
 	dir     *datadir.Dir
 	log     *CommitLog
 	queues  *consumequeue.Table
-	index   *Index // nil: switched off
+	index   *Index // nil if disabled
 	cleaner *cleaner
 	report  RecoveryReport
 
-	stateMu   sync.Mutex // one writer of the state file at a time; before Queue.writeMu
-	lastState time.Time  // of the last state file of a running store; under stateMu
+	stateMu   sync.Mutex // serializes writes of the state file
+	lastState time.Time  // last periodic write; guarded by stateMu
 
-	deleteMu sync.Mutex // one deletion of queues at a time; before queueSyncMu
+	deleteMu sync.Mutex // serializes queue deletions
 
-	// What the last look at the disk gave. Open's goroutine, then tickLoop's only.
+	// Results of the last disk check. Owned by tickLoop once Open has returned.
 	diskFull, diskUnknown, diskForced bool
-	usedPct                           atomic.Int64 // percent, -1 when the disk did not tell
+	usedPct                           atomic.Int64 // -1 if unknown
 
-	// See expiringFiles; tickLoop's only.
-	wroteHistory [paceTicks]message.PhyOffset // the log's end at the last ticks
+	// Owned by tickLoop; see expiringFiles.
+	wroteHistory [paceTicks]message.PhyOffset // write offsets at recent ticks
 	ticks        int
 
 	quit      chan struct{}
@@ -63,7 +63,7 @@ func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() mess
 		s.release()
 		return nil, err
 	}
-	s.saveState(true) // before preallocation, which makes the directory differ from the state of a clean shutdown
+	s.saveState(true) // before preallocation changes the files
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.Whole, Corrupt: s.report.Damaged}
 	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {
 		s.release()
@@ -85,7 +85,7 @@ func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() mess
 	return s, nil
 }
 
-// tickLoop does what is due once a second. Nobody else calls tick.
+// tickLoop is the only caller of tick.
 func (s *Store) tickLoop() {
 	defer s.running.Done()
 	tick := time.NewTicker(s.set.TickEvery)
@@ -108,14 +108,14 @@ func (s *Store) tick() {
 	s.queues.SweepRings()
 	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
 	if err := s.dir.Checkpoint.Save(false); err != nil {
-		s.logger.Warn("write the checkpoint", "error", err)
+		s.logger.Warn("checkpoint write failed", "err", err)
 	}
 }
 
-// Close ends the store: appends are refused, everything is synced, files made ahead are deleted, the lock is released. clean
-// says that dispatch has reached the end of the log and nothing failed elsewhere: only then, and if nothing fails here, the
-// abort file goes and the next start counts as one after a clean stop. Nobody may use a Slice or any other method
-// afterwards. Further calls return the first result.
+// Close rejects further appends, syncs everything, deletes preallocated files and releases the
+// lock. Set clean if dispatch has reached the end of the log and nothing else has failed; if Close
+// succeeds too, the next start skips recovery. The store and its slices must not be used
+// afterwards. Repeated calls return the first result.
 func (s *Store) Close(clean bool) error {
 	s.closeOnce.Do(func() { s.closeErr = s.close(clean) })
 	return s.closeErr
@@ -135,7 +135,7 @@ func (s *Store) close(clean bool) error {
 		s.saveState(false)
 		err = datadir.MarkStopped(s.fsys, s.set.Root)
 	} else {
-		s.logger.Warn("the store was not closed cleanly; the next start recovers as after a crash", "error", err)
+		s.logger.Warn("store not closed cleanly; the next start runs crash recovery", "err", err)
 	}
 	s.release()
 	return err

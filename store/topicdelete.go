@@ -9,13 +9,13 @@ import (
 	"peregrine/store/format"
 )
 
-// DeleteTopic deletes the queues of a topic with their files. Messages of the topic that are in the log already, dispatched
-// or not, are in no queue any more, also after a start; those appended later count from offset 0. An append to a queue that
-// was handed out before is refused with ErrQueueGone. A topic without queues is fine. After an error the topic takes
-// no messages until the call was made again and succeeded.
+// DeleteTopic deletes a topic's queues and their files. Its records stay in the log but never enter
+// a queue again, even after a restart; a new topic of the same name starts at offset 0. Appends to
+// an old Queue fail with ErrQueueGone. Deleting an unknown topic succeeds. After an error the topic
+// rejects appends until a retry succeeds.
 func (s *Store) DeleteTopic(topic string) error {
 	if !format.TopicCanBeStored(topic) || strings.ContainsAny(topic, "\n") {
-		return nil // nothing can be stored in it
+		return nil // such a topic cannot have records
 	}
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
@@ -25,21 +25,22 @@ func (s *Store) DeleteTopic(topic string) error {
 	}
 	mark, err := s.queues.Seal(queues)
 	if err == nil {
-		// Else a power cut could leave a log that ends before the mark, and whoever opens it next might append there.
+		// Otherwise a power loss could leave the log ending before the tombstone, which would then
+		// hide new records.
 		_, err = s.log.Sync(mark.At)
 	}
 	if err != nil {
-		return fmt.Errorf("store: delete a topic: %w", err)
+		return fmt.Errorf("store: delete topic: %w", err)
 	}
 	if err := s.dir.Tombstones.Add(topic, mark, s.MinPhy()); err != nil {
-		return err // the queues still take the units of what was appended: the next start may find the topic as it was
+		return err // the queues still accept units, because the topic may survive a restart
 	}
 	return s.removeQueues(queues)
 }
 
-// CleanExpiredQueues is what an administrator asks for with code 306: queues of which every message has left the log are
-// deleted with their files, and begin at offset 0 again (DefaultMessageStore.cleanExpiredConsumerQueue, 5.5.0). Queues that
-// never had a message, that have one which is not dispatched yet, or whose topic keep wants to have, stay.
+// CleanExpiredQueues deletes the queues whose messages have all expired; they restart at offset 0
+// (request code 306, DefaultMessageStore.cleanExpiredConsumerQueue, 5.5.0). It skips queues that
+// never had a message or have undispatched ones, and topics for which keep returns true.
 func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted int, err error) {
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()

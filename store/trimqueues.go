@@ -6,20 +6,20 @@ import (
 	"peregrine/internal/message"
 )
 
-// Trim says that a queue lost its oldest messages: those from From up to To, which is its minimum now.
+// Trim reports that retention removed the offsets [From, To) of a queue.
 type Trim struct {
 	Queue    *Queue
 	From, To message.QueueOffset
 }
 
-// OnTrim sets who is told, after files of the log were deleted and the queues' minima were moved: the new begin of the log
-// and the queues that lost messages. It is called on the cleaner's goroutine, which may wait in it; the list is borrowed.
-func (s *Store) OnTrim(notified func(minPhy message.PhyOffset, trims []Trim)) {
-	s.cleaner.onTrim.Store(&notified)
+// OnTrim registers a callback for when retention has advanced the start of the log and the queues'
+// minimum offsets. It runs on the cleaner's goroutine and may block. It must not retain trims.
+func (s *Store) OnTrim(callback func(minPhy message.PhyOffset, trims []Trim)) {
+	s.cleaner.onTrim.Store(&callback)
 }
 
-// trim makes the queues follow the begin of the log: first all minima, so that pulls know at once, then files, with a pause
-// behind each queue that lost some. The caller holds passMu.
+// trim advances the queues to the start of the log. It raises all minimum offsets first, so that
+// pulls see them promptly, and then deletes files, pausing between queues. The caller holds passMu.
 func (c *cleaner) trim() {
 	minPhy := c.s.log.MinPhy()
 	if minPhy <= c.trimmed && !c.leftovers {
@@ -33,7 +33,7 @@ func (c *cleaner) trim() {
 		for _, q := range queues {
 			from, to, err := q.CorrectMin(minPhy)
 			if err != nil {
-				c.s.logger.Warn("find the first readable entry of a queue", "topic", q.Topic(), "queue", int32(q.ID()), "error", err)
+				c.s.logger.Warn("cannot determine minimum queue offset", "topic", q.Topic(), "queue", int32(q.ID()), "err", err)
 				failed = true
 				continue
 			}
@@ -46,24 +46,24 @@ func (c *cleaner) trim() {
 		}
 		if x := c.s.index; x != nil {
 			if _, err := x.DeleteExpired(minPhy); err != nil {
-				c.s.logger.Warn("delete the oldest index files", "error", err)
+				c.s.logger.Warn("index file deletion failed", "err", err)
 			}
 		}
-		if notified := c.onTrim.Load(); notified != nil {
-			(*notified)(minPhy, trims)
+		if callback := c.onTrim.Load(); callback != nil {
+			(*callback)(minPhy, trims)
 		}
 	}
 	c.leftovers = false
 	if x := c.s.index; x != nil {
 		if _, err := x.DeleteExpired(minPhy); err != nil {
-			c.s.logger.Warn("delete the oldest index files", "error", err)
+			c.s.logger.Warn("index file deletion failed", "err", err)
 			c.leftovers = true
 		}
 	}
 	for _, q := range queues {
 		n, err := q.DeleteBelowMin()
 		if err != nil {
-			c.s.logger.Warn("delete the oldest files of a queue", "topic", q.Topic(), "queue", int32(q.ID()), "error", err)
+			c.s.logger.Warn("consume queue file deletion failed", "topic", q.Topic(), "queue", int32(q.ID()), "err", err)
 			c.leftovers = true
 		}
 		c.counts.queueFiles.Add(int64(n))
@@ -74,7 +74,8 @@ func (c *cleaner) trim() {
 	}
 }
 
-// finish makes up for what a pass could not do: a start after a clean stop takes the queues' minima as they are.
+// finish corrects the minimum offsets that a pass could not, because a start after a clean shutdown
+// trusts them.
 func (c *cleaner) finish() error {
 	c.passMu.Lock()
 	defer c.passMu.Unlock()

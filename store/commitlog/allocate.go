@@ -16,12 +16,12 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// allocator makes the log's files before they are needed. It alone adds to the file table while the store runs; the cleaner
-// takes away from its begin.
+// allocator creates and allocates log files before they are needed. It is the only goroutine that
+// adds to the file table.
 //
-// While the disk allows, files get all their blocks at once and one whole file lies ahead of the one being written. Where
-// that would lift the disk over diskSpaceCleanForciblyRatio, files get blocks in steps, up to diskSpaceWarningLevelRatio;
-// beyond that nothing is allocated, and appends are refused once the allocated bytes are used up.
+// Normally files are allocated whole, one file ahead of the current one. If that would push the
+// disk over diskSpaceCleanForciblyRatio, they are allocated in steps, up to
+// diskSpaceWarningLevelRatio. Beyond that, appends fail once the allocated space is used up.
 type allocator struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
@@ -29,14 +29,15 @@ type allocator struct {
 	done   chan struct{}
 
 	mu      sync.Mutex    // guards changed; leaf
-	changed chan struct{} // closed and replaced whenever there is more room, or a reason why there is none
+	changed chan struct{} // closed and replaced when allocation makes progress or fails
 }
 
 func newAllocator(l *CommitLog) *allocator {
 	return &allocator{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), changed: make(chan struct{})}
 }
 
-// wake wakes the allocator; it never blocks. The position that asks for it is armed again by the allocator.
+// wake never blocks. It disarms allocateAt until the allocator has run.
+//
 // hot: once per file, or per half of allocateAheadBytes
 func (a *allocator) wake() {
 	a.l.allocateAt.Store(disarmed)
@@ -46,7 +47,7 @@ func (a *allocator) wake() {
 	}
 }
 
-// disarmed disarms prefaultAt and allocateAt.
+// disarmed is a value for prefaultAt and allocateAt that no append reaches.
 const disarmed = 1<<63 - 1
 
 func (a *allocator) progressed() chan struct{} {
@@ -62,7 +63,7 @@ func (a *allocator) broadcast() {
 	a.mu.Unlock()
 }
 
-// wait is what an append that found no room does, without the append lock.
+// wait blocks until the allocator makes progress. The caller must not hold the append lock.
 func (a *allocator) wait(changed chan struct{}) error {
 	a.wake()
 	timer := time.NewTimer(allocateWaitMax)
@@ -89,18 +90,18 @@ func (a *allocator) run() {
 	}
 }
 
-// work brings the allocation to where it should be, or records why that is not possible.
+// work allocates ahead and records any failure.
 func (a *allocator) work() {
 	err := a.fill()
 	was := a.l.noSpaceCause()
 	a.l.setCause(&a.l.noSpace, err)
 	if err != nil {
 		if was == nil {
-			a.l.logger.Warn("nothing can be prepared ahead in the commitlog", "error", err)
+			a.l.logger.Warn("commitlog preallocation failed", "err", err)
 		}
 		a.broadcast()
 	} else if was != nil {
-		a.l.logger.Info("the commitlog is prepared ahead again")
+		a.l.logger.Info("commitlog preallocation resumed")
 	}
 	a.syncDir()
 }
@@ -110,7 +111,7 @@ func (a *allocator) stop() {
 	<-a.done
 }
 
-// prime does what the first appends need, before the goroutine starts: blocks behind the end of the log.
+// prime allocates space for the first appends before the goroutine starts.
 func (a *allocator) prime() {
 	f, err := a.nextToExtend(a.l.Wrote())
 	if err == nil && f != nil {
@@ -118,12 +119,12 @@ func (a *allocator) prime() {
 	}
 	a.l.setCause(&a.l.noSpace, err)
 	if err != nil {
-		a.l.logger.Warn("nothing can be prepared ahead in the commitlog", "error", err)
+		a.l.logger.Warn("commitlog preallocation failed", "err", err)
 	}
 	a.syncDir()
 }
 
-// fill makes and allocates files until enough lies ahead of the write position. It returns why it stopped short.
+// fill creates and extends files until enough is allocated past the write offset.
 func (a *allocator) fill() error {
 	l := a.l
 	for {
@@ -149,8 +150,8 @@ func (a *allocator) fill() error {
 	}
 }
 
-// nextToExtend returns the first file, made if it does not exist yet, that needs more blocks; nil when enough is allocated. It
-// arms the position that wakes the allocator next.
+// nextToExtend returns the first file that needs more blocks, creating it if necessary. If enough
+// is allocated, it arms allocateAt and returns nil.
 func (a *allocator) nextToExtend(wrote message.PhyOffset) (*mappedFile, error) {
 	l := a.l
 	table := l.files.Load()
@@ -159,7 +160,7 @@ func (a *allocator) nextToExtend(wrote message.PhyOffset) (*mappedFile, error) {
 	if f == nil {
 		return a.create(wrote, whole)
 	}
-	// The file being written and one more; with tiny files as many as hold allocateAheadBytes.
+	// Cover the current and the next file, or more if files are tiny.
 	ahead := message.PhyOffset(min(allocateAheadBytes, AllocateAheadFiles*l.set.SegmentBytes))
 	want := wrote + ahead
 	if whole {
@@ -183,13 +184,14 @@ func (a *allocator) nextToExtend(wrote message.PhyOffset) (*mappedFile, error) {
 	}
 	l.allocateAt.Store(int64(next))
 	if l.Wrote() >= next {
-		a.wake() // it was passed while we were looking
+		a.wake() // an append passed next before it was armed
 	}
 	return nil, nil
 }
 
-// create makes the file that begins at start, without blocks unless there is room for all of them, maps it and adds it to
-// the table. The size is set first: a crash leaves a file of full length or an empty one, and both are understood at start.
+// create creates and maps the file at start and adds it to the table. If whole is set it tries to
+// allocate all blocks. The length is set first, so a crash leaves an empty or a full-length file;
+// recovery accepts both.
 func (a *allocator) create(start message.PhyOffset, whole bool) (*mappedFile, error) {
 	l := a.l
 	if err := a.checkSpace(1, l.set.Current().WarnPct); err != nil {
@@ -228,7 +230,7 @@ func (a *allocator) create(start message.PhyOffset, whole bool) (*mappedFile, er
 	return f, nil
 }
 
-// extend gives f its next blocks: the rest of it, or one step.
+// extend allocates the rest of f, or one step if space is short.
 func (a *allocator) extend(f *mappedFile) error {
 	l := a.l
 	have := f.allocated.Load()
@@ -239,7 +241,7 @@ func (a *allocator) extend(f *mappedFile) error {
 	if a.checkSpace(n, l.set.Current().ForcePct) != nil {
 		n = min(n, allocateStepBytes)
 	}
-	// Near the threshold smaller pieces still help: the last bytes that may be used are used.
+	// Shrink the step to use all space below the threshold.
 	for err := a.checkSpace(n, l.set.Current().WarnPct); err != nil; err = a.checkSpace(n, l.set.Current().WarnPct) {
 		if n /= 2; n < sysio.PageSize {
 			return err
@@ -256,7 +258,6 @@ func (a *allocator) extend(f *mappedFile) error {
 	return nil
 }
 
-// checkSpace tells whether n more bytes of the log keep its disk at or below percent.
 func (a *allocator) checkSpace(n int64, percent int) error {
 	return base.CheckSpace(a.l.fsys, a.l.set.LogDir, n, percent)
 }
@@ -265,10 +266,10 @@ func (a *allocator) failed(f *mappedFile, err error) error {
 	if sysio.IsNoSpace(err) {
 		return base.DiskFull(a.l.fsys, f.path, a.l.set.Current().WarnPct, err)
 	}
-	return fmt.Errorf("%w: make %s: %w", base.ErrWriteFailed, f.path, err)
+	return fmt.Errorf("%w: create %s: %w", base.ErrWriteFailed, f.path, err)
 }
 
-// syncDir makes the names of new files durable before the first sync needs them: Sync does it itself when we are late.
+// syncDir makes new directory entries durable in the background, so that Sync rarely has to.
 func (a *allocator) syncDir() {
 	l := a.l
 	last := l.files.Load().last()
@@ -281,13 +282,13 @@ func (a *allocator) syncDir() {
 	}
 }
 
-// dropUnused deletes the files behind the write position, so that a directory that was closed cleanly holds only what is in
-// use (the original does the same). From the newest on, up to the first that stays: a gap would be refused by the next start. What create
-// made and could not take back is the newest. Everything is stopped.
+// DropUnused deletes the preallocated files of a stopped log, as Apache RocketMQ does at shutdown.
+// It starts with any file left by a failed create, works backwards and stops at the first error,
+// because the next start would refuse a gap.
 func (l *CommitLog) DropUnused() error {
 	table := l.files.Load()
 	keep := len(table.files)
-	for keep > 0 && table.files[keep-1].start >= l.Wrote() && (keep > 1 || l.Wrote() == 0) { // the last one says where the log begins
+	for keep > 0 && table.files[keep-1].start >= l.Wrote() && (keep > 1 || l.Wrote() == 0) { // keep one file to preserve the start offset
 		keep--
 	}
 	next := l.Wrote()

@@ -9,16 +9,18 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Message is one element of an Append batch. The embedded Record is borrowed until Append returns; QueueOffset, PhyOffset
-// and StoreTimestamp of it are filled in when Err is nil.
+// Message is one element of an Append batch. Append does not retain the Record's slices. On success
+// it sets QueueOffset, PhyOffset and StoreTimestamp.
 type Message struct {
 	message.Record
-	// Queue takes the record; its topic and id must be those of the Record. Required.
+	// Queue assigns the queue offset. It is required and must belong to the Record's topic and
+	// queue id.
 	Queue *Sequence
-	// Joined says that the record must lie right behind the previous element in the same file (the records of one batch
-	// message). A run of an element and the joined ones behind it succeeds or fails as a whole.
+	// Joined places the record directly after the previous element, in the same file, as a batch
+	// message requires. An element and those joined to it form a run, which succeeds or fails as a
+	// whole.
 	Joined bool
-	// Err says why the element was refused. Set by Append, nil on success; the value before does not matter.
+	// Err is the result. Append always sets it.
 	Err error
 
 	bytes    int   // size of the record
@@ -26,25 +28,26 @@ type Message struct {
 	runCount int   // first of a run: number of its records
 }
 
-// Append puts the records of a batch into the log, one behind the other, under one hold of the append lock, and returns the
-// end of the log afterwards. Each element succeeds or fails by itself (but see Joined); offsets and positions advance on
-// success only. Nothing is durable and nothing visible through a queue when it returns: ask flush for the first, dispatch
-// gives the second. Any goroutine; it blocks only while the next file of the log is being made.
+// Append writes a batch to the log under one acquisition of the append lock and returns the new end
+// of the log. Each run succeeds or fails independently, and failures consume no offsets. The
+// records are not durable until Sync and not visible to consumers until they are dispatched. Append
+// blocks only if the allocator lags.
 //
-// hot: 0 allocs; the append lock, no other; no system call but the clock (writeWithoutMmap: one pwrite)
+// hot: 0 allocs; the append lock, no other; no system call but the clock (writeWithoutMmap: one
+// pwrite)
 func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 	if len(batch) == 0 {
 		return l.Wrote()
 	}
 	l.prepare(batch)
 	l.lockForAppend()
-	l.lastStore = max(l.now(), l.lastStore) // one clock read; a clock that steps back does not make the log do so
+	l.lastStore = max(l.now(), l.lastStore) // monotonic even if the clock steps back
 	for i := 0; i < len(batch); i += batch[i].runCount {
 		run := batch[i : i+batch[i].runCount]
 		if run[0].Err != nil {
 			continue
 		}
-		if anyClosed(run) { // under the lock: DeleteTopic takes it to end all appends to a queue
+		if anyClosed(run) { // checked under the lock; see CloseSequences
 			failRun(run, base.ErrQueueGone)
 			continue
 		}
@@ -62,7 +65,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 	return end
 }
 
-// lockForAppend takes the append lock, and the time only if somebody has it.
+// lockForAppend takes the append lock. It reads the clock only under contention.
 //
 // hot: 0 allocs.
 func (l *CommitLog) lockForAppend() {
@@ -74,7 +77,7 @@ func (l *CommitLog) lockForAppend() {
 	l.lockWaits.Took(time.Since(began), 1)
 }
 
-// prepare fills in sizes and runs and refuses what can never be stored, before the lock is taken.
+// prepare computes sizes and runs and rejects invalid records, outside the lock.
 func (l *CommitLog) prepare(batch []Message) {
 	for i := 0; i < len(batch); {
 		n := i
@@ -133,8 +136,9 @@ func failRun(run []Message, err error) {
 	}
 }
 
-// reserve sees to it that the next n bytes at pos, and an end mark behind them, lie in one file and have blocks on disk. It
-// moves on to the next file when they do not fit. The caller holds mu; it is let go while a file is waited for.
+// reserve ensures that n bytes and an end-of-file mark fit into allocated space at pos, rolling to
+// the next file if necessary. The caller holds mu, which is released while waiting for the
+// allocator.
 func (l *CommitLog) reserve(n int64) error {
 	for {
 		if p := l.gate.Load(); p != nil {
@@ -161,7 +165,7 @@ func (l *CommitLog) reserve(n int64) error {
 	}
 }
 
-// hasSpace tells whether the allocator is far enough for n bytes at pos. The caller holds mu.
+// hasSpace reports whether the space for the next n bytes is allocated. The caller holds mu.
 func (l *CommitLog) hasSpace(n int64) bool {
 	f, at := l.cur, int64(0)
 	if f != nil {
@@ -175,8 +179,8 @@ func (l *CommitLog) hasSpace(n int64) bool {
 	return f != nil && at+n+message.BlankBytes <= f.allocated.Load()
 }
 
-// awaitSpace waits for the allocator, which is behind or out of space. The caller holds mu; others append meanwhile, so
-// everything is looked at again afterwards.
+// awaitSpace releases mu and waits for the allocator. Other appends may run meanwhile, so the
+// caller must recheck its state.
 func (l *CommitLog) awaitSpace(n int64) error {
 	if err := l.flushScratch(); err != nil {
 		return err
@@ -186,7 +190,7 @@ func (l *CommitLog) awaitSpace(n int64) error {
 	}
 	progress := l.alloc.progressed()
 	if l.hasSpace(n) {
-		return nil // it came between our look and the subscription
+		return nil // allocated just before we subscribed
 	}
 	l.publish()
 	l.mu.Unlock()
@@ -195,8 +199,8 @@ func (l *CommitLog) awaitSpace(n int64) error {
 	return err
 }
 
-// roll enters the next file: the present one gets its end mark. The next one must be able to take n bytes. The caller holds
-// mu.
+// roll ends the current file and moves to the next, or waits if that cannot take n bytes yet. The
+// caller holds mu.
 func (l *CommitLog) roll(n int64) error {
 	nextStart := l.pos
 	if l.cur != nil {
@@ -208,7 +212,7 @@ func (l *CommitLog) roll(n int64) error {
 	next := l.files.Load().at(nextStart)
 	v := next.view.Load()
 	if v == nil {
-		return base.ErrNotReady // the files ahead of pos are always mapped; this one was closed under us
+		return base.ErrNotReady // files past pos are unmapped only at shutdown
 	}
 	if l.cur != nil && l.pos < nextStart {
 		if err := l.putBlank(); err != nil {
@@ -220,7 +224,7 @@ func (l *CommitLog) roll(n int64) error {
 	return nil
 }
 
-// putBlank writes the end-of-file mark at pos. At least message.BlankBytes are free there: every record kept them so.
+// putBlank writes the end-of-file mark at pos. reserve always leaves space for it.
 func (l *CommitLog) putBlank() error {
 	if l.set.Pwrite {
 		return l.writeBlank()
@@ -235,7 +239,7 @@ func (l *CommitLog) encodeBlank(dst []byte) {
 	binary.BigEndian.PutUint32(dst[4:], uint32(magic))
 }
 
-// encode places a run at pos and gives out its offsets. The room is there. The caller holds mu.
+// encode writes a run into the reserved space at pos. The caller holds mu.
 func (l *CommitLog) encode(run []Message) {
 	if l.set.Pwrite {
 		l.encodeBuffered(run)
@@ -252,8 +256,8 @@ func (l *CommitLog) encode(run []Message) {
 	}
 }
 
-// assignOffsets gives a record its place in the log and in its queue. Half messages that were never handed to a system topic
-// (type PREPARED) and rolled-back ones enter no queue (CommitLog.assignOffset of 5.5.0). The caller holds mu.
+// assignOffsets sets the log offset, store time and queue offset. PREPARED and ROLLBACK records
+// consume no queue offset (CommitLog.assignOffset, 5.5.0). The caller holds mu.
 func (l *CommitLog) assignOffsets(m *Message) {
 	m.PhyOffset = l.pos
 	m.StoreTimestamp = l.lastStore

@@ -12,63 +12,60 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// cacheLinePad keeps positions that different goroutines write on different cache lines (two lines: the prefetcher of
-// x86 fetches pairs).
+// cacheLinePad prevents false sharing. It spans two cache lines because x86 prefetches them in
+// pairs.
 type cacheLinePad [128]byte
 
-// CommitLog is the log itself: the append lock, the files, the positions. It implements flush.Log.
-//
-//	             flushed          wrote      touched           allocated
-//	|---------------|---------------|-----------|------------------|
-//	 durable         in page cache   dirty zeros  blocks on disk
+// CommitLog is the append-only message log. It implements flush.Log. Appends, syncs and reads are
+// safe for concurrent use.
 type CommitLog struct {
 	fsys   sysio.FS
 	set    base.Settings
 	logger *slog.Logger
 	now    func() message.Millis
 
-	// mu is the append lock. It guards the fields down to the pad and Queue.next of every queue; nothing else is locked
-	// and no system call is made under it in the mapped form (one pwrite per batch with writeWithoutMmap).
+	// mu is the append lock. It guards the fields up to the padding and every Sequence. The normal
+	// path takes no other lock and makes no system call under it, except one pwrite per batch with
+	// writeWithoutMmap.
 	mu             sync.Mutex
-	lockWaits      stagetime.Stage   // of appends that found mu taken; written under mu
+	lockWaits      stagetime.Stage   // contended acquisitions of mu
 	pos            message.PhyOffset // where the next record goes; equals wrote whenever mu is free
-	cur            *mappedFile       // the file of pos; nil when pos is at the border of a file that is not entered yet
+	cur            *mappedFile       // contains pos; nil if pos is at the start of a file not yet entered
 	curData        []byte            // its mapping
 	lastStore      message.Millis    // store time of the newest record
-	scratch        []byte            // writeWithoutMmap: records of this batch that are not written yet
-	pendingAt      message.PhyOffset // writeWithoutMmap: where scratch goes
-	failedWriteEnd message.PhyOffset // writeWithoutMmap: up to here a failed write may have left records that were refused, 0: nowhere
+	scratch        []byte            // writeWithoutMmap: encoded but unwritten records
+	pendingAt      message.PhyOffset // writeWithoutMmap: log offset of scratch
+	failedWriteEnd message.PhyOffset // writeWithoutMmap: end of a failed write not yet zeroed, or 0
 
 	_ cacheLinePad
-	// wrote publishes that every byte below it is in place. Stored once per batch by the holder of mu.
+	// wrote is the end of the completely written records. It is stored once per batch, under mu.
 	wrote atomic.Int64
 	_     cacheLinePad
-	// flushed publishes that every byte below it is durable. Stored by Sync.
+	// flushed is the end of the durable records.
 	flushed atomic.Int64
 	_       cacheLinePad
 
-	// storeTime publishes lastStore, before wrote: whoever reads it first and wrote second gets a time that wrote covers.
+	// storeTime mirrors lastStore. It is stored before wrote, and Sync loads it before wrote.
 	storeTime atomic.Int64
 	// flushedTime is the store time of the newest record known to be durable (checkpoint.physicMsgTimestamp).
 	flushedTime atomic.Int64
-	// cleared says that the zeros of zeroFailedWrite may not be durable.
+	// cleared means that the zeros of zeroFailedWrite may not be durable.
 	cleared atomic.Bool
-	// gate publishes why appends are refused, nil while they are not. See setGate.
+	// gate holds the error that appends fail with, or nil. See publishGate.
 	gate atomic.Pointer[error]
-	// lastFailure is the newest cause that refused appends, until something durable was written after it. See Store.Health.
+	// lastFailure is the latest transient failure, until a probe write succeeds. See Health.
 	lastFailure atomic.Pointer[error]
-	// prefaultAt and allocateAt are positions at which an append wakes the background goroutine of that name.
+	// An append that passes prefaultAt or allocateAt wakes the prefaulter or the allocator.
 	prefaultAt atomic.Int64
 	allocateAt atomic.Int64
-	// files publishes the table of files.
-	files atomic.Pointer[fileTable]
+	files      atomic.Pointer[fileTable]
 	// mappedFrom is the start of the oldest mapped file; hotFrom is where the hot window begins.
 	mappedFrom atomic.Int64
 	hotFrom    atomic.Int64
 	// residentFrom is the oldest position that this run has read or written: older pages may not be in memory.
 	residentFrom message.PhyOffset
 
-	syncMu    sync.Mutex // one sync at a time; taken before no other lock
+	syncMu    sync.Mutex // serializes Sync
 	syncedDir atomic.Int64
 
 	gateMu      sync.Mutex // guards the causes; leaf
@@ -76,16 +73,16 @@ type CommitLog struct {
 	failed      error // sticky: a failed sync
 	full        error // disk over the threshold
 	dispatchErr error // queues cannot be written
-	noSpace     error // the allocator met the end of the disk or of the ratio
+	noSpace     error // the allocator's last error
 
-	tableMu sync.Mutex    // guards changes of files, and orphans; leaf
+	tableMu sync.Mutex    // guards orphans and updates of files; leaf
 	orphans []retiredView // mappings of deleted files, for the ticker
 
 	alloc    *allocator
 	prefault *prefaulter
-	prewrite *prewriter // nil where nothing is written ahead
+	prewrite *prewriter // nil if disabled
 	fdCache  *base.FileCache
-	retired  []retiredView // only the ticker's goroutine
+	retired  []retiredView // owned by the caller of Tick
 }
 
 // New returns a log without files that takes its store times from now. See the package comment for the start-up sequence.
@@ -104,15 +101,19 @@ func New(env base.Env, now func() message.Millis) *CommitLog {
 	return l
 }
 
-// Wrote returns the end of what is appended completely. Any goroutine.
+// Wrote returns the end of the appended records.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) Wrote() message.PhyOffset { return message.PhyOffset(l.wrote.Load()) }
 
-// Flushed returns the end of what is durable. Any goroutine.
+// Flushed returns the end of the durable records.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) Flushed() message.PhyOffset { return message.PhyOffset(l.flushed.Load()) }
 
-// Confirmed returns the end of what readers may see: flushed in SYNC_FLUSH, wrote otherwise. Any goroutine.
+// Confirmed returns the end of the records that consumers may see: Flushed with SYNC_FLUSH, Wrote
+// otherwise.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) Confirmed() message.PhyOffset {
 	if l.set.SyncFlush {
@@ -121,7 +122,7 @@ func (l *CommitLog) Confirmed() message.PhyOffset {
 	return l.Wrote()
 }
 
-// MinPhy returns the start of the oldest file, 0 without any.
+// MinPhy returns the start of the oldest file, or 0 if there is none.
 func (l *CommitLog) MinPhy() message.PhyOffset {
 	if t := l.files.Load(); len(t.files) > 0 {
 		return t.files[0].start
@@ -135,7 +136,7 @@ func (l *CommitLog) Prime() {
 	l.prefault.prime()
 }
 
-// start begins the background work. The positions must be set.
+// Start starts the background goroutines.
 func (l *CommitLog) Start() {
 	go l.alloc.run()
 	l.alloc.wake()
@@ -146,7 +147,7 @@ func (l *CommitLog) Start() {
 	l.prewrite.start()
 }
 
-// close refuses appends from now on.
+// RejectAppends makes all further appends fail with ErrShutdown.
 func (l *CommitLog) RejectAppends() {
 	l.gateMu.Lock()
 	l.closed = true
@@ -154,7 +155,7 @@ func (l *CommitLog) RejectAppends() {
 	l.publishGate()
 }
 
-// stop refuses appends, ends the background work and waits for it.
+// Stop rejects further appends and waits for the background goroutines to exit.
 func (l *CommitLog) Stop() {
 	l.RejectAppends()
 	l.alloc.stop()
@@ -162,12 +163,12 @@ func (l *CommitLog) Stop() {
 		l.prefault.stop()
 	}
 	l.prewrite.stop()
-	// Whoever holds the append lock now passed the gate before it closed.
+	// Wait for an append that passed the gate before it closed.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 }
 
-// fail makes a failed sync final.
+// fail records the first sync error permanently.
 func (l *CommitLog) fail(err error) {
 	l.gateMu.Lock()
 	if l.failed == nil {
@@ -177,14 +178,15 @@ func (l *CommitLog) fail(err error) {
 	l.publishGate()
 }
 
-// Err returns the sticky error of a failed sync, nil while everything is well.
+// Err returns the error of the first failed sync, or nil.
 func (l *CommitLog) Err() error {
 	l.gateMu.Lock()
 	defer l.gateMu.Unlock()
 	return l.failed
 }
 
-// AppendError returns why appends are refused now, nil when they are not.
+// AppendError returns the error that appends currently fail with, or nil.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) AppendError() error {
 	if p := l.gate.Load(); p != nil {
@@ -193,7 +195,7 @@ func (l *CommitLog) AppendError() error {
 	return nil
 }
 
-// setCause records or clears (nil) one of the causes that heal by themselves.
+// setCause sets or clears a transient cause of failure.
 func (l *CommitLog) setCause(cause *error, err error) {
 	if err != nil {
 		l.lastFailure.Store(&err)
@@ -210,8 +212,8 @@ func (l *CommitLog) noSpaceCause() error {
 	return l.noSpace
 }
 
-// publishGate makes the weightiest cause visible to appends. noSpace is not among them: what is allocated already may be
-// used up first.
+// publishGate publishes the most severe cause. It ignores noSpace, because space that is already
+// allocated can still be used.
 func (l *CommitLog) publishGate() {
 	l.gateMu.Lock()
 	defer l.gateMu.Unlock()
@@ -240,16 +242,15 @@ type retiredView struct {
 	ticks int
 }
 
-// tick moves the hot window and unmaps what left it long ago. The oldest files, as many as doomed says, leave it early: they
-// are the next to be deleted, and the blocks of a mapped file stay on the disk. It returns how many mappings were closed.
-// Called once per tickInterval by one goroutine.
+// moveHotWindow retires the mappings that left the hot window and closes those whose grace period
+// is over, returning their number. The oldest expiring files are retired early, because a mapped
+// file's blocks cannot be freed.
 func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	l.adoptOrphans()
 	wrote := l.Wrote()
 	table := l.files.Load()
 	hot := max(int64(wrote)-hotBytes, int64(l.residentFrom))
-	// Grace is counted in ticks of this goroutine, not by the clock: when the process was stopped for a minute, its readers
-	// were as well.
+	// Count ticks rather than wall time: if the process was suspended, so were its readers.
 	kept := l.retired[:0]
 	for _, r := range l.retired {
 		if r.ticks++; r.ticks < UnmapGraceTicks {
@@ -257,7 +258,7 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 			continue
 		}
 		if err := r.view.close(); err != nil {
-			l.logger.Warn("unmap a commitlog file", "file", r.view.file.Name(), "error", err)
+			l.logger.Warn("commitlog unmap failed", "file", r.view.file.Name(), "err", err)
 		}
 		r.f.mapped.Store(false)
 		closed++
@@ -274,7 +275,7 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 			break
 		}
 		from = f.end()
-		l.mappedFrom.Store(int64(from)) // before the view goes: IsHot must not promise it any more
+		l.mappedFrom.Store(int64(from)) // before the view is removed
 		if v := f.view.Swap(nil); v != nil {
 			l.retired = append(l.retired, retiredView{view: v, f: f})
 		}
@@ -283,16 +284,18 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	return closed
 }
 
-// LastStoreTime is the store time of the newest record, 0 in a log that never had one. It never runs backwards.
+// LastStoreTime returns the store time of the newest record, or 0. It never decreases.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) LastStoreTime() message.Millis { return message.Millis(l.storeTime.Load()) }
 
-// Fail refuses all further appends with ErrSyncFailed and err as the cause: a sync of the log failed. It is final.
+// Fail permanently rejects appends with ErrSyncFailed, wrapping err.
 func (l *CommitLog) Fail(err error) {
 	l.fail(&syncError{at: l.Flushed(), cause: err})
 }
 
-// SetDispatchError refuses appends while err is not nil: what is appended would not become visible.
+// SetDispatchError rejects appends until it is called with nil, because they would not become
+// visible.
 func (l *CommitLog) SetDispatchError(err error) {
 	if err != nil {
 		err = &dispatchError{cause: err}

@@ -11,9 +11,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// oldestDeletable returns the oldest file if it may go: everything in it is durable, and so is a record behind it (else a power
-// cut could leave a log without any). Nil: it may not, or there is none. The file of the write position and those made ahead
-// never qualify.
+// OldestDeletable returns the oldest file if a later file holds a durable record, and nil
+// otherwise. The log therefore never becomes empty, even after a power loss.
 func (l *CommitLog) OldestDeletable() *format.Segment {
 	table := l.files.Load()
 	if len(table.files) < 2 {
@@ -26,8 +25,9 @@ func (l *CommitLog) OldestDeletable() *format.Segment {
 	return f.segment()
 }
 
-// deleteLogFile deletes the oldest file of the log. Its name goes at once; its blocks stay until the last slice of it must
-// have been let go of. False: it could not be deleted and is still part of the log. The caller holds passMu.
+// DeleteOldest unlinks the file that OldestDeletable returned; the caller must serialize the two
+// and close the result. gone means that the file was already deleted externally, in which case the
+// result is nil. After an error the file is still part of the log.
 func (l *CommitLog) DeleteOldest(gone bool) (*DeletedFile, error) {
 	f := l.files.Load().files[0]
 	var own sysio.File
@@ -46,9 +46,9 @@ func (l *CommitLog) DeleteOldest(gone bool) (*DeletedFile, error) {
 		return nil, err
 	}
 
-	// The names must vanish in order, or a power cut would leave a log with a gap.
+	// Deletions must become durable in order, or a power loss could leave a gap.
 	if err := l.fsys.SyncDir(l.set.LogDir); err != nil {
-		l.logger.Warn("sync the commitlog folder after a deletion", "error", err)
+		l.logger.Warn("commitlog directory sync failed after deletion", "err", err)
 	}
 	l.fdCache.Drop(base.FileKey{Start: int64(f.start)})
 	if v := f.view.Swap(nil); v != nil {
@@ -62,7 +62,7 @@ func (l *CommitLog) DeleteOldest(gone bool) (*DeletedFile, error) {
 	return &DeletedFile{f: f, file: own, size: f.size}, nil
 }
 
-// dropOldest takes f, the oldest file, out of the table: from here on MinPhy is its end and nobody gets a new slice of it.
+// dropOldest removes f from the table, which advances MinPhy and prevents new slices of it.
 func (l *CommitLog) dropOldest(f *mappedFile) {
 	l.tableMu.Lock()
 	defer l.tableMu.Unlock()
@@ -88,13 +88,13 @@ func (l *CommitLog) adoptOrphans() {
 	l.orphans = nil
 }
 
-// isDeleted tells whether the bytes at phy were deleted by retention.
+// isDeleted reports whether the bytes at phy were deleted by retention.
 func (l *CommitLog) isDeleted(phy message.PhyOffset) bool { return phy < l.MinPhy() }
 
-// DeletedFile is a log file without a name: its blocks go when nobody has it mapped any more.
+// DeletedFile is an unlinked log file whose blocks have not been freed yet.
 type DeletedFile struct {
 	f    *mappedFile
-	file sysio.File // own descriptor: keeps the blocks until they are given back in steps
+	file sysio.File // keeps the blocks allocated so that they can be freed in steps
 	size int64
 }
 

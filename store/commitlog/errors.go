@@ -7,28 +7,28 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// syncError is the sticky refusal after a failed sync.
+// syncError is the permanent error after a failed sync.
 type syncError struct {
 	at    message.PhyOffset
 	cause error
 }
 
 func (e *syncError) Error() string {
-	return fmt.Sprintf("store: sync of the commitlog from %d failed, nothing further is accepted: %v", e.at, e.cause)
+	return fmt.Sprintf("store: commitlog sync from %d failed; no further writes are accepted: %v", e.at, e.cause)
 }
 
 func (e *syncError) Is(target error) bool { return target == base.ErrSyncFailed }
 
 func (e *syncError) Unwrap() error { return e.cause }
 
-// dispatchError refuses appends while queues cannot be written.
+// dispatchError rejects appends while queues cannot be written.
 type dispatchError struct{ cause error }
 
 func (e *dispatchError) Error() string {
-	return "store: messages do not become visible: " + e.cause.Error()
+	return "store: dispatch is failing: " + e.cause.Error()
 }
 
-// Is makes it an ErrWriteFailed; the cause may say more (ErrDiskFull).
+// Is matches ErrWriteFailed. The cause may also match ErrDiskFull.
 func (e *dispatchError) Is(target error) bool { return target == base.ErrWriteFailed }
 
 func (e *dispatchError) Unwrap() error { return e.cause }

@@ -12,9 +12,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Health returns why messages cannot be stored durably, nil when they can. It says more than Refusal: that no space is left
-// ahead although a few appends still succeed, and, after appends were refused, that nothing durable was written since: the
-// cause stays until a probe of this store's partition was written and synced (case R07). Any goroutine.
+// Health returns why messages cannot be stored durably, or nil. It is stricter than AppendError: it
+// also fails while preallocation is failing, and after a transient failure until a probe file has
+// been written and synced.
 func (l *CommitLog) Health() error {
 	if err := l.AppendError(); err != nil {
 		return err
@@ -28,24 +28,24 @@ func (l *CommitLog) Health() error {
 	return nil
 }
 
-// awaitingProbeError says that the reason for a refusal is gone, and that it takes a durable write to believe it.
+// awaitingProbeError means that a failure has cleared but no durable write has confirmed it yet.
 type awaitingProbeError struct{ cause error }
 
 func (e *awaitingProbeError) Error() string {
-	return "store: nothing durable was written since: " + e.cause.Error()
+	return "store: no durable write since this failure: " + e.cause.Error()
 }
 
 func (e *awaitingProbeError) Unwrap() error { return e.cause }
 
-// probeHealth makes the store healthy again once nothing refuses appends and a probe is on the device. The ticker calls it, so that it
-// needs no client that sends.
+// probeHealth clears lastFailure after a successful probe, so that health recovers without client
+// traffic.
 func (l *CommitLog) probeHealth() {
 	p := l.lastFailure.Load()
 	if p == nil || l.AppendError() != nil || l.noSpaceCause() != nil {
 		return
 	}
 	if err := probe(l.fsys, l.set.LogDir); err != nil {
-		err = fmt.Errorf("a probe in %s could not be written: %w", l.set.LogDir, err)
+		err = fmt.Errorf("write probe in %s: %w", l.set.LogDir, err)
 		if sysio.IsNoSpace(err) {
 			err = base.DiskFull(l.fsys, l.set.LogDir, l.set.Current().WarnPct, err)
 		}
@@ -55,8 +55,8 @@ func (l *CommitLog) probeHealth() {
 	l.lastFailure.CompareAndSwap(p, nil)
 }
 
-// probe writes and syncs a file in dir. Its name goes before its content comes: the original does not start with a foreign name
-// in the log's folder, so that none must be left by a kill.
+// probe writes and syncs a temporary file in dir. It unlinks the file first, because Apache
+// RocketMQ does not start if a crash leaves an unknown file in the log directory.
 func probe(fsys sysio.FS, dir string) error {
 	path := filepath.Join(dir, format.ProbeName)
 	if err := fsys.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -3,49 +3,51 @@ package commitlog
 import "time"
 
 const (
-	// prefaultWindowBytes is how far ahead of the write position pages are made present and writable. Touched pages are dirty
-	// and the kernel may write them once more, so it is no larger than what a few milliseconds of a full-rate burst need:
-	// 16 MiB are 30 ms at 500 MB/s, populating 1 MiB takes about 0.5 ms.
+	// prefaultWindowBytes is how far past the write offset pages are prefaulted. They are dirty and
+	// may be written back needlessly, so the window only covers a short burst: 30 ms at 500 MB/s.
+	// Populating 1 MiB takes about 0.5 ms.
 	prefaultWindowBytes = 16 << 20
-	// prefaultStepBytes is what one populate call covers; Unmap waits for at most one of them.
+	// prefaultStepBytes is the size of one populate call, which bounds how long Unmap waits.
 	prefaultStepBytes = 1 << 20
-	// prefaultEveryBytes is how much is appended before the window is made whole again. Whoever shares the toucher's processor waits
-	// meanwhile: 10 ms for 4 MiB at once on a virtual machine, whose host has to find the pages.
+	// prefaultEveryBytes is how much is appended between refills of the window. Large refills stall
+	// other work on the same CPU: 10 ms for 4 MiB on a virtual machine.
 	prefaultEveryBytes = 256 << 10
-	// allocateStepBytes is how far blocks are given to a file that is not allocated as a whole.
+	// allocateStepBytes is the allocation step when disk space is short.
 	allocateStepBytes = 64 << 20
-	// allocateAheadBytes must be allocated ahead of the write position, however small the files are, but in no more than
-	// allocateAheadFiles files: after kill -9 they are there still, and the original looks at no more than ten files from the newest
-	// back for one to recover from (commitLogRecoverMaxNum). Finds it only empty ones, it takes the log for empty up to there.
+	// At least allocateAheadBytes are allocated past the write offset, but in at most
+	// AllocateAheadFiles files. They remain after a crash, and Apache RocketMQ treats the log as
+	// empty if its last ten files are (commitLogRecoverMaxNum).
 	allocateAheadBytes = 64 << 20
 	AllocateAheadFiles = 3
-	// allocateWaitMax is how long an append waits for a file that is being made before it is refused (5 s in the original).
+	// allocateWaitMax is how long an append waits for the allocator, as in Apache RocketMQ.
 	allocateWaitMax = 5 * time.Second
-	// prewriteBytes is how far ahead of the log SYNC_FLUSH writes. A gibibyte gains nothing more, and waits in memory for longer than a
-	// kernel that is short of it may leave it there.
+	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. More gains nothing, and the pages may
+	// be evicted before they are used.
 	prewriteBytes = 64 << 20
-	// prewriteStepBytes is what one sync writes ahead in SYNC_FLUSH; a sync of the log may wait for it.
+	// prewriteStepBytes is the size of one prewrite. It is small because a log sync may queue after
+	// it.
 	prewriteStepBytes = 256 << 10
 	// lockedFilesMax is how many files of the log are locked into memory: the one being written and the next.
 	lockedFilesMax = 2
-	// lockedMemoryPercent bounds the locked bytes by the memory that is available, they included.
+	// lockedMemoryPercent bounds locked bytes as a share of available plus locked memory.
 	lockedMemoryPercent = 50
-	// pwriteBufferBytes is the buffer of the writeWithoutMmap form: a batch that is larger takes several writes.
+	// pwriteBufferBytes is the buffer size with writeWithoutMmap. Larger batches take several
+	// writes.
 	pwriteBufferBytes = 4 << 20
-	// probeBytes is what shows that the disk takes durable writes again: enough that blocks have to be found for it.
+	// probeBytes is the size of the health probe, large enough to need block allocation.
 	probeBytes = 64 << 10
-	// unmapGraceTicks is how many ticks after a segment left the hot window its mapping goes. A slice of it must not be
-	// held that long; slices live for one turn of an event loop.
+	// UnmapGraceTicks is how long a file stays mapped after leaving the hot window. Slices are not
+	// pinned, so they must only be held for one event loop iteration.
 	UnmapGraceTicks = 60
-	// hotMemoryPercent of the available memory counts as holding the newest part of the log.
+	// hotMemoryPercent is the size of the hot window as a share of available memory.
 	hotMemoryPercent = 40
-	// assumeResidentBytes of the hot window, the newest, are read without asking the kernel whether it still has them.
+	// assumeResidentBytes at the end of the log are read without a mincore check.
 	assumeResidentBytes = 128 << 20
 	// hotBytesMin is the hot window on a machine that is short of memory.
 	hotBytesMin = 64 << 20
-	// mappedFilesMax bounds the mappings of CommitLog files (the kernel's default limit is 65,530 for the whole process);
-	// what is older is read with pread.
+	// mappedFilesMax keeps the log well below the kernel's default of 65,530 mappings per process.
+	// Older files are read with pread.
 	mappedFilesMax = 16384
-	// recordFirstBytes is the first read of a record whose length is not known; most are shorter.
+	// RecordFirstBytes is the initial read size for a single record. Most are shorter.
 	RecordFirstBytes = 4 << 10
 )

@@ -11,29 +11,28 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// mappedFile is one file of the CommitLog. Its length is the segment size from the beginning; what has blocks is told by
-// allocated. Files written in this run are mapped while they are in the hot window; files found at start are not, apart from
-// the one that is written: they are read with pread.
+// mappedFile is one log file. It always has its full length but may be only partly allocated. Files
+// written in this run are mapped while they are in the hot window; all others are read with pread.
 type mappedFile struct {
 	start message.PhyOffset
 	size  int64
 	path  string
 
-	// allocated publishes how many bytes from the file's start have blocks on disk. Raised by the allocator, read by appends,
-	// which never write past it: a store into a mapped page without a block is SIGBUS on a full disk.
+	// allocated is the length of the prefix that has disk blocks. Appends never pass it: on a full
+	// disk, writing to a mapped page without a block raises SIGBUS.
 	allocated atomic.Int64
 
-	// view publishes the mapping; nil before map and after retire. A slice taken from it stays valid for unmapGraceTicks.
+	// view is the mapping, or nil. Its slices stay valid for UnmapGraceTicks after it is retired.
 	view atomic.Pointer[mappedView]
-	// mapped is true from map until the mapping is gone, which is later than view says: the file must not shrink before.
+	// mapped stays true until the retired mapping is closed. The file must not shrink before then.
 	mapped atomic.Bool
 }
 
-// mappedView is a mapped file with its descriptor. Both end together.
+// mappedView is a mapping and its descriptor, which are closed together.
 type mappedView struct {
 	file    sysio.File
 	mapping sysio.Mapping
-	data    []byte // mapping.Bytes(), taken once: the call locks
+	data    []byte // cached because mapping.Bytes takes a lock
 }
 
 func (f *mappedFile) end() message.PhyOffset { return f.start + message.PhyOffset(f.size) }
@@ -42,14 +41,13 @@ func (f *mappedFile) segment() *format.Segment {
 	return &format.Segment{Start: f.start, End: f.end(), Path: f.path}
 }
 
-// attach maps an open file of full length. The file belongs to f afterwards, also after an error.
+// attach maps a full-length file. It takes ownership of file, even on error.
 //
-// In SYNC_FLUSH the mapping is advised as read at random, whatever dataReadAheadEnable says: else populating the window ahead
-// triggers the kernel's read-ahead, which fills it with folios of up to 128 KiB, and the first sync of each writes the whole
-// folio. At 50 MiB/s with SYNC_FLUSH the device wrote 2.2 to 2.4 bytes per appended byte without the advice, 1.2 to 1.3 with it
-// (ext4, Linux 6.18; TestMeasureAppendForms). In ASYNC_FLUSH, where a sync covers many folios, they make populating cheaper, as long as
-// the device reads no more than a few at once. Reads that profit from read-ahead are preads, which the advice does not concern:
-// dataReadAheadEnable decides about those.
+// With SYNC_FLUSH the mapping is advised as random. Otherwise prefaulting triggers read-ahead into
+// folios of up to 128 KiB, and a sync writes a whole folio. At 50 MiB/s the advice reduced write
+// amplification from 2.2-2.4 to 1.2-1.3 (ext4, Linux 6.18; TestMeasureAppendForms). With
+// ASYNC_FLUSH a sync covers many folios, so bounded read-ahead makes prefaulting cheaper.
+// dataReadAheadEnable affects only preads.
 func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
 	adviseReads(file, set.ReadAhead)
 	m, err := file.Map(f.size)
@@ -58,7 +56,7 @@ func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
 		return fmt.Errorf("map %s: %w", f.path, err)
 	}
 	if set.SyncFlush {
-		_ = m.AdviseRandom(0, f.size) // a hint, as the other: the log works without it
+		_ = m.AdviseRandom(0, f.size) // advice is best effort
 	} else {
 		_ = m.BoundReadAhead(0, f.size)
 	}
@@ -67,7 +65,7 @@ func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
 	return nil
 }
 
-// adviseReads tells the kernel how ReadAt of a log file will come (dataReadAheadEnable). A hint: reading works without it.
+// adviseReads applies dataReadAheadEnable to a descriptor, best effort.
 func adviseReads(file sysio.File, readAhead bool) {
 	if !readAhead {
 		_ = file.AdviseRandom()
@@ -82,16 +80,16 @@ func (v *mappedView) close() error {
 	return err
 }
 
-// syncRange makes [from, to) of the file durable, counted from the file's start. Only the named pages are written when the
-// file is mapped (see design.md 6: fdatasync would write the touched window as well).
+// syncRange makes the file offsets [from, to) durable. Unless whole is set it uses a ranged msync,
+// because fdatasync would also write the prefaulted window.
 func (f *mappedFile) syncRange(fsys sysio.FS, from, to int64, whole bool) error {
 	if v := f.view.Load(); v != nil {
 		if whole {
 			return v.file.Datasync()
 		}
-		// The kernel takes the right to write from each page that it syncs, and each time interrupts the other processors, so that they
-		// forget it. One call that takes the written pages out of the mapping spares all of that: 8 % of sends on 2 cores.
-		_ = v.mapping.Forget(from, to-from) // locked pages stay; a hint
+		// The kernel write-protects each page it syncs, with a TLB shootdown per page. Dropping the
+		// pages from the mapping in one call avoids that and gains 8 % in send rate on 2 cores.
+		_ = v.mapping.Forget(from, to-from) // best effort; locked pages stay
 		return v.mapping.SyncRange(from, to-from)
 	}
 	file, err := fsys.OpenFile(f.path, os.O_RDWR, 0)
@@ -136,8 +134,8 @@ func (t *fileTable) last() *mappedFile {
 	return t.files[len(t.files)-1]
 }
 
-// with returns the table with one more file at the end. The array may be shared: only the allocator appends (under tableMu),
-// and readers of an older table never look behind its length.
+// with returns a table with f appended. Sharing the array is safe: there is one appender, and
+// readers stay within their own length.
 func (t *fileTable) with(f *mappedFile) *fileTable {
 	return &fileTable{size: t.size, files: append(t.files, f)}
 }

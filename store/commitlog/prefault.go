@@ -7,14 +7,14 @@ import (
 	"peregrine/internal/stagetime"
 )
 
-// prefaulter keeps the pages of a small window ahead of the write position present and writable, so that an append takes no
-// page fault. It is woken by position, never by time.
+// prefaulter keeps a window of pages past the write offset present and writable, so that appends
+// take no page faults. Appends wake it; it has no timer.
 type prefaulter struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
 	quit   chan struct{}
 	done   chan struct{}
-	// populated is how far pages were populated. Only the toucher's goroutine.
+	// populated is the end of the window. It is owned by the prefaulter's goroutine.
 	populated message.PhyOffset
 	took      stagetime.Stage // of steps
 }
@@ -23,99 +23,100 @@ func newPrefaulter(l *CommitLog) *prefaulter {
 	return &prefaulter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{})}
 }
 
-// wake wakes the toucher; it never blocks.
+// wake never blocks.
+//
 // hot: once per prefaultEveryBytes
-func (t *prefaulter) wake() {
-	t.l.prefaultAt.Store(disarmed)
+func (p *prefaulter) wake() {
+	p.l.prefaultAt.Store(disarmed)
 	select {
-	case t.wakeup <- struct{}{}:
+	case p.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// allocationGrew tells that more is allocated now: a window that ended at the allocation may go on.
-func (t *prefaulter) allocationGrew() {
-	if !t.l.set.Pwrite {
-		t.wake()
+// allocationGrew extends a window that had reached the end of the allocated space.
+func (p *prefaulter) allocationGrew() {
+	if !p.l.set.Pwrite {
+		p.wake()
 	}
 }
 
-func (t *prefaulter) run() {
-	defer close(t.done)
+func (p *prefaulter) run() {
+	defer close(p.done)
 	for {
 		select {
-		case <-t.quit:
+		case <-p.quit:
 			return
-		case <-t.wakeup:
+		case <-p.wakeup:
 		}
-		t.work()
+		p.work()
 	}
 }
 
-// prime touches the first step, before the goroutine starts: the first appends take no page fault.
-func (t *prefaulter) prime() {
-	if !t.l.set.Pwrite {
-		t.step(t.populated + prefaultStepBytes)
+// prime prefaults the first step before the goroutine starts.
+func (p *prefaulter) prime() {
+	if !p.l.set.Pwrite {
+		p.step(p.populated + prefaultStepBytes)
 	}
 }
 
-// work populates in steps up to a window ahead of the write position, which moves meanwhile.
-func (t *prefaulter) work() {
-	l := t.l
+// work fills the window, following the write offset as it moves.
+func (p *prefaulter) work() {
+	l := p.l
 	for {
 		select {
-		case <-t.quit:
+		case <-p.quit:
 			return
 		default:
 		}
 		wrote := l.Wrote()
-		t.populated = max(t.populated, wrote)
-		if t.populated > wrote+prefaultWindowBytes-prefaultEveryBytes || !t.step(wrote+prefaultWindowBytes) {
+		p.populated = max(p.populated, wrote)
+		if p.populated > wrote+prefaultWindowBytes-prefaultEveryBytes || !p.step(wrote+prefaultWindowBytes) {
 			break
 		}
 	}
-	// At the end of the allocation the window is short; allocationGrew comes when that moves.
+	// If the window was limited by allocation, allocationGrew wakes us too.
 	next := l.Wrote() + prefaultEveryBytes
 	l.prefaultAt.Store(int64(next))
 	if l.Wrote() >= next {
-		t.wake()
+		p.wake()
 	}
 	l.prewrite.wake()
 }
 
-// step populates up to prefaultStepBytes at touched and tells whether it got further.
-func (t *prefaulter) step(limit message.PhyOffset) bool {
-	f := t.l.files.Load().at(t.populated)
+// step populates up to prefaultStepBytes and reports whether it made progress.
+func (p *prefaulter) step(limit message.PhyOffset) bool {
+	f := p.l.files.Load().at(p.populated)
 	if f == nil {
 		return false
 	}
-	at := int64(t.populated - f.start)
-	n := min(int64(limit-t.populated), f.allocated.Load()-at, prefaultStepBytes)
+	at := int64(p.populated - f.start)
+	n := min(int64(limit-p.populated), f.allocated.Load()-at, prefaultStepBytes)
 	v := f.view.Load()
 	if n <= 0 || v == nil {
 		return false
 	}
 	began := time.Now()
-	if t.l.prewrite != nil {
-		_ = v.mapping.Fetch(at, n) // what was written ahead may have left memory
+	if p.l.prewrite != nil {
+		_ = v.mapping.Fetch(at, n) // prewritten pages may have been evicted
 	}
-	// A failure costs page faults during appends and nothing else: the range has its blocks.
+	// The range is allocated, so a failure only costs page faults.
 	if err := v.mapping.Populate(at, n); err != nil {
-		t.l.logger.Debug("populate the commitlog ahead", "error", err)
+		p.l.logger.Debug("commitlog prefault failed", "err", err)
 		return false
 	}
-	t.took.Took(time.Since(began), 1)
-	t.populated += message.PhyOffset(n)
+	p.took.Took(time.Since(began), 1)
+	p.populated += message.PhyOffset(n)
 	return true
 }
 
-func (t *prefaulter) stop() {
-	close(t.quit)
-	<-t.done
+func (p *prefaulter) stop() {
+	close(p.quit)
+	<-p.done
 }
 
-// AddStageTimes adds how long appends waited for the append lock when it was taken, and how long the kernel took to give the pages ahead of
-// the log. Any goroutine.
+// AddStageTimes adds the latencies of append lock contention and of prefault steps to the
+// histograms.
 func (l *CommitLog) AddStageTimes(lockWaits, populate *stagetime.Times) {
 	l.lockWaits.AddTo(lockWaits)
 	l.prefault.took.AddTo(populate)

@@ -10,50 +10,51 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// prewriter writes the log's files to the device once before the log reaches them, beyond the toucher's window. The first write of an
-// allocated block changes the file system's metadata, which would else be part of a sync that somebody waits for: more than half of its time.
+// prewriter writes zeros to the device ahead of the log, past the prefault window. The first write
+// to an allocated block updates file system metadata, which would otherwise take more than half the
+// time of a sync that producers wait for.
 //
-// In SYNC_FLUSH it stays prewriteBytes ahead of the log; the device writes twice the bytes. Files that are so small that the newest ends before the
-// toucher's window does are not written ahead.
+// With SYNC_FLUSH it stays prewriteBytes ahead, at the cost of writing every byte twice. It does
+// nothing if the files are so small that they end inside the prefault window.
 //
-// warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) asks for everything to the end of the newest file at once, in both flush modes,
-// and for the file being written and the next one to be locked into memory where that is allowed. The original does all of this before the
-// file is used, and writes in between in SYNC_FLUSH only.
+// With warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) it writes all allocated files,
+// in either flush mode, and locks the current and the next file in memory if permitted. Unlike in
+// Apache RocketMQ, a file can be used before it is warm.
 //
-// Nobody waits for it: where appends overtake it, it goes on ahead of them. One step of its pages is dirty at a time, and it rests as long as
-// the device took to write them, so that half of the device is left to others.
+// Appends never wait for it; if they overtake it, it skips ahead. After each step it sleeps as long
+// as the step took, leaving half of the device to others.
 //
-// A nil *warmer does nothing.
+// A nil *prewriter does nothing.
 type prewriter struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
 	quit   chan struct{}
 	done   chan struct{}
 
-	ahead     int64 // that far beyond the write position at most
-	stepBytes int64 // bytes of one step
+	ahead     int64 // maximum lead over the write offset
+	stepBytes int64
 
-	written     atomic.Int64 // how far the files are written ahead, from the end of the toucher's window on
+	written     atomic.Int64 // end of the prewritten range
 	lockedBytes atomic.Int64
 
-	// Only the warmer's goroutine.
+	// Owned by the prewriter's goroutine.
 	side   sideView
-	broken *mappedFile       // is not warmed any further: something failed
+	broken *mappedFile       // skipped after a failure
 	locked []*mappedFile     // oldest first, at most lockedFilesMax
-	tried  message.PhyOffset // files that end here or before were locked, or not allowed to be
-	warned bool              // it was said that a file cannot be locked
+	tried  message.PhyOffset // locking was attempted for all files up to here
+	warned bool              // a lock failure has been logged
 }
 
 func newPrewriter(l *CommitLog) *prewriter {
 	w := &prewriter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), side: sideView{log: l},
 		ahead: prewriteBytes, stepBytes: prewriteStepBytes}
 	if l.set.Warm {
-		w.ahead, w.stepBytes = disarmed/2, l.set.WarmStepBytes // all that is allocated
+		w.ahead, w.stepBytes = disarmed/2, l.set.WarmStepBytes // no limit
 	}
 	return w
 }
 
-// wake wakes the warmer; it never blocks.
+// wake never blocks.
 func (w *prewriter) wake() {
 	if w == nil {
 		return
@@ -94,7 +95,8 @@ func (w *prewriter) run() {
 	}
 }
 
-// step writes a step ahead if all of it, or the rest of a file, lies within ahead. It tells whether there may be more to do.
+// step prewrites the next range if it lies entirely within the lead, and reports whether to
+// continue.
 func (w *prewriter) step() bool {
 	l := w.l
 	wrote := l.Wrote()
@@ -111,7 +113,7 @@ func (w *prewriter) step() bool {
 	began := time.Now()
 	if err := w.write(f, at, n); err != nil {
 		w.broken = f
-		l.logger.Warn("a commitlog file is not written ahead completely", "file", f.path, "position", int64(from), "error", err)
+		l.logger.Warn("commitlog prewrite failed", "file", f.path, "position", int64(from), "err", err)
 		return false
 	}
 	w.written.Store(int64(from) + n)
@@ -125,7 +127,7 @@ func (w *prewriter) step() bool {
 	}
 }
 
-// write touches n bytes of f at at and brings them to the device.
+// write dirties and syncs n bytes of f at offset at.
 func (w *prewriter) write(f *mappedFile, at, n int64) error {
 	v := f.view.Load()
 	if v == nil {
@@ -140,7 +142,8 @@ func (w *prewriter) write(f *mappedFile, at, n int64) error {
 	return w.side.sync(f, at, n)
 }
 
-// lock unlocks what is full and durable, and locks the file being written and the next one once they are warm (warmMapedFileEnable).
+// lock unlocks the files that are full and durable, and locks the current and the next file once
+// they are warm.
 func (w *prewriter) lock() {
 	l := w.l
 	if !l.set.Warm {
@@ -154,7 +157,7 @@ func (w *prewriter) lock() {
 			continue
 		}
 		if v := f.view.Load(); v != nil {
-			_ = v.mapping.Unlock(0, f.size) // its unmapping unlocks it at the latest
+			_ = v.mapping.Unlock(0, f.size) // on failure, unmapping unlocks it
 		}
 		w.lockedBytes.Add(-f.size)
 	}
@@ -180,12 +183,12 @@ func (w *prewriter) lock() {
 func (w *prewriter) lockFile(f *mappedFile, v *mappedView) error {
 	locked := w.lockedBytes.Load()
 	if avail, err := sysio.MemAvailable(); err == nil && f.size+locked > (avail+locked)/100*lockedMemoryPercent {
-		return fmt.Errorf("%d bytes are more than %d %% of the available memory", f.size+locked, lockedMemoryPercent)
+		return fmt.Errorf("%d bytes exceed %d %% of available memory", f.size+locked, lockedMemoryPercent)
 	}
 	return v.mapping.Lock(0, f.size)
 }
 
-// warnNotLocked says once that files are not locked. The log works without, and the next file is tried again without a line.
+// warnNotLocked logs the first lock failure. Later files are still tried, silently.
 func (w *prewriter) warnNotLocked(f *mappedFile, err error) {
 	if w.warned {
 		return
@@ -195,17 +198,18 @@ func (w *prewriter) warnNotLocked(f *mappedFile, err error) {
 	if n, lerr := sysio.MemLockLimit(); lerr == nil {
 		limit = fmt.Sprintf("%d bytes", n)
 	}
-	w.l.logger.Warn("files of the log are warmed but not locked into memory (raise ulimit -l or LimitMEMLOCK to have them locked)",
-		"file", f.path, "bytes", f.size, "RLIMIT_MEMLOCK", limit, "error", err)
+	w.l.logger.Warn("commitlog files are not locked into memory",
+		"hint", "raise ulimit -l or LimitMEMLOCK",
+		"file", f.path, "bytes", f.size, "RLIMIT_MEMLOCK", limit, "err", err)
 }
 
-// WarmStats is what is written ahead, for metrics; all 0 in ASYNC_FLUSH without warmMapedFileEnable.
+// WarmStats describes the prewriter. It is zero with ASYNC_FLUSH unless warmMapedFileEnable is set.
 type WarmStats struct {
-	AheadBytes  int64 // written once ahead of the write position, the toucher's window included
-	LockedBytes int64 // of the log's files locked into memory
+	AheadBytes  int64 // lead over the write offset, including the prefault window
+	LockedBytes int64 // locked into memory
 }
 
-// Warm may be called by any goroutine.
+// Warm returns the statistics of the prewriter.
 func (l *CommitLog) Warm() WarmStats {
 	w := l.prewrite
 	if w == nil {

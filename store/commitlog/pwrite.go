@@ -9,13 +9,13 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// The second append form, for writeWithoutMmap=true: records are encoded into a buffer and written with one pwrite per
-// batch. Reads go through the same mapping as ever (one page cache). The caller of all functions here holds mu.
+// With writeWithoutMmap, records are encoded into a buffer and written with one pwrite per batch.
+// Reads still use the mapping, which shares the page cache. All functions in this file require mu.
 
-// scratchBytes is the capacity of the buffer between batches. What is pending always lies in one file.
+// scratchBytes is the normal capacity of the buffer. Its contents never span files.
 func (l *CommitLog) scratchBytes() int64 { return min(pwriteBufferBytes, l.set.SegmentBytes) }
 
-// reserveScratch makes room for a run of n bytes in the buffer: what is pending is written first when both do not fit.
+// reserveScratch ensures that the buffer can take n more bytes, flushing it if necessary.
 func (l *CommitLog) reserveScratch(n int64) error {
 	if len(l.scratch) > 0 && int64(len(l.scratch))+n > l.scratchBytes() {
 		if err := l.flushScratch(); err != nil {
@@ -23,12 +23,12 @@ func (l *CommitLog) reserveScratch(n int64) error {
 		}
 	}
 	if int64(cap(l.scratch)-len(l.scratch)) < n {
-		l.scratch = make([]byte, 0, n) // the buffer is empty here; flushScratch gives the large one back
+		l.scratch = make([]byte, 0, n) // the buffer is empty here; flushScratch shrinks it again
 	}
 	return nil
 }
 
-// encodeBuffered is encode for the direct form. reserveScratch has made the room.
+// encodeBuffered encodes a run into the reserved buffer space.
 func (l *CommitLog) encodeBuffered(run []Message) {
 	if len(l.scratch) == 0 {
 		l.pendingAt = l.pos
@@ -45,7 +45,8 @@ func (l *CommitLog) encodeBuffered(run []Message) {
 	}
 }
 
-// flushScratch writes what is pending. After an error it is still pending, and writePending tries it again or takes it back.
+// flushScratch writes the buffer. On error the contents stay, for writePending to retry or roll
+// back.
 func (l *CommitLog) flushScratch() error {
 	if len(l.scratch) == 0 {
 		return nil
@@ -61,7 +62,7 @@ func (l *CommitLog) flushScratch() error {
 	return nil
 }
 
-// writeBlank is putBlank for the direct form.
+// writeBlank writes the end-of-file mark.
 func (l *CommitLog) writeBlank() error {
 	if err := l.flushScratch(); err != nil {
 		return err
@@ -71,7 +72,7 @@ func (l *CommitLog) writeBlank() error {
 	return l.pwrite(mark, l.pos)
 }
 
-// pwrite writes p at phy, behind which nothing was published.
+// pwrite writes p at phy, which is at or past the published end.
 func (l *CommitLog) pwrite(p []byte, phy message.PhyOffset) error {
 	if err := l.zeroFailedWrite(phy); err != nil {
 		return err
@@ -84,8 +85,9 @@ func (l *CommitLog) pwrite(p []byte, phy message.PhyOffset) error {
 	return nil
 }
 
-// zeroFailedWrite makes zeros of what a write that failed may have left behind phy, where the log ends: whole records perhaps. They would
-// follow a later one that ends where one of them begins, and come back after a kill to a topic that was deleted meanwhile.
+// zeroFailedWrite erases what a failed write may have left after phy, the end of the log. That can
+// include complete records, which recovery would resurrect if a later record ended where one of
+// them begins.
 func (l *CommitLog) zeroFailedWrite(phy message.PhyOffset) error {
 	if phy >= l.failedWriteEnd {
 		return nil
@@ -112,15 +114,15 @@ func (l *CommitLog) writeAt(p []byte, phy message.PhyOffset) error {
 	return nil
 }
 
-// writePending ends a batch: everything of it that is still in the buffer is written, or taken back.
+// writePending ends a batch by writing the buffer or rolling it back.
 func (l *CommitLog) writePending(batch []Message) {
 	if err := l.flushScratch(); err != nil {
 		l.rollBack(batch, err)
 	}
 }
 
-// rollBack undoes what number and encodeBuffered did for the records that were not written: positions and queue offsets are
-// given out once more. What a failed write left behind in the file is cleared, now or before anything else is written there.
+// rollBack fails the unwritten records and releases their log and queue offsets. If zeroing the
+// partial write fails too, the next write retries it.
 func (l *CommitLog) rollBack(batch []Message, err error) {
 	for i := range batch {
 		m := &batch[i]

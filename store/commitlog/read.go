@@ -12,9 +12,10 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Slice returns the n bytes at phy out of the mapping, nil when they are not mapped or not in one file or not written yet.
-// Not to be changed, and to be let go of within the turn that asked: the mapping goes unmapGraceTicks after its file left the
-// hot window. Ask IsHot first if a page fault would hurt. Any goroutine.
+// Slice returns the n bytes at phy from the mapping, or nil if they are unmapped, unwritten or span
+// files. The result is read-only and must not outlive the current event loop iteration; see
+// UnmapGraceTicks. Check IsHot first to avoid blocking on a page fault.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) Slice(phy message.PhyOffset, n int) []byte {
 	if n < 0 || phy+message.PhyOffset(n) > l.Wrote() {
@@ -32,15 +33,17 @@ func (l *CommitLog) Slice(phy message.PhyOffset, n int) []byte {
 	return v.data[at : at+int64(n) : at+int64(n)]
 }
 
-// IsHot tells whether the page of phy is taken to be in memory: the position was written or scanned in this run and lies in
-// the window behind the write position that the machine's available memory allows. A guess, refreshed every second.
+// IsHot reports whether phy is probably in memory: it was written or scanned in this run and lies
+// in the hot window, which Tick updates.
+//
 // hot: 0 allocs, no locks
 func (l *CommitLog) IsHot(phy message.PhyOffset) bool {
 	return int64(phy) >= l.hotFrom.Load()
 }
 
-// IsResident checks the guess of IsHot for what of [from, to) lies more than assumeResidentBytes behind the write position: the kernel may have
-// given those pages to somebody else, and a fault would make an event loop wait for the disk.
+// IsResident confirms with mincore that a hot range [from, to) is in memory. A fault on an evicted
+// page would block an event loop.
+//
 // hot: 0 allocs; no system call for the newest assumeResidentBytes
 func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
 	for to = min(to, l.Wrote()-assumeResidentBytes); from < to; {
@@ -56,9 +59,9 @@ func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
 	return true
 }
 
-// ReadAt fills buf with the log's bytes from phy on, by pread. It reads fewer than len(buf) bytes, without an error, where the
-// file of phy or the log ends. io.EOF at or behind the end of the log, ErrOutOfRange before its start. Any goroutine; it may
-// wait for the disk.
+// ReadAt reads the log at phy with pread and may wait for the disk. A short read at the end of a
+// file or of the log is not an error. It returns io.EOF at or past the end of the log and
+// ErrOutOfRange before its start.
 func (l *CommitLog) ReadAt(buf []byte, phy message.PhyOffset) (int, error) {
 	wrote := l.Wrote()
 	if phy >= wrote {
@@ -70,7 +73,7 @@ func (l *CommitLog) ReadAt(buf []byte, phy message.PhyOffset) (int, error) {
 	}
 	n := min(int64(len(buf)), int64(min(f.end(), wrote)-phy))
 	if err := l.readFile(f, buf[:n], int64(phy-f.start)); err != nil {
-		if l.isDeleted(phy) { // while we were at it
+		if l.isDeleted(phy) { // deleted during the read
 			return 0, fmt.Errorf("%w: commitlog position %d was deleted, the log begins at %d", base.ErrOutOfRange, phy, l.MinPhy())
 		}
 		return 0, err
@@ -88,7 +91,7 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		if !errors.Is(err, fs.ErrClosed) {
 			return readFailed(f, at, err)
 		}
-		// Retired and closed under us: the cache opens the file once more.
+		// The view was closed concurrently. Fall back to the descriptor cache.
 	}
 	key := base.FileKey{Start: int64(f.start)}
 	open := l.fdCache.Acquire(key)
@@ -100,7 +103,7 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		adviseReads(file, l.set.ReadAhead)
 		open = l.fdCache.Insert(key, file)
 		if l.isDeleted(f.start) {
-			l.fdCache.Drop(key) // the cleaner's drop may have come before our insert
+			l.fdCache.Drop(key) // DeleteOldest may have run before the insert
 		}
 	}
 	defer l.fdCache.Release(open)
@@ -118,7 +121,7 @@ func readFailed(f *mappedFile, at int64, err error) error {
 	return fmt.Errorf("read %s at %d: %w", f.path, at, err)
 }
 
-// hotWindow is how many bytes behind the write position are taken to be in memory.
+// HotWindow returns how many bytes at the end of the log are assumed to fit in memory.
 func HotWindow() int64 {
 	avail, err := sysio.MemAvailable()
 	if err != nil {

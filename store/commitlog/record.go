@@ -11,9 +11,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// ReadRecord appends the record that begins at phy to dst and decodes it into v, which aliases the result. Only what may be
-// shown is read: confirmed, at its own place, body and properties undamaged. Otherwise dst is returned as it was, with
-// ErrOutOfRange, ErrNoRecord, or what reading failed with. Any goroutine; it may wait for the disk.
+// ReadRecord appends the record at phy to dst and decodes it into v, which aliases the result. On
+// error it returns dst unchanged: ErrOutOfRange if phy has expired or is not confirmed, ErrNoRecord
+// if no valid record starts there, or an I/O error. It may wait for the disk.
 func (l *CommitLog) ReadRecord(dst []byte, phy message.PhyOffset, v *message.View) ([]byte, error) {
 	end := l.Confirmed()
 	if phy < l.MinPhy() || phy >= end {
@@ -26,7 +26,7 @@ func (l *CommitLog) ReadRecord(dst []byte, phy message.PhyOffset, v *message.Vie
 	record := b[len(dst):]
 	err = message.ParseView(record, v)
 	if errors.Is(err, message.ErrTornTail) && len(record) >= message.BlankBytes {
-		// Longer than the first read. A length is believed only if it can be one and the record claims this place.
+		// The record is longer than the first read. Validate the size before allocating.
 		size := int64(int32(binary.BigEndian.Uint32(record)))
 		if size <= l.set.SegmentBytes && size <= int64(end-phy) && format.HasPhyOffset(record, phy) {
 			if b, err = l.ReadAtMost(dst, phy, int(size)); err != nil {
@@ -44,8 +44,9 @@ func (l *CommitLog) ReadRecord(dst []byte, phy message.PhyOffset, v *message.Vie
 	return b[:len(dst)+int(v.Size)], nil
 }
 
-// readAtMost appends up to n bytes of the log to dst, fewer where the file or the log ends. What is in memory is copied from the
-// mapping: consumers that are further behind than the units in memory reach still read the newest part of the log.
+// ReadAtMost appends up to n bytes of the log to dst, stopping at the end of the file or the log.
+// It copies from the mapping if the range is resident, which is common for consumers that lag only
+// slightly.
 func (l *CommitLog) ReadAtMost(dst []byte, phy message.PhyOffset, n int) ([]byte, error) {
 	if l.IsHot(phy) && l.IsResident(phy, phy+message.PhyOffset(n)) {
 		if b := l.Slice(phy, n); b != nil {
@@ -57,7 +58,8 @@ func (l *CommitLog) ReadAtMost(dst []byte, phy message.PhyOffset, n int) ([]byte
 	return b[:len(dst)+got], err
 }
 
-// storeTime reads the store time of the record that a unit names, through prefix; false when it is not in the log any more.
+// StoreTimeOf returns the store time of the record that u points to, or false if it cannot be read.
+// prefix is scratch space of message.StoreTimePrefixBytes.
 func (l *CommitLog) StoreTimeOf(u *format.Unit, prefix []byte) (message.Millis, bool) {
 	n := min(int(u.Size), len(prefix))
 	if b := l.Slice(u.Phy, n); b != nil {
@@ -70,7 +72,7 @@ func (l *CommitLog) StoreTimeOf(u *format.Unit, prefix []byte) (message.Millis, 
 	return message.StoreTimeOf(prefix[:n])
 }
 
-// OldestStoreTime returns the store time of the first record of the log, -1 without one. It may wait for the disk.
+// OldestStoreTime returns the store time of the first record, or -1. It may wait for the disk.
 func (l *CommitLog) OldestStoreTime() message.Millis {
 	var prefix [message.StoreTimePrefixBytes]byte
 	n, err := l.ReadAt(prefix[:], l.MinPhy())

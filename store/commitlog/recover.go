@@ -27,18 +27,20 @@ type Truncation struct {
 	Files int   // deleted, or moved to the "cut" directory
 }
 
-// cutLog removes what lies behind the end: the rest of the file that holds it becomes zero, later files go. A stale record
-// there would be taken for a real one as soon as new records end where it begins.
+// TruncateTo zeroes the rest of the file that contains end, maps that file and removes later ones.
+// Stale records must not remain: one would look valid again once a new record ended where it
+// begins. The zeros are synced if data was removed or forceSync is set. Call it between Load and
+// Resume.
 func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed Truncation, err error) {
 	table := l.files.Load()
 	keep := len(table.files)
 	for keep > 0 && table.files[keep-1].start >= end {
 		keep--
 	}
-	// A log never loses its last file: where it began would be forgotten, and queues that are cut below would have no log at all if the
-	// machine went down before that.
+	// Keep one file. It preserves the start offset, and a crash before the queues are truncated
+	// would otherwise look like a lost log.
 	keep = max(keep, min(1, len(table.files)))
-	// From the newest on: a crash in between must not leave a gap in front of those that are still there.
+	// Newest first, so that a crash cannot leave a gap.
 	for _, f := range slices.Backward(table.files[keep:]) {
 		removed.Files++
 		if err := l.discardFile(f); err != nil {
@@ -65,11 +67,11 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 		err = base.ZeroTail(file, at, f.size)
 	}
 	if err == nil && (forceSync || n > 0) {
-		err = file.Datasync() // before new records end where an old one begins, which a power cut would bring back
+		err = file.Datasync() // or a power loss could resurrect the old records
 	}
 	if err != nil {
 		file.Close()
-		return removed, fmt.Errorf("store: clear %s behind %d: %w", f.path, at, err)
+		return removed, fmt.Errorf("store: zero %s from %d: %w", f.path, at, err)
 	}
 	removed.Bytes = n
 	if err := f.attach(file, &l.set); err != nil {
@@ -79,8 +81,8 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 	return removed, nil
 }
 
-// discardFile deletes a file that was made ahead and never used. One that holds something is moved out of the way
-// instead: what cannot be read here may still be worth something to somebody.
+// discardFile removes a file past the end of the log. If it holds data it is moved aside, for
+// manual salvage.
 func (l *CommitLog) discardFile(f *mappedFile) error {
 	fsys := l.fsys
 	file, err := fsys.OpenFile(f.path, os.O_RDONLY, 0)
@@ -95,12 +97,12 @@ func (l *CommitLog) discardFile(f *mappedFile) error {
 	if n == 0 {
 		return fsys.Remove(f.path)
 	}
-	dir := filepath.Join(l.set.LogDir, format.CutDirName) // the original ignores folders there, and a rename stays on the disk
+	dir := filepath.Join(l.set.LogDir, format.CutDirName) // same file system, and Apache ignores subdirectories
 	if err := fsys.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 	to := filepath.Join(dir, fmt.Sprintf("%s-%d", filepath.Base(f.path), time.Now().UnixNano()))
-	l.logger.Warn("a commitlog file behind the end of the log is not empty; moved", "file", f.path, "to", to)
+	l.logger.Warn("moved non-empty commitlog file found after the end of the log", "file", f.path, "to", to)
 	if err := fsys.Rename(f.path, to); err == nil {
 		return nil
 	}
@@ -110,8 +112,9 @@ func (l *CommitLog) discardFile(f *mappedFile) error {
 	return fsys.Remove(f.path)
 }
 
-// rewrite reads [from, to) of the log and writes the same bytes again; in SYNC_FLUSH it syncs them too. After a sync that failed
-// the kernel may hold pages for clean that never reached the disk; a later sync alone would skip them and report success.
+// Rewrite writes [from, to) back in place and, with SYNC_FLUSH, syncs it. After a failed sync the
+// kernel may mark pages clean that never reached the disk; another sync would skip them and report
+// success.
 func (l *CommitLog) Rewrite(from, to message.PhyOffset) error {
 	buf := make([]byte, max(0, min(1<<20, to-from)))
 	for from < to {

@@ -6,20 +6,21 @@ import (
 	"peregrine/internal/message"
 )
 
-// sideView brings pages ahead of the log to the device through a descriptor and a mapping of its own: a sync through the log's own descriptor
-// could take a failure away from CommitLog.Sync. The kernel reports one of this descriptor to the log's, too, whose next sync is its last: a file that cannot
-// be written some MiB ahead is no place for the log. One goroutine uses it; the zero value but for log is ready.
+// sideView syncs prewritten pages through its own descriptor and mapping. The kernel reports a
+// write-back error once per descriptor, so sharing the log's could hide an error from
+// CommitLog.Sync. Conversely, a failed prewrite also fails the log's next sync, which is intended:
+// the log is about to reach those blocks.
 type sideView struct {
 	log  *CommitLog
 	view *mappedView // of file
 	file *mappedFile
 }
 
-// mayWrite tells whether pages of f may be written ahead of the log: a file that gets its blocks in steps lies on a disk that is nearly full, and
-// no more is written there than has to be.
+// mayWrite reports whether f may be prewritten. A partly allocated file means a nearly full disk,
+// where extra writes are avoided.
 func mayWrite(f *mappedFile) bool { return f.allocated.Load() == f.size }
 
-// sync writes what is dirty in n bytes of f at at.
+// sync writes the dirty pages among n bytes of f at offset at.
 func (s *sideView) sync(f *mappedFile, at, n int64) error {
 	if s.file != f {
 		s.close()
@@ -41,7 +42,6 @@ func (s *sideView) sync(f *mappedFile, at, n int64) error {
 	return err
 }
 
-// close lets go of the file.
 func (s *sideView) close() {
 	if s.view != nil {
 		_ = s.view.close()

@@ -5,11 +5,12 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Sync makes everything durable that was appended before the call and returns the new durable position, which covers to. On
-// the mapped form exactly the pages between the durable and the written position are written (msync of the range); with
-// writeWithoutMmap it is fdatasync of the files concerned. A failed sync is final: the durable position stays where it was,
-// this and every later call returns the error, appends are refused from then on. One goroutine at a time does the work;
-// others wait.
+// Sync makes all records appended before the call durable and returns the new flushed offset, which
+// covers to. It uses a ranged msync, or fdatasync with writeWithoutMmap. Concurrent calls are
+// serialized.
+//
+// A failure is permanent: the flushed offset stops advancing, and all later syncs and appends
+// return ErrSyncFailed.
 //
 // hot: 0 allocs
 func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
@@ -23,7 +24,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	target := l.Wrote()
 	span := target
 	if l.cleared.Swap(false) {
-		span++ // the zeros behind the end
+		span++ // include the zeroed remains of a failed write
 	}
 	if span <= from {
 		return from, nil
@@ -31,7 +32,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	if err := l.syncSpan(from, span); err != nil {
 		failure := &syncError{at: from, cause: err}
 		l.fail(failure)
-		l.logger.Error("sync of the commitlog failed", "from", from, "to", target, "error", err)
+		l.logger.Error("commitlog sync failed", "from", from, "to", target, "err", err)
 		return from, failure
 	}
 	l.flushedTime.Store(storeTime)
@@ -39,7 +40,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	return target, nil
 }
 
-// syncSpan makes [from, target) durable: names first, then the pages of each file.
+// syncSpan makes [from, target) durable: directory entries first, then data.
 func (l *CommitLog) syncSpan(from, target message.PhyOffset) error {
 	if int64(target) > l.syncedDir.Load() {
 		last := l.files.Load().last()

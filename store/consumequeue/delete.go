@@ -39,13 +39,14 @@ func sequences(queues []*Queue) []*commitlog.Sequence {
 	return seqs
 }
 
-// removeQueues deletes the files of queues that are gone, then forgets the queues. In this order: as long as they are in
-// the table nobody makes others of the same names, whose files these would be. The caller holds deleteMu.
+// Delete removes sealed queues. Their files go first: while a queue is in the table, no successor
+// can create files with the same paths. If any queue was removed, onRemoved runs before the next
+// Flush can. The caller must serialize deletions.
 func (t *Table) Delete(queues []*Queue, onRemoved func()) error {
 	for _, q := range queues {
 		q.gone.Store(true)
 	}
-	// No flush of the queues may be under way: it would miss folders that it is about to sync.
+	// A concurrent Flush would try to sync the directories being removed.
 	t.syncMu.Lock()
 	defer t.syncMu.Unlock()
 	var failed error
@@ -60,7 +61,7 @@ func (t *Table) Delete(queues []*Queue, onRemoved func()) error {
 		topics[q.topic] = true
 	}
 	for topic := range topics {
-		_ = t.fsys.Remove(filepath.Join(t.set.QueueDir, topic)) // stays while there are other queues in it
+		_ = t.fsys.Remove(filepath.Join(t.set.QueueDir, topic)) // fails if other queues remain
 		_ = t.fsys.Remove(filepath.Join(t.set.ExtDir, topic))
 	}
 	if len(topics) > 0 {
@@ -79,14 +80,15 @@ func (t *Table) Delete(queues []*Queue, onRemoved func()) error {
 	return nil
 }
 
-// removeFiles deletes the files and the folder of a queue that is gone, or that recovery found to be.
+// removeFiles deletes the files and directories of a deleted queue.
 func (q *Queue) removeFiles() error {
-	q.writeMu.Lock() // an append that is under way has come to its end then, and no other writes
+	q.writeMu.Lock() // waits for AppendUnits; later calls see gone
 	defer q.writeMu.Unlock()
 	q.ringMu.Lock()
 	q.ring.drop(&q.table.rings)
 	q.ringMu.Unlock()
-	// Ext files first: a queue without them can be read, and be deleted by the next start.
+	// Ext files first: after a crash, a queue without them is still readable and recovery finishes
+	// the deletion.
 	if err := q.removeExtFiles(); err != nil {
 		return err
 	}

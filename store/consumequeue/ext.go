@@ -16,19 +16,19 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// queueExt is what a queue knows of its files in consumequeue_ext. Readers need nothing of it: a ConsumeQueue unit names its ext
-// unit by position. All but deletedBelow is under Queue.writeMu.
+// queueExt is the write state of a queue's ext files. Readers do not need it, because units hold
+// ext addresses. Queue.writeMu guards all fields but deletedBelow.
 //
-// What lies behind the ext unit that the queue's newest one names is nobody's: a crash, or a queue that was cut, leaves it. It is
-// cleared before the first unit of a run is written, since the original walks over ext files from unit to unit.
+// A crash or a truncation can leave unreferenced ext units at the end. They are cleared before the
+// first write of a run, because Apache RocketMQ finds the end by scanning.
 type queueExt struct {
 	opened     bool
-	end        int64 // where the next unit goes, once it is opened
+	end        int64 // position of the next unit; valid once opened
 	dirty      span  // written and not synced
-	dirChanged bool  // a file or folder was made or deleted since the last sync
-	failing    bool  // the last write failed, which was said
+	dirChanged bool  // directory entries changed since the last sync
+	failing    bool  // the last write failed and was logged
 
-	// deletedBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
+	// See Queue.deletedBelow.
 	deletedBelow atomic.Int64
 }
 
@@ -43,12 +43,12 @@ func (s *span) add(from, to int64) {
 	}
 }
 
-// extBatch is the memory that units get their addresses in.
+// extBatch is scratch space for writeExt.
 type extBatch struct {
 	units  []format.Unit
 	buf    []byte
 	prefix [message.StoreTimePrefixBytes]byte // of a record
-	end    int64                              // behind the last ext unit
+	end    int64                              // position after the last ext unit
 }
 
 type extBatchPool struct{ pool sync.Pool }
@@ -60,10 +60,10 @@ func newExtBatchPool() *extBatchPool {
 func (p *extBatchPool) get() *extBatch  { return p.pool.Get().(*extBatch) }
 func (p *extBatchPool) put(b *extBatch) { p.pool.Put(b) }
 
-// writeExt writes an ext unit for each of the units and returns, in b, what goes to the ConsumeQueue: addresses in the place of tags
-// codes (ConsumeQueue.putMessagePositionInfoWrapper, 5.5.0). The files' end is b.end once the ConsumeQueue is written: what a
-// failed append leaves is written over. A unit whose record is gone already, or that the address space has no room for, keeps
-// its tags code. The caller holds writeMu.
+// writeExt writes an ext unit for each unit and returns copies, backed by b, with ext addresses in
+// place of tags codes (ConsumeQueue.putMessagePositionInfoWrapper, 5.5.0). A unit keeps its tags
+// code if its record has expired or addresses are exhausted. The caller holds writeMu and commits
+// b.end only after writing the units, so a retry overwrites the same range.
 //
 // hot: 0 allocs once b has grown.
 func (q *Queue) writeExt(units []format.Unit, b *extBatch) ([]format.Unit, error) {
@@ -74,7 +74,7 @@ func (q *Queue) writeExt(units []format.Unit, b *extBatch) ([]format.Unit, error
 	}
 	b.units, b.buf = append(b.units[:0], units...), b.buf[:0]
 	fileBytes := q.table.set.ExtFileBytes
-	from, at := q.ext.end, q.ext.end // b.buf goes to from, the next unit to at
+	from, at := q.ext.end, q.ext.end // positions of b.buf and of the next unit
 	for i := range b.units {
 		u := &b.units[i]
 		if u.Hidden() || !u.Valid() {
@@ -102,10 +102,11 @@ func (q *Queue) writeExt(units []format.Unit, b *extBatch) ([]format.Unit, error
 	return b.units, q.writeExtAt(from, b.buf)
 }
 
-// extFailed is told of a failed write: the units go out with their tags codes, as in the original.
+// extFailed logs the first of a series of failed writes. As in Apache RocketMQ, the units then keep
+// their tags codes.
 func (q *Queue) extFailed(err error) {
 	if !q.ext.failing {
-		q.table.logger.Warn("ext units cannot be written; the queue's entries hold their tags codes instead", "topic", q.topic, "queue", int32(q.id), "error", err)
+		q.table.logger.Warn("ext write failed; storing tags codes in the queue instead", "topic", q.topic, "queue", int32(q.id), "err", err)
 	}
 	q.ext.failing = true
 }
@@ -120,8 +121,8 @@ func (q *Queue) writeExtAt(pos int64, p []byte) error {
 	return q.writeTo(key, pos-key.Start, p)
 }
 
-// openExt finds the end of the ext files, behind the unit that the queue names last, and clears what follows. Where that unit
-// is not there the next file begins. The caller holds writeMu.
+// openExt positions the writer after the last referenced ext unit, or at the next file if that unit
+// is unreadable, and clears everything after it. The caller holds writeMu.
 func (q *Queue) openExt() error {
 	last, err := q.newestExt()
 	if err != nil {
@@ -161,12 +162,12 @@ func (q *Queue) openExt() error {
 		}
 		q.ext.dirty.add(end, end+1) // the zeros
 	}
-	q.ext.dirChanged = true // of a run that was killed perhaps
+	q.ext.dirChanged = true // a killed run may not have synced the directory
 	q.ext.opened, q.ext.end = true, end
 	return nil
 }
 
-// newestExt returns the position of the newest ext unit that the queue's files name, -1 without one.
+// newestExt returns the position of the newest referenced ext unit, or -1.
 func (q *Queue) newestExt() (int64, error) {
 	newest := int64(-1)
 	if q.firstFile < 0 {
@@ -190,8 +191,8 @@ func (q *Queue) newestExt() (int64, error) {
 	return newest, nil
 }
 
-// resolve puts tags codes in the place of addresses. Where the ext unit cannot be read the address stays: nobody knows the
-// tags then, and everybody may want the message (ConsumeQueue's iterator, 5.5.0).
+// ResolveTags replaces ext addresses with tags codes. If an ext unit is unreadable the address
+// stays, and it matches every filter (ConsumeQueue's iterator, 5.5.0).
 func (q *Queue) ResolveTags(units []format.Unit) {
 	for len(units) > 0 && !units[0].Tags.IsExtAddress() {
 		units = units[1:]
@@ -201,7 +202,7 @@ func (q *Queue) ResolveTags(units []format.Unit) {
 	}
 	block := q.table.chunks.get()
 	defer q.table.chunks.put(block)
-	var have []byte // of the file, from position from on
+	var have []byte // buffered bytes, starting at position from
 	from, missing := int64(0), int64(-1)
 	for i := range units {
 		if !units[i].Tags.IsExtAddress() {
@@ -225,7 +226,8 @@ func (q *Queue) ResolveTags(units []format.Unit) {
 	}
 }
 
-// extReadBytes is how much to read at pos to have the units that follow, too: not more than room, nor than a block.
+// extReadBytes returns a read size at pos that also covers the following units, within the file and
+// one block.
 func extReadBytes(units []format.Unit, pos, remaining int64) int64 {
 	limit := min(remaining, unitChunk*format.UnitBytes)
 	n := min(limit, format.ExtUnitBytes)
@@ -239,7 +241,7 @@ func extReadBytes(units []format.Unit, pos, remaining int64) int64 {
 	return n
 }
 
-// extAt reads one ext unit; false where there is none.
+// ExtAt returns the ext unit at pos, if it is readable.
 func (q *Queue) ExtAt(pos int64) (format.ExtUnit, bool) {
 	var b [format.ExtUnitBytes]byte
 	if !q.table.extReadable {
@@ -249,7 +251,7 @@ func (q *Queue) ExtAt(pos int64) (format.ExtUnit, bool) {
 	return format.DecodeExt(b[:n], q.extKey(pos).Start+q.table.set.ExtFileBytes-pos)
 }
 
-// readExt reads from one file, which it may end before b is full.
+// readExt reads at pos, stopping at the end of the file.
 func (q *Queue) readExt(b []byte, pos int64) (int, error) {
 	key := q.extKey(pos)
 	open := q.table.fdCache.Acquire(key)
@@ -270,7 +272,7 @@ func (q *Queue) readExt(b []byte, pos int64) (int, error) {
 	return n, err
 }
 
-// rewriteExt writes the ext units once more that units name: see rewriteUnits.
+// rewriteExt rewrites the ext units that units point to; see RewriteUnits.
 func (q *Queue) rewriteExt(units []format.Unit) error {
 	var run span // of one file
 	for i := range units {
@@ -313,8 +315,8 @@ func (q *Queue) rewriteExtSpan(s span) error {
 	return nil
 }
 
-// deleteExtBelowMin deletes the ext files that no unit from the queue's minimum on names (ConsumeQueueExt.truncateByMinAddress,
-// 5.5.0), oldest first, but never the newest one, and returns how many.
+// deleteExtBelowMin deletes the ext files that only units below Min point to, except the newest,
+// and returns their number (ConsumeQueueExt.truncateByMinAddress, 5.5.0).
 func (q *Queue) deleteExtBelowMin() (n int, err error) {
 	if !q.table.hasExt {
 		return 0, nil
@@ -339,7 +341,7 @@ func (q *Queue) deleteExtBelowMin() (n int, err error) {
 	return n, nil
 }
 
-// firstExt returns the position of the first ext unit that is named from the queue's minimum on, none without one.
+// firstExt returns the position of the first ext unit referenced from Min on, or none.
 func (q *Queue) firstExt(none int64) (int64, error) {
 	var units [64]format.Unit
 	for from, end := q.Min(), q.Max(); from < end; {
@@ -366,9 +368,9 @@ func (q *Queue) deleteExt(start int64) error {
 	return q.removeExt(start)
 }
 
-// removeExt deletes one file and sees to it that no descriptor of it stays in the cache. The caller holds writeMu.
+// removeExt deletes one file and evicts its descriptor. The caller holds writeMu.
 func (q *Queue) removeExt(start int64) error {
-	q.ext.deletedBelow.Store(max(q.ext.deletedBelow.Load(), start+q.table.set.ExtFileBytes)) // before the name goes, see cacheFile
+	q.ext.deletedBelow.Store(max(q.ext.deletedBelow.Load(), start+q.table.set.ExtFileBytes)) // before the unlink; see cacheFile
 	if err := q.table.fsys.Remove(q.extPath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -376,7 +378,7 @@ func (q *Queue) removeExt(start int64) error {
 	return nil
 }
 
-// removeExtFiles deletes the ext files of a queue, and their folder. The caller holds writeMu.
+// removeExtFiles deletes the queue's ext files and their directory. The caller holds writeMu.
 func (q *Queue) removeExtFiles() error {
 	if !q.table.hasExt {
 		return nil
@@ -417,8 +419,9 @@ func (q *Queue) extDir() string {
 
 func (q *Queue) extPath(start int64) string { return format.DataPath(q.extDir(), start) }
 
-// lostExtUnits counts the units that name ext units in files that are not there, and returns the first such file. All units are read only where
-// one of the files between the queue's first and last ext unit is missing.
+// LostExtUnits counts the units that point into ext files not in present, a set of paths, and
+// returns the first such path. last is the queue's last unit. The units are scanned only if a file
+// is missing.
 func (q *Queue) LostExtUnits(last format.Unit, present map[string]bool) (n int64, first string, err error) {
 	oldest, _, err := q.nextNonBlank(q.Min(), q.Max())
 	if err != nil {

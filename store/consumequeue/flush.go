@@ -18,9 +18,9 @@ func (t *Table) addDirty(q *Queue) {
 	t.dirtyMu.Unlock()
 }
 
-// Flush makes the visible units durable, with the names of their files, of every queue that has at least leastPages
-// unsynced pages or filled a file (0: everything unsynced). After a failure SaveCheckpoint does not move any more in this
-// run: what follows is dispatched again after the next start. Any goroutine; one at a time does the work.
+// Flush syncs the units and directory entries of every queue that has at least leastPages dirty
+// pages or has filled a file. With 0 it syncs everything. Concurrent calls are serialized. See also
+// SyncFailed.
 func (t *Table) Flush(leastPages int) error {
 	t.syncMu.Lock()
 	defer t.syncMu.Unlock()
@@ -48,7 +48,7 @@ func (t *Table) Flush(leastPages int) error {
 	return nil
 }
 
-// flush makes the queue's units durable. Directories that got new names are added to dirs.
+// flush syncs the queue's files and adds the directories that need a sync to dirs.
 func (q *Queue) flush(leastPages int64, dirs map[string]bool) error {
 	q.writeMu.Lock()
 	if q.gone.Load() {
@@ -60,27 +60,27 @@ func (q *Queue) flush(leastPages int64, dirs map[string]bool) error {
 	fileBytes := q.table.set.QueueFileBytes
 	if hi/sysio.PageSize-lo/sysio.PageSize < leastPages && hi/fileBytes == lo/fileBytes {
 		q.writeMu.Unlock()
-		q.table.addDirty(q) // later
+		q.table.addDirty(q) // stays dirty
 		return nil
 	}
-	names := q.dirChanged && q.firstFile >= 0 // without files there may be no folder: recovery has ended a deletion
+	dirChanged := q.dirChanged && q.firstFile >= 0 // a purged queue has no directory
 	q.dirChanged, q.dirty = false, false
 	lo = max(lo, q.firstFile)
-	ext, extNames := q.ext.dirty, q.ext.dirChanged
+	ext, extDirChanged := q.ext.dirty, q.ext.dirChanged
 	q.ext.dirty, q.ext.dirChanged = span{}, false
 	q.writeMu.Unlock()
 
-	if names {
+	if dirChanged {
 		dirs[q.dir()] = true
 		dirs[filepath.Dir(q.dir())] = true
 		dirs[q.table.set.QueueDir] = true
 	}
-	if extNames {
+	if extDirChanged {
 		dirs[q.extDir()] = true
 		dirs[filepath.Dir(q.extDir())] = true
 		dirs[q.table.set.ExtDir] = true
 	}
-	// Ext units before the units that name them.
+	// Sync ext units before the units that point to them.
 	var err error
 	for start := q.extKey(ext.from).Start; start < ext.to && err == nil; start += q.table.set.ExtFileBytes {
 		err = q.syncFile(base.FileKey{Queue: q.key, Start: start, Ext: true})
@@ -94,8 +94,8 @@ func (q *Queue) flush(leastPages int64, dirs map[string]bool) error {
 		q.synced = max(q.synced, end)
 		return nil
 	}
-	q.dirChanged = q.dirChanged || names
-	q.ext.dirChanged = q.ext.dirChanged || extNames
+	q.dirChanged = q.dirChanged || dirChanged
+	q.ext.dirChanged = q.ext.dirChanged || extDirChanged
 	q.ext.dirty.add(ext.from, ext.to)
 	q.markDirty()
 	return err
@@ -106,7 +106,7 @@ func (q *Queue) syncFile(key base.FileKey) error {
 	if open == nil {
 		file, err := q.table.fsys.OpenFile(q.path(key), os.O_RDWR, 0)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // deleted meanwhile: nothing to keep
+			return nil // deleted concurrently
 		}
 		if err != nil {
 			return err

@@ -6,13 +6,15 @@ const (
 	ringUnitsMax = 4096
 	// ringBudgetBytes bounds the memory of all rings together: 16 MiB are 170 queues at ringUnitsMax, 10,900 at ringUnitsMin.
 	ringBudgetBytes = 16 << 20
-	// ringIdleTicks is how many seconds without a new unit make a ring one that may be taken away when the budget is short.
+	// ringIdleTicks is the idle time, in seconds, after which a ring may be freed under memory
+	// pressure.
 	ringIdleTicks = 5
-	// queueIDDenseMax is below which queue ids index an array; the few larger ones that exist live in a map.
+	// Queue ids below queueIDDenseMax index a slice. Larger ones, which are rare, use a map.
 	queueIDDenseMax = 4096
 	// queueShardCount is the number of tables that topics are spread over, a power of two. Creating a queue copies one.
 	queueShardCount = 256
-	// preBlankUnitsMax bounds the gap that AppendUnits fills in front of a unit: a damaged queue offset must not fill the disk.
+	// PreBlankUnitsMax bounds the gap that AppendUnits fills, so that a corrupt queue offset cannot
+	// fill the disk.
 	PreBlankUnitsMax = 3_000_000
 	// unitChunk is how many units are encoded for one pwrite.
 	unitChunk = 2048

@@ -9,8 +9,8 @@ import (
 	"peregrine/store/format"
 )
 
-// Queue is one queue of one topic: the next offset for appends, and the ConsumeQueue that readers see. It exists in memory
-// from the first mention on, in files from its first unit on.
+// Queue is one queue of a topic: the sequence that numbers its appends and the units that consumers
+// read. Its files are created with the first unit. Reads are safe for concurrent use.
 type Queue struct {
 	topic string
 	id    message.QueueID
@@ -20,32 +20,33 @@ type Queue struct {
 	seq commitlog.Sequence
 	// max publishes the end of the visible units, after they are in the file and in the ring.
 	max atomic.Int64
-	// firstOwn is the first unit that this run has written, -1 while there is none.
+	// firstOwn is the offset of the first unit written by this process, or -1.
 	firstOwn atomic.Int64
 	// min is the first unit whose record is still in the log.
 	min atomic.Int64
-	// gone says that the queue was deleted: nothing is stored in it any more, and asking the store again gives another one.
+	// gone is set when the queue is deleted.
 	gone atomic.Bool
-	// deletedBelow publishes up to which byte files were deleted: no descriptor of them may stay in the cache.
+	// deletedBelow is the byte position below which files have been deleted. Their descriptors must
+	// not stay cached.
 	deletedBelow atomic.Int64
-	// startOffset is where the log ended when the topic was deleted before: older records of this name are not the queue's.
+	// See StartOffset.
 	startOffset message.PhyOffset
 
-	// writeMu makes AppendUnits and Flush exclusive per queue. Taken before ringMu, before CommitLog.mu.
+	// writeMu guards the files and the fields below. It is taken before ringMu and the append lock.
 	writeMu    sync.Mutex
 	firstFile  int64               // start byte of the oldest file, -1 without files
-	synced     message.QueueOffset // units below are durable, with the names of their files
-	dirty      bool                // in Store.dirtyQueues
-	dirChanged bool                // a file or directory was made since the last sync
+	synced     message.QueueOffset // end of the durable units
+	dirty      bool                // in Table.dirtyQueues
+	dirChanged bool                // directory entries changed since the last sync
 	ext        queueExt
 
-	// ringMu guards the two below. Short: a copy of units. Leaf.
+	// ringMu guards ring and idle. It is a leaf lock, held only to copy units.
 	ringMu sync.Mutex
 	ring   unitRing
 	idle   uint8 // ticks since the last unit, saturating
 }
 
-// Topic and ID name the queue.
+// Topic returns the queue's topic.
 func (q *Queue) Topic() string { return q.topic }
 
 // ID is the queue's number within its topic.
@@ -55,11 +56,12 @@ func (q *Queue) ID() message.QueueID { return q.id }
 // hot: 0 allocs, no locks
 func (q *Queue) Min() message.QueueOffset { return message.QueueOffset(q.min.Load()) }
 
-// Max is the end of what can be read: the offset that the next visible message will have.
+// Max is the offset after the last visible unit.
+//
 // hot: 0 allocs, no locks
 func (q *Queue) Max() message.QueueOffset { return message.QueueOffset(q.max.Load()) }
 
-// Next is the offset that the next append will get. It runs ahead of Max by what is not dispatched yet.
+// Next is the offset of the next append. It exceeds Max by the number of undispatched records.
 func (q *Queue) Next() message.QueueOffset { return q.seq.Next() }
 
 // Sequence returns the value for Message.Queue that appends to this queue.
@@ -74,8 +76,9 @@ func (q *Queue) RaiseNext(next message.QueueOffset) {
 	}
 }
 
-// Units copies units from offset from on out of memory and returns how many. hot is false when they are not in memory: ask
-// ReadUnits. At or behind Max it is 0 and true. It reads no file. Any goroutine.
+// Units copies units from the ring, starting at from, and returns their number. hot is false if the
+// ring does not have them. At or past Max it returns 0, true. Most callers should use a Cursor.
+//
 // hot: 0 allocs, the queue's ring lock
 func (q *Queue) Units(dst []format.Unit, from message.QueueOffset) (n int, hot bool) {
 	if from >= q.Max() {
@@ -90,6 +93,7 @@ func (q *Queue) Units(dst []format.Unit, from message.QueueOffset) (n int, hot b
 	return n, hot
 }
 
-// Gone tells whether the queue was deleted. The store has, or makes, another one of its name then.
+// Gone reports whether the queue was deleted. Look it up again to get its successor.
+//
 // hot: 0 allocs, no locks
 func (q *Queue) Gone() bool { return q.gone.Load() }

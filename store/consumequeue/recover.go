@@ -12,7 +12,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// This file holds the operations that recovery needs. Except for Snapshot they take no lock: the queue must have no other user.
+// This file holds the operations for recovery. Except for Snapshot, they require that the queue has
+// no concurrent user.
 
 // MarkCorrupt makes AppendUnits write a pre-blank unit for the record at phy.
 func (t *Table) MarkCorrupt(phy message.PhyOffset) { t.corrupt[phy] = true }
@@ -69,9 +70,9 @@ func (q *Queue) Snapshot(running bool) (datadir.QueueState, error) {
 	return saved, err
 }
 
-// Load sets the queue's end: behind the last unit of the unbroken run of written ones. The last three files are walked
-// (ConsumeQueue.recover, 5.5.0), since a page in the middle may be missing. What lies behind a hole names records, but is no
-// part of the queue: see clearTails.
+// Load initializes the queue from its files and returns the offset at which they end, or 0 without
+// files. The queue ends at the first unwritten unit in the last three files (ConsumeQueue.recover,
+// 5.5.0). Units after such a hole form the tail; see ClearTail.
 func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
 	files = datadir.ContiguousSuffix(files, q.table.set.QueueFileBytes)
 	if len(files) == 0 {
@@ -101,7 +102,7 @@ func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
 	return limit, nil
 }
 
-// setEnd puts the end of the visible units to end.
+// setEnd sets Max, Next and the durable end, and empties the ring.
 func (q *Queue) setEnd(end message.QueueOffset) {
 	q.max.Store(int64(end))
 	q.seq.Reset(end)
@@ -127,7 +128,7 @@ func (q *Queue) firstFree(from, limit message.QueueOffset) (message.QueueOffset,
 	return limit, nil
 }
 
-// lastUnit returns the queue's last unit that names a record, whether the log has that still or not.
+// LastUnit returns the last unit that is not pre-blank, even if its record has expired.
 func (q *Queue) LastUnit() (format.Unit, bool) {
 	var one [1]format.Unit
 	for o := q.Max() - 1; o >= 0 && int64(o)*format.UnitBytes >= q.firstFile; o-- {
@@ -141,7 +142,7 @@ func (q *Queue) LastUnit() (format.Unit, bool) {
 	return format.Unit{}, false
 }
 
-// replaceUnit writes one unit in the middle of a queue. It becomes durable with the next flush.
+// ReplaceUnit overwrites the unit at offset. The next Flush makes it durable.
 func (q *Queue) ReplaceUnit(offset message.QueueOffset, u format.Unit) error {
 	q.synced = min(q.synced, offset)
 	q.markDirty()
@@ -173,7 +174,7 @@ func (q *Queue) EachInTail(limit message.QueueOffset, visit func(*Queue, message
 	return nil
 }
 
-// clearUnits makes [from, limit) empty: the rest of the file that holds from is zeroed, later files are deleted.
+// ClearTail erases [Max, limit): it zeroes the rest of the current file and deletes later ones.
 func (q *Queue) ClearTail(limit message.QueueOffset) error {
 	fileBytes := q.table.set.QueueFileBytes
 	off, stop := int64(q.Max())*format.UnitBytes, int64(limit)*format.UnitBytes
@@ -194,7 +195,7 @@ func (q *Queue) ClearTail(limit message.QueueOffset) error {
 		}
 		start += fileBytes
 	}
-	// From the newest on: a crash in between must not leave a gap, behind which a start would look for the queue's beginning.
+	// Newest first. If a crash left a gap, Load would start the queue after it.
 	for last := stop - fileBytes; last >= start; last -= fileBytes {
 		q.table.fdCache.Drop(base.FileKey{Queue: q.key, Start: last})
 		if err := q.table.fsys.Remove(q.filePath(last)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -204,9 +205,9 @@ func (q *Queue) ClearTail(limit message.QueueOffset) error {
 	return nil
 }
 
-// TruncateTo ends the queue at keep and clears its files up to limit. They, and their names, which kill -9 may have kept from being
-// synced, are synced with the next flush of the queues, thus before the checkpoint moves: units that came back after a power
-// cut would name whatever record lies at their position by then.
+// TruncateTo lowers Max and Next to keep and erases the files up to limit. The next Flush, which
+// precedes the next checkpoint, makes this durable. Otherwise a power loss could bring back units
+// that point to unrelated new records.
 func (q *Queue) TruncateTo(keep, limit message.QueueOffset) error {
 	q.Shorten(keep)
 	q.synced = min(q.synced, max(q.FirstStored(), keep-1))
@@ -218,10 +219,11 @@ func (q *Queue) TruncateTo(keep, limit message.QueueOffset) error {
 	if keep > q.synced {
 		return nil
 	}
-	return q.syncFile(base.FileKey{Queue: q.key, Start: q.firstFile}) // nothing is left in it, so the flush would pass it over
+	return q.syncFile(base.FileKey{Queue: q.key, Start: q.firstFile}) // Flush skips an empty queue
 }
 
-// emptyQueue deletes a queue's files. Its next offset stays.
+// Reset deletes the queue's files, including a tail up to limit, so that it can be rebuilt. Next is
+// unchanged.
 func (q *Queue) Reset(limit message.QueueOffset) error {
 	next := q.Next()
 	limit = max(limit, q.Max()-q.Max()%q.table.set.UnitsPerFile()+q.table.set.UnitsPerFile())
@@ -250,8 +252,9 @@ func (q *Queue) Purge() error {
 	return nil
 }
 
-// rewriteUnits writes the units once more that name something at or behind from, and the pre-blank ones in front of them: the kernel
-// may hold their pages for clean after a sync that failed. They become durable with the next flush, before the checkpoint moves.
+// RewriteUnits rewrites the units that point at or past from, and the pre-blank units before them,
+// so that the next Flush writes them. After a failed sync the kernel may consider their pages
+// clean.
 func (q *Queue) RewriteUnits(from message.PhyOffset) error {
 	offset, err := q.Search(q.Min(), q.Max(), from)
 	if err == nil {
@@ -280,7 +283,7 @@ func (q *Queue) RewriteUnits(from message.PhyOffset) error {
 	return nil
 }
 
-// startOfBlanks returns where the run of pre-blank units begins that ends in front of offset, offset if there is none.
+// startOfBlanks returns the start of the run of pre-blank units that ends at offset.
 func (q *Queue) startOfBlanks(offset message.QueueOffset) (message.QueueOffset, error) {
 	const window = 64
 	buf := make([]format.Unit, window)

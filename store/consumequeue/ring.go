@@ -7,7 +7,7 @@ import (
 	"peregrine/store/format"
 )
 
-// ringUnitBytes is what one unit takes in memory.
+// ringUnitBytes is the size of a Unit in memory.
 const ringUnitBytes = 24
 
 // unitRing holds the newest units of one queue, [end-count, end). The slot of offset o is o & (len-1). Not safe for more
@@ -32,10 +32,10 @@ func (b *ringBudget) reserve(units int) bool {
 
 func (b *ringBudget) release(units int) { b.used.Add(-int64(units) * ringUnitBytes) }
 
-// nearlyFull tells whether idle rings should be given back.
+// nearlyFull reports whether idle rings should be freed.
 func (b *ringBudget) nearlyFull() bool { return b.used.Load() > ringBudgetBytes/4*3 }
 
-// push adds units that begin at first. When first is not the end of the ring, the ring starts anew there.
+// push appends units starting at offset first. After a gap it discards the older ones.
 func (r *unitRing) push(first message.QueueOffset, units []format.Unit, budget *ringBudget) {
 	if len(units) > ringUnitsMax {
 		first += message.QueueOffset(len(units) - ringUnitsMax)
@@ -62,7 +62,7 @@ func (r *unitRing) push(first message.QueueOffset, units []format.Unit, budget *
 	r.count = min(r.count+len(units), len(r.units))
 }
 
-// grow makes room for want units as far as limit and budget allow, by doubling.
+// grow enlarges the ring towards want units, within ringUnitsMax and the budget.
 func (r *unitRing) grow(want int, budget *ringBudget) {
 	size := max(len(r.units), ringUnitsMin)
 	for size < want && size < ringUnitsMax {
@@ -84,7 +84,7 @@ func (r *unitRing) grow(want int, budget *ringBudget) {
 	}
 }
 
-// copyTo fills dst from the ring. ok is false when from lies before what the ring holds.
+// copyTo fills dst from the ring. ok is false if from precedes its oldest unit.
 func (r *unitRing) copyTo(dst []format.Unit, from message.QueueOffset) (n int, ok bool) {
 	if from < r.end-message.QueueOffset(r.count) {
 		return 0, false
@@ -99,13 +99,13 @@ func (r *unitRing) copyTo(dst []format.Unit, from message.QueueOffset) (n int, o
 	return n, true
 }
 
-// drop gives the memory back.
+// drop frees the ring.
 func (r *unitRing) drop(budget *ringBudget) {
 	budget.release(len(r.units))
 	r.units, r.count = nil, 0
 }
 
-// sweepRings takes the memory of idle rings away when the budget is nearly used up.
+// SweepRings frees idle rings if the budget is nearly exhausted. Call it once a second.
 func (t *Table) SweepRings() {
 	if !t.rings.nearlyFull() {
 		return

@@ -5,9 +5,8 @@ import (
 	"peregrine/store/format"
 )
 
-// StoreTimeAt returns the store time of the first record at or behind an offset, and its offset; −1 and the queue's end when
-// there is none. Units without a record, which only keep their offset occupied, are stepped over, and so are records whose
-// bytes are gone. It may wait for the disk.
+// StoreTimeAt returns the store time and offset of the first readable record at or after from, or
+// -1 and Max if there is none. It may wait for the disk.
 func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.QueueOffset) {
 	var units [64]format.Unit
 	var prefix [message.StoreTimePrefixBytes]byte
@@ -38,17 +37,17 @@ func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.Q
 	return -1, end
 }
 
-// OffsetAtTime finds, without upper, the first message stored at or after t (the queue's end when all are older); with upper, the last
-// one stored at or before t (the queue's begin when all are younger). Store times do not fall within a queue. It may wait for the
-// disk (ConsumeQueueStore.getOffsetInQueueByTime, 5.5.0).
+// OffsetAtTime returns the offset of the first message stored at or after t, or Max. With upper it
+// returns that of the last message stored at or before t, or Min
+// (ConsumeQueueStore.getOffsetInQueueByTime, 5.5.0). It may wait for the disk.
 func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
 	first := q.Min()
-	low, high := first, q.Max() // the answer of the lower form lies in [low, high]
+	low, high := first, q.Max()
 	for low < high {
 		middle := low + (high-low)/2
 		stored, at := q.StoreTimeAt(middle)
 		if at >= high {
-			// Nothing readable from the middle on: look before it.
+			// The upper half has no readable record.
 			high = middle
 			continue
 		}
@@ -61,5 +60,5 @@ func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
 	if !upper {
 		return low
 	}
-	return max(low-1, first) // low is behind the last message at or before t
+	return max(low-1, first) // low is the first message after t
 }

@@ -84,7 +84,8 @@ func (t *Table) shard(topic []byte) *atomic.Pointer[map[string]*topicQueues] {
 	return &t.shards[maphash.Bytes(t.seed, topic)&(queueShardCount-1)]
 }
 
-// lookup returns nil if the queue was never seen.
+// Lookup returns a queue, or nil if it does not exist.
+//
 // hot: 0 allocs, no locks
 func (t *Table) Lookup(topic []byte, id message.QueueID) *Queue {
 	tq := (*t.shard(topic).Load())[string(topic)]
@@ -94,7 +95,7 @@ func (t *Table) Lookup(topic []byte, id message.QueueID) *Queue {
 	return tq.get(id)
 }
 
-// Queue makes the queue in memory if it was never seen.
+// Queue returns a queue, creating it in memory if necessary.
 func (t *Table) Queue(topic string, id message.QueueID) *Queue {
 	key := []byte(topic)
 	if q := t.Lookup(key, id); q != nil {
@@ -123,7 +124,7 @@ func (t *Table) Queue(topic string, id message.QueueID) *Queue {
 	return q
 }
 
-// each calls yield with every queue until it returns false. Queues made meanwhile may be missed.
+// Each iterates over all queues. It may miss queues created concurrently.
 func (t *Table) Each(yield func(*Queue) bool) {
 	for i := range t.shards {
 		for _, tq := range *t.shards[i].Load() {
@@ -134,7 +135,7 @@ func (t *Table) Each(yield func(*Queue) bool) {
 	}
 }
 
-// ofTopic returns the queues of a topic.
+// OfTopic returns the queues of a topic.
 func (t *Table) OfTopic(topic string) (queues []*Queue) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -144,7 +145,8 @@ func (t *Table) OfTopic(topic string) (queues []*Queue) {
 	return queues
 }
 
-// remove takes queues out of the table. A topic is copied once, however many of its queues go: who makes a queue waits.
+// remove drops queues from the table. It copies each topic only once, since it blocks queue
+// creation.
 func (t *Table) remove(queues []*Queue) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -174,7 +176,7 @@ func (t *Table) remove(queues []*Queue) {
 	}
 }
 
-// topicQueues is the queues of one topic. Both fields are replaced, never changed.
+// topicQueues holds the queues of one topic. Both collections are copy-on-write.
 type topicQueues struct {
 	name  string
 	dense atomic.Pointer[[]*Queue]                   // by id; holes are nil
@@ -216,7 +218,7 @@ func (tq *topicQueues) put(q *Queue) {
 	tq.large.Store(&large)
 }
 
-// each is Table.each for one topic; false when yield returned it.
+// each iterates over the topic's queues and returns false if yield did.
 func (tq *topicQueues) each(yield func(*Queue) bool) bool {
 	if d := tq.dense.Load(); d != nil {
 		for _, q := range *d {

@@ -9,10 +9,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// correctMin moves the queue's minimum to the first unit whose record lies at or behind minPhy, and returns the minimum
-// before and now (ConsumeQueue.correctMinOffset, 5.5.0). Pre-blank units, which the original takes for records at 0, count
-// as gone where nothing readable lies in front of them. A queue without a readable unit keeps its end: offsets go on from
-// there. One goroutine at a time; dispatch may append meanwhile.
+// CorrectMin raises Min to the first unit that points at or past minPhy, or to Max if there is
+// none, and returns the old and new value (ConsumeQueue.correctMinOffset, 5.5.0). Leading pre-blank
+// units are dropped too. It may run concurrently with AppendUnits but not with itself.
 func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffset, err error) {
 	from, end := q.Min(), q.Max()
 	if from >= end {
@@ -37,9 +36,9 @@ func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffs
 	return from, to, nil
 }
 
-// firstReadable returns the first offset in [low, end) whose record lies at or behind minPhy, end if there is none.
+// Search returns the first offset in [low, end) whose unit points at or past minPhy, or end.
 func (q *Queue) Search(low, end message.QueueOffset, minPhy message.PhyOffset) (message.QueueOffset, error) {
-	// Positions grow within a queue. A pre-blank unit counts like the next real one.
+	// Log offsets increase within a queue. A pre-blank unit compares like the next real one.
 	high := end
 	for low < high {
 		mid := low + (high-low)/2
@@ -57,10 +56,10 @@ func (q *Queue) Search(low, end message.QueueOffset, minPhy message.PhyOffset) (
 	return at, err
 }
 
-// nextNonBlank returns the first unit in [from, end) that names a record, and its offset; end when there is none.
+// nextNonBlank returns the first unit in [from, end) that is not pre-blank and its offset, or end.
 func (q *Queue) nextNonBlank(from, end message.QueueOffset) (format.Unit, message.QueueOffset, error) {
 	var buf [64]format.Unit
-	for n := 1; from < end; n = len(buf) { // one first: mostly that is enough
+	for n := 1; from < end; n = len(buf) { // one unit is usually enough
 		got, err := q.ReadRaw(buf[:n], from, end)
 		if err != nil {
 			return format.Unit{}, 0, err
@@ -75,9 +74,9 @@ func (q *Queue) nextNonBlank(from, end message.QueueOffset) (format.Unit, messag
 	return format.Unit{}, end, nil
 }
 
-// deleteBelowMin deletes the files that lie below the queue's minimum, oldest first, and returns how many. The file of the
-// newest unit stays: it keeps the queue's offsets over a restart. Each file is deleted under a lock of its own, so that an
-// append waits for one at most.
+// DeleteBelowMin deletes the queue and ext files below Min, oldest first, and returns their number.
+// The newest file is kept because it preserves the queue's offsets across restarts. The lock is
+// released between files to let appends proceed.
 func (q *Queue) DeleteBelowMin() (n int, err error) {
 	for {
 		deleted, err := q.deleteOldest()
@@ -107,10 +106,9 @@ func (q *Queue) deleteOldest() (bool, error) {
 	return true, nil
 }
 
-// removeFile deletes one file of the queue and sees to it that no descriptor of it stays in the cache. The caller holds
-// writeMu.
+// removeFile deletes one file and evicts its descriptor. The caller holds writeMu.
 func (q *Queue) removeFile(start int64) error {
-	q.deletedBelow.Store(max(q.deletedBelow.Load(), start+q.table.set.QueueFileBytes)) // before the name goes, see cacheFile
+	q.deletedBelow.Store(max(q.deletedBelow.Load(), start+q.table.set.QueueFileBytes)) // before the unlink; see cacheFile
 	if err := q.table.fsys.Remove(q.filePath(start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

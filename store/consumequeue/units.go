@@ -16,7 +16,7 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// chunkPool lends the buffer that units are encoded into.
+// chunkPool holds buffers for encoding and decoding units.
 type chunkPool struct{ pool sync.Pool }
 
 func newChunkPool() *chunkPool {
@@ -29,15 +29,16 @@ func (p *chunkPool) get() *[unitChunk * format.UnitBytes]byte {
 
 func (p *chunkPool) put(b *[unitChunk * format.UnitBytes]byte) { p.pool.Put(b) }
 
-// AppendUnits adds units whose first has queue offset first. For dispatch: one goroutine per queue, in log order. Units below
-// Max are there already and are skipped. A gap in front of first is filled with pre-blank units, so that no offset shifts.
-// When it returns nil the units are in the file (not durable: Flush), in memory, and visible. After an error nothing
-// became visible and the same call may be made again.
+// AppendUnits writes consecutive units, starting at offset first, and makes them visible. They are
+// not durable until Flush. Dispatch calls it from one goroutine per queue, in log order. It does
+// not retain units.
 //
-// Units that belong to a topic of this name that was deleted are passed over, as are all once this one is.
+// Units below Max and units of a deleted topic are skipped. A gap before first is filled with
+// pre-blank units, so offsets never shift.
 //
-// ErrBadTopic and ErrQueueGap tell of units that no queue can take, however often it is tried: the topic cannot name a
-// directory, or the offset is so far off that only a damaged record can hold it. Append accepts no such record.
+// After an error nothing is visible and the call can be retried, except that ErrBadTopic and
+// ErrQueueGap are permanent. They indicate a corrupt record, since Append never writes such a topic
+// or offset.
 func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) error {
 	if q.seq.Disabled() {
 		return fmt.Errorf("%w: %q", base.ErrBadTopic, q.topic)
@@ -86,12 +87,12 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	nothingBelow := q.Min() == end
 	q.publish(first, units)
 	if first > end && nothingBelow {
-		q.min.Store(int64(first)) // after max: a reader may meet pre-blank units, but never a queue with min above max
+		q.min.Store(int64(first)) // after max, so that readers never see min > max
 	}
 	return nil
 }
 
-// writeWithExt writes units, with ext files their ext units before them.
+// writeWithExt writes units, preceded by their ext units if those are enabled.
 func (q *Queue) writeWithExt(first message.QueueOffset, units []format.Unit) error {
 	if !q.table.set.ExtWrite {
 		return q.write(first, units, len(units))
@@ -114,7 +115,7 @@ func (q *Queue) writeWithExt(first message.QueueOffset, units []format.Unit) err
 	return nil
 }
 
-// maskCorrupt puts pre-blank units in the place of those that name damaged records: the offset stays occupied, nothing is shown.
+// maskCorrupt replaces the units of corrupt records with pre-blank ones.
 func (t *Table) maskCorrupt(units []format.Unit) []format.Unit {
 	var copied []format.Unit
 	for i, u := range units {
@@ -122,7 +123,7 @@ func (t *Table) maskCorrupt(units []format.Unit) []format.Unit {
 			continue
 		}
 		if copied == nil {
-			copied = append(copied, units...) // the caller's are borrowed
+			copied = append(copied, units...) // do not modify the caller's slice
 		}
 		copied[i] = format.Unit{Size: format.PreBlankSize}
 	}
@@ -147,8 +148,8 @@ func (q *Queue) publish(first message.QueueOffset, units []format.Unit) {
 	q.markDirty()
 }
 
-// fillGap writes pre-blank units from end up to first. A queue without files begins with the file that holds first; the part
-// of that file in front of it is filled (ConsumeQueue.fillPreBlank of 5.5.0). The caller holds writeMu.
+// fillGap writes pre-blank units in [end, first). A queue without files starts with the file that
+// contains first (ConsumeQueue.fillPreBlank, 5.5.0). The caller holds writeMu.
 func (q *Queue) fillGap(end, first message.QueueOffset) error {
 	from := end
 	if q.firstFile < 0 && end == 0 {
@@ -157,8 +158,8 @@ func (q *Queue) fillGap(end, first message.QueueOffset) error {
 	return q.write(from, nil, int(first-from))
 }
 
-// write puts count units, pre-blank ones where units is nil, at offset first, one pwrite per contiguous chunk in a file. The
-// caller holds writeMu.
+// write writes count units at offset first, or pre-blank ones if units is nil. The caller holds
+// writeMu.
 func (q *Queue) write(first message.QueueOffset, units []format.Unit, count int) error {
 	buf := q.table.chunks.get()
 	defer q.table.chunks.put(buf)
@@ -185,7 +186,7 @@ func (q *Queue) write(first message.QueueOffset, units []format.Unit, count int)
 	return nil
 }
 
-// writeTo writes into a file of the queue and makes it first if need be, full length.
+// writeTo writes into a queue or ext file, creating it if necessary.
 func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 	open, err := q.openToWrite(key)
 	if err != nil {
@@ -202,7 +203,7 @@ func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 	return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, q.path(key), err)
 }
 
-// openToWrite returns a file of the queue, full length, which it makes if need be. The caller releases it.
+// openToWrite acquires a file and ensures that it exists at full length. The caller releases it.
 func (q *Queue) openToWrite(key base.FileKey) (*base.CachedFile, error) {
 	open := q.table.fdCache.Acquire(key)
 	if open == nil {
@@ -212,7 +213,7 @@ func (q *Queue) openToWrite(key base.FileKey) (*base.CachedFile, error) {
 		}
 		open = q.cacheFile(key, file)
 	}
-	// Whoever reads or syncs may have opened one whose length could not be set.
+	// A reader or Flush may have cached a file whose length could not be set.
 	if !open.FullLength {
 		if err := q.ensureLength(open.File, key.Ext); err != nil {
 			q.table.fdCache.Release(open)
@@ -223,7 +224,7 @@ func (q *Queue) openToWrite(key base.FileKey) (*base.CachedFile, error) {
 	return open, nil
 }
 
-// openForWriting opens a file of the queue, and makes it if need be.
+// openForWriting opens a file, creating it and its directory if necessary.
 func (q *Queue) openForWriting(key base.FileKey) (sysio.File, error) {
 	fsys, path := q.table.fsys, q.path(key)
 	file, err := fsys.OpenFile(path, os.O_RDWR, 0o644)
@@ -244,7 +245,7 @@ func (q *Queue) openForWriting(key base.FileKey) (sysio.File, error) {
 	return file, err
 }
 
-// ensureLength gives a short file the length of its kind.
+// ensureLength extends a short file to the configured size.
 func (q *Queue) ensureLength(file sysio.File, ext bool) error {
 	length := q.table.set.QueueFileBytes
 	if ext {
@@ -257,25 +258,26 @@ func (q *Queue) ensureLength(file sysio.File, ext bool) error {
 	return err
 }
 
-// ReadUnits reads units from offset from on out of the files and returns how many; fewer than len(dst) at Max or at the end
-// of a file. ErrOutOfRange outside of [Min, Max). A tags code that is still an address (IsExtAddress) is not known: its ext
-// unit cannot be read. Any goroutine; it may wait for the disk.
+// ReadUnits reads units from the files, starting at from and stopping at Max or the end of a file.
+// It returns ErrOutOfRange outside [Min, Max). Ext addresses are resolved as by ResolveTags. It may
+// wait for the disk.
 func (q *Queue) ReadUnits(dst []format.Unit, from message.QueueOffset) (int, error) {
 	if from < q.Min() || from >= q.Max() {
-		return 0, fmt.Errorf("%w: %s-%d has %d to %d, asked for %d", base.ErrOutOfRange, q.topic, q.id, q.Min(), q.Max(), from)
+		return 0, fmt.Errorf("%w: %s-%d has %d to %d, requested %d", base.ErrOutOfRange, q.topic, q.id, q.Min(), q.Max(), from)
 	}
 	n, err := q.ReadRaw(dst, from, q.Max())
 	q.ResolveTags(dst[:n])
 	if err != nil && from < q.Min() {
-		return 0, fmt.Errorf("%w: %s-%d now begins at %d, asked for %d", base.ErrOutOfRange, q.topic, q.id, q.Min(), from)
+		return 0, fmt.Errorf("%w: %s-%d now begins at %d, requested %d", base.ErrOutOfRange, q.topic, q.id, q.Min(), from)
 	}
 	return n, err
 }
 
-// CachedUnits reads units from offset from on out of a file that is open, as far as they are in the page cache, and returns how
-// many: it waits for no disk. 0: ask ReadUnits. Units of earlier runs are not among them, since nobody has looked at their
-// records yet (ReadRecord does). Any goroutine.
-// hot: 0 allocs, one preadv2, the lock of the open files
+// CachedUnits is a non-blocking ReadUnits. It returns 0 unless the file is open and the units are
+// in the page cache, and it stops at an ext address. It never returns units of earlier runs, whose
+// records need ReadRecord.
+//
+// hot: 0 allocs, one preadv2, the lock of the descriptor cache
 func (q *Queue) CachedUnits(dst []format.Unit, from message.QueueOffset) int {
 	if firstOwn := q.firstOwn.Load(); firstOwn < 0 || int64(from) < firstOwn || from < q.Min() {
 		return 0
@@ -297,7 +299,8 @@ func (q *Queue) CachedUnits(dst []format.Unit, from message.QueueOffset) int {
 	return n
 }
 
-// locate is the file that holds unit from, where in it, and how many of want units it has below end.
+// locate returns the file and byte position of unit from, and how many of want units below end it
+// holds.
 func (q *Queue) locate(want int, from, end message.QueueOffset) (key base.FileKey, at int64, n int) {
 	fileBytes := q.table.set.QueueFileBytes
 	off := int64(from) * format.UnitBytes
@@ -305,7 +308,8 @@ func (q *Queue) locate(want int, from, end message.QueueOffset) (key base.FileKe
 	return base.FileKey{Queue: q.key, Start: off - at}, at, int(max(0, min(int64(want), int64(end-from), (fileBytes-at)/format.UnitBytes)))
 }
 
-// cacheFile puts an open file of the queue into the cache, for the time of its use only if it was deleted meanwhile.
+// cacheFile inserts file into the descriptor cache. If it was deleted concurrently, it is evicted
+// again and closed on release.
 func (q *Queue) cacheFile(key base.FileKey, file sysio.File) *base.CachedFile {
 	open := q.table.fdCache.Insert(key, file)
 	deletedBelow := &q.deletedBelow
@@ -318,7 +322,7 @@ func (q *Queue) cacheFile(key base.FileKey, file sysio.File) *base.CachedFile {
 	return open
 }
 
-// ReadRaw is ReadUnits with a given end, for recovery too: addresses of ext units stay as they are.
+// ReadRaw reads units in [from, end) from one file as they are stored, ignoring Min and Max.
 func (q *Queue) ReadRaw(dst []format.Unit, from, end message.QueueOffset) (int, error) {
 	key, at, n := q.locate(len(dst), from, end)
 	if n == 0 {
@@ -359,7 +363,6 @@ func (q *Queue) dir() string {
 
 func (q *Queue) filePath(start int64) string { return format.DataPath(q.dir(), start) }
 
-// path is where a file of the queue lies.
 func (q *Queue) path(key base.FileKey) string {
 	if key.Ext {
 		return q.extPath(key.Start)
@@ -367,12 +370,12 @@ func (q *Queue) path(key base.FileKey) string {
 	return q.filePath(key.Start)
 }
 
-// skipShifted drops the leading units of records that a queue has already, at other offsets: the original has shifted their units.
-// Only records that recovery found can be such; the caller holds writeMu.
+// skipShifted drops the leading units whose records the queue already has at lower offsets, where
+// Apache RocketMQ shifted them. The caller holds writeMu.
 func (q *Queue) skipShifted(first message.QueueOffset, units []format.Unit) (message.QueueOffset, []format.Unit, error) {
 	for o := q.Max() - 1; o >= q.Min(); o-- {
 		var one [1]format.Unit
-		if _, err := q.ReadUnits(one[:], o); err != nil { // from memory, mostly
+		if _, err := q.ReadUnits(one[:], o); err != nil { // usually cached
 			return first, units, err
 		}
 		if one[0].IsPreBlank() {

@@ -13,7 +13,7 @@ import (
 	"peregrine/store/format"
 )
 
-// readCheckpoint returns the fields, all zero when the file is missing or too short to hold them.
+// ReadCheckpoint returns the fields, all zero when the file is missing or too short to hold them.
 func ReadCheckpoint(fsys sysio.FS, path string) (format.Checkpoint, error) {
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -32,9 +32,10 @@ func ReadCheckpoint(fsys sysio.FS, path string) (format.Checkpoint, error) {
 	return format.DecodeCheckpoint(b[:]), nil
 }
 
-// checkpoint is the open file. It is written in place: the used bytes lie in one sector, which a disk writes as a whole.
+// Checkpoint is the open checkpoint file. It is updated in place, which is atomic because all
+// fields share one sector. It is safe for concurrent use.
 type Checkpoint struct {
-	mu      sync.Mutex // all below; leaf apart from file calls
+	mu      sync.Mutex // leaf lock
 	file    sysio.File
 	fields  format.Checkpoint
 	written format.Checkpoint
@@ -56,14 +57,14 @@ func openCheckpoint(fsys sysio.FS, path string, fields format.Checkpoint) (*Chec
 	return &Checkpoint{file: f, fields: fields, written: fields}, nil
 }
 
-// now returns what the file holds.
+// Written returns the fields as last written to the file.
 func (c *Checkpoint) Written() format.Checkpoint {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.written
 }
 
-// setLogics moves the queue fields forward.
+// SetLogics advances the queue checkpoint in memory.
 func (c *Checkpoint) SetLogics(storeTime message.Millis, phy message.PhyOffset) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,8 +73,8 @@ func (c *Checkpoint) SetLogics(storeTime message.Millis, phy message.PhyOffset) 
 	}
 }
 
-// cutTo takes the queue fields back to from when they name something at or behind the end of the log, durably: the record that will
-// lie there has no unit yet.
+// ClampTo durably moves the queue checkpoint back to from if it points at or past end, the end of
+// the log. Records appended there will not have units yet.
 func (c *Checkpoint) ClampTo(end, from message.PhyOffset, newest message.Millis) error {
 	c.mu.Lock()
 	pastEnd := c.fields.LogicsPhysicalOffset >= end && c.fields.LogicsPhysicalOffset > from
@@ -88,7 +89,8 @@ func (c *Checkpoint) ClampTo(end, from message.PhyOffset, newest message.Millis)
 	return c.Save(true)
 }
 
-// lowerTo takes the queue fields back to phy, durably. Which store time belongs to it is not known: 0 is safe.
+// LowerTo durably moves the queue checkpoint back to phy. The matching store time is unknown, so it
+// becomes 0.
 func (c *Checkpoint) LowerTo(phy message.PhyOffset) error {
 	c.mu.Lock()
 	if c.fields.LogicsPhysicalOffset > phy {
@@ -98,7 +100,7 @@ func (c *Checkpoint) LowerTo(phy message.PhyOffset) error {
 	return c.Save(true)
 }
 
-// replace sets all fields, durably.
+// Replace sets all fields, durably.
 func (c *Checkpoint) Replace(fields format.Checkpoint) error {
 	c.mu.Lock()
 	c.fields = fields
@@ -106,7 +108,7 @@ func (c *Checkpoint) Replace(fields format.Checkpoint) error {
 	return c.Save(true)
 }
 
-// forgetBehind sets times later than newest to 0, durably.
+// ClearTimesAfter durably zeroes the timestamps later than newest.
 func (c *Checkpoint) ClearTimesAfter(newest message.Millis) (cleared bool, err error) {
 	c.mu.Lock()
 	for _, t := range []*message.Millis{&c.fields.PhysicMsgTimestamp, &c.fields.LogicsMsgTimestamp, &c.fields.IndexMsgTimestamp} {
@@ -121,33 +123,35 @@ func (c *Checkpoint) ClearTimesAfter(newest message.Millis) (cleared bool, err e
 	return true, c.Save(true)
 }
 
+// SetPhysic advances the store time of the newest durable record, in memory.
 func (c *Checkpoint) SetPhysic(t message.Millis) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.fields.PhysicMsgTimestamp = max(c.fields.PhysicMsgTimestamp, t)
 }
 
-// setIndex moves the index field forward: every index file up to the one that ends at t is full and durable.
+// SetIndex records in memory that all index files ending at or before t are full and durable.
 func (c *Checkpoint) SetIndex(t message.Millis) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.fields.IndexMsgTimestamp = max(c.fields.IndexMsgTimestamp, t)
 }
 
-// lowerIndex takes the index field back to t: later index files are made again.
+// LowerIndex moves the index timestamp back to t, because later files are being rebuilt.
 func (c *Checkpoint) LowerIndex(t message.Millis) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.fields.IndexMsgTimestamp = min(c.fields.IndexMsgTimestamp, t)
 }
 
+// IndexTime returns the end time of the newest full and durable index file.
 func (c *Checkpoint) IndexTime() message.Millis {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.fields.IndexMsgTimestamp
 }
 
-// save writes the fields if they changed, and makes them durable if asked to.
+// Save writes the fields if they changed, and syncs them if durable is set.
 func (c *Checkpoint) Save(durable bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -28,7 +28,7 @@ func Open(env base.Env) (*Dir, error) {
 		return nil, err
 	}
 	for _, w := range lay.Warnings {
-		env.Logger.Warn(w)
+		env.Logger.Warn("store directory anomaly", "detail", w)
 	}
 	root := env.Settings.Root
 	cp, err := openCheckpoint(env.FS, filepath.Join(root, format.CheckpointName), lay.Checkpoint)
@@ -46,8 +46,8 @@ func (d *Dir) Close() {
 	_ = d.locks.Close()
 }
 
-// claim takes the directory: the lock before anything else, then a look that refuses what cannot be served, then the abort
-// file. A directory that is refused stays as it was, down to the missing lock file.
+// claim takes the locks, validates the directory and writes the abort file. A refused directory is
+// left untouched: not even a lock file is created.
 func claim(fsys sysio.FS, set base.Settings) (held closers, lay *Layout, run uint64, err error) {
 	defer func() {
 		if err != nil {

@@ -15,51 +15,51 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// layout is what a look at a directory found. Looking changes nothing.
+// Layout describes the contents of a store directory.
 type Layout struct {
-	rootExists   bool
-	Crashed      bool   // the abort file is there
+	Crashed      bool   // the abort file exists
 	Run          uint64 // in the lock file, see readRunID
 	Log          []DataFile
 	Queues       []QueueDir
-	Ext          []QueueDir // in consumequeue_ext; nil without that folder
-	ExtWrongSize bool       // they have another size than the configured one
+	Ext          []QueueDir // nil if consumequeue_ext does not exist
+	ExtWrongSize bool       // the ext files do not have the configured size
 	Index        []indexInfo
 	Checkpoint   format.Checkpoint
-	Tombstones   map[string]Tombstone // topics, see deletedTopics
-	// deletedLost says that the list of these was damaged or away, so that it may lack some; deletedDamaged are the files that were.
+	Tombstones   map[string]Tombstone // by topic
+	// TombstonesLost means that the primary tombstone file was corrupt or missing, so Tombstones
+	// may be incomplete.
 	TombstonesLost        bool
 	CorruptTombstoneFiles []string
 	Warnings              []string
-	repairable            error // the first thing that a start refuses and a repair mends
+	repairable            error // the first problem found that dump --repair can fix
 }
 
-// dataFile is a file of the log or of a queue.
+// DataFile is a file of the log or of a queue.
 type DataFile struct {
 	Start int64
 	Size  int64
 	Path  string
 }
 
-// queueDir is consumequeue/<topic>/<id>.
+// QueueDir is consumequeue/<topic>/<id>.
 type QueueDir struct {
 	Topic string
 	ID    message.QueueID
-	Files []DataFile // by start
+	Files []DataFile // sorted by Start
 }
 
 func (lay *Layout) warn(format string, args ...any) {
 	lay.Warnings = append(lay.Warnings, fmt.Sprintf(format, args...))
 }
 
-// inspect looks at a store directory and refuses, with a RefusedError, what this program cannot take over.
+// Inspect lists and validates a store directory without changing it. It returns a
+// *base.RefusedError if the contents cannot be served.
 func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 	lay := &Layout{}
 	entries, err := base.ReadDirIfExists(fsys, set.Root)
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	lay.rootExists = entries != nil
 	for _, e := range entries {
 		if e.Name == AbortName && !e.Dir {
 			lay.Crashed = true
@@ -73,7 +73,7 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 		return nil, err
 	}
 	if lay.Checkpoint, err = ReadCheckpoint(fsys, filepath.Join(set.Root, format.CheckpointName)); err != nil {
-		return nil, fmt.Errorf("store: read the checkpoint: %w", err)
+		return nil, fmt.Errorf("store: read checkpoint: %w", err)
 	}
 	if err := lay.readTombstones(fsys, set); err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 	return lay, lay.repairable
 }
 
-// warnMissingCheckpoint names a checkpoint that a log with files should have, and that says nothing.
+// warnMissingCheckpoint warns if a log exists but its checkpoint is missing or too short.
 func (lay *Layout) warnMissingCheckpoint(fsys sysio.FS, path string) {
 	if len(lay.Log) == 0 {
 		return
@@ -95,13 +95,14 @@ func (lay *Layout) warnMissingCheckpoint(fsys sysio.FS, path string) {
 	info, err := fsys.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		lay.warn("%s is missing: a new one is made out of the log", path)
+		lay.warn("%s is missing; rebuilding it from the log", path)
 	case err == nil && info.Size < format.CheckpointFieldBytes:
-		lay.warn("%s has %d bytes of %d: a new one is made out of the log", path, info.Size, format.CheckpointBytes)
+		lay.warn("%s has %d bytes of %d; rebuilding it from the log", path, info.Size, format.CheckpointBytes)
 	}
 }
 
-// deferRepairable keeps what a repair mends for the end: what it does not mend goes first, so that no repair begins in vain.
+// deferRepairable holds back repairable errors so that others are reported first. A repair then
+// only starts if it can succeed.
 func (lay *Layout) deferRepairable(err error) error {
 	if !base.Repairable(err) {
 		return err
@@ -112,35 +113,38 @@ func (lay *Layout) deferRepairable(err error) error {
 	return nil
 }
 
-// checkFileTypes refuses files where folders are expected, and the other way round.
+// checkFileTypes rejects a file where a directory belongs, and vice versa.
 func checkFileTypes(fsys sysio.FS, set base.Settings) error {
 	for _, dir := range []string{set.LogDir, set.QueueDir, set.ExtDir, set.IndexDir, filepath.Join(set.Root, configDirName)} {
 		if info, err := fsys.Stat(dir); err == nil && !info.Dir {
-			return base.Refuse(dir, "this is a file, expected is a folder: move it away, or bring the folder back")
+			return base.Refuse(dir, "not a directory; move the file or restore the directory")
 		}
 	}
 	for _, name := range []string{format.CheckpointName, AbortName, LockName, StateName, TombstonesName} {
 		path := filepath.Join(set.Root, name)
 		if info, err := fsys.Stat(path); err == nil && info.Dir {
-			return base.Refuse(path, "this is a folder, expected is a file: move it away; without the file %s", withoutFile[name])
+			return base.Refuse(path, "is a directory, expected a file; move it away; without the file %s", withoutFile[name])
 		}
 	}
 	return nil
 }
 
-// withoutFile says what a start does that lacks a file of the root.
+// withoutFile describes how start-up handles the absence of each file.
 var withoutFile = map[string]string{
-	format.CheckpointName: "a start makes a new checkpoint out of the log",
-	AbortName:             "a start takes the last run for one that stopped cleanly",
-	LockName:              "a start makes a new one",
-	StateName:             "a start looks at all of the log once",
-	TombstonesName:        "its copy is used, and what the log tells of deleted topics",
+	format.CheckpointName: "the checkpoint is rebuilt from the log",
+	AbortName:             "the last shutdown counts as clean",
+	LockName:              "a new one is created",
+	StateName:             "the whole log is scanned once",
+	TombstonesName:        "deleted topics are recovered from its backup and from the log",
 }
 
-// inspectLog lists the CommitLog's files. They must be contiguous and of the configured size. The last file that holds anything may
-// be short (copied half, say) or without a byte (the work of a power cut that kept the name and lost the length), whether files made ahead
-// follow or not: it is given its length back. A short one in front of others that hold something is damaged; but of what was never synced a
-// power cut may keep the later file and take the length of the one before. Without a power cut nothing does.
+// inspectLog lists the log files, which must be contiguous and of the configured size. Recovery
+// extends two kinds of short file:
+//
+//   - The last file with data, whether or not preallocated files follow. A copy was interrupted, or
+//     a power loss kept the directory entry but not the length.
+//   - An empty file past the checkpoint after a power loss, which can persist unsynced files in any
+//     order.
 func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 	files, err := lay.dataFiles(fsys, set.LogDir)
 	if err != nil {
@@ -165,18 +169,18 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 				return err
 			}
 			if last && f.Size > 0 {
-				lay.warn("%s has %d bytes of %d: taken as a torn end", f.Path, f.Size, set.SegmentBytes)
+				lay.warn("%s has %d bytes of %d; treating it as a torn tail", f.Path, f.Size, set.SegmentBytes)
 			}
 		}
 		if f.Start%set.SegmentBytes != 0 {
-			advice := "the file does not belong there: move it away"
+			advice := "it is not part of this log; move it away"
 			if made := commonSize(files); made > 0 {
-				advice = fmt.Sprintf("the directory was made with mappedFileSizeCommitLog=%d: configure that", made)
+				advice = fmt.Sprintf("the directory was created with mappedFileSizeCommitLog=%d; configure that value", made)
 			}
-			return base.Refuse(f.Path, "the file's name is no multiple of mappedFileSizeCommitLog=%d; %s", set.SegmentBytes, advice)
+			return base.Refuse(f.Path, "file name is not a multiple of mappedFileSizeCommitLog=%d; %s", set.SegmentBytes, advice)
 		}
 		if i > 0 && f.Start != files[i-1].Start+set.SegmentBytes {
-			return base.Refuse(f.Path, "the file before it, %s, is missing: the log has a gap; bring the file back or move all older ones away",
+			return base.Refuse(f.Path, "the log has a gap: the preceding file %s is missing; restore it or move all older files away",
 				format.FileName(f.Start-set.SegmentBytes))
 		}
 	}
@@ -184,7 +188,7 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 	return nil
 }
 
-// dataFiles lists the files of a data directory by start. Everything else in it is left alone with a warning.
+// dataFiles lists the data files in dir by start offset and warns about other entries.
 func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
 	entries, err := base.ReadDirIfExists(fsys, dir)
 	if err != nil {
@@ -195,12 +199,12 @@ func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
 		start, ok := format.ParseFileName(e.Name)
 		switch {
 		case e.Dir && ok:
-			return nil, base.Refuse(filepath.Join(dir, e.Name), "this is a folder, expected is a data file: move it away")
+			return nil, base.Refuse(filepath.Join(dir, e.Name), "is a directory, expected a data file; move it away")
 		case e.Dir && e.Name == format.CutDirName:
 		case e.Dir:
-			lay.warn("%s is a folder, which does not belong there, and is ignored", filepath.Join(dir, e.Name))
+			lay.warn("%s is an unexpected directory and is ignored", filepath.Join(dir, e.Name))
 		case !ok:
-			lay.warn("%s is not a data file and is ignored (the original broker refuses to start with it)", filepath.Join(dir, e.Name))
+			lay.warn("%s is not a data file and is ignored (Apache RocketMQ refuses to start with it)", filepath.Join(dir, e.Name))
 		default:
 			files = append(files, DataFile{Start: start, Size: e.Size, Path: filepath.Join(dir, e.Name)})
 		}
@@ -209,8 +213,8 @@ func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
 	return files, nil
 }
 
-// inspectQueues lists the ConsumeQueue files. A size that cannot be right is refused, because reading with wrong geometry would mix up
-// offsets: see checkQueueSizes.
+// inspectQueues lists the consume queue files. Wrong sizes are rejected because they would shift
+// queue offsets.
 func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 	topics, err := base.ReadDirIfExists(fsys, set.QueueDir)
 	if err != nil {
@@ -249,13 +253,13 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 	return lay.checkQueueSizes(set)
 }
 
-// What a start would make a folder of, and cannot.
+// Reasons for rejecting a file that occupies the path of a topic or queue directory.
 const (
-	notTopicDir = "this is a file, expected is the folder of a topic: move it away; without the folder its queues are made again from the log"
-	notQueueDir = "this is a file, expected is the folder of a queue: move it away; without the folder the queue is made again from the log"
+	notTopicDir = "not a directory; move the file away and the topic's queues are rebuilt from the log"
+	notQueueDir = "not a directory; move the file away and the queue is rebuilt from the log"
 )
 
-// isTopicName tells whether clients can make a topic of that name (TopicValidator, 5.5.0): then its folder has to go there.
+// isTopicName reports whether a client could create a topic with this name (TopicValidator, 5.5.0).
 func isTopicName(name string) bool {
 	for _, c := range []byte(name) {
 		switch {
@@ -274,14 +278,14 @@ func (lay *Layout) inspectQueue(fsys sysio.FS, set base.Settings, topic string, 
 	}
 	for i, f := range files {
 		if i > 0 && f.Start != files[i-1].Start+set.QueueFileBytes {
-			lay.warn("%s: the file before it is missing; older entries of the queue cannot be read", f.Path)
+			lay.warn("%s: the preceding file is missing; older units of the queue cannot be read", f.Path)
 		}
 	}
 	lay.Queues = append(lay.Queues, QueueDir{Topic: topic, ID: id, Files: files})
 	return nil
 }
 
-// newestRun returns the last files without a gap between them.
+// ContiguousSuffix returns the files after the last gap.
 func ContiguousSuffix(files []DataFile, size int64) []DataFile {
 	for i := len(files) - 1; i > 0; i-- {
 		if files[i-1].Start+size != files[i].Start {

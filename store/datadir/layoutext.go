@@ -11,8 +11,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// inspectExt lists consumequeue_ext. Positions mean nothing with another file size than the one they were made with: the
-// directory is refused if more is to be written, else tags codes of such queues are not known and nothing is filtered.
+// inspectExt lists consumequeue_ext. Ext addresses depend on the file size, so a mismatch is fatal
+// if ext files are to be written. Otherwise it only disables tag filtering for the affected units.
 func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 	topics, err := base.ReadDirIfExists(fsys, set.ExtDir)
 	if err != nil {
@@ -52,10 +52,10 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 			lay.Ext = append(lay.Ext, QueueDir{Topic: t.Name, ID: message.QueueID(id), Files: files})
 		}
 	}
-	// Where nothing is written, the first file of a queue can be read whatever its length.
+	// For reading alone, the length of a queue's first file does not matter.
 	if f, other := otherSize(lay.Ext, set.ExtFileBytes); other && set.ExtWrite {
-		return base.Refuse(f.Path, "the file has %d bytes, expected are %d (mappedFileSizeConsumeQueueExt); no ext file has as many: "+
-			"the directory was made with mappedFileSizeConsumeQueueExt=%d; if it was not, delete the folder %s, then messages of its queues are not filtered by tag",
+		return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueueExt); "+
+			"the directory was created with mappedFileSizeConsumeQueueExt=%d; if not, delete %s, which disables tag filtering for existing messages",
 			f.Size, set.ExtFileBytes, f.Size, format.ExtDirName)
 	}
 	return nil
@@ -63,16 +63,16 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 
 func (lay *Layout) inspectExtFiles(files []DataFile, set base.Settings) error {
 	for i, f := range files {
-		// A power cut keeps names and takes lengths; a copy may break off in its last file.
+		// A power loss can leave an empty file, and an interrupted copy a short last one.
 		torn := f.Size == 0 || i == len(files)-1 && f.Size < set.ExtFileBytes
 		if f.Start%set.ExtFileBytes == 0 && (torn || f.Size == set.ExtFileBytes) {
 			continue
 		}
 		if set.ExtWrite {
-			return base.Refuse(f.Path, "the file has %d bytes, expected are %d (mappedFileSizeConsumeQueueExt)", f.Size, set.ExtFileBytes)
+			return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueueExt)", f.Size, set.ExtFileBytes)
 		}
 		if !lay.ExtWrongSize {
-			lay.warn("%s has %d bytes, expected are %d (mappedFileSizeConsumeQueueExt): tags are not filtered by the broker where a queue needs these files",
+			lay.warn("%s has %d bytes, expected %d (mappedFileSizeConsumeQueueExt); the broker cannot filter the affected messages by tag",
 				f.Path, f.Size, set.ExtFileBytes)
 		}
 		lay.ExtWrongSize = true

@@ -9,14 +9,14 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// indexInfo is an index file as a look at the directory found it.
+// indexInfo is the directory entry of an index file.
 type indexInfo struct {
 	Name string
 	size int64
 }
 
-// inspectIndex lists the index files. Their length has to be the configured one, else slots and items would be looked for in
-// the wrong places. Only the newest may be short after a crash: it is made again.
+// inspectIndex lists the index files. They must have the configured size, which determines where
+// slots and items are.
 func (lay *Layout) inspectIndex(fsys sysio.FS, set base.Settings) error {
 	if set.Index.Items == 0 {
 		return nil
@@ -37,8 +37,8 @@ func (lay *Layout) inspectIndex(fsys sysio.FS, set base.Settings) error {
 	return lay.checkIndexSizes(set)
 }
 
-// checkIndexSizes refuses files of another length than the configured one. Where they do not all have the same, one is damaged: what a short
-// one has lost, and what is behind it, is made again from the log (Index.Recover).
+// checkIndexSizes rejects files of the wrong size. It accepts a short file that is the newest after
+// a crash, or whose siblings have the right size; Index.Recover rebuilds from there.
 func (lay *Layout) checkIndexSizes(set base.Settings) error {
 	want := set.Index.FileBytes()
 files:
@@ -46,17 +46,17 @@ files:
 		if f.size == want || lay.Crashed && i == len(lay.Index)-1 && f.size < want {
 			continue
 		}
-		err := &base.RefusedError{Path: filepath.Join(set.IndexDir, f.Name), Reason: fmt.Sprintf("the file has %d bytes, expected are %d (40 + 4*maxHashSlotNum + 20*maxIndexNum); "+
-			"configure what the directory was made with, or move the folder away: the index is made again from the log", f.size, want)}
+		err := &base.RefusedError{Path: filepath.Join(set.IndexDir, f.Name), Reason: fmt.Sprintf("file has %d bytes, expected %d (40 + 4*maxHashSlotNum + 20*maxIndexNum); "+
+			"configure the values it was created with, or move the directory away to rebuild the index from the log", f.size, want)}
 		for _, other := range lay.Index {
 			if other.size == want && f.size < want {
-				lay.warn("%s has %d bytes of %d: it was cut short, the index is made again from there", filepath.Join(set.IndexDir, f.Name), f.size, want)
+				lay.warn("%s has %d bytes of %d: it is truncated; rebuilding the index from there", filepath.Join(set.IndexDir, f.Name), f.size, want)
 				continue files
 			}
 			if other.size == want {
 				err.Repairable = true
-				err.Reason = fmt.Sprintf("the file has %d bytes, expected are %d (maxHashSlotNum, maxIndexNum): it is damaged; "+
-					"peregrine dump --repair --yes makes the index again from the log and keeps the files, or move the folder away: a start makes it again", f.size, want)
+				err.Reason = fmt.Sprintf("file has %d bytes, expected %d (maxHashSlotNum, maxIndexNum): it is corrupt; "+
+					"to rebuild the index, run peregrine dump --repair --yes (which keeps the old files) or move the directory away", f.size, want)
 			}
 		}
 		return err
@@ -64,6 +64,7 @@ files:
 	return nil
 }
 
+// ReadIndexHeader reads the header of an index file. Missing bytes read as zeros.
 func ReadIndexHeader(fsys sysio.FS, path string) (format.IndexHeader, error) {
 	var b [format.IndexHeaderBytes]byte
 	err := base.ReadPrefix(fsys, path, b[:])

@@ -11,21 +11,21 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// wrongLengthError refuses a file of the log that is too long, or too short in front of others that hold something: where all files have the
-// same other length it is the configuration that is wrong, else the file is damaged.
+// wrongLengthError explains a log file of the wrong length. If all files share that length the
+// configuration is wrong; otherwise the file is corrupt.
 func wrongLengthError(set base.Settings, files []DataFile, f DataFile) error {
-	what := fmt.Sprintf("the file has %d bytes, expected are %d (mappedFileSizeCommitLog)", f.Size, set.SegmentBytes)
+	what := fmt.Sprintf("file has %d bytes, expected %d (mappedFileSizeCommitLog)", f.Size, set.SegmentBytes)
 	if made := commonSize(files); made > 0 && made != set.SegmentBytes {
-		return base.Refuse(f.Path, "%s; the directory was made with mappedFileSizeCommitLog=%d: configure that", what, made)
+		return base.Refuse(f.Path, "%s; the directory was created with mappedFileSizeCommitLog=%d; configure that value", what, made)
 	}
 	if f.Size > set.SegmentBytes {
-		return base.Refuse(f.Path, "%s; bring it back from a copy, or cut what it has too many (truncate -s %d %s)", what, set.SegmentBytes, filepath.Base(f.Path))
+		return base.Refuse(f.Path, "%s; restore it from a backup or remove the excess (truncate -s %d %s)", what, set.SegmentBytes, filepath.Base(f.Path))
 	}
-	return &base.RefusedError{Path: f.Path, Repairable: true, Reason: what + ": it was cut short, and files behind it hold something; bring it back from a copy, " +
-		"or have peregrine dump --repair --fill --yes give it its length and fill what it lost, or move it and all older ones away"}
+	return &base.RefusedError{Path: f.Path, Repairable: true, Reason: what + ": it is truncated and later files hold data; restore it from a backup, " +
+		"run peregrine dump --repair --fill --yes to fill the lost range, or move it and all older files away"}
 }
 
-// commonSize returns the size that a log's files were made with if all of them have that length and a name that fits it, else 0.
+// commonSize returns the size that all non-empty files share and their names agree with, or 0.
 func commonSize(files []DataFile) (size int64) {
 	for _, f := range files {
 		if f.Size == 0 {
@@ -41,12 +41,12 @@ func commonSize(files []DataFile) (size int64) {
 	return size
 }
 
-// checkShortOnlyFile refuses a log of one file that is shorter than configured, unless that file was cut short: then it is served up to its last
-// whole record, as a short last file of several is. The state file tells, or the end of the file: only in one that was cut short is
-// there no room for an end-of-file mark, or a record begins that ends outside.
+// checkShortOnlyFile decides whether a log's single, short file was truncated, which is accepted,
+// or created with a smaller configured size, which is not. It consults the state file and then the
+// way the file ends.
 func checkShortOnlyFile(fsys sysio.FS, set base.Settings, f DataFile) error {
-	made := fmt.Sprintf("the file has %d bytes, expected are %d (mappedFileSizeCommitLog)", f.Size, set.SegmentBytes)
-	config := base.Refuse(f.Path, "%s; the directory was made with mappedFileSizeCommitLog=%d: configure that", made, f.Size)
+	made := fmt.Sprintf("file has %d bytes, expected %d (mappedFileSizeCommitLog)", f.Size, set.SegmentBytes)
+	config := base.Refuse(f.Path, "%s; the directory was created with mappedFileSizeCommitLog=%d; configure that value", made, f.Size)
 	if st, err := ReadState(fsys, set.Root); err == nil && st != nil {
 		switch st.SegmentBytes {
 		case set.SegmentBytes:
@@ -64,20 +64,20 @@ func checkShortOnlyFile(fsys sysio.FS, set base.Settings, f DataFile) error {
 	case ending == endMarked:
 		return config
 	}
-	return base.Refuse(f.Path, "%s. If the directory was made with mappedFileSizeCommitLog=%d, configure that. If the file was cut short, bring it back "+
-		"from a copy, or give it its length (truncate -s %d %s) to have it served up to its last whole record", made, f.Size, set.SegmentBytes, filepath.Base(f.Path))
+	return base.Refuse(f.Path, "%s. If the directory was created with mappedFileSizeCommitLog=%d, configure that value. If the file was truncated, restore it "+
+		"from a backup, or extend it (truncate -s %d %s) to serve it up to its last complete record", made, f.Size, set.SegmentBytes, filepath.Base(f.Path))
 }
 
-// fileEnd is what the end of a file of the log says about its length.
+// fileEnd is the evidence that the end of a log file gives about its intended length.
 type fileEnd uint8
 
 const (
-	endOpen      fileEnd = iota // nothing: free space
-	endMarked                   // it is the whole file: an end-of-file mark says so
-	endTruncated                // the file was longer
+	endOpen      fileEnd = iota // free space: inconclusive
+	endMarked                   // a matching end-of-file mark: the file is complete
+	endTruncated                // a partial record, or no space for the mark
 )
 
-// endOfFile walks over the records of a file that is shorter than configured.
+// endOfFile scans a short log file and classifies its end.
 func endOfFile(fsys sysio.FS, set base.Settings, f DataFile) (fileEnd, error) {
 	sc := &format.Scanner{FS: fsys, Locate: format.Segments{f.Segment(set.SegmentBytes)}.At}
 	defer sc.Close()
@@ -109,9 +109,9 @@ func endOfFile(fsys sysio.FS, set base.Settings, f DataFile) (fileEnd, error) {
 	}
 }
 
-// checkQueueSizes looks at the lengths and names of all files of queues. Where all of them have the same other length, it is the
-// configuration that is wrong. A queue's short last file is mended (copied half, say); another one of a wrong length is damaged: the queue
-// has to be made again from the log.
+// checkQueueSizes validates the lengths and names of all queue files. If they all share a different
+// length, the configuration is wrong. Recovery extends empty files and a queue's short last file;
+// any other mismatch needs a repair.
 func (lay *Layout) checkQueueSizes(set base.Settings) error {
 	want := set.QueueFileBytes
 	var wrong, misnamed *DataFile
@@ -124,10 +124,10 @@ func (lay *Layout) checkQueueSizes(set base.Settings) error {
 				misnamed = first(misnamed, f)
 			case f.Size == want:
 			case f.Size == 0:
-				lay.warn("%s is empty: what it held is made again from the log", f.Path)
+				lay.warn("%s is empty; rebuilding its units from the log", f.Path)
 			case f.Size < want && k == len(files)-1:
 				short = true
-				lay.warn("%s has %d bytes of %d: the rest is taken as empty", f.Path, f.Size, want)
+				lay.warn("%s has %d bytes of %d; treating the rest as empty", f.Path, f.Size, want)
 			default:
 				wrong = first(wrong, f)
 			}
@@ -139,15 +139,15 @@ func (lay *Layout) checkQueueSizes(set base.Settings) error {
 	f, other := otherSize(lay.Queues, want)
 	switch {
 	case other && f.Size%format.UnitBytes == 0:
-		return base.Refuse(f.Path, "the file has %d bytes, expected are %d (mappedFileSizeConsumeQueue); no file of a queue has as many: "+
-			"the directory was made with mappedFileSizeConsumeQueue=%d: configure that; if it was not, delete the file, its entries are made again from the log",
+		return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueue); "+
+			"the directory was created with mappedFileSizeConsumeQueue=%d; configure that value, or delete the file to rebuild it from the log",
 			f.Size, want, f.Size)
 	case misnamed != nil:
-		return base.Refuse(misnamed.Path, "the file's name is no multiple of mappedFileSizeConsumeQueue=%d: configure what the directory was made with, "+
-			"or move the file away: the queue is made again from the log", want)
+		return base.Refuse(misnamed.Path, "file name is not a multiple of mappedFileSizeConsumeQueue=%d; configure the value it was created with, "+
+			"or move the file away to rebuild the queue from the log", want)
 	case wrong != nil:
-		return &base.RefusedError{Path: wrong.Path, Repairable: true, Reason: fmt.Sprintf("the file has %d bytes, expected are %d (mappedFileSizeConsumeQueue): "+
-			"it is damaged; peregrine dump --repair --yes makes the queue again from the log and keeps the file, or restore it from a copy", wrong.Size, want)}
+		return &base.RefusedError{Path: wrong.Path, Repairable: true, Reason: fmt.Sprintf("file has %d bytes, expected %d (mappedFileSizeConsumeQueue): "+
+			"it is corrupt; restore it from a backup, or run peregrine dump --repair --yes to rebuild the queue (the old file is kept)", wrong.Size, want)}
 	}
 	return nil
 }
@@ -159,8 +159,8 @@ func first(one, other *DataFile) *DataFile {
 	return other
 }
 
-// otherSize tells whether all files were made with another size than the configured one, and gives the first: no file has that
-// size, and all that have any length have the same shorter one. Single files of a wrong length were cut off.
+// otherSize reports whether all non-empty files share one size that differs from the configured
+// one, and returns the first of them.
 func otherSize(dirs []QueueDir, configured int64) (first DataFile, other bool) {
 	for _, d := range dirs {
 		for _, f := range d.Files {

@@ -11,8 +11,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// checkFileNames refuses a log in which a file has the name of another one: files were swapped, renamed or copied over each other. Recovery
-// would end the log in front of it, cut the queues to that end and give their offsets out again. It reads two heads of records per file.
+// checkFileNames rejects a log whose files were swapped, renamed or copied over each other.
+// Recovery would otherwise truncate the log at such a file and reuse queue offsets. It reads two
+// record headers per file.
 func (lay *Layout) checkFileNames(fsys sysio.FS, set base.Settings) error {
 	for _, f := range lay.Log {
 		belongs, err := actualStart(fsys, f, set.SegmentBytes)
@@ -20,15 +21,15 @@ func (lay *Layout) checkFileNames(fsys sysio.FS, set base.Settings) error {
 			return err
 		}
 		if belongs >= 0 {
-			return base.Refuse(f.Path, "its records are those of position %d, the file %s: were files swapped or renamed? "+
-				"Give it that name back, or bring the right files back from a copy", belongs, format.FileName(belongs))
+			return base.Refuse(f.Path, "its records belong at position %d, in file %s; files may have been swapped or renamed; "+
+				"rename it or restore the files from a backup", belongs, format.FileName(belongs))
 		}
 	}
 	return nil
 }
 
-// actualStart returns where the file begins, of those of a log, to which the records of f belong; -1 when that is f, or when nothing says so.
-// One record does not: the position of a damaged one may be anything. The one behind it has to agree.
+// actualStart returns the start offset of the file that f's records were written for, or -1 if that
+// is f or unknown. The first two records must agree, since one alone could be corrupt.
 func actualStart(fsys sysio.FS, f DataFile, segmentBytes int64) (int64, error) {
 	file, err := fsys.OpenFile(f.Path, os.O_RDONLY, 0)
 	if err != nil {
@@ -46,7 +47,8 @@ func actualStart(fsys sysio.FS, f DataFile, segmentBytes int64) (int64, error) {
 	return first, nil
 }
 
-// readRecordHeader reads the head of a record: its length, and the position that it says of itself, -1 if there is no such thing.
+// readRecordHeader returns the size and log offset fields of the record at at. phy is -1 if no
+// record starts there.
 func readRecordHeader(file sysio.File, at int64) (size, phy int64, err error) {
 	var b [message.StoreTimePrefixBytes]byte
 	n, err := file.ReadAt(b[:], at)

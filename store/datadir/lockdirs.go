@@ -14,8 +14,9 @@ type dirLocker interface {
 	LockDir(dir string) (io.Closer, error)
 }
 
-// lockDirs locks the directories that exist, besides the lock file, and adds them to held. A copied broker.conf in which only
-// storePathRootDir was changed leads a second broker to the same log, and a lock file can be deleted while it is held.
+// lockDirs locks those of dirs that exist and appends the locks to held. The lock file alone is not
+// enough: it can be deleted while held, and two brokers with different roots can share
+// storePathCommitLog.
 func lockDirs(fsys sysio.FS, held closers, dirs ...string) (closers, error) {
 	locker, ok := fsys.(dirLocker)
 	if !ok {
@@ -23,7 +24,7 @@ func lockDirs(fsys sysio.FS, held closers, dirs ...string) (closers, error) {
 	}
 	for _, dir := range dirs {
 		if _, err := fsys.Stat(dir); err != nil {
-			continue // made later, by us
+			continue // created later
 		}
 		c, err := locker.LockDir(dir)
 		var locked *sysio.LockedError
@@ -33,7 +34,7 @@ func lockDirs(fsys sysio.FS, held closers, dirs ...string) (closers, error) {
 		case errors.As(err, &locked):
 			return held, &base.LockedError{Path: dir, PID: locked.PID}
 		case errors.Is(err, errors.ErrUnsupported):
-			// A file system without flock (some network ones): the lock file is all there is.
+			// Some network file systems have no flock. Rely on the lock file.
 		default:
 			return held, fmt.Errorf("store: lock %s: %w", dir, err)
 		}

@@ -16,20 +16,21 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Names of the two marker files. The guard is the lock on byte 0 of the lock file, which the original takes as well; that
-// the file exists means nothing. The abort file exists while a broker runs and after it died: its text is the process id.
+// The marker files. Mutual exclusion comes from a lock on byte 0 of the lock file, which Apache
+// RocketMQ takes too. The abort file holds the process id and is removed by a clean shutdown.
 //
-// The text of the lock file tells whose the last start was. Every original writes "lock" over its first bytes before it changes
-// anything but the ends of files (DefaultMessageStore.start, 5.5.0), and leaves the rest; peregrine writes a random run number, which
-// the state file has, too. The abort file does not tell: process ids come again, in containers they are all 1, and originals before
-// 5.0 leave an abort file that is there as it is.
+// The content of the lock file identifies the broker that started last. Apache overwrites its first
+// bytes with "lock" before it changes anything but file tails (DefaultMessageStore.start, 5.5.0).
+// peregrine writes a random run id, which it also puts in the state file. The abort file cannot
+// serve this purpose: process ids repeat, especially in containers, and Apache before 5.0 does not
+// rewrite it.
 const (
 	LockName   = "lock"
 	AbortName  = "abort"
 	lockPrefix = "peregrine run "
 )
 
-// takeLock takes the lock, or names the holder.
+// takeLock acquires the lock file or returns a *base.LockedError.
 func takeLock(fsys sysio.FS, root string) (io.Closer, error) {
 	path := filepath.Join(root, LockName)
 	held, err := fsys.Lock(path)
@@ -44,11 +45,11 @@ func takeLock(fsys sysio.FS, root string) (io.Closer, error) {
 		}
 		return nil, &base.LockedError{Path: path, PID: pid}
 	}
-	return nil, fmt.Errorf("store: take the lock: %w", err)
+	return nil, fmt.Errorf("store: acquire lock: %w", err)
 }
 
-// pidFromAbort returns the process that the abort file names, if such a process runs; else 0. Around a start the file may
-// still name the process that died before.
+// pidFromAbort returns the process id in the abort file if that process is alive, or 0. During a
+// start the file may still hold the previous id.
 func pidFromAbort(fsys sysio.FS, root string) int {
 	f, err := fsys.OpenFile(filepath.Join(root, AbortName), os.O_RDONLY, 0)
 	if err != nil {
@@ -67,7 +68,7 @@ func pidFromAbort(fsys sysio.FS, root string) int {
 	return pid
 }
 
-// markRunning writes the abort file, durably: from here on a missing clean stop is noticed.
+// markRunning durably writes the abort file, so that the next start detects a crash.
 func markRunning(fsys sysio.FS, root string) error {
 	err := base.WriteSynced(fsys, filepath.Join(root, AbortName), strconv.Itoa(os.Getpid()))
 	if err == nil {
@@ -79,7 +80,8 @@ func markRunning(fsys sysio.FS, root string) error {
 	return nil
 }
 
-// markChanging makes the directory one that nobody knows: the abort file is there, the state file is not.
+// markChanging forces a full scan at the next start by writing the abort file and removing the
+// state file.
 func markChanging(fsys sysio.FS, root string) error {
 	if err := markRunning(fsys, root); err != nil {
 		return err
@@ -90,6 +92,7 @@ func markChanging(fsys sysio.FS, root string) error {
 	return fsys.SyncDir(root)
 }
 
+// MarkStopped durably removes the abort file, which completes a clean shutdown.
 func MarkStopped(fsys sysio.FS, root string) error {
 	if err := fsys.Remove(filepath.Join(root, AbortName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -97,7 +100,8 @@ func MarkStopped(fsys sysio.FS, root string) error {
 	return fsys.SyncDir(root)
 }
 
-// readRunID returns the run number in the lock file, 0 if another broker was the last to start, or nobody knows.
+// readRunID returns the run id in the lock file, or 0 if peregrine was not the last broker to
+// start.
 func readRunID(fsys sysio.FS, root string) uint64 {
 	path := filepath.Join(root, LockName)
 	info, err := fsys.Stat(path)
@@ -116,8 +120,8 @@ func readRunID(fsys sysio.FS, root string) uint64 {
 	return run
 }
 
-// writeRunID makes the lock file name a run, durably, and returns its number. A start after a crash goes on with the number that it
-// finds: should it be cut off, the next one still knows whose directory this is. The text is no part of the lock.
+// writeRunID durably writes a new run id and returns it. After a crash it keeps the old id, so that
+// the state file still matches if recovery is interrupted.
 func writeRunID(fsys sysio.FS, root string, lay *Layout) (uint64, error) {
 	if lay.Crashed && lay.Run != 0 {
 		return lay.Run, nil
@@ -133,4 +137,5 @@ func writeRunID(fsys sysio.FS, root string, lay *Layout) (uint64, error) {
 	return run, nil
 }
 
+// LockText returns the content of the lock file for a run id.
 func LockText(run uint64) string { return fmt.Sprintf("%s%016x", lockPrefix, run) }

@@ -9,11 +9,12 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// checkLogPresent refuses a directory whose queues or index name records although its log holds none: the log is not mounted, or was moved.
-// To go on would cut everything that names a record, and give all offsets out again (the original destroys its queues then). Records in
-// front of the log's first file were deleted when they were old enough; those do not count.
+// checkLogPresent rejects a directory whose queues or index point into an empty log, which usually
+// means that the log's volume is not mounted. Recovery would truncate every queue and reuse all
+// offsets, as Apache RocketMQ does. References to expired records do not count.
 //
-// Files with nothing in them can be all that a power cut left, if nothing was ever synced. Then recovery cuts the queues and says so.
+// The exception is a power loss before the first sync, which can legitimately leave only empty
+// files.
 func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
 	if blank, err := allEmpty(fsys, lay.Log); err != nil || !blank {
 		return err
@@ -28,33 +29,33 @@ func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
 	}
 	cp := &lay.Checkpoint
 	neverSynced := len(lay.Log) > 0 && cp.PhysicMsgTimestamp == 0 && cp.LogicsPhysicalOffset == 0 && cp.LogicsMsgTimestamp == 0
-	// A start behind such a power cut has cut the queues when it was killed, but its index stage comes later: no run puts a name into the index
-	// before a queue has it.
+	// If the recovery from such a power loss was killed, the queues are already truncated but the
+	// index is not. In normal operation the index never leads the queues.
 	onlyIndex := filepath.Dir(where) == filepath.Clean(set.IndexDir)
 	if lay.Crashed && neverSynced && (onlyIndex || !openedThisBoot(fsys, set.Root)) {
 		return nil
 	}
-	what := "there is no file of the log"
+	what := "the log has no files"
 	if len(lay.Log) > 0 {
-		what = "the files of the log hold nothing"
+		what = "the log files are empty"
 	}
-	return base.Refuse(set.LogDir, "%s, but there are records expected up to position %d, which %s names: mount the log there or bring its files back "+
-		"(storePathCommitLog says where it is looked for); to start empty, move %s and %s away as well", what, upTo, where, set.QueueDir, set.IndexDir)
+	return base.Refuse(set.LogDir, "%s, but records up to position %d are referenced by %s; mount or restore the log "+
+		"(see storePathCommitLog), or move %s and %s away to start empty", what, upTo, where, set.QueueDir, set.IndexDir)
 }
 
-// openedThisBoot tells whether peregrine had the directory open since the machine started: the page cache has kept what was written since
-// then, so what is missing was taken away by somebody.
+// openedThisBoot reports whether peregrine has opened the directory since the machine booted. If
+// so, a power loss cannot explain missing data.
 func openedThisBoot(fsys sysio.FS, root string) bool {
 	st, err := ReadState(fsys, root)
 	return err == nil && st != nil && st.Boot != "" && st.Boot == BootID(fsys)
 }
 
-// allEmpty tells whether no file of the log holds a byte that is not zero. Mostly the head of the first one answers.
+// allEmpty reports whether files contain only zeros.
 func allEmpty(fsys sysio.FS, files []DataFile) (bool, error) {
 	for _, f := range files {
 		var head [message.BlankBytes]byte
 		if f.Size < int64(len(head)) {
-			continue // a power cut took its length, or it is as good as empty
+			continue // too short for a record
 		}
 		if err := base.ReadPrefix(fsys, f.Path, head[:]); err != nil {
 			return false, err
@@ -69,7 +70,8 @@ func allEmpty(fsys sysio.FS, files []DataFile) (bool, error) {
 	return true, nil
 }
 
-// newestReference returns the newest position that a unit of a queue, or else an index file, names, and which; -1 when nothing names any.
+// newestReference returns the highest log offset that a queue unit or, failing that, an index file
+// points to, and the file's path. phy is -1 if there is none.
 func (lay *Layout) newestReference(fsys sysio.FS, set base.Settings) (where string, phy message.PhyOffset, err error) {
 	phy = -1
 	for i := range lay.Queues {

@@ -16,24 +16,26 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// savedState is the content of peregrine's own state file, <root>/peregrine.state, which the original neither knows nor minds.
+// State is the content of peregrine.state. Apache RocketMQ ignores the file.
 //
-// A clean stop writes a complete one: what the directory was like at the end. While it still is like that, a start needs no
-// look at the log. A running store writes another kind: the boot, the run that the lock file names, and how far each queue is durable at
-// least. After a crash that tells whether the page cache survived, and whether a queue lacks what it once had.
+// A clean shutdown describes the whole directory; if it still matches, the next start need not read
+// the log. A running store records the boot id, the run id and the durable end of each queue. After
+// a crash these show whether the page cache survived and whether a queue has lost units.
 //
-// Everything is big-endian; texts have an i32 length before them:
+// Numbers are big-endian i64. Strings have an i32 length prefix.
 //
-//	i64 magic and version   i64 1 = running   text boot id   i64 run number
-//	i64 first position of the log   i64 end of the log   i64 CRC-32C of the bytes before the end   i64 newest store time
-//	i64 file size of the log   i64 file size of queues   48 bytes checkpoint
-//	i64 damaged places   i64 listed ones: i64 position, i64 bytes, i64 kind (since version 2), text reason
-//	i64 queues: text topic, i64 id, i64 start of its oldest file (-1: none), i64 min, max, next, 20 bytes its last unit
-//	i64 CRC-32C of everything before
+//	magic and version, running (0 or 1), boot id (string), run id
+//	log start, log end, tail checksum, newest store time
+//	log file size, queue file size, checkpoint (48 bytes)
+//	corrupt ranges found, ranges listed; for each:
+//	    log offset, length, kind (since version 2), reason (string)
+//	queues; for each:
+//	    topic (string), id, start of the oldest file or -1, min, max, next, last unit (20 bytes)
+//	CRC-32C of all preceding bytes
 type State struct {
 	Running                      bool
 	Boot                         string
-	Run                          uint64 // 0: it speaks for no run, see chooseTrust
+	Run                          uint64 // 0 with Running set forces a full scan
 	MinPhy, End                  message.PhyOffset
 	TailCRC                      uint32
 	LastStore                    message.Millis
@@ -44,7 +46,8 @@ type State struct {
 	Queues                       []QueueState
 }
 
-// savedQueue is a queue in the state file. Of a running store max is what is durable, and last is not filled in.
+// QueueState is a queue's entry in the state file. For a running store, Max is the durable end and
+// Last is unset.
 type QueueState struct {
 	Topic          string
 	ID             message.QueueID
@@ -61,8 +64,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-var errStateFile = errors.New("not a state file of this version, or damaged")
+var errStateFile = errors.New("state file is corrupt or of an unknown version")
 
+// Encode returns the content of the state file.
 func (st *State) Encode() []byte {
 	b := make([]byte, 0, 256+len(st.Queues)*96)
 	num := func(values ...int64) {
@@ -102,7 +106,7 @@ func (st *State) Encode() []byte {
 	return b
 }
 
-// stateReader takes values off the front of a state file. Once something is missing, everything is zero.
+// stateReader decodes fields in sequence. After a short read it returns zero values.
 type stateReader struct {
 	b     []byte
 	short bool
@@ -187,7 +191,7 @@ func kindOfV1Reason(reason string) format.CorruptKind {
 	return format.CorruptRouting
 }
 
-// readState returns nil without an error when there is no state file.
+// ReadState returns nil without an error when there is no state file.
 func ReadState(fsys sysio.FS, root string) (*State, error) {
 	path := filepath.Join(root, StateName)
 	info, err := fsys.Stat(path)
@@ -211,7 +215,8 @@ func ReadState(fsys sysio.FS, root string) (*State, error) {
 	return st, nil
 }
 
-// bootID returns the boot of the file system's machine, "" when it is not known: then no page cache is trusted.
+// BootID identifies the current boot of the machine. It returns "" if unknown, in which case
+// recovery does not trust the page cache.
 func BootID(fsys sysio.FS) string {
 	if f, ok := fsys.(interface{ BootID() (string, error) }); ok {
 		if id, err := f.BootID(); err == nil {
@@ -221,8 +226,9 @@ func BootID(fsys sysio.FS) string {
 	return ""
 }
 
-// tailSum is the checksum of the last bytes before the end of the log, without the zeros there: those behind the mark of a file's end
-// would tell nothing. Records hold their time and position, so two ends with equal sums are the same end.
+// TailChecksum returns the checksum of the last bytes before end, skipping the zeros after an
+// end-of-file mark. Records contain their time and offset, so equal checksums identify the same
+// tail.
 func TailChecksum(fsys sysio.FS, segments format.Segments, end message.PhyOffset) (uint32, error) {
 	f := segments.At(end - 1)
 	if f == nil {

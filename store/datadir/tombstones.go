@@ -18,10 +18,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// deletedName is the file of deleted topics, peregrine's own: a line with the CRC of the others (files of older versions have none), then
-// a line each: the position that the log had at the deletion, a comma, the newest store time in it, a blank, the topic. Records in front of
-// that position belong to no queue any more. Without it they would come back: the log keeps them until its files expire, and a start
-// dispatches what lies behind the checkpoint, or all of it. A second copy of the same content stands beside it.
+// The tombstone file lists deleted topics whose records are still in the log; without it recovery
+// would dispatch them again. The first line, which older files lack, is the CRC of the rest. Each
+// further line is "offset,storeTime topic". The backup has the same content.
 const (
 	TombstonesName       = "peregrine.deleted"
 	TombstonesBackupName = TombstonesName + ".bak"
@@ -29,39 +28,42 @@ const (
 	CorruptSuffix        = ".damaged"
 )
 
-// deletion is the place up to which records of a topic are in no queue, and the newest store time in front of it; 0 if that is not known.
+// Tombstone marks a topic's records before log offset At as deleted. Time is the newest store time
+// before At, or 0 if unknown.
 type Tombstone struct {
 	At   message.PhyOffset
 	Time message.Millis
 }
 
-// deletedTopics is the content of that file. A line is dropped when the log begins behind its position.
+// Tombstones is the persistent list of deleted topics. StartOffset may be called concurrently; the
+// caller must serialize changes.
 type Tombstones struct {
 	fsys sysio.FS
 	root string
 
-	mu      sync.Mutex // guards marks; leaf
+	mu      sync.Mutex // guards byTopic; leaf lock
 	byTopic map[string]Tombstone
 }
 
-// mark returns from where on records of the topic count, 0 if it was never deleted.
+// StartOffset returns the log offset from which the topic's records are live, or 0 if it has no
+// tombstone.
 func (d *Tombstones) StartOffset(topic string) message.PhyOffset {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.byTopic[topic].At
 }
 
-// readTombstones reads the list. Where the file cannot be used its copy is, and the whole log has to tell what is missing there, see
-// settleDeleted: a topic that was deleted last may not be in it. A file that may be perfect but cannot be read stops the start.
+// readTombstones loads the list, falling back to the backup. The backup may lack the latest
+// deletion, so that forces a full scan. An I/O error is fatal because the file may be intact.
 func (lay *Layout) readTombstones(fsys sysio.FS, set base.Settings) error {
 	path := filepath.Join(set.Root, TombstonesName)
 	loaded := sysio.ReadFileWithBackup(fsys, path, func(data []byte) (err error) { lay.Tombstones, err = parseTombstones(data); return err })
 	if loaded.Source == sysio.SourceNone {
 		lay.Tombstones = map[string]Tombstone{}
 	}
-	instead := "what the log tells of deleted topics"
+	instead := "deletions inferred from the log"
 	if loaded.Source == sysio.SourceBackup {
-		instead = "its copy, " + TombstonesBackupName + ", and " + instead
+		instead = "its backup, " + TombstonesBackupName + ", and " + instead
 	}
 	for _, read := range []struct {
 		name string
@@ -72,9 +74,9 @@ func (lay *Layout) readTombstones(fsys sysio.FS, set base.Settings) error {
 			return fmt.Errorf("store: %w", read.err)
 		case read.err != nil && !errors.Is(read.err, fs.ErrNotExist):
 			lay.CorruptTombstoneFiles = append(lay.CorruptTombstoneFiles, read.name)
-			lay.warn("%s is damaged: %v; used instead: %s. It is kept as %s", filepath.Join(set.Root, read.name), read.err, instead, read.name+CorruptSuffix)
+			lay.warn("%s is corrupt: %v; using %s. It is kept as %s", filepath.Join(set.Root, read.name), read.err, instead, read.name+CorruptSuffix)
 		case read.err != nil && loaded.Source == sysio.SourceBackup:
-			lay.warn("%s is missing; used instead: %s", path, instead)
+			lay.warn("%s is missing; using %s", path, instead)
 		}
 	}
 	lay.TombstonesLost = loaded.Source == sysio.SourceBackup || len(lay.CorruptTombstoneFiles) > 0
@@ -85,7 +87,7 @@ func parseTombstones(data []byte) (map[string]Tombstone, error) {
 	byTopic := map[string]Tombstone{}
 	if sum, rest, summed := bytes.Cut(data, []byte("\n")); bytes.HasPrefix(sum, []byte(checksumPrefix)) {
 		if !summed || string(sum) != TombstonesChecksum(rest) {
-			return nil, fmt.Errorf("the checksum of its lines is another than %q", sum)
+			return nil, fmt.Errorf("content does not match checksum %q", sum)
 		}
 		data = rest
 	}
@@ -98,18 +100,19 @@ func parseTombstones(data []byte) (map[string]Tombstone, error) {
 			ms, err = strconv.ParseInt(stored, 10, 64)
 		}
 		if !found || err != nil || n < 0 || ms < 0 {
-			return nil, fmt.Errorf("the line %q is no position and topic", line)
+			return nil, fmt.Errorf("malformed line %q", line)
 		}
 		byTopic[topic] = Tombstone{At: message.PhyOffset(n), Time: message.Millis(ms)}
 	}
 	return byTopic, nil
 }
 
+// TombstonesChecksum returns the first line of a tombstone file with the given entries.
 func TombstonesChecksum(lines []byte) string {
 	return fmt.Sprintf(checksumPrefix+"%08x", crc32.Checksum(lines, castagnoli))
 }
 
-// saveDeleted writes the file with one more topic, durably.
+// Add durably adds a tombstone and drops those at or before minPhy, the start of the log.
 func (d *Tombstones) Add(topic string, tombstone Tombstone, minPhy message.PhyOffset) error {
 	d.mu.Lock()
 	byTopic := maps.Clone(d.byTopic)
@@ -117,12 +120,12 @@ func (d *Tombstones) Add(topic string, tombstone Tombstone, minPhy message.PhyOf
 	maps.DeleteFunc(byTopic, func(_ string, old Tombstone) bool { return old.At <= minPhy })
 	byTopic[topic] = tombstone
 	if len(byTopic) > TombstonesMax {
-		return fmt.Errorf("%w: %d topics were deleted whose messages are in the log still", base.ErrTooManyDeleted, TombstonesMax)
+		return fmt.Errorf("%w: %d deleted topics still have messages in the log", base.ErrTooManyDeleted, TombstonesMax)
 	}
 	return d.Replace(byTopic)
 }
 
-// writeDeleted replaces the list and its copy, durably.
+// Replace durably replaces the list and its backup. It takes ownership of byTopic.
 func (d *Tombstones) Replace(byTopic map[string]Tombstone) error {
 	var lines []byte
 	for _, name := range slices.Sorted(maps.Keys(byTopic)) {
@@ -131,7 +134,7 @@ func (d *Tombstones) Replace(byTopic map[string]Tombstone) error {
 	text := append([]byte(TombstonesChecksum(lines)+"\n"), lines...)
 	for _, name := range []string{TombstonesName, TombstonesBackupName} {
 		if err := sysio.AtomicWriteFile(d.fsys, filepath.Join(d.root, name), text, false); err != nil {
-			return fmt.Errorf("store: remember a deleted topic: %w", err)
+			return fmt.Errorf("store: save deleted topics: %w", err)
 		}
 	}
 	d.mu.Lock()
@@ -140,13 +143,12 @@ func (d *Tombstones) Replace(byTopic map[string]Tombstone) error {
 	return nil
 }
 
-// keepDamagedList moves what could not be read of the list out of the way of a new one. Should this start not come to its end, the
-// next one has to look at the whole log, too.
+// Quarantine renames corrupt tombstone files so that Replace does not overwrite them.
 func (d *Tombstones) Quarantine(names []string) error {
 	for _, name := range names {
 		path := filepath.Join(d.root, name)
 		if err := d.fsys.Rename(path, path+CorruptSuffix); err != nil {
-			return fmt.Errorf("store: keep the damaged %s: %w", name, err)
+			return fmt.Errorf("store: rename corrupt %s: %w", name, err)
 		}
 	}
 	return nil

@@ -9,8 +9,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// checkUnsupported refuses directories whose messages or tables live in a form that this program does not read, and names what
-// it leaves alone. Folders that hold no data are made by every start of the original and mean nothing.
+// checkUnsupported rejects messages and tables in formats that peregrine cannot read, and warns
+// about data it ignores. Empty directories pass, since Apache RocketMQ creates them on every start.
 func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []sysio.Info) error {
 	for _, e := range entries {
 		if !e.Dir {
@@ -20,20 +20,20 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		holds, refused, why := isAnyFile, true, ""
 		switch {
 		case strings.HasPrefix(e.Name, "dledger-"):
-			why = "this is a DLedger log (enableDLegerCommitLog), which peregrine does not read; start it with the original broker"
+			why = "this is a DLedger log (enableDLegerCommitLog), which peregrine does not read; use Apache RocketMQ"
 		case e.Name == "consumequeue_rocksdb":
-			why = "these are RocksDB consume queues (storeType=defaultRocksDB), which peregrine does not read; move back to storeType=default with the original broker"
+			why = "these are RocksDB consume queues (storeType=defaultRocksDB), which peregrine does not read; migrate to storeType=default with Apache RocketMQ"
 		case e.Name == "batchconsumequeue":
 			why = "these are batch consume queues (topic attribute queue.type=BatchCQ), which peregrine does not read yet"
 		case e.Name == "tieredstore":
 			why = whyTiered
 		case e.Name == "rocksdbstore":
 			holds, refused = isRocksData, false
-			why = "an index, timers or transactions in RocksDB (indexRocksDBEnable, timerRocksDBEnable, transRocksDBEnable) are not read: keys are indexed " +
-				"anew from the log, such timers and open transactions stay where they are"
+			why = "RocksDB index, timers and transactions (indexRocksDBEnable, timerRocksDBEnable, transRocksDBEnable) are not read: keys are reindexed " +
+				"from the log; pending timers and transactions are left untouched"
 		case e.Name == "kvStore":
 			holds, refused = isRocksData, false
-			why = "records of POP consumption are not read: what POP consumers have not acknowledged stays where it is"
+			why = "POP consumption records are not read: unacknowledged POP messages are left untouched"
 		default:
 			continue
 		}
@@ -50,14 +50,14 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 	return checkConfigDir(fsys, filepath.Join(set.Root, configDirName))
 }
 
-const whyTiered = "these are messages of the tiered store (messageStorePlugIn), which peregrine does not read: what only they hold would be missing; " +
-	"move them back or let them expire with the original broker"
+const whyTiered = "this is tiered store data (messageStorePlugIn), which peregrine does not read, so offloaded messages would be missing; " +
+	"move them back or let them expire with Apache RocketMQ"
 
 // configDirName is where the broker keeps its tables.
 const configDirName = "config"
 
-// checkConfigDir looks into the config folder: folders in the place of the broker's tables, topics, groups and offsets in RocksDB, beside which JSON files are missing or old,
-// and the table of a tiered store, whose files may lie anywhere.
+// checkConfigDir rejects a directory in place of a JSON table, tables kept in RocksDB, and tiered
+// store metadata, whose data files may be anywhere.
 func checkConfigDir(fsys sysio.FS, dir string) error {
 	entries, err := base.ReadDirIfExists(fsys, dir)
 	if err != nil {
@@ -72,7 +72,7 @@ func checkConfigDir(fsys sysio.FS, dir string) error {
 			continue
 		}
 		if strings.HasSuffix(strings.TrimSuffix(e.Name, ".bak"), ".json") {
-			return base.Refuse(path, "this is a folder, expected is a file: move it away, and bring the file back: without it and its .bak the broker starts with an empty table")
+			return base.Refuse(path, "is a directory, expected a file; move it away and restore the file; without it and its .bak the broker starts with an empty table")
 		}
 		found, err := findFile(fsys, path, isRocksData)
 		if err != nil {
@@ -80,7 +80,7 @@ func checkConfigDir(fsys sysio.FS, dir string) error {
 		}
 		if found != "" {
 			return base.Refuse(path, "topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB or configManagerVersion=v2), which peregrine does not read, "+
-				"and JSON files beside them are old (first file: %s); write them out with mqadmin rocksDBConfigToJson, then move this folder away", found)
+				"and the JSON files are stale (first file: %s); export them with mqadmin rocksDBConfigToJson, then move this directory away", found)
 		}
 	}
 	return nil
@@ -88,12 +88,12 @@ func checkConfigDir(fsys sysio.FS, dir string) error {
 
 func isAnyFile(string) bool { return true }
 
-// isRocksData tells the files of RocksDB that have entries in them, tables and write-ahead logs, when they are not empty.
+// isRocksData reports whether name is a RocksDB table or write-ahead log.
 func isRocksData(name string) bool {
 	return strings.HasSuffix(name, ".sst") || strings.HasSuffix(name, ".log")
 }
 
-// findFile returns the first file of some length below dir that counts, "" if there is none.
+// findFile returns the first non-empty file under dir whose name satisfies counts, or "".
 func findFile(fsys sysio.FS, dir string, counts func(name string) bool) (string, error) {
 	entries, err := base.ReadDirIfExists(fsys, dir)
 	if err != nil {

@@ -6,10 +6,8 @@ import (
 	"peregrine/internal/message"
 )
 
-const (
-	// checkpointBytes is the length of the checkpoint file.
-	CheckpointBytes = 4096
-)
+// CheckpointBytes is the length of the checkpoint file.
+const CheckpointBytes = 4096
 
 // Checkpoint is the content of the checkpoint file (StoreCheckpoint, 5.5.0). All fields are i64; 0 = not known.
 //
@@ -30,8 +28,10 @@ type Checkpoint struct {
 	LogicsPhysicalOffset message.PhyOffset
 }
 
+// CheckpointFieldBytes is the used part of the checkpoint file.
 const CheckpointFieldBytes = 48
 
+// Encode writes the on-disk form to the start of b.
 func (c *Checkpoint) Encode(b []byte) {
 	for i, v := range []int64{int64(c.PhysicMsgTimestamp), int64(c.LogicsMsgTimestamp), int64(c.IndexMsgTimestamp),
 		int64(c.MasterFlushedOffset), int64(c.ConfirmPhyOffset), int64(c.LogicsPhysicalOffset)} {
@@ -39,6 +39,7 @@ func (c *Checkpoint) Encode(b []byte) {
 	}
 }
 
+// DecodeCheckpoint decodes the first CheckpointFieldBytes of b.
 func DecodeCheckpoint(b []byte) Checkpoint {
 	at := func(off int) int64 { return int64(binary.BigEndian.Uint64(b[off:])) }
 	return Checkpoint{

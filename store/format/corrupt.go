@@ -2,7 +2,8 @@ package format
 
 import "peregrine/internal/message"
 
-// CorruptRange is a part of the log that holds no valid record and was stepped over. Its bytes are kept.
+// CorruptRange is a part of the log that recovery skipped because it holds no valid record. Its
+// bytes stay on disk.
 type CorruptRange struct {
 	Phy    message.PhyOffset
 	Bytes  int64

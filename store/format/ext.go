@@ -6,32 +6,32 @@ import (
 	"peregrine/internal/message"
 )
 
-// A unit of an ext file (ConsumeQueueExt.CqExtUnit, 5.5.0), big endian:
+// ExtUnit is an entry of a file in consumequeue_ext (ConsumeQueueExt.CqExtUnit, 5.5.0):
 //
-//	offset  size  name      meaning
-//	0       2     size      of the whole unit; below 1 = nothing more in this file, -1 where the original says so itself
-//	2       8     tagsCode  what the ConsumeQueue unit would hold without ext files
-//	10      8     storeTime of the record, in ms
-//	18      2     bitMap    how many bytes follow
-//	20      n     bits      which consumers of SQL filters want it; only with enableCalcFilterBitMap
+//	offset  size  field       meaning
+//	0       2     size        of the whole unit; less than 1 ends the file
+//	2       8     tagsCode    the value that the ext address replaces in the queue unit
+//	10      8     storeTime   of the record, in ms
+//	18      2     bitMapSize  n
+//	20      n     bitMap      SQL filter matches; only with enableCalcFilterBitMap
 //
-// A ConsumeQueue unit names it by its position over all files of its queue, counted from the smallest 64-bit number on. At least
-// extBlankBytes of a file stay free behind its last unit.
+// Its address is its byte position across all ext files of the queue plus math.MinInt64.
 type ExtUnit struct {
 	Tags   message.TagsCode
 	Stored message.Millis
 	Size   int
 }
 
-// extBase is the tags field that names position 0.
+// extBase is the address of position 0.
 const extBase = -1 << 63
 
-// extPosition returns the position that a tags field names. The caller knows that it is an address.
+// ExtPosition converts an ext address to a byte position.
 func ExtPosition(t message.TagsCode) int64 { return int64(t) - extBase }
 
+// ExtAddress converts a byte position to an ext address.
 func ExtAddress(pos int64) message.TagsCode { return message.TagsCode(pos + extBase) }
 
-// encodeExt writes a unit without a bit map.
+// EncodeExt writes a unit without a bit map.
 func EncodeExt(dst []byte, tags message.TagsCode, stored message.Millis) {
 	binary.BigEndian.PutUint16(dst, ExtUnitBytes)
 	binary.BigEndian.PutUint64(dst[2:], uint64(tags))
@@ -39,8 +39,8 @@ func EncodeExt(dst []byte, tags message.TagsCode, stored message.Millis) {
 	binary.BigEndian.PutUint16(dst[18:], 0)
 }
 
-// decodeExt reads the unit at the front of b; false if there is none. room is how much of its file lies behind its begin. A bit
-// map is not looked at and need not be in b.
+// DecodeExt decodes the unit at the start of b and reports whether there is one. remaining is the
+// number of bytes from there to the end of the file. The bit map is ignored and need not be in b.
 func DecodeExt(b []byte, remaining int64) (u ExtUnit, ok bool) {
 	if len(b) < ExtUnitBytes {
 		return u, false
@@ -57,9 +57,9 @@ func DecodeExt(b []byte, remaining int64) (u ExtUnit, ok bool) {
 }
 
 const (
-	// extUnitBytes is a unit of an ext file without a bit map (CqExtUnit.MIN_EXT_UNIT_SIZE); extBlankBytes stay free behind
-	// the last one of a file (ConsumeQueueExt.END_BLANK_DATA_LENGTH); extPositionMax is the last position that has an address
-	// with room for a unit behind it (ConsumeQueueExt.MAX_REAL_OFFSET).
+	// ExtUnitBytes is the size of a unit without a bit map (CqExtUnit.MIN_EXT_UNIT_SIZE).
+	// ExtBlankBytes stay free at the end of each file (ConsumeQueueExt.END_BLANK_DATA_LENGTH).
+	// ExtPositionMax is the last addressable position of a unit (ConsumeQueueExt.MAX_REAL_OFFSET).
 	ExtUnitBytes   = 20
 	ExtBlankBytes  = 4
 	ExtPositionMax = 1<<63 - 1<<31 - 1 - ExtUnitBytes

@@ -7,53 +7,59 @@ import (
 	"peregrine/internal/message"
 )
 
-// An index file (IndexFile and IndexHeader, 5.5.0) is a hash table on disk: a header, slots, and items that are chained from
-// the newest to the oldest of their slot. All numbers are big-endian and signed. It has its full length from the beginning.
+// An index file (IndexFile and IndexHeader, 5.5.0) is a fixed-size hash table: a header, slots, and
+// items chained from newest to oldest.
 //
-//	offset              size  name       meaning
-//	0                   8     beginTime  store time of the first record, ms
-//	8                   8     endTime    store time of the newest record, ms
-//	16                  8     beginPhy   position of the first record
-//	24                  8     endPhy     position of the newest record; what is below is not indexed again
-//	32                  4     slotsUsed  slots that are not 0; -1: a query met damage in the file, see indexdamage.go
-//	36                  4     count      number of the next item, at least 1 (what is less on disk is read as 1)
-//	40+4k               4     slot k     number of its newest item, 0 = none; k < maxHashSlotNum
-//	40+4*slots+20n      4     hash       of topic#key, see indexHash; item n, 1 <= n < count <= maxIndexNum; item 0 is not used
-//	                +4  8     position   of the record
-//	                +12 4     seconds    store time of the record less beginTime, in whole seconds
-//	                +16 4     previous   item of the same slot, always a smaller number, 0 = none
+//	offset          size  field      meaning
+//	0               8     beginTime  store time of the first record, in ms
+//	8               8     endTime    store time of the newest record, in ms
+//	16              8     beginPhy   log offset of the first record
+//	24              8     endPhy     log offset of the newest record
+//	32              4     slotsUsed  non-zero slots; -1 marks the file as suspect
+//	36              4     count      number of the next item; values below 1 read as 1
+//	40+4k           4     slot k     number of its newest item, or 0
+//	40+4*slots+20n  4     hash       of topic#key, for item n; item 0 is unused
+//	           +4   8     phy        log offset of the record
+//	           +12  4     seconds    store time minus beginTime
+//	           +16  4     prev       previous item of the slot, or 0
 //
-// The file's name is the local time of its creation, yyyyMMddHHmmssSSS.
+// The file is named after its local creation time, yyyyMMddHHmmssSSS.
 const (
 	IndexHeaderBytes = 40
 	IndexSlotBytes   = 4
 	IndexItemBytes   = 20
 	IndexNameDigits  = 17
-	IndexNameLayout  = "20060102150405.000" // without the point
+	IndexNameLayout  = "20060102150405.000" // the dot is removed
 )
 
-// indexGeometry is what maxHashSlotNum and maxIndexNum say; no file tells it.
+// IndexGeometry is the shape of an index file. It comes from the configuration; the file does not
+// record it.
 type IndexGeometry struct {
 	Slots int64 // maxHashSlotNum
 	Items int64 // maxIndexNum
 }
 
+// SlotAt returns the file offset of the slot for hash.
 func (g IndexGeometry) SlotAt(hash int32) int64 {
 	return IndexHeaderBytes + int64(uint32(hash)%uint32(g.Slots))*IndexSlotBytes
 }
 
+// ItemAt returns the file offset of item n.
 func (g IndexGeometry) ItemAt(n int64) int64 {
 	return IndexHeaderBytes + g.Slots*IndexSlotBytes + n*IndexItemBytes
 }
 
+// FileBytes returns the size of an index file.
 func (g IndexGeometry) FileBytes() int64 { return g.ItemAt(g.Items) }
 
+// IndexHeader is the header of an index file.
 type IndexHeader struct {
 	BeginTime, EndTime message.Millis
 	BeginPhy, EndPhy   message.PhyOffset
 	SlotsUsed, Count   int32
 }
 
+// Encode writes the on-disk form to the start of b.
 func (h *IndexHeader) Encode(b []byte) {
 	be := binary.BigEndian
 	be.PutUint64(b, uint64(h.BeginTime))
@@ -64,6 +70,7 @@ func (h *IndexHeader) Encode(b []byte) {
 	be.PutUint32(b[36:], uint32(h.Count))
 }
 
+// DecodeIndexHeader decodes the first IndexHeaderBytes of b.
 func DecodeIndexHeader(b []byte) IndexHeader {
 	be := binary.BigEndian
 	return IndexHeader{
@@ -73,6 +80,7 @@ func DecodeIndexHeader(b []byte) IndexHeader {
 	}
 }
 
+// IndexItem links a key hash to a record.
 type IndexItem struct {
 	Hash    int32
 	Phy     message.PhyOffset
@@ -80,6 +88,7 @@ type IndexItem struct {
 	Prev    int32
 }
 
+// Encode writes the on-disk form to the start of b.
 func (it *IndexItem) Encode(b []byte) {
 	be := binary.BigEndian
 	be.PutUint32(b, uint32(it.Hash))
@@ -88,12 +97,14 @@ func (it *IndexItem) Encode(b []byte) {
 	be.PutUint32(b[16:], uint32(it.Prev))
 }
 
+// DecodeIndexItem decodes the first IndexItemBytes of b.
 func DecodeIndexItem(b []byte) IndexItem {
 	be := binary.BigEndian
 	return IndexItem{Hash: int32(be.Uint32(b)), Phy: message.PhyOffset(be.Uint64(b[4:])), Seconds: int32(be.Uint32(b[12:])), Prev: int32(be.Uint32(b[16:]))}
 }
 
-// indexHash is IndexFile.indexKeyHashMethod: the absolute value of the Java hash, 0 where that has none.
+// IndexHash returns the absolute value of a Java hash, or 0 on overflow
+// (IndexFile.indexKeyHashMethod).
 func IndexHash(javaHash int32) int32 {
 	if javaHash == math.MinInt32 {
 		return 0
@@ -101,7 +112,7 @@ func IndexHash(javaHash int32) int32 {
 	return max(javaHash, -javaHash)
 }
 
-// indexNameOK tells the names of index files: digits. The original skips all others.
+// IsIndexFileName reports whether name consists of exactly IndexNameDigits digits.
 func IsIndexFileName(name string) bool {
 	for i := range len(name) {
 		if name[i] < '0' || name[i] > '9' {

@@ -21,13 +21,13 @@ const (
 	IndexDirName   = "index"
 	CheckpointName = "checkpoint"
 	ProbeName      = "peregrine.probe"
-	CutDirName     = "cut" // files that were found behind the end of the log; nothing reads them
+	CutDirName     = "cut" // non-empty files found after the end of the log; never read
 )
 
-// fileName is the name of a data file that begins at off: decimal, padded to 20 digits (UtilAll.offset2FileName, 5.5.0).
+// FileName is the name of a data file that begins at off: decimal, padded to 20 digits (UtilAll.offset2FileName, 5.5.0).
 func FileName(off int64) string { return fmt.Sprintf("%0*d", nameDigits, off) }
 
-// parseFileName is the inverse of fileName.
+// ParseFileName is the inverse of FileName.
 func ParseFileName(name string) (int64, bool) {
 	if len(name) < nameDigits {
 		return 0, false
@@ -44,9 +44,11 @@ func ParseFileName(name string) (int64, bool) {
 	return n, true
 }
 
+// DataPath returns the path of the data file in dir that starts at off.
 func DataPath(dir string, off int64) string { return filepath.Join(dir, FileName(off)) }
 
-// topicCanBeStored tells whether a topic name can name a directory. What clients may call a topic is the broker's matter.
+// TopicCanBeStored reports whether topic is usable as a directory name. The broker applies stricter
+// rules to clients.
 func TopicCanBeStored(topic string) bool {
 	return topic != "" && len(topic) <= topicNameBytesMax && topic != "." && topic != ".." && !strings.ContainsAny(topic, "/\x00")
 }

@@ -8,22 +8,22 @@ import (
 	"peregrine/internal/message"
 )
 
-// entersQueue tells whether a record of this sysFlag gets a ConsumeQueue unit.
+// EntersQueue reports whether a record of this sysFlag gets a ConsumeQueue unit.
 func EntersQueue(sysFlag int32) bool {
 	t := sysFlag & message.SysFlagTransactionMask
 	return t != message.SysFlagTransactionPrepared && t != message.SysFlagTransactionRollback
 }
 
-// phyFieldEnd is where the position ends that a record says of itself.
+// PhyFieldEnd is the end of the PHYSICALOFFSET field in a record.
 const PhyFieldEnd = 36
 
-// namesPosition tells whether the first bytes of a record claim that it belongs to phy: only then is a length that they say believed,
-// so that a damaged one does not cost memory.
+// HasPhyOffset reports whether b starts with a record header that carries the log offset phy. Check
+// it before trusting the size field, so that a corrupt size cannot cause a huge allocation.
 func HasPhyOffset(b []byte, phy message.PhyOffset) bool {
 	return len(b) >= PhyFieldEnd && message.PhyOffset(binary.BigEndian.Uint64(b[PhyFieldEnd-8:])) == phy
 }
 
-// recordFault tells why a record that could be parsed is not one to show.
+// ValidateRecord checks the log offset, body CRC and properties of a record that was read at phy.
 func ValidateRecord(v *message.View, phy message.PhyOffset) error {
 	switch {
 	case v.PhyOffset != phy:
@@ -36,12 +36,13 @@ func ValidateRecord(v *message.View, phy message.PhyOffset) error {
 	return nil
 }
 
-// tornProperties tells whether a properties text ends in a zero byte, as it does when its last page never reached the disk.
-// The CRC covers the body only. No client ends a text like that.
+// TornProperties reports whether p ends in a zero byte, which means that its last page never
+// reached the disk: no client sends such properties, and the CRC covers only the body.
 func TornProperties(p []byte) bool { return len(p) > 0 && p[len(p)-1] == 0 }
 
-// propertyCRCMatches checks the CRC that enabledAppendPropCRC puts at the end of a record: the last 20 bytes are the property,
-// its value the CRC over all bytes before it in decimal, the least significant digit first. True where there is none.
+// propertyCRCMatches verifies the CRC that enabledAppendPropCRC adds, if present. It is the last 20
+// bytes of the record: a property whose value is the CRC of all preceding bytes, in decimal, least
+// significant digit first.
 func propertyCRCMatches(record, properties []byte) bool {
 	const digits, tail = 10, len(message.PropertyCRC32) + 1 + 10 + 1
 	if len(properties) < tail {

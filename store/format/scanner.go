@@ -13,19 +13,17 @@ import (
 	"peregrine/internal/sysio"
 )
 
-const (
-	// scanBlockBytes is what recovery reads with one call.
-	ScanBlockBytes = 4 << 20
-)
+// ScanBlockBytes is the default read size of a Scanner.
+const ScanBlockBytes = 4 << 20
 
-// Status is what a look at one place of the log gave.
+// Status classifies the bytes at a log offset.
 type Status uint8
 
 const (
 	RecordValid      Status = iota
-	RecordCorrupt           // lengths, magic and position are right, the content is not
+	RecordCorrupt           // lengths, magic and log offset are valid, but the content is not
 	RecordBlank             // a valid end-of-file mark
-	RecordUnparsable        // nothing that can be stepped over by its own length
+	RecordUnparsable        // there is no trustworthy length to skip by
 	NoFile                  // no segment contains the offset
 )
 
@@ -63,7 +61,8 @@ func (s *Scanner) Close() {
 	}
 }
 
-// at returns at least want bytes of the log at phy, fewer at the end of the file.
+// Peek returns at least want bytes of the log at phy, or fewer at the end of the file. They are
+// valid until the next call.
 func (s *Scanner) Peek(phy message.PhyOffset, want int) ([]byte, error) {
 	if s.cur == nil || phy < s.cur.Start || phy >= s.cur.End {
 		s.Close()
@@ -111,12 +110,12 @@ func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
 	if errors.Is(err, message.ErrTornTail) && len(b) >= message.RecordBytesMin {
 		switch size := int64(int32(binary.BigEndian.Uint32(b))); {
 		case size > left:
-			s.Reason = fmt.Sprintf("a record of %d bytes, which its file has no room for", size)
+			s.Reason = fmt.Sprintf("a record of %d bytes overruns its file", size)
 			return RecordUnparsable, nil
 		case s.RecordBytesMax > 0 && size > s.RecordBytesMax:
-			s.Reason = fmt.Sprintf("a record of %d bytes", size)
+			s.Reason = fmt.Sprintf("a record of %d bytes exceeds the size limit", size)
 			return RecordUnparsable, nil
-		case HasPhyOffset(b, phy): // so that a damaged length does not cost memory
+		case HasPhyOffset(b, phy):
 			if b, err = s.Peek(phy, int(size)); err != nil {
 				return RecordUnparsable, err
 			}
@@ -129,8 +128,8 @@ func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
 		if int64(v.Size) == left {
 			return RecordBlank, nil
 		}
-		s.Reason = fmt.Sprintf("an end-of-file mark over %d bytes, %d are left", v.Size, left)
-		s.ApacheIgnores = true // the original takes any BLANK for the end of the file
+		s.Reason = fmt.Sprintf("the end-of-file mark covers %d bytes, but %d remain", v.Size, left)
+		s.ApacheIgnores = true // Apache does not check the length of the mark
 		return RecordUnparsable, nil
 	case errors.Is(err, message.ErrNoRecord):
 		s.Empty = true

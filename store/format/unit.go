@@ -7,36 +7,40 @@ import (
 )
 
 const (
-	// unitBytes is one ConsumeQueue entry: i64 position, i32 size, i64 tags code.
+	// UnitBytes is the encoded size of a Unit: i64 log offset, i32 size, i64 tags code.
 	UnitBytes = 20
-	// preBlankSize is the size field of a unit that only keeps a queue offset occupied; readers step over it.
+	// PreBlankSize in the size field marks a pre-blank unit.
 	PreBlankSize = 1<<31 - 1
 )
 
-// Unit is one ConsumeQueue entry: where a record lies, its whole size in bytes, and its tags code (in a file it may be an address
-// in consumequeue_ext instead).
+// Unit is a consume queue entry (ConsumeQueue, 5.5.0): the log offset of a record, its total size
+// in bytes, and its tags code. The tags code is the hash of TAGS, the delivery time of a delayed
+// message, or the address of an ExtUnit.
 type Unit struct {
 	Phy  message.PhyOffset
 	Size int32
 	Tags message.TagsCode
 }
 
-// valid tells whether the unit was written: free space is zero, and so has size 0.
+// Valid reports whether the unit has been written. Free space is all zeros.
 func (u Unit) Valid() bool { return u.Phy >= 0 && u.Size > 0 }
 
-// IsPreBlank tells that the unit only keeps its queue offset occupied: there is no record, readers step over it.
+// IsPreBlank reports whether the unit is a placeholder that occupies a queue offset without a
+// record.
 func (u Unit) IsPreBlank() bool { return u.Size == PreBlankSize }
 
-// Hidden tells that there is nothing to show at the unit's offset: a pre-blank unit, or that of a filler in the place of a damaged
-// record (message.Filler).
+// Hidden reports whether readers must skip the unit: it is pre-blank or points to a filler that
+// replaced a corrupt record (message.Filler).
 func (u Unit) Hidden() bool { return u.Size == PreBlankSize || u.Tags == message.TagsCodeFiller }
 
+// EncodeUnit writes u to the first UnitBytes of dst.
 func EncodeUnit(dst []byte, u Unit) {
 	binary.BigEndian.PutUint64(dst, uint64(u.Phy))
 	binary.BigEndian.PutUint32(dst[8:], uint32(u.Size))
 	binary.BigEndian.PutUint64(dst[12:], uint64(u.Tags))
 }
 
+// DecodeUnit decodes the first UnitBytes of b.
 func DecodeUnit(b []byte) Unit {
 	return Unit{
 		Phy:  message.PhyOffset(binary.BigEndian.Uint64(b)),

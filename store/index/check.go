@@ -9,24 +9,24 @@ import (
 	"peregrine/store/format"
 )
 
-// itemCheck tells whether index items name records that have their key. Items are in the order of the log, so it is read once, from
-// front to back. Only the goroutine of Index.Recover uses it.
+// itemCheck verifies that index items point to records with a matching key. Items are in log order,
+// so it reads the log sequentially.
 type itemCheck struct {
 	x       *Index
-	corrupt []format.CorruptRange // not passed yet
+	corrupt []format.CorruptRange // the ranges still ahead
 	buf     []byte
-	from    message.PhyOffset // buf[:filled] is the log from here on
+	from    message.PhyOffset // log offset of buf[0]
 	filled  int
-	at      message.PhyOffset // of hashes; -1: none
-	hashes  []int32           // of the keys of the record there
-	good    bool              // there is one
+	at      message.PhyOffset // log offset of the last record read, or -1
+	hashes  []int32           // its key hashes
+	good    bool              // it parsed
 }
 
 func newItemCheck(x *Index) *itemCheck {
 	return &itemCheck{x: x, corrupt: x.recovered.Corrupt, at: -1}
 }
 
-// valid tells whether an item is believed. What it names may be gone or damaged: then nothing speaks against it.
+// valid reports whether it matches its record. Items of expired or corrupt records pass.
 func (c *itemCheck) valid(it format.IndexItem) (bool, error) {
 	if it.Phy < c.x.log.MinPhy() {
 		return true, nil
@@ -47,10 +47,10 @@ func (c *itemCheck) valid(it format.IndexItem) (bool, error) {
 			c.hashes = append(c.hashes[:0], c.x.keys.Hashes(&Record{Phy: it.Phy, Topic: v.Topic, Properties: v.Properties})...)
 		}
 	}
-	return c.good && slices.Contains(c.hashes, it.Hash) || !c.good && it.Phy < c.x.log.MinPhy(), nil // retention may have come first
+	return c.good && slices.Contains(c.hashes, it.Hash) || !c.good && it.Phy < c.x.log.MinPhy(), nil // it may just have expired
 }
 
-// record reads the record at a position; false where there is none. The view aliases buf.
+// record parses the record at phy into v, which aliases buf, and reports whether there is one.
 func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error) {
 	for need := message.PhyOffset(logReadBytes); ; {
 		b := c.buf[:0]
@@ -82,13 +82,14 @@ func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error)
 			return false, err
 		}
 		if n <= len(b) {
-			return false, nil // there is no more
+			return false, nil // end of data
 		}
 		c.from, c.filled = phy, n
 	}
 }
 
-// repairHeaderAndSlots compares what a file of which all items are believed says of them, its header and its slots, and writes what is wrong.
+// repairHeaderAndSlots rewrites the header and slots of a file if they disagree with its items,
+// which are all valid.
 func (x *Index) repairHeaderAndSlots(f *indexFile, walk *indexWalk) error {
 	header, err := x.headerOf(walk)
 	if err != nil {
@@ -102,12 +103,12 @@ func (x *Index) repairHeaderAndSlots(f *indexFile, walk *indexWalk) error {
 	if err != nil || same && header == f.header && size == x.geo.FileBytes() {
 		return err
 	}
-	x.logger.Warn("header or slots of an index file do not fit its items; they are written again", "file", f.path, "items", header.Count-1)
+	x.logger.Warn("index header or slots do not match the items; rewriting them", "file", f.path, "items", header.Count-1)
 	f.header = header
 	return walk.write(header)
 }
 
-// slotsMatch tells whether the slots on disk are those that the items make.
+// slotsMatch reports whether the slots on disk equal those derived from the items.
 func (w *indexWalk) slotsMatch() (bool, error) {
 	block := min(len(w.slots), walkItems) * format.IndexSlotBytes
 	old, now := make([]byte, block), make([]byte, 0, block)

@@ -9,16 +9,16 @@ import (
 	"peregrine/store/format"
 )
 
-// indexFile is one file of the index. Its header is that of the file; of the newest one it changes, under Index.mu.
+// indexFile is one file of the index. Index.mu guards header and suspect.
 type indexFile struct {
 	name   string
 	path   string
 	header format.IndexHeader
-	// suspect says that damage was met in this run; under Index.mu.
+	// suspect is set once a query has found corruption.
 	suspect bool
 }
 
-// indexWriter is the newest file, mapped. Only the goroutine that calls Index.Add touches it.
+// indexWriter writes the newest file through a mapping. It is owned by the indexer goroutine.
 type indexWriter struct {
 	geo     format.IndexGeometry
 	file    sysio.File
@@ -28,7 +28,8 @@ type indexWriter struct {
 	synced  int32              // items below it are durable
 }
 
-// openIndexWriter allocates a file as a whole and maps it: a store into a mapping can then meet no full disk.
+// openIndexWriter allocates the whole file before mapping it, so that a full disk cannot cause
+// SIGBUS.
 func openIndexWriter(file sysio.File, geo format.IndexGeometry, header format.IndexHeader) (*indexWriter, error) {
 	if err := file.Allocate(0, geo.FileBytes()); err != nil {
 		return nil, err
@@ -37,8 +38,8 @@ func openIndexWriter(file sysio.File, geo format.IndexGeometry, header format.In
 	if err != nil {
 		return nil, err
 	}
-	// As with the log: what read-ahead brings in becomes large folios, and each 4-byte change of a slot would write one back.
-	// Items are written in a row: they profit from it.
+	// Read-ahead creates large folios, and each 4-byte slot update would write one back. Items are
+	// sequential and benefit from it.
 	_ = m.AdviseRandom(0, geo.ItemAt(0))
 	return &indexWriter{geo: geo, file: file, mapping: m, data: m.Bytes(), header: header, synced: header.Count}, nil
 }
@@ -51,10 +52,10 @@ func (w *indexWriter) close() error {
 	return err
 }
 
-// fits tells whether n more items have room.
+// fits reports whether the file can take n more items.
 func (w *indexWriter) fits(n int) bool { return int64(w.header.Count)+int64(n) <= w.geo.Items }
 
-// add puts the items of one record behind the others.
+// add appends the items of one record.
 //
 // hot: 0 allocs
 func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes []int32) {
@@ -91,7 +92,7 @@ func (w *indexWriter) sync() error {
 	}
 	from := w.geo.ItemAt(int64(w.synced))
 	for _, part := range [][2]int64{{from, w.geo.ItemAt(int64(w.header.Count)) - from}, {0, w.geo.ItemAt(0)}} {
-		// As with the log: the kernel would take the right to write from each page by itself, and interrupt the other processors for each.
+		// Avoid a TLB shootdown per synced page, as the commit log does.
 		_ = w.mapping.Forget(part[0], part[1])
 		if err := w.mapping.SyncRange(part[0], part[1]); err != nil {
 			return err

@@ -8,18 +8,19 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// The original deletes index files that it distrusts after a crash and goes on in a new one; their keys come back only with
-// messageIndexSafe (IndexService.load, 5.5.0). What is left is in order, and complete but for what no file covers: in front of the
-// first file, or between two. Not every gap is one: a log may hold records without a key, and begin behind a file's first record.
+// After a crash Apache RocketMQ deletes the index files it distrusts and continues in a new one. It
+// reindexes their keys only with messageIndexSafe (IndexService.load, 5.5.0). That leaves log
+// ranges before or between files that no file covers. Such a range is a gap only if it contains a
+// record with a key.
 
-// firstGap returns the number of the first of files, which are in order, in front of which keys of the log are in no file; len(files)
-// if there is none. It reads the log between the files, in most cases one record each.
+// firstGap returns the index of the first file that is preceded by a gap, or len(files). It usually
+// reads one record per file.
 func (x *Index) firstGap(files []*indexFile, quit func() bool) (int, error) {
-	after := message.PhyOffset(-1) // the newest record of the files before
+	after := message.PhyOffset(-1) // last record of the previous file
 	for i, f := range files {
 		to := f.header.BeginPhy
 		if f.header.Count <= 1 {
-			to = f.header.EndPhy + 1 // indexing would go on behind it
+			to = f.header.EndPhy + 1 // indexing would resume after it
 		}
 		keyed, err := x.keysBetween(after, to, quit)
 		if err != nil {
@@ -33,8 +34,8 @@ func (x *Index) firstGap(files []*indexFile, quit func() bool) (int, error) {
 	return len(files), nil
 }
 
-// keysBetween tells whether the index stage of dispatch would find a key in a record behind the one at after and before to. It goes on
-// like that stage: by the length of records, over what recovery stepped over, and else at the next file.
+// keysBetween reports whether a record in (after, to) has a key. Like the indexer, it skips corrupt
+// ranges and resumes at the next file after unparsable data.
 func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool, error) {
 	segment := message.PhyOffset(x.set.SegmentBytes)
 	corrupt := x.recovered.Corrupt
@@ -65,7 +66,7 @@ func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool
 		}
 		n, err := x.log.ReadAt(buf[:want], pos)
 		if n == 0 && pos < x.log.MinPhy() {
-			continue // retention came first
+			continue // expired concurrently
 		}
 		if n == 0 && err != nil {
 			return false, err
@@ -76,7 +77,7 @@ func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool
 				if size := sizeOfTorn(b, err); size > 0 && pos+size <= stop && (pos > from || size > need) {
 					need = max(logReadBytes, size)
 				} else {
-					pos = stop // the end of the file, or what nobody can read
+					pos = stop // end of the file, or unparsable data
 				}
 				break
 			}
@@ -89,7 +90,7 @@ func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool
 	}
 }
 
-// sizeOfTorn returns the length of a record of which b holds the first bytes only, 0 if b is no such thing.
+// sizeOfTorn returns the size of the record that b is a prefix of, or 0.
 func sizeOfTorn(b []byte, err error) message.PhyOffset {
 	if !errors.Is(err, message.ErrTornTail) || len(b) < message.BlankBytes {
 		return 0

@@ -20,13 +20,13 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// ErrFull says that the next record needs another index file: Index.NextFile opens or makes one.
+// ErrFull means that NextFile must be called before the next record can be added.
 var ErrFull = errors.New("store: the index needs its next file")
 
-// ErrStopped says that a sync of the index failed. It is final until the next start, which checks the file.
-var ErrStopped = errors.New("store: indexing stopped, a sync of the index failed")
+// ErrStopped means that a sync failed. Indexing resumes only after a restart.
+var ErrStopped = errors.New("store: index sync failed; indexing stopped")
 
-// Record is what the index takes of a record. The slices are borrowed until Add returns.
+// Record holds the indexed fields of a log record. Add does not retain the slices.
 type Record struct {
 	Phy        message.PhyOffset
 	StoreTime  message.Millis
@@ -34,9 +34,9 @@ type Record struct {
 	Properties []byte
 }
 
-// Index finds records by topic and key (IndexService, 5.5.0). One goroutine, the index stage of dispatch, calls Recover once
-// and then Add, NextFile and Flush, in the order of the log; everything else may be called by any. The log does not depend
-// on it: what it lacks is made again from the log.
+// Index finds records by topic and key (IndexService, 5.5.0). A single goroutine, the indexer,
+// calls Recover and then Add, NextFile and Flush. Query, Stats and DeleteExpired may be called
+// concurrently.
 type Index struct {
 	log        *commitlog.CommitLog
 	checkpoint *datadir.Checkpoint
@@ -49,16 +49,16 @@ type Index struct {
 	reads      bool // indexFileReadEnable
 	writes     bool // messageIndexEnable and indexFileWriteEnable
 
-	mu    sync.RWMutex // files, and the header of the newest; a leaf, held for one small read by queries
+	mu    sync.RWMutex // guards files and their headers; leaf, held by queries to read a slot
 	files []*indexFile // oldest first
-	ready bool         // Recover is through: files lacks none
+	ready bool         // Recover has finished
 
-	// Only the stage's goroutine.
+	// Owned by the indexer goroutine.
 	w         *indexWriter // of the newest file; nil until it is needed
 	endPhy    message.PhyOffset
 	keys      KeyHasher
 	stopped   bool   // a sync failed
-	retryPath string // the name of the file that could not be made: the next attempt takes it, so that nothing piles up and the error is the same
+	retryPath string // reused after a failed create, so that neither files nor distinct errors pile up
 
 }
 
@@ -70,7 +70,8 @@ type LogState struct {
 	Corrupt  []format.CorruptRange // in log order
 }
 
-// newIndex returns nil when neither writing nor reading is switched on.
+// New returns the index of dir, or nil if both reading and writing are disabled. A writable index
+// is not ready until Recover.
 func New(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, recovered LogState) (*Index, error) {
 	set := env.Settings
 	if set.Index.Items == 0 || !set.IndexWrite && !set.IndexRead {
@@ -89,7 +90,7 @@ func New(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, recovered Log
 	return x, nil
 }
 
-// Writes tells whether records are to be added (messageIndexEnable, indexFileWriteEnable).
+// Writes reports whether records are to be added (messageIndexEnable, indexFileWriteEnable).
 func (x *Index) Writes() bool { return x.writes }
 
 // Stats is a snapshot for metrics.
@@ -100,7 +101,7 @@ type Stats struct {
 	End   message.PhyOffset // position of the newest record in the index, -1 if there is none
 }
 
-// Stats may be called by any goroutine.
+// Stats returns the current size of the index.
 func (x *Index) Stats() Stats {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
@@ -112,16 +113,16 @@ func (x *Index) Stats() Stats {
 	return st
 }
 
-// Add indexes records in the order of the log: UNIQ_KEY, each of KEYS, TAGS. Records at or below the newest one in the index
-// are passed over, so that nothing is indexed twice. It returns how many are done; with ErrFull NextFile has to be called,
-// while no slice of the log's mapping is held: it may take long.
+// Add indexes the UNIQ_KEY, KEYS and TAGS of records, which must be in log order, and returns how
+// many it processed. Records already indexed are skipped. On ErrFull, drop all slices of the log's
+// mapping and call NextFile, which can be slow.
 //
 // hot: 0 allocs
 func (x *Index) Add(records []Record) (int, error) {
 	if x.stopped {
 		return 0, ErrStopped
 	}
-	x.mu.Lock() // of queries, for a slot is read while its file may be written
+	x.mu.Lock() // queries must not read a slot during an update
 	done, err := x.add(records)
 	if x.w != nil {
 		newest := x.files[len(x.files)-1]
@@ -160,8 +161,8 @@ func (x *Index) add(records []Record) (int, error) {
 	return len(records), nil
 }
 
-// NextFile opens the newest file for writing or, when it is full, makes it durable and makes the next one. After an error it
-// may be called again, not before RetryInterval has passed: each call may try to make a file.
+// NextFile opens the newest file for writing or, if it is full, syncs it and creates another. After
+// an error, wait RetryInterval before retrying.
 func (x *Index) NextFile() error {
 	if x.stopped {
 		return ErrStopped
@@ -182,21 +183,22 @@ func (x *Index) NextFile() error {
 	return nil
 }
 
-// sealFile ends the writing of the newest file and lets the checkpoint say that it is durable.
+// sealFile syncs and closes the newest file and records it in the checkpoint.
 func (x *Index) sealFile() error {
 	if err := x.Flush(); err != nil {
 		return err
 	}
 	x.checkpoint.SetIndex(x.w.header.EndTime)
 	if err := x.checkpoint.Save(true); err != nil {
-		x.logger.Warn("write the checkpoint", "error", err)
+		x.logger.Warn("checkpoint write failed", "err", err)
 	}
 	w := x.w
 	x.w = nil
 	return w.close()
 }
 
-// Flush makes everything added durable. A failure is final: the kernel may have dropped the pages.
+// Flush makes all added items durable. A failure is permanent, because the kernel may have dropped
+// the pages.
 func (x *Index) Flush() error {
 	if x.stopped {
 		return ErrStopped
@@ -225,9 +227,9 @@ func (x *Index) reopen(f *indexFile) error {
 	return nil
 }
 
-// create makes the next file. What a failed attempt leaves is removed.
+// create creates the next file and removes it again on failure.
 func (x *Index) create() error {
-	// As much as sends may have; the index lies beside the queues, which need not be on the log's partition.
+	// Use the same threshold as sends. The index shares the queues' partition.
 	if err := base.CheckSpace(x.fsys, x.set.QueueDir, x.geo.FileBytes(), x.set.Current().WarnPct); err != nil {
 		return err
 	}
@@ -244,7 +246,7 @@ func (x *Index) create() error {
 	}
 	header := format.IndexHeader{Count: 1}
 	if n := len(x.files); n > 0 {
-		// As the original: an empty file tells where the one before it ended.
+		// As in Apache RocketMQ, an empty file records where its predecessor ended.
 		last := &x.files[n-1].header
 		header = format.IndexHeader{BeginTime: last.EndTime, EndTime: last.EndTime, BeginPhy: last.EndPhy, EndPhy: last.EndPhy, Count: 1}
 	}
@@ -259,7 +261,7 @@ func (x *Index) create() error {
 	}
 	if err != nil {
 		file.Close()
-		_ = x.fsys.Remove(path) // a disk that refuses it keeps this one file
+		_ = x.fsys.Remove(path) // on failure, the retry reuses the file
 		return err
 	}
 	x.retryPath = ""
@@ -270,7 +272,7 @@ func (x *Index) create() error {
 	return nil
 }
 
-// nextName is the local time, or what sorts right behind the newest name where the clock was set back.
+// nextName returns the local time, or the successor of the newest name if the clock was set back.
 func (x *Index) nextName(now time.Time) string {
 	name := strings.Replace(now.Format(format.IndexNameLayout), ".", "", 1)
 	if n := len(x.files); n > 0 && name <= x.files[n-1].name {
@@ -281,7 +283,7 @@ func (x *Index) nextName(now time.Time) string {
 	return name
 }
 
-// DeleteExpired deletes files of which every record lies below minPhy, oldest first, never the newest. Any goroutine.
+// DeleteExpired deletes the files whose records all precede minPhy, except the newest.
 func (x *Index) DeleteExpired(minPhy message.PhyOffset) (deleted int, err error) {
 	if !x.writes {
 		return 0, nil
@@ -306,7 +308,7 @@ func (x *Index) DeleteExpired(minPhy message.PhyOffset) (deleted int, err error)
 	return deleted, err
 }
 
-// release gives mapping and descriptor back. The stage has ended.
+// Close releases the open file without syncing it. The indexer must have stopped.
 func (x *Index) Close() {
 	if x.w != nil {
 		_ = x.w.close()

@@ -13,8 +13,8 @@ type KeyHasher struct {
 	topicHash, tagHash int32
 }
 
-// keysOf returns the hashes of a record's keys, in the original's order (IndexService.buildIndex). The result is valid until
-// the next call.
+// Hashes returns the hashes of a record's keys in the order of IndexService.buildIndex. The result
+// is valid until the next call.
 //
 // hot: 0 allocs
 func (k *KeyHasher) Hashes(r *Record) []int32 {
@@ -43,13 +43,13 @@ func (k *KeyHasher) Hashes(r *Record) []int32 {
 	return hashes
 }
 
-// indexSeparator stands between topic and key, indexTagMark between that and a tag.
+// Keys are hashed as "topic#key" and tags as "topic#T#tag".
 var (
 	indexSeparator = [...]byte{'#'}
 	indexTagMark   = [...]byte{'T', '#'}
 )
 
-// cutKey cuts the first of several keys off; blanks separate them.
+// cutKey splits a space-separated list after its first key.
 func cutKey(keys []byte) (key, rest []byte) {
 	for i, c := range keys {
 		if c == ' ' {

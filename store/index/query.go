@@ -12,7 +12,7 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Kind says what a query's key is.
+// Kind selects the property that a query matches.
 type Kind uint8
 
 // Kinds of keys.
@@ -22,29 +22,28 @@ const (
 	Tag                // TAGS, which 5.5.0 indexes too
 )
 
-// Query asks for the newest records of a topic with a key.
+// Query selects the newest records of a topic that have a key.
 type Query struct {
 	Topic, Key string
 	Kind       Kind
-	Begin, End message.Millis // of the store time, both included
+	Begin, End message.Millis // inclusive range of store times
 	Max        int            // records
 	BytesMax   int            // of all records together
 }
 
-// Result answers an Query.
+// Result is the outcome of a Query.
 type Result struct {
 	Body     []byte // the records back to back, oldest first, each once
 	Records  int
 	LastTime message.Millis    // store time of the newest record in the index
 	LastPhy  message.PhyOffset // its position
-	// Cut says that a limit ended the search (BytesMax, itemsPerQueryMax, readsPerQueryMax): there may be older
-	// records. Recovering says that the index is not yet what it was before the last crash. Broken says that a file holds something
-	// that it cannot hold, so that the items behind it were not found.
+	// Reasons why records may be missing. Cut: a limit ended the search. Recovering: Recover has
+	// not finished. Broken: a corrupt item ended a chain.
 	Cut, Recovering, Broken bool
 }
 
-// Query looks the key up. The files only give hints, for what they hold is a hash: every record is read, and counts when topic, key
-// and store time are right. Any goroutine; it reads files. Nil when reading is switched off.
+// Query looks up a key. The files hold only hashes, so each candidate record is read and compared.
+// It may wait for the disk. The result is nil if reading is disabled.
 func (x *Index) Query(q Query) (*Result, error) {
 	if !x.reads {
 		return nil, nil
@@ -94,7 +93,6 @@ func (q *Query) hash() int32 {
 	return format.IndexHash(message.JavaHashOn(h, []byte(q.Key)))
 }
 
-// matches tells whether a record is what the query asks for.
 func (q *Query) matches(v *message.View) bool {
 	if string(v.Topic) != q.Topic || v.StoreTimestamp < q.Begin || v.StoreTimestamp > q.End {
 		return false
@@ -119,12 +117,12 @@ func (q *Query) matches(v *message.View) bool {
 	return false
 }
 
-// queryRun is one query at work.
+// queryRun is the state of one query.
 type queryRun struct {
 	x      *Index
 	q      Query
 	hash   int32
-	last   message.PhyOffset // only records below it are looked at: going back, each comes once
+	last   message.PhyOffset // upper bound for candidates, which removes duplicates
 	result *Result
 	done   bool // no older file can add anything
 
@@ -135,7 +133,8 @@ type queryRun struct {
 	view         message.View
 }
 
-// file walks the chain of the key in one file, from the newest item to the oldest. broken says that it ends where no chain can.
+// file follows the key's chain in one file, newest first, and reports whether it met a corrupt
+// item.
 func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 	file, err := r.x.fsys.OpenFile(f.path, os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -157,9 +156,9 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 	r.window = itemWindow{geo: r.x.geo, file: file, count: count, buf: r.window.buf}
 	for n != 0 && !r.done {
 		if n >= count {
-			// Added behind our look at the header: one look more, and it counts.
+			// The item may have been added since the header was copied.
 			if count = r.x.countOf(f.name); n >= count {
-				return count > 0, nil // else the file was deleted meanwhile
+				return count > 0, nil // 0: the file was deleted concurrently
 			}
 			r.window.count = count
 		}
@@ -178,13 +177,13 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 			return true, nil
 		}
 		if it.Phy < r.x.log.MinPhy() {
-			r.done = true // and so is everything older
+			r.done = true // expired, like all older items
 			break
 		}
 		if it.Hash == r.hash && it.Phy < r.last {
 			t := f.header.BeginTime + 1000*message.Millis(it.Seconds)
 			switch {
-			case t > r.q.End && n != 1: // item 1 of a later file may count from the end of the file before
+			case t > r.q.End && n != 1: // item 1 may be relative to the end of the previous file
 			case t+999 < r.q.Begin && n != 1:
 				r.done = true
 			case (t+999 > r.q.End || t < r.q.Begin) && !r.inTime(it.Phy):
@@ -200,14 +199,14 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 	return false, nil
 }
 
-// inTime reads the time of a record whose second lies on the border of the window. That costs far less than reading the record, and
-// a hot key has many in a second.
+// inTime checks the exact store time of a record whose second straddles the query range. That is
+// much cheaper than reading the record.
 func (r *queryRun) inTime(phy message.PhyOffset) bool {
 	stored, ok := r.x.storeTimeAt(phy)
 	return ok && stored >= r.q.Begin && stored <= r.q.End
 }
 
-// countOf returns the count of a file now.
+// countOf returns the current item count of a file, or 0 if it is gone.
 func (x *Index) countOf(name string) int64 {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
@@ -219,7 +218,7 @@ func (x *Index) countOf(name string) int64 {
 	return 0
 }
 
-// candidate reads a record and keeps it if it is one that was asked for.
+// candidate reads a record and keeps it if it matches.
 func (r *queryRun) candidate(phy message.PhyOffset) error {
 	r.last = phy
 	if r.reads++; r.reads > readsPerQueryMax {
@@ -229,7 +228,7 @@ func (r *queryRun) candidate(phy message.PhyOffset) error {
 	b, err := r.x.log.ReadRecord(r.found, phy, &r.view)
 	switch {
 	case errors.Is(err, base.ErrNoRecord), errors.Is(err, base.ErrOutOfRange):
-		return nil // a queue's reader notes it
+		return nil // corruption is reported by queue readers
 	case err != nil:
 		return err
 	case !r.q.matches(&r.view):
@@ -245,7 +244,7 @@ func (r *queryRun) candidate(phy message.PhyOffset) error {
 	return nil
 }
 
-// finish turns the records round: the answer begins with the oldest.
+// finish reverses the records so that the oldest comes first.
 func (r *queryRun) finish() {
 	r.result.Records = len(r.ends)
 	r.result.Body = make([]byte, 0, len(r.found))
@@ -258,8 +257,8 @@ func (r *queryRun) finish() {
 	}
 }
 
-// itemWindow reads items that a chain visits from back to front. Chains of hot keys are dense: the window grows while the next
-// item lies just in front of it, so that a million items are a few thousand reads.
+// itemWindow buffers items for a backward walk. It grows while the chain is dense, so a million
+// items of a hot key take a few thousand reads.
 type itemWindow struct {
 	geo      format.IndexGeometry
 	file     sysio.File

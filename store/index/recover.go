@@ -16,16 +16,16 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Recover makes the index agree with the log and returns the position from which records have to be added. After a clean stop
-// it reads headers only. Files are doubtful after a crash when they are not known to be full and durable (endTime beyond the
-// checkpoint's indexMsgTimestamp), and always when they name records that the log does not have. Of a doubtful file the
-// items are walked from the first on: what one has to hold follows from those before it, so that the first torn, lost or
-// foreign one shows. It and all behind it, other files too, are dropped and made again from the log, with the last record before
-// it, of which items may be lacking. Neither count nor slots on disk are believed. Where files are missing, those behind are made
-// again, too: see firstGap.
+// Recover reconciles the index with the log and returns the log offset at which indexing must
+// resume.
 //
-// quit is asked now and then; when it says yes the result is ErrShutdown. Any error leaves the index not ready; Recover may be
-// called again.
+// After a clean shutdown it reads little more than the headers. A file is suspect if it points past
+// the log or, after a crash, if the checkpoint does not cover it. Its header and slots are then
+// ignored and its items replayed: each must link to the previous item of its slot, which exposes
+// the first torn, lost or stale one. That item, everything after it and the preceding record, which
+// may be incomplete, are dropped. So are the files after a gap; see firstGap.
+//
+// Recover polls quit and returns ErrShutdown once it is true. After an error it may be retried.
 func (x *Index) Recover(quit func() bool) (message.PhyOffset, error) {
 	x.mu.Lock()
 	found := x.files
@@ -45,25 +45,26 @@ func (x *Index) Recover(quit func() bool) (message.PhyOffset, error) {
 		if gap == len(kept) {
 			return x.publish(kept, dropped || cut, split)
 		}
-		x.logger.Warn("the index lacks keys of messages that are in the log; it is made again from there", "in front of", kept[gap].path, "files", len(kept)-gap)
+		x.logger.Warn("index has a gap; rebuilding from there", "before", kept[gap].path, "files", len(kept)-gap)
 		if err := x.drop(kept[gap:]); err != nil {
 			return 0, fmt.Errorf("store: index: %w", err)
 		}
-		found = kept[:gap] // of which the last is the newest now, and may lack a part of its last record
+		found = kept[:gap] // recheck: the new last file may end in a split record
 		x.mu.Lock()
 		x.files = found
 		x.mu.Unlock()
 	}
 }
 
-// recoverFiles makes files agree with the log. kept are those that count; dropped says that something was taken away, split is for settle.
+// recoverFiles validates and repairs the files and returns those that remain. dropped reports
+// whether items were removed. For split, see publish.
 func (x *Index) recoverFiles(found []*indexFile, quit func() bool) (kept []*indexFile, dropped, split bool, err error) {
 	report := x.recovered
-	after := message.PhyOffset(-1) // endPhy of the file before
+	after := message.PhyOffset(-1) // last record of the previous file
 	for i, f := range found {
 		suspect, err := x.open(f, report, i == len(found)-1, after)
 		if errors.Is(err, fs.ErrNotExist) {
-			break // an earlier call has dropped it, and those behind it
+			break // an earlier attempt dropped it and its successors
 		}
 		if err != nil {
 			return nil, false, false, fmt.Errorf("store: index: %w", err)
@@ -89,8 +90,8 @@ func (x *Index) recoverFiles(found []*indexFile, quit func() bool) (kept []*inde
 	return kept, dropped, split, nil
 }
 
-// load takes the files as they are, for queries only: nothing will be added, so nothing has to be complete. A query looks at every
-// record that it answers with.
+// load prepares a read-only index. The files need not be complete, since queries verify every
+// record they return.
 func (x *Index) load() error {
 	kept := x.files[:0]
 	for _, f := range x.files {
@@ -106,8 +107,9 @@ func (x *Index) load() error {
 	return nil
 }
 
-// publish publishes the files that count. split says that the newest record has only a part of its items, in the file that is
-// the newest now (the original splits a record at the end of a file): it is added once more.
+// publish makes kept available to queries and returns where indexing resumes. Apache RocketMQ can
+// split a record's items across two files; split means that the second was dropped, so the record
+// is indexed again.
 func (x *Index) publish(kept []*indexFile, dropped, split bool) (message.PhyOffset, error) {
 	x.endPhy = -1
 	full := message.Millis(0)
@@ -132,7 +134,7 @@ func (x *Index) publish(kept []*indexFile, dropped, split bool) (message.PhyOffs
 	return from, nil
 }
 
-// open reads a file's header and decides whether it is to be believed.
+// open reads a file's header and reports whether the file is suspect.
 func (x *Index) open(f *indexFile, report LogState, newest bool, after message.PhyOffset) (suspect bool, err error) {
 	file, err := x.fsys.OpenFile(f.path, os.O_RDONLY, 0)
 	if err != nil {
@@ -153,7 +155,7 @@ func (x *Index) open(f *indexFile, report LogState, newest bool, after message.P
 	case size != x.geo.FileBytes(), int64(h.Count) > x.geo.Items, h.EndPhy < after, h.EndPhy >= report.End && h.Count > 1:
 		return true, nil
 	case newest && int64(h.Count) == x.geo.Items && h.Count > 1:
-		// The file behind it is not there (yet), which may have the other items of the last record: the original splits a record.
+		// Apache may have split the last record, and the next file is missing.
 		return true, nil
 	case x.writes && h.SlotsUsed == slotsSuspect:
 		return true, nil
@@ -161,18 +163,19 @@ func (x *Index) open(f *indexFile, report LogState, newest bool, after message.P
 		return true, nil
 	}
 	if !x.endsMatch(file, h) {
-		then := "what does not fit is made again from the log"
+		then := "mismatched items are rebuilt from the log"
 		if !x.writes {
-			then = "queries do not look at it"
+			then = "queries ignore the file"
 		}
-		x.logger.Warn("an index file is damaged, or was made with another maxHashSlotNum and maxIndexNum than are configured: its items are not where they should be; "+then,
+		x.logger.Warn("index file is corrupt or has a different maxHashSlotNum and maxIndexNum", "hint", then,
 			"file", f.path, "maxHashSlotNum", x.geo.Slots, "maxIndexNum", x.geo.Items)
 		return true, nil
 	}
 	return newest && h.Count > 1 && h.EndPhy >= x.log.MinPhy() && !x.recordBegins(h.EndPhy), nil
 }
 
-// recordBegins tells whether a record begins at phy, a damaged one too: indexing goes on there.
+// recordBegins reports whether a record, valid or corrupt, starts at phy, so that indexing can
+// resume there.
 func (x *Index) recordBegins(phy message.PhyOffset) bool {
 	var b [message.StoreTimePrefixBytes]byte
 	n, err := x.log.ReadAt(b[:], phy)
@@ -180,8 +183,8 @@ func (x *Index) recordBegins(phy message.PhyOffset) bool {
 	return err == nil && isRecord && format.HasPhyOffset(b[:n], phy)
 }
 
-// repair walks a doubtful file and makes it hold what can be believed. whole says that nothing was taken away from it; otherwise the
-// files behind it are gone, and dropped is the last record that was taken out of it, -1 for none.
+// repair truncates the suspect file found[i] to its valid items. If it was not intact, later files
+// are deleted too and dropped is the log offset of the earliest record removed, or -1.
 func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, quit func() bool) (intact bool, dropped message.PhyOffset, err error) {
 	f, newest := found[i], i == len(found)-1
 	file, err := x.fsys.OpenFile(f.path, os.O_RDWR, 0)
@@ -198,7 +201,7 @@ func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, 
 		return false, 0, err
 	}
 	complete := walk.count == int64(was.Count)
-	if newest { // after a crash it may lack items of its last record, and so it may when it is full: the original splits a record
+	if newest { // its last record may be incomplete after a crash, or if the file is full
 		complete = complete && walk.check != nil && x.recovered.Clean && walk.count < x.geo.Items && (walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
 	}
 	if complete {
@@ -217,21 +220,21 @@ func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, 
 		return false, 0, err
 	}
 	if about := []any{"file", f.path, "items", was.Count - 1, "kept", f.header.Count - 1}; newest && !lacks {
-		x.logger.Info("the last record of the newest index file may lack keys, as after every crash; it is indexed again", about...)
+		x.logger.Info("reindexing the last record of the newest index file", about...)
 	} else {
-		x.logger.Warn("an index file is not complete; the rest is made again from the log", about...)
+		x.logger.Warn("index file is incomplete; rebuilding the rest from the log", about...)
 	}
 	if f.header.Count <= 1 {
 		return false, dropped, x.drop(found[i:])
 	}
-	// First the files behind, then the rest of this one: else a crash in between would leave a gap that nobody sees.
+	// Delete later files first, or a crash could leave an undetected gap.
 	if err := x.drop(found[i+1:]); err != nil {
 		return false, 0, err
 	}
 	return false, dropped, walk.write(f.header)
 }
 
-// headerOf makes the header out of the items.
+// headerOf derives the header from the items.
 func (x *Index) headerOf(w *indexWalk) (format.IndexHeader, error) {
 	h := format.IndexHeader{Count: int32(w.count)}
 	if w.count <= 1 {
@@ -255,7 +258,7 @@ func (x *Index) headerOf(w *indexWalk) (format.IndexHeader, error) {
 	if _, err := w.file.ReadAt(old[:], 0); err != nil && err != io.EOF {
 		return h, err
 	}
-	// Items count their time from the header's. Where the first record is gone from the log, the header on disk has to do.
+	// Item times are relative to BeginTime. If the first record has expired, keep the stored value.
 	ok := false
 	if h.BeginTime, ok = x.storeTimeAt(h.BeginPhy); !ok {
 		h.BeginTime = format.DecodeIndexHeader(old[:]).BeginTime
@@ -278,7 +281,7 @@ func (x *Index) storeTimeAt(phy message.PhyOffset) (message.Millis, bool) {
 	return message.StoreTimeOf(b[:n])
 }
 
-// drop removes files that are made again, the newest first, each durably: what a crash leaves has no gap.
+// drop durably deletes files, newest first, so that a crash cannot leave a gap.
 func (x *Index) drop(files []*indexFile) error {
 	for _, f := range slices.Backward(files) {
 		if err := x.fsys.Remove(f.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -291,17 +294,17 @@ func (x *Index) drop(files []*indexFile) error {
 	return nil
 }
 
-// indexWalk reads a file item by item and knows what its slots have to be.
+// indexWalk replays the items of a file and reconstructs its slots.
 type indexWalk struct {
 	geo   format.IndexGeometry
 	file  sysio.File
 	slots []int32 // number of the newest item of each slot
-	count int64   // number of the first item that cannot be believed
+	count int64   // number of the first invalid item
 	last  message.PhyOffset
-	check *itemCheck // nil: records are not looked at
+	check *itemCheck // nil skips the comparison with records
 }
 
-// run walks to the first item that does not follow from those before it.
+// run advances to the first item that is inconsistent with its predecessors.
 func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 	w.count, w.last = 1, after
 	buf := make([]byte, min(w.geo.Items, walkItems)*format.IndexItemBytes)
@@ -342,7 +345,7 @@ func (w *indexWalk) item(n int64) (format.IndexItem, error) {
 	return format.DecodeIndexItem(b[:]), err
 }
 
-// dropLastRecord takes the items of the newest record back: some of them may be lacking. last becomes the one before.
+// dropLastRecord removes the items of the newest record, which may be incomplete.
 func (w *indexWalk) dropLastRecord() error {
 	for dropping := w.last; w.count > 1; w.count-- {
 		it, err := w.item(w.count - 1)
@@ -357,7 +360,7 @@ func (w *indexWalk) dropLastRecord() error {
 	return nil
 }
 
-// write makes the file hold what was believed and nothing else, durably.
+// write durably reduces the file to its valid items.
 func (w *indexWalk) write(header format.IndexHeader) error {
 	if err := w.file.Truncate(w.geo.FileBytes()); err != nil {
 		return err
@@ -378,7 +381,7 @@ func (w *indexWalk) write(header format.IndexHeader) error {
 		}
 		at += len(part)
 	}
-	// Items of an earlier life must never be taken for the ones that come here.
+	// Stale items must not be mistaken for new ones later.
 	if err := base.ZeroTail(w.file, w.geo.ItemAt(w.count), w.geo.FileBytes()); err != nil {
 		return err
 	}

@@ -11,18 +11,18 @@ import (
 	"peregrine/store/format"
 )
 
-// Full index files are large, and no start after a clean stop reads them. What a start looks at are the ends of each; what a disk forgot in
-// between is met by queries.
+// Index files are too large to verify on every start. After a clean shutdown only their first and
+// last items are checked; queries detect corruption in between.
 
-// slotsSuspect in a header, in the place of the number of used slots, makes the next start walk the file. The original writes that number
-// and never uses it.
+// slotsSuspect in the slotsUsed field makes the next start verify the file. Apache RocketMQ writes
+// that field but never uses it.
 const (
 	slotsSuspect   = -1
 	slotsUsedField = 32
 )
 
-// endsMatch tells whether the first and the last item of a file are what its header says of them. With another geometry than the file was
-// made with, slots or parts of items stand there, though the file may have the same length.
+// endsMatch reports whether the first and last item agree with the header. This also detects a
+// different geometry that yields the same file size.
 func (x *Index) endsMatch(file sysio.File, h *format.IndexHeader) bool {
 	if h.Count <= 1 {
 		return true
@@ -35,28 +35,30 @@ func (x *Index) endsMatch(file sysio.File, h *format.IndexHeader) bool {
 		lerr == nil && last.Hash >= 0 && int64(last.Prev) < n && last.Phy == h.EndPhy
 }
 
-// markSuspect notes that a query met something in a file that it cannot hold. Once for each file it says so, and marks the file, durably: the next
-// start compares each of its items with the log and makes again what does not fit.
+// markSuspect logs corruption that a query found, once per file, and durably marks the file for
+// verification at the next start.
 func (x *Index) markSuspect(f *indexFile) {
 	x.mu.Lock()
 	i := slices.IndexFunc(x.files, func(o *indexFile) bool { return o.path == f.path })
 	if i < 0 || x.files[i].suspect {
 		x.mu.Unlock()
-		return // deleted meanwhile, or known
+		return // deleted or already marked
 	}
 	x.files[i].suspect = true
 	x.mu.Unlock()
-	x.logger.Warn("an index file is damaged: queries by key may lack messages and say so; the next start compares the file with the log and makes again what does not fit",
+	x.logger.Warn("index file is corrupt; key queries may be incomplete",
+		"hint", "the next start repairs it from the log",
 		"file", f.path)
 	if !x.writes {
-		return // such a start makes nothing
+		return // a read-only index is never repaired
 	}
 	if err := x.writeSuspectMark(f.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		x.logger.Warn("an index file cannot be marked as damaged; moved away, it is made again at the next start", "file", f.path, "error", err)
+		x.logger.Warn("cannot mark index file as corrupt",
+			"hint", "move the file away; the next start rebuilds it", "file", f.path, "err", err)
 	}
 }
 
-// writeSuspectMark needs no lock: where Add writes the header too, it writes the mark.
+// writeSuspectMark needs no lock, because Add writes the same mark when it updates the header.
 func (x *Index) writeSuspectMark(path string) error {
 	file, err := x.fsys.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

@@ -6,31 +6,33 @@ import (
 	"peregrine/store/format"
 )
 
-// apacheFilesBack is how many files the recovery of the original walks back to find a beginning (commitLogRecoverMaxNum).
+// apacheFilesBack is how far back Apache RocketMQ searches for a file to recover from
+// (commitLogRecoverMaxNum).
 const apacheFilesBack = 10
 
-// apacheScanStarts is where a start of the original (5.5.0) would begin to scan the log as this start found it: it cuts the log at the first
-// damage that it meets from there on. Package inspect finds the same for dump --verify, without this code.
+// apacheScanStarts holds the offsets from which Apache RocketMQ 5.5.0 would scan this log. Apache
+// truncates at the first corruption it finds, so operators need to know this before switching back.
+// Package inspect computes the same independently.
 type apacheScanStarts struct {
 	known        bool
 	clean, crash message.PhyOffset // after a clean stop (CommitLog.recoverNormally), after a crash (recoverAbnormally)
 }
 
-// outcome says what the original makes of damage that it can notice.
+// outcome describes how Apache would handle detectable corruption at phy.
 func (o *apacheScanStarts) outcome(phy message.PhyOffset) string {
 	switch {
 	case phy >= o.clean:
-		return "every start of the original cuts the log here"
+		return "Apache RocketMQ truncates the log here on any start"
 	case phy >= o.crash:
-		return "a start of the original after a crash cuts the log here; after a clean stop it serves the record as it is"
+		return "Apache RocketMQ truncates the log here after a crash; after a clean shutdown it serves the record as is"
 	}
-	return "no start of the original looks here; it serves the record as it is"
+	return "Apache RocketMQ does not scan this far back and serves the record as is"
 }
 
-// apacheOutcome says what the original makes of damage, "" where that cannot be found out.
+// apacheOutcome describes how Apache would handle d, or returns "" if that cannot be determined.
 func (r *recovery) apacheOutcome(d *suspect) string {
 	if d.apacheIgnores {
-		return "the original does not notice it"
+		return "Apache RocketMQ does not detect this"
 	}
 	if !r.apache.known {
 		if err := r.findApacheScanStarts(); err != nil {
@@ -64,7 +66,8 @@ func (r *recovery) findApacheScanStarts() error {
 	return err
 }
 
-// apacheStartSegment returns the start of the newest file whose first record is good and fits, at most apacheFilesBack files back.
+// apacheStartSegment returns the start of the newest file whose first record Apache accepts and
+// fits approves, at most apacheFilesBack files back.
 func (r *recovery) apacheStartSegment(fits func() bool) (message.PhyOffset, error) {
 	files := r.segments
 	for i := len(files) - 1; ; i-- {

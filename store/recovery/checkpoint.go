@@ -8,23 +8,24 @@ import (
 	"peregrine/store/format"
 )
 
-// No CRC covers the checkpoint. What it says too much would cost units: a scan begins behind records that lack theirs, and nothing in front
-// of it is written once more. So a start believes it only where the log agrees; one that is not believed counts like one that is lost.
+// The checkpoint has no CRC. If it pointed too far ahead, the scan would start after records that
+// lack units and those messages would never be delivered. So it is used only if it is consistent
+// with the log; otherwise it is treated as missing.
 
-// validateCheckpoint forgets a checkpoint that cannot be right. st is the state file, nil if there is none.
+// validateCheckpoint resets an implausible checkpoint. st may be nil.
 func (r *recovery) validateCheckpoint(st *datadir.State) error {
 	reason, err := r.checkpointProblem(st)
 	if reason == "" || err != nil {
 		return err
 	}
-	r.logger.Warn("the checkpoint is damaged: it is made anew out of the log", "file", r.checkpointPath(), "why", reason)
+	r.logger.Warn("checkpoint is corrupt; rebuilding it from the log", "file", r.checkpointPath(), "reason", reason)
 	r.lay.Checkpoint = format.Checkpoint{}
 	return r.dir.Checkpoint.Replace(format.Checkpoint{})
 }
 
 func (r *recovery) checkpointPath() string { return filepath.Join(r.set.Root, format.CheckpointName) }
 
-// checkpointProblem says why the checkpoint cannot be right, "" if it can.
+// checkpointProblem returns why the checkpoint is implausible, or "".
 func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err error) {
 	cp := &r.lay.Checkpoint
 	newest := r.log.Now()
@@ -46,37 +47,39 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 	}
 	for _, t := range []message.Millis{cp.PhysicMsgTimestamp, cp.LogicsMsgTimestamp, cp.IndexMsgTimestamp} {
 		if t < 0 || t > newest {
-			return "it has a time that was not yet", nil
+			return "timestamp out of range", nil
 		}
 	}
 	at := cp.LogicsPhysicalOffset
 	switch {
 	case at < 0:
-		return "it has a negative position", nil
+		return "negative position", nil
 	case at == 0, at <= known, len(r.segments) > 0 && at < r.segments[0].Start:
-		return "", nil // the file of such a record may have expired; and less than what was promised costs time only
+		return "", nil // the record may have expired, and a checkpoint that lags only costs time
 	}
 	if r.segments.At(at) == nil {
-		return "no file of the log has the position that it names", nil
+		return "position is outside the log", nil
 	}
 	if v, err := r.probe.Read(at); v != format.RecordValid && v != format.RecordCorrupt || err != nil {
-		return "no record begins at the position that it names", err
+		return "no record starts at its position", err
 	}
-	// The original writes time and position one after the other, so that they may be of two records.
+	// Only check our own checkpoints. Apache updates time and offset separately, so they may belong
+	// to different records.
 	if st != nil && st.Running && st.Run == r.lay.Run && r.probe.View.StoreTimestamp != cp.LogicsMsgTimestamp {
-		return "the record that it names has another time", nil
+		return "timestamp does not match the record at its position", nil
 	}
 	return "", nil
 }
 
-// clearFutureTimes forgets times that are later than all records: brokers of 5.3 and older begin where they say.
+// clearFutureTimes resets checkpoint timestamps that are later than every record. Apache 5.3 and
+// older choose their scan start by them.
 func (r *recovery) clearFutureTimes() error {
 	if r.lastStoreTime == 0 {
-		return nil // no record tells
+		return nil // no record to compare with
 	}
 	cleared, err := r.dir.Checkpoint.ClearTimesAfter(r.lastStoreTime)
 	if cleared {
-		r.logger.Warn("the checkpoint names a time behind the newest record; forgotten", "file", r.checkpointPath(), "newest", int64(r.lastStoreTime))
+		r.logger.Warn("checkpoint timestamp is after the newest record; cleared", "file", r.checkpointPath(), "newest", int64(r.lastStoreTime))
 	}
 	return err
 }

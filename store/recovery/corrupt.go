@@ -11,11 +11,12 @@ import (
 	"peregrine/store/format"
 )
 
-// suspect is a damaged part of the log with nothing good behind it so far.
+// suspect is an invalid range of the log. It is corruption if a valid record follows, and part of
+// the torn tail otherwise.
 type suspect struct {
 	format.CorruptRange
-	isRecord      bool // lengths, magic and position are right: it has a place in its queue
-	apacheIgnores bool // by the original
+	isRecord      bool // the range is one record whose queue and offset are known
+	apacheIgnores bool // Apache RocketMQ would not detect it
 	topic         string
 	queueID       message.QueueID
 	offset        message.QueueOffset
@@ -23,8 +24,9 @@ type suspect struct {
 	storeTime     message.Millis
 }
 
-// confirmCorrupt keeps what turned out to be damage in the middle of the log. A damaged record is never shown: its queue offset
-// is kept by a pre-blank unit, which AppendUnits writes for it, or which takes the place of its unit here.
+// confirmCorrupt records d as corruption in the middle of the log and hides it from consumers. A
+// pre-blank unit keeps each queue offset occupied: existing units are replaced here, and missing
+// ones are masked later by AppendUnits.
 func (r *recovery) confirmCorrupt(d *suspect) error {
 	r.report.DamagedCount++
 	if len(r.report.Damaged) < corruptRangesMax {
@@ -53,7 +55,7 @@ func (r *recovery) confirmCorrupt(d *suspect) error {
 	return r.hideUnit(q, d.offset, d.Phy)
 }
 
-// logCorrupt is the line of the log about damage: what dump --verify says of it.
+// logCorrupt logs the same facts that dump --verify reports.
 func (r *recovery) logCorrupt(d *suspect) {
 	line := []any{"position", int64(d.Phy), "bytes", d.Bytes, "reason", d.Reason}
 	if f := r.segments.At(d.Phy); f != nil {
@@ -63,12 +65,12 @@ func (r *recovery) logCorrupt(d *suspect) {
 		line = append(line, "topic", d.topic, "queue", int32(d.queueID), "offset", int64(d.offset))
 	}
 	if text := r.apacheOutcome(d); text != "" {
-		line = append(line, "original", text)
+		line = append(line, "apache", text)
 	}
-	r.logger.Warn("damaged part of the log stepped over", line...)
+	r.logger.Warn("skipping corrupt log range", line...)
 }
 
-// hideUnit puts a pre-blank unit in the place of the one that names a damaged record.
+// hideUnit replaces the unit at offset with a pre-blank one if it points to phy.
 func (r *recovery) hideUnit(q *consumequeue.Queue, offset message.QueueOffset, phy message.PhyOffset) error {
 	if offset < q.Min() || offset >= q.Max() {
 		return nil
@@ -80,8 +82,7 @@ func (r *recovery) hideUnit(q *consumequeue.Queue, offset message.QueueOffset, p
 	return r.replaceUnit(q, offset, format.Unit{Size: format.PreBlankSize})
 }
 
-// hideRange puts pre-blank units in the place of those that name something in a damaged part of the log, and keeps their offsets
-// from being given out again.
+// hideRange hides every unit that points into d and reserves its queue offset.
 func (r *recovery) hideRange(d format.CorruptRange) error {
 	end := d.Phy + message.PhyOffset(d.Bytes)
 	var failed error
@@ -103,7 +104,7 @@ func (r *recovery) hideRange(d format.CorruptRange) error {
 	return failed
 }
 
-// reserveOffset notes that a queue offset was given out, though no record shows it.
+// reserveOffset prevents the reuse of a queue offset whose record is lost.
 func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffset) {
 	seen, known := r.seen[q]
 	if !known {
@@ -114,7 +115,7 @@ func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffs
 	q.RaiseNext(offset + 1)
 }
 
-// inCorruptRange tells whether a position lies in a part of the log that was stepped over.
+// inCorruptRange reports whether phy is in a skipped range. The ranges must be sorted.
 func (r *recovery) inCorruptRange(phy message.PhyOffset) bool {
 	i, found := slices.BinarySearchFunc(r.report.Damaged, phy, func(d format.CorruptRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
 	if found {
@@ -123,7 +124,7 @@ func (r *recovery) inCorruptRange(phy message.PhyOffset) bool {
 	return i > 0 && phy < r.report.Damaged[i-1].Phy+message.PhyOffset(r.report.Damaged[i-1].Bytes)
 }
 
-// carryOverCorrupt takes over what an earlier start found in the part of the log that this one does not look at.
+// carryOverCorrupt keeps the previously found ranges that precede this scan.
 func (r *recovery) carryOverCorrupt(st *datadir.State) {
 	r.report.DamagedCount += st.CorruptCount - int64(len(st.Corrupt))
 	for _, d := range st.Corrupt {
@@ -135,9 +136,10 @@ func (r *recovery) carryOverCorrupt(st *datadir.State) {
 	}
 }
 
-// saveCorruptRanges writes down what was stepped over before anything is cut that led there: if the machine goes down in the middle of
-// this, the next start knows. The rest of the file stays as it is; without one that speaks for this directory, the new one speaks for
-// no run at all.
+// saveCorruptRanges persists the skipped ranges. It must run before the queues are truncated,
+// because that removes the units that resync relied on and an interrupted recovery would then
+// truncate the log too early. If the old state file was not trusted, the new one forces a full
+// scan.
 func (r *recovery) saveCorruptRanges() {
 	if slices.Equal(r.report.Damaged, r.knownCorrupt) && !r.lay.TombstonesLost {
 		return
@@ -151,12 +153,12 @@ func (r *recovery) saveCorruptRanges() {
 	st.CorruptCount, st.Corrupt = r.report.DamagedCount, r.report.Damaged
 	path := filepath.Join(r.set.Root, datadir.StateName)
 	if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {
-		r.logger.Warn("the state file cannot be written; should this start not come to its end, the next one may find less", "file", path, "error", err)
+		r.logger.Warn("state file write failed; an interrupted recovery may lose records after a corrupt range", "file", path, "err", err)
 	}
 }
 
-// withNextOffsets returns what the state file says of queues with the next offsets that the walk has found: once their units are cut nobody knows those
-// of damaged heads, see restoreNextOffsets.
+// withNextOffsets returns saved, updated with the next offsets from the scan. For a record with a
+// corrupt header, nothing else remembers the offset once its unit is gone; see restoreNextOffsets.
 func (r *recovery) withNextOffsets(saved []datadir.QueueState) []datadir.QueueState {
 	all := slices.Clone(saved)
 	there := make(map[*consumequeue.Queue]bool, len(all))
@@ -175,9 +177,10 @@ func (r *recovery) withNextOffsets(saved []datadir.QueueState) []datadir.QueueSt
 	return all
 }
 
-// restoreNextOffsets keeps queue offsets of damaged records from being given out again: the entries that named them were cut with the
-// untrusted ones, and what was dispatched anew does not bring them back. After a power cut the file may know offsets of records that are lost:
-// not to use these either costs blank entries, so only a damaged head is worth it.
+// restoreNextOffsets raises next offsets to those in the state file. Redispatch does not recreate
+// the truncated units of corrupt records, so their offsets would be reused. After a power loss the
+// saved offsets may also cover lost records, leaving gaps of pre-blank units; that cost is accepted
+// only if a header is corrupt.
 func (r *recovery) restoreNextOffsets() {
 	inHeader := func(d format.CorruptRange) bool { return d.Kind.InHeader() }
 	if r.saved == nil || !(r.mode == processCrash && len(r.knownCorrupt) > 0) && !slices.ContainsFunc(r.knownCorrupt, inHeader) {
@@ -186,7 +189,7 @@ func (r *recovery) restoreNextOffsets() {
 	for i := range r.saved.Queues {
 		saved := &r.saved.Queues[i]
 		if tombstone, deleted := r.lay.Tombstones[saved.Topic]; deleted && tombstone.At >= r.saved.End {
-			continue // since the state file was written
+			continue // deleted after the state file was written
 		}
 		if q := r.queues.Lookup([]byte(saved.Topic), saved.ID); q != nil {
 			q.RaiseNext(saved.Next)

@@ -5,7 +5,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// extendShortExtFiles gives short ext files their length, without which the original does not start. Only where this program writes such files.
+// extendShortExtFiles restores the length of short ext files, with which Apache RocketMQ would not
+// start. It does so only if ext files are enabled.
 func (r *recovery) extendShortExtFiles() error {
 	set := r.set
 	for _, d := range r.lay.Ext {
@@ -20,10 +21,11 @@ func (r *recovery) extendShortExtFiles() error {
 	return nil
 }
 
-// warnLostExt says which queues name ext units in files that are gone. Their messages go to everybody; nothing else is wrong with them.
+// warnLostExt logs the queues that point into missing ext files. The affected messages match every
+// tag filter but are otherwise intact.
 func (r *recovery) warnLostExt() error {
 	if r.lay.ExtWrongSize {
-		return nil // said already
+		return nil // the layout check has already warned
 	}
 	there := map[string]bool{}
 	for _, d := range r.lay.Ext {
@@ -38,8 +40,8 @@ func (r *recovery) warnLostExt() error {
 		}
 		n, file, err := q.LostExtUnits(u, there)
 		if n > 0 {
-			r.logger.Warn("files in consumequeue_ext are gone: the broker does not filter by tags what a queue has in them, consumers do; "+
-				"peregrine dump --repair --yes makes the queue again", "topic", q.Topic(), "queue", int32(q.ID()), "entries", n, "first", file)
+			r.logger.Warn("consumequeue_ext files are missing; tag filtering is left to consumers", "hint",
+				"peregrine dump --repair --yes rebuilds the queue", "topic", q.Topic(), "queue", int32(q.ID()), "units", n, "first", file)
 		}
 		return err
 	}

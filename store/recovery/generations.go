@@ -9,14 +9,17 @@ import (
 	"peregrine/store/datadir"
 )
 
-// A topic that the original deleted leaves its records in the log, and tells nobody. When a topic of that name was made again, its
-// queues count from 0 once more: the log then has two records of one queue with one offset, and the units name the newer. In a
-// queue offsets and positions grow together, which tells them apart: a record that claims a place behind a unit, or that unit's own,
-// and lies before the record of the unit, is of an earlier life. What recovery learns so is kept in the list of deleted topics.
-// The original has a similar rule, by the position alone (ConsumeQueue.putMessagePositionInfo, 5.5.0).
+// Apache RocketMQ deletes a topic without leaving a tombstone. If the topic is recreated, its
+// queues restart at 0 and the log holds two generations of records with the same queue offsets; the
+// units point to the newer one.
+//
+// Within a generation, queue offsets and log offsets increase together. So a record belongs to an
+// older generation if a unit with the same or a lower queue offset points to a later record.
+// Recovery turns that evidence into a tombstone. Apache has a similar rule based on log offsets
+// alone (ConsumeQueue.putMessagePositionInfo, 5.5.0).
 
-// isSuperseded tells whether a record has no place in its queue at or behind its maximum, though its offset says so: it is of an
-// earlier life, or it is the record of the newest unit, which the original has shifted.
+// isSuperseded reports whether v must not get a unit at its queue offset: either it belongs to an
+// older generation, or the preceding unit already points to it because Apache shifted the units.
 func (r *recovery) isSuperseded(q *consumequeue.Queue, v *message.View) (bool, error) {
 	for o := min(v.QueueOffset, q.Max()) - 1; o >= q.Min(); o-- {
 		u, err := r.windows.at(q, o)
@@ -41,14 +44,15 @@ func (r *recovery) isSuperseded(q *consumequeue.Queue, v *message.View) (bool, e
 	return false, nil
 }
 
-// inferredTombstone is a deletion that records of an earlier life tell of: the one that the newest of them tells, and what those before it do.
+// inferredTombstone is a topic deletion deduced from records of an older generation. before is its
+// value without the latest such record, for revertTombstone.
 type inferredTombstone struct {
 	datadir.Tombstone
 	before  datadir.Tombstone
 	records int64
 }
 
-// inferTombstone notes that the topic was deleted after the record.
+// inferTombstone records that the topic was deleted after v was stored.
 func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) {
 	if r.inferred == nil {
 		r.inferred = map[string]inferredTombstone{}
@@ -58,7 +62,7 @@ func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) {
 	}
 }
 
-// revertTombstone takes back what a record told whose head turned out to be damaged.
+// revertTombstone undoes a topic deletion inferred from a record with a corrupt header.
 func (r *recovery) revertTombstone(phy message.PhyOffset) {
 	for topic, d := range r.inferred {
 		switch {
@@ -71,8 +75,9 @@ func (r *recovery) revertTombstone(phy message.PhyOffset) {
 	}
 }
 
-// topicsWithoutDir returns the topics that only the log knows: of no queue of theirs there was a folder. In a directory that has
-// folders of other topics, or that lost its list of deleted ones, such a topic was deleted, or somebody took its queues away.
+// topicsWithoutDir returns the topics that have records but no queue directory, which suggests that
+// they were deleted. That is only meaningful after a full scan, and only if other topics have
+// directories or the tombstones were lost.
 func (r *recovery) topicsWithoutDir() []string {
 	if r.mode != fullScan || len(r.lay.Queues) == 0 && !r.lay.TombstonesLost {
 		return nil

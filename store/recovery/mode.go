@@ -10,23 +10,25 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// mode is how much of a directory recovery takes as it is.
+// mode is how the previous run ended, which determines how much must be verified.
 type mode uint8
 
 const (
-	// fullScan: nobody knows how the queues came to be what they are. Every record of the log is looked at, and every
-	// unit compared with its record.
+	// fullScan: the history of the directory is unknown. Every record is validated and compared
+	// with its unit.
 	fullScan mode = iota
-	// powerLoss: peregrine crashed and the page cache is gone. The queues hold what was durable at the checkpoint.
+	// powerLoss: peregrine crashed and the page cache was lost. Units are trusted only up to the
+	// checkpoint.
 	powerLoss
-	// processCrash: peregrine was killed and the machine went on. What was written is there; only what was never written is not.
+	// processCrash: peregrine was killed but the machine kept running, so every completed write is
+	// still visible.
 	processCrash
-	// cleanShutdown: the directory is as peregrine closed it.
+	// cleanShutdown: the directory is exactly as peregrine closed it.
 	cleanShutdown
 )
 
-// chooseMode reads the state file, which it returns, nil if there is none, and compares it with the directory. With cleanShutdown the queues
-// are set.
+// chooseMode sets r.mode and returns the state file, or nil if there is none. For cleanShutdown it
+// also restores the queues.
 func (r *recovery) chooseMode() (st *datadir.State) {
 	r.mode = fullScan
 	st, err := datadir.ReadState(r.fsys, r.set.Root)
@@ -38,11 +40,11 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 	case err != nil:
 		reason = err.Error()
 	case r.lay.TombstonesLost:
-		reason = "the list of deleted topics was damaged or away"
+		reason = "the list of deleted topics is corrupt or missing"
 	case st == nil:
-		reason = "it was not closed by peregrine"
+		reason = "no state file"
 	case st.Running && st.Run == 0:
-		reason = "damage was found in it" // by a reader, or by a start that did not come to its end
+		reason = "corruption was detected earlier" // by a reader or an interrupted recovery
 	case !st.Running:
 		if reason = r.stateMismatch(st); reason == "" {
 			r.mode = cleanShutdown
@@ -50,9 +52,9 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 			return st
 		}
 	case !r.lay.Crashed:
-		reason = "another broker closed it"
+		reason = "another broker closed the directory"
 	case st.Run != r.lay.Run:
-		reason = "another broker ran on it"
+		reason = "another broker used the directory"
 	case st.Boot != "" && st.Boot == datadir.BootID(r.fsys):
 		r.mode, r.saved = processCrash, st
 		return st
@@ -64,8 +66,8 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 	return st
 }
 
-// escalateIfUnitsMissing looks for queues that hold less than what was durable once. Somebody took files away then: all records are looked
-// at, lest a queue gives an offset out twice.
+// escalateIfUnitsMissing switches to fullScan if a queue is shorter than its saved durable end. No
+// crash explains that, and a partial scan could reuse its offsets.
 func (r *recovery) escalateIfUnitsMissing() {
 	if r.saved == nil {
 		return
@@ -73,18 +75,18 @@ func (r *recovery) escalateIfUnitsMissing() {
 	for i := range r.saved.Queues {
 		saved := &r.saved.Queues[i]
 		if tombstone, deleted := r.lay.Tombstones[saved.Topic]; deleted && tombstone.At >= r.saved.End {
-			continue // since the state file was written
+			continue // deleted after the state file was written
 		}
 		q := r.queues.Lookup([]byte(saved.Topic), saved.ID)
 		if saved.FirstFile >= 0 && (q == nil || q.Max() < saved.Max) {
 			r.mode = fullScan
-			r.fullScanReason = fmt.Sprintf("queue %s-%d lacks entries that it had", saved.Topic, saved.ID)
+			r.fullScanReason = fmt.Sprintf("queue %s-%d has lost units", saved.Topic, saved.ID)
 			return
 		}
 	}
 }
 
-// stateMismatch says in what the directory is not as the state file has it, "" if it is.
+// stateMismatch returns how the directory differs from the state of a clean shutdown, or "".
 func (r *recovery) stateMismatch(st *datadir.State) string {
 	set := &r.set
 	switch last := r.segments.Last(); {
@@ -93,9 +95,9 @@ func (r *recovery) stateMismatch(st *datadir.State) string {
 	case st.Checkpoint != r.lay.Checkpoint:
 		return "the checkpoint changed"
 	case st.MinPhy != r.log.MinPhy():
-		return "the log begins elsewhere"
+		return "the start offset of the log changed"
 	case last == nil && st.End != 0, last != nil && (last.Start >= st.End || last.End < st.End):
-		return "the log ends elsewhere"
+		return "the end offset of the log changed"
 	}
 	if sum, err := datadir.TailChecksum(r.fsys, r.segments, st.End); err != nil {
 		return err.Error()
@@ -110,13 +112,13 @@ func (r *recovery) stateMismatch(st *datadir.State) string {
 		n, err := base.DataLength(file, int64(st.End-f.Start), set.SegmentBytes)
 		file.Close()
 		if err != nil || n > 0 {
-			return "something follows the end of the log"
+			return "data follows the end of the log"
 		}
 	}
 	return r.queueMismatch(st)
 }
 
-// queueMismatch compares the files of all queues with the state file, and the end of each queue.
+// queueMismatch is stateMismatch for the files and last unit of every queue.
 func (r *recovery) queueMismatch(st *datadir.State) string {
 	type name struct {
 		topic string
@@ -140,7 +142,7 @@ func (r *recovery) queueMismatch(st *datadir.State) string {
 		}
 	}
 	if withFiles != len(dirs) {
-		return "there are queues that peregrine did not leave"
+		return "queues were added"
 	}
 	if err := r.parallel(len(st.Queues), func(i int) error { return r.checkQueueEnd(&st.Queues[i]) }); err != nil {
 		return err.Error()
@@ -163,7 +165,7 @@ func (r *recovery) queueFilesMatch(d *datadir.QueueDir, q *datadir.QueueState) b
 	return files[0].Start == q.FirstFile && end >= q.FirstFile && end <= last+fileBytes && (end > last || last == q.FirstFile)
 }
 
-// checkQueueEnd checks that the queue's last unit is the one of the state file and that none follows.
+// checkQueueEnd verifies that the queue ends with the saved unit.
 func (r *recovery) checkQueueEnd(saved *datadir.QueueState) error {
 	if saved.FirstFile < 0 {
 		return nil
@@ -181,19 +183,19 @@ func (r *recovery) checkQueueEnd(saved *datadir.QueueState) error {
 	units := two[:n]
 	if want == 2 {
 		if units[0] != saved.Last {
-			return fmt.Errorf("the last entry of queue %s-%d changed", saved.Topic, saved.ID)
+			return fmt.Errorf("the last unit of queue %s-%d changed", saved.Topic, saved.ID)
 		}
 		units = units[1:]
 	}
 	if len(units) == 1 && units[0].Valid() {
-		return fmt.Errorf("queue %s-%d has more entries", saved.Topic, saved.ID)
+		return fmt.Errorf("queue %s-%d has additional units", saved.Topic, saved.ID)
 	}
 	return nil
 }
 
-// restore takes everything from the state file: the directory is as it says.
+// restore initializes the report and the queues from the state of a clean shutdown.
 func (r *recovery) restore(st *datadir.State) {
-	r.lay.Crashed = false // also when the machine went down between the state file and the end of the abort file
+	r.lay.Crashed = false // the shutdown may have ended just before removing the abort file
 	r.report.Clean = true
 	r.report.From, r.report.End, r.report.RedispatchFrom = st.End, st.End, st.End
 	r.durableTo = st.End

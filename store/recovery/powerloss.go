@@ -6,19 +6,20 @@ import (
 	"peregrine/store/format"
 )
 
-// sectorBytes is what a disk writes as a whole.
+// sectorBytes is the unit that a disk writes atomically.
 const sectorBytes = 512
 
-// truncateUnsynced takes away the units of everything that is dispatched anew after a crash: those that name a record at or behind
-// RedispatchFrom, and what a power cut made of them. They may be missing or torn (a unit does not always lie in one sector)
-// or, after kill -9, whole but not durable, in a file whose name is not either. Dispatch would pass over them because they
-// are there, and the checkpoint would then move past what the next power cut takes away. What lies in front of
-// them was synced, with its names, before the checkpoint moved there.
+// truncateUnsynced removes every unit written after the checkpoint, so that dispatch writes it
+// again. Such units may be missing, torn across sectors, or intact but not durable. If they stayed,
+// dispatch would skip them and the checkpoint would advance over data that the next power loss can
+// still take. Earlier units were synced, with their directory entries, before the checkpoint was
+// written.
 func (r *recovery) truncateUnsynced() error {
 	return r.eachQueue(r.truncateUnsyncedUnits)
 }
 
-// truncateUnsyncedUnits walks back from the end of the queue to the newest unit that can be trusted; so can all before it.
+// truncateUnsyncedUnits searches backwards for the newest durable unit and truncates the queue
+// after it.
 func (r *recovery) truncateUnsyncedUnits(q *consumequeue.Queue) error {
 	buf := make([]format.Unit, batchUnits)
 	perFile := r.set.UnitsPerFile()
@@ -50,9 +51,10 @@ func (r *recovery) truncateUnsyncedUnits(q *consumequeue.Queue) error {
 	return r.truncateQueue(q, keep)
 }
 
-// isDurable tells whether a unit was durable at the last checkpoint. One that lies in two sectors, of which one may have stayed
-// behind, has to be confirmed by the record that it names; so has one that does not lie behind the unit before it, of which a
-// start that failed may have cleared a part.
+// isDurable reports whether u was durable at the last checkpoint. A partly written unit can look
+// old by accident, so two kinds are confirmed against their record: units that span two sectors,
+// and units that are not ordered after their predecessor, which an interrupted recovery may have
+// partly zeroed.
 func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit, ordered bool) (bool, error) {
 	if !u.Valid() || u.IsPreBlank() || u.Phy >= r.durableTo {
 		return false, nil
@@ -61,7 +63,7 @@ func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, 
 		return true, nil
 	}
 	if r.segments.At(u.Phy) == nil {
-		return len(r.segments) > 0 && u.Phy < r.segments[0].Start, nil // its file was deleted when it was old enough
+		return len(r.segments) > 0 && u.Phy < r.segments[0].Start, nil // the record has expired
 	}
 	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At}
 	defer sc.Close()
@@ -73,8 +75,8 @@ func (r *recovery) isDurable(q *consumequeue.Queue, offset message.QueueOffset, 
 		storedTagsMatch(q, u, &sc.View), nil
 }
 
-// storedTagsMatch tells whether a unit's tags code, or the ext unit that it names, is that of the record. An ext unit that cannot be
-// read proves nothing: then the rest of the unit has to do, and the message goes to whoever may want it.
+// storedTagsMatch is tagsMatch for a unit as stored, which may hold an ext address. An unreadable
+// ext unit is no evidence of tearing and passes; the message then matches every filter.
 func storedTagsMatch(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
 	if u.Tags.IsExtAddress() {
 		ext, ok := q.ExtAt(format.ExtPosition(u.Tags))

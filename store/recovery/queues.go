@@ -10,7 +10,7 @@ import (
 	"peregrine/store/format"
 )
 
-// loadQueues finds the end of every queue that has a folder, several at a time.
+// loadQueues finds the end of every queue on disk.
 func (r *recovery) loadQueues() error {
 	return r.parallel(len(r.lay.Queues), func(i int) error {
 		d := r.lay.Queues[i]
@@ -23,7 +23,7 @@ func (r *recovery) loadQueues() error {
 	})
 }
 
-// parallel calls work(0..n-1) on a few goroutines and returns the first error.
+// parallel calls work(0..n-1) on a few goroutines and joins their errors.
 func (r *recovery) parallel(n int, work func(int) error) error {
 	var wg sync.WaitGroup
 	var next atomic.Int64
@@ -54,7 +54,7 @@ func (r *recovery) eachQueue(work func(*consumequeue.Queue) error) error {
 	return r.parallel(len(queues), func(i int) error { return work(queues[i]) })
 }
 
-// truncateQueuesToLog takes away the units that name records at or behind the end of the log.
+// truncateQueuesToLog removes the units that point at or past the end of the log.
 func (r *recovery) truncateQueuesToLog(end message.PhyOffset) error {
 	var removed, newest atomic.Int64
 	err := r.eachQueue(func(q *consumequeue.Queue) error {
@@ -68,8 +68,9 @@ func (r *recovery) truncateQueuesToLog(end message.PhyOffset) error {
 	})
 	if n := removed.Load(); n > 0 {
 		r.report.UnitsCut += n
-		r.logger.Warn("the log ends before records that queues name: these are lost, their entries are cut, their places and offsets will be used again",
-			"end", int64(end), "entries", n, "namedUpTo", newest.Load())
+		r.logger.Warn("queues point past the end of the log; truncating them",
+			"hint", "the messages are lost and their offsets will be reused",
+			"end", int64(end), "units", n, "referencedUpTo", newest.Load())
 	}
 	return err
 }
@@ -88,7 +89,7 @@ func (r *recovery) truncateQueueToLog(q *consumequeue.Queue, end message.PhyOffs
 	keep := q.Max()
 	for keep > q.Min() {
 		from := max(keep-batchUnits, q.Min())
-		// A chunk may not cross a file.
+		// A read must stay within one file.
 		perFile := r.set.UnitsPerFile()
 		from = max(from, (keep-1)-(keep-1)%perFile)
 		n, err := q.ReadRaw(buf[:keep-from], from, keep)

@@ -20,43 +20,44 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Report tells what Open found and did.
+// Report describes what recovery found and changed.
 type Report struct {
-	Clean   bool              // the last run ended cleanly
-	Whole   bool              // all records were looked at: nobody knew how the directory came to be what it is
+	Clean   bool              // the previous run shut down cleanly
+	Whole   bool              // every record was verified
 	From    message.PhyOffset // where the scan of the log began
 	End     message.PhyOffset // the end of the log
-	Checked int64             // records whose length, magic, position and CRC were checked
-	// Cut is how many bytes behind End held something that is no record of this log; they are zero now. CutFiles are whole
-	// files behind End that were deleted (empty ones) or moved to the folder "cut" (others).
+	Checked int64             // records validated
+	// Cut is the number of bytes of torn data that were zeroed after End. CutFiles counts the files
+	// after End, which were deleted if empty and moved to commitlog/cut otherwise.
 	Cut      int64
 	CutFiles int
-	// RedispatchFrom is the smallest position from which a queue may lack units. Dispatch starts there; what is in the
-	// queues already is skipped.
+	// RedispatchFrom is the log offset of the first record that may lack a unit. Dispatch starts
+	// there and skips existing units.
 	RedispatchFrom message.PhyOffset
-	// UnitsCut counts queue entries that named records at or behind End.
+	// UnitsCut counts the units removed for pointing past End or not matching their record.
 	UnitsCut int64
-	// Rewritten is how many bytes were written once more, because the last run may have left them in a page
-	// cache that lies about them.
+	// Rewritten is the number of log bytes rewritten because they may exist only in the page cache.
 	Rewritten int64
-	// Damaged lists, in order, up to corruptRangesMax places where a record is damaged although valid ones follow.
+	// Damaged lists up to corruptRangesMax skipped ranges, in log order. DamagedCount counts all of
+	// them.
 	Damaged      []format.CorruptRange
 	DamagedCount int64
 	Queues       int
-	// WithoutFolder are the topics that only the log names, when all of it was looked at and other topics have folders of queues.
-	// Unless the broker knows such a topic it was deleted by another broker: DeleteTopic keeps it from coming back.
+	// WithoutFolder lists the topics that a full scan found in the log but not in consumequeue. If
+	// the broker does not know them either, another broker deleted them and it should call
+	// DeleteTopic.
 	WithoutFolder []string
 	Warnings      []string
 	Took          time.Duration
 }
 
-// Progress is what Options.Progress gets about once per second while Open works.
+// Progress is reported about once a second during recovery.
 type Progress struct {
-	From, At, End message.PhyOffset // the scan began at From, is at At and ends at End at the latest
+	From, At, End message.PhyOffset // start, current offset and upper bound of the scan
 	Checked       int64             // records so far
 }
 
-// recovery is one pass over a directory. It ends with a store that is consistent and ready to append.
+// recovery is the working state of Run.
 type recovery struct {
 	fsys     sysio.FS
 	set      base.Settings
@@ -67,44 +68,45 @@ type recovery struct {
 	lay      *datadir.Layout
 	logger   *slog.Logger
 	report   Report
-	// at and checked are shared with the progress goroutine.
-	at            atomic.Int64
-	checked       atomic.Int64
-	limit         message.PhyOffset
-	from          atomic.Int64
-	lastStoreTime message.Millis // store time of the newest valid record
-	seen          map[*consumequeue.Queue]seenOffsets
+	// Set by chooseMode.
+	mode           mode
+	fullScanReason string
+	saved          *datadir.State        // of the crashed run; nil if it is not trusted
+	knownCorrupt   []format.CorruptRange // from the state file, trusted or not; sorted
+	extQueues      []*consumequeue.Queue // cleanShutdown: the queues that end in an ext address
 
-	mode              mode
-	saved             *datadir.State        // of the run that crashed, nil unless it is known
-	knownCorrupt      []format.CorruptRange // what the state file says was stepped over, in order, also where nothing else of it is believed
-	fullScanReason    string                // why all records are looked at
-	probe             *format.Scanner       // for looks beside the scan
-	windows           unitWindows
-	tailsMu           sync.Mutex                                  // while queues are loaded
-	tails             map[*consumequeue.Queue]message.QueueOffset // the end of the files of queues that may hold something behind their own end
-	unordered         unorderedRefs
-	keys              index.KeyHasher
-	orphans           map[*consumequeue.Queue]orphanRun
-	inferred          map[string]inferredTombstone // topics that another broker deleted, see saveTombstones
-	tombstonesLowered bool                         // deletions, see lowerTombstones
-	firstUndispatched message.PhyOffset            // fullScan and processCrash: the first record that lacks its unit
-	corruptFound      int64                        // damaged places that this start met
+	// Shared with the progress goroutine.
+	from, at atomic.Int64
+	checked  atomic.Int64
+	limit    message.PhyOffset // end of the last log file
 
-	sequences    map[*consumequeue.Queue]*sequence // of one walk over the log
-	walkFrom     message.PhyOffset                 // where it began
-	pendingCount int                               // records in it that break the row
+	// Results of the scan.
+	durableTo         message.PhyOffset // log and queues are durable below it
+	firstUndispatched message.PhyOffset // first record without a unit; unused for powerLoss
+	lastStoreTime     message.Millis    // of the newest valid record
+	seen              map[*consumequeue.Queue]seenOffsets
+	corruptFound      int64                        // ranges found by this scan
+	inferred          map[string]inferredTombstone // by topic
+	tombstonesLowered bool
 
-	extQueues []*consumequeue.Queue // cleanShutdown: those whose last unit names an ext unit
+	// State of the current walk; see sequence.go.
+	walkFrom     message.PhyOffset
+	sequences    map[*consumequeue.Queue]*sequence
+	pendingCount int
 
-	// apache is where the original would begin; found out with the first damaged place.
-	apache apacheScanStarts
-	// durableTo is the position up to which log and queues are known to be durable.
-	durableTo message.PhyOffset
+	tailsMu sync.Mutex                                  // guards tails while queues load in parallel
+	tails   map[*consumequeue.Queue]message.QueueOffset // see addTail
+	orphans map[*consumequeue.Queue]orphanRun
+
+	// Readers and caches.
+	probe     *format.Scanner // for single records, independent of the scan
+	windows   unitWindows
+	unordered unorderedRefs
+	keys      index.KeyHasher
+	apache    apacheScanStarts // computed on first use
 }
 
-// seenOffsets is what the scanned part of the log tells about a queue: the smallest offset in it and one more than the
-// largest.
+// seenOffsets is the range [first, next) of a queue's offsets found in the scanned part of the log.
 type seenOffsets struct{ first, next message.QueueOffset }
 
 // Run loads log and queues, which must be new, from dir and makes them consistent. On success the log is ready to start and every queue has its final next offset; the caller must dispatch from Report.RedispatchFrom. progress may be nil.
@@ -117,7 +119,8 @@ func Run(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, queues *consu
 	return r.report, nil
 }
 
-// run recovers. The abort file is written already, so that a crash in here leads to another crash start.
+// run performs the steps listed in the package comment. The abort file already exists, so an
+// interruption leads to another recovery.
 func (r *recovery) run(progress func(Progress)) error {
 	began := time.Now()
 	r.report.Clean = !r.lay.Crashed
@@ -135,43 +138,14 @@ func (r *recovery) run(progress func(Progress)) error {
 	defer stopProgress()
 	r.probe = &format.Scanner{FS: r.fsys, Locate: r.segments.At, CheckCRC: r.set.CheckCRC, BlockBytes: probeBlockBytes}
 	defer r.probe.Close()
-	if st := r.chooseMode(); r.mode != cleanShutdown {
-		if err := r.validateCheckpoint(st); err != nil {
-			return err
-		}
-		if err := r.loadAndScan(); err != nil {
-			return err
-		}
-		if err := r.clearFutureTimes(); err != nil {
-			return err
-		}
-	} else if err := r.purgeDeletedQueues(); err != nil {
+	var err error
+	if st := r.chooseMode(); r.mode == cleanShutdown {
+		err = r.resumeClean()
+	} else {
+		err = r.recoverUnclean(st)
+	}
+	if err != nil {
 		return err
-	}
-	if before := r.report.DamagedCount - r.corruptFound; before > 0 {
-		r.logger.Warn("damaged places of the log that an earlier start met are stepped over; dump --verify lists them and says where the original would cut the log",
-			"places", before)
-	}
-	end := r.report.End
-	if err := r.truncateLog(end); err != nil {
-		return err
-	}
-	if err := r.saveTombstones(end); err != nil {
-		return err
-	}
-	if r.mode != cleanShutdown {
-		if err := r.reconcileQueues(end); err != nil {
-			return err
-		}
-		r.restoreNextOffsets()
-	}
-	if err := r.resumeLog(end); err != nil {
-		return err
-	}
-	if r.mode != cleanShutdown {
-		if err := errors.Join(r.dir.Checkpoint.ClampTo(end, r.report.From, r.lastStoreTime), r.correctMin()); err != nil {
-			return err
-		}
 	}
 	if err := r.warnLostExt(); err != nil {
 		return err
@@ -183,7 +157,55 @@ func (r *recovery) run(progress func(Progress)) error {
 	return nil
 }
 
-// loadAndScan finds the ends of queues and log.
+// resumeClean continues after a clean shutdown, without reading any record.
+func (r *recovery) resumeClean() error {
+	if err := r.purgeDeletedQueues(); err != nil {
+		return err
+	}
+	if err := r.applyLogEnd(); err != nil {
+		return err
+	}
+	return r.resumeLog(r.report.End)
+}
+
+// recoverUnclean handles all other modes. st may be nil.
+func (r *recovery) recoverUnclean(st *datadir.State) error {
+	if err := r.validateCheckpoint(st); err != nil {
+		return err
+	}
+	if err := r.loadAndScan(); err != nil {
+		return err
+	}
+	if err := r.clearFutureTimes(); err != nil {
+		return err
+	}
+	if err := r.applyLogEnd(); err != nil {
+		return err
+	}
+	end := r.report.End
+	if err := r.reconcileQueues(end); err != nil {
+		return err
+	}
+	r.restoreNextOffsets()
+	if err := r.resumeLog(end); err != nil {
+		return err
+	}
+	return errors.Join(r.dir.Checkpoint.ClampTo(end, r.report.From, r.lastStoreTime), r.correctMin())
+}
+
+// applyLogEnd makes the log and the tombstones agree with the end that was found.
+func (r *recovery) applyLogEnd() error {
+	if before := r.report.DamagedCount - r.corruptFound; before > 0 {
+		r.logger.Warn("skipping previously found corrupt log ranges", "ranges", before,
+			"hint", "peregrine dump --verify lists them and shows where Apache RocketMQ would truncate")
+	}
+	if err := r.truncateLog(r.report.End); err != nil {
+		return err
+	}
+	return r.saveTombstones(r.report.End)
+}
+
+// loadAndScan finds the end of every queue and of the log.
 func (r *recovery) loadAndScan() error {
 	if r.mode == fullScan {
 		if err := r.lowerTombstones(); err != nil {
@@ -206,7 +228,8 @@ func (r *recovery) loadAndScan() error {
 	return err
 }
 
-// reconcileQueues makes the queues agree with a log that ends at end.
+// reconcileQueues removes or rewrites the units that cannot be trusted, given a log that ends at
+// end.
 func (r *recovery) reconcileQueues(end message.PhyOffset) error {
 	r.saveCorruptRanges()
 	if err := r.clearTails(); err != nil {
@@ -226,15 +249,15 @@ func (r *recovery) reconcileQueues(end message.PhyOffset) error {
 	case r.mode == processCrash:
 		return r.eachQueue(func(q *consumequeue.Queue) error { return q.RewriteUnits(r.durableTo) })
 	}
-	// What is cut here is dispatched anew. Until it is durable again no checkpoint may promise it: a start after kill -9 would
-	// begin behind it.
+	// Lower the checkpoint first. If the process is killed before the removed units are
+	// redispatched, the next scan must still cover them.
 	if err := r.dir.Checkpoint.LowerTo(r.report.RedispatchFrom); err != nil {
 		return err
 	}
 	return r.truncateUnsynced()
 }
 
-// reportProgress calls progress now and then until the returned function is called.
+// reportProgress calls progress periodically until stop is called.
 func (r *recovery) reportProgress(progress func(Progress)) (stop func()) {
 	if progress == nil {
 		return func() {}
@@ -256,8 +279,7 @@ func (r *recovery) reportProgress(progress func(Progress)) (stop func()) {
 	return func() { close(quit); <-done }
 }
 
-// openLogFiles fills the file r.segments from the layout. Short files get their length back; what is behind the end of the log is
-// sorted out later.
+// openLogFiles extends short log files to their full length and loads all files into the log.
 func (r *recovery) openLogFiles() error {
 	for _, d := range r.lay.Log {
 		if d.Size < r.set.SegmentBytes {
@@ -280,7 +302,7 @@ func (r *recovery) truncateLog(end message.PhyOffset) error {
 	r.segments = r.log.Segments()
 	r.report.Cut, r.report.CutFiles = removed.Bytes, removed.Files
 	if removed.Bytes > 0 {
-		r.logger.Warn("the end of the log was torn: no queue entry, no index item and no start of a file names a record behind it; cut",
+		r.logger.Warn("truncated torn tail of the log",
 			"file", r.segments.At(end).Path, "position", int64(end), "bytes", removed.Bytes)
 	}
 	return nil

@@ -16,30 +16,34 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Where records go on behind a damaged place of the log is not searched for: bodies can hold bytes that look like records.
-// Somebody has to name the place, and the record there has to be the one that was meant. Those who may:
+// After unparsable bytes the scan has to find the next record. It never searches for a magic
+// number, because message bodies can contain bytes that look like records. It resumes only at an
+// offset that one of these sources points to, and only if the record there matches the reference:
 //
-//   - the units of a queue, which are in the order of the log (nextByUnit)
-//   - loose names: units behind a hole in a queue's files, and index items. Nothing says that these are in order, or of this log.
-//   - the start of a file of the log
+//   - the corrupt ranges that an earlier recovery saved in the state file
+//   - queue units, which are in log order and can be binary-searched
+//   - unordered references: index items and units in queue tails, which may be stale or out of
+//     order
+//   - the start of a log file
 
-// unorderedRef is a unit behind a hole (q is not nil) or an index item.
+// unorderedRef is a unit in a queue's tail or, if q is nil, an index item.
 type unorderedRef struct {
 	phy    message.PhyOffset
 	q      *consumequeue.Queue
 	offset message.QueueOffset // of the unit
-	size   int32               // that the unit says
+	size   int32               // in the unit
 	hash   int32               // of the item's key
 }
 
-// unorderedRefs holds, in the order of the log, all of them that name something in (from, to): a directory may have more than fit
-// in memory.
+// unorderedRefs holds the references into the log range (from, to), sorted. It is a window because
+// all of them may not fit in memory.
 type unorderedRefs struct {
 	from, to message.PhyOffset
 	list     []unorderedRef
 }
 
-// nextByUnorderedRef returns the first place behind pos and before limit where a loose name finds its record, -1 if there is none.
+// nextByUnorderedRef returns the first offset in (pos, limit) where an unordered reference matches
+// its record, or -1.
 func (r *recovery) nextByUnorderedRef(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	w := &r.unordered
 	for pos < limit {
@@ -62,8 +66,8 @@ func (r *recovery) nextByUnorderedRef(pos, limit message.PhyOffset) (message.Phy
 	return -1, nil
 }
 
-// refMatches tells whether the record that a loose name means is there: whole, at its own position, in that place of its queue or with
-// that key.
+// refMatches reports whether n points to a valid record with the same queue, offset and size or,
+// for an index item, the same key hash.
 func (r *recovery) refMatches(n *unorderedRef) (bool, error) {
 	v, err := r.probe.Read(n.phy)
 	view := &r.probe.View
@@ -77,7 +81,8 @@ func (r *recovery) refMatches(n *unorderedRef) (bool, error) {
 	return slices.Contains(hashes, n.hash), nil
 }
 
-// collectUnordered collects what is named behind from and before to, the nearest unorderedRefsMax of it at least.
+// collectUnordered loads the references into (from, to), narrowing the window if there are too
+// many.
 func (r *recovery) collectUnordered(from, to message.PhyOffset) error {
 	w := &r.unordered
 	w.from, w.to, w.list = from, to, w.list[:0]
@@ -98,7 +103,7 @@ func (r *recovery) collectUnordered(from, to message.PhyOffset) error {
 		err = r.eachIndexItem(from, to, func(it format.IndexItem) { add(unorderedRef{phy: it.Phy, hash: it.Hash}) })
 	}
 	if err != nil {
-		w.to = from // nothing is known
+		w.to = from // invalidate the window
 		return err
 	}
 	w.sort()
@@ -109,7 +114,8 @@ func (w *unorderedRefs) sort() {
 	slices.SortFunc(w.list, func(a, b unorderedRef) int { return cmp.Compare(a.phy, b.phy) })
 }
 
-// shorten keeps the nearest names. Those of one place stay together.
+// shorten narrows the window to the lowest unorderedRefsMax references, keeping those to one offset
+// together.
 func (w *unorderedRefs) shorten() {
 	w.sort()
 	if w.to = w.list[unorderedRefsMax].phy; w.to <= w.list[0].phy {
@@ -119,8 +125,8 @@ func (w *unorderedRefs) shorten() {
 	w.list = w.list[:min(keep, unorderedRefsMax)]
 }
 
-// eachIndexItem calls visit for the items of all index files that may name something behind from and before to. What a header says is
-// believed where the file was durable as a whole; of the others all items are looked at.
+// eachIndexItem visits the items of every index file that may point into (from, to). A file is
+// ruled out by its header only if the whole file is known to be durable.
 func (r *recovery) eachIndexItem(from, to message.PhyOffset, visit func(format.IndexItem)) error {
 	set := &r.set
 	for i, f := range r.lay.Index {
@@ -148,7 +154,7 @@ func (r *recovery) eachIndexItem(from, to message.PhyOffset, visit func(format.I
 	return nil
 }
 
-// nextNonZero returns the first byte of the log in [pos, limit) that is not zero, -1 if there is none.
+// nextNonZero returns the offset of the first non-zero byte in [pos, limit), or -1.
 func (r *recovery) nextNonZero(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	for pos < limit {
 		f := r.segments.At(pos)
@@ -164,18 +170,17 @@ func (r *recovery) nextNonZero(pos, limit message.PhyOffset) (message.PhyOffset,
 	return -1, nil
 }
 
-// resync returns where records go on behind a place that cannot be stepped over by its own length: the nearest place that a queue
-// entry, an index item or the start of a file names and that holds a good record; -1 if there is none before limit.
+// resync returns the nearest offset in (pos, limit) at which the scan can resume, or -1.
 func (r *recovery) resync(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	if again, err := r.nextByStateFile(pos, limit); again >= 0 || err != nil {
 		return again, err
 	}
-	// The end of the log is the usual case: nothing but zeros.
+	// Usually this is simply the end of the log and only zeros follow.
 	written, err := r.nextNonZero(pos, limit)
 	if written < 0 || err != nil {
 		return -1, err
 	}
-	pos = max(pos, written-4) // a record's length begins with zeros
+	pos = max(pos, written-4) // a record's size field has leading zeros
 	next, err := r.nextByUnit(pos, limit)
 	if err != nil {
 		return -1, err
@@ -201,8 +206,8 @@ func (r *recovery) resync(pos, limit message.PhyOffset) (message.PhyOffset, erro
 	return next, nil
 }
 
-// nextByStateFile returns where an earlier start found that records go on behind the damage at pos, below limit; -1 if it knew of none.
-// What named the place then may have been cut since, and be lost with the power.
+// nextByStateFile returns the end of a previously found corrupt range that starts at pos, or -1.
+// The reference that located it then may no longer exist.
 func (r *recovery) nextByStateFile(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	known := r.knownCorrupt
 	i, found := slices.BinarySearchFunc(known, pos, func(d format.CorruptRange, pos message.PhyOffset) int { return cmp.Compare(d.Phy, pos) })
@@ -216,7 +221,7 @@ func (r *recovery) nextByStateFile(pos, limit message.PhyOffset) (message.PhyOff
 	return next, nil
 }
 
-// unitRef is the next unit of a queue behind a damaged place.
+// unitRef is a queue's next candidate in the merge that nextByUnit performs.
 type unitRef struct {
 	q      *consumequeue.Queue
 	offset message.QueueOffset
@@ -239,8 +244,8 @@ func (h *unitHeap) Pop() any {
 	return last
 }
 
-// nextByUnit returns the first good record behind pos and before limit that a queue entry names, -1 if there is none. It must
-// say itself that it is what the entry means: bodies can hold bytes that look like records, so nothing is searched for.
+// nextByUnit merges the units of all queues in log order and returns the first offset in (pos,
+// limit) where one matches its record, or -1.
 func (r *recovery) nextByUnit(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	var h unitHeap
 	var failed error
@@ -267,7 +272,8 @@ func (r *recovery) nextByUnit(pos, limit message.PhyOffset) (message.PhyOffset, 
 	return -1, failed
 }
 
-// pushNextUnit adds the queue's first real unit at or behind offset, if it names something before limit.
+// pushNextUnit pushes the queue's first non-blank unit at or after offset if it points before
+// limit.
 func (r *recovery) pushNextUnit(h *unitHeap, q *consumequeue.Queue, offset message.QueueOffset, limit message.PhyOffset) error {
 	for ; offset < q.Max(); offset++ {
 		u, err := r.windows.at(q, offset)

@@ -8,7 +8,7 @@ import (
 	"peregrine/store/format"
 )
 
-// scanLog chooses where to begin, walks to the end of the log and returns it.
+// scanLog validates the part of the log that the mode requires and returns the end of the log.
 func (r *recovery) scanLog() (message.PhyOffset, error) {
 	if len(r.segments) == 0 {
 		return 0, nil
@@ -50,7 +50,7 @@ func (r *recovery) scanLog() (message.PhyOffset, error) {
 func (r *recovery) scanFrom() (message.PhyOffset, error) {
 	first := r.segments[0].Start
 	if r.mode == fullScan && (len(r.lay.Queues) > 0 || len(r.segments) > 1) {
-		r.logger.Info("the directory is not as peregrine left it: all records are looked at, once", "why", r.fullScanReason,
+		r.logger.Info("verifying the whole log", "reason", r.fullScanReason,
 			"from", int64(first), "end", int64(r.segments.Last().End))
 	}
 	if !r.lay.Crashed {
@@ -61,7 +61,8 @@ func (r *recovery) scanFrom() (message.PhyOffset, error) {
 		return 0, err
 	}
 	if r.mode == processCrash && r.lay.Checkpoint.LogicsPhysicalOffset > from {
-		// Every record before that one has its unit. The start of a file is only for those who cannot be sure of the rest.
+		// The page cache survived, so start at the checkpointed record itself rather than at its
+		// file.
 		v, err := r.probe.Read(r.lay.Checkpoint.LogicsPhysicalOffset)
 		if err != nil {
 			return 0, err
@@ -77,9 +78,10 @@ func (r *recovery) scanFrom() (message.PhyOffset, error) {
 	return from, nil
 }
 
-// checkpointSegment returns where the scan after a crash begins: the newest file whose first record lies at or before the record
-// up to which the queues are known to be durable (CommitLog.isMmapFileMatchedRecover, 5.5.0), by its store time when the
-// checkpoint is older than that field. The original gives up after ten files and leaves holes; here it is the first file then.
+// checkpointSegment returns the start of the newest file that begins with a valid record at or
+// before the checkpoint (CommitLog.isMmapFileMatchedRecover, 5.5.0). Checkpoints without an offset
+// are compared by store time. Apache gives up after ten files and leaves holes; this search
+// continues to the first file.
 func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 	sc, cp := r.probe, r.lay.Checkpoint
 	for i := len(r.segments) - 1; i > 0; i-- {
@@ -95,16 +97,16 @@ func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 			if f.Start <= cp.LogicsPhysicalOffset {
 				return f.Start, nil
 			}
-		} else if sc.View.StoreTimestamp < cp.LogicsMsgTimestamp { // a record of the same millisecond may lie behind it
+		} else if sc.View.StoreTimestamp < cp.LogicsMsgTimestamp { // strict: records can share a millisecond
 			return f.Start, nil
 		}
 	}
 	return r.segments[0].Start, nil
 }
 
-// walk checks records from from on and returns the end of the last good one, at most limit. Damaged records with good ones
-// behind them are stepped over: by their own length when the header is sound, else to where somebody names the next. followed says that
-// the log goes on at limit.
+// walk validates the records in [from, limit) and returns the end of the last valid one. It skips a
+// corrupt record by its length and unparsable bytes with resync. followed means that valid records
+// are known to follow limit, so invalid data at the end is not a torn tail.
 func (r *recovery) walk(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
 	r.sequences, r.walkFrom = map[*consumequeue.Queue]*sequence{}, from
 	end, err := r.walkRecords(sc, from, limit, followed)
@@ -116,7 +118,7 @@ func (r *recovery) walk(sc *format.Scanner, from, limit message.PhyOffset, follo
 
 func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
 	end, pos := from, from
-	var suspects []suspect // damage since end; kept if a good record follows, else it is the torn end
+	var suspects []suspect // invalid ranges since the last valid record
 	confirmSuspects := func() error {
 		for i := range suspects {
 			if err := r.confirmCorrupt(&suspects[i]); err != nil {
@@ -176,7 +178,8 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 	return end, nil
 }
 
-// acceptRecord takes what a good record tells about its queue: the next offset to give out is at least one more than its own.
+// acceptRecord handles a record that passed all checks. Its unit is verified unless it will be
+// truncated and redispatched anyway.
 func (r *recovery) acceptRecord(v *message.View) error {
 	q := r.trackOffset(v)
 	if q == nil || (r.mode != fullScan && r.mode != processCrash) {
@@ -185,7 +188,7 @@ func (r *recovery) acceptRecord(v *message.View) error {
 	return r.verifyUnit(q, v)
 }
 
-// queueOf returns the queue that a record says it is in, nil when it is in none.
+// queueOf returns the queue in v's header, or nil if v belongs in no queue.
 func (r *recovery) queueOf(v *message.View) *consumequeue.Queue {
 	if !format.EntersQueue(v.SysFlag) {
 		return nil
@@ -195,12 +198,13 @@ func (r *recovery) queueOf(v *message.View) *consumequeue.Queue {
 		q = r.queues.Queue(string(v.Topic), v.QueueID)
 	}
 	if v.PhyOffset < q.StartOffset() {
-		return nil // the topic was deleted since
+		return nil // covered by a tombstone
 	}
 	return q
 }
 
-// trackOffset is acceptRecord without a look at the unit. It returns the queue, nil when the record is in none.
+// trackOffset raises the next offset of v's queue past v and returns the queue, or nil if v belongs
+// in none.
 func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
 	r.lastStoreTime = max(r.lastStoreTime, v.StoreTimestamp)
 	if v.QueueOffset < 0 {
@@ -211,15 +215,15 @@ func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
 		return nil
 	}
 	if v.QueueOffset >= q.Max() {
-		if earlier, err := r.isSuperseded(q, v); earlier && err == nil { // verify meets the error again
+		if earlier, err := r.isSuperseded(q, v); earlier && err == nil { // an I/O error recurs in later reads
 			return nil
 		}
 	}
 	next := q.Next()
 	seen, known := r.seen[q]
-	// The header is not covered by the CRC: an offset far off must not take the queue with it.
+	// No CRC covers the header, so do not let an implausible offset advance the queue.
 	if v.QueueOffset-next > consumequeue.PreBlankUnitsMax && (known || next > 0) {
-		r.logger.Warn("queue offset of a record jumps; ignored", "position", int64(v.PhyOffset), "topic", q.Topic(), "queue", int32(q.ID()),
+		r.logger.Warn("ignoring record with implausible queue offset", "position", int64(v.PhyOffset), "topic", q.Topic(), "queue", int32(q.ID()),
 			"offset", int64(v.QueueOffset), "expected", int64(next))
 		return nil
 	}
@@ -232,13 +236,14 @@ func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
 	return q
 }
 
-// walkBackForHoles looks at older files as long as a queue lacks units in front of the first one that the scan met: then the
-// checkpoint promised more than the queue holds (its folder was deleted, say).
+// walkBackForHoles extends the scan backwards, file by file, while a queue ends before its first
+// scanned record. That happens when units before the checkpoint are lost, for example with a
+// deleted queue directory.
 func (r *recovery) walkBackForHoles(sc *format.Scanner, from message.PhyOffset) error {
 	first, checkpoint := r.segments[0].Start, from
 	for from > first && r.anyHole() {
 		f := r.segments.At(from - 1)
-		r.logger.Warn("a queue lacks entries before the checkpoint; looking further back", "from", int64(f.Start))
+		r.logger.Warn("queue units are missing before the checkpoint; scanning further back", "from", int64(f.Start))
 		if _, err := r.walk(sc, f.Start, from, true); err != nil {
 			return err
 		}
@@ -248,8 +253,8 @@ func (r *recovery) walkBackForHoles(sc *format.Scanner, from message.PhyOffset) 
 	if from == checkpoint {
 		return nil
 	}
-	// Entries from here on are made anew. Were the process killed before they are durable, the next start would take them for
-	// durable because they are there.
+	// Units from here on will be redispatched. Without a lower checkpoint, a start after kill -9
+	// would assume they are durable.
 	return r.dir.Checkpoint.LowerTo(from)
 }
 

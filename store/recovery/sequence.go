@@ -10,28 +10,35 @@ import (
 	"peregrine/store/format"
 )
 
-// No CRC covers the head of a record: one whose QUEUEOFFSET, QUEUEID or topic is damaged looks good by itself, and would be served with a
-// wrong offset, or take the place of others when its queue is made again. In the log the records of a queue have one offset after the other, so
-// a record that breaks the row is held back until the next one of its queue tells:
+// No CRC covers a record's header, so a record with a corrupt queue offset, queue id or topic looks
+// valid by itself. It would be served at the wrong offset or displace other records in a rebuilt
+// queue.
 //
-//	expected 7, it says x, the next says x+1    a gap, an earlier life of the topic, or offsets that the original gave out again: it is right
-//	expected 7, it says x, the next says 8      it is number 7: its queue offset is damaged
-//	expected 7, it says 9, the next says 7      it does not belong to this queue
-//	anything else, or no next one               damaged if the unit of 7 names it, or an earlier start found so; else right
+// The records of a queue have consecutive offsets in the log. A record that is out of sequence
+// stays pending until its successor in the queue decides the case. If offset 7 is expected:
 //
-// Records that no row knows to be missing, in front of the first one of a queue and behind its last one, are known by the queue's units, and so is a
-// sysFlag that takes a message out of its queue.
+//	record  successor  conclusion
+//	x       x+1        valid: a gap, a new topic generation, or offsets that Apache reused
+//	x       8          it is record 7 with a corrupt queue offset
+//	9       7          misrouted: it belongs to another queue
+//	other, or none     corrupt if unit 7 points to it or an earlier recovery said so; else valid
 //
-// What the original has shifted stays in the row: there the units are wrong, not the records. One that says less than what is expected,
-// alone, can be what a run of the original appended that had lost its queue entries.
+// The sequence cannot reveal a record missing before the first or after the last one of a queue.
+// Those are found through the queue's units, as is a corrupt sysFlag that takes a record out of its
+// queue.
+//
+// Two effects of Apache RocketMQ losing units are not corruption. It may shift later units to lower
+// offsets, which leaves the records in sequence. And it may reuse an offset, so a single record
+// below the expected offset is accepted.
 
-// sequence is how far the scan has come in a queue.
+// sequence is the scan's position in one queue.
 type sequence struct {
-	next    message.QueueOffset // that the next record should have
-	pending *message.View       // held back: it does not have it. Its slices are its own
+	next    message.QueueOffset // expected offset of the next record
+	pending *message.View       // an out-of-sequence record awaiting its successor; owns its slices
 }
 
-// checkSequence takes what a good record tells about its queue: the next offset to give out is at least one more than its own.
+// checkSequence handles a record that is valid by itself: it is accepted if it continues its
+// queue's sequence and deferred otherwise.
 func (r *recovery) checkSequence(v *message.View) error {
 	r.checked.Add(1)
 	r.lastStoreTime = max(r.lastStoreTime, v.StoreTimestamp)
@@ -42,8 +49,8 @@ func (r *recovery) checkSequence(v *message.View) error {
 	if q == nil {
 		return nil
 	}
-	o := r.sequences[q]
-	if o == nil {
+	seq := r.sequences[q]
+	if seq == nil {
 		if err := r.findMisroutedAtEdge(q, 0, v.QueueOffset); err != nil {
 			return err
 		}
@@ -65,20 +72,20 @@ func (r *recovery) checkSequence(v *message.View) error {
 		r.sequences[q] = &sequence{next: v.QueueOffset + 1}
 		return r.acceptRecord(v)
 	}
-	if o.pending != nil {
-		if err := r.resolvePending(q, o, v.QueueOffset); err != nil {
+	if seq.pending != nil {
+		if err := r.resolvePending(q, seq, v.QueueOffset); err != nil {
 			return err
 		}
 	}
-	if v.QueueOffset != o.next {
-		return r.deferRecord(q, o, v)
+	if v.QueueOffset != seq.next {
+		return r.deferRecord(q, seq, v)
 	}
-	o.next++
+	seq.next++
 	return r.acceptRecord(v)
 }
 
-// checkUnqueued is checkSequence for one that enters no queue, by its sysFlag. These have queue offset 0: one that stands where the row of a queue
-// goes on has a damaged sysFlag.
+// checkUnqueued handles a record whose sysFlag keeps it out of the queues. Such records have queue
+// offset 0, so one that continues a sequence has a corrupt sysFlag.
 func (r *recovery) checkUnqueued(v *message.View) error {
 	q := r.queues.Lookup(v.Topic, v.QueueID)
 	if q == nil || v.PhyOffset < q.StartOffset() {
@@ -87,44 +94,45 @@ func (r *recovery) checkUnqueued(v *message.View) error {
 	if _, known := r.knownCorruptHeader(v); known {
 		return r.confirmCorrupt(corruptHeader(q, v.QueueOffset, v))
 	}
-	o := r.sequences[q]
-	if o == nil {
+	seq := r.sequences[q]
+	if seq == nil {
 		return nil
 	}
-	if o.pending != nil && o.pending.QueueOffset+1 == v.QueueOffset {
-		if err := r.resolvePending(q, o, v.QueueOffset); err != nil {
+	if seq.pending != nil && seq.pending.QueueOffset+1 == v.QueueOffset {
+		if err := r.resolvePending(q, seq, v.QueueOffset); err != nil {
 			return err
 		}
 	}
-	if v.QueueOffset != o.next || o.pending != nil {
+	if v.QueueOffset != seq.next || seq.pending != nil {
 		return nil
 	}
-	return r.confirmCorrupt(corruptHeader(q, o.next, v))
+	return r.confirmCorrupt(corruptHeader(q, seq.next, v))
 }
 
-// advancePastCorrupt goes on in the row of a queue behind a damaged record, if its head fits in there.
+// advancePastCorrupt advances the sequence over a corrupt record that has the expected offset.
 func (r *recovery) advancePastCorrupt(v *message.View) error {
 	q := r.queueOf(v)
 	if q == nil || r.sequences[q] == nil {
 		return nil
 	}
-	o := r.sequences[q]
-	if o.pending != nil {
-		if err := r.resolvePending(q, o, v.QueueOffset); err != nil {
+	seq := r.sequences[q]
+	if seq.pending != nil {
+		if err := r.resolvePending(q, seq, v.QueueOffset); err != nil {
 			return err
 		}
 	}
-	if v.QueueOffset == o.next {
-		o.next++
+	if v.QueueOffset == seq.next {
+		seq.next++
 	}
 	return nil
 }
 
-// deferRecord keeps a record that breaks the row of its queue.
-func (r *recovery) deferRecord(q *consumequeue.Queue, o *sequence, v *message.View) error {
-	o.pending = copyHeader(q, v)
+// deferRecord makes v the queue's pending record, or resolves it immediately if too many are
+// pending.
+func (r *recovery) deferRecord(q *consumequeue.Queue, seq *sequence, v *message.View) error {
+	seq.pending = copyHeader(q, v)
 	if r.pendingCount++; r.pendingCount > pendingMax {
-		return r.resolvePending(q, o, -1)
+		return r.resolvePending(q, seq, -1)
 	}
 	return nil
 }
@@ -136,8 +144,9 @@ func copyHeader(q *consumequeue.Queue, v *message.View) *message.View {
 	return &held
 }
 
-// firstOffset returns the queue offset of the first record that is met of a queue: what it says, but where a unit of the queue has it elsewhere, and
-// the unit behind that one agrees with its own record. The original shifts all units of a run.
+// firstOffset returns the true queue offset of the first scanned record of a queue, for which there
+// is no expected value. The header is overruled only if a unit at another offset points to the
+// record and the following unit matches its own record, which rules out units shifted by Apache.
 func (r *recovery) firstOffset(q *consumequeue.Queue, v *message.View) (message.QueueOffset, error) {
 	u, err := r.unitAt(q, v.QueueOffset)
 	if err != nil || u.Phy == v.PhyOffset || v.IsFiller() {
@@ -159,21 +168,22 @@ func (r *recovery) firstOffset(q *consumequeue.Queue, v *message.View) (message.
 	return at, nil
 }
 
-// resolvePending decides about the record that is held back. follows is the offset of the one behind it, -1 if there is none.
-func (r *recovery) resolvePending(q *consumequeue.Queue, o *sequence, successor message.QueueOffset) error {
-	v := o.pending
-	o.pending = nil
+// resolvePending applies the table above to the pending record. successor is the queue offset of
+// the next record, or -1 if there is none.
+func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successor message.QueueOffset) error {
+	v := seq.pending
+	seq.pending = nil
 	r.pendingCount--
 	var misrouted, misnumbered bool
 	switch {
-	case v.IsFiller() || successor >= 0 && successor == v.QueueOffset+1: // fillers stand in for records of which only the units were known
-	case successor >= 0 && successor == o.next+1:
+	case v.IsFiller() || successor >= 0 && successor == v.QueueOffset+1: // a filler's offset comes from a unit
+	case successor >= 0 && successor == seq.next+1:
 		misnumbered = true
-	case successor >= 0 && successor == o.next:
+	case successor >= 0 && successor == seq.next:
 		_, known := r.knownCorruptHeader(v)
-		misrouted = known || v.QueueOffset > o.next || v.QueueOffset < 0
+		misrouted = known || v.QueueOffset > seq.next || v.QueueOffset < 0
 	default:
-		u, err := r.unitAt(q, o.next)
+		u, err := r.unitAt(q, seq.next)
 		if err != nil {
 			return err
 		}
@@ -181,18 +191,18 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, o *sequence, successor 
 		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && successor < 0 && before.Kind == format.CorruptQueueOffset
 		misrouted = known && !misnumbered
 	}
-	d := suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: o.next,
+	d := suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: seq.next,
 		sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
 	switch {
 	case misrouted:
 		d.Kind = format.CorruptRouting
-		d.Reason = fmt.Sprintf("the head is damaged: it says offset %d of a queue that has %d behind it", v.QueueOffset, o.next)
+		d.Reason = fmt.Sprintf("corrupt header: claims offset %d in a queue that continues at %d", v.QueueOffset, seq.next)
 		return r.hideAndConfirm(q, v, &d)
 	case misnumbered:
 		d.isRecord = true
 		d.Kind = format.CorruptQueueOffset
-		d.Reason = fmt.Sprintf("the head is damaged: it says queue offset %d, it stands where %d belongs", v.QueueOffset, o.next)
-		o.next++
+		d.Reason = fmt.Sprintf("corrupt header: claims queue offset %d, expected %d", v.QueueOffset, seq.next)
+		seq.next++
 		return r.hideAndConfirm(q, v, &d)
 	}
 	if successor < 0 {
@@ -204,16 +214,17 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, o *sequence, successor 
 			return r.confirmCorrupt(d)
 		}
 	}
-	from := o.next
-	o.next = v.QueueOffset + 1
+	from := seq.next
+	seq.next = v.QueueOffset + 1
 	if err := r.findMisroutedInGap(q, from, v.QueueOffset); err != nil {
 		return err
 	}
 	return r.acceptRecord(v)
 }
 
-// findOwner looks for the record, which is not the next one of the queue that it names, in the units of the topic's other queues. It describes
-// the damage if one has it and its own queue does not.
+// findOwner searches the topic's other queues for a unit that points to the out-of-sequence record
+// v. If there is one and q has none, the queue id is corrupt and it returns the description;
+// otherwise nil.
 func (r *recovery) findOwner(q *consumequeue.Queue, v *message.View) (*suspect, error) {
 	if u, err := r.unitAt(q, v.QueueOffset); err != nil || u.Phy == v.PhyOffset {
 		return nil, err
@@ -239,7 +250,8 @@ func (r *recovery) findOwner(q *consumequeue.Queue, v *message.View) (*suspect, 
 	return nil, nil
 }
 
-// hideAndConfirm is confirmCorrupt for a record whose own offset is not its place: a queue may have it there, too.
+// hideAndConfirm is confirmCorrupt for a record that may also have a unit at the offset it wrongly
+// claims.
 func (r *recovery) hideAndConfirm(q *consumequeue.Queue, v *message.View, d *suspect) error {
 	if err := r.hideUnit(q, v.QueueOffset, v.PhyOffset); err != nil {
 		return err
@@ -247,11 +259,11 @@ func (r *recovery) hideAndConfirm(q *consumequeue.Queue, v *message.View, d *sus
 	return r.confirmCorrupt(d)
 }
 
-// finishSequences decides about all records that are held back, and looks for records behind the last ones of the queues.
+// finishSequences resolves all pending records and checks the units after each queue's last record.
 func (r *recovery) finishSequences() error {
-	for q, o := range r.sequences {
-		if o.pending != nil {
-			if err := r.resolvePending(q, o, -1); err != nil {
+	for q, seq := range r.sequences {
+		if seq.pending != nil {
+			if err := r.resolvePending(q, seq, -1); err != nil {
 				return err
 			}
 		}
@@ -260,8 +272,8 @@ func (r *recovery) finishSequences() error {
 	r.queues.Each(func(q *consumequeue.Queue) bool { queues = append(queues, q); return true })
 	for _, q := range queues {
 		var next message.QueueOffset
-		if o := r.sequences[q]; o != nil {
-			next = o.next
+		if seq := r.sequences[q]; seq != nil {
+			next = seq.next
 		}
 		if err := r.findMisroutedAtEdge(q, next, q.Max()); err != nil {
 			return err
@@ -270,8 +282,9 @@ func (r *recovery) finishSequences() error {
 	return nil
 }
 
-// findMisroutedAtEdge is findMisroutedInGap for the units in front of the first record of a queue that the walk met, and behind the last one, where it looks for
-// records that claim no place in this queue. About those that do the row has decided: the original may have shifted their units.
+// findMisroutedAtEdge checks the units before the first or after the last scanned record of a
+// queue. It ignores records that claim this queue: the sequence check covers them, and Apache may
+// have shifted their units.
 func (r *recovery) findMisroutedAtEdge(q *consumequeue.Queue, from, to message.QueueOffset) error {
 	if to = min(to, q.Max()); from >= to {
 		return nil
@@ -287,13 +300,14 @@ func (r *recovery) findMisroutedAtEdge(q *consumequeue.Queue, from, to message.Q
 	return r.findMisrouted(q, from, to, true)
 }
 
-// findMisroutedInGap looks at the units of queue offsets [from, to) that no record of the log has: a unit that names a good record, which says that
-// it belongs elsewhere, but that no unit names there, shows that the record's head is damaged, if a unit beside it is right.
+// findMisroutedInGap checks the units of [from, to), a gap in the queue's sequence.
 func (r *recovery) findMisroutedInGap(q *consumequeue.Queue, from, to message.QueueOffset) error {
 	return r.findMisrouted(q, from, to, false)
 }
 
-// findMisrouted does that for findMisroutedInGap and, with foreign, for findMisroutedAtEdge. It looks at unitWindowUnits at most.
+// findMisrouted examines up to unitWindowUnits units that no scanned record claims. If one points
+// to a valid record that claims another location, no unit there points back, and a neighbouring
+// unit is correct, then the record's header is corrupt.
 func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOffset, atEdge bool) error {
 	for off := from; off < min(to, from+unitWindowUnits); off++ {
 		u, err := r.unitAt(q, off)
@@ -322,7 +336,7 @@ func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOf
 					return err
 				}
 				if there.Phy == u.Phy {
-					continue // the record is right
+					continue // the unit at the claimed location confirms the header
 				}
 			}
 		}
@@ -344,8 +358,9 @@ func (r *recovery) findMisrouted(q *consumequeue.Queue, from, to message.QueueOf
 	return nil
 }
 
-// neighbourMatches tells whether the unit behind off, or the one in front of it, names the record that it should; those that only keep a place
-// are passed over. In a queue whose folder was renamed or copied none does: there the units are wrong, not the records.
+// neighbourMatches reports whether the nearest non-blank unit on either side of off matches its
+// record. In a renamed or copied queue directory none does; then the units are wrong, not the
+// records.
 func (r *recovery) neighbourMatches(q *consumequeue.Queue, off message.QueueOffset) (bool, error) {
 	for _, step := range []message.QueueOffset{1, -1} {
 		for at := off + step; at >= q.Min() && at < q.Max() && at-off <= unitWindowUnits && off-at <= unitWindowUnits; at += step {
@@ -366,18 +381,18 @@ func (r *recovery) neighbourMatches(q *consumequeue.Queue, off message.QueueOffs
 	return false, nil
 }
 
-// corruptHeader describes a record whose head is damaged, and whose place in a queue is known.
+// corruptHeader describes a record with a corrupt header that really belongs at offset off of q.
 func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.View) *suspect {
 	claims := fmt.Sprintf("%s queue %d offset %d", v.Topic, v.QueueID, v.QueueOffset)
 	if !format.EntersQueue(v.SysFlag) {
-		claims = fmt.Sprintf("sysFlag %#x, of a message that enters no queue", v.SysFlag)
+		claims = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", v.SysFlag)
 	}
-	return &suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting, Reason: "the head is damaged: it says " + claims}, isRecord: true, apacheIgnores: true,
+	return &suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting, Reason: "corrupt header: claims " + claims}, isRecord: true, apacheIgnores: true,
 		topic: q.Topic(), queueID: q.ID(), offset: off, sysFlag: v.SysFlag &^ message.SysFlagTransactionMask, storeTime: v.StoreTimestamp}
 }
 
-// stillMisrouted tells whether the first record that is met of a queue was stepped over by an earlier start, and its own place in the queue
-// knows nothing of it: that start found it by another queue's unit, which only keeps the place since.
+// stillMisrouted reports whether an earlier recovery found v misrouted and q has no unit for it.
+// The evidence, a unit in another queue, has since been replaced by a pre-blank one.
 func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (format.CorruptRange, bool, error) {
 	known, was := r.knownCorruptHeader(v)
 	if !was || v.IsFiller() {
@@ -387,7 +402,8 @@ func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (forma
 	return known, u.Phy != v.PhyOffset && !u.IsPreBlank(), err
 }
 
-// knownCorruptHeader tells whether an earlier start stepped over this record: then its unit only keeps its place.
+// knownCorruptHeader returns the state file's entry for v if an earlier recovery found its header
+// corrupt.
 func (r *recovery) knownCorruptHeader(v *message.View) (format.CorruptRange, bool) {
 	i, found := slices.BinarySearchFunc(r.knownCorrupt, v.PhyOffset, func(d format.CorruptRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
 	if !found || r.knownCorrupt[i].Bytes != int64(v.Size) || !r.knownCorrupt[i].Kind.InHeader() {
@@ -396,7 +412,7 @@ func (r *recovery) knownCorruptHeader(v *message.View) (format.CorruptRange, boo
 	return r.knownCorrupt[i], true
 }
 
-// unitAt returns the unit of a queue offset, one that names nothing where there is none.
+// unitAt returns the unit at off, or an invalid unit if off is out of range.
 func (r *recovery) unitAt(q *consumequeue.Queue, off message.QueueOffset) (format.Unit, error) {
 	if off < q.Min() || off >= q.Max() || off < q.FirstStored() {
 		return format.Unit{Phy: -1}, nil

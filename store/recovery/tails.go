@@ -6,8 +6,9 @@ import (
 	"peregrine/store/format"
 )
 
-// addTail notes that a queue's files reach up to limit, and may hold something behind the queue's end. It stays there until the
-// scan is through: see clearTails.
+// addTail registers [q.Max(), limit) as the queue's tail: file space after its end that may hold
+// stray units, for example after a lost page. Tails are kept during the scan because resync can use
+// them.
 func (r *recovery) addTail(q *consumequeue.Queue, limit message.QueueOffset) {
 	r.tailsMu.Lock()
 	defer r.tailsMu.Unlock()
@@ -18,15 +19,15 @@ func (r *recovery) addTail(q *consumequeue.Queue, limit message.QueueOffset) {
 	r.unordered = unorderedRefs{}
 }
 
-// shortenQueue ends the queue at keep for the rest of the scan, and leaves its files as they are: see clearTails.
+// shortenQueue turns the units from keep on into the queue's tail.
 func (r *recovery) shortenQueue(q *consumequeue.Queue, keep message.QueueOffset) {
 	r.windows.invalidate(q)
 	r.addTail(q, q.FileLimit())
 	q.Shorten(keep)
-	q.RaiseNext(r.seen[q].next) // records of the log that have no unit yet keep their offsets
+	q.RaiseNext(r.seen[q].next) // scanned records keep their offsets even without a unit
 }
 
-// eachTail calls visit for all units behind the ends of queues.
+// eachTail visits the units in all tails.
 func (r *recovery) eachTail(visit func(*consumequeue.Queue, message.QueueOffset, format.Unit)) error {
 	for q, limit := range r.tails {
 		if err := q.EachInTail(limit, visit); err != nil {
@@ -36,8 +37,8 @@ func (r *recovery) eachTail(visit func(*consumequeue.Queue, message.QueueOffset,
 	return nil
 }
 
-// clearTails takes away what lies behind the ends of queues: it would come to light once the hole is filled. Dispatch brings it
-// again. What was found behind damage is on disk before: the names that led there are gone then.
+// clearTails erases all tails, whose stale units would reappear once dispatch fills the hole before
+// them. saveCorruptRanges must have run.
 func (r *recovery) clearTails() error {
 	if len(r.tails) == 0 {
 		return nil
@@ -57,8 +58,8 @@ func (r *recovery) clearTails() error {
 	})
 }
 
-// reserveTailOffsets keeps the queue offsets of records that were lost with the units before them: their own units name a damaged
-// part of the log. After a crash a unit there may be of an earlier life that a power cut brought back.
+// reserveTailOffsets reserves the offsets of tail units that point into a corrupt range. It does
+// nothing after a crash, when a tail may hold obsolete units that a power loss brought back.
 func (r *recovery) reserveTailOffsets() error {
 	if len(r.report.Damaged) == 0 || r.lay.Crashed {
 		return nil

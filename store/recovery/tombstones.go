@@ -10,11 +10,12 @@ import (
 	"peregrine/store/format"
 )
 
-// An original that finds damage cuts the log there and appends anew, maybe past the place where a topic was deleted: records of a new
-// life of the topic then lie in front of that place. They are younger than the deletion, and so is all that follows them; store times tell.
+// When Apache RocketMQ finds corruption it truncates the log and appends from there. If that point
+// is before a tombstone, the tombstone would hide records of a new generation of the topic. These
+// can be recognized because they and all later records have store times after the deletion.
 
-// lowerTombstones moves deletions to the end that the log had when another broker cut it below them and appended. Of each file of the log in
-// which one may lie it looks at all records; the log may be another one only where recovery looks at all of it anyway.
+// lowerTombstones moves such tombstones back to the truncation point. It reads whole log files,
+// which is acceptable because it only runs as part of a full scan.
 func (r *recovery) lowerTombstones() error {
 	byFile := map[*format.Segment][]string{}
 	for _, topic := range slices.Sorted(maps.Keys(r.lay.Tombstones)) {
@@ -51,7 +52,8 @@ func (r *recovery) lowerTombstones() error {
 	return nil
 }
 
-// lowerTombstonesIn looks for the first record of f from which on all, up to its end or the place of the deletion, are younger than a deletion.
+// lowerTombstonesIn lowers each topic's tombstone to the first record of f from which all records,
+// up to the tombstone or the end of f, are newer than the deletion.
 func (r *recovery) lowerTombstonesIn(f *format.Segment, topics []string) error {
 	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At}
 	defer sc.Close()
@@ -69,7 +71,7 @@ func (r *recovery) lowerTombstonesIn(f *format.Segment, topics []string) error {
 			break
 		}
 		if time := sc.View.StoreTimestamp; time <= oldest {
-			clear(later) // the clock of another broker was set back
+			clear(later) // the other broker's clock was set back
 		} else {
 			for _, topic := range topics {
 				d := r.lay.Tombstones[topic]
@@ -93,7 +95,7 @@ func (r *recovery) lowerTombstonesIn(f *format.Segment, topics []string) error {
 
 func (r *recovery) lowerTombstone(topic string, pos message.PhyOffset) {
 	d := r.lay.Tombstones[topic]
-	r.logger.Warn("another broker cut the log below the place where a topic was deleted; what it appended counts", "topic", topic, "deleted", int64(d.At), "cut", int64(pos))
+	r.logger.Warn("log was truncated before a topic deletion; keeping the records appended since", "topic", topic, "deleted", int64(d.At), "truncatedAt", int64(pos))
 	d.At = pos
 	r.lay.Tombstones[topic] = d
 	r.dir.Tombstones.Set(topic, d)
@@ -103,21 +105,21 @@ func (r *recovery) lowerTombstone(topic string, pos message.PhyOffset) {
 	}
 }
 
-// purgeDeletedQueues deletes what is left of queues whose topic was deleted while the broker was killed in the middle of it, or
-// whose removal a power cut took back.
+// purgeDeletedQueues completes topic deletions that a crash interrupted or a power loss partly
+// undid.
 func (r *recovery) purgeDeletedQueues() error {
 	for topic, tombstone := range r.lay.Tombstones {
 		for _, q := range r.queues.OfTopic(topic) {
 			u, ok := q.LastUnit()
 			if ok && u.Phy >= tombstone.At {
-				continue // a later topic of the same name
+				continue // a newer generation of the topic
 			}
 			if err := q.Purge(); err != nil {
 				return err
 			}
 		}
 	}
-	// Names in consumequeue_ext may have come back alone.
+	// Ext files can survive without their queue.
 	for _, d := range r.lay.Ext {
 		if _, deleted := r.lay.Tombstones[d.Topic]; !deleted {
 			continue
@@ -131,14 +133,14 @@ func (r *recovery) purgeDeletedQueues() error {
 	return nil
 }
 
-// saveTombstones brings the list of deleted topics up to date, durably, before a unit is cut or an append gets a place: with topics
-// that another broker deleted, and without places that the log does not have. What is appended there must count.
+// saveTombstones adds the inferred tombstones, clamps all to the end of the log so that they cannot
+// hide future appends, and persists the result. It must run before any unit is truncated.
 func (r *recovery) saveTombstones(end message.PhyOffset) error {
 	tombstones, changed := maps.Clone(r.lay.Tombstones), len(r.inferred) > 0 || r.tombstonesLowered || r.lay.TombstonesLost
 	for topic, tombstone := range r.inferred {
 		if tombstone.At > tombstones[topic].At {
 			tombstones[topic] = tombstone.Tombstone
-			r.logger.Warn("a topic was deleted and made again: the log has older records with offsets that its queues gave out anew; those are not shown",
+			r.logger.Warn("topic was deleted and recreated; skipping its older records",
 				"topic", topic, "before", int64(tombstone.At), "records", tombstone.records)
 		}
 	}
@@ -157,7 +159,7 @@ func (r *recovery) saveTombstones(end message.PhyOffset) error {
 		}
 	}
 	if len(tombstones) > datadir.TombstonesMax {
-		r.logger.Warn("too many topics were deleted; messages of earlier ones may come back", "topics", len(tombstones), "most", datadir.TombstonesMax)
+		r.logger.Warn("too many deleted topics; their messages may reappear", "topics", len(tombstones), "limit", datadir.TombstonesMax)
 		return nil
 	}
 	if err := r.dir.Tombstones.Replace(tombstones); err != nil {

@@ -6,8 +6,8 @@ import (
 	"peregrine/store/format"
 )
 
-// unitWindows keeps a few units of each queue in memory, for looks in the order of the log: within a queue that is the order of
-// its units, so most looks find what an earlier read brought.
+// unitWindows caches a few consecutive units per queue. The scan visits each queue's units in
+// order, so most lookups hit.
 type unitWindows struct {
 	byQueue map[*consumequeue.Queue]*unitWindow
 }
@@ -18,7 +18,8 @@ type unitWindow struct {
 	units [unitWindowUnits]format.Unit
 }
 
-// at returns the unit at an offset below the queue's maximum, with the tags code of its ext unit if that can be read.
+// at returns the unit at offset, which must be below Max, with its ext address resolved if
+// possible.
 func (w *unitWindows) at(q *consumequeue.Queue, offset message.QueueOffset) (format.Unit, error) {
 	win := w.byQueue[q]
 	if win == nil {
@@ -39,12 +40,12 @@ func (w *unitWindows) at(q *consumequeue.Queue, offset message.QueueOffset) (for
 	return win.units[offset-win.from], nil
 }
 
-// invalidate is for queues whose units change.
+// invalidate must be called when the units of q change.
 func (w *unitWindows) invalidate(q *consumequeue.Queue) { delete(w.byQueue, q) }
 
-// verifyUnit compares a good record with its unit. A record without a unit is dispatched anew, and everything behind it is looked
-// at by dispatch. A unit that is none, or names no record of its queue, ends the queue there; one that names another record of its
-// queue stays: the original has shifted it, and it serves it so.
+// verifyUnit compares a valid record with its unit. If the unit is missing, dispatch will resume at
+// this record. If it is wrong, the queue is rebuilt from there. A unit that points to another
+// record of the same queue is kept: Apache shifted it and has served it that way.
 func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	if v.QueueOffset >= q.Max() {
 		r.firstUndispatched = min(r.firstUndispatched, v.PhyOffset)
@@ -57,13 +58,13 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	if err != nil {
 		return err
 	}
-	// Only a unit in two sectors, or the last one, of which a write may have brought a part, can be right but for its tags code.
+	// Tearing can affect the tags code alone only if the unit spans two sectors or is the last one.
 	whole := !spansSectors(v.QueueOffset, r.set.QueueFileBytes) && v.QueueOffset+1 < q.Max()
 	if u.Phy == v.PhyOffset && u.Size == v.Size && v.IsFiller() {
 		if u.Tags == message.TagsCodeFiller {
 			return nil
 		}
-		// The unit of the damaged record, or what the original made: readers would not step over it.
+		// The unit predates the filler or was written by Apache. Mark it so that readers skip it.
 		return r.replaceUnit(q, v.QueueOffset, format.Unit{Phy: u.Phy, Size: u.Size, Tags: message.TagsCodeFiller})
 	}
 	if u.Phy == v.PhyOffset && u.Size == v.Size && (whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic || tagsMatch(q, u, v)) {
@@ -81,7 +82,7 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	if earlier, err := r.isSuperseded(q, v); earlier || err != nil {
 		return err
 	}
-	r.logger.Warn("a queue entry does not name its record; the queue is filled again from there", "topic", q.Topic(), "queue", int32(q.ID()),
+	r.logger.Warn("unit does not match its record; rebuilding the queue from there", "topic", q.Topic(), "queue", int32(q.ID()),
 		"offset", int64(v.QueueOffset), "position", int64(v.PhyOffset))
 	r.firstUndispatched = min(r.firstUndispatched, v.PhyOffset)
 	r.report.UnitsCut += int64(q.Max() - v.QueueOffset)
@@ -89,15 +90,17 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	return nil
 }
 
-// orphanRun is the newest record of a queue that was met although the file of its unit is gone, and the first one of its run.
+// orphanRun is a run of consecutive records whose queue file is missing: the queue offset of the
+// latest and the log offset of the first.
 type orphanRun struct {
 	offset message.QueueOffset
 	first  message.PhyOffset
 }
 
-// verifyBeforeFirstFile is verify for a record that belongs into a file in front of the queue's oldest. Retention deletes the log first, so
-// somebody took the file away: the queue is made again from the log. One record alone may have a damaged offset; two in a
-// row, or one that joins the queue, have not.
+// verifyBeforeFirstFile handles a record whose unit would precede the queue's oldest file.
+// Retention deletes the log first, so the file was removed externally and the queue must be
+// rebuilt. A single record could have a corrupt offset, so this takes two consecutive records or
+// one adjacent to the oldest file.
 func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View) error {
 	before, known := r.orphans[q]
 	if !known || before.offset+1 != v.QueueOffset {
@@ -105,7 +108,7 @@ func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View)
 	}
 	joins := v.QueueOffset+1 == q.FirstStored()
 	if (known && before.offset+1 == v.QueueOffset) || joins {
-		r.logger.Warn("the oldest files of a queue are missing; it is filled again", "topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(v.QueueOffset))
+		r.logger.Warn("oldest queue files are missing; rebuilding the queue", "topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(v.QueueOffset))
 		r.firstUndispatched = min(r.firstUndispatched, before.first)
 		delete(r.orphans, q)
 		r.windows.invalidate(q)
@@ -118,8 +121,8 @@ func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View)
 	return nil
 }
 
-// truncateDangling takes away what a queue holds beyond its records in the log: units that name nothing of it. All of the log was
-// looked at.
+// truncateDangling checks the units after the queue's last record and truncates at the first that
+// points to none of its records. It requires a full scan.
 func (r *recovery) truncateDangling(q *consumequeue.Queue) error {
 	offset := r.seen[q].next
 	if _, known := r.seen[q]; !known {
@@ -141,15 +144,16 @@ func (r *recovery) truncateDangling(q *consumequeue.Queue) error {
 		if owned, err := pointsToOwnRecord(probe, q, one[0]); err != nil {
 			return err
 		} else if !owned {
-			r.logger.Warn("a queue has entries that name none of its records; they are cut", "topic", q.Topic(), "queue", int32(q.ID()),
-				"offset", int64(offset), "entries", int64(q.Max()-offset))
+			r.logger.Warn("truncating units that point to no record of their queue", "topic", q.Topic(), "queue", int32(q.ID()),
+				"offset", int64(offset), "units", int64(q.Max()-offset))
 			return r.truncateQueue(q, offset)
 		}
 	}
 	return nil
 }
 
-// spansSectors tells whether the unit at an offset lies in two sectors, of which one may be older than the other.
+// spansSectors reports whether the unit at offset crosses a sector boundary and can therefore be
+// torn.
 func spansSectors(offset message.QueueOffset, fileBytes int64) bool {
 	return int64(offset)*format.UnitBytes%fileBytes%sectorBytes+format.UnitBytes > sectorBytes
 }
@@ -163,7 +167,8 @@ func tagsMatch(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
 	return u.Tags == v.TagsCode() || q.Topic() == message.ScheduleTopic && !u.Tags.IsExtAddress()
 }
 
-// pointsToOwnRecord tells whether a unit names a good record of its queue.
+// pointsToOwnRecord reports whether u points to a valid record of q, at any queue offset. The
+// record is left in probe.View.
 func pointsToOwnRecord(probe *format.Scanner, q *consumequeue.Queue, u format.Unit) (bool, error) {
 	v, err := probe.Read(u.Phy)
 	if err != nil || v != format.RecordValid {

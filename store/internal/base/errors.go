@@ -5,51 +5,54 @@ import (
 	"fmt"
 )
 
-// What callers compare with errors.Is.
+// Errors for use with errors.Is.
 var (
-	// ErrDiskFull is what a *DiskFullError is: sends are refused, reads go on.
+	// ErrDiskFull matches a *DiskFullError. Appends fail; reads still work.
 	ErrDiskFull = errors.New("store: disk full")
-	// ErrSyncFailed is what every refusal after a failed sync is. It is final for the process.
-	ErrSyncFailed = errors.New("store: a sync failed, nothing further is accepted")
-	// ErrShutdown says that the store is being closed.
+	// ErrSyncFailed is returned after a failed sync, for the rest of the process.
+	ErrSyncFailed = errors.New("store: sync failed; no further writes are accepted")
+	// ErrShutdown means that the store is being closed.
 	ErrShutdown = errors.New("store: shutting down")
-	// ErrTooLarge says that a record, or a run of joined records, is larger than allowed or than a file of the log.
+	// ErrTooLarge means that a record exceeds the size limit, or that joined records do not fit in
+	// one log file.
 	ErrTooLarge = errors.New("store: record too large")
-	// ErrNotReady says that the next file of the log did not come in time (CREATE_MAPPED_FILE_FAILED of the original).
+	// ErrNotReady means that the next log file was not created in time (CREATE_MAPPED_FILE_FAILED
+	// in Apache RocketMQ).
 	ErrNotReady = errors.New("store: next commitlog file not ready in time")
-	// ErrBadTopic says that a topic cannot name a directory.
+	// ErrBadTopic means that the topic is not usable as a directory name.
 	ErrBadTopic = errors.New("store: topic name cannot be stored")
-	// ErrNoQueue says that a Message came without its Queue.
+	// ErrNoQueue means that Message.Queue is nil.
 	ErrNoQueue = errors.New("store: message without queue")
-	// ErrQueueGone says that the queue's topic was deleted since the queue was asked for.
+	// ErrQueueGone means that the queue was deleted after it was looked up.
 	ErrQueueGone = errors.New("store: the topic was deleted")
-	// ErrTooManyDeleted says that DeleteTopic has to wait until retention has made progress.
+	// ErrTooManyDeleted means that the tombstone list is full until retention deletes log files.
 	ErrTooManyDeleted = errors.New("store: too many deleted topics")
-	// ErrProperties says that the properties text is longer than the format allows.
+	// ErrProperties means that the properties text is longer than the format allows.
 	ErrProperties = errors.New("store: properties too long")
-	// ErrWriteFailed is what a failed write to the log or to a queue is.
+	// ErrWriteFailed wraps a failed write to the log or a queue.
 	ErrWriteFailed = errors.New("store: write failed")
-	// ErrOutOfRange says that a position or offset is not in the log or queue.
+	// ErrOutOfRange means that a position or offset is not in the log or queue.
 	ErrOutOfRange = errors.New("store: position out of range")
-	// ErrQueueGap says that a unit's offset is so far from the end of its queue that only a damaged record can hold it.
+	// ErrQueueGap means that a queue offset is so far past the end of its queue that the record
+	// must be corrupt.
 	ErrQueueGap = errors.New("store: queue offset jumps")
-	// ErrRefused is what every error is that refuses a directory; nothing was changed on disk.
+	// ErrRefused matches a *RefusedError. Nothing was changed on disk.
 	ErrRefused = errors.New("store: directory refused")
-	// ErrLocked is what a *LockedError is.
+	// ErrLocked matches a *LockedError.
 	ErrLocked = errors.New("store: locked")
 )
 
-// DiskFullError tells why sends are refused.
+// DiskFullError reports a partition that is full or over its threshold.
 type DiskFullError struct {
 	Path      string
-	UsedPct   int   // used share in percent, rounded up; 0 when the disk could not be asked
+	UsedPct   int   // rounded up; 0 if unknown
 	Threshold int   // diskSpaceWarningLevelRatio, percent
 	Cause     error // the system's error, nil when only the threshold was crossed
 }
 
 func (e *DiskFullError) Error() string {
 	if e.UsedPct <= 0 {
-		return fmt.Sprintf("store: disk full: no space for %s (the disk does not tell its use, threshold %d %%): %v", e.Path, e.Threshold, e.Cause)
+		return fmt.Sprintf("store: disk full: no space for %s (usage unknown, threshold %d %%): %v", e.Path, e.Threshold, e.Cause)
 	}
 	if e.Cause != nil {
 		return fmt.Sprintf("store: disk full: no space for %s (%d %% used, threshold %d %%): %v", e.Path, e.UsedPct, e.Threshold, e.Cause)
@@ -62,11 +65,11 @@ func (e *DiskFullError) Is(target error) bool { return target == ErrDiskFull }
 
 func (e *DiskFullError) Unwrap() error { return e.Cause }
 
-// RefusedError says in one sentence why a directory is not opened.
+// RefusedError explains why a directory cannot be opened and what to do about it.
 type RefusedError struct {
 	Path       string
 	Reason     string
-	Repairable bool // a repair (Options.Prepare) is let at the directory nevertheless: it mends that
+	Repairable bool // dump --repair can fix the problem
 }
 
 func (e *RefusedError) Error() string { return "store: " + e.Path + ": " + e.Reason }
@@ -74,17 +77,18 @@ func (e *RefusedError) Error() string { return "store: " + e.Path + ": " + e.Rea
 // Is makes errors.Is(err, ErrRefused) true.
 func (e *RefusedError) Is(target error) bool { return target == ErrRefused }
 
+// Refuse returns a *RefusedError with a formatted reason.
 func Refuse(path, format string, args ...any) error {
 	return &RefusedError{Path: path, Reason: fmt.Sprintf(format, args...)}
 }
 
-// Repairable tells whether err refuses a directory for something that dump --repair mends.
+// Repairable reports whether dump --repair can fix the problem.
 func Repairable(err error) bool {
 	var refused *RefusedError
 	return errors.As(err, &refused) && refused.Repairable
 }
 
-// LockedError says that another process works on the directory.
+// LockedError reports that another process is using the directory.
 type LockedError struct {
 	Path string // the lock file
 	PID  int    // the holder, 0 when it is not known
@@ -94,11 +98,11 @@ func (e *LockedError) Error() string {
 	if e.PID > 0 {
 		return fmt.Sprintf("store: %s is locked by process %d; stop it or use another storePathRootDir", e.Path, e.PID)
 	}
-	return fmt.Sprintf("store: %s is locked by another process, which is not known (the abort file does not name a running one)", e.Path)
+	return fmt.Sprintf("store: %s is locked by an unknown process; stop it or use another storePathRootDir", e.Path)
 }
 
 // Is makes errors.Is(err, ErrLocked) true.
 func (e *LockedError) Is(target error) bool { return target == ErrLocked }
 
-// ErrNoRecord says that no undamaged record begins at a position.
-var ErrNoRecord = errors.New("store: no record begins there")
+// ErrNoRecord means that no valid record starts at a log offset.
+var ErrNoRecord = errors.New("store: no valid record at this offset")

@@ -7,25 +7,26 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// fileCache keeps up to max files open that are used now and then: ConsumeQueue files and CommitLog files that are no longer
-// mapped. The one unused for longest is closed when another is opened. Files in use are never closed, so that the bound can
-// be passed by as many as there are goroutines inside.
+// FileCache is an LRU cache of descriptors for queue files and unmapped log files. A file in use is
+// never closed, so the cache can exceed its limit by the number of concurrent users. It is safe for
+// concurrent use.
 type FileCache struct {
 	max int
 
 	mu    sync.Mutex // guards all below; leaf
 	files map[FileKey]*CachedFile
-	order list.List // of *openFile, most recently used first
+	order list.List // of *CachedFile, most recently used first
 }
 
-// fileKey names a file: the queue it belongs to (nil: CommitLog) and its start offset, in consumequeue_ext or not.
+// FileKey identifies a file by its start offset and its owner. Queue is 0 for the log and otherwise
+// unique per Queue object, so a recreated queue never sees old descriptors.
 type FileKey struct {
 	Queue uint64
 	Start int64
 	Ext   bool
 }
 
-// openFile is a file in use, from acquire or insert to release.
+// CachedFile is a reference to an open file, valid from Acquire or Insert until Release.
 type CachedFile struct {
 	key     FileKey
 	File    sysio.File
@@ -33,14 +34,14 @@ type CachedFile struct {
 	evicted bool // evicted or dropped: the last user closes it
 	at      *list.Element
 
-	FullLength bool // it has its full length: under Queue.writeMu, for openToWrite alone
+	FullLength bool // the writer has checked the length; guarded by the queue's write lock
 }
 
 func newFileCache(limit int) *FileCache {
 	return &FileCache{max: limit, files: make(map[FileKey]*CachedFile)}
 }
 
-// acquire returns the open file, or nil when it is not open: the caller opens it and calls insert.
+// Acquire returns the cached file, or nil if the caller has to open and Insert it.
 func (c *FileCache) Acquire(key FileKey) *CachedFile {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -52,8 +53,8 @@ func (c *FileCache) Acquire(key FileKey) *CachedFile {
 	return o
 }
 
-// insert hands an open file over and acquires it. When another goroutine was faster, its file is returned and this one
-// closed.
+// Insert takes ownership of file and acquires it. If key is already cached, it closes file and
+// returns the cached one.
 func (c *FileCache) Insert(key FileKey, file sysio.File) *CachedFile {
 	c.mu.Lock()
 	if o := c.files[key]; o != nil {
@@ -81,27 +82,29 @@ func (c *FileCache) Insert(key FileKey, file sysio.File) *CachedFile {
 	return o
 }
 
-// remove takes o out of the tables. The caller holds mu.
+// remove evicts o. The caller holds mu.
 func (c *FileCache) remove(o *CachedFile) {
 	delete(c.files, o.key)
 	c.order.Remove(o.at)
 	o.evicted = true
 }
 
+// Release ends a use of o.
 func (c *FileCache) Release(o *CachedFile) {
 	if c.unref(o) {
 		_ = o.File.Close()
 	}
 }
 
-// releaseAside is release for a loop: the last close of a deleted file gives its blocks back, which can take milliseconds.
+// ReleaseAsync is Release for event loops. The last close of a deleted file frees its blocks, which
+// can take milliseconds.
 func (c *FileCache) ReleaseAsync(o *CachedFile) {
 	if c.unref(o) {
 		go o.File.Close()
 	}
 }
 
-// unref ends a use and tells whether the caller has to close the file.
+// unref drops a reference and reports whether the caller must close the file.
 func (c *FileCache) unref(o *CachedFile) (last bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -109,7 +112,7 @@ func (c *FileCache) unref(o *CachedFile) (last bool) {
 	return o.evicted && o.users == 0
 }
 
-// drop forgets a file that is deleted or replaced: the next user opens it anew.
+// Drop evicts a file that was deleted or replaced.
 func (c *FileCache) Drop(key FileKey) {
 	c.mu.Lock()
 	o := c.files[key]
@@ -124,7 +127,7 @@ func (c *FileCache) Drop(key FileKey) {
 	}
 }
 
-// closeAll closes every file that nobody uses; the others are closed by their users.
+// CloseAll evicts all files. Those in use are closed on Release.
 func (c *FileCache) CloseAll() {
 	c.mu.Lock()
 	var closing []*CachedFile

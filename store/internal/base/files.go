@@ -12,12 +12,10 @@ import (
 	"peregrine/internal/sysio"
 )
 
-const (
-	// looseBlockBytes is the read size for scans of sparse files.
-	SparseBlockBytes = 640 << 10
-)
+// SparseBlockBytes is the read size for scans of sparse files.
+const SparseBlockBytes = 640 << 10
 
-// makeDir makes a directory with a durable name.
+// MakeDir creates dir and its parents durably.
 func MakeDir(fsys sysio.FS, dir string) error {
 	parent := filepath.Dir(dir)
 	_, err := fsys.Stat(dir)
@@ -27,22 +25,22 @@ func MakeDir(fsys sysio.FS, dir string) error {
 			return err
 		}
 		if err := fsys.MkdirAll(dir, 0o755); err != nil {
-			return fmt.Errorf("store: make the directory: %w", err)
+			return fmt.Errorf("store: create directory: %w", err)
 		}
 	}
-	// One that is there may have been made by a process that was killed before it synced the name. Whoever may not read the folder
-	// above did not make it.
+	// Sync even if dir existed: its creator may have been killed before syncing. If the parent is
+	// unreadable, a broker did not create it.
 	if err := fsys.SyncDir(parent); err != nil && !(existed && errors.Is(err, fs.ErrPermission)) {
 		return fmt.Errorf("store: %w", err)
 	}
 	return nil
 }
 
-// removeDir removes a folder of which the files are deleted, if it is there. The deletions are durable first.
+// RemoveDir syncs and removes an emptied directory. A missing directory is not an error.
 func RemoveDir(fsys sysio.FS, dir string) error {
 	err := fsys.SyncDir(dir)
 	if err == nil {
-		err = fsys.Remove(dir) // fails if something else is in it
+		err = fsys.Remove(dir) // fails unless it is empty
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -50,7 +48,7 @@ func RemoveDir(fsys sysio.FS, dir string) error {
 	return err
 }
 
-// readDirIfThere returns nil for a directory that does not exist, and a list that is not nil for one that does.
+// ReadDirIfExists lists dir. The result is nil if dir does not exist and non-nil if it does.
 func ReadDirIfExists(fsys sysio.FS, dir string) ([]sysio.Info, error) {
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -65,6 +63,7 @@ func ReadDirIfExists(fsys sysio.FS, dir string) ([]sysio.Info, error) {
 	return entries, nil
 }
 
+// SetLength truncates or extends a file to n bytes.
 func SetLength(fsys sysio.FS, path string, n int64) error {
 	f, err := fsys.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -77,7 +76,7 @@ func SetLength(fsys sysio.FS, path string, n int64) error {
 	return err
 }
 
-// readHead reads the first bytes of a file; those that it does not have stay as they are.
+// ReadPrefix reads the start of a file into b. If the file is shorter, the rest of b is unchanged.
 func ReadPrefix(fsys sysio.FS, path string, b []byte) error {
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
@@ -90,7 +89,7 @@ func ReadPrefix(fsys sysio.FS, path string, b []byte) error {
 	return nil
 }
 
-// copyFile is for file systems that cannot rename between folders.
+// CopyFile copies the first size bytes of a file and syncs the copy.
 func CopyFile(fsys sysio.FS, from, to string, size int64) error {
 	in, err := fsys.OpenFile(from, os.O_RDONLY, 0)
 	if err != nil {
@@ -118,12 +117,12 @@ func CopyFile(fsys sysio.FS, from, to string, size int64) error {
 	return err
 }
 
-// dataSeeker is a File that can pass over what was never written.
+// dataSeeker is a File that supports SEEK_DATA.
 type dataSeeker interface {
 	NextData(off int64) (int64, error)
 }
 
-// nextData returns the first offset at or behind off that may hold something else than zeros.
+// nextData returns the first offset at or after off that may hold non-zero data.
 func nextData(file sysio.File, off int64) (int64, error) {
 	if s, ok := file.(dataSeeker); ok {
 		return s.NextData(off)
@@ -131,12 +130,13 @@ func nextData(file sysio.File, off int64) (int64, error) {
 	return off, nil
 }
 
-// disableReadAhead keeps reads of a file from being read ahead of: a page of an allocated, never written place that is in memory counts
-// as data for SEEK_DATA, so with read-ahead each block that is read makes the next one, up to the end of the file. A hint only.
+// disableReadAhead keeps SEEK_DATA effective. A cached page of an allocated but unwritten extent
+// counts as data, so with read-ahead each read would turn the next block into data, up to the end
+// of the file.
 func disableReadAhead(file sysio.File) { _ = file.AdviseRandom() }
 
-// eachWritten calls visit for the entries of a file from at up to stop, without those that were never written. The bytes are borrowed
-// until it returns. A file that is not there, or ends early, has none.
+// EachWritten calls visit for each entry-sized element in [at, stop) of a file, skipping holes.
+// visit must not retain b. A missing or short file is not an error.
 func EachWritten(fsys sysio.FS, path string, at, stop, entry int64, visit func(off int64, b []byte)) error {
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -173,6 +173,7 @@ func EachWritten(fsys sysio.FS, path string, at, stop, entry int64, visit func(o
 	return nil
 }
 
+// FirstNonZero returns the offset of the first non-zero byte in [at, stop) of a file, or -1.
 func FirstNonZero(fsys sysio.FS, path string, at, stop int64) (int64, error) {
 	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
@@ -186,7 +187,7 @@ func FirstNonZero(fsys sysio.FS, path string, at, stop int64) (int64, error) {
 	}
 	for at < stop {
 		n := min(int64(len(buf)), stop-at)
-		next, err := nextData(file, at+n) // before the read: what a read brings into memory counts as data
+		next, err := nextData(file, at+n) // before the read, whose cached pages would count as data
 		if err != nil {
 			return -1, err
 		}
@@ -203,8 +204,8 @@ func FirstNonZero(fsys sysio.FS, path string, at, stop int64) (int64, error) {
 	return -1, nil
 }
 
-// countCut returns how many bytes from at on lie in front of the last one that is not zero, looking no further than a block
-// without one.
+// DataLength returns the length of the data at offset at, without trailing zeros. It stops at the
+// first all-zero block.
 func DataLength(file sysio.File, at, size int64) (int64, error) {
 	buf := make([]byte, max(0, min(64<<10, size-at)))
 	last := at
@@ -223,7 +224,7 @@ func DataLength(file sysio.File, at, size int64) (int64, error) {
 	return last - at, nil
 }
 
-// withoutZeros returns the length of b without the zeros at its end.
+// TrimmedLen returns the length of b without trailing zeros.
 func TrimmedLen(b []byte) int {
 	n := len(b)
 	for n >= 8 && binary.NativeEndian.Uint64(b[n-8:]) == 0 {
@@ -240,8 +241,8 @@ type holePuncher interface {
 	PunchHole(off, n int64) error
 }
 
-// zeroTail makes [at, size) read as zeros. Where the file system can, the blocks are given back (the allocator takes new ones);
-// elsewhere what is not zero is overwritten.
+// ZeroTail zeroes [at, size), by punching a hole if the file system supports it and by overwriting
+// otherwise.
 func ZeroTail(file sysio.File, at, size int64) error {
 	if at >= size {
 		return nil
@@ -271,6 +272,7 @@ func ZeroTail(file sysio.File, at, size int64) error {
 	return nil
 }
 
+// AllZero reports whether b contains only zeros.
 func AllZero(b []byte) bool {
 	for _, c := range b {
 		if c != 0 {
@@ -280,8 +282,8 @@ func AllZero(b []byte) bool {
 	return true
 }
 
-// roomFor tells whether n more bytes in dir keep its partition at or below percent. A disk that cannot be asked is not a reason to
-// refuse: the allocation itself will tell.
+// CheckSpace returns a *DiskFullError if n more bytes would push the partition of dir above
+// percent. Unknown usage passes; the allocation itself will then report a full disk.
 func CheckSpace(fsys sysio.FS, dir string, n int64, percent int) error {
 	u, err := fsys.DiskUsage(dir)
 	if err != nil {
@@ -296,7 +298,7 @@ func CheckSpace(fsys sysio.FS, dir string, n int64, percent int) error {
 	return nil
 }
 
-// noSpace is the refusal after a write to path for which the system had no space, with what its partition tells.
+// DiskFull wraps an out-of-space error from a write to path with the usage of its partition.
 func DiskFull(fsys sysio.FS, path string, threshold int, cause error) *DiskFullError {
 	full := &DiskFullError{Path: path, Threshold: threshold, Cause: cause}
 	if u, err := fsys.DiskUsage(filepath.Dir(path)); err == nil {
@@ -305,6 +307,7 @@ func DiskFull(fsys sysio.FS, path string, threshold int, cause error) *DiskFullE
 	return full
 }
 
+// WriteSynced overwrites a file in place and syncs it.
 func WriteSynced(fsys sysio.FS, path, text string) error {
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {

@@ -10,14 +10,14 @@ import (
 	"peregrine/store/format"
 )
 
-// settings is what the store takes out of broker.conf, in its own units.
+// Settings is the store's part of the broker configuration.
 type Settings struct {
 	Root     string // storePathRootDir
 	LogDir   string // storePathCommitLog
 	QueueDir string // root/consumequeue
 
 	SegmentBytes   int64  // mappedFileSizeCommitLog
-	QueueFileBytes int64  // mappedFileSizeConsumeQueue, a multiple of unitBytes
+	QueueFileBytes int64  // mappedFileSizeConsumeQueue, a multiple of format.UnitBytes
 	ExtDir         string // root/consumequeue_ext
 	ExtFileBytes   int64  // mappedFileSizeConsumeQueueExt
 	ExtWrite       bool   // enableConsumeQueueExt
@@ -32,17 +32,17 @@ type Settings struct {
 	ReadAhead bool // dataReadAheadEnable
 	CheckCRC  bool // checkCRCOnRecover
 
-	Warm          bool  // warmMapedFileEnable, and not direct
+	Warm          bool  // warmMapedFileEnable, unless Pwrite is set
 	WarmStepBytes int64 // flushLeastPagesWhenWarmMapedFile
 
 	Adjustable
-	live *atomic.Pointer[Adjustable] // adjustable as it is now; shared by all copies
+	live *atomic.Pointer[Adjustable] // the current values, shared by all copies
 
-	Prepare   func(begin func() error) error // Options.Prepare, nil: nothing
-	TickEvery time.Duration                  // tickInterval; 0: the tests of this package call tick themselves
+	Prepare   func(begin func() error) error // store.Options.Prepare; may be nil
+	TickEvery time.Duration                  // 0 disables the ticker, for tests
 }
 
-// adjustable are the settings that can change at run time (Store.Configure). What reads them asks settings.now.
+// Adjustable holds the settings that can change at run time. Read them through Settings.Current.
 type Adjustable struct {
 	RecordBytesMax int64 // maxMessageSize + recordOverheadMax
 	WarnPct        int   // diskSpaceWarningLevelRatio
@@ -50,12 +50,13 @@ type Adjustable struct {
 	Retention      Retention
 }
 
-// now returns the settings that can change, as they are.
+// Current returns the current values of the adjustable settings.
 //
 // hot: 0 allocs, one atomic load.
 func (s *Settings) Current() *Adjustable { return s.live.Load() }
 
-// retention is what decides when files go (CleanCommitLogService and CleanConsumeQueueService, 5.5.0).
+// Retention controls when files are deleted (CleanCommitLogService and CleanConsumeQueueService,
+// 5.5.0).
 type Retention struct {
 	Interval   time.Duration // cleanResourceInterval; 0: no goroutine, for tests that call pass
 	Keep       time.Duration // fileReservedTime
@@ -75,7 +76,7 @@ func (s *Settings) UnitsPerFile() message.QueueOffset {
 	return message.QueueOffset(s.QueueFileBytes / format.UnitBytes)
 }
 
-// Env is what the components of one store share.
+// Env holds the dependencies that the components of one store share.
 type Env struct {
 	FS       sysio.FS
 	Settings Settings
