@@ -5,9 +5,10 @@ import (
 	"peregrine/store/format"
 )
 
-// originalStarts returns where the recovery of the original (5.5.0) would begin to scan: after a clean stop in the newest file
-// whose first record is good and not behind the queues (CommitLog.recoverNormally), after a crash in the newest one that the
-// checkpoint covers (isMmapFileMatchedRecover); at most ten files back in both cases.
+// apacheScanStarts returns where Apache RocketMQ 5.5.0 would start its recovery scan. After a clean
+// shutdown that is the newest file whose first record is valid and not past the queues
+// (CommitLog.recoverNormally); after a crash, the newest that the checkpoint covers
+// (isMmapFileMatchedRecover). It goes back at most ten files.
 func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset) (clean, crash message.PhyOffset, err error) {
 	find := func(fits func() bool) (message.PhyOffset, error) {
 		for i := len(d.Log) - 1; ; i-- {
@@ -40,15 +41,15 @@ func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset)
 	return clean, crash, err
 }
 
-// cut is where one kind of start of the original would cut the log.
+// truncation is where one kind of Apache start would truncate the log.
 type cut struct {
-	from message.PhyOffset // its scan begins here
-	at   message.PhyOffset // -1 = nowhere
+	from message.PhyOffset // start of its scan
+	at   message.PhyOffset // -1 if it would not
 	why  string
-	lost int64 // good records behind it
+	lost int64 // valid records after at
 }
 
-// meet notes damage that the original notices.
+// observe records corruption that Apache can detect.
 func (c *cut) meet(at message.PhyOffset, why string) {
 	if c.at < 0 && at >= c.from {
 		c.at, c.why = at, why

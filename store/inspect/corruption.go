@@ -9,26 +9,29 @@ import (
 	"peregrine/store/format"
 )
 
-// Damage is a part of the log without a good record, with good ones behind it. It lies in one file, unless more of it was met in
-// one go than is held back (suspectsMax).
+// Corruption is an invalid range of the log that valid records follow. It lies within one file
+// unless ranges were merged (see suspectsMax).
 type Damage struct {
 	Phy    message.PhyOffset
 	Bytes  int64
 	Reason string
-	// Record says that lengths, magic and position are right: the next four are what the record's head says, which no CRC covers.
+	// Record means that the range is one record and the next four fields are set. They come from
+	// its header, which no CRC covers.
 	Record  bool
 	Topic   string
 	Queue   message.QueueID
 	Offset  message.QueueOffset
 	SysFlag int32
-	// Head: it has its length, and a damaged head. With Record the four above are where its unit has it, else nothing says where it belongs.
+	// Header means that the range is one record with a corrupt header. The fields above, if set,
+	// then come from its unit.
 	Head bool
-	// StoreTime is that of the good record in front of it, else of the one behind. PropertyCRC: the one behind ends with a checksum.
+	// StoreTime is that of the preceding valid record or, failing that, the following one.
+	// PropertyCRC reports whether the following one has a property CRC.
 	StoreTime   message.Millis
 	PropertyCRC bool
 }
 
-// QueueEnd is what the log holds of a queue: Next is one more than the offset of its last record, -1 without one.
+// QueueEnd is the end of a queue according to the log. Next is -1 if the queue has no record.
 type QueueEnd struct {
 	Topic string
 	Queue message.QueueID
@@ -36,7 +39,7 @@ type QueueEnd struct {
 	Dir   *Queue // nil without a directory
 }
 
-// tellDamage tells of damage that turned out to lie in the middle of the log: v.log.View is the good record behind it.
+// notifyCorrupt calls VerifyOptions.Corrupt. v.log.View is the valid record after s.
 func (v *verifier) tellDamage(s *suspect) {
 	if v.o.Damaged == nil {
 		return
@@ -51,8 +54,8 @@ func (v *verifier) tellDamage(s *suspect) {
 	v.o.Damaged(d)
 }
 
-// LostUnit is a queue offset whose record lay in a part of the log: its unit names a place there, or (Phy is -1) keeps the offset only,
-// between units that name records before and behind that part.
+// LostUnit is a queue offset whose record was in a corrupt range. Phy is -1 if only the
+// neighbouring units show that.
 type LostUnit struct {
 	Queue  *Queue
 	Offset message.QueueOffset
@@ -60,7 +63,8 @@ type LostUnit struct {
 	Size   int32
 }
 
-// LostUnits returns the queue offsets whose records lay in [from, end) of the log, at most limit, each queue's in order.
+// LostUnits returns up to limit queue offsets whose records were in [from, end) of the log, in
+// order within each queue.
 func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUnit, error) {
 	r := d.newUnitReader()
 	var all []LostUnit
@@ -77,8 +81,7 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 		if err != nil {
 			return nil, err
 		}
-		// Units that keep a place stand in front of the first one inside, too; those that a queue begins with are there because it
-		// was begun at that offset.
+		// Include the preceding pre-blank units, unless they merely pad the start of the queue.
 		first, _ := q.bounds(d)
 		for inside > first {
 			u, err := r.at(q, inside-1)
@@ -110,8 +113,8 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 	return all, nil
 }
 
-// Neighbours returns the unit of a queue offset and whether a record of that offset may stand at a position: no unit in front of it
-// names one behind, and none behind it one in front.
+// Neighbours returns the unit at off and reports whether a record with that offset at phy would be
+// in order with the queue's other units.
 func (d *Directory) Neighbours(topic string, id message.QueueID, off message.QueueOffset, phy message.PhyOffset) (u Unit, fits bool, err error) {
 	i := slices.IndexFunc(d.Queues, func(q *Queue) bool { return q.Topic == topic && q.ID == id })
 	if i < 0 {
@@ -127,7 +130,7 @@ func (d *Directory) Neighbours(topic string, id message.QueueID, off message.Que
 			return u, false, err
 		}
 	}
-	low, err := r.lowerBound(q, phy, end) // the first unit that names phy or something behind it
+	low, err := r.lowerBound(q, phy, end)
 	if err != nil {
 		return u, false, err
 	}
@@ -144,8 +147,8 @@ func (d *Directory) Neighbours(topic string, id message.QueueID, off message.Que
 	return u, true, nil
 }
 
-// KeptBelow returns one more than the last queue offset that was given out, as far as units show it: one that keeps a place, or names
-// a record before end that is the queue's own, deleted, or damaged.
+// AssignedEnd returns one past the highest queue offset that the units show was assigned. A unit
+// counts if it is pre-blank or points before end to an expired record, a corrupt one or its own.
 func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOffset, error) {
 	r, log := d.newUnitReader(), d.newLogReader(peekBlockBytes)
 	defer log.Close()
@@ -171,8 +174,8 @@ func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOff
 	return 0, err
 }
 
-// Behind returns the first place behind the end of the log, in the file that holds it, where something stands, and the end of the
-// last one; two equal ones when nothing does.
+// DataAfter returns the range of non-zero bytes after end in the same file. It is empty if there
+// are none.
 func (d *Directory) Behind(end message.PhyOffset) (from, to message.PhyOffset, err error) {
 	f := d.logFile(end)
 	if f == nil {

@@ -14,7 +14,7 @@ import (
 	"peregrine/store/format"
 )
 
-// Options says where to look. Sizes are not in the files: 0 takes them from names and lengths.
+// Options locates a store directory. Sizes left at 0 are inferred from file names and lengths.
 type Options struct {
 	FS     sysio.FS
 	Root   string
@@ -27,18 +27,19 @@ type Options struct {
 	IndexItems     int   // maxIndexNum
 	WithoutIndex   bool  // messageIndexEnable=false: records need no index items
 
-	// LockHolder tells whether somebody holds the lock file, and who where the system knows; it must not take the lock.
+	// LockHolder reports whether the lock file is held and, if known, by which process. It must not
+	// take the lock.
 	LockHolder func(path string) (held bool, pid int, err error)
 }
 
-// ErrNoStore says that there is nothing that looks like a store directory.
+// ErrNoStore means that the path is not a store directory.
 var ErrNoStore = errors.New("not a store directory: it has no commitlog, no consumequeue and no checkpoint")
 
 // File is a data file.
 type File struct {
-	Start int64  // position of its first byte in the log or queue
-	Size  int64  // length that the file system gives
-	Path  string // to open it
+	Start int64 // position of its first byte in the log or queue
+	Size  int64 // actual length
+	Path  string
 	Name  string // relative to the store directory
 }
 
@@ -51,7 +52,7 @@ type Queue struct {
 	Name  string // of its directory
 }
 
-// Directory is a look at a store directory.
+// Directory is a listing of a store directory.
 type Directory struct {
 	Root           string
 	SegmentBytes   int64
@@ -61,16 +62,16 @@ type Directory struct {
 	Queues         []*Queue // by topic and id
 	Index          []*IndexFile
 	Checkpoint     Checkpoint
-	Abort          bool   // the abort file is there: the last broker did not stop cleanly, or runs
-	AbortText      string // the process id that stands in it
-	Held           bool   // somebody holds the lock: a broker runs
-	Holder         int    // its process id where the system tells it, else 0
+	Abort          bool   // the abort file exists: a broker is running or has crashed
+	AbortText      string // its content, a process id
+	Held           bool   // a running broker holds the lock
+	Holder         int    // its process id, or 0 if unknown
 	Findings       []Finding
 
 	opts Options
 }
 
-// Open lists a directory. It reads names, lengths, the checkpoint and the heads of index files.
+// Open lists a directory and reads the checkpoint and the index headers.
 func Open(o Options) (*Directory, error) {
 	if o.LogDir == "" {
 		o.LogDir = filepath.Join(o.Root, "commitlog")
@@ -119,7 +120,7 @@ func (d *Directory) readLock() {
 	}
 	held, pid, err := d.opts.LockHolder(filepath.Join(d.Root, "lock"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		d.add((&Finding{Level: Note, Kind: KindForeign, File: "lock", Position: -1}).format("cannot tell whether it is held: %v", err))
+		d.add((&Finding{Level: Note, Kind: KindForeign, File: "lock", Position: -1}).format("cannot determine whether it is held: %v", err))
 	}
 	d.Held, d.Holder = held, pid
 }
@@ -131,8 +132,8 @@ func (d *Directory) readSmall(path string, limit int) []byte {
 	return b[:n]
 }
 
-// dataFiles lists the files of a directory whose names are numbers, and the others. A listing takes a while: that of a running
-// broker may have missed a file that came or went meanwhile, so one that has gaps is made again.
+// dataFiles lists dir, separating numerically named files from others. On a running broker a
+// listing can miss a file, so it is retried while it has gaps.
 func (d *Directory) dataFiles(dir string) (files []File, others []string, err error) {
 	for range listingsMax {
 		if files, others, err = d.listFiles(dir); err != nil || !d.Held || joined(files) {
@@ -142,7 +143,7 @@ func (d *Directory) dataFiles(dir string) (files []File, others []string, err er
 	return files, others, err
 }
 
-// joined tells whether each file ends where the next one begins.
+// contiguous reports whether each file ends where the next begins.
 func joined(files []File) bool {
 	for i := 1; i < len(files); i++ {
 		if files[i-1].Start+files[i-1].Size != files[i].Start {
@@ -183,9 +184,9 @@ func (d *Directory) relative(path string) string {
 	return path
 }
 
-// fileBytes finds out the length that files were made with: that of all files but empty ones, if two at least have the same and their names fit
-// it; else the smallest distance of two neighbours, else the largest length.
-// 0 = not known: there are no files, or a running broker has made some and given none its length yet.
+// fileBytes infers the configured file size. It prefers a length that at least two and all
+// non-empty files share and their names agree with, then the smallest distance between names, then
+// the largest length. It returns 0 without evidence.
 func fileBytes(sets ...[]File) int64 {
 	var distance, length int64
 	equal, alike := 0, true
@@ -219,13 +220,13 @@ func (d *Directory) listLog() error {
 	}
 	for _, name := range others {
 		d.add((&Finding{Level: Fault, Kind: KindLogFile, File: name, Position: -1,
-			Original: "the original refuses to start with it"}).format("not a data file"))
+			Original: "Apache RocketMQ refuses to start with it"}).format("not a data file"))
 	}
-	d.Log = d.checkFiles(files, d.SegmentBytes, KindLogFile, "mappedFileSizeCommitLog", "the original refuses to start with it")
+	d.Log = d.checkFiles(files, d.SegmentBytes, KindLogFile, "mappedFileSizeCommitLog", "Apache RocketMQ refuses to start with it")
 	return nil
 }
 
-// refreshLog lists the log anew: a running broker made files since, and what the queues name may lie in them.
+// refreshLog picks up the log files that a running broker has created or deleted.
 func (d *Directory) refreshLog() (err error) {
 	if d.Held {
 		d.Log, err = d.listAgain(d.opts.LogDir, &d.SegmentBytes, KindLogFile)
@@ -233,8 +234,8 @@ func (d *Directory) refreshLog() (err error) {
 	return err
 }
 
-// listAgain lists data files of a running broker once more, without findings. It finds out their length where the first listing
-// met none that had one.
+// listAgain relists a directory without producing findings. It infers *size if that is still
+// unknown.
 func (d *Directory) listAgain(dir string, size *int64, kind string) ([]File, error) {
 	files, _, err := d.dataFiles(dir)
 	if err != nil {
@@ -249,8 +250,7 @@ func (d *Directory) listAgain(dir string, size *int64, kind string) ([]File, err
 	return files, nil
 }
 
-// checkFiles says what is wrong with names and lengths, and returns the files that can be read: starts are multiples of size
-// and no two overlap.
+// checkFiles reports wrong names and lengths and returns the files that can be read.
 func (d *Directory) checkFiles(files []File, size int64, kind, key, original string) []File {
 	kept := files[:0]
 	for i, f := range files {
@@ -261,20 +261,20 @@ func (d *Directory) checkFiles(files []File, size int64, kind, key, original str
 		finding := &Finding{Level: Fault, Kind: kind, File: f.Name, Position: position, Original: original}
 		switch {
 		case f.Size == 0 && i == len(files)-1 && !d.Held:
-			d.add((&Finding{Level: Note, Kind: kind, File: f.Name, Position: position}).format("an empty last file: nothing was written to it"))
+			d.add((&Finding{Level: Note, Kind: kind, File: f.Name, Position: position}).format("the last file is empty"))
 			continue
-		case size <= 0 && d.Held: // it is being made, as the first of all
+		case size <= 0 && d.Held: // the first file is being created
 			continue
 		case size <= 0 || f.Start%size != 0 || f.Start > 1<<62:
-			d.add(finding.format("its name is no multiple of %s=%d; it is not read", key, size))
+			d.add(finding.format("its name is not a multiple of %s=%d; it is not read", key, size))
 			continue
-		case f.Size < size && d.Held: // it is being made
+		case f.Size < size && d.Held: // being created
 		case f.Size != size:
-			d.add(finding.format("it has %d bytes, expected are %d (%s)", f.Size, size, key))
+			d.add(finding.format("it has %d bytes, expected %d (%s)", f.Size, size, key))
 		}
 		if n := len(kept); n > 0 && f.Start != kept[n-1].Start+size {
 			missing := *finding
-			d.add(missing.format("the files before it, from %020d on, are missing", kept[n-1].Start+size))
+			d.add(missing.format("the preceding files, from %020d, are missing", kept[n-1].Start+size))
 		}
 		kept = append(kept, f)
 	}
@@ -318,7 +318,7 @@ func (d *Directory) listQueues() error {
 			}
 			for _, name := range others {
 				d.add((&Finding{Level: Fault, Kind: KindQueueFile, File: name, Position: -1,
-					Original: "the original refuses to start with it"}).format("not a data file"))
+					Original: "Apache RocketMQ refuses to start with it"}).format("not a data file"))
 			}
 			d.Queues = append(d.Queues, q)
 			all = append(all, q.Files)
@@ -329,7 +329,7 @@ func (d *Directory) listQueues() error {
 	}
 	d.QueueFileBytes -= d.QueueFileBytes % format.UnitBytes
 	for _, q := range d.Queues {
-		q.Files = d.checkFiles(q.Files, d.QueueFileBytes, KindQueueFile, "mappedFileSizeConsumeQueue", "the original refuses to start with it")
+		q.Files = d.checkFiles(q.Files, d.QueueFileBytes, KindQueueFile, "mappedFileSizeConsumeQueue", "Apache RocketMQ refuses to start with it")
 	}
 	sort.Slice(d.Queues, func(i, k int) bool {
 		a, b := d.Queues[i], d.Queues[k]
@@ -355,7 +355,7 @@ func (d *Directory) logFile(phy message.PhyOffset) *File {
 	return &d.Log[i]
 }
 
-// nextLogFile returns the first file that begins behind a position, nil if there is none.
+// nextLogFile returns the first file that starts after phy, or nil.
 func (d *Directory) nextLogFile(phy message.PhyOffset) *File {
 	i := sort.Search(len(d.Log), func(i int) bool { return d.Log[i].Start > int64(phy) })
 	if i == len(d.Log) {
@@ -364,7 +364,7 @@ func (d *Directory) nextLogFile(phy message.PhyOffset) *File {
 	return &d.Log[i]
 }
 
-// place fills in file and byte of a position in the log.
+// locate sets the position, file and file offset of f from phy.
 func (d *Directory) place(f *Finding, phy message.PhyOffset) *Finding {
 	f.Position = int64(phy)
 	if file := d.logFile(phy); file != nil {

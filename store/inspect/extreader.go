@@ -14,15 +14,15 @@ import (
 	"peregrine/store/format"
 )
 
-// ExtUnit is what a ConsumeQueue unit stands for that names one in consumequeue_ext.
+// ExtUnit is the entry in consumequeue_ext that a unit points to.
 type ExtUnit struct {
 	Position int64            `json:"position"` // over the queue's ext files
 	Tags     message.TagsCode `json:"tagsCode"`
 	Stored   message.Millis   `json:"storeTime"`
-	Problem  string           `json:"problem,omitempty"` // why the two are not known
+	Problem  string           `json:"problem,omitempty"` // why it is unreadable
 }
 
-// extReader reads ext units through one block of each queue: within a queue they are asked for in their order.
+// extReader caches one block per queue, which suffices because units are read in order.
 type extReader struct {
 	d      *Directory
 	blocks map[string]*extBlock // by the name of the queue
@@ -37,7 +37,7 @@ func (d *Directory) newExtReader() *extReader {
 	return &extReader{d: d, blocks: map[string]*extBlock{}}
 }
 
-// of returns what a unit of the queue stands for; nil where it holds its tags code itself.
+// of returns the ext unit that u points to, or nil if u holds a tags code.
 func (r *extReader) of(q *Queue, u Unit) (*ExtUnit, error) {
 	if !u.Valid() || u.IsPreBlank() || !u.Tags.IsExtAddress() {
 		return nil, nil
@@ -47,7 +47,7 @@ func (r *extReader) of(q *Queue, u Unit) (*ExtUnit, error) {
 	if block != nil && block.holds(x.Position) && x.decode(block, r.d.ExtFileBytes) {
 		return x, nil
 	}
-	// Anew also where a block did not help: a broker that runs may have written since.
+	// Reload even if the block covered it: a running broker may have written since.
 	var err error
 	if block, err = r.load(q, x.Position); err != nil {
 		return nil, err
@@ -74,14 +74,14 @@ func (x *ExtUnit) decode(block *extBlock, fileBytes int64) bool {
 	return ok
 }
 
-// load reads what begins at a position, nil where no file is.
+// load reads a block at pos. It returns nil if the file is missing.
 func (r *extReader) load(q *Queue, pos int64) (*extBlock, error) {
 	i := sort.Search(len(q.Ext), func(i int) bool { return q.Ext[i].Start > pos }) - 1
 	if i < 0 || pos-q.Ext[i].Start >= r.d.ExtFileBytes {
 		if !r.d.Held {
 			return nil, nil
 		}
-		files, err := r.d.listAgain(r.d.extDir(q), &r.d.ExtFileBytes, KindExtFile) // it may have come since
+		files, err := r.d.listAgain(r.d.extDir(q), &r.d.ExtFileBytes, KindExtFile) // the file may be new
 		if i = sort.Search(len(files), func(i int) bool { return files[i].Start > pos }) - 1; err != nil || i < 0 || pos-files[i].Start >= r.d.ExtFileBytes {
 			return nil, err
 		}
@@ -113,7 +113,7 @@ func (d *Directory) extDir(q *Queue) string {
 	return filepath.Join(d.Root, "consumequeue_ext", q.Topic, strconv.Itoa(int(q.ID)))
 }
 
-// listExt lists the ext files of the queues. Those of queues that are not there are nobody's.
+// listExt lists the ext files of the existing queues.
 func (d *Directory) listExt() error {
 	var all [][]File
 	for _, q := range d.Queues {
@@ -129,23 +129,23 @@ func (d *Directory) listExt() error {
 	}
 	for _, q := range d.Queues {
 		q.Ext = d.checkFiles(q.Ext, d.ExtFileBytes, KindExtFile, "mappedFileSizeConsumeQueueExt",
-			"with enableConsumeQueueExt the original refuses to start with a file of another length")
+			"with enableConsumeQueueExt, Apache RocketMQ refuses to start with a file of the wrong length")
 	}
 	return nil
 }
 
-// judgeExt says what is wrong with the ext unit of a record's unit; false where nothing is.
+// checkExt verifies the ext unit of a record's unit and reports whether it found a fault.
 func (v *verifier) judgeExt(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags) (bool, error) {
 	x, err := v.ext.of(q.dir, u)
 	if x == nil || err != nil {
 		return false, err
 	}
-	const everybody = "a broker gives the message to every consumer of the topic, the client filters"
+	const everybody = "the broker delivers the message regardless of tags and the client filters it"
 	switch {
 	case x.Problem != "":
 		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "ext"+x.Problem, "%s has unknown tags: "+x.Problem, everybody)
 	case x.Stored != view.StoreTimestamp:
-		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: its ext unit has another store time than the record", everybody)
+		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: the store time in its ext unit differs from the record's", everybody)
 	case !tags.match(x.Tags, q.topic, view.StoreTimestamp):
 		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttags", fmt.Sprintf("%%s: the ext unit of the first has tags code %d, the record %v", x.Tags, tags),
 			tags.consequence())

@@ -2,62 +2,62 @@ package inspect
 
 import "fmt"
 
-// Level says what a Finding means for the verdict.
+// Level is the severity of a Finding.
 type Level string
 
 const (
-	// Fault is something wrong: the directory does not verify.
+	// Fault makes verification fail.
 	Fault Level = "finding"
-	// Note is a state that the next start takes care of, or something worth knowing.
+	// Note is informational, or something that the next start resolves.
 	Note Level = "note"
 )
 
-// Kinds of findings. They are part of the JSON output and stay as they are.
+// Kinds of findings. The values are part of the JSON output and must not change.
 const (
-	KindRefused    = "refused"             // a start of peregrine refuses the directory
+	KindRefused    = "refused"             // peregrine would not start
 	KindLogFile    = "log-file"            // name or length of a CommitLog file, a gap between files
-	KindRecord     = "record-damaged"      // a record whose lengths are right and whose content is not
-	KindLogDamaged = "log-damaged"         // a part of the log without readable records, good ones behind it
-	KindLogTail    = "log-tail"            // something behind the last good record
-	KindOffset     = "queue-offset"        // queue offsets of records: given out twice, or jumping
+	KindRecord     = "record-damaged"      // a record with valid lengths but corrupt content
+	KindLogDamaged = "log-damaged"         // an unparsable range followed by valid records
+	KindLogTail    = "log-tail"            // data after the last valid record
+	KindOffset     = "queue-offset"        // duplicate or implausible queue offsets
 	KindQueueFile  = "queue-file"          // name or length of a ConsumeQueue file, a gap between files
 	KindExtFile    = "ext-file"            // name or length of a file in consumequeue_ext, a gap between files
 	KindNoUnit     = "record-without-unit" // consumers do not get these records
-	KindUnit       = "unit-wrong"          // the unit of a record has another position, size or tags code, or its ext unit has
+	KindUnit       = "unit-wrong"          // wrong log offset, size or tags code in a unit or ext unit
 	KindStrayUnit  = "unit-without-record"
-	KindQueueAhead = "queue-ahead" // units that name records behind the end of the log
-	KindHole       = "queue-hole"  // empty units with written ones behind them
+	KindQueueAhead = "queue-ahead" // units that point past the end of the log
+	KindHole       = "queue-hole"  // empty units before written ones
 	KindUnitOrder  = "unit-order"
 	KindIndexFile  = "index-file" // name, length or header
-	KindIndexItem  = "index-item" // an item that fits no key of a record at its position
+	KindIndexItem  = "index-item" // an item that matches no key of its record
 	KindIndexTwice = "index-twice"
 	KindNoIndex    = "record-without-index"
 	KindIndexChain = "index-chain"
 	KindCheckpoint = "checkpoint"
 	KindForeign    = "not-read" // parts of the directory that this program does not read
-	KindOriginal   = "original" // what the original does when it opens the directory as it is
-	KindRetention  = "deleted"  // a file went away while it was to be read
+	KindOriginal   = "original" // records that Apache RocketMQ would lose
+	KindRetention  = "deleted"  // a file was deleted during verification
 )
 
-// StartRefuses is how a finding begins that says with what.
-const StartRefuses = "a start refuses the directory"
+// StartRefuses introduces the reason why the broker would not start.
+const StartRefuses = "the broker will not start"
 
-// Finding is one thing that verification, or the look at a directory, has to say.
+// Finding is one result of listing or verifying a directory.
 type Finding struct {
 	Level Level  `json:"level"`
 	Kind  string `json:"kind"`
 	// File is relative to the store directory, At a byte in it.
 	File string `json:"file,omitempty"`
 	At   int64  `json:"at"`
-	// Position is the place in the log, -1 where there is none.
+	// Position is the log offset, or -1.
 	Position int64  `json:"position"`
 	Topic    string `json:"topic,omitempty"`
 	Queue    *int32 `json:"queue,omitempty"`
-	// Offset is the (first) queue offset or index item, Count how many it is about.
+	// Offset is the first queue offset or index item affected, and Count their number.
 	Offset *int64 `json:"offset,omitempty"`
 	Count  int64  `json:"count,omitempty"`
 	What   string `json:"what"`
-	// Original says what Apache RocketMQ 5.5.0 does about it, where it does something else than one would wish.
+	// Apache describes undesirable behaviour of Apache RocketMQ 5.5.0 in this situation.
 	Original string `json:"original,omitempty"`
 }
 

@@ -7,13 +7,14 @@ import (
 	"peregrine/store/format"
 )
 
-// No CRC covers the head of a record. One that looks good by itself is shown to be damaged by what an earlier start found
-// (VerifyOptions.Heads), by the queue that its sysFlag takes it out of, or by a unit: that of another place than the record says, when the
-// unit of the place that it says does not name it. The original shifts all units of a run, and somebody may have renamed a queue, so the next
-// unit has to agree with its record. A queue's only record, or one whose neighbours only keep their places, is left to the start.
+// No CRC covers a record's header, so its corruption needs other evidence: an earlier recovery
+// (VerifyOptions.Headers), a sysFlag that contradicts the queue, or a unit elsewhere that points to
+// the record while the unit it claims does not. In the last case a neighbouring unit must be
+// correct, which rules out renamed queues and units shifted by Apache. Records without such a
+// neighbour are left to recovery.
 
-// namesDamagedHead tells whether the unit of q at off, which no record claims, shows that the head of the good record that it names is damaged.
-// v.peek has looked there.
+// provesCorruptHeader reports whether the unclaimed unit at off shows that its record, which is in
+// v.peek, has a corrupt header.
 func (v *verifier) namesDamagedHead(q *queueState, off message.QueueOffset, u Unit) (bool, error) {
 	view := &v.peek.View
 	if view.Size != u.Size || view.IsFiller() {
@@ -32,8 +33,8 @@ func (v *verifier) namesDamagedHead(q *queueState, off message.QueueOffset, u Un
 	return v.neighbourAgrees(q, off)
 }
 
-// neighbourAgrees tells whether the unit behind off, or in front of it where nothing is behind, names the record that it should. v.peek looks
-// at the record of off again.
+// neighbourMatches reports whether the unit after off, or the one before if off is last, matches
+// its record. It restores v.peek.
 func (v *verifier) neighbourAgrees(q *queueState, off message.QueueOffset) (bool, error) {
 	phy := v.peek.View.PhyOffset
 	at := off + 1
@@ -54,7 +55,8 @@ func (v *verifier) neighbourAgrees(q *queueState, off message.QueueOffset) (bool
 	return agrees, err
 }
 
-// damagedHead reports a record whose head is damaged. q is where a unit has it, nil when only an earlier start knew.
+// reportCorruptHeader reports a record once. q and off are its true location; q is nil if that is
+// unknown.
 func (v *verifier) damagedHead(view *message.View, q *queueState, off message.QueueOffset) {
 	if v.heads[view.PhyOffset] {
 		return
@@ -63,10 +65,10 @@ func (v *verifier) damagedHead(view *message.View, q *queueState, off message.Qu
 	v.report.Damaged++
 	says := fmt.Sprintf("%s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset)
 	if !format.EntersQueue(view.SysFlag) {
-		says = fmt.Sprintf("sysFlag %#x, of a message that enters no queue", view.SysFlag)
+		says = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", view.SysFlag)
 	}
-	f := v.d.place(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Original: "the original does not notice it"}, view.PhyOffset)
-	d := Damage{Phy: view.PhyOffset, Bytes: int64(view.Size), Reason: "the head is damaged: it says " + says, Head: true,
+	f := v.d.place(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Original: "Apache RocketMQ does not detect this"}, view.PhyOffset)
+	d := Damage{Phy: view.PhyOffset, Bytes: int64(view.Size), Reason: "corrupt header: claims " + says, Head: true,
 		StoreTime: view.StoreTimestamp, PropertyCRC: view.HasPropertyCRC()}
 	if q != nil {
 		id, o := int32(q.id), int64(off)
@@ -74,7 +76,7 @@ func (v *verifier) damagedHead(view *message.View, q *queueState, off message.Qu
 		d.Record, d.Topic, d.Queue, d.Offset = true, q.topic, q.id, off
 		d.SysFlag = view.SysFlag &^ message.SysFlagTransactionMask
 	}
-	v.found(f.format("%d bytes, stepped over: %s", d.Bytes, d.Reason))
+	v.found(f.format("%d bytes skipped: %s", d.Bytes, d.Reason))
 	if v.o.Damaged != nil {
 		v.o.Damaged(d)
 	}

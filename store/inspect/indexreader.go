@@ -19,7 +19,7 @@ type IndexFile struct {
 	Path, Name string
 	Size       int64
 	Head       format.IndexHeader
-	Slots      int32 // 0 when it could not be found out: the items cannot be read
+	Slots      int32 // 0 if unknown; the items are then unreadable
 	Items      int32
 }
 
@@ -27,13 +27,13 @@ func indexFileBytes(slots, items int64) int64 {
 	return format.IndexGeometry{Slots: slots, Items: items}.FileBytes()
 }
 
-// itemAt is where an item stands in the file.
+// itemAt returns the file offset of item n.
 func (f *IndexFile) itemAt(n int32) int64 {
 	return format.IndexGeometry{Slots: int64(f.Slots)}.ItemAt(int64(n))
 }
 
-// indexKeys calls yield with every composed key that the index has for a record, in the original's order. Tag keys are
-// written by 5.4 and newer only.
+// indexKeys yields the composed index keys of a record in Apache RocketMQ's order. Only 5.4 and
+// newer index tags.
 func indexKeys(v *message.View, scratch []byte, yield func(key []byte, tag bool)) []byte {
 	if v.SysFlag&message.SysFlagTransactionMask == message.SysFlagTransactionRollback {
 		return scratch
@@ -88,11 +88,11 @@ func (d *Directory) listIndex() error {
 			continue
 		}
 		err := d.readIndexHead(f)
-		if errors.Is(err, fs.ErrNotExist) || err == io.EOF && d.Held { // deleted, or being made
+		if errors.Is(err, fs.ErrNotExist) || err == io.EOF && d.Held { // deleted or being created
 			continue
 		}
 		if err == io.EOF {
-			d.add(finding.format("it has %d bytes and no head", f.Size))
+			d.add(finding.format("it has %d bytes, too few for a header", f.Size))
 			continue
 		}
 		if err != nil {
@@ -107,7 +107,8 @@ func (d *Directory) listIndex() error {
 	return nil
 }
 
-// readIndexHead reads head and length, in this order: a running broker has given a file its length before the first item.
+// readIndexHeader reads the header before the length, because a running broker sets the length
+// before it adds items.
 func (d *Directory) readIndexHead(f *IndexFile) error {
 	file, err := d.opts.FS.OpenFile(f.Path, os.O_RDONLY, 0)
 	if err != nil {
@@ -124,24 +125,24 @@ func (d *Directory) readIndexHead(f *IndexFile) error {
 	return err
 }
 
-// indexGeometry finds out how many slots and items a file has: as configured, the original's default, or by trying where its
-// first and last item stand, whose positions are in the head.
+// indexGeometry determines a file's slot and item counts from the options, the defaults or, failing
+// those, its content.
 func (d *Directory) indexGeometry(f *IndexFile) error {
 	finding := &Finding{Level: Fault, Kind: KindIndexFile, File: f.Name, Position: -1}
 	slots, items := int64(d.opts.IndexSlots), int64(d.opts.IndexItems)
 	switch {
 	case slots > 0 && items > 0:
 		if indexFileBytes(slots, items) != f.Size && (!d.Held || f.Head.Count > 1) {
-			d.add(finding.format("it has %d bytes, expected are %d (maxHashSlotNum=%d, maxIndexNum=%d); its items are not read", f.Size, indexFileBytes(slots, items), slots, items))
+			d.add(finding.format("it has %d bytes, expected %d (maxHashSlotNum=%d, maxIndexNum=%d); its items are not read", f.Size, indexFileBytes(slots, items), slots, items))
 			return nil
 		}
 	case f.Size == indexFileBytes(indexSlotsDefault, indexItemsDefault):
 		slots, items = indexSlotsDefault, indexItemsDefault
-	case f.Head.Count <= 1: // nothing in it
+	case f.Head.Count <= 1: // empty
 		return nil
 	case f.Size > guessBytesMax:
 		finding.Level = Note
-		d.add(finding.format("its items are not read: give maxHashSlotNum=… maxIndexNum=… (it has %d bytes)", f.Size))
+		d.add(finding.format("its items are not read: pass maxHashSlotNum=… maxIndexNum=… (it has %d bytes)", f.Size))
 		return nil
 	default:
 		b := make([]byte, f.Size)
@@ -150,7 +151,7 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 			return err
 		}
 		if slots, items = guessIndexGeometry(b[:n], f.Head); slots == 0 {
-			d.add(finding.format("its items were not found where its head says; give maxHashSlotNum=… maxIndexNum=…"))
+			d.add(finding.format("its items do not match its header; pass maxHashSlotNum=… maxIndexNum=…"))
 			return nil
 		}
 	}
@@ -158,8 +159,8 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 	return nil
 }
 
-// guessIndexGeometry returns the numbers of slots and items with which the items of a file lie in their slots' chains; zeros where there
-// are none. One item may fit by chance: of several numbers those count with which most slots name their newest item.
+// guessIndexGeometry tries every slot count for which the first and last item match the header and
+// returns the one with the most consistent slots, or zeros.
 func guessIndexGeometry(b []byte, h format.IndexHeader) (slots, items int64) {
 	last, most := int64(h.Count)-1, 0
 	for n := int64(1); ; n++ {
@@ -181,12 +182,12 @@ func guessIndexGeometry(b []byte, h format.IndexHeader) (slots, items int64) {
 	}
 }
 
-// slotOf returns the item that the slot of a hash names, in a file of so many slots.
+// slotOf returns the item number in the slot for hash.
 func slotOf(b []byte, hash int32, slots int64) int64 {
 	return int64(binary.BigEndian.Uint32(b[format.IndexHeaderBytes+int64(hash)%slots*format.IndexSlotBytes:]))
 }
 
-// slotsThatFit counts the slots that name the newest of their items.
+// consistentSlots counts the slots that point to their newest item.
 func slotsThatFit(b []byte, slots, last int64) (n int) {
 	taken := map[int64]bool{}
 	for i := last; i > 0; i-- {

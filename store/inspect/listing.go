@@ -10,7 +10,7 @@ import (
 	"peregrine/store/format"
 )
 
-// Place says where a message may be found: what all listings filter by. The zero Place is everything.
+// Filter restricts a listing to a topic or queue. The zero value matches everything.
 type Place struct {
 	Topic string // "" = all
 	Queue *int32 // nil = all
@@ -20,17 +20,17 @@ func (p Place) holds(topic string, id message.QueueID) bool {
 	return (p.Topic == "" || p.Topic == topic) && (p.Queue == nil || message.QueueID(*p.Queue) == id)
 }
 
-// Record is one place of the log: a record, or something that is none.
+// Record describes a record or an invalid range of the log.
 type Record struct {
 	Position   int64  `json:"position"`
 	File       string `json:"file"`
 	At         int64  `json:"at"`
 	Size       int64  `json:"size"`
-	Damage     string `json:"damage,omitempty"` // why it is not good; the other fields may be missing then
+	Damage     string `json:"damage,omitempty"` // why it is invalid; other fields may then be unset
 	Topic      string `json:"topic"`
 	Queue      int32  `json:"queue"`
 	Offset     int64  `json:"offset"`
-	Type       string `json:"type"` // normal, prepared, commit, rollback; filler: what dump --repair put in the place of a damaged record
+	Type       string `json:"type"` // normal, prepared, commit, rollback or filler
 	Version    int    `json:"version"`
 	Flag       int32  `json:"flag"`
 	SysFlag    int32  `json:"sysFlag"`
@@ -46,11 +46,12 @@ type Record struct {
 	UniqKey    string `json:"uniqKey,omitempty"`
 	BodyBytes  int    `json:"bodyBytes"`
 	BodyCRC    uint32 `json:"bodyCRC"`
-	Properties string `json:"properties,omitempty"` // only of a single record: name=value, one a line
-	BodyHead   string `json:"bodyHead,omitempty"`   // only of a single record: its first bytes, hexadecimal
+	Properties string `json:"properties,omitempty"` // RecordAt only: one name=value per line
+	BodyHead   string `json:"bodyHead,omitempty"`   // RecordAt only: the first bytes, in hex
 }
 
-// Records calls yield with what the log holds from a position on, until it returns false. Damage is listed whatever the place.
+// Records iterates over the log from offset from. Invalid ranges are listed regardless of the
+// filter.
 func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Record) bool) error {
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
 	defer v.close()
@@ -113,7 +114,7 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 	return nil
 }
 
-// RecordAt returns what stands at a position, with properties and the beginning of the body.
+// RecordAt describes the data at pos, including properties and the start of the body.
 func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 	r := d.newLogReader(peekBlockBytes)
 	defer r.Close()
@@ -140,7 +141,7 @@ func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 	return rec, nil
 }
 
-// record describes what the last look saw at pos.
+// record describes the result of the last read, which was at pos.
 func (r *logReader) record(d *Directory, pos message.PhyOffset, verdict format.Status) Record {
 	f := d.place(&Finding{}, pos)
 	rec := Record{Position: int64(pos), File: f.File, At: f.At, Damage: r.Reason}
@@ -169,7 +170,7 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, verdict format.S
 	return rec
 }
 
-// QueueUnit is a unit with its place.
+// QueueUnit is a unit and its location.
 type QueueUnit struct {
 	Topic    string   `json:"topic"`
 	Queue    int32    `json:"queue"`
@@ -179,11 +180,11 @@ type QueueUnit struct {
 	Position int64    `json:"position"`
 	Size     int32    `json:"size"`
 	TagsCode int64    `json:"tagsCode"`
-	Ext      *ExtUnit `json:"ext,omitempty"`  // in consumequeue_ext; TagsCode is from there, or its address where it cannot be read
-	Kept     bool     `json:"kept,omitempty"` // a pre-blank unit: it only keeps the offset occupied
+	Ext      *ExtUnit `json:"ext,omitempty"`  // if readable, it supplies TagsCode
+	Kept     bool     `json:"kept,omitempty"` // a pre-blank unit
 }
 
-// Units calls yield with the units of the queues at a place, from an offset on, until it returns false.
+// Units iterates over the units of the matching queues, starting at offset from in each.
 func (d *Directory) Units(place Place, from message.QueueOffset, yield func(QueueUnit) bool) error {
 	stop := errors.New("enough")
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
@@ -222,7 +223,7 @@ func (d *Directory) Units(place Place, from message.QueueOffset, yield func(Queu
 	return nil
 }
 
-// IndexLine is an item of an index file, with the key that it stands for where the record is there.
+// IndexLine is an index item and, if its record exists, its key.
 type IndexLine struct {
 	File     string `json:"file"`
 	Item     int32  `json:"item"`
@@ -237,7 +238,7 @@ type IndexLine struct {
 	Problem  string `json:"problem,omitempty"`
 }
 
-// IndexItems calls yield with the items of all index files, from an item number on in each, until it returns false.
+// IndexItems iterates over the items of all index files, starting at item number from in each.
 func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bool) error {
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
 	defer v.close()

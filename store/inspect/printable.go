@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// Printable is text from a file as it may go to a terminal: control characters, invalid UTF-8 and what changes the direction
-// of writing are escaped.
+// Printable makes untrusted text safe for a terminal by escaping control characters, invalid UTF-8
+// and bidirectional overrides.
 func Printable(s string) string {
 	plain := true
 	for _, r := range s {

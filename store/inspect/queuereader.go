@@ -16,12 +16,12 @@ import (
 // Unit is an entry of a consume queue.
 type Unit = format.Unit
 
-// unitReader reads units through a bounded number of blocks: the walk over the log asks for those of all queues in turn.
+// unitReader is an LRU cache of unit blocks, for a log scan that alternates between queues.
 type unitReader struct {
 	d      *Directory
 	blocks map[blockKey]*list.Element
-	used   *list.List                     // of *unitBlock, the most recently used in front
-	behind map[*Queue]message.QueueOffset // what lastWritten found
+	used   *list.List                     // of *unitBlock, most recently used first
+	behind map[*Queue]message.QueueOffset // cached results of lastWritten
 }
 
 type blockKey struct {
@@ -52,7 +52,8 @@ func (q *Queue) file(d *Directory, off message.QueueOffset) int {
 	return i
 }
 
-// nextFile returns the first offset at or behind off that a file has room for, limit without one: a name may be far off.
+// nextFile returns the first offset at or after off that some file covers, or limit. Gaps between
+// files can be huge.
 func (q *Queue) nextFile(d *Directory, off, limit message.QueueOffset) message.QueueOffset {
 	if q.file(d, off) >= 0 {
 		return off
@@ -64,7 +65,7 @@ func (q *Queue) nextFile(d *Directory, off, limit message.QueueOffset) message.Q
 	return min(message.QueueOffset(q.Files[i].Start/format.UnitBytes), limit)
 }
 
-// at returns the unit at an offset; a zero Unit where no file is.
+// at returns the unit at off, or a zero Unit if no file covers it.
 func (r *unitReader) at(q *Queue, off message.QueueOffset) (Unit, error) {
 	if off < 0 {
 		return Unit{}, nil
@@ -105,7 +106,7 @@ func (r *unitReader) forget(q *Queue, off message.QueueOffset) {
 	}
 }
 
-// load reads the block that begins at an offset. A queue may have grown by files since the directory was listed.
+// load reads the block that starts at first.
 func (r *unitReader) load(q *Queue, first message.QueueOffset) ([]byte, error) {
 	i := q.file(r.d, first)
 	if i < 0 {
@@ -128,7 +129,7 @@ func (r *unitReader) load(q *Queue, first message.QueueOffset) ([]byte, error) {
 	return b[:n], nil
 }
 
-// bounds returns the offsets that the queue's files have room for.
+// bounds returns the range of offsets that the queue's files cover.
 func (q *Queue) bounds(d *Directory) (first, limit message.QueueOffset) {
 	if len(q.Files) == 0 {
 		return 0, 0
@@ -136,7 +137,7 @@ func (q *Queue) bounds(d *Directory) (first, limit message.QueueOffset) {
 	return message.QueueOffset(q.Files[0].Start / format.UnitBytes), message.QueueOffset((q.Files[len(q.Files)-1].Start + d.QueueFileBytes) / format.UnitBytes)
 }
 
-// end returns the first offset without a unit, by search: a queue without holes is written from its first file on.
+// end finds the first unwritten offset by binary search, assuming no holes.
 func (r *unitReader) end(q *Queue) (message.QueueOffset, error) {
 	first, _ := q.bounds(r.d)
 	perFile := r.d.unitsPerFile()
@@ -155,7 +156,7 @@ func (r *unitReader) end(q *Queue) (message.QueueOffset, error) {
 	return first, nil
 }
 
-// lastWritten returns the offset behind the last unit, whatever holes lie in front of it.
+// lastWritten returns the offset after the last written unit, ignoring holes.
 func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 	if end, known := r.behind[q]; known {
 		return end, nil
@@ -178,7 +179,8 @@ func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 	return end, nil
 }
 
-// real returns the first unit at or behind off that names a record, and its offset; end where there is none.
+// nextNonBlank returns the first unit at or after off that points to a record, and its offset or
+// end.
 func (r *unitReader) real(q *Queue, off, end message.QueueOffset) (Unit, message.QueueOffset, error) {
 	for off = q.nextFile(r.d, off, end); off < end; off = q.nextFile(r.d, off+1, end) {
 		u, err := r.at(q, off)
@@ -189,7 +191,7 @@ func (r *unitReader) real(q *Queue, off, end message.QueueOffset) (Unit, message
 	return Unit{}, end, nil
 }
 
-// lowerBound returns the first unit that names a position at or behind phy. Positions grow within a queue.
+// lowerBound returns the offset of the first unit that points at or past phy.
 func (r *unitReader) lowerBound(q *Queue, phy message.PhyOffset, end message.QueueOffset) (message.QueueOffset, error) {
 	low, _ := q.bounds(r.d)
 	high := end
@@ -209,7 +211,7 @@ func (r *unitReader) lowerBound(q *Queue, phy message.PhyOffset, end message.Que
 	return at, err
 }
 
-// eachUnit reads units one behind the other, with large reads. Missing files count as free space.
+// eachUnit visits the units in [from, to), bypassing the cache and skipping missing files.
 func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(message.QueueOffset, Unit) error) error {
 	const chunk = 16 * blockUnits
 	buf := make([]byte, chunk*format.UnitBytes)
@@ -245,7 +247,7 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(
 	return nil
 }
 
-// unitPlace fills in the place of a unit.
+// locateUnit sets the queue, offset and file location of f.
 func (d *Directory) unitPlace(f *Finding, q *Queue, off message.QueueOffset) *Finding {
 	id, o := int32(q.ID), int64(off)
 	f.Topic, f.Queue, f.Offset = q.Topic, &id, &o

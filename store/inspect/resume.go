@@ -11,7 +11,8 @@ import (
 	"peregrine/store/format"
 )
 
-// named is a place that a unit names (q), or an index item (file), or where a file of the log begins.
+// reference is a log offset taken from a unit (q is set), an index item (file is set) or the start
+// of a log file.
 type named struct {
 	phy  message.PhyOffset
 	q    *Queue
@@ -21,7 +22,7 @@ type named struct {
 	hash int32 // of the item's key
 }
 
-// holds tells whether the record that was found is the one that was named.
+// matches reports whether view is the record that the reference describes.
 func (n *named) holds(view *message.View) bool {
 	if n.q != nil {
 		return view.QueueOffset == n.off && view.QueueID == n.q.ID && string(view.Topic) == n.q.Topic
@@ -45,8 +46,7 @@ func (h *namedHeap) Pop() any {
 	return last
 }
 
-// resume returns the first place behind pos that a unit or an index item names and that holds its record, or where a file
-// begins with one.
+// resume returns the first offset after pos at which a reference matches a record.
 func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error) {
 	var names namedHeap
 	if f := v.d.nextLogFile(pos); f != nil {
@@ -75,7 +75,7 @@ func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error
 		if v.d.Held && n.phy >= v.unitsEnd {
 			return 0, false, nil
 		}
-		if n.phy > pos { // a queue out of order may name anything
+		if n.phy > pos { // an out-of-order queue can point anywhere
 			verdict, err := v.peek.look(n.phy)
 			if err != nil {
 				return 0, false, err
@@ -106,7 +106,7 @@ func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error
 	return 0, false, nil
 }
 
-// pushItem appends the first index item behind a position: items stand in the order of the log.
+// pushItem appends the first index item that points past pos.
 func (v *verifier) pushItem(names namedHeap, pos message.PhyOffset) (namedHeap, error) {
 	for i, f := range v.d.Index {
 		count := min(f.Head.Count, f.Items)
@@ -133,7 +133,7 @@ func (v *verifier) pushItem(names namedHeap, pos message.PhyOffset) (namedHeap, 
 	return names, nil
 }
 
-// pushName appends the first real unit at or behind n.off.
+// pushUnit appends the first non-blank unit at or after n.off.
 func (v *verifier) pushName(names namedHeap, n named) (namedHeap, error) {
 	u, off, err := v.units.real(n.q, n.off, n.end)
 	if err != nil || off >= n.end {

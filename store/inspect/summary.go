@@ -5,18 +5,17 @@ import (
 	"peregrine/store/format"
 )
 
-// Summary is a directory at a glance.
+// Summary is an overview of a directory.
 type Summary struct {
 	LogFiles   int
-	LogBytes   int64 // that the files are long
+	LogBytes   int64 // total file size
 	Begin, End message.PhyOffset
 	First      *Record // nil in an empty log
 	Last       *Record
 	Queues     []QueueSummary
 }
 
-// QueueSummary is a queue at a glance. Min and Max are what consumers are told: the first offset whose record is still there,
-// and one past the last.
+// QueueSummary is an overview of a queue. [Min, Max) is the range that consumers can read.
 type QueueSummary struct {
 	Topic    string `json:"topic"`
 	Queue    int32  `json:"queue"`
@@ -26,7 +25,7 @@ type QueueSummary struct {
 	Position int64  `json:"lastPosition"` // of the record of the last unit, -1 without one
 }
 
-// Summarize reads the ends of everything, not what lies between.
+// Summarize reads only the first and last entries of the log and the queues.
 func (d *Directory) Summarize() (Summary, error) {
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
 	defer v.close()

@@ -10,37 +10,38 @@ import (
 	"peregrine/store/format"
 )
 
-// VerifyOptions says whom to tell.
+// VerifyOptions holds the inputs and callbacks of Verify.
 type VerifyOptions struct {
-	// Refused is the sentence with which a start of peregrine refuses the directory, "" when it does not: the store's to say (store.Check).
+	// Refused is the reason from store.Check why the broker would not start, or "".
 	Refused string
-	// Heads are the records, by position with their lengths, that an earlier start knows for ones with a damaged head (store.DamagedHeads).
+	// Headers lists the records whose headers an earlier recovery found corrupt, as sizes by log
+	// offset.
 	Heads    map[message.PhyOffset]int64
-	Found    func(Finding)         // with each finding, in the order they are met; not nil
+	Found    func(Finding)         // required; called for each finding
 	Progress func(done, all int64) // bytes of the log, about once a second; may be nil
-	Damaged  func(Damage)          // with each damaged part that good records follow, in order; may be nil
-	Queue    func(QueueEnd)        // with each queue, at the end; may be nil
-	// Hidden is called with each good record whose unit only keeps the offset; may be nil.
+	Damaged  func(Damage)          // called for each corrupt range, in order; may be nil
+	Queue    func(QueueEnd)        // called for each queue at the end; may be nil
+	// Hidden is called for each valid record whose unit is pre-blank. It may be nil.
 	Hidden func(topic string, queue message.QueueID, offset message.QueueOffset)
 }
 
-// Report is what a verification counted.
+// Report holds the totals of a verification.
 type Report struct {
 	Begin    message.PhyOffset `json:"begin"`    // of the log
-	End      message.PhyOffset `json:"end"`      // behind the last good record, or where the check ended on a running broker
-	Records  int64             `json:"records"`  // good ones
-	Damaged  int64             `json:"damaged"`  // records and stretches
-	Units    int64             `json:"units"`    // that name their records
-	Kept     int64             `json:"kept"`     // units that only keep a queue offset occupied
-	Expired  int64             `json:"expired"`  // units and index items of records that were deleted
-	Items    int64             `json:"items"`    // index items that fit their records
+	End      message.PhyOffset `json:"end"`      // of the last valid record that was checked
+	Records  int64             `json:"records"`  // valid records
+	Damaged  int64             `json:"damaged"`  // corrupt records and ranges
+	Units    int64             `json:"units"`    // units that match their records
+	Kept     int64             `json:"kept"`     // pre-blank units
+	Expired  int64             `json:"expired"`  // units and index items of expired records
+	Items    int64             `json:"items"`    // index items that match their records
 	Queues   int64             `json:"queues"`   // with units or records
-	Findings int64             `json:"findings"` // Fault
+	Findings int64             `json:"findings"` // at level Fault
 	Notes    int64             `json:"notes"`
 	Running  bool              `json:"running"` // a broker held the directory
 }
 
-// Clean tells whether everything fits.
+// Clean reports whether no fault was found.
 func (r *Report) Clean() bool { return r.Findings == 0 }
 
 type verifier struct {
@@ -52,34 +53,34 @@ type verifier struct {
 	units     *unitReader
 	ext       *extReader
 	queues    map[string]map[message.QueueID]*queueState
-	listed    []*queueState // those with a directory, then those met in the log only
+	listed    []*queueState // queues with a directory first
 	index     *indexWalk
 
-	unitsEnd message.PhyOffset // behind the record of the newest unit when the check began; -1 without units
-	end      message.PhyOffset // behind the last good record, as far as the walk came
-	suspects []suspect         // damage with nothing good behind it so far
-	damage   []stretch         // with good records behind it, by position
+	unitsEnd message.PhyOffset // end of the newest unit's record at the start, or -1
+	end      message.PhyOffset // end of the last valid record so far
+	suspects []suspect         // invalid ranges since that record
+	damage   []stretch         // confirmed ranges, sorted
 	late     []lateRecord
-	heads    map[message.PhyOffset]bool // reported: see damagedHead
-	clean    cut                        // what the original would do after a clean stop
+	heads    map[message.PhyOffset]bool // corrupt headers already reported
+	clean    cut                        // what Apache would do after a clean shutdown
 	crash    cut                        // and after a crash
 	told     time.Time
 
-	lastStore message.Millis // store time of the last good record; 0 = none met
+	lastStore message.Millis // of the last valid record, or 0
 }
 
-// suspect is a damaged part of the log.
+// suspect is an invalid range: corruption if a valid record follows, otherwise the torn tail.
 type suspect struct {
 	phy    message.PhyOffset
 	bytes  int64
 	reason string
-	unseen bool // by the original
-	record bool // the lengths are right: it has a place in its queue
+	unseen bool
+	record bool // it is one record with valid lengths
 	view   message.View
 }
 
-// Verify cross-checks log, queues and index. The error is that of a file that could not be read; what is wrong in the
-// directory goes to Found.
+// Verify cross-checks log, queues and index. Inconsistencies go to o.Found; the error is for I/O
+// failures.
 func (d *Directory) Verify(o VerifyOptions) (Report, error) {
 	v := d.newVerifier(o)
 	defer v.close()
@@ -150,7 +151,8 @@ func (v *verifier) run() error {
 	return nil
 }
 
-// nextStart says what the next start of peregrine does, as the end of a sentence: nothing when there is none.
+// nextStart returns a clause that says what the next start does, or "" if the broker would not
+// start.
 func (v *verifier) nextStart(does string) string {
 	if v.o.Refused != "" {
 		return ""
@@ -182,7 +184,7 @@ func (v *verifier) findUnitsEnd() error {
 	return v.d.refreshLog()
 }
 
-// lastUnit returns the last unit of a queue that names a record, and its offset.
+// lastUnit returns the last non-blank unit of a queue and its offset.
 func (v *verifier) lastUnit(q *Queue) (Unit, message.QueueOffset, error) {
 	first, _ := q.bounds(v.d)
 	end, err := v.units.end(q)
@@ -198,7 +200,7 @@ func (v *verifier) lastUnit(q *Queue) (Unit, message.QueueOffset, error) {
 	return Unit{}, first, err
 }
 
-// walk goes through the log and returns where it ended.
+// walk scans the log and returns where it stopped.
 func (v *verifier) walk() (message.PhyOffset, error) {
 	pos := v.d.MinPhy()
 	v.end = pos
@@ -259,7 +261,7 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 }
 
 func (v *verifier) suspect(s suspect) {
-	if len(v.suspects) == suspectsMax { // the last one takes it in
+	if len(v.suspects) == suspectsMax { // merge into the last one
 		last := &v.suspects[suspectsMax-1]
 		last.record, last.bytes = false, int64(s.phy-last.phy)+s.bytes
 		return
@@ -267,7 +269,7 @@ func (v *verifier) suspect(s suspect) {
 	v.suspects = append(v.suspects, s)
 }
 
-// keepSuspects reports damage in the middle of the log: good records follow.
+// confirmSuspects reports the suspects as corruption in the middle of the log.
 func (v *verifier) keepSuspects() error {
 	for i := range v.suspects {
 		s := &v.suspects[i]
@@ -279,19 +281,19 @@ func (v *verifier) keepSuspects() error {
 			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
 			f.Kind, f.Topic, f.Queue, f.Offset = KindRecord, string(s.view.Topic), &id, &off
 		}
-		f.format("%d bytes, stepped over: %s", s.bytes, s.reason)
+		f.format("%d bytes skipped: %s", s.bytes, s.reason)
 		if s.unseen {
-			f.Original = "the original does not notice it"
+			f.Original = "Apache RocketMQ does not detect this"
 		} else {
 			v.clean.meet(s.phy, s.reason)
 			v.crash.meet(s.phy, s.reason)
 			switch {
 			case s.phy >= v.clean.from:
-				f.Original = "every start of the original cuts the log here"
+				f.Original = "Apache RocketMQ truncates the log here on any start"
 			case s.phy >= v.crash.from:
-				f.Original = "a start of the original after a crash cuts the log here; after a clean stop it serves the record as it is"
+				f.Original = "Apache RocketMQ truncates the log here after a crash; after a clean shutdown it serves the record as is"
 			default:
-				f.Original = "no start of the original looks here; it serves the record as it is"
+				f.Original = "Apache RocketMQ does not scan this far back and serves the record as is"
 			}
 		}
 		v.found(f)
@@ -308,10 +310,9 @@ func (v *verifier) keepSuspects() error {
 	return nil
 }
 
-// stretch is a damaged part of the log.
 type stretch struct{ from, end message.PhyOffset }
 
-// noteDamage keeps where it is. When there is no room for more the last one reaches as far.
+// addCorruptRange remembers s. At the limit it extends the last range instead.
 func (v *verifier) noteDamage(s *suspect) {
 	end := s.phy + message.PhyOffset(s.bytes)
 	if len(v.damage) == stretchesMax {
@@ -321,7 +322,7 @@ func (v *verifier) noteDamage(s *suspect) {
 	v.damage = append(v.damage, stretch{s.phy, end})
 }
 
-// inDamage tells whether a position lies in a damaged part of the log, as far as the walk came.
+// inCorruptRange reports whether phy is in a corrupt range found so far.
 func (v *verifier) inDamage(phy message.PhyOffset) bool {
 	i := sort.Search(len(v.damage), func(i int) bool { return v.damage[i].end > phy })
 	return i < len(v.damage) && phy >= v.damage[i].from
@@ -356,9 +357,9 @@ func (v *verifier) progress(pos message.PhyOffset) {
 	}
 }
 
-// tail says what stands behind the last good record of a directory at rest.
+// tail reports data after the last valid record of a stopped broker.
 func (v *verifier) tail(pos message.PhyOffset) error {
-	cuts := v.nextStart("cuts it")
+	cuts := v.nextStart("truncates it")
 	for i := range v.suspects {
 		s := &v.suspects[i]
 		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail, Count: s.bytes}, s.phy)
@@ -366,9 +367,9 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
 			f.Topic, f.Queue, f.Offset = string(s.view.Topic), &id, &off
 		}
-		f.format("%d bytes, nothing good follows: %s%s", s.bytes, s.reason, cuts)
+		f.format("%d bytes with no valid record after them: %s%s", s.bytes, s.reason, cuts)
 		if s.unseen {
-			f.Original = "the original serves it"
+			f.Original = "Apache RocketMQ serves it"
 		}
 		v.found(f)
 	}
@@ -377,15 +378,15 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		return err
 	}
 	if verdict == format.RecordUnparsable && !v.peek.Empty {
-		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("behind the last record: %s%s", v.peek.Reason, cuts)
+		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("after the last record: %s%s", v.peek.Reason, cuts)
 		if v.peek.Stale {
-			f.Original = "the original takes it for a part of the log: its end moves behind it"
+			f.Original = "Apache RocketMQ treats it as part of the log"
 		}
 		v.found(f)
 	} else if at, err := v.firstByte(pos); err != nil {
 		return err
 	} else if at >= 0 {
-		v.found(v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, at).format("bytes behind the end of the log, which is at %d%s", pos, cuts))
+		v.found(v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, at).format("data after the end of the log at %d%s", pos, cuts))
 	}
 	for f := v.d.nextLogFile(pos); f != nil; f = v.d.nextLogFile(message.PhyOffset(f.Start)) {
 		if verdict, err = v.peek.look(message.PhyOffset(f.Start)); err != nil {
@@ -393,13 +394,13 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		}
 		if verdict != format.NoFile && !v.peek.Empty {
 			v.found(v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, message.PhyOffset(f.Start)).format(
-				"a file behind the end of the log, which is at %d, is not empty: %s", pos, v.peek.Reason))
+				"non-empty file after the end of the log at %d: %s", pos, v.peek.Reason))
 		}
 	}
 	return nil
 }
 
-// firstByte returns where in the file of pos, at or behind it, something stands; -1 when nothing does.
+// firstByte returns the offset of the first non-zero byte at or after pos in its file, or -1.
 func (v *verifier) firstByte(pos message.PhyOffset) (message.PhyOffset, error) {
 	f := v.d.logFile(pos)
 	buf := make([]byte, 1<<20)
@@ -421,40 +422,40 @@ func (v *verifier) firstByte(pos message.PhyOffset) (message.PhyOffset, error) {
 	return -1, nil
 }
 
-// lostLog tells of queues whose whole log is missing.
+// lostLog reports queues that point into an empty log.
 func (v *verifier) lostLog() {
 	if v.d.Held || v.report.Records > 0 || v.report.Damaged > 0 || len(v.suspects) > 0 || v.unitsEnd <= v.report.Begin {
 		return
 	}
 	f := &Finding{Level: Fault, Kind: KindLogFile, File: v.d.relative(v.d.opts.LogDir), Position: int64(v.report.Begin)}
-	f.Original = "a start of the original deletes all queues or cuts them to nothing"
-	v.found(f.format("the log holds no record, queues name records up to %d: bring its files back; a start is refused unless all says that nothing was ever synced", v.unitsEnd))
+	f.Original = "Apache RocketMQ deletes or empties all queues on start"
+	v.found(f.format("the log is empty but queues point to records up to %d: restore its files; the broker only starts if nothing was ever synced", v.unitsEnd))
 }
 
 func (v *verifier) finishCheckpoint() {
 	cp := &v.d.Checkpoint
 	if !v.d.Held && cp.LogicsPhysicalOffset > v.end {
 		v.found((&Finding{Level: Fault, Kind: KindCheckpoint, File: "checkpoint", At: 40, Position: int64(cp.LogicsPhysicalOffset)}).format(
-			"logicsPhysicalOffset lies behind the end of the log, %d", v.end))
+			"logicsPhysicalOffset is past the end of the log at %d", v.end))
 	}
 }
 
-// tellOriginal says what moving the directory to the original would cost.
+// reportApacheLoss reports the records that Apache RocketMQ would lose by opening the directory.
 func (v *verifier) tellOriginal() {
 	for i, c := range []*cut{&v.clean, &v.crash} {
 		if c.at < 0 || c.lost == 0 {
 			continue
 		}
 		f := v.d.place(&Finding{Level: Note, Kind: KindOriginal, Count: c.lost}, c.at)
-		start := "a clean stop (no abort file)"
+		start := "a clean shutdown (no abort file)"
 		if i == 1 {
-			start = "a crash (an abort file)"
+			start = "a crash (abort file present)"
 		}
 		if v.d.Abort == (i == 1) {
-			start += ", its next one here,"
+			start += ", as is the case here"
 			f.Level = Fault
 		}
-		v.found(f.format("a start of the original after %s begins at %d and cuts the log at %d (%s): %d good records behind it are lost", start, c.from, c.at, c.why, c.lost))
+		v.found(f.format("after %s, Apache RocketMQ scans from %d and truncates the log at %d (%s): %d valid records after it are lost", start, c.from, c.at, c.why, c.lost))
 	}
 }
 

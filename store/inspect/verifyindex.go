@@ -13,11 +13,11 @@ import (
 	"peregrine/store/format"
 )
 
-// indexWalk goes through the items of all index files along with the records: both are in the order of the log.
+// indexWalk reads the items of all index files in step with the log scan.
 type indexWalk struct {
 	v      *verifier
 	expect bool              // records must have items
-	end    message.PhyOffset // the newest record that the index knew when the check began
+	end    message.PhyOffset // newest indexed record at the start
 
 	file    sysio.File
 	at      int   // index of the file
@@ -32,7 +32,7 @@ type indexWalk struct {
 	chainAt int32
 
 	missing  run    // neighbouring records without items
-	stray    run    // neighbouring items that fit nothing
+	stray    run    // consecutive items that match no key
 	expected []want // of the current record
 	scratch  []byte
 }
@@ -110,7 +110,7 @@ func (w *indexWalk) peek() (format.IndexItem, bool, error) {
 	return format.IndexItem{}, false, nil
 }
 
-// advance takes the item that peek gave into the chains.
+// advance consumes the item from peek and checks its chain.
 func (w *indexWalk) advance(item format.IndexItem) {
 	f := w.v.d.Index[w.at]
 	if w.n == 1 {
@@ -132,14 +132,14 @@ func (w *indexWalk) advance(item format.IndexItem) {
 	w.n++
 }
 
-// finishFile compares head and slots with the items.
+// finishFile compares the header and slots with the items.
 func (w *indexWalk) finishFile(f *IndexFile) error {
 	w.flushStray()
 	finding := &Finding{Level: Fault, Kind: KindIndexFile, File: f.Name, Position: -1}
 	if f.Slots > 0 && f.Head.Count > f.Items {
 		v := *finding
 		v.At = 36
-		w.v.found(v.format("its head says that item %d is next, it has room for %d", f.Head.Count, f.Items))
+		w.v.found(v.format("its header has item %d next, but its capacity is %d", f.Head.Count, f.Items))
 	}
 	if w.file == nil || w.v.d.Held && w.at == len(w.v.d.Index)-1 {
 		w.close() // the newest file of a running broker changes
@@ -149,7 +149,7 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	if w.first != f.Head.BeginPhy || w.last != f.Head.EndPhy {
 		v := *finding
 		v.At = 16
-		w.v.found(v.format("its head says positions %d to %d, its items are of %d to %d", f.Head.BeginPhy, f.Head.EndPhy, w.first, w.last))
+		w.v.found(v.format("its header covers positions %d to %d, its items %d to %d", f.Head.BeginPhy, f.Head.EndPhy, w.first, w.last))
 	}
 	if w.heads == nil {
 		return nil
@@ -157,7 +157,7 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	if w.chains > 0 {
 		v := *finding
 		v.Kind, v.At, v.Count = KindIndexChain, f.itemAt(w.chainAt), w.chains
-		w.v.found(v.format("%s not lead to the item before in the slot, the first is item %d: queries by key may find less", plural(w.chains, "an item does", "items do"), w.chainAt))
+		w.v.found(v.format("%s not link to the slot's previous item, first at item %d: key queries may be incomplete", plural(w.chains, "an item does", "items do"), w.chainAt))
 	}
 	buf := make([]byte, 64<<10)
 	var bad, badAt int64
@@ -178,12 +178,12 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	if bad > 0 {
 		v := *finding
 		v.Kind, v.At, v.Count = KindIndexChain, format.IndexHeaderBytes+badAt*format.IndexSlotBytes, bad
-		w.v.found(v.format("%s not name the newest item, the first is slot %d: queries by key may find less", plural(bad, "a slot does", "slots do"), badAt))
+		w.v.found(v.format("%s not point to the newest item, first at slot %d: key queries may be incomplete", plural(bad, "a slot does", "slots do"), badAt))
 	}
 	return nil
 }
 
-// record takes a good record: its items come next.
+// record checks the items of a valid record, which come next.
 func (w *indexWalk) record(view *message.View) error {
 	if len(w.v.d.Index) == 0 && !w.expect {
 		return nil
@@ -227,7 +227,7 @@ func (w *indexWalk) record(view *message.View) error {
 	return nil
 }
 
-// match finds the key that an item stands for.
+// match pairs an item with one of the record's keys.
 func (w *indexWalk) match(item format.IndexItem, phy message.PhyOffset) {
 	twice := false
 	for i := range w.expected {
@@ -243,13 +243,13 @@ func (w *indexWalk) match(item format.IndexItem, phy message.PhyOffset) {
 		}
 	}
 	if twice {
-		w.strayItem(phy, Note, KindIndexTwice, "%s: the index has it already; queries of the original return it twice")
+		w.strayItem(phy, Note, KindIndexTwice, "%s: duplicate; Apache RocketMQ returns the message twice")
 		return
 	}
 	w.strayItem(phy, Fault, KindIndexItem, fmt.Sprintf("%%s: no key of the record there has hash %d", item.Hash))
 }
 
-// skip passes over the items of a damaged record.
+// skip consumes the items of a corrupt record.
 func (w *indexWalk) skip(phy message.PhyOffset) error {
 	if err := w.upTo(phy); err != nil {
 		return err
@@ -263,7 +263,7 @@ func (w *indexWalk) skip(phy message.PhyOffset) error {
 	}
 }
 
-// upTo judges the items in front of a position: they name no record that the walk met.
+// upTo checks the items that point before phy, which no scanned record has claimed.
 func (w *indexWalk) upTo(phy message.PhyOffset) error {
 	for {
 		item, ok, err := w.peek()
@@ -291,7 +291,7 @@ func (w *indexWalk) judgeStray(item format.IndexItem) error {
 		fits := false
 		w.scratch = indexKeys(&w.v.peek.View, w.scratch, func(key []byte, _ bool) { fits = fits || keyHash(key) == item.Hash })
 		if fits {
-			w.strayItem(item.Phy, Note, KindIndexTwice, "%s: out of order, or the index has it already")
+			w.strayItem(item.Phy, Note, KindIndexTwice, "%s: out of order or duplicate")
 			return nil
 		}
 		w.strayItem(item.Phy, Fault, KindIndexItem, "%s: no key of the record there has its hash")
@@ -301,14 +301,15 @@ func (w *indexWalk) judgeStray(item format.IndexItem) error {
 		return nil
 	}
 	if w.v.inDamage(item.Phy) {
-		w.strayItem(item.Phy, Note, KindIndexItem, "%s: of a damaged part of the log")
+		w.strayItem(item.Phy, Note, KindIndexItem, "%s: points into a corrupt range")
 		return nil
 	}
-	w.strayItem(item.Phy, Fault, KindIndexItem, "%s: there is no good record")
+	w.strayItem(item.Phy, Fault, KindIndexItem, "%s: no valid record there")
 	return nil
 }
 
-// strayItem adds the current item to the run of the same kind. In what, %s is the number of items.
+// strayItem adds the current item to a run of the same kind. %s in what is replaced by a
+// description of the items.
 func (w *indexWalk) strayItem(phy message.PhyOffset, level Level, kind, what string) {
 	r := &w.stray
 	if r.Count > 0 && r.Kind == kind && r.last+1 == message.QueueOffset(w.n) {
@@ -338,7 +339,7 @@ func (w *indexWalk) flushStray() {
 	w.v.found(&f)
 }
 
-// miss adds a record without items to the run of neighbours.
+// miss adds an unindexed record to the current run.
 func (w *indexWalk) miss(phy message.PhyOffset, class, what string) {
 	level := Fault
 	if w.v.d.Abort && w.end >= 0 && phy >= max(w.end, w.v.crash.from) {
@@ -372,13 +373,13 @@ func (w *indexWalk) flushMissing() {
 	if f.Level == Note {
 		f.What = text + " yet" + w.v.nextStart("adds them")
 	} else {
-		f.Original = "a clean start of the original does not add them"
+		f.Original = "Apache RocketMQ does not add them after a clean shutdown"
 	}
 	r.Count = 0
 	w.v.found(&f)
 }
 
-// finish judges what is left behind the end of the log.
+// finish checks the remaining items.
 func (w *indexWalk) finish() error {
 	w.flushMissing()
 	for {
@@ -392,7 +393,7 @@ func (w *indexWalk) finish() error {
 			err = w.judgeStray(item)
 		case w.v.d.Held: // written since
 		default:
-			w.strayItem(item.Phy, Fault, KindIndexItem, fmt.Sprintf("%%s: behind the end of the log, %d", w.v.end))
+			w.strayItem(item.Phy, Fault, KindIndexItem, fmt.Sprintf("%%s: past the end of the log at %d", w.v.end))
 		}
 		if err != nil {
 			return err

@@ -10,27 +10,27 @@ import (
 	"peregrine/store/format"
 )
 
-// queueState is what the walk knows of a queue.
+// queueState is the scan's position in a queue.
 type queueState struct {
 	dir   *Queue // nil: no directory
 	topic string
 	id    message.QueueID
-	first message.QueueOffset // of the first record met
-	next  message.QueueOffset // behind the last one; -1 = none met
+	first message.QueueOffset // of the first scanned record
+	next  message.QueueOffset // after the last one, or -1
 	phy   message.PhyOffset   // of the last one
 	run   run
 }
 
-// run is a finding about neighbouring units that goes on as long as the same is wrong.
+// run merges consecutive units with the same problem into one finding.
 type run struct {
 	Finding
-	what    string // with %d for the number of units
+	what    string // %s is replaced by a description of the units
 	class   string
 	last    message.QueueOffset
 	lastPhy message.PhyOffset
 }
 
-// lateRecord gets a second look: a broker is running, and its dispatcher may not have come there yet.
+// lateRecord is a record that a running broker may not have dispatched yet.
 type lateRecord struct {
 	q    *queueState
 	off  message.QueueOffset
@@ -60,7 +60,7 @@ func (v *verifier) queue(topic []byte, id message.QueueID) *queueState {
 	return v.addQueue(q)
 }
 
-// claim takes a record in its queue: its offset is the next one, and its unit says the same as the record.
+// claim checks that a record continues its queue's sequence and matches its unit.
 func (v *verifier) claim(view *message.View, damaged bool) error {
 	if !format.EntersQueue(view.SysFlag) {
 		return v.claimsNone(view)
@@ -88,7 +88,7 @@ func (v *verifier) claim(view *message.View, damaged bool) error {
 		id, o := int32(q.id), int64(off)
 		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
 		if off >= q.first {
-			v.found(f.format("an earlier record of the queue has this offset already"))
+			v.found(f.format("an earlier record of the queue has the same offset"))
 		} else {
 			v.found(f.format("the offset is smaller than those of earlier records of the queue"))
 		}
@@ -105,7 +105,8 @@ func (v *verifier) claim(view *message.View, damaged bool) error {
 	return v.compare(q, off, view, damaged)
 }
 
-// claimsNone is claim for a record that enters no queue, by its sysFlag. These have queue offset 0, and no queue keeps a place for one.
+// checkUnqueued checks a record whose sysFlag keeps it out of the queues. It must have queue offset
+// 0 and no pre-blank unit.
 func (v *verifier) claimsNone(view *message.View) error {
 	q := v.queues[string(view.Topic)][view.QueueID]
 	if view.QueueOffset == 0 {
@@ -123,7 +124,7 @@ func (v *verifier) claimsNone(view *message.View) error {
 	f := v.d.place(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 	id, o := int32(view.QueueID), int64(view.QueueOffset)
 	f.Topic, f.Queue, f.Offset = string(view.Topic), &id, &o
-	v.found(f.format("the record has a place in a queue, and sysFlag %#x, of a message that enters none", view.SysFlag))
+	v.found(f.format("the record has a queue offset, but sysFlag %#x excludes it from the queues", view.SysFlag))
 	return nil
 }
 
@@ -149,7 +150,7 @@ func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message
 	return v.judge(q, off, u, view, wantTagsOf(view), damaged)
 }
 
-// judge says what is wrong with the unit of a record.
+// checkUnit reports any mismatch between a record and its unit.
 func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags, damaged bool) error {
 	phy := view.PhyOffset
 	if !damaged && u.Phy == phy && u.Size == view.Size {
@@ -158,7 +159,7 @@ func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *m
 		}
 	}
 	switch {
-	case damaged: // the record itself is reported; its unit may name it or keep its place
+	case damaged: // already reported; any unit is acceptable
 		v.flush(q)
 	case !u.Valid():
 		v.noUnit(q, off, phy)
@@ -166,11 +167,11 @@ func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *m
 		if v.o.Hidden != nil {
 			v.o.Hidden(q.topic, q.id, off)
 		}
-		v.extend(q, KindUnit, Fault, off, phy, "hidden", "%s: the record is good, the unit hides it", "")
+		v.extend(q, KindUnit, Fault, off, phy, "hidden", "%s: a placeholder hides a valid record", "")
 	case u.Phy != phy:
-		v.extend(q, KindUnit, Fault, off, phy, "position", fmt.Sprintf("%%s: the first names position %d, the record is at %d", u.Phy, phy), "")
+		v.extend(q, KindUnit, Fault, off, phy, "position", fmt.Sprintf("%%s: the first points to position %d, the record is at %d", u.Phy, phy), "")
 	case u.Size != view.Size:
-		v.extend(q, KindUnit, Fault, off, phy, "size", fmt.Sprintf("%%s: the first says %d bytes, the record has %d", u.Size, view.Size), "")
+		v.extend(q, KindUnit, Fault, off, phy, "size", fmt.Sprintf("%%s: the first has size %d, the record %d", u.Size, view.Size), "")
 	case !tags.match(u.Tags, q.topic, view.StoreTimestamp):
 		v.extend(q, KindUnit, Fault, off, phy, "tags", fmt.Sprintf("%%s: the first has tags code %d, the record %v", u.Tags, tags),
 			tags.consequence())
@@ -215,7 +216,7 @@ func (w wantTags) consequence() string {
 	return "consumers that filter by tag get the wrong messages"
 }
 
-// noUnit takes a record that no consumer gets.
+// noUnit reports a record without a unit.
 func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.PhyOffset) {
 	covered := v.d.Checkpoint.LogicsPhysicalOffset
 	switch {
@@ -224,23 +225,23 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.Ph
 		v.flush(q)
 	case v.d.Abort && phy < v.crash.from:
 		v.extend(q, KindNoUnit, Fault, off, phy, "early", "%s is missing: consumers do not get the record",
-			fmt.Sprintf("the original's next start begins at %d and never makes it anew", v.crash.from))
+			fmt.Sprintf("Apache RocketMQ recovers from %d and never rebuilds it", v.crash.from))
 	case v.d.Abort && (v.unitsEnd > 0 && phy >= v.unitsEnd || covered > 0 && phy > covered):
-		v.extend(q, KindNoUnit, Note, off, phy, "lag", "%s is missing: not dispatched yet when the broker ended"+v.nextStart("does it"), "")
+		v.extend(q, KindNoUnit, Note, off, phy, "lag", "%s is missing: not yet dispatched when the broker stopped"+v.nextStart("dispatches it"), "")
 	case v.d.Abort:
-		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record", "a start after a crash makes it anew")
+		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record", "crash recovery rebuilds it")
 	case phy < v.unitsEnd:
 		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record",
-			"a clean start of the original does not make it anew and gives the queue offset out again")
+			"after a clean shutdown Apache RocketMQ does not rebuild it and reuses the queue offset")
 	case phy == v.unitsEnd:
 		v.extend(q, KindNoUnit, Fault, off, phy, "edge", "%s is missing: consumers do not get the record",
-			"a clean start of the original passes over it, and the entries behind it in this queue shift by one")
+			"after a clean shutdown Apache RocketMQ skips it, and later units of this queue shift by one")
 	default:
-		v.extend(q, KindNoUnit, Fault, off, phy, "behind", "%s is missing: consumers do not get the record"+v.nextStart("makes it anew"), "")
+		v.extend(q, KindNoUnit, Fault, off, phy, "trailing", "%s is missing: consumers do not get the record"+v.nextStart("rebuilds it"), "")
 	}
 }
 
-// extend adds one unit to the queue's run of the same class, or begins another. In what, %s is the number of units.
+// extend adds a unit to the queue's current run, or starts a new run if the class differs.
 func (v *verifier) extend(q *queueState, kind string, level Level, off message.QueueOffset, phy message.PhyOffset, class, what, original string) {
 	r := &q.run
 	if r.Count > 0 && r.class == kind+class && r.last+1 == off {
@@ -274,7 +275,7 @@ func (v *verifier) flush(q *queueState) {
 	v.found(&f)
 }
 
-// unclaimed looks at units between two records of a queue that follow each other in the log: no record has these offsets.
+// unclaimed checks the units of [from, to), a gap in the queue's sequence of records.
 func (v *verifier) unclaimed(q *queueState, from, to message.QueueOffset) error {
 	var limit message.QueueOffset
 	if q.dir != nil {
@@ -307,7 +308,7 @@ func (v *verifier) unclaimed(q *queueState, from, to message.QueueOffset) error 
 	return nil
 }
 
-// strayUnit says what a unit is that belongs to no record.
+// strayUnit classifies a unit that no record has claimed.
 func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) error {
 	switch {
 	case u.IsPreBlank():
@@ -343,13 +344,13 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 		v.report.Expired++
 		v.flush(q)
 	case (verdict == format.RecordValid || verdict == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
-		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record stand out of order", "")
+		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record are out of order", "")
 	case verdict == format.RecordValid:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset), "")
 	case verdict == format.RecordBlank:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "blank", "%s: the file ends there", "")
 	case v.inDamage(u.Phy):
-		v.extend(q, KindStrayUnit, Note, off, u.Phy, "damage", "%s names a damaged part of the log", "")
+		v.extend(q, KindStrayUnit, Note, off, u.Phy, "corrupt", "%s points into a corrupt range", "")
 	default:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "bad", "%s: "+escapePercent(v.peek.Reason), "")
 	}
@@ -367,7 +368,7 @@ func escapePercent(s string) string {
 	return string(b)
 }
 
-// finishQueue looks at the units in front of the first record of the log and behind the last one.
+// finishQueue checks the units before the queue's first record and after its last.
 func (v *verifier) finishQueue(q *queueState) error {
 	v.flush(q)
 	if q.dir == nil || len(q.dir.Files) == 0 {
@@ -388,7 +389,7 @@ func (v *verifier) finishQueue(q *queueState) error {
 	return v.behind(q, behind, limit)
 }
 
-// before checks the units of deleted records.
+// checkLeading checks the units of expired records.
 func (v *verifier) before(q *queueState, from, to message.QueueOffset) error {
 	newest := message.PhyOffset(-1)
 	err := v.d.eachUnit(q.dir, from, to, func(off message.QueueOffset, u Unit) error {
@@ -401,7 +402,7 @@ func (v *verifier) before(q *queueState, from, to message.QueueOffset) error {
 			v.report.Expired++
 			v.flush(q)
 		case u.Valid() && u.Phy < v.d.MinPhy():
-			v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s does not lie behind the one before it", "")
+			v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s does not point past its predecessor", "")
 		default:
 			return v.strayUnit(q, off, u)
 		}
@@ -411,7 +412,7 @@ func (v *verifier) before(q *queueState, from, to message.QueueOffset) error {
 	return err
 }
 
-// behind checks what follows the last record's unit: free space, as a rule.
+// checkTrailing checks the space after the last record's unit, which is normally empty.
 func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error {
 	hole := message.QueueOffset(-1)
 	newest := message.PhyOffset(-1)
@@ -429,7 +430,7 @@ func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error 
 		}
 		if hole >= 0 {
 			f := v.d.unitPlace(&Finding{Level: Fault, Kind: KindHole, Position: -1, Count: int64(off - hole)}, q.dir, hole)
-			v.found(f.format("%s, and units behind", plural(int64(off-hole), "an empty unit", "empty units")))
+			v.found(f.format("%s followed by written units", plural(int64(off-hole), "an empty unit", "empty units")))
 			hole = -1
 		}
 		switch {
@@ -439,8 +440,8 @@ func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error 
 			newest = u.Phy
 			v.report.Expired++
 		case u.Phy >= v.end:
-			v.extend(q, KindQueueAhead, Fault, off, u.Phy, "", fmt.Sprintf("%%s lies behind the end of the log, %d", v.end),
-				"a start cuts it; new messages get the queue offset again")
+			v.extend(q, KindQueueAhead, Fault, off, u.Phy, "", fmt.Sprintf("%%s points past the end of the log at %d", v.end),
+				"recovery truncates it and the queue offset is reused")
 		default:
 			return v.strayUnit(q, off, u)
 		}
@@ -450,7 +451,7 @@ func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error 
 	return err
 }
 
-// listQueueAgain finds the files that a running broker made or deleted since.
+// listQueueAgain picks up the files that a running broker has created or deleted.
 func (v *verifier) listQueueAgain(q *queueState) (err error) {
 	if v.d.Held {
 		q.dir.Files, err = v.d.listAgain(filepath.Join(v.d.Root, filepath.FromSlash(q.dir.Name)), &v.d.QueueFileBytes, KindQueueFile)
@@ -458,7 +459,7 @@ func (v *verifier) listQueueAgain(q *queueState) (err error) {
 	return err
 }
 
-// settleLate gives records of a running broker a second look.
+// recheckLate waits up to lateGrace for a running broker to dispatch the late records.
 func (v *verifier) settleLate() error {
 	for deadline := time.Now().Add(lateGrace); len(v.late) > 0; {
 		waiting := v.late[:0]

@@ -14,21 +14,19 @@ import (
 	"peregrine/store/format"
 )
 
-// A unit of a queue, frozen by the original: size 2147483647 keeps a queue offset occupied.
-const ()
-
-// folder holds one folder for each run.
+// backupDirName holds one numbered subdirectory per repair.
 const folder = "peregrine.repair"
 
-// Applied says what Apply did.
+// Applied reports what Apply changed.
 type Applied struct {
-	Folder string // where what was replaced is kept; "" when nothing was
+	Folder string `json:"Folder"` // holds the backups; "" if there are none
 	Filled int    // fillers and end-of-file marks written
-	Moved  int    // files of queues and index moved away
+	Moved  int    // queue and index files moved there
 }
 
-// Apply carries the plan out, as far as the start that follows does not do it. Nobody else may work on the directory. begin is
-// called when everything that will be replaced is kept, before the first change (store.Options.Prepare).
+// Apply performs the part of the plan that the following recovery does not. The caller must hold
+// the directory's lock. begin is called after the corrupt bytes are backed up and before the first
+// change; see store.Options.Prepare.
 func (p *Plan) Apply(begin func() error) (Applied, error) {
 	if p.NeedsFill {
 		return Applied{}, ErrNeedsFill
@@ -60,11 +58,11 @@ type applier struct {
 	p    *Plan
 	root string
 	buf  []byte
-	made map[string]bool // folders, durable
+	made map[string]bool // directories known to be durable
 	done Applied
 }
 
-// keepBytes writes the damaged bytes into files of their own, and syncs them.
+// backUpLog durably copies the log ranges that will be overwritten or truncated.
 func (a *applier) keepBytes() error {
 	for i := range a.p.Places {
 		if place := &a.p.Places[i]; a.p.fill && len(place.Fills) > 0 {
@@ -93,7 +91,8 @@ func (a *applier) keepPlace(place *Place) error {
 	return a.copy(f.Path, place.At, place.Bytes, filepath.Join(dir, format.FileName(int64(place.Phy))))
 }
 
-// under makes a folder in that of this run, which gets a number that no run had before.
+// backupDir creates a subdirectory in this repair's backup directory, choosing an unused number on
+// the first call.
 func (a *applier) under(names ...string) (string, error) {
 	if a.done.Folder == "" {
 		for n := 1; ; n++ {
@@ -105,7 +104,7 @@ func (a *applier) under(names ...string) (string, error) {
 				return "", err
 			}
 			if n == runsMax {
-				return "", fmt.Errorf("%s holds %d runs: take them elsewhere", filepath.Join(a.root, folder), runsMax)
+				return "", fmt.Errorf("%s already holds %d repairs; move them elsewhere", filepath.Join(a.root, folder), runsMax)
 			}
 		}
 		a.made = map[string]bool{a.root: true}
@@ -114,7 +113,7 @@ func (a *applier) under(names ...string) (string, error) {
 	return dir, a.makeDir(dir)
 }
 
-// makeDir makes a folder with a durable name.
+// makeDir creates a directory durably.
 func (a *applier) makeDir(dir string) error {
 	if a.made[dir] {
 		return nil
@@ -130,7 +129,7 @@ func (a *applier) makeDir(dir string) error {
 	return a.fs.SyncDir(parent)
 }
 
-// copy makes a synced copy of a part of a file. What is zero stays a hole.
+// copy makes a sparse, synced copy of part of a file.
 func (a *applier) copy(from string, at, n int64, to string) error {
 	in, err := a.fs.OpenFile(from, os.O_RDONLY, 0)
 	if err != nil {
@@ -173,7 +172,7 @@ func allZero(b []byte) bool {
 	return true
 }
 
-// fill writes into the log and syncs it.
+// fill writes the fillers and syncs the log.
 func (a *applier) fill() error {
 	var file sysio.File
 	var path string
@@ -211,7 +210,7 @@ func (a *applier) fill() error {
 	return end()
 }
 
-// bytes is what is written for a fill.
+// bytes returns the encoding of f.
 func (p *Place) bytes(f *Fill) []byte {
 	if f.EndMark {
 		return message.AppendBlank(nil, f.Bytes)
@@ -221,7 +220,8 @@ func (p *Place) bytes(f *Fill) []byte {
 	return filler.Encode()
 }
 
-// moveAway moves the files of queues and index that are made again.
+// moveAway moves the queue and index files that are to be rebuilt, and fixes the queues that stay
+// in place.
 func (a *applier) moveAway() error {
 	for i := range a.p.Queues {
 		q := &a.p.Queues[i]
@@ -247,8 +247,8 @@ func (a *applier) moveAway() error {
 	return a.moveFiles(paths, "index")
 }
 
-// moveFiles moves the files of one folder, from the newest on: a cut in between leaves the beginning of a queue, not a part of it
-// that begins elsewhere.
+// moveFiles moves the files of one directory, newest first, so that an interruption leaves a prefix
+// of the queue.
 func (a *applier) moveFiles(paths []string, names ...string) error {
 	if len(paths) == 0 {
 		return nil
@@ -259,7 +259,7 @@ func (a *applier) moveFiles(paths []string, names ...string) error {
 	}
 	for i := len(paths) - 1; i >= 0; i-- {
 		to := filepath.Join(dir, filepath.Base(paths[i]))
-		if a.fs.Rename(paths[i], to) != nil { // between file systems, say
+		if a.fs.Rename(paths[i], to) != nil { // for example across file systems
 			info, err := a.fs.Stat(paths[i])
 			if err == nil {
 				err = a.copy(paths[i], 0, info.Size, to)
@@ -282,7 +282,7 @@ func (a *applier) moveFiles(paths []string, names ...string) error {
 	return a.fs.SyncDir(filepath.Dir(paths[0]))
 }
 
-// mendLengths gives the files of a queue that stay in their place the length that they must have. What they were is kept.
+// fixLengths backs up and resizes a queue's files of the wrong length.
 func (a *applier) mendLengths(q *QueueRepair) error {
 	for _, f := range q.dir.Files {
 		if f.Size == a.p.dir.QueueFileBytes {
@@ -305,7 +305,7 @@ func (a *applier) mendLengths(q *QueueRepair) error {
 	return nil
 }
 
-// setLength gives a file its length, durably.
+// setLength resizes a file durably.
 func (a *applier) setLength(path string, n int64) error {
 	file, err := a.fs.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -317,8 +317,8 @@ func (a *applier) setLength(path string, n int64) error {
 	return errors.Join(err, file.Close())
 }
 
-// closeHoles makes empty units of a queue whose files stay keep their places: a start takes the first one for the queue's end, and
-// would give out the offsets behind it again.
+// closeHoles fills empty units with pre-blank ones. Recovery would otherwise end the queue at the
+// first hole and reuse the later offsets.
 func (a *applier) closeHoles(q *QueueRepair) error {
 	for i, f := range q.dir.Files {
 		if i > 0 && f.Start != q.dir.Files[i-1].Start+a.p.dir.QueueFileBytes || f.Start >= int64(q.kept)*format.UnitBytes {

@@ -1,37 +1,36 @@
-// Package repair mends a store directory at rest, for `peregrine dump --repair`. It decides what has to be done from what package
-// inspect finds, keeps what it takes away, and leaves the making of queues and index to the store's recovery and to dispatch, which
-// do it at every start. It holds no lock: the store calls Apply while it has the directory (store.Options.Prepare).
+// Package repair implements peregrine dump --repair for the directory of a stopped broker. It plans
+// from the findings of package inspect, backs up what it replaces, and leaves rebuilding to the
+// store's normal recovery and dispatch. The store calls Apply with the directory locked
+// (store.Options.Prepare).
 //
-// # Damaged records
+// # Corrupt records
 //
-// A part of the log that holds no good record, with good ones behind it, is where a start of the original may cut the log. With
-// Options.Fill it is overwritten by whole records (message.Filler) and, at the end of a file, by an end-of-file mark:
+// Apache RocketMQ may truncate the log at a corrupt range. With Options.Fill the range is
+// overwritten with valid records (message.Filler) and, at the end of a file, an end-of-file mark:
 //
-//   - A record whose head is right, and fits what its queue says, becomes a filler of the same queue and offset; one with a damaged head
-//     that of the unit that names it.
-//   - In other parts, each unit that names a place there becomes a filler of its queue, offset and length. Queue offsets that must
-//     have lain there (their units only keep the place) get the shortest fillers between those, and the rest is filled with
-//     fillers that belong to no queue.
-//   - What is too short for that stays as it is, and is reported.
+//   - A single record becomes a filler with the same queue and offset, taken from its unit if the
+//     header is corrupt.
+//   - In other ranges, each unit that points there gets a filler of its size. Pre-blank units in
+//     between get minimal fillers, and the remainder gets fillers that belong to no queue.
+//   - Bytes too few for a record are left and reported.
 //
 // # Queues and index
 //
-// A queue that does not agree with the log is moved away and made again from the log, if the log shows every queue offset that
-// must not be given out again; otherwise its files stay, and recovery cuts and completes them. The index is moved away as a whole
-// when anything in it is wrong, or when fillers took the place of records that it names.
+// An inconsistent queue is moved away and rebuilt if the log accounts for all its offsets.
+// Otherwise it stays and recovery fixes it in place. The whole index is rebuilt if it has any fault
+// or fillers were written.
 //
-// # What is kept
+// # Backups
 //
-// peregrine.repair/<number>/, a new number with each run, which both brokers ignore:
+// Each repair creates peregrine.repair/<number>, which both brokers ignore:
 //
-//	commitlog/<position, 20 digits>      the bytes of the log from that position on, before they were replaced or cut
-//	consumequeue/<topic>/<queue>/<start>  files of queues that are made again
-//	index/<name>                          files of the index, likewise
+//	commitlog/<offset>                    log bytes that were overwritten or truncated
+//	consumequeue/<topic>/<queue>/<start>  queue files
+//	index/<name>                          index files
 //
-// # Cut at any point
+// # Interruption
 //
-// The damaged bytes are synced before the directory is touched. Then the directory is marked as crashed and unknown, so that any
-// start of peregrine looks at everything. Fillers are a function of the damage, the units and the log's other records: after a cut
-// the next run puts the same ones in the same places, and keeps what it finds there under a new number. Files of queues and index are
-// moved when the log is synced; what they held can be made from it.
+// A repair can be interrupted and repeated. The corrupt bytes are backed up first; then the
+// directory is marked for a full scan. Fillers are deterministic, so a second run writes the same
+// ones. Queue and index files are moved only after the log is synced.
 package repair

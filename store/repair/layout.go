@@ -9,12 +9,12 @@ import (
 	"peregrine/store/inspect"
 )
 
-// Fill is what takes the place of a part of the log.
+// Fill is the replacement for a range of the log.
 type Fill struct {
 	Phy   message.PhyOffset `json:"position"`
 	Bytes int64             `json:"bytes"`
-	// EndMark: an end-of-file mark, 8 bytes that say how long the rest of the file is. Else a filler: of Topic, Queue and Offset, or
-	// of no queue where Topic is "".
+	// EndMark selects an end-of-file mark. Otherwise it is a filler for Topic, Queue and Offset, or
+	// for no queue if Topic is empty.
 	EndMark bool                `json:"endMark,omitempty"`
 	Topic   string              `json:"topic,omitempty"`
 	Queue   message.QueueID     `json:"queue"`
@@ -23,7 +23,7 @@ type Fill struct {
 
 func (f *Fill) end() message.PhyOffset { return f.Phy + message.PhyOffset(f.Bytes) }
 
-// String says what it is.
+// String describes f for the repair plan.
 func (f *Fill) String() string {
 	switch {
 	case f.EndMark:
@@ -34,22 +34,22 @@ func (f *Fill) String() string {
 	return fmt.Sprintf("a filler of %d bytes at %d for %s queue %d offset %d", f.Bytes, f.Phy, inspect.Printable(f.Topic), f.Queue, f.Offset)
 }
 
-// stretch is a part of one file of the log, to be filled.
+// logRange is a range to fill, within one log file.
 type stretch struct {
 	from, end message.PhyOffset
-	endsFile  bool // the file ends there: an end-of-file mark does
+	endsFile  bool // it needs an end-of-file mark
 	lost      []inspect.LostUnit
 }
 
-// slot is a lost queue offset between the known ones of its queue.
+// slot is a lost queue offset whose position in the log is unknown.
 type slot struct {
 	inspect.LostUnit
-	low, high message.PhyOffset // it must lie in here
+	low, high message.PhyOffset // bounds from its neighbours in the queue
 	placed    bool
 }
 
-// layOut fills a stretch. left is how many bytes stay as they are, being too few for a record, and offsets how many queue offsets
-// found no room.
+// layOut plans the fills for s. left counts the bytes too few for a record, and offsets the queue
+// offsets that did not fit.
 func layOut(s stretch) (fills []Fill, left int64, offsets int) {
 	known, open := sortOut(&s)
 	pos := s.from
@@ -68,7 +68,7 @@ func layOut(s stretch) (fills []Fill, left int64, offsets int) {
 	return fills, left, offsets
 }
 
-// sortOut separates the lost units whose place and length can be right from the others.
+// partition separates the lost units with a plausible position and size from the rest.
 func sortOut(s *stretch) (known []Fill, open []slot) {
 	limit := s.end
 	if s.endsFile {
@@ -121,8 +121,8 @@ func sortOut(s *stretch) (known []Fill, open []slot) {
 	return known, open
 }
 
-// fillGap fills [from, end): with the open queue offsets that may lie there, as many as there is room for, and then with what
-// belongs to no queue. It returns how many bytes it could not fill.
+// fillGap fills [from, end) with as many eligible slots as fit and then with fillers of no queue.
+// It returns the number of bytes left unfilled.
 func fillGap(s *stretch, from, end message.PhyOffset, open []slot) (fills []Fill, left int64) {
 	room := int64(end - from)
 	mark := s.endsFile && end == s.end

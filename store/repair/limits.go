@@ -1,17 +1,18 @@
 package repair
 
 const (
-	// placesMax bounds the damaged places of one run, fillsMax what is put into all of them; the next run does the rest.
+	// rangesMax and fillsMax bound the corrupt ranges and fills of one repair. The next one handles
+	// the rest.
 	placesMax = 10_000
 	fillsMax  = 200_000
-	// lostMax bounds the queue offsets that are looked for in one place.
+	// lostMax bounds the lost queue offsets per range.
 	lostMax = 10_000
-	// fillerBytesMax is the longest filler that belongs to no queue, recordBytesMax the longest of a queue: the length of its
-	// unit, which may be damaged itself.
+	// fillerBytesMax bounds fillers of no queue. recordBytesMax bounds those sized from a unit,
+	// which may itself be corrupt.
 	fillerBytesMax = 1 << 20
 	recordBytesMax = 64 << 20
-	// copyBytes is what is copied at once.
+	// copyBytes is the size of the copy buffer.
 	copyBytes = 1 << 20
-	// runsMax is how many runs may leave their folders.
+	// runsMax is the highest number of a backup directory.
 	runsMax = 9999
 )

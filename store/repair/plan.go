@@ -13,20 +13,21 @@ import (
 	"peregrine/store/inspect"
 )
 
-// Options says what may be done and whom to tell.
+// Options configures Make.
 type Options struct {
 	Inspect  inspect.Options
-	Fill     bool   // replace damaged records
-	Refused  string // these two as inspect.VerifyOptions has them
+	Fill     bool   // overwrite corrupt records
+	Refused  string // Refused and Headers: see inspect.VerifyOptions
 	Heads    map[message.PhyOffset]int64
-	Found    func(inspect.Finding) // with each finding; may be nil
+	Found    func(inspect.Finding) // may be nil
 	Progress func(done, all int64) // bytes of the log, about once a second; may be nil
 }
 
-// ErrNeedsFill says that Options.Fill is missing: without fillers a start finds its way behind such a place only by the queues.
-var ErrNeedsFill = errors.New("parts of the log hold no readable record: nothing is done without --fill")
+// ErrNeedsFill means that the log has unparsable ranges and Options.Fill is not set. Without
+// fillers, recovery needs the existing queues to get past them.
+var ErrNeedsFill = errors.New("parts of the log are unreadable; repairing them requires --fill")
 
-// Place is a damaged part of the log.
+// Range is a corrupt range of the log and the plan for it.
 type Place struct {
 	Phy    message.PhyOffset `json:"position"`
 	Bytes  int64             `json:"bytes"`
@@ -34,45 +35,45 @@ type Place struct {
 	At     int64             `json:"at"`
 	Reason string            `json:"reason"`
 	Fills  []Fill            `json:"fills,omitempty"`
-	// Left says why something stays as it is, "" if nothing does.
+	// Left explains what cannot be repaired, if anything.
 	Left string `json:"left,omitempty"`
 
 	storeTime   message.Millis
 	propertyCRC bool
 }
 
-// QueueRepair is a queue that does not agree with the log.
+// QueueRepair is the plan for a queue that is inconsistent with the log.
 type QueueRepair struct {
 	Topic string          `json:"topic"`
 	Queue message.QueueID `json:"queue"`
 	Why   string          `json:"why"` // the first finding
-	// InPlace says why its files stay and are mended by the start, "" when they are moved away and made again.
+	// InPlace is the reason why the queue is fixed in place, or "" if it is rebuilt.
 	InPlace string `json:"inPlace,omitempty"`
 
 	dir  *inspect.Queue
-	kept message.QueueOffset // empty units in front of this one are made to keep their places; 0 = none
+	kept message.QueueOffset // holes below it are filled with pre-blank units
 }
 
-// Plan is what a repair does.
+// Plan describes a repair.
 type Plan struct {
 	Report inspect.Report
 	Places []Place
-	More   int64 // damaged places beyond placesMax
+	More   int64 // corrupt ranges beyond rangesMax
 	Queues []QueueRepair
 	Index  []*inspect.IndexFile // files to be moved away
-	// Reindex says that the index is made again, whether it has files or not.
+	// Reindex is set if the index is rebuilt, even if it has no files.
 	Reindex bool
-	Short   []inspect.File // of the log, cut short in front of its end: they are given their length
-	Tail    Place          // what stands behind the end of the log and is cut by the start; no Bytes when nothing does
-	Crashed bool           // the start recovers
-	// NeedsFill says that Apply refuses with ErrNeedsFill.
+	Short   []inspect.File // truncated log files to extend
+	Tail    Place          // data after the end of the log, which recovery truncates
+	Crashed bool           // crash recovery is due
+	// NeedsFill means that Apply will return ErrNeedsFill.
 	NeedsFill bool
 
 	fill bool
 	dir  *inspect.Directory
 }
 
-// Nothing tells that the directory is as it should be.
+// Nothing reports whether there is nothing to repair.
 func (p *Plan) Nothing() bool { return p.Report.Clean() && !p.Crashed }
 
 type queueName struct {
@@ -85,7 +86,7 @@ type offsetName struct {
 	offset message.QueueOffset
 }
 
-// planner collects what verification tells.
+// planner builds a Plan from verification results.
 type planner struct {
 	o      Options
 	d      *inspect.Directory
@@ -94,14 +95,14 @@ type planner struct {
 	faults map[queueName]string // the first finding about a queue
 	order  []queueName
 	ends   map[queueName]inspect.QueueEnd
-	next   map[queueName]message.QueueOffset // behind the last record, fillers included
+	next   map[queueName]message.QueueOffset // offset after the last record or filler
 	taken  map[offsetName]bool               // offsets that have a record already
 	index  bool
 	fills  int
-	unread bool // a stretch of the log cannot be read and stays so
+	unread bool // part of the log will remain unreadable
 }
 
-// Make looks at everything and says what a repair would do. It changes nothing.
+// Make verifies the directory and plans its repair. It changes nothing.
 func Make(o Options) (*Plan, error) {
 	d, err := inspect.Open(o.Inspect)
 	if err != nil {
@@ -124,7 +125,7 @@ func Make(o Options) (*Plan, error) {
 			p.ends[name], p.next[name] = e, e.Next
 		},
 		Hidden: func(topic string, id message.QueueID, offset message.QueueOffset) {
-			if len(p.taken) < fillsMax { // more than an earlier run can have left half done
+			if len(p.taken) < fillsMax { // the most that an interrupted repair can leave
 				p.taken[offsetName{queueName{topic, id}, offset}] = true
 			}
 		},
@@ -150,7 +151,7 @@ func Make(o Options) (*Plan, error) {
 	return &p.plan, nil
 }
 
-// found notes what a finding means for queues and index.
+// found marks the queue or the index that a fault affects.
 func (p *planner) found(f inspect.Finding) {
 	if p.o.Found != nil {
 		p.o.Found(f)
@@ -181,7 +182,8 @@ func (p *planner) found(f inspect.Finding) {
 	}
 }
 
-// places decides what is put into damaged places: first where the record says itself what it is, then where units have to say it.
+// planRanges plans the fillers: first for records that identify themselves, then for ranges that
+// depend on units.
 func (p *planner) places() error {
 	p.plan.Places = make([]Place, 0, len(p.damage))
 	var unknown []int
@@ -224,7 +226,7 @@ func (p *planner) places() error {
 	return nil
 }
 
-// parts cuts damage at the ends of files.
+// parts splits x at file boundaries.
 func (p *planner) parts(x *inspect.Damage) (all []Place) {
 	for phy, end := x.Phy, x.Phy+message.PhyOffset(x.Bytes); phy < end; {
 		f := p.d.LogFile(phy)
@@ -239,7 +241,8 @@ func (p *planner) parts(x *inspect.Damage) (all []Place) {
 	return all
 }
 
-// fillRecord fills the place of a record whose head is right, if it fits what its queue says.
+// fillRecord plans the filler for a single record. It returns false if the record's identity
+// contradicts its queue.
 func (p *planner) fillRecord(x *inspect.Damage, place *Place) (bool, error) {
 	fill := Fill{Phy: place.Phy, Bytes: place.Bytes}
 	if format.EntersQueue(x.SysFlag) {
@@ -252,7 +255,7 @@ func (p *planner) fillRecord(x *inspect.Damage, place *Place) (bool, error) {
 		fill.Topic, fill.Queue, fill.Offset = x.Topic, x.Queue, x.Offset
 	}
 	if place.Bytes < int64(message.FillerBytesMin(fill.Topic)) || place.Bytes > recordBytesMax {
-		place.Left = fmt.Sprintf("a filler has %d bytes at least", message.FillerBytesMin(fill.Topic))
+		place.Left = fmt.Sprintf("a filler needs at least %d bytes", message.FillerBytesMin(fill.Topic))
 		return true, nil
 	}
 	place.Fills = []Fill{fill}
@@ -260,7 +263,7 @@ func (p *planner) fillRecord(x *inspect.Damage, place *Place) (bool, error) {
 	return true, nil
 }
 
-// fillStretch fills a place that does not say what it held.
+// fillRange plans the fillers for a range of unknown content.
 func (p *planner) fillStretch(place *Place) error {
 	end := place.Phy + message.PhyOffset(place.Bytes)
 	lost, err := p.d.LostUnits(place.Phy, end, lostMax)
@@ -275,10 +278,10 @@ func (p *planner) fillStretch(place *Place) error {
 	place.Fills, left, offsets = layOut(stretch{from: place.Phy, end: end, endsFile: int64(end)%p.d.SegmentBytes == 0, lost: lost})
 	switch {
 	case left > 0:
-		place.Left = fmt.Sprintf("%d bytes are too few for a record: they stay, and the original may cut the log there", left)
+		place.Left = fmt.Sprintf("%d bytes are too few for a record and remain; Apache RocketMQ may truncate the log there", left)
 		p.unread = true
 	case offsets > 0:
-		place.Left = fmt.Sprintf("%d queue offsets find no room: their units keep their places", offsets)
+		place.Left = fmt.Sprintf("%d queue offsets do not fit and keep their placeholder units", offsets)
 	}
 	if !p.room(place) {
 		return nil
@@ -290,7 +293,7 @@ func (p *planner) fillStretch(place *Place) error {
 	return nil
 }
 
-// room counts the fills of a place against fillsMax.
+// withinLimit counts the range's fills against fillsMax and drops them if it is exceeded.
 func (p *planner) room(place *Place) bool {
 	if p.fills+len(place.Fills) > fillsMax {
 		place.Fills, place.Left = nil, "left to the next run"
@@ -301,7 +304,7 @@ func (p *planner) room(place *Place) bool {
 	return true
 }
 
-// queues decides which queues are made again, and which are mended where they are.
+// queues decides which queues are rebuilt and which are fixed in place.
 func (p *planner) queues() error {
 	slices.SortFunc(p.order, func(a, b queueName) int { return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.id, b.id)) })
 	for _, name := range p.order {
@@ -315,9 +318,9 @@ func (p *planner) queues() error {
 		}
 		switch {
 		case p.unread:
-			r.InPlace = "parts of the log cannot be read, and units show where it goes on"
+			r.InPlace = "its units are needed to skip unreadable parts of the log"
 		case kept > max(p.next[name], 0):
-			r.InPlace = fmt.Sprintf("only its units show that offsets up to %d were given out", kept-1)
+			r.InPlace = fmt.Sprintf("only its units show that offsets up to %d were assigned", kept-1)
 			r.kept = kept
 		}
 		p.plan.Queues = append(p.plan.Queues, r)
@@ -331,7 +334,7 @@ func (p *planner) tail() error {
 		return err
 	}
 	t := &p.plan.Tail
-	t.Phy, t.Bytes, t.Reason = from, int64(to-from), "behind the end of the log"
+	t.Phy, t.Bytes, t.Reason = from, int64(to-from), "after the end of the log"
 	if f := p.d.LogFile(from); f != nil {
 		t.File, t.At = f.Name, int64(from)-f.Start
 	}

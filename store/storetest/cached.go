@@ -9,7 +9,8 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// TellsWhatIsCached tells whether the file system of dir supports reads that do not wait (sysio.File.ReadCachedAt).
+// TellsWhatIsCached reports whether the file system of dir supports non-blocking reads
+// (sysio.File.ReadCachedAt).
 func TellsWhatIsCached(t testing.TB, dir string) bool {
 	t.Helper()
 	f, err := sysio.OS{}.OpenFile(filepath.Join(dir, "cached"), os.O_RDWR|os.O_CREATE, 0o644)

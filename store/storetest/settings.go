@@ -12,14 +12,14 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Sizes of the test stores: many files out of few messages.
+// File sizes small enough that a few messages span many files.
 const (
 	SegmentBytes   = 64 << 10
 	QueueFileBytes = 200 * format.UnitBytes
 	ExtFileBytes   = 50*format.ExtUnitBytes + 10
 )
 
-// testSettings returns the settings of a store with small files and no timers, after applying change.
+// Settings returns the settings of a store with small files and no timers, after applying change.
 func Settings(root string, change ...func(*base.Settings)) base.Settings {
 	set := base.Settings{
 		Root: root, LogDir: filepath.Join(root, "commitlog"), QueueDir: filepath.Join(root, format.QueueDirName),

@@ -13,15 +13,15 @@ import (
 	"peregrine/internal/testutil"
 )
 
-// Variant is a directory of the original, clean-5.5.0, with damage, and what the original made of it (testdata/damaged.json of store).
+// Variant describes a corruption of the fixture clean-5.5.0 and how Apache RocketMQ handled it.
 type Variant struct {
-	Name, Damage string
-	Changes      []Change
-	Original     struct {
+	Name     string
+	Changes  []Change
+	Original struct {
 		Starts bool
 		End    message.PhyOffset
 		Served int
-	}
+	} `json:"original"`
 }
 
 // Change is one change of a file.
@@ -33,7 +33,7 @@ type Change struct {
 	Hex, Text    string
 }
 
-// Variants reads all of them.
+// Variants reads the variants from a JSON file.
 func Variants(t testing.TB, path string) []Variant {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -50,7 +50,7 @@ func Variants(t testing.TB, path string) []Variant {
 	return all
 }
 
-// Make damages a copy of the undamaged directory at root.
+// Make returns a copy of whole with the variant applied to the directory at root.
 func (v *Variant) Make(t testing.TB, whole *faultfs.FS, root string) *faultfs.FS {
 	t.Helper()
 	fsys := whole.Kill()
@@ -66,7 +66,7 @@ func (c *Change) make(t testing.TB, fsys *faultfs.FS, path string) {
 		if err := fsys.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		if fsys.Remove(filepath.Dir(path)) == nil { // the last file of a folder takes it along
+		if fsys.Remove(filepath.Dir(path)) == nil { // also remove emptied directories
 			_ = fsys.Remove(filepath.Dir(filepath.Dir(path)))
 		}
 		return
