@@ -212,8 +212,8 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 				if round == 1 && r.Checked != 0 {
 					t.Errorf("after a clean stop %d records were looked at", r.Checked)
 				}
-				if v.Original.Starts && v.Original.Served > len(got)+1 {
-					t.Errorf("the original serves %d, this %d", v.Original.Served, len(got))
+				if v.Apache.Starts && v.Apache.Served > len(got)+1 {
+					t.Errorf("the original serves %d, this %d", v.Apache.Served, len(got))
 				}
 				if round == 1 {
 					s.abandon()

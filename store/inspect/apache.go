@@ -9,14 +9,14 @@ import (
 // shutdown that is the newest file whose first record is valid and not past the queues
 // (CommitLog.recoverNormally); after a crash, the newest that the checkpoint covers
 // (isMmapFileMatchedRecover). It goes back at most ten files.
-func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset) (clean, crash message.PhyOffset, err error) {
+func (d *Directory) apacheScanStarts(peek *logReader, queuesEnd message.PhyOffset) (clean, crash message.PhyOffset, err error) {
 	find := func(fits func() bool) (message.PhyOffset, error) {
 		for i := len(d.Log) - 1; ; i-- {
 			start := message.PhyOffset(d.Log[i].Start)
-			if i == 0 || i == len(d.Log)-originalFilesBack {
+			if i == 0 || i == len(d.Log)-apacheFilesBack {
 				return start, nil
 			}
-			v, err := peek.look(start)
+			v, err := peek.read(start)
 			if err != nil {
 				return 0, err
 			}
@@ -42,7 +42,7 @@ func (d *Directory) originalStarts(peek *logReader, queuesEnd message.PhyOffset)
 }
 
 // truncation is where one kind of Apache start would truncate the log.
-type cut struct {
+type truncation struct {
 	from message.PhyOffset // start of its scan
 	at   message.PhyOffset // -1 if it would not
 	why  string
@@ -50,7 +50,7 @@ type cut struct {
 }
 
 // observe records corruption that Apache can detect.
-func (c *cut) meet(at message.PhyOffset, why string) {
+func (c *truncation) observe(at message.PhyOffset, why string) {
 	if c.at < 0 && at >= c.from {
 		c.at, c.why = at, why
 	}

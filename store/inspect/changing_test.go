@@ -82,10 +82,10 @@ func noFindings(t *testing.T, d *Directory) Report {
 }
 
 // empty takes the bytes of all files below a folder away and returns what gives them back.
-func (m memFS) empty(folder string) (restore func()) {
+func (m memFS) empty(dirName string) (restore func()) {
 	had := map[string][]byte{}
 	for name, b := range m.files {
-		if strings.HasPrefix(name, folder+"/") || name == folder {
+		if strings.HasPrefix(name, dirName+"/") || name == dirName {
 			had[name], m.files[name] = b, nil
 		}
 	}
@@ -98,23 +98,23 @@ func (m memFS) empty(folder string) (restore func()) {
 
 // A file has no length yet when it was made a moment ago. It tells nothing then, neither about itself nor about others.
 func TestFilesThatAreBeingMade(t *testing.T) {
-	folders := []string{"commitlog", "consumequeue", "consumequeue_ext", "index", "checkpoint"}
-	for _, folder := range folders {
-		t.Run(folder, func(t *testing.T) {
+	dirNames := []string{"commitlog", "consumequeue", "consumequeue_ext", "index", "checkpoint"}
+	for _, dirName := range dirNames {
+		t.Run(dirName, func(t *testing.T) {
 			m := fixture(t, "ext-5.5.0")
-			m.empty(folder)
-			if folder == "commitlog" { // queues come after the log
+			m.empty(dirName)
+			if dirName == "commitlog" { // queues come after the log
 				m.empty("consumequeue")
 			}
-			if folder == "consumequeue_ext" {
+			if dirName == "consumequeue_ext" {
 				m.empty("consumequeue")
 			}
 			noFindings(t, changingFS{memFS: m}.running(t))
 		})
 		// And it gets its length while the rest is listed.
-		t.Run(folder+" meanwhile", func(t *testing.T) {
+		t.Run(dirName+" meanwhile", func(t *testing.T) {
 			m := fixture(t, "ext-5.5.0")
-			want, restore := m.clone(), m.empty(folder)
+			want, restore := m.clone(), m.empty(dirName)
 			fsys := changingFS{memFS: m, opens: func(path string) {
 				if path == "checkpoint" { // the last thing that Open reads
 					restore()
@@ -122,7 +122,7 @@ func TestFilesThatAreBeingMade(t *testing.T) {
 			}}
 			d := fsys.running(t)
 			r := noFindings(t, d)
-			if _, whole := verify(t, changingFS{memFS: want}.running(t)); folder != "consumequeue" && (r.Records != whole.Records || r.Units != whole.Units) {
+			if _, whole := verify(t, changingFS{memFS: want}.running(t)); dirName != "consumequeue" && (r.Records != whole.Records || r.Units != whole.Units) {
 				t.Errorf("%+v, expected %+v", r, whole)
 			}
 		})
@@ -144,11 +144,11 @@ func TestEmptyFilesAtRest(t *testing.T) {
 // A listing takes a while. One that misses a file in the middle, made or deleted meanwhile, is no gap.
 func TestListingsThatMissFiles(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
-	for _, folder := range []string{"commitlog", "consumequeue"} {
-		t.Run(folder, func(t *testing.T) {
+	for _, dirName := range []string{"commitlog", "consumequeue"} {
+		t.Run(dirName, func(t *testing.T) {
 			missed := 0
 			noFindings(t, changingFS{memFS: m, seen: func(path string, infos []sysio.Info) []sysio.Info {
-				if strings.HasPrefix(path, folder) && len(infos) > 2 && !infos[1].Dir && missed < listingsMax-1 {
+				if strings.HasPrefix(path, dirName) && len(infos) > 2 && !infos[1].Dir && missed < listingsMax-1 {
 					missed++
 					infos = slices.Delete(infos, 1, 2)
 				}
@@ -207,7 +207,7 @@ func TestLogFilesDeletedUnderTheWalk(t *testing.T) {
 func TestQueueAndIndexFilesDeletedUnderTheWalk(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	whole := changingFS{memFS: m.clone()}.running(t)
-	begin := int64(whole.Index[0].Head.EndPhy)/whole.SegmentBytes*whole.SegmentBytes + whole.SegmentBytes
+	begin := int64(whole.Index[0].Header.EndPhy)/whole.SegmentBytes*whole.SegmentBytes + whole.SegmentBytes
 	d := changingFS{memFS: m, after: func(path string) {
 		if path != whole.Log[0].Name { // the walk has the first file in its buffer
 			return

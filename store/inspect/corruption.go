@@ -11,7 +11,7 @@ import (
 
 // Corruption is an invalid range of the log that valid records follow. It lies within one file
 // unless ranges were merged (see suspectsMax).
-type Damage struct {
+type Corruption struct {
 	Phy    message.PhyOffset
 	Bytes  int64
 	Reason string
@@ -24,7 +24,7 @@ type Damage struct {
 	SysFlag int32
 	// Header means that the range is one record with a corrupt header. The fields above, if set,
 	// then come from its unit.
-	Head bool
+	Header bool
 	// StoreTime is that of the preceding valid record or, failing that, the following one.
 	// PropertyCRC reports whether the following one has a property CRC.
 	StoreTime   message.Millis
@@ -40,18 +40,18 @@ type QueueEnd struct {
 }
 
 // notifyCorrupt calls VerifyOptions.Corrupt. v.log.View is the valid record after s.
-func (v *verifier) tellDamage(s *suspect) {
-	if v.o.Damaged == nil {
+func (v *verifier) notifyCorrupt(s *suspect) {
+	if v.o.Corrupt == nil {
 		return
 	}
-	d := Damage{Phy: s.phy, Bytes: s.bytes, Reason: s.reason, StoreTime: v.lastStore, PropertyCRC: v.log.View.HasPropertyCRC()}
+	d := Corruption{Phy: s.phy, Bytes: s.bytes, Reason: s.reason, StoreTime: v.lastStore, PropertyCRC: v.log.View.HasPropertyCRC()}
 	if d.StoreTime == 0 {
 		d.StoreTime = v.log.View.StoreTimestamp
 	}
 	if s.record {
 		d.Record, d.Topic, d.Queue, d.Offset, d.SysFlag = true, string(s.view.Topic), s.view.QueueID, s.view.QueueOffset, s.view.SysFlag
 	}
-	v.o.Damaged(d)
+	v.o.Corrupt(d)
 }
 
 // LostUnit is a queue offset whose record was in a corrupt range. Phy is -1 if only the
@@ -77,7 +77,7 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 		if err != nil {
 			return nil, err
 		}
-		behind, err := r.lowerBound(q, end, stop)
+		after, err := r.lowerBound(q, end, stop)
 		if err != nil {
 			return nil, err
 		}
@@ -94,11 +94,11 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 			inside--
 		}
 		if inside == first {
-			if _, inside, err = r.real(q, inside, stop); err != nil {
+			if _, inside, err = r.nextNonBlank(q, inside, stop); err != nil {
 				return nil, err
 			}
 		}
-		for off := inside; off < behind && len(all) < limit; off++ {
+		for off := inside; off < after && len(all) < limit; off++ {
 			u, err := r.at(q, off)
 			if err != nil {
 				return nil, err
@@ -134,7 +134,7 @@ func (d *Directory) Neighbours(topic string, id message.QueueID, off message.Que
 	if err != nil {
 		return u, false, err
 	}
-	next, at, err := r.real(q, low, end)
+	next, at, err := r.nextNonBlank(q, low, end)
 	if err != nil || at < end && (off > at || (off == at) != (next.Phy == phy)) {
 		return u, false, err
 	}
@@ -149,7 +149,7 @@ func (d *Directory) Neighbours(topic string, id message.QueueID, off message.Que
 
 // AssignedEnd returns one past the highest queue offset that the units show was assigned. A unit
 // counts if it is pre-blank or points before end to an expired record, a corrupt one or its own.
-func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOffset, error) {
+func (d *Directory) AssignedEnd(q *Queue, end message.PhyOffset) (message.QueueOffset, error) {
 	r, log := d.newUnitReader(), d.newLogReader(peekBlockBytes)
 	defer log.Close()
 	off, err := r.lastWritten(q)
@@ -162,12 +162,12 @@ func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOff
 		if u.IsPreBlank() || u.Phy < d.MinPhy() {
 			return off, nil
 		}
-		var verdict format.Status
-		if verdict, err = log.look(u.Phy); err != nil {
+		var status format.Status
+		if status, err = log.read(u.Phy); err != nil {
 			break
 		}
 		other := log.View.QueueOffset != off-1 || log.View.QueueID != q.ID || string(log.View.Topic) != q.Topic
-		if verdict != format.RecordBlank && (verdict != format.RecordValid && verdict != format.RecordCorrupt || !other) {
+		if status != format.RecordBlank && (status != format.RecordValid && status != format.RecordCorrupt || !other) {
 			return off, nil
 		}
 	}
@@ -176,7 +176,7 @@ func (d *Directory) KeptBelow(q *Queue, end message.PhyOffset) (message.QueueOff
 
 // DataAfter returns the range of non-zero bytes after end in the same file. It is empty if there
 // are none.
-func (d *Directory) Behind(end message.PhyOffset) (from, to message.PhyOffset, err error) {
+func (d *Directory) DataAfter(end message.PhyOffset) (from, to message.PhyOffset, err error) {
 	f := d.logFile(end)
 	if f == nil {
 		return end, end, nil

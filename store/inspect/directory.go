@@ -136,7 +136,7 @@ func (d *Directory) readSmall(path string, limit int) []byte {
 // listing can miss a file, so it is retried while it has gaps.
 func (d *Directory) dataFiles(dir string) (files []File, others []string, err error) {
 	for range listingsMax {
-		if files, others, err = d.listFiles(dir); err != nil || !d.Held || joined(files) {
+		if files, others, err = d.listFiles(dir); err != nil || !d.Held || contiguous(files) {
 			break
 		}
 	}
@@ -144,7 +144,7 @@ func (d *Directory) dataFiles(dir string) (files []File, others []string, err er
 }
 
 // contiguous reports whether each file ends where the next begins.
-func joined(files []File) bool {
+func contiguous(files []File) bool {
 	for i := 1; i < len(files); i++ {
 		if files[i-1].Start+files[i-1].Size != files[i].Start {
 			return false
@@ -220,7 +220,7 @@ func (d *Directory) listLog() error {
 	}
 	for _, name := range others {
 		d.add((&Finding{Level: Fault, Kind: KindLogFile, File: name, Position: -1,
-			Original: "Apache RocketMQ refuses to start with it"}).format("not a data file"))
+			Apache: "Apache RocketMQ refuses to start with it"}).format("not a data file"))
 	}
 	d.Log = d.checkFiles(files, d.SegmentBytes, KindLogFile, "mappedFileSizeCommitLog", "Apache RocketMQ refuses to start with it")
 	return nil
@@ -244,21 +244,21 @@ func (d *Directory) listAgain(dir string, size *int64, kind string) ([]File, err
 	if *size <= 0 {
 		*size = fileBytes(files)
 	}
-	told := len(d.Findings)
+	before := len(d.Findings)
 	files = d.checkFiles(files, *size, kind, "", "")
-	d.Findings = d.Findings[:told]
+	d.Findings = d.Findings[:before]
 	return files, nil
 }
 
 // checkFiles reports wrong names and lengths and returns the files that can be read.
-func (d *Directory) checkFiles(files []File, size int64, kind, key, original string) []File {
+func (d *Directory) checkFiles(files []File, size int64, kind, key, apache string) []File {
 	kept := files[:0]
 	for i, f := range files {
 		position := int64(-1)
 		if kind == KindLogFile {
 			position = f.Start
 		}
-		finding := &Finding{Level: Fault, Kind: kind, File: f.Name, Position: position, Original: original}
+		finding := &Finding{Level: Fault, Kind: kind, File: f.Name, Position: position, Apache: apache}
 		switch {
 		case f.Size == 0 && i == len(files)-1 && !d.Held:
 			d.add((&Finding{Level: Note, Kind: kind, File: f.Name, Position: position}).format("the last file is empty"))
@@ -318,7 +318,7 @@ func (d *Directory) listQueues() error {
 			}
 			for _, name := range others {
 				d.add((&Finding{Level: Fault, Kind: KindQueueFile, File: name, Position: -1,
-					Original: "Apache RocketMQ refuses to start with it"}).format("not a data file"))
+					Apache: "Apache RocketMQ refuses to start with it"}).format("not a data file"))
 			}
 			d.Queues = append(d.Queues, q)
 			all = append(all, q.Files)
@@ -365,7 +365,7 @@ func (d *Directory) nextLogFile(phy message.PhyOffset) *File {
 }
 
 // locate sets the position, file and file offset of f from phy.
-func (d *Directory) place(f *Finding, phy message.PhyOffset) *Finding {
+func (d *Directory) locate(f *Finding, phy message.PhyOffset) *Finding {
 	f.Position = int64(phy)
 	if file := d.logFile(phy); file != nil {
 		f.File, f.At = file.Name, int64(phy)-file.Start

@@ -135,17 +135,17 @@ func (d *Directory) listExt() error {
 }
 
 // checkExt verifies the ext unit of a record's unit and reports whether it found a fault.
-func (v *verifier) judgeExt(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags) (bool, error) {
+func (v *verifier) checkExt(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags) (bool, error) {
 	x, err := v.ext.of(q.dir, u)
 	if x == nil || err != nil {
 		return false, err
 	}
-	const everybody = "the broker delivers the message regardless of tags and the client filters it"
+	const unfiltered = "the broker delivers the message regardless of tags and the client filters it"
 	switch {
 	case x.Problem != "":
-		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "ext"+x.Problem, "%s has unknown tags: "+x.Problem, everybody)
+		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "ext"+x.Problem, "%s has unknown tags: "+x.Problem, unfiltered)
 	case x.Stored != view.StoreTimestamp:
-		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: the store time in its ext unit differs from the record's", everybody)
+		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: the store time in its ext unit differs from the record's", unfiltered)
 	case !tags.match(x.Tags, q.topic, view.StoreTimestamp):
 		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttags", fmt.Sprintf("%%s: the ext unit of the first has tags code %d, the record %v", x.Tags, tags),
 			tags.consequence())

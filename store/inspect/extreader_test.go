@@ -15,9 +15,9 @@ import (
 func TestExtFilesAreChecked(t *testing.T) {
 	const dir = "consumequeue_ext/ExtTopic/0/"
 	for _, test := range []struct {
-		name   string
-		damage func(t *testing.T, root string) error
-		want   []string // parts of the findings, in order
+		name       string
+		corruption func(t *testing.T, root string) error
+		want       []string // parts of the findings, in order
 	}{
 		{name: "none"},
 		{"one gone", func(_ *testing.T, root string) error {
@@ -44,8 +44,8 @@ func TestExtFilesAreChecked(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			root := testutil.Unpack(t, "../testdata/ext-5.5.0.tar.gz", t.TempDir())
-			if test.damage != nil {
-				must(t, test.damage(t, root))
+			if test.corruption != nil {
+				must(t, test.corruption(t, root))
 			}
 			d, err := Open(Options{FS: readOnly{t: t}, Root: root, WithoutIndex: true, ExtFileBytes: 1024})
 			must(t, err)
@@ -62,7 +62,7 @@ func TestExtFilesAreChecked(t *testing.T) {
 				t.Errorf("%+v", report)
 			}
 			problems := 0
-			must(t, d.Units(Place{}, 0, func(u QueueUnit) bool {
+			must(t, d.Units(Filter{}, 0, func(u QueueUnit) bool {
 				switch {
 				case u.Ext == nil:
 					t.Errorf("%+v names no ext unit", u)

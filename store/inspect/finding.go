@@ -17,7 +17,7 @@ const (
 	KindRefused    = "refused"             // peregrine would not start
 	KindLogFile    = "log-file"            // name or length of a CommitLog file, a gap between files
 	KindRecord     = "record-damaged"      // a record with valid lengths but corrupt content
-	KindLogDamaged = "log-damaged"         // an unparsable range followed by valid records
+	KindLogCorrupt = "log-damaged"         // an unparsable range followed by valid records
 	KindLogTail    = "log-tail"            // data after the last valid record
 	KindOffset     = "queue-offset"        // duplicate or implausible queue offsets
 	KindQueueFile  = "queue-file"          // name or length of a ConsumeQueue file, a gap between files
@@ -35,7 +35,7 @@ const (
 	KindIndexChain = "index-chain"
 	KindCheckpoint = "checkpoint"
 	KindForeign    = "not-read" // parts of the directory that this program does not read
-	KindOriginal   = "original" // records that Apache RocketMQ would lose
+	KindApache     = "original" // records that Apache RocketMQ would lose
 	KindRetention  = "deleted"  // a file was deleted during verification
 )
 
@@ -58,7 +58,7 @@ type Finding struct {
 	Count  int64  `json:"count,omitempty"`
 	What   string `json:"what"`
 	// Apache describes undesirable behaviour of Apache RocketMQ 5.5.0 in this situation.
-	Original string `json:"original,omitempty"`
+	Apache string `json:"original,omitempty"`
 }
 
 func (f *Finding) format(format string, args ...any) *Finding {
@@ -80,8 +80,8 @@ func (f *Finding) String() string {
 		text += ": "
 	}
 	text += f.What
-	if f.Original != "" {
-		text += "; " + f.Original
+	if f.Apache != "" {
+		text += "; " + f.Apache
 	}
 	return text
 }

@@ -102,7 +102,7 @@ func FuzzDirectory(f *testing.F) {
 		d, err := Open(Options{FS: m, Root: "/store", SegmentBytes: 1024, QueueFileBytes: 80})
 		must(t, err)
 		found := 0
-		r, err := d.Verify(VerifyOptions{Found: func(f Finding) { found++; _ = f.String() }, Damaged: func(x Damage) {
+		r, err := d.Verify(VerifyOptions{Found: func(f Finding) { found++; _ = f.String() }, Corrupt: func(x Corruption) {
 			lost, err := d.LostUnits(x.Phy, x.Phy+message.PhyOffset(x.Bytes), 100)
 			must(t, err)
 			if x.Bytes <= 0 || len(lost) > 100 {
@@ -114,7 +114,7 @@ func FuzzDirectory(f *testing.F) {
 			if e.Dir == nil {
 				return
 			}
-			kept, err := d.KeptBelow(e.Dir, message.PhyOffset(2048))
+			kept, err := d.AssignedEnd(e.Dir, message.PhyOffset(2048))
 			must(t, err)
 			if kept < 0 || kept > 8 {
 				t.Errorf("offsets up to %d", kept)
@@ -124,7 +124,7 @@ func FuzzDirectory(f *testing.F) {
 		if int64(found) != r.Findings+r.Notes || r.Records > 6 {
 			t.Errorf("%d findings told, %+v", found, r)
 		}
-		from, to, err := d.Behind(r.End)
+		from, to, err := d.DataAfter(r.End)
 		must(t, err)
 		if from > to || to-from > 1024 {
 			t.Errorf("%d to %d behind the end, %d", from, to, r.End)
@@ -132,11 +132,11 @@ func FuzzDirectory(f *testing.F) {
 		_, err = d.Summarize()
 		must(t, err)
 		records := 0
-		must(t, d.Records(Place{}, 0, func(Record) bool { records++; return records < 100 }))
+		must(t, d.Records(Filter{}, 0, func(Record) bool { records++; return records < 100 }))
 		if records == 100 {
 			t.Error("more places than the files have room for")
 		}
-		must(t, d.Units(Place{}, 0, func(QueueUnit) bool { return true }))
-		must(t, d.IndexItems(Place{}, 0, func(IndexLine) bool { return true }))
+		must(t, d.Units(Filter{}, 0, func(QueueUnit) bool { return true }))
+		must(t, d.IndexItems(Filter{}, 0, func(IndexLine) bool { return true }))
 	})
 }

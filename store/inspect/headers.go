@@ -15,7 +15,7 @@ import (
 
 // provesCorruptHeader reports whether the unclaimed unit at off shows that its record, which is in
 // v.peek, has a corrupt header.
-func (v *verifier) namesDamagedHead(q *queueState, off message.QueueOffset, u Unit) (bool, error) {
+func (v *verifier) provesCorruptHeader(q *queueState, off message.QueueOffset, u Unit) (bool, error) {
 	view := &v.peek.View
 	if view.Size != u.Size || view.IsFiller() {
 		return false, nil
@@ -30,12 +30,12 @@ func (v *verifier) namesDamagedHead(q *queueState, off message.QueueOffset, u Un
 			return false, err
 		}
 	}
-	return v.neighbourAgrees(q, off)
+	return v.neighbourMatches(q, off)
 }
 
 // neighbourMatches reports whether the unit after off, or the one before if off is last, matches
 // its record. It restores v.peek.
-func (v *verifier) neighbourAgrees(q *queueState, off message.QueueOffset) (bool, error) {
+func (v *verifier) neighbourMatches(q *queueState, off message.QueueOffset) (bool, error) {
 	phy := v.peek.View.PhyOffset
 	at := off + 1
 	u, err := v.unit(q, at)
@@ -46,29 +46,29 @@ func (v *verifier) neighbourAgrees(q *queueState, off message.QueueOffset) (bool
 	if err != nil || !u.Valid() || u.IsPreBlank() || u.Phy == phy {
 		return false, err
 	}
-	verdict, err := v.peek.look(u.Phy)
+	status, err := v.peek.read(u.Phy)
 	view := &v.peek.View
-	agrees := verdict == format.RecordValid && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
+	agrees := status == format.RecordValid && view.QueueOffset == at && view.QueueID == q.id && string(view.Topic) == q.topic
 	if err == nil {
-		_, err = v.peek.look(phy)
+		_, err = v.peek.read(phy)
 	}
 	return agrees, err
 }
 
 // reportCorruptHeader reports a record once. q and off are its true location; q is nil if that is
 // unknown.
-func (v *verifier) damagedHead(view *message.View, q *queueState, off message.QueueOffset) {
-	if v.heads[view.PhyOffset] {
+func (v *verifier) reportCorruptHeader(view *message.View, q *queueState, off message.QueueOffset) {
+	if v.headers[view.PhyOffset] {
 		return
 	}
-	v.heads[view.PhyOffset] = true
-	v.report.Damaged++
-	says := fmt.Sprintf("%s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset)
+	v.headers[view.PhyOffset] = true
+	v.report.Corrupt++
+	claims := fmt.Sprintf("%s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset)
 	if !format.EntersQueue(view.SysFlag) {
-		says = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", view.SysFlag)
+		claims = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", view.SysFlag)
 	}
-	f := v.d.place(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Original: "Apache RocketMQ does not detect this"}, view.PhyOffset)
-	d := Damage{Phy: view.PhyOffset, Bytes: int64(view.Size), Reason: "corrupt header: claims " + says, Head: true,
+	f := v.d.locate(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Apache: "Apache RocketMQ does not detect this"}, view.PhyOffset)
+	d := Corruption{Phy: view.PhyOffset, Bytes: int64(view.Size), Reason: "corrupt header: claims " + claims, Header: true,
 		StoreTime: view.StoreTimestamp, PropertyCRC: view.HasPropertyCRC()}
 	if q != nil {
 		id, o := int32(q.id), int64(off)
@@ -77,7 +77,7 @@ func (v *verifier) damagedHead(view *message.View, q *queueState, off message.Qu
 		d.SysFlag = view.SysFlag &^ message.SysFlagTransactionMask
 	}
 	v.found(f.format("%d bytes skipped: %s", d.Bytes, d.Reason))
-	if v.o.Damaged != nil {
-		v.o.Damaged(d)
+	if v.o.Corrupt != nil {
+		v.o.Corrupt(d)
 	}
 }

@@ -18,7 +18,7 @@ import (
 type IndexFile struct {
 	Path, Name string
 	Size       int64
-	Head       format.IndexHeader
+	Header     format.IndexHeader
 	Slots      int32 // 0 if unknown; the items are then unreadable
 	Items      int32
 }
@@ -87,7 +87,7 @@ func (d *Directory) listIndex() error {
 			d.add(finding.format("not an index file"))
 			continue
 		}
-		err := d.readIndexHead(f)
+		err := d.readIndexHeader(f)
 		if errors.Is(err, fs.ErrNotExist) || err == io.EOF && d.Held { // deleted or being created
 			continue
 		}
@@ -109,16 +109,16 @@ func (d *Directory) listIndex() error {
 
 // readIndexHeader reads the header before the length, because a running broker sets the length
 // before it adds items.
-func (d *Directory) readIndexHead(f *IndexFile) error {
+func (d *Directory) readIndexHeader(f *IndexFile) error {
 	file, err := d.opts.FS.OpenFile(f.Path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	var head [format.IndexHeaderBytes]byte
-	_, err = file.ReadAt(head[:], 0)
+	var header [format.IndexHeaderBytes]byte
+	_, err = file.ReadAt(header[:], 0)
 	size, failed := file.Size()
-	f.Head, f.Size = format.DecodeIndexHeader(head[:]), size
+	f.Header, f.Size = format.DecodeIndexHeader(header[:]), size
 	if failed != nil {
 		return failed
 	}
@@ -132,13 +132,13 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 	slots, items := int64(d.opts.IndexSlots), int64(d.opts.IndexItems)
 	switch {
 	case slots > 0 && items > 0:
-		if indexFileBytes(slots, items) != f.Size && (!d.Held || f.Head.Count > 1) {
+		if indexFileBytes(slots, items) != f.Size && (!d.Held || f.Header.Count > 1) {
 			d.add(finding.format("it has %d bytes, expected %d (maxHashSlotNum=%d, maxIndexNum=%d); its items are not read", f.Size, indexFileBytes(slots, items), slots, items))
 			return nil
 		}
 	case f.Size == indexFileBytes(indexSlotsDefault, indexItemsDefault):
 		slots, items = indexSlotsDefault, indexItemsDefault
-	case f.Head.Count <= 1: // empty
+	case f.Header.Count <= 1: // empty
 		return nil
 	case f.Size > guessBytesMax:
 		finding.Level = Note
@@ -150,7 +150,7 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 		if err != nil && err != io.EOF {
 			return err
 		}
-		if slots, items = guessIndexGeometry(b[:n], f.Head); slots == 0 {
+		if slots, items = guessIndexGeometry(b[:n], f.Header); slots == 0 {
 			d.add(finding.format("its items do not match its header; pass maxHashSlotNum=… maxIndexNum=…"))
 			return nil
 		}
@@ -176,7 +176,7 @@ func guessIndexGeometry(b []byte, h format.IndexHeader) (slots, items int64) {
 			slotOf(b, end.Hash, n) != last {
 			continue
 		}
-		if fit := slotsThatFit(b, n, last); fit > most {
+		if fit := consistentSlots(b, n, last); fit > most {
 			slots, items, most = n, (int64(len(b))-base)/format.IndexItemBytes, fit
 		}
 	}
@@ -188,7 +188,7 @@ func slotOf(b []byte, hash int32, slots int64) int64 {
 }
 
 // consistentSlots counts the slots that point to their newest item.
-func slotsThatFit(b []byte, slots, last int64) (n int) {
+func consistentSlots(b []byte, slots, last int64) (n int) {
 	taken := map[int64]bool{}
 	for i := last; i > 0; i-- {
 		item := format.DecodeIndexItem(b[format.IndexHeaderBytes+slots*format.IndexSlotBytes+i*format.IndexItemBytes:])

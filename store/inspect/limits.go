@@ -12,7 +12,7 @@ const (
 	indexItemsDefault = 20_000_000
 	// apacheFilesBack is how far back its recovery searches for a starting file
 	// (commitLogRecoverMaxNum).
-	originalFilesBack = 10
+	apacheFilesBack = 10
 )
 
 // listingsMax bounds the attempts to get a gapless listing from a running broker.
@@ -41,7 +41,7 @@ const (
 	// suspectsMax bounds the invalid ranges that await a valid record.
 	suspectsMax = 1000
 	// corruptRangesMax bounds the remembered corrupt ranges.
-	stretchesMax = 10_000
+	corruptRangesMax = 10_000
 	// lateMax bounds the records that are rechecked on a running broker.
 	lateMax = 10_000
 )

@@ -11,12 +11,12 @@ import (
 )
 
 // Filter restricts a listing to a topic or queue. The zero value matches everything.
-type Place struct {
+type Filter struct {
 	Topic string // "" = all
 	Queue *int32 // nil = all
 }
 
-func (p Place) holds(topic string, id message.QueueID) bool {
+func (p Filter) matches(topic string, id message.QueueID) bool {
 	return (p.Topic == "" || p.Topic == topic) && (p.Queue == nil || message.QueueID(*p.Queue) == id)
 }
 
@@ -26,7 +26,7 @@ type Record struct {
 	File       string `json:"file"`
 	At         int64  `json:"at"`
 	Size       int64  `json:"size"`
-	Damage     string `json:"damage,omitempty"` // why it is invalid; other fields may then be unset
+	Corruption string `json:"damage,omitempty"` // why it is invalid; other fields may then be unset
 	Topic      string `json:"topic"`
 	Queue      int32  `json:"queue"`
 	Offset     int64  `json:"offset"`
@@ -52,7 +52,7 @@ type Record struct {
 
 // Records iterates over the log from offset from. Invalid ranges are listed regardless of the
 // filter.
-func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Record) bool) error {
+func (d *Directory) Records(filter Filter, from message.PhyOffset, yield func(Record) bool) error {
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
 	defer v.close()
 	if err := v.findUnitsEnd(); err != nil {
@@ -61,9 +61,9 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 	pos := d.MinPhy()
 	if f := d.logFile(from); f != nil {
 		pos = message.PhyOffset(f.Start)
-		if verdict, err := v.log.look(from); err != nil {
+		if status, err := v.log.read(from); err != nil {
 			return err
-		} else if verdict == format.RecordValid || verdict == format.RecordCorrupt {
+		} else if status == format.RecordValid || status == format.RecordCorrupt {
 			pos = from
 		}
 	} else if from > pos {
@@ -74,17 +74,17 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 		pos = message.PhyOffset(f.Start)
 	}
 	for len(d.Log) > 0 {
-		verdict, err := v.log.look(pos)
+		status, err := v.log.read(pos)
 		if err != nil {
 			return err
 		}
 		var r Record
 		next := pos
-		switch verdict {
+		switch status {
 		case format.RecordValid, format.RecordCorrupt:
-			r = v.log.record(d, pos, verdict)
+			r = v.log.record(d, pos, status)
 			next += message.PhyOffset(r.Size)
-			if verdict == format.RecordValid && !place.holds(r.Topic, message.QueueID(r.Queue)) {
+			if status == format.RecordValid && !filter.matches(r.Topic, message.QueueID(r.Queue)) {
 				pos = next
 				continue
 			}
@@ -99,7 +99,7 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 			pos = message.PhyOffset(f.Start)
 			continue
 		case format.RecordUnparsable:
-			r = v.log.record(d, pos, verdict)
+			r = v.log.record(d, pos, status)
 			var ok bool
 			if next, ok, err = v.resume(pos); err != nil || !ok {
 				return err
@@ -118,15 +118,15 @@ func (d *Directory) Records(place Place, from message.PhyOffset, yield func(Reco
 func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 	r := d.newLogReader(peekBlockBytes)
 	defer r.Close()
-	verdict, err := r.look(pos)
+	status, err := r.read(pos)
 	if err != nil {
 		return Record{}, err
 	}
-	rec := r.record(d, pos, verdict)
-	if verdict == format.RecordBlank {
-		rec.Damage = "the end-of-file mark"
+	rec := r.record(d, pos, status)
+	if status == format.RecordBlank {
+		rec.Corruption = "the end-of-file mark"
 	}
-	if verdict == format.RecordValid || verdict == format.RecordCorrupt {
+	if status == format.RecordValid || status == format.RecordCorrupt {
 		var text strings.Builder
 		it := message.Properties(r.View.Properties)
 		for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
@@ -142,10 +142,10 @@ func (d *Directory) RecordAt(pos message.PhyOffset) (Record, error) {
 }
 
 // record describes the result of the last read, which was at pos.
-func (r *logReader) record(d *Directory, pos message.PhyOffset, verdict format.Status) Record {
-	f := d.place(&Finding{}, pos)
-	rec := Record{Position: int64(pos), File: f.File, At: f.At, Damage: r.Reason}
-	if verdict != format.RecordValid && verdict != format.RecordCorrupt {
+func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.Status) Record {
+	f := d.locate(&Finding{}, pos)
+	rec := Record{Position: int64(pos), File: f.File, At: f.At, Corruption: r.Reason}
+	if status != format.RecordValid && status != format.RecordCorrupt {
 		return rec
 	}
 	v := &r.View
@@ -185,12 +185,12 @@ type QueueUnit struct {
 }
 
 // Units iterates over the units of the matching queues, starting at offset from in each.
-func (d *Directory) Units(place Place, from message.QueueOffset, yield func(QueueUnit) bool) error {
+func (d *Directory) Units(filter Filter, from message.QueueOffset, yield func(QueueUnit) bool) error {
 	stop := errors.New("enough")
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
 	defer v.close()
 	for _, q := range d.Queues {
-		if !place.holds(q.Topic, q.ID) {
+		if !filter.matches(q.Topic, q.ID) {
 			continue
 		}
 		end, err := v.units.end(q)
@@ -199,7 +199,7 @@ func (d *Directory) Units(place Place, from message.QueueOffset, yield func(Queu
 		}
 		first, _ := q.bounds(d)
 		err = d.eachUnit(q, max(first, from), end, func(off message.QueueOffset, u Unit) error {
-			f := d.unitPlace(&Finding{}, q, off)
+			f := d.locateUnit(&Finding{}, q, off)
 			x, err := v.ext.of(q, u)
 			if err != nil {
 				return err
@@ -239,7 +239,7 @@ type IndexLine struct {
 }
 
 // IndexItems iterates over the items of all index files, starting at item number from in each.
-func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bool) error {
+func (d *Directory) IndexItems(filter Filter, from int32, yield func(IndexLine) bool) error {
 	v := d.newVerifier(VerifyOptions{Found: func(Finding) {}})
 	defer v.close()
 	w := v.index
@@ -250,17 +250,17 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 		}
 		f := d.Index[w.at]
 		line := IndexLine{File: f.Name, Item: w.n, At: f.itemAt(w.n), Hash: item.Hash, Slot: item.Hash % f.Slots, Previous: item.Prev, Position: int64(item.Phy),
-			Time: int64(f.Head.BeginTime) + int64(item.Seconds)*int64(time.Second/time.Millisecond)}
+			Time: int64(f.Header.BeginTime) + int64(item.Seconds)*int64(time.Second/time.Millisecond)}
 		w.n++
 		if line.Item < from {
 			continue
 		}
-		verdict, err := v.peek.look(item.Phy)
+		status, err := v.peek.read(item.Phy)
 		if err != nil {
 			return err
 		}
 		view := &v.peek.View
-		if verdict == format.RecordValid || verdict == format.RecordCorrupt {
+		if status == format.RecordValid || status == format.RecordCorrupt {
 			line.Topic = string(view.Topic)
 			w.scratch = indexKeys(view, w.scratch, func(key []byte, _ bool) {
 				if line.Key == "" && keyHash(key) == item.Hash {
@@ -273,7 +273,7 @@ func (d *Directory) IndexItems(place Place, from int32, yield func(IndexLine) bo
 		} else {
 			line.Problem = "no record there"
 		}
-		if (verdict != format.RecordValid && verdict != format.RecordCorrupt || place.holds(line.Topic, view.QueueID)) && !yield(line) {
+		if (status != format.RecordValid && status != format.RecordCorrupt || filter.matches(line.Topic, view.QueueID)) && !yield(line) {
 			return nil
 		}
 	}

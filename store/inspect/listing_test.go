@@ -13,7 +13,7 @@ import (
 
 func TestRecordsAndUnitsAreListed(t *testing.T) {
 	d := fixture(t, "clean-5.5.0").open(t)
-	count := func(place Place, from int64) (n int, first Record) {
+	count := func(place Filter, from int64) (n int, first Record) {
 		must(t, d.Records(place, message.PhyOffset(from), func(r Record) bool {
 			if n++; n == 1 {
 				first = r
@@ -22,30 +22,30 @@ func TestRecordsAndUnitsAreListed(t *testing.T) {
 		}))
 		return n, first
 	}
-	if n, _ := count(Place{}, 0); n != 733 {
+	if n, _ := count(Filter{}, 0); n != 733 {
 		t.Errorf("%d records", n)
 	}
 	id := int32(1)
-	if n, r := count(Place{Topic: "FixA", Queue: &id}, 0); n != 45 || r.Position != 121108 || r.Offset != 0 {
+	if n, r := count(Filter{Topic: "FixA", Queue: &id}, 0); n != 45 || r.Position != 121108 || r.Offset != 0 {
 		t.Errorf("FixA queue 1: %d records, the first %+v", n, r)
 	}
 	for _, from := range []int64{13083, 13000} { // at a record, and between two
-		if _, r := count(Place{}, from); r.Position != 13083 || r.Offset != 50 || r.Topic != "FixA" {
+		if _, r := count(Filter{}, from); r.Position != 13083 || r.Offset != 50 || r.Topic != "FixA" {
 			t.Errorf("from %d: %+v", from, r)
 		}
 	}
 	units := 0
-	must(t, d.Units(Place{Topic: "FixA"}, 40, func(u QueueUnit) bool { units++; return true }))
+	must(t, d.Units(Filter{Topic: "FixA"}, 40, func(u QueueUnit) bool { units++; return true }))
 	if units != 460+5+5 {
 		t.Errorf("%d units of FixA from offset 40 on", units)
 	}
 	units = 0
-	must(t, d.Units(Place{}, 0, func(u QueueUnit) bool { units++; return units < 3 }))
+	must(t, d.Units(Filter{}, 0, func(u QueueUnit) bool { units++; return units < 3 }))
 	if units != 3 {
 		t.Errorf("%d units after the third was enough", units)
 	}
 	items := 0
-	must(t, d.IndexItems(Place{}, 0, func(l IndexLine) bool {
+	must(t, d.IndexItems(Filter{}, 0, func(l IndexLine) bool {
 		if items++; l.Key == "" || l.Problem != "" {
 			t.Errorf("%+v", l)
 		}
@@ -59,7 +59,7 @@ func TestRecordsAndUnitsAreListed(t *testing.T) {
 	if r.MsgID != "7F00000100002E87000000000000331B" || r.Tags == "" || r.Properties == "" || r.BodyHead == "" {
 		t.Errorf("%+v", r)
 	}
-	if r, err = d.RecordAt(13084); err != nil || r.Damage == "" || r.Topic != "" {
+	if r, err = d.RecordAt(13084); err != nil || r.Corruption == "" || r.Topic != "" {
 		t.Errorf("no record's place: %+v, %v", r, err)
 	}
 }

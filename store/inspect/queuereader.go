@@ -18,10 +18,10 @@ type Unit = format.Unit
 
 // unitReader is an LRU cache of unit blocks, for a log scan that alternates between queues.
 type unitReader struct {
-	d      *Directory
-	blocks map[blockKey]*list.Element
-	used   *list.List                     // of *unitBlock, most recently used first
-	behind map[*Queue]message.QueueOffset // cached results of lastWritten
+	d          *Directory
+	blocks     map[blockKey]*list.Element
+	used       *list.List                     // of *unitBlock, most recently used first
+	writtenEnd map[*Queue]message.QueueOffset // cached results of lastWritten
 }
 
 type blockKey struct {
@@ -35,7 +35,7 @@ type unitBlock struct {
 }
 
 func (d *Directory) newUnitReader() *unitReader {
-	return &unitReader{d: d, blocks: map[blockKey]*list.Element{}, used: list.New(), behind: map[*Queue]message.QueueOffset{}}
+	return &unitReader{d: d, blocks: map[blockKey]*list.Element{}, used: list.New(), writtenEnd: map[*Queue]message.QueueOffset{}}
 }
 
 func (d *Directory) unitsPerFile() message.QueueOffset {
@@ -97,8 +97,8 @@ func (r *unitReader) at(q *Queue, off message.QueueOffset) (Unit, error) {
 	return format.DecodeUnit(b[at:]), nil
 }
 
-// forget drops the block of an offset: a running broker may have written since it was read.
-func (r *unitReader) forget(q *Queue, off message.QueueOffset) {
+// invalidate drops the block of an offset: a running broker may have written since it was read.
+func (r *unitReader) invalidate(q *Queue, off message.QueueOffset) {
 	key := blockKey{q, off - off%r.d.unitsPerFile()%blockUnits}
 	if e := r.blocks[key]; e != nil {
 		delete(r.blocks, key)
@@ -158,7 +158,7 @@ func (r *unitReader) end(q *Queue) (message.QueueOffset, error) {
 
 // lastWritten returns the offset after the last written unit, ignoring holes.
 func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
-	if end, known := r.behind[q]; known {
+	if end, known := r.writtenEnd[q]; known {
 		return end, nil
 	}
 	first, _ := q.bounds(r.d)
@@ -175,13 +175,13 @@ func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 			return 0, err
 		}
 	}
-	r.behind[q] = end
+	r.writtenEnd[q] = end
 	return end, nil
 }
 
 // nextNonBlank returns the first unit at or after off that points to a record, and its offset or
 // end.
-func (r *unitReader) real(q *Queue, off, end message.QueueOffset) (Unit, message.QueueOffset, error) {
+func (r *unitReader) nextNonBlank(q *Queue, off, end message.QueueOffset) (Unit, message.QueueOffset, error) {
 	for off = q.nextFile(r.d, off, end); off < end; off = q.nextFile(r.d, off+1, end) {
 		u, err := r.at(q, off)
 		if err != nil || u.Valid() && !u.IsPreBlank() {
@@ -197,7 +197,7 @@ func (r *unitReader) lowerBound(q *Queue, phy message.PhyOffset, end message.Que
 	high := end
 	for low < high {
 		mid := low + (high-low)/2
-		u, at, err := r.real(q, mid, end)
+		u, at, err := r.nextNonBlank(q, mid, end)
 		if err != nil {
 			return 0, err
 		}
@@ -207,7 +207,7 @@ func (r *unitReader) lowerBound(q *Queue, phy message.PhyOffset, end message.Que
 			low = at + 1
 		}
 	}
-	_, at, err := r.real(q, low, end)
+	_, at, err := r.nextNonBlank(q, low, end)
 	return at, err
 }
 
@@ -248,7 +248,7 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(
 }
 
 // locateUnit sets the queue, offset and file location of f.
-func (d *Directory) unitPlace(f *Finding, q *Queue, off message.QueueOffset) *Finding {
+func (d *Directory) locateUnit(f *Finding, q *Queue, off message.QueueOffset) *Finding {
 	id, o := int32(q.ID), int64(off)
 	f.Topic, f.Queue, f.Offset = q.Topic, &id, &o
 	if i := q.file(d, off); i >= 0 {

@@ -42,14 +42,14 @@ func recoverStore(t *testing.T, fsys sysio.FS, root string, lines io.Writer) err
 
 // startLine is what a start has to say of damage in the log, "" when the finding is about something else.
 func startLine(f *Finding) string {
-	if f.Kind != KindRecord && f.Kind != KindLogDamaged {
+	if f.Kind != KindRecord && f.Kind != KindLogCorrupt {
 		return ""
 	}
 	line := fmt.Sprintf("file=%s at=%d ", filepath.Base(f.File), f.At)
 	if f.Queue != nil {
 		line += fmt.Sprintf("topic=%s queue=%d offset=%d ", f.Topic, *f.Queue, *f.Offset)
 	}
-	return line + fmt.Sprintf("original=%q", f.Original)
+	return line + fmt.Sprintf("original=%q", f.Apache)
 }
 
 // What recovery leaves verifies, but for damaged records, which stay where they are; of those a start says what verification does. The two share no code.
@@ -61,7 +61,7 @@ func TestWhatRecoveryLeavesVerifies(t *testing.T) {
 		"a foreign file":            "it is left alone",
 	}
 	whole := fixture(t, "clean-5.5.0")
-	for i, c := range damages() {
+	for i, c := range corruptions() {
 		if passed[c.name] != "" {
 			continue
 		}
@@ -88,7 +88,7 @@ func TestWhatRecoveryLeavesVerifies(t *testing.T) {
 		must(t, err)
 		all, r := verify(t, d)
 		for _, f := range all {
-			if f.Level == Fault && f.Kind != KindRecord && f.Kind != KindLogDamaged && f.Kind != KindOriginal {
+			if f.Level == Fault && f.Kind != KindRecord && f.Kind != KindLogCorrupt && f.Kind != KindApache {
 				t.Errorf("%s: %s", c.name, f.String())
 			}
 		}

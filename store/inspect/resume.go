@@ -13,7 +13,7 @@ import (
 
 // reference is a log offset taken from a unit (q is set), an index item (file is set) or the start
 // of a log file.
-type named struct {
+type reference struct {
 	phy  message.PhyOffset
 	q    *Queue
 	off  message.QueueOffset
@@ -23,7 +23,7 @@ type named struct {
 }
 
 // matches reports whether view is the record that the reference describes.
-func (n *named) holds(view *message.View) bool {
+func (n *reference) matches(view *message.View) bool {
 	if n.q != nil {
 		return view.QueueOffset == n.off && view.QueueID == n.q.ID && string(view.Topic) == n.q.Topic
 	}
@@ -34,13 +34,13 @@ func (n *named) holds(view *message.View) bool {
 	return fits
 }
 
-type namedHeap []named
+type referenceHeap []reference
 
-func (h namedHeap) Len() int           { return len(h) }
-func (h namedHeap) Less(i, k int) bool { return h[i].phy < h[k].phy }
-func (h namedHeap) Swap(i, k int)      { h[i], h[k] = h[k], h[i] }
-func (h *namedHeap) Push(x any)        { *h = append(*h, x.(named)) }
-func (h *namedHeap) Pop() any {
+func (h referenceHeap) Len() int           { return len(h) }
+func (h referenceHeap) Less(i, k int) bool { return h[i].phy < h[k].phy }
+func (h referenceHeap) Swap(i, k int)      { h[i], h[k] = h[k], h[i] }
+func (h *referenceHeap) Push(x any)        { *h = append(*h, x.(reference)) }
+func (h *referenceHeap) Pop() any {
 	last := (*h)[len(*h)-1]
 	*h = (*h)[:len(*h)-1]
 	return last
@@ -48,9 +48,9 @@ func (h *namedHeap) Pop() any {
 
 // resume returns the first offset after pos at which a reference matches a record.
 func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error) {
-	var names namedHeap
+	var refs referenceHeap
 	if f := v.d.nextLogFile(pos); f != nil {
-		names = append(names, named{phy: message.PhyOffset(f.Start)})
+		refs = append(refs, reference{phy: message.PhyOffset(f.Start)})
 	}
 	for _, q := range v.d.Queues {
 		end, err := v.units.lastWritten(q)
@@ -61,56 +61,56 @@ func (v *verifier) resume(pos message.PhyOffset) (message.PhyOffset, bool, error
 		if err != nil {
 			return 0, false, err
 		}
-		if names, err = v.pushName(names, named{q: q, off: off, end: end}); err != nil {
+		if refs, err = v.pushUnit(refs, reference{q: q, off: off, end: end}); err != nil {
 			return 0, false, err
 		}
 	}
-	names, err := v.pushItem(names, pos)
+	refs, err := v.pushItem(refs, pos)
 	if err != nil {
 		return 0, false, err
 	}
-	heap.Init(&names)
-	for len(names) > 0 {
-		n := heap.Pop(&names).(named)
+	heap.Init(&refs)
+	for len(refs) > 0 {
+		n := heap.Pop(&refs).(reference)
 		if v.d.Held && n.phy >= v.unitsEnd {
 			return 0, false, nil
 		}
 		if n.phy > pos { // an out-of-order queue can point anywhere
-			verdict, err := v.peek.look(n.phy)
+			status, err := v.peek.read(n.phy)
 			if err != nil {
 				return 0, false, err
 			}
-			if (verdict == format.RecordValid || verdict == format.RecordCorrupt) && n.holds(&v.peek.View) {
+			if (status == format.RecordValid || status == format.RecordCorrupt) && n.matches(&v.peek.View) {
 				return n.phy, true, nil
 			}
 		}
-		var more namedHeap
+		var more referenceHeap
 		switch {
 		case n.q != nil:
 			n.off++
-			more, err = v.pushName(nil, n)
+			more, err = v.pushUnit(nil, n)
 		case n.file > 0:
 			more, err = v.pushItem(nil, n.phy)
 		default:
 			if f := v.d.nextLogFile(n.phy); f != nil {
-				more = namedHeap{{phy: message.PhyOffset(f.Start)}}
+				more = referenceHeap{{phy: message.PhyOffset(f.Start)}}
 			}
 		}
 		if err != nil {
 			return 0, false, err
 		}
 		for _, m := range more {
-			heap.Push(&names, m)
+			heap.Push(&refs, m)
 		}
 	}
 	return 0, false, nil
 }
 
 // pushItem appends the first index item that points past pos.
-func (v *verifier) pushItem(names namedHeap, pos message.PhyOffset) (namedHeap, error) {
+func (v *verifier) pushItem(refs referenceHeap, pos message.PhyOffset) (referenceHeap, error) {
 	for i, f := range v.d.Index {
-		count := min(f.Head.Count, f.Items)
-		if f.Slots == 0 || count <= 1 || f.Head.EndPhy <= pos {
+		count := min(f.Header.Count, f.Items)
+		if f.Slots == 0 || count <= 1 || f.Header.EndPhy <= pos {
 			continue
 		}
 		var failed error
@@ -124,21 +124,21 @@ func (v *verifier) pushItem(names namedHeap, pos message.PhyOffset) (namedHeap, 
 		n := 1 + int32(sort.Search(int(count)-1, func(n int) bool { return at(int32(n)+1).Phy > pos }))
 		if n < count {
 			item := at(n)
-			names = append(names, named{phy: item.Phy, file: i + 1, hash: item.Hash})
+			refs = append(refs, reference{phy: item.Phy, file: i + 1, hash: item.Hash})
 		}
 		if failed != nil || n < count {
-			return names, failed
+			return refs, failed
 		}
 	}
-	return names, nil
+	return refs, nil
 }
 
 // pushUnit appends the first non-blank unit at or after n.off.
-func (v *verifier) pushName(names namedHeap, n named) (namedHeap, error) {
-	u, off, err := v.units.real(n.q, n.off, n.end)
+func (v *verifier) pushUnit(refs referenceHeap, n reference) (referenceHeap, error) {
+	u, off, err := v.units.nextNonBlank(n.q, n.off, n.end)
 	if err != nil || off >= n.end {
-		return names, err
+		return refs, err
 	}
 	n.phy, n.off = u.Phy, off
-	return append(names, n), nil
+	return append(refs, n), nil
 }

@@ -45,7 +45,7 @@ func (d *Directory) Summarize() (Summary, error) {
 	if err := d.refreshLog(); err != nil {
 		return s, err
 	}
-	if err := d.Records(Place{}, s.Begin, func(r Record) bool {
+	if err := d.Records(Filter{}, s.Begin, func(r Record) bool {
 		s.First = &r
 		return false
 	}); err != nil {
@@ -76,32 +76,32 @@ func (v *verifier) summarizeQueue(q *Queue) (QueueSummary, error) {
 // findEnd walks from the newest unit's record, or from the newest file that begins with a record, to the end of the log.
 func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 	pos := newest
-	verdict, err := v.log.look(max(pos, 0))
+	status, err := v.log.read(max(pos, 0))
 	if err != nil {
 		return err
 	}
-	if pos < v.d.MinPhy() || verdict != format.RecordValid {
+	if pos < v.d.MinPhy() || status != format.RecordValid {
 		pos = v.d.MinPhy()
 		for i := len(v.d.Log) - 1; i > 0; i-- {
-			if verdict, err = v.log.look(message.PhyOffset(v.d.Log[i].Start)); err != nil {
+			if status, err = v.log.read(message.PhyOffset(v.d.Log[i].Start)); err != nil {
 				return err
 			}
-			if verdict == format.RecordValid {
+			if status == format.RecordValid {
 				pos = message.PhyOffset(v.d.Log[i].Start)
 				break
 			}
 		}
 	}
 	for {
-		verdict, err := v.log.look(pos)
+		status, err := v.log.read(pos)
 		if err != nil {
 			return err
 		}
-		switch verdict {
+		switch status {
 		case format.RecordValid, format.RecordCorrupt:
-			r := v.log.record(v.d, pos, verdict)
+			r := v.log.record(v.d, pos, status)
 			pos += message.PhyOffset(r.Size)
-			if verdict == format.RecordValid {
+			if status == format.RecordValid {
 				s.Last, s.End = &r, pos
 			}
 		case format.RecordBlank:

@@ -16,10 +16,10 @@ type VerifyOptions struct {
 	Refused string
 	// Headers lists the records whose headers an earlier recovery found corrupt, as sizes by log
 	// offset.
-	Heads    map[message.PhyOffset]int64
+	Headers  map[message.PhyOffset]int64
 	Found    func(Finding)         // required; called for each finding
 	Progress func(done, all int64) // bytes of the log, about once a second; may be nil
-	Damaged  func(Damage)          // called for each corrupt range, in order; may be nil
+	Corrupt  func(Corruption)      // called for each corrupt range, in order; may be nil
 	Queue    func(QueueEnd)        // called for each queue at the end; may be nil
 	// Hidden is called for each valid record whose unit is pre-blank. It may be nil.
 	Hidden func(topic string, queue message.QueueID, offset message.QueueOffset)
@@ -30,7 +30,7 @@ type Report struct {
 	Begin    message.PhyOffset `json:"begin"`    // of the log
 	End      message.PhyOffset `json:"end"`      // of the last valid record that was checked
 	Records  int64             `json:"records"`  // valid records
-	Damaged  int64             `json:"damaged"`  // corrupt records and ranges
+	Corrupt  int64             `json:"damaged"`  // corrupt records and ranges
 	Units    int64             `json:"units"`    // units that match their records
 	Kept     int64             `json:"kept"`     // pre-blank units
 	Expired  int64             `json:"expired"`  // units and index items of expired records
@@ -56,27 +56,27 @@ type verifier struct {
 	listed    []*queueState // queues with a directory first
 	index     *indexWalk
 
-	unitsEnd message.PhyOffset // end of the newest unit's record at the start, or -1
-	end      message.PhyOffset // end of the last valid record so far
-	suspects []suspect         // invalid ranges since that record
-	damage   []stretch         // confirmed ranges, sorted
-	late     []lateRecord
-	heads    map[message.PhyOffset]bool // corrupt headers already reported
-	clean    cut                        // what Apache would do after a clean shutdown
-	crash    cut                        // and after a crash
-	told     time.Time
+	unitsEnd     message.PhyOffset // end of the newest unit's record at the start, or -1
+	end          message.PhyOffset // end of the last valid record so far
+	suspects     []suspect         // invalid ranges since that record
+	corrupt      []logRange        // confirmed ranges, sorted
+	late         []lateRecord
+	headers      map[message.PhyOffset]bool // corrupt headers already reported
+	clean        truncation                 // what Apache would do after a clean shutdown
+	crash        truncation                 // and after a crash
+	lastProgress time.Time
 
 	lastStore message.Millis // of the last valid record, or 0
 }
 
 // suspect is an invalid range: corruption if a valid record follows, otherwise the torn tail.
 type suspect struct {
-	phy    message.PhyOffset
-	bytes  int64
-	reason string
-	unseen bool
-	record bool // it is one record with valid lengths
-	view   message.View
+	phy           message.PhyOffset
+	bytes         int64
+	reason        string
+	apacheIgnores bool
+	record        bool // it is one record with valid lengths
+	view          message.View
 }
 
 // Verify cross-checks log, queues and index. Inconsistencies go to o.Found; the error is for I/O
@@ -97,7 +97,7 @@ func (d *Directory) Verify(o VerifyOptions) (Report, error) {
 
 func (d *Directory) newVerifier(o VerifyOptions) *verifier {
 	v := &verifier{d: d, o: o, log: d.newLogReader(scanBlockBytes), peek: d.newLogReader(peekBlockBytes), units: d.newUnitReader(), ext: d.newExtReader(),
-		queues: map[string]map[message.QueueID]*queueState{}, told: time.Now(), heads: map[message.PhyOffset]bool{}}
+		queues: map[string]map[message.QueueID]*queueState{}, lastProgress: time.Now(), headers: map[message.PhyOffset]bool{}}
 	v.index = newIndexWalk(v)
 	return v
 }
@@ -116,16 +116,16 @@ func (v *verifier) run() error {
 		return err
 	}
 	v.report.Begin = v.d.MinPhy()
-	v.clean, v.crash = cut{at: -1}, cut{at: -1}
+	v.clean, v.crash = truncation{at: -1}, truncation{at: -1}
 	var err error
-	if v.clean.from, v.crash.from, err = v.d.originalStarts(v.peek, v.unitsEnd); err != nil {
+	if v.clean.from, v.crash.from, err = v.d.apacheScanStarts(v.peek, v.unitsEnd); err != nil {
 		return err
 	}
 	pos, err := v.walk()
 	if err != nil {
 		return err
 	}
-	if err := v.settleLate(); err != nil {
+	if err := v.recheckLate(); err != nil {
 		return err
 	}
 	v.report.End = v.end
@@ -147,7 +147,7 @@ func (v *verifier) run() error {
 		return err
 	}
 	v.finishCheckpoint()
-	v.tellOriginal()
+	v.reportApacheLoss()
 	return nil
 }
 
@@ -206,21 +206,21 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 	v.end = pos
 	for len(v.d.Log) > 0 {
 		if v.d.Held && pos >= v.unitsEnd {
-			return pos, v.keepSuspects()
+			return pos, v.confirmSuspects()
 		}
 		v.progress(pos)
-		verdict, err := v.log.look(pos)
+		status, err := v.log.read(pos)
 		if err != nil {
 			return pos, err
 		}
-		switch verdict {
+		switch status {
 		case format.RecordValid:
 			if len(v.suspects) > 0 {
-				if err := v.keepSuspects(); err != nil {
+				if err := v.confirmSuspects(); err != nil {
 					return pos, err
 				}
 			}
-			if err := v.goodRecord(&v.log.View); err != nil {
+			if err := v.validRecord(&v.log.View); err != nil {
 				return pos, err
 			}
 			pos += message.PhyOffset(v.log.View.Size)
@@ -233,7 +233,7 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 		case format.RecordCorrupt:
 			view := v.log.View
 			view.Topic, view.Body, view.Properties = append([]byte(nil), view.Topic...), nil, nil
-			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, unseen: v.log.ApacheIgnores, record: true, view: view})
+			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, apacheIgnores: v.log.ApacheIgnores, record: true, view: view})
 			pos += message.PhyOffset(view.Size)
 		case format.NoFile:
 			if err := v.d.refreshLog(); err != nil {
@@ -248,12 +248,12 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 			}
 			pos = message.PhyOffset(next.Start)
 		case format.RecordUnparsable:
-			reason, unseen := v.log.Reason, v.log.ApacheIgnores
+			reason, apacheIgnores := v.log.Reason, v.log.ApacheIgnores
 			next, ok, err := v.resume(pos)
 			if err != nil || !ok {
 				return pos, err
 			}
-			v.suspect(suspect{phy: pos, bytes: int64(next - pos), reason: reason, unseen: unseen})
+			v.suspect(suspect{phy: pos, bytes: int64(next - pos), reason: reason, apacheIgnores: apacheIgnores})
 			pos = next
 		}
 	}
@@ -270,30 +270,30 @@ func (v *verifier) suspect(s suspect) {
 }
 
 // confirmSuspects reports the suspects as corruption in the middle of the log.
-func (v *verifier) keepSuspects() error {
+func (v *verifier) confirmSuspects() error {
 	for i := range v.suspects {
 		s := &v.suspects[i]
-		v.report.Damaged++
-		v.noteDamage(s)
-		v.tellDamage(s)
-		f := v.d.place(&Finding{Level: Fault, Kind: KindLogDamaged, Count: s.bytes}, s.phy)
+		v.report.Corrupt++
+		v.addCorruptRange(s)
+		v.notifyCorrupt(s)
+		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogCorrupt, Count: s.bytes}, s.phy)
 		if s.record {
 			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
 			f.Kind, f.Topic, f.Queue, f.Offset = KindRecord, string(s.view.Topic), &id, &off
 		}
 		f.format("%d bytes skipped: %s", s.bytes, s.reason)
-		if s.unseen {
-			f.Original = "Apache RocketMQ does not detect this"
+		if s.apacheIgnores {
+			f.Apache = "Apache RocketMQ does not detect this"
 		} else {
-			v.clean.meet(s.phy, s.reason)
-			v.crash.meet(s.phy, s.reason)
+			v.clean.observe(s.phy, s.reason)
+			v.crash.observe(s.phy, s.reason)
 			switch {
 			case s.phy >= v.clean.from:
-				f.Original = "Apache RocketMQ truncates the log here on any start"
+				f.Apache = "Apache RocketMQ truncates the log here on any start"
 			case s.phy >= v.crash.from:
-				f.Original = "Apache RocketMQ truncates the log here after a crash; after a clean shutdown it serves the record as is"
+				f.Apache = "Apache RocketMQ truncates the log here after a crash; after a clean shutdown it serves the record as is"
 			default:
-				f.Original = "Apache RocketMQ does not scan this far back and serves the record as is"
+				f.Apache = "Apache RocketMQ does not scan this far back and serves the record as is"
 			}
 		}
 		v.found(f)
@@ -310,25 +310,25 @@ func (v *verifier) keepSuspects() error {
 	return nil
 }
 
-type stretch struct{ from, end message.PhyOffset }
+type logRange struct{ from, end message.PhyOffset }
 
 // addCorruptRange remembers s. At the limit it extends the last range instead.
-func (v *verifier) noteDamage(s *suspect) {
+func (v *verifier) addCorruptRange(s *suspect) {
 	end := s.phy + message.PhyOffset(s.bytes)
-	if len(v.damage) == stretchesMax {
-		v.damage[stretchesMax-1].end = end
+	if len(v.corrupt) == corruptRangesMax {
+		v.corrupt[corruptRangesMax-1].end = end
 		return
 	}
-	v.damage = append(v.damage, stretch{s.phy, end})
+	v.corrupt = append(v.corrupt, logRange{s.phy, end})
 }
 
 // inCorruptRange reports whether phy is in a corrupt range found so far.
-func (v *verifier) inDamage(phy message.PhyOffset) bool {
-	i := sort.Search(len(v.damage), func(i int) bool { return v.damage[i].end > phy })
-	return i < len(v.damage) && phy >= v.damage[i].from
+func (v *verifier) inCorruptRange(phy message.PhyOffset) bool {
+	i := sort.Search(len(v.corrupt), func(i int) bool { return v.corrupt[i].end > phy })
+	return i < len(v.corrupt) && phy >= v.corrupt[i].from
 }
 
-func (v *verifier) goodRecord(view *message.View) error {
+func (v *verifier) validRecord(view *message.View) error {
 	v.report.Records++
 	v.lastStore = view.StoreTimestamp
 	if v.clean.at >= 0 {
@@ -337,8 +337,8 @@ func (v *verifier) goodRecord(view *message.View) error {
 	if v.crash.at >= 0 {
 		v.crash.lost++
 	}
-	if v.o.Heads[view.PhyOffset] == int64(view.Size) && !view.IsFiller() {
-		v.damagedHead(view, nil, 0)
+	if v.o.Headers[view.PhyOffset] == int64(view.Size) && !view.IsFiller() {
+		v.reportCorruptHeader(view, nil, 0)
 		return v.index.skip(view.PhyOffset)
 	}
 	if err := v.claim(view, false); err != nil {
@@ -351,49 +351,49 @@ func (v *verifier) progress(pos message.PhyOffset) {
 	if v.o.Progress == nil || v.report.Records&0x3FF != 0 {
 		return
 	}
-	if now := time.Now(); now.Sub(v.told) >= progressInterval {
-		v.told = now
+	if now := time.Now(); now.Sub(v.lastProgress) >= progressInterval {
+		v.lastProgress = now
 		v.o.Progress(int64(pos-v.d.MinPhy()), int64(len(v.d.Log))*v.d.SegmentBytes)
 	}
 }
 
 // tail reports data after the last valid record of a stopped broker.
 func (v *verifier) tail(pos message.PhyOffset) error {
-	cuts := v.nextStart("truncates it")
+	outcome := v.nextStart("truncates it")
 	for i := range v.suspects {
 		s := &v.suspects[i]
-		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail, Count: s.bytes}, s.phy)
+		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogTail, Count: s.bytes}, s.phy)
 		if s.record {
 			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
 			f.Topic, f.Queue, f.Offset = string(s.view.Topic), &id, &off
 		}
-		f.format("%d bytes with no valid record after them: %s%s", s.bytes, s.reason, cuts)
-		if s.unseen {
-			f.Original = "Apache RocketMQ serves it"
+		f.format("%d bytes with no valid record after them: %s%s", s.bytes, s.reason, outcome)
+		if s.apacheIgnores {
+			f.Apache = "Apache RocketMQ serves it"
 		}
 		v.found(f)
 	}
-	verdict, err := v.peek.look(pos)
-	if err != nil || verdict == format.NoFile {
+	status, err := v.peek.read(pos)
+	if err != nil || status == format.NoFile {
 		return err
 	}
-	if verdict == format.RecordUnparsable && !v.peek.Empty {
-		f := v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("after the last record: %s%s", v.peek.Reason, cuts)
+	if status == format.RecordUnparsable && !v.peek.Empty {
+		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogTail}, pos).format("after the last record: %s%s", v.peek.Reason, outcome)
 		if v.peek.Stale {
-			f.Original = "Apache RocketMQ treats it as part of the log"
+			f.Apache = "Apache RocketMQ treats it as part of the log"
 		}
 		v.found(f)
 	} else if at, err := v.firstByte(pos); err != nil {
 		return err
 	} else if at >= 0 {
-		v.found(v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, at).format("data after the end of the log at %d%s", pos, cuts))
+		v.found(v.d.locate(&Finding{Level: Fault, Kind: KindLogTail}, at).format("data after the end of the log at %d%s", pos, outcome))
 	}
 	for f := v.d.nextLogFile(pos); f != nil; f = v.d.nextLogFile(message.PhyOffset(f.Start)) {
-		if verdict, err = v.peek.look(message.PhyOffset(f.Start)); err != nil {
+		if status, err = v.peek.read(message.PhyOffset(f.Start)); err != nil {
 			return err
 		}
-		if verdict != format.NoFile && !v.peek.Empty {
-			v.found(v.d.place(&Finding{Level: Fault, Kind: KindLogTail}, message.PhyOffset(f.Start)).format(
+		if status != format.NoFile && !v.peek.Empty {
+			v.found(v.d.locate(&Finding{Level: Fault, Kind: KindLogTail}, message.PhyOffset(f.Start)).format(
 				"non-empty file after the end of the log at %d: %s", pos, v.peek.Reason))
 		}
 	}
@@ -424,11 +424,11 @@ func (v *verifier) firstByte(pos message.PhyOffset) (message.PhyOffset, error) {
 
 // lostLog reports queues that point into an empty log.
 func (v *verifier) lostLog() {
-	if v.d.Held || v.report.Records > 0 || v.report.Damaged > 0 || len(v.suspects) > 0 || v.unitsEnd <= v.report.Begin {
+	if v.d.Held || v.report.Records > 0 || v.report.Corrupt > 0 || len(v.suspects) > 0 || v.unitsEnd <= v.report.Begin {
 		return
 	}
 	f := &Finding{Level: Fault, Kind: KindLogFile, File: v.d.relative(v.d.opts.LogDir), Position: int64(v.report.Begin)}
-	f.Original = "Apache RocketMQ deletes or empties all queues on start"
+	f.Apache = "Apache RocketMQ deletes or empties all queues on start"
 	v.found(f.format("the log is empty but queues point to records up to %d: restore its files; the broker only starts if nothing was ever synced", v.unitsEnd))
 }
 
@@ -441,12 +441,12 @@ func (v *verifier) finishCheckpoint() {
 }
 
 // reportApacheLoss reports the records that Apache RocketMQ would lose by opening the directory.
-func (v *verifier) tellOriginal() {
-	for i, c := range []*cut{&v.clean, &v.crash} {
+func (v *verifier) reportApacheLoss() {
+	for i, c := range []*truncation{&v.clean, &v.crash} {
 		if c.at < 0 || c.lost == 0 {
 			continue
 		}
-		f := v.d.place(&Finding{Level: Note, Kind: KindOriginal, Count: c.lost}, c.at)
+		f := v.d.locate(&Finding{Level: Note, Kind: KindApache, Count: c.lost}, c.at)
 		start := "a clean shutdown (no abort file)"
 		if i == 1 {
 			start = "a crash (abort file present)"

@@ -50,15 +50,15 @@ const (
 	newer = "index/20261129201413902"
 )
 
-// damage is something done to clean-5.5.0.
-type damage struct {
+// corruption is something done to clean-5.5.0.
+type corruption struct {
 	name    string
 	do      func(memFS)
 	records int64    // good ones that are left, 0 = not counted
 	want    []string // "level kind file at: part of the text", in the order they are met
 }
 
-func damages() []damage {
+func corruptions() []corruption {
 	crash := func(m memFS) { m.files["abort"] = []byte("1") }
 	zero := func(name string, at, n int64) func(memFS) {
 		return func(m memFS) { m.edit(name, at, make([]byte, n)) }
@@ -79,7 +79,7 @@ func damages() []damage {
 		return func(m memFS) { a(m); b(m) }
 	}
 	flipBody := flip(log0, 13083+88)
-	return []damage{
+	return []corruption{
 		{"body in the first file", flipBody, 732, []string{
 			"finding record-damaged " + log0 + " 13083: does not match its CRC",
 			"note original " + log0 + " 13083: after a crash (an abort file) begins at 0 and cuts the log at 13083",
@@ -197,7 +197,7 @@ func damages() []damage {
 // Each damage is found where it was made, and nothing else is.
 func TestDamageIsFound(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
-	for _, c := range damages() {
+	for _, c := range corruptions() {
 		t.Run(c.name, func(t *testing.T) {
 			m := whole.clone()
 			c.do(m)
@@ -290,7 +290,7 @@ func TestExpiredRecordsAreNoFindings(t *testing.T) {
 func TestRecordsInBodiesAreNotFound(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	var large Record
-	must(t, m.open(t).Records(Place{Topic: "FixB"}, 0, func(r Record) bool {
+	must(t, m.open(t).Records(Filter{Topic: "FixB"}, 0, func(r Record) bool {
 		large = r
 		return r.BodyBytes < 40000
 	}))
@@ -302,7 +302,7 @@ func TestRecordsInBodiesAreNotFound(t *testing.T) {
 	if r.Records != 732 {
 		t.Errorf("%d good records of 732", r.Records)
 	}
-	if len(all) == 0 || all[0].Kind != KindLogDamaged || all[0].Position != large.Position || all[0].Count < large.Size {
+	if len(all) == 0 || all[0].Kind != KindLogCorrupt || all[0].Position != large.Position || all[0].Count < large.Size {
 		t.Errorf("found %+v, the record is %+v", all, large)
 	}
 }
@@ -318,6 +318,6 @@ func TestFarNamesAreNoWork(t *testing.T) {
 	}
 	_, err := m.open(t).Summarize()
 	must(t, err)
-	must(t, m.open(t).Records(Place{}, 0, func(Record) bool { return true }))
-	must(t, m.open(t).Units(Place{}, 0, func(QueueUnit) bool { return true }))
+	must(t, m.open(t).Records(Filter{}, 0, func(Record) bool { return true }))
+	must(t, m.open(t).Units(Filter{}, 0, func(QueueUnit) bool { return true }))
 }

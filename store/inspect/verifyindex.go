@@ -47,10 +47,10 @@ type want struct {
 func newIndexWalk(v *verifier) *indexWalk {
 	w := &indexWalk{v: v, n: 1, expect: !v.d.opts.WithoutIndex, end: -1}
 	for _, f := range v.d.Index {
-		if f.Head.Count > 1 {
-			w.end = max(w.end, f.Head.EndPhy)
+		if f.Header.Count > 1 {
+			w.end = max(w.end, f.Header.EndPhy)
 		}
-		if f.Slots == 0 && f.Head.Count > 1 {
+		if f.Slots == 0 && f.Header.Count > 1 {
 			w.expect = false // some items are not readable
 		}
 	}
@@ -68,7 +68,7 @@ func (w *indexWalk) close() {
 func (w *indexWalk) peek() (format.IndexItem, bool, error) {
 	for w.at < len(w.v.d.Index) {
 		f := w.v.d.Index[w.at]
-		if f.Slots == 0 || w.n >= min(f.Head.Count, f.Items) {
+		if f.Slots == 0 || w.n >= min(f.Header.Count, f.Items) {
 			if err := w.finishFile(f); err != nil {
 				return format.IndexItem{}, false, err
 			}
@@ -97,7 +97,7 @@ func (w *indexWalk) peek() (format.IndexItem, bool, error) {
 		if i := int64(w.n-w.winAt) * format.IndexItemBytes; w.winAt > 0 && i+format.IndexItemBytes <= int64(len(w.win)) {
 			return format.DecodeIndexItem(w.win[i:]), true, nil
 		}
-		count := min(int64(indexWindowBytes), int64(min(f.Head.Count, f.Items)-w.n)*format.IndexItemBytes)
+		count := min(int64(indexWindowBytes), int64(min(f.Header.Count, f.Items)-w.n)*format.IndexItemBytes)
 		if int64(cap(w.win)) < count {
 			w.win = make([]byte, indexWindowBytes)
 		}
@@ -136,20 +136,20 @@ func (w *indexWalk) advance(item format.IndexItem) {
 func (w *indexWalk) finishFile(f *IndexFile) error {
 	w.flushStray()
 	finding := &Finding{Level: Fault, Kind: KindIndexFile, File: f.Name, Position: -1}
-	if f.Slots > 0 && f.Head.Count > f.Items {
+	if f.Slots > 0 && f.Header.Count > f.Items {
 		v := *finding
 		v.At = 36
-		w.v.found(v.format("its header has item %d next, but its capacity is %d", f.Head.Count, f.Items))
+		w.v.found(v.format("its header has item %d next, but its capacity is %d", f.Header.Count, f.Items))
 	}
 	if w.file == nil || w.v.d.Held && w.at == len(w.v.d.Index)-1 {
 		w.close() // the newest file of a running broker changes
 		return nil
 	}
 	defer w.close()
-	if w.first != f.Head.BeginPhy || w.last != f.Head.EndPhy {
+	if w.first != f.Header.BeginPhy || w.last != f.Header.EndPhy {
 		v := *finding
 		v.At = 16
-		w.v.found(v.format("its header covers positions %d to %d, its items %d to %d", f.Head.BeginPhy, f.Head.EndPhy, w.first, w.last))
+		w.v.found(v.format("its header covers positions %d to %d, its items %d to %d", f.Header.BeginPhy, f.Header.EndPhy, w.first, w.last))
 	}
 	if w.heads == nil {
 		return nil
@@ -270,24 +270,24 @@ func (w *indexWalk) upTo(phy message.PhyOffset) error {
 		if err != nil || !ok || item.Phy >= phy {
 			return err
 		}
-		if err := w.judgeStray(item); err != nil {
+		if err := w.checkStray(item); err != nil {
 			return err
 		}
 		w.advance(item)
 	}
 }
 
-func (w *indexWalk) judgeStray(item format.IndexItem) error {
+func (w *indexWalk) checkStray(item format.IndexItem) error {
 	if item.Phy >= 0 && item.Phy < w.v.d.MinPhy() {
 		w.v.report.Expired++
 		w.flushStray()
 		return nil
 	}
-	verdict, err := w.v.peek.look(item.Phy)
+	status, err := w.v.peek.read(item.Phy)
 	if err != nil {
 		return err
 	}
-	if verdict == format.RecordValid {
+	if status == format.RecordValid {
 		fits := false
 		w.scratch = indexKeys(&w.v.peek.View, w.scratch, func(key []byte, _ bool) { fits = fits || keyHash(key) == item.Hash })
 		if fits {
@@ -297,10 +297,10 @@ func (w *indexWalk) judgeStray(item format.IndexItem) error {
 		w.strayItem(item.Phy, Fault, KindIndexItem, "%s: no key of the record there has its hash")
 		return nil
 	}
-	if w.v.d.Held && verdict == format.NoFile {
+	if w.v.d.Held && status == format.NoFile {
 		return nil
 	}
-	if w.v.inDamage(item.Phy) {
+	if w.v.inCorruptRange(item.Phy) {
 		w.strayItem(item.Phy, Note, KindIndexItem, "%s: points into a corrupt range")
 		return nil
 	}
@@ -353,7 +353,7 @@ func (w *indexWalk) miss(phy message.PhyOffset, class, what string) {
 		return
 	}
 	w.flushMissing()
-	*r = run{Finding: *w.v.d.place(&Finding{Level: level, Kind: KindNoIndex, Count: 1}, phy), what: what, class: class, lastPhy: phy}
+	*r = run{Finding: *w.v.d.locate(&Finding{Level: level, Kind: KindNoIndex, Count: 1}, phy), what: what, class: class, lastPhy: phy}
 }
 
 func (w *indexWalk) flushMissing() {
@@ -373,7 +373,7 @@ func (w *indexWalk) flushMissing() {
 	if f.Level == Note {
 		f.What = text + " yet" + w.v.nextStart("adds them")
 	} else {
-		f.Original = "Apache RocketMQ does not add them after a clean shutdown"
+		f.Apache = "Apache RocketMQ does not add them after a clean shutdown"
 	}
 	r.Count = 0
 	w.v.found(&f)
@@ -390,7 +390,7 @@ func (w *indexWalk) finish() error {
 		}
 		switch {
 		case item.Phy < w.v.end || item.Phy < 0:
-			err = w.judgeStray(item)
+			err = w.checkStray(item)
 		case w.v.d.Held: // written since
 		default:
 			w.strayItem(item.Phy, Fault, KindIndexItem, fmt.Sprintf("%%s: past the end of the log at %d", w.v.end))

@@ -61,15 +61,15 @@ func (v *verifier) queue(topic []byte, id message.QueueID) *queueState {
 }
 
 // claim checks that a record continues its queue's sequence and matches its unit.
-func (v *verifier) claim(view *message.View, damaged bool) error {
+func (v *verifier) claim(view *message.View, corrupt bool) error {
 	if !format.EntersQueue(view.SysFlag) {
-		return v.claimsNone(view)
+		return v.checkUnqueued(view)
 	}
 	q := v.queue(view.Topic, view.QueueID)
 	off := view.QueueOffset
-	strange := off < 0
+	implausible := off < 0
 	switch {
-	case strange:
+	case implausible:
 	case q.next < 0:
 		q.first = off
 	case off > q.next:
@@ -77,14 +77,14 @@ func (v *verifier) claim(view *message.View, damaged bool) error {
 		if err != nil {
 			return err
 		}
-		if strange = off-q.next > offsetJumpMax && u.Phy != view.PhyOffset; !strange {
+		if implausible = off-q.next > offsetJumpMax && u.Phy != view.PhyOffset; !implausible {
 			if err := v.unclaimed(q, q.next, off); err != nil {
 				return err
 			}
 		}
 	case off < q.next:
 		v.flush(q)
-		f := v.d.place(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
+		f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 		id, o := int32(q.id), int64(off)
 		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
 		if off >= q.first {
@@ -94,20 +94,20 @@ func (v *verifier) claim(view *message.View, damaged bool) error {
 		}
 		return nil
 	}
-	if strange {
-		f := v.d.place(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
+	if implausible {
+		f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 		id, o := int32(q.id), int64(off)
 		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
 		v.found(f.format("the offset is impossible: the queue is at %d", max(q.next, 0)))
 		return nil
 	}
 	q.next, q.phy = off+1, view.PhyOffset
-	return v.compare(q, off, view, damaged)
+	return v.compare(q, off, view, corrupt)
 }
 
 // checkUnqueued checks a record whose sysFlag keeps it out of the queues. It must have queue offset
 // 0 and no pre-blank unit.
-func (v *verifier) claimsNone(view *message.View) error {
+func (v *verifier) checkUnqueued(view *message.View) error {
 	q := v.queues[string(view.Topic)][view.QueueID]
 	if view.QueueOffset == 0 {
 		if q == nil || q.next >= 0 {
@@ -118,10 +118,10 @@ func (v *verifier) claimsNone(view *message.View) error {
 		}
 	}
 	if q != nil && view.QueueOffset == max(q.next, 0) {
-		v.damagedHead(view, q, view.QueueOffset)
+		v.reportCorruptHeader(view, q, view.QueueOffset)
 		return nil
 	}
-	f := v.d.place(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
+	f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 	id, o := int32(view.QueueID), int64(view.QueueOffset)
 	f.Topic, f.Queue, f.Offset = string(view.Topic), &id, &o
 	v.found(f.format("the record has a queue offset, but sysFlag %#x excludes it from the queues", view.SysFlag))
@@ -136,30 +136,30 @@ func (v *verifier) unit(q *queueState, off message.QueueOffset) (Unit, error) {
 }
 
 // compare checks the unit of a record.
-func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message.View, damaged bool) error {
+func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message.View, corrupt bool) error {
 	u, err := v.unit(q, off)
 	if err != nil {
 		return err
 	}
-	if v.d.Held && !u.Valid() && !damaged && len(v.late) < lateMax {
+	if v.d.Held && !u.Valid() && !corrupt && len(v.late) < lateMax {
 		kept := *view
 		kept.Topic, kept.Body, kept.Properties = nil, nil, nil
 		v.late = append(v.late, lateRecord{q, off, kept, wantTagsOf(view)})
 		return nil
 	}
-	return v.judge(q, off, u, view, wantTagsOf(view), damaged)
+	return v.checkUnit(q, off, u, view, wantTagsOf(view), corrupt)
 }
 
 // checkUnit reports any mismatch between a record and its unit.
-func (v *verifier) judge(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags, damaged bool) error {
+func (v *verifier) checkUnit(q *queueState, off message.QueueOffset, u Unit, view *message.View, tags wantTags, corrupt bool) error {
 	phy := view.PhyOffset
-	if !damaged && u.Phy == phy && u.Size == view.Size {
-		if wrong, err := v.judgeExt(q, off, u, view, tags); wrong || err != nil {
+	if !corrupt && u.Phy == phy && u.Size == view.Size {
+		if wrong, err := v.checkExt(q, off, u, view, tags); wrong || err != nil {
 			return err
 		}
 	}
 	switch {
-	case damaged: // already reported; any unit is acceptable
+	case corrupt: // already reported; any unit is acceptable
 		v.flush(q)
 	case !u.Valid():
 		v.noUnit(q, off, phy)
@@ -242,7 +242,7 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.Ph
 }
 
 // extend adds a unit to the queue's current run, or starts a new run if the class differs.
-func (v *verifier) extend(q *queueState, kind string, level Level, off message.QueueOffset, phy message.PhyOffset, class, what, original string) {
+func (v *verifier) extend(q *queueState, kind string, level Level, off message.QueueOffset, phy message.PhyOffset, class, what, apache string) {
 	r := &q.run
 	if r.Count > 0 && r.class == kind+class && r.last+1 == off {
 		r.Count++
@@ -250,9 +250,9 @@ func (v *verifier) extend(q *queueState, kind string, level Level, off message.Q
 		return
 	}
 	v.flush(q)
-	*r = run{Finding: Finding{Level: level, Kind: kind, Count: 1, Original: original, Position: int64(phy)}, what: what, class: kind + class, last: off, lastPhy: phy}
+	*r = run{Finding: Finding{Level: level, Kind: kind, Count: 1, Apache: apache, Position: int64(phy)}, what: what, class: kind + class, last: off, lastPhy: phy}
 	if q.dir != nil {
-		v.d.unitPlace(&r.Finding, q.dir, off)
+		v.d.locateUnit(&r.Finding, q.dir, off)
 	} else {
 		id, o := int32(q.id), int64(off)
 		r.Topic, r.Queue, r.Offset = q.topic, &id, &o
@@ -282,8 +282,8 @@ func (v *verifier) unclaimed(q *queueState, from, to message.QueueOffset) error 
 		if err := v.listQueueAgain(q); err != nil {
 			return err
 		}
-		first, behind := q.dir.bounds(v.d)
-		if limit = behind; v.d.Held && q.phy < v.d.MinPhy() && first > from { // deleted with their records
+		first, end := q.dir.bounds(v.d)
+		if limit = end; v.d.Held && q.phy < v.d.MinPhy() && first > from { // deleted with their records
 			v.report.Expired += int64(min(first, to) - from)
 			from = min(first, to)
 		}
@@ -325,31 +325,31 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 		v.flush(q)
 		return nil
 	}
-	verdict, err := v.peek.look(u.Phy)
+	status, err := v.peek.read(u.Phy)
 	if err != nil {
 		return err
 	}
 	view := &v.peek.View
-	if verdict == format.RecordValid {
-		if damaged, err := v.namesDamagedHead(q, off, u); err != nil || damaged {
-			if damaged && err == nil {
+	if status == format.RecordValid {
+		if corrupt, err := v.provesCorruptHeader(q, off, u); err != nil || corrupt {
+			if corrupt && err == nil {
 				v.flush(q)
-				v.damagedHead(view, q, off)
+				v.reportCorruptHeader(view, q, off)
 			}
 			return err
 		}
 	}
 	switch {
-	case verdict == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0 || verdict == format.NoFile && v.d.Held:
+	case status == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0 || status == format.NoFile && v.d.Held:
 		v.report.Expired++
 		v.flush(q)
-	case (verdict == format.RecordValid || verdict == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
+	case (status == format.RecordValid || status == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
 		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record are out of order", "")
-	case verdict == format.RecordValid:
+	case status == format.RecordValid:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset), "")
-	case verdict == format.RecordBlank:
+	case status == format.RecordBlank:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "blank", "%s: the file ends there", "")
-	case v.inDamage(u.Phy):
+	case v.inCorruptRange(u.Phy):
 		v.extend(q, KindStrayUnit, Note, off, u.Phy, "corrupt", "%s points into a corrupt range", "")
 	default:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "bad", "%s: "+escapePercent(v.peek.Reason), "")
@@ -379,18 +379,18 @@ func (v *verifier) finishQueue(q *queueState) error {
 	}
 	v.report.Queues++
 	first, limit := q.dir.bounds(v.d)
-	behind := first
+	end := first
 	if q.next >= 0 {
-		behind = max(q.next, first)
-		if err := v.before(q, first, min(q.first, limit)); err != nil {
+		end = max(q.next, first)
+		if err := v.checkLeading(q, first, min(q.first, limit)); err != nil {
 			return err
 		}
 	}
-	return v.behind(q, behind, limit)
+	return v.checkTrailing(q, end, limit)
 }
 
 // checkLeading checks the units of expired records.
-func (v *verifier) before(q *queueState, from, to message.QueueOffset) error {
+func (v *verifier) checkLeading(q *queueState, from, to message.QueueOffset) error {
 	newest := message.PhyOffset(-1)
 	err := v.d.eachUnit(q.dir, from, to, func(off message.QueueOffset, u Unit) error {
 		switch {
@@ -413,7 +413,7 @@ func (v *verifier) before(q *queueState, from, to message.QueueOffset) error {
 }
 
 // checkTrailing checks the space after the last record's unit, which is normally empty.
-func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error {
+func (v *verifier) checkTrailing(q *queueState, from, limit message.QueueOffset) error {
 	hole := message.QueueOffset(-1)
 	newest := message.PhyOffset(-1)
 	err := v.d.eachUnit(q.dir, from, limit, func(off message.QueueOffset, u Unit) error {
@@ -429,7 +429,7 @@ func (v *verifier) behind(q *queueState, from, limit message.QueueOffset) error 
 			return nil
 		}
 		if hole >= 0 {
-			f := v.d.unitPlace(&Finding{Level: Fault, Kind: KindHole, Position: -1, Count: int64(off - hole)}, q.dir, hole)
+			f := v.d.locateUnit(&Finding{Level: Fault, Kind: KindHole, Position: -1, Count: int64(off - hole)}, q.dir, hole)
 			v.found(f.format("%s followed by written units", plural(int64(off-hole), "an empty unit", "empty units")))
 			hole = -1
 		}
@@ -460,7 +460,7 @@ func (v *verifier) listQueueAgain(q *queueState) (err error) {
 }
 
 // recheckLate waits up to lateGrace for a running broker to dispatch the late records.
-func (v *verifier) settleLate() error {
+func (v *verifier) recheckLate() error {
 	for deadline := time.Now().Add(lateGrace); len(v.late) > 0; {
 		waiting := v.late[:0]
 		last := time.Now().After(deadline)
@@ -469,7 +469,7 @@ func (v *verifier) settleLate() error {
 		}
 		for _, l := range v.late {
 			if l.q.dir != nil {
-				v.units.forget(l.q.dir, l.off)
+				v.units.invalidate(l.q.dir, l.off)
 				if err := v.listQueueAgain(l.q); err != nil {
 					return err
 				}
@@ -479,7 +479,7 @@ func (v *verifier) settleLate() error {
 				return err
 			}
 			if u.Valid() || last || l.view.PhyOffset < v.d.MinPhy() {
-				if err := v.judge(l.q, l.off, u, &l.view, l.tags, false); err != nil {
+				if err := v.checkUnit(l.q, l.off, u, &l.view, l.tags, false); err != nil {
 					return err
 				}
 				continue

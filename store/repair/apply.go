@@ -15,13 +15,13 @@ import (
 )
 
 // backupDirName holds one numbered subdirectory per repair.
-const folder = "peregrine.repair"
+const backupDirName = "peregrine.repair"
 
 // Applied reports what Apply changed.
 type Applied struct {
-	Folder string `json:"Folder"` // holds the backups; "" if there are none
-	Filled int    // fillers and end-of-file marks written
-	Moved  int    // queue and index files moved there
+	BackupDir string `json:"Folder"` // holds the backups; "" if there are none
+	Filled    int    // fillers and end-of-file marks written
+	Moved     int    // queue and index files moved there
 }
 
 // Apply performs the part of the plan that the following recovery does not. The caller must hold
@@ -32,7 +32,7 @@ func (p *Plan) Apply(begin func() error) (Applied, error) {
 		return Applied{}, ErrNeedsFill
 	}
 	a := &applier{fs: p.dir.FS(), p: p, root: filepath.Clean(p.dir.Root), buf: make([]byte, copyBytes)}
-	err := a.keepBytes()
+	err := a.backUpLog()
 	if err == nil {
 		err = begin()
 	}
@@ -63,53 +63,53 @@ type applier struct {
 }
 
 // backUpLog durably copies the log ranges that will be overwritten or truncated.
-func (a *applier) keepBytes() error {
-	for i := range a.p.Places {
-		if place := &a.p.Places[i]; a.p.fill && len(place.Fills) > 0 {
-			if err := a.keepPlace(place); err != nil {
+func (a *applier) backUpLog() error {
+	for i := range a.p.Ranges {
+		if rng := &a.p.Ranges[i]; a.p.fill && len(rng.Fills) > 0 {
+			if err := a.backUpRange(rng); err != nil {
 				return err
 			}
 		}
 	}
 	if a.p.Tail.Bytes > 0 {
-		if err := a.keepPlace(&a.p.Tail); err != nil {
+		if err := a.backUpRange(&a.p.Tail); err != nil {
 			return err
 		}
 	}
-	if a.done.Folder == "" {
+	if a.done.BackupDir == "" {
 		return nil
 	}
-	return a.fs.SyncDir(filepath.Join(a.done.Folder, "commitlog"))
+	return a.fs.SyncDir(filepath.Join(a.done.BackupDir, "commitlog"))
 }
 
-func (a *applier) keepPlace(place *Place) error {
-	dir, err := a.under("commitlog")
+func (a *applier) backUpRange(rng *Range) error {
+	dir, err := a.backupDir("commitlog")
 	if err != nil {
 		return err
 	}
-	f := a.p.dir.LogFile(place.Phy)
-	return a.copy(f.Path, place.At, place.Bytes, filepath.Join(dir, format.FileName(int64(place.Phy))))
+	f := a.p.dir.LogFile(rng.Phy)
+	return a.copy(f.Path, rng.At, rng.Bytes, filepath.Join(dir, format.FileName(int64(rng.Phy))))
 }
 
 // backupDir creates a subdirectory in this repair's backup directory, choosing an unused number on
 // the first call.
-func (a *applier) under(names ...string) (string, error) {
-	if a.done.Folder == "" {
+func (a *applier) backupDir(names ...string) (string, error) {
+	if a.done.BackupDir == "" {
 		for n := 1; ; n++ {
-			dir := filepath.Join(a.root, folder, fmt.Sprintf("%04d", n))
+			dir := filepath.Join(a.root, backupDirName, fmt.Sprintf("%04d", n))
 			if _, err := a.fs.Stat(dir); errors.Is(err, fs.ErrNotExist) {
-				a.done.Folder = dir
+				a.done.BackupDir = dir
 				break
 			} else if err != nil {
 				return "", err
 			}
 			if n == runsMax {
-				return "", fmt.Errorf("%s already holds %d repairs; move them elsewhere", filepath.Join(a.root, folder), runsMax)
+				return "", fmt.Errorf("%s already holds %d repairs; move them elsewhere", filepath.Join(a.root, backupDirName), runsMax)
 			}
 		}
 		a.made = map[string]bool{a.root: true}
 	}
-	dir := filepath.Join(append([]string{a.done.Folder}, names...)...)
+	dir := filepath.Join(append([]string{a.done.BackupDir}, names...)...)
 	return dir, a.makeDir(dir)
 }
 
@@ -187,10 +187,10 @@ func (a *applier) fill() error {
 		file = nil
 		return err
 	}
-	for i := range a.p.Places {
-		place := &a.p.Places[i]
-		f := a.p.dir.LogFile(place.Phy)
-		if len(place.Fills) > 0 && (file == nil || f.Path != path) {
+	for i := range a.p.Ranges {
+		rng := &a.p.Ranges[i]
+		f := a.p.dir.LogFile(rng.Phy)
+		if len(rng.Fills) > 0 && (file == nil || f.Path != path) {
 			if err := end(); err != nil {
 				return err
 			}
@@ -200,8 +200,8 @@ func (a *applier) fill() error {
 			}
 			path = f.Path
 		}
-		for k := range place.Fills {
-			if _, err := file.WriteAt(place.bytes(&place.Fills[k]), int64(place.Fills[k].Phy)-f.Start); err != nil {
+		for k := range rng.Fills {
+			if _, err := file.WriteAt(rng.bytes(&rng.Fills[k]), int64(rng.Fills[k].Phy)-f.Start); err != nil {
 				return errors.Join(err, end())
 			}
 			a.done.Filled++
@@ -211,7 +211,7 @@ func (a *applier) fill() error {
 }
 
 // bytes returns the encoding of f.
-func (p *Place) bytes(f *Fill) []byte {
+func (p *Range) bytes(f *Fill) []byte {
 	if f.EndMark {
 		return message.AppendBlank(nil, f.Bytes)
 	}
@@ -226,7 +226,7 @@ func (a *applier) moveAway() error {
 	for i := range a.p.Queues {
 		q := &a.p.Queues[i]
 		if q.InPlace != "" {
-			if err := errors.Join(a.mendLengths(q), a.closeHoles(q)); err != nil {
+			if err := errors.Join(a.fixLengths(q), a.closeHoles(q)); err != nil {
 				return err
 			}
 			continue
@@ -253,7 +253,7 @@ func (a *applier) moveFiles(paths []string, names ...string) error {
 	if len(paths) == 0 {
 		return nil
 	}
-	dir, err := a.under(names...)
+	dir, err := a.backupDir(names...)
 	if err != nil {
 		return err
 	}
@@ -283,12 +283,12 @@ func (a *applier) moveFiles(paths []string, names ...string) error {
 }
 
 // fixLengths backs up and resizes a queue's files of the wrong length.
-func (a *applier) mendLengths(q *QueueRepair) error {
+func (a *applier) fixLengths(q *QueueRepair) error {
 	for _, f := range q.dir.Files {
 		if f.Size == a.p.dir.QueueFileBytes {
 			continue
 		}
-		dir, err := a.under("consumequeue", q.Topic, strconv.Itoa(int(q.Queue)))
+		dir, err := a.backupDir("consumequeue", q.Topic, strconv.Itoa(int(q.Queue)))
 		if err == nil {
 			err = a.copy(f.Path, 0, f.Size, filepath.Join(dir, filepath.Base(f.Path)))
 		}

@@ -35,7 +35,7 @@ func (f *Fill) String() string {
 }
 
 // logRange is a range to fill, within one log file.
-type stretch struct {
+type logRange struct {
 	from, end message.PhyOffset
 	endsFile  bool // it needs an end-of-file mark
 	lost      []inspect.LostUnit
@@ -50,8 +50,8 @@ type slot struct {
 
 // layOut plans the fills for s. left counts the bytes too few for a record, and offsets the queue
 // offsets that did not fit.
-func layOut(s stretch) (fills []Fill, left int64, offsets int) {
-	known, open := sortOut(&s)
+func layOut(s logRange) (fills []Fill, left int64, offsets int) {
+	known, open := partition(&s)
 	pos := s.from
 	for _, f := range append(known, Fill{Phy: s.end}) {
 		gap, n := fillGap(&s, pos, f.Phy, open)
@@ -69,7 +69,7 @@ func layOut(s stretch) (fills []Fill, left int64, offsets int) {
 }
 
 // partition separates the lost units with a plausible position and size from the rest.
-func sortOut(s *stretch) (known []Fill, open []slot) {
+func partition(s *logRange) (known []Fill, open []slot) {
 	limit := s.end
 	if s.endsFile {
 		limit -= message.BlankBytes
@@ -123,44 +123,44 @@ func sortOut(s *stretch) (known []Fill, open []slot) {
 
 // fillGap fills [from, end) with as many eligible slots as fit and then with fillers of no queue.
 // It returns the number of bytes left unfilled.
-func fillGap(s *stretch, from, end message.PhyOffset, open []slot) (fills []Fill, left int64) {
-	room := int64(end - from)
+func fillGap(s *logRange, from, end message.PhyOffset, open []slot) (fills []Fill, left int64) {
+	space := int64(end - from)
 	mark := s.endsFile && end == s.end
 	if mark {
-		room -= message.BlankBytes
+		space -= message.BlankBytes
 	}
 	pos := from
 	for i := range open {
 		o := &open[i]
 		n := int64(message.FillerBytesMin(o.Queue.Topic))
-		if o.placed || o.low > from || o.high < end || n > room {
+		if o.placed || o.low > from || o.high < end || n > space {
 			continue
 		}
 		o.placed = true
 		fills = append(fills, Fill{Phy: pos, Bytes: n, Topic: o.Queue.Topic, Queue: o.Queue.ID, Offset: o.Offset})
-		pos, room = pos+message.PhyOffset(n), room-n
+		pos, space = pos+message.PhyOffset(n), space-n
 	}
 	shortest := int64(message.FillerBytesMin(""))
 	switch {
-	case mark && room >= 0:
+	case mark && space >= 0:
 		return append(fills, Fill{Phy: pos, Bytes: int64(end - pos), EndMark: true}), 0
 	case mark:
 		return fills, int64(end - from) // less than a mark
-	case room == 0:
+	case space == 0:
 		return fills, 0
-	case room < shortest && len(fills) > 0:
-		fills[len(fills)-1].Bytes += room
+	case space < shortest && len(fills) > 0:
+		fills[len(fills)-1].Bytes += space
 		return fills, 0
-	case room < shortest:
-		return nil, room
+	case space < shortest:
+		return nil, space
 	}
-	for room > 0 {
-		n := min(room, fillerBytesMax)
-		if room > n && room-n < shortest {
+	for space > 0 {
+		n := min(space, fillerBytesMax)
+		if space > n && space-n < shortest {
 			n -= shortest
 		}
 		fills = append(fills, Fill{Phy: pos, Bytes: n})
-		pos, room = pos+message.PhyOffset(n), room-n
+		pos, space = pos+message.PhyOffset(n), space-n
 	}
 	return fills, 0
 }

@@ -10,7 +10,7 @@ import (
 
 // checkLayout checks what has to hold of every layout: fills lie one behind the other in the stretch, each of them can be written, all
 // but what is reported as left is covered, and each queue's offsets are in order, none twice, all of them lost ones.
-func checkLayout(t *testing.T, s stretch) []Fill {
+func checkLayout(t *testing.T, s logRange) []Fill {
 	t.Helper()
 	fills, left, offsets := layOut(s)
 	lost := map[*inspect.Queue]map[message.QueueOffset]bool{}
@@ -61,22 +61,22 @@ func TestLayouts(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name  string
-		s     stretch
+		s     logRange
 		fills int
 	}{
-		{"nothing is known", stretch{from: 100, end: 1100}, 1},
-		{"one unit names all", stretch{from: 100, end: 400, lost: []inspect.LostUnit{lost(a, 5, 100, 300)}}, 1},
-		{"a gap on both sides", stretch{from: 100, end: 1100, lost: []inspect.LostUnit{lost(a, 5, 300, 300)}}, 3},
-		{"a gap too small", stretch{from: 100, end: 450, lost: []inspect.LostUnit{lost(a, 5, 150, 300)}}, 1},
-		{"two queues", stretch{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 300, 300), lost(b, 9, 0, 300)}}, 2},
-		{"an offset without a place", stretch{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(b, 9, 0, 300)}}, 3},
-		{"offsets in order around a known one", stretch{from: 0, end: 900, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(a, 6, 300, 300), lost(a, 7, -1, 0)}}, 5},
-		{"a unit that overlaps", stretch{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 0, 300), lost(b, 1, 200, 200)}}, 3},
-		{"units out of order", stretch{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 300, 300), lost(a, 6, 0, 300)}}, 2},
-		{"the end of a file", stretch{from: 0, end: 65536, endsFile: true, lost: []inspect.LostUnit{lost(a, 5, 0, 300)}}, 2},
-		{"the end mark alone", stretch{from: 65528, end: 65536, endsFile: true}, 1},
-		{"too little for an end mark", stretch{from: 65530, end: 65536, endsFile: true}, 0},
-		{"a long one", stretch{from: 0, end: 5<<20 + 17}, 6},
+		{"nothing is known", logRange{from: 100, end: 1100}, 1},
+		{"one unit names all", logRange{from: 100, end: 400, lost: []inspect.LostUnit{lost(a, 5, 100, 300)}}, 1},
+		{"a gap on both sides", logRange{from: 100, end: 1100, lost: []inspect.LostUnit{lost(a, 5, 300, 300)}}, 3},
+		{"a gap too small", logRange{from: 100, end: 450, lost: []inspect.LostUnit{lost(a, 5, 150, 300)}}, 1},
+		{"two queues", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 300, 300), lost(b, 9, 0, 300)}}, 2},
+		{"an offset without a place", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(b, 9, 0, 300)}}, 3},
+		{"offsets in order around a known one", logRange{from: 0, end: 900, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(a, 6, 300, 300), lost(a, 7, -1, 0)}}, 5},
+		{"a unit that overlaps", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 0, 300), lost(b, 1, 200, 200)}}, 3},
+		{"units out of order", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 300, 300), lost(a, 6, 0, 300)}}, 2},
+		{"the end of a file", logRange{from: 0, end: 65536, endsFile: true, lost: []inspect.LostUnit{lost(a, 5, 0, 300)}}, 2},
+		{"the end mark alone", logRange{from: 65528, end: 65536, endsFile: true}, 1},
+		{"too little for an end mark", logRange{from: 65530, end: 65536, endsFile: true}, 0},
+		{"a long one", logRange{from: 0, end: 5<<20 + 17}, 6},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if fills := checkLayout(t, c.s); len(fills) != c.fills {
@@ -92,7 +92,7 @@ func FuzzLayout(f *testing.F) {
 	f.Add(uint16(100), uint16(65535), true, []byte{1, 255, 255, 0, 0, 2, 0, 0, 1, 0})
 	f.Fuzz(func(t *testing.T, from, length uint16, endsFile bool, units []byte) {
 		queues := []*inspect.Queue{{Topic: "A"}, {Topic: "BB"}, {Topic: "SCHEDULE_TOPIC_XXXX"}}
-		s := stretch{from: message.PhyOffset(from), end: message.PhyOffset(from) + message.PhyOffset(length), endsFile: endsFile}
+		s := logRange{from: message.PhyOffset(from), end: message.PhyOffset(from) + message.PhyOffset(length), endsFile: endsFile}
 		byQueue := make([][]inspect.LostUnit, len(queues))
 		for ; len(units) >= 5; units = units[5:] {
 			q := int(units[0]) % len(queues)

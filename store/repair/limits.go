@@ -3,7 +3,7 @@ package repair
 const (
 	// rangesMax and fillsMax bound the corrupt ranges and fills of one repair. The next one handles
 	// the rest.
-	placesMax = 10_000
+	rangesMax = 10_000
 	fillsMax  = 200_000
 	// lostMax bounds the lost queue offsets per range.
 	lostMax = 10_000

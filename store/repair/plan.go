@@ -18,7 +18,7 @@ type Options struct {
 	Inspect  inspect.Options
 	Fill     bool   // overwrite corrupt records
 	Refused  string // Refused and Headers: see inspect.VerifyOptions
-	Heads    map[message.PhyOffset]int64
+	Headers  map[message.PhyOffset]int64
 	Found    func(inspect.Finding) // may be nil
 	Progress func(done, all int64) // bytes of the log, about once a second; may be nil
 }
@@ -28,7 +28,7 @@ type Options struct {
 var ErrNeedsFill = errors.New("parts of the log are unreadable; repairing them requires --fill")
 
 // Range is a corrupt range of the log and the plan for it.
-type Place struct {
+type Range struct {
 	Phy    message.PhyOffset `json:"position"`
 	Bytes  int64             `json:"bytes"`
 	File   string            `json:"file"`
@@ -57,14 +57,14 @@ type QueueRepair struct {
 // Plan describes a repair.
 type Plan struct {
 	Report inspect.Report
-	Places []Place
+	Ranges []Range
 	More   int64 // corrupt ranges beyond rangesMax
 	Queues []QueueRepair
 	Index  []*inspect.IndexFile // files to be moved away
 	// Reindex is set if the index is rebuilt, even if it has no files.
 	Reindex bool
 	Short   []inspect.File // truncated log files to extend
-	Tail    Place          // data after the end of the log, which recovery truncates
+	Tail    Range          // data after the end of the log, which recovery truncates
 	Crashed bool           // crash recovery is due
 	// NeedsFill means that Apply will return ErrNeedsFill.
 	NeedsFill bool
@@ -88,18 +88,18 @@ type offsetName struct {
 
 // planner builds a Plan from verification results.
 type planner struct {
-	o      Options
-	d      *inspect.Directory
-	plan   Plan
-	damage []inspect.Damage
-	faults map[queueName]string // the first finding about a queue
-	order  []queueName
-	ends   map[queueName]inspect.QueueEnd
-	next   map[queueName]message.QueueOffset // offset after the last record or filler
-	taken  map[offsetName]bool               // offsets that have a record already
-	index  bool
-	fills  int
-	unread bool // part of the log will remain unreadable
+	o       Options
+	d       *inspect.Directory
+	plan    Plan
+	corrupt []inspect.Corruption
+	faults  map[queueName]string // the first finding about a queue
+	order   []queueName
+	ends    map[queueName]inspect.QueueEnd
+	next    map[queueName]message.QueueOffset // offset after the last record or filler
+	taken   map[offsetName]bool               // offsets that have a record already
+	index   bool
+	fills   int
+	unread  bool // part of the log will remain unreadable
 }
 
 // Make verifies the directory and plans its repair. It changes nothing.
@@ -112,10 +112,10 @@ func Make(o Options) (*Plan, error) {
 		next: map[queueName]message.QueueOffset{}, taken: map[offsetName]bool{}}
 	p.plan.dir, p.plan.fill, p.plan.Crashed = d, o.Fill, d.Abort
 	p.plan.Report, err = d.Verify(inspect.VerifyOptions{
-		Refused: o.Refused, Heads: o.Heads, Found: p.found, Progress: o.Progress,
-		Damaged: func(x inspect.Damage) {
-			if len(p.damage) < placesMax {
-				p.damage = append(p.damage, x)
+		Refused: o.Refused, Headers: o.Headers, Found: p.found, Progress: o.Progress,
+		Corrupt: func(x inspect.Corruption) {
+			if len(p.corrupt) < rangesMax {
+				p.corrupt = append(p.corrupt, x)
 			} else {
 				p.plan.More++
 			}
@@ -131,7 +131,7 @@ func Make(o Options) (*Plan, error) {
 		},
 	})
 	if err == nil {
-		err = p.places()
+		err = p.planRanges()
 	}
 	if err == nil {
 		err = p.queues()
@@ -184,39 +184,39 @@ func (p *planner) found(f inspect.Finding) {
 
 // planRanges plans the fillers: first for records that identify themselves, then for ranges that
 // depend on units.
-func (p *planner) places() error {
-	p.plan.Places = make([]Place, 0, len(p.damage))
+func (p *planner) planRanges() error {
+	p.plan.Ranges = make([]Range, 0, len(p.corrupt))
 	var unknown []int
-	for i := range p.damage {
-		x := &p.damage[i]
+	for i := range p.corrupt {
+		x := &p.corrupt[i]
 		for _, part := range p.parts(x) {
-			p.plan.Places = append(p.plan.Places, part)
-			place := &p.plan.Places[len(p.plan.Places)-1]
+			p.plan.Ranges = append(p.plan.Ranges, part)
+			rng := &p.plan.Ranges[len(p.plan.Ranges)-1]
 			known := false
 			if x.Record {
 				var err error
-				if known, err = p.fillRecord(x, place); err != nil {
+				if known, err = p.fillRecord(x, rng); err != nil {
 					return err
 				}
 			}
 			if !known {
-				unknown = append(unknown, len(p.plan.Places)-1)
+				unknown = append(unknown, len(p.plan.Ranges)-1)
 			}
-			p.plan.NeedsFill = p.plan.NeedsFill || !x.Record && !x.Head && !p.o.Fill
+			p.plan.NeedsFill = p.plan.NeedsFill || !x.Record && !x.Header && !p.o.Fill
 		}
 	}
 	for _, i := range unknown {
-		if err := p.fillStretch(&p.plan.Places[i]); err != nil {
+		if err := p.fillRange(&p.plan.Ranges[i]); err != nil {
 			return err
 		}
 	}
-	for i := range p.plan.Places {
-		place := &p.plan.Places[i]
+	for i := range p.plan.Ranges {
+		rng := &p.plan.Ranges[i]
 		if !p.o.Fill {
 			break
 		}
-		for k := range place.Fills {
-			f := &place.Fills[k]
+		for k := range rng.Fills {
+			f := &rng.Fills[k]
 			if name := (queueName{f.Topic, f.Queue}); f.Topic != "" {
 				p.next[name] = max(p.next[name], f.Offset+1)
 			}
@@ -227,14 +227,14 @@ func (p *planner) places() error {
 }
 
 // parts splits x at file boundaries.
-func (p *planner) parts(x *inspect.Damage) (all []Place) {
+func (p *planner) parts(x *inspect.Corruption) (all []Range) {
 	for phy, end := x.Phy, x.Phy+message.PhyOffset(x.Bytes); phy < end; {
 		f := p.d.LogFile(phy)
 		if f == nil {
 			return all
 		}
 		stop := min(end, message.PhyOffset(f.Start+p.d.SegmentBytes))
-		all = append(all, Place{Phy: phy, Bytes: int64(stop - phy), File: f.Name, At: int64(phy) - f.Start, Reason: x.Reason,
+		all = append(all, Range{Phy: phy, Bytes: int64(stop - phy), File: f.Name, At: int64(phy) - f.Start, Reason: x.Reason,
 			storeTime: x.StoreTime, propertyCRC: x.PropertyCRC})
 		phy = stop
 	}
@@ -243,8 +243,8 @@ func (p *planner) parts(x *inspect.Damage) (all []Place) {
 
 // fillRecord plans the filler for a single record. It returns false if the record's identity
 // contradicts its queue.
-func (p *planner) fillRecord(x *inspect.Damage, place *Place) (bool, error) {
-	fill := Fill{Phy: place.Phy, Bytes: place.Bytes}
+func (p *planner) fillRecord(x *inspect.Corruption, rng *Range) (bool, error) {
+	fill := Fill{Phy: rng.Phy, Bytes: rng.Bytes}
 	if format.EntersQueue(x.SysFlag) {
 		_, fits, err := p.d.Neighbours(x.Topic, x.Queue, x.Offset, x.Phy)
 		name := offsetName{queueName{x.Topic, x.Queue}, x.Offset}
@@ -254,19 +254,19 @@ func (p *planner) fillRecord(x *inspect.Damage, place *Place) (bool, error) {
 		p.taken[name] = true
 		fill.Topic, fill.Queue, fill.Offset = x.Topic, x.Queue, x.Offset
 	}
-	if place.Bytes < int64(message.FillerBytesMin(fill.Topic)) || place.Bytes > recordBytesMax {
-		place.Left = fmt.Sprintf("a filler needs at least %d bytes", message.FillerBytesMin(fill.Topic))
+	if rng.Bytes < int64(message.FillerBytesMin(fill.Topic)) || rng.Bytes > recordBytesMax {
+		rng.Left = fmt.Sprintf("a filler needs at least %d bytes", message.FillerBytesMin(fill.Topic))
 		return true, nil
 	}
-	place.Fills = []Fill{fill}
-	p.room(place)
+	rng.Fills = []Fill{fill}
+	p.withinLimit(rng)
 	return true, nil
 }
 
 // fillRange plans the fillers for a range of unknown content.
-func (p *planner) fillStretch(place *Place) error {
-	end := place.Phy + message.PhyOffset(place.Bytes)
-	lost, err := p.d.LostUnits(place.Phy, end, lostMax)
+func (p *planner) fillRange(rng *Range) error {
+	end := rng.Phy + message.PhyOffset(rng.Bytes)
+	lost, err := p.d.LostUnits(rng.Phy, end, lostMax)
 	if err != nil {
 		return err
 	}
@@ -275,32 +275,32 @@ func (p *planner) fillStretch(place *Place) error {
 	})
 	var left int64
 	var offsets int
-	place.Fills, left, offsets = layOut(stretch{from: place.Phy, end: end, endsFile: int64(end)%p.d.SegmentBytes == 0, lost: lost})
+	rng.Fills, left, offsets = layOut(logRange{from: rng.Phy, end: end, endsFile: int64(end)%p.d.SegmentBytes == 0, lost: lost})
 	switch {
 	case left > 0:
-		place.Left = fmt.Sprintf("%d bytes are too few for a record and remain; Apache RocketMQ may truncate the log there", left)
+		rng.Left = fmt.Sprintf("%d bytes are too few for a record and remain; Apache RocketMQ may truncate the log there", left)
 		p.unread = true
 	case offsets > 0:
-		place.Left = fmt.Sprintf("%d queue offsets do not fit and keep their placeholder units", offsets)
+		rng.Left = fmt.Sprintf("%d queue offsets do not fit and keep their placeholder units", offsets)
 	}
-	if !p.room(place) {
+	if !p.withinLimit(rng) {
 		return nil
 	}
-	for i := range place.Fills {
-		f := &place.Fills[i]
+	for i := range rng.Fills {
+		f := &rng.Fills[i]
 		p.taken[offsetName{queueName{f.Topic, f.Queue}, f.Offset}] = f.Topic != ""
 	}
 	return nil
 }
 
 // withinLimit counts the range's fills against fillsMax and drops them if it is exceeded.
-func (p *planner) room(place *Place) bool {
-	if p.fills+len(place.Fills) > fillsMax {
-		place.Fills, place.Left = nil, "left to the next run"
+func (p *planner) withinLimit(rng *Range) bool {
+	if p.fills+len(rng.Fills) > fillsMax {
+		rng.Fills, rng.Left = nil, "left to the next run"
 		p.unread = true
 		return false
 	}
-	p.fills += len(place.Fills)
+	p.fills += len(rng.Fills)
 	return true
 }
 
@@ -312,7 +312,7 @@ func (p *planner) queues() error {
 		if r.dir == nil {
 			r.dir = &inspect.Queue{Topic: name.topic, ID: name.id}
 		}
-		kept, err := p.d.KeptBelow(r.dir, p.plan.Report.End)
+		kept, err := p.d.AssignedEnd(r.dir, p.plan.Report.End)
 		if err != nil {
 			return err
 		}
@@ -329,7 +329,7 @@ func (p *planner) queues() error {
 }
 
 func (p *planner) tail() error {
-	from, to, err := p.d.Behind(p.plan.Report.End)
+	from, to, err := p.d.DataAfter(p.plan.Report.End)
 	if err != nil || from == to {
 		return err
 	}

@@ -15,9 +15,9 @@ import (
 
 // Variant describes a corruption of the fixture clean-5.5.0 and how Apache RocketMQ handled it.
 type Variant struct {
-	Name     string
-	Changes  []Change
-	Original struct {
+	Name    string
+	Changes []Change
+	Apache  struct {
 		Starts bool
 		End    message.PhyOffset
 		Served int

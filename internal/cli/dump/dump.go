@@ -238,8 +238,8 @@ func (o *options) selectors() string {
 	return strings.Join(all, " ")
 }
 
-func (o *options) selection() inspect.Place {
-	p := inspect.Place{Topic: o.topic}
+func (o *options) selection() inspect.Filter {
+	p := inspect.Filter{Topic: o.topic}
 	if o.queueSet {
 		p.Queue = &o.queue
 	}
@@ -252,7 +252,7 @@ func runVerify(d *inspect.Directory, o *options, where inspect.Options, p *print
 	if isTerminal(stderr) {
 		progress = func(done, all int64) { fmt.Fprintf(stderr, "\r%d of %d MiB ", done>>20, all>>20) }
 	}
-	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Heads: o.corruptHeaders(where), Progress: progress, Found: p.finding})
+	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Headers: o.corruptHeaders(where), Progress: progress, Found: p.finding})
 	if progress != nil {
 		fmt.Fprint(stderr, "\r                              \r")
 	}
@@ -266,7 +266,7 @@ func runVerify(d *inspect.Directory, o *options, where inspect.Options, p *print
 		}{"total", report})
 	} else {
 		p.line(fmt.Sprintf("log %d to %d: %d valid records, %d corrupt ranges; %d queues: %d valid units, %d placeholders, %d expired; index: %d valid items",
-			report.Begin, report.End, report.Records, report.Damaged, report.Queues, report.Units, report.Kept, report.Expired, report.Items))
+			report.Begin, report.End, report.Records, report.Corrupt, report.Queues, report.Units, report.Kept, report.Expired, report.Items))
 		if report.Running {
 			p.line(fmt.Sprintf("a broker is running: records after offset %d were not checked", report.End))
 		}
@@ -303,7 +303,7 @@ func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 	if o.only {
 		r, err := d.RecordAt(message.PhyOffset(o.at))
 		if err == nil && r.Version == 0 && !p.json {
-			p.line(fmt.Sprintf("%d (%s at %d): %s", r.Position, inspect.Printable(r.File), r.At, r.Damage))
+			p.line(fmt.Sprintf("%d (%s at %d): %s", r.Position, inspect.Printable(r.File), r.At, r.Corruption))
 		} else if err == nil {
 			p.fields(r)
 		}
@@ -315,10 +315,10 @@ func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 		if !allowed() {
 			return false
 		}
-		if r.Damage != "" {
+		if r.Corruption != "" {
 			o.corrupt++
 		}
-		return p.row(r, r.Position, r.Size, r.Topic, r.Queue, r.Offset, r.Type, millis(r.StoreTime), r.BodyBytes, r.Tags, r.Keys, r.UniqKey, r.Damage)
+		return p.row(r, r.Position, r.Size, r.Topic, r.Queue, r.Offset, r.Type, millis(r.StoreTime), r.BodyBytes, r.Tags, r.Keys, r.UniqKey, r.Corruption)
 	})
 }
 

@@ -104,7 +104,7 @@ func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) b
 
 // plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
 func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error) {
-	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.startupError(r.where, d), Heads: r.o.corruptHeaders(r.where),
+	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.startupError(r.where, d), Headers: r.o.corruptHeaders(r.where),
 		Progress: r.progress("checking"), Found: r.p.finding})
 	if err == nil {
 		r.print(plan, verb)
@@ -142,8 +142,8 @@ func (r *repairRun) print(plan *repair.Plan, verb string) {
 	for _, f := range plan.Short {
 		r.printStep("length", nil, "%s: %s restore its length; it has %d bytes", inspect.Printable(f.Name), verb, f.Size)
 	}
-	for i := range plan.Places {
-		span := &plan.Places[i]
+	for i := range plan.Ranges {
+		span := &plan.Ranges[i]
 		where := fmt.Sprintf("%s at %d: offset %d, %d bytes", inspect.Printable(span.File), span.At, span.Phy, span.Bytes)
 		switch {
 		case len(span.Fills) == 0:
@@ -178,7 +178,7 @@ func (r *repairRun) print(plan *repair.Plan, verb string) {
 	r.printStep("start", nil, "%s run recovery and record a clean shutdown", verb)
 }
 
-func fillsText(span *repair.Place) string {
+func fillsText(span *repair.Range) string {
 	var parts []string
 	for i := range span.Fills {
 		if i == repairFillsShown {
@@ -271,17 +271,17 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 }
 
 func backupText(a repair.Applied) string {
-	if a.Folder == "" {
+	if a.BackupDir == "" {
 		return ""
 	}
-	return "; the backup is in " + inspect.Printable(a.Folder)
+	return "; the backup is in " + inspect.Printable(a.BackupDir)
 }
 
 func backupHint(a repair.Applied) error {
-	if a.Folder == "" {
+	if a.BackupDir == "" {
 		return nil
 	}
-	return fmt.Errorf("the replaced data is backed up in %s; run the repair again", inspect.Printable(a.Folder))
+	return fmt.Errorf("the replaced data is backed up in %s; run the repair again", inspect.Printable(a.BackupDir))
 }
 
 // rebuild fills queues and index from the log, as a start of the broker does, and closes the store as after a clean stop.

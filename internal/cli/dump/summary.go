@@ -55,8 +55,8 @@ func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 			name string
 			*inspect.Record
 		}{{"  first     ", s.First}, {"  last      ", s.Last}} {
-			if r.Record != nil && r.Damage != "" {
-				p.line(fmt.Sprintf("%s%d: %s", r.name, r.Position, r.Damage))
+			if r.Record != nil && r.Corruption != "" {
+				p.line(fmt.Sprintf("%s%d: %s", r.name, r.Position, r.Corruption))
 			} else if r.Record != nil {
 				p.line(fmt.Sprintf("%s%s at %d, %d bytes, %s queue %d offset %d", r.name, millis(r.StoreTime), r.Position, r.Size, inspect.Printable(r.Topic), r.Queue, r.Offset))
 			}
@@ -71,10 +71,10 @@ func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 	}
 	p.columns("index file", "slots", "items", "used", "from (UTC)", "to (UTC)", "log offsets")
 	for _, f := range d.Index {
-		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Head.Count - 1, int64(f.Head.BeginTime), int64(f.Head.EndTime),
-			int64(f.Head.BeginPhy), int64(f.Head.EndPhy)},
-			f.Name, f.Slots, f.Items, f.Head.Count-1, millis(int64(f.Head.BeginTime)), millis(int64(f.Head.EndTime)),
-			fmt.Sprintf("%d to %d", f.Head.BeginPhy, f.Head.EndPhy))
+		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Header.Count - 1, int64(f.Header.BeginTime), int64(f.Header.EndTime),
+			int64(f.Header.BeginPhy), int64(f.Header.EndPhy)},
+			f.Name, f.Slots, f.Items, f.Header.Count-1, millis(int64(f.Header.BeginTime)), millis(int64(f.Header.EndTime)),
+			fmt.Sprintf("%d to %d", f.Header.BeginPhy, f.Header.EndPhy))
 	}
 	dumpCheckpoint(d, p)
 	for _, f := range d.Findings {
