@@ -31,7 +31,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 			name:    "disk over the ratio",
 			provoke: func(b *testBroker, fsys *faultfs.FS) { fsys.SetCapacity(total, total*93/100) },
 			code:    wire.ResponseServiceNotAvailable, unhealthy: true,
-			contains: []string{"disk full: store/commitlog is ", " % used, threshold 90 %"}, log: "disk full: sends are refused",
+			contains: []string{"disk full: store/commitlog is ", " % used, threshold 90 %"}, log: "disk full; rejecting sends",
 		},
 		{
 			name: "no space although the ratio allows it",
@@ -41,7 +41,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
 			contains: []string{"disk full: no space for store/commitlog/0", " % used, threshold 90 %", syscall.ENOSPC.Error()},
-			log:      "nothing can be prepared ahead",
+			log:      "commitlog preallocation failed",
 		},
 		{
 			name:     "the store is shutting down",
@@ -68,7 +68,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
 			contains: []string{"write failed", "store/commitlog/0", syscall.EROFS.Error()}, omits: []string{"disk full", "%"},
-			log: "nothing can be prepared ahead",
+			log: "commitlog preallocation failed",
 		},
 		{
 			name: "no space and statfs fails",
@@ -77,15 +77,15 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "0*", Err: syscall.ENOSPC})
 			},
 			code: wire.ResponseServiceNotAvailable, unhealthy: true,
-			contains: []string{"no space for store/commitlog/0", "the disk does not tell its use, threshold 90 %", syscall.ENOSPC.Error()},
-			omits:    []string{"% used"}, log: "the disk does not tell its space",
+			contains: []string{"no space for store/commitlog/0", "usage unknown, threshold 90 %", syscall.ENOSPC.Error()},
+			omits:    []string{"% used"}, log: "disk usage unavailable",
 		},
 		{
 			name: "only statfs fails",
 			provoke: func(b *testBroker, fsys *faultfs.FS) {
 				fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage, Err: syscall.EIO})
 			},
-			code: wire.ResponseSuccess, omits: []string{"disk"}, log: "the disk does not tell its space",
+			code: wire.ResponseSuccess, omits: []string{"disk"}, log: "disk usage unavailable",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

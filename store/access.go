@@ -95,7 +95,8 @@ func (s *Store) AddStageTimes(lockWaits, populate *stagetime.Times) {
 	s.log.AddStageTimes(lockWaits, populate)
 }
 
-// FlushQueues syncs the queues with at least leastPages dirty pages (0: all); see consumequeue.Table.Flush. After a failure SaveCheckpoint fails for the rest of the run.
+// FlushQueues syncs the queues with at least leastPages dirty pages (0: all); see
+// consumequeue.Table.Flush. After a failure SaveCheckpoint fails for the rest of the run.
 func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastPages) }
 
 // DamageNoted returns the number of corrupt records and units that readers have found since Open.

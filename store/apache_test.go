@@ -37,7 +37,7 @@ func readExpectation(t *testing.T, name string) expectation {
 func (e expectation) check(t *testing.T, s *Store) {
 	t.Helper()
 	if s.Wrote() != e.End {
-		t.Errorf("the log ends at %d, the original says %d", s.Wrote(), e.End)
+		t.Errorf("the log ends at %d, Apache has %d", s.Wrote(), e.End)
 	}
 	for topic, queues := range e.Queues {
 		for id, want := range queues {
@@ -50,13 +50,13 @@ func (e expectation) check(t *testing.T, s *Store) {
 				continue
 			}
 			if q.Min() != want.Min || q.Max() != want.Max || q.Next() != want.Max {
-				t.Errorf("%s-%s: min %d, max %d, next %d; the original has %d, %d", topic, id, q.Min(), q.Max(), q.Next(), want.Min, want.Max)
+				t.Errorf("%s-%s: min %d, max %d, next %d; Apache has %d, %d", topic, id, q.Min(), q.Max(), q.Next(), want.Min, want.Max)
 				continue
 			}
 			for i, u := range unitsOf(t, q) {
 				m := want.Messages[i]
 				if int64(q.Min())+int64(i) != m[0] || int64(u.Phy) != m[1] || int64(u.Size) != m[2] {
-					t.Errorf("%s-%s: unit %d is %+v, the original has %v", topic, id, i, u, m)
+					t.Errorf("%s-%s: unit %d is %+v, Apache has %v", topic, id, i, u, m)
 				}
 				bodyAt(t, s, u)
 			}
@@ -64,8 +64,10 @@ func (e expectation) check(t *testing.T, s *Store) {
 	}
 }
 
-// Directories of the original open with the same queues, and again after this program has closed or lost them.
-func TestDirectoriesOfTheOriginalOpen(t *testing.T) {
+// Directories written by Apache RocketMQ open with the same queues, also after a later shutdown or
+// crash.
+func TestApacheDirectoriesOpen(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"clean-5.5.0", "killed-5.5.0", "clean-4.9.4", "direct-v6"} {
 		for _, crash := range []bool{false, true} {
 			t.Run(name+"/crash="+strconv.FormatBool(crash), func(t *testing.T) {

@@ -10,13 +10,14 @@ import (
 	"peregrine/store/storetest"
 )
 
-// One record of 128 B with the properties that a Java client sends, by batch size and append form, without syncs. The device
-// sets the limit of a long run: -benchtime 2000000x is about 0.7 GB.
+// One record of 128 B with the properties that a Java client sends, by batch size and append form,
+// without syncs. The device sets the limit of a long run: -benchtime 2000000x is about 0.7 GB.
 func BenchmarkAppend(b *testing.B) {
 	for _, pwrite := range []bool{false, true} {
 		for _, n := range []int{1, 8, 32} {
 			b.Run(fmt.Sprintf("direct=%v/batch=%d", pwrite, n), func(b *testing.B) {
-				s := openTest(b, sysio.OS{}, storetest.Settings(b.TempDir(), func(s *base.Settings) { s.Pwrite, s.SegmentBytes = pwrite, 1<<30 }))
+				s := openTest(b, sysio.OS{},
+					storetest.Settings(b.TempDir(), func(s *base.Settings) { s.Pwrite, s.SegmentBytes = pwrite, 1<<30 }))
 				defer s.abandon()
 				q := s.Queue("TopicTest", 0)
 				batch := make([]Message, n)

@@ -18,14 +18,15 @@ import (
 	"peregrine/store/storetest"
 )
 
-// eachWriteMode runs a test with the mapped and with the direct append.
+// eachWriteMode runs a test with mapped and with pwrite appends.
 func eachWriteMode(t *testing.T, test func(t *testing.T, form func(*base.Settings))) {
 	t.Run("mapped", func(t *testing.T) { test(t, func(*base.Settings) {}) })
 	t.Run("direct", func(t *testing.T) { test(t, func(s *base.Settings) { s.Pwrite = true }) })
 }
 
-// The bytes are those of the original (store.md 2.12: topic T, queue 3, flag 7, body hello, at 1024 with queue offset 42).
-func TestRecordBytesAreTheOriginals(t *testing.T) {
+// The vector comes from Apache RocketMQ: topic T, queue 3, flag 7, body hello, log offset 1024,
+// queue offset 42.
+func TestRecordBytesMatchApache(t *testing.T) {
 	const golden = "00000073DAA320A73610A6860000000300000007000000000000002A0000000000000400000000000000018BCFE568000A000001000004D2" +
 		"0000018BCFE568010A00000200002A9F0000000000000000000000000000000568656C6C6F01540012544147530154616741024B455953016B3102"
 	want, err := hex.DecodeString(golden)
@@ -72,14 +73,15 @@ func TestRecordBytesAreTheOriginals(t *testing.T) {
 	})
 }
 
-// A record of length L fits if L+8 bytes are free; else the file gets an end mark and the record starts the next file.
+// A record of length L fits if L+8 bytes are free; else the file gets an end mark and the record
+// starts the next file.
 func TestEndOfFileRule(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		for spare := range 20 {
 			s := openTest(t, faultfs.New(), storetest.Settings("/s", form))
 			q := s.Queue("T", 0)
 			empty := newMessage(q, "")
-			// Leave room for one small record and spare bytes.
+			// Leave space for one small record plus the spare bytes.
 			send(t, s, q, strings.Repeat("x", storetest.SegmentBytes-2*empty.Size()-spare))
 			at := s.Wrote()
 			m := send(t, s, q, "")
@@ -88,7 +90,8 @@ func TestEndOfFileRule(t *testing.T) {
 			}
 			if m.PhyOffset == storetest.SegmentBytes {
 				mark := s.Slice(at, message.BlankBytes)
-				if left := storetest.SegmentBytes - int(at); binary.BigEndian.Uint32(mark) != uint32(left) || binary.BigEndian.Uint32(mark[4:]) != 0xCBD43194 {
+				if left := storetest.SegmentBytes - int(at); binary.BigEndian.Uint32(mark) != uint32(left) ||
+					binary.BigEndian.Uint32(mark[4:]) != 0xCBD43194 {
 					t.Errorf("end mark % X, %d bytes were left", mark, left)
 				}
 			}
@@ -104,7 +107,8 @@ func TestJoinedRecordsStayTogether(t *testing.T) {
 		q, other := s.Queue("T", 0), s.Queue("U", 0)
 		send(t, s, q, strings.Repeat("x", storetest.SegmentBytes-2000))
 		body := strings.Repeat("y", 400)
-		batch := []Message{newMessage(q, "first"), newMessage(q, body), newMessage(q, body), newMessage(q, body), newMessage(q, body), newMessage(other, "last")}
+		batch := []Message{newMessage(q, "first"), newMessage(q, body), newMessage(q, body), newMessage(q, body),
+			newMessage(q, body), newMessage(other, "last")}
 		for i := 2; i < 5; i++ {
 			batch[i].Joined = true
 		}
@@ -125,7 +129,7 @@ func TestJoinedRecordsStayTogether(t *testing.T) {
 	})
 }
 
-func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
+func TestRejectedRecordsLeaveNoTrace(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		s := openTest(t, faultfs.New(), storetest.Settings("/s", form, func(s *base.Settings) { s.RecordBytesMax = 10_000 }))
 		defer s.Close(false)
@@ -135,7 +139,8 @@ func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
 		batch := []Message{
 			newMessage(q, "good"),
 			newMessage(q, strings.Repeat("x", 10_000)), // above the limit
-			newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part),
+			newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part), newMessage(q, part),
+			newMessage(q, part), newMessage(q, part), newMessage(q, part),
 			newMessage(bad, "x"),
 			{Record: newMessage(q, "x").Record},
 			newMessage(q, "good too"),
@@ -168,7 +173,7 @@ func TestWhatIsRefusedLeavesNoTrace(t *testing.T) {
 	})
 }
 
-// Raw half messages and rolled-back ones have queue offset 0 and take none.
+// PREPARED and ROLLBACK records consume no queue offset.
 func TestTransactionTypesTakeNoOffset(t *testing.T) {
 	s := openTest(t, faultfs.New(), storetest.Settings("/s"))
 	defer s.Close(false)
@@ -219,7 +224,7 @@ func TestStoreTimesNeverGoBack(t *testing.T) {
 	}
 }
 
-// Four goroutines append; nothing is lost, offsets have no gap, and what is below Wrote is complete at any moment.
+// Concurrent appends lose nothing and leave no gaps, and the log is always complete up to Wrote.
 func TestAppendFromManyGoroutines(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form))
@@ -289,7 +294,9 @@ func TestAppendFromManyGoroutines(t *testing.T) {
 func TestAppendAllocatesNothing(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		for _, sync := range []bool{false, true} {
-			s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, func(s *base.Settings) { s.SyncFlush, s.SegmentBytes = sync, 64<<20 }))
+			s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, func(s *base.Settings) {
+				s.SyncFlush, s.SegmentBytes = sync, 64<<20
+			}))
 			q := s.Queue("T", 0)
 			batch := make([]Message, 8)
 			for i := range batch {
@@ -299,7 +306,7 @@ func TestAppendAllocatesNothing(t *testing.T) {
 				t.Errorf("sync=%v: %v allocations per batch", sync, n)
 			}
 			if sync {
-				if n := testing.AllocsPerRun(100, func() { // the first sync, which is not counted, syncs the folder too
+				if n := testing.AllocsPerRun(100, func() { // the first sync, which is not counted, syncs the directory too
 					s.Append(batch)
 					if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
 						t.Error(err)

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -21,13 +20,13 @@ import (
 
 func corruptVariants(t *testing.T) []storetest.Variant {
 	t.Helper()
-	return storetest.Variants(t, filepath.Join("testdata", "damaged.json"))
+	return storetest.Variants(t, filepath.Join("testdata", "corrupt.json"))
 }
 
 // memoryRoot is where inMemory puts a directory.
 const memoryRoot = "/store"
 
-// inMemory copies a directory of the machine into a file system in memory.
+// inMemory copies a real directory into an in-memory file system.
 func inMemory(t *testing.T, root string) *faultfs.FS {
 	t.Helper()
 	fsys := faultfs.New()
@@ -43,7 +42,7 @@ func inMemory(t *testing.T, root string) *faultfs.FS {
 	return fsys
 }
 
-// everyFile is snapshot for a file system in memory, without what RocksDB left.
+// everyFile is snapshot for an in-memory file system. It skips RocksDB's files.
 func everyFile(t *testing.T, fsys *faultfs.FS, dir string, all map[string]string) map[string]string {
 	t.Helper()
 	entries, err := fsys.ReadDir(dir)
@@ -67,7 +66,7 @@ func everyFile(t *testing.T, fsys *faultfs.FS, dir string, all map[string]string
 	return all
 }
 
-// messageKey is where a message stands.
+// messageKey identifies a message by queue and offset.
 type messageKey struct {
 	topic  string
 	id     message.QueueID
@@ -88,12 +87,12 @@ func (e expectation) messages() map[messageKey]message.PhyOffset {
 	return all
 }
 
-// checkServed expects that got, which it empties, is want.
+// checkServed compares got with want. It empties got.
 func checkServed(t *testing.T, round int, got, want map[messageKey]message.PhyOffset) {
 	t.Helper()
 	for at, phy := range want {
 		if got[at] != phy {
-			t.Errorf("round %d: %v names %d, want %d", round, at, got[at], phy)
+			t.Errorf("round %d: %v points to %d, want %d", round, at, got[at], phy)
 		}
 		delete(got, at)
 	}
@@ -102,7 +101,7 @@ func checkServed(t *testing.T, round int, got, want map[messageKey]message.PhyOf
 	}
 }
 
-// served reads every visible message of the store and checks that it stands where its record says.
+// served returns all visible messages and checks each against its record.
 func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 	t.Helper()
 	all := map[messageKey]message.PhyOffset{}
@@ -120,8 +119,10 @@ func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 			if _, err := s.ReadAt(buf, u.Phy); err != nil {
 				t.Fatal(err)
 			}
-			if err := message.ParseView(buf, &v); err != nil || !v.CheckCRC() || v.QueueOffset != offset || v.PhyOffset != u.Phy || format.TornProperties(v.Properties) {
-				t.Errorf("%s-%d at %d serves a record at %d that says offset %d, position %d: %v", q.Topic(), q.ID(), offset, u.Phy, v.QueueOffset, v.PhyOffset, err)
+			if err := message.ParseView(buf, &v); err != nil || !v.CheckCRC() || v.QueueOffset != offset || v.PhyOffset != u.Phy ||
+				format.TornProperties(v.Properties) {
+				t.Errorf("%s-%d at %d serves a record at %d that says offset %d, position %d: %v",
+					q.Topic(), q.ID(), offset, u.Phy, v.QueueOffset, v.PhyOffset, err)
 			}
 			all[messageKey{q.Topic(), q.ID(), offset}] = u.Phy
 		}
@@ -130,23 +131,23 @@ func served(t *testing.T, s *Store) map[messageKey]message.PhyOffset {
 	return all
 }
 
-// What peregrine makes of each kind of damage: where the log ends, and which records are lost. Nothing else is.
+// corruptionOutcome gives the expected end of the log and the lost records for each variant.
 var corruptionOutcome = map[string]struct {
 	end      message.PhyOffset
 	lost     func(phy message.PhyOffset) bool
-	cut      bool   // bytes behind the end were no record of this log
-	wantText string // a line of the log has this
+	cut      bool   // a torn tail is truncated
+	wantText string // expected in the log output
 }{
 	"torn-tail":               {end: 491666, lost: from(491666), cut: true, wantText: "torn"},
 	"torn-properties":         {end: 491666, lost: from(491666), cut: true, wantText: "torn"},
 	"torn-header":             {end: 491666, lost: from(491666), cut: true, wantText: "torn"},
-	"short-file":              {end: 491666, lost: from(491666), cut: true, wantText: "taken as a torn end"},
-	"flipped-last-file":       {end: 491911, lost: only(472817), wantText: "damaged part of the log"},
-	"flipped-first-file":      {end: 491911, lost: only(13083), wantText: "damaged part of the log"},
+	"short-file":              {end: 491666, lost: from(491666), cut: true, wantText: "treating it as a torn tail"},
+	"flipped-last-file":       {end: 491911, lost: only(472817), wantText: "skipping corrupt log range"},
+	"flipped-first-file":      {end: 491911, lost: only(13083), wantText: "skipping corrupt log range"},
 	"zeroed-cq-tail":          {end: 491911},
 	"cq-all-behind":           {end: 491911},
-	"cq-ahead-of-log":         {end: 476145, lost: from(476145), wantText: "the log ends before records that queues name"},
-	"cq-ahead-file-lost":      {end: 458752, lost: from(458752), wantText: "the log ends before records that queues name"},
+	"cq-ahead-of-log":         {end: 476145, lost: from(476145), wantText: "queues point past the end of the log"},
+	"cq-ahead-file-lost":      {end: 458752, lost: from(458752), wantText: "queues point past the end of the log"},
 	"missing-newest-index":    {end: 491911},
 	"missing-all-index":       {end: 491911},
 	"garbage-after-last":      {end: 491911, cut: true, wantText: "torn"},
@@ -165,9 +166,9 @@ func only(one message.PhyOffset) func(message.PhyOffset) bool {
 	return func(phy message.PhyOffset) bool { return phy == one }
 }
 
-// Every damaged directory opens and serves what is readable, each message at its own offset; offsets go on where they were. So it is
-// at the first start, after a clean stop, and after a crash.
-func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
+// Every variant serves all readable messages at their offsets and continues its queues: at the
+// first start, after a clean shutdown and after a crash.
+func TestCorruptDirectoriesServeWhatIsReadable(t *testing.T) {
 	whole := readExpectation(t, "clean-5.5.0").messages()
 	intact := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
 	for _, v := range corruptVariants(t) {
@@ -178,7 +179,7 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 			}
 			fsys, set := v.Make(t, intact, memoryRoot), storetest.Settings(memoryRoot)
 			for round := range 4 {
-				var lines bytes.Buffer
+				var lines testutil.Log
 				s := openLogged(t, fsys, set, &lines)
 				r := s.Recovery()
 				mustDispatch(t, s, r.RedispatchFrom)
@@ -191,7 +192,7 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 							t.Errorf("round %d: %v serves the record at %d", round, at, p)
 						}
 					} else if got[at] != phy {
-						t.Errorf("round %d: %v names %d, want %d", round, at, got[at], phy)
+						t.Errorf("round %d: %v points to %d, want %d", round, at, got[at], phy)
 					}
 				}
 				if len(got) != len(whole)-lost {
@@ -206,14 +207,14 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 				if round == 0 && !strings.Contains(lines.String(), want.wantText) {
 					t.Errorf("no line says %q:\n%s", want.wantText, lines.String())
 				}
-				if round == 1 && r.DamagedCount > 0 && !strings.Contains(lines.String(), "that an earlier start met") {
-					t.Errorf("a later start does not speak of the damage:\n%s", lines.String())
+				if round == 1 && r.DamagedCount > 0 && !strings.Contains(lines.String(), "previously found corrupt") {
+					t.Errorf("a later start does not log the corruption:\n%s", lines.String())
 				}
 				if round == 1 && r.Checked != 0 {
-					t.Errorf("after a clean stop %d records were looked at", r.Checked)
+					t.Errorf("%d records scanned after a clean shutdown", r.Checked)
 				}
 				if v.Apache.Starts && v.Apache.Served > len(got)+1 {
-					t.Errorf("the original serves %d, this %d", v.Apache.Served, len(got))
+					t.Errorf("Apache serves %d, this %d", v.Apache.Served, len(got))
 				}
 				if round == 1 {
 					s.abandon()
@@ -226,8 +227,10 @@ func TestDamagedDirectoriesServeWhatIsReadable(t *testing.T) {
 	}
 }
 
-// checkNextOffsets sends to every queue: the offset is the one behind the last, also where the last one is damaged.
-func checkNextOffsets(t *testing.T, fsys sysio.FS, set base.Settings, whole map[messageKey]message.PhyOffset, lost func(message.PhyOffset) bool) {
+// checkNextOffsets checks that every queue continues after its last message, even a corrupt one.
+func checkNextOffsets(
+	t *testing.T, fsys sysio.FS, set base.Settings, whole map[messageKey]message.PhyOffset, lost func(message.PhyOffset) bool,
+) {
 	t.Helper()
 	next := map[*Queue]message.QueueOffset{}
 	s := openTest(t, fsys, set)
@@ -245,9 +248,10 @@ func checkNextOffsets(t *testing.T, fsys sysio.FS, set base.Settings, whole map[
 	}
 }
 
-// The packed directories of the original are what testdata/damaged.json makes, and everything that the original served of them is
-// served, but for records that are damaged.
-func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
+// The archives in testdata/corrupt equal the generated variants, and every valid record that Apache
+// RocketMQ served from them is served.
+func TestCorruptApacheDirectories(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join("testdata", "corrupt")
 	intact := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
 	for _, v := range corruptVariants(t) {
@@ -272,7 +276,7 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 			for _, phy := range apacheServed(t, filepath.Join(dir, v.Name+".expected.json")) {
 				corrupt := corruptionOutcome[strings.TrimSuffix(v.Name, "-abort")].lost
 				if !slices.Contains(all, phy) && (corrupt == nil || !corrupt(phy)) {
-					t.Errorf("the original serves the record at %d", phy)
+					t.Errorf("Apache serves the record at %d", phy)
 				}
 			}
 		})

@@ -14,11 +14,11 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Deletions and crashes together: what the lives of broker/crash found first, each by itself.
+// Regression tests for deletions combined with crashes, reduced from failures of the crash harness.
 
-// In ASYNC_FLUSH a power cut takes the end of the log back behind the deletion of a topic. What is appended there then
-// belongs to the new topic.
-func TestRecordsBelowTheMarkOfADeletedTopicAfterAPowerCut(t *testing.T) {
+// With ASYNC_FLUSH a power loss can shorten the log to before a tombstone. Records appended there
+// belong to the new topic.
+func TestAppendsBeforeTombstoneAfterPowerLoss(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
@@ -45,9 +45,8 @@ func TestRecordsBelowTheMarkOfADeletedTopicAfterAPowerCut(t *testing.T) {
 	expectBodies(t, s, "T", "new0", "new1", "new2")
 }
 
-// A deletion that could not be remembered has not happened, for all that a start knows: what was appended before it and not
-// dispatched yet still gets into its queue.
-func TestAFailedDeletionTakesNoMessage(t *testing.T) {
+// If the tombstone cannot be saved, undispatched records still reach their queue.
+func TestFailedDeletionLosesNoMessage(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
@@ -66,7 +65,7 @@ func TestAFailedDeletionTakesNoMessage(t *testing.T) {
 	expectBodies(t, s, "T", "seen0", "seen1", "late0", "late1")
 }
 
-// A kill in the middle of a deletion leaves folders; the start that removes them can be followed by a clean stop.
+// Recovery removes the directories of an interrupted deletion, and a clean shutdown can follow.
 func TestCleanStopAfterAnInterruptedDeletion(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -90,7 +89,7 @@ func TestCleanStopAfterAnInterruptedDeletion(t *testing.T) {
 	expectNoDir(t, next, "/s/consumequeue/T/0")
 }
 
-// A queue whose messages have all expired keeps its offsets over a restart, also when a topic of its name was deleted once.
+// A fully expired queue keeps its offsets across a restart even if its topic has a tombstone.
 func TestExpiredQueueOfATopicThatWasDeletedOnce(t *testing.T) {
 	a := newAged(t, withPwrite)
 	q := a.s.Queue("T", 0)
@@ -113,7 +112,7 @@ func TestExpiredQueueOfATopicThatWasDeletedOnce(t *testing.T) {
 	a.s.DeleteExpiredLog()
 	a.pass(100 * time.Hour)
 	if q := a.s.Queue("T", 0); q.Min() != 5 || q.Max() != 5 {
-		t.Fatalf("the test does not do what it says: [%d, %d)", q.Min(), q.Max())
+		t.Fatalf("bad test setup: [%d, %d)", q.Min(), q.Max())
 	}
 	for _, clean := range []bool{true, false} {
 		if clean {
@@ -125,13 +124,13 @@ func TestExpiredQueueOfATopicThatWasDeletedOnce(t *testing.T) {
 		}
 		a.open()
 		if q := a.s.Queue("T", 0); q.Next() != 5 {
-			t.Errorf("after a clean stop %v: the next offset is %d", clean, q.Next())
+			t.Errorf("after a clean shutdown %v: the next offset is %d", clean, q.Next())
 		}
 	}
 }
 
-// No log file goes before the queue entries of its records are in the queues and durable: a crash would leave queues that give offsets
-// out once more.
+// Retention keeps a log file until its units are durable; otherwise offsets could be reused after a
+// crash.
 func TestRetentionWaitsForTheQueues(t *testing.T) {
 	for _, reason := range []string{"not dispatched", "not durable", "cannot be made durable"} {
 		t.Run(reason, func(t *testing.T) {
@@ -155,7 +154,7 @@ func TestRetentionWaitsForTheQueues(t *testing.T) {
 			if reason == "cannot be made durable" {
 				a.fsys.Inject(faultfs.Fault{Op: faultfs.OpContentSync, Path: "/s/consumequeue/*/*/*", Times: 1})
 			}
-			for range 2 { // once more: a sync after one that failed proves nothing
+			for range 2 { // a later successful sync must not count
 				a.s.DeleteExpiredLog()
 				a.pass(100 * time.Hour)
 			}
@@ -174,10 +173,10 @@ func TestRetentionWaitsForTheQueues(t *testing.T) {
 	}
 }
 
-// A queue that could not be trimmed when files went is trimmed by the next pass, or by a clean stop, whose minima the next start takes as
-// they are.
+// A failed trim is completed by the next pass or by a clean shutdown, whose minimum offsets the
+// next start trusts.
 func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
-	for _, later := range []string{"pass", "clean stop"} {
+	for _, later := range []string{"pass", "clean shutdown"} {
 		t.Run(later, func(t *testing.T) {
 			a := newAged(t, withPwrite, func(s *base.Settings) { s.QueueFileBytes = 7 * format.UnitBytes })
 			a.fill(3)
@@ -187,7 +186,7 @@ func TestMinimumThatCouldNotBeCorrected(t *testing.T) {
 			heal()
 			begin := a.s.MinPhy()
 			if q := a.s.Queue("T", 0); begin == 0 || q.Min() != 0 {
-				t.Fatalf("the test does not do what it says: the log begins at %d, the queue at %d", begin, q.Min())
+				t.Fatalf("bad test setup: the log begins at %d, the queue at %d", begin, q.Min())
 			}
 			if later == "pass" {
 				a.pass(0)

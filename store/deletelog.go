@@ -2,7 +2,8 @@ package store
 
 import "peregrine/store/format"
 
-// deleteLogFile deletes f, the oldest log file, and reports whether that succeeded. The caller holds passMu.
+// deleteLogFile deletes f, the oldest log file, and reports whether that succeeded. The caller
+// holds passMu.
 func (c *cleaner) deleteLogFile(f *format.Segment, gone bool) bool {
 	d, err := c.s.log.DeleteOldest(gone)
 	if err != nil && !c.removeFailed {

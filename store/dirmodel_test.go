@@ -15,10 +15,11 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// A data directory against a simple model of it, a list of what was appended: appends that roll, deletions by retention, of topics
-// and of expired queues, clean stops and kills, and logs that lose their tail, in any order. All queries answer as the model does: by
-// offset, by time, by key, for the ends of queues and the oldest store times. Offsets never shift.
-func TestDirectoryIsItsModel(t *testing.T) {
+// Compares a store with a list of appended messages under random appends, retention, topic and
+// queue deletion, shutdowns, kills and log truncation. All queries by offset, time and key must
+// agree, and offsets must never shift.
+func TestDirectoryMatchesModel(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		sync, ext := rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
 		m := &dirModel{rt: rt, aged: newAged(t, withPwrite, withIndex(7, 25), func(s *base.Settings) {
@@ -34,7 +35,7 @@ func TestDirectoryIsItsModel(t *testing.T) {
 		rt.Repeat(map[string]func(*rapid.T){
 			"append":   func(*rapid.T) { m.append(rapid.IntRange(1, 8).Draw(rt, "messages")) },
 			"roll":     func(*rapid.T) { m.roll() },
-			"settle":   func(*rapid.T) { m.catchUp() },
+			"catch up": func(*rapid.T) { m.catchUp() },
 			"expire":   func(*rapid.T) { m.pass(time.Duration(rapid.IntRange(0, 150).Draw(rt, "minutes")) * time.Minute) },
 			"tick":     func(*rapid.T) { m.s.tick() },
 			"delete":   func(*rapid.T) { m.deleteTopic() },
@@ -72,7 +73,7 @@ type dirRecord struct {
 type dirModel struct {
 	*aged
 	rt   *rapid.T
-	log  []*dirRecord // what the log was given and has not lost at its end, in order
+	log  []*dirRecord // appended and not truncated, in order
 	sent int
 
 	dispatched, indexed message.PhyOffset
@@ -89,7 +90,7 @@ func (m *dirModel) of(topic string, id message.QueueID) (all []*dirRecord) {
 	return all
 }
 
-// opened does what a broker does behind store.Open.
+// opened does the broker's start-up work after Open.
 func (m *dirModel) opened() {
 	m.s.DispatchedTo(func() message.PhyOffset { return m.dispatched })
 	m.dispatched = m.s.Recovery().RedispatchFrom
@@ -109,7 +110,7 @@ func (m *dirModel) restart() {
 	m.opened()
 }
 
-// catchUp makes everything visible, and durable as far as is drawn.
+// catchUp dispatches everything and randomly syncs it.
 func (m *dirModel) catchUp() {
 	if _, err := m.s.CommitLog().Sync(m.s.Wrote()); err != nil {
 		m.rt.Fatal(err)
@@ -135,9 +136,10 @@ func (m *dirModel) catchUp() {
 	}
 }
 
-// compose makes a message of a body's length.
+// compose returns a message with a body of the given length.
 func (m *dirModel) compose(bodyBytes int) (Message, *dirRecord) {
-	r := &dirRecord{topic: rapid.SampledFrom(dirTopics).Draw(m.rt, "topic"), id: message.QueueID(rapid.IntRange(0, dirQueues-1).Draw(m.rt, "queue")),
+	r := &dirRecord{topic: rapid.SampledFrom(dirTopics).Draw(m.rt, "topic"),
+		id:  message.QueueID(rapid.IntRange(0, dirQueues-1).Draw(m.rt, "queue")),
 		key: rapid.SampledFrom(dirKeys).Draw(m.rt, "key"), uniq: fmt.Sprintf("id%05d", m.sent)}
 	m.sent++
 	msg := indexedMessage(m.s.Queue(r.topic, r.id), r.uniq, r.key, "TagA")
@@ -232,8 +234,8 @@ func (m *dirModel) kill() {
 	m.fsys = next
 }
 
-// truncate takes away the tail of a log that was stopped or killed: all behind a place somewhere in it. A part of the first record at
-// least is left: a log without anything is refused.
+// truncate shortens a closed log at a random offset. It keeps part of the first record, because an
+// empty log is refused.
 func (m *dirModel) truncate() {
 	begin, end := m.s.MinPhy(), m.s.Wrote()
 	if rapid.Bool().Draw(m.rt, "clean") {
@@ -253,13 +255,15 @@ func (m *dirModel) truncate() {
 	for _, r := range m.log {
 		last = max(last, r.end)
 	}
-	// The mark of a file's end may have stayed.
-	if r := m.s.Recovery(); r.End < last || r.End > cut && int64(r.End) != (int64(cut)/m.set.SegmentBytes+1)*m.set.SegmentBytes || r.DamagedCount > 0 {
+	// An end-of-file mark may remain.
+	if r := m.s.Recovery(); r.End < last || r.End > cut && int64(r.End) != (int64(cut)/m.set.SegmentBytes+1)*m.set.SegmentBytes ||
+		r.DamagedCount > 0 {
 		m.rt.Fatalf("the log was cut at %d, its last record ends at %d: %+v", cut, last, r)
 	}
 }
 
-// cutLog deletes what lies behind a place. The file that holds it becomes short, or ends in zeros: one that is alone has to have its length.
+// cutLog removes the data after an offset by shortening or zeroing its file. A single file must
+// keep its length.
 func (m *dirModel) cutLog(at message.PhyOffset) {
 	short := rapid.Bool().Draw(m.rt, "short")
 	entries, err := m.fsys.ReadDir(m.set.LogDir)
@@ -282,7 +286,7 @@ func (m *dirModel) cutLog(at message.PhyOffset) {
 	}
 }
 
-// check asks for everything and compares the answers with the model's.
+// check compares every query with the model.
 func (m *dirModel) check() {
 	for _, topic := range dirTopics {
 		for id := range message.QueueID(dirQueues) {
@@ -318,7 +322,8 @@ func (m *dirModel) checkQueue(topic string, id message.QueueID) {
 	}
 	for i, u := range unitsOf(m.t, q) {
 		r := all[first+i]
-		if got := bodyAt(m.t, m.s, u); got != r.body || u.Phy != r.phy || u.Phy+message.PhyOffset(u.Size) != r.end || u.Tags != message.TagsCodeOf([]byte("TagA")) {
+		if got := bodyAt(m.t, m.s, u); got != r.body || u.Phy != r.phy || u.Phy+message.PhyOffset(u.Size) != r.end ||
+			u.Tags != message.TagsCodeOf([]byte("TagA")) {
 			m.rt.Fatalf("%s-%d offset %d: %+v %.40q, want %d to %d %.40q", topic, id, first+i, u, got, r.phy, r.end, r.body)
 		}
 	}
@@ -352,7 +357,7 @@ func (m *dirModel) checkQueue(topic string, id message.QueueID) {
 	}
 }
 
-// checkKeys asks the index. It tells what is in the log, whatever became of the queue.
+// checkKeys queries the index, which reflects the log even if the queue was deleted.
 func (m *dirModel) checkKeys() {
 	ask := func(topic, key string, kind IndexKind, is func(*dirRecord) bool) {
 		var want []int64

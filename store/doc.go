@@ -1,4 +1,8 @@
-// Package store keeps messages on disk, in the file formats of Apache RocketMQ 5.5.0 (DefaultMessageStore). It assembles the sub-packages and adds what spans them: opening and closing, disk monitoring, retention and topic deletion. Package flush decides when to sync, and package dispatch fills the queues and the index. docs/storage.md describes formats, durability and recovery.
+// Package store keeps messages on disk, in the file formats of Apache RocketMQ 5.5.0
+// (DefaultMessageStore). It assembles the sub-packages and adds what spans them: opening and
+// closing, disk monitoring, retention and topic deletion. Package flush decides when to sync, and
+// package dispatch fills the queues and the index. docs/storage.md describes formats, durability
+// and recovery.
 //
 // # Packages
 //
@@ -16,7 +20,9 @@
 //
 // # Goroutines
 //
-// A ticker checks disk space, moves the hot window, frees idle rings and writes the checkpoint once a second. A cleaner runs retention. Package commitlog has three more. Everything else runs on its caller's goroutine.
+// A ticker checks disk space, moves the hot window, frees idle rings and writes the checkpoint once
+// a second. A cleaner runs retention. Package commitlog has three more. Everything else runs on its
+// caller's goroutine.
 //
 // # Lock order
 //

@@ -56,7 +56,7 @@ func TestFailedSyncIsFinal(t *testing.T) {
 	})
 }
 
-// What is appended while a sync is under way is not covered by it.
+// A sync does not cover records appended while it runs.
 func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
@@ -84,8 +84,8 @@ func TestSlowSyncCoversWhatWasThereBefore(t *testing.T) {
 	})
 }
 
-// A sync writes the pages of the new records and no others: the touched window ahead stays as it is. What begins behind the records is
-// the warmer's, which writes ahead by syncs of its own.
+// A sync writes only the pages of new records, not the prefault window. Syncs past the records are
+// the prewriter's.
 func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 	fsys := faultfs.New()
 	s := openTest(t, fsys, storetest.Settings("/s", syncFlush))
@@ -118,7 +118,8 @@ func TestSyncWritesExactlyTheNewPages(t *testing.T) {
 	}
 }
 
-// A full disk refuses sends and heals by itself; no page without blocks is ever stored into (that would be SIGBUS).
+// A full disk rejects appends and recovers by itself. No unallocated page is ever written, which
+// would raise SIGBUS.
 func TestFullDiskRefusesAndHeals(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		fsys := faultfs.New()
@@ -158,7 +159,7 @@ func TestFullDiskRefusesAndHeals(t *testing.T) {
 		}
 		fsys.SetCapacity(8<<20, 0)
 		var healed message.QueueOffset
-		testutil.Eventually(t, "the background work", func() bool {
+		testutil.Eventually(t, "appends to succeed again", func() bool {
 			s.tick()
 			batch := []Message{newMessage(q, "again")}
 			s.Append(batch)
@@ -201,20 +202,21 @@ func TestDiskRatioRefusesAndHeals(t *testing.T) {
 	remove := fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage})
 	s.tick()
 	if err := try(); err != nil {
-		t.Errorf("a disk that does not tell its space: %v", err)
+		t.Errorf("append with unknown disk usage: %v", err)
 	}
 	remove()
 }
 
-// With writeWithoutMmap a failed write takes back positions and offsets.
-func TestFailedDirectWriteIsTakenBack(t *testing.T) {
+// With writeWithoutMmap a failed write consumes no offsets.
+func TestFailedPwriteIsRolledBack(t *testing.T) {
 	fsys := faultfs.New()
 	s := openTest(t, fsys, storetest.Settings("/s", func(s *base.Settings) { s.Pwrite = true }))
 	defer s.Close(false)
 	q, p := s.Queue("T", 0), s.Queue("U", 0)
 	send(t, s, q, "a")
 	end := s.Wrote()
-	for _, fault := range []faultfs.Fault{{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1}, {Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Err: syscall.ENOSPC, Short: 50}} {
+	for _, fault := range []faultfs.Fault{{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1},
+		{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Err: syscall.ENOSPC, Short: 50}} {
 		fsys.Inject(fault)
 		batch := []Message{newMessage(q, "b"), newMessage(p, "c"), newMessage(q, "d")}
 		batch[2].Joined = true
@@ -240,8 +242,8 @@ func TestFailedDirectWriteIsTakenBack(t *testing.T) {
 	}
 }
 
-// What a failed write left in the log does not come to light behind a later record that ends where one of the refused ones begins.
-func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
+// Records left by a failed write do not reappear when a later record ends where one of them begins.
+func TestFailedWriteDoesNotReappear(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", withPwrite)
 	s := openTest(t, fsys, set)
@@ -249,7 +251,7 @@ func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 	send(t, s, q, "kept")
 	end := s.Wrote()
 	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Short: 1000})
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 2}) // what cannot be cleared is not written over either
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 2}) // appends fail until the remains can be zeroed
 	batch := []Message{newMessage(q, "1"), newMessage(q, "2"), newMessage(q, "3")}
 	if s.Append(batch); batch[0].Err == nil || batch[2].Err == nil {
 		t.Fatal("the write did not fail")
@@ -273,8 +275,8 @@ func TestRefusedRecordsDoNotFollowALaterOne(t *testing.T) {
 	}
 }
 
-// Nor does it come back, even if it was durable, to a topic that was deleted meanwhile.
-func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
+// Records left by a failed write do not reappear in a deleted topic, even if they were synced.
+func TestFailedWriteDoesNotReviveTopic(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", withPwrite)
 	s := openTest(t, fsys, set)
@@ -303,7 +305,7 @@ func TestRefusedRecordsGoWithTheirTopic(t *testing.T) {
 	expectBodies(t, s, "T")
 }
 
-// What was synced under SYNC_FLUSH survives a power cut at the same place with the same offset; nothing torn is served.
+// Synced records survive a power loss at the same offsets, and no torn record is served.
 func TestAckedSurvivesPowerCut(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
 		for seed := range uint64(60) {
@@ -317,7 +319,10 @@ func TestAckedSurvivesPowerCut(t *testing.T) {
 func powerCutRound(t *testing.T, seed uint64, form func(*base.Settings)) bool {
 	r := rand.New(rand.NewPCG(seed, 7))
 	fsys := faultfs.New()
-	set := storetest.Settings("/s", form, syncFlush, func(s *base.Settings) { s.SegmentBytes = 16 << 10; s.QueueFileBytes = 10 * format.UnitBytes })
+	set := storetest.Settings("/s", form, syncFlush, func(s *base.Settings) {
+		s.SegmentBytes = 16 << 10
+		s.QueueFileBytes = 10 * format.UnitBytes
+	})
 	type sent struct {
 		queue message.QueueID
 		msg   Message
@@ -330,8 +335,9 @@ func powerCutRound(t *testing.T, seed uint64, form func(*base.Settings)) bool {
 		for _, a := range acked {
 			q := s.Queue("T", a.queue)
 			var one [1]Unit
-			if n, err := q.ReadUnits(one[:], a.msg.QueueOffset); err != nil || n != 1 || one[0].Phy != a.msg.PhyOffset || bodyAt(t, s, one[0]) != a.body {
-				t.Errorf("life %d: queue %d offset %d at %d (%d bytes) is not there: %d units %+v, %v",
+			if n, err := q.ReadUnits(one[:], a.msg.QueueOffset); err != nil || n != 1 || one[0].Phy != a.msg.PhyOffset ||
+				bodyAt(t, s, one[0]) != a.body {
+				t.Errorf("run %d: queue %d offset %d at %d (%d bytes) is missing: %d units %+v, %v",
 					run, a.queue, a.msg.QueueOffset, a.msg.PhyOffset, len(a.body), n, one, err)
 				return false
 			}

@@ -15,19 +15,21 @@ import (
 	"peregrine/store/storetest"
 )
 
-// forgetDeletions leaves a directory as the original leaves it after topics were deleted: nothing tells of them.
+// forgetDeletions removes all evidence of topic deletions, as if Apache RocketMQ had performed
+// them.
 func forgetDeletions(t *testing.T, fsys sysio.FS, set base.Settings) {
 	t.Helper()
-	if err := errors.Join(fsys.Remove(filepath.Join(set.Root, datadir.TombstonesName)), fsys.Remove(filepath.Join(set.Root, datadir.TombstonesBackupName)),
+	if err := errors.Join(fsys.Remove(filepath.Join(set.Root, datadir.TombstonesName)),
+		fsys.Remove(filepath.Join(set.Root, datadir.TombstonesBackupName)),
 		fsys.Remove(filepath.Join(set.Root, datadir.StateName))); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// eachForgetting runs a test for the original, which leaves no list, and for a list of which both copies are damaged.
+// eachForgetting runs a test with the tombstones missing and with both copies corrupt.
 func eachForgetting(t *testing.T, test func(*testing.T, func(*testing.T, sysio.FS, base.Settings))) {
 	t.Run("no list", func(t *testing.T) { test(t, forgetDeletions) })
-	t.Run("damaged list", func(t *testing.T) {
+	t.Run("corrupt list", func(t *testing.T) {
 		test(t, func(t *testing.T, fsys sysio.FS, set base.Settings) {
 			corruptTombstones(t, fsys, set, datadir.TombstonesName)
 			corruptTombstones(t, fsys, set, datadir.TombstonesBackupName)
@@ -35,9 +37,9 @@ func eachForgetting(t *testing.T, test func(*testing.T, func(*testing.T, sysio.F
 	})
 }
 
-// A topic that the original deleted, and that was made again, keeps its new messages and none of the old ones, even where these
-// have higher offsets; a topic that was not made again is reported, and stays away once the broker says so.
-func TestEarlierLivesOfATopicStayOut(t *testing.T) {
+// A topic that Apache deleted and recreated keeps only its new messages, even if old ones have
+// higher offsets. A topic that was not recreated is reported and can be deleted for good.
+func TestDeletedGenerationsStayHidden(t *testing.T) {
 	eachForgetting(t, testDeletedGenerations)
 }
 
@@ -72,7 +74,7 @@ func testDeletedGenerations(t *testing.T, forget func(*testing.T, sysio.FS, base
 				for round := range 3 {
 					s = openTest(t, fsys, set)
 					if got := s.Recovery().WithoutFolder; round == 0 && !slices.Equal(got, []string{"Away"}) || round > 0 && len(got) > 0 {
-						t.Errorf("round %d: topics without a folder: %v", round, got)
+						t.Errorf("round %d: topics without a directory: %v", round, got)
 					}
 					for _, topic := range s.Recovery().WithoutFolder {
 						if err := s.DeleteTopic(topic); err != nil {
@@ -93,9 +95,8 @@ func testDeletedGenerations(t *testing.T, forget func(*testing.T, sysio.FS, base
 	}
 }
 
-// A power cut takes the end of the log, and with it places up to which a deletion was to leave out what there is: new messages get
-// these places, and count.
-func TestDeletionBehindTheEndOfTheLog(t *testing.T) {
+// If a power loss shortens the log to before a tombstone, new messages in that range are visible.
+func TestTombstonePastLogEnd(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			fsys, set := faultfs.New(), storetest.Settings(memoryRoot)

@@ -12,8 +12,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Case R07: while appends are refused the store is not healthy, and after that not before a probe is written and synced, without
-// any client that sends.
+// After a failure the store stays unhealthy until a probe is synced, which needs no client traffic.
 func TestHealthNeedsADurableWrite(t *testing.T) {
 	for _, failing := range []faultfs.Fault{
 		{Op: faultfs.OpWrite, Path: format.ProbeName, Err: syscall.ENOSPC},
@@ -32,7 +31,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 		}
 		heal := x.Inject(failing)
 		x.SetCapacity(10<<20, 0)
-		testutil.Eventually(t, "the background work", func() bool { // the allocator looks at the space by itself, too
+		testutil.Eventually(t, "the disk-full error to clear", func() bool { // the allocator checks the space separately
 			s.tick()
 			err := s.Health()
 			if err == nil {
@@ -44,7 +43,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 			t.Errorf("%v: %v", failing.Op, err)
 		}
 		heal()
-		testutil.Eventually(t, "the background work", func() bool { s.tick(); return s.Health() == nil })
+		testutil.Eventually(t, "the store to become healthy", func() bool { s.tick(); return s.Health() == nil })
 		if _, err := x.Stat("/s/commitlog/" + format.ProbeName); err == nil {
 			t.Error("the probe is left")
 		}
@@ -52,8 +51,8 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 	}
 }
 
-// Space that is not there ahead of the log is told although the last allocated bytes still take messages.
-func TestHealthTellsMissingSpaceAhead(t *testing.T) {
+// Health reports failing preallocation even while appends still succeed.
+func TestHealthReportsFailedPreallocation(t *testing.T) {
 	x := faultfs.New()
 	s := openTest(t, x, storetest.Settings("/s"))
 	defer s.Close(false)
@@ -74,10 +73,10 @@ func TestHealthTellsMissingSpaceAhead(t *testing.T) {
 	}
 }
 
-// Case R03: a disk that does not tell its use gives no number that is made up.
-func TestUnknownUseIsNoNumber(t *testing.T) {
+// Unknown disk usage is not reported as a number.
+func TestUnknownDiskUsage(t *testing.T) {
 	text := (&DiskFullError{Path: "/s", Threshold: 90, Cause: syscall.ENOSPC}).Error()
-	if !strings.Contains(text, "does not tell its use") || strings.Contains(text, "0 % used") || strings.Contains(text, "-") {
+	if !strings.Contains(text, "usage unknown") || strings.Contains(text, "0 % used") || strings.Contains(text, "-") {
 		t.Error(text)
 	}
 }

@@ -28,7 +28,7 @@ func openTest(t testing.TB, fsys sysio.FS, set base.Settings) *Store {
 	return s
 }
 
-// openLogged is openTest with the lines of the log.
+// openLogged is openTest with log output.
 func openLogged(t testing.TB, fsys sysio.FS, set base.Settings, lines io.Writer) *Store {
 	t.Helper()
 	s, err := open(fsys, set, slog.New(slog.NewTextHandler(lines, nil)), nowMillis, nil)
@@ -45,7 +45,8 @@ func closeTest(t testing.TB, s *Store, clean bool) {
 	}
 }
 
-// abandon ends a store as kill -9 would, for the goroutines and descriptors of this process: nothing is synced or removed.
+// abandon simulates kill -9: it stops the goroutines and closes the files without syncing or
+// removing anything.
 func (s *Store) abandon() {
 	s.closeOnce.Do(func() {
 		close(s.quit)
@@ -71,8 +72,8 @@ func send(t testing.TB, s *Store, q *Queue, body string) Message {
 	return batch[0]
 }
 
-// dispatchFrom does what dispatch does, from from up to Confirmed. A stretch that recovery stepped over is stepped over, and a record
-// whose head is damaged, another place that cannot be read to the next file.
+// dispatchFrom is a minimal dispatcher for [from, Confirmed). It skips unparsable ranges and
+// corrupt headers that recovery reported, and resumes at the next file after other unparsable data.
 func dispatchFrom(s *Store, from message.PhyOffset) error {
 	buf := make([]byte, s.SegmentBytes())
 	segment := message.PhyOffset(s.SegmentBytes())

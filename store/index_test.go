@@ -39,7 +39,7 @@ func withIndex(slots, items int64) func(*base.Settings) {
 
 func never() bool { return false }
 
-// follow does what the index stage of dispatch does: everything confirmed gets into the index.
+// follow is a minimal indexer: it indexes all confirmed records.
 func follow(t testing.TB, s *Store, from message.PhyOffset) message.PhyOffset {
 	t.Helper()
 	next, err := tryFollow(s, from)
@@ -158,7 +158,7 @@ func readTestJSON(t *testing.T, name string, into any) {
 	}
 }
 
-// fixtureQuery is a query of a fixture with the answer of the original.
+// fixtureQuery is a query and Apache RocketMQ's result.
 type fixtureQuery struct {
 	Topic, Key, Why, IndexType string
 	MaxNum, Code               int
@@ -168,8 +168,7 @@ type fixtureQuery struct {
 	IndexLastUpdateTimestamp   message.Millis
 }
 
-// want is the original's answer without what peregrine leaves out on purpose: records of another key with the same hash, and
-// the second time of a record.
+// want is Apache's result without hash collisions and duplicates, which peregrine omits on purpose.
 func (q *fixtureQuery) want() []int64 {
 	var at []int64
 	for _, r := range q.Result {
@@ -194,9 +193,10 @@ func (q *fixtureQuery) query() IndexQuery {
 	return iq
 }
 
-// The directories of the original answer every query as the original does: with its own index, after a crash, and with an
-// index that peregrine made from the log alone.
-func TestIndexesOfTheOriginalAnswer(t *testing.T) {
+// Queries return the same records as Apache RocketMQ: with its index, after a crash, and with a
+// rebuilt index.
+func TestQueriesMatchApache(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"clean-5.5.0", "killed-5.5.0", "clean-4.9.4", "direct-v6"} {
 		for i, form := range []string{"as it is", "crashed", "without index", "newest missing"} {
 			if testutil.Scale(i%2 == 0, false) {
@@ -229,17 +229,18 @@ func TestIndexesOfTheOriginalAnswer(t *testing.T) {
 						want := q.want()
 						r, views := query(t, s, q.query())
 						if name == "clean-4.9.4" && q.IndexType == "T" && form == "without index" {
-							// 4.9.4 has no index of tags, the one that is made now has.
+							// 4.9.4 did not index tags, but the rebuilt index does.
 							if len(views) != q.MaxNum {
 								t.Errorf("round %d: tag %s: %d records", round, q.Key, len(views))
 							}
 							continue
 						}
 						if got := positions(views); !slices.Equal(got, want) {
-							t.Errorf("round %d: %s#%s (%s): %v, the original has %v", round, q.Topic, q.Key, q.Why, got, want)
+							t.Errorf("round %d: %s#%s (%s): %v, Apache has %v", round, q.Topic, q.Key, q.Why, got, want)
 						}
 						if q.Code == 0 && (r.LastPhy != q.IndexLastUpdatePhyoffset || r.LastTime != q.IndexLastUpdateTimestamp) {
-							t.Errorf("round %d: the index ends at %d, %d; the original says %d, %d", round, r.LastPhy, r.LastTime, q.IndexLastUpdatePhyoffset, q.IndexLastUpdateTimestamp)
+							t.Errorf("round %d: the index ends at %d, %d; Apache has %d, %d",
+								round, r.LastPhy, r.LastTime, q.IndexLastUpdatePhyoffset, q.IndexLastUpdateTimestamp)
 						}
 					}
 					checkIndexFiles(t, s)
@@ -254,8 +255,7 @@ func TestIndexesOfTheOriginalAnswer(t *testing.T) {
 	}
 }
 
-// checkIndexFiles walks every file as the original's reader and recovery see it: nothing twice, slots and header as the items
-// say, nothing behind them.
+// checkIndexFiles checks that headers and slots match the items and that no key is indexed twice.
 func checkIndexFiles(t rapid.TB, s *Store) {
 	t.Helper()
 	type entry struct {
@@ -274,7 +274,8 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 		for ; int64(count) < geo.Items; count++ {
 			it := format.DecodeIndexItem(b[geo.ItemAt(int64(count)):])
 			slot := &slots[uint32(it.Hash)%uint32(geo.Slots)]
-			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < max(last, 0) || it.Phy >= s.Wrote() || it.Seconds < 0 || it.Prev != *slot {
+			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < max(last, 0) || it.Phy >= s.Wrote() || it.Seconds < 0 ||
+				it.Prev != *slot {
 				break
 			}
 			*slot, last = count, it.Phy
@@ -317,8 +318,7 @@ func checkIndexFiles(t rapid.TB, s *Store) {
 	}
 }
 
-// indexedMessage has the properties that clients and broker give a message.
-// Case R09: attempts that fail one after another say the same, so that there is one alarm, and name one file.
+// Repeated failures reuse one file name and return the same error, so they raise a single alert.
 func TestFailedIndexFileKeepsItsName(t *testing.T) {
 	for _, fault := range []faultfs.Fault{
 		{Op: faultfs.OpOpen, Path: "2*", Err: syscall.EROFS},
@@ -373,8 +373,8 @@ func sendIndexed(t testing.TB, s *Store, q *Queue, uniq, keys, tags string) Mess
 	return batch[0]
 }
 
-// Case I01: topics and keys that collide in Java's hash.
-func TestQueriesAnswerOnlyWhatWasAsked(t *testing.T) {
+// Topics and keys that collide in Java's hash are told apart.
+func TestQueriesFilterHashCollisions(t *testing.T) {
 	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
 	sendIndexed(t, s, s.Queue("AaTopic", 0), "u1", "Aa", "")
@@ -403,8 +403,8 @@ func TestQueriesAnswerOnlyWhatWasAsked(t *testing.T) {
 	}
 }
 
-// Case I05: windows inside a file, over borders, at exact milliseconds, before and behind everything.
-func TestQueriesKeepToTheirTimes(t *testing.T) {
+// Time ranges within a file, across files, at exact milliseconds and outside all records.
+func TestQueryTimeRanges(t *testing.T) {
 	now := message.Millis(1_700_000_000_000)
 	s, err := open(faultfs.New(), storetest.Settings("/s", withIndex(50, 9)), quietLogger(), func() message.Millis { return now }, nil)
 	if err != nil {
@@ -472,8 +472,8 @@ func TestNewestRecordsComeFirst(t *testing.T) {
 	}
 }
 
-// Case R09: no index can be made. Nothing is left behind, and the same attempt succeeds later.
-func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
+// A failed create leaves no file, and a retry succeeds.
+func TestFailedIndexCreateLeavesNoFile(t *testing.T) {
 	fsys := faultfs.New()
 	s := openIndexed(t, fsys, storetest.Settings("/s", withIndex(200, 1000)))
 	defer closeIndexed(t, s)
@@ -497,7 +497,8 @@ func TestIndexThatCannotBeMadeLeavesNothing(t *testing.T) {
 	}
 }
 
-// Keys are indexed as long as sends are accepted: forced cleaning keeps a disk near its ratio for good, and leaves room for index files.
+// Indexing must work whenever sends do, because forced cleaning keeps a disk near its threshold
+// indefinitely.
 func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 	fsys := faultfs.New()
 	s := openIndexed(t, fsys, storetest.Settings("/s", withIndex(200, 1000)))
@@ -505,7 +506,7 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 	sendIndexed(t, s, s.Queue("T", 0), "u1", "k", "")
 	diskAt := func(percent int64) {
 		fsys.SetCapacity(0, 0)
-		s.log.AwaitAllocator() // else its next file lifts the disk afterwards
+		s.log.AwaitAllocator() // or its next file would change the usage
 		own, err := fsys.DiskUsage("/s")
 		if err != nil {
 			t.Fatal(err)
@@ -540,7 +541,7 @@ func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 	}
 }
 
-func TestExpiredIndexFilesGo(t *testing.T) {
+func TestExpiredIndexFilesAreDeleted(t *testing.T) {
 	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(50, 20)))
 	defer closeIndexed(t, s)
 	for i := range 40 {
@@ -559,7 +560,6 @@ func TestExpiredIndexFilesGo(t *testing.T) {
 	}
 }
 
-// The budget: nothing is allocated for a record in the index.
 func TestIndexingAllocatesNothing(t *testing.T) {
 	s := openIndexed(t, faultfs.New(), storetest.Settings("/s", withIndex(2000, 100_000)))
 	defer closeIndexed(t, s)

@@ -19,8 +19,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// gapStore has messages with the keys k0, k1, and so on, in a log of several files and an index of several. keyless messages lie in front of the first,
-// behind every tenth and at the end.
+// gapStore writes messages with keys k0, k1, ... across several log and index files. Keyless
+// messages come first, after every tenth and last.
 func gapStore(t *testing.T, keys, keyless int) (*faultfs.FS, base.Settings) {
 	t.Helper()
 	fsys, set := faultfs.New(), storetest.Settings(memoryRoot, withIndex(20, 60))
@@ -57,9 +57,10 @@ func indexNames(t *testing.T, fsys sysio.FS, set base.Settings) (names []string)
 	return names
 }
 
-// Index files that are gone while their records are in the log are noticed wherever they were, after any end of the run before, and
-// made again: every key is found, once. So it is when the start is cut off in between.
-func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
+// Missing index files are rebuilt so that every key is found once, however the previous run ended
+// and even if recovery is interrupted.
+func TestMissingIndexFilesAreRebuilt(t *testing.T) {
+	t.Parallel()
 	const keys = 400
 	for name, missing := range map[string]func(n int) []int{
 		"none":                 func(int) []int { return nil },
@@ -76,7 +77,7 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 			if testutil.Scale(keyless == 0, false) {
 				continue
 			}
-			for i, end := range []string{"clean", "of the original", "killed", "cut off"} {
+			for i, end := range []string{"clean", "from Apache", "killed", "interrupted"} {
 				if testutil.Scale(i%2 == 0, false) {
 					continue
 				}
@@ -93,7 +94,7 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 						}
 					}
 					switch end {
-					case "of the original":
+					case "from Apache":
 						if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {
 							t.Fatal(err)
 						}
@@ -101,10 +102,11 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 						if err := base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), "1"); err != nil {
 							t.Fatal(err)
 						}
-					case "cut off":
+					case "interrupted":
 						s := openTest(t, fsys, set)
 						asked := 0
-						if _, err := s.index.Recover(func() bool { asked++; return asked > 2 }); err != nil && !errors.Is(err, ErrShutdown) {
+						if _, err := s.index.Recover(func() bool { asked++; return asked > 2 }); err != nil &&
+							!errors.Is(err, ErrShutdown) {
 							t.Fatal(err)
 						}
 						s.abandon()
@@ -113,14 +115,15 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 					for round := range 2 {
 						s := openTest(t, fsys, set)
 						if r, _ := query(t, s, IndexQuery{Topic: "T", Key: "k0"}); !r.Recovering {
-							t.Error("a query does not say that the index is incomplete")
+							t.Error("a query does not contain that the index is incomplete")
 						}
 						mustDispatch(t, s, s.Recovery().RedispatchFrom)
 						from, err := s.index.Recover(never)
 						if err != nil {
 							t.Fatal(err)
 						}
-						if kept := s.index.Stats().Files; (round > 0 || len(gone) == 0 && end != "killed" && end != "cut off") && kept != len(names) {
+						if kept := s.index.Stats().Files; (round > 0 || len(gone) == 0 && end != "killed" && end != "interrupted") &&
+							kept != len(names) {
 							t.Errorf("round %d: %d files are kept of %d", round, kept, len(names))
 						}
 						follow(t, s, from)
@@ -139,8 +142,8 @@ func TestMissingIndexFilesAreMadeAgain(t *testing.T) {
 	}
 }
 
-// Items that are lost in the middle of a file: after a crash the file is not believed, unless it was durable; of one that is believed
-// queries say that they may lack something, each that does.
+// Items lost in the middle of a file are rebuilt after a crash unless the file was durable. In that
+// case affected queries report an incomplete result.
 func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 	const keys = 400
 	for _, newest := range []bool{false, true} {
@@ -167,7 +170,7 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 						lost++
 					}
 					if len(views) == 0 && !r.Broken {
-						t.Errorf("key %d is not found, and the answer does not say that it may be incomplete", i)
+						t.Errorf("key %d is missing, but the result is not marked as incomplete", i)
 					}
 				}
 				if made := newest && crashed; made && lost > 0 || !made && lost < 3 {
@@ -180,7 +183,7 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 	}
 }
 
-// checkRebuilt starts once more and expects every key once.
+// checkRebuilt restarts and expects every key once.
 func checkRebuilt(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
 	t.Helper()
 	s := openIndexed(t, fsys, set)
@@ -193,9 +196,9 @@ func checkRebuilt(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
 	closeIndexed(t, s)
 }
 
-// A query that meets damage has its file made again by the next start, also one after kill -9, and one line says so. What is written to the
-// file meanwhile does not take the mark away.
-func TestAQueryMarksADamagedIndexFile(t *testing.T) {
+// Corruption that a query finds is logged once and repaired at the next start, even after further
+// writes and kill -9.
+func TestQueryMarksACorruptIndexFile(t *testing.T) {
 	const keys = 400
 	for name, corruption := range map[string]func(set *base.Settings) (at int64, b []byte){
 		"items of ones": func(set *base.Settings) (int64, []byte) {
@@ -239,7 +242,7 @@ func TestAQueryMarksADamagedIndexFile(t *testing.T) {
 	}
 }
 
-// Another geometry with the same length of files: a start sees that items are not where they should be, and makes the index again.
+// A different geometry with the same file size is detected, and the index is rebuilt.
 func TestOtherGeometryOfTheSameLength(t *testing.T) {
 	const keys = 400
 	for _, slots := range []int64{-5, 5, 10} {
@@ -260,8 +263,7 @@ func seq(from, to int) (numbers []int) {
 	return numbers
 }
 
-// An index that begins in front of the log, or where its first key is, lacks nothing, and neither does one whose file ends where a place
-// lies that recovery stepped over: nothing is made again.
+// Expired records, leading keyless records and a corrupt range at a file boundary are not gaps.
 func TestIndexWithoutGapsStays(t *testing.T) {
 	for name, change := range map[string]func(t *testing.T, fsys *faultfs.FS, set base.Settings){
 		"as it is": func(*testing.T, *faultfs.FS, base.Settings) {},
@@ -272,7 +274,7 @@ func TestIndexWithoutGapsStays(t *testing.T) {
 				}
 			}
 		},
-		"damage where a file ends": func(t *testing.T, fsys *faultfs.FS, set base.Settings) {
+		"corruption where a file ends": func(t *testing.T, fsys *faultfs.FS, set base.Settings) {
 			b, err := sysio.ReadFile(fsys, filepath.Join(set.IndexDir, indexNames(t, fsys, set)[2]))
 			if err != nil {
 				t.Fatal(err)
@@ -283,7 +285,8 @@ func TestIndexWithoutGapsStays(t *testing.T) {
 				t.Fatal(err)
 			}
 			body := bytes.Index(log[at%storetest.SegmentBytes:], []byte("body of"))
-			writeRaw(t, fsys, format.DataPath(set.LogDir, int64(at-at%storetest.SegmentBytes)), int64(at%storetest.SegmentBytes)+int64(body), []byte("BODY"))
+			writeRaw(t, fsys, format.DataPath(set.LogDir, int64(at-at%storetest.SegmentBytes)),
+				int64(at%storetest.SegmentBytes)+int64(body), []byte("BODY"))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -304,8 +307,8 @@ func TestIndexWithoutGapsStays(t *testing.T) {
 	}
 }
 
-// Where all records are looked at, all index files are walked, item by item. Those of the original stay what they are, byte for byte.
-func TestAWholeIndexIsLeftAsItIs(t *testing.T) {
+// A full scan verifies Apache RocketMQ's index files without changing a byte.
+func TestIntactIndexIsUnchanged(t *testing.T) {
 	for _, name := range []string{"clean-5.5.0", "clean-4.9.4", "direct-v6"} {
 		root := unpack(t, name, t.TempDir())
 		set := storetest.Settings(root, withIndex(200, 1000))
@@ -313,11 +316,11 @@ func TestAWholeIndexIsLeftAsItIs(t *testing.T) {
 		if len(before) == 0 {
 			t.Fatalf("%s: no index", name)
 		}
-		var lines bytes.Buffer
+		var lines testutil.Log
 		s := openLogged(t, sysio.OS{}, set, &lines)
 		mustDispatch(t, s, s.Recovery().RedispatchFrom)
 		if !s.Recovery().Whole {
-			t.Errorf("%s: not all records were looked at", name)
+			t.Errorf("%s: no full scan", name)
 		}
 		if _, err := s.Index().Recover(never); err != nil {
 			t.Fatal(err)

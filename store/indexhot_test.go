@@ -12,8 +12,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// BenchmarkHotKey is case I07: a million records with one key between others, in a file of the usual geometry, and queries for
-// the newest 64 of them, for a window of the past that is a million items back, and for a key whose hash they share.
+// BenchmarkHotKey indexes a million records with one key and queries the newest 64, a time range a
+// million items back, and a colliding key.
 func BenchmarkHotKey(b *testing.B) {
 	const records = 1_000_000
 	now := message.Millis(1_700_000_000_000)
@@ -44,7 +44,8 @@ func BenchmarkHotKey(b *testing.B) {
 			if batch[k].Err != nil {
 				b.Fatal(batch[k].Err)
 			}
-			keys = append(keys, IndexRecord{Phy: batch[k].PhyOffset, StoreTime: now, Topic: batch[k].Record.Topic, Properties: batch[k].Record.Properties})
+			keys = append(keys, IndexRecord{Phy: batch[k].PhyOffset, StoreTime: now, Topic: batch[k].Record.Topic,
+				Properties: batch[k].Record.Properties})
 		}
 		began := time.Now()
 		if n, err := s.index.Add(keys); errors.Is(err, ErrIndexFull) && n == 0 && i == 0 {

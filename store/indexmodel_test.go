@@ -18,13 +18,15 @@ import (
 	"peregrine/store/storetest"
 )
 
-// The index against a simple model, a list of what was appended: random messages whose keys collide, rolls, syncs, kill -9 and
-// power cuts at any moment (also in the middle of an item and of a recovery), clean stops. Whenever the index has caught up,
-// every query answers as the model does, no record is in it twice, and its files are what the original would have written.
-func TestIndexIsItsModel(t *testing.T) {
+// Compares the index with a list of appended messages under colliding keys, file rolls, syncs,
+// shutdowns, and kills and power losses at any point, including during Add and Recover. Once the
+// index has caught up, all queries must agree and the files must be well formed.
+func TestIndexMatchesModel(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &indexModel{rt: rt, fsys: faultfs.New(), rand: rand.New(rand.NewPCG(rapid.Uint64().Draw(rt, "seed"), 1))}
-		m.set = storetest.Settings("/s", withIndex(rapid.Int64Range(1, 40).Draw(rt, "slots"), rapid.Int64Range(9, 60).Draw(rt, "items")), func(s *base.Settings) {
+		m.set = storetest.Settings("/s", withIndex(rapid.Int64Range(1, 40).Draw(rt, "slots"),
+			rapid.Int64Range(9, 60).Draw(rt, "items")), func(s *base.Settings) {
 			s.SegmentBytes, s.SyncFlush = 8<<10, rapid.Bool().Draw(rt, "syncFlush")
 		})
 		m.open()
@@ -79,7 +81,7 @@ func (m *indexModel) open() {
 	if err := dispatchFrom(s, s.Recovery().RedispatchFrom); err != nil {
 		m.rt.Fatal(err)
 	}
-	// What the log lost, the model loses.
+	// Drop the records that the log lost.
 	m.known = slices.DeleteFunc(m.known, func(r modelRecord) bool {
 		return r.phy >= s.Wrote() || slices.ContainsFunc(s.Recovery().Damaged, func(d DamagedRange) bool {
 			return r.phy >= d.Phy && r.phy < d.Phy+message.PhyOffset(d.Bytes)
@@ -143,7 +145,7 @@ func (m *indexModel) crash(after func() *faultfs.FS) {
 	m.s.abandon()
 	m.fsys = next
 	if m.rand.IntN(3) == 0 {
-		// Once more, in the middle of what the start does.
+		// Crash again during recovery.
 		s, err := open(m.fsys, m.set, quietLogger(), nowMillis, nil)
 		if err != nil {
 			m.rt.Fatalf("open: %v", err)
@@ -158,7 +160,7 @@ func (m *indexModel) crash(after func() *faultfs.FS) {
 	m.check()
 }
 
-// tear is a kill -9 within an Add: slots and items are there, the header is not.
+// tear simulates a kill during Add: item and slot are written, the header is not.
 func (m *indexModel) tear() {
 	m.sync()
 	m.follow()

@@ -38,104 +38,127 @@ func put(path string, size int) error {
 	return errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, make([]byte, size), 0o644))
 }
 
-// What cannot be taken over is refused with one sentence, and not a byte changes.
+// An unusable directory is refused with a one-line error and left unchanged.
 func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
+	t.Parallel()
 	type change func(root string, set *base.Settings) error
 	for name, c := range map[string]struct {
 		corrupt  change
 		wantText []string
 	}{
-		"dledger":          {func(r string, _ *base.Settings) error { return put(r+"/dledger-n0/data/00000000000000000000", 10) }, []string{"DLedger"}},
-		"rocksdb queues":   {func(r string, _ *base.Settings) error { return put(r+"/consumequeue_rocksdb/CURRENT", 10) }, []string{"RocksDB"}},
-		"rocksdb in place": {func(r string, _ *base.Settings) error { return put(r+"/consumequeue/MANIFEST-000004", 10) }, []string{"RocksDB"}},
+		"dledger": {func(r string, _ *base.Settings) error { return put(r+"/dledger-n0/data/00000000000000000000", 10) },
+			[]string{"DLedger"}},
+		"rocksdb queues": {func(r string, _ *base.Settings) error { return put(r+"/consumequeue_rocksdb/CURRENT", 10) },
+			[]string{"RocksDB"}},
+		"rocksdb in place": {func(r string, _ *base.Settings) error { return put(r+"/consumequeue/MANIFEST-000004", 10) },
+			[]string{"RocksDB"}},
 		"batch queues": {func(r string, _ *base.Settings) error {
 			return put(r+"/batchconsumequeue/B/0/00000000000000000000", 46)
 		}, []string{"BatchCQ"}},
-		"tiered":            {func(r string, _ *base.Settings) error { return put(r+"/tieredstore/h_c/b/T/0/COMMIT_LOG/0", 10) }, []string{"tiered"}},
-		"tiered elsewhere":  {func(r string, _ *base.Settings) error { return put(r+"/config/tieredStoreMetadata.json", 10) }, []string{"tiered", "move this file away"}},
-		"topics in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/topics/000012.sst", 10) }, []string{"config/topics", "RocksDB", "rocksDBConfigToJson"}},
-		"groups in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/subscriptionGroups/000004.log", 10) }, []string{"config/subscriptionGroups"}},
-		"tables in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/metadata/000004.log", 10) }, []string{"config/metadata"}},
-		"tables of v2":      {func(r string, _ *base.Settings) error { return put(r+"/config/rdb/000004.log", 10) }, []string{"config/rdb"}},
-		"short first file":  {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 4096) }, []string{format.FileName(0), "4096", "65536"}},
+		"tiered": {func(r string, _ *base.Settings) error { return put(r+"/tieredstore/h_c/b/T/0/COMMIT_LOG/0", 10) },
+			[]string{"tiered"}},
+		"tiered elsewhere": {func(r string, _ *base.Settings) error { return put(r+"/config/tieredStoreMetadata.json", 10) },
+			[]string{"tiered", "move this file away"}},
+		"topics in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/topics/000012.sst", 10) },
+			[]string{"config/topics", "RocksDB", "rocksDBConfigToJson"}},
+		"groups in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/subscriptionGroups/000004.log", 10) },
+			[]string{"config/subscriptionGroups"}},
+		"tables in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/metadata/000004.log", 10) },
+			[]string{"config/metadata"}},
+		"tables of v2": {func(r string, _ *base.Settings) error { return put(r+"/config/rdb/000004.log", 10) },
+			[]string{"config/rdb"}},
+		"short first file": {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 4096) },
+			[]string{format.FileName(0), "4096", "65536"}},
 		"long last file": {func(r string, s *base.Settings) error {
 			return os.Truncate(s.LogDir+"/"+format.FileName(2*storetest.SegmentBytes), 2*storetest.SegmentBytes)
 		}, []string{format.FileName(2 * storetest.SegmentBytes), "131072", "65536"}},
-		"other size": {func(r string, s *base.Settings) error { s.SegmentBytes *= 2; return nil }, []string{format.FileName(0), "65536", "131072", "mappedFileSizeCommitLog=65536"}},
+		"other size": {func(r string, s *base.Settings) error { s.SegmentBytes *= 2; return nil },
+			[]string{format.FileName(0), "65536", "131072", "mappedFileSizeCommitLog=65536"}},
 		"gap": {func(r string, s *base.Settings) error {
 			return os.Remove(s.LogDir + "/" + format.FileName(storetest.SegmentBytes))
 		}, []string{format.FileName(storetest.SegmentBytes), "missing"}},
 		"swapped": {func(r string, s *base.Settings) error {
 			a, b, c := s.LogDir+"/"+format.FileName(0), s.LogDir+"/"+format.FileName(storetest.SegmentBytes), r+"/aside"
 			return errors.Join(os.Rename(a, c), os.Rename(b, a), os.Rename(c, b))
-		}, []string{format.FileName(0), "position 65536", "the file " + format.FileName(storetest.SegmentBytes), "swapped or renamed"}},
+		}, []string{format.FileName(0), "position 65536", "in file " + format.FileName(storetest.SegmentBytes), "swapped or renamed"}},
 		"copied over": {func(r string, s *base.Settings) error {
-			return errors.Join(os.Remove(s.LogDir+"/"+format.FileName(storetest.SegmentBytes)), os.Link(s.LogDir+"/"+format.FileName(0), s.LogDir+"/"+format.FileName(storetest.SegmentBytes)))
-		}, []string{format.FileName(storetest.SegmentBytes), "position 0", "the file " + format.FileName(0), "from a copy"}},
+			return errors.Join(os.Remove(s.LogDir+"/"+format.FileName(storetest.SegmentBytes)),
+				os.Link(s.LogDir+"/"+format.FileName(0), s.LogDir+"/"+format.FileName(storetest.SegmentBytes)))
+		}, []string{format.FileName(storetest.SegmentBytes), "position 0", "in file " + format.FileName(0), "from a backup"}},
 		"odd start": {func(r string, s *base.Settings) error {
 			return put(s.LogDir+"/"+format.FileName(3*storetest.SegmentBytes+1), storetest.SegmentBytes)
 		}, []string{"multiple"}},
-		"log is a file": {func(r string, s *base.Settings) error { return errors.Join(os.RemoveAll(s.LogDir), put(s.LogDir, 3)) }, []string{"commitlog", "expected is a folder", "move it away"}},
+		"log is a file": {func(r string, s *base.Settings) error { return errors.Join(os.RemoveAll(s.LogDir), put(s.LogDir, 3)) },
+			[]string{"commitlog", "not a directory", "move the file"}},
 		"queues are a file": {func(r string, s *base.Settings) error {
 			return errors.Join(os.RemoveAll(s.QueueDir), put(s.QueueDir, 3))
-		}, []string{"consumequeue", "expected is a folder"}},
-		"empty first file": {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 0) }, []string{format.FileName(0), "0 bytes", "65536", "dump --repair --fill --yes"}},
+		}, []string{"consumequeue", "not a directory"}},
+		"empty first file": {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 0) },
+			[]string{format.FileName(0), "0 bytes", "65536", "dump --repair --fill --yes"}},
 		"empty middle file": {func(r string, s *base.Settings) error {
 			return os.Truncate(s.LogDir+"/"+format.FileName(storetest.SegmentBytes), 0)
 		}, []string{format.FileName(storetest.SegmentBytes), "0 bytes", "65536"}},
 		"short middle file": {func(r string, s *base.Settings) error {
 			return os.Truncate(s.LogDir+"/"+format.FileName(storetest.SegmentBytes), 500)
 		},
-			[]string{format.FileName(storetest.SegmentBytes), "500 bytes", "dump --repair --fill --yes", "move it and all older ones away"}},
+			[]string{format.FileName(storetest.SegmentBytes), "500 bytes", "dump --repair --fill --yes",
+				"move it and all older files away"}},
 		"short middle file after a crash": {func(r string, s *base.Settings) error {
 			return errors.Join(put(r+"/abort", 0), os.Truncate(s.LogDir+"/"+format.FileName(storetest.SegmentBytes), 500))
 		}, []string{format.FileName(storetest.SegmentBytes), "500 bytes"}},
 		"queue is a file": {func(r string, s *base.Settings) error {
 			return errors.Join(os.RemoveAll(s.QueueDir+"/T/0"), put(s.QueueDir+"/T/0", 0))
-		}, []string{"consumequeue/T/0", "expected is the folder of a queue", "move it away"}},
+		}, []string{"consumequeue/T/0", "not a directory; move the file away and the queue", "rebuilt from the log"}},
 		"topic is a file": {func(r string, s *base.Settings) error {
 			return errors.Join(os.RemoveAll(s.QueueDir+"/T"), put(s.QueueDir+"/T", 0))
-		}, []string{"consumequeue/T", "expected is the folder of a topic", "move it away"}},
-		"ext queue is a file": {func(r string, s *base.Settings) error { return put(s.ExtDir+"/T/0", 0) }, []string{"consumequeue_ext/T/0", "expected is the folder of a queue"}},
-		"ext topic is a file": {func(r string, s *base.Settings) error { return put(s.ExtDir+"/T", 0) }, []string{"consumequeue_ext/T", "expected is the folder of a topic"}},
-		"topics folder":       {func(r string, _ *base.Settings) error { return os.MkdirAll(r+"/config/topics.json", 0o755) }, []string{"config/topics.json", "expected is a file", "move it away"}},
-		"offsets backup folder": {func(r string, _ *base.Settings) error {
+		}, []string{"consumequeue/T", "not a directory; move the file away and the topic", "rebuilt from the log"}},
+		"ext queue is a file": {func(r string, s *base.Settings) error { return put(s.ExtDir+"/T/0", 0) },
+			[]string{"consumequeue_ext/T/0", "not a directory; move the file away and the queue"}},
+		"ext topic is a file": {func(r string, s *base.Settings) error { return put(s.ExtDir+"/T", 0) },
+			[]string{"consumequeue_ext/T", "not a directory; move the file away and the topic"}},
+		"topics directory": {func(r string, _ *base.Settings) error { return os.MkdirAll(r+"/config/topics.json", 0o755) },
+			[]string{"config/topics.json", "expected a file", "move it away"}},
+		"offsets backup directory": {func(r string, _ *base.Settings) error {
 			return os.MkdirAll(r+"/config/consumerOffset.json.bak", 0o755)
-		}, []string{"config/consumerOffset.json.bak", "expected is a file"}},
-		"config is a file": {func(r string, _ *base.Settings) error { return put(r+"/config", 3) }, []string{"config", "expected is a folder"}},
-		"lock folder": {func(r string, _ *base.Settings) error {
+		}, []string{"config/consumerOffset.json.bak", "expected a file"}},
+		"config is a file": {func(r string, _ *base.Settings) error { return put(r+"/config", 3) }, []string{"config", "not a directory"}},
+		"lock directory": {func(r string, _ *base.Settings) error {
 			return errors.Join(os.RemoveAll(r+"/lock"), os.Mkdir(r+"/lock", 0o755))
-		}, []string{"lock", "expected is a file", "move it away"}},
-		"checkpoint folder": {func(r string, s *base.Settings) error {
+		}, []string{"lock", "expected a file", "move it away"}},
+		"checkpoint directory": {func(r string, s *base.Settings) error {
 			return errors.Join(os.Remove(r+"/checkpoint"), os.Mkdir(r+"/checkpoint", 0o755))
-		}, []string{"checkpoint", "expected is a file", "move it away", "new checkpoint out of the log"}},
-		"state folder": {func(r string, s *base.Settings) error {
+		}, []string{"checkpoint", "expected a file", "move it away", "checkpoint is rebuilt from the log"}},
+		"state directory": {func(r string, s *base.Settings) error {
 			return errors.Join(os.Remove(r+"/peregrine.state"), os.Mkdir(r+"/peregrine.state", 0o755))
-		}, []string{"peregrine.state", "expected is a file"}},
-		"abort folder": {func(r string, s *base.Settings) error { return os.Mkdir(r+"/abort", 0o755) }, []string{"abort", "expected is a file"}},
-		"log file folder": {func(r string, s *base.Settings) error {
+		}, []string{"peregrine.state", "expected a file"}},
+		"abort directory": {func(r string, s *base.Settings) error { return os.Mkdir(r+"/abort", 0o755) },
+			[]string{"abort", "expected a file"}},
+		"log file directory": {func(r string, s *base.Settings) error {
 			return os.Mkdir(filepath.Join(s.LogDir, format.FileName(3*storetest.SegmentBytes)), 0o755)
-		}, []string{format.FileName(3 * storetest.SegmentBytes), "expected is a data file"}},
-		"smaller queue files": {func(r string, s *base.Settings) error { s.QueueFileBytes = 8000; return nil }, []string{"4000", "8000", "mappedFileSizeConsumeQueue=4000"}},
+		}, []string{format.FileName(3 * storetest.SegmentBytes), "expected a data file"}},
+		"smaller queue files": {func(r string, s *base.Settings) error { s.QueueFileBytes = 8000; return nil },
+			[]string{"4000", "8000", "mappedFileSizeConsumeQueue=4000"}},
 		"smaller ext file": {func(r string, s *base.Settings) error {
 			s.ExtWrite, s.ExtFileBytes = true, 4096
 			return put(r+"/consumequeue_ext/T/0/"+format.FileName(0), 1024)
 		}, []string{"1024", "4096", "mappedFileSizeConsumeQueueExt=1024"}},
 		"larger queue file": {func(r string, s *base.Settings) error { s.QueueFileBytes = 2000; return nil },
-			[]string{"4000", "2000", "made with mappedFileSizeConsumeQueue=4000"}},
+			[]string{"4000", "2000", "created with mappedFileSizeConsumeQueue=4000"}},
 		"two smaller queue files": {func(r string, s *base.Settings) error {
 			s.QueueFileBytes = 6000
 			return put(filepath.Join(s.QueueDir, "T", "1", format.FileName(0)), storetest.QueueFileBytes)
-		}, []string{"4000", "6000", "made with mappedFileSizeConsumeQueue=4000"}},
+		}, []string{"4000", "6000", "created with mappedFileSizeConsumeQueue=4000"}},
 		"other queue names": {func(r string, s *base.Settings) error {
 			s.QueueFileBytes = 6000
 			return put(filepath.Join(s.QueueDir, "T", "0", format.FileName(storetest.QueueFileBytes)), storetest.QueueFileBytes)
-		}, []string{"4000", "6000", "made with mappedFileSizeConsumeQueue=4000"}},
+		}, []string{"4000", "6000", "created with mappedFileSizeConsumeQueue=4000"}},
 		"odd queue file": {func(r string, s *base.Settings) error {
 			return put(filepath.Join(s.QueueDir, "T", "0", format.FileName(storetest.QueueFileBytes+20)), storetest.QueueFileBytes)
-		}, []string{format.FileName(storetest.QueueFileBytes + 20), "no multiple of mappedFileSizeConsumeQueue=4000", "move the file away"}},
+		}, []string{format.FileName(storetest.QueueFileBytes + 20), "not a multiple of mappedFileSizeConsumeQueue=4000",
+			"move the file away"}},
 		"long queue file": {func(r string, s *base.Settings) error {
-			return errors.Join(put(filepath.Join(s.QueueDir, "T", "1", format.FileName(0)), storetest.QueueFileBytes), os.Truncate(filepath.Join(s.QueueDir, "T", "0", format.FileName(0)), 4020))
+			return errors.Join(put(filepath.Join(s.QueueDir, "T", "1", format.FileName(0)), storetest.QueueFileBytes),
+				os.Truncate(filepath.Join(s.QueueDir, "T", "0", format.FileName(0)), 4020))
 		}, []string{"4020", "4000", "dump --repair --yes"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -161,7 +184,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 				}
 				for _, part := range c.wantText {
 					if !strings.Contains(err.Error(), part) {
-						t.Errorf("%q does not say %q", err, part)
+						t.Errorf("%q does not contain %q", err, part)
 					}
 				}
 				if strings.Contains(err.Error(), "\n") {
@@ -192,7 +215,8 @@ func TestForeignNamesAreIgnoredWithAWarning(t *testing.T) {
 	s := openTest(t, sysio.OS{}, set)
 	defer s.Close(false)
 	w := strings.Join(s.Recovery().Warnings, "\n")
-	for _, part := range []string{"core.123", ".lock.swp", "lost+found is a folder", format.FileName(2 * storetest.SegmentBytes)} {
+	for _, part := range []string{"core.123", ".lock.swp", "lost+found is an unexpected directory",
+		format.FileName(2 * storetest.SegmentBytes)} {
 		if !strings.Contains(w, part) {
 			t.Errorf("%q is not in the warnings: %s", part, w)
 		}
@@ -202,17 +226,19 @@ func TestForeignNamesAreIgnoredWithAWarning(t *testing.T) {
 
 func TestSeveralLogDirectoriesAreRefused(t *testing.T) {
 	root := t.TempDir()
-	_, err := Open(Options{Config: &config.Config{StoreConfig: config.StoreConfig{StorePathRootDir: root, StorePathCommitLog: root + "/a," + root + "/b"}}})
+	_, err := Open(
+		Options{Config: &config.Config{StoreConfig: config.StoreConfig{StorePathRootDir: root,
+			StorePathCommitLog: root + "/a," + root + "/b"}}})
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "storePathCommitLog") {
 		t.Errorf("%v", err)
 	}
 	if entries, _ := os.ReadDir(root); len(entries) != 0 {
-		t.Errorf("left %v behind", entries)
+		t.Errorf("left %v", entries)
 	}
 }
 
-// One record that names another file's position is a damaged one, and stepped over as any.
-func TestADamagedPositionIsNoSwappedFile(t *testing.T) {
+// A single record with another file's offset is skipped as corrupt.
+func TestCorruptOffsetIsNotASwappedFile(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
 	path := filepath.Join(set.LogDir, format.FileName(storetest.SegmentBytes))
@@ -227,12 +253,12 @@ func TestADamagedPositionIsNoSwappedFile(t *testing.T) {
 	s := openTest(t, sysio.OS{}, set)
 	defer s.Close(false)
 	if r := s.Recovery(); r.DamagedCount != 1 || r.Damaged[0].Phy != storetest.SegmentBytes || r.End <= 2*storetest.SegmentBytes {
-		t.Errorf("damaged %v, the log ends at %d", r.Damaged, r.End)
+		t.Errorf("corrupt %v, the log ends at %d", r.Damaged, r.End)
 	}
 }
 
-// A second store on the directory fails at once, names the holder, and does not disturb it; a file left by a dead process does
-// not matter (case S13).
+// A second Open fails immediately, identifies the holder and does not disturb it. Files left by a
+// dead process do not block.
 func TestSecondProcessIsRefused(t *testing.T) {
 	if root := os.Getenv("PEREGRINE_TEST_HOLD_STORE"); root != "" {
 		s := openTest(t, sysio.OS{}, storetest.Settings(root))
@@ -276,12 +302,12 @@ func TestSecondProcessIsRefused(t *testing.T) {
 	}
 	s := openTest(t, sysio.OS{}, storetest.Settings(root)) // abort and lock are left over
 	if s.Recovery().Clean {
-		t.Error("taken for a clean stop")
+		t.Error("taken for a clean shutdown")
 	}
 	closeTest(t, s, true)
 }
 
-func TestUnknownHolderIsSaidToBeUnknown(t *testing.T) {
+func TestUnknownLockHolder(t *testing.T) {
 	root := t.TempDir()
 	s := openTest(t, sysio.OS{}, storetest.Settings(root))
 	defer s.Close(false)
@@ -289,18 +315,19 @@ func TestUnknownHolderIsSaidToBeUnknown(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := open(sysio.OS{}, storetest.Settings(root), quietLogger(), nowMillis, nil)
-	if !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), "not known") {
+	if !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), "unknown process") {
 		t.Errorf("%v", err)
 	}
 }
 
-// An empty directory with files of the original's size opens quickly, and so does the first message.
+// With default file sizes, opening an empty store and the first append are fast.
 func TestEmptyStoreOpensQuickly(t *testing.T) {
 	best, bestSend := time.Hour, time.Hour
 	for range 3 {
 		root := filepath.Join(t.TempDir(), "new")
 		began := time.Now()
-		s := openTest(t, sysio.OS{}, storetest.Settings(root, func(s *base.Settings) { s.SegmentBytes, s.QueueFileBytes = 1<<30, 6_000_000 }))
+		s := openTest(t, sysio.OS{},
+			storetest.Settings(root, func(s *base.Settings) { s.SegmentBytes, s.QueueFileBytes = 1<<30, 6_000_000 }))
 		best = min(best, time.Since(began))
 		began = time.Now()
 		send(t, s, s.Queue("T", 0), "x")
@@ -313,12 +340,13 @@ func TestEmptyStoreOpensQuickly(t *testing.T) {
 	}
 }
 
-// What the original makes with every start, without data in it, is left alone; what it does not need for its messages is named.
-func TestRocksFoldersWithoutData(t *testing.T) {
+// Empty RocksDB directories are ignored. Non-essential ones with data cause a warning.
+func TestRocksDirsWithoutData(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
 	for _, name := range []string{"rocksdbstore", "kvStore", "config/topics"} {
-		for file, size := range map[string]int{"000004.log": 0, "CURRENT": 16, "IDENTITY": 36, "LOG": 20_000, "MANIFEST-000005": 170, "OPTIONS-000009": 16_014} {
+		for file, size := range map[string]int{"000004.log": 0, "CURRENT": 16, "IDENTITY": 36, "LOG": 20_000, "MANIFEST-000005": 170,
+			"OPTIONS-000009": 16_014} {
 			if err := put(filepath.Join(root, name, file), size); err != nil {
 				t.Fatal(err)
 			}
@@ -341,8 +369,8 @@ func TestRocksFoldersWithoutData(t *testing.T) {
 	}
 }
 
-// A checkpoint that is missing or cut short is named, and made again.
-func TestLostCheckpointsAreNamed(t *testing.T) {
+// A missing or short checkpoint causes a warning and is rebuilt.
+func TestLostCheckpointIsLogged(t *testing.T) {
 	for name, corrupt := range map[string]func(path string) error{
 		"is missing":          os.Remove,
 		"has 0 bytes of 4096": func(path string) error { return os.Truncate(path, 0) },
@@ -354,7 +382,7 @@ func TestLostCheckpointsAreNamed(t *testing.T) {
 		}
 		s := openTest(t, sysio.OS{}, set)
 		if w := strings.Join(s.Recovery().Warnings, "\n"); !strings.Contains(w, path+" "+name) {
-			t.Errorf("%s is not said: %q", name, w)
+			t.Errorf("no warning with %s: %q", name, w)
 		}
 		closeTest(t, s, true)
 		s = openTest(t, sysio.OS{}, set)

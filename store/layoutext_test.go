@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"path/filepath"
@@ -9,13 +8,14 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/store/format"
 	"peregrine/store/storetest"
 )
 
-// Lost ext files are said once a start, with the queue and how many of its entries name them; whole ones are not.
-func TestLostExtFilesAreSaid(t *testing.T) {
-	const wantText = "files in consumequeue_ext are gone"
+// Missing ext files are logged once per start, with the queue and the number of affected units.
+func TestLostExtFilesAreLogged(t *testing.T) {
+	const wantText = "consumequeue_ext files are missing"
 	for name, lose := range map[string]func(dir string) error{
 		"none":      func(string) error { return nil },
 		"all":       func(dir string) error { return os.RemoveAll(filepath.Dir(filepath.Dir(dir))) },
@@ -35,7 +35,7 @@ func TestLostExtFilesAreSaid(t *testing.T) {
 				t.Fatal(err)
 			}
 			for range 2 { // after the first start the directory is known
-				var lines bytes.Buffer
+				var lines testutil.Log
 				s := openLogged(t, sysio.OS{}, set, &lines)
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
 				want := 0
@@ -44,7 +44,8 @@ func TestLostExtFilesAreSaid(t *testing.T) {
 						want = 1
 					}
 				}
-				if got := strings.Count(lines.String(), wantText); got != want || got > 0 && !strings.Contains(lines.String(), "topic=ExtTopic queue=0 entries=") {
+				if got := strings.Count(lines.String(), wantText); got != want ||
+					got > 0 && !strings.Contains(lines.String(), "topic=ExtTopic queue=0 units=") {
 					t.Errorf("%d lines, want %d:\n%s", got, want, lines.String())
 				}
 				if (want == 1) != (name != "none") {

@@ -16,8 +16,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// A log of one file that is shorter than configured: cut short, it is served up to its last whole record, as a short last file of several
-// is; made with another size, it is refused with that size; where nobody can tell, both ways out are named, and work.
+// A single short log file is served if it was truncated and refused if it was created with another
+// size. If that is unclear, the error offers both remedies, and they work.
 func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 	const many, few = 60, 20 // 60 records of some 1,100 bytes nearly fill a file
 	for name, c := range map[string]struct {
@@ -28,15 +28,19 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 		lost    int                   // records that are not served
 		refused []string
 	}{
-		"in a record":            {few, func(end int64) int64 { return end - 500 }, false, 0, 1, nil},
-		"in a record's head":     {few, func(end int64) int64 { return end - 1100 + 12 }, false, 0, 1, nil},
-		"behind a record":        {few, func(end int64) int64 { return end }, false, 0, 0, nil},
-		"just behind a record":   {few, func(end int64) int64 { return end + 5 }, false, 0, 0, nil},
-		"in free space, known":   {few, func(end int64) int64 { return end + 500 }, true, 0, 0, nil},
-		"in free space":          {few, func(end int64) int64 { return end + 500 }, false, 0, 0, []string{"was cut short", "configure that", "truncate -s 65536 " + format.FileName(0)}},
-		"other size, known":      {few, func(int64) int64 { return storetest.SegmentBytes }, true, 2 * storetest.SegmentBytes, 0, []string{"made with mappedFileSizeCommitLog=65536: configure that"}},
-		"other size":             {few, func(int64) int64 { return storetest.SegmentBytes }, false, 2 * storetest.SegmentBytes, 0, []string{"was cut short", "made with mappedFileSizeCommitLog=65536, configure that"}},
-		"other size, a full one": {many, func(int64) int64 { return storetest.SegmentBytes }, false, 2 * storetest.SegmentBytes, 0, []string{"made with mappedFileSizeCommitLog=65536: configure that"}},
+		"in a record":          {few, func(end int64) int64 { return end - 500 }, false, 0, 1, nil},
+		"in a record's header": {few, func(end int64) int64 { return end - 1100 + 12 }, false, 0, 1, nil},
+		"after a record":       {few, func(end int64) int64 { return end }, false, 0, 0, nil},
+		"just after a record":  {few, func(end int64) int64 { return end + 5 }, false, 0, 0, nil},
+		"in free space, known": {few, func(end int64) int64 { return end + 500 }, true, 0, 0, nil},
+		"in free space": {few, func(end int64) int64 { return end + 500 }, false, 0, 0,
+			[]string{"was truncated", "configure that", "truncate -s 65536 " + format.FileName(0)}},
+		"other size, known": {few, func(int64) int64 { return storetest.SegmentBytes }, true, 2 * storetest.SegmentBytes,
+			0, []string{"created with mappedFileSizeCommitLog=65536; configure that"}},
+		"other size": {few, func(int64) int64 { return storetest.SegmentBytes }, false, 2 * storetest.SegmentBytes,
+			0, []string{"was truncated", "created with mappedFileSizeCommitLog=65536, configure that"}},
+		"other size, a full one": {many, func(int64) int64 { return storetest.SegmentBytes }, false, 2 * storetest.SegmentBytes,
+			0, []string{"created with mappedFileSizeCommitLog=65536; configure that"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := t.TempDir()
@@ -70,7 +74,8 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if w := strings.Join(s.Recovery().Warnings, "\n"); !strings.Contains(w, path+" has ") || !strings.Contains(w, "taken as a torn end") {
+				if w := strings.Join(s.Recovery().Warnings, "\n"); !strings.Contains(w, path+" has ") ||
+					!strings.Contains(w, "treating it as a torn tail") {
 					t.Errorf("warnings: %q", w)
 				}
 				if got := len(served(t, s)); got != c.records-c.lost {
@@ -82,15 +87,15 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 			if !errors.Is(err, ErrRefused) {
 				t.Fatalf("it was opened: %v", err)
 			}
-			for _, part := range append(c.refused, path, "expected are") {
+			for _, part := range append(c.refused, path, "bytes, expected") {
 				if !strings.Contains(err.Error(), part) {
-					t.Errorf("%q does not say %q", err, part)
+					t.Errorf("%q does not contain %q", err, part)
 				}
 			}
 			if after := snapshot(t, root); !maps.Equal(before, after) {
 				t.Error("files changed")
 			}
-			// What the sentence advises.
+			// Follow the advice.
 			if set.SegmentBytes = storetest.SegmentBytes; c.config == 0 {
 				if err := os.Truncate(path, storetest.SegmentBytes); err != nil {
 					t.Fatal(err)
@@ -105,8 +110,8 @@ func TestTheOnlyFileOfTheLogIsShort(t *testing.T) {
 	}
 }
 
-// The last file that holds anything may be short whatever the stop was: after kill -9 files made ahead follow it.
-func TestAShortFileInFrontOfUnusedOnes(t *testing.T) {
+// The last file with data may be short even if preallocated files follow it.
+func TestShortFileBeforePreallocatedFiles(t *testing.T) {
 	for _, left := range []int64{0, 10, 5000} {
 		root := t.TempDir()
 		set := filled(t, root)
@@ -116,7 +121,8 @@ func TestAShortFileInFrontOfUnusedOnes(t *testing.T) {
 		if left < 1000 {
 			want-- // the only one in that file
 		}
-		if err := errors.Join(os.Truncate(format.DataPath(set.LogDir, 2*storetest.SegmentBytes), left), put(format.DataPath(set.LogDir, 3*storetest.SegmentBytes), storetest.SegmentBytes),
+		if err := errors.Join(os.Truncate(format.DataPath(set.LogDir, 2*storetest.SegmentBytes), left),
+			put(format.DataPath(set.LogDir, 3*storetest.SegmentBytes), storetest.SegmentBytes),
 			put(format.DataPath(set.LogDir, 4*storetest.SegmentBytes), 0), put(filepath.Join(root, datadir.AbortName), 0)); err != nil {
 			t.Fatal(err)
 		}
@@ -130,8 +136,8 @@ func TestAShortFileInFrontOfUnusedOnes(t *testing.T) {
 	}
 }
 
-// An index file that was cut short, whichever, is made again from there on; the start says so.
-func TestShortIndexFilesAreMadeAgain(t *testing.T) {
+// Any truncated index file causes a warning and is rebuilt.
+func TestShortIndexFilesAreRebuilt(t *testing.T) {
 	const keys = 400
 	for _, i := range []int{0, 3, 5} {
 		for _, cut := range []int64{1, 500, 1 << 40} {

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"errors"
 	"maps"
 	"os"
@@ -12,38 +11,41 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
 )
 
-// A log that is not there, under queues or an index that name its records, is refused before anything is written: a wrong mount would
-// otherwise cost all queue offsets.
-func TestALostLogIsRefusedUntouched(t *testing.T) {
+// A missing log under existing queues or index is refused before any write. Otherwise a wrong mount
+// would destroy all queue offsets.
+func TestLostLogIsRefusedUntouched(t *testing.T) {
+	t.Parallel()
 	gone := func(set *base.Settings) error { return os.RemoveAll(set.LogDir) }
 	empty := func(set *base.Settings) error { return errors.Join(gone(set), os.Mkdir(set.LogDir, 0o755)) }
 	blank := func(set *base.Settings) error {
-		return errors.Join(empty(set), put(filepath.Join(set.LogDir, format.FileName(0)), storetest.SegmentBytes), put(filepath.Join(set.LogDir, format.FileName(storetest.SegmentBytes)), 0))
+		return errors.Join(empty(set), put(filepath.Join(set.LogDir, format.FileName(0)), storetest.SegmentBytes),
+			put(filepath.Join(set.LogDir, format.FileName(storetest.SegmentBytes)), 0))
 	}
 	elsewhere := func(set *base.Settings) error { set.LogDir = filepath.Join(set.Root, "elsewhere"); return nil }
 	for name, c := range map[string]struct {
 		corrupt  func(set *base.Settings) error
 		wantText string
 	}{
-		"no folder":       {gone, "no file of the log"},
-		"an empty folder": {empty, "no file of the log"},
-		"blank files":     {blank, "hold nothing"},
-		"another place":   {elsewhere, "no file of the log"},
+		"no directory":       {gone, "the log has no files"},
+		"an empty directory": {empty, "the log has no files"},
+		"blank files":        {blank, "the log files are empty"},
+		"another place":      {elsewhere, "the log has no files"},
 		"a crash": {func(set *base.Settings) error {
 			return errors.Join(empty(set), put(filepath.Join(set.Root, datadir.AbortName), 1))
-		}, "no file of the log"},
+		}, "the log has no files"},
 		"blank, a crash": {func(set *base.Settings) error {
 			return errors.Join(blank(set), put(filepath.Join(set.Root, datadir.AbortName), 1))
-		}, "hold nothing"},
+		}, "the log files are empty"},
 		"without state": {func(set *base.Settings) error {
 			return errors.Join(empty(set), os.Remove(filepath.Join(set.Root, datadir.StateName)))
-		}, "no file of the log"},
+		}, "the log has no files"},
 		"without a queue":  {func(set *base.Settings) error { return errors.Join(empty(set), os.RemoveAll(set.QueueDir)) }, "index/2"},
 		"blank, no queues": {func(set *base.Settings) error { return errors.Join(blank(set), os.RemoveAll(set.QueueDir)) }, "index/2"},
 	} {
@@ -63,9 +65,9 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 				s.Close(false)
 				t.Fatal("it was opened")
 			}
-			for _, part := range []string{set.LogDir, c.wantText, "mount", "to start empty, move " + set.QueueDir + " and " + set.IndexDir} {
+			for _, part := range []string{set.LogDir, c.wantText, "mount", "or move " + set.QueueDir + " and " + set.IndexDir} {
 				if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), part) {
-					t.Errorf("%v: does not say %q", err, part)
+					t.Errorf("%v: does not contain %q", err, part)
 				}
 			}
 			if after := snapshot(t, root); !maps.Equal(before, after) {
@@ -84,9 +86,9 @@ func TestALostLogIsRefusedUntouched(t *testing.T) {
 	}
 }
 
-// What a power cut leaves of a store that never synced anything can be a queue entry without its record. The start goes on, says so, and
-// leaves a log that the next one can start on, wherever it was cut off.
-func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
+// A power loss before the first sync can leave units without records. Recovery logs that and
+// proceeds, and may be interrupted at any point.
+func TestEmptyLogAfterEarlyPowerLoss(t *testing.T) {
 	for _, start := range []int64{0, 3 * storetest.SegmentBytes} {
 		fsys := faultfs.New()
 		set := storetest.Settings("/s")
@@ -113,16 +115,17 @@ func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
 				}
 			}
 		}
-		var lines bytes.Buffer
+		var lines testutil.Log
 		s := openLogged(t, fsys.Kill(), set, &lines)
 		closeTest(t, s, true)
-		if !strings.Contains(lines.String(), "the log ends before records that queues name") {
-			t.Errorf("not said:\n%s", lines.String())
+		if !strings.Contains(lines.String(), "queues point past the end of the log") {
+			t.Errorf("no warning:\n%s", lines.String())
 		}
 		failed := 0
 		for ops := range 20 {
 			disk := fsys.Kill()
-			disk.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate | faultfs.OpContentSync, After: ops})
+			disk.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate |
+				faultfs.OpContentSync, After: ops})
 			if s, err := open(disk, set, quietLogger(), nowMillis, nil); err == nil {
 				s.abandon()
 			} else {
@@ -137,13 +140,13 @@ func TestABlankLogAfterTheFirstPowerCutIsCut(t *testing.T) {
 			}
 		}
 		if failed < 3 {
-			t.Errorf("%d starts were cut off", failed)
+			t.Errorf("%d starts were interrupted", failed)
 		}
 	}
 }
 
-// Queues that name only what lies in front of a log without a record: retention took it.
-func TestABlankLogBehindDeletedRecordsIsTaken(t *testing.T) {
+// An empty log is accepted if the queues point only to expired records.
+func TestEmptyLogAfterRetentionIsAccepted(t *testing.T) {
 	root := t.TempDir()
 	set := filled(t, root)
 	for _, start := range []int64{0, storetest.SegmentBytes, 2 * storetest.SegmentBytes} {
@@ -162,14 +165,15 @@ func TestABlankLogBehindDeletedRecordsIsTaken(t *testing.T) {
 	}
 }
 
-// otherBoot is the file system after the machine was started again.
+// otherBoot is the file system after a reboot.
 type otherBoot struct{ sysio.OS }
 
 func (otherBoot) BootID() (string, error) { return "another", nil }
 
-// After a crash an empty file of the log in front of others that hold something may be the work of a power cut: only when the machine was
-// started since, and only behind what the checkpoint knows to be durable. Else somebody emptied it. An empty file at the end was being made.
-func TestAnEmptyLogFileAfterACrash(t *testing.T) {
+// An empty log file before files with data is accepted only after a reboot and only past the
+// checkpoint, where a power loss explains it. An empty last file is always accepted.
+func TestEmptyLogFileAfterACrash(t *testing.T) {
+	t.Parallel()
 	const emptied = 2 * storetest.SegmentBytes
 	empty := func(set *base.Settings) error { return os.Truncate(format.DataPath(set.LogDir, emptied), 0) }
 	knows := func(phy message.PhyOffset) func(set *base.Settings) error {
@@ -182,21 +186,22 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 	atEnd := func(set *base.Settings) error { return put(format.DataPath(set.LogDir, 5*storetest.SegmentBytes), 0) }
 	blank := func(set *base.Settings) (err error) {
 		for start := int64(0); start < 5*storetest.SegmentBytes; start += storetest.SegmentBytes {
-			err = errors.Join(err, os.Truncate(format.DataPath(set.LogDir, start), 0), os.Truncate(format.DataPath(set.LogDir, start), storetest.SegmentBytes))
+			err = errors.Join(err, os.Truncate(format.DataPath(set.LogDir, start), 0),
+				os.Truncate(format.DataPath(set.LogDir, start), storetest.SegmentBytes))
 		}
 		return err
 	}
 	for name, c := range map[string]struct {
 		corrupt             func(set *base.Settings) error
-		thisBoot, otherBoot string // what the refusal says, "" when the directory is opened
+		thisBoot, otherBoot string // expected in the error; "" if Open succeeds
 		lost                bool   // the file's records, when it is opened
 		lostAll             bool
 	}{
-		"behind the checkpoint":      {empty, format.FileName(emptied), "", true, false},
-		"at the checkpoint":          {knows(emptied), format.FileName(emptied), "", true, false},
-		"in front of the checkpoint": {knows(emptied + 1), format.FileName(emptied), format.FileName(emptied), false, false},
-		"the last one":               {atEnd, "", "", false, false},
-		"all, without a checkpoint":  {blank, "hold nothing", "", false, true},
+		"after the checkpoint":      {empty, format.FileName(emptied), "", true, false},
+		"at the checkpoint":         {knows(emptied), format.FileName(emptied), "", true, false},
+		"before the checkpoint":     {knows(emptied + 1), format.FileName(emptied), format.FileName(emptied), false, false},
+		"the last one":              {atEnd, "", "", false, false},
+		"all, without a checkpoint": {blank, "the log files are empty", "", false, true},
 	} {
 		for _, boot := range []struct {
 			fsys     sysio.FS
@@ -213,7 +218,8 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 				mustDispatch(t, s, 0)
 				want := served(t, s)
 				s.abandon()
-				for start := int64(5 * storetest.SegmentBytes); os.Remove(format.DataPath(set.LogDir, start)) == nil; start += storetest.SegmentBytes {
+				for start := int64(5 * storetest.SegmentBytes); os.Remove(format.DataPath(set.LogDir,
+					start)) == nil; start += storetest.SegmentBytes {
 					continue // files made ahead
 				}
 				if err := c.corrupt(&set); err != nil {
@@ -227,7 +233,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 						t.Fatal("it was opened")
 					}
 					if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), boot.wantText) {
-						t.Errorf("%v: does not say %q", err, boot.wantText)
+						t.Errorf("%v: does not contain %q", err, boot.wantText)
 					}
 					if !maps.Equal(before, snapshot(t, root)) {
 						t.Error("files changed")
@@ -245,7 +251,7 @@ func TestAnEmptyLogFileAfterACrash(t *testing.T) {
 					t.Errorf("%d records are served, want %d", len(got), len(want))
 				}
 				if r := s.Recovery(); c.lost != (r.DamagedCount == 1 && r.Damaged[0].Phy <= emptied) {
-					t.Errorf("damaged places: %v", r.Damaged)
+					t.Errorf("corrupt ranges: %v", r.Damaged)
 				}
 				closeTest(t, s, true)
 			})

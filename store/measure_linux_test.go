@@ -22,11 +22,10 @@ import (
 	"peregrine/store/storetest"
 )
 
-// The two append forms side by side. It writes for some seconds and is meant for a quiet machine:
+// Compares mapped and pwrite appends. Written bytes are counted for the whole block device, so use
+// a quiet machine:
 //
-//	go test -tags measure ./store -run TestMeasureAppendForms -v [-measure.dir DIR] [-measure.seconds 5]
-//
-// Written bytes are those of the block device under the directory, from whoever: nothing else should write to it.
+//	go test -tags measure ./store -run TestMeasureAppendForms -v [-measure.dir DIR]
 var (
 	measureDir     = flag.String("measure.dir", "", "directory on the device to measure; empty: a temporary one")
 	measureSeconds = flag.Int("measure.seconds", 4, "seconds for each row")
@@ -78,15 +77,18 @@ func (c measureCase) run(t *testing.T) {
 	root := filepath.Join(dir, "measure-append")
 	defer os.RemoveAll(root)
 	segment := int64(256 << 20)
-	s := openTest(t, sysio.OS{}, storetest.Settings(root, func(s *base.Settings) { s.Pwrite, s.SyncFlush, s.SegmentBytes = c.pwrite, c.sync, segment }))
+	s := openTest(t, sysio.OS{},
+		storetest.Settings(root, func(s *base.Settings) { s.Pwrite, s.SyncFlush, s.SegmentBytes = c.pwrite, c.sync, segment }))
 	defer s.Close(false)
 	q := s.Queue("TopicTest", 0)
 	batch := make([]Message, c.batch)
 	for i := range batch {
 		batch[i] = newMessage(q, strings.Repeat("b", 128))
-		batch[i].Properties = []byte("UNIQ_KEY\x017F000001000018B4AAC2123456789ABC\x02WAIT\x01true\x02TAGS\x01TagA\x02MSG_REGION\x01DefaultRegion\x02TRACE_ON\x01true\x02")
+		batch[i].Properties = []byte(
+			"UNIQ_KEY\x017F000001000018B4AAC2123456789ABC\x02WAIT\x01true\x02TAGS\x01TagA\x02" +
+				"MSG_REGION\x01DefaultRegion\x02TRACE_ON\x01true\x02")
 	}
-	time.Sleep(300 * time.Millisecond) // lets allocator and toucher settle: they are not what is measured
+	time.Sleep(300 * time.Millisecond) // wait for the allocator and prefaulter to go idle
 	unix.Sync()
 	written := deviceBytes(t, root)
 	cpu := cpuTime()
@@ -157,7 +159,7 @@ func (c measureCase) run(t *testing.T) {
 		at(syncs, .5), at(syncs, .99), at(syncs, 1), at(appends, .999), at(appends, 1), cpu.Seconds()/(wrote/1e9))
 }
 
-// deviceBytes is what the block device below path has written since the machine was started.
+// deviceBytes returns the bytes written to the block device of path since boot.
 func deviceBytes(t *testing.T, path string) int64 {
 	t.Helper()
 	var st unix.Stat_t
@@ -166,7 +168,7 @@ func deviceBytes(t *testing.T, path string) int64 {
 	}
 	text, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(st.Dev), unix.Minor(st.Dev)))
 	if err != nil {
-		t.Fatalf("the device of %s tells no figures: %v", path, err)
+		t.Fatalf("no statistics for the device of %s: %v", path, err)
 	}
 	sectors, err := strconv.ParseInt(strings.Fields(string(text))[6], 10, 64)
 	if err != nil {

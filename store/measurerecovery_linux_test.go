@@ -22,11 +22,9 @@ import (
 	"peregrine/store/storetest"
 )
 
-// How long starts take, with verdicts (make bench-recovery):
+// Measures start-up times against their targets. It needs about 4 GiB of disk:
 //
 //	go test -tags measure ./store -run TestMeasureRecovery -v [-measure.dir DIR]
-//
-// It needs some 4 GiB of disk.
 func TestMeasureRecovery(t *testing.T) {
 	dir := *measureDir
 	if dir == "" {
@@ -37,7 +35,7 @@ func TestMeasureRecovery(t *testing.T) {
 	t.Run("scan", func(t *testing.T) { measureScan(t, filepath.Join(dir, "measure-scan")) })
 }
 
-// check prints a line with a verdict.
+// check prints a result and fails the test if it misses its target.
 func check(t *testing.T, what, got, promised string, good bool) {
 	t.Helper()
 	word := "good"
@@ -50,8 +48,8 @@ func check(t *testing.T, what, got, promised string, good bool) {
 
 func realSizes(s *base.Settings) { s.SegmentBytes, s.QueueFileBytes = 1<<30, 300_000*format.UnitBytes }
 
-// makeSparse writes a directory as a clean stop of the original leaves it: files of the log with a few records and an end mark,
-// and one file for each queue.
+// makeSparse writes a directory like one that Apache RocketMQ closed cleanly, with a few records
+// per log file and one file per queue.
 func makeSparse(t *testing.T, set base.Settings, segments, perSegment, queues int) {
 	t.Helper()
 	fsys := sysio.OS{}
@@ -72,7 +70,8 @@ func makeSparse(t *testing.T, set base.Settings, segments, perSegment, queues in
 			k := (n*perSegment + i) % queues
 			r := message.Record{Topic: []byte("T" + strconv.Itoa(k)), Body: []byte("body"), BodyCRC: message.BodyCRC([]byte("body")),
 				QueueOffset: message.QueueOffset(len(units[k]) / format.UnitBytes), PhyOffset: message.PhyOffset(start + at),
-				BornHost: storetest.Host, StoreHost: storetest.Host, BornTimestamp: 1, StoreTimestamp: message.Millis(time.Now().UnixMilli())}
+				BornHost: storetest.Host, StoreHost: storetest.Host, BornTimestamp: 1,
+				StoreTimestamp: message.Millis(time.Now().UnixMilli())}
 			size := r.EncodeTo(record)
 			var unit [format.UnitBytes]byte
 			format.EncodeUnit(unit[:], Unit{Phy: r.PhyOffset, Size: int32(size)})
@@ -121,12 +120,13 @@ func toFirstSend(t *testing.T, set base.Settings) (*Store, time.Duration) {
 	return s, took
 }
 
-// publishUnits does for new messages what dispatch does.
+// publishUnits dispatches a batch.
 func publishUnits(t *testing.T, s *Store, batch []Message) {
 	t.Helper()
 	for i := range batch {
 		m := &batch[i]
-		if err := s.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset, []Unit{{Phy: m.PhyOffset, Size: int32(m.Size()), Tags: message.TagsCodeOf([]byte("TagA"))}}); err != nil {
+		if err := s.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset,
+			[]Unit{{Phy: m.PhyOffset, Size: int32(m.Size()), Tags: message.TagsCodeOf([]byte("TagA"))}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -134,7 +134,7 @@ func publishUnits(t *testing.T, s *Store, batch []Message) {
 
 func seconds(d time.Duration) string { return d.Round(time.Millisecond).String() }
 
-// measureSparse is case S09.
+// measureSparse measures start-up with many log files and queues.
 func measureSparse(t *testing.T, root string) {
 	defer os.RemoveAll(root)
 	set := storetest.Settings(root, realSizes)
@@ -143,7 +143,7 @@ func measureSparse(t *testing.T, root string) {
 	fmt.Printf("%-62s %14s\n", "120 files of the log, 2,000 queues: first start, all records", seconds(took))
 	closeTest(t, s, true)
 	s, took = toFirstSend(t, set)
-	check(t, "120 files of the log, 2,000 queues: start after a clean stop", seconds(took), "2 s", took < 2*time.Second)
+	check(t, "120 files of the log, 2,000 queues: start after a clean shutdown", seconds(took), "2 s", took < 2*time.Second)
 	s.abandon()
 	s, took = toFirstSend(t, set)
 	check(t, "the same after kill -9", seconds(took), "2 s", took < 2*time.Second)
@@ -157,7 +157,7 @@ func measureManyQueues(t *testing.T, root string) {
 	s, _ := toFirstSend(t, set)
 	closeTest(t, s, true)
 	s, took := toFirstSend(t, set)
-	check(t, "10,000 queues with data: start after a clean stop", seconds(took), "5 s", took < 5*time.Second)
+	check(t, "10,000 queues with data: start after a clean shutdown", seconds(took), "5 s", took < 5*time.Second)
 	s.abandon()
 	s, took = toFirstSend(t, set)
 	check(t, "the same after kill -9", seconds(took), "5 s", took < 5*time.Second)
@@ -195,11 +195,12 @@ func measureScan(t *testing.T, root string) {
 		s := openTest(t, sysio.OS{}, set)
 		if r := s.Recovery(); i == 1 {
 			rates[i] = float64(r.End) / r.Took.Seconds() / 1e9
-			fmt.Printf("%-62s %14s   %d records, %d queues\n", "a log of 512 MiB that nobody knows: all records and their entries", seconds(r.Took), r.Checked, r.Queues)
+			fmt.Printf("%-62s %14s   %d records, %d queues\n", "full scan of a 512 MiB log", seconds(r.Took), r.Checked, r.Queues)
 		}
 		closeTest(t, s, true)
 	}
-	check(t, "recovered, beside reading the same files from the disk", fmt.Sprintf("%.2f GB/s", rates[1]), fmt.Sprintf("60 %% of %.2f GB/s", rates[0]), rates[1] > 0.6*rates[0])
+	check(t, "recovered, beside reading the same files from the disk",
+		fmt.Sprintf("%.2f GB/s", rates[1]), fmt.Sprintf("60 %% of %.2f GB/s", rates[0]), rates[1] > 0.6*rates[0])
 }
 
 // forget makes the kernel drop the pages of all files in a directory.

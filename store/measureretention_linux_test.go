@@ -18,10 +18,9 @@ import (
 	"peregrine/store/storetest"
 )
 
-// What sends feel of a deletion (P03), each send with the sync that SYNC_FLUSH would wait for. It fills the disk with really
-// written segments first:
+// Measures how deleting fully written log files affects the latency of synced appends:
 //
-//	go test -tags measure ./store -run TestMeasureRetention -v [-measure.dir DIR] [-measure.segments 10]
+//	go test -tags measure ./store -run TestMeasureRetention -v [-measure.segments 10]
 var measureSegments = flag.Int("measure.segments", 10, "segments of 1 GiB for TestMeasureRetention")
 
 func TestMeasureRetention(t *testing.T) {
@@ -103,7 +102,8 @@ func TestMeasureRetention(t *testing.T) {
 	if s.Retention().Files == 0 {
 		t.Fatal("nothing was deleted")
 	}
-	fmt.Printf("%d files of 1 GiB deleted in %v under a load of up to 2,000 sends of 4 KiB a second\n", s.Retention().Files, took.Round(time.Millisecond))
+	fmt.Printf("%d files of 1 GiB deleted in %v under a load of up to 2,000 sends of 4 KiB a second\n",
+		s.Retention().Files, took.Round(time.Millisecond))
 	report := func(what string, before, during []time.Duration) {
 		p := func(d []time.Duration, share float64) time.Duration {
 			slices.Sort(d)
@@ -113,7 +113,8 @@ func TestMeasureRetention(t *testing.T) {
 		if a, b := p(before, 0.999), p(during, 0.999); b > 2*a {
 			result = "FAIL"
 		}
-		fmt.Printf("%-16s p50 %v -> %v   p99 %v -> %v   p99.9 %v -> %v   max %v -> %v   (%d, %d sends)   at most twice at p99.9: %s\n", what,
+		fmt.Printf("%-16s p50 %v -> %v   p99 %v -> %v   p99.9 %v -> %v   max %v -> %v   (%d, %d sends)   at most twice at p99.9: %s\n",
+			what,
 			p(before, .5), p(during, .5), p(before, .99), p(during, .99), p(before, .999), p(during, .999), p(before, 1), p(during, 1),
 			len(before), len(during), result)
 	}

@@ -14,9 +14,10 @@ import (
 	"peregrine/store/storetest"
 )
 
-// The store against a simple model: what was appended, per queue, in order. Random appends, batches, dispatch, syncs,
-// clean stops and kill -9: nothing is lost, nothing appears, offsets have no gap, whatever was dispatched or synced before.
-func TestStoreIsItsModel(t *testing.T) {
+// Compares the queues with lists of appended messages under random appends, dispatch, syncs,
+// shutdowns and kills. Nothing may be lost or added, and offsets have no gaps.
+func TestStoreMatchesModel(t *testing.T) {
+	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &model{t: t, rt: rt, fsys: faultfs.New(), bodies: map[message.QueueID][]string{}}
 		pwrite, sync, ext := rapid.Bool().Draw(rt, "direct"), rapid.Bool().Draw(rt, "sync"), rapid.Bool().Draw(rt, "ext")
@@ -67,7 +68,7 @@ func (m *model) open() {
 	for id := range message.QueueID(modelQueues) {
 		// Before dispatch has done anything the next offsets are right.
 		if next := s.Queue("T", id).Next(); int(next) != len(m.bodies[id]) {
-			m.rt.Fatalf("queue %d: next %d after a start, appended were %d", id, next, len(m.bodies[id]))
+			m.rt.Fatalf("queue %d: next %d after a start, appended %d", id, next, len(m.bodies[id]))
 		}
 	}
 	m.dispatched = s.Recovery().RedispatchFrom
@@ -80,7 +81,8 @@ func (m *model) append() {
 	batch := make([]Message, n)
 	for i := range batch {
 		id := message.QueueID(rapid.IntRange(0, modelQueues-1).Draw(m.rt, "queue"))
-		body := fmt.Sprintf("%d-%d %s", id, len(m.bodies[id]), strings.Repeat("x", rapid.SampledFrom([]int{0, 1, 100, 1500}).Draw(m.rt, "bytes")))
+		body := fmt.Sprintf("%d-%d %s",
+			id, len(m.bodies[id]), strings.Repeat("x", rapid.SampledFrom([]int{0, 1, 100, 1500}).Draw(m.rt, "bytes")))
 		batch[i] = newMessage(m.s.Queue("T", id), body)
 		batch[i].Joined = rapid.Bool().Draw(m.rt, "joined")
 		m.bodies[id] = append(m.bodies[id], body)
@@ -135,7 +137,7 @@ func (m *model) stop() {
 	}
 	m.open()
 	if r := m.s.Recovery(); !r.Clean || r.Checked > 1 {
-		m.rt.Fatalf("after a clean stop: %+v", r)
+		m.rt.Fatalf("after a clean shutdown: %+v", r)
 	}
 }
 
@@ -144,10 +146,10 @@ func (m *model) check() {
 	for id := range message.QueueID(modelQueues) {
 		q := m.s.Queue("T", id)
 		if q.Min() != 0 || int(q.Max()) > len(m.bodies[id]) || int(q.Next()) != len(m.bodies[id]) {
-			m.rt.Fatalf("queue %d: min %d, max %d, next %d, appended were %d", id, q.Min(), q.Max(), q.Next(), len(m.bodies[id]))
+			m.rt.Fatalf("queue %d: min %d, max %d, next %d, appended %d", id, q.Min(), q.Max(), q.Next(), len(m.bodies[id]))
 		}
 		if m.dispatched == m.s.Wrote() && int(q.Max()) != len(m.bodies[id]) {
-			m.rt.Fatalf("queue %d: max %d although all is dispatched, appended were %d", id, q.Max(), len(m.bodies[id]))
+			m.rt.Fatalf("queue %d: max %d although all is dispatched, appended %d", id, q.Max(), len(m.bodies[id]))
 		}
 		for i, u := range unitsOf(m.t, q) {
 			if got := bodyAt(m.t, m.s, u); got != m.bodies[id][i] {

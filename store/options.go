@@ -124,8 +124,9 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 	hours, err := parseHours(c.DeleteWhen)
 	a.Retention = base.Retention{
 		Interval: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
-		Batch: c.DeleteFileBatchMax, FilePause: millis(c.DeleteCommitLogFilesInterval), QueuePause: millis(c.DeleteConsumeQueueFilesInterval),
-		Forced: c.CleanFileForciblyEnable, UsedPct: c.DiskMaxUsedSpaceRatio,
+		Batch: c.DeleteFileBatchMax, FilePause: millis(c.DeleteCommitLogFilesInterval),
+		QueuePause: millis(c.DeleteConsumeQueueFilesInterval),
+		Forced:     c.CleanFileForciblyEnable, UsedPct: c.DiskMaxUsedSpaceRatio,
 	}
 	return a, err
 }

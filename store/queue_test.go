@@ -72,8 +72,8 @@ func TestManyQueuesAreCheap(t *testing.T) {
 	}
 }
 
-// Queues, and log files that are not written any more, need no mapping of their own, and share a bounded number of descriptors (case P11:
-// the kernel allows some ten thousand mappings).
+// Queues and old log files use no mappings, which the kernel limits, and share a bounded number of
+// descriptors.
 func TestFilesNeedNoMappingOfTheirOwn(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -101,8 +101,8 @@ func TestFilesNeedNoMappingOfTheirOwn(t *testing.T) {
 	}
 }
 
-// What is in the page cache is read without waiting, and is what ReadUnits reads; units of an earlier run are not.
-func TestCachedUnitsAreThoseOfTheFiles(t *testing.T) {
+// CachedUnits agrees with ReadUnits and omits units of earlier runs.
+func TestCachedUnitsMatchFiles(t *testing.T) {
 	const count = 50
 	set := storetest.Settings(t.TempDir())
 	s := openTest(t, sysio.OS{}, set)
@@ -151,6 +151,6 @@ func TestCachedUnitsAreThoseOfTheFiles(t *testing.T) {
 	more()
 	same(count)
 	if n := q.CachedUnits(got, count-1); n != 0 {
-		t.Errorf("%d units from one on that an earlier run wrote", n)
+		t.Errorf("%d units of an earlier run", n)
 	}
 }

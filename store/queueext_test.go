@@ -45,7 +45,7 @@ func dispatchedUnits(t *testing.T, s *Store, from message.PhyOffset) (units []Un
 	return units
 }
 
-// checkTags demands that the files of a queue give every record's tags code.
+// checkTags checks that every unit resolves to its record's tags code.
 func checkTags(t *testing.T, s *Store, q *Queue) {
 	t.Helper()
 	var v message.View
@@ -73,9 +73,9 @@ func rawUnits(t *testing.T, q *Queue) []Unit {
 	return units
 }
 
-// Ext files and the queue that names them, made from a log of the original, are the original's own, byte for byte: units, addresses, the
-// marks at the ends of files. However many units come at once, and wherever a restart lies in between.
-func TestExtFilesAreThoseOfTheOriginal(t *testing.T) {
+// Rebuilt ext and queue files equal Apache RocketMQ's byte for byte, for any batch size and restart
+// point.
+func TestExtFilesMatchApache(t *testing.T) {
 	for _, batch := range []int{1, 7, 1000} {
 		t.Run(fmt.Sprint(batch), func(t *testing.T) {
 			root := unpack(t, "ext-5.5.0", t.TempDir())
@@ -103,7 +103,8 @@ func TestExtFilesAreThoseOfTheOriginal(t *testing.T) {
 					s.abandon()
 					s = openTest(t, sysio.OS{}, set)
 				}
-				if err := s.Queue("ExtTopic", 0).AppendUnits(message.QueueOffset(first), units[first:min(first+batch, len(units))]); err != nil {
+				if err := s.Queue("ExtTopic", 0).AppendUnits(message.QueueOffset(first),
+					units[first:min(first+batch, len(units))]); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -121,8 +122,9 @@ func TestExtFilesAreThoseOfTheOriginal(t *testing.T) {
 	}
 }
 
-// Ext files of the original are read and gone on with, or only read, after every kind of end.
-func TestExtFilesOfTheOriginalAreGoneOnWith(t *testing.T) {
+// Apache RocketMQ's ext files can be read and extended after any kind of shutdown.
+func TestApacheExtFilesAreExtended(t *testing.T) {
+	t.Parallel()
 	for _, on := range []bool{false, true} {
 		for _, crash := range []bool{false, true} {
 			t.Run(fmt.Sprintf("on=%v/crash=%v", on, crash), func(t *testing.T) {
@@ -170,8 +172,8 @@ func TestExtFilesOfTheOriginalAreGoneOnWith(t *testing.T) {
 	}
 }
 
-// A unit with a bit map, as the original writes it with filters at dispatch (112 bits for 32 consumers): its tags code counts, and
-// the next unit goes behind its bits.
+// An ext unit with a bit map (112 bits for 32 consumers) is read correctly, and the next one is
+// written after it.
 func TestExtUnitsWithBitMaps(t *testing.T) {
 	root := t.TempDir()
 	set := storetest.Settings(root, withExt)
@@ -198,9 +200,10 @@ func TestExtUnitsWithBitMaps(t *testing.T) {
 	}
 }
 
-// Whatever becomes of ext files, no message is lost: tags codes are right again, or not known, after which everybody gets the
-// message. With a look at all records they are made anew.
-func TestDamagedExtFiles(t *testing.T) {
+// Corrupt ext files lose no message: tags codes are either correct or unknown. A full scan rebuilds
+// them.
+func TestCorruptExtFiles(t *testing.T) {
+	t.Parallel()
 	corruptions := map[string]func(t *testing.T, dir string){
 		"all gone": func(t *testing.T, dir string) {
 			if err := os.RemoveAll(dir); err != nil {
@@ -292,7 +295,8 @@ func TestExtFileGetsItsLength(t *testing.T) {
 	}
 	sendAll(t, s, "T", "m", 120, true)
 	for _, n := range []int64{0, storetest.ExtFileBytes, 2 * storetest.ExtFileBytes} {
-		if info, err := fsys.Stat(filepath.Join(dirOf(s.set.ExtDir, q), format.FileName(n))); err != nil || info.Size != storetest.ExtFileBytes {
+		if info, err := fsys.Stat(filepath.Join(dirOf(s.set.ExtDir, q), format.FileName(n))); err != nil ||
+			info.Size != storetest.ExtFileBytes {
 			t.Errorf("file %d: %+v, %v", n, info, err)
 		}
 	}
@@ -321,7 +325,8 @@ func overwrite(t *testing.T, path string, at int64, with []byte) {
 	}
 }
 
-// Files of another size than the configured one: no start that writes more of them; else nothing is filtered.
+// Ext files of the wrong size are refused if ext writing is enabled. Otherwise their tags codes are
+// unknown.
 func TestExtFilesOfAnotherSize(t *testing.T) {
 	root := t.TempDir()
 	s := openTest(t, sysio.OS{}, storetest.Settings(root, withExt))
@@ -344,8 +349,8 @@ func TestExtFilesOfAnotherSize(t *testing.T) {
 	checkTags(t, s, s.Queue("T", 0))
 }
 
-// A failed write of ext units is none of a message: it goes out with its tags code, as in the original. A full disk is waited
-// for. What a failed append has left is written over.
+// After a failed ext write the unit keeps its tags code, except on a full disk, where the append is
+// retried and overwrites the remains.
 func TestFailedExtWrites(t *testing.T) {
 	fsys := faultfs.New()
 	s := openTest(t, fsys, storetest.Settings("/s", withExt))
@@ -397,7 +402,8 @@ func TestFailedExtWrites(t *testing.T) {
 	checkTags(t, s, q)
 }
 
-// Ext units are durable before the units that name them, and so are the names of their files with the next checkpoint.
+// Ext units are synced before the units that point to them, and their directories before the next
+// checkpoint.
 func TestExtUnitsAreSyncedFirst(t *testing.T) {
 	fsys := faultfs.New()
 	s := openTest(t, fsys, storetest.Settings("/s", withExt))
@@ -433,7 +439,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 	mustDispatch(t, s, s.Recovery().RedispatchFrom)
 	checkTags(t, s, s.Queue("T", 0))
 
-	// A failed sync of theirs keeps the checkpoint where it is.
+	// A failed ext sync freezes the checkpoint.
 	sendAll(t, s, "T", "m", 5, true)
 	next.Inject(faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue_ext/*/*/*", Times: 1})
 	if err := s.FlushQueues(0); err == nil {
@@ -444,7 +450,7 @@ func TestExtUnitsAreSyncedFirst(t *testing.T) {
 	}
 }
 
-// Retention deletes ext files with the queue, and never one that is named.
+// Retention deletes only unreferenced ext files.
 func TestRetentionDeletesExtFiles(t *testing.T) {
 	a := newAged(t, withPwrite, withExt, func(s *base.Settings) { s.ExtFileBytes = 10*format.ExtUnitBytes + 4 })
 	a.fill(4)
@@ -468,14 +474,14 @@ func TestRetentionDeletesExtFiles(t *testing.T) {
 	if files, _ := a.fsys.Open(); files > 200 {
 		t.Errorf("%d files are open", files)
 	}
-	// Not even when nothing is left of the queue but its end.
+	// That also holds for a fully expired queue.
 	a.s.Close(true)
 	a.open()
 	sendAll(t, a.s, "T", "more", 1, true)
 	checkTags(t, a.s, a.s.Queue("T", 0))
 }
 
-// A deleted topic takes its ext files along, also when they come back alone.
+// Deleting a topic deletes its ext files, even if a power loss restores only those.
 func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", withExt)
@@ -512,11 +518,12 @@ func TestDeletedTopicsTakeTheirExtFiles(t *testing.T) {
 	}
 }
 
-// Dispatch allocates nothing for ext units, whatever the form of the log, nor do those who read them. The limit is below one
-// for eight units: with the race detector pools forget what they hold, on purpose.
+// The limit is not zero because sync.Pool drops items under the race detector.
 func TestExtUnitsAllocateNothing(t *testing.T) {
 	eachWriteMode(t, func(t *testing.T, form func(*base.Settings)) {
-		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, withExt, func(s *base.Settings) { s.ExtFileBytes, s.QueueFileBytes = 1<<20, format.UnitBytes<<16 }))
+		s := openTest(t, sysio.OS{}, storetest.Settings(t.TempDir(), form, withExt, func(s *base.Settings) {
+			s.ExtFileBytes, s.QueueFileBytes = 1<<20, format.UnitBytes<<16
+		}))
 		defer s.Close(true)
 		sendAll(t, s, "T", "m", 64, false)
 		units := dispatchedUnits(t, s, 0)

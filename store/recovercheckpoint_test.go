@@ -14,8 +14,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Garbage of the right length in the checkpoint costs time, never a record, an offset or the durability of either: the start looks at
-// all that the checkpoint cannot vouch for, names the file, and the next clean stop leaves a checkpoint that is true.
+// A corrupt checkpoint loses no record or offset. Recovery logs it and scans more, and the next
+// clean shutdown writes a correct one.
 func TestGarbageInTheCheckpoint(t *testing.T) {
 	const future = 4_000_000_000_000
 	for name, corrupt := range map[string]func(cp *format.Checkpoint, s *Store){
@@ -23,9 +23,11 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 		"a time of the queues in the future": func(cp *format.Checkpoint, _ *Store) { cp.LogicsMsgTimestamp = future },
 		"a time of the index in the future":  func(cp *format.Checkpoint, _ *Store) { cp.IndexMsgTimestamp = future },
 		"a negative time":                    func(cp *format.Checkpoint, _ *Store) { cp.PhysicMsgTimestamp = -5 },
-		"a time behind the newest record":    func(cp *format.Checkpoint, s *Store) { cp.PhysicMsgTimestamp = s.LastStoreTime() + 1 },
-		"a position behind the log":          func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 1 << 50 },
-		"a position without a record":        func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 2*storetest.SegmentBytes + 3 },
+		"a time after the newest record":     func(cp *format.Checkpoint, s *Store) { cp.PhysicMsgTimestamp = s.LastStoreTime() + 1 },
+		"a position after the log":           func(cp *format.Checkpoint, _ *Store) { cp.LogicsPhysicalOffset = 1 << 50 },
+		"a position without a record": func(cp *format.Checkpoint, _ *Store) {
+			cp.LogicsPhysicalOffset = 2*storetest.SegmentBytes + 3
+		},
 		"another record": func(cp *format.Checkpoint, _ *Store) {
 			cp.LogicsPhysicalOffset, cp.LogicsMsgTimestamp = 2*storetest.SegmentBytes, 5
 		},
@@ -61,7 +63,7 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 					}
 				}
 				late := strings.Repeat("y", 6000)
-				sendAll(t, s, "Late", late, 5, true) // alone in the last file: nothing in it tells what the others lack
+				sendAll(t, s, "Late", late, 5, true) // alone in the last file, which therefore reveals no missing units
 				if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
 					t.Fatal(err)
 				}
@@ -79,18 +81,20 @@ func TestGarbageInTheCheckpoint(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				// After a clean stop another broker may have left the time of another record; all records are looked at anyway.
+				// After a clean shutdown this mismatch is legitimate, and the whole log is scanned
+				// anyway.
 				if !strings.Contains(log.String(), path) && (name != "another record" || end != "clean") {
-					t.Errorf("nothing names the file: %s", log.String())
+					t.Errorf("the file is not logged: %s", log.String())
 				}
 				if r := s.Recovery(); end != "clean" && (r.From != 0 || r.RedispatchFrom != 0) {
-					t.Errorf("from %d, dispatched anew from %d: what lacks its unit is left out", r.From, r.RedispatchFrom)
+					t.Errorf("scan from %d and dispatch from %d miss records without units", r.From, r.RedispatchFrom)
 				}
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
 				expectBodies(t, s, "Early", "m0", "m1", "m2", "m3", "m4")
 				expectBodies(t, s, "Middle", want...)
 				expectBodies(t, s, "Late", late+"0", late+"1", late+"2", late+"3", late+"4")
-				if got, err := datadir.ReadCheckpoint(fsys, path); err != nil || got.PhysicMsgTimestamp > newest || got.LogicsMsgTimestamp > newest || got.IndexMsgTimestamp > newest {
+				if got, err := datadir.ReadCheckpoint(fsys, path); err != nil || got.PhysicMsgTimestamp > newest ||
+					got.LogicsMsgTimestamp > newest || got.IndexMsgTimestamp > newest {
 					t.Errorf("the checkpoint is %+v, %v; the newest record is of %d", got, err, newest)
 				}
 				closeTest(t, s, true)

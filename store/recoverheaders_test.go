@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -20,10 +19,11 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Each byte of a record's head from QUEUEID to BORNTIMESTAMP is damaged, of records in the middle and at both ends of a queue. However the
-// directory was left, every other message stands where it did; the record of that head is served where it belongs, or its place is
-// kept, the log tells of it once and it is counted. No offset is given out again, now or later.
-func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
+// Corrupts each header byte from QUEUEID to BORNTIMESTAMP, in the first, a middle and the last
+// record of a queue. In every recovery mode the other messages keep their offsets and no offset is
+// reused. The record is either served at its true offset or hidden, logged once and counted.
+func TestCorruptionOfEachHeaderByte(t *testing.T) {
+	t.Parallel()
 	for form, leave := range map[string]func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS{
 		"clean without state": func(t *testing.T, fsys *faultfs.FS, set base.Settings, s *Store) *faultfs.FS {
 			closeTest(t, s, true)
@@ -51,7 +51,7 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 						continue
 					}
 					if hit.topic == "U" && (at >= 28 && at < format.PhyFieldEnd || at == 39 && mask == 0x10) {
-						continue // the last record of the log, and nothing that can be stepped over: its end is torn
+						continue // an unparsable last record is a torn tail
 					}
 					t.Run(fmt.Sprintf("%s/%v/byte %d^%#x", form, hit, at, mask), func(t *testing.T) {
 						flipHeaderByte(t, leave, hit, at, mask)
@@ -62,7 +62,9 @@ func TestEveryByteOfAHeadCostsItsRecordAtMost(t *testing.T) {
 	}
 }
 
-func flipHeaderByte(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS, hit messageKey, at int64, mask byte) {
+func flipHeaderByte(
+	t *testing.T, leave func(*testing.T, *faultfs.FS, base.Settings, *Store) *faultfs.FS, hit messageKey, at int64, mask byte,
+) {
 	fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
 	want, next := map[messageKey]message.PhyOffset{}, map[messageKey]message.QueueOffset{}
@@ -88,7 +90,7 @@ func flipHeaderByte(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Setti
 	delete(want, hit)
 	var before bool
 	for round := range 3 {
-		var lines bytes.Buffer
+		var lines testutil.Log
 		s := openLogged(t, fsys, set, &lines)
 		r := s.Recovery()
 		mustDispatch(t, s, r.RedispatchFrom)
@@ -96,14 +98,14 @@ func flipHeaderByte(t *testing.T, leave func(*testing.T, *faultfs.FS, base.Setti
 		phy, shown := got[hit]
 		delete(got, hit)
 		checkServed(t, round, got, want)
-		notified := strings.Count(lines.String(), "damaged part of the log stepped over")
+		logged := strings.Count(lines.String(), "skipping corrupt log range")
 		switch {
 		case shown && phy != corrupted:
 			t.Errorf("round %d: the place serves %d", round, phy)
-		case shown && (notified > 0 || r.DamagedCount > 0):
-			t.Errorf("round %d: it is served, and called damaged:\n%s", round, lines.String())
-		case !shown && (r.DamagedCount != 1 || round == 0 && notified != 1):
-			t.Errorf("round %d: %d damaged places, %d lines:\n%s", round, r.DamagedCount, notified, lines.String())
+		case shown && (logged > 0 || r.DamagedCount > 0):
+			t.Errorf("round %d: it is served, and called corrupt:\n%s", round, lines.String())
+		case !shown && (r.DamagedCount != 1 || round == 0 && logged != 1):
+			t.Errorf("round %d: %d corrupt ranges, %d lines:\n%s", round, r.DamagedCount, logged, lines.String())
 		case round > 0 && shown != before:
 			t.Errorf("round %d: served %v, before %v", round, shown, before)
 		}
@@ -136,7 +138,7 @@ func forgetState(t *testing.T, fsys *faultfs.FS, set base.Settings) {
 	}
 }
 
-// anotherBoot makes the state file tell of a machine that went down since, while all that was written is there.
+// anotherBoot simulates a reboot that lost no data.
 func anotherBoot(t *testing.T, fsys *faultfs.FS, set base.Settings) {
 	t.Helper()
 	st, err := datadir.ReadState(fsys, set.Root)
@@ -165,9 +167,9 @@ func flip(t *testing.T, fsys *faultfs.FS, path string, at int64, mask byte) {
 	}
 }
 
-// A queue whose folder got another name holds the units of another queue: the records are right. The queue is made again from the log, and
-// nothing is taken for damaged.
-func TestARenamedQueueIsNoDamage(t *testing.T) {
+// A renamed queue directory has wrong units but valid records. It is rebuilt and no record is
+// reported as corrupt.
+func TestRenamedQueueIsRebuilt(t *testing.T) {
 	for _, to := range []string{"T/7", "W/0", "T/1"} {
 		for form, leave := range map[string]func(s *Store, root string) error{
 			"clean": func(s *Store, root string) error { return s.Close(true) },
@@ -192,14 +194,15 @@ func TestARenamedQueueIsNoDamage(t *testing.T) {
 					t.Fatal(err)
 				}
 				path := filepath.Join(set.QueueDir, filepath.FromSlash(to))
-				if err := errors.Join(os.RemoveAll(path), os.MkdirAll(filepath.Dir(path), 0o755), os.Rename(filepath.Join(set.QueueDir, "T", "0"), path)); err != nil {
+				if err := errors.Join(os.RemoveAll(path), os.MkdirAll(filepath.Dir(path), 0o755),
+					os.Rename(filepath.Join(set.QueueDir, "T", "0"), path)); err != nil {
 					t.Fatal(err)
 				}
 				s = openTest(t, sysio.OS{}, set)
 				defer s.Close(false)
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
 				got := served(t, s)
-				if form == "killed" { // what no record claims is met by readers
+				if form == "killed" { // readers detect the unclaimed units
 					maps.DeleteFunc(got, func(at messageKey, _ message.PhyOffset) bool {
 						return fmt.Sprintf("%s/%d", at.topic, at.id) == to && to != "T/1"
 					})
@@ -208,7 +211,7 @@ func TestARenamedQueueIsNoDamage(t *testing.T) {
 					t.Errorf("%d messages are served of %d", len(got), len(want))
 				}
 				if n := s.Recovery().DamagedCount; n != 0 {
-					t.Errorf("%d damaged places", n)
+					t.Errorf("%d corrupt ranges", n)
 				}
 				if m := send(t, s, s.Queue("T", 0), "next"); m.QueueOffset != 60 {
 					t.Errorf("the next message got offset %d", m.QueueOffset)
@@ -218,9 +221,9 @@ func TestARenamedQueueIsNoDamage(t *testing.T) {
 	}
 }
 
-// The queue offset of a record whose head is damaged is kept over any number of power cuts, in the middle of a start, too, if its unit was
-// durable once. No unit names it any more after the first one.
-func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
+// Once its unit has been durable, the offset of a record with a corrupt header survives repeated
+// power losses, even during recovery.
+func TestCorruptHeaderOffsetSurvivesPowerLoss(t *testing.T) {
 	for _, hit := range []message.QueueOffset{5, 39} {
 		for _, at := range []int64{15, 20, 39, 93} {
 			for ops := range 12 {
@@ -238,7 +241,8 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 				flip(t, fsys, format.DataPath(set.LogDir, 0), int64(corrupted)+at, 0x04)
 				syncFile(t, fsys, format.DataPath(set.LogDir, 0))
 				fsys = fsys.PowerCut(nil)
-				fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate | faultfs.OpContentSync, After: ops})
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove | faultfs.OpTruncate | faultfs.OpRename | faultfs.OpAllocate |
+					faultfs.OpContentSync, After: ops})
 				if s, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
 					s.abandon()
 				}
@@ -247,7 +251,8 @@ func TestADamagedHeadKeepsItsOffsetOverPowerCuts(t *testing.T) {
 					s := openTest(t, fsys, set)
 					mustDispatch(t, s, s.Recovery().RedispatchFrom)
 					if next := s.Queue("T", 0).Next(); next != 40 || s.Recovery().DamagedCount != 1 {
-						t.Errorf("offset %d, byte %d, cut at %d, round %d: the queue goes on at %d, %d damaged places", hit, at, ops, round, next, s.Recovery().DamagedCount)
+						t.Errorf("offset %d, byte %d, cut at %d, round %d: the queue goes on at %d, %d corrupt ranges",
+							hit, at, ops, round, next, s.Recovery().DamagedCount)
 					}
 					s.abandon()
 				}

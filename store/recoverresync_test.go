@@ -16,25 +16,26 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Damage with names: a page of the first file of the log, 8192 to 12288, with what has named the records behind it so far.
+// The page of the first log file that these tests erase.
 const (
 	lostPageFrom = message.PhyOffset(8192)
 	lostPageEnd  = message.PhyOffset(12288)
 )
 
-// namedCorruption takes a page of the log away, and names of what lies behind it.
+// namedCorruption removes some of the references to the records after the lost page.
 var namedCorruption = map[string]func(t *testing.T, fsys *faultfs.FS){
-	"units in front of a hole and behind it": func(t *testing.T, fsys *faultfs.FS) {},
-	"units behind a hole, no index": func(t *testing.T, fsys *faultfs.FS) {
-		zeroUnits(t, fsys, 31, 16) // those of the page; with the two behind it, nobody would name their records
+	"units before a hole and after it": func(t *testing.T, fsys *faultfs.FS) {},
+	"units after a hole, no index": func(t *testing.T, fsys *faultfs.FS) {
+		zeroUnits(t, fsys, 31, 16) // only the page's own, so that the next records stay referenced
 		removeDir(t, fsys, format.IndexDirName)
 	},
-	"units behind a hole": func(t *testing.T, fsys *faultfs.FS) { zeroUnits(t, fsys, 31, 18) },
-	"index items only":    func(t *testing.T, fsys *faultfs.FS) { removeDir(t, fsys, format.QueueDirName) },
+	"units after a hole": func(t *testing.T, fsys *faultfs.FS) { zeroUnits(t, fsys, 31, 18) },
+	"index items only":   func(t *testing.T, fsys *faultfs.FS) { removeDir(t, fsys, format.QueueDirName) },
 }
 
 func zeroUnits(t *testing.T, fsys *faultfs.FS, from, n int64) {
-	writeRaw(t, fsys, filepath.Join(memoryRoot, format.QueueDirName, "FixA", "0", format.FileName(0)), from*format.UnitBytes, make([]byte, n*format.UnitBytes))
+	writeRaw(t, fsys, filepath.Join(memoryRoot, format.QueueDirName, "FixA", "0", format.FileName(0)), from*format.UnitBytes,
+		make([]byte, n*format.UnitBytes))
 }
 
 func removeDir(t *testing.T, fsys *faultfs.FS, dir string) {
@@ -44,11 +45,12 @@ func removeDir(t *testing.T, fsys *faultfs.FS, dir string) {
 	}
 }
 
-// loseAPage returns the original's directory with that damage, and the messages that are readable.
+// loseAPage returns the corrupted fixture and the messages that remain readable.
 func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*faultfs.FS, map[messageKey]message.PhyOffset) {
 	t.Helper()
 	fsys := whole.Kill()
-	writeRaw(t, fsys, filepath.Join(memoryRoot, "commitlog", format.FileName(0)), int64(lostPageFrom), make([]byte, lostPageEnd-lostPageFrom))
+	writeRaw(t, fsys, filepath.Join(memoryRoot, "commitlog", format.FileName(0)), int64(lostPageFrom),
+		make([]byte, lostPageEnd-lostPageFrom))
 	namedCorruption[name](t, fsys)
 	if crashed {
 		if err := base.WriteSynced(fsys, filepath.Join(memoryRoot, datadir.AbortName), "1"); err != nil {
@@ -56,7 +58,7 @@ func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*fau
 		}
 	}
 	want := readExpectation(t, "clean-5.5.0").messages()
-	last := message.PhyOffset(0) // record in front of the page, which reaches into it
+	last := message.PhyOffset(0) // record before the page, which reaches into it
 	for _, phy := range want {
 		if phy < lostPageFrom {
 			last = max(last, phy)
@@ -66,8 +68,9 @@ func loseAPage(t *testing.T, whole *faultfs.FS, name string, crashed bool) (*fau
 	return fsys, want
 }
 
-// A lost page costs the records in it, whoever is left to name what follows; no offset shifts, and every later start finds the same.
-func TestWhatFollowsALostPageIsServed(t *testing.T) {
+// A lost page loses only its own records, whichever references survive. No offset shifts and later
+// starts agree.
+func TestRecordsAfterLostPageAreServed(t *testing.T) {
 	whole := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
 	for name := range namedCorruption {
 		for _, crashed := range []bool{false, true} {
@@ -100,8 +103,9 @@ func TestWhatFollowsALostPageIsServed(t *testing.T) {
 	}
 }
 
-// A start that is cut off in the middle has not destroyed the names that lead behind the damage: the next one finds the same.
-func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
+// An interrupted recovery does not lose the records after the page.
+func TestResyncSurvivesInterruption(t *testing.T) {
+	t.Parallel()
 	whole := inMemory(t, unpack(t, "clean-5.5.0", t.TempDir()))
 	set := storetest.Settings(memoryRoot, withIndex(200, 1000))
 	for name := range namedCorruption {
@@ -111,7 +115,8 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 			step := testutil.Scale(19, 1)
 			for after := 0; ; after += step {
 				fsys := corrupt.Kill()
-				fsys.Inject(faultfs.Fault{Op: faultfs.OpPunch | faultfs.OpRemove | faultfs.OpDatasync | faultfs.OpWrite | faultfs.OpRename, After: after})
+				fsys.Inject(faultfs.Fault{Op: faultfs.OpPunch | faultfs.OpRemove | faultfs.OpDatasync | faultfs.OpWrite |
+					faultfs.OpRename, After: after})
 				s, err := open(fsys, set, quietLogger(), nowMillis, nil)
 				if err == nil {
 					s.abandon()
@@ -122,20 +127,21 @@ func TestRecoveryBehindALostPageCanBeCutOff(t *testing.T) {
 				s = openTest(t, again, set)
 				mustDispatch(t, s, s.Recovery().RedispatchFrom)
 				if got := served(t, s); !maps.Equal(got, want) || s.Wrote() != 491911 {
-					t.Errorf("%s, crashed %v: after a start that ended at its change %d %d messages are served, want %d", name, crashed, after, len(got), len(want))
+					t.Errorf("%s, crashed %v: after a start that ended at its change %d %d messages are served, want %d",
+						name, crashed, after, len(got), len(want))
 				}
 				s.abandon()
 			}
 			if interrupted == 0 {
-				t.Errorf("%s, crashed %v: no start was cut off", name, crashed)
+				t.Errorf("%s, crashed %v: no start was interrupted", name, crashed)
 			}
 		}
 	}
 }
 
-// A loose name counts only where the record it means is: one that lies in a body, one of another key, one that says that it belongs
-// elsewhere and one of a body that does not fit its CRC are none.
-func TestLooseNamesAreNotBelieved(t *testing.T) {
+// A reference is rejected unless it points to the start of a valid record with the right key and
+// offset.
+func TestUnorderedRefsAreValidated(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", withIndex(20, 100))
 	s := openTest(t, fsys, set)
@@ -181,9 +187,9 @@ func TestLooseNamesAreNotBelieved(t *testing.T) {
 	for what, change := range map[string]func(it *format.IndexItem, record []byte){
 		"another key":      func(it *format.IndexItem, _ []byte) { it.Hash++ },
 		"another place":    func(_ *format.IndexItem, record []byte) { record[35] ^= 1 },
-		"a damaged body":   func(_ *format.IndexItem, record []byte) { record[88] ^= 1 },
+		"a corrupt body":   func(_ *format.IndexItem, record []byte) { record[88] ^= 1 },
 		"not its start":    func(it *format.IndexItem, _ []byte) { it.Phy++ },
-		"behind the log":   func(it *format.IndexItem, _ []byte) { it.Phy += storetest.SegmentBytes },
+		"after the log":    func(it *format.IndexItem, _ []byte) { it.Phy += storetest.SegmentBytes },
 		"before the log":   func(it *format.IndexItem, _ []byte) { it.Phy = -5 },
 		"before the place": func(it *format.IndexItem, _ []byte) { it.Phy = 0 },
 	} {

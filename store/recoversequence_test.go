@@ -16,9 +16,9 @@ import (
 	"peregrine/store/storetest"
 )
 
-// A record whose head is damaged where no CRC sees it is known by the row of its queue's records: it is never served, its place is kept,
-// and no other record loses its own, whether the queues are there or are made again.
-func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
+// The sequence check detects a corrupt header. The record is hidden, its offset stays reserved and
+// no other record moves, with or without existing units.
+func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 	const queueID, queueOffset, topic = 12, 20, 88 + 4 + 1 // where the fields are in a record with a body of 4 bytes
 	number := func(n int64) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
 	for name, c := range map[string]struct {
@@ -28,9 +28,9 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 		alone  bool // found without units, too
 	}{
 		"an offset before":                 {10, queueOffset, number(3), true},
-		"an offset behind":                 {10, queueOffset, number(15), true},
+		"an offset after":                  {10, queueOffset, number(15), true},
 		"an offset just before":            {10, queueOffset, number(9), true},
-		"an offset just behind":            {10, queueOffset, number(11), true},
+		"an offset just after":             {10, queueOffset, number(11), true},
 		"an offset beyond the queue":       {10, queueOffset, number(500), true},
 		"an offset far beyond":             {10, queueOffset, number(1 << 40), true},
 		"a negative offset":                {10, queueOffset, number(-2), true},
@@ -39,7 +39,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 		"the last record's offset":         {39, queueOffset, number(3), false},
 		"the last record's offset beyond":  {39, queueOffset, number(50), false},
 		"another queue":                    {10, queueID, []byte{0, 0, 0, 1}, false},
-		"another queue, behind its end":    {30, queueID, []byte{0, 0, 0, 1}, true},
+		"another queue, after its end":     {30, queueID, []byte{0, 0, 0, 1}, true},
 		"a queue that is not there":        {10, queueID, []byte{0, 0, 9, 0}, false},
 		"another topic":                    {10, topic, []byte("Q"), false},
 	} {
@@ -86,8 +86,9 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 				for round := range 4 {
 					s := openTest(t, fsys, set)
 					r := s.Recovery()
-					if len(r.Damaged) != 1 || r.Damaged[0].Phy != corrupted || !r.Damaged[0].Kind.InHeader() || !strings.Contains(r.Damaged[0].Reason, "the head is damaged") {
-						t.Errorf("round %d: damaged are %v, the record is at %d", round, r.Damaged, corrupted)
+					if len(r.Damaged) != 1 || r.Damaged[0].Phy != corrupted || !r.Damaged[0].Kind.InHeader() ||
+						!strings.Contains(r.Damaged[0].Reason, "corrupt header") {
+						t.Errorf("round %d: corrupt ranges %v, the record is at %d", round, r.Damaged, corrupted)
 					}
 					mustDispatch(t, s, r.RedispatchFrom)
 					got := served(t, s)
@@ -105,7 +106,7 @@ func TestADamagedHeadCostsItsRecordAlone(t *testing.T) {
 						mustDispatch(t, s, r.RedispatchFrom)
 					}
 					closeTest(t, s, true)
-					if round == 2 { // all is looked at once more, from what is remembered of the damage
+					if round == 2 { // force a full scan that relies on the saved ranges
 						st, err := datadir.ReadState(fsys, set.Root)
 						if err != nil {
 							t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// writeRaw changes bytes of a file behind the store's back.
+// writeRaw overwrites bytes of a file, bypassing the store.
 func writeRaw(t testing.TB, fsys sysio.FS, path string, off int64, b []byte) {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDWR, 0)
@@ -31,7 +31,7 @@ func writeRaw(t testing.TB, fsys sysio.FS, path string, off int64, b []byte) {
 	}
 }
 
-// The last record is cut at each of its bytes: the start succeeds, the log ends before it, its queue offset is given out again.
+// Wherever the last record is torn, the log ends before it and its queue offset is reused.
 func TestTornTailAtEveryByte(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", func(s *base.Settings) { s.SegmentBytes = 4096 }) // every round copies the file system
@@ -68,7 +68,8 @@ func TestTornTailAtEveryByte(t *testing.T) {
 			mustDispatch(t, s, r.RedispatchFrom)
 			q := s.Queue("T", 0)
 			if r.End != last.PhyOffset || q.Max() != 1 || q.Next() != 1 || r.UnitsCut != 1 || r.Clean != clean {
-				t.Fatalf("%d bytes kept: end %d, max %d, next %d, %d units cut, clean %v", keep, r.End, q.Max(), q.Next(), r.UnitsCut, r.Clean)
+				t.Fatalf("%d bytes kept: end %d, max %d, next %d, %d units cut, clean %v",
+					keep, r.End, q.Max(), q.Next(), r.UnitsCut, r.Clean)
 			}
 			if left := strings.TrimRight(string(record[:keep]), "\x00"); (r.Cut > 0) != (left != "") {
 				t.Fatalf("%d bytes kept: reported %d as cut", keep, r.Cut)
@@ -81,7 +82,7 @@ func TestTornTailAtEveryByte(t *testing.T) {
 	}
 }
 
-// Bytes behind the end never come to life, also when new records end exactly where an old one begins.
+// Truncated records do not reappear when new records end exactly where one of them begins.
 func TestStaleRecordsStayDead(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -93,7 +94,7 @@ func TestStaleRecordsStayDead(t *testing.T) {
 	}
 	next := fsys.Kill()
 	s.abandon()
-	// The second record is lost with its header: the three behind it are complete and say that they are where they are.
+	// Erase the second record's header. The three after it remain valid in isolation.
 	writeRaw(t, next, "/s/commitlog/"+format.FileName(0), int64(sent[1].PhyOffset), make([]byte, sent[1].Size()))
 	s = openTest(t, next, set)
 	if s.Wrote() != sent[1].PhyOffset {
@@ -115,8 +116,8 @@ func TestStaleRecordsStayDead(t *testing.T) {
 	}
 }
 
-// A damaged body in the middle costs that message alone, and no offset shifts.
-func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
+// A corrupt body loses only its own message, and no offset shifts.
+func TestCorruptionInTheMiddleCostsOneMessage(t *testing.T) {
 	for _, dispatched := range []bool{false, true} {
 		fsys := faultfs.New()
 		set := storetest.Settings("/s")
@@ -132,7 +133,7 @@ func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 		next := fsys.Kill()
 		s.abandon()
 		const victim = 33
-		writeRaw(t, next, "/s/commitlog/"+format.FileName(0), int64(sent[victim].PhyOffset)+100, []byte("DAMAGE"))
+		writeRaw(t, next, "/s/commitlog/"+format.FileName(0), int64(sent[victim].PhyOffset)+100, []byte("BROKEN"))
 		s = openTest(t, next, set)
 		r := s.Recovery()
 		mustDispatch(t, s, r.RedispatchFrom)
@@ -147,12 +148,12 @@ func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 		for i, u := range units {
 			if i == victim {
 				if !u.IsPreBlank() {
-					t.Errorf("the damaged record is shown: %+v", u)
+					t.Errorf("the corrupt record is shown: %+v", u)
 				}
 				continue
 			}
 			if u.Phy != sent[i].PhyOffset {
-				t.Errorf("offset %d names %d, want %d", i, u.Phy, sent[i].PhyOffset)
+				t.Errorf("offset %d points to %d, want %d", i, u.Phy, sent[i].PhyOffset)
 			}
 			bodyAt(t, s, u)
 		}
@@ -160,8 +161,9 @@ func TestDamageInTheMiddleCostsOneMessage(t *testing.T) {
 	}
 }
 
-// A damaged header costs its record when a queue names the next one, else the rest of its file; the files behind it stay.
-func TestDamagedHeaderIsSteppedOver(t *testing.T) {
+// An unparsable header loses its record if a unit points to the next one, and otherwise the rest of
+// its file.
+func TestCorruptHeaderIsSkipped(t *testing.T) {
 	for _, dispatched := range []bool{true, false} {
 		fsys := faultfs.New()
 		set := storetest.Settings("/s")
@@ -182,14 +184,14 @@ func TestDamagedHeaderIsSteppedOver(t *testing.T) {
 		s = openTest(t, killed, set)
 		r := s.Recovery()
 		if s.Wrote() != end || r.DamagedCount != 1 {
-			t.Errorf("end %d, was %d; %d damaged", s.Wrote(), end, r.DamagedCount)
+			t.Errorf("end %d, was %d; %d corrupt", s.Wrote(), end, r.DamagedCount)
 		}
 		lost := int64(size)
 		if !dispatched {
 			lost = storetest.SegmentBytes
 		}
 		if d := r.Damaged[0]; d.Phy != storetest.SegmentBytes || d.Bytes != lost {
-			t.Errorf("damaged: %+v, want %d bytes", d, lost)
+			t.Errorf("corrupt: %+v, want %d bytes", d, lost)
 		}
 		from := message.PhyOffset(0)
 		if dispatched {
@@ -204,7 +206,7 @@ func TestDamagedHeaderIsSteppedOver(t *testing.T) {
 		closeTest(t, s, true)
 		s = openTest(t, killed, set)
 		if again := s.Recovery(); !again.Clean || again.DamagedCount != 1 || again.Damaged[0] != r.Damaged[0] {
-			t.Errorf("after a clean stop: %+v", again)
+			t.Errorf("after a clean shutdown: %+v", again)
 		}
 		s.abandon()
 	}
@@ -219,8 +221,8 @@ func countPreBlank(units []Unit) (n int) {
 	return n
 }
 
-// A folder that was deleted by hand is made anew after a crash, whatever the checkpoint says.
-func TestLostQueueFolderComesBack(t *testing.T) {
+// A deleted queue directory is rebuilt after a crash, regardless of the checkpoint.
+func TestLostQueueDirComesBack(t *testing.T) {
 	root := t.TempDir()
 	set := storetest.Settings(root)
 	s := openTest(t, sysio.OS{}, set)
@@ -273,7 +275,8 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 	next := fsys.Kill()
 	s.abandon()
 	s = openTest(t, next, set)
-	if r := s.Recovery(); r.Clean || r.From != last.PhyOffset || r.End != end || r.RedispatchFrom != last.PhyOffset+message.PhyOffset(last.Size()) {
+	if r := s.Recovery(); r.Clean || r.From != last.PhyOffset || r.End != end ||
+		r.RedispatchFrom != last.PhyOffset+message.PhyOffset(last.Size()) {
 		t.Errorf("report %+v", r)
 	}
 	if q := s.Queue("T", 0); q.Next() != newest.QueueOffset+1 {
@@ -283,7 +286,7 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 	closeTest(t, s, true)
 	s = openTest(t, next, set)
 	if r := s.Recovery(); !r.Clean || r.Checked != 0 || r.From != end || r.End != end {
-		t.Errorf("after a clean stop: %+v", r)
+		t.Errorf("after a clean shutdown: %+v", r)
 	}
 	s.abandon()
 	s = openTest(t, off, set)
@@ -293,7 +296,8 @@ func TestCheckpointBoundsTheScan(t *testing.T) {
 	}
 }
 
-// In SYNC_FLUSH a start after a crash writes and syncs what follows the durable mark before anything is visible.
+// With SYNC_FLUSH, crash recovery rewrites and syncs the log after the checkpoint before exposing
+// it.
 func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", syncFlush)
@@ -304,7 +308,7 @@ func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 		t.Fatal(err)
 	}
 	send(t, s, q, "b")
-	// The disk reports an error once and the kernel takes the page for clean.
+	// One sync fails and the kernel marks the page clean.
 	fsys.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: format.FileName(0), Times: 1})
 	if _, err := s.CommitLog().Sync(s.Wrote()); err == nil {
 		t.Fatal("the sync did not fail")
@@ -325,16 +329,16 @@ func TestCrashStartRewritesWhatMayNotBeDurable(t *testing.T) {
 	}
 }
 
-// Odd queue files do not stop the start, and the offset goes on from what the log says (case S10).
-func TestOddQueueFilesAreMended(t *testing.T) {
+// Malformed queue files do not prevent a start, and offsets continue from the log.
+func TestMalformedQueueFilesAreRepaired(t *testing.T) {
 	for name, c := range map[string]struct {
 		corrupt func(dir string) error
-		file    string // that a warning names; "": none is needed, the queue is made from the log
+		file    string // expected in a warning, if not empty
 	}{
-		"empty folder": {func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(0))) }, ""},
-		"empty file":   {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 0) }, format.FileName(0)},
-		"seven bytes":  {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 7) }, format.FileName(0)},
-		"foreign name": {func(dir string) error { return os.WriteFile(filepath.Join(dir, "core.123"), []byte("x"), 0o644) }, "core.123"},
+		"empty directory": {func(dir string) error { return os.Remove(filepath.Join(dir, format.FileName(0))) }, ""},
+		"empty file":      {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 0) }, format.FileName(0)},
+		"seven bytes":     {func(dir string) error { return os.Truncate(filepath.Join(dir, format.FileName(0)), 7) }, format.FileName(0)},
+		"foreign name":    {func(dir string) error { return os.WriteFile(filepath.Join(dir, "core.123"), []byte("x"), 0o644) }, "core.123"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := t.TempDir()
@@ -352,7 +356,8 @@ func TestOddQueueFilesAreMended(t *testing.T) {
 			var lines strings.Builder
 			s = openLogged(t, sysio.OS{}, set, &lines)
 			defer s.Close(true)
-			if warned := strings.Contains(lines.String(), "level=WARN"); c.file != "" && !(warned && strings.Contains(lines.String(), filepath.Join(dirOf(s.set.QueueDir, q), c.file))) {
+			if warned := strings.Contains(lines.String(), "level=WARN"); c.file != "" &&
+				!(warned && strings.Contains(lines.String(), filepath.Join(dirOf(s.set.QueueDir, q), c.file))) {
 				t.Errorf("no warning names %s:\n%s", c.file, lines.String())
 			}
 			mustDispatch(t, s, s.Recovery().RedispatchFrom)
@@ -414,7 +419,8 @@ func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 		t.Errorf("abort: %v", err)
 	}
 	cp, err := datadir.ReadCheckpoint(sysio.OS{}, filepath.Join(root, format.CheckpointName))
-	if err != nil || cp.PhysicMsgTimestamp != m.StoreTimestamp || cp.LogicsMsgTimestamp != m.StoreTimestamp || cp.LogicsPhysicalOffset != 0 {
+	if err != nil || cp.PhysicMsgTimestamp != m.StoreTimestamp || cp.LogicsMsgTimestamp != m.StoreTimestamp ||
+		cp.LogicsPhysicalOffset != 0 {
 		t.Errorf("checkpoint %+v, %v", cp, err)
 	}
 	if info, err := os.Stat(filepath.Join(root, format.CheckpointName)); err != nil || info.Size() != format.CheckpointBytes {
@@ -425,8 +431,8 @@ func TestCleanStopLeavesNoSpareFiles(t *testing.T) {
 	}
 }
 
-// A checkpoint behind the end of a log that lost its tail does not count for what is appended there.
-func TestACheckpointIsCutWithTheLog(t *testing.T) {
+// A checkpoint past the end of a truncated log must not cover records appended later.
+func TestCheckpointIsClampedToLogEnd(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
 	s := openTest(t, fsys, set)
@@ -444,7 +450,7 @@ func TestACheckpointIsCutWithTheLog(t *testing.T) {
 		fsys = next
 	}
 	path := filepath.Join(set.LogDir, format.FileName(0))
-	for _, end := range []message.PhyOffset{third.Phy, third.Phy - 100} { // at it, and in front of it
+	for _, end := range []message.PhyOffset{third.Phy, third.Phy - 100} { // at it, and before it
 		killed()
 		if err := errors.Join(base.SetLength(fsys, path, int64(end)), base.SetLength(fsys, path, storetest.SegmentBytes)); err != nil {
 			t.Fatal(err)
@@ -452,7 +458,7 @@ func TestACheckpointIsCutWithTheLog(t *testing.T) {
 		s = openTest(t, fsys, set)
 		mustDispatch(t, s, s.Recovery().RedispatchFrom)
 	}
-	// The second one lies where the checkpoint's did.
+	// The second record lands at the old checkpoint.
 	sendAll(t, s, "U", "n", 1, false)
 	sendAll(t, s, "V", "n", 2, false)
 	killed()

@@ -23,7 +23,8 @@ func parseHours(text string) (hours [24]bool, err error) {
 		}
 		hour, err := strconv.Atoi(part)
 		if err != nil || hour < 0 || hour > 23 {
-			return hours, fmt.Errorf("store: deleteWhen=%s: %q is not an hour; use hours from 0 to 23 separated by semicolons, such as 04 or 02;14", text, part)
+			return hours, fmt.Errorf("store: deleteWhen=%s: %q is not an hour; use hours from 0 to 23 separated by semicolons, "+
+				"such as 04 or 02;14", text, part)
 		}
 		hours[hour] = true
 	}

@@ -19,7 +19,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// aged is a store on a machine whose clock the test sets.
+// aged is a store with a fake clock.
 type aged struct {
 	t    *testing.T
 	fsys *faultfs.FS
@@ -44,8 +44,8 @@ func newAged(t *testing.T, change ...func(*base.Settings)) *aged {
 	return a
 }
 
-// withPwrite is for tests in which files differ in age: in the file system of the tests a store into a mapping does not change
-// the time of its file.
+// withPwrite is needed where file ages matter, because faultfs does not update modification times
+// on mapped writes.
 func withPwrite(s *base.Settings) { s.Pwrite = true }
 
 func (a *aged) open() {
@@ -101,7 +101,7 @@ func (a *aged) expect(what string, first, last int64) {
 	}
 }
 
-func TestExpiredFilesGoInTheirHourOnly(t *testing.T) {
+func TestRetentionHonoursDeleteWhen(t *testing.T) {
 	a := newAged(t)
 	a.fill(6)
 	a.pass(71 * time.Hour) // 11:00
@@ -141,7 +141,7 @@ func TestYoungFileEndsThePass(t *testing.T) {
 	a.expect("the first two are old", 2, 5)
 }
 
-func TestBatchIsTheMostOfAPass(t *testing.T) {
+func TestRetentionBatchLimit(t *testing.T) {
 	a := newAged(t, func(s *base.Settings) { s.Retention.Batch = 2 })
 	a.fill(6)
 	a.pass(88 * time.Hour)
@@ -150,7 +150,7 @@ func TestBatchIsTheMostOfAPass(t *testing.T) {
 	a.expect("second pass", 4, 5)
 }
 
-func TestAdministratorNeedsNoHour(t *testing.T) {
+func TestManualRetentionIgnoresDeleteWhen(t *testing.T) {
 	a := newAged(t)
 	a.fill(4)
 	a.s.DeleteExpiredLog()
@@ -166,7 +166,7 @@ func TestAdministratorNeedsNoHour(t *testing.T) {
 	a.expect("the passes are used up", 3, 5)
 }
 
-// diskAt makes the partition n percent full, by files of somebody else.
+// diskAt fills the partition to percent with unrelated data.
 func (a *aged) diskAt(percent int64) {
 	a.diskUses(capacity / 100 * percent)
 }
@@ -183,7 +183,7 @@ func (a *aged) diskUses(bytes int64) {
 	a.fsys.SetCapacity(capacity, bytes-own.Used)
 }
 
-func TestFullerDiskNeedsNoHour(t *testing.T) {
+func TestHighDiskUsageIgnoresDeleteWhen(t *testing.T) {
 	a := newAged(t)
 	a.fill(4)
 	a.now.Add(73 * time.Hour.Milliseconds())
@@ -201,10 +201,10 @@ func TestFullerDiskNeedsNoHour(t *testing.T) {
 	a.expect("young files stay below the ratio of forced cleaning", 0, 3)
 	defer a.fsys.Inject(faultfs.Fault{Op: faultfs.OpUsage})()
 	a.pass(73 * time.Hour)
-	a.expect("a disk that does not tell its space costs expired files", 3, 3)
+	a.expect("unknown disk usage deletes expired files", 3, 3)
 }
 
-// Forced cleaning throws away the oldest files, no more than the disk asks for, and never the last one.
+// Forced cleaning deletes only as many files as necessary and never the last.
 func TestForcedCleaning(t *testing.T) {
 	a := newAged(t)
 	a.fill(8)
@@ -231,7 +231,8 @@ func TestForcedCleaning(t *testing.T) {
 	a.pass(0)
 	a.expect("after the grace", 1, 7)
 	after, _ := a.fsys.DiskUsage("/s")
-	if got := a.s.Retention(); got.PendingBytes != 0 || got.Bytes != storetest.SegmentBytes || before.Used-after.Used < storetest.SegmentBytes-2*sysio.PageSize {
+	if got := a.s.Retention(); got.PendingBytes != 0 || got.Bytes != storetest.SegmentBytes ||
+		before.Used-after.Used < storetest.SegmentBytes-2*sysio.PageSize {
 		t.Errorf("%+v, the disk has %d bytes more", got, before.Used-after.Used)
 	}
 
@@ -246,8 +247,8 @@ func TestForcedCleaning(t *testing.T) {
 	a.expect("cleanFileForciblyEnable=false", 0, 7)
 }
 
-// On a disk that is written quickly the mappings of the oldest files end before it is full: deleting these files frees their space at once. One
-// that is written slowly keeps them in memory.
+// At a high append rate the oldest files are unmapped before the disk fills, so deleting them frees
+// space immediately. At a low rate they stay mapped.
 func TestQuicklyWrittenDisksUnmapAhead(t *testing.T) {
 	for _, perTick := range []int{0, 2} { // files: in a minute 0, or 8 % of the disk
 		t.Run(fmt.Sprint(perTick), func(t *testing.T) {
@@ -258,7 +259,7 @@ func TestQuicklyWrittenDisksUnmapAhead(t *testing.T) {
 				a.s.tick()
 				a.fill(4 + (n+1)*perTick)
 			}
-			for range commitlog.UnmapGraceTicks + 1 { // nobody writes any more
+			for range commitlog.UnmapGraceTicks + 1 { // no more appends
 				a.s.tick()
 			}
 			if got := a.s.Retention().UsedPercent; got > 75 {
@@ -273,14 +274,14 @@ func TestQuicklyWrittenDisksUnmapAhead(t *testing.T) {
 	}
 }
 
-// A full disk is cleaned and sends are accepted again, without a restart (R01).
+// Appends resume without a restart once space is available.
 func TestFullDiskCleansItself(t *testing.T) {
 	a := newAged(t)
 	a.fill(8)
 	a.diskAt(91)
 	a.s.tick()
 	if err := a.s.Refusal(); !errors.Is(err, ErrDiskFull) || !strings.Contains(err.Error(), "91 % used, threshold 90") {
-		t.Fatalf("refusal: %v", err)
+		t.Fatalf("append error: %v", err)
 	}
 	a.diskAt(86)
 	a.s.tick()
@@ -295,9 +296,9 @@ func TestFullDiskCleansItself(t *testing.T) {
 	send(t, a.s, a.s.Queue("T", 0), "after")
 }
 
-// A broker that starts on a full disk accepts sends after one interval, though nobody has synced its queues since: the pass does, and what it
-// deletes has its entries. With space left its first pass waits for a minute.
-func TestFullDiskNeedsNoFirstMinute(t *testing.T) {
+// The first pass normally waits a minute. On a full disk it runs after one interval and syncs the
+// queues itself.
+func TestFullDiskSkipsInitialDelay(t *testing.T) {
 	a := newAged(t)
 	a.fill(8)
 	c := a.s.cleaner
@@ -317,7 +318,7 @@ func TestFullDiskNeedsNoFirstMinute(t *testing.T) {
 	a.diskAt(91)
 	a.s.tick()
 	if !errors.Is(a.s.Refusal(), ErrDiskFull) {
-		t.Fatalf("refusal: %v", a.s.Refusal())
+		t.Fatalf("append error: %v", a.s.Refusal())
 	}
 	q := a.s.Queue("T", 0)
 	if syncedEnd(q) != 0 {
@@ -330,7 +331,8 @@ func TestFullDiskNeedsNoFirstMinute(t *testing.T) {
 	}
 }
 
-// While the disk is above diskMaxUsedSpaceRatio the next candidates are not mapped, so that deleting them frees space at once.
+// While the disk is above diskMaxUsedSpaceRatio the next candidates are not mapped, so that
+// deleting them frees space at once.
 func TestCandidatesAreUnmappedEarly(t *testing.T) {
 	a := newAged(t)
 	a.fill(8)
@@ -357,7 +359,7 @@ func TestCandidatesAreUnmappedEarly(t *testing.T) {
 	}
 }
 
-// What is not durable is not deleted: the next sync would miss it.
+// Unsynced files are kept, because the next sync needs them.
 func TestUnsyncedFileStays(t *testing.T) {
 	a := newAged(t)
 	q := a.s.Queue("T", 0)
@@ -392,7 +394,8 @@ func TestFailingRemoval(t *testing.T) {
 	a.expect("healed", 3, 3)
 }
 
-// Queues follow: minima at once, files but the last, offsets go on. Also over a restart, clean or not.
+// Retention raises minimum offsets and deletes all but the last queue file. Offsets continue, also
+// across restarts.
 func TestQueuesFollowTheLog(t *testing.T) {
 	for _, clean := range []bool{true, false} {
 		t.Run(fmt.Sprint("clean=", clean), func(t *testing.T) {
@@ -406,7 +409,7 @@ func TestQueuesFollowTheLog(t *testing.T) {
 				}
 				notified = append(notified, trims...)
 			})
-			for range 3 { // into the newest file; what lies before is theirs no longer after the next deletion
+			for range 3 { // into the newest file, which survives the next pass
 				at := a.s.Wrote()
 				send(t, a.s, idle, "idle")
 				mustDispatch(t, a.s, at)
@@ -459,7 +462,8 @@ func TestQueuesFollowTheLog(t *testing.T) {
 			mustDispatch(t, a.s, a.s.Recovery().RedispatchFrom)
 			busy, idle = a.s.Queue("T", 0), a.s.Queue("Idle", 3)
 			if busy.Min() != lowest || busy.Max() != highest || idle.Min() != 3 || idle.Next() != 3 {
-				t.Errorf("after the start: [%d, %d), were [%d, %d); idle [%d, %d)", busy.Min(), busy.Max(), lowest, highest, idle.Min(), idle.Next())
+				t.Errorf("after the start: [%d, %d), were [%d, %d); idle [%d, %d)",
+					busy.Min(), busy.Max(), lowest, highest, idle.Min(), idle.Next())
 			}
 			check(busy)
 			at := a.s.Wrote()
@@ -472,9 +476,9 @@ func TestQueuesFollowTheLog(t *testing.T) {
 	}
 }
 
-// Readers beside deletions: a read gives the right bytes or says that they are gone, and no descriptor of a deleted file
-// is kept.
-func TestReadersBesideDeletions(t *testing.T) {
+// A read during deletion returns correct data or ErrOutOfRange, and no descriptor of a deleted file
+// stays cached.
+func TestReadsDuringDeletion(t *testing.T) {
 	a := newAged(t)
 	a.fill(30)
 	q := a.s.Queue("T", 0)
@@ -537,8 +541,9 @@ func TestCleanerRunsByItself(t *testing.T) {
 	a.expect("by itself", 3, 3)
 }
 
-// A log that lost all that retention had left goes on where it ended, and so do its queues, over any number of restarts.
-func TestAnEmptyLogKeepsItsPlace(t *testing.T) {
+// A log that loses all its remaining records keeps its start offset and queue offsets across
+// restarts.
+func TestEmptyLogKeepsStartOffset(t *testing.T) {
 	a := newAged(t, withPwrite)
 	a.fill(3)
 	a.pass(73*time.Hour + 15*time.Hour) // 04:00
@@ -555,7 +560,7 @@ func TestAnEmptyLogKeepsItsPlace(t *testing.T) {
 		a.open()
 		q = a.s.Queue("T", 0)
 		if a.s.MinPhy() != begin || a.s.Wrote() != begin || q.Min() != first || q.Max() != first || q.Next() != first {
-			t.Errorf("restart %d: the log is [%d, %d), the queue [%d, %d), next %d; the log began at %d, offsets to %d were given out",
+			t.Errorf("restart %d: the log is [%d, %d), the queue [%d, %d), next %d; the log began at %d, offsets to %d were assigned",
 				restart, a.s.MinPhy(), a.s.Wrote(), q.Min(), q.Max(), q.Next(), begin, first-1)
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// cachedDisk is a disk whose reads bring pages into memory, and those behind them too unless the reader says that it reads at random.
-// A page in memory counts as data, as with SEEK_DATA on Linux when the place is allocated and was never written.
+// cachedDisk models the page cache with read-ahead. As on Linux, a cached page of an unwritten
+// extent counts as data for SEEK_DATA.
 type cachedDisk struct {
 	*faultfs.FS
 
@@ -80,14 +80,13 @@ func (f *cachedFile) NextData(off int64) (int64, error) {
 	return data, nil
 }
 
-// PunchHole: a file of FS can.
 func (f *cachedFile) PunchHole(off, n int64) error {
 	return f.File.(interface{ PunchHole(off, n int64) error }).PunchHole(off, n)
 }
 
-// What was allocated and never written is not read, though every read makes some of it look like data: a start on an empty log took
-// seconds, and reads of a whole file ahead of it.
-func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
+// Allocated but unwritten space is skipped. With read-ahead, starting on an empty log would read
+// whole files.
+func TestUnwrittenSpaceIsNotRead(t *testing.T) {
 	const long = 16 << 20
 	newDisk := func(fsys *faultfs.FS) *cachedDisk {
 		return &cachedDisk{FS: fsys, memory: map[string]map[int64]bool{}}
@@ -113,7 +112,7 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 		d := newDisk(fsys)
 		g, err := d.OpenFile("f", os.O_RDONLY, 0)
 		if err == nil {
-			_, err = g.ReadAt(make([]byte, 4096), 0) // somebody looked at its beginning
+			_, err = g.ReadAt(make([]byte, 4096), 0) // cache the start of the file
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -139,8 +138,8 @@ func TestWhatWasNeverWrittenIsNotRead(t *testing.T) {
 	s = openTest(t, d, set)
 	defer s.Close(false)
 	if s.Recovery().Clean {
-		t.Error("the start counts as one after a clean stop")
+		t.Error("the start counts as one after a clean shutdown")
 	}
-	// The first block of the scan, what that brought into memory once more, and the heads of the files.
+	// The budget covers the first scan block, its read-ahead and the start of each file.
 	within("a start on an empty log after kill -9", d, 12<<20)
 }

@@ -62,7 +62,7 @@ func removeAll(fsys *faultfs.FS, path string) error {
 	return fsys.Remove(path)
 }
 
-func TestCleanStartLooksAtNoRecord(t *testing.T) {
+func TestCleanStartScansNoRecord(t *testing.T) {
 	fsys, set, all := closedStore(t)
 	for range 2 {
 		s := openTest(t, fsys, set)
@@ -79,25 +79,26 @@ func TestCleanStartLooksAtNoRecord(t *testing.T) {
 	}
 }
 
-// Whatever happens to the files between two runs: no message goes missing that the log has, none is shown twice, no offset is given
-// out twice.
+// No external change between runs may hide or duplicate a message in the log, or cause an offset to
+// be reused.
 func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 	set := storetest.Settings(memoryRoot)
 	queue := func(topic string, id string) string { return filepath.Join(set.QueueDir, topic, id) }
 	changes := map[string]func(fsys *faultfs.FS) error{
 		"no state file": func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.Root, datadir.StateName)) },
-		"damaged state file": func(fsys *faultfs.FS) error {
+		"corrupt state file": func(fsys *faultfs.FS) error {
 			return base.SetLength(fsys, filepath.Join(set.Root, datadir.StateName), 100)
 		},
-		"no checkpoint":   func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.Root, format.CheckpointName)) },
-		"no queue folder": func(fsys *faultfs.FS) error { return removeAll(fsys, queue("C", "2")) },
-		"no queues":       func(fsys *faultfs.FS) error { return removeAll(fsys, set.QueueDir) },
+		"no checkpoint":      func(fsys *faultfs.FS) error { return fsys.Remove(filepath.Join(set.Root, format.CheckpointName)) },
+		"no queue directory": func(fsys *faultfs.FS) error { return removeAll(fsys, queue("C", "2")) },
+		"no queues":          func(fsys *faultfs.FS) error { return removeAll(fsys, set.QueueDir) },
 		"no newest file": func(fsys *faultfs.FS) error {
 			return fsys.Remove(format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes))
 		},
 		"no oldest file": func(fsys *faultfs.FS) error { return fsys.Remove(format.DataPath(queue("A", "0"), 0)) },
 		"zeroed tail": func(fsys *faultfs.FS) error {
-			writeRaw(t, fsys, format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes), 90*format.UnitBytes, make([]byte, 10*format.UnitBytes))
+			writeRaw(t, fsys, format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes), 90*format.UnitBytes,
+				make([]byte, 10*format.UnitBytes))
 			return nil
 		},
 		"one more entry": func(fsys *faultfs.FS) error {
@@ -109,11 +110,11 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 		"abort file": func(fsys *faultfs.FS) error {
 			return base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), "1")
 		},
-		"killed, and then the original was, with the same process id": func(fsys *faultfs.FS) error {
+		"killed, then Apache killed with the same process id": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
 			return apacheCrashed(t, fsys, strconv.Itoa(os.Getpid()))
 		},
-		"killed, and then an original was that leaves the abort file alone": func(fsys *faultfs.FS) error {
+		"killed, then Apache killed without touching the abort file": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
 			text, err := sysio.ReadFile(fsys, filepath.Join(set.Root, datadir.AbortName))
@@ -123,20 +124,22 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 			openTest(t, fsys, set).abandon()
 			return errors.Join(apacheCrashed(t, fsys, "1"), fsys.Remove(filepath.Join(set.Root, datadir.LockName)))
 		},
-		"garbage behind the end": func(fsys *faultfs.FS) error {
+		"garbage after the end": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			end := s.Wrote()
 			closeTest(t, s, true)
-			writeRaw(t, fsys, format.DataPath(set.LogDir, int64(end-end%storetest.SegmentBytes)), int64(end%storetest.SegmentBytes), []byte("garbage"))
+			writeRaw(t, fsys, format.DataPath(set.LogDir, int64(end-end%storetest.SegmentBytes)), int64(end%storetest.SegmentBytes),
+				[]byte("garbage"))
 			return nil
 		},
 		"closed by another broker after a crash of this one": func(fsys *faultfs.FS) error {
 			s := openTest(t, fsys, set)
 			s.abandon()
-			writeRaw(t, fsys, format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes), 90*format.UnitBytes, make([]byte, 10*format.UnitBytes))
+			writeRaw(t, fsys, format.DataPath(queue("A", "0"), 2*storetest.QueueFileBytes), 90*format.UnitBytes,
+				make([]byte, 10*format.UnitBytes))
 			return fsys.Remove(filepath.Join(set.Root, datadir.AbortName))
 		},
-		"killed, and a queue that slept is gone": func(fsys *faultfs.FS) error {
+		"killed, and an idle queue is gone": func(fsys *faultfs.FS) error {
 			openTest(t, fsys, set).abandon()
 			return removeAll(fsys, queue("C", "2"))
 		},
@@ -158,8 +161,8 @@ func TestChangesBetweenTwoRunsAreNoticed(t *testing.T) {
 	}
 }
 
-// apacheCrashed leaves what every original leaves that runs on a directory and is killed (DefaultMessageStore.start writes over the lock
-// file in place), and a queue that is not as it was.
+// apacheCrashed simulates a killed run of Apache RocketMQ: it overwrites the lock file in place
+// (DefaultMessageStore.start) and changes a queue.
 func apacheCrashed(t *testing.T, fsys *faultfs.FS, abort string) error {
 	t.Helper()
 	set := storetest.Settings(memoryRoot)
@@ -172,8 +175,8 @@ func apacheCrashed(t *testing.T, fsys *faultfs.FS, abort string) error {
 	return base.WriteSynced(fsys, filepath.Join(set.Root, datadir.AbortName), abort)
 }
 
-// A start that was cut off in its recovery leaves the directory known as this broker's: the next one does the same, not more.
-func TestCutOffStartIsStillKnown(t *testing.T) {
+// An interrupted recovery does not force a full scan.
+func TestInterruptedRecoveryKeepsRunID(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings(memoryRoot)
 	s := openTest(t, fsys, set)
@@ -187,9 +190,10 @@ func TestCutOffStartIsStillKnown(t *testing.T) {
 	}
 	run := s.dir.Run
 	s.abandon()
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: format.DataPath(set.LogDir, int64(last.PhyOffset-last.PhyOffset%storetest.SegmentBytes)), Err: syscall.EIO, Times: 1})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRead,
+		Path: format.DataPath(set.LogDir, int64(last.PhyOffset-last.PhyOffset%storetest.SegmentBytes)), Err: syscall.EIO, Times: 1})
 	if _, err := open(fsys, set, quietLogger(), nowMillis, nil); err == nil {
-		t.Fatal("the start was not cut off")
+		t.Fatal("the start was not interrupted")
 	}
 	s = openTest(t, fsys, set)
 	defer s.Close(true)
@@ -198,7 +202,8 @@ func TestCutOffStartIsStillKnown(t *testing.T) {
 	}
 }
 
-// A sync that failed leaves pages that the kernel takes for clean. What a killed process wrote is trusted, and written once more.
+// A failed sync leaves pages marked clean, so units that are trusted after a kill must be
+// rewritten.
 func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -246,7 +251,8 @@ func TestEntriesTrustedAfterAKillBecomeDurable(t *testing.T) {
 	}
 }
 
-// A machine that goes down between the state file and the end of the abort file was closed cleanly.
+// A power loss between writing the state file and removing the abort file counts as a clean
+// shutdown.
 func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -258,7 +264,7 @@ func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 		t.Fatal("the abort file is gone")
 	}
 	off := fsys.PowerCut(nil)
-	for range 2 { // and so is a start that got no further than its abort file
+	for range 2 { // as does a start that only wrote its abort file
 		s = openTest(t, off, set)
 		if r := s.Recovery(); !r.Clean || r.Checked != 0 || s.Queue("T", 0).Max() != 1 {
 			t.Errorf("%+v", r)
@@ -268,7 +274,7 @@ func TestStopThatLeftTheAbortFileIsClean(t *testing.T) {
 	}
 }
 
-// Without room for the state file everything works, and the next start looks at the log.
+// If the state file cannot be written, the next start scans the log.
 func TestStateFileThatCannotBeWritten(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -287,8 +293,8 @@ func TestStateFileThatCannotBeWritten(t *testing.T) {
 	}
 }
 
-// How much of the log a start reads does not depend on how much there is (case S09): after a clean stop next to nothing, after a
-// kill what follows the checkpoint.
+// Start-up cost is independent of the log size: almost nothing is read after a clean shutdown, and
+// only the part after the checkpoint after a kill.
 func TestStartsDoNotReadTheLog(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings(memoryRoot)
@@ -305,7 +311,7 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 	if err := errors.Join(s.FlushQueues(0), s.SaveCheckpoint(last.StoreTimestamp, last.PhyOffset)); err != nil {
 		t.Fatal(err)
 	}
-	killed, end := fsys.Kill(), format.DataPath(set.LogDir, int64(s.Wrote())) // what lies behind was made ahead
+	killed, end := fsys.Kill(), format.DataPath(set.LogDir, int64(s.Wrote())) // later files are preallocated
 	closeTest(t, s, true)
 	for name, disk := range map[string]*faultfs.FS{"clean": fsys, "killed": killed} {
 		var read atomic.Int64
@@ -326,14 +332,14 @@ func TestStartsDoNotReadTheLog(t *testing.T) {
 	}
 }
 
-// A log that ended where a file ends, behind the mark that says so, and lost what was in front of that mark.
-func TestATailLostInFrontOfAnEndMarkIsNoticed(t *testing.T) {
+// Lost records are detected even if the log ended at a file boundary.
+func TestLostTailBeforeEndMarkIsDetected(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s", withPwrite)
 	s := openTest(t, fsys, set)
 	sendAll(t, s, "T", "m", 3, true)
 	second := unitsOf(t, s.Queue("T", 0))[1]
-	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(storetest.SegmentBytes), Times: 1}) // the record behind the mark
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(storetest.SegmentBytes), Times: 1}) // the record after the mark
 	batch := []Message{newMessage(s.Queue("T", 0), strings.Repeat("x", storetest.SegmentBytes-300))}
 	if s.Append(batch); batch[0].Err == nil || s.Wrote() != storetest.SegmentBytes {
 		t.Fatalf("append: %v, the log ends at %d", batch[0].Err, s.Wrote())

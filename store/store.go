@@ -50,7 +50,9 @@ type Store struct {
 	closeErr  error
 }
 
-func open(fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress)) (*Store, error) {
+func open(
+	fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress),
+) (*Store, error) {
 	env := base.NewEnv(fsys, set, logger, openFilesMax)
 	dir, err := datadir.Open(env)
 	if err != nil {

@@ -15,9 +15,9 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Another broker cuts the log below the place where a topic was deleted and appends, less far or farther than that place: what it
-// appended to a new topic of that name counts, what was deleted does not.
-func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
+// Another broker truncates the log before a tombstone and appends again. The new records of the
+// topic are visible and the deleted ones are not.
+func TestLogTruncatedBeforeTombstone(t *testing.T) {
 	for name, c := range map[string]struct {
 		cutBytes, appended, size int
 		queuesGone               bool
@@ -29,7 +29,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 		"farther, and no queues":          {4000, 9, 3000, true},
 		"nothing appended":                {4000, 0, 0, false},
 	} {
-		for _, again := range []bool{false, true} { // the place of the topic's new messages: alone, or behind others
+		for _, again := range []bool{false, true} { // whether other records precede the new ones
 			t.Run(fmt.Sprint(name, again), func(t *testing.T) {
 				fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
 				s := openTest(t, fsys, set)
@@ -46,10 +46,11 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 					t.Fatal(err)
 				}
 
-				// The other broker: it knows of no list, so here it has one that hides nothing that it appends.
+				// Simulate the other broker with tombstones that hide none of its appends.
 				cut := cutBelow(t, fsys, set, mark-message.PhyOffset(c.cutBytes))
 				rewrite := func(text string) {
-					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.TombstonesName), []byte(text), false); err != nil {
+					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.TombstonesName), []byte(text),
+						false); err != nil {
 						t.Fatal(err)
 					}
 					if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {
@@ -107,7 +108,7 @@ func TestDeletionInALogThatWasCutBelowIt(t *testing.T) {
 	}
 }
 
-// cutBelow makes the log end with the record in front of at, and returns its end.
+// cutBelow makes the log end with the record before at, and returns its end.
 func cutBelow(t *testing.T, fsys *faultfs.FS, set base.Settings, at message.PhyOffset) message.PhyOffset {
 	t.Helper()
 	for start := int64(0); ; start += storetest.SegmentBytes {

@@ -15,7 +15,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// corruptTombstones changes a digit of a position in a copy of the list of deleted topics: every line can still be read.
+// corruptTombstones changes one digit in a tombstone file, leaving it parsable.
 func corruptTombstones(t *testing.T, fsys sysio.FS, set base.Settings, name string) {
 	t.Helper()
 	path := filepath.Join(set.Root, name)
@@ -29,9 +29,9 @@ func corruptTombstones(t *testing.T, fsys sysio.FS, set base.Settings, name stri
 	}
 }
 
-// A list of deleted topics that is damaged or away does not stop a start, and does not bring messages back: those of a topic that was
-// made again and has none yet are known by the copy alone. What was damaged is kept, a line names it, and both copies are whole again.
-func TestDamagedListOfDeletedTopics(t *testing.T) {
+// A corrupt or missing tombstone file neither prevents a start nor resurrects messages. It is
+// logged and kept, and both copies are restored.
+func TestCorruptTombstones(t *testing.T) {
 	path := func(name string) string { return filepath.Join(memoryRoot, name) }
 	for name, corrupt := range map[string]func(t *testing.T, fsys sysio.FS, set base.Settings){
 		"a digit": func(t *testing.T, fsys sysio.FS, set base.Settings) {
@@ -90,7 +90,8 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 					if s, err = open(fsys, set, slog.New(slog.NewTextHandler(&log, nil)), nowMillis, nil); err != nil {
 						t.Fatal(err)
 					}
-					if got := strings.Count(log.String(), "used instead"); got != 1 || !strings.Contains(log.String(), path(datadir.TombstonesName)) {
+					if got := strings.Count(log.String(), "; using "); got != 1 ||
+						!strings.Contains(log.String(), path(datadir.TombstonesName)) {
 						t.Errorf("round %d: %d lines name the file: %s", round, got, log.String())
 					}
 					mustDispatch(t, s, 0)
@@ -103,7 +104,8 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 							t.Errorf("round %d: %s is %q, %v; want %q", round, name, data, err, whole)
 						}
 					}
-					if kept, err := sysio.ReadFile(fsys, path(datadir.TombstonesName+datadir.CorruptSuffix)); corruptedErr == nil && (err != nil || !bytes.Equal(kept, corrupted)) {
+					if kept, err := sysio.ReadFile(fsys, path(datadir.TombstonesName+datadir.CorruptSuffix)); corruptedErr == nil &&
+						(err != nil || !bytes.Equal(kept, corrupted)) {
 						t.Errorf("round %d: kept %q, %v; want %q", round, kept, err, corrupted)
 					}
 					end()
@@ -113,8 +115,8 @@ func TestDamagedListOfDeletedTopics(t *testing.T) {
 	}
 }
 
-// A start that fails behind a damaged list leaves the next one as wary as it was.
-func TestDamagedListAndAFailedStart(t *testing.T) {
+// If that recovery fails, the next one still does a full scan.
+func TestCorruptTombstonesAndFailedStart(t *testing.T) {
 	for _, messageKey := range []string{datadir.TombstonesName + "*", datadir.StateName + "*", datadir.TombstonesBackupName + "*"} {
 		t.Run(messageKey, func(t *testing.T) {
 			fsys, set := faultfs.New(), storetest.Settings(memoryRoot)
@@ -135,7 +137,7 @@ func TestDamagedListAndAFailedStart(t *testing.T) {
 			next := fsys.Kill()
 			s = openTest(t, next, set)
 			if got := s.Recovery().WithoutFolder; len(got) != 1 || got[0] != "Away" {
-				t.Errorf("topics without a folder: %v", got)
+				t.Errorf("topics without a directory: %v", got)
 			}
 			s.abandon()
 		})

@@ -68,7 +68,8 @@ func (s *Store) Topics() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// removeQueues deletes sealed queues and updates the state file. Otherwise recovery would miss them after a crash and scan the whole log.
+// removeQueues deletes sealed queues and updates the state file. Otherwise recovery would miss them
+// after a crash and scan the whole log.
 func (s *Store) removeQueues(queues []*Queue) error {
 	return s.queues.Delete(queues, func() { s.saveState(true) })
 }

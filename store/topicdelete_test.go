@@ -49,12 +49,12 @@ func expectNoDir(t *testing.T, fsys sysio.FS, path string) {
 	}
 }
 
-// A deleted topic stays deleted, whatever happens next, and a new one of its name begins at 0 (C15).
+// A deleted topic stays deleted after any kind of restart, and its successor starts at offset 0.
 func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 	ends := map[string]func(t *testing.T, fsys *faultfs.FS, s *Store) *faultfs.FS{
 		"running": nil,
 		"clean": func(t *testing.T, fsys *faultfs.FS, s *Store) *faultfs.FS {
-			mustDispatch(t, s, 0) // what there is already is passed over
+			mustDispatch(t, s, 0) // existing units are skipped
 			closeTest(t, s, true)
 			return fsys
 		},
@@ -128,8 +128,8 @@ func TestDeletedTopicDoesNotComeBack(t *testing.T) {
 	}
 }
 
-// A kill in the middle of a deletion: the next start ends it. A failure leaves a topic that takes nothing until the deletion
-// succeeded.
+// Recovery completes a deletion interrupted by a kill. After a failed deletion the topic rejects
+// appends until a retry succeeds.
 func TestInterruptedTopicDeletion(t *testing.T) {
 	for _, path := range []string{datadir.TombstonesName + "*", format.FileName(0), "0", "T"} {
 		t.Run(path, func(t *testing.T) {
@@ -143,7 +143,7 @@ func TestInterruptedTopicDeletion(t *testing.T) {
 			if path != "T" && err == nil {
 				t.Fatal("no error")
 			}
-			if path == "T" { // an empty folder does no harm
+			if path == "T" { // an empty directory does no harm
 				heal()
 				expectBodies(t, s, "T")
 				return
@@ -174,7 +174,7 @@ func TestInterruptedTopicDeletion(t *testing.T) {
 	}
 }
 
-// What was deleted is forgotten once the log begins behind it.
+// A tombstone is dropped once the log starts after it.
 func TestListOfDeletedTopics(t *testing.T) {
 	a := newAged(t)
 	sendAll(t, a.s, "Gone", "x", 1, true)
@@ -189,13 +189,14 @@ func TestListOfDeletedTopics(t *testing.T) {
 	}
 	line := fmt.Sprintf("%d,%d Gone2\n", a.s.Wrote(), a.s.LastStoreTime())
 	for _, name := range []string{datadir.TombstonesName, datadir.TombstonesBackupName} {
-		if data, err := sysio.ReadFile(a.fsys, "/s/"+name); err != nil || string(data) != datadir.TombstonesChecksum([]byte(line))+"\n"+line {
+		if data, err := sysio.ReadFile(a.fsys, "/s/"+name); err != nil ||
+			string(data) != datadir.TombstonesChecksum([]byte(line))+"\n"+line {
 			t.Errorf("%s: %q, %v", name, data, err)
 		}
 	}
 }
 
-// Code 306: queues of which everything has left the log begin anew.
+// Fully expired queues restart at offset 0.
 func TestCleanExpiredQueues(t *testing.T) {
 	a := newAged(t)
 	sendAll(t, a.s, "Old", "x", 3, true)

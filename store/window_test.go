@@ -15,7 +15,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// What this run has neither written nor scanned is not taken to be in memory.
+// Data that this run has neither written nor scanned is not hot.
 func TestOldLogIsNotHotAfterAStart(t *testing.T) {
 	fsys := faultfs.New()
 	set := storetest.Settings("/s")
@@ -31,7 +31,7 @@ func TestOldLogIsNotHotAfterAStart(t *testing.T) {
 	defer s.Close(false)
 	for range 2 {
 		if s.IsHot(last - 2000) {
-			t.Error("hot although nobody has read it")
+			t.Error("unread data is reported as hot")
 		}
 		send(t, s, s.Queue("T", 0), "new")
 		if !s.IsHot(last) {
@@ -47,8 +47,8 @@ func TestOldLogIsNotHotAfterAStart(t *testing.T) {
 	}
 }
 
-// dataReadAheadEnable=false concerns every descriptor that the log is read through; true concerns none.
-func TestReadAheadIsWhatTheKeySays(t *testing.T) {
+// dataReadAheadEnable applies to every descriptor that reads the log.
+func TestReadAheadSetting(t *testing.T) {
 	for _, readAhead := range []bool{true, false} {
 		x := faultfs.New()
 		var mu sync.Mutex
@@ -80,8 +80,7 @@ func TestReadAheadIsWhatTheKeySays(t *testing.T) {
 	}
 }
 
-// The keys arrive where they are used.
-func TestKeysOfMappingReachTheStore(t *testing.T) {
+func TestMappingSettings(t *testing.T) {
 	of := func(lines ...string) base.Settings {
 		cfg, _, err := config.Load(append([]string{"storePathRootDir=/s"}, lines...), func(string) string { return "" }, os.ReadFile)
 		if err != nil {
@@ -96,7 +95,8 @@ func TestKeysOfMappingReachTheStore(t *testing.T) {
 	if set := of(); set.Warm || set.Pwrite || !set.ReadAhead || set.WarmStepBytes != 16<<20 {
 		t.Errorf("defaults: %+v", set)
 	}
-	if set := of("warmMapedFileEnable=true", "flushLeastPagesWhenWarmMapedFile=3", "dataReadAheadEnable=false"); !set.Warm || set.ReadAhead || set.WarmStepBytes != 3*4096 {
+	if set := of("warmMapedFileEnable=true", "flushLeastPagesWhenWarmMapedFile=3", "dataReadAheadEnable=false"); !set.Warm ||
+		set.ReadAhead || set.WarmStepBytes != 3*4096 {
 		t.Errorf("set: %+v", set)
 	}
 	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.Warm || !set.Pwrite {

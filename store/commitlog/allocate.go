@@ -33,7 +33,8 @@ type allocator struct {
 }
 
 func newAllocator(l *CommitLog) *allocator {
-	return &allocator{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), changed: make(chan struct{})}
+	return &allocator{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}),
+		changed: make(chan struct{})}
 }
 
 // wake never blocks. It disarms allocateAt until the allocator has run.
@@ -311,7 +312,8 @@ func (l *CommitLog) DropUnused() error {
 	return errors.Join(err, l.fsys.SyncDir(l.set.LogDir))
 }
 
-// AwaitAllocator spins until all files ahead of the write offset exist. It lets tests measure disk usage. No append may be in progress and the disk must have space.
+// AwaitAllocator spins until all files ahead of the write offset exist. It lets tests measure disk
+// usage. No append may be in progress and the disk must have space.
 func (l *CommitLog) AwaitAllocator() {
 	for range 2 { // the first round may have read the write offset before the last append
 		l.alloc.wake()

@@ -269,7 +269,8 @@ func (l *CommitLog) assignOffsets(m *Message) {
 	}
 }
 
-// publish makes everything below pos readable and wakes the goroutines that work ahead. The caller holds mu.
+// publish makes everything below pos readable and wakes the goroutines that work ahead. The caller
+// holds mu.
 func (l *CommitLog) publish() message.PhyOffset {
 	end := int64(l.pos)
 	if end == l.wrote.Load() {

@@ -47,7 +47,8 @@ type CommitLog struct {
 
 	// storeTime mirrors lastStore. It is stored before wrote, and Sync loads it before wrote.
 	storeTime atomic.Int64
-	// flushedTime is the store time of the newest record known to be durable (checkpoint.physicMsgTimestamp).
+	// flushedTime is the store time of the newest record known to be durable
+	// (checkpoint.physicMsgTimestamp).
 	flushedTime atomic.Int64
 	// cleared means that the zeros of zeroFailedWrite may not be durable.
 	cleared atomic.Bool
@@ -62,7 +63,8 @@ type CommitLog struct {
 	// mappedFrom is the start of the oldest mapped file; hotFrom is where the hot window begins.
 	mappedFrom atomic.Int64
 	hotFrom    atomic.Int64
-	// residentFrom is the oldest position that this run has read or written: older pages may not be in memory.
+	// residentFrom is the oldest position that this run has read or written: older pages may not be
+	// in memory.
 	residentFrom message.PhyOffset
 
 	syncMu    sync.Mutex // serializes Sync
@@ -85,7 +87,8 @@ type CommitLog struct {
 	retired  []retiredView // owned by the caller of Tick
 }
 
-// New returns a log without files that takes its store times from now. See the package comment for the start-up sequence.
+// New returns a log without files that takes its store times from now. See the package comment for
+// the start-up sequence.
 func New(env base.Env, now func() message.Millis) *CommitLog {
 	set := env.Settings
 	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, fdCache: env.Files}
@@ -321,7 +324,9 @@ func (l *CommitLog) Segments() format.Segments {
 	return all
 }
 
-// Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the hot window (see HotWindow) and expiring the number of oldest files that retention may delete soon. It returns the number of mappings it closed.
+// Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the
+// hot window (see HotWindow) and expiring the number of oldest files that retention may delete
+// soon. It returns the number of mappings it closed.
 func (l *CommitLog) Tick(hotBytes int64, expiring int) (closed int) {
 	if l.noSpaceCause() != nil {
 		l.alloc.wake()
@@ -332,7 +337,8 @@ func (l *CommitLog) Tick(hotBytes int64, expiring int) (closed int) {
 	return closed
 }
 
-// Close releases all mappings and their descriptors. It writes nothing. The log must not be running.
+// Close releases all mappings and their descriptors. It writes nothing. The log must not be
+// running.
 func (l *CommitLog) Close() {
 	l.adoptOrphans()
 	for _, r := range l.retired {

@@ -12,8 +12,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// What left the hot window is unmapped after a grace, read with pread, and never promised to be hot; what is not durable yet
-// stays mapped, because the sync needs it.
+// Files that leave the hot window are unmapped after a grace period and then read with pread.
+// Unsynced files stay mapped.
 func TestHotWindowMovesOn(t *testing.T) {
 	fsys := faultfs.New()
 	l := openLog(t, fsys, storetest.Settings("/s"))
@@ -35,7 +35,7 @@ func TestHotWindowMovesOn(t *testing.T) {
 	for tick := range UnmapGraceTicks + 1 {
 		l.Tick(hot, 0)
 		if l.IsHot(0) || l.Slice(0, 10) != nil {
-			t.Fatal("an old position is said to be hot")
+			t.Fatal("an old offset is reported as hot")
 		}
 		if string(old) != copied { // would be SIGSEGV on a real file
 			t.Fatalf("a slice lost its bytes after %d ticks", tick)
@@ -61,9 +61,9 @@ func TestHotWindowMovesOn(t *testing.T) {
 	}
 }
 
-// A file ahead of need that could neither be used nor taken back is made anew, and a stop that cannot delete it leaves those in front of
-// it: the next start would refuse a gap.
-func TestFileAheadThatCannotBeTakenBack(t *testing.T) {
+// A file left by a failed create is recreated. If shutdown cannot delete it, the preceding files
+// stay too, so that the log has no gap.
+func TestLeftoverOfFailedCreate(t *testing.T) {
 	for _, removable := range []bool{true, false} {
 		t.Run(fmt.Sprint(removable), func(t *testing.T) {
 			fsys := faultfs.New()
@@ -79,7 +79,7 @@ func TestFileAheadThatCannotBeTakenBack(t *testing.T) {
 			unmap()
 			if removable {
 				if f, err := l.alloc.create(orphan, true); err != nil || f.start != orphan {
-					t.Fatalf("made anew: %v", err)
+					t.Fatalf("second create: %v", err)
 				}
 			} else {
 				defer fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: path})()

@@ -80,7 +80,8 @@ func (l *CommitLog) restoreOldest(f *mappedFile) {
 	l.files.Store(&fileTable{size: t.size, files: append([]*mappedFile{f}, t.files...)})
 }
 
-// adoptOrphans takes over the mappings of deleted files, to be closed like those that left the hot window.
+// adoptOrphans takes over the mappings of deleted files, to be closed like those that left the hot
+// window.
 func (l *CommitLog) adoptOrphans() {
 	l.tableMu.Lock()
 	defer l.tableMu.Unlock()
@@ -98,7 +99,8 @@ type DeletedFile struct {
 	size int64
 }
 
-// Mapped reports whether readers may still hold slices of the file. It must not be shrunk until they cannot.
+// Mapped reports whether readers may still hold slices of the file. It must not be shrunk until
+// they cannot.
 func (d *DeletedFile) Mapped() bool { return d.f.mapped.Load() }
 
 // Size returns the number of bytes not yet freed.

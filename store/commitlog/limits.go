@@ -27,7 +27,8 @@ const (
 	// prewriteStepBytes is the size of one prewrite. It is small because a log sync may queue after
 	// it.
 	prewriteStepBytes = 256 << 10
-	// lockedFilesMax is how many files of the log are locked into memory: the one being written and the next.
+	// lockedFilesMax is how many files of the log are locked into memory: the one being written and
+	// the next.
 	lockedFilesMax = 2
 	// lockedMemoryPercent bounds locked bytes as a share of available plus locked memory.
 	lockedMemoryPercent = 50

@@ -103,7 +103,8 @@ func (f *mappedFile) syncRange(fsys sysio.FS, from, to int64, whole bool) error 
 	return err
 }
 
-// fileTable is the log's files, oldest first, contiguous and of equal size. It is immutable; a change publishes a new one.
+// fileTable is the log's files, oldest first, contiguous and of equal size. It is immutable; a
+// change publishes a new one.
 type fileTable struct {
 	size  int64
 	files []*mappedFile

@@ -14,7 +14,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// aheadWatch notes the syncs of the log that were not by CommitLog.Sync: they begin behind what was appended.
+// aheadWatch records the prewriter's syncs, which start past the write offset.
 type aheadWatch struct {
 	mu      sync.Mutex
 	wrote   func() message.PhyOffset
@@ -46,7 +46,7 @@ func watchAhead(x *faultfs.FS) *aheadWatch {
 	return w
 }
 
-// begin is for a store that is open now.
+// begin starts recording.
 func (w *aheadWatch) begin(l *CommitLog) {
 	w.mu.Lock()
 	w.wrote = l.Wrote
@@ -76,16 +76,18 @@ func fill(t *testing.T, l *CommitLog, end message.PhyOffset) {
 	}
 }
 
-// In SYNC_FLUSH a bounded part ahead of the log is written, beyond the toucher's window, in small steps and each byte once.
-func TestSyncFlushWritesAhead(t *testing.T) {
+// With SYNC_FLUSH the prewriter keeps a bounded lead, works in small steps and writes each byte
+// once.
+func TestSyncFlushPrewrites(t *testing.T) {
 	x := faultfs.New()
 	w := watchAhead(x)
 	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
 	w.begin(l)
-	for end := message.PhyOffset(prefaultWindowBytes / 2); end <= prefaultWindowBytes; end += prefaultWindowBytes / 2 { // beyond the file's end
+	// beyond the file's end
+	for end := message.PhyOffset(prefaultWindowBytes / 2); end <= prefaultWindowBytes; end += prefaultWindowBytes / 2 {
 		fill(t, l, end)
 		l.prewrite.wake() // as the ticker does
-		testutil.Eventually(t, "the background work", w.reached(int64(l.Wrote())+prewriteBytes-prewriteStepBytes))
+		testutil.Eventually(t, "the prewriter to reach its lead", w.reached(int64(l.Wrote())+prewriteBytes-prewriteStepBytes))
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -94,8 +96,8 @@ func TestSyncFlushWritesAhead(t *testing.T) {
 	}
 }
 
-// ASYNC_FLUSH writes nothing ahead; warmMapedFileEnable does without waiting for the log, from the end of the toucher's window on.
-func TestWhoWritesAhead(t *testing.T) {
+// The prewriter runs with SYNC_FLUSH on a mapped log and with warmMapedFileEnable.
+func TestPrewriterModes(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(*base.Settings)
@@ -110,11 +112,12 @@ func TestWhoWritesAhead(t *testing.T) {
 			l := openLog(t, faultfs.New(), storetest.Settings("/s", largeFiles, c.change))
 			if !c.ahead {
 				if l.prewrite != nil {
-					t.Error("somebody writes ahead")
+					t.Error("unexpected prewriter")
 				}
 				return
 			}
-			testutil.Eventually(t, "the background work", func() bool { return l.Warm().AheadBytes > prefaultWindowBytes })
+			testutil.Eventually(t, "the prewriter to pass the prefault window",
+				func() bool { return l.Warm().AheadBytes > prefaultWindowBytes })
 		})
 	}
 }

@@ -6,7 +6,8 @@ import (
 	"peregrine/internal/message"
 )
 
-// Sequence assigns the queue offsets of one queue. It is the only per-queue state that Append touches. The zero value starts at 0.
+// Sequence assigns the queue offsets of one queue. It is the only per-queue state that Append
+// touches. The zero value starts at 0.
 type Sequence struct {
 	next     atomic.Int64 // written under the append lock
 	closed   atomic.Bool  // the queue is being deleted; set under the append lock
@@ -33,7 +34,9 @@ func (l *CommitLog) RaiseNext(s *Sequence, next message.QueueOffset) {
 	s.Reset(max(s.Next(), next))
 }
 
-// CloseSequences makes further appends to seqs fail with ErrQueueGone. It returns the end of the log and the newest store time at that moment. No record of theirs lies past that end, not even one left by a failed write.
+// CloseSequences makes further appends to seqs fail with ErrQueueGone. It returns the end of the
+// log and the newest store time at that moment. No record of theirs lies past that end, not even
+// one left by a failed write.
 func (l *CommitLog) CloseSequences(seqs []*Sequence) (message.PhyOffset, message.Millis, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -43,7 +46,8 @@ func (l *CommitLog) CloseSequences(seqs []*Sequence) (message.PhyOffset, message
 	return l.pos, l.lastStore, l.zeroFailedWrite(l.pos)
 }
 
-// CloseSequencesIf closes each seqs[i] for which selected(i) is true. selected runs under the append lock. After an error none is closed.
+// CloseSequencesIf closes each seqs[i] for which selected(i) is true. selected runs under the
+// append lock. After an error none is closed.
 func (l *CommitLog) CloseSequencesIf(seqs []*Sequence, selected func(i int) bool) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -17,7 +17,7 @@ func counted(times *stagetime.Times) (n uint64) {
 	return n
 }
 
-// An append that found the lock free is no wait; one that had to wait counts once, with its time. Pages ahead of the log count from the start on.
+// Only contended appends count as lock waits. Prefault steps count from the start.
 func TestStageTimesOfAppends(t *testing.T) {
 	l := openLog(t, faultfs.New(), storetest.Settings("/s"))
 	q := new(Sequence)
@@ -29,7 +29,7 @@ func TestStageTimesOfAppends(t *testing.T) {
 	if counted(&waits) != 0 || counted(&populate) == 0 {
 		t.Errorf("%d waits for a free lock, %d steps of pages", counted(&waits), counted(&populate))
 	}
-	testutil.Eventually(t, "the background work", func() bool {
+	testutil.Eventually(t, "a contended append", func() bool {
 		l.mu.Lock()
 		done := make(chan struct{})
 		go func() {
@@ -37,7 +37,7 @@ func TestStageTimesOfAppends(t *testing.T) {
 			batch := []Message{{Queue: q, Record: storetest.NewRecord("T", 0, "waits")}}
 			l.Append(batch)
 		}()
-		time.Sleep(2 * time.Millisecond) // the goroutine may not have come by then: once more
+		time.Sleep(2 * time.Millisecond) // retried if the goroutine has not blocked by then
 		l.mu.Unlock()
 		<-done
 		waits = stagetime.Times{}

@@ -17,13 +17,13 @@ import (
 	"peregrine/store/storetest"
 )
 
-const warmSegment = 24 << 20 // larger than the toucher's window
+const warmSegment = 24 << 20 // larger than the prefault window
 
-// pageWatch notes what is done to the pages of the log's files.
+// pageWatch records page operations on log files.
 type pageWatch struct {
 	mu        sync.Mutex
-	populated map[string][]bool // by file, a value a page
-	dirty     int64             // touched by the warmer and not written yet
+	populated map[string][]bool // by file and page
+	dirty     int64             // populated by the prewriter but not yet synced
 	dirtyMax  int64
 	locked    map[string]bool
 	tries     map[string]int // locks, by file
@@ -78,17 +78,16 @@ func (w *pageWatch) unpopulated(name string) (n int) {
 	return n
 }
 
-// With warmMapedFileEnable the file being written and the next one are touched to the last page, written in pieces of
-// flushLeastPagesWhenWarmMapedFile and locked; a full file is unlocked once it is durable. Without the key nothing beyond the
-// window is touched.
-func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
+// With warmMapedFileEnable the current and the next file are fully populated, synced in steps of
+// flushLeastPagesWhenWarmMapedFile and locked. A full file is unlocked once it is durable.
+func TestWarmUpPopulatesAndLocksFiles(t *testing.T) {
 	const step = 64 * sysio.PageSize
 	x := faultfs.New()
 	w := watchPages(x)
 	l := openLog(t, x, storetest.Settings("/s", func(set *base.Settings) {
 		set.SegmentBytes, set.Warm, set.WarmStepBytes = warmSegment, true, step
 	}))
-	testutil.Eventually(t, "the background work", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
+	testutil.Eventually(t, "two locked files", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
 	for _, name := range []string{format.FileName(0), format.FileName(warmSegment)} {
 		if n := w.unpopulated(name); n != 0 {
 			t.Errorf("%s: %d pages are not touched", name, n)
@@ -108,7 +107,7 @@ func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 		appendBody(t, l, q, strings.Repeat("x", 1<<20))
 	}
 	l.prewrite.wake()
-	testutil.Eventually(t, "the background work", func() bool { return w.unpopulated(format.FileName(2*warmSegment)) == 0 })
+	testutil.Eventually(t, "the third file to be populated", func() bool { return w.unpopulated(format.FileName(2*warmSegment)) == 0 })
 	w.mu.Lock()
 	if !w.locked[format.FileName(0)] {
 		t.Error("a file that is not durable was unlocked")
@@ -118,21 +117,21 @@ func TestWarmedFilesAreTouchedWholeAndLocked(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.prewrite.wake() // as the ticker does
-	testutil.Eventually(t, "the background work", func() bool {
+	testutil.Eventually(t, "the locks to move", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		return !w.locked[format.FileName(0)] && w.locked[format.FileName(warmSegment)] && w.locked[format.FileName(2*warmSegment)]
 	})
-	testutil.Eventually(t, "the background work", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
+	testutil.Eventually(t, "two locked files", func() bool { return l.Warm().LockedBytes == 2*warmSegment })
 }
 
-func TestColdFilesAreTouchedInTheWindowOnly(t *testing.T) {
+func TestPrefaultStaysInWindow(t *testing.T) {
 	x := faultfs.New()
 	w := watchPages(x)
 	l := openLog(t, x, storetest.Settings("/s", func(set *base.Settings) { set.SegmentBytes = warmSegment }))
 	l.prefault.wake()
 	const outside = (warmSegment - prefaultWindowBytes) / sysio.PageSize
-	testutil.Eventually(t, "the background work", func() bool { return w.unpopulated(format.FileName(0)) <= outside })
+	testutil.Eventually(t, "the prefault window", func() bool { return w.unpopulated(format.FileName(0)) <= outside })
 	if n := w.unpopulated(format.FileName(0)); n != outside {
 		t.Errorf("%d pages are not touched, want %d", n, outside)
 	}
@@ -141,8 +140,8 @@ func TestColdFilesAreTouchedInTheWindowOnly(t *testing.T) {
 	}
 }
 
-// What may not be locked is said once, with path and limit; each file is tried once, and messages flow.
-func TestRefusedLocksAreSaidOnce(t *testing.T) {
+// A lock failure is logged once, with path and limit. Each file is tried once and appends continue.
+func TestLockFailureIsLoggedOnce(t *testing.T) {
 	var lines testutil.Log
 	x := faultfs.New()
 	w := watchPages(x)
@@ -153,7 +152,7 @@ func TestRefusedLocksAreSaidOnce(t *testing.T) {
 		appendBody(t, l, q, strings.Repeat("x", 1000))
 		l.prewrite.wake()
 	}
-	testutil.Eventually(t, "the background work", func() bool {
+	testutil.Eventually(t, "a lock attempt", func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		return len(w.tries) > 0
@@ -172,13 +171,13 @@ func TestRefusedLocksAreSaidOnce(t *testing.T) {
 		}
 	}
 	if l.Warm().LockedBytes != 0 {
-		t.Errorf("%d bytes are said to be locked", l.Warm().LockedBytes)
+		t.Errorf("%d bytes reported as locked", l.Warm().LockedBytes)
 	}
 }
 
-// A write ahead that fails says so once and is given up for its file. The kernel reports the failure to the log's descriptor as well, and the log
-// cannot tell it from one of its own pages: it ends, as after each failed sync.
-func TestFailedWriteAheadEndsTheLog(t *testing.T) {
+// A failed prewrite is logged once. The kernel also reports it on the log's descriptor, so the next
+// sync fails permanently.
+func TestFailedPrewriteFailsTheLog(t *testing.T) {
 	var lines testutil.Log
 	x := faultfs.New()
 	x.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: format.FileName(0), Times: 1})
@@ -189,7 +188,7 @@ func TestFailedWriteAheadEndsTheLog(t *testing.T) {
 		}
 	})
 	l, stop := openLoggedLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles), &lines)
-	testutil.Eventually(t, "the background work", failed.Load)
+	testutil.Eventually(t, "the prewrite to fail", failed.Load)
 	for range 100 {
 		l.prewrite.wake()
 		appendBody(t, l, new(Sequence), "not durable")
@@ -201,18 +200,18 @@ func TestFailedWriteAheadEndsTheLog(t *testing.T) {
 		t.Errorf("further appends: %v", err)
 	}
 	stop()
-	if n := strings.Count(lines.String(), "is not written ahead completely"); n != 1 {
+	if n := strings.Count(lines.String(), "commitlog prewrite failed"); n != 1 {
 		t.Errorf("%d lines: %s", n, lines.String())
 	}
 }
 
-// On a disk that is nearly full the log gets its blocks in steps, and nothing is written ahead: no more than has to be, and no page without a block.
-func TestNothingIsWrittenAheadOnANearlyFullDisk(t *testing.T) {
+// On a nearly full disk files are allocated in steps and not prewritten.
+func TestNoPrewriteOnNearlyFullDisk(t *testing.T) {
 	x := faultfs.New()
 	x.SetCapacity(2*allocateStepBytes+allocateStepBytes/8, 0)
 	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, func(set *base.Settings) { set.SegmentBytes = 2 * allocateStepBytes }))
 	f := l.files.Load().files[0]
-	testutil.Eventually(t, "the background work", func() bool { return f.allocated.Load() == allocateStepBytes })
+	testutil.Eventually(t, "the first allocation step", func() bool { return f.allocated.Load() == allocateStepBytes })
 	w := newPrewriter(l)
 	defer w.side.close()
 	if w.step() {
@@ -220,8 +219,8 @@ func TestNothingIsWrittenAheadOnANearlyFullDisk(t *testing.T) {
 	}
 	x.SetCapacity(0, 0)
 	l.alloc.wake()
-	testutil.Eventually(t, "the background work", func() bool { return f.allocated.Load() == f.size })
+	testutil.Eventually(t, "full allocation", func() bool { return f.allocated.Load() == f.size })
 	if !w.step() {
-		t.Error("nothing is written ahead although there is room")
+		t.Error("no prewrite although space is available")
 	}
 }

@@ -12,8 +12,9 @@ import (
 type ReadMode uint8
 
 const (
-	// NonBlocking reads the queue's ring and the page cache only, so it is safe on an event loop. It yields only units written by this
-	// process; the records of older units have not been validated (see Queue.ReadRecord).
+	// NonBlocking reads the queue's ring and the page cache only, so it is safe on an event loop.
+	// It yields only units written by this process; the records of older units have not been
+	// validated (see Queue.ReadRecord).
 	NonBlocking ReadMode = iota
 	// Blocking reads the files when the ring does not have the units.
 	Blocking
@@ -42,15 +43,16 @@ type Cursor struct {
 	err   error
 }
 
-// Cursor returns a cursor over the offsets [from, end); it also stops at Max. The cursor reads into buf, which must not be empty.
-// buf escapes to the heap, so hot paths should reuse one.
+// Cursor returns a cursor over the offsets [from, end); it also stops at Max. The cursor reads into
+// buf, which must not be empty. buf escapes to the heap, so hot paths should reuse one.
 //
 // hot: 0 allocs
 func (q *Queue) Cursor(from, end message.QueueOffset, buf []format.Unit, mode ReadMode) Cursor {
 	return Cursor{q: q, buf: buf, first: from, end: end, batch: len(buf), mode: mode}
 }
 
-// Expect limits the next read to n units, for callers that will probably stop there. Later reads fill the whole buffer.
+// Expect limits the next read to n units, for callers that will probably stop there. Later reads
+// fill the whole buffer.
 func (c *Cursor) Expect(n int) { c.batch = max(1, min(n, len(c.buf))) }
 
 // Next advances to the next unit. It returns false at the end of the range or on an error.
@@ -64,11 +66,12 @@ func (c *Cursor) Next() bool {
 // Unit returns the current unit. It is valid until the next call to Next.
 func (c *Cursor) Unit() *format.Unit { return &c.buf[c.i] }
 
-// Offset returns the offset of the current unit or, once Next has returned false, the first offset that was not yielded.
+// Offset returns the offset of the current unit or, once Next has returned false, the first offset
+// that was not yielded.
 func (c *Cursor) Offset() message.QueueOffset { return c.first + message.QueueOffset(c.i) }
 
-// Err returns why Next returned false: nil at the end of the range, ErrWouldBlock in NonBlocking mode, and ErrOutOfRange (below Min)
-// or an I/O error in Blocking mode.
+// Err returns why Next returned false: nil at the end of the range, ErrWouldBlock in NonBlocking
+// mode, and ErrOutOfRange (below Min) or an I/O error in Blocking mode.
 func (c *Cursor) Err() error { return c.err }
 
 func (c *Cursor) fill() bool {
@@ -93,7 +96,8 @@ func (q *Queue) UnitAt(offset message.QueueOffset) (format.Unit, error) {
 	return one[0], err
 }
 
-// readBatch reads units from the cheapest source that has them. It returns an error only if it read none.
+// readBatch reads units from the cheapest source that has them. It returns an error only if it read
+// none.
 func (q *Queue) readBatch(dst []format.Unit, from message.QueueOffset, mode ReadMode) (n int, err error) {
 	n, inRing := q.Units(dst, from)
 	switch {

@@ -11,13 +11,15 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Seal makes further appends to queues fail with ErrQueueGone and returns a tombstone that covers all their records. The queues accept units until Delete.
+// Seal makes further appends to queues fail with ErrQueueGone and returns a tombstone that covers
+// all their records. The queues accept units until Delete.
 func (t *Table) Seal(queues []*Queue) (datadir.Tombstone, error) {
 	end, stored, err := t.log.CloseSequences(sequences(queues))
 	return datadir.Tombstone{At: end, Time: stored}, err
 }
 
-// SealEmpty seals those of queues whose messages have all been dispatched and have expired, marks them as gone and returns them.
+// SealEmpty seals those of queues whose messages have all been dispatched and have expired, marks
+// them as gone and returns them.
 func (t *Table) SealEmpty(queues []*Queue) (sealed []*Queue, err error) {
 	err = t.log.CloseSequencesIf(sequences(queues), func(i int) bool {
 		q := queues[i]

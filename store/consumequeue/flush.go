@@ -117,7 +117,8 @@ func (q *Queue) syncFile(key base.FileKey) error {
 	return open.File.Datasync()
 }
 
-// SyncFailed reports whether a Flush has ever failed. The kernel may have dropped the pages, so a later success proves nothing.
+// SyncFailed reports whether a Flush has ever failed. The kernel may have dropped the pages, so a
+// later success proves nothing.
 func (t *Table) SyncFailed() bool { return t.syncFailed.Load() }
 
 // markDirty schedules the queue for the next Flush. The caller holds writeMu.

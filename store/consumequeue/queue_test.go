@@ -19,7 +19,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// numbered returns count units that follow each other from record n on.
+// numbered returns the units of count consecutive records, starting with record n.
 func numbered(n, count int) []format.Unit {
 	units := make([]format.Unit, count)
 	for i := range units {
@@ -28,12 +28,12 @@ func numbered(n, count int) []format.Unit {
 	return units
 }
 
-// The bytes of a unit and of a pre-blank one are the original's.
-func TestUnitBytesAreTheOriginals(t *testing.T) {
+func TestUnitBytesMatchApache(t *testing.T) {
 	root := t.TempDir()
 	table := openTable(t, sysio.OS{}, storetest.Settings(root))
 	q := table.Queue("T", 0)
-	if err := q.AppendUnits(2, []format.Unit{{Phy: 0x0102030405060708, Size: 0x15F, Tags: 2598919}, {Phy: 1, Size: 2, Tags: -2147483648}}); err != nil {
+	if err := q.AppendUnits(2, []format.Unit{{Phy: 0x0102030405060708, Size: 0x15F, Tags: 2598919},
+		{Phy: 1, Size: 2, Tags: -2147483648}}); err != nil {
 		t.Fatal(err)
 	}
 	got, err := os.ReadFile(filepath.Join(root, format.QueueDirName, "T", "0", format.FileName(0)))
@@ -53,7 +53,8 @@ func TestUnitBytesAreTheOriginals(t *testing.T) {
 func TestUnitsAreAppendedOnce(t *testing.T) {
 	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
 	q := table.Queue("T", 0)
-	for _, step := range []struct{ first, count, max int }{{0, 5, 5}, {0, 5, 5}, {3, 4, 7}, {7, 300, 307}, {100, 207, 307}, {306, 1, 307}, {307, 200, 507}} {
+	for _, step := range []struct{ first, count, max int }{{0, 5, 5}, {0, 5, 5}, {3, 4, 7}, {7, 300, 307}, {100, 207, 307},
+		{306, 1, 307}, {307, 200, 507}} {
 		if err := q.AppendUnits(message.QueueOffset(step.first), numbered(step.first, step.count)); err != nil {
 			t.Fatal(err)
 		}
@@ -81,7 +82,7 @@ func TestUnitsAreAppendedOnce(t *testing.T) {
 	}
 }
 
-// The memory of a queue is bounded: what is older is read from the files.
+// The ring is bounded; older units come from the files.
 func TestRingKeepsTheNewestUnits(t *testing.T) {
 	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
 	q := table.Queue("T", 0)
@@ -131,7 +132,7 @@ func TestRingsShareABudget(t *testing.T) {
 		t.Fatal("every queue has kept its ring")
 	}
 	if _, hot := q.Units(make([]format.Unit, 1), q.Max()-1); hot {
-		t.Error("units are said to be in memory that is gone")
+		t.Error("a freed ring still reports units")
 	}
 	if err := q.AppendUnits(q.Max(), numbered(ringUnitsMax, 3)); err != nil {
 		t.Fatal(err)
@@ -142,7 +143,8 @@ func TestRingsShareABudget(t *testing.T) {
 	}
 }
 
-// Gaps are filled, so that no later entry shifts; an offset that cannot be right costs its record only.
+// Gaps are filled so that later units do not shift. An implausible offset is rejected without
+// affecting the queue.
 func TestGapsKeepOffsets(t *testing.T) {
 	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
 	fresh := table.Queue("T", 1)
@@ -173,7 +175,7 @@ func TestGapsKeepOffsets(t *testing.T) {
 	}
 }
 
-// A full disk is an error and no more: the same call succeeds later, nothing is there twice.
+// A failed write can be retried without duplicating units.
 func TestFailedUnitWritesCanBeRepeated(t *testing.T) {
 	fsys := faultfs.New()
 	table := openTable(t, fsys, storetest.Settings("/s"))
@@ -184,7 +186,7 @@ func TestFailedUnitWritesCanBeRepeated(t *testing.T) {
 	} {
 		first := q.Max()
 		if f.Op != faultfs.OpMkdir {
-			f.Path = "/s/consumequeue/T/0/*" // the log's files are made meanwhile
+			f.Path = "/s/consumequeue/T/0/*"
 		}
 		remove := fsys.Inject(f)
 		units := numbered(int(first), 250) // in two files
@@ -207,7 +209,7 @@ func TestFailedUnitWritesCanBeRepeated(t *testing.T) {
 	}
 }
 
-func TestQueuesAreFoundWhileOthersAreMade(t *testing.T) {
+func TestConcurrentQueueCreation(t *testing.T) {
 	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
 	if table.Lookup([]byte("T"), 0) != nil || table.Lookup([]byte("T"), -1) != nil {
 		t.Error("a queue that was never seen")
@@ -248,7 +250,7 @@ func TestQueuesAreFoundWhileOthersAreMade(t *testing.T) {
 }
 
 func TestUnitsAllocateNothing(t *testing.T) {
-	const batches = 1000 // the store's ticker may allocate once or twice meanwhile, which is less than 1 for each
+	const batches = 1000
 	oneFile := func(set *base.Settings) { set.QueueFileBytes = (2*ringUnitsMax + 32*(batches+2)) * format.UnitBytes }
 	table := openTable(t, sysio.OS{}, storetest.Settings(t.TempDir(), oneFile))
 	q := table.Queue("T", 0)
@@ -268,7 +270,7 @@ func TestUnitsAllocateNothing(t *testing.T) {
 	}
 }
 
-// A topic of many queues goes at the cost of one copy, not of one for each of them: sends to new queues wait for it.
+// Removal blocks queue creation, so it must not be quadratic.
 func TestRemovingQueuesCopiesTheirTopicOnce(t *testing.T) {
 	const count = 200
 	type full struct {
@@ -276,7 +278,7 @@ func TestRemovingQueuesCopiesTheirTopicOnce(t *testing.T) {
 		queues []*Queue
 	}
 	var tables []full
-	for range 2 { // AllocsPerRun calls once more than it counts
+	for range 2 { // AllocsPerRun makes an extra warm-up call
 		f := full{table: openTable(t, faultfs.New(), storetest.Settings("/s"))}
 		for i := range count {
 			f.queues = append(f.queues, f.table.Queue("T", message.QueueID(i)))

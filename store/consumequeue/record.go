@@ -84,7 +84,8 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 	}
 	n := min(int(u.Size), commitlog.RecordFirstBytes)
 	b, err := t.log.ReadAtMost(dst, u.Phy, n)
-	if err == nil && n < int(u.Size) && format.HasPhyOffset(b[len(dst):], u.Phy) && binary.BigEndian.Uint32(b[len(dst):]) == uint32(u.Size) {
+	if err == nil && n < int(u.Size) && format.HasPhyOffset(b[len(dst):], u.Phy) &&
+		binary.BigEndian.Uint32(b[len(dst):]) == uint32(u.Size) {
 		b, err = t.log.ReadAtMost(dst, u.Phy, int(u.Size)) // the record confirms the size
 	}
 	if err != nil {
@@ -99,7 +100,8 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 	case err != nil:
 		return dst, q.reportCorrupt(offset, u, err)
 	case v.QueueOffset != offset || v.QueueID != q.id || string(v.Topic) != q.topic:
-		return dst, q.reportCorrupt(offset, u, fmt.Errorf("the record belongs to offset %d of queue %d of topic %.127q", v.QueueOffset, v.QueueID, v.Topic))
+		return dst, q.reportCorrupt(offset, u, fmt.Errorf("the record belongs to offset %d of queue %d of topic %.127q",
+			v.QueueOffset, v.QueueID, v.Topic))
 	}
 	return b, nil
 }

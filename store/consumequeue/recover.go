@@ -21,10 +21,12 @@ func (t *Table) MarkCorrupt(phy message.PhyOffset) { t.corrupt[phy] = true }
 // IsCorrupt reports whether MarkCorrupt was called for phy.
 func (t *Table) IsCorrupt(phy message.PhyOffset) bool { return t.corrupt[phy] }
 
-// SetRecoveredEnd records where the log ended at start-up. Records before end may already have a unit at a different offset.
+// SetRecoveredEnd records where the log ended at start-up. Records before end may already have a
+// unit at a different offset.
 func (t *Table) SetRecoveredEnd(end message.PhyOffset) { t.recoveredEnd = end }
 
-// StartOffset returns the log offset of the topic's tombstone, or 0. Earlier records belong to a deleted generation of the topic.
+// StartOffset returns the log offset of the topic's tombstone, or 0. Earlier records belong to a
+// deleted generation of the topic.
 func (q *Queue) StartOffset() message.PhyOffset { return q.startOffset }
 
 // ReloadTombstone updates StartOffset after the topic's tombstone has changed.
@@ -33,7 +35,8 @@ func (q *Queue) ReloadTombstone() { q.startOffset = q.table.tombstones.StartOffs
 // HasFiles reports whether the queue exists on disk.
 func (q *Queue) HasFiles() bool { return q.firstFile >= 0 }
 
-// FirstStored returns the first offset of the oldest file, or 0 without files. It can be less than Min.
+// FirstStored returns the first offset of the oldest file, or 0 without files. It can be less than
+// Min.
 func (q *Queue) FirstStored() message.QueueOffset {
 	return message.QueueOffset(q.firstFile / format.UnitBytes)
 }
@@ -52,7 +55,8 @@ func (q *Queue) Restore(saved *datadir.QueueState) {
 	q.min.Store(int64(saved.Min))
 }
 
-// Snapshot returns the queue's entry for the state file. If running is set, its Max is the end of the durable units.
+// Snapshot returns the queue's entry for the state file. If running is set, its Max is the end of
+// the durable units.
 func (q *Queue) Snapshot(running bool) (datadir.QueueState, error) {
 	q.writeMu.Lock()
 	defer q.writeMu.Unlock()
@@ -149,7 +153,8 @@ func (q *Queue) ReplaceUnit(offset message.QueueOffset, u format.Unit) error {
 	return q.write(offset, []format.Unit{u}, 1)
 }
 
-// Shorten lowers Max and Next to keep in memory only. The units after it stay in the files as the queue's tail.
+// Shorten lowers Max and Next to keep in memory only. The units after it stay in the files as the
+// queue's tail.
 func (q *Queue) Shorten(keep message.QueueOffset) {
 	synced := q.synced // a unit before keep may have been replaced
 	q.setEnd(keep)
@@ -240,7 +245,8 @@ func (q *Queue) Reset(limit message.QueueOffset) error {
 	return q.table.fsys.SyncDir(q.dir())
 }
 
-// Purge removes what is left of a deleted topic's queue, ext files and directories included. The queue restarts at offset 0.
+// Purge removes what is left of a deleted topic's queue, ext files and directories included. The
+// queue restarts at offset 0.
 func (q *Queue) Purge() error {
 	if err := q.removeFiles(); err != nil {
 		return fmt.Errorf("store: remove queue of deleted topic: %w", err)

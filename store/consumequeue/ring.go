@@ -10,8 +10,8 @@ import (
 // ringUnitBytes is the size of a Unit in memory.
 const ringUnitBytes = 24
 
-// unitRing holds the newest units of one queue, [end-count, end). The slot of offset o is o & (len-1). Not safe for more
-// than one goroutine; Queue.ringMu guards it.
+// unitRing holds the newest units of one queue, [end-count, end). The slot of offset o is o &
+// (len-1). Not safe for more than one goroutine; Queue.ringMu guards it.
 type unitRing struct {
 	units []format.Unit // length 0 or a power of two from ringUnitsMin to ringUnitsMax
 	count int

@@ -15,7 +15,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Table holds all queues of a store and the resources they share. Lookups take no lock; creating a topic copies one shard.
+// Table holds all queues of a store and the resources they share. Lookups take no lock; creating a
+// topic copies one shard.
 type Table struct {
 	fsys       sysio.FS
 	set        base.Settings
@@ -49,7 +50,8 @@ type Table struct {
 	reports corruptionReports // corruption that readers found after recovery
 }
 
-// NewTable returns an empty table. onCorrupt is called once, on the reader's goroutine, when Queue.ReadRecord first finds corruption.
+// NewTable returns an empty table. onCorrupt is called once, on the reader's goroutine, when
+// Queue.ReadRecord first finds corruption.
 func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrupt func()) *Table {
 	t := &Table{
 		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones, onCorrupt: onCorrupt,

@@ -21,7 +21,9 @@ type Dir struct {
 	locks io.Closer
 }
 
-// Open locks, validates and if necessary creates the directory. It returns a *base.LockedError if another process uses it, and a *base.RefusedError, with nothing changed, if its contents cannot be served.
+// Open locks, validates and if necessary creates the directory. It returns a *base.LockedError if
+// another process uses it, and a *base.RefusedError, with nothing changed, if its contents cannot
+// be served.
 func Open(env base.Env) (*Dir, error) {
 	locks, lay, run, err := claim(env.FS, env.Settings)
 	if err != nil {

@@ -1,4 +1,6 @@
-// Package datadir manages a store directory as a whole: its locks, the validation of its layout, and the small metadata files (abort, checkpoint, peregrine.state and peregrine.deleted).
+// Package datadir manages a store directory as a whole: its locks, the validation of its layout,
+// and the small metadata files (abort, checkpoint, peregrine.state and peregrine.deleted).
 //
-// Validation precedes any write. A directory that recovery could misinterpret, such as one with other file sizes or an unmounted log, is refused with advice and left unchanged.
+// Validation precedes any write. A directory that recovery could misinterpret, such as one with
+// other file sizes or an unmounted log, is refused with advice and left unchanged.
 package datadir

@@ -78,7 +78,8 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 	if err := lay.readTombstones(fsys, set); err != nil {
 		return nil, err
 	}
-	for _, check := range []func(sysio.FS, base.Settings) error{lay.inspectLog, lay.checkFileNames, lay.inspectQueues, lay.inspectExt, lay.inspectIndex, lay.checkLogPresent} {
+	for _, check := range []func(sysio.FS, base.Settings) error{lay.inspectLog, lay.checkFileNames, lay.inspectQueues,
+		lay.inspectExt, lay.inspectIndex, lay.checkLogPresent} {
 		if err := lay.deferRepairable(check(fsys, set)); err != nil {
 			return nil, err
 		}
@@ -159,7 +160,8 @@ func (lay *Layout) inspectLog(fsys sysio.FS, set base.Settings) error {
 			switch {
 			case err != nil:
 				return fmt.Errorf("store: %w", err)
-			case !last && f.Size == 0 && lay.Crashed && f.Start >= int64(lay.Checkpoint.LogicsPhysicalOffset) && !openedThisBoot(fsys, set.Root):
+			case !last && f.Size == 0 && lay.Crashed && f.Start >= int64(lay.Checkpoint.LogicsPhysicalOffset) &&
+				!openedThisBoot(fsys, set.Root):
 			case !last:
 				err = lay.deferRepairable(wrongLengthError(set, files, f))
 			case len(files) == 1 && f.Size > 0:

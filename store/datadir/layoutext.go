@@ -55,7 +55,8 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 	// For reading alone, the length of a queue's first file does not matter.
 	if f, other := otherSize(lay.Ext, set.ExtFileBytes); other && set.ExtWrite {
 		return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueueExt); "+
-			"the directory was created with mappedFileSizeConsumeQueueExt=%d; if not, delete %s, which disables tag filtering for existing messages",
+			"the directory was created with mappedFileSizeConsumeQueueExt=%d; if not, delete %s, "+
+			"which disables tag filtering for existing messages",
 			f.Size, set.ExtFileBytes, f.Size, format.ExtDirName)
 	}
 	return nil

@@ -46,17 +46,20 @@ files:
 		if f.size == want || lay.Crashed && i == len(lay.Index)-1 && f.size < want {
 			continue
 		}
-		err := &base.RefusedError{Path: filepath.Join(set.IndexDir, f.Name), Reason: fmt.Sprintf("file has %d bytes, expected %d (40 + 4*maxHashSlotNum + 20*maxIndexNum); "+
-			"configure the values it was created with, or move the directory away to rebuild the index from the log", f.size, want)}
+		err := &base.RefusedError{Path: filepath.Join(set.IndexDir, f.Name),
+			Reason: fmt.Sprintf("file has %d bytes, expected %d (40 + 4*maxHashSlotNum + 20*maxIndexNum); "+
+				"configure the values it was created with, or move the directory away to rebuild the index from the log", f.size, want)}
 		for _, other := range lay.Index {
 			if other.size == want && f.size < want {
-				lay.warn("%s has %d bytes of %d: it is truncated; rebuilding the index from there", filepath.Join(set.IndexDir, f.Name), f.size, want)
+				lay.warn("%s has %d bytes of %d: it is truncated; rebuilding the index from there",
+					filepath.Join(set.IndexDir, f.Name), f.size, want)
 				continue files
 			}
 			if other.size == want {
 				err.Repairable = true
 				err.Reason = fmt.Sprintf("file has %d bytes, expected %d (maxHashSlotNum, maxIndexNum): it is corrupt; "+
-					"to rebuild the index, run peregrine dump --repair --yes (which keeps the old files) or move the directory away", f.size, want)
+					"to rebuild the index, run peregrine dump --repair --yes (which keeps the old files) or move the directory away",
+					f.size, want)
 			}
 		}
 		return err

@@ -19,10 +19,12 @@ func wrongLengthError(set base.Settings, files []DataFile, f DataFile) error {
 		return base.Refuse(f.Path, "%s; the directory was created with mappedFileSizeCommitLog=%d; configure that value", what, made)
 	}
 	if f.Size > set.SegmentBytes {
-		return base.Refuse(f.Path, "%s; restore it from a backup or remove the excess (truncate -s %d %s)", what, set.SegmentBytes, filepath.Base(f.Path))
+		return base.Refuse(f.Path, "%s; restore it from a backup or remove the excess (truncate -s %d %s)",
+			what, set.SegmentBytes, filepath.Base(f.Path))
 	}
-	return &base.RefusedError{Path: f.Path, Repairable: true, Reason: what + ": it is truncated and later files hold data; restore it from a backup, " +
-		"run peregrine dump --repair --fill --yes to fill the lost range, or move it and all older files away"}
+	return &base.RefusedError{Path: f.Path, Repairable: true,
+		Reason: what + ": it is truncated and later files hold data; restore it from a backup, " +
+			"run peregrine dump --repair --fill --yes to fill the lost range, or move it and all older files away"}
 }
 
 // commonSize returns the size that all non-empty files share and their names agree with, or 0.
@@ -64,8 +66,10 @@ func checkShortOnlyFile(fsys sysio.FS, set base.Settings, f DataFile) error {
 	case ending == endMarked:
 		return config
 	}
-	return base.Refuse(f.Path, "%s. If the directory was created with mappedFileSizeCommitLog=%d, configure that value. If the file was truncated, restore it "+
-		"from a backup, or extend it (truncate -s %d %s) to serve it up to its last complete record", made, f.Size, set.SegmentBytes, filepath.Base(f.Path))
+	return base.Refuse(f.Path,
+		"%s. If the directory was created with mappedFileSizeCommitLog=%d, configure that value. If the file was truncated, restore it "+
+			"from a backup, or extend it (truncate -s %d %s) to serve it up to its last complete record", made, f.Size,
+		set.SegmentBytes, filepath.Base(f.Path))
 }
 
 // fileEnd is the evidence that the end of a log file gives about its intended length.
@@ -140,14 +144,18 @@ func (lay *Layout) checkQueueSizes(set base.Settings) error {
 	switch {
 	case other && f.Size%format.UnitBytes == 0:
 		return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueue); "+
-			"the directory was created with mappedFileSizeConsumeQueue=%d; configure that value, or delete the file to rebuild it from the log",
+			"the directory was created with mappedFileSizeConsumeQueue=%d; configure that value, "+
+			"or delete the file to rebuild it from the log",
 			f.Size, want, f.Size)
 	case misnamed != nil:
-		return base.Refuse(misnamed.Path, "file name is not a multiple of mappedFileSizeConsumeQueue=%d; configure the value it was created with, "+
-			"or move the file away to rebuild the queue from the log", want)
+		return base.Refuse(misnamed.Path,
+			"file name is not a multiple of mappedFileSizeConsumeQueue=%d; configure the value it was created with, "+
+				"or move the file away to rebuild the queue from the log", want)
 	case wrong != nil:
-		return &base.RefusedError{Path: wrong.Path, Repairable: true, Reason: fmt.Sprintf("file has %d bytes, expected %d (mappedFileSizeConsumeQueue): "+
-			"it is corrupt; restore it from a backup, or run peregrine dump --repair --yes to rebuild the queue (the old file is kept)", wrong.Size, want)}
+		return &base.RefusedError{Path: wrong.Path, Repairable: true,
+			Reason: fmt.Sprintf("file has %d bytes, expected %d (mappedFileSizeConsumeQueue): "+
+				"it is corrupt; restore it from a backup, or run peregrine dump --repair --yes to rebuild the queue (the old file is kept)",
+				wrong.Size, want)}
 	}
 	return nil
 }

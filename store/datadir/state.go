@@ -150,7 +150,8 @@ func decodeState(b []byte) (*State, error) {
 	}
 	r := &stateReader{b: body[8:]}
 	st := &State{Running: r.num() == 1, Boot: r.text(), Run: uint64(r.num())}
-	st.MinPhy, st.End, st.TailCRC, st.LastStore = message.PhyOffset(r.num()), message.PhyOffset(r.num()), uint32(r.num()), message.Millis(r.num())
+	st.MinPhy, st.End, st.TailCRC, st.LastStore = message.PhyOffset(r.num()), message.PhyOffset(r.num()), uint32(r.num()),
+		message.Millis(r.num())
 	st.SegmentBytes, st.QueueFileBytes = r.num(), r.num()
 	if cp := r.bytes(format.CheckpointFieldBytes); cp != nil {
 		st.Checkpoint = format.DecodeCheckpoint(cp)
@@ -180,7 +181,8 @@ func decodeState(b []byte) (*State, error) {
 	return st, nil
 }
 
-// kindOfV1Reason derives the kind from the reason text, which is all that version 1 stored. The strings are part of that format.
+// kindOfV1Reason derives the kind from the reason text, which is all that version 1 stored. The
+// strings are part of that format.
 func kindOfV1Reason(reason string) format.CorruptKind {
 	switch {
 	case !strings.HasPrefix(reason, "the head is damaged"):

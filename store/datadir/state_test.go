@@ -13,8 +13,10 @@ import (
 func TestStateFileRoundTrip(t *testing.T) {
 	want := &State{
 		Running: true, Boot: "b", Run: 7, MinPhy: 1, End: 2, TailCRC: 3, LastStore: 4, SegmentBytes: 5, QueueFileBytes: 6,
-		Checkpoint: format.Checkpoint{1, 2, 3, 4, 5, 6}, CorruptCount: 9, Corrupt: []format.CorruptRange{{Phy: 8, Bytes: 9, Kind: format.CorruptQueueOffset, Reason: "r"}},
-		Queues: []QueueState{{Topic: "%RETRY%订单", ID: 3, FirstFile: -1, Next: 4}, {Topic: "T", Min: 1, Max: 2, Next: 3, Last: format.Unit{5, 6, -7}}},
+		Checkpoint: format.Checkpoint{1, 2, 3, 4, 5, 6}, CorruptCount: 9,
+		Corrupt: []format.CorruptRange{{Phy: 8, Bytes: 9, Kind: format.CorruptQueueOffset, Reason: "r"}},
+		Queues: []QueueState{{Topic: "%RETRY%订单", ID: 3, FirstFile: -1, Next: 4},
+			{Topic: "T", Min: 1, Max: 2, Next: 3, Last: format.Unit{5, 6, -7}}},
 	}
 	text := want.Encode()
 	got, err := decodeState(text)
@@ -23,12 +25,12 @@ func TestStateFileRoundTrip(t *testing.T) {
 	}
 	for i := range text {
 		if _, err := decodeState(text[:i]); err == nil {
-			t.Fatalf("the first %d bytes are taken for a state file", i)
+			t.Fatalf("a prefix of %d bytes is accepted", i)
 		}
 		corrupt := append([]byte(nil), text...)
 		corrupt[i] ^= 0x40
 		if _, err := decodeState(corrupt); err == nil {
-			t.Fatalf("byte %d does not count", i)
+			t.Fatalf("corruption of byte %d is not detected", i)
 		}
 	}
 }
@@ -37,7 +39,8 @@ func TestStateFileVersion1IsRead(t *testing.T) {
 	want := []format.CorruptRange{
 		{Phy: 100, Bytes: 10, Kind: format.CorruptData, Reason: "the body does not match its CRC"},
 		{Phy: 200, Bytes: 20, Kind: format.CorruptRouting, Reason: "the head is damaged: it says T queue 1 offset 2"},
-		{Phy: 300, Bytes: 30, Kind: format.CorruptQueueOffset, Reason: "the head is damaged: it says queue offset 9, it stands where 7 belongs"},
+		{Phy: 300, Bytes: 30, Kind: format.CorruptQueueOffset,
+			Reason: "the head is damaged: it says queue offset 9, it stands where 7 belongs"},
 	}
 	be := binary.BigEndian
 	b := append([]byte("PEREGR\x00\x01"), make([]byte, 8+4+7*8+48)...) // zeros up to the end of the checkpoint
@@ -57,7 +60,7 @@ func FuzzStateFile(f *testing.F) {
 	f.Add((&State{Queues: []QueueState{{Topic: "T"}}, Corrupt: []format.CorruptRange{{Reason: "x"}}}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if st, err := decodeState(b); err == nil && binary.BigEndian.Uint64(b) == stateMagic && !reflect.DeepEqual(st.Encode(), b) {
-			t.Error("another file says the same")
+			t.Error("the encoding is not canonical")
 		}
 	})
 }

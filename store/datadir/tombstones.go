@@ -57,7 +57,10 @@ func (d *Tombstones) StartOffset(topic string) message.PhyOffset {
 // deletion, so that forces a full scan. An I/O error is fatal because the file may be intact.
 func (lay *Layout) readTombstones(fsys sysio.FS, set base.Settings) error {
 	path := filepath.Join(set.Root, TombstonesName)
-	loaded := sysio.ReadFileWithBackup(fsys, path, func(data []byte) (err error) { lay.Tombstones, err = parseTombstones(data); return err })
+	loaded := sysio.ReadFileWithBackup(fsys, path, func(data []byte) (err error) {
+		lay.Tombstones, err = parseTombstones(data)
+		return err
+	})
 	if loaded.Source == sysio.SourceNone {
 		lay.Tombstones = map[string]Tombstone{}
 	}
@@ -74,7 +77,8 @@ func (lay *Layout) readTombstones(fsys sysio.FS, set base.Settings) error {
 			return fmt.Errorf("store: %w", read.err)
 		case read.err != nil && !errors.Is(read.err, fs.ErrNotExist):
 			lay.CorruptTombstoneFiles = append(lay.CorruptTombstoneFiles, read.name)
-			lay.warn("%s is corrupt: %v; using %s. It is kept as %s", filepath.Join(set.Root, read.name), read.err, instead, read.name+CorruptSuffix)
+			lay.warn("%s is corrupt: %v; using %s. It is kept as %s",
+				filepath.Join(set.Root, read.name), read.err, instead, read.name+CorruptSuffix)
 		case read.err != nil && loaded.Source == sysio.SourceBackup:
 			lay.warn("%s is missing; using %s", path, instead)
 		}

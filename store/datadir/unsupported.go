@@ -22,14 +22,16 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		case strings.HasPrefix(e.Name, "dledger-"):
 			why = "this is a DLedger log (enableDLegerCommitLog), which peregrine does not read; use Apache RocketMQ"
 		case e.Name == "consumequeue_rocksdb":
-			why = "these are RocksDB consume queues (storeType=defaultRocksDB), which peregrine does not read; migrate to storeType=default with Apache RocketMQ"
+			why = "these are RocksDB consume queues (storeType=defaultRocksDB), which peregrine does not read; " +
+				"migrate to storeType=default with Apache RocketMQ"
 		case e.Name == "batchconsumequeue":
 			why = "these are batch consume queues (topic attribute queue.type=BatchCQ), which peregrine does not read yet"
 		case e.Name == "tieredstore":
 			why = whyTiered
 		case e.Name == "rocksdbstore":
 			holds, refused = isRocksData, false
-			why = "RocksDB index, timers and transactions (indexRocksDBEnable, timerRocksDBEnable, transRocksDBEnable) are not read: keys are reindexed " +
+			why = "RocksDB index, timers and transactions (indexRocksDBEnable, timerRocksDBEnable, transRocksDBEnable) are not read: " +
+				"keys are reindexed " +
 				"from the log; pending timers and transactions are left untouched"
 		case e.Name == "kvStore":
 			holds, refused = isRocksData, false
@@ -50,7 +52,8 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 	return checkConfigDir(fsys, filepath.Join(set.Root, configDirName))
 }
 
-const whyTiered = "this is tiered store data (messageStorePlugIn), which peregrine does not read, so offloaded messages would be missing; " +
+const whyTiered = "this is tiered store data (messageStorePlugIn), which peregrine does not read, " +
+	"so offloaded messages would be missing; " +
 	"move them back or let them expire with Apache RocketMQ"
 
 // configDirName is where the broker keeps its tables.
@@ -72,15 +75,18 @@ func checkConfigDir(fsys sysio.FS, dir string) error {
 			continue
 		}
 		if strings.HasSuffix(strings.TrimSuffix(e.Name, ".bak"), ".json") {
-			return base.Refuse(path, "is a directory, expected a file; move it away and restore the file; without it and its .bak the broker starts with an empty table")
+			return base.Refuse(path, "is a directory, expected a file; move it away and restore the file; "+
+				"without it and its .bak the broker starts with an empty table")
 		}
 		found, err := findFile(fsys, path, isRocksData)
 		if err != nil {
 			return fmt.Errorf("store: %w", err)
 		}
 		if found != "" {
-			return base.Refuse(path, "topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB or configManagerVersion=v2), which peregrine does not read, "+
-				"and the JSON files are stale (first file: %s); export them with mqadmin rocksDBConfigToJson, then move this directory away", found)
+			return base.Refuse(path, "topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB or "+
+				"configManagerVersion=v2), which peregrine does not read, "+
+				"and the JSON files are stale (first file: %s); export them with mqadmin rocksDBConfigToJson, "+
+				"then move this directory away", found)
 		}
 	}
 	return nil

@@ -9,7 +9,8 @@ import (
 // CheckpointBytes is the length of the checkpoint file.
 const CheckpointBytes = 4096
 
-// Checkpoint is the content of the checkpoint file (StoreCheckpoint, 5.5.0). All fields are i64; 0 = not known.
+// Checkpoint is the content of the checkpoint file (StoreCheckpoint, 5.5.0). All fields are i64; 0
+// = not known.
 //
 //	offset  field                 meaning
 //	0       physicMsgTimestamp    store time of the newest record known to be durable in the CommitLog

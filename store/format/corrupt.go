@@ -15,13 +15,16 @@ type CorruptRange struct {
 type CorruptKind uint8
 
 const (
-	// CorruptData is a range that fails validation by itself: a bad CRC, torn properties or bytes that do not parse.
+	// CorruptData is a range that fails validation by itself: a bad CRC, torn properties or bytes
+	// that do not parse.
 	CorruptData CorruptKind = 0
-	// CorruptRouting is a record whose topic, queue id or sysFlag contradicts the queues. No CRC covers these header fields.
+	// CorruptRouting is a record whose topic, queue id or sysFlag contradicts the queues. No CRC
+	// covers these header fields.
 	CorruptRouting CorruptKind = 1
 	// CorruptQueueOffset is a record that is in the right queue but carries the wrong queue offset.
 	CorruptQueueOffset CorruptKind = 2
 )
 
-// InHeader reports whether the range is one record that looks valid in isolation but has a corrupt header.
+// InHeader reports whether the range is one record that looks valid in isolation but has a corrupt
+// header.
 func (k CorruptKind) InHeader() bool { return k == CorruptRouting || k == CorruptQueueOffset }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// No ext unit decodes to anything that its bytes do not say, and none reaches over the end of its file.
+// A decoded ext unit round-trips and fits in its file.
 func FuzzExtUnit(f *testing.F) {
 	var b [40]byte
 	EncodeExt(b[:], 2598903, 1767225600000)
@@ -22,7 +22,7 @@ func FuzzExtUnit(f *testing.F) {
 			return
 		}
 		if u.Size < ExtUnitBytes || u.Size > 1<<15-1 || int64(u.Size)+ExtBlankBytes > remaining {
-			t.Fatalf("%+v, there is room for %d", u, remaining)
+			t.Fatalf("%+v exceeds the remaining %d bytes", u, remaining)
 		}
 		var again [ExtUnitBytes]byte
 		EncodeExt(again[:], u.Tags, u.Stored)
@@ -37,7 +37,7 @@ func FuzzExtUnit(f *testing.F) {
 	})
 }
 
-func TestIndexFileHasTheOriginalsLength(t *testing.T) {
+func TestIndexFileSizeMatchesApache(t *testing.T) {
 	if got := (IndexGeometry{Slots: 5_000_000, Items: 20_000_000}).FileBytes(); got != 420_000_040 {
 		t.Errorf("%d bytes", got)
 	}

@@ -100,7 +100,8 @@ func (it *IndexItem) Encode(b []byte) {
 // DecodeIndexItem decodes the first IndexItemBytes of b.
 func DecodeIndexItem(b []byte) IndexItem {
 	be := binary.BigEndian
-	return IndexItem{Hash: int32(be.Uint32(b)), Phy: message.PhyOffset(be.Uint64(b[4:])), Seconds: int32(be.Uint32(b[12:])), Prev: int32(be.Uint32(b[16:]))}
+	return IndexItem{Hash: int32(be.Uint32(b)), Phy: message.PhyOffset(be.Uint64(b[4:])), Seconds: int32(be.Uint32(b[12:])),
+		Prev: int32(be.Uint32(b[16:]))}
 }
 
 // IndexHash returns the absolute value of a Java hash, or 0 on overflow

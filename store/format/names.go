@@ -24,7 +24,8 @@ const (
 	CutDirName     = "cut" // non-empty files found after the end of the log; never read
 )
 
-// FileName is the name of a data file that begins at off: decimal, padded to 20 digits (UtilAll.offset2FileName, 5.5.0).
+// FileName is the name of a data file that begins at off: decimal, padded to 20 digits
+// (UtilAll.offset2FileName, 5.5.0).
 func FileName(off int64) string { return fmt.Sprintf("%0*d", nameDigits, off) }
 
 // ParseFileName is the inverse of FileName.

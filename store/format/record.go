@@ -64,8 +64,8 @@ func propertyCRCMatches(record, properties []byte) bool {
 	return stored == uint64(message.BodyCRC(record[:len(record)-tail]))
 }
 
-// IsDelayed reports whether v is a delayed message, whose unit holds its delivery time in place of a tag hash
-// (CommitLog.checkMessageAndReturnSize).
+// IsDelayed reports whether v is a delayed message, whose unit holds its delivery time in place of
+// a tag hash (CommitLog.checkMessageAndReturnSize).
 func IsDelayed(v *message.View) bool {
 	if string(v.Topic) != message.ScheduleTopic || v.IsFiller() {
 		return false

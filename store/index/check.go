@@ -103,7 +103,7 @@ func (x *Index) repairHeaderAndSlots(f *indexFile, walk *indexWalk) error {
 	if err != nil || same && header == f.header && size == x.geo.FileBytes() {
 		return err
 	}
-	x.logger.Warn("index header or slots do not match the items; rewriting them", "file", f.path, "items", header.Count-1)
+	x.logger.Warn("index file header or slots do not match the items; rewriting them", "file", f.path, "items", header.Count-1)
 	f.header = header
 	return walk.write(header)
 }

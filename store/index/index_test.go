@@ -16,7 +16,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-func TestIndexHashIsTheOriginals(t *testing.T) {
+func TestIndexHashMatchesApache(t *testing.T) {
 	var entries []struct {
 		Topic, Key                                       *string
 		Composed                                         string
@@ -69,7 +69,8 @@ func TestIndexNamesSortByCreation(t *testing.T) {
 	}
 }
 
-// What the index stage would not index is no gap; records that are larger than a block, and that follow a part of a block, are seen.
+// Records without keys are not a gap. Records larger than a read block or straddling one are
+// handled.
 func TestKeysBetween(t *testing.T) {
 	env := storetest.QuietEnv(faultfs.New(), storetest.Settings("/s", func(s *base.Settings) { s.SegmentBytes = 4 << 20 }))
 	if err := base.MakeDir(env.FS, env.Settings.LogDir); err != nil {

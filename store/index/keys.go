@@ -5,10 +5,12 @@ import (
 	"peregrine/store/format"
 )
 
-// KeyHasher computes the index hashes of records. The zero value is ready. It is not safe for concurrent use.
+// KeyHasher computes the index hashes of records. The zero value is ready. It is not safe for
+// concurrent use.
 type KeyHasher struct {
 	hashes []int32
-	// The hashes of "topic#" and "topic#T#" are cached because consecutive records usually share a topic.
+	// The hashes of "topic#" and "topic#T#" are cached because consecutive records usually share a
+	// topic.
 	topic              []byte
 	topicHash, tagHash int32
 }

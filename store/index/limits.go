@@ -16,7 +16,7 @@ const (
 	windowItemsMin = 32
 	windowItemsMax = 4096
 	// itemsPerQueryMax bounds the items that a query visits (about 0.7 s) and readsPerQueryMax the
-	// records it reads. Reaching either sets Result.Cut.
+	// records it reads. Reaching either sets Result.Truncated.
 	itemsPerQueryMax = 20_000_000
 	readsPerQueryMax = 5_000
 )

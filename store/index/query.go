@@ -37,8 +37,8 @@ type Result struct {
 	Records  int
 	LastTime message.Millis    // store time of the newest record in the index
 	LastPhy  message.PhyOffset // its position
-	// Reasons why records may be missing. Cut: a limit ended the search. Recovering: Recover has
-	// not finished. Broken: a corrupt item ended a chain.
+	// Reasons why records may be missing. Truncated: a limit ended the search. Recovering: Recover
+	// has not finished. Corrupt: a corrupt item ended a chain.
 	Cut, Recovering, Broken bool
 }
 
@@ -173,7 +173,8 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		if it == (format.IndexItem{}) || it.Hash < 0 || r.x.geo.SlotAt(it.Hash) != r.x.geo.SlotAt(r.hash) || it.Phy < f.header.BeginPhy || int64(it.Prev) >= n {
+		if it == (format.IndexItem{}) || it.Hash < 0 || r.x.geo.SlotAt(it.Hash) != r.x.geo.SlotAt(r.hash) ||
+			it.Phy < f.header.BeginPhy || int64(it.Prev) >= n {
 			return true, nil
 		}
 		if it.Phy < r.x.log.MinPhy() {

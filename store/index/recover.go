@@ -185,7 +185,9 @@ func (x *Index) recordBegins(phy message.PhyOffset) bool {
 
 // repair truncates the suspect file found[i] to its valid items. If it was not intact, later files
 // are deleted too and dropped is the log offset of the earliest record removed, or -1.
-func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, quit func() bool) (intact bool, dropped message.PhyOffset, err error) {
+func (x *Index) repair(
+	found []*indexFile, i int, after, end message.PhyOffset, quit func() bool,
+) (intact bool, dropped message.PhyOffset, err error) {
 	f, newest := found[i], i == len(found)-1
 	file, err := x.fsys.OpenFile(f.path, os.O_RDWR, 0)
 	if err != nil {
@@ -202,7 +204,8 @@ func (x *Index) repair(found []*indexFile, i int, after, end message.PhyOffset, 
 	}
 	complete := walk.count == int64(was.Count)
 	if newest { // its last record may be incomplete after a crash, or if the file is full
-		complete = complete && walk.check != nil && x.recovered.Clean && walk.count < x.geo.Items && (walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
+		complete = complete && walk.check != nil && x.recovered.Clean && walk.count < x.geo.Items &&
+			(walk.last < x.log.MinPhy() || x.recordBegins(walk.last))
 	}
 	if complete {
 		return true, -1, x.repairHeaderAndSlots(f, &walk)
@@ -320,7 +323,8 @@ func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 		for b := buf[:got]; len(b) >= format.IndexItemBytes; b = b[format.IndexItemBytes:] {
 			it := format.DecodeIndexItem(b)
 			slot := &w.slots[uint32(it.Hash)%uint32(w.geo.Slots)]
-			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < w.last || it.Phy < 0 || it.Phy >= end || it.Seconds < 0 || it.Prev != *slot {
+			if it == (format.IndexItem{}) || it.Hash < 0 || it.Phy < w.last || it.Phy < 0 || it.Phy >= end || it.Seconds < 0 ||
+				it.Prev != *slot {
 				return nil
 			}
 			if w.check != nil {

@@ -11,8 +11,8 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// changingFS is a directory that a broker works on: opens and reads are called before a file is opened and read, and may change
-// it, and so may after, behind a read. seen changes what a listing shows.
+// changingFS simulates a running broker. The hooks opens and reads run before those operations,
+// after runs after a read, and seen edits listings.
 type changingFS struct {
 	memFS
 	opens func(path string)
@@ -41,7 +41,7 @@ func (c changingFS) OpenFile(path string, flag int, perm fs.FileMode) (sysio.Fil
 	return liveFile{File: f, fs: c, name: name}, nil
 }
 
-// liveFile shows what the file holds now: nothing once it was deleted, for the broker takes its bytes away.
+// liveFile reflects the current content of a file, which is empty once it is deleted.
 type liveFile struct {
 	sysio.File
 	fs   changingFS
@@ -81,7 +81,7 @@ func noFindings(t *testing.T, d *Directory) Report {
 	return r
 }
 
-// empty takes the bytes of all files below a folder away and returns what gives them back.
+// empty truncates all files under a directory and returns a function that restores them.
 func (m memFS) empty(dirName string) (restore func()) {
 	had := map[string][]byte{}
 	for name, b := range m.files {
@@ -96,8 +96,8 @@ func (m memFS) empty(dirName string) (restore func()) {
 	}
 }
 
-// A file has no length yet when it was made a moment ago. It tells nothing then, neither about itself nor about others.
-func TestFilesThatAreBeingMade(t *testing.T) {
+// A file that was just created has no length yet, which must not cause findings.
+func TestFilesBeingCreated(t *testing.T) {
 	dirNames := []string{"commitlog", "consumequeue", "consumequeue_ext", "index", "checkpoint"}
 	for _, dirName := range dirNames {
 		t.Run(dirName, func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestFilesThatAreBeingMade(t *testing.T) {
 			}
 			noFindings(t, changingFS{memFS: m}.running(t))
 		})
-		// And it gets its length while the rest is listed.
+		// It gets its length during the listing.
 		t.Run(dirName+" meanwhile", func(t *testing.T) {
 			m := fixture(t, "ext-5.5.0")
 			want, restore := m.clone(), m.empty(dirName)
@@ -122,14 +122,15 @@ func TestFilesThatAreBeingMade(t *testing.T) {
 			}}
 			d := fsys.running(t)
 			r := noFindings(t, d)
-			if _, whole := verify(t, changingFS{memFS: want}.running(t)); dirName != "consumequeue" && (r.Records != whole.Records || r.Units != whole.Units) {
+			if _, whole := verify(t, changingFS{memFS: want}.running(t)); dirName != "consumequeue" &&
+				(r.Records != whole.Records || r.Units != whole.Units) {
 				t.Errorf("%+v, expected %+v", r, whole)
 			}
 		})
 	}
 }
 
-// At rest the next start deletes an empty last file; it does not say how long others are.
+// On a stopped broker an empty last file is harmless and does not affect size inference.
 func TestEmptyFilesAtRest(t *testing.T) {
 	m := fixture(t, "direct-v6") // one file a queue
 	m.empty("consumequeue")
@@ -141,7 +142,7 @@ func TestEmptyFilesAtRest(t *testing.T) {
 	}
 }
 
-// A listing takes a while. One that misses a file in the middle, made or deleted meanwhile, is no gap.
+// A listing that races with file creation or deletion is not reported as a gap.
 func TestListingsThatMissFiles(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	for _, dirName := range []string{"commitlog", "consumequeue"} {
@@ -155,13 +156,13 @@ func TestListingsThatMissFiles(t *testing.T) {
 				return infos
 			}}.running(t))
 			if missed == 0 {
-				t.Fatal("there is no folder with three files")
+				t.Fatal("there is no directory with three files")
 			}
 		})
 	}
 }
 
-// An index file has its length before its head, but a listing may have shown it before both.
+// An index file may be listed before it has its length and header.
 func TestIndexFileThatGrows(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	r := noFindings(t, changingFS{memFS: m, seen: func(path string, infos []sysio.Info) []sysio.Info {
@@ -177,7 +178,7 @@ func TestIndexFileThatGrows(t *testing.T) {
 	}
 }
 
-// A file that is deleted while it is read loses its bytes under the reader. That is no damage.
+// A file deleted during the scan is not reported as corrupt.
 func TestLogFilesDeletedUnderTheWalk(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	names := slices.Sorted(maps.Keys(m.files))
@@ -203,7 +204,7 @@ func TestLogFilesDeletedUnderTheWalk(t *testing.T) {
 	}
 }
 
-// Retention takes units and index items of deleted records away. The walk may be among these records.
+// Retention may delete the units and index items of the records being scanned.
 func TestQueueAndIndexFilesDeletedUnderTheWalk(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	whole := changingFS{memFS: m.clone()}.running(t)

@@ -115,7 +115,9 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 
 // Neighbours returns the unit at off and reports whether a record with that offset at phy would be
 // in order with the queue's other units.
-func (d *Directory) Neighbours(topic string, id message.QueueID, off message.QueueOffset, phy message.PhyOffset) (u Unit, fits bool, err error) {
+func (d *Directory) Neighbours(
+	topic string, id message.QueueID, off message.QueueOffset, phy message.PhyOffset,
+) (u Unit, fits bool, err error) {
 	i := slices.IndexFunc(d.Queues, func(q *Queue) bool { return q.Topic == topic && q.ID == id })
 	if i < 0 {
 		return Unit{}, true, nil

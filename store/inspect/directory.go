@@ -90,7 +90,8 @@ func Open(o Options) (*Directory, error) {
 			d.AbortText = strings.TrimSpace(string(d.readSmall(filepath.Join(o.Root, "abort"), 32)))
 		case e.Name == "commitlog" && e.Dir, e.Name == "consumequeue" && e.Dir, e.Name == "checkpoint" && !e.Dir:
 			known = true
-		case e.Dir && e.Name == "batchconsumequeue", e.Dir && e.Name == "consumequeue_rocksdb", e.Dir && strings.HasPrefix(e.Name, "dledger-"):
+		case e.Dir && e.Name == "batchconsumequeue", e.Dir && e.Name == "consumequeue_rocksdb",
+			e.Dir && strings.HasPrefix(e.Name, "dledger-"):
 			d.add((&Finding{Level: Note, Kind: KindForeign, File: e.Name, Position: -1}).format("this kind of queue or log is not read"))
 		}
 	}
@@ -294,7 +295,8 @@ func (d *Directory) listQueues() error {
 	for _, t := range topics {
 		if !t.Dir {
 			if t.Name == "CURRENT" {
-				d.add((&Finding{Level: Note, Kind: KindForeign, File: "consumequeue", Position: -1}).format("these are RocksDB queues, which are not read"))
+				d.add((&Finding{Level: Note, Kind: KindForeign, File: "consumequeue", Position: -1}).format(
+					"these are RocksDB queues, which are not read"))
 			}
 			continue
 		}
@@ -329,7 +331,8 @@ func (d *Directory) listQueues() error {
 	}
 	d.QueueFileBytes -= d.QueueFileBytes % format.UnitBytes
 	for _, q := range d.Queues {
-		q.Files = d.checkFiles(q.Files, d.QueueFileBytes, KindQueueFile, "mappedFileSizeConsumeQueue", "Apache RocketMQ refuses to start with it")
+		q.Files = d.checkFiles(q.Files, d.QueueFileBytes, KindQueueFile,
+			"mappedFileSizeConsumeQueue", "Apache RocketMQ refuses to start with it")
 	}
 	sort.Slice(d.Queues, func(i, k int) bool {
 		a, b := d.Queues[i], d.Queues[k]

@@ -82,7 +82,8 @@ func (r *extReader) load(q *Queue, pos int64) (*extBlock, error) {
 			return nil, nil
 		}
 		files, err := r.d.listAgain(r.d.extDir(q), &r.d.ExtFileBytes, KindExtFile) // the file may be new
-		if i = sort.Search(len(files), func(i int) bool { return files[i].Start > pos }) - 1; err != nil || i < 0 || pos-files[i].Start >= r.d.ExtFileBytes {
+		if i = sort.Search(len(files), func(i int) bool { return files[i].Start > pos }) - 1; err != nil || i < 0 ||
+			pos-files[i].Start >= r.d.ExtFileBytes {
 			return nil, err
 		}
 		q.Ext = files
@@ -145,9 +146,11 @@ func (v *verifier) checkExt(q *queueState, off message.QueueOffset, u Unit, view
 	case x.Problem != "":
 		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "ext"+x.Problem, "%s has unknown tags: "+x.Problem, unfiltered)
 	case x.Stored != view.StoreTimestamp:
-		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: the store time in its ext unit differs from the record's", unfiltered)
+		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttime", "%s: the store time in its ext unit differs from the record's",
+			unfiltered)
 	case !tags.match(x.Tags, q.topic, view.StoreTimestamp):
-		v.extend(q, KindUnit, Fault, off, view.PhyOffset, "exttags", fmt.Sprintf("%%s: the ext unit of the first has tags code %d, the record %v", x.Tags, tags),
+		v.extend(q, KindUnit, Fault, off, view.PhyOffset,
+			"exttags", fmt.Sprintf("%%s: the ext unit of the first has tags code %d, the record %v", x.Tags, tags),
 			tags.consequence())
 	default:
 		return false, nil

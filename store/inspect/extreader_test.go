@@ -10,8 +10,8 @@ import (
 	"peregrine/internal/testutil"
 )
 
-// The ext files of a directory of the original verify, every unit is shown with what its ext unit says, and each damage is found,
-// once for all units that it concerns.
+// Apache RocketMQ's ext files verify and are listed. Each corruption yields one finding for all
+// affected units.
 func TestExtFilesAreChecked(t *testing.T) {
 	const dir = "consumequeue_ext/ExtTopic/0/"
 	for _, test := range []struct {
@@ -23,8 +23,9 @@ func TestExtFilesAreChecked(t *testing.T) {
 		{"one gone", func(_ *testing.T, root string) error {
 			return os.Remove(filepath.Join(root, dir, "00000000000000001024"))
 		},
-			[]string{"finding ext-file", "unit-wrong: consumequeue/ExtTopic/0/00000000000000000000 at 1020: ExtTopic queue 0 offset 51: each of 51 units, " +
-				"offsets 51 to 101, positions 11210 to 22211, has unknown tags: its ext file is missing"}},
+			[]string{"finding ext-file",
+				"unit-wrong: consumequeue/ExtTopic/0/00000000000000000000 at 1020: ExtTopic queue 0 offset 51: each of 51 units, " +
+					"offsets 51 to 101, positions 11210 to 22211, has unknown tags: its ext file is missing"}},
 		{"all gone", func(_ *testing.T, root string) error { return os.RemoveAll(filepath.Join(root, "consumequeue_ext")) },
 			[]string{"each of 130 units"}},
 		{"zeros", func(t *testing.T, root string) error {
@@ -36,11 +37,12 @@ func TestExtFilesAreChecked(t *testing.T) {
 		{"another time", func(t *testing.T, root string) error {
 			return patch(root+"/"+dir+"00000000000000000000", 13, []byte{1})
 		},
-			[]string{"offset 0: the unit of position 0: its ext unit has another store time"}},
+			[]string{"offset 0: the unit of position 0: the store time in its ext unit differs"}},
 		{"longer", func(t *testing.T, root string) error {
 			return os.Truncate(filepath.Join(root, dir, "00000000000000002048"), 1025)
 		},
-			[]string{"finding ext-file: " + dir + "00000000000000002048 at 0: it has 1025 bytes, expected are 1024 (mappedFileSizeConsumeQueueExt)"}},
+			[]string{"finding ext-file: " + dir +
+				"00000000000000002048 at 0: it has 1025 bytes, expected 1024 (mappedFileSizeConsumeQueueExt)"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			root := testutil.Unpack(t, "../testdata/ext-5.5.0.tar.gz", t.TempDir())

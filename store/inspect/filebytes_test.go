@@ -2,8 +2,8 @@ package inspect
 
 import "testing"
 
-// Where all files have the same length it is theirs, whatever is missing between them.
-func TestTheLengthThatFilesWereMadeWith(t *testing.T) {
+// A length that all files share wins over the distance between their names.
+func TestFileSizeInference(t *testing.T) {
 	const mib = 1 << 20
 	for name, c := range map[string]struct {
 		files []File

@@ -11,7 +11,7 @@ import (
 )
 
 // Verification finds the corruption in each fixture.
-func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
+func TestCorruptApacheDirectories(t *testing.T) {
 	packed, err := filepath.Glob(filepath.Join("..", "testdata", "corrupt", "*.tar.gz"))
 	must(t, err)
 	if len(packed) != 35 {
@@ -20,8 +20,10 @@ func TestDamagedDirectoriesOfTheOriginal(t *testing.T) {
 	kinds := map[string]string{
 		"torn-tail": KindLogTail, "torn-properties": KindLogTail, "torn-header": KindLogTail, "short-file": KindLogFile,
 		"flipped-last-file": KindRecord, "flipped-first-file": KindRecord, "zeroed-cq-tail": KindNoUnit, "cq-all-behind": KindNoUnit,
-		"cq-ahead-of-log": KindQueueAhead, "cq-ahead-file-lost": KindQueueAhead, "missing-newest-index": KindNoIndex, "missing-all-index": KindNoIndex,
-		"garbage-after-last": KindLogTail, "stale-record-after-last": KindLogTail, "missing-cq-queue": KindNoUnit, "missing-all-cq": KindNoUnit,
+		"cq-ahead-of-log": KindQueueAhead, "cq-ahead-file-lost": KindQueueAhead, "missing-newest-index": KindNoIndex,
+		"missing-all-index":  KindNoIndex,
+		"garbage-after-last": KindLogTail, "stale-record-after-last": KindLogTail, "missing-cq-queue": KindNoUnit,
+		"missing-all-cq":     KindNoUnit,
 		"missing-checkpoint": KindCheckpoint, "intact": "",
 	}
 	for _, path := range packed {

@@ -9,7 +9,8 @@ import (
 	"peregrine/store/format"
 )
 
-// small is a directory of a few records in files of 1 KiB, 4 units and an index of 7 slots and 20 items.
+// small is a directory of a few records in files of 1 KiB, 4 units and an index of 7 slots and 20
+// items.
 func small() memFS {
 	log, units := make([]byte, 2048), make([]byte, 160)
 	const slots, items = 7, 20
@@ -17,8 +18,9 @@ func small() memFS {
 	ext := make([]byte, 44) // of the last two units
 	pos, next := int64(0), int32(1)
 	for i := range 6 {
-		r := message.Record{Topic: []byte("T"), Body: []byte("body of a message"), QueueOffset: message.QueueOffset(i), StoreTimestamp: 1000,
-			Properties: []byte("TAGS\x01a\x02KEYS\x01k1 k2\x02UNIQ_KEY\x01u\x02")}
+		r := message.Record{Topic: []byte("T"), Body: []byte("body of a message"), QueueOffset: message.QueueOffset(i),
+			StoreTimestamp: 1000,
+			Properties:     []byte("TAGS\x01a\x02KEYS\x01k1 k2\x02UNIQ_KEY\x01u\x02")}
 		r.StoreHost.IPLen, r.BornHost.IPLen = 4, 4
 		r.BodyCRC = message.BodyCRC(r.Body)
 		if size := int64(r.Size()); pos/1024 != (pos+size+8-1)/1024 {
@@ -56,7 +58,8 @@ func small() memFS {
 	binary.BigEndian.PutUint64(ix, 1000)
 	binary.BigEndian.PutUint32(ix[36:], uint32(next))
 	return memFS{files: map[string][]byte{
-		"checkpoint": make([]byte, format.CheckpointBytes), "commitlog/00000000000000000000": log[:1024], "commitlog/00000000000000001024": log[1024:],
+		"checkpoint": make([]byte, format.CheckpointBytes), "commitlog/00000000000000000000": log[:1024],
+		"commitlog/00000000000000001024":        log[1024:],
 		"consumequeue/T/0/00000000000000000000": units[:80], "consumequeue/T/0/00000000000000000080": units[80:],
 		"consumequeue_ext/T/0/00000000000000000000": ext, "index/20260101000000000": ix,
 	}}
@@ -74,7 +77,8 @@ func TestSmallDirectoryVerifies(t *testing.T) {
 	}
 }
 
-// Whatever stands in the files, everything that reads them ends, without a panic, and listings stay within what the files hold.
+// On arbitrary content every reader terminates without a panic and lists no more than the files can
+// hold.
 func FuzzDirectory(f *testing.F) {
 	whole := small()
 	names := []string{"commitlog/00000000000000000000", "commitlog/00000000000000001024", "consumequeue/T/0/00000000000000000000",
@@ -127,14 +131,14 @@ func FuzzDirectory(f *testing.F) {
 		from, to, err := d.DataAfter(r.End)
 		must(t, err)
 		if from > to || to-from > 1024 {
-			t.Errorf("%d to %d behind the end, %d", from, to, r.End)
+			t.Errorf("%d to %d after the end, %d", from, to, r.End)
 		}
 		_, err = d.Summarize()
 		must(t, err)
 		records := 0
 		must(t, d.Records(Filter{}, 0, func(Record) bool { records++; return records < 100 }))
 		if records == 100 {
-			t.Error("more places than the files have room for")
+			t.Error("more records listed than the files can hold")
 		}
 		must(t, d.Units(Filter{}, 0, func(QueueUnit) bool { return true }))
 		must(t, d.IndexItems(Filter{}, 0, func(IndexLine) bool { return true }))

@@ -67,7 +67,8 @@ func (v *verifier) reportCorruptHeader(view *message.View, q *queueState, off me
 	if !format.EntersQueue(view.SysFlag) {
 		claims = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", view.SysFlag)
 	}
-	f := v.d.locate(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Apache: "Apache RocketMQ does not detect this"}, view.PhyOffset)
+	f := v.d.locate(&Finding{Level: Fault, Kind: KindRecord, Count: int64(view.Size), Apache: "Apache RocketMQ does not detect this"},
+		view.PhyOffset)
 	d := Corruption{Phy: view.PhyOffset, Bytes: int64(view.Size), Reason: "corrupt header: claims " + claims, Header: true,
 		StoreTime: view.StoreTimestamp, PropertyCRC: view.HasPropertyCRC()}
 	if q != nil {

@@ -16,9 +16,9 @@ import (
 	"peregrine/store/format"
 )
 
-// readOnly is the machine's file system without anything that could change it.
+// readOnly is the real file system restricted to reads.
 type readOnly struct {
-	sysio.FS // nil: every other call is a fault
+	sysio.FS // nil, so any other call panics
 	t        testing.TB
 }
 
@@ -38,7 +38,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// memFS is a file system that can only be read: the files of a store directory by their names in it, below "/store".
+// memFS is a read-only file system with a store directory at /store.
 type memFS struct {
 	sysio.FS
 	files map[string][]byte
@@ -88,7 +88,7 @@ func (m memFS) ReadDir(path string) ([]sysio.Info, error) {
 	return all, nil
 }
 
-// clone copies the files, so that they can be damaged.
+// clone returns a deep copy.
 func (m memFS) clone() memFS {
 	c := memFS{files: map[string][]byte{}}
 	for name, b := range m.files {
@@ -100,7 +100,7 @@ func (m memFS) clone() memFS {
 // edit changes bytes of a file.
 func (m memFS) edit(name string, at int64, b []byte) { copy(m.files[name][at:], b) }
 
-// remove deletes a file or all below a folder.
+// remove deletes a file or all below a directory.
 func (m memFS) remove(name string) {
 	maps.DeleteFunc(m.files, func(n string, _ []byte) bool { return n == name || strings.HasPrefix(n, name+"/") })
 }
@@ -112,7 +112,7 @@ func (m memFS) open(t testing.TB) *Directory {
 	return d
 }
 
-// load reads a packed directory of the original.
+// load reads a packed directory from Apache.
 func load(t testing.TB, packed string) memFS {
 	t.Helper()
 	m := memFS{files: map[string][]byte{}}

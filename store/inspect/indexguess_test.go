@@ -9,8 +9,8 @@ import (
 	"peregrine/store/format"
 )
 
-// The geometry of an index file is found whatever its hashes are: also in the first file of a log, whose first record lies at 0 as the
-// empty item in front of it does, and whose last record has several items.
+// The geometry is inferred for any hashes, even if the first record is at offset 0, like the unused
+// item 0, and the last has several items.
 func TestGeometryIsGuessedWhateverTheHashes(t *testing.T) {
 	const slots, items, records = 100, 300, 100
 	for seed := range uint64(2000) {

@@ -133,7 +133,8 @@ func (d *Directory) indexGeometry(f *IndexFile) error {
 	switch {
 	case slots > 0 && items > 0:
 		if indexFileBytes(slots, items) != f.Size && (!d.Held || f.Header.Count > 1) {
-			d.add(finding.format("it has %d bytes, expected %d (maxHashSlotNum=%d, maxIndexNum=%d); its items are not read", f.Size, indexFileBytes(slots, items), slots, items))
+			d.add(finding.format("it has %d bytes, expected %d (maxHashSlotNum=%d, maxIndexNum=%d); its items are not read",
+				f.Size, indexFileBytes(slots, items), slots, items))
 			return nil
 		}
 	case f.Size == indexFileBytes(indexSlotsDefault, indexItemsDefault):

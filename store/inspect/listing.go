@@ -249,7 +249,8 @@ func (d *Directory) IndexItems(filter Filter, from int32, yield func(IndexLine) 
 			return err
 		}
 		f := d.Index[w.at]
-		line := IndexLine{File: f.Name, Item: w.n, At: f.itemAt(w.n), Hash: item.Hash, Slot: item.Hash % f.Slots, Previous: item.Prev, Position: int64(item.Phy),
+		line := IndexLine{File: f.Name, Item: w.n, At: f.itemAt(w.n), Hash: item.Hash, Slot: item.Hash % f.Slots,
+			Previous: item.Prev, Position: int64(item.Phy),
 			Time: int64(f.Header.BeginTime) + int64(item.Seconds)*int64(time.Second/time.Millisecond)}
 		w.n++
 		if line.Item < from {

@@ -64,7 +64,7 @@ func TestRecordsAndUnitsAreListed(t *testing.T) {
 	}
 }
 
-func TestDirectoriesThatAreNone(t *testing.T) {
+func TestNotAStoreDirectory(t *testing.T) {
 	root := t.TempDir()
 	if _, err := Open(Options{FS: readOnly{t: t}, Root: root}); !errors.Is(err, ErrNoStore) {
 		t.Errorf("an empty directory: %v", err)
@@ -86,20 +86,22 @@ func TestDirectoriesThatAreNone(t *testing.T) {
 	}
 }
 
-// Values of store.md, computed by the original's classes.
+// The values were computed with Apache RocketMQ's classes.
 func TestIndexHash(t *testing.T) {
 	for key, want := range map[string]int32{
-		"TopicTest#Key1": 1656937772, "OrderTopic#order-1001": 151414111, "TopicTest#T#TagA": 1311325016, "订单主题#订单1": 480923787, "polygenelubricants": 0,
+		"TopicTest#Key1": 1656937772, "OrderTopic#order-1001": 151414111, "TopicTest#T#TagA": 1311325016, "订单主题#订单1": 480923787,
+		"polygenelubricants": 0,
 	} {
 		if got := keyHash([]byte(key)); got != want {
-			t.Errorf("%s: %d, the original has %d", key, got, want)
+			t.Errorf("%s: %d, Apache has %d", key, got, want)
 		}
 	}
 }
 
 func TestPrintableEscapes(t *testing.T) {
 	for in, want := range map[string]string{
-		"TagA": "TagA", "订单 é😀": "订单 é😀", "a\x1b[31mb": `a\x1b[31mb`, "a\xffb": `a\xffb`, "\u202eabc": `\u202eabc`, "say \"hi\"\n": `say "hi"\n`,
+		"TagA": "TagA", "订单 é😀": "订单 é😀", "a\x1b[31mb": `a\x1b[31mb`, "a\xffb": `a\xffb`, "\u202eabc": `\u202eabc`,
+		"say \"hi\"\n": `say "hi"\n`,
 	} {
 		if got := Printable(in); got != want {
 			t.Errorf("%q: %s, expected %s", in, got, want)

@@ -30,7 +30,8 @@ func (d *Directory) segment(phy message.PhyOffset) *format.Segment {
 	return &format.Segment{Start: message.PhyOffset(f.Start), End: message.PhyOffset(f.Start + d.SegmentBytes), Path: f.Path}
 }
 
-// read classifies what is stored at phy. A running broker shrinks a file after unlinking it, so bad bytes only count if the file still exists.
+// read classifies what is stored at phy. A running broker shrinks a file after unlinking it, so bad
+// bytes only count if the file still exists.
 func (r *logReader) read(phy message.PhyOffset) (format.Status, error) {
 	status, err := r.Read(phy)
 	if err == nil && r.d.Held && (status == format.RecordUnparsable || status == format.RecordCorrupt) {

@@ -134,7 +134,8 @@ func (q *Queue) bounds(d *Directory) (first, limit message.QueueOffset) {
 	if len(q.Files) == 0 {
 		return 0, 0
 	}
-	return message.QueueOffset(q.Files[0].Start / format.UnitBytes), message.QueueOffset((q.Files[len(q.Files)-1].Start + d.QueueFileBytes) / format.UnitBytes)
+	return message.QueueOffset(q.Files[0].Start / format.UnitBytes), message.QueueOffset(
+		(q.Files[len(q.Files)-1].Start + d.QueueFileBytes) / format.UnitBytes)
 }
 
 // end finds the first unwritten offset by binary search, assuming no holes.

@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"bytes"
 	"fmt"
 	"io"
 	"log/slog"
@@ -15,6 +14,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/store/internal/base"
 )
@@ -22,7 +22,8 @@ import (
 // recoverStore starts the store on a directory, lets it dispatch and index, and stops it.
 func recoverStore(t *testing.T, fsys sysio.FS, root string, lines io.Writer) error {
 	t.Helper()
-	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200", "maxIndexNum=1000",
+	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+		"maxHashSlotNum=200", "maxIndexNum=1000",
 		"fileReservedTime=876000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	s, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: slog.New(slog.NewTextHandler(lines, nil))})
@@ -40,7 +41,8 @@ func recoverStore(t *testing.T, fsys sysio.FS, root string, lines io.Writer) err
 	return s.Close(true)
 }
 
-// startLine is what a start has to say of damage in the log, "" when the finding is about something else.
+// startLine returns the log attributes that recovery must print for f, or "" if f is not about log
+// corruption.
 func startLine(f *Finding) string {
 	if f.Kind != KindRecord && f.Kind != KindLogCorrupt {
 		return ""
@@ -49,13 +51,14 @@ func startLine(f *Finding) string {
 	if f.Queue != nil {
 		line += fmt.Sprintf("topic=%s queue=%d offset=%d ", f.Topic, *f.Queue, *f.Offset)
 	}
-	return line + fmt.Sprintf("original=%q", f.Apache)
+	return line + fmt.Sprintf("apache=%q", f.Apache)
 }
 
-// What recovery leaves verifies, but for damaged records, which stay where they are; of those a start says what verification does. The two share no code.
-func TestWhatRecoveryLeavesVerifies(t *testing.T) {
+// A recovered directory verifies, except for corrupt records, which recovery and verification must
+// describe alike.
+func TestRecoveredDirectoriesVerify(t *testing.T) {
 	passed := map[string]string{
-		"a unit of other tags":      "a start after a clean stop believes what is well formed",
+		"a unit of other tags":      "recovery trusts well-formed units after a clean shutdown",
 		"a unit too many":           "the same",
 		"a lost file in the middle": "the directory is refused",
 		"a foreign file":            "it is left alone",
@@ -77,7 +80,7 @@ func TestWhatRecoveryLeavesVerifies(t *testing.T) {
 			must(t, base.WriteSynced(fsys, path, string(b)))
 		}
 		before, _ := verify(t, m.open(t))
-		var lines bytes.Buffer
+		var lines testutil.Log
 		must(t, recoverStore(t, fsys, root, &lines))
 		for _, f := range before {
 			if want := startLine(&f); want != "" && !strings.Contains(lines.String(), want) {

@@ -17,7 +17,7 @@ import (
 	"peregrine/store/inspect"
 )
 
-// reader is the machine's file system without anything that could change it.
+// reader is the real file system restricted to reads.
 type reader struct{ sysio.FS }
 
 func (reader) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
@@ -29,10 +29,11 @@ func (reader) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, err
 
 func (reader) ReadDir(path string) ([]sysio.Info, error) { return sysio.OS{}.ReadDir(path) }
 
-// A store that is written to verifies at any moment; once it is closed, to the last record.
-func TestARunningStoreVerifies(t *testing.T) {
+// A store verifies at any time during writes, and completely once it is closed.
+func TestRunningStoreVerifies(t *testing.T) {
 	root := t.TempDir()
-	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=100", "maxIndexNum=3000"},
+	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
+		"maxHashSlotNum=100", "maxIndexNum=3000"},
 		func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		t.Fatal(err)
@@ -60,8 +61,10 @@ func TestARunningStoreVerifies(t *testing.T) {
 			batch := make([]store.Message, 20)
 			for k := range batch {
 				topic := fmt.Sprintf("Topic%d", i%7)
-				batch[k] = store.Message{Queue: s.Queue(topic, message.QueueID(i%3)).Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: message.QueueID(i % 3),
-					Body: make([]byte, i%3000), Properties: fmt.Appendf(nil, "TAGS\x01a\x02KEYS\x01k%d j\x02UNIQ_KEY\x01u%d\x02", i, i), BornHost: host, StoreHost: host}}
+				batch[k] = store.Message{Queue: s.Queue(topic, message.QueueID(i%3)).Sequence(),
+					Record: message.Record{Topic: []byte(topic), QueueID: message.QueueID(i % 3),
+						Body: make([]byte, i%3000), Properties: fmt.Appendf(nil, "TAGS\x01a\x02KEYS\x01k%d j\x02UNIQ_KEY\x01u%d\x02", i, i),
+						BornHost: host, StoreHost: host}}
 				batch[k].BodyCRC = message.BodyCRC(batch[k].Body)
 				i++
 			}

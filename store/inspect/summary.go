@@ -73,7 +73,8 @@ func (v *verifier) summarizeQueue(q *Queue) (QueueSummary, error) {
 	return line, err
 }
 
-// findEnd walks from the newest unit's record, or from the newest file that begins with a record, to the end of the log.
+// findEnd walks from the newest unit's record, or from the newest file that begins with a record,
+// to the end of the log.
 func (v *verifier) findEnd(s *Summary, newest message.PhyOffset) error {
 	pos := newest
 	status, err := v.log.read(max(pos, 0))

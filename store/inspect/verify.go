@@ -96,7 +96,8 @@ func (d *Directory) Verify(o VerifyOptions) (Report, error) {
 }
 
 func (d *Directory) newVerifier(o VerifyOptions) *verifier {
-	v := &verifier{d: d, o: o, log: d.newLogReader(scanBlockBytes), peek: d.newLogReader(peekBlockBytes), units: d.newUnitReader(), ext: d.newExtReader(),
+	v := &verifier{d: d, o: o, log: d.newLogReader(scanBlockBytes), peek: d.newLogReader(peekBlockBytes), units: d.newUnitReader(),
+		ext:    d.newExtReader(),
 		queues: map[string]map[message.QueueID]*queueState{}, lastProgress: time.Now(), headers: map[message.PhyOffset]bool{}}
 	v.index = newIndexWalk(v)
 	return v
@@ -233,7 +234,8 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 		case format.RecordCorrupt:
 			view := v.log.View
 			view.Topic, view.Body, view.Properties = append([]byte(nil), view.Topic...), nil, nil
-			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, apacheIgnores: v.log.ApacheIgnores, record: true, view: view})
+			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, apacheIgnores: v.log.ApacheIgnores,
+				record: true, view: view})
 			pos += message.PhyOffset(view.Size)
 		case format.NoFile:
 			if err := v.d.refreshLog(); err != nil {
@@ -244,7 +246,8 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 				return pos, nil
 			}
 			if v.d.Held {
-				v.found((&Finding{Level: Note, Kind: KindRetention, Position: int64(pos)}).format("the file of this position was deleted meanwhile"))
+				v.found((&Finding{Level: Note, Kind: KindRetention, Position: int64(pos)}).format(
+					"the file of this position was deleted meanwhile"))
 			}
 			pos = message.PhyOffset(next.Start)
 		case format.RecordUnparsable:
@@ -429,7 +432,8 @@ func (v *verifier) lostLog() {
 	}
 	f := &Finding{Level: Fault, Kind: KindLogFile, File: v.d.relative(v.d.opts.LogDir), Position: int64(v.report.Begin)}
 	f.Apache = "Apache RocketMQ deletes or empties all queues on start"
-	v.found(f.format("the log is empty but queues point to records up to %d: restore its files; the broker only starts if nothing was ever synced", v.unitsEnd))
+	v.found(f.format("the log is empty but queues point to records up to %d: restore its files; "+
+		"the broker only starts if nothing was ever synced", v.unitsEnd))
 }
 
 func (v *verifier) finishCheckpoint() {
@@ -455,7 +459,8 @@ func (v *verifier) reportApacheLoss() {
 			start += ", as is the case here"
 			f.Level = Fault
 		}
-		v.found(f.format("after %s, Apache RocketMQ scans from %d and truncates the log at %d (%s): %d valid records after it are lost", start, c.from, c.at, c.why, c.lost))
+		v.found(f.format("after %s, Apache RocketMQ scans from %d and truncates the log at %d (%s): %d valid records after it are lost",
+			start, c.from, c.at, c.why, c.lost))
 	}
 }
 

@@ -10,8 +10,8 @@ import (
 	"peregrine/store/format"
 )
 
-// Directories of the original, clean and killed, verify, and every record, unit and index item of them is counted.
-func TestUndamagedDirectoriesVerify(t *testing.T) {
+// Apache RocketMQ's directories verify, and all records, units and index items are counted.
+func TestIntactDirectoriesVerify(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		records, items int64
@@ -50,11 +50,11 @@ const (
 	newer = "index/20261129201413902"
 )
 
-// corruption is something done to clean-5.5.0.
+// corruption is a modification of the fixture clean-5.5.0.
 type corruption struct {
 	name    string
 	do      func(memFS)
-	records int64    // good ones that are left, 0 = not counted
+	records int64    // valid records left; 0 skips the check
 	want    []string // "level kind file at: part of the text", in the order they are met
 }
 
@@ -82,30 +82,33 @@ func corruptions() []corruption {
 	return []corruption{
 		{"body in the first file", flipBody, 732, []string{
 			"finding record-damaged " + log0 + " 13083: does not match its CRC",
-			"note original " + log0 + " 13083: after a crash (an abort file) begins at 0 and cuts the log at 13083",
+			"note original " + log0 +
+				" 13083: after a crash (abort file present), Apache RocketMQ scans from 0 and truncates the log at 13083",
 		}},
 		{"body in the first file, crashed", both(flipBody, crash), 732, []string{
 			"finding record-damaged " + log0 + " 13083: does not match its CRC",
-			"finding original " + log0 + " 13083: its next one here, begins at 0 and cuts the log at 13083",
+			"finding original " + log0 + " 13083: as is the case here, Apache RocketMQ scans from 0 and truncates the log at 13083",
 		}},
 		{"body in the last file", flip(log7, 14065+88), 732, []string{
 			"finding record-damaged " + log7 + " 14065: does not match its CRC",
-			"finding original " + log7 + " 14065: after a clean stop (no abort file), its next one here, begins at 458752 and cuts the log at 472817",
-			"note original " + log7 + " 14065: 35 good records behind it are lost",
+			"finding original " + log7 + " 14065: after a clean shutdown (no abort file), as is the case here, " +
+				"Apache RocketMQ scans from 458752 and truncates the log at 472817",
+			"note original " + log7 + " 14065: 35 valid records after it are lost",
 		}},
-		{"body, its unit keeps the place", both(flipBody, write(fixA0, 50*format.UnitBytes, unitBytesOf(0, format.PreBlankSize, 0))), 732, []string{
-			"finding record-damaged " + log0 + " 13083: 264 bytes",
-			"note original " + log0 + " 13083: ",
-		}},
+		{"body, its unit keeps the place", both(flipBody, write(fixA0, 50*format.UnitBytes, unitBytesOf(0, format.PreBlankSize, 0))),
+			732, []string{
+				"finding record-damaged " + log0 + " 13083: 264 bytes",
+				"note original " + log0 + " 13083: ",
+			}},
 		{"header: the next record is where a unit says", zero(log0, 13083, 8), 732, []string{
-			"finding log-damaged " + log0 + " 13083: 264 bytes, stepped over: no record",
-			"note unit-without-record " + fixA0 + " 1000: position 13083 names a damaged part",
+			"finding log-damaged " + log0 + " 13083: 264 bytes skipped: no record",
+			"note unit-without-record " + fixA0 + " 1000: position 13083 points into a corrupt range",
 			"note index-item " + index + " 3380: 3 items, 127 to 129",
 			"note original " + log0 + " 13083: ",
 		}},
 		{"a sector", zero(log0, 12800, 512), 730, []string{
 			"finding record-damaged " + log0 + " 12573: the properties are torn",
-			"finding log-damaged " + log0 + " 12828: 519 bytes, stepped over: no record",
+			"finding log-damaged " + log0 + " 12828: 519 bytes skipped: no record",
 			"note unit-without-record " + fixA0 + " 980: each of 2 units, offsets 49 to 50",
 			"note index-item " + index + " 3340: ",
 			"note original " + log0 + " 12828: ",
@@ -114,28 +117,30 @@ func corruptions() []corruption {
 		{"a page, and no queue names what follows", both(zero(log0, 8192, 4096), remove("consumequeue/FixA")), 717, nil},
 		{"torn tail", zero(log7, 32914+98, 245-98), 732, []string{
 			"finding log-tail " + log7 + " 32914: lengths do not add up",
-			"finding queue-ahead consumequeue/FixIdx/0/00000000000000000000 300: lies behind the end of the log, 491666",
-			"finding index-item " + newer + " 20180: behind the end of the log",
+			"finding queue-ahead consumequeue/FixIdx/0/00000000000000000000 300: points past the end of the log at 491666",
+			"finding index-item " + newer + " 20180: past the end of the log",
 		}},
 		{"torn properties", zero(log7, 33159-60, 60), 732, []string{
 			"finding log-tail " + log7 + " 32914: the properties are torn",
 			"finding queue-ahead consumequeue/FixIdx/0/00000000000000000000 300: ",
 			"finding index-item " + newer + " 20180: ",
 		}},
-		{"garbage behind", write(log7, 33159, []byte("garbage garbage garbage")), 733, []string{
+		{"garbage after", write(log7, 33159, []byte("garbage garbage garbage")), 733, []string{
 			"finding log-tail " + log7 + " 33159: unknown magic code",
 		}},
-		{"garbage further behind", write(log7, 50000, []byte("x")), 733, []string{
-			"finding log-tail " + log7 + " 50000: bytes behind the end of the log, which is at 491911",
+		{"garbage further after", write(log7, 50000, []byte("x")), 733, []string{
+			"finding log-tail " + log7 + " 50000: data after the end of the log at 491911",
 		}},
-		{"a stale record behind", func(m memFS) { m.edit(log7, 33159, m.files[log0][2591:2591+278]) }, 733, []string{"finding log-tail " + log7 + " 33159: belongs to position 2591"}},
+		{"a stale record after", func(m memFS) { m.edit(log7, 33159, m.files[log0][2591:2591+278]) }, 733,
+			[]string{"finding log-tail " + log7 + " 33159: belongs to position 2591"}},
 		{"a short last file", shorten(log7, 33036), 732, []string{
-			"finding log-file " + log7 + " 0: it has 33036 bytes, expected are 65536",
+			"finding log-file " + log7 + " 0: it has 33036 bytes, expected 65536",
 			"finding log-tail " + log7 + " 32914: the file ends in the middle of a record",
 			"finding queue-ahead consumequeue/FixIdx/0/00000000000000000000 300: ",
 			"finding index-item " + newer + " 20180: ",
 		}},
-		{"a lost file in the middle", remove(log1), 0, []string{"finding log-file commitlog/00000000000000131072 0: the files before it, from 00000000000000065536 on, are missing"}},
+		{"a lost file in the middle", remove(log1), 0,
+			[]string{"finding log-file commitlog/00000000000000131072 0: the preceding files, from 00000000000000065536, are missing"}},
 		{"units zeroed at the end", zero(fixA8, 90*format.UnitBytes, 10*format.UnitBytes), 733, []string{
 			"finding record-without-unit " + fixA8 + " 1800: each of 10 units, offsets 490 to 499",
 		}},
@@ -145,16 +150,20 @@ func corruptions() []corruption {
 		{"a queue lost", remove("consumequeue/FixOrder/1"), 733, []string{
 			"finding record-without-unit consumequeue/FixOrder/1 0: each of 10 units, offsets 0 to 9",
 		}},
-		{"a unit of another size", write(fixA0, 7*format.UnitBytes+8, []byte{0, 0, 1, 0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: says 256 bytes"}},
-		{"a unit of other tags", write(fixA0, 7*format.UnitBytes+19, []byte{0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: tags code"}},
-		{"a unit of another record", write(fixA0, 7*format.UnitBytes, []byte{0, 0, 0, 0, 0, 0, 0, 0}), 733, []string{"finding unit-wrong " + fixA0 + " 140: names position 0"}},
-		{"a good record hidden", write(fixA0, 7*format.UnitBytes, unitBytesOf(0, format.PreBlankSize, 0)), 733, []string{"finding unit-wrong " + fixA0 + " 140: hides it"}},
+		{"a unit of another size", write(fixA0, 7*format.UnitBytes+8, []byte{0, 0, 1, 0}), 733,
+			[]string{"finding unit-wrong " + fixA0 + " 140: has size 256"}},
+		{"a unit of other tags", write(fixA0, 7*format.UnitBytes+19, []byte{0}), 733,
+			[]string{"finding unit-wrong " + fixA0 + " 140: tags code"}},
+		{"a unit of another record", write(fixA0, 7*format.UnitBytes, []byte{0, 0, 0, 0, 0, 0, 0, 0}), 733,
+			[]string{"finding unit-wrong " + fixA0 + " 140: points to position 0"}},
+		{"a good record hidden", write(fixA0, 7*format.UnitBytes, unitBytesOf(0, format.PreBlankSize, 0)), 733,
+			[]string{"finding unit-wrong " + fixA0 + " 140: hides a valid record"}},
 		{"a unit too many", write(fixA8, 100*format.UnitBytes, unitBytesOf(262, 269, 0)), 733, []string{
 			"finding unit-without-record " + fixA8 + " 2000: the record there is FixA queue 0 offset 1",
 		}},
-		{"a unit behind a hole", write(fixA8, 120*format.UnitBytes, unitBytesOf(600_000, 269, 0)), 733, []string{
-			"finding queue-hole " + fixA8 + " 2000: 20 empty units, and units behind",
-			"finding queue-ahead " + fixA8 + " 2400: lies behind the end of the log",
+		{"a unit after a hole", write(fixA8, 120*format.UnitBytes, unitBytesOf(600_000, 269, 0)), 733, []string{
+			"finding queue-hole " + fixA8 + " 2000: 20 empty units followed by written units",
+			"finding queue-ahead " + fixA8 + " 2400: points past the end of the log",
 		}},
 		{"an index item of no key", write(index, 860+20*99, []byte{0x12, 0x34, 0x56, 0x78}), 733, []string{
 			"finding index-item " + index + " 2840: no key of the record there has hash 305419896",
@@ -162,18 +171,19 @@ func corruptions() []corruption {
 			"finding index-chain " + index + " 2840: 3 items",
 		}},
 		{"an index chain", write(index, 860+20*500+16, []byte{0, 0, 0, 0}), 733, []string{
-			"finding index-chain " + index + fmt.Sprintf(" %d: an item does not lead to the item before", 860+20*500),
+			"finding index-chain " + index + fmt.Sprintf(" %d: an item does not link to the slot's previous item", 860+20*500),
 		}},
 		{"an index slot", write(index, 40+4*65, []byte{0, 0, 0, 0}), 733, []string{
-			"finding index-chain " + index + " 300: a slot does not name the newest item, the first is slot 65",
+			"finding index-chain " + index + " 300: a slot does not point to the newest item, first at slot 65",
 		}},
 		{"an index item of a place nearby", write(index, 860+20*99+11, []byte{1}), 733, nil},
 		{"an index item's link beyond the file", write(index, 860+20*99+16, []byte{0x7f}), 733, nil},
 		{"an index item that leads to itself", write(index, 860+20*99+16, []byte{0, 0, 0, 99}), 733, nil},
-		{"an index item behind itself", write(newer, 860+20*99+16, []byte{0, 0, 0, 100}), 733, nil},
+		{"an index item after itself", write(newer, 860+20*99+16, []byte{0, 0, 0, 100}), 733, nil},
 		{"an index slot of the newest file", write(newer, 40+4*65, []byte{0x7f}), 733, nil},
 		{"an index file's positions", write(index, 16, binary.BigEndian.AppendUint64(nil, 77)), 733, nil},
-		{"an index head", write(newer, 24, binary.BigEndian.AppendUint64(nil, 1)), 733, []string{"finding index-file " + newer + " 0: its items were not found where its head says"}},
+		{"an index header", write(newer, 24, binary.BigEndian.AppendUint64(nil, 1)), 733,
+			[]string{"finding index-file " + newer + " 0: its items do not match its header"}},
 		{"the newest index file lost", remove(newer), 733, []string{
 			"finding record-without-index " + log1 + " 38728: some keys of the record at 104264",
 			"finding record-without-index " + log1 + " 39001: 335 records with keys, from 104537 to 491666",
@@ -182,20 +192,22 @@ func corruptions() []corruption {
 			"note record-without-index " + log1 + " 38728: some keys of the record at 104264",
 			"note record-without-index " + log1 + " 39001: 335 records with keys, from 104537 to 491666",
 		}},
-		{"no index", remove("index"), 733, []string{"finding record-without-index " + log0 + " 0: 732 records with keys, from 0 to 491666"}},
+		{"no index", remove("index"), 733,
+			[]string{"finding record-without-index " + log0 + " 0: 732 records with keys, from 0 to 491666"}},
 		{"no checkpoint", remove("checkpoint"), 733, []string{"finding checkpoint checkpoint 0: the file is missing"}},
 		{"a short checkpoint", shorten("checkpoint", 40), 733, []string{
 			"finding checkpoint checkpoint 0: it has 40 bytes",
 		}},
 		{"a checkpoint ahead", write("checkpoint", 40, binary.BigEndian.AppendUint64(nil, 500_000)), 733, []string{
-			"finding checkpoint checkpoint 40: behind the end of the log, 491911",
+			"finding checkpoint checkpoint 40: past the end of the log at 491911",
 		}},
-		{"a foreign file", func(m memFS) { m.files["commitlog/readme.txt"] = nil }, 733, []string{"finding log-file commitlog/readme.txt 0: not a data file"}},
+		{"a foreign file", func(m memFS) { m.files["commitlog/readme.txt"] = nil }, 733,
+			[]string{"finding log-file commitlog/readme.txt 0: not a data file"}},
 	}
 }
 
-// Each damage is found where it was made, and nothing else is.
-func TestDamageIsFound(t *testing.T) {
+// Each corruption is reported at its location, with no other findings.
+func TestCorruptionIsFound(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	for _, c := range corruptions() {
 		t.Run(c.name, func(t *testing.T) {
@@ -203,7 +215,7 @@ func TestDamageIsFound(t *testing.T) {
 			c.do(m)
 			all, r := verify(t, m.open(t))
 			if c.records > 0 && r.Records != c.records {
-				t.Errorf("%d good records, expected %d", r.Records, c.records)
+				t.Errorf("%d valid records, expected %d", r.Records, c.records)
 			}
 			expect(t, all, c.want, c.records > 0)
 		})
@@ -241,8 +253,7 @@ func expect(t *testing.T, all []Finding, want []string, exactly bool) {
 	}
 }
 
-// A whole log that is missing, which no start takes.
-func TestALostLogIsFound(t *testing.T) {
+func TestLostLogIsFound(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	for name := range m.files {
 		if strings.HasPrefix(name, "commitlog/") {
@@ -251,9 +262,9 @@ func TestALostLogIsFound(t *testing.T) {
 	}
 	all, r := verify(t, m.open(t))
 	if r.Records != 0 {
-		t.Errorf("%d good records", r.Records)
+		t.Errorf("%d valid records", r.Records)
 	}
-	expect(t, all, []string{"finding log-file commitlog 0: the log holds no record, queues name records up to 491911"}, false)
+	expect(t, all, []string{"finding log-file commitlog 0: the log is empty but queues point to records up to 491911"}, false)
 }
 
 func TestPropertyCRCsAreChecked(t *testing.T) {
@@ -262,12 +273,13 @@ func TestPropertyCRCsAreChecked(t *testing.T) {
 	m.files[log0][16] ^= 1 // FLAG, which the body's CRC does not cover
 	all, r := verify(t, m.open(t))
 	if r.Records != 359 {
-		t.Errorf("%d good records", r.Records)
+		t.Errorf("%d valid records", r.Records)
 	}
-	expect(t, all, []string{"finding record-damaged " + log0 + fmt.Sprintf(" 0: %d bytes, stepped over: the record does not match the CRC in its properties", size)}, true)
+	expect(t, all, []string{"finding record-damaged " + log0 +
+		fmt.Sprintf(" 0: %d bytes skipped: the record does not match the CRC in its properties", size)}, true)
 }
 
-// The original deletes the oldest files of the log; queues and index keep entries of what is gone.
+// Units and index items may outlive the log files they point to.
 func TestExpiredRecordsAreNoFindings(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	m.remove(log0)
@@ -286,7 +298,7 @@ func TestExpiredRecordsAreNoFindings(t *testing.T) {
 	}
 }
 
-// A body may hold a whole record. When the record around it cannot be read, the one inside is not taken for the next.
+// A record embedded in the body of an unparsable record is not mistaken for the next one.
 func TestRecordsInBodiesAreNotFound(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	var large Record
@@ -300,15 +312,15 @@ func TestRecordsInBodiesAreNotFound(t *testing.T) {
 	m.edit(large.File, large.At, make([]byte, 4)) // the length of the record around it is gone
 	all, r := verify(t, m.open(t))
 	if r.Records != 732 {
-		t.Errorf("%d good records of 732", r.Records)
+		t.Errorf("%d valid records of 732", r.Records)
 	}
 	if len(all) == 0 || all[0].Kind != KindLogCorrupt || all[0].Position != large.Position || all[0].Count < large.Size {
 		t.Errorf("found %+v, the record is %+v", all, large)
 	}
 }
 
-// Files whose names are far apart cost no walk over what lies between.
-func TestFarNamesAreNoWork(t *testing.T) {
+// A huge gap between file names is skipped, not iterated.
+func TestDistantFileNames(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	m.files["consumequeue/FixA/0/04611686018427384000"] = append(unitBytesOf(5, 6, 7), make([]byte, 3980)...)
 	m.files["commitlog/04611686018427322368"] = make([]byte, 65536)

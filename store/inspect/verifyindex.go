@@ -157,7 +157,8 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	if w.chains > 0 {
 		v := *finding
 		v.Kind, v.At, v.Count = KindIndexChain, f.itemAt(w.chainAt), w.chains
-		w.v.found(v.format("%s not link to the slot's previous item, first at item %d: key queries may be incomplete", plural(w.chains, "an item does", "items do"), w.chainAt))
+		w.v.found(v.format("%s not link to the slot's previous item, first at item %d: key queries may be incomplete",
+			plural(w.chains, "an item does", "items do"), w.chainAt))
 	}
 	buf := make([]byte, 64<<10)
 	var bad, badAt int64
@@ -178,7 +179,8 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	if bad > 0 {
 		v := *finding
 		v.Kind, v.At, v.Count = KindIndexChain, format.IndexHeaderBytes+badAt*format.IndexSlotBytes, bad
-		w.v.found(v.format("%s not point to the newest item, first at slot %d: key queries may be incomplete", plural(bad, "a slot does", "slots do"), badAt))
+		w.v.found(v.format("%s not point to the newest item, first at slot %d: key queries may be incomplete",
+			plural(bad, "a slot does", "slots do"), badAt))
 	}
 	return nil
 }
@@ -320,7 +322,8 @@ func (w *indexWalk) strayItem(phy message.PhyOffset, level Level, kind, what str
 	w.flushStray()
 	f := w.v.d.Index[w.at]
 	n := int64(w.n)
-	*r = run{Finding: Finding{Level: level, Kind: kind, File: f.Name, At: f.itemAt(w.n), Position: int64(phy), Offset: &n, Count: 1}, what: what,
+	*r = run{Finding: Finding{Level: level, Kind: kind, File: f.Name, At: f.itemAt(w.n), Position: int64(phy), Offset: &n, Count: 1},
+		what: what,
 		last: message.QueueOffset(w.n), lastPhy: phy}
 }
 

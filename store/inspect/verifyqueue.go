@@ -169,7 +169,8 @@ func (v *verifier) checkUnit(q *queueState, off message.QueueOffset, u Unit, vie
 		}
 		v.extend(q, KindUnit, Fault, off, phy, "hidden", "%s: a placeholder hides a valid record", "")
 	case u.Phy != phy:
-		v.extend(q, KindUnit, Fault, off, phy, "position", fmt.Sprintf("%%s: the first points to position %d, the record is at %d", u.Phy, phy), "")
+		v.extend(q, KindUnit, Fault, off, phy, "position", fmt.Sprintf("%%s: the first points to position %d, the record is at %d",
+			u.Phy, phy), "")
 	case u.Size != view.Size:
 		v.extend(q, KindUnit, Fault, off, phy, "size", fmt.Sprintf("%%s: the first has size %d, the record %d", u.Size, view.Size), "")
 	case !tags.match(u.Tags, q.topic, view.StoreTimestamp):
@@ -227,7 +228,8 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.Ph
 		v.extend(q, KindNoUnit, Fault, off, phy, "early", "%s is missing: consumers do not get the record",
 			fmt.Sprintf("Apache RocketMQ recovers from %d and never rebuilds it", v.crash.from))
 	case v.d.Abort && (v.unitsEnd > 0 && phy >= v.unitsEnd || covered > 0 && phy > covered):
-		v.extend(q, KindNoUnit, Note, off, phy, "lag", "%s is missing: not yet dispatched when the broker stopped"+v.nextStart("dispatches it"), "")
+		v.extend(q, KindNoUnit, Note, off, phy, "lag", "%s is missing: not yet dispatched when the broker stopped"+
+			v.nextStart("dispatches it"), "")
 	case v.d.Abort:
 		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record", "crash recovery rebuilds it")
 	case phy < v.unitsEnd:
@@ -237,12 +239,15 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.Ph
 		v.extend(q, KindNoUnit, Fault, off, phy, "edge", "%s is missing: consumers do not get the record",
 			"after a clean shutdown Apache RocketMQ skips it, and later units of this queue shift by one")
 	default:
-		v.extend(q, KindNoUnit, Fault, off, phy, "trailing", "%s is missing: consumers do not get the record"+v.nextStart("rebuilds it"), "")
+		v.extend(q, KindNoUnit, Fault, off, phy, "trailing", "%s is missing: consumers do not get the record"+
+			v.nextStart("rebuilds it"), "")
 	}
 }
 
 // extend adds a unit to the queue's current run, or starts a new run if the class differs.
-func (v *verifier) extend(q *queueState, kind string, level Level, off message.QueueOffset, phy message.PhyOffset, class, what, apache string) {
+func (v *verifier) extend(
+	q *queueState, kind string, level Level, off message.QueueOffset, phy message.PhyOffset, class, what, apache string,
+) {
 	r := &q.run
 	if r.Count > 0 && r.class == kind+class && r.last+1 == off {
 		r.Count++
@@ -250,7 +255,8 @@ func (v *verifier) extend(q *queueState, kind string, level Level, off message.Q
 		return
 	}
 	v.flush(q)
-	*r = run{Finding: Finding{Level: level, Kind: kind, Count: 1, Apache: apache, Position: int64(phy)}, what: what, class: kind + class, last: off, lastPhy: phy}
+	*r = run{Finding: Finding{Level: level, Kind: kind, Count: 1, Apache: apache, Position: int64(phy)}, what: what,
+		class: kind + class, last: off, lastPhy: phy}
 	if q.dir != nil {
 		v.d.locateUnit(&r.Finding, q.dir, off)
 	} else {
@@ -343,10 +349,12 @@ func (v *verifier) strayUnit(q *queueState, off message.QueueOffset, u Unit) err
 	case status == format.NoFile && u.Phy < v.d.MinPhy() && q.next < 0 || status == format.NoFile && v.d.Held:
 		v.report.Expired++
 		v.flush(q)
-	case (status == format.RecordValid || status == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id && string(view.Topic) == q.topic:
+	case (status == format.RecordValid || status == format.RecordCorrupt) && view.QueueOffset == off && view.QueueID == q.id &&
+		string(view.Topic) == q.topic:
 		v.extend(q, KindUnitOrder, Fault, off, u.Phy, "", "%s and its record are out of order", "")
 	case status == format.RecordValid:
-		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d", Printable(string(view.Topic)), view.QueueID, view.QueueOffset), "")
+		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "other", fmt.Sprintf("%%s: the record there is %s queue %d offset %d",
+			Printable(string(view.Topic)), view.QueueID, view.QueueOffset), "")
 	case status == format.RecordBlank:
 		v.extend(q, KindStrayUnit, Fault, off, u.Phy, "blank", "%s: the file ends there", "")
 	case v.inCorruptRange(u.Phy):

@@ -79,7 +79,8 @@ func (r *recovery) clearFutureTimes() error {
 	}
 	cleared, err := r.dir.Checkpoint.ClearTimesAfter(r.lastStoreTime)
 	if cleared {
-		r.logger.Warn("checkpoint timestamp is after the newest record; cleared", "file", r.checkpointPath(), "newest", int64(r.lastStoreTime))
+		r.logger.Warn("checkpoint timestamp is after the newest record; cleared",
+			"file", r.checkpointPath(), "newest", int64(r.lastStoreTime))
 	}
 	return err
 }

@@ -40,7 +40,8 @@ func (r *recovery) confirmCorrupt(d *suspect) error {
 	}
 	r.queues.MarkCorrupt(d.Phy)
 	r.revertTombstone(d.Phy)
-	v := &message.View{Topic: []byte(d.topic), QueueID: d.queueID, QueueOffset: d.offset, SysFlag: d.sysFlag, StoreTimestamp: d.storeTime, PhyOffset: d.Phy}
+	v := &message.View{Topic: []byte(d.topic), QueueID: d.queueID, QueueOffset: d.offset, SysFlag: d.sysFlag,
+		StoreTimestamp: d.storeTime, PhyOffset: d.Phy}
 	if err := r.advancePastCorrupt(v); err != nil {
 		return err
 	}
@@ -117,7 +118,9 @@ func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffs
 
 // inCorruptRange reports whether phy is in a skipped range. The ranges must be sorted.
 func (r *recovery) inCorruptRange(phy message.PhyOffset) bool {
-	i, found := slices.BinarySearchFunc(r.report.Damaged, phy, func(d format.CorruptRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
+	i, found := slices.BinarySearchFunc(r.report.Damaged, phy, func(d format.CorruptRange, phy message.PhyOffset) int {
+		return cmp.Compare(d.Phy, phy)
+	})
 	if found {
 		return true
 	}

@@ -1,4 +1,6 @@
-// Package recovery makes the log and the queues consistent when a store is opened. It keeps every valid record it can locate, hides corrupt ones, and preserves queue offsets. docs/storage.md describes the outcome case by case.
+// Package recovery makes the log and the queues consistent when a store is opened. It keeps every
+// valid record it can locate, hides corrupt ones, and preserves queue offsets. docs/storage.md
+// describes the outcome case by case.
 //
 // # Modes
 //
@@ -12,11 +14,16 @@
 //
 // # Steps
 //
-//  1. Validate the checkpoint (checkpoint.go), load the queues (queues.go) and finish interrupted topic deletions (tombstones.go).
-//  2. Scan the log (scan.go). Check each record against its queue's sequence (sequence.go, generations.go) and against its unit (verify.go). Skip invalid ranges (resync.go) and hide their units (corrupt.go).
+//  1. Validate the checkpoint (checkpoint.go), load the queues (queues.go) and finish interrupted
+//     topic deletions (tombstones.go).
+//  2. Scan the log (scan.go). Check each record against its queue's sequence (sequence.go,
+//     generations.go) and against its unit (verify.go). Skip invalid ranges (resync.go) and hide
+//     their units (corrupt.go).
 //  3. Truncate the log after the last valid record, and save the tombstones.
 //  4. Save the corrupt ranges, then truncate the queues (tails.go, queues.go, powerloss.go).
 //  5. Rewrite the part of the log that may not be durable, and position the log for appends.
 //
-// Recovery can be interrupted at any point and run again: evidence is saved before it is destroyed, and the checkpoint is lowered before units are removed. Missing units are written later by dispatch, and the index recovers separately.
+// Recovery can be interrupted at any point and run again: evidence is saved before it is destroyed,
+// and the checkpoint is lowered before units are removed. Missing units are written later by
+// dispatch, and the index recovers separately.
 package recovery

@@ -123,7 +123,8 @@ func (r *recovery) truncateQueue(q *consumequeue.Queue, keep message.QueueOffset
 	return r.truncateQueueFiles(q, keep, q.FileLimit())
 }
 
-// truncateQueueFiles truncates the queue to keep and clears its files up to limit. Scanned records keep their offsets even without a unit.
+// truncateQueueFiles truncates the queue to keep and clears its files up to limit. Scanned records
+// keep their offsets even without a unit.
 func (r *recovery) truncateQueueFiles(q *consumequeue.Queue, keep, limit message.QueueOffset) error {
 	err := q.TruncateTo(keep, limit)
 	q.RaiseNext(r.seen[q].next)

@@ -27,8 +27,8 @@ type Report struct {
 	From    message.PhyOffset // where the scan of the log began
 	End     message.PhyOffset // the end of the log
 	Checked int64             // records validated
-	// Cut is the number of bytes of torn data that were zeroed after End. CutFiles counts the files
-	// after End, which were deleted if empty and moved to commitlog/cut otherwise.
+	// TruncatedBytes is the number of bytes of torn data that were zeroed after End. CutFiles
+	// counts the files after End, which were deleted if empty and moved to commitlog/cut otherwise.
 	Cut      int64
 	CutFiles int
 	// RedispatchFrom is the log offset of the first record that may lack a unit. Dispatch starts
@@ -109,7 +109,9 @@ type recovery struct {
 // seenOffsets is the range [first, next) of a queue's offsets found in the scanned part of the log.
 type seenOffsets struct{ first, next message.QueueOffset }
 
-// Run loads log and queues, which must be new, from dir and makes them consistent. On success the log is ready to start and every queue has its final next offset; the caller must dispatch from Report.RedispatchFrom. progress may be nil.
+// Run loads log and queues, which must be new, from dir and makes them consistent. On success the
+// log is ready to start and every queue has its final next offset; the caller must dispatch from
+// Report.RedispatchFrom. progress may be nil.
 func Run(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, queues *consumequeue.Table, progress func(Progress)) (Report, error) {
 	r := &recovery{fsys: env.FS, set: env.Settings, logger: env.Logger, dir: dir, lay: dir.Layout, log: log, queues: queues}
 	if err := r.run(progress); err != nil {
@@ -272,7 +274,8 @@ func (r *recovery) reportProgress(progress func(Progress)) (stop func()) {
 			case <-quit:
 				return
 			case <-tick.C:
-				progress(Progress{From: message.PhyOffset(r.from.Load()), At: message.PhyOffset(r.at.Load()), End: r.limit, Checked: r.checked.Load()})
+				progress(Progress{From: message.PhyOffset(r.from.Load()), At: message.PhyOffset(r.at.Load()), End: r.limit,
+					Checked: r.checked.Load()})
 			}
 		}
 	}()
@@ -308,7 +311,9 @@ func (r *recovery) truncateLog(end message.PhyOffset) error {
 	return nil
 }
 
-// resumeLog positions the log at end. After a crash it first rewrites everything after the checkpoint, which may not be on disk. With SYNC_FLUSH that range is durable before readers can see it.
+// resumeLog positions the log at end. After a crash it first rewrites everything after the
+// checkpoint, which may not be on disk. With SYNC_FLUSH that range is durable before readers can
+// see it.
 func (r *recovery) resumeLog(end message.PhyOffset) error {
 	flushed := end
 	if r.lay.Crashed {

@@ -14,8 +14,8 @@ import (
 	"peregrine/store/storetest"
 )
 
-// More names than fit in memory are looked at in parts, the nearest first, and none is left out.
-func TestManyLooseNames(t *testing.T) {
+// Narrowing the window keeps every reference below its new end.
+func TestUnorderedRefsWindow(t *testing.T) {
 	var w unorderedRefs
 	w.to = 1 << 40
 	for i := range 2 * unorderedRefsMax {
@@ -27,17 +27,17 @@ func TestManyLooseNames(t *testing.T) {
 	}
 	w.shorten()
 	if len(w.list) > unorderedRefsMax || len(w.list) < unorderedRefsMax-3 {
-		t.Fatalf("%d names are kept", len(w.list))
+		t.Fatalf("%d references kept", len(w.list))
 	}
 	for _, n := range w.list {
 		if n.phy >= w.to {
-			t.Fatalf("kept a name of %d, all before %d should be", n.phy, w.to)
+			t.Fatalf("kept a reference to %d, past the window end %d", n.phy, w.to)
 		}
 		before[n.phy]--
 	}
 	for phy, left := range before {
 		if phy < w.to && left != 0 {
-			t.Errorf("%d names of %d were dropped", left, phy)
+			t.Errorf("%d references to %d were dropped", left, phy)
 		}
 	}
 	for i := range w.list {
@@ -48,11 +48,11 @@ func TestManyLooseNames(t *testing.T) {
 		w.list = append(w.list, unorderedRef{phy: 5})
 	}
 	if w.shorten(); w.to != 6 || len(w.list) != unorderedRefsMax {
-		t.Errorf("names of one place: %d up to %d", len(w.list), w.to)
+		t.Errorf("references to one offset: %d kept, window end %d", len(w.list), w.to)
 	}
 }
 
-// Units that lie in two sectors are believed after a power cut when their ext units are their records'.
+// A unit that spans two sectors is trusted only if its ext unit matches the record.
 func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 	for end := range 60 {
 		r, q, units := withExtUnits(t, end+1)
@@ -63,7 +63,7 @@ func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 			if !spansSectors(message.QueueOffset(i), r.set.QueueFileBytes) {
 				continue
 			}
-			u.Tags-- // the lower half of the address is an older one
+			u.Tags-- // simulate a torn address
 			if i > 0 {
 				u.Tags = units[i-1].Tags
 			}
@@ -72,14 +72,16 @@ func TestUnitsInTwoSectorsKeepTheirExtAddresses(t *testing.T) {
 			if _, err := r.log.ReadRecord(nil, u.Phy, &v); err != nil {
 				t.Fatal(err)
 			}
-			if isDurable, err := r.isDurable(q, message.QueueOffset(i), u, true); err != nil || ok && isDurable != (ext.Stored == v.StoreTimestamp) {
+			if isDurable, err := r.isDurable(q, message.QueueOffset(i), u, true); err != nil ||
+				ok && isDurable != (ext.Stored == v.StoreTimestamp) {
 				t.Errorf("unit %d with another's address: %v, %v", i, isDurable, err)
 			}
 		}
 	}
 }
 
-// withExtUnits returns a recovery that considers its n records durable, their queue, and the units as stored.
+// withExtUnits returns a recovery that considers its n records durable, their queue, and the units
+// as stored.
 func withExtUnits(t *testing.T, n int) (*recovery, *consumequeue.Queue, []format.Unit) {
 	t.Helper()
 	env := storetest.QuietEnv(faultfs.New(), storetest.Settings("/s", func(s *base.Settings) { s.ExtWrite = true }))

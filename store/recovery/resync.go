@@ -210,7 +210,9 @@ func (r *recovery) resync(pos, limit message.PhyOffset) (message.PhyOffset, erro
 // The reference that located it then may no longer exist.
 func (r *recovery) nextByStateFile(pos, limit message.PhyOffset) (message.PhyOffset, error) {
 	known := r.knownCorrupt
-	i, found := slices.BinarySearchFunc(known, pos, func(d format.CorruptRange, pos message.PhyOffset) int { return cmp.Compare(d.Phy, pos) })
+	i, found := slices.BinarySearchFunc(known, pos, func(d format.CorruptRange, pos message.PhyOffset) int {
+		return cmp.Compare(d.Phy, pos)
+	})
 	if !found || pos+message.PhyOffset(known[i].Bytes) >= limit {
 		return -1, nil
 	}
@@ -264,7 +266,8 @@ func (r *recovery) nextByUnit(pos, limit message.PhyOffset) (message.PhyOffset, 
 			return 0, err
 		}
 		view := &r.probe.View
-		if v == format.RecordValid && view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.unit.Size && string(view.Topic) == n.q.Topic() {
+		if v == format.RecordValid && view.QueueOffset == n.offset && view.QueueID == n.q.ID() && view.Size == n.unit.Size &&
+			string(view.Topic) == n.q.Topic() {
 			return n.unit.Phy, nil
 		}
 		failed = r.pushNextUnit(&h, n.q, n.offset+1, limit)

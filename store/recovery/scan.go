@@ -151,8 +151,9 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 		case format.RecordCorrupt:
 			v := &sc.View
 			suspects = append(suspects, suspect{
-				CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(v.Size), Reason: sc.Reason}, isRecord: true, apacheIgnores: sc.ApacheIgnores,
-				topic: string(v.Topic), queueID: v.QueueID, offset: v.QueueOffset, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp,
+				CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(v.Size), Reason: sc.Reason}, isRecord: true,
+				apacheIgnores: sc.ApacheIgnores,
+				topic:         string(v.Topic), queueID: v.QueueID, offset: v.QueueOffset, sysFlag: v.SysFlag, storeTime: v.StoreTimestamp,
 			})
 			r.checked.Add(1)
 			pos += message.PhyOffset(sc.View.Size)
@@ -169,7 +170,8 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 		if next < 0 {
 			next = limit
 		}
-		suspects = append(suspects, suspect{CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(next - pos), Reason: reason}, apacheIgnores: apacheIgnores})
+		suspects = append(suspects, suspect{CorruptRange: format.CorruptRange{Phy: pos, Bytes: int64(next - pos), Reason: reason},
+			apacheIgnores: apacheIgnores})
 		pos = next
 	}
 	if followed {
@@ -223,7 +225,8 @@ func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
 	seen, known := r.seen[q]
 	// No CRC covers the header, so do not let an implausible offset advance the queue.
 	if v.QueueOffset-next > consumequeue.PreBlankUnitsMax && (known || next > 0) {
-		r.logger.Warn("ignoring record with implausible queue offset", "position", int64(v.PhyOffset), "topic", q.Topic(), "queue", int32(q.ID()),
+		r.logger.Warn("ignoring record with implausible queue offset",
+			"position", int64(v.PhyOffset), "topic", q.Topic(), "queue", int32(q.ID()),
 			"offset", int64(v.QueueOffset), "expected", int64(next))
 		return nil
 	}

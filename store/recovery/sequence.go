@@ -191,7 +191,8 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 		misnumbered = u.Phy == v.PhyOffset && u.Size == v.Size || known && successor < 0 && before.Kind == format.CorruptQueueOffset
 		misrouted = known && !misnumbered
 	}
-	d := suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, apacheIgnores: true, topic: q.Topic(), queueID: q.ID(), offset: seq.next,
+	d := suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, apacheIgnores: true, topic: q.Topic(),
+		queueID: q.ID(), offset: seq.next,
 		sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
 	switch {
 	case misrouted:
@@ -387,7 +388,8 @@ func corruptHeader(q *consumequeue.Queue, off message.QueueOffset, v *message.Vi
 	if !format.EntersQueue(v.SysFlag) {
 		claims = fmt.Sprintf("sysFlag %#x, which excludes it from the queues", v.SysFlag)
 	}
-	return &suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting, Reason: "corrupt header: claims " + claims}, isRecord: true, apacheIgnores: true,
+	return &suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size), Kind: format.CorruptRouting,
+		Reason: "corrupt header: claims " + claims}, isRecord: true, apacheIgnores: true,
 		topic: q.Topic(), queueID: q.ID(), offset: off, sysFlag: v.SysFlag &^ message.SysFlagTransactionMask, storeTime: v.StoreTimestamp}
 }
 
@@ -405,7 +407,9 @@ func (r *recovery) stillMisrouted(q *consumequeue.Queue, v *message.View) (forma
 // knownCorruptHeader returns the state file's entry for v if an earlier recovery found its header
 // corrupt.
 func (r *recovery) knownCorruptHeader(v *message.View) (format.CorruptRange, bool) {
-	i, found := slices.BinarySearchFunc(r.knownCorrupt, v.PhyOffset, func(d format.CorruptRange, phy message.PhyOffset) int { return cmp.Compare(d.Phy, phy) })
+	i, found := slices.BinarySearchFunc(r.knownCorrupt, v.PhyOffset, func(d format.CorruptRange, phy message.PhyOffset) int {
+		return cmp.Compare(d.Phy, phy)
+	})
 	if !found || r.knownCorrupt[i].Bytes != int64(v.Size) || !r.knownCorrupt[i].Kind.InHeader() {
 		return format.CorruptRange{}, false
 	}

@@ -95,7 +95,8 @@ func (r *recovery) lowerTombstonesIn(f *format.Segment, topics []string) error {
 
 func (r *recovery) lowerTombstone(topic string, pos message.PhyOffset) {
 	d := r.lay.Tombstones[topic]
-	r.logger.Warn("log was truncated before a topic deletion; keeping the records appended since", "topic", topic, "deleted", int64(d.At), "truncatedAt", int64(pos))
+	r.logger.Warn("log was truncated before a topic deletion; keeping the records appended since",
+		"topic", topic, "deleted", int64(d.At), "truncatedAt", int64(pos))
 	d.At = pos
 	r.lay.Tombstones[topic] = d
 	r.dir.Tombstones.Set(topic, d)

@@ -67,7 +67,8 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 		// The unit predates the filler or was written by Apache. Mark it so that readers skip it.
 		return r.replaceUnit(q, v.QueueOffset, format.Unit{Phy: u.Phy, Size: u.Size, Tags: message.TagsCodeFiller})
 	}
-	if u.Phy == v.PhyOffset && u.Size == v.Size && (whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic || tagsMatch(q, u, v)) {
+	if u.Phy == v.PhyOffset && u.Size == v.Size &&
+		(whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic || tagsMatch(q, u, v)) {
 		return nil
 	}
 	if u.Valid() && !u.IsPreBlank() && u.Phy != v.PhyOffset {
@@ -108,7 +109,8 @@ func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View)
 	}
 	joins := v.QueueOffset+1 == q.FirstStored()
 	if (known && before.offset+1 == v.QueueOffset) || joins {
-		r.logger.Warn("oldest queue files are missing; rebuilding the queue", "topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(v.QueueOffset))
+		r.logger.Warn("oldest queue files are missing; rebuilding the queue",
+			"topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(v.QueueOffset))
 		r.firstUndispatched = min(r.firstUndispatched, before.first)
 		delete(r.orphans, q)
 		r.windows.invalidate(q)
@@ -158,8 +160,9 @@ func spansSectors(offset message.QueueOffset, fileBytes int64) bool {
 	return int64(offset)*format.UnitBytes%fileBytes%sectorBytes+format.UnitBytes > sectorBytes
 }
 
-// tagsMatch reports whether u has the right tags code for v. A delayed message needs a delivery time: a tag hash there would release it
-// at once. An unresolved ext address never matches, so the queue is rebuilt from that unit.
+// tagsMatch reports whether u has the right tags code for v. A delayed message needs a delivery
+// time: a tag hash there would release it at once. An unresolved ext address never matches, so the
+// queue is rebuilt from that unit.
 func tagsMatch(q *consumequeue.Queue, u format.Unit, v *message.View) bool {
 	if format.IsDelayed(v) {
 		return u.Tags != v.TagsCode() && message.Millis(u.Tags) >= v.StoreTimestamp

@@ -31,7 +31,8 @@ func (f *Fill) String() string {
 	case f.Topic == "":
 		return fmt.Sprintf("a filler of %d bytes at %d that belongs to no queue", f.Bytes, f.Phy)
 	}
-	return fmt.Sprintf("a filler of %d bytes at %d for %s queue %d offset %d", f.Bytes, f.Phy, inspect.Printable(f.Topic), f.Queue, f.Offset)
+	return fmt.Sprintf("a filler of %d bytes at %d for %s queue %d offset %d",
+		f.Bytes, f.Phy, inspect.Printable(f.Topic), f.Queue, f.Offset)
 }
 
 // logRange is a range to fill, within one log file.

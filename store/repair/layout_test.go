@@ -8,8 +8,8 @@ import (
 	"peregrine/store/inspect"
 )
 
-// checkLayout checks what has to hold of every layout: fills lie one behind the other in the stretch, each of them can be written, all
-// but what is reported as left is covered, and each queue's offsets are in order, none twice, all of them lost ones.
+// checkLayout checks the invariants of a layout: fills are ordered and encodable, they cover all
+// bytes not reported as left, and each lost offset appears at most once and in order.
 func checkLayout(t *testing.T, s logRange) []Fill {
 	t.Helper()
 	fills, left, offsets := layOut(s)
@@ -33,7 +33,7 @@ func checkLayout(t *testing.T, s logRange) []Fill {
 			t.Fatalf("%s is too short", f)
 		}
 		if !f.EndMark && s.endsFile && f.end() > s.end-message.BlankBytes {
-			t.Fatalf("%s leaves no room for an end-of-file mark at %d", f, s.end)
+			t.Fatalf("%s leaves no space for an end-of-file mark at %d", f, s.end)
 		}
 		if f.Topic != "" {
 			before, met := last[f.Topic]
@@ -70,7 +70,8 @@ func TestLayouts(t *testing.T) {
 		{"a gap too small", logRange{from: 100, end: 450, lost: []inspect.LostUnit{lost(a, 5, 150, 300)}}, 1},
 		{"two queues", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 300, 300), lost(b, 9, 0, 300)}}, 2},
 		{"an offset without a place", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(b, 9, 0, 300)}}, 3},
-		{"offsets in order around a known one", logRange{from: 0, end: 900, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(a, 6, 300, 300), lost(a, 7, -1, 0)}}, 5},
+		{"offsets in order around a known one",
+			logRange{from: 0, end: 900, lost: []inspect.LostUnit{lost(a, 5, -1, 0), lost(a, 6, 300, 300), lost(a, 7, -1, 0)}}, 5},
 		{"a unit that overlaps", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 0, 300), lost(b, 1, 200, 200)}}, 3},
 		{"units out of order", logRange{from: 0, end: 600, lost: []inspect.LostUnit{lost(a, 5, 300, 300), lost(a, 6, 0, 300)}}, 2},
 		{"the end of a file", logRange{from: 0, end: 65536, endsFile: true, lost: []inspect.LostUnit{lost(a, 5, 0, 300)}}, 2},
@@ -86,7 +87,7 @@ func TestLayouts(t *testing.T) {
 	}
 }
 
-// Whatever units say, a layout keeps its promises, and is the same again.
+// For any units, the layout is valid and deterministic.
 func FuzzLayout(f *testing.F) {
 	f.Add(uint16(0), uint16(1000), false, []byte{0, 0, 100, 1, 44, 0, 1, 0, 50, 0})
 	f.Add(uint16(100), uint16(65535), true, []byte{1, 255, 255, 0, 0, 2, 0, 0, 1, 0})
@@ -96,7 +97,8 @@ func FuzzLayout(f *testing.F) {
 		byQueue := make([][]inspect.LostUnit, len(queues))
 		for ; len(units) >= 5; units = units[5:] {
 			q := int(units[0]) % len(queues)
-			u := inspect.LostUnit{Queue: queues[q], Offset: message.QueueOffset(len(byQueue[q])), Phy: message.PhyOffset(binary.BigEndian.Uint16(units[1:])) - 1,
+			u := inspect.LostUnit{Queue: queues[q], Offset: message.QueueOffset(len(byQueue[q])),
+				Phy:  message.PhyOffset(binary.BigEndian.Uint16(units[1:])) - 1,
 				Size: int32(binary.BigEndian.Uint16(units[3:]))}
 			byQueue[q] = append(byQueue[q], u)
 		}

@@ -23,8 +23,9 @@ const (
 func Settings(root string, change ...func(*base.Settings)) base.Settings {
 	set := base.Settings{
 		Root: root, LogDir: filepath.Join(root, "commitlog"), QueueDir: filepath.Join(root, format.QueueDirName),
-		SegmentBytes: SegmentBytes, QueueFileBytes: QueueFileBytes, ExtDir: filepath.Join(root, format.ExtDirName), ExtFileBytes: ExtFileBytes,
-		CheckCRC: true, ReadAhead: true, WarmStepBytes: 4096 * sysio.PageSize,
+		SegmentBytes: SegmentBytes, QueueFileBytes: QueueFileBytes, ExtDir: filepath.Join(root, format.ExtDirName),
+		ExtFileBytes: ExtFileBytes,
+		CheckCRC:     true, ReadAhead: true, WarmStepBytes: 4096 * sysio.PageSize,
 		Adjustable: base.Adjustable{RecordBytesMax: 4<<20 + 64<<10, WarnPct: 90, ForcePct: 85},
 	}
 	for _, c := range change {

@@ -100,7 +100,8 @@ func (c *Change) make(t testing.TB, fsys *faultfs.FS, path string) {
 	}
 }
 
-// InMemory puts a packed data directory into a file system in memory, at root, with everything durable.
+// InMemory puts a packed data directory into a file system in memory, at root, with everything
+// durable.
 func InMemory(t testing.TB, packed, root string) *faultfs.FS {
 	t.Helper()
 	fsys := faultfs.New()

@@ -125,7 +125,7 @@ func TestCorruptHeadersAreFilled(t *testing.T) {
 						}
 					}
 					line := fmt.Sprintf("finding record-damaged: %s at %d: ", logName, phy)
-					if code, printed := verifyOn(t, x); code != exit.Failed || !strings.Contains(printed, line) || !strings.Contains(printed, "the head is damaged: it says ") {
+					if code, printed := verifyOn(t, x); code != exit.Failed || !strings.Contains(printed, line) || !strings.Contains(printed, "corrupt header: claims ") {
 						t.Errorf("--verify: exit %d without a line %q:\n%s", code, line, printed)
 					}
 					corrupt, err := sysio.ReadFile(x, filepath.Join(repairRoot, logName))

@@ -220,7 +220,7 @@ func TestRepairedDirectoriesVerify(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	all := []corruptDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")}, {"clean-4.9.4", fixture(t, "clean-4.9.4")},
 		{"direct-v6", fixture(t, "direct-v6")}}
-	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "damaged.json")) {
+	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "corrupt.json")) {
 		all = append(all, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
 	}
 	all = append(all, extraCorruptions(t, whole)...)
@@ -398,7 +398,7 @@ const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | 
 func TestRepairSurvivesInterruption(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
 	dirs := extraCorruptions(t, whole)
-	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "damaged.json")) {
+	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "corrupt.json")) {
 		if strings.HasPrefix(v.Name, "flipped") || strings.HasPrefix(v.Name, "missing-cq-queue") || strings.HasPrefix(v.Name, "torn-tail") {
 			dirs = append(dirs, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
 		}
@@ -518,7 +518,7 @@ func TestRepairWithoutFillLeavesTheLog(t *testing.T) {
 				t.Errorf("%s: %s changed: %v", d.name, name, err)
 			}
 		}
-		if strings.Contains(printed, "plan refused: parts of the log hold no readable record") {
+		if strings.Contains(printed, "plan refused: parts of the log are unreadable") {
 			if _, err := x.Stat(repairRoot + "/abort"); code != exit.Failed || err == nil {
 				t.Errorf("%s: exit %d, stat of the abort file: %v", d.name, code, err)
 			}

@@ -141,7 +141,7 @@ func TestDumpReportsStartupErrors(t *testing.T) {
 						t.Errorf("%v: exit code %d", flags, code)
 					}
 					printed := stdout.String() + stderr.String()
-					if !strings.Contains(printed, "a start refuses the directory: "+output+"\n") || strings.Contains(printed, "the next start") {
+					if !strings.Contains(printed, "the broker will not start: "+output+"\n") || strings.Contains(printed, "the next start") {
 						t.Errorf("%v: Open failed with\n%s\ndump printed\n%s", flags, output, printed)
 					}
 				}
