@@ -181,7 +181,7 @@ func (b *Broker) openDelays() (err error) {
 // Recover starts the engine and returns when every record of the log is in its queue. The index may
 // take longer.
 func (b *Broker) Recover(report store.RecoveryReport) error {
-	for _, topic := range report.WithoutFolder {
+	for _, topic := range report.TopicsWithoutDir {
 		if b.topics.Find(topic) != nil || b.topics.Found() != sysio.SourceMain {
 			continue // not deleted, or topics.json may be out of date
 		}

@@ -34,7 +34,7 @@ func TestBacklogInThePageCacheNeedsNoColdReader(t *testing.T) {
 			offset++
 		}
 	}
-	if cold := b.Stats().ColdPulls; (cold == 0) != storetest.TellsWhatIsCached(t, dir) {
+	if cold := b.Stats().ColdPulls; (cold == 0) != storetest.SupportsCachedReads(t, dir) {
 		t.Errorf("%d cold pulls", cold)
 	}
 }

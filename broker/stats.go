@@ -68,7 +68,7 @@ func (b *Broker) Stats() Stats {
 	s.ConsumerGroups, s.ProducerGroups, s.ClientConnections = b.clients.Counts()
 	s.QueueLocks, s.LocksDenied = b.locks.Counts()
 	recovered := b.store.Recovery()
-	s.Corrupt, s.RecoveryMillis = recovered.DamagedCount+b.store.DamageNoted(), recovered.Took.Milliseconds()
+	s.Corrupt, s.RecoveryMillis = recovered.CorruptCount+b.store.CorruptionCount(), recovered.Took.Milliseconds()
 	b.store.AddStageTimes(&s.LockWaits, &s.PopulateTimes)
 	return s
 }

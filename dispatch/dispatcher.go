@@ -123,7 +123,7 @@ func (d *Dispatcher) Start(from message.PhyOffset) {
 	for _, s := range d.shards {
 		all.Go(s.run)
 	}
-	r := newReader(d, from, report.Damaged)
+	r := newReader(d, from, report.Corrupt)
 	all.Go(r.run)
 	go func() {
 		all.Wait()

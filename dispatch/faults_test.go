@@ -216,10 +216,10 @@ func TestCorruptRangesAreSkipped(t *testing.T) {
 	}
 	again := run(t, storeOptions{fs: crashed, gaps: true}, 4, eagerCheckpoints())
 	report := again.store.Recovery()
-	if report.DamagedCount != 2 || report.End < 3*256<<10 {
+	if report.CorruptCount != 2 || report.End < 3*256<<10 {
 		t.Fatalf("%+v", report)
 	}
-	if s := again.dispatcher.Stats(); s.Failed || s.CorruptBytes != report.Damaged[0].Bytes+report.Damaged[1].Bytes {
+	if s := again.dispatcher.Stats(); s.Failed || s.CorruptBytes != report.Corrupt[0].Bytes+report.Corrupt[1].Bytes {
 		t.Fatalf("%+v, %+v", s, report)
 	}
 	shown := 0
@@ -232,7 +232,7 @@ func TestCorruptRangesAreSkipped(t *testing.T) {
 			if u[0].IsPreBlank() {
 				continue // placeholder for a lost record
 			}
-			for _, d := range report.Damaged {
+			for _, d := range report.Corrupt {
 				if u[0].Phy >= d.Phy && u[0].Phy < d.Phy+message.PhyOffset(d.Bytes) {
 					t.Errorf("%s-%d points to a corrupt record", q.Topic(), q.ID())
 				}

@@ -62,7 +62,7 @@ type Indexer struct {
 	block     []byte
 	batch     []store.IndexRecord
 	view      message.View
-	corrupt   []store.DamagedRange
+	corrupt   []store.CorruptRange
 	lastFlush time.Time
 	unflushed bool
 	worked    bool // since the last rest
@@ -93,7 +93,7 @@ func NewIndexer(d *Dispatcher, index KeyIndex, opts IndexerOptions) *Indexer {
 // Start starts the indexer. Call it once, after Dispatcher.Start.
 func (x *Indexer) Start() {
 	x.started = true
-	x.corrupt = x.d.opts.Store.Recovery().Damaged
+	x.corrupt = x.d.opts.Store.Recovery().Corrupt
 	x.lastFlush = time.Now()
 	go x.run()
 }
@@ -354,7 +354,7 @@ func (x *Indexer) nextCorrupt(pos message.PhyOffset) message.PhyOffset {
 	return max(pos, x.corrupt[0].Phy)
 }
 
-func endOf(d store.DamagedRange) message.PhyOffset { return d.Phy + message.PhyOffset(d.Bytes) }
+func endOf(d store.CorruptRange) message.PhyOffset { return d.Phy + message.PhyOffset(d.Bytes) }
 
 // pause handles an error from step. It returns false if the indexer must exit.
 func (x *Indexer) pause(err error) bool {

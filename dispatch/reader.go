@@ -28,12 +28,12 @@ type reader struct {
 	need    int64             // minimum size of the next block, for a large record
 	block   []byte            // for preads, nil while the log is read from its mapping
 	view    message.View
-	corrupt []store.DamagedRange // remaining ranges from the recovery report, in order
+	corrupt []store.CorruptRange // remaining ranges from the recovery report, in order
 
 	records, skipped, coldBytes int64 // not yet in d.counters
 }
 
-func newReader(d *Dispatcher, from message.PhyOffset, corrupt []store.DamagedRange) *reader {
+func newReader(d *Dispatcher, from message.PhyOffset, corrupt []store.CorruptRange) *reader {
 	return &reader{
 		d:         d,
 		log:       d.log,

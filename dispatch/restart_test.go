@@ -99,7 +99,7 @@ func checkQueues(t testing.TB, s *store.Store, torn bool) (records int) {
 	segment := message.PhyOffset(s.SegmentBytes())
 	var v message.View
 	steps := make(map[message.PhyOffset]message.PhyOffset)
-	for _, d := range s.Recovery().Damaged {
+	for _, d := range s.Recovery().Corrupt {
 		steps[d.Phy] = message.PhyOffset(d.Bytes)
 	}
 	for phy := s.MinPhy(); phy < s.Confirmed(); {

@@ -22,12 +22,12 @@ func (s *Store) SegmentBytes() int64 { return s.set.SegmentBytes }
 // hot: 0 allocs
 func (s *Store) Append(batch []Message) message.PhyOffset { return s.log.Append(batch) }
 
-// Refusal returns the error that appends currently fail with (such as ErrDiskFull, ErrSyncFailed or
-// ErrShutdown), or nil.
-func (s *Store) Refusal() error { return s.log.AppendError() }
+// AppendError returns the error that appends currently fail with (such as ErrDiskFull,
+// ErrSyncFailed or ErrShutdown), or nil.
+func (s *Store) AppendError() error { return s.log.AppendError() }
 
-// RefuseAppends makes all further appends fail with ErrShutdown. Reads continue to work.
-func (s *Store) RefuseAppends() { s.log.RejectAppends() }
+// RejectAppends makes all further appends fail with ErrShutdown. Reads continue to work.
+func (s *Store) RejectAppends() { s.log.RejectAppends() }
 
 // Wrote returns the end of the appended data.
 func (s *Store) Wrote() message.PhyOffset { return s.log.Wrote() }
@@ -99,5 +99,6 @@ func (s *Store) AddStageTimes(lockWaits, populate *stagetime.Times) {
 // consumequeue.Table.Flush. After a failure SaveCheckpoint fails for the rest of the run.
 func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastPages) }
 
-// DamageNoted returns the number of corrupt records and units that readers have found since Open.
-func (s *Store) DamageNoted() int64 { return s.queues.CorruptionCount() }
+// CorruptionCount returns the number of corrupt records and units that readers have found since
+// Open.
+func (s *Store) CorruptionCount() int64 { return s.queues.CorruptionCount() }

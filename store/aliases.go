@@ -12,7 +12,7 @@ import (
 // Types of the sub-packages that appear in the store's API, so that callers need one import.
 type (
 	Unit             = format.Unit
-	DamagedRange     = format.CorruptRange
+	CorruptRange     = format.CorruptRange
 	DiskFullError    = base.DiskFullError
 	RefusedError     = base.RefusedError
 	LockedError      = base.LockedError

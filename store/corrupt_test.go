@@ -201,13 +201,13 @@ func TestCorruptDirectoriesServeWhatIsReadable(t *testing.T) {
 				if s.Wrote() != want.end {
 					t.Errorf("round %d: the log ends at %d, want %d", round, s.Wrote(), want.end)
 				}
-				if round == 0 && (r.Cut > 0) != want.cut {
-					t.Errorf("%d bytes cut", r.Cut)
+				if round == 0 && (r.TruncatedBytes > 0) != want.cut {
+					t.Errorf("%d bytes cut", r.TruncatedBytes)
 				}
 				if round == 0 && !strings.Contains(lines.String(), want.wantText) {
 					t.Errorf("no line says %q:\n%s", want.wantText, lines.String())
 				}
-				if round == 1 && r.DamagedCount > 0 && !strings.Contains(lines.String(), "previously found corrupt") {
+				if round == 1 && r.CorruptCount > 0 && !strings.Contains(lines.String(), "previously found corrupt") {
 					t.Errorf("a later start does not log the corruption:\n%s", lines.String())
 				}
 				if round == 1 && r.Checked != 0 {

@@ -257,7 +257,7 @@ func (m *dirModel) truncate() {
 	}
 	// An end-of-file mark may remain.
 	if r := m.s.Recovery(); r.End < last || r.End > cut && int64(r.End) != (int64(cut)/m.set.SegmentBytes+1)*m.set.SegmentBytes ||
-		r.DamagedCount > 0 {
+		r.CorruptCount > 0 {
 		m.rt.Fatalf("the log was cut at %d, its last record ends at %d: %+v", cut, last, r)
 	}
 }

@@ -270,8 +270,8 @@ func TestFailedWriteDoesNotReappear(t *testing.T) {
 	mustDispatch(t, s, s.Recovery().RedispatchFrom)
 	expectBodies(t, s, "T", "kept")
 	expectBodies(t, s, "U", "4")
-	if r := s.Recovery(); r.End != end+message.PhyOffset(batch[0].Size()) || r.Cut != 0 {
-		t.Errorf("the log ends at %d, %d bytes were cut", r.End, r.Cut)
+	if r := s.Recovery(); r.End != end+message.PhyOffset(batch[0].Size()) || r.TruncatedBytes != 0 {
+		t.Errorf("the log ends at %d, %d bytes were cut", r.End, r.TruncatedBytes)
 	}
 }
 

@@ -73,10 +73,11 @@ func testDeletedGenerations(t *testing.T, forget func(*testing.T, sysio.FS, base
 				forget(t, fsys, set)
 				for round := range 3 {
 					s = openTest(t, fsys, set)
-					if got := s.Recovery().WithoutFolder; round == 0 && !slices.Equal(got, []string{"Away"}) || round > 0 && len(got) > 0 {
+					if got := s.Recovery().TopicsWithoutDir; round == 0 && !slices.Equal(got, []string{"Away"}) ||
+						round > 0 && len(got) > 0 {
 						t.Errorf("round %d: topics without a directory: %v", round, got)
 					}
-					for _, topic := range s.Recovery().WithoutFolder {
+					for _, topic := range s.Recovery().TopicsWithoutDir {
 						if err := s.DeleteTopic(topic); err != nil {
 							t.Fatal(err)
 						}

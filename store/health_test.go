@@ -26,7 +26,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 		}
 		x.SetCapacity(10<<20, 9_900_000)
 		s.tick()
-		if err := s.Health(); !errors.Is(err, ErrDiskFull) || err != s.Refusal() {
+		if err := s.Health(); !errors.Is(err, ErrDiskFull) || err != s.AppendError() {
 			t.Errorf("on the full disk: %v", err)
 		}
 		heal := x.Inject(failing)
@@ -37,7 +37,7 @@ func TestHealthNeedsADurableWrite(t *testing.T) {
 			if err == nil {
 				t.Fatal("healthy although nothing durable was written")
 			}
-			return s.Refusal() == nil && errors.Is(err, failing.Err)
+			return s.AppendError() == nil && errors.Is(err, failing.Err)
 		})
 		if err := s.Health(); errors.Is(err, ErrDiskFull) != (failing.Err == syscall.ENOSPC) {
 			t.Errorf("%v: %v", failing.Op, err)
@@ -58,7 +58,7 @@ func TestHealthReportsFailedPreallocation(t *testing.T) {
 	defer s.Close(false)
 	defer x.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Err: syscall.ENOSPC})()
 	q := s.Queue("T", 0)
-	for s.Refusal() == nil {
+	for s.AppendError() == nil {
 		batch := []Message{newMessage(q, strings.Repeat("x", 1000))}
 		s.Append(batch)
 		if batch[0].Err != nil {

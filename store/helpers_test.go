@@ -78,7 +78,7 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 	buf := make([]byte, s.SegmentBytes())
 	segment := message.PhyOffset(s.SegmentBytes())
 	corrupt, headers := map[message.PhyOffset]int64{}, map[message.PhyOffset]bool{}
-	for _, d := range s.Recovery().Damaged {
+	for _, d := range s.Recovery().Corrupt {
 		corrupt[d.Phy], headers[d.Phy] = d.Bytes, d.Kind.InHeader()
 	}
 	for pos := from; pos < s.Confirmed(); {

@@ -52,7 +52,7 @@ func follow(t testing.TB, s *Store, from message.PhyOffset) message.PhyOffset {
 func tryFollow(s *Store, from message.PhyOffset) (message.PhyOffset, error) {
 	buf := make([]byte, s.SegmentBytes())
 	segment := message.PhyOffset(s.SegmentBytes())
-	corrupt := s.Recovery().Damaged
+	corrupt := s.Recovery().Corrupt
 	for pos := from; pos < s.Confirmed(); {
 		for len(corrupt) > 0 && corrupt[0].Phy+message.PhyOffset(corrupt[0].Bytes) <= pos {
 			corrupt = corrupt[1:]
@@ -458,8 +458,8 @@ func TestNewestRecordsComeFirst(t *testing.T) {
 	}
 	follow(t, s, 0)
 	r, views := query(t, s, IndexQuery{Topic: "T", Key: "hot"})
-	if len(views) != 64 || r.Cut {
-		t.Fatalf("%d records, cut: %v", len(views), r.Cut)
+	if len(views) != 64 || r.Truncated {
+		t.Fatalf("%d records, cut: %v", len(views), r.Truncated)
 	}
 	for i := range views {
 		if want := fmt.Sprint("body of u", 200-64+i); string(views[i].Body) != want {
@@ -467,8 +467,8 @@ func TestNewestRecordsComeFirst(t *testing.T) {
 		}
 	}
 	one, err := s.index.Query(IndexQuery{Topic: "T", Key: "hot", End: math.MaxInt64, Max: 64, BytesMax: len(r.Body) / 2})
-	if err != nil || !one.Cut || one.Records == 0 || len(one.Body) > len(r.Body)/2 {
-		t.Errorf("half the bytes: %d records, cut %v, %v", one.Records, one.Cut, err)
+	if err != nil || !one.Truncated || one.Records == 0 || len(one.Body) > len(r.Body)/2 {
+		t.Errorf("half the bytes: %d records, cut %v, %v", one.Records, one.Truncated, err)
 	}
 }
 
@@ -520,7 +520,7 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 		t.Errorf("a file that lifts the disk above the ratio for sends: %v", err)
 	}
 	diskAt(88)
-	if err := s.Refusal(); err != nil {
+	if err := s.AppendError(); err != nil {
 		t.Fatal(err)
 	}
 	follow(t, s, 0)

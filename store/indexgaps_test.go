@@ -169,7 +169,7 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 					if len(views) == 0 {
 						lost++
 					}
-					if len(views) == 0 && !r.Broken {
+					if len(views) == 0 && !r.Corrupt {
 						t.Errorf("key %d is missing, but the result is not marked as incomplete", i)
 					}
 				}
@@ -188,8 +188,8 @@ func checkRebuilt(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
 	t.Helper()
 	s := openIndexed(t, fsys, set)
 	for i := range keys {
-		if r, views := query(t, s, IndexQuery{Topic: "T", Key: fmt.Sprint("k", i)}); len(views) != 1 || r.Broken {
-			t.Fatalf("key %d is found %d times after the next start (broken %v)", i, len(views), r.Broken)
+		if r, views := query(t, s, IndexQuery{Topic: "T", Key: fmt.Sprint("k", i)}); len(views) != 1 || r.Corrupt {
+			t.Fatalf("key %d is found %d times after the next start (broken %v)", i, len(views), r.Corrupt)
 		}
 	}
 	checkIndexFiles(t, s)
@@ -319,7 +319,7 @@ func TestIntactIndexIsUnchanged(t *testing.T) {
 		var lines testutil.Log
 		s := openLogged(t, sysio.OS{}, set, &lines)
 		mustDispatch(t, s, s.Recovery().RedispatchFrom)
-		if !s.Recovery().Whole {
+		if !s.Recovery().FullScan {
 			t.Errorf("%s: no full scan", name)
 		}
 		if _, err := s.Index().Recover(never); err != nil {

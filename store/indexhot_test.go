@@ -79,8 +79,8 @@ func BenchmarkHotKey(b *testing.B) {
 				began := time.Now()
 				r, views := query(b, s, c.query)
 				took = append(took, time.Since(began))
-				if len(views) != c.want || r.Cut != (c.name == "twin") {
-					b.Fatalf("%d records, cut %v", len(views), r.Cut)
+				if len(views) != c.want || r.Truncated != (c.name == "twin") {
+					b.Fatalf("%d records, cut %v", len(views), r.Truncated)
 				}
 			}
 			slices.Sort(took)

@@ -83,7 +83,7 @@ func (m *indexModel) open() {
 	}
 	// Drop the records that the log lost.
 	m.known = slices.DeleteFunc(m.known, func(r modelRecord) bool {
-		return r.phy >= s.Wrote() || slices.ContainsFunc(s.Recovery().Damaged, func(d DamagedRange) bool {
+		return r.phy >= s.Wrote() || slices.ContainsFunc(s.Recovery().Corrupt, func(d CorruptRange) bool {
 			return r.phy >= d.Phy && r.phy < d.Phy+message.PhyOffset(d.Bytes)
 		})
 	})

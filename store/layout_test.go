@@ -252,8 +252,8 @@ func TestCorruptOffsetIsNotASwappedFile(t *testing.T) {
 	}
 	s := openTest(t, sysio.OS{}, set)
 	defer s.Close(false)
-	if r := s.Recovery(); r.DamagedCount != 1 || r.Damaged[0].Phy != storetest.SegmentBytes || r.End <= 2*storetest.SegmentBytes {
-		t.Errorf("corrupt %v, the log ends at %d", r.Damaged, r.End)
+	if r := s.Recovery(); r.CorruptCount != 1 || r.Corrupt[0].Phy != storetest.SegmentBytes || r.End <= 2*storetest.SegmentBytes {
+		t.Errorf("corrupt %v, the log ends at %d", r.Corrupt, r.End)
 	}
 }
 

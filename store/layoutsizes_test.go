@@ -152,8 +152,8 @@ func TestShortIndexFilesAreRebuilt(t *testing.T) {
 				t.Errorf("warnings: %q", w)
 			}
 			for k := range keys {
-				if r, views := query(t, s, IndexQuery{Topic: "T", Key: fmt.Sprint("k", k)}); len(views) != 1 || r.Broken {
-					t.Errorf("file %d without %d bytes: key %d is found %d times, broken: %v", i, cut, k, len(views), r.Broken)
+				if r, views := query(t, s, IndexQuery{Topic: "T", Key: fmt.Sprint("k", k)}); len(views) != 1 || r.Corrupt {
+					t.Errorf("file %d without %d bytes: key %d is found %d times, broken: %v", i, cut, k, len(views), r.Corrupt)
 				}
 			}
 			closeIndexed(t, s)

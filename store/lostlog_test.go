@@ -250,8 +250,8 @@ func TestEmptyLogFileAfterACrash(t *testing.T) {
 				if got := served(t, s); !maps.Equal(got, want) {
 					t.Errorf("%d records are served, want %d", len(got), len(want))
 				}
-				if r := s.Recovery(); c.lost != (r.DamagedCount == 1 && r.Damaged[0].Phy <= emptied) {
-					t.Errorf("corrupt ranges: %v", r.Damaged)
+				if r := s.Recovery(); c.lost != (r.CorruptCount == 1 && r.Corrupt[0].Phy <= emptied) {
+					t.Errorf("corrupt ranges: %v", r.Corrupt)
 				}
 				closeTest(t, s, true)
 			})

@@ -65,9 +65,9 @@ func Check(fsys sysio.FS, c *config.Config) error {
 	return err
 }
 
-// DamagedHeads returns the records with corrupt headers that the state file lists, as sizes by log
-// offset. Once their queues have been rebuilt, nothing else identifies them.
-func DamagedHeads(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
+// CorruptHeaders returns the records with corrupt headers that the state file lists, as sizes by
+// log offset. Once their queues have been rebuilt, nothing else identifies them.
+func CorruptHeaders(fsys sysio.FS, c *config.Config) map[message.PhyOffset]int64 {
 	st, err := datadir.ReadState(fsys, c.StorePathRootDir)
 	if err != nil || st == nil {
 		return nil

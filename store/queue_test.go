@@ -123,7 +123,7 @@ func TestCachedUnitsMatchFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if k := q.CachedUnits(got, from); k != n && storetest.TellsWhatIsCached(t, set.Root) || !slices.Equal(got[:k], want[:k]) {
+		if k := q.CachedUnits(got, from); k != n && storetest.SupportsCachedReads(t, set.Root) || !slices.Equal(got[:k], want[:k]) {
 			t.Fatalf("from %d: %d of %d units, or others", from, k, n)
 		}
 	}

@@ -138,7 +138,7 @@ func TestApacheExtFilesAreExtended(t *testing.T) {
 				var q *Queue
 				for round := range 4 {
 					s := openTest(t, sysio.OS{}, set)
-					if r := s.Recovery(); r.UnitsCut > 0 && !crash {
+					if r := s.Recovery(); r.TruncatedUnits > 0 && !crash {
 						t.Errorf("round %d: %+v", round, r)
 					}
 					mustDispatch(t, s, s.Recovery().RedispatchFrom)

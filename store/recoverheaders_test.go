@@ -102,10 +102,10 @@ func flipHeaderByte(
 		switch {
 		case shown && phy != corrupted:
 			t.Errorf("round %d: the place serves %d", round, phy)
-		case shown && (logged > 0 || r.DamagedCount > 0):
+		case shown && (logged > 0 || r.CorruptCount > 0):
 			t.Errorf("round %d: it is served, and called corrupt:\n%s", round, lines.String())
-		case !shown && (r.DamagedCount != 1 || round == 0 && logged != 1):
-			t.Errorf("round %d: %d corrupt ranges, %d lines:\n%s", round, r.DamagedCount, logged, lines.String())
+		case !shown && (r.CorruptCount != 1 || round == 0 && logged != 1):
+			t.Errorf("round %d: %d corrupt ranges, %d lines:\n%s", round, r.CorruptCount, logged, lines.String())
 		case round > 0 && shown != before:
 			t.Errorf("round %d: served %v, before %v", round, shown, before)
 		}
@@ -210,7 +210,7 @@ func TestRenamedQueueIsRebuilt(t *testing.T) {
 				if !maps.Equal(got, want) {
 					t.Errorf("%d messages are served of %d", len(got), len(want))
 				}
-				if n := s.Recovery().DamagedCount; n != 0 {
+				if n := s.Recovery().CorruptCount; n != 0 {
 					t.Errorf("%d corrupt ranges", n)
 				}
 				if m := send(t, s, s.Queue("T", 0), "next"); m.QueueOffset != 60 {
@@ -250,9 +250,9 @@ func TestCorruptHeaderOffsetSurvivesPowerLoss(t *testing.T) {
 					fsys = fsys.PowerCut(nil)
 					s := openTest(t, fsys, set)
 					mustDispatch(t, s, s.Recovery().RedispatchFrom)
-					if next := s.Queue("T", 0).Next(); next != 40 || s.Recovery().DamagedCount != 1 {
+					if next := s.Queue("T", 0).Next(); next != 40 || s.Recovery().CorruptCount != 1 {
 						t.Errorf("offset %d, byte %d, cut at %d, round %d: the queue goes on at %d, %d corrupt ranges",
-							hit, at, ops, round, next, s.Recovery().DamagedCount)
+							hit, at, ops, round, next, s.Recovery().CorruptCount)
 					}
 					s.abandon()
 				}

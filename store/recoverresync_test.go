@@ -89,7 +89,7 @@ func TestRecordsAfterLostPageAreServed(t *testing.T) {
 						}
 						t.Fatalf("round %d: %d messages are served, want %d; %+v", round, len(got), len(want), r)
 					}
-					if s.Wrote() != 491911 || r.Cut != 0 || r.DamagedCount == 0 || r.DamagedCount != int64(len(r.Damaged)) {
+					if s.Wrote() != 491911 || r.TruncatedBytes != 0 || r.CorruptCount == 0 || r.CorruptCount != int64(len(r.Corrupt)) {
 						t.Errorf("round %d: end %d, report %+v", round, s.Wrote(), r)
 					}
 					if round == 1 {
@@ -181,7 +181,7 @@ func TestUnorderedRefsAreValidated(t *testing.T) {
 		defer s.abandon()
 		return s.Wrote(), s.Recovery()
 	}
-	if got, r := name(func(*format.IndexItem, []byte) {}); got != at+message.PhyOffset(size) || r.DamagedCount != 1 {
+	if got, r := name(func(*format.IndexItem, []byte) {}); got != at+message.PhyOffset(size) || r.CorruptCount != 1 {
 		t.Errorf("the log ends at %d: what an index item names was not found; %+v", got, r)
 	}
 	for what, change := range map[string]func(it *format.IndexItem, record []byte){
@@ -193,7 +193,7 @@ func TestUnorderedRefsAreValidated(t *testing.T) {
 		"before the log":   func(it *format.IndexItem, _ []byte) { it.Phy = -5 },
 		"before the place": func(it *format.IndexItem, _ []byte) { it.Phy = 0 },
 	} {
-		if got, r := name(change); got != lost.PhyOffset || r.Cut == 0 || r.DamagedCount != 0 {
+		if got, r := name(change); got != lost.PhyOffset || r.TruncatedBytes == 0 || r.CorruptCount != 0 {
 			t.Errorf("%s: the log ends at %d, want %d (of %d); %+v", what, got, lost.PhyOffset, end, r)
 		}
 	}

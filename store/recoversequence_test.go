@@ -86,9 +86,9 @@ func TestCorruptHeaderLosesOnlyItsRecord(t *testing.T) {
 				for round := range 4 {
 					s := openTest(t, fsys, set)
 					r := s.Recovery()
-					if len(r.Damaged) != 1 || r.Damaged[0].Phy != corrupted || !r.Damaged[0].Kind.InHeader() ||
-						!strings.Contains(r.Damaged[0].Reason, "corrupt header") {
-						t.Errorf("round %d: corrupt ranges %v, the record is at %d", round, r.Damaged, corrupted)
+					if len(r.Corrupt) != 1 || r.Corrupt[0].Phy != corrupted || !r.Corrupt[0].Kind.InHeader() ||
+						!strings.Contains(r.Corrupt[0].Reason, "corrupt header") {
+						t.Errorf("round %d: corrupt ranges %v, the record is at %d", round, r.Corrupt, corrupted)
 					}
 					mustDispatch(t, s, r.RedispatchFrom)
 					got := served(t, s)

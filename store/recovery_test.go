@@ -67,12 +67,12 @@ func TestTornTailAtEveryByte(t *testing.T) {
 			r := s.Recovery()
 			mustDispatch(t, s, r.RedispatchFrom)
 			q := s.Queue("T", 0)
-			if r.End != last.PhyOffset || q.Max() != 1 || q.Next() != 1 || r.UnitsCut != 1 || r.Clean != clean {
+			if r.End != last.PhyOffset || q.Max() != 1 || q.Next() != 1 || r.TruncatedUnits != 1 || r.Clean != clean {
 				t.Fatalf("%d bytes kept: end %d, max %d, next %d, %d units cut, clean %v",
-					keep, r.End, q.Max(), q.Next(), r.UnitsCut, r.Clean)
+					keep, r.End, q.Max(), q.Next(), r.TruncatedUnits, r.Clean)
 			}
-			if left := strings.TrimRight(string(record[:keep]), "\x00"); (r.Cut > 0) != (left != "") {
-				t.Fatalf("%d bytes kept: reported %d as cut", keep, r.Cut)
+			if left := strings.TrimRight(string(record[:keep]), "\x00"); (r.TruncatedBytes > 0) != (left != "") {
+				t.Fatalf("%d bytes kept: reported %d as cut", keep, r.TruncatedBytes)
 			}
 			if m := send(t, s, q, "next"); m.PhyOffset != last.PhyOffset || m.QueueOffset != 1 {
 				t.Fatalf("%d bytes kept: the next record is at %d with offset %d", keep, m.PhyOffset, m.QueueOffset)
@@ -138,7 +138,7 @@ func TestCorruptionInTheMiddleCostsOneMessage(t *testing.T) {
 		r := s.Recovery()
 		mustDispatch(t, s, r.RedispatchFrom)
 		q = s.Queue("T", 0)
-		if r.DamagedCount != 1 || r.Damaged[0].Phy != sent[victim].PhyOffset || r.Cut != 0 {
+		if r.CorruptCount != 1 || r.Corrupt[0].Phy != sent[victim].PhyOffset || r.TruncatedBytes != 0 {
 			t.Errorf("report %+v", r)
 		}
 		units := unitsOf(t, q)
@@ -183,19 +183,19 @@ func TestCorruptHeaderIsSkipped(t *testing.T) {
 		writeRaw(t, killed, "/s/commitlog/"+format.FileName(storetest.SegmentBytes), 0, []byte("garbage!"))
 		s = openTest(t, killed, set)
 		r := s.Recovery()
-		if s.Wrote() != end || r.DamagedCount != 1 {
-			t.Errorf("end %d, was %d; %d corrupt", s.Wrote(), end, r.DamagedCount)
+		if s.Wrote() != end || r.CorruptCount != 1 {
+			t.Errorf("end %d, was %d; %d corrupt", s.Wrote(), end, r.CorruptCount)
 		}
 		lost := int64(size)
 		if !dispatched {
 			lost = storetest.SegmentBytes
 		}
-		if d := r.Damaged[0]; d.Phy != storetest.SegmentBytes || d.Bytes != lost {
+		if d := r.Corrupt[0]; d.Phy != storetest.SegmentBytes || d.Bytes != lost {
 			t.Errorf("corrupt: %+v, want %d bytes", d, lost)
 		}
 		from := message.PhyOffset(0)
 		if dispatched {
-			from = r.Damaged[0].Phy + message.PhyOffset(r.Damaged[0].Bytes)
+			from = r.Corrupt[0].Phy + message.PhyOffset(r.Corrupt[0].Bytes)
 		}
 		mustDispatch(t, s, from)
 		if q := s.Queue("T", 0); q.Max() != next || q.Next() != next {
@@ -205,7 +205,7 @@ func TestCorruptHeaderIsSkipped(t *testing.T) {
 		}
 		closeTest(t, s, true)
 		s = openTest(t, killed, set)
-		if again := s.Recovery(); !again.Clean || again.DamagedCount != 1 || again.Damaged[0] != r.Damaged[0] {
+		if again := s.Recovery(); !again.Clean || again.CorruptCount != 1 || again.Corrupt[0] != r.Corrupt[0] {
 			t.Errorf("after a clean shutdown: %+v", again)
 		}
 		s.abandon()

@@ -280,17 +280,17 @@ func TestFullDiskCleansItself(t *testing.T) {
 	a.fill(8)
 	a.diskAt(91)
 	a.s.tick()
-	if err := a.s.Refusal(); !errors.Is(err, ErrDiskFull) || !strings.Contains(err.Error(), "91 % used, threshold 90") {
+	if err := a.s.AppendError(); !errors.Is(err, ErrDiskFull) || !strings.Contains(err.Error(), "91 % used, threshold 90") {
 		t.Fatalf("append error: %v", err)
 	}
 	a.diskAt(86)
 	a.s.tick()
-	if a.s.Refusal() == nil {
+	if a.s.AppendError() == nil {
 		t.Error("accepted between the ratios")
 	}
 	a.diskAt(85)
 	a.s.tick()
-	if err := a.s.Refusal(); err != nil {
+	if err := a.s.AppendError(); err != nil {
 		t.Errorf("still refused: %v", err)
 	}
 	send(t, a.s, a.s.Queue("T", 0), "after")
@@ -317,8 +317,8 @@ func TestFullDiskSkipsInitialDelay(t *testing.T) {
 	a.fill(8)
 	a.diskAt(91)
 	a.s.tick()
-	if !errors.Is(a.s.Refusal(), ErrDiskFull) {
-		t.Fatalf("append error: %v", a.s.Refusal())
+	if !errors.Is(a.s.AppendError(), ErrDiskFull) {
+		t.Fatalf("append error: %v", a.s.AppendError())
 	}
 	q := a.s.Queue("T", 0)
 	if syncedEnd(q) != 0 {

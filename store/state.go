@@ -48,9 +48,9 @@ func (s *Store) stateOf(running bool) (*datadir.State, error) {
 		Running: running, Boot: datadir.BootID(s.fsys), Run: s.dir.Run,
 		MinPhy: s.log.MinPhy(), End: s.log.Wrote(), LastStore: s.log.LastStoreTime(),
 		SegmentBytes: s.set.SegmentBytes, QueueFileBytes: s.set.QueueFileBytes,
-		Checkpoint: s.dir.Checkpoint.Written(), CorruptCount: s.report.DamagedCount, Corrupt: s.report.Damaged,
+		Checkpoint: s.dir.Checkpoint.Written(), CorruptCount: s.report.CorruptCount, Corrupt: s.report.Corrupt,
 	}
-	if s.DamageNoted() > 0 {
+	if s.CorruptionCount() > 0 {
 		st.Running, st.Run = true, 0
 	}
 	var err error

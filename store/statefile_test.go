@@ -352,7 +352,7 @@ func TestLostTailBeforeEndMarkIsDetected(t *testing.T) {
 	s = openTest(t, fsys, set)
 	defer closeTest(t, s, true)
 	mustDispatch(t, s, s.Recovery().RedispatchFrom)
-	if r := s.Recovery(); r.End != second.Phy || r.UnitsCut != 2 {
+	if r := s.Recovery(); r.End != second.Phy || r.TruncatedUnits != 2 {
 		t.Errorf("%+v", r)
 	}
 	expectBodies(t, s, "T", "m0")

@@ -66,7 +66,7 @@ func open(
 		return nil, err
 	}
 	s.saveState(true) // before preallocation changes the files
-	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.Whole, Corrupt: s.report.Damaged}
+	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}
 	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {
 		s.release()
 		return nil, err

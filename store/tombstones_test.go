@@ -136,7 +136,7 @@ func TestCorruptTombstonesAndFailedStart(t *testing.T) {
 			heal()
 			next := fsys.Kill()
 			s = openTest(t, next, set)
-			if got := s.Recovery().WithoutFolder; len(got) != 1 || got[0] != "Away" {
+			if got := s.Recovery().TopicsWithoutDir; len(got) != 1 || got[0] != "Away" {
 				t.Errorf("topics without a directory: %v", got)
 			}
 			s.abandon()

@@ -298,7 +298,7 @@ func TestCrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 			sent, corrupt := 0, int64(0)
 			for range 4 {
 				b := start(t, disk, o)
-				corrupt += b.store.Recovery().DamagedCount
+				corrupt += b.store.Recovery().CorruptCount
 				for range r.IntN(60) {
 					b.send(1+r.Int32N(3), fmt.Sprint(sent))
 					sent++
@@ -317,7 +317,7 @@ func TestCrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 			}
 			b := start(t, disk, o)
 			defer b.stop()
-			corrupt += b.store.Recovery().DamagedCount
+			corrupt += b.store.Recovery().CorruptCount
 			time.Sleep(time.Minute)
 			for level := range message.QueueID(3) {
 				var want []string

@@ -75,7 +75,7 @@ func (c *copySearch) run(at, end message.PhyOffset) error {
 
 // skipCorrupt returns the offset at which records resume after invalid bytes.
 func (c *copySearch) skipCorrupt(at, fileEnd message.PhyOffset) message.PhyOffset {
-	for _, d := range c.s.opts.Store.Recovery().Damaged {
+	for _, d := range c.s.opts.Store.Recovery().Corrupt {
 		if d.Phy == at && d.Bytes > 0 {
 			return at + message.PhyOffset(d.Bytes)
 		}

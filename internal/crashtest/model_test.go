@@ -566,7 +566,7 @@ func (m *model) validateBlanks(key queueKey, v *queueView, records []*sent, repo
 		}
 		if !excused {
 			return fmt.Errorf("%s: offset %d (of %d) is empty although no record of it is corrupt (%+v); sent were %v",
-				key, offset, v.next, report.Damaged, records)
+				key, offset, v.next, report.Corrupt, records)
 		}
 	}
 	m.blanks[key] = blanks
@@ -574,7 +574,7 @@ func (m *model) validateBlanks(key queueKey, v *queueView, records []*sent, repo
 }
 
 func inCorruptRange(report store.RecoveryReport, r *sent) bool {
-	for _, d := range report.Damaged {
+	for _, d := range report.Corrupt {
 		if r.phy < d.Phy+message.PhyOffset(d.Bytes) && r.end() > d.Phy {
 			return true
 		}
@@ -642,7 +642,7 @@ func (m *model) checkQueries(s *store.Store) error {
 			}
 			found[id] = true
 		}
-		if len(found) != len(ids) && !response.Cut {
+		if len(found) != len(ids) && !response.Truncated {
 			for id := range ids {
 				if !found[id] && m.records[id].phy >= s.MinPhy() {
 					return fmt.Errorf("query %+v: %v is not returned", q, m.records[id])

@@ -137,9 +137,9 @@ func (l *simulation) exercise(p *process, t *injector) error {
 	report := s.Recovery()
 	l.note("started: ext files %v, clean %v, scanned %d to %d, dispatched from %d, %d corrupt, truncated %d bytes, "+
 		"%d files, %d units, %d rewritten, durable to %d",
-		l.setup.ext, report.Clean, report.From, report.End, report.RedispatchFrom, report.DamagedCount, report.Cut,
-		report.CutFiles, report.UnitsCut, report.Rewritten, s.Flushed())
-	for _, d := range report.Damaged {
+		l.setup.ext, report.Clean, report.From, report.End, report.RedispatchFrom, report.CorruptCount, report.TruncatedBytes,
+		report.TruncatedFiles, report.TruncatedUnits, report.Rewritten, s.Flushed())
+	for _, d := range report.Corrupt {
 		l.note("corrupt at %d: %d bytes: %s", d.Phy, d.Bytes, d.Reason)
 	}
 	l.crasher.phase.Store(int32(working))

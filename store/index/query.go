@@ -39,7 +39,7 @@ type Result struct {
 	LastPhy  message.PhyOffset // its position
 	// Reasons why records may be missing. Truncated: a limit ended the search. Recovering: Recover
 	// has not finished. Corrupt: a corrupt item ended a chain.
-	Cut, Recovering, Broken bool
+	Truncated, Recovering, Corrupt bool
 }
 
 // Query looks up a key. The files hold only hashes, so each candidate record is read and compared.
@@ -77,7 +77,7 @@ func (x *Index) Query(q Query) (*Result, error) {
 			return nil, err
 		}
 		if broken {
-			run.result.Broken = true
+			run.result.Corrupt = true
 			x.markSuspect(f)
 		}
 	}
@@ -166,7 +166,7 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 			return true, nil
 		}
 		if r.items++; r.items > itemsPerQueryMax {
-			r.result.Cut, r.done = true, true
+			r.result.Truncated, r.done = true, true
 			break
 		}
 		it, err := r.window.item(n)
@@ -223,7 +223,7 @@ func (x *Index) countOf(name string) int64 {
 func (r *queryRun) candidate(phy message.PhyOffset) error {
 	r.last = phy
 	if r.reads++; r.reads > readsPerQueryMax {
-		r.result.Cut, r.done = true, true
+		r.result.Truncated, r.done = true, true
 		return nil
 	}
 	b, err := r.x.log.ReadRecord(r.found, phy, &r.view)
@@ -236,7 +236,7 @@ func (r *queryRun) candidate(phy message.PhyOffset) error {
 		r.found = b[:len(r.found)]
 		return nil
 	case len(b) > r.q.BytesMax:
-		r.result.Cut, r.done = true, true
+		r.result.Truncated, r.done = true, true
 		return nil
 	}
 	r.found = b

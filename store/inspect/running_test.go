@@ -103,7 +103,7 @@ func TestRunningStoreVerifies(t *testing.T) {
 	}
 	close(quit)
 	<-done
-	s.RefuseAppends()
+	s.RejectAppends()
 	until := time.Now().Add(10 * time.Second)
 	if !d.Stop(until) || !index.Stop(until) {
 		t.Fatal("not everything was dispatched")

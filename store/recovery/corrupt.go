@@ -28,9 +28,9 @@ type suspect struct {
 // pre-blank unit keeps each queue offset occupied: existing units are replaced here, and missing
 // ones are masked later by AppendUnits.
 func (r *recovery) confirmCorrupt(d *suspect) error {
-	r.report.DamagedCount++
-	if len(r.report.Damaged) < corruptRangesMax {
-		r.report.Damaged = append(r.report.Damaged, d.CorruptRange)
+	r.report.CorruptCount++
+	if len(r.report.Corrupt) < corruptRangesMax {
+		r.report.Corrupt = append(r.report.Corrupt, d.CorruptRange)
 	}
 	if r.corruptFound++; r.corruptFound <= corruptLogLinesMax {
 		r.logCorrupt(d)
@@ -118,22 +118,22 @@ func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffs
 
 // inCorruptRange reports whether phy is in a skipped range. The ranges must be sorted.
 func (r *recovery) inCorruptRange(phy message.PhyOffset) bool {
-	i, found := slices.BinarySearchFunc(r.report.Damaged, phy, func(d format.CorruptRange, phy message.PhyOffset) int {
+	i, found := slices.BinarySearchFunc(r.report.Corrupt, phy, func(d format.CorruptRange, phy message.PhyOffset) int {
 		return cmp.Compare(d.Phy, phy)
 	})
 	if found {
 		return true
 	}
-	return i > 0 && phy < r.report.Damaged[i-1].Phy+message.PhyOffset(r.report.Damaged[i-1].Bytes)
+	return i > 0 && phy < r.report.Corrupt[i-1].Phy+message.PhyOffset(r.report.Corrupt[i-1].Bytes)
 }
 
 // carryOverCorrupt keeps the previously found ranges that precede this scan.
 func (r *recovery) carryOverCorrupt(st *datadir.State) {
-	r.report.DamagedCount += st.CorruptCount - int64(len(st.Corrupt))
+	r.report.CorruptCount += st.CorruptCount - int64(len(st.Corrupt))
 	for _, d := range st.Corrupt {
-		if d.Phy < r.report.From && d.Phy >= r.log.MinPhy() && len(r.report.Damaged) < corruptRangesMax {
-			r.report.DamagedCount++
-			r.report.Damaged = append(r.report.Damaged, d)
+		if d.Phy < r.report.From && d.Phy >= r.log.MinPhy() && len(r.report.Corrupt) < corruptRangesMax {
+			r.report.CorruptCount++
+			r.report.Corrupt = append(r.report.Corrupt, d)
 			r.queues.MarkCorrupt(d.Phy)
 		}
 	}
@@ -144,7 +144,7 @@ func (r *recovery) carryOverCorrupt(st *datadir.State) {
 // truncate the log too early. If the old state file was not trusted, the new one forces a full
 // scan.
 func (r *recovery) saveCorruptRanges() {
-	if slices.Equal(r.report.Damaged, r.knownCorrupt) && !r.lay.TombstonesLost {
+	if slices.Equal(r.report.Corrupt, r.knownCorrupt) && !r.lay.TombstonesLost {
 		return
 	}
 	st := &datadir.State{Running: true}
@@ -153,7 +153,7 @@ func (r *recovery) saveCorruptRanges() {
 		copied.Queues = r.withNextOffsets(copied.Queues)
 		st = &copied
 	}
-	st.CorruptCount, st.Corrupt = r.report.DamagedCount, r.report.Damaged
+	st.CorruptCount, st.Corrupt = r.report.CorruptCount, r.report.Corrupt
 	path := filepath.Join(r.set.Root, datadir.StateName)
 	if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {
 		r.logger.Warn("state file write failed; an interrupted recovery may lose records after a corrupt range", "file", path, "err", err)

@@ -200,7 +200,7 @@ func (r *recovery) restore(st *datadir.State) {
 	r.report.From, r.report.End, r.report.RedispatchFrom = st.End, st.End, st.End
 	r.durableTo = st.End
 	r.lastStoreTime = st.LastStore
-	r.report.DamagedCount, r.report.Damaged = st.CorruptCount, st.Corrupt
+	r.report.CorruptCount, r.report.Corrupt = st.CorruptCount, st.Corrupt
 	for i := range st.Corrupt {
 		r.queues.MarkCorrupt(st.Corrupt[i].Phy)
 	}

@@ -67,7 +67,7 @@ func (r *recovery) truncateQueuesToLog(end message.PhyOffset) error {
 		return err
 	})
 	if n := removed.Load(); n > 0 {
-		r.report.UnitsCut += n
+		r.report.TruncatedUnits += n
 		r.logger.Warn("queues point past the end of the log; truncating them",
 			"hint", "the messages are lost and their offsets will be reused",
 			"end", int64(end), "units", n, "referencedUpTo", newest.Load())

@@ -22,33 +22,33 @@ import (
 
 // Report describes what recovery found and changed.
 type Report struct {
-	Clean   bool              // the previous run shut down cleanly
-	Whole   bool              // every record was verified
-	From    message.PhyOffset // where the scan of the log began
-	End     message.PhyOffset // the end of the log
-	Checked int64             // records validated
-	// TruncatedBytes is the number of bytes of torn data that were zeroed after End. CutFiles
+	Clean    bool              // the previous run shut down cleanly
+	FullScan bool              // every record was verified
+	From     message.PhyOffset // where the scan of the log began
+	End      message.PhyOffset // the end of the log
+	Checked  int64             // records validated
+	// TruncatedBytes is the number of bytes of torn data that were zeroed after End. TruncatedFiles
 	// counts the files after End, which were deleted if empty and moved to commitlog/cut otherwise.
-	Cut      int64
-	CutFiles int
+	TruncatedBytes int64
+	TruncatedFiles int
 	// RedispatchFrom is the log offset of the first record that may lack a unit. Dispatch starts
 	// there and skips existing units.
 	RedispatchFrom message.PhyOffset
-	// UnitsCut counts the units removed for pointing past End or not matching their record.
-	UnitsCut int64
+	// TruncatedUnits counts the units removed for pointing past End or not matching their record.
+	TruncatedUnits int64
 	// Rewritten is the number of log bytes rewritten because they may exist only in the page cache.
 	Rewritten int64
-	// Damaged lists up to corruptRangesMax skipped ranges, in log order. DamagedCount counts all of
+	// Corrupt lists up to corruptRangesMax skipped ranges, in log order. CorruptCount counts all of
 	// them.
-	Damaged      []format.CorruptRange
-	DamagedCount int64
+	Corrupt      []format.CorruptRange
+	CorruptCount int64
 	Queues       int
-	// WithoutFolder lists the topics that a full scan found in the log but not in consumequeue. If
-	// the broker does not know them either, another broker deleted them and it should call
+	// TopicsWithoutDir lists the topics that a full scan found in the log but not in consumequeue.
+	// If the broker does not know them either, another broker deleted them and it should call
 	// DeleteTopic.
-	WithoutFolder []string
-	Warnings      []string
-	Took          time.Duration
+	TopicsWithoutDir []string
+	Warnings         []string
+	Took             time.Duration
 }
 
 // Progress is reported about once a second during recovery.
@@ -152,9 +152,9 @@ func (r *recovery) run(progress func(Progress)) error {
 	if err := r.warnLostExt(); err != nil {
 		return err
 	}
-	r.report.Whole = r.mode == fullScan
+	r.report.FullScan = r.mode == fullScan
 	r.report.Queues = r.queues.Len()
-	r.report.WithoutFolder = r.topicsWithoutDir()
+	r.report.TopicsWithoutDir = r.topicsWithoutDir()
 	r.report.Took = time.Since(began)
 	return nil
 }
@@ -197,7 +197,7 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 
 // applyLogEnd makes the log and the tombstones agree with the end that was found.
 func (r *recovery) applyLogEnd() error {
-	if before := r.report.DamagedCount - r.corruptFound; before > 0 {
+	if before := r.report.CorruptCount - r.corruptFound; before > 0 {
 		r.logger.Warn("skipping previously found corrupt log ranges", "ranges", before,
 			"hint", "peregrine dump --verify lists them and shows where Apache RocketMQ would truncate")
 	}
@@ -226,7 +226,7 @@ func (r *recovery) loadAndScan() error {
 	if r.saved != nil {
 		r.carryOverCorrupt(r.saved)
 	}
-	slices.SortFunc(r.report.Damaged, func(a, b format.CorruptRange) int { return cmp.Compare(a.Phy, b.Phy) })
+	slices.SortFunc(r.report.Corrupt, func(a, b format.CorruptRange) int { return cmp.Compare(a.Phy, b.Phy) })
 	return err
 }
 
@@ -303,7 +303,7 @@ func (r *recovery) truncateLog(end message.PhyOffset) error {
 		return err
 	}
 	r.segments = r.log.Segments()
-	r.report.Cut, r.report.CutFiles = removed.Bytes, removed.Files
+	r.report.TruncatedBytes, r.report.TruncatedFiles = removed.Bytes, removed.Files
 	if removed.Bytes > 0 {
 		r.logger.Warn("truncated torn tail of the log",
 			"file", r.segments.At(end).Path, "position", int64(end), "bytes", removed.Bytes)

@@ -61,7 +61,7 @@ func (r *recovery) clearTails() error {
 // reserveTailOffsets reserves the offsets of tail units that point into a corrupt range. It does
 // nothing after a crash, when a tail may hold obsolete units that a power loss brought back.
 func (r *recovery) reserveTailOffsets() error {
-	if len(r.report.Damaged) == 0 || r.lay.Crashed {
+	if len(r.report.Corrupt) == 0 || r.lay.Crashed {
 		return nil
 	}
 	return r.eachTail(func(q *consumequeue.Queue, offset message.QueueOffset, u format.Unit) {

@@ -86,7 +86,7 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	r.logger.Warn("unit does not match its record; rebuilding the queue from there", "topic", q.Topic(), "queue", int32(q.ID()),
 		"offset", int64(v.QueueOffset), "position", int64(v.PhyOffset))
 	r.firstUndispatched = min(r.firstUndispatched, v.PhyOffset)
-	r.report.UnitsCut += int64(q.Max() - v.QueueOffset)
+	r.report.TruncatedUnits += int64(q.Max() - v.QueueOffset)
 	r.shortenQueue(q, v.QueueOffset)
 	return nil
 }

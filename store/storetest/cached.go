@@ -9,9 +9,9 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// TellsWhatIsCached reports whether the file system of dir supports non-blocking reads
+// SupportsCachedReads reports whether the file system of dir supports non-blocking reads
 // (sysio.File.ReadCachedAt).
-func TellsWhatIsCached(t testing.TB, dir string) bool {
+func SupportsCachedReads(t testing.TB, dir string) bool {
 	t.Helper()
 	f, err := sysio.OS{}.OpenFile(filepath.Join(dir, "cached"), os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {

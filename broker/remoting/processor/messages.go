@@ -66,12 +66,12 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	why := ""
 	if found.Recovering || rebuilding || lag >= indexLagReported {
 		why = fmt.Sprintf("the index is incomplete, %d bytes of the log are not in it yet", lag)
-	} else if found.Broken {
+	} else if found.Corrupt {
 		why = "an index file is corrupt, so there may be more messages; the next start rebuilds it"
-	} else if found.Cut {
+	} else if found.Truncated {
 		why = "the search ended at a limit, there may be older messages"
 	}
-	if found.Records == 0 && (found.Cut || found.Broken) {
+	if found.Records == 0 && (found.Truncated || found.Corrupt) {
 		return failure(wire.ResponseSystemError, "no message found: "+why)
 	}
 	if found.Records == 0 {

@@ -117,7 +117,7 @@ func TestCorruptHeadersAreFilled(t *testing.T) {
 					}
 					if form == "started" {
 						st := started(t, x)
-						if n := st.Recovery().DamagedCount; n != 1 {
+						if n := st.Recovery().CorruptCount; n != 1 {
 							t.Errorf("recovery skipped %d ranges, want 1", n)
 						}
 						if err := st.Close(true); err != nil {

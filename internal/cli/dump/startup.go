@@ -50,7 +50,7 @@ func (o *options) corruptHeaders(where inspect.Options) map[message.PhyOffset]in
 	if err != nil {
 		return nil
 	}
-	return store.DamagedHeads(where.FS, cfg)
+	return store.CorruptHeaders(where.FS, cfg)
 }
 
 // startupError returns the error with which the broker would refuse to start on the directory, or "".
