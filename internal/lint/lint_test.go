@@ -86,7 +86,8 @@ func TestVocabulary(t *testing.T) {
 	words := regexp.MustCompile(`[A-Z]?[a-z]+`) // also splits identifiers
 	markers := regexp.MustCompile(`\b(TO` + `DO|FIX` + `ME|XXX|HA` + `CK)\b|\b[Cc]ases? [A-Z]\d+\b|\([A-OQ-Z]\d\d[,)]|\.\./shared`)
 	for _, l := range sources(t, ".go", ".md", ".java", ".js", ".py", ".sh", ".html") {
-		if strings.HasPrefix(l.file, "internal/lint/") || strings.Contains(l.text, "// on-disk text") {
+		if strings.HasPrefix(l.file, "internal/lint/") || strings.Contains(l.text, "// on-disk text") ||
+			strings.Contains(l.text, `json:"Folder"`) { // a field of dump --json
 			continue
 		}
 		previous := ""
