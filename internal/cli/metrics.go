@@ -53,27 +53,38 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	counter("pulls_total", "pull requests", func(s *stats) uint64 { return s.Pulls })
 	counter("messages_out_total", "messages delivered to consumers from memory", func(s *stats) uint64 { return s.Pulled })
 	counter("message_bytes_out_total", "record bytes delivered to consumers from memory", func(s *stats) uint64 { return s.PulledBytes })
-	counter("pulls_cold_total", "pulls served by a cold reader because the data may not be in memory or predates this run", func(s *stats) uint64 { return s.ColdPulls })
+	counter("pulls_cold_total", "pulls served by a cold reader because the data may not be in memory or predates this run",
+		func(s *stats) uint64 { return s.ColdPulls })
 	counter("pulls_cold_failed_total", "cold pulls that failed", func(s *stats) uint64 { return s.ColdErrors })
-	counter("pulls_set_aside_total", "pulls deferred by backpressure because the client was not reading", func(s *stats) uint64 { return s.PullsDeferred })
+	counter("pulls_set_aside_total", "pulls deferred by backpressure because the client was not reading",
+		func(s *stats) uint64 { return s.PullsDeferred })
 	gauge("pulls_held", "pulls suspended by long polling", func(s *stats) float64 { return float64(s.Held) })
 	counter("pulls_woken_total", "held pulls woken by a new message", func(s *stats) uint64 { return s.Woken })
-	counter("holds_refused_total", "pulls that returned immediately because too many were held", func(s *stats) uint64 { return s.HoldsRejected })
+	counter("holds_refused_total", "pulls that returned immediately because too many were held",
+		func(s *stats) uint64 { return s.HoldsRejected })
 	counter("control_requests_total", "requests passed to the control workers", func(s *stats) uint64 { return s.Control })
-	counter("busy_total", "requests rejected with SYSTEM_BUSY because a work queue was full or flush or dispatch lagged", func(s *stats) uint64 { return s.Busy })
+	counter("busy_total", "requests rejected with SYSTEM_BUSY because a work queue was full or flush or dispatch lagged",
+		func(s *stats) uint64 { return s.Busy })
 	counter("undecodable_total", "malformed frames; each closes its connection", func(s *stats) uint64 { return s.Undecodable })
 	counter("panics_total", "panics recovered while serving requests", func(s *stats) uint64 { return s.Panics + s.Network.Panics })
 
 	gauge("commitlog_end_bytes", "offset of the end of the log", func(s *stats) float64 { return float64(s.Wrote) })
 	gauge("commitlog_begin_bytes", "offset of the start of the log", func(s *stats) float64 { return float64(s.MinPhy) })
-	gauge("commitlog_damaged_places", "corrupt ranges skipped in the log and queues; dump --verify lists them", func(s *stats) float64 { return float64(s.Corrupt) })
-	gauge("commitlog_warm_bytes", "bytes prewritten past the end of the log (SYNC_FLUSH, warmMapedFileEnable)", func(s *stats) float64 { return float64(s.Warm.AheadBytes) })
-	gauge("commitlog_locked_bytes", "log bytes locked in memory (limit RLIMIT_MEMLOCK)", func(s *stats) float64 { return float64(s.Warm.LockedBytes) })
+	gauge("commitlog_damaged_places", "corrupt ranges skipped in the log and queues; dump --verify lists them",
+		func(s *stats) float64 { return float64(s.Corrupt) })
+	gauge("commitlog_warm_bytes", "bytes prewritten past the end of the log (SYNC_FLUSH, warmMapedFileEnable)",
+		func(s *stats) float64 { return float64(s.Warm.AheadBytes) })
+	gauge("commitlog_locked_bytes", "log bytes locked in memory (limit RLIMIT_MEMLOCK)",
+		func(s *stats) float64 { return float64(s.Warm.LockedBytes) })
 	gauge("recovery_seconds", "duration of log recovery at startup", func(s *stats) float64 { return float64(s.RecoveryMillis) / 1000 })
-	gauge("unflushed_bytes", "bytes stored but not yet synced (limit peregrine.unflushedMaxBytes)", func(s *stats) float64 { return float64(s.Wrote - s.Flushed) })
-	gauge("dispatch_behind_bytes", "bytes stored but not yet visible to consumers (limit peregrine.dispatchLagMaxBytes)", func(s *stats) float64 { return float64(s.Dispatch.BehindBytes) })
-	gauge("dispatch_behind_seconds", "age of the newest visible message while dispatch lags", func(s *stats) float64 { return float64(s.Dispatch.BehindMs) / 1000 })
-	gauge("index_behind_bytes", "bytes visible to consumers but not yet indexed", func(s *stats) float64 { return float64(s.Indexer.BehindBytes) })
+	gauge("unflushed_bytes", "bytes stored but not yet synced (limit peregrine.unflushedMaxBytes)",
+		func(s *stats) float64 { return float64(s.Wrote - s.Flushed) })
+	gauge("dispatch_behind_bytes", "bytes stored but not yet visible to consumers (limit peregrine.dispatchLagMaxBytes)",
+		func(s *stats) float64 { return float64(s.Dispatch.BehindBytes) })
+	gauge("dispatch_behind_seconds", "age of the newest visible message while dispatch lags",
+		func(s *stats) float64 { return float64(s.Dispatch.BehindMs) / 1000 })
+	gauge("index_behind_bytes", "bytes visible to consumers but not yet indexed",
+		func(s *stats) float64 { return float64(s.Indexer.BehindBytes) })
 	gauge("index_paused", "1 while indexing is paused after an error", func(s *stats) float64 {
 		if s.Indexer.Paused {
 			return 1
@@ -98,28 +109,39 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	gauge("client_connections", "connections that have sent a heartbeat", func(s *stats) float64 { return float64(s.ClientConnections) })
 	gauge("consumer_groups_online", "consumer groups with a member", func(s *stats) float64 { return float64(s.ConsumerGroups) })
 	gauge("producer_groups_online", "producer groups with a member", func(s *stats) float64 { return float64(s.ProducerGroups) })
-	counter("replies_failed_total", "replies (324, 325) that did not reach their requester", func(s *stats) uint64 { return s.RepliesFailed })
+	counter("replies_failed_total", "replies (324, 325) that did not reach their requester",
+		func(s *stats) uint64 { return s.RepliesFailed })
 	gauge("client_calls_waiting", "requests to clients that await a response", func(s *stats) float64 { return float64(s.Relay.Waiting) })
 	counter("client_calls_timed_out_total", "requests to clients that timed out", func(s *stats) uint64 { return s.Relay.Timeouts })
-	counter("client_calls_refused_total", "requests to clients rejected because too many were pending", func(s *stats) uint64 { return s.Relay.Rejected })
+	counter("client_calls_refused_total", "requests to clients rejected because too many were pending",
+		func(s *stats) uint64 { return s.Relay.Rejected })
 	gauge("queue_locks", "queues locked by orderly consumers", func(s *stats) float64 { return float64(s.QueueLocks) })
-	counter("queue_locks_denied_total", "queue locks denied because another client holds them or the lock table is full", func(s *stats) uint64 { return s.LocksDenied })
-	gauge("connections", "open connections (limit peregrine.maxConnections)", func(s *stats) float64 { return float64(s.Network.Connections) })
+	counter("queue_locks_denied_total", "queue locks denied because another client holds them or the lock table is full",
+		func(s *stats) uint64 { return s.LocksDenied })
+	gauge("connections", "open connections (limit peregrine.maxConnections)",
+		func(s *stats) float64 { return float64(s.Network.Connections) })
 	counter("connections_total", "connections accepted", func(s *stats) uint64 { return s.Network.Accepted })
 	counter("connections_refused_total", "connections rejected by the connection limit", func(s *stats) uint64 { return s.Network.Refused })
 	counter("network_bytes_in_total", "bytes read", func(s *stats) uint64 { return s.Network.BytesIn })
 	counter("network_bytes_out_total", "bytes written", func(s *stats) uint64 { return s.Network.BytesOut })
 	counter("frames_in_total", "requests read", func(s *stats) uint64 { return s.Network.Frames })
-	gauge("requests_in_flight", "requests being processed outside the event loops", func(s *stats) float64 { return float64(s.Network.InFlight) })
-	gauge("outbound_pending_bytes", "response bytes that clients have not yet read", func(s *stats) float64 { return float64(s.Network.OutboundPending) })
-	gauge("incomplete_frame_bytes", "bytes buffered for partially received frames", func(s *stats) float64 { return float64(s.Network.GatheredBytes) })
-	counter("answers_dropped_total", "responses dropped because the connection had closed", func(s *stats) uint64 { return s.Network.AnswersDropped })
-	counter("mail_dropped_total", "items dropped because an event loop's mailbox was full", func(s *stats) uint64 { return s.Network.MailDropped })
+	gauge("requests_in_flight", "requests being processed outside the event loops",
+		func(s *stats) float64 { return float64(s.Network.InFlight) })
+	gauge("outbound_pending_bytes", "response bytes that clients have not yet read",
+		func(s *stats) float64 { return float64(s.Network.OutboundPending) })
+	gauge("incomplete_frame_bytes", "bytes buffered for partially received frames",
+		func(s *stats) float64 { return float64(s.Network.GatheredBytes) })
+	counter("answers_dropped_total", "responses dropped because the connection had closed",
+		func(s *stats) uint64 { return s.Network.AnswersDropped })
+	counter("mail_dropped_total", "items dropped because an event loop's mailbox was full",
+		func(s *stats) uint64 { return s.Network.MailDropped })
 	counter("log_lines_dropped_total", "log lines dropped because the output was too slow", func(*stats) uint64 { return s.log.Dropped() })
-	counter("log_lines_suppressed_total", "repeated log lines suppressed by the rate limit", func(*stats) uint64 { return s.log.Suppressed() })
+	counter("log_lines_suppressed_total", "repeated log lines suppressed by the rate limit",
+		func(*stats) uint64 { return s.log.Suppressed() })
 	s.registerNamesrv(r)
 	for _, reason := range netio.Labels() {
-		counter(fmt.Sprintf("connections_closed_total{reason=%q}", reason), "connections closed", func(s *stats) uint64 { return s.Network.Closed[reason] })
+		counter(fmt.Sprintf("connections_closed_total{reason=%q}", reason), "connections closed",
+			func(s *stats) uint64 { return s.Network.Closed[reason] })
 	}
 }
 
@@ -130,12 +152,16 @@ func (s *service) registerTransactions(r *perf.Registry, snap *snapshot) {
 	counter("commits_total", "transactions committed", func(s *transaction.Stats) uint64 { return s.Commits })
 	counter("rollbacks_total", "transactions rolled back", func(s *transaction.Stats) uint64 { return s.Rollbacks })
 	counter("unknown_total", "END_TRANSACTION requests with an unknown outcome", func(s *transaction.Stats) uint64 { return s.Unknown })
-	counter("ends_refused_total", "END_TRANSACTION requests rejected: no such half message, too late, or store not writable", func(s *transaction.Stats) uint64 { return s.EndsRejected })
+	counter("ends_refused_total", "END_TRANSACTION requests rejected: no such half message, too late, or store not writable",
+		func(s *transaction.Stats) uint64 { return s.EndsRejected })
 	counter("checks_total", "checks sent to producers", func(s *transaction.Stats) uint64 { return s.Checks })
-	counter("checks_unsent_total", "checks not sent because no producer of the group was reachable", func(s *transaction.Stats) uint64 { return s.ChecksUnsent })
-	counter("given_up_total", "transactions discarded (transactionCheckMax, fileReservedTime)", func(s *transaction.Stats) uint64 { return s.Discarded })
+	counter("checks_unsent_total", "checks not sent because no producer of the group was reachable",
+		func(s *transaction.Stats) uint64 { return s.ChecksUnsent })
+	counter("given_up_total", "transactions discarded (transactionCheckMax, fileReservedTime)",
+		func(s *transaction.Stats) uint64 { return s.Discarded })
 	counter("damaged_total", "unreadable half and op messages", func(s *transaction.Stats) uint64 { return s.Corrupt })
-	counter("ends_forgotten_total", "ended transactions whose op message was dropped; they are checked again", func(s *transaction.Stats) uint64 { return s.EndsForgotten })
+	counter("ends_forgotten_total", "ended transactions whose op message was dropped; they are checked again",
+		func(s *transaction.Stats) uint64 { return s.EndsForgotten })
 	r.Gauge("peregrine_transaction_halves_pending", "half messages that are open or ended since the last check round", func() float64 {
 		return float64(snap.get().Transactions.Pending)
 	})
@@ -165,11 +191,21 @@ func (s *service) registerStageTimes(r *perf.Registry, snap *snapshot) {
 		name, help string
 		of         func(*broker.Stats) *stagetime.Times
 	}{
-		{"append", "duration of a batch append, including lock wait, copies and page faults", func(s *broker.Stats) *stagetime.Times { return &s.AppendTimes }},
-		{"append_lock_wait", "time spent waiting for a contended append lock", func(s *broker.Stats) *stagetime.Times { return &s.LockWaits }},
-		{"populate", "duration of each step that prefaults pages past the end of the log", func(s *broker.Stats) *stagetime.Times { return &s.PopulateTimes }},
-		{"send_sync_wait", "SYNC_FLUSH: time from the append of a send to its sync", func(s *broker.Stats) *stagetime.Times { return &s.SyncWaits }},
-		{"control_wait", "time that a request waits for a control worker", func(s *broker.Stats) *stagetime.Times { return &s.ControlWaits }},
+		{"append", "duration of a batch append, including lock wait, copies and page faults", func(s *broker.Stats) *stagetime.Times {
+			return &s.AppendTimes
+		}},
+		{"append_lock_wait", "time spent waiting for a contended append lock", func(s *broker.Stats) *stagetime.Times {
+			return &s.LockWaits
+		}},
+		{"populate", "duration of each step that prefaults pages past the end of the log", func(s *broker.Stats) *stagetime.Times {
+			return &s.PopulateTimes
+		}},
+		{"send_sync_wait", "SYNC_FLUSH: time from the append of a send to its sync", func(s *broker.Stats) *stagetime.Times {
+			return &s.SyncWaits
+		}},
+		{"control_wait", "time that a request waits for a control worker", func(s *broker.Stats) *stagetime.Times {
+			return &s.ControlWaits
+		}},
 	} {
 		r.Histogram("peregrine_"+h.name+"_seconds", h.help, stagetime.Bounds(), func(counts []uint64) float64 {
 			times := h.of(snap.get())

@@ -20,12 +20,16 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 			}
 		})
 	}
-	byLevel("delayed_pending", "delayed messages not yet delivered, by level", false, func(l *delay.LevelStats) float64 { return float64(l.Pending()) })
-	byLevel("delayed_delivered_total", "delayed messages delivered, by level", true, func(l *delay.LevelStats) float64 { return float64(l.Delivered) })
-	byLevel("delayed_late_seconds_total", "total lateness of delivered messages, by level", true, func(l *delay.LevelStats) float64 { return float64(l.LatenessSumMs) / 1000 })
+	byLevel("delayed_pending", "delayed messages not yet delivered, by level",
+		false, func(l *delay.LevelStats) float64 { return float64(l.Pending()) })
+	byLevel("delayed_delivered_total", "delayed messages delivered, by level",
+		true, func(l *delay.LevelStats) float64 { return float64(l.Delivered) })
+	byLevel("delayed_late_seconds_total", "total lateness of delivered messages, by level",
+		true, func(l *delay.LevelStats) float64 { return float64(l.LatenessSumMs) / 1000 })
 	byLevel("delayed_undeliverable_total", "delayed messages skipped as undeliverable, by level", true,
 		func(l *delay.LevelStats) float64 { return float64(l.Undeliverable) })
-	byLevel("delayed_expired_total", "delayed messages that retention deleted before they were due, by level", true, func(l *delay.LevelStats) float64 { return float64(l.Expired) })
+	byLevel("delayed_expired_total", "delayed messages that retention deleted before they were due, by level",
+		true, func(l *delay.LevelStats) float64 { return float64(l.Expired) })
 	byLevel("delayed_retries_total", "failed deliveries that were retried, by level", true,
 		func(l *delay.LevelStats) float64 { return float64(l.Failures) })
 
@@ -33,21 +37,24 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 	for i, ms := range delay.LatenessBounds {
 		bounds[i] = float64(ms) / 1000
 	}
-	r.Histogram("peregrine_delayed_lateness_seconds", "time from a delayed message's due time to its delivery", bounds, func(counts []uint64) float64 {
-		sum := uint64(0)
-		for _, l := range snap.get().Delays.Levels {
-			for class, n := range l.Lateness {
-				counts[class] += n
+	r.Histogram("peregrine_delayed_lateness_seconds", "time from a delayed message's due time to its delivery",
+		bounds, func(counts []uint64) float64 {
+			sum := uint64(0)
+			for _, l := range snap.get().Delays.Levels {
+				for class, n := range l.Lateness {
+					counts[class] += n
+				}
+				sum += l.LatenessSumMs
 			}
-			sum += l.LatenessSumMs
-		}
-		return float64(sum) / 1000
-	})
+			return float64(sum) / 1000
+		})
 	counter := func(name, help string, read func(*broker.Stats) uint64) {
 		r.Counter("peregrine_"+name, help, func() uint64 { return read(snap.get()) })
 	}
-	counter("delay_offsets_corrected_total", "saved delay offsets that were outside their queue", func(s *broker.Stats) uint64 { return s.Delays.Corrected })
-	counter("delayed_found_total", "delayed messages that crash recovery found already delivered", func(s *broker.Stats) uint64 { return s.Delays.Found })
+	counter("delay_offsets_corrected_total", "saved delay offsets that were outside their queue",
+		func(s *broker.Stats) uint64 { return s.Delays.Corrected })
+	counter("delayed_found_total", "delayed messages that crash recovery found already delivered",
+		func(s *broker.Stats) uint64 { return s.Delays.Found })
 	counter("sent_back_total", "messages that consumers sent back (code 36)", func(s *broker.Stats) uint64 { return s.SentBack })
 	counter("dead_letters_total", "messages moved to a dead-letter queue", func(s *broker.Stats) uint64 { return s.DeadLetters })
 }

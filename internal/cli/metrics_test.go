@@ -21,7 +21,8 @@ func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 		if _, err := registry.WriteTo(&page); err != nil {
 			t.Fatal(err)
 		}
-		if want != "" && !strings.Contains(page.String(), want) || want == "" && strings.Contains(page.String(), "\nperegrine_disk_used_percent") {
+		if want != "" && !strings.Contains(page.String(), want) ||
+			want == "" && strings.Contains(page.String(), "\nperegrine_disk_used_percent") {
 			t.Errorf("%d: %s", percent, page.String())
 		}
 	}

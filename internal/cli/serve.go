@@ -76,7 +76,8 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 	for _, line := range report.Lines() {
 		log.Warn(line)
 	}
-	s := &service{version: version, cfg: cfg, live: config.NewLive(cfg, report.Origins), log: log, logger: log.Logger, fs: sysio.OS{}, fatal: make(chan error, 1)}
+	s := &service{version: version, cfg: cfg, live: config.NewLive(cfg, report.Origins), log: log, logger: log.Logger,
+		fs: sysio.OS{}, fatal: make(chan error, 1)}
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
@@ -251,8 +252,9 @@ func (s *service) open() (int, error) {
 	if err := s.openNamesrv(); err != nil {
 		return close(err)
 	}
-	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr, StoreHost: s.storeHost,
-		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
+	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr,
+		StoreHost: s.storeHost,
+		Fatal:     func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
 	if s.namesrv != nil {
 		options.Nameserver, options.Registrar = s.namesrv, s.namesrv
 	}
@@ -264,7 +266,8 @@ func (s *service) open() (int, error) {
 		return close(err)
 	}
 	s.logger.Info("log recovered", "clean", recovered.Clean, "records", recovered.Checked, "from", recovered.From, "end", recovered.End,
-		"redispatched", s.broker.DispatchedRecords(), "redispatchedFrom", recovered.RedispatchFrom, "cutBytes", recovered.TruncatedBytes, "queues", recovered.Queues, "took", recovered.Took)
+		"redispatched", s.broker.DispatchedRecords(), "redispatchedFrom", recovered.RedispatchFrom,
+		"cutBytes", recovered.TruncatedBytes, "queues", recovered.Queues, "took", recovered.Took)
 	return exit.OK, nil
 }
 
@@ -278,7 +281,8 @@ func (s *service) openNamesrv() (err error) {
 	}
 	s.namesrv, err = namesrv.New(namesrv.Options{
 		KV: s.stateFile(dir, "kvConfig.json"), Settings: s.stateFile(dir, "namesrv.properties"),
-		Facts:  map[string]string{"kvConfigPath": filepath.Join(dir, "kvConfig.json"), "configStorePath": filepath.Join(dir, "namesrv.properties"), "listenPort": s.cfg.NamesrvListen},
+		Facts: map[string]string{"kvConfigPath": filepath.Join(dir, "kvConfig.json"),
+			"configStorePath": filepath.Join(dir, "namesrv.properties"), "listenPort": s.cfg.NamesrvListen},
 		Logger: s.logger, Now: func() message.Millis { return message.Millis(time.Now().UnixMilli()) },
 		Close: func(conn any, reason string) {
 			s.broker.CloseConn(conn, reason)
@@ -315,7 +319,8 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 	if addr := s.broker.NamesrvAddr(); addr != "" {
 		nameserver = addr
 	}
-	s.logger.Info("started", "version", s.version, "machine", perf.Fingerprint(), "flush", s.cfg.FlushDiskType, "store", s.cfg.StorePathRootDir,
+	s.logger.Info("started", "version", s.version, "machine", perf.Fingerprint(), "flush", s.cfg.FlushDiskType,
+		"store", s.cfg.StorePathRootDir,
 		"advertised", s.addr, "why", advertised.Reason)
 	if advertised.Warning != "" {
 		s.logger.Warn("check the advertised address", "hint", advertised.Warning)
@@ -331,7 +336,8 @@ func (s *service) lossWindow() string {
 		return "SYNC_FLUSH: acknowledged messages survive kill -9 and power cuts"
 	}
 	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut can lose the last " +
-		strconv.FormatInt(s.cfg.FlushIntervalCommitLog, 10) + " ms, or " + strconv.FormatInt(s.cfg.FlushCommitLogThoroughInterval, 10) + " ms at low message rates"
+		strconv.FormatInt(s.cfg.FlushIntervalCommitLog, 10) + " ms, or " + strconv.FormatInt(s.cfg.FlushCommitLogThoroughInterval, 10) +
+		" ms at low message rates"
 }
 
 // stop drains requests, syncs all state and records a clean shutdown.
@@ -375,13 +381,15 @@ func reasonCode(err error) string {
 // explainStore adds a remedy to common file system errors.
 func (s *service) explainStore(err error) error {
 	if errors.Is(err, os.ErrPermission) {
-		return fmt.Errorf("the store directory %s needs read, write and search permission for uid %d: %w; try: chown -R %d %s", s.cfg.StorePathRootDir, os.Getuid(), err, os.Getuid(), s.cfg.StorePathRootDir)
+		return fmt.Errorf("the store directory %s needs read, write and search permission for uid %d: %w; try: chown -R %d %s",
+			s.cfg.StorePathRootDir, os.Getuid(), err, os.Getuid(), s.cfg.StorePathRootDir)
 	}
 	if errors.Is(err, syscall.ENOTDIR) {
 		return fmt.Errorf("%w; move the file or restore the directory", err)
 	}
 	if errors.Is(err, syscall.EROFS) {
-		return fmt.Errorf("the store directory %s is on a read-only file system: %w; choose another one with --store", s.cfg.StorePathRootDir, err)
+		return fmt.Errorf("the store directory %s is on a read-only file system: %w; choose another one with --store",
+			s.cfg.StorePathRootDir, err)
 	}
 	return err
 }

@@ -252,7 +252,8 @@ func runVerify(d *inspect.Directory, o *options, where inspect.Options, p *print
 	if isTerminal(stderr) {
 		progress = func(done, all int64) { fmt.Fprintf(stderr, "\r%d of %d MiB ", done>>20, all>>20) }
 	}
-	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Headers: o.corruptHeaders(where), Progress: progress, Found: p.finding})
+	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Headers: o.corruptHeaders(where),
+		Progress: progress, Found: p.finding})
 	if progress != nil {
 		fmt.Fprint(stderr, "\r                              \r")
 	}
@@ -265,8 +266,10 @@ func runVerify(d *inspect.Directory, o *options, where inspect.Options, p *print
 			inspect.Report
 		}{"total", report})
 	} else {
-		p.line(fmt.Sprintf("log %d to %d: %d valid records, %d corrupt ranges; %d queues: %d valid units, %d placeholders, %d expired; index: %d valid items",
-			report.Begin, report.End, report.Records, report.Corrupt, report.Queues, report.Units, report.Kept, report.Expired, report.Items))
+		p.line(fmt.Sprintf("log %d to %d: %d valid records, %d corrupt ranges; %d queues: %d valid units, %d placeholders, "+
+			"%d expired; index: %d valid items",
+			report.Begin, report.End, report.Records, report.Corrupt, report.Queues, report.Units, report.Kept, report.Expired,
+			report.Items))
 		if report.Running {
 			p.line(fmt.Sprintf("a broker is running: records after offset %d were not checked", report.End))
 		}
@@ -318,7 +321,8 @@ func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 		if r.Corruption != "" {
 			o.corrupt++
 		}
-		return p.row(r, r.Position, r.Size, r.Topic, r.Queue, r.Offset, r.Type, millis(r.StoreTime), r.BodyBytes, r.Tags, r.Keys, r.UniqKey, r.Corruption)
+		return p.row(r, r.Position, r.Size, r.Topic, r.Queue, r.Offset, r.Type, millis(r.StoreTime), r.BodyBytes,
+			r.Tags, r.Keys, r.UniqKey, r.Corruption)
 	})
 }
 

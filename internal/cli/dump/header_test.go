@@ -35,8 +35,9 @@ func withQueues(t *testing.T) (*faultfs.FS, map[messageRef]message.PhyOffset) {
 	host := message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 	add := func(topic string, id message.QueueID) {
 		body := []byte("body")
-		batch := []store.Message{{Queue: st.Queue(topic, id).Sequence(), Record: message.Record{Topic: []byte(topic), QueueID: id, Body: body, BodyCRC: message.BodyCRC(body),
-			Properties: []byte("TAGS\x01TagA\x02"), BornHost: host, StoreHost: host, BornTimestamp: 1}}}
+		batch := []store.Message{{Queue: st.Queue(topic, id).Sequence(),
+			Record: message.Record{Topic: []byte(topic), QueueID: id, Body: body, BodyCRC: message.BodyCRC(body),
+				Properties: []byte("TAGS\x01TagA\x02"), BornHost: host, StoreHost: host, BornTimestamp: 1}}}
 		if st.Append(batch); batch[0].Err != nil {
 			t.Fatal(batch[0].Err)
 		}
@@ -125,7 +126,8 @@ func TestCorruptHeadersAreFilled(t *testing.T) {
 						}
 					}
 					line := fmt.Sprintf("finding record-damaged: %s at %d: ", logName, phy)
-					if code, printed := verifyOn(t, x); code != exit.Failed || !strings.Contains(printed, line) || !strings.Contains(printed, "corrupt header: claims ") {
+					if code, printed := verifyOn(t, x); code != exit.Failed || !strings.Contains(printed, line) ||
+						!strings.Contains(printed, "corrupt header: claims ") {
 						t.Errorf("--verify: exit %d without a line %q:\n%s", code, line, printed)
 					}
 					corrupt, err := sysio.ReadFile(x, filepath.Join(repairRoot, logName))
@@ -150,14 +152,16 @@ func TestCorruptHeadersAreFilled(t *testing.T) {
 					if err != nil || r.Type != "filler" || !own {
 						t.Errorf("replacement record: %+v, %v", r, err)
 					}
-					was, err := sysio.ReadFile(x, filepath.Join(repairRoot, "peregrine.repair", "0001", "commitlog", fmt.Sprintf("%020d", phy)))
+					was, err := sysio.ReadFile(x,
+						filepath.Join(repairRoot, "peregrine.repair", "0001", "commitlog", fmt.Sprintf("%020d", phy)))
 					if err != nil || !bytes.Equal(was, corrupt[phy:int64(phy)+r.Size]) {
 						t.Errorf("backup: %x, %v", was, err)
 					}
 					got := contentsOf(t, x)
 					for ref, phy := range all {
 						name := fmt.Sprintf("%s-%d", ref.topic, ref.queue)
-						if have, served := got.messages[fmt.Sprintf("%s-%d", name, ref.offset)]; served == (ref == hit) || served && have != phy {
+						if have, served := got.messages[fmt.Sprintf("%s-%d", name, ref.offset)]; served == (ref == hit) ||
+							served && have != phy {
 							t.Errorf("%v is served from %d: %v", ref, have, served)
 						}
 						if got.next[name] <= ref.offset {
@@ -186,7 +190,8 @@ func TestRenamedQueueKeepsItsRecords(t *testing.T) {
 					t.Fatal(err)
 				}
 				dir := filepath.Join(repairRoot, "consumequeue", filepath.FromSlash(to))
-				if err := errors.Join(x.Remove(from), x.MkdirAll(dir, 0o755), sysio.AtomicWriteFile(x, filepath.Join(dir, filepath.Base(from)), units, false)); err != nil {
+				if err := errors.Join(x.Remove(from), x.MkdirAll(dir, 0o755),
+					sysio.AtomicWriteFile(x, filepath.Join(dir, filepath.Base(from)), units, false)); err != nil {
 					t.Fatal(err)
 				}
 				if form == "started" {
@@ -196,7 +201,8 @@ func TestRenamedQueueKeepsItsRecords(t *testing.T) {
 				} else if code, printed := verifyOn(t, x); code != exit.Failed || strings.Contains(printed, "record-damaged") {
 					t.Errorf("--verify: exit %d\n%s", code, printed)
 				}
-				if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exit.OK || strings.Contains(printed, "filler of") {
+				if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exit.OK ||
+					strings.Contains(printed, "filler of") {
 					t.Errorf("exit %d: %v\n%s", code, err, printed)
 				}
 				if got := contentsOf(t, x); len(got.messages) != len(all) {

@@ -98,18 +98,21 @@ func (r *repairRun) usesDefaultDelays(d *inspect.Directory, plan *repair.Plan) b
 	for _, q := range d.Queues { // crash recovery may rebuild the tail of any queue
 		rewrites = rewrites || d.Abort && q.Topic == message.ScheduleTopic
 	}
-	configured := r.o.config != "" || slices.ContainsFunc(r.o.settings, func(s string) bool { return strings.HasPrefix(s, "messageDelayLevel=") })
+	configured := r.o.config != "" ||
+		slices.ContainsFunc(r.o.settings, func(s string) bool { return strings.HasPrefix(s, "messageDelayLevel=") })
 	return rewrites && !plan.Nothing() && !configured
 }
 
 // plan verifies the directory and prints the findings and the plan. verb is "would" or "will".
 func (r *repairRun) plan(verb string, d *inspect.Directory) (*repair.Plan, error) {
-	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.startupError(r.where, d), Headers: r.o.corruptHeaders(r.where),
+	plan, err := repair.Make(repair.Options{Inspect: r.where, Fill: r.o.fill, Refused: r.o.startupError(r.where, d),
+		Headers:  r.o.corruptHeaders(r.where),
 		Progress: r.progress("checking"), Found: r.p.finding})
 	if err == nil {
 		r.print(plan, verb)
 		if r.usesDefaultDelays(d, plan) {
-			r.printStep("queue", nil, "%s: %s compute delivery times from the default messageDelayLevel; if the broker has other levels, remove this topic from consumequeue/ and repair with -c broker.conf", message.ScheduleTopic, verb)
+			r.printStep("queue", nil, "%s: %s compute delivery times from the default messageDelayLevel; if the broker has other levels, "+
+				"remove this topic from consumequeue/ and repair with -c broker.conf", message.ScheduleTopic, verb)
 		}
 	}
 	return plan, err
@@ -164,7 +167,8 @@ func (r *repairRun) print(plan *repair.Plan, verb string) {
 	for i := range plan.Queues {
 		q := &plan.Queues[i]
 		if q.InPlace != "" {
-			r.printStep("queue", q, "%s queue %d: %s truncate and complete it in place (%s); %s", inspect.Printable(q.Topic), q.Queue, verb, q.Why, q.InPlace)
+			r.printStep("queue", q, "%s queue %d: %s truncate and complete it in place (%s); %s",
+				inspect.Printable(q.Topic), q.Queue, verb, q.Why, q.InPlace)
 		} else {
 			r.printStep("queue", q, "%s queue %d: %s rebuild it from the log (%s)", inspect.Printable(q.Topic), q.Queue, verb, q.Why)
 		}
@@ -173,7 +177,8 @@ func (r *repairRun) print(plan *repair.Plan, verb string) {
 		r.printStep("index", nil, "%s rebuild the index from the log and back up %d files", verb, len(plan.Index))
 	}
 	if t := &plan.Tail; t.Bytes > 0 {
-		r.printStep("tail", t, "%s at %d: %s back up and truncate %d bytes after the end of the log at offset %d", inspect.Printable(t.File), t.At, verb, t.Bytes, plan.Report.End)
+		r.printStep("tail", t, "%s at %d: %s back up and truncate %d bytes after the end of the log at offset %d",
+			inspect.Printable(t.File), t.At, verb, t.Bytes, plan.Report.End)
 	}
 	r.printStep("start", nil, "%s run recovery and record a clean shutdown", verb)
 }
@@ -259,7 +264,8 @@ func (r *repairRun) repair(cfg *config.Config, second bool) (int, error) {
 	if err := rebuild(st, cfg, r.progress); err != nil {
 		return exit.Failed, errors.Join(err, backupHint(applied))
 	}
-	r.printStep("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s", applied.Filled, applied.Moved, backupText(applied))
+	r.printStep("done", applied, "%d fillers and end-of-file markers written, %d files backed up%s",
+		applied.Filled, applied.Moved, backupText(applied))
 	if r.o.fill && !second && len(r.o.corruptHeaders(r.where)) > 0 {
 		return r.repair(cfg, true)
 	}
@@ -284,7 +290,8 @@ func backupHint(a repair.Applied) error {
 	return fmt.Errorf("the replaced data is backed up in %s; run the repair again", inspect.Printable(a.BackupDir))
 }
 
-// rebuild fills queues and index from the log, as a start of the broker does, and closes the store as after a clean stop.
+// rebuild fills queues and index from the log, as a start of the broker does, and closes the store
+// as after a clean stop.
 func rebuild(st *store.Store, cfg *config.Config, progress func(text string) func(done, all int64)) error {
 	tuned := *cfg
 	tuned.ReputShards = repairShards
@@ -299,7 +306,8 @@ func rebuild(st *store.Store, cfg *config.Config, progress func(text string) fun
 	return errors.Join(err, st.Close(err == nil))
 }
 
-// follow waits until everything is in its queue and in the index, or until nothing has moved for long.
+// follow waits until everything is in its queue and in the index, or until nothing has moved for
+// long.
 func follow(e *engine.Engine, report store.RecoveryReport, progress func(text string) func(done, all int64)) error {
 	tick := time.NewTicker(time.Second / 50)
 	defer tick.Stop()

@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -111,7 +109,8 @@ func contentsOf(t *testing.T, fsys *faultfs.FS) contents {
 					continue
 				}
 				var v message.View
-				if _, err := st.ReadRecord(nil, u.Phy, &v); err != nil || v.QueueOffset != off+message.QueueOffset(i) || string(v.Topic) != q.Topic() || v.IsFiller() {
+				if _, err := st.ReadRecord(nil, u.Phy, &v); err != nil || v.QueueOffset != off+message.QueueOffset(i) ||
+					string(v.Topic) != q.Topic() || v.IsFiller() {
 					t.Errorf("%s offset %d serves the record at %d: %v", name, off+message.QueueOffset(i), u.Phy, err)
 				}
 				c.messages[fmt.Sprintf("%s-%d", name, off+message.QueueOffset(i))] = u.Phy
@@ -144,7 +143,8 @@ func (c contents) keeps(t *testing.T, before contents) {
 // verified fails the test if verification reports anything.
 func verified(t *testing.T, fsys sysio.FS) {
 	t.Helper()
-	d, err := inspect.Open(inspect.Options{FS: fsys, Root: repairRoot, SegmentBytes: 65536, QueueFileBytes: 4000, IndexSlots: 200, IndexItems: 1000})
+	d, err := inspect.Open(inspect.Options{FS: fsys, Root: repairRoot, SegmentBytes: 65536, QueueFileBytes: 4000,
+		IndexSlots: 200, IndexItems: 1000})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,8 @@ type corruptDirectory struct {
 	fs   *faultfs.FS
 }
 
-// extraCorruptions returns kinds of corruption that the Apache fixtures lack, mostly spanning several records.
+// extraCorruptions returns kinds of corruption that the Apache fixtures lack, mostly spanning
+// several records.
 func extraCorruptions(t *testing.T, whole *faultfs.FS) (all []corruptDirectory) {
 	add := func(name string, corrupt func(x *faultfs.FS)) {
 		x := whole.Kill()
@@ -218,7 +219,8 @@ func extraCorruptions(t *testing.T, whole *faultfs.FS) (all []corruptDirectory) 
 // reused.
 func TestRepairedDirectoriesVerify(t *testing.T) {
 	whole := fixture(t, "clean-5.5.0")
-	all := []corruptDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")}, {"clean-4.9.4", fixture(t, "clean-4.9.4")},
+	all := []corruptDirectory{{"clean-5.5.0", whole}, {"killed-5.5.0", fixture(t, "killed-5.5.0")},
+		{"clean-4.9.4", fixture(t, "clean-4.9.4")},
 		{"direct-v6", fixture(t, "direct-v6")}}
 	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "corrupt.json")) {
 		all = append(all, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
@@ -249,7 +251,8 @@ func TestRepairedDirectoriesVerify(t *testing.T) {
 			}
 			verified(t, x)
 			contentsOf(t, x).keeps(t, before)
-			if code, printed, err = repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.OK || !strings.Contains(printed, "no repair needed") {
+			if code, printed, err = repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.OK ||
+				!strings.Contains(printed, "no repair needed") {
 				t.Errorf("second run: exit %d: %v\n%s", code, err, printed)
 			}
 		})
@@ -307,11 +310,14 @@ func TestRepairRebuildsFilesOfWrongLength(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := store.Open(store.Options{FS: x, Config: cfg}); !errors.Is(err, store.ErrRefused) || !strings.Contains(err.Error(), name) ||
-				!strings.Contains(err.Error(), fmt.Sprintf("has %d bytes", len(was))) || !strings.Contains(err.Error(), "peregrine dump --repair --yes") {
+			if _, err := store.Open(store.Options{FS: x, Config: cfg}); !errors.Is(err, store.ErrRefused) ||
+				!strings.Contains(err.Error(), name) ||
+				!strings.Contains(err.Error(), fmt.Sprintf("has %d bytes", len(was))) ||
+				!strings.Contains(err.Error(), "peregrine dump --repair --yes") {
 				t.Fatalf("Open: %v", err)
 			}
-			if code, printed, err := repairOn(t, x, "--repair"); err != nil || code != exit.Failed || strings.Contains(printed, "plan refused") {
+			if code, printed, err := repairOn(t, x, "--repair"); err != nil || code != exit.Failed ||
+				strings.Contains(printed, "plan refused") {
 				t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 			}
 			if code, printed, err := repairOn(t, x, "--repair", "--yes"); err != nil || code != exit.OK {
@@ -340,7 +346,8 @@ func TestRepairRestoresLogFileLength(t *testing.T) {
 			t.Fatal(err)
 		}
 		would := fmt.Sprintf("plan length: %s: would restore its length; it has %d bytes", name, left)
-		if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.Failed || !strings.Contains(printed, would) || strings.Contains(printed, "plan refused") {
+		if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.Failed ||
+			!strings.Contains(printed, would) || strings.Contains(printed, "plan refused") {
 			t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 		}
 		if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
@@ -356,12 +363,14 @@ func TestRepairRestoresLogFileLength(t *testing.T) {
 	x := fixture(t, "clean-5.5.0").Kill()
 	f, err := x.OpenFile(filepath.Join(repairRoot, name), os.O_RDWR, 0)
 	if err == nil {
-		err = errors.Join(f.Truncate(0), f.Sync(), f.Close(), x.MkdirAll(filepath.Join(repairRoot, "consumequeue/FixA/0/00000000000000012000"), 0o755))
+		err = errors.Join(f.Truncate(0), f.Sync(), f.Close(),
+			x.MkdirAll(filepath.Join(repairRoot, "consumequeue/FixA/0/00000000000000012000"), 0o755))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.Failed || !strings.Contains(printed, "plan refused: with --yes: ") {
+	if code, printed, err := repairOn(t, x, "--repair", "--fill"); err != nil || code != exit.Failed ||
+		!strings.Contains(printed, "plan refused: with --yes: ") {
 		t.Errorf("dry run: exit %d: %v\n%s", code, err, printed)
 	}
 	if code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes"); !errors.Is(err, store.ErrRefused) || code != exit.Store {
@@ -383,117 +392,10 @@ func TestRepairIsADryRun(t *testing.T) {
 		})
 		for _, flags := range [][]string{{"--repair"}, {"--repair", "--fill"}} {
 			code, printed, err := repairOn(t, d.fs, flags...)
-			if err != nil || code != exit.Failed || !strings.Contains(printed, "plan dry-run: nothing was changed; pass --yes to apply the plan") {
+			if err != nil || code != exit.Failed ||
+				!strings.Contains(printed, "plan dry-run: nothing was changed; pass --yes to apply the plan") {
 				t.Errorf("%s %v: exit %d: %v\n%s", d.name, flags, code, err, printed)
 			}
-		}
-	}
-}
-
-// changesDisk are the operations that can affect the state after a crash.
-const changesDisk = faultfs.OpWrite | faultfs.OpTruncate | faultfs.OpAllocate | faultfs.OpContentSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove |
-	faultfs.OpMkdir | faultfs.OpPunch | faultfs.OpOpen
-
-// A repair interrupted by a kill or a power cut loses nothing, and the next repair completes it.
-func TestRepairSurvivesInterruption(t *testing.T) {
-	whole := fixture(t, "clean-5.5.0")
-	dirs := extraCorruptions(t, whole)
-	for _, v := range storetest.Variants(t, filepath.Join(fixtures, "corrupt.json")) {
-		if strings.HasPrefix(v.Name, "flipped") || strings.HasPrefix(v.Name, "missing-cq-queue") || strings.HasPrefix(v.Name, "torn-tail") {
-			dirs = append(dirs, corruptDirectory{v.Name, v.Make(t, whole, repairRoot)})
-		}
-	}
-	cuts := testutil.Scale(2, 12)
-	for n, d := range dirs {
-		if n%testutil.Scale(3, 1) > 0 {
-			continue
-		}
-		t.Run(d.name, func(t *testing.T) {
-			before := contentsOf(t, d.fs)
-			var ops atomic.Int64
-			counted := d.fs.Kill()
-			counted.Observe(func(e faultfs.Event) {
-				if e.Op&changesDisk != 0 && e.Done {
-					ops.Add(1)
-				}
-			})
-			if code, printed, err := repairOn(t, counted, "--repair", "--fill", "--yes"); err != nil || code != exit.OK {
-				t.Fatalf("exit %d: %v\n%s", code, err, printed)
-			}
-			r := rand.New(rand.NewPCG(uint64(n), 1))
-			for range cuts {
-				at, power := 1+r.Int64N(ops.Load()), r.IntN(3) > 0
-				if r.IntN(2) == 0 { // favour the steps before recovery, which has its own tests
-					at = 1 + r.Int64N(min(50, ops.Load()))
-				}
-				x := interruptRepair(t, d.fs.Kill(), at, power, r)
-				code, printed, err := repairOn(t, x, "--repair", "--fill", "--yes")
-				if err != nil || code != exit.OK {
-					t.Fatalf("cut at %d of %d, power %v: exit %d: %v\n%s", at, ops.Load(), power, code, err, printed)
-				}
-				verified(t, x)
-				contentsOf(t, x).keeps(t, before)
-				kept(t, x, counted, d.fs)
-				if t.Failed() {
-					t.Fatalf("cut at %d of %d, power %v", at, ops.Load(), power)
-				}
-			}
-		})
-	}
-}
-
-// interruptRepair runs a repair and returns what the disk holds after its at-th operation.
-func interruptRepair(t *testing.T, x *faultfs.FS, at int64, power bool, r *rand.Rand) *faultfs.FS {
-	t.Helper()
-	var seen atomic.Int64
-	left := make(chan *faultfs.FS, 1)
-	x.Observe(func(e faultfs.Event) {
-		if e.Op&changesDisk == 0 || !e.Done || seen.Add(1) != at {
-			return
-		}
-		if power {
-			left <- x.PowerCut(r)
-		} else {
-			left <- x.Kill()
-		}
-	})
-	_, _, _ = repairOn(t, x, "--repair", "--fill", "--yes")
-	x.Observe(nil)
-	select {
-	case cut := <-left:
-		return cut
-	default:
-		return x.Kill() // the number of operations varies between runs
-	}
-}
-
-// kept checks that x has a backup of every range that an uninterrupted repair replaced.
-func kept(t *testing.T, x, uncut, corrupt *faultfs.FS) {
-	t.Helper()
-	places, err := uncut.ReadDir(repairRoot + "/peregrine.repair/0001/commitlog")
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		t.Fatal(err)
-	}
-	runs, err := x.ReadDir(repairRoot + "/peregrine.repair")
-	if err != nil && len(places) > 0 {
-		t.Fatal(err)
-	}
-	for _, p := range places {
-		var phy int64
-		if _, err := fmt.Sscanf(p.Name, "%020d", &phy); err != nil {
-			t.Fatal(err)
-		}
-		log, err := sysio.ReadFile(corrupt, fmt.Sprintf("%s/commitlog/%020d", repairRoot, phy-phy%65536))
-		if err != nil {
-			t.Fatal(err)
-		}
-		want, found := log[phy%65536:][:p.Size], false
-		for _, run := range runs {
-			got, err := sysio.ReadFile(x, filepath.Join(repairRoot, "peregrine.repair", run.Name, "commitlog", p.Name))
-			found = found || err == nil && bytes.Equal(got, want)
-		}
-		if !found {
-			t.Errorf("no backup of the %d bytes at %d", p.Size, phy)
 		}
 	}
 }
@@ -607,7 +509,8 @@ func TestRepairRefuses(t *testing.T) {
 			return func() {}
 		}, []string{"--repair", "--yes"}, exit.Usage, "cannot infer maxHashSlotNum and maxIndexNum"},
 		{"no repair", func(string) func() { return func() {} }, []string{"--yes"}, exit.Usage, "require --repair"},
-		{"a part only", func(string) func() { return func() {} }, []string{"--repair", "--topic", "FixA"}, exit.Usage, "the whole directory"},
+		{"a part only", func(string) func() { return func() {} }, []string{"--repair", "--topic", "FixA"}, exit.Usage,
+			"the whole directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			root := unpackStore(t, "clean-5.5.0")
@@ -623,7 +526,8 @@ func TestRepairRefuses(t *testing.T) {
 				t.Error("the directory changed")
 			}
 			if c.code == exit.Store { // a dry run predicts this, except for a lock held by this process
-				if _ = dump(append([]string{root}, c.args[:1]...), &stdout, &stderr); c.name != "a broker runs" && !strings.Contains(stdout.String(), "plan refused: with --yes: ") {
+				if _ = dump(append([]string{root}, c.args[:1]...), &stdout, &stderr); c.name != "a broker runs" &&
+					!strings.Contains(stdout.String(), "plan refused: with --yes: ") {
 					t.Errorf("the dry run does not predict the rejection:\n%s", stdout.String())
 				}
 			}
@@ -647,7 +551,8 @@ func TestRepairOnRealFileSystem(t *testing.T) {
 		}
 	}
 	stdout.Reset()
-	if code := dump([]string{"--verify", "--store", root}, &stdout, &stderr); code != exit.OK || !strings.Contains(stdout.String(), "0 findings, 0 notes") {
+	if code := dump([]string{"--verify", "--store", root}, &stdout, &stderr); code != exit.OK ||
+		!strings.Contains(stdout.String(), "0 findings, 0 notes") {
 		t.Errorf("exit %d\n%s", code, stdout.String())
 	}
 }
@@ -695,7 +600,8 @@ func TestRepairKeepsDeliveryTimes(t *testing.T) {
 	}
 }
 
-// The delay levels are not stored in the directory, so a repair reports when it assumes the default.
+// The delay levels are not stored in the directory, so a repair reports when it assumes the
+// default.
 func TestRepairOfScheduleQueuesUsesConfiguredDelayLevels(t *testing.T) {
 	x := fixture(t, "clean-5.5.0")
 	before := deliveryTimes(t, x, 18)

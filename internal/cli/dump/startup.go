@@ -43,8 +43,8 @@ func sizesOf(d *inspect.Directory) (args []string) {
 	return args
 }
 
-// corruptHeaders returns the offset and size of each record in which an earlier recovery found a corrupt
-// header.
+// corruptHeaders returns the offset and size of each record in which an earlier recovery found a
+// corrupt header.
 func (o *options) corruptHeaders(where inspect.Options) map[message.PhyOffset]int64 {
 	cfg, err := o.startConfig(nil)
 	if err != nil {
@@ -53,8 +53,8 @@ func (o *options) corruptHeaders(where inspect.Options) map[message.PhyOffset]in
 	return store.CorruptHeaders(where.FS, cfg)
 }
 
-// startupError returns the error with which the broker would refuse to start on the directory, or "".
-// File sizes from --config take precedence over inferred ones, as they would for the broker.
+// startupError returns the error with which the broker would refuse to start on the directory, or
+// "". File sizes from --config take precedence over inferred ones, as they would for the broker.
 func (o *options) startupError(where inspect.Options, d *inspect.Directory) string {
 	if d != nil && d.Held {
 		return ""

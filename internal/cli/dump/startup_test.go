@@ -15,13 +15,14 @@ import (
 	"peregrine/store"
 )
 
-// unusableDirectories returns ways to make root unusable, keyed by the rows of "The broker refuses the
-// directory" in docs/operations.md. Each returns extra arguments for the broker and dump.
+// unusableDirectories returns ways to make root unusable, keyed by the rows of "The broker refuses
+// the directory" in docs/operations.md. Each returns extra arguments for the broker and dump.
 func unusableDirectories(root string) map[string][]func() (args []string, err error) {
 	at := func(name string) string { return filepath.Join(root, filepath.FromSlash(name)) }
 	logFile := func(n int) string { return at(fmt.Sprintf("commitlog/%020d", n*65536)) }
 	put := func(name string, size int) error {
-		return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(filepath.Dir(at(name)), 0o755), os.WriteFile(at(name), make([]byte, size), 0o644))
+		return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(filepath.Dir(at(name)), 0o755),
+			os.WriteFile(at(name), make([]byte, size), 0o644))
 	}
 	mkdir := func(name string) error { return errors.Join(os.RemoveAll(at(name)), os.MkdirAll(at(name), 0o755)) }
 	do := func(err func() error) func() ([]string, error) { return func() ([]string, error) { return nil, err() } }
@@ -51,7 +52,8 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 		},
 		"Log files are swapped": {
 			do(func() error {
-				return errors.Join(os.Rename(logFile(1), at("aside")), os.Rename(logFile(2), logFile(1)), os.Rename(at("aside"), logFile(2)))
+				return errors.Join(os.Rename(logFile(1), at("aside")), os.Rename(logFile(2), logFile(1)),
+					os.Rename(at("aside"), logFile(2)))
 			}),
 		},
 		"A log file in the middle is too short": {
@@ -141,7 +143,8 @@ func TestDumpReportsStartupErrors(t *testing.T) {
 						t.Errorf("%v: exit code %d", flags, code)
 					}
 					printed := stdout.String() + stderr.String()
-					if !strings.Contains(printed, "the broker will not start: "+output+"\n") || strings.Contains(printed, "the next start") {
+					if !strings.Contains(printed, "the broker will not start: "+output+"\n") ||
+						strings.Contains(printed, "the next start") {
 						t.Errorf("%v: Open failed with\n%s\ndump printed\n%s", flags, output, printed)
 					}
 				}

@@ -45,7 +45,8 @@ func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 		return err
 	}
 	if p.json {
-		p.object(summaryLine{"summary", d.Root, d.Held, d.Holder, d.Abort, d.AbortText, d.SegmentBytes, d.QueueFileBytes, s.LogFiles, s.LogBytes,
+		p.object(summaryLine{"summary", d.Root, d.Held, d.Holder, d.Abort, d.AbortText, d.SegmentBytes, d.QueueFileBytes,
+			s.LogFiles, s.LogBytes,
 			int64(s.Begin), int64(s.End), s.First, s.Last})
 	} else {
 		p.line("directory   " + inspect.Printable(d.Root))
@@ -58,7 +59,8 @@ func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 			if r.Record != nil && r.Corruption != "" {
 				p.line(fmt.Sprintf("%s%d: %s", r.name, r.Position, r.Corruption))
 			} else if r.Record != nil {
-				p.line(fmt.Sprintf("%s%s at %d, %d bytes, %s queue %d offset %d", r.name, millis(r.StoreTime), r.Position, r.Size, inspect.Printable(r.Topic), r.Queue, r.Offset))
+				p.line(fmt.Sprintf("%s%s at %d, %d bytes, %s queue %d offset %d",
+					r.name, millis(r.StoreTime), r.Position, r.Size, inspect.Printable(r.Topic), r.Queue, r.Offset))
 			}
 		}
 	}
@@ -71,7 +73,8 @@ func dumpSummary(d *inspect.Directory, refused string, p *printer) error {
 	}
 	p.columns("index file", "slots", "items", "used", "from (UTC)", "to (UTC)", "log offsets")
 	for _, f := range d.Index {
-		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Header.Count - 1, int64(f.Header.BeginTime), int64(f.Header.EndTime),
+		p.row(indexFileLine{"index", f.Name, f.Size, f.Slots, f.Items, f.Header.Count - 1, int64(f.Header.BeginTime),
+			int64(f.Header.EndTime),
 			int64(f.Header.BeginPhy), int64(f.Header.EndPhy)},
 			f.Name, f.Slots, f.Items, f.Header.Count-1, millis(int64(f.Header.BeginTime)), millis(int64(f.Header.EndTime)),
 			fmt.Sprintf("%d to %d", f.Header.BeginPhy, f.Header.EndPhy))
