@@ -91,7 +91,8 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 			if got := b.Stats().Corrupt; got != 1 {
 				t.Errorf("%d corrupt ranges, want 1", got)
 			}
-			if lines := b.lines.String(); strings.Count(lines, "skipping corrupt queue unit") != 1 || !strings.Contains(lines, "topic=Hit") ||
+			if lines := b.lines.String(); strings.Count(lines, "skipping corrupt queue unit") != 1 ||
+				!strings.Contains(lines, "topic=Hit") ||
 				!strings.Contains(lines, "offset=50") ||
 				!corruption.entry && !strings.Contains(lines, "/s/commitlog/0") || !strings.Contains(lines, "/s/consumequeue/Hit/0/0") {
 				t.Errorf("log:\n%s", lines)

@@ -106,7 +106,7 @@ func TestMessagesFlowWithoutAnIndex(t *testing.T) {
 	for !b.Stats().Indexer.Paused {
 		runtime.Gosched()
 	}
-	if s := b.Stats(); s.Indexer.BehindBytes == 0 || s.Indexer.Pauses != 1 || s.Index.Files != 0 {
+	if s := b.Stats(); s.Indexer.LagBytes == 0 || s.Indexer.Pauses != 1 || s.Index.Files != 0 {
 		t.Errorf("%+v %+v", s.Indexer, s.Index)
 	}
 	if b.stop() {

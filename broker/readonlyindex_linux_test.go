@@ -57,7 +57,7 @@ func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 		}
 	}
 	s := b.Stats()
-	if s.Indexer.BehindBytes == 0 || s.Indexer.NewFiles != 0 || s.Index.Files != 0 {
+	if s.Indexer.LagBytes == 0 || s.Indexer.NewFiles != 0 || s.Index.Files != 0 {
 		t.Errorf("%+v %+v", s.Indexer, s.Index)
 	}
 	if took := time.Since(b.began); s.Indexer.Pauses > 1+int64(took/store.IndexRetryInterval) {

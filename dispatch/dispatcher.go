@@ -168,13 +168,13 @@ func (d *Dispatcher) LowMark() Mark { return d.progress.mark() }
 // (DefaultMessageStore.dispatchBehindBytes).
 //
 // hot: two atomic loads.
-func (d *Dispatcher) BehindBytes() int64 {
+func (d *Dispatcher) LagBytes() int64 {
 	return max(0, int64(d.log.Confirmed()-d.LowWater()))
 }
 
 // LagMs returns the age of the last dispatched record in milliseconds, or 0 if dispatch has caught
 // up.
-func (d *Dispatcher) BehindMs() int64 {
+func (d *Dispatcher) LagMs() int64 {
 	mark := d.LowMark()
 	if mark.Newest == NoRecord || d.log.Confirmed() <= mark.Pos {
 		return 0
@@ -212,11 +212,11 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 		select {
 		case <-d.done:
 		case <-timer.C:
-			d.logger.Error("dispatch is blocked on a queue write at shutdown", "lagBytes", d.BehindBytes())
+			d.logger.Error("dispatch is blocked on a queue write at shutdown", "lagBytes", d.LagBytes())
 			return false
 		}
 	}
-	return d.Err() == nil && d.BehindBytes() == 0
+	return d.Err() == nil && d.LagBytes() == 0
 }
 
 // abort makes all goroutines exit without draining.

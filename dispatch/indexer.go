@@ -116,7 +116,7 @@ func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 		x.quitOnce.Do(func() { close(x.quit) })
 		<-x.done // takes at most one block or one sync
 	}
-	return x.Err() == nil && x.BehindBytes() == 0 && x.Mark() >= 0
+	return x.Err() == nil && x.LagBytes() == 0 && x.Mark() >= 0
 }
 
 // Mark returns the offset before which everything is indexed, or -1 during index recovery.
@@ -124,7 +124,7 @@ func (x *Indexer) Mark() message.PhyOffset { return message.PhyOffset(x.mark.Loa
 
 // LagBytes returns the bytes dispatched but not indexed. During index recovery that is the whole
 // log.
-func (x *Indexer) BehindBytes() int64 {
+func (x *Indexer) LagBytes() int64 {
 	return max(0, int64(x.d.LowWater()-max(x.Mark(), x.d.log.MinPhy())))
 }
 
@@ -138,18 +138,18 @@ func (x *Indexer) Err() error {
 
 // IndexerStats is a snapshot for metrics.
 type IndexerStats struct {
-	Mark        message.PhyOffset
-	BehindBytes int64
-	Records     int64 // processed, including those already indexed
-	ColdBytes   int64 // read with pread
-	Pauses      int64 // pauses after an error
-	NewFiles    int64 // opened or created
-	Paused      bool
+	Mark      message.PhyOffset
+	LagBytes  int64
+	Records   int64 // processed, including those already indexed
+	ColdBytes int64 // read with pread
+	Pauses    int64 // pauses after an error
+	NewFiles  int64 // opened or created
+	Paused    bool
 }
 
 // Stats may be called by any goroutine.
 func (x *Indexer) Stats() IndexerStats {
-	return IndexerStats{Mark: x.Mark(), BehindBytes: x.BehindBytes(), Records: x.records.Load(), ColdBytes: x.coldBytes.Load(),
+	return IndexerStats{Mark: x.Mark(), LagBytes: x.LagBytes(), Records: x.records.Load(), ColdBytes: x.coldBytes.Load(),
 		Pauses: x.pauses.Load(), NewFiles: x.newFiles.Load(), Paused: x.failure.Load() != nil}
 }
 
@@ -207,7 +207,7 @@ func (x *Indexer) recover() bool {
 			x.at = at
 			x.mark.Store(int64(at))
 			x.succeed()
-			if lag := x.BehindBytes(); lag > indexLagLogMin {
+			if lag := x.LagBytes(); lag > indexLagLogMin {
 				x.logger.Info("index is catching up; key queries are incomplete", "from", int64(at), "bytes", lag)
 			}
 			x.logger.Debug("index recovered", "from", int64(at), "took", time.Since(began))

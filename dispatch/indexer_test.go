@@ -122,7 +122,7 @@ func TestIndexGetsEveryRecordOnceInOrder(t *testing.T) {
 				if f.flushed != len(f.got) {
 					t.Errorf("%d of %d records are durable", f.flushed, len(f.got))
 				}
-				if s := x.Stats(); s.Mark != b.log.end() || s.BehindBytes != 0 || s.Paused {
+				if s := x.Stats(); s.Mark != b.log.end() || s.LagBytes != 0 || s.Paused {
 					t.Errorf("%+v", s)
 				}
 			})
@@ -138,8 +138,8 @@ func TestConsumptionNeverWaitsForTheIndex(t *testing.T) {
 	f := &fakeIndex{perFile: 1_000_000, hold: make(chan struct{})}
 	x := startIndexer(t, b, f, time.Hour)
 	b.mustCatchUp(t, b.log.end())
-	if x.BehindBytes() < int64(b.log.end())/2 {
-		t.Errorf("lag is %d bytes although the index is blocked", x.BehindBytes())
+	if x.LagBytes() < int64(b.log.end())/2 {
+		t.Errorf("lag is %d bytes although the index is blocked", x.LagBytes())
 	}
 	close(f.hold)
 	if !b.Stop(soon()) || !x.Stop(soon()) {

@@ -87,7 +87,7 @@ func TestEveryQueueGetsItsRecordsInOrder(t *testing.T) {
 					t.Fatal("not drained")
 				}
 				s := b.Stats()
-				if s.Records+s.Skipped != int64(len(b.log.starts)) || s.BehindBytes != 0 || s.LowWater != b.log.end() || s.Failed {
+				if s.Records+s.Skipped != int64(len(b.log.starts)) || s.LagBytes != 0 || s.LowWater != b.log.end() || s.Failed {
 					t.Fatalf("%+v", s)
 				}
 				mark := b.LowMark()
@@ -203,7 +203,7 @@ func TestCorruptRecordStopsDispatch(t *testing.T) {
 				if reported != err {
 					t.Fatal("the callback got", reported)
 				}
-				if b.LowWater() != bad || b.BehindBytes() != int64(b.log.end()-bad) || !b.Stats().Failed {
+				if b.LowWater() != bad || b.LagBytes() != int64(b.log.end()-bad) || !b.Stats().Failed {
 					t.Fatalf("earlier records were not dispatched: %+v", b.Stats())
 				}
 				b.log.checkUnits(t, b.store, bad)

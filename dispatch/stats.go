@@ -25,7 +25,7 @@ type Stats struct {
 	Confirmed message.PhyOffset // see Log.Confirmed
 	LowWater  message.PhyOffset // see Dispatcher.LowWater
 	// See the Dispatcher methods of the same names.
-	BehindBytes, BehindMs int64
+	LagBytes, LagMs int64
 
 	Records      int64 // added to a batch
 	Skipped      int64 // prepared or rolled back, and so in no queue
@@ -54,7 +54,7 @@ type ShardStats struct {
 func (d *Dispatcher) Stats() Stats {
 	s := Stats{
 		LowWater:     d.LowWater(),
-		BehindMs:     d.BehindMs(),
+		LagMs:        d.LagMs(),
 		Records:      d.counters.records.Load(),
 		Skipped:      d.counters.skipped.Load(),
 		Submits:      d.counters.submits.Load(),
@@ -67,7 +67,7 @@ func (d *Dispatcher) Stats() Stats {
 		Shards:       make([]ShardStats, len(d.shards)),
 	}
 	s.Confirmed = d.log.Confirmed()
-	s.BehindBytes = max(0, int64(s.Confirmed-s.LowWater))
+	s.LagBytes = max(0, int64(s.Confirmed-s.LowWater))
 	for i, sh := range d.shards {
 		s.Shards[i] = ShardStats{
 			Batches:  sh.counters.batches.Load(),

@@ -86,8 +86,8 @@ func TestResponseNeverReachesReusedDescriptor(t *testing.T) {
 	}
 	<-tried
 	second.ping(3) // fails if anything else arrives first
-	if st := s.Stats(); st.AnswersDropped != 1 {
-		t.Errorf("%d responses dropped, want 1", st.AnswersDropped)
+	if st := s.Stats(); st.ResponsesDropped != 1 {
+		t.Errorf("%d responses dropped, want 1", st.ResponsesDropped)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestResponsesReachOnlyTheirOwnClient(t *testing.T) {
 		clients.Wait()
 		testutil.Eventually(t, "no request in flight", func() bool {
 			st := s.Stats()
-			return st.Connections == 0 && st.InFlight == 0 && st.Responses+st.AnswersDropped == st.Frames
+			return st.Connections == 0 && st.InFlight == 0 && st.Responses+st.ResponsesDropped == st.Frames
 		})
 		close(work)
 		workers.Wait()
@@ -182,7 +182,7 @@ func TestCloseWithResponsesInFlightDoesNotLeak(t *testing.T) {
 		testutil.Eventually(t, "all connections gone and all requests accounted for", func() bool {
 			st = s.Stats()
 			return st.Connections == 0 && st.InFlight == 0 && st.OutboundPending == 0 && st.GatheredBytes == 0 &&
-				st.Responses+st.AnswersDropped+st.MailDropped == st.Frames
+				st.Responses+st.ResponsesDropped+st.MailDropped == st.Frames
 		})
 		runtime.GC()
 		runtime.GC()

@@ -48,8 +48,8 @@ func TestConnectionLimitRejectsEarly(t *testing.T) {
 	for i, c := range open {
 		c.ping(i)
 	}
-	if st := s.Stats(); st.Refused != 5 || strings.Count(s.log.String(), "maxConnections") != 1 {
-		t.Errorf("rejected %d, log:\n%s", st.Refused, s.log)
+	if st := s.Stats(); st.Rejected != 5 || strings.Count(s.log.String(), "maxConnections") != 1 {
+		t.Errorf("rejected %d, log:\n%s", st.Rejected, s.log)
 	}
 	open[0].reset()
 	testutil.Eventually(t, "a free connection slot", func() bool { return s.Stats().Connections == 2 })

@@ -43,7 +43,7 @@ func (l *Loop) publish() {
 type Stats struct {
 	Connections int64  // open now
 	Accepted    uint64 // opened since the start
-	Refused     uint64 // closed in OnOpen: over the cap, or while stopping
+	Rejected    uint64 // closed in OnOpen: over the cap, or while stopping
 	Closed      map[string]uint64
 	Iterations  uint64
 	Frames      uint64
@@ -54,7 +54,7 @@ type Stats struct {
 	GatheredBytes     int64 // capacity of the buffers of incomplete frames
 	InFlight          int64 // requests outside of the loops, see Conn.BeginRequest
 	Responses         uint64
-	AnswersDropped    uint64 // posted for a closed connection
+	ResponsesDropped  uint64 // posted for a closed connection
 	MailPosts         uint64
 	MailDropped       uint64 // rejected by a full mailbox
 	MailUndeliverable uint64 // posted before the loop's first connection or after shutdown
@@ -65,7 +65,7 @@ type Stats struct {
 // Stats returns the counters. It is safe for concurrent use.
 func (s *Server) Stats() Stats {
 	st := Stats{
-		Refused:       s.rejected.Load(),
+		Rejected:      s.rejected.Load(),
 		GatheredBytes: s.gathered.Load(),
 		Closed:        make(map[string]uint64, reasonCount),
 	}
@@ -83,7 +83,7 @@ func (s *Server) Stats() Stats {
 		st.OutboundPending += c.outPending.Load()
 		st.InFlight += c.inFlight.Load()
 		st.Responses += c.responses.Load()
-		st.AnswersDropped += c.responsesDropped.Load()
+		st.ResponsesDropped += c.responsesDropped.Load()
 		st.MailPosts += c.mailPosts.Load()
 		st.MailDropped += c.mailDropped.Load()
 		st.MailUndeliverable += c.mailUndeliverable.Load()

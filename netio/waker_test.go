@@ -82,7 +82,7 @@ func TestWakerIsNotAClient(t *testing.T) {
 		}
 		testutil.Eventually(t, "the new clients to connect", func() bool { return opened.Load() == int64(2*n) })
 		awaitWakers(t, s)
-		if st := s.Stats(); st.Accepted != uint64(2*n) || st.Refused != 0 || st.Frames != 0 || st.BytesIn != 0 {
+		if st := s.Stats(); st.Accepted != uint64(2*n) || st.Rejected != 0 || st.Frames != 0 || st.BytesIn != 0 {
 			t.Errorf("stats %+v", st)
 		}
 		s.Shutdown(0, nil)

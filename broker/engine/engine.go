@@ -244,7 +244,7 @@ func (e *Engine) IndexLag() (bytes int64, rebuilding bool) {
 		return 0, false
 	}
 	rebuilding = x.Mark() < e.store.Recovery().End
-	return x.BehindBytes(), rebuilding
+	return x.LagBytes(), rebuilding
 }
 
 // Err returns the errors that halt the flusher, the dispatcher or the checkpointer.

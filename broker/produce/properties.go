@@ -32,7 +32,7 @@ func (p *sendProperties) scan(text []byte) {
 	var usual message.UsualProperties
 	usual.Find(text)
 	*p = sendProperties{priority: -1}
-	p.uniqKey, p.rewrite, p.unterminated = usual.UniqKey, usual.Doubled, unterminated(text)
+	p.uniqKey, p.rewrite, p.unterminated = usual.UniqKey, usual.Duplicated, unterminated(text)
 	p.wait = usual.Wait == nil || string(usual.Wait) == "true" || bytes.EqualFold(usual.Wait, textTrue)
 	if usual.Others != nil {
 		p.scanOthers(usual.Others)

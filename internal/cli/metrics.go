@@ -80,11 +80,11 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	gauge("unflushed_bytes", "bytes stored but not yet synced (limit peregrine.unflushedMaxBytes)",
 		func(s *stats) float64 { return float64(s.Wrote - s.Flushed) })
 	gauge("dispatch_behind_bytes", "bytes stored but not yet visible to consumers (limit peregrine.dispatchLagMaxBytes)",
-		func(s *stats) float64 { return float64(s.Dispatch.BehindBytes) })
+		func(s *stats) float64 { return float64(s.Dispatch.LagBytes) })
 	gauge("dispatch_behind_seconds", "age of the newest visible message while dispatch lags",
-		func(s *stats) float64 { return float64(s.Dispatch.BehindMs) / 1000 })
+		func(s *stats) float64 { return float64(s.Dispatch.LagMs) / 1000 })
 	gauge("index_behind_bytes", "bytes visible to consumers but not yet indexed",
-		func(s *stats) float64 { return float64(s.Indexer.BehindBytes) })
+		func(s *stats) float64 { return float64(s.Indexer.LagBytes) })
 	gauge("index_paused", "1 while indexing is paused after an error", func(s *stats) float64 {
 		if s.Indexer.Paused {
 			return 1
@@ -121,7 +121,8 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	gauge("connections", "open connections (limit peregrine.maxConnections)",
 		func(s *stats) float64 { return float64(s.Network.Connections) })
 	counter("connections_total", "connections accepted", func(s *stats) uint64 { return s.Network.Accepted })
-	counter("connections_refused_total", "connections rejected by the connection limit", func(s *stats) uint64 { return s.Network.Refused })
+	counter("connections_refused_total", "connections rejected by the connection limit",
+		func(s *stats) uint64 { return s.Network.Rejected })
 	counter("network_bytes_in_total", "bytes read", func(s *stats) uint64 { return s.Network.BytesIn })
 	counter("network_bytes_out_total", "bytes written", func(s *stats) uint64 { return s.Network.BytesOut })
 	counter("frames_in_total", "requests read", func(s *stats) uint64 { return s.Network.Frames })
@@ -132,7 +133,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	gauge("incomplete_frame_bytes", "bytes buffered for partially received frames",
 		func(s *stats) float64 { return float64(s.Network.GatheredBytes) })
 	counter("answers_dropped_total", "responses dropped because the connection had closed",
-		func(s *stats) uint64 { return s.Network.AnswersDropped })
+		func(s *stats) uint64 { return s.Network.ResponsesDropped })
 	counter("mail_dropped_total", "items dropped because an event loop's mailbox was full",
 		func(s *stats) uint64 { return s.Network.MailDropped })
 	counter("log_lines_dropped_total", "log lines dropped because the output was too slow", func(*stats) uint64 { return s.log.Dropped() })

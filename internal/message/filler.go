@@ -31,7 +31,7 @@ const (
 	fillerFlag  int32 = 0x50524746
 	fillerTopic       = "F" // used when Topic is empty
 	fillerText        = "This is no message. A record was damaged on disk, and peregrine dump --repair put this filler in its place. " +
-		"The damaged bytes are kept in the folder peregrine.repair of the broker's data directory.\n"
+		"The damaged bytes are kept in the folder peregrine.repair of the broker's data directory.\n" // on-disk text
 	propertyCRCBytes = len(PropertyCRC32) + 1 + propertyCRCDigits + 1
 )
 

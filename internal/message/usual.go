@@ -13,7 +13,7 @@ type UsualProperties struct {
 	// It is nil if there is none.
 	Others []byte
 	// Duplicated is set if any of the four occurs more than once.
-	Doubled bool
+	Duplicated bool
 }
 
 // Find fills u in one pass over text. It scans a word at a time, because entries are too short to
@@ -47,7 +47,7 @@ func (u *UsualProperties) Find(text []byte) {
 
 func (u *UsualProperties) take(field *[]byte, value []byte) {
 	if *field != nil {
-		u.Doubled = true
+		u.Duplicated = true
 	}
 	*field = value
 }

@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// repairShards is how many goroutines fill queues: repair has the machine to itself.
+	// repairShards exceeds the broker's default because no traffic competes for the CPU.
 	repairShards = 4
 	// repairFillsShown limits the fillers listed for one corrupt range.
 	repairFillsShown = 20
-	// repairRetry is how long index and queues wait after an error, which mostly is a full disk.
+	// repairRetry is the pause after an indexing error, typically a full disk.
 	repairRetry = time.Second
-	// repairFailMax is how long they are waited for.
+	// repairFailMax is how long an error may block progress before the repair fails.
 	repairFailMax = time.Minute
 )
 
