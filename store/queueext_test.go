@@ -39,7 +39,7 @@ func dispatchedUnits(t *testing.T, s *Store, from message.PhyOffset) (units []Un
 		if err != nil {
 			t.Fatal(err)
 		}
-		units = append(units, Unit{from, v.Size, v.TagsCode()})
+		units = append(units, Unit{Phy: from, Size: v.Size, Tags: v.TagsCode()})
 		from += message.PhyOffset(v.Size)
 	}
 	return units

@@ -13,10 +13,13 @@ import (
 func TestStateFileRoundTrip(t *testing.T) {
 	want := &State{
 		Running: true, Boot: "b", Run: 7, MinPhy: 1, End: 2, TailCRC: 3, LastStore: 4, SegmentBytes: 5, QueueFileBytes: 6,
-		Checkpoint: format.Checkpoint{1, 2, 3, 4, 5, 6}, CorruptCount: 9,
+		Checkpoint: format.Checkpoint{
+			PhysicMsgTimestamp: 1, LogicsMsgTimestamp: 2, IndexMsgTimestamp: 3,
+			MasterFlushedOffset: 4, ConfirmPhyOffset: 5, LogicsPhysicalOffset: 6,
+		}, CorruptCount: 9,
 		Corrupt: []format.CorruptRange{{Phy: 8, Bytes: 9, Kind: format.CorruptQueueOffset, Reason: "r"}},
 		Queues: []QueueState{{Topic: "%RETRY%订单", ID: 3, FirstFile: -1, Next: 4},
-			{Topic: "T", Min: 1, Max: 2, Next: 3, Last: format.Unit{5, 6, -7}}},
+			{Topic: "T", Min: 1, Max: 2, Next: 3, Last: format.Unit{Phy: 5, Size: 6, Tags: -7}}},
 	}
 	text := want.Encode()
 	got, err := decodeState(text)

@@ -74,7 +74,7 @@ func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes [
 			prev = 0
 			h.SlotsUsed++
 		}
-		it := format.IndexItem{hash, phy, seconds, prev}
+		it := format.IndexItem{Hash: hash, Phy: phy, Seconds: seconds, Prev: prev}
 		it.Encode(w.data[w.geo.ItemAt(int64(h.Count)):][:format.IndexItemBytes])
 		be.PutUint32(slot, uint32(h.Count))
 		h.Count++
