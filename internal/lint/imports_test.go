@@ -19,11 +19,12 @@ type tree struct {
 	layers []string
 }
 
-const foundation = "internal/config internal/message internal/stagetime internal/sysio "
+const foundation = "internal/budget internal/config internal/message internal/stagetime internal/sysio "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
 	".":                  {imports: "internal/cli"},
+	"internal/budget":    {imports: "internal/sysio"},
 	"internal/config":    {},
 	"internal/message":   {},
 	"internal/stagetime": {},

@@ -1,0 +1,49 @@
+// Package budget divides the memory and the file descriptors of the process among the parts that
+// grow with client input. All shares are defined here, so that their sum can be checked.
+package budget
+
+import (
+	"sync"
+
+	"peregrine/internal/sysio"
+)
+
+// Memory holds limits in bytes of heap.
+type Memory struct {
+	// Go is the soft limit of the Go runtime. It covers all other fields.
+	Go int64
+
+	Inbound    int64 // partially received frames
+	Outbound   int64 // responses being prepared or waiting for their client
+	Control    int64 // requests waiting for a worker
+	Holds      int64 // held and deferred pulls
+	Clients    int64 // client registrations, subscriptions and queue locks
+	Metadata   int64 // each of the topic, group and offset tables
+	NameServer int64 // routes and broker registrations
+	QueueUnits int64 // the queues' newest units
+}
+
+// Divide returns the budgets of a process that may use total bytes.
+func Divide(total int64) Memory {
+	share := func(percent, maxMiB int64) int64 { return min(total/100*percent, maxMiB<<20) }
+	return Memory{
+		Go:         total / 4 * 3, // the rest is for the page cache and socket buffers
+		Inbound:    share(14, 256),
+		Outbound:   share(14, 256),
+		Control:    share(6, 64),
+		Holds:      share(3, 128),
+		Clients:    share(4, 256),
+		Metadata:   share(3, 256),
+		NameServer: share(4, 512),
+		QueueUnits: share(4, 256),
+	}
+}
+
+// Process returns the budgets for the cgroup's memory limit or, without one, the machine's memory.
+var Process = sync.OnceValue(func() Memory {
+	total, err := sysio.PhysicalMemory()
+	if err != nil {
+		total = 2 << 30
+	}
+	return Divide(total)
+})
