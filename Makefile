@@ -91,6 +91,8 @@ interop-matrix: build
 bench: build
 ifeq ($(NAME),micro)
 	$(GO) test ./... -run '^$$' -bench . -benchmem -cpu 1 $(ARGS)
+else ifeq ($(NAME),dispatch-cost)
+	$(GO) test -tags measure ./broker -pgo=$(CURDIR)/default.pgo -run '^$$' -bench DispatchCost -benchtime 1x $(ARGS)
 else ifneq ($(filter Measure%,$(NAME)),)
 	$(GO) test -tags measure -p 1 ./store/... ./broker/... ./dispatch ./netio -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
 else
