@@ -49,7 +49,7 @@ func TestLostExtFilesAreLogged(t *testing.T) {
 					t.Errorf("%d lines, want %d:\n%s", got, want, lines.String())
 				}
 				if (want == 1) != (name != "none") {
-					t.Errorf("units name ext files that are gone: %d", want)
+					t.Errorf("case %s: %d queues point to missing ext files", name, want)
 				}
 				closeTest(t, s, true)
 			}

@@ -134,7 +134,7 @@ func TestEmptyLogAfterEarlyPowerLoss(t *testing.T) {
 			for _, left := range []*faultfs.FS{disk.Kill(), disk.PowerCut(nil)} {
 				s := openTest(t, left, set)
 				if got := s.Wrote(); int64(got) != start {
-					t.Errorf("cut at operation %d: the log goes on at %d, it began at %d", ops, got, start)
+					t.Errorf("crash at operation %d: the log resumes at %d, but started at %d", ops, got, start)
 				}
 				closeTest(t, s, true)
 			}

@@ -251,7 +251,7 @@ func TestCorruptHeaderOffsetSurvivesPowerLoss(t *testing.T) {
 					s := openTest(t, fsys, set)
 					mustDispatch(t, s, s.Recovery().RedispatchFrom)
 					if next := s.Queue("T", 0).Next(); next != 40 || s.Recovery().CorruptCount != 1 {
-						t.Errorf("offset %d, byte %d, cut at %d, round %d: the queue goes on at %d, %d corrupt ranges",
+						t.Errorf("offset %d, byte %d, crash at %d, round %d: the queue resumes at %d, %d corrupt ranges",
 							hit, at, ops, round, next, s.Recovery().CorruptCount)
 					}
 					s.abandon()
