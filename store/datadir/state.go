@@ -44,6 +44,10 @@ type State struct {
 	CorruptCount                 int64
 	Corrupt                      []format.CorruptRange
 	Queues                       []QueueState
+
+	// SuspectDeliveryTimes is set when reading a version 1 file that lists delayed messages. Builds
+	// that wrote version 1 could store tag hashes in place of delivery times during a repair.
+	SuspectDeliveryTimes bool
 }
 
 // QueueState is a queue's entry in the state file. For a running store, Max is the durable end and
@@ -174,6 +178,9 @@ func decodeState(b []byte) (*State, error) {
 			q.Last = format.DecodeUnit(unit)
 		}
 		st.Queues = append(st.Queues, q)
+		if magic == stateMagicV1 && q.Topic == message.ScheduleTopic && q.Max > q.Min {
+			st.SuspectDeliveryTimes = true
+		}
 	}
 	if r.short || len(r.b) != 0 {
 		return nil, errStateFile

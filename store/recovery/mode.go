@@ -45,6 +45,8 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 		reason = "no state file"
 	case st.Running && st.Run == 0:
 		reason = "corruption was detected earlier" // by a reader or an interrupted recovery
+	case st.SuspectDeliveryTimes:
+		reason = "an older version may have stored wrong delivery times"
 	case !st.Running:
 		if reason = r.stateMismatch(st); reason == "" {
 			r.mode = cleanShutdown
