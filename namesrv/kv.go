@@ -37,9 +37,9 @@ func (s *Server) loadKV() error {
 func (t kvTable) bytes() int {
 	sum := 0
 	for namespace, entries := range t {
-		sum += len(namespace)
+		sum += kvEntryBytes + len(namespace)
 		for key, value := range entries {
-			sum += len(key) + len(value)
+			sum += kvEntryBytes + len(key) + len(value)
 		}
 	}
 	return sum
@@ -88,6 +88,13 @@ func (s *Server) putKV(c *call) wire.Reply {
 			t[h.Namespace] = make(map[string]string)
 		}
 		t[h.Namespace][h.Key] = h.Value
+		// JSON escapes can multiply the size, and invalid UTF-8 does not survive the encoding.
+		var loaded kvLayout
+		if data := wire.EncodeBody(kvLayout{ConfigTable: t}); len(data) > KVBytesMax {
+			return wire.NewError(wire.ResponseSystemError, "the KV table is full")
+		} else if wire.DecodeBody(data, &loaded) != nil || !maps.EqualFunc(loaded.ConfigTable, t, maps.Equal) {
+			return wire.NewError(wire.ResponseInvalidParameter, "the entry cannot be stored in kvConfig.json; use plain UTF-8 text")
+		}
 		return nil
 	})
 }
@@ -138,10 +145,13 @@ func (s *Server) listKV(c *call) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: entries}))
 }
 
-// orderConfigsLocked returns the ordered-topic table for a registration response, or nil.
-func (s *Server) orderConfigsLocked() []byte {
+// orderConfigs returns the ordered-topic table for a registration response, or nil.
+func (s *Server) orderConfigs() []byte {
+	s.mu.RLock()
 	entries, has := s.kv[orderNamespace]
-	if !has || s.settings["returnOrderTopicConfigToBroker"] != "true" {
+	enabled := s.settings["returnOrderTopicConfigToBroker"] == "true"
+	s.mu.RUnlock()
+	if !has || !enabled {
 		return nil
 	}
 	return wire.EncodeBody(wire.KVTable{Table: entries})

@@ -1,16 +1,20 @@
 package namesrv
 
 import (
-	"time"
-
 	"peregrine/internal/message"
 )
 
 const (
 	// BrokersMax bounds the registered broker addresses. Each costs about 1 KiB besides its topics.
 	BrokersMax = 10_000
-	// RoutesMax bounds the pairs of topic and broker name in the route table, about 200 bytes each.
-	RoutesMax = 2_000_000
+	// brokersPerConnMax allows for a BrokerContainer, whose brokers share a connection.
+	brokersPerConnMax = 64
+	// entryBytes estimates the memory of a route or a registration, excluding its strings.
+	entryBytes = 600
+	// kvEntryBytes does the same for a KV entry or namespace.
+	kvEntryBytes = 128
+	// settingsBytesMax limits the body of UPDATE_NAMESRV_CONFIG.
+	settingsBytesMax = 64 << 10
 	// KVBytesMax limits the total size of the KV table, so that any namespace fits in one response.
 	KVBytesMax = 8 << 20
 	// nameBytesMax bounds every name of a registration.
@@ -21,8 +25,6 @@ const (
 	// brokerExpiryMax caps the timeout that a broker can request, so that every registration
 	// expires.
 	brokerExpiryMax message.Millis = 24 * 3600 * 1000
-	// ScanEvery is how often Scan should be called (scanNotActiveBrokerInterval, 5.5.0).
-	ScanEvery = 5 * time.Second
 	// embeddedEvery is how often Scan renews the embedded broker's registration
 	// (registerNameServerPeriod).
 	embeddedEvery message.Millis = 30_000

@@ -53,7 +53,7 @@ func newServer(t *testing.T, f *fixture) *Server {
 	if f == nil {
 		f = &fixture{}
 	}
-	s, err := New(Options{KV: &f.kv, Settings: &f.settings,
+	s, err := New(Options{BytesMax: 1 << 20, KV: &f.kv, Settings: &f.settings,
 		Facts: map[string]string{"listenPort": "9876", "kvConfigPath": "namesrv/kvConfig.json"},
 		Close: func(conn any, _ string) { f.closed = append(f.closed, conn) }, Logger: slog.New(slog.DiscardHandler),
 		Now: func() message.Millis { return f.now }})
@@ -170,11 +170,6 @@ func TestEmbeddedBrokerNeverExpires(t *testing.T) {
 	s.Scan(time.UnixMilli(int64(f.now)))
 	s.ConnClosed(nil)
 	expect(t, "after a long time", send(t, s, 1, 105, "", "topic", "T1"), 0, "", "10.0.0.1:10911")
-	send(t, s, 1, 104, "", "brokerName", "broker-a", "brokerAddr", "10.0.0.1:10911", "clusterName", "DefaultCluster", "brokerId", "0")
-	expect(t, "unregistered", send(t, s, 1, 105, "", "topic", "T1"), 17, "No topic", "")
-	// A renewal or any topic change registers the broker again, with all its topics.
-	s.TopicsChanged([]wire.TopicConfig{{TopicName: "New", Perm: 6}}, wire.DataVersion{Counter: 9})
-	expect(t, "after a change", send(t, s, 1, 105, "", "topic", "T1"), 0, "", "10.0.0.1:10911")
 	send(t, s, 1, 216, "", "topic", "T1")
 	expect(t, "deleted by a tool", send(t, s, 1, 105, "", "topic", "T1"), 17, "No topic", "")
 	f.now += embeddedEvery
@@ -339,7 +334,7 @@ func TestSettings(t *testing.T) {
 	}
 	expect(t, "untouched", send(t, s, 1, 319, ""), 0, "", "enableTopicList=true")
 	expect(t, "empty", send(t, s, 1, 318, ""), 0, "", "")
-	expect(t, "unknown", send(t, s, 1, 318, "foo=bar\nlistenPort=1\n"), 0, "", "")
+	expect(t, "unknown", send(t, s, 1, 318, "foo=bar\nlistenPort=1\n"), 0, "without effect: foo, listenPort", "")
 	expect(t, "a fact", send(t, s, 1, 319, ""), 0, "", "listenPort=9876")
 	expect(t, "lists off", send(t, s, 1, 318, "enableAllTopicList = FALSE\n"), 0, "", "")
 	expect(t, "206", send(t, s, 1, 206, ""), 1, "disable", "")
@@ -356,15 +351,16 @@ func TestTopicLists(t *testing.T) {
 		}
 	}
 	expect(t, "unknown cluster", send(t, s, 1, 224, "", "cluster", "x"), 0, "", `{"topicList":[]}`)
-	expect(t, "register", send(t, s, 1, 217, `{"queueDatas":[{"brokerName":"broker-a","perm":6,"readQueueNums":1,"writeQueueNums":1},`+
+	register(t, s, "c", "bb", "1.1.1.1:1", 0, 1, nil)
+	expect(t, "register", send(t, s, 1, 217, `{"queueDatas":[{"brokerName":"bb","perm":6,"readQueueNums":1,"writeQueueNums":1},`+
 		`{"brokerName":"unknown","perm":6}]}`, "topic", "R"), 0, "", "")
-	if got := send(t, s, 1, 105, "", "topic", "R").Body; !bytes.Contains(got, []byte("broker-a")) ||
+	if got := send(t, s, 1, 105, "", "topic", "R").Body; !bytes.Contains(got, []byte(`"bb"`)) ||
 		bytes.Contains(got, []byte("unknown")) {
 		t.Errorf("%s", got)
 	}
 	expect(t, "other cluster", send(t, s, 1, 216, "", "topic", "R", "clusterName", "x"), 0, "", "")
-	expect(t, "still there", send(t, s, 1, 105, "", "topic", "R"), 0, "", "broker-a")
-	expect(t, "own cluster", send(t, s, 1, 216, "", "topic", "R", "clusterName", "DefaultCluster"), 0, "", "")
+	expect(t, "still there", send(t, s, 1, 105, "", "topic", "R"), 0, "", `"bb"`)
+	expect(t, "own cluster", send(t, s, 1, 216, "", "topic", "R", "clusterName", "C2"), 0, "", "")
 	expect(t, "gone", send(t, s, 1, 105, "", "topic", "R"), 17, "No topic", "")
 }
 

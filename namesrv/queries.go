@@ -54,12 +54,11 @@ func keepZone(route *wire.TopicRouteData, zone string) {
 func (s *Server) clusterInfo(*call) wire.Reply {
 	s.mu.RLock()
 	info := wire.ClusterInfo{BrokerAddrTable: make(map[string]wire.BrokerData, len(s.routes.brokers)),
-		ClusterAddrTable: make(map[string][]string, len(s.routes.clusters))}
-	for name, data := range s.routes.brokers {
-		info.BrokerAddrTable[name] = cloneBroker(data)
-	}
-	for cluster, brokers := range s.routes.clusters {
-		info.ClusterAddrTable[cluster] = slices.Sorted(maps.Keys(brokers))
+		ClusterAddrTable: make(map[string][]string)}
+	for _, name := range slices.Sorted(maps.Keys(s.routes.brokers)) {
+		group := s.routes.brokers[name]
+		info.BrokerAddrTable[name] = cloneBroker(group)
+		info.ClusterAddrTable[group.Cluster] = append(info.ClusterAddrTable[group.Cluster], name)
 	}
 	s.mu.RUnlock()
 	return success(nil, wire.EncodeBody(info))
@@ -103,10 +102,11 @@ func (s *Server) changePerm(c *call, change func(int32) int32) (count int32, rej
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, byBroker := range s.routes.topics {
-		if data, has := byBroker[h.BrokerName]; has {
+	if group := s.routes.brokers[h.BrokerName]; group != nil {
+		for topic := range group.topics {
+			data := s.routes.topics[topic][h.BrokerName]
 			data.Perm = change(data.Perm)
-			byBroker[h.BrokerName] = data
+			s.routes.setRoute(topic, data)
 			count++
 		}
 	}
@@ -117,8 +117,8 @@ func (s *Server) changePerm(c *call, change func(int32) int32) (count int32, rej
 // topicList responds with the topics accepted by pass, provided the setting enabledBy is true.
 func (s *Server) topicList(enabledBy string, pass func(topic string, byBroker map[string]wire.QueueData) bool) wire.Reply {
 	s.mu.RLock()
-	defer s.mu.RUnlock()
 	if s.settings[enabledBy] != "true" {
+		s.mu.RUnlock()
 		return failure(wire.ResponseSystemError, "disable")
 	}
 	list := wire.TopicList{TopicList: []string{}}
@@ -127,6 +127,7 @@ func (s *Server) topicList(enabledBy string, pass func(topic string, byBroker ma
 			list.TopicList = append(list.TopicList, topic)
 		}
 	}
+	s.mu.RUnlock()
 	slices.Sort(list.TopicList)
 	return success(nil, wire.EncodeBody(list))
 }
@@ -140,7 +141,7 @@ func (s *Server) topicsByCluster(c *call) wire.Reply {
 	}
 	return s.topicList("enableTopicList", func(_ string, byBroker map[string]wire.QueueData) bool {
 		for broker := range byBroker {
-			if s.routes.clusters[h.Cluster][broker] {
+			if s.routes.brokers[broker].Cluster == h.Cluster {
 				return true
 			}
 		}
@@ -152,11 +153,8 @@ func (s *Server) systemTopics(*call) wire.Reply {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	list := wire.TopicList{TopicList: []string{}}
-	for cluster, brokers := range s.routes.clusters {
-		list.TopicList = append(list.TopicList, cluster)
-		for broker := range brokers {
-			list.TopicList = append(list.TopicList, broker)
-		}
+	for name, group := range s.routes.brokers {
+		list.TopicList = append(list.TopicList, group.Cluster, name)
 	}
 	slices.Sort(list.TopicList)
 	list.TopicList = slices.Compact(list.TopicList)
@@ -202,7 +200,7 @@ func (s *Server) deleteTopic(c *call) wire.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for broker := range maps.Clone(s.routes.topics[h.Topic]) {
-		if h.ClusterName == nil || *h.ClusterName == "" || s.routes.clusters[*h.ClusterName][broker] {
+		if h.ClusterName == nil || *h.ClusterName == "" || s.routes.brokers[broker].Cluster == *h.ClusterName {
 			s.routes.dropRoute(h.Topic, broker)
 		}
 	}
@@ -214,6 +212,9 @@ func (s *Server) registerTopic(c *call) wire.Reply {
 	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
+	if len(h.Topic) > nameBytesMax {
+		return errNameTooLong
+	}
 	var route wire.TopicRouteData
 	if len(c.cmd.Body) > 0 {
 		if err := wire.DecodeBody(c.cmd.Body, &route); err != nil {
@@ -222,6 +223,12 @@ func (s *Server) registerTopic(c *call) wire.Reply {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.remoteBytes()+int64(len(route.QueueDatas))*routeBytes(h.Topic) > s.bytesMax {
+		return errTableFull
+	}
+	if slices.ContainsFunc(route.QueueDatas, func(q wire.QueueData) bool { return s.isEmbedded(q.BrokerName, "") }) {
+		return s.rejectClaim(c)
+	}
 	for _, data := range route.QueueDatas {
 		if s.routes.brokers[data.BrokerName] != nil {
 			s.routes.setRoute(h.Topic, data)

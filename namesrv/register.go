@@ -1,6 +1,8 @@
 package namesrv
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -65,17 +67,26 @@ func (s *Server) TopicDeleted(name string, version wire.DataVersion) {
 
 func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis) {
 	e := s.embedded
-	if s.routes.live[liveKey{e.Cluster, e.Addr}] == nil {
-		topics = slices.Collect(maps.Values(e.topics)) // after UNREGISTER_BROKER, a full registration is required
-	}
 	e.renewed = renewed
 	acting := false
 	s.routes.register(&registration{cluster: e.Cluster, broker: e.Broker, addr: e.Addr, haAddr: e.HAAddr, id: e.ID, actingMaster: &acting,
 		topics: topics, version: e.version}, s.now())
 }
 
-// Scan removes expired brokers and renews the embedded broker's registration every 30 s. Call it at
-// intervals of ScanEvery.
+// Run calls Scan every scanNotActiveBrokerInterval until ctx ends.
+func (s *Server) Run(ctx context.Context) {
+	for {
+		select {
+		case <-time.After(s.scanInterval()):
+			s.Scan(time.UnixMilli(int64(s.now())))
+		case <-s.reconfigured:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Scan removes expired brokers and renews the embedded broker's registration every 30 s.
 func (s *Server) Scan(at time.Time) {
 	now := message.Millis(at.UnixMilli())
 	var closing []any
@@ -87,7 +98,7 @@ func (s *Server) Scan(at time.Time) {
 		s.logger.Warn("broker registration expired; removing its routes", "cluster", key.cluster, "broker", key.addr,
 			"silent", (now-live.lastUpdate)/1000)
 		closing = append(closing, live.conn)
-		s.drop(key)
+		s.routes.unregister(key)
 	}
 	if e := s.embedded; e != nil && now-e.renewed >= embeddedEvery {
 		s.renewEmbedded(slices.Collect(maps.Values(e.topics)), now)
@@ -105,22 +116,50 @@ func (s *Server) Scan(at time.Time) {
 func (s *Server) ConnClosed(conn any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for key, live := range s.routes.live {
-		if live.conn == nil || live.conn != conn {
-			continue
-		}
+	for key := range s.routes.byConn[conn] {
 		s.logger.Info("broker disconnected; removing its routes", "cluster", key.cluster, "broker", key.addr)
-		s.drop(key)
+		s.routes.unregister(key)
 	}
 }
 
-func (s *Server) drop(key liveKey) {
-	name, ok := s.routes.brokerAt(key.cluster, key.addr)
-	if !ok {
-		delete(s.routes.live, key)
-		return
+var (
+	errNameTooLong = failure(wire.ResponseInvalidParameter, "a name in the registration is longer than 1024 bytes")
+	errTableFull   = failure(wire.ResponseSystemError, "the route table is full; give the name server more memory")
+)
+
+// isEmbedded reports whether the name or the address belongs to the embedded broker.
+func (s *Server) isEmbedded(name, addr string) bool {
+	return s.embedded != nil && (name == s.embedded.Broker || addr == s.embedded.Addr)
+}
+
+func (s *Server) rejectClaim(c *call) wire.Reply {
+	s.logger.Warn("rejected a request that claims this broker's name or address", "code", c.cmd.Code, "remote", c.remote,
+		"hint", "give each broker its own brokerName")
+	return failure(wire.ResponseNoPermission, "the broker name or address belongs to the broker that runs this name server")
+}
+
+// remoteBytes returns the memory charged to the budget. The embedded broker has its own limits.
+func (s *Server) remoteBytes() int64 {
+	if s.embedded == nil {
+		return s.routes.bytes
 	}
-	s.routes.unregister(key.cluster, name, key.addr)
+	return s.routes.bytes - s.routes.brokers[s.embedded.Broker].bytes
+}
+
+// evict removes the largest remote brokers until the table is within its budget.
+func (s *Server) evict() {
+	for s.remoteBytes() > s.bytesMax {
+		largest := &brokerGroup{}
+		for name, group := range s.routes.brokers {
+			if group.bytes > largest.bytes && !s.isEmbedded(name, "") {
+				largest = group
+			}
+		}
+		s.logger.Warn("route table is full; removing the largest broker", "broker", largest.BrokerName, "topics", len(largest.topics))
+		for _, key := range largest.members {
+			s.routes.unregister(key)
+		}
+	}
 }
 
 func (s *Server) registerBroker(c *call) wire.Reply {
@@ -128,9 +167,10 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	for _, name := range []string{h.BrokerName, h.BrokerAddr, h.ClusterName, h.HAServerAddr} {
+	zone := *cmp.Or(h.ZoneName, new(""))
+	for _, name := range []string{h.BrokerName, h.BrokerAddr, h.ClusterName, h.HAServerAddr, zone} {
 		if len(name) > nameBytesMax {
-			return failure(wire.ResponseInvalidParameter, "a name of the registration is longer than 1024 bytes")
+			return errNameTooLong
 		}
 	}
 	if h.BodyCRC32 != 0 && h.BodyCRC32 != wire.RegistrationCRC(c.cmd.Body) {
@@ -140,27 +180,39 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 	if err != nil {
 		return failure(wire.ResponseSystemError, "Failed to decode RegisterBrokerBody: "+err.Error())
 	}
-	r := registration{cluster: h.ClusterName, broker: h.BrokerName, addr: h.BrokerAddr, haAddr: h.HAServerAddr, id: h.BrokerID,
+	r := registration{cluster: h.ClusterName, broker: h.BrokerName, addr: h.BrokerAddr, haAddr: h.HAServerAddr, id: h.BrokerID, zone: zone,
 		actingMaster: h.EnableActingMaster, timeout: brokerExpiry, conn: c.conn, version: body.TopicConfigSerializeWrapper.DataVersion}
 	if h.HeartbeatTimeoutMillis != nil {
 		r.timeout = min(max(message.Millis(*h.HeartbeatTimeoutMillis), 0), brokerExpiryMax)
 	}
-	if h.ZoneName != nil {
-		r.zone = *h.ZoneName
-	}
+	var size int64
 	for name, config := range body.TopicConfigSerializeWrapper.TopicConfigTable {
+		if len(name) > nameBytesMax {
+			return errNameTooLong
+		}
+		if size += routeBytes(name); size > s.bytesMax {
+			return errTableFull
+		}
 		config.TopicName = name
 		r.topics = append(r.topics, config)
 	}
 	s.mu.Lock()
+	if s.isEmbedded(r.broker, r.addr) {
+		s.mu.Unlock()
+		return s.rejectClaim(c)
+	}
 	r.deleteMissing = s.settings["deleteTopicWithBrokerRegistration"] == "true"
 	isNew := s.routes.live[liveKey{r.cluster, r.addr}] == nil
 	result := s.routes.register(&r, s.now())
-	order := s.orderConfigsLocked()
+	s.evict()
+	evicted := s.routes.brokers[r.broker] == nil
 	s.mu.Unlock()
 	header := wire.RegisterBrokerResponseHeader{}
 	if !result.accepted {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "register broker failed", Header: header}
+	}
+	if evicted {
+		return errTableFull
 	}
 	if isNew {
 		s.logger.Info("broker registered", "cluster", r.cluster, "broker", r.broker, "id", r.id, "address", r.addr,
@@ -169,7 +221,7 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 	if result.masterAddr != "" {
 		header.MasterAddr, header.HAServerAddr = &result.masterAddr, &result.haAddr
 	}
-	return success(header, order)
+	return success(header, s.orderConfigs())
 }
 
 func (s *Server) unregisterBroker(c *call) wire.Reply {
@@ -179,7 +231,10 @@ func (s *Server) unregisterBroker(c *call) wire.Reply {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.routes.unregister(h.ClusterName, h.BrokerName, h.BrokerAddr)
+	if s.isEmbedded(h.BrokerName, h.BrokerAddr) {
+		return s.rejectClaim(c)
+	}
+	s.routes.unregister(liveKey{h.ClusterName, h.BrokerAddr})
 	s.logger.Info("broker unregistered", "cluster", h.ClusterName, "broker", h.BrokerName, "id", h.BrokerID, "address", h.BrokerAddr,
 		"remote", c.remote)
 	return success(nil, nil)

@@ -10,17 +10,30 @@ import (
 
 // routeTable holds the tables of RouteInfoManager. Server.mu guards it.
 type routeTable struct {
-	topics   map[string]map[string]wire.QueueData // topic → broker name → its queues
-	brokers  map[string]*wire.BrokerData          // broker name → addresses
-	clusters map[string]map[string]bool           // cluster → broker names
-	live     map[liveKey]*liveBroker
-	pairs    int // entries in topics
+	topics  map[string]map[string]wire.QueueData // topic → broker name → its queues
+	brokers map[string]*brokerGroup              // by broker name
+	live    map[liveKey]*liveBroker
+	byConn  map[any]map[liveKey]bool
+	pairs   int   // entries in topics
+	bytes   int64 // sum over brokers
+}
+
+// brokerGroup is a master and its slaves. It exists as long as it has an address, and each of its
+// addresses has one entry in routeTable.live.
+type brokerGroup struct {
+	wire.BrokerData
+	members map[int64]liveKey // by broker id
+	topics  map[string]bool
+	bytes   int64 // estimated memory of its routes and registrations
 }
 
 // liveKey identifies a broker process.
 type liveKey struct{ cluster, addr string }
 
 type liveBroker struct {
+	group      *brokerGroup
+	id         int64
+	bytes      int64
 	lastUpdate message.Millis
 	timeout    message.Millis
 	version    wire.DataVersion
@@ -29,8 +42,8 @@ type liveBroker struct {
 }
 
 func newRouteTable() routeTable {
-	return routeTable{topics: make(map[string]map[string]wire.QueueData), brokers: make(map[string]*wire.BrokerData),
-		clusters: make(map[string]map[string]bool), live: make(map[liveKey]*liveBroker)}
+	return routeTable{topics: make(map[string]map[string]wire.QueueData), brokers: make(map[string]*brokerGroup),
+		byConn: make(map[any]map[liveKey]bool), live: make(map[liveKey]*liveBroker)}
 }
 
 // registration is a decoded REGISTER_BROKER request.
@@ -53,67 +66,99 @@ type outcome struct {
 
 // register mirrors RouteInfoManager.registerBroker (5.5.0).
 func (t *routeTable) register(r *registration, now message.Millis) outcome {
-	data := t.brokers[r.broker]
-	known := data != nil
-	oldAddr := ""
-	if known {
-		oldAddr = data.BrokerAddrs[r.id]
-		if oldAddr != "" && oldAddr != r.addr {
-			// Another address has this id. The higher controller state version wins.
-			if old := t.live[liveKey{r.cluster, oldAddr}]; old != nil && old.version.StateVersion > r.version.StateVersion {
-				delete(t.live, liveKey{r.cluster, r.addr})
-				return outcome{accepted: true}
-			}
-		}
-	}
-	if oldAddr == "" && len(r.topics) == 1 {
+	key, group := liveKey{r.cluster, r.addr}, t.brokers[r.broker]
+	holder, held := group.member(r.id)
+	switch {
+	case held && holder != key && t.live[holder].version.StateVersion > r.version.StateVersion:
+		// Another address has this id, and the higher controller state version wins.
+		return outcome{accepted: true}
+	case !held && len(r.topics) == 1 && r.conn != nil:
 		// An incremental registration from an unknown broker would publish an incomplete topic
 		// list.
 		return outcome{}
-	}
-	if t.live[liveKey{r.cluster, r.addr}] == nil && len(t.live) >= BrokersMax {
+	case t.live[key] == nil && len(t.live) >= BrokersMax, !t.byConn[r.conn][key] && len(t.byConn[r.conn]) >= brokersPerConnMax:
 		return outcome{}
 	}
-	if !known {
-		data = &wire.BrokerData{BrokerAddrs: make(map[int64]string), BrokerName: r.broker}
-		t.brokers[r.broker] = data
+	changed := !held || t.changed(r.cluster, r.addr, r.version)
+	if old := t.live[key]; old != nil && old.group != group {
+		t.unregister(key) // an address serves one broker name
 	}
-	data.Cluster, data.ZoneName = r.cluster, r.zone
-	data.EnableActingMaster = r.actingMaster != nil && *r.actingMaster
-	if t.clusters[r.cluster] == nil {
-		t.clusters[r.cluster] = make(map[string]bool)
+	t.detach(key)
+	if held {
+		t.detach(holder)
 	}
-	t.clusters[r.cluster][r.broker] = true
-	maps.DeleteFunc(data.BrokerAddrs, func(id int64, addr string) bool { return addr == r.addr && id != r.id })
-	data.BrokerAddrs[r.id] = r.addr
+	if group == nil {
+		group = &brokerGroup{members: map[int64]liveKey{}, topics: map[string]bool{}}
+		group.BrokerName, group.BrokerAddrs = r.broker, map[int64]string{}
+		t.brokers[r.broker] = group
+	}
+	group.Cluster, group.ZoneName = r.cluster, r.zone
+	group.EnableActingMaster = r.actingMaster != nil && *r.actingMaster
+	t.attach(key, &liveBroker{
+		group: group, id: r.id, lastUpdate: now, timeout: r.timeout, version: r.version, conn: r.conn, haAddr: r.haAddr,
+		bytes: int64(2*entryBytes + len(r.cluster) + len(r.broker) + len(r.addr) + len(r.haAddr) + len(r.zone)),
+	})
 	isMaster := r.id == 0
-	primeSlave := r.actingMaster != nil && !isMaster && r.id == slices.Min(slices.Collect(maps.Keys(data.BrokerAddrs)))
+	primeSlave := r.actingMaster != nil && !isMaster && r.id == slices.Min(slices.Collect(maps.Keys(group.members)))
 	if isMaster || primeSlave {
-		t.mergeTopics(r, oldAddr == "", primeSlave && *r.actingMaster)
+		t.mergeTopics(r, changed, primeSlave && *r.actingMaster)
 	}
-	t.live[liveKey{r.cluster, r.addr}] = &liveBroker{lastUpdate: now, timeout: r.timeout, version: r.version, conn: r.conn,
-		haAddr: r.haAddr}
-	result := outcome{accepted: true}
-	if !isMaster {
-		if master := data.BrokerAddrs[0]; master != "" {
-			if live := t.live[liveKey{r.cluster, master}]; live != nil {
-				result.masterAddr, result.haAddr = master, live.haAddr
-			}
+	if master, ok := group.member(0); ok && !isMaster {
+		return outcome{accepted: true, masterAddr: master.addr, haAddr: t.live[master].haAddr}
+	}
+	return outcome{accepted: true}
+}
+
+// member returns the process that holds a broker id in g, which may be nil.
+func (g *brokerGroup) member(id int64) (key liveKey, ok bool) {
+	if g != nil {
+		key, ok = g.members[id]
+	}
+	return key, ok
+}
+
+func (t *routeTable) attach(key liveKey, live *liveBroker) {
+	t.live[key] = live
+	live.group.members[live.id], live.group.BrokerAddrs[live.id] = key, key.addr
+	t.charge(live.group, live.bytes)
+	if live.conn != nil {
+		if t.byConn[live.conn] == nil {
+			t.byConn[live.conn] = map[liveKey]bool{}
 		}
+		t.byConn[live.conn][key] = true
 	}
-	return result
+}
+
+// detach undoes attach and returns the group, which may now be empty, or nil if key is unknown.
+func (t *routeTable) detach(key liveKey) *brokerGroup {
+	live := t.live[key]
+	if live == nil {
+		return nil
+	}
+	delete(t.live, key)
+	delete(live.group.members, live.id)
+	delete(live.group.BrokerAddrs, live.id)
+	t.charge(live.group, -live.bytes)
+	if delete(t.byConn[live.conn], key); len(t.byConn[live.conn]) == 0 {
+		delete(t.byConn, live.conn)
+	}
+	return live.group
+}
+
+func (t *routeTable) charge(group *brokerGroup, bytes int64) {
+	group.bytes += bytes
+	t.bytes += bytes
 }
 
 // mergeTopics adds routes for new topics and, if the data version changed, updates existing ones.
-func (t *routeTable) mergeTopics(r *registration, first, readOnly bool) {
-	changed := first || t.changed(r.cluster, r.addr, r.version)
+func (t *routeTable) mergeTopics(r *registration, changed, readOnly bool) {
 	if r.deleteMissing && changed && len(r.topics) > 0 {
 		keep := make(map[string]bool, len(r.topics))
 		for i := range r.topics {
 			keep[r.topics[i].TopicName] = true
 		}
-		for topic, byBroker := range t.topics {
-			if _, has := byBroker[r.broker]; has && !keep[topic] {
+		for topic := range t.brokers[r.broker].topics {
+			if !keep[topic] {
 				t.dropRoute(topic, r.broker)
 			}
 		}
@@ -132,21 +177,22 @@ func (t *routeTable) mergeTopics(r *registration, first, readOnly bool) {
 	}
 }
 
+// setRoute adds or replaces a route of a registered broker.
 func (t *routeTable) setRoute(topic string, data wire.QueueData) {
-	byBroker := t.topics[topic]
-	_, has := byBroker[data.BrokerName]
-	if !has {
-		if t.pairs >= RoutesMax || len(topic) > nameBytesMax {
-			return
+	group := t.brokers[data.BrokerName]
+	data.BrokerName = group.BrokerName // share one copy
+	if !group.topics[topic] {
+		if t.topics[topic] == nil {
+			t.topics[topic] = make(map[string]wire.QueueData)
 		}
-		if byBroker == nil {
-			byBroker = make(map[string]wire.QueueData)
-			t.topics[topic] = byBroker
-		}
+		group.topics[topic] = true
 		t.pairs++
+		t.charge(group, routeBytes(topic))
 	}
-	byBroker[data.BrokerName] = data
+	t.topics[topic][data.BrokerName] = data
 }
+
+func routeBytes(topic string) int64 { return int64(entryBytes + len(topic)) }
 
 func (t *routeTable) dropRoute(topic, broker string) {
 	byBroker := t.topics[topic]
@@ -154,7 +200,9 @@ func (t *routeTable) dropRoute(topic, broker string) {
 		return
 	}
 	delete(byBroker, broker)
+	delete(t.brokers[broker].topics, topic)
 	t.pairs--
+	t.charge(t.brokers[broker], -routeBytes(topic))
 	if len(byBroker) == 0 {
 		delete(t.topics, topic)
 	}
@@ -173,43 +221,16 @@ func (t *routeTable) touch(cluster, addr string, now message.Millis) {
 	}
 }
 
-// unregister removes a broker address. Removing the last one also removes the broker name and its
-// routes.
-func (t *routeTable) unregister(cluster, broker, addr string) {
-	delete(t.live, liveKey{cluster, addr})
-	data := t.brokers[broker]
-	if data == nil {
+// unregister removes a broker process. Removing the last of a group also removes its routes.
+func (t *routeTable) unregister(key liveKey) {
+	group := t.detach(key)
+	if group == nil || len(group.members) > 0 {
 		return
 	}
-	maps.DeleteFunc(data.BrokerAddrs, func(_ int64, a string) bool { return a == addr })
-	if len(data.BrokerAddrs) > 0 {
-		return
+	for topic := range group.topics {
+		t.dropRoute(topic, group.BrokerName)
 	}
-	delete(t.brokers, broker)
-	for name, brokers := range t.clusters {
-		delete(brokers, broker)
-		if len(brokers) == 0 {
-			delete(t.clusters, name)
-		}
-	}
-	for topic := range t.topics {
-		t.dropRoute(topic, broker)
-	}
-}
-
-// brokerAt returns the name of the broker registered at addr.
-func (t *routeTable) brokerAt(cluster, addr string) (name string, ok bool) {
-	for name, data := range t.brokers {
-		if data.Cluster != cluster {
-			continue
-		}
-		for _, a := range data.BrokerAddrs {
-			if a == addr {
-				return name, true
-			}
-		}
-	}
-	return "", false
+	delete(t.brokers, group.BrokerName)
 }
 
 // route returns a deep copy of a topic's route. ok is false if no broker serves the topic.
@@ -225,8 +246,8 @@ func (t *routeTable) route(topic string) (data wire.TopicRouteData, ok bool) {
 	return data, len(data.QueueDatas) > 0 && len(data.BrokerDatas) > 0
 }
 
-func cloneBroker(b *wire.BrokerData) wire.BrokerData {
-	clone := *b
+func cloneBroker(b *brokerGroup) wire.BrokerData {
+	clone := b.BrokerData
 	clone.BrokerAddrs = maps.Clone(b.BrokerAddrs)
 	return clone
 }

@@ -36,6 +36,10 @@ type Options struct {
 	// Facts are read-only entries, such as listenPort, that GET_NAMESRV_CONFIG returns with the
 	// settings.
 	Facts map[string]string
+	// Initial are settings from the command line or a file. They override the stored ones.
+	Initial map[string]string
+	// BytesMax is the memory budget for the routes of remote brokers.
+	BytesMax int64
 	// Close, if not nil, closes the connection of an expired broker.
 	Close  func(conn any, reason string)
 	Logger *slog.Logger
@@ -44,11 +48,13 @@ type Options struct {
 
 // Server is a name server.
 type Server struct {
-	logger *slog.Logger
-	now    func() message.Millis
-	close  func(conn any, reason string)
-	facts  map[string]string
-	codes  map[wire.RequestCode]func(*call) wire.Reply
+	logger       *slog.Logger
+	now          func() message.Millis
+	close        func(conn any, reason string)
+	bytesMax     int64
+	reconfigured chan struct{} // restarts the timer of Run
+	facts        map[string]string
+	codes        map[wire.RequestCode]func(*call) wire.Reply
 
 	files       sync.Mutex // held while a file is written
 	kvFile      Storage
@@ -71,11 +77,11 @@ type call struct {
 // New returns a name server, loading the stored KV table and settings.
 func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
-		routes: newRouteTable(), settings: defaultSettings()}
+		routes: newRouteTable(), settings: defaultSettings(), bytesMax: o.BytesMax, reconfigured: make(chan struct{}, 1)}
 	if err := s.loadKV(); err != nil {
 		return nil, err
 	}
-	if err := s.loadSettings(); err != nil {
+	if err := s.loadSettings(o.Initial); err != nil {
 		return nil, err
 	}
 	s.codes = map[wire.RequestCode]func(*call) wire.Reply{
@@ -106,7 +112,7 @@ func New(o Options) (*Server, error) {
 	return s, nil
 }
 
-// Counts returns the current values limited by BrokersMax, RoutesMax and KVBytesMax.
+// Counts returns the sizes of the tables.
 func (s *Server) Counts() (brokers, routes, kvBytes int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

@@ -5,14 +5,18 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	"peregrine/wire"
 )
 
-// settings holds the booleans that UPDATE_NAMESRV_CONFIG can change, with immediate effect. Names
+// settings holds the values that UPDATE_NAMESRV_CONFIG can change, with immediate effect. Names
 // and defaults follow NamesrvConfig (5.5.0).
 type settings map[string]string
+
+const scanIntervalKey = "scanNotActiveBrokerInterval" // milliseconds
 
 func defaultSettings() settings {
 	return settings{
@@ -21,6 +25,7 @@ func defaultSettings() settings {
 		"enableTopicList":                   "true",
 		"orderMessageEnable":                "false",
 		"returnOrderTopicConfigToBroker":    "true",
+		scanIntervalKey:                     "5000",
 	}
 }
 
@@ -30,7 +35,7 @@ func forbiddenSettings() []string {
 	return []string{"configBlackList", "configStorePath", "kvConfigPath", "rocketmqHome"}
 }
 
-func (s *Server) loadSettings() error {
+func (s *Server) loadSettings(initial map[string]string) error {
 	data, err := s.settingFile.Load(func(data []byte) error {
 		if i := bytes.IndexByte(data, 0); i >= 0 {
 			return fmt.Errorf("not a text file: zero byte at offset %d", i)
@@ -40,17 +45,36 @@ func (s *Server) loadSettings() error {
 	if err != nil {
 		return fmt.Errorf("load name server settings: %w", err)
 	}
-	s.settings.apply(parseLines(data))
+	values := parseLines(data)
+	maps.Copy(values, initial)
+	if ignored := s.settings.apply(values); ignored != "" {
+		s.logger.Warn("name server settings are invalid or have no effect", "keys", ignored)
+	}
 	return nil
 }
 
-// apply copies the values of known keys into t.
-func (t settings) apply(values map[string]string) {
-	for key, value := range values {
-		if _, known := t[key]; known {
-			t[key] = fmt.Sprint(strings.EqualFold(value, "true"))
+// apply copies the valid values of known keys into t and returns a list of the other keys.
+func (t settings) apply(values map[string]string) string {
+	var ignored []string
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		ms, err := strconv.ParseUint(values[key], 10, 31)
+		switch {
+		case key == scanIntervalKey && err == nil && ms > 0:
+			t[key] = fmt.Sprint(max(ms, 10))
+		case key != scanIntervalKey && t[key] != "":
+			t[key] = fmt.Sprint(strings.EqualFold(values[key], "true"))
+		default:
+			ignored = append(ignored, key)
 		}
 	}
+	return strings.Join(ignored, ", ")
+}
+
+func (s *Server) scanInterval() time.Duration {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	ms, _ := strconv.Atoi(s.settings[scanIntervalKey])
+	return time.Duration(ms) * time.Millisecond
 }
 
 func (t settings) text() []byte {
@@ -76,6 +100,9 @@ func parseLines(text []byte) map[string]string {
 }
 
 func (s *Server) updateConfig(c *call) wire.Reply {
+	if len(c.cmd.Body) > settingsBytesMax {
+		return failure(wire.ResponseInvalidParameter, "the settings are longer than 64 KiB")
+	}
 	values := parseLines(c.cmd.Body)
 	for _, key := range forbiddenSettings() {
 		if _, has := values[key]; has {
@@ -87,9 +114,14 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	s.mu.RLock()
 	next := maps.Clone(s.settings)
 	s.mu.RUnlock()
-	next.apply(values)
+	reply := success(nil, nil)
+	if ignored := next.apply(values); ignored != "" {
+		// Apache RocketMQ accepts any key, and scripts rely on that.
+		s.logger.Warn("name server settings are invalid or have no effect", "keys", ignored, "remote", c.remote)
+		reply.Remark = "invalid or without effect: " + ignored
+	}
 	if maps.Equal(next, s.settings) {
-		return success(nil, nil)
+		return reply
 	}
 	if err := s.settingFile.Save(next.text()); err != nil {
 		s.logger.Error("saving name server settings failed", "err", err)
@@ -98,8 +130,12 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	s.mu.Lock()
 	s.settings = next
 	s.mu.Unlock()
+	select {
+	case s.reconfigured <- struct{}{}:
+	default:
+	}
 	s.logger.Info("name server settings changed", "settings", next, "remote", c.remote)
-	return success(nil, nil)
+	return reply
 }
 
 func (s *Server) getConfig(*call) wire.Reply {

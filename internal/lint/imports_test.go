@@ -36,7 +36,7 @@ var trees = map[string]tree{
 	"netio":              {imports: "wire"},
 	"flush":              {imports: "internal/message internal/stagetime"},
 	"dispatch":           {imports: "internal/message store"},
-	"namesrv":            {imports: "internal/message wire"},
+	"namesrv":            {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
 	"perf":               {imports: "internal/sysio"},
 	"bench":              {imports: "internal/message internal/sysio wire wire/client"},
 	"store": {imports: foundation, layers: []string{
@@ -59,7 +59,7 @@ var trees = map[string]tree{
 		".",
 	}},
 	"internal/cli": {
-		imports: foundation + "bench broker broker/* dispatch flush namesrv netio perf store store/inspect store/repair wire",
+		imports: foundation + "bench broker broker/* dispatch flush namesrv namesrv/registrar netio perf store store/inspect store/repair wire",
 		layers:  []string{"exit", "dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},

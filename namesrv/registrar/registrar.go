@@ -1,0 +1,221 @@
+// Package registrar keeps a broker registered with external name servers, like
+// BrokerOuterAPI.registerBrokerAll in Apache RocketMQ 5.5.0.
+//
+// Each name server has its own goroutine and one long-lived connection, since a name server drops
+// a broker's routes when the connection closes. A server that is down, slow or not yet resolvable
+// is retried indefinitely and delays no other.
+package registrar
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"peregrine/wire"
+)
+
+const (
+	// syncWait bounds how long a caller waits for the name servers to confirm a change.
+	syncWait = 250 * time.Millisecond
+	// The pause after a failure doubles from retryMin to retryMax.
+	retryMin = 100 * time.Millisecond
+	retryMax = 2 * time.Second
+	// dialTimeout also bounds a DNS lookup.
+	dialTimeout       = 3 * time.Second
+	unregisterTimeout = 500 * time.Millisecond
+	// lookupInterval is how often Settings.LookupAll resolves the addresses again.
+	lookupInterval = 10 * time.Second
+)
+
+// Settings are the options that may change at run time.
+type Settings struct {
+	Addrs []string // host:port; a name is resolved for each connection attempt
+	// LookupAll treats every IP address of a name as a separate name server
+	// (fetchNameSrvAddrByDnsLookup).
+	LookupAll bool
+	// AlwaysFull disables incremental registrations, from which a name server with
+	// deleteTopicWithBrokerRegistration would conclude that all other topics are gone.
+	AlwaysFull bool
+	Period     time.Duration // between full registrations
+	Timeout    time.Duration // of one request
+}
+
+// Options describe the broker.
+type Options struct {
+	Cluster, Broker, Addr, HAAddr string
+	ID                            int64
+	// Topics returns the whole topic table. It may be called while TopicsChanged is running.
+	Topics func() ([]wire.TopicConfig, wire.DataVersion)
+	// LookupHost defaults to the system's resolver.
+	LookupHost func(ctx context.Context, host string) ([]string, error)
+	Logger     *slog.Logger
+}
+
+// Registrar is safe for concurrent use. It does nothing until Configure gives it addresses.
+type Registrar struct {
+	opts    Options
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu         sync.Mutex // guards the fields below, and those of the sessions
+	settings   Settings
+	sessions   map[string]*session
+	stopLookup context.CancelFunc
+}
+
+// New returns a Registrar. The caller must call Stop.
+func New(o Options) *Registrar {
+	if o.LookupHost == nil {
+		o.LookupHost = net.DefaultResolver.LookupHost
+	}
+	r := &Registrar{opts: o, sessions: map[string]*session{}, stopLookup: func() {}}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// Configure registers with the name servers that are new in s and unregisters from those that are
+// gone. It waits briefly for the first attempts. Call it only once the broker accepts clients.
+func (r *Registrar) Configure(s Settings) {
+	var attempts []chan struct{}
+	r.mu.Lock()
+	r.settings = s
+	r.stopLookup()
+	switch {
+	case r.ctx.Err() != nil:
+	case s.LookupAll:
+		ctx, cancel := context.WithCancel(r.ctx)
+		r.stopLookup = cancel
+		r.running.Go(func() { r.followDNS(ctx, s.Addrs) })
+	default:
+		attempts = r.setSessions(s.Addrs)
+	}
+	r.mu.Unlock()
+	await(attempts)
+}
+
+// setSessions returns the first attempts of the sessions that it starts. The caller holds mu.
+func (r *Registrar) setSessions(addrs []string) (attempts []chan struct{}) {
+	for addr, s := range r.sessions {
+		if !slices.Contains(addrs, addr) {
+			s.cancel()
+			delete(r.sessions, addr)
+		}
+	}
+	for _, addr := range addrs {
+		if r.sessions[addr] == nil {
+			ctx, cancel := context.WithCancel(r.ctx)
+			s := &session{r: r, addr: addr, cancel: cancel, wake: make(chan struct{}, 1), next: newUpdate()}
+			r.sessions[addr] = s
+			attempts = append(attempts, s.next.done)
+			r.running.Go(func() { s.run(ctx) })
+		}
+	}
+	return attempts
+}
+
+// followDNS keeps one session for each address of the names. A failed lookup changes nothing.
+func (r *Registrar) followDNS(ctx context.Context, names []string) {
+	resolved := make([][]string, len(names))
+	for backoff := retryMin; ; backoff = min(2*backoff, lookupInterval) {
+		for i, name := range names {
+			host, port, _ := net.SplitHostPort(name)
+			lookup, cancel := context.WithTimeout(ctx, dialTimeout)
+			ips, err := r.opts.LookupHost(lookup, host)
+			cancel()
+			if err != nil {
+				r.opts.Logger.Warn("name server lookup failed; retrying", "namesrv", name, "err", err)
+				continue
+			}
+			resolved[i] = nil
+			for _, ip := range ips {
+				resolved[i] = append(resolved[i], net.JoinHostPort(ip, port))
+			}
+		}
+		r.mu.Lock()
+		if addrs := slices.Concat(resolved...); ctx.Err() == nil && (len(addrs) > 0 || len(names) == 0) {
+			r.setSessions(addrs)
+		}
+		r.mu.Unlock()
+		if !sleep(ctx, backoff) {
+			return
+		}
+	}
+}
+
+// TopicsChanged registers the changed topics. It waits briefly for the name servers that are
+// responsive, so that a new topic normally has a route when its creation is acknowledged.
+func (r *Registrar) TopicsChanged(changed []wire.TopicConfig, version wire.DataVersion) {
+	r.change(version, func(topics map[string]wire.TopicConfig) {
+		for _, config := range changed {
+			topics[config.TopicName] = config
+		}
+	})
+}
+
+// TopicDeleted stops registering a topic. As with Apache RocketMQ, mqadmin removes its route.
+func (r *Registrar) TopicDeleted(name string, version wire.DataVersion) {
+	r.change(version, func(topics map[string]wire.TopicConfig) { delete(topics, name) })
+}
+
+func (r *Registrar) change(version wire.DataVersion, apply func(map[string]wire.TopicConfig)) {
+	var attempts []chan struct{}
+	r.mu.Lock()
+	for _, s := range r.sessions {
+		apply(s.next.topics)
+		s.next.version = &version
+		if s.registered && (s.busySince.IsZero() || time.Since(s.busySince) < syncWait/2) {
+			attempts = append(attempts, s.next.done)
+		}
+		select {
+		case s.wake <- struct{}{}:
+		default:
+		}
+	}
+	r.mu.Unlock()
+	await(attempts)
+}
+
+// Status reports, by address, whether the broker is registered with each name server.
+func (r *Registrar) Status() map[string]bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	status := make(map[string]bool, len(r.sessions))
+	for addr, s := range r.sessions {
+		status[addr] = s.registered
+	}
+	return status
+}
+
+// Stop unregisters the broker and closes the connections, within about half a second.
+func (r *Registrar) Stop() {
+	r.mu.Lock()
+	r.cancel()
+	clear(r.sessions)
+	r.mu.Unlock()
+	r.running.Wait()
+}
+
+func await(attempts []chan struct{}) {
+	timeout := time.After(syncWait)
+	for _, done := range attempts {
+		select {
+		case <-done:
+		case <-timeout:
+			return
+		}
+	}
+}
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

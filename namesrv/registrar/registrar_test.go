@@ -1,0 +1,174 @@
+package registrar
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// recorder is a name server that records its requests. Package interop tests against real ones.
+type recorder struct {
+	testutil.Log // one entry per request: "[A B]" for a registration, or "[gone]"
+	addr         string
+	reject       atomic.Bool
+	conn         atomic.Pointer[client.Client]
+}
+
+func listen(t *testing.T) net.Listener {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+func startRecorder(t *testing.T) *recorder {
+	l := listen(t)
+	ns := &recorder{addr: l.Addr().String()}
+	serve := func(c *client.Client, cmd *wire.Command) wire.Reply {
+		ns.conn.Store(c)
+		body, err := wire.DecodeRegistration(cmd.Body, false)
+		if err != nil || ns.reject.Load() {
+			return wire.Reply{Code: wire.ResponseSystemError}
+		}
+		entry := strings.Join(slices.Sorted(maps.Keys(body.TopicConfigSerializeWrapper.TopicConfigTable)), " ")
+		if wire.RequestCode(cmd.Code) == wire.RequestUnregisterBroker {
+			entry = "gone"
+		}
+		ns.Write([]byte("[" + entry + "]"))
+		return wire.Reply{}
+	}
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			defer client.New(client.NewConn(conn, wire.EncodingJSON), client.Options{Handler: serve}).Close()
+		}
+	}()
+	return ns
+}
+
+func (ns *recorder) expect(t *testing.T, want string) {
+	t.Helper()
+	testutil.Eventually(t, want, func() bool { return len(ns.String()) >= len(want) })
+	if got := ns.String(); !strings.HasPrefix(got, want) {
+		t.Fatalf("got %s, want %s", got, want)
+	}
+}
+
+type broker struct {
+	*Registrar
+	log    testutil.Log
+	mu     sync.Mutex
+	topics []wire.TopicConfig
+}
+
+func newBroker(t *testing.T) *broker {
+	b := &broker{topics: []wire.TopicConfig{{TopicName: "A"}, {TopicName: "B"}}}
+	b.Registrar = New(Options{Cluster: "C", Broker: "b", Addr: "10.0.0.1:10911", Logger: b.log.Logger(), Topics: b.table})
+	t.Cleanup(b.Stop)
+	return b
+}
+
+func (b *broker) table() ([]wire.TopicConfig, wire.DataVersion) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.topics, wire.DataVersion{Counter: int64(len(b.topics))}
+}
+
+func (b *broker) create(topic string) {
+	b.mu.Lock()
+	b.topics = append(b.topics, wire.TopicConfig{TopicName: topic})
+	b.mu.Unlock()
+	all, version := b.table()
+	b.TopicsChanged(all[len(all)-1:], version)
+}
+
+func settings(addrs ...string) Settings {
+	return Settings{Addrs: addrs, Period: time.Hour, Timeout: time.Hour}
+}
+
+func TestChangesAreIncrementalAndReconnectsAreFull(t *testing.T) {
+	ns, b := startRecorder(t), newBroker(t)
+	b.Configure(settings(ns.addr))
+	ns.expect(t, "[A B]")
+	b.create("C")
+	ns.expect(t, "[A B][C]")
+	ns.conn.Load().Close()
+	ns.expect(t, "[A B][C][A B C]")
+	b.Stop()
+	ns.expect(t, "[A B][C][A B C][gone]")
+}
+
+func TestAlwaysFull(t *testing.T) {
+	ns, b := startRecorder(t), newBroker(t)
+	s := settings(ns.addr)
+	s.AlwaysFull = true
+	b.Configure(s)
+	ns.expect(t, "[A B]")
+	b.create("C")
+	ns.expect(t, "[A B][A B C]")
+}
+
+func TestRegistrationIsRenewed(t *testing.T) {
+	ns, b := startRecorder(t), newBroker(t)
+	s := settings(ns.addr)
+	s.Period = time.Millisecond
+	b.Configure(s)
+	ns.expect(t, "[A B][A B][A B]")
+}
+
+func TestFailingServersDelayNoOther(t *testing.T) {
+	good, rejecting, silent, b := startRecorder(t), startRecorder(t), listen(t).Addr().String(), newBroker(t)
+	rejecting.reject.Store(true)
+	b.Configure(settings(silent, rejecting.addr, good.addr))
+	good.expect(t, "[A B]")
+	b.create("C")
+	good.expect(t, "[A B][C]")
+	testutil.Eventually(t, "the warning", func() bool { return b.log.Count("not registered") == 1 })
+	if got := b.Status(); !maps.Equal(got, map[string]bool{silent: false, rejecting.addr: false, good.addr: true}) {
+		t.Errorf("status %v", got)
+	}
+	rejecting.reject.Store(false)
+	testutil.Eventually(t, "the retry", func() bool { return rejecting.Count("C]") > 0 })
+}
+
+func TestAddressesChangeAtRunTime(t *testing.T) {
+	first, second, b := startRecorder(t), startRecorder(t), newBroker(t)
+	b.Configure(settings(first.addr))
+	first.expect(t, "[A B]")
+	b.Configure(settings(second.addr))
+	first.expect(t, "[A B][gone]")
+	second.expect(t, "[A B]")
+}
+
+func TestNameResolvesLater(t *testing.T) {
+	ns, b := startRecorder(t), newBroker(t)
+	var lookups atomic.Int32
+	b.opts.LookupHost = func(context.Context, string) ([]string, error) {
+		if lookups.Add(1) != 2 {
+			return nil, errors.New("no such host")
+		}
+		return []string{"127.0.0.2", "127.0.0.1"}, nil
+	}
+	s := settings(strings.Replace(ns.addr, "127.0.0.1", "namesrv", 1))
+	s.LookupAll = true
+	b.Configure(s)
+	testutil.Eventually(t, "a registration that outlasts failed lookups", func() bool {
+		return lookups.Load() > 3 && b.Status()[ns.addr] && len(b.Status()) == 2
+	})
+}

@@ -1,0 +1,165 @@
+package registrar
+
+import (
+	"context"
+	"errors"
+	"net"
+	"time"
+
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// plainBodyMax is the size above which a registration is compressed, to fit in a frame.
+const plainBodyMax = wire.MaxFrameSize - 64<<10
+
+// update collects the changes for the next registration.
+type update struct {
+	topics  map[string]wire.TopicConfig
+	version *wire.DataVersion // nil if nothing changed
+	done    chan struct{}     // closed when the attempt has succeeded or failed
+}
+
+func newUpdate() update {
+	return update{topics: map[string]wire.TopicConfig{}, done: make(chan struct{})}
+}
+
+// session maintains the registration with one name server.
+type session struct {
+	r      *Registrar
+	addr   string
+	cancel context.CancelFunc
+	wake   chan struct{}
+
+	// Guarded by Registrar.mu.
+	next       update
+	registered bool
+	busySince  time.Time // start of the attempt in progress, if any
+
+	// Owned by run.
+	client  *client.Client // nil while disconnected
+	fullDue time.Time      // zero while disconnected
+	failing bool           // the current outage has been logged
+}
+
+func (s *session) run(ctx context.Context) {
+	defer s.unregister()
+	for backoff := retryMin; ; {
+		err := s.attempt(ctx)
+		if err == nil {
+			select {
+			case <-s.wake:
+			case <-time.After(time.Until(s.fullDue)):
+			case <-s.client.Done():
+				err = errors.New("connection closed by the name server")
+			case <-ctx.Done():
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			backoff = retryMin
+			continue
+		}
+		s.fail(err)
+		if !sleep(ctx, backoff) {
+			return
+		}
+		backoff = min(2*backoff, retryMax)
+	}
+}
+
+// attempt sends the pending changes, or the whole table if that is due. Changes are sent alone
+// where possible, because a full table with a new version undoes mqadmin wipeWritePerm.
+func (s *session) attempt(ctx context.Context) (err error) {
+	r := s.r
+	r.mu.Lock()
+	u, settings := s.next, r.settings
+	s.next, s.busySince = newUpdate(), time.Now()
+	r.mu.Unlock()
+	defer func() {
+		r.mu.Lock()
+		s.registered, s.busySince = err == nil, time.Time{}
+		r.mu.Unlock()
+		close(u.done)
+	}()
+
+	first := s.client == nil
+	if first {
+		conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", s.addr)
+		if err != nil {
+			return err
+		}
+		s.client = client.New(client.NewConn(conn, wire.EncodingJSON), client.Options{Timeout: settings.Timeout})
+	}
+	ctx, cancel := context.WithTimeout(ctx, settings.Timeout)
+	defer cancel()
+	if !first && !settings.AlwaysFull {
+		if u.version != nil {
+			err = s.register(ctx, u.topics, *u.version)
+		}
+		if err != nil || time.Now().Before(s.fullDue) {
+			return err
+		}
+	}
+	configs, version := r.opts.Topics()
+	topics := make(map[string]wire.TopicConfig, len(configs))
+	for _, config := range configs {
+		topics[config.TopicName] = config
+	}
+	if err := s.register(ctx, topics, version); err != nil {
+		return err
+	}
+	s.fullDue, s.failing = time.Now().Add(settings.Period), false
+	if first {
+		r.opts.Logger.Info("registered with name server", "namesrv", s.addr, "topics", len(topics))
+	}
+	return nil
+}
+
+func (s *session) register(ctx context.Context, topics map[string]wire.TopicConfig, version wire.DataVersion) error {
+	o := &s.r.opts
+	header := wire.RegisterBrokerRequestHeader{
+		ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: o.ID, BrokerAddr: o.Addr, HAServerAddr: o.HAAddr,
+		EnableActingMaster: new(false),
+	}
+	table := &wire.RegisterBrokerBody{
+		TopicConfigSerializeWrapper: wire.TopicConfigSerializeWrapper{DataVersion: version, TopicConfigTable: topics},
+	}
+	body := wire.AppendRegistration(nil, table, false, wire.Version)
+	if header.Compressed = len(body) > plainBodyMax; header.Compressed {
+		body = wire.AppendRegistration(body[:0], table, true, wire.Version)
+	}
+	header.BodyCRC32 = wire.RegistrationCRC(body)
+	_, err := s.client.Call(ctx, wire.RequestRegisterBroker, header, body)
+	return err
+}
+
+// fail drops the connection, so that the next attempt resolves the name and registers in full.
+func (s *session) fail(err error) {
+	if s.client != nil {
+		s.client.Close()
+	}
+	s.client, s.fullDue = nil, time.Time{}
+	s.r.mu.Lock()
+	s.registered = false
+	s.r.mu.Unlock()
+	if !s.failing {
+		s.failing = true
+		s.r.opts.Logger.Warn("not registered with name server; retrying", "namesrv", s.addr, "err", err)
+	}
+}
+
+func (s *session) unregister() {
+	if s.client == nil {
+		return
+	}
+	defer s.client.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), unregisterTimeout)
+	defer cancel()
+	o := &s.r.opts
+	// On failure, closing the connection has the same effect.
+	_, _ = s.client.Call(ctx, wire.RequestUnregisterBroker,
+		wire.UnregisterBrokerRequestHeader{ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: o.ID, BrokerAddr: o.Addr}, nil)
+}
