@@ -303,12 +303,9 @@ func (b *Broker) runScheduler() {
 		case <-sample.C:
 			b.server.SampleRates()
 			b.stats.Sample(now())
-		case t := <-scan.C:
+		case <-scan.C:
 			b.clients.Scan(now())
 			b.locks.Scan(now())
-			if b.namesrv != nil {
-				b.namesrv.Scan(t)
-			}
 		case <-persist.C:
 			b.persist()
 		}

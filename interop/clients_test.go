@@ -127,6 +127,7 @@ func mqadminSuite(t *testing.T, version string) {
 			}
 		}
 	}
+	admin("topicList") // on a busy machine, class loading can outlast the timeout of the first request
 	topic, other := "admin-"+newRun(), "admin-"+newRun()
 	expect(alone("updateTopic", "-c", "DefaultCluster", "-t", topic, "-r", "7", "-w", "5"), "create topic to "+broker.Addr()+" success",
 		"readQueueNums=7", "writeQueueNums=5")

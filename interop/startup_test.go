@@ -120,12 +120,11 @@ func TestInvalidConfigurationIsReported(t *testing.T) {
 	t.Parallel()
 	conf := filepath.Join(t.TempDir(), "broker.conf")
 	for text, want := range map[string][]string{
-		"brokerName=a\nlistenPort=many\n":         {"broker.conf:2", "listenPort", "many"},
-		"\nflushDiskType=SOMETIMES\n":             {"broker.conf:2", "flushDiskType", "SYNC_FLUSH"},
+		"brokerName=a\nlistenPort=70000\n":        {"broker.conf:2", "listenPort", "70000"},
+		"\nflushDiskType=SYNC\n":                  {"broker.conf:2", "flushDiskType", "SYNC_FLUSH"},
 		"aclEnable=true\n":                        {"broker.conf:1", "aclEnable"},
 		"# x\nbrokerRole = SLAVE\n":               {"broker.conf:2", "brokerRole"},
 		"peregrine.eventloops=3\n":                {"broker.conf:1", "peregrine.eventloops", "peregrine.eventLoops"},
-		"namesrvAddr=192.0.2.1:9876\n":            {"broker.conf:1", "namesrvAddr"},
 		"enableDLegerCommitLog=true\nstoreType=x": {"broker.conf:1", "enableDLegerCommitLog"},
 	} {
 		if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
@@ -144,7 +143,7 @@ func TestInvalidConfigurationIsReported(t *testing.T) {
 	}
 	failedStart(t, nil, 2, "serve", "-c", filepath.Join(t.TempDir(), "nowhere.conf"))
 	failedStart(t, nil, 2, "serve", "--no-such-flag")
-	failedStart(t, nil, 2, "serve", "-n", "192.0.2.1:9876")
+	failedStart(t, nil, 2, "serve", "-n", "192.0.2.1")
 }
 
 // The store path is under a regular file, or belongs to another user.

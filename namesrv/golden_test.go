@@ -28,8 +28,11 @@ func TestResponseShapesMatchApache(t *testing.T) {
 		s := servers[e.Client]
 		if s == nil {
 			s = newServer(t, nil)
-			s.RegisterEmbedded(Embedded{Cluster: "DefaultCluster", Broker: "broker-a", Addr: "127.0.0.1:11911", HAAddr: "127.0.0.1:11912"},
-				routedTopics(t, exchanges, e.Client), wire.DataVersion{Counter: 1})
+			self := Embedded{Cluster: "DefaultCluster", Broker: "broker-a", Addr: "127.0.0.1:11911", HAAddr: "127.0.0.1:11912"}
+			if strings.HasPrefix(e.Client, "broker") { // it registers under these names itself
+				self.Broker, self.Addr = "broker-b", "127.0.0.1:12911"
+			}
+			s.RegisterEmbedded(self, routedTopics(t, exchanges, e.Client), wire.DataVersion{Counter: 1})
 			servers[e.Client] = s
 		}
 		request, err := wiretest.Decode(e.Request)

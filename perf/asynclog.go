@@ -32,7 +32,7 @@ func NewLog(sink io.Writer, level slog.Leveler) *Log {
 	return l
 }
 
-// Dropped returns the number of lines lost because the queue was full or closed.
+// Dropped returns the number of lines lost because the queue was full or the sink failed.
 func (l *Log) Dropped() uint64 { return l.dropped.Load() }
 
 // Suppressed returns the number of lines omitted by the rate limit.
@@ -56,7 +56,10 @@ func (l *Log) run() {
 	defer close(l.done)
 	reported := uint64(0)
 	for line := range l.lines {
-		_, _ = l.sink.Write(line) // nowhere to report it
+		if _, err := l.sink.Write(line); err != nil {
+			l.dropped.Add(1)
+			continue
+		}
 		if n := l.dropped.Load(); n != reported && len(l.lines) == 0 {
 			fmt.Fprintf(l.sink, "%d log lines were dropped because the sink is slow\n", n-reported)
 			reported = n

@@ -321,9 +321,9 @@ func (t *Table) registered(config wire.TopicConfig) wire.TopicConfig {
 func (t *Table) Configure(s Settings) {
 	<-t.change
 	old := t.settings.Swap(&s)
-	if old.Permission != s.Permission && t.registrar != nil {
-		configs, version := t.Configs()
-		t.registrar.TopicsChanged(configs, version)
+	if old.Permission != s.Permission {
+		configs, _ := t.Configs()
+		t.bump(configs, "") // a name server ignores changes that come with an unchanged version
 	}
 	t.change <- struct{}{}
 }

@@ -5,6 +5,7 @@ package cli
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,11 +22,13 @@ import (
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	version = perf.Version(version)
 	root := &cobra.Command{
-		Use: "peregrine",
+		Use:     "peregrine",
+		Version: version,
 		Long: "A broker and name server compatible with Apache RocketMQ.\n\n" +
 			"The default command is serve, so \"peregrine -c broker.conf\" starts the broker.",
 		DisableSuggestions: true, // keeps usage errors to one line
 	}
+	root.SetVersionTemplate("{{.Version}}\n")
 	root.AddCommand(serveCommand(version), bench.Command(), dump.Command(), versionCommand(version))
 	if impliesServe(args) {
 		args = append([]string{"serve"}, args...)
@@ -39,7 +42,8 @@ func impliesServe(args []string) bool {
 		return true
 	}
 	first := args[0]
-	return first != "-h" && first != "--help" && (first == "" || first[0] == '-' || strings.Contains(first, "="))
+	return !slices.Contains([]string{"-h", "--help", "-v", "--version"}, first) &&
+		(first == "" || first[0] == '-' || strings.Contains(first, "="))
 }
 
 func versionCommand(version string) *cobra.Command {

@@ -19,6 +19,10 @@ func TestCommandLine(t *testing.T) {
 		{"serve --help", exit.OK, "--advertise"},
 		{"help serve", exit.OK, "PEREGRINE_STORE"},
 		{"version", exit.OK, "v9.9.9"},
+		{"--version", exit.OK, "v9.9.9"},
+		{"help bench", exit.OK, "catchup"},
+		{"-p --port 1234 --bind localhost", exit.OK, "listenPort=1234"},
+		{"dump exit", exit.Store, "not a store directory"},
 		{"version --codes", exit.OK, "\n310 SEND_MESSAGE_V2 broker\n"},
 		{"serve -p listenPort=1234", exit.OK, "listenPort=1234"},
 		{"listenPort=1234 --printConfigItem", exit.OK, "listenPort=1234"},
@@ -48,4 +52,12 @@ func TestReferenceListsEveryRequestCode(t *testing.T) {
 	testutil.Golden(t, "../../docs/reference/request-codes.md", "# Request codes\n\n"+
 		"Generated from `wire/supported.go` by `make generate`. Any other code gets `REQUEST_CODE_NOT_SUPPORTED`.\n\n"+
 		"| code | name | served by |\n| --- | --- | --- |\n"+table.String())
+}
+
+func TestPrintedConfigurationShowsWarnings(t *testing.T) {
+	var stdout, stderr strings.Builder
+	code := Main("", []string{"-p", "flushDiskTyp=SYNC_FLUSH"}, &stdout, &stderr)
+	if code != exit.OK || !strings.Contains(stderr.String(), "did you mean flushDiskType?") || strings.Contains(stdout.String(), "mean") {
+		t.Errorf("exit code %d, stderr: %s", code, &stderr)
+	}
 }

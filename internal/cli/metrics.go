@@ -136,10 +136,24 @@ func (s *service) registerMetrics(r *perf.Registry) {
 		func(s *stats) uint64 { return s.Network.ResponsesDropped })
 	counter("mail_dropped_total", "items dropped because an event loop's mailbox was full",
 		func(s *stats) uint64 { return s.Network.MailDropped })
-	counter("log_lines_dropped_total", "log lines dropped because the output was too slow", func(*stats) uint64 { return s.log.Dropped() })
+	counter("log_lines_dropped_total", "log lines dropped because the output was too slow or closed",
+		func(*stats) uint64 { return s.log.Dropped() })
 	counter("log_lines_suppressed_total", "repeated log lines suppressed by the rate limit",
 		func(*stats) uint64 { return s.log.Suppressed() })
-	s.registerNamesrv(r)
+	registerNamesrv(r, func() (brokers, routes, kvBytes int) {
+		if !s.running.Load() || s.namesrv == nil {
+			return 0, 0, 0
+		}
+		return s.namesrv.Counts()
+	})
+	r.Series("peregrine_registered", "1 while the broker is registered with an external name server",
+		false, func(add func(string, float64)) {
+			if s.running.Load() {
+				for addr, registered := range s.registrar.Status() {
+					add(fmt.Sprintf("namesrv=%q", addr), map[bool]float64{true: 1}[registered])
+				}
+			}
+		})
 	for _, reason := range netio.Labels() {
 		counter(fmt.Sprintf("connections_closed_total{reason=%q}", reason), "connections closed",
 			func(s *stats) uint64 { return s.Network.Closed[reason] })
@@ -168,7 +182,7 @@ func (s *service) registerTransactions(r *perf.Registry, snap *snapshot) {
 	})
 }
 
-func (s *service) registerNamesrv(r *perf.Registry) {
+func registerNamesrv(r *perf.Registry, counts func() (brokers, routes, kvBytes int)) {
 	for _, g := range []struct {
 		name, help string
 		pick       func(brokers, routes, kvBytes int) int
@@ -178,10 +192,7 @@ func (s *service) registerNamesrv(r *perf.Registry) {
 		{"kv_bytes", "bytes of keys and values in the KV table", func(_, _, n int) int { return n }},
 	} {
 		r.Gauge("peregrine_namesrv_"+g.name, "name server: "+g.help, func() float64 {
-			if !s.running.Load() || s.namesrv == nil {
-				return 0
-			}
-			return float64(g.pick(s.namesrv.Counts()))
+			return float64(g.pick(counts()))
 		})
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -20,13 +19,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/broker"
-	"peregrine/broker/statefile"
 	"peregrine/flush"
 	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
-	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
+	"peregrine/namesrv/registrar"
 	"peregrine/netio"
 	"peregrine/perf"
 	"peregrine/store"
@@ -53,31 +51,34 @@ func serveCommand(version string) *cobra.Command {
 // serve runs the broker until a signal or a fatal error.
 func serve(cmd *cobra.Command, args []string, version string) error {
 	stdout, stderr := cmd.OutOrStdout(), cmd.ErrOrStderr()
-	cfg, report, err := config.Load(args, os.Getenv, os.ReadFile)
+	cfg, report, err := config.Load(args, config.Getenv, os.ReadFile)
 	if errors.Is(err, config.ErrHelp) {
 		return cmd.Help()
 	}
 	if err != nil {
 		return exit.With(exit.Usage, err)
 	}
+	if err := resolveBindAddress(cfg); err != nil {
+		return exit.With(exit.Usage, err)
+	}
 	cfg.Resolve(config.ThisMachine())
 	if report.Print != config.PrintNothing {
+		for _, line := range report.Lines() {
+			fmt.Fprintln(stderr, "peregrine: warning:", line)
+		}
 		if err := cfg.Write(stdout, report.Print == config.PrintImportant); err != nil {
 			return exit.With(exit.Failed, err)
 		}
 		return nil
 	}
-	level := slog.LevelInfo
-	if cfg.LogDebug {
-		level = slog.LevelDebug
-	}
-	log := perf.NewLog(stderr, level)
+	ignoreSignals()
+	log := perf.NewLog(stderr, logLevel(cfg))
 	defer log.Close()
 	for _, line := range report.Lines() {
 		log.Warn(line)
 	}
 	s := &service{version: version, cfg: cfg, live: config.NewLive(cfg, report.Origins), log: log, logger: log.Logger,
-		fs: sysio.OS{}, fatal: make(chan error, 1)}
+		origins: report.Origins, fs: sysio.OS{}, fatal: make(chan error, 1)}
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
@@ -99,6 +100,7 @@ type service struct {
 	version string
 	cfg     *config.Config // the configuration at startup
 	live    *config.Live
+	origins map[string]config.Origin
 	file    string // path of broker.conf with symbolic links resolved, or ""
 	log     *perf.Log
 	logger  *slog.Logger
@@ -107,9 +109,10 @@ type service struct {
 	addr      string         // advertised host:port
 	storeHost netip.AddrPort // addr, resolved
 
-	store   *store.Store
-	broker  *broker.Broker
-	namesrv *namesrv.Server
+	store     *store.Store
+	broker    *broker.Broker
+	namesrv   *namesrv.Server // nil without the embedded name server
+	registrar *registrar.Registrar
 
 	state     atomic.Pointer[perf.Readiness]
 	running   atomic.Bool // set once the ports are open and broker may be read
@@ -130,13 +133,13 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.resolveAddr(); err != nil {
 		return exit.Usage, err
 	}
-	httpAddr, ok := s.cfg.HTTPAddr()
-	if !ok {
-		httpAddr = perf.Off
-	}
+	s.chooseNamesrv()
+	s.warnAboutOtherStore()
+	s.registrar = s.newRegistrar()
+	defer s.registrar.Stop()
 	registry := perf.NewRegistry()
 	s.registerMetrics(registry)
-	web, err := perf.Start(perf.Options{Addr: httpAddr, Registry: registry, Ready: s.readiness, Logger: s.logger})
+	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"), perf.Options{Registry: registry, Ready: s.readiness, Logger: s.logger})
 	if err != nil {
 		return exit.Port, err
 	}
@@ -159,11 +162,17 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 			_ = s.store.Close(s.broker.Stop(time.Second))
 		}
 	}()
+	signals := stopSignals()
 	if code, err := s.listen(); err != nil {
 		return code, err
 	}
-	signals := make(chan os.Signal, 2)
-	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
+	if s.namesrv != nil {
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		go s.namesrv.Run(ctx)
+	}
+	s.live.Watch(s.configureRegistrar)
+	s.configureRegistrar(s.live.Get())
 	s.state.Store(&perf.Readiness{Ready: true, Percent: 100})
 	s.running.Store(true)
 	s.announce(stdout, web.Addr(), time.Since(began))
@@ -171,6 +180,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	case err := <-s.fatal:
 		s.state.Store(&perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1})
 		s.logger.Error("fatal error, exiting", "err", err)
+		s.registrar.Stop()
 		time.Sleep(fatalGrace) // let the event loops fail the waiting requests
 		stopped = true
 		if errors.Is(err, flush.ErrFlushFailed) {
@@ -181,8 +191,39 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		s.state.Store(&perf.Readiness{Code: "shutting_down", Reason: "shutting down", Percent: -1})
 		s.logger.Info("stopping", "signal", sig.String())
 		stopped = true
+		s.registrar.Stop() // first, so that producers turn to other brokers
 		return s.stop()
 	}
+}
+
+// explicit reports whether key was set rather than defaulted.
+func (s *service) explicit(key string) bool {
+	_, set := s.origins[key]
+	return set
+}
+
+// warnAboutOtherStore points to existing data when the default store is new. The default depends
+// on -c, so the data may be in the other default location.
+func (s *service) warnAboutOtherStore() {
+	if _, err := os.Stat(s.cfg.CommitLogDir()); err == nil || s.explicit("storePathRootDir") {
+		return
+	}
+	for _, dir := range []string{"peregrine-data", filepath.Join(config.Getenv("HOME"), "store")} {
+		if _, err := os.Stat(filepath.Join(dir, "commitlog")); err == nil {
+			s.logger.Warn("starting with an empty store although another one exists",
+				"store", s.cfg.StorePathRootDir, "hint", "to use it, pass --store "+dir)
+		}
+	}
+}
+
+// resolveBindAddress replaces a host name in bindAddress by its IP address.
+func resolveBindAddress(cfg *config.Config) error {
+	ip, err := net.ResolveIPAddr("ip", cfg.BindAddress)
+	if err != nil {
+		return fmt.Errorf("bindAddress: %w; set it to an IP address of this machine", err)
+	}
+	cfg.BindAddress = ip.String()
+	return nil
 }
 
 // resolveAddr determines the advertised address. Records and message ids need it in numeric form.
@@ -198,7 +239,13 @@ func (s *service) resolveAddr() error {
 	s.addr = s.cfg.Advertised.HostPort(s.cfg.ListenPort)
 	resolved, err := net.ResolveTCPAddr("tcp", s.addr)
 	if err != nil {
-		return fmt.Errorf("cannot resolve the advertised address %s; set --advertise or brokerIP1 to an IP address: %w", s.addr, err)
+		// The name may exist only for clients, or only once this pod is ready.
+		local := config.Config{ServerConfig: s.cfg.ServerConfig}
+		local.Resolve(config.ThisMachine())
+		s.logger.Warn("cannot resolve the advertised address; message ids will hold the local one", "local", local.BrokerIP1, "err", err)
+		if resolved, err = net.ResolveTCPAddr("tcp", local.Advertised.HostPort(s.cfg.ListenPort)); err != nil {
+			return err
+		}
 	}
 	s.storeHost = resolved.AddrPort()
 	return nil
@@ -253,10 +300,10 @@ func (s *service) open() (int, error) {
 		return close(err)
 	}
 	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr,
-		StoreHost: s.storeHost,
-		Fatal:     func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
+		StoreHost: s.storeHost, Registrar: s.registrar,
+		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
 	if s.namesrv != nil {
-		options.Nameserver, options.Registrar = s.namesrv, s.namesrv
+		options.Nameserver, options.Registrar = s.namesrv, registrars{s.namesrv, s.registrar}
 	}
 	if s.broker, err = broker.New(options); err != nil {
 		return close(err)
@@ -275,18 +322,8 @@ func (s *service) openNamesrv() (err error) {
 	if _, on := s.cfg.NamesrvAddrToListen(); !on {
 		return nil
 	}
-	dir := filepath.Join(s.cfg.StorePathRootDir, "namesrv")
-	if err := errors.Join(s.fs.MkdirAll(dir, 0o755), s.fs.SyncDir(s.cfg.StorePathRootDir)); err != nil {
-		return err
-	}
-	s.namesrv, err = namesrv.New(namesrv.Options{
-		KV: s.stateFile(dir, "kvConfig.json"), Settings: s.stateFile(dir, "namesrv.properties"),
-		Facts: map[string]string{"kvConfigPath": filepath.Join(dir, "kvConfig.json"),
-			"configStorePath": filepath.Join(dir, "namesrv.properties"), "listenPort": s.cfg.NamesrvListen},
-		Logger: s.logger, Now: func() message.Millis { return message.Millis(time.Now().UnixMilli()) },
-		Close: func(conn any, reason string) {
-			s.broker.CloseConn(conn, reason)
-		},
+	s.namesrv, err = newNamesrv(filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json"), s.cfg.NamesrvListen, namesrv.Options{
+		Logger: s.logger, Close: func(conn any, reason string) { s.broker.CloseConn(conn, reason) },
 	})
 	return err
 }
@@ -298,8 +335,7 @@ func (s *service) listen() (int, error) {
 	nameserver, _ := s.cfg.NamesrvAddrToListen()
 	if s.namesrv != nil {
 		configs, version := s.broker.Topics()
-		s.namesrv.RegisterEmbedded(namesrv.Embedded{Cluster: s.cfg.BrokerClusterName, Broker: s.cfg.BrokerName, Addr: s.addr,
-			HAAddr: net.JoinHostPort(s.cfg.BrokerIP2, strconv.Itoa(int(s.storeHost.Port())+1)), ID: s.cfg.BrokerId}, configs, version)
+		s.namesrv.RegisterEmbedded(s.identity(), configs, version)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -324,6 +360,9 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 		"advertised", s.addr, "why", advertised.Reason)
 	if advertised.Warning != "" {
 		s.logger.Warn("check the advertised address", "hint", advertised.Warning)
+	}
+	if ip, _ := netip.ParseAddr(s.cfg.BindAddress); !ip.IsLoopback() {
+		s.logger.Warn("listening without authentication", "bind", s.cfg.BindAddress, "hint", "use a trusted network, or --bind 127.0.0.1")
 	}
 	s.logger.Info("loss window", "what", s.lossWindow())
 	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s\n",
@@ -381,8 +420,13 @@ func reasonCode(err error) string {
 // explainStore adds a remedy to common file system errors.
 func (s *service) explainStore(err error) error {
 	if errors.Is(err, os.ErrPermission) {
-		return fmt.Errorf("the store directory %s needs read, write and search permission for uid %d: %w; try: chown -R %d %s",
-			s.cfg.StorePathRootDir, os.Getuid(), err, os.Getuid(), s.cfg.StorePathRootDir)
+		root := s.cfg.StorePathRootDir
+		remedy := fmt.Sprintf("chown -R %d %s", os.Getuid(), root)
+		if _, err := os.Stat(root); err != nil {
+			remedy = fmt.Sprintf("mkdir -p %s && %s", root, remedy)
+		}
+		return fmt.Errorf("the store directory %s needs read, write and search permission for uid %d: %w; try: %s",
+			root, os.Getuid(), err, remedy)
 	}
 	if errors.Is(err, syscall.ENOTDIR) {
 		return fmt.Errorf("%w; move the file or restore the directory", err)
@@ -392,30 +436,4 @@ func (s *service) explainStore(err error) error {
 			s.cfg.StorePathRootDir, err)
 	}
 	return err
-}
-
-// stateFile adapts statefile.File for the name server.
-type stateFile struct {
-	file  *statefile.File
-	saves uint64 // generation; the name server serializes saves
-}
-
-func (s *service) stateFile(dir, name string) *stateFile {
-	return &stateFile{file: statefile.New(s.fs, filepath.Join(dir, name), s.logger)}
-}
-
-func (f *stateFile) Load(valid func([]byte) error) (used []byte, err error) {
-	_, err = f.file.Load(func(data []byte) error {
-		if err := valid(data); err != nil {
-			return err
-		}
-		used = data
-		return nil
-	})
-	return used, err
-}
-
-func (f *stateFile) Save(data []byte) error {
-	f.saves++
-	return f.file.Save(f.saves, func() ([]byte, uint64) { return data, f.saves })
 }

@@ -13,6 +13,7 @@ import (
 type Address struct {
 	Host    string // IP address, or a configured host name
 	Port    int    // 0 = listenPort
+	Local   bool   // Host is an address of one of this machine's interfaces
 	Reason  string // how it was chosen, for the log
 	Warning string // why remote clients may not reach it, or ""
 }
@@ -103,6 +104,9 @@ func (c *Config) Resolve(m Machine) {
 		c.BrokerName = hostName(m)
 	}
 	c.Advertised = c.chooseAddress(m)
+	list, _ := m.Interfaces()
+	ip, _ := netip.ParseAddr(c.Advertised.Host)
+	c.Advertised.Local = ownerOf(ip, list) != nil
 	c.BrokerIP1 = c.Advertised.Host
 	if c.BrokerIP2 == "" {
 		c.BrokerIP2 = c.BrokerIP1

@@ -6,9 +6,6 @@ type alias struct{ from, to, note string }
 // aliases lists obsolete and commonly mistaken spellings. If a file has both, the canonical key
 // wins.
 var aliases = [...]alias{
-	{"mapedFileSizeCommitLog", "mappedFileSizeCommitLog", "old spelling that Apache 5.x ignores"},
-	{"mapedFileSizeConsumeQueue", "mappedFileSizeConsumeQueue", "old spelling that Apache 5.x ignores"},
-	{"mapedFileSizeConsumeQueueExt", "mappedFileSizeConsumeQueueExt", "old spelling that Apache 5.x ignores"},
 	{"destroyMappedFileIntervalForcibly", "destroyMapedFileIntervalForcibly", "Apache spells it with one p"},
 	{"tls.server.mode", "tlsServerMode", "a JVM property in Apache"},
 	{"reputMessageServiceThreadNum", "peregrine.reputShards", "not an Apache RocketMQ key, although tuning guides mention it"},

@@ -8,7 +8,7 @@ type BrokerConfig struct {
 	BrokerIP1         string `key:"brokerIP1" default:"" important:"yes" doc:"host advertised to clients; empty = address of the default route"`
 	BrokerIP2         string `key:"brokerIP2" default:"" doc:"host advertised to slaves; empty = brokerIP1"`
 	BrokerPermission  int    `key:"brokerPermission" default:"6" range:"0..7" reload:"yes" doc:"4 read, 2 write, 6 both, 0 closed"`
-	NamesrvAddr       string `key:"namesrvAddr" default:"" important:"yes" doc:"name servers, separated by semicolons; only the embedded one is supported"`
+	NamesrvAddr       string `key:"namesrvAddr" default:"" reload:"yes" important:"yes" doc:"name servers to register with, separated by semicolons"`
 
 	AutoCreateTopicEnable              bool   `key:"autoCreateTopicEnable" default:"true" reload:"yes" important:"yes" doc:"create unknown topics on the first send"`
 	AutoCreateSubscriptionGroup        bool   `key:"autoCreateSubscriptionGroup" default:"true" reload:"yes" important:"yes" doc:"create unknown groups on first use"`
@@ -65,19 +65,18 @@ type BrokerConfig struct {
 	TransactionOpBatchInterval int   `key:"transactionOpBatchInterval" default:"3000" unit:"ms" range:"1..3600000" doc:"age at which a batched op message is written"`
 	RecallMessageEnable        bool  `key:"recallMessageEnable" default:"false" reload:"yes" pending:"timer messages" doc:"delayed messages may be recalled"`
 
-	RegisterNameServerPeriod   int64  `key:"registerNameServerPeriod" default:"30000" unit:"ms" range:"10000..60000" pending:"external name servers" doc:"interval between registrations"`
-	RegisterBrokerTimeoutMills int    `key:"registerBrokerTimeoutMills" default:"24000" unit:"ms" range:"100..600000" reload:"yes" pending:"external name servers" doc:"registration timeout"`
-	ForceRegister              bool   `key:"forceRegister" default:"true" reload:"yes" pending:"external name servers" doc:"register even when nothing changed"`
-	CompressedRegister         bool   `key:"compressedRegister" default:"false" reload:"yes" pending:"external name servers" doc:"compress the topic table"`
+	RegisterNameServerPeriod   int64  `key:"registerNameServerPeriod" default:"30000" unit:"ms" range:"10000..60000" doc:"interval between registrations"`
+	RegisterBrokerTimeoutMills int    `key:"registerBrokerTimeoutMills" default:"24000" unit:"ms" range:"100..600000" reload:"yes" doc:"registration timeout"`
+	EnableSingleTopicRegister  bool   `key:"enableSingleTopicRegister" default:"false" doc:"always register all topics, as deleteTopicWithBrokerRegistration requires"`
 	ConfigBlackList            string `key:"configBlackList" default:"configBlackList;brokerConfigPath" doc:"keys that UPDATE_BROKER_CONFIG may not change, separated by semicolons"`
 
 	AclEnable                       bool   `key:"aclEnable" default:"false" only:"false" important:"yes" why:"access" doc:"ACL 1.0"`
 	AuthenticationEnabled           bool   `key:"authenticationEnabled" default:"false" only:"false" why:"access" doc:"ACL 2.0 authentication"`
 	AuthorizationEnabled            bool   `key:"authorizationEnabled" default:"false" only:"false" why:"access" doc:"ACL 2.0 authorization"`
 	EnableControllerMode            bool   `key:"enableControllerMode" default:"false" only:"false" why:"controller" doc:"elect masters through a controller"`
-	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" only:"false" why:"replication" doc:"let a slave stand in for a failed master"`
-	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" only:"false" why:"escape" doc:"forward messages that this broker cannot store"`
-	ConfigManagerVersion            string `key:"configManagerVersion" default:"v1" only:"v1" why:"rocksdb" doc:"v1 = JSON files"`
-	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" only:"false" important:"yes" why:"namesrv" doc:"discover name servers through an address server"`
-	FetchNameSrvAddrByDnsLookup     bool   `key:"fetchNameSrvAddrByDnsLookup" default:"false" only:"false" important:"yes" why:"namesrv" doc:"discover name servers through DNS"`
+	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" pending:"replication" doc:"let a slave stand in for a failed master"`
+	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" pending:"replication" doc:"forward messages that this broker cannot store"`
+	ConfigManagerVersion            string `key:"configManagerVersion" default:"v1" pending:"RocksDB" doc:"v1 = JSON files"`
+	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" important:"yes" pending:"address servers" doc:"discover name servers through an address server"`
+	FetchNameSrvAddrByDnsLookup     bool   `key:"fetchNameSrvAddrByDnsLookup" default:"false" important:"yes" doc:"register with every IP address of the names in namesrvAddr"`
 }

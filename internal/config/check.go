@@ -15,6 +15,9 @@ const (
 	consumeQueueUnit = 20
 	// nameMax bounds cluster and broker names in bytes: they become topic names.
 	nameMax = 127
+	// nameServersMax bounds namesrvAddr: each entry has a goroutine and a connection.
+	nameServersMax  = 32
+	defaultHTTPPort = 10920
 )
 
 // check validates structured and interdependent values, and fills in derived ones.
@@ -27,7 +30,7 @@ func (l *loader) check(c *Config) {
 			strconv.FormatInt(c.OutboundSoftBytes, 10))
 	}
 	if hours := strings.Split(c.DeleteWhen, ";"); !validHours(hours) {
-		l.failKey("deleteWhen", c, "expected hours from 0 to 23, separated by ;")
+		l.reject("deleteWhen", c, "expected hours from 0 to 23, separated by ;")
 	}
 	if _, err := ParseDelayLevels(c.MessageDelayLevel); err != nil {
 		l.failKey("messageDelayLevel", c, err.Error())
@@ -55,11 +58,12 @@ func (l *loader) checkIdentity(c *Config) {
 		l.warn(l.setting("brokerId", c), "using 0: a master always has id 0")
 		c.BrokerId = 0
 	}
-	for _, key := range []string{"brokerName", "brokerClusterName"} {
-		s := l.setting(key, c)
-		if !validName(s.Value) && !(s.Value == "" && key == "brokerName") {
-			l.fail(s, fmt.Sprintf("expected 1 to %d bytes without whitespace or slashes", nameMax))
-		}
+	invalidName := fmt.Sprintf("expected 1 to %d bytes without whitespace or slashes", nameMax)
+	if c.BrokerName != "" && !validName(c.BrokerName) {
+		l.failKey("brokerName", c, invalidName)
+	}
+	if !validName(c.BrokerClusterName) {
+		l.reject("brokerClusterName", c, invalidName)
 	}
 	if p := c.BrokerPermission; p&1 != 0 {
 		l.warn(l.setting("brokerPermission", c), "only the bits 4 (read) and 2 (write) have an effect")
@@ -73,7 +77,7 @@ func validName(name string) bool {
 }
 
 func (l *loader) checkAddresses(c *Config) {
-	if _, err := netip.ParseAddr(c.BindAddress); err != nil {
+	if !validHost(c.BindAddress) {
 		l.failKey("bindAddress", c, "expected an IP address, for example 0.0.0.0")
 	}
 	for _, key := range []string{"peregrine.http", "peregrine.namesrvListen"} {
@@ -81,9 +85,9 @@ func (l *loader) checkAddresses(c *Config) {
 			l.failKey(key, c, "expected HOST:PORT, PORT or off")
 		}
 	}
-	for _, key := range []string{"brokerIP1", "brokerIP2"} {
-		if value := l.setting(key, c).Value; value != "" && !validHost(value) {
-			l.failKey(key, c, "expected an IP address or a host name")
+	for _, ip := range [][2]string{{"brokerIP1", c.BrokerIP1}, {"brokerIP2", c.BrokerIP2}} {
+		if ip[1] != "" && !validHost(ip[1]) {
+			l.reject(ip[0], c, "expected an IP address or a host name")
 		}
 	}
 	if host, _, ok := splitAdvertise(c.Advertise); !ok || c.Advertise != "" && !validHost(host) {
@@ -129,6 +133,10 @@ func (l *loader) checkPorts(c *Config) {
 	namesrv, ok := c.NamesrvAddrToListen()
 	claim("the name server", "peregrine.namesrvListen", namesrv, ok)
 	http, ok := c.HTTPAddr()
+	if _, set := l.settings["peregrine.http"]; !set && (c.ListenPort == defaultHTTPPort || c.ListenPort-2 == defaultHTTPPort) {
+		l.warn(l.setting("listenPort", c), "uses the default HTTP port; metrics and health checks are off until --http is set")
+		c.HTTP, ok = Off, false
+	}
 	claim("HTTP", "peregrine.http", http, ok)
 }
 
@@ -197,6 +205,11 @@ func (l *loader) checkStore(c *Config) {
 		l.warn(l.setting("maxMessageSize", c),
 			fmt.Sprintf("frames are limited to 16 MiB, so bodies above about %d bytes cannot be sent", frameBodyMax))
 	}
+	if c.TransientStorePoolEnable {
+		c.WriteWithoutMmap = true
+		l.warn(l.setting("transientStorePoolEnable", c),
+			"appending with pwrite (writeWithoutMmap); unlike Apache's pool, this survives kill -9")
+	}
 	if c.WarmMapedFileEnable && c.WriteWithoutMmap {
 		l.warn(l.setting("warmMapedFileEnable", c), "has no effect with writeWithoutMmap=true: there is no mapping to warm")
 	}
@@ -214,42 +227,49 @@ func validHours(hours []string) bool {
 	return true
 }
 
-// checkNamesrv rejects external name servers. It accepts a list of only the embedded one, which is
-// common in single-machine configurations.
 func (l *loader) checkNamesrv(c *Config) {
-	if c.NamesrvAddr == "" {
-		return
+	valid, invalid := splitNameServers(c.NamesrvAddr)
+	reason := "expected addresses like 127.0.0.1:9876, separated by ;"
+	switch s := l.setting("namesrvAddr", c); {
+	case len(valid) > nameServersMax:
+		l.fail(s, fmt.Sprintf("expected at most %d addresses", nameServersMax))
+	case len(invalid) == 0:
+	case s.Origin.Rank <= FromFile:
+		l.warn(s, fmt.Sprintf("ignoring %q: %s", invalid, reason))
+	default:
+		l.fail(s, reason)
 	}
-	s := l.setting("namesrvAddr", c)
-	_, ownPort, _ := splitListen(c.NamesrvListen)
-	if c.NamesrvListen == Off {
-		ownPort = -1
-	}
-	for addr := range strings.SplitSeq(c.NamesrvAddr, ";") {
-		addr = trim(addr)
-		if addr == "" {
-			continue
-		}
-		host, text, err := net.SplitHostPort(addr)
-		port, ok := parsePort(text)
-		if err != nil || !ok || port == 0 || !validHost(host) {
-			l.fail(s, "expected addresses like 127.0.0.1:9876, separated by ;")
-			return
-		}
-		if port != ownPort || !c.isSelf(host) {
-			l.fail(s, fmt.Sprintf("%s; remove namesrvAddr to use the embedded name server (peregrine.namesrvListen, port 9876)",
-				unsupportedReason("namesrv")))
-			return
-		}
-	}
-	l.warn(s, "refers to the embedded name server; no external registration takes place")
 }
 
-// isSelf reports whether host is a loopback or the advertised address.
-func (c *Config) isSelf(host string) bool {
-	if addr, err := netip.ParseAddr(host); err == nil && addr.IsLoopback() {
-		return true
+func splitNameServers(list string) (valid, invalid []string) {
+	for addr := range strings.SplitSeq(list, ";") {
+		addr = trim(addr)
+		colon := strings.LastIndexByte(addr, ':') // as in Apache, IPv6 needs no brackets
+		host := strings.Trim(addr[:max(colon, 0)], "[]")
+		if port, ok := parsePort(addr[colon+1:]); ok && port > 0 && validHost(host) {
+			valid = append(valid, net.JoinHostPort(host, strconv.Itoa(port)))
+		} else if addr != "" {
+			invalid = append(invalid, addr)
+		}
 	}
-	advertised, _, _ := splitAdvertise(c.Advertise)
-	return host == "localhost" || host == c.BrokerIP1 || host == advertised
+	return valid, invalid
+}
+
+// NameServers returns the valid entries of namesrvAddr as host:port, in a new slice.
+func (c *Config) NameServers() []string {
+	valid, _ := splitNameServers(c.NamesrvAddr)
+	return valid
+}
+
+// IsEmbeddedNamesrv reports whether addr, from NameServers, leads to the embedded name server. The
+// advertised host counts only if it is local: behind a container's port mapping, the same port
+// there may belong to another process.
+func (c *Config) IsEmbeddedNamesrv(addr string) bool {
+	own, on := c.NamesrvAddrToListen()
+	ownHost, ownPort, _ := net.SplitHostPort(own)
+	host, port, _ := net.SplitHostPort(strings.Replace(addr, "localhost:", "127.0.0.1:", 1))
+	ip, _ := netip.ParseAddr(host)
+	bound, _ := netip.ParseAddr(ownHost)
+	return on && port == ownPort &&
+		(host == ownHost || bound.IsUnspecified() && (ip.IsLoopback() || host == c.Advertised.Host && c.Advertised.Local))
 }

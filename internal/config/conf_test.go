@@ -14,15 +14,13 @@ import (
 
 // deliberate lists the intended differences from the .reference files, with reasons.
 var deliberate = map[string]string{
-	"02-trailing-blanks autoCreateTopicEnable":    "trailing whitespace is trimmed; Apache reads false",
-	"02-trailing-blanks listenPort":               "trailing whitespace is trimmed; Apache keeps 10911",
-	"02-trailing-blanks fileReservedTime":         "the same",
-	"05-old-spellings mappedFileSizeCommitLog":    "old spellings take effect; Apache 5.x ignores them",
-	"05-old-spellings mappedFileSizeConsumeQueue": "the same",
-	"17-articles peregrine.reputShards":           "set through an alias",
-	"19-ratios brokerId":                          "a master has id 0; Apache resets it later during startup",
-	"19-ratios diskSpaceCleanForciblyRatio":       "clamped when read; Apache clamps when it is used",
-	"19-ratios diskSpaceWarningLevelRatio":        "the same",
+	"02-trailing-blanks autoCreateTopicEnable": "trailing whitespace is trimmed; Apache reads false",
+	"02-trailing-blanks listenPort":            "trailing whitespace is trimmed; Apache keeps 10911",
+	"02-trailing-blanks fileReservedTime":      "the same",
+	"17-articles peregrine.reputShards":        "set through an alias",
+	"19-ratios brokerId":                       "a master has id 0; Apache resets it later during startup",
+	"19-ratios diskSpaceCleanForciblyRatio":    "clamped when read; Apache clamps when it is used",
+	"19-ratios diskSpaceWarningLevelRatio":     "the same",
 }
 
 func confFiles(t testing.TB) []string {

@@ -9,7 +9,7 @@
 //	key        name in broker.conf
 //	default    default value; the same as in Apache RocketMQ 5.5.0 unless doc notes otherwise
 //	unit       unit of a number, which is stored unconverted
-//	range      "min..max", inclusive; other values are errors
+//	range      "min..max", inclusive; other values are errors, but see lenient.go
 //	clamp      "min..max"; other values are clamped, as in Apache, with a warning
 //	values     "A|B|C": the valid strings, case-sensitive
 //	only       the supported values; others are errors, since ignoring them would be unsafe

@@ -82,8 +82,10 @@ var knownGroups = [...]struct{ reason, names string }{
 		maxSlaveResendLength minInSyncReplicas preferredLeaderId sendHeartbeatTimeoutMillis skipPreOnline slaveReadEnable
 		slaveTimeout storePathBrokerIdentity storePathDLedgerCommitLog storePathEpochFile syncBrokerMemberGroupPeriod
 		syncBrokerMetadataPeriod syncControllerMetadataPeriod syncFromLastFile syncMasterFlushOffsetWhenStartup totalReplicas`},
-	{"registration with external name servers is not implemented", `
-		compatibleWithOldNameSrv enableSingleTopicRegister enableSplitMetadata enableSplitRegistration fetchNamesrvAddrInterval
+	{"old spelling that Apache 4.9 and 5.x also ignore; the key starts with mapped", `
+		mapedFileSizeCommitLog mapedFileSizeConsumeQueue mapedFileSizeConsumeQueueExt`},
+	{"specific to Apache's name server client", `
+		compatibleWithOldNameSrv compressedRegister forceRegister enableSplitMetadata enableSplitRegistration fetchNamesrvAddrInterval
 		isScanAvailableNameSrv loadBalancePollNameServerInterval rmqAddressServerDomain rmqAddressServerSubGroup
 		scanAvailableNameSrv splitMetadataSize splitRegistrationSize updateNameServerAddrPeriod`},
 	{"POP consumption is not implemented", `

@@ -79,9 +79,8 @@ func ParseChange(body []byte) (map[string]string, error) {
 }
 
 // Change applies all settings or none. The error has one line for each key that is not reloadable
-// or has an invalid value. persist is called before the changes take effect, and its error aborts
-// them.
-func (l *Live) Change(settings map[string]string, persist func([]Change) error) ([]Change, error) {
+// or has an invalid value. persist is called before the changes take effect.
+func (l *Live) Change(settings map[string]string, persist func([]Change)) ([]Change, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	old := l.current.Load()
@@ -89,9 +88,7 @@ func (l *Live) Change(settings map[string]string, persist func([]Change) error) 
 	if err != nil {
 		return nil, err
 	}
-	if err := persist(changes); err != nil {
-		return nil, err
-	}
+	persist(changes)
 	l.current.Store(next)
 	l.changes.Add(1)
 	for _, f := range l.watchers {

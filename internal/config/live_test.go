@@ -16,7 +16,7 @@ func liveOf(t *testing.T, arguments ...string) *Live {
 	return NewLive(c, report.Origins)
 }
 
-func keep([]Change) error { return nil }
+func keep([]Change) {}
 
 // Reloadable keys accept their current value. All others are rejected by name.
 func TestOnlyReloadableKeysChange(t *testing.T) {

@@ -7,6 +7,9 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"os"
+	"os/user"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -24,18 +27,19 @@ type flagSpec struct {
 	name, short string
 	apacheName  string // Apache's long option
 	key         string // the key it sets, if any
-	value       string // placeholder in the usage text; "" for boolean flags
-	usage       string
+	usage       string // a `quoted` word is the placeholder; flags without one are boolean
 }
 
 var flagSpecs = [...]flagSpec{
-	{"config", "c", "configFile", "", "FILE", "Apache RocketMQ broker.conf to read"},
-	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "LIST", "external name servers, separated by ; (not implemented)"},
-	{"print-config", "p", "printConfigItem", "", "", "print the configuration and exit"},
-	{"print-important", "m", "printImportantConfig", "", "", "print the important keys and exit"},
-	{"store", "", "", "storePathRootDir", "DIR", "data directory (default ./peregrine-data)"},
-	{"http", "", "", "peregrine.http", "ADDR", "metrics, health and profiles: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
-	{"advertise", "", "", "peregrine.advertise", "HOST", "HOST or HOST:PORT advertised to clients (default: address of the default route)"},
+	{"config", "c", "configFile", "", "read this Apache RocketMQ broker.conf `FILE`"},
+	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "`LIST` of name servers to register with, separated by ;"},
+	{"print-config", "p", "printConfigItem", "", "print the configuration and exit"},
+	{"print-important", "m", "printImportantConfig", "", "print the important keys and exit"},
+	{"store", "", "", "storePathRootDir", "keep the data in `DIR` (default ./peregrine-data; with -c, ~/store)"},
+	{"port", "", "", "listenPort", "serve clients on `PORT` (default 10911)"},
+	{"bind", "", "", "bindAddress", "listen only on this `IP` (default: all addresses)"},
+	{"http", "", "", "peregrine.http", "serve metrics and health on `ADDR`: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
+	{"advertise", "", "", "peregrine.advertise", "tell clients to connect to `HOST[:PORT]` (default: address of the default route)"},
 }
 
 // ErrHelp is returned by Load for -h and --help.
@@ -56,10 +60,10 @@ func Flags() *pflag.FlagSet {
 		return pflag.NormalizedName(name)
 	})
 	for _, spec := range flagSpecs {
-		if spec.value == "" {
+		if !strings.Contains(spec.usage, "`") {
 			flags.BoolP(spec.name, spec.short, false, spec.usage)
 		} else {
-			flags.StringP(spec.name, spec.short, "", "`"+spec.value+"` "+spec.usage)
+			flags.StringP(spec.name, spec.short, "", spec.usage)
 		}
 	}
 	return flags
@@ -83,12 +87,27 @@ func Load(args []string, env func(string) string, readFile func(path string) ([]
 		l.readFile(l.report.File, readFile)
 	}
 	c := l.build()
+	if _, set := l.settings["storePathRootDir"]; !set && l.report.File != "" && env("HOME") != "" {
+		c.StorePathRootDir = filepath.Join(env("HOME"), "store") // where Apache keeps the data of this file
+	}
 	l.check(c)
 	slices.SortStableFunc(l.report.Warnings, func(a, b Remark) int { return cmp.Compare(a.Origin.Line, b.Origin.Line) })
 	if len(l.errs) > 0 {
 		return nil, l.report, errors.Join(l.errs...)
 	}
 	return c, l.report, nil
+}
+
+// Getenv is os.Getenv for Load. Like the JVM, it finds the home directory even if HOME is unset, as
+// it is for many services.
+func Getenv(name string) string {
+	value := os.Getenv(name)
+	if name == "HOME" && value == "" {
+		if u, err := user.Current(); err == nil {
+			return u.HomeDir
+		}
+	}
+	return value
 }
 
 type loader struct {
@@ -276,7 +295,14 @@ func (l *loader) build() *Config {
 			_, note := canonicalName(s.Key)
 			l.warn(s, note+"; read as "+k.Name)
 		}
-		value, warning, err := k.parse(s.Value)
+		text, warning := s.Value, ""
+		if s.lenient() {
+			if text, warning = k.interpret(s); warning != "" {
+				l.warn(s, warning)
+				s.padded = false
+			}
+		}
+		value, warning, err := k.parse(text)
 		if err != nil {
 			l.fail(s, err.Error())
 			continue
@@ -295,7 +321,7 @@ func (l *loader) build() *Config {
 			continue
 		}
 		k.set(c, value)
-		if k.Pending != "" {
+		if k.Pending != "" && (value == true || k.Get(c) != k.Default) {
 			l.report.Pending = append(l.report.Pending, Remark{s, k.Pending})
 		}
 	}

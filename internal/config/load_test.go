@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -76,11 +77,8 @@ func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 		equal(t, arg, report.Print, want)
 	}
 	for _, args := range [][]string{{"-n", "10.1.1.1:9876"}, {"--namesrv", "10.1.1.1:9876"}, {"--namesrvAddr=10.1.1.1:9876"}} {
-		_, _, err := load("", args...)
-		if err == nil || !strings.Contains(err.Error(),
-			"flag --namesrv: namesrvAddr=10.1.1.1:9876: registration with external name servers is not implemented") {
-			t.Errorf("%q: %v", args, err)
-		}
+		c, _ := mustLoad(t, "", args...)
+		equal(t, args[0], c.NamesrvAddr, "10.1.1.1:9876")
 	}
 	c, _ := mustLoad(t, "", "--store", "/data", "--http", "off", "--advertise", "mq.example.org:20911", "autoCreateTopicEnable=false")
 	equal(t, "store", c.StorePathRootDir, "/data")
@@ -152,31 +150,29 @@ func TestFileOverridesNamesrvEnv(t *testing.T) {
 	if err != nil || c.NamesrvAddr != "127.0.0.1:9876" {
 		t.Error(err)
 	}
-	if _, _, err := Load(nil, env, read); err == nil ||
-		!strings.Contains(err.Error(), "environment NAMESRV_ADDR: namesrvAddr=10.9.9.9:9876") {
+	if c, _, err := Load(nil, env, read); err != nil || c.NamesrvAddr != "10.9.9.9:9876" {
 		t.Error(err)
 	}
 }
 
-func TestOnlyEmbeddedNameServerIsAccepted(t *testing.T) {
-	for _, args := range [][]string{
-		{"namesrvAddr=127.0.0.1:9876"}, {"namesrvAddr=localhost:9876"}, {"namesrvAddr=[::1]:9876;127.0.0.1:9876; "},
-		{"namesrvAddr=192.168.1.5:9876", "brokerIP1=192.168.1.5"}, {"namesrvAddr=mq:9876", "peregrine.advertise=mq:20911"},
-		{"namesrvAddr=127.0.0.1:19876", "peregrine.namesrvListen=19876"},
+func TestNameServers(t *testing.T) {
+	for args, external := range map[string]string{
+		"-n localhost:9876;[::1]:9876;127.0.0.1:9876;":     "",
+		"-n 127.0.0.1:19876 peregrine.namesrvListen=19876": "",
+		"-n 127.0.0.1:9876;ns:9876;fd00::1:9876":           "ns:9876 [fd00::1]:9876",
+		"-n 127.0.0.1:9877":                                "127.0.0.1:9877",
+		"-n 127.0.0.1:9876 peregrine.namesrvListen=off":    "127.0.0.1:9876",
+		"-n 127.0.0.1:9876;10.0.0.1:9876 --bind 10.0.0.1":  "127.0.0.1:9876",
+		"-n 192.168.1.5:9876 brokerIP1=192.168.1.5":        "",
+		"-n 192.0.2.9:9876 brokerIP1=192.0.2.9":            "192.0.2.9:9876", // the host of a container
 	} {
-		if _, report := mustLoad(t, "", args...); len(report.Warnings) != 1 ||
-			!strings.Contains(report.Warnings[0].Text, "embedded name server") {
-			t.Errorf("%q: %q", args, report.Lines())
+		c, _ := mustLoad(t, "", strings.Fields(args)...)
+		m := ThisMachine()
+		m.Interfaces = func() ([]Interface, error) {
+			return []Interface{{Name: "eth0", Up: true, Addrs: []netip.Addr{netip.MustParseAddr("192.168.1.5")}}}, nil
 		}
-	}
-	for _, args := range [][]string{
-		{"namesrvAddr=127.0.0.1:9877"}, {"namesrvAddr=10.0.0.1:9876"}, {"namesrvAddr=127.0.0.1:9876;10.0.0.1:9876"},
-		{"namesrvAddr=127.0.0.1:9876", "peregrine.namesrvListen=off"}, {"namesrvAddr=rmqnamesrv:9876"},
-	} {
-		if _, _, err := load("", args...); err == nil || !strings.Contains(err.Error(), "not implemented") ||
-			strings.Count(err.Error(), "\n") > 0 {
-			t.Errorf("%q: %v", args, err)
-		}
+		c.Resolve(m)
+		equal(t, args, strings.Join(slices.DeleteFunc(c.NameServers(), c.IsEmbeddedNamesrv), " "), external)
 	}
 	for _, addr := range []string{"localhost", "localhost:", "localhost:0", ":9876", "a b:9876", "1.2.3.4.5:9876", "host:99999"} {
 		if _, _, err := load("", "namesrvAddr="+addr); err == nil || !strings.Contains(err.Error(), "expected addresses") {
@@ -185,7 +181,7 @@ func TestOnlyEmbeddedNameServerIsAccepted(t *testing.T) {
 	}
 }
 
-func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
+func TestInvalidArgumentsNameKeyAndExpectation(t *testing.T) {
 	for line, expect := range map[string]string{
 		"listenPort=abc":                        "expected an integer from 0 to 65535",
 		"listenPort=65536":                      "expected an integer from 0 to 65535",
@@ -195,7 +191,6 @@ func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 		"fileReservedTime=3 days":               "expected an integer from 1 to 8760000 (h)",
 		"fileReservedTime=99999999999999999999": "expected an integer from 1 to 8760000 (h)",
 		"mappedFileSizeCommitLog=1G":            "expected an integer from 4096 to 2147483647 (bytes)",
-		"mapedFileSizeCommitLog=1G":             "expected an integer from 4096 to 2147483647 (bytes)",
 		"flushDiskType=sync_flush":              "expected one of ASYNC_FLUSH, SYNC_FLUSH",
 		"flushDiskType=":                        "expected one of ASYNC_FLUSH, SYNC_FLUSH",
 		"brokerRole=MASTER":                     "expected one of ASYNC_MASTER, SYNC_MASTER, SLAVE",
@@ -204,7 +199,7 @@ func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 		"brokerName=a/b":                        "expected 1 to 127 bytes without whitespace or slashes",
 		"brokerName=a b":                        "expected 1 to 127 bytes without whitespace or slashes",
 		"brokerClusterName=":                    "expected 1 to 127 bytes without whitespace or slashes",
-		"bindAddress=eth0":                      "expected an IP address",
+		"bindAddress=10.0.0":                    "expected an IP address",
 		"brokerIP1=10.0.0":                      "expected an IP address or a host name",
 		"brokerIP1=10.0.0.1:10911":              "expected an IP address or a host name",
 		"brokerIP2=a b":                         "expected an IP address or a host name",
@@ -227,14 +222,14 @@ func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 		"peregrine.htp=1":                       "no such key; did you mean peregrine.http?",
 		"Peregrine.whatever=1":                  "no such key",
 	} {
-		_, report, err := load("# first\nautoCreateTopicEnable=true\n" + line + "\n")
+		_, report, err := load("# first\nautoCreateTopicEnable=true\n", line)
 		key, _, _ := strings.Cut(line, "=")
-		if err == nil || !strings.HasPrefix(err.Error(), "broker.conf:3: "+key+"=") || !strings.Contains(err.Error(), expect) ||
+		if err == nil || !strings.HasPrefix(err.Error(), "argument: "+key+"=") || !strings.Contains(err.Error(), expect) ||
 			strings.Contains(err.Error(), "\n") {
 			t.Errorf("%s: %v, want %s", line, err, expect)
 		}
 		var setting *Error
-		if !errors.As(err, &setting) || setting.Key != key || setting.Origin.Line != 3 {
+		if !errors.As(err, &setting) || setting.Key != key {
 			t.Errorf("%s: %#v", line, err)
 		}
 		if report.File != "broker.conf" {
@@ -244,7 +239,7 @@ func TestWrongValuesNameFileLineKeyAndExpectation(t *testing.T) {
 }
 
 func TestAllErrorsAreReported(t *testing.T) {
-	_, _, err := load("listenPort=a\nflushDiskType=b\n\naclEnable=true\n", "fileReservedTime=c")
+	_, _, err := load("listenPort=-1\nflushDiskType=SYNC\n\naclEnable=true\n", "fileReservedTime=c")
 	if got := errorLines(err); len(got) != 4 {
 		t.Errorf("%d lines:\n%v", len(got), err)
 	}
@@ -301,12 +296,9 @@ func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 	stops := []string{
 		"aclEnable=true", "authenticationEnabled=TRUE", "authorizationEnabled=true", "tlsServerMode=enforcing", "tls.server.mode=enforcing",
 		"useTLS=true", "brokerRole=SYNC_MASTER", "brokerRole=SLAVE", "enableControllerMode=true", "enableDLegerCommitLog=true",
-		"storeType=defaultRocksDB", "transientStorePoolEnable=true", "enabledAppendPropCRC=true", "forceVerifyPropCRC=true",
-		"enableSlaveActingMaster=true", "duplicationEnable=true", "enableLmq=true", "enableMultiDispatch=true", "enableRemoteEscape=true",
-		"configManagerVersion=v2", "fetchNamesrvAddrByAddressServer=true", "fetchNameSrvAddrByDnsLookup=true", "messageStorePlugIn=a.B",
-		"readOnlyCommitLogStorePaths=/x", "storePathCommitLog=/a,/b", "indexRocksDBEnable=true", "timerRocksDBEnable=true",
-		"transRocksDBEnable=true", "rocksdbCQDoubleWriteEnable=true",
-	}
+		"forceVerifyPropCRC=true",
+		"duplicationEnable=true", "messageStorePlugIn=a.B",
+		"readOnlyCommitLogStorePaths=/x", "storePathCommitLog=/a,/b"}
 	tested := map[string]bool{}
 	for _, line := range stops {
 		_, _, err := load("\n" + line + "\n")
@@ -400,8 +392,8 @@ func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 }
 
 func TestSpellingsOfOneKey(t *testing.T) {
-	c, report := mustLoad(t, "mappedFileSizeCommitLog=8192\nmapedFileSizeCommitLog=4096\nreputMessageServiceThreadNum=3\n")
-	equal(t, "the canonical spelling wins", c.MappedFileSizeCommitLog, 8192)
+	c, report := mustLoad(t, "tlsServerMode=permissive\ntls.server.mode=disabled\nreputMessageServiceThreadNum=3\n")
+	equal(t, "the canonical spelling wins", c.TlsServerMode, "permissive")
 	equal(t, "shards", c.ReputShards, 3)
 	equal(t, "warnings", len(report.Warnings), 1)
 	c, _ = mustLoad(t, "reputMessageServiceThreadNum=3\n", "peregrine.reputShards=5")

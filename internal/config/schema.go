@@ -37,28 +37,18 @@ func unsupportedReason(tag string) string {
 		return "the controller is not implemented: no other broker would take over"
 	case "replication":
 		return "replication is not implemented: no second copy would be kept"
-	case "escape":
-		return "remote escape is not implemented: messages would not be forwarded"
-	case "rocksdb":
-		return "RocksDB is not supported: its data would not be read"
-	case "namesrv":
-		return "registration with external name servers is not implemented: clients would not find this broker"
 	case "tls":
 		return "TLS is not implemented: connections would not be encrypted"
 	case "directories":
 		return "multiple commit log directories are not implemented"
 	case "plugin":
 		return "store plug-ins are Java classes and cannot be loaded"
-	case "pool":
-		return "the transient store pool is not implemented: messages are written directly to the log"
 	case "propcrc":
 		return "property CRCs are not implemented: they would be neither written nor verified"
 	case "duplication":
 		return "external replication is not supported"
 	case "dledger":
 		return "DLedger is not supported: no second copy would be kept"
-	case "lmq":
-		return "light message queues are not implemented: they would receive no messages"
 	}
 	return ""
 }
@@ -162,7 +152,7 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		}
 		if k.Clamped && (n < k.Min || n > k.Max) {
 			moved := min(max(n, k.Min), k.Max)
-			return moved, fmt.Sprintf("clamped to %d: the range is %d to %d", moved, k.Min, k.Max), nil
+			return moved, k.clampWarning(moved), nil
 		}
 		if n < k.Min || n > k.Max {
 			return nil, "", fmt.Errorf("expected %s", k.Expect())

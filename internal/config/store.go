@@ -2,10 +2,10 @@ package config
 
 // StoreConfig holds the applicable keys of Apache RocketMQ's MessageStoreConfig.
 type StoreConfig struct {
-	StorePathRootDir            string `key:"storePathRootDir" default:"peregrine-data" important:"yes" doc:"data directory; Apache defaults to ~/store"`
+	StorePathRootDir            string `key:"storePathRootDir" default:"peregrine-data" important:"yes" doc:"data directory; with -c the default is ~/store, as in Apache"`
 	StorePathCommitLog          string `key:"storePathCommitLog" default:"" important:"yes" doc:"single commit log directory; empty = commitlog under storePathRootDir"`
 	ReadOnlyCommitLogStorePaths string `key:"readOnlyCommitLogStorePaths" default:"" only:"" why:"directories" doc:"read-only commit log directories"`
-	StoreType                   string `key:"storeType" default:"default" only:"default" important:"yes" why:"rocksdb" doc:"default = files"`
+	StoreType                   string `key:"storeType" default:"default" important:"yes" pending:"RocksDB" doc:"default = files"`
 	MessageStorePlugIn          string `key:"messageStorePlugIn" default:"" only:"" why:"plugin" doc:"store plug-in classes"`
 
 	MappedFileSizeCommitLog    int64 `key:"mappedFileSizeCommitLog" default:"1073741824" unit:"bytes" range:"4096..2147483647" doc:"size of a commit log file; fixed per store"`
@@ -72,15 +72,15 @@ type StoreConfig struct {
 	BrokerRole   string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" only:"ASYNC_MASTER" important:"yes" why:"replication" doc:"role in a replicated group"`
 	HaListenPort int    `key:"haListenPort" default:"0" range:"0..65535" pending:"replication" doc:"port for slaves; 0 = listenPort+1"`
 
-	TransientStorePoolEnable   bool `key:"transientStorePoolEnable" default:"false" only:"false" important:"yes" why:"pool" doc:"append to memory first"`
-	EnabledAppendPropCRC       bool `key:"enabledAppendPropCRC" default:"false" only:"false" why:"propcrc" doc:"write a CRC over the properties"`
+	TransientStorePoolEnable   bool `key:"transientStorePoolEnable" default:"false" important:"yes" doc:"selects writeWithoutMmap; acknowledged messages still survive kill -9"`
+	EnabledAppendPropCRC       bool `key:"enabledAppendPropCRC" default:"false" pending:"property CRCs" doc:"write a CRC over the properties"`
 	ForceVerifyPropCRC         bool `key:"forceVerifyPropCRC" default:"false" only:"false" why:"propcrc" doc:"reject records without a property CRC"`
 	DuplicationEnable          bool `key:"duplicationEnable" default:"false" only:"false" why:"duplication" doc:"let an external program replicate the log"`
 	EnableDLegerCommitLog      bool `key:"enableDLegerCommitLog" default:"false" only:"false" why:"dledger" doc:"replicate with Raft"`
-	EnableLmq                  bool `key:"enableLmq" default:"false" only:"false" why:"lmq" doc:"light message queues"`
-	EnableMultiDispatch        bool `key:"enableMultiDispatch" default:"false" only:"false" why:"lmq" doc:"dispatch a message to several queues"`
-	IndexRocksDBEnable         bool `key:"indexRocksDBEnable" default:"false" only:"false" why:"rocksdb" doc:"index in RocksDB"`
-	TimerRocksDBEnable         bool `key:"timerRocksDBEnable" default:"false" only:"false" why:"rocksdb" doc:"timer messages in RocksDB"`
-	TransRocksDBEnable         bool `key:"transRocksDBEnable" default:"false" only:"false" why:"rocksdb" doc:"transactions in RocksDB"`
-	RocksdbCQDoubleWriteEnable bool `key:"rocksdbCQDoubleWriteEnable" default:"false" only:"false" why:"rocksdb" doc:"ConsumeQueues in RocksDB too"`
+	EnableLmq                  bool `key:"enableLmq" default:"false" pending:"light message queues" doc:"light message queues"`
+	EnableMultiDispatch        bool `key:"enableMultiDispatch" default:"false" pending:"light message queues" doc:"dispatch a message to several queues"`
+	IndexRocksDBEnable         bool `key:"indexRocksDBEnable" default:"false" pending:"RocksDB" doc:"index in RocksDB"`
+	TimerRocksDBEnable         bool `key:"timerRocksDBEnable" default:"false" pending:"RocksDB" doc:"timer messages in RocksDB"`
+	TransRocksDBEnable         bool `key:"transRocksDBEnable" default:"false" pending:"RocksDB" doc:"transactions in RocksDB"`
+	RocksdbCQDoubleWriteEnable bool `key:"rocksdbCQDoubleWriteEnable" default:"false" pending:"RocksDB" doc:"ConsumeQueues in RocksDB too"`
 }

@@ -508,10 +508,9 @@ func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
 	}
 	b.deps.ConfigFile += "/nowhere"
 	b.processors = Processors(b.deps)
-	b.expect("a file that cannot be written", b.call(25, "fileReservedTime=60"), wire.ResponseSystemError,
-		"nothing was changed: broker.conf: ", "")
-	if got := b.deps.Config.Get().FileReservedTime; got != 50 {
-		t.Errorf("fileReservedTime is %d though it could not be saved", got)
+	b.expect("a file that cannot be written", b.call(25, "fileReservedTime=60"), 0, "kept in memory only", "")
+	if got := b.deps.Config.Get().FileReservedTime; got != 60 {
+		t.Errorf("fileReservedTime is %d, want 60", got)
 	}
 }
 

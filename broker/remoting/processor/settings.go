@@ -14,9 +14,9 @@ import (
 )
 
 // updateConfig serves UPDATE_BROKER_CONFIG (25; AdminBrokerProcessor.updateBrokerConfig). It
-// changes all the settings or none, and saves them to broker.conf. Blacklisted keys are rejected as
-// in Apache RocketMQ. Unlike Apache, it also rejects invalid values and keys that have no effect at
-// run time.
+// changes all the settings or none, and saves them to broker.conf if it can. Blacklisted keys are
+// rejected as in Apache RocketMQ. Unlike Apache, it also rejects invalid values and keys that have
+// no effect at run time.
 func (s *service) updateConfig(r *Request) wire.Reply {
 	settings, err := config.ParseChange(r.Cmd.Body)
 	if err != nil {
@@ -32,12 +32,9 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 	if len(settings) == 0 {
 		return success(nil, nil)
 	}
-	changes, err := s.Config.Change(settings, s.persistSettings)
-	var unsaved *unsavedError
-	switch {
-	case errors.As(err, &unsaved):
-		return failure(wire.ResponseSystemError, "nothing was changed: "+err.Error())
-	case err != nil:
+	var saveErr error
+	changes, err := s.Config.Change(settings, func(changes []config.Change) { saveErr = s.persistSettings(changes) })
+	if err != nil {
 		return failure(wire.ResponseInvalidParameter, "nothing was changed: "+strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	s.settingsChanged.Store(int64(s.Now()))
@@ -49,36 +46,28 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 			notes = append(notes, c.Key+": "+c.Note)
 		}
 	}
-	if s.ConfigFile == "" {
-		notes = append(notes, "kept in memory only until the next start: there is no broker.conf (-c)")
+	if saveErr != nil { // usual in containers, where the file is read-only or a mount point
+		s.Logger.Warn("changed settings were not saved", "err", saveErr, "hint", "edit broker.conf to keep them after a restart")
+		notes = append(notes, "kept in memory only until the next start: "+saveErr.Error())
 	}
 	return wire.Reply{Code: wire.ResponseSuccess, Remark: strings.Join(notes, "; ")}
 }
-
-// unsavedError reports that broker.conf could not be written.
-type unsavedError struct{ cause error }
-
-func (e *unsavedError) Error() string { return "broker.conf: " + e.cause.Error() }
-func (e *unsavedError) Unwrap() error { return e.cause }
 
 // persistSettings updates broker.conf atomically and durably before the changes take effect. It
 // preserves comments, unknown keys and manual edits.
 func (s *service) persistSettings(changes []config.Change) error {
 	if s.ConfigFile == "" {
-		return nil
+		return errors.New("there is no broker.conf (-c)")
 	}
 	data, _, err := config.ReadConfFile(s.ConfigFile, func(path string) ([]byte, error) { return sysio.ReadFile(s.FS, path) })
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return &unsavedError{err}
+		return err
 	}
 	text, err := config.EditFile(data, changes)
 	if err == nil {
 		err = sysio.AtomicWriteFile(s.FS, s.ConfigFile, text, true)
 	}
-	if err != nil {
-		return &unsavedError{err}
-	}
-	return nil
+	return err
 }
 
 // getConfig serves GET_BROKER_CONFIG (26): the effective configuration as properties, sorted by

@@ -35,7 +35,7 @@ The command is read-only unless you pass --repair --yes.
   peregrine dump --repair --fill          also plan to replace corrupt records with fillers
   peregrine dump --repair [--fill] --yes  apply the plan; the broker must be stopped
 
-An argument that contains a slash is the directory: peregrine dump /data/store --verify.
+The directory may also be an argument: peregrine dump /data/store --verify.
 A directory does not record its configured file sizes. They come from --config or key=value
 (mappedFileSizeCommitLog, mappedFileSizeConsumeQueue, maxHashSlotNum, maxIndexNum), or are
 inferred from the names and lengths of the files.`
@@ -149,7 +149,7 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 		switch {
 		case strings.Contains(arg, "="):
 			o.settings = append(o.settings, arg)
-		case strings.ContainsRune(arg, '/') && o.store == "":
+		case o.store == "" && !slices.Contains(parts, arg) && (strings.ContainsRune(arg, '/') || isDir(arg)):
 			o.store = arg
 		case o.part != "":
 			return fmt.Errorf("%q and %q: one at a time", o.part, arg)
@@ -180,6 +180,11 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 	return nil
 }
 
+func isDir(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.IsDir()
+}
+
 // configArgs returns the arguments that serve would also accept.
 func (o *options) configArgs() []string {
 	args := o.settings
@@ -194,7 +199,7 @@ func (o *options) configArgs() []string {
 
 // where returns the directory and the configured file sizes. Sizes that were not set are 0.
 func (o *options) where() (inspect.Options, error) {
-	cfg, report, err := config.Load(o.configArgs(), os.Getenv, os.ReadFile)
+	cfg, report, err := config.Load(o.configArgs(), config.Getenv, os.ReadFile)
 	if err != nil {
 		return inspect.Options{}, err
 	}

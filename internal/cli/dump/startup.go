@@ -18,7 +18,7 @@ func (o *options) startConfig(d *inspect.Directory) (*config.Config, error) {
 	if d != nil {
 		args = append(args, sizesOf(d)...)
 	}
-	cfg, _, err := config.Load(args, os.Getenv, os.ReadFile)
+	cfg, _, err := config.Load(args, config.Getenv, os.ReadFile)
 	if err != nil {
 		return nil, err
 	}

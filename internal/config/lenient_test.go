@@ -1,0 +1,71 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
+	for line, want := range map[string]string{
+		"brokerId = 0 # the master":            "brokerId=0",
+		"fileReservedTime=3 days":              "fileReservedTime=72",
+		"fileReservedTime=999999999":           "fileReservedTime=8760000",
+		"listenPort=":                          "listenPort=10911",
+		"flushIntervalCommitLog=0":             "flushIntervalCommitLog=1",
+		"serverChannelMaxIdleTimeSeconds=0":    "serverChannelMaxIdleTimeSeconds=86400",
+		"registerNameServerPeriod=1000":        "registerNameServerPeriod=10000",
+		"reputMessageServiceThreadNum=65":      "peregrine.reputShards=64",
+		"mapedFileSizeConsumeQueue=300000":     "mappedFileSizeConsumeQueue=6000000",
+		"mappedFileSizeConsumeQueue=300000 ":   "mappedFileSizeConsumeQueue=6000000",
+		"mappedFileSizeCommitLog=1G":           "mappedFileSizeCommitLog=1073741824",
+		"mappedFileSizeCommitLog=2147483648":   "mappedFileSizeCommitLog=1073741824",
+		"flushDiskType=sync_flush # durable":   "flushDiskType=SYNC_FLUSH",
+		"flushDiskType=ASYNC":                  "flushDiskType=ASYNC_FLUSH",
+		"brokerRole=MASTER":                    "brokerRole=ASYNC_MASTER",
+		"brokerName=broker-a # first":          "brokerName=broker-a",
+		"brokerIP1=${HOST_IP}":                 "brokerIP1=",
+		"brokerIP2=a b":                        "brokerIP2=",
+		"deleteWhen=04:00":                     "deleteWhen=04",
+		"namesrvAddr=a:9876;b":                 "namesrvAddr=a:9876;b",
+		"transientStorePoolEnable=true":        "writeWithoutMmap=true",
+		"enableLmq=true":                       "enableLmq=true",
+		"enableMultiDispatch=true":             "enableMultiDispatch=true",
+		"enableSlaveActingMaster=true":         "brokerRole=ASYNC_MASTER",
+		"storeType=defaultRocksDB":             "storeType=defaultRocksDB",
+		"configManagerVersion=v2":              "configManagerVersion=v2",
+		"fetchNamesrvAddrByAddressServer=true": "namesrvAddr=",
+	} {
+		c, report, err := load(line + "\n")
+		if err != nil {
+			t.Errorf("%s: %v", line, err)
+			continue
+		}
+		key, value, _ := strings.Cut(want, "=")
+		equal(t, line, keyNamed(t, key).Get(c), value)
+		if got := report.Lines(); len(got) == 0 || !strings.Contains(got[0], "broker.conf:1") {
+			t.Errorf("%s: warnings %q", line, got)
+		}
+	}
+}
+
+func TestUnsafeValuesInFilesAreErrors(t *testing.T) {
+	for _, line := range []string{
+		"flushDiskType=SYNC", `flushDiskType="SYNC_FLUSH"`, "brokerRole=slave", "brokerRole=SYNC_MASTER # two copies",
+		"tlsServerMode=enforce", "listenPort=65536", "mappedFileSizeCommitLog=100", "messageDelayLevel=1s 5x", "peregrine.eventLoops=x",
+	} {
+		if _, _, err := load("\n" + line); err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: "+line) {
+			t.Errorf("%s: %v", line, err)
+		}
+	}
+}
+
+func TestConfigFileSelectsApachesStore(t *testing.T) {
+	env := func(name string) string { return map[string]string{"HOME": "/home/mq"}[name] }
+	for args, want := range map[string]string{"": "peregrine-data", "-c f": "/home/mq/store", "-c f --store /data": "/data"} {
+		c, _, err := Load(strings.Fields(args), env, func(string) ([]byte, error) { return []byte("brokerName=a"), nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		equal(t, args, c.StorePathRootDir, want)
+	}
+}
