@@ -52,7 +52,7 @@ type testBroker struct {
 func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *testBroker {
 	t.Helper()
 	if _, onHeap := fsys.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
-		settings = append([]string{"mappedFileSizeCommitLog=16777216"}, settings...)
+		settings = append([]string{"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000"}, settings...)
 	}
 	args := append([]string{"storePathRootDir=" + dir, "listenPort=10911", "brokerName=test", "brokerIP1=127.0.0.1",
 		"maxHashSlotNum=1000", "maxIndexNum=20000"}, settings...)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -103,6 +104,8 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		Warm:           c.WarmMapedFileEnable && !c.WriteWithoutMmap,
 		WarmStepBytes:  int64(c.FlushLeastPagesWhenWarmMapedFile) * sysio.PageSize,
 		CheckCRC:       c.CheckCRCOnRecover,
+		HotUnitsBytes:  min(c.HotUnitsMaxBytes, budget.Process().QueueUnits),
+		HotWindowBytes: c.HotWindowMaxBytes,
 		TickEvery:      tickInterval,
 	}
 	var err error

@@ -56,7 +56,7 @@ func (s *Store) stateOf(running bool) (*datadir.State, error) {
 	var err error
 	s.queues.Each(func(q *Queue) bool {
 		var saved datadir.QueueState
-		if saved, err = q.Snapshot(running); err == nil {
+		if saved, err = q.Snapshot(running); err == nil && (saved.FirstFile >= 0 || saved.Next > 0) {
 			st.Queues = append(st.Queues, saved)
 		}
 		return err == nil

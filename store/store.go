@@ -104,7 +104,7 @@ func (s *Store) tickLoop() {
 
 func (s *Store) tick() {
 	s.checkDisk()
-	if s.log.Tick(commitlog.HotWindow(), s.expiringFiles()) > 0 && s.cleaner.pending.Load() > 0 {
+	if s.log.Tick(s.log.HotWindow(), s.expiringFiles()) > 0 && s.cleaner.pending.Load() > 0 {
 		s.cleaner.wake()
 	}
 	s.queues.SweepRings()

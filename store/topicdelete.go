@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"peregrine/internal/message"
 	"peregrine/store/format"
 )
 
@@ -20,7 +21,7 @@ func (s *Store) DeleteTopic(topic string) error {
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
 	queues := s.queues.OfTopic(topic)
-	if len(queues) == 0 {
+	if len(queues) == 0 && !s.hasDeferredRecords() {
 		return nil
 	}
 	mark, err := s.queues.Seal(queues)
@@ -36,6 +37,21 @@ func (s *Store) DeleteTopic(topic string) error {
 		return err // the queues still accept units, because the topic may survive a restart
 	}
 	return s.removeQueues(queues)
+}
+
+// hasDeferredRecords reports whether the log holds delayed or half messages. They may be addressed
+// to a topic that has no queue yet, which then needs a tombstone too.
+func (s *Store) hasDeferredRecords() bool {
+	queues := append(s.queues.OfTopic(message.ScheduleTopic), s.queues.OfTopic(halfTopic)...)
+	return slices.ContainsFunc(queues, func(q *Queue) bool { return q.Next() > q.Min() })
+}
+
+const halfTopic = "RMQ_SYS_TRANS_HALF_TOPIC"
+
+// TopicDeletedAfter reports whether topic was deleted after the record at phy was stored. Such a
+// delayed or half message must not be delivered to a new topic of the same name.
+func (s *Store) TopicDeletedAfter(topic string, phy message.PhyOffset) bool {
+	return phy < s.dir.Tombstones.StartOffset(topic)
 }
 
 // CleanExpiredQueues deletes the queues whose messages have all expired; they restart at offset 0

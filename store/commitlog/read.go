@@ -122,7 +122,13 @@ func readFailed(f *mappedFile, at int64, err error) error {
 }
 
 // HotWindow returns how many bytes at the end of the log are assumed to fit in memory.
-func HotWindow() int64 {
+func (l *CommitLog) HotWindow() int64 {
+	if l.set.HotWindowBytes > 0 {
+		return l.set.HotWindowBytes
+	}
+	if l.Wrote()-l.residentFrom <= hotBytesMin {
+		return hotBytesMin // any window covers the log, so there is no need to ask the kernel
+	}
 	avail, err := sysio.MemAvailable()
 	if err != nil {
 		return hotBytesMin

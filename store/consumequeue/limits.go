@@ -5,7 +5,7 @@ const (
 	// powers of two.
 	ringUnitsMin = 64
 	ringUnitsMax = 4096
-	// ringBudgetBytes bounds the memory of all rings together: 16 MiB are 170 queues at
+	// ringBudgetBytes is the default memory of all rings together: 16 MiB are 170 queues at
 	// ringUnitsMax, 10,900 at ringUnitsMin.
 	ringBudgetBytes = 16 << 20
 	// ringIdleTicks is the idle time, in seconds, after which a ring may be freed under memory
@@ -14,7 +14,7 @@ const (
 	// Queue ids below queueIDDenseMax index a slice. Larger ones, which are rare, use a map.
 	queueIDDenseMax = 4096
 	// queueShardCount is the number of tables that topics are spread over, a power of two. Creating
-	// a queue copies one.
+	// a topic copies one.
 	queueShardCount = 256
 	// PreBlankUnitsMax bounds the gap that AppendUnits fills, so that a corrupt queue offset cannot
 	// fill the disk.

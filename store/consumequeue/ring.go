@@ -19,11 +19,14 @@ type unitRing struct {
 }
 
 // ringBudget bounds the bytes of all rings.
-type ringBudget struct{ used atomic.Int64 }
+type ringBudget struct {
+	limit int64
+	used  atomic.Int64
+}
 
 func (b *ringBudget) reserve(units int) bool {
 	n := int64(units) * ringUnitBytes
-	if b.used.Add(n) > ringBudgetBytes {
+	if b.used.Add(n) > b.limit {
 		b.used.Add(-n)
 		return false
 	}
@@ -33,7 +36,7 @@ func (b *ringBudget) reserve(units int) bool {
 func (b *ringBudget) release(units int) { b.used.Add(-int64(units) * ringUnitBytes) }
 
 // nearlyFull reports whether idle rings should be freed.
-func (b *ringBudget) nearlyFull() bool { return b.used.Load() > ringBudgetBytes/4*3 }
+func (b *ringBudget) nearlyFull() bool { return b.used.Load() > b.limit/4*3 }
 
 // push appends units starting at offset first. After a gap it discards the older ones.
 func (r *unitRing) push(first message.QueueOffset, units []format.Unit, budget *ringBudget) {

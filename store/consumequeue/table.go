@@ -1,9 +1,11 @@
 package consumequeue
 
 import (
+	"cmp"
 	"hash/maphash"
 	"log/slog"
 	"maps"
+	"math/bits"
 	"sync"
 	"sync/atomic"
 
@@ -15,7 +17,7 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Table holds all queues of a store and the resources they share. Lookups take no lock; creating a
+// Table holds all queues of a store and the resources they share. Lookups of ordinary ids take no lock; creating a
 // topic copies one shard.
 type Table struct {
 	fsys       sysio.FS
@@ -59,6 +61,7 @@ func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrup
 		hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
 		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(),
 	}
+	t.rings.limit = cmp.Or(t.set.HotUnitsBytes, ringBudgetBytes)
 	for i := range t.shards {
 		t.shards[i].Store(&map[string]*topicQueues{})
 	}
@@ -178,62 +181,72 @@ func (t *Table) remove(queues []*Queue) {
 	}
 }
 
-// topicQueues holds the queues of one topic. Both collections are copy-on-write.
+// topicQueues holds the queues of one topic. Adding one takes amortized constant time.
 type topicQueues struct {
 	name  string
-	dense atomic.Pointer[[]*Queue]                   // by id; holes are nil
-	large atomic.Pointer[map[message.QueueID]*Queue] // ids from queueIDDenseMax on, and negative ones
+	dense atomic.Pointer[[]atomic.Pointer[Queue]] // by id; holes are nil
+
+	// The ids from queueIDDenseMax on, and negative ones.
+	mu    sync.RWMutex // leaf lock
+	large map[message.QueueID]*Queue
+	list  []*Queue // append-only, so that it can be iterated without the lock
+}
+
+func (tq *topicQueues) slots() []atomic.Pointer[Queue] {
+	if d := tq.dense.Load(); d != nil {
+		return *d
+	}
+	return nil
 }
 
 func (tq *topicQueues) get(id message.QueueID) *Queue {
 	if id >= 0 && id < queueIDDenseMax {
-		if d := tq.dense.Load(); d != nil && int(id) < len(*d) {
-			return (*d)[id]
+		if slots := tq.slots(); int(id) < len(slots) {
+			return slots[id].Load()
 		}
 		return nil
 	}
-	if m := tq.large.Load(); m != nil {
-		return (*m)[id]
-	}
-	return nil
+	tq.mu.RLock()
+	q := tq.large[id]
+	tq.mu.RUnlock()
+	return q
 }
 
 // put adds a queue. The caller holds the table's mu.
 func (tq *topicQueues) put(q *Queue) {
 	if q.id >= 0 && q.id < queueIDDenseMax {
-		var old []*Queue
-		if d := tq.dense.Load(); d != nil {
-			old = *d
+		if old := tq.slots(); int(q.id) >= len(old) {
+			grown := make([]atomic.Pointer[Queue], 1<<bits.Len32(uint32(q.id)))
+			for i := range old {
+				grown[i].Store(old[i].Load())
+			}
+			tq.dense.Store(&grown)
 		}
-		dense := make([]*Queue, max(len(old), int(q.id)+1))
-		copy(dense, old)
-		dense[q.id] = q
-		tq.dense.Store(&dense)
+		tq.slots()[q.id].Store(q)
 		return
 	}
-	large := map[message.QueueID]*Queue{q.id: q}
-	if m := tq.large.Load(); m != nil {
-		for id, old := range *m {
-			large[id] = old
-		}
+	tq.mu.Lock()
+	defer tq.mu.Unlock()
+	if tq.large == nil {
+		tq.large = map[message.QueueID]*Queue{}
 	}
-	tq.large.Store(&large)
+	tq.large[q.id], tq.list = q, append(tq.list, q)
 }
 
 // each iterates over the topic's queues and returns false if yield did.
 func (tq *topicQueues) each(yield func(*Queue) bool) bool {
-	if d := tq.dense.Load(); d != nil {
-		for _, q := range *d {
-			if q != nil && !yield(q) {
-				return false
-			}
+	slots := tq.slots()
+	for i := range slots {
+		if q := slots[i].Load(); q != nil && !yield(q) {
+			return false
 		}
 	}
-	if m := tq.large.Load(); m != nil {
-		for _, q := range *m {
-			if !yield(q) {
-				return false
-			}
+	tq.mu.RLock()
+	list := tq.list
+	tq.mu.RUnlock()
+	for _, q := range list {
+		if !yield(q) {
+			return false
 		}
 	}
 	return true

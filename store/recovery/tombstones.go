@@ -115,6 +115,9 @@ func (r *recovery) purgeDeletedQueues() error {
 			if ok && u.Phy >= tombstone.At {
 				continue // a newer generation of the topic
 			}
+			if !ok && q.Max() > 0 && tombstone.At <= r.log.MinPhy() {
+				continue // likewise: its first files have expired, and the rest was truncated
+			}
 			if err := q.Purge(); err != nil {
 				return err
 			}

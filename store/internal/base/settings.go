@@ -35,6 +35,9 @@ type Settings struct {
 	Warm          bool  // warmMapedFileEnable, unless Pwrite is set
 	WarmStepBytes int64 // flushLeastPagesWhenWarmMapedFile
 
+	HotUnitsBytes  int64 // peregrine.hotUnitsMaxBytes, within the memory budget; 0 for the default
+	HotWindowBytes int64 // peregrine.hotWindowMaxBytes; 0 for a share of the available memory
+
 	Adjustable
 	live *atomic.Pointer[Adjustable] // the current values, shared by all copies
 
