@@ -55,7 +55,8 @@ type Options struct {
 	Logger     *slog.Logger
 	// Fatal is called, from any goroutine, when a sync or the network engine fails and the broker
 	// cannot continue.
-	Fatal func(error)
+	Fatal  func(error)
+	Limits remoting.Limits // optional
 }
 
 // Broker is a complete broker. Call New, Recover, Start and Stop in that order.
@@ -88,6 +89,7 @@ type Broker struct {
 	transactions *transaction.Service
 	namesrv      remoting.Nameserver
 	server       *remoting.Server // nil until Start
+	limits       remoting.Limits
 
 	stopTimers chan struct{}
 	timersDone chan struct{}
@@ -103,7 +105,7 @@ func New(o Options) (*Broker, error) {
 		cfg: cfg, live: o.Config, file: o.ConfigFile, fs: o.FS, addr: o.Addr, logger: o.Logger, fatal: o.Fatal, store: o.Store,
 		namesrv:    o.Nameserver,
 		stopTimers: make(chan struct{}), timersDone: make(chan struct{}), bootTime: now(),
-		storeHost: message.HostOf(o.StoreHost),
+		storeHost: message.HostOf(o.StoreHost), limits: o.Limits,
 	}
 	physical, err := sysio.PhysicalMemory()
 	if err != nil {
@@ -235,7 +237,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 			Addr: b.addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
-		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal,
+		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits,
 	})
 	if err != nil {
 		return err
@@ -256,9 +258,12 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 // was clean: every record is synced, dispatched and indexed, and the state files are saved.
 func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	deadline := time.Now().Add(drain)
+	var stuck error
 	if b.server != nil {
 		b.produce.Shutdown()
-		b.server.Stop(drain)
+		if stuck = b.server.Stop(drain); stuck != nil {
+			b.logger.Error("abandoning requests at shutdown", "err", stuck)
+		}
 		b.delays.Stop()
 		if err := b.transactions.Stop(); err != nil {
 			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
@@ -270,7 +275,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)
 		return false
 	}
-	return true
+	return stuck == nil
 }
 
 func (b *Broker) buildTransactions() *transaction.Service {

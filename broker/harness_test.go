@@ -51,6 +51,12 @@ type testBroker struct {
 // startBroker starts a broker in dir on fsys with the given broker.conf settings.
 func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *testBroker {
 	t.Helper()
+	return startBrokerWith(t, fsys, dir, Options{}, settings...)
+}
+
+// startBrokerWith is startBroker with the Limits and Nameserver of o.
+func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
+	t.Helper()
 	if _, onHeap := fsys.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
 		settings = append([]string{"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000"}, settings...)
 	}
@@ -69,8 +75,8 @@ func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *t
 	}
 	b.store = st
 	b.Broker, err = New(Options{Config: config.NewLive(cfg, nil), FS: fsys, Store: st, Addr: "127.0.0.1:10911",
-		StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"),
-		Logger:    logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
+		StoreHost: netip.MustParseAddrPort("127.0.0.1:10911"), Limits: o.Limits, Nameserver: o.Nameserver,
+		Logger: logger, Fatal: func(err error) { b.fatal.CompareAndSwap(nil, &err) }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +85,11 @@ func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *t
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", ""); err != nil {
+	namesrvAddr := ""
+	if o.Nameserver != nil {
+		namesrvAddr = "127.0.0.1:0"
+	}
+	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
 		t.Fatal(err)
 	}
 	b.addr = b.server.Addrs()[0].String()

@@ -82,6 +82,9 @@ func (b *Broker) Err() error {
 	return b.store.Health()
 }
 
+// Stuck returns an error if an event loop or a worker makes no progress. Call it after Start.
+func (b *Broker) Stuck() error { return b.server.Stuck() }
+
 // Topics returns the topic table for registration with the name server.
 func (b *Broker) Topics() (configs []wire.TopicConfig, version wire.DataVersion) {
 	all, version := b.topics.Snapshot()

@@ -31,6 +31,33 @@ const logSyncs = faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync
 // firstFile is the first segment. Faults are limited to it because prewriting syncs the later ones.
 const firstFile = "00000000000000000000"
 
+// newGate returns a gate that opens when the test ends. Call it after startBroker, so that a failed
+// test does not hang in the broker's shutdown.
+func newGate(t *testing.T) *faultfs.Gate {
+	gate := faultfs.NewGate()
+	t.Cleanup(gate.Open)
+	return gate
+}
+
+// The send that creates its topic is served by a control worker.
+func TestFirstSendToATopicWaitsForTheSync(t *testing.T) {
+	fsys := faultfs.New()
+	b := startBroker(t, fsys, "store", syncFlush, smallFiles)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.mustSend(sendHeader("Old", 0, ""), []byte("x"))
+	gate := newGate(t)
+	fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate})
+	c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), 0, sendHeader("New", 0, ""), []byte("x")))
+	testutil.Eventually(t, "the append", func() bool { return b.store.Wrote() > b.store.Flushed() })
+	if cmd, err := c.ReadCommand(200 * time.Millisecond); err == nil {
+		t.Fatalf("acknowledged before the sync: code %d", cmd.Code)
+	}
+	gate.Open()
+	if cmd := c.receive(); cmd.Code != 0 {
+		t.Fatalf("code %d %s", cmd.Code, cmd.Remark)
+	}
+}
+
 // A send is acknowledged and visible only after a sync that started after it was written.
 func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 	writeModes(t, func(t *testing.T, settings ...string) {
@@ -40,7 +67,7 @@ func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 		c.mustSend(sendHeader("Sync", 0, ""), []byte("before"))
 		c.drain("Sync", 0, 0, 1)
 
-		gate := faultfs.NewGate()
+		gate := newGate(t)
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})()
 		c.write(wire.AppendSendRequestV2(nil, c.Encoding, c.next(), 0, sendHeader("Sync", 0, ""), []byte("held")))
 		gate.Await(1) // the sync of this send is under way
@@ -52,7 +79,7 @@ func TestSyncFlushRespondsAfterTheSync(t *testing.T) {
 		}
 		// A sync does not cover bytes written while it runs.
 		later := dial(t, b.addr, wire.EncodingJSON)
-		second := faultfs.NewGate()
+		second := newGate(t)
 		defer fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: second, Times: 1})()
 		later.write(wire.AppendSendRequestV2(nil, later.Encoding, later.next(), 0, sendHeader("Sync", 0, ""), []byte("later")))
 		testutil.Eventually(t, "both sends to await the sync",
@@ -131,7 +158,7 @@ func TestSlowSyncTimesOut(t *testing.T) {
 		first := c.mustSend(sendHeader("Slow", 0, "UNIQ_KEY\x01uk\x02"), []byte("x"))
 		was, _ := first.GetExt("queueOffset")
 		before := string(was)
-		gate := faultfs.NewGate()
+		gate := newGate(t)
 		fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: gate, Times: 1})
 		cmd := c.send(sendHeader("Slow", 0, "UNIQ_KEY\x01uk\x02"), []byte("x"))
 		if wire.ResponseCode(cmd.Code) != wire.ResponseFlushDiskTimeout {

@@ -23,7 +23,7 @@ func (s *Server) loadKV() error {
 	var layout kvLayout
 	data, err := s.kvFile.Load(func(data []byte) error {
 		layout = kvLayout{}
-		return wire.DecodeBody(data, &layout)
+		return wire.DecodeFile(data, &layout)
 	})
 	if err != nil {
 		return fmt.Errorf("load name server KV table: %w", err)

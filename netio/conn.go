@@ -19,11 +19,15 @@ type Conn struct {
 	Ref ConnRef
 	// Listener is the index into Options.Addrs of the address the client connected to.
 	Listener int
-	// Remote is the client's address: IPv4 unmapped, without a zone.
+	// Remote is the client's address: IPv4 unmapped, without a zone. Any peer can set it with a
+	// PROXY header, so it is only for display.
 	Remote netip.AddrPort
+	// Source is the address for access control and audit logs: the peer's, or Remote if the peer is
+	// a trusted proxy.
+	Source netip.AddrPort
 	// Out collects whole frames during an iteration; handlers append to it and must not retain it.
 	// It is written after IterationEnd, or earlier if it exceeds outFlushBytes. A handler that
-	// keeps a *Conn across iterations must call Touch before appending.
+	// keeps a *Conn across iterations or mails must call Touch before appending.
 	Out []byte
 	// State is for the handler's use.
 	State any
@@ -47,14 +51,24 @@ type Conn struct {
 	outBuf  *Buffer // backs Out
 	pending int     // bytes buffered by gnet at the last check; included in Loop.outPending
 
+	reserved      int  // bytes of responses being prepared; see Reserve
+	reservedLarge int  // the part of reserved that is for large responses
+	admitted      int  // output that is exempt from the hard limit
+	needsRoom     bool // parked until the outbound budget is no longer congested
+
 	// State of an incomplete frame. prefix holds a partial length field and gather the bytes after
-	// it. gatherCost is the amount charged to Limits.GatheredBytes.
+	// it.
 	prefix         [lengthWordBytes]byte
 	prefixLen      uint8
 	sawValidLength bool // a valid length was seen, so this is not another protocol
 	gather         *Buffer
 	gatherWant     int
-	gatherCost     int64
+
+	framing     bool   // past the place where a PROXY header can be
+	proxyHeader []byte // the start of an incomplete header
+	proxySkip   int    // bytes of a parsed header that are still to arrive
+
+	inbound, outbound holding
 
 	gatherSince int64 // ms of the server's coarse clock
 	lastActive  int64 // ms of the server's coarse clock

@@ -1,12 +1,12 @@
-// Package netio is the network layer: a gnet engine that listens on several addresses, splits input
-// into frames, buffers output and gives each event loop a mailbox. Interpreting frames is left to
-// the [Handler].
+// Package netio is the network layer: it listens on several addresses, splits input into frames,
+// buffers output and gives each event loop a mailbox. Interpreting frames is left to the [Handler].
 //
 // # Ownership
 //
-// gnet runs one acceptor and N event loops. A connection stays on one loop, and only callbacks on
-// that loop may use its *Conn and *Loop. Other goroutines hold a [ConnRef] and reach the loop
-// through [Server.Post]. The lock order is claimMu, then mailbox.mu. No callback runs under either.
+// One goroutine per listener accepts connections and passes them to N gnet event loops in turn. A
+// connection stays on one loop, and only callbacks on that loop may use its *Conn and *Loop. Other
+// goroutines hold a [ConnRef] and reach the loop through [Server.Post]. The lock order is claimMu,
+// then mailbox.mu. No callback runs under either.
 //
 // # Iterations
 //
@@ -40,11 +40,10 @@
 // Recheck these workarounds when upgrading gnet.
 //
 //	Listening and shutdown
-//	- EMFILE from accept stops the engine with a nil error. descriptorPlan reserves
-//	  descriptors and limits the backlog; Server.Err reports an unexpected stop.
-//	- SO_REUSEADDR is off by default, so we set it. ReusePort conflicts with port 0.
-//	- OnShutdown runs before the loops exit. We drain there, then wait for Run to return.
-//	- During shutdown, Execute can write to a closed and reused descriptor. OnShutdown
+//	- gnet's acceptor ends the engine on EMFILE and cannot serve both IP families on one
+//	  socket. We accept ourselves and enroll connections with one gnet.Client per loop.
+//	- A Client reports a failed loop only in its log. See gnetLogger.Errorf.
+//	- During shutdown, Execute can write to a closed and reused descriptor. Server.stop
 //	  closes the mailboxes first.
 //
 //	Reading
@@ -56,7 +55,7 @@
 //
 //	Writing
 //	- Write on a closed connection reaches the descriptor's next owner. See Conn.closed.
-//	- Outbound buffers are unbounded. outbound.go limits them per connection and loop.
+//	- Outbound buffers are unbounded. outbound.go limits them per connection and in total.
 //	- Callbacks of asynchronous writes fire before the data is sent, lack a context and are
 //	  lost at shutdown. ReadFrom and Flush can hang. We use none of them.
 //	- Writev fails above 1,024 slices and modifies its argument. We pass our own array.
@@ -64,9 +63,9 @@
 //	- There is no sendfile. We use Writev on the mapping.
 //
 //	Other
-//	- There are no deadlines, and OnTick runs off the loops. It signals them to sweep.
+//	- There are no deadlines. Server.tick signals the loops to sweep.
 //	- A panic ends the process. Every Handler call is wrapped in a recover.
-//	- Addresses and setters are invalid after close. OnOpen copies the addresses.
+//	- Addresses and setters are invalid after close. Server.admit copies the addresses.
 //	- The logger is process-wide (logging.go). We do not use the poll_opt or gc_opt tags.
 //	- Execute, Wake and AsyncWrite allocate on every call. See waker.go.
 //	- Enroll accepts only TCP, UDP and Unix connections, hides epoll errors and never

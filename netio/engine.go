@@ -3,8 +3,6 @@ package netio
 import (
 	"errors"
 	"io"
-	"net"
-	"net/netip"
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
@@ -13,53 +11,16 @@ import (
 // engine implements gnet.EventHandler. The separate type keeps the callbacks out of Server's API.
 type engine Server
 
-// OnBoot runs after the listeners are open and before the loops start.
-func (e *engine) OnBoot(eng gnet.Engine) gnet.Action {
-	s := (*Server)(e)
-	s.engine = eng
-	if s.bound, s.bootErr = s.configureListeners(eng); s.bootErr != nil {
-		return gnet.Shutdown
-	}
-	return gnet.None
-}
+// The Server starts, times and drains all its engines together, so it needs none of these.
+func (*engine) OnBoot(gnet.Engine) gnet.Action       { return gnet.None }
+func (*engine) OnTick() (time.Duration, gnet.Action) { return 0, gnet.None }
+func (*engine) OnShutdown(gnet.Engine)               {}
 
-// OnTick advances the coarse clock and schedules sweeps. It runs on its own goroutine, starting
-// once all loops are running.
-func (e *engine) OnTick() (time.Duration, gnet.Action) {
-	s := (*Server)(e)
-	now := time.Now().UnixMilli()
-	s.clock.Store(now)
-	s.startOnce.Do(func() {
-		s.swept = now
-		close(s.started)
-	})
-	every := s.limits.SweepInterval
-	if now-s.swept >= coarse(every) {
-		s.swept = now
-		for _, l := range s.loops {
-			if l.stats.conns.Load() > 0 {
-				l.signal(controlSweep)
-			}
-		}
-	}
-	return min(time.Second, every), gnet.None
-}
-
-// OnOpen runs on the loop that gnet has chosen.
+// OnOpen runs on the loop that Server.admit has chosen.
 func (e *engine) OnOpen(gc gnet.Conn) ([]byte, gnet.Action) {
 	s := (*Server)(e)
 	if w, ok := gc.Context().(*waker); ok {
 		return nil, w.onOpen(gc)
-	}
-	if s.stopping.Load() {
-		s.rejected.Add(1)
-		return nil, gnet.Close
-	}
-	if s.connections.Add(1) > int64(s.limits.Connections) {
-		s.connections.Add(-1)
-		s.rejected.Add(1)
-		s.countClosed(ErrTooManyConnections, remoteOf(gc))
-		return nil, gnet.Close
 	}
 	l, enrolled := s.claim(gc.EventLoop())
 	if enrolled != nil {
@@ -146,28 +107,4 @@ func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 	}
 	c.loop.onClose(c, reason)
 	return gnet.None
-}
-
-// OnShutdown drains the server. It runs before the loops and listeners stop, and is the last point
-// at which the wake-up descriptors are known to be open.
-func (e *engine) OnShutdown(gnet.Engine) {
-	s := (*Server)(e)
-	deadline := time.Now().Add(s.drainFor)
-	// Poll, because neither s.drained nor gnet's outbound buffers offer a notification.
-	poll := time.NewTicker(2 * time.Millisecond)
-	defer poll.Stop()
-	for time.Now().Before(deadline) && !((s.drained == nil || s.drained()) && s.idle()) {
-		<-poll.C
-	}
-	s.closeMailboxes()
-}
-
-// remoteOf copies the peer's address: gnet recycles the zone string when the connection closes.
-func remoteOf(gc gnet.Conn) netip.AddrPort {
-	a, ok := gc.RemoteAddr().(*net.TCPAddr)
-	if !ok {
-		return netip.AddrPort{}
-	}
-	ip, _ := netip.AddrFromSlice(a.IP)
-	return netip.AddrPortFrom(ip.Unmap(), uint16(a.Port))
 }

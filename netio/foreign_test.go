@@ -18,7 +18,7 @@ var foreign = []struct {
 	{"OPTIONS", "OPTIONS / HTTP/1.1\r\n", ErrHTTP, "HTTP request"},
 	{"CONNECT", "CONNECT x:1 HTTP/1.1\r\n", ErrHTTP, "HTTP request"},
 	{"TLS ClientHello", "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", ErrTLS, "TLS"},
-	{"PROXY v1", "PROXY TCP4 192.0.2.1 192.0.2.2 1 2\r\n", ErrProxyProtocol, "PROXY"},
+	{"invalid PROXY header", "PROXY TCP4 192.0.2 192.0.2.2 1 2\r\n", ErrProxyProtocol, "PROXY"},
 	{"noise", "\xde\xad\xbe\xef", ErrFrameLength, "frame length"},
 }
 
@@ -31,9 +31,9 @@ func TestForeignProtocolsAreNamed(t *testing.T) {
 				if whole {
 					c.send([]byte(f.bytes))
 				} else {
-					for i := range min(len(f.bytes), 4) {
+					for i := range len(f.bytes) {
 						if _, err := c.Write([]byte{f.bytes[i]}); err != nil {
-							break // TLS is rejected after one byte
+							break // already rejected
 						}
 					}
 				}

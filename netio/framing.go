@@ -18,6 +18,9 @@ func (l *Loop) splitFrames(c *Conn, data []byte) {
 	}()
 	l.bytesIn += uint64(len(data))
 	c.Touch()
+	if !c.framing {
+		data = l.readProxyHeader(c, data)
+	}
 	if c.prefixLen > 0 || c.gather != nil {
 		data = l.resume(c, data)
 	}
@@ -92,8 +95,9 @@ func (l *Loop) resume(c *Conn, data []byte) []byte {
 		return nil
 	}
 	frame := c.gather.B
-	l.iterationBuffers = append(l.iterationBuffers, iterationBuffer{c.gather, c.gatherCost})
-	c.gather, c.gatherCost = nil, 0
+	l.iterationBuffers = append(l.iterationBuffers, c.gather)
+	c.gather = nil
+	l.srv.inbound.set(c, &c.inbound, 0)
 	l.deliver(c, frame)
 	return data[n:]
 }
@@ -106,8 +110,7 @@ func (l *Loop) startGather(c *Conn, want int, part []byte) {
 }
 
 // gather appends part to the incomplete frame of c. The buffer grows with the data received, so a
-// client that declares 16 MiB and sends nothing costs 1 KiB. If the budget is exhausted, gather
-// closes c and returns false.
+// client that declares 16 MiB and sends nothing costs 1 KiB. It returns false if c is evicted.
 func (l *Loop) gather(c *Conn, part []byte) bool {
 	have := 0
 	if c.gather != nil {
@@ -115,27 +118,19 @@ func (l *Loop) gather(c *Conn, part []byte) bool {
 	}
 	if c.gather == nil || cap(c.gather.B) < have+len(part) {
 		size := min(c.gatherWant, max(gatherGrowth*(have+len(part)), 1<<bufferClassMinBits))
-		b := GetBuffer(size)
-		cost := int64(cap(b.B))
-		if held := l.srv.gathered.Add(cost); held > l.srv.limits.GatheredBytes && size > gatherFreeBytes {
-			l.srv.gathered.Add(-cost)
-			PutBuffer(b)
-			c.abandon(ErrGatherBudget)
+		if l.srv.inbound.set(c, &c.inbound, int64(BufferCapacity(size))); c.closing {
 			return false
 		}
+		b := GetBuffer(size)
 		if c.gather != nil {
 			b.B = append(b.B, c.gather.B...)
-			l.releaseGather(c.gather, c.gatherCost)
+			PutBuffer(c.gather)
 		}
-		c.gather, c.gatherCost = b, cost
+		c.gather = b
 	}
 	c.gather.B = append(c.gather.B, part...)
+	c.inbound.advance(len(part))
 	return true
-}
-
-func (l *Loop) releaseGather(b *Buffer, cost int64) {
-	l.srv.gathered.Add(-cost)
-	PutBuffer(b)
 }
 
 // reject closes c because of an invalid length field.

@@ -180,6 +180,7 @@ func FuzzChunkedFrames(f *testing.F) {
 			rest = rest[size:]
 		}
 		l, c, gc := bareLoop(t, &scripted{})
+		c.framing = true // FuzzProxyHeader covers what may come before
 		rng := rand.New(rand.NewPCG(seed, 0))
 		read := make([]byte, 0, len(data))
 		for rest := data; len(rest) > 0 && !c.closing; {
@@ -189,7 +190,7 @@ func FuzzChunkedFrames(f *testing.F) {
 			l.callIterationEnd(c)
 			l.flush()
 			for _, b := range l.iterationBuffers {
-				l.releaseGather(b.buf, b.cost)
+				PutBuffer(b)
 			}
 			l.iterationBuffers = l.iterationBuffers[:0]
 			clear(read)
@@ -202,7 +203,7 @@ func FuzzChunkedFrames(f *testing.F) {
 		if tls := len(data) > 0 && data[0] == 0x16; legal == c.closing && !tls {
 			t.Fatalf("legal %v, closing %v", legal, c.closing)
 		}
-		if held := l.srv.gathered.Load(); c.gather == nil && held != 0 {
+		if held := l.srv.inbound.total.Load(); c.gather == nil && held != 0 {
 			t.Fatalf("%d gathered bytes leaked", held)
 		}
 	})

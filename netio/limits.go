@@ -3,7 +3,7 @@ package netio
 import (
 	"time"
 
-	"golang.org/x/sys/unix"
+	"peregrine/internal/budget"
 )
 
 // lengthWordBytes is the size of the length field that precedes each frame.
@@ -25,9 +25,11 @@ const (
 	outKeepBytes = 64 << 10
 	// outKeepMax is the number of cached output buffers per loop.
 	outKeepMax = 64
-	// gatherFreeBytes is granted to each connection even over budget, so that ordinary split
-	// requests survive while another client exhausts it.
-	gatherFreeBytes = 4 << 10
+	// progressBytes is how much a connection must transfer to count as making progress, so that a
+	// trickle does not protect it from eviction.
+	progressBytes = 16 << 10
+	// stallTimeout is how long output may make no progress while the outbound budget is congested.
+	stallTimeout = 2 * time.Second
 	// gatherGrowth is the ratio of a gather buffer's requested capacity to the bytes received.
 	gatherGrowth = 8
 	// writevChunk is the number of slices per writev. x/sys allocates for more than 8.
@@ -58,28 +60,40 @@ const (
 	watchSlowInterval = 50 * time.Millisecond
 	// logInterval is the minimum time between log messages of one kind.
 	logInterval = 10 * time.Second
-	// backlogMax is the listen backlog that Apache RocketMQ uses.
-	backlogMax = 1024
+	// enrollingMax limits the accepted connections on their way to a loop. Each has two
+	// descriptors.
+	enrollingMax = 16
+	// acceptPause is the delay after a failed accept.
+	acceptPause = 5 * time.Millisecond
+	// memoryPerConnection derives the default connection limit from Go's memory limit. An idle
+	// connection uses about a third of it, mostly in the kernel.
+	memoryPerConnection = 16 << 10
+)
+
+const (
+	// LargeResponseBytes is the size above which a response should wait for Conn.Admit.
+	LargeResponseBytes = 512 << 10
+	// StopGrace is how long a shutdown waits for a goroutine to finish its current work.
+	StopGrace = 2 * time.Second
 )
 
 // Limits bounds the resources that clients can consume. Zero fields take their defaults.
 type Limits struct {
 	// Connections limits open connections across all listeners (peregrine.maxConnections). The
-	// default and maximum derive from RLIMIT_NOFILE; see descriptorPlan. Excess connections are
-	// closed immediately.
+	// maximum derives from the descriptor budget, and the default also from the memory limit.
+	// Excess connections are closed immediately.
 	Connections int
-	// GatheredBytes limits the total memory for incomplete frames. A connection that would exceed
-	// it is closed with ErrGatherBudget. Default 256 MiB.
+	// GatheredBytes limits the total memory for incomplete frames. Beyond it, connections are
+	// evicted with ErrGatherBudget; see ledger. The default is the process budget.
 	GatheredBytes int64
 	// OutboundSoftBytes is the pending output per connection above which IsBackedUp returns true.
 	// Default 1 MiB.
 	OutboundSoftBytes int
 	// OutboundHardBytes is the pending output per connection above which the next write closes it
-	// with ErrOutboundHard. Default 8 MiB.
+	// with ErrOutboundHard. Admitted responses do not count. Default 8 MiB.
 	OutboundHardBytes int
-	// OutboundBytes limits the total pending output and is split evenly among the loops. When it is
-	// exceeded, connections with more than an even share are closed with ErrOutboundBudget. Default
-	// 256 MiB.
+	// OutboundBytes limits the total pending output. Above half of it, large responses wait. Beyond
+	// it, connections are evicted with ErrOutboundBudget. The default is the process budget.
 	OutboundBytes int64
 	// MailboxLen limits the entries in a mailbox, excluding MailRerun. If Post has to drop a
 	// response, the connection is closed with ErrMailboxFull. Default 65,536.
@@ -113,10 +127,10 @@ func (l Limits) withDefaults() Limits {
 			*v = def
 		}
 	}
-	setInt64(&l.GatheredBytes, 256<<20)
+	setInt64(&l.GatheredBytes, budget.Process().Inbound)
 	setInt(&l.OutboundSoftBytes, 1<<20)
 	setInt(&l.OutboundHardBytes, 8<<20)
-	setInt64(&l.OutboundBytes, 256<<20)
+	setInt64(&l.OutboundBytes, budget.Process().Outbound)
 	setInt(&l.MailboxLen, 1<<16)
 	setInt(&l.MailboxBytes, 64<<20)
 	setDuration(&l.IdleTimeout, 120*time.Second)
@@ -127,27 +141,11 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// descriptorPlan derives the connection limit and listen backlog from the descriptor limit. It
-// reserves a quarter (64 to 2,048) for the store and other uses, a few per loop, and twice the
-// backlog per listener for connections that gnet has accepted but not yet registered. The backlog
-// scales with the limit so that a low limit still admits clients.
-func descriptorPlan(limit uint64, listeners, loops int) (connections, backlog int) {
+// connectionsFor returns how many connections fit into a budget of descriptors.
+func connectionsFor(descriptors, listeners, loops int) int {
 	const (
-		descriptorsMax = 1 << 24
-		perLoop        = 4 // gnet's epoll and eventfd, the waker's eventfd and its duplicate
+		perListener = 3 // the socket, the spare and a connection being refused
+		perLoop     = 4 // gnet's epoll and eventfd, the waker's eventfd and its duplicate
 	)
-	n := int(min(limit, descriptorsMax))
-	listeners = max(listeners, 1)
-	reserve := min(max(n/4, 64), 2048)
-	backlog = min(max(n/16/listeners, 8), backlogMax)
-	return max(n-reserve-2*backlog*listeners-perLoop*loops, 1), backlog
-}
-
-// descriptorLimit returns the soft RLIMIT_NOFILE, which the Go runtime raises to the hard limit.
-func descriptorLimit() uint64 {
-	var r unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &r); err != nil {
-		return 1024 // a conservative default
-	}
-	return r.Cur
+	return max(descriptors-perListener*listeners-perLoop*loops-enrollingMax, 1)
 }

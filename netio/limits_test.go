@@ -17,23 +17,6 @@ import (
 	"peregrine/internal/testutil"
 )
 
-func TestDescriptorPlanKeepsReserve(t *testing.T) {
-	for _, limit := range []uint64{64, 128, 256, 1024, 4096, 20_000, 65_536, 1 << 20, 1 << 63} {
-		for listeners := 1; listeners <= 6; listeners++ {
-			for _, loops := range []int{1, 4, eventLoopsMax} {
-				conns, backlog := descriptorPlan(limit, listeners, loops)
-				spare := int(min(limit, 1<<24)) - conns
-				if conns < 1 || backlog < 8 || backlog > backlogMax || spare < min(64+2*backlog*listeners+4*loops, int(limit)-1) {
-					t.Errorf("limit %d, %d listeners, %d loops: %d connections, backlog %d", limit, listeners, loops, conns, backlog)
-				}
-			}
-		}
-	}
-	if conns, _ := descriptorPlan(1024, 4, 4); conns < 500 {
-		t.Errorf("an ordinary limit of 1024 leaves only %d connections", conns)
-	}
-}
-
 func TestConnectionLimitRejectsEarly(t *testing.T) {
 	s := startServer(t, &scripted{}, func(o *Options) { o.Limits.Connections = 3; o.EventLoops = 2 })
 	var open []*client
@@ -78,18 +61,24 @@ func runChild(mode string) int {
 		fmt.Println(err)
 		return 3
 	}
-	if mode == "exhausted" { // use up the reserved descriptors
+	var files []*os.File
+	if mode == "exhausted" { // use up all descriptors until a line arrives
 		for {
 			f, err := os.Open(os.DevNull)
 			if err != nil {
 				break
 			}
-			defer f.Close()
+			files = append(files, f)
 		}
 	}
 	fmt.Println(s.Addrs()[0], s.MaxConnections())
 	end := make(chan struct{})
 	go func() {
+		_, _ = fmt.Scanln()
+		for _, f := range files {
+			f.Close()
+		}
+		fmt.Println("freed")
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		close(end)
 	}()
@@ -134,8 +123,6 @@ func startChild(t *testing.T, mode string) *child {
 	return ch
 }
 
-// Each rejected client waits to be closed, which bounds the connections accepted but not yet
-// counted.
 func TestMoreClientsThanDescriptorsDoNotEndTheServer(t *testing.T) {
 	ch := startChild(t, "capped")
 	open := make([]*client, ch.cap)
@@ -170,20 +157,15 @@ func TestMoreClientsThanDescriptorsDoNotEndTheServer(t *testing.T) {
 	}
 }
 
-// gnet.Rotate returns nil after EMFILE, so the server must report the cause itself.
-func TestEngineEndedByTheDescriptorLimitIsFatal(t *testing.T) {
+func TestExhaustedDescriptorsOnlyRefuseConnections(t *testing.T) {
 	ch := startChild(t, "exhausted")
-	// The dial races with the listener closing; either outcome is fine.
-	if c, err := net.DialTimeout("tcp", ch.addr, testTimeout); err == nil {
-		defer c.Close()
+	for range 5 {
+		dial(t, ch.addr).expectClosed()
 	}
-	text, _ := io.ReadAll(ch.out)
-	err := ch.Wait()
-	var exit *exec.ExitError
-	if !errors.As(err, &exit) || exit.ExitCode() != 7 {
-		t.Fatalf("the child ended with %v: %s", err, text)
+	fmt.Fprintln(ch.stdin)
+	var freed string
+	if _, err := fmt.Fscan(ch.out, &freed); err != nil {
+		t.Fatalf("the child ended: %v", err)
 	}
-	if !strings.Contains(string(text), ErrEngineEnded.Error()) || !strings.Contains(string(text), "too many open files") {
-		t.Errorf("the error does not name the cause: %s", text)
-	}
+	dial(t, ch.addr).ping(1)
 }

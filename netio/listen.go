@@ -1,136 +1,169 @@
 package netio
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
 	"os"
-	"strings"
 	"syscall"
+	"time"
 
-	"github.com/panjf2000/gnet/v2"
 	"golang.org/x/sys/unix"
 )
 
-// ProbeAddrs binds and releases all addresses and returns an error that names the first unusable
-// one. gnet's own error omits the address, and gnet leaks the listeners it has already opened.
+// ProbeAddrs returns an error that names the first address on which a server could not listen. It
+// binds without listening, so no client can connect to a socket that will not serve it.
 func ProbeAddrs(addrs []string) error {
-	var held []net.Listener
-	defer func() {
-		for _, ln := range held {
-			_ = ln.Close()
+	var seen []*net.TCPAddr
+	for _, addr := range addrs {
+		a, err := net.ResolveTCPAddr("tcp", addr)
+		if err != nil {
+			return listenError(addr, err)
 		}
-	}()
-	for i, addr := range addrs {
-		ln, err := net.Listen("tcp", addr)
-		if err == nil {
-			held = append(held, ln)
-			continue
-		}
-		switch {
-		case errors.Is(err, syscall.EADDRINUSE):
-			for _, other := range addrs[:i] {
-				if portOf(other) == portOf(addr) {
-					return fmt.Errorf("cannot listen on %s: %w by our own listener %s: use different ports", addr, ErrPortInUse, other)
-				}
+		for i, b := range seen {
+			if a.Port != 0 && a.Port == b.Port && (a.IP.Equal(b.IP) || isWildcard(a) || isWildcard(b)) {
+				return fmt.Errorf("cannot listen on %s: %w by our own listener %s: use different ports", addr, ErrPortInUse, addrs[i])
 			}
-			return fmt.Errorf("cannot listen on %s: %w: stop the process that holds it, or choose another port", addr, ErrPortInUse)
-		case errors.Is(err, syscall.EACCES):
-			return fmt.Errorf("cannot listen on %s: permission denied: ports below 1024 need privileges", addr)
-		case errors.Is(err, syscall.EADDRNOTAVAIL):
-			return fmt.Errorf("cannot listen on %s: this machine has no such address", addr)
 		}
-		return fmt.Errorf("cannot listen on %s: %w", addr, err)
+		seen = append(seen, a)
+		bound := errors.New("bound") // aborts Listen after it has chosen the family and set the options
+		_, err = listen(a, func(network, _ string, raw syscall.RawConn) (err error) {
+			failed := raw.Control(func(fd uintptr) { err = unix.Bind(int(fd), sockaddr(network, a)) })
+			return cmp.Or(failed, err, bound)
+		})
+		if !errors.Is(err, bound) {
+			return listenError(addr, err)
+		}
 	}
 	return nil
 }
 
-func portOf(addr string) string { return addr[strings.LastIndexByte(addr, ':')+1:] }
+func isWildcard(a *net.TCPAddr) bool { return a.IP == nil || a.IP.IsUnspecified() }
 
-// gnetAddrs formats the addresses for gnet. gnet identifies listeners by their address string, so
-// repeated ports 0 are spelled 0, 00, 000 and so on.
-func gnetAddrs(addrs []string) []string {
-	out := make([]string, len(addrs))
-	zeros := 0
-	for i, addr := range addrs {
-		if portOf(addr) == "0" {
-			addr += strings.Repeat("0", zeros)
-			zeros++
-		}
-		out[i] = "tcp://" + addr
+func sockaddr(network string, a *net.TCPAddr) unix.Sockaddr {
+	if network == "tcp4" {
+		sa := &unix.SockaddrInet4{Port: a.Port}
+		copy(sa.Addr[:], a.IP.To4())
+		return sa
 	}
-	return out
+	sa := &unix.SockaddrInet6{Port: a.Port}
+	if !isWildcard(a) {
+		copy(sa.Addr[:], a.IP)
+	}
+	if a.Zone == "" {
+		return sa
+	}
+	if zone, err := net.InterfaceByName(a.Zone); err == nil {
+		sa.ZoneId = uint32(zone.Index)
+	}
+	return sa
 }
 
-// configureListeners returns the bound addresses and reduces each listener's backlog. gnet uses
-// somaxconn and accepts the whole queue before registering anything, so a burst could exhaust the
-// descriptors before a loop rejects a connection.
-func (s *Server) configureListeners(eng gnet.Engine) ([]netip.AddrPort, error) {
-	bound := make([]netip.AddrPort, len(s.opts.Addrs))
-	for i, addr := range gnetAddrs(s.opts.Addrs) {
-		fd, err := eng.DupListener("tcp", strings.TrimPrefix(addr, "tcp://"))
+// listen opens a listener. Either wildcard address covers IPv4 and, if the machine has it, IPv6.
+func listen(a *net.TCPAddr, control func(string, string, syscall.RawConn) error) (net.Listener, error) {
+	if isWildcard(a) {
+		a = &net.TCPAddr{Port: a.Port}
+	}
+	config := net.ListenConfig{Control: control, KeepAlive: -1}
+	config.SetMultipathTCP(false)
+	return config.Listen(context.Background(), "tcp", a.String())
+}
+
+func listenError(addr string, err error) error {
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return fmt.Errorf("cannot listen on %s: %w: stop the process that holds it, or choose another port", addr, ErrPortInUse)
+	case errors.Is(err, syscall.EACCES):
+		return fmt.Errorf("cannot listen on %s: permission denied: ports below 1024 need privileges", addr)
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		return fmt.Errorf("cannot listen on %s: this machine has no such address", addr)
+	}
+	return fmt.Errorf("cannot listen on %s: %w", addr, err)
+}
+
+// openListeners fills s.listeners and s.bound.
+func (s *Server) openListeners() error {
+	for _, addr := range s.opts.Addrs {
+		a, err := net.ResolveTCPAddr("tcp", addr)
 		if err != nil {
-			return nil, fmt.Errorf("cannot access the listener of %s: %w", s.opts.Addrs[i], err)
+			return listenError(addr, err)
 		}
-		bound[i], err = socketAddr(fd)
-		if err == nil {
-			// On a listening socket this only changes the backlog; the duplicate is the same
-			// socket.
-			err = os.NewSyscallError("listen", unix.Listen(fd, s.backlog))
-		}
-		_ = unix.Close(fd)
+		ln, err := listen(a, nil)
 		if err != nil {
-			return nil, fmt.Errorf("cannot set up the listener of %s: %w", s.opts.Addrs[i], err)
+			return listenError(addr, err)
 		}
+		bound := *ln.Addr().(*net.TCPAddr)
+		if a.IP != nil {
+			bound.IP = a.IP // a dual-stack socket reports 0.0.0.0 as ::
+		}
+		s.listeners, s.bound = append(s.listeners, ln), append(s.bound, addrPortOf(&bound))
 	}
-	return bound, nil
+	return nil
 }
 
-// socketAddr returns the local address of a socket, with IPv4 unmapped.
-func socketAddr(fd int) (netip.AddrPort, error) {
-	sa, err := unix.Getsockname(fd)
-	if err != nil {
-		return netip.AddrPort{}, os.NewSyscallError("getsockname", err)
-	}
-	switch a := sa.(type) {
-	case *unix.SockaddrInet4:
-		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port)), nil
-	case *unix.SockaddrInet6:
-		return netip.AddrPortFrom(netip.AddrFrom16(a.Addr).Unmap(), uint16(a.Port)), nil
-	}
-	return netip.AddrPort{}, fmt.Errorf("unexpected address family %T", sa)
+// addrPortOf converts a TCP address, with IPv4 unmapped and without a zone.
+func addrPortOf(addr net.Addr) netip.AddrPort {
+	a := addr.(*net.TCPAddr).AddrPort()
+	return netip.AddrPortFrom(a.Addr().Unmap().WithZone(""), a.Port())
 }
 
-// listenerOf returns the index of the listener that accepted gc. All connections of a listener
-// share one LocalAddr pointer, which serves as the cache key.
-func (l *Loop) listenerOf(gc gnet.Conn) int {
-	addr := gc.LocalAddr()
-	for _, known := range l.locals {
-		if known.addr == addr {
-			return known.listener
-		}
-	}
-	local, err := socketAddr(gc.Fd())
-	if err != nil {
-		return 0 // the connection is broken; its first read will fail
-	}
-	found := matchListener(l.srv.bound, local)
-	l.locals = append(l.locals, localAddr{addr, found})
-	return found
+// openSpare returns a descriptor to give up when the process has no other, or nil.
+func openSpare() *os.File {
+	f, _ := os.Open("/")
+	return f
 }
 
-// matchListener returns the index of the bound address equal to local, or else of the wildcard
-// address with the same port.
-func matchListener(bound []netip.AddrPort, local netip.AddrPort) int {
-	found := 0
-	for i, b := range bound {
-		if b == local {
-			return i
-		}
-		if b.Port() == local.Port() && b.Addr().IsUnspecified() {
-			found = i
+// accept serves listener i until it is closed. If descriptors run out, it uses that of spare to
+// refuse clients, which would otherwise wait in the backlog.
+func (s *Server) accept(i int, spare *os.File) {
+	defer func() { _ = spare.Close() }()
+	for {
+		conn, err := s.listeners[i].Accept()
+		switch {
+		case err == nil:
+			s.admit(i, conn)
+			if spare == nil {
+				spare = openSpare()
+			}
+		case errors.Is(err, net.ErrClosed):
+			return
+		case spare != nil:
+			_ = spare.Close()
+			spare = nil
+		default:
+			time.Sleep(acceptPause)
 		}
 	}
-	return found
+}
+
+// admit passes conn to the next loop in turn, or closes it.
+func (s *Server) admit(listener int, conn net.Conn) {
+	peer := addrPortOf(conn.RemoteAddr())
+	refuse := func() {
+		s.connections.Add(-1)
+		s.rejected.Add(1)
+		if !s.stopping.Load() {
+			s.countClosed(ErrTooManyConnections, peer)
+		}
+		_ = conn.Close()
+	}
+	if s.connections.Add(1) > int64(s.limits.Connections) || s.stopping.Load() {
+		refuse()
+		return
+	}
+	// gnet would recycle the memory of these strings, which package net shares.
+	conn.LocalAddr().(*net.TCPAddr).Zone, conn.RemoteAddr().(*net.TCPAddr).Zone = "", ""
+	engine := s.engines[(s.turn.Add(1)-1)%uint64(len(s.engines))]
+	s.enrolling <- struct{}{}
+	s.acceptors.Go(func() {
+		defer func() { <-s.enrolling }()
+		c := &Conn{Listener: listener, Remote: peer, Source: peer}
+		// This fails if there is no descriptor for gnet's duplicate. Only OnOpen proves success.
+		if _, err := engine.EnrollContext(conn, c); err != nil || c.loop == nil {
+			refuse()
+		}
+	})
 }

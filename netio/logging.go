@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -13,15 +12,10 @@ import (
 // gnetLogger forwards gnet's log output to slog. gnet uses the logger of the latest engine for the
 // whole process.
 type gnetLogger struct {
-	log  *slog.Logger
-	rate limitedLog
-
-	mu   sync.Mutex
-	last []string // guarded by mu; recent errors, the only record of why an engine stopped
+	log    *slog.Logger
+	rate   limitedLog
+	failed func(cause string) // called when a loop exits with an error
 }
-
-// lastErrorsMax covers the errors that gnet logs for one engine failure.
-const lastErrorsMax = 4
 
 func (g *gnetLogger) write(level slog.Level, format string, args []any) {
 	if !g.log.Enabled(context.Background(), level) {
@@ -45,27 +39,14 @@ func (g *gnetLogger) Infof(format string, args ...any) { g.write(slog.LevelDebug
 func (g *gnetLogger) Warnf(format string, args ...any) { g.write(slog.LevelWarn, format, args) }
 
 func (g *gnetLogger) Errorf(format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
-	g.mu.Lock()
-	if len(g.last) == lastErrorsMax {
-		g.last = g.last[1:]
-	}
-	g.last = append(g.last, text)
-	g.mu.Unlock()
 	g.write(slog.LevelError, format, args)
+	if strings.HasPrefix(format, "engine is being shutdown") { // gnet reports this in no other way
+		g.failed(fmt.Sprintf(format, args...))
+	}
 }
 
 // Fatalf does not exit. The failure is reported through Server.Done.
 func (g *gnetLogger) Fatalf(format string, args ...any) { g.Errorf(format, args...) }
-
-func (g *gnetLogger) lastErrors() string {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if len(g.last) == 0 {
-		return "no cause given"
-	}
-	return strings.Join(g.last, "; ")
-}
 
 // limitedLog allows one message per logInterval and counts the rest. It is safe for concurrent use.
 type limitedLog struct {

@@ -1,7 +1,6 @@
 package netio
 
 import (
-	"net"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -37,14 +36,13 @@ type Loop struct {
 	inIteration      bool
 	dirty            []*Conn
 	closing          []*Conn
-	iterationBuffers []iterationBuffer
+	iterationBuffers []*Buffer // gathered frames
 	frames           uint64
 	bytesIn          uint64
 	bytesOut         uint64
 
 	outFree    []*Buffer
 	outPending int64 // sum of Conn.pending
-	outBudget  int64 // this loop's part of Limits.OutboundBytes
 	iov        [writevChunk][]byte
 	scratch    []byte
 
@@ -53,26 +51,12 @@ type Loop struct {
 	watchTimer *time.Timer
 	watchDue   time.Duration // 0: not armed
 
-	locals []localAddr
-
 	iterationsSinceDrain int
 
 	spare   []Mail
 	control atomic.Uint32 // control bits, see signal
 	mail    mailbox
 	stats   loopStats
-}
-
-// iterationBuffer is a gathered frame to release at the end of the iteration.
-type iterationBuffer struct {
-	buf  *Buffer
-	cost int64
-}
-
-// localAddr is an entry in the cache of listenerOf.
-type localAddr struct {
-	addr     net.Addr
-	listener int
 }
 
 // beginIteration marks the loop as busy; see Server.idle.
@@ -100,8 +84,8 @@ func (l *Loop) endIteration(c *Conn) {
 		l.closing = l.closing[:0]
 	}
 	for i, b := range l.iterationBuffers {
-		l.releaseGather(b.buf, b.cost)
-		l.iterationBuffers[i].buf = nil
+		PutBuffer(b)
+		l.iterationBuffers[i] = nil
 	}
 	l.iterationBuffers = l.iterationBuffers[:0]
 	l.inIteration = false
@@ -186,17 +170,11 @@ func (l *Loop) panicked(c *Conn, where string, v any) {
 	}
 }
 
-// opened creates the Conn for an accepted connection.
+// opened registers an accepted connection.
 func (l *Loop) opened(gc gnet.Conn) *Conn {
-	c := &Conn{
-		loop:       l,
-		gc:         gc,
-		Listener:   l.listenerOf(gc),
-		Remote:     remoteOf(gc),
-		lastActive: l.srv.clock.Load(),
-	}
+	c := gc.Context().(*Conn)
+	c.loop, c.gc, c.lastActive = l, gc, l.srv.clock.Load()
 	l.register(c)
-	gc.SetContext(c)
 	l.stats.accepted.Add(1)
 	l.beginIteration()
 	c.Touch()
@@ -219,11 +197,12 @@ func (l *Loop) onClose(c *Conn, reason error) {
 	if c.lingering {
 		l.waiting--
 	}
-	if c.gather != nil {
-		l.releaseGather(c.gather, c.gatherCost)
-		c.gather, c.gatherCost = nil, 0
-	}
-	l.srv.countClosed(reasonOf(reason), c.Remote)
+	PutBuffer(c.gather)
+	c.gather = nil
+	l.srv.inbound.set(c, &c.inbound, 0)
+	l.srv.outbound.set(c, &c.outbound, 0)
+	l.srv.reservedLarge.Add(-int64(c.reservedLarge))
+	l.srv.countClosed(reasonOf(reason), c.Source)
 	if l.inIteration {
 		l.callClosed(c, reason)
 		return

@@ -200,11 +200,18 @@ func (l *Loop) drain(got batch, control uint32) {
 	for i := range got.mails {
 		if m := &got.mails[i]; m.Kind == MailResponse {
 			l.writeResponse(m)
+		} else if g, evicted := m.Held.(*ledger); evicted {
+			if c := l.Conn(m.Ref); c != nil {
+				c.abandon(g.reason)
+			}
 		} else {
 			if m.Done != 0 {
 				l.EndRequests(m.Ref, m.Done)
 			}
 			l.callMail(*m)
+		}
+		if len(l.dirty) >= outKeepMax {
+			l.flush() // one message can wake thousands of connections, and Out is outside the budget
 		}
 	}
 	l.stats.inFlight.Add(-got.lostDone)
@@ -245,6 +252,7 @@ func (l *Loop) writeResponse(m *Mail) {
 			}
 		} else {
 			c.flushOut()
+			c.admitted = max(c.admitted, len(m.Buf.B))
 			sent = c.write(m.Buf.B)
 		}
 	}

@@ -18,15 +18,57 @@ func (c *Conn) IsBackedUp() bool {
 	}
 	n := c.gc.OutboundBuffered()
 	l := c.loop
-	if n+len(c.Out) <= l.srv.limits.OutboundSoftBytes && (n == 0 || l.outPending <= l.outBudget) {
+	if n+len(c.Out) <= l.srv.limits.OutboundSoftBytes && (n == 0 || !l.srv.congested()) {
 		return false
 	}
+	c.park()
+	return true
+}
+
+func (c *Conn) park() {
 	if !c.parked {
 		c.parked = true
-		l.waiting++
-		l.watch(c)
+		c.loop.waiting++
+		c.loop.watch(c)
 	}
+}
+
+// congested reports whether half of the outbound budget is used or reserved.
+func (s *Server) congested() bool {
+	return s.outbound.total.Load()+s.reservedLarge.Load() > s.outbound.limit/2
+}
+
+// Admit reports whether there is room for a response of size bytes, counting those being prepared.
+// If not, MailDrained follows as for IsBackedUp. An admitted response does not count toward the
+// hard limit.
+//
+// hot: 0 allocs.
+func (c *Conn) Admit(size int) bool {
+	if c.closed {
+		return false
+	}
+	s, ahead := c.loop.srv, c.gc.OutboundBuffered()+len(c.Out)+c.reserved
+	if c.needsRoom = size > LargeResponseBytes && s.congested(); c.needsRoom || ahead > s.limits.OutboundSoftBytes {
+		c.park()
+		return false
+	}
+	c.admitted = min(c.admitted, ahead) + size
 	return true
+}
+
+// Reserve counts an admitted response of up to size bytes while another goroutine prepares it.
+// Release, or closing c, ends the reservation.
+func (c *Conn) Reserve(size int) { c.reserve(size, size) }
+
+// Release ends a reservation of size bytes.
+func (c *Conn) Release(size int) { c.reserve(size, -size) }
+
+func (c *Conn) reserve(size, delta int) {
+	c.reserved += delta
+	if size > LargeResponseBytes {
+		c.reservedLarge += delta
+		c.loop.srv.reservedLarge.Add(int64(delta))
+	}
 }
 
 // Writev sends Out followed by parts. Small adjacent parts are merged; large ones are copied only
@@ -117,17 +159,8 @@ func (c *Conn) admitWrite() bool {
 	if c.closed || c.abandoned {
 		return false
 	}
-	n := c.gc.OutboundBuffered()
-	if n == 0 {
-		return true
-	}
-	l := c.loop
-	if n > l.srv.limits.OutboundHardBytes {
+	if c.gc.OutboundBuffered()-c.admitted > c.loop.srv.limits.OutboundHardBytes {
 		c.abandon(ErrOutboundHard)
-		return false
-	}
-	if l.outPending > l.outBudget && int64(n)*int64(l.live) > l.outBudget {
-		c.abandon(ErrOutboundBudget)
 		return false
 	}
 	return true
@@ -140,20 +173,25 @@ func (c *Conn) afterWrite(n int) bool {
 	}
 	c.loop.bytesOut += uint64(n)
 	c.lastActive = c.loop.srv.clock.Load()
-	c.updatePending()
+	c.updatePending(n)
 	return true
 }
 
-// updatePending refreshes c.pending and the loop's total from gnet.
-func (c *Conn) updatePending() {
+// updatePending refreshes c.pending and the loop's total from gnet, which was given written bytes
+// since the last call.
+func (c *Conn) updatePending(written int) {
 	n := c.gc.OutboundBuffered()
 	l := c.loop
+	if n > 0 {
+		c.outbound.advance(c.pending + written - n)
+	}
 	if n != c.pending {
 		if n < c.pending {
 			c.lastActive = l.srv.clock.Load() // the client is reading
 		}
 		l.outPending += int64(n - c.pending)
 		c.pending = n
+		l.srv.outbound.set(c, &c.outbound, int64(n))
 		l.stats.outPending.Store(l.outPending)
 	}
 	if n > 0 {

@@ -32,17 +32,17 @@ var (
 		text: "received an HTTP request on a Remoting port; " +
 			"metrics and health checks use a separate port (--http)"}
 	ErrProxyProtocol = &Reason{index: 5, label: "proxy_protocol",
-		text: "the PROXY protocol is not supported: disable it in the load balancer"}
+		text: "invalid or repeated PROXY protocol header: check the load balancer"}
 	ErrFrameLength = &Reason{index: 6, label: "frame_length",
 		text: "frame length is outside 4 to 16777212: this is not RocketMQ Remoting, or the frame is too large"}
 	ErrGatherBudget = &Reason{index: 7, label: "gather_budget",
-		text: "incomplete frames use too much memory (limit GatheredBytes)"}
+		text: "incomplete frames use too much memory and this one is large or stalled (limit GatheredBytes)"}
 	ErrFrameStalled = &Reason{index: 8, label: "frame_stalled",
 		text: "a frame stayed incomplete for too long (limit FrameTimeout)"}
 	ErrOutboundHard = &Reason{index: 9, label: "outbound_hard",
 		text: "the client is not reading its responses (limit OutboundHardBytes)"}
 	ErrOutboundBudget = &Reason{index: 10, label: "outbound_budget",
-		text: "unread responses use too much memory and this client exceeds its share (limit OutboundBytes)"}
+		text: "unread responses use too much memory and this client is the slowest to read (limit OutboundBytes)"}
 	ErrIdle = &Reason{index: 11, label: "idle", quiet: true,
 		text: "no traffic (limit IdleTimeout)"}
 	ErrTooManyConnections = &Reason{index: 12, label: "too_many_connections",

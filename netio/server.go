@@ -1,16 +1,21 @@
 package netio
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
+
+	"peregrine/internal/budget"
 )
 
 // Handler processes connections and frames. Its methods run on event loops and must not block or
@@ -44,47 +49,56 @@ type Options struct {
 	Limits     Limits
 	Logger     *slog.Logger
 	Handler    Handler
+	// TrustedProxies are the peers whose PROXY header also sets Conn.Source.
+	TrustedProxies []netip.Prefix
+	// Proxied, if set, is called on the loop when a PROXY header has changed the addresses of c,
+	// which is after Handler.Opened and before the first frame.
+	Proxied func(c *Conn)
 	// Dropped, if set, receives each accepted MailRerun, and each MailFlushed with Held, that is
 	// still undelivered when the loops exit. It runs on the engine's goroutine.
 	Dropped func(m Mail)
 }
 
-const eventLoopsMax = 256 // gnet's own bound
+const eventLoopsMax = 256
 
-// Server runs a gnet engine. It cannot be restarted.
+// Server accepts connections and serves them on one gnet engine per loop. It cannot be restarted.
 type Server struct {
 	opts    Options
 	limits  Limits
 	log     *slog.Logger
 	gnetLog *gnetLogger
 	loops   []*Loop
-	backlog int
-	bound   []netip.AddrPort // set in OnBoot
+
+	engines   []*gnet.Client
+	listeners []net.Listener
+	bound     []netip.AddrPort
+	acceptors sync.WaitGroup // accept loops and enrollments
+	enrolling chan struct{}  // semaphore of size enrollingMax
+	turn      atomic.Uint64  // selects the engine of the next connection
+
+	inbound       ledger       // incomplete frames
+	outbound      ledger       // output buffered by gnet
+	reservedLarge atomic.Int64 // sum of Conn.reservedLarge
 
 	claimMu         sync.Mutex // guards Loop.el against two loops claiming one index
 	mailboxesClosed bool       // guarded by claimMu; no new wakers are created
 	clock           atomic.Int64
-	swept           int64 // time of the last sweep; used only by OnTick
+	stalled         atomic.Int64 // see Stalled
 
 	connections atomic.Int64 // open and admitted
-	gathered    atomic.Int64 // bytes charged to Limits.GatheredBytes
 	rejected    atomic.Uint64
 	closed      [reasonCount]atomic.Uint64
 	closeLogs   [reasonCount]limitedLog
 	panicLog    limitedLog
 	wakerLog    limitedLog
 
-	engine    gnet.Engine
-	started   chan struct{}
-	startOnce sync.Once
-	done      chan struct{}
-	bootErr   error
-	err       error // set before done is closed
+	started chan struct{}
+	endOnce sync.Once
+	done    chan struct{}
+	err     error // set before done is closed
 
 	stopping atomic.Bool
 	stopOnce sync.Once
-	drainFor time.Duration // set before the engine is stopped
-	drained  func() bool
 }
 
 // New validates the options and returns a server that is not yet listening.
@@ -108,21 +122,22 @@ func New(opts Options) (*Server, error) {
 		started: make(chan struct{}),
 		done:    make(chan struct{}),
 	}
-	connections, backlog := descriptorPlan(descriptorLimit(), len(opts.Addrs), opts.EventLoops)
-	s.backlog = backlog
+	s.gnetLog.failed = func(cause string) { s.end(fmt.Errorf("%w: %s", ErrEngineEnded, cause)) }
+	s.enrolling = make(chan struct{}, enrollingMax)
+	s.inbound.limit, s.inbound.reason = s.limits.GatheredBytes, ErrGatherBudget
+	s.outbound.limit, s.outbound.reason = s.limits.OutboundBytes, ErrOutboundBudget
+	connections := connectionsFor(budget.Files().Network, len(opts.Addrs), opts.EventLoops)
 	if s.limits.Connections > connections {
 		s.log.Warn("peregrine.maxConnections exceeds the open files limit",
 			"wanted", s.limits.Connections, "used", connections, "hint", "raise ulimit -n")
 	}
-	if s.limits.Connections <= 0 || s.limits.Connections > connections {
-		s.limits.Connections = connections
+	if s.limits.Connections <= 0 {
+		s.limits.Connections = int(budget.Process().Go / memoryPerConnection)
 	}
+	s.limits.Connections = min(s.limits.Connections, connections)
 	s.clock.Store(time.Now().UnixMilli())
 	for i := range opts.EventLoops {
-		s.loops = append(s.loops, &Loop{
-			Index: i, srv: s, handler: opts.Handler,
-			outBudget: s.limits.OutboundBytes / int64(opts.EventLoops),
-		})
+		s.loops = append(s.loops, &Loop{Index: i, srv: s, handler: opts.Handler})
 	}
 	return s, nil
 }
@@ -139,41 +154,72 @@ func (s *Server) MaxConnections() int { return s.limits.Connections }
 // Addrs returns the bound addresses, in the order of Options.Addrs. Valid after Start.
 func (s *Server) Addrs() []netip.AddrPort { return s.bound }
 
-// Start listens on every address and returns once all loops are running. After an error nothing is
-// listening. ctx applies only to startup.
+// Start starts the loops and listens on every address. After an error nothing is listening. ctx
+// applies only to startup.
 func (s *Server) Start(ctx context.Context) error {
-	if err := ProbeAddrs(s.opts.Addrs); err != nil {
-		s.err = err
-		close(s.done)
+	err := cmp.Or(ctx.Err(), ProbeAddrs(s.opts.Addrs))
+	if err == nil {
+		err = s.startEngines()
+	}
+	if err == nil {
+		err = s.openListeners()
+	}
+	if err != nil {
+		s.stopOnce.Do(func() { s.stop(err) })
 		return err
 	}
-	go func() {
-		s.finish(gnet.Rotate((*engine)(s), gnetAddrs(s.opts.Addrs),
-			gnet.WithNumEventLoop(len(s.loops)),
-			gnet.WithReuseAddr(true), // allows a restart while connections are in TIME_WAIT
-			gnet.WithLoadBalancing(gnet.RoundRobin),
-			gnet.WithReadBufferCap(readBufferBytes),
-			gnet.WithWriteBufferCap(writeBufferBytes),
-			gnet.WithTCPNoDelay(gnet.TCPNoDelay),
-			gnet.WithTicker(true),
-			gnet.WithLogger(s.gnetLog)))
-	}()
-	select {
-	case <-s.started:
-		return nil
-	case <-s.done:
-		return s.err
-	case <-ctx.Done():
-		go func() { // the engine can be stopped only after it has booted
-			select {
-			case <-s.started:
-				s.Shutdown(0, nil)
-			case <-s.done:
+	for i := range s.listeners {
+		spare := openSpare()
+		s.acceptors.Go(func() { s.accept(i, spare) })
+	}
+	go s.tick()
+	close(s.started)
+	return nil
+}
+
+func (s *Server) startEngines() error {
+	for range s.loops {
+		e, err := gnet.NewClient((*engine)(s), gnet.WithReadBufferCap(readBufferBytes), gnet.WithWriteBufferCap(writeBufferBytes),
+			gnet.WithLogger(s.gnetLog))
+		if err == nil {
+			err = e.Start()
+		}
+		if err != nil {
+			return fmt.Errorf("cannot start an event loop: %w", err)
+		}
+		s.engines = append(s.engines, e)
+	}
+	return nil
+}
+
+// tick advances the coarse clock, schedules sweeps and measures stalls until the server stops.
+func (s *Server) tick() {
+	period := min(time.Second, s.limits.SweepInterval)
+	ticker := time.NewTicker(period)
+	defer ticker.Stop()
+	edges, stalls := make([]uint64, len(s.loops)), make([]time.Duration, len(s.loops))
+	for n := time.Duration(1); ; n++ {
+		select {
+		case <-s.done:
+			return
+		case <-ticker.C:
+		}
+		s.clock.Store(time.Now().UnixMilli())
+		for i, l := range s.loops {
+			stalls[i] += period
+			if e := l.stats.iterationEdges.Load(); e != edges[i] || e%2 == 0 {
+				edges[i], stalls[i] = e, 0
 			}
-		}()
-		return ctx.Err()
+			if n%(s.limits.SweepInterval/period) == 0 && l.stats.conns.Load() > 0 {
+				l.signal(controlSweep)
+			}
+		}
+		s.stalled.Store(int64(slices.Max(stalls)))
 	}
 }
+
+// Stalled returns the age of the oldest running iteration, rounded down by up to two seconds.
+func (s *Server) Stalled() time.Duration { return time.Duration(s.stalled.Load()) }
 
 // Run starts the server and waits for it to stop. It returns the error of Start or Err.
 func (s *Server) Run(ctx context.Context) error {
@@ -205,16 +251,44 @@ func (s *Server) Stopping() bool { return s.stopping.Load() }
 // mailboxes and outbound buffers are empty. It then closes all connections and waits for the engine
 // to stop. drained may be nil and is polled from one goroutine. Call Shutdown after Start has
 // returned, and not from a loop.
-func (s *Server) Shutdown(drain time.Duration, drained func() bool) {
+//
+// It returns false if a loop is still running StopGrace after the drain.
+func (s *Server) Shutdown(drain time.Duration, drained func() bool) bool {
 	s.stopOnce.Do(func() {
-		s.drainFor, s.drained = drain, drained
 		s.stopping.Store(true)
-		// With a canceled context, Stop signals the engine without polling for its exit.
-		ctx, cancel := context.WithCancel(context.Background())
-		cancel()
-		_ = s.engine.Stop(ctx)
+		// Poll, because neither drained nor gnet's outbound buffers offer a notification.
+		for deadline := time.Now().Add(drain); time.Now().Before(deadline) && !((drained == nil || drained()) && s.idle()); {
+			time.Sleep(2 * time.Millisecond)
+		}
+		go s.stop(nil)
 	})
-	<-s.done
+	select {
+	case <-s.done:
+		return true
+	case <-time.After(StopGrace):
+		return false
+	}
+}
+
+// stop closes the listeners and all connections, and ends the server with err.
+func (s *Server) stop(err error) {
+	for _, ln := range s.listeners {
+		_ = ln.Close()
+	}
+	s.acceptors.Wait()
+	s.closeMailboxes()
+	for _, e := range s.engines {
+		_ = e.Stop() // a loop's failure has been reported through gnetLogger
+	}
+	s.releaseLoops()
+	s.end(err)
+}
+
+func (s *Server) end(err error) {
+	s.endOnce.Do(func() {
+		s.err = err
+		close(s.done)
+	})
 }
 
 // idle reports whether no output is in progress. A drain begins its iteration before emptying the
@@ -231,11 +305,10 @@ func (s *Server) idle() bool {
 	return true
 }
 
-// finish cleans up after gnet.Rotate returns. The loops have exited, so it may access their state.
-func (s *Server) finish(err error) {
+// releaseLoops frees the state of the loops, which have exited.
+func (s *Server) releaseLoops() {
 	for _, l := range s.loops {
 		l.mail.mu.Lock()
-		l.mail.ended = true // already set by closeMailboxes unless the engine never ran
 		rest := l.mail.queue
 		l.mail.queue = nil
 		w := l.mail.waker
@@ -250,7 +323,7 @@ func (s *Server) finish(err error) {
 			PutBuffer(m.Buf)
 			if m.Kind == MailResponse {
 				l.stats.responsesDropped.Add(1)
-			} else if s.opts.Dropped != nil {
+			} else if _, own := m.Held.(*ledger); !own && s.opts.Dropped != nil {
 				s.opts.Dropped(m)
 			}
 		}
@@ -259,16 +332,6 @@ func (s *Server) finish(err error) {
 		}
 		l.outFree = nil
 	}
-	switch {
-	case s.bootErr != nil:
-		s.err = s.bootErr
-	case err != nil:
-		s.err = fmt.Errorf("%w: %w", ErrEngineEnded, err)
-	case !s.stopping.Load():
-		// gnet returns nil even for failures such as EMFILE from accept.
-		s.err = fmt.Errorf("%w: %s", ErrEngineEnded, s.gnetLog.lastErrors())
-	}
-	close(s.done)
 }
 
 // countClosed counts a closed connection and logs unusual reasons at a limited rate.

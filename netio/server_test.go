@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -37,22 +37,6 @@ func TestConnReportsItsListener(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestMatchListenerPrefersTheExactAddress(t *testing.T) {
-	bound := []netip.AddrPort{
-		netip.MustParseAddrPort("0.0.0.0:9876"),
-		netip.MustParseAddrPort("192.0.2.7:10911"),
-		netip.MustParseAddrPort("[::]:10909"),
-		netip.MustParseAddrPort("192.0.2.8:10911"),
-	}
-	for local, want := range map[string]int{
-		"192.0.2.9:9876": 0, "192.0.2.7:10911": 1, "192.0.2.8:10911": 3, "[2001:db8::1]:10909": 2, "192.0.2.9:10909": 2,
-	} {
-		if got := matchListener(bound, netip.MustParseAddrPort(local)); got != want {
-			t.Errorf("%s came through listener %d, want %d", local, got, want)
-		}
-	}
 }
 
 func TestAddressErrorsNameTheAddress(t *testing.T) {
@@ -202,4 +186,48 @@ func TestIterationWrittenFollowsWrite(t *testing.T) {
 	c.expect(frameOf(2, 16))
 	close(received)
 	testutil.Eventually(t, "IterationWritten to run", func() bool { return !armed.Load() })
+}
+
+func TestWildcardListensOnEveryFamily(t *testing.T) {
+	hosts := []string{"127.0.0.1"}
+	if ln, err := net.Listen("tcp6", "[::1]:0"); err == nil { // otherwise this tests the fallback
+		ln.Close()
+		hosts = append(hosts, "[::1]")
+	}
+	s := startServer(t, &scripted{}, func(o *Options) { o.Addrs = []string{"0.0.0.0:0", "[::]:0"} })
+	for _, addr := range s.Addrs() {
+		for _, host := range hosts {
+			dial(t, fmt.Sprintf("%s:%d", host, addr.Port())).ping(1)
+		}
+		if err := ProbeAddrs([]string{addr.String()}); !errors.Is(err, ErrPortInUse) {
+			t.Errorf("probing %v: %v", addr, err)
+		}
+	}
+}
+
+func TestProbeAcceptsNoConnection(t *testing.T) {
+	addr := strings.Replace(freePort(t), "127.0.0.1", "127.0.0.77", 1) // no other test listens there
+	var done atomic.Bool
+	go func() {
+		defer done.Store(true)
+		for range 2000 {
+			_ = ProbeAddrs([]string{addr})
+		}
+	}()
+	for !done.Load() {
+		if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Fatalf("dial: %v", err)
+		}
+	}
+}
+
+func TestStuckLoopIsNoticedAndAbandoned(t *testing.T) {
+	release := make(chan struct{})
+	defer close(release)
+	s := startServer(t, &scripted{frame: func(*Conn, []byte) { <-release }}, func(o *Options) { o.Limits.SweepInterval = time.Millisecond })
+	dial(t, s.addr).send(requestOfSize(1))
+	testutil.Eventually(t, "the stall to show", func() bool { return s.Stalled() > 200*time.Millisecond })
+	if s.Shutdown(0, nil) {
+		t.Error("Shutdown reported success")
+	}
 }

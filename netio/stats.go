@@ -43,7 +43,7 @@ func (l *Loop) publish() {
 type Stats struct {
 	Connections int64  // open now
 	Accepted    uint64 // opened since the start
-	Rejected    uint64 // closed in OnOpen: over the cap, or while stopping
+	Rejected    uint64 // closed at once: over the limit, without a descriptor, or while stopping
 	Closed      map[string]uint64
 	Iterations  uint64
 	Frames      uint64
@@ -66,7 +66,7 @@ type Stats struct {
 func (s *Server) Stats() Stats {
 	st := Stats{
 		Rejected:      s.rejected.Load(),
-		GatheredBytes: s.gathered.Load(),
+		GatheredBytes: s.inbound.total.Load(),
 		Closed:        make(map[string]uint64, reasonCount),
 	}
 	for i, r := range reasons {

@@ -16,7 +16,7 @@ func (l *Loop) sweep() {
 		switch {
 		case now-c.lastActive > idle:
 			c.abandon(ErrIdle)
-		case (c.gather != nil || c.prefixLen > 0) && now-c.gatherSince > stalled:
+		case (c.gather != nil || c.prefixLen > 0 || c.proxyHeader != nil) && now-c.gatherSince > stalled:
 			c.abandon(ErrFrameStalled)
 		}
 	}
@@ -63,13 +63,15 @@ func (l *Loop) checkWatched() {
 		if c.closed {
 			continue
 		}
-		c.updatePending() // c.watched is still set, so c is not added twice
+		c.updatePending(0) // c.watched is still set, so c is not added twice
 		switch {
 		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
 			c.abandon(c.reason)
+		case c.pending > progressBytes && l.srv.congested() && sinceStart()-c.outbound.progressed.Load() > int64(stallTimeout):
+			c.abandon(ErrOutboundBudget)
 		case c.parked && !c.closing && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
-			(c.pending == 0 || l.outPending <= l.outBudget):
-			c.parked = false
+			(c.pending == 0 && !c.needsRoom || !l.srv.congested()):
+			c.parked, c.needsRoom = false, false
 			l.waiting--
 			l.callMail(Mail{Kind: MailDrained, Ref: c.Ref})
 		}

@@ -29,7 +29,7 @@ type waker struct {
 type notifier interface{ notify() }
 
 // notify schedules l.Run through gnet, which allocates. It fails only after the engine has stopped,
-// when Server.finish releases the remaining mail.
+// when Server.releaseLoops releases the remaining mail.
 func (l *Loop) notify() { _ = l.el.Execute(context.Background(), l) }
 
 // notify makes the eventfd readable. It never blocks.

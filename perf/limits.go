@@ -4,7 +4,6 @@ import "time"
 
 // HTTP server limits. They are low because it serves only operators and scrapers.
 const (
-	connectionsMax    = 64               // excess connections are closed immediately
 	headerBytesMax    = 16 << 10         // larger request headers get status 431
 	readHeaderTimeout = 5 * time.Second  // for reading a request
 	idleTimeout       = 60 * time.Second // between requests on a connection

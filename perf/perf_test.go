@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"peregrine/internal/budget"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -326,7 +328,7 @@ func TestConnectionsAreBounded(t *testing.T) {
 			c.Close()
 		}
 	}()
-	for range connectionsMax {
+	for range budget.Files().HTTP {
 		c, err := net.Dial("tcp", s.Addr())
 		if err != nil {
 			t.Fatal(err)
@@ -347,9 +349,9 @@ func TestConnectionsAreBounded(t *testing.T) {
 	defer extra.Close()
 	_ = extra.SetReadDeadline(time.Now().Add(5 * time.Second))
 	if n, err := extra.Read(make([]byte, 1)); err == nil || n > 0 {
-		t.Errorf("connection number %d was served", connectionsMax+1)
+		t.Errorf("connection number %d was served", budget.Files().HTTP+1)
 	} else if ne, ok := err.(net.Error); ok && ne.Timeout() {
-		t.Errorf("connection number %d was left hanging", connectionsMax+1)
+		t.Errorf("connection number %d was left hanging", budget.Files().HTTP+1)
 	}
 }
 

@@ -15,6 +15,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+
+	"peregrine/internal/budget"
 )
 
 // Special values of Options.Addr: Off disables the server, and DefaultAddr is the usual address.
@@ -110,11 +112,11 @@ func (s *Server) Close(ctx context.Context) error {
 	return err
 }
 
-// countConnections is the ConnState hook that enforces connectionsMax.
+// countConnections is the ConnState hook that closes connections beyond the descriptor budget.
 func (s *Server) countConnections(c net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
-		if s.openCount.Add(1) > connectionsMax {
+		if s.openCount.Add(1) > int64(budget.Files().HTTP) {
 			_ = c.Close() // net/http still reports StateClosed
 		}
 	case http.StateClosed, http.StateHijacked:

@@ -5,8 +5,6 @@ import "time"
 const (
 	// recordOverheadMax is the allowance on top of maxMessageSize for header, topic and properties.
 	recordOverheadMax = 64 << 10
-	// openFilesMax bounds the cached descriptors of queue files and unmapped log files together.
-	openFilesMax = 512
 	// tickInterval is the period of the disk check, the hot window update and the checkpoint write.
 	tickInterval = time.Second
 	// paceTicks is the window over which the append rate is measured to predict disk usage.

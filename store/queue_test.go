@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -49,7 +50,7 @@ func TestManyQueuesAreCheap(t *testing.T) {
 		}
 	}
 	mustDispatch(t, s, 0)
-	if files, _ := fsys.Open(); files > openFilesMax+commitlog.AllocateAheadFiles+64 {
+	if files, _ := fsys.Open(); files > budget.Files().FileCache+commitlog.AllocateAheadFiles+64 {
 		t.Errorf("%d files are open", files)
 	}
 	next := fsys.Kill()
@@ -96,7 +97,7 @@ func TestFilesNeedNoMappingOfTheirOwn(t *testing.T) {
 	if n := len(s.log.Segments()); n < 15 {
 		t.Errorf("%d log files", n)
 	}
-	if moreFiles > files+openFilesMax || moreMappings > mappings {
+	if moreFiles > files+budget.Files().FileCache || moreMappings > mappings {
 		t.Errorf("%d files and %d mappings are open, %d and %d with few queues and one log file", moreFiles, moreMappings, files, mappings)
 	}
 }

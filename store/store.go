@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
@@ -53,7 +54,7 @@ type Store struct {
 func open(
 	fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress),
 ) (*Store, error) {
-	env := base.NewEnv(fsys, set, logger, openFilesMax)
+	env := base.NewEnv(fsys, set, logger, budget.Files().FileCache)
 	dir, err := datadir.Open(env)
 	if err != nil {
 		return nil, err

@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"math"
 	"reflect"
 	"strconv"
 )
@@ -14,11 +15,19 @@ type defaulter interface{ setDefaults() }
 // and other scalars, and leaves Java's defaults for null or absent members. dst does not alias src.
 // All errors match ErrBody.
 func DecodeBody(src []byte, dst any) error {
+	return decodeJSON(src, dst, BodyElementsMax, bodyMemoryPerByte*len(src)+bodyMemoryFree)
+}
+
+// DecodeFile is DecodeBody without the limits on elements. It is for state files, which must load
+// whatever their size.
+func DecodeFile(src []byte, dst any) error { return decodeJSON(src, dst, math.MaxInt, math.MaxInt) }
+
+func decodeJSON(src []byte, dst any, elements, memory int) error {
 	standard, err := StandardJSON(src)
 	if err != nil {
 		return err
 	}
-	var r bodyReader
+	r := bodyReader{elements: elements, memory: memory}
 	var scratch []byte
 	if bytes.IndexByte(standard, '\\') >= 0 {
 		scratch = make([]byte, len(standard)+wordBytes)
@@ -31,13 +40,15 @@ func DecodeBody(src []byte, dst any) error {
 type bodyReader struct {
 	scan     jsonScanner
 	types    map[reflect.Type][]bodyField
-	elements int
+	elements int // still allowed
+	memory   int // bytes still allowed for them
 }
 
-// count charges one array element or map entry against BodyElementsMax.
-func (r *bodyReader) count() error {
-	if r.elements++; r.elements > BodyElementsMax {
-		return bodyError("more than %d elements", BodyElementsMax)
+// count charges one array element or map entry of the given size.
+func (r *bodyReader) count(size uintptr) error {
+	r.elements--
+	if r.memory -= int(size); r.elements < 0 || r.memory < 0 {
+		return bodyError("too many elements")
 	}
 	return nil
 }
@@ -100,6 +111,11 @@ func setScalar(v reflect.Value, text []byte, name string) error {
 			return bodyError("%s is not a number: %.64q", name, text)
 		}
 		v.SetFloat(f)
+	case reflect.Struct: // an object key, which StandardJSON has quoted
+		if bytes.Contains(text, []byte(`"$ref":`)) {
+			return bodyError("%s contains a reference", name)
+		}
+		return DecodeBody(text, v.Addr().Interface())
 	default:
 		panic("BUG: wire: unsupported body type " + v.Type().String())
 	}
@@ -159,7 +175,7 @@ func (r *bodyReader) table(v reflect.Value, name string) error {
 			v.Set(table)
 			return nil
 		}
-		if err := r.count(); err != nil {
+		if err := r.count(t.Key().Size() + t.Elem().Size()); err != nil {
 			return err
 		}
 		key := reflect.New(t.Key()).Elem()
@@ -178,24 +194,22 @@ func (r *bodyReader) list(v reflect.Value, name string) error {
 	if !r.scan.open('[') {
 		return bodyError("%s is not a list", name)
 	}
-	list := reflect.MakeSlice(v.Type(), 0, 0)
+	v.Set(reflect.MakeSlice(v.Type(), 0, 0))
 	if r.scan.open(']') {
-		v.Set(list)
 		return nil
 	}
 	for {
-		if err := r.count(); err != nil {
+		if err := r.count(v.Type().Elem().Size()); err != nil {
 			return err
 		}
-		item := reflect.New(v.Type().Elem()).Elem()
-		if err := r.value(item, name); err != nil {
+		v.Grow(1)
+		v.SetLen(v.Len() + 1)
+		if err := r.value(v.Index(v.Len()-1), name); err != nil {
 			return err
 		}
-		list = reflect.Append(list, item)
 		switch {
 		case r.scan.open(','):
 		case r.scan.open(']'):
-			v.Set(list)
 			return nil
 		default:
 			return bodyError("%s: expected ',' or ']'", name)

@@ -108,6 +108,19 @@ func (w *bodyWriter) text(s string) {
 	w.dst = append(appendEscaped(w.dst, s), '"')
 }
 
+// key writes a map key. The two that are special in the dialect are escaped, so that StandardJSON
+// reads them as data.
+func (w *bodyWriter) key(s string) {
+	switch s {
+	case "$ref":
+		w.dst = append(w.dst, `"\u0024ref"`...)
+	case "@type":
+		w.dst = append(w.dst, `"\u0040type"`...)
+	default:
+		w.text(s)
+	}
+}
+
 // float always writes a fractional part, like Double.toString. NaN and infinities become null.
 func (w *bodyWriter) float(f float64) {
 	if math.IsNaN(f) || math.IsInf(f, 0) {
@@ -177,7 +190,7 @@ func (w *bodyWriter) table(v reflect.Value) {
 		}
 		switch key.Kind() {
 		case reflect.String:
-			w.text(key.String())
+			w.key(key.String())
 		case reflect.Struct:
 			w.object(key) // invalid JSON, but the only form that 5.5.0 clients accept
 		default:

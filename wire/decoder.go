@@ -45,6 +45,18 @@ func (d *Decoder) Decode(frame []byte, c *Command) error {
 	return nil
 }
 
+// Release drops the decoder's references to earlier frames, which would keep them in memory. It
+// invalidates the last Command.
+//
+// hot: 0 allocs.
+func (d *Decoder) Release() {
+	clear(d.ext[:cap(d.ext)])
+	d.json, d.send = jsonScanner{}, SendMessageHeader{}
+	if cap(d.scratch) > scratchKeepBytes {
+		d.scratch = nil
+	}
+}
+
 // headerOf returns the encoding and header of a frame.
 func headerOf(frame []byte) (Encoding, []byte, error) {
 	if len(frame) < FrameLengthMin || len(frame) > FrameLengthMax {

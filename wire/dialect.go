@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 )
 
 // ErrBody matches every error about an undecodable body. The connection remains usable.
@@ -25,7 +26,9 @@ func bodyError(format string, args ...any) error {
 // Other input only loses its white space. Depth, size and work are limited (limits.go), and
 // circular references are rejected. All errors match ErrBody. The result does not alias src.
 func StandardJSON(src []byte) ([]byte, error) {
-	s := standardizer{src: src, out: make([]byte, 0, len(src)+len(src)/8), outMax: max(2*len(src), StandardJSONBytesMax)}
+	s := standardizer{src: src, out: make([]byte, 0, len(src)+len(src)/8)}
+	s.outMax = 2*len(src) + min(refBytesPerByte*len(src), refOutputBytesMax)
+	s.scanLeft = min(refBytesPerByte*len(src), refScanBytesMax)
 	if err := s.value(0); err != nil {
 		return nil, err
 	}
@@ -37,12 +40,12 @@ func StandardJSON(src []byte) ([]byte, error) {
 
 // standardizer copies a body to out, value by value.
 type standardizer struct {
-	src     []byte
-	pos     int
-	out     []byte
-	outMax  int
-	inKey   bool // object keys must not nest, since escapes would double at each level
-	scanned int  // bytes scanned to resolve references
+	src      []byte
+	pos      int
+	out      []byte
+	outMax   int
+	inKey    bool // object keys must not nest, since escapes would double at each level
+	scanLeft int  // bytes that may still be read to find and copy the targets of references
 }
 
 func (s *standardizer) fail(what string) error { return bodyError("%s at byte %d", what, s.pos) }
@@ -281,7 +284,11 @@ func (s *standardizer) find(path string) (position int, ok bool) {
 		path = rest
 	}
 	scan.peek()
-	return scan.pos, true
+	position = scan.pos
+	// The target is charged before it is copied, and whether or not the copy is kept.
+	err := scan.skipValue()
+	s.scanLeft -= scan.pos
+	return position, err == nil && s.scanLeft >= 0
 }
 
 // pathStep splits off the first element of a path: a name, or an index if name is empty.
@@ -297,7 +304,7 @@ func pathStep(path string) (name string, index int, rest string, ok bool) {
 		}
 		return string(b), -1, path[i:], len(b) > 0
 	}
-	end := bytes.IndexByte([]byte(path), ']')
+	end := strings.IndexByte(path, ']')
 	if path[0] != '[' || end < 2 {
 		return "", 0, "", false
 	}
@@ -319,7 +326,6 @@ func (s *standardizer) enter(scan *jsonScanner, name string, index int) bool {
 		return false
 	}
 	for i := 0; ; i++ {
-		before := scan.pos
 		if scan.peek() == closing {
 			return false
 		}
@@ -342,9 +348,6 @@ func (s *standardizer) enter(scan *jsonScanner, name string, index int) bool {
 			return false
 		}
 		if !scan.open(',') {
-			return false
-		}
-		if s.scanned += scan.pos - before; s.scanned > RefScanBytesMax {
 			return false
 		}
 	}

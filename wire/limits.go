@@ -20,12 +20,21 @@ const (
 	// BodyElementsMax bounds the list items and map entries in one JSON body, because `{},` of 3
 	// bytes can cost 100 in memory. A full frame of real topic configurations has about 150,000.
 	BodyElementsMax = 1 << 18
-	// RefScanBytesMax limits the bytes scanned to resolve "$ref" in one body. An old client's
-	// heartbeat with a hundred references needs about 2 MiB.
-	RefScanBytesMax = 16 << 20
-	// StandardJSONBytesMax limits the output of StandardJSON, which references can inflate. Input
-	// larger than a frame, such as a local file, may expand to twice its size.
-	StandardJSONBytesMax = 2 * MaxFrameSize
+	// The elements of a decoded body may take bodyMemoryPerByte times its size, plus bodyMemoryFree
+	// bytes.
+	bodyMemoryPerByte = 4
+	bodyMemoryFree    = 1 << 20
+	// refScanBytesMax limits the bytes read to resolve "$ref" in one body, and refOutputBytesMax
+	// its growth beyond twice its size. An old client's heartbeat with a hundred references reads
+	// about 2 MiB. Both are also limited to refBytesPerByte times the size of the body.
+	refScanBytesMax   = 16 << 20
+	refOutputBytesMax = 1 << 20
+	refBytesPerByte   = 512
+	// SubscriptionBytesMax limits a filter expression, which an event loop may have to parse.
+	SubscriptionBytesMax = 64 << 10
+	// registrationRatioMax limits the inflation of a compressed registration. Long topic names that
+	// differ only in a counter reach about 60.
+	registrationRatioMax = 128
 	// RegistrationBytesMax limits the inflated size of a compressed registration. A topic takes
 	// about 60 bytes.
 	RegistrationBytesMax = 64 << 20

@@ -47,7 +47,8 @@ func DecodeRegistration(body []byte, compressed bool) (*RegisterBrokerBody, erro
 	if err != nil {
 		return nil, bodyError("registration: %v", err)
 	}
-	p := packedReader{limited: io.LimitedReader{R: stream, N: RegistrationBytesMax}}
+	size := min(registrationRatioMax*int64(len(body)), RegistrationBytesMax)
+	p := packedReader{limited: io.LimitedReader{R: stream, N: size}}
 	if err := p.registration(&r); err != nil {
 		return nil, bodyError("registration: %v", err)
 	}
@@ -87,6 +88,9 @@ func (p *packedReader) text() ([]byte, error) {
 	p.piece.Reset()
 	if _, err := io.CopyN(&p.piece, &p.limited, int64(n)); err != nil {
 		return nil, errPacked
+	}
+	if bytes.Contains(p.piece.Bytes(), []byte(`"$ref"`)) {
+		return nil, errPacked // no broker writes one here, and its expansion would multiply with zlib's
 	}
 	return p.piece.Bytes(), nil
 }

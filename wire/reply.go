@@ -8,7 +8,8 @@ type Reply struct {
 	Remark string
 	Header any // nil or a struct (or pointer to one) with `wire` tags
 	Body   []byte
-	None   bool // send no response
+	None   bool  // send no response
+	Cause  Cause // see Error
 }
 
 // AppendReply appends r to dst as a response frame, unless r.None is set. The body is copied.
@@ -23,6 +24,32 @@ func AppendReply(dst []byte, enc Encoding, opaque int32, r *Reply) []byte {
 type Error struct {
 	Code   ResponseCode
 	Remark string
+	Cause  Cause // set if flow control rejected the request; not sent
+}
+
+// Cause identifies the limit behind a flow-control rejection. The zero value means none.
+type Cause uint8
+
+// Causes. All are below CauseCount.
+const (
+	CauseDispatchLag Cause = iota + 1
+	CauseUnflushed
+	CausePendingAcks
+	CauseControlQueue
+	CauseColdReads
+	CauseHeldPulls
+	CauseOutbound
+	CauseCount
+)
+
+// String returns the label for logs and metrics.
+func (c Cause) String() string {
+	return [CauseCount]string{"", "dispatch_lag", "unflushed", "pending_acks", "control_queue", "cold_reads", "held_pulls", "outbound"}[c]
+}
+
+// Busy returns a SYSTEM_BUSY error. The remark should name the limit.
+func Busy(cause Cause, remark string) *Error {
+	return &Error{Code: ResponseSystemBusy, Remark: remark, Cause: cause}
 }
 
 // NewError returns an Error with the given code and remark.
@@ -31,7 +58,7 @@ func NewError(code ResponseCode, remark string) *Error { return &Error{Code: cod
 func (r *Error) Error() string { return r.Remark }
 
 // Reply converts the error to a response.
-func (r *Error) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark} }
+func (r *Error) Reply() Reply { return Reply{Code: r.Code, Remark: r.Remark, Cause: r.Cause} }
 
 // ReplyOf converts err to a response. Errors that do not wrap an *Error become SYSTEM_ERROR, with
 // their text as the remark.

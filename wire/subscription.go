@@ -2,7 +2,6 @@ package wire
 
 import (
 	"errors"
-	"slices"
 	"strings"
 
 	"peregrine/internal/message"
@@ -12,12 +11,16 @@ import (
 var (
 	ErrSubscriptionSplit = errors.New("subString split error")
 	ErrSubscriptionEmpty = errors.New("expression can't be null")
+	ErrSubscriptionSize  = errors.New("the expression is longer than 64 KiB")
 )
 
 // BuildSubscription parses a filter expression (FilterAPI.build of 5.x). For ExpressionTag, the
 // default type, it is a list of tags separated by `||`, and empty means SubscribeAll. Expressions
 // of other types are kept as is and must not be empty. SubVersion is left 0.
 func BuildSubscription(topic, expression, expressionType string) (SubscriptionData, error) {
+	if len(expression) > SubscriptionBytesMax {
+		return SubscriptionData{}, ErrSubscriptionSize
+	}
 	s := SubscriptionData{Topic: topic, SubString: expression, ExpressionType: expressionType, CodeSet: []int32{}, TagsSet: []string{}}
 	if expressionType != "" && expressionType != ExpressionTag {
 		if expression == "" {
@@ -30,21 +33,19 @@ func BuildSubscription(topic, expression, expressionType string) (SubscriptionDa
 		s.SubString = SubscribeAll
 		return s, nil
 	}
+	tags, codes := map[string]bool{}, map[int32]bool{}
 	onlySeparators := true
 	for tag := range strings.SplitSeq(expression, "||") {
 		onlySeparators = onlySeparators && tag == ""
 		// Java's String.trim removes all characters up to U+0020.
 		tag = strings.TrimFunc(tag, func(r rune) bool { return r <= ' ' })
-		if tag == "" {
+		if tag == "" || tags[tag] {
 			continue
 		}
-		code := message.JavaHash([]byte(tag))
-		if !slices.Contains(s.CodeSet, code) {
-			s.CodeSet = append(s.CodeSet, code)
-		} else if slices.Contains(s.TagsSet, tag) {
-			continue
+		tags[tag], s.TagsSet = true, append(s.TagsSet, tag)
+		if code := message.JavaHash([]byte(tag)); !codes[code] {
+			codes[code], s.CodeSet = true, append(s.CodeSet, code)
 		}
-		s.TagsSet = append(s.TagsSet, tag)
 	}
 	if onlySeparators {
 		return SubscriptionData{}, ErrSubscriptionSplit

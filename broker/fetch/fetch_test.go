@@ -157,3 +157,29 @@ func TestParkedPullWakesForAMatchAndIsRevalidated(t *testing.T) {
 		t.Errorf("Revalidate = %d, %v on a write-only broker", forbidden, err)
 	}
 }
+
+func TestRejectedPullCreatesNoGroup(t *testing.T) {
+	f := open(t, faultfs.New())
+	for want, h := range map[wire.ResponseCode]*wire.PullMessageHeader{
+		wire.ResponseTopicNotExist:           brokertest.PullHeader("Missing", 0, 0, "*"),
+		wire.ResponseInvalidParameter:        brokertest.PullHeader("T", 999, 0, "*"),
+		wire.ResponseSubscriptionParseFailed: brokertest.PullHeader("T", 0, 0, strings.Repeat("a||", wire.SubscriptionBytesMax)),
+		wire.ResponseSubscriptionNotExist:    {Topic: []byte("T")},
+	} {
+		h.ConsumerGroup = []byte("New")
+		if _, err := f.Accept(h, false, new(Request)); err == nil || err.Code != want || f.groups.Find("New") != nil {
+			t.Errorf("want code %d and no group, got %v and %v", want, err, f.groups.Find("New"))
+		}
+	}
+}
+
+func TestRequestedCountDoesNotExtendTheScan(t *testing.T) {
+	f := open(t, faultfs.New())
+	f.put(strings.Repeat("a", 1000))
+	h := brokertest.PullHeader("T", 0, 0, "b")
+	h.MaxMsgNums = 1<<31 - 1
+	var res Result
+	if err := f.Scan(f.accept(h), store.Blocking, &res); err != nil || res.Next != 800 {
+		t.Errorf("scanned %d units, %v", res.Next, err)
+	}
+}

@@ -9,6 +9,9 @@ const (
 	// scanAttemptsMax bounds the attempts of a blocking scan that races with retention.
 	scanAttemptsMax = 3
 
+	// scanUnitsMax bounds the units that one pull examines, whatever the settings.
+	scanUnitsMax = 1 << 16
+
 	// unitBytes is the size of a ConsumeQueue unit, in which maxFilterMessageSize is counted.
 	unitBytes = 20
 

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
+	"peregrine/broker/names"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -18,6 +19,9 @@ type Request struct {
 	Offset  message.QueueOffset
 	Count   int           // maximum number of messages
 	Suspend time.Duration // how long to wait if there are none; 0 means respond at once
+	// MaxBytes, if not 0, is the largest first message that a Blocking scan may copy; see
+	// ErrTooLarge.
+	MaxBytes int
 
 	TopicSysFlag, GroupSysFlag int32 // for the response
 
@@ -33,6 +37,14 @@ type Request struct {
 
 // Queue returns the queue that r reads.
 func (r *Request) Queue() *store.Queue { return r.queue }
+
+// FilterBytes returns the memory that keeping r retains besides r itself.
+func (r *Request) FilterBytes() int {
+	if !r.inline {
+		return 0
+	}
+	return r.filter.CodeBytes()
+}
 
 // Values of forbiddenType in a NO_PERMISSION response (ForbiddenType in 5.5.0).
 const (
@@ -56,20 +68,19 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission,
 			"the broker["+s.config.Load().BrokerIP1+"] for lite pull consumer is forbidden")
 	}
-	group := s.groups.Lookup(h.ConsumerGroup)
-	if group == nil {
-		if group = s.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
-			return 0, wire.NewError(wire.ResponseSubscriptionGroupNotExist,
-				"subscription group ["+string(h.ConsumerGroup)+"] does not exist, \n"+topics.Hint)
+	// A new group is created only after all checks, so that a rejected pull leaves no state.
+	group, groupConfig := s.groups.Lookup(h.ConsumerGroup), &newGroupConfig
+	if group != nil {
+		groupConfig = group.Config()
+		if forbidden, err = checkGroupPull(group); err != nil {
+			return forbidden, err
 		}
-	}
-	groupConfig := group.Config()
-	if forbidden, err = checkGroupPull(group); err != nil {
-		return forbidden, err
+	} else if !s.groups.AutoCreates(string(h.ConsumerGroup)) {
+		return 0, noGroup(h.ConsumerGroup)
 	}
 	topic := s.topics.Lookup(h.Topic)
 	if topic == nil {
-		return 0, wire.NewError(wire.ResponseTopicNotExist, "topic["+string(h.Topic)+"] not exist, apply first please! \n"+topics.Hint)
+		return 0, noTopic(h.Topic)
 	}
 	config := topic.Config()
 	if forbidden, err = checkTopicPull(topic, h.QueueID); err != nil {
@@ -84,7 +95,12 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 	if err != nil {
 		return forbidden, err
 	}
-	r.group, r.topic = group, topic
+	if group == nil {
+		if group = s.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
+			return 0, noGroup(h.ConsumerGroup)
+		}
+	}
+	r.group, r.topic, r.MaxBytes = group, topic, 0
 	r.queue, r.filter = topic.Queue(message.QueueID(h.QueueID)), f
 	r.Offset, r.Count, r.subVersion = message.QueueOffset(h.QueueOffset), int(h.MaxMsgNums), h.SubVersion
 	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
@@ -96,6 +112,18 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 	return 0, nil
 }
 
+// newGroupConfig holds the settings of an auto-created group. It is read-only.
+var newGroupConfig = wire.NewSubscriptionGroupConfig("")
+
+func noGroup(name []byte) *wire.Error {
+	return wire.NewError(wire.ResponseSubscriptionGroupNotExist,
+		"subscription group ["+names.Quote(string(name))+"] does not exist, \n"+topics.Hint)
+}
+
+func noTopic(name []byte) *wire.Error {
+	return wire.NewError(wire.ResponseTopicNotExist, "topic["+names.Quote(string(name))+"] not exist, apply first please! \n"+topics.Hint)
+}
+
 // Revalidate repeats the permission checks for a pull that has waited, and refreshes its filter. A
 // stale filter would skip messages that the group has subscribed to in the meantime.
 func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
@@ -104,6 +132,12 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	}
 	if forbidden, err = checkGroupPull(r.group); err != nil {
 		return forbidden, err
+	}
+	if r.queue.Gone() {
+		if s.topics.Lookup(r.topic.NameBytes()) != r.topic {
+			return 0, noTopic(r.topic.NameBytes())
+		}
+		r.queue = r.topic.Queue(r.queue.ID())
 	}
 	if forbidden, err = checkTopicPull(r.topic, int32(r.queue.ID())); err != nil || r.inline {
 		return forbidden, err
@@ -145,9 +179,12 @@ func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *w
 // inlineFilter compiles the expression in the request.
 func (s *Service) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Error) {
 	if len(h.ExpressionType) > 0 && string(h.ExpressionType) != filter.ExpressionTag {
-		return nil, noPropertyFilter(string(h.ExpressionType))
+		return nil, noPropertyFilter(names.Quote(string(h.ExpressionType)))
 	}
 	f, err := s.filters.Tags(h.Subscription)
+	if err == wire.ErrSubscriptionSize {
+		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed: "+err.Error())
+	}
 	if err != nil {
 		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
 	}

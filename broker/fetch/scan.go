@@ -29,6 +29,15 @@ type Result struct {
 	statsKey []byte
 }
 
+// ErrTooLarge means that the next message exceeds Request.MaxBytes. Result.Bytes is its size.
+var ErrTooLarge = errors.New("fetch: the message exceeds the reserved size")
+
+// BatchBytes returns the size limit of a result with more than one message.
+func (s *Service) BatchBytes() int {
+	cfg := s.config.Load()
+	return min(max(cfg.MaxTransferBytesOnMessageInMemory, cfg.MaxTransferBytesOnMessageInDisk, 1), pullBodyMax)
+}
+
 // Scan reads the messages of an accepted request, in commit log format, into res. If an
 // administrator has reset the group's offset, it returns that offset instead.
 //
@@ -82,9 +91,10 @@ func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 //
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err error) {
-	cfg, wanted := s.config.Load(), max(r.Count, 1)
+	cfg := s.config.Load()
+	wanted := max(min(r.Count, max(cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferCountOnMessageInDisk)), 1)
 	memoryFrom := s.store.Wrote() - message.PhyOffset(s.MemoryWindow())
-	scanMax := message.QueueOffset(max(cfg.MaxFilterMessageSize/unitBytes, r.Count))
+	scanMax := message.QueueOffset(min(max(cfg.MaxFilterMessageSize/unitBytes, wanted), scanUnitsMax))
 	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
 	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
 	for c.Next() {
@@ -101,6 +111,8 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 			break
 		}
 		switch {
+		case mode == store.Blocking && res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes:
+			res.Bytes, err = int(u.Size), ErrTooLarge
 		case mode == store.Blocking:
 			err = res.addCopy(r.queue, c.Offset(), u)
 		case s.store.IsHot(u.Phy):

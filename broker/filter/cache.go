@@ -9,8 +9,7 @@ import (
 const (
 	// CachedExpressionsMax bounds a Cache.
 	CachedExpressionsMax = 1024
-	// CachedExpressionBytesMax is the longest expression that is cached. A pull can carry
-	// megabytes.
+	// CachedExpressionBytesMax is the longest expression that is cached.
 	CachedExpressionBytesMax = 2048
 )
 
@@ -33,6 +32,9 @@ func NewCache() *Cache {
 func (c *Cache) Tags(expression []byte) (*Matcher, error) {
 	if len(expression) == 0 || len(expression) == 1 && expression[0] == '*' {
 		return &everything, nil
+	}
+	if len(expression) > wire.SubscriptionBytesMax {
+		return nil, wire.ErrSubscriptionSize
 	}
 	c.mu.RLock()
 	m := c.matchers[string(expression)]

@@ -56,6 +56,9 @@ func (m *Matcher) Match(code message.TagsCode) bool {
 // All reports whether the matcher accepts every message.
 func (m *Matcher) All() bool { return m.all }
 
+// CodeBytes returns the memory that the codes take.
+func (m *Matcher) CodeBytes() int { return 4 * cap(m.codes) }
+
 // Compile returns the matcher for a subscription. Other expression types need the record, so they
 // match every code.
 func Compile(s *wire.SubscriptionData) Matcher {

@@ -233,16 +233,18 @@ func (t *Table) Find(name string) *Group {
 	return t.byName[name]
 }
 
+// AutoCreates reports whether the settings and the name allow LookupOrCreate to create a group.
+func (t *Table) AutoCreates(name string) bool {
+	return (t.autoCreate.Load() || t.autoSystem && strings.HasPrefix(name, systemPrefix)) && CheckName(name) == nil
+}
+
 // LookupOrCreate returns a group, creating it with default settings if auto-creation is on and the
 // name is valid. Otherwise it returns nil. A new group reaches the disk with the next Save.
 func (t *Table) LookupOrCreate(name string) *Group {
 	if g := t.Find(name); g != nil {
 		return g
 	}
-	if !t.autoCreate.Load() && !(t.autoSystem && strings.HasPrefix(name, systemPrefix)) {
-		return nil
-	}
-	if CheckName(name) != nil {
+	if !t.AutoCreates(name) {
 		return nil
 	}
 	t.mu.Lock()

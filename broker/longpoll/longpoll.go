@@ -75,7 +75,7 @@ func (t *Table) stripeOf(q *store.Queue) *stripe {
 }
 
 // Park inserts h, which then belongs to the table until it is woken or removed. If the queue has
-// already grown past h.Offset, Park returns false and the caller runs the pull again.
+// already grown past h.Offset or is deleted, Park returns false and the caller runs the pull again.
 func (t *Table) Park(h *Held) bool {
 	s := t.stripeOf(h.Queue)
 	s.mu.Lock()
@@ -87,7 +87,7 @@ func (t *Table) Park(h *Held) bool {
 	s.queues[h.Queue] = h
 	t.held.Add(1) // publishes the insertion to Arrived before the maximum is read below
 	s.mu.Unlock()
-	if h.Queue.Max() <= h.Offset {
+	if h.Queue.Max() <= h.Offset && !h.Queue.Gone() {
 		return true
 	}
 	return !t.Remove(h) // if Remove fails, Arrived has taken h and will wake it
@@ -166,6 +166,24 @@ func (t *Table) Wake(q *store.Queue) {
 		h.next = nil
 		h.Wake(h)
 		h = following
+	}
+}
+
+// WakeDeleted wakes every pull that waits for a deleted queue.
+func (t *Table) WakeDeleted() {
+	var deleted []*store.Queue
+	for i := range t.stripes {
+		s := &t.stripes[i]
+		s.mu.Lock()
+		for q := range s.queues {
+			if q.Gone() {
+				deleted = append(deleted, q)
+			}
+		}
+		s.mu.Unlock()
+	}
+	for _, q := range deleted {
+		t.Wake(q)
 	}
 }
 

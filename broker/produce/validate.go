@@ -151,11 +151,11 @@ func (s *Service) checkAvailable() *wire.Error {
 // hot: 0 allocs on success, a few atomic loads.
 func (s *Service) checkLag() *wire.Error {
 	if lag, limit := s.engine.DispatchLag(), s.settings.Load().DispatchLagMaxBytes; lag > limit {
-		return wire.NewError(wire.ResponseSystemBusy,
+		return wire.Busy(wire.CauseDispatchLag,
 			fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))
 	}
 	if lag, limit := s.engine.Unflushed(); lag > limit {
-		return wire.NewError(wire.ResponseSystemBusy,
+		return wire.Busy(wire.CauseUnflushed,
 			fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, limit))
 	}
 	return nil

@@ -27,10 +27,11 @@ type pendingAck struct {
 //
 // Only waiting may be accessed from outside the loop.
 type ackQueue struct {
-	queue []pendingAck // queue[head:] is pending
-	head  int
-	bytes []byte // bytes[at:] holds their responses
-	at    int
+	queue    []pendingAck // queue[head:] is pending
+	head     int
+	bytes    []byte // bytes[at:] holds their responses
+	at       int
+	bytesMax int
 
 	waiting atomic.Int64 // len(queue[head:]), for postAcked
 	timer   *time.Timer  // fires at the oldest deadline; nil until first needed
@@ -38,7 +39,9 @@ type ackQueue struct {
 }
 
 // full reports whether the queue is at its limit once the sends in the current batch are added.
-func (a *ackQueue) full(batched int) bool { return len(a.queue)-a.head+batched >= pendingAcksMax }
+func (a *ackQueue) full(batched int) bool {
+	return len(a.queue)-a.head+batched >= pendingAcksMax || len(a.bytes)-a.at > a.bytesMax
+}
 
 // queueAck encodes the response to a stored send and queues it.
 //

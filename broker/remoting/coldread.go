@@ -2,7 +2,6 @@ package remoting
 
 import (
 	"slices"
-	"sync"
 
 	"peregrine/broker/fetch"
 	"peregrine/netio"
@@ -13,54 +12,97 @@ import (
 // coldReaders serve pulls whose units or records are not in memory. A page fault on an event loop
 // would stall all its connections.
 type coldReaders struct {
-	server *Server
-	jobs   chan pullRequest
-	done   sync.WaitGroup
+	server  *Server
+	jobs    chan *coldPull
+	quit    chan struct{}
+	readers []activity
 }
 
+// coldPull is a pull for which MaxBytes are reserved on its connection. That limits a connection to
+// a few at a time. The reader posts it back to the loop, after the response if there is one.
+type coldPull struct {
+	pullRequest
+	needs int // if not 0, there is no response yet because the message has this size
+}
+
+var errColdBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)")
+
 func startColdReaders(s *Server, count int) *coldReaders {
-	r := &coldReaders{server: s, jobs: make(chan pullRequest, coldJobsMax)}
-	for range count {
-		r.done.Add(1)
-		go r.run()
+	r := &coldReaders{server: s, jobs: make(chan *coldPull, coldJobsMax), quit: make(chan struct{}), readers: make([]activity, count)}
+	for i := range r.readers {
+		s.workers.Go(func() { r.run(&r.readers[i]) })
 	}
 	return r
 }
 
-// stop waits for the queued jobs. submit must not be called afterwards.
-func (r *coldReaders) stop() {
-	close(r.jobs)
-	r.done.Wait()
-}
+// stop makes the readers exit.
+func (r *coldReaders) stop() { close(r.quit) }
 
-// submit queues a pull, or rejects it if the queue is full.
-func (r *coldReaders) submit(ls *loopState, c *netio.Conn, req *pullRequest) {
+// submit queues a pull, or rejects it if the queue is full. It returns false if the pull must be
+// deferred.
+func (r *coldReaders) submit(ls *loopState, c *netio.Conn, req *pullRequest) bool {
+	size := max(req.MaxBytes, r.server.fetch.BatchBytes())
+	if !c.Admit(size) {
+		return false
+	}
+	job := &coldPull{pullRequest: *req}
+	job.MaxBytes = size
 	select {
-	case r.jobs <- *req:
+	case r.jobs <- job:
+		c.Reserve(size)
 		c.BeginRequest()
-		ls.count[countColdPulls]++
+		if req.MaxBytes == 0 {
+			ls.count[countColdPulls]++
+		}
 	default:
-		ls.count[countBusy]++
-		c.Out = wire.AppendPullResponse(c.Out, req.enc, req.opaque, wire.ResponseSystemBusy,
-			"[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)", nil, 0)
+		r.server.rejectPull(c, req, errColdBusy)
 	}
+	return true
 }
 
-func (r *coldReaders) run() {
-	defer r.done.Done()
+// finished runs on the loop when a reader is done with job.
+func (r *coldReaders) finished(ls *loopState, c *netio.Conn, job *coldPull) {
+	c.Release(job.MaxBytes)
+	if job.needs > 0 {
+		job.MaxBytes = job.needs
+		r.server.rerun(ls, c, &job.pullRequest)
+	}
+	ls.runDeferred(r.server, c)
+}
+
+func (r *coldReaders) run(a *activity) {
 	var res fetch.Result
-	for req := range r.jobs {
-		buf := r.read(&req, &res)
-		r.server.net.Post(int(req.ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: req.ref, Buf: buf})
+	for {
+		select {
+		case <-r.quit:
+			return
+		case job := <-r.jobs:
+			a.begin()
+			if buf := r.read(job, &res); buf != nil {
+				r.server.net.Post(int(job.ref.Loop), netio.Mail{Kind: netio.MailResponse, Ref: job.ref, Buf: buf})
+			}
+			r.server.net.Post(int(job.ref.Loop), netio.Mail{Kind: netio.MailRerun, Done: 1, Ref: job.ref, Held: job})
+			a.end()
+		}
 	}
 }
 
-// read returns the response frame. Its header depends on the records, so space is reserved for it.
-func (r *coldReaders) read(req *pullRequest, res *fetch.Result) *netio.Buffer {
-	s, buf := r.server, netio.GetBuffer(coldBufferBytes)
+// read returns the response frame, or sets req.needs and returns nil. The header depends on the
+// records, so space is reserved for it.
+func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
+	s, size := r.server, coldBufferBytes
+	if req.MaxBytes > s.fetch.BatchBytes() {
+		size = min(coldHeaderBytes+req.MaxBytes, wire.MaxFrameSize)
+	}
+	buf := netio.GetBuffer(size)
 	res.Copied = buf.B[:coldHeaderBytes]
 	err := s.fetch.Scan(&req.Request, store.Blocking, res)
 	buf.B, res.Copied = res.Copied, nil
+	if err == fetch.ErrTooLarge {
+		netio.PutBuffer(buf)
+		req.needs = res.Bytes
+		return nil
+	}
 	if err != nil {
 		s.coldErrors.Add(1)
 		s.logger.Warn("reading messages for a pull failed", "topic", req.Queue().Topic(), "queue", req.Queue().ID(),

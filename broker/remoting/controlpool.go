@@ -1,257 +1,275 @@
 package remoting
 
 import (
+	"bytes"
+	"container/list"
 	"net/netip"
-	"runtime/debug"
-	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"peregrine/broker/clients"
-	"peregrine/broker/produce"
-	"peregrine/broker/remoting/processor"
-	"peregrine/internal/message"
-	"peregrine/internal/stagetime"
 	"peregrine/netio"
 	"peregrine/wire"
 )
 
-// controlJob is a frame or a close event for a control worker.
+// lane is a class of requests with its own workers, so that it never waits for another class.
+type lane uint8
+
+const (
+	laneBroker  lane = iota
+	laneNamesrv      // may parse large bodies and write files
+	laneRoutes       // route queries
+	laneCount
+)
+
+// controlJob is a request for a control worker.
 type controlJob struct {
-	ref      netio.ConnRef
-	conn     clients.ConnID
-	remote   netip.AddrPort
-	listener int
-	frame    *netio.Buffer // nil if the connection has closed
-	since    time.Time     // arrival time of the frame
+	frame  []byte
+	cost   int64 // bytes charged to the budget
+	since  time.Time
+	lane   lane
+	enc    wire.Encoding
+	silent bool // expects no response
+	opaque int32
 }
 
-// controlPool serves the requests that may block. A connection always maps to the same worker,
-// which keeps its requests and its close event in order: a heartbeat cannot register a connection
-// that has already been cleaned up.
+// controlQueue holds the requests of one connection.
+type controlQueue struct {
+	// Immutable.
+	ref            netio.ConnRef
+	conn           clients.ConnID
+	role           role
+	remote, source netip.AddrPort // as in netio.Conn
+
+	// Guarded by controlPool.mu.
+	jobs    []controlJob
+	bytes   int64         // cost of jobs and of the running request
+	ready   *list.Element // its place in a lane, if it waits for a worker
+	readyIn lane
+	running bool
+	posted  int // response bytes since the loop last confirmed that the client reads
+	closed  bool
+}
+
+// controlPool serves the requests that may block. Connections take turns, one request at a time.
+// Each is served in order and its close event comes last, so a heartbeat cannot register a
+// connection that has already been cleaned up.
 type controlPool struct {
 	server  *Server
-	workers []controlWorker
-	bytes   atomic.Int64 // total size of the queued frames
-	done    sync.WaitGroup
+	workers []*controlWorker
+
+	mu    sync.Mutex // a leaf lock
+	lanes [laneCount]struct {
+		ready list.List // of *controlQueue
+		wake  sync.Cond
+	}
+	holders map[*controlQueue]struct{} // queues with bytes > 0
+	bytes   int64
+	stopped bool
 }
 
-type controlWorker struct {
-	mu      sync.Mutex
-	jobs    []controlJob // guarded by mu
-	frames  int          // guarded by mu: jobs with a frame
-	stopped bool         // guarded by mu
-	wake    chan struct{}
-
-	decoder wire.Decoder
-	command wire.Command
-	batch   *produce.Batch
-	codec   sendCodec
-	waited  stagetime.Stage // time that requests spend in the queue
-}
-
-func startControlPool(s *Server, count int) *controlPool {
-	p := &controlPool{server: s, workers: make([]controlWorker, count)}
-	for i := range p.workers {
-		w := &p.workers[i]
-		w.wake = make(chan struct{}, 1)
-		w.batch = s.produce.NewBatch()
-		p.done.Add(1)
-		go p.run(w)
+func startControlPool(s *Server, workers [laneCount]int) *controlPool {
+	p := &controlPool{server: s, holders: map[*controlQueue]struct{}{}}
+	for l := range laneCount {
+		p.lanes[l].wake.L = &p.mu
+		for range workers[l] {
+			w := new(controlWorker)
+			if l == laneBroker {
+				w.batch = s.produce.NewBatch()
+			}
+			p.workers = append(p.workers, w)
+			s.workers.Go(func() { p.run(w, l) })
+		}
 	}
 	return p
 }
 
-// stop waits for the queued jobs and ends the workers.
+// stop makes the workers exit after their current request.
 func (p *controlPool) stop() {
-	for i := range p.workers {
-		w := &p.workers[i]
-		w.mu.Lock()
-		w.stopped = true
-		w.mu.Unlock()
-		w.notify()
-	}
-	p.done.Wait()
-}
-
-func (w *controlWorker) notify() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stopped = true
+	for l := range p.lanes {
+		p.lanes[l].wake.Broadcast()
 	}
 }
 
-func (p *controlPool) workerOf(ref netio.ConnRef) *controlWorker {
-	return &p.workers[(uint(ref.Slot)+uint(ref.Loop))%uint(len(p.workers))]
-}
+var errControlBusy = wire.Busy(wire.CauseControlQueue,
+	"[OVERLOAD]system busy, start flow control for a while (too many or too large requests for the control workers)")
 
-// submit queues a copy of the frame for the connection's worker, or rejects it if the queue is
-// full.
+// submit queues a copy of the frame, or rejects it if there is no room.
 func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []byte) {
-	w := p.workerOf(c.Ref)
-	full := p.bytes.Load() > controlBytesMax
-	if !full {
-		job := controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener,
-			frame: netio.GetBuffer(len(frame)), since: time.Now()}
-		job.frame.B = append(job.frame.B, frame...)
-		w.mu.Lock()
-		if full = w.frames >= controlJobsMax; !full {
-			w.jobs = append(w.jobs, job)
-			w.frames++
-			p.bytes.Add(int64(len(frame)))
-		}
-		w.mu.Unlock()
-		if !full {
-			c.BeginRequest()
-			ls.count[countControl]++
-			w.notify()
-			return
-		}
-		netio.PutBuffer(job.frame)
+	s, state := p.server, c.State.(*connState)
+	if state.control == nil {
+		state.control = &controlQueue{ref: c.Ref, conn: state.id, role: s.roles[c.Listener], remote: c.Remote, source: c.Source}
 	}
-	ls.count[countBusy]++
-	if !cmd.IsResponse() {
-		ls.reject(c, cmd, errControlBusy)
-	}
-}
-
-var errControlBusy = wire.NewError(wire.ResponseSystemBusy, "[OVERLOAD]system busy, start flow control for a while")
-
-// connClosed queues the close event. It is exempt from the limits, since there is only one per
-// connection.
-func (p *controlPool) connClosed(c *netio.Conn) {
-	w := p.workerOf(c.Ref)
-	w.mu.Lock()
-	w.jobs = append(w.jobs, controlJob{ref: c.Ref, conn: c.State.(*connState).id, remote: c.Remote, listener: c.Listener})
-	w.mu.Unlock()
-	w.notify()
-}
-
-func (p *controlPool) run(w *controlWorker) {
-	defer p.done.Done()
-	var jobs []controlJob
-	for {
-		w.mu.Lock()
-		jobs, w.jobs = w.jobs, jobs[:0]
-		stopped := w.stopped
-		w.mu.Unlock()
-		if len(jobs) == 0 {
-			if stopped {
-				return
-			}
-			<-w.wake
-			continue
+	q := state.control
+	job := controlJob{cost: controlJobBytes + decodedPerByte*int64(len(frame)), since: time.Now(), lane: q.role.lane(),
+		enc: cmd.Encoding, opaque: cmd.Opaque, silent: cmd.IsOneway() || cmd.IsResponse()}
+	switch wire.RequestCode(cmd.Code) {
+	case wire.RequestGetRouteInfoByTopic:
+		if q.role == roleNamesrv && job.cost <= controlFreeBytes {
+			job.lane = laneRoutes
 		}
-		for i := range jobs {
-			p.work(w, &jobs[i])
-			jobs[i] = controlJob{}
-		}
+	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage,
+		wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
+		job.cost = controlJobBytes + int64(len(frame)) // the body is not decoded
 	}
-}
-
-func (p *controlPool) work(w *controlWorker, job *controlJob) {
-	s := p.server
-	if job.frame == nil {
-		if s.roles[job.listener] == roleNamesrv {
-			s.namesrv.ConnClosed(job.ref)
-		} else {
-			s.locks.ConnClosed(job.conn)
-			s.relay.ConnClosed(job.ref)
-			s.clients.ConnClosed(job.conn)
+	if !p.makeRoom(q, job.cost) {
+		s.throttled(errControlBusy.Cause, errControlBusy.Remark)
+		if !job.silent {
+			ls.reject(c, cmd, errControlBusy)
 		}
 		return
 	}
-	w.waited.Took(time.Since(job.since), 1)
-	response, later := p.serve(w, job)
-	w.mu.Lock()
-	w.frames--
-	w.mu.Unlock()
-	p.bytes.Add(-int64(len(job.frame.B)))
-	netio.PutBuffer(job.frame)
-	if !later {
-		p.post(job.ref, response)
-	}
+	job.frame = bytes.Clone(frame)
+	c.BeginRequest()
+	ls.count[countControl]++
+	p.update(q, func() { q.jobs = append(q.jobs, job) })
 }
 
-// post completes a request. response is nil if there is nothing to write.
-func (p *controlPool) post(ref netio.ConnRef, response *netio.Buffer) {
-	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: ref, Buf: response})
-}
-
-func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
-	if reply.None || oneway {
-		return nil
+// makeRoom charges cost to q, if necessary by rejecting the newest requests of the connections that
+// hold the most. It returns false if q is one of those, or if that does not free enough.
+func (p *controlPool) makeRoom(q *controlQueue, cost int64) (ok bool) {
+	limit := max(p.server.budget.Control, int64(p.server.config.Get().MaxMessageSize)+1<<20)
+	var evicted map[netio.ConnRef][]controlJob
+	p.mu.Lock()
+	switch {
+	case len(q.jobs) >= controlJobsMax || cost > limit:
+	case p.bytes+cost <= limit || len(q.jobs) == 0 && cost <= controlFreeBytes:
+		ok = true
+	case q.bytes == 0 || q.bytes+cost <= limit/int64(len(p.holders)):
+		evicted = p.evict(q, cost, (limit-cost)/int64(2*len(p.holders)))
+		ok = p.bytes+cost <= limit
 	}
-	buf := netio.GetBuffer(512 + len(reply.Body))
-	buf.B = wire.AppendReply(buf.B, enc, opaque, reply)
-	return buf
-}
-
-// serve returns the response frame, or nil if there is none. If later is true, the processor
-// completes the request itself. A panic fails only this request.
-func (p *controlPool) serve(w *controlWorker, job *controlJob) (response *netio.Buffer, later bool) {
-	s, cmd := p.server, &w.command
-	if err := w.decoder.Decode(job.frame.B, cmd); err != nil {
-		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
+	if ok {
+		p.charge(q, cost)
 	}
-	if cmd.IsResponse() {
-		s.relay.Complete(job.ref, cmd)
-		return nil, false
-	}
-	reply := wire.Reply{None: true}
-	var end func(*netio.Buffer) // set if the request is completed asynchronously
-	defer func() {
-		if v := recover(); v != nil {
-			s.panics.Add(1)
-			s.logger.Error("BUG: panic in a request processor", "code", cmd.Code, "panic", v, "stack", string(debug.Stack()))
-			reply = wire.Reply{Code: wire.ResponseSystemError, Remark: "internal error, see the broker's log"}
+	p.mu.Unlock()
+	for ref, jobs := range evicted {
+		buf := netio.GetBuffer(0)
+		for _, job := range jobs {
+			p.server.throttled(errControlBusy.Cause, errControlBusy.Remark)
+			if !job.silent {
+				buf.B = wire.AppendResponse(buf.B, job.enc, job.opaque, errControlBusy.Code, errControlBusy.Remark, nil, nil)
+			}
 		}
-		if later = end != nil; !later && response == nil {
-			response = replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply)
-		} else if later && !reply.None {
-			end(replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply))
-		}
-	}()
-	if s.roles[job.listener] == roleNamesrv {
-		reply = s.namesrv.Process(cmd, job.ref, job.remote)
-		return nil, false
+		p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: int32(len(jobs)), Ref: ref, Buf: buf})
 	}
-	respondLater := func() func(*netio.Buffer) {
-		ref := job.ref
-		var once sync.Once
-		end = func(response *netio.Buffer) { once.Do(func() { p.post(ref, response) }) }
-		return end
-	}
-	host := message.HostOf(job.remote)
-	from := &sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
-	switch code := wire.RequestCode(cmd.Code); code {
-	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-		response = sendFrame(s.blockingSend(w, cmd, from, &host), from.oneway)
-	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
-		response = sendFrame(s.sendReply(w, cmd, from, &host, respondLater), from.oneway)
-	default:
-		process := s.processors[code]
-		if process == nil || code == wire.RequestPopLiteMessage && s.roles[job.listener] == roleFast {
-			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
-				Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
-			break
-		}
-		reply = process(&processor.Request{Cmd: cmd, Conn: job.conn, Peer: s.relay.Peer(job.ref), Remote: job.remote,
-			Later: func() func(wire.Reply) {
-				end := respondLater()
-				return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
-			}})
-	}
-	return response, false
+	return ok
 }
 
-// sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.
-func sendFrame(frame []byte, oneway bool) *netio.Buffer {
-	if frame == nil || oneway {
-		return nil
+// evict shortens the queues other than keep to share bytes and returns the removed requests. A
+// request that is next in turn yields only to a smaller one of the given cost.
+func (p *controlPool) evict(keep *controlQueue, cost, share int64) map[netio.ConnRef][]controlJob {
+	evicted := map[netio.ConnRef][]controlJob{}
+	for q := range p.holders {
+		for n := len(q.jobs) - 1; n >= 0 && q != keep && q.bytes > share; n-- {
+			if n == 0 && q.ready != nil && q.bytes <= max(cost, controlFreeBytes) {
+				break
+			}
+			evicted[q.ref] = append(evicted[q.ref], q.jobs[n])
+			p.charge(q, -q.jobs[n].cost)
+			q.jobs[n], q.jobs = controlJob{}, q.jobs[:n]
+			if n == 0 && q.ready != nil {
+				p.lanes[q.readyIn].ready.Remove(q.ready)
+				q.ready = nil
+				p.schedule(q)
+			}
+		}
+		if len(evicted[q.ref]) > len(q.jobs) {
+			q.jobs = append([]controlJob(nil), q.jobs...) // frees the array
+		}
 	}
-	buf := netio.GetBuffer(len(frame))
-	buf.B = append(buf.B, frame...)
-	return buf
+	return evicted
+}
+
+func (p *controlPool) charge(q *controlQueue, delta int64) {
+	p.bytes += delta
+	if q.bytes += delta; q.bytes > 0 {
+		p.holders[q] = struct{}{}
+	} else {
+		delete(p.holders, q)
+	}
+}
+
+// update changes q under the lock and schedules it.
+func (p *controlPool) update(q *controlQueue, change func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	change()
+	p.schedule(q)
+}
+
+// schedule puts q at the end of a lane if it has work that may run.
+func (p *controlPool) schedule(q *controlQueue) {
+	if q.running || q.ready != nil || !q.closed && (len(q.jobs) == 0 || q.posted > controlPostedMax) {
+		return
+	}
+	if q.readyIn = q.role.lane(); len(q.jobs) > 0 {
+		q.readyIn = q.jobs[0].lane
+	}
+	q.ready = p.lanes[q.readyIn].ready.PushBack(q)
+	p.lanes[q.readyIn].wake.Signal()
+}
+
+// resume lets the workers continue with c if its client reads. Otherwise MailDrained follows.
+func (p *controlPool) resume(c *netio.Conn) {
+	if state := c.State.(*connState); state.controlPaused && !c.IsBackedUp() {
+		state.controlPaused = false
+		p.update(state.control, func() { state.control.posted = 0 })
+	}
+}
+
+// connClosed queues the close event. q is nil if the workers have never seen the connection.
+func (p *controlPool) connClosed(q *controlQueue) {
+	if q != nil {
+		p.update(q, func() { q.closed = true })
+	}
+}
+
+// next waits for a turn in lane l. A job without a frame is the close event. q is nil after stop.
+func (p *controlPool) next(l lane) (q *controlQueue, job controlJob) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	ready := &p.lanes[l].ready
+	for ready.Len() == 0 && !p.stopped {
+		p.lanes[l].wake.Wait()
+	}
+	if p.stopped {
+		return nil, job
+	}
+	q = ready.Remove(ready.Front()).(*controlQueue)
+	q.ready, q.running = nil, true
+	if len(q.jobs) > 0 {
+		job, q.jobs[0] = q.jobs[0], controlJob{}
+		if q.jobs = q.jobs[1:]; len(q.jobs) == 0 {
+			q.jobs = nil
+		}
+	}
+	return q, job
+}
+
+func (p *controlPool) run(w *controlWorker, l lane) {
+	for {
+		w.end()
+		q, job := p.next(l)
+		if q == nil {
+			return
+		}
+		w.begin()
+		if job.frame == nil {
+			p.server.forget(q) // q stays marked as running, so it is never scheduled again
+			continue
+		}
+		size, paused := p.work(w, q, &job), false
+		p.update(q, func() {
+			p.charge(q, -job.cost)
+			q.running, q.posted = false, q.posted+size
+			paused = q.posted > controlPostedMax && !q.closed
+		})
+		if paused {
+			p.server.net.Post(int(q.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: q.ref, Held: q})
+		}
+	}
 }

@@ -2,6 +2,7 @@ package remoting
 
 import (
 	"peregrine/broker/clients"
+	"peregrine/broker/produce"
 	"peregrine/internal/message"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -16,6 +17,14 @@ const (
 	roleNamesrv
 )
 
+// lane returns the lane for most of the role's requests.
+func (r role) lane() lane {
+	if r == roleNamesrv {
+		return laneNamesrv
+	}
+	return laneBroker
+}
+
 // handler implements netio.Handler. Its methods run on event loops.
 type handler struct{ *Server }
 
@@ -29,9 +38,12 @@ func (h handler) Opened(c *netio.Conn) {
 func (h handler) Frame(c *netio.Conn, frame []byte) {
 	s, ls := h.Server, c.Loop().State.(*loopState)
 	cmd := &ls.command
+	if len(frame) > retainedFrameMax {
+		ls.large = true
+	}
 	if err := ls.decoder.Decode(frame, cmd); err != nil {
 		ls.count[countUndecodable]++
-		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Remote, "err", err)
+		s.logger.Warn("connection closed: its request cannot be decoded", "remote", c.Source, "err", err)
 		c.CloseAfterIteration(err)
 		return
 	}
@@ -64,6 +76,12 @@ func (h handler) IterationEnd(l *netio.Loop) {
 	if len(ls.senders) > 0 {
 		h.commitSends(ls)
 	}
+	if ls.large {
+		ls.large = false
+		ls.decoder.Release()
+		ls.command, ls.pullHeader = wire.Command{}, wire.PullMessageHeader{}
+		ls.codec.request, ls.codec.header, ls.codec.response.TransactionID = produce.Request{}, wire.SendMessageHeader{}, nil
+	}
 	ls.publish()
 }
 
@@ -92,6 +110,15 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 			ls.expireAcks(h.Server)
 		case *holds:
 			ls.runDueHolds(h.Server)
+		case *coldPull:
+			if c := l.Conn(m.Ref); c != nil {
+				h.cold.finished(ls, c, held)
+			}
+		case *controlQueue:
+			if c := l.Conn(m.Ref); c != nil {
+				c.State.(*connState).controlPaused = true
+				h.control.resume(c)
+			}
 		case *closeRequest:
 			if c := l.Conn(m.Ref); c != nil {
 				c.CloseAfterIteration(held.reason)
@@ -99,6 +126,7 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 		}
 	case netio.MailDrained:
 		if c := l.Conn(m.Ref); c != nil {
+			h.control.resume(c)
 			ls.runDeferred(h.Server, c)
 		}
 	}
@@ -108,6 +136,6 @@ func (h handler) Closed(c *netio.Conn, _ error) {
 	ls := c.Loop().State.(*loopState)
 	if state, ok := c.State.(*connState); ok {
 		ls.dropHolds(h.Server, state)
-		h.control.connClosed(c)
+		h.control.connClosed(state.control)
 	}
 }

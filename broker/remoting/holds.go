@@ -1,12 +1,15 @@
 package remoting
 
 import (
+	"cmp"
 	"container/heap"
+	"slices"
 	"time"
 
 	"peregrine/broker/longpoll"
 	"peregrine/internal/message"
 	"peregrine/netio"
+	"peregrine/wire"
 )
 
 // heldPull is a pull that is either parked in the long-poll table or deferred until its connection
@@ -19,8 +22,50 @@ type heldPull struct {
 	deferred bool // waits for the connection to drain, which is closed at the deadline
 	index    int  // in the loop's heap, or -1
 
-	next, prev *heldPull // list of the connection's pulls
+	next, prev *heldPull // in a pullList of the connection
 }
+
+// pullList is a list of pulls, oldest first.
+type pullList struct{ head, tail *heldPull }
+
+// insert adds p after prev, or at the front if prev is nil.
+func (l *pullList) insert(p, prev *heldPull) {
+	next := l.head
+	if prev != nil {
+		next = prev.next
+	}
+	l.link(prev, p)
+	l.link(p, next)
+}
+
+// link makes b follow a. nil stands for the respective end of the list.
+func (l *pullList) link(a, b *heldPull) {
+	if a != nil {
+		a.next = b
+	} else {
+		l.head = b
+	}
+	if b != nil {
+		b.prev = a
+	} else {
+		l.tail = a
+	}
+}
+
+func (c *connState) listOf(p *heldPull) *pullList {
+	if p.deferred {
+		return &c.deferred
+	}
+	return &c.parked
+}
+
+// cost returns the bytes that holding r takes.
+func (r *pullRequest) cost() int64 { return heldPullBytes + int64(r.FilterBytes()) }
+
+var (
+	errHoldsFull = wire.Busy(wire.CauseHeldPulls, "[OVERLOAD]too many pulls are waiting, start flow control for a while")
+	errNoRoom    = wire.Busy(wire.CauseOutbound, "[OVERLOAD]too many responses are pending, start flow control for a while")
+)
 
 // holds is a heap of a loop's held pulls by deadline, with one timer for the earliest.
 type holds struct {
@@ -28,6 +73,9 @@ type holds struct {
 	free       []*heldPull
 	timer      *time.Timer
 	armedFor   message.Millis // 0 if the timer is not running
+
+	bytes, limit int64        // used and allowed by the loop's part of the budget
+	holders      []*connState // connections with held pulls
 }
 
 func (h *holds) Len() int           { return len(h.byDeadline) }
@@ -56,7 +104,8 @@ func (h *holds) Pop() any {
 // hot: 0 allocs once the free list has grown.
 func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline message.Millis) (held, grown bool) {
 	state := c.State.(*connState)
-	if state.heldCount >= heldPullsPerConnMax || s.polls.Held() >= heldPullsMax {
+	if !ls.makeRoom(s, state, r.cost()) {
+		s.throttled(errHoldsFull.Cause, errHoldsFull.Remark)
 		ls.count[countHoldsRejected]++
 		return false, false
 	}
@@ -68,30 +117,67 @@ func (ls *loopState) hold(s *Server, c *netio.Conn, r *pullRequest, deadline mes
 		return false, true
 	}
 	p.parked = true
-	ls.keep(s, state, p)
+	ls.keep(s, state, p, state.parked.tail)
 	return true, false
 }
 
-// deferPull keeps r until the connection has drained its output. If it does not, it is closed.
-func (ls *loopState) deferPull(s *Server, c *netio.Conn, r *pullRequest) {
-	state := c.State.(*connState)
-	if state.heldCount >= heldPullsPerConnMax {
-		c.CloseAfterIteration(netio.ErrOutboundHard)
-		return
+// makeRoom reports whether a connection may hold another pull. If the budget is used up and the
+// connection is within its share, the largest holder loses its newest pulls.
+func (ls *loopState) makeRoom(s *Server, state *connState, cost int64) bool {
+	h := &ls.holds
+	switch {
+	case state.heldCount >= heldPullsPerConnMax:
+		return false
+	case h.bytes+cost <= h.limit:
+		return true
+	case state.heldBytes+cost > h.limit/int64(len(h.holders)+1):
+		return false
 	}
-	p := ls.holds.take()
-	p.request, p.deadline, p.deferred = *r, now()+message.Millis(slowReaderTimeout.Milliseconds()), true
-	ls.count[countDeferred]++
-	ls.keep(s, state, p)
+	victim := slices.MaxFunc(h.holders, func(a, b *connState) int { return cmp.Compare(a.heldBytes, b.heldBytes) })
+	keep := victim.heldBytes - max(cost, victim.heldBytes/8) // more than needed, to amortize the search
+	for _, p := range [...]*heldPull{victim.deferred.tail, victim.parked.tail} {
+		for p != nil && victim.heldBytes > keep {
+			prev := p.prev
+			if p.deferred || s.polls.Remove(&p.Held) {
+				ls.rejectHeld(s, ls.loop.Conn(p.request.ref), p, errHoldsFull)
+			}
+			p = prev
+		}
+	}
+	return h.bytes+cost <= h.limit
 }
 
-func (ls *loopState) keep(s *Server, state *connState, p *heldPull) {
-	if state.held != nil {
-		state.held.prev = p
+func (ls *loopState) rejectHeld(s *Server, c *netio.Conn, p *heldPull, err *wire.Error) {
+	s.rejectPull(c, &p.request, err)
+	ls.release(c.State.(*connState), p)
+	ls.holds.recycle(p)
+}
+
+// deferPull keeps r until there is room for its response.
+func (ls *loopState) deferPull(s *Server, c *netio.Conn, r *pullRequest) {
+	switch state := c.State.(*connState); {
+	case c.Closed():
+	case state.heldCount >= heldPullsPerConnMax && c.IsBackedUp():
+		c.CloseAfterIteration(netio.ErrOutboundHard)
+	case !ls.makeRoom(s, state, r.cost()):
+		s.rejectPull(c, r, errHoldsFull)
+	default:
+		p := ls.holds.take()
+		p.request, p.deadline, p.deferred = *r, now()+message.Millis(slowReaderTimeout.Milliseconds()), true
+		ls.count[countDeferred]++
+		ls.keep(s, state, p, state.deferred.tail)
 	}
-	p.next, p.prev = state.held, nil
-	state.held = p
-	state.heldCount++
+}
+
+// keep adds p to the heap, and to its connection's list after prev.
+func (ls *loopState) keep(s *Server, state *connState, p, prev *heldPull) {
+	h := &ls.holds
+	state.listOf(p).insert(p, prev)
+	if state.heldCount++; state.heldCount == 1 {
+		state.holder, h.holders = len(h.holders), append(h.holders, state)
+	}
+	state.heldBytes += p.request.cost()
+	h.bytes += p.request.cost()
 	heap.Push(&ls.holds, p)
 	ls.armHoldTimer(s)
 }
@@ -119,15 +205,16 @@ func (ls *loopState) release(state *connState, p *heldPull) {
 	if p.index >= 0 {
 		heap.Remove(&ls.holds, p.index)
 	}
-	if p.prev != nil {
-		p.prev.next = p.next
-	} else {
-		state.held = p.next
+	h := &ls.holds
+	state.listOf(p).link(p.prev, p.next)
+	state.heldBytes -= p.request.cost()
+	h.bytes -= p.request.cost()
+	if state.heldCount--; state.heldCount == 0 {
+		last := len(h.holders) - 1
+		h.holders[last].holder = state.holder
+		h.holders[state.holder] = h.holders[last]
+		h.holders[last], h.holders = nil, h.holders[:last]
 	}
-	if p.next != nil {
-		p.next.prev = p.prev
-	}
-	state.heldCount--
 }
 
 // wakeHeld runs a pull that the long-poll table has released, unless its connection has closed.
@@ -161,8 +248,10 @@ func (ls *loopState) runDueHolds(s *Server) {
 			panic("BUG: remoting: a closed connection kept a held pull")
 		}
 		if p.deferred {
-			ls.dropHolds(s, c.State.(*connState))
-			c.CloseAfterIteration(netio.ErrNotReading)
+			if c.IsBackedUp() { // otherwise it has waited for the disk or for other clients
+				c.CloseAfterIteration(netio.ErrNotReading)
+			}
+			ls.rejectHeld(s, c, p, errNoRoom)
 			continue
 		}
 		ls.release(c.State.(*connState), p)
@@ -173,20 +262,16 @@ func (ls *loopState) runDueHolds(s *Server) {
 	ls.armHoldTimer(s)
 }
 
-// runDeferred resumes the deferred pulls of a connection that has drained.
+// runDeferred resumes the deferred pulls of a connection, oldest first, while there is room.
 func (ls *loopState) runDeferred(s *Server, c *netio.Conn) {
-	state := c.State.(*connState)
-	for p := state.held; p != nil; {
-		following := p.next
-		if p.deferred {
-			ls.release(state, p)
-			r := p.request
-			ls.holds.recycle(p)
-			if s.rerun(ls, c, &r); c.IsBackedUp() {
-				return // the rest waits for the next MailDrained
-			}
+	for state := c.State.(*connState); state.deferred.head != nil && !c.Closed(); {
+		p := state.deferred.head
+		ls.release(state, p)
+		if !s.tryRerun(ls, c, &p.request) {
+			ls.keep(s, state, p, nil)
+			return
 		}
-		p = following
+		ls.holds.recycle(p)
 	}
 }
 
@@ -212,8 +297,8 @@ func (ls *loopState) armHoldTimer(s *Server) {
 
 // dropHolds discards the held pulls of a closed connection.
 func (ls *loopState) dropHolds(s *Server, state *connState) {
-	for state.held != nil {
-		p := state.held
+	for state.heldCount > 0 {
+		p := cmp.Or(state.parked.head, state.deferred.head)
 		waking := p.parked && !s.polls.Remove(&p.Held)
 		ls.release(state, p)
 		if !waking {

@@ -10,9 +10,13 @@ const (
 	// SYSTEM_BUSY.
 	pendingAcksMax = 1 << 17
 
-	// heldPullsPerConnMax and heldPullsMax bound long polling. Further empty pulls return at once.
+	// heldPullsPerConnMax and the memory budget bound long polling. Further empty pulls return at
+	// once.
 	heldPullsPerConnMax = 8192
-	heldPullsMax        = 1 << 18
+
+	// heldPullBytes is the memory of a held pull with its entries in the heap and the long-poll
+	// table.
+	heldPullBytes = 256
 
 	// slowReaderTimeout is how long a pull is deferred before its connection is closed.
 	slowReaderTimeout = 30 * time.Second
@@ -29,18 +33,42 @@ const (
 	// size a copy is cheaper than a vectored write from the mapping.
 	copiedBodyMax = 32 << 10
 
-	// controlJobsMax bounds the queue of each control worker, and coldJobsMax that of the cold
+	// controlJobsMax bounds the control queue of each connection, and coldJobsMax that of the cold
 	// readers. Further requests get SYSTEM_BUSY.
 	controlJobsMax = 4096
 	coldJobsMax    = 1024
 
 	// controlWorkersAuto and coldReadersAuto are the default pool sizes. A control worker that
-	// creates a topic blocks all its connections on the disk, so there are more workers than a
+	// creates a topic blocks on the disk, so there are more workers than a
 	// small machine has CPUs.
 	controlWorkersAuto = 8
 	coldReadersAuto    = 4
 
-	// controlBytesMax bounds the bytes queued for all control workers. Further requests get
-	// SYSTEM_BUSY.
-	controlBytesMax = 64 << 20
+	// namesrvWorkers is the number of workers in each of the name server's lanes.
+	namesrvWorkers = 2
+
+	// A control request is charged controlJobBytes plus decodedPerByte times its size, for the
+	// copies that decoding makes. A connection may queue one of up to controlFreeBytes even over
+	// budget.
+	controlJobBytes  = 128
+	decodedPerByte   = 3
+	controlFreeBytes = 4 << 10
+
+	// controlPostedMax is the size of a connection's responses after which its requests wait until
+	// the loop confirms that the client reads.
+	controlPostedMax = 256 << 10
+
+	// retainedFrameMax is the largest frame that scratch space may keep reachable after its
+	// request.
+	retainedFrameMax = 4 << 10
+
+	// remarkBytesMax bounds the remark of a processor's response.
+	remarkBytesMax = 16 << 10
+
+	// stuckAfterDefault is how long one request may take before the health checks fail. It is far
+	// above the timeouts of clients, because a failed liveness check restarts the process.
+	stuckAfterDefault = 30 * time.Second
+
+	// logInterval is the minimum time between two log lines about one condition.
+	logInterval = 10 * time.Second
 )

@@ -19,6 +19,7 @@ type loopState struct {
 	loop    *netio.Loop
 	decoder wire.Decoder
 	command wire.Command
+	large   bool // the iteration has seen a frame above retainedFrameMax
 
 	batch    *produce.Batch
 	senders  []sender // one per send in batch
@@ -41,10 +42,16 @@ type loopState struct {
 
 // connState is the state of one connection. It belongs to the connection's loop.
 type connState struct {
-	id        clients.ConnID
-	host      message.Host // the client's address as it is stored in records
-	held      *heldPull    // head of the list of its held pulls
-	heldCount int
+	id   clients.ConnID
+	host message.Host // the client's address as it is stored in records
+
+	parked, deferred pullList
+	heldCount        int // pulls in both lists
+	heldBytes        int64
+	holder           int // index in holds.holders, if heldCount > 0
+
+	control       *controlQueue // nil until the first request for a worker
+	controlPaused bool          // the workers wait for controlPool.resume
 }
 
 // Kinds of events that loops count.
@@ -59,7 +66,6 @@ const (
 	countColdPulls
 	countDeferred
 	countHoldsRejected
-	countBusy
 	countControl
 	countUndecodable
 	countKinds

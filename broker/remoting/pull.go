@@ -34,46 +34,62 @@ func (s *Server) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
 	case cmd.IsOneway():
 	case err != nil:
 		c.Out = r.appendError(c.Out, forbidden, err)
-	default:
-		s.runPull(ls, c, r)
+	case !s.runPull(ls, c, r):
+		ls.deferPull(s, c, r)
 	}
 }
 
-// rerun serves a pull that was held or deferred.
+// rerun serves or defers a pull that has waited.
 //
 // hot: 0 allocs on success.
 func (s *Server) rerun(ls *loopState, c *netio.Conn, r *pullRequest) {
-	if forbidden, err := s.fetch.Revalidate(&r.Request); err != nil {
-		c.Out = r.appendError(c.Out, forbidden, err)
-		return
+	if !s.tryRerun(ls, c, r) {
+		ls.deferPull(s, c, r)
 	}
-	s.runPull(ls, c, r)
 }
 
-// runPull scans the queue and responds, holds the pull, or passes it to a cold reader.
+// tryRerun is runPull for a pull that has waited.
+func (s *Server) tryRerun(ls *loopState, c *netio.Conn, r *pullRequest) bool {
+	if forbidden, err := s.fetch.Revalidate(&r.Request); err != nil {
+		c.Out = r.appendError(c.Out, forbidden, err)
+		return true
+	}
+	return s.runPull(ls, c, r)
+}
+
+// rejectPull responds with a flow-control error.
+func (s *Server) rejectPull(c *netio.Conn, r *pullRequest, err *wire.Error) {
+	s.throttled(err.Cause, err.Remark)
+	c.Out = wire.AppendPullResponse(c.Out, r.enc, r.opaque, err.Code, err.Remark, nil, 0)
+}
+
+// runPull scans the queue and responds, holds the pull, or passes it to a cold reader. It returns
+// false if there is no room for the response until MailDrained.
 //
 // hot: 0 allocs.
-func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) {
+func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) bool {
 	if c.IsBackedUp() {
-		ls.deferPull(s, c, r)
-		return
+		return false
 	}
 	for res := &ls.pullResult; ; {
 		if s.fetch.Scan(&r.Request, store.NonBlocking, res) != nil {
-			s.cold.submit(ls, c, r)
-			return
+			return s.cold.submit(ls, c, r)
+		}
+		if res.Bytes > netio.LargeResponseBytes && !c.Admit(res.Bytes) {
+			clear(res.Mapped)
+			return false
 		}
 		if res.Code == wire.ResponsePullNotFound && r.Suspend > 0 {
 			deadline := now() + message.Millis(r.Suspend.Milliseconds())
 			r.Suspend = 0 // a pull is held only once
 			if held, grown := ls.hold(s, c, r, deadline); held {
-				return
+				return true
 			} else if grown {
 				continue
 			}
 		}
 		s.writePull(ls, c, r, res)
-		return
+		return true
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"peregrine/wire"
 )
 
-var errAckQueueFull = wire.NewError(wire.ResponseSystemBusy,
+var errAckQueueFull = wire.Busy(wire.CausePendingAcks,
 	"[OVERLOAD]too many sends wait for the disk, start flow control for a while (limit pendingAcksMax)")
 
 // sender holds what is needed to respond to a send.
@@ -74,10 +74,9 @@ func (s *Server) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []b
 	case produce.ErrTopicMissing:
 		s.control.submit(ls, c, cmd, frame)
 	default:
-		if err.Code == wire.ResponseSystemBusy {
-			ls.count[countBusy]++
-		}
-		if !cmd.IsOneway() {
+		if cmd.IsOneway() {
+			s.throttled(err.Cause, err.Remark)
+		} else {
 			c.Out = s.appendSendError(c.Out, cmd.Encoding, cmd.Opaque, err)
 		}
 	}
@@ -147,7 +146,9 @@ type sendErrorHeader struct {
 	TraceOn string `wire:"TRACE_ON"`
 }
 
+// appendSendError encodes a rejection, and counts it if it is flow control.
 func (s *Server) appendSendError(dst []byte, enc wire.Encoding, opaque int32, err *wire.Error) []byte {
+	s.throttled(err.Cause, err.Remark)
 	return wire.AppendResponse(dst, enc, opaque, err.Code, err.Remark, sendErrorHeader{s.region(), s.traceOn()}, nil)
 }
 

@@ -5,7 +5,8 @@
 //	handler.go      every request arrives here, on its event loop
 //	send.go         sends; acks.go holds the responses that wait for the gate
 //	pull.go         pulls; holds.go has long polling and backpressure, coldread.go disk reads
-//	controlpool.go  all other requests, which workers pass to package processor
+//	controlpool.go  queues all other requests; in control.go, workers pass them to package processor
+//	health.go       stuck goroutines and flow-control counters
 //	reply.go        request-reply messages
 //
 // A connection belongs to one event loop, which must never block. Control workers, cold readers,
@@ -16,9 +17,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -30,6 +33,7 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/remoting/relay"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -63,15 +67,35 @@ type Options struct {
 	BrokerAddr, FastAddr, NamesrvAddr string
 	// OnError is called if the network engine fails after Start.
 	OnError func(error)
+	Limits  Limits
+}
+
+// Limits lets tests shrink the limits. Zero fields take their defaults.
+type Limits struct {
+	Memory     budget.Memory
+	StuckAfter time.Duration // see Server.Stuck
+}
+
+// NameserverOptions are the dependencies of a Server without a broker. The fields are as in
+// Options.
+type NameserverOptions struct {
+	Config     *config.Live
+	Nameserver Nameserver
+	Addr       string
+	Logger     *slog.Logger
+	OnError    func(error)
+	Limits     Limits
 }
 
 // Server serves the Remoting ports. Its methods are safe for concurrent use once Start has
 // returned.
 type Server struct {
-	config    *config.Live
-	logger    *slog.Logger
-	onError   func(error)
-	storeHost message.Host
+	config     *config.Live
+	logger     *slog.Logger
+	onError    func(error)
+	storeHost  message.Host
+	budget     budget.Memory
+	stuckAfter time.Duration
 
 	engine  *engine.Engine
 	gate    *engine.Gate
@@ -87,6 +111,7 @@ type Server struct {
 	loops      []*loopState
 	control    *controlPool
 	cold       *coldReaders
+	workers    sync.WaitGroup // of both pools
 	relay      *relay.Table
 	processors map[wire.RequestCode]processor.Processor
 	rates      *processor.Rates
@@ -94,6 +119,7 @@ type Server struct {
 
 	retries                           processor.Retries
 	panics, coldErrors, repliesFailed atomic.Uint64
+	flow                              [wire.CauseCount]flowControl
 }
 
 // New returns a server that does not listen yet.
@@ -102,32 +128,13 @@ func New(o Options) (*Server, error) {
 		config: o.Config, logger: o.Logger, onError: o.OnError, storeHost: o.StoreHost, engine: o.Engine, gate: o.Engine.Gate(),
 		produce: o.Produce, fetch: o.Fetch, polls: o.Polls, clients: o.Clients, locks: o.Locks, namesrv: o.Nameserver,
 	}
-	var addrs []string
-	for r, addr := range []string{roleBroker: o.BrokerAddr, roleFast: o.FastAddr, roleNamesrv: o.NamesrvAddr} {
-		if addr != "" {
-			addrs, s.roles = append(addrs, addr), append(s.roles, role(r))
-		}
-	}
-	cfg := o.Config.Get()
-	var err error
-	s.net, err = netio.New(netio.Options{
-		Addrs: addrs, Handler: handler{s}, Logger: s.logger,
-		// By default half the CPUs are left for dispatch, syncs and the kernel.
-		EventLoops: cmp.Or(cfg.EventLoops, max(1, sysio.CPUCount()/2)),
-		Limits: netio.Limits{
-			Connections: cfg.MaxConnections, IdleTimeout: time.Duration(cfg.ServerChannelMaxIdleTimeSeconds) * time.Second,
-			OutboundSoftBytes: int(cfg.OutboundSoftBytes), OutboundHardBytes: int(cfg.OutboundHardBytes),
-		},
-	})
-	if err != nil {
+	if err := s.initNetwork([]string{roleBroker: o.BrokerAddr, roleFast: o.FastAddr, roleNamesrv: o.NamesrvAddr}, o.Limits); err != nil {
 		return nil, err
 	}
-	for i := range s.net.Loops() {
-		ls := &loopState{loop: s.net.Loop(i), batch: s.produce.NewBatch()}
-		ls.loop.State = ls
-		s.loops = append(s.loops, ls)
+	for _, ls := range s.loops {
+		ls.batch = s.produce.NewBatch()
 	}
-	s.wake, s.relay, s.rates = s.postWake, relay.New(pusher{s}), processor.NewRates(s.rateCounters)
+	s.wake, s.rates = s.postWake, processor.NewRates(s.rateCounters)
 	d := o.Deps
 	d.Relay, d.Rates, d.Retries, d.Sender = s.relay, s.rates, &s.retries, s.produce
 	d.WakePulls, d.MemoryWindow, d.Now = s.fetch.WakeQueue, s.fetch.MemoryWindow, now
@@ -137,32 +144,104 @@ func New(o Options) (*Server, error) {
 	return s, nil
 }
 
-// Start opens the ports. If it fails, nothing is left running and Stop must not be called.
-func (s *Server) Start(ctx context.Context) error {
+// NewNameserver returns a server for only the name-server role. SampleRates must not be called on
+// it.
+func NewNameserver(o NameserverOptions) (*Server, error) {
+	s := &Server{config: o.Config, logger: o.Logger, onError: o.OnError, namesrv: o.Nameserver}
+	if err := s.initNetwork([]string{roleNamesrv: o.Addr}, o.Limits); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+// initNetwork creates the loops for the listen addresses, which are indexed by role.
+func (s *Server) initNetwork(byRole []string, limits Limits) error {
+	s.budget, s.stuckAfter = cmp.Or(limits.Memory, budget.Process()), cmp.Or(limits.StuckAfter, stuckAfterDefault)
+	var addrs []string
+	for r, addr := range byRole {
+		if addr != "" {
+			addrs, s.roles = append(addrs, addr), append(s.roles, role(r))
+		}
+	}
 	cfg := s.config.Get()
-	s.control = startControlPool(s, cmp.Or(max(cfg.ControlWorkers, 0), controlWorkersAuto))
-	s.cold = startColdReaders(s, cmp.Or(max(cfg.ColdReaders, 0), coldReadersAuto))
-	if err := s.net.Start(ctx); err != nil {
-		s.control.stop()
-		s.cold.stop()
+	proxies, err := cfg.TrustedProxyPrefixes()
+	if err != nil {
 		return err
 	}
-	go func() {
-		<-s.net.Done()
-		if err := s.net.Err(); err != nil {
-			s.onError(err)
-		}
-	}()
+	// However small the budgets are, a message of the maximum size takes at most half of one.
+	floor := 2 * int64(netio.BufferCapacity(int(cfg.MaxMessageSize)+64<<10))
+	s.net, err = netio.New(netio.Options{
+		Addrs: addrs, Handler: handler{s}, Logger: s.logger, TrustedProxies: proxies,
+		Proxied: func(c *netio.Conn) { c.State.(*connState).host = message.HostOf(c.Remote) },
+		// By default half the CPUs are left for dispatch, syncs and the kernel.
+		EventLoops: cmp.Or(cfg.EventLoops, max(1, sysio.CPUCount()/2)),
+		Limits: netio.Limits{
+			Connections: cfg.MaxConnections, IdleTimeout: time.Duration(cfg.ServerChannelMaxIdleTimeSeconds) * time.Second,
+			OutboundSoftBytes: int(cfg.OutboundSoftBytes), OutboundHardBytes: int(cfg.OutboundHardBytes),
+			GatheredBytes: max(s.budget.Inbound, floor), OutboundBytes: max(s.budget.Outbound, floor),
+		},
+	})
+	if err != nil {
+		return err
+	}
+	for i := range s.net.Loops() {
+		ls := &loopState{loop: s.net.Loop(i)}
+		ls.holds.limit, ls.acks.bytesMax = s.budget.Holds/int64(s.net.Loops()), int(s.budget.Outbound)/4/s.net.Loops()
+		ls.loop.State = ls
+		s.loops = append(s.loops, ls)
+	}
+	s.relay = relay.New(pusher{s})
+	return nil
+}
+
+// Start opens the ports. If it fails, nothing is left running and Stop must not be called.
+func (s *Server) Start(ctx context.Context) error {
+	var workers [laneCount]int
+	readers := 0
+	if cfg := s.config.Get(); s.produce != nil {
+		workers[laneBroker], readers = cmp.Or(cfg.ControlWorkers, controlWorkersAuto), cmp.Or(cfg.ColdReaders, coldReadersAuto)
+	}
+	if s.namesrv != nil {
+		workers[laneNamesrv], workers[laneRoutes] = namesrvWorkers, namesrvWorkers
+	}
+	s.control, s.cold = startControlPool(s, workers), startColdReaders(s, readers)
+	if err := s.net.Start(ctx); err != nil {
+		s.stopWorkers()
+		return err
+	}
+	go s.watch()
 	return nil
 }
 
 // Stop waits up to drain for the requests in flight, closes all connections and stops the workers.
-func (s *Server) Stop(drain time.Duration) {
+// It abandons loops and workers that do not stop within netio.StopGrace each, and then returns an
+// error that wraps ErrStuck.
+func (s *Server) Stop(drain time.Duration) (err error) {
 	s.relay.Stop() // so that the drain does not wait for clients
-	s.net.Shutdown(drain, func() bool { return s.net.Stats().InFlight == 0 && s.waitingForSync() == 0 })
-	s.control.stop()
+	if !s.net.Shutdown(drain, func() bool { return s.net.Stats().InFlight == 0 && s.waitingForSync() == 0 }) {
+		err = fmt.Errorf("an event loop is %w", ErrStuck)
+	}
+	if !s.stopWorkers() {
+		err = errors.Join(err, fmt.Errorf("a worker is %w", ErrStuck))
+	}
 	s.relay.Stop() // calls that the workers started during the drain
+	return err
+}
+
+func (s *Server) stopWorkers() (stopped bool) {
+	s.control.stop()
 	s.cold.stop()
+	done := make(chan struct{})
+	go func() {
+		s.workers.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return true
+	case <-time.After(netio.StopGrace):
+		return false
+	}
 }
 
 // Addrs returns the bound addresses in the order broker, fast, name server, omitting unused ones.

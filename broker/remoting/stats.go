@@ -5,6 +5,7 @@ import (
 	"peregrine/broker/remoting/relay"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
+	"peregrine/wire"
 )
 
 // Stats is a snapshot of the front end. Counters are totals since the start.
@@ -20,6 +21,8 @@ type Stats struct {
 	Control, Busy, Undecodable, Panics    uint64
 	SentBack, SentBackDead, RepliesFailed uint64
 
+	FlowControl [wire.CauseCount]uint64 // rejections by cause
+
 	Relay   relay.Stats
 	Network netio.Stats
 
@@ -33,9 +36,15 @@ func (s *Server) Stats() Stats {
 		Pulls: s.total(countPulls), Pulled: s.total(countPulled), PulledBytes: s.total(countPulledBytes),
 		ColdPulls: s.total(countColdPulls), ColdErrors: s.coldErrors.Load(),
 		PullsDeferred: s.total(countDeferred), HoldsRejected: s.total(countHoldsRejected),
-		Control: s.total(countControl), Busy: s.total(countBusy), Undecodable: s.total(countUndecodable), Panics: s.panics.Load(),
+		Control: s.total(countControl), Undecodable: s.total(countUndecodable), Panics: s.panics.Load(),
 		SentBack: s.retries.SentBack.Load(), SentBackDead: s.retries.DeadLetters.Load(), RepliesFailed: s.repliesFailed.Load(),
 		Relay: s.relay.Stats(), Network: s.net.Stats(),
+	}
+	for cause := range s.flow {
+		st.FlowControl[cause] = s.flow[cause].count.Load()
+		if wire.Cause(cause) != wire.CauseHeldPulls {
+			st.Busy += st.FlowControl[cause]
+		}
 	}
 	for _, ls := range s.loops {
 		ls.appendTime.AddTo(&st.AppendTimes)

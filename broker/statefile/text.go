@@ -49,8 +49,8 @@ func Merge(v any, extra Extra) json.RawMessage {
 }
 
 // Standard returns a file's content as standard JSON. Apache's files have unquoted integer keys and
-// are converted, up to wire.StandardJSONBytesMax; peregrine's need no conversion and may have any
-// size.
+// are converted, within the limits of wire.StandardJSON; peregrine's need no conversion and may
+// have any size.
 func Standard(data []byte) (json.RawMessage, error) {
 	if json.Valid(data) && !bytes.Contains(data, []byte(`"$ref"`)) {
 		return data, nil

@@ -11,6 +11,7 @@ import (
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
 	"peregrine/perf"
+	"peregrine/wire"
 )
 
 // snapshotTTL is how long a snapshot is reused, so that all series of a scrape are consistent.
@@ -56,7 +57,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	counter("pulls_cold_total", "pulls served by a cold reader because the data may not be in memory or predates this run",
 		func(s *stats) uint64 { return s.ColdPulls })
 	counter("pulls_cold_failed_total", "cold pulls that failed", func(s *stats) uint64 { return s.ColdErrors })
-	counter("pulls_set_aside_total", "pulls deferred by backpressure because the client was not reading",
+	counter("pulls_set_aside_total", "pulls deferred until earlier responses were prepared and read",
 		func(s *stats) uint64 { return s.PullsDeferred })
 	gauge("pulls_held", "pulls suspended by long polling", func(s *stats) float64 { return float64(s.Held) })
 	counter("pulls_woken_total", "held pulls woken by a new message", func(s *stats) uint64 { return s.Woken })
@@ -65,6 +66,10 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	counter("control_requests_total", "requests passed to the control workers", func(s *stats) uint64 { return s.Control })
 	counter("busy_total", "requests rejected with SYSTEM_BUSY because a work queue was full or flush or dispatch lagged",
 		func(s *stats) uint64 { return s.Busy })
+	for cause := wire.Cause(1); cause < wire.CauseCount; cause++ {
+		counter(fmt.Sprintf("flow_control_total{cause=%q}", cause), "requests rejected by flow control",
+			func(s *stats) uint64 { return s.FlowControl[cause] })
+	}
 	counter("undecodable_total", "malformed frames; each closes its connection", func(s *stats) uint64 { return s.Undecodable })
 	counter("panics_total", "panics recovered while serving requests", func(s *stats) uint64 { return s.Panics + s.Network.Panics })
 

@@ -20,6 +20,7 @@ import (
 
 	"peregrine/broker"
 	"peregrine/flush"
+	"peregrine/internal/budget"
 	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
@@ -125,6 +126,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if _, err := sysio.RaiseNoFile(); err != nil {
 		s.logger.Warn("cannot raise the open file limit", "err", err)
 	}
+	budget.LimitHeap()
 	if s.cfg.FlushDiskType == config.SyncFlush && !s.cfg.WriteWithoutMmap {
 		sysio.AddSpareProcessors(3) // flusher, prewriter and prefaulter spend most of their time in system calls
 	} else {
@@ -139,11 +141,12 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	defer s.registrar.Stop()
 	registry := perf.NewRegistry()
 	s.registerMetrics(registry)
-	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"), perf.Options{Registry: registry, Ready: s.readiness, Logger: s.logger})
+	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"),
+		perf.Options{Registry: registry, Live: s.liveness, Ready: s.readiness, Logger: s.logger})
 	if err != nil {
 		return exit.Port, err
 	}
-	defer web.Close(context.Background())
+	defer closeWeb(web)
 
 	// Report a port conflict now, not after a long recovery.
 	if err := netio.ProbeAddrs(s.listenAddrs()); err != nil {
@@ -192,7 +195,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		s.logger.Info("stopping", "signal", sig.String())
 		stopped = true
 		s.registrar.Stop() // first, so that producers turn to other brokers
-		return s.stop()
+		return stopWithin(time.Duration(s.cfg.DrainMs)*time.Millisecond+finalSyncMax, s.stop)
 	}
 }
 
@@ -392,9 +395,19 @@ func (s *service) stop() (int, error) {
 	return exit.OK, nil
 }
 
+func (s *service) liveness() error {
+	if !s.running.Load() {
+		return nil
+	}
+	return s.broker.Stuck()
+}
+
 func (s *service) readiness() perf.Readiness {
 	state := *s.state.Load()
 	if state.Ready {
+		if err := s.liveness(); err != nil {
+			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}
+		}
 		if err := s.broker.Err(); err != nil {
 			return perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1}
 		}

@@ -77,6 +77,9 @@ func validName(name string) bool {
 }
 
 func (l *loader) checkAddresses(c *Config) {
+	if _, err := c.TrustedProxyPrefixes(); err != nil {
+		l.failKey("peregrine.trustedProxies", c, err.Error())
+	}
 	if !validHost(c.BindAddress) {
 		l.failKey("bindAddress", c, "expected an IP address, for example 0.0.0.0")
 	}

@@ -1,5 +1,11 @@
 package config
 
+import (
+	"errors"
+	"net/netip"
+	"strings"
+)
+
 // PeregrineConfig holds the keys specific to peregrine. Where 0 means automatic, the package that
 // uses the key derives a value from the machine and logs it.
 type PeregrineConfig struct {
@@ -9,11 +15,13 @@ type PeregrineConfig struct {
 
 	EventLoops        int   `key:"peregrine.eventLoops" default:"0" range:"0..256" important:"yes" doc:"threads that serve connections; 0 = half the CPUs"`
 	ReputShards       int   `key:"peregrine.reputShards" default:"0" range:"0..64" important:"yes" doc:"goroutines that write ConsumeQueues; 0 = automatic"`
-	ControlWorkers    int   `key:"peregrine.controlWorkers" default:"0" range:"0..256" doc:"goroutines for routes, tables and admin; 0 = automatic"`
+	ControlWorkers    int   `key:"peregrine.controlWorkers" default:"0" range:"0..256" doc:"goroutines for heartbeats, offsets and admin; 0 = automatic"`
 	ColdReaders       int   `key:"peregrine.coldReaders" default:"0" range:"0..256" doc:"goroutines that read old messages; 0 = automatic"`
-	MaxConnections    int   `key:"peregrine.maxConnections" default:"0" range:"0..10000000" doc:"maximum open connections; 0 = derived from the file descriptor limit"`
+	MaxConnections    int   `key:"peregrine.maxConnections" default:"0" range:"0..10000000" doc:"maximum open connections; 0 = derived from the descriptor and memory limits"`
 	OutboundSoftBytes int64 `key:"peregrine.outboundSoftBytes" default:"1048576" unit:"bytes" range:"4096..1073741824" doc:"unsent bytes on a connection above which its pulls are deferred"`
 	OutboundHardBytes int64 `key:"peregrine.outboundHardBytes" default:"8388608" unit:"bytes" range:"4096..1073741824" doc:"unsent bytes on a connection above which it is closed"`
+
+	TrustedProxies string `key:"peregrine.trustedProxies" default:"" doc:"comma-separated addresses or CIDR ranges whose PROXY headers are trusted"`
 
 	LogDebug         bool `key:"peregrine.logDebug" default:"false" doc:"log per-request decisions, such as the start offset of a new group"`
 	KeepLocksOnClose bool `key:"peregrine.keepLocksOnClose" default:"false" doc:"keep a closed connection's queue locks until they expire, as Apache does"`
@@ -23,4 +31,19 @@ type PeregrineConfig struct {
 	HotUnitsMaxBytes    int64 `key:"peregrine.hotUnitsMaxBytes" default:"16777216" unit:"bytes" range:"1048576..17179869184" doc:"memory for the newest ConsumeQueue units of all queues"`
 	HotWindowMaxBytes   int64 `key:"peregrine.hotWindowMaxBytes" default:"0" unit:"bytes" range:"0..1099511627776" doc:"size of the log's tail that is read from memory; 0 = automatic"`
 	DrainMs             int64 `key:"peregrine.drainMs" default:"5000" unit:"ms" range:"0..600000" doc:"time allowed for in-flight requests at shutdown"`
+}
+
+// TrustedProxyPrefixes parses TrustedProxies.
+func (c *PeregrineConfig) TrustedProxyPrefixes() (prefixes []netip.Prefix, err error) {
+	for item := range strings.FieldsFuncSeq(c.TrustedProxies, func(r rune) bool { return r == ',' || r == ';' || r == ' ' }) {
+		prefix, err := netip.ParsePrefix(item)
+		if addr, addrErr := netip.ParseAddr(item); addrErr == nil {
+			prefix, err = addr.Prefix(addr.BitLen())
+		}
+		if err != nil {
+			return nil, errors.New("expected IP addresses or CIDR ranges, for example 10.0.0.0/8,192.0.2.7")
+		}
+		prefixes = append(prefixes, prefix)
+	}
+	return prefixes, nil
 }

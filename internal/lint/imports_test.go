@@ -33,11 +33,11 @@ var trees = map[string]tree{
 	"internal/sysio":     {layers: []string{".", "faultfs"}},
 	"internal/testutil":  {layers: []string{". gotest"}},
 	"wire":               {imports: "internal/message", layers: []string{".", "client wiretest"}},
-	"netio":              {imports: "wire"},
+	"netio":              {imports: "internal/budget wire"},
 	"flush":              {imports: "internal/message internal/stagetime"},
 	"dispatch":           {imports: "internal/message store"},
 	"namesrv":            {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
-	"perf":               {imports: "internal/sysio"},
+	"perf":               {imports: "internal/budget internal/sysio"},
 	"bench":              {imports: "internal/message internal/sysio wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format",

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
@@ -271,8 +272,9 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 
 	from := max(message.PhyOffset(l.mappedFrom.Load()), l.MinPhy())
 	newest := table.last()
+	mappedMax := int64(budget.Files().MappedLog / 2) // the other half is for retired views
 	for f := table.at(from); f != nil; f = table.at(f.end()) {
-		tooMany := newest != nil && int64(newest.start-f.start)/table.size >= mappedFilesMax
+		tooMany := newest != nil && int64(newest.start-f.start)/table.size >= mappedMax
 		soonGone := int64(f.start-table.files[0].start)/table.size < int64(expiring) && f.end() < wrote
 		if (f.end() > message.PhyOffset(hot) && !tooMany && !soonGone) || f.end() > l.Flushed() {
 			break

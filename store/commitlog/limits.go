@@ -46,9 +46,6 @@ const (
 	assumeResidentBytes = 128 << 20
 	// hotBytesMin is the hot window on a machine that is short of memory.
 	hotBytesMin = 64 << 20
-	// mappedFilesMax keeps the log well below the kernel's default of 65,530 mappings per process.
-	// Older files are read with pread.
-	mappedFilesMax = 16384
 	// RecordFirstBytes is the initial read size for a single record. Most are shorter.
 	RecordFirstBytes = 4 << 10
 )

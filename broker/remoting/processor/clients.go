@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -25,7 +26,8 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 		return failure(wire.ResponseSystemError, "a consumer of the heartbeat has no groupName")
 	}
 	beat := clients.Heartbeat{
-		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: r.Remote, ID: data.ClientID, Language: r.Cmd.Language,
+		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: cmp.Or(r.Claimed, r.Remote),
+			ID: data.ClientID, Language: r.Cmd.Language,
 			Version: r.Cmd.Version, LastSeen: s.Now()},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}

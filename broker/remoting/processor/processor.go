@@ -68,10 +68,12 @@ type Deps struct {
 
 // Request is one request. Cmd is borrowed until the processor returns.
 type Request struct {
-	Cmd    *wire.Command
-	Conn   clients.ConnID
-	Peer   clients.Peer
-	Remote netip.AddrPort
+	Cmd  *wire.Command
+	Conn clients.ConnID
+	Peer clients.Peer
+	// Remote is the address for access control and audit logs. Claimed, if set, is the one to show
+	// as the client's; any peer can choose it with a PROXY header.
+	Remote, Claimed netip.AddrPort
 	// Later makes the response asynchronous. The processor calls Later, returns Pending, and then
 	// calls the returned function once, from any goroutine.
 	Later func() func(wire.Reply)

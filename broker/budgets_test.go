@@ -1,0 +1,136 @@
+package broker
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"peregrine/broker/remoting"
+	"peregrine/internal/budget"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// smallContainer has the budgets of a container with 128 MiB.
+var smallContainer = Options{Limits: remoting.Limits{Memory: budget.Divide(128 << 20)}}
+
+func requestFrame(code wire.RequestCode, header any, body []byte) []byte {
+	return wire.AppendRequest(nil, wire.EncodingJSON, code, 1, 0, wire.LanguageGo, wire.Version, header, body)
+}
+
+func longPollFrame(topic string) []byte {
+	h := pullHeader(topic, 0, 0, "*")
+	h.SysFlag, h.SuspendTimeoutMillis = h.SysFlag|wire.PullSysFlagSuspend, 100_000
+	return wire.AppendPullRequest(nil, wire.EncodingBinary, wire.RequestPullMessage, 1, h)
+}
+
+func (c *testClient) expectCode(want wire.ResponseCode) *wire.Command {
+	c.t.Helper()
+	cmd := c.receive()
+	if wire.ResponseCode(cmd.Code) != want {
+		c.t.Fatalf("code %d %s, want %d", cmd.Code, cmd.Remark, want)
+	}
+	return cmd
+}
+
+// Backpressure covers the responses of cold readers and control workers too.
+func TestPipelinedLargestMessagesAllArrive(t *testing.T) {
+	const queues, size = 8, 4 << 20
+	dir := t.TempDir()
+	for _, cold := range []bool{false, true} {
+		b := startBrokerWith(t, sysio.OS{}, dir, smallContainer, "mappedFileSizeCommitLog=67108864")
+		c := dial(t, b.addr, wire.EncodingBinary)
+		var pulls, views []byte
+		for q := range int32(queues) {
+			if !cold {
+				c.mustSend(sendHeader("Large", q, ""), make([]byte, size))
+			}
+			pulls = wire.AppendPullRequest(pulls, c.Encoding, wire.RequestPullMessage, q, pullHeader("Large", q, 0, "*"))
+			views = append(views, requestFrame(wire.RequestViewMessageByID, &wire.ViewMessageRequestHeader{}, nil)...)
+		}
+		testutil.Eventually(t, "dispatch", func() bool { return b.engine.DispatchLag() == 0 })
+		c.write(append(pulls, views...))
+		time.Sleep(200 * time.Millisecond) // responses pile up if nothing holds them back
+		for range 2 * queues {
+			if got := len(c.expectCode(wire.ResponseSuccess).Body); got < size {
+				t.Fatalf("a response of %d bytes", got)
+			}
+		}
+		if cold && b.Stats().ColdPulls == 0 {
+			t.Error("no pull was cold")
+		}
+		b.stop()
+	}
+}
+
+func TestHeldPullsAreLimited(t *testing.T) {
+	for name, c := range map[string]struct{ bytes, held int64 }{"per connection": {64 << 20, 8192}, "in total": {25600, 100}} {
+		t.Run(name, func(t *testing.T) {
+			o := smallContainer
+			o.Limits.Memory.Holds = c.bytes
+			b := startBrokerWith(t, faultfs.New(), "store", o, smallFiles, "peregrine.eventLoops=1")
+			greedy, modest := dial(t, b.addr, wire.EncodingBinary), dial(t, b.addr, wire.EncodingBinary)
+			greedy.createTopic("Greedy", 1)
+			greedy.createTopic("Modest", 1)
+			greedy.write(bytes.Repeat(longPollFrame("Greedy"), int(c.held)+1))
+			greedy.expectCode(wire.ResponsePullNotFound)
+			if st := b.Stats(); st.Held != c.held || st.FlowControl[wire.CauseHeldPulls] != 1 {
+				t.Errorf("%d held, rejections %v", st.Held, st.FlowControl)
+			}
+			modest.write(wire.AppendSendRequestV2(longPollFrame("Modest"), modest.Encoding, 2, wire.FlagOneway,
+				sendHeader("Modest", 0, ""), []byte("x")))
+			modest.expectCode(wire.ResponseSuccess)
+		})
+	}
+}
+
+func TestDeletingATopicEndsItsHeldPulls(t *testing.T) {
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	admin, c := dial(t, b.addr, wire.EncodingJSON), dial(t, b.addr, wire.EncodingBinary)
+	admin.createTopic("Gone", 1)
+	c.write(longPollFrame("Gone"))
+	testutil.Eventually(t, "the hold", func() bool { return b.polls.Held() == 1 })
+	admin.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "Gone"}, nil)
+	c.expectCode(wire.ResponseTopicNotExist)
+}
+
+func TestFlowControlNamesItsCause(t *testing.T) {
+	fsys := faultfs.New()
+	b := startBroker(t, fsys, "store", "peregrine.unflushedMaxBytes=1048576")
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
+	fsys.Inject(faultfs.Fault{Op: logSyncs, Path: firstFile, Gate: newGate(t)})
+	c.mustSend(sendHeader("T", 0, ""), make([]byte, 2<<20))
+	for range 5 {
+		c.send(sendHeader("T", 0, ""), []byte("x"))
+	}
+	if got := b.Stats().FlowControl; got[wire.CauseUnflushed] != 5 || b.lines.Count("peregrine.unflushedMaxBytes") != 1 {
+		t.Errorf("rejections %v, log:\n%s", got, &b.lines)
+	}
+}
+
+func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {
+	for trusted, logged := range map[string]string{"10.0.0.0/8": "remote=127.0.0.1:", "::1,127.0.0.0/8": "remote=192.0.2.9:7"} {
+		b := startBroker(t, faultfs.New(), "store", smallFiles, "peregrine.trustedProxies="+trusted)
+		c := dial(t, b.addr, wire.EncodingJSON)
+		c.write([]byte("PROXY TCP4 192.0.2.9 192.0.2.1 7 10911\r\n"))
+		c.mustSend(sendHeader("T", 0, ""), []byte("on a worker"))
+		c.mustSend(sendHeader("T", 0, ""), []byte("on the loop"))
+		c.drain("T", 0, 0, 2)
+		for _, v := range records(t, c.pull(pullHeader("T", 0, 0, "*")).Body) {
+			if got := v.BornHost.String(); got != "192.0.2.9:7" {
+				t.Errorf("%s: born at %s", v.Body, got)
+			}
+		}
+		c.call(wire.RequestHeartBeat, nil, []byte(`{"clientID":"c","producerDataSet":[{"groupName":"p"}]}`))
+		if list := c.call(wire.RequestGetAllProducerInfo, nil, nil).Body; !bytes.Contains(list, []byte("192.0.2.9:7")) {
+			t.Errorf("producers: %s", list)
+		}
+		c.call(wire.RequestUpdateBrokerConfig, nil, []byte("brokerConfigPath=/x"))
+		if b.lines.Count(logged) != 1 {
+			t.Errorf("want %s in the log:\n%s", logged, &b.lines)
+		}
+	}
+}

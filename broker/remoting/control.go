@@ -1,0 +1,142 @@
+package remoting
+
+import (
+	"runtime/debug"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"peregrine/broker/produce"
+	"peregrine/broker/remoting/processor"
+	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
+	"peregrine/netio"
+	"peregrine/wire"
+)
+
+// controlWorker is the state of one worker goroutine.
+type controlWorker struct {
+	activity
+	decoder wire.Decoder
+	command wire.Command
+	batch   *produce.Batch // nil outside laneBroker
+	codec   sendCodec
+	waited  stagetime.Stage // time that requests spend in the queue
+}
+
+// work serves one request and returns the size of the response that it has posted.
+func (p *controlPool) work(w *controlWorker, q *controlQueue, job *controlJob) (size int) {
+	w.waited.Took(time.Since(job.since), 1)
+	response, later := p.serve(w, q, job.frame)
+	if len(job.frame) > retainedFrameMax {
+		w.decoder, w.command, w.codec = wire.Decoder{}, wire.Command{}, sendCodec{}
+	}
+	if response != nil {
+		size = len(response.B)
+	}
+	if !later {
+		p.post(q.ref, response)
+	}
+	return size
+}
+
+// forget removes a closed connection from the tables.
+func (s *Server) forget(q *controlQueue) {
+	if q.role == roleNamesrv {
+		s.namesrv.ConnClosed(q.ref)
+		return
+	}
+	s.locks.ConnClosed(q.conn)
+	s.relay.ConnClosed(q.ref)
+	s.clients.ConnClosed(q.conn)
+}
+
+// post completes a request. response is nil if there is nothing to write.
+func (p *controlPool) post(ref netio.ConnRef, response *netio.Buffer) {
+	p.server.net.Post(int(ref.Loop), netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: ref, Buf: response})
+}
+
+func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
+	if reply.None || oneway {
+		return nil
+	}
+	if len(reply.Remark) > remarkBytesMax { // it quotes the request
+		reply.Remark = strings.ToValidUTF8(reply.Remark[:remarkBytesMax], "") + "…"
+	}
+	buf := netio.GetBuffer(512 + len(reply.Body))
+	buf.B = wire.AppendReply(buf.B, enc, opaque, reply)
+	return buf
+}
+
+// serve returns the response frame, or nil if there is none. If later is true, the processor
+// completes the request itself. A panic fails only this request.
+func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte) (response *netio.Buffer, later bool) {
+	s, cmd := p.server, &w.command
+	if err := w.decoder.Decode(frame, cmd); err != nil {
+		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
+	}
+	if cmd.IsResponse() {
+		s.relay.Complete(q.ref, cmd)
+		return nil, false
+	}
+	reply := wire.Reply{None: true}
+	var end func(*netio.Buffer) // set if the request is completed asynchronously
+	defer func() {
+		if v := recover(); v != nil {
+			s.panics.Add(1)
+			s.logger.Error("BUG: panic in a request processor", "code", cmd.Code, "panic", v, "stack", string(debug.Stack()))
+			reply = wire.Reply{Code: wire.ResponseSystemError, Remark: "internal error, see the broker's log"}
+		}
+		s.throttled(reply.Cause, reply.Remark)
+		if later = end != nil; !later && response == nil {
+			response = replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply)
+		} else if later && !reply.None {
+			end(replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply))
+		}
+	}()
+	if q.role == roleNamesrv {
+		reply = s.namesrv.Process(cmd, q.ref, q.source)
+		return nil, false
+	}
+	respondLater := func() func(*netio.Buffer) {
+		ref := q.ref
+		var once sync.Once
+		end = func(response *netio.Buffer) { once.Do(func() { p.post(ref, response) }) }
+		return end
+	}
+	host := message.HostOf(q.remote)
+	from := &sender{opaque: cmd.Opaque, enc: cmd.Encoding, oneway: cmd.IsOneway()}
+	switch code := wire.RequestCode(cmd.Code); code {
+	case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
+		response = sendFrame(s.blockingSend(w, cmd, from, &host), from.oneway)
+	case wire.RequestSendReplyMessage, wire.RequestSendReplyMessageV2:
+		response = sendFrame(s.sendReply(w, cmd, from, &host, respondLater), from.oneway)
+	default:
+		process := s.processors[code]
+		if process == nil || code == wire.RequestPopLiteMessage && q.role == roleFast {
+			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
+				Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
+			break
+		}
+		reply = process(&processor.Request{Cmd: cmd, Conn: q.conn, Peer: s.relay.Peer(q.ref), Remote: q.source, Claimed: q.remote,
+			Later: func() func(wire.Reply) {
+				end := respondLater()
+				return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
+			}})
+		if code == wire.RequestDeleteTopicInBroker || code == wire.RequestCleanExpiredConsumeQueue || code == wire.RequestCleanUnusedTopic {
+			s.polls.WakeDeleted()
+		}
+	}
+	return response, false
+}
+
+// sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.
+func sendFrame(frame []byte, oneway bool) *netio.Buffer {
+	if frame == nil || oneway {
+		return nil
+	}
+	buf := netio.GetBuffer(len(frame))
+	buf.B = append(buf.B, frame...)
+	return buf
+}

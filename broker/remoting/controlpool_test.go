@@ -1,0 +1,146 @@
+package remoting
+
+import (
+	"errors"
+	"log/slog"
+	"net/netip"
+	"os"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"peregrine/internal/budget"
+	"peregrine/internal/config"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// steppedServer is a name server in which every request but a route query waits for a step.
+type steppedServer struct {
+	Nameserver
+	t       *testing.T
+	server  *Server
+	step    chan struct{}
+	release func() // ends the stepping
+	entered atomic.Int64
+	closed  atomic.Int64
+	frames  uint64
+}
+
+func (s *steppedServer) ConnClosed(any) { s.closed.Add(1) }
+
+func (s *steppedServer) Process(cmd *wire.Command, _ any, _ netip.AddrPort) wire.Reply {
+	if wire.RequestCode(cmd.Code) != wire.RequestGetRouteInfoByTopic {
+		s.entered.Add(1)
+		<-s.step
+	}
+	return wire.Reply{}
+}
+
+func startStepped(t *testing.T, limits Limits) *steppedServer {
+	s := &steppedServer{t: t, step: make(chan struct{})}
+	s.release = sync.OnceFunc(func() { close(s.step) })
+	cfg, _, err := config.Load(nil, func(string) string { return "" }, os.ReadFile)
+	if err == nil {
+		s.server, err = NewNameserver(NameserverOptions{Config: config.NewLive(cfg, nil), Nameserver: s, Addr: "127.0.0.1:0",
+			Logger: slog.New(slog.DiscardHandler), Limits: limits})
+	}
+	if err == nil {
+		err = s.server.Start(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		s.release()
+		if !s.server.net.Stopping() {
+			s.server.Stop(0)
+		}
+	})
+	return s
+}
+
+// queue sends n requests on a new connection and waits until the server has read them.
+func (s *steppedServer) queue(code wire.RequestCode, n, size int) *client.Conn {
+	c, err := client.Dial(s.server.NamesrvAddr(), wire.EncodingBinary, 0)
+	for i := 0; i < n && err == nil; i++ {
+		err = c.WriteRaw(wire.AppendRequest(nil, c.Encoding, code, int32(i), 0, wire.LanguageGo, wire.Version, nil, make([]byte, size)), 0)
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { c.Close() })
+	s.frames += uint64(n)
+	testutil.Eventually(s.t, "the requests", func() bool { return s.server.net.Stats().Frames == s.frames })
+	return c
+}
+
+func (s *steppedServer) read(c *client.Conn) *wire.Command {
+	s.t.Helper()
+	cmd, err := c.ReadCommand(20 * time.Second)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return cmd
+}
+
+func TestConnectionsTakeTurnsAndKeepTheirOrder(t *testing.T) {
+	s := startStepped(t, Limits{})
+	var greedy []*client.Conn
+	for range 4 {
+		greedy = append(greedy, s.queue(wire.RequestPutKVConfig, 100, 0))
+	}
+	s.read(s.queue(wire.RequestGetRouteInfoByTopic, 1, 0)) // while all other workers are blocked
+	modest := s.queue(wire.RequestPutKVConfig, 1, 0)
+	for i := range int64(20) {
+		testutil.Eventually(t, "busy workers", func() bool { return s.entered.Load() == i+namesrvWorkers })
+		s.step <- struct{}{}
+	}
+	s.read(modest)
+	greedy[0].Close()
+	s.release()
+	for i := range int32(100) {
+		if got := s.read(greedy[1]).Opaque; got != i {
+			t.Fatalf("response %d in place of %d", got, i)
+		}
+	}
+	testutil.Eventually(t, "all requests and the close event", func() bool { return s.entered.Load() == 401 && s.closed.Load() == 1 })
+}
+
+func TestControlBudgetEvictsTheLargestHolder(t *testing.T) {
+	const sent, size = 100, 100 << 10
+	memory := budget.Divide(128 << 20)
+	s := startStepped(t, Limits{Memory: memory})
+	greedy := s.queue(wire.RequestPutKVConfig, sent, size)
+	if queued := s.server.Stats().Network.InFlight; queued*size > memory.Control {
+		t.Fatalf("%d requests are queued", queued)
+	}
+	modest := s.queue(wire.RequestPutKVConfig, 1, 2*size)
+	s.release()
+	if cmd := s.read(modest); cmd.Code != 0 {
+		t.Errorf("the modest client got code %d", cmd.Code)
+	}
+	busy := uint64(0)
+	for range sent {
+		if wire.ResponseCode(s.read(greedy).Code) == wire.ResponseSystemBusy {
+			busy++
+		}
+	}
+	if st := s.server.Stats(); st.FlowControl[wire.CauseControlQueue] != busy || st.Network.InFlight != 0 {
+		t.Errorf("%d rejections, counted as %v; %d in flight", busy, st.FlowControl, st.Network.InFlight)
+	}
+}
+
+func TestStuckWorkerIsNoticedAndAbandoned(t *testing.T) {
+	s := startStepped(t, Limits{StuckAfter: time.Millisecond})
+	if err := s.server.Stuck(); err != nil {
+		t.Fatal(err)
+	}
+	s.queue(wire.RequestPutKVConfig, 1, 0)
+	testutil.Eventually(t, "the health check to fail", func() bool { return errors.Is(s.server.Stuck(), ErrStuck) })
+	if err := s.server.Stop(time.Millisecond); !errors.Is(err, ErrStuck) {
+		t.Errorf("Stop: %v", err)
+	}
+}

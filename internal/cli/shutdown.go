@@ -1,0 +1,40 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"peregrine/internal/cli/exit"
+	"peregrine/perf"
+)
+
+// finalSyncMax is how long a shutdown may take after the drain. With the default drain, the total
+// stays below the 30 s after which Kubernetes kills a pod.
+const finalSyncMax = 20 * time.Second
+
+// stopWithin returns the result of stop, or abandons it after limit. The process must then exit,
+// which is no worse than kill -9.
+func stopWithin(limit time.Duration, stop func() (int, error)) (int, error) {
+	var code int
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		code, err = stop()
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return code, err
+	case <-time.After(limit):
+		return exit.NotClean, fmt.Errorf("the shutdown did not finish in %v; the next start recovers; "+
+			"check the disk or raise peregrine.drainMs", limit)
+	}
+}
+
+// closeWeb closes the HTTP port without waiting for long requests such as profiles.
+func closeWeb(web *perf.Server) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = web.Close(ctx)
+}

@@ -1,0 +1,114 @@
+package netio
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// ledger is a memory budget that the connections of all loops share. When it is exceeded, the large
+// holders that have gone longest without progress are closed, rather than the latest arrival.
+type ledger struct {
+	limit  int64
+	reason *Reason
+	total  atomic.Int64 // written under mu
+
+	mu      sync.Mutex // a leaf lock
+	holders []*holding
+}
+
+// holding is a connection's entry in a ledger.
+type holding struct {
+	// Guarded by ledger.mu.
+	ref     ConnRef
+	bytes   int64
+	index   int  // in ledger.holders, if bytes > 0
+	evicted bool // its loop is about to free the memory
+
+	progressed atomic.Int64 // sinceStart at the last progress
+	moved      int          // bytes transferred since then; used only on the loop
+}
+
+var processStart = time.Now()
+
+func sinceStart() int64 { return int64(time.Since(processStart)) }
+
+// advance records that the connection has transferred n bytes.
+func (h *holding) advance(n int) {
+	if h.moved += n; h.moved >= progressBytes {
+		h.moved = 0
+		h.progressed.Store(sinceStart())
+	}
+}
+
+// set records that c holds the given bytes in h, and evicts connections, possibly c, until the
+// budget is kept.
+//
+// hot: 0 allocs within the budget.
+func (g *ledger) set(c *Conn, h *holding, bytes int64) {
+	var victims []ConnRef
+	g.mu.Lock()
+	if !h.evicted {
+		h.ref = c.Ref
+		if g.resize(h, bytes); g.total.Load() > g.limit {
+			victims = g.evict(h)
+		}
+	}
+	g.mu.Unlock()
+	for _, ref := range victims {
+		if victim := c.loop.Conn(ref); victim != nil {
+			victim.abandon(g.reason)
+		} else {
+			c.loop.srv.Post(int(ref.Loop), Mail{Kind: MailRerun, Ref: ref, Held: g})
+		}
+	}
+}
+
+func (g *ledger) resize(h *holding, bytes int64) {
+	switch last := len(g.holders) - 1; {
+	case h.bytes == 0 && bytes > 0:
+		h.index, g.holders = last+1, append(g.holders, h)
+		h.progressed.Store(sinceStart())
+	case h.bytes > 0 && bytes == 0:
+		g.holders[last].index = h.index
+		g.holders[h.index] = g.holders[last]
+		g.holders[last], g.holders = nil, g.holders[:last]
+	}
+	g.total.Add(bytes - h.bytes)
+	h.bytes = bytes
+}
+
+// evict removes holders after grown has exceeded the budget. It frees a little more than necessary,
+// so that the sorting is amortized.
+func (g *ledger) evict(grown *holding) (victims []ConnRef) {
+	type candidate struct {
+		*holding
+		rank  int
+		since int64
+	}
+	mean := (g.total.Load() - grown.bytes) / int64(max(len(g.holders)-1, 1))
+	candidates := make([]candidate, len(g.holders))
+	for i, h := range g.holders {
+		rank := 2
+		switch {
+		case h.bytes > g.limit/2:
+			rank = 0
+		case h == grown:
+			rank = 3
+		case h.bytes >= mean/2:
+			rank = 1
+		}
+		candidates[i] = candidate{h, rank, h.progressed.Load()}
+	}
+	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Or(a.rank-b.rank, cmp.Compare(a.since, b.since)) })
+	for _, c := range candidates {
+		if g.total.Load() <= g.limit-g.limit/32 {
+			break
+		}
+		g.resize(c.holding, 0)
+		c.evicted, victims = true, append(victims, c.ref)
+	}
+	return victims
+}
