@@ -176,7 +176,8 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 	if h.BodyCRC32 != 0 && h.BodyCRC32 != wire.RegistrationCRC(c.cmd.Body) {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "crc32 not match", Header: wire.RegisterBrokerResponseHeader{}}
 	}
-	body, err := wire.DecodeRegistration(c.cmd.Body, h.Compressed)
+	// A route takes over four times its encoded size, so more would not fit into the table.
+	body, err := wire.DecodeRegistration(c.cmd.Body, h.Compressed, max(s.bytesMax/4, 1<<20))
 	if err != nil {
 		return failure(wire.ResponseSystemError, "Failed to decode RegisterBrokerBody: "+err.Error())
 	}

@@ -64,20 +64,22 @@ func TestResponseNeverReachesReusedDescriptor(t *testing.T) {
 		},
 	}
 	s := startServer(t, h, nil)
-	first := dial(t, s.addr)
-	first.ping(1)
-	a := <-requests
-	awaitWakers(t, s) // otherwise the waker could take the freed descriptor
-	first.reset()
-	<-gone
-	s.Post(0, Mail{Kind: MailRerun})
-	<-tried // the loop has returned from the close, which closes the descriptor last
+	var a, b seen
 	second := dial(t, s.addr)
-	second.ping(2)
-	b := <-requests
-	if a.fd != b.fd || a.c.Ref.Slot != b.c.Ref.Slot {
-		t.Fatalf("test setup: descriptor %d and slot %d were not reused (%d, %d)", a.fd, a.c.Ref.Slot, b.fd, b.c.Ref.Slot)
-	}
+	second.ping(1)
+	b = <-requests
+	awaitWakers(t, s) // otherwise the waker could take the freed descriptor
+	// The acceptor's temporary descriptor can take it too, so this may need several attempts.
+	testutil.Eventually(t, "the reuse of a descriptor and slot", func() bool {
+		second.reset()
+		<-gone
+		s.Post(0, Mail{Kind: MailRerun})
+		<-tried // the loop has returned from the close, which closes the descriptor last
+		second = dial(t, s.addr)
+		second.ping(2)
+		a, b = b, <-requests
+		return a.fd == b.fd && a.c.Ref.Slot == b.c.Ref.Slot
+	})
 	if a.c.Ref == b.c.Ref {
 		t.Fatal("both connections have the same ConnRef")
 	}

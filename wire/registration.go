@@ -30,9 +30,10 @@ type RegisterBrokerBody struct {
 // RegistrationCRC returns the bodyCrc32 of an encoded registration body.
 func RegistrationCRC(body []byte) int32 { return int32(message.BodyCRC(body)) }
 
-// DecodeRegistration decodes a registration body. compressed comes from the request header. Errors
-// match ErrBody; see limits.go for the size limits. The result does not alias body.
-func DecodeRegistration(body []byte, compressed bool) (*RegisterBrokerBody, error) {
+// DecodeRegistration decodes a registration body. compressed comes from the request header, and
+// inflatedMax limits the bytes that it may inflate to. Errors match ErrBody; see limits.go for the
+// size limits. The result does not alias body.
+func DecodeRegistration(body []byte, compressed bool, inflatedMax int64) (*RegisterBrokerBody, error) {
 	var r RegisterBrokerBody
 	if !compressed {
 		if len(body) == 0 {
@@ -47,7 +48,7 @@ func DecodeRegistration(body []byte, compressed bool) (*RegisterBrokerBody, erro
 	if err != nil {
 		return nil, bodyError("registration: %v", err)
 	}
-	size := min(registrationRatioMax*int64(len(body)), RegistrationBytesMax)
+	size := min(registrationRatioMax*int64(len(body)), inflatedMax, RegistrationBytesMax)
 	p := packedReader{limited: io.LimitedReader{R: stream, N: size}}
 	if err := p.registration(&r); err != nil {
 		return nil, bodyError("registration: %v", err)
