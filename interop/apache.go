@@ -81,27 +81,19 @@ func (a *Apache) Logs() string {
 func (a *Apache) Start() error {
 	settings := shippedBrokerConf()
 	settings["brokerIP1"] = loopback
+	settings["namesrvAddr"] = a.NameServer()
 	for key, value := range a.options.Settings {
 		settings[key] = value
 	}
 	settings["listenPort"] = fmt.Sprint(a.ports.broker)
-	settings["namesrvAddr"] = a.NameServer()
 	settings["storePathRootDir"] = a.StoreDir()
 	brokerConf, err := a.writeConf("broker.conf", settings)
 	if err != nil {
 		return err
 	}
-	nameServerConf, err := a.writeConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.ports.nameServer),
-		"kvConfigPath":    filepath.Join(a.options.Dir, "kvConfig.json"),
-		"configStorePath": filepath.Join(a.options.Dir, "namesrv.properties")})
-	if err != nil {
-		return err
-	}
-	a.nameServer, err = StartProcess("Apache name server", filepath.Join(a.options.Dir, "namesrv.log"),
-		a.java(shortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", nameServerConf), nil)
-	if err != nil {
-		return err
-	}
+if err := a.startNameServer(); err != nil {
+return err
+}
 	a.broker, err = StartProcess("Apache broker", filepath.Join(a.options.Dir, "broker.log"),
 		a.java(append([]string{"-Xms" + a.options.Heap, "-Xmx" + a.options.Heap}, a.options.JVM...),
 			"org.apache.rocketmq.broker.BrokerStartup", "-c", brokerConf), nil)
@@ -115,6 +107,18 @@ func (a *Apache) Start() error {
 		return fmt.Errorf("starting Apache RocketMQ: %w\n%s", err, logs)
 	}
 	return nil
+}
+
+func (a *Apache) startNameServer() error {
+	nameServerConf, err := a.writeConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.ports.nameServer),
+		"kvConfigPath":    filepath.Join(a.options.Dir, "kvConfig.json"),
+		"configStorePath": filepath.Join(a.options.Dir, "namesrv.properties")})
+	if err != nil {
+		return err
+	}
+	a.nameServer, err = StartProcess("Apache name server", filepath.Join(a.options.Dir, "namesrv.log"),
+		a.java(shortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", nameServerConf), nil)
+return err
 }
 
 // Stop signals the broker and waits for it to exit, then kills the name server, which is stateless.

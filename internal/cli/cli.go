@@ -29,7 +29,7 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 		DisableSuggestions: true, // keeps usage errors to one line
 	}
 	root.SetVersionTemplate("{{.Version}}\n")
-	root.AddCommand(serveCommand(version), bench.Command(), dump.Command(), versionCommand(version))
+	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), versionCommand(version))
 	if impliesServe(args) {
 		args = append([]string{"serve"}, args...)
 	}

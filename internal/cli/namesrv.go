@@ -14,6 +14,108 @@ import (
 	"peregrine/namesrv"
 )
 
+// namesrvKeys are the keys that a standalone name server shares with the broker.
+var namesrvKeys = []string{
+	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "tlsServerMode", "tls.server.mode", "peregrine.http",
+	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
+}
+
+func namesrvCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "namesrv [flags] [key=value ...]",
+		Short: "Run only the name server",
+		Long: "Run only the name server, for peregrine and Apache RocketMQ brokers.\n\n" +
+			"The keys are those of Apache's name server. The KV table is kept in kvConfigPath, by default\n~/namesrv/kvConfig.json.",
+	}
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.SetNormalizeFunc(config.Flags().GetNormalizeFunc())
+	file := flags.StringP("config", "c", "", "read this Apache RocketMQ name server properties `FILE`")
+	flags.String("port", "9876", "serve clients and brokers on `PORT`")
+	flags.String("bind", "0.0.0.0", "listen on this `IP`")
+	flags.String("http", "127.0.0.1:9880", "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		settings, err := config.ReadSettings(*file, args, os.ReadFile)
+		if err != nil {
+			return exit.With(exit.Usage, err)
+		}
+		explicitHTTP := flags.Changed("http") || settings["peregrine.http"] != ""
+		for flag, key := range map[string]string{"port": "listenPort", "bind": "bindAddress", "http": "peregrine.http"} {
+			if flags.Changed(flag) || settings[key] == "" {
+				settings[key] = flags.Lookup(flag).Value.String()
+			}
+		}
+		cfg, err := namesrvConfig(settings)
+		if err != nil {
+			return exit.With(exit.Usage, err)
+		}
+		return exit.With(runNamesrv(cmd, version, cfg, explicitHTTP, settings))
+	}
+	return cmd
+}
+
+// namesrvConfig moves namesrvKeys from settings into a Config.
+func namesrvConfig(settings map[string]string) (*config.Config, error) {
+	args := []string{"peregrine.namesrvListen=off"}
+	for _, key := range namesrvKeys {
+		if value, set := settings[key]; set {
+			args = append(args, key+"="+value)
+			delete(settings, key)
+		}
+	}
+	cfg, _, err := config.Load(args, func(string) string { return "" }, nil)
+	if err != nil {
+		return nil, err
+	}
+	return cfg, resolveBindAddress(cfg)
+}
+
+// runNamesrv serves until a signal or a fatal error and returns the exit code.
+func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, explicitHTTP bool, settings map[string]string) (int, error) {
+	log := startProcess(cmd.ErrOrStderr(), cfg)
+	defer log.Close()
+	kvPath := cmp.Or(settings["kvConfigPath"], filepath.Join(config.Getenv("HOME"), "namesrv", "kvConfig.json"))
+	delete(settings, "kvConfigPath")
+	var server *remoting.Server
+	names, err := newNamesrv(kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
+		Initial: settings, Logger: log.Logger, Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
+	})
+	if err != nil {
+		return exit.Store, err
+	}
+	ctx, fail := context.WithCancelCause(context.Background())
+	defer fail(nil)
+	signals := stopSignals()
+	server, err = remoting.NewNameserver(remoting.NameserverOptions{
+		Config: config.NewLive(cfg, nil), Nameserver: names, Addr: cfg.BrokerAddr(), Logger: log.Logger, OnError: fail,
+	})
+	if err == nil {
+		err = server.Start(ctx)
+	}
+	if err != nil {
+		return exit.Port, err
+	}
+	defer server.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
+	go names.Run(ctx)
+
+	registry := perf.NewRegistry()
+	registerNamesrv(registry, names.Counts)
+	web, err := startHTTP(cfg, explicitHTTP, perf.Options{Registry: registry, Logger: log.Logger, Live: server.Stuck, Ready: func() perf.Readiness { return perf.Readiness{Ready: true, Percent: 100} }})
+	if err != nil {
+		return exit.Port, err
+	}
+	defer web.Close(context.Background())
+	log.Info("started", "version", version, "kvConfigPath", kvPath)
+	fmt.Fprintf(cmd.OutOrStdout(), "ready: name server listens on %s, http on %s\n", server.NamesrvAddr(), cmp.Or(web.Addr(), perf.Off))
+	select {
+	case <-ctx.Done():
+		return exit.Network, context.Cause(ctx)
+	case sig := <-signals:
+		log.Info("stopping", "signal", sig.String())
+		return exit.OK, nil
+	}
+}
+
 // newNamesrv completes o and opens a name server whose files are kvPath and one beside it.
 func newNamesrv(kvPath, listen string, o namesrv.Options) (*namesrv.Server, error) {
 	settingsPath := filepath.Join(filepath.Dir(kvPath), "namesrv.properties")
