@@ -85,14 +85,8 @@ func (b *Broker) Err() error {
 // Stuck returns an error if an event loop or a worker makes no progress. Call it after Start.
 func (b *Broker) Stuck() error { return b.server.Stuck() }
 
-// Topics returns the topic table for registration with the name server.
-func (b *Broker) Topics() (configs []wire.TopicConfig, version wire.DataVersion) {
-	all, version := b.topics.Snapshot()
-	for _, t := range all {
-		configs = append(configs, *t.Config())
-	}
-	return configs, version
-}
+// Topics returns the topic table as a name server must see it, with brokerPermission applied.
+func (b *Broker) Topics() ([]wire.TopicConfig, wire.DataVersion) { return b.topics.Configs() }
 
 // Dispatched returns the offset before which every record is in its queue.
 func (b *Broker) Dispatched() message.PhyOffset { return b.engine.Dispatched() }

@@ -91,9 +91,9 @@ func (a *Apache) Start() error {
 	if err != nil {
 		return err
 	}
-if err := a.startNameServer(); err != nil {
-return err
-}
+	if err := a.startNameServer(); err != nil {
+		return err
+	}
 	a.broker, err = StartProcess("Apache broker", filepath.Join(a.options.Dir, "broker.log"),
 		a.java(append([]string{"-Xms" + a.options.Heap, "-Xmx" + a.options.Heap}, a.options.JVM...),
 			"org.apache.rocketmq.broker.BrokerStartup", "-c", brokerConf), nil)
@@ -118,7 +118,7 @@ func (a *Apache) startNameServer() error {
 	}
 	a.nameServer, err = StartProcess("Apache name server", filepath.Join(a.options.Dir, "namesrv.log"),
 		a.java(shortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", nameServerConf), nil)
-return err
+	return err
 }
 
 // Stop signals the broker and waits for it to exit, then kills the name server, which is stateless.

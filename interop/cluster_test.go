@@ -3,10 +3,14 @@
 package interop
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -18,7 +22,8 @@ func TestMixedCluster(t *testing.T) {
 		ports, err := newBrokerPorts()
 		must(t, err)
 		classPath := need(t, "cluster", func() (string, error) { return bed.tools.ServerClassPath(version) })
-		return &Apache{ports: ports, options: ApacheOptions{ClassPath: classPath, Dir: t.TempDir(), Heap: "512m", JVM: shortLivedJVM("512m")}}
+		return &Apache{ports: ports,
+			options: ApacheOptions{ClassPath: classPath, Dir: t.TempDir(), Heap: "512m", JVM: shortLivedJVM("512m")}}
 	}
 	current, old, port := server("5.5.0"), server("4.9.4"), freePort(t)
 	nameServers := []string{current.NameServer(), old.NameServer(), address(port)}
@@ -28,10 +33,14 @@ func TestMixedCluster(t *testing.T) {
 	_, first := launchBroker(t, "p1", list)
 	second, _ := launchBroker(t, "p2", list)
 	launchNamesrv(t, t.TempDir(), port)
+	logging := filepath.Join(old.options.Dir, "conf", "logback_namesrv.xml") // 4.9.4 does not start without it
+	must(t, os.Mkdir(filepath.Dir(logging), 0o755))
+	must(t, os.WriteFile(logging, []byte("<configuration/>"), 0o644))
 	must(t, old.startNameServer())
 	defer old.nameServer.kill()
 	must(t, awaitRegistration(old.NameServer(), apacheStartMax, old.nameServer.Exited()))
-	current.options.Settings = map[string]string{"namesrvAddr": list, "waitTimeMillsInSendQueue": "20000", "registerNameServerPeriod": "10000"}
+	current.options.Settings = map[string]string{"namesrvAddr": list, "waitTimeMillsInSendQueue": "20000",
+		"registerNameServerPeriod": "10000"}
 	must(t, current.Start())
 	defer current.Stop(syscall.SIGKILL)
 	testutil.EventuallyWithin(t, apacheStartMax, "the Apache broker", func() bool { return createTopic(current.Addr(), "Probe", 1) == nil })
@@ -52,7 +61,8 @@ func TestMixedCluster(t *testing.T) {
 		for name := range brokers {
 			t.Log(admin("sendMessage", "-t", topic, "-b", name, "-i", "0", "-p", "via-"+name))
 		}
-		testutil.Eventually(t, "a message from each broker", func() bool { return strings.Count(admin("printMsg", "-t", topic), "BODY: via-") == 3 })
+		testutil.Eventually(t, "a message from each broker",
+			func() bool { return strings.Count(admin("printMsg", "-t", topic), "BODY: via-") == 3 })
 	}
 	mustCall(t, first, wire.RequestUpdateBrokerConfig, nil, "brokerPermission=4")
 	stopCleanly(t, second)

@@ -4,9 +4,10 @@ package interop
 
 import (
 	"fmt"
-	"net"
+	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -75,9 +76,16 @@ func launchBroker(t *testing.T, name, nameServers string) (p *Process, addr stri
 // awaitRoute waits until the route of a topic has exactly the given permission for each broker.
 func awaitRoute(t *testing.T, nameServer, topic string, want map[string]int32) {
 	t.Helper()
+	var r response
+	var err error
+	defer func() {
+		if t.Failed() {
+			t.Logf("last route: code %d, %s, %v", r.Code, r.Body, err)
+		}
+	}()
 	testutil.Eventually(t, fmt.Sprintf("%s to route %s to %v", nameServer, topic, want), func() bool {
 		var route wire.TopicRouteData
-		r, err := call(nameServer, int(wire.RequestGetRouteInfoByTopic), map[string]string{"topic": topic}, nil)
+		r, err = call(nameServer, int(wire.RequestGetRouteInfoByTopic), map[string]string{"topic": topic}, nil)
 		if err != nil || r.Code == 0 && wire.DecodeBody(r.Body, &route) != nil {
 			return false
 		}
@@ -116,7 +124,8 @@ func TestBrokersFollowAStandaloneNameServer(t *testing.T) {
 	stopCleanly(t, server)
 	launchNamesrv(t, home, port)
 	awaitRoute(t, ns, "T", map[string]int32{"a": 4, "b": 6})
-	if r := mustCall(t, ns, wire.RequestGetRouteInfoByTopic, map[string]string{"topic": "T"}, ""); !strings.Contains(string(r.Body), `"b:4"`) {
+	if r := mustCall(t, ns, wire.RequestGetRouteInfoByTopic, map[string]string{"topic": "T"},
+		""); !strings.Contains(string(r.Body), `"b:4"`) {
 		t.Errorf("the KV table or orderMessageEnable was lost: %s", r.Body)
 	}
 	second.kill()

@@ -92,7 +92,7 @@ func (s *Server) putKV(c *call) wire.Reply {
 		var loaded kvLayout
 		if data := wire.EncodeBody(kvLayout{ConfigTable: t}); len(data) > KVBytesMax {
 			return wire.NewError(wire.ResponseSystemError, "the KV table is full")
-		} else if wire.DecodeBody(data, &loaded) != nil || !maps.EqualFunc(loaded.ConfigTable, t, maps.Equal) {
+		} else if wire.DecodeFile(data, &loaded) != nil || !maps.EqualFunc(loaded.ConfigTable, t, maps.Equal) {
 			return wire.NewError(wire.ResponseInvalidParameter, "the entry cannot be stored in kvConfig.json; use plain UTF-8 text")
 		}
 		return nil

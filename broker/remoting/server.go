@@ -47,8 +47,6 @@ type Nameserver interface {
 	Process(cmd *wire.Command, conn any, remote netip.AddrPort) wire.Reply
 	// ConnClosed drops the brokers that were registered through conn.
 	ConnClosed(conn any)
-	// Scan drops brokers whose registration has expired.
-	Scan(now time.Time)
 }
 
 // Options are the dependencies of a Server.

@@ -1,17 +1,26 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"time"
 
+	"github.com/spf13/cobra"
+
+	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
 	"peregrine/internal/budget"
+	"peregrine/internal/cli/exit"
+	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
+	"peregrine/perf"
 )
 
 // namesrvKeys are the keys that a standalone name server shares with the broker.
@@ -100,11 +109,17 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, explicit
 
 	registry := perf.NewRegistry()
 	registerNamesrv(registry, names.Counts)
-	web, err := startHTTP(cfg, explicitHTTP, perf.Options{Registry: registry, Logger: log.Logger, Live: server.Stuck, Ready: func() perf.Readiness { return perf.Readiness{Ready: true, Percent: 100} }})
+	ready := func() perf.Readiness {
+		if err := server.Stuck(); err != nil {
+			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}
+		}
+		return perf.Readiness{Ready: true, Percent: 100}
+	}
+	web, err := startHTTP(cfg, explicitHTTP, perf.Options{Registry: registry, Logger: log.Logger, Live: server.Stuck, Ready: ready})
 	if err != nil {
 		return exit.Port, err
 	}
-	defer web.Close(context.Background())
+	defer closeWeb(web)
 	log.Info("started", "version", version, "kvConfigPath", kvPath)
 	fmt.Fprintf(cmd.OutOrStdout(), "ready: name server listens on %s, http on %s\n", server.NamesrvAddr(), cmp.Or(web.Addr(), perf.Off))
 	select {

@@ -2,17 +2,32 @@ package cli
 
 import (
 	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
+	"peregrine/internal/sysio"
 	"peregrine/perf"
 )
 
-// ignoreSignals keeps a server running when its terminal or its log reader goes away.
-func ignoreSignals() { signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE) }
+// startProcess prepares the process to run a server and returns its log.
+func startProcess(stderr io.Writer, cfg *config.Config) *perf.Log {
+	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE) // outlive the terminal and the log reader
+	level := slog.LevelInfo
+	if cfg.LogDebug {
+		level = slog.LevelDebug
+	}
+	log := perf.NewLog(stderr, level)
+	if _, err := sysio.RaiseNoFile(); err != nil {
+		log.Warn("cannot raise the open file limit", "err", err)
+	}
+	budget.LimitHeap()
+	return log
+}
 
 // stopSignals returns the signals that request a clean shutdown.
 func stopSignals() <-chan os.Signal {
@@ -35,11 +50,4 @@ func startHTTP(cfg *config.Config, explicit bool, o perf.Options) (*perf.Server,
 	o.Logger.Warn("default HTTP port is in use; metrics and health checks are off", "addr", o.Addr, "hint", "set --http PORT")
 	o.Addr = perf.Off
 	return perf.Start(o)
-}
-
-func logLevel(cfg *config.Config) slog.Level {
-	if cfg.LogDebug {
-		return slog.LevelDebug
-	}
-	return slog.LevelInfo
 }

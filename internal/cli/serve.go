@@ -20,7 +20,6 @@ import (
 
 	"peregrine/broker"
 	"peregrine/flush"
-	"peregrine/internal/budget"
 	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
@@ -72,8 +71,7 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 		}
 		return nil
 	}
-	ignoreSignals()
-	log := perf.NewLog(stderr, logLevel(cfg))
+	log := startProcess(stderr, cfg)
 	defer log.Close()
 	for _, line := range report.Lines() {
 		log.Warn(line)
@@ -123,10 +121,6 @@ type service struct {
 
 func (s *service) run(stdout io.Writer) (code int, err error) {
 	began := time.Now()
-	if _, err := sysio.RaiseNoFile(); err != nil {
-		s.logger.Warn("cannot raise the open file limit", "err", err)
-	}
-	budget.LimitHeap()
 	if s.cfg.FlushDiskType == config.SyncFlush && !s.cfg.WriteWithoutMmap {
 		sysio.AddSpareProcessors(3) // flusher, prewriter and prefaulter spend most of their time in system calls
 	} else {

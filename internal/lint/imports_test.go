@@ -59,8 +59,9 @@ var trees = map[string]tree{
 		".",
 	}},
 	"internal/cli": {
-		imports: foundation + "bench broker broker/* dispatch flush namesrv namesrv/registrar netio perf store store/inspect store/repair wire",
-		layers:  []string{"exit", "dump", "."},
+		imports: foundation +
+			"bench broker broker/* dispatch flush namesrv namesrv/registrar netio perf store store/inspect store/repair wire",
+		layers: []string{"exit", "dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
 }

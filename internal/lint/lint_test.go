@@ -163,3 +163,27 @@ func TestAllOutputIsRateLimited(t *testing.T) {
 		}
 	}
 }
+
+// A key must be read by some code outside its declaration, or be marked as pending or unsupported.
+func TestEveryConfigurationKeyHasAnEffect(t *testing.T) {
+	declaration, selector := regexp.MustCompile("^\t(\\w+) +\\w+ +`key:"), regexp.MustCompile(`\.([A-Z]\w+)`)
+	exempt := regexp.MustCompile(` (pending|only):"|doc:"no effect`)
+	fields, used := map[string]line{}, map[string]bool{}
+	for _, l := range sources(t, ".go") {
+		if m := declaration.FindStringSubmatch(l.text); m != nil && !exempt.MatchString(l.text) {
+			fields[m[1]] = l
+		} else if code, _, _ := strings.Cut(l.text, "//"); !strings.HasSuffix(l.file, "_test.go") {
+			for _, m := range selector.FindAllStringSubmatch(code, -1) {
+				used[m[1]] = true
+			}
+		}
+	}
+	if len(fields) < 50 {
+		t.Fatalf("found only %d keys", len(fields))
+	}
+	for field, l := range fields {
+		if !used[field] {
+			t.Errorf("%s: no code reads %s", l, field)
+		}
+	}
+}
