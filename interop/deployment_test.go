@@ -165,3 +165,14 @@ func TestBrokerOutlivesItsLogReaderAndTerminal(t *testing.T) {
 	must(t, cmd.Process.Signal(syscall.SIGTERM))
 	must(t, cmd.Wait())
 }
+
+func TestUnusedApacheStoreIsPointedOut(t *testing.T) {
+	t.Parallel()
+	home := t.TempDir()
+	must(t, os.Mkdir(filepath.Join(home, "store"), 0o755))
+	p, _ := launch(t, home, nil, "--bind", loopback, "--port", "0", "--http", "off", "peregrine.namesrvListen=off")
+	stopCleanly(t, p)
+	if !strings.Contains(LogTail(p.LogFile), "--store "+filepath.Join(home, "store")) {
+		t.Error("the log does not mention ~/store")
+	}
+}

@@ -199,14 +199,14 @@ func (s *service) explicit(key string) bool {
 	return set
 }
 
-// warnAboutOtherStore points to existing data when the default store is new. The default depends
-// on -c, so the data may be in the other default location.
+// warnAboutOtherStore runs when the default store is new. The default depends on -c, so the data,
+// or a container's volume, may be in the other default location.
 func (s *service) warnAboutOtherStore() {
 	if _, err := os.Stat(s.cfg.CommitLogDir()); err == nil || s.explicit("storePathRootDir") {
 		return
 	}
 	for _, dir := range []string{"peregrine-data", filepath.Join(config.Getenv("HOME"), "store")} {
-		if _, err := os.Stat(filepath.Join(dir, "commitlog")); err == nil {
+		if _, err := os.Stat(dir); err == nil && dir != s.cfg.StorePathRootDir {
 			s.logger.Warn("starting with an empty store although another one exists",
 				"store", s.cfg.StorePathRootDir, "hint", "to use it, pass --store "+dir)
 		}
