@@ -174,10 +174,17 @@ func (b *Broker) openTables(o Options) (err error) {
 
 func (b *Broker) openDelays() (err error) {
 	b.delays, err = delay.Open(delay.Options{FS: b.fs, Path: filepath.Join(b.configDir(), "delayOffset.json"), Store: b.store,
-		Appender: b.produce, Levels: b.engine.DelayLevels(),
+		Appender: b.produce, Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues,
 		PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
 		VersionStep:     b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now, Crashed: !b.store.Recovery().Clean})
 	return err
+}
+
+func (b *Broker) readQueues(topic []byte) int32 {
+	if t := b.topics.Lookup(topic); t != nil {
+		return t.Config().ReadQueueNums
+	}
+	return 0
 }
 
 // Recover starts the engine and returns when every record of the log is in its queue. The index may
@@ -199,6 +206,7 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
 	b.reconcile()
+	b.warnUnsupported()
 	return nil
 }
 

@@ -21,7 +21,7 @@ type KeyIndex interface {
 	// Add indexes records in log order and returns how many it processed. After store.ErrIndexFull,
 	// call NextFile.
 	Add(records []store.IndexRecord) (int, error)
-	// NextFile opens a new index file. It may block, so the caller must not hold a slice of the
+	// NextFile opens or extends an index file. It may block, so the caller must not hold a slice of the
 	// log.
 	NextFile() error
 	// Flush makes what was added durable.
@@ -99,8 +99,7 @@ func (x *Indexer) Start() {
 }
 
 // Stop drains the dispatched records until the deadline and reports whether the index is complete
-// and durable. Call it after Dispatcher.Stop. If it returns false the abort file must stay, because
-// Apache RocketMQ does not rebuild the index after a clean shutdown.
+// and durable. Call it after Dispatcher.Stop. Apache RocketMQ does not complete the index after a clean shutdown.
 func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 	if !x.started {
 		return false
@@ -143,7 +142,7 @@ type IndexerStats struct {
 	Records   int64 // processed, including those already indexed
 	ColdBytes int64 // read with pread
 	Pauses    int64 // pauses after an error
-	NewFiles  int64 // opened or created
+	NewFiles  int64 // opened, extended or created
 	Paused    bool
 }
 

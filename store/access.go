@@ -3,6 +3,7 @@ package store
 import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/store/format"
 )
 
 // Recovery returns the report of the recovery that Open ran.
@@ -65,10 +66,17 @@ func (s *Store) Queue(topic string, id message.QueueID) *Queue {
 // Queues iterates over all queues in no particular order. It may miss queues created concurrently.
 func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 
-// LastStoreTime returns the store time of the newest record, or 0. It never decreases.
+// LastStoreTime returns the store time of the newest record, or 0.
 //
 // hot: 0 allocs, no locks
 func (s *Store) LastStoreTime() message.Millis { return s.log.LastStoreTime() }
+
+// LatestTimeSince returns an upper bound for the store times from the record at phy on, and whether the clock was
+// set back since that record.
+func (s *Store) LatestTimeSince(phy message.PhyOffset) (latest message.Millis, setBack bool) {
+	steps := s.log.ClockSteps().Within(phy, s.Wrote())
+	return max(s.LastStoreTime(), steps.Latest()) + format.ClockStepMin, len(steps) > 0
+}
 
 // OldestStoreTime returns the store time of the first record, or -1. It may wait for the disk.
 func (s *Store) OldestStoreTime() message.Millis { return s.log.OldestStoreTime() }

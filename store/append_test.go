@@ -194,9 +194,9 @@ func TestTransactionTypesTakeNoOffset(t *testing.T) {
 	}
 }
 
-func TestStoreTimesNeverGoBack(t *testing.T) {
+func TestStoreTimesIgnoreSmallClockSteps(t *testing.T) {
 	fsys := faultfs.New()
-	times := []message.Millis{1000, 1005, 900, 1, 1006}
+	times := []message.Millis{1000, 1005, 900, 6, 1006}
 	i := 0
 	clock := func() message.Millis { i++; return times[(i-1)%len(times)] }
 	s, err := open(fsys, storetest.Settings("/s"), quietLogger(), clock, nil)
@@ -375,6 +375,6 @@ func TestReadsStayInside(t *testing.T) {
 }
 
 func ExampleDiskFullError() {
-	fmt.Println(&DiskFullError{Path: "data/commitlog", UsedPct: 91, Threshold: 90})
-	// Output: store: disk full: data/commitlog is 91 % used, threshold 90 %
+	fmt.Println(&DiskFullError{Path: "log", UsedPct: 91, Threshold: 90, Free: 9, Needed: 15})
+	// Output: store: disk full: log is 91 % used, threshold 90 %: 9 bytes free, 15 needed; free some space or raise diskSpaceWarningLevelRatio
 }

@@ -1,18 +1,43 @@
 package store
 
-import "peregrine/store/commitlog"
+import (
+	"math"
 
-// diskUse is the usage of the fuller of the log and queue partitions.
+	"peregrine/internal/config"
+	"peregrine/store/commitlog"
+	"peregrine/store/internal/base"
+)
+
+// diskLimits returns the limits above which sends are rejected and unexpired files are deleted.
+func diskLimits(c *config.Config) (reject, force base.DiskLimit) {
+	reject, force = base.DiskLimit{Percent: c.DiskSpaceWarningLevelRatio}, base.DiskLimit{Percent: c.DiskSpaceCleanForciblyRatio}
+	if force.Percent == config.Auto {
+		force = base.DiskLimit{Percent: forcePercent, FloorBytes: forceFloorBytes}
+	}
+	if reject.Percent == config.Auto {
+		reject = base.DiskLimit{Percent: min(max(rejectPercent, force.Percent+2), 100), FloorBytes: rejectFloorBytes}
+	}
+	return reject, force
+}
+
+// diskUse is the state of the log and queue partitions together.
 type diskUse struct {
-	path  string
-	pct   int // rounded up
+	path  string // of the fuller one
+	pct   int    // rounded up
 	known bool
+
+	forceRoom int64 // bytes until unexpired files are deleted; negative if they are
+	full      bool  // above the limit for sends
+	// short is set while there is too little space to resume rejected sends.
+	short *DiskFullError
 }
 
 // measureDisk returns the disk usage as it will be once pendingFree bytes of the log are freed. On
 // error, path identifies the partition that failed.
 func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
-	worst := diskUse{known: true}
+	worst := diskUse{known: true, forceRoom: math.MaxInt64}
+	set := s.set.Current()
+	resume := base.DiskLimit{Percent: set.Reject.Percent - resumePercent, FloorBytes: set.Reject.FloorBytes / 4 * 5}
 	var total int64
 	for i, dir := range []string{s.set.LogDir, s.set.QueueDir} {
 		u, err := s.fsys.DiskUsage(dir)
@@ -27,6 +52,13 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			u.Used -= freed
 			u.Usable += freed
 		}
+		// The log stops growing up to one allocation short of the limit for sends.
+		room := set.Reject.Room(u)
+		forceRoom := min(set.Force.Room(u), room-base.AllocationEnd(1, s.set.SegmentBytes))
+		worst.forceRoom = min(worst.forceRoom, forceRoom)
+		if lacking := -max(forceRoom, resume.Room(u)); lacking > 0 && !worst.full {
+			worst.full, worst.short = room < 0, set.Reject.Exceeded(dir, u, room+lacking)
+		}
 		if pct := u.UsedPercent(); pct > worst.pct {
 			worst.path, worst.pct = dir, pct
 		}
@@ -35,7 +67,7 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 }
 
 // checkDisk rejects appends once usage exceeds diskSpaceWarningLevelRatio and accepts them again
-// when it falls to diskSpaceCleanForciblyRatio (CleanCommitLogService, 5.5.0).
+// when it falls by resumePercent or to diskSpaceCleanForciblyRatio (CleanCommitLogService, 5.5.0).
 func (s *Store) checkDisk() {
 	worst, err := s.measureDisk(0)
 	if err != nil {
@@ -49,23 +81,41 @@ func (s *Store) checkDisk() {
 	}
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
-	if forced := worst.pct > s.set.Current().ForcePct; forced != s.diskForced {
+	if forced := worst.forceRoom < 0; forced != s.diskForced {
 		s.diskForced = forced
 		if forced && s.cleaner.began.Load() {
 			s.cleaner.requestPass()
 		}
 	}
-	switch {
-	case worst.pct > s.set.Current().WarnPct:
+	switch limit := s.set.Current().Reject; {
+	case worst.full, s.diskFull && worst.short != nil && limit == s.exceeded:
 		if !s.diskFull {
-			s.logger.Error("disk full; rejecting sends", "path", worst.path, "usedPercent", worst.pct, "threshold", s.set.Current().WarnPct)
+			s.logger.Error("disk full; rejecting sends", "err", worst.short)
 		}
-		s.diskFull = true
-		s.log.SetDiskFull(&DiskFullError{Path: worst.path, UsedPct: worst.pct, Threshold: s.set.Current().WarnPct})
-	case worst.pct <= s.set.Current().ForcePct && s.diskFull:
+		s.diskFull, s.exceeded = true, limit
+		s.log.SetDiskFull(worst.short)
+	case s.diskFull:
 		s.logger.Info("disk space available; accepting sends", "path", worst.path, "usedPercent", worst.pct)
 		s.diskFull = false
 		s.log.SetDiskFull(nil)
+	}
+}
+
+// warnAboutDisk logs at start-up what the state of the disk will soon lead to.
+func (s *Store) warnAboutDisk() {
+	disk, err := s.measureDisk(0)
+	total := diskBytes(s.fsys, s.set.LogDir)
+	if err != nil || total <= 0 {
+		return
+	}
+	if s.set.Retention.Forced && disk.forceRoom < min(total/20, forceFloorBytes/4) {
+		s.logger.Warn("disk nearly full; unexpired messages will be deleted", "path", disk.path, "usedPercent", disk.pct,
+			"afterBytes", max(disk.forceRoom, 0),
+			"hint", "free some space, raise diskSpaceCleanForciblyRatio or set cleanFileForciblyEnable=false")
+	}
+	if s.set.SegmentBytes > total/3 {
+		s.logger.Warn("commitlog files are too large for this disk; retention cannot delete the newest", "diskBytes", total,
+			"mappedFileSizeCommitLog", s.set.SegmentBytes, "hint", "use a larger disk, or a new store with smaller files")
 	}
 }
 

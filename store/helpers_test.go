@@ -86,7 +86,7 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 			pos += message.PhyOffset(n)
 			continue
 		}
-		n, err := s.ReadAt(buf, pos)
+		n, err := readRecordAt(s, buf, pos)
 		if err != nil {
 			return err
 		}
@@ -111,6 +111,14 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 		pos += message.PhyOffset(v.Size)
 	}
 	return nil
+}
+
+// readRecordAt is ReadAt that stops early if a short read covers the record.
+func readRecordAt(s *Store, buf []byte, pos message.PhyOffset) (int, error) {
+	if n, err := s.ReadAt(buf[:min(len(buf), 2048)], pos); err == nil && message.ParseView(buf[:n], new(message.View)) == nil {
+		return n, nil
+	}
+	return s.ReadAt(buf, pos)
 }
 
 func mustDispatch(t testing.TB, s *Store, from message.PhyOffset) {

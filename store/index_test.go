@@ -61,7 +61,7 @@ func tryFollow(s *Store, from message.PhyOffset) (message.PhyOffset, error) {
 			pos = corrupt[0].Phy + message.PhyOffset(corrupt[0].Bytes)
 			continue
 		}
-		n, err := s.ReadAt(buf, pos)
+		n, err := readRecordAt(s, buf, pos)
 		if err != nil {
 			return pos, err
 		}
@@ -531,6 +531,7 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 
 func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 	root := unpack(t, "clean-5.5.0", t.TempDir())
+	noError(t, put(root+"/index/20990101000000000", 20840)) // a single file would count as truncated
 	before := snapshot(t, root)
 	_, err := open(sysio.OS{}, storetest.Settings(root, withIndex(200, 1001)), quietLogger(), nowMillis, nil)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "maxIndexNum") || !strings.Contains(err.Error(), "20840") {

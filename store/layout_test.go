@@ -66,7 +66,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 		"tables in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/config/metadata/000004.log", 10) },
 			[]string{"config/metadata"}},
 		"tables of v2": {func(r string, _ *base.Settings) error { return put(r+"/config/rdb/000004.log", 10) },
-			[]string{"config/rdb"}},
+			[]string{"config/rdb", "Keep this directory"}},
 		"short first file": {func(r string, s *base.Settings) error { return os.Truncate(s.LogDir+"/"+format.FileName(0), 4096) },
 			[]string{format.FileName(0), "4096", "65536"}},
 		"long last file": {func(r string, s *base.Settings) error {
@@ -140,7 +140,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 			[]string{"4000", "8000", "mappedFileSizeConsumeQueue=4000"}},
 		"smaller ext file": {func(r string, s *base.Settings) error {
 			s.ExtWrite, s.ExtFileBytes = true, 4096
-			return put(r+"/consumequeue_ext/T/0/"+format.FileName(0), 1024)
+			return errors.Join(put(s.ExtDir+"/T/0/"+format.FileName(0), 1024), put(s.ExtDir+"/T/1/"+format.FileName(0), 1024))
 		}, []string{"1024", "4096", "mappedFileSizeConsumeQueueExt=1024"}},
 		"larger queue file": {func(r string, s *base.Settings) error { s.QueueFileBytes = 2000; return nil },
 			[]string{"4000", "2000", "created with mappedFileSizeConsumeQueue=4000"}},
@@ -156,10 +156,11 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 			return put(filepath.Join(s.QueueDir, "T", "0", format.FileName(storetest.QueueFileBytes+20)), storetest.QueueFileBytes)
 		}, []string{format.FileName(storetest.QueueFileBytes + 20), "not a multiple of mappedFileSizeConsumeQueue=4000",
 			"move the file away"}},
-		"long queue file": {func(r string, s *base.Settings) error {
-			return errors.Join(put(filepath.Join(s.QueueDir, "T", "1", format.FileName(0)), storetest.QueueFileBytes),
-				os.Truncate(filepath.Join(s.QueueDir, "T", "0", format.FileName(0)), 4020))
-		}, []string{"4020", "4000", "dump --repair --yes"}},
+		"compaction": {func(r string, _ *base.Settings) error { return put(r+"/compaction/compactionLog/T/0/0", 10) },
+			[]string{"COMPACTION"}},
+		"light queues": {func(r string, s *base.Settings) error {
+			return errors.Join(put(r+"/lock", 4), put(s.QueueDir+"/%LMQ%a/0/"+format.FileName(0), storetest.QueueFileBytes))
+		}, []string{"enableLmq"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, locked := range []bool{true, false} {

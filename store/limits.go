@@ -18,6 +18,14 @@ const (
 	// A deleted file is freed in steps of shrinkStepBytes, shrinkPause apart: 0.2 s for 1 GiB.
 	shrinkStepBytes = 64 << 20
 	shrinkPause     = 10 * time.Millisecond
+	// The automatic disk limits are Apache's ratios, but only while less than their floor is free.
+	rejectPercent, rejectFloorBytes = 90, 4 << 30
+	forcePercent, forceFloorBytes   = 85, 8 << 30
+	// resumePercent is how far usage must fall below the limit before sends are accepted again.
+	resumePercent = 5
+	// A new store on a disk below smallDiskBytes gets log files of which at least smallDiskFiles fit.
+	smallDiskBytes = 4 << 30
+	smallDiskFiles = 16
 	// stateInterval is the minimum time between periodic writes of the state file.
 	stateInterval = 10 * time.Second
 )

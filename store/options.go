@@ -48,17 +48,25 @@ func Open(o Options) (*Store, error) {
 	if o.Now == nil {
 		o.Now = nowMillis
 	}
-	set, err := settingsOf(o.Config)
+	c, newSizes, err := fitSizes(o.FS, o.Config)
 	if err != nil {
 		return nil, err
 	}
-	set.Prepare = o.Prepare
+	set, err := settingsOf(c)
+	if err != nil {
+		return nil, err
+	}
+	set.Prepare, set.NewSizes = o.Prepare, newSizes
 	return open(o.FS, set, o.Logger, o.Now, o.Progress)
 }
 
 // Check returns the *RefusedError that Open would return, if any. It is read-only and ignores the
 // lock.
 func Check(fsys sysio.FS, c *config.Config) error {
+	c, err := WithFileSizes(fsys, c)
+	if err != nil {
+		return err
+	}
 	set, err := settingsOf(c)
 	if err == nil {
 		_, err = datadir.Inspect(fsys, set)
@@ -119,11 +127,8 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 }
 
 func adjustableOf(c *config.Config) (base.Adjustable, error) {
-	a := base.Adjustable{
-		RecordBytesMax: int64(c.MaxMessageSize) + recordOverheadMax,
-		WarnPct:        c.DiskSpaceWarningLevelRatio,
-		ForcePct:       min(c.DiskSpaceCleanForciblyRatio, c.DiskSpaceWarningLevelRatio),
-	}
+	a := base.Adjustable{RecordBytesMax: int64(c.MaxMessageSize) + recordOverheadMax}
+	a.Reject, a.Force = diskLimits(c)
 	hours, err := parseHours(c.DeleteWhen)
 	a.Retention = base.Retention{
 		Interval: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,

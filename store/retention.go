@@ -134,7 +134,7 @@ func (c *cleaner) pass() {
 		due = true
 	}
 	disk := c.disk()
-	if due || !disk.known || disk.pct > c.set().UsedPct || disk.pct > c.s.set.Current().ForcePct {
+	if due || !disk.known || disk.pct > c.set().UsedPct || disk.forceRoom < 0 {
 		c.deleteExpired(now)
 	}
 	c.trim()
@@ -162,8 +162,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 			c.s.logger.Warn("cannot stat commitlog file; skipping retention", "file", f.Path, "err", err)
 			break
 		}
-		young := !gone && now.Sub(info.ModTime) < c.set().Keep
-		if young && !(c.set().Forced && c.disk().pct > c.s.set.Current().ForcePct) {
+		young := !gone && c.age(info.ModTime, now) < c.set().Keep
+		if young && !(c.set().Forced && c.disk().forceRoom < 0) {
 			break
 		}
 		if durableEnd < 0 {
@@ -193,6 +193,20 @@ func (c *cleaner) deleteExpired(now time.Time) {
 	}
 	line("commitlog files deleted", "files", deleted, "youngerThanFileReservedTime", forced, "logBegin", int64(l.MinPhy()),
 		"usedPercent", disk.pct, "path", disk.path)
+}
+
+// age returns the age of the oldest log file, given its modification time. If the clock was ahead then, the next
+// file with a plausible time stands in, or this one would hold back all others.
+func (c *cleaner) age(modified, now time.Time) time.Duration {
+	if !modified.After(now) {
+		return now.Sub(modified)
+	}
+	for _, f := range c.s.log.Segments() {
+		if info, err := c.s.fsys.Stat(f.Path); err == nil && f.Start < c.s.Flushed() && !info.ModTime.After(now) {
+			return now.Sub(info.ModTime)
+		}
+	}
+	return 0
 }
 
 // syncQueues syncs the queues and returns the log offset below which every record has a durable

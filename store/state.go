@@ -27,6 +27,16 @@ func (s *Store) saveStateThrottled() {
 	}
 }
 
+// saveClockSteps saves new clock steps. Recovery finds only those after the checkpoint by itself.
+func (s *Store) saveClockSteps() {
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	if steps := s.log.ClockSteps(); len(steps) > 0 && steps[len(steps)-1] != s.savedStep {
+		s.savedStep = steps[len(steps)-1]
+		s.saveStateLocked(true)
+	}
+}
+
 func (s *Store) saveStateLocked(running bool) {
 	path := filepath.Join(s.set.Root, datadir.StateName)
 	st, err := s.stateOf(running)
@@ -49,6 +59,7 @@ func (s *Store) stateOf(running bool) (*datadir.State, error) {
 		MinPhy: s.log.MinPhy(), End: s.log.Wrote(), LastStore: s.log.LastStoreTime(),
 		SegmentBytes: s.set.SegmentBytes, QueueFileBytes: s.set.QueueFileBytes,
 		Checkpoint: s.dir.Checkpoint.Written(), CorruptCount: s.report.CorruptCount, Corrupt: s.report.Corrupt,
+		ClockSteps: s.log.ClockSteps(),
 	}
 	if s.CorruptionCount() > 0 {
 		st.Running, st.Run = true, 0
@@ -74,6 +85,7 @@ func (s *Store) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffset) 
 	if s.queues.SyncFailed() {
 		return fmt.Errorf("store: checkpoint: %w", ErrSyncFailed)
 	}
+	s.saveClockSteps()
 	s.dir.Checkpoint.SetLogics(storeTime, phy)
 	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
 	if err := s.dir.Checkpoint.Save(true); err != nil {

@@ -13,6 +13,7 @@ import (
 	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
 	"peregrine/store/datadir"
+	"peregrine/store/format"
 	"peregrine/store/index"
 	"peregrine/store/internal/base"
 	"peregrine/store/recovery"
@@ -32,14 +33,16 @@ type Store struct {
 	cleaner *cleaner
 	report  RecoveryReport
 
-	stateMu   sync.Mutex // serializes writes of the state file
-	lastState time.Time  // last periodic write; guarded by stateMu
+	stateMu   sync.Mutex       // serializes writes of the state file
+	savedStep format.ClockStep // the newest in the state file; guarded by stateMu
+	lastState time.Time        // last periodic write; guarded by stateMu
 
-	deleteMu sync.Mutex // serializes queue deletions
+	deleteMu sync.RWMutex // held exclusively to delete queues
 
 	// Results of the last disk check. Owned by tickLoop once Open has returned.
 	diskFull, diskUnknown, diskForced bool
-	usedPct                           atomic.Int64 // -1 if unknown
+	exceeded                          base.DiskLimit // the limit that set diskFull
+	usedPct                           atomic.Int64   // -1 if unknown
 
 	// Owned by tickLoop; see expiringFiles.
 	wroteHistory [paceTicks]message.PhyOffset // write offsets at recent ticks
@@ -76,6 +79,7 @@ func open(
 	s.cleaner = newCleaner(s)
 	s.log.Prime()
 	s.checkDisk()
+	s.warnAboutDisk()
 	s.log.Start()
 	if set.TickEvery > 0 {
 		s.running.Add(1)

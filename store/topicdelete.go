@@ -54,6 +54,13 @@ func (s *Store) TopicDeletedAfter(topic string, phy message.PhyOffset) bool {
 	return phy < s.dir.Tombstones.StartOffset(topic)
 }
 
+// HoldDeletions postpones topic deletions until release is called, so that a result of TopicDeletedAfter stays valid
+// during an append. It waits for a running deletion.
+func (s *Store) HoldDeletions() (release func()) {
+	s.deleteMu.RLock()
+	return s.deleteMu.RUnlock
+}
+
 // CleanExpiredQueues deletes the queues whose messages have all expired; they restart at offset 0
 // (request code 306, DefaultMessageStore.cleanExpiredConsumerQueue, 5.5.0). It skips queues that
 // never had a message or have undispatched ones, and topics for which keep returns true.

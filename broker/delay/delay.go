@@ -19,7 +19,7 @@
 //
 // # Concurrency
 //
-// Arrived, Stats, Body and Persist are safe for concurrent use. Lock order: persistMu, the levels'
+// Arrived, Stats, Body and Persist are safe for concurrent use. Lock order: persistMu or Store.HoldDeletions, the levels'
 // mu in ascending order, the store's locks. A level's mu is held while it appends a record.
 package delay
 
@@ -54,6 +54,8 @@ type Options struct {
 	Store    *store.Store
 	Appender Appender
 	Levels   dispatch.DelayLevels
+	// ReadQueues returns the number of readable queues of a topic, or 0 if it is unknown.
+	ReadQueues func(topic []byte) int32
 	// PersistInterval is flushDelayOffsetInterval. VersionStep (delayOffsetUpdateVersionStep) is
 	// the number of deliveries per data version.
 	PersistInterval time.Duration

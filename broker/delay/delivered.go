@@ -33,11 +33,20 @@ func (s *Service) countDelivered() {
 func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
 	from := end
 	for _, l := range s.levels {
-		if unit, err := l.open().UnitAt(l.next); err == nil && message.Millis(unit.Tags) <= s.opts.Now() {
+		if unit, err := l.open().UnitAt(l.next); err == nil && l.mayBeDelivered(unit) {
 			from = min(from, unit.Phy)
 		}
 	}
 	return max(from, message.PhyOffset(s.position.Load()), s.opts.Store.MinPhy())
+}
+
+// mayBeDelivered reports whether an earlier run can have found u, the next unit, to be due. That includes runs with
+// another clock or a shorter level.
+func (l *level) mayBeDelivered(u store.Unit) bool {
+	due := message.Millis(u.Tags)
+	stored, _ := l.queue.StoreTimeAt(l.next)
+	latest, setBack := l.s.opts.Store.LatestTimeSince(u.Phy)
+	return setBack || due <= latest || due != stored+l.wait
 }
 
 // copySearch holds the buffers of the crash scan.
@@ -117,6 +126,9 @@ func (c *copySearch) visit() {
 	if !ok || number < 1 || int(number) > len(c.s.levels) {
 		return
 	}
+	if c.s.opts.Store.TopicDeletedAfter(string(c.copied.Topic), c.copied.PhyOffset) {
+		return // its source is skipped too
+	}
 	l := c.s.levels[number-1]
 	if c.isCopyOfNext(l) {
 		l.advance(l.next + 1)
@@ -138,14 +150,14 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 		deliverable := false
 		if err == nil {
 			record, deliverable = Restore(&v)
+			deliverable = deliverable && !c.s.opts.Store.TopicDeletedAfter(string(record.Topic), unit.Phy)
 		}
 		if unit.IsPreBlank() || errors.Is(err, store.ErrNoRecord) || err == nil && !deliverable {
 			l.advance(l.next + 1) // it has no copy
 			continue
 		}
-		k := &c.copied
-		return err == nil && bytes.Equal(record.Topic, k.Topic) && record.QueueID == k.QueueID &&
-			bytes.Equal(record.Properties, k.Properties) &&
+		k := &c.copied // its queue may differ, but the properties have the original one
+		return err == nil && bytes.Equal(record.Topic, k.Topic) && bytes.Equal(record.Properties, k.Properties) &&
 			record.BornTimestamp == k.BornTimestamp && record.BornHost == k.BornHost && record.BodyCRC == k.BodyCRC &&
 			record.ReconsumeTimes == k.ReconsumeTimes && record.Flag == k.Flag
 	}

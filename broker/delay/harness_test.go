@@ -35,10 +35,11 @@ type fixture struct {
 }
 
 type options struct {
-	levels    string
-	syncFlush bool
-	segment   int64
-	ext       bool
+	levels     string
+	syncFlush  bool
+	segment    int64
+	ext        bool
+	readQueues int32
 }
 
 func (b *fixture) now() message.Millis { return message.Millis(time.Now().UnixMilli() + b.skew.Load()) }
@@ -75,6 +76,7 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
 	must(t, err)
 	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(),
+		ReadQueues:      func([]byte) int32 { return o.readQueues },
 		PersistInterval: 10 * time.Second,
 		VersionStep:     2, Logger: b.log.Logger(), Now: b.now, Crashed: !b.store.Recovery().Clean})
 	must(t, err)

@@ -2,6 +2,8 @@ package delay
 
 import (
 	"errors"
+	"fmt"
+	"math"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -136,7 +138,10 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 	for c.Next() {
 		u := c.Unit()
 		if !u.IsPreBlank() {
-			due, sleep := l.dueTime(q, l.planned(q, u))
+			due, sleep, err := l.dueTime(q, u)
+			if err != nil {
+				return l.failed(err), false
+			}
 			if sleep > 0 {
 				return sleep, false
 			}
@@ -156,45 +161,41 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 	return 0, false
 }
 
-// planned returns the delivery time in a unit. If its ext unit is unreadable, the time is
-// recomputed from the record. An unreadable record counts as due, so that deliver handles it.
-func (l *level) planned(q *store.Queue, u *store.Unit) message.Millis {
-	if !u.Tags.IsExtAddress() {
-		return message.Millis(u.Tags)
-	}
-	var v message.View
-	var err error
-	if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); err != nil {
-		return l.s.opts.Now()
-	}
-	return message.Millis(l.s.opts.Levels.TagsCode(&v))
-}
-
-// dueTime returns when a unit is due and how long to sleep until then, capped at
-// clockCheckInterval.
-func (l *level) dueTime(q *store.Queue, due message.Millis) (message.Millis, time.Duration) {
-	now := l.s.opts.Now()
-	if due <= now {
-		return due, 0
-	}
-	if due > now+l.wait {
-		// Either the level was shortened or the clock was set back. Apache RocketMQ delivers at
-		// once in both cases. Store times never decrease, so only a shortened level puts due this
-		// far past the log's time.
-		if logTime := l.s.opts.Store.LastStoreTime(); due > max(now, logTime)+l.wait {
-			return now, 0
+// dueTime returns when the next unit is due and how long to sleep until then, capped at clockCheckInterval. An
+// error means retry.
+func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, sleep time.Duration, err error) {
+	due, now := message.Millis(u.Tags), l.s.opts.Now()
+	// The unit may hold a tag hash, or the address of an unreadable ext unit.
+	if noTime := due <= math.MaxInt32; noTime || due > now+l.wait && l.next >= l.heldBelow {
+		var v message.View
+		if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); isLost(err) {
+			return now, 0, nil // deliver skips it
+		} else if err != nil {
+			return 0, 0, err
 		}
-		// The clock was set back. The queued messages wait for at most one full delay from now.
-		if l.next >= l.heldBelow {
+		if noTime {
+			due = message.Millis(l.s.opts.Levels.TagsCode(&v))
+		}
+		switch {
+		case due <= now+l.wait || l.next < l.heldBelow:
+		case v.StoreTimestamp <= now:
+			return now, 0, nil // the level was shortened
+		default:
+			// The clock was set back. Apache RocketMQ delivers at once; here the queued messages wait for at most one
+			// full delay from now.
 			l.heldBelow, l.heldUntil = q.Max(), time.Now().Add(time.Duration(l.wait)*time.Millisecond)
 		}
-		left := time.Until(l.heldUntil)
-		if left <= 0 {
-			return due, 0
-		}
-		return due, min(left, clockCheckInterval)
 	}
-	return due, time.Duration(min(due-now, message.Millis(clockCheckInterval.Milliseconds()))) * time.Millisecond
+	sleep = time.Duration(min(due-now, message.Millis(clockCheckInterval.Milliseconds()))) * time.Millisecond
+	if l.next < l.heldBelow {
+		sleep = min(sleep, time.Until(l.heldUntil))
+	}
+	return due, max(sleep, 0), nil
+}
+
+// isLost reports whether err means that a record is corrupt or has expired.
+func isLost(err error) bool {
+	return errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange)
 }
 
 // deliver copies the message to its real topic and advances the offset. An error means retry.
@@ -202,7 +203,7 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 	var v message.View
 	var err error
 	if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); err != nil {
-		if errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange) {
+		if isLost(err) {
 			return l.drop(u, err)
 		}
 		return err
@@ -210,6 +211,14 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 	record, ok := Restore(&v)
 	if !ok {
 		return l.drop(u, errNoDestination)
+	}
+	if n := message.QueueID(l.s.opts.ReadQueues(record.Topic)); n > 0 && record.QueueID >= n {
+		l.warn("the queue of a delayed message is not readable; using another", "topic", string(record.Topic), "queue", record.QueueID)
+		record.QueueID %= n
+	}
+	defer l.s.opts.Store.HoldDeletions()()
+	if l.s.opts.Store.TopicDeletedAfter(string(record.Topic), u.Phy) {
+		return l.drop(u, fmt.Errorf("topic %s was deleted after the message was sent", record.Topic))
 	}
 	m := &l.batch[0]
 	*m = store.Message{Record: record}

@@ -52,7 +52,9 @@ func (s *Service) load() error {
 	if s.source == sysio.SourceNone {
 		l, s.extra = layout{}, nil // discard anything parsed from a corrupt file
 	}
-	s.changes.Store(1) // makes the next Persist create the file
+	if s.source != sysio.SourceMain || l.LogPosition == nil || *l.LogPosition > s.opts.Store.Wrote() || s.opts.Crashed {
+		s.changes.Store(1) // makes the next Persist write the file
+	}
 	s.version = wire.DataVersion{Timestamp: int64(s.opts.Now())}
 	if l.DataVersion != nil {
 		s.version = *l.DataVersion

@@ -96,7 +96,7 @@ func (e *Engine) newStages(previous *stages) *stages {
 	})
 	s.checkpointer = dispatch.NewCheckpointer(s.dispatcher, st, dispatch.CheckpointerOptions{
 		CheckpointPace: checkpointPace(cfg),
-		DistanceMax:    min(checkpointDistanceMax, checkpointDistanceFiles*cfg.MappedFileSizeCommitLog),
+		DistanceMax:    min(checkpointDistanceMax, checkpointDistanceFiles*st.SegmentBytes()),
 		Logger:         logger,
 	})
 	if x := st.Index(); x != nil && x.Writes() {
@@ -146,7 +146,7 @@ func (e *Engine) Start() error {
 
 // Stop syncs the log, lets dispatcher and indexer catch up until the deadline, and writes the
 // checkpoint. Appends must have ended. It returns nil only if every record is durable, dispatched
-// and indexed, in which case the store may be closed as clean.
+// and, disk space permitting, indexed, in which case the store may be closed as clean.
 func (e *Engine) Stop(deadline time.Time) error {
 	s := e.stages.Load()
 	err := s.flusher.Stop()
@@ -154,10 +154,22 @@ func (e *Engine) Stop(deadline time.Time) error {
 		err = errors.Join(err, errors.New("the consume queues are not complete"), s.dispatcher.Err())
 	}
 	if s.indexer != nil && !s.indexer.Stop(deadline) {
-		err = errors.Join(err, errors.New("the index is not complete"), s.indexer.Err())
+		err = errors.Join(err, e.incompleteIndex(s.indexer))
 	}
 	e.stopped, e.stopErr = true, errors.Join(err, s.checkpointer.Stop())
 	return e.stopErr
+}
+
+// incompleteIndex returns the error for an indexer that stopped early. Lack of disk space is none: the index is
+// consistent, and the next start continues it.
+func (e *Engine) incompleteIndex(x *dispatch.Indexer) error {
+	if x.Mark() < 0 || !errors.Is(x.Err(), store.ErrDiskFull) {
+		return errors.Join(errors.New("the index is not complete"), x.Err())
+	}
+	if logger := e.opts.Logger; logger != nil {
+		logger.Warn("no disk space to complete the index", "bytes", x.LagBytes(), "hint", "the next start of peregrine continues it")
+	}
+	return e.store.Index().Flush()
 }
 
 // Configure applies the flush and checkpoint intervals of a changed configuration.

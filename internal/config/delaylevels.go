@@ -18,7 +18,7 @@ func ParseDelayLevels(text string) ([]int64, error) {
 	for _, level := range strings.Fields(text) {
 		unit := units[level[len(level)-1]]
 		n, err := strconv.ParseUint(level[:len(level)-1], 10, 31)
-		if unit == 0 || err != nil || n == 0 || int64(n) > math.MaxInt64/1000/unit {
+		if unit == 0 || err != nil || int64(n) > math.MaxInt64/1000/unit {
 			return nil, fmt.Errorf("expected space-separated durations like 1s 5m 2h 1d; %q is invalid", level)
 		}
 		levels = append(levels, int64(n)*unit)

@@ -36,7 +36,7 @@ func (k Key) interpret(s Setting) (text, warning string) {
 	uncommented, _, _ := strings.Cut(s.Value, "#")
 	uncommented = trim(uncommented)
 	switch {
-	case k.Type == "number":
+	case k.Type == "number" && s.Value != k.Default:
 		n, err := strconv.ParseInt(s.Value, 10, 64)
 		layout := slices.Contains(layoutKeys, k.Name)
 		switch {

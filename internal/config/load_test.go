@@ -218,7 +218,7 @@ func TestInvalidArgumentsNameKeyAndExpectation(t *testing.T) {
 		"deleteWhen=":                           "expected hours from 0 to 23",
 		"messageDelayLevel=1s 5x":               `"5x" is invalid`,
 		"messageDelayLevel=s":                   `"s" is invalid`,
-		"messageDelayLevel=0s":                  `"0s" is invalid`,
+		"messageDelayLevel=-1s":                 `"-1s" is invalid`,
 		"peregrine.htp=1":                       "no such key; did you mean peregrine.http?",
 		"Peregrine.whatever=1":                  "no such key",
 	} {

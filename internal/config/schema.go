@@ -8,6 +8,13 @@ import (
 	"strings"
 )
 
+// Auto is the value of a number whose default is "auto" and that was not set. It is printed as that word, so that a
+// printed configuration means the same when it is read back. Apache RocketMQ then keeps its default.
+const (
+	Auto     = 0
+	autoText = "auto"
+)
+
 // Key describes one key of broker.conf; see the package comment for the fields.
 type Key struct {
 	Name      string
@@ -146,6 +153,9 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		}
 		return false, warning, nil
 	case "number":
+		if text == autoText && k.Default == autoText {
+			return int64(Auto), "", nil
+		}
 		n, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
 			return nil, "", fmt.Errorf("expected %s", k.Expect())
@@ -194,5 +204,9 @@ func (k Key) copyTo(c, from *Config) {
 
 // Get returns the value of the key in c as it would be written into broker.conf.
 func (k Key) Get(c *Config) string {
-	return fmt.Sprint(reflect.ValueOf(c).Elem().FieldByIndex(k.index).Interface())
+	field := reflect.ValueOf(c).Elem().FieldByIndex(k.index)
+	if k.Default == autoText && field.IsZero() {
+		return autoText
+	}
+	return fmt.Sprint(field.Interface())
 }

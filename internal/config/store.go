@@ -50,7 +50,7 @@ type StoreConfig struct {
 	MaxHashSlotNum       int  `key:"maxHashSlotNum" default:"5000000" range:"1..100000000" doc:"hash slots per index file; fixed per store"`
 	MaxIndexNum          int  `key:"maxIndexNum" default:"20000000" range:"1..100000000" doc:"items per index file; fixed per store"`
 
-	FileReservedTime                int64  `key:"fileReservedTime" default:"72" unit:"h" range:"1..8760000" reload:"yes" important:"yes" doc:"retention time of log files"`
+	FileReservedTime                int64  `key:"fileReservedTime" default:"72" unit:"h" range:"0..8760000" reload:"yes" important:"yes" doc:"retention time of log files"`
 	DeleteWhen                      string `key:"deleteWhen" default:"04" reload:"yes" important:"yes" doc:"hours of the day at which expired files are deleted, separated by semicolons"`
 	CleanResourceInterval           int64  `key:"cleanResourceInterval" default:"10000" unit:"ms" range:"100..3600000" doc:"interval between retention passes"`
 	DeleteFileBatchMax              int    `key:"deleteFileBatchMax" default:"10" range:"1..10000" reload:"yes" important:"yes" doc:"maximum files deleted per retention pass"`
@@ -58,8 +58,8 @@ type StoreConfig struct {
 	DeleteConsumeQueueFilesInterval int64  `key:"deleteConsumeQueueFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of ConsumeQueue files"`
 	CleanFileForciblyEnable         bool   `key:"cleanFileForciblyEnable" default:"true" reload:"yes" important:"yes" doc:"delete unexpired files when the disk is nearly full"`
 	DiskMaxUsedSpaceRatio           int    `key:"diskMaxUsedSpaceRatio" default:"75" unit:"%" clamp:"10..95" reload:"yes" doc:"disk usage above which expired files are deleted at any hour"`
-	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"85" unit:"%" clamp:"30..85" reload:"yes" doc:"disk usage above which unexpired files are deleted"`
-	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"90" unit:"%" clamp:"35..90" reload:"yes" doc:"disk usage above which sends are rejected"`
+	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"auto" unit:"%" clamp:"30..100" reload:"yes" doc:"disk usage above which unexpired files are deleted; auto = 85 if less than 8 GiB are free"`
+	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"auto" unit:"%" clamp:"35..100" reload:"yes" doc:"disk usage above which sends are rejected; auto = 90 if less than 4 GiB are free"`
 
 	MessageDelayLevel            string `key:"messageDelayLevel" default:"1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h" doc:"delay of each level, starting with level 1"`
 	FlushDelayOffsetInterval     int64  `key:"flushDelayOffsetInterval" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between writes of delayOffset.json"`

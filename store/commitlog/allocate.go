@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
@@ -19,14 +20,16 @@ import (
 // allocator creates and allocates log files before they are needed. It is the only goroutine that
 // adds to the file table.
 //
-// Normally files are allocated whole, one file ahead of the current one. If that would push the
-// disk over diskSpaceCleanForciblyRatio, they are allocated in steps, up to
-// diskSpaceWarningLevelRatio. Beyond that, appends fail once the allocated space is used up.
+// Files are sparse and get their blocks in steps; see lead. Allocation stops at diskSpaceWarningLevelRatio, and
+// appends fail once the allocated space is used up.
 type allocator struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
 	quit   chan struct{}
 	done   chan struct{}
+
+	origin message.PhyOffset // the write offset at start-up
+	needed atomic.Int64      // the log offset that a waiting append must reach
 
 	mu      sync.Mutex    // guards changed; leaf
 	changed chan struct{} // closed and replaced when allocation makes progress or fails
@@ -39,7 +42,7 @@ func newAllocator(l *CommitLog) *allocator {
 
 // wake never blocks. It disarms allocateAt until the allocator has run.
 //
-// hot: once per file, or per half of allocateAheadBytes
+// hot: once per quarter of the lead
 func (a *allocator) wake() {
 	a.l.allocateAt.Store(disarmed)
 	select {
@@ -100,6 +103,7 @@ func (a *allocator) work() {
 		if was == nil {
 			a.l.logger.Warn("commitlog preallocation failed", "err", err)
 		}
+		a.needed.Store(0)
 		a.broadcast()
 	} else if was != nil {
 		a.l.logger.Info("commitlog preallocation resumed")
@@ -114,10 +118,8 @@ func (a *allocator) stop() {
 
 // prime allocates space for the first appends before the goroutine starts.
 func (a *allocator) prime() {
-	f, err := a.nextToExtend(a.l.Wrote())
-	if err == nil && f != nil {
-		err = a.extend(f)
-	}
+	a.origin = a.l.Wrote()
+	err := a.extend(a.origin, a.origin+1)
 	a.l.setCause(&a.l.noSpace, err)
 	if err != nil {
 		a.l.logger.Warn("commitlog preallocation failed", "err", err)
@@ -125,79 +127,65 @@ func (a *allocator) prime() {
 	a.syncDir()
 }
 
-// fill creates and extends files until enough is allocated past the write offset.
+// allocatedEnd returns the end of the allocated space that follows from.
+func (a *allocator) allocatedEnd(from message.PhyOffset) message.PhyOffset {
+	table := a.l.files.Load()
+	for f := table.at(from); f != nil; f = table.at(from) {
+		if from = f.start + message.PhyOffset(f.allocated.Load()); from < f.end() {
+			break
+		}
+	}
+	return from
+}
+
+// lead returns how many bytes to keep allocated past the write offset. It grows with the traffic since start-up, and
+// takes only a small share of the remaining disk space, so that it does not itself bring on the disk limits.
+func (a *allocator) lead(wrote message.PhyOffset) message.PhyOffset {
+	set := &a.l.set
+	lead := min(max(int64(wrote-a.origin), allocateAheadBytesMin), allocateAheadBytesMax)
+	if set.Warm {
+		lead = max(lead, 2*set.SegmentBytes-int64(wrote)%set.SegmentBytes) // this file and the next
+	}
+	room, _ := set.Current().Reject.Check(a.l.fsys, set.LogDir, 0)
+	room += int64(a.allocatedEnd(wrote) - wrote)
+	return message.PhyOffset(max(min(lead, AllocateAheadFiles*set.SegmentBytes, room/allocateRoomShare), sysio.PageSize))
+}
+
+// fill allocates the lead and arms allocateAt.
 func (a *allocator) fill() error {
 	l := a.l
-	for {
+	wrote := l.Wrote()
+	lead := a.lead(wrote)
+	want := max(wrote+lead, message.PhyOffset(a.needed.Load()))
+	end := a.allocatedEnd(wrote)
+	for ; end < want; end = a.allocatedEnd(l.Wrote()) {
 		select {
 		case <-a.quit:
 			return nil
 		default:
 		}
-		wrote := l.Wrote()
-		f, err := a.nextToExtend(wrote)
-		if f == nil && err == nil {
-			return nil
-		}
-		if err == nil {
-			err = a.extend(f)
-		}
-		if err != nil {
+		if err := a.extend(end, want); err != nil {
 			return err
 		}
 		a.broadcast()
 		l.prefault.allocationGrew()
 		l.prewrite.wake()
 	}
-}
-
-// nextToExtend returns the first file that needs more blocks, creating it if necessary. If enough
-// is allocated, it arms allocateAt and returns nil.
-func (a *allocator) nextToExtend(wrote message.PhyOffset) (*mappedFile, error) {
-	l := a.l
-	table := l.files.Load()
-	whole := a.checkSpace(l.set.SegmentBytes, l.set.Current().ForcePct) == nil
-	f := table.at(wrote)
-	if f == nil {
-		return a.create(wrote, whole)
-	}
-	// Cover the current and the next file, or more if files are tiny.
-	ahead := message.PhyOffset(min(allocateAheadBytes, AllocateAheadFiles*l.set.SegmentBytes))
-	want := wrote + ahead
-	if whole {
-		want = max(want, f.end()+message.PhyOffset(l.set.SegmentBytes))
-	}
-	covered := f.start
-	for covered < want {
-		g := table.at(covered)
-		if g == nil {
-			return a.create(covered, whole)
-		}
-		have := g.allocated.Load()
-		covered = g.start + message.PhyOffset(have)
-		if have < g.size && covered < want {
-			return g, nil
-		}
-	}
-	next := covered - ahead/2
-	if whole && f.size >= allocateAheadBytes {
-		next = f.end()
+	next := end - lead/4*3
+	if size := message.PhyOffset(l.set.SegmentBytes); l.set.Warm {
+		next = min(next, wrote-wrote%size+size)
 	}
 	l.allocateAt.Store(int64(next))
 	if l.Wrote() >= next {
 		a.wake() // an append passed next before it was armed
 	}
-	return nil, nil
+	return nil
 }
 
-// create creates and maps the file at start and adds it to the table. If whole is set it tries to
-// allocate all blocks. The length is set first, so a crash leaves an empty or a full-length file;
-// recovery accepts both.
-func (a *allocator) create(start message.PhyOffset, whole bool) (*mappedFile, error) {
+// create creates and maps the file at start, without blocks, and adds it to the table. A crash leaves an empty or
+// a full-length file; recovery accepts both.
+func (a *allocator) create(start message.PhyOffset) (*mappedFile, error) {
 	l := a.l
-	if err := a.checkSpace(1, l.set.Current().WarnPct); err != nil {
-		return nil, err
-	}
 	f := &mappedFile{start: start, size: l.set.SegmentBytes, path: format.DataPath(l.set.LogDir, int64(start))}
 	file, err := l.fsys.OpenFile(f.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644)
 	if errors.Is(err, fs.ErrExist) { // left by an attempt that failed
@@ -209,13 +197,6 @@ func (a *allocator) create(start message.PhyOffset, whole bool) (*mappedFile, er
 		return nil, a.failed(f, err)
 	}
 	err = file.Truncate(f.size)
-	if err == nil && whole {
-		if err = file.Allocate(0, f.size); err == nil {
-			f.allocated.Store(f.size)
-		} else if sysio.IsNoSpace(err) {
-			err = nil // extend tries a smaller piece
-		}
-	}
 	if err == nil {
 		err = f.attach(file, &l.set)
 	} else {
@@ -231,41 +212,43 @@ func (a *allocator) create(start message.PhyOffset, whole bool) (*mappedFile, er
 	return f, nil
 }
 
-// extend allocates the rest of f, or one step if space is short.
-func (a *allocator) extend(f *mappedFile) error {
+// extend allocates one step from end, the end of the allocated space, towards want.
+func (a *allocator) extend(end, want message.PhyOffset) error {
 	l := a.l
-	have := f.allocated.Load()
-	n := f.size - have
-	if n == 0 {
-		return nil
+	size := l.set.SegmentBytes
+	have := int64(end) % size
+	least := base.AllocationEnd(have+1, size)
+	room, err := l.set.Current().Reject.Check(l.fsys, l.set.LogDir, least-have)
+	if err != nil {
+		return err
 	}
-	if a.checkSpace(n, l.set.Current().ForcePct) != nil {
-		n = min(n, allocateStepBytes)
-	}
-	// Shrink the step to use all space below the threshold.
-	for err := a.checkSpace(n, l.set.Current().WarnPct); err != nil; err = a.checkSpace(n, l.set.Current().WarnPct) {
-		if n /= 2; n < sysio.PageSize {
+	f := l.files.Load().at(end)
+	if f == nil {
+		if end < l.MinPhy() {
+			return nil // appends and retention have overtaken the caller
+		}
+		if f, err = a.create(end); err != nil {
 			return err
 		}
+	}
+	to := base.AllocationEnd(have+min(int64(want-end), allocateStepBytes), size)
+	if to-have > room {
+		to = least
 	}
 	v := f.view.Load()
 	if v == nil {
 		return base.ErrNotReady
 	}
-	if err := v.file.Allocate(have, n); err != nil {
+	if err := v.file.Allocate(have, to-have); err != nil {
 		return a.failed(f, err)
 	}
-	f.allocated.Store(have + n)
+	f.allocated.Store(to)
 	return nil
-}
-
-func (a *allocator) checkSpace(n int64, percent int) error {
-	return base.CheckSpace(a.l.fsys, a.l.set.LogDir, n, percent)
 }
 
 func (a *allocator) failed(f *mappedFile, err error) error {
 	if sysio.IsNoSpace(err) {
-		return base.DiskFull(a.l.fsys, f.path, a.l.set.Current().WarnPct, err)
+		return base.DiskFull(a.l.fsys, f.path, a.l.set.Current().Reject, err)
 	}
 	return fmt.Errorf("%w: create %s: %w", base.ErrWriteFailed, f.path, err)
 }

@@ -2,6 +2,7 @@ package commitlog
 
 import (
 	"encoding/binary"
+	"math"
 	"time"
 
 	"peregrine/internal/message"
@@ -41,7 +42,11 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 	}
 	l.prepare(batch)
 	l.lockForAppend()
-	l.lastStore = max(l.now(), l.lastStore) // monotonic even if the clock steps back
+	if now := l.now(); now >= l.lastStore {
+		l.lastStore = now
+	} else if l.lastStore-now > format.ClockStepMin {
+		l.stepBack(now)
+	}
 	for i := 0; i < len(batch); i += batch[i].runCount {
 		run := batch[i : i+batch[i].runCount]
 		if run[0].Err != nil {
@@ -63,6 +68,23 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 	end := l.publish()
 	l.mu.Unlock()
 	return end
+}
+
+// stepBack makes store times follow a clock that was set back. The caller holds mu.
+func (l *CommitLog) stepBack(now message.Millis) {
+	l.logger.Warn("the clock is behind the newest record; store times follow the clock", "behindMs", int64(l.lastStore-now),
+		"position", int64(l.pos))
+	steps := l.ClockSteps().With(format.ClockStep{Phy: l.pos, Before: l.lastStore})
+	l.steps.Store(&steps)
+	l.lastStore = now
+}
+
+// ClockSteps returns the places in the log at which store times go back. The result is read-only.
+func (l *CommitLog) ClockSteps() format.ClockSteps {
+	if steps := l.steps.Load(); steps != nil {
+		return steps.Within(l.MinPhy(), math.MaxInt64)
+	}
+	return nil
 }
 
 // lockForAppend takes the append lock. It reads the clock only under contention.
@@ -192,6 +214,11 @@ func (l *CommitLog) awaitSpace(n int64) error {
 	if l.hasSpace(n) {
 		return nil // allocated just before we subscribed
 	}
+	from := l.pos
+	if l.cur != nil && int64(l.cur.end()-from) < n+message.BlankBytes {
+		from = l.cur.end()
+	}
+	l.alloc.needed.Store(max(l.alloc.needed.Load(), int64(from)+n+message.BlankBytes))
 	l.publish()
 	l.mu.Unlock()
 	err := l.alloc.wait(progress)

@@ -48,6 +48,7 @@ type CommitLog struct {
 
 	// storeTime mirrors lastStore. It is stored before wrote, and Sync loads it before wrote.
 	storeTime atomic.Int64
+	steps     atomic.Pointer[format.ClockSteps] // written under mu
 	// flushedTime is the store time of the newest record known to be durable
 	// (checkpoint.physicMsgTimestamp).
 	flushedTime atomic.Int64
@@ -289,7 +290,7 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	return closed
 }
 
-// LastStoreTime returns the store time of the newest record, or 0. It never decreases.
+// LastStoreTime returns the store time of the newest record, or 0.
 //
 // hot: 0 allocs, no locks
 func (l *CommitLog) LastStoreTime() message.Millis { return message.Millis(l.storeTime.Load()) }

@@ -73,12 +73,12 @@ func TestLeftoverOfFailedCreate(t *testing.T) {
 			orphan := l.files.Load().last().end()
 			path := "/s/commitlog/" + format.FileName(int64(orphan))
 			unmap := fsys.Inject(faultfs.Fault{Op: faultfs.OpMap | faultfs.OpRemove, Path: path})
-			if _, err := l.alloc.create(orphan, true); err == nil {
+			if _, err := l.alloc.create(orphan); err == nil {
 				t.Fatal("no error")
 			}
 			unmap()
 			if removable {
-				if f, err := l.alloc.create(orphan, true); err != nil || f.start != orphan {
+				if f, err := l.alloc.create(orphan); err != nil || f.start != orphan {
 					t.Fatalf("second create: %v", err)
 				}
 			} else {

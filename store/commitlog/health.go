@@ -47,7 +47,7 @@ func (l *CommitLog) probeHealth() {
 	if err := probe(l.fsys, l.set.LogDir); err != nil {
 		err = fmt.Errorf("write probe in %s: %w", l.set.LogDir, err)
 		if sysio.IsNoSpace(err) {
-			err = base.DiskFull(l.fsys, l.set.LogDir, l.set.Current().WarnPct, err)
+			err = base.DiskFull(l.fsys, l.set.LogDir, l.set.Current().Reject, err)
 		}
 		l.lastFailure.CompareAndSwap(p, &err)
 		return

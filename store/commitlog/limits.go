@@ -12,13 +12,16 @@ const (
 	// prefaultEveryBytes is how much is appended between refills of the window. Large refills stall
 	// other work on the same CPU: 10 ms for 4 MiB on a virtual machine.
 	prefaultEveryBytes = 256 << 10
-	// allocateStepBytes is the allocation step when disk space is short.
+	// allocateStepBytes bounds one allocation, which holds the lock of the inode.
 	allocateStepBytes = 64 << 20
-	// At least allocateAheadBytes are allocated past the write offset, but in at most
+	// Between allocateAheadBytesMin and allocateAheadBytesMax are allocated past the write offset, but in at most
 	// AllocateAheadFiles files. They remain after a crash, and Apache RocketMQ treats the log as
 	// empty if its last ten files are (commitLogRecoverMaxNum).
-	allocateAheadBytes = 64 << 20
-	AllocateAheadFiles = 3
+	allocateAheadBytesMin = 96 << 20
+	allocateAheadBytesMax = 512 << 20
+	AllocateAheadFiles    = 3
+	// At most 1/allocateRoomShare of the remaining disk space is allocated ahead.
+	allocateRoomShare = 8
 	// allocateWaitMax is how long an append waits for the allocator, as in Apache RocketMQ.
 	allocateWaitMax = 5 * time.Second
 	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. More gains nothing, and the pages may

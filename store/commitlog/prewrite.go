@@ -102,12 +102,12 @@ func (w *prewriter) step() bool {
 	wrote := l.Wrote()
 	from := max(message.PhyOffset(w.written.Load()), (wrote+prefaultWindowBytes)&^(sysio.PageSize-1))
 	f := l.files.Load().at(from)
-	if f == nil || f == w.broken || !mayWrite(f) {
+	if f == nil || f == w.broken {
 		return false
 	}
 	at := int64(from - f.start)
-	n := min(w.stepBytes, f.size-at)
-	if int64(from-wrote)+n > w.ahead {
+	n := min(w.stepBytes, f.allocated.Load()-at)
+	if n <= 0 || int64(from-wrote)+n > w.ahead {
 		return false
 	}
 	began := time.Now()
@@ -167,7 +167,7 @@ func (w *prewriter) lock() {
 	warm := max(message.PhyOffset(w.written.Load()), wrote+prefaultWindowBytes)
 	for f := table.at(max(wrote, w.tried)); f != nil && f.end() <= warm && len(w.locked) < lockedFilesMax; f = table.at(f.end()) {
 		v := f.view.Load()
-		if v == nil {
+		if v == nil || f.allocated.Load() < f.size {
 			return
 		}
 		w.tried = f.end()

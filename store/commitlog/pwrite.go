@@ -107,7 +107,7 @@ func (l *CommitLog) writeAt(p []byte, phy message.PhyOffset) error {
 	}
 	if _, err := v.file.WriteAt(p, int64(phy-l.cur.start)); err != nil {
 		if sysio.IsNoSpace(err) {
-			return base.DiskFull(l.fsys, l.cur.path, l.set.Current().WarnPct, err)
+			return base.DiskFull(l.fsys, l.cur.path, l.set.Current().Reject, err)
 		}
 		return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, l.cur.path, err)
 	}

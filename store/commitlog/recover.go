@@ -154,6 +154,7 @@ type ResumePoint struct {
 	ResidentFrom     message.PhyOffset // pages from here on were just read and are probably cached
 	LastStoreTime    message.Millis    // of the newest record
 	FlushedStoreTime message.Millis    // of the newest record known to be durable
+	ClockSteps       format.ClockSteps
 }
 
 // Resume positions the log for appending. Call it after TruncateTo and before Start.
@@ -163,6 +164,7 @@ func (l *CommitLog) Resume(p ResumePoint) {
 	if f := l.files.Load().at(end); f != nil {
 		l.cur, l.curData = f, f.view.Load().data
 	}
+	l.steps.Store(&p.ClockSteps)
 	l.lastStore = p.LastStoreTime
 	l.storeTime.Store(int64(p.LastStoreTime))
 	l.flushedTime.Store(int64(p.FlushedStoreTime))

@@ -35,7 +35,7 @@ func (l *CommitLog) RaiseNext(s *Sequence, next message.QueueOffset) {
 }
 
 // CloseSequences makes further appends to seqs fail with ErrQueueGone. It returns the end of the
-// log and the newest store time at that moment. No record of theirs lies past that end, not even
+// log and the highest store time at that moment. No record of theirs lies past that end, not even
 // one left by a failed write.
 func (l *CommitLog) CloseSequences(seqs []*Sequence) (message.PhyOffset, message.Millis, error) {
 	l.mu.Lock()
@@ -43,7 +43,7 @@ func (l *CommitLog) CloseSequences(seqs []*Sequence) (message.PhyOffset, message
 	for _, s := range seqs {
 		s.closed.Store(true)
 	}
-	return l.pos, l.lastStore, l.zeroFailedWrite(l.pos)
+	return l.pos, max(l.lastStore, l.ClockSteps().Latest()), l.zeroFailedWrite(l.pos)
 }
 
 // CloseSequencesIf closes each seqs[i] for which selected(i) is true. selected runs under the

@@ -16,10 +16,6 @@ type sideView struct {
 	file *mappedFile
 }
 
-// mayWrite reports whether f may be prewritten. A partly allocated file means a nearly full disk,
-// where extra writes are avoided.
-func mayWrite(f *mappedFile) bool { return f.allocated.Load() == f.size }
-
 // sync writes the dirty pages among n bytes of f at offset at.
 func (s *sideView) sync(f *mappedFile, at, n int64) error {
 	if s.file != f {

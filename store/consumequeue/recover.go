@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 
 	"peregrine/internal/message"
 	"peregrine/store/datadir"
@@ -151,6 +152,22 @@ func (q *Queue) ReplaceUnit(offset message.QueueOffset, u format.Unit) error {
 	q.synced = min(q.synced, offset)
 	q.markDirty()
 	return q.write(offset, []format.Unit{u}, 1)
+}
+
+// PadExpired durably extends the queue to end with units that point just before the start of the log, which must
+// not be 0. Unlike pre-blank units at the end of a queue, they survive every later recovery.
+func (q *Queue) PadExpired(end message.QueueOffset) error {
+	units := slices.Repeat([]format.Unit{{Phy: q.table.log.MinPhy() - 1, Size: 1}}, unitChunk)
+	for q.Max() < end {
+		n := min(end-q.Max(), unitChunk)
+		if err := q.write(q.Max(), units, int(n)); err != nil {
+			return err
+		}
+		q.max.Add(int64(n))
+	}
+	q.Shorten(q.Max()) // aligns Next and the ring
+	q.markDirty()
+	return q.table.Flush(0)
 }
 
 // Shorten lowers Max and Next to keep in memory only. The units after it stay in the files as the

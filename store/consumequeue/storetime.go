@@ -40,9 +40,35 @@ func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.Q
 // OffsetAtTime returns the offset of the first message stored at or after t, or Max. With upper it
 // returns that of the last message stored at or before t, or Min
 // (ConsumeQueueStore.getOffsetInQueueByTime, 5.5.0). It may wait for the disk.
+//
+// If the clock was set back, the queue consists of several sorted runs. The search then continues from the message
+// that precedes t most closely, so that a period with a wrong clock does not affect searches for other times.
 func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
-	first := q.Min()
-	low, high := first, q.Max()
+	first, end := q.Min(), q.Max()
+	found, closest := first, message.Millis(-1)
+	steps := q.table.log.ClockSteps()
+	for from := first; from < end; {
+		to := end
+		if len(steps) > 0 {
+			if at, err := q.Search(from, end, steps[0].Phy); err == nil {
+				to = at
+			}
+			steps = steps[1:]
+		}
+		if at, before := q.searchTime(from, to, t, upper); at > from && (before >= closest || found == from) {
+			found, closest = at, max(closest, before)
+		}
+		from = to
+	}
+	if upper {
+		return max(found-1, first) // found is the first message after t
+	}
+	return found
+}
+
+// searchTime returns the first offset of the sorted run [low, high) that was stored at or, with upper, after t, and
+// the store time of its predecessor in the run.
+func (q *Queue) searchTime(low, high message.QueueOffset, t message.Millis, upper bool) (_ message.QueueOffset, before message.Millis) {
 	for low < high {
 		middle := low + (high-low)/2
 		stored, at := q.StoreTimeAt(middle)
@@ -52,13 +78,10 @@ func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
 			continue
 		}
 		if stored < t || upper && stored == t {
-			low = at + 1
+			low, before = at+1, stored
 		} else {
 			high = middle
 		}
 	}
-	if !upper {
-		return low
-	}
-	return max(low-1, first) // low is the first message after t
+	return low, before
 }

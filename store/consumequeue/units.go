@@ -198,7 +198,7 @@ func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 		return nil
 	}
 	if sysio.IsNoSpace(err) {
-		return base.DiskFull(q.table.fsys, q.path(key), q.table.set.Current().WarnPct, err)
+		return base.DiskFull(q.table.fsys, q.path(key), q.table.set.Current().Reject, err)
 	}
 	return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, q.path(key), err)
 }

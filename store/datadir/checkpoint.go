@@ -123,18 +123,18 @@ func (c *Checkpoint) ClearTimesAfter(newest message.Millis) (cleared bool, err e
 	return true, c.Save(true)
 }
 
-// SetPhysic advances the store time of the newest durable record, in memory.
+// SetPhysic sets the store time of the newest durable record, in memory.
 func (c *Checkpoint) SetPhysic(t message.Millis) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.fields.PhysicMsgTimestamp = max(c.fields.PhysicMsgTimestamp, t)
+	c.fields.PhysicMsgTimestamp = t
 }
 
 // SetIndex records in memory that all index files ending at or before t are full and durable.
 func (c *Checkpoint) SetIndex(t message.Millis) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.fields.IndexMsgTimestamp = max(c.fields.IndexMsgTimestamp, t)
+	c.fields.IndexMsgTimestamp = t
 }
 
 // LowerIndex moves the index timestamp back to t, because later files are being rebuilt.

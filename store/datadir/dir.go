@@ -11,6 +11,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
+// SizesName is the file that holds the file sizes of a store that was created on a small disk.
+const SizesName = "peregrine.sizes"
+
 // Dir is a store directory that this process has locked and marked as in use.
 type Dir struct {
 	Layout     *Layout // the contents at the time of Open
@@ -33,6 +36,15 @@ func Open(env base.Env) (*Dir, error) {
 		env.Logger.Warn("store directory anomaly", "detail", w)
 	}
 	root := env.Settings.Root
+	if text := env.Settings.NewSizes; text != "" {
+		path := filepath.Join(root, SizesName)
+		if err := sysio.AtomicWriteFile(env.FS, path, []byte(text), false); err != nil {
+			_ = locks.Close()
+			return nil, fmt.Errorf("store: %w", err)
+		}
+		env.Logger.Warn("the disk is small; using smaller files", "mappedFileSizeCommitLog", env.Settings.SegmentBytes, "file", path,
+			"hint", "append this file to broker.conf before opening the directory with Apache RocketMQ")
+	}
 	cp, err := openCheckpoint(env.FS, filepath.Join(root, format.CheckpointName), lay.Checkpoint)
 	if err != nil {
 		_ = locks.Close()

@@ -23,7 +23,9 @@ type Layout struct {
 	Queues       []QueueDir
 	Ext          []QueueDir // nil if consumequeue_ext does not exist
 	ExtWrongSize bool       // the ext files do not have the configured size
-	Index        []indexInfo
+	Index        []IndexFile
+	Damaged      []DataFile // queue and ext files of the wrong length
+	DamagedIndex []DataFile // index files of the wrong length; they are in Index too
 	Checkpoint   format.Checkpoint
 	Tombstones   map[string]Tombstone // by topic
 	// TombstonesLost means that the primary tombstone file was corrupt or missing, so Tombstones
@@ -215,8 +217,7 @@ func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
 	return files, nil
 }
 
-// inspectQueues lists the consume queue files. Wrong sizes are rejected because they would shift
-// queue offsets.
+// inspectQueues lists the consume queue files.
 func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 	topics, err := base.ReadDirIfExists(fsys, set.QueueDir)
 	if err != nil {
@@ -252,7 +253,7 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 			}
 		}
 	}
-	return lay.checkQueueSizes(set)
+	return lay.checkQueueSizes(fsys, set)
 }
 
 // Reasons for rejecting a file that occupies the path of a topic or queue directory.
@@ -282,6 +283,10 @@ func (lay *Layout) inspectQueue(fsys sysio.FS, set base.Settings, topic string, 
 		if i > 0 && f.Start != files[i-1].Start+set.QueueFileBytes {
 			lay.warn("%s: the preceding file is missing; older units of the queue cannot be read", f.Path)
 		}
+	}
+	if strings.HasPrefix(topic, "%LMQ%") && len(files) > 0 && lay.Run == 0 {
+		return base.Refuse(filepath.Dir(dir), "this is a light message queue (enableLmq), which recovery would empty; "+
+			"consume its messages with Apache RocketMQ, then move the %%LMQ%% directories away")
 	}
 	lay.Queues = append(lay.Queues, QueueDir{Topic: topic, ID: id, Files: files})
 	return nil

@@ -11,7 +11,7 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// inspectExt lists consumequeue_ext. Ext addresses depend on the file size, so a mismatch is fatal
+// inspectExt lists consumequeue_ext. Ext addresses depend on the file size, so another configured size is fatal
 // if ext files are to be written. Otherwise it only disables tag filtering for the affected units.
 func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 	topics, err := base.ReadDirIfExists(fsys, set.ExtDir)
@@ -52,8 +52,12 @@ func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 			lay.Ext = append(lay.Ext, QueueDir{Topic: t.Name, ID: message.QueueID(id), Files: files})
 		}
 	}
-	// For reading alone, the length of a queue's first file does not matter.
-	if f, other := otherSize(lay.Ext, set.ExtFileBytes); other && set.ExtWrite {
+	if !set.ExtWrite {
+		return nil // for reading alone, the length of a queue's first file does not matter
+	}
+	files := filesOf(lay.Ext)
+	lay.Damaged = append(lay.Damaged, lay.wrongLengths(files, set.ExtFileBytes)...)
+	if f, n := otherSize(files, set.ExtFileBytes); n > 1 && f.Size >= plausibleFileBytes {
 		return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueueExt); "+
 			"the directory was created with mappedFileSizeConsumeQueueExt=%d; if not, delete %s, "+
 			"which disables tag filtering for existing messages",
@@ -66,7 +70,7 @@ func (lay *Layout) inspectExtFiles(files []DataFile, set base.Settings) error {
 	for i, f := range files {
 		// A power loss can leave an empty file, and an interrupted copy a short last one.
 		torn := f.Size == 0 || i == len(files)-1 && f.Size < set.ExtFileBytes
-		if f.Start%set.ExtFileBytes == 0 && (torn || f.Size == set.ExtFileBytes) {
+		if f.Start%set.ExtFileBytes == 0 && (torn || set.ExtWrite || f.Size == set.ExtFileBytes) {
 			continue
 		}
 		if set.ExtWrite {

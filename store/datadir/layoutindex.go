@@ -9,8 +9,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// indexInfo is the directory entry of an index file.
-type indexInfo struct {
+// IndexFile is the directory entry of an index file.
+type IndexFile struct {
 	Name string
 	size int64
 }
@@ -31,39 +31,25 @@ func (lay *Layout) inspectIndex(fsys sysio.FS, set base.Settings) error {
 		case !format.IsIndexFileName(e.Name):
 			lay.warn("%s is not an index file and is ignored", path)
 		default:
-			lay.Index = append(lay.Index, indexInfo{e.Name, e.Size})
+			lay.Index = append(lay.Index, IndexFile{e.Name, e.Size})
 		}
 	}
 	return lay.checkIndexSizes(set)
 }
 
-// checkIndexSizes rejects files of the wrong size. It accepts a short file that is the newest after
-// a crash, or whose siblings have the right size; Index.Recover rebuilds from there.
+// checkIndexSizes refuses several files that agree on another size, which indicates a wrong configuration. Recovery
+// rebuilds any other file of the wrong length.
 func (lay *Layout) checkIndexSizes(set base.Settings) error {
 	want := set.Index.FileBytes()
-files:
-	for i, f := range lay.Index {
-		if f.size == want || lay.Crashed && i == len(lay.Index)-1 && f.size < want {
-			continue
-		}
-		err := &base.RefusedError{Path: filepath.Join(set.IndexDir, f.Name),
-			Reason: fmt.Sprintf("file has %d bytes, expected %d (40 + 4*maxHashSlotNum + 20*maxIndexNum); "+
-				"configure the values it was created with, or move the directory away to rebuild the index from the log", f.size, want)}
-		for _, other := range lay.Index {
-			if other.size == want && f.size < want {
-				lay.warn("%s has %d bytes of %d: it is truncated; rebuilding the index from there",
-					filepath.Join(set.IndexDir, f.Name), f.size, want)
-				continue files
-			}
-			if other.size == want {
-				err.Repairable = true
-				err.Reason = fmt.Sprintf("file has %d bytes, expected %d (maxHashSlotNum, maxIndexNum): it is corrupt; "+
-					"to rebuild the index, run peregrine dump --repair --yes (which keeps the old files) or move the directory away",
-					f.size, want)
-			}
-		}
-		return err
+	var files []DataFile
+	for _, f := range lay.Index {
+		files = append(files, DataFile{Size: f.size, Path: filepath.Join(set.IndexDir, f.Name)})
 	}
+	if f, n := otherSize(files, want); n > 1 && f.Size >= plausibleFileBytes && f.Size%format.IndexSlotBytes == 0 {
+		return base.Refuse(f.Path, "file has %d bytes, expected %d (40 + 4*maxHashSlotNum + 20*maxIndexNum); "+
+			"configure the values it was created with, or move the directory away to rebuild the index from the log", f.Size, want)
+	}
+	lay.DamagedIndex = lay.wrongLengths(files, want)
 	return nil
 }
 

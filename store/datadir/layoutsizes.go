@@ -113,73 +113,66 @@ func endOfFile(fsys sysio.FS, set base.Settings, f DataFile) (fileEnd, error) {
 	}
 }
 
-// checkQueueSizes validates the lengths and names of all queue files. If they all share a different
-// length, the configuration is wrong. Recovery extends empty files and a queue's short last file;
-// any other mismatch needs a repair.
-func (lay *Layout) checkQueueSizes(set base.Settings) error {
-	want := set.QueueFileBytes
-	var wrong, misnamed *DataFile
-	short := false
-	for i := range lay.Queues {
-		files := lay.Queues[i].Files
-		for k := range files {
-			switch f := &files[k]; {
-			case f.Start%want != 0:
-				misnamed = first(misnamed, f)
-			case f.Size == want:
-			case f.Size == 0:
-				lay.warn("%s is empty; rebuilding its units from the log", f.Path)
-			case f.Size < want && k == len(files)-1:
-				short = true
-				lay.warn("%s has %d bytes of %d; treating the rest as empty", f.Path, f.Size, want)
-			default:
-				wrong = first(wrong, f)
-			}
+// checkQueueSizes validates the lengths and names of all queue files. Another configured size is refused because it
+// would shift queue offsets. Recovery rebuilds any other file of the wrong length.
+func (lay *Layout) checkQueueSizes(fsys sysio.FS, set base.Settings) error {
+	want, files := set.QueueFileBytes, filesOf(lay.Queues)
+	if f, n := otherSize(files, want); n > 0 && f.Size%format.UnitBytes == 0 {
+		configured := n > 1
+		if st, _ := ReadState(fsys, set.Root); st != nil && st.QueueFileBytes > 0 {
+			configured = st.QueueFileBytes != want
+		}
+		if configured {
+			return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueue); "+
+				"the directory was created with mappedFileSizeConsumeQueue=%d; configure that value, "+
+				"or delete the file to rebuild it from the log", f.Size, want, f.Size)
 		}
 	}
-	if wrong == nil && misnamed == nil && !short {
-		return nil
+	for _, f := range files {
+		switch {
+		case f.Start%want != 0:
+			return base.Refuse(f.Path,
+				"file name is not a multiple of mappedFileSizeConsumeQueue=%d; configure the value it was created with, "+
+					"or move the file away to rebuild the queue from the log", want)
+		case f.Size == 0:
+			lay.warn("%s is empty; rebuilding its units from the log", f.Path)
+		}
 	}
-	f, other := otherSize(lay.Queues, want)
-	switch {
-	case other && f.Size%format.UnitBytes == 0:
-		return base.Refuse(f.Path, "file has %d bytes, expected %d (mappedFileSizeConsumeQueue); "+
-			"the directory was created with mappedFileSizeConsumeQueue=%d; configure that value, "+
-			"or delete the file to rebuild it from the log",
-			f.Size, want, f.Size)
-	case misnamed != nil:
-		return base.Refuse(misnamed.Path,
-			"file name is not a multiple of mappedFileSizeConsumeQueue=%d; configure the value it was created with, "+
-				"or move the file away to rebuild the queue from the log", want)
-	case wrong != nil:
-		return &base.RefusedError{Path: wrong.Path, Repairable: true,
-			Reason: fmt.Sprintf("file has %d bytes, expected %d (mappedFileSizeConsumeQueue): "+
-				"it is corrupt; restore it from a backup, or run peregrine dump --repair --yes to rebuild the queue (the old file is kept)",
-				wrong.Size, want)}
-	}
+	lay.Damaged = append(lay.Damaged, lay.wrongLengths(files, want)...)
 	return nil
 }
 
-func first(one, other *DataFile) *DataFile {
-	if one != nil {
-		return one
-	}
-	return other
-}
-
-// otherSize reports whether all non-empty files share one size that differs from the configured
-// one, and returns the first of them.
-func otherSize(dirs []QueueDir, configured int64) (first DataFile, other bool) {
-	for _, d := range dirs {
-		for _, f := range d.Files {
-			switch {
-			case f.Size == 0:
-			case f.Size == configured, first.Size != 0 && f.Size != first.Size:
-				return DataFile{}, false
-			case first.Size == 0:
-				first = f
-			}
+// wrongLengths returns the files that do not have want bytes, and warns about them. An empty file is a normal result
+// of a crash.
+func (lay *Layout) wrongLengths(files []DataFile, want int64) (wrong []DataFile) {
+	for _, f := range files {
+		if f.Size != want && (f.Size > 0 || !lay.Crashed) {
+			lay.warn("%s has %d bytes of %d; rebuilding it from the log", f.Path, f.Size, want)
+			wrong = append(wrong, f)
 		}
 	}
-	return first, first.Size != 0
+	return wrong
+}
+
+func filesOf(dirs []QueueDir) (files []DataFile) {
+	for _, d := range dirs {
+		files = append(files, d.Files...)
+	}
+	return files
+}
+
+// otherSize returns the first non-empty file and their number if they all share one size other than the configured one.
+func otherSize(files []DataFile, configured int64) (first DataFile, n int) {
+	for _, f := range files {
+		switch {
+		case f.Size == 0:
+			continue
+		case f.Size == configured, n > 0 && f.Size != first.Size:
+			return DataFile{}, 0
+		case n == 0:
+			first = f
+		}
+		n++
+	}
+	return first, n
 }

@@ -71,6 +71,9 @@ func pidFromAbort(fsys sysio.FS, root string) int {
 // markRunning durably writes the abort file, so that the next start detects a crash.
 func markRunning(fsys sysio.FS, root string) error {
 	err := base.WriteSynced(fsys, filepath.Join(root, AbortName), strconv.Itoa(os.Getpid()))
+	if sysio.IsNoSpace(err) {
+		err = base.WriteSynced(fsys, filepath.Join(root, AbortName), "") // an empty file needs no block
+	}
 	if err == nil {
 		err = fsys.SyncDir(root)
 	}

@@ -31,6 +31,7 @@ import (
 //	    log offset, length, kind (since version 2), reason (string)
 //	queues; for each:
 //	    topic (string), id, start of the oldest file or -1, min, max, next, last unit (20 bytes)
+//	clock steps, up to the checksum; for each: log offset, store time before it
 //	CRC-32C of all preceding bytes
 type State struct {
 	Running                      bool
@@ -44,6 +45,7 @@ type State struct {
 	CorruptCount                 int64
 	Corrupt                      []format.CorruptRange
 	Queues                       []QueueState
+	ClockSteps                   format.ClockSteps
 
 	// SuspectDeliveryTimes is set when reading a version 1 file that lists delayed messages. Builds
 	// that wrote version 1 could store tag hashes in place of delivery times during a repair.
@@ -105,6 +107,9 @@ func (st *State) Encode() []byte {
 		var unit [format.UnitBytes]byte
 		format.EncodeUnit(unit[:], q.Last)
 		b = append(b, unit[:]...)
+	}
+	for _, step := range st.ClockSteps {
+		num(int64(step.Phy), int64(step.Before))
 	}
 	num(int64(crc32.Checksum(b, castagnoli)))
 	return b
@@ -182,7 +187,10 @@ func decodeState(b []byte) (*State, error) {
 			st.SuspectDeliveryTimes = true
 		}
 	}
-	if r.short || len(r.b) != 0 {
+	for len(r.b) > 0 {
+		st.ClockSteps = append(st.ClockSteps, format.ClockStep{Phy: message.PhyOffset(r.num()), Before: message.Millis(r.num())})
+	}
+	if r.short {
 		return nil, errStateFile
 	}
 	return st, nil

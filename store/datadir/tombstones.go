@@ -28,7 +28,7 @@ const (
 	CorruptSuffix        = ".damaged"
 )
 
-// Tombstone marks a topic's records before log offset At as deleted. Time is the newest store time
+// Tombstone marks a topic's records before log offset At as deleted. Time is the highest store time
 // before At, or 0 if unknown.
 type Tombstone struct {
 	At   message.PhyOffset

@@ -26,6 +26,10 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 				"migrate to storeType=default with Apache RocketMQ"
 		case e.Name == "batchconsumequeue":
 			why = "these are batch consume queues (topic attribute queue.type=BatchCQ), which peregrine does not read yet"
+		case e.Name == "compaction":
+			path = filepath.Join(path, "compactionLog")
+			why = "these are compacted topics (cleanup.policy=COMPACTION), which peregrine does not read yet; " +
+				"move this directory away to serve only the messages that are still in the commit log"
 		case e.Name == "tieredstore":
 			why = whyTiered
 		case e.Name == "rocksdbstore":
@@ -82,11 +86,17 @@ func checkConfigDir(fsys sysio.FS, dir string) error {
 		if err != nil {
 			return fmt.Errorf("store: %w", err)
 		}
-		if found != "" {
-			return base.Refuse(path, "topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB or "+
-				"configManagerVersion=v2), which peregrine does not read, "+
+		switch {
+		case found == "", e.Name == "users", e.Name == "acls": // the keys that enable access control stop the start
+		case e.Name == "rdb":
+			return base.Refuse(path, "topics, groups and offsets are in RocksDB here (configManagerVersion=v2), which peregrine does "+
+				"not read. Keep this directory: it is the only copy, and Apache's export to JSON writes nothing for v2. To migrate, "+
+				"list them on the running Apache broker (mqadmin exportMetadata, consumerProgress) and recreate them on a broker "+
+				"with configManagerVersion=v1")
+		default:
+			return base.Refuse(path, "topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB), which peregrine does not read, "+
 				"and the JSON files are stale (first file: %s); export them with mqadmin rocksDBConfigToJson, "+
-				"then move this directory away", found)
+				"check the JSON files, then move this directory away", found)
 		}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // indexFile is one file of the index. Index.mu guards header and suspect.
@@ -26,12 +27,18 @@ type indexWriter struct {
 	data    []byte
 	header  format.IndexHeader // published as indexFile.header once per Add
 	synced  int32              // items below it are durable
+	// allocated is the length of the prefix that has disk blocks. Writing past it could raise SIGBUS.
+	allocated int64
 }
 
-// openIndexWriter allocates the whole file before mapping it, so that a full disk cannot cause
-// SIGBUS.
-func openIndexWriter(file sysio.File, geo format.IndexGeometry, header format.IndexHeader) (*indexWriter, error) {
-	if err := file.Allocate(0, geo.FileBytes()); err != nil {
+// openWriter maps a file and allocates its slots and its next items.
+func (x *Index) openWriter(file sysio.File, header format.IndexHeader) (*indexWriter, error) {
+	geo := x.geo
+	w := &indexWriter{geo: geo, file: file, header: header, synced: header.Count}
+	if err := file.Truncate(geo.FileBytes()); err != nil {
+		return nil, err
+	}
+	if err := x.allocate(w, geo.ItemAt(int64(header.Count)+1)); err != nil {
 		return nil, err
 	}
 	m, err := file.Map(geo.FileBytes())
@@ -41,7 +48,29 @@ func openIndexWriter(file sysio.File, geo format.IndexGeometry, header format.In
 	// Read-ahead creates large folios, and each 4-byte slot update would write one back. Items are
 	// sequential and benefit from it.
 	_ = m.AdviseRandom(0, geo.ItemAt(0))
-	return &indexWriter{geo: geo, file: file, mapping: m, data: m.Bytes(), header: header, synced: header.Count}, nil
+	w.mapping, w.data = m, m.Bytes()
+	return w, nil
+}
+
+// allocate gives disk blocks to at least the first n bytes of w's file.
+func (x *Index) allocate(w *indexWriter, n int64) error {
+	to, used := base.AllocationEnd(n, x.geo.FileBytes()), w.allocated
+	if used == 0 && w.header.Count > 1 {
+		used = x.geo.ItemAt(int64(w.header.Count)) // a reopened file has most of these blocks
+	}
+	// Use the same threshold as sends. The index shares the queues' partition.
+	limit := x.set.Current().Reject
+	if _, err := limit.Check(x.fsys, x.set.QueueDir, to-used); err != nil {
+		return err
+	}
+	err := w.file.Allocate(w.allocated, to-w.allocated)
+	if sysio.IsNoSpace(err) {
+		return base.DiskFull(x.fsys, w.file.Name(), limit, err)
+	}
+	if err == nil {
+		w.allocated = to
+	}
+	return err
 }
 
 func (w *indexWriter) close() error {

@@ -54,11 +54,12 @@ type Index struct {
 	ready bool         // Recover has finished
 
 	// Owned by the indexer goroutine.
-	w         *indexWriter // of the newest file; nil until it is needed
-	endPhy    message.PhyOffset
-	keys      KeyHasher
-	stopped   bool   // a sync failed
-	retryPath string // reused after a failed create, so that neither files nor distinct errors pile up
+	w           *indexWriter // of the newest file; nil until it is needed
+	endPhy      message.PhyOffset
+	keys        KeyHasher
+	needsBlocks bool   // Add stopped at the end of the allocated part of the file
+	stopped     bool   // a sync failed
+	retryPath   string // reused after a failed create, so that neither files nor distinct errors pile up
 
 }
 
@@ -155,17 +156,26 @@ func (x *Index) add(records []Record) (int, error) {
 			}
 			hashes = hashes[:x.geo.Items-1] // a record with more keys than a whole file holds
 		}
+		if x.geo.ItemAt(int64(x.w.header.Count)+int64(len(hashes))) > x.w.allocated {
+			x.needsBlocks = true
+			return i, ErrFull
+		}
 		x.w.add(r.Phy, r.StoreTime, hashes)
 		x.endPhy = r.Phy
 	}
 	return len(records), nil
 }
 
-// NextFile opens the newest file for writing or, if it is full, syncs it and creates another. After
+// NextFile opens the newest file for writing, allocates more of it or, if it is full, syncs it and creates another. After
 // an error, wait RetryInterval before retrying.
 func (x *Index) NextFile() error {
 	if x.stopped {
 		return ErrStopped
+	}
+	if x.needsBlocks {
+		err := x.allocate(x.w, x.w.allocated+1)
+		x.needsBlocks = err != nil
+		return err
 	}
 	if x.w != nil {
 		if err := x.sealFile(); err != nil {
@@ -218,7 +228,7 @@ func (x *Index) reopen(f *indexFile) error {
 	if err != nil {
 		return err
 	}
-	w, err := openIndexWriter(file, x.geo, f.header)
+	w, err := x.openWriter(file, f.header)
 	if err != nil {
 		file.Close()
 		return err
@@ -229,10 +239,6 @@ func (x *Index) reopen(f *indexFile) error {
 
 // create creates the next file and removes it again on failure.
 func (x *Index) create() error {
-	// Use the same threshold as sends. The index shares the queues' partition.
-	if err := base.CheckSpace(x.fsys, x.set.QueueDir, x.geo.FileBytes(), x.set.Current().WarnPct); err != nil {
-		return err
-	}
 	if err := base.MakeDir(x.fsys, x.dir); err != nil {
 		return err
 	}
@@ -250,7 +256,7 @@ func (x *Index) create() error {
 		last := &x.files[n-1].header
 		header = format.IndexHeader{BeginTime: last.EndTime, EndTime: last.EndTime, BeginPhy: last.EndPhy, EndPhy: last.EndPhy, Count: 1}
 	}
-	w, err := openIndexWriter(file, x.geo, header)
+	w, err := x.openWriter(file, header)
 	if err == nil {
 		w.writeHeader()
 		w.synced = 0 // the header itself

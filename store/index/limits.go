@@ -19,4 +19,6 @@ const (
 	// records it reads. Reaching either sets Result.Truncated.
 	itemsPerQueryMax = 20_000_000
 	readsPerQueryMax = 5_000
+	// itemsPerTimeRead is what reading the store time of a record counts towards itemsPerQueryMax.
+	itemsPerTimeRead = 15
 )

@@ -66,11 +66,10 @@ func (x *Index) Query(q Query) (*Result, error) {
 	}
 	for i := len(files) - 1; i >= 0 && !run.done; i-- {
 		f := &files[i]
-		if f.header.Count <= 1 || f.header.BeginTime > q.End {
+		h := &f.header
+		run.sorted = h.BeginTime <= h.EndTime && len(x.log.ClockSteps().Within(h.BeginPhy, h.EndPhy)) == 0
+		if h.Count <= 1 || run.sorted && (h.BeginTime > q.End || h.EndTime < q.Begin) {
 			continue
-		}
-		if f.header.EndTime < q.Begin {
-			break
 		}
 		broken, err := run.file(f)
 		if err != nil {
@@ -125,6 +124,7 @@ type queryRun struct {
 	last   message.PhyOffset // upper bound for candidates, which removes duplicates
 	result *Result
 	done   bool // no older file can add anything
+	sorted bool // the clock was not set back within the current file
 
 	items, reads int
 	found        []byte // records, newest first
@@ -183,11 +183,18 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 		}
 		if it.Hash == r.hash && it.Phy < r.last {
 			t := f.header.BeginTime + 1000*message.Millis(it.Seconds)
+			earliest := t
+			if !r.sorted && it.Seconds == 0 {
+				earliest = 0 // an item cannot express a time before that of its file
+			}
 			switch {
-			case t > r.q.End && n != 1: // item 1 may be relative to the end of the previous file
+			case earliest > r.q.End && n != 1: // item 1 may be relative to the end of the previous file
 			case t+999 < r.q.Begin && n != 1:
-				r.done = true
-			case (t+999 > r.q.End || t < r.q.Begin) && !r.inTime(it.Phy):
+				if r.sorted {
+					return false, nil
+				}
+			case (t+999 > r.q.End || earliest < r.q.Begin) && !r.inTime(it.Phy):
+				r.items += itemsPerTimeRead
 				r.last = it.Phy
 			default:
 				if err := r.candidate(it.Phy); err != nil {

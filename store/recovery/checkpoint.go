@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"math"
 	"path/filepath"
 
 	"peregrine/internal/message"
@@ -34,7 +35,7 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 		if st.Checkpoint == *cp {
 			return "", nil
 		}
-		newest, known = max(newest, st.LastStore), st.Checkpoint.LogicsPhysicalOffset
+		newest, known = max(newest, st.LastStore, r.steps.Latest()), st.Checkpoint.LogicsPhysicalOffset
 	}
 	if last := r.segments.Last(); last != nil { // the clock may have been set back since
 		v, err := r.probe.Read(last.Start)
@@ -44,6 +45,11 @@ func (r *recovery) checkpointProblem(st *datadir.State) (reason string, err erro
 		if v == format.RecordValid {
 			newest = max(newest, r.probe.View.StoreTimestamp)
 		}
+	}
+	if v, err := r.probe.Read(cp.LogicsPhysicalOffset); err != nil {
+		return "", err
+	} else if v == format.RecordValid && r.probe.View.StoreTimestamp > r.log.Now() {
+		newest = math.MaxInt64 // it was, so only clearFutureTimes can tell
 	}
 	for _, t := range []message.Millis{cp.PhysicMsgTimestamp, cp.LogicsMsgTimestamp, cp.IndexMsgTimestamp} {
 		if t < 0 || t > newest {
@@ -77,7 +83,7 @@ func (r *recovery) clearFutureTimes() error {
 	if r.lastStoreTime == 0 {
 		return nil // no record to compare with
 	}
-	cleared, err := r.dir.Checkpoint.ClearTimesAfter(r.lastStoreTime)
+	cleared, err := r.dir.Checkpoint.ClearTimesAfter(max(r.highestTime, r.steps.Latest()))
 	if cleared {
 		r.logger.Warn("checkpoint timestamp is after the newest record; cleared",
 			"file", r.checkpointPath(), "newest", int64(r.lastStoreTime))

@@ -58,7 +58,7 @@ func (r *recovery) inferTombstone(q *consumequeue.Queue, v *message.View) {
 		r.inferred = map[string]inferredTombstone{}
 	}
 	if d := r.inferred[q.Topic()]; d.At <= v.PhyOffset {
-		r.inferred[q.Topic()] = inferredTombstone{datadir.Tombstone{At: v.PhyOffset + 1, Time: v.StoreTimestamp},
+		r.inferred[q.Topic()] = inferredTombstone{datadir.Tombstone{At: v.PhyOffset + 1, Time: max(r.highestTime, r.steps.Latest())},
 			d.Tombstone, d.records + 1}
 	}
 }

@@ -33,7 +33,7 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 	r.mode = fullScan
 	st, err := datadir.ReadState(r.fsys, r.set.Root)
 	if st != nil {
-		r.knownCorrupt = st.Corrupt
+		r.knownCorrupt, r.steps = st.Corrupt, st.ClockSteps
 	}
 	var reason string
 	switch {
@@ -41,6 +41,8 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 		reason = err.Error()
 	case r.lay.TombstonesLost:
 		reason = "the list of deleted topics is corrupt or missing"
+	case len(r.lay.Damaged) > 0:
+		reason = "a queue file had the wrong length"
 	case st == nil:
 		reason = "no state file"
 	case st.Running && st.Run == 0:

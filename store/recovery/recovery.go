@@ -59,15 +59,16 @@ type Progress struct {
 
 // recovery is the working state of Run.
 type recovery struct {
-	fsys     sysio.FS
-	set      base.Settings
-	dir      *datadir.Dir
-	log      *commitlog.CommitLog
-	queues   *consumequeue.Table
-	segments format.Segments // the files of log
-	lay      *datadir.Layout
-	logger   *slog.Logger
-	report   Report
+	fsys      sysio.FS
+	set       base.Settings
+	dir       *datadir.Dir
+	log       *commitlog.CommitLog
+	queues    *consumequeue.Table
+	segments  format.Segments // the files of log
+	lay       *datadir.Layout
+	logger    *slog.Logger
+	report    Report
+	exactEnds bool // the state file has the final end of each damaged queue
 	// Set by chooseMode.
 	mode           mode
 	fullScanReason string
@@ -84,6 +85,9 @@ type recovery struct {
 	durableTo         message.PhyOffset // log and queues are durable below it
 	firstUndispatched message.PhyOffset // first record without a unit; unused for powerLoss
 	lastStoreTime     message.Millis    // of the newest valid record
+	lastPhy           message.PhyOffset // of that record
+	highestTime       message.Millis    // of all scanned records
+	steps             format.ClockSteps
 	seen              map[*consumequeue.Queue]seenOffsets
 	corruptFound      int64                        // ranges found by this scan
 	inferred          map[string]inferredTombstone // by topic
@@ -91,6 +95,7 @@ type recovery struct {
 
 	// State of the current walk; see sequence.go.
 	walkFrom     message.PhyOffset
+	walkTime     message.Millis // of the previous record
 	sequences    map[*consumequeue.Queue]*sequence
 	pendingCount int
 
@@ -130,6 +135,9 @@ func (r *recovery) run(progress func(Progress)) error {
 	if err := r.openLogFiles(); err != nil {
 		return err
 	}
+	if err := r.resizeDamagedFiles(); err != nil {
+		return err
+	}
 	if err := r.extendShortExtFiles(); err != nil {
 		return err
 	}
@@ -147,6 +155,9 @@ func (r *recovery) run(progress func(Progress)) error {
 		err = r.recoverUnclean(st)
 	}
 	if err != nil {
+		return err
+	}
+	if err := r.removeDamagedIndexFiles(); err != nil {
 		return err
 	}
 	if err := r.warnLostExt(); err != nil {
@@ -175,7 +186,7 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 	if err := r.validateCheckpoint(st); err != nil {
 		return err
 	}
-	if err := r.loadAndScan(); err != nil {
+	if err := r.loadAndScan(st); err != nil {
 		return err
 	}
 	if err := r.clearFutureTimes(); err != nil {
@@ -192,7 +203,7 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 	if err := r.resumeLog(end); err != nil {
 		return err
 	}
-	return errors.Join(r.dir.Checkpoint.ClampTo(end, r.report.From, r.lastStoreTime), r.correctMin())
+	return errors.Join(r.dir.Checkpoint.ClampTo(end, r.report.From, r.highestTime), r.correctMin())
 }
 
 // applyLogEnd makes the log and the tombstones agree with the end that was found.
@@ -208,7 +219,7 @@ func (r *recovery) applyLogEnd() error {
 }
 
 // loadAndScan finds the end of every queue and of the log.
-func (r *recovery) loadAndScan() error {
+func (r *recovery) loadAndScan(st *datadir.State) error {
 	if r.mode == fullScan {
 		if err := r.lowerTombstones(); err != nil {
 			return err
@@ -221,7 +232,14 @@ func (r *recovery) loadAndScan() error {
 		return err
 	}
 	r.escalateIfUnitsMissing()
+	ends, err := r.formerEnds(st)
+	if err != nil {
+		return err
+	}
 	end, err := r.scanLog()
+	if err == nil {
+		err = r.padExpired(ends)
+	}
 	r.report.End = end
 	if r.saved != nil {
 		r.carryOverCorrupt(r.saved)
@@ -330,7 +348,7 @@ func (r *recovery) resumeLog(end message.PhyOffset) error {
 		}
 	}
 	r.log.Resume(commitlog.ResumePoint{
-		End: end, Flushed: flushed, ResidentFrom: r.report.From,
+		End: end, Flushed: flushed, ResidentFrom: r.report.From, ClockSteps: r.steps.Within(0, end),
 		LastStoreTime: r.lastStoreTime, FlushedStoreTime: r.dir.Checkpoint.Written().PhysicMsgTimestamp,
 	})
 	return nil

@@ -93,7 +93,7 @@ func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 		if v != format.RecordValid {
 			continue
 		}
-		if cp.LogicsPhysicalOffset > 0 {
+		if cp.LogicsPhysicalOffset > 0 || r.saved != nil { // peregrine always writes the offset
 			if f.Start <= cp.LogicsPhysicalOffset {
 				return f.Start, nil
 			}
@@ -108,7 +108,7 @@ func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 // corrupt record by its length and unparsable bytes with resync. followed means that valid records
 // are known to follow limit, so invalid data at the end is not a torn tail.
 func (r *recovery) walk(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
-	r.sequences, r.walkFrom = map[*consumequeue.Queue]*sequence{}, from
+	r.sequences, r.walkFrom, r.walkTime = map[*consumequeue.Queue]*sequence{}, from, 0
 	end, err := r.walkRecords(sc, from, limit, followed)
 	if err != nil {
 		return 0, err
@@ -205,10 +205,21 @@ func (r *recovery) queueOf(v *message.View) *consumequeue.Queue {
 	return q
 }
 
+// trackTime notes the store time of each valid record of a walk.
+func (r *recovery) trackTime(v *message.View) {
+	if r.walkTime-v.StoreTimestamp > format.ClockStepMin {
+		r.steps = r.steps.With(format.ClockStep{Phy: v.PhyOffset, Before: r.walkTime})
+	}
+	r.walkTime, r.highestTime = v.StoreTimestamp, max(r.highestTime, v.StoreTimestamp)
+	if v.PhyOffset >= r.lastPhy {
+		r.lastPhy, r.lastStoreTime = v.PhyOffset, v.StoreTimestamp
+	}
+}
+
 // trackOffset raises the next offset of v's queue past v and returns the queue, or nil if v belongs
 // in none.
 func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
-	r.lastStoreTime = max(r.lastStoreTime, v.StoreTimestamp)
+	r.highestTime = max(r.highestTime, v.StoreTimestamp)
 	if v.QueueOffset < 0 {
 		return nil
 	}

@@ -41,7 +41,7 @@ type sequence struct {
 // queue's sequence and deferred otherwise.
 func (r *recovery) checkSequence(v *message.View) error {
 	r.checked.Add(1)
-	r.lastStoreTime = max(r.lastStoreTime, v.StoreTimestamp)
+	r.trackTime(v)
 	if !format.EntersQueue(v.SysFlag) {
 		return r.checkUnqueued(v)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/inspect"
 )
@@ -20,6 +21,9 @@ func (o *options) startConfig(d *inspect.Directory) (*config.Config, error) {
 	}
 	cfg, _, err := config.Load(args, config.Getenv, os.ReadFile)
 	if err != nil {
+		return nil, err
+	}
+	if cfg, err = store.WithFileSizes(sysio.OS{}, cfg); err != nil {
 		return nil, err
 	}
 	cfg.Resolve(config.ThisMachine())

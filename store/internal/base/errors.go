@@ -47,6 +47,8 @@ type DiskFullError struct {
 	Path      string
 	UsedPct   int   // rounded up; 0 if unknown
 	Threshold int   // diskSpaceWarningLevelRatio, percent
+	Free      int64 // bytes
+	Needed    int64 // free bytes at which the write is accepted; unset with a Cause
 	Cause     error // the system's error, nil when only the threshold was crossed
 }
 
@@ -55,9 +57,11 @@ func (e *DiskFullError) Error() string {
 		return fmt.Sprintf("store: disk full: no space for %s (usage unknown, threshold %d %%): %v", e.Path, e.Threshold, e.Cause)
 	}
 	if e.Cause != nil {
-		return fmt.Sprintf("store: disk full: no space for %s (%d %% used, threshold %d %%): %v", e.Path, e.UsedPct, e.Threshold, e.Cause)
+		return fmt.Sprintf("store: disk full: no space for %s (%d %% used, threshold %d %%, %d bytes free): %v",
+			e.Path, e.UsedPct, e.Threshold, e.Free, e.Cause)
 	}
-	return fmt.Sprintf("store: disk full: %s is %d %% used, threshold %d %%", e.Path, e.UsedPct, e.Threshold)
+	return fmt.Sprintf("store: disk full: %s is %d %% used, threshold %d %%: %d bytes free, %d needed; "+
+		"free some space or raise diskSpaceWarningLevelRatio", e.Path, e.UsedPct, e.Threshold, e.Free, e.Needed)
 }
 
 // Is makes errors.Is(err, ErrDiskFull) true.

@@ -282,38 +282,16 @@ func AllZero(b []byte) bool {
 	return true
 }
 
-// CheckSpace returns a *DiskFullError if n more bytes would push the partition of dir above
-// percent. Unknown usage passes; the allocation itself will then report a full disk.
-func CheckSpace(fsys sysio.FS, dir string, n int64, percent int) error {
-	u, err := fsys.DiskUsage(dir)
-	if err != nil {
-		return nil
-	}
-	used := u.UsedPercent()
-	u.Used += n
-	u.Usable -= n
-	if u.Usable < 0 || u.UsedPercent() > percent {
-		return &DiskFullError{Path: dir, UsedPct: used, Threshold: percent}
-	}
-	return nil
-}
-
-// DiskFull wraps an out-of-space error from a write to path with the usage of its partition.
-func DiskFull(fsys sysio.FS, path string, threshold int, cause error) *DiskFullError {
-	full := &DiskFullError{Path: path, Threshold: threshold, Cause: cause}
-	if u, err := fsys.DiskUsage(filepath.Dir(path)); err == nil {
-		full.UsedPct = u.UsedPercent()
-	}
-	return full
-}
-
-// WriteSynced overwrites a file in place and syncs it.
+// WriteSynced overwrites a file in place and syncs it. It reuses the file's block, so it works on a full disk.
 func WriteSynced(fsys sysio.FS, path, text string) error {
-	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {
 		return err
 	}
 	_, err = f.WriteAt([]byte(text), 0)
+	if err == nil {
+		err = f.Truncate(int64(len(text)))
+	}
 	if err == nil {
 		err = f.Sync()
 	}

@@ -41,15 +41,16 @@ type Settings struct {
 	Adjustable
 	live *atomic.Pointer[Adjustable] // the current values, shared by all copies
 
+	NewSizes  string                         // content of peregrine.sizes, if the directory is to be created with one
 	Prepare   func(begin func() error) error // store.Options.Prepare; may be nil
 	TickEvery time.Duration                  // 0 disables the ticker, for tests
 }
 
 // Adjustable holds the settings that can change at run time. Read them through Settings.Current.
 type Adjustable struct {
-	RecordBytesMax int64 // maxMessageSize + recordOverheadMax
-	WarnPct        int   // diskSpaceWarningLevelRatio
-	ForcePct       int   // diskSpaceCleanForciblyRatio
+	RecordBytesMax int64     // maxMessageSize + recordOverheadMax
+	Reject         DiskLimit // diskSpaceWarningLevelRatio
+	Force          DiskLimit // diskSpaceCleanForciblyRatio
 	Retention      Retention
 }
 

@@ -1,0 +1,55 @@
+package broker
+
+import (
+	"syscall"
+	"testing"
+
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+func TestPendingTimersAndPopsAreReported(t *testing.T) {
+	root := testutil.Unpack(t, "testdata/timer-pop-5.5.0.tar.gz", t.TempDir())
+	b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
+		"maxIndexNum=1000")
+	for _, want := range []string{`timers are not supported" messages=7`, `POP is not supported" reviveRecords=5`} {
+		if b.lines.Count(want) != 1 {
+			t.Errorf("the log lacks %s", want)
+		}
+	}
+}
+
+// An index that lacks disk space does not make the shutdown unclean, and the next start completes it.
+func TestCleanStopWithoutSpaceForTheIndex(t *testing.T) {
+	fsys := faultfs.New()
+	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "2*", Err: syscall.ENOSPC})
+	b := startBroker(t, fsys, "store", smallFiles)
+	dial(t, b.addr, wire.EncodingBinary).mustSend(sendHeader("T", 0, "KEYS\x01k\x02"), []byte("m"))
+	if !b.stop() || b.lines.Count("no disk space to complete the index") != 1 {
+		t.Error("want a clean stop with a warning")
+	}
+	heal()
+	b = startBroker(t, fsys, "store", smallFiles)
+	testutil.Eventually(t, "the key to be indexed", func() bool { return b.store.Index().Stats().Items > 0 })
+}
+
+func TestBrokerRunsOnFullDisk(t *testing.T) {
+	fsys := faultfs.New()
+	b := startBroker(t, fsys, "store", smallFiles)
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.mustSend(sendHeader("T", 0, ""), []byte("m"))
+	c.drain("T", 0, 0, 1)
+	b.stop()
+	fsys.SetCapacity(1<<30, 1<<30)
+	b = startBroker(t, fsys, "store", smallFiles)
+	c = dial(t, b.addr, wire.EncodingBinary)
+	c.drain("T", 0, 0, 1)
+	if r := c.send(sendHeader("T", 0, ""), []byte("m")); wire.ResponseCode(r.Code) != wire.ResponseServiceNotAvailable {
+		t.Errorf("send: code %d %s", r.Code, r.Remark)
+	}
+	if !b.stop() {
+		t.Error("unclean stop")
+	}
+}

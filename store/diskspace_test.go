@@ -1,0 +1,176 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store/commitlog"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
+)
+
+func loadConfig(t *testing.T, settings ...string) *config.Config {
+	t.Helper()
+	c, _, err := config.Load(append([]string{"storePathRootDir=/s"}, settings...), func(string) string { return "" }, os.ReadFile)
+	noError(t, err)
+	return c
+}
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// configured returns the settings that Open would use, without timers.
+func configured(t *testing.T, fsys sysio.FS, settings ...string) base.Settings {
+	t.Helper()
+	c, sizes, err := fitSizes(fsys, loadConfig(t, settings...))
+	noError(t, err)
+	set, err := settingsOf(c)
+	noError(t, err)
+	set.NewSizes, set.TickEvery, set.Retention.Interval, set.Retention.FilePause = sizes, 0, 0, 0
+	return set
+}
+
+func TestDiskLimits(t *testing.T) {
+	for _, c := range []struct {
+		diskGB, percent  int64
+		settings         string
+		rejects, deletes bool
+	}{
+		{200, 91, "", false, false},
+		{200, 91, "diskMaxUsedSpaceRatio=88", false, false},
+		{200, 97, "", false, true},
+		{200, 99, "", true, true},
+		{10, 70, "", false, false},
+		{10, 91, "", true, true},
+		{200, 91, "diskSpaceWarningLevelRatio=90", true, true},
+		{200, 91, "diskSpaceCleanForciblyRatio=85", false, true},
+		{10, 98, "diskSpaceWarningLevelRatio=99", false, true},
+		{10, 91, "diskSpaceCleanForciblyRatio=97", false, false},
+	} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			fsys := faultfs.New()
+			set := configured(t, fsys, strings.Fields(c.settings+" mappedFileSizeCommitLog=65536 mappedFileSizeConsumeQueue=4000")...)
+			s := openTest(t, fsys, set)
+			sendAll(t, s, "T", strings.Repeat("x", 40_000), 3, true)
+			closeTest(t, s, true)
+			fsys.SetCapacity(c.diskGB*1e9, c.diskGB*1e7*c.percent)
+			var lines testutil.Log
+			s = openLogged(t, fsys, set, &lines)
+			defer closeTest(t, s, true)
+			s.cleaner.pass()
+			warned := lines.Count("unexpired messages will be deleted") > 0
+			if err := s.AppendError(); (err != nil) != c.rejects || (s.MinPhy() > 0) != c.deletes || warned != c.deletes {
+				t.Errorf("appends: %v; the log starts at %d\n%s", err, s.MinPhy(), &lines)
+			}
+			s.Configure(loadConfig(t, "diskSpaceWarningLevelRatio=100"))
+			s.tick()
+			noError(t, s.AppendError())
+		})
+	}
+}
+
+func TestStartOnFullDisk(t *testing.T) {
+	fsys, set := faultfs.New(), storetest.Settings("/s")
+	s := openTest(t, fsys, set)
+	sendAll(t, s, "T", "m", 2, true)
+	closeTest(t, s, true)
+	fsys.SetCapacity(1<<30, 1<<30)
+	for range 2 {
+		s = openTest(t, fsys, set)
+		expectBodies(t, s, "T", "m0", "m1")
+		var full *DiskFullError
+		if err := s.AppendError(); !errors.As(err, &full) || full.Free != 0 || full.Needed < 1<<30/10 {
+			t.Errorf("appends: %v", err)
+		}
+		closeTest(t, s, true)
+	}
+}
+
+func TestPreallocationLeavesRoom(t *testing.T) {
+	fsys := faultfs.New()
+	fsys.SetCapacity(64<<20, 0)
+	s := openTest(t, fsys, configured(t, fsys, "mappedFileSizeCommitLog=33554432"))
+	defer s.abandon()
+	sendAll(t, s, "T", strings.Repeat("x", 4e6), 3, false)
+	s.log.AwaitAllocator()
+	if s.tick(); s.Retention().UsedPercent > 35 || s.Health() != nil {
+		t.Errorf("12 MB take %d %% of the disk; health: %v", s.Retention().UsedPercent, s.Health())
+	}
+	noError(t, fsys.CheckSpace())
+}
+
+// With default settings a small disk indexes its messages, recovers from filling up, and still opens once it has grown.
+func TestSmallDisk(t *testing.T) {
+	fsys := faultfs.New()
+	fsys.SetCapacity(200<<20, 150<<20)
+	s := openIndexed(t, fsys, configured(t, fsys))
+	q := s.Queue("T", 0)
+	sendIndexed(t, s, q, "u", "k", "")
+	follow(t, s, 0)
+	batch := []Message{newMessage(q, strings.Repeat("x", 4e6))}
+	for batch[0].Err == nil {
+		s.Append(batch)
+	}
+	if !errors.Is(batch[0].Err, ErrDiskFull) {
+		t.Fatal(batch[0].Err)
+	}
+	_, err := s.log.Sync(s.Wrote())
+	noError(t, err)
+	mustDispatch(t, s, 0)
+	for range commitlog.UnmapGraceTicks + 2 {
+		s.tick()
+		s.cleaner.pass()
+	}
+	testutil.Eventually(t, "appends to resume", func() bool { s.tick(); s.Append(batch); return batch[0].Err == nil })
+	closeTest(t, s, false)
+	fsys.SetCapacity(0, 0)
+	noError(t, Check(fsys, loadConfig(t)))
+}
+
+// The index gets its blocks in steps, and never writes past them.
+func TestIndexGrowsInSteps(t *testing.T) {
+	fsys := faultfs.New()
+	s := openIndexed(t, fsys, storetest.Settings("/s", withIndex(10, 500_000)))
+	defer s.abandon()
+	for range 12 {
+		sendIndexed(t, s, s.Queue("T", 0), "u", strings.Repeat("k ", 9999), "")
+	}
+	follow(t, s, 0)
+	noError(t, fsys.CheckSpace())
+	if u, _ := fsys.DiskUsage("/s"); u.Used > 5<<20 || s.index.Stats().Items != 120_000 {
+		t.Errorf("%d bytes used for %+v", u.Used, s.index.Stats())
+	}
+}
+
+func TestHotMemorySettings(t *testing.T) {
+	fsys := faultfs.New()
+	s := openTest(t, fsys, configured(t, fsys, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=100000",
+		"peregrine.hotWindowMaxBytes=10000", "peregrine.hotUnitsMaxBytes=1048576"))
+	defer s.abandon()
+	sendAll(t, s, "T", strings.Repeat("x", 10_000), 3, true)
+	if s.tick(); s.IsHot(s.Wrote()-10_001) || !s.IsHot(s.Wrote()-10_000) {
+		t.Error("the hot window does not have the configured size")
+	}
+	units, rings := make([]Unit, 4096), 0
+	for id := range message.QueueID(20) {
+		noError(t, s.Queue("U", id).AppendUnits(0, units))
+		if _, hot := s.Queue("U", id).Units(units, 0); hot {
+			rings++
+		}
+	}
+	if rings != 10 {
+		t.Errorf("%d full rings of 96 KiB in 1 MiB", rings)
+	}
+}

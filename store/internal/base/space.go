@@ -1,0 +1,65 @@
+package base
+
+import (
+	"path/filepath"
+
+	"peregrine/internal/sysio"
+)
+
+// DiskLimit is a threshold of disk usage.
+type DiskLimit struct {
+	Percent int
+	// FloorBytes, unless it is 0, suspends the limit while at least that much is free.
+	FloorBytes int64
+}
+
+// Room returns how many more bytes fit within the limit. It is negative above the limit.
+func (d DiskLimit) Room(u sysio.Usage) int64 {
+	all, percent := u.Used+u.Usable, int64(d.Percent)
+	if all <= 0 {
+		return unlimited // some network file systems report no size
+	}
+	room := all/100*percent + all%100*percent/100 - u.Used
+	if d.FloorBytes > 0 {
+		return max(room, u.Usable-d.FloorBytes)
+	}
+	return room
+}
+
+const unlimited = 1 << 60
+
+// Exceeded describes a partition on which n more bytes do not fit within the limit.
+func (d DiskLimit) Exceeded(path string, u sysio.Usage, n int64) *DiskFullError {
+	return &DiskFullError{Path: path, UsedPct: u.UsedPercent(), Threshold: d.Percent, Free: u.Usable, Needed: u.Usable - d.Room(u) + n}
+}
+
+// Check returns the room on the partition of dir, and a *DiskFullError if that is less than n bytes. Unknown usage
+// passes; the allocation itself will then report a full disk.
+func (d DiskLimit) Check(fsys sysio.FS, dir string, n int64) (room int64, err error) {
+	u, err := fsys.DiskUsage(dir)
+	if err != nil {
+		return unlimited, nil
+	}
+	if room = d.Room(u); room < n {
+		return room, d.Exceeded(dir, u, n)
+	}
+	return room, nil
+}
+
+// DiskFull wraps an out-of-space error from a write to path with the usage of its partition.
+func DiskFull(fsys sysio.FS, path string, limit DiskLimit, cause error) *DiskFullError {
+	full := &DiskFullError{Path: path, Threshold: limit.Percent, Cause: cause}
+	if u, err := fsys.DiskUsage(filepath.Dir(path)); err == nil {
+		full.UsedPct, full.Free = u.UsedPercent(), u.Usable
+	}
+	return full
+}
+
+// FolioBytes is the largest unit of the page cache. A write fault needs disk blocks for its whole folio, so the
+// allocated part of a mapped file must end at a multiple of it, or at the end of the file.
+const FolioBytes = 2 << 20
+
+// AllocationEnd returns how much of a mapped file must be allocated to write its first n bytes.
+func AllocationEnd(n, fileBytes int64) int64 {
+	return min((n+FolioBytes-1)&^(FolioBytes-1), fileBytes)
+}

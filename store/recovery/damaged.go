@@ -1,0 +1,127 @@
+package recovery
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/consumequeue"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// damagedDirName holds the derived files that had the wrong length. It is never read.
+const damagedDirName = "peregrine.damaged"
+
+// setAside has save put f into damagedDirName. A failure is only logged: the log has the same information.
+func (r *recovery) setAside(f datadir.DataFile, save func(to string) error) {
+	name, err := filepath.Rel(r.set.Root, f.Path)
+	to := filepath.Join(r.set.Root, damagedDirName, fmt.Sprintf("%s-%d", name, time.Now().UnixMilli()))
+	if err == nil {
+		err = r.fsys.MkdirAll(filepath.Dir(to), 0o755)
+	}
+	if err == nil {
+		err = save(to)
+	}
+	if err != nil {
+		_ = r.fsys.Remove(to)
+		r.logger.Warn("cannot keep a file of the wrong length", "file", f.Path, "err", err)
+		return
+	}
+	r.logger.Warn("set aside a file of the wrong length", "file", f.Path, "bytes", f.Size, "to", to)
+}
+
+// resizeDamagedFiles gives queue and ext files their length back, for a full scan to fill in. Their complete units
+// stay, because the log cannot tell the offsets of expired records.
+func (r *recovery) resizeDamagedFiles() error {
+	if len(r.lay.Damaged) == 0 {
+		return nil
+	}
+	if st, _ := datadir.ReadState(r.fsys, r.set.Root); st != nil {
+		r.exactEnds = !st.Running && st.Run == r.lay.Run
+		st.Running, st.Run = true, 0 // forces the scan even if this recovery is interrupted
+		if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil && !sysio.IsNoSpace(err) {
+			return err
+		}
+	}
+	for _, f := range r.lay.Damaged {
+		want := r.set.QueueFileBytes
+		if strings.HasPrefix(f.Path, r.set.ExtDir) {
+			want = r.set.ExtFileBytes
+		}
+		r.setAside(f, func(to string) error { return base.CopyFile(r.fsys, f.Path, to, min(f.Size, 2*want)) })
+		for _, size := range []int64{min(f.Size-f.Size%format.UnitBytes, want), want} {
+			if err := base.SetLength(r.fsys, f.Path, size); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// removeDamagedIndexFiles leaves gaps that the index fills from the log. It runs after the scan, which can use the
+// items to find records. A read-only index ignores such files.
+func (r *recovery) removeDamagedIndexFiles() error {
+	if !r.set.IndexWrite || len(r.lay.DamagedIndex) == 0 {
+		return nil
+	}
+	for _, f := range r.lay.DamagedIndex {
+		r.setAside(f, func(to string) error { return r.fsys.Link(f.Path, to) })
+		if err := r.fsys.Remove(f.Path); err != nil {
+			return err
+		}
+		r.lay.Index = slices.DeleteFunc(r.lay.Index, func(x datadir.IndexFile) bool { return x.Name == filepath.Base(f.Path) })
+	}
+	return r.fsys.SyncDir(r.set.IndexDir)
+}
+
+// formerEnds returns where the loaded queues that have lost units used to end, or an upper bound. st may be nil.
+func (r *recovery) formerEnds(st *datadir.State) (map[*consumequeue.Queue]message.QueueOffset, error) {
+	if r.mode != fullScan || r.log.MinPhy() == 0 {
+		return nil, nil // the log has every record
+	}
+	ends := map[*consumequeue.Queue]message.QueueOffset{}
+	if st != nil {
+		for _, saved := range st.Queues {
+			q := r.queues.Lookup([]byte(saved.Topic), saved.ID)
+			if q != nil && q.HasFiles() && q.StartOffset() < st.End && q.Max() < saved.Max {
+				ends[q] = saved.Max
+			}
+		}
+	}
+	for _, d := range r.lay.Queues {
+		q := r.queues.Queue(d.Topic, d.ID)
+		cutAt := func(f datadir.DataFile, end message.QueueOffset) bool {
+			return (f.Start+f.Size)/format.UnitBytes == int64(end) && slices.Contains(r.lay.Damaged, f)
+		}
+		if r.exactEnds || !q.HasFiles() || !slices.ContainsFunc(d.Files, func(f datadir.DataFile) bool { return cutAt(f, q.Max()) }) {
+			continue
+		}
+		end := q.Max()
+		if err := q.EachInTail(r.tails[q], func(_ *consumequeue.Queue, at message.QueueOffset, _ format.Unit) { end = at + 1 }); err != nil {
+			return nil, err
+		}
+		if cutAt(d.Files[len(d.Files)-1], end) {
+			end = r.tails[q] // the file may have been full
+		}
+		ends[q] = max(ends[q], end)
+	}
+	return ends, nil
+}
+
+// padExpired extends the queues that have no record left in the log to their former ends, so that no offset is reused.
+func (r *recovery) padExpired(ends map[*consumequeue.Queue]message.QueueOffset) error {
+	for q, end := range ends {
+		if _, hasRecords := r.seen[q]; !hasRecords {
+			if err := q.PadExpired(end); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
