@@ -36,6 +36,7 @@ func transactionSettings(c *config.Config) transaction.Settings {
 		BrokerName: c.BrokerName, TimeOut: message.Millis(c.TransactionTimeOut),
 		Interval: time.Duration(c.TransactionCheckInterval) * time.Millisecond,
 		CheckMax: c.TransactionCheckMax, OpBytesMax: c.TransactionOpMsgMaxSize, OpInterval: message.Millis(c.TransactionOpBatchInterval),
-		ReservedTime: message.Millis(c.FileReservedTime) * 3600_000,
+		// With fileReservedTime=0, half messages must still live long enough to be checked.
+		ReservedTime: message.Millis(max(c.FileReservedTime, 1)) * 3600_000,
 	}
 }

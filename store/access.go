@@ -63,6 +63,11 @@ func (s *Store) Queue(topic string, id message.QueueID) *Queue {
 	return s.queues.Queue(topic, id)
 }
 
+// QueueCount returns the number of queues in memory.
+//
+// hot: one atomic load
+func (s *Store) QueueCount() int { return s.queues.Len() }
+
 // Queues iterates over all queues in no particular order. It may miss queues created concurrently.
 func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 

@@ -269,7 +269,7 @@ func TestCorruptExtFiles(t *testing.T) {
 								t.Errorf("unit %d is %+v, the record has tags code %d", i, u, v.TagsCode())
 							}
 						}
-						if scan != (unknown == 0) {
+						if rebuilt := scan || on && name == "short"; rebuilt != (unknown == 0) {
 							t.Errorf("%d tags codes are not known", unknown)
 						}
 						closeTest(t, s, true)

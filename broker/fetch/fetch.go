@@ -17,6 +17,7 @@ import (
 	"peregrine/broker/offsets"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -48,6 +49,7 @@ type Service struct {
 	stats       *stats.Table
 	filters     *filter.Cache
 	memoryBytes int64
+	queuesMax   int // see findQueue
 	config      atomic.Pointer[config.Config]
 
 	brokerGets *stats.Item
@@ -60,6 +62,7 @@ func New(o Options) *Service {
 	s := &Service{
 		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
 		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
+		queuesMax:  int(budget.Divide(o.MemoryBytes).Holds / queueBytes),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
 	s.Configure(o.Config)
@@ -80,7 +83,10 @@ func (s *Service) MemoryWindow() int64 {
 //
 // hot: 0 allocs once the group is known.
 func (s *Service) Delivered(r *Request, res *Result) {
-	s.pulled.Commit(r.group.NameBytes(), r.topic.NameBytes(), r.queue.ID(), res.Next)
+	if r.queue == unusedQueue {
+		return
+	}
+	s.pulled.Commit(r.group.NameBytes(), r.topic.NameBytes(), r.id, res.Next)
 	if res.Messages == 0 {
 		return
 	}

@@ -27,7 +27,8 @@ type Request struct {
 
 	group  *groups.Group
 	topic  *topics.Topic
-	queue  *store.Queue
+	id     message.QueueID
+	queue  *store.Queue // unusedQueue if the store does not have it
 	filter *filter.Matcher
 	// inline is set if the filter came with the request. Otherwise it comes from the group's
 	// heartbeats and must be at least as new as subVersion.
@@ -101,15 +102,38 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 		}
 	}
 	r.group, r.topic, r.MaxBytes = group, topic, 0
-	r.queue, r.filter = topic.Queue(message.QueueID(h.QueueID)), f
+	r.id, r.filter = message.QueueID(h.QueueID), f
 	r.Offset, r.Count, r.subVersion = message.QueueOffset(h.QueueOffset), int(h.MaxMsgNums), h.SubVersion
 	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
 	r.Suspend = s.suspendOf(h)
+	s.findQueue(r)
 	commit := h.SysFlag&wire.PullSysFlagCommitOffset != 0 && h.CommitOffset >= 0
 	if id := message.QueueID(h.QueueID); commit && !s.offsets.ResetPending(h.ConsumerGroup, h.Topic, id) {
 		s.offsets.Commit(h.ConsumerGroup, h.Topic, id, message.QueueOffset(h.CommitOffset))
 	}
 	return 0, nil
+}
+
+const (
+	// queueBytes is a generous estimate of the memory of an empty queue.
+	queueBytes = 1 << 10
+	// unusedQueuePoll is how long a pull waits on unusedQueue, where no message wakes it.
+	unusedQueuePoll = time.Second
+)
+
+// unusedQueue stands in for the queues that never had a message. It stays empty.
+var unusedQueue = new(store.Queue)
+
+// findQueue sets r.queue. A queue stays in memory once it is created, so a pull creates one only to wait on it, and only
+// within queuesMax. Beyond that it polls.
+//
+// hot: 0 allocs if the queue exists.
+func (s *Service) findQueue(r *Request) {
+	if r.Suspend > 0 && s.store.QueueCount() < s.queuesMax {
+		r.queue = r.topic.Queue(r.id)
+	} else if r.queue = s.store.LookupQueue(r.topic.NameBytes(), r.id); r.queue == nil {
+		r.queue, r.Suspend = unusedQueue, min(r.Suspend, unusedQueuePoll)
+	}
 }
 
 // newGroupConfig holds the settings of an auto-created group. It is read-only.
@@ -133,13 +157,13 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	if forbidden, err = checkGroupPull(r.group); err != nil {
 		return forbidden, err
 	}
-	if r.queue.Gone() {
+	if r.queue.Gone() || r.queue == unusedQueue {
 		if s.topics.Lookup(r.topic.NameBytes()) != r.topic {
 			return 0, noTopic(r.topic.NameBytes())
 		}
-		r.queue = r.topic.Queue(r.queue.ID())
+		s.findQueue(r)
 	}
-	if forbidden, err = checkTopicPull(r.topic, int32(r.queue.ID())); err != nil || r.inline {
+	if forbidden, err = checkTopicPull(r.topic, int32(r.id)); err != nil || r.inline {
 		return forbidden, err
 	}
 	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion}

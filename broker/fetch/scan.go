@@ -61,7 +61,7 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 	res.Min, res.Max, res.Messages, res.Bytes = r.queue.Min(), r.queue.Max(), 0, 0
 	res.parts, res.Mapped = res.parts[:0], res.Mapped[:0]
-	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.queue.ID()); ok {
+	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
 		res.Status, res.Next = StatusOffsetReset, offset
 		return nil
 	}

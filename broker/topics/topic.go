@@ -27,8 +27,8 @@ type Topic struct {
 	extra     statefile.Extra // unknown JSON fields from the state file; immutable
 	state     atomic.Pointer[topicState]
 
-	queues atomic.Pointer[[]*store.Queue] // copy-on-write cache of at most cachedQueuesMax handles
-	mu     sync.Mutex                     // serialises growth of queues; innermost
+	queues atomic.Pointer[[]atomic.Pointer[store.Queue]] // cache of at most cachedQueuesMax handles
+	mu     sync.Mutex                                    // serialises growth of queues; innermost
 }
 
 // topicState is an immutable configuration with its encoded form. Caching that reduces a save of
@@ -68,7 +68,7 @@ func (t *Topic) SendForbidden() bool { return t.forbidden }
 // hot: 0 allocs after the first call for a queue.
 func (t *Topic) Queue(id message.QueueID) *store.Queue {
 	if known := t.queues.Load(); known != nil && uint32(id) < uint32(len(*known)) {
-		if q := (*known)[id]; q != nil && !q.Gone() {
+		if q := (*known)[id].Load(); q != nil && !q.Gone() {
 			return q
 		}
 	}
@@ -85,14 +85,18 @@ func (t *Topic) openQueue(id message.QueueID) *store.Queue {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	var grown []*store.Queue
-	if known := t.queues.Load(); known != nil {
-		grown = append(grown, *known...)
+	var known []atomic.Pointer[store.Queue]
+	if p := t.queues.Load(); p != nil {
+		known = *p
 	}
-	for len(grown) <= int(id) {
-		grown = append(grown, nil)
+	if int(id) >= len(known) {
+		grown := make([]atomic.Pointer[store.Queue], min(2*id+1, cachedQueuesMax))
+		for i := range known {
+			grown[i].Store(known[i].Load())
+		}
+		known = grown
+		t.queues.Store(&grown)
 	}
-	grown[id] = q
-	t.queues.Store(&grown)
+	known[id].Store(q)
 	return q
 }

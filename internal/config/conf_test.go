@@ -19,8 +19,6 @@ var deliberate = map[string]string{
 	"02-trailing-blanks fileReservedTime":      "the same",
 	"17-articles peregrine.reputShards":        "set through an alias",
 	"19-ratios brokerId":                       "a master has id 0; Apache resets it later during startup",
-	"19-ratios diskSpaceCleanForciblyRatio":    "clamped when read; Apache clamps when it is used",
-	"19-ratios diskSpaceWarningLevelRatio":     "the same",
 }
 
 func confFiles(t testing.TB) []string {
@@ -42,7 +40,7 @@ func TestConfFilesMatchApache(t *testing.T) {
 			reference := readReference(t, strings.TrimSuffix(path, ".conf")+".reference")
 			for _, k := range Keys() {
 				want, ok := reference[k.Name]
-				if !ok {
+				if _, set := report.Origins[k.Name]; !ok || !set && k.Default == autoText {
 					want = k.Default
 				}
 				if k.Name == "haListenPort" {

@@ -205,21 +205,19 @@ func TestFailedPrewriteFailsTheLog(t *testing.T) {
 	}
 }
 
-// On a nearly full disk files are allocated in steps and not prewritten.
+// On a nearly full disk little is allocated ahead, and the prewriter stays within it.
 func TestNoPrewriteOnNearlyFullDisk(t *testing.T) {
 	x := faultfs.New()
-	x.SetCapacity(2*allocateStepBytes+allocateStepBytes/8, 0)
-	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, func(set *base.Settings) { set.SegmentBytes = 2 * allocateStepBytes }))
-	f := l.files.Load().files[0]
-	testutil.Eventually(t, "the first allocation step", func() bool { return f.allocated.Load() == allocateStepBytes })
+	x.SetCapacity(aheadSegment, 0)
+	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
+	l.AwaitAllocator()
 	w := newPrewriter(l)
 	defer w.side.close()
 	if w.step() {
-		t.Errorf("written ahead to %d, %d of %d bytes have blocks", w.written.Load(), f.allocated.Load(), f.size)
+		t.Errorf("written ahead to %d, allocated to %d", w.written.Load(), l.alloc.allocatedEnd(0))
 	}
 	x.SetCapacity(0, 0)
-	l.alloc.wake()
-	testutil.Eventually(t, "full allocation", func() bool { return f.allocated.Load() == f.size })
+	l.AwaitAllocator()
 	if !w.step() {
 		t.Error("no prewrite although space is available")
 	}

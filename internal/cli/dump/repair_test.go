@@ -310,11 +310,8 @@ func TestRepairRebuildsFilesOfWrongLength(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := store.Open(store.Options{FS: x, Config: cfg}); !errors.Is(err, store.ErrRefused) ||
-				!strings.Contains(err.Error(), name) ||
-				!strings.Contains(err.Error(), fmt.Sprintf("has %d bytes", len(was))) ||
-				!strings.Contains(err.Error(), "peregrine dump --repair --yes") {
-				t.Fatalf("Open: %v", err)
+			if err := store.Check(x, cfg); err != nil {
+				t.Fatalf("the broker would not rebuild the file itself: %v", err)
 			}
 			if code, printed, err := repairOn(t, x, "--repair"); err != nil || code != exit.Failed ||
 				strings.Contains(printed, "plan refused") {

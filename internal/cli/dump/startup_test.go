@@ -32,11 +32,7 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 			do(func() error { return mkdir("commitlog") }),
 			do(func() error { return errors.Join(mkdir("commitlog"), put("commitlog/00000000000000000000", 65536)) }),
 		},
-		"A queue or index file has the wrong length": {
-			do(func() error { return os.Truncate(at("consumequeue/FixA/0/00000000000000000000"), 4020) }),
-			do(func() error { return os.Truncate(at("consumequeue/FixA/0/00000000000000000000"), 20) }),
-			do(func() error { return os.Truncate(at("index/20261129201413014"), 20860) }),
-		},
+		"`config/rdb` has data": {do(func() error { return put("config/rdb/000004.log", 10) })},
 		"All log, queue or index files differ from the configured size": {
 			func() ([]string, error) { return []string{"mappedFileSizeConsumeQueue=8000"}, nil },
 			func() ([]string, error) { return []string{"mappedFileSizeCommitLog=131072"}, nil },

@@ -53,3 +53,13 @@ func TestBrokerRunsOnFullDisk(t *testing.T) {
 		t.Error("unclean stop")
 	}
 }
+
+func TestPullOfUnusedQueueLeavesNothing(t *testing.T) {
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.createTopic("T", 8)
+	r := c.pull(pullHeader("T", 7, 0, "*"))
+	if q := b.store.LookupQueue([]byte("T"), 7); wire.ResponseCode(r.Code) != wire.ResponsePullNotFound || q != nil {
+		t.Errorf("code %d, queue created: %v", r.Code, q != nil)
+	}
+}
