@@ -21,7 +21,8 @@ func TestPendingTimersAndPopsAreReported(t *testing.T) {
 	}
 }
 
-// An index that lacks disk space does not make the shutdown unclean, and the next start completes it.
+// An index that lacks disk space does not make the shutdown unclean, and the next start completes
+// it.
 func TestCleanStopWithoutSpaceForTheIndex(t *testing.T) {
 	fsys := faultfs.New()
 	heal := fsys.Inject(faultfs.Fault{Op: faultfs.OpAllocate, Path: "2*", Err: syscall.ENOSPC})

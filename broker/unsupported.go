@@ -10,14 +10,16 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// Where Apache RocketMQ keeps timer messages and POP checkpoints (TimerMessageStore, PopReviveService).
+// Where Apache RocketMQ keeps timer messages and POP checkpoints (TimerMessageStore,
+// PopReviveService).
 const (
 	timerTopic        = "rmq_sys_wheel_timer"
 	reviveTopicPrefix = "rmq_sys_REVIVE_LOG_"
 	reviveGroup       = "CID_RMQ_SYS_REVIVE_GROUP"
 )
 
-// warnUnsupported reports the pending work in a directory of Apache RocketMQ that this broker will not do.
+// warnUnsupported reports the pending work in a directory of Apache RocketMQ that this broker will
+// not do.
 func (b *Broker) warnUnsupported() {
 	timers, pops := b.pendingTimers()
 	for q := range b.store.Queues {
@@ -38,8 +40,8 @@ func (b *Broker) warnUnsupported() {
 	}
 }
 
-// pendingTimers estimates the timers of clients and of POP from Apache's counters. Without those, every timer message
-// in the log counts.
+// pendingTimers estimates the timers of clients and of POP from Apache's counters. Without those,
+// every timer message in the log counts.
 func (b *Broker) pendingTimers() (timers, pops int64) {
 	q := b.store.LookupQueue([]byte(timerTopic), 0)
 	if q == nil || q.Min() == q.Max() {

@@ -21,8 +21,8 @@ type KeyIndex interface {
 	// Add indexes records in log order and returns how many it processed. After store.ErrIndexFull,
 	// call NextFile.
 	Add(records []store.IndexRecord) (int, error)
-	// NextFile opens or extends an index file. It may block, so the caller must not hold a slice of the
-	// log.
+	// NextFile opens or extends an index file. It may block, so the caller must not hold a slice of
+	// the log.
 	NextFile() error
 	// Flush makes what was added durable.
 	Flush() error
@@ -99,7 +99,8 @@ func (x *Indexer) Start() {
 }
 
 // Stop drains the dispatched records until the deadline and reports whether the index is complete
-// and durable. Call it after Dispatcher.Stop. Apache RocketMQ does not complete the index after a clean shutdown.
+// and durable. Call it after Dispatcher.Stop. Apache RocketMQ does not complete the index after a
+// clean shutdown.
 func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 	if !x.started {
 		return false

@@ -76,8 +76,8 @@ func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 // hot: 0 allocs, no locks
 func (s *Store) LastStoreTime() message.Millis { return s.log.LastStoreTime() }
 
-// LatestTimeSince returns an upper bound for the store times from the record at phy on, and whether the clock was
-// set back since that record.
+// LatestTimeSince returns an upper bound for the store times from the record at phy on, and whether
+// the clock was set back since that record.
 func (s *Store) LatestTimeSince(phy message.PhyOffset) (latest message.Millis, setBack bool) {
 	steps := s.log.ClockSteps().Within(phy, s.Wrote())
 	return max(s.LastStoreTime(), steps.Latest()) + format.ClockStepMin, len(steps) > 0

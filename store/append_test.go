@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"strings"
@@ -374,7 +373,10 @@ func TestReadsStayInside(t *testing.T) {
 	}
 }
 
-func ExampleDiskFullError() {
-	fmt.Println(&DiskFullError{Path: "log", UsedPct: 91, Threshold: 90, Free: 9, Needed: 15})
-	// Output: store: disk full: log is 91 % used, threshold 90 %: 9 bytes free, 15 needed; free some space or raise diskSpaceWarningLevelRatio
+func TestDiskFullErrorNamesTheRemedy(t *testing.T) {
+	got := (&DiskFullError{Path: "log", UsedPct: 91, Threshold: 90, Free: 9, Needed: 15}).Error()
+	if got != "store: disk full: log is 91 % used, threshold 90 %: 9 bytes free, 15 needed; "+
+		"free some space or raise diskSpaceWarningLevelRatio" {
+		t.Error(got)
+	}
 }

@@ -11,7 +11,8 @@ import (
 
 const year = 365 * 24 * 3600_000
 
-// A period with a wrong clock affects neither later store times nor lookups, however the store is restarted.
+// A period with a wrong clock affects neither later store times nor lookups, however the store is
+// restarted.
 func TestWrongClock(t *testing.T) {
 	for _, skew := range []int64{year, -year} {
 		for _, restart := range []string{"none", "clean", "kill", "power cut", "full scan"} {

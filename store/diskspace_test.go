@@ -111,7 +111,8 @@ func TestPreallocationLeavesRoom(t *testing.T) {
 	noError(t, fsys.CheckSpace())
 }
 
-// With default settings a small disk indexes its messages, recovers from filling up, and still opens once it has grown.
+// With default settings a small disk indexes its messages, recovers from filling up, and still
+// opens once it has grown.
 func TestSmallDisk(t *testing.T) {
 	fsys := faultfs.New()
 	fsys.SetCapacity(200<<20, 150<<20)

@@ -13,8 +13,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// fileSizes are the settings that are fixed when a store is created. Retention deletes whole files and never the
-// newest, so a small disk with files of the default sizes would stay full forever.
+// fileSizes are the settings that are fixed when a store is created. Retention deletes whole files
+// and never the newest, so a small disk with files of the default sizes would stay full forever.
 type fileSizes struct {
 	log, queue   int64
 	slots, items int
@@ -39,8 +39,8 @@ func (z fileSizes) apply(c config.Config) *config.Config {
 	return &c
 }
 
-// WithFileSizes returns c with the file sizes that Open would use. They differ from the defaults in a store that
-// was created on a small disk. c is not modified.
+// WithFileSizes returns c with the file sizes that Open would use. They differ from the defaults in
+// a store that was created on a small disk. c is not modified.
 func WithFileSizes(fsys sysio.FS, c *config.Config) (*config.Config, error) {
 	c, _, err := fitSizes(fsys, c)
 	return c, err

@@ -531,7 +531,6 @@ func TestIndexingNeedsNoMoreSpaceThanSends(t *testing.T) {
 
 func TestIndexOfAnotherGeometryIsRefused(t *testing.T) {
 	root := unpack(t, "clean-5.5.0", t.TempDir())
-	noError(t, put(root+"/index/20990101000000000", 20840)) // a single file would count as truncated
 	before := snapshot(t, root)
 	_, err := open(sysio.OS{}, storetest.Settings(root, withIndex(200, 1001)), quietLogger(), nowMillis, nil)
 	if !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "maxIndexNum") || !strings.Contains(err.Error(), "20840") {

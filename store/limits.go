@@ -23,7 +23,8 @@ const (
 	forcePercent, forceFloorBytes   = 85, 8 << 30
 	// resumePercent is how far usage must fall below the limit before sends are accepted again.
 	resumePercent = 5
-	// A new store on a disk below smallDiskBytes gets log files of which at least smallDiskFiles fit.
+	// A new store on a disk below smallDiskBytes gets log files of which at least smallDiskFiles
+	// fit.
 	smallDiskBytes = 4 << 30
 	smallDiskFiles = 16
 	// stateInterval is the minimum time between periodic writes of the state file.

@@ -195,8 +195,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		"usedPercent", disk.pct, "path", disk.path)
 }
 
-// age returns the age of the oldest log file, given its modification time. If the clock was ahead then, the next
-// file with a plausible time stands in, or this one would hold back all others.
+// age returns the age of the oldest log file, given its modification time. If the clock was ahead
+// then, the next file with a plausible time stands in, or this one would hold back all others.
 func (c *cleaner) age(modified, now time.Time) time.Duration {
 	if !modified.After(now) {
 		return now.Sub(modified)

@@ -54,8 +54,8 @@ func (s *Store) TopicDeletedAfter(topic string, phy message.PhyOffset) bool {
 	return phy < s.dir.Tombstones.StartOffset(topic)
 }
 
-// HoldDeletions postpones topic deletions until release is called, so that a result of TopicDeletedAfter stays valid
-// during an append. It waits for a running deletion.
+// HoldDeletions postpones topic deletions until release is called, so that a result of
+// TopicDeletedAfter stays valid during an append. It waits for a running deletion.
 func (s *Store) HoldDeletions() (release func()) {
 	s.deleteMu.RLock()
 	return s.deleteMu.RUnlock

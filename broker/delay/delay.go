@@ -19,8 +19,9 @@
 //
 // # Concurrency
 //
-// Arrived, Stats, Body and Persist are safe for concurrent use. Lock order: persistMu or Store.HoldDeletions, the levels'
-// mu in ascending order, the store's locks. A level's mu is held while it appends a record.
+// Arrived, Stats, Body and Persist are safe for concurrent use. Lock order: persistMu or
+// Store.HoldDeletions, the levels' mu in ascending order, the store's locks. A level's mu is held
+// while it appends a record.
 package delay
 
 import (

@@ -40,8 +40,8 @@ func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
 	return max(from, message.PhyOffset(s.position.Load()), s.opts.Store.MinPhy())
 }
 
-// mayBeDelivered reports whether an earlier run can have found u, the next unit, to be due. That includes runs with
-// another clock or a shorter level.
+// mayBeDelivered reports whether an earlier run can have found u, the next unit, to be due. That
+// includes runs with another clock or a shorter level.
 func (l *level) mayBeDelivered(u store.Unit) bool {
 	due := message.Millis(u.Tags)
 	stored, _ := l.queue.StoreTimeAt(l.next)
@@ -156,7 +156,7 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 			l.advance(l.next + 1) // it has no copy
 			continue
 		}
-		k := &c.copied // its queue may differ, but the properties have the original one
+		k := &c.copied // its queue may differ, but REAL_QID is in the properties
 		return err == nil && bytes.Equal(record.Topic, k.Topic) && bytes.Equal(record.Properties, k.Properties) &&
 			record.BornTimestamp == k.BornTimestamp && record.BornHost == k.BornHost && record.BodyCRC == k.BodyCRC &&
 			record.ReconsumeTimes == k.ReconsumeTimes && record.Flag == k.Flag

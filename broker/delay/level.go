@@ -161,8 +161,8 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 	return 0, false
 }
 
-// dueTime returns when the next unit is due and how long to sleep until then, capped at clockCheckInterval. An
-// error means retry.
+// dueTime returns when the next unit is due and how long to sleep until then, capped at
+// clockCheckInterval. An error means retry.
 func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, sleep time.Duration, err error) {
 	due, now := message.Millis(u.Tags), l.s.opts.Now()
 	// The unit may hold a tag hash, or the address of an unreadable ext unit.
@@ -181,8 +181,8 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 		case v.StoreTimestamp <= now:
 			return now, 0, nil // the level was shortened
 		default:
-			// The clock was set back. Apache RocketMQ delivers at once; here the queued messages wait for at most one
-			// full delay from now.
+			// The clock was set back. Apache RocketMQ delivers at once; here the queued messages
+			// wait for at most one full delay from now.
 			l.heldBelow, l.heldUntil = q.Max(), time.Now().Add(time.Duration(l.wait)*time.Millisecond)
 		}
 	}

@@ -160,8 +160,8 @@ func (e *Engine) Stop(deadline time.Time) error {
 	return e.stopErr
 }
 
-// incompleteIndex returns the error for an indexer that stopped early. Lack of disk space is none: the index is
-// consistent, and the next start continues it.
+// incompleteIndex returns the error for an indexer that stopped early. Lack of disk space is none:
+// the index is consistent, and the next start continues it.
 func (e *Engine) incompleteIndex(x *dispatch.Indexer) error {
 	if x.Mark() < 0 || !errors.Is(x.Err(), store.ErrDiskFull) {
 		return errors.Join(errors.New("the index is not complete"), x.Err())

@@ -136,7 +136,7 @@ func TestInvalidPullsAreRejected(t *testing.T) {
 
 func TestParkedPullWakesForAMatchAndIsRevalidated(t *testing.T) {
 	f := open(t, faultfs.New())
-	r := f.accept(brokertest.PullHeader("T", 0, 0, "a"))
+	r := f.accept(suspending("a"))
 	var woken atomic.Int32
 	h := longpoll.Held{Wake: func(*longpoll.Held) { woken.Add(1) }}
 	if !f.Park(r, &h) {
@@ -182,4 +182,24 @@ func TestRequestedCountDoesNotExtendTheScan(t *testing.T) {
 	if err := f.Scan(f.accept(h), store.Blocking, &res); err != nil || res.Next != 800 {
 		t.Errorf("scanned %d units, %v", res.Next, err)
 	}
+}
+
+func suspending(tags string) *wire.PullMessageHeader {
+	h := brokertest.PullHeader("T", 0, 0, tags)
+	h.SysFlag, h.SuspendTimeoutMillis = h.SysFlag|wire.PullSysFlagSuspend, 15_000
+	return h
+}
+
+func TestPullBeyondTheQueueBudgetPolls(t *testing.T) {
+	f := open(t, faultfs.New())
+	f.queuesMax = 0
+	r := f.accept(suspending("*"))
+	if !f.Park(r, new(longpoll.Held)) || r.Suspend != unusedQueuePoll || f.store.LookupQueue([]byte("T"), 0) != nil {
+		t.Fatalf("want a short wait without a queue, got %v", r.Suspend)
+	}
+	f.put("a")
+	if _, err := f.Revalidate(r); err != nil {
+		t.Fatal(err)
+	}
+	f.expect(r, store.Blocking, "0 FOUND [a] 1")
 }

@@ -124,8 +124,8 @@ const (
 // unusedQueue stands in for the queues that never had a message. It stays empty.
 var unusedQueue = new(store.Queue)
 
-// findQueue sets r.queue. A queue stays in memory once it is created, so a pull creates one only to wait on it, and only
-// within queuesMax. Beyond that it polls.
+// findQueue sets r.queue. A queue stays in memory once it is created, so a pull creates one only to
+// wait on it, and only within queuesMax. Beyond that it polls.
 //
 // hot: 0 allocs if the queue exists.
 func (s *Service) findQueue(r *Request) {

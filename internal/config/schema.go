@@ -8,8 +8,9 @@ import (
 	"strings"
 )
 
-// Auto is the value of a number whose default is "auto" and that was not set. It is printed as that word, so that a
-// printed configuration means the same when it is read back. Apache RocketMQ then keeps its default.
+// Auto is the value of a number whose default is "auto" and that was not set. It is printed as that
+// word, so that a printed configuration means the same when it is read back. Apache RocketMQ then
+// keeps its default.
 const (
 	Auto     = 0
 	autoText = "auto"

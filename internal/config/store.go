@@ -58,8 +58,8 @@ type StoreConfig struct {
 	DeleteConsumeQueueFilesInterval int64  `key:"deleteConsumeQueueFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of ConsumeQueue files"`
 	CleanFileForciblyEnable         bool   `key:"cleanFileForciblyEnable" default:"true" reload:"yes" important:"yes" doc:"delete unexpired files when the disk is nearly full"`
 	DiskMaxUsedSpaceRatio           int    `key:"diskMaxUsedSpaceRatio" default:"75" unit:"%" clamp:"10..95" reload:"yes" doc:"disk usage above which expired files are deleted at any hour"`
-	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"auto" unit:"%" clamp:"30..100" reload:"yes" doc:"disk usage above which unexpired files are deleted; auto = 85 if less than 8 GiB are free"`
-	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"auto" unit:"%" clamp:"35..100" reload:"yes" doc:"disk usage above which sends are rejected; auto = 90 if less than 4 GiB are free"`
+	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"auto" unit:"%" clamp:"30..100" reload:"yes" doc:"deletes unexpired files above this; auto = 85 under 8 GiB free"`
+	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"auto" unit:"%" clamp:"35..100" reload:"yes" doc:"rejects sends above this disk usage; auto = 90 under 4 GiB free"`
 
 	MessageDelayLevel            string `key:"messageDelayLevel" default:"1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h" doc:"delay of each level, starting with level 1"`
 	FlushDelayOffsetInterval     int64  `key:"flushDelayOffsetInterval" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between writes of delayOffset.json"`

@@ -1,6 +1,7 @@
 package sysio
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -26,6 +27,12 @@ const (
 func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
 	temp := path + tempSuffix
 	if err := writeSynced(fsys, temp, data, path); err != nil {
+		if IsNoSpace(err) {
+			_ = fsys.Remove(temp)
+			if old, rerr := ReadFile(fsys, path); rerr == nil && bytes.Equal(old, data) {
+				return fsys.SyncDir(filepath.Dir(path)) // unchanged content needs no space
+			}
+		}
 		return err
 	}
 	if keepBackup {

@@ -20,8 +20,8 @@ import (
 // allocator creates and allocates log files before they are needed. It is the only goroutine that
 // adds to the file table.
 //
-// Files are sparse and get their blocks in steps; see lead. Allocation stops at diskSpaceWarningLevelRatio, and
-// appends fail once the allocated space is used up.
+// Files are sparse and get their blocks in steps; see lead. Allocation stops at
+// diskSpaceWarningLevelRatio, and appends fail once the allocated space is used up.
 type allocator struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
@@ -138,8 +138,9 @@ func (a *allocator) allocatedEnd(from message.PhyOffset) message.PhyOffset {
 	return from
 }
 
-// lead returns how many bytes to keep allocated past the write offset. It grows with the traffic since start-up, and
-// takes only a small share of the remaining disk space, so that it does not itself bring on the disk limits.
+// lead returns how many bytes to keep allocated past the write offset. It grows with the traffic
+// since start-up, and takes only a small share of the remaining disk space, so that it does not
+// itself bring on the disk limits.
 func (a *allocator) lead(wrote message.PhyOffset) message.PhyOffset {
 	set := &a.l.set
 	lead := min(max(int64(wrote-a.origin), allocateAheadBytesMin), allocateAheadBytesMax)
@@ -182,8 +183,8 @@ func (a *allocator) fill() error {
 	return nil
 }
 
-// create creates and maps the file at start, without blocks, and adds it to the table. A crash leaves an empty or
-// a full-length file; recovery accepts both.
+// create creates and maps the file at start, without blocks, and adds it to the table. A crash
+// leaves an empty or a full-length file; recovery accepts both.
 func (a *allocator) create(start message.PhyOffset) (*mappedFile, error) {
 	l := a.l
 	f := &mappedFile{start: start, size: l.set.SegmentBytes, path: format.DataPath(l.set.LogDir, int64(start))}

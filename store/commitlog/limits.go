@@ -14,9 +14,9 @@ const (
 	prefaultEveryBytes = 256 << 10
 	// allocateStepBytes bounds one allocation, which holds the lock of the inode.
 	allocateStepBytes = 64 << 20
-	// Between allocateAheadBytesMin and allocateAheadBytesMax are allocated past the write offset, but in at most
-	// AllocateAheadFiles files. They remain after a crash, and Apache RocketMQ treats the log as
-	// empty if its last ten files are (commitLogRecoverMaxNum).
+	// Between allocateAheadBytesMin and allocateAheadBytesMax are allocated past the write offset,
+	// but in at most AllocateAheadFiles files. They remain after a crash, and Apache RocketMQ
+	// treats the log as empty if its last ten files are (commitLogRecoverMaxNum).
 	allocateAheadBytesMin = 96 << 20
 	allocateAheadBytesMax = 512 << 20
 	AllocateAheadFiles    = 3

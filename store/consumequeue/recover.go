@@ -154,8 +154,9 @@ func (q *Queue) ReplaceUnit(offset message.QueueOffset, u format.Unit) error {
 	return q.write(offset, []format.Unit{u}, 1)
 }
 
-// PadExpired durably extends the queue to end with units that point just before the start of the log, which must
-// not be 0. Unlike pre-blank units at the end of a queue, they survive every later recovery.
+// PadExpired durably extends the queue to end with units that point just before the start of the
+// log, which must not be 0. Unlike pre-blank units at the end of a queue, they survive every later
+// recovery.
 func (q *Queue) PadExpired(end message.QueueOffset) error {
 	units := slices.Repeat([]format.Unit{{Phy: q.table.log.MinPhy() - 1, Size: 1}}, unitChunk)
 	for q.Max() < end {

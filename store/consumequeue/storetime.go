@@ -41,8 +41,9 @@ func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.Q
 // returns that of the last message stored at or before t, or Min
 // (ConsumeQueueStore.getOffsetInQueueByTime, 5.5.0). It may wait for the disk.
 //
-// If the clock was set back, the queue consists of several sorted runs. The search then continues from the message
-// that precedes t most closely, so that a period with a wrong clock does not affect searches for other times.
+// If the clock was set back, the queue consists of several sorted runs. The search then continues
+// from the message that precedes t most closely, so that a period with a wrong clock does not
+// affect searches for other times.
 func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
 	first, end := q.Min(), q.Max()
 	found, closest := first, message.Millis(-1)
@@ -66,8 +67,8 @@ func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
 	return found
 }
 
-// searchTime returns the first offset of the sorted run [low, high) that was stored at or, with upper, after t, and
-// the store time of its predecessor in the run.
+// searchTime returns the first offset of the sorted run [low, high) that was stored at or, with
+// upper, after t, and the store time of its predecessor in the run.
 func (q *Queue) searchTime(low, high message.QueueOffset, t message.Millis, upper bool) (_ message.QueueOffset, before message.Millis) {
 	for low < high {
 		middle := low + (high-low)/2

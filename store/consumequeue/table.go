@@ -17,8 +17,8 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Table holds all queues of a store and the resources they share. Lookups of ordinary ids take no lock; creating a
-// topic copies one shard.
+// Table holds all queues of a store and the resources they share. Lookups of ordinary ids take no
+// lock; creating a topic copies one shard.
 type Table struct {
 	fsys       sysio.FS
 	set        base.Settings

@@ -11,8 +11,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// inspectExt lists consumequeue_ext. Ext addresses depend on the file size, so another configured size is fatal
-// if ext files are to be written. Otherwise it only disables tag filtering for the affected units.
+// inspectExt lists consumequeue_ext. Ext addresses depend on the file size, so another configured
+// size is fatal if ext files are to be written. Otherwise it only disables tag filtering for the
+// affected units.
 func (lay *Layout) inspectExt(fsys sysio.FS, set base.Settings) error {
 	topics, err := base.ReadDirIfExists(fsys, set.ExtDir)
 	if err != nil {

@@ -37,8 +37,8 @@ func (lay *Layout) inspectIndex(fsys sysio.FS, set base.Settings) error {
 	return lay.checkIndexSizes(set)
 }
 
-// checkIndexSizes refuses several files that agree on another size, which indicates a wrong configuration. Recovery
-// rebuilds any other file of the wrong length.
+// checkIndexSizes refuses several files that agree on another size, which indicates a wrong
+// configuration. Recovery rebuilds any other file of the wrong length.
 func (lay *Layout) checkIndexSizes(set base.Settings) error {
 	want := set.Index.FileBytes()
 	var files []DataFile

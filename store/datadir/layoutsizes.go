@@ -113,8 +113,9 @@ func endOfFile(fsys sysio.FS, set base.Settings, f DataFile) (fileEnd, error) {
 	}
 }
 
-// checkQueueSizes validates the lengths and names of all queue files. Another configured size is refused because it
-// would shift queue offsets. Recovery rebuilds any other file of the wrong length.
+// checkQueueSizes validates the lengths and names of all queue files. Another configured size is
+// refused because it would shift queue offsets. Recovery rebuilds any other file of the wrong
+// length.
 func (lay *Layout) checkQueueSizes(fsys sysio.FS, set base.Settings) error {
 	want, files := set.QueueFileBytes, filesOf(lay.Queues)
 	if f, n := otherSize(files, want); n > 0 && f.Size%format.UnitBytes == 0 {
@@ -142,8 +143,8 @@ func (lay *Layout) checkQueueSizes(fsys sysio.FS, set base.Settings) error {
 	return nil
 }
 
-// wrongLengths returns the files that do not have want bytes, and warns about them. An empty file is a normal result
-// of a crash.
+// wrongLengths returns the files that do not have want bytes, and warns about them. An empty file
+// is a normal result of a crash.
 func (lay *Layout) wrongLengths(files []DataFile, want int64) (wrong []DataFile) {
 	for _, f := range files {
 		if f.Size != want && (f.Size > 0 || !lay.Crashed) {
@@ -161,7 +162,8 @@ func filesOf(dirs []QueueDir) (files []DataFile) {
 	return files
 }
 
-// otherSize returns the first non-empty file and their number if they all share one size other than the configured one.
+// otherSize returns the first non-empty file and their number if they all share one size other than
+// the configured one.
 func otherSize(files []DataFile, configured int64) (first DataFile, n int) {
 	for _, f := range files {
 		switch {

@@ -94,9 +94,10 @@ func checkConfigDir(fsys sysio.FS, dir string) error {
 				"list them on the running Apache broker (mqadmin exportMetadata, consumerProgress) and recreate them on a broker "+
 				"with configManagerVersion=v1")
 		default:
-			return base.Refuse(path, "topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB), which peregrine does not read, "+
-				"and the JSON files are stale (first file: %s); export them with mqadmin rocksDBConfigToJson, "+
-				"check the JSON files, then move this directory away", found)
+			return base.Refuse(path,
+				"topics, groups or offsets are in RocksDB here (storeType=defaultRocksDB), which peregrine does not read, "+
+					"and the JSON files are stale (first file: %s); export them with mqadmin rocksDBConfigToJson, "+
+					"check the JSON files, then move this directory away", found)
 		}
 	}
 	return nil

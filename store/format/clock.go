@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// ClockStepMin is how far the clock must go back for store times to follow it. Up to that they stand still.
+	// ClockStepMin is how far the clock must go back for store times to follow it. Up to that they
+	// stand still.
 	ClockStepMin message.Millis = 1000
 	// clockStepsMax bounds ClockSteps, and with it the cost of a search by time.
 	clockStepsMax = 256

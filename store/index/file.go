@@ -27,7 +27,8 @@ type indexWriter struct {
 	data    []byte
 	header  format.IndexHeader // published as indexFile.header once per Add
 	synced  int32              // items below it are durable
-	// allocated is the length of the prefix that has disk blocks. Writing past it could raise SIGBUS.
+	// allocated is the length of the prefix that has disk blocks. Writing past it could raise
+	// SIGBUS.
 	allocated int64
 }
 

@@ -166,8 +166,8 @@ func (x *Index) add(records []Record) (int, error) {
 	return len(records), nil
 }
 
-// NextFile opens the newest file for writing, allocates more of it or, if it is full, syncs it and creates another. After
-// an error, wait RetryInterval before retrying.
+// NextFile opens the newest file for writing, allocates more of it or, if it is full, syncs it and
+// creates another. After an error, wait RetryInterval before retrying.
 func (x *Index) NextFile() error {
 	if x.stopped {
 		return ErrStopped

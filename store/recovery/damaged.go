@@ -18,7 +18,8 @@ import (
 // damagedDirName holds the derived files that had the wrong length. It is never read.
 const damagedDirName = "peregrine.damaged"
 
-// setAside has save put f into damagedDirName. A failure is only logged: the log has the same information.
+// setAside has save put f into damagedDirName. A failure is only logged: the log has the same
+// information.
 func (r *recovery) setAside(f datadir.DataFile, save func(to string) error) {
 	name, err := filepath.Rel(r.set.Root, f.Path)
 	to := filepath.Join(r.set.Root, damagedDirName, fmt.Sprintf("%s-%d", name, time.Now().UnixMilli()))
@@ -36,8 +37,8 @@ func (r *recovery) setAside(f datadir.DataFile, save func(to string) error) {
 	r.logger.Warn("set aside a file of the wrong length", "file", f.Path, "bytes", f.Size, "to", to)
 }
 
-// resizeDamagedFiles gives queue and ext files their length back, for a full scan to fill in. Their complete units
-// stay, because the log cannot tell the offsets of expired records.
+// resizeDamagedFiles gives queue and ext files their length back, for a full scan to fill in. Their
+// complete units stay, because the log cannot tell the offsets of expired records.
 func (r *recovery) resizeDamagedFiles() error {
 	if len(r.lay.Damaged) == 0 {
 		return nil
@@ -64,8 +65,8 @@ func (r *recovery) resizeDamagedFiles() error {
 	return nil
 }
 
-// removeDamagedIndexFiles leaves gaps that the index fills from the log. It runs after the scan, which can use the
-// items to find records. A read-only index ignores such files.
+// removeDamagedIndexFiles leaves gaps that the index fills from the log. It runs after the scan,
+// which can use the items to find records. A read-only index ignores such files.
 func (r *recovery) removeDamagedIndexFiles() error {
 	if !r.set.IndexWrite || len(r.lay.DamagedIndex) == 0 {
 		return nil
@@ -80,7 +81,8 @@ func (r *recovery) removeDamagedIndexFiles() error {
 	return r.fsys.SyncDir(r.set.IndexDir)
 }
 
-// formerEnds returns where the loaded queues that have lost units used to end, or an upper bound. st may be nil.
+// formerEnds returns where the loaded queues that have lost units used to end, or an upper bound.
+// st may be nil.
 func (r *recovery) formerEnds(st *datadir.State) (map[*consumequeue.Queue]message.QueueOffset, error) {
 	if r.mode != fullScan || r.log.MinPhy() == 0 {
 		return nil, nil // the log has every record
@@ -103,7 +105,9 @@ func (r *recovery) formerEnds(st *datadir.State) (map[*consumequeue.Queue]messag
 			continue
 		}
 		end := q.Max()
-		if err := q.EachInTail(r.tails[q], func(_ *consumequeue.Queue, at message.QueueOffset, _ format.Unit) { end = at + 1 }); err != nil {
+		if err := q.EachInTail(r.tails[q], func(_ *consumequeue.Queue, at message.QueueOffset, _ format.Unit) {
+			end = at + 1
+		}); err != nil {
 			return nil, err
 		}
 		if cutAt(d.Files[len(d.Files)-1], end) {
@@ -114,7 +118,8 @@ func (r *recovery) formerEnds(st *datadir.State) (map[*consumequeue.Queue]messag
 	return ends, nil
 }
 
-// padExpired extends the queues that have no record left in the log to their former ends, so that no offset is reused.
+// padExpired extends the queues that have no record left in the log to their former ends, so that
+// no offset is reused.
 func (r *recovery) padExpired(ends map[*consumequeue.Queue]message.QueueOffset) error {
 	for q, end := range ends {
 		if _, hasRecords := r.seen[q]; !hasRecords {

@@ -26,7 +26,8 @@ func Settings(root string, change ...func(*base.Settings)) base.Settings {
 		SegmentBytes: SegmentBytes, QueueFileBytes: QueueFileBytes, ExtDir: filepath.Join(root, format.ExtDirName),
 		ExtFileBytes: ExtFileBytes,
 		CheckCRC:     true, ReadAhead: true, WarmStepBytes: 4096 * sysio.PageSize,
-		Adjustable: base.Adjustable{RecordBytesMax: 4<<20 + 64<<10, Reject: base.DiskLimit{Percent: 90}, Force: base.DiskLimit{Percent: 85}},
+		Adjustable: base.Adjustable{RecordBytesMax: 4<<20 + 64<<10, Reject: base.DiskLimit{Percent: 90},
+			Force: base.DiskLimit{Percent: 85}},
 	}
 	for _, c := range change {
 		c(&set)

@@ -282,7 +282,8 @@ func AllZero(b []byte) bool {
 	return true
 }
 
-// WriteSynced overwrites a file in place and syncs it. It reuses the file's block, so it works on a full disk.
+// WriteSynced overwrites a file in place and syncs it. It reuses the file's block, so it works on a
+// full disk.
 func WriteSynced(fsys sysio.FS, path, text string) error {
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {

@@ -33,8 +33,8 @@ func (d DiskLimit) Exceeded(path string, u sysio.Usage, n int64) *DiskFullError 
 	return &DiskFullError{Path: path, UsedPct: u.UsedPercent(), Threshold: d.Percent, Free: u.Usable, Needed: u.Usable - d.Room(u) + n}
 }
 
-// Check returns the room on the partition of dir, and a *DiskFullError if that is less than n bytes. Unknown usage
-// passes; the allocation itself will then report a full disk.
+// Check returns the room on the partition of dir, and a *DiskFullError if that is less than n
+// bytes. Unknown usage passes; the allocation itself will then report a full disk.
 func (d DiskLimit) Check(fsys sysio.FS, dir string, n int64) (room int64, err error) {
 	u, err := fsys.DiskUsage(dir)
 	if err != nil {
@@ -55,8 +55,9 @@ func DiskFull(fsys sysio.FS, path string, limit DiskLimit, cause error) *DiskFul
 	return full
 }
 
-// FolioBytes is the largest unit of the page cache. A write fault needs disk blocks for its whole folio, so the
-// allocated part of a mapped file must end at a multiple of it, or at the end of the file.
+// FolioBytes is the largest unit of the page cache. A write fault needs disk blocks for its whole
+// folio, so the allocated part of a mapped file must end at a multiple of it, or at the end of the
+// file.
 const FolioBytes = 2 << 20
 
 // AllocationEnd returns how much of a mapped file must be allocated to write its first n bytes.
