@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"slices"
 
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -151,6 +152,9 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 		if err == nil {
 			record, deliverable = Restore(&v)
 			deliverable = deliverable && !c.s.opts.Store.TopicDeletedAfter(string(record.Topic), unit.Phy)
+		}
+		if record.Terminate(); record.PropertiesSuffix != nil { // as the append did
+			record.Properties = slices.Concat(record.Properties, record.PropertiesSuffix)
 		}
 		if unit.IsPreBlank() || errors.Is(err, store.ErrNoRecord) || err == nil && !deliverable {
 			l.advance(l.next + 1) // it has no copy

@@ -105,9 +105,12 @@ func putPropertyCRC(record []byte) {
 }
 
 // HasPropertyCRC reports whether the record ends with the checksum that enabledAppendPropCRC adds.
-func (v *View) HasPropertyCRC() bool {
-	at := len(v.Properties) - propertyCRCBytes
-	return at >= 0 && string(v.Properties[at:at+len(PropertyCRC32)]) == PropertyCRC32
+func (v *View) HasPropertyCRC() bool { return endsInCRCName(v.Properties, propertyCRCBytes) }
+
+// endsInCRCName reports whether the last n bytes of text start with the name of the checksum.
+func endsInCRCName(text []byte, n int) bool {
+	at := len(text) - n
+	return at >= 0 && string(text[at:at+len(PropertyCRC32)]) == PropertyCRC32
 }
 
 // IsFiller reports whether the record is a Filler.

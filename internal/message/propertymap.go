@@ -12,12 +12,16 @@ type PropertyMap struct {
 	buckets []int32 // 1 + the first entry of a bucket; 0: none
 	live    int     // entries that are not deleted
 	shift   uint    // log2 of len(buckets)
+	// index finds entries once there are more than smallPropertyCount, because a client can choose
+	// names that share a bucket.
+	index map[string]int
 }
 
 type mapEntry struct {
 	name, value []byte
 	hash        uint32 // see spread
 	next        int32  // 1 + the next entry of the bucket
+	last        int32  // in the first entry of a bucket: the last one
 	deleted     bool
 }
 
@@ -26,7 +30,7 @@ const javaMapBucketsLog2 = 7 // new HashMap<>(128)
 // Reset empties the map.
 func (m *PropertyMap) Reset() {
 	clear(m.entries)
-	m.entries, m.live = m.entries[:0], 0
+	m.entries, m.live, m.index = m.entries[:0], 0, nil
 	if m.shift != javaMapBucketsLog2 {
 		m.shift = javaMapBucketsLog2
 		m.buckets = make([]int32, 1<<javaMapBucketsLog2)
@@ -37,7 +41,7 @@ func (m *PropertyMap) Reset() {
 
 // Parse replaces the contents of m with the properties in text, which m then aliases.
 //
-// hot: 0 allocs once the map has grown.
+// hot: 0 allocs once the map has grown, for up to smallPropertyCount properties.
 func (m *PropertyMap) Parse(text []byte) {
 	m.Reset()
 	m.Add(text)
@@ -57,7 +61,7 @@ func (m *PropertyMap) Add(text []byte) {
 
 // Set adds or replaces a property. m aliases name and value.
 //
-// hot: 0 allocs once the map has grown.
+// hot: 0 allocs once the map has grown, for up to smallPropertyCount properties.
 func (m *PropertyMap) Set(name, value []byte) {
 	if len(m.buckets) == 0 {
 		m.Reset()
@@ -68,6 +72,14 @@ func (m *PropertyMap) Set(name, value []byte) {
 	}
 	m.entries = append(m.entries, mapEntry{name: name, value: value, hash: spread(name)})
 	m.link(len(m.entries) - 1)
+	if m.index != nil {
+		m.index[string(name)] = len(m.entries) - 1
+	} else if len(m.entries) > smallPropertyCount {
+		m.index = make(map[string]int)
+		for i := range m.entries {
+			m.index[string(m.entries[i].name)] = i
+		}
+	}
 	if m.live++; m.live > len(m.buckets)*3/4 {
 		m.grow()
 	}
@@ -111,6 +123,12 @@ func (m *PropertyMap) find(name []byte) *mapEntry {
 	if len(m.buckets) == 0 {
 		return nil
 	}
+	if m.index != nil {
+		if i, ok := m.index[string(name)]; ok && !m.entries[i].deleted {
+			return &m.entries[i]
+		}
+		return nil
+	}
 	for at := m.buckets[spread(name)&m.mask()]; at != 0; at = m.entries[at-1].next {
 		if e := &m.entries[at-1]; !e.deleted && bytes.Equal(e.name, name) {
 			return e
@@ -119,14 +137,15 @@ func (m *PropertyMap) find(name []byte) *mapEntry {
 	return nil
 }
 
-// link appends entry i to its bucket. The 32 KiB limit on properties bounds the chain length.
+// link appends entry i to its bucket.
 func (m *PropertyMap) link(i int) {
-	at := &m.buckets[m.entries[i].hash&m.mask()]
-	for *at != 0 {
-		at = &m.entries[*at-1].next
+	first := &m.buckets[m.entries[i].hash&m.mask()]
+	if *first == 0 {
+		*first = int32(i) + 1
+	} else {
+		m.entries[m.entries[*first-1].last].next = int32(i) + 1
 	}
-	m.entries[i].next = 0
-	*at = int32(i) + 1
+	m.entries[i].next, m.entries[*first-1].last = 0, int32(i)
 }
 
 // grow doubles the number of buckets, preserving relative order like HashMap.resize.

@@ -46,6 +46,22 @@ type Record struct {
 // units; counting bytes is equivalent for valid (ASCII) topics and cannot overflow the field.
 func (r *Record) needsV2() bool { return len(r.Topic) > TopicBytesMaxV1 }
 
+// Terminate adds a separator to properties whose end a reader would take for corruption: a zero
+// byte looks like a torn write, and a checksum copied from another record does not match this one.
+// The properties decode as before.
+//
+// hot: 0 allocs.
+func (r *Record) Terminate() {
+	if p := r.Properties; len(r.PropertiesSuffix) == 0 && len(p) > 0 && (p[len(p)-1] == 0 || endsInCRCName(p, propertyCRCBytes)) {
+		r.PropertiesSuffix = separators[:1:1]
+		if endsInCRCName(p, propertyCRCBytes-1) { // one separator would complete a checksum
+			r.PropertiesSuffix = separators
+		}
+	}
+}
+
+var separators = []byte{PropertySeparator, PropertySeparator}
+
 // Size returns the number of bytes that EncodeTo writes.
 //
 // hot: 0 allocs.

@@ -21,6 +21,8 @@ type Message struct {
 	// message requires. An element and those joined to it form a run, which succeeds or fails as a
 	// whole.
 	Joined bool
+	// Accepted exempts a copy of a stored message from maxMessageSize, which may have been lowered.
+	Accepted bool
 	// Err is the result. Append always sets it.
 	Err error
 
@@ -109,6 +111,7 @@ func (l *CommitLog) prepare(batch []Message) {
 		for {
 			m := &batch[n]
 			m.Err = nil
+			m.Terminate()
 			m.bytes = m.Size()
 			total += int64(m.bytes)
 			if err := l.check(m); err != nil && bad == nil {
@@ -137,7 +140,7 @@ func (l *CommitLog) check(m *Message) error {
 		return base.ErrBadTopic
 	case len(m.Properties)+len(m.PropertiesSuffix) > message.PropertiesBytesMax:
 		return base.ErrProperties
-	case int64(m.bytes) > l.set.Current().RecordBytesMax:
+	case int64(m.bytes) > l.set.Current().RecordBytesMax && !m.Accepted:
 		return base.ErrTooLarge
 	}
 	return nil

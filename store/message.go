@@ -1,0 +1,46 @@
+package store
+
+import (
+	"fmt"
+	"time"
+
+	"peregrine/internal/message"
+)
+
+// dispatchWaitMax is how long ReadMessage waits for a record to reach its queue.
+const dispatchWaitMax = 5 * time.Second
+
+// ReadMessage is ReadRecord for an offset that a peer supplied. Bytes inside a message body can
+// look like a record, so it returns ErrNoRecord unless the record's queue has a unit that points to
+// phy. If that unit is still to come, it calls caughtUp, which blocks until every record before end
+// is dispatched. v aliases the result.
+func (s *Store) ReadMessage(
+	phy message.PhyOffset, v *message.View, caughtUp func(end message.PhyOffset, deadline time.Time) error,
+) ([]byte, error) {
+	record, err := s.ReadRecord(nil, phy, v)
+	if err != nil {
+		return nil, err
+	}
+	q := s.LookupQueue(v.Topic, v.QueueID)
+	if q == nil || q.Gone() {
+		return nil, errNotQueued
+	}
+	if v.QueueOffset >= q.Max() && v.QueueOffset < q.Next() {
+		if err := caughtUp(phy+message.PhyOffset(v.Size), time.Now().Add(dispatchWaitMax)); err != nil {
+			return nil, err
+		}
+	}
+	if v.QueueOffset < q.Min() || v.QueueOffset >= q.Max() {
+		return nil, errNotQueued
+	}
+	u, err := q.UnitAt(v.QueueOffset)
+	if err != nil {
+		return nil, err
+	}
+	if u.Hidden() || u.Phy != phy {
+		return nil, errNotQueued
+	}
+	return record, nil
+}
+
+var errNotQueued = fmt.Errorf("%w: no queue refers to this offset", ErrNoRecord)
