@@ -5,7 +5,8 @@
 //
 //	record.go   half, committed, copied and discarded records
 //	op.go       the body of op messages: half offsets, each followed by a comma
-//	ledger.go   recent outcomes, unwritten op messages and the newest copy of each half message
+//	ledger.go   which transactions are open, and the newest copy of each
+//	recover.go  rebuilding the ledger at startup
 //	end.go      END_TRANSACTION and RESUME_CHECK_HALF_MESSAGE
 //	round.go    one round of checks
 //	check.go    CHECK_TRANSACTION_STATE
@@ -19,12 +20,16 @@
 // end of the queue and asks the producer about the copy, so an open transaction never blocks
 // progress.
 //
-// Three rules avoid duplicates that Apache delivers: a round knows the outcomes that are not yet in
-// the op queue; ending an older copy also ends the newest; and a half message that was copied just
-// before a crash is not copied again.
+// # Decisions
+//
+// Unlike in Apache, the first decision is final. A transaction is open only while its newest copy
+// is at or after the progress and has not ended, so ended ones need no memory. A rollback writes
+// its op message at once. Those of commits are batched, and after a crash the committed messages
+// stand in for them. A discard is not a decision: the producer may still end the transaction, once.
 //
 // # Concurrency
 //
 // End and Resume may block and are safe for concurrent use. The checker goroutine runs the rounds,
-// and the op writer appends op messages in batches. ledger.mu is a leaf lock.
+// and the op writer appends op messages in batches. Lock order: ledger.mu, opWrite, the
+// append lock.
 package transaction

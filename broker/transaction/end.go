@@ -3,8 +3,10 @@ package transaction
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
+	"peregrine/broker/names"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -33,7 +35,7 @@ var notFound = wire.Reply{Code: wire.ResponseSystemError, Remark: "Find prepared
 
 func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Reply {
 	var m half
-	if _, err := s.store.ReadRecord(nil, message.PhyOffset(h.CommitLogOffset), &m.View); err != nil ||
+	if _, err := s.store.ReadMessage(message.PhyOffset(h.CommitLogOffset), &m.View, s.caughtUp); err != nil ||
 		string(m.Topic) != string(halfTopic) {
 		// Apache RocketMQ accepts any record at the offset; here it must be a half message.
 		if err != nil && !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
@@ -43,7 +45,7 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 	}
 	m.props.Parse(m.Properties)
 	fromCheck := h.FromTransactionCheck != nil && *h.FromTransactionCheck
-	if !fromCheck && m.endsTooLate(s.now(), s.settings.Load().TimeOut) {
+	if !fromCheck && s.endsTooLate(&m) {
 		return wire.Reply{Code: wire.ResponseIllegalOperation}
 	}
 	switch {
@@ -52,24 +54,88 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 	case int64(m.QueueOffset) != h.TranStateTableOffset:
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "The transaction state table offset wrong"}
 	}
-	id, offset := m.identity(), m.QueueOffset
-	s.ledger.begin(offset)
-	var rejection *wire.Error
+	return s.decide(&m, commit)
+}
+
+// decide ends a transaction, unless it has ended before.
+func (s *Service) decide(m *half, commit bool) wire.Reply {
+	id := m.identity()
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	newest, open := s.ledger.current(id, m.QueueOffset)
+	if commit && s.topicDeleted(m) {
+		return wire.Reply{Code: wire.ResponseTopicNotExist, Remark: "the topic was deleted after the half message was sent"}
+	}
+	if !open {
+		if decided, discarded := s.ledger.discarded.get(id); decided || !discarded {
+			return s.endedBefore(m, id, commit)
+		}
+		var rejection *wire.Error
+		if newest, rejection = s.reopen(m, id); rejection != nil {
+			return rejection.Reply()
+		}
+	}
 	if commit {
-		rejection = s.commit(&m)
-	}
-	if s.ledger.done(offset, id, rejection == nil, s.now(), s.settings.Load().OpBytesMax) {
-		s.wakeOpWriter()
-	}
-	switch {
-	case rejection != nil:
-		return rejection.Reply()
-	case commit:
+		if rejection := s.commit(m); rejection != nil {
+			return rejection.Reply()
+		}
+		s.settle(id, m.QueueOffset, newest, true)
 		s.stats.commits.Add(1)
-	default:
-		s.stats.rollbacks.Add(1)
+		return wire.Reply{}
+	}
+	s.settle(id, m.QueueOffset, newest, false)
+	s.stats.rollbacks.Add(1)
+	// Recover finds a commit by its message, but the op message is the only record of a rollback.
+	if s.flushOps() != nil {
+		s.wakeOpWriter() // retries, and logs the error
 	}
 	return wire.Reply{}
+}
+
+// settle records a decision that named the half message at offset. The caller holds ledger.mu.
+func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit bool) {
+	s.ledger.committed.put(id, commit)
+	if _, discarded := s.ledger.discarded.get(id); discarded {
+		s.ledger.discarded.put(id, true)
+		if err := s.appendOpMessage(decidedQueue, slices.Clone(id[:])); err != nil {
+			s.logger.Error("recording the end of a discarded transaction failed", "offset", offset, "err", err)
+		}
+	}
+	for _, at := range slices.Compact([]message.QueueOffset{newest, offset}) {
+		s.ledger.close(at)
+		if s.pending.add(at, s.now(), s.settings.Load().OpBytesMax) {
+			s.wakeOpWriter()
+		}
+	}
+}
+
+// endedBefore responds to a decision that has no effect. The caller holds ledger.mu.
+func (s *Service) endedBefore(m *half, id identity, commit bool) wire.Reply {
+	first, known := s.ledger.committed.get(id)
+	if known && first == commit {
+		return wire.Reply{}
+	}
+	attrs := append(m.logAttrs(), "ignored", decisionName(commit))
+	if !known {
+		s.logger.Warn("ignoring a repeated or conflicting decision of an ended transaction", attrs...)
+		return wire.Reply{Remark: "ignored: the half message is no longer open"}
+	}
+	s.logger.Warn("ignoring a conflicting decision of an ended transaction", append(attrs, "first", decisionName(first),
+		"hint", "the producer must answer checks with UNKNOW while its local transaction runs")...)
+	return wire.Reply{Code: wire.ResponseIllegalOperation, Remark: "the transaction has already ended with a " + decisionName(first)}
+}
+
+func decisionName(commit bool) string {
+	if commit {
+		return "commit"
+	}
+	return "rollback"
+}
+
+func (h *half) logAttrs() []any {
+	text := func(name string) string { return names.Quote(string(h.props.Get(name))) }
+	return []any{"offset", h.QueueOffset, "topic", text(message.PropertyRealTopic),
+		"producerGroup", text(message.PropertyProducerGroup), "uniqKey", text(message.PropertyUniqKey)}
 }
 
 // commit appends the message to its real queue.
@@ -102,17 +168,41 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
 	}
 	var m half
-	if _, err := s.store.ReadRecord(nil, at, &m.View); err != nil {
+	if _, err := s.store.ReadMessage(at, &m.View, s.caughtUp); err != nil {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
 	}
 	if string(m.Topic) != string(discardTopic) {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": it is not a message of "+string(discardTopic))
 	}
 	m.props.Parse(m.Properties)
+	id := m.identity()
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	if decided, _ := s.ledger.discarded.get(id); decided {
+		return wire.NewError(wire.ResponseSystemError, resumeFailed+": the transaction has ended")
+	}
+	if s.topicDeleted(&m) {
+		return wire.NewError(wire.ResponseSystemError, resumeFailed+": its topic was deleted")
+	}
+	if _, open := s.ledger.current(id, -1); open {
+		return nil // resumed before
+	}
+	_, rejection := s.reopen(&m, id)
+	return rejection
+}
+
+// reopen appends an unchecked half message for a discarded transaction and returns its offset. The
+// caller holds ledger.mu.
+func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error) {
 	m.props.Set(nameCheckTimes, []byte("0"))
-	record := m.renewed()
-	record.Topic, record.QueueID = halfTopic, 0
-	return s.append(&store.Message{Record: record})
+	copied := store.Message{Record: m.renewed()}
+	copied.Topic, copied.QueueID = halfTopic, 0
+	if rejection := s.append(&copied); rejection != nil {
+		return 0, rejection
+	}
+	s.ledger.copied(id, copied.QueueOffset)
+	s.ledger.discarded.put(id, false)
+	return copied.QueueOffset, nil
 }
 
 const resumeFailed = "Put message back to RMQ_SYS_TRANS_HALF_TOPIC failed."

@@ -1,160 +1,85 @@
 package transaction
 
 import (
+	"maps"
 	"sync"
 
 	"peregrine/internal/message"
 )
 
-// ledger tracks the outcomes of transactions until a round reads them from the op queue.
+// ledger knows which transactions are open. Rounds copy open half messages forward, so everything
+// before floor is closed and needs no memory.
 type ledger struct {
-	mu sync.Mutex // guards the fields below
-	// ending counts the End calls in progress, by half offset. A round waits for them.
-	ending     map[message.QueueOffset]int
-	endingDone *sync.Cond // signalled under mu when ending shrinks
-	// ended holds the offsets whose op message the current round may not see.
-	ended map[message.QueueOffset]struct{}
-	// ops holds the unwritten op entries, and since the time of the oldest.
-	ops   []byte
-	since message.Millis
+	// mu guards the fields below, and callers of the methods hold it. It is held from finding a
+	// transaction open until its commit or copy is appended and recorded.
+	mu    sync.Mutex
+	floor message.QueueOffset
+	// closed is a bitmap, keyed by offset/64, of the half messages that have ended, been copied or
+	// been discarded.
+	closed map[message.QueueOffset]uint64
 	// newest maps each copied half message to the offset of its newest copy.
 	newest map[identity]message.QueueOffset
-	lost   uint64 // outcomes dropped because of opPendingBytesMax
+	// committed tells a repeated decision from a conflicting one. Neither has any effect.
+	committed recent
+	// discarded holds discarded transactions, and whether each has been decided since.
+	discarded recent
 }
 
 func newLedger() *ledger {
-	l := &ledger{ending: make(map[message.QueueOffset]int), ended: make(map[message.QueueOffset]struct{}),
-		newest: make(map[identity]message.QueueOffset)}
-	l.endingDone = sync.NewCond(&l.mu)
-	return l
+	return &ledger{closed: make(map[message.QueueOffset]uint64), newest: make(map[identity]message.QueueOffset)}
 }
 
-// begin marks an End of the half message as in progress.
-func (l *ledger) begin(offset message.QueueOffset) {
-	l.mu.Lock()
-	l.ending[offset]++
-	l.mu.Unlock()
+func (l *ledger) close(offset message.QueueOffset) {
+	if offset >= l.floor {
+		l.closed[offset/64] |= 1 << (offset % 64)
+	}
 }
 
-// done completes begin. On success the half message and its newest copy have ended. wake reports
-// that the op writer has its first entry or a full message.
-func (l *ledger) done(offset message.QueueOffset, id identity, succeeded bool, now message.Millis, opBytesMax int) (wake bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ending[offset]--; l.ending[offset] == 0 {
-		delete(l.ending, offset)
-	}
-	l.endingDone.Broadcast()
-	if !succeeded {
-		return false
-	}
-	wasEmpty := len(l.ops) == 0
-	l.note(offset, now)
-	if copied, ok := l.newest[id]; ok {
-		if copied != offset {
-			l.note(copied, now)
-		}
-		delete(l.newest, id)
-	}
-	return wasEmpty || len(l.ops) > opBytesMax
+func (l *ledger) isClosed(offset message.QueueOffset) bool {
+	return offset < l.floor || l.closed[offset/64]>>(offset%64)&1 != 0
 }
 
-func (l *ledger) note(offset message.QueueOffset, now message.Millis) {
-	l.ended[offset] = struct{}{}
-	if len(l.ops) >= opPendingBytesMax {
-		l.lost++
-		return
+// current returns the newest copy of the half message at offset, and whether that is open.
+func (l *ledger) current(id identity, offset message.QueueOffset) (newest message.QueueOffset, open bool) {
+	if at, copied := l.newest[id]; copied {
+		offset = max(offset, at)
 	}
-	if len(l.ops) == 0 {
-		l.since = now
-	}
-	l.ops = appendOp(l.ops, offset)
+	return offset, !l.isClosed(offset)
 }
 
-// hasEnded waits for any End in progress and reports whether the half message has ended.
-func (l *ledger) hasEnded(offset message.QueueOffset) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for l.ending[offset] > 0 {
-		l.endingDone.Wait()
-	}
-	_, ended := l.ended[offset]
-	return ended
+// isCurrent reports whether the half message at offset is open and has no newer copy.
+func (l *ledger) isCurrent(id identity, offset message.QueueOffset) bool {
+	newest, open := l.current(id, offset)
+	return open && newest == offset
 }
 
-// copied records the newest copy of a half message. Identities without a key are ignored.
+// copied records the newest copy of a half message.
 func (l *ledger) copied(id identity, offset message.QueueOffset) {
-	if id.uniqKey == "" {
-		return
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if at, known := l.newest[id]; known && at < offset || !known && len(l.newest) < copiesMax {
+	if _, known := l.newest[id]; known || len(l.newest) < copiesMax {
 		l.newest[id] = offset
 	}
 }
 
-// superseded reports whether the half message at offset has a newer copy.
-func (l *ledger) superseded(id identity, offset message.QueueOffset) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.newest[id] > offset
-}
-
-// passed forgets the copies before progress, which have ended, been discarded or been copied again.
+// passed closes and forgets everything before progress.
 func (l *ledger) passed(progress message.QueueOffset) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for id, at := range l.newest {
-		if at < progress {
-			delete(l.newest, id)
-		}
+	l.floor = max(l.floor, progress)
+	maps.DeleteFunc(l.newest, func(_ identity, at message.QueueOffset) bool { return at < l.floor })
+	maps.DeleteFunc(l.closed, func(word message.QueueOffset, _ uint64) bool { return word < l.floor/64 })
+}
+
+// recent is a map that keeps its last recentMax to 2*recentMax entries. The zero value is empty.
+type recent struct{ young, old map[identity]bool }
+
+func (r *recent) get(id identity) (value, ok bool) {
+	if value, ok = r.young[id]; !ok {
+		value, ok = r.old[id]
 	}
+	return value, ok
 }
 
-// startRound removes and returns the known outcomes, which the round will find in the op queue. If
-// the round is aborted, merge restores them.
-func (l *ledger) startRound() (taken map[message.QueueOffset]struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	taken, l.ended = l.ended, make(map[message.QueueOffset]struct{})
-	return taken
-}
-
-func (l *ledger) merge(taken map[message.QueueOffset]struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for offset := range taken {
-		l.ended[offset] = struct{}{}
+func (r *recent) put(id identity, value bool) {
+	if r.young == nil || len(r.young) >= recentMax {
+		r.young, r.old = make(map[identity]bool), r.young
 	}
-}
-
-// full reports whether the round should end early so that ended is emptied.
-func (l *ledger) full() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.ended) >= endedMax
-}
-
-// takeOps removes and returns the unwritten op entries. putBack restores those that could not be
-// written.
-func (l *ledger) takeOps() []byte {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	ops := l.ops
-	l.ops = nil
-	return ops
-}
-
-func (l *ledger) putBack(ops []byte, now message.Millis) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.ops, l.since = append(ops, l.ops...), now
-}
-
-// waiting returns the size of the unwritten op entries and the time of the oldest.
-func (l *ledger) waiting() (bytes int, since message.Millis) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return len(l.ops), l.since
+	r.young[id] = value
 }

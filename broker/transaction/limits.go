@@ -11,26 +11,27 @@ const (
 	// (MAX_PROCESS_TIME_LIMIT).
 	roundTimeMax message.Millis = 60_000
 
-	// windowMax bounds the half messages of one round, each of which takes a bit of memory.
+	// windowMax bounds the half messages of one round.
 	windowMax = 1 << 24
 
 	// opStepsMax bounds the steps of an opOrder. With more op messages it becomes coarser.
 	opStepsMax = 1 << 16
 
 	// opPendingBytesMax bounds the unwritten op entries while the store rejects appends. Further
-	// outcomes are dropped, which costs an extra check, as a crash does. Apache RocketMQ queues
+	// outcomes are dropped, which costs an extra check after a restart. Apache RocketMQ queues
 	// 20,000.
 	opPendingBytesMax = 512 << 10
 
-	// endedMax bounds ledger.ended. When it is reached, the round ends early.
-	endedMax = 1 << 20
+	// recentMax is how many outcomes and discarded transactions are remembered at least, at about
+	// 40 bytes each. A transaction that was discarded earlier must be resumed before it can end.
+	recentMax = 1 << 14
 
-	// copiesMax bounds ledger.newest, at about 150 bytes per entry. Above it, ending an older copy
-	// ends only that copy, as in Apache RocketMQ.
+	// copiesMax bounds ledger.newest, at about 50 bytes per entry. Further transactions can be
+	// ended only through their newest copy, that is, by the response to a check.
 	copiesMax = 1 << 17
 
-	// recoverMax is how many of the newest half messages Recover reads.
-	recoverMax = 1 << 20
+	// clockSlack is how far a store time may be ahead before the clock counts as set back.
+	clockSlack message.Millis = 2000
 
 	// batchMax and batchBytesMax bound the copies that are appended at once.
 	batchMax      = 64

@@ -15,13 +15,11 @@ type modelHalf struct {
 	locations []location // of the half message and of every copy that was checked
 	committed bool       // the producer has committed
 	rolled    bool
-	unwritten bool // its op message is unwritten, so a kill may lose it
-	forgiven  bool // a kill lost its op message and the producer ended it again
 }
 
 // Random producers begin, commit, roll back and stay silent during rounds, restarts and kills. A
 // committed message is visible once, any other never, and every open transaction is eventually
-// checked. A commit may be repeated only if a kill lost its op message.
+// checked. Decisions after the first have no effect.
 func TestEachCommitIsSeenOnce(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		s := defaults()
@@ -32,12 +30,12 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 		byBody := map[string]*modelHalf{}
 		finish := func(h *modelHalf, at location, fromCheck bool) {
 			state := rollback
-			if h.committed || !h.rolled && rapid.Bool().Draw(r, "commit") {
+			if rapid.Bool().Draw(r, "commit") {
 				state = commit
 			}
-			again := h.committed || h.rolled
-			if again && !h.forgiven {
-				return // already ended, and not checked again
+			if h.committed || h.rolled {
+				b.end("p", at, state, true)
+				return
 			}
 			if reply := b.end("p", at, state, fromCheck); reply.Code != 0 {
 				if reply.Code == 604 {
@@ -45,12 +43,12 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				}
 				r.Fatalf("end of %s: %+v", h.body, reply)
 			}
-			h.committed, h.rolled, h.unwritten = state == commit, state == rollback, true
+			h.committed, h.rolled = state == commit, state == rollback
 		}
 		response := func() {
 			for _, c := range b.takeChecks() {
 				h := byBody[string(c.record.Body)]
-				if (h.committed || h.rolled) && !h.forgiven {
+				if h.committed || h.rolled {
 					r.Fatalf("%s was checked after it ended", h.body)
 				}
 				h.locations = append(h.locations, c.location())
@@ -77,22 +75,12 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				finish(h, h.locations[rapid.IntRange(0, len(h.locations)-1).Draw(r, "place")], false)
 			case step < 10:
 				b.Round()
-				for _, h := range all {
-					h.unwritten = false
-				}
 				response()
 			case step == 10:
 				must(t, b.flushOps())
-				for _, h := range all {
-					h.unwritten = false
-				}
 			default:
 				clean := rapid.Bool().Draw(r, "clean")
 				b.restart(clean)
-				for _, h := range all {
-					h.forgiven = h.forgiven || h.unwritten && !clean
-					h.unwritten = false
-				}
 			}
 		}
 		for range 30 { // enough rounds to check everything
@@ -100,7 +88,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			b.Round()
 			for _, c := range b.takeChecks() {
 				h := byBody[string(c.record.Body)]
-				if (h.committed || h.rolled) && !h.forgiven {
+				if h.committed || h.rolled {
 					r.Fatalf("%s was checked after it ended", h.body)
 				}
 				finish(h, c.location(), true)
@@ -115,7 +103,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 			switch {
 			case !h.committed && !h.rolled:
 				r.Fatalf("%s was never checked", h.body)
-			case h.rolled && n != 0, h.committed && n == 0, n > 1 && !h.forgiven:
+			case h.rolled && n != 0, h.committed && n == 0, n > 1:
 				r.Fatalf("%s: committed %v, seen %d times", h.body, h.committed, n)
 			}
 		}

@@ -3,6 +3,7 @@ package transaction
 import (
 	"bytes"
 	"strconv"
+	"sync"
 
 	"peregrine/internal/message"
 )
@@ -54,4 +55,50 @@ func splitOps(pending []byte, bytesMax int) (body, rest []byte) {
 	}
 	end += max(bytesMax-1, 0) + 1
 	return pending[:end], pending[end:]
+}
+
+// opBuffer holds the op entries that are not written yet.
+type opBuffer struct {
+	mu    sync.Mutex // guards the fields below; leaf
+	ops   []byte
+	since message.Millis // time of the oldest entry
+	lost  uint64         // entries dropped because of opPendingBytesMax
+}
+
+// add appends an entry. wake reports that it is the first or that a message is full.
+func (l *opBuffer) add(offset message.QueueOffset, now message.Millis, opBytesMax int) (wake bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.ops) >= opPendingBytesMax {
+		l.lost++
+		return false
+	}
+	if len(l.ops) == 0 {
+		l.since, wake = now, true
+	}
+	l.ops = appendOp(l.ops, offset)
+	return wake || len(l.ops) > opBytesMax
+}
+
+// takeOps removes and returns the unwritten op entries. putBack restores those that could not be
+// written.
+func (l *opBuffer) takeOps() []byte {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ops := l.ops
+	l.ops = nil
+	return ops
+}
+
+func (l *opBuffer) putBack(ops []byte, now message.Millis) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.ops, l.since = append(ops, l.ops...), now
+}
+
+// waiting returns the size of the unwritten op entries and the time of the oldest.
+func (l *opBuffer) waiting() (bytes int, since message.Millis) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.ops), l.since
 }

@@ -1,6 +1,8 @@
 package transaction
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
 	"strconv"
 
 	"peregrine/broker/topics"
@@ -122,15 +124,41 @@ func (h *half) immunity(otherwise message.Millis) (age message.Millis, own bool)
 	return inMillis(seconds), true
 }
 
-// endsTooLate reports whether the message's own immunity, at least timeOut, has expired. Then only
-// a response to a check may end it (rejectCommitOrRollback, code 604).
-func (h *half) endsTooLate(now, timeOut message.Millis) bool {
+// endsTooLate reports whether the message's own immunity, at least transactionTimeOut, has expired.
+// Then only a response to a check may end it (rejectCommitOrRollback, code 604).
+func (s *Service) endsTooLate(h *half) bool {
 	text := h.props.Get(message.PropertyCheckImmunitySeconds)
 	if len(text) == 0 {
 		return false
 	}
 	seconds, _ := parseNumber(text)
-	return now-h.BornTimestamp > max(inMillis(seconds), timeOut)
+	age, known := s.age(h)
+	return known && age > max(inMillis(seconds), s.settings.Load().TimeOut)
+}
+
+// age returns the time since the transaction's first half message was stored. The born time is not
+// used, because it comes from the producer's clock. The age is unknown if the clock was set back,
+// the first record has expired, or h was copied for a check and does not refer to it.
+func (s *Service) age(h *half) (age message.Millis, known bool) {
+	stored := h.StoreTimestamp
+	if n, ok := parseNumber(h.props.Get(message.PropertyTranPreparedQueueOffset)); ok {
+		q, first := s.store.LookupQueue(halfTopic, 0), message.QueueOffset(n)
+		if q == nil || first < q.Min() || first > h.QueueOffset {
+			return 0, false
+		}
+		if stored, _ = q.StoreTimeAt(first); stored < 0 {
+			return 0, false
+		}
+	} else if _, checked := h.checkTimes(); checked {
+		return 0, false
+	}
+	age = s.now() - stored
+	return max(age, 0), age >= -clockSlack
+}
+
+// topicDeleted reports whether the real topic was deleted after h was stored.
+func (s *Service) topicDeleted(h *half) bool {
+	return s.store.TopicDeletedAfter(string(h.props.Get(message.PropertyRealTopic)), h.PhyOffset)
 }
 
 // inMillis converts seconds to milliseconds, saturating on overflow.
@@ -142,11 +170,20 @@ func inMillis(seconds int64) message.Millis {
 // identity is equal for all copies of a half message. UNIQ_KEY alone would suffice for well-behaved
 // clients.
 func (h *half) identity() identity {
-	return identity{string(h.props.Get(message.PropertyUniqKey)), h.BornTimestamp, h.BodyCRC}
+	b := binary.BigEndian.AppendUint64(make([]byte, 0, 256), uint64(h.BornTimestamp))
+	b = binary.BigEndian.AppendUint32(b, h.BodyCRC)
+	for _, name := range [...]string{
+		message.PropertyUniqKey, message.PropertyProducerGroup, message.PropertyRealTopic, message.PropertyRealQueueID,
+	} {
+		b = append(append(b, h.props.Get(name)...), message.PropertySeparator)
+	}
+	sum := sha256.Sum256(b)
+	return identity(sum[:])
 }
 
-type identity struct {
-	uniqKey string
-	born    message.Millis
-	bodyCRC uint32
-}
+// identity is stored in decidedQueue, so its derivation must not change.
+type identity [16]byte
+
+// decidedQueue is the queue of the op topic that lists the transactions that were decided after
+// being discarded, one identity per message. Apache RocketMQ reads only queue 0.
+const decidedQueue = 1

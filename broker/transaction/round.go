@@ -3,6 +3,7 @@ package transaction
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"time"
 
 	"peregrine/internal/message"
@@ -16,7 +17,6 @@ type round struct {
 	halves    *store.Queue
 	begin, at message.QueueOffset
 	end       message.QueueOffset // later offsets are new messages or this round's copies
-	bits      []uint64            // bitmap of ended half messages, starting at begin
 	ops       opOrder
 	opBegin   message.QueueOffset
 	units     units
@@ -33,6 +33,7 @@ type move struct {
 	record message.Record
 	id     identity
 	kind   moveKind
+	copied bool // record is in the half queue
 }
 
 type moveKind uint8
@@ -56,7 +57,9 @@ func (s *Service) Round() (again bool) {
 	if err := s.progress.Persist(); err != nil {
 		s.logger.Error("saving the progress of transaction checks failed", "err", err)
 	}
+	s.ledger.mu.Lock()
 	s.ledger.passed(progress)
+	s.ledger.mu.Unlock()
 	s.stats.rounds.Add(1)
 	s.continued = r.early && progress > r.begin
 	return s.continued
@@ -64,14 +67,11 @@ func (s *Service) Round() (again bool) {
 
 // prepare writes all known outcomes to the op queue and then reads it.
 func (r *round) prepare() bool {
-	known := r.ledger.startRound()
 	err := r.flushOps()
 	if err == nil {
 		err = r.caughtUp(r.store.Wrote(), time.Now().Add(dispatchWait))
 	}
 	if err != nil {
-		// Without the op messages, finished transactions would be checked.
-		r.ledger.merge(known)
 		if !r.stopped() {
 			r.logger.Warn("skipping a round of transaction checks", "err", err)
 		}
@@ -80,7 +80,7 @@ func (r *round) prepare() bool {
 	if r.halves = r.store.LookupQueue(halfTopic, 0); r.halves == nil || r.halves.Gone() {
 		return false
 	}
-	r.begin = r.progressOf(halfTopic, r.halves)
+	r.begin = max(r.progressOf(halfTopic, r.halves), r.ledger.floor) // only this goroutine writes floor
 	r.at = r.begin
 	if r.cycleEnd < r.begin || !r.continued {
 		r.cycleEnd = r.halves.Max()
@@ -88,7 +88,6 @@ func (r *round) prepare() bool {
 	r.end = min(r.cycleEnd, r.halves.Max(), r.begin+windowMax)
 	r.early = r.end < r.cycleEnd
 	r.units.queue = r.halves
-	r.bits = make([]uint64, (r.end-r.begin+63)/64)
 	r.readOps()
 	return !r.stopped()
 }
@@ -142,10 +141,9 @@ func (r *round) mark(offset message.QueueOffset) message.QueueOffset {
 	if offset < r.begin || offset >= r.halves.Max() {
 		return -1
 	}
-	if offset < r.end {
-		i := offset - r.begin
-		r.bits[i/64] |= 1 << (i % 64)
-	}
+	r.ledger.mu.Lock()
+	defer r.ledger.mu.Unlock()
+	r.ledger.close(offset)
 	return offset
 }
 
@@ -156,7 +154,7 @@ func (r *round) run() (progress message.QueueOffset) {
 		if r.stopped() {
 			break
 		}
-		if r.now()-r.started > roundTimeMax || r.ledger.full() {
+		if r.now()-r.started > roundTimeMax {
 			r.early = true
 			break
 		}
@@ -179,8 +177,9 @@ func (r *round) run() (progress message.QueueOffset) {
 }
 
 func (r *round) marked(offset message.QueueOffset) bool {
-	i := offset - r.begin
-	return r.bits[i/64]>>(i%64)&1 != 0
+	r.ledger.mu.Lock()
+	defer r.ledger.mu.Unlock()
+	return r.ledger.isClosed(offset)
 }
 
 // visit decides what happens to the half message at r.at. If it returns false, the round ends
@@ -192,22 +191,22 @@ func (r *round) visit() bool {
 	}
 	m.props.Parse(m.Properties)
 	m.id = m.identity()
-	if r.ledger.hasEnded(r.at) || r.ledger.superseded(m.id, r.at) {
+	if r.topicDeleted(&m.half) {
+		r.logger.Info("dropping half message of deleted topic", m.logAttrs()...)
 		return true
 	}
-	now := r.now()
-	age := now - m.BornTimestamp
+	age, known := r.age(&m.half)
 	immunity, own := m.immunity(r.settings.Load().TimeOut)
 	times, checked := m.checkTimes()
 	switch {
 	case checked && times >= int64(r.settings.Load().CheckMax), age > r.settings.Load().ReservedTime:
 		m.kind, m.record = moveDiscard, m.discarded()
-	case own && age <= immunity:
+	case known && own && age <= immunity:
 		// Apache RocketMQ counts a check here, so a message with a long immunity is discarded
 		// unchecked.
 		m.notePrepared()
 		m.kind, m.record = moveImmune, m.renewed()
-	case !own && age >= 0 && age <= immunity:
+	case known && !checked && age <= immunity:
 		return false // the remaining messages are younger
 	default:
 		m.countCheck()
@@ -250,54 +249,70 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 		return 0, true
 	}
 	defer func() { clear(r.batch); r.batch, r.size = r.batch[:0], 0 }()
-	messages := make([]store.Message, len(r.batch))
-	for i := range r.batch {
-		messages[i].Record = r.batch[i].record
-		if r.batch[i].kind == moveDiscard {
-			if rejection := r.discardTopic(); rejection != nil {
-				r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", rejection)
-				return r.batch[0].offset, false
-			}
+	if slices.ContainsFunc(r.batch, func(m move) bool { return m.kind == moveDiscard }) {
+		if rejection := r.discardTopic(); rejection != nil {
+			r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", rejection)
+			return r.batch[0].offset, false
 		}
 	}
-	end, err := r.log.Append(messages)
-	if err != nil {
-		r.logger.Warn("transaction checks paused: copying half messages failed", "err", err)
-		return r.batch[0].offset, false
-	}
+	end, progress, ok := r.appendBatch()
 	// A producer may respond at once, so the copy must be readable first. Copies that are not
 	// confirmed in time are checked in the next round.
-	durable := r.log.Await(end) == nil
-	progress, ok = 0, true
-	for i := range r.batch {
-		m := &r.batch[i]
-		if err := messages[i].Err; err != nil {
-			if err = r.moveFailed(m, err); err != nil && ok {
-				r.logger.Warn("transaction checks paused: copying a half message failed", "offset", m.offset, "err", err)
-				progress, ok = m.offset, false
-			}
-			continue
-		}
-		switch m.kind {
-		case moveDiscard:
-			r.gaveUp(m)
-		case moveImmune:
-			r.ledger.copied(m.id, messages[i].QueueOffset)
-		case moveCheck:
-			r.ledger.copied(m.id, messages[i].QueueOffset)
-			if durable {
-				r.sendCheck(&m.half, &messages[i].Record)
+	if r.log.Await(end) == nil {
+		for i := range r.batch {
+			if m := &r.batch[i]; m.kind == moveCheck && m.copied {
+				r.sendCheck(&m.half, &m.record)
 			}
 		}
 	}
 	return progress, ok
 }
 
+// appendBatch appends the moves whose transactions are still open and returns the end of the log.
+// The other results are those of flush.
+func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffset, ok bool) {
+	r.ledger.mu.Lock()
+	defer r.ledger.mu.Unlock()
+	r.batch = slices.DeleteFunc(r.batch, func(m move) bool { return !r.ledger.isCurrent(m.id, m.offset) })
+	if len(r.batch) == 0 {
+		return 0, 0, true
+	}
+	messages := make([]store.Message, len(r.batch))
+	for i := range r.batch {
+		messages[i].Record = r.batch[i].record
+	}
+	end, err := r.log.Append(messages)
+	if err != nil {
+		r.logger.Warn("transaction checks paused: copying half messages failed", "err", err)
+		return 0, r.batch[0].offset, false
+	}
+	ok = true
+	for i := range r.batch {
+		switch m, stored := &r.batch[i], &messages[i]; {
+		case stored.Err != nil:
+			if err := r.moveFailed(m, stored.Err); err != nil && ok {
+				r.logger.Warn("transaction checks paused: copying a half message failed", "offset", m.offset, "err", err)
+				progress, ok = m.offset, false
+			}
+		case m.kind == moveDiscard:
+			r.gaveUp(m)
+		case r.topicDeleted(&m.half): // since visit, so the copy may be newer than the deletion
+			r.settle(m.id, m.offset, stored.QueueOffset, false)
+		default:
+			r.ledger.close(m.offset)
+			r.ledger.copied(m.id, stored.QueueOffset)
+			m.record, m.copied = stored.Record, true
+		}
+	}
+	return end, progress, ok
+}
+
+// gaveUp records a discard. The caller holds ledger.mu.
 func (r *round) gaveUp(m *move) {
+	r.ledger.close(m.offset)
+	r.ledger.discarded.put(m.id, false)
 	r.stats.discarded.Add(1)
-	r.logger.Warn("discarding undecided transaction", "movedTo", string(discardTopic), "offset", m.offset,
-		"topic", string(m.props.Get(message.PropertyRealTopic)),
-		"producerGroup", string(m.props.Get(message.PropertyProducerGroup)), "uniqKey", m.id.uniqKey)
+	r.logger.Warn("discarding undecided transaction", append(m.logAttrs(), "movedTo", string(discardTopic))...)
 }
 
 // moveFailed handles a copy that the store rejected. If it can never be stored, for example because

@@ -140,7 +140,8 @@ func TestBadHalfMessagesDoNotBlockChecks(t *testing.T) {
 		}
 		return nil
 	}
-	b.mustEnd(b.half("p", "ended"), commit) // gets offset 5 in its record, and 6 in the queue: such drift exists
+	b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).RaiseNext(6)
+	b.mustEnd(b.half("p", "ended"), commit)
 	for i := range 1000 {
 		b.half("p", fmt.Sprint(i))
 	}
@@ -232,8 +233,8 @@ func TestNothingThatEndedIsChecked(t *testing.T) {
 	if half != 3 || op != b.store.Queue("RMQ_SYS_TRANS_OP_HALF_TOPIC", 0).Max() {
 		t.Errorf("progress %d and %d", half, op)
 	}
-	if r := b.end("p", late, commit, false); r.Code != 0 || b.bodies("T", 1) != "[one late late]" {
-		t.Errorf("a second commit delivers again, as in Apache RocketMQ: %+v %s", r, b.bodies("T", 1))
+	if r := b.end("p", late, commit, false); r.Code != 0 || b.bodies("T", 1) != "[one late]" {
+		t.Errorf("a second commit must have no effect: %+v %s", r, b.bodies("T", 1))
 	}
 }
 

@@ -79,6 +79,7 @@ type Service struct {
 	now          func() message.Millis
 
 	ledger  *ledger
+	pending opBuffer
 	opWrite sync.Mutex // held from takeOps to the append, so that a round sees every op
 	wakeOps chan struct{}
 	stats   counters
@@ -118,35 +119,6 @@ func New(o Options) *Service {
 // Configure applies changed settings. A new interval takes effect after the next round.
 func (s *Service) Configure(settings Settings) { s.settings.Store(&settings) }
 
-// Recover finds the newest copy of each open half message. A crash can leave copies after the saved
-// progress, and a producer may end an older copy. Call it after dispatch has caught up and before
-// the first request.
-func (s *Service) Recover() {
-	q := s.store.LookupQueue(halfTopic, 0)
-	if q == nil {
-		return
-	}
-	units := units{queue: q}
-	end := q.Max()
-	var buf []byte
-	for at := max(s.progressOf(halfTopic, q), end-recoverMax); at < end; at++ {
-		u, err := units.at(at, end)
-		if err != nil || u.Hidden() {
-			continue
-		}
-		var h half
-		if buf, err = q.ReadRecord(buf[:0], at, u, &h.View); err != nil {
-			continue // the next round reports it
-		}
-		_, checked := message.GetProperty(h.Properties, message.PropertyTransactionCheckTimes)
-		_, immune := message.GetProperty(h.Properties, message.PropertyTranPreparedQueueOffset)
-		if checked || immune {
-			h.props.Parse(h.Properties)
-			s.ledger.copied(h.identity(), at)
-		}
-	}
-}
-
 // Start starts the checker and the op writer.
 func (s *Service) Start() {
 	s.done.Add(2)
@@ -180,9 +152,9 @@ func (s *Service) Stats() Stats {
 	if q := s.store.LookupQueue(halfTopic, 0); q != nil {
 		out.Pending = max(0, int64(q.Max()-s.progressOf(halfTopic, q)))
 	}
-	s.ledger.mu.Lock()
-	defer s.ledger.mu.Unlock()
-	out.EndsForgotten, out.OpBytes = s.ledger.lost, len(s.ledger.ops)
+	s.pending.mu.Lock()
+	defer s.pending.mu.Unlock()
+	out.EndsForgotten, out.OpBytes = s.pending.lost, len(s.pending.ops)
 	return out
 }
 
@@ -217,7 +189,7 @@ func (s *Service) writeOps() {
 		case <-s.wakeOps:
 		case <-timer.C:
 		}
-		bytes, since := s.ledger.waiting()
+		bytes, since := s.pending.waiting()
 		if bytes == 0 {
 			continue
 		}
@@ -243,19 +215,20 @@ func (s *Service) wakeOpWriter() {
 func (s *Service) flushOps() error {
 	s.opWrite.Lock()
 	defer s.opWrite.Unlock()
-	for ops := s.ledger.takeOps(); len(ops) > 0; {
+	for ops := s.pending.takeOps(); len(ops) > 0; {
 		body, rest := splitOps(ops, s.settings.Load().OpBytesMax)
-		now := s.now()
-		m := store.Message{Record: message.Record{Topic: opTopic, Body: body, BodyCRC: message.BodyCRC(body), Properties: opProperties,
-			BornTimestamp: now}}
-		m.BornHost = s.host
-		if err := s.log.Send(&m, false); err != nil {
-			s.ledger.putBack(ops, now)
+		if err := s.appendOpMessage(0, body); err != nil {
+			s.pending.putBack(ops, s.now())
 			return errors.Join(errOpNotWritten, err)
 		}
 		ops = rest
 	}
 	return nil
+}
+
+func (s *Service) appendOpMessage(queue message.QueueID, body []byte) error {
+	return s.log.Send(&store.Message{Record: message.Record{Topic: opTopic, QueueID: queue, Body: body, BodyCRC: message.BodyCRC(body),
+		Properties: opProperties, BornTimestamp: s.now(), BornHost: s.host}}, false)
 }
 
 var errOpNotWritten = errors.New("transaction: op message not written")
