@@ -154,7 +154,7 @@ func (b *Broker) openTables(o Options) (err error) {
 		return err
 	}
 	if b.offsets, err = offsets.Open(offsets.Options{FS: o.FS, Path: filepath.Join(dir, "consumerOffset.json"), Logger: b.logger,
-		Now: now}); err != nil {
+		Now: now, VersionStep: cfg.ConsumerOffsetUpdateVersionStep}); err != nil {
 		return err
 	}
 	b.stats = stats.New(now())

@@ -171,7 +171,6 @@ func TestCompressedBodiesAreUntouched(t *testing.T) {
 		for _, kind := range []int32{0, message.SysFlagCompressionZLIB, message.SysFlagCompressionLZ4, message.SysFlagCompressionZSTD} {
 			for _, more := range []int32{0, message.SysFlagCompressed,
 				message.SysFlagCompressed | message.SysFlagMultiTags | message.SysFlagNeedUnwrap,
-				message.SysFlagCompressed | message.SysFlagInnerBatch,
 				message.SysFlagCompressed | message.SysFlagBornHostV6 | message.SysFlagStoreHostV6} {
 				for _, size := range []int{100, 5 << 10, 1 << 20} {
 					body := make([]byte, size)

@@ -91,8 +91,8 @@ topicRoute -t {t}
 var unorderedCommands = []string{"topicList", "consumerProgress", "brokerConsumeStats", "statsAll", "resetOffsetByTime",
 	"skipAccumulatedMessage"}
 
-// differentStatus matches the brokerStatus lines that peregrine omits: thread pool capacities and
-// put and get latencies.
+// differentStatus matches the brokerStatus lines that peregrine omits or defines differently:
+// thread pool capacities and put and get latencies.
 var differentStatus = regexp.MustCompile(
 	`ThreadPoolQueueCapacity$|^(getMessageEntireTimeMax|putLatency99|putLatency999|putMessageDistributeTime|putMessageEntireTimeMax)$`)
 
@@ -350,7 +350,7 @@ func diffStatus(ours, theirs string) (found problems) {
 		}
 	}
 	for name := range o {
-		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") {
+		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && name != "brokerVersion" { // as in 4.9
 			found.addf("%s is not in Apache's output", name)
 		}
 	}

@@ -17,6 +17,9 @@ import (
 // ListBytesMax bounds the text of a list of changes, which arrives in a request header.
 const ListBytesMax = 64 << 10
 
+// valueBytesMax bounds a stored value.
+const valueBytesMax = 1024
+
 // Definition is one attribute.
 type Definition struct {
 	Changeable bool // may be changed after the topic or group was created
@@ -147,6 +150,9 @@ func (s Set) Alter(create bool, current, changes map[string]string) (map[string]
 			}
 			if !create && !definition.Changeable {
 				return nil, fmt.Errorf("attempt to update an unchangeable attribute. key: %s", key)
+			}
+			if len(changes[signed]) > valueBytesMax {
+				return nil, fmt.Errorf("value is longer than %d bytes. key: %s", valueBytesMax, key)
 			}
 			if err := definition.verify(changes[signed]); err != nil {
 				return nil, err

@@ -12,6 +12,7 @@
 package clients
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -20,6 +21,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/filter"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -37,6 +39,9 @@ type Options struct {
 	RealTime bool
 	// ExpiredAfter is channelExpiredTimeout in ms; 0 means the default of 120 s.
 	ExpiredAfter message.Millis
+	// BytesMax bounds the memory of the registry. Above it, the connection that holds the most is
+	// closed. 0 selects three quarters of the budget for clients.
+	BytesMax int64
 }
 
 // Client is one connection that sent a heartbeat.
@@ -57,14 +62,15 @@ type Registry struct {
 	resubscribed func(topic string)
 	realTime     atomic.Bool
 	expiry       message.Millis
+	bytesMax     int64
 
-	change        sync.Mutex // guards the fields below and the member tables of groups
-	producers     map[string]map[ConnID]*Client
-	producerIDs   map[string]*Client // by client id; the most recent connection wins
-	connections   map[ConnID]*membership
-	registrations int
-	pending       map[string]bool // groups to notify at the next scan
-	full          warning
+	change      sync.Mutex // guards the fields below and the member tables of groups
+	producers   map[string]map[ConnID]*Client
+	producerIDs map[string]*Client // by client id; the most recent connection wins
+	connections map[ConnID]*membership
+	bytes       int64           // sum over connections
+	pending     map[string]bool // groups to notify at the next scan
+	full        warning
 
 	mu        sync.RWMutex // guards consumers
 	consumers map[string]*ConsumerGroup
@@ -73,6 +79,10 @@ type Registry struct {
 // membership lists the groups of one connection.
 type membership struct {
 	consumers, producers map[string]bool
+	producerIDs          map[string]int // number of its producer groups with each client id
+	peer                 Peer
+	remote               netip.AddrPort
+	bytes                int64
 }
 
 // ConsumerGroup is the live state of a group with at least one member. Its exported methods read
@@ -84,13 +94,19 @@ type ConsumerGroup struct {
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
-	fingerprint int32 // from V2 heartbeats; 0 if none was seen
-	conflict    warning
+	fingerprint int32             // from V2 heartbeats; 0 if none was seen
+	authors     map[string]ConnID // by topic, the connection whose subscription is in effect
+	// bytes is the memory of the group and its subscriptions. It counts for the member chargedTo.
+	bytes     int64
+	chargedTo ConnID
+
+	conflict, duplicateID warning
 }
 
 type member struct {
 	Client
-	declared string // canonical text of its latest subscriptions; empty until it sends some
+	declared string // declaration of its latest subscriptions; empty until it sends some
+	retries  bool   // it also subscribes to the group's retry topic, as push consumers do
 }
 
 // GroupSettings are the group-wide fields of the latest heartbeat.
@@ -108,6 +124,7 @@ func NewRegistry(o Options) *Registry {
 	}
 	r := &Registry{
 		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
+		bytesMax:  cmp.Or(o.BytesMax, budget.Process().Clients/4*3),
 		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string]*Client), connections: make(map[ConnID]*membership),
 		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
 	}

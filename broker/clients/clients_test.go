@@ -114,8 +114,8 @@ func TestMembersAreNotifiedOfChanges(t *testing.T) {
 		t.Errorf("the newer expression was ignored: %+v", s)
 	}
 	r.Heartbeat(beat(p.client(1, "a", 4), consumer("g", subscription("T", "B", 1))))
-	if s := r.LookupGroup([]byte("g")).Subscription([]byte("T")); s.SubString != "A" {
-		t.Errorf("an older expression was applied: %+v", s)
+	if s := r.LookupGroup([]byte("g")).Subscription([]byte("T")); s.SubString != "B" {
+		t.Errorf("the expression was ignored after the clock stepped back: %+v", s)
 	}
 	check("an older expression")
 	r.Heartbeat(beat(p.client(2, "a", 5), consumer("g", subscription("T", "A", 2))))
@@ -135,8 +135,8 @@ func TestMembersAreNotifiedOfChanges(t *testing.T) {
 	check("a connection ends", 3)
 	r.ConnClosed(p.client(3, "b", 0).Conn)
 	check("the last one goes")
-	if r.LookupGroup([]byte("g")) != nil || len(r.ConsumerIDs("g")) != 0 || r.registrations != 0 {
-		t.Errorf("something is left: %d registrations", r.registrations)
+	if r.LookupGroup([]byte("g")) != nil || len(r.ConsumerIDs("g")) != 0 || r.bytes != 0 {
+		t.Errorf("something is left: %d bytes", r.bytes)
 	}
 }
 
@@ -276,8 +276,8 @@ func TestHostileHeartbeatsAreBounded(t *testing.T) {
 		b.Producers = append(b.Producers, fmt.Sprint("p", i))
 	}
 	r.Heartbeat(b)
-	if r.registrations != GroupsPerConnectionMax {
-		t.Errorf("%d registrations", r.registrations)
+	if n := len(r.consumers) + len(r.producers); n != GroupsPerConnectionMax {
+		t.Errorf("%d groups", n)
 	}
 	many := consumer("c0")
 	for i := range 2 * TopicsPerGroupMax {
@@ -288,13 +288,8 @@ func TestHostileHeartbeatsAreBounded(t *testing.T) {
 		t.Errorf("%d topics", n)
 	}
 	r.ConnClosed(p.client(1, "", 0).Conn)
-	if r.registrations != 0 || len(r.consumers)+len(r.producers)+len(r.connections) != 0 {
-		t.Errorf("%d registrations are left", r.registrations)
-	}
-	r.registrations = RegistrationsMax
-	r.Heartbeat(beat(p.client(2, "b", 3), consumer("g")))
-	if r.LookupGroup([]byte("g")) != nil {
-		t.Error("one registration too many")
+	if r.bytes != 0 || len(r.consumers)+len(r.producers)+len(r.connections) != 0 {
+		t.Errorf("%d bytes are left", r.bytes)
 	}
 }
 
@@ -345,9 +340,9 @@ func TestConcurrentUse(t *testing.T) {
 	}
 	wg.Wait()
 	consumers, producers, connections := r.Counts()
-	if consumers+producers+connections+r.registrations != 0 {
-		t.Errorf("left: %d consumer groups, %d producer groups, %d connections, %d registrations",
-			consumers, producers, connections, r.registrations)
+	if consumers+producers+connections+int(r.bytes) != 0 {
+		t.Errorf("left: %d consumer groups, %d producer groups, %d connections, %d bytes",
+			consumers, producers, connections, r.bytes)
 	}
 }
 
@@ -492,4 +487,56 @@ func TestModel(t *testing.T) {
 			},
 		})
 	})
+}
+
+func TestLargestConnectionIsEvicted(t *testing.T) {
+	p, r := &fakePeers{}, registry()
+	r.Heartbeat(beat(p.client(1, "large", 1), consumer("g", subscription("T", strings.Repeat("x", 50_000), 1))))
+	r.bytesMax = r.bytes
+	r.Heartbeat(beat(p.client(2, "small", 1), consumer("h", subscription("T", "*", 1))))
+	if !slices.Equal(p.closed, []ConnID{1}) || r.find("g") != nil || r.find("h") == nil {
+		t.Errorf("closed %v", p.closed)
+	}
+}
+
+func TestChangingClientIDsLeaveNothing(t *testing.T) {
+	p, r := &fakePeers{}, registry()
+	for i := range 100 {
+		r.Heartbeat(&Heartbeat{Client: p.client(1, fmt.Sprint(i), 1), Producers: []string{fmt.Sprint(i % 3)}})
+	}
+	open := len(r.producerIDs)
+	if r.ConnClosed(1); open != 3 || len(r.producerIDs) != 0 || r.bytes != 0 {
+		t.Errorf("%d ids while open, then %d ids and %d bytes", open, len(r.producerIDs), r.bytes)
+	}
+}
+
+func TestOlderVersionOfAnotherMemberWaitsForTheFirstToLeave(t *testing.T) {
+	p, r := &fakePeers{}, registry()
+	r.Heartbeat(beat(p.client(1, "a", 1), consumer("g", subscription("T", "A", 2000))))
+	for _, want := range []string{"A", "B"} {
+		r.Heartbeat(beat(p.client(2, "b", 1), consumer("g", subscription("T", "B", 1000))))
+		if got := r.find("g").Subscriptions()["T"].SubString; got != want {
+			t.Errorf("expression %s, want %s", got, want)
+		}
+		r.ConnClosed(1)
+	}
+}
+
+func TestDuplicateIDsAndMixedConsumersAreLogged(t *testing.T) {
+	var log strings.Builder
+	p, r := &fakePeers{}, registry()
+	r.logger = slog.New(slog.NewTextHandler(&log, nil))
+	second := p.client(2, "id", 1)
+	second.Remote = netip.MustParseAddrPort("10.0.0.2:1000")
+	for range 3 {
+		r.Heartbeat(beat(p.client(1, "id", 1), consumer("g", subscription("T", "*", 1), subscription("%RETRY%g", "*", 1))))
+		r.Heartbeat(beat(second, consumer("g", subscription("T", "*", 1))))
+	}
+	for part, want := range map[string]int{
+		"group=g client=id remote=10.0.0.2:1000 otherRemote=10.0.0.1:1000": 1, "are mixed": 1, "subscribe differently": 0,
+	} {
+		if strings.Count(log.String(), part) != want {
+			t.Errorf("want %d of %q in %s", want, part, &log)
+		}
+	}
 }

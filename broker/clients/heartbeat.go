@@ -1,6 +1,8 @@
 package clients
 
 import (
+	"fmt"
+	"hash/crc32"
 	"slices"
 	"strings"
 
@@ -26,7 +28,7 @@ type Heartbeat struct {
 // RocketMQ does not report it, and the group then pulls nothing.
 func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 	if len(b.Client.ID) > ClientIDBytesMax {
-		b.Client.ID = b.Client.ID[:ClientIDBytesMax]
+		b.Client.ID = strings.Clone(b.Client.ID[:ClientIDBytesMax])
 	}
 	var changed, resubscribed []string
 	v2 := b.Fingerprint != 0
@@ -45,6 +47,9 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 		} else if len(*g.subscriptions.Load()) == 0 {
 			subscriptionChanged = true
 		}
+		if !(v2 && b.WithoutSub) || g.bytes == 0 {
+			r.chargeGroup(g, b.Client.Conn)
+		}
 		if v2 {
 			subscriptionChanged = subscriptionChanged || g.fingerprint != 0 && g.fingerprint != b.Fingerprint
 			g.fingerprint = b.Fingerprint
@@ -56,10 +61,15 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 	for _, group := range b.Producers {
 		r.joinProducers(b, group)
 	}
+	evicted, left := r.evict()
 	r.change.Unlock()
-	r.notifyGroups(changed)
+	for _, peer := range evicted {
+		peer.Close("registrations exceed the memory budget")
+	}
+	r.notifyGroups(append(changed, left...))
 	if r.resubscribed != nil {
-		for _, topic := range resubscribed {
+		slices.Sort(resubscribed)
+		for _, topic := range slices.Compact(resubscribed) {
 			r.resubscribed(topic)
 		}
 	}
@@ -85,6 +95,12 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 		known = &member{}
 		g.members[b.Client.Conn] = known
 		isNew = true
+	} else {
+		r.charge(known.Conn, -memberSize(g.name, &known.Client))
+	}
+	r.charge(b.Client.Conn, memberSize(g.name, &b.Client))
+	if known.ID != b.Client.ID {
+		r.warnOnDuplicateID(g, &b.Client)
 	}
 	known.Client = b.Client
 	g.settings.Store(&GroupSettings{ConsumeType: data.ConsumeType, MessageModel: canonicalModel(data.MessageModel),
@@ -117,8 +133,12 @@ func (r *Registry) joinProducers(b *Heartbeat, group string) {
 			clients = make(map[ConnID]*Client)
 			r.producers[group] = clients
 		}
+	} else {
+		r.releaseProducer(group, clients[b.Client.Conn])
 	}
 	client := b.Client
+	r.charge(client.Conn, memberSize(group, &client))
+	r.connections[client.Conn].producerIDs[client.ID]++
 	clients[b.Client.Conn] = &client
 	r.producerIDs[client.ID] = &client
 }
@@ -130,15 +150,16 @@ func (r *Registry) admit(b *Heartbeat, group string, producer bool) bool {
 	if m != nil {
 		groups = len(m.consumers) + len(m.producers)
 	}
-	if r.registrations >= RegistrationsMax || groups >= GroupsPerConnectionMax {
+	if groups >= GroupsPerConnectionMax {
 		if suppressed, write := r.full.due(b.Client.LastSeen); write {
 			r.logger.Warn("client not registered: too many registrations", "client", b.Client.ID, "remote", b.Client.Remote,
-				"group", group, "registrations", r.registrations, "connectionGroups", groups, "suppressed", suppressed)
+				"group", group, "connectionGroups", groups, "suppressed", suppressed)
 		}
 		return false
 	}
 	if m == nil {
-		m = &membership{consumers: make(map[string]bool), producers: make(map[string]bool)}
+		m = &membership{consumers: make(map[string]bool), producers: make(map[string]bool), producerIDs: make(map[string]int),
+			peer: b.Client.Peer, remote: b.Client.Remote}
 		r.connections[b.Client.Conn] = m
 	}
 	if producer {
@@ -146,12 +167,13 @@ func (r *Registry) admit(b *Heartbeat, group string, producer bool) bool {
 	} else {
 		m.consumers[group] = true
 	}
-	r.registrations++
 	return true
 }
 
 // subscribe replaces the group's subscriptions with those in the heartbeat. An existing
-// subscription is replaced only by a newer version. It returns whether the set of topics changed,
+// subscription is replaced by a newer version. Versions are client clocks, which can step back, so
+// any different expression replaces one that came from the same connection or a former member.
+// It returns whether the set of topics changed,
 // and the topics whose expression changed. As observed on 5.5.0, only the former triggers a
 // rebalance.
 func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Client) (changed bool, rewritten []string) {
@@ -161,25 +183,31 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 		wanted = wanted[:TopicsPerGroupMax]
 	}
 	fresh := make(map[string]*filter.Subscription, len(wanted))
+	authors := make(map[string]ConnID, len(wanted))
 	replaced := false
 	for i := range wanted {
 		s := &wanted[i]
-		had := old[s.Topic]
+		had, author := old[s.Topic], g.authors[s.Topic]
+		own := author == from.Conn || g.members[author] == nil
 		if duplicate := fresh[s.Topic]; duplicate != nil {
-			had = duplicate
+			had, author, own = duplicate, authors[s.Topic], false
 		}
+		authors[s.Topic] = from.Conn
 		switch {
 		case had == nil:
 			fresh[s.Topic] = filter.NewSubscription(*s)
 			changed = true
-		case s.SubVersion > had.SubVersion:
+		case s.SubVersion > had.SubVersion, own && (s.SubString != had.SubString || s.ExpressionType != had.ExpressionType):
 			fresh[s.Topic] = filter.NewSubscription(*s)
+			fresh[s.Topic].SubVersion = max(s.SubVersion, had.SubVersion) // pulls may carry either
 			replaced = true
 			if s.SubString != had.SubString {
 				rewritten = append(rewritten, s.Topic)
 			}
 		default:
-			fresh[s.Topic] = had
+			if fresh[s.Topic] = had; !own {
+				authors[s.Topic] = author
+			}
 		}
 	}
 	for topic := range old {
@@ -187,6 +215,7 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 			changed = true
 		}
 	}
+	g.authors = authors
 	if changed || replaced {
 		g.subscriptions.Store(&fresh)
 	}
@@ -197,29 +226,65 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 // warnOnConflict logs a warning if two members have different subscriptions. That is allowed, but
 // the group silently loses messages.
 func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionData, from *Client) {
-	declared := declaration(wanted)
-	g.members[from.Conn].declared = declared
+	m := g.members[from.Conn]
+	m.declared, m.retries = declaration(g.name, wanted)
+	var mixed *member
+	for _, other := range g.members {
+		switch {
+		case other.declared == "":
+		case other.declared != m.declared:
+			if suppressed, write := g.conflict.due(from.LastSeen); write {
+				r.logger.Warn("members of a consumer group subscribe differently and may lose messages",
+					"group", g.name, "client", from.ID, "subscribes", names.Quote(m.declared), "other", other.ID,
+					"otherSubscribes", names.Quote(other.declared), "suppressed", suppressed)
+			}
+			return
+		case other.retries != m.retries:
+			mixed = other
+		}
+	}
+	if mixed == nil {
+		return
+	}
+	if suppressed, write := g.conflict.due(from.LastSeen); write {
+		r.logger.Warn("push and pull consumers are mixed in a group; retries may not be delivered", "group", g.name,
+			"client", from.ID, "other", mixed.ID, "suppressed", suppressed, "hint", "give the pull consumers their own group")
+	}
+}
+
+// warnOnDuplicateID logs a warning if another member has the client's id. Both then take the same
+// queues, and others get no consumer.
+func (r *Registry) warnOnDuplicateID(g *ConsumerGroup, c *Client) {
 	for conn, other := range g.members {
-		if conn == from.Conn || other.declared == "" || other.declared == declared {
+		if conn == c.Conn || other.ID != c.ID {
 			continue
 		}
-		if suppressed, write := g.conflict.due(from.LastSeen); write {
-			r.logger.Warn("members of a consumer group subscribe differently and may lose messages",
-				"group", g.name, "client", from.ID, "subscribes", names.Quote(declared), "other", other.ID,
-				"otherSubscribes", names.Quote(other.declared),
-				"suppressed", suppressed)
+		if suppressed, write := g.duplicateID.due(c.LastSeen); write {
+			r.logger.Warn("two members of a consumer group have the same client id", "group", g.name, "client", c.ID,
+				"remote", c.Remote, "otherRemote", other.Remote, "suppressed", suppressed,
+				"hint", "unless the client has just reconnected, give each process its own instanceName")
 		}
 		return
 	}
 }
 
-func declaration(wanted []wire.SubscriptionData) string {
-	parts := make([]string, len(wanted))
+// declaration returns a short text that is equal for equal subscriptions. It omits the group's
+// retry topic, and reports whether that is among them.
+func declaration(group string, wanted []wire.SubscriptionData) (text string, retries bool) {
+	var parts []string
+	retryTopic := "%RETRY%" + group
 	for i := range wanted {
-		parts[i] = wanted[i].Topic + ":" + wanted[i].SubString
+		if wanted[i].Topic == retryTopic {
+			retries = true
+		} else {
+			parts = append(parts, wanted[i].Topic+":"+wanted[i].SubString)
+		}
 	}
 	slices.Sort(parts)
-	return strings.Join(parts, "; ") + "."
+	if text = strings.Join(parts, "; ") + "."; len(text) > declarationBytesMax {
+		text = fmt.Sprintf("%s… (%08x)", text[:declarationBytesMax], crc32.ChecksumIEEE([]byte(text)))
+	}
+	return text, retries
 }
 
 // Conflict is a group whose members subscribe differently, and how many different subscriptions

@@ -21,8 +21,14 @@ func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) 
 
 // ConnClosed removes a connection from all its groups and notifies the remaining members.
 func (r *Registry) ConnClosed(conn ConnID) {
-	var changed []string
 	r.change.Lock()
+	changed := r.leaveAll(conn)
+	r.change.Unlock()
+	r.notifyGroups(changed)
+}
+
+// leaveAll removes a connection and returns the groups to notify. The caller holds change.
+func (r *Registry) leaveAll(conn ConnID) (changed []string) {
 	if m := r.connections[conn]; m != nil {
 		for group := range m.producers {
 			r.leaveProducers(conn, m, group)
@@ -34,8 +40,7 @@ func (r *Registry) ConnClosed(conn ConnID) {
 		}
 		r.forget(conn, m)
 	}
-	r.change.Unlock()
-	r.notifyGroups(changed)
+	return changed
 }
 
 // Scan removes and disconnects members whose last heartbeat is too old. As in Apache RocketMQ, the
@@ -78,12 +83,17 @@ func (r *Registry) Scan(now message.Millis) {
 // leave removes a consumer. It returns whether others remain. The caller holds change.
 func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain bool) {
 	delete(m.consumers, group)
-	r.registrations--
 	g := r.find(group)
+	r.charge(conn, -memberSize(group, &g.members[conn].Client))
 	delete(g.members, conn)
-	if len(g.members) > 0 {
+	for other := range g.members {
+		if g.chargedTo == conn {
+			r.chargeGroup(g, other)
+		}
 		return true
 	}
+	r.charge(conn, -g.bytes)
+	delete(r.pending, group)
 	r.mu.Lock()
 	delete(r.consumers, group)
 	r.mu.Unlock()
@@ -92,13 +102,24 @@ func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain
 
 func (r *Registry) leaveProducers(conn ConnID, m *membership, group string) {
 	delete(m.producers, group)
-	r.registrations--
-	if c := r.producerIDs[r.producers[group][conn].ID]; len(m.producers) == 0 && c != nil && c.Conn == conn {
-		delete(r.producerIDs, c.ID)
-	}
+	r.releaseProducer(group, r.producers[group][conn])
 	delete(r.producers[group], conn)
 	if len(r.producers[group]) == 0 {
 		delete(r.producers, group)
+	}
+}
+
+// releaseProducer releases the memory and the client id of a registration that is being replaced or
+// removed.
+func (r *Registry) releaseProducer(group string, c *Client) {
+	r.charge(c.Conn, -memberSize(group, c))
+	ids := r.connections[c.Conn].producerIDs
+	if ids[c.ID]--; ids[c.ID] > 0 {
+		return
+	}
+	delete(ids, c.ID)
+	if latest := r.producerIDs[c.ID]; latest != nil && latest.Conn == c.Conn {
+		delete(r.producerIDs, c.ID)
 	}
 }
 

@@ -11,10 +11,13 @@ const (
 	expiredAfter message.Millis = 120_000
 	// ScanEvery is how often Scan should be called.
 	ScanEvery = 10 * time.Second
-	// RegistrationsMax bounds the (connection, group) pairs of consumers and producers together.
-	// Each costs about 300 bytes, and clients choose the names. Above the limit, heartbeats succeed
-	// but register nothing new.
-	RegistrationsMax = 1_000_000
+	// These estimate the memory, without text, of a connection's membership in a group, a consumer
+	// group, a subscription and one of its tags.
+	memberBytes, groupBytes, subscriptionBytes, tagBytes = 700, 800, 256, 32
+	// nameBytesMax bounds the names and modes in a heartbeat.
+	nameBytesMax = 1024
+	// declarationBytesMax is how much of a member's subscriptions is kept for warnings.
+	declarationBytesMax = 200
 	// GroupsPerConnectionMax bounds the groups of one connection. A client rarely has more than a
 	// few dozen.
 	GroupsPerConnectionMax = 4096

@@ -203,7 +203,7 @@ func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *w
 // inlineFilter compiles the expression in the request.
 func (s *Service) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Error) {
 	if len(h.ExpressionType) > 0 && string(h.ExpressionType) != filter.ExpressionTag {
-		return nil, noPropertyFilter(names.Quote(string(h.ExpressionType)))
+		return nil, filter.Unsupported(names.Quote(string(h.ExpressionType)))
 	}
 	f, err := s.filters.Tags(h.Subscription)
 	if err == wire.ErrSubscriptionSize {
@@ -239,14 +239,9 @@ func (s *Service) heartbeatFilter(
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
 	}
 	if !filter.IsTag(subscription.ExpressionType) {
-		return nil, 0, noPropertyFilter(subscription.ExpressionType)
+		return nil, 0, filter.Unsupported(subscription.ExpressionType)
 	}
 	return &subscription.Matcher, 0, nil
-}
-
-// noPropertyFilter returns Apache RocketMQ's error for enablePropertyFilter=false, its default.
-func noPropertyFilter(expressionType string) *wire.Error {
-	return wire.NewError(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType)
 }
 
 // suspendOf returns how long the pull may be held.

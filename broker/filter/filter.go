@@ -21,6 +21,13 @@ func IsTag(expressionType string) bool {
 	return expressionType == "" || expressionType == ExpressionTag
 }
 
+// Unsupported returns the error for an expression type other than TAG. It starts with Apache
+// RocketMQ's remark for enablePropertyFilter=false, its default.
+func Unsupported(expressionType string) *wire.Error {
+	return wire.NewError(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType+
+		": property filters are not implemented in this version of peregrine, even with enablePropertyFilter; subscribe by tag")
+}
+
 // scanMax is the largest number of codes that is searched linearly.
 const scanMax = 12
 

@@ -1,6 +1,10 @@
 package groups
 
 import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"strings"
@@ -44,15 +48,14 @@ func (t *Table) UpdateAll(configs []wire.SubscriptionGroupConfig) *wire.Error {
 }
 
 func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, rejection *wire.Error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	t.admin.Lock()
+	defer t.admin.Unlock()
 	var result []wire.SubscriptionGroupConfig
-	added := 0
-	for _, config := range configs {
-		current := t.byName[config.GroupName]
+	var added int64
+	for _, config := range names.LastOfEach(configs, func(c wire.SubscriptionGroupConfig) string { return c.GroupName }) {
+		current := t.Find(config.GroupName)
 		// An existing group may have a name that is too long for a new one.
 		if current == nil {
-			added++
 			if rejection := CheckName(config.GroupName); rejection != nil {
 				return false, rejection
 			}
@@ -60,64 +63,119 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 		var attributes map[string]string
 		if current != nil {
 			attributes = current.Config().Attributes
+			added -= sizeOf(current.Config())
 		}
 		var err error
 		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
-			return false, wire.NewError(wire.ResponseSystemError, err.Error())
+			return false, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
+		if err := checkStorable(&config); err != nil {
+			return false, wire.NewError(wire.ResponseInvalidParameter, "group "+config.GroupName+": "+err.Error())
+		}
+		added += sizeOf(&config)
 		if current == nil || !reflect.DeepEqual(*current.Config(), config) {
 			result = append(result, config)
 		}
 	}
-	if len(t.byName)+added > CountMax {
-		return false, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full")
+	if !t.fits(added) {
+		return false, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")
 	}
 	for _, config := range result {
+		t.mu.Lock()
 		t.insert(config, nil)
+		t.mu.Unlock()
 	}
 	if len(result) == 0 {
 		return false, nil
 	}
-	t.bumpLocked()
+	t.bump()
 	return true, nil
+}
+
+func (t *Table) bump() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.bumpLocked()
+}
+
+// checkStorable rejects settings that this broker or Apache RocketMQ might not load again.
+func checkStorable(config *wire.SubscriptionGroupConfig) error {
+	policy := &config.GroupRetryPolicy
+	switch text := wire.EncodeBody(config); {
+	case len(text) > configBytesMax:
+		return fmt.Errorf("the settings have %d bytes, at most %d are allowed", len(text), configBytesMax)
+	case bytes.Contains(text, []byte(`"$ref"`)):
+		return errors.New("the text $ref is reserved")
+	case policy.Type != "" && policy.Type != "CUSTOMIZED" && policy.Type != "EXPONENTIAL":
+		return errors.New("the type of groupRetryPolicy must be CUSTOMIZED or EXPONENTIAL")
+	case !isObjectOf[[]int64](policy.CustomizedRetryPolicy) || !isObjectOf[int64](policy.ExponentialRetryPolicy):
+		return errors.New("the parameters of groupRetryPolicy must be integers")
+	}
+	return nil
+}
+
+// isObjectOf reports whether text is absent, or an object with plain keys and values of type T.
+func isObjectOf[T any](text json.RawMessage) bool {
+	var object map[string]T
+	if len(text) > 0 && json.Unmarshal(text, &object) != nil {
+		return false
+	}
+	for key := range object {
+		if !names.Legal(key) {
+			return false
+		}
+	}
+	return true
 }
 
 // Delete removes a group, if it exists.
 func (t *Table) Delete(name string) {
-	t.mu.Lock()
-	_, there := t.byName[name]
-	if there {
+	t.admin.Lock()
+	g := t.Find(name)
+	if g != nil {
+		t.mu.Lock()
 		delete(t.byName, name)
+		t.mu.Unlock()
+		t.bytes.Add(-sizeOf(g.Config()))
 		if (*t.forbidden.Load())[name] != nil {
-			t.setForbiddenLocked(name, nil)
+			t.setForbidden(name, nil)
 		}
-		t.bumpLocked()
+		t.bump()
 	}
-	t.mu.Unlock()
-	if there {
+	t.admin.Unlock()
+	if g != nil {
 		t.logger.Info("subscription group deleted", "group", name)
 		t.persist()
 	}
 }
 
-// SetReadForbidden forbids or allows a group's pulls from a topic.
+// CheckReference validates a group name that is about to be stored. The group need not exist, but
+// one that does may have any name.
+func (t *Table) CheckReference(name string) *wire.Error {
+	if t.Find(name) != nil {
+		return nil
+	}
+	return CheckName(name)
+}
+
+// SetReadForbidden forbids or allows a group's pulls from a topic. The caller validates the names.
 func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Error {
-	t.mu.Lock()
+	t.admin.Lock()
 	current := (*t.forbidden.Load())[group]
 	bits := current[topic] &^ readForbiddenBit
 	if forbid {
 		bits |= readForbiddenBit
 	}
 	if bits == current[topic] {
-		t.mu.Unlock()
+		t.admin.Unlock()
 		return nil
 	}
 	pairs := 0
 	for _, topics := range *t.forbidden.Load() {
 		pairs += len(topics)
 	}
-	if pairs >= forbiddenMax && forbid {
-		t.mu.Unlock()
+	if forbid && (pairs >= forbiddenMax || !t.fits(forbiddenSize(group, map[string]int32{topic: bits}))) {
+		t.admin.Unlock()
 		return wire.NewError(wire.ResponseSystemError, "the forbidden table is full")
 	}
 	topics := maps.Clone(current)
@@ -128,15 +186,17 @@ func (t *Table) SetReadForbidden(group, topic string, forbid bool) *wire.Error {
 	if bits == 0 {
 		delete(topics, topic)
 	}
-	t.setForbiddenLocked(group, topics)
-	t.bumpLocked()
-	t.mu.Unlock()
+	t.setForbidden(group, topics)
+	t.bump()
+	t.admin.Unlock()
 	t.persist()
 	return nil
 }
 
-func (t *Table) setForbiddenLocked(group string, topics map[string]int32) {
+// setForbidden replaces the entries of a group. The caller holds admin.
+func (t *Table) setForbidden(group string, topics map[string]int32) {
 	all := maps.Clone(*t.forbidden.Load())
+	t.bytes.Add(forbiddenSize(group, topics) - forbiddenSize(group, all[group]))
 	all[group] = topics
 	if len(topics) == 0 {
 		delete(all, group)

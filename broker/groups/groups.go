@@ -8,6 +8,7 @@
 package groups
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 
 	"peregrine/broker/attribute"
 	"peregrine/broker/statefile"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
@@ -46,6 +48,9 @@ type Options struct {
 	Now    func() message.Millis
 	// AutoCreate is autoCreateSubscriptionGroup, AutoCreateSystem enableCreateSysGroup.
 	AutoCreate, AutoCreateSystem bool
+	// BytesMax bounds the memory to which requests can grow the table. The file is loaded whatever
+	// its size. 0 selects the budget of the process.
+	BytesMax int64
 }
 
 // Table holds the subscription groups of a broker.
@@ -59,7 +64,12 @@ type Table struct {
 	attributes attribute.Set
 
 	generation atomic.Uint64                               // incremented by every change
-	forbidden  atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under mu
+	forbidden  atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under admin
+
+	bytes    atomic.Int64 // estimated memory
+	bytesMax int64
+	warned   atomic.Int64 // minute of the last warning about bytesMax
+	admin    sync.Mutex   // serializes administrative changes, which take mu only to publish; before mu
 
 	mu      sync.RWMutex // guards the fields below
 	byName  map[string]*Group
@@ -111,7 +121,7 @@ type content struct {
 func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		file: statefile.New(o.FS, o.Path, o.Logger), logger: o.Logger, now: o.Now, autoSystem: o.AutoCreateSystem,
-		attributes: attribute.GroupSet(), byName: make(map[string]*Group),
+		attributes: attribute.GroupSet(), byName: make(map[string]*Group), bytesMax: cmp.Or(o.BytesMax, budget.Process().Metadata),
 	}
 	t.autoCreate.Store(o.AutoCreate)
 	var loaded content
@@ -131,6 +141,9 @@ func Open(o Options) (_ *Table, err error) {
 		forbidden = map[string]map[string]int32{}
 	}
 	t.forbidden.Store(&forbidden)
+	for group, topics := range forbidden {
+		t.bytes.Add(forbiddenSize(group, topics))
+	}
 	for name, config := range loaded.configs {
 		t.insert(config, loaded.extras[name])
 	}
@@ -153,7 +166,7 @@ func (t *Table) Reconcile(known []string) {
 	var made []string
 	t.mu.Lock()
 	for _, name := range known {
-		if t.byName[name] == nil && len(t.byName) < CountMax {
+		if t.byName[name] == nil {
 			t.insert(wire.NewSubscriptionGroupConfig(name), nil)
 			made = append(made, name)
 		}
@@ -211,7 +224,10 @@ func (t *Table) insert(config wire.SubscriptionGroupConfig, extra statefile.Extr
 	if g == nil {
 		g = &Group{name: config.GroupName, bytes: []byte(config.GroupName), extra: extra}
 		t.byName[config.GroupName] = g
+	} else {
+		t.bytes.Add(-sizeOf(g.Config()))
 	}
+	t.bytes.Add(sizeOf(&config))
 	g.config.Store(&config)
 	return g
 }
@@ -252,13 +268,58 @@ func (t *Table) LookupOrCreate(name string) *Group {
 	if g := t.byName[name]; g != nil {
 		return g
 	}
-	if len(t.byName) >= CountMax {
+	if !t.fits(defaultSize(name)) {
 		return nil
 	}
 	g := t.insert(wire.NewSubscriptionGroupConfig(strings.Clone(name)), nil)
 	t.bumpLocked()
 	t.logger.Info("subscription group auto-created", "group", name)
 	return g
+}
+
+// Peek returns what LookupOrCreate would, but does not add a new group to the table. It is for
+// requests that may still be rejected.
+func (t *Table) Peek(name string) *Group {
+	if g := t.Find(name); g != nil || !t.AutoCreates(name) || !t.fits(defaultSize(name)) {
+		return g
+	}
+	g, config := &Group{name: name, bytes: []byte(name)}, wire.NewSubscriptionGroupConfig(name)
+	g.config.Store(&config)
+	return g
+}
+
+// fits reports whether the table may grow by n bytes. If not, it warns at most once a minute.
+func (t *Table) fits(n int64) bool {
+	if n <= 0 || t.bytes.Load()+n <= t.bytesMax {
+		return true
+	}
+	if minute := int64(t.now() / 60_000); t.warned.Swap(minute) != minute {
+		t.logger.Warn("the table of subscription groups is full", "bytesMax", t.bytesMax,
+			"hint", "delete unused groups or raise the memory limit")
+	}
+	return false
+}
+
+func defaultSize(name string) int64 { return int64(groupBytes + 2*len(name)) }
+
+// sizeOf estimates the memory of a group or its size in the file, whichever is larger.
+func sizeOf(c *wire.SubscriptionGroupConfig) int64 {
+	const elementBytes, expansion = 200, 6 // of text, by escapes or indentation
+	text := len(c.GroupRetryPolicy.CustomizedRetryPolicy) + len(c.GroupRetryPolicy.ExponentialRetryPolicy)
+	for key, value := range c.Attributes {
+		text += len(key) + len(value)
+	}
+	for _, s := range c.SubscriptionDataSet {
+		text += len(s.Topic) + len(s.Expression) + len(s.ExpressionType)
+	}
+	return defaultSize(c.GroupName) + int64(expansion*text+elementBytes*(len(c.Attributes)+len(c.SubscriptionDataSet)))
+}
+
+func forbiddenSize(group string, topics map[string]int32) (n int64) {
+	for topic := range topics {
+		n += int64(forbiddenBytes + len(group) + len(topic))
+	}
+	return n
 }
 
 func (t *Table) bumpLocked() {

@@ -4,8 +4,11 @@ const (
 	// NameBytesMax bounds the name of a new group (Validators.validateGroup). Longer names
 	// inherited from an older broker keep working.
 	NameBytesMax = 120
-	// CountMax bounds the number of groups, which any heartbeat or pull can create.
-	CountMax = 200_000
+	// groupBytes and forbiddenBytes estimate the memory of a group with default settings and of a
+	// forbidden pair, without names.
+	groupBytes, forbiddenBytes = 900, 400
+	// configBytesMax bounds the encoded settings of one group.
+	configBytesMax = 64 << 10
 	// forbiddenMax bounds the pairs of group and topic in the forbidden table.
 	forbiddenMax = 100_000
 	// listMax bounds the groups of one UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST.

@@ -7,9 +7,8 @@ const (
 	// (rocketmq.broker.rebalance.lockMaxLiveTime). Clients renew every 20 s and trust a lock for 30
 	// s.
 	LiveTime message.Millis = 60_000
-	// LocksMax bounds the locks of all groups. Each costs about 400 bytes, and clients choose the
-	// names. Further locks are denied.
-	LocksMax = 200_000
+	// lockBytes estimates the memory of a lock without its names.
+	lockBytes = 500
 	// NameBytesMax bounds each name in a request.
 	NameBytesMax = 1024
 )

@@ -5,14 +5,17 @@
 // is also released when the connection that renewed it closes, so a crashed consumer does not block
 // its queues for a minute; see Options.KeepOnClose.
 //
-// All methods are safe for concurrent use. Locks are not persisted.
+// All methods are safe for concurrent use. Held may run on event loops. Locks are not persisted.
 package locks
 
 import (
-	"slices"
+	"cmp"
+	"container/list"
 	"sync"
+	"sync/atomic"
 
 	"peregrine/broker/clients"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -21,20 +24,24 @@ import (
 type Options struct {
 	// KeepOnClose keeps locks of closed connections until they expire, as in Apache RocketMQ.
 	KeepOnClose bool
+	// BytesMax bounds the memory of all locks. 0 selects a quarter of the budget for clients.
+	BytesMax int64
 }
 
 // Table holds the locks of all groups.
 type Table struct {
 	keepOnClose bool
+	bytesMax    int64
+	groups      sync.Map // name to *groupLocks; written under mu
 
 	mu     sync.Mutex // guards the fields below
-	groups map[string]map[wire.MessageQueue]lock
-	held   map[clients.ConnID]map[lockKey]struct{} // the locks that each connection renewed last
-	count  int
+	locks  map[lockKey]*entry
+	held   map[clients.ConnID]*holder
+	bytes  int64
 	denied uint64
 }
 
-// lock is one entry. An expired one stays until it is replaced or Scan removes it.
+// lock is the owner of a queue. An expired one stays until it is replaced or Scan removes it.
 type lock struct {
 	client string
 	conn   clients.ConnID // of the last request
@@ -46,42 +53,91 @@ type lockKey struct {
 	queue wire.MessageQueue
 }
 
+type entry struct {
+	lock
+	key               lockKey
+	inGroup, inHolder *list.Element
+}
+
+type groupLocks struct {
+	entries list.List    // in order of renewal; guarded by Table.mu
+	last    atomic.Int64 // time of the last entry
+}
+
+// holder lists the locks that one connection renewed last.
+type holder struct {
+	entries list.List
+	bytes   int64
+}
+
 // New returns an empty table.
 func New(o Options) *Table {
-	return &Table{keepOnClose: o.KeepOnClose, groups: make(map[string]map[wire.MessageQueue]lock),
-		held: make(map[clients.ConnID]map[lockKey]struct{})}
+	return &Table{keepOnClose: o.KeepOnClose, bytesMax: cmp.Or(o.BytesMax, budget.Process().Clients/4),
+		locks: make(map[lockKey]*entry), held: make(map[clients.ConnID]*holder)}
 }
 
 func (l *lock) expired(now message.Millis) bool { return now-l.last > LiveTime }
 
+func (e *entry) size() int64 {
+	return int64(lockBytes + len(e.client) + len(e.key.group) + len(e.key.queue.Topic) + len(e.key.queue.BrokerName))
+}
+
 // Lock acquires or renews locks and returns the queues that were granted (tryLockBatch). A queue is
-// denied if another client holds an unexpired lock on it or LocksMax is reached.
+// denied if another client holds an unexpired lock on it. If the table is full, the connection that
+// holds the most loses its locks; if that would be conn, its new locks are denied instead.
 func (t *Table) Lock(group, client string, queues []wire.MessageQueue, conn clients.ConnID, now message.Millis) []wire.MessageQueue {
-	granted := make([]wire.MessageQueue, 0, len(queues))
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, queue := range queues {
-		had, taken := t.groups[group][queue]
-		if taken && had.client != client && !had.expired(now) || !taken && t.count >= LocksMax {
-			t.denied++
+	granted := []wire.MessageQueue{}
+	seen := make(map[wire.MessageQueue]bool)
+	mayEvict := true
+	for i, queue := range queues {
+		if seen[queue] {
 			continue
 		}
-		t.put(group, queue, lock{client: client, conn: conn, last: now})
-		if !slices.Contains(granted, queue) {
-			granted = append(granted, queue)
+		e := &entry{lock: lock{client, conn, now}, key: lockKey{group, queue}}
+		t.mu.Lock() // for each queue, so that a long request does not delay others
+		had, added := t.locks[e.key], e.size()
+		if had != nil {
+			added -= had.size()
 		}
+		available := had == nil || had.client == client || had.expired(now)
+		if available && mayEvict && t.bytes+added > t.bytesMax {
+			mayEvict = t.evictFor(conn, e.size()*int64(len(queues)-i))
+		}
+		if available && t.bytes+added <= t.bytesMax {
+			t.put(e)
+			granted, seen[queue] = append(granted, queue), true
+		} else {
+			t.denied++
+		}
+		t.mu.Unlock()
 	}
 	return granted
 }
 
+// evictFor releases the locks of the largest holder if it has more than conn would have with wanted
+// further bytes. The caller holds mu.
+func (t *Table) evictFor(conn clients.ConnID, wanted int64) bool {
+	if own := t.held[conn]; own != nil {
+		wanted += own.bytes
+	}
+	var largest *holder
+	for _, h := range t.held {
+		if h.bytes > wanted {
+			largest, wanted = h, h.bytes
+		}
+	}
+	t.release(largest)
+	return largest != nil
+}
+
 // Unlock releases those of the queues that the client holds (unlockBatch).
 func (t *Table) Unlock(group, client string, queues []wire.MessageQueue) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, queue := range queues {
-		if had, taken := t.groups[group][queue]; taken && had.client == client {
-			t.remove(lockKey{group, queue})
+		t.mu.Lock()
+		if e := t.locks[lockKey{group, queue}]; e != nil && e.client == client {
+			t.remove(e)
 		}
+		t.mu.Unlock()
 	}
 }
 
@@ -90,35 +146,30 @@ func (t *Table) ConnClosed(conn clients.ConnID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.keepOnClose {
-		for p := range t.held[conn] {
-			t.remove(p)
-		}
+		t.release(t.held[conn])
 	}
-	delete(t.held, conn)
 }
 
 // Held reports whether the group holds any lock, which means that it consumes in order (the
-// negation of isLockAllExpired).
+// negation of isLockAllExpired). It never waits for other methods.
 func (t *Table) Held(group string, now message.Millis) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, l := range t.groups[group] {
-		if !l.expired(now) {
-			return true
-		}
-	}
-	return false
+	g := t.group(group)
+	return g != nil && now-message.Millis(g.last.Load()) <= LiveTime
+}
+
+func (t *Table) group(name string) *groupLocks {
+	value, _ := t.groups.Load(name)
+	g, _ := value.(*groupLocks)
+	return g
 }
 
 // Scan removes expired locks. Call it at least once per LiveTime.
 func (t *Table) Scan(now message.Millis) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for group, queues := range t.groups {
-		for queue, l := range queues {
-			if l.expired(now) {
-				t.remove(lockKey{group, queue})
-			}
+	for _, e := range t.locks {
+		if e.expired(now) {
+			t.remove(e)
 		}
 	}
 }
@@ -128,47 +179,49 @@ func (t *Table) Scan(now message.Millis) {
 func (t *Table) Counts() (locks int, denied uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.count, t.denied
+	return len(t.locks), t.denied
 }
 
-// put adds a lock to both maps. The caller holds mu.
-func (t *Table) put(group string, queue wire.MessageQueue, l lock) {
-	p := lockKey{group, queue}
-	queues := t.groups[group]
-	if queues == nil {
-		queues = make(map[wire.MessageQueue]lock)
-		t.groups[group] = queues
+// put adds or replaces a lock. The caller holds mu.
+func (t *Table) put(e *entry) {
+	g, h := t.group(e.key.group), t.held[e.conn]
+	if g == nil {
+		g = new(groupLocks)
+		t.groups.Store(e.key.group, g)
 	}
-	if had, taken := queues[queue]; taken {
-		t.unindex(had.conn, p)
+	if h == nil {
+		h = new(holder)
+		t.held[e.conn] = h
+	}
+	e.inGroup, e.inHolder = g.entries.PushBack(e), h.entries.PushBack(e)
+	g.last.Store(int64(e.last))
+	h.bytes += e.size()
+	t.bytes += e.size()
+	if had := t.locks[e.key]; had != nil {
+		t.remove(had) // only now, so that Held stays true during a renewal
+	}
+	t.locks[e.key] = e
+}
+
+// remove deletes a lock. The caller holds mu.
+func (t *Table) remove(e *entry) {
+	delete(t.locks, e.key)
+	g, h := t.group(e.key.group), t.held[e.conn]
+	if g.entries.Remove(e.inGroup); g.entries.Len() == 0 {
+		t.groups.Delete(e.key.group)
 	} else {
-		t.count++
+		g.last.Store(int64(g.entries.Back().Value.(*entry).last))
 	}
-	queues[queue] = l
-	if t.held[l.conn] == nil {
-		t.held[l.conn] = make(map[lockKey]struct{})
+	if h.entries.Remove(e.inHolder); h.entries.Len() == 0 {
+		delete(t.held, e.conn)
 	}
-	t.held[l.conn][p] = struct{}{}
+	h.bytes -= e.size()
+	t.bytes -= e.size()
 }
 
-// remove deletes a lock from both maps. The caller holds mu.
-func (t *Table) remove(p lockKey) {
-	queues := t.groups[p.group]
-	had, taken := queues[p.queue]
-	if !taken {
-		return
-	}
-	t.unindex(had.conn, p)
-	delete(queues, p.queue)
-	t.count--
-	if len(queues) == 0 {
-		delete(t.groups, p.group)
-	}
-}
-
-func (t *Table) unindex(conn clients.ConnID, p lockKey) {
-	delete(t.held[conn], p)
-	if len(t.held[conn]) == 0 {
-		delete(t.held, conn)
+// release deletes the locks of h, which may be nil. The caller holds mu.
+func (t *Table) release(h *holder) {
+	for h != nil && h.entries.Len() > 0 {
+		t.remove(h.entries.Front().Value.(*entry))
 	}
 }

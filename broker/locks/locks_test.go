@@ -65,24 +65,25 @@ func TestLastConnectionCounts(t *testing.T) {
 }
 
 func TestLocksAreBounded(t *testing.T) {
-	table := New(Options{})
-	for i := range int32(LocksMax) {
+	const locksMax = 100
+	table := New(Options{BytesMax: locksMax * (lockBytes + 4)})
+	for i := range int32(locksMax) {
 		table.Lock("g", "A", []wire.MessageQueue{queue(i)}, conn(1), 0)
 	}
-	if got := table.Lock("g", "A", []wire.MessageQueue{queue(LocksMax), queue(7)}, conn(1), 0); !slices.Equal(got,
+	if got := table.Lock("g", "A", []wire.MessageQueue{queue(locksMax), queue(7)}, conn(1), 0); !slices.Equal(got,
 		[]wire.MessageQueue{queue(7)}) {
 		t.Errorf("got %v", got)
 	}
-	if count, denied := table.Counts(); count != LocksMax || denied != 1 {
+	if count, denied := table.Counts(); count != locksMax || denied != 1 {
 		t.Errorf("%d locks, %d denied", count, denied)
 	}
 	table.Scan(LiveTime)
-	if count, _ := table.Counts(); count != LocksMax {
+	if count, _ := table.Counts(); count != locksMax {
 		t.Errorf("%d locks before they expire", count)
 	}
 	table.Scan(LiveTime + 1)
-	if count, _ := table.Counts(); count != 0 || len(table.groups) != 0 || len(table.held) != 0 {
-		t.Errorf("%d locks, %d groups, %d connections remain", count, len(table.groups), len(table.held))
+	if count, _ := table.Counts(); count != 0 || table.group("g") != nil || table.bytes != 0 || len(table.held) != 0 {
+		t.Errorf("%d locks, %d bytes, %d connections remain", count, table.bytes, len(table.held))
 	}
 }
 
@@ -191,5 +192,21 @@ func TestNeverTwoOwners(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestLargestHolderLosesItsLocks(t *testing.T) {
+	table := New(Options{BytesMax: 1 << 20})
+	var many []wire.MessageQueue
+	for i := range int32(100_000) {
+		many = append(many, queue(i))
+	}
+	table.Lock("a", "A", many[:8], conn(1), 0)
+	table.Lock("b", "B", many, conn(2), 0)
+	got := table.Lock("c", "C", many[:8], conn(3), 0)
+	table.mu.Lock() // Held must not need it
+	defer table.mu.Unlock()
+	if len(got) != 8 || !table.Held("a", 0) || table.Held("b", 0) {
+		t.Errorf("%d granted, %d locks", len(got), len(table.locks))
 	}
 }

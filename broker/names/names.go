@@ -24,3 +24,18 @@ func Quote(name string) string {
 	}
 	return strings.ToValidUTF8(name, "\uFFFD")
 }
+
+// LastOfEach returns a new list with one element per name: the last, at the position of the first.
+func LastOfEach[T any](list []T, nameOf func(T) string) []T {
+	var unique []T
+	index := make(map[string]int)
+	for _, e := range list {
+		if i, seen := index[nameOf(e)]; seen {
+			unique[i] = e
+		} else {
+			index[nameOf(e)] = len(unique)
+			unique = append(unique, e)
+		}
+	}
+	return unique
+}

@@ -1,14 +1,15 @@
 package offsets
 
 const (
-	// QueueIDMax is the highest queue id that accepts commits. Clients choose the id, and each
-	// (group, topic) pair has an array up to its highest one.
+	// QueueIDMax is the highest queue id that accepts commits.
 	QueueIDMax = 1<<16 - 1
-	// PairsMax bounds the (group, topic) pairs, each of which costs about 300 bytes. Commits for
-	// further pairs fail.
-	PairsMax = 1_000_000
-	// versionStep is the number of commits per data version (consumerOffsetUpdateVersionStep).
-	versionStep = 500
+	// pairBytes and queueBytes estimate the memory of a (group, topic) pair without its names, and
+	// of one offset. Both exceed the size in the file.
+	pairBytes, queueBytes = 512, 64
+	// scanStep is how many entries a scan visits before it releases the table's lock.
+	scanStep = 256
+	// defaultVersionStep is the default of consumerOffsetUpdateVersionStep.
+	defaultVersionStep = 500
 	// ResetsMax bounds the pending resets. Further ones are committed but not returned to a pull.
 	ResetsMax = 1_000_000
 )

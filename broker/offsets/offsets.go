@@ -6,24 +6,22 @@
 // shutdown, so kill -9 loses at most that interval of commits, as in Apache.
 //
 // Commit and Query may run on event loops. Lock order: the state file's lock, then mu, which guards
-// the maps and is never held during I/O. The offsets themselves are atomics.
+// the maps and is never held during I/O. Each pair has a leaf lock for its offsets.
 package offsets
 
 import (
-	"errors"
-	"fmt"
+	"cmp"
 	"log/slog"
+	"math"
 	"strings"
 	"sync/atomic"
 
 	"peregrine/broker/statefile"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
-
-// ErrLimit reports that an offset exceeds QueueIDMax or PairsMax.
-var ErrLimit = errors.New("too many queues or group and topic pairs to keep offsets for")
 
 // Options are the dependencies of a Table.
 type Options struct {
@@ -31,6 +29,11 @@ type Options struct {
 	Path   string // of consumerOffset.json; its directory exists
 	Logger *slog.Logger
 	Now    func() message.Millis
+	// VersionStep is consumerOffsetUpdateVersionStep; 0 selects its default.
+	VersionStep int64
+	// BytesMax bounds the memory to which requests can grow the table. The file is loaded whatever
+	// its size. 0 selects the budget of the process.
+	BytesMax int64
 }
 
 // Table holds the committed offsets of a broker.
@@ -42,6 +45,9 @@ type Table struct {
 	logger  *slog.Logger
 	now     func() message.Millis
 	commits atomic.Uint64 // since the start; every versionStep-th raises the data version
+
+	versionStep uint64
+	warned      atomic.Int64 // minute of the last warning about a full table
 
 	waiting atomic.Int64 // number of pending resets, readable without the lock
 
@@ -67,29 +73,27 @@ func Open(o Options) (*Table, error) {
 	}
 	t.groups = make(map[string]map[string]*pair)
 	t.version = wire.DataVersion{Timestamp: int64(t.now())}
+	t.versionStep = uint64(cmp.Or(o.VersionStep, defaultVersionStep))
 	t.changes.Store(1) // makes the next Persist create the file
-	if t.source == sysio.SourceNone {
-		return t, nil
-	}
 	if loaded.version != nil {
 		t.version = *loaded.version
 	}
 	t.rest = loaded.rest
+	t.bytesMax = math.MaxInt64
 	for key, queues := range loaded.offsets {
-		if err := t.adopt(key, queues); err != nil {
-			return nil, fmt.Errorf("%s: %w", o.Path, err)
-		}
+		t.adopt(key, queues)
 	}
+	t.bytesMax = cmp.Or(o.BytesMax, budget.Process().Metadata)
 	return t, nil
 }
 
 // adopt loads one entry of the file. An invalid entry is logged and preserved.
-func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset) error {
+func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset) {
 	topic, group, ok := strings.Cut(key, "@")
 	if !ok {
 		t.logger.Warn("ignoring consumer offset whose key is not topic@group", "file", t.file.Path(), "entry", key)
 		t.unused[key] = queues
-		return nil
+		return
 	}
 	for id, offset := range queues {
 		switch {
@@ -99,11 +103,10 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 				t.unused[key] = make(map[message.QueueID]message.QueueOffset)
 			}
 			t.unused[key][id] = offset
-		case !t.commit([]byte(group), []byte(topic), id, offset):
-			return fmt.Errorf("%s: queue %d: %w", key, id, ErrLimit)
+		default:
+			t.add(group, topic, id, offset)
 		}
 	}
-	return nil
 }
 
 // Found reports which copy of consumerOffset.json was read.
@@ -115,9 +118,13 @@ func (t *Table) Found() sysio.Source { return t.source }
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
 	if !t.Positions.Commit(group, topic, id, offset) {
+		if minute := int64(t.now() / 60_000); id >= 0 && id <= QueueIDMax && t.warned.Swap(minute) != minute {
+			t.logger.Warn("offset not stored: the offset table is full", "group", string(group), "topic", string(topic),
+				"hint", "delete unused groups with their offsets or raise the memory limit")
+		}
 		return false
 	}
-	if t.commits.Add(1)%versionStep == 0 {
+	if t.commits.Add(1)%t.versionStep == 0 {
 		t.nextVersion()
 	}
 	return true
@@ -132,20 +139,20 @@ func (t *Table) nextVersion() {
 
 // RemoveTopic deletes the offsets and pending resets of a topic.
 func (t *Table) RemoveTopic(topic string) {
+	t.Positions.RemoveTopic(topic)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for group := range t.resets {
 		t.forgetResets(group, topic)
 	}
-	t.removeTopic(topic)
 }
 
 // RemoveGroup deletes the offsets and pending resets of a group.
 func (t *Table) RemoveGroup(group string) {
+	t.Positions.RemoveGroup(group)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.forgetResets(group, "")
-	t.removeGroup(group)
 }
 
 // Version returns the table's data version.

@@ -74,7 +74,7 @@ func TestCommitsAboveLimitsAreRejected(t *testing.T) {
 	if table.pairs != 0 || len(table.GroupsOf("t")) != 0 {
 		t.Error("rejected commits changed the table")
 	}
-	table.pairs = PairsMax
+	table.bytesMax = pairBytes
 	if table.Commit([]byte("g"), []byte("t"), 0, 1) {
 		t.Error("a pair above the limit was accepted")
 	}
@@ -296,4 +296,28 @@ func TestModel(t *testing.T) {
 			},
 		})
 	})
+}
+
+func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
+	o := options(faultfs.New())
+	o.BytesMax, o.VersionStep = 100_000, 1
+	table, err := Open(o)
+	must(t, err)
+	n := 0
+	for n < 1000 && table.Commit(fmt.Append(nil, n), []byte("t"), QueueIDMax, 1) {
+		n++
+	}
+	if n < 150 || n == 1000 || table.Version().Counter != int64(n) || table.Clone("0", "copy", "t") {
+		t.Errorf("%d pairs, version %d", table.pairs, table.Version().Counter)
+	}
+	must(t, table.Persist())
+	o.BytesMax = 1
+	table, err = Open(o)
+	must(t, err)
+	if table.pairs != n || !table.Commit([]byte("0"), []byte("t"), QueueIDMax, 2) {
+		t.Errorf("%d of %d pairs loaded, or a known offset was rejected", table.pairs, n)
+	}
+	if table.RemoveTopic("t"); table.bytes != 0 {
+		t.Errorf("%d bytes remain", table.bytes)
+	}
 }

@@ -3,161 +3,162 @@ package offsets
 import (
 	"cmp"
 	"maps"
-	"math"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 )
-
-// absent marks a queue without an offset. Other negative offsets are stored, but Query ignores
-// them.
-const absent = math.MinInt64
 
 // Positions holds one offset per group, topic and queue, in memory.
 type Positions struct {
 	changes atomic.Uint64 // generation, incremented by each change
 
-	mu     sync.RWMutex // guards the maps below, not the offsets in them
-	groups map[string]map[string]*pair
-	pairs  int
+	mu              sync.RWMutex // guards the fields below, not the offsets
+	groups          map[string]map[string]*pair
+	pairs           int
+	bytes, bytesMax int64
 }
 
 // pair is the offsets of one topic for one group.
 type pair struct {
-	// Indexed by queue id and grown copy-on-write under Positions.mu. The old and new slices share
-	// their cells, so a concurrent commit is not lost.
-	offsets atomic.Pointer[[]*atomic.Int64]
+	mu      sync.Mutex                              // leaf
+	offsets map[message.QueueID]message.QueueOffset // adding a key also requires Positions.mu
+	bytes   int64                                   // guarded by Positions.mu
 }
 
-// NewPositions returns an empty set.
+// NewPositions returns an empty set that is bounded by the budget of the process.
 func NewPositions() *Positions {
-	return &Positions{groups: make(map[string]map[string]*pair)}
+	return &Positions{groups: make(map[string]map[string]*pair), bytesMax: budget.Process().Metadata}
+}
+
+func (t *Positions) find(group, topic []byte) *pair {
+	t.mu.RLock()
+	p := t.groups[string(group)][string(topic)]
+	t.mu.RUnlock()
+	return p
 }
 
 // Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing
 // was stored.
 //
-// hot: 0 allocs once the queue is known, one read lock.
+// hot: 0 allocs once the queue is known; one read lock and the pair's lock.
 func (t *Positions) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
-	t.mu.RLock()
-	p := t.groups[string(group)][string(topic)]
-	t.mu.RUnlock()
-	if p != nil && p.store(t, id, offset) {
-		return true
+	if p := t.find(group, topic); p != nil {
+		p.mu.Lock()
+		old, known := p.offsets[id]
+		if known && old != offset {
+			p.offsets[id] = offset
+			t.changes.Add(1)
+		}
+		p.mu.Unlock()
+		if known {
+			return true
+		}
 	}
-	if ok = t.commit(group, topic, id, offset); ok {
-		t.changes.Add(1)
-	}
-	return ok
+	return t.add(string(group), string(topic), id, offset)
 }
 
-// store sets an offset, or returns false if the slice must grow first.
-func (p *pair) store(t *Positions, id message.QueueID, offset message.QueueOffset) bool {
-	offsets := *p.offsets.Load()
-	if uint32(id) >= uint32(len(offsets)) {
-		return false
-	}
-	if offsets[id].Swap(int64(offset)) != int64(offset) {
-		t.changes.Add(1)
-	}
-	return true
-}
+func pairSize(group, topic string) int64 { return int64(pairBytes + 2*(len(group)+len(topic))) }
 
-// commit is the slow path of Commit, which creates missing entries.
-func (t *Positions) commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) bool {
+// add is the slow path of Commit, which creates missing entries.
+func (t *Positions) add(group, topic string, id message.QueueID, offset message.QueueOffset) bool {
 	if id < 0 || id > QueueIDMax {
 		return false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	topics := t.groups[string(group)]
-	p := topics[string(topic)]
+	p, size := t.groups[group][topic], int64(queueBytes)
 	if p == nil {
-		if t.pairs >= PairsMax {
-			return false
+		size += pairSize(group, topic)
+	}
+	if t.bytes+size > t.bytesMax {
+		return false
+	}
+	if p == nil {
+		if t.groups[group] == nil {
+			t.groups[group] = make(map[string]*pair)
 		}
-		if topics == nil {
-			topics = make(map[string]*pair)
-			t.groups[strings.Clone(string(group))] = topics
-		}
-		p = &pair{}
-		p.offsets.Store(&[]*atomic.Int64{})
-		topics[string(topic)] = p
+		p = &pair{offsets: make(map[message.QueueID]message.QueueOffset)}
+		t.groups[group][topic] = p
 		t.pairs++
 	}
-	known := *p.offsets.Load()
-	if int(id) >= len(known) {
-		grown := append([]*atomic.Int64(nil), known...)
-		fresh := make([]atomic.Int64, int(id)+1-len(known))
-		for i := range fresh {
-			fresh[i].Store(absent)
-			grown = append(grown, &fresh[i])
-		}
-		p.offsets.Store(&grown)
-		known = grown
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, known := p.offsets[id]; !known {
+		p.bytes += size
+		t.bytes += size
 	}
-	known[id].Store(int64(offset))
+	p.offsets[id] = offset
+	t.changes.Add(1)
 	return true
 }
 
 // Query returns the committed offset of a queue. Negative offsets, which a client may commit, count
 // as none.
 //
-// hot: 0 allocs, one read lock.
+// hot: 0 allocs; one read lock and the pair's lock.
 func (t *Positions) Query(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
+	if p := t.find(group, topic); p != nil {
+		p.mu.Lock()
+		offset, ok = p.offsets[id]
+		p.mu.Unlock()
+	}
+	return max(offset, 0), ok && offset >= 0
+}
+
+func (p *pair) snapshot() map[message.QueueID]message.QueueOffset {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return maps.Clone(p.offsets)
+}
+
+// scan calls visit for each pair under the read lock, which it releases regularly so that event
+// loops do not wait. It may miss pairs that are added meanwhile.
+func (t *Positions) scan(visit func(Pair)) {
 	t.mu.RLock()
-	p := t.groups[string(group)][string(topic)]
-	t.mu.RUnlock()
-	if p == nil {
-		return 0, false
+	defer t.mu.RUnlock()
+	n := 0
+	for group, topics := range t.groups {
+		for topic, p := range topics {
+			visit(Pair{group, topic, p})
+			if n++; n%scanStep == 0 {
+				t.mu.RUnlock()
+				t.mu.RLock()
+			}
+		}
 	}
-	offsets := *p.offsets.Load()
-	if uint32(id) >= uint32(len(offsets)) {
-		return 0, false
-	}
-	if o := offsets[id].Load(); o >= 0 {
-		return message.QueueOffset(o), true
-	}
-	return 0, false
 }
 
 // RemoveTopic deletes the offsets of a topic.
 func (t *Positions) RemoveTopic(topic string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.removeTopic(topic)
+	for _, group := range t.GroupsOf(topic) {
+		t.remove(group, topic)
+	}
 }
 
-// removeTopic is RemoveTopic for callers that hold mu.
-func (t *Positions) removeTopic(topic string) {
-	for group, topics := range t.groups {
-		if topics[topic] == nil {
-			continue
-		}
-		delete(topics, topic)
-		t.pairs--
-		if len(topics) == 0 {
-			delete(t.groups, group)
-		}
+func (t *Positions) remove(group, topic string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	topics := t.groups[group]
+	if topics[topic] == nil {
+		return
+	}
+	t.bytes -= topics[topic].bytes
+	t.pairs--
+	if delete(topics, topic); len(topics) == 0 {
+		delete(t.groups, group)
 	}
 	t.changes.Add(1)
 }
 
 // RemoveGroup deletes the offsets of a group.
 func (t *Positions) RemoveGroup(group string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.removeGroup(group)
-}
-
-// removeGroup is RemoveGroup for callers that hold mu.
-func (t *Positions) removeGroup(group string) {
-	t.pairs -= len(t.groups[group])
-	delete(t.groups, group)
-	t.changes.Add(1)
+	for _, topic := range t.TopicsOf(group) {
+		t.remove(group, topic)
+	}
 }
 
 // Groups returns the groups that have offsets, sorted.
@@ -169,14 +170,12 @@ func (t *Positions) Groups() []string {
 
 // GroupsOf returns the sorted groups that have offsets for a topic.
 func (t *Positions) GroupsOf(topic string) []string {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
 	var names []string
-	for group, topics := range t.groups {
-		if topics[topic] != nil {
-			names = append(names, group)
+	t.scan(func(p Pair) {
+		if p.Topic == topic {
+			names = append(names, p.Group)
 		}
-	}
+	})
 	slices.Sort(names)
 	return names
 }
@@ -189,9 +188,10 @@ type Pair struct {
 
 // Each calls yield with the committed offset of each queue that has one.
 func (p Pair) Each(yield func(id message.QueueID, offset message.QueueOffset)) {
-	for id, cell := range *p.offsets.offsets.Load() {
-		if o := cell.Load(); o >= 0 {
-			yield(message.QueueID(id), message.QueueOffset(o))
+	offsets := p.offsets.snapshot()
+	for _, id := range slices.Sorted(maps.Keys(offsets)) {
+		if offsets[id] >= 0 {
+			yield(id, offsets[id])
 		}
 	}
 }
@@ -201,15 +201,11 @@ func (p Pair) Each(yield func(id message.QueueID, offset message.QueueOffset)) {
 func (t *Positions) Pairs(limit int) (pairs []Pair, total int) {
 	t.mu.RLock()
 	total = t.pairs
+	t.mu.RUnlock()
 	if total <= limit {
 		pairs = make([]Pair, 0, total)
-		for group, topics := range t.groups {
-			for topic, p := range topics {
-				pairs = append(pairs, Pair{group, topic, p})
-			}
-		}
+		t.scan(func(p Pair) { pairs = append(pairs, p) })
 	}
-	t.mu.RUnlock()
 	slices.SortFunc(pairs, func(a, b Pair) int {
 		return cmp.Or(strings.Compare(a.Group, b.Group), strings.Compare(a.Topic, b.Topic))
 	})
@@ -219,6 +215,8 @@ func (t *Positions) Pairs(limit int) (pairs []Pair, total int) {
 // TopicsOf returns the sorted topics for which a group has offsets.
 func (t *Positions) TopicsOf(group string) []string {
 	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return slices.Sorted(maps.Keys(t.groups[group]))
+	names := slices.Collect(maps.Keys(t.groups[group]))
+	t.mu.RUnlock()
+	slices.Sort(names)
+	return names
 }

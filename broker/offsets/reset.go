@@ -84,15 +84,28 @@ func (t *Table) forgetResets(group, topic string) {
 	}
 }
 
-// Clone copies a topic's offsets from one group to another (ConsumerOffsetManager.cloneOffset).
-func (t *Table) Clone(from, to, topic string) {
-	t.mu.RLock()
-	p := t.groups[from][topic]
-	t.mu.RUnlock()
-	if p == nil {
-		return
+// Clone copies the offsets of topics from one group to another (ConsumerOffsetManager.cloneOffset).
+// ok is false if they do not fit. Nothing is copied then, unless the table filled up meanwhile.
+func (t *Table) Clone(from, to string, topics ...string) (ok bool) {
+	var pairs []Pair
+	var added int64
+	ok = true
+	for _, topic := range topics {
+		t.mu.RLock()
+		if p := t.groups[from][topic]; p != nil {
+			pairs = append(pairs, Pair{from, topic, p})
+			added += p.bytes - pairSize(from, topic) + pairSize(to, topic)
+			if replaced := t.groups[to][topic]; replaced != nil {
+				added -= replaced.bytes
+			}
+			ok = added <= 0 || t.bytes+added <= t.bytesMax
+		}
+		t.mu.RUnlock()
 	}
-	Pair{Group: from, Topic: topic, offsets: p}.Each(func(id message.QueueID, offset message.QueueOffset) {
-		t.Commit([]byte(to), []byte(topic), id, offset)
-	})
+	for _, p := range pairs {
+		p.Each(func(id message.QueueID, offset message.QueueOffset) {
+			ok = ok && t.Commit([]byte(to), []byte(p.Topic), id, offset)
+		})
+	}
+	return ok
 }

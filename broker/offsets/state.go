@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
-	"slices"
+	"math"
 
 	"peregrine/broker/statefile"
 	"peregrine/internal/message"
@@ -65,29 +65,13 @@ func (t *Table) snapshot() (layout, statefile.Extra) {
 	t.mu.RLock()
 	version := t.version
 	rest := t.rest
-	l := layout{DataVersion: &version, GroupTopicMap: make(map[string][]string, len(t.groups)),
-		OffsetTable: make(map[string]map[message.QueueID]message.QueueOffset, t.pairs)}
-	type held struct {
-		key string
-		p   *pair
-	}
-	all := make([]held, 0, t.pairs)
-	for group, topics := range t.groups {
-		l.GroupTopicMap[group] = slices.Sorted(maps.Keys(topics))
-		for topic, p := range topics {
-			all = append(all, held{topic + "@" + group, p})
-		}
-	}
 	t.mu.RUnlock()
-	for _, h := range all {
-		offsets := *h.p.offsets.Load()
-		queues := make(map[message.QueueID]message.QueueOffset)
-		for id := range offsets {
-			if o := offsets[id].Load(); o != absent {
-				queues[message.QueueID(id)] = message.QueueOffset(o)
-			}
-		}
-		l.OffsetTable[h.key] = queues
+	pairs, _ := t.Pairs(math.MaxInt)
+	l := layout{DataVersion: &version, GroupTopicMap: make(map[string][]string),
+		OffsetTable: make(map[string]map[message.QueueID]message.QueueOffset, len(pairs))}
+	for _, p := range pairs {
+		l.GroupTopicMap[p.Group] = append(l.GroupTopicMap[p.Group], p.Topic)
+		l.OffsetTable[p.Topic+"@"+p.Group] = p.offsets.snapshot()
 	}
 	for key, queues := range t.unused {
 		if l.OffsetTable[key] == nil {

@@ -75,7 +75,11 @@ func (s *Service) NewBatch() *Batch {
 //
 // hot: 0 allocs, no locks besides the read lock of the topic table.
 func (b *Batch) Add(req *Request) *wire.Error {
+	used := len(b.arena)
 	err := b.add(req)
+	if err != nil {
+		b.arena = b.arena[:used]
+	}
 	if err != nil && err != ErrTopicMissing {
 		b.s.count.failed.Add(1)
 		if b.Len() == 0 {
@@ -128,7 +132,8 @@ func (b *Batch) Reset() {
 	}
 }
 
-// add applies the checks of SendMessageProcessor in its order.
+// add applies the checks of SendMessageProcessor in its order, except that no topic, queue or group
+// is created before the message is known to be valid.
 //
 // hot: 0 allocs, no locks besides the read lock of the topic table.
 func (b *Batch) add(req *Request) *wire.Error {
@@ -141,29 +146,33 @@ func (b *Batch) add(req *Request) *wire.Error {
 	if err := b.s.checkSendTopic(h, topic); err != nil {
 		return err
 	}
-	if topic == nil {
-		return ErrTopicMissing
+	config := &missingTopic
+	if topic != nil {
+		config = topic.Config()
 	}
-	config := topic.Config()
 	queueID := message.QueueID(h.QueueID)
 	if queueID < 0 {
 		queueID = message.QueueID(rand.IntN(max(1, int(config.WriteQueueNums))))
 	} else if int32(queueID) >= max(config.ReadQueueNums, config.WriteQueueNums) {
 		return invalidQueueID(h, config)
 	}
-	if bytes.HasPrefix(h.Topic, retryPrefix) {
-		var err *wire.Error
-		if b.deadLetter, err = b.s.checkRetrySend(h, req.Version); err != nil {
+	retry := bytes.HasPrefix(h.Topic, retryPrefix)
+	if retry {
+		dead, err := b.s.checkRetrySend(h, req.Version)
+		if err != nil {
 			return err
 		}
-		if b.deadLetter {
-			if topic = b.s.topics.Find(topics.DLQPrefix + string(h.Topic[len(retryPrefix):])); topic == nil {
-				return ErrTopicMissing
+		if b.deadLetter = dead && topic != nil; b.deadLetter {
+			if topic = b.s.topics.Find(topics.DLQPrefix + string(h.Topic[len(retryPrefix):])); topic != nil {
+				config = topic.Config()
 			}
-			config = topic.Config()
 		}
 	}
+	if len(h.Properties) > message.PropertiesBytesMax {
+		return propertiesTooLong(len(h.Properties), message.PropertiesBytesMax)
+	}
 	b.props.scan(h.Properties)
+	b.props.light = b.props.light && !retry // Apache dispatches no retry to light queues
 	if !h.Batch {
 		queueID = b.props.applyPriority(queueID, config.WriteQueueNums)
 	}
@@ -183,7 +192,10 @@ func (b *Batch) add(req *Request) *wire.Error {
 	first := b.Records()
 	b.messages = b.messages[:first] // drop the records of a send that was rejected or panicked
 	m := b.addMessage()
-	m.Queue, m.Topic, m.QueueID, m.SysFlag = topic.Queue(storedIn).Sequence(), topic.NameBytes(), storedIn, sysFlag
+	m.Topic, m.QueueID, m.SysFlag = h.Topic, storedIn, sysFlag
+	if topic != nil {
+		m.Topic = topic.NameBytes()
+	}
 	m.BornTimestamp, m.BornHost, m.StoreHost = message.Millis(h.BornTimestamp), *req.BornHost, b.s.storeHost
 	if h.Batch {
 		if b.props.level > 0 {
@@ -196,6 +208,23 @@ func (b *Batch) add(req *Request) *wire.Error {
 	} else if err := b.addSingle(m, req); err != nil {
 		return err
 	}
+	if topic == nil {
+		return ErrTopicMissing
+	}
+	if retry {
+		if group := string(h.Topic[len(retryPrefix):]); b.s.groups.LookupOrCreate(group) == nil {
+			return noGroup(group)
+		}
+		if b.deadLetter {
+			b.s.count.deadLetters.Add(1)
+		}
+	}
+	if b.messages[first].Queue == nil { // not routed elsewhere
+		queue := topic.Queue(storedIn).Sequence()
+		for i := first; i < len(b.messages); i++ {
+			b.messages[i].Queue = queue
+		}
+	}
 	n := len(b.results)
 	b.results = slices.Grow(b.results, 1)[:n+1]
 	res := &b.results[n]
@@ -203,6 +232,9 @@ func (b *Batch) add(req *Request) *wire.Error {
 	res.first, res.end = first, len(b.messages)
 	return nil
 }
+
+// missingTopic is the configuration against which a send is validated before its topic exists.
+var missingTopic = wire.TopicConfig{ReadQueueNums: topics.QueueNumsMax, WriteQueueNums: topics.QueueNumsMax}
 
 // lookupTopic avoids the table's lock if the previous send had the same topic and the table is
 // unchanged.

@@ -37,7 +37,7 @@ func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err erro
 }
 
 func (s *Service) address(m *store.Message) {
-	m.Queue, m.StoreHost = s.queueOf(m).Sequence(), s.storeHost
+	m.Queue, m.StoreHost, m.Accepted = s.queueOf(m).Sequence(), s.storeHost, true
 }
 
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.

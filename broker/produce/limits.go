@@ -5,6 +5,9 @@ const (
 	// maxMessageSize.
 	batchElementsMax = 65536
 
+	// growthBytesMax bounds what is added to the properties of a stored message; see growth.
+	growthBytesMax = 1024
+
 	// arenaKeepBytes is the largest arena that survives Reset.
 	arenaKeepBytes = 1 << 20
 )

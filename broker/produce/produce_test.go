@@ -49,28 +49,36 @@ func property(m *store.Message, name string) string {
 }
 
 func TestInvalidSendsAreRejected(t *testing.T) {
-	s, p := open(t, "maxMessageSize=4096", "autoCreateSubscriptionGroup=false")
+	s, p := open(t, "enableLmq=true", "maxMessageSize=4096", "autoCreateSubscriptionGroup=false")
 	const illegal = wire.ResponseMessageIllegal
 	cases := map[string]struct {
 		req  *Request
 		want wire.ResponseCode
 	}{
-		"system topic":       {request(message.ScheduleTopic, ""), wire.ResponseNoPermission},
-		"queue id":           {request("T", "", func(r *Request) { r.Header.QueueID = 8 }), wire.ResponseInvalidParameter},
-		"unknown group":      {request("%RETRY%g", ""), wire.ResponseSubscriptionGroupNotExist},
-		"level not a number": {request("T", "DELAY=x;"), wire.ResponseSystemError},
-		"empty body":         {request("T", "", func(r *Request) { r.Body = nil }), illegal},
-		"large body":         {request("T", "", func(r *Request) { r.Body = make([]byte, 4097) }), illegal},
-		"long properties":    {request("T", "a="+strings.Repeat("x", message.PropertiesBytesMax)), illegal},
-		"timer":              {request("T", "TIMER_DELAY_SEC=1;"), illegal},
-		"delayed half":       {request("T", "TRAN_MSG=true;DELAY=1;"), illegal},
-		"delayed batch":      {request("T", "DELAY=1;", asBatch), illegal},
-		"half batch":         {request("T", "TRAN_MSG=true;", asBatch), illegal},
+		"system topic":        {request(message.ScheduleTopic, ""), wire.ResponseNoPermission},
+		"queue id":            {request("T", "", func(r *Request) { r.Header.QueueID = 8 }), wire.ResponseInvalidParameter},
+		"unknown group":       {request("%RETRY%g", ""), wire.ResponseSubscriptionGroupNotExist},
+		"level not a number":  {request("T", "DELAY=x;"), wire.ResponseSystemError},
+		"empty body":          {request("T", "", func(r *Request) { r.Body = nil }), illegal},
+		"large body":          {request("T", "", func(r *Request) { r.Body = make([]byte, 4097) }), illegal},
+		"long properties":     {request("T", "a="+strings.Repeat("x", message.PropertiesBytesMax)), illegal},
+		"light queue":         {request("New", "INNER_MULTI_DISPATCH=%LMQ%a;"), illegal},
+		"lite topic":          {request("T", "__LITE_TOPIC=a;"), illegal},
+		"inner batch":         {request("T", "", func(r *Request) { r.Header.SysFlag = message.SysFlagInnerBatch }), illegal},
+		"no space for checks": {request("New", "TRAN_MSG=true;a="+strings.Repeat("x", 32400)), illegal},
+		"long duplicates":     {request("T", strings.Repeat("a=b;", 10_000)), illegal},
+		"timer":               {request("T", "TIMER_DELAY_SEC=1;"), illegal},
+		"delayed half":        {request("T", "TRAN_MSG=true;DELAY=1;"), illegal},
+		"delayed batch":       {request("T", "DELAY=1;", asBatch), illegal},
+		"half batch":          {request("T", "TRAN_MSG=true;", asBatch), illegal},
 	}
 	for name, c := range cases {
 		if _, _, err := s.NewBatch().Send(c.req); err == nil || err.Code != c.want {
 			t.Errorf("%s: got %#v, want code %d", name, err, c.want)
 		}
+	}
+	if p.Topics.Find("New") != nil || p.Store.LookupQueue([]byte("T"), 1) != nil {
+		t.Error("a rejected send created a topic or queue")
 	}
 	if p.Store.Wrote() != 0 || s.Stats() != (Stats{Failed: uint64(len(cases))}) {
 		t.Errorf("%d bytes appended, stats %+v", p.Store.Wrote(), s.Stats())
@@ -231,5 +239,18 @@ func TestRejectedSendsDoNotGrowTheArena(t *testing.T) {
 	b := s.NewBatch()
 	if b.Add(request("T", "a="+strings.Repeat("x", message.PropertiesBytesMax))) == nil || len(b.arena) != 0 {
 		t.Errorf("%d sends accepted, %d bytes kept", b.Len(), len(b.arena))
+	}
+}
+
+func TestGrowthIsWithinItsBound(t *testing.T) {
+	if n := growth(nil); n > growthBytesMax {
+		t.Errorf("properties can grow by %d bytes", n)
+	}
+}
+
+func TestCopiesIgnoreALoweredMessageSize(t *testing.T) {
+	s, _ := open(t, "maxMessageSize=4096")
+	if err := s.Send(&store.Message{Record: message.Record{Topic: []byte("T"), Body: make([]byte, 200_000)}}, false); err != nil {
+		t.Error(err)
 	}
 }

@@ -15,6 +15,7 @@ type sendProperties struct {
 	badLevel     bool   // DELAY is not a number
 	timed        bool   // a timer property is set; a delay level overrides it
 	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
+	light        bool   // the message asks for light message queues
 	rewrite      bool   // malformed, duplicate or reserved entries must be removed
 	unterminated bool   // the last entry lacks its 0x02
 
@@ -64,6 +65,8 @@ func (p *sendProperties) scanOthers(text []byte) {
 		switch string(name) {
 		case message.PropertyInnerNum:
 			p.inner = true
+		case message.PropertyInnerMultiDispatch, message.PropertyLiteTopic:
+			p.light = true
 		case message.PropertyTransactionPrepared:
 			p.half = bytes.EqualFold(value, textTrue)
 		case message.PropertyDelay:

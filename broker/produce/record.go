@@ -3,6 +3,7 @@ package produce
 import (
 	"bytes"
 
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -19,10 +20,47 @@ func (b *Batch) addSingle(m *store.Message, req *Request) *wire.Error {
 	if err := b.route(m); err != nil {
 		return err
 	}
-	if n := len(m.Properties) + len(m.PropertiesSuffix); n > message.PropertiesBytesMax {
-		return propertiesTooLong(n)
+	return checkGrowth(m.Properties, len(m.PropertiesSuffix))
+}
+
+// laterProperties are added to a stored message when it is checked, delayed, retried or moved to a
+// dead letter queue, by the broker or the consumer. The values are their maximum lengths.
+var laterProperties = map[string]int{
+	message.PropertyRetryTopic: topics.RetryNameBytesMax, message.PropertyRealTopic: topics.RetryNameBytesMax,
+	message.PropertyOriginMessageID: message.OffsetMsgIDBytesMax, message.PropertyWait: len("false"),
+	message.PropertyRealQueueID: int32Digits, message.PropertyDelay: int32Digits,
+	message.PropertyTransactionCheckTimes: int32Digits, message.PropertyTranPreparedQueueOffset: int64Digits,
+	message.PropertyReconsumeTime: int32Digits, message.PropertyMaxReconsumeTimes: int32Digits,
+	message.PropertyMinOffset: int64Digits, message.PropertyMaxOffset: int64Digits, message.PropertyConsumeStartTime: int64Digits,
+}
+
+const int32Digits, int64Digits = 11, 20
+
+// checkGrowth rejects properties that leave no space for a suffix and laterProperties.
+//
+// hot: 0 allocs on success.
+func checkGrowth(text []byte, suffixBytes int) *wire.Error {
+	n := len(text) + suffixBytes
+	if n <= message.PropertiesBytesMax-growthBytesMax {
+		return nil
+	}
+	if limit := message.PropertiesBytesMax - growth(text); n > limit {
+		return propertiesTooLong(n, limit)
 	}
 	return nil
+}
+
+// growth returns the most bytes that laterProperties can add to text.
+func growth(text []byte) int {
+	n := 2 // final separators
+	for name, longest := range laterProperties {
+		if value, ok := message.GetProperty(text, name); ok {
+			n += max(0, longest-len(value))
+		} else {
+			n += len(name) + longest + 2
+		}
+	}
+	return n
 }
 
 // addElements adds one record per element of body, using the last message as the template. The
@@ -38,11 +76,11 @@ func (b *Batch) addElements(body []byte) *wire.Error {
 		if n == batchElementsMax {
 			return batchTooMany()
 		}
-		if len(e.Properties) > message.PropertiesBytesMax {
-			return propertiesTooLong(len(e.Properties))
+		if err := checkGrowth(e.Properties, 0); err != nil {
+			return err
 		}
 		b.element.scan(e.Properties)
-		if err := b.element.validate(); err != nil {
+		if err := b.s.checkProperties(&b.element); err != nil {
 			return err
 		}
 		if b.element.level > 0 {

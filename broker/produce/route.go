@@ -34,13 +34,15 @@ func (b *Batch) route(m *store.Message) *wire.Error {
 		if topic == nil {
 			return topics.NotExist(topics.HalfTopic)
 		}
+		// These mark the broker's copies. A client that forwards a consumed message sends them too.
+		b.rewritten.Delete(message.PropertyTransactionCheckTimes)
+		b.rewritten.Delete(message.PropertyTranPreparedQueueOffset)
 		b.arena, m.Properties = transaction.AppendHalfProperties(b.arena, &b.rewritten, m.Topic, m.QueueID)
 		m.Queue, m.Topic, m.QueueID = topic.Queue(0).Sequence(), topic.NameBytes(), 0
 		m.SysFlag &^= message.SysFlagTransactionMask
 	case b.deadLetter:
 		// add has chosen the topic, because the remaining checks apply to it. Apache RocketMQ sets
 		// DELAY to -1 so that no later step delays the message.
-		b.s.count.deadLetters.Add(1)
 		b.rewritten.Set(nameDelay, noDelay)
 		start := len(b.arena)
 		b.arena = b.rewritten.AppendTo(b.arena)
@@ -48,6 +50,9 @@ func (b *Batch) route(m *store.Message) *wire.Error {
 	default:
 		b.arena = delay.Divert(b.s.engine.DelayLevels(), &m.Record, b.props.level, &b.rewritten, b.arena)
 		m.Queue = b.s.queueOf(m).Sequence()
+	}
+	if int64(m.Size()+growthBytesMax+topics.RetryNameBytesMax+message.BlankBytes) > b.s.store.SegmentBytes() {
+		return StoreError(store.ErrTooLarge) // a later copy might not fit into a log file
 	}
 	return nil
 }

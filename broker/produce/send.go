@@ -1,7 +1,6 @@
 package produce
 
 import (
-	"bytes"
 	"errors"
 
 	"peregrine/broker/topics"
@@ -55,11 +54,6 @@ func (b *Batch) createTopic(req *Request) *wire.Error {
 	if b.deadLetter {
 		_, err := b.s.topics.CreateDeadLetterTopic(string(h.Topic[len(retryPrefix):]))
 		return err
-	}
-	if bytes.HasPrefix(h.Topic, retryPrefix) {
-		if _, err := b.s.checkRetrySend(h, req.Version); err != nil {
-			return err
-		}
 	}
 	_, err := b.s.topics.CreateOnSend(topics.SendCreation{
 		Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic), QueueNums: h.DefaultTopicQueueNums, UnitMode: h.UnitMode,

@@ -20,7 +20,10 @@ var (
 	// Storing these as ordinary messages would deliver them too early or too often.
 	errTimer = wire.NewError(wire.ResponseMessageIllegal,
 		"timer messages (properties TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS) are not supported by this version of peregrine")
-	errBadHalf = wire.NewError(wire.ResponseMessageIllegal,
+	errLightQueue = wire.NewError(wire.ResponseMessageIllegal,
+		"light message queues (properties INNER_MULTI_DISPATCH, __LITE_TOPIC) are not supported by this version of peregrine")
+	errInnerBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag inner batch is reserved for the broker")
+	errBadHalf    = wire.NewError(wire.ResponseMessageIllegal,
 		"the message is illegal: sysFlag prepared or rollback without property TRAN_MSG, or a half message in a batch")
 	errDelayedHalf = wire.NewError(wire.ResponseMessageIllegal,
 		"the message is illegal: a half message (property TRAN_MSG) cannot be delayed")
@@ -74,10 +77,12 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	case transaction == message.SysFlagTransactionPrepared, transaction == message.SysFlagTransactionRollback:
 		return errBadHalf
 	}
-	if r := p.validate(); r != nil {
+	if r := s.checkProperties(p); r != nil {
 		return r
 	}
 	switch {
+	case h.SysFlag&message.SysFlagInnerBatch != 0: // consumers would fail to unpack the body
+		return errInnerBatch
 	case len(body) == 0:
 		return errEmptyBody
 	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):
@@ -87,10 +92,10 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	return nil
 }
 
-// validate rejects invalid, unsupported and reserved properties.
+// checkProperties rejects invalid, unsupported and reserved properties.
 //
 // hot: 0 allocs.
-func (p *sendProperties) validate() *wire.Error {
+func (s *Service) checkProperties(p *sendProperties) *wire.Error {
 	switch {
 	case p.badLevel:
 		return errBadLevel
@@ -98,6 +103,8 @@ func (p *sendProperties) validate() *wire.Error {
 		return errTimer
 	case p.inner:
 		return errInnerNum
+	case p.light && (s.settings.Load().EnableLmq || s.settings.Load().EnableMultiDispatch):
+		return errLightQueue
 	}
 	return nil
 }
@@ -110,9 +117,9 @@ func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead
 		return false, wire.NewError(wire.ResponseMessageIllegal, "batch messages to a retry topic are not allowed")
 	}
 	group := string(h.Topic[len(retryPrefix):])
-	known := s.groups.LookupOrCreate(group)
+	known := s.groups.Peek(group)
 	if known == nil {
-		return false, wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, "+group+" \n"+topics.Hint)
+		return false, noGroup(group)
 	}
 	retriesMax := known.Config().RetryMaxTimes
 	if h.HasMaxReconsumeTimes && version >= wire.VersionMaxReconsume {
@@ -121,15 +128,19 @@ func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead
 	return h.ReconsumeTimes > retriesMax || s.locks.Held(group, now()), nil
 }
 
+func noGroup(group string) *wire.Error {
+	return wire.NewError(wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, "+group+" \n"+topics.Hint)
+}
+
 func invalidQueueID(h *wire.SendMessageHeader, config *wire.TopicConfig) *wire.Error {
 	return wire.NewError(wire.ResponseInvalidParameter,
 		fmt.Sprintf("request queueId[%d] is illegal, TopicConfig [topicName=%s, readQueueNums=%d, writeQueueNums=%d, perm=%d]",
 			h.QueueID, h.Topic, config.ReadQueueNums, config.WriteQueueNums, config.Perm))
 }
 
-func propertiesTooLong(n int) *wire.Error {
+func propertiesTooLong(n, limit int) *wire.Error {
 	return wire.NewError(wire.ResponseMessageIllegal,
-		fmt.Sprintf("the message is illegal, the properties have %d bytes, at most %d are allowed", n, message.PropertiesBytesMax))
+		fmt.Sprintf("the message is illegal, the properties have %d bytes, at most %d are allowed", n, limit))
 }
 
 func batchTooMany() *wire.Error {

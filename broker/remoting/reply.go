@@ -41,8 +41,13 @@ func (s *Server) sendReply(
 	if err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
 	}
-	if len(p.Records) != 1 {
+	if h.Batch {
 		return s.appendSendError(nil, from.enc, from.opaque, wire.NewError(wire.ResponseMessageIllegal, "a reply cannot be a batch"))
+	}
+	if !bytes.Equal(p.Records[0].Topic, h.Topic) {
+		// The client's properties are stored below, so it could choose any REAL_TOPIC.
+		return s.appendSendError(nil, from.enc, from.opaque,
+			wire.NewError(wire.ResponseMessageIllegal, "a reply cannot be delayed, transactional or a dead letter"))
 	}
 	reply := &pendingReply{server: s, record: p.Records[0], queueID: p.QueueID, enc: from.enc, opaque: from.opaque,
 		oneway: from.oneway, done: later()}

@@ -36,6 +36,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -136,7 +137,8 @@ func New(o Options) (*Server, error) {
 	d := o.Deps
 	d.Relay, d.Rates, d.Retries, d.Sender = s.relay, s.rates, &s.retries, s.produce
 	d.WakePulls, d.MemoryWindow, d.Now = s.fetch.WakeQueue, s.fetch.MemoryWindow, now
-	d.Dispatched, d.IndexLag = s.engine.Dispatched, s.engine.IndexLag
+	d.AppendTimes = func() stagetime.Times { return s.Stats().AppendTimes }
+	d.Dispatched, d.WaitDispatched, d.IndexLag = s.engine.Dispatched, s.engine.WaitDispatched, s.engine.IndexLag
 	s.processors = processor.Processors(d)
 	s.gate.Subscribe(s.postAcked)
 	return s, nil

@@ -93,6 +93,9 @@ func (f *File) Save(want uint64, encode func() (data []byte, generation uint64))
 		return nil
 	}
 	data, generation := encode()
+	if len(data) > sysio.WholeFileMax { // the next start could not load it
+		return fmt.Errorf("save %s: %d bytes: %w", f.path, len(data), sysio.ErrTooLarge)
+	}
 	for len(f.corrupt) > 0 {
 		path := f.corrupt[0]
 		if err := f.fsys.Rename(path, path+corruptSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {

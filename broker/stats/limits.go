@@ -1,5 +1,8 @@
 package stats
 
-// ItemsMax bounds the items of all kinds. Each costs up to 1.5 KiB, and clients choose the keys.
-// Traffic for further keys is not counted.
-const ItemsMax = 100_000
+const (
+	// itemBytes estimates the memory of an item with all its samples, without its key.
+	itemBytes = 1400
+	// scanStep is how many items a scan visits before it releases the table's lock.
+	scanStep = 256
+)

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 )
 
@@ -148,20 +149,21 @@ type Table struct {
 	mu       sync.RWMutex // guards the fields below, but not the items' contents
 	items    [kinds]map[string]*Item
 	count    int
+	free     int64 // bytes left of the budget
 	rejected uint64
 	last     [3]message.Millis // time of the last sample of each window
 }
 
 // New returns an empty table whose windows start at now.
 func New(now message.Millis) *Table {
-	t := &Table{last: [3]message.Millis{now, now, now}}
+	t := &Table{last: [3]message.Millis{now, now, now}, free: budget.Process().Metadata}
 	for k := range t.items {
 		t.items[k] = make(map[string]*Item)
 	}
 	return t
 }
 
-// Item returns the item for a key, creating it if needed. It returns nil if ItemsMax is reached.
+// Item returns the item for a key, creating it if needed. It returns nil if the table is full.
 //
 // hot: 0 allocs once the item is there, one read lock.
 func (t *Table) Item(k Kind, key []byte) *Item {
@@ -179,13 +181,14 @@ func (t *Table) add(k Kind, key string) *Item {
 	defer t.mu.Unlock()
 	i := t.items[k][key]
 	if i == nil {
-		if t.count >= ItemsMax {
+		if t.free < sizeOf(key) {
 			t.rejected++
 			return nil
 		}
 		i = &Item{}
 		t.items[k][key] = i
 		t.count++
+		t.free -= sizeOf(key)
 	}
 	return i
 }
@@ -206,16 +209,42 @@ func (t *Table) Find(k Kind, key string) *Item {
 	return t.items[k][key]
 }
 
+func sizeOf(key string) int64 { return int64(itemBytes + len(key)) }
+
+// scan calls visit for each item under the read lock, which it releases regularly so that event
+// loops do not wait.
+func (t *Table) scan(visit func(k Kind, key string, i *Item)) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	n := 0
+	for k, items := range t.items {
+		for key, i := range items {
+			visit(Kind(k), key, i)
+			if n++; n%scanStep == 0 {
+				t.mu.RUnlock()
+				t.mu.RLock()
+			}
+		}
+	}
+}
+
 // Remove deletes the matching items.
 func (t *Table) Remove(matches func(k Kind, key string) bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for k, items := range t.items {
-		for key := range items {
-			if matches(Kind(k), key) {
-				delete(items, key)
+	var found [kinds][]string
+	t.scan(func(k Kind, key string, _ *Item) {
+		if matches(k, key) {
+			found[k] = append(found[k], key)
+		}
+	})
+	for k, keys := range found {
+		for _, key := range keys {
+			t.mu.Lock()
+			if t.items[k][key] != nil {
+				delete(t.items[k], key)
 				t.count--
+				t.free += sizeOf(key)
 			}
+			t.mu.Unlock()
 		}
 	}
 }
@@ -230,22 +259,13 @@ func (t *Table) Sample(now message.Millis) {
 			t.last[w] = now
 		}
 	}
-	var all []*Item
-	if due[0] || due[1] || due[2] {
-		all = make([]*Item, 0, t.count)
-		for _, items := range t.items {
-			for _, i := range items {
-				all = append(all, i)
-			}
-		}
-	}
 	t.mu.Unlock()
-	for _, i := range all {
-		i.sample(now, due[0], due[1], due[2])
+	if due[0] || due[1] || due[2] {
+		t.scan(func(_ Kind, _ string, i *Item) { i.sample(now, due[0], due[1], due[2]) })
 	}
 }
 
-// Counts returns the number of items and of creations rejected by ItemsMax.
+// Counts returns the number of items and of creations rejected by a full table.
 func (t *Table) Counts() (items int, rejected uint64) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

@@ -57,19 +57,19 @@ func TestWindowsAgreeWithAFullHistory(t *testing.T) {
 
 func TestItemsAreBoundedAndRemoved(t *testing.T) {
 	table := New(0)
-	for range ItemsMax {
+	for {
 		table.Add(GroupGetNums, []byte("t@g"+strings.Repeat("x", table.count%7)+string(rune(table.count))), 1)
 		if table.count == 10 {
 			break
 		}
 	}
-	table.count = ItemsMax // simulate a full table
+	table.free = itemBytes // simulate a full table
 	table.Add(TopicPutNums, []byte("one more"), 1)
 	if _, rejected := table.Counts(); rejected != 1 || table.Find(TopicPutNums, "one more") != nil {
 		t.Error("over the limit")
 	}
 	table.Remove(func(k Kind, key string) bool { return k == GroupGetNums })
-	if count, _ := table.Counts(); count != ItemsMax-10 || len(table.items[GroupGetNums]) != 0 {
+	if count, _ := table.Counts(); count != 0 || table.free < 11*itemBytes || len(table.items[GroupGetNums]) != 0 {
 		t.Error(count)
 	}
 	for k := range kinds {

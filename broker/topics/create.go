@@ -1,7 +1,9 @@
 package topics
 
 import (
+	"cmp"
 	"maps"
+	"slices"
 	"strings"
 
 	"peregrine/broker/attribute"
@@ -67,21 +69,14 @@ func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 		return topic, 0
 	}
 	template := t.Find(c.DefaultTopic)
-	if template == nil {
+	if template == nil || !t.settings.Load().AutoCreate {
 		return nil, 0
 	}
 	model := *template.Config()
-	if c.DefaultTopic == AutoCreateTopic && !t.settings.Load().AutoCreate && model.Perm != PermRead|PermWrite {
-		// The template is left over from a run with auto-creation on. Clear its inherit bit
-		// permanently.
-		model.Perm = PermRead | PermWrite
-		t.insert(model, nil)
-		return nil, t.bump([]wire.TopicConfig{model}, "")
-	}
-	if model.Perm&PermInherit == 0 || t.full() {
+	config := defaultConfig(c.Topic)
+	if model.Perm&PermInherit == 0 || !t.fits(sizeOf(&config)) {
 		return nil, 0
 	}
-	config := defaultConfig(c.Topic)
 	queues := max(0, min(c.QueueNums, model.WriteQueueNums))
 	config.ReadQueueNums, config.WriteQueueNums = queues, queues
 	config.Perm = model.Perm &^ PermInherit
@@ -94,16 +89,18 @@ func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 	return topic, t.bump([]wire.TopicConfig{config}, "")
 }
 
-func (t *Table) full() bool {
-	if t.Count() < CountMax {
-		return false
+// fits reports whether the table may grow by n bytes. The caller has the token.
+func (t *Table) fits(n int64) bool {
+	if n <= 0 || t.bytes+n <= t.bytesMax {
+		return true
 	}
-	t.logger.Warn("topic not created: too many topics", "topics", CountMax)
-	return true
+	t.logger.Warn("the topic table is full", "topics", t.Count(), "bytesMax", t.bytesMax,
+		"hint", "delete unused topics or raise the memory limit")
+	return false
 }
 
 // CreateRetryTopic returns %RETRY%group, creating it if needed
-// (createTopicInSendMessageBackMethod). order is also applied to an existing topic.
+// (createTopicInSendMessageBackMethod). An existing topic takes on order and grows to queueNums.
 func (t *Table) CreateRetryTopic(group string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
 	return t.createPlain(RetryPrefix+group, queueNums, order, unitMode)
 }
@@ -120,40 +117,67 @@ func (t *Table) CreateDiscardTopic() (*Topic, *wire.Error) {
 }
 
 func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
-	if topic := t.Find(name); topic != nil && topic.Config().Order == order {
+	t.Ensure([]Required{{name, queueNums, order, unitMode}})
+	if topic := t.Find(name); topic != nil {
 		return topic, nil
 	}
-	if rejection := CheckName(name); rejection != nil {
-		return nil, rejection
+	return nil, cmp.Or(CheckName(name), NotExist(name))
+}
+
+// Required describes a topic that the broker needs, such as a retry topic.
+type Required struct {
+	Name            string
+	QueueNums       int32 // at least
+	Order, UnitMode bool
+}
+
+// Ensure creates or updates topics with one save and one notification. It omits those that have an
+// invalid name or do not fit.
+func (t *Table) Ensure(list []Required) {
+	outdated := func(r Required) bool {
+		_, _, change := t.plan(r)
+		return change
 	}
-	if !t.acquire() {
-		return nil, NotExist(name)
+	if !slices.ContainsFunc(list, outdated) || !t.acquire() {
+		return
 	}
-	topic := t.Find(name)
-	if topic != nil && topic.Config().Order == order || topic == nil && t.full() {
+	var changed []wire.TopicConfig
+	full := false
+	for _, r := range list {
+		config, isNew, change := t.plan(r)
+		if change && isNew {
+			full = full || !t.fits(sizeOf(&config))
+			change = !full
+		}
+		if change {
+			t.insert(config, nil)
+			changed = append(changed, config)
+		}
+	}
+	if len(changed) == 0 {
 		t.release()
-		if topic == nil {
-			return nil, NotExist(name)
-		}
-		return topic, nil
+		return
 	}
-	var config wire.TopicConfig
-	if topic != nil {
-		config = *topic.Config()
-	} else {
-		config = defaultConfig(name)
-		queueNums = max(queueNums, 0) // may be negative for a group without retries
-		config.ReadQueueNums, config.WriteQueueNums = queueNums, queueNums
-		if unitMode {
-			config.TopicSysFlag = wire.TopicSysFlagUnitSub
-		}
-	}
-	config.Order = order
-	topic = t.insert(config, nil)
-	generation := t.bump([]wire.TopicConfig{config}, "")
+	generation := t.bump(changed, "")
 	t.release()
 	t.persist(generation)
-	return topic, nil
+}
+
+// plan returns the configuration that satisfies r, and whether it must be stored.
+func (t *Table) plan(r Required) (config wire.TopicConfig, isNew, change bool) {
+	queues := min(max(r.QueueNums, 0), QueueNumsMax) // may be negative for a group without retries
+	if topic := t.Find(r.Name); topic != nil {
+		config = *topic.Config()
+		config.Order = r.Order
+		config.ReadQueueNums, config.WriteQueueNums = max(config.ReadQueueNums, queues), max(config.WriteQueueNums, queues)
+		return config, false, !equalConfigs(&config, topic.Config())
+	}
+	config = defaultConfig(r.Name)
+	config.Order, config.ReadQueueNums, config.WriteQueueNums = r.Order, queues, queues
+	if r.UnitMode {
+		config.TopicSysFlag = wire.TopicSysFlagUnitSub
+	}
+	return config, true, CheckName(r.Name) == nil
 }
 
 // UpdateOrCreate sets a topic's configuration, unless it is unchanged. config.Attributes holds
@@ -199,6 +223,10 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 	if rejection := validateNumbers(*config); rejection != nil {
 		return rejection
 	}
+	config.TopicFilterType = cmp.Or(config.TopicFilterType, wire.TopicFilterSingleTag)
+	if config.TopicFilterType != wire.TopicFilterSingleTag && config.TopicFilterType != wire.TopicFilterMultiTag {
+		return wire.NewError(wire.ResponseSystemError, "topicFilterType = ["+names.Quote(config.TopicFilterType)+"] value invalid")
+	}
 	if config.Attributes["+message.type"] == "MIXED" && !t.settings.Load().MixedMessageType {
 		return wire.NewError(wire.ResponseInvalidParameter, "MIXED message type is not supported.")
 	}
@@ -209,31 +237,31 @@ func (t *Table) checkUpdate(config *wire.TopicConfig) *wire.Error {
 // has the token.
 func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Error) {
 	var changed []wire.TopicConfig
-	added := 0
-	for _, config := range configs {
+	var added int64
+	for _, config := range names.LastOfEach(configs, func(c wire.TopicConfig) string { return c.TopicName }) {
 		var current *wire.TopicConfig
 		var attributes map[string]string
 		if topic := t.Find(config.TopicName); topic != nil {
 			current = topic.Config()
 			attributes = current.Attributes
-		} else {
-			added++
+			added -= sizeOf(current)
 		}
 		var err error
 		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
-			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
+			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
 		// Apache RocketMQ stores such topics differently, so they cannot be served as ordinary
 		// ones.
 		if err := servable(&config); err != nil {
-			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
+			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
+		added += sizeOf(&config)
 		if current == nil || !equalConfigs(current, &config) {
 			changed = append(changed, config)
 		}
 	}
-	if t.Count()+added > CountMax {
-		return nil, wire.NewError(wire.ResponseSystemError, "the topic table is full")
+	if !t.fits(added) {
+		return nil, wire.NewError(wire.ResponseSystemError, "the topic table is full; delete unused topics or raise the memory limit")
 	}
 	return changed, nil
 }
@@ -248,13 +276,14 @@ func equalConfigs(a, b *wire.TopicConfig) bool {
 func ParseAttributes(text string) (map[string]string, *wire.Error) {
 	changes, err := attribute.ParseList(text)
 	if err != nil {
-		return nil, wire.NewError(wire.ResponseSystemError, err.Error())
+		return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 	}
 	return changes, nil
 }
 
-// Delete removes a topic from the table, if it exists. Blank names and system topics are rejected.
-func (t *Table) Delete(name string) *wire.Error {
+// Delete removes a topic and its retry topics from the table, if they exist. A blank name and a
+// system topic are rejected.
+func (t *Table) Delete(name string, retryTopics ...string) *wire.Error {
 	if isBlank(name) {
 		return wire.NewError(wire.ResponseInvalidParameter, "The specified topic is blank.")
 	}
@@ -264,18 +293,19 @@ func (t *Table) Delete(name string) *wire.Error {
 	if !t.acquire() {
 		return wire.NewError(wire.ResponseSystemError, "the topic table is busy, try again")
 	}
-	t.mu.Lock()
-	_, there := t.byName[name]
-	delete(t.byName, name)
-	t.mu.Unlock()
-	if !there {
-		t.release()
-		return nil
+	var generation uint64
+	for _, name := range append([]string{name}, retryTopics...) {
+		if topic := t.Find(name); topic != nil {
+			t.mu.Lock()
+			delete(t.byName, name)
+			t.mu.Unlock()
+			t.bytes -= sizeOf(topic.Config())
+			generation = t.bump(nil, name)
+			t.logger.Info("topic deleted", "topic", name)
+		}
 	}
-	generation := t.bump(nil, name)
 	t.release()
 	t.persist(generation)
-	t.logger.Info("topic deleted", "topic", name)
 	return nil
 }
 

@@ -9,9 +9,8 @@ const (
 	// RetryNameBytesMax bounds `%RETRY%…` and `%DLQ%…` names, which hold a group name
 	// (RETRY_OR_DLQ_TOPIC_MAX_LENGTH, 5.5.0).
 	RetryNameBytesMax = 255
-	// CountMax bounds the number of topics, which clients can create. Each costs about 1 KiB and an
-	// entry in every route table.
-	CountMax = 200_000
+	// topicBytes and attributeBytes estimate the memory of a topic and an attribute without text.
+	topicBytes, attributeBytes = 900, 300
 	// QueueNumsMax bounds the queues of a topic, each of which costs memory once it is used.
 	// Updates above it are rejected. A larger value in topics.json is reduced, but not below the
 	// queues that have messages.

@@ -10,6 +10,7 @@ package topics
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ import (
 
 	"peregrine/broker/attribute"
 	"peregrine/broker/statefile"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -59,7 +61,7 @@ type Settings struct {
 	Permission          int32
 }
 
-// Options are the dependencies of a Table. All but Registrar are required.
+// Options are the dependencies of a Table. All but Registrar and BytesMax are required.
 type Options struct {
 	FS        sysio.FS
 	Path      string // of topics.json; its directory exists
@@ -68,6 +70,9 @@ type Options struct {
 	Registrar Registrar
 	Logger    *slog.Logger
 	Now       func() message.Millis
+	// BytesMax bounds the memory to which requests can grow the table. The file is loaded whatever
+	// its size. 0 selects the budget of the process.
+	BytesMax int64
 }
 
 // Table holds the topics of a broker.
@@ -81,9 +86,10 @@ type Table struct {
 	attributes attribute.Set
 	system     map[string]bool // immutable after Open
 
-	change     chan struct{} // holds the token that serializes changes
-	registrar  Registrar     // guarded by change
-	generation atomic.Uint64 // incremented after each change of the map
+	change          chan struct{} // holds the token that serializes changes
+	registrar       Registrar     // guarded by change
+	bytes, bytesMax int64         // guarded by change
+	generation      atomic.Uint64 // incremented after each change of the map
 
 	mu        sync.RWMutex // guards the fields below
 	byName    map[string]*Topic
@@ -97,7 +103,7 @@ func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		queues: o.Queues, logger: o.Logger, now: o.Now, registrar: o.Registrar,
 		file: statefile.New(o.FS, o.Path, o.Logger), attributes: attribute.TopicSet(),
-		change: make(chan struct{}, 1), byName: make(map[string]*Topic),
+		change: make(chan struct{}, 1), byName: make(map[string]*Topic), bytesMax: cmp.Or(o.BytesMax, budget.Process().Metadata),
 	}
 	t.settings.Store(&o.Settings)
 	t.change <- struct{}{}
@@ -115,6 +121,9 @@ func Open(o Options) (_ *Table, err error) {
 		return nil, err
 	}
 	t.addSystemTopics()
+	if len(t.followSettings()) > 0 {
+		t.version.Counter++
+	}
 	t.generation.Store(1)
 	return t, nil
 }
@@ -197,7 +206,10 @@ func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), forbidden: SendForbidden(config.TopicName),
 			opener: t.queues, extra: extra}
 		t.byName[config.TopicName] = topic
+	} else {
+		t.bytes -= sizeOf(topic.Config())
 	}
+	t.bytes += sizeOf(&config)
 	topic.setConfig(config)
 	return topic
 }
@@ -214,17 +226,11 @@ func (t *Table) addSystemTopics() {
 		}
 	}
 	const readWrite = PermRead | PermWrite
-	named := func(enabled bool) int32 {
-		if enabled {
-			return PermInherit | readWrite
-		}
-		return PermInherit
-	}
 	add(true, SelfTestTopic, 1, readWrite)
 	add(s.AutoCreate, AutoCreateTopic, s.DefaultQueueNums, PermInherit|readWrite)
 	add(true, BenchmarkTopic, 1024, readWrite)
-	add(true, s.Cluster, 16, named(s.ClusterTopic))
-	add(true, s.Broker, 1, named(s.BrokerTopic))
+	add(true, s.Cluster, 16, templatePerm(s.ClusterTopic))
+	add(true, s.Broker, 1, templatePerm(s.BrokerTopic))
 	add(true, OffsetMovedTopic, 1, readWrite)
 	add(true, ScheduleTopic, scheduleQueueNums, readWrite)
 	add(s.Trace, s.TraceTopic, 1, readWrite)
@@ -236,6 +242,58 @@ func (t *Table) addSystemTopics() {
 	add(true, rocksHalfTopic, 1, readWrite)
 	add(true, rocksOpHalfTopic, 1, readWrite)
 	add(s.TimerWheel, TimerTopic, 1, readWrite)
+}
+
+func templatePerm(enabled bool) int32 {
+	if enabled {
+		return PermInherit | PermRead | PermWrite
+	}
+	return PermInherit
+}
+
+// followSettings updates the topics that are derived from settings, so that values saved by an
+// earlier run do not override them. Where administrators may edit system topics, only the inherit
+// bit of TBW102 follows. The caller has the change token, unless the table is not shared yet.
+func (t *Table) followSettings() (changed []wire.TopicConfig) {
+	s := t.settings.Load()
+	update := func(name string, edit func(*wire.TopicConfig)) {
+		topic := t.Find(name)
+		if topic == nil {
+			return
+		}
+		config := *topic.Config()
+		if edit(&config); !equalConfigs(&config, topic.Config()) {
+			t.insert(config, nil)
+			changed = append(changed, config)
+			t.logger.Info("system topic adjusted to the settings", "topic", name, "perm", config.Perm, "queues", config.WriteQueueNums)
+		}
+	}
+	created := s.AutoCreate && t.Find(AutoCreateTopic) == nil
+	if created {
+		t.insert(defaultConfig(AutoCreateTopic), nil)
+	}
+	update(AutoCreateTopic, func(c *wire.TopicConfig) {
+		if c.Perm &^= PermInherit; s.AutoCreate {
+			c.Perm |= PermInherit
+		}
+		if created || s.ProtectSystemTopics {
+			c.ReadQueueNums, c.WriteQueueNums = s.DefaultQueueNums, s.DefaultQueueNums
+		}
+	})
+	if s.ProtectSystemTopics && s.Cluster != s.Broker {
+		update(s.Cluster, func(c *wire.TopicConfig) { c.Perm = templatePerm(s.ClusterTopic) })
+		update(s.Broker, func(c *wire.TopicConfig) { c.Perm = templatePerm(s.BrokerTopic) })
+	}
+	return changed
+}
+
+// sizeOf estimates the memory of a topic, which exceeds its size in the file.
+func sizeOf(config *wire.TopicConfig) int64 {
+	n := topicBytes + 4*len(config.TopicName)
+	for key, value := range config.Attributes {
+		n += attributeBytes + 3*(len(key)+len(value))
+	}
+	return int64(n)
 }
 
 // Lookup returns the named topic, or nil.
@@ -321,6 +379,9 @@ func (t *Table) registered(config wire.TopicConfig) wire.TopicConfig {
 func (t *Table) Configure(s Settings) {
 	<-t.change
 	old := t.settings.Swap(&s)
+	if changed := t.followSettings(); len(changed) > 0 {
+		t.bump(changed, "")
+	}
 	if old.Permission != s.Permission {
 		configs, _ := t.Configs()
 		t.bump(configs, "") // a name server ignores changes that come with an unchanged version

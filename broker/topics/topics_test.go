@@ -344,12 +344,12 @@ func TestRetryTopicsFollowTheirGroup(t *testing.T) {
 		t.Fatalf("%+v, %v", topic, rejection)
 	}
 	version := table.Version()
-	again, _ := table.CreateRetryTopic("g", 5, false, false)
+	again, _ := table.CreateRetryTopic("g", 2, false, false)
 	if again != topic || table.Version() != version || again.Config().ReadQueueNums != 3 {
 		t.Error("an existing retry topic was changed")
 	}
-	if again, _ = table.CreateRetryTopic("g", 5, true, false); !again.Config().Order || again.Config().ReadQueueNums != 3 {
-		t.Errorf("the order flag does not follow: %+v", again.Config())
+	if again, _ = table.CreateRetryTopic("g", 5, true, false); !again.Config().Order || again.Config().ReadQueueNums != 5 {
+		t.Errorf("the order flag and the queue count do not follow: %+v", again.Config())
 	}
 	if topic, rejection := table.CreateRetryTopic(strings.Repeat("g", 249), 1, false, false); topic != nil || rejection == nil {
 		t.Error("an overlong name was accepted")

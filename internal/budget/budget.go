@@ -18,7 +18,7 @@ type Memory struct {
 	Control    int64 // requests waiting for a worker
 	Holds      int64 // held and deferred pulls
 	Clients    int64 // client registrations, subscriptions and queue locks
-	Metadata   int64 // each of the topic, group and offset tables
+	Metadata   int64 // each of the topic, group, offset, pull position and statistics tables
 	NameServer int64 // routes and broker registrations
 	QueueUnits int64 // the queues' newest units
 }

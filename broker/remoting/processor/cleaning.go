@@ -2,6 +2,7 @@ package processor
 
 import (
 	"errors"
+	"slices"
 	"strings"
 
 	"peregrine/broker/names"
@@ -20,16 +21,13 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 			return wire.ReplyOf(err)
 		}
 	}
-	if rejection := s.Topics.Delete(h.Topic); rejection != nil {
+	retryTopics := s.popRetryTopics(h.Topic)
+	if rejection := s.Topics.Delete(h.Topic, retryTopics...); rejection != nil {
 		return rejection.Reply()
 	}
-	deleted := []string{h.Topic}
-	for _, group := range s.Offsets.GroupsOf(h.Topic) {
-		for _, separator := range []string{"_", "+"} { // retry topic names V1 and V2 (KeyBuilder)
-			if name := topics.RetryPrefix + group + separator + h.Topic; s.Topics.Find(name) != nil && s.Topics.Delete(name) == nil {
-				deleted = append(deleted, name)
-			}
-		}
+	deleted := append(retryTopics, h.Topic)
+	if topics.CheckName(h.Topic) != nil && !slices.Contains(s.Store.Topics(), h.Topic) {
+		deleted = retryTopics // the store would record the name
 	}
 	var failed error
 	for _, name := range deleted {
@@ -44,6 +42,32 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	}
 	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(h.Topic), "remote", r.Remote)
 	return success(nil, nil)
+}
+
+// popRetryTopics returns the retry topics that are deleted with a topic.
+func (s *service) popRetryTopics(topic string) (list []string) {
+	if !s.Config.Get().ClearRetryTopicWhenDeleteTopic {
+		return nil
+	}
+	for _, group := range s.Offsets.GroupsOf(topic) {
+		for _, separator := range []string{"_", "+"} { // retry topic names V1 and V2 (KeyBuilder)
+			if name := group + separator + topic; s.Topics.Find(topics.RetryPrefix+name) != nil && !s.usedByOtherGroup(name, group) {
+				list = append(list, topics.RetryPrefix+name)
+			}
+		}
+	}
+	return list
+}
+
+// usedByOtherGroup reports whether %RETRY%name may belong to another group. %RETRY%a_b_c is the
+// retry topic of group a_b_c, and the POP retry topic of both a for b_c and a_b for c.
+func (s *service) usedByOtherGroup(name, group string) bool {
+	for i := range len(name) {
+		if name[i] == '_' && i != len(group) && s.Groups.Find(name[:i]) != nil && s.Topics.Find(name[i+1:]) != nil {
+			return true
+		}
+	}
+	return s.Groups.Find(name) != nil || len(s.Offsets.TopicsOf(name)) > 0
 }
 
 // cleanUnusedTopics serves CLEAN_UNUSED_TOPIC (316). It deletes the queues of topics that are not

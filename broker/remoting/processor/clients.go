@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/filter"
 	"peregrine/broker/names"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -31,17 +32,16 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 			Version: r.Cmd.Version, LastSeen: s.Now()},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}
-	for i := range data.ConsumerDataSet {
-		if consumer := &data.ConsumerDataSet[i]; s.admitConsumer(consumer) {
-			beat.Consumers = append(beat.Consumers, *consumer)
-		}
-	}
+	beat.Consumers = names.LastOfEach(data.ConsumerDataSet, func(c wire.ConsumerData) string { return c.GroupName })
 	if s.Config.Get().EnableRegisterProducer && !producerNameless {
-		for _, producer := range data.ProducerDataSet {
+		for _, producer := range names.LastOfEach(data.ProducerDataSet, func(p wire.ProducerData) string { return p.GroupName }) {
 			beat.Producers = append(beat.Producers, producer.GroupName)
 		}
 	}
-	s.saveGroups()
+	if err := s.Clients.Check(&beat); err != nil {
+		return failure(wire.ResponseSystemError, "the heartbeat is too large: "+err.Error())
+	}
+	beat.Consumers = s.admitConsumers(beat.Consumers)
 	changed := s.Clients.Heartbeat(&beat)
 	if producerNameless { // Apache fails only after registering the consumers
 		return failure(wire.ResponseSystemError, "a producer of the heartbeat has no groupName")
@@ -69,22 +69,30 @@ func nameless(body []byte, data *wire.HeartbeatData) (consumer, producer bool) {
 	return slices.ContainsFunc(names.Consumers, missing), slices.ContainsFunc(names.Producers, missing)
 }
 
-// admitConsumer creates the consumer's group and retry topic if needed. It returns false if the
-// entry must be skipped.
-func (s *service) admitConsumer(c *wire.ConsumerData) bool {
-	if s.Config.Get().RejectPullConsumerEnable && c.ConsumeType == wire.ConsumeActively {
-		return false
+// admitConsumers creates missing groups and retry topics, saving each table once. It returns the
+// consumers that may join their group; one can work without its retry topic.
+func (s *service) admitConsumers(all []wire.ConsumerData) (admitted []wire.ConsumerData) {
+	var retryTopics []topics.Required
+	for _, c := range all {
+		if s.Config.Get().RejectPullConsumerEnable && c.ConsumeType == wire.ConsumeActively {
+			continue
+		}
+		group := s.Groups.LookupOrCreate(c.GroupName)
+		if group == nil {
+			continue
+		}
+		admitted = append(admitted, c)
+		if queues := group.Config().RetryQueueNums; queues > 0 {
+			name := topics.RetryPrefix + c.GroupName
+			order := slices.ContainsFunc(c.SubscriptionDataSet, func(d wire.SubscriptionData) bool {
+				return d.Topic != name && s.Topics.IsOrder(d.Topic)
+			})
+			retryTopics = append(retryTopics, topics.Required{Name: name, QueueNums: queues, Order: order, UnitMode: c.UnitMode})
+		}
 	}
-	group := s.Groups.LookupOrCreate(c.GroupName)
-	if group == nil {
-		return false
-	}
-	if queues := group.Config().RetryQueueNums; queues > 0 {
-		order := slices.ContainsFunc(c.SubscriptionDataSet, func(d wire.SubscriptionData) bool { return s.Topics.IsOrder(d.Topic) })
-		// The consumer can work without its retry topic.
-		_, _ = s.Topics.CreateRetryTopic(c.GroupName, queues, order, c.UnitMode)
-	}
-	return true
+	s.Topics.Ensure(retryTopics)
+	s.saveGroups()
+	return admitted
 }
 
 // saveGroups saves the group table if it has changed. A failure is logged at most once a minute,
@@ -136,7 +144,7 @@ func (s *service) checkClientConfig(r *Request) wire.Reply {
 		return wire.ReplyOf(err)
 	}
 	if d := body.SubscriptionData; d != nil && !filter.IsTag(d.ExpressionType) {
-		return failure(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+names.Quote(d.ExpressionType))
+		return filter.Unsupported(names.Quote(d.ExpressionType)).Reply()
 	}
 	return success(nil, nil)
 }

@@ -1,6 +1,8 @@
 package processor
 
 import (
+	"iter"
+	"slices"
 	"strings"
 
 	"peregrine/broker/names"
@@ -17,22 +19,43 @@ func (s *service) consumeStats(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	var names []string
+	if rejection := checkGroupLength(h.ConsumerGroup); rejection != nil {
+		return rejection.Reply()
+	}
+	var list iter.Seq[string]
 	switch {
 	case h.TopicList != "":
-		names = strings.Split(h.TopicList, ";")
+		list = strings.SplitSeq(h.TopicList, ";")
 	case h.Topic != "":
-		names = []string{h.Topic}
+		list = slices.Values([]string{h.Topic})
 	default:
-		names = s.Offsets.TopicsOf(h.ConsumerGroup)
+		list = slices.Values(s.Offsets.TopicsOf(h.ConsumerGroup))
 	}
 	body := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-	for _, name := range names {
+	seen := make(map[string]bool)
+	for name := range list {
+		if seen[name] || s.Topics.Find(name) == nil {
+			continue
+		}
+		seen[name] = true
 		if topic := s.shownTo(h.ConsumerGroup, name); topic != nil {
+			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > consumeStatsQueuesMax {
+				return failure(wire.ResponseSystemError, "too many queues for one response; query each topic separately")
+			}
 			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, true)
 		}
 	}
 	return success(nil, wire.EncodeBody(body))
+}
+
+// checkGroupLength rejects a name that no version of Apache RocketMQ allows. It guards requests
+// that look a group up once per topic or queue.
+func checkGroupLength(group string) *wire.Error {
+	const groupBytesMax = 255
+	if len(group) > groupBytesMax {
+		return wire.NewError(wire.ResponseInvalidParameter, "the group name is too long: "+names.Quote(group))
+	}
+	return nil
 }
 
 // shownTo returns a topic, or nil if it is unknown or the group is online without subscribing to
@@ -113,7 +136,7 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// consumeStatsQueuesMax keeps the response of brokerConsumeStats, about 150 bytes per queue, within
+// consumeStatsQueuesMax keeps a response with consume statistics, about 150 bytes per queue, within
 // one frame.
 const consumeStatsQueuesMax = 80_000
 
@@ -127,6 +150,9 @@ func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 	topic := s.Topics.Find(h.Topic)
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "topic["+names.Quote(h.Topic)+"] not exist")
+	}
+	if rejection := checkGroupLength(h.Group); rejection != nil {
+		return rejection.Reply()
 	}
 	body := wire.ConsumeTimeSpanBody{ConsumeTimeSpanSet: []wire.QueueTimeSpan{}}
 	for id := range min(topic.Config().WriteQueueNums, topics.QueueNumsMax) {

@@ -46,6 +46,12 @@ func TestResponseShapesMatchApache(t *testing.T) {
 		want, err := wiretest.Decode(e.Response)
 		must(t, err)
 		compared++
+		if wire.RequestCode(e.Code) == wire.RequestQueryConsumerOffset && wire.ResponseCode(want.Code) == wire.ResponseQueryNotFound {
+			if reply.Code != 0 || reply.Header != (wire.OffsetResponseHeader{}) { // differs on purpose
+				t.Errorf("%s: an unused queue: %+v, want offset 0", e.Client, reply)
+			}
+			continue
+		}
 		if got, want := trim(e, wiretest.Shape(response, tables...)), trim(e, wiretest.Shape(want, tables...)); got != want {
 			t.Errorf("%s, code %d:\n got %s\nwant %s", e.Client, e.Code, got, want)
 		}

@@ -1,10 +1,12 @@
 package processor
 
 import (
+	"cmp"
 	"strings"
 
 	"peregrine/broker/names"
 	"peregrine/broker/stats"
+	"peregrine/broker/topics"
 	"peregrine/wire"
 )
 
@@ -50,7 +52,8 @@ func (s *service) deleteGroup(r *Request) wire.Reply {
 		return wire.ReplyOf(err)
 	}
 	s.Groups.Delete(h.GroupName)
-	s.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, "@"+h.GroupName) })
+	suffix := "@" + h.GroupName
+	s.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, suffix) })
 	if h.CleanOffset {
 		s.Offsets.RemoveGroup(h.GroupName)
 		s.Pulled.RemoveGroup(h.GroupName)
@@ -98,6 +101,11 @@ func (s *service) groupForbidden(r *Request) wire.Reply {
 	var h wire.GroupForbiddenRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if h.Readable != nil && !*h.Readable {
+		if rejection := cmp.Or(s.Groups.CheckReference(h.Group), topics.CheckName(h.Topic)); rejection != nil {
+			return rejection.Reply()
+		}
 	}
 	if h.Readable != nil {
 		if rejection := s.Groups.SetReadForbidden(h.Group, h.Topic, !*h.Readable); rejection != nil {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"peregrine/broker/clients"
 	"peregrine/broker/delay"
@@ -20,6 +21,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/netio"
 	"peregrine/store"
@@ -101,9 +103,11 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) },
 
 		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Dispatched: st.Wrote,
-		IndexLag:     func() (int64, bool) { return b.indexLag, b.indexRebuilding },
-		MemoryWindow: func() int64 { return 1 << 30 },
-		Boot:         b.now(), Logger: quiet, Now: b.now}
+		IndexLag:       func() (int64, bool) { return b.indexLag, b.indexRebuilding },
+		WaitDispatched: func(message.PhyOffset, time.Time) error { return nil },
+		AppendTimes:    func() (none stagetime.Times) { return none },
+		MemoryWindow:   func() int64 { return 1 << 30 },
+		Boot:           b.now(), Logger: quiet, Now: b.now}
 	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
 	must(t, err)
 	b.deps.Sender, b.deps.Retries = b, &Retries{}

@@ -84,7 +84,7 @@ func (s *service) admitPopLite(h *wire.PopLiteMessageRequestHeader, now int64) *
 	case !isLite(topic):
 		return wire.NewError(wire.ResponseInvalidParameter, name+" message type not match")
 	}
-	group := s.groupOf(h.ConsumerGroup)
+	group := s.Groups.Peek(h.ConsumerGroup)
 	switch {
 	case group == nil:
 		return wire.NewError(wire.ResponseSubscriptionGroupNotExist,
@@ -235,7 +235,7 @@ func (s *service) liteClientInfo(r *Request) wire.Reply {
 	if h.Group == nil {
 		return fieldMissing("group")
 	}
-	group := s.groupOf(*h.Group)
+	group := s.Groups.Peek(*h.Group)
 	switch {
 	case group == nil:
 		return noGroup(*h.Group)
@@ -311,7 +311,7 @@ func (s *service) liteTopic(name string) (*topics.Topic, *wire.Error) {
 
 // liteGroup finds a group that is bound to a topic.
 func (s *service) liteGroup(name string) (*groups.Group, *wire.Error) {
-	group := s.groupOf(name)
+	group := s.Groups.Peek(name)
 	switch {
 	case group == nil:
 		reply := noGroup(name)
@@ -320,13 +320,6 @@ func (s *service) liteGroup(name string) (*groups.Group, *wire.Error) {
 		return nil, wire.NewError(wire.ResponseInvalidParameter, "Group ["+name+"] is not a LITE group.")
 	}
 	return group, nil
-}
-
-// groupOf looks up a group and, as in Apache RocketMQ, may auto-create it.
-func (s *service) groupOf(name string) *groups.Group {
-	group := s.Groups.LookupOrCreate(name)
-	s.saveGroups()
-	return group
 }
 
 // lmqQueues counts the queues of topics that have the name prefix of light message queues.

@@ -100,7 +100,7 @@ func (s *service) viewMessage(r *Request) wire.Reply {
 		return wire.ReplyOf(err)
 	}
 	var v message.View
-	record, err := s.Store.ReadRecord(nil, message.PhyOffset(h.Offset), &v)
+	record, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.WaitDispatched)
 	if err == nil {
 		return success(nil, record)
 	}

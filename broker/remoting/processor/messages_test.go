@@ -28,6 +28,8 @@ func (b *fixture) keyed(topic, uniq, keys, tags string) message.PhyOffset {
 		Record: message.Record{Topic: []byte(topic), Body: []byte(uniq), BodyCRC: message.BodyCRC([]byte(uniq)), Properties: props}}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
+	must(b.t, b.deps.Store.Queue(topic, 0).AppendUnits(batch[0].QueueOffset,
+		[]store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
 	record := []store.IndexRecord{{Phy: batch[0].PhyOffset, StoreTime: b.now(), Topic: []byte(topic), Properties: props}}
 	for {
 		_, err := b.deps.Store.Index().Add(record)

@@ -32,17 +32,22 @@ func (s *service) queryOffset(r *Request) wire.Reply {
 			Header: noFields{}}
 	}
 	if s.beginsInMemory(s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))) {
-		logStart("0", "offset 0 of the queue is still in memory")
+		logStart("0", "offset 0 of the queue is in memory or not written yet")
 		return success(wire.OffsetResponseHeader{}, nil)
 	}
-	logStart("consumeFromWhere", "offset 0 of the queue does not exist or is no longer in memory")
+	logStart("consumeFromWhere", "offset 0 of the queue has expired or is no longer in memory")
 	return wire.Reply{Code: wire.ResponseQueryNotFound, Remark: "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first",
 		Header: noFields{}}
 }
 
-// beginsInMemory reports whether offset 0 of the queue exists and is within the memory window.
+// beginsInMemory reports whether offset 0 of the queue exists and is within the memory window, or
+// is still to be written. Apache RocketMQ 5.5.0 excludes the latter; the client then asks for the
+// end of the queue and misses what was sent in between.
 func (s *service) beginsInMemory(q *store.Queue) bool {
-	if q == nil || q.Min() > 0 || q.Max() == 0 {
+	if q == nil || q.Max() == 0 {
+		return true
+	}
+	if q.Min() > 0 {
 		return false
 	}
 	unit, ok := unitAt(q, 0)

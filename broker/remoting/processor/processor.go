@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"sync/atomic"
+	"time"
 
 	"peregrine/broker/clients"
 	"peregrine/broker/delay"
@@ -24,6 +25,7 @@ import (
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -57,6 +59,10 @@ type Deps struct {
 	Addr string
 	// Dispatched is engine.Engine.Dispatched.
 	Dispatched func() message.PhyOffset
+	// WaitDispatched is engine.Engine.WaitDispatched.
+	WaitDispatched func(end message.PhyOffset, deadline time.Time) error
+	// AppendTimes returns the durations of appends since the start.
+	AppendTimes func() stagetime.Times
 	// IndexLag is engine.Engine.IndexLag.
 	IndexLag func() (lag int64, rebuilding bool)
 	// MemoryWindow is fetch.Service.MemoryWindow.

@@ -216,8 +216,8 @@ func TestCommitAndQueryOffsets(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	b.expect("negative", commit("g", "T", "queueId", "0", "commitOffset", "-5"), 0, "", "")
-	b.expect("counts as none", query("0"), 22, "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first", "")
-	b.expect("empty queue", query("1"), 22, "Not found, V3_0_6_SNAPSHOT", "")
+	b.expect("counts as none", query("0", "setZeroIfNotFound", "false"), 22, "Not found", "")
+	b.expect("empty queue", query("1"), 0, "", "")
 	b.send("T", 1, "x")
 	if r := query("1"); r.Code != 0 || r.Header.(wire.OffsetResponseHeader).Offset != 0 {
 		t.Errorf("a young queue: %+v", r)
@@ -226,7 +226,7 @@ func TestCommitAndQueryOffsets(t *testing.T) {
 	b.deps.MemoryWindow = func() int64 { return 10 }
 	b.processors = Processors(b.deps)
 	b.send("T", 2, strings.Repeat("x", 1000))
-	b.expect("begins too far back", query("1"), 22, "Not found", "")
+	b.expect("begins too far back", query("1"), 22, "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first", "")
 	b.expect("all", b.call(43, ""), 0, "", `"T@g":{"0":-5,"99":5}`)
 	b.expect("topics", b.call(343, "", "group", "g"), 0, "", `{"brokerAddr":"127.0.0.1:10911","topicList":["T"]}`)
 }
@@ -240,9 +240,9 @@ func TestStartOfNewGroupIsLogged(t *testing.T) {
 		fields []string
 		want   string
 	}{
-		{[]string{"queueId", "0"}, `msg="group has no offset" start=0 reason="offset 0 of the queue is still in memory`},
+		{[]string{"queueId", "0"}, `msg="group has no offset" start=0 reason="offset 0 of the queue is in memory`},
 		{[]string{"queueId", "0", "setZeroIfNotFound", "false"}, `start=consumeFromWhere reason="setZeroIfNotFound is false"`},
-		{[]string{"queueId", "1"}, `start=consumeFromWhere reason="offset 0 of the queue does not exist`},
+		{[]string{"queueId", "1"}, `start=0 reason="offset 0 of the queue is in memory or not written yet`},
 	} {
 		for _, level := range []slog.Level{slog.LevelInfo, slog.LevelDebug} {
 			var log strings.Builder
@@ -438,7 +438,7 @@ func TestClientConfigChecks(t *testing.T) {
 	b := newFixture(t)
 	b.expect("tags", b.call(46, `{"clientId":"c","group":"g","subscriptionData":{"topic":"T","subString":"A"}}`), 0, "", "")
 	b.expect("SQL", b.call(46, `{"subscriptionData":{"topic":"T","subString":"a > 1","expressionType":"SQL92"}}`),
-		1, "The broker does not support consumer to filter message by SQL92", "")
+		1, "The broker does not support consumer to filter message by SQL92: property filters are not implemented", "")
 	b.expect("nothing", b.call(46, ""), 0, "", "")
 }
 

@@ -53,7 +53,7 @@ func (s *service) consumeDirectly(r *Request) wire.Reply {
 			return failure(wire.ResponseSystemError, "msgId: "+err.Error())
 		}
 		var v message.View
-		if body, err = s.Store.ReadRecord(nil, at, &v); err != nil {
+		if body, err = s.Store.ReadMessage(at, &v, s.WaitDispatched); err != nil {
 			return failure(wire.ResponseSystemError, "no message for msgId "+names.Quote(h.MsgID)+": "+err.Error())
 		}
 	}

@@ -2,6 +2,7 @@ package processor
 
 import (
 	"fmt"
+	"slices"
 
 	"peregrine/broker/clients"
 	"peregrine/broker/names"
@@ -140,18 +141,18 @@ func (s *service) cloneOffset(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
+	if rejection := s.Groups.CheckReference(h.DestGroup); rejection != nil {
+		return rejection.Reply()
+	}
 	cloned := []string{h.Topic}
 	if h.Topic == "" {
 		cloned = s.Offsets.TopicsOf(h.SrcGroup)
 	}
-	for _, name := range cloned {
-		if s.Topics.Find(name) == nil {
-			continue
-		}
-		if subscribes, online := s.Clients.Subscribes(h.SrcGroup, name); !h.Offline && online && !subscribes {
-			continue
-		}
-		s.Offsets.Clone(h.SrcGroup, h.DestGroup, name)
+	cloned = slices.DeleteFunc(cloned, func(name string) bool {
+		return s.Topics.Find(name) == nil || !h.Offline && s.shownTo(h.SrcGroup, name) == nil
+	})
+	if !s.Offsets.Clone(h.SrcGroup, h.DestGroup, cloned...) {
+		return failure(wire.ResponseSystemError, "the offset table is full; delete unused groups with their offsets")
 	}
 	s.Logger.Info("offsets cloned by an administrator", "from", names.Quote(h.SrcGroup), "to", names.Quote(h.DestGroup),
 		"topic", names.Quote(h.Topic), "remote", r.Remote)

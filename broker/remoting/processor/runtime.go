@@ -2,14 +2,18 @@ package processor
 
 import (
 	"fmt"
+	"math"
+	"slices"
 	"strconv"
+	"strings"
 
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/wire"
 )
 
-// runtimeInfo serves GET_BROKER_RUNTIME_INFO (28). Apache's latency histograms have no counterpart
-// here, and its thread pools are reported as idle.
+// runtimeInfo serves GET_BROKER_RUNTIME_INFO (28). Apache's thread pools have no counterpart here
+// and are reported as idle.
 func (s *service) runtimeInfo(*Request) wire.Reply {
 	now := s.Now()
 	c := s.Rates.counters()
@@ -17,6 +21,7 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 	wrote := s.Store.Wrote()
 	info := map[string]string{
 		"brokerVersionDesc":               "V5_5_0",
+		"brokerVersion":                   number(int64(wire.Version)),
 		"brokerActive":                    "true",
 		"bootTimestamp":                   number(int64(s.Boot)),
 		"runtime":                         upTime(now - s.Boot),
@@ -59,6 +64,12 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 		info[pool+"ThreadPoolQueueSize"] = "0"
 		info[pool+"ThreadPoolQueueHeadWaitTimeMills"] = "0"
 	}
+	// rocketmq-exporter drops all runtime metrics if one of these is missing.
+	for _, key := range []string{"sendThreadPoolQueueCapacity", "pullThreadPoolQueueCapacity", "queryThreadPoolQueueCapacity",
+		"getMessageEntireTimeMax"} {
+		info[key] = "0"
+	}
+	info["putMessageDistributeTime"], info["putMessageEntireTimeMax"] = putTimes(s.AppendTimes())
 	for _, l := range s.Delays.Stats().Levels {
 		if l.Next > 0 || l.Max > 0 {
 			info["scheduleMessageOffset_"+number(int64(l.Level))] = number(int64(l.Next)) + "," + number(int64(l.Max))
@@ -66,6 +77,27 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 	}
 	s.addDiskInfo(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))
+}
+
+// putTimes formats append times like StoreStatsService, and returns the longest in ms. Each counts
+// as the lower bound of its bucket, so it may have been up to twice as long.
+func putTimes(times stagetime.Times) (distribution, longest string) {
+	labels := [...]string{"<=0ms", "0~10ms", "10~50ms", "50~100ms", "100~200ms", "200~500ms", "500ms~1s", "1~2s", "2~3s", "3~4s",
+		"4~5s", "5~10s", "10s~"}
+	ends := []int64{1, 10, 50, 100, 200, 500, 1000, 2000, 3000, 4000, 5000, 10_000}
+	var counts [len(labels)]uint64
+	var ms int64
+	for i, seconds := range append([]float64{0}, stagetime.Bounds()...) {
+		if times.Buckets[i] > 0 {
+			ms = int64(seconds * 1000)
+			at, _ := slices.BinarySearch(ends, ms+1)
+			counts[at] += times.Buckets[i]
+		}
+	}
+	for i, label := range labels {
+		labels[i] = fmt.Sprintf("[%s]:%d", label, counts[i]&math.MaxInt32) // tools parse 32 bits
+	}
+	return strings.Join(labels[:], " "), number(ms)
 }
 
 func (s *service) addDiskInfo(info map[string]string) {

@@ -48,7 +48,7 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
-	group := s.Groups.LookupOrCreate(h.Group)
+	group := s.Groups.Peek(h.Group)
 	switch {
 	case group == nil:
 		return failure(wire.ResponseSubscriptionGroupNotExist, "subscription group not exist, "+names.Quote(h.Group)+" "+topics.Hint)
@@ -59,15 +59,12 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if config.RetryQueueNums <= 0 {
 		return success(nil, nil)
 	}
-	topic, rejection := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, false, h.UnitMode)
-	if rejection != nil {
-		return failure(wire.ResponseSystemError, "topic["+topics.RetryPrefix+names.Quote(h.Group)+"] not exist")
-	}
-	if topic.Config().Perm&topics.PermWrite == 0 {
+	topic := s.Topics.Find(topics.RetryPrefix + h.Group)
+	if topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
 		return failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden")
 	}
 	var v message.View
-	if _, err := s.Store.ReadRecord(nil, message.PhyOffset(h.Offset), &v); err != nil {
+	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.WaitDispatched); err != nil {
 		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
 		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
 			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "err", err)
@@ -75,13 +72,18 @@ func (s *service) sendBack(r *Request) wire.Reply {
 		}
 		return failure(wire.ResponseSystemError, remark)
 	}
+	topic, rejection := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, topic != nil && topic.Config().Order, h.UnitMode)
+	if rejection != nil {
+		return failure(wire.ResponseSystemError, "topic["+topics.RetryPrefix+names.Quote(h.Group)+"] not exist")
+	}
+	s.Groups.LookupOrCreate(h.Group)
 	retriesMax := config.RetryMaxTimes
 	if h.MaxReconsumeTimes != nil && r.Cmd.Version >= wire.VersionMaxReconsume {
 		retriesMax = *h.MaxReconsumeTimes
 	}
 	level := h.DelayLevel
 	dead := v.ReconsumeTimes >= retriesMax || level < 0
-	queueID := message.QueueID(rand.Int32N(config.RetryQueueNums))
+	queueID := message.QueueID(rand.Int32N(max(1, min(config.RetryQueueNums, topic.Config().ReadQueueNums))))
 	switch {
 	case dead:
 		if topic, rejection = s.Topics.CreateDeadLetterTopic(h.Group); rejection != nil {
@@ -97,7 +99,7 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	}
 	s.Retries.SentBack.Add(1)
 	origin, retried := message.GetProperty(v.Properties, message.PropertyRetryTopic)
-	if !retried {
+	if !retried || s.Topics.Lookup(origin) == nil { // a producer can set the property
 		origin = v.Topic
 	}
 	s.Stats.Add(stats.SendBackNums, []byte(string(origin)+"@"+h.Group), 1)

@@ -41,6 +41,8 @@ func (b *fixture) stored(topic string, reconsumeTimes int32, properties string) 
 		SysFlag: message.SysFlagTransactionCommit, PreparedTransactionOffset: 3}, Queue: b.deps.Store.Queue(topic, 1).Sequence()}}
 	b.deps.Store.Append(batch)
 	must(b.t, batch[0].Err)
+	must(b.t, b.deps.Store.Queue(topic, 1).AppendUnits(batch[0].QueueOffset,
+		[]store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
 	return strconv.FormatInt(int64(batch[0].PhyOffset), 10)
 }
 

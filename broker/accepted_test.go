@@ -1,0 +1,189 @@
+package broker
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+var (
+	hostileName = rapid.OneOf(rapid.SampledFrom([]string{"T", "g"}), rapid.SampledFrom([]string{
+		"%RETRY%g", "%DLQ%g", "%LMQ%a", "$ref", "@type", "a@b", "", "..", "a\nb", "\x00", "\xff", `"`,
+		strings.Repeat("n", 120), "%RETRY%" + strings.Repeat("n", 248), strings.Repeat("n", 5000),
+	}))
+	hostileProperties = rapid.Map(rapid.SliceOfN(rapid.SampledFrom([]string{
+		"a\x01\x00", "__CRC32#\x010123456789\x02", "__CRC32#\x01012345678\x00", "TRAN_MSG\x01true\x02PGROUP\x01PG\x02", "DELAY\x0118\x02",
+		"\x00", "\x01", "\x02", "\xff", "KEYS\x01k \x00\x02", "REAL_TOPIC\x01..\x02", "TRANSACTION_CHECK_TIMES\x0199\x02",
+		"b\x01" + strings.Repeat("v", 31_600), "c\x01" + strings.Repeat("v", 32_640),
+	}), 0, 3), func(parts []string) string { return strings.Join(parts, "") })
+)
+
+// hostileRequest is one step of a generated sequence.
+type hostileRequest struct {
+	kind, pick               int
+	topic, group, properties string
+}
+
+var hostileRequests = rapid.SliceOfN(rapid.Custom(func(r *rapid.T) hostileRequest {
+	return hostileRequest{rapid.IntRange(0, 9).Draw(r, "kind"), rapid.IntRange(0, 1000).Draw(r, "pick"),
+		hostileName.Draw(r, "topic"), hostileName.Draw(r, "group"), hostileProperties.Draw(r, "properties")}
+}), 80, 120)
+
+// storedRecords returns the records of all queues by log offset. Each must be readable.
+func (b *testBroker) storedRecords() map[message.PhyOffset]message.View {
+	if err := b.engine.WaitDispatched(b.store.Wrote(), time.Now().Add(time.Minute)); err != nil {
+		b.t.Fatal(err)
+	}
+	all := map[message.PhyOffset]message.View{}
+	for q := range b.store.Queues {
+		for c := q.Cursor(q.Min(), q.Max(), make([]store.Unit, 16), store.Blocking); c.Next(); {
+			var v message.View
+			if _, err := q.ReadRecord(nil, c.Offset(), *c.Unit(), &v); err != nil {
+				b.t.Fatalf("%s at %d: %v", q.Topic(), c.Offset(), err)
+			}
+			if v.HasPropertyCRC() {
+				b.t.Fatalf("%s at %d ends in a client's checksum", q.Topic(), c.Offset())
+			}
+			all[v.PhyOffset] = v
+		}
+	}
+	return all
+}
+
+func (b *testBroker) storedTables() []byte {
+	topicList, _, _ := b.topics.Page(0, 0)
+	groupList, forbidden, _, _ := b.groups.Page(0, 0)
+	return bytes.Join([][]byte{wire.EncodeBody(topicList), wire.EncodeBody(groupList), wire.EncodeBody(forbidden), b.offsets.Body()}, nil)
+}
+
+// sendHostile sends a message and, if it is accepted, has the broker copy it. It returns the log
+// offset of the message, or -1.
+func (c *testClient) sendHostile(r hostileRequest) message.PhyOffset {
+	h, body := sendHeader(r.topic, 0, r.properties), []byte("body")
+	if r.kind%2 == 0 {
+		h.Batch, h.Properties, body = true, nil, message.AppendBatchElement(nil, 0, body, h.Properties)
+	}
+	var sent wire.SendMessageResponseHeader
+	if cmd := c.send(h, body); cmd.Code != 0 || wire.DecodeHeader(cmd, &sent) != nil {
+		return -1
+	}
+	_, at, _ := message.ParseOffsetMsgID([]byte(sent.MsgID))
+	c.call(wire.RequestEndTransaction, &wire.EndTransactionRequestHeader{ProducerGroup: "PG", TranStateTableOffset: sent.QueueOffset,
+		CommitLogOffset: int64(at), CommitOrRollback: message.SysFlagTransactionCommit, MsgID: "m"}, nil)
+	back := wire.ConsumerSendMsgBackRequestHeader{Offset: int64(at), Group: strings.Repeat("n", 120), DelayLevel: []int32{-1, 18}[r.pick%2]}
+	if cmd := c.call(wire.RequestConsumerSendMsgBack, &back, nil); cmd.Code != 0 {
+		c.t.Fatalf("an accepted message cannot be retried: %s", cmd.Remark)
+	}
+	return at
+}
+
+func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
+	settings := []string{syncFlush, "mappedFileSizeCommitLog=1048576", "mappedFileSizeConsumeQueue=4000",
+		"transactionCheckInterval=3600000"}
+	for seed := range testutil.Scale(6, 200) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			disk := faultfs.New()
+			b := startBroker(t, disk, "store", settings...)
+			c := dial(t, b.addr, wire.EncodingBinary)
+			acknowledged := map[message.PhyOffset]string{}
+			for _, r := range hostileRequests.Example(seed) {
+				switch r.kind {
+				default:
+					if at := c.sendHostile(r); at >= 0 {
+						acknowledged[at] = r.topic
+					}
+				case 5:
+					c.call(wire.RequestUpdateAndCreateTopicList, nil, wire.EncodeBody(map[string][]wire.TopicConfig{"topicConfigList": {
+						{TopicName: r.topic, TopicFilterType: r.properties, ReadQueueNums: 2, WriteQueueNums: 2, Perm: 6}}}))
+				case 6:
+					config := wire.NewSubscriptionGroupConfig(r.group)
+					config.Attributes = map[string]string{"+lite.bind.topic": r.topic}
+					config.SubscriptionDataSet = []wire.SimpleSubscriptionData{{Topic: r.topic, Expression: r.properties}}
+					c.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, wire.EncodeBody(config))
+				case 7:
+					c.call(wire.RequestUpdateAndGetGroupForbidden,
+						&wire.GroupForbiddenRequestHeader{Group: r.group, Topic: r.topic, Readable: new(bool)}, nil)
+				case 8:
+					c.call(wire.RequestUpdateConsumerOffset,
+						&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "TOOLS_CONSUMER", Topic: r.topic,
+							QueueID: int32(r.pick)}, nil)
+					c.call(wire.RequestCloneGroupOffset,
+						&wire.CloneGroupOffsetRequestHeader{SrcGroup: "TOOLS_CONSUMER", DestGroup: r.group}, nil)
+				case 9:
+					c.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: r.topic}, nil)
+					maps.DeleteFunc(acknowledged, func(_ message.PhyOffset, topic string) bool { return topic == r.topic })
+				}
+			}
+			b.persist() // offsets are saved periodically
+			records, tables, killed := b.storedRecords(), b.storedTables(), disk.Kill()
+			for at := range acknowledged {
+				if records[at].Size == 0 {
+					t.Errorf("the message at %d is in no queue", at)
+				}
+			}
+			if !b.stop() || len(records) == 0 {
+				t.Fatalf("unclean stop or nothing accepted; %d records", len(records))
+			}
+			for name, disk := range map[string]*faultfs.FS{"stop": disk, "kill": killed} {
+				b := startBroker(t, disk, "store", settings...)
+				after := b.storedRecords()
+				for at, want := range records {
+					if !reflect.DeepEqual(after[at], want) {
+						t.Errorf("%s: the record of %s at %d is lost", name, want.Topic, at)
+					}
+				}
+				if got := b.storedTables(); !bytes.Equal(got, tables) {
+					t.Errorf("%s: the tables changed:\n%s\nwant\n%s", name, got, tables)
+				}
+			}
+		})
+	}
+}
+
+func TestRecordInsideABodyIsRejected(t *testing.T) {
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	c := transactional{dial(t, b.addr, wire.EncodingBinary)}
+	c.begin("T", 0, "real", "")
+	for _, topic := range []string{topics.HalfTopic, topics.CheckMaxTimeTopic} {
+		const bodyOffset = 88
+		at := b.store.Wrote() + bodyOffset
+		forged := message.Record{Topic: []byte(topic), PhyOffset: at,
+			Properties: []byte("PGROUP\x01PG\x02REAL_TOPIC\x01T\x02REAL_QID\x010")}
+		body := make([]byte, forged.Size())
+		forged.EncodeTo(body)
+		c.mustSend(sendHeader("T", 0, ""), body)
+		if _, err := b.store.ReadRecord(nil, at, new(message.View)); err != nil {
+			t.Fatalf("the body does not look like a record: %v", err)
+		}
+		id := string(message.AppendOffsetMsgID(nil, b.storeHost, at))
+		for code, header := range map[wire.RequestCode]any{
+			wire.RequestViewMessageByID:     &wire.ViewMessageRequestHeader{Offset: int64(at)},
+			wire.RequestConsumerSendMsgBack: &wire.ConsumerSendMsgBackRequestHeader{Offset: int64(at), Group: "g"},
+			wire.RequestEndTransaction: &wire.EndTransactionRequestHeader{ProducerGroup: "PG", CommitLogOffset: int64(at),
+				CommitOrRollback: message.SysFlagTransactionCommit, MsgID: id},
+			wire.RequestConsumeMessageDirectly: &wire.ConsumeMessageDirectlyRequestHeader{ConsumerGroup: "g", MsgID: id},
+			wire.RequestResumeCheckHalfMessage: &wire.ResumeCheckHalfMessageRequestHeader{MsgID: id},
+		} {
+			if cmd := c.call(code, header, nil); cmd.Code != 1 || !bytes.Contains(cmd.Remark, []byte("message")) {
+				t.Errorf("%s, request %d: code %d %s", topic, code, cmd.Code, cmd.Remark)
+			}
+		}
+	}
+	h := replyHeader("DELAY\x011\x02REAL_TOPIC\x01SELF_TEST_TOPIC\x02REAL_QID\x010\x02")
+	if cmd := c.call(wire.RequestSendReplyMessage, h, []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
+		t.Errorf("a reply with a forged destination: code %d %s", cmd.Code, cmd.Remark)
+	}
+}

@@ -1,0 +1,106 @@
+package clients
+
+import (
+	"fmt"
+
+	"peregrine/broker/filter"
+	"peregrine/broker/names"
+	"peregrine/wire"
+)
+
+// Check returns an error if a heartbeat exceeds a limit by itself. Call it before anything is
+// created for the heartbeat.
+func (r *Registry) Check(b *Heartbeat) error {
+	if n := len(b.Consumers) + len(b.Producers); n > GroupsPerConnectionMax {
+		return fmt.Errorf("%d groups, at most %d are allowed", n, GroupsPerConnectionMax)
+	}
+	var size int64
+	longest := 0
+	for _, group := range b.Producers {
+		longest = max(longest, len(group))
+		size += memberSize(group, &b.Client)
+	}
+	for i := range b.Consumers {
+		c := &b.Consumers[i]
+		if n := len(c.SubscriptionDataSet); n > TopicsPerGroupMax {
+			return fmt.Errorf("group %s has %d subscriptions, at most %d are allowed", names.Quote(c.GroupName), n, TopicsPerGroupMax)
+		}
+		longest = max(longest, len(c.GroupName), len(c.ConsumeType)+len(c.MessageModel)+len(c.ConsumeFromWhere))
+		size += memberSize(c.GroupName, &b.Client) + groupBytes
+		for j := range c.SubscriptionDataSet {
+			s := &c.SubscriptionDataSet[j]
+			tags := len(s.TagsSet)
+			for _, tag := range s.TagsSet {
+				tags += len(tag)
+			}
+			if max(len(s.SubString), tags-1, len(s.CodeSet)) > wire.SubscriptionBytesMax {
+				return fmt.Errorf("the subscription to %s is longer than %d bytes", names.Quote(s.Topic), wire.SubscriptionBytesMax)
+			}
+			longest = max(longest, len(s.Topic), len(s.ExpressionType))
+			size += subscriptionSize(s)
+		}
+	}
+	switch {
+	case longest > nameBytesMax:
+		return fmt.Errorf("a name has %d bytes, at most %d are allowed", longest, nameBytesMax)
+	case size > r.bytesMax:
+		return fmt.Errorf("its groups and subscriptions need %d bytes, the memory limit allows %d", size, r.bytesMax)
+	}
+	return nil
+}
+
+func memberSize(group string, c *Client) int64 {
+	return int64(memberBytes + len(group) + min(len(c.ID), ClientIDBytesMax))
+}
+
+func subscriptionSize(s *wire.SubscriptionData) int64 {
+	n := subscriptionBytes + 2*len(s.Topic) + len(s.SubString) + len(s.ExpressionType) + 8*len(s.CodeSet)
+	for _, tag := range s.TagsSet {
+		n += tagBytes + len(tag)
+	}
+	return int64(n)
+}
+
+// charge adds n bytes to a registered connection. The caller holds change.
+func (r *Registry) charge(conn ConnID, n int64) {
+	r.connections[conn].bytes += n
+	r.bytes += n
+}
+
+// chargeGroup makes the memory of g count for the member conn. The caller holds change.
+func (r *Registry) chargeGroup(g *ConsumerGroup, conn ConnID) {
+	if g.bytes > 0 {
+		r.charge(g.chargedTo, -g.bytes)
+	}
+	set := g.Settings()
+	g.chargedTo, g.bytes = conn, int64(groupBytes+len(set.ConsumeType)+len(set.MessageModel)+len(set.ConsumeFromWhere))
+	for _, s := range g.Subscriptions() {
+		g.bytes += subscriptionSize(&s.SubscriptionData)
+	}
+	r.charge(conn, g.bytes)
+}
+
+// evict removes the largest connections until the registry fits its budget. It returns the peers to
+// close and the groups to notify. The caller holds change.
+func (r *Registry) evict() (peers []Peer, changed []string) {
+	for r.bytes > r.bytesMax {
+		var conn ConnID
+		var largest *membership
+		for id, m := range r.connections {
+			if largest == nil || m.bytes > largest.bytes {
+				conn, largest = id, m
+			}
+		}
+		r.logger.Warn("closing the connection with the largest registrations", "remote", largest.remote, "bytes", largest.bytes,
+			"bytesMax", r.bytesMax, "hint", "use fewer groups and subscriptions or raise the memory limit")
+		for group := range largest.consumers {
+			// Passing its subscriptions on would get the next member evicted for them.
+			if g := r.find(group); g.chargedTo == conn {
+				g.subscriptions.Store(&map[string]*filter.Subscription{})
+				g.authors = nil
+			}
+		}
+		peers, changed = append(peers, largest.peer), append(changed, r.leaveAll(conn)...)
+	}
+	return peers, changed
+}

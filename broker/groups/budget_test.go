@@ -1,0 +1,32 @@
+package groups
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/wire"
+)
+
+func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
+	o := Options{FS: faultfs.New(), Path: "groups.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true, BytesMax: 100_000,
+		Now: func() message.Millis { return 1 }}
+	table, err := Open(o)
+	must(t, err)
+	for i := range 1000 {
+		table.LookupOrCreate(fmt.Sprint("g", i))
+	}
+	config := wire.NewSubscriptionGroupConfig("new")
+	full := table.Update(config) != nil
+	if table.Delete("g10"); !full || table.Update(config) != nil {
+		t.Error("a full table must accept a group only after a deletion")
+	}
+	o.BytesMax = 1
+	loaded, err := Open(o)
+	must(t, err)
+	if n := loaded.Count(); n != table.Count() || n > 120 {
+		t.Errorf("%d of %d groups loaded", n, table.Count())
+	}
+}

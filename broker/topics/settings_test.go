@@ -1,0 +1,42 @@
+package topics
+
+import (
+	"fmt"
+	"testing"
+
+	"peregrine/internal/sysio/faultfs"
+)
+
+func TestAutoCreationFollowsTheCurrentSettings(t *testing.T) {
+	o := options(faultfs.New(), nil)
+	for run, on := range []bool{true, false, true} {
+		o.Settings.AutoCreate, o.Settings.DefaultQueueNums = on, int32(4+run)
+		table := open(t, o)
+		for i, template := range []string{AutoCreateTopic, o.Settings.Cluster, o.Settings.Broker} {
+			topic, _ := table.CreateOnSend(SendCreation{fmt.Sprintf("T%d-%d", run, i), template, 16, false})
+			if (topic != nil) != on || on && i == 0 && topic.Config().WriteQueueNums != o.Settings.DefaultQueueNums {
+				t.Errorf("run %d, template %s: %v", run, template, topic)
+			}
+		}
+		must(t, table.Save())
+	}
+}
+
+func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
+	o := options(faultfs.New(), nil)
+	o.BytesMax = 100_000
+	table := open(t, o)
+	var list []Required
+	for i := range 1000 {
+		list = append(list, Required{Name: fmt.Sprint("T", i), QueueNums: 1})
+	}
+	table.Ensure(list)
+	if table.UpdateOrCreate(defaultConfig("New")) == nil || table.Delete("T10") != nil ||
+		table.UpdateOrCreate(defaultConfig("New")) != nil {
+		t.Error("a full table must accept a topic only after a deletion")
+	}
+	o.BytesMax = 1
+	if n := open(t, o).Count(); n != table.Count() || n > 120 {
+		t.Errorf("%d of %d topics loaded", n, table.Count())
+	}
+}
