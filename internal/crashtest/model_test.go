@@ -433,6 +433,7 @@ func (m *model) checkTimes(s *store.Store, l *snapshot) error {
 			continue // deleted meanwhile
 		}
 		before := message.Millis(0)
+		beforePhy := message.PhyOffset(0)
 		for offset, id := range v.ids {
 			if id == 0 {
 				continue
@@ -444,10 +445,13 @@ func (m *model) checkTimes(s *store.Store, l *snapshot) error {
 			if r.phy < s.MinPhy() {
 				continue // deleted meanwhile
 			}
+			if len(s.CommitLog().ClockSteps().Within(beforePhy, r.phy)) > 0 {
+				before = 0 // store times go back only where the store knows it
+			}
 			if stored != r.stored || int(at) != offset || stored < before {
 				return fmt.Errorf("%v: %s returns store time %d at %d; want %d, previous %d", r, key, stored, at, r.stored, before)
 			}
-			before = stored
+			before, beforePhy = stored, r.phy
 		}
 	}
 	return nil

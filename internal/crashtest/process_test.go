@@ -21,6 +21,7 @@ const (
 
 // setup is the store configuration of a run. Sizes are in bytes.
 type setup struct {
+	clockSteps        bool // the wall clock jumps back and forth
 	syncFlush, pwrite bool
 	shards            int
 	segment           int64
@@ -92,7 +93,7 @@ func (p *process) begin() message.PhyOffset {
 
 // start opens the store and waits for dispatch. On success the caller must call stop.
 func (p *process) start(disk *faultfs.FS) error {
-	s, err := store.Open(store.Options{FS: disk, Config: p.setup.config()})
+	s, err := store.Open(store.Options{Now: p.setup.clock(), FS: disk, Config: p.setup.config()})
 	if err != nil {
 		return err
 	}
@@ -139,4 +140,13 @@ func (p *process) close() error {
 func (p *process) stop() {
 	p.engine.Stop(time.Now())
 	p.store.Load().Close(false)
+}
+
+// clock returns the store's clock for one process, or nil for the right time.
+func (s setup) clock() func() message.Millis {
+	if !s.clockSteps {
+		return nil
+	}
+	var reads atomic.Int64
+	return func() message.Millis { return message.Millis(time.Now().UnixMilli() + reads.Add(1)/5%3*24*3600_000) }
 }
