@@ -42,7 +42,8 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 		dead := startBroker(t, fsys.PowerCut(newRand(seed)), "/s", smallFiles)
 		c := dial(t, dead.addr, wire.EncodingBinary)
 		for id, end := range ends {
-			// Not Next: if the last record is corrupt, the next message follows a gap that pulls skip.
+			// Not Next: if the last record is corrupt, the next message follows a gap that pulls
+			// skip.
 			at := dead.store.Queue("Cut", id).Max()
 			c.mustSend(sendHeader("Cut", int32(id), ""), []byte("next"))
 			got, known := dead.offsets.Query([]byte("g"), []byte("Cut"), id)

@@ -203,7 +203,7 @@ func parse(data []byte) (content, error) {
 		extras: make(map[string]statefile.Extra), rest: statefile.Unknown(standard, l)}
 	for name, raw := range l.SubscriptionGroupTable {
 		var config wire.SubscriptionGroupConfig
-		if err := wire.DecodeBody(raw, &config); err != nil {
+		if err := wire.DecodeFile(raw, &config); err != nil {
 			return content{}, fmt.Errorf("group %q: %w", name, err)
 		}
 		config.GroupName = name

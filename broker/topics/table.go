@@ -159,7 +159,7 @@ func parse(data []byte) (content, error) {
 	}
 	for name, raw := range layout.TopicConfigTable {
 		var config wire.TopicConfig
-		if err := wire.DecodeBody(raw, &config); err != nil {
+		if err := wire.DecodeFile(raw, &config); err != nil {
 			return c, fmt.Errorf("topic %q: %w", name, err)
 		}
 		config.TopicName = name
