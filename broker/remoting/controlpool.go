@@ -134,13 +134,14 @@ func (p *controlPool) makeRoom(q *controlQueue, cost int64) (ok bool) {
 	limit := max(p.server.budget.Control, int64(p.server.config.Get().MaxMessageSize)+1<<20)
 	var evicted map[netio.ConnRef][]controlJob
 	p.mu.Lock()
+	free := len(q.jobs) == 0 && cost <= controlFreeBytes
 	switch {
 	case len(q.jobs) >= controlJobsMax || cost > limit:
-	case p.bytes+cost <= limit || len(q.jobs) == 0 && cost <= controlFreeBytes:
+	case p.bytes+cost <= limit || free && p.bytes <= limit+limit/4:
 		ok = true
-	case q.bytes == 0 || q.bytes+cost <= limit/int64(len(p.holders)):
+	case free || q.bytes == 0 || q.bytes+cost <= limit/int64(len(p.holders)):
 		evicted = p.evict(q, cost, (limit-cost)/int64(2*len(p.holders)))
-		ok = p.bytes+cost <= limit
+		ok = free || p.bytes+cost <= limit
 	}
 	if ok {
 		p.charge(q, cost)
@@ -160,12 +161,13 @@ func (p *controlPool) makeRoom(q *controlQueue, cost int64) (ok bool) {
 }
 
 // evict shortens the queues other than keep to share bytes and returns the removed requests. A
-// request that is next in turn yields only to a smaller one of the given cost.
+// request that is next in turn yields only to a smaller one of the given cost, unless its client
+// has left.
 func (p *controlPool) evict(keep *controlQueue, cost, share int64) map[netio.ConnRef][]controlJob {
 	evicted := map[netio.ConnRef][]controlJob{}
 	for q := range p.holders {
 		for n := len(q.jobs) - 1; n >= 0 && q != keep && q.bytes > share; n-- {
-			if n == 0 && q.ready != nil && q.bytes <= max(cost, controlFreeBytes) {
+			if n == 0 && q.ready != nil && !q.closed && q.bytes <= max(cost, controlFreeBytes) {
 				break
 			}
 			evicted[q.ref] = append(evicted[q.ref], q.jobs[n])

@@ -190,7 +190,7 @@ func (s *Server) initNetwork(byRole []string, limits Limits) error {
 		ls.loop.State = ls
 		s.loops = append(s.loops, ls)
 	}
-	s.relay = relay.New(pusher{s})
+	s.relay = relay.New(pusher{s}, max(s.budget.Outbound/2, floor))
 	return nil
 }
 

@@ -99,7 +99,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
 	b.deps = Deps{Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
 		Offsets: offsetTable,
-		Locks:   locks.New(locks.Options{}), Relay: relay.New(b), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
+		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, 64<<20), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
 		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) },
 
 		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Dispatched: st.Wrote,

@@ -1,4 +1,8 @@
 package relay
 
-// CallsMax bounds the pending calls. Each costs about 300 bytes for at most 10 s.
-const CallsMax = 4096
+const (
+	// CallsMax bounds the pending calls to one connection.
+	CallsMax = 4096
+	// callBytes is the memory of a pending call besides its request, which the caller may keep.
+	callBytes = 512
+)

@@ -20,7 +20,7 @@ import (
 var (
 	ErrTimeout = errors.New("the client did not respond in time")
 	ErrGone    = errors.New("the client is not connected")
-	ErrLimit   = errors.New("too many pending calls to clients (limit CallsMax)")
+	ErrLimit   = errors.New("too many pending calls to clients (limit CallsMax, or their memory budget)")
 )
 
 // Pusher is the transport. Its methods do not block and are safe for concurrent use.
@@ -45,18 +45,39 @@ type Table struct {
 
 	mu       sync.Mutex // guards the fields below
 	calls    map[int32]*call
+	load     map[netio.ConnRef]load
+	free     int64 // unused bytes of the budget
 	timeouts uint64
 	rejected uint64
 }
 
+// load sums the pending calls to one connection.
+type load struct {
+	calls int
+	bytes int64
+}
+
 type call struct {
+	cost  int64
 	ref   netio.ConnRef
 	timer *time.Timer
 	done  func(*Response, error)
 }
 
-// New returns an empty table.
-func New(p Pusher) *Table { return &Table{pusher: p, calls: make(map[int32]*call)} }
+// New returns an empty table whose pending requests may take bytesMax. A connection gets at most
+// half of what the others leave, so one that never responds cannot use it up.
+func New(p Pusher, bytesMax int64) *Table {
+	return &Table{pusher: p, calls: map[int32]*call{}, load: map[netio.ConnRef]load{}, free: bytesMax}
+}
+
+// charge adds c to the budget if sign is 1 and removes it if sign is -1. The caller holds mu.
+func (t *Table) charge(c *call, sign int) {
+	l, bytes := t.load[c.ref], int64(sign)*c.cost
+	t.free -= bytes
+	if t.load[c.ref] = (load{l.calls + sign, l.bytes + bytes}); l.calls+sign == 0 {
+		delete(t.load, c.ref)
+	}
+}
 
 // Call sends a request to a client. header is a wire struct or nil; body is borrowed for the call.
 // done is called exactly once, on any goroutine and possibly before Call returns, and must not
@@ -68,9 +89,10 @@ func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []
 		return
 	}
 	ref, opaque := p.ref, t.opaque.Add(1)
-	c := &call{ref: ref, done: done}
+	frame := wire.AppendRequest(nil, wire.EncodingJSON, code, opaque, 0, wire.LanguageJava, wire.Version, header, body)
+	c := &call{ref: ref, done: done, cost: callBytes + int64(len(frame))}
 	t.mu.Lock()
-	if len(t.calls) >= CallsMax {
+	if l := t.load[ref]; l.calls >= CallsMax || l.bytes+c.cost > t.free-c.cost {
 		t.rejected++
 		t.mu.Unlock()
 		done(nil, ErrLimit)
@@ -78,9 +100,9 @@ func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []
 	}
 	c.timer = time.AfterFunc(timeout, func() { t.end(opaque, c, nil, ErrTimeout) })
 	t.calls[opaque] = c
+	t.charge(c, 1)
 	t.waiting.Store(int64(len(t.calls)))
 	t.mu.Unlock()
-	frame := wire.AppendRequest(nil, wire.EncodingJSON, code, opaque, 0, wire.LanguageJava, wire.Version, header, body)
 	if !t.pusher.Push(ref, frame) {
 		t.end(opaque, c, nil, ErrGone)
 	}
@@ -126,6 +148,9 @@ func (t *Table) ConnClosed(ref netio.ConnRef) {
 func (t *Table) Stop() {
 	t.mu.Lock()
 	all := t.calls
+	for _, c := range all {
+		t.charge(c, -1)
+	}
 	t.calls = make(map[int32]*call)
 	t.waiting.Store(0)
 	t.mu.Unlock()
@@ -143,6 +168,7 @@ func (t *Table) end(opaque int32, c *call, response *Response, err error) {
 		return
 	}
 	delete(t.calls, opaque)
+	t.charge(c, -1)
 	t.waiting.Store(int64(len(t.calls)))
 	if err == ErrTimeout {
 		t.timeouts++

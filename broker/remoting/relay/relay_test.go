@@ -41,7 +41,7 @@ func response(opaque int32, body string) *wire.Command {
 func TestEachCallEndsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeClients{}
-		table := New(f)
+		table := New(f, 64<<20)
 		ref, other := netio.ConnRef{Slot: 1, Gen: 1}, netio.ConnRef{Slot: 1, Gen: 2}
 		var mu sync.Mutex // guards ended: timers end calls, too
 		var ended []string
@@ -113,7 +113,7 @@ func TestEachCallEndsOnce(t *testing.T) {
 }
 
 func TestCallsAreBounded(t *testing.T) {
-	table := New(&fakeClients{})
+	table := New(&fakeClients{}, 64<<20)
 	rejected := 0
 	for range CallsMax + 1 {
 		table.Call(table.Peer(netio.ConnRef{}), wire.RequestGetConsumerRunningInfo, nil, nil, time.Hour, func(_ *Response, err error) {
@@ -143,7 +143,7 @@ func (l *lastFrame) Push(ref netio.ConnRef, frame []byte) bool {
 func TestPeerEventsAreOnewayJSONRequests(t *testing.T) {
 	var last lastFrame
 	ref := netio.ConnRef{Slot: 1, Gen: 1}
-	p := New(&last).Peer(ref)
+	p := New(&last, 64<<20).Peer(ref)
 	expect := func(code wire.RequestCode, field, value, body string) {
 		t.Helper()
 		var d wire.Decoder
@@ -161,4 +161,24 @@ func TestPeerEventsAreOnewayJSONRequests(t *testing.T) {
 	expect(wire.RequestNotifyConsumerIDsChanged, "consumerGroup", "g", "")
 	p.CheckTransaction(&wire.CheckTransactionStateRequestHeader{CommitLogOffset: 7}, []byte("record"))
 	expect(wire.RequestCheckTransactionState, "commitLogOffset", "7", "record")
+}
+
+type silentPusher struct{ Pusher }
+
+func (silentPusher) Push(netio.ConnRef, []byte) bool { return true }
+
+func TestSilentClientCannotUseUpTheBudget(t *testing.T) {
+	table := New(silentPusher{}, 1<<20)
+	for range 2 { // Stop returns the budget
+		for slot, want := range []int64{5, 7} {
+			for range 20 {
+				table.Call(table.Peer(netio.ConnRef{Slot: uint32(slot)}), wire.RequestPushReplyMessageToClient, nil, make([]byte, 100_000),
+					time.Hour, func(*Response, error) {})
+			}
+			if got := table.Stats().Waiting; got != want {
+				t.Errorf("%d calls are pending, want %d", got, want)
+			}
+		}
+		table.Stop()
+	}
 }
