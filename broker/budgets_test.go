@@ -65,6 +65,22 @@ func TestPipelinedLargestMessagesAllArrive(t *testing.T) {
 	}
 }
 
+func TestClientsThatDoNotReadYieldToOneThatDoes(t *testing.T) {
+	b := startBrokerWith(t, faultfs.New(), "store", smallContainer, "peregrine.eventLoops=1")
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.mustSend(sendHeader("Large", 0, ""), make([]byte, 4<<20))
+	c.drain("Large", 0, 0, 1)
+	before := b.Stats().Pulls
+	for range 70 {
+		dial(t, b.addr, wire.EncodingBinary).write(bytes.Repeat(longPollFrame("Large"), 4))
+	}
+	testutil.Eventually(t, "the pulls", func() bool { return b.Stats().Pulls >= before+70*4 })
+	c.drain("Large", 0, 0, 1)
+	if pending := b.Stats().Network.OutboundPending; pending > smallContainer.Limits.Memory.Outbound {
+		t.Errorf("%d bytes are pending", pending)
+	}
+}
+
 func TestHeldPullsAreLimited(t *testing.T) {
 	for name, c := range map[string]struct{ bytes, held int64 }{"per connection": {64 << 20, 8192}, "in total": {25600, 100}} {
 		t.Run(name, func(t *testing.T) {

@@ -80,20 +80,18 @@ func (s *Server) putKV(c *call) wire.Reply {
 		}
 		return wire.ReplyOf(err)
 	}
+	limit := int(min(KVBytesMax, s.bytesMax/8)) // a change makes several copies of the table
 	return s.changeKV(func(t kvTable) *wire.Error {
-		if t.bytes()+len(h.Namespace)+len(h.Key)+len(h.Value) > KVBytesMax {
+		if t.bytes()+len(h.Namespace)+len(h.Key)+len(h.Value) > limit {
 			return wire.NewError(wire.ResponseSystemError, "the KV table is full")
 		}
 		if t[h.Namespace] == nil {
 			t[h.Namespace] = make(map[string]string)
 		}
 		t[h.Namespace][h.Key] = h.Value
-		// JSON escapes can multiply the size, and invalid UTF-8 does not survive the encoding.
-		var loaded kvLayout
-		if data := wire.EncodeBody(kvLayout{ConfigTable: t}); len(data) > KVBytesMax {
+		// JSON escapes can multiply the size.
+		if len(wire.EncodeBody(kvLayout{ConfigTable: t})) > limit {
 			return wire.NewError(wire.ResponseSystemError, "the KV table is full")
-		} else if wire.DecodeFile(data, &loaded) != nil || !maps.EqualFunc(loaded.ConfigTable, t, maps.Equal) {
-			return wire.NewError(wire.ResponseInvalidParameter, "the entry cannot be stored in kvConfig.json; use plain UTF-8 text")
 		}
 		return nil
 	})

@@ -302,7 +302,7 @@ func TestKeyValues(t *testing.T) {
 	if string(f.kv.data) != `{"configTable":{"NS":{}}}` {
 		t.Errorf("the file holds %s", f.kv.data)
 	}
-	huge := strings.Repeat("x", KVBytesMax/2)
+	huge := strings.Repeat("x", int(s.bytesMax)/16)
 	expect(t, "half", send(t, s, 1, 100, "", "namespace", "NS", "key", "a", "value", huge), 0, "", "")
 	expect(t, "full", send(t, s, 1, 100, "", "namespace", "NS", "key", "b", "value", huge), 1, "full", "")
 	f.kv.data = []byte("{")

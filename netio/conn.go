@@ -54,6 +54,7 @@ type Conn struct {
 	reserved      int  // bytes of responses being prepared; see Reserve
 	reservedLarge int  // the part of reserved that is for large responses
 	admitted      int  // output that is exempt from the hard limit
+	socketQueued  int  // unacknowledged bytes in the socket at the last check
 	needsRoom     bool // parked until the outbound budget is no longer congested
 
 	// State of an incomplete frame. prefix holds a partial length field and gather the bytes after

@@ -29,7 +29,8 @@ const (
 	// trickle does not protect it from eviction.
 	progressBytes = 16 << 10
 	// stallTimeout is how long output may make no progress while the outbound budget is congested.
-	stallTimeout = 2 * time.Second
+	stallTimeout    = time.Second
+	stallTimeoutMin = 100 * time.Millisecond
 	// gatherGrowth is the ratio of a gather buffer's requested capacity to the bytes received.
 	gatherGrowth = 8
 	// writevChunk is the number of slices per writev. x/sys allocates for more than 8.

@@ -50,6 +50,8 @@ type Loop struct {
 	waiting    int // watched connections that are parked or lingering
 	watchTimer *time.Timer
 	watchDue   time.Duration // 0: not armed
+	stalls     int           // recent evictions by hasStalled
+	lastStall  int64         // sinceStart at the latest one
 
 	iterationsSinceDrain int
 

@@ -1,6 +1,10 @@
 package netio
 
-import "time"
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
 
 // sweep closes connections that are idle or stalled in a frame. It takes about 100 us for 20,000
 // slots.
@@ -51,6 +55,26 @@ func (l *Loop) armWatch() {
 	l.watchTimer.Reset(due)
 }
 
+// hasStalled reports whether c has stopped reading while others wait for the budget that it holds.
+// Each such connection halves the timeout for a while, or a client could delay the others by
+// stallTimeout per connection.
+func (l *Loop) hasStalled(c *Conn) bool {
+	// gnet's buffer shrinks in steps of megabytes; the socket's queue shows slow progress too.
+	if queued, err := unix.IoctlGetInt(c.gc.Fd(), unix.SIOCOUTQ); err == nil {
+		c.outbound.advance(max(c.socketQueued-queued, 0))
+		c.socketQueued = queued
+	}
+	now := sinceStart()
+	if now-l.lastStall > int64(stallTimeout) {
+		l.stalls = 0
+	}
+	if c.abandoned || now-c.outbound.progressed.Load() <= int64(max(stallTimeout>>l.stalls, stallTimeoutMin)) {
+		return false
+	}
+	l.stalls, l.lastStall = l.stalls+1, now
+	return true
+}
+
 // checkWatched sends MailDrained for parked connections that have caught up, closes lingering ones
 // that are done, and stops watching those without pending output.
 func (l *Loop) checkWatched() {
@@ -67,7 +91,7 @@ func (l *Loop) checkWatched() {
 		switch {
 		case c.lingering && (c.pending == 0 || now >= c.lingerUntil):
 			c.abandon(c.reason)
-		case c.pending > progressBytes && l.srv.congested() && sinceStart()-c.outbound.progressed.Load() > int64(stallTimeout):
+		case c.pending > progressBytes && l.srv.congested() && l.hasStalled(c):
 			c.abandon(ErrOutboundBudget)
 		case c.parked && !c.closing && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
 			(c.pending == 0 && !c.needsRoom || !l.srv.congested()):

@@ -39,7 +39,6 @@ func decodeJSON(src []byte, dst any, elements, memory int) error {
 // bodyReader fills Go values from standard JSON.
 type bodyReader struct {
 	scan     jsonScanner
-	types    map[reflect.Type][]bodyField
 	elements int // still allowed
 	memory   int // bytes still allowed for them
 }
@@ -126,14 +125,7 @@ func (r *bodyReader) object(v reflect.Value, name string) error {
 	if d, ok := v.Addr().Interface().(defaulter); ok {
 		d.setDefaults()
 	}
-	fields, known := r.types[v.Type()]
-	if !known {
-		if r.types == nil {
-			r.types = make(map[reflect.Type][]bodyField)
-		}
-		fields = bodyFields(v.Type())
-		r.types[v.Type()] = fields
-	}
+	fields := bodyFields(v.Type())
 	if !r.scan.open('{') {
 		return bodyError("%s is not an object", name)
 	}
@@ -202,7 +194,9 @@ func (r *bodyReader) list(v reflect.Value, name string) error {
 		if err := r.count(v.Type().Elem().Size()); err != nil {
 			return err
 		}
-		v.Grow(1)
+		if v.Len() == v.Cap() {
+			v.Grow(v.Len() + 1) // doubling leaves less garbage than the steps of append
+		}
 		v.SetLen(v.Len() + 1)
 		if err := r.value(v.Index(v.Len()-1), name); err != nil {
 			return err

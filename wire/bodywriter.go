@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 )
 
 // AppendBody appends v to dst as compact JSON. Struct fields keep their declared order, map keys
@@ -35,7 +36,14 @@ type bodyField struct {
 	omitEmpty bool
 }
 
+// parsedFields caches bodyFields by type.
+var parsedFields sync.Map
+
+// bodyFields returns the JSON fields of a struct type. The result is shared.
 func bodyFields(t reflect.Type) []bodyField {
+	if fields, ok := parsedFields.Load(t); ok {
+		return fields.([]bodyField)
+	}
 	fields := make([]bodyField, 0, t.NumField())
 	for i := range t.NumField() {
 		tag, ok := t.Field(i).Tag.Lookup("json")
@@ -45,24 +53,12 @@ func bodyFields(t reflect.Type) []bodyField {
 		name, options, _ := strings.Cut(tag, ",")
 		fields = append(fields, bodyField{name: name, index: i, omitEmpty: options == "omitempty"})
 	}
+	parsedFields.Store(t, fields)
 	return fields
 }
 
 type bodyWriter struct {
-	dst   []byte
-	types map[reflect.Type][]bodyField
-}
-
-func (w *bodyWriter) fields(t reflect.Type) []bodyField {
-	fields, ok := w.types[t]
-	if !ok {
-		if w.types == nil {
-			w.types = make(map[reflect.Type][]bodyField)
-		}
-		fields = bodyFields(t)
-		w.types[t] = fields
-	}
-	return fields
+	dst []byte
 }
 
 func (w *bodyWriter) value(v reflect.Value) {
@@ -137,7 +133,7 @@ func (w *bodyWriter) float(f float64) {
 func (w *bodyWriter) object(v reflect.Value) {
 	w.dst = append(w.dst, '{')
 	first := true
-	for _, f := range w.fields(v.Type()) {
+	for _, f := range bodyFields(v.Type()) {
 		field := v.Field(f.index)
 		switch field.Kind() {
 		case reflect.Pointer:
