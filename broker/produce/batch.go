@@ -127,6 +127,9 @@ func (b *Batch) Reset() {
 	clear(b.messages)
 	clear(b.results)
 	b.messages, b.results, b.arena = b.messages[:0], b.results[:0], b.arena[:0]
+	if cap(b.messages) > messagesKeepMax {
+		b.messages = nil
+	}
 	if cap(b.arena) > arenaKeepBytes {
 		b.arena = nil
 	}
@@ -262,7 +265,10 @@ func (b *Batch) Records() int {
 // hot: 0 allocs once the batch has grown.
 func (b *Batch) addMessage() *store.Message {
 	n := len(b.messages)
-	b.messages = slices.Grow(b.messages, 1)[:n+1]
+	if n == cap(b.messages) {
+		b.messages = slices.Grow(b.messages, n+1) // doubling leaves less garbage than the steps of append
+	}
+	b.messages = b.messages[:n+1]
 	m := &b.messages[n]
 	*m = store.Message{}
 	return m

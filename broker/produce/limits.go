@@ -8,6 +8,9 @@ const (
 	// growthBytesMax bounds what is added to the properties of a stored message; see growth.
 	growthBytesMax = 1024
 
+	// messagesKeepMax is the largest capacity for records that survives Reset.
+	messagesKeepMax = 4096
+
 	// arenaKeepBytes is the largest arena that survives Reset.
 	arenaKeepBytes = 1 << 20
 )

@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"peregrine/broker/topics"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -71,10 +72,10 @@ func (b *Batch) addElements(body []byte) *wire.Error {
 	first := len(b.messages) - 1
 	it := message.Batch(body)
 	var e message.BatchElement
-	n := 0
+	n, limit := 0, min(batchElementsMax, budget.Process().Items())
 	for ; it.Next(&e); n++ {
-		if n == batchElementsMax {
-			return batchTooMany()
+		if n == limit {
+			return batchTooMany(limit)
 		}
 		if err := checkGrowth(e.Properties, 0); err != nil {
 			return err

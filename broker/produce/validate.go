@@ -143,8 +143,8 @@ func propertiesTooLong(n, limit int) *wire.Error {
 		fmt.Sprintf("the message is illegal, the properties have %d bytes, at most %d are allowed", n, limit))
 }
 
-func batchTooMany() *wire.Error {
-	return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("the batch has more than %d messages", batchElementsMax))
+func batchTooMany(limit int) *wire.Error {
+	return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("the batch has more than %d messages", limit))
 }
 
 // checkAvailable rejects sends during shutdown and overload.

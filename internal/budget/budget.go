@@ -39,6 +39,10 @@ func Divide(total int64) Memory {
 	}
 }
 
+// Items returns how many items one request may expand to, such as the messages of a batch or the
+// queues in a response. Each takes several hundred bytes, on every worker at once.
+func (m Memory) Items() int { return int(m.Outbound >> 11) }
+
 // Process returns the budgets for the cgroup's memory limit or, without one, the machine's memory.
 var Process = sync.OnceValue(func() Memory {
 	total, err := sysio.PhysicalMemory()

@@ -46,6 +46,9 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 	}
 	first, end, step := 0, 0, 1
 	if config := topic.Config(); config.Perm&wire.PermRead != 0 {
+		if isTooWide(config) {
+			return tooWide
+		}
 		end = int(min(config.ReadQueueNums, topics.QueueNumsMax))
 	}
 	if clustering {

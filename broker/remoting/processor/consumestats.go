@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -39,7 +40,7 @@ func (s *service) consumeStats(r *Request) wire.Reply {
 		}
 		seen[name] = true
 		if topic := s.shownTo(h.ConsumerGroup, name); topic != nil {
-			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > consumeStatsQueuesMax {
+			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > responseQueuesMax() {
 				return failure(wire.ResponseSystemError, "too many queues for one response; query each topic separately")
 			}
 			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, true)
@@ -111,13 +112,16 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 	}
 	body := wire.ConsumeStatsList{BrokerAddr: s.Addr, ConsumeStatsList: []map[string][]wire.ConsumeStats{}}
 	groups, _, _ := s.Groups.Snapshot()
-	left := consumeStatsQueuesMax
+	left := responseQueuesMax()
 	for _, group := range groups {
 		list := []wire.ConsumeStats{}
 		for _, name := range s.Offsets.TopicsOf(group.Name()) {
 			topic := s.shownTo(group.Name(), name)
 			if topic == nil || h.IsOrder && !topic.Config().Order {
 				continue
+			}
+			if isTooWide(topic.Config()) {
+				return tooWide
 			}
 			one := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
 			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, false)
@@ -127,7 +131,7 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 			}
 			if left -= len(one.OffsetTable); left < 0 {
 				return failure(wire.ResponseSystemError,
-					"too many queues for one response (limit consumeStatsQueuesMax); query each group separately")
+					"too many queues for one response (limit responseQueuesMax); query each group separately")
 			}
 			list = append(list, one)
 		}
@@ -136,9 +140,15 @@ func (s *service) brokerConsumeStats(r *Request) wire.Reply {
 	return success(nil, wire.EncodeBody(body))
 }
 
-// consumeStatsQueuesMax keeps a response with consume statistics, about 150 bytes per queue, within
-// one frame.
-const consumeStatsQueuesMax = 80_000
+// responseQueuesMax keeps a response that lists queues, at about 150 bytes each, within one frame
+// and the memory budget.
+func responseQueuesMax() int { return min(80_000, budget.Process().Items()) }
+
+func isTooWide(c *wire.TopicConfig) bool {
+	return int(max(c.ReadQueueNums, c.WriteQueueNums)) > responseQueuesMax()
+}
+
+var tooWide = failure(wire.ResponseSystemError, "the topic has too many queues for one response; give the broker more memory")
 
 // consumeTimeSpan serves QUERY_CONSUME_TIME_SPAN (303; AdminBrokerProcessor.queryConsumeTimeSpan).
 // It returns the store times at a group's offsets.
@@ -153,6 +163,9 @@ func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 	}
 	if rejection := checkGroupLength(h.Group); rejection != nil {
 		return rejection.Reply()
+	}
+	if isTooWide(topic.Config()) {
+		return tooWide
 	}
 	body := wire.ConsumeTimeSpanBody{ConsumeTimeSpanSet: []wire.QueueTimeSpan{}}
 	for id := range min(topic.Config().WriteQueueNums, topics.QueueNumsMax) {

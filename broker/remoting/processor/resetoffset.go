@@ -24,6 +24,9 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "Topic "+names.Quote(h.Topic)+" does not exist")
 	}
+	if isTooWide(topic.Config()) {
+		return tooWide
+	}
 	if !s.Config.Get().UseServerSideResetOffset {
 		return s.resetByClients(r, &h, topic.Config().WriteQueueNums)
 	}

@@ -114,6 +114,9 @@ func (s *service) topicStats(r *Request) wire.Reply {
 		return failure(wire.ResponseTopicNotExist, "topic["+names.Quote(h.Topic)+"] not exist")
 	}
 	config := topic.Config()
+	if isTooWide(config) {
+		return tooWide
+	}
 	body := wire.TopicStatsTable{OffsetTable: map[wire.MessageQueue]wire.TopicOffset{}, TopicPutTPS: s.putTPS(h.Topic)}
 	for id := range min(max(config.ReadQueueNums, config.WriteQueueNums), topics.QueueNumsMax) {
 		var o wire.TopicOffset
