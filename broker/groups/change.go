@@ -76,9 +76,9 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 		if current == nil || !reflect.DeepEqual(*current.Config(), config) {
 			result = append(result, config)
 		}
-	}
-	if !t.fits(added) {
-		return false, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")
+		if !t.fits(added) {
+			return false, wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")
+		}
 	}
 	for _, config := range result {
 		t.mu.Lock()
