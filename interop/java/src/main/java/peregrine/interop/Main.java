@@ -10,6 +10,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.TreeMap;
 import java.util.concurrent.CountDownLatch;
+import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
 
 /**
  * Runs the named scenarios concurrently, since they mostly wait on client timers. The exit code is
@@ -90,6 +92,7 @@ public final class Main {
         input.setDaemon(true);
         input.start();
 
+        warmUp(options.get("namesrv"));
         List<Thread> threads = new ArrayList<>();
         for (String name : chosen) {
             Thread thread = new Thread(() -> runOne(new Session(name, options, gate), all.get(name)), name);
@@ -102,6 +105,27 @@ public final class Main {
         }
         // Non-daemon client threads would keep the JVM alive.
         System.exit(0);
+    }
+
+    /** Loads the client's classes. On a busy machine that can outlast the fixed timeout of a first request. */
+    private static void warmUp(String nameServer) throws MQClientException {
+        DefaultMQProducer producer = new DefaultMQProducer("warm-up");
+        producer.setNamesrvAddr(nameServer);
+        producer.start();
+        try {
+            for (int attempt = 1; ; attempt++) {
+                try {
+                    producer.fetchPublishMessageQueues("TBW102");
+                    return;
+                } catch (MQClientException failure) {
+                    if (attempt == 5) {
+                        throw failure;
+                    }
+                }
+            }
+        } finally {
+            producer.shutdown();
+        }
     }
 
     private static void runOne(Session session, Scenario scenario) {
