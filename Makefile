@@ -19,6 +19,8 @@ WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
 RACE = ./broker/... ./dispatch ./flush ./namesrv/... ./netio ./perf ./store ./store/commitlog ./store/consumequeue ./wire/client
+# These spend their time in single-threaded recovery or counting allocations. test-full includes them.
+RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat
 
 .PHONY: build run first-message test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
 
@@ -41,7 +43,7 @@ ci:
 test-full: build
 	$(GOTEST) -tags integration,full -count=1 -timeout 20m $(PACKAGES)
 	$(WITH_BINARY) $(GOTEST) -tags integration,full -count=1 -timeout 30m ./interop
-	$(MAKE) race RACE='$(PACKAGES)'
+	$(MAKE) race RACE='$(PACKAGES)' RACE_SKIP=
 	$(MAKE) crash soak fuzz SOAK_SECONDS=60 SOAK_RATE=2000
 
 # Only the tests in files tagged "integration"; `make test` has run the rest.
@@ -51,7 +53,7 @@ integration: build
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
 race:
-	$(GOTEST) -race -timeout 15m $(RACE)
+	$(GOTEST) -race -timeout 15m -skip '$(RACE_SKIP)' $(RACE)
 
 crash:
 	$(GO) test ./internal/crashtest -run TestSeeds -count=1 -v -timeout $$((60 + 10 * $(CRASH_SECONDS)))s \

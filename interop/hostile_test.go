@@ -15,11 +15,12 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
 // hostileTries is the number of times each malformed input is sent.
-const hostileTries = 1000
+var hostileTries = testutil.Scale(200, 1000)
 
 // garbage returns malformed inputs by name.
 func garbage() map[string][]byte {
