@@ -55,8 +55,12 @@ func (b *Batch) createTopic(req *Request) *wire.Error {
 		_, err := b.s.topics.CreateDeadLetterTopic(string(h.Topic[len(retryPrefix):]))
 		return err
 	}
-	_, err := b.s.topics.CreateOnSend(topics.SendCreation{
+	c := topics.SendCreation{
 		Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic), QueueNums: h.DefaultTopicQueueNums, UnitMode: h.UnitMode,
-	})
+	}
+	if n, ok := b.s.topics.QueueNumsOnSend(c); ok && h.QueueID >= n {
+		return invalidQueueID(h, &wire.TopicConfig{ReadQueueNums: n, WriteQueueNums: n, Perm: topics.PermRead | topics.PermWrite})
+	}
+	_, err := b.s.topics.CreateOnSend(c)
 	return err
 }

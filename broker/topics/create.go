@@ -62,22 +62,36 @@ func (t *Table) CreateOnSend(c SendCreation) (*Topic, *wire.Error) {
 	return topic, nil
 }
 
+// QueueNumsOnSend returns the number of queues with which CreateOnSend would create a topic. ok is
+// false if it would create none.
+func (t *Table) QueueNumsOnSend(c SendCreation) (n int32, ok bool) {
+	if model, queues := t.template(c); model != nil {
+		return queues, true
+	}
+	return 1, strings.HasPrefix(c.Topic, RetryPrefix)
+}
+
+// template returns the configuration that a send may inherit, or nil, and the queues it would get.
+func (t *Table) template(c SendCreation) (model *wire.TopicConfig, queues int32) {
+	topic := t.Find(c.DefaultTopic)
+	if topic == nil || !t.settings.Load().AutoCreate || topic.Config().Perm&PermInherit == 0 {
+		return nil, 0
+	}
+	model = topic.Config()
+	return model, max(0, min(c.QueueNums, model.WriteQueueNums))
+}
+
 // createFromTemplate returns the topic, and the generation to persist if it changed the table. The
 // caller has the token.
 func (t *Table) createFromTemplate(c SendCreation) (*Topic, uint64) {
 	if topic := t.Find(c.Topic); topic != nil {
 		return topic, 0
 	}
-	template := t.Find(c.DefaultTopic)
-	if template == nil || !t.settings.Load().AutoCreate {
-		return nil, 0
-	}
-	model := *template.Config()
+	model, queues := t.template(c)
 	config := defaultConfig(c.Topic)
-	if model.Perm&PermInherit == 0 || !t.fits(sizeOf(&config)) {
+	if model == nil || !t.fits(sizeOf(&config)) {
 		return nil, 0
 	}
-	queues := max(0, min(c.QueueNums, model.WriteQueueNums))
 	config.ReadQueueNums, config.WriteQueueNums = queues, queues
 	config.Perm = model.Perm &^ PermInherit
 	config.TopicFilterType = model.TopicFilterType
