@@ -11,6 +11,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"peregrine/broker/offsets"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -185,5 +186,41 @@ func TestRecordInsideABodyIsRejected(t *testing.T) {
 	h := replyHeader("DELAY\x011\x02REAL_TOPIC\x01SELF_TEST_TOPIC\x02REAL_QID\x010\x02")
 	if cmd := c.call(wire.RequestSendReplyMessage, h, []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal {
 		t.Errorf("a reply with a forged destination: code %d %s", cmd.Code, cmd.Remark)
+	}
+}
+
+func TestSendToAnInvalidQueueCreatesNoTopic(t *testing.T) {
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	c, before := dial(t, b.addr, wire.EncodingBinary), b.storedTables()
+	for _, names := range [][2]string{{"T", topics.AutoCreateTopic}, {"%RETRY%g", "missing"}} {
+		h := sendHeader(names[0], 8, "")
+		h.DefaultTopic = []byte(names[1])
+		cmd := c.send(h, []byte("x"))
+		if wire.ResponseCode(cmd.Code) != wire.ResponseInvalidParameter || !bytes.Equal(b.storedTables(), before) {
+			t.Errorf("%s: code %d, or the tables changed", names[0], cmd.Code)
+		}
+	}
+}
+
+func TestPeersCannotMoveTheTransactionProgress(t *testing.T) {
+	const group, topic = offsets.TransactionGroup, topics.HalfTopic
+	b := startBroker(t, faultfs.New(), "store", smallFiles)
+	c := dial(t, b.addr, wire.EncodingBinary)
+	b.offsets.Set(group, topic, 0, 1)
+	b.offsets.Set("g", topic, 0, 2)
+	for code, header := range map[wire.RequestCode]any{
+		wire.RequestUpdateConsumerOffset:      &wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: topic, CommitOffset: 2},
+		wire.RequestCloneGroupOffset:          &wire.CloneGroupOffsetRequestHeader{SrcGroup: "g", DestGroup: group},
+		wire.RequestInvokeBrokerToResetOffset: &wire.ResetOffsetRequestHeader{Group: group, Topic: topic},
+		wire.RequestDeleteSubscriptionGroup:   &wire.DeleteSubscriptionGroupRequestHeader{GroupName: group, CleanOffset: true},
+	} {
+		if cmd := c.call(code, header, nil); wire.ResponseCode(cmd.Code) != wire.ResponseNoPermission {
+			t.Errorf("request %d: code %d %s", code, cmd.Code, cmd.Remark)
+		}
+	}
+	c.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: topic}, nil)
+	b.offsets.Commit([]byte(group), []byte(topic), 0, 2) // as a pull does
+	if offset, _ := b.offsets.Query([]byte(group), []byte(topic), 0); offset != 1 {
+		t.Errorf("the progress moved to %d", offset)
 	}
 }

@@ -289,8 +289,8 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 func (b *Broker) buildTransactions() *transaction.Service {
 	cfg := b.live.Get()
 	return transaction.New(transaction.Options{
-		Settings: transactionSettings(cfg),
-		Store:    b.store, Log: b.produce, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
+		Settings: transactionSettings(cfg), ReadQueues: b.readQueues,
+		Store: b.store, Log: b.produce, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
 		DiscardTopic: func() *wire.Error {
 			_, rejection := b.topics.CreateDiscardTopic()
 			return rejection

@@ -20,9 +20,10 @@ func (b *Broker) clampOffsets() {
 			if q := b.store.LookupQueue([]byte(p.Topic), id); q != nil {
 				end = q.Max()
 			}
-			if offset <= end || !b.offsets.Commit([]byte(p.Group), []byte(p.Topic), id, end) {
+			if offset <= end {
 				return
 			}
+			b.offsets.Set(p.Group, p.Topic, id, end)
 			b.logger.Warn("consumer offset is past the end of the queue; moving it back", "group", p.Group, "topic", p.Topic,
 				"queue", int32(id), "offset", int64(offset), "end", int64(end))
 		})

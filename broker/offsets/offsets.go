@@ -23,6 +23,11 @@ import (
 	"peregrine/wire"
 )
 
+// TransactionGroup is the group whose offsets hold the progress of transaction checks
+// (TransactionalMessageUtil.buildConsumerGroup). Moving them would close open transactions or
+// reopen ended ones, so only Set changes them.
+const TransactionGroup = "CID_RMQ_SYS_TRANS"
+
 // Options are the dependencies of a Table.
 type Options struct {
 	FS     sysio.FS
@@ -79,7 +84,6 @@ func Open(o Options) (*Table, error) {
 		t.version = *loaded.version
 	}
 	t.rest = loaded.rest
-	t.bytesMax = math.MaxInt64
 	for key, queues := range loaded.offsets {
 		t.adopt(key, queues)
 	}
@@ -104,7 +108,7 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 			}
 			t.unused[key][id] = offset
 		default:
-			t.add(group, topic, id, offset)
+			t.Set(group, topic, id, offset)
 		}
 	}
 }
@@ -112,11 +116,14 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 // Found reports which copy of consumerOffset.json was read.
 func (t *Table) Found() sysio.Source { return t.source }
 
-// Commit stores the offset of a queue for a group. ok is false when a limit was reached and nothing
-// was stored.
+// Commit stores the offset of a queue for a group. ok is false, and nothing is stored, when a limit
+// was reached or the group is TransactionGroup.
 //
 // hot: 0 allocs once the queue is known, one read lock.
 func (t *Table) Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool) {
+	if string(group) == TransactionGroup {
+		return false
+	}
 	if !t.Positions.Commit(group, topic, id, offset) {
 		if minute := int64(t.now() / 60_000); id >= 0 && id <= QueueIDMax && t.warned.Swap(minute) != minute {
 			t.logger.Warn("offset not stored: the offset table is full", "group", string(group), "topic", string(topic),
@@ -128,6 +135,11 @@ func (t *Table) Commit(group, topic []byte, id message.QueueID, offset message.Q
 		t.nextVersion()
 	}
 	return true
+}
+
+// Set stores an offset on the broker's own behalf, even if the table is full.
+func (t *Table) Set(group, topic string, id message.QueueID, offset message.QueueOffset) {
+	t.add(group, topic, id, offset, math.MaxInt64)
 }
 
 func (t *Table) nextVersion() {
@@ -147,8 +159,11 @@ func (t *Table) RemoveTopic(topic string) {
 	}
 }
 
-// RemoveGroup deletes the offsets and pending resets of a group.
+// RemoveGroup deletes the offsets and pending resets of a group other than TransactionGroup.
 func (t *Table) RemoveGroup(group string) {
+	if group == TransactionGroup {
+		return
+	}
 	t.Positions.RemoveGroup(group)
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -58,13 +58,13 @@ func (t *Positions) Commit(group, topic []byte, id message.QueueID, offset messa
 			return true
 		}
 	}
-	return t.add(string(group), string(topic), id, offset)
+	return t.add(string(group), string(topic), id, offset, t.bytesMax)
 }
 
 func pairSize(group, topic string) int64 { return int64(pairBytes + 2*(len(group)+len(topic))) }
 
 // add is the slow path of Commit, which creates missing entries.
-func (t *Positions) add(group, topic string, id message.QueueID, offset message.QueueOffset) bool {
+func (t *Positions) add(group, topic string, id message.QueueID, offset message.QueueOffset, bytesMax int64) bool {
 	if id < 0 || id > QueueIDMax {
 		return false
 	}
@@ -74,7 +74,7 @@ func (t *Positions) add(group, topic string, id message.QueueID, offset message.
 	if p == nil {
 		size += pairSize(group, topic)
 	}
-	if t.bytes+size > t.bytesMax {
+	if t.bytes+size > bytesMax {
 		return false
 	}
 	if p == nil {

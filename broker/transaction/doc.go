@@ -30,6 +30,6 @@
 // # Concurrency
 //
 // End and Resume may block and are safe for concurrent use. The checker goroutine runs the rounds,
-// and the op writer appends op messages in batches. Lock order: ledger.mu, opWrite, the
-// append lock.
+// and the op writer appends op messages in batches. Lock order: Store.HoldDeletions, ledger.mu,
+// opWrite, the append lock.
 package transaction

@@ -60,6 +60,7 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 // decide ends a transaction, unless it has ended before.
 func (s *Service) decide(m *half, commit bool) wire.Reply {
 	id := m.identity()
+	defer s.store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	newest, open := s.ledger.current(id, m.QueueOffset)
@@ -144,6 +145,10 @@ func (s *Service) commit(m *half) *wire.Error {
 	if !ok {
 		return wire.NewError(wire.ResponseSystemError, "the half message has no valid REAL_TOPIC and REAL_QID")
 	}
+	if n := s.readQueues(record.Topic); int32(record.QueueID) >= n {
+		s.logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
+			"queue", record.QueueID, "readQueueNums", n, "hint", "raise readQueueNums until the queue is consumed")
+	}
 	return s.append(&store.Message{Record: record})
 }
 
@@ -176,6 +181,7 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 	}
 	m.props.Parse(m.Properties)
 	id := m.identity()
+	defer s.store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	if decided, _ := s.ledger.discarded.get(id); decided {

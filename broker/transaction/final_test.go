@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -98,5 +99,28 @@ func TestAgeIgnoresTheProducersClock(t *testing.T) {
 				t.Errorf("skew %d, %v: %d checks within 60 s, %d at 90 s", skew, more, early, due)
 			}
 		}
+	}
+}
+
+func TestTopicDeletionWaitsForACommit(t *testing.T) {
+	b := newFixture(t, defaults())
+	at, deleted := b.half("p", "old"), make(chan error, 1)
+	b.reject = func(*store.Message) error {
+		go func() { deleted <- b.store.DeleteTopic("T") }()
+		time.Sleep(50 * time.Millisecond)
+		return nil
+	}
+	b.mustEnd(at, commit)
+	if must(t, <-deleted); b.bodies("T", 1) != "[]" {
+		t.Error("the message outlived its topic")
+	}
+}
+
+func TestCommitToAnUnreadQueueIsLogged(t *testing.T) {
+	b := newFixture(t, defaults())
+	var log strings.Builder
+	b.logger, b.readQueues = slog.New(slog.NewTextHandler(&log, nil)), func([]byte) int32 { return 1 }
+	if b.mustEnd(b.half("p", "x"), commit); !strings.Contains(log.String(), "topic=T queue=1") {
+		t.Errorf("log: %s", &log)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"sync"
 	"testing"
 	"time"
 
@@ -35,6 +36,10 @@ type fixture struct {
 	dead   map[clients.ConnID]bool    // unreachable connections
 	checks []check                    // sent since the last takeChecks
 	reject func(*store.Message) error // if set, returns the append error of a record
+
+	appendMu sync.Mutex
+	appended []message.Record // in log order
+	durable  int              // how many of them are synced
 }
 
 // check is one CHECK_TRANSACTION_STATE.
@@ -77,7 +82,7 @@ func (b *fixture) open() {
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
 		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },
 		DiscardTopic: func() *wire.Error { return nil }, Host: message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911")),
-		Logger: quiet, Now: b.now})
+		ReadQueues: func([]byte) int32 { return 4 }, Logger: quiet, Now: b.now})
 	b.Recover()
 }
 
@@ -96,6 +101,8 @@ func (b *fixture) now() message.Millis { return b.clock }
 
 // Append stores records and makes them visible at once, as dispatch would.
 func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
+	b.appendMu.Lock()
+	defer b.appendMu.Unlock()
 	for i := range batch {
 		m := &batch[i]
 		if b.reject != nil {
@@ -107,6 +114,7 @@ func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 		m.StoreHost = message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
 		b.store.Append(batch[i : i+1])
 		if m.Err == nil {
+			b.appended = append(b.appended, m.Record)
 			must(b.t, b.store.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset,
 				[]store.Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
 		}
@@ -115,6 +123,13 @@ func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 }
 
 func (b *fixture) Await(message.PhyOffset) error { return nil }
+
+func (b *fixture) Durable(message.PhyOffset) error {
+	b.appendMu.Lock()
+	defer b.appendMu.Unlock()
+	b.durable = len(b.appended)
+	return nil
+}
 
 func (b *fixture) Send(m *store.Message, _ bool) error {
 	batch := []store.Message{*m}

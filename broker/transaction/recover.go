@@ -34,6 +34,9 @@ func (s *Service) Recover() {
 		if _, checked := h.checkTimes(); checked || h.props.Get(message.PropertyTranPreparedQueueOffset) != nil {
 			l.copied(h.identity(), h.QueueOffset)
 		}
+		if decided, _ := l.discarded.get(h.identity()); decided {
+			l.close(h.QueueOffset) // its op message may be lost
+		}
 		if topic, id, ok := h.destination(); ok && !l.isClosed(h.QueueOffset) {
 			q := s.store.LookupQueue(topic, id)
 			if _, seen := oldestOpen[q]; q != nil && !seen {

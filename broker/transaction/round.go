@@ -52,8 +52,16 @@ func (s *Service) Round() (again bool) {
 		return false
 	}
 	progress := r.run()
+	opProgress := r.ops.doneBelow(progress, r.opBegin)
+	// The progress must not reach the disk before the copies and commits that justify it.
+	if progress > r.begin || opProgress > r.opBegin {
+		if err := s.log.Durable(s.store.Wrote()); err != nil {
+			s.logger.Warn("progress of transaction checks not saved: syncing the log failed", "err", err)
+			return false
+		}
+	}
 	s.save(halfTopic, r.begin, progress)
-	s.save(opTopic, r.opBegin, r.ops.doneBelow(progress, r.opBegin))
+	s.save(opTopic, r.opBegin, opProgress)
 	if err := s.progress.Persist(); err != nil {
 		s.logger.Error("saving the progress of transaction checks failed", "err", err)
 	}
@@ -106,7 +114,7 @@ func (s *Service) save(topic []byte, before, now message.QueueOffset) {
 	if ok && stored == now || !ok && now == before {
 		return
 	}
-	s.progress.Commit(groupBytes, topic, 0, now)
+	s.progress.Set(string(groupBytes), string(topic), 0, now)
 }
 
 // readOps marks the half messages that have an op entry.

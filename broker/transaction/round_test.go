@@ -277,8 +277,8 @@ func TestCopiesOfAKilledRoundAreFound(t *testing.T) {
 func TestProgressIsCorrected(t *testing.T) {
 	b := newFixture(t, defaults())
 	b.half("p", "x")
-	b.table.Commit(groupBytes, halfTopic, 0, 1_000_000_000)
-	b.table.Commit(groupBytes, opTopic, 0, 77)
+	b.table.Set(string(groupBytes), string(halfTopic), 0, 1_000_000_000)
+	b.table.Set(string(groupBytes), string(opTopic), 0, 77)
 	b.Round()
 	if half, op := b.progressed(); half != 1 || op != 0 {
 		t.Errorf("progress %d and %d", half, op)

@@ -8,28 +8,26 @@ import (
 	"time"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/offsets"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
-// Group is the consumer group whose offsets hold the progress of the checks
-// (TransactionalMessageUtil.buildConsumerGroup).
-const Group = "CID_RMQ_SYS_TRANS"
-
-var groupBytes = []byte(Group)
+var groupBytes = []byte(offsets.TransactionGroup)
 
 // Log is the part of produce.Service that transactions need.
 type Log interface {
 	Append(batch []store.Message) (end message.PhyOffset, err error)
 	Await(end message.PhyOffset) error
+	Durable(end message.PhyOffset) error
 	Send(m *store.Message, wait bool) error
 }
 
 // Progress is the part of offsets.Table that transactions need.
 type Progress interface {
 	Query(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool)
-	Commit(group, topic []byte, id message.QueueID, offset message.QueueOffset) (ok bool)
+	Set(group, topic string, id message.QueueID, offset message.QueueOffset)
 	Persist() error
 }
 
@@ -58,6 +56,8 @@ type Options struct {
 	Producers Producers
 	// CaughtUp blocks until every record before target is in its queue.
 	CaughtUp func(target message.PhyOffset, deadline time.Time) error
+	// ReadQueues returns the number of queues of a topic that consumers read.
+	ReadQueues func(topic []byte) int32
 	// DiscardTopic creates TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
 	DiscardTopic func() *wire.Error
 	Host         message.Host // of this broker
@@ -73,6 +73,7 @@ type Service struct {
 	progress     Progress
 	producers    Producers
 	caughtUp     func(message.PhyOffset, time.Time) error
+	readQueues   func([]byte) int32
 	discardTopic func() *wire.Error
 	host         message.Host
 	logger       *slog.Logger
@@ -111,7 +112,7 @@ type Stats struct {
 func New(o Options) *Service {
 	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
 		discardTopic: o.DiscardTopic, host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1),
-		stop: make(chan struct{}), unread: -1}
+		stop: make(chan struct{}), unread: -1, readQueues: o.ReadQueues}
 	s.Configure(o.Settings)
 	return s
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"peregrine/broker/names"
+	"peregrine/broker/offsets"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/wire"
@@ -50,6 +51,9 @@ func (s *service) deleteGroup(r *Request) wire.Reply {
 	var h wire.DeleteSubscriptionGroupRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if h.CleanOffset && h.GroupName == offsets.TransactionGroup {
+		return reservedOffsets
 	}
 	s.Groups.Delete(h.GroupName)
 	suffix := "@" + h.GroupName

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"peregrine/broker/names"
+	"peregrine/broker/offsets"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -66,6 +67,8 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 		return wire.Reply{Code: code, Remark: remark, Header: noFields{}}
 	}
 	switch {
+	case h.ConsumerGroup == offsets.TransactionGroup:
+		return reservedOffsets
 	case s.Groups.Find(h.ConsumerGroup) == nil:
 		return reply(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.ConsumerGroup)+" not exist!")
 	case s.Topics.Find(h.Topic) == nil:
@@ -83,6 +86,9 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	}
 	return reply(wire.ResponseSuccess, "")
 }
+
+var reservedOffsets = failure(wire.ResponseNoPermission,
+	"the offsets of "+offsets.TransactionGroup+" record which transactions are open; only the broker changes them")
 
 // allOffsets serves GET_ALL_CONSUMER_OFFSET (43).
 func (s *service) allOffsets(*Request) wire.Reply { return success(nil, s.Offsets.Body()) }

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/names"
+	"peregrine/broker/offsets"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -19,6 +20,9 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 	var h wire.ResetOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if h.Group == offsets.TransactionGroup {
+		return reservedOffsets
 	}
 	topic := s.Topics.Find(h.Topic)
 	if topic == nil {
@@ -143,6 +147,9 @@ func (s *service) cloneOffset(r *Request) wire.Reply {
 	var h wire.CloneGroupOffsetRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if h.DestGroup == offsets.TransactionGroup {
+		return reservedOffsets
 	}
 	if rejection := s.Groups.CheckReference(h.DestGroup); rejection != nil {
 		return rejection.Reply()
