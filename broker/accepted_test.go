@@ -192,12 +192,15 @@ func TestRecordInsideABodyIsRejected(t *testing.T) {
 func TestSendToAnInvalidQueueCreatesNoTopic(t *testing.T) {
 	b := startBroker(t, faultfs.New(), "store", smallFiles)
 	c, before := dial(t, b.addr, wire.EncodingBinary), b.storedTables()
-	for _, names := range [][2]string{{"T", topics.AutoCreateTopic}, {"%RETRY%g", "missing"}} {
-		h := sendHeader(names[0], 8, "")
-		h.DefaultTopic = []byte(names[1])
+	for _, send := range []struct {
+		topic, template string
+		id, queues      int32
+	}{{"T", topics.AutoCreateTopic, 4, 4}, {"T", topics.AutoCreateTopic, -1, 0}, {"%RETRY%g", "missing", 1, 4}} {
+		h := sendHeader(send.topic, send.id, "")
+		h.DefaultTopic, h.DefaultTopicQueueNums = []byte(send.template), send.queues
 		cmd := c.send(h, []byte("x"))
 		if wire.ResponseCode(cmd.Code) != wire.ResponseInvalidParameter || !bytes.Equal(b.storedTables(), before) {
-			t.Errorf("%s: code %d, or the tables changed", names[0], cmd.Code)
+			t.Errorf("%v: code %d, or the tables changed", send, cmd.Code)
 		}
 	}
 }

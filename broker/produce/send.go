@@ -58,7 +58,7 @@ func (b *Batch) createTopic(req *Request) *wire.Error {
 	c := topics.SendCreation{
 		Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic), QueueNums: h.DefaultTopicQueueNums, UnitMode: h.UnitMode,
 	}
-	if n, ok := b.s.topics.QueueNumsOnSend(c); ok && h.QueueID >= n {
+	if n, ok := b.s.topics.QueueNumsOnSend(c); ok && max(h.QueueID, 0) >= n {
 		return invalidQueueID(h, &wire.TopicConfig{ReadQueueNums: n, WriteQueueNums: n, Perm: topics.PermRead | topics.PermWrite})
 	}
 	_, err := b.s.topics.CreateOnSend(c)
