@@ -41,6 +41,7 @@ func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
 		}
 	}
 	if err := fsys.Rename(temp, path); err != nil {
+		_ = fsys.Remove(temp)
 		return err
 	}
 	return fsys.SyncDir(filepath.Dir(path))

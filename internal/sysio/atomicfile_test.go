@@ -251,3 +251,11 @@ func TestAtomicWriteKeepsOwner(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedRenameLeavesNoTemporaryFile(t *testing.T) {
+	path := t.TempDir() // like a mount point, a directory cannot be replaced
+	err := sysio.AtomicWriteFile(sysio.OS{}, path, []byte("x"), false)
+	if _, statErr := os.Stat(path + ".tmp"); err == nil || statErr == nil {
+		t.Errorf("write: %v, stat: %v", err, statErr)
+	}
+}
