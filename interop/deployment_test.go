@@ -55,7 +55,7 @@ func stopCleanly(t *testing.T, p *Process) {
 func launchNamesrv(t *testing.T, home string, port int) *Process {
 	t.Helper()
 	must(t, os.WriteFile(filepath.Join(home, "namesrv.conf"), fmt.Appendf(nil, "listenPort=%d\norderMessageEnable=true\n", port), 0o644))
-	p, _ := launch(t, home, nil, "namesrv", "-c", "namesrv.conf", "--bind", loopback, "--http", "off")
+	p, _ := launch(t, home, nil, "namesrv", "-n", "localhost:9876", "-c", "namesrv.conf", "--bind", loopback, "--http", "off")
 	return p
 }
 

@@ -43,6 +43,7 @@ func namesrvCommand(version string) *cobra.Command {
 	flags.String("port", "9876", "serve clients and brokers on `PORT`")
 	flags.String("bind", "0.0.0.0", "listen on this `IP`")
 	flags.String("http", "127.0.0.1:9880", "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	flags.StringP("namesrv", "n", "", "accepted for scripts written for mqnamesrv, which does not use the `LIST` either")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		settings, err := config.ReadSettings(*file, args, os.ReadFile)
 		if err != nil {

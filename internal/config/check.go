@@ -16,8 +16,9 @@ const (
 	// nameMax bounds cluster and broker names in bytes: they become topic names.
 	nameMax = 127
 	// nameServersMax bounds namesrvAddr: each entry has a goroutine and a connection.
-	nameServersMax  = 32
-	defaultHTTPPort = 10920
+	nameServersMax     = 32
+	defaultHTTPPort    = 10920
+	defaultNamesrvPort = 9876
 )
 
 // check validates structured and interdependent values, and fills in derived ones.
@@ -134,6 +135,9 @@ func (l *loader) checkPorts(c *Config) {
 	fast, ok := c.FastAddr()
 	claim("the VIP port (listenPort-2)", "listenPort", fast, ok)
 	namesrv, ok := c.NamesrvAddrToListen()
+	if _, set := l.settings["peregrine.namesrvListen"]; !set && taken[defaultNamesrvPort] != "" && len(c.NameServers()) > 0 {
+		c.NamesrvListen, ok = Off, false
+	}
 	claim("the name server", "peregrine.namesrvListen", namesrv, ok)
 	http, ok := c.HTTPAddr()
 	if _, set := l.settings["peregrine.http"]; !set && (c.ListenPort == defaultHTTPPort || c.ListenPort-2 == defaultHTTPPort) {

@@ -51,6 +51,7 @@ func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 func TestUnsafeValuesInFilesAreErrors(t *testing.T) {
 	for _, line := range []string{
 		"flushDiskType=SYNC", `flushDiskType="SYNC_FLUSH"`, "brokerRole=slave", "brokerRole=SYNC_MASTER # two copies",
+		"aclEnable=true # on", `authenticationEnabled="true"`, "enableDLegerCommitLog=true;",
 		"tlsServerMode=enforce", "listenPort=65536", "mappedFileSizeCommitLog=100", "messageDelayLevel=1s 5x", "peregrine.eventLoops=x",
 	} {
 		if _, _, err := load("\n" + line); err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: "+line) {
@@ -67,5 +68,11 @@ func TestConfigFileSelectsApachesStore(t *testing.T) {
 			t.Fatal(err)
 		}
 		equal(t, args, c.StorePathRootDir, want)
+	}
+}
+
+func TestBrokerMayUseThePortOfAnUnneededNameServer(t *testing.T) {
+	if c, _, err := load("namesrvAddr=other:9876\nlistenPort=9878"); err != nil || c.NamesrvListen != Off {
+		t.Errorf("the embedded name server is not off: %v", err)
 	}
 }

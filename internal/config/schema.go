@@ -149,6 +149,9 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		if strings.EqualFold(text, "true") {
 			return true, "", nil
 		}
+		if k.Only != nil && strings.HasPrefix(lower(strings.Trim(text, `"'`)), "true") {
+			return true, "", nil // a misspelled request for a guarantee must not be read as its opposite
+		}
 		if !strings.EqualFold(text, "false") {
 			warning = "read as false, like any value other than true"
 		}
