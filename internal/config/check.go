@@ -81,6 +81,10 @@ func (l *loader) checkAddresses(c *Config) {
 	if _, err := c.TrustedProxyPrefixes(); err != nil {
 		l.failKey("peregrine.trustedProxies", c, err.Error())
 	}
+	if c.BindAddress == "" {
+		c.BindAddress = "127.0.0.1" // as Java resolves it
+		l.warn(l.setting("bindAddress", c), "empty, so listening on loopback only")
+	}
 	if !validHost(c.BindAddress) {
 		l.failKey("bindAddress", c, "expected an IP address, for example 0.0.0.0")
 	}

@@ -10,6 +10,7 @@ func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 		"brokerId = 0 # the master":            "brokerId=0",
 		"fileReservedTime=3 days":              "fileReservedTime=72",
 		"fileReservedTime=999999999":           "fileReservedTime=8760000",
+		"bindAddress=":                         "bindAddress=127.0.0.1",
 		"listenPort=":                          "listenPort=10911",
 		"flushIntervalCommitLog=0":             "flushIntervalCommitLog=1",
 		"serverChannelMaxIdleTimeSeconds=0":    "serverChannelMaxIdleTimeSeconds=86400",
