@@ -317,8 +317,8 @@ func (b *Broker) runScheduler() {
 			b.server.SampleRates()
 			b.stats.Sample(now())
 		case <-scan.C:
-			b.clients.Scan(now())
-			b.locks.Scan(now())
+			b.clients.Scan(message.SteadyNow())
+			b.locks.Scan(message.SteadyNow())
 		case <-persist.C:
 			b.persist()
 		}

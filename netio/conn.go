@@ -73,7 +73,7 @@ type Conn struct {
 
 	gatherSince int64 // ms of the server's coarse clock
 	lastActive  int64 // ms of the server's coarse clock
-	lingerUntil int64 // epoch ms
+	lingerUntil int64 // see coarseNow
 }
 
 // Loop returns the loop that owns c.

@@ -50,13 +50,13 @@ func (g *gnetLogger) Fatalf(format string, args ...any) { g.Errorf(format, args.
 
 // limitedLog allows one message per logInterval and counts the rest. It is safe for concurrent use.
 type limitedLog struct {
-	next       atomic.Int64 // epoch ns from which the next line may be written
+	next       atomic.Int64 // sinceStart from which the next line may be written
 	suppressed atomic.Uint64
 }
 
 // allow reports whether a message may be logged and how many were suppressed before it.
 func (r *limitedLog) allow(now time.Time) (suppressed uint64, ok bool) {
-	t := now.UnixNano()
+	t := int64(now.Sub(processStart))
 	next := r.next.Load()
 	if t < next || !r.next.CompareAndSwap(next, t+int64(logInterval)) {
 		r.suppressed.Add(1)

@@ -102,7 +102,7 @@ func (l *Loop) closeNow(c *Conn) {
 	if !c.abandoned && c.gc.OutboundBuffered() > 0 {
 		if !c.lingering {
 			c.lingering = true
-			c.lingerUntil = time.Now().Add(l.srv.limits.CloseLinger).UnixMilli()
+			c.lingerUntil = coarseNow() + coarse(l.srv.limits.CloseLinger)
 			l.waiting++
 			l.watch(c)
 		}

@@ -135,7 +135,7 @@ func New(opts Options) (*Server, error) {
 		s.limits.Connections = int(budget.Process().Go / memoryPerConnection)
 	}
 	s.limits.Connections = min(s.limits.Connections, connections)
-	s.clock.Store(time.Now().UnixMilli())
+	s.clock.Store(coarseNow())
 	for i := range opts.EventLoops {
 		s.loops = append(s.loops, &Loop{Index: i, srv: s, handler: opts.Handler})
 	}
@@ -204,7 +204,7 @@ func (s *Server) tick() {
 			return
 		case <-ticker.C:
 		}
-		s.clock.Store(time.Now().UnixMilli())
+		s.clock.Store(coarseNow())
 		for i, l := range s.loops {
 			stalls[i] += period
 			if e := l.stats.iterationEdges.Load(); e != edges[i] || e%2 == 0 {

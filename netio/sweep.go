@@ -29,6 +29,9 @@ func (l *Loop) sweep() {
 // coarse converts d to the unit of the server's coarse clock.
 func coarse(d time.Duration) int64 { return d.Milliseconds() }
 
+// coarseNow returns the time in that unit. Steps of the system clock do not affect it.
+func coarseNow() int64 { return coarse(time.Since(processStart)) }
+
 // watch starts polling the outbound buffer of c, because gnet does not report when it drains.
 func (l *Loop) watch(c *Conn) {
 	if !c.watched {
@@ -79,7 +82,7 @@ func (l *Loop) hasStalled(c *Conn) bool {
 // that are done, and stops watching those without pending output.
 func (l *Loop) checkWatched() {
 	l.watchDue = 0
-	now := time.Now().UnixMilli()
+	now := coarseNow()
 	list := l.watched
 	l.watched = nil // updatePending and the handler may add entries
 	keep := list[:0]

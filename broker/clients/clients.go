@@ -52,7 +52,7 @@ type Client struct {
 	ID       string
 	Language wire.Language
 	Version  int32
-	LastSeen message.Millis
+	LastSeen message.Millis // on the clock of message.SteadyNow
 }
 
 // Registry holds the clients of a broker.

@@ -125,7 +125,7 @@ func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead
 	if h.HasMaxReconsumeTimes && version >= wire.VersionMaxReconsume {
 		retriesMax = h.MaxReconsumeTimes
 	}
-	return h.ReconsumeTimes > retriesMax || s.locks.Held(group, now()), nil
+	return h.ReconsumeTimes > retriesMax || s.locks.Held(group, message.SteadyNow()), nil
 }
 
 func noGroup(group string) *wire.Error {

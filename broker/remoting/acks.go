@@ -48,11 +48,11 @@ func (a *ackQueue) full(batched int) bool {
 // hot: 0 allocs once the queue has grown.
 func (ls *loopState) queueAck(s *Server, to *sender, r *produce.Result, appended time.Time) {
 	a := &ls.acks
-	start := len(a.bytes)
+	start, since := len(a.bytes), message.SteadyNanos(appended)
 	a.bytes = s.appendSendResponse(a.bytes, &ls.codec, to, r, wire.ResponseSuccess)
 	a.queue = append(a.queue, pendingAck{
 		end: r.End(), ref: to.conn.Ref, opaque: to.opaque, enc: to.enc, size: int32(len(a.bytes) - start),
-		since: appended.UnixNano(), deadline: message.Millis(appended.UnixMilli() + s.produce.AckTimeout().Milliseconds()),
+		since: since, deadline: message.Millis(since/1e6 + s.produce.AckTimeout().Milliseconds()),
 	})
 	a.waiting.Store(int64(len(a.queue) - a.head))
 }
@@ -67,7 +67,7 @@ func (ls *loopState) releaseAcks(s *Server) {
 		return
 	}
 	a, acked := &ls.acks, s.gate.Acked()
-	now := time.Now().UnixNano()
+	now := message.SteadyNanos(time.Now())
 	for a.head < len(a.queue) && a.queue[a.head].end <= acked {
 		w := &a.queue[a.head]
 		ls.syncWait.Took(time.Duration(now-w.since), 1)
@@ -83,7 +83,7 @@ func (ls *loopState) releaseAcks(s *Server) {
 func (ls *loopState) expireAcks(s *Server) {
 	a := &ls.acks
 	a.armed = false
-	for now := now(); a.head < len(a.queue) && a.queue[a.head].deadline <= now; a.pop() {
+	for now := message.SteadyNow(); a.head < len(a.queue) && a.queue[a.head].deadline <= now; a.pop() {
 		w := &a.queue[a.head]
 		if c := ls.loop.Conn(w.ref); c != nil {
 			c.Out = appendRecoded(c.Out, a.bytes[a.at:a.at+int(w.size)], wire.ResponseFlushDiskTimeout, &ls.recode)
@@ -123,7 +123,7 @@ func (a *ackQueue) update(s *Server, ls *loopState) {
 	if left == 0 || a.armed {
 		return
 	}
-	wait := max(time.Duration(a.queue[a.head].deadline-now())*time.Millisecond, time.Millisecond)
+	wait := max(time.Duration(a.queue[a.head].deadline-message.SteadyNow())*time.Millisecond, time.Millisecond)
 	a.armed = true
 	if a.timer == nil {
 		index := ls.loop.Index

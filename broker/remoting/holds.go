@@ -163,7 +163,7 @@ func (ls *loopState) deferPull(s *Server, c *netio.Conn, r *pullRequest) {
 		s.rejectPull(c, r, errHoldsFull)
 	default:
 		p := ls.holds.take()
-		p.request, p.deadline, p.deferred = *r, now()+message.Millis(slowReaderTimeout.Milliseconds()), true
+		p.request, p.deadline, p.deferred = *r, message.SteadyNow()+message.Millis(slowReaderTimeout.Milliseconds()), true
 		ls.count[countDeferred]++
 		ls.keep(s, state, p, state.deferred.tail)
 	}
@@ -235,7 +235,7 @@ func (ls *loopState) wakeHeld(s *Server, p *heldPull) {
 // slowReaderTimeout.
 func (ls *loopState) runDueHolds(s *Server) {
 	ls.holds.armedFor = 0
-	for now := now(); len(ls.holds.byDeadline) > 0 && ls.holds.byDeadline[0].deadline <= now; {
+	for now := message.SteadyNow(); len(ls.holds.byDeadline) > 0 && ls.holds.byDeadline[0].deadline <= now; {
 		p := ls.holds.byDeadline[0]
 		if p.parked && !s.polls.Remove(&p.Held) {
 			// A wake-up is in flight and will run it, so it stays in the connection's list.
@@ -286,7 +286,7 @@ func (ls *loopState) armHoldTimer(s *Server) {
 		return
 	}
 	h.armedFor = next
-	wait := max(time.Duration(next-now())*time.Millisecond, time.Millisecond)
+	wait := max(time.Duration(next-message.SteadyNow())*time.Millisecond, time.Millisecond)
 	if h.timer == nil {
 		index := ls.loop.Index
 		h.timer = time.AfterFunc(wait, func() { s.net.Post(index, netio.Mail{Kind: netio.MailRerun, Held: h}) })

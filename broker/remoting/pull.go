@@ -80,7 +80,7 @@ func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) bool {
 			return false
 		}
 		if res.Code == wire.ResponsePullNotFound && r.Suspend > 0 {
-			deadline := now() + message.Millis(r.Suspend.Milliseconds())
+			deadline := message.SteadyNow() + message.Millis(r.Suspend.Milliseconds())
 			r.Suspend = 0 // a pull is held only once
 			if held, grown := ls.hold(s, c, r, deadline); held {
 				return true

@@ -136,7 +136,7 @@ func New(o Options) (*Server, error) {
 	s.wake, s.rates = s.postWake, processor.NewRates(s.rateCounters)
 	d := o.Deps
 	d.Relay, d.Rates, d.Retries, d.Sender = s.relay, s.rates, &s.retries, s.produce
-	d.WakePulls, d.MemoryWindow, d.Now = s.fetch.WakeQueue, s.fetch.MemoryWindow, now
+	d.WakePulls, d.MemoryWindow, d.Now, d.SteadyNow = s.fetch.WakeQueue, s.fetch.MemoryWindow, now, message.SteadyNow
 	d.AppendTimes = func() stagetime.Times { return s.Stats().AppendTimes }
 	d.Dispatched, d.WaitDispatched, d.IndexLag = s.engine.Dispatched, s.engine.WaitDispatched, s.engine.IndexLag
 	s.processors = processor.Processors(d)

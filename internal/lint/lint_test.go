@@ -187,3 +187,18 @@ func TestEveryConfigurationKeyHasAnEffect(t *testing.T) {
 		}
 	}
 }
+
+// A step of the system clock must not close connections, prolong waits or end leases.
+func TestTimeoutsIgnoreTheSystemClock(t *testing.T) {
+	timeouts := regexp.MustCompile(`^netio/|^broker/remoting/(acks|holds|pull|health)\.go`)
+	leases := regexp.MustCompile(`(?i)(locks|clients)\.(Lock|Held|Scan)\(|LastSeen:`)
+	systemClock := regexp.MustCompile(`\.Unix(Milli|Nano)?\(\)|\bnow\(\)|\bs\.Now\(\)`)
+	for _, l := range sources(t, ".go") {
+		if !strings.HasPrefix(l.file, "netio/") && !strings.HasPrefix(l.file, "broker/") || strings.HasSuffix(l.file, "_test.go") {
+			continue
+		}
+		if systemClock.MatchString(l.text) && (timeouts.MatchString(l.file) || leases.MatchString(l.text)) {
+			t.Errorf("%s: use a monotonic clock, such as message.SteadyNow", l)
+		}
+	}
+}

@@ -29,7 +29,7 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	beat := clients.Heartbeat{
 		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: cmp.Or(r.Claimed, r.Remote),
 			ID: data.ClientID, Language: r.Cmd.Language,
-			Version: r.Cmd.Version, LastSeen: s.Now()},
+			Version: r.Cmd.Version, LastSeen: s.SteadyNow()},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}
 	beat.Consumers = names.LastOfEach(data.ConsumerDataSet, func(c wire.ConsumerData) string { return c.GroupName })
@@ -233,7 +233,8 @@ func (s *service) allProducers(*Request) wire.Reply {
 	for group, members := range s.Clients.AllProducers() {
 		for i := range members {
 			c := &members[i]
-			data[group] = append(data[group], producerInfo{c.ID, c.Language.String(), c.LastSeen, "/" + c.Remote.String(), c.Version})
+			seen := s.Now() - (s.SteadyNow() - c.LastSeen)
+			data[group] = append(data[group], producerInfo{c.ID, c.Language.String(), seen, "/" + c.Remote.String(), c.Version})
 		}
 	}
 	return success(nil, wire.EncodeBody(struct {

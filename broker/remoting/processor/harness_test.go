@@ -107,7 +107,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		WaitDispatched: func(message.PhyOffset, time.Time) error { return nil },
 		AppendTimes:    func() (none stagetime.Times) { return none },
 		MemoryWindow:   func() int64 { return 1 << 30 },
-		Boot:           b.now(), Logger: quiet, Now: b.now}
+		Boot:           b.now(), Logger: quiet, Now: b.now, SteadyNow: b.now}
 	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
 	must(t, err)
 	b.deps.Sender, b.deps.Retries = b, &Retries{}

@@ -12,7 +12,7 @@ func (s *service) lockQueues(r *Request) wire.Reply {
 	if rejection != nil {
 		return rejection.Reply()
 	}
-	granted := s.Locks.Lock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.Now())
+	granted := s.Locks.Lock(body.ConsumerGroup, body.ClientID, body.MQSet, r.Conn, s.SteadyNow())
 	return success(nil, wire.EncodeBody(wire.LockBatchResponseBody{LockOKMQSet: granted}))
 }
 

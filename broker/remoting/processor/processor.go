@@ -70,6 +70,7 @@ type Deps struct {
 	Boot         message.Millis
 	Logger       *slog.Logger
 	Now          func() message.Millis
+	SteadyNow    func() message.Millis // for leases; see message.SteadyNow
 }
 
 // Request is one request. Cmd is borrowed until the processor returns.

@@ -1,0 +1,12 @@
+package message
+
+import "time"
+
+var processStart = time.Now()
+
+// SteadyNow returns the time for timeouts and leases. It equals the system clock at start-up and
+// ignores its later steps, so it must not be stored or compared with store times.
+func SteadyNow() Millis { return Millis(SteadyNanos(time.Now()) / 1e6) }
+
+// SteadyNanos converts a result of time.Now to nanoseconds on the clock of SteadyNow.
+func SteadyNanos(t time.Time) int64 { return processStart.UnixNano() + int64(t.Sub(processStart)) }
