@@ -56,6 +56,8 @@ type Conn struct {
 	admitted      int  // output that is exempt from the hard limit
 	socketQueued  int  // unacknowledged bytes in the socket at the last check
 	needsRoom     bool // parked until the outbound budget is no longer congested
+	mayOverdraw   bool // the next large response is admitted despite congestion
+	slow          bool // it did not read such a response in time
 
 	// State of an incomplete frame. prefix holds a partial length field and gather the bytes after
 	// it.

@@ -45,3 +45,21 @@ func TestUnreadResponsesAreEvicted(t *testing.T) {
 	reader.expect(response[4:])
 	testutil.Eventually(t, "room for large responses", func() bool { return !s.congested() })
 }
+
+func TestPromptReaderIsServedDuringLastingCongestion(t *testing.T) {
+	const limit = 24 << 20
+	response := appendFrame(nil, make([]byte, 1<<20))
+	respond := func(c *Conn, _ []byte) {
+		if c.Admit(len(response)) {
+			c.Writev([][]byte{response})
+		}
+	}
+	s := startServer(t, &scripted{frame: respond, mail: func(l *Loop, m Mail) { respond(l.Conn(m.Ref), nil) }},
+		func(o *Options) { o.Limits.OutboundBytes = limit })
+	s.reservedLarge.Add(limit/2 + 1) // stands for clients that read slowly but never stall
+	reader := dial(t, s.addr)
+	for range 3 {
+		reader.send(requestOfSize(1))
+		reader.expect(response[4:])
+	}
+}

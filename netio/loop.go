@@ -53,6 +53,9 @@ type Loop struct {
 	stalls     int           // recent evictions by hasStalled
 	lastStall  int64         // sinceStart at the latest one
 
+	overdrawn   *Conn // see grantOverdraft
+	overdrawnAt int64 // sinceStart
+
 	iterationsSinceDrain int
 
 	spare   []Mail

@@ -48,10 +48,12 @@ func (c *Conn) Admit(size int) bool {
 		return false
 	}
 	s, ahead := c.loop.srv, c.gc.OutboundBuffered()+len(c.Out)+c.reserved
-	if c.needsRoom = size > LargeResponseBytes && s.congested(); c.needsRoom || ahead > s.limits.OutboundSoftBytes {
+	c.needsRoom = size > LargeResponseBytes && s.congested() && !c.mayOverdraw
+	if c.needsRoom || ahead > s.limits.OutboundSoftBytes {
 		c.park()
 		return false
 	}
+	c.mayOverdraw = c.mayOverdraw && size <= LargeResponseBytes
 	c.admitted = min(c.admitted, ahead) + size
 	return true
 }

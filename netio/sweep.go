@@ -1,6 +1,7 @@
 package netio
 
 import (
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -98,9 +99,7 @@ func (l *Loop) checkWatched() {
 			c.abandon(ErrOutboundBudget)
 		case c.parked && !c.closing && c.pending <= l.srv.limits.OutboundSoftBytes/2 &&
 			(c.pending == 0 && !c.needsRoom || !l.srv.congested()):
-			c.parked, c.needsRoom = false, false
-			l.waiting--
-			l.callMail(Mail{Kind: MailDrained, Ref: c.Ref})
+			l.unpark(c)
 		}
 		if c.pending > 0 || c.parked || c.lingering {
 			keep = append(keep, c)
@@ -110,7 +109,36 @@ func (l *Loop) checkWatched() {
 	}
 	clear(list[len(keep):])
 	l.watched = append(keep, l.watched...)
+	l.grantOverdraft()
 	if len(l.watched) > 0 {
 		l.armWatch()
+	}
+}
+
+func (l *Loop) unpark(c *Conn) {
+	c.parked, c.needsRoom = false, false
+	l.waiting--
+	l.callMail(Mail{Kind: MailDrained, Ref: c.Ref})
+}
+
+// grantOverdraft admits one large response at a time despite congestion, which clients that read
+// just fast enough not to stall can keep up forever. It prefers the latest arrival, because those
+// clients never leave l.watched. All loops together add at most one slowly read response per
+// stallTimeout, and the ledger still enforces the budget.
+func (l *Loop) grantOverdraft() {
+	if c := l.overdrawn; c != nil && !c.closed && c.pending+c.reservedLarge > 0 {
+		if sinceStart()-l.overdrawnAt < int64(stallTimeout)*int64(len(l.srv.loops)) {
+			return
+		}
+		c.slow = true
+	}
+	l.overdrawn = nil
+	for _, c := range slices.Backward(l.watched) {
+		if c.parked && c.needsRoom && c.pending+c.reservedLarge == 0 && !c.slow && !c.closing && !c.closed {
+			l.overdrawn, l.overdrawnAt, c.mayOverdraw = c, sinceStart(), true
+			l.unpark(c)
+			c.mayOverdraw = false
+			return
+		}
 	}
 }
