@@ -113,7 +113,7 @@ func (c *cleaner) run() {
 // onInterval runs the periodic pass. The first one is delayed to keep start-up fast and to give an
 // operator time to stop a misconfigured broker, unless a full disk is blocking sends.
 func (c *cleaner) onInterval() {
-	if c.intervals++; c.intervals >= firstPassIntervals || errors.Is(c.s.AppendError(), ErrDiskFull) {
+	if c.intervals++; c.intervals >= firstPassIntervals || errors.Is(c.s.Health(), ErrDiskFull) {
 		c.began.Store(true)
 	}
 	if c.began.Load() {

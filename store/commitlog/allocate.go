@@ -29,7 +29,7 @@ type allocator struct {
 	done   chan struct{}
 
 	origin message.PhyOffset // the write offset at start-up
-	needed atomic.Int64      // the log offset that a waiting append must reach
+	needed atomic.Int64      // the furthest log offset that an append has waited for, even in vain
 
 	mu      sync.Mutex    // guards changed; leaf
 	changed chan struct{} // closed and replaced when allocation makes progress or fails
@@ -103,7 +103,6 @@ func (a *allocator) work() {
 		if was == nil {
 			a.l.logger.Warn("commitlog preallocation failed", "err", err)
 		}
-		a.needed.Store(0)
 		a.broadcast()
 	} else if was != nil {
 		a.l.logger.Info("commitlog preallocation resumed")
