@@ -138,7 +138,7 @@ func newNamesrv(kvPath, listen string, o namesrv.Options) (*namesrv.Server, erro
 	o.KV, o.Settings = newStateFile(kvPath, o.Logger), newStateFile(settingsPath, o.Logger)
 	o.Facts = map[string]string{"kvConfigPath": kvPath, "configStorePath": settingsPath, "listenPort": listen}
 	o.BytesMax = budget.Process().NameServer
-	o.Now = func() message.Millis { return message.Millis(time.Now().UnixMilli()) }
+	o.Now = message.SteadyNow
 	return namesrv.New(o)
 }
 
