@@ -113,6 +113,10 @@ func TestTransactionsEndToEnd(t *testing.T) {
 					v.SysFlag != message.SysFlagTransactionCommit || v.PreparedTransactionOffset == 0 {
 					t.Errorf("committed: sysFlag %d, half at %d\n%s instead of\n%s", v.SysFlag, v.PreparedTransactionOffset, got, want)
 				}
+				testutil.Eventually(t, "the counters, which are updated after their events", func() bool {
+					s := b.Stats().Transactions
+					return s.Commits >= 2 && s.Checks >= 2
+				})
 				if s := b.Stats().Transactions; s.Commits != 2 || s.Rollbacks != 1 || s.Unknown != 2 || s.Checks != 2 {
 					t.Errorf("%+v", s)
 				}
