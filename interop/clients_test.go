@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,6 +16,10 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
 )
+
+// javaSlots allows one Java suite per core. Each has hundreds of threads, and more suites than that
+// starve each other into client timeouts.
+var javaSlots = make(chan struct{}, runtime.GOMAXPROCS(0))
 
 func TestJavaClient550(t *testing.T) { javaSuite(t, "5.5.0") }
 
@@ -40,6 +45,8 @@ func javaSuite(t *testing.T, version string) {
 			}
 			t.Run(s.name+"/"+encoding.name, func(t *testing.T) {
 				t.Parallel()
+				javaSlots <- struct{}{}
+				defer func() { <-javaSlots }()
 				broker := startBroker(t, s, false)
 				c := javaClient(version, classPath, encoding.options...)
 				runScenarios(t, c, broker, nil, scenariosOf(c.name)...)

@@ -364,6 +364,9 @@ func diffSettings(ours, theirs string) (found problems) {
 	common := 0
 	for name, got := range o {
 		want, ok := t[name]
+		if name == "diskSpaceCleanForciblyRatio" || name == "diskSpaceWarningLevelRatio" {
+			want = "auto" // a deliberate difference: by default they also depend on the free bytes
+		}
 		switch {
 		case strings.HasPrefix(name, "peregrine."), differentSettings.MatchString(name):
 		case !ok:

@@ -93,6 +93,10 @@ public final class Main {
         input.start();
 
         warmUp(options.get("namesrv"));
+        // This scenario times a held pull, which the startup of the others would delay by seconds.
+        if (chosen.remove("pull")) {
+            runOne(new Session("pull", options, gate), all.get("pull"));
+        }
         List<Thread> threads = new ArrayList<>();
         for (String name : chosen) {
             Thread thread = new Thread(() -> runOne(new Session(name, options, gate), all.get(name)), name);
