@@ -186,27 +186,27 @@ func (r *bodyReader) list(v reflect.Value, name string) error {
 	if !r.scan.open('[') {
 		return bodyError("%s is not a list", name)
 	}
-	v.Set(reflect.MakeSlice(v.Type(), 0, 0))
-	if r.scan.open(']') {
-		return nil
-	}
-	for {
+	// Counting first rejects an oversized list before anything is allocated for it, and leaves no
+	// garbage from growing.
+	n := 0
+	for ahead := r.scan; !ahead.open(']'); n++ {
+		if n > 0 && !ahead.open(',') {
+			return bodyError("%s: expected ',' or ']'", name)
+		}
 		if err := r.count(v.Type().Elem().Size()); err != nil {
 			return err
 		}
-		if v.Len() == v.Cap() {
-			v.Grow(v.Len() + 1) // doubling leaves less garbage than the steps of append
-		}
-		v.SetLen(v.Len() + 1)
-		if err := r.value(v.Index(v.Len()-1), name); err != nil {
-			return err
-		}
-		switch {
-		case r.scan.open(','):
-		case r.scan.open(']'):
-			return nil
-		default:
-			return bodyError("%s: expected ',' or ']'", name)
+		if err := ahead.skipValue(); err != nil {
+			return bodyError("%s: %v", name, err)
 		}
 	}
+	v.Set(reflect.MakeSlice(v.Type(), n, n))
+	for i := range n {
+		if err := r.value(v.Index(i), name); err != nil {
+			return err
+		}
+		r.scan.open(',')
+	}
+	r.scan.open(']')
+	return nil
 }
