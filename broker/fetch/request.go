@@ -44,7 +44,7 @@ func (r *Request) FilterBytes() int {
 	if !r.inline {
 		return 0
 	}
-	return r.filter.CodeBytes()
+	return r.filter.Bytes()
 }
 
 // Values of forbiddenType in a NO_PERMISSION response (ForbiddenType in 5.5.0).
@@ -89,7 +89,7 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 	}
 	var f *filter.Matcher
 	if r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0; r.inline {
-		f, err = s.inlineFilter(h)
+		f, err = s.filters.Compile(h.ExpressionType, h.Subscription)
 	} else {
 		f, forbidden, err = s.heartbeatFilter(h, topic, groupConfig)
 	}
@@ -198,21 +198,6 @@ func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *w
 				queueID, topic.Name(), config.ReadQueueNums))
 	}
 	return 0, nil
-}
-
-// inlineFilter compiles the expression in the request.
-func (s *Service) inlineFilter(h *wire.PullMessageHeader) (*filter.Matcher, *wire.Error) {
-	if len(h.ExpressionType) > 0 && string(h.ExpressionType) != filter.ExpressionTag {
-		return nil, filter.Unsupported(names.Quote(string(h.ExpressionType)))
-	}
-	f, err := s.filters.Tags(h.Subscription)
-	if err == wire.ErrSubscriptionSize {
-		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed: "+err.Error())
-	}
-	if err != nil {
-		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
-	}
-	return f, nil
 }
 
 // heartbeatFilter takes the group's subscription from its heartbeats.

@@ -3,6 +3,7 @@ package filter
 import (
 	"sync"
 
+	"peregrine/broker/names"
 	"peregrine/wire"
 )
 
@@ -23,6 +24,24 @@ type Cache struct {
 // NewCache returns an empty cache.
 func NewCache() *Cache {
 	return &Cache{matchers: make(map[string]*Matcher)}
+}
+
+// Compile returns the matcher for an expression that came with a request, or the response for an
+// invalid one. The arguments are borrowed for the call.
+//
+// hot: 0 allocs for an expression that is cached.
+func (c *Cache) Compile(expressionType, expression []byte) (*Matcher, *wire.Error) {
+	if len(expressionType) > 0 && string(expressionType) != ExpressionTag {
+		return nil, Unsupported(names.Quote(string(expressionType)))
+	}
+	m, err := c.Tags(expression)
+	if err == wire.ErrSubscriptionSize {
+		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed: "+err.Error())
+	}
+	if err != nil {
+		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
+	}
+	return m, nil
 }
 
 // Tags returns the matcher for a tag expression, or a parse error. An empty expression or "*"

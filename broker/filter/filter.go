@@ -34,7 +34,9 @@ const scanMax = 12
 // Matcher is an immutable compiled tag expression. The zero value matches nothing.
 type Matcher struct {
 	all   bool
-	codes []int32 // sorted, without duplicates
+	codes []int32  // sorted, without duplicates
+	tags  []string // sorted; nil if the subscription has only codes
+	bytes int
 }
 
 // everything is the shared matcher for "*".
@@ -60,11 +62,22 @@ func (m *Matcher) Match(code message.TagsCode) bool {
 	return false
 }
 
+// MatchProperties reports whether a message that passed Match belongs to the subscription. text is
+// its encoded properties. Unlike Match, it rejects hash collisions.
+func (m *Matcher) MatchProperties(text []byte) bool {
+	if m.tags == nil {
+		return true
+	}
+	tag, _ := message.GetProperty(text, message.PropertyTags)
+	_, found := slices.BinarySearch(m.tags, string(tag))
+	return found
+}
+
 // All reports whether the matcher accepts every message.
 func (m *Matcher) All() bool { return m.all }
 
-// CodeBytes returns the memory that the codes take.
-func (m *Matcher) CodeBytes() int { return 4 * cap(m.codes) }
+// Bytes estimates the memory that the matcher retains.
+func (m *Matcher) Bytes() int { return m.bytes }
 
 // Compile returns the matcher for a subscription. Other expression types need the record, so they
 // match every code.
@@ -80,7 +93,8 @@ func Compile(s *wire.SubscriptionData) Matcher {
 		codes = append(codes, s.CodeSet...)
 	}
 	slices.Sort(codes)
-	return Matcher{codes: slices.Compact(codes)}
+	return Matcher{codes: slices.Compact(codes), tags: slices.Sorted(slices.Values(s.TagsSet)),
+		bytes: 4*cap(codes) + 16*len(s.TagsSet) + len(s.SubString)}
 }
 
 // Subscription is a group's immutable subscription to one topic, with its matcher.

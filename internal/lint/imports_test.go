@@ -49,7 +49,8 @@ var trees = map[string]tree{
 		".",
 	}},
 	"broker": {imports: foundation + "dispatch flush netio store wire", layers: []string{
-		"attribute engine filter longpoll names statefile stats",
+		"names",
+		"attribute engine filter longpoll statefile stats",
 		"clients groups offsets topics",
 		"delay locks transaction",
 		"fetch produce internal/brokertest",
