@@ -177,7 +177,7 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "crc32 not match", Header: wire.RegisterBrokerResponseHeader{}}
 	}
 	// A route takes over four times its encoded size, so more would not fit into the table.
-	body, err := wire.DecodeRegistration(c.cmd.Body, h.Compressed, max(s.bytesMax/4, 1<<20))
+	body, err := wire.DecodeRegistration(c.cmd.Body, h.Compressed, max(s.bytesMax/4, 1<<20), int(s.bytesMax/entryBytes))
 	if err != nil {
 		return failure(wire.ResponseSystemError, "Failed to decode RegisterBrokerBody: "+err.Error())
 	}

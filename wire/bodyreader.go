@@ -2,6 +2,7 @@ package wire
 
 import (
 	"bytes"
+	"fmt"
 	"math"
 	"reflect"
 	"strconv"
@@ -157,7 +158,7 @@ func (r *bodyReader) table(v reflect.Value, name string) error {
 		return bodyError("%s is not an object", name)
 	}
 	t := v.Type()
-	table := reflect.MakeMap(t)
+	table, key, value := reflect.MakeMap(t), reflect.New(t.Key()).Elem(), reflect.New(t.Elem()).Elem()
 	for first := true; ; first = false {
 		text, more, err := r.scan.nextKey(first)
 		if err != nil {
@@ -170,11 +171,11 @@ func (r *bodyReader) table(v reflect.Value, name string) error {
 		if err := r.count(t.Key().Size() + t.Elem().Size()); err != nil {
 			return err
 		}
-		key := reflect.New(t.Key()).Elem()
-		if err := setScalar(key, text, "a key of "+name); err != nil {
-			return err
+		key.SetZero()
+		value.SetZero()
+		if err := setScalar(key, text, name); err != nil {
+			return fmt.Errorf("%w (a key)", err)
 		}
-		value := reflect.New(t.Elem()).Elem()
 		if err := r.value(value, name); err != nil {
 			return err
 		}

@@ -105,15 +105,15 @@ func FuzzRegistration(f *testing.F) {
 	f.Add(inside(sampleRegistration(), VersionStandardJSON))
 	f.Add(inside(&RegisterBrokerBody{}, Version))
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		_, _ = DecodeRegistration(raw, true, RegistrationBytesMax)
-		got, err := DecodeRegistration(pack(raw), true, RegistrationBytesMax)
+		_, _ = DecodeRegistration(raw, true, RegistrationBytesMax, RegistrationItemsMax)
+		got, err := DecodeRegistration(pack(raw), true, RegistrationBytesMax, RegistrationItemsMax)
 		if err != nil {
 			if !errors.Is(err, ErrBody) {
 				t.Fatal(err)
 			}
 			return
 		}
-		again, err := DecodeRegistration(AppendRegistration(nil, got, true, Version), true, RegistrationBytesMax)
+		again, err := DecodeRegistration(AppendRegistration(nil, got, true, Version), true, RegistrationBytesMax, RegistrationItemsMax)
 		if err != nil || !bytes.Equal(EncodeBody(again), EncodeBody(got)) {
 			t.Fatalf("%s became %s, %v", EncodeBody(got), EncodeBody(again), err)
 		}

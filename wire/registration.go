@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"strconv"
 	"strings"
@@ -30,10 +31,11 @@ type RegisterBrokerBody struct {
 // RegistrationCRC returns the bodyCrc32 of an encoded registration body.
 func RegistrationCRC(body []byte) int32 { return int32(message.BodyCRC(body)) }
 
-// DecodeRegistration decodes a registration body. compressed comes from the request header, and
-// inflatedMax limits the bytes that it may inflate to. Errors match ErrBody; see limits.go for the
-// size limits. The result does not alias body.
-func DecodeRegistration(body []byte, compressed bool, inflatedMax int64) (*RegisterBrokerBody, error) {
+// DecodeRegistration decodes a registration body. compressed comes from the request header. A
+// compressed body may inflate to inflatedMax bytes, and hold topicsMax topics and as many queue
+// mappings. Errors match ErrBody; see limits.go for the size limits. The result does not alias
+// body.
+func DecodeRegistration(body []byte, compressed bool, inflatedMax int64, topicsMax int) (*RegisterBrokerBody, error) {
 	var r RegisterBrokerBody
 	if !compressed {
 		if len(body) == 0 {
@@ -49,7 +51,7 @@ func DecodeRegistration(body []byte, compressed bool, inflatedMax int64) (*Regis
 		return nil, bodyError("registration: %v", err)
 	}
 	size := min(registrationRatioMax*int64(len(body)), inflatedMax, RegistrationBytesMax)
-	p := packedReader{limited: io.LimitedReader{R: stream, N: size}}
+	p := packedReader{limited: io.LimitedReader{R: stream, N: size}, itemsMax: min(topicsMax, RegistrationItemsMax)}
 	if err := p.registration(&r); err != nil {
 		return nil, bodyError("registration: %v", err)
 	}
@@ -61,8 +63,9 @@ var errPacked = errors.New("invalid length, count or topic entry")
 // packedReader reads the compressed form incrementally, so a declared length alone allocates
 // nothing.
 type packedReader struct {
-	limited io.LimitedReader
-	piece   bytes.Buffer
+	limited  io.LimitedReader
+	piece    bytes.Buffer
+	itemsMax int
 }
 
 func (p *packedReader) int32() (int, error) {
@@ -106,8 +109,11 @@ func (p *packedReader) registration(r *RegisterBrokerBody) error {
 		return err
 	}
 	n, err := p.int32()
-	if err != nil || n > RegistrationItemsMax {
+	if err != nil {
 		return errPacked
+	}
+	if n > p.itemsMax {
+		return fmt.Errorf("%d topics, but there is room for at most %d", n, p.itemsMax)
 	}
 	wrapper.TopicConfigTable = make(map[string]TopicConfig)
 	for range n {
@@ -136,7 +142,7 @@ func (p *packedReader) registration(r *RegisterBrokerBody) error {
 	if n, err = p.int32(); err == io.EOF {
 		return nil // 4.9 brokers send no mappings
 	}
-	if err != nil || n > RegistrationItemsMax {
+	if err != nil || n > p.itemsMax {
 		return errPacked
 	}
 	return p.mappings(n, wrapper)

@@ -29,12 +29,12 @@ func sampleRegistration() *RegisterBrokerBody {
 
 func TestCompressedRegistrationRoundTrip(t *testing.T) {
 	want := sampleRegistration()
-	got, err := DecodeRegistration(AppendRegistration(nil, want, true, Version), true, RegistrationBytesMax)
+	got, err := DecodeRegistration(AppendRegistration(nil, want, true, Version), true, RegistrationBytesMax, RegistrationItemsMax)
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	// 4.9 brokers send no mappings.
-	got, err = DecodeRegistration(AppendRegistration(nil, want, true, VersionStandardJSON), true, RegistrationBytesMax)
+	got, err = DecodeRegistration(AppendRegistration(nil, want, true, VersionStandardJSON), true, RegistrationBytesMax, RegistrationItemsMax)
 	want.TopicConfigSerializeWrapper.TopicQueueMappingInfoMap = nil
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v", got, err)
@@ -44,11 +44,11 @@ func TestCompressedRegistrationRoundTrip(t *testing.T) {
 func TestPlainRegistrationRoundTrip(t *testing.T) {
 	want := sampleRegistration()
 	body := AppendRegistration(nil, want, false, Version)
-	got, err := DecodeRegistration(body, false, RegistrationBytesMax)
+	got, err := DecodeRegistration(body, false, RegistrationBytesMax, RegistrationItemsMax)
 	if err != nil || !bytes.Equal(EncodeBody(got), body) {
 		t.Errorf("%+v, %v", got, err)
 	}
-	if got, err := DecodeRegistration(nil, false, RegistrationBytesMax); err != nil ||
+	if got, err := DecodeRegistration(nil, false, RegistrationBytesMax, RegistrationItemsMax); err != nil ||
 		len(got.TopicConfigSerializeWrapper.TopicConfigTable) != 0 {
 		t.Errorf("empty body: %+v, %v", got, err)
 	}
@@ -102,16 +102,16 @@ func TestHostileRegistrationsAreErrors(t *testing.T) {
 		"wrong number":      append(be.AppendUint32(be.AppendUint32(bytes.Clone(prefix), 1), 18), "T 4 x 6 SINGLE_TAG"...),
 		"wrong version":     append(be.AppendUint32(nil, 2), "[]"...),
 	} {
-		if got, err := DecodeRegistration(pack(raw), true, RegistrationBytesMax); !errors.Is(err, ErrBody) {
+		if got, err := DecodeRegistration(pack(raw), true, RegistrationBytesMax, RegistrationItemsMax); !errors.Is(err, ErrBody) {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 	}
-	if _, err := DecodeRegistration([]byte("no zlib"), true, RegistrationBytesMax); !errors.Is(err, ErrBody) {
+	if _, err := DecodeRegistration([]byte("no zlib"), true, RegistrationBytesMax, RegistrationItemsMax); !errors.Is(err, ErrBody) {
 		t.Error(err)
 	}
 	whole := AppendRegistration(nil, sampleRegistration(), true, Version)
 	for n := range whole[:len(whole)-8] { // the last bytes are only a checksum
-		if _, err := DecodeRegistration(whole[:n], true, RegistrationBytesMax); err != nil && !errors.Is(err, ErrBody) {
+		if _, err := DecodeRegistration(whole[:n], true, RegistrationBytesMax, RegistrationItemsMax); err != nil && !errors.Is(err, ErrBody) {
 			t.Errorf("truncated to %d bytes: %v", n, err)
 		}
 	}
@@ -135,7 +135,26 @@ func TestInflatedRegistrationIsBounded(t *testing.T) {
 	if b.Len() > MaxFrameSize {
 		t.Fatalf("packed into %d bytes", b.Len())
 	}
-	if _, err := DecodeRegistration(b.Bytes(), true, RegistrationBytesMax); !errors.Is(err, ErrBody) {
+	if _, err := DecodeRegistration(b.Bytes(), true, RegistrationBytesMax, RegistrationItemsMax); !errors.Is(err, ErrBody) {
 		t.Error(err)
+	}
+}
+
+func TestCompressedRegistrationIsBoundedInTopics(t *testing.T) {
+	var r RegisterBrokerBody
+	r.TopicConfigSerializeWrapper.TopicConfigTable = map[string]TopicConfig{"A": {}, "B": {}}
+	body := AppendRegistration(nil, &r, true, Version)
+	for topicsMax, want := range map[int]error{1: ErrBody, 2: nil} {
+		if _, err := DecodeRegistration(body, true, RegistrationBytesMax, topicsMax); !errors.Is(err, want) {
+			t.Errorf("room for %d topics: %v", topicsMax, err)
+		}
+	}
+}
+
+func TestMapEntriesShareNothing(t *testing.T) {
+	var got map[string]TopicConfig
+	err := DecodeBody([]byte(`{"a":{"topicName":"a","attributes":{"k":"v"}},"b":{},"c":null}`), &got)
+	if err != nil || got["a"].Attributes["k"] != "v" || got["b"].TopicName != "" || len(got["b"].Attributes) != 0 || got["c"].Perm != 0 {
+		t.Errorf("%+v, %v", got, err)
 	}
 }

@@ -125,10 +125,12 @@ const errKey = remark("kv string format wrong.")
 // Alter returns a new, non-nil map with changes (signed keys) applied to current. If create is set,
 // only additions are allowed.
 func (s Set) Alter(create bool, current, changes map[string]string) (map[string]string, error) {
-	result := make(map[string]string, len(current)+len(changes))
+	result := make(map[string]string, len(current))
 	maps.Copy(result, current)
-	seen := make(map[string]bool, len(changes))
-	for _, signed := range slices.Sorted(maps.Keys(changes)) {
+	seen := map[string]bool{} // stays small, since the first unknown key ends the loop
+	keys := slices.AppendSeq(make([]string, 0, len(changes)), maps.Keys(changes))
+	slices.Sort(keys)
+	for _, signed := range keys {
 		key := ""
 		if signed != "" {
 			key = signed[1:]

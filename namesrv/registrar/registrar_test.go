@@ -43,7 +43,7 @@ func startRecorder(t *testing.T) *recorder {
 	ns := &recorder{addr: l.Addr().String()}
 	serve := func(c *client.Client, cmd *wire.Command) wire.Reply {
 		ns.conn.Store(c)
-		body, err := wire.DecodeRegistration(cmd.Body, false, 0)
+		body, err := wire.DecodeRegistration(cmd.Body, false, 0, 0)
 		if err != nil || ns.reject.Load() {
 			return wire.Reply{Code: wire.ResponseSystemError}
 		}
