@@ -17,6 +17,7 @@ func TestCommandLine(t *testing.T) {
 		{"help", exit.OK, "dump"},
 		{"--help", exit.OK, "bench"},
 		{"serve --help", exit.OK, "--advertise"},
+		{"namesrv listenPort=x", exit.Usage, "listenPort=x"},
 		{"help serve", exit.OK, "PEREGRINE_STORE"},
 		{"version", exit.OK, "v9.9.9"},
 		{"--version", exit.OK, "v9.9.9"},

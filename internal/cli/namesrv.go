@@ -23,12 +23,6 @@ import (
 	"peregrine/perf"
 )
 
-// namesrvKeys are the keys that a standalone name server shares with the broker.
-var namesrvKeys = []string{
-	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "tlsServerMode", "tls.server.mode", "peregrine.http",
-	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
-}
-
 func namesrvCommand(version string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "namesrv [flags] [key=value ...]",
@@ -42,48 +36,33 @@ func namesrvCommand(version string) *cobra.Command {
 	file := flags.StringP("config", "c", "", "read this Apache RocketMQ name server properties `FILE`")
 	flags.String("port", "9876", "serve clients and brokers on `PORT`")
 	flags.String("bind", "0.0.0.0", "listen on this `IP`")
-	flags.String("http", "127.0.0.1:9880", "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
 	flags.StringP("namesrv", "n", "", "accepted for scripts written for mqnamesrv, which does not use the `LIST` either")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		settings, err := config.ReadSettings(*file, args, os.ReadFile)
-		if err != nil {
-			return exit.With(exit.Usage, err)
-		}
-		explicitHTTP := flags.Changed("http") || settings["peregrine.http"] != ""
 		for flag, key := range map[string]string{"port": "listenPort", "bind": "bindAddress", "http": "peregrine.http"} {
-			if flags.Changed(flag) || settings[key] == "" {
-				settings[key] = flags.Lookup(flag).Value.String()
+			if flags.Changed(flag) {
+				args = append(args, key+"="+flags.Lookup(flag).Value.String())
 			}
 		}
-		cfg, err := namesrvConfig(settings)
+		cfg, settings, report, err := config.LoadNamesrv(*file, args, os.ReadFile)
+		if err == nil {
+			err = resolveBindAddress(cfg)
+		}
 		if err != nil {
 			return exit.With(exit.Usage, err)
 		}
-		return exit.With(runNamesrv(cmd, version, cfg, explicitHTTP, settings))
+		return exit.With(runNamesrv(cmd, version, cfg, report, settings))
 	}
 	return cmd
 }
 
-// namesrvConfig moves namesrvKeys from settings into a Config.
-func namesrvConfig(settings map[string]string) (*config.Config, error) {
-	args := []string{"peregrine.namesrvListen=off"}
-	for _, key := range namesrvKeys {
-		if value, set := settings[key]; set {
-			args = append(args, key+"="+value)
-			delete(settings, key)
-		}
-	}
-	cfg, _, err := config.Load(args, func(string) string { return "" }, nil)
-	if err != nil {
-		return nil, err
-	}
-	return cfg, resolveBindAddress(cfg)
-}
-
 // runNamesrv serves until a signal or a fatal error and returns the exit code.
-func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, explicitHTTP bool, settings map[string]string) (int, error) {
+func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report config.Report, settings map[string]string) (int, error) {
 	log := startProcess(cmd.ErrOrStderr(), cfg)
 	defer log.Close()
+	for _, line := range report.Lines() {
+		log.Warn(line)
+	}
 	kvPath := cmp.Or(settings["kvConfigPath"], filepath.Join(config.Getenv("HOME"), "namesrv", "kvConfig.json"))
 	delete(settings, "kvConfigPath")
 	var server *remoting.Server
@@ -116,6 +95,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, explicit
 		}
 		return perf.Readiness{Ready: true, Percent: 100}
 	}
+	_, explicitHTTP := report.Origins["peregrine.http"]
 	web, err := startHTTP(cfg, explicitHTTP, perf.Options{Registry: registry, Logger: log.Logger, Live: server.Stuck, Ready: ready})
 	if err != nil {
 		return exit.Port, err

@@ -17,7 +17,6 @@ const (
 	nameMax = 127
 	// nameServersMax bounds namesrvAddr: each entry has a goroutine and a connection.
 	nameServersMax     = 32
-	defaultHTTPPort    = 10920
 	defaultNamesrvPort = 9876
 )
 
@@ -59,7 +58,7 @@ func (l *loader) checkIdentity(c *Config) {
 		l.warn(l.setting("brokerId", c), "using 0: a master always has id 0")
 		c.BrokerId = 0
 	}
-	invalidName := fmt.Sprintf("expected 1 to %d bytes without whitespace or slashes", nameMax)
+	invalidName := fmt.Sprintf("expected 1 to %d bytes without control characters or slashes", nameMax)
 	if c.BrokerName != "" && !validName(c.BrokerName) {
 		l.failKey("brokerName", c, invalidName)
 	}
@@ -74,7 +73,7 @@ func (l *loader) checkIdentity(c *Config) {
 // validName rejects names that are unsafe in paths (they become topics) or in text output. Apache
 // does not validate them.
 func validName(name string) bool {
-	return name != "" && len(name) <= nameMax && !strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r == 0x7f || r == '/' })
+	return name != "" && len(name) <= nameMax && !strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f || r == '/' })
 }
 
 func (l *loader) checkAddresses(c *Config) {
@@ -135,16 +134,22 @@ func (l *loader) checkPorts(c *Config) {
 		}
 		taken[port] = what
 	}
-	claim("the broker", "listenPort", c.BrokerAddr(), true)
-	fast, ok := c.FastAddr()
-	claim("the VIP port (listenPort-2)", "listenPort", fast, ok)
+	if l.namesrv != nil {
+		claim("the name server", "listenPort", c.BrokerAddr(), true)
+	} else {
+		claim("the broker", "listenPort", c.BrokerAddr(), true)
+		fast, ok := c.FastAddr()
+		claim("the VIP port (listenPort-2)", "listenPort", fast, ok)
+	}
+	_, httpPort, _ := splitListen(c.HTTP)
+	httpTaken := taken[httpPort] != ""
 	namesrv, ok := c.NamesrvAddrToListen()
 	if _, set := l.settings["peregrine.namesrvListen"]; !set && taken[defaultNamesrvPort] != "" && len(c.NameServers()) > 0 {
 		c.NamesrvListen, ok = Off, false
 	}
 	claim("the name server", "peregrine.namesrvListen", namesrv, ok)
 	http, ok := c.HTTPAddr()
-	if _, set := l.settings["peregrine.http"]; !set && (c.ListenPort == defaultHTTPPort || c.ListenPort-2 == defaultHTTPPort) {
+	if _, set := l.settings["peregrine.http"]; !set && httpTaken {
 		l.warn(l.setting("listenPort", c), "uses the default HTTP port; metrics and health checks are off until --http is set")
 		c.HTTP, ok = Off, false
 	}

@@ -77,3 +77,43 @@ func TestBrokerMayUseThePortOfAnUnneededNameServer(t *testing.T) {
 		t.Errorf("the embedded name server is not off: %v", err)
 	}
 }
+
+func TestNamesrvFilesFollowTheSameRules(t *testing.T) {
+	loadFile := func(text string, args ...string) (*Config, map[string]string, Report, error) {
+		return LoadNamesrv("namesrv.conf", args, func(string) ([]byte, error) { return []byte(text), nil })
+	}
+	for line, want := range map[string]string{
+		"listenPort=9877 # second":          "listenPort=9876",
+		"listenPort=9880":                   "peregrine.http=off",
+		"serverChannelMaxIdleTimeSeconds=0": "serverChannelMaxIdleTimeSeconds=86400",
+		"bindAddress=":                      "bindAddress=127.0.0.1",
+	} {
+		c, _, report, err := loadFile(line)
+		if err != nil {
+			t.Errorf("%s: %v", line, err)
+			continue
+		}
+		key, value, _ := strings.Cut(want, "=")
+		equal(t, line, keyNamed(t, key).Get(c), value)
+		if got := report.Lines(); len(got) != 1 || !strings.Contains(got[0], "namesrv.conf:1") {
+			t.Errorf("%s: warnings %q", line, got)
+		}
+	}
+	// A name server has no VIP port, and the broker's keys mean nothing to it.
+	c, own, _, err := loadFile("listenPort=1\nbrokerRole=SLAVE\nenableTopicList=true", "listenPort=9882", "enableTopicList=false")
+	if err != nil || c.ListenPort != 9882 || c.HTTP != NamesrvHTTP || len(own) != 2 || own["enableTopicList"] != "false" {
+		t.Errorf("own keys %v, error %v", own, err)
+	}
+	for _, args := range [][]string{{"listenPort=x"}, {"listenPort"}, {"peregrine.http=9876"}} {
+		if _, _, _, err := loadFile("", args...); err == nil {
+			t.Errorf("%v is accepted", args)
+		}
+	}
+}
+
+func TestNamesMayContainBlanksAsInApache(t *testing.T) {
+	c, _, err := load("brokerName=broker a\nbrokerClusterName=Test Cluster")
+	if err != nil || c.BrokerName != "broker a" || c.BrokerClusterName != "Test Cluster" {
+		t.Errorf("the names are not kept: %v", err)
+	}
+}

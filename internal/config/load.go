@@ -32,7 +32,7 @@ type flagSpec struct {
 
 var flagSpecs = [...]flagSpec{
 	{"config", "c", "configFile", "", "read this Apache RocketMQ broker.conf `FILE`"},
-	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "`LIST` of name servers to register with, separated by ;"},
+	{"namesrv", "n", "namesrvAddr", "namesrvAddr", "register with the name servers in `LIST`, separated by ;"},
 	{"print-config", "p", "printConfigItem", "", "print the configuration and exit"},
 	{"print-important", "m", "printImportantConfig", "", "print the important keys and exit"},
 	{"store", "", "", "storePathRootDir", "keep the data in `DIR` (default ./peregrine-data; with -c, ~/store)"},
@@ -115,6 +115,7 @@ type loader struct {
 	fields   map[string]bool    // the names of keys
 	reasons  map[string]string  // why each known key is ignored
 	settings map[string]Setting // the winning setting by canonical key
+	namesrv  map[string]string  // the keys of a standalone name server; nil for a broker
 	report   Report
 	errs     []error
 }
@@ -166,14 +167,19 @@ func (l *loader) readArguments(args []string, env func(string) string) (map[stri
 	if value := trim(env(namesrvEnv)); value != "" {
 		l.add(Setting{Key: "namesrvAddr", Value: value, Origin: Origin{FromNamesrvEnv, namesrvEnv, 0}})
 	}
-	for _, arg := range flags.Args() {
+	return own, l.readSettings(flags.Args())
+}
+
+// readSettings processes key=value arguments.
+func (l *loader) readSettings(args []string) error {
+	for _, arg := range args {
 		key, value, ok := strings.Cut(arg, "=")
 		if key = trim(key); !ok || key == "" {
-			return nil, fmt.Errorf("argument %q: expected key=value, for example listenPort=10911", arg)
+			return fmt.Errorf("argument %q: expected key=value, for example listenPort=10911", arg)
 		}
 		l.add(Setting{Key: key, Value: trim(value), Origin: Origin{FromArgument, "", 0}})
 	}
-	return own, nil
+	return nil
 }
 
 func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
@@ -216,6 +222,9 @@ func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
 // add records a setting unless an earlier one takes precedence.
 func (l *loader) add(s Setting) {
 	name, _ := canonicalName(s.Key)
+	if l.divert(name, s) {
+		return
+	}
 	if !l.fields[name] {
 		l.reportIgnored(s)
 		return

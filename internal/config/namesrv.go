@@ -1,29 +1,55 @@
 package config
 
 import (
-	"fmt"
-	"strings"
+	"errors"
+	"slices"
+	"strconv"
 )
 
-// ReadSettings returns the keys of a properties file, if path is not empty, overridden by key=value
-// arguments. It serves the standalone name server, whose keys are not those of a Config.
-func ReadSettings(path string, args []string, readFile func(string) ([]byte, error)) (map[string]string, error) {
-	values := map[string]string{}
-	if path != "" {
-		data, _, err := ReadConfFile(path, readFile)
-		if err == nil {
-			values, err = ParseChange(data)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("configuration file %s: %w", path, err)
+// namesrvKeys are the keys that a standalone name server shares with the broker.
+var namesrvKeys = []string{
+	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "tlsServerMode", "peregrine.http",
+	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
+}
+
+// NamesrvHTTP is the default address of a standalone name server's HTTP endpoints.
+const NamesrvHTTP = "127.0.0.1:9880"
+
+// LoadNamesrv is Load for the standalone name server. It reads the properties file at path, if that
+// is not empty, and key=value arguments, which take precedence. The keys that a name server shares
+// with the broker go into the Config, under the same rules; all others are returned in own.
+func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, error)) (c *Config, own map[string]string, r Report, err error) {
+	l := newLoader()
+	l.namesrv = map[string]string{}
+	for i, k := range l.keys {
+		switch k.Name {
+		case "listenPort":
+			l.keys[i].Default = strconv.Itoa(defaultNamesrvPort)
+		case "peregrine.http":
+			l.keys[i].Default = NamesrvHTTP
+		case "peregrine.namesrvListen":
+			l.keys[i].Default = Off
 		}
 	}
-	for _, arg := range args {
-		key, value, ok := strings.Cut(arg, "=")
-		if !ok {
-			return nil, fmt.Errorf("argument %q: expected key=value, for example listenPort=9876", arg)
-		}
-		values[trim(key)] = trim(value)
+	if l.report.File = path; path != "" {
+		l.readFile(path, readFile)
 	}
-	return values, nil
+	if err := l.readSettings(args); err != nil {
+		return nil, nil, l.report, err
+	}
+	c = l.build()
+	l.checkAddresses(c)
+	if len(l.errs) > 0 {
+		return nil, nil, l.report, errors.Join(l.errs...)
+	}
+	return c, l.namesrv, l.report, nil
+}
+
+// divert keeps a setting that only the standalone name server can interpret.
+func (l *loader) divert(name string, s Setting) bool {
+	if l.namesrv == nil || slices.Contains(namesrvKeys, name) {
+		return false
+	}
+	l.namesrv[s.Key] = s.Value
+	return true
 }
