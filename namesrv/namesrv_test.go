@@ -342,6 +342,14 @@ func TestSettings(t *testing.T) {
 	expect(t, "after a restart", send(t, again, 1, 206, ""), 1, "disable", "")
 }
 
+func TestSettingsTakeEffectOnAReadOnlyDisk(t *testing.T) {
+	f := &fixture{}
+	s := newServer(t, f)
+	f.settings.err = errors.New("read-only file system")
+	expect(t, "lists off", send(t, s, 1, 318, "enableAllTopicList=false\n"), 0, "kept in memory only until the next start: read-only", "")
+	expect(t, "206", send(t, s, 1, 206, ""), 1, "disable", "")
+}
+
 func TestTopicLists(t *testing.T) {
 	s := embeddedServer(t, nil)
 	for code, want := range map[wire.RequestCode]string{206: `{"topicList":["Sub","T1","TBW102","Unit"]}`, 311: `{"topicList":["Unit"]}`,

@@ -123,9 +123,9 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	if maps.Equal(next, s.settings) {
 		return reply
 	}
-	if err := s.settingFile.Save(next.text()); err != nil {
-		s.logger.Error("saving name server settings failed", "err", err)
-		return failure(wire.ResponseSystemError, "the settings cannot be saved: "+err.Error())
+	if err := s.settingFile.Save(next.text()); err != nil { // usual in containers with a read-only root
+		s.logger.Warn("changed name server settings were not saved", "err", err, "hint", "set kvConfigPath to a writable directory")
+		reply.Remark = strings.TrimSuffix("kept in memory only until the next start: "+err.Error()+"; "+reply.Remark, "; ")
 	}
 	s.mu.Lock()
 	s.settings = next
