@@ -57,7 +57,7 @@ func codeName(code int32) string {
 	case codeConnectionLost:
 		return "connection lost"
 	case codeNoResponse:
-		return "no answer"
+		return "no response"
 	case codeOther:
 		return "other codes"
 	case 1:

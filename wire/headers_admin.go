@@ -72,6 +72,14 @@ type ConsumeMessageDirectlyRequestHeader struct {
 	GroupSysFlag  *int32 `wire:"groupSysFlag"`
 }
 
+// QueryCorrectionOffsetHeader is the header of QUERY_CORRECTION_OFFSET (308). FilterGroups is a
+// comma separated list of groups to leave out.
+type QueryCorrectionOffsetHeader struct {
+	FilterGroups string `wire:"filterGroups,omitempty"`
+	CompareGroup string `wire:"compareGroup,required"`
+	Topic        string `wire:"topic,required"`
+}
+
 // CloneGroupOffsetRequestHeader is the header of CLONE_GROUP_OFFSET (314). An empty Topic clones
 // all topics.
 type CloneGroupOffsetRequestHeader struct {

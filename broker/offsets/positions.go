@@ -180,6 +180,17 @@ func (t *Positions) GroupsOf(topic string) []string {
 	return names
 }
 
+// PairsOf returns the pairs of a topic, in no particular order.
+func (t *Positions) PairsOf(topic string) []Pair {
+	var pairs []Pair
+	t.scan(func(p Pair) {
+		if p.Topic == topic {
+			pairs = append(pairs, p)
+		}
+	})
+	return pairs
+}
+
 // Pair is a group and a topic for which it has offsets.
 type Pair struct {
 	Group, Topic string

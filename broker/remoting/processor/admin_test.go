@@ -169,6 +169,36 @@ func TestCloneOffset(t *testing.T) {
 	}
 }
 
+// A held pull creates its queue, which must still count as never used.
+func TestNewGroupStartsAtZeroOnAnEmptyQueue(t *testing.T) {
+	b := withQueue(t)
+	b.deps.Store.Queue("T", 1)
+	if r := b.call(14, "", "consumerGroup", "new", "topic", "T", "queueId", "1"); r.Code != 0 || r.Header != (wire.OffsetResponseHeader{}) {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestCorrectionOffsets(t *testing.T) {
+	b := withQueue(t) // group g is at offset 2 of queue 0
+	b.deps.Offsets.Set("slow", "T", 0, 1)
+	b.deps.Offsets.Set("slow", "T", 1, 0)
+	for _, c := range [][3]string{
+		{"g", "", `{"0":1,"1":0}`},
+		{"g", "x,slow", `{"0":2}`},
+		{"slow", "slow", `{"0":9223372036854775807}`},
+		{"unknown", "", `{"0":1,"1":0}`}, // no filter has deleted an offset
+	} {
+		b.expect(c[0]+" without "+c[1], b.call(308, "", "topic", "T", "compareGroup", c[0], "filterGroups", c[1]), 0, "",
+			`{"correctionOffsets":`+c[2]+`}`)
+	}
+}
+
+func TestHAStatusOfALoneMaster(t *testing.T) {
+	b := withQueue(t)
+	b.expect("status", b.call(907, ""), 0, "",
+		fmt.Sprintf(`"haConnectionInfo":[],"inSyncSlaveNums":0,"master":true,"masterCommitLogMaxOffset":%d}`, b.deps.Store.Wrote()))
+}
+
 func TestQueryConsumeQueue(t *testing.T) {
 	b := withQueue(t)
 	b.expect("all", b.call(321, "", "topic", "T", "queueId", "0", "index", "1", "count", "5", "consumerGroup", "g"), 0, "",

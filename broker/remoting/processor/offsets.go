@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"math"
 	"strconv"
 	"strings"
 
@@ -92,6 +93,44 @@ var reservedOffsets = failure(wire.ResponseNoPermission,
 
 // allOffsets serves GET_ALL_CONSUMER_OFFSET (43).
 func (s *service) allOffsets(*Request) wire.Reply { return success(nil, s.Offsets.Body()) }
+
+// correctionOffsets serves QUERY_CORRECTION_OFFSET (308; AdminBrokerProcessor.queryCorrectionOffset).
+// For each queue it returns the lowest unexpired offset of the groups not in filterGroups, or the
+// largest int64 if compareGroup lags further. Apache RocketMQ also deletes all offsets of the
+// filtered groups; here the query changes nothing.
+func (s *service) correctionOffsets(r *Request) wire.Reply {
+	var h wire.QueryCorrectionOffsetHeader
+	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
+		return wire.ReplyOf(err)
+	}
+	pairs := map[string]offsets.Pair{}
+	for _, p := range s.Offsets.PairsOf(h.Topic) {
+		pairs[p.Group] = p
+	}
+	compared, known := pairs[h.CompareGroup]
+	for group := range strings.SplitSeq(h.FilterGroups, ",") {
+		delete(pairs, group)
+	}
+	lowest, topic := map[int32]int64{}, []byte(h.Topic)
+	for _, p := range pairs {
+		p.Each(func(id message.QueueID, offset message.QueueOffset) {
+			q := s.Store.LookupQueue(topic, id)
+			if low, found := lowest[int32(id)]; (q == nil || offset >= q.Min()) && (!found || int64(offset) < low) {
+				lowest[int32(id)] = int64(offset)
+			}
+		})
+	}
+	if known {
+		compared.Each(func(id message.QueueID, offset message.QueueOffset) {
+			if lowest[int32(id)] > int64(offset) {
+				lowest[int32(id)] = math.MaxInt64
+			}
+		})
+	}
+	return success(nil, wire.EncodeBody(struct {
+		CorrectionOffsets map[int32]int64 `json:"correctionOffsets"`
+	}{lowest}))
+}
 
 // allDelayOffsets serves GET_ALL_DELAY_OFFSET (45). It returns the content of delayOffset.json,
 // which Apache slaves fetch.

@@ -145,6 +145,8 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestQueryConsumeTimeSpan:                 s.consumeTimeSpan,
 		wire.RequestInvokeBrokerToResetOffset:            s.resetOffset,
 		wire.RequestCloneGroupOffset:                     s.cloneOffset,
+		wire.RequestQueryCorrectionOffset:                s.correctionOffsets,
+		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestInvokeBrokerToGetConsumerStatus:      s.consumerStatus,
 		wire.RequestGetConsumerRunningInfo:               s.runningInfo,
 		wire.RequestConsumeMessageDirectly:               s.consumeDirectly,

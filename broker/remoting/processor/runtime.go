@@ -160,3 +160,14 @@ func byteText(n float64) string {
 	}
 	return fmt.Sprintf("%.1f %s", n, units[i])
 }
+
+// haStatus serves GET_BROKER_HA_STATUS (907; HARuntimeInfo) for a master without replicas.
+func (s *service) haStatus(*Request) wire.Reply {
+	return success(nil, wire.EncodeBody(struct {
+		HAClientRuntimeInfo      struct{}   `json:"haClientRuntimeInfo"`
+		HAConnectionInfo         []struct{} `json:"haConnectionInfo"`
+		InSyncSlaveNums          int32      `json:"inSyncSlaveNums"`
+		Master                   bool       `json:"master"`
+		MasterCommitLogMaxOffset int64      `json:"masterCommitLogMaxOffset"`
+	}{HAConnectionInfo: []struct{}{}, Master: true, MasterCommitLogMaxOffset: int64(s.Store.Wrote())}))
+}
