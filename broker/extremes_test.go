@@ -102,18 +102,23 @@ var extremeBodies = sync.OnceValue(func() []string {
 		references = `{"a":` + references + strings.Repeat(`,"@type":{"$ref":"$`+strings.Repeat(".a", level)+`"}`, 4) + "}"
 	}
 	batch := string(message.AppendBatchElement(nil, 0, []byte("x"), nil))
-	raw := []byte("\x00\x00\x00\x02{}\x00\x10\x00\x00") // a registration of 2^20 topics
-	for i := range 1 << 20 {
+	return []string{references, fill("[", "", extremeBytes), fill("k#=v", "\n", extremeBytes), fill("k#=v", "\n", 60<<10),
+		fill("traceOn=true", "\n", extremeBytes), strings.Repeat(batch, 1<<12), strings.Repeat(batch, 1<<16),
+		packedRegistration(1 << 13), packedRegistration(1 << 16), packedRegistration(1 << 20)}
+})
+
+// packedRegistration returns the start of a compressed registration of n topics.
+func packedRegistration(n int) string {
+	raw := binary.BigEndian.AppendUint32([]byte("\x00\x00\x00\x02{}"), uint32(n))
+	for i := range n {
 		raw = fmt.Appendf(raw, "\x00\x00\x00\x0f%07d 1 1 6 S", i)
 	}
 	var packed strings.Builder
 	z := zlib.NewWriter(&packed)
 	z.Write(raw)
 	z.Close()
-	return []string{references, fill("[", "", extremeBytes), fill("k#=v", "\n", extremeBytes), fill("k#=v", "\n", 60<<10),
-		fill("traceOn=true", "\n", extremeBytes), strings.Repeat(batch, 1<<12), strings.Repeat(batch, 1<<16),
-		packed.String()[:min(packed.Len(), extremeBytes)]}
-})
+	return packed.String()[:min(packed.Len(), extremeBytes)]
+}
 
 // sampleHeader returns plausible fields for the header type of row, and their kinds.
 func sampleHeader(row wire.SupportedCode) (map[string]string, map[string]reflect.Kind) {
@@ -300,6 +305,7 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 	if row.Role == wire.RoleNamesrv {
 		c = dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 	}
+	echo := bytes.Repeat([]byte("x"), 128<<10)
 	before, sent := currentResources(t, dir).memoryBytes, 0
 	try := func(what string, frames ...[]byte) {
 		if len(frames[0]) > wire.MaxFrameSize {
@@ -328,6 +334,9 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 			if len(frames) > 1 &&
 				(bytes.Contains(cmd.Remark, []byte(wire.ErrBody.Error())) || bytes.Contains(cmd.Remark, []byte("header field"))) {
 				t.Fatalf("the sample request is invalid; extend bodySamples or sampleHeader: %s", cmd.Remark)
+			}
+			if bytes.Contains(cmd.Body, echo) {
+				t.Errorf("%s: the response repeats the request", what)
 			}
 			if len(cmd.Remark) > 32<<10 {
 				t.Errorf("%s: a remark of %d bytes", what, len(cmd.Remark))

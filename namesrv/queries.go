@@ -69,6 +69,9 @@ func (s *Server) brokerMemberGroup(c *call) wire.Reply {
 	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
+	if max(len(h.BrokerName), len(h.ClusterName)) > nameBytesMax { // the response repeats both
+		return errNameTooLong
+	}
 	group := wire.BrokerMemberGroup{BrokerAddrs: map[int64]string{}, BrokerName: h.BrokerName, Cluster: h.ClusterName}
 	s.mu.RLock()
 	if data := s.routes.brokers[h.BrokerName]; data != nil {

@@ -123,7 +123,7 @@ func (s *Server) ConnClosed(conn any) {
 }
 
 var (
-	errNameTooLong = failure(wire.ResponseInvalidParameter, "a name in the registration is longer than 1024 bytes")
+	errNameTooLong = failure(wire.ResponseInvalidParameter, "a name in the request is longer than 1024 bytes")
 	errTableFull   = failure(wire.ResponseSystemError, "the route table is full; give the name server more memory")
 )
 

@@ -14,8 +14,8 @@ const (
 	// These estimate the memory, without text, of a connection's membership in a group, a consumer
 	// group, a subscription and one of its tags.
 	memberBytes, groupBytes, subscriptionBytes, tagBytes = 700, 800, 256, 32
-	// nameBytesMax bounds the names and modes in a heartbeat.
-	nameBytesMax = 1024
+	// NameBytesMax bounds the names and modes in a heartbeat.
+	NameBytesMax = 1024
 	// declarationBytesMax is how much of a member's subscriptions is kept for warnings.
 	declarationBytesMax = 200
 	// GroupsPerConnectionMax bounds the groups of one connection. A client rarely has more than a

@@ -41,8 +41,8 @@ func (r *Registry) Check(b *Heartbeat) error {
 		}
 	}
 	switch {
-	case longest > nameBytesMax:
-		return fmt.Errorf("a name has %d bytes, at most %d are allowed", longest, nameBytesMax)
+	case longest > NameBytesMax:
+		return fmt.Errorf("a name has %d bytes, at most %d are allowed", longest, NameBytesMax)
 	case size > r.bytesMax:
 		return fmt.Errorf("its groups and subscriptions need %d bytes, the memory limit allows %d", size, r.bytesMax)
 	}

@@ -100,6 +100,9 @@ func (t *Table) bump() {
 
 // checkStorable rejects settings that this broker or Apache RocketMQ might not load again.
 func checkStorable(config *wire.SubscriptionGroupConfig) error {
+	if n := len(config.SubscriptionDataSet); n > configBytesMax/8 { // not worth encoding
+		return fmt.Errorf("%d subscriptions exceed the %d bytes allowed for the settings", n, configBytesMax)
+	}
 	policy := &config.GroupRetryPolicy
 	switch text := wire.EncodeBody(config); {
 	case len(text) > configBytesMax:

@@ -257,6 +257,9 @@ func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
 	}
+	if max(len(h.Group), len(h.Topic)) > clients.NameBytesMax { // the response repeats both
+		return failure(wire.ResponseInvalidParameter, "the group or topic name is too long")
+	}
 	body := struct {
 		Group            string                 `json:"group"`
 		SubscriptionData *wire.SubscriptionData `json:"subscriptionData,omitempty"`
