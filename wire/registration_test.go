@@ -34,7 +34,8 @@ func TestCompressedRegistrationRoundTrip(t *testing.T) {
 		t.Errorf("%+v, %v", got, err)
 	}
 	// 4.9 brokers send no mappings.
-	got, err = DecodeRegistration(AppendRegistration(nil, want, true, VersionStandardJSON), true, RegistrationBytesMax, RegistrationItemsMax)
+	got, err = DecodeRegistration(AppendRegistration(nil, want, true, VersionStandardJSON), true, RegistrationBytesMax,
+		RegistrationItemsMax)
 	want.TopicConfigSerializeWrapper.TopicQueueMappingInfoMap = nil
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v, %v", got, err)
@@ -111,7 +112,8 @@ func TestHostileRegistrationsAreErrors(t *testing.T) {
 	}
 	whole := AppendRegistration(nil, sampleRegistration(), true, Version)
 	for n := range whole[:len(whole)-8] { // the last bytes are only a checksum
-		if _, err := DecodeRegistration(whole[:n], true, RegistrationBytesMax, RegistrationItemsMax); err != nil && !errors.Is(err, ErrBody) {
+		if _, err := DecodeRegistration(whole[:n], true, RegistrationBytesMax,
+			RegistrationItemsMax); err != nil && !errors.Is(err, ErrBody) {
 			t.Errorf("truncated to %d bytes: %v", n, err)
 		}
 	}

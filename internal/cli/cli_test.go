@@ -62,3 +62,16 @@ func TestPrintedConfigurationShowsWarnings(t *testing.T) {
 		t.Errorf("exit code %d, stderr: %s", code, &stderr)
 	}
 }
+
+func TestHelpRepeatsNoPlaceholder(t *testing.T) {
+	for _, command := range []string{"serve", "namesrv", "dump", "bench send"} {
+		var stdout strings.Builder
+		Main("", strings.Fields(command+" --help"), &stdout, &stdout)
+		words := strings.Fields(stdout.String())
+		for i := 2; i < len(words); i++ {
+			if strings.HasPrefix(words[i-2], "--") && words[i] == words[i-1] {
+				t.Errorf("%s: %q", command, words[i-2:i+1])
+			}
+		}
+	}
+}

@@ -17,8 +17,8 @@ const NamesrvHTTP = "127.0.0.1:9880"
 
 // LoadNamesrv is Load for the standalone name server. It reads the properties file at path, if that
 // is not empty, and key=value arguments, which take precedence. The keys that a name server shares
-// with the broker go into the Config, under the same rules; all others are returned in own.
-func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, error)) (c *Config, own map[string]string, r Report, err error) {
+// with the broker go into the Config, under the same rules; all others are returned in the map.
+func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, error)) (*Config, map[string]string, Report, error) {
 	l := newLoader()
 	l.namesrv = map[string]string{}
 	for i, k := range l.keys {
@@ -37,7 +37,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	if err := l.readSettings(args); err != nil {
 		return nil, nil, l.report, err
 	}
-	c = l.build()
+	c := l.build()
 	l.checkAddresses(c)
 	if len(l.errs) > 0 {
 		return nil, nil, l.report, errors.Join(l.errs...)

@@ -94,10 +94,10 @@ var reservedOffsets = failure(wire.ResponseNoPermission,
 // allOffsets serves GET_ALL_CONSUMER_OFFSET (43).
 func (s *service) allOffsets(*Request) wire.Reply { return success(nil, s.Offsets.Body()) }
 
-// correctionOffsets serves QUERY_CORRECTION_OFFSET (308; AdminBrokerProcessor.queryCorrectionOffset).
-// For each queue it returns the lowest unexpired offset of the groups not in filterGroups, or the
-// largest int64 if compareGroup lags further. Apache RocketMQ also deletes all offsets of the
-// filtered groups; here the query changes nothing.
+// correctionOffsets serves QUERY_CORRECTION_OFFSET (308; AdminBrokerProcessor). For each queue it
+// returns the lowest unexpired offset of the groups not in filterGroups, or the largest int64 if
+// compareGroup lags further. Apache RocketMQ also deletes all offsets of the filtered groups; here
+// the query changes nothing.
 func (s *service) correctionOffsets(r *Request) wire.Reply {
 	var h wire.QueryCorrectionOffsetHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
