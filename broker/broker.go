@@ -5,7 +5,7 @@
 //	produce    validates, routes and appends messages
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
-//	delay, transaction                             background services that append messages
+//	delay, timer, transaction                      background services that append messages
 //	topics, groups, offsets, clients, locks, stats the tables
 //
 // Lock order: the tables, then the store's append lock, then a longpoll stripe, then a mailbox. No
@@ -33,6 +33,7 @@ import (
 	"peregrine/broker/remoting"
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/stats"
+	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
@@ -86,6 +87,7 @@ type Broker struct {
 	produce      *produce.Service
 	fetch        *fetch.Service
 	delays       *delay.Service
+	timers       *timer.Service
 	transactions *transaction.Service
 	namesrv      remoting.Nameserver
 	server       *remoting.Server // nil until Start
@@ -128,6 +130,10 @@ func New(o Options) (*Broker, error) {
 	})
 	b.transactions = b.buildTransactions()
 	if err := b.openDelays(); err != nil {
+		return nil, err
+	}
+	if b.timers, err = timer.Open(timer.Options{FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce,
+		ReadQueues: b.readQueues, Logger: b.logger, Now: now}); err != nil {
 		return nil, err
 	}
 	b.losses = newLosses(b.offsets, b.logger)
@@ -207,7 +213,7 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	}
 	b.reconcile()
 	b.warnUnsupported()
-	return nil
+	return b.timers.Recover()
 }
 
 // reconcile reports lost state files and rebuilds what it can from the store and the remaining
@@ -242,6 +248,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		Deps: processor.Deps{
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
+			Timers: b.timers, Recall: b.produce.Recall,
 			Addr: b.addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
@@ -257,6 +264,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		return err
 	}
 	b.delays.Start()
+	b.timers.Start()
 	b.transactions.Start()
 	go b.runScheduler()
 	return nil
@@ -273,17 +281,31 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 			b.logger.Error("abandoning requests at shutdown", "err", stuck)
 		}
 		b.delays.Stop()
+		b.stopTimerService()
 		if err := b.transactions.Stop(); err != nil {
 			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
 		}
 		close(b.stopTimers)
 		<-b.timersDone
 	}
+	if err := b.timers.Close(); err != nil {
+		b.logger.Warn("saving timers failed; the next start recovers them from the log", "err", err)
+	}
 	if err := errors.Join(b.engine.Stop(deadline), b.delays.Persist(), b.offsets.Persist(), b.groups.Save(), b.topics.Save()); err != nil {
 		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)
 		return false
 	}
 	return stuck == nil
+}
+
+func (b *Broker) stopTimerService() {
+	b.timers.Stop()
+	if !b.live.Get().TimerHandOver {
+		return
+	}
+	if err := b.timers.HandOver(); err != nil {
+		b.logger.Error("handing timers over failed", "err", err, "hint", "start peregrine again before Apache RocketMQ")
+	}
 }
 
 func (b *Broker) buildTransactions() *transaction.Service {
@@ -332,12 +354,14 @@ func (b *Broker) persist() {
 	}
 }
 
-// announcer notifies held pulls and the delay service of newly visible units.
+// announcer notifies held pulls and the delay and timer services of newly visible units.
 type announcer struct{ *Broker }
 
 func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
 	a.polls.Arrived(q, first, units)
 	if q.Topic() == message.ScheduleTopic {
 		a.delays.Arrived(q.ID())
+	} else if q.Topic() == message.TimerTopic {
+		a.timers.Arrived()
 	}
 }

@@ -201,7 +201,7 @@ func TestUnsupportedFeaturesAreRejected(t *testing.T) {
 	half := sendHeader("Later", 0, "")
 	half.SysFlag = message.SysFlagTransactionPrepared
 	for name, h := range map[string]*wire.SendMessageHeader{
-		"timer": sendHeader("Later", 0, "TIMER_DELAY_SEC\x0110\x02"), "half by flag only": half,
+		"half by flag only": half,
 	} {
 		if cmd := c.send(h, []byte("x")); wire.ResponseCode(cmd.Code) != wire.ResponseMessageIllegal || len(cmd.Remark) == 0 {
 			t.Errorf("%s: code %d %s", name, cmd.Code, cmd.Remark)

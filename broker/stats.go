@@ -3,6 +3,7 @@ package broker
 import (
 	"peregrine/broker/delay"
 	"peregrine/broker/remoting"
+	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/dispatch"
 	"peregrine/flush"
@@ -37,6 +38,7 @@ type Stats struct {
 	LockWaits, PopulateTimes stagetime.Times
 
 	Delays       delay.Stats
+	Timers       timer.Stats
 	Transactions transaction.Stats
 	DeadLetters  uint64
 
@@ -60,7 +62,7 @@ func (b *Broker) Stats() Stats {
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}
-	s.Delays = b.delays.Stats()
+	s.Delays, s.Timers = b.delays.Stats(), b.timers.Stats()
 	produced := b.produce.Stats()
 	s.Sent, s.SentBytes = produced.Sent, produced.SentBytes
 	s.SendFailed, s.DeadLetters = produced.Failed+s.SendsRejected, produced.DeadLetters+s.SentBackDead

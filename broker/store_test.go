@@ -10,11 +10,11 @@ import (
 	"peregrine/wire"
 )
 
-func TestPendingTimersAndPopsAreReported(t *testing.T) {
+func TestPendingPopsAreReported(t *testing.T) {
 	root := testutil.Unpack(t, "testdata/timer-pop-5.5.0.tar.gz", t.TempDir())
 	b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
 		"maxIndexNum=1000")
-	for _, want := range []string{`timers are not supported" messages=7`, `POP is not supported" reviveRecords=5`} {
+	for _, want := range []string{`POP is not supported" reviveRecords=5`} {
 		if b.lines.Count(want) != 1 {
 			t.Errorf("the log lacks %s", want)
 		}

@@ -21,7 +21,7 @@ const (
 // warnUnsupported reports the pending work in a directory of Apache RocketMQ that this broker will
 // not do.
 func (b *Broker) warnUnsupported() {
-	timers, pops := b.pendingTimers()
+	_, pops := b.pendingTimers()
 	for q := range b.store.Queues {
 		if strings.HasPrefix(q.Topic(), reviveTopicPrefix) {
 			next := q.Min()
@@ -32,9 +32,6 @@ func (b *Broker) warnUnsupported() {
 		}
 	}
 	const hint = "run Apache RocketMQ on this directory before retention deletes them"
-	if timers > 0 {
-		b.logger.Warn("pending timer messages will not be delivered: timers are not supported", "messages", timers, "hint", hint)
-	}
 	if pops > 0 {
 		b.logger.Warn("unacknowledged POP messages will not be redelivered: POP is not supported", "reviveRecords", pops, "hint", hint)
 	}

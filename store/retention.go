@@ -54,6 +54,8 @@ type cleaner struct {
 	onTrim atomic.Pointer[func(message.PhyOffset, []Trim)]
 	// See Store.DispatchedTo. If nil, every record counts as dispatched.
 	lowWater atomic.Pointer[func() message.PhyOffset]
+	// See Store.RetainFrom.
+	retainFrom atomic.Pointer[func() message.PhyOffset]
 
 	passMu          sync.Mutex // serializes passes and guards the fields below
 	pendingDeletion []*commitlog.DeletedFile
@@ -168,6 +170,9 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		}
 		if durableEnd < 0 {
 			durableEnd = c.syncQueues()
+			if from := c.retainFrom.Load(); from != nil {
+				durableEnd = min(durableEnd, (*from)())
+			}
 		}
 		if f.End > durableEnd {
 			break
@@ -233,6 +238,10 @@ func (c *cleaner) syncQueues() message.PhyOffset {
 // DispatchedTo registers a function that returns the log offset below which every record has been
 // dispatched. Retention deletes nothing past it. It is called on the cleaner's goroutine.
 func (s *Store) DispatchedTo(lowWater func() message.PhyOffset) { s.cleaner.lowWater.Store(&lowWater) }
+
+// RetainFrom registers a function that returns the offset of the first dispatched record that must
+// not be deleted yet, even on a full disk. It is called on the cleaner's goroutine.
+func (s *Store) RetainFrom(first func() message.PhyOffset) { s.cleaner.retainFrom.Store(&first) }
 
 // pause sleeps for d. It returns false if the store is closing.
 func (c *cleaner) pause(d time.Duration) bool {

@@ -1,12 +1,14 @@
 package store
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"peregrine/internal/message"
+	"peregrine/store/datadir"
 	"peregrine/store/format"
 )
 
@@ -33,17 +35,33 @@ func (s *Store) DeleteTopic(topic string) error {
 	if err != nil {
 		return fmt.Errorf("store: delete topic: %w", err)
 	}
-	if err := s.dir.Tombstones.Add(topic, mark, s.MinPhy()); err != nil {
+	if err := s.addTombstone(topic, mark); err != nil {
 		return err // the queues still accept units, because the topic may survive a restart
 	}
 	return s.removeQueues(queues)
 }
 
-// hasDeferredRecords reports whether the log holds delayed or half messages. They may be addressed
-// to a topic that has no queue yet, which then needs a tombstone too.
+// addTombstone adds a tombstone and drops those whose records have expired. Timer messages outlive
+// their records, so once there are any, old tombstones are kept until the list is full.
+func (s *Store) addTombstone(topic string, mark datadir.Tombstone) error {
+	if s.hasHadTimers() {
+		if err := s.dir.Tombstones.Add(topic, mark, 0); !errors.Is(err, ErrTooManyDeleted) {
+			return err
+		}
+	}
+	return s.dir.Tombstones.Add(topic, mark, s.MinPhy())
+}
+
+func (s *Store) hasHadTimers() bool {
+	q := s.LookupQueue([]byte(message.TimerTopic), 0)
+	return q != nil && q.Next() > 0
+}
+
+// hasDeferredRecords reports whether there may be delayed, timer or half messages. They may be
+// addressed to a topic that has no queue yet, which then needs a tombstone too.
 func (s *Store) hasDeferredRecords() bool {
 	queues := append(s.queues.OfTopic(message.ScheduleTopic), s.queues.OfTopic(halfTopic)...)
-	return slices.ContainsFunc(queues, func(q *Queue) bool { return q.Next() > q.Min() })
+	return s.hasHadTimers() || slices.ContainsFunc(queues, func(q *Queue) bool { return q.Next() > q.Min() })
 }
 
 const halfTopic = "RMQ_SYS_TRANS_HALF_TOPIC"

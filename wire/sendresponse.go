@@ -17,6 +17,7 @@ type SendMessageResponse struct {
 	QueueID       int32 // the queue that received the message
 	QueueOffset   int64 // of the first message
 	TransactionID []byte
+	RecallHandle  []byte // left out when empty
 	Region        string // MSG_REGION, left out when empty
 	TraceOn       string // TRACE_ON: "true" or "false", left out when empty
 }
@@ -26,7 +27,7 @@ type SendMessageResponse struct {
 //
 // hot: 0 allocs when dst has capacity.
 func AppendSendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, r *SendMessageResponse) []byte {
-	if r != nil && code == ResponseSuccess && remark == "" {
+	if r != nil && code == ResponseSuccess && remark == "" && len(r.RecallHandle) == 0 {
 		if enc == EncodingBinary {
 			return r.appendSentBinary(dst, opaque)
 		}
@@ -55,6 +56,9 @@ func (w *frameWriter) sendResponse(r *SendMessageResponse) {
 		w.str("MSG_REGION", r.Region)
 	}
 	w.num("queueOffset", r.QueueOffset)
+	if len(r.RecallHandle) > 0 {
+		w.text("recallHandle", r.RecallHandle)
+	}
 	w.endExt()
 }
 

@@ -71,6 +71,7 @@ type Options struct {
 type Service struct {
 	opts   Options
 	logger *slog.Logger
+	target Target
 	levels []*level // by queue id
 
 	file      *statefile.File
@@ -102,6 +103,7 @@ type Service struct {
 // Open reads delayOffset.json. It changes nothing on disk and delivers nothing.
 func Open(o Options) (*Service, error) {
 	s := &Service{opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), quit: make(chan struct{})}
+	s.target = Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger}
 	for i, wait := range o.Levels {
 		s.levels = append(s.levels, newLevel(s, message.QueueID(i), message.Millis(wait)))
 	}
@@ -206,7 +208,7 @@ func (s *Service) persistLoop() {
 			case <-s.quit:
 				return
 			case <-check.C:
-				due = !s.hasUnknownLevels && int64(s.opts.Store.Wrote())-s.position.Load() >= scanDistanceMax
+				due = !s.hasUnknownLevels && int64(s.opts.Store.Wrote())-s.position.Load() >= ScanDistanceMax
 			case <-persist.C:
 				due = true
 			}

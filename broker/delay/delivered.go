@@ -3,7 +3,6 @@ package delay
 import (
 	"bytes"
 	"errors"
-	"io"
 	"slices"
 
 	"peregrine/internal/message"
@@ -21,7 +20,7 @@ func (s *Service) countDelivered() {
 		return
 	}
 	search := &copySearch{s: s}
-	if err := search.run(from, end); err != nil && !s.stopping() {
+	if err := ScanLog(s.opts.Store, from, end, s.stopping, search.visit); err != nil && !s.stopping() {
 		s.logger.Warn("scan for delivered delayed messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
 	if n := s.found.Load(); n > 0 {
@@ -53,71 +52,13 @@ func (l *level) mayBeDelivered(u store.Unit) bool {
 // copySearch holds the buffers of the crash scan.
 type copySearch struct {
 	s      *Service
-	block  []byte
-	copied message.View // in block
+	copied *message.View
 	source []byte
 }
 
-func (c *copySearch) run(at, end message.PhyOffset) error {
-	segment := message.PhyOffset(c.s.opts.Store.SegmentBytes())
-	for at < end && !c.s.stopping() {
-		fileEnd := at - at%segment + segment
-		n := int(min(scanBlockBytes, end-at, fileEnd-at))
-		used, err := c.readBlock(at, n)
-		if used == 0 && errors.Is(err, message.ErrTornTail) && n == scanBlockBytes {
-			// The record is either longer than a block or corrupt. Read the rest of the segment to
-			// find out.
-			used, err = c.readBlock(at, int(min(end, fileEnd)-at))
-		}
-		switch {
-		case used > 0:
-			at += message.PhyOffset(used)
-		case errors.Is(err, message.ErrBlank):
-			at = fileEnd
-		case errors.Is(err, message.ErrNoRecord), errors.Is(err, message.ErrCorrupt), errors.Is(err, message.ErrTornTail):
-			at = c.skipCorrupt(at, fileEnd)
-		default:
-			return err
-		}
-	}
-	return nil
-}
-
-// skipCorrupt returns the offset at which records resume after invalid bytes.
-func (c *copySearch) skipCorrupt(at, fileEnd message.PhyOffset) message.PhyOffset {
-	for _, d := range c.s.opts.Store.Recovery().Corrupt {
-		if d.Phy == at && d.Bytes > 0 {
-			return at + message.PhyOffset(d.Bytes)
-		}
-	}
-	return fileEnd
-}
-
-// readBlock visits the complete records in the n bytes starting at at, and returns their total
-// size. err is the reason it stopped early.
-func (c *copySearch) readBlock(at message.PhyOffset, n int) (used int, err error) {
-	if cap(c.block) < n {
-		c.block = make([]byte, n)
-	}
-	got, err := c.s.opts.Store.ReadAt(c.block[:n], at)
-	if got == 0 {
-		if err == nil {
-			err = io.ErrUnexpectedEOF
-		}
-		return 0, err
-	}
-	for b := c.block[:got]; len(b) > 0; b = b[c.copied.Size:] {
-		if err = message.ParseView(b, &c.copied); err != nil {
-			return used, err
-		}
-		c.visit()
-		used += int(c.copied.Size)
-	}
-	return used, nil
-}
-
-// visit counts c.copied if it is the copy of a level's next message.
-func (c *copySearch) visit() {
+// visit counts a record if it is the copy of a level's next message.
+func (c *copySearch) visit(v *message.View) {
+	c.copied = v
 	text := c.copied.Properties
 	if !bytes.Contains(text, nameRealTopic) || string(c.copied.Topic) == message.ScheduleTopic {
 		return
@@ -160,7 +101,7 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 			l.advance(l.next + 1) // it has no copy
 			continue
 		}
-		k := &c.copied // its queue may differ, but REAL_QID is in the properties
+		k := c.copied // its queue may differ, but REAL_QID is in the properties
 		return err == nil && bytes.Equal(record.Topic, k.Topic) && bytes.Equal(record.Properties, k.Properties) &&
 			record.BornTimestamp == k.BornTimestamp && record.BornHost == k.BornHost && record.BodyCRC == k.BodyCRC &&
 			record.ReconsumeTimes == k.ReconsumeTimes && record.Flag == k.Flag

@@ -2,7 +2,6 @@ package delay
 
 import (
 	"errors"
-	"fmt"
 	"math"
 	"runtime"
 	"sync"
@@ -168,7 +167,7 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 	// The unit may hold a tag hash, or the address of an unreadable ext unit.
 	if noTime := due <= math.MaxInt32; noTime || due > now+l.wait && l.next >= l.heldBelow {
 		var v message.View
-		if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); isLost(err) {
+		if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); IsLost(err) {
 			return now, 0, nil // deliver skips it
 		} else if err != nil {
 			return 0, 0, err
@@ -193,44 +192,29 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 	return due, max(sleep, 0), nil
 }
 
-// isLost reports whether err means that a record is corrupt or has expired.
-func isLost(err error) bool {
-	return errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange)
-}
-
 // deliver copies the message to its real topic and advances the offset. An error means retry.
 func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error {
 	var v message.View
 	var err error
 	if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); err != nil {
-		if isLost(err) {
+		if IsLost(err) {
 			return l.drop(u, err)
 		}
 		return err
 	}
 	record, ok := Restore(&v)
 	if !ok {
-		return l.drop(u, errNoDestination)
-	}
-	if n := message.QueueID(l.s.opts.ReadQueues(record.Topic)); n > 0 && record.QueueID >= n {
-		l.warn("the queue of a delayed message is not readable; using another", "topic", string(record.Topic), "queue", record.QueueID)
-		record.QueueID %= n
+		return l.drop(u, ErrNoDestination)
 	}
 	defer l.s.opts.Store.HoldDeletions()()
-	if l.s.opts.Store.TopicDeletedAfter(string(record.Topic), u.Phy) {
-		return l.drop(u, fmt.Errorf("topic %s was deleted after the message was sent", record.Topic))
-	}
 	m := &l.batch[0]
 	*m = store.Message{Record: record}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if _, err = l.s.opts.Appender.Append(l.batch[:]); err != nil {
-		return err
-	}
-	switch err = m.Err; {
+	switch err = l.s.target.Deliver(l.batch[:], u.Phy); {
 	case err == nil:
-		l.counters.delivered(m.StoreTimestamp - due)
-	case errors.Is(err, store.ErrBadTopic), errors.Is(err, store.ErrTooLarge), errors.Is(err, store.ErrProperties):
+		l.counters.lateness.Add(m.StoreTimestamp - due)
+	case errors.Is(err, ErrUndeliverable):
 		l.dropped(u, err)
 	default:
 		return err
@@ -269,7 +253,7 @@ func (l *level) move(to message.QueueOffset) {
 func (l *level) failed(err error) time.Duration {
 	l.counters.failures.Add(1)
 	l.warn("delivering a delayed message failed; will retry", "offset", l.next, "err", err)
-	l.pause = min(max(2*l.pause, retryPauseMin), retryPauseMax)
+	l.pause = Backoff(l.pause)
 	return l.pause
 }
 
@@ -277,5 +261,3 @@ func (l *level) failed(err error) time.Duration {
 func (l *level) warn(text string, args ...any) {
 	l.s.logger.Warn(text, append(args, "level", l.id+1)...)
 }
-
-var errNoDestination = errors.New("the record has no valid REAL_TOPIC and REAL_QID")

@@ -20,9 +20,9 @@ const (
 	// clockCheckInterval caps a level's sleep, so that it notices changes of the wall clock.
 	clockCheckInterval = 5 * time.Second
 
-	// scanDistanceMax bounds the crash scan: changed offsets are saved early once the log has grown
+	// ScanDistanceMax bounds the crash scan: changed offsets are saved early once the log has grown
 	// by this many bytes. That is checked every logCheckInterval.
-	scanDistanceMax  = 256 << 20
+	ScanDistanceMax  = 256 << 20
 	logCheckInterval = time.Second
 
 	// scanBlockBytes is the read size of the crash scan.

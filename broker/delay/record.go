@@ -54,7 +54,7 @@ func Restore(v *message.View) (r message.Record, ok bool) {
 	case len(topic) == 0, len(topic) > message.TopicBytesMaxV2, !isNumber, queueID < 0:
 		return r, false
 	// Apache RocketMQ also discards a record that is addressed to the half topic.
-	case string(topic) == message.ScheduleTopic, string(topic) == topics.HalfTopic:
+	case string(topic) == message.ScheduleTopic, string(topic) == message.TimerTopic, string(topic) == topics.HalfTopic:
 		return r, false
 	}
 	r = v.Record()

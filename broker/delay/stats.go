@@ -10,32 +10,53 @@ import (
 // rest.
 var LatenessBounds = [...]message.Millis{0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 5000, 60_000}
 
-// levelCounters are written by a level's goroutine and read by Stats.
-type levelCounters struct {
-	lateness      [len(LatenessBounds) + 1]atomic.Uint64
-	latenessSum   atomic.Uint64 // ms
-	undeliverable atomic.Uint64
-	expired       atomic.Uint64
-	failures      atomic.Uint64
+// LatenessCounter is a histogram of deliveries. It is safe for concurrent use.
+type LatenessCounter struct {
+	buckets [len(LatenessBounds) + 1]atomic.Uint64
+	sum     atomic.Uint64 // ms
 }
 
-func (c *levelCounters) delivered(late message.Millis) {
+// Add counts a delivery.
+func (c *LatenessCounter) Add(late message.Millis) {
 	late = max(late, 0)
 	class := 0
 	for class < len(LatenessBounds) && late > LatenessBounds[class] {
 		class++
 	}
-	c.lateness[class].Add(1)
-	c.latenessSum.Add(uint64(late))
+	c.buckets[class].Add(1)
+	c.sum.Add(uint64(late))
+}
+
+// Deliveries is a snapshot of a LatenessCounter.
+type Deliveries struct {
+	Delivered     uint64
+	Lateness      [len(LatenessBounds) + 1]uint64 // deliveries per bucket of LatenessBounds
+	LatenessSumMs uint64
+}
+
+// Load returns the totals.
+func (c *LatenessCounter) Load() Deliveries {
+	d := Deliveries{LatenessSumMs: c.sum.Load()}
+	for class := range c.buckets {
+		d.Lateness[class] = c.buckets[class].Load()
+		d.Delivered += d.Lateness[class]
+	}
+	return d
+}
+
+// levelCounters are written by a level's goroutine and read by Stats.
+type levelCounters struct {
+	lateness      LatenessCounter
+	undeliverable atomic.Uint64
+	expired       atomic.Uint64
+	failures      atomic.Uint64
 }
 
 // LevelStats holds one level's offsets and its totals since the start.
 type LevelStats struct {
-	Level         int
-	Next, Max     message.QueueOffset // next offset to deliver, and the end of the queue
-	Delivered     uint64
-	Lateness      [len(LatenessBounds) + 1]uint64 // deliveries per bucket of LatenessBounds
-	LatenessSumMs uint64
+	Level     int
+	Next, Max message.QueueOffset // next offset to deliver, and the end of the queue
+	Deliveries
 	Undeliverable uint64 // skipped permanently
 	Expired       uint64 // retention deleted them before they were due
 	Failures      uint64 // failed attempts, which are retried
@@ -62,11 +83,7 @@ func (s *Service) Stats() Stats {
 			st.Max = q.Max()
 		}
 		c := &l.counters
-		for class := range c.lateness {
-			st.Lateness[class] = c.lateness[class].Load()
-			st.Delivered += st.Lateness[class]
-		}
-		st.LatenessSumMs, st.Undeliverable = c.latenessSum.Load(), c.undeliverable.Load()
+		st.Deliveries, st.Undeliverable = c.lateness.Load(), c.undeliverable.Load()
 		st.Expired, st.Failures = c.expired.Load(), c.failures.Load()
 	}
 	return stats

@@ -32,6 +32,8 @@ type Result struct {
 	QueueID message.QueueID
 	// UniqKey is the message id. It is generated for a single message that has none.
 	UniqKey []byte
+	// RecallHandle is what Service.Recall takes. It is empty unless a timer is now pending.
+	RecallHandle []byte
 	// Wait reports whether the producer wants its response held until the gate passes End.
 	Wait bool
 	// Err is set by Commit if the store rejected the records.
@@ -184,6 +186,15 @@ func (b *Batch) add(req *Request) *wire.Error {
 	if err := b.s.checkSendContent(h, &b.props, config, req.Body); err != nil {
 		return err
 	}
+	if b.props.isTimer() && !b.deadLetter {
+		if h.Batch {
+			return errDelayedBatch
+		}
+		var err *wire.Error
+		if b.props.due, err = b.s.timerDue(h.Properties); err != nil {
+			return err
+		}
+	}
 	sysFlag := h.SysFlag
 	if config.TopicFilterType == wire.TopicFilterMultiTag {
 		sysFlag |= message.SysFlagMultiTags
@@ -232,6 +243,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 	b.results = slices.Grow(b.results, 1)[:n+1]
 	res := &b.results[n]
 	res.QueueID, res.Wait, res.UniqKey = queueID, b.props.wait, b.props.uniqKey
+	res.RecallHandle = b.props.recallHandle
 	res.first, res.end = first, len(b.messages)
 	return nil
 }

@@ -3,6 +3,7 @@ package produce
 import (
 	"bytes"
 
+	"peregrine/broker/timer"
 	"peregrine/internal/message"
 )
 
@@ -14,6 +15,7 @@ type sendProperties struct {
 	level        int32  // DELAY, 0 if absent
 	badLevel     bool   // DELAY is not a number
 	timed        bool   // a timer property is set; a delay level overrides it
+	wasTimer     bool   // TIMER_OUT_MS is set: a client forwards a delivered timer message
 	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
 	light        bool   // the message asks for light message queues
 	rewrite      bool   // malformed, duplicate or reserved entries must be removed
@@ -22,6 +24,21 @@ type sendProperties struct {
 	priority          int32 // _SYS_MSG_PRIORITY_; -1 if absent or not a number
 	overridesPriority bool  // DELAY or __SHARDINGKEY is set
 	dropPriority      bool  // the priority is ignored and not stored
+
+	// Set later, for a message that goes to the timer queue.
+	due          message.Millis
+	recallHandle []byte
+}
+
+// isTimer reports whether the timer properties apply (HookUtils.checkIfTimerMessage).
+func (p *sendProperties) isTimer() bool { return p.timed && p.level <= 0 && !p.wasTimer }
+
+// extraGrowth returns how many bytes the properties may gain besides laterProperties.
+func (p *sendProperties) extraGrowth() int {
+	if p.due > 0 {
+		return timer.GrowthBytes
+	}
+	return 0
 }
 
 // scan parses text. It requests a rewrite for entries that Java's map would drop (no separator,
@@ -80,6 +97,8 @@ func (p *sendProperties) scanOthers(text []byte) {
 			}
 		case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs:
 			p.timed = true
+		case message.PropertyTimerOutMs:
+			p.wasTimer = true
 		case message.PropertyCluster, message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyPopCK:
 			p.rewrite = true
 		}

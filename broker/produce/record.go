@@ -21,7 +21,7 @@ func (b *Batch) addSingle(m *store.Message, req *Request) *wire.Error {
 	if err := b.route(m); err != nil {
 		return err
 	}
-	return checkGrowth(m.Properties, len(m.PropertiesSuffix))
+	return checkGrowth(m.Properties, len(m.PropertiesSuffix)+b.props.extraGrowth())
 }
 
 // laterProperties are added to a stored message when it is checked, delayed, retried or moved to a
@@ -84,7 +84,7 @@ func (b *Batch) addElements(body []byte) *wire.Error {
 		if err := b.s.checkProperties(&b.element); err != nil {
 			return err
 		}
-		if b.element.level > 0 {
+		if b.element.level > 0 || b.element.isTimer() {
 			return errDelayedBatch
 		}
 		if b.element.half {

@@ -17,12 +17,12 @@ var (
 	noDelay   = []byte("-1")
 )
 
-// route rewrites a message that is not stored as it was addressed: a half message, a dead letter or
-// a delayed message.
+// route rewrites a message that is not stored as it was addressed: a half message, a dead letter, a
+// delayed message or a timer message.
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) route(m *store.Message) *wire.Error {
-	if !b.props.half && !b.deadLetter && b.props.level <= 0 {
+	if !b.props.half && !b.deadLetter && b.props.level <= 0 && b.props.due == 0 {
 		return nil
 	}
 	b.rewritten.Parse(m.Properties)
@@ -47,11 +47,13 @@ func (b *Batch) route(m *store.Message) *wire.Error {
 		start := len(b.arena)
 		b.arena = b.rewritten.AppendTo(b.arena)
 		m.Properties = slices.Clip(b.arena[start:])
+	case b.props.due > 0:
+		b.routeTimer(m)
 	default:
 		b.arena = delay.Divert(b.s.engine.DelayLevels(), &m.Record, b.props.level, &b.rewritten, b.arena)
 		m.Queue = b.s.queueOf(m).Sequence()
 	}
-	if int64(m.Size()+growthBytesMax+topics.RetryNameBytesMax+message.BlankBytes) > b.s.store.SegmentBytes() {
+	if int64(m.Size()+b.props.extraGrowth()+growthBytesMax+topics.RetryNameBytesMax+message.BlankBytes) > b.s.store.SegmentBytes() {
 		return StoreError(store.ErrTooLarge) // a later copy might not fit into a log file
 	}
 	return nil

@@ -15,11 +15,9 @@ var (
 
 	errBadLevel     = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
 	errDelayedBatch = wire.NewError(wire.ResponseMessageIllegal,
-		"the message is illegal: messages of a batch cannot be delayed (property DELAY)")
+		"the message is illegal: messages of a batch cannot be delayed (property DELAY or TIMER_*)")
 
-	// Storing these as ordinary messages would deliver them too early or too often.
-	errTimer = wire.NewError(wire.ResponseMessageIllegal,
-		"timer messages (properties TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS) are not supported by this version of peregrine")
+	// Storing these as ordinary messages would deliver them too often.
 	errLightQueue = wire.NewError(wire.ResponseMessageIllegal,
 		"light message queues (properties INNER_MULTI_DISPATCH, __LITE_TOPIC) are not supported by this version of peregrine")
 	errInnerBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag inner batch is reserved for the broker")
@@ -99,8 +97,6 @@ func (s *Service) checkProperties(p *sendProperties) *wire.Error {
 	switch {
 	case p.badLevel:
 		return errBadLevel
-	case p.timed && p.level <= 0:
-		return errTimer
 	case p.inner:
 		return errInnerNum
 	case p.light && (s.settings.Load().EnableLmq || s.settings.Load().EnableMultiDispatch):

@@ -137,6 +137,7 @@ func (s *Server) appendSendResponse(dst []byte, c *sendCodec, to *sender, r *pro
 	}
 	h.StoreHost, h.Region, h.TraceOn = s.storeHost, s.region(), s.traceOn()
 	h.QueueID, h.QueueOffset, h.TransactionID = int32(r.QueueID), int64(r.Records[0].QueueOffset), r.UniqKey
+	h.RecallHandle = r.RecallHandle
 	return wire.AppendSendResponse(dst, to.enc, to.opaque, code, "", h)
 }
 

@@ -133,7 +133,7 @@ func New(o Options) (*Server, error) {
 	for _, ls := range s.loops {
 		ls.batch = s.produce.NewBatch()
 	}
-	s.wake, s.rates = s.postWake, processor.NewRates(s.rateCounters)
+	s.wake, s.rates = s.postWake, processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
 	d := o.Deps
 	d.Relay, d.Rates, d.Retries, d.Sender = s.relay, s.rates, &s.retries, s.produce
 	d.WakePulls, d.MemoryWindow, d.Now, d.SteadyNow = s.fetch.WakeQueue, s.fetch.MemoryWindow, now, message.SteadyNow

@@ -3,6 +3,7 @@ package remoting
 import (
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/remoting/relay"
+	"peregrine/broker/timer"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
 	"peregrine/wire"
@@ -66,11 +67,11 @@ func (s *Server) total(kind int) (sum uint64) {
 // SampleRates takes a sample for the rates in GET_BROKER_RUNTIME_INFO. Call it once a second.
 func (s *Server) SampleRates() { s.rates.Sample(now()) }
 
-func (s *Server) rateCounters() processor.Counters {
+func (s *Server) rateCounters(timers timer.Stats) processor.Counters {
 	p := s.produce.Stats()
 	return processor.Counters{
 		Puts: p.Stored, PutBytes: p.StoredBytes, PutsRejected: p.Failed + s.total(countSendsRejected), UserPuts: p.UserStored,
 		GetsFound: s.total(countPullsFound), GetsMissed: s.total(countPullsMissed), Gets: s.total(countPulled),
-		UserGets: s.fetch.UserDelivered(),
+		UserGets: s.fetch.UserDelivered(), TimersEnqueued: timers.Enqueued, TimersDelivered: timers.Delivered,
 	}
 }

@@ -22,7 +22,7 @@ const (
 	rocksOpHalfTopic  = "RMQ_SYS_ROCKSDB_TRANS_OP_HALF_TOPIC"
 	CheckMaxTimeTopic = "TRANS_CHECK_MAX_TIME_TOPIC"
 	checkpointTopic   = "CHECKPOINT_TOPIC"
-	TimerTopic        = "rmq_sys_wheel_timer"
+	TimerTopic        = message.TimerTopic
 
 	RetryPrefix       = "%RETRY%"
 	DLQPrefix         = "%DLQ%"
@@ -46,7 +46,8 @@ func alwaysSystem() map[string]bool {
 // SendForbidden reports whether only the broker may write to a topic. A send never creates one.
 func SendForbidden(name string) bool {
 	switch name {
-	case ScheduleTopic, HalfTopic, OpHalfTopic, rocksHalfTopic, rocksOpHalfTopic, CheckMaxTimeTopic, SelfTestTopic, OffsetMovedTopic:
+	case ScheduleTopic, HalfTopic, OpHalfTopic, rocksHalfTopic, rocksOpHalfTopic, CheckMaxTimeTopic, SelfTestTopic, OffsetMovedTopic,
+		TimerTopic:
 		return true
 	}
 	return false

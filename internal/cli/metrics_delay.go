@@ -33,12 +33,8 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 	byLevel("delayed_retries_total", "failed deliveries that were retried, by level", true,
 		func(l *delay.LevelStats) float64 { return float64(l.Failures) })
 
-	bounds := make([]float64, len(delay.LatenessBounds))
-	for i, ms := range delay.LatenessBounds {
-		bounds[i] = float64(ms) / 1000
-	}
 	r.Histogram("peregrine_delayed_lateness_seconds", "time from a delayed message's due time to its delivery",
-		bounds, func(counts []uint64) float64 {
+		latenessBounds(), func(counts []uint64) float64 {
 			sum := uint64(0)
 			for _, l := range snap.get().Delays.Levels {
 				for class, n := range l.Lateness {
@@ -57,4 +53,34 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 		func(s *broker.Stats) uint64 { return s.Delays.Found })
 	counter("sent_back_total", "messages that consumers sent back (code 36)", func(s *broker.Stats) uint64 { return s.SentBack })
 	counter("dead_letters_total", "messages moved to a dead-letter queue", func(s *broker.Stats) uint64 { return s.DeadLetters })
+}
+
+// latenessBounds returns delay.LatenessBounds in seconds.
+func latenessBounds() []float64 {
+	bounds := make([]float64, len(delay.LatenessBounds))
+	for i, ms := range delay.LatenessBounds {
+		bounds[i] = float64(ms) / 1000
+	}
+	return bounds
+}
+
+// registerTimers registers the metrics of timer messages.
+func registerTimers(r *perf.Registry, snap *snapshot) {
+	r.Gauge("peregrine_timers_pending", "timer messages not yet due, including recalled ones",
+		func() float64 { return float64(snap.get().Timers.Pending) })
+	r.Gauge("peregrine_timers_behind_seconds", "how long the next timer message is overdue",
+		func() float64 { return float64(snap.get().Timers.Behind) / 1000 })
+	r.Counter("peregrine_timers_delivered_total", "timer messages delivered", func() uint64 { return snap.get().Timers.Delivered })
+	r.Counter("peregrine_timers_recalled_total", "recalled timer messages, counted when they are due",
+		func() uint64 { return snap.get().Timers.Recalled })
+	r.Counter("peregrine_timers_undeliverable_total", "timer messages skipped as undeliverable",
+		func() uint64 { return snap.get().Timers.Undeliverable })
+	r.Counter("peregrine_timers_retries_total", "failed timer deliveries that were retried",
+		func() uint64 { return snap.get().Timers.Failures })
+	r.Histogram("peregrine_timers_lateness_seconds", "time from a timer message's due time to its delivery", latenessBounds(),
+		func(counts []uint64) float64 {
+			timers := &snap.get().Timers
+			copy(counts, timers.Lateness[:])
+			return float64(timers.LatenessSumMs) / 1000
+		})
 }

@@ -63,7 +63,9 @@ type BrokerConfig struct {
 	TransactionCheckInterval   int64 `key:"transactionCheckInterval" default:"30000" unit:"ms" range:"100..86400000" reload:"yes" important:"yes" doc:"interval between rounds of transaction checks"`
 	TransactionOpMsgMaxSize    int   `key:"transactionOpMsgMaxSize" default:"4096" unit:"bytes" range:"64..4194304" doc:"size at which a batched op message is written"`
 	TransactionOpBatchInterval int   `key:"transactionOpBatchInterval" default:"3000" unit:"ms" range:"1..3600000" doc:"age at which a batched op message is written"`
-	RecallMessageEnable        bool  `key:"recallMessageEnable" default:"false" reload:"yes" pending:"timer messages" doc:"delayed messages may be recalled"`
+	RecallMessageEnable        bool  `key:"recallMessageEnable" default:"false" reload:"yes" doc:"timer messages may be recalled"`
+
+	AllowRecallWhenBrokerNotWriteable bool `key:"allowRecallWhenBrokerNotWriteable" default:"true" reload:"yes" doc:"recall also works while brokerPermission forbids writes"`
 
 	RegisterNameServerPeriod   int64  `key:"registerNameServerPeriod" default:"30000" unit:"ms" range:"10000..60000" doc:"interval between registrations"`
 	RegisterBrokerTimeoutMills int    `key:"registerBrokerTimeoutMills" default:"24000" unit:"ms" range:"100..600000" reload:"yes" doc:"registration timeout"`

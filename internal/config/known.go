@@ -110,12 +110,12 @@ var knownGroups = [...]struct{ reason, names string }{
 		mapperFileSizeBatchConsumeQueue
 		maxOffsetMapSize searchBcqByCacheEnable`},
 	{"specific to Apache's timer and schedule services", `
-		allowRecallWhenBrokerNotWriteable appendTopicForTimerDeleteKey commercialTimerCount enableScheduleAsyncDeliver
+		appendTopicForTimerDeleteKey commercialTimerCount enableScheduleAsyncDeliver
 		enableScheduleMessageStats mappedFileSizeTimerLog scheduleAsyncDeliverMaxPendingLimit
 		scheduleAsyncDeliverMaxResendNum2Blocked timerCheckMetricsWhen timerCongestNumEachSlot timerEnableCheckMetrics
 		timerEnableDisruptor timerEnableRetryUntilSuccess timerFlushIntervalMs timerGetMessageThreadNum timerInterceptDelayLevel
 		timerMetricSmallThreshold timerProgressLogIntervalMs timerPutMessageThreadNum timerSkipUnknownError timerStopDequeue
-		timerStopEnqueue timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs`},
+		timerStopEnqueue timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs timerPrecisionMs timerRollWindowSlot`},
 	{"a deleted file is freed when its last reader finishes", `
 		destroyMapedFileIntervalForcibly redeleteHangedFileInterval`},
 	{"metrics are served by peregrine.http", `

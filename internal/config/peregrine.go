@@ -31,6 +31,8 @@ type PeregrineConfig struct {
 	HotUnitsMaxBytes    int64 `key:"peregrine.hotUnitsMaxBytes" default:"16777216" unit:"bytes" range:"1048576..17179869184" doc:"memory for the newest ConsumeQueue units of all queues"`
 	HotWindowMaxBytes   int64 `key:"peregrine.hotWindowMaxBytes" default:"0" unit:"bytes" range:"0..1099511627776" doc:"size of the log's tail that is read from memory; 0 = automatic"`
 	DrainMs             int64 `key:"peregrine.drainMs" default:"5000" unit:"ms" range:"0..600000" doc:"time allowed for in-flight requests at shutdown"`
+
+	TimerHandOver bool `key:"peregrine.timerHandOver" default:"false" reload:"yes" doc:"at shutdown, rewrite the pending timer messages for Apache RocketMQ"`
 }
 
 // TrustedProxyPrefixes parses TrustedProxies.

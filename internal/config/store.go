@@ -64,10 +64,8 @@ type StoreConfig struct {
 	MessageDelayLevel            string `key:"messageDelayLevel" default:"1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h" doc:"delay of each level, starting with level 1"`
 	FlushDelayOffsetInterval     int64  `key:"flushDelayOffsetInterval" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between writes of delayOffset.json"`
 	DelayOffsetUpdateVersionStep int64  `key:"delayOffsetUpdateVersionStep" default:"200" range:"1.." doc:"deliveries per increment of the data version"`
-	TimerWheelEnable             bool   `key:"timerWheelEnable" default:"true" pending:"timer messages" doc:"allow arbitrary delays"`
-	TimerPrecisionMs             int    `key:"timerPrecisionMs" default:"1000" unit:"ms" range:"100..60000" pending:"timer messages" doc:"resolution of the timer wheel"`
-	TimerRollWindowSlot          int    `key:"timerRollWindowSlot" default:"172800" range:"2..1209600" pending:"timer messages" doc:"slots after which a timer message is re-enqueued"`
-	TimerMaxDelaySec             int64  `key:"timerMaxDelaySec" default:"259200" unit:"s" range:"1..315360000" reload:"yes" pending:"timer messages" doc:"maximum delay of a timer message"`
+	TimerWheelEnable             bool   `key:"timerWheelEnable" default:"true" doc:"accept timer messages; pending ones are delivered either way"`
+	TimerMaxDelaySec             int64  `key:"timerMaxDelaySec" default:"259200" unit:"s" range:"1..315360000" reload:"yes" doc:"maximum delay of a timer message"`
 
 	BrokerRole   string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" only:"ASYNC_MASTER" important:"yes" why:"replication" doc:"role in a replicated group"`
 	HaListenPort int    `key:"haListenPort" default:"0" range:"0..65535" pending:"replication" doc:"port for slaves; 0 = listenPort+1"`

@@ -53,6 +53,7 @@ var trees = map[string]tree{
 		"attribute engine filter longpoll statefile stats",
 		"clients groups offsets topics",
 		"delay locks transaction",
+		"timer",
 		"fetch produce internal/brokertest",
 		"remoting/relay",
 		"remoting/processor",

@@ -35,9 +35,6 @@ const (
 	propertyCRCBytes = len(PropertyCRC32) + 1 + propertyCRCDigits + 1
 )
 
-// wheelTopic holds the records of timer messages (TimerMessageStore.TIMER_TOPIC).
-const wheelTopic = "rmq_sys_wheel_timer"
-
 // FillerBytesMin returns the smallest Filler.Size for a topic, which may be empty.
 func FillerBytesMin(topic string) int {
 	if topic == "" {
@@ -50,7 +47,7 @@ func FillerBytesMin(topic string) int {
 // fillerProperties returns the properties that Apache RocketMQ's delay and timer services require.
 // They make those services deliver the filler to the unused self-test topic.
 func fillerProperties(topic string) string {
-	if topic == ScheduleTopic || topic == wheelTopic {
+	if topic == ScheduleTopic || topic == TimerTopic {
 		return "REAL_TOPIC\x01SELF_TEST_TOPIC\x02REAL_QID\x010\x02TIMER_OUT_MS\x010\x02"
 	}
 	return ""

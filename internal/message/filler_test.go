@@ -8,7 +8,7 @@ import (
 
 // A filler of any permitted size parses as a record of its queue and is recognized as a filler.
 func TestFillersAreRecords(t *testing.T) {
-	for _, topic := range []string{"T", "", ScheduleTopic, wheelTopic, strings.Repeat("l", 127), strings.Repeat("m", 200)} {
+	for _, topic := range []string{"T", "", ScheduleTopic, TimerTopic, strings.Repeat("l", 127), strings.Repeat("m", 200)} {
 		for _, crc := range []bool{false, true} {
 			for _, more := range []int{0, 1, 19, 20, 21, 70, 90, 400, 70_000} {
 				f := Filler{Topic: topic, QueueID: 3, QueueOffset: 42, PhyOffset: 4711, StoreTime: 1234,
@@ -29,7 +29,7 @@ func TestFillersAreRecords(t *testing.T) {
 				if more >= 400 && !bytes.Contains(v.Body, []byte("peregrine dump --repair")) {
 					t.Errorf("%q and %d: body %q", topic, more, v.Body)
 				}
-				if more == 400 && (topic == ScheduleTopic || topic == wheelTopic) {
+				if more == 400 && (topic == ScheduleTopic || topic == TimerTopic) {
 					if real, _ := GetProperty(v.Properties, PropertyRealTopic); string(real) != "SELF_TEST_TOPIC" {
 						t.Errorf("%q would be delivered to %q", topic, real)
 					}

@@ -21,6 +21,9 @@ func (c TagsCode) IsExtAddress() bool { return c < -1<<31 }
 // ScheduleTopic holds delayed messages (TopicValidator.RMQ_SYS_SCHEDULE_TOPIC).
 const ScheduleTopic = "SCHEDULE_TOPIC_XXXX"
 
+// TimerTopic holds timer messages (TimerMessageStore.TIMER_TOPIC).
+const TimerTopic = "rmq_sys_wheel_timer"
+
 // Millis is a wall-clock time in milliseconds since the epoch.
 type Millis int64
 

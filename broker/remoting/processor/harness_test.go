@@ -18,6 +18,7 @@ import (
 	"peregrine/broker/offsets"
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
+	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -114,6 +115,9 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b,
 		Levels: levels, Logger: quiet, Now: b.now})
 	must(t, err)
+	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Logger: quiet, Now: b.now})
+	must(t, err)
+	b.deps.Recall = func(_, handle string) (string, *wire.Error) { return handle, nil }
 	b.processors = Processors(b.deps)
 	return b
 }

@@ -21,6 +21,7 @@ import (
 	"peregrine/broker/offsets"
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
+	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
@@ -51,6 +52,9 @@ type Deps struct {
 	WakePulls func(topic string, id message.QueueID)
 	Rates     *Rates
 	Delays    *delay.Service
+	Timers    *timer.Service
+	// Recall is produce.Service.Recall.
+	Recall func(topic, handle string) (uniqKey string, err *wire.Error)
 	// Sender stores the messages that consumers send back, and Retries counts them.
 	Sender       Sender
 	Retries      *Retries
@@ -127,6 +131,9 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestUnlockBatchMQ:                        s.unlockQueues,
 		wire.RequestGetAllConsumerOffset:                 s.allOffsets,
 		wire.RequestGetAllDelayOffset:                    s.allDelayOffsets,
+		wire.RequestGetTimerCheckPoint:                   s.timerCheckpoint,
+		wire.RequestGetTimerMetrics:                      s.timerMetrics,
+		wire.RequestRecallMessage:                        s.recallMessage,
 		wire.RequestCheckClientConfig:                    s.checkClientConfig,
 		wire.RequestUpdateAndCreateSubscriptionGroup:     s.updateGroup,
 		wire.RequestGetAllSubscriptionGroupConfig:        s.allGroupConfig,

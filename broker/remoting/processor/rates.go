@@ -17,6 +17,8 @@ type Counters struct {
 	Gets         uint64 // messages delivered
 	UserPuts     uint64 // Puts outside system topics
 	UserGets     uint64 // Gets outside system topics
+
+	TimersEnqueued, TimersDelivered uint64
 }
 
 const (

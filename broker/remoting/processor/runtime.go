@@ -53,11 +53,6 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 		"pageCacheLockTimeMills":   "0",
 
 		"remainTransientStoreBufferNumbs": "2147483647", // the value for "no pool"
-		"timerReadBehind":                 "0",
-		"timerOffsetBehind":               "0",
-		"timerCongestNum":                 "0",
-		"timerEnqueueTps":                 "0.0",
-		"timerDequeueTps":                 "0.0",
 		"EndTransactionQueueSize":         "0",
 	}
 	for _, pool := range []string{"send", "pull", "litePull", "query", "ack"} {
@@ -75,6 +70,7 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 			info["scheduleMessageOffset_"+number(int64(l.Level))] = number(int64(l.Next)) + "," + number(int64(l.Max))
 		}
 	}
+	s.addTimerInfo(info, now, &c)
 	s.addDiskInfo(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))
 }

@@ -1,0 +1,63 @@
+package delay
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+var (
+	// ErrUndeliverable matches the errors after which a message must be skipped. Any other error of
+	// a Target means retry.
+	ErrUndeliverable = errors.New("the message cannot be delivered")
+	// ErrNoDestination is the error for a record that Restore rejects.
+	ErrNoDestination = fmt.Errorf("%w: the record has no valid REAL_TOPIC and REAL_QID", ErrUndeliverable)
+)
+
+// Target appends delayed and timer messages to their real topics.
+type Target struct {
+	Store      *store.Store
+	Appender   Appender
+	ReadQueues func(topic []byte) int32 // see Options
+	Logger     *slog.Logger
+}
+
+// Deliver appends the only element of batch, a copy of the record at source. If its queue is no
+// longer readable, another is used. The caller holds Store.HoldDeletions.
+func (t *Target) Deliver(batch []store.Message, source message.PhyOffset) error {
+	m := &batch[0]
+	if t.Store.TopicDeletedAfter(string(m.Topic), source) {
+		return fmt.Errorf("%w: topic %s was deleted after the message was sent", ErrUndeliverable, m.Topic)
+	}
+	if n := message.QueueID(t.ReadQueues(m.Topic)); n > 0 && m.QueueID >= n {
+		t.Logger.Warn("the queue of a delayed message is not readable; using another", "topic", string(m.Topic), "queue", m.QueueID)
+		m.QueueID %= n
+	}
+	return t.Append(batch)
+}
+
+// Append appends the only element of batch as it is.
+func (t *Target) Append(batch []store.Message) error {
+	if _, err := t.Appender.Append(batch); err != nil {
+		return err
+	}
+	err := batch[0].Err
+	if errors.Is(err, store.ErrBadTopic) || errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrProperties) {
+		return fmt.Errorf("%w: %w", ErrUndeliverable, err)
+	}
+	return err
+}
+
+// IsLost reports whether err means that a record is corrupt or has expired.
+func IsLost(err error) bool {
+	return errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange)
+}
+
+// Backoff returns the pause after a failure, given the previous one or 0.
+func Backoff(previous time.Duration) time.Duration {
+	return min(max(2*previous, retryPauseMin), retryPauseMax)
+}

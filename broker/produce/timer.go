@@ -1,0 +1,107 @@
+package produce
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+
+	"peregrine/broker/timer"
+	"peregrine/broker/topics"
+	"peregrine/flush"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+var (
+	errTimersOff = wire.NewError(wire.ResponseSystemError, "timer messages are disabled on this broker: timerWheelEnable is false")
+	errBadTimer  = wire.NewError(wire.ResponseMessageIllegal,
+		"timer message illegal: TIMER_DELAY_SEC, TIMER_DELAY_MS or TIMER_DELIVER_MS is not a number")
+	errPastRecall = wire.NewError(wire.ResponseMessageIllegal, "timer message illegal: TIMER_DEL_UNIQKEY needs a time in the future")
+
+	errRecallOff  = wire.NewError(wire.ResponseNoPermission, "recall failed, operation is forbidden: recallMessageEnable is false")
+	errRecallTime = illegalRecall("timestamp invalid")
+)
+
+// timerDue returns when a timer message is due, or 0 if that time has passed and it is an ordinary
+// message.
+//
+// hot: 0 allocs on success.
+func (s *Service) timerDue(properties []byte) (message.Millis, *wire.Error) {
+	set, now := s.settings.Load(), now()
+	due, ok := timer.Requested(properties, now)
+	switch {
+	case !set.TimerWheelEnable:
+		return 0, errTimersOff
+	case !ok:
+		return 0, errBadTimer
+	case int64(due-now) > set.TimerMaxDelaySec*1000:
+		return 0, wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf(
+			"timer message illegal: the delay of %d ms exceeds the limit of %d s; raise timerMaxDelaySec", due-now, set.TimerMaxDelaySec))
+	case due > now:
+		return due, nil
+	}
+	if _, recalls := message.GetProperty(properties, message.PropertyTimerDelUniqKey); recalls {
+		return 0, errPastRecall
+	}
+	return 0, nil
+}
+
+// routeTimer readdresses m, whose properties are in b.rewritten, to the timer queue.
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) routeTimer(m *store.Message) {
+	topic := m.Topic
+	var time message.Millis
+	b.arena, time = timer.Divert(&m.Record, b.props.due, &b.rewritten, b.arena)
+	m.Queue = b.s.queueOf(m).Sequence()
+	if !bytes.HasPrefix(topic, retryPrefix) {
+		b.arena, b.props.recallHandle = timer.AppendHandle(b.arena, topic, b.s.settings.Load().BrokerName, time, b.props.uniqKey)
+	}
+}
+
+func illegalRecall(reason string) *wire.Error {
+	return wire.NewError(wire.ResponseIllegalOperation, "recall failed, "+reason)
+}
+
+// Recall cancels the timer message for which a send returned handle, and returns its message id
+// (RecallMessageProcessor). It blocks until that may be acknowledged. As in Apache RocketMQ, it
+// also succeeds if no such message is pending. A handle that is malformed, is for another topic or
+// broker, or is past its time gets ILLEGAL_OPERATION.
+func (s *Service) Recall(topic, handle string) (uniqKey string, err *wire.Error) {
+	set, began := s.settings.Load(), now()
+	h, ok := timer.ParseHandle(handle)
+	switch {
+	case !set.RecallMessageEnable:
+		return "", errRecallOff
+	case s.stopping.Load(), began < message.Millis(set.StartAcceptSendRequestTimeStamp),
+		int32(set.BrokerPermission)&topics.PermWrite == 0 && !set.AllowRecallWhenBrokerNotWriteable:
+		return "", wire.NewError(wire.ResponseServiceNotAvailable, "recall failed, broker service not available")
+	case s.topics.Find(topic) == nil:
+		return "", wire.NewError(wire.ResponseTopicNotExist, fmt.Sprintf("recall failed, the topic[%.255s] not exist", topic))
+	case !ok:
+		return "", illegalRecall("recall handle is invalid")
+	case h.Topic != topic:
+		return "", illegalRecall("topic not match")
+	case h.Broker != set.BrokerName:
+		return "", illegalRecall("the handle is from another broker")
+	case h.Time <= began, int64(h.Time-began) > set.TimerMaxDelaySec*1000+1: // a handle's time may be 1 ms late
+		return "", errRecallTime
+	}
+	m := store.Message{Record: h.Recall(began)}
+	m.BornHost = s.storeHost
+	if len(m.Properties) > message.PropertiesBytesMax {
+		return "", illegalRecall("recall handle is invalid")
+	}
+	if failure := s.Send(&m, false); errors.As(failure, &err) {
+		return "", err
+	}
+	// Only a recall that was appended before the due time is certain to be seen by delivery.
+	if h.Time <= now() {
+		return "", errRecallTime
+	}
+	if failure := s.Await(m.PhyOffset + message.PhyOffset(m.Size())); failure != nil && !errors.Is(failure, flush.ErrFlushTimeout) {
+		return "", StoreError(failure)
+	}
+	return h.UniqKey, nil
+}

@@ -1,0 +1,102 @@
+package produce
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+func TestTimerRules(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := open(t)
+		b, start := s.NewBatch(), int64(now())
+		for properties, delay := range map[string]int64{ // 0: an ordinary message
+			"TIMER_DELAY_SEC=2;TIMER_DELAY_MS=5;":                    2000,
+			"TIMER_DELAY_MS=5;TIMER_DELIVER_MS=x;":                   5,
+			"TIMER_DELAY_SEC=259200;TIMER_ROLL_TIMES=9;":             259200_000,
+			fmt.Sprintf("TIMER_DELIVER_MS=%d;", start+1234):          1234,
+			fmt.Sprintf("TIMER_DELIVER_MS=%d;", start):               0,
+			"TIMER_DELAY_SEC=-9223372036854775807;":                  0,
+			"TIMER_DELAY_SEC=2;TIMER_OUT_MS=5;REAL_TOPIC=forwarded;": 0,
+		} {
+			r, _, err := b.Send(request("T", properties))
+			if err != nil {
+				t.Fatal(properties, err)
+			}
+			m := &r.Records[0]
+			if timed := string(m.Topic) == message.TimerTopic; timed != (delay > 0) || timed != (len(r.RecallHandle) > 0) {
+				t.Errorf("%s: stored in %s with handle %q", properties, m.Topic, r.RecallHandle)
+			} else if timed && (property(m, "TIMER_OUT_MS") != fmt.Sprint(start+delay-1) || property(m, "TIMER_ROLL_TIMES") != "") {
+				t.Errorf("%s: stored with %q", properties, m.Properties)
+			}
+			b.Reset()
+		}
+		for _, properties := range []string{"TIMER_DELAY_MS=259200001;", "TIMER_DELAY_SEC=9223372036854775807;"} {
+			_, _, err := b.Send(request("T", properties))
+			if err == nil || err.Code != wire.ResponseMessageIllegal || !strings.Contains(err.Remark, "259200 s; raise timerMaxDelaySec") {
+				t.Errorf("%s: %v", properties, err)
+			}
+		}
+	})
+}
+
+func TestTimersCanBeDisabled(t *testing.T) {
+	s, _ := open(t, "timerWheelEnable=false")
+	if _, _, err := s.NewBatch().Send(request("T", "TIMER_DELAY_SEC=1;")); err != errTimersOff {
+		t.Errorf("send: %v", err)
+	}
+	if _, err := s.Recall("T", ""); err != errRecallOff {
+		t.Errorf("recall: %v", err)
+	}
+}
+
+func TestTimerSendDoesNotAllocate(t *testing.T) {
+	s, _ := open(t)
+	b, req := s.NewBatch(), request("T", "TIMER_DELAY_SEC=100;")
+	if _, _, err := b.Send(req); err != nil {
+		t.Fatal(err)
+	}
+	if n := testing.AllocsPerRun(100, func() {
+		b.Reset()
+		if err := b.Add(req); err != nil {
+			t.Fatal(err)
+		}
+	}); n > 0 {
+		t.Errorf("%v allocations", n)
+	}
+}
+
+func TestRecallRules(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, p := open(t, "recallMessageEnable=true", "brokerName=b")
+		r, _, err := s.NewBatch().Send(request("T", "TIMER_DELAY_SEC=10;UNIQ_KEY=my id;"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		end := p.Store.Wrote()
+		for _, format := range []string{"v2 T b %d k", "v1 U b %d k", "v1 T c %d k", "v1 T b %d", "v1 T b %d0 k", "v1 T b -%d k",
+			"v1 T b x%d k", "v1 T b %d k\x02REAL_TOPIC\x01U", "v1 T b %d " + strings.Repeat("k", 20_000)} {
+			handle := base64.URLEncoding.EncodeToString(fmt.Appendf(nil, format, now()+1000))
+			if _, err := s.Recall("T", handle); err == nil || err.Code != wire.ResponseIllegalOperation || p.Store.Wrote() != end {
+				t.Errorf("%.40q: %v", format, err)
+			}
+		}
+		if _, err := s.Recall("U", string(r.RecallHandle)); err == nil || err.Code != wire.ResponseTopicNotExist {
+			t.Errorf("unknown topic: %v", err)
+		}
+		time.Sleep(9999 * time.Millisecond)
+		if id, err := s.Recall("T", string(r.RecallHandle)); err != nil || id != "my id" {
+			t.Errorf("in time: %q, %v", id, err)
+		}
+		time.Sleep(time.Millisecond)
+		if _, err := s.Recall("T", string(r.RecallHandle)); err != errRecallTime {
+			t.Errorf("too late: %v", err)
+		}
+	})
+}

@@ -1,0 +1,39 @@
+package processor
+
+import (
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// recallMessage serves RECALL_MESSAGE (370).
+func (s *service) recallMessage(r *Request) wire.Reply {
+	var h wire.RecallMessageRequestHeader
+	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
+		return wire.ReplyOf(err)
+	}
+	response := wire.RecallMessageResponseHeader{Region: s.Config.Get().RegionId}
+	id, err := s.Recall(h.Topic, h.RecallHandle)
+	if err != nil {
+		return wire.Reply{Code: err.Code, Remark: err.Remark, Header: response}
+	}
+	response.MsgID = &id
+	return success(response, nil)
+}
+
+// timerCheckpoint serves GET_TIMER_CHECK_POINT (60).
+func (s *service) timerCheckpoint(*Request) wire.Reply {
+	return success(nil, s.Timers.CheckpointBody())
+}
+
+// timerMetrics serves GET_TIMER_METRICS (61).
+func (s *service) timerMetrics(*Request) wire.Reply { return success(nil, s.Timers.MetricsBody()) }
+
+// addTimerInfo adds the timer keys of GET_BROKER_RUNTIME_INFO.
+func (s *service) addTimerInfo(info map[string]string, now message.Millis, c *Counters) {
+	stats := s.Timers.Stats()
+	info["timerReadBehind"] = number(int64(stats.Behind / 1000))
+	info["timerOffsetBehind"] = number(stats.Uncopied)
+	info["timerCongestNum"] = number(stats.Pending)
+	info["timerEnqueueTps"] = decimal(s.Rates.over(now, 10_000, c.TimersEnqueued, func(c *Counters) uint64 { return c.TimersEnqueued }))
+	info["timerDequeueTps"] = decimal(s.Rates.over(now, 10_000, c.TimersDelivered, func(c *Counters) uint64 { return c.TimersDelivered }))
+}

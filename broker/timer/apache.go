@@ -1,0 +1,155 @@
+package timer
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"time"
+
+	"peregrine/broker/delay"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+)
+
+// revivePrefix starts the topics to which Apache RocketMQ addresses its POP checkpoints.
+const revivePrefix = "rmq_sys_REVIVE_LOG_"
+
+// apacheProgress describes the timers that Apache RocketMQ has delivered. ReadTime and QueueOffset
+// are from its checkpoint: it has read the queue up to QueueOffset and delivered the slots before
+// ReadTime. From and To are the part of the log that it has certainly seen.
+type apacheProgress struct {
+	ReadTime    message.Millis      `json:"readTime"`
+	QueueOffset message.QueueOffset `json:"queueOffset"`
+	From        message.PhyOffset   `json:"from"`
+	To          message.PhyOffset   `json:"to"`
+}
+
+// delivered reports whether Apache RocketMQ has delivered an entry. With slots shorter than a
+// second, this misses the deliveries of its last second.
+func (a *apacheProgress) delivered(k key) bool {
+	return k.phy() >= a.From && k.phy() < a.To && k.due() <= a.ReadTime
+}
+
+func (s *Service) timercheckPath() string { return filepath.Join(s.opts.Root, "config", "timercheck") }
+
+const (
+	timercheckBytes     = 56
+	timercheckFileBytes = 4096
+)
+
+// appendTimercheck appends a TimerCheckpoint with an empty timer log.
+func appendTimercheck(dst []byte, now message.Millis, next message.QueueOffset) []byte {
+	// Read time, log position, queue offset, the master's queue offset, and the data version.
+	for _, n := range []int64{int64(now - now%apacheSlotMax), 0, int64(next), int64(next), 0, int64(now), 0} {
+		dst = binary.BigEndian.AppendUint64(dst, uint64(n))
+	}
+	return dst
+}
+
+// takeOver reads the checkpoint of Apache RocketMQ and reports whether that has run since we last
+// did. The file is left alone: it still describes Apache's own files.
+func (s *Service) takeOver() (ran bool, err error) {
+	data, err := sysio.ReadFile(s.opts.FS, s.timercheckPath())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	q := s.queue()
+	if len(data) < timercheckBytes || q == nil {
+		return false, nil
+	}
+	be := binary.BigEndian
+	a := apacheProgress{ReadTime: message.Millis(be.Uint64(data)), From: s.opts.Store.MinPhy(), To: s.opts.Store.Wrote(),
+		QueueOffset: message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:])))}
+	if a.ReadTime == s.apache.ReadTime && a.QueueOffset == s.apache.QueueOffset {
+		return false, nil
+	}
+	if a.QueueOffset <= q.Min() {
+		a.To = a.From
+	} else if a.QueueOffset < q.Max() {
+		u, err := q.UnitAt(a.QueueOffset)
+		if err != nil {
+			return false, err
+		}
+		a.To = u.Phy
+	}
+	s.apache = a
+	return true, nil
+}
+
+// HandOver prepares the directory for Apache RocketMQ. It appends every pending timer to the timer
+// queue again, as Apache does when it rolls one, and replaces Apache's files by a checkpoint that
+// starts there. Either broker can run next, also if HandOver fails or is interrupted. Call it after
+// Stop, while the log still accepts records.
+func (s *Service) HandOver() error {
+	if !s.ready {
+		return errors.New("the timers were still being recovered; start and stop the broker again")
+	}
+	rolled := 0
+	for progress := time.Now(); ; {
+		r, head, err := s.head()
+		if err != nil {
+			return err
+		}
+		if head == nil {
+			break
+		}
+		if err = s.take(r, head, s.roll); err == nil {
+			rolled, progress = rolled+1, time.Now()
+		} else if time.Since(progress) > handOverStallMax {
+			return err
+		} else {
+			time.Sleep(delay.Backoff(0))
+		}
+	}
+	if err := s.save(); err != nil {
+		return err
+	}
+	if err := s.removeApacheFiles(); err != nil {
+		return err
+	}
+	check := appendTimercheck(make([]byte, 0, timercheckFileBytes), s.opts.Now(), message.QueueOffset(s.next.Load()))
+	if err := sysio.AtomicWriteFile(s.opts.FS, s.timercheckPath(), check[:timercheckFileBytes], false); err != nil {
+		return err
+	}
+	s.logger.Info("timers handed over", "entries", rolled)
+	return nil
+}
+
+// roll appends the record of an entry to the timer queue again. The copy has a higher rank, so it
+// cancels the entry if a crash brings that back.
+func (s *Service) roll(k key, v *message.View) error {
+	m := &s.batch[0]
+	*m = store.Message{Record: v.Record()}
+	if k.kind() == kindTimer && len(v.Properties)+GrowthBytes <= message.PropertiesBytesMax {
+		s.properties.Parse(v.Properties)
+		s.text = setNumber(&s.properties, nameRollTimes, int64(k.rank())+1, s.text[:0])
+		s.text = setProperties(&m.Record, &s.properties, s.text)
+	}
+	if s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
+		return nil
+	}
+	return s.target.Append(s.batch[:])
+}
+
+// removeApacheFiles deletes the timer wheel, its snapshots, the timer log and their statistics.
+func (s *Service) removeApacheFiles() error {
+	for dir, pattern := range map[string]string{".": "timerwheel*", "timerlog": "*", "config": "timermetrics*"} {
+		dir = filepath.Join(s.opts.Root, dir)
+		files, err := s.opts.FS.ReadDir(dir)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		for _, f := range files {
+			if match, _ := filepath.Match(pattern, f.Name); match && !f.Dir {
+				err = errors.Join(err, s.opts.FS.Remove(filepath.Join(dir, f.Name)))
+			}
+		}
+		if err = errors.Join(err, s.opts.FS.SyncDir(dir)); err != nil {
+			return fmt.Errorf("deleting the timer files of Apache RocketMQ: %w", err)
+		}
+	}
+	return nil
+}

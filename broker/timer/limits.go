@@ -1,0 +1,44 @@
+package timer
+
+import "time"
+
+const (
+	// memtableBytesMax is the size at which the memtable is written to a run. The follower pauses
+	// if it fills up again before that has finished.
+	memtableBytesMax = 4 << 20
+
+	// mergeWidth runs of the same tier are merged into one. Tier 0 holds runs below tierBytes, and
+	// each further tier is mergeWidth times larger.
+	mergeWidth = 8
+	tierBytes  = 1 << 20
+
+	// runsMax bounds the run files and their descriptors. The follower pauses at this number until
+	// a merge has finished.
+	runsMax = 64
+
+	// readBytes and writeBytes are the buffer sizes for reading and writing a run.
+	readBytes  = 32 << 10
+	writeBytes = 256 << 10
+
+	// batchMax is how many timers are copied or delivered before the other gets a turn.
+	batchMax = 128
+
+	// bufferKeepBytes is the largest record buffer that is kept while nothing is due.
+	bufferKeepBytes = 64 << 10
+
+	// checkpointInterval is how long a change may stay unsaved. It only bounds the work after a
+	// crash.
+	checkpointInterval = 10 * time.Second
+
+	// mergeRetryPause follows a failed merge.
+	mergeRetryPause = time.Minute
+
+	// tickInterval caps a sleep, so that a change of the wall clock is noticed.
+	tickInterval = time.Second
+
+	// handOverStallMax is how long HandOver waits for an overloaded log to accept a record.
+	handOverStallMax = 30 * time.Second
+
+	// handleBytesMax bounds a recall handle. Its parts come from the properties of one message.
+	handleBytesMax = 48 << 10
+)

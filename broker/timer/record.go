@@ -1,0 +1,159 @@
+package timer
+
+import (
+	"encoding/base64"
+	"math"
+	"strconv"
+	"strings"
+
+	"peregrine/internal/message"
+)
+
+var (
+	timerTopic    = []byte(message.TimerTopic)
+	nameOut       = []byte(message.PropertyTimerOutMs)
+	nameEnqueue   = []byte(message.PropertyTimerEnqueueMs)
+	nameDequeue   = []byte(message.PropertyTimerDequeueMs)
+	nameRollTimes = []byte(message.PropertyTimerRollTimes)
+	nameRealTopic = []byte(message.PropertyRealTopic)
+	nameRealQueue = []byte(message.PropertyRealQueueID)
+)
+
+// GrowthBytes is the most that delivery adds to the properties of a timer record.
+const GrowthBytes = len(message.PropertyTimerEnqueueMs+message.PropertyTimerDequeueMs+message.PropertyTimerRollTimes) + 3*(20+2)
+
+// TIMER_OUT_MS is the start of the slot at whose end a timer is due. Apache RocketMQ has slots of
+// 100, 200, 500 or 1000 ms; ours last 1 ms. We never write a multiple of apacheSlotMin, so the
+// value itself tells which broker chose it.
+const (
+	apacheSlotMin = 100
+	apacheSlotMax = 1000
+)
+
+// slotOf returns TIMER_OUT_MS for a delivery time.
+func slotOf(due message.Millis) message.Millis {
+	if (due-1)%apacheSlotMin == 0 {
+		return due
+	}
+	return due - 1
+}
+
+// dueOf returns the delivery time for TIMER_OUT_MS.
+func dueOf(slot message.Millis) message.Millis {
+	if slot%apacheSlotMin == 0 {
+		return slot + apacheSlotMax
+	}
+	return slot + 1
+}
+
+// timeMax keeps sums of times from overflowing.
+const timeMax = math.MaxInt64 / 4000
+
+// parseTime parses a number like Java's Long.parseLong and clamps it to ±timeMax.
+//
+// hot: 0 allocs on success.
+func parseTime(text []byte) (_ message.Millis, ok bool) {
+	n, err := strconv.ParseInt(string(text), 10, 64)
+	return message.Millis(min(max(n, -timeMax), timeMax)), err == nil
+}
+
+// Requested returns the delivery time that the properties of a send ask for
+// (HookUtils.transformTimerMessage). ok is false if the deciding property is not a number.
+//
+// hot: 0 allocs on success.
+func Requested(properties []byte, now message.Millis) (due message.Millis, ok bool) {
+	if text, found := message.GetProperty(properties, message.PropertyTimerDelaySec); found {
+		seconds, ok := parseTime(text)
+		return now + seconds*1000, ok
+	}
+	if text, found := message.GetProperty(properties, message.PropertyTimerDelayMs); found {
+		ms, ok := parseTime(text)
+		return now + ms, ok
+	}
+	text, _ := message.GetProperty(properties, message.PropertyTimerDeliverMs)
+	return parseTime(text)
+}
+
+// Divert readdresses r to the timer topic and returns the time for its Handle. p holds r's
+// properties and is modified. The new properties are appended to dst, which is returned; r aliases
+// dst, and p aliases r's old topic.
+//
+// hot: 0 allocs when dst has capacity.
+func Divert(r *message.Record, due message.Millis, p *message.PropertyMap, dst []byte) (_ []byte, handleTime message.Millis) {
+	return divert(r, slotOf(due), p, dst), slotOf(due) + 1
+}
+
+func divert(r *message.Record, slot message.Millis, p *message.PropertyMap, dst []byte) []byte {
+	p.Delete(message.PropertyTimerRollTimes) // it would let the record replace another
+	dst = setNumber(p, nameOut, int64(slot), dst)
+	p.Set(nameRealTopic, r.Topic)
+	dst = setNumber(p, nameRealQueue, int64(r.QueueID), dst)
+	r.Topic, r.QueueID = timerTopic, 0
+	return setProperties(r, p, dst)
+}
+
+// setNumber sets a property whose value it appends to dst.
+func setNumber(p *message.PropertyMap, name []byte, n int64, dst []byte) []byte {
+	at := len(dst)
+	dst = strconv.AppendInt(dst, n, 10)
+	p.Set(name, dst[at:])
+	return dst
+}
+
+// setProperties appends p to dst and makes that the properties of r.
+func setProperties(r *message.Record, p *message.PropertyMap, dst []byte) []byte {
+	at := len(dst)
+	dst = p.AppendTo(dst)
+	r.Properties, r.PropertiesSuffix = dst[at:len(dst):len(dst)], nil
+	return dst
+}
+
+// Handle is a decoded recall handle (RecallMessageHandle.HandleV1). Clients decode it too.
+type Handle struct {
+	Topic, Broker, UniqKey string
+	Time                   message.Millis // TIMER_OUT_MS + 1
+}
+
+// AppendHandle appends a recall handle to dst. handle aliases the result.
+//
+// hot: 0 allocs when dst has capacity.
+func AppendHandle(dst, topic []byte, broker string, time message.Millis, uniqKey []byte) (_, handle []byte) {
+	start := len(dst)
+	dst = append(append(dst, "v1 "...), topic...)
+	dst = append(append(dst, ' '), broker...)
+	dst = strconv.AppendInt(append(dst, ' '), int64(time), 10)
+	dst = append(append(dst, ' '), uniqKey...)
+	end := len(dst)
+	dst = base64.URLEncoding.AppendEncode(dst, dst[start:end])
+	return dst, dst[end:len(dst):len(dst)]
+}
+
+// ParseHandle decodes a recall handle, with or without padding.
+func ParseHandle(text string) (h Handle, ok bool) {
+	if len(text) > handleBytesMax {
+		return h, false
+	}
+	plain, err := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
+	parts := strings.SplitN(string(plain), " ", 5)
+	if err != nil || len(parts) != 5 || parts[0] != "v1" || parts[4] == "" {
+		return h, false
+	}
+	h = Handle{Topic: parts[1], Broker: parts[2], UniqKey: parts[4]}
+	h.Time, ok = parseTime([]byte(parts[3]))
+	// A separator in the key would add properties to the recall record.
+	return h, ok && !strings.ContainsAny(h.UniqKey, "\x01\x02")
+}
+
+// Recall returns the record that cancels the timer of h (RecallMessageProcessor.buildMessage). The
+// caller sets its hosts.
+func (h Handle) Recall(now message.Millis) message.Record {
+	r := message.Record{Topic: []byte(h.Topic), Body: []byte("0"), BornTimestamp: now}
+	r.BodyCRC = message.BodyCRC(r.Body)
+	var p message.PropertyMap
+	p.Set([]byte(message.PropertyTimerDelUniqKey), []byte(h.UniqKey))
+	p.Set([]byte(message.PropertyUniqKey), []byte(h.UniqKey))
+	p.Set([]byte(message.PropertyTags), []byte("_RECALL_TAG_"))
+	setNumber(&p, []byte(message.PropertyTimerDeliverMs), int64(h.Time), nil)
+	divert(&r, h.Time-1, &p, nil)
+	return r
+}

@@ -1,0 +1,216 @@
+package timer
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"peregrine/broker/delay"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+)
+
+const (
+	dirName   = "peregrine.timers"
+	stateName = "state.json"
+)
+
+// state is the checkpoint file.
+type state struct {
+	// Runs maps the number of each run to the position of its first entry that is not done.
+	Runs map[uint64]int64 `json:"runs"`
+	// The records of the timer queue before Next are in the runs or done. Copied is the end of the
+	// last one, which stays meaningful if the queue is rebuilt.
+	Next   message.QueueOffset `json:"nextQueueOffset"`
+	Copied message.PhyOffset   `json:"copied"`
+	// LogPosition is the offset from which the log may hold copies of timers that are not done.
+	LogPosition message.PhyOffset `json:"logPosition"`
+	Apache      apacheProgress    `json:"apache"`
+	Pending     map[string]int64  `json:"pending"` // by topic
+}
+
+func parseState(data []byte) (st state, err error) {
+	if err := json.Unmarshal(data, &st); err != nil {
+		return state{}, err
+	}
+	negative := slices.ContainsFunc(slices.Collect(maps.Values(st.Runs)), func(at int64) bool { return at < 0 })
+	if st.Runs == nil || st.Pending == nil || negative {
+		return state{}, errors.New("runs or pending is missing or invalid")
+	}
+	return st, nil
+}
+
+// load reads the checkpoint and opens its runs. Without a valid one, all runs are read from their
+// start, which can repeat timers but loses none.
+func (s *Service) load() error {
+	files, err := s.opts.FS.ReadDir(s.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	path := filepath.Join(s.dir, stateName)
+	data, err := sysio.ReadFile(s.opts.FS, path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	st, invalid := parseState(data)
+	for _, info := range files {
+		id, err := strconv.ParseUint(strings.TrimSuffix(info.Name, runSuffix), 10, 64)
+		if err != nil || info.Name != filepath.Base(s.runPath(id)) {
+			continue
+		}
+		s.lastRunID = max(s.lastRunID, id)
+		at, listed := st.Runs[id]
+		if !listed && invalid == nil {
+			s.obsolete, s.dirty = append(s.obsolete, id), true
+			continue
+		}
+		f, err := s.opts.FS.OpenFile(s.runPath(id), os.O_RDONLY, 0)
+		if err != nil {
+			return err
+		}
+		r := s.newRun(id, f, info.Size)
+		r.file, r.at = f, min(at, r.size)
+		s.runs = append(s.runs, r)
+		delete(st.Runs, id)
+	}
+	for id := range st.Runs {
+		s.logger.Error("timer file is missing; its messages are lost", "file", s.runPath(id))
+		s.lastRunID, s.dirty = max(s.lastRunID, id), true
+	}
+	if invalid != nil {
+		if s.stateLost = len(data) > 0 || len(s.runs) > 0; s.stateLost {
+			s.logger.Warn("state file is missing or corrupt", "file", path, "consequence", "timer messages may be delivered twice")
+		}
+		return nil
+	}
+	s.hasState = true
+	s.next.Store(int64(st.Next))
+	s.copied, s.logPosition, s.apache, s.pending = st.Copied, st.LogPosition, st.Apache, st.Pending
+	return nil
+}
+
+// checkpoint is the state at one instant, with what must happen before and after it is written.
+type checkpoint struct {
+	state    state
+	wrote    message.PhyOffset // the state depends on the log before this offset
+	unsaved  []*run
+	files    []sysio.File // of unsaved, as far as they are written
+	obsolete []uint64
+	first    bool // there is no state file yet
+}
+
+func (s *Service) newCheckpoint() *checkpoint {
+	s.freeze()
+	s.retire((*run).finished)
+	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.obsolete), first: !s.hasState}
+	if s.scanned {
+		s.logPosition = c.wrote
+	}
+	s.mu.Lock()
+	c.state = state{Runs: map[uint64]int64{}, Next: message.QueueOffset(s.next.Load()), Copied: s.copied, LogPosition: s.logPosition,
+		Apache: s.apache, Pending: maps.Clone(s.pending)}
+	s.mu.Unlock()
+	for _, r := range s.runs {
+		if c.state.Runs[r.id] = r.at; r.file == nil {
+			c.unsaved = append(c.unsaved, r)
+		}
+	}
+	s.dirty, s.savedAt = false, time.Now()
+	return c
+}
+
+// write makes c durable. It may run on any goroutine, and may be repeated after an error.
+func (s *Service) write(c *checkpoint) error {
+	fsys := s.opts.FS
+	// This order keeps the files from getting ahead of the log in a power cut.
+	if err := s.opts.Appender.Durable(c.wrote); err != nil {
+		return fmt.Errorf("waiting for the log to be durable: %w", err)
+	}
+	if c.first {
+		if err := errors.Join(fsys.MkdirAll(s.dir, 0o755), fsys.SyncDir(s.opts.Root)); err != nil {
+			return err
+		}
+	}
+	for _, r := range c.unsaved[len(c.files):] {
+		f, err := s.writeRun(r.id, func(w io.Writer) error {
+			_, err := w.Write(r.data)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		c.files = append(c.files, f)
+	}
+	text, err := json.Marshal(c.state)
+	if err != nil {
+		return err
+	}
+	// A backup would be useless: it names runs that are about to be deleted.
+	if err := sysio.AtomicWriteFile(fsys, filepath.Join(s.dir, stateName), text, false); err != nil {
+		return err
+	}
+	s.savedNext.Store(int64(c.state.Next))
+	for _, id := range c.obsolete {
+		if err := fsys.Remove(s.runPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			s.logger.Warn("deleting a timer file failed", "err", err) // the next start tries again
+		}
+	}
+	return nil
+}
+
+// written applies the result of write.
+func (s *Service) written(c *checkpoint, err error) {
+	for i, f := range c.files {
+		r := c.unsaved[i]
+		r.src, r.file, r.data = f, f, nil
+	}
+	if err != nil {
+		s.dirty = true
+		return
+	}
+	s.hasState, s.obsolete = true, s.obsolete[len(c.obsolete):]
+}
+
+// saveInBackground starts a checkpoint, which is retried until it succeeds or the service stops.
+func (s *Service) saveInBackground() {
+	c := s.newCheckpoint()
+	s.saving = true
+	s.background(func() (finish func()) {
+		err := s.write(c)
+		for pause := time.Duration(0); err != nil && !s.stopping(); {
+			s.logger.Error("saving timers failed; will retry", "err", err)
+			pause = delay.Backoff(pause)
+			select {
+			case <-time.After(pause):
+				err = s.write(c)
+			case <-s.quit:
+			}
+		}
+		return func() {
+			s.saving = false
+			s.written(c, err)
+		}
+	})
+}
+
+// save writes a checkpoint if anything has changed. No background task may be running.
+func (s *Service) save() error {
+	if !s.dirty && (len(s.runs) == 0 || s.logPosition == s.opts.Store.Wrote()) {
+		return nil
+	}
+	c := s.newCheckpoint()
+	err := s.write(c)
+	s.written(c, err)
+	return err
+}

@@ -1,0 +1,239 @@
+// Package timer delivers messages at any time that their producer chooses, and recalls them. Such a
+// message is stored in queue 0 of rmq_sys_wheel_timer, as TimerMessageStore of Apache RocketMQ
+// 5.5.0 expects it, and is copied to its real topic when it is due.
+//
+// # Storage
+//
+// The pending timers form a priority queue on disk. The follower copies each record of the timer
+// queue into the memtable, a heap. A checkpoint writes that to an immutable sorted file, a run, and
+// runs of similar size are merged. Delivery takes the smallest entry of the memtable and the runs.
+// So memory and the number of files depend neither on the number of timers nor on their times, and
+// a timer outlives the log file that it came from.
+//
+// # Durability
+//
+// The log is the source of truth. A checkpoint names the runs, the position in each, and how far
+// the queue is copied. It is written after the log is synced, and retention keeps the records that
+// it does not cover. After a crash those are copied again, and the log is scanned for deliveries
+// since the checkpoint, so nothing is delivered twice. A delivered copy names its timer in the
+// field for the prepared transaction offset, which no client can set.
+//
+// # Concurrency
+//
+// One goroutine follows the queue, delivers, and owns the state. Checkpoints and merges do their
+// I/O in the background and pass their result back to it. Arrived, Stats and the admin bodies are
+// safe for concurrent use.
+package timer
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/delay"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+)
+
+// Options are the dependencies of a Service.
+type Options struct {
+	FS       sysio.FS
+	Root     string // storePathRootDir
+	Store    *store.Store
+	Appender delay.Appender
+	// ReadQueues returns the number of readable queues of a topic, or 0 if it is unknown.
+	ReadQueues func(topic []byte) int32
+	Logger     *slog.Logger
+	Now        func() message.Millis
+	// MemtableBytes replaces memtableBytesMax, unless it is 0.
+	MemtableBytes int
+}
+
+// Service delivers timer messages. Call Open, Recover, Start, Stop and Close in that order; Close
+// may follow any of them.
+type Service struct {
+	opts   Options
+	logger *slog.Logger
+	dir    string
+	target delay.Target
+
+	// Owned by the goroutine of loop while that runs.
+	memtable    memtable
+	runs        []*run
+	obsolete    []uint64 // runs whose files are yet to be deleted
+	lastRunID   uint64
+	copied      message.PhyOffset   // see state
+	copiedTime  message.Millis      // store time of the last record that was copied
+	logPosition message.PhyOffset   // see state
+	apache      apacheProgress      // see state
+	startEnd    message.QueueOffset // end of the queue at Recover, with any reserved offsets
+	following   *store.Queue        // the queue to which next and startEnd refer
+	last        key                 // of the last entry that was taken and not cancelled
+	hasState    bool                // the state file exists
+	stateLost   bool                // it should have existed at Open
+	recovered   bool                // Recover has succeeded
+	scanned     bool                // the crash scan has finished
+	ready       bool                // and the queue is copied up to startEnd
+	dirty       bool                // something has changed since the last checkpoint began
+	saving      bool
+	savedAt     time.Time
+	merges      int // in progress
+	mergeAfter  time.Time
+	pause       time.Duration // current backoff; 0 after a success
+
+	// Its scratch space.
+	units      [batchMax]store.Unit
+	batch      [1]store.Message
+	properties message.PropertyMap
+	record     []byte
+	text       []byte
+
+	next      atomic.Int64 // state.Next
+	savedNext atomic.Int64 // the same, in the state file
+	overdue   atomic.Int64 // due time of the next entry if that has passed, or 0
+	counters  counters
+
+	mu      sync.Mutex       // guards pending; leaf
+	pending map[string]int64 // timers by topic
+
+	arrived  chan struct{} // capacity 1
+	finished chan func()   // from background tasks
+	tasks    int           // running in the background; owned by loop
+	quit     chan struct{}
+	quitOnce sync.Once
+	done     sync.WaitGroup
+}
+
+// Open reads the checkpoint and makes retention keep the timer records that it does not cover. It
+// changes nothing on disk.
+func Open(o Options) (*Service, error) {
+	s := &Service{
+		opts: o, logger: o.Logger, dir: filepath.Join(o.Root, dirName), pending: map[string]int64{},
+		target:  delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
+		arrived: make(chan struct{}, 1), finished: make(chan func(), runsMax), quit: make(chan struct{}),
+	}
+	if s.opts.MemtableBytes == 0 {
+		s.opts.MemtableBytes = memtableBytesMax
+	}
+	if err := s.load(); err != nil {
+		s.closeFiles()
+		return nil, fmt.Errorf("reading the pending timers: %w", err)
+	}
+	o.Store.RetainFrom(s.firstUnsaved)
+	return s, nil
+}
+
+// queue returns the timer queue, or nil if there has never been a timer.
+func (s *Service) queue() *store.Queue { return s.opts.Store.LookupQueue(timerTopic, 0) }
+
+// firstUnsaved returns the offset of the first timer record that exists only in the log.
+func (s *Service) firstUnsaved() message.PhyOffset {
+	if q := s.queue(); q != nil {
+		if next := max(message.QueueOffset(s.savedNext.Load()), q.Min()); next < q.Max() {
+			u, err := q.UnitAt(next)
+			if err != nil {
+				return 0
+			}
+			return u.Phy
+		}
+	}
+	return math.MaxInt64
+}
+
+// Recover reconciles the checkpoint with the log and with the files of Apache RocketMQ. Dispatch
+// must have caught up, and nothing may have been appended since the store was opened.
+func (s *Service) Recover() error {
+	end, next := s.opts.Store.Wrote(), message.QueueOffset(s.next.Load())
+	changed := s.copied > end || s.logPosition > end // the log was truncated or lost
+	s.copied, s.logPosition = min(s.copied, end), min(s.logPosition, end)
+	if q := s.queue(); q == nil {
+		next = 0
+	} else if s.startEnd = q.Next(); next != q.Min() {
+		if u, err := q.UnitAt(next - 1); err != nil || u.Phy >= s.copied {
+			next = q.Min() // follow skips the records before copied
+		}
+	}
+	changed = s.next.Swap(int64(next)) > int64(next) || changed
+	s.savedNext.Store(int64(next))
+	apacheRan, err := s.takeOver()
+	if err != nil {
+		return fmt.Errorf("reading the timer checkpoint of Apache RocketMQ: %w", err)
+	}
+	if apacheRan && s.apache.To > s.apache.From && !s.stateLost {
+		s.logPosition, changed = end, true // its checkpoint tells what is delivered
+	}
+	s.recovered, s.savedAt, s.dirty = true, time.Now(), s.dirty || changed
+	if changed {
+		// After new appends, the next start could not tell that the old offsets are wrong.
+		if err := s.save(); err != nil {
+			s.logger.Error("saving timers failed; will retry", "err", err)
+		}
+	}
+	return nil
+}
+
+// Start starts delivery.
+func (s *Service) Start() { s.done.Go(s.loop) }
+
+// Stop stops delivery.
+func (s *Service) Stop() {
+	s.quitOnce.Do(func() { close(s.quit) })
+	s.done.Wait()
+}
+
+// Close writes a checkpoint and closes the files. If it fails, nothing is lost.
+func (s *Service) Close() error {
+	defer s.closeFiles()
+	if !s.recovered {
+		return nil
+	}
+	s.recovered = false
+	return s.save()
+}
+
+func (s *Service) closeFiles() {
+	for _, r := range s.runs {
+		if r.file != nil {
+			_ = r.file.Close() // it is synced
+		}
+	}
+	s.runs = nil
+}
+
+// Arrived signals that the timer queue has new units. It does not block.
+//
+// hot: 0 allocs.
+func (s *Service) Arrived() {
+	select {
+	case s.arrived <- struct{}{}:
+	default:
+	}
+}
+
+func (s *Service) stopping() bool {
+	select {
+	case <-s.quit:
+		return true
+	default:
+		return false
+	}
+}
+
+// background runs task on a new goroutine, and then its result on that of loop.
+func (s *Service) background(task func() (finish func())) {
+	s.tasks++
+	go func() { s.finished <- task() }()
+}
+
+func (s *Service) finish(result func()) {
+	s.tasks--
+	result()
+	if !s.stopping() {
+		s.compact(false)
+	}
+}
