@@ -19,7 +19,7 @@ func PhysicalMemory() (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if limit, _, ok := cgroupMemory(); ok && limit < total {
+	if limit, _, ok := cgroupMemory("/"); ok && limit < total {
 		return limit, nil
 	}
 	return total, nil
@@ -32,7 +32,7 @@ func MemAvailable() (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	if limit, used, ok := cgroupMemory(); ok {
+	if limit, used, ok := cgroupMemory("/"); ok {
 		avail = min(avail, max(limit-used, 0))
 	}
 	return avail, nil
@@ -117,10 +117,11 @@ func procField(file, name string) (int64, error) {
 	return 0, fmt.Errorf("%s: no field %s", file, name)
 }
 
-// cgroupMemory returns the limit of this process' cgroup and what is used of it, without the page
-// cache that the kernel can drop. ok is false without a limit.
-func cgroupMemory() (limit, used int64, ok bool) {
-	self, err := os.ReadFile("/proc/self/cgroup")
+// cgroupMemory returns the lowest limit of this process' cgroup and its ancestors, and what is used
+// of it, without the page cache that the kernel can drop. ok is false without a limit. fsRoot is
+// the directory that holds proc and sys.
+func cgroupMemory(fsRoot string) (limit, used int64, ok bool) {
+	self, err := os.ReadFile(path.Join(fsRoot, "proc/self/cgroup"))
 	if err != nil {
 		return 0, 0, false
 	}
@@ -139,21 +140,21 @@ func cgroupMemory() (limit, used int64, ok bool) {
 		default:
 			continue
 		}
-		// Inside a container the path is often that of the host, while the mount shows the
-		// container's own group as root.
-		for _, dir := range []string{path.Join(root, parts[2]), root} {
-			limit, err := readNumber(path.Join(dir, maxName))
-			if err != nil || limit <= 0 || limit >= 1<<60 { // "max", or v1's number for no limit
-				continue
+		// The limit may be that of a pod or a systemd slice. Inside a container the path is often
+		// that of the host, while the mount shows the container's own group as root.
+		for group := path.Join("/", parts[2]); ; group = path.Dir(group) {
+			dir := path.Join(fsRoot, root, group)
+			n, err := readNumber(path.Join(dir, maxName))
+			if err == nil && n > 0 && n < 1<<60 && (!ok || n < limit) { // no limit is "max", or a huge number in v1
+				now, _ := readNumber(path.Join(dir, nowName)) // the limit holds even if its use is unknown
+				limit, used, ok = n, max(now-cgroupStat(path.Join(dir, "memory.stat"), cacheField), 0), true
 			}
-			used, err := readNumber(path.Join(dir, nowName))
-			if err != nil {
-				continue
+			if group == "/" {
+				break
 			}
-			return limit, max(used-cgroupStat(path.Join(dir, "memory.stat"), cacheField), 0), true
 		}
 	}
-	return 0, 0, false
+	return limit, used, ok
 }
 
 func cgroupStat(file, name string) int64 {
