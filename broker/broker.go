@@ -4,6 +4,7 @@
 //	remoting   the Remoting front end, where every request arrives
 //	produce    validates, routes and appends messages
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
+//	pop        hands out messages until they are acknowledged
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
 //	delay, timer, transaction                      background services that append messages
 //	topics, groups, offsets, clients, locks, stats the tables
@@ -13,6 +14,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +31,7 @@ import (
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
 	"peregrine/broker/produce"
 	"peregrine/broker/remoting"
 	"peregrine/broker/remoting/processor"
@@ -36,6 +39,7 @@ import (
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
+	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -86,6 +90,7 @@ type Broker struct {
 	engine       *engine.Engine
 	produce      *produce.Service
 	fetch        *fetch.Service
+	pops         *pop.Service
 	delays       *delay.Service
 	timers       *timer.Service
 	transactions *transaction.Service
@@ -134,6 +139,13 @@ func New(o Options) (*Broker, error) {
 	}
 	if b.timers, err = timer.Open(timer.Options{FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce,
 		ReadQueues: b.readQueues, Logger: b.logger, Now: now}); err != nil {
+		return nil, err
+	}
+	if b.pops, err = pop.Open(pop.Options{
+		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
+		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
+		BytesMax: cmp.Or(b.limits.Memory.Pops, budget.Process().Pops), Logger: b.logger,
+	}); err != nil {
 		return nil, err
 	}
 	b.losses = newLosses(b.offsets, b.logger)
@@ -197,7 +209,7 @@ func (b *Broker) readQueues(topic []byte) int32 {
 // take longer.
 func (b *Broker) Recover(report store.RecoveryReport) error {
 	for _, topic := range report.TopicsWithoutDir {
-		if b.topics.Find(topic) != nil || b.topics.Found() != sysio.SourceMain {
+		if b.topics.Find(topic) != nil || topic == topics.PopLogTopic || b.topics.Found() != sysio.SourceMain {
 			continue // not deleted, or topics.json may be out of date
 		}
 		b.logger.Info("skipping records of deleted topic", "topic", topic, "reason", "not in topics.json or consumequeue/")
@@ -212,6 +224,9 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
 	b.reconcile()
+	if err := b.pops.Recover(); err != nil {
+		return fmt.Errorf("recovering the POP state: %w", err)
+	}
 	b.warnUnsupported()
 	return b.timers.Recover()
 }
@@ -275,6 +290,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	deadline := time.Now().Add(drain)
 	var stuck error
+	b.pops.Shutdown()
 	if b.server != nil {
 		b.produce.Shutdown()
 		if stuck = b.server.Stop(drain); stuck != nil {
@@ -290,6 +306,9 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	}
 	if err := b.timers.Close(); err != nil {
 		b.logger.Warn("saving timers failed; the next start recovers them from the log", "err", err)
+	}
+	if err := b.pops.Close(); err != nil {
+		b.logger.Warn("saving the POP state failed; the next start reads it from the log", "err", err)
 	}
 	if err := errors.Join(b.engine.Stop(deadline), b.delays.Persist(), b.offsets.Persist(), b.groups.Save(), b.topics.Save()); err != nil {
 		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)
@@ -349,7 +368,7 @@ func (b *Broker) runScheduler() {
 
 // persist saves the changed state files that have no writer of their own.
 func (b *Broker) persist() {
-	if err := errors.Join(b.topics.Save(), b.groups.Save(), b.offsets.Persist()); err != nil {
+	if err := errors.Join(b.topics.Save(), b.groups.Save(), b.offsets.Persist(), b.pops.Persist()); err != nil {
 		b.logger.Error("saving state files failed", "err", err)
 	}
 }
@@ -359,6 +378,7 @@ type announcer struct{ *Broker }
 
 func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
 	a.polls.Arrived(q, first, units)
+	a.pops.Arrived(q)
 	if q.Topic() == message.ScheduleTopic {
 		a.delays.Arrived(q.ID())
 	} else if q.Topic() == message.TimerTopic {

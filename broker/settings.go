@@ -14,6 +14,7 @@ func (b *Broker) configure(c *config.Config) {
 	b.store.Configure(c) // first, so that it accepts every size that produce does
 	b.produce.Configure(c)
 	b.fetch.Configure(c)
+	b.pops.Configure(c)
 	b.topics.Configure(topicSettings(c))
 	b.groups.Configure(c.AutoCreateSubscriptionGroup)
 	b.clients.Configure(c.RealTimeNotifyConsumerChange)

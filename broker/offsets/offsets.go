@@ -51,6 +51,7 @@ type Table struct {
 	now     func() message.Millis
 	commits atomic.Uint64 // since the start; every versionStep-th raises the data version
 
+	beforeSave  func() error
 	versionStep uint64
 	warned      atomic.Int64 // minute of the last warning about a full table
 

@@ -84,6 +84,14 @@ func (f *File) Load(parse func([]byte) error) (sysio.Source, error) {
 // Save makes generation want or a later one durable. Unless an earlier save already has, it calls
 // encode once, under the file's lock, for the content and its generation.
 func (f *File) Save(want uint64, encode func() (data []byte, generation uint64)) error {
+	return f.SaveChecked(want, func() ([]byte, uint64, error) {
+		data, generation := encode()
+		return data, generation, nil
+	})
+}
+
+// SaveChecked is Save with an encode that may fail.
+func (f *File) SaveChecked(want uint64, encode func() (data []byte, generation uint64, err error)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if !f.loaded {
@@ -92,7 +100,10 @@ func (f *File) Save(want uint64, encode func() (data []byte, generation uint64))
 	if f.saved >= want {
 		return nil
 	}
-	data, generation := encode()
+	data, generation, err := encode()
+	if err != nil {
+		return fmt.Errorf("save %s: %w", f.path, err)
+	}
 	if len(data) > sysio.WholeFileMax { // the next start could not load it
 		return fmt.Errorf("save %s: %d bytes: %w", f.path, len(data), sysio.ErrTooLarge)
 	}

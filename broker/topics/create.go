@@ -124,6 +124,16 @@ func (t *Table) CreateDeadLetterTopic(group string) (*Topic, *wire.Error) {
 	return t.createPlain(DLQPrefix+group, 1, false, false)
 }
 
+// CreatePopRetryTopic returns a POP retry topic, creating it with one queue if needed
+// (PopReviveService.addRetryTopicIfNotExist).
+func (t *Table) CreatePopRetryTopic(name string) (*Topic, *wire.Error) {
+	t.Ensure([]Required{{Name: name, QueueNums: 1, popRetry: true}})
+	if topic := t.Find(name); topic != nil {
+		return topic, nil
+	}
+	return nil, NotExist(name)
+}
+
 // CreateDiscardTopic returns TRANS_CHECK_MAX_TIME_TOPIC, creating it if needed
 // (createTopicOfTranCheckMaxTime).
 func (t *Table) CreateDiscardTopic() (*Topic, *wire.Error) {
@@ -131,7 +141,7 @@ func (t *Table) CreateDiscardTopic() (*Topic, *wire.Error) {
 }
 
 func (t *Table) createPlain(name string, queueNums int32, order, unitMode bool) (*Topic, *wire.Error) {
-	t.Ensure([]Required{{name, queueNums, order, unitMode}})
+	t.Ensure([]Required{{Name: name, QueueNums: queueNums, Order: order, UnitMode: unitMode}})
 	if topic := t.Find(name); topic != nil {
 		return topic, nil
 	}
@@ -143,6 +153,7 @@ type Required struct {
 	Name            string
 	QueueNums       int32 // at least
 	Order, UnitMode bool
+	popRetry        bool
 }
 
 // Ensure creates or updates topics with one save and one notification. It omits those that have an
@@ -191,7 +202,7 @@ func (t *Table) plan(r Required) (config wire.TopicConfig, isNew, change bool) {
 	if r.UnitMode {
 		config.TopicSysFlag = wire.TopicSysFlagUnitSub
 	}
-	return config, true, CheckName(r.Name) == nil
+	return config, true, CheckName(r.Name) == nil || r.popRetry && isPopRetryV2(r.Name)
 }
 
 // UpdateOrCreate sets a topic's configuration, unless it is unchanged. config.Attributes holds

@@ -23,6 +23,7 @@ const (
 	CheckMaxTimeTopic = "TRANS_CHECK_MAX_TIME_TOPIC"
 	checkpointTopic   = "CHECKPOINT_TOPIC"
 	TimerTopic        = message.TimerTopic
+	PopLogTopic       = "rmq_sys_POP_LOG" // peregrine's own; it is in the store but not in the table
 
 	RetryPrefix       = "%RETRY%"
 	DLQPrefix         = "%DLQ%"
@@ -50,7 +51,7 @@ func SendForbidden(name string) bool {
 		TimerTopic:
 		return true
 	}
-	return false
+	return name == PopLogTopic || strings.HasPrefix(name, revivePrefix)
 }
 
 // CheckName validates a topic name (TopicValidator.validateTopic). The error is INVALID_PARAMETER
@@ -72,6 +73,11 @@ func CheckName(name string) *wire.Error {
 			"The specified topic: "+names.Quote(name)+", is longer than topic max length: 127")
 	}
 	return nil
+}
+
+// isPopRetryV2 reports whether name is %RETRY%group+topic, which only the broker creates.
+func isPopRetryV2(name string) bool {
+	return strings.HasPrefix(name, RetryPrefix) && CheckName(strings.Replace(name, "+", "_", 1)) == nil
 }
 
 func isBlank(s string) bool { return strings.TrimSpace(s) == "" }

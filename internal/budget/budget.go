@@ -17,6 +17,7 @@ type Memory struct {
 	Outbound   int64 // responses being prepared or waiting for their client
 	Control    int64 // requests waiting for a worker
 	Holds      int64 // held and deferred pulls
+	Pops       int64 // each of POP's deliveries, held pops and results
 	Clients    int64 // client registrations, subscriptions and queue locks
 	Metadata   int64 // each of the topic, group, offset, pull position and statistics tables
 	NameServer int64 // routes and broker registrations
@@ -32,6 +33,7 @@ func Divide(total int64) Memory {
 		Outbound:   share(14, 256),
 		Control:    share(6, 64),
 		Holds:      share(3, 128),
+		Pops:       share(2, 256),
 		Clients:    share(4, 256),
 		Metadata:   share(3, 256),
 		NameServer: share(4, 512),

@@ -67,6 +67,18 @@ type BrokerConfig struct {
 
 	AllowRecallWhenBrokerNotWriteable bool `key:"allowRecallWhenBrokerNotWriteable" default:"true" reload:"yes" doc:"recall also works while brokerPermission forbids writes"`
 
+	DefaultMessageRequestMode          string `key:"defaultMessageRequestMode" default:"PULL" values:"PULL|POP" reload:"yes" pending:"POP" doc:"mode of consumers that let the broker assign queues"`
+	DefaultPopShareQueueNum            int    `key:"defaultPopShareQueueNum" default:"-1" range:"-1..2147483647" reload:"yes" pending:"POP" doc:"other members whose queues one pops; 0 or less = all"`
+	EnableRetryTopicV2                 bool   `key:"enableRetryTopicV2" default:"false" reload:"yes" doc:"name new POP retry topics %RETRY%group+topic instead of %RETRY%group_topic"`
+	PopFromRetryProbability            int    `key:"popFromRetryProbability" default:"20" unit:"%" range:"0..100" reload:"yes" doc:"share of pops that read retries first"`
+	PopFromRetryProbabilityForPriority int    `key:"popFromRetryProbabilityForPriority" default:"0" unit:"%" range:"0..100" reload:"yes" doc:"the same for priority topics"`
+	PriorityOrderAsc                   bool   `key:"priorityOrderAsc" default:"true" reload:"yes" doc:"a higher number is a higher priority"`
+	InitPopOffsetByCheckMsgInMem       bool   `key:"initPopOffsetByCheckMsgInMem" default:"true" reload:"yes" doc:"a new POP group starts at a queue's first message if that is recent"`
+	PopPollingSize                     int    `key:"popPollingSize" default:"1024" range:"0..2147483647" reload:"yes" doc:"held pops per group, topic and queue"`
+	MaxPopPollingSize                  int64  `key:"maxPopPollingSize" default:"100000" range:"0.." reload:"yes" doc:"held pops in total"`
+	EnablePopMessageThreshold          bool   `key:"enablePopMessageThreshold" default:"false" reload:"yes" doc:"apply popInflightMessageThreshold"`
+	PopInflightMessageThreshold        int64  `key:"popInflightMessageThreshold" default:"10000" range:"0.." reload:"yes" doc:"unacknowledged messages of a group above which a queue is not popped"`
+
 	RegisterNameServerPeriod   int64  `key:"registerNameServerPeriod" default:"30000" unit:"ms" range:"10000..60000" doc:"interval between registrations"`
 	RegisterBrokerTimeoutMills int    `key:"registerBrokerTimeoutMills" default:"24000" unit:"ms" range:"100..600000" reload:"yes" doc:"registration timeout"`
 	EnableSingleTopicRegister  bool   `key:"enableSingleTopicRegister" default:"false" doc:"always register all topics, as deleteTopicWithBrokerRegistration requires"`

@@ -54,7 +54,7 @@ var trees = map[string]tree{
 		"clients groups offsets topics",
 		"delay locks transaction",
 		"timer",
-		"fetch produce internal/brokertest",
+		"fetch pop produce internal/brokertest",
 		"remoting/relay",
 		"remoting/processor",
 		"remoting",

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,17 @@ type Parts struct {
 	Locks   *locks.Table
 	Polls   *longpoll.Table
 	Stats   *stats.Table
+	// OnArrival, if set, is called for each queue that has new messages.
+	OnArrival atomic.Pointer[func(*store.Queue)]
+}
+
+type announcer struct{ *Parts }
+
+func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
+	a.Polls.Arrived(q, first, units)
+	if f := a.OnArrival.Load(); f != nil {
+		(*f)(q)
+	}
 }
 
 // Open opens the data directory on disk with broker.conf settings, and makes sure that it has a
@@ -61,7 +73,7 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 	p := &Parts{Config: cfg, Disk: disk, Locks: locks.New(locks.Options{}), Polls: longpoll.New(), Stats: stats.New(now())}
 	p.Store, err = store.Open(store.Options{FS: disk, Config: cfg})
 	must(err)
-	p.Engine, err = engine.New(p.Store, cfg, engine.Options{Announcer: p.Polls})
+	p.Engine, err = engine.New(p.Store, cfg, engine.Options{Announcer: announcer{p}})
 	must(err)
 	must(p.Engine.Start())
 	t.Cleanup(func() { _ = p.Store.Close(p.Engine.Stop(time.Now().Add(time.Minute)) == nil) }) // tests may break the disk

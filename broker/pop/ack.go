@@ -1,0 +1,176 @@
+package pop
+
+import (
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// lookup returns the delivery that h identifies, if it is still invisible and unacknowledged.
+func (sub *subscription) lookup(h Handle, now message.Millis) *delivery {
+	q := sub.queue(h.Retry, h.QueueID)
+	if q == nil {
+		return nil
+	}
+	d := q.find(h.Offset)
+	if d == nil || d.popTime != h.PopTime || d.invisible != h.Invisible || d.is(flagOrdered) != h.Ordered || d.is(flagAcked) ||
+		d.due <= now {
+		return nil
+	}
+	return d
+}
+
+// wasAcked reports whether h could be the unexpired handle of an acknowledged message. Nothing is
+// remembered about those, so it goes by what is not the case.
+func (sub *subscription) wasAcked(h Handle, now message.Millis) bool {
+	q := sub.queue(h.Retry, h.QueueID)
+	if q == nil || h.Offset < 0 || h.Offset >= q.next || h.PopTime <= 0 || h.PopTime > now+stampLeadMax ||
+		h.Invisible > message.Millis(InvisibleMax.Milliseconds()) || h.Invisible <= now-h.PopTime {
+		return false
+	}
+	if d := q.find(h.Offset); d != nil {
+		return d.is(flagAcked) && d.popTime == h.PopTime && d.invisible == h.Invisible
+	}
+	return !sub.s.superseded.has(recentKey{q.serial, h.Offset})
+}
+
+// Ack acknowledges deliveries. errs is nil if all succeeded, and otherwise has one element per
+// handle. Acknowledging a message again succeeds while its handle has not expired.
+func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error) {
+	fail := func(i int, err *wire.Error) {
+		if errs == nil {
+			errs = make([]*wire.Error, len(handles))
+		}
+		if errs[i] = err; err == ErrStaleHandle {
+			s.staleHandle.Add(1)
+		}
+	}
+	sub := s.lock(subKey{group, topic}, false)
+	if sub == nil {
+		for i := range handles {
+			fail(i, ErrStaleHandle)
+		}
+		return errs
+	}
+	defer sub.mu.Unlock()
+	w, now := scratches.Get().(*scratch), now()
+	defer scratches.Put(w)
+	for from := 0; from < len(handles); from += entriesPerRecord {
+		part := handles[from:min(from+entriesPerRecord, len(handles))]
+		w.entries = w.entries[:0]
+		var followed *queue
+		var err *wire.Error
+		for i, h := range part {
+			if q := sub.queue(h.Retry, h.QueueID); q != nil && q != followed && err == nil {
+				followed, err = q, sub.follow(q, now)
+			}
+			if d := sub.lookup(h, now); d != nil {
+				w.entries = append(w.entries, d.queue.entry(opAck, d.offset))
+			} else if !sub.wasAcked(h, now) {
+				fail(from+i, ErrStaleHandle)
+			}
+		}
+		if err == nil {
+			err = sub.commit(w.entries...)
+		}
+		if err == nil {
+			s.acked.Add(uint64(len(w.entries)))
+			continue
+		}
+		for i, h := range part {
+			if sub.lookup(h, now) != nil {
+				fail(from+i, err)
+			}
+		}
+	}
+	return errs
+}
+
+// withDelivery calls f with the delivery of h, under its subscription's lock.
+func (s *Service) withDelivery(group, topic string, h Handle, f func(*subscription, *delivery, message.Millis) *wire.Error) *wire.Error {
+	if sub := s.lock(subKey{group, topic}, false); sub != nil {
+		defer sub.mu.Unlock()
+		now := now()
+		if q := sub.queue(h.Retry, h.QueueID); q != nil {
+			if err := sub.follow(q, now); err != nil {
+				return err
+			}
+		}
+		if d := sub.lookup(h, now); d != nil {
+			return f(sub, d, now)
+		}
+	}
+	s.staleHandle.Add(1)
+	return ErrStaleHandle
+}
+
+// ChangeInvisible makes a message invisible for d from now, which may be 0, and returns its new
+// handle. With suspend, the delivery is not counted.
+func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration, suspend bool) (Handle, *wire.Error) {
+	if d < 0 || d > InvisibleMax {
+		return h, errInvisible
+	}
+	err := s.withDelivery(group, topic, h, func(sub *subscription, old *delivery, now message.Millis) *wire.Error {
+		l := lease{popTime: stamp(now, old.popTime+1), invisible: message.Millis(d.Milliseconds()), repeats: old.repeats,
+			flags: old.flags&flagOrdered | flagChanged}
+		if l.due = l.popTime + l.invisible; suspend {
+			l.flags |= flagSuspended
+		}
+		err := sub.commit(old.entry(l))
+		if err == nil {
+			h.PopTime, h.Invisible = l.popTime, l.invisible
+		}
+		return err
+	})
+	return h, err
+}
+
+// DeadLetter moves a delivered message to the group's dead letter queue and acknowledges it.
+func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
+	s.copiers <- struct{}{}
+	defer func() { <-s.copiers }()
+	return s.withDelivery(group, topic, h, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
+		var v message.View
+		if err := sub.readAgain(d, &v); isMissing(err) {
+			sub.noteLost(d)
+		} else if err != nil {
+			return readFailed(err)
+		} else if err := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, d.repeats)); err != nil {
+			return err
+		}
+		return sub.commit(d.queue.entry(opAck, d.offset))
+	})
+}
+
+// Release ends the renewal of owner's messages and makes them visible at once. End the contexts of
+// its pops first.
+func (s *Service) Release(owner clients.ConnID) {
+	var subs []*subscription
+	s.mu.RLock()
+	for key := range s.owners {
+		if key.owner == owner {
+			subs = append(subs, key.sub)
+		}
+	}
+	s.mu.RUnlock()
+	for _, sub := range subs {
+		sub.visit(func(sub *subscription) {
+			var entries []entry
+			now := now()
+			for _, d := range sub.timeouts {
+				if l := d.lease; d.owner == owner {
+					l.due, l.flags = now, l.flags&^flagRenewed|flagChanged
+					entries = append(entries, d.entry(l))
+				}
+			}
+			if sub.commit(entries...) != nil { // a restart also ends the renewal
+				for i := range entries {
+					sub.apply(&entries[i])
+				}
+				sub.settle()
+			}
+		})
+	}
+}

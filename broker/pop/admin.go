@@ -1,0 +1,94 @@
+package pop
+
+import (
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// lockQueue returns the state of a queue of a topic or of one of the group's retry topics, or nil.
+// If sub is not nil, the caller must release its mu.
+func (s *Service) lockQueue(group, name string, id message.QueueID) (sub *subscription, q *queue) {
+	topic, retry := BaseTopic(group, name)
+	if sub = s.lock(subKey{group, topic}, false); sub == nil {
+		return nil, nil
+	}
+	return sub, sub.queue(retry, id)
+}
+
+// Progress returns the offset of a queue's first message that the group has not popped, and the
+// number of earlier ones that it has not acknowledged. ok is false if the committed offset says it
+// all. The topic may be a retry topic.
+func (s *Service) Progress(group, topic string, id message.QueueID) (next message.QueueOffset, inFlight int, ok bool) {
+	sub, q := s.lockQueue(group, topic, id)
+	if sub == nil {
+		return 0, 0, false
+	}
+	defer sub.mu.Unlock()
+	if q == nil || q.live == 0 {
+		return 0, 0, false
+	}
+	offset, _ := s.o.Offsets.Query(sub.groupName, sub.names[q.retry], id)
+	return q.next, q.live, offset == q.committed
+}
+
+// Active reports whether the group has recently popped the topic, which may be a retry topic.
+func (s *Service) Active(group, topic string) bool {
+	sub, _ := s.lockQueue(group, topic, 0)
+	if sub == nil {
+		return false
+	}
+	defer sub.mu.Unlock()
+	return sub.active(now())
+}
+
+// Seek makes a group continue at the given offsets, which an administrator has just committed, and
+// forgets its deliveries from those queues. It does nothing if the group does not pop the topic.
+func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.QueueOffset) *wire.Error {
+	base, retry := BaseTopic(group, topic)
+	sub := s.lock(subKey{group, base}, false)
+	if sub == nil {
+		return nil
+	}
+	var entries []entry
+	for id, offset := range offsets {
+		if q := sub.queue(retry, id); q != nil {
+			entries = append(entries, q.entry(opSeek, min(max(offset, 0), sub.endOf(q))))
+		}
+	}
+	sub.stampMin = max(sub.stampMin, now()+1)
+	err := sub.commit(entries...)
+	sub.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return s.saveOffsets()
+}
+
+// saveOffsets follows a change that lowers or removes offsets. Recover would take the higher ones
+// in the file for progress.
+func (s *Service) saveOffsets() *wire.Error {
+	if err := s.o.Offsets.Persist(); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "the change is in effect, but saving the offsets failed: "+err.Error())
+	}
+	return nil
+}
+
+// Prune forgets the state of deleted groups, topics and queues. Call it after a deletion and before
+// their offsets are removed. It reports whether the offsets should be saved afterwards.
+func (s *Service) Prune() (changed bool) {
+	s.each(func(sub *subscription) {
+		if sub.orphaned() {
+			sub.drop()
+			changed = true
+			return
+		}
+		for q := range sub.eachQueue {
+			if q.source != nil && q.source.Gone() {
+				_ = sub.follow(q, now()) // the next pop tries again
+				changed = true
+			}
+		}
+	})
+	s.modes.prune(func(group, topic string) bool { return s.o.Topics.Find(topic) == nil || s.o.Groups.Find(group) == nil })
+	return changed
+}

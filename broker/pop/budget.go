@@ -1,0 +1,181 @@
+package pop
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/broker/clients"
+	"peregrine/internal/message"
+)
+
+// quota divides memory among groups and clients. Each may hold as much as remains free, so one
+// alone gets half, and there is always room for a newcomer.
+type quota struct {
+	limit int64
+
+	mu      sync.Mutex // leaf
+	used    int64
+	groups  map[string]int64
+	clients map[clients.ConnID]int64
+}
+
+// allows reports whether a group may take n more bytes.
+func (q *quota) allows(group string, n int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.groups[group]+n <= q.limit-q.used-n
+}
+
+// take adds n bytes if they are allowed. A client gets a quarter of what a group does.
+func (q *quota) take(group string, client clients.ConnID, n int64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if free := q.limit - q.used - n; q.groups[group]+n > free || 4*q.clients[client] > free {
+		return false
+	}
+	q.addLocked(group, client, n)
+	return true
+}
+
+// add changes the usage by n bytes, whatever the limit. client may be 0.
+func (q *quota) add(group string, client clients.ConnID, n int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.addLocked(group, client, n)
+}
+
+func (q *quota) addLocked(group string, client clients.ConnID, n int64) {
+	q.used += n
+	count(&q.groups, group, n)
+	if client != 0 {
+		count(&q.clients, client, n)
+	}
+}
+
+// count adds n to a counter and returns its value. The map holds no zeros.
+func count[K comparable](m *map[K]int64, key K, n int64) int64 {
+	if *m == nil {
+		*m = map[K]int64{}
+	}
+	if n += (*m)[key]; n == 0 {
+		delete(*m, key)
+	} else {
+		(*m)[key] = n
+	}
+	return n
+}
+
+// resultBudget bounds the records that are copied but not yet sent.
+type resultBudget struct {
+	limit int64
+	used  atomic.Int64
+	freed atomic.Pointer[chan struct{}] // closed by the next release
+}
+
+// take reserves n bytes. A record of any size fits if nothing is reserved.
+func (b *resultBudget) take(n int64) bool {
+	for {
+		used := b.used.Load()
+		if used > 0 && used+n > b.limit {
+			return false
+		}
+		if b.used.CompareAndSwap(used, used+n) {
+			return true
+		}
+	}
+}
+
+func (b *resultBudget) release(n int64) {
+	if n == 0 {
+		return
+	}
+	b.used.Add(-n)
+	if b.freed.Load() != nil {
+		if c := b.freed.Swap(nil); c != nil {
+			close(*c)
+		}
+	}
+}
+
+// room returns a channel that is closed when n bytes may fit.
+func (b *resultBudget) room(n int64) <-chan struct{} {
+	c := make(chan struct{})
+	for !b.freed.CompareAndSwap(nil, &c) {
+		if shared := b.freed.Load(); shared != nil {
+			c = *shared
+			break
+		}
+	}
+	if used := b.used.Load(); used == 0 || used+n <= b.limit {
+		c = make(chan struct{})
+		close(c)
+	}
+	return c
+}
+
+// Result is the outcome of a pop. Its records count against a memory budget until it is released or
+// the pop's context ends.
+type Result struct {
+	Messages []Message
+	// Rest is the number of messages that remain in the queues that were read.
+	Rest int64
+
+	buf      *[]byte
+	bytes    int // of Messages
+	budget   *resultBudget
+	reserved int64
+	stop     func() bool // cancels the release at the end of the context
+}
+
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// Release empties the result for reuse. Its views become invalid. Pop calls it first.
+func (res *Result) Release() {
+	if res.budget != nil && (res.stop == nil || res.stop()) {
+		res.budget.release(res.reserved)
+	}
+	if res.buf != nil && cap(*res.buf) <= pooledBytesMax {
+		*res.buf = (*res.buf)[:0]
+		buffers.Put(res.buf)
+	}
+	clear(res.Messages)
+	*res = Result{Messages: res.Messages[:0]}
+}
+
+// releaseAfter returns the reservation, but not the buffer, when ctx ends.
+func (res *Result) releaseAfter(ctx context.Context) {
+	if ctx.Done() != nil {
+		budget, n := res.budget, res.reserved
+		res.stop = context.AfterFunc(ctx, func() { budget.release(n) })
+	}
+}
+
+// recentSet remembers the latest messages that were given back while an earlier handle had not
+// expired. Without it, such a handle would look like one that is acknowledged twice.
+type recentSet struct {
+	mu       sync.Mutex // leaf
+	new, old map[recentKey]struct{}
+}
+
+type recentKey struct {
+	queue  uint64 // queue.serial
+	offset message.QueueOffset
+}
+
+func (r *recentSet) add(key recentKey) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.new == nil || len(r.new) >= supersededMax {
+		r.old, r.new = r.new, map[recentKey]struct{}{}
+	}
+	r.new[key] = struct{}{}
+}
+
+func (r *recentSet) has(key recentKey) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, inNew := r.new[key]
+	_, inOld := r.old[key]
+	return inNew || inOld
+}

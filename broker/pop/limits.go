@@ -1,0 +1,61 @@
+package pop
+
+import (
+	"time"
+
+	"peregrine/internal/message"
+)
+
+const (
+	// CountMax is the largest number of messages in one pop.
+	CountMax = 32
+	// InvisibleMax is the longest invisible time. Apache RocketMQ's follows from timerMaxDelaySec.
+	InvisibleMax = 366 * 24 * time.Hour
+	// waitMax caps the time for which a pop is held.
+	waitMax = 2 * time.Minute
+	// attemptIDBytesMax bounds Request.AttemptID. Clients send a UUID.
+	attemptIDBytesMax = 128
+
+	// renewMax is how long an owner keeps a message (the proxy's renewMaxTimeMillis), and ownedMax
+	// how many of one topic it may keep.
+	renewMax message.Millis = 3 * 3600_000
+	ownedMax                = 1 << 16
+
+	// resultBytesMax bounds the records of a pop or of one round of retries. The first is exempt.
+	resultBytesMax = 1 << 20
+	// pooledBytesMax is the largest buffer that is reused.
+	pooledBytesMax = 256 << 10
+	// copiersMax is how many subscriptions copy expired messages or dead letters at a time.
+	copiersMax = 4
+
+	// A pop examines at most scanUnitsMax units under the subscription's lock. Reading a record
+	// counts as recordUnits, plus one per recordUnitBytes.
+	scanUnitsMax    = 1 << 14
+	recordUnits     = 32
+	recordUnitBytes = 256
+	// unitsPerRead is the size of a cursor's buffer.
+	unitsPerRead = 64
+	// entriesPerRecord bounds the entries of one log record.
+	entriesPerRecord = 1024
+
+	// Estimates of memory. A held pop includes its goroutine.
+	subscriptionBytes = 2048
+	queueBytes        = 160
+	deliveryBytes     = 112
+	heldBytes         = 8 << 10
+
+	// supersededMax is the size of each generation of Service.superseded.
+	supersededMax = 1 << 14
+
+	// activeFor is how long after its last pop a group counts as a POP consumer of a topic.
+	activeFor message.Millis = 30_000
+	// forgetAfter is how long an unused subscription without deliveries stays in memory.
+	forgetAfter message.Millis = 10 * 60_000
+	// retryPause is the time until a failed copy to a retry topic is repeated.
+	retryPause message.Millis = 1000
+	// stampLeadMax is how far a pop time may be ahead of the clock to keep handles distinct.
+	stampLeadMax message.Millis = 1000
+
+	// warnInterval is the minimum time between two warnings.
+	warnInterval = 10 * time.Second
+)

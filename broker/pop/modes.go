@@ -1,0 +1,135 @@
+package pop
+
+import (
+	"encoding/json"
+	"errors"
+	"maps"
+	"path/filepath"
+	"sync"
+
+	"peregrine/broker/statefile"
+	"peregrine/wire"
+)
+
+// Mode says how a group's Remoting consumers read a topic (SetMessageRequestModeRequestBody).
+type Mode struct {
+	ConsumerGroup string `json:"consumerGroup"`
+	Mode          string `json:"mode"` // PULL or POP
+	// PopShareQueueNum is the number of other members whose queues a member also pops. 0 or less
+	// means all.
+	PopShareQueueNum int32  `json:"popShareQueueNum"`
+	Topic            string `json:"topic"`
+}
+
+// modeBytes estimates the memory of a Mode without its names.
+const modeBytes = 512
+
+func (m Mode) bytes() int64 { return int64(modeBytes + 2*(len(m.ConsumerGroup)+len(m.Topic))) }
+
+// Modes is the content of messageRequestMode.json (MessageRequestModeManager). It is safe for
+// concurrent use.
+type Modes struct {
+	file     *statefile.File
+	bytesMax int64
+
+	mu         sync.Mutex
+	modes      map[subKey]Mode
+	bytes      int64
+	generation uint64
+}
+
+type modesLayout struct {
+	Modes map[string]map[string]Mode `json:"messageRequestModeMap"` // by topic and group
+}
+
+func openModes(o Options) (*Modes, error) {
+	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger), bytesMax: o.BytesMax / 4,
+		modes: map[subKey]Mode{}}
+	_, err := m.file.Load(func(data []byte) error {
+		var l modesLayout
+		data, err := statefile.Standard(data)
+		if err = errors.Join(err, json.Unmarshal(data, &l)); err != nil {
+			return err
+		}
+		for topic, groups := range l.Modes {
+			for group, mode := range groups {
+				mode.ConsumerGroup, mode.Topic = group, topic
+				m.modes[subKey{group, topic}] = mode
+				m.bytes += mode.bytes()
+			}
+		}
+		return nil
+	})
+	return m, err
+}
+
+// Get returns the mode that was set for a group and topic.
+func (m *Modes) Get(group, topic string) (mode Mode, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	mode, ok = m.modes[subKey{group, topic}]
+	return mode, ok
+}
+
+// Set stores a mode, which the caller has validated, and saves the file.
+func (m *Modes) Set(mode Mode) *wire.Error {
+	key := subKey{mode.ConsumerGroup, mode.Topic}
+	m.mu.Lock()
+	if _, known := m.modes[key]; !known {
+		if m.bytes+mode.bytes() > m.bytesMax {
+			m.mu.Unlock()
+			return wire.NewError(wire.ResponseSystemError, "the table of request modes is full; delete unused groups or topics")
+		}
+		m.bytes += mode.bytes()
+	}
+	m.modes[key] = mode
+	m.generation++
+	m.mu.Unlock()
+	if err := m.save(); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "the mode is in effect, but saving it failed: "+err.Error())
+	}
+	return nil
+}
+
+// prune removes modes. The next snapshot saves the file.
+func (m *Modes) prune(deleted func(group, topic string) bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.modes, func(key subKey, mode Mode) bool {
+		if !deleted(key.group, key.topic) {
+			return false
+		}
+		m.bytes -= mode.bytes()
+		m.generation++
+		return true
+	})
+}
+
+func (m *Modes) save() error {
+	m.mu.Lock()
+	want := m.generation
+	m.mu.Unlock()
+	return m.file.Save(want, func() ([]byte, uint64) {
+		body, generation := m.encode()
+		return statefile.AppendPretty(nil, body), generation
+	})
+}
+
+// Body returns the response body of GET_ALL_MESSAGE_REQUEST_MODE.
+func (m *Modes) Body() []byte {
+	body, _ := m.encode()
+	return body
+}
+
+func (m *Modes) encode() ([]byte, uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l := modesLayout{map[string]map[string]Mode{}}
+	for key, mode := range m.modes {
+		if l.Modes[key.topic] == nil {
+			l.Modes[key.topic] = map[string]Mode{}
+		}
+		l.Modes[key.topic][key.group] = mode
+	}
+	return statefile.Merge(l, nil), m.generation
+}

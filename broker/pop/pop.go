@@ -1,0 +1,234 @@
+// Package pop serves POP consumption: the broker hands out messages, hides them for a time, and
+// delivers them again unless they are acknowledged. It knows nothing about connections. Clients see
+// the behaviour of PopMessageProcessor, AckMessageProcessor and PopReviveService in Apache RocketMQ
+// 5.5.0, but the state is kept differently.
+//
+// The unacknowledged deliveries of one group and topic, a subscription, are in memory. A change is
+// a list of entries, which is first appended to the CommitLog and then applied. A restart loads a
+// snapshot and applies the entries that were logged after it.
+//
+// A group's committed offset is that of its first unacknowledged message, and is saved only after
+// the log is synced. It is therefore always a safe place to resume: for pull consumers, for Apache
+// RocketMQ, and for this package if snapshot or entries are lost.
+//
+// Lock order: a subscription's mu, which is held during reads of the store; the broker's tables and
+// the append lock; Service.mu; leaves.
+package pop
+
+import (
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/filter"
+	"peregrine/broker/groups"
+	"peregrine/broker/offsets"
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// AnyQueue makes a pop read all queues of the topic.
+const AnyQueue message.QueueID = -1
+
+// Request is one pop.
+type Request struct {
+	Group, Topic string
+	QueueID      message.QueueID // or AnyQueue
+	Count        int             // 1 to CountMax
+	Invisible    time.Duration
+	Wait         time.Duration   // how long to wait if there is no message
+	Filter       *filter.Matcher // Match and MatchProperties both apply; nil matches all
+	FromMin      bool            // initMode MIN
+	Ordered      bool
+	AttemptID    string // of an ordered pop: repeating it returns the same messages, uncounted
+	// AttemptsMax, if not 0, moves a message that has been delivered this often to the group's dead
+	// letter queue instead of delivering it. It does not apply to dead letter topics.
+	AttemptsMax int32
+	// Owner, if not 0, keeps the messages invisible, under their first handles, until they are
+	// acknowledged, changed or released, for at most three hours (auto-renew).
+	Owner clients.ConnID
+	// Client, if not 0, limits one connection's share of the held pops. The default is Owner.
+	Client clients.ConnID
+}
+
+// Handle identifies one delivery of a message.
+type Handle struct {
+	Retry     uint8 // 0: the topic itself; 1 and 2: its retry topic, v1 or v2
+	Ordered   bool
+	QueueID   message.QueueID
+	Offset    message.QueueOffset
+	PopTime   message.Millis
+	Invisible message.Millis
+}
+
+// Message is one delivered message.
+type Message struct {
+	Handle Handle
+	// View is the stored record, copied; it aliases memory of the Result. For a retry its Topic is
+	// the retry topic.
+	View message.View
+	// Record is the encoded form of View.
+	Record []byte
+	// ReconsumeTimes is the number of earlier counted deliveries, also for ordered pops.
+	ReconsumeTimes int32
+}
+
+// ErrStaleHandle reports a handle that is forged, expired or superseded. Nothing has changed.
+// Compare with ==.
+var ErrStaleHandle = wire.NewError(wire.ResponseMessageIllegal, "the receipt handle is invalid or has expired")
+
+// RetryTopic returns the name of the topic that a Handle's Retry denotes (KeyBuilder).
+func RetryTopic(group, topic string, retry uint8) string {
+	switch retry {
+	case 0:
+		return topic
+	case 1:
+		return topics.RetryPrefix + group + "_" + topic
+	}
+	return topics.RetryPrefix + group + "+" + topic
+}
+
+// BaseTopic is the inverse of RetryTopic. retry is 0 if name is not a retry topic of the group.
+func BaseTopic(group, name string) (topic string, retry uint8) {
+	if rest, ok := strings.CutPrefix(name, topics.RetryPrefix); ok {
+		if rest, ok = strings.CutPrefix(rest, group); ok && len(rest) > 1 {
+			if i := strings.IndexByte("_+", rest[0]); i >= 0 {
+				return rest[1:], uint8(i + 1)
+			}
+		}
+	}
+	return name, 0
+}
+
+// Appender stores the broker's own records; see produce.Service.
+type Appender interface {
+	Append(batch []store.Message) (end message.PhyOffset, err error)
+	Durable(end message.PhyOffset) error
+}
+
+// Options are the dependencies of a Service. All are required.
+type Options struct {
+	Config   *config.Config
+	FS       sysio.FS
+	Dir      string // of the state files; it exists
+	Store    *store.Store
+	Appender Appender
+	Topics   *topics.Table
+	Groups   *groups.Table
+	Offsets  *offsets.Table
+	Stats    *stats.Table
+	Host     message.Host
+	// MemoryWindow is fetch.Service.MemoryWindow.
+	MemoryWindow func() int64
+	// BytesMax bounds each of the subscriptions with their deliveries, the held pops and the
+	// results.
+	BytesMax int64
+	Logger   *slog.Logger
+}
+
+// Service is safe for concurrent use. Its methods may block, except Arrived.
+type Service struct {
+	o      Options
+	config atomic.Pointer[config.Config]
+	modes  *Modes
+
+	mu       sync.RWMutex // guards the maps
+	subs     map[subKey]*subscription
+	watchers map[string][]watcher // by the name of a topic or retry topic
+	owners   map[ownerKey]struct{}
+	subCount atomic.Int64
+
+	state, holds quota
+	results      resultBudget
+	superseded   recentSet
+	copiers      chan struct{} // a semaphore for copying messages outside pops
+
+	stopping chan struct{}
+	stopOnce sync.Once
+	closed   atomic.Bool
+	changed  atomic.Bool  // since the last snapshot
+	logged   atomic.Int64 // end of the last record that this package appended
+	warned   atomic.Int64 // time of the last repeatable warning
+
+	saveMu   sync.Mutex // serializes snapshots and guards the fields below
+	imported importMarks
+	saved    bool // there is a snapshot
+	started  bool // Recover has succeeded
+
+	brokerGets, userGets                                       *stats.Item
+	inFlight, held                                             atomic.Int64
+	delivered, acked, retried, deadLettered, lost, staleHandle atomic.Uint64
+}
+
+type subKey struct{ group, topic string }
+
+type ownerKey struct {
+	owner clients.ConnID
+	sub   *subscription
+}
+
+// watcher is a subscription that reads a topic, and the Handle.Retry under which it does.
+type watcher struct {
+	sub   *subscription
+	retry uint8
+}
+
+// Open reads messageRequestMode.json. Call Recover before anything else.
+func Open(o Options) (*Service, error) {
+	cluster := []byte(o.Config.BrokerClusterName)
+	s := &Service{
+		o: o, subs: map[subKey]*subscription{}, watchers: map[string][]watcher{}, owners: map[ownerKey]struct{}{},
+		copiers: make(chan struct{}, copiersMax), stopping: make(chan struct{}),
+		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
+	}
+	s.state.limit, s.holds.limit, s.results.limit = o.BytesMax, o.BytesMax, o.BytesMax
+	s.Configure(o.Config)
+	o.Offsets.BeforeSave(func() error { return s.sync(message.PhyOffset(s.logged.Load())) })
+	var err error
+	s.modes, err = openModes(o)
+	return s, err
+}
+
+// Configure applies a changed configuration.
+func (s *Service) Configure(c *config.Config) { s.config.Store(c) }
+
+// Modes returns the table of message request modes.
+func (s *Service) Modes() *Modes { return s.modes }
+
+// Shutdown ends the held pops and makes further ones return nothing. Acknowledgements still work.
+func (s *Service) Shutdown() { s.stopOnce.Do(func() { close(s.stopping) }) }
+
+// Stats is a snapshot for metrics. The counters run from the start of the process.
+type Stats struct {
+	InFlight, Held int64 // unacknowledged deliveries; waiting pops
+	Delivered      uint64
+	Acked          uint64
+	Retried        uint64 // expired deliveries that went to a retry topic or were repeated in order
+	DeadLettered   uint64
+	Lost           uint64 // deliveries whose record was deleted or corrupt when it was needed again
+	StaleHandles   uint64
+}
+
+// Stats returns the current values.
+func (s *Service) Stats() Stats {
+	return Stats{InFlight: s.inFlight.Load(), Held: s.held.Load(), Delivered: s.delivered.Load(), Acked: s.acked.Load(),
+		Retried: s.retried.Load(), DeadLettered: s.deadLettered.Load(), Lost: s.lost.Load(), StaleHandles: s.staleHandle.Load()}
+}
+
+// warn logs at most one line per warnInterval.
+func (s *Service) warn(text string, args ...any) {
+	last, now := s.warned.Load(), int64(now())
+	if (now < last || now-last >= warnInterval.Milliseconds()) && s.warned.CompareAndSwap(last, now) {
+		s.o.Logger.Warn(text, args...)
+	}
+}
+
+func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

@@ -1,0 +1,155 @@
+package pop
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+
+	"peregrine/broker/clients"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// delivery is a message that was popped and is not yet acknowledged.
+type delivery struct {
+	lease
+	queue  *queue // nil once the delivery has ended
+	offset message.QueueOffset
+	owner  clients.ConnID
+	index  int // in subscription.timeouts, or -1
+}
+
+func (d *delivery) is(f flags) bool { return d.flags&f != 0 }
+
+// entry returns an entry that sets the delivery to l, without an owner.
+func (d *delivery) entry(l lease) entry {
+	e := d.queue.entry(opDeliver, d.offset)
+	e.lease = l
+	return e
+}
+
+// queue is a subscription's progress in one queue of its topic or retry topics.
+type queue struct {
+	retry   uint8
+	touched bool // in subscription.touched
+	id      message.QueueID
+	serial  uint64       // distinct for each queue, and changed by a seek
+	source  *store.Queue // nil until the store has it
+
+	next      message.QueueOffset // first message that was never delivered
+	committed message.QueueOffset // what this package last put into the offset table
+
+	// deliveries are sorted by offset. Ended ones may remain, but not at either end. Ordered ones,
+	// the batch, come last.
+	deliveries []*delivery
+	live       int
+	attempt    string // of the batch
+}
+
+var serials atomic.Uint64
+
+func (q *queue) entry(kind op, offset message.QueueOffset) entry {
+	return entry{op: kind, retry: q.retry, id: q.id, offset: offset}
+}
+
+// first returns the offset of the first unacknowledged message.
+func (q *queue) first() message.QueueOffset {
+	if q.live > 0 {
+		return q.deliveries[0].offset
+	}
+	return q.next
+}
+
+func (q *queue) search(offset message.QueueOffset) (at int, found bool) {
+	if n := len(q.deliveries); n == 0 || q.deliveries[n-1].offset < offset {
+		return n, false
+	}
+	return slices.BinarySearchFunc(q.deliveries, offset, func(d *delivery, o message.QueueOffset) int { return cmp.Compare(d.offset, o) })
+}
+
+// find returns the delivery of offset, or nil.
+func (q *queue) find(offset message.QueueOffset) *delivery {
+	if at, found := q.search(offset); found && q.deliveries[at].queue != nil {
+		return q.deliveries[at]
+	}
+	return nil
+}
+
+// insert adds d, whose offset has no delivery.
+func (q *queue) insert(d *delivery) {
+	if at, found := q.search(d.offset); found {
+		q.deliveries[at] = d
+	} else {
+		q.deliveries = slices.Insert(q.deliveries, at, d)
+	}
+	q.live++
+}
+
+// remove ends d in amortized constant time.
+func (q *queue) remove(d *delivery) {
+	d.queue = nil
+	q.live--
+	list := q.deliveries
+	for len(list) > 0 && list[len(list)-1].queue == nil {
+		list[len(list)-1], list = nil, list[:len(list)-1]
+	}
+	for len(list) > 0 && list[0].queue == nil {
+		list[0], list = nil, list[1:]
+	}
+	if len(list) == 0 || len(list) > q.live+q.live/4+CountMax || cap(list) > 4*len(list)+CountMax {
+		list = slices.AppendSeq([]*delivery(nil), q.each)
+	}
+	q.deliveries = list
+}
+
+// each iterates over the deliveries, which must not change meanwhile.
+func (q *queue) each(yield func(*delivery) bool) {
+	for _, d := range q.deliveries {
+		if d != nil && d.queue != nil && !yield(d) {
+			return
+		}
+	}
+}
+
+// batch returns the ordered deliveries. The first is not acknowledged.
+func (q *queue) batch() []*delivery {
+	from := len(q.deliveries)
+	for from > 0 && q.deliveries[from-1].queue != nil && q.deliveries[from-1].is(flagOrdered) {
+		from--
+	}
+	return q.deliveries[from:]
+}
+
+// blocked reports whether the batch has a message that is unacknowledged and invisible.
+func (q *queue) blocked(now message.Millis) bool {
+	return slices.ContainsFunc(q.batch(), func(d *delivery) bool { return !d.is(flagAcked) && d.due > now })
+}
+
+// timeouts is a heap of deliveries by due time.
+type timeouts []*delivery
+
+func (h timeouts) Len() int { return len(h) }
+
+func (h timeouts) Less(i, j int) bool {
+	return h[i].due < h[j].due || h[i].due == h[j].due && h[i].offset < h[j].offset
+}
+
+func (h timeouts) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *timeouts) Push(x any) {
+	d := x.(*delivery)
+	d.index, *h = len(*h), append(*h, d)
+}
+
+func (h *timeouts) Pop() any {
+	last := len(*h) - 1
+	d := (*h)[last]
+	d.index, (*h)[last], *h = -1, nil, (*h)[:last]
+	if cap(*h) > 4*last+2*CountMax {
+		*h = append(timeouts(nil), *h...)
+	}
+	return d
+}

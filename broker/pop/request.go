@@ -1,0 +1,237 @@
+package pop
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"peregrine/broker/groups"
+	"peregrine/broker/names"
+	"peregrine/broker/offsets"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+var (
+	errHeldFull = wire.NewError(wire.ResponsePollingFull,
+		"too many pops are waiting (popPollingSize, maxPopPollingSize or the memory limit); try again later")
+	errStateFull = wire.NewError(wire.ResponsePollingFull,
+		"too many unacknowledged messages or POP subscriptions; acknowledge messages or raise the memory limit")
+	errInvisible = invalid("invisibleTime must be between 0 and 366 days")
+)
+
+func invalid(remark string) *wire.Error { return wire.NewError(wire.ResponseInvalidParameter, remark) }
+
+// Pop fills res. It returns nil and no messages if none came within r.Wait, ctx ended or the broker
+// stops; no message is taken once ctx has ended. It creates the group if that is allowed. Errors
+// have Apache's codes: TOPIC_NOT_EXIST, SUBSCRIPTION_GROUP_NOT_EXIST, NO_PERMISSION, POLLING_FULL
+// and others. All messages of a result have the same PopTime.
+//
+// Call res.Release when the messages are sent.
+func (s *Service) Pop(ctx context.Context, r *Request, res *Result) *wire.Error {
+	res.Release()
+	switch {
+	case r.Count < 1 || r.Count > CountMax:
+		return invalid(fmt.Sprintf("maxMsgNums must be between 1 and %d", CountMax))
+	case r.Invisible < 0 || r.Invisible > InvisibleMax:
+		return errInvisible
+	}
+	err := s.poll(ctx, &search{r: r, res: res})
+	if len(res.Messages) > 0 {
+		res.releaseAfter(ctx)
+	}
+	return err
+}
+
+// Notify waits like Pop, but only reports whether there is a message. It ignores r's Count,
+// Invisible, AttemptsMax and Owner.
+func (s *Service) Notify(ctx context.Context, r *Request) (found bool, err *wire.Error) {
+	probe := *r
+	probe.Count, probe.AttemptsMax, probe.Owner = 1, 0, 0
+	p := search{r: &probe, res: new(Result), probe: true}
+	err = s.poll(ctx, &p)
+	return p.found, err
+}
+
+// poll repeats a search until it finds something or the request ends.
+func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
+	r := p.r
+	if len(r.AttemptID) > attemptIDBytesMax {
+		return invalid(fmt.Sprintf("attemptId is longer than %d bytes", attemptIDBytesMax))
+	}
+	var w *waiter
+	var timeout <-chan time.Time
+	defer func() {
+		if w != nil {
+			s.unhold(r)
+		}
+		if p.sub != nil {
+			p.sub.waits.passOn()
+		}
+	}()
+	for {
+		if err := s.attempt(ctx, p); err != nil || p.found || r.Wait <= 0 || s.ended(ctx) {
+			return err
+		}
+		if w == nil {
+			if !s.hold(p.sub, r) {
+				return errHeldFull
+			}
+			w = &waiter{id: r.QueueID, ordered: r.Ordered, woken: make(chan struct{}, 1)}
+			timeout = time.After(min(r.Wait, waitMax))
+		}
+		if !s.wait(ctx, p, w, timeout) {
+			return nil
+		}
+	}
+}
+
+// attempt validates the request and searches once.
+func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
+	key := subKey{p.r.Group, p.r.Topic}
+	for {
+		group, topic, err := s.check(key.group, key.topic, p.r.QueueID, true)
+		if err != nil {
+			return err
+		}
+		sub := s.lock(key, false)
+		if sub == nil {
+			if !s.state.allows(key.group, subscriptionBytes+queueBytes*int64(topic.Config().ReadQueueNums)) {
+				return errStateFull
+			}
+			sub = s.lock(key, true)
+		}
+		if done, err := s.searchLocked(ctx, p, sub, group, topic); done {
+			return err
+		}
+	}
+}
+
+// searchLocked releases sub.mu. It is not done if the group or the topic has been deleted since the
+// request or the subscription looked it up.
+func (s *Service) searchLocked(ctx context.Context, p *search, sub *subscription, g *groups.Group, t *topics.Topic) (bool, *wire.Error) {
+	defer sub.mu.Unlock()
+	if sub.topicRef == nil {
+		sub.groupRef, sub.topicRef = g, t
+		sub.settle()
+	}
+	if sub.orphaned() {
+		sub.drop()
+		return false, nil
+	}
+	if p.sub = sub; s.ended(ctx) {
+		return true, nil
+	}
+	return true, p.run()
+}
+
+// wait blocks until the search should be repeated, and returns false if the request has ended.
+func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan time.Time) bool {
+	var woken <-chan struct{} = w.woken
+	if p.needs > 0 {
+		woken = s.results.room(p.needs)
+	} else {
+		p.sub.waits.park(w)
+		defer p.sub.waits.unpark(w)
+	}
+	select {
+	case <-woken:
+		return true
+	case <-timeout:
+	case <-ctx.Done():
+	case <-s.stopping:
+	}
+	return false
+}
+
+func (s *Service) ended(ctx context.Context) bool {
+	select {
+	case <-s.stopping:
+		return true
+	default:
+		return ctx.Err() != nil
+	}
+}
+
+func heldCost(r *Request) int64 {
+	if r.Filter != nil {
+		return heldBytes + int64(r.Filter.Bytes())
+	}
+	return heldBytes
+}
+
+// hold admits a pop to waiting.
+func (s *Service) hold(sub *subscription, r *Request) bool {
+	c := s.config.Load()
+	if s.held.Load() >= c.MaxPopPollingSize || sub.waits.count(r.QueueID, false) >= c.PopPollingSize ||
+		!s.holds.take(sub.group, cmp.Or(r.Client, r.Owner), heldCost(r)) {
+		return false
+	}
+	s.held.Add(1)
+	return true
+}
+
+func (s *Service) unhold(r *Request) {
+	s.held.Add(-1)
+	s.holds.add(r.Group, cmp.Or(r.Client, r.Owner), -heldCost(r))
+}
+
+// Check validates a read of a topic by a group as Pop does, but creates nothing.
+func (s *Service) Check(group, topic string, id message.QueueID) *wire.Error {
+	_, _, err := s.check(group, topic, id, false)
+	return err
+}
+
+// check validates in the order of PopMessageProcessor. With create, it creates the group last, so
+// that a rejected request leaves no state.
+func (s *Service) check(groupName, topicName string, id message.QueueID, create bool) (*groups.Group, *topics.Topic, *wire.Error) {
+	forbidden := func(remark string) *wire.Error { return wire.NewError(wire.ResponseNoPermission, remark) }
+	c, topic := s.config.Load(), s.o.Topics.Find(topicName)
+	switch _, retry := BaseTopic(groupName, topicName); {
+	case int32(c.BrokerPermission)&topics.PermRead == 0:
+		return nil, nil, forbidden("the broker[" + c.BrokerIP1 + "] pop message is forbidden")
+	case topic == nil:
+		return nil, nil, wire.NewError(wire.ResponseTopicNotExist,
+			"topic["+names.Quote(topicName)+"] not exist, apply first please! \n"+topics.Hint)
+	case topic.Config().Perm&topics.PermRead == 0:
+		return nil, nil, forbidden("the topic[" + topicName + "] peeking message is forbidden")
+	case id < AnyQueue || int32(id) >= topic.Config().ReadQueueNums:
+		return nil, nil, invalid(fmt.Sprintf("queueId[%d] is illegal, topic:[%s] topicConfig.readQueueNums:[%d]",
+			id, topicName, topic.Config().ReadQueueNums))
+	case create && retry != 0:
+		return nil, nil, invalid("topic[" + topicName + "] holds the group's retries; pop their own topic to receive them")
+	case create && len(topics.RetryPrefix)+len(groupName)+1+len(topicName) > topics.RetryNameBytesMax:
+		return nil, nil, invalid("the names of group and topic are too long to form a retry topic of at most 255 bytes")
+	case groupName == offsets.TransactionGroup:
+		return nil, nil, forbidden("the offsets of group " + groupName + " are reserved for the broker")
+	}
+	group := s.o.Groups.Find(groupName)
+	if group == nil && create {
+		group = s.o.Groups.LookupOrCreate(groupName)
+	} else if group == nil {
+		group = s.o.Groups.Peek(groupName)
+	}
+	switch {
+	case group == nil:
+		return nil, nil, wire.NewError(wire.ResponseSubscriptionGroupNotExist,
+			"subscription group ["+names.Quote(groupName)+"] does not exist, \n"+topics.Hint)
+	case !group.Config().ConsumeEnable:
+		return nil, nil, forbidden("subscription group no permission, " + groupName)
+	case s.o.Groups.ReadForbidden(group.NameBytes(), topicName):
+		return nil, nil, forbidden("the consumer group[" + groupName + "] is forbidden for topic[" + topicName + "]")
+	}
+	return group, topic, nil
+}
+
+// Held returns the number of pops that wait with this queue id, which may be AnyQueue.
+func (s *Service) Held(group, topic string, id message.QueueID) int {
+	s.mu.RLock()
+	sub := s.subs[subKey{group, topic}]
+	s.mu.RUnlock()
+	if sub == nil {
+		return 0
+	}
+	return sub.waits.count(id, false)
+}

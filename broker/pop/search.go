@@ -1,0 +1,497 @@
+package pop
+
+import (
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// search is the state of a pop. Each run looks through the ready queues once.
+type search struct {
+	r     *Request
+	res   *Result
+	probe bool // stop at the first message and take none
+
+	sub   *subscription
+	found bool
+	needs int64 // bytes that the result budget did not have
+
+	w       *scratch
+	now     message.Millis
+	popTime message.Millis
+	work    int  // units left to examine
+	full    bool // no further record fits
+}
+
+// run requires sub.mu. Without a message, it leaves the result without a buffer.
+func (p *search) run() *wire.Error {
+	sub, s, res := p.sub, p.sub.s, p.res
+	p.w = scratches.Get().(*scratch)
+	p.now, p.work, p.needs, p.full, p.w.entries = now(), scanUnitsMax, 0, false, p.w.entries[:0]
+	res.budget = &s.results
+	err := p.open()
+	if err == nil {
+		p.popTime = stamp(p.now, sub.stampMin)
+		err = p.collect()
+	}
+	if len(p.w.entries) > 0 { // what was collected before an error is delivered
+		if err = sub.commit(p.w.entries...); err != nil {
+			res.Release()
+		}
+	}
+	sub.settle()
+	scratches.Put(p.w)
+	if p.w = nil; len(res.Messages) == 0 || p.probe {
+		res.Release()
+		return err
+	}
+	p.found = true
+	p.count()
+	return nil
+}
+
+// count updates the traffic statistics.
+func (p *search) count() {
+	s, n := p.sub.s, int64(len(p.res.Messages))
+	var messages, bytes [3]int64
+	for i := range p.res.Messages {
+		m := &p.res.Messages[i]
+		messages[m.Handle.Retry]++
+		bytes[m.Handle.Retry] += int64(len(m.Record))
+	}
+	for retry, key := range p.sub.statsKeys {
+		if messages[retry] > 0 {
+			s.o.Stats.Add(stats.GroupGetNums, key, messages[retry])
+			s.o.Stats.Add(stats.GroupGetSize, key, bytes[retry])
+		}
+	}
+	s.delivered.Add(uint64(n))
+	s.brokerGets.Add(n)
+	if !s.o.Topics.IsSystemName(p.sub.names[0]) {
+		s.userGets.Add(n)
+	}
+}
+
+// open prepares the subscription for a pop: it follows the offsets after a pause, and adds the
+// queues that have become readable.
+func (p *search) open() *wire.Error {
+	sub := p.sub
+	if !sub.active(p.now) {
+		for retry := uint8(1); retry <= 2; retry++ { // they may hold messages that were not announced
+			if err := p.openQueues(retry, sub.s.o.Topics.Lookup(sub.names[retry])); err != nil {
+				return err
+			}
+		}
+		for q := range sub.eachQueue {
+			if err := sub.follow(q, p.now); err != nil {
+				return err
+			}
+		}
+	}
+	sub.lastPop = p.now
+	return p.openQueues(0, sub.topicRef)
+}
+
+// openQueues gives each readable queue of a topic a position, so that a message which arrives after
+// the first pop is never skipped.
+func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
+	sub, n := p.sub, int32(0)
+	if topic != nil && topic.Config().Perm&topics.PermRead != 0 {
+		n = min(topic.Config().ReadQueueNums, topics.QueueNumsMax)
+	}
+	known := sub.readable[retry]
+	if n <= known {
+		sub.readable[retry] = n
+		return nil
+	}
+	fromMin := p.r.FromMin || len(sub.queues[retry]) > 0 || strings.HasPrefix(topic.Name(), topics.RetryPrefix)
+	var entries []entry
+	for id := message.QueueID(known); id < message.QueueID(n); id++ {
+		if q := sub.queue(retry, id); q != nil {
+			sub.touch(q)
+		} else {
+			entries = append(entries, entry{op: opSeek, retry: retry, id: id, offset: sub.s.start(sub.groupName, topic, id, fromMin)})
+		}
+	}
+	if len(entries) > 0 && !sub.s.state.allows(sub.group, queueBytes*int64(len(entries))) {
+		return errStateFull
+	}
+	err := sub.commit(entries...)
+	if err == nil {
+		sub.readable[retry] = n
+	}
+	return err
+}
+
+// start returns where a group begins to pop a queue (PopMessageProcessor.getInitOffset).
+func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, fromMin bool) message.QueueOffset {
+	source := s.o.Store.LookupQueue(topic.NameBytes(), id)
+	if source == nil {
+		return 0
+	}
+	if offset, ok := s.o.Offsets.Query(group, topic.NameBytes(), id); ok {
+		return min(offset, source.Max())
+	}
+	if fromMin {
+		return source.Min()
+	}
+	if s.config.Load().InitPopOffsetByCheckMsgInMem && source.Min() == 0 {
+		if u, err := source.UnitAt(0); err != nil || int64(s.o.Store.Wrote()-u.Phy) <= s.o.MemoryWindow() {
+			return 0
+		}
+	}
+	return max(source.Max()-1, source.Min())
+}
+
+func (p *search) done() bool {
+	return p.found || p.full || p.work <= 0 || len(p.res.Messages) >= p.r.Count
+}
+
+// collect fills the result and the entries.
+func (p *search) collect() *wire.Error {
+	sub, r, c := p.sub, p.r, p.sub.s.config.Load()
+	if r.Ordered && sub.attempts[r.AttemptID] > 0 {
+		for q := range sub.eachQueue {
+			if q.attempt == r.AttemptID && (r.QueueID == AnyQueue || r.QueueID == q.id) && !p.done() {
+				if err := p.repeat(q, false); err != nil {
+					return err
+				}
+			}
+		}
+		if p.found || len(p.w.entries) > 0 || p.needs > 0 {
+			return nil
+		}
+	}
+	if !p.probe && (!sub.s.state.allows(sub.group, deliveryBytes*int64(r.Count)) || sub.owned[r.Owner] >= ownedMax) {
+		return errStateFull
+	}
+	start, retriesFirst := rand.IntN(int(max(sub.readable[0], 1))), c.PopFromRetryProbability
+	if p.byPriority() {
+		start, retriesFirst = 0, c.PopFromRetryProbabilityForPriority
+		if c.PriorityOrderAsc {
+			start = -1
+		}
+	}
+	order := []uint8{0, 1, 2}
+	if r.Ordered {
+		order = order[:1]
+	} else if rand.IntN(100) < retriesFirst {
+		order = []uint8{1, 2, 0}
+	}
+	for _, retry := range order {
+		id := r.QueueID
+		if retry != 0 {
+			id = AnyQueue
+		}
+		if err := p.readTopic(retry, id, start); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// byPriority reports whether this pop reads the queues in the order of their priority. The group's
+// priority.factor is the percentage of pops that do.
+func (p *search) byPriority() bool {
+	if p.sub.topicRef.Config().Attributes["message.type"] != "PRIORITY" {
+		return false
+	}
+	factor, err := strconv.Atoi(p.sub.groupRef.Config().Attributes["priority.factor"])
+	return err != nil || rand.IntN(100) < factor
+}
+
+// readTopic reads ready queues; id and start are as for waitList.take.
+func (p *search) readTopic(retry uint8, id message.QueueID, start int) *wire.Error {
+	sub := p.sub
+	var read bitSet
+	for !p.done() {
+		next := sub.waits.take(retry, id, start)
+		if next < 0 {
+			break
+		}
+		if retry != 0 && int32(next) >= sub.readable[retry] {
+			if err := p.openQueues(retry, sub.s.o.Topics.Lookup(sub.names[retry])); err != nil {
+				sub.waits.mark(retry, next)
+				return err
+			}
+		}
+		if int32(next) >= sub.readable[retry] {
+			continue
+		}
+		q := sub.queues[retry][next]
+		// A queue is read once per run, because its entries are not applied yet.
+		var err *wire.Error
+		if read.add(int(next)) {
+			err = p.readQueue(q)
+		}
+		if sub.touch(q); err != nil { // settle marks it again if there is more
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *search) readQueue(q *queue) *wire.Error {
+	sub, r := p.sub, p.r
+	if offset, ok := sub.s.o.Offsets.TakeReset(sub.groupName, sub.names[q.retry], q.id); ok {
+		if err := sub.seek(q, offset, p.now); err != nil {
+			return err
+		}
+	}
+	if err := sub.follow(q, p.now); err != nil || !sub.hasWork(q, p.now) {
+		return err
+	}
+	if len(q.batch()) > 0 {
+		return p.repeat(q, true)
+	}
+	before := len(p.w.entries)
+	c := q.source.Cursor(max(q.next, q.source.Min()), q.source.Max(), p.w.units[:], store.Blocking)
+	if r.Filter == nil || r.Filter.All() {
+		c.Expect(r.Count - len(p.res.Messages))
+	}
+	var err *wire.Error
+	next := c.Offset()
+	for ; !p.done() && c.Next(); next++ {
+		p.work--
+		if u := c.Unit(); !u.Hidden() && (r.Filter == nil || r.Filter.Match(u.Tags)) {
+			var got outcome
+			if got, err = p.take(q, next, *u, 0, true); got == left {
+				break
+			}
+		}
+	}
+	if cause := c.Err(); cause != nil && !errors.Is(cause, store.ErrOutOfRange) {
+		err = readFailed(cause)
+	}
+	p.res.Rest += int64(max(0, q.source.Max()-next))
+	switch added := p.w.entries[before:]; {
+	case len(added) == 0: // skipping is not worth a record: a restart repeats it
+		q.next = max(q.next, next)
+	case added[len(added)-1].offset != next-1:
+		p.w.entries = append(p.w.entries, q.entry(opSkip, next))
+	}
+	p.setAttempt(q, before)
+	return err
+}
+
+// setAttempt gives q the request's attempt id if there are entries from index before on.
+func (p *search) setAttempt(q *queue, before int) {
+	if p.r.Ordered && len(p.w.entries) > before && q.attempt != p.r.AttemptID {
+		e := q.entry(opAttempt, 0)
+		e.attempt = p.r.AttemptID
+		p.w.entries = append(p.w.entries, e)
+	}
+}
+
+// repeat delivers the batch again from its first unacknowledged message, including later ones that
+// were acknowledged. The rest of the batch follows in later pops.
+func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
+	if p.probe {
+		p.found = true
+		return nil
+	}
+	before, batch := len(p.w.entries), q.batch()
+	for ; len(batch) > 0 && !p.done(); batch = batch[1:] {
+		d, got := batch[0], missing
+		repeats := d.repeats
+		if counted && !d.is(flagSuspended) {
+			repeats++
+		}
+		if u, cause := p.sub.unit(d); cause == nil {
+			got, err = p.take(q, d.offset, u, repeats, false)
+		} else if !isMissing(cause) {
+			got, err = left, readFailed(cause)
+		}
+		if got == left {
+			break
+		}
+		if got == missing {
+			p.sub.noteLost(d)
+		}
+		if got != taken {
+			p.w.entries = append(p.w.entries, q.entry(opAck, d.offset))
+		} else if counted {
+			p.sub.s.retried.Add(1)
+		}
+	}
+	if len(p.w.entries) == before {
+		return err
+	}
+	// These go first, so that an acknowledgement among the new entries does not end them.
+	var rest []entry
+	for _, d := range batch {
+		l := d.lease
+		l.due, l.flags = min(l.due, p.now), l.flags&^(flagAcked|flagRenewed)
+		if !counted {
+			l.flags |= flagSuspended
+		}
+		rest = append(rest, d.entry(l))
+	}
+	p.w.entries = slices.Insert(p.w.entries, before, rest...)
+	p.setAttempt(q, before)
+	return err
+}
+
+// outcome is what a pop did with a message.
+type outcome uint8
+
+const (
+	taken   outcome = iota
+	left            // for a later pop
+	skipped         // by the filter, or moved to the dead letter queue
+	missing         // deleted or corrupt
+)
+
+// take reads a message and adds it to the result. fresh is set unless it has a delivery.
+func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeats int32, fresh bool) (outcome, *wire.Error) {
+	r := p.r
+	m, got, err := p.read(q.source, offset, u)
+	if got != taken {
+		return got, err
+	}
+	m.ReconsumeTimes = addCounts(m.View.ReconsumeTimes, repeats)
+	switch {
+	case fresh && !p.sub.selects(r, q.retry, &m.View):
+		p.res.dropLast()
+		return skipped, nil
+	case p.probe:
+		p.found = true
+		return left, nil
+	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, topics.DLQPrefix):
+		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
+		if p.res.dropLast(); err != nil {
+			return left, err
+		}
+		if fresh {
+			p.w.entries = append(p.w.entries, q.entry(opSkip, offset+1))
+		}
+		return skipped, nil
+	}
+	e := q.entry(opDeliver, offset)
+	e.popTime, e.invisible, e.repeats = p.popTime, message.Millis(r.Invisible.Milliseconds()), repeats
+	if e.due = e.popTime + e.invisible; r.Owner != 0 {
+		e.owner, e.due, e.flags = r.Owner, max(e.due, e.popTime+renewMax), flagRenewed
+	}
+	if r.Ordered {
+		e.flags |= flagOrdered
+	}
+	m.Handle = Handle{Retry: q.retry, Ordered: r.Ordered, QueueID: q.id, Offset: offset, PopTime: e.popTime, Invisible: e.invisible}
+	p.w.entries = append(p.w.entries, e)
+	return taken, nil
+}
+
+// selects reports whether a record belongs to the request. Groups a and a_b share the retry topic
+// %RETRY%a_b_c, and must not receive each other's messages.
+func (sub *subscription) selects(r *Request, retry uint8, v *message.View) bool {
+	if retry != 0 {
+		if group, ok := message.GetProperty(v.Properties, message.PropertyOriginGroup); ok && string(group) != sub.group {
+			return false
+		}
+	}
+	return r.Filter == nil || r.Filter.MatchProperties(v.Properties)
+}
+
+// read appends a record to the result, within the limits on its size.
+func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit) (*Message, outcome, *wire.Error) {
+	res := p.res
+	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
+	if p.full = len(res.Messages) > 0 && int64(res.bytes)+size > resultBytesMax; p.full {
+		return nil, left, nil
+	}
+	if p.full = !res.budget.take(copies * size); p.full {
+		p.needs = copies * size
+		return nil, left, nil
+	}
+	if res.buf == nil {
+		res.buf = buffers.Get().(*[]byte)
+	}
+	p.work -= recordUnits + int(size/recordUnitBytes)
+	res.Messages = append(res.Messages, Message{})
+	m, start := &res.Messages[len(res.Messages)-1], len(*res.buf)
+	buf, err := source.ReadRecord(*res.buf, offset, u, &m.View)
+	if err != nil {
+		res.Messages = res.Messages[:len(res.Messages)-1]
+		if res.budget.release(copies * size); isMissing(err) {
+			return nil, missing, nil
+		}
+		return nil, left, readFailed(err)
+	}
+	*res.buf, m.Record = buf, slices.Clip(buf[start:])
+	res.bytes += int(size)
+	res.reserved += copies * size
+	return m, taken, nil
+}
+
+// copies is how many times a record is in memory at most: in the result and in the response.
+const copies = 2
+
+// dropLast undoes a read.
+func (res *Result) dropLast() {
+	last := len(res.Messages) - 1
+	size := len(res.Messages[last].Record)
+	*res.buf, res.Messages[last], res.Messages = (*res.buf)[:len(*res.buf)-size], Message{}, res.Messages[:last]
+	res.bytes -= size
+	res.reserved -= copies * int64(size)
+	res.budget.release(copies * int64(size))
+}
+
+func isMissing(err error) bool {
+	return errors.Is(err, store.ErrOutOfRange) || errors.Is(err, store.ErrNoRecord)
+}
+
+func readFailed(err error) *wire.Error {
+	return wire.NewError(wire.ResponseSystemError, "reading a message failed: "+err.Error())
+}
+
+// Peek fills res with the messages that the group would pop next, without taking them or creating
+// any state (PeekMessageProcessor). Their handles have only a position. Release res afterwards.
+func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *Result) *wire.Error {
+	res.Release()
+	if count < 1 || count > CountMax {
+		return invalid("maxMsgNums must be between 1 and " + strconv.Itoa(CountMax))
+	}
+	if err := s.Check(group, topic, id); err != nil {
+		return err
+	}
+	res.budget = &s.results
+	p := search{r: &Request{Count: count}, res: res, sub: &subscription{s: s}, work: scanUnitsMax}
+	units := make([]store.Unit, CountMax)
+	for retry := range uint8(3) {
+		t := s.o.Topics.Find(RetryTopic(group, topic, retry))
+		if t == nil {
+			continue
+		}
+		for queueID := range message.QueueID(min(t.Config().ReadQueueNums, topics.QueueNumsMax)) {
+			source := s.o.Store.LookupQueue(t.NameBytes(), queueID)
+			if source == nil || retry == 0 && id != AnyQueue && id != queueID {
+				continue
+			}
+			next, _, ok := s.Progress(group, t.Name(), queueID)
+			if !ok {
+				next, _ = s.o.Offsets.Query([]byte(group), t.NameBytes(), queueID)
+			}
+			next = max(next, source.Min())
+			for c := source.Cursor(next, source.Max(), units, store.Blocking); !p.done() && c.Next(); next++ {
+				if p.work--; c.Unit().Hidden() {
+					continue
+				}
+				if m, _, err := p.read(source, next, *c.Unit()); err != nil {
+					res.Release()
+					return err
+				} else if m != nil {
+					m.Handle, m.ReconsumeTimes = Handle{Retry: retry, QueueID: queueID, Offset: next}, m.View.ReconsumeTimes
+				}
+			}
+			res.Rest += int64(max(0, source.Max()-next))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,196 @@
+package pop
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+)
+
+// snapshotName is the file in Options.Dir.
+const snapshotName = "popState.bin"
+
+// trust says whether Recover believes a saved offset that differs from the subscription's. The
+// values are stored.
+type trust uint8
+
+const (
+	trustHigher trust = iota // a lower one is only out of date
+	trustAll                 // the offsets were saved with the snapshot, so another broker has moved it
+	trustNone                // a takeover has lowered the offsets, and they may not be saved yet
+)
+
+// snapshot is the state of all subscriptions, each as of its own position in the POP log.
+type snapshot struct {
+	trust    trust
+	position message.QueueOffset // at or before all others
+	imported importMarks
+	parts    []snapshotPart
+}
+
+// snapshotPart is a record that builds a part of a subscription.
+type snapshotPart struct {
+	position message.QueueOffset
+	record   []byte
+}
+
+// importMarks hold, by "topic queue", how far the queues of Apache RocketMQ's POP were taken over.
+type importMarks map[string]message.QueueOffset
+
+// encode returns version, trust, position, the counted marks, the parts and a CRC-32.
+func (f *snapshot) encode() []byte {
+	b := binary.AppendVarint([]byte{formatVersion, byte(f.trust)}, int64(f.position))
+	b = binary.AppendVarint(b, int64(len(f.imported)))
+	for _, name := range slices.Sorted(maps.Keys(f.imported)) {
+		b = binary.AppendVarint(appendText(b, name), int64(f.imported[name]))
+	}
+	for _, p := range f.parts {
+		b = appendText(binary.AppendVarint(b, int64(p.position)), p.record)
+	}
+	return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+}
+
+// parseSnapshot validates the whole file. The result aliases data.
+func parseSnapshot(data []byte) (*snapshot, error) {
+	end := len(data) - crc32.Size
+	if end < 0 || crc32.ChecksumIEEE(data[:end]) != binary.BigEndian.Uint32(data[end:]) {
+		return nil, errors.New("wrong checksum")
+	}
+	r := reader{rest: data[:end]}
+	r.require(r.byte() == formatVersion)
+	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: importMarks{}}
+	r.require(f.trust <= trustNone && f.position >= 0)
+	for n := r.number(); n > 0 && r.err == nil; n-- {
+		name := string(r.bytes())
+		f.imported[name] = message.QueueOffset(r.number())
+	}
+	var entries []entry
+	for len(r.rest) > 0 {
+		p := snapshotPart{message.QueueOffset(r.number()), r.bytes()}
+		var err error
+		_, entries, err = parseRecord(p.record, entries)
+		r.require(err == nil)
+		f.parts = append(f.parts, p)
+	}
+	return f, r.err
+}
+
+// logEnd returns the queue offset of the next record in the POP log.
+func (s *Service) logEnd() message.QueueOffset {
+	if q := s.o.Store.LookupQueue(logTopic, 0); q != nil {
+		return q.Next()
+	}
+	return 0
+}
+
+// image returns entries that build the subscription.
+func (sub *subscription) image(yield func(entry) bool) {
+	for q := range sub.eachQueue {
+		ok := yield(q.entry(opSeek, q.next))
+		for d := range q.each {
+			ok = ok && yield(d.entry(d.lease))
+		}
+		attempt := q.entry(opAttempt, 0)
+		if attempt.attempt = q.attempt; !ok || q.attempt != "" && !yield(attempt) {
+			return
+		}
+	}
+}
+
+// save writes the snapshot once the log is durable up to the state in it. It requires saveMu.
+func (s *Service) save(t trust) error {
+	s.changed.Store(false)
+	f := snapshot{trust: t, position: s.logEnd(), imported: s.importedNow()}
+	var entries []entry
+	s.each(func(sub *subscription) {
+		position := s.logEnd()
+		flush := func() {
+			f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
+			entries = entries[:0]
+		}
+		for e := range sub.image {
+			if entries = append(entries, e); len(entries) == entriesPerRecord {
+				flush()
+			}
+		}
+		flush()
+	})
+	err := s.sync(s.o.Store.Wrote())
+	if err == nil {
+		err = sysio.AtomicWriteFile(s.o.FS, filepath.Join(s.o.Dir, snapshotName), f.encode(), false)
+	}
+	if err != nil {
+		s.changed.Store(true)
+		return fmt.Errorf("save %s: %w", snapshotName, err)
+	}
+	s.saved, s.imported = true, f.imported
+	return nil
+}
+
+// Persist writes a snapshot if the state has changed, and forgets subscriptions that are long
+// unused. Call it periodically.
+func (s *Service) Persist() error {
+	s.saveMu.Lock()
+	defer s.saveMu.Unlock()
+	if !s.started || s.closed.Load() {
+		return nil
+	}
+	now := now()
+	unused := func(sub *subscription) bool {
+		for q := range sub.eachQueue {
+			if q.live > 0 || q.committed != q.next {
+				return false
+			}
+		}
+		return now-sub.lastPop > forgetAfter && !sub.active(now)
+	}
+	var idle []*subscription
+	s.each(func(sub *subscription) {
+		if now-sub.lastPop > forgetAfter && unused(sub) {
+			idle = append(idle, sub)
+		}
+	})
+	if len(idle) > 0 && s.o.Offsets.Persist() == nil { // the offsets are all that is left of them
+		for _, sub := range idle {
+			sub.visit(func(sub *subscription) {
+				if unused(sub) {
+					sub.drop()
+				}
+			})
+		}
+	}
+	err := s.modes.save()
+	if s.changed.Load() {
+		err = errors.Join(err, s.save(trustHigher))
+	}
+	return err
+}
+
+// Close stops the retries and saves the offsets and the snapshot. Requests must have ended, and the
+// engine must still run.
+func (s *Service) Close() error {
+	s.Shutdown()
+	s.saveMu.Lock()
+	defer s.saveMu.Unlock()
+	if s.closed.Swap(true) {
+		return nil
+	}
+	s.each(func(sub *subscription) {
+		if sub.timer != nil {
+			sub.timer.Stop()
+		}
+	})
+	if !s.started || !s.saved && !s.changed.Load() && maps.Equal(s.imported, s.importedNow()) {
+		return s.modes.save()
+	}
+	if err := s.o.Offsets.Persist(); err != nil {
+		return err
+	}
+	return errors.Join(s.modes.save(), s.save(trustAll))
+}

@@ -1,0 +1,193 @@
+package pop
+
+import (
+	"container/list"
+	"math/bits"
+	"sync"
+
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Arrived notes that q has new messages. Dispatch shards call it after publishing q's maximum. It
+// does not block.
+//
+// hot: one atomic load while POP is unused.
+func (s *Service) Arrived(q *store.Queue) {
+	if s.subCount.Load() == 0 {
+		return
+	}
+	s.mu.RLock()
+	for _, w := range s.watchers[q.Topic()] {
+		w.sub.waits.mark(w.retry, q.ID())
+	}
+	s.mu.RUnlock()
+}
+
+// waitList holds a subscription's ready queues, those in which a pop may find something, and the
+// pops that wait for one. A pop clears a queue's mark before it reads the queue, and marks it again
+// if it leaves something. Each mark wakes one pop, and each pop that ends or waits wakes the next
+// while marks remain.
+type waitList struct {
+	mu      sync.Mutex // leaf
+	ready   [3]bitSet  // by Handle.Retry
+	waiters list.List  // of *waiter, oldest first
+	held    map[message.QueueID]int64
+	closed  bool // the subscription is dropped
+}
+
+// waiter is a held pop.
+type waiter struct {
+	id      message.QueueID
+	ordered bool
+	woken   chan struct{} // has capacity 1
+	element *list.Element // nil unless it is in the list
+}
+
+func (l *waitList) mark(retry uint8, id message.QueueID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ready[retry].add(int(id)) {
+		l.wakeFirst(func(w *waiter) bool {
+			return retry == 0 && (w.id == AnyQueue || w.id == id) || retry != 0 && !w.ordered
+		})
+	}
+}
+
+// take clears the mark of one queue and returns it, or -1. That is the given queue, or with
+// AnyQueue the first from start on, cyclically, or with a negative start the highest.
+func (l *waitList) take(retry uint8, id message.QueueID, start int) message.QueueID {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	set, i := &l.ready[retry], int(id)
+	switch {
+	case set.count == 0 || id != AnyQueue && !set.has(i):
+		return -1
+	case id != AnyQueue:
+	case start < 0:
+		i = set.last()
+	default:
+		i = set.next(start)
+	}
+	set.words[i/64] &^= 1 << (i % 64)
+	set.count--
+	return message.QueueID(i)
+}
+
+func (l *waitList) offers(w *waiter) bool {
+	return w.id == AnyQueue && l.ready[0].count > 0 || w.id != AnyQueue && l.ready[0].has(int(w.id)) ||
+		!w.ordered && l.ready[1].count+l.ready[2].count > 0
+}
+
+func (l *waitList) wakeFirst(wanted func(*waiter) bool) bool {
+	for e := l.waiters.Front(); e != nil; e = e.Next() {
+		if w := e.Value.(*waiter); wanted(w) {
+			l.waiters.Remove(e)
+			w.element = nil
+			w.woken <- struct{}{}
+			return true
+		}
+	}
+	return false
+}
+
+func (l *waitList) passOnLocked() {
+	if l.ready[0].count+l.ready[1].count+l.ready[2].count > 0 {
+		l.wakeFirst(l.offers)
+	}
+}
+
+// passOn wakes a pop for which there is a ready queue.
+func (l *waitList) passOn() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.passOnLocked()
+}
+
+// close wakes all pops, including those that are about to wait.
+func (l *waitList) close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = true
+	for l.wakeFirst(func(*waiter) bool { return true }) {
+	}
+}
+
+// park adds w to the list, or wakes it at once if a queue is ready. Call unpark afterwards.
+func (l *waitList) park(w *waiter) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	count(&l.held, w.id, 1)
+	if l.closed || l.offers(w) {
+		w.woken <- struct{}{}
+		return
+	}
+	l.passOnLocked()
+	w.element = l.waiters.PushBack(w)
+}
+
+func (l *waitList) unpark(w *waiter) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	count(&l.held, w.id, -1)
+	if w.element != nil {
+		l.waiters.Remove(w.element)
+		w.element = nil
+	}
+	select {
+	case <-w.woken:
+	default:
+	}
+}
+
+// count returns the number of pops that wait for id, or with all set for any id.
+func (l *waitList) count(id message.QueueID, all bool) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if all {
+		return l.waiters.Len()
+	}
+	return int(l.held[id])
+}
+
+// bitSet is a set of queue ids.
+type bitSet struct {
+	words []uint64
+	count int
+}
+
+func (b *bitSet) has(i int) bool { return i/64 < len(b.words) && b.words[i/64]&(1<<(i%64)) != 0 }
+
+// add reports whether i is new. It ignores ids that no topic can have.
+func (b *bitSet) add(i int) bool {
+	if i < 0 || i >= 1<<16 || b.has(i) {
+		return false
+	}
+	for i/64 >= len(b.words) {
+		b.words = append(b.words, 0)
+	}
+	b.words[i/64] |= 1 << (i % 64)
+	b.count++
+	return true
+}
+
+// next returns the first element from start on, cyclically. The set is not empty.
+func (b *bitSet) next(start int) int {
+	for at, mask := start/64, ^uint64(0)<<(start%64); ; at, mask = at+1, ^uint64(0) {
+		if at >= len(b.words) {
+			at, mask = 0, ^uint64(0)
+		}
+		if word := b.words[at] & mask; word != 0 {
+			return at*64 + bits.TrailingZeros64(word)
+		}
+	}
+}
+
+// last returns the highest element. The set is not empty.
+func (b *bitSet) last() int {
+	at := len(b.words) - 1
+	for b.words[at] == 0 {
+		at--
+	}
+	return at*64 + bits.Len64(b.words[at]) - 1
+}
