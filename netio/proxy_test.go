@@ -8,6 +8,8 @@ import (
 	"testing"
 )
 
+const proxyV2Signature = "\r\n\r\n\x00\r\nQUIT\n"
+
 const proxyV2IPv4 = "\xc0\x00\x02\x09\xc0\x00\x02\x01\x00\x07\x00\x08"
 
 // proxyHeaders maps a header to the client that it names, "peer" or "closed".
