@@ -1,7 +1,8 @@
 // Package broker assembles a broker from its sub-packages, and starts and stops them in order. It
 // serves no requests itself.
 //
-//	remoting   the Remoting front end, where every request arrives
+//	remoting   the Remoting front end
+//	grpc       the gRPC front end
 //	produce    validates, routes and appends messages
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	pop        hands out messages until they are acknowledged
@@ -28,6 +29,7 @@ import (
 	"peregrine/broker/engine"
 	"peregrine/broker/fetch"
 	"peregrine/broker/groups"
+	"peregrine/broker/grpc"
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/offsets"
@@ -97,6 +99,8 @@ type Broker struct {
 	namesrv      remoting.Nameserver
 	server       *remoting.Server // nil until Start
 	limits       remoting.Limits
+	endpoint     grpc.Endpoint
+	grpc         *grpc.Server // nil until Start, and without an endpoint
 
 	stopTimers chan struct{}
 	timersDone chan struct{}
@@ -256,6 +260,9 @@ func (b *Broker) reconcile() {
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }
 
+// EnableGRPC makes Start serve gRPC on e.
+func (b *Broker) EnableGRPC(e grpc.Endpoint) { b.endpoint = e }
+
 // Start opens the ports and starts the background services. The addresses are host:port; an empty
 // one is not opened.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
@@ -264,7 +271,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
 			Timers: b.timers, Recall: b.produce.Recall,
-			Addr: b.addr, Boot: b.bootTime, Logger: b.logger,
+			Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
 		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits,
@@ -277,6 +284,10 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	if err := server.Start(ctx); err != nil {
 		b.server = nil // Stop must stop only the engine
 		return err
+	}
+	if b.endpoint.Listener != nil {
+		b.grpc = grpc.Start(grpc.Deps{Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce,
+			Pop: b.pops, Transactions: b.transactions, Logger: b.logger}, b.endpoint)
 	}
 	b.delays.Start()
 	b.timers.Start()
@@ -293,7 +304,9 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	b.pops.Shutdown()
 	if b.server != nil {
 		b.produce.Shutdown()
-		if stuck = b.server.Stop(drain); stuck != nil {
+		grpcStuck := make(chan error, 1)
+		go func() { grpcStuck <- b.grpc.Stop(drain) }()
+		if stuck = errors.Join(b.server.Stop(drain), <-grpcStuck); stuck != nil {
 			b.logger.Error("abandoning requests at shutdown", "err", stuck)
 		}
 		b.delays.Stop()

@@ -15,6 +15,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"peregrine/broker/grpc"
 	"peregrine/broker/internal/brokertest"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -57,6 +58,12 @@ func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *t
 // startBrokerWith is startBroker with the Limits and Nameserver of o.
 func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
 	t.Helper()
+	return startBrokerOn(t, fsys, dir, o, grpc.Endpoint{}, settings...)
+}
+
+// startBrokerOn is startBrokerWith with a gRPC endpoint.
+func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e grpc.Endpoint, settings ...string) *testBroker {
+	t.Helper()
 	if _, onHeap := fsys.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
 		settings = append([]string{"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000"}, settings...)
 	}
@@ -89,6 +96,7 @@ func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, setting
 	if o.Nameserver != nil {
 		namesrvAddr = "127.0.0.1:0"
 	}
+	b.EnableGRPC(e)
 	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
 		t.Fatal(err)
 	}

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"peregrine/broker/delay"
+	"peregrine/broker/grpc"
 	"peregrine/broker/remoting"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
@@ -16,6 +17,7 @@ import (
 // Stats is a snapshot for metrics. The fields are not read atomically as a set.
 type Stats struct {
 	remoting.Stats
+	GRPC grpc.Stats
 
 	Sent, SentBytes, SendFailed uint64
 	Held                        int64
@@ -58,7 +60,7 @@ func (b *Broker) Stats() Stats {
 		Flush: stages.Flush, Dispatch: stages.Dispatch, Indexer: stages.Indexer,
 		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
-	s.Transactions = b.transactions.Stats()
+	s.Transactions, s.GRPC = b.transactions.Stats(), b.grpc.Stats()
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}

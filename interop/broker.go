@@ -97,13 +97,14 @@ func (p *Peregrine) NameServer() string { return address(p.ports.nameServer) }
 func (p *Peregrine) Addr() string {
 	return net.JoinHostPort(cmp.Or(p.options.Settings["bindAddress"], loopback), strconv.Itoa(p.ports.broker))
 }
+func (p *Peregrine) GRPCAddr() string { return address(p.ports.grpc) }
 func (p *Peregrine) StoreDir() string { return filepath.Join(p.options.Dir, "store") }
 func (p *Peregrine) logFile() string  { return filepath.Join(p.options.Dir, "peregrine.log") }
 func (p *Peregrine) Logs() string     { return LogTail(p.logFile()) }
 
 func (p *Peregrine) Start() error {
 	settings := map[string]string{"listenPort": fmt.Sprint(p.ports.broker), "bindAddress": loopback, "brokerIP1": loopback,
-		"peregrine.namesrvListen": p.NameServer()}
+		"peregrine.namesrvListen": p.NameServer(), "peregrine.grpcListen": p.GRPCAddr()}
 	maps.Copy(settings, p.options.Settings)
 	arguments := []string{"serve", "--store", p.StoreDir(), "--http", loopback + ":0"}
 	for key, value := range settings {

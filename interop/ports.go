@@ -60,13 +60,16 @@ func portsFree(port int, distances []int) bool {
 func address(port int) string { return net.JoinHostPort(loopback, strconv.Itoa(port)) }
 
 // brokerPorts are the ports of one broker and its name server.
-type brokerPorts struct{ broker, nameServer int }
+type brokerPorts struct{ broker, nameServer, grpc int }
 
 // FreePort returns a free loopback port. It never returns the same port twice.
 func FreePort() (int, error) { return freePorts() }
 
 func newBrokerPorts() (ports brokerPorts, err error) {
 	if ports.broker, err = freePorts(-2, 1); err != nil {
+		return ports, err
+	}
+	if ports.grpc, err = freePorts(); err != nil {
 		return ports, err
 	}
 	ports.nameServer, err = freePorts()

@@ -64,6 +64,10 @@ type KVTable struct {
 	Table map[string]string `json:"table"`
 }
 
+// RuntimeGRPCAddr is the key in the response to GET_BROKER_RUNTIME_INFO under which peregrine
+// reports the host:port of its gRPC port, if that is open.
+const RuntimeGRPCAddr = "peregrineGrpcAddr"
+
 // TopicList is the body of the responses that list topics (body.TopicList).
 type TopicList struct {
 	BrokerAddr string   `json:"brokerAddr,omitempty"`

@@ -2,6 +2,7 @@ package clients
 
 import (
 	"sync/atomic"
+	"time"
 
 	"peregrine/wire"
 )
@@ -24,4 +25,12 @@ type Peer interface {
 	CheckTransaction(h *wire.CheckTransactionStateRequestHeader, record []byte) bool
 	// Close disconnects the client.
 	Close(reason string)
+}
+
+// Callee is a Peer of another protocol that translates the Remoting requests with which
+// administrators call a client.
+type Callee interface {
+	// Call does not wait for the client, and borrows body until it returns. It calls done exactly
+	// once, on any goroutine and possibly before it returns.
+	Call(code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(wire.Reply))
 }

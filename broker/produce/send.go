@@ -16,19 +16,36 @@ func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wi
 		b.s.count.failed.Add(1)
 		return nil, 0, err
 	}
-	b.Commit()
-	b.s.engine.WakeDispatcher()
-	if r.Err != nil {
+	switch err = b.CommitAndWait(); {
+	case r.Err != nil:
 		return nil, 0, r.Err
-	}
-	if r.Wait {
-		if err := b.s.Await(r.End()); errors.Is(err, flush.ErrFlushTimeout) {
-			return r, wire.ResponseFlushDiskTimeout, nil
-		} else if err != nil {
-			return nil, 0, StoreError(err)
-		}
+	case err == errFlushTimeout:
+		return r, err.Code, nil
+	case err != nil:
+		return nil, 0, err
 	}
 	return r, wire.ResponseSuccess, nil
+}
+
+var errFlushTimeout = wire.NewError(wire.ResponseFlushDiskTimeout, "the message is stored, but was not synced within syncFlushTimeout")
+
+// CommitAndWait commits the batch and blocks until its sends may be acknowledged. The error applies
+// to the sends whose Result has none; with FLUSH_DISK_TIMEOUT they are stored but not known to be
+// durable.
+func (b *Batch) CommitAndWait() *wire.Error {
+	b.Commit()
+	b.s.engine.WakeDispatcher()
+	for i := b.Len() - 1; i >= 0; i-- {
+		if r := b.Result(i); r.Err == nil && r.Wait {
+			if err := b.s.Await(r.End()); errors.Is(err, flush.ErrFlushTimeout) {
+				return errFlushTimeout
+			} else if err != nil {
+				return StoreError(err)
+			}
+			break
+		}
+	}
+	return nil
 }
 
 // Prepare is like Add, but creates missing topics, which blocks on the disk.

@@ -49,6 +49,32 @@ func (s *Service) Recover() {
 	}
 }
 
+// Open describes an undecided transaction.
+type Open struct {
+	Topic, Group, ID string // real topic, producer group and transaction id
+	// The offsets of its half message or of a copy, as END_TRANSACTION needs them.
+	PhyOffset   message.PhyOffset
+	QueueOffset message.QueueOffset
+}
+
+// EachOpen calls visit for the undecided transactions, oldest first. Call it after Recover. No
+// transaction can end while it runs.
+func (s *Service) EachOpen(visit func(Open)) {
+	halves := s.store.LookupQueue(halfTopic, 0)
+	if halves == nil {
+		return
+	}
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	eachRecord(halves, s.ledger.floor, func(h *half) {
+		if !s.ledger.isClosed(h.QueueOffset) {
+			text := func(name string) string { return string(h.props.Get(name)) }
+			visit(Open{text(message.PropertyRealTopic), text(message.PropertyProducerGroup), text(message.PropertyUniqKey),
+				h.PhyOffset, h.QueueOffset})
+		}
+	})
+}
+
 // recoverCommits ends the transactions whose message is in q after phy, but whose op message was
 // lost in a crash. The caller holds ledger.mu.
 func (s *Service) recoverCommits(q *store.Queue, phy message.PhyOffset) {

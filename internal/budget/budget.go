@@ -22,6 +22,7 @@ type Memory struct {
 	Metadata   int64 // each of the topic, group, offset, pull position and statistics tables
 	NameServer int64 // routes and broker registrations
 	QueueUnits int64 // the queues' newest units
+	GRPC       int64 // connections, calls, requests and responses of the gRPC port
 }
 
 // Divide returns the budgets of a process that may use total bytes.
@@ -38,6 +39,7 @@ func Divide(total int64) Memory {
 		Metadata:   share(3, 256),
 		NameServer: share(4, 512),
 		QueueUnits: share(4, 256),
+		GRPC:       share(8, 1024),
 	}
 }
 

@@ -107,6 +107,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	s.registerTransactions(r, snap)
 	s.registerRetention(r, snap)
 	s.registerDelays(r, snap)
+	registerGRPC(counter, gauge)
 	registerTimers(r, snap)
 
 	gauge("topics", "topics", func(s *stats) float64 { return float64(s.Topics) })

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -25,7 +26,6 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
 	"peregrine/namesrv/registrar"
-	"peregrine/netio"
 	"peregrine/perf"
 	"peregrine/store"
 )
@@ -108,6 +108,8 @@ type service struct {
 	addr      string         // advertised host:port
 	storeHost netip.AddrPort // addr, resolved
 
+	certificate *tls.Certificate // of the gRPC port; nil if it is self-signed
+
 	store     *store.Store
 	broker    *broker.Broker
 	namesrv   *namesrv.Server // nil without the embedded name server
@@ -129,6 +131,9 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.resolveAddr(); err != nil {
 		return exit.Usage, err
 	}
+	if err := s.loadCertificate(); err != nil {
+		return exit.Usage, err
+	}
 	s.chooseNamesrv()
 	s.warnAboutOtherStore()
 	s.registrar = s.newRegistrar()
@@ -143,7 +148,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	defer closeWeb(web)
 
 	// Report a port conflict now, not after a long recovery.
-	if err := netio.ProbeAddrs(s.listenAddrs()); err != nil {
+	if err := s.probePorts(); err != nil {
 		return exit.Port, err
 	}
 	if err := s.checkDirs(); err != nil {
@@ -333,6 +338,9 @@ func (s *service) listen() (int, error) {
 	if s.namesrv != nil {
 		configs, version := s.broker.Topics()
 		s.namesrv.RegisterEmbedded(s.identity(), configs, version)
+	}
+	if err := s.listenGRPC(); err != nil {
+		return exit.Port, err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()

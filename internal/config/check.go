@@ -87,10 +87,13 @@ func (l *loader) checkAddresses(c *Config) {
 	if !validHost(c.BindAddress) {
 		l.failKey("bindAddress", c, "expected an IP address, for example 0.0.0.0")
 	}
-	for _, key := range []string{"peregrine.http", "peregrine.namesrvListen"} {
+	for _, key := range []string{"peregrine.http", "peregrine.namesrvListen", "peregrine.grpcListen"} {
 		if _, _, ok := splitListen(l.setting(key, c).Value); !ok {
 			l.failKey(key, c, "expected HOST:PORT, PORT or off")
 		}
+	}
+	if host, port, ok := splitListen(c.GRPCAdvertise); c.GRPCAdvertise != "" && (!ok || host == "" || port == 0) {
+		l.failKey("peregrine.grpcAdvertise", c, "expected HOST:PORT")
 	}
 	for _, ip := range [][2]string{{"brokerIP1", c.BrokerIP1}, {"brokerIP2", c.BrokerIP2}} {
 		if ip[1] != "" && !validHost(ip[1]) {
@@ -154,6 +157,10 @@ func (l *loader) checkPorts(c *Config) {
 		c.HTTP, ok = Off, false
 	}
 	claim("HTTP", "peregrine.http", http, ok)
+	if _, set := l.settings["peregrine.grpcListen"]; set { // otherwise it yields to the others when it listens
+		grpc, ok := c.GRPCAddr()
+		claim("gRPC", "peregrine.grpcListen", grpc, ok)
+	}
 }
 
 // splitListen parses "off", "PORT", ":PORT" or "HOST:PORT".

@@ -52,6 +52,10 @@ func (c *Config) NamesrvAddrToListen() (addr string, ok bool) {
 	return listenAddr(c.NamesrvListen, c.BindAddress)
 }
 
+// GRPCAddr returns the gRPC listen address, or false if it is disabled. The host defaults to
+// bindAddress.
+func (c *Config) GRPCAddr() (addr string, ok bool) { return listenAddr(c.GRPCListen, c.BindAddress) }
+
 // HTTPAddr returns the HTTP listen address, or false if it is disabled. The host defaults to
 // loopback, because profiles should not be public.
 func (c *Config) HTTPAddr() (addr string, ok bool) { return listenAddr(c.HTTP, "127.0.0.1") }

@@ -40,6 +40,8 @@ var flagSpecs = [...]flagSpec{
 	{"bind", "", "", "bindAddress", "listen only on this `IP` (default: all addresses)"},
 	{"http", "", "", "peregrine.http", "serve metrics and health on `ADDR`: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
 	{"advertise", "", "", "peregrine.advertise", "tell clients to connect to `HOST[:PORT]` (default: address of the default route)"},
+	{"enable-proxy", "", "", "", "as in mqbroker; gRPC is on unless peregrine.grpcListen=off"},
+	{"proxy-config", "", "proxyConfigPath", "", "read the gRPC settings from this rmq-proxy.json `FILE`; also -pc"},
 }
 
 // ErrHelp is returned by Load for -h and --help.
@@ -85,6 +87,9 @@ func Load(args []string, env func(string) string, readFile func(path string) ([]
 	l.report.File = flags["config"]
 	if l.report.File != "" {
 		l.readFile(l.report.File, readFile)
+	}
+	if path := flags["proxy-config"]; path != "" {
+		l.readProxyFile(path, readFile)
 	}
 	c := l.build()
 	if _, set := l.settings["storePathRootDir"]; !set && l.report.File != "" && env("HOME") != "" {
@@ -136,7 +141,7 @@ func newLoader() *loader {
 // the flags that do not map to a key.
 func (l *loader) readArguments(args []string, env func(string) string) (map[string]string, error) {
 	flags := Flags()
-	if err := flags.Parse(args); err != nil {
+	if err := flags.Parse(proxyArguments(args)); err != nil {
 		if errors.Is(err, pflag.ErrHelp) {
 			return nil, ErrHelp
 		}

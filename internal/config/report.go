@@ -28,6 +28,9 @@ type Origin struct {
 func (o Origin) String() string {
 	switch o.Rank {
 	case FromFile:
+		if o.Line == 0 {
+			return o.Name
+		}
 		return fmt.Sprintf("%s:%d", o.Name, o.Line)
 	case FromEnv, FromNamesrvEnv:
 		return "environment " + o.Name

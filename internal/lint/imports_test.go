@@ -49,14 +49,14 @@ var trees = map[string]tree{
 		"recovery",
 		".",
 	}},
-	"broker": {imports: foundation + "dispatch flush netio store wire", layers: []string{
+	"broker": {imports: foundation + "dispatch flush internal/proxyproto netio store wire wire/client", layers: []string{
 		"names",
 		"attribute engine filter longpoll statefile stats",
 		"clients groups offsets topics",
 		"delay locks transaction",
 		"timer",
 		"fetch pop produce internal/brokertest",
-		"remoting/relay",
+		"grpc remoting/relay",
 		"remoting/processor",
 		"remoting",
 		".",

@@ -59,8 +59,8 @@ type Deps struct {
 	Sender       Sender
 	Retries      *Retries
 	Transactions *transaction.Service
-	// Addr is the host:port advertised to clients.
-	Addr string
+	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
+	Addr, GRPCAddr string
 	// Dispatched is engine.Engine.Dispatched.
 	Dispatched func() message.PhyOffset
 	// WaitDispatched is engine.Engine.WaitDispatched.

@@ -81,8 +81,12 @@ func (t *Table) charge(c *call, sign int) {
 
 // Call sends a request to a client. header is a wire struct or nil; body is borrowed for the call.
 // done is called exactly once, on any goroutine and possibly before Call returns, and must not
-// block. A peer of another protocol yields ErrGone.
+// block. A peer of another protocol yields ErrGone, unless it is a clients.Callee.
 func (t *Table) Call(to clients.Peer, code wire.RequestCode, header any, body []byte, timeout time.Duration, done func(*Response, error)) {
+	if callee, ok := to.(clients.Callee); ok {
+		callee.Call(code, header, body, timeout, func(r wire.Reply) { done(&Response{r.Code, r.Remark, r.Body}, nil) })
+		return
+	}
 	p, ok := to.(peer)
 	if !ok {
 		done(nil, ErrGone)

@@ -1,0 +1,185 @@
+package grpc
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/md5"
+	"encoding/hex"
+	"errors"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"github.com/klauspost/compress/zlib"
+	"github.com/klauspost/compress/zstd"
+	"github.com/pierrec/lz4/v4"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"peregrine/internal/message"
+)
+
+// reserved holds the properties that a client may not send and does not receive as user properties
+// (MessageConst.STRING_HASH_SET).
+var reserved = func() map[string]bool {
+	set := map[string]bool{}
+	for name := range strings.FieldsSeq(`
+		1ST_POP_TIME ARRIVE_TIME BORN_TIMESTAMP BUYER_ID CLUSTER CONSUME_START_TIME CORRECTION_FLAG CORRELATION_ID DELAY
+		DLQ_ORIGIN_MESSAGE_ID DLQ_ORIGIN_TOPIC DUP_INFO EXTEND_UNIQ_INFO INNER_MULTI_QUEUE_OFFSET INSTANCE_ID KEYS MAX_OFFSET
+		MAX_RECONSUME_TIMES MIN_OFFSET MQ2_FLAG MSG_REGION MSG_TYPE ORIGIN_GROUP ORIGIN_MESSAGE_ID PGROUP POP_CK POP_CK_OFFSET
+		PUSH_REPLY_TIME REAL_QID REAL_TOPIC RECONSUME_TIME REPLY_TO_CLIENT RETRY_TOPIC TAGS TIMER_DELAY_LEVEL TIMER_DELAY_MS
+		TIMER_DELAY_SEC TIMER_DELIVER_MS TIMER_DEL_UNIQKEY TIMER_DEQUEUE_MS TIMER_ENQUEUE_MS TIMER_OUT_MS TIMER_ROLL_TIMES TRACE_ON
+		TRANSFER_FLAG TRAN_MSG TRAN_PREPARED_QUEUE_OFFSET TTL UNIQ_KEY WAIT _SYS_MSG_PRIORITY_ __BORNHOST __CRC32# __LITE_TOPIC`) {
+		set[name] = true
+	}
+	return set
+}()
+
+// messageOf converts a record of topic (GrpcConverter.buildMessage). The body may alias v.
+func (s *Server) messageOf(v *message.View, topic *pb.Resource) *pb.Message {
+	system := &pb.SystemProperties{
+		BornTimestamp: timestamp(v.BornTimestamp), StoreTimestamp: timestamp(v.StoreTimestamp), StoreHost: v.StoreHost.String(),
+		QueueId: int32(v.QueueID), QueueOffset: new(int64(v.QueueOffset)), DeliveryAttempt: new(v.ReconsumeTimes + 1),
+	}
+	m := &pb.Message{Topic: topic, SystemProperties: system}
+	var half, delayed bool
+	var deliver, due message.Millis
+	for it := message.Properties(v.Properties); ; {
+		name, value, ok := it.Next()
+		if !ok {
+			break
+		}
+		text := func() string { return validText(string(value)) }
+		switch string(name) {
+		case message.PropertyUniqKey:
+			system.MessageId = text()
+		case message.PropertyTags:
+			system.Tag = new(text())
+		case message.PropertyKeys:
+			system.Keys = strings.FieldsFunc(text(), func(r rune) bool { return r == ' ' })
+		case message.PropertyShardingKey:
+			system.MessageGroup = new(text())
+		case message.PropertyTraceContext:
+			system.TraceContext = new(text())
+		case message.PropertyBornHost:
+			system.BornHost = text()
+		case message.PropertyLiteTopic:
+			system.LiteTopic = new(text())
+		case message.PropertyPriority:
+			if n, ok := message.ParseInt32(value); ok {
+				system.Priority = new(n)
+			}
+		case message.PropertyTransactionPrepared:
+			half = bytes.EqualFold(value, []byte("true"))
+		case message.PropertyDelay, message.PropertyTimerDelaySec, message.PropertyTimerDelayMs:
+			delayed = true
+		case message.PropertyTimerDeliverMs:
+			delayed, deliver = true, parseMillis(value)
+		case message.PropertyTimerOutMs:
+			due = parseMillis(value)
+		}
+		if !reserved[string(name)] {
+			if m.UserProperties == nil {
+				m.UserProperties = map[string]string{}
+			}
+			m.UserProperties[validText(string(name))] = text()
+		}
+	}
+	if system.MessageId == "" {
+		system.MessageId = string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
+	}
+	if system.BornHost == "" {
+		system.BornHost = v.BornHost.AddrPort().Addr().String()
+	}
+	if at := cmp.Or(due, deliver); at != 0 {
+		system.DeliveryTimestamp = timestamp(max(at, deliver))
+	}
+	switch {
+	case half:
+		system.MessageType = pb.MessageType_TRANSACTION
+	case delayed:
+		system.MessageType = pb.MessageType_DELAY
+	case system.MessageGroup != nil:
+		system.MessageType = pb.MessageType_FIFO
+	case system.Priority != nil:
+		system.MessageType = pb.MessageType_PRIORITY
+	case system.LiteTopic != nil:
+		system.MessageType = pb.MessageType_LITE
+	default:
+		system.MessageType = pb.MessageType_NORMAL
+	}
+
+	m.Body, system.BodyEncoding = s.bodyOf(v)
+	// MD5 is the only digest that all SDKs spell alike, and some require one.
+	sum := md5.Sum(m.Body)
+	system.BodyDigest = &pb.Digest{Type: pb.DigestType_MD5, Checksum: strings.ToUpper(hex.EncodeToString(sum[:]))}
+	return m
+}
+
+// copiedMessage is messageOf for a record that is only borrowed.
+func (s *Server) copiedMessage(v *message.View) *pb.Message {
+	m := s.messageOf(v, &pb.Resource{Name: validText(string(v.Topic))})
+	m.Body = bytes.Clone(m.Body)
+	return m
+}
+
+func parseMillis(text []byte) message.Millis {
+	n, _ := strconv.ParseInt(string(text), 10, 64)
+	return message.Millis(n)
+}
+
+// timestamp clamps t to the range of a protobuf timestamp. SDKs throw on others, and a Remoting
+// producer may store any born time.
+func timestamp(t message.Millis) *timestamppb.Timestamp {
+	const endOfYear9999 = 253402300799999
+	return timestamppb.New(time.UnixMilli(int64(min(max(t, 0), endOfYear9999))))
+}
+
+// bodyOf returns the body to deliver. gRPC clients know only gzip, so what a Remoting producer
+// compressed with another codec is decompressed here.
+func (s *Server) bodyOf(v *message.View) ([]byte, pb.Encoding) {
+	switch {
+	case v.SysFlag&message.SysFlagCompressed == 0:
+		return v.Body, pb.Encoding_IDENTITY
+	case bytes.HasPrefix(v.Body, []byte{0x1f, 0x8b}):
+		return v.Body, pb.Encoding_GZIP
+	}
+	s.inflate <- struct{}{}
+	defer func() { <-s.inflate }()
+	body, err := decompress(v.Body, v.SysFlag)
+	if err != nil {
+		s.Logger.Warn("cannot decompress a message; delivering it as stored", "topic", string(v.Topic), "position", v.PhyOffset, "err", err)
+		return v.Body, pb.Encoding_IDENTITY
+	}
+	return body, pb.Encoding_IDENTITY
+}
+
+var errInflatedSize = errors.New("the body decompresses to more than " + strconv.Itoa(inflatedBytesMax) + " bytes")
+
+// decompress inflates a body with the codec that sysFlag names (CompressionType).
+func decompress(body []byte, sysFlag int32) ([]byte, error) {
+	const codecLZ4, codecZstd = 0x100, 0x200
+	var r io.Reader
+	switch source := bytes.NewReader(body); sysFlag & message.SysFlagCompressionMask {
+	case codecLZ4:
+		r = lz4.NewReader(source)
+	case codecZstd:
+		decoder, err := zstd.NewReader(source, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(inflatedBytesMax))
+		if err != nil {
+			return nil, err
+		}
+		defer decoder.Close()
+		r = decoder
+	default:
+		var err error
+		if r, err = zlib.NewReader(source); err != nil {
+			return nil, err
+		}
+	}
+	inflated, err := io.ReadAll(io.LimitReader(r, inflatedBytesMax+1))
+	if len(inflated) > inflatedBytesMax {
+		return nil, errInflatedSize
+	}
+	return inflated, err
+}

@@ -1,0 +1,221 @@
+package grpc
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/protobuf/proto"
+
+	"peregrine/broker/topics"
+	"peregrine/wire"
+)
+
+// route is where the queues of a topic are.
+type route struct {
+	brokers []routeEntry // sorted by name
+	types   []pb.MessageType
+}
+
+type routeEntry struct {
+	wire.QueueData
+	broker *pb.Broker
+}
+
+// findRoute returns a topic's queues on all brokers that serve gRPC.
+//
+// A broker that is alone repeats the endpoints that the client used, which works behind any port
+// mapping. In a cluster those may lead to another broker, so each is listed at its own address.
+func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
+	var r route
+	var config *wire.TopicConfig
+	others := s.cluster.brokers()
+	if topic := s.Topics.Find(name); topic != nil {
+		config = topic.Config()
+		endpoints := used
+		if len(others) > 0 || len(used.GetAddresses()) == 0 {
+			endpoints = endpointsOf(s.endpoint.Addr)
+		} else if len(used.Addresses) > endpointsMax ||
+			slices.ContainsFunc(used.Addresses, func(a *pb.Address) bool { return len(a.Host) > hostBytesMax }) {
+			return r, errorf(pb.Code_ILLEGAL_ACCESS_POINT, "endpoints may have %d addresses with hosts of %d bytes", endpointsMax,
+				hostBytesMax)
+		}
+		r.brokers = append(r.brokers, routeEntry{
+			wire.QueueData{ReadQueueNums: config.ReadQueueNums, WriteQueueNums: config.WriteQueueNums,
+				Perm: config.Perm & int32(s.Config.Get().BrokerPermission)},
+			&pb.Broker{Name: s.brokerName, Endpoints: endpoints},
+		})
+	}
+	if len(others) > 0 {
+		// A partial route would change the queues of message groups, so a failure is reported and
+		// the client keeps its route.
+		queues, err := s.cluster.route(name)
+		if err != nil {
+			return r, err
+		}
+		for _, q := range queues {
+			other, ok := others[q.BrokerName]
+			if !ok {
+				continue
+			}
+			r.brokers = append(r.brokers, routeEntry{q, &pb.Broker{Name: validText(q.BrokerName), Endpoints: endpointsOf(other.grpcAddr)}})
+			if config == nil {
+				config, err = s.cluster.topicConfig(other, name)
+			}
+		}
+		if config == nil && err != nil {
+			return r, err
+		}
+	}
+	if config == nil {
+		return r, s.noTopic(pb.Code_TOPIC_NOT_FOUND, name)
+	}
+	slices.SortFunc(r.brokers, func(a, b routeEntry) int { return strings.Compare(a.broker.Name, b.broker.Name) })
+	r.types = acceptedTypes(config)
+	return r, nil
+}
+
+// endpointsOf converts a host:port.
+func endpointsOf(addr string) *pb.Endpoints {
+	host, text, _ := net.SplitHostPort(addr)
+	port, _ := strconv.ParseUint(text, 10, 16)
+	scheme := pb.AddressScheme_DOMAIN_NAME
+	if ip, err := netip.ParseAddr(host); err == nil && ip.Is4() {
+		scheme = pb.AddressScheme_IPv4
+	} else if err == nil {
+		scheme = pb.AddressScheme_IPv6
+	}
+	return &pb.Endpoints{Scheme: scheme, Addresses: []*pb.Address{{Host: validText(host), Port: int32(port)}}}
+}
+
+// topicType returns a topic's message.type. Retry and dead letter topics hold every type.
+func topicType(config *wire.TopicConfig) string {
+	if strings.HasPrefix(config.TopicName, topics.RetryPrefix) || strings.HasPrefix(config.TopicName, topics.DLQPrefix) {
+		return "MIXED"
+	}
+	return cmp.Or(config.Attributes["message.type"], "NORMAL")
+}
+
+func acceptedTypes(config *wire.TopicConfig) []pb.MessageType {
+	if name := topicType(config); name != "MIXED" {
+		return []pb.MessageType{pb.MessageType(pb.MessageType_value[name])}
+	}
+	return []pb.MessageType{pb.MessageType_NORMAL, pb.MessageType_FIFO, pb.MessageType_DELAY, pb.MessageType_TRANSACTION}
+}
+
+func accepts(config *wire.TopicConfig, kind pb.MessageType) bool {
+	name := topicType(config)
+	return name == "MIXED" || name == kind.String()
+}
+
+// queueNums returns how many queues are readable and writable.
+func (e *routeEntry) queueNums() (read, write int32) {
+	if e.Perm&topics.PermRead != 0 {
+		read = min(max(e.ReadQueueNums, 0), topics.QueueNumsMax)
+	}
+	if e.Perm&topics.PermWrite != 0 {
+		write = min(max(e.WriteQueueNums, 0), topics.QueueNumsMax)
+	}
+	return read, write
+}
+
+// queueList builds the queues of a response, within a limit on its size.
+type queueList struct {
+	topic  *pb.Resource
+	types  []pb.MessageType
+	queues []*pb.MessageQueue
+	left   int // bytes
+}
+
+func (s *Server) newQueueList(topic *pb.Resource, r *route) *queueList {
+	return &queueList{topic: topic, types: r.types, left: int(min(s.conns.bytesMax/4, 2*requestBytesMax))}
+}
+
+// add appends n queues with consecutive ids from first.
+func (l *queueList) add(broker *pb.Broker, first, n int32, permission pb.Permission) {
+	if l.left -= int(n) * (proto.Size(broker) + proto.Size(l.topic) + fieldBytes); l.left < 0 {
+		return
+	}
+	for id := first; id < first+n; id++ {
+		l.queues = append(l.queues,
+			&pb.MessageQueue{Topic: l.topic, Id: id, Permission: permission, Broker: broker, AcceptMessageTypes: l.types})
+	}
+}
+
+func (l *queueList) err() error {
+	if l.left < 0 {
+		return errorf(pb.Code_INTERNAL_SERVER_ERROR, "topic %s has too many queues for one response", l.topic.Name)
+	}
+	return nil
+}
+
+// QueryRoute lists the queues of a topic. As in RouteActivity, those that are only readable or only
+// writable come first.
+func (s *Server) QueryRoute(_ context.Context, r *pb.QueryRouteRequest) (*pb.QueryRouteResponse, error) {
+	topic, err := s.checkTopic(r.Topic)
+	if err != nil {
+		return nil, err
+	}
+	found, err := s.findRoute(topic, r.Endpoints)
+	if err != nil {
+		return nil, err
+	}
+	list := s.newQueueList(r.Topic, &found)
+	for _, e := range found.brokers {
+		read, write := e.queueNums()
+		both := min(read, write)
+		list.add(e.broker, 0, read-both, pb.Permission_READ)
+		list.add(e.broker, 0, write-both, pb.Permission_WRITE)
+		list.add(e.broker, max(read, write)-both, both, pb.Permission_READ_WRITE)
+		if read+write == 0 {
+			list.add(e.broker, 0, min(max(e.ReadQueueNums, e.WriteQueueNums, 1), topics.QueueNumsMax), pb.Permission_NONE)
+		}
+	}
+	return &pb.QueryRouteResponse{Status: statusOK, MessageQueues: list.queues}, list.err()
+}
+
+// QueryAssignment gives every consumer all brokers: one queue with id -1 for each or, in a FIFO
+// group, every readable queue.
+func (s *Server) QueryAssignment(_ context.Context, r *pb.QueryAssignmentRequest) (*pb.QueryAssignmentResponse, error) {
+	topic, group, err := s.checkConsumer(r.Topic, r.Group)
+	if err != nil {
+		return nil, err
+	}
+	found, err := s.findRoute(topic, r.Endpoints)
+	if err != nil {
+		return nil, err
+	}
+	config, err := s.groupConfig(group)
+	if err != nil {
+		return nil, err
+	}
+	list := s.newQueueList(r.Topic, &found)
+	for _, e := range found.brokers {
+		read, write := e.queueNums()
+		permission := pb.Permission_READ
+		if write > 0 {
+			permission = pb.Permission_READ_WRITE
+		}
+		if config.ConsumeMessageOrderly {
+			list.add(e.broker, 0, read, permission)
+		} else {
+			list.add(e.broker, -1, min(read, 1), permission)
+		}
+	}
+	if err := list.err(); err != nil {
+		return nil, err
+	}
+	if len(list.queues) == 0 {
+		return nil, errorf(pb.Code_FORBIDDEN, "topic %s is not readable; check its perm and brokerPermission", topic)
+	}
+	response := &pb.QueryAssignmentResponse{Status: statusOK}
+	for _, q := range list.queues {
+		response.Assignments = append(response.Assignments, &pb.Assignment{MessageQueue: q})
+	}
+	return response, nil
+}

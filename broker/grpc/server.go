@@ -1,0 +1,269 @@
+// Package grpc is the front end for the RocketMQ 5 SDKs: the service apache.rocketmq.v2, which
+// Apache RocketMQ offers through its proxy. It calls produce, pop and transaction in process and
+// responds like the proxy of 5.5.0 in cluster mode.
+//
+//	server.go      start, stop, and what is common to all calls
+//	conn.go        the listener and the memory budget; handshake.go detects PROXY and TLS
+//	meter.go       the memory of requests that are still arriving; codec.go has the rest
+//	session.go     clients by id, and their entries in the client registry
+//	telemetry.go   the exchange of settings; commands.go has the server's requests
+//	route.go       routes and assignments; cluster.go finds the other brokers
+//	send.go        sends and recalls; transaction.go ends transactions
+//	receive.go     receive, acknowledge, change and forward; message.go converts records
+//
+// Every call runs on its own goroutine and may block. A failure travels in the status field of the
+// response; only Telemetry fails as a stream.
+package grpc
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"path"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/reflection"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/filter"
+	"peregrine/broker/groups"
+	"peregrine/broker/pop"
+	"peregrine/broker/produce"
+	"peregrine/broker/topics"
+	"peregrine/broker/transaction"
+	"peregrine/internal/config"
+)
+
+// Deps are the parts of the broker that the front end calls. All are required.
+type Deps struct {
+	Config       *config.Live
+	Topics       *topics.Table
+	Groups       *groups.Table
+	Clients      *clients.Registry
+	Produce      *produce.Service
+	Pop          *pop.Service
+	Transactions *transaction.Service
+	Logger       *slog.Logger
+}
+
+// Endpoint says where and how the front end serves.
+type Endpoint struct {
+	Listener net.Listener // owned by the server
+	// Addr is the host:port under which routes list this broker, unless they repeat the client's.
+	Addr string
+	// Certificate is for TLS. If it is nil, the first handshake generates a self-signed one.
+	Certificate *tls.Certificate
+	// NameServers returns the addresses at which the other brokers can be found. It may be nil.
+	NameServers func() []string
+	// MemoryBytes bounds the memory of all connections, and Connections their number.
+	MemoryBytes int64
+	Connections int
+}
+
+// Server is a running front end.
+type Server struct {
+	pb.UnimplementedMessagingServiceServer
+	Deps
+	endpoint   Endpoint
+	brokerName string
+	rpc        *grpc.Server
+	conns      *connTable
+	sessions   sessionTable
+	cluster    *cluster
+	halves     halfTable
+	filters    *filter.Cache
+	senders    sync.Pool     // of *sender
+	inflate    chan struct{} // one element per body that is being decompressed
+
+	stopping context.Context
+	stop     context.CancelFunc
+	done     sync.WaitGroup
+
+	calls, failed, panics atomic.Uint64
+}
+
+// Start serves e.Listener until Stop. Transactions must have been recovered.
+func Start(d Deps, e Endpoint) *Server {
+	cfg := d.Config.Get()
+	s := &Server{Deps: d, endpoint: e, brokerName: validText(cfg.BrokerName), filters: filter.NewCache(),
+		inflate: make(chan struct{}, min(runtime.GOMAXPROCS(0), 4))}
+	s.stopping, s.stop = context.WithCancel(context.Background())
+	s.conns = newConnTable(e, min(cfg.MaxMessageSize, requestBytesMax), d.Logger)
+	s.sessions = sessionTable{byID: map[string]*session{}, limit: int(s.conns.bytesMax / 16 / sessionBytes)}
+	s.cluster = newCluster(cfg.BrokerName, e.NameServers, d.Logger)
+	s.halves.limit = int(s.conns.bytesMax / 16 / halfEntryBytes)
+	s.senders.New = func() any { return &sender{batch: d.Produce.NewBatch()} }
+	d.Transactions.EachOpen(s.halves.add)
+
+	s.rpc = grpc.NewServer(
+		grpc.Creds(newHandshaker(e.Certificate)), grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.ForceServerCodecV2(codec{}), grpc.StreamInterceptor(s.serveStream), grpc.WaitForHandlers(true),
+		grpc.MaxRecvMsgSize(requestBytesMax), grpc.MaxHeaderListSize(headerBytesMax), grpc.MaxConcurrentStreams(streamsMax),
+		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: pingInterval, Timeout: pingTimeout,
+			MaxConnectionIdle: time.Duration(cfg.ServerChannelMaxIdleTimeSeconds) * time.Second}),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
+	)
+	service := pb.MessagingService_ServiceDesc
+	service.Methods = slices.Clone(service.Methods)
+	for i, m := range service.Methods {
+		service.Methods[i].Handler = s.unary(m)
+	}
+	s.rpc.RegisterService(&service, s)
+	reflection.Register(s.rpc)
+	s.done.Go(func() {
+		if err := s.rpc.Serve(s.conns); err != nil && s.stopping.Err() == nil {
+			s.Logger.Error("the gRPC port has stopped accepting connections", "err", err)
+		}
+	})
+	s.done.Go(s.scanSessions)
+	return s
+}
+
+// Stop ends all polls and streams and lets the other calls finish. It fails if some are still
+// running after drain. s may be nil.
+func (s *Server) Stop(drain time.Duration) error {
+	if s == nil {
+		return nil
+	}
+	s.stop()
+	// grpc-go also waits for handshakes, and for every client to confirm the shutdown.
+	defer time.AfterFunc(min(drain/2, closeDelayMax), s.conns.closeAll).Stop()
+	stopped := make(chan struct{})
+	go func() {
+		s.rpc.GracefulStop()
+		s.done.Wait()
+		s.cluster.close()
+		close(stopped)
+	}()
+	select {
+	case <-stopped:
+		return nil
+	case <-time.After(max(drain, closeDelayMax)):
+		return errors.New("gRPC calls are still running")
+	}
+}
+
+// Stats holds gauges and totals since the start.
+type Stats struct {
+	Connections, Sessions int
+	Bytes                 int64 // memory charged to connections
+	Calls, Failed, Panics uint64
+	Evicted, Refused      uint64 // connections
+}
+
+// Stats returns a snapshot. s may be nil.
+func (s *Server) Stats() Stats {
+	if s == nil {
+		return Stats{}
+	}
+	return Stats{
+		Connections: s.conns.count(), Sessions: len(s.sessions.all()), Bytes: s.conns.bytes.Load(),
+		Calls: s.calls.Load(), Failed: s.failed.Load(), Panics: s.panics.Load(),
+		Evicted: s.conns.evicted.Load(), Refused: s.conns.refused.Load(),
+	}
+}
+
+// unary wraps a generated handler. It charges the call's memory to the connection and turns an
+// error into a response with a status.
+func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
+	isSend := m.MethodName == path.Base(pb.MessagingService_SendMessage_FullMethodName)
+	return func(server any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {
+		in := incoming{conn: connOf(ctx)}
+		defer s.endCall(s.beginCall(in.conn), &err)
+		defer in.release()
+		response, err := m.Handler(server, ctx, func(request any) error {
+			if isSend && !in.acquireSendSlot(ctx) {
+				return status.FromContextError(ctx.Err()).Err()
+			}
+			if err := in.decode(decode, request); err != nil {
+				return err
+			}
+			return checkClientID(ctx)
+		}, nil)
+		if err != nil {
+			if _, failsCall := status.FromError(err); failsCall {
+				return nil, err
+			}
+			s.failed.Add(1)
+			response = failedResponse(m.MethodName, err)
+		}
+		return outgoing{in.conn, response.(proto.Message)}, nil
+	}
+}
+
+// failedResponse returns the response of a unary method that has only a status.
+func failedResponse(method string, err error) proto.Message {
+	name := protoreflect.FullName(pb.MessagingService_ServiceDesc.ServiceName).Append(protoreflect.Name(method))
+	descriptor, _ := protoregistry.GlobalFiles.FindDescriptorByName(name)
+	output, _ := protoregistry.GlobalTypes.FindMessageByName(descriptor.(protoreflect.MethodDescriptor).Output().FullName())
+	response := output.New()
+	response.Set(response.Descriptor().Fields().ByName("status"), protoreflect.ValueOfMessage(statusOf(err).ProtoReflect()))
+	return response.Interface()
+}
+
+// serveStream charges the memory of a streaming call to its connection.
+func (s *Server) serveStream(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
+	charged := &chargedStream{ServerStream: stream, conn: connOf(stream.Context())}
+	defer s.endCall(s.beginCall(charged.conn), &err)
+	defer charged.close()
+	return handler(server, charged)
+}
+
+func (s *Server) beginCall(c *conn) *conn {
+	s.calls.Add(1)
+	c.charge(streamBytes)
+	return c
+}
+
+// endCall must be deferred. A panic fails only its own call.
+func (s *Server) endCall(c *conn, err *error) {
+	c.charge(-streamBytes)
+	if cause := recover(); cause != nil {
+		s.panics.Add(1)
+		s.Logger.Error("panic in a gRPC call", "remote", c.remote, "panic", cause, "stack", string(debug.Stack()))
+		*err = status.Error(codes.Internal, "internal error; see the broker's log")
+	}
+}
+
+// header returns a value of the call's metadata, or "".
+func header(ctx context.Context, key string) string {
+	if values := metadata.ValueFromIncomingContext(ctx, key); len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}
+
+func clientID(ctx context.Context) string { return header(ctx, "x-mq-client-id") }
+
+func checkClientID(ctx context.Context) error {
+	if id := clientID(ctx); id == "" || len(id) > clientIDBytesMax {
+		return errorf(pb.Code_CLIENT_ID_REQUIRED, "metadata x-mq-client-id must have 1 to %d bytes", clientIDBytesMax)
+	}
+	return nil
+}
+
+var errLite = errorf(pb.Code_NOT_IMPLEMENTED, "lite topics are not supported by this version of peregrine")
+
+// SyncLiteSubscription is not supported, because lite topics need light message queues.
+func (s *Server) SyncLiteSubscription(context.Context, *pb.SyncLiteSubscriptionRequest) (*pb.SyncLiteSubscriptionResponse, error) {
+	return nil, errLite
+}
+
+var errStopping = errors.New("the broker is shutting down")

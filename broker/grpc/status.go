@@ -1,0 +1,122 @@
+package grpc
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/broker/groups"
+	"peregrine/broker/names"
+	"peregrine/broker/pop"
+	"peregrine/broker/topics"
+	"peregrine/wire"
+)
+
+// statusOK is shared by all responses and must not be modified.
+var statusOK = &pb.Status{Code: pb.Code_OK, Message: "OK"}
+
+// statusError is a failure that travels in a response's status field, while the call succeeds.
+type statusError struct {
+	code pb.Code
+	text string
+}
+
+func (e *statusError) Error() string { return e.text }
+
+func errorf(code pb.Code, format string, args ...any) error {
+	return &statusError{code, fmt.Sprintf(format, args...)}
+}
+
+// brokerCodes maps the broker's response codes (ResponseBuilder). Others are internal errors.
+var brokerCodes = map[wire.ResponseCode]pb.Code{
+	wire.ResponseSystemBusy:                pb.Code_TOO_MANY_REQUESTS,
+	wire.ResponsePollingFull:               pb.Code_TOO_MANY_REQUESTS,
+	wire.ResponseRequestCodeNotSupported:   pb.Code_NOT_IMPLEMENTED,
+	wire.ResponseFlushDiskTimeout:          pb.Code_MASTER_PERSISTENCE_TIMEOUT,
+	wire.ResponseNoPermission:              pb.Code_FORBIDDEN,
+	wire.ResponseTopicNotExist:             pb.Code_TOPIC_NOT_FOUND,
+	wire.ResponseSubscriptionParseFailed:   pb.Code_ILLEGAL_FILTER_EXPRESSION,
+	wire.ResponseSubscriptionGroupNotExist: pb.Code_CONSUMER_GROUP_NOT_FOUND,
+}
+
+// statusOf converts a *statusError, a *wire.Error or nil.
+func statusOf(err error) *pb.Status {
+	if err == nil {
+		return statusOK
+	}
+	code, text := pb.Code_INTERNAL_SERVER_ERROR, err.Error()
+	if e, ok := errors.AsType[*statusError](err); ok {
+		code = e.code
+	} else if e, ok := errors.AsType[*wire.Error](err); e == pop.ErrStaleHandle {
+		code, text = pb.Code_INVALID_RECEIPT_HANDLE, "receipt_handle: "+e.Remark
+	} else if ok {
+		if text = e.Remark; brokerCodes[e.Code] != 0 {
+			code = brokerCodes[e.Code]
+		}
+	}
+	return &pb.Status{Code: code, Message: validText(text)}
+}
+
+// brokerError converts without turning a nil pointer into a non-nil error.
+func brokerError(e *wire.Error) error {
+	if e == nil {
+		return nil
+	}
+	return e
+}
+
+// validText replaces invalid UTF-8, which stored text may contain and protobuf strings may not.
+func validText(text string) string { return strings.ToValidUTF8(text, "\uFFFD") }
+
+// checkTopic validates the name of a topic that a client uses (GrpcValidator.validateTopic).
+func (s *Server) checkTopic(topic *pb.Resource) (string, error) {
+	name := topic.GetName()
+	if err := topics.CheckName(name); err != nil {
+		return "", errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s", err.Remark)
+	}
+	if len(topic.ResourceNamespace) > hostBytesMax { // it is ignored, but responses repeat it
+		return "", errorf(pb.Code_ILLEGAL_TOPIC, "topic: resource_namespace is longer than %d bytes", hostBytesMax)
+	}
+	if s.Topics.IsSystem(name) {
+		return "", errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s is a system topic", name)
+	}
+	return name, nil
+}
+
+// checkGroup validates the name of a consumer group (GrpcValidator.validateConsumerGroup).
+func checkGroup(group *pb.Resource) (string, error) {
+	name := group.GetName()
+	if err := groups.CheckName(name); err != nil {
+		return "", errorf(pb.Code_ILLEGAL_CONSUMER_GROUP, "group: %s", err.Remark)
+	}
+	if strings.HasPrefix(name, "CID_RMQ_SYS_") {
+		return "", errorf(pb.Code_ILLEGAL_CONSUMER_GROUP, "group: %s is a system group", name)
+	}
+	return name, nil
+}
+
+func (s *Server) checkConsumer(topic, group *pb.Resource) (topicName, groupName string, err error) {
+	if topicName, err = s.checkTopic(topic); err == nil {
+		groupName, err = checkGroup(group)
+	}
+	return topicName, groupName, err
+}
+
+// groupConfig returns the settings of a group that exists or would be created on first use.
+func (s *Server) groupConfig(name string) (*wire.SubscriptionGroupConfig, error) {
+	group := s.Groups.Peek(name)
+	if group == nil {
+		return nil, errorf(pb.Code_CONSUMER_GROUP_NOT_FOUND,
+			"group %s does not exist; create it with: mqadmin updateSubGroup -c %s -g %[1]s",
+			names.Quote(name), s.Config.Get().BrokerClusterName)
+	}
+	return group.Config(), nil
+}
+
+// noTopic explains that a topic is missing. As in Apache RocketMQ, gRPC clients never create one.
+func (s *Server) noTopic(code pb.Code, name string) error {
+	return errorf(code, "topic %s does not exist; create it with: mqadmin updateTopic -c %s -t %[1]s -a +message.type=NORMAL "+
+		"(or FIFO, DELAY, TRANSACTION)", name, s.Config.Get().BrokerClusterName)
+}

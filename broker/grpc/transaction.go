@@ -1,0 +1,118 @@
+package grpc
+
+import (
+	"context"
+	"crypto/sha256"
+	"sync"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
+	"peregrine/broker/names"
+	"peregrine/broker/transaction"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// halfEntryBytes estimates the memory of one entry of a halfTable.
+const halfEntryBytes = 64
+
+// halfTable finds the half message of an open transaction, since EndTransaction carries no offsets.
+// Beyond limit entries it forgets the oldest; the next check of such a transaction adds it again.
+type halfTable struct {
+	limit int
+
+	mu         sync.Mutex // guards the rest; leaf
+	young, old map[halfKey]halfOffsets
+}
+
+type halfKey [16]byte
+
+type halfOffsets struct {
+	phy   message.PhyOffset
+	queue message.QueueOffset
+}
+
+func halfKeyOf(topic, id string) halfKey {
+	sum := sha256.Sum256([]byte(topic + " " + id))
+	return halfKey(sum[:])
+}
+
+// add ignores the transactions of Remoting producers, whose group is not their topic.
+func (t *halfTable) add(h transaction.Open) {
+	if h.Group != h.Topic {
+		return
+	}
+	key := halfKeyOf(h.Topic, h.ID)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.young == nil || len(t.young) >= t.limit/2 {
+		t.young, t.old = map[halfKey]halfOffsets{}, t.young
+	}
+	t.young[key] = halfOffsets{h.PhyOffset, h.QueueOffset}
+}
+
+func (t *halfTable) find(key halfKey) (at halfOffsets, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if at, ok = t.young[key]; !ok {
+		at, ok = t.old[key]
+	}
+	return at, ok
+}
+
+func (t *halfTable) remove(key halfKey) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.young, key)
+	delete(t.old, key)
+}
+
+// EndTransaction commits or rolls back a half message (EndTransactionActivity).
+func (s *Server) EndTransaction(_ context.Context, r *pb.EndTransactionRequest) (*pb.EndTransactionResponse, error) {
+	topic, err := s.checkTopic(r.Topic)
+	if err != nil {
+		return nil, err
+	}
+	if isBlank(r.TransactionId) {
+		return nil, errorf(pb.Code_INVALID_TRANSACTION_ID, "transaction_id is blank")
+	}
+	key := halfKeyOf(topic, r.TransactionId)
+	at, ok := s.halves.find(key)
+	if !ok {
+		return nil, errorf(pb.Code_INTERNAL_SERVER_ERROR, "transaction_id: topic %s has no open transaction %s", topic,
+			names.Quote(r.TransactionId))
+	}
+	h := wire.EndTransactionRequestHeader{ProducerGroup: topic, TranStateTableOffset: int64(at.queue), CommitLogOffset: int64(at.phy),
+		FromTransactionCheck: new(r.Source == pb.TransactionSource_SOURCE_SERVER_CHECK)}
+	switch r.Resolution {
+	case pb.TransactionResolution_COMMIT:
+		h.CommitOrRollback = message.SysFlagTransactionCommit
+	case pb.TransactionResolution_ROLLBACK:
+		h.CommitOrRollback = message.SysFlagTransactionRollback
+	default: // the outcome is not known yet
+		return &pb.EndTransactionResponse{Status: statusOK}, nil
+	}
+	switch reply := s.Transactions.End(&h); {
+	case reply.Code == wire.ResponseIllegalOperation && reply.Remark == "":
+		return nil, errorf(pb.Code_INTERNAL_SERVER_ERROR, "orphaned_transaction_recovery_duration has passed; only a check can end it now")
+	case reply.Code != wire.ResponseSuccess:
+		return nil, wire.NewError(reply.Code, reply.Remark)
+	}
+	s.halves.remove(key)
+	return &pb.EndTransactionResponse{Status: statusOK}, nil
+}
+
+// CheckTransaction implements clients.Peer.
+func (c *session) CheckTransaction(h *wire.CheckTransactionStateRequestHeader, record []byte) bool {
+	var v message.View
+	if h.TransactionID == nil || message.ParseView(record, &v) != nil {
+		return false
+	}
+	id := validText(*h.TransactionID)
+	group, _ := message.GetProperty(v.Properties, message.PropertyProducerGroup)
+	c.server.halves.add(transaction.Open{Topic: string(v.Topic), Group: string(group), ID: id,
+		PhyOffset: message.PhyOffset(h.CommitLogOffset), QueueOffset: message.QueueOffset(h.TranStateTableOffset)})
+	return c.push(&pb.TelemetryCommand{Command: &pb.TelemetryCommand_RecoverOrphanedTransactionCommand{
+		RecoverOrphanedTransactionCommand: &pb.RecoverOrphanedTransactionCommand{Message: c.server.copiedMessage(&v), TransactionId: id},
+	}})
+}

@@ -1,0 +1,70 @@
+//go:build full
+
+package broker
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/keepalive"
+)
+
+// lossyConn drops what the client writes once lost is set.
+type lossyConn struct {
+	net.Conn
+	lost *atomic.Bool
+}
+
+func (c lossyConn) Write(b []byte) (int, error) {
+	if c.lost.Load() {
+		return len(b), nil
+	}
+	return c.Conn.Write(b)
+}
+
+// A slow consumer keeps its message past several renewals, and a vanished one loses it within two
+// minutes. Frequent pings are allowed, with or without a stream.
+func TestGRPCRenewsForLiveClientsOnly(t *testing.T) {
+	t.Parallel()
+	b := startGRPC(t, "serverChannelMaxIdleTimeSeconds=600")
+	b.createTopic("T", "", 1)
+	pings := rpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, PermitWithoutStream: true})
+	var lost atomic.Bool
+	slow, idle, other := b.dial("slow", pings), b.dial("idle", pings), b.dial("other")
+	vanished := b.dial("vanished", rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+		return lossyConn{conn, &lost}, err
+	}))
+	r := receiveOf("T", "G")
+	r.AutoRenew = true
+	stream, _ := slow.settings(subscribing("G", "T", "*"))
+	vanished.settings(subscribing("G", "T", "*"))
+	idle.send(newMessage("T", "slow"))
+	kept := slow.expectIDs(r, "slow#1")
+	idle.send(newMessage("T", "lost"))
+	vanished.expectIDs(r, "lost#1")
+	lost.Store(true)
+
+	began := time.Now()
+	var got []*pb.Message
+	for time.Since(began) < 130*time.Second {
+		_, messages, err := other.poll(other.ctx, r)
+		if got = append(got, messages...); err != nil || len(messages) > 0 && time.Since(began) > 2*time.Minute {
+			t.Fatalf("after %v: %v, %v", time.Since(began), messages, err)
+		}
+	}
+	if len(got) != 1 || got[0].SystemProperties.MessageId != "lost" {
+		t.Fatalf("the other consumer got %s", ids(got))
+	}
+	expect(slow, pb.Code_OK, slow.AckMessage, ackOf("G", kept[0], got[0]))
+	if members := b.clients.ConsumerIDs("G"); len(members) != 1 || members[0] != "slow" || b.pops.Stats().InFlight != 0 ||
+		stream.Context().Err() != nil || idle.conn.GetState() != connectivity.Ready {
+		t.Errorf("members %v, %+v, stream %v, idle connection %v", members, b.pops.Stats(), stream.Context().Err(), idle.conn.GetState())
+	}
+}
