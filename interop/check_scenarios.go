@@ -90,7 +90,7 @@ func checkScenario(scenario string, events []Event, expect Expectation) (found p
 		found.addAll(checkPullAll(sent, got))
 	case "ordered":
 		found.addAll(checkOrdered(sent, got))
-	case "delay":
+	case "delay", "timer":
 		found.addAll(checkDelay(sent, got))
 	case "retry":
 		found.addAll(checkRetry(sent, got))

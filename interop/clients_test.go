@@ -47,7 +47,9 @@ func javaSuite(t *testing.T, version string) {
 				t.Parallel()
 				javaSlots <- struct{}{}
 				defer func() { <-javaSlots }()
-				broker := startBroker(t, s, false)
+				recall := settings{s.name, map[string]string{"recallMessageEnable": "true"}}
+				maps.Copy(recall.values, s.values)
+				broker := startBroker(t, recall, false)
 				c := javaClient(version, classPath, encoding.options...)
 				runScenarios(t, c, broker, nil, scenariosOf(c.name)...)
 			})

@@ -116,7 +116,9 @@ func startBroker(t *testing.T, s settings, exclusive bool) Broker {
 	var broker Broker
 	switch {
 	case bed.apache && !exclusive:
-		bed.once.Do(func() { bed.shared, bed.err = startApache(filepath.Join(bed.dir, "apache"), nil) })
+		bed.once.Do(func() {
+			bed.shared, bed.err = startApache(filepath.Join(bed.dir, "apache"), map[string]string{"recallMessageEnable": "true"})
+		})
 		if bed.err != nil {
 			t.Fatal(bed.err)
 		}

@@ -43,6 +43,7 @@ var scenarioTable = []struct {
 	{"lite", "lite pull: subscribe, commit, assign", bothJava, false},
 	{"seek", "lite pull: seek to start, middle, end, timestamp", bothJava, false},
 	{"delay", "delay levels 1 to 3", withPython, false},
+	{"timer", "timer messages and recall", []string{"java-5.5.0", "java-5.5.0 binary"}, false},
 	{"retry", "retries of failed deliveries", javaAndGo, false},
 	{"dead-letter", "dead-letter queue", javaAndGo, false},
 	{"orderly", "orderly consumption: locks, suspension, handover", javaAndGo, false},

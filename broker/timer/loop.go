@@ -111,14 +111,16 @@ func (s *Service) scan(alarm *time.Timer) {
 			s.wait(alarm, tickInterval, nil)
 		}
 		if k, ok := appendKey(s.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered); ok && !s.stopping() {
-			s.text, s.logPosition = k, v.PhyOffset
+			s.text, s.logPosition, s.deliveredTo = k, v.PhyOffset, v.PhyOffset+1
 			s.add(k, nil)
 		}
 	})
 	if err != nil {
 		s.logger.Warn("scan for delivered timer messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
-	s.scanned = !s.stopping()
+	if s.scanned = !s.stopping(); s.scanned && s.deliveredTo == 0 {
+		s.scanFrom.Store(noOffset)
+	}
 }
 
 // follow copies a batch of records from the timer queue to the memtable, and reports whether it can
@@ -286,6 +288,7 @@ func (s *Service) deliver(k key, v *message.View) error {
 	if k.kind() != kindTimer {
 		return nil
 	}
+	s.dirty = true // even after a failure, a checkpoint must release scanFrom
 	record, ok := delay.Restore(v)
 	if !ok {
 		return delay.ErrNoDestination
@@ -298,10 +301,12 @@ func (s *Service) deliver(k key, v *message.View) error {
 	}
 	record.PreparedTransactionOffset = k.phy()
 	s.batch[0] = store.Message{Record: record}
+	s.scanFrom.CompareAndSwap(noOffset, int64(s.opts.Store.Wrote()))
 	defer s.opts.Store.HoldDeletions()()
 	if err := s.target.Deliver(s.batch[:], k.phy()); err != nil {
 		return err
 	}
+	s.deliveredTo = s.batch[0].PhyOffset + 1
 	s.counters.lateness.Add(s.batch[0].StoreTimestamp - k.due())
 	return nil
 }

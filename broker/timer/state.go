@@ -180,6 +180,12 @@ func (s *Service) written(c *checkpoint, err error) {
 		return
 	}
 	s.hasState, s.obsolete = true, s.obsolete[len(c.obsolete):]
+	if s.scanned && s.deliveredTo <= c.state.LogPosition {
+		s.scanFrom.Store(noOffset)
+	} else {
+		s.scanFrom.Store(int64(c.state.LogPosition))
+		s.dirty = true
+	}
 }
 
 // saveInBackground starts a checkpoint, which is retried until it succeeds or the service stops.

@@ -70,6 +70,7 @@ type Service struct {
 	copied      message.PhyOffset   // see state
 	copiedTime  message.Millis      // store time of the last record that was copied
 	logPosition message.PhyOffset   // see state
+	deliveredTo message.PhyOffset   // all deliveries start before this log offset
 	apache      apacheProgress      // see state
 	startEnd    message.QueueOffset // end of the queue at Recover, with any reserved offsets
 	following   *store.Queue        // the queue to which next and startEnd refer
@@ -96,6 +97,7 @@ type Service struct {
 	next      atomic.Int64 // state.Next
 	savedNext atomic.Int64 // the same, in the state file
 	overdue   atomic.Int64 // due time of the next entry if that has passed, or 0
+	scanFrom  atomic.Int64 // the deliveries that the state file lacks are from here on; or noOffset
 	counters  counters
 
 	mu      sync.Mutex       // guards pending; leaf
@@ -109,7 +111,7 @@ type Service struct {
 	done     sync.WaitGroup
 }
 
-// Open reads the checkpoint and makes retention keep the timer records that it does not cover. It
+// Open reads the checkpoint and makes retention keep the records that it does not cover. It
 // changes nothing on disk.
 func Open(o Options) (*Service, error) {
 	s := &Service{
@@ -124,9 +126,12 @@ func Open(o Options) (*Service, error) {
 		s.closeFiles()
 		return nil, fmt.Errorf("reading the pending timers: %w", err)
 	}
-	o.Store.RetainFrom(s.firstUnsaved)
+	s.scanFrom.Store(int64(s.logPosition))
+	o.Store.RetainFrom(func() message.PhyOffset { return min(s.firstUnsaved(), message.PhyOffset(s.scanFrom.Load())) })
 	return s, nil
 }
+
+const noOffset = math.MaxInt64
 
 // queue returns the timer queue, or nil if there has never been a timer.
 func (s *Service) queue() *store.Queue { return s.opts.Store.LookupQueue(timerTopic, 0) }
@@ -142,7 +147,7 @@ func (s *Service) firstUnsaved() message.PhyOffset {
 			return u.Phy
 		}
 	}
-	return math.MaxInt64
+	return noOffset
 }
 
 // Recover reconciles the checkpoint with the log and with the files of Apache RocketMQ. Dispatch

@@ -22,6 +22,9 @@
 //   - Recovery is idempotent, and succeeds if no fault is injected.
 //   - No mapped write hits an unallocated block, and no descriptor or mapping leaks.
 //
+// TestSeedsWithTimers adds the timer service. A timer whose record survives is delivered, unless
+// its recall survives too. None is early, and none is repeated unless the log is corrupt.
+//
 // A failure prints the seed, the last operations before the crash, and the command to repeat it.
 // Time is virtual, but goroutines interleave freely, so a rare failure may need -count.
 //

@@ -1,6 +1,7 @@
 package crashtest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -73,6 +74,8 @@ type process struct {
 	model  *model
 	store  atomic.Pointer[store.Store] // nil while it is being opened
 	engine *engine.Engine
+	// announcer replaces the model as the receiver of new units, unless it is nil.
+	announcer dispatch.Announcer
 }
 
 // durable returns the offset up to which the log must survive a power cut.
@@ -99,7 +102,7 @@ func (p *process) start(disk *faultfs.FS) error {
 	}
 	p.store.Store(s)
 	p.engine, err = engine.New(s, p.setup.config(), engine.Options{
-		Announcer: p.model,
+		Announcer: cmp.Or[dispatch.Announcer](p.announcer, p.model),
 		Indexer:   dispatch.IndexerOptions{FlushInterval: 3 * time.Millisecond, RetryInterval: time.Millisecond},
 	})
 	if err == nil {

@@ -1,7 +1,7 @@
 // Command soak runs a mixed workload against one broker and checks its delivery guarantees. Run it
 // with `make soak`.
 //
-// Eight producers send plain, delayed and transactional messages to one topic. A concurrent group,
+// Eight producers send plain, delayed, timer and half messages to one topic. A concurrent group,
 // an orderly group and broadcasting members consume it while members join and leave, gracefully or
 // not. Some deliveries fail and are sent back. The broker is killed with SIGKILL and restarted
 // once.

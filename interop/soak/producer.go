@@ -105,6 +105,8 @@ func (p *producer) choose() (k kind, level uint8) {
 		return firstHalf + kind(p.rng.IntN(transactionKinds)), 0
 	case n < halfPercent+delayedPercent:
 		return delayed, uint8(1 + p.rng.IntN(sentLevelMax))
+	case n < halfPercent+delayedPercent+timedPercent:
+		return timed, uint8(1 + p.rng.IntN(sentLevelMax))
 	}
 	return plain, 0
 }
@@ -124,6 +126,8 @@ func (p *producer) send(c *client.Client) error {
 		sysFlag = message.SysFlagTransactionPrepared
 		p.props = message.AppendProperty(p.props, message.PropertyTransactionPrepared, "true")
 		p.props = message.AppendProperty(p.props, message.PropertyProducerGroup, producerGroup)
+	case k == timed:
+		p.props = message.AppendProperty(p.props, message.PropertyTimerDelayMs, strconv.FormatInt(delays[level].Milliseconds(), 10))
 	case level > 0:
 		p.props = message.AppendProperty(p.props, message.PropertyDelay, strconv.Itoa(int(level)))
 	}

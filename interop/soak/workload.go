@@ -26,6 +26,7 @@ type kind uint8
 const (
 	plain            kind = iota
 	delayed               // carries a delay level
+	timed                 // carries the delay of its level as a timer property
 	committed             // transaction, committed immediately
 	rolledBack            // transaction, rolled back immediately
 	openCommitted         // transaction, committed when checked
@@ -33,6 +34,7 @@ const (
 	kindsEnd              // number of kinds
 	firstHalf        = committed
 	delayedPercent   = 5
+	timedPercent     = 5
 	halfPercent      = 2
 	failingPercent   = 1
 	transactionKinds = int(kindsEnd - firstHalf)

@@ -5,6 +5,7 @@ import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.impl.factory.MQClientInstance;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.producer.SendResult;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
@@ -28,6 +29,48 @@ final class DeliveryScenarios {
         }
         session.awaitArrivals(40);
         session.awaitQuiet();
+    }
+
+    /**
+     * Sends the delays of {@link #delay} as timers of all three forms, and recalls further ones.
+     * Reflection lets this compile with 4.9.4, which has no timers.
+     */
+    static void timer(Session session) throws Exception {
+        String topic = session.topic("t");
+        DefaultMQProducer producer = session.producer();
+        session.createTopic(producer, topic, 4);
+        DefaultMQPushConsumer consumer = session.consumer("A", session.group("g"), topic, "*");
+        consumer.start();
+        long[] seconds = {0, 1, 5, 10};
+        for (int i = 0; i < 40; i++) {
+            long delay = seconds[i % 4];
+            Message message = session.message(topic, "level" + i % 4, i, 64 + i);
+            if (i % 3 == 0) {
+                setTime(message, "setDelayTimeSec", delay);
+            } else if (i % 3 == 1) {
+                setTime(message, "setDelayTimeMs", 1000 * delay);
+            } else {
+                // The check counts from the born time, which the client takes a little later.
+                setTime(message, "setDeliverTimeMs", delay == 0 ? 1 : System.currentTimeMillis() + 1000 * delay + 2000);
+            }
+            session.sent(message, producer.send(message), "sync");
+        }
+        for (int i = 40; i < 44; i++) {
+            Message message = session.message(topic, "recalled", i, 64);
+            setTime(message, "setDelayTimeSec", 9);
+            SendResult result = producer.send(message);
+            Object handle = SendResult.class.getMethod("getRecallHandle").invoke(result);
+            Object id = DefaultMQProducer.class.getMethod("recallMessage", String.class, String.class).invoke(producer, topic, handle);
+            if (!result.getMsgId().equals(id)) {
+                throw new IllegalStateException("recalled " + id + " instead of " + result.getMsgId());
+            }
+        }
+        session.awaitArrivals(40);
+        session.awaitQuiet();
+    }
+
+    private static void setTime(Message message, String setter, long value) throws Exception {
+        Message.class.getMethod(setter, long.class).invoke(message, value);
     }
 
     /** Fails the first two deliveries of messages tagged "fails". */

@@ -49,6 +49,7 @@ public final class Main {
         all.put("undecided", TransactionScenarios::undecided);
         all.put("decided", TransactionScenarios::decided);
         all.put("delay", DeliveryScenarios::delay);
+        all.put("timer", DeliveryScenarios::timer);
         all.put("retry", DeliveryScenarios::retry);
         all.put("dead-letter", DeliveryScenarios::deadLetter);
         all.put("orderly", OrderlyScenarios::orderly);

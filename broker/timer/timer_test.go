@@ -1,0 +1,360 @@
+package timer
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// Random sends, recalls, kills and restarts. In virtual time, every timer arrives at its time.
+func TestModel(t *testing.T) {
+	for seed := range testutil.Scale[uint64](3, 30) {
+		scenario(t, func(t *testing.T, b *fixture) {
+			r := rand.New(rand.NewPCG(seed, 1))
+			due, filesMax := map[string]message.Millis{}, 0
+			var handles []Handle
+			for i := range 3000 {
+				switch n := r.IntN(1000); {
+				case n < 2:
+					b.kill()
+				case n < 4:
+					b.restart(func() {})
+				case n < 100:
+					b.sleep(time.Duration(r.IntN(100)) * time.Millisecond)
+					paths, _ := b.runFiles()
+					filesMax = max(filesMax, len(paths))
+				case n < 200 && len(handles) > 0:
+					if h := handles[r.IntN(len(handles))]; h.Time > b.now() {
+						b.put(h.Recall(b.now()))
+						delete(due, h.UniqKey)
+					}
+				default:
+					id, after := fmt.Sprint(i), 1+r.IntN([]int{5, 2000, 60_000}[r.IntN(3)])
+					size := 1 + r.IntN([]int{300, 3 * readBytes}[r.IntN(100)/99])
+					due[id] = b.now() + message.Millis(after)
+					handles = append(handles, b.send("T", id, time.Duration(after)*time.Millisecond, size))
+				}
+			}
+			b.sleep(time.Minute + 2*checkpointInterval)
+			for _, d := range b.delivered() {
+				if want, ok := due[d.id]; !ok || d.at < want || d.at > want+2 || d.queue != 3 {
+					t.Fatalf("seed %d: got %+v; expected: %v, at %d", seed, d, ok, want)
+				}
+				delete(due, d.id)
+			}
+			if paths, _ := b.runFiles(); len(due) > 0 || len(paths) > 0 || filesMax < 2 || filesMax > 3*mergeWidth || b.Stats().Pending > 0 {
+				t.Errorf("seed %d: %d timers are missing; files: at most %d, now %v; %+v", seed, len(due), filesMax, paths, b.Stats())
+			}
+		})
+	}
+}
+
+func TestNoFilesWithoutTimers(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.put(record("T", 1))
+		b.sleep(time.Minute)
+		b.restart(func() {})
+		if _, err := b.disk.Stat(timerDir); err == nil {
+			t.Error("the directory exists")
+		}
+	})
+}
+
+func TestRecallNeedsTopicKeyAndTime(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		a := b.send("T", "a", 1500*time.Millisecond, 1)
+		for _, forged := range []Handle{{"U", "", "a", a.Time}, {"T", "", "aa", a.Time}, {"T", "", "a", a.Time - 1}} {
+			b.put(forged.Recall(b.now()))
+		}
+		b.send("T", "twice", time.Second, 1) // a producer's retry
+		b.put(b.send("T", "twice", time.Second, 1).Recall(b.now()))
+		b.send("T", "same", 2*time.Second, 1)
+		b.send("T", "same", 2*time.Second, 1)
+		b.sleep(2 * time.Second)
+		b.kill()
+		b.sleep(time.Second)
+		b.expect("a same same")
+	})
+}
+
+// While the files cannot be written, the log is kept, and a recall that the follower has not
+// reached still counts.
+func TestFullDisk(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		heal := b.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: timerDir + "/*", Err: syscall.ENOSPC, Short: 10})
+		recalled := b.send("T", "recalled", time.Second, 1)
+		for _, id := range []string{"a", "b", "c", "d"} {
+			b.send("T", id, time.Hour, 10_000)
+		}
+		b.put(recalled.Recall(b.now()))
+		b.expireLog()
+		if b.store.MinPhy() > 0 || b.Stats().Uncopied == 0 || b.log.Count("saving timers failed") == 0 {
+			t.Errorf("the log starts at %d; %+v", b.store.MinPhy(), b.Stats())
+		}
+		heal()
+		b.sleep(2 * checkpointInterval)
+		if b.expireLog(); b.store.MinPhy() == 0 {
+			t.Error("retention has deleted nothing")
+		}
+		b.kill()
+		b.sleep(time.Hour)
+		b.expect("a b c d")
+	})
+}
+
+func TestSpaceIsReturnedWhileOneTimerRemains(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "last", 10*365*24*time.Hour, 1)
+		for i := range 100 {
+			b.send("T", fmt.Sprint(i), time.Minute, 100_000)
+		}
+		b.sleep(30 * time.Second)
+		_, before := b.runFiles()
+		b.sleep(time.Minute)
+		if _, after := b.runFiles(); before < 100*100_000 || after > tierBytes || b.Stats().Pending != 1 {
+			t.Errorf("%d bytes before and %d after; %+v", before, after, b.Stats())
+		}
+	})
+}
+
+func TestDeletedTopicAndShrunkenQueues(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("Deleted", "old", time.Minute, 1)
+		b.sleep(2 * checkpointInterval)
+		must(t, b.store.DeleteTopic("Deleted"))
+		b.send("Deleted", "new", time.Minute, 1)
+		b.sleep(2 * checkpointInterval)
+		b.expireLog()
+		must(t, b.store.DeleteTopic("Other")) // this drops expired tombstones
+		b.restart(func() { b.readQueues.Store(2) })
+		b.sleep(time.Minute)
+		if b.expect("new"); b.store.MinPhy() == 0 || b.delivered()[0].queue != 1 || b.Stats().Undeliverable != 1 {
+			t.Errorf("%+v, %+v", b.delivered(), b.Stats())
+		}
+	})
+}
+
+func TestClockSteps(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "a", time.Hour, 1)
+		b.send("T", "c", time.Hour+time.Minute, 1)
+		b.sleep(time.Second)
+		b.skew.Store(time.Hour.Milliseconds())
+		b.sleep(tickInterval)
+		b.expect("a")
+		b.skew.Store(0)
+		b.send("T", "b", time.Second, 1)
+		b.kill()
+		b.sleep(2 * time.Minute)
+		b.expect("a b")
+		b.skew.Store(time.Hour.Milliseconds())
+		b.sleep(tickInterval)
+		b.expect("a b c")
+	})
+}
+
+func TestDamagedFiles(t *testing.T) {
+	flip := func(at int) func(*fixture) {
+		return func(b *fixture) {
+			paths, _ := b.runFiles()
+			data, err := sysio.ReadFile(b.disk, paths[0])
+			must(b.t, err)
+			data[at] ^= 1
+			must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], data, false))
+		}
+	}
+	removeAll := func(b *fixture, dirs ...string) {
+		for _, dir := range dirs {
+			files, err := b.disk.ReadDir(dir)
+			must(b.t, err)
+			for _, f := range files {
+				must(b.t, b.disk.Remove(dir+"/"+f.Name))
+			}
+		}
+	}
+	for name, c := range map[string]struct {
+		damage       func(*fixture)
+		want, logged string
+	}{
+		"entry header": {flip(10), "a c d", "skipping corrupt timer entries"},
+		"entry record": {flip(200), "a c d", "is corrupt"},
+		"state": {func(b *fixture) { must(b.t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, []byte("{"), false)) },
+			"a b c d", "state file is missing or corrupt"},
+		"all timer files": {func(b *fixture) { removeAll(b, timerDir) }, "a b c d", ""},
+		"log": {func(b *fixture) {
+			removeAll(b, root+"/commitlog", root+"/consumequeue/"+message.TimerTopic+"/0", root+"/consumequeue/T/3")
+			must(b.t, b.disk.Remove(root+"/checkpoint"))
+			must(b.t, b.disk.Remove(root+"/peregrine.state"))
+		}, "a b c d", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			scenario(t, func(t *testing.T, b *fixture) {
+				for i, id := range []string{"a", "b", "c"} {
+					b.send("T", id, time.Duration(1+10*i)*time.Second, 500)
+				}
+				b.sleep(2 * time.Second)
+				b.restart(func() { c.damage(b) })
+				b.send("T", "d", 30*time.Second, 1)
+				b.kill()
+				b.sleep(time.Minute)
+				if b.expect(c.want); c.logged != "" && b.log.Count(c.logged) == 0 || b.Stats().Pending != 0 {
+					t.Errorf("want %q in the log and nothing pending: %+v", c.logged, b.Stats())
+				}
+			})
+		})
+	}
+}
+
+// putApache stores a timer record as Apache RocketMQ writes it.
+func (b *fixture) putApache(topic, id string, slot message.Millis, more string) {
+	r := record(message.TimerTopic, 1)
+	r.QueueID = 0
+	r.Properties = fmt.Appendf(nil, "UNIQ_KEY\x01%s\x02TIMER_OUT_MS\x01%d\x02REAL_TOPIC\x01%s\x02REAL_QID\x010\x02%s", id, slot, topic, more)
+	b.put(r)
+}
+
+func TestTakeOverTwice(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		start := b.now()
+		apacheStopped := func(readTime message.Millis, next message.QueueOffset) func() {
+			return func() {
+				must(t, sysio.AtomicWriteFile(b.disk, b.timercheckPath(), appendTimercheck(nil, readTime, next), false))
+			}
+		}
+		b.Stop()
+		b.putApache("T", "delivered", start-2000, "")
+		b.putApache("T", "overdue", start-1000, "")
+		b.putApache("T", "rolled", start+5000, "")
+		b.putApache("T", "rolled", start+5000, "TIMER_ROLL_TIMES\x011\x02")
+		b.putApache(revivePrefix+"C", "pop", start, "")
+		b.putApache("T", "recalled", start+3000, "")
+		b.putApache("T", "prefixed", start+3000, "")
+		b.putApache("T", "x", start+3000, "TIMER_DEL_UNIQKEY\x01T+prefixed\x02")
+		b.putApache("T", "unread", start-9000, "")
+		b.restart(apacheStopped(start-1000, 8))
+		b.put(Handle{Topic: "T", UniqKey: "recalled", Time: start + 3001}.Recall(start))
+		b.kill()
+		b.sleep(5990 * time.Millisecond)
+		b.expect("unread overdue")
+		b.sleep(time.Second)
+		b.expect("unread overdue rolled")
+
+		b.send("T", "byApache", time.Minute, 1)
+		b.send("T", "byUs", time.Hour, 1)
+		b.sleep(time.Second)
+		b.restart(func() {
+			time.Sleep(2 * time.Minute)
+			apacheStopped(b.now(), 12)()
+		})
+		b.sleep(time.Hour)
+		b.expect("unread overdue rolled byUs")
+	})
+}
+
+func TestHandOver(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "a", time.Second, 1)
+		b.send("T", "b", time.Hour, 1)
+		b.put(b.send("T", "recalled", time.Hour, 1).Recall(b.now()))
+		recalledLater := b.send("T", "recalledLater", time.Hour, 1)
+		b.sleep(2 * checkpointInterval)
+		b.expireLog()
+		must(t, sysio.AtomicWriteFile(b.disk, root+"/timerwheel", []byte("stale"), false))
+		b.Stop()
+		must(t, b.HandOver())
+		check, err := sysio.ReadFile(b.disk, b.timercheckPath())
+		must(t, err)
+		_, stale := b.disk.Stat(root + "/timerwheel")
+		if paths, _ := b.runFiles(); len(paths) > 0 || stale == nil || binary.BigEndian.Uint64(check[16:]) != 5 || b.queue().Next() != 8 {
+			t.Errorf("runs %v, wheel: %v, checkpoint %x, queue end %d", paths, stale, check[:timercheckBytes], b.queue().Next())
+		}
+		b.restart(func() {})
+		b.put(recalledLater.Recall(b.now()))
+		b.sleep(time.Hour)
+		b.expect("a b")
+	})
+}
+
+// Apache RocketMQ 5.5.0 returned this handle.
+func TestApacheHandle(t *testing.T) {
+	const text = "djEgS0ZhciBicm9rZXItYSAyMzY2ODQxNTk5MDAxIDdGMDAwMDAxMDAwMTAwMDAwMDAwMDAwMDAwMDAwNTFD"
+	want := Handle{"KFar", "broker-a", "7F00000100010000000000000000051C", 2366841599001}
+	h, ok := ParseHandle(text)
+	if _, again := AppendHandle(nil, []byte(h.Topic), h.Broker, h.Time, []byte(h.UniqKey)); !ok || h != want || string(again) != text {
+		t.Errorf("%+v, %v, %s", h, ok, again)
+	}
+}
+
+func FuzzHandle(f *testing.F) {
+	_, seed := AppendHandle(nil, []byte("T"), "b", 1001, []byte("a b"))
+	f.Add(string(seed))
+	f.Fuzz(func(t *testing.T, text string) {
+		h, ok := ParseHandle(text)
+		if !ok {
+			return
+		}
+		_, again := AppendHandle(nil, []byte(h.Topic), h.Broker, h.Time, []byte(h.UniqKey))
+		if got, ok := ParseHandle(string(again)); got != h || !ok {
+			t.Errorf("%+v became %+v", h, got)
+		}
+	})
+}
+
+// Whatever precedes a valid entry, the reader ends, and its entries are safe to use.
+func FuzzRun(f *testing.F) {
+	const properties = "UNIQ_KEY\x01k\x02TIMER_OUT_MS\x015\x02REAL_TOPIC\x01T\x02"
+	k, _ := appendKey(nil, []byte(properties), 7, kindTimer)
+	valid := newEntry(k, []byte("record"))
+	f.Add([]byte(valid[:20]))
+	f.Add([]byte(properties))
+	f.Fuzz(func(t *testing.T, garbage []byte) {
+		if k, ok := appendKey(nil, garbage[:min(len(garbage), message.PropertiesBytesMax)], 7, kindTimer); ok {
+			if e := newEntry(k, nil); !e.plausible(e.size()) || !bytes.Equal(e.key(), k) || k.due() <= 0 || len(k.topic()) == 0 {
+				t.Errorf("bad key %q", k)
+			}
+		}
+		data := slices.Concat(garbage, valid)
+		r := reader{src: bytes.NewReader(data), size: int64(len(data)), logger: slog.New(slog.DiscardHandler)}
+		n := 0
+		for ; r.remaining() > 0; n++ {
+			e, err := r.peek()
+			must(t, err)
+			if e == nil {
+				break
+			}
+			_, _ = e.key().topic(), e.key().cancels(k)
+			must(t, r.read(make([]byte, e.recordBytes()), int64(e.headBytes())))
+			r.next()
+		}
+		if n == 0 {
+			t.Error("the valid entry was skipped")
+		}
+	})
+}
+
+func FuzzState(f *testing.F) {
+	f.Add([]byte(`{"runs":{"1":0},"pending":{"T":1},"nextQueueOffset":-5,"copied":9,"logPosition":-1}`))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		scenario(t, func(t *testing.T, b *fixture) {
+			b.send("T", "a", time.Second, 1)
+			b.sleep(time.Millisecond)
+			b.restart(func() { must(t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, data, false)) })
+			b.sleep(2 * time.Second)
+		})
+	})
+}

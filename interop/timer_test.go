@@ -1,0 +1,84 @@
+//go:build full
+
+package interop
+
+import (
+	"fmt"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/wire"
+)
+
+// Timers move between the brokers in both directions. Each is delivered once and not early, by
+// whichever broker runs then, and each broker's recall handles work with the other.
+func TestTimerInterchangeWithApache(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	need(t, "timers", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
+	binary := need(t, "timers", func() (string, error) { return bed.tools.PeregrineBinary(bed.dir) })
+	const topic, turn = "Timers", 40 * time.Second // a turn includes the start of Apache on a busy machine
+	dir, began := t.TempDir(), time.Now()
+	due, handles := map[string]time.Time{}, map[string]string{}
+	var want []string
+
+	// run lets a broker send a pair of timers for its own turn and each later one, and recall one
+	// of each pair that is due in its turn.
+	const turns = 4
+	run := func(n int, b Broker, err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer func() {
+			if err := b.Stop(syscall.SIGTERM); err != nil || t.Failed() {
+				t.Fatalf("turn %d: %v\n%s", n, err, b.Logs())
+			}
+		}()
+		c, err := DialRaw(b.Addr())
+		if err != nil || createTopic(b.Addr(), topic, 1) != nil {
+			t.Fatal("cannot create the topic: ", err)
+		}
+		defer c.Close()
+		for later := n; later < turns; later++ {
+			for _, fate := range []string{"kept", "recalled"} {
+				id := fmt.Sprintf("%d-%d-%s", n, later, fate)
+				due[id] = began.Add(time.Duration(later)*turn + 5*time.Second)
+				cmd, err := c.Send(SendHeader(topic, 0, fmt.Sprintf("TIMER_DELIVER_MS\x01%d\x02UNIQ_KEY\x01%s\x02", due[id].UnixMilli(), id)),
+					[]byte(id))
+				var response wire.SendMessageResponseHeader
+				if err != nil || wire.DecodeHeader(cmd, &response) != nil || response.RecallHandle == nil {
+					t.Fatalf("send %s: %v, %+v", id, err, cmd)
+				}
+				handles[id] = *response.RecallHandle
+			}
+		}
+		for earlier := range n + 1 {
+			want = append(want, fmt.Sprintf("%d-%d-kept", earlier, n))
+			h := wire.RecallMessageRequestHeader{Topic: topic, RecallHandle: handles[fmt.Sprintf("%d-%d-recalled", earlier, n)]}
+			if _, err := callOK(c, wire.RequestRecallMessage, &h, ""); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(time.Until(began.Add(time.Duration(n)*turn + 9*time.Second))) // Apache saves its progress once a second
+		all, err := awaitQueue(b.Addr(), topic, len(want))
+		var got []string
+		for _, m := range all {
+			if got = append(got, m.body); int64(m.StoreTimestamp) < due[m.body].UnixMilli() {
+				t.Errorf("%s came early", m.body)
+			}
+		}
+		if slices.Sort(got); err != nil || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+			t.Errorf("delivered %v, want %v (%v)", got, want, err)
+		}
+	}
+	values := crossSettings(map[string]string{"brokerName": "broker-a", "recallMessageEnable": "true", "peregrine.timerHandOver": "true"})
+	for n := 0; n < turns; n += 2 {
+		p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
+		run(n, p, err)
+		a, err := startApache(dir, values)
+		run(n+1, a, err)
+	}
+}
