@@ -238,21 +238,23 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 // to use. After an error the entry is still there.
 func (s *Service) take(r *run, head entry, use func(key, *message.View) error) error {
 	k := head.key()
-	if !s.last.cancels(k) {
-		if k.kind() != kindDelivered && !s.apache.delivered(k) {
-			var v message.View
-			err := s.readRecord(r, head, &v)
-			if err == nil {
-				err = use(k, &v)
-			}
-			if errors.Is(err, delay.ErrUndeliverable) {
-				s.skipped(k.phy(), err)
-			} else if err != nil {
-				return err
-			}
+	var err error
+	cancelled := s.last.cancels(k)
+	if !cancelled && k.kind() != kindDelivered && !s.apache.delivered(k) {
+		var v message.View
+		if err = s.readRecord(r, head, &v); err == nil {
+			err = use(k, &v)
 		}
+		if errors.Is(err, delay.ErrUndeliverable) {
+			s.skipped(k.phy(), err)
+		} else if err != nil {
+			return err
+		}
+	}
+	switch {
+	case !cancelled && (err == nil || k.kind() == kindRecall): // a corrupt timer must not cancel an intact copy
 		s.last = append(s.last[:0], k...)
-	} else if k.kind() == kindTimer && s.last.kind() == kindRecall {
+	case cancelled && k.kind() == kindTimer && s.last.kind() == kindRecall:
 		s.counters.recalled.Add(1)
 	}
 	if k.kind() == kindTimer {

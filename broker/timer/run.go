@@ -198,7 +198,10 @@ func (s *Service) compact(reclaim bool) {
 	if time.Now().Before(s.mergeAfter) {
 		return
 	}
-	tiers := map[int][]*run{}
+	tiers, width := map[int][]*run{}, mergeWidth
+	if len(s.runs) >= runsMax {
+		width = 2 // there may be no disk space for more
+	}
 	for _, r := range s.runs {
 		if r.file == nil || r.merging {
 			continue
@@ -208,7 +211,7 @@ func (s *Service) compact(reclaim bool) {
 			continue
 		}
 		tier := tierOf(r.remaining())
-		if tiers[tier] = append(tiers[tier], r); len(tiers[tier]) == mergeWidth {
+		if tiers[tier] = append(tiers[tier], r); len(tiers[tier]) == width {
 			s.merge(tiers[tier])
 			delete(tiers, tier)
 		}
@@ -230,21 +233,22 @@ func (s *Service) retire(done func(*run) bool) {
 // merge replaces inputs by one run, in the background. Delivery goes on meanwhile: it takes entries
 // in the order in which the merge writes them, so what it has taken is a prefix of the output.
 func (s *Service) merge(inputs []*run) {
-	id, size, copies := s.newRunID(), int64(0), make([]*run, len(inputs))
+	size := int64(0)
+	for _, r := range inputs {
+		size += r.remaining()
+	}
+	if disk, err := s.opts.FS.DiskUsage(s.dir); err == nil && disk.Usable < 2*size {
+		return // the commit log needs the space more
+	}
+	id, copies := s.newRunID(), make([]*run, len(inputs))
 	for i, r := range inputs {
 		r.merging, r.consumed = true, 0
 		copies[i] = s.newRun(r.id, r.file, r.size)
 		copies[i].at = r.at
-		size += r.remaining()
 	}
 	s.merges++
 	s.background(func() (finish func()) {
-		f, err := s.writeRun(id, func(w io.Writer) error {
-			if disk, err := s.opts.FS.DiskUsage(s.dir); err == nil && disk.Usable < 2*size {
-				return errors.New("too little free disk space") // leave it to the commit log
-			}
-			return s.mergeTo(w, copies)
-		})
+		f, err := s.writeRun(id, func(w io.Writer) error { return s.mergeTo(w, copies) })
 		return func() {
 			s.merges--
 			merged := s.newRun(id, f, 0)

@@ -107,13 +107,13 @@ type checkpoint struct {
 	unsaved  []*run
 	files    []sysio.File // of unsaved, as far as they are written
 	obsolete []uint64
-	first    bool // there is no state file yet
+	first    bool // there has never been a state file
 }
 
 func (s *Service) newCheckpoint() *checkpoint {
 	s.freeze()
 	s.retire((*run).finished)
-	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.obsolete), first: !s.hasState}
+	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.obsolete), first: !s.hasState && !s.stateLost}
 	if s.scanned {
 		s.logPosition = c.wrote
 	}
@@ -141,6 +141,11 @@ func (s *Service) write(c *checkpoint) error {
 		if err := errors.Join(fsys.MkdirAll(s.dir, 0o755), fsys.SyncDir(s.opts.Root)); err != nil {
 			return err
 		}
+		// A run without a state file would be adopted, even if it is torn.
+		if err := s.writeState(state{Runs: map[uint64]int64{}, Pending: map[string]int64{}}); err != nil {
+			return err
+		}
+		c.first = false
 	}
 	for _, r := range c.unsaved[len(c.files):] {
 		f, err := s.writeRun(r.id, func(w io.Writer) error {
@@ -152,12 +157,7 @@ func (s *Service) write(c *checkpoint) error {
 		}
 		c.files = append(c.files, f)
 	}
-	text, err := json.Marshal(c.state)
-	if err != nil {
-		return err
-	}
-	// A backup would be useless: it names runs that are about to be deleted.
-	if err := sysio.AtomicWriteFile(fsys, filepath.Join(s.dir, stateName), text, false); err != nil {
+	if err := s.writeState(c.state); err != nil {
 		return err
 	}
 	s.savedNext.Store(int64(c.state.Next))
@@ -169,17 +169,27 @@ func (s *Service) write(c *checkpoint) error {
 	return nil
 }
 
+func (s *Service) writeState(st state) error {
+	text, err := json.Marshal(st)
+	if err != nil {
+		return err
+	}
+	// A backup would be useless: it names runs that are about to be deleted.
+	return sysio.AtomicWriteFile(s.opts.FS, filepath.Join(s.dir, stateName), text, false)
+}
+
 // written applies the result of write.
 func (s *Service) written(c *checkpoint, err error) {
 	for i, f := range c.files {
 		r := c.unsaved[i]
 		r.src, r.file, r.data = f, f, nil
 	}
+	s.hasState = !c.first
 	if err != nil {
 		s.dirty = true
 		return
 	}
-	s.hasState, s.obsolete = true, s.obsolete[len(c.obsolete):]
+	s.obsolete = s.obsolete[len(c.obsolete):]
 	if s.scanned && s.deliveredTo <= c.state.LogPosition {
 		s.scanFrom.Store(noOffset)
 	} else {

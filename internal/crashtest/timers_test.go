@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -166,6 +167,7 @@ func (l *timerSimulation) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	} else if err != nil {
 		return nil, err
 	}
+	l.history = append(l.history, fmt.Sprintf("started at %d, corrupt: %v", l.p.store.Load().Recovery().End, l.p.store.Load().Recovery().Corrupt))
 	l.crasher.phase.Store(int32(working))
 	l.work(t)
 	t.end()
@@ -174,7 +176,9 @@ func (l *timerSimulation) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 		next = l.crasher.finish()
 	}
 	l.crasher.phase.Store(int32(stopping))
-	l.stop(l.r.IntN(4) == 0)
+	handOver := l.r.IntN(4) == 0
+	l.history = append(l.history, fmt.Sprint("hand over: ", handOver))
+	l.stop(handOver)
 	_ = l.p.close()
 	if next == nil {
 		next = l.crasher.finish()
@@ -248,7 +252,7 @@ func (l *timerSimulation) check() error {
 		count := func(kind string) int { return counts[timerEvent{id: id, kind: kind}] }
 		switch delivered := count("delivery"); {
 		case delivered == 0 && count("timer") > 0 && count("recall") == 0:
-			return fmt.Errorf("timer %s is lost", id)
+			return fmt.Errorf("timer %s is lost: %v", id, slices.DeleteFunc(l.events, func(e timerEvent) bool { return e.id != id }))
 		case delivered > 0 && count("recall") > 0:
 			return fmt.Errorf("timer %s was recalled, but delivered", id)
 		case delivered > 1 && !l.repeats:
@@ -273,7 +277,7 @@ func TestSeedsWithTimers(t *testing.T) {
 			l := &timerSimulation{r: base.r, setup: base.setup, due: map[string]message.Millis{}}
 			l.setup.clockSteps, l.setup.index = false, 0
 			if err := l.run(); err != nil {
-				failure = fmt.Errorf("%w\n%s\nhistory: %q", err, l.setup, l.history)
+				failure = fmt.Errorf("%w\n%s\nhistory:\n  %s", err, l.setup, strings.Join(l.history, "\n  "))
 			}
 		})
 		if failure != nil {
