@@ -46,8 +46,8 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 			for _, fate := range []string{"kept", "recalled"} {
 				id := fmt.Sprintf("%d-%d-%s", n, later, fate)
 				due[id] = began.Add(time.Duration(later)*turn + 5*time.Second)
-				cmd, err := c.Send(SendHeader(topic, 0, fmt.Sprintf("TIMER_DELIVER_MS\x01%d\x02UNIQ_KEY\x01%s\x02", due[id].UnixMilli(), id)),
-					[]byte(id))
+				properties := fmt.Sprintf("TIMER_DELIVER_MS\x01%d\x02UNIQ_KEY\x01%s\x02", due[id].UnixMilli(), id)
+				cmd, err := c.Send(SendHeader(topic, 0, properties), []byte(id))
 				var response wire.SendMessageResponseHeader
 				if err != nil || wire.DecodeHeader(cmd, &response) != nil || response.RecallHandle == nil {
 					t.Fatalf("send %s: %v, %+v", id, err, cmd)
@@ -78,6 +78,11 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 	for n := 0; n < turns; n += 2 {
 		p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
 		run(n, p, err)
+		for _, mode := range []string{"--verify", "--repair"} {
+			if out, err := command(dir, binary, "dump", mode, "--store", p.StoreDir()).CombinedOutput(); err != nil {
+				t.Fatalf("dump %s: %v\n%s", mode, err, out)
+			}
+		}
 		a, err := startApache(dir, values)
 		run(n+1, a, err)
 	}

@@ -57,7 +57,8 @@ func TestModel(t *testing.T) {
 				}
 				delete(due, d.id)
 			}
-			if paths, _ := b.runFiles(); len(due) > 0 || len(paths) > 0 || filesMax < 2 || filesMax > 3*mergeWidth || b.Stats().Pending > 0 {
+			paths, _ := b.runFiles()
+			if len(due) > 0 || len(paths) > 0 || filesMax < 2 || filesMax > 3*mergeWidth || b.Stats().Pending > 0 {
 				t.Errorf("seed %d: %d timers are missing; files: at most %d, now %v; %+v", seed, len(due), filesMax, paths, b.Stats())
 			}
 		})
@@ -224,7 +225,8 @@ func TestDamagedFiles(t *testing.T) {
 func (b *fixture) putApache(topic, id string, slot message.Millis, more string) {
 	r := record(message.TimerTopic, 1)
 	r.QueueID = 0
-	r.Properties = fmt.Appendf(nil, "UNIQ_KEY\x01%s\x02TIMER_OUT_MS\x01%d\x02REAL_TOPIC\x01%s\x02REAL_QID\x010\x02%s", id, slot, topic, more)
+	r.Properties = fmt.Appendf(nil, "UNIQ_KEY\x01%s\x02TIMER_OUT_MS\x01%d\x02REAL_TOPIC\x01%s\x02REAL_QID\x010\x02%s",
+		id, slot, topic, more)
 	b.put(r)
 }
 

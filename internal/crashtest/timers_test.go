@@ -167,7 +167,8 @@ func (l *timerSimulation) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	l.history = append(l.history, fmt.Sprintf("started at %d, corrupt: %v", l.p.store.Load().Recovery().End, l.p.store.Load().Recovery().Corrupt))
+	report := l.p.store.Load().Recovery()
+	l.history = append(l.history, fmt.Sprintf("started at %d, corrupt: %v", report.End, report.Corrupt))
 	l.crasher.phase.Store(int32(working))
 	l.work(t)
 	t.end()
