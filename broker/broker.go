@@ -231,7 +231,6 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.pops.Recover(); err != nil {
 		return fmt.Errorf("recovering the POP state: %w", err)
 	}
-	b.warnUnsupported()
 	return b.timers.Recover()
 }
 
@@ -271,7 +270,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
 			Timers: b.timers, Recall: b.produce.Recall,
-			Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
+			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
 		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits,

@@ -260,7 +260,9 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 	}
 	fast := dial(t, b.server.Addrs()[1].String(), wire.EncodingJSON)
 	for code := range served {
-		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage
+		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage ||
+			code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||
+			code == wire.RequestPollingInfo
 		if cmd := fast.call(code, nil, nil); pops != (wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported) {
 			t.Errorf("code %d on the VIP port: response %d", code, cmd.Code)
 		}

@@ -59,10 +59,12 @@ var bodySamples = map[wire.RequestCode]string{
 	wire.RequestLockBatchMQ:                          lockSample,
 	wire.RequestUnlockBatchMQ:                        lockSample,
 
-	wire.RequestCheckClientConfig:   `{"clientId":"C","group":"G","subscriptionData":` + subscriptionSample + `}`,
-	wire.RequestQueryAssignment:     `{"topic":"T","consumerGroup":"G#","clientId":"C","strategyName":"AVG","messageModel":"CLUSTERING"}`,
-	wire.RequestLiteSubscriptionCtl: `{"subscriptionSet":[<{"action":"PARTIAL_ADD","clientId":"C","group":"G#","topic":"T"}>]}`,
-	wire.RequestQueryDataVersion:    `{"counter":1}`,
+	wire.RequestCheckClientConfig:     `{"clientId":"C","group":"G","subscriptionData":` + subscriptionSample + `}`,
+	wire.RequestQueryAssignment:       `{"topic":"T","consumerGroup":"G#","clientId":"C","strategyName":"AVG","messageModel":"CLUSTERING"}`,
+	wire.RequestLiteSubscriptionCtl:   `{"subscriptionSet":[<{"action":"PARTIAL_ADD","clientId":"C","group":"G#","topic":"T"}>]}`,
+	wire.RequestSetMessageRequestMode: `{"topic":"T","consumerGroup":"G#","mode":"POP","popShareQueueNum":1}`,
+	wire.RequestBatchAckMessage:       `{"acks":[<{"c":"G#","t":"T","r":"0","so":1#,"q":0,"rq":0,"pt":1,"it":1,"b":"////"}>]}`,
+	wire.RequestQueryDataVersion:      `{"counter":1}`,
 	wire.RequestRegisterBroker: `{"filterServerList":[<"f#">],"topicConfigSerializeWrapper":{"dataVersion":{"counter":1#},` +
 		`"topicConfigTable":{<"T#":` + topicSample + `>}}}`,
 	wire.RequestRegisterTopicInNamesrv: `{"queueDatas":[<{"brokerName":"test#","readQueueNums":4}>]}`,
@@ -135,8 +137,8 @@ func sampleHeader(row wire.SupportedCode) (map[string]string, map[string]reflect
 		value := "0"
 		for _, rule := range [][2]string{
 			{"topic", "T#"}, {"group", "G#"}, {"client", "C#"}, {"key", "k#"}, {"brokername", "test#"}, {"addr", "192.0.2.1:1#"},
-			{"defaulttopic", "TBW102"}, {"filtertype", "SINGLE_TAG"}, {"expressiontype", "TAG"}, {"attributes", ""}, {"properties", ""},
-			{"rollback", "8"},
+			{"defaulttopic", "TBW102"}, {"filtertype", "SINGLE_TAG"}, {"attributes", ""}, {"properties", ""},
+			{"rollback", "8"}, {"exp", "*"}, {"exptype", "TAG"}, {"expressiontype", "TAG"}, {"extrainfo", "0 1 1 0 0 test 0 0"},
 			{"topiclist", ""}, {"num", "4"}, {"count", "4"}, {"seq", "0"}, {"perm", "6"}, {"sysflag", "0"}, {"endtime", "9999999999999"},
 		} {
 			if strings.Contains(strings.ToLower(name), rule[0]) {
@@ -317,6 +319,9 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 		}
 		other.mustSend(sendHeader("Other", 0, ""), []byte("x"))
 		sent++
+		if strings.HasPrefix(what, "pollTime=") {
+			other.mustSend(sendHeader("T", 0, ""), []byte("x")) // ends the wait
+		}
 		if other.call(wire.RequestGetTopicConfig, &wire.TopicRequestHeader{Topic: "Other"}, nil).Code != 0 ||
 			router.call(wire.RequestGetRouteInfoByTopic, &wire.TopicRequestHeader{Topic: "Other"}, nil).Code != 0 {
 			t.Errorf("%s: another client was rejected", what)

@@ -43,7 +43,11 @@ func (b *Broker) GroupStats() GroupStats {
 			if offset >= q.Max() {
 				return
 			}
-			lag += int64(q.Max() - offset)
+			unconsumed := int64(q.Max() - offset)
+			if next, inFlight, ok := b.pops.Progress(pair.Group, pair.Topic, id); ok { // acknowledged out of order
+				unconsumed = min(unconsumed, int64(q.Max()-next)+int64(inFlight))
+			}
+			lag += unconsumed
 			if time.Now().After(deadline) {
 				all = false
 			} else if stored, _ := q.StoreTimeAt(offset); stored >= 0 && (oldest < 0 || stored < oldest) {

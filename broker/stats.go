@@ -3,6 +3,7 @@ package broker
 import (
 	"peregrine/broker/delay"
 	"peregrine/broker/grpc"
+	"peregrine/broker/pop"
 	"peregrine/broker/remoting"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
@@ -41,6 +42,7 @@ type Stats struct {
 
 	Delays       delay.Stats
 	Timers       timer.Stats
+	Pops         pop.Stats
 	Transactions transaction.Stats
 	DeadLetters  uint64
 
@@ -65,6 +67,7 @@ func (b *Broker) Stats() Stats {
 		s.Index = x.Stats()
 	}
 	s.Delays, s.Timers = b.delays.Stats(), b.timers.Stats()
+	s.Pops = b.pops.Stats()
 	produced := b.produce.Stats()
 	s.Sent, s.SentBytes = produced.Sent, produced.SentBytes
 	s.SendFailed, s.DeadLetters = produced.Failed+s.SendsRejected, produced.DeadLetters+s.SentBackDead

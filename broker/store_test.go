@@ -4,22 +4,10 @@ import (
 	"syscall"
 	"testing"
 
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
-
-func TestPendingPopsAreReported(t *testing.T) {
-	root := testutil.Unpack(t, "testdata/timer-pop-5.5.0.tar.gz", t.TempDir())
-	b := startBroker(t, sysio.OS{}, root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
-		"maxIndexNum=1000")
-	for _, want := range []string{`POP is not supported" reviveRecords=5`} {
-		if b.lines.Count(want) != 1 {
-			t.Errorf("the log lacks %s", want)
-		}
-	}
-}
 
 // An index that lacks disk space does not make the shutdown unclean, and the next start completes
 // it.

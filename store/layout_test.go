@@ -52,6 +52,8 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 			[]string{"RocksDB"}},
 		"rocksdb in place": {func(r string, _ *base.Settings) error { return put(r+"/consumequeue/MANIFEST-000004", 10) },
 			[]string{"RocksDB"}},
+		"pops in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/kvStore/000004.log", 10) },
+			[]string{"popConsumerKVServiceEnable", "move this directory away"}},
 		"batch queues": {func(r string, _ *base.Settings) error {
 			return put(r+"/batchconsumequeue/B/0/00000000000000000000", 46)
 		}, []string{"BatchCQ"}},
@@ -358,14 +360,12 @@ func TestRocksDirsWithoutData(t *testing.T) {
 		t.Errorf("%v", s.Recovery().Warnings)
 	}
 	closeTest(t, s, true)
-	for _, name := range []string{"rocksdbstore", "kvStore"} {
-		if err := put(filepath.Join(root, name, "000004.log"), 100); err != nil {
-			t.Fatal(err)
-		}
+	if err := put(filepath.Join(root, "rocksdbstore", "000004.log"), 100); err != nil {
+		t.Fatal(err)
 	}
 	s = openTest(t, sysio.OS{}, set)
 	defer s.Close(false)
-	if w := strings.Join(s.Recovery().Warnings, "\n"); !strings.Contains(w, "rocksdbstore") || !strings.Contains(w, "kvStore") {
+	if w := strings.Join(s.Recovery().Warnings, "\n"); !strings.Contains(w, "rocksdbstore") {
 		t.Errorf("warnings: %s", w)
 	}
 }

@@ -109,6 +109,14 @@ func (t *Positions) Query(group, topic []byte, id message.QueueID) (offset messa
 	return max(offset, 0), ok && offset >= 0
 }
 
+// Of returns a copy of a group's offsets for a topic.
+func (t *Positions) Of(group, topic string) map[message.QueueID]message.QueueOffset {
+	if p := t.find([]byte(group), []byte(topic)); p != nil {
+		return p.snapshot()
+	}
+	return nil
+}
+
 func (p *pair) snapshot() map[message.QueueID]message.QueueOffset {
 	p.mu.Lock()
 	defer p.mu.Unlock()

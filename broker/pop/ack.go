@@ -166,9 +166,7 @@ func (s *Service) Release(owner clients.ConnID) {
 				}
 			}
 			if sub.commit(entries...) != nil { // a restart also ends the renewal
-				for i := range entries {
-					sub.apply(&entries[i])
-				}
+				sub.applyAll(entries)
 				sub.settle()
 			}
 		})

@@ -89,6 +89,5 @@ func (s *Service) Prune() (changed bool) {
 			}
 		}
 	})
-	s.modes.prune(func(group, topic string) bool { return s.o.Topics.Find(topic) == nil || s.o.Groups.Find(group) == nil })
 	return changed
 }

@@ -31,6 +31,7 @@ func (m Mode) bytes() int64 { return int64(modeBytes + 2*(len(m.ConsumerGroup)+l
 type Modes struct {
 	file     *statefile.File
 	bytesMax int64
+	deleted  func(subKey) bool
 
 	mu         sync.Mutex
 	modes      map[subKey]Mode
@@ -45,6 +46,7 @@ type modesLayout struct {
 func openModes(o Options) (*Modes, error) {
 	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger), bytesMax: o.BytesMax / 4,
 		modes: map[subKey]Mode{}}
+	m.deleted = func(key subKey) bool { return o.Topics.Find(key.topic) == nil || o.Groups.Find(key.group) == nil }
 	_, err := m.file.Load(func(data []byte) error {
 		var l modesLayout
 		data, err := statefile.Standard(data)
@@ -77,6 +79,9 @@ func (m *Modes) Set(mode Mode) *wire.Error {
 	m.mu.Lock()
 	if _, known := m.modes[key]; !known {
 		if m.bytes+mode.bytes() > m.bytesMax {
+			m.prune()
+		}
+		if m.bytes+mode.bytes() > m.bytesMax {
 			m.mu.Unlock()
 			return wire.NewError(wire.ResponseSystemError, "the table of request modes is full; delete unused groups or topics")
 		}
@@ -91,17 +96,15 @@ func (m *Modes) Set(mode Mode) *wire.Error {
 	return nil
 }
 
-// prune removes modes. The next snapshot saves the file.
-func (m *Modes) prune(deleted func(group, topic string) bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+// prune removes the modes of deleted groups and topics. As in Apache RocketMQ, they otherwise apply
+// again after a re-creation. It requires mu.
+func (m *Modes) prune() {
 	maps.DeleteFunc(m.modes, func(key subKey, mode Mode) bool {
-		if !deleted(key.group, key.topic) {
-			return false
+		deleted := m.deleted(key)
+		if deleted {
+			m.bytes -= mode.bytes()
 		}
-		m.bytes -= mode.bytes()
-		m.generation++
-		return true
+		return deleted
 	})
 }
 

@@ -57,6 +57,9 @@ type Request struct {
 	Owner clients.ConnID
 	// Client, if not 0, limits one connection's share of the held pops. The default is Owner.
 	Client clients.ConnID
+	// Turn, if not nil, is a semaphore for the pops of one connection. A pop takes messages only
+	// after sending to it. If it has taken some, the caller receives from it once they are written.
+	Turn chan struct{}
 }
 
 // Handle identifies one delivery of a message.

@@ -112,6 +112,22 @@ func TestOneMessageWakesOnePop(t *testing.T) {
 	})
 }
 
+// A connection that is not writable gets nothing, and does not keep a message from others.
+func TestPopWaitsForItsTurn(t *testing.T) {
+	run(t, func(f *fixture) {
+		turn := make(chan struct{}, 1)
+		inTurn := func(r *Request) { r.Turn, r.Count = turn, 1 }
+		first, second, other := f.hold(inTurn), f.hold(inTurn), f.hold(atMost(1))
+		for _, body := range []string{"a", "b", "c"} {
+			f.put(0, body)
+			f.sleep(0)
+		}
+		f.equal("pops", []string{ended(first), ended(second), ended(other)}, "[a waiting b]")
+		<-turn
+		f.equal("in its turn", ended(second), "c")
+	})
+}
+
 func TestEndedPopTakesNothing(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a")

@@ -40,8 +40,7 @@ func (s *Service) Recover() error {
 	}
 	s.each((*subscription).settle)
 	if imported || f.trust == trustNone {
-		s.closeReviveQueues()
-		if err := s.o.Offsets.Persist(); err != nil {
+		if err := s.finishTakeOver(); err != nil {
 			return err
 		}
 		if err := s.save(trustHigher); err != nil {
@@ -82,9 +81,7 @@ func (s *Service) load() (*snapshot, error) {
 func (s *Service) applyAll(key subKey, entries []entry) {
 	sub := s.lock(key, true)
 	defer sub.mu.Unlock()
-	for i := range entries {
-		sub.apply(&entries[i])
-	}
+	sub.applyAll(entries)
 }
 
 // replay applies the snapshot and the records after it. It stops where the log has a gap, because a

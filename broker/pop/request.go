@@ -46,10 +46,10 @@ func (s *Service) Pop(ctx context.Context, r *Request, res *Result) *wire.Error 
 }
 
 // Notify waits like Pop, but only reports whether there is a message. It ignores r's Count,
-// Invisible, AttemptsMax and Owner.
+// Invisible, FromMin, AttemptsMax, Owner and Turn.
 func (s *Service) Notify(ctx context.Context, r *Request) (found bool, err *wire.Error) {
 	probe := *r
-	probe.Count, probe.AttemptsMax, probe.Owner = 1, 0, 0
+	probe.Count, probe.FromMin, probe.AttemptsMax, probe.Owner, probe.Turn = 1, true, 0, 0, nil
 	p := search{r: &probe, res: new(Result), probe: true}
 	err = s.poll(ctx, &p)
 	return p.found, err
@@ -72,7 +72,19 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 		}
 	}()
 	for {
-		if err := s.attempt(ctx, p); err != nil || p.found || r.Wait <= 0 || s.ended(ctx) {
+		if p.hasTurn = p.hasTurn || r.Turn == nil; !p.hasTurn {
+			select {
+			case r.Turn <- struct{}{}:
+				p.hasTurn = true
+			default:
+			}
+		}
+		err := s.attempt(ctx, p)
+		if p.needsTurn = !p.hasTurn; p.hasTurn && r.Turn != nil && !p.found {
+			<-r.Turn
+			p.hasTurn = false
+		}
+		if err != nil || p.found || r.Wait <= 0 || s.ended(ctx) {
 			return err
 		}
 		if w == nil {
@@ -114,15 +126,18 @@ func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
 func (s *Service) searchLocked(ctx context.Context, p *search, sub *subscription, g *groups.Group, t *topics.Topic) (bool, *wire.Error) {
 	defer sub.mu.Unlock()
 	if sub.topicRef == nil {
-		sub.groupRef, sub.topicRef = g, t
+		sub.groupRef, sub.topicRef, sub.provisional = g, t, true
 		sub.settle()
 	}
 	if sub.orphaned() {
 		sub.drop()
 		return false, nil
 	}
-	if p.sub = sub; s.ended(ctx) {
+	if p.sub = sub; s.ended(ctx) || !p.hasTurn {
 		return true, nil
+	}
+	if sub.provisional && !p.probe {
+		sub.confirm()
 	}
 	return true, p.run()
 }
@@ -130,14 +145,23 @@ func (s *Service) searchLocked(ctx context.Context, p *search, sub *subscription
 // wait blocks until the search should be repeated, and returns false if the request has ended.
 func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan time.Time) bool {
 	var woken <-chan struct{} = w.woken
-	if p.needs > 0 {
+	var turn chan<- struct{}
+	switch {
+	case p.needsTurn:
+		turn = p.r.Turn
+		p.sub.waits.passOn()
+	case p.needs > 0:
 		woken = s.results.room(p.needs)
-	} else {
+		p.sub.waits.passOn()
+	default:
 		p.sub.waits.park(w)
 		defer p.sub.waits.unpark(w)
 	}
 	select {
 	case <-woken:
+		return true
+	case turn <- struct{}{}:
+		p.hasTurn = true
 		return true
 	case <-timeout:
 	case <-ctx.Done():

@@ -89,9 +89,7 @@ func (sub *subscription) retryDue(now message.Millis) (failure *wire.Error) {
 	}
 	if err := sub.commit(entries...); err != nil {
 		// The copies are stored. Keeping the deliveries would copy them again every second.
-		for i := range entries {
-			sub.apply(&entries[i])
-		}
+		sub.applyAll(entries)
 		failure = err
 	}
 	return failure
@@ -111,10 +109,20 @@ func (sub *subscription) retryTopic() (*topics.Topic, *wire.Error) {
 	if sub.s.config.Load().EnableRetryTopicV2 {
 		name = sub.names[2]
 	}
-	if t := sub.s.o.Topics.Lookup(name); t != nil && t.Config().ReadQueueNums > 0 {
-		return t, nil
+	t := sub.s.o.Topics.Lookup(name)
+	if t == nil || t.Config().ReadQueueNums == 0 {
+		var rejection *wire.Error
+		if t, rejection = sub.s.o.Topics.CreatePopRetryTopic(string(name)); rejection != nil {
+			return nil, rejection
+		}
 	}
-	return sub.s.o.Topics.CreatePopRetryTopic(string(name))
+	if t != sub.savedRetryTopic { // if a crash lost the topic, no pop would read its messages
+		if err := sub.s.o.Topics.Save(); err != nil {
+			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
+		}
+		sub.savedRetryTopic = t
+	}
+	return t, nil
 }
 
 // retryOf returns the copy of an expired message for the retry topic

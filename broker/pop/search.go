@@ -24,6 +24,8 @@ type search struct {
 	found bool
 	needs int64 // bytes that the result budget did not have
 
+	hasTurn, needsTurn bool // see Request.Turn
+
 	w       *scratch
 	now     message.Millis
 	popTime message.Millis
@@ -84,7 +86,7 @@ func (p *search) count() {
 // queues that have become readable.
 func (p *search) open() *wire.Error {
 	sub := p.sub
-	if !sub.active(p.now) {
+	if !sub.active(p.now) || sub.lastPop == 0 {
 		for retry := uint8(1); retry <= 2; retry++ { // they may hold messages that were not announced
 			if err := p.openQueues(retry, sub.s.o.Topics.Lookup(sub.names[retry])); err != nil {
 				return err

@@ -109,6 +109,9 @@ func (s *Service) save(t trust) error {
 	f := snapshot{trust: t, position: s.logEnd(), imported: s.importedNow()}
 	var entries []entry
 	s.each(func(sub *subscription) {
+		if sub.provisional {
+			return
+		}
 		position := s.logEnd()
 		flush := func() {
 			f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
@@ -144,7 +147,7 @@ func (s *Service) Persist() error {
 	now := now()
 	unused := func(sub *subscription) bool {
 		for q := range sub.eachQueue {
-			if q.live > 0 || q.committed != q.next {
+			if q.live > 0 || q.committed != q.next && !sub.provisional {
 				return false
 			}
 		}

@@ -28,18 +28,23 @@ type subscription struct {
 
 	mu sync.Mutex // guards the fields below
 
-	dropped  bool
-	groupRef *groups.Group // with topicRef, detects deletion and re-creation
-	topicRef *topics.Topic
-	queues   [3][]*queue // by Handle.Retry and id; an element may be nil
-	readable [3]int32    // how many of them are open for pops
-	timeouts timeouts
-	timer    *time.Timer
-	timerDue message.Millis // 0 if the timer is not set
-	owned    map[clients.ConnID]int64
-	attempts map[string]int64 // number of queues by attempt id
-	lastPop  message.Millis
-	stampMin message.Millis // earliest pop time that repeats no handle
+	dropped bool
+	// provisional is set until the first pop. A notification does not say where a new group starts,
+	// so its positions are neither logged nor committed.
+	provisional bool
+	groupRef    *groups.Group // with topicRef, detects deletion and re-creation
+	topicRef    *topics.Topic
+	queues      [3][]*queue // by Handle.Retry and id; an element may be nil
+	readable    [3]int32    // how many of them are open for pops
+	timeouts    timeouts
+	timer       *time.Timer
+	timerDue    message.Millis // 0 if the timer is not set
+	owned       map[clients.ConnID]int64
+	attempts    map[string]int64 // number of queues by attempt id
+	lastPop     message.Millis
+	stampMin    message.Millis // earliest pop time that repeats no handle
+
+	savedRetryTopic *topics.Topic // known to be in topics.json
 
 	// Work that apply leaves to settle.
 	touched []*queue
@@ -134,6 +139,10 @@ var scratches = sync.Pool{New: func() any { return new(scratch) }}
 // commit logs entries and then applies them. After an error, a prefix of them may be in effect.
 func (sub *subscription) commit(entries ...entry) *wire.Error {
 	defer sub.settle()
+	if sub.provisional {
+		sub.applyAll(entries)
+		return nil
+	}
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
 	for part := range slices.Chunk(entries, entriesPerRecord) {
@@ -143,11 +152,23 @@ func (sub *subscription) commit(entries ...entry) *wire.Error {
 		if err := sub.s.append(w.record[:]); err != nil {
 			return err
 		}
-		for i := range part {
-			sub.apply(&part[i])
-		}
+		sub.applyAll(part)
 	}
 	return nil
+}
+
+func (sub *subscription) applyAll(entries []entry) {
+	for i := range entries {
+		sub.apply(&entries[i])
+	}
+}
+
+// confirm ends the provisional state and forgets its positions.
+func (sub *subscription) confirm() {
+	for range sub.eachQueue {
+		sub.grown -= queueBytes
+	}
+	sub.provisional, sub.queues, sub.readable, sub.lastPop = false, [3][]*queue{}, [3]int32{}, 0
 }
 
 // append stores records, each of which reports its own error, and returns the first error.
@@ -335,7 +356,8 @@ func (sub *subscription) settle() {
 		if q.attempt != "" && len(q.batch()) == 0 {
 			sub.setAttempt(q, "")
 		}
-		if first := q.first(); first != q.committed && s.o.Offsets.Commit(sub.groupName, sub.names[q.retry], q.id, first) {
+		if first := q.first(); first != q.committed && !sub.provisional &&
+			s.o.Offsets.Commit(sub.groupName, sub.names[q.retry], q.id, first) {
 			q.committed = first
 		}
 		if sub.hasWork(q, now) {

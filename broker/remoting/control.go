@@ -114,12 +114,14 @@ func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte) (re
 		response = sendFrame(s.sendReply(w, cmd, from, &host, respondLater), from.oneway)
 	default:
 		process := s.processors[code]
-		if process == nil || code == wire.RequestPopLiteMessage && q.role == roleFast {
+		if process == nil || q.role == roleFast && isPop(code) {
 			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
 				Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
 			break
 		}
 		reply = process(&processor.Request{Cmd: cmd, Conn: q.conn, Peer: s.relay.Peer(q.ref), Remote: q.source, Claimed: q.remote,
+			Context: q.ctx, Turn: q.turn,
+			EndTurn: func() { s.net.Post(int(q.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: q.ref, Held: q.turn}) },
 			Later: func() func(wire.Reply) {
 				end := respondLater()
 				return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
@@ -129,6 +131,12 @@ func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte) (re
 		}
 	}
 	return response, false
+}
+
+// isPop reports whether code reads or awaits messages, which the VIP port does not.
+func isPop(code wire.RequestCode) bool {
+	return code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||
+		code == wire.RequestPollingInfo || code == wire.RequestPopLiteMessage
 }
 
 // sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.

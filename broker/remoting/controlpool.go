@@ -3,6 +3,7 @@ package remoting
 import (
 	"bytes"
 	"container/list"
+	"context"
 	"net/netip"
 	"sync"
 	"time"
@@ -33,13 +34,19 @@ type controlJob struct {
 	opaque int32
 }
 
+// popTurn lets one held pop of a connection respond at a time, and only while the client reads.
+type popTurn chan struct{}
+
 // controlQueue holds the requests of one connection.
 type controlQueue struct {
 	// Immutable.
 	ref            netio.ConnRef
 	conn           clients.ConnID
 	role           role
-	remote, source netip.AddrPort // as in netio.Conn
+	remote, source netip.AddrPort  // as in netio.Conn
+	ctx            context.Context // ends when the connection closes
+	cancel         context.CancelFunc
+	turn           popTurn
 
 	// Guarded by controlPool.mu.
 	jobs    []controlJob
@@ -102,6 +109,8 @@ func (p *controlPool) submit(ls *loopState, c *netio.Conn, cmd *wire.Command, fr
 	s, state := p.server, c.State.(*connState)
 	if state.control == nil {
 		state.control = &controlQueue{ref: c.Ref, conn: state.id, role: s.roles[c.Listener], remote: c.Remote, source: c.Source}
+		state.control.turn = make(popTurn, 1)
+		state.control.ctx, state.control.cancel = context.WithCancel(context.Background())
 	}
 	q := state.control
 	job := controlJob{cost: controlJobBytes + decodedPerByte*int64(len(frame)), since: time.Now(), lane: q.role.lane(),
@@ -215,9 +224,15 @@ func (p *controlPool) schedule(q *controlQueue) {
 	p.lanes[q.readyIn].wake.Signal()
 }
 
-// resume lets the workers continue with c if its client reads. Otherwise MailDrained follows.
+// resume lets the workers and held pops continue with c if its client reads. Otherwise
+// MailDrained follows.
 func (p *controlPool) resume(c *netio.Conn) {
-	if state := c.State.(*connState); state.controlPaused && !c.IsBackedUp() {
+	state := c.State.(*connState)
+	if state.popsPaused && !c.IsBackedUp() {
+		state.popsPaused = false
+		<-state.control.turn // it is full, so this does not block
+	}
+	if state.controlPaused && !c.IsBackedUp() {
 		state.controlPaused = false
 		p.update(state.control, func() { state.control.posted = 0 })
 	}
@@ -226,6 +241,7 @@ func (p *controlPool) resume(c *netio.Conn) {
 // connClosed queues the close event. q is nil if the workers have never seen the connection.
 func (p *controlPool) connClosed(q *controlQueue) {
 	if q != nil {
+		q.cancel()
 		p.update(q, func() { q.closed = true })
 	}
 }

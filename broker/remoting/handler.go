@@ -119,6 +119,11 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 				c.State.(*connState).controlPaused = true
 				h.control.resume(c)
 			}
+		case popTurn:
+			if c := l.Conn(m.Ref); c != nil {
+				c.State.(*connState).popsPaused = true
+				h.control.resume(c)
+			}
 		case *closeRequest:
 			if c := l.Conn(m.Ref); c != nil {
 				c.CloseAfterIteration(held.reason)

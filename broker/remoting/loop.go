@@ -52,6 +52,7 @@ type connState struct {
 
 	control       *controlQueue // nil until the first request for a worker
 	controlPaused bool          // the workers wait for controlPool.resume
+	popsPaused    bool          // and so do held pops
 }
 
 // Kinds of events that loops count.

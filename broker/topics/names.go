@@ -30,7 +30,7 @@ const (
 	LightQueuePrefix  = "%LMQ%" // light message queues, which are not topics
 	systemPrefix      = "rmq_sys_"
 	replySuffix       = "_REPLY_TOPIC"
-	revivePrefix      = "rmq_sys_REVIVE_LOG_"
+	RevivePrefix      = "rmq_sys_REVIVE_LOG_"
 	syncMemberPrefix  = "rmq_sys_SYNC_BROKER_MEMBER_"
 	scheduleQueueNums = 18 // constant, however many levels are configured
 )
@@ -51,7 +51,7 @@ func SendForbidden(name string) bool {
 		TimerTopic:
 		return true
 	}
-	return name == PopLogTopic || strings.HasPrefix(name, revivePrefix)
+	return name == PopLogTopic || strings.HasPrefix(name, RevivePrefix)
 }
 
 // CheckName validates a topic name (TopicValidator.validateTopic). The error is INVALID_PARAMETER

@@ -235,7 +235,7 @@ func (t *Table) addSystemTopics() {
 	add(true, ScheduleTopic, scheduleQueueNums, readWrite)
 	add(s.Trace, s.TraceTopic, 1, readWrite)
 	add(true, s.Cluster+replySuffix, 1, readWrite)
-	add(true, revivePrefix+s.Cluster, s.ReviveQueueNums, readWrite)
+	add(true, RevivePrefix+s.Cluster, s.ReviveQueueNums, readWrite)
 	add(true, syncMemberPrefix+s.Broker, 1, PermInherit)
 	add(true, HalfTopic, 1, readWrite)
 	add(true, OpHalfTopic, 1, readWrite)

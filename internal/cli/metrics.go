@@ -109,6 +109,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	s.registerDelays(r, snap)
 	registerGRPC(counter, gauge)
 	registerTimers(r, snap)
+	registerPops(r, snap)
 
 	gauge("topics", "topics", func(s *stats) float64 { return float64(s.Topics) })
 	gauge("groups", "subscription groups", func(s *stats) float64 { return float64(s.Groups) })

@@ -67,8 +67,8 @@ type BrokerConfig struct {
 
 	AllowRecallWhenBrokerNotWriteable bool `key:"allowRecallWhenBrokerNotWriteable" default:"true" reload:"yes" doc:"recall also works while brokerPermission forbids writes"`
 
-	DefaultMessageRequestMode          string `key:"defaultMessageRequestMode" default:"PULL" values:"PULL|POP" reload:"yes" pending:"POP" doc:"mode of consumers that let the broker assign queues"`
-	DefaultPopShareQueueNum            int    `key:"defaultPopShareQueueNum" default:"-1" range:"-1..2147483647" reload:"yes" pending:"POP" doc:"other members whose queues one pops; 0 or less = all"`
+	DefaultMessageRequestMode          string `key:"defaultMessageRequestMode" default:"PULL" values:"PULL|POP" reload:"yes" doc:"mode of consumers that let the broker assign queues"`
+	DefaultPopShareQueueNum            int    `key:"defaultPopShareQueueNum" default:"-1" range:"-1..2147483647" reload:"yes" doc:"other members whose queues one pops; 0 or less = all"`
 	EnableRetryTopicV2                 bool   `key:"enableRetryTopicV2" default:"false" reload:"yes" doc:"name new POP retry topics %RETRY%group+topic instead of %RETRY%group_topic"`
 	PopFromRetryProbability            int    `key:"popFromRetryProbability" default:"20" unit:"%" range:"0..100" reload:"yes" doc:"share of pops that read retries first"`
 	PopFromRetryProbabilityForPriority int    `key:"popFromRetryProbabilityForPriority" default:"0" unit:"%" range:"0..100" reload:"yes" doc:"the same for priority topics"`

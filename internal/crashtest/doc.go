@@ -22,6 +22,9 @@
 //   - Recovery is idempotent, and succeeds if no fault is injected.
 //   - No mapped write hits an unallocated block, and no descriptor or mapping leaks.
 //
+// TestSeedsWithPops adds the POP service. No unacknowledged message is lost, none returns early or
+// after its ack unless a power cut took that record, and ordered pops keep the order.
+//
 // TestSeedsWithTimers adds the timer service. A timer whose record survives is delivered, unless
 // its recall survives too. None is early, and none is repeated unless the log is corrupt.
 //

@@ -14,6 +14,8 @@
 // kill. Only a transaction whose end was lost in the kill may be stored twice. Finally, the
 // broker's goroutines and memory must return to near their baseline.
 //
+// A second topic is popped by a plain and an ordered group; see pop.go.
+//
 // A failure prints the violations and the seed, which reproduces the workload but not the
 // interleaving.
 package main
@@ -239,6 +241,10 @@ func (w *harness) load(ctx context.Context, o options, broker *interop.Peregrine
 	sending, stopSending := context.WithCancel(ctx)
 	defer stopSending()
 	w.pace.set(o.rate)
+	pops, err := w.startPops(ctx, sending, &clients)
+	if err != nil {
+		return err
+	}
 	start := time.Now()
 	for i := range producerCount {
 		p := &producer{w: w, number: i, rng: w.rng(200 + i)}
@@ -268,11 +274,12 @@ func (w *harness) load(ctx context.Context, o options, broker *interop.Peregrine
 		if err := aborted(ctx, broker); err != nil {
 			return err
 		}
-		if count, _ := w.checker.missing(); count == 0 || time.Now().After(deadline) {
+		if count, _ := w.checker.missing(); count+pops.missing() == 0 || time.Now().After(deadline) {
 			break
 		}
 	}
 	sleep(ctx, quietTail)
+	pops.report()
 	fmt.Printf("%4.0f s: stopping clients\n", time.Since(start).Seconds())
 	return aborted(ctx, broker)
 }

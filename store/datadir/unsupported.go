@@ -38,8 +38,9 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 				"keys are reindexed " +
 				"from the log; pending timers and transactions are left untouched"
 		case e.Name == "kvStore":
-			holds, refused = isRocksData, false
-			why = "POP consumption records are not read: unacknowledged POP messages are left untouched"
+			holds = isRocksData
+			why = "these are POP records in RocksDB (popConsumerKVServiceEnable), which peregrine does not read, so unacknowledged " +
+				"messages would be lost; have consumers acknowledge them under Apache RocketMQ, then move this directory away"
 		default:
 			continue
 		}

@@ -80,6 +80,7 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 	p.WaitDispatched(t)
 
 	must(disk.MkdirAll("/data/config", 0o755))
+	must(disk.SyncDir("/data"))
 	p.Topics, err = topics.Open(topics.Options{
 		FS: disk, Path: "/data/config/topics.json", Queues: p.Store, Logger: quiet, Now: now,
 		Settings: topics.Settings{Cluster: cfg.BrokerClusterName, Broker: cfg.BrokerName, AutoCreate: true, DefaultQueueNums: 8},

@@ -32,9 +32,15 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	var failed error
 	for _, name := range deleted {
 		failed = errors.Join(failed, s.Store.DeleteTopic(name))
+	}
+	popped := s.Pops.Prune()
+	for _, name := range deleted {
 		s.Offsets.RemoveTopic(name)
 		s.Pulled.RemoveTopic(name)
 		s.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
+	}
+	if popped {
+		s.saveOffsets()
 	}
 	if failed != nil {
 		s.Logger.Error("deleting the queues of a topic failed", "topic", names.Quote(h.Topic), "err", failed)
@@ -42,6 +48,14 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	}
 	s.Logger.Info("topic deleted by an administrator", "topic", names.Quote(h.Topic), "remote", r.Remote)
 	return success(nil, nil)
+}
+
+// saveOffsets follows a deletion that affects POP, whose recovery would take the old offsets for
+// progress. The periodic save repeats a failed one.
+func (s *service) saveOffsets() {
+	if err := s.Offsets.Persist(); err != nil {
+		s.Logger.Error("saving state files failed", "err", err)
+	}
 }
 
 // popRetryTopics returns the retry topics that are deleted with a topic.
@@ -93,6 +107,9 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 // all expired; they restart at offset 0.
 func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
 	deleted, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
+	if s.Pops.Prune() {
+		s.saveOffsets()
+	}
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
 	return cleaned(err)
 }

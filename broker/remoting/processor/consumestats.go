@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"peregrine/broker/names"
+	"peregrine/broker/pop"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/budget"
@@ -62,7 +63,8 @@ func checkGroupLength(group string) *wire.Error {
 // shownTo returns a topic, or nil if it is unknown or the group is online without subscribing to
 // it.
 func (s *service) shownTo(group, topic string) *topics.Topic {
-	if subscribes, online := s.Clients.Subscribes(group, topic); online && !subscribes {
+	popped, _ := pop.BaseTopic(group, topic)
+	if subscribes, online := s.Clients.Subscribes(group, popped); online && !subscribes {
 		return nil
 	}
 	return s.Topics.Find(topic)
@@ -77,6 +79,12 @@ func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *
 		if pulled {
 			next, _ := s.Pulled.Query([]byte(group), name, message.QueueID(id))
 			o.PullOffset = max(int64(next), o.ConsumerOffset)
+		}
+		// POP acknowledges out of order. These offsets give the true lag and number in flight.
+		if next, inFlight, ok := s.Pops.Progress(group, topic.Name(), message.QueueID(id)); ok {
+			if o.ConsumerOffset = int64(next) - int64(inFlight); pulled {
+				o.PullOffset = int64(next)
+			}
 		}
 		if q := s.Store.LookupQueue(name, message.QueueID(id)); q != nil {
 			o.BrokerOffset = int64(q.Max())

@@ -16,6 +16,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
@@ -118,6 +119,9 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Logger: quiet, Now: b.now})
 	must(t, err)
 	b.deps.Recall = func(_, handle string) (string, *wire.Error) { return handle, nil }
+	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
+		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.deps.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
+	must(t, err)
 	b.processors = Processors(b.deps)
 	return b
 }
@@ -198,5 +202,6 @@ func (b *fixture) send(topic string, id message.QueueID, body string) {
 // request wraps cmd as a request from the connection in slot.
 func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Request {
 	peer := b.deps.Relay.Peer(netio.ConnRef{Slot: slot, Gen: 1})
-	return &Request{Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
+	return &Request{Context: b.t.Context(),
+		Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
 }

@@ -8,6 +8,7 @@
 package processor
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"net/netip"
@@ -16,9 +17,11 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/delay"
+	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
 	"peregrine/broker/remoting/relay"
 	"peregrine/broker/stats"
 	"peregrine/broker/timer"
@@ -59,6 +62,7 @@ type Deps struct {
 	Sender       Sender
 	Retries      *Retries
 	Transactions *transaction.Service
+	Pops         *pop.Service
 	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
 	Addr, GRPCAddr string
 	// Dispatched is engine.Engine.Dispatched.
@@ -82,6 +86,12 @@ type Request struct {
 	Cmd  *wire.Command
 	Conn clients.ConnID
 	Peer clients.Peer
+	// Context ends when the connection closes.
+	Context context.Context
+	// Turn is the pop.Request.Turn of the connection. EndTurn releases it as soon as the client has
+	// read the responses so far.
+	Turn    chan struct{}
+	EndTurn func()
 	// Remote is the address for access control and audit logs. Claimed, if set, is the one to show
 	// as the client's; any peer can choose it with a PROXY header.
 	Remote, Claimed netip.AddrPort
@@ -99,6 +109,7 @@ type Processor func(*Request) wire.Reply
 // service is the receiver of all processors.
 type service struct {
 	Deps
+	filters         *filter.Cache
 	saveWarned      atomic.Int64 // time of the last warning about a failed save
 	settingsChanged atomic.Int64 // time of the last change of settings
 	litePops        atomic.Int64 // pending pops of lite topics
@@ -106,7 +117,7 @@ type service struct {
 
 // Processors returns the processors by request code.
 func Processors(d Deps) map[wire.RequestCode]Processor {
-	s := &service{Deps: d}
+	s := &service{Deps: d, filters: filter.NewCache()}
 	return map[wire.RequestCode]Processor{
 		wire.RequestQueryMessage:                         s.queryMessage,
 		wire.RequestQueryConsumerOffset:                  s.queryOffset,
@@ -168,6 +179,15 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestResumeCheckHalfMessage:               s.resumeCheckHalfMessage,
 		wire.RequestUpdateAndGetGroupForbidden:           s.groupForbidden,
 		wire.RequestQueryAssignment:                      s.queryAssignment,
+		wire.RequestSetMessageRequestMode:                s.setRequestMode,
+		wire.RequestGetAllMessageRequestMode:             s.allRequestModes,
+		wire.RequestPopMessage:                           s.popMessage,
+		wire.RequestAckMessage:                           s.ackMessage,
+		wire.RequestBatchAckMessage:                      s.batchAckMessage,
+		wire.RequestChangeMessageInvisibleTime:           s.changeInvisibleTime,
+		wire.RequestPeekMessage:                          s.peekMessage,
+		wire.RequestNotification:                         s.notification,
+		wire.RequestPollingInfo:                          s.pollingInfo,
 		wire.RequestPopLiteMessage:                       s.popLite,
 		wire.RequestLiteSubscriptionCtl:                  s.liteSubscriptionCtl,
 		wire.RequestGetBrokerLiteInfo:                    s.brokerLiteInfo,

@@ -31,7 +31,7 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 	if isTooWide(topic.Config()) {
 		return tooWide
 	}
-	if !s.Config.Get().UseServerSideResetOffset {
+	if !s.Config.Get().UseServerSideResetOffset && !s.Pops.Active(h.Group, h.Topic) { // POP consumers keep no offsets
 		return s.resetByClients(r, &h, topic.Config().WriteQueueNums)
 	}
 	if s.Groups.Find(h.Group) == nil {
@@ -53,13 +53,18 @@ func (s *service) resetOffset(r *Request) wire.Reply {
 		return failure(wire.ResponseSystemError, "No queues to reset.")
 	}
 	body := wire.ResetOffsetBody{OffsetTable: make(map[wire.MessageQueue]int64, len(targets))}
+	moved := make(map[message.QueueID]message.QueueOffset, len(targets))
 	for id, target := range targets {
+		moved[message.QueueID(id)] = message.QueueOffset(target)
 		if !s.Offsets.Reset(h.Group, h.Topic, message.QueueID(id), message.QueueOffset(target)) {
 			return failure(wire.ResponseSystemError,
 				fmt.Sprintf("the offset of queue %d is not kept: queue id out of range, or too many offsets", id))
 		}
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = target
 		s.WakePulls(h.Topic, message.QueueID(id))
+	}
+	if rejection := s.Pops.Seek(h.Group, h.Topic, moved); rejection != nil {
+		return rejection.Reply()
 	}
 	s.Logger.Info("offsets reset by an administrator", "topic", h.Topic, "group", h.Group, "timestamp", h.Timestamp,
 		"queues", len(targets), "remote", r.Remote)
@@ -163,6 +168,11 @@ func (s *service) cloneOffset(r *Request) wire.Reply {
 	})
 	if !s.Offsets.Clone(h.SrcGroup, h.DestGroup, cloned...) {
 		return failure(wire.ResponseSystemError, "the offset table is full; delete unused groups with their offsets")
+	}
+	for _, name := range cloned {
+		if rejection := s.Pops.Seek(h.DestGroup, name, s.Offsets.Of(h.SrcGroup, name)); rejection != nil {
+			return rejection.Reply()
+		}
 	}
 	s.Logger.Info("offsets cloned by an administrator", "from", names.Quote(h.SrcGroup), "to", names.Quote(h.DestGroup),
 		"topic", names.Quote(h.Topic), "remote", r.Remote)

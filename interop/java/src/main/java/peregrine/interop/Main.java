@@ -44,6 +44,7 @@ public final class Main {
         all.put("consumer-first", PushScenarios::consumerFirst);
         all.put("exchange", PushScenarios::exchange);
         all.put("pull", PullScenarios::pull);
+        all.put("pop", PopScenarios::pop);
         all.put("lite", PullScenarios::lite);
         all.put("transaction", TransactionScenarios::transaction);
         all.put("undecided", TransactionScenarios::undecided);

@@ -1,0 +1,271 @@
+package pop
+
+import (
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store"
+)
+
+const snapshotPath = "/data/config/" + snapshotName
+
+// The offset moves past a message when it is copied to the retry topic. The file must not get ahead
+// of that copy.
+func TestSavedOffsetsWaitForTheLog(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a")
+		f.pop("a", func(r *Request) { r.Invisible = 0 })
+		f.sleep(0)
+		f.must(f.Offsets.Persist())
+		f.equal("committed", f.committed(0), 1)
+		f.reopen(f.Disk.PowerCut(nil)).pop("a'")
+	})
+}
+
+func TestCorruptSnapshot(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b")
+		f.ack(f.pop("a b")[1])
+		f.must(f.Close())
+		f.must(sysio.AtomicWriteFile(f.Disk, snapshotPath, []byte("corrupt"), false))
+		f = f.reopen(f.Disk.Kill())
+		f.equal("warnings", f.log.Count("state file is corrupt"), 1)
+		f.sleep(10 * time.Second)
+		f.pop("a'")
+	})
+}
+
+func TestRetention(t *testing.T) {
+	for _, snapshot := range []bool{true, false} {
+		run(t, func(f *fixture) {
+			f.put(0, "a")
+			f.pop("a")
+			for range 3 {
+				f.putTo("other", 0, strings.Repeat("x", 40_000))
+			}
+			f.put(0, "b", "c")
+			f.ack(f.pop("b c")[1])
+			f.must(f.produce.Durable(f.Store.Wrote()))
+			if snapshot {
+				f.must(f.Persist())
+			}
+			for f.Store.LookupQueue([]byte("T"), 0).Min() == 0 {
+				f.Store.DeleteExpiredLog()
+				f.sleep(100 * time.Millisecond)
+			}
+			f.must(f.Offsets.Persist())
+			f = f.reopen(f.Disk.Kill())
+			if !snapshot {
+				f.equal("warnings", f.log.Count("the POP log is incomplete"), 1)
+				f.pop("b c")
+				return
+			}
+			f.sleep(10 * time.Second)
+			f.pop("b'")
+			f.equal("lost", f.Service.Stats().Lost, 1)
+		}, "mappedFileSizeCommitLog=65536", "fileReservedTime=0")
+	}
+}
+
+func TestRetryIsRepeatedAfterAFailure(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a")
+		f.pop("a")
+		heal := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "topics.json*", Err: syscall.EIO})
+		f.sleep(15 * time.Second)
+		f.equal("state", []any{f.committed(0), f.log.Count("retrying expired POP messages failed")}, "[0 1]")
+		heal()
+		f.sleep(time.Second)
+		f.pop("a'")
+	})
+}
+
+func TestNotificationDoesNotChooseTheStart(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b")
+		before := f.Store.Wrote()
+		found, _ := f.Notify(f.t.Context(), request())
+		f.equal("after the notification", []any{found, f.Store.Wrote() - before, f.Offsets.Groups()}, "[true 0 []]")
+		f.pop("b")
+	}, "initPopOffsetByCheckMsgInMem=false")
+}
+
+// apachePop does to the directory what Apache RocketMQ does for a pop of queue 0 that is still in
+// its timer queue, or with revive set has reached a revive queue.
+func (f *fixture) apachePop(revive bool, start message.QueueOffset, count int, acked ...int) {
+	key := fmt.Sprintf(`"c":"G","t":"T","q":0,"so":%d,"pt":%d`, start, now())
+	add := func(tag, body string) {
+		r := message.Record{Topic: []byte(topics.RevivePrefix + "c"), Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)),
+			Properties: message.AppendProperty(nil, message.PropertyTags, tag), BornHost: brokertest.Host}
+		if !revive {
+			r.Topic, r.Properties = []byte(topics.TimerTopic), message.AppendProperty(r.Properties, message.PropertyRealTopic, r.Topic)
+		}
+		f.must(f.produce.Send(&store.Message{Record: r}, false))
+	}
+	add("ck", fmt.Sprintf(`{%s,"it":10000,"n":%d}`, key, count))
+	if len(acked) == 1 {
+		add("ack", fmt.Sprintf(`{%s,"ao":%d}`, key, acked[0]))
+	} else {
+		add("bAck", fmt.Sprintf(`{%s,"aol":%s}`, key, strings.ReplaceAll(fmt.Sprint(acked), " ", ",")))
+	}
+	f.Offsets.Set("G", "T", 0, start+message.QueueOffset(count))
+	f.must(f.produce.Durable(f.Store.Wrote()))
+	f.must(f.Offsets.Persist())
+}
+
+func TestAlternatingWithApache(t *testing.T) {
+	for _, revive := range []bool{false, true} {
+		run(t, func(f *fixture) {
+			f.put(0, "a", "b", "c", "d", "e", "f")
+			f.must(f.Close())
+			f.apachePop(revive, 0, 3, 0, 2)
+			f = f.reopen(f.Disk.Kill())
+			f.equal("committed", f.committed(0), 1)
+			f.pop("d", atMost(1))
+			f.must(f.Close())
+
+			f.apachePop(revive, 1, 4, 1) // it starts at b
+			f = f.reopen(f.Disk.Kill())
+			f.ack(f.pop("f")...)
+			f.sleep(10 * time.Second)
+			f.ack(f.pop("c' d' e'")...)
+			f = f.reopen(f.Disk.Kill())
+			f.sleep(time.Minute)
+			f.pop("")
+		})
+	}
+}
+
+// A power cut after any operation of a takeover neither loses nor repeats anything.
+func TestInterruptedTakeOver(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b", "c")
+		f.put(1, "d", "e")
+		f.must(f.Close())
+		f.Offsets.Set("O", "T", 1, 1)
+		f.apachePop(false, 0, 3, 0, 2)
+		f.must(sysio.AtomicWriteFile(f.Disk, "/data/config/"+orderInfoName,
+			fmt.Appendf(nil, `{"table":{"T@O":{1:{"cm":1,"i":10000,"o":[0,1],"oc":{1:2},"popTime":%d}}}}`, now()), false))
+		disk := f.Disk.Kill()
+		var images []*faultfs.FS
+		var watching atomic.Bool
+		watching.Store(true)
+		disk.Observe(func(e faultfs.Event) {
+			if watching.Load() && strings.HasPrefix(e.Path, "/data/config") && e.Op&(faultfs.OpRename|faultfs.OpRemove) != 0 {
+				images = append(images, disk.Kill(), disk.PowerCut(nil))
+			}
+		})
+		f.reopen(disk)
+		watching.Store(false)
+		f.equal("enough images", len(images) >= 8, true)
+		var all []*fixture
+		for _, image := range images {
+			g := open(f.t, image)
+			g.pop("", queueID(0))
+			g.pop("", queueID(1), group("O"), ordered)
+			all = append(all, g)
+		}
+		time.Sleep(10 * time.Second)
+		for _, g := range all {
+			g.sleep(0)
+			g.pop("b'", queueID(0))
+			g.pop("e'''", queueID(1), group("O"), ordered)
+		}
+	})
+}
+
+func sampleEntries() []entry {
+	entries := []entry{{op: opSeek, id: 3, offset: 1 << 40}, {op: opAttempt, attempt: "id"}, {op: opAck, retry: 2}}
+	for i := range message.QueueOffset(CountMax) {
+		entries = append(entries, entry{op: opDeliver, id: 3, offset: 1<<40 + i, lease: apacheLease(1798184347607, 30_000)})
+	}
+	return entries
+}
+
+func TestRecordsAreCompact(t *testing.T) {
+	if n := len(appendRecord(nil, subKey{"G", "T"}, sampleEntries()[3:])); n > 100 {
+		t.Errorf("a pop of %d messages takes %d bytes", CountMax, n)
+	}
+}
+
+// FuzzRecord checks that a record survives encoding, and that any record can be applied.
+func FuzzRecord(f *testing.F) {
+	f.Add(appendRecord(nil, subKey{"G", "T"}, sampleEntries()))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		key, entries, err := parseRecord(data, nil)
+		if err != nil {
+			return
+		}
+		key2, again, err := parseRecord(appendRecord(nil, key, entries), nil)
+		if err != nil || key2 != key || !slices.Equal(again, entries) {
+			t.Fatalf("%v became %v, %v", entries, again, err)
+		}
+		s := &Service{subs: map[subKey]*subscription{}, watchers: map[string][]watcher{}}
+		s.applyAll(key, entries)
+		n := int64(0)
+		s.each(func(sub *subscription) {
+			for q := range sub.eachQueue {
+				if n += int64(len(slices.Collect(q.each))); q.first() > q.next {
+					t.Errorf("first %d, next %d", q.first(), q.next)
+				}
+			}
+		})
+		if n != s.inFlight.Load() {
+			t.Errorf("%d deliveries, counted %d", n, s.inFlight.Load())
+		}
+	})
+}
+
+func FuzzSnapshot(f *testing.F) {
+	sample := (&snapshot{trustAll, 7, importMarks{"a 0": 1}, []snapshotPart{{8, appendRecord(nil, subKey{}, sampleEntries())}}}).encode()
+	f.Add(sample[:len(sample)-crc32.Size])
+	f.Fuzz(func(t *testing.T, data []byte) {
+		parsed, err := parseSnapshot(binary.BigEndian.AppendUint32(slices.Clip(data), crc32.ChecksumIEEE(data)))
+		if err != nil {
+			return
+		}
+		if again, err := parseSnapshot(parsed.encode()); err != nil || !reflect.DeepEqual(again, parsed) {
+			t.Fatalf("%v became %v, %v", parsed, again, err)
+		}
+	})
+}
+
+// FuzzApacheState checks that whatever is taken over can be stored.
+func FuzzApacheState(f *testing.F) {
+	f.Add([]byte(`{"table":{"T@G":{0:{"cm":1,"i":5,"o":[0,1,3],"ot":{1:9},"oc":{1:2},"popTime":1,"a":"x"}}}}`))
+	f.Add([]byte(`{"bm":0,"c":"G","d":[0,2],"it":10000,"n":2,"pt":1798183758153,"q":1,"so":0,"t":"T","ao":2,"aol":[7]}`))
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var entries []entry
+		all := checkpoints{}
+		for _, tag := range []string{"ck", "ack", "bAck"} {
+			all.add(tag, data)
+		}
+		for _, c := range all {
+			entries = append(entries, entry{op: opDeliver, lease: c.lease})
+		}
+		table, _ := parseOrderInfo(data)
+		for _, queues := range table {
+			for _, info := range queues {
+				entries = append(entries, info.entries(0, 1, 100)...)
+			}
+		}
+		for part := range slices.Chunk(entries, entriesPerRecord) {
+			if _, _, err := parseRecord(appendRecord(nil, subKey{}, part), nil); err != nil {
+				t.Fatalf("%v: %v", part, err)
+			}
+		}
+	})
+}
