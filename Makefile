@@ -84,7 +84,7 @@ generate:
 
 # Runs the client scenarios against both brokers and rewrites the matrix in docs/compatibility.md.
 MATRIX := -tags integration,full -count=1 -timeout 40m ./interop \
-  -run '^Test(JavaClient...|(Go|Node|Python)Client|Transactions|BrokerRestart|NewGroupsOnATrimmedTopic)$$'
+  -run '^Test(JavaClient...|(Go|Node|Python)Client|SQL92Consumers|Transactions|BrokerRestart|NewGroupsOnATrimmedTopic)$$'
 interop-matrix: build
 	INTEROP_MATRIX=write $(WITH_BINARY) $(GOTEST) $(MATRIX)
 	INTEROP_MATRIX=write INTEROP_TARGET=apache $(GOTEST) $(MATRIX)

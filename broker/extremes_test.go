@@ -109,6 +109,16 @@ var extremeBodies = sync.OnceValue(func() []string {
 		packedRegistration(1 << 13), packedRegistration(1 << 16), packedRegistration(1 << 20)}
 })
 
+// extremeSQL returns the SQL92 expressions that are the most work to parse or evaluate, within the
+// limits and beyond them.
+func extremeSQL() []string {
+	const size = wire.SubscriptionBytesMax - 100
+	return []string{fill("(", "", size), fill("-", "", size), fill("/*", " ", size), fill("'", "", size), fill("9", "", size),
+		fill("p#", " OR ", size), fill("KEYS", "<>", 12_000), fill("KEYS > 1.5", " OR ", 14_000), "KEYS IN (" + fill("''", ",", size) + ")",
+		strings.Repeat("-(", 100) + "1" + strings.Repeat(") BETWEEN 1 AND 2", 100),
+		strings.Repeat("KEYS CONTAINS '"+strings.Repeat("0", 70)+"1' OR ", 64) + "FALSE", fill("a", " OR ", extremeBytes)}
+}
+
 // packedRegistration returns the start of a compressed registration of n topics.
 func packedRegistration(n int) string {
 	raw := binary.BigEndian.AppendUint32([]byte("\x00\x00\x00\x02{}"), uint32(n))
@@ -209,6 +219,17 @@ func extremeRequests(row wire.SupportedCode, try func(what string, frames ...[]b
 	for _, body := range extremeBodies() {
 		try(fmt.Sprintf("body %.20q", body), rawRequest(row.Code, flagged, body))
 	}
+	for _, sql := range extremeSQL() {
+		m, body := fields(""), strings.Replace(expand(sample, ""), `"a","expressionType":"TAG"`, `"`+sql+`","expressionType":"SQL92"`, 1)
+		for name := range m {
+			if name == "subscription" || name == "exp" {
+				m[name], m["expressionType"], m["expType"] = sql, wire.ExpressionSQL92, wire.ExpressionSQL92
+			}
+		}
+		if m["expType"] == wire.ExpressionSQL92 || len(body) > len(expand(sample, "")) {
+			try(fmt.Sprintf("SQL %.20q", sql), rawRequest(row.Code, m, body))
+		}
+	}
 	replace := func(from, to int, values ...string) {
 		for _, value := range values {
 			try(fmt.Sprintf("%s%.30q", sample[max(from-20, 0):from], value),
@@ -292,11 +313,16 @@ func checkExtremeInput(t *testing.T, row wire.SupportedCode) {
 		t.Fatal(err)
 	}
 	o := Options{Nameserver: routes}
-	b := startBrokerWith(t, sysio.OS{}, dir, o, files)
+	b := startBrokerWith(t, sysio.OS{}, dir, o, files, propertyFilter)
 	other, router := dial(t, b.addr, wire.EncodingBinary), dial(t, b.NamesrvAddr(), wire.EncodingJSON)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 64)
 	c.mustSend(sendHeader("T", 0, "KEYS\x01k\x02"), []byte("x"))
+	if _, pull := row.Header.(wire.PullMessageHeader); pull {
+		for range 50 { // for SQL92 filters to search
+			c.mustSend(sendHeader("T", 0, "KEYS\x01"+fill("0", "", 30<<10)), []byte("x"))
+		}
+	}
 	c.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, []byte(`{"groupName":"G"}`))
 	c.write(rawRequest(wire.RequestUpdateConsumerOffset, map[string]string{"consumerGroup": "G", "topic": "T", "queueId": "0",
 		"commitOffset": "0"}, ""))

@@ -68,6 +68,9 @@ func checkScenario(scenario string, events []Event, expect Expectation) (found p
 		found.addAll(checkExactlyOnce(sent, by("A")))
 		found.addAll(checkExactlyOnce(sent, by("B")))
 		found.addAll(checkNoGaps(by("A")))
+	case "sql92":
+		found.addAll(checkQueryRejected(events, "invalid", 23))
+		fallthrough
 	case "tags":
 		subscribed := named(events, "subscribed")
 		if len(subscribed) != 2 {

@@ -61,6 +61,7 @@ var scenarioTable = []struct {
 	{"skip", "skipping a backlog with the consumer online", bothJava, false},
 	{"trace", "message trace of producer and consumer", bothJava, false},
 	{"light", "LMQ and lite topic properties with those features disabled", bothJava, false},
+	{"sql92", "push consumers with SQL92 selectors", jsonJava, true},
 	{"trimmed", "start offset of a new group after retention", append(slices.Clone(jsonJava), "go"), true},
 	{"transaction", "transactions: committed, rolled back, checked", append(slices.Clone(jsonJava), "go"), true},
 	{"restart", "broker restart after SIGTERM and SIGKILL", append(slices.Clone(jsonJava), "go"), true},

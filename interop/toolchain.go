@@ -80,13 +80,26 @@ func (c *Toolchain) ExampleClassPath(version string) (string, error) {
 	})
 }
 
-// maven returns the class path cached in classPathFile. It runs Maven only if the sources or the
-// pom have changed or a jar is missing.
+// SpringClassPath compiles the Spring Boot application and returns its class path.
+func (c *Toolchain) SpringClassPath() (string, error) {
+	return c.once("spring", func() (string, error) {
+		dir := filepath.Join(c.Root, "spring", "target")
+		dependencies, err := c.mavenIn("spring", filepath.Join(dir, "classpath.txt"), "compile")
+		return filepath.Join(dir, "classes") + string(os.PathListSeparator) + dependencies, err
+	})
+}
+
 func (c *Toolchain) maven(classPathFile, phase string, options ...string) (string, error) {
+	return c.mavenIn("java", classPathFile, phase, options...)
+}
+
+// mavenIn returns the class path cached in classPathFile. It runs Maven only if the project's
+// sources or pom have changed or a jar is missing.
+func (c *Toolchain) mavenIn(project, classPathFile, phase string, options ...string) (string, error) {
 	if err := haveAll("java", "mvn"); err != nil {
 		return "", err
 	}
-	stamp, err := digestTree(filepath.Join(c.Root, "java"), "target")
+	stamp, err := digestTree(filepath.Join(c.Root, project), "target")
 	if err != nil {
 		return "", err
 	}
@@ -96,7 +109,7 @@ func (c *Toolchain) maven(classPathFile, phase string, options ...string) (strin
 			return classPath, nil
 		}
 	}
-	arguments := append([]string{"-q", "-B", "-f", filepath.Join(c.Root, "java", "pom.xml")}, options...)
+	arguments := append([]string{"-q", "-B", "-f", filepath.Join(c.Root, project, "pom.xml")}, options...)
 	if phase != "" {
 		arguments = append(arguments, phase)
 	}

@@ -201,7 +201,7 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 			fresh[s.Topic] = filter.NewSubscription(*s)
 			fresh[s.Topic].SubVersion = max(s.SubVersion, had.SubVersion) // pulls may carry either
 			replaced = true
-			if s.SubString != had.SubString {
+			if s.SubString != had.SubString || s.ExpressionType != had.ExpressionType {
 				rewritten = append(rewritten, s.Topic)
 			}
 		default:

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"peregrine/broker/filter"
+	"peregrine/broker/filter/sql92"
 	"peregrine/broker/names"
 	"peregrine/wire"
 )
@@ -55,6 +56,9 @@ func memberSize(group string, c *Client) int64 {
 
 func subscriptionSize(s *wire.SubscriptionData) int64 {
 	n := subscriptionBytes + 2*len(s.Topic) + len(s.SubString) + len(s.ExpressionType) + 8*len(s.CodeSet)
+	if s.ExpressionType == wire.ExpressionSQL92 {
+		n += sql92.MemoryBytes(len(s.SubString))
+	}
 	for _, tag := range s.TagsSet {
 		n += tagBytes + len(tag)
 	}

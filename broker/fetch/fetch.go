@@ -4,7 +4,7 @@
 //
 // A front end calls Accept, then Scan, and Delivered when it responds. If Scan finds nothing, it
 // may park the request in the long-poll table; after the wake-up it calls Revalidate and scans
-// again.
+// again. A Blocking scan must be preceded by Prepare.
 package fetch
 
 import (

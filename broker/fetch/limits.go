@@ -12,6 +12,12 @@ const (
 	// scanUnitsMax bounds the units that one pull examines, whatever the settings.
 	scanUnitsMax = 1 << 16
 
+	// filterWorkMax bounds the bytes that a pull with an SQL92 filter reads, plus Matcher.Cost. It
+	// takes a few milliseconds.
+	filterWorkMax = 4 << 20
+	// parseWorkPerByte is the work of parsing a filter, per byte of Matcher.Bytes.
+	parseWorkPerByte = 16
+
 	// unitBytes is the size of a ConsumeQueue unit, in which maxFilterMessageSize is counted.
 	unitBytes = 20
 

@@ -34,6 +34,9 @@ type Request struct {
 	// heartbeats and must be at least as new as subVersion.
 	inline     bool
 	subVersion int64
+
+	pending *pendingPull // set until Prepare has parsed the filter and accepted the pull
+	skipped bool         // Skip has moved Offset
 }
 
 // Queue returns the queue that r reads.
@@ -41,7 +44,7 @@ func (r *Request) Queue() *store.Queue { return r.queue }
 
 // FilterBytes returns the memory that keeping r retains besides r itself.
 func (r *Request) FilterBytes() int {
-	if !r.inline {
+	if !r.inline && r.pending == nil {
 		return 0
 	}
 	return r.filter.Bytes()
@@ -58,10 +61,16 @@ const (
 
 // Accept validates a pull in the order of PullMessageProcessor, fills in r, and commits the
 // consumer offset that the pull carries. lite marks a LITE_PULL_MESSAGE. With a NO_PERMISSION
-// error, forbidden is the response's forbiddenType. h is borrowed for the call.
+// error, forbidden is the response's forbiddenType. h is borrowed for the call. If the pull has an
+// SQL92 expression that was never parsed, Prepare finishes the work.
 //
 // hot: 0 allocs on success.
 func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forbidden int32, err *wire.Error) {
+	return s.accept(h, lite, store.NonBlocking, r)
+}
+
+// hot: 0 allocs on success.
+func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMode, r *Request) (forbidden int32, err *wire.Error) {
 	if forbidden, err = s.checkReadable(); err != nil {
 		return forbidden, err
 	}
@@ -89,12 +98,23 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 	}
 	var f *filter.Matcher
 	if r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0; r.inline {
-		f, err = s.filters.Compile(h.ExpressionType, h.Subscription)
+		if err = filter.CheckType(h.ExpressionType, s.config.Load().EnablePropertyFilter); err == nil {
+			f, err = s.filters.Lookup(h.ExpressionType, h.Subscription)
+		}
 	} else {
 		f, forbidden, err = s.heartbeatFilter(h, topic, groupConfig)
 	}
 	if err != nil {
 		return forbidden, err
+	}
+	if r.filter, r.pending, r.skipped = f, nil, false; f.IsSQL() {
+		if mode == store.NonBlocking && !f.Parsed() {
+			r.pending, r.MaxBytes = newPendingPull(h, lite), 0
+			return 0, nil
+		}
+		if err = r.parseFilter(); err != nil {
+			return 0, err
+		}
 	}
 	if group == nil {
 		if group = s.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
@@ -102,7 +122,7 @@ func (s *Service) Accept(h *wire.PullMessageHeader, lite bool, r *Request) (forb
 		}
 	}
 	r.group, r.topic, r.MaxBytes = group, topic, 0
-	r.id, r.filter = message.QueueID(h.QueueID), f
+	r.id = message.QueueID(h.QueueID)
 	r.Offset, r.Count, r.subVersion = message.QueueOffset(h.QueueOffset), int(h.MaxMsgNums), h.SubVersion
 	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
 	r.Suspend = s.suspendOf(h)
@@ -151,6 +171,9 @@ func noTopic(name []byte) *wire.Error {
 // Revalidate repeats the permission checks for a pull that has waited, and refreshes its filter. A
 // stale filter would skip messages that the group has subscribed to in the meantime.
 func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
+	if r.pending != nil {
+		return 0, nil
+	}
 	if forbidden, err = s.checkReadable(); err != nil {
 		return forbidden, err
 	}
@@ -223,8 +246,8 @@ func (s *Service) heartbeatFilter(
 	if subscription.SubVersion < h.SubVersion {
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
 	}
-	if !filter.IsTag(subscription.ExpressionType) {
-		return nil, 0, filter.Unsupported(subscription.ExpressionType)
+	if err = filter.CheckType(subscription.ExpressionType, s.config.Load().EnablePropertyFilter); err != nil {
+		return nil, 0, err
 	}
 	return &subscription.Matcher, 0, nil
 }

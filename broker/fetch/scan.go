@@ -26,6 +26,7 @@ type Result struct {
 
 	units    [unitsPerRead]store.Unit
 	parts    []part
+	work     int // see filterWorkMax
 	statsKey []byte
 }
 
@@ -43,9 +44,13 @@ func (s *Service) BatchBytes() int {
 //
 // A NonBlocking scan is safe on an event loop. Its only error is store.ErrWouldBlock: repeat it as
 // Blocking on another goroutine. A Blocking scan validates each record and skips corrupt ones.
+// Only a Blocking scan evaluates an SQL92 filter.
 //
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
+	if r.pending != nil {
+		return store.ErrWouldBlock
+	}
 	start := len(res.Copied)
 	err := s.scan(r, mode, res)
 	// If retention deleted the units during the read, the queue has a new minimum.
@@ -60,13 +65,19 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 	res.Min, res.Max, res.Messages, res.Bytes = r.queue.Min(), r.queue.Max(), 0, 0
-	res.parts, res.Mapped = res.parts[:0], res.Mapped[:0]
+	res.parts, res.Mapped, res.work = res.parts[:0], res.Mapped[:0], 0
 	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
 		res.Status, res.Next = StatusOffsetReset, offset
 		return nil
 	}
 	if res.outOfRange(r.Offset) {
+		if r.skipped && r.Suspend == 0 && res.Status == StatusOffsetOverflowOne {
+			res.Status = StatusNoMatchedMessage
+		}
 		return nil
+	}
+	if mode == store.NonBlocking && r.filter.IsSQL() {
+		return store.ErrWouldBlock
 	}
 	res.Status = StatusNoMatchedMessage
 	err := s.collect(r, mode, res)
@@ -110,11 +121,14 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 		if res.Messages > 0 && (res.Messages >= min(count, wanted) || res.Bytes+int(u.Size) > min(bytes, pullBodyMax)) {
 			break
 		}
+		if res.work >= filterWorkMax {
+			break
+		}
 		switch {
 		case mode == store.Blocking && res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes:
 			res.Bytes, err = int(u.Size), ErrTooLarge
 		case mode == store.Blocking:
-			err = res.addCopy(r.queue, c.Offset(), u)
+			err = s.addCopy(r, c.Offset(), u, res)
 		case s.store.IsHot(u.Phy):
 			res.addPart(u)
 		default:
@@ -131,10 +145,13 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 	return c.Err()
 }
 
-// addCopy reads a record into res.Copied, unless it is corrupt or deleted.
-func (res *Result) addCopy(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {
+// addCopy reads a record into res.Copied, unless it is corrupt, deleted or filtered out.
+func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit, res *Result) (err error) {
 	var view message.View
-	switch res.Copied, err = q.ReadRecord(res.Copied, offset, *u, &view); {
+	start := len(res.Copied)
+	switch res.Copied, err = r.queue.ReadRecord(res.Copied, offset, *u, &view); {
+	case err == nil && r.filter.IsSQL() && !s.selects(r, view.Properties, int(u.Size), res):
+		res.Copied = res.Copied[:start]
 	case err == nil:
 		res.Messages++
 		res.Bytes += int(u.Size)

@@ -3,45 +3,88 @@ package filter
 import (
 	"sync"
 
-	"peregrine/broker/names"
 	"peregrine/wire"
 )
 
 const (
-	// CachedExpressionsMax bounds a Cache.
+	// CachedExpressionsMax bounds the tag expressions in a Cache.
 	CachedExpressionsMax = 1024
-	// CachedExpressionBytesMax is the longest expression that is cached.
+	// CachedExpressionBytesMax is the longest tag expression that is cached.
 	CachedExpressionBytesMax = 2048
+	// CachedSQLBytesMax bounds the estimated memory of the SQL92 expressions in a Cache.
+	CachedSQLBytesMax = 4 << 20
 )
 
-// Cache maps inline tag expressions to matchers, since pull consumers send the same few with every
+// Cache maps inline expressions to matchers, since pull consumers send the same few with every
 // request. It is safe for concurrent use.
 type Cache struct {
 	mu       sync.RWMutex // leaf
 	matchers map[string]*Matcher
+	sql      map[string]*Matcher
+	sqlBytes int
 }
 
 // NewCache returns an empty cache.
 func NewCache() *Cache {
-	return &Cache{matchers: make(map[string]*Matcher)}
+	return &Cache{matchers: make(map[string]*Matcher), sql: make(map[string]*Matcher)}
 }
 
 // Compile returns the matcher for an expression that came with a request, or the response for an
-// invalid one. The arguments are borrowed for the call.
+// invalid one. The arguments are borrowed for the call. It accepts SQL92 whatever
+// enablePropertyFilter says, and parses it, so an event loop must use Lookup.
 //
 // hot: 0 allocs for an expression that is cached.
 func (c *Cache) Compile(expressionType, expression []byte) (*Matcher, *wire.Error) {
-	if len(expressionType) > 0 && string(expressionType) != ExpressionTag {
-		return nil, Unsupported(names.Quote(string(expressionType)))
+	m, err := c.Lookup(expressionType, expression)
+	if err == nil {
+		err = m.Parse()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return m, nil
+}
+
+// Lookup is Compile for an event loop: it leaves a new SQL92 expression to Matcher.Parse.
+//
+// hot: 0 allocs for an expression that is cached.
+func (c *Cache) Lookup(expressionType, expression []byte) (*Matcher, *wire.Error) {
+	if err := CheckType(expressionType, true); err != nil {
+		return nil, err
+	}
+	if len(expression) > wire.SubscriptionBytesMax {
+		return nil, parseFailed(wire.ErrSubscriptionSize.Error())
+	}
+	if string(expressionType) == wire.ExpressionSQL92 {
+		return c.lookupSQL(expression), nil
 	}
 	m, err := c.Tags(expression)
-	if err == wire.ErrSubscriptionSize {
-		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed: "+err.Error())
-	}
 	if err != nil {
 		return nil, wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed")
 	}
 	return m, nil
+}
+
+// lookupSQL caches long and invalid expressions too, because parsing them costs the most.
+func (c *Cache) lookupSQL(expression []byte) *Matcher {
+	c.mu.RLock()
+	m := c.sql[string(expression)]
+	c.mu.RUnlock()
+	if m != nil {
+		return m
+	}
+	fresh := sqlMatcher(string(expression))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m = c.sql[fresh.sql.text]; m != nil {
+		return m
+	}
+	if c.sqlBytes += fresh.bytes; c.sqlBytes > CachedSQLBytesMax {
+		clear(c.sql)
+		c.sqlBytes = fresh.bytes
+	}
+	c.sql[fresh.sql.text] = &fresh
+	return &fresh
 }
 
 // Tags returns the matcher for a tag expression, or a parse error. An empty expression or "*"

@@ -1,6 +1,6 @@
-// Package filter matches messages against a subscription by tags code. Hash collisions pass,
-// because the client compares the tag strings afterwards (ExpressionMessageFilter in Apache
-// RocketMQ 5.5.0).
+// Package filter matches messages against a subscription in two steps: by tags code, then by
+// properties (ExpressionMessageFilter in Apache RocketMQ 5.5.0). A pull by tag takes only the first
+// and lets hash collisions pass, because the client compares the tag strings afterwards.
 //
 // Codes are computed from the subscription's tagsSet if it has one, and its codeSet is ignored: the
 // Go client sends that as strings, and a wrong code would silently lose messages.
@@ -21,19 +21,13 @@ func IsTag(expressionType string) bool {
 	return expressionType == "" || expressionType == ExpressionTag
 }
 
-// Unsupported returns the error for an expression type other than TAG. It starts with Apache
-// RocketMQ's remark for enablePropertyFilter=false, its default.
-func Unsupported(expressionType string) *wire.Error {
-	return wire.NewError(wire.ResponseSystemError, "The broker does not support consumer to filter message by "+expressionType+
-		": property filters are not implemented in this version of peregrine, even with enablePropertyFilter; subscribe by tag")
-}
-
 // scanMax is the largest number of codes that is searched linearly.
 const scanMax = 12
 
-// Matcher is an immutable compiled tag expression. The zero value matches nothing.
+// Matcher is an immutable tag or SQL92 expression. The zero value matches nothing.
 type Matcher struct {
-	all   bool
+	all   bool // every tags code passes
+	sql   *sqlFilter
 	codes []int32  // sorted, without duplicates
 	tags  []string // sorted; nil if the subscription has only codes
 	bytes int
@@ -63,8 +57,12 @@ func (m *Matcher) Match(code message.TagsCode) bool {
 }
 
 // MatchProperties reports whether a message that passed Match belongs to the subscription. text is
-// its encoded properties. Unlike Match, it rejects hash collisions.
+// its encoded properties. Unlike Match, it rejects hash collisions. An invalid SQL92 expression
+// matches nothing; see Parse.
 func (m *Matcher) MatchProperties(text []byte) bool {
+	if m.sql != nil {
+		return m.sql.parse() == nil && m.sql.expression.Match(text)
+	}
 	if m.tags == nil {
 		return true
 	}
@@ -74,14 +72,17 @@ func (m *Matcher) MatchProperties(text []byte) bool {
 }
 
 // All reports whether the matcher accepts every message.
-func (m *Matcher) All() bool { return m.all }
+func (m *Matcher) All() bool { return m.all && m.sql == nil }
 
 // Bytes estimates the memory that the matcher retains.
 func (m *Matcher) Bytes() int { return m.bytes }
 
-// Compile returns the matcher for a subscription. Other expression types need the record, so they
-// match every code.
+// Compile returns the matcher for a subscription. It does not parse an SQL92 expression yet. An
+// unknown expression type matches everything; see CheckType.
 func Compile(s *wire.SubscriptionData) Matcher {
+	if s.ExpressionType == wire.ExpressionSQL92 && !s.ClassFilterMode {
+		return sqlMatcher(s.SubString)
+	}
 	if !IsTag(s.ExpressionType) || s.ClassFilterMode || s.SubString == "*" {
 		return everything
 	}

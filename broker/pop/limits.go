@@ -29,7 +29,7 @@ const (
 	copiersMax = 4
 
 	// A pop examines at most scanUnitsMax units under the subscription's lock. Reading a record
-	// counts as recordUnits, plus one per recordUnitBytes.
+	// counts as recordUnits, plus one per recordUnitBytes of its size and of the filter's cost.
 	scanUnitsMax    = 1 << 14
 	recordUnits     = 32
 	recordUnitBytes = 256

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -159,6 +160,17 @@ func TestFilterSkipsWithBoundedWork(t *testing.T) {
 		f.equal("another tag", ended(held), "waiting")
 		f.put(1, "a2")
 		f.equal("the tag", ended(held), "a2")
+	})
+}
+
+func TestExpensiveFilterCountsAsWork(t *testing.T) {
+	run(t, func(f *fixture) {
+		matcher, err := filter.NewCache().Compile([]byte(wire.ExpressionSQL92), []byte(strings.Repeat("TAGS = 'y' OR ", 1000)+"TAGS = 'a'"))
+		f.ok(err)
+		sql := func(r *Request) { r.Filter = matcher }
+		f.put(0, append(slices.Repeat([]string{"x"}, 100), "a")...)
+		f.pop("", sql)
+		f.pop("a", sql)
 	})
 }
 

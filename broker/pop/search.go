@@ -360,6 +360,9 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 		return got, err
 	}
 	m.ReconsumeTimes = addCounts(m.View.ReconsumeTimes, repeats)
+	if fresh && r.Filter != nil {
+		p.work -= r.Filter.Cost(len(m.View.Properties)) / recordUnitBytes
+	}
 	switch {
 	case fresh && !p.sub.selects(r, q.retry, &m.View):
 		p.res.dropLast()

@@ -10,7 +10,7 @@ import (
 )
 
 // coldReaders serve pulls whose units or records are not in memory. A page fault on an event loop
-// would stall all its connections.
+// would stall all its connections. They also parse and evaluate SQL92 filters.
 type coldReaders struct {
 	server  *Server
 	jobs    chan *coldPull
@@ -18,11 +18,13 @@ type coldReaders struct {
 	readers []activity
 }
 
-// coldPull is a pull for which MaxBytes are reserved on its connection. That limits a connection to
+// coldPull is a pull for which bytes are reserved on its connection. That limits a connection to
 // a few at a time. The reader posts it back to the loop, after the response if there is one.
 type coldPull struct {
 	pullRequest
-	needs int // if not 0, there is no response yet because the message has this size
+	reserved        int
+	again           bool // there is no response yet; the loop runs the pull again
+	messages, bytes int  // in the response
 }
 
 var errColdBusy = wire.Busy(wire.CauseColdReads, "[OVERLOAD]system busy, start flow control for a while (limit coldJobsMax)")
@@ -45,13 +47,12 @@ func (r *coldReaders) submit(ls *loopState, c *netio.Conn, req *pullRequest) boo
 	if !c.Admit(size) {
 		return false
 	}
-	job := &coldPull{pullRequest: *req}
-	job.MaxBytes = size
+	job := &coldPull{pullRequest: *req, reserved: size}
 	select {
 	case r.jobs <- job:
 		c.Reserve(size)
 		c.BeginRequest()
-		if req.MaxBytes == 0 {
+		if req.MaxBytes == 0 && !req.IsSQL() {
 			ls.count[countColdPulls]++
 		}
 	default:
@@ -62,10 +63,11 @@ func (r *coldReaders) submit(ls *loopState, c *netio.Conn, req *pullRequest) boo
 
 // finished runs on the loop when a reader is done with job.
 func (r *coldReaders) finished(ls *loopState, c *netio.Conn, job *coldPull) {
-	c.Release(job.MaxBytes)
-	if job.needs > 0 {
-		job.MaxBytes = job.needs
+	c.Release(job.reserved)
+	if job.again {
 		r.server.rerun(ls, c, &job.pullRequest)
+	} else {
+		ls.countPull(job.messages, job.bytes)
 	}
 	ls.runDeferred(r.server, c)
 }
@@ -87,20 +89,25 @@ func (r *coldReaders) run(a *activity) {
 	}
 }
 
-// read returns the response frame, or sets req.needs and returns nil. The header depends on the
+// read returns the response frame, or sets req.again and returns nil. The header depends on the
 // records, so space is reserved for it.
 func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 	s, size := r.server, coldBufferBytes
-	if req.MaxBytes > s.fetch.BatchBytes() {
-		size = min(coldHeaderBytes+req.MaxBytes, wire.MaxFrameSize)
+	if req.reserved > s.fetch.BatchBytes() {
+		size = min(coldHeaderBytes+req.reserved, wire.MaxFrameSize)
 	}
 	buf := netio.GetBuffer(size)
+	if forbidden, err := s.fetch.Prepare(&req.Request); err != nil {
+		buf.B = req.appendError(buf.B[:0], forbidden, err)
+		return buf
+	}
+	req.MaxBytes = req.reserved
 	res.Copied = buf.B[:coldHeaderBytes]
 	err := s.fetch.Scan(&req.Request, store.Blocking, res)
 	buf.B, res.Copied = res.Copied, nil
-	if err == fetch.ErrTooLarge {
+	if err == fetch.ErrTooLarge || err == nil && req.waitsAgain(res) {
 		netio.PutBuffer(buf)
-		req.needs = res.Bytes
+		req.again, req.MaxBytes = true, res.Bytes
 		return nil
 	}
 	if err != nil {
@@ -112,6 +119,7 @@ func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 		return buf
 	}
 	s.fetch.Delivered(&req.Request, res)
+	req.messages, req.bytes = res.Messages, res.Bytes
 	buf.B = slices.Replace(buf.B, 0, coldHeaderBytes, req.appendHeader(make([]byte, 0, coldHeaderBytes), res)...)
 	return buf
 }

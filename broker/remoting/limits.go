@@ -21,6 +21,10 @@ const (
 	// slowReaderTimeout is how long a pull is deferred before its connection is closed.
 	slowReaderTimeout = 30 * time.Second
 
+	// skippingHoldMax is how long, in ms, a pull stays held after its SQL92 filter has rejected a
+	// message. The response lets the consumer advance its offset.
+	skippingHoldMax = 1000
+
 	// coldBufferBytes is the initial buffer size for a cold response; coldHeaderBytes of it are
 	// reserved for the header.
 	coldBufferBytes = 64 << 10

@@ -1,6 +1,8 @@
 package remoting
 
 import (
+	"time"
+
 	"peregrine/broker/fetch"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -11,9 +13,10 @@ import (
 // pullRequest is an accepted pull and the destination of its response.
 type pullRequest struct {
 	fetch.Request
-	ref    netio.ConnRef
-	opaque int32
-	enc    wire.Encoding
+	ref       netio.ConnRef
+	opaque    int32
+	enc       wire.Encoding
+	holdUntil message.Millis // steady time; 0 until the pull first waits
 }
 
 // pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
@@ -25,7 +28,7 @@ func (s *Server) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
 		ls.reject(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
-	r.ref, r.opaque, r.enc = c.Ref, cmd.Opaque, cmd.Encoding
+	r.ref, r.opaque, r.enc, r.holdUntil = c.Ref, cmd.Opaque, cmd.Encoding, 0
 	forbidden, err := s.fetch.Accept(h, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
 	if err == nil {
 		ls.count[countPulls]++
@@ -80,8 +83,8 @@ func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) bool {
 			return false
 		}
 		if res.Code == wire.ResponsePullNotFound && r.Suspend > 0 {
-			deadline := message.SteadyNow() + message.Millis(r.Suspend.Milliseconds())
-			r.Suspend = 0 // a pull is held only once
+			deadline := r.deadline()
+			r.Suspend = 0 // a pull is held only once, unless waitsAgain
 			if held, grown := ls.hold(s, c, r, deadline); held {
 				return true
 			} else if grown {
@@ -93,19 +96,36 @@ func (s *Server) runPull(ls *loopState, c *netio.Conn, r *pullRequest) bool {
 	}
 }
 
+// deadline returns when the pull's hold ends. The first call starts the time.
+func (r *pullRequest) deadline() message.Millis {
+	if r.holdUntil == 0 {
+		r.holdUntil = message.SteadyNow() + message.Millis(r.Suspend.Milliseconds())
+	}
+	return r.holdUntil
+}
+
+// waitsAgain reports whether a pull whose SQL92 filter has rejected the rest of the queue is to be
+// held. Every message wakes such a pull, and responding each time would cost a round trip per
+// message.
+func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
+	if !r.IsSQL() {
+		return false
+	}
+	if res.Code == wire.ResponsePullNotFound { // it came to a cold reader only to be parsed
+		return r.Suspend > 0
+	}
+	deadline, now := r.deadline(), message.SteadyNow()
+	r.holdUntil = min(deadline, now+skippingHoldMax)
+	return r.holdUntil > now && r.Skip(res, time.Duration(r.holdUntil-now)*time.Millisecond)
+}
+
 // writePull copies a small response into the output buffer and writes a large one from the mapping.
 //
 // hot: 0 allocs.
 func (s *Server) writePull(ls *loopState, c *netio.Conn, r *pullRequest, res *fetch.Result) {
 	s.fetch.Delivered(&r.Request, res)
 	c.Out = r.appendHeader(c.Out, res)
-	if res.Bytes == 0 {
-		ls.count[countPullsMissed]++
-		return
-	}
-	ls.count[countPullsFound]++
-	ls.count[countPulled] += uint64(res.Messages)
-	ls.count[countPulledBytes] += uint64(res.Bytes)
+	ls.countPull(res.Messages, res.Bytes)
 	if res.Bytes > copiedBodyMax {
 		c.Writev(res.Mapped)
 	} else {
@@ -115,6 +135,16 @@ func (s *Server) writePull(ls *loopState, c *netio.Conn, r *pullRequest, res *fe
 		}
 	}
 	clear(res.Mapped)
+}
+
+func (ls *loopState) countPull(messages, bytes int) {
+	if messages == 0 {
+		ls.count[countPullsMissed]++
+		return
+	}
+	ls.count[countPullsFound]++
+	ls.count[countPulled] += uint64(messages)
+	ls.count[countPulledBytes] += uint64(bytes)
 }
 
 // appendHeader encodes the response frame up to its body.

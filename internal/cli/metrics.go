@@ -52,8 +52,8 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	counter("send_refused_total", "messages rejected for any reason", func(s *stats) uint64 { return s.SendFailed })
 	counter("send_flush_timeout_total", "sends that returned FLUSH_DISK_TIMEOUT", func(s *stats) uint64 { return s.FlushTimeouts })
 	counter("pulls_total", "pull requests", func(s *stats) uint64 { return s.Pulls })
-	counter("messages_out_total", "messages delivered to consumers from memory", func(s *stats) uint64 { return s.Pulled })
-	counter("message_bytes_out_total", "record bytes delivered to consumers from memory", func(s *stats) uint64 { return s.PulledBytes })
+	counter("messages_out_total", "messages delivered by pulls", func(s *stats) uint64 { return s.Pulled })
+	counter("message_bytes_out_total", "record bytes delivered by pulls", func(s *stats) uint64 { return s.PulledBytes })
 	counter("pulls_cold_total", "pulls served by a cold reader because the data may not be in memory or predates this run",
 		func(s *stats) uint64 { return s.ColdPulls })
 	counter("pulls_cold_failed_total", "cold pulls that failed", func(s *stats) uint64 { return s.ColdErrors })

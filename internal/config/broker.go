@@ -51,11 +51,11 @@ type BrokerConfig struct {
 	WaitTimeMillsInAdminBrokerQueue int64 `key:"waitTimeMillsInAdminBrokerQueue" default:"5000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"admin queue timeout"`
 	StartAcceptSendRequestTimeStamp int64 `key:"startAcceptSendRequestTimeStamp" default:"0" unit:"epoch ms" range:"0.." reload:"yes" doc:"reject sends before this time"`
 
-	EnablePropertyFilter       bool `key:"enablePropertyFilter" default:"false" reload:"yes" pending:"SQL92 filters" doc:"allow SQL92 subscriptions"`
-	FilterSupportRetry         bool `key:"filterSupportRetry" default:"false" reload:"yes" pending:"SQL92 filters" doc:"filter retried messages too"`
-	EnableCalcFilterBitMap     bool `key:"enableCalcFilterBitMap" default:"false" reload:"yes" pending:"SQL92 filters" doc:"evaluate filters at dispatch"`
-	ExpectConsumerNumUseFilter int  `key:"expectConsumerNumUseFilter" default:"32" range:"1..1000000" pending:"SQL92 filters" doc:"number of consumers the Bloom filter is sized for"`
-	MaxErrorRateOfBloomFilter  int  `key:"maxErrorRateOfBloomFilter" default:"20" unit:"%" range:"1..99" pending:"SQL92 filters" doc:"false positive rate of the Bloom filter"`
+	EnablePropertyFilter       bool `key:"enablePropertyFilter" default:"false" reload:"yes" doc:"allow SQL92 filters in pulls; POP and gRPC always allow them"`
+	FilterSupportRetry         bool `key:"filterSupportRetry" default:"false" reload:"yes" doc:"an SQL92 pull of a retry topic uses the group's filter for each message's original topic"`
+	EnableCalcFilterBitMap     bool `key:"enableCalcFilterBitMap" default:"false" reload:"yes" pending:"filter bitmaps" doc:"evaluate filters at dispatch"`
+	ExpectConsumerNumUseFilter int  `key:"expectConsumerNumUseFilter" default:"32" range:"1..1000000" pending:"filter bitmaps" doc:"number of consumers the Bloom filter is sized for"`
+	MaxErrorRateOfBloomFilter  int  `key:"maxErrorRateOfBloomFilter" default:"20" unit:"%" range:"1..99" pending:"filter bitmaps" doc:"false positive rate of the Bloom filter"`
 
 	RejectTransactionMessage   bool  `key:"rejectTransactionMessage" default:"false" reload:"yes" important:"yes" doc:"reject transactional messages"`
 	TransactionTimeOut         int64 `key:"transactionTimeOut" default:"6000" unit:"ms" range:"1..2592000000" reload:"yes" important:"yes" doc:"minimum age of a half message at its first check"`

@@ -322,14 +322,14 @@ func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 func TestKeysWithoutEffectAreListedOnce(t *testing.T) {
 	_, report := mustLoad(t,
 		"sendMessageThreadPoolNums=8\nfoo.bar=1\nsendMessageThreadPoolNums=16\n"+
-			"listenport=5\nfileReservedTimes=3\nenablePropertyFilter=true\n")
+			"listenport=5\nfileReservedTimes=3\nenableCalcFilterBitMap=true\n")
 	want := []string{
 		"broker.conf:3: sendMessageThreadPoolNums is given twice, this line wins over line 1",
 		"unknown keys, ignored: foo.bar (broker.conf:2)",
 		"unknown keys, ignored (did you mean listenPort?): listenport (broker.conf:4)",
 		"unknown keys, ignored (did you mean fileReservedTime?): fileReservedTimes (broker.conf:5)",
 		"keys without effect (peregrine has no such thread pools): sendMessageThreadPoolNums (broker.conf:3)",
-		"keys of unimplemented features (SQL92 filters): enablePropertyFilter (broker.conf:6)",
+		"keys of unimplemented features (filter bitmaps): enableCalcFilterBitMap (broker.conf:6)",
 	}
 	if got := report.Lines(); !slices.Equal(got, want) {
 		t.Errorf("%s\nwant\n%s", lines(got), lines(want))

@@ -13,7 +13,7 @@ type StoreConfig struct {
 
 	EnableConsumeQueueExt         bool  `key:"enableConsumeQueueExt" default:"false" doc:"write each unit's tagsCode and store time to consumequeue_ext; existing files are always read"`
 	MappedFileSizeConsumeQueueExt int64 `key:"mappedFileSizeConsumeQueueExt" default:"50331648" unit:"bytes" range:"1024..2147483647" doc:"size of a consumequeue_ext file; fixed per store"`
-	BitMapLengthConsumeQueueExt   int   `key:"bitMapLengthConsumeQueueExt" default:"64" unit:"bits" range:"0..262136" pending:"SQL92 filters" doc:"filter bitmap length; Apache computes it"`
+	BitMapLengthConsumeQueueExt   int   `key:"bitMapLengthConsumeQueueExt" default:"64" unit:"bits" range:"0..262136" pending:"filter bitmaps" doc:"filter bitmap length; Apache computes it"`
 
 	MaxMessageSize int `key:"maxMessageSize" default:"4194304" unit:"bytes" range:"1..2147418111" reload:"yes" doc:"maximum body size; frames are limited to 16 MiB regardless"`
 

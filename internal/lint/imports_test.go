@@ -51,6 +51,7 @@ var trees = map[string]tree{
 	}},
 	"broker": {imports: foundation + "dispatch flush internal/proxyproto netio store wire wire/client", layers: []string{
 		"names",
+		"filter/sql92",
 		"attribute engine filter longpoll statefile stats",
 		"clients groups offsets topics",
 		"delay locks transaction",

@@ -133,8 +133,8 @@ func (s *service) consumerList(r *Request) wire.Reply {
 	return success(noFields{}, wire.EncodeBody(wire.ConsumerListBody{ConsumerIDList: ids}))
 }
 
-// checkClientConfig serves CHECK_CLIENT_CONFIG (46). It rejects SQL92 filters, as Apache RocketMQ
-// does by default.
+// checkClientConfig serves CHECK_CLIENT_CONFIG (46). Clients send it at startup for each SQL92
+// subscription.
 func (s *service) checkClientConfig(r *Request) wire.Reply {
 	if len(r.Cmd.Body) == 0 {
 		return success(nil, nil)
@@ -144,7 +144,13 @@ func (s *service) checkClientConfig(r *Request) wire.Reply {
 		return wire.ReplyOf(err)
 	}
 	if d := body.SubscriptionData; d != nil && !filter.IsTag(d.ExpressionType) {
-		return filter.Unsupported(names.Quote(d.ExpressionType)).Reply()
+		if err := filter.CheckType(d.ExpressionType, s.Config.Get().EnablePropertyFilter); err != nil {
+			return err.Reply()
+		}
+		m := filter.Compile(&wire.SubscriptionData{ExpressionType: d.ExpressionType, SubString: d.SubString})
+		if err := m.Parse(); err != nil {
+			return err.Reply()
+		}
 	}
 	return success(nil, nil)
 }

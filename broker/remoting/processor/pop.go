@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/pop"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
@@ -34,6 +35,15 @@ func millis(ms int64) time.Duration {
 
 func popQueue(id int32) message.QueueID { return max(message.QueueID(id), pop.AnyQueue) }
 
+// popFilter compiles the expression of a pop. As in Apache RocketMQ, an empty one matches
+// everything whatever its type, and SQL92 does not need enablePropertyFilter.
+func (s *service) popFilter(expressionType, expression string) (*filter.Matcher, *wire.Error) {
+	if expression == "" {
+		expressionType = filter.ExpressionTag
+	}
+	return s.filters.Compile([]byte(expressionType), []byte(expression))
+}
+
 // popMessage serves POP_MESSAGE (200050; PopMessageProcessor). Unlike in Apache RocketMQ, bornTime
 // is ignored, so a client whose clock is behind still gets messages.
 func (s *service) popMessage(r *Request) wire.Reply {
@@ -44,7 +54,7 @@ func (s *service) popMessage(r *Request) wire.Reply {
 	request := &pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: popQueue(h.QueueID), Count: int(h.MaxMsgNums),
 		Invisible: millis(h.InvisibleTime), FromMin: h.InitMode == 0, Ordered: h.Order, AttemptID: h.AttemptID, Client: r.Conn}
 	var rejection *wire.Error
-	if request.Filter, rejection = s.filters.Compile([]byte(h.ExpType), []byte(h.Exp)); rejection != nil {
+	if request.Filter, rejection = s.popFilter(h.ExpType, h.Exp); rejection != nil {
 		return rejection.Reply()
 	}
 	ctx := r.Context
@@ -186,7 +196,7 @@ func (s *service) notification(r *Request) wire.Reply {
 	request := &pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: popQueue(h.QueueID), Ordered: h.Order,
 		AttemptID: h.AttemptID, Client: r.Conn}
 	var rejection *wire.Error
-	if request.Filter, rejection = s.filters.Compile([]byte(h.ExpType), []byte(h.Exp)); rejection != nil {
+	if request.Filter, rejection = s.popFilter(h.ExpType, h.Exp); rejection != nil {
 		return rejection.Reply()
 	}
 	ctx := r.Context

@@ -438,7 +438,7 @@ func TestClientConfigChecks(t *testing.T) {
 	b := newFixture(t)
 	b.expect("tags", b.call(46, `{"clientId":"c","group":"g","subscriptionData":{"topic":"T","subString":"A"}}`), 0, "", "")
 	b.expect("SQL", b.call(46, `{"subscriptionData":{"topic":"T","subString":"a > 1","expressionType":"SQL92"}}`),
-		1, "The broker does not support consumer to filter message by SQL92: property filters are not implemented", "")
+		1, "The broker does not support consumer to filter message by SQL92: set enablePropertyFilter=true", "")
 	b.expect("nothing", b.call(46, ""), 0, "", "")
 }
 

@@ -40,6 +40,7 @@ public final class Main {
         all.put("push-two", PushScenarios::two);
         all.put("broadcast", PushScenarios::broadcast);
         all.put("tags", PushScenarios::tags);
+        all.put("sql92", PushScenarios::sql92);
         all.put("consumer-restart", PushScenarios::consumerRestart);
         all.put("consumer-first", PushScenarios::consumerFirst);
         all.put("exchange", PushScenarios::exchange);

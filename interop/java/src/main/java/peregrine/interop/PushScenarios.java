@@ -5,6 +5,7 @@ import java.util.List;
 import java.util.TreeSet;
 
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.MessageSelector;
 import org.apache.rocketmq.client.impl.factory.MQClientInstance;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.common.message.Message;
@@ -124,6 +125,41 @@ final class PushScenarios {
         }
         session.awaitArrivals(12 + 12 + 2);
         session.awaitQuiet();
+    }
+
+    /** The tags only label the messages for the checker, except in the second selector. */
+    static void sql92(Session session) throws Exception {
+        String topic = session.topic("t");
+        DefaultMQProducer producer = session.producer();
+        sendPrices(session, producer, topic, 0);
+        session.report.event("subscribed", "by", "range", "wanted", List.of("10", "99"));
+        session.report.event("subscribed", "by", "other", "wanted", List.of("none", "5"));
+        selecting(session, "range", topic, "price BETWEEN 10 AND 99").start();
+        selecting(session, "other", topic, "price IS NULL OR TAGS IN ('5')").start();
+        session.awaitArrivals(4);
+        sendPrices(session, producer, topic, 10); // to held pulls
+        session.awaitArrivals(8);
+        session.awaitQuiet();
+        session.reportQuery("invalid", () -> {
+            selecting(session, "invalid", topic, "price > > 1").start();
+            return "accepted";
+        });
+    }
+
+    private static void sendPrices(Session session, DefaultMQProducer producer, String topic, int number) throws Exception {
+        for (String price : new String[] {"5", "10", "50.5", "free", "none", "100", "99"}) {
+            Message message = session.message(topic, price, number++, 50);
+            if (!price.equals("none")) {
+                message.putUserProperty("price", price);
+            }
+            session.sent(message, producer.send(message), "sync");
+        }
+    }
+
+    private static DefaultMQPushConsumer selecting(Session session, String name, String topic, String sql) throws Exception {
+        DefaultMQPushConsumer consumer = session.consumer(name, session.group(name), topic, "*");
+        consumer.subscribe(topic, MessageSelector.bySql(sql));
+        return consumer;
     }
 
     static void consumerRestart(Session session) throws Exception {
