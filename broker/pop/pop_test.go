@@ -2,14 +2,19 @@ package pop
 
 import (
 	"context"
+	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"peregrine/broker/filter"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -403,5 +408,55 @@ func TestUnusedSubscriptionIsForgotten(t *testing.T) {
 		f.must(f.Persist())
 		f.equal("subscriptions", f.subCount.Load(), 0)
 		f.pop("b")
+	})
+}
+
+// Consumers on real goroutines get every message, however wake-ups, retries and snapshots
+// interleave. A lost wake-up makes the test time out.
+func TestConcurrentConsumers(t *testing.T) {
+	const count = 2000
+	f := open(t, faultfs.New())
+	ctx, cancel := context.WithCancel(t.Context())
+	var consumers sync.WaitGroup
+	defer consumers.Wait()
+	defer cancel()
+	var acked [2]sync.Map
+	for i := range 12 {
+		consumers.Go(func() {
+			r := request(waiting(time.Hour), atMost(1+i), group([]string{"G", "O"}[i%2]))
+			r.Ordered, r.FromMin, r.Invisible = i%2 == 1, true, time.Hour
+			var res Result
+			defer res.Release()
+			for ctx.Err() == nil {
+				if err := f.Pop(ctx, r, &res); err != nil {
+					t.Error(err)
+					return
+				}
+				for _, m := range res.Messages {
+					if rand.IntN(20) == 0 {
+						_, _ = f.ChangeInvisible(r.Group, "T", m.Handle, 0, false)
+					} else if f.Ack(r.Group, "T", []Handle{m.Handle}) == nil {
+						if _, again := acked[i%2].LoadOrStore(string(m.View.Body), true); again && !r.Ordered {
+							t.Errorf("%s came after its ack", m.View.Body)
+						}
+					}
+				}
+			}
+		})
+	}
+	for n := range count {
+		if f.put(message.QueueID(n%8), strconv.Itoa(n)); n%500 == 0 {
+			f.must(f.Persist())
+		}
+	}
+	testutil.Eventually(t, "all acks", func() bool {
+		n := 0
+		for range acked[0].Range {
+			n++
+		}
+		for range acked[1].Range {
+			n++
+		}
+		return n == 2*count && f.Service.Stats().InFlight == 0
 	})
 }

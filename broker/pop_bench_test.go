@@ -1,0 +1,58 @@
+package broker
+
+import (
+	"fmt"
+	"syscall"
+	"testing"
+	"time"
+
+	"peregrine/broker/pop"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// BenchmarkPopAndAck pops 1 KiB messages in batches and acknowledges each by itself, without a
+// protocol. It reports the CPU time of the whole process and the log bytes per message.
+func BenchmarkPopAndAck(b *testing.B) {
+	cpu := func() float64 {
+		var usage syscall.Rusage
+		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage)
+		return float64(usage.Utime.Nano() + usage.Stime.Nano())
+	}
+	for _, c := range []struct{ queues, count int }{{8, 1}, {8, 32}, {1024, 32}} {
+		b.Run(fmt.Sprintf("queues=%d/batch=%d", c.queues, c.count), func(b *testing.B) {
+			broker := startBroker(b, sysio.OS{}, b.TempDir(), "mappedFileSizeCommitLog=67108864", "mappedFileSizeConsumeQueue=400000")
+			dial(b, broker.addr, wire.EncodingBinary).createTopic("T", int32(c.queues))
+			body := make([]byte, 1024)
+			for i := range b.N {
+				if err := broker.produce.Send(&store.Message{Record: message.Record{Topic: []byte("T"), Body: body,
+					QueueID: message.QueueID(i % c.queues), BodyCRC: message.BodyCRC(body),
+					BornHost: broker.storeHost}}, false); err != nil {
+					b.Fatal(err)
+				}
+			}
+			if err := broker.engine.WaitDispatched(broker.store.Wrote(), time.Time{}); err != nil {
+				b.Fatal(err)
+			}
+			r := pop.Request{Group: "G", Topic: "T", QueueID: pop.AnyQueue, Count: c.count, Invisible: time.Minute, FromMin: true}
+			var res pop.Result
+			cpuBefore, logBefore := cpu(), broker.store.Wrote()
+			b.ReportAllocs()
+			b.ResetTimer()
+			for n := 0; n < b.N; n += len(res.Messages) {
+				if err := broker.pops.Pop(b.Context(), &r, &res); err != nil {
+					b.Fatal(err)
+				}
+				for i := range res.Messages {
+					if errs := broker.pops.Ack("G", "T", []pop.Handle{res.Messages[i].Handle}); errs != nil {
+						b.Fatal(errs)
+					}
+				}
+			}
+			b.ReportMetric((cpu()-cpuBefore)/float64(b.N), "cpu-ns/op")
+			b.ReportMetric(float64(broker.store.Wrote()-logBefore)/float64(b.N), "log-B/op")
+		})
+	}
+}
