@@ -102,6 +102,8 @@ func TestPortInUseIsNamed(t *testing.T) {
 			"peregrine.http=off"},
 		"http": {fmt.Sprintf("listenPort=%d", freePort(t)), fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", freePort(t)),
 			fmt.Sprintf("peregrine.http=127.0.0.1:%d", port)},
+		"gRPC": {fmt.Sprintf("listenPort=%d", freePort(t)), "peregrine.namesrvListen=off", "peregrine.http=off",
+			fmt.Sprintf("peregrine.grpcListen=%d", port)},
 	} {
 		dir := t.TempDir()
 		line := failedStart(t, nil, 4, append([]string{"serve", "--store", dir, "bindAddress=127.0.0.1"}, set...)...)

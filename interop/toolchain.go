@@ -81,10 +81,15 @@ func (c *Toolchain) ExampleClassPath(version string) (string, error) {
 }
 
 // SpringClassPath compiles the Spring Boot application and returns its class path.
-func (c *Toolchain) SpringClassPath() (string, error) {
-	return c.once("spring", func() (string, error) {
-		dir := filepath.Join(c.Root, "spring", "target")
-		dependencies, err := c.mavenIn("spring", filepath.Join(dir, "classpath.txt"), "compile")
+func (c *Toolchain) SpringClassPath() (string, error) { return c.compile("spring") }
+
+// SDKClassPath compiles the program for the gRPC SDK and returns its class path.
+func (c *Toolchain) SDKClassPath() (string, error) { return c.compile("sdk/java") }
+
+func (c *Toolchain) compile(project string) (string, error) {
+	return c.once(project, func() (string, error) {
+		dir := filepath.Join(c.Root, project, "target")
+		dependencies, err := c.mavenIn(project, filepath.Join(dir, "classpath.txt"), "compile")
 		return filepath.Join(dir, "classes") + string(os.PathListSeparator) + dependencies, err
 	})
 }
@@ -144,11 +149,13 @@ func readClassPath(file string) (string, error) {
 }
 
 // GoClient builds the Go client program in dir and returns its path.
-func (c *Toolchain) GoClient(dir string) (string, error) {
-	return c.once("go", func() (string, error) {
-		binary := filepath.Join(dir, "go-client-scenarios")
+func (c *Toolchain) GoClient(dir string) (string, error) { return c.goProgram("go", dir) }
+
+func (c *Toolchain) goProgram(source, dir string) (string, error) {
+	return c.once(source, func() (string, error) {
+		binary := filepath.Join(dir, strings.ReplaceAll(source, "/", "-")+"-client-scenarios")
 		cmd := exec.Command("go", "build", "-o", binary, ".")
-		cmd.Dir = filepath.Join(c.Root, "go")
+		cmd.Dir = filepath.Join(c.Root, source)
 		cmd.Env = cleanEnvironment("GOWORK=off")
 		if err := runCommand(cmd); err != nil {
 			return "", fmt.Errorf("installing the modules of the Go client: %w", err)
@@ -159,12 +166,14 @@ func (c *Toolchain) GoClient(dir string) (string, error) {
 
 // NodeProgram installs the locked version of the Node client if necessary and returns the script's
 // path.
-func (c *Toolchain) NodeProgram() (string, error) {
-	return c.once("node", func() (string, error) {
+func (c *Toolchain) NodeProgram() (string, error) { return c.nodeProgram("node") }
+
+func (c *Toolchain) nodeProgram(source string) (string, error) {
+	return c.once(source, func() (string, error) {
 		if err := haveAll("node", "npm"); err != nil {
 			return "", err
 		}
-		dir := filepath.Join(c.Root, "node")
+		dir := filepath.Join(c.Root, source)
 		script := filepath.Join(dir, "scenarios.js")
 		lock, err := os.ReadFile(filepath.Join(dir, "package-lock.json"))
 		if err != nil {
@@ -190,18 +199,22 @@ func (c *Toolchain) NodeProgram() (string, error) {
 // PythonProgram installs the locked version of the Python client in a virtual environment if
 // necessary and returns the script's path.
 func (c *Toolchain) PythonProgram() (string, error) {
-	return c.once("python", func() (string, error) {
+	return c.pythonProgram("python", "rocketmq.client")
+}
+
+func (c *Toolchain) pythonProgram(source, module string) (string, error) {
+	return c.once(source, func() (string, error) {
 		if err := haveAll("python3"); err != nil {
 			return "", err
 		}
-		dir := filepath.Join(c.Root, "python")
+		dir := filepath.Join(c.Root, source)
 		script, python, lockFile := filepath.Join(dir, "scenarios.py"), venvPython(dir), filepath.Join(dir, "requirements.txt")
 		lock, err := os.ReadFile(lockFile)
 		if err != nil {
 			return "", err
 		}
 		// The environment depends on the system's Python and C++ libraries, which may have changed.
-		loads := func() error { return run(dir, python, "-c", "import rocketmq.client") }
+		loads := func() error { return run(dir, python, "-c", "import "+module) }
 		sum := sha256.Sum256(lock)
 		stamp, stampFile := hex.EncodeToString(sum[:]), filepath.Join(dir, "venv", ".peregrine-lock")
 		if old, err := os.ReadFile(stampFile); err == nil && string(old) == stamp && loads() == nil {

@@ -1,0 +1,115 @@
+//go:build integration
+
+package interop
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// grpcRoute returns the status of a route query and its queues as "broker@address type".
+func grpcRoute(t *testing.T, addr string, security credentials.TransportCredentials, topic string) string {
+	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(security))
+	must(t, err)
+	defer conn.Close()
+	used := &pb.Endpoints{Addresses: []*pb.Address{{Host: "used", Port: 1}}}
+	response, err := pb.NewMessagingServiceClient(conn).QueryRoute(metadata.AppendToOutgoingContext(context.Background(),
+		"x-mq-client-id", "c"),
+		&pb.QueryRouteRequest{Topic: &pb.Resource{Name: topic}, Endpoints: used})
+	must(t, err)
+	text := response.Status.Code.String()
+	for _, q := range response.MessageQueues {
+		if a := q.Broker.Endpoints.Addresses[0]; q.Id == 0 {
+			text += fmt.Sprintf(" %s@%s:%d %v", q.Broker.Name, a.Host, a.Port, q.AcceptMessageTypes)
+		}
+	}
+	return text
+}
+
+func TestGRPCRoutesListTheBrokersThatServeGRPC(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	a := startBroker(t, settings{"a", map[string]string{"brokerName": "a"}}, true).(*Peregrine)
+	join := func(name, key, value string) *Peregrine {
+		return startBroker(t, settings{name, map[string]string{"brokerName": name, "namesrvAddr": a.NameServer(),
+			"peregrine.namesrvListen": "off", key: value}}, true).(*Peregrine)
+	}
+	await := func(via *Peregrine, topic, want string) {
+		t.Helper()
+		testutil.Eventually(t, want, func() bool { return grpcRoute(t, via.GRPCAddr(), insecure.NewCredentials(), topic) == want })
+	}
+	without := join("without", "peregrine.grpcListen", "off")
+	prepareSDKScenarios(t, a.Addr(), []string{"push"})
+	prepareSDKScenarios(t, without.Addr(), []string{"push"})
+	awaitRoute(t, a.NameServer(), "push", map[string]int32{"a": 6, "without": 6})
+	await(a, "push", "OK a@used:1 [NORMAL]")
+
+	b := join("b", "peregrine.grpcAdvertise", "b.example:18081")
+	prepareSDKScenarios(t, b.Addr(), []string{"push", "fifo"})
+	for _, via := range []*Peregrine{a, b} {
+		await(via, "push", "OK a@"+a.GRPCAddr()+" [NORMAL] b@b.example:18081 [NORMAL]")
+		await(via, "fifo", "OK b@b.example:18081 [FIFO]")
+		await(via, "missing", "TOPIC_NOT_FOUND")
+	}
+	must(t, b.Stop(syscall.SIGTERM))
+	await(a, "push", "OK a@used:1 [NORMAL]")
+}
+
+func TestGRPCUsesTheConfiguredCertificate(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	source := httptest.NewTLSServer(nil) // has a certificate for the loopback address
+	source.Close()
+	key, err := x509.MarshalPKCS8PrivateKey(source.TLS.Certificates[0].PrivateKey)
+	must(t, err)
+	file := filepath.Join(t.TempDir(), "tls.pem")
+	must(t, os.WriteFile(file, append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: source.Certificate().Raw}),
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...), 0o600))
+	p := startBroker(t, settings{"tls", map[string]string{"tlsCertPath": file, "tlsKeyPath": file}}, true).(*Peregrine)
+	roots := x509.NewCertPool()
+	roots.AddCert(source.Certificate())
+	if got := grpcRoute(t, p.GRPCAddr(), credentials.NewTLS(&tls.Config{RootCAs: roots}), "T"); got != "TOPIC_NOT_FOUND" {
+		t.Error(got)
+	}
+	for _, setting := range []string{"tlsTestModeEnable=false", "tlsCertPath=" + file} {
+		if line := failedStart(t, nil, 2, "serve", "--store", t.TempDir(), setting); !strings.Contains(line, "tlsKeyPath") {
+			t.Errorf("%s: %s", setting, line)
+		}
+	}
+}
+
+func TestBrokerRunsWithoutItsDefaultGRPCPort(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	const host = "127.0.81.1" // no other test binds it
+	taken, err := net.Listen("tcp", host+":8081")
+	must(t, err)
+	defer taken.Close()
+	port := fmt.Sprint(freePort(t))
+	p, _ := launch(t, t.TempDir(), nil, "--enable-proxy", "--bind", host, "--port", port, "--http", "off", "peregrine.namesrvListen=off")
+	info := mustCall(t, host+":"+port, wire.RequestGetBrokerRuntimeInfo, nil, "")
+	stopCleanly(t, p)
+	if log := LogTail(p.LogFile); !strings.Contains(log, "default gRPC port is in use") ||
+		strings.Contains(string(info.Body), wire.RuntimeGRPCAddr) {
+		t.Errorf("%s\n%s", info.Body, log)
+	}
+}

@@ -1,0 +1,53 @@
+// The scenario "simple" with the RocketMQ 5 SDK for Node. See interop/README.md.
+'use strict';
+
+const crypto = require('node:crypto');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Producer, SimpleConsumer } = require('rocketmq-client-nodejs');
+
+const options = Object.fromEntries(process.argv.slice(2).map(argument => argument.split('=')));
+
+function emit(e, fields) {
+  console.log(JSON.stringify({ s: 'simple', e, ...fields }));
+}
+
+function describe(m) {
+  const sha = crypto.createHash('sha256').update(m.body).digest('hex');
+  return { sha, tags: m.tag, keys: m.keys.join(' '), props: Object.fromEntries(m.properties) };
+}
+
+async function receive(consumer, count) {
+  while (count > 0) {
+    const messages = await consumer.receive(16, 600000).catch(async error => { // the broker is restarting
+      emit('retry', { error: String(error) });
+      await sleep(100);
+      return [];
+    });
+    for (const m of messages) {
+      await consumer.ack(m);
+      emit('got', { id: m.messageId, again: m.deliveryAttempt - 1, ...describe(m) });
+      count--;
+    }
+  }
+}
+
+async function main() {
+  const producer = new Producer({ endpoints: options.endpoint, namespace: '' });
+  await producer.startup();
+  const consumer = new SimpleConsumer({
+    endpoints: options.endpoint, namespace: '', consumerGroup: 'simple', subscriptions: new Map([['simple', '*']]),
+  });
+  await consumer.startup();
+  for (let i = 0; i < 10; i++) {
+    const m = { topic: 'simple', tag: 'A', keys: [`k${i}`], properties: new Map([['n', `${i}`]]), body: Buffer.from(`grün ${i}`) };
+    emit('sent', { id: (await producer.send(m)).messageId, ...describe(m) });
+  }
+  await producer.shutdown();
+  await receive(consumer, 10 + Number(options.before));
+  emit('ready');
+  await receive(consumer, 1);
+  await consumer.shutdown();
+  emit('done');
+}
+
+main().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());

@@ -1,0 +1,48 @@
+"""The scenario "simple" with the RocketMQ 5 SDK for Python. See interop/README.md."""
+
+import hashlib
+import json
+import sys
+
+from rocketmq import ClientConfiguration, Credentials, FilterExpression, Message, Producer, SimpleConsumer
+
+options = dict(argument.split("=", 1) for argument in sys.argv[1:] if "=" in argument)
+
+
+def emit(kind, **fields):
+    print(json.dumps({"s": "simple", "e": kind, **fields}), flush=True)
+
+
+def describe(body, tag, keys, properties):
+    return {"sha": hashlib.sha256(body).hexdigest(), "tags": tag, "keys": " ".join(keys), "props": properties}
+
+
+def receive(consumer, count):
+    while count > 0:
+        try:
+            messages = consumer.receive(16, 600) or []
+        except Exception as error:  # the broker is restarting
+            emit("retry", error=str(error))
+            continue
+        for m in messages:
+            consumer.ack(m)
+            emit("got", id=m.message_id, again=m.delivery_attempt - 1, **describe(m.body, m.tag, m.keys, m.properties))
+            count -= 1
+
+
+configuration = ClientConfiguration(options["endpoint"], Credentials())
+producer = Producer(configuration, ("simple",))
+producer.startup()
+consumer = SimpleConsumer(configuration, "simple", {"simple": FilterExpression("*")})
+consumer.startup()
+for i in range(10):
+    message = Message()
+    message.topic, message.body, message.tag, message.keys = "simple", f"grün {i}".encode(), "A", f"k{i}"
+    message.add_property("n", str(i))
+    emit("sent", id=producer.send(message).message_id, **describe(message.body, "A", [f"k{i}"], {"n": str(i)}))
+producer.shutdown()
+receive(consumer, 10 + int(options["before"]))
+emit("ready")
+receive(consumer, 1)
+consumer.shutdown()
+emit("done")

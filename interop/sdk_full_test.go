@@ -1,0 +1,55 @@
+//go:build full
+
+package interop
+
+import (
+	"maps"
+	"strings"
+	"testing"
+)
+
+// These do not run in parallel with other suites, because the SDKs keep their timeouts of 3 s.
+func TestGoSDK(t *testing.T) {
+	peregrineOnly(t)
+	sdkSuite(t, goClient(need(t, "sdk", func() (string, error) { return bed.tools.goProgram("sdk/go", bed.dir) })), "push")
+}
+
+func TestPythonSDK(t *testing.T) {
+	peregrineOnly(t)
+	sdkSuite(t, pythonClient(need(t, "sdk", func() (string, error) { return bed.tools.pythonProgram("sdk/python", "rocketmq") })))
+}
+
+func TestNodeSDK(t *testing.T) {
+	peregrineOnly(t)
+	sdkSuite(t, nodeClient(need(t, "sdk", func() (string, error) { return bed.tools.nodeProgram("sdk/node") })))
+}
+
+// A client that knows one broker uses both.
+func TestJavaSDKInACluster(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	scenarios := []string{"push", "fifo", "transaction", "delay"}
+	var brokers []*Peregrine
+	for _, name := range []string{"a", "b"} {
+		values := maps.Clone(sdkSettings)
+		if values["brokerName"] = name; name == "b" {
+			values["namesrvAddr"], values["peregrine.namesrvListen"] = brokers[0].NameServer(), "off"
+		}
+		brokers = append(brokers, startBroker(t, settings{name, values}, true).(*Peregrine))
+		prepareSDKScenarios(t, brokers[len(brokers)-1].Addr(), scenarios)
+	}
+	for _, topic := range scenarios {
+		awaitRoute(t, brokers[0].NameServer(), topic, map[string]int32{"a": 6, "b": 6})
+	}
+	r := javaSDK(t).start(t, brokers[1], "", append([]string{"endpoint=" + brokers[1].GRPCAddr()}, scenarios...)...)
+	defer r.logOnFailure()
+	r.finish()
+	for _, name := range scenarios {
+		t.Run(name, func(t *testing.T) { checkSDKScenario(t, name, r.Of(name)) })
+	}
+	for _, b := range brokers {
+		if metrics, err := b.Fetch("/metrics"); err != nil || strings.Contains(metrics, "\nperegrine_messages_in_total 0\n") {
+			t.Errorf("%s stored nothing: %v", b.Addr(), err)
+		}
+	}
+}
