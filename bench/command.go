@@ -61,7 +61,7 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
 		Short: "Generate load and measure a broker",
-		Long: `A load generator for RocketMQ-compatible brokers (Remoting protocol).
+		Long: `A load generator for RocketMQ-compatible brokers. It speaks Remoting, except in "bench grpc".
 
 Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid usage.`,
 		Args:          cobra.ArbitraryArgs,
@@ -89,7 +89,7 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 			addWorkload(sweep, sweepCommand(m.name, &m))
 		}
 	}
-	cmd.AddCommand(sweep, compare, planCommand(), longpollCommand(), delayCommand(), ceilingCommand())
+	cmd.AddCommand(sweep, compare, planCommand(), longpollCommand(), delayCommand(), grpcCommand(), ceilingCommand())
 	return cmd
 }
 

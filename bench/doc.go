@@ -1,5 +1,6 @@
-// Package bench implements `peregrine bench`, a load generator. It uses only the Remoting protocol,
-// so it measures any RocketMQ-compatible broker in the same way.
+// Package bench implements `peregrine bench`, a load generator. It uses only RocketMQ's
+// protocols, so it measures any compatible broker in the same way. grpc.go is the whole gRPC
+// workload; the rest of this comment is about Remoting.
 //
 // # Method
 //

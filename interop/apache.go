@@ -42,6 +42,8 @@ type ApacheOptions struct {
 	JVM []string
 	// Settings are added to the shipped broker.conf or replace its values.
 	Settings map[string]string
+	// Proxy runs the broker inside the proxy, in local mode. It needs Toolchain.ProxyClassPath.
+	Proxy bool
 }
 
 // Apache is an Apache RocketMQ name server and broker.
@@ -67,6 +69,7 @@ func StartApache(options ApacheOptions) (*Apache, error) {
 
 func (a *Apache) NameServer() string { return address(a.ports.nameServer) }
 func (a *Apache) Addr() string       { return address(a.ports.broker) }
+func (a *Apache) GRPCAddr() string   { return address(a.ports.grpc) }
 func (a *Apache) StoreDir() string   { return filepath.Join(a.options.Dir, "store") }
 
 // BrokerPID returns the process id of the broker's JVM.
@@ -91,12 +94,19 @@ func (a *Apache) Start() error {
 	if err != nil {
 		return err
 	}
+	line := []string{"org.apache.rocketmq.broker.BrokerStartup", "-c", brokerConf}
+	if a.options.Proxy {
+		proxyConf, err := a.writeProxyConf()
+		if err != nil {
+			return err
+		}
+		line = []string{"org.apache.rocketmq.proxy.ProxyStartup", "-pm", "local", "-bc", brokerConf, "-pc", proxyConf, "-n", a.NameServer()}
+	}
 	if err := a.startNameServer(); err != nil {
 		return err
 	}
 	a.broker, err = StartProcess("Apache broker", filepath.Join(a.options.Dir, "broker.log"),
-		a.java(append([]string{"-Xms" + a.options.Heap, "-Xmx" + a.options.Heap}, a.options.JVM...),
-			"org.apache.rocketmq.broker.BrokerStartup", "-c", brokerConf), nil)
+		a.java(append([]string{"-Xms" + a.options.Heap, "-Xmx" + a.options.Heap}, a.options.JVM...), line[0], line[1:]...), nil)
 	if err != nil {
 		a.nameServer.kill()
 		return err
@@ -107,6 +117,16 @@ func (a *Apache) Start() error {
 		return fmt.Errorf("starting Apache RocketMQ: %w\n%s", err, logs)
 	}
 	return nil
+}
+
+func (a *Apache) writeProxyConf() (string, error) {
+	remoting, err := FreePort()
+	if err != nil {
+		return "", err
+	}
+	file := filepath.Join(a.options.Dir, "rmq-proxy.json")
+	return file, os.WriteFile(file, fmt.Appendf(nil, `{"rocketMQClusterName":"DefaultCluster","grpcServerPort":%d,"remotingListenPort":%d}`,
+		a.ports.grpc, remoting), 0o644)
 }
 
 func (a *Apache) startNameServer() error {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"encoding/pem"
 	"fmt"
 	"net"
@@ -22,6 +23,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
+	"peregrine/bench"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -111,5 +113,23 @@ func TestBrokerRunsWithoutItsDefaultGRPCPort(t *testing.T) {
 	if log := LogTail(p.LogFile); !strings.Contains(log, "default gRPC port is in use") ||
 		strings.Contains(string(info.Body), wire.RuntimeGRPCAddr) {
 		t.Errorf("%s\n%s", info.Body, log)
+	}
+}
+
+func TestBenchDrivesGRPC(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	p := startBroker(t, settings{"bench", nil}, true).(*Peregrine)
+	var stdout, stderr strings.Builder
+	code := bench.Main([]string{"grpc", "--addr", p.GRPCAddr(), "--admin", p.Addr(), "--tls", "--duration", "200ms", "--inflight", "2",
+		"--json", "-"}, &stdout, &stderr)
+	var report bench.GRPCReport
+	if err := json.Unmarshal([]byte(stdout.String()), &report); code != 0 || err != nil {
+		t.Fatalf("exit code %d, %v: %s", code, err, stderr.String())
+	}
+	metrics, _ := p.Fetch("/metrics")
+	if n := report.Send.Messages; n == 0 || report.Receive.Messages != n ||
+		!strings.Contains(metrics, fmt.Sprint("pop_acked_total ", n+1, "\n")) {
+		t.Errorf("%+v\n%s", report, metrics)
 	}
 }

@@ -140,3 +140,13 @@ func resetOffsets(broker string, request Event) (found []Event, err error) {
 	}
 	return found, nil
 }
+
+// CreateGroup creates a consumer group with default settings.
+func CreateGroup(broker, group string) error {
+	const requestUpdateAndCreateSubscriptionGroup = 200
+	a, err := call(broker, requestUpdateAndCreateSubscriptionGroup, nil, fmt.Appendf(nil, `{"groupName":%q}`, group))
+	if err == nil && a.Code != 0 {
+		err = fmt.Errorf("creating group %s: code %d, %s", group, a.Code, a.Remark)
+	}
+	return err
+}

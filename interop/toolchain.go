@@ -72,6 +72,14 @@ func (c *Toolchain) ServerClassPath(version string) (string, error) {
 	})
 }
 
+// ProxyClassPath is ServerClassPath with Apache's proxy.
+func (c *Toolchain) ProxyClassPath(version string) (string, error) {
+	return c.once("proxy "+version, func() (string, error) {
+		file := filepath.Join(c.Root, "java", "target", version+"-proxy", "classpath.txt")
+		return c.maven(file, "", "-Drocketmq.version="+version, "-Dserver", "-Dproxy", "-Dclasspath.file="+file)
+	})
+}
+
 // ExampleClassPath returns the class path of Apache's benchmark programs.
 func (c *Toolchain) ExampleClassPath(version string) (string, error) {
 	return c.once("example "+version, func() (string, error) {

@@ -49,6 +49,7 @@ type options struct {
 	memory   *memoryFiller
 	only     string
 	results  string
+	proxy    bool // Apache runs with its gRPC proxy
 }
 
 func main() {
@@ -64,6 +65,7 @@ type mode struct{ name, about, defaults string }
 var modes = []mode{
 	{"speed", "send rate and latency against Apache", ""},
 	{"budget", "all performance targets, against Apache and a bare gnet server", "--rounds=5 --duration=5s"},
+	{"grpc", "CPU per gRPC send and receive against Apache with its proxy", "--duration=5s --warm=30s"},
 	{"producer", "Apache's benchmark Producer against both brokers", "--duration=20s"},
 	{"memory", "anonymous memory against Apache: idle, 1,000 connections, 10,000 queues", ""},
 	{"recovery", "startup time on a large store against Apache", ""},
@@ -86,7 +88,7 @@ func run(ctx context.Context, args []string) int {
 		}
 		return 2
 	}
-	var o options
+	o := options{proxy: args[0] == "grpc"}
 	fs := pflag.NewFlagSet("compare "+args[0], pflag.ContinueOnError)
 	fs.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	fs.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
@@ -163,6 +165,8 @@ func run(ctx context.Context, args []string) int {
 	switch args[0] {
 	case "budget":
 		return exitCode(compareBudget(ctx, o, dir, theirs, ours))
+	case "grpc":
+		return exitCode(compareGRPC(ctx, o, theirs, ours))
 	case "producer":
 		return exitCode(compareProducer(ctx, o, dir, theirs, ours))
 	case "memory":
@@ -200,14 +204,18 @@ func startApache(o options, dir string) (*interop.Apache, error) {
 	if err != nil {
 		return nil, err
 	}
-	classPath, err := tools.ServerClassPath(apacheVersion)
+	classPathOf := tools.ServerClassPath
+	if o.proxy {
+		classPathOf = tools.ProxyClassPath
+	}
+	classPath, err := classPathOf(apacheVersion)
 	if err != nil {
 		return nil, fmt.Errorf("resolving Apache RocketMQ (run from the repository root): %w", err)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	return interop.StartApache(interop.ApacheOptions{ClassPath: classPath, Dir: dir, Heap: o.heap, JVM: apacheJVM()})
+	return interop.StartApache(interop.ApacheOptions{ClassPath: classPath, Dir: dir, Heap: o.heap, JVM: apacheJVM(), Proxy: o.proxy})
 }
 
 func stopBroker(b interop.Broker) {

@@ -10,7 +10,7 @@
   <!--
     The sources are compiled once per client version (-Drocketmq.version=4.9.4 or 5.5.0).
     rocketmq-tools provides mqadmin and the matching client. The "server" profile replaces it with
-    Apache's broker and name server, and the "example" profile adds Apache's benchmark programs.
+    Apache's broker and name server. "proxy" adds Apache's proxy, and "example" its benchmark programs.
   -->
   <properties>
     <rocketmq.version>5.5.0</rocketmq.version>
@@ -43,6 +43,17 @@
         <dependency>
           <groupId>org.apache.rocketmq</groupId>
           <artifactId>rocketmq-namesrv</artifactId>
+          <version>${rocketmq.version}</version>
+        </dependency>
+      </dependencies>
+    </profile>
+    <profile>
+      <id>proxy</id>
+      <activation><property><name>proxy</name></property></activation>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.rocketmq</groupId>
+          <artifactId>rocketmq-proxy</artifactId>
           <version>${rocketmq.version}</version>
         </dependency>
       </dependencies>

@@ -1,0 +1,441 @@
+package bench
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	hdr "github.com/HdrHistogram/hdrhistogram-go"
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"peregrine/internal/sysio"
+)
+
+// GRPCOptions configures RunGRPC.
+type GRPCOptions struct {
+	Addr                  string // gRPC port of a broker or proxy
+	Admin                 string // Remoting port through which a missing topic is created
+	Topic, Group          string
+	Connections, Inflight int
+	Size                  int // of a body, in bytes
+	Batch                 int // messages per receive
+	Duration              time.Duration
+	TLS                   bool
+	PID                   int // of the server, if its CPU time is to be measured
+}
+
+// DefaultGRPCOptions returns the defaults of `bench grpc`.
+func DefaultGRPCOptions() GRPCOptions {
+	return GRPCOptions{Addr: "127.0.0.1:8081", Topic: DefaultTopic + "Grpc", Group: "peregrine_bench", Connections: 4, Inflight: 32,
+		Size: 128, Batch: 32, Duration: 10 * time.Second}
+}
+
+// GRPCPhase is the result of sending, or of receiving and acknowledging.
+type GRPCPhase struct {
+	Messages int64         `json:"messages"`
+	Rate     float64       `json:"rate"`            // messages per second
+	Call     *Latency      `json:"call"`            // of SendMessage or AckMessage
+	CPU      time.Duration `json:"cpuNs,omitempty"` // of the server, per message
+}
+
+// GRPCReport is the result of RunGRPC. The run is valid if Lost, Duplicates and Corrupt are 0.
+type GRPCReport struct {
+	Send       GRPCPhase `json:"send"`
+	Receive    GRPCPhase `json:"receive"`
+	Lost       int64     `json:"lost"`
+	Duplicates int64     `json:"duplicates"`
+	Corrupt    int64     `json:"corrupt"`
+}
+
+// Valid reports whether every message was received once and intact.
+func (r *GRPCReport) Valid() bool { return r.Lost+r.Duplicates+r.Corrupt == 0 }
+
+func grpcCommand() *cobra.Command {
+	o := DefaultGRPCOptions()
+	cmd := &cobra.Command{Use: "grpc", Short: "Send over gRPC, then receive and acknowledge every message",
+		Long: "Send over gRPC in a closed loop, then receive the messages and acknowledge each, as the RocketMQ 5 SDKs do.\n" +
+			"All calls go to --addr."}
+	fs := cmd.Flags()
+	fs.StringVar(&o.Addr, "addr", o.Addr, "gRPC port of a broker or proxy, host:port")
+	fs.StringVar(&o.Admin, "admin", "", "Remoting port for creating a missing topic (default: port 10911 of --addr)")
+	fs.StringVar(&o.Topic, "topic", o.Topic, "topic")
+	fs.StringVar(&o.Group, "group", o.Group, "consumer group")
+	fs.IntVar(&o.Connections, "connections", o.Connections, "connections")
+	fs.IntVar(&o.Inflight, "inflight", o.Inflight, "concurrent calls per connection")
+	fs.IntVar(&o.Size, "size", o.Size, "body size in bytes")
+	fs.IntVar(&o.Batch, "batch", o.Batch, "messages per receive")
+	fs.DurationVar(&o.Duration, "duration", o.Duration, "duration of the send phase")
+	fs.BoolVar(&o.TLS, "tls", false, "use TLS, without verifying the certificate")
+	fs.IntVar(&o.PID, "pid", 0, "also report the CPU time of this local server process")
+	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
+	return withRun(cmd, func(ctx context.Context, stdout, _ io.Writer) error {
+		if err := o.check(); err != nil {
+			return usageErrorf("%v", err)
+		}
+		report, err := RunGRPC(ctx, o)
+		if err == nil && *jsonFile != "" {
+			err = writeJSON(*jsonFile, report, stdout)
+		}
+		if err != nil {
+			return err
+		}
+		if *jsonFile != "-" {
+			report.write(stdout)
+		}
+		if !report.Valid() {
+			return errChecksFailed
+		}
+		return nil
+	})
+}
+
+func (o *GRPCOptions) check() error {
+	switch {
+	case o.Connections < 1 || o.Inflight < 1 || max(o.Connections, o.Inflight, o.Connections*o.Inflight) > connectionsMax:
+		return fmt.Errorf("--connections times --inflight must be between 1 and %d", connectionsMax)
+	case o.Size < stampBytes || o.Size > 4<<20:
+		return fmt.Errorf("--size %d: expected %d to %d", o.Size, stampBytes, 4<<20)
+	case o.Batch < 1 || o.Batch > 32:
+		return fmt.Errorf("--batch %d: expected 1 to 32", o.Batch)
+	case o.Duration <= 0 || o.Duration > time.Hour:
+		return fmt.Errorf("--duration %v: expected up to 1h", o.Duration)
+	}
+	return checkAddress("addr", o.Addr)
+}
+
+func (r *GRPCReport) write(w io.Writer) {
+	t := newTable("phase", "messages", "per second", "call p50", "p99", "server CPU per message")
+	for i, p := range []GRPCPhase{r.Send, r.Receive} {
+		call, cpu := cmp.Or(p.Call, &Latency{}), "needs --pid"
+		if p.CPU > 0 {
+			cpu = short(int64(p.CPU))
+		}
+		t.AppendRow(table.Row{[]string{"send", "receive and ack"}[i], grouped(p.Messages), grouped(int64(p.Rate)), short(call.P50Ns),
+			short(call.P99Ns), cpu})
+	}
+	fmt.Fprintf(w, "%s\nlost %d, duplicates %d, corrupt %d\n", t.Render(), r.Lost, r.Duplicates, r.Corrupt)
+}
+
+const (
+	grpcPolling = 5 * time.Second // the shortest that a server allows
+	// grpcSilence is how long the receive phase waits for a missing message.
+	grpcSilence = 3 * grpcPolling
+)
+
+// grpcRun is the state of one run. Each worker is one stream of stamps.
+type grpcRun struct {
+	GRPCOptions
+	id      uint32
+	workers []*grpcWorker
+	queue   *pb.MessageQueue
+
+	mu         sync.Mutex // guards the next two and the workers' pending
+	report     GRPCReport
+	lastArrive time.Time
+}
+
+type grpcWorker struct {
+	pb.MessagingServiceClient
+	ctx     context.Context // has the client's metadata
+	stream  uint32
+	body    []byte
+	pending []bool // by sequence number: sent and not yet received
+}
+
+// RunGRPC sends for o.Duration, then receives and acknowledges what it sent. The first failed call
+// ends it with an error.
+func RunGRPC(ctx context.Context, o GRPCOptions) (*GRPCReport, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r := &grpcRun{GRPCOptions: o, id: rand.Uint32()}
+	security := insecure.NewCredentials()
+	if o.TLS {
+		security = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})
+	}
+	for i := range o.Connections {
+		conn, err := grpc.NewClient("passthrough:///"+o.Addr, grpc.WithTransportCredentials(security),
+			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32<<20)))
+		if err != nil {
+			return nil, err
+		}
+		defer conn.Close()
+		client := pb.NewMessagingServiceClient(conn)
+		named := metadata.AppendToOutgoingContext(ctx, "x-mq-client-id", fmt.Sprintf("bench@%08x@%d", r.id, i), "x-mq-language", "GOLANG",
+			"x-mq-client-version", "5.1.4")
+		for range o.Inflight {
+			r.workers = append(r.workers, &grpcWorker{client, named, uint32(len(r.workers)), make([]byte, o.Size), nil})
+		}
+	}
+	err := r.prepare()
+	if err == nil {
+		err = r.sendAll()
+	}
+	if err == nil {
+		err = r.receiveAll()
+	}
+	if ctx.Err() != nil {
+		err = errInterrupted
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", o.Addr, err)
+	}
+	return &r.report, nil
+}
+
+// statusError returns the failure of a call, whether of the transport or in its status.
+func statusError(call string, status *pb.Status, err error) error {
+	if err == nil && status.GetCode() != pb.Code_OK {
+		err = fmt.Errorf("%v: %.*s", status.GetCode(), remarkBytesMax, status.GetMessage())
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", call, err)
+	}
+	return nil
+}
+
+// prepare finds or creates the topic, registers the consumers, and passes one message through, so
+// that a new group has its start offsets before the load begins.
+func (r *grpcRun) prepare() error {
+	if err := r.findQueue(); err != nil {
+		return err
+	}
+	for i := 0; i < len(r.workers); i += r.Inflight {
+		if err := r.workers[i].subscribe(r); err != nil {
+			return err
+		}
+	}
+	first := r.workers[0]
+	if err := first.send(r); err != nil {
+		return err
+	}
+	for deadline := time.Now().Add(grpcSilence); first.pending[0]; {
+		n, err := first.receive(r, func(time.Duration) {})
+		if n > 0 {
+			deadline = time.Now().Add(grpcSilence)
+		} else if err == nil && time.Now().After(deadline) {
+			err = fmt.Errorf("group %s does not receive what is sent to %s; stop its other consumers", r.Group, r.Topic)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *grpcRun) findQueue() error {
+	w := r.workers[0]
+	host, _, _ := net.SplitHostPort(r.Addr)
+	request := &pb.QueryRouteRequest{Topic: &pb.Resource{Name: r.Topic},
+		Endpoints: &pb.Endpoints{Scheme: pb.AddressScheme_DOMAIN_NAME, Addresses: []*pb.Address{{Host: host, Port: 8081}}}}
+	for deadline := (time.Time{}); ; time.Sleep(reconnectPause) {
+		ctx, cancel := context.WithTimeout(w.ctx, controlTimeout)
+		route, err := w.QueryRoute(ctx, request)
+		cancel()
+		switch {
+		case len(route.GetMessageQueues()) > 0:
+			r.queue = route.MessageQueues[0]
+			r.queue.Id = -1
+			return nil
+		case route.GetStatus().GetCode() != pb.Code_TOPIC_NOT_FOUND || !deadline.IsZero() && time.Now().After(deadline):
+			return cmp.Or(statusError("QueryRoute", route.GetStatus(), err), errors.New("the topic has no queues"))
+		case deadline.IsZero():
+			if err := r.createTopic(cmp.Or(r.Admin, net.JoinHostPort(host, "10911"))); err != nil {
+				return fmt.Errorf("creating topic %s: %w; set --admin, or choose an existing --topic", r.Topic, err)
+			}
+			deadline = time.Now().Add(time.Minute) // Apache's proxy caches missing routes
+		}
+	}
+}
+
+func (r *grpcRun) createTopic(admin string) error {
+	t, err := directTarget(admin, 8)
+	if err != nil {
+		return err
+	}
+	c, err := dialControl(t.ap.String())
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	note, err := prepareTopic(c, t, r.Topic, true)
+	if note != "" {
+		return errors.New(note)
+	}
+	return err
+}
+
+// subscribe exchanges settings, without which Apache's proxy serves no receives. The stream stays
+// open until the run ends.
+func (w *grpcWorker) subscribe(r *grpcRun) error {
+	stream, err := w.Telemetry(w.ctx)
+	if err != nil {
+		return err
+	}
+	subscription := &pb.Subscription{Group: &pb.Resource{Name: r.Group},
+		Subscriptions: []*pb.SubscriptionEntry{{Topic: r.queue.Topic, Expression: everything}}}
+	_ = stream.Send(&pb.TelemetryCommand{Command: &pb.TelemetryCommand_Settings{Settings: &pb.Settings{ // Recv has the error
+		ClientType: pb.ClientType_SIMPLE_CONSUMER.Enum(), PubSub: &pb.Settings_Subscription{Subscription: subscription},
+	}}})
+	reply, err := stream.Recv()
+	return statusError("Telemetry", reply.GetStatus(), err)
+}
+
+var everything = &pb.FilterExpression{Type: pb.FilterType_TAG, Expression: "*"}
+
+// phase runs step on every worker until it reports that it is done or one fails. A step returns the
+// number of messages that it completed. The phase's time and CPU count until finish is called.
+func (r *grpcRun) phase(result *GRPCPhase, step func(w *grpcWorker, record func(time.Duration), finish func()) (int, bool, error)) error {
+	began := time.Now()
+	cpuBefore, err := r.serverCPU()
+	if err != nil {
+		return err
+	}
+	var took, cpu time.Duration
+	finish := sync.OnceFunc(func() {
+		after, _ := r.serverCPU()
+		took, cpu = time.Since(began), after-cpuBefore
+	})
+	var mu sync.Mutex // guards calls
+	calls := hdr.New(1, latencyMaxNs, latencyDigits)
+	record := func(d time.Duration) {
+		mu.Lock()
+		defer mu.Unlock()
+		_ = calls.RecordValue(min(max(int64(d), 1), latencyMaxNs))
+	}
+	var messages atomic.Int64
+	var failure atomic.Pointer[error]
+	var workers sync.WaitGroup
+	for _, w := range r.workers {
+		workers.Go(func() {
+			for failure.Load() == nil {
+				n, done, err := step(w, record, finish)
+				if messages.Add(int64(n)); err != nil {
+					failure.CompareAndSwap(nil, &err)
+				} else if done {
+					return
+				}
+			}
+		})
+	}
+	workers.Wait()
+	finish()
+	if err := failure.Load(); err != nil {
+		return *err
+	}
+	n := messages.Load()
+	*result = GRPCPhase{n, float64(n) / took.Seconds(), latencyOf(calls), cpu / time.Duration(max(n, 1))}
+	return nil
+}
+
+func (r *grpcRun) serverCPU() (time.Duration, error) {
+	if r.PID == 0 {
+		return 0, nil
+	}
+	return sysio.CPUOf(r.PID)
+}
+
+func (r *grpcRun) sendAll() error {
+	end := time.Now().Add(r.Duration)
+	return r.phase(&r.report.Send, func(w *grpcWorker, record func(time.Duration), _ func()) (int, bool, error) {
+		began := time.Now()
+		err := w.send(r)
+		record(time.Since(began))
+		return 1, time.Now().After(end), err
+	})
+}
+
+// receiveAll lets the last polls run out, because Apache's proxy gives the next messages to a
+// canceled one.
+func (r *grpcRun) receiveAll() error {
+	r.lastArrive = time.Now()
+	return r.phase(&r.report.Receive, func(w *grpcWorker, record func(time.Duration), finish func()) (int, bool, error) {
+		n, err := w.receive(r, record)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.report.Lost == 0 {
+			finish()
+		}
+		return n, r.report.Lost == 0 || time.Since(r.lastArrive) > grpcSilence, err
+	})
+}
+
+func (w *grpcWorker) send(r *grpcRun) error {
+	sequence := uint64(len(w.pending))
+	stamp{run: r.id, stream: w.stream, sequence: sequence}.put(w.body)
+	ctx, cancel := context.WithTimeout(w.ctx, controlTimeout)
+	defer cancel()
+	response, err := w.SendMessage(ctx, &pb.SendMessageRequest{Messages: []*pb.Message{{Topic: r.queue.Topic, Body: w.body,
+		SystemProperties: &pb.SystemProperties{MessageId: fmt.Sprintf("01%08X%08X%016X", r.id, w.stream, sequence), Tag: new("TagA"),
+			BornTimestamp: timestamppb.Now(), BornHost: "bench", BodyEncoding: pb.Encoding_IDENTITY, MessageType: pb.MessageType_NORMAL}}}})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	w.pending = append(w.pending, true)
+	r.report.Lost++ // until it arrives
+	return statusError("SendMessage", response.GetStatus(), err)
+}
+
+// receive polls once, acknowledges each message and returns their number.
+func (w *grpcWorker) receive(r *grpcRun, record func(time.Duration)) (int, error) {
+	ctx, cancel := context.WithTimeout(w.ctx, grpcPolling+time.Minute)
+	defer cancel()
+	group := &pb.Resource{Name: r.Group}
+	stream, err := w.ReceiveMessage(ctx, &pb.ReceiveMessageRequest{Group: group, MessageQueue: r.queue, FilterExpression: everything,
+		BatchSize: int32(r.Batch), InvisibleDuration: durationpb.New(2 * time.Minute), LongPollingTimeout: durationpb.New(grpcPolling)})
+	var messages []*pb.Message
+	for err == nil {
+		var part *pb.ReceiveMessageResponse
+		if part, err = stream.Recv(); part.GetMessage() != nil {
+			messages = append(messages, part.GetMessage())
+		} else if status := part.GetStatus(); status != nil && status.Code != pb.Code_MESSAGE_NOT_FOUND {
+			err = statusError("ReceiveMessage", status, nil)
+		}
+	}
+	if err != io.EOF {
+		return 0, err
+	}
+	for _, m := range messages {
+		began := time.Now()
+		response, err := w.AckMessage(ctx, &pb.AckMessageRequest{Group: group, Topic: r.queue.Topic, Entries: []*pb.AckMessageEntry{
+			{MessageId: m.SystemProperties.GetMessageId(), ReceiptHandle: m.SystemProperties.GetReceiptHandle()}}})
+		if err = statusError("AckMessage", response.GetStatus(), err); err != nil {
+			return 0, err
+		}
+		record(time.Since(began))
+		r.arrived(m.Body)
+	}
+	return len(messages), nil
+}
+
+// arrived checks off a message. Those of other runs are ignored.
+func (r *grpcRun) arrived(body []byte) {
+	s, stamped, good := stampOf(body)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lastArrive = time.Now()
+	switch {
+	case !stamped || s.run != r.id:
+	case !good || int(s.stream) >= len(r.workers) || s.sequence >= uint64(len(r.workers[s.stream].pending)):
+		r.report.Corrupt++
+	case !r.workers[s.stream].pending[s.sequence]:
+		r.report.Duplicates++
+	default:
+		r.workers[s.stream].pending[s.sequence] = false
+		r.report.Lost--
+	}
+}
