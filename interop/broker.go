@@ -143,6 +143,9 @@ func (p *Peregrine) Start() error {
 		p.process.kill()
 		return fmt.Errorf("peregrine printed no ready line within %v\n%s", peregrineStartMax, p.Logs())
 	}
+	if settings["peregrine.namesrvListen"] == "off" {
+		return nil
+	}
 	// No retry: the first request after the ready line must succeed.
 	if _, err := call(p.NameServer(), requestBrokerClusterInfo, nil, nil); err != nil {
 		p.process.kill()

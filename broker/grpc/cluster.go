@@ -129,7 +129,7 @@ func (c *cluster) callNameServer(code wire.RequestCode, header, body any) error 
 	return err
 }
 
-// call sends a request and decodes the response into body.
+// call sends a request and decodes the response into body, unless that is nil.
 func (c *cluster) call(addr string, code wire.RequestCode, header, body any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), remoteTimeout)
 	defer cancel()
@@ -138,9 +138,9 @@ func (c *cluster) call(addr string, code wire.RequestCode, header, body any) err
 		return err
 	}
 	response, err := conn.Call(ctx, code, header, nil)
-	if err == nil {
+	if err == nil && body != nil {
 		err = wire.DecodeBody(response.Body, body)
-	} else if ctx.Err() != nil {
+	} else if err != nil && ctx.Err() != nil {
 		conn.Close()
 	}
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"peregrine/broker/names"
 	"peregrine/broker/produce"
+	"peregrine/broker/timer"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
@@ -283,6 +284,14 @@ func (s *Server) RecallMessage(_ context.Context, r *pb.RecallMessageRequest) (*
 	name, err := s.checkTopic(r.Topic)
 	if err != nil {
 		return nil, err
+	}
+	// Unlike other requests, this one comes to the client's access point, whichever broker that is.
+	if h, ok := timer.ParseHandle(r.RecallHandle); ok && h.Broker != s.brokerName {
+		if other, known := s.cluster.brokers()[h.Broker]; known {
+			err := s.cluster.call(other.addr, wire.RequestRecallMessage,
+				wire.RecallMessageRequestHeader{Topic: name, RecallHandle: r.RecallHandle}, nil)
+			return &pb.RecallMessageResponse{Status: statusOK, MessageId: validText(h.UniqKey)}, err
+		}
 	}
 	topic := s.Topics.Find(name)
 	if topic == nil {
