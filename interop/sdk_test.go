@@ -41,7 +41,7 @@ var sdkScenarios = map[string]sdkScenario{
 	"simple":      {want: tenMessages + " lz4#1 restart#1 zlib#1 zstd#1"},
 	"push":        {want: tenMessages},
 	"sql":         {want: "k7#1 k8#1 k9#1"},
-	"retry":       {group: quickRetry, want: "k0#1 k0#2 k0#3", inOrder: true}, // the last from the dead letter queue
+	"retry":       {group: quickRetry, want: "k0#1 k0#2 k0#4", inOrder: true}, // the last is the dead letter
 	"fifo":        {messageType: "FIFO", group: orderly},
 	"fifoRetry":   {messageType: "FIFO", group: orderly, want: "k0#1 k0#2 k1#1 k0#2", inOrder: true},
 	"delay":       {messageType: "DELAY", want: "k0#1 k2#1", inOrder: true},
