@@ -19,14 +19,15 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 	t.Parallel()
 	need(t, "timers", func() (string, error) { return bed.tools.ServerClassPath(apacheVersion) })
 	binary := need(t, "timers", func() (string, error) { return bed.tools.PeregrineBinary(bed.dir) })
-	const topic, turn = "Timers", 40 * time.Second // a turn includes the start of Apache on a busy machine
+	const topic = "Timers"
+	// When the timers of each turn are due. On a busy machine, Apache takes a minute to start.
+	turns := []time.Duration{10 * time.Second, 110 * time.Second, 170 * time.Second, 270 * time.Second}
 	dir, began := t.TempDir(), time.Now()
 	due, handles := map[string]time.Time{}, map[string]string{}
 	var want []string
 
 	// run lets a broker send a pair of timers for its own turn and each later one, and recall one
 	// of each pair that is due in its turn.
-	const turns = 4
 	run := func(n int, b Broker, err error) {
 		t.Helper()
 		if err != nil {
@@ -42,10 +43,10 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 			t.Fatal("cannot create the topic: ", err)
 		}
 		defer c.Close()
-		for later := n; later < turns; later++ {
+		for later := n; later < len(turns); later++ {
 			for _, fate := range []string{"kept", "recalled"} {
 				id := fmt.Sprintf("%d-%d-%s", n, later, fate)
-				due[id] = began.Add(time.Duration(later)*turn + 5*time.Second)
+				due[id] = began.Add(turns[later])
 				properties := fmt.Sprintf("TIMER_DELIVER_MS\x01%d\x02UNIQ_KEY\x01%s\x02", due[id].UnixMilli(), id)
 				cmd, err := c.Send(SendHeader(topic, 0, properties), []byte(id))
 				var response wire.SendMessageResponseHeader
@@ -62,7 +63,7 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(time.Until(began.Add(time.Duration(n)*turn + 9*time.Second))) // Apache saves its progress once a second
+		time.Sleep(time.Until(began.Add(turns[n] + 4*time.Second))) // Apache saves its progress once a second
 		all, err := awaitQueue(b.Addr(), topic, len(want))
 		var got []string
 		for _, m := range all {
@@ -75,7 +76,7 @@ func TestTimerInterchangeWithApache(t *testing.T) {
 		}
 	}
 	values := crossSettings(map[string]string{"brokerName": "broker-a", "recallMessageEnable": "true", "peregrine.timerHandOver": "true"})
-	for n := 0; n < turns; n += 2 {
+	for n := 0; n < len(turns); n += 2 {
 		p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: dir, Settings: values})
 		run(n, p, err)
 		for _, mode := range []string{"--verify", "--repair"} {
