@@ -83,6 +83,9 @@ public final class Main {
             receive(consumer, 10 + Integer.parseInt(OPTIONS.get("before")));
             emit("ready");
             receive(consumer, 1);
+            // The SDK never returns from close if it is about to reopen its Telemetry stream.
+            emit("done");
+            Runtime.getRuntime().halt(0);
         }
     }
 
