@@ -176,7 +176,7 @@ func RunGRPC(ctx context.Context, o GRPCOptions) (*GRPCReport, error) {
 		}
 		defer conn.Close()
 		client := pb.NewMessagingServiceClient(conn)
-		named := metadata.AppendToOutgoingContext(ctx, "x-mq-client-id", fmt.Sprintf("bench@%08x@%d", r.id, i), "x-mq-language", "GOLANG",
+		named := metadata.AppendToOutgoingContext(ctx, "x-mq-client-id", fmt.Sprintf("bench@%08x@%d", r.id, i), "x-mq-language", "GO",
 			"x-mq-client-version", "5.1.4")
 		for range o.Inflight {
 			r.workers = append(r.workers, &grpcWorker{client, named, uint32(len(r.workers)), make([]byte, o.Size), nil})
