@@ -101,7 +101,8 @@ var differentStatus = regexp.MustCompile(
 var differentSettings = regexp.MustCompile(
 	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|` +
 		`waitTimeMillsIn(Send|Pull)Queue|` +
-		`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tlsServerMode|bitMapLengthConsumeQueueExt)$`)
+		`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tlsServerMode|bitMapLengthConsumeQueueExt|` +
+		`tls(CertPath|KeyPath|TestModeEnable)|enableTopicMessageTypeCheck)$`) // Apache has these in its proxy
 
 const (
 	adminQueues   = 4
@@ -350,7 +351,8 @@ func diffStatus(ours, theirs string) (found problems) {
 		}
 	}
 	for name := range o {
-		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && name != "brokerVersion" { // as in 4.9
+		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && name != wire.RuntimeGRPCAddr &&
+			name != "brokerVersion" { // as in 4.9
 			found.addf("%s is not in Apache's output", name)
 		}
 	}

@@ -9,6 +9,11 @@ import (
 )
 
 // These do not run in parallel with other suites, because the SDKs keep their timeouts of 3 s.
+func TestJavaSDKWithDefaults(t *testing.T) {
+	peregrineOnly(t)
+	sdkSuite(t, javaClient("sdk", need(t, "sdk", bed.tools.SDKClassPath)))
+}
+
 func TestGoSDK(t *testing.T) {
 	peregrineOnly(t)
 	sdkSuite(t, goClient(need(t, "sdk", func() (string, error) { return bed.tools.goProgram("sdk/go", bed.dir) })), "push")

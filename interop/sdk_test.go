@@ -52,8 +52,9 @@ var sdkScenarios = map[string]sdkScenario{
 var sdkSettings = map[string]string{"recallMessageEnable": "true", "transactionTimeOut": "500", "transactionCheckInterval": "500",
 	"transactionCheckMax": "1000"}
 
+// javaSDK raises the timeout of 3 s, which is too short while several JVMs start on two cores.
 func javaSDK(t *testing.T) client {
-	return javaClient("sdk", need(t, "sdk", bed.tools.SDKClassPath))
+	return javaClient("sdk", need(t, "sdk", bed.tools.SDKClassPath), "-DtimeoutSeconds=20")
 }
 
 func TestJavaSDK(t *testing.T) {

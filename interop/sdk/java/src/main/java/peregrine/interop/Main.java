@@ -16,6 +16,7 @@ import java.util.Set;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Predicate;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
+import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
 import org.apache.rocketmq.client.apis.ClientException;
 import org.apache.rocketmq.client.apis.ClientServiceProvider;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
@@ -37,13 +38,16 @@ public final class Main {
     private static final Map<String, String> OPTIONS = new HashMap<>();
 
     private final String name;
-    // The default timeout of 3 s is too short while several JVMs start on a small machine.
-    private final ClientConfiguration configuration = ClientConfiguration.newBuilder()
-        .setEndpoints(OPTIONS.get("endpoint")).setRequestTimeout(Duration.ofSeconds(20)).build();
+    private final ClientConfiguration configuration;
     private Producer producer;
 
     private Main(String name) {
         this.name = name;
+        ClientConfigurationBuilder builder = ClientConfiguration.newBuilder().setEndpoints(OPTIONS.get("endpoint"));
+        if (Long.getLong("timeoutSeconds") != null) {
+            builder.setRequestTimeout(Duration.ofSeconds(Long.getLong("timeoutSeconds")));
+        }
+        configuration = builder.build();
     }
 
     /** Arguments are options as name=value, and scenarios, which run in parallel. */
