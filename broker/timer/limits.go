@@ -3,9 +3,9 @@ package timer
 import "time"
 
 const (
-	// memtableBytesMax is the size at which the memtable is written to a run. The follower pauses
-	// if it fills up again before that has finished.
-	memtableBytesMax = 4 << 20
+	// memtablesPerBudget leaves room for the memtable, its sorted copy, the run that is being
+	// written, and buffers.
+	memtablesPerBudget = 4
 
 	// mergeWidth runs of the same tier are merged into one. Tier 0 holds runs below tierBytes, and
 	// each further tier is mergeWidth times larger.

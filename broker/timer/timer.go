@@ -35,6 +35,7 @@ import (
 	"time"
 
 	"peregrine/broker/delay"
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -50,7 +51,8 @@ type Options struct {
 	ReadQueues func(topic []byte) int32
 	Logger     *slog.Logger
 	Now        func() message.Millis
-	// MemtableBytes replaces memtableBytesMax, unless it is 0.
+	// MemtableBytes is the size at which the memtable is written to a run, or 0 for the default.
+	// The follower pauses if it fills up again before that has finished.
 	MemtableBytes int
 }
 
@@ -76,7 +78,7 @@ type Service struct {
 	following   *store.Queue        // the queue to which next and startEnd refer
 	last        key                 // of the last entry that was taken and not cancelled
 	hasState    bool                // the state file exists
-	stateLost   bool                // it should have existed at Open
+	stateLost   bool                // it, or a run that it names, was unusable at Open
 	recovered   bool                // Recover has succeeded
 	scanned     bool                // the crash scan has finished
 	ready       bool                // and the queue is copied up to startEnd

@@ -17,12 +17,13 @@ type Memory struct {
 	Outbound   int64 // responses being prepared or waiting for their client
 	Control    int64 // requests waiting for a worker
 	Holds      int64 // held and deferred pulls
-	Pops       int64 // each of POP's deliveries, held pops and results
+	Pops       int64 // each of POP's deliveries, held pops and results; a quarter for its modes
 	Clients    int64 // client registrations, subscriptions and queue locks
 	Metadata   int64 // each of the topic, group, offset, pull position and statistics tables
 	NameServer int64 // routes and broker registrations
 	QueueUnits int64 // the queues' newest units
 	GRPC       int64 // connections, calls, requests and responses of the gRPC port
+	Timers     int64 // timer messages that are not yet in a file
 }
 
 // Divide returns the budgets of a process that may use total bytes.
@@ -36,10 +37,11 @@ func Divide(total int64) Memory {
 		Holds:      share(3, 128),
 		Pops:       share(2, 256),
 		Clients:    share(4, 256),
-		Metadata:   share(3, 256),
+		Metadata:   share(2, 256),
 		NameServer: share(4, 512),
 		QueueUnits: share(4, 256),
 		GRPC:       share(8, 1024),
+		Timers:     share(1, 16),
 	}
 }
 
