@@ -18,6 +18,7 @@ import (
 func (s *Service) loop() {
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
+	s.compact(false) // every shutdown may add a run
 	s.scan(alarm)
 	for !s.stopping() {
 		sleep, err := s.step()
@@ -104,14 +105,19 @@ func (s *Service) scan(alarm *time.Timer) {
 		from = max(from, s.firstUnsaved())
 	}
 	err := delay.ScanLog(s.opts.Store, from, min(end, s.opts.Store.Confirmed()), s.stopping, func(v *message.View) {
-		if !bytes.Contains(v.Properties, nameDequeue) || string(v.Topic) == message.TimerTopic {
+		if !bytes.Contains(v.Properties, nameDequeue) {
+			return
+		}
+		// A producer can send the same properties, but a delivery is neither early nor elsewhere.
+		k, ok := appendKey(s.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered)
+		if s.text = k; !ok || v.StoreTimestamp < k.due() || !bytes.Equal(v.Topic, k.topic()) {
 			return
 		}
 		for s.full() && !s.stopping() {
 			s.wait(alarm, tickInterval, nil)
 		}
-		if k, ok := appendKey(s.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered); ok && !s.stopping() {
-			s.text, s.logPosition, s.deliveredTo = k, v.PhyOffset, v.PhyOffset+1
+		if !s.stopping() {
+			s.logPosition, s.deliveredTo = v.PhyOffset, v.PhyOffset+1
 			s.add(k, nil)
 		}
 	})
@@ -276,12 +282,21 @@ func (s *Service) readRecord(r *run, head entry, v *message.View) error {
 			return err
 		}
 		if record = s.record; checksum(record) != head.recordCRC() {
-			return fmt.Errorf("%w: its entry at position %d of %s is corrupt", delay.ErrUndeliverable, r.at, r.name)
+			return s.readOriginal(r, head, v)
 		}
 	}
 	if err := message.ParseView(record, v); err != nil {
 		return fmt.Errorf("%w: %w", delay.ErrUndeliverable, err)
 	}
+	return nil
+}
+
+// readOriginal reads the record of a corrupt entry from the log.
+func (s *Service) readOriginal(r *run, head entry, v *message.View) (err error) {
+	if s.record, err = s.opts.Store.ReadRecord(s.record[:0], head.key().phy(), v); err != nil || checksum(s.record) != head.recordCRC() {
+		return fmt.Errorf("%w: its entry at position %d of %s is corrupt", delay.ErrUndeliverable, r.at, r.name)
+	}
+	s.logger.Warn("timer entry is corrupt; using the record in the log", "file", r.name, "position", r.at)
 	return nil
 }
 

@@ -26,8 +26,7 @@ const (
 
 // state is the checkpoint file.
 type state struct {
-	// Runs maps the number of each run to the position of its first entry that is not done.
-	Runs map[uint64]int64 `json:"runs"`
+	Runs map[uint64]runState `json:"runs"` // by number
 	// The records of the timer queue before Next are in the runs or done. Copied is the end of the
 	// last one, which stays meaningful if the queue is rebuilt.
 	Next   message.QueueOffset `json:"nextQueueOffset"`
@@ -38,11 +37,32 @@ type state struct {
 	Pending     map[string]int64  `json:"pending"` // by topic
 }
 
+type runState struct {
+	Position int64 `json:"position"` // of the first entry that is not done
+	Size     int64 `json:"size"`
+}
+
+// withChecksum returns the content of the file for an encoded state. Without the checksum, one
+// wrong digit would skip timers or make a run look obsolete.
+func withChecksum(text []byte) []byte {
+	return fmt.Appendf(nil, `{"crc32c":%d,"state":%s}`, checksum(text), text)
+}
+
 func parseState(data []byte) (st state, err error) {
-	if err := json.Unmarshal(data, &st); err != nil {
+	var file struct {
+		CRC   uint32          `json:"crc32c"`
+		State json.RawMessage `json:"state"`
+	}
+	if err := json.Unmarshal(data, &file); err != nil {
 		return state{}, err
 	}
-	negative := slices.ContainsFunc(slices.Collect(maps.Values(st.Runs)), func(at int64) bool { return at < 0 })
+	if checksum(file.State) != file.CRC {
+		return state{}, errors.New("wrong checksum")
+	}
+	if err := json.Unmarshal(file.State, &st); err != nil {
+		return state{}, err
+	}
+	negative := slices.ContainsFunc(slices.Collect(maps.Values(st.Runs)), func(r runState) bool { return r.Position < 0 })
 	if st.Runs == nil || st.Pending == nil || negative {
 		return state{}, errors.New("runs or pending is missing or invalid")
 	}
@@ -50,7 +70,7 @@ func parseState(data []byte) (st state, err error) {
 }
 
 // load reads the checkpoint and opens its runs. Without a valid one, all runs are read from their
-// start, which can repeat timers but loses none.
+// start, which can repeat timers but loses none. If a run is incomplete, the queue is copied again.
 func (s *Service) load() error {
 	files, err := s.opts.FS.ReadDir(s.dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -70,7 +90,7 @@ func (s *Service) load() error {
 			continue
 		}
 		s.lastRunID = max(s.lastRunID, id)
-		at, listed := st.Runs[id]
+		saved, listed := st.Runs[id]
 		if !listed && invalid == nil {
 			s.obsolete, s.dirty = append(s.obsolete, id), true
 			continue
@@ -80,13 +100,16 @@ func (s *Service) load() error {
 			return err
 		}
 		r := s.newRun(id, f, info.Size)
-		r.file, r.at = f, min(at, r.size)
-		s.runs = append(s.runs, r)
-		delete(st.Runs, id)
+		r.file, r.at = f, min(saved.Position, r.size)
+		if s.runs = append(s.runs, r); r.size >= saved.Size {
+			delete(st.Runs, id)
+		}
 	}
 	for id := range st.Runs {
-		s.logger.Error("timer file is missing; its messages are lost", "file", s.runPath(id))
-		s.lastRunID, s.dirty = max(s.lastRunID, id), true
+		s.logger.Error("timer file is missing or truncated", "file", s.runPath(id),
+			"consequence", "its messages are lost unless they are still in the log")
+		s.lastRunID, s.dirty, s.stateLost = max(s.lastRunID, id), true, true
+		st.Next, st.Copied, st.LogPosition = 0, 0, 0
 	}
 	if invalid != nil {
 		if s.stateLost = len(data) > 0 || len(s.runs) > 0; s.stateLost {
@@ -118,11 +141,12 @@ func (s *Service) newCheckpoint() *checkpoint {
 		s.logPosition = c.wrote
 	}
 	s.mu.Lock()
-	c.state = state{Runs: map[uint64]int64{}, Next: message.QueueOffset(s.next.Load()), Copied: s.copied, LogPosition: s.logPosition,
+	c.state = state{Runs: map[uint64]runState{}, Next: message.QueueOffset(s.next.Load()), Copied: s.copied, LogPosition: s.logPosition,
 		Apache: s.apache, Pending: maps.Clone(s.pending)}
 	s.mu.Unlock()
 	for _, r := range s.runs {
-		if c.state.Runs[r.id] = r.at; r.file == nil {
+		c.state.Runs[r.id] = runState{r.at, r.size}
+		if r.file == nil {
 			c.unsaved = append(c.unsaved, r)
 		}
 	}
@@ -142,7 +166,7 @@ func (s *Service) write(c *checkpoint) error {
 			return err
 		}
 		// A run without a state file would be adopted, even if it is torn.
-		if err := s.writeState(state{Runs: map[uint64]int64{}, Pending: map[string]int64{}}); err != nil {
+		if err := s.writeState(state{Runs: map[uint64]runState{}, Pending: map[string]int64{}}); err != nil {
 			return err
 		}
 		c.first = false
@@ -175,7 +199,7 @@ func (s *Service) writeState(st state) error {
 		return err
 	}
 	// A backup would be useless: it names runs that are about to be deleted.
-	return sysio.AtomicWriteFile(s.opts.FS, filepath.Join(s.dir, stateName), text, false)
+	return sysio.AtomicWriteFile(s.opts.FS, filepath.Join(s.dir, stateName), withChecksum(text), false)
 }
 
 // written applies the result of write.

@@ -122,7 +122,7 @@ func Open(o Options) (*Service, error) {
 		arrived: make(chan struct{}, 1), finished: make(chan func(), runsMax), quit: make(chan struct{}),
 	}
 	if s.opts.MemtableBytes == 0 {
-		s.opts.MemtableBytes = memtableBytesMax
+		s.opts.MemtableBytes = int(budget.Process().Timers / memtablesPerBudget)
 	}
 	if err := s.load(); err != nil {
 		s.closeFiles()

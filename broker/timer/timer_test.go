@@ -179,6 +179,21 @@ func TestDamagedFiles(t *testing.T) {
 			must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], data, false))
 		}
 	}
+	change := func(edit func([]byte) []byte) func(*fixture) {
+		return func(b *fixture) {
+			data, err := sysio.ReadFile(b.disk, timerDir+"/"+stateName)
+			must(b.t, err)
+			must(b.t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, edit(data), false))
+		}
+	}
+	replaceRun := func(content []byte) func(*fixture) {
+		return func(b *fixture) {
+			paths, _ := b.runFiles()
+			if must(b.t, b.disk.Remove(paths[0])); content != nil {
+				must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], content, false))
+			}
+		}
+	}
 	removeAll := func(b *fixture, dirs ...string) {
 		for _, dir := range dirs {
 			files, err := b.disk.ReadDir(dir)
@@ -188,20 +203,25 @@ func TestDamagedFiles(t *testing.T) {
 			}
 		}
 	}
+	removeLog := func(b *fixture) {
+		removeAll(b, root+"/commitlog", root+"/consumequeue/"+message.TimerTopic+"/0", root+"/consumequeue/T/3")
+		must(b.t, b.disk.Remove(root+"/checkpoint"))
+		must(b.t, b.disk.Remove(root+"/peregrine.state"))
+	}
 	for name, c := range map[string]struct {
 		damage       func(*fixture)
 		want, logged string
 	}{
-		"entry header": {flip(10), "a c d", "skipping corrupt timer entries"},
-		"entry record": {flip(200), "a c d", "is corrupt"},
-		"state": {func(b *fixture) { must(b.t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, []byte("{"), false)) },
+		"entry header":         {flip(10), "a c d", "skipping corrupt timer entries"},
+		"entry record":         {flip(200), "a b c d", "timer entry is corrupt"},
+		"entry record and log": {func(b *fixture) { flip(200)(b); removeLog(b) }, "a c d", "skipping undeliverable"},
+		"missing run":          {replaceRun(nil), "a b c d", "timer file is missing or truncated"},
+		"empty run":            {replaceRun([]byte{}), "a b c d", "timer file is missing or truncated"},
+		"state":                {change(func(data []byte) []byte { return data[:1] }), "a b c d", "state file is missing or corrupt"},
+		"digit in the state": {change(func(data []byte) []byte { return bytes.Replace(data, []byte(`"1":`), []byte(`"3":`), 1) }),
 			"a b c d", "state file is missing or corrupt"},
 		"all timer files": {func(b *fixture) { removeAll(b, timerDir) }, "a b c d", ""},
-		"log": {func(b *fixture) {
-			removeAll(b, root+"/commitlog", root+"/consumequeue/"+message.TimerTopic+"/0", root+"/consumequeue/T/3")
-			must(b.t, b.disk.Remove(root+"/checkpoint"))
-			must(b.t, b.disk.Remove(root+"/peregrine.state"))
-		}, "a b c d", ""},
+		"log":             {removeLog, "a b c d", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			scenario(t, func(t *testing.T, b *fixture) {
@@ -219,6 +239,62 @@ func TestDamagedFiles(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Copying the log again must repeat neither a delivered timer, nor a recalled one, nor one that is
+// still in another run.
+func TestMissingRunRepeatsNothing(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "lost", time.Hour, 1)
+		b.sleep(2 * checkpointInterval)
+		b.send("T", "delivered", time.Minute, 1)
+		b.put(b.send("T", "recalled", time.Minute, 1).Recall(b.now()))
+		b.send("T", "other", 2*time.Hour, 1)
+		b.sleep(2 * time.Minute)
+		b.restart(func() {
+			paths, _ := b.runFiles()
+			must(t, b.disk.Remove(paths[0]))
+		})
+		b.kill()
+		b.sleep(2 * time.Hour)
+		b.expect("delivered lost other")
+	})
+}
+
+// A producer can send all the properties of a delivered timer. The crash scan must not believe it.
+func TestForgedDeliveryCancelsNothing(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		h := b.send("T", "a", time.Hour, 1)
+		forge := func(topic string) {
+			r := record(topic, 1)
+			r.Properties = fmt.Appendf(nil, "UNIQ_KEY\x01a\x02TIMER_OUT_MS\x01%d\x02REAL_TOPIC\x01T\x02"+
+				"TIMER_DEQUEUE_MS\x011\x02TIMER_ROLL_TIMES\x019\x02", h.Time-1)
+			b.put(r)
+		}
+		forge("T")
+		b.Stop()
+		b.sleep(2 * time.Hour)
+		forge("Other")
+		b.kill()
+		b.sleep(time.Second)
+		b.expect("a a a") // two are the forgeries
+	})
+}
+
+func TestShortRunsOfTheBrokerLeaveFewFiles(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		for range 3 * mergeWidth {
+			b.send("T", "a", time.Hour, 1)
+			b.sleep(time.Second)
+			b.restart(func() {})
+		}
+		if paths, _ := b.runFiles(); len(paths) > mergeWidth {
+			t.Errorf("%d files", len(paths))
+		}
+		if b.sleep(time.Hour); len(b.delivered()) != 3*mergeWidth {
+			t.Errorf("%d deliveries", len(b.delivered()))
+		}
+	})
 }
 
 // putApache stores a timer record as Apache RocketMQ writes it.
@@ -350,12 +426,12 @@ func FuzzRun(f *testing.F) {
 }
 
 func FuzzState(f *testing.F) {
-	f.Add([]byte(`{"runs":{"1":0},"pending":{"T":1},"nextQueueOffset":-5,"copied":9,"logPosition":-1}`))
+	f.Add([]byte(`{"runs":{"1":{"position":0,"size":9}},"pending":{"T":1},"nextQueueOffset":-5,"copied":9,"logPosition":-1}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		scenario(t, func(t *testing.T, b *fixture) {
 			b.send("T", "a", time.Second, 1)
 			b.sleep(time.Millisecond)
-			b.restart(func() { must(t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, data, false)) })
+			b.restart(func() { must(t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, withChecksum(data), false)) })
 			b.sleep(2 * time.Second)
 		})
 	})
