@@ -161,10 +161,11 @@ type Service struct {
 	logged   atomic.Int64 // end of the last record that this package appended
 	warned   atomic.Int64 // time of the last repeatable warning
 
-	saveMu   sync.Mutex // serializes snapshots and guards the fields below
-	imported importMarks
-	saved    bool // there is a snapshot
-	started  bool // Recover has succeeded
+	saveMu       sync.Mutex // serializes snapshots and guards the fields below
+	imported     importMarks
+	apacheTimers bool // see hasApacheTimers
+	saved        bool // there is a snapshot
+	started      bool // Recover has succeeded
 
 	brokerGets, userGets                                       *stats.Item
 	inFlight, held                                             atomic.Int64

@@ -59,7 +59,7 @@ func (s *Service) Recover() error {
 // load reads the snapshot. A missing or corrupt one is empty.
 func (s *Service) load() (*snapshot, error) {
 	path := filepath.Join(s.o.Dir, snapshotName)
-	s.imported = importMarks{}
+	s.imported, s.apacheTimers = importMarks{}, s.hasApacheTimers()
 	data, err := sysio.ReadFile(s.o.FS, path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return &snapshot{}, nil

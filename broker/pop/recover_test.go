@@ -103,6 +103,17 @@ func TestNotificationDoesNotChooseTheStart(t *testing.T) {
 	}, "initPopOffsetByCheckMsgInMem=false")
 }
 
+func TestTimersLeaveNoSnapshot(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.putTo(topics.TimerTopic, 0, "a")
+		f = f.reopen(f.Disk.Kill())
+		f.must(f.Close())
+		if _, err := f.Disk.Stat(snapshotPath); err == nil {
+			t.Error("there is a snapshot")
+		}
+	})
+}
+
 // apachePop does to the directory what Apache RocketMQ does for a pop of queue 0 that is still in
 // its timer queue, or with revive set has reached a revive queue.
 func (f *fixture) apachePop(revive bool, start message.QueueOffset, count int, acked ...int) {
@@ -115,6 +126,7 @@ func (f *fixture) apachePop(revive bool, start message.QueueOffset, count int, a
 		}
 		f.must(f.produce.Send(&store.Message{Record: r}, false))
 	}
+	f.must(sysio.AtomicWriteFile(f.Disk, "/data/config/"+timercheckName, make([]byte, 56), false))
 	add("ck", fmt.Sprintf(`{%s,"it":10000,"n":%d}`, key, count))
 	if len(acked) == 1 {
 		add("ack", fmt.Sprintf(`{%s,"ao":%d}`, key, acked[0]))

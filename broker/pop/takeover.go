@@ -23,8 +23,9 @@ import (
 // is known only from checkpoints and acks, which wait in the timer queue until they are due and
 // then move to the revive queues (PopReviveService). Ordered pops are in consumerOrderInfo.json.
 const (
-	reviveGroup   = "CID_RMQ_SYS_REVIVE_GROUP"
-	orderInfoName = "consumerOrderInfo.json"
+	reviveGroup    = "CID_RMQ_SYS_REVIVE_GROUP"
+	orderInfoName  = "consumerOrderInfo.json"
+	timercheckName = "timercheck"
 )
 
 var (
@@ -104,14 +105,24 @@ func (all checkpoints) add(tag string, body []byte) {
 	}
 }
 
-// apacheQueues returns the timer queue, which may be nil, and the revive queues.
+// hasApacheTimers reports whether the timer service of Apache RocketMQ may have used the directory.
+func (s *Service) hasApacheTimers() bool {
+	_, check := s.o.FS.Stat(filepath.Join(s.o.Dir, timercheckName))
+	_, log := s.o.FS.Stat(filepath.Join(s.o.Config.StorePathRootDir, "timerlog"))
+	return !errors.Is(check, fs.ErrNotExist) || !errors.Is(log, fs.ErrNotExist)
+}
+
+// apacheQueues returns the revive queues, and the timer queue if that may hold checkpoints.
 func (s *Service) apacheQueues() (timers *store.Queue, revive []*store.Queue) {
 	for q := range s.o.Store.Queues {
 		if strings.HasPrefix(q.Topic(), topics.RevivePrefix) && q.Max() > 0 {
 			revive = append(revive, q)
 		}
 	}
-	return s.o.Store.LookupQueue([]byte(topics.TimerTopic), 0), revive
+	if s.apacheTimers {
+		timers = s.o.Store.LookupQueue([]byte(topics.TimerTopic), 0)
+	}
+	return timers, revive
 }
 
 func markName(q *store.Queue) string { return q.Topic() + " " + strconv.Itoa(int(q.ID())) }
@@ -178,7 +189,7 @@ func (s *Service) readCheckpoints() (checkpoints, error) {
 	if timers != nil {
 		// TimerCheckpoint: the slots before readTime are delivered, if they were before enqueued.
 		readTime, enqueued := int64(0), message.QueueOffset(0)
-		if data, err := sysio.ReadFile(s.o.FS, filepath.Join(s.o.Dir, "timercheck")); len(data) >= 32 {
+		if data, err := sysio.ReadFile(s.o.FS, filepath.Join(s.o.Dir, timercheckName)); len(data) >= 32 {
 			be := binary.BigEndian
 			readTime, enqueued = int64(be.Uint64(data)), message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:])))
 		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
