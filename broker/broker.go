@@ -228,10 +228,13 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
 	b.reconcile()
+	if err := b.timers.Recover(); err != nil { // first, because POP retries append to the log
+		return err
+	}
 	if err := b.pops.Recover(); err != nil {
 		return fmt.Errorf("recovering the POP state: %w", err)
 	}
-	return b.timers.Recover()
+	return nil
 }
 
 // reconcile reports lost state files and rebuilds what it can from the store and the remaining
@@ -309,7 +312,11 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 			b.logger.Error("abandoning requests at shutdown", "err", stuck)
 		}
 		b.delays.Stop()
-		b.stopTimerService()
+		b.timers.Stop()
+		if b.live.Get().TimerHandOver {
+			took := b.handOverTimers()
+			deadline = time.Now().Add(drain + took) // queues and index have its records to catch up on
+		}
 		if err := b.transactions.Stop(); err != nil {
 			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
 		}
@@ -329,14 +336,12 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	return stuck == nil
 }
 
-func (b *Broker) stopTimerService() {
-	b.timers.Stop()
-	if !b.live.Get().TimerHandOver {
-		return
-	}
+func (b *Broker) handOverTimers() (took time.Duration) {
+	began := time.Now()
 	if err := b.timers.HandOver(); err != nil {
 		b.logger.Error("handing timers over failed", "err", err, "hint", "start peregrine again before Apache RocketMQ")
 	}
+	return time.Since(began)
 }
 
 func (b *Broker) buildTransactions() *transaction.Service {

@@ -194,7 +194,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		s.logger.Info("stopping", "signal", sig.String())
 		stopped = true
 		s.registrar.Stop() // first, so that producers turn to other brokers
-		return stopWithin(time.Duration(s.cfg.DrainMs)*time.Millisecond+finalSyncMax, s.stop)
+		return stopWithin(shutdownLimit(s.live.Get()), s.stop)
 	}
 }
 

@@ -6,12 +6,26 @@ import (
 	"time"
 
 	"peregrine/internal/cli/exit"
+	"peregrine/internal/config"
 	"peregrine/perf"
 )
 
 // finalSyncMax is how long a shutdown may take after the drain. With the default drain, the total
 // stays below the 30 s after which Kubernetes kills a pod.
 const finalSyncMax = 20 * time.Second
+
+// handOverMax is the additional time for handing timers over, which grows with their number. An
+// interrupted handover starts again from the first timer.
+const handOverMax = time.Hour
+
+// shutdownLimit returns the time after which a shutdown is abandoned.
+func shutdownLimit(cfg *config.Config) time.Duration {
+	limit := time.Duration(cfg.DrainMs)*time.Millisecond + finalSyncMax
+	if cfg.TimerHandOver {
+		limit += handOverMax
+	}
+	return limit
+}
 
 // stopWithin returns the result of stop, or abandons it after limit. The process must then exit,
 // which is no worse than kill -9.

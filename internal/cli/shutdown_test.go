@@ -5,7 +5,17 @@ import (
 	"time"
 
 	"peregrine/internal/cli/exit"
+	"peregrine/internal/config"
 )
+
+func TestHandOverExtendsTheShutdown(t *testing.T) {
+	var cfg config.Config
+	cfg.DrainMs = 5000
+	plain := shutdownLimit(&cfg)
+	if cfg.TimerHandOver = true; plain != 25*time.Second || shutdownLimit(&cfg) < time.Hour {
+		t.Errorf("%v without a handover, %v with one", plain, shutdownLimit(&cfg))
+	}
+}
 
 func TestStuckShutdownIsAbandoned(t *testing.T) {
 	code, err := stopWithin(time.Millisecond, func() (int, error) {
