@@ -2,8 +2,10 @@ package pop
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
+	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -22,16 +24,40 @@ import (
 
 const snapshotPath = "/data/config/" + snapshotName
 
-// The offset moves past a message when it is copied to the retry topic. The file must not get ahead
-// of that copy.
-func TestSavedOffsetsWaitForTheLog(t *testing.T) {
+// The offset moves past a message when it is copied to the retry topic. No file may get ahead of
+// that copy.
+func TestSavedStateWaitsForTheLog(t *testing.T) {
+	for _, save := range []func(*fixture) error{(*fixture).Persist, func(f *fixture) error { return f.Offsets.Persist() }} {
+		run(t, func(f *fixture) {
+			f.put(0, "a")
+			f.pop("a", func(r *Request) { r.Invisible = 0 })
+			f.sleep(0)
+			f.must(save(f))
+			f.equal("committed", f.committed(0), 1)
+			f.reopen(f.Disk.PowerCut(nil)).pop("a'")
+		})
+	}
+}
+
+// The entry that ends a delivery is intact, but the copy in the retry topic before it is corrupt.
+func TestReplayStopsAtACorruptRange(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, "a")
-		f.pop("a", func(r *Request) { r.Invisible = 0 })
-		f.sleep(0)
-		f.must(f.Offsets.Persist())
-		f.equal("committed", f.committed(0), 1)
-		f.reopen(f.Disk.PowerCut(nil)).pop("a'")
+		f.pop("a")
+		f.must(f.Persist())
+		copied := f.Store.Wrote()
+		f.sleep(10 * time.Second)
+		f.must(f.produce.Durable(f.Store.Wrote()))
+		f.must(f.Store.FlushQueues(0))
+		disk := f.Disk.PowerCut(nil)
+		log, err := disk.OpenFile("/data/commitlog/00000000000000000000", os.O_RDWR, 0)
+		f.must(err)
+		_, err = log.WriteAt([]byte("corrupt"), int64(copied)+4)
+		f.must(errors.Join(err, log.Close()))
+		f = f.reopen(disk)
+		f.equal("corrupt ranges", len(f.Store.Recovery().Corrupt), 1)
+		f.sleep(time.Second)
+		f.pop("a'")
 	})
 }
 

@@ -118,6 +118,37 @@ func TestFullDisk(t *testing.T) {
 	})
 }
 
+// A checkpoint that calls a timer done must not get ahead of its delivery.
+func TestCheckpointWaitsForTheLog(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "a", time.Second, 1)
+		must(t, b.Durable(b.store.Wrote()))
+		b.sleep(2 * time.Second)
+		b.Stop()
+		if b.store.Flushed() == b.store.Wrote() {
+			t.Fatal("the delivery is already synced")
+		}
+		if must(t, b.save()); b.store.Flushed() < b.store.Wrote() {
+			t.Error("the checkpoint is ahead of the log")
+		}
+	})
+}
+
+func TestRetentionKeepsDeliveriesUntilTheCheckpoint(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		b.send("T", "a", time.Minute, 1)
+		b.sleep(2 * checkpointInterval)
+		heal := b.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: timerDir + "/*", Err: syscall.ENOSPC})
+		b.sleep(time.Minute)
+		b.expireLog()
+		image := b.disk.Kill()
+		heal()
+		b.restart(func() { b.disk = image })
+		b.sleep(time.Minute)
+		b.expect("a")
+	})
+}
+
 func TestSpaceIsReturnedWhileOneTimerRemains(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
 		b.send("T", "last", 10*365*24*time.Hour, 1)
