@@ -57,9 +57,15 @@ func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.
 	}
 	sub.stampMin = max(sub.stampMin, now()+1)
 	err := sub.commit(entries...)
+	unlogged := sub.unlogged
 	sub.mu.Unlock()
 	if err != nil {
 		return err
+	}
+	if unlogged {
+		if err := s.Persist(); err != nil {
+			return wire.NewError(wire.ResponseSystemError, "the change is in effect, but saving it failed: "+err.Error())
+		}
 	}
 	return s.saveOffsets()
 }

@@ -307,3 +307,85 @@ func FuzzApacheState(f *testing.F) {
 		}
 	})
 }
+
+// fill makes appends fail for lack of space, or with full unset succeed again.
+func (f *fixture) fill(full bool) {
+	f.t.Helper()
+	if f.Disk.SetCapacity(0, 0); full {
+		f.Disk.SetCapacity(1<<30, 1<<30/100*95)
+	}
+	f.sleep(20 * time.Second)
+	f.equal("disk full", f.Store.AppendError() != nil, full)
+}
+
+func TestConsumersDrainAFullDisk(t *testing.T) {
+	long := func(r *Request) { r.Invisible, r.Count = time.Hour, 2 }
+	for name, test := range map[string]func(f *fixture, a Handle){
+		"a crash repeats what no snapshot has": func(f *fixture, _ Handle) {
+			f.reopen(f.Disk.Kill()).pop("a b c d")
+		},
+		"the snapshot keeps the progress": func(f *fixture, a Handle) {
+			f.must(f.Persist())
+			f = f.reopen(f.Disk.Kill())
+			f.pop("c d")
+			f.ack(a)
+			f.equal("committed", f.committed(0), 2)
+		},
+		"later records do not skip an unlogged delivery": func(f *fixture, _ Handle) {
+			f.fill(false)
+			f.ack(f.pop("c d", long)...)
+			f = f.reopen(f.Disk.Kill())
+			f.sleep(time.Hour)
+			f.pop("a'")
+		},
+		"retries wait for space": func(f *fixture, a Handle) {
+			f.change(a, 0, false)
+			f.sleep(time.Second)
+			f.ack(f.pop("c d")...)
+			f.fill(false)
+			f.pop("a'")
+		},
+		"a reset is durable": func(f *fixture, a Handle) {
+			f.ack(a)
+			f.must(f.Persist())
+			f.ok(f.Seek("G", "T", map[message.QueueID]message.QueueOffset{0: 1}))
+			f.reopen(f.Disk.Kill()).pop("b c d")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.pop("")
+				f.put(0, "a", "b", "c", "d")
+				f.fill(true)
+				h := f.pop("a b", long)
+				f.ack(h[1])
+				test(f, h[0])
+			}, "diskSpaceWarningLevelRatio=90", "cleanFileForciblyEnable=false")
+		})
+	}
+}
+
+// A crash can cut the log between the records of an image.
+func TestPrefixOfAnImageSkipsNothing(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a", "b", "c", "d")
+		h := f.pop("a b c d")
+		f.ack(h[0], h[3])
+		sub := f.lock(subKey{"G", "T"}, false)
+		image := slices.Collect(sub.image)
+		sub.mu.Unlock()
+		for n := 1; n <= len(image); n++ {
+			key := subKey{fmt.Sprint("copy", n), "T"}
+			f.applyAll(key, image[:n])
+			q := f.subs[key].queue(0, 0)
+			for _, offset := range []message.QueueOffset{1, 2} {
+				if q.next > offset && q.find(offset) == nil {
+					t.Fatalf("%d entries skip offset %d", n, offset)
+				}
+			}
+			if n == len(image) {
+				f.equal("next", q.next, 4)
+			}
+		}
+	})
+}

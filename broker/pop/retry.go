@@ -76,7 +76,7 @@ func (sub *subscription) retryDue(now message.Millis) (failure *wire.Error) {
 	}
 	if len(retries) > 0 {
 		if err := sub.s.append(retries); err != nil {
-			failure = err
+			failure = rejectionOf(err)
 		}
 	}
 	for i, d := range due {
@@ -168,7 +168,7 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 		p.Set([]byte(message.PropertyOriginMessageID), message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
 	if err := s.append([]store.Message{copyOf(v, &p, target, addCounts(reconsumeTimes, 1))}); err != nil {
-		return err
+		return rejectionOf(err)
 	}
 	s.deadLettered.Add(1)
 	s.o.Stats.Add(stats.SendBackNums, sub.statsKeys[0], 1)

@@ -89,13 +89,15 @@ func (s *Service) logEnd() message.QueueOffset {
 	return 0
 }
 
-// image returns entries that build the subscription.
+// image returns entries that build the subscription. Applying only a prefix of them skips no
+// unacknowledged message.
 func (sub *subscription) image(yield func(entry) bool) {
 	for q := range sub.eachQueue {
-		ok := yield(q.entry(opSeek, q.next))
+		ok := yield(q.entry(opSeek, q.first()))
 		for d := range q.each {
 			ok = ok && yield(d.entry(d.lease))
 		}
+		ok = ok && (q.live == 0 || yield(q.entry(opSkip, q.next)))
 		attempt := q.entry(opAttempt, 0)
 		if attempt.attempt = q.attempt; !ok || q.attempt != "" && !yield(attempt) {
 			return
@@ -103,26 +105,36 @@ func (sub *subscription) image(yield func(entry) bool) {
 	}
 }
 
+// eachImagePart passes the image to f, one record's entries at a time, until f fails.
+func (sub *subscription) eachImagePart(f func([]entry) error) error {
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
+	w.entries = w.entries[:0]
+	for e := range sub.image {
+		if len(w.entries) == entriesPerRecord {
+			if err := f(w.entries); err != nil {
+				return err
+			}
+			w.entries = w.entries[:0]
+		}
+		w.entries = append(w.entries, e)
+	}
+	return f(w.entries)
+}
+
 // save writes the snapshot once the log is durable up to the state in it. It requires saveMu.
 func (s *Service) save(t trust) error {
 	s.changed.Store(false)
 	f := snapshot{trust: t, position: s.logEnd(), imported: s.importedNow()}
-	var entries []entry
 	s.each(func(sub *subscription) {
 		if sub.provisional {
 			return
 		}
 		position := s.logEnd()
-		flush := func() {
+		_ = sub.eachImagePart(func(entries []entry) error {
 			f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
-			entries = entries[:0]
-		}
-		for e := range sub.image {
-			if entries = append(entries, e); len(entries) == entriesPerRecord {
-				flush()
-			}
-		}
-		flush()
+			return nil
+		})
 	})
 	err := s.sync(s.o.Store.Wrote())
 	if err == nil {

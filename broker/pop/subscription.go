@@ -32,6 +32,7 @@ type subscription struct {
 	// provisional is set until the first pop. A notification does not say where a new group starts,
 	// so its positions are neither logged nor committed.
 	provisional bool
+	unlogged    bool          // the log lacks changes that were made while the disk was full
 	groupRef    *groups.Group // with topicRef, detects deletion and re-creation
 	topicRef    *topics.Topic
 	queues      [3][]*queue // by Handle.Retry and id; an element may be nil
@@ -137,24 +138,40 @@ type scratch struct {
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
 // commit logs entries and then applies them. After an error, a prefix of them may be in effect.
+//
+// While the disk is full it only applies them, so that consumers can drain the broker. A crash then
+// goes back to the last snapshot, which repeats messages but loses none.
 func (sub *subscription) commit(entries ...entry) *wire.Error {
 	defer sub.settle()
 	if sub.provisional {
 		sub.applyAll(entries)
 		return nil
 	}
-	w := scratches.Get().(*scratch)
-	defer scratches.Put(w)
 	for part := range slices.Chunk(entries, entriesPerRecord) {
-		w.body = appendRecord(w.body[:0], sub.subKey, part)
-		w.record[0] = store.Message{Record: message.Record{Topic: logTopic, Body: w.body, BodyCRC: message.BodyCRC(w.body),
-			BornHost: sub.s.o.Host}}
-		if err := sub.s.append(w.record[:]); err != nil {
-			return err
+		var err error
+		if sub.unlogged { // or else a replay of part could pass a delivery that the log lacks
+			err = sub.eachImagePart(sub.log)
 		}
+		if err == nil {
+			err = sub.log(part)
+		}
+		if err != nil && !errors.Is(err, store.ErrDiskFull) {
+			return rejectionOf(err)
+		}
+		sub.unlogged = err != nil
 		sub.applyAll(part)
 	}
 	return nil
+}
+
+// log appends one record.
+func (sub *subscription) log(entries []entry) error {
+	w := scratches.Get().(*scratch)
+	defer scratches.Put(w)
+	w.body = appendRecord(w.body[:0], sub.subKey, entries)
+	w.record[0] = store.Message{Record: message.Record{Topic: logTopic, Body: w.body, BodyCRC: message.BodyCRC(w.body),
+		BornHost: sub.s.o.Host}}
+	return sub.s.append(w.record[:])
 }
 
 func (sub *subscription) applyAll(entries []entry) {
@@ -172,7 +189,7 @@ func (sub *subscription) confirm() {
 }
 
 // append stores records, each of which reports its own error, and returns the first error.
-func (s *Service) append(batch []store.Message) *wire.Error {
+func (s *Service) append(batch []store.Message) error {
 	end, err := message.PhyOffset(0), error(store.ErrShutdown)
 	if !s.closed.Load() {
 		end, err = s.o.Appender.Append(batch)
@@ -189,13 +206,15 @@ func (s *Service) append(batch []store.Message) *wire.Error {
 			first = batch[i].Err
 		}
 	}
-	if first == nil {
-		return nil
-	}
-	if rejection, ok := errors.AsType[*wire.Error](first); ok {
+	return first
+}
+
+// rejectionOf converts an error of append.
+func rejectionOf(err error) *wire.Error {
+	if rejection, ok := errors.AsType[*wire.Error](err); ok {
 		return rejection
 	}
-	return wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: "+first.Error())
+	return wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: "+err.Error())
 }
 
 // sync blocks until the log is durable up to end.
