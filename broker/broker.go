@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
 	"peregrine/broker/engine"
 	"peregrine/broker/fetch"
@@ -57,9 +58,12 @@ type Options struct {
 	Store      *store.Store
 	Nameserver remoting.Nameserver // nil if this process is not a name server
 	Registrar  topics.Registrar    // notified of every change to the topic table; may be nil
-	Addr       string              // host:port advertised to clients
-	StoreHost  netip.AddrPort      // Addr resolved, for records and message ids
-	Logger     *slog.Logger
+	// NameServers returns the addresses at which other brokers can be found. It is not called
+	// before Start, and may be nil.
+	NameServers func() []string
+	Addr        string         // host:port advertised to clients
+	StoreHost   netip.AddrPort // Addr resolved, for records and message ids
+	Logger      *slog.Logger
 	// Fatal is called, from any goroutine, when a sync or the network engine fails and the broker
 	// cannot continue.
 	Fatal  func(error)
@@ -96,6 +100,7 @@ type Broker struct {
 	delays       *delay.Service
 	timers       *timer.Service
 	transactions *transaction.Service
+	cluster      *cluster.Client
 	namesrv      remoting.Nameserver
 	server       *remoting.Server // nil until Start
 	limits       remoting.Limits
@@ -145,6 +150,7 @@ func New(o Options) (*Broker, error) {
 		ReadQueues: b.readQueues, Logger: b.logger, Now: now}); err != nil {
 		return nil, err
 	}
+	b.cluster = cluster.New(o.NameServers)
 	if b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
@@ -272,7 +278,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		Deps: processor.Deps{
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
-			Timers: b.timers, Recall: b.produce.Recall,
+			Timers: b.timers, Recall: b.produce.Recall, Cluster: b.cluster,
 			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
@@ -289,7 +295,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	}
 	if b.endpoint.Listener != nil {
 		b.grpc = grpc.Start(grpc.Deps{Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce,
-			Pop: b.pops, Transactions: b.transactions, Logger: b.logger}, b.endpoint)
+			Cluster: b.cluster, Pop: b.pops, Transactions: b.transactions, Logger: b.logger}, b.endpoint)
 	}
 	b.delays.Start()
 	b.timers.Start()
@@ -311,6 +317,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 		if stuck = errors.Join(b.server.Stop(drain), <-grpcStuck); stuck != nil {
 			b.logger.Error("abandoning requests at shutdown", "err", stuck)
 		}
+		b.cluster.Close()
 		b.delays.Stop()
 		b.timers.Stop()
 		if b.live.Get().TimerHandOver {

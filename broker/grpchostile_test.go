@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -118,6 +119,35 @@ func TestGRPCConcurrentLargeSendsFitASmallBudget(t *testing.T) {
 	sends.Wait()
 }
 
+// A consumer that reads slowly is not evicted: its receives wait for each other.
+func TestGRPCConcurrentLargeReceivesFitASmallBudget(t *testing.T) {
+	t.Parallel()
+	const count = 16
+	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{MemoryBytes: 8 << 20}, "maxMessageSize=1048576")
+	b.createTopic("T", "", 1)
+	c, m := b.dial("c"), newMessage("T", "x")
+	m.Body = make([]byte, 1<<20)
+	c.send(m)
+	raw := dialHTTP2(t, b.grpcAddr)
+	for i := range count {
+		request, _ := proto.Marshal(receiveOf("T", fmt.Sprint("stalled", i)))
+		raw.call(pb.MessagingService_ReceiveMessage_FullMethodName, request, 0)
+	}
+	testutil.Eventually(t, "all but one receive wait", func() bool { return b.pops.Stats().Held == count-1 })
+	var receives sync.WaitGroup
+	for i := range count {
+		receives.Go(func() {
+			if status, messages, err := c.poll(c.ctx, receiveOf("T", fmt.Sprint("G", i))); len(messages) != 1 {
+				t.Errorf("%v, %v", status, err)
+			}
+		})
+	}
+	receives.Wait()
+	if s := b.Stats().GRPC; s.Evicted != 0 {
+		t.Errorf("%+v", s)
+	}
+}
+
 func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 	t.Parallel()
 	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{MemoryBytes: 4 << 20, Connections: 2}, "maxMessageSize=100000")
@@ -131,6 +161,11 @@ func TestGRPCBoundsConnectionsSessionsAndFields(t *testing.T) {
 	}
 	if _, err := c.SendMessage(c.ctx, sendOf(empty...)); err == nil || !strings.Contains(err.Error(), "fields") {
 		t.Errorf("40,000 empty messages: %v", err)
+	}
+	large := subscribing("G", "T", strings.Repeat("x", 30_000))
+	large.GetSubscription().Subscriptions = slices.Repeat(large.GetSubscription().Subscriptions, 35)
+	if _, _, err := c.trySettings(large); err == nil || !strings.Contains(err.Error(), "settings: more than") {
+		t.Errorf("1 MiB of settings: %v", err)
 	}
 	for i := range 400 {
 		ctx := metadata.NewOutgoingContext(c.ctx, metadata.Pairs("x-mq-client-id", fmt.Sprint(i)))

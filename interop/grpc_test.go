@@ -9,10 +9,12 @@ import (
 	"encoding/json"
 	"encoding/pem"
 	"fmt"
+	"maps"
 	"net"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -71,6 +73,24 @@ func TestGRPCRoutesListTheBrokersThatServeGRPC(t *testing.T) {
 		await(via, "push", "OK a@"+a.GRPCAddr()+" [NORMAL] b@b.example:18081 [NORMAL]")
 		await(via, "fifo", "OK b@b.example:18081 [FIFO]")
 		await(via, "missing", "TOPIC_NOT_FOUND")
+	}
+	// Remoting assignments cover all brokers, with or without gRPC.
+	assignment := func(via *Peregrine, topic string) string {
+		var got struct {
+			MessageQueueAssignments []struct{ MessageQueue wire.MessageQueue }
+		}
+		must(t, json.Unmarshal(mustCall(t, via.Addr(), wire.RequestQueryAssignment, nil,
+			fmt.Sprintf(`{"topic":%q,"consumerGroup":"G","messageModel":"BROADCASTING"}`, topic)).Body, &got))
+		counts := map[string]int{}
+		for _, a := range got.MessageQueueAssignments {
+			counts[a.MessageQueue.BrokerName]++
+		}
+		return fmt.Sprint(slices.Sorted(maps.Keys(counts)))
+	}
+	for _, via := range []*Peregrine{a, without} {
+		if got := assignment(via, "push") + assignment(via, "fifo"); got != "[a b without][b]" {
+			t.Errorf("assigned %s", got)
+		}
 	}
 	must(t, b.Stop(syscall.SIGTERM))
 	await(a, "push", "OK a@used:1 [NORMAL]")

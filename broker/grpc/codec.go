@@ -76,7 +76,7 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	}
 	fields := countFields(encoded, in.message.ProtoReflect().Descriptor(), requestFieldsMax)
 	if fields > requestFieldsMax {
-		return fmt.Errorf("the request has more than %d fields; send smaller batches", requestFieldsMax)
+		return fmt.Errorf("the request has more than %d fields, or a protobuf group; send smaller batches", requestFieldsMax)
 	}
 	in.bytes = len(encoded) + fields*fieldBytes
 	in.conn.charge(in.bytes)
@@ -84,9 +84,13 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 }
 
 // countFields returns the number of fields in an encoded message and the messages within it. It
-// stops at malformed input, and once the count exceeds limit. No request type contains itself.
+// stops at malformed input, and once the count exceeds limit. No request type contains itself. A
+// group, which no request has and which takes a stack frame per byte to skip, exceeds the limit.
 func countFields(b []byte, message protoreflect.MessageDescriptor, limit int) (count int) {
 	for len(b) > 0 && count <= limit {
+		if _, kind, _ := protowire.ConsumeTag(b); kind == protowire.StartGroupType {
+			return limit + 1
+		}
 		number, kind, n := protowire.ConsumeField(b)
 		if n < 0 {
 			break

@@ -2,6 +2,8 @@ package grpc
 
 import (
 	"crypto/rand"
+	"maps"
+	"slices"
 	"strconv"
 	"time"
 
@@ -89,13 +91,21 @@ func (c *session) finishCall(nonce string, result *pb.TelemetryCommand) {
 	}
 }
 
-// runningInfo returns a ConsumerRunningInfo. A gRPC client reports only its stack traces.
+// runningInfo returns a ConsumerRunningInfo. A gRPC client reports only its stack traces; the
+// subscriptions are those of its group.
 func (c *session) runningInfo(result *pb.TelemetryCommand) any {
 	c.mu.Lock()
-	defer c.mu.Unlock()
 	var consumer wire.ConsumerData
 	if c.consumer != nil {
 		consumer = *c.consumer
+	}
+	c.mu.Unlock()
+	subscriptions := []wire.SubscriptionData{}
+	if group := c.server.Clients.LookupGroup([]byte(consumer.GroupName)); group != nil {
+		all := group.Subscriptions()
+		for _, topic := range slices.Sorted(maps.Keys(all)) {
+			subscriptions = append(subscriptions, all[topic].SubscriptionData)
+		}
 	}
 	return struct {
 		Jstack          string                  `json:"jstack,omitempty"`
@@ -105,7 +115,7 @@ func (c *session) runningInfo(result *pb.TelemetryCommand) any {
 		result.GetThreadStackTrace().GetThreadStackTrace(),
 		map[string]string{"PROP_CONSUME_TYPE": consumer.ConsumeType, "consumerGroup": consumer.GroupName,
 			"PROP_CONSUMER_START_TIMESTAMP": strconv.FormatInt(c.started.UnixMilli(), 10), "protocol": "gRPC"},
-		append([]wire.SubscriptionData{}, consumer.SubscriptionDataSet...),
+		subscriptions,
 	}
 }
 

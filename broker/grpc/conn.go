@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 
@@ -21,7 +22,8 @@ type connTable struct {
 	logger    *slog.Logger
 	bytesMax  int64
 	connsMax  int
-	sendSlots int // per connection
+	sendSlots int           // per connection; also its receive slots
+	costly    chan struct{} // one element per running call of conn.costly
 
 	bytes            atomic.Int64 // sum over open connections
 	evicted, refused atomic.Uint64
@@ -32,7 +34,8 @@ type connTable struct {
 
 func newConnTable(e Endpoint, bodyBytesMax int, logger *slog.Logger) *connTable {
 	send := 2*int64(bodyBytesMax) + 1<<20 // the request and its decoded copy
-	t := &connTable{Listener: e.Listener, logger: logger, bytesMax: max(e.MemoryBytes, 2*send), open: map[*conn]bool{}}
+	t := &connTable{Listener: e.Listener, logger: logger, bytesMax: max(e.MemoryBytes, 2*send), open: map[*conn]bool{},
+		costly: make(chan struct{}, min(runtime.GOMAXPROCS(0), costlyMax))}
 	t.connsMax = min(e.Connections, int(t.bytesMax/2/connBytes))
 	t.sendSlots = int(min(max(t.bytesMax/send/4, 1), largeSendsMax))
 	return t
@@ -52,7 +55,8 @@ func (t *connTable) Accept() (net.Conn, error) {
 			socket.Close()
 			continue
 		}
-		c := &conn{Conn: socket, table: t, sendSlots: make(chan struct{}, t.sendSlots)}
+		c := &conn{Conn: socket, table: t, sendSlots: make(chan struct{}, t.sendSlots),
+			receiveSlots: make(chan struct{}, t.sendSlots), costlySlot: make(chan struct{}, 1)}
 		remote, _ := netip.ParseAddrPort(socket.RemoteAddr().String())
 		c.setRemote(remote)
 		t.mu.Lock()
@@ -108,8 +112,10 @@ func (t *connTable) closeLocked(c *conn) error {
 // conn is a client's socket. It is also the credentials.AuthInfo of its calls.
 type conn struct {
 	net.Conn
-	table     *connTable
-	sendSlots chan struct{} // one element per send that is being read, or is large
+	table        *connTable
+	sendSlots    chan struct{} // one element per send that is being read, or is large
+	receiveSlots chan struct{} // the pop.Request.Turn of its receives
+	costlySlot   chan struct{}
 
 	// The client's address, from a PROXY header if there is one. Constant after the handshake.
 	remote     netip.AddrPort
@@ -147,6 +153,21 @@ func (c *conn) charge(n int) {
 	if n > 0 && total > c.table.bytesMax {
 		c.table.evict()
 	}
+}
+
+// costly runs work that takes far more time or memory than the size of its input suggests, unless
+// ctx ends first. Only a few run at once, and connections take turns.
+func (c *conn) costly(ctx context.Context, work func()) error {
+	for _, slots := range [...]chan struct{}{c.costlySlot, c.table.costly} {
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	work()
+	return nil
 }
 
 func (c *conn) held() int64 {

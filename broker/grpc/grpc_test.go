@@ -2,21 +2,28 @@ package grpc
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"golang.org/x/net/http2"
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
+	"peregrine/broker/clients"
 	"peregrine/broker/pop"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/wire"
 )
 
 func metered(input []byte, readSize int) (charged int) {
@@ -92,7 +99,7 @@ func FuzzHandle(f *testing.F) {
 }
 
 func quietServer() *Server {
-	return &Server{Deps: Deps{Logger: slog.New(slog.DiscardHandler)}, inflate: make(chan struct{}, 1)}
+	return &Server{Deps: Deps{Logger: slog.New(slog.DiscardHandler)}}
 }
 
 // Whatever a Remoting producer has stored can be delivered.
@@ -142,5 +149,49 @@ func TestHalfTableForgetsTheOldest(t *testing.T) {
 	table.add(transaction.Open{Topic: "T", Group: "Remoting", ID: "950"})
 	if at, _ := table.find(halfKeyOf("T", "950")); at.queue != 950 || len(table.young)+len(table.old) > 100 {
 		t.Errorf("found %+v among %d", at, len(table.young)+len(table.old))
+	}
+}
+
+// One connection's backlog of costly work delays another connection by at most one piece, and ends
+// with its calls.
+func TestCostlyWorkTakesTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		table := &connTable{costly: make(chan struct{}, 1)}
+		newConn := func() *conn { return &conn{table: table, costlySlot: make(chan struct{}, 1)} }
+		ctx, cancel := context.WithCancel(t.Context())
+		var ran atomic.Int64
+		var calls sync.WaitGroup
+		hostile, began := newConn(), time.Now()
+		for range 100 {
+			calls.Go(func() { hostile.costly(ctx, func() { ran.Add(1); time.Sleep(time.Second) }) })
+		}
+		synctest.Wait()
+		newConn().costly(t.Context(), cancel)
+		calls.Wait()
+		if ran.Load() > 2 || time.Since(began) > 2*time.Second {
+			t.Errorf("%d pieces ran in %v", ran.Load(), time.Since(began))
+		}
+	})
+}
+
+func TestSessionKeepsNoSubscriptions(t *testing.T) {
+	registry := clients.NewRegistry(clients.Options{Logger: slog.New(slog.DiscardHandler)})
+	c := &session{server: &Server{Deps: Deps{Clients: registry}}, ctx: t.Context()}
+	c.client = clients.Client{Conn: clients.NewConnID(), Peer: c, ID: "c"}
+	data, _ := wire.BuildSubscription("T", "A", "")
+	c.register(func() {
+		c.consumer, c.subscribed = &wire.ConsumerData{GroupName: "G", SubscriptionDataSet: []wire.SubscriptionData{data}}, true
+	})
+	c.register(func() {})
+	info := wire.EncodeBody(c.runningInfo(nil))
+	if c.consumer.SubscriptionDataSet != nil || !bytes.Contains(info, []byte(`"subString":"A"`)) {
+		t.Errorf("the session has %v and reports %s", c.consumer, info)
+	}
+}
+
+func TestGroupsAreRejected(t *testing.T) {
+	nested := []byte{0x0a, 2, 0x7b, 0x7c} // field 1 holds an empty group 15
+	if countFields(nested, new(pb.ReceiveMessageRequest).ProtoReflect().Descriptor(), 100) <= 100 {
+		t.Error("a group is accepted")
 	}
 }

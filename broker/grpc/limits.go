@@ -18,8 +18,10 @@ const (
 	// streamsMax bounds the concurrent calls of a connection. A FIFO consumer holds one per queue.
 	streamsMax = 4096
 	// largeSendsMax bounds the sends above streamWindow that a connection has in memory. The others
-	// wait under HTTP/2 flow control.
+	// wait under HTTP/2 flow control. It also bounds the receives whose messages are being written.
 	largeSendsMax = 4
+	// costlyMax bounds the settings, SQL92 expressions and compressed bodies being expanded.
+	costlyMax = 4
 	// streamWindow is how much a client may write to a stream that is not being read.
 	streamWindow = 64 << 10
 	// connWindow does not bound memory: grpc-go replenishes it as data arrives.
@@ -46,6 +48,8 @@ const (
 	// registerInterval is how often a live session renews its entry in the client registry.
 	registerInterval = 20 * time.Second
 	scanInterval     = 5 * time.Second
+	// settingsBytesMax bounds a client's settings. Tag expressions grow tenfold when parsed.
+	settingsBytesMax = 1 << 20
 	// commandsMax bounds the commands that wait for a Telemetry stream, and the unanswered ones.
 	commandsMax = 1024
 )
@@ -84,6 +88,4 @@ const (
 	// clusterInterval is how long the name server's list of brokers is reused, and endpointInterval
 	// how long a broker's gRPC address is.
 	clusterInterval, endpointInterval = 2 * time.Second, 30 * time.Second
-	// remoteTimeout bounds one request. Several must fit into the SDKs' timeout of 3 s.
-	remoteTimeout = 700 * time.Millisecond
 )

@@ -136,17 +136,19 @@ func timestamp(t message.Millis) *timestamppb.Timestamp {
 	return timestamppb.New(time.UnixMilli(int64(min(max(t, 0), endOfYear9999))))
 }
 
+func needsInflating(v *message.View) bool {
+	return v.SysFlag&message.SysFlagCompressed != 0 && !bytes.HasPrefix(v.Body, []byte{0x1f, 0x8b})
+}
+
 // bodyOf returns the body to deliver. gRPC clients know only gzip, so what a Remoting producer
 // compressed with another codec is decompressed here.
 func (s *Server) bodyOf(v *message.View) ([]byte, pb.Encoding) {
 	switch {
 	case v.SysFlag&message.SysFlagCompressed == 0:
 		return v.Body, pb.Encoding_IDENTITY
-	case bytes.HasPrefix(v.Body, []byte{0x1f, 0x8b}):
+	case !needsInflating(v):
 		return v.Body, pb.Encoding_GZIP
 	}
-	s.inflate <- struct{}{}
-	defer func() { <-s.inflate }()
 	body, err := decompress(v.Body, v.SysFlag)
 	if err != nil {
 		s.Logger.Warn("cannot decompress a message; delivering it as stored", "topic", string(v.Topic), "position", v.PhyOffset, "err", err)

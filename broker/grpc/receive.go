@@ -9,6 +9,7 @@ import (
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/pop"
 	"peregrine/internal/message"
 )
@@ -21,6 +22,13 @@ func (s *Server) ReceiveMessage(r *pb.ReceiveMessageRequest, stream pb.Messaging
 	var result pop.Result
 	defer result.Release()
 	request, err := s.receive(stream.Context(), r, &result)
+	if len(result.Messages) > 0 {
+		defer func() { <-request.Turn }()
+		if err != nil {
+			s.giveUp(request, &result)
+			err = nil
+		}
+	}
 	status := statusOf(err)
 	if err != nil {
 		s.failed.Add(1)
@@ -33,6 +41,8 @@ func (s *Server) ReceiveMessage(r *pb.ReceiveMessageRequest, stream pb.Messaging
 	return err
 }
 
+// receive fills result. If it has messages, the request holds its turn, and an error means that the
+// session has ended.
 func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, result *pop.Result) (*pop.Request, error) {
 	if err := checkClientID(ctx); err != nil {
 		return nil, err
@@ -52,9 +62,9 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 	if request.Count <= 0 {
 		return nil, errorf(pb.Code_BAD_REQUEST, "batch_size must be positive")
 	}
-	matcher, rejection := s.filters.Compile([]byte(expressionType(r.FilterExpression)), []byte(r.FilterExpression.GetExpression()))
-	if rejection != nil {
-		return nil, errorf(pb.Code_ILLEGAL_FILTER_EXPRESSION, "filter_expression: %s", rejection.Remark)
+	matcher, err := s.compile(ctx, r.FilterExpression)
+	if err != nil {
+		return nil, err
 	}
 	if s.Topics.Find(topic) == nil {
 		return nil, s.noTopic(pb.Code_TOPIC_NOT_FOUND, topic)
@@ -74,6 +84,7 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 		request.Owner = c.client.Conn
 	}
 	conn := connOf(ctx)
+	request.Turn = conn.receiveSlots
 	conn.charge(matcher.Bytes())
 	defer conn.charge(-matcher.Bytes())
 	ctx, cancel := context.WithCancel(ctx)
@@ -82,10 +93,26 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 	if rejection := s.Pop.Pop(ctx, request, result); rejection != nil {
 		return nil, rejection
 	}
-	if c.ctx.Err() != nil { // the session's release may have missed these
-		s.giveUp(request, result)
+	if len(result.Messages) > 0 {
+		return request, c.ctx.Err() // the session's release may have missed these
 	}
 	return request, nil
+}
+
+func (s *Server) compile(ctx context.Context, e *pb.FilterExpression) (*filter.Matcher, error) {
+	matcher, rejection := s.filters.Lookup([]byte(expressionType(e)), []byte(e.GetExpression()))
+	if rejection == nil && !matcher.Parsed() {
+		if err := connOf(ctx).costly(ctx, func() { _ = matcher.Parse() }); err != nil {
+			return nil, err
+		}
+	}
+	if rejection == nil {
+		rejection = matcher.Parse()
+	}
+	if rejection != nil {
+		return nil, errorf(pb.Code_ILLEGAL_FILTER_EXPRESSION, "filter_expression: %s", rejection.Remark)
+	}
+	return matcher, nil
 }
 
 // pollingTime returns how long a receive may wait.
@@ -122,7 +149,12 @@ func (s *Server) deliver(stream pb.MessagingService_ReceiveMessageServer, status
 		return err
 	}
 	for i := range list {
-		m := s.messageOf(&list[i].View, topic)
+		var m *pb.Message
+		if v := &list[i].View; !needsInflating(v) {
+			m = s.messageOf(v, topic)
+		} else if err := conn.costly(stream.Context(), func() { m = s.messageOf(v, topic) }); err != nil {
+			return err
+		}
 		m.SystemProperties.DeliveryAttempt = new(list[i].ReconsumeTimes + 1)
 		m.SystemProperties.ReceiptHandle = new(s.formatHandle(list[i].Handle, list[i].View.PhyOffset))
 		if err := stream.Send(&pb.ReceiveMessageResponse{Content: &pb.ReceiveMessageResponse_Message{Message: m}}); err != nil {

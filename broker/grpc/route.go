@@ -34,7 +34,7 @@ type routeEntry struct {
 func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 	var r route
 	var config *wire.TopicConfig
-	others := s.cluster.brokers()
+	others := s.peers.brokers()
 	if topic := s.Topics.Find(name); topic != nil {
 		config = topic.Config()
 		endpoints := used
@@ -54,7 +54,7 @@ func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 	if len(others) > 0 {
 		// A partial route would change the queues of message groups, so a failure is reported and
 		// the client keeps its route.
-		queues, err := s.cluster.route(name)
+		queues, err := s.Cluster.Route(name)
 		if err != nil {
 			return r, err
 		}
@@ -65,7 +65,7 @@ func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 			}
 			r.brokers = append(r.brokers, routeEntry{q, &pb.Broker{Name: validText(q.BrokerName), Endpoints: endpointsOf(other.grpcAddr)}})
 			if config == nil {
-				config, err = s.cluster.topicConfig(other, name)
+				config, err = s.peers.topicConfig(other, name)
 			}
 		}
 		if config == nil && err != nil {

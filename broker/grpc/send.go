@@ -287,8 +287,8 @@ func (s *Server) RecallMessage(_ context.Context, r *pb.RecallMessageRequest) (*
 	}
 	// Unlike other requests, this one comes to the client's access point, whichever broker that is.
 	if h, ok := timer.ParseHandle(r.RecallHandle); ok && h.Broker != s.brokerName {
-		if other, known := s.cluster.brokers()[h.Broker]; known {
-			err := s.cluster.call(other.addr, wire.RequestRecallMessage,
+		if other, known := s.peers.brokers()[h.Broker]; known {
+			err := s.Cluster.Call(other.addr, wire.RequestRecallMessage,
 				wire.RecallMessageRequestHeader{Topic: name, RecallHandle: r.RecallHandle}, nil)
 			return &pb.RecallMessageResponse{Status: statusOK, MessageId: validText(h.UniqKey)}, err
 		}

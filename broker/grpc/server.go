@@ -22,7 +22,6 @@ import (
 	"log/slog"
 	"net"
 	"path"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -41,6 +40,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/cluster"
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
 	"peregrine/broker/pop"
@@ -56,6 +56,7 @@ type Deps struct {
 	Topics       *topics.Table
 	Groups       *groups.Table
 	Clients      *clients.Registry
+	Cluster      *cluster.Client
 	Produce      *produce.Service
 	Pop          *pop.Service
 	Transactions *transaction.Service
@@ -69,8 +70,6 @@ type Endpoint struct {
 	Addr string
 	// Certificate is for TLS. If it is nil, the first handshake generates a self-signed one.
 	Certificate *tls.Certificate
-	// NameServers returns the addresses at which the other brokers can be found. It may be nil.
-	NameServers func() []string
 	// MemoryBytes bounds the memory of all connections, and Connections their number.
 	MemoryBytes int64
 	Connections int
@@ -85,11 +84,10 @@ type Server struct {
 	rpc        *grpc.Server
 	conns      *connTable
 	sessions   sessionTable
-	cluster    *cluster
+	peers      *peers
 	halves     halfTable
 	filters    *filter.Cache
-	senders    sync.Pool     // of *sender
-	inflate    chan struct{} // one element per body that is being decompressed
+	senders    sync.Pool // of *sender
 
 	stopping context.Context
 	stop     context.CancelFunc
@@ -101,12 +99,11 @@ type Server struct {
 // Start serves e.Listener until Stop. Transactions must have been recovered.
 func Start(d Deps, e Endpoint) *Server {
 	cfg := d.Config.Get()
-	s := &Server{Deps: d, endpoint: e, brokerName: validText(cfg.BrokerName), filters: filter.NewCache(),
-		inflate: make(chan struct{}, min(runtime.GOMAXPROCS(0), 4))}
+	s := &Server{Deps: d, endpoint: e, brokerName: validText(cfg.BrokerName), filters: filter.NewCache()}
 	s.stopping, s.stop = context.WithCancel(context.Background())
 	s.conns = newConnTable(e, min(cfg.MaxMessageSize, requestBytesMax), d.Logger)
 	s.sessions = sessionTable{byID: map[string]*session{}, limit: int(s.conns.bytesMax / 16 / sessionBytes)}
-	s.cluster = newCluster(cfg.BrokerName, e.NameServers, d.Logger)
+	s.peers = &peers{Client: d.Cluster, self: cfg.BrokerName, logger: d.Logger}
 	s.halves.limit = int(s.conns.bytesMax / 16 / halfEntryBytes)
 	s.senders.New = func() any { return &sender{batch: d.Produce.NewBatch()} }
 	d.Transactions.EachOpen(s.halves.add)
@@ -149,7 +146,6 @@ func (s *Server) Stop(drain time.Duration) error {
 	go func() {
 		s.rpc.GracefulStop()
 		s.done.Wait()
-		s.cluster.close()
 		close(stopped)
 	}()
 	select {

@@ -35,7 +35,7 @@ type session struct {
 	mu             sync.Mutex // guards the rest; leaf
 	producers      []string   // topics, which are its producer groups
 	consumer       *wire.ConsumerData
-	subscribed     bool // consumer has the client's subscriptions
+	subscribed     bool // consumer has the client's subscriptions, until register passes them on
 	registered     time.Time
 	requestTimeout time.Duration
 	telemetry      *telemetry // the latest stream, or nil
@@ -152,6 +152,9 @@ func (c *session) register(change func()) {
 	change()
 	beat := c.heartbeat()
 	c.registered = time.Now()
+	if c.subscribed = false; c.consumer != nil { // only the registry has a budget for subscriptions
+		c.consumer.SubscriptionDataSet = nil
+	}
 	c.mu.Unlock()
 
 	registry := c.server.Clients
@@ -168,7 +171,7 @@ func (c *session) heartbeat() *clients.Heartbeat {
 	beat.Client.LastSeen = message.SteadyNow()
 	if c.consumer != nil {
 		beat.Consumers = []wire.ConsumerData{*c.consumer}
-		if !c.subscribed { // keep the subscriptions that other members have declared
+		if !c.subscribed { // keep the subscriptions that the members have declared
 			beat.Fingerprint, beat.WithoutSub = 1, true
 		}
 	}
@@ -198,6 +201,9 @@ func (s *Server) scanSessions() {
 		for _, c := range s.sessions.all() {
 			s.sessions.mu.Lock()
 			expired := c.calls == 0 && time.Since(c.lastCall) > sessionExpiry
+			if expired && s.sessions.byID[c.client.ID] == c { // so that no call enters it before it ends
+				delete(s.sessions.byID, c.client.ID)
+			}
 			s.sessions.mu.Unlock()
 			c.mu.Lock()
 			due := time.Since(c.registered) >= registerInterval

@@ -3,6 +3,7 @@ package grpc
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"sync"
@@ -117,7 +118,9 @@ func (c *session) readCommands(stream pb.MessagingService_TelemetryServer, t *te
 			c.completeCall(command)
 			continue
 		}
-		if err := c.applySettings(settings); err != nil {
+		if ended := t.conn.costly(stream.Context(), func() { err = c.applySettings(settings) }); ended != nil {
+			return status.FromContextError(ended).Err()
+		} else if err != nil {
 			c.server.failed.Add(1)
 			return status.Error(codes.InvalidArgument, statusOf(err).Message)
 		}
@@ -134,6 +137,8 @@ func (c *session) applySettings(settings *pb.Settings) (err error) {
 	beat := clients.Heartbeat{Client: c.client}
 	var consumer *wire.ConsumerData
 	switch {
+	case proto.Size(settings) > settingsBytesMax:
+		err = fmt.Errorf("settings: more than %d bytes; use fewer topics or shorter filter expressions", settingsBytesMax)
 	case settings.GetPublishing() != nil:
 		beat.Producers, err = s.publishing(settings)
 	case settings.GetSubscription() != nil:

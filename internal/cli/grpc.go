@@ -70,7 +70,7 @@ func (s *service) listenGRPC() error {
 	}
 	port := strconv.Itoa(listener.Addr().(*net.TCPAddr).Port)
 	advertised := cmp.Or(s.cfg.GRPCAdvertise, net.JoinHostPort(s.cfg.Advertised.Host, port))
-	s.broker.EnableGRPC(grpc.Endpoint{Listener: listener, Addr: advertised, Certificate: s.certificate, NameServers: s.nameServers,
+	s.broker.EnableGRPC(grpc.Endpoint{Listener: listener, Addr: advertised, Certificate: s.certificate,
 		MemoryBytes: budget.Process().GRPC, Connections: budget.Files().GRPC})
 	s.logger.Info("serving gRPC", "addr", listener.Addr(), "advertised", advertised, "selfSigned", s.certificate == nil)
 	return nil

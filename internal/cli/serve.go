@@ -307,6 +307,7 @@ func (s *service) open() (int, error) {
 	if s.namesrv != nil {
 		options.Nameserver, options.Registrar = s.namesrv, registrars{s.namesrv, s.registrar}
 	}
+	options.NameServers = s.nameServers
 	if s.broker, err = broker.New(options); err != nil {
 		return close(err)
 	}

@@ -52,7 +52,7 @@ var trees = map[string]tree{
 	"broker": {imports: foundation + "dispatch flush internal/proxyproto netio store wire wire/client", layers: []string{
 		"names",
 		"filter/sql92",
-		"attribute engine filter longpoll statefile stats",
+		"attribute cluster engine filter longpoll statefile stats",
 		"clients groups offsets topics",
 		"delay locks transaction",
 		"timer",

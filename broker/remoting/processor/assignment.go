@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -16,17 +17,30 @@ type assignment struct {
 	Mode         string            `json:"mode"`
 }
 
+// assignmentQuery is remoting.protocol.body.QueryAssignmentRequestBody.
+type assignmentQuery struct {
+	Topic         *string `json:"topic"`
+	ConsumerGroup *string `json:"consumerGroup"`
+	ClientID      string  `json:"clientId"`
+	StrategyName  string  `json:"strategyName"`
+	MessageModel  string  `json:"messageModel"`
+}
+
+const (
+	// assignmentsMax bounds the requests that wait for a name server, and assignmentBytesMax the
+	// body of each.
+	assignmentsMax     = 256
+	assignmentBytesMax = 16 << 10
+)
+
 // queryAssignment serves QUERY_ASSIGNMENT (400; QueryAssignmentProcessor.queryAssignment). It
-// assigns queues to clients that leave rebalancing to the broker. If there is no assignment, it
-// succeeds without a list.
+// assigns the queues of all brokers to clients that leave rebalancing to the broker. If there is no
+// assignment, it succeeds without a list.
 func (s *service) queryAssignment(r *Request) wire.Reply {
-	var q struct {
-		Topic         *string `json:"topic"`
-		ConsumerGroup *string `json:"consumerGroup"`
-		ClientID      string  `json:"clientId"`
-		StrategyName  string  `json:"strategyName"`
-		MessageModel  string  `json:"messageModel"`
+	if len(r.Cmd.Body) > assignmentBytesMax {
+		return failure(wire.ResponseSystemError, fmt.Sprintf("the body is longer than %d bytes", assignmentBytesMax))
 	}
+	var q assignmentQuery
 	if err := wire.DecodeBody(r.Cmd.Body, &q); err != nil {
 		return wire.ReplyOf(err)
 	}
@@ -39,49 +53,105 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 	case !clustering && q.MessageModel != "BROADCASTING" && q.MessageModel != "LITE_SELECTIVE":
 		return failure(wire.ResponseSystemError, "messageModel is missing in the body or unknown: "+names.Quote(q.MessageModel))
 	}
+	if q.MessageModel == "LITE_SELECTIVE" || topics.CheckName(*q.Topic) != nil && s.Topics.Find(*q.Topic) == nil {
+		return assigned(nil)
+	}
+	if s.Cluster.Alone() {
+		return s.assign(&q, nil)
+	}
+	// The name server may be slow, so the request must not occupy a control worker.
+	if s.assignments.Add(1) > assignmentsMax {
+		s.assignments.Add(-1)
+		return failure(wire.ResponseSystemBusy, "too many assignments are waiting for the name server; try again later")
+	}
+	later := r.Later()
+	go func() {
+		defer s.assignments.Add(-1)
+		defer s.recoverPending(later)
+		route, err := s.Cluster.Route(*q.Topic)
+		if err != nil { // a partial assignment would make the client drop the other brokers' queues
+			s.Logger.Warn("cannot get the route for an assignment", "topic", *q.Topic, "err", err)
+			later(assigned(nil))
+			return
+		}
+		s.assigning.Lock()
+		defer s.assigning.Unlock()
+		later(s.assign(&q, route))
+	}()
+	return Pending
+}
+
+// assigned returns the response for a list. With nil, the client keeps its assignment.
+func assigned(list []assignment) wire.Reply {
 	var body struct {
 		MessageQueueAssignments *[]assignment `json:"messageQueueAssignments,omitempty"`
 	}
-	topic := s.Topics.Find(*q.Topic)
-	if topic == nil || q.MessageModel == "LITE_SELECTIVE" {
-		return success(nil, wire.EncodeBody(body))
+	if list != nil {
+		body.MessageQueueAssignments = &list
 	}
-	queues := 0
-	if config := topic.Config(); config.Perm&wire.PermRead != 0 {
-		if isTooWide(config) {
-			return tooWide
-		}
-		queues = int(min(config.ReadQueueNums, topics.QueueNumsMax))
+	return success(nil, wire.EncodeBody(body))
+}
+
+// assign divides the readable queues of a route among a group. It modifies route, in which this
+// broker's entry may be missing or out of date.
+func (s *service) assign(q *assignmentQuery, route []wire.QueueData) wire.Reply {
+	c := s.Config.Get()
+	route = slices.DeleteFunc(route, func(d wire.QueueData) bool { return d.BrokerName == c.BrokerName })
+	if topic := s.Topics.Find(*q.Topic); topic != nil {
+		route = append(route, wire.QueueData{BrokerName: c.BrokerName, ReadQueueNums: topic.Config().ReadQueueNums,
+			Perm: topic.Config().Perm & int32(c.BrokerPermission)})
+	} else if len(route) == 0 {
+		return assigned(nil)
 	}
+	route = slices.DeleteFunc(route, func(d wire.QueueData) bool { return d.Perm&wire.PermRead == 0 || d.ReadQueueNums <= 0 })
+	slices.SortFunc(route, func(a, b wire.QueueData) int { return strings.Compare(a.BrokerName, b.BrokerName) })
+	queues, ends := 0, make([]int, len(route)) // the queues are numbered across brokers
+	for i, d := range route {
+		queues += int(min(d.ReadQueueNums, topics.QueueNumsMax))
+		ends[i] = queues
+	}
+	if queues > responseQueuesMax() {
+		return tooWide
+	}
+
 	mode := s.requestMode(q.ConsumerGroup, *q.Topic)
 	list := []assignment{}
-	add := func(first, end, step int) {
-		for id := first; id < end; id += step {
-			list = append(list, assignment{s.messageQueue(*q.Topic, int32(id)), mode.Mode})
-		}
+	addQueue := func(broker, id int) {
+		queue := wire.MessageQueue{BrokerName: route[broker].BrokerName, QueueID: int32(id), Topic: *q.Topic}
+		list = append(list, assignment{queue, mode.Mode})
 	}
-	if !clustering {
-		add(0, queues, 1)
-	} else {
-		members := s.Clients.ConsumerIDs(*q.ConsumerGroup)
-		first, end, step, ok := shareOf(q.StrategyName, q.ClientID, members, queues)
-		switch at, shared := slices.Index(members, q.ClientID), int(mode.PopShareQueueNum); { // allocate4Pop
-		case !ok:
-			return success(nil, wire.EncodeBody(body))
-		case mode.Mode == "POP" && (shared <= 0 || shared >= len(members)-1):
-			add(int(pop.AnyQueue), 0, 1)
-		case mode.Mode != "POP" || at < 0:
-			add(first, end, step)
-		case len(members) > queues:
-			add(at%queues, at%queues+1, 1)
-		default:
-			for i := range shared + 1 {
-				add(shareAt(q.StrategyName, (at+i)%len(members), len(members), queues))
+	add := func(first, end, step int) {
+		for n := first; n < end; n += step {
+			if broker, _ := slices.BinarySearch(ends, n+1); broker == 0 {
+				addQueue(0, n)
+			} else {
+				addQueue(broker, n-ends[broker-1])
 			}
 		}
 	}
-	body.MessageQueueAssignments = &list
-	return success(nil, wire.EncodeBody(body))
+	if q.MessageModel != "CLUSTERING" {
+		add(0, queues, 1)
+		return assigned(list)
+	}
+	members := s.Clients.ConsumerIDs(*q.ConsumerGroup)
+	first, end, step, ok := shareOf(q.StrategyName, q.ClientID, members, queues)
+	switch at, shared := slices.Index(members, q.ClientID), int(mode.PopShareQueueNum); { // allocate4Pop
+	case !ok:
+		return assigned(nil)
+	case mode.Mode == "POP" && (shared <= 0 || shared >= len(members)-1):
+		for broker := range route {
+			addQueue(broker, int(pop.AnyQueue))
+		}
+	case mode.Mode != "POP" || at < 0:
+		add(first, end, step)
+	case len(members) > queues:
+		add(at%queues, at%queues+1, 1)
+	default:
+		for i := range shared + 1 {
+			add(shareAt(q.StrategyName, (at+i)%len(members), len(members), queues))
+		}
+	}
+	return assigned(list)
 }
 
 // requestMode returns how a group, which may be nil, reads a topic.

@@ -1,10 +1,14 @@
 package processor
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
+	"peregrine/broker/clients"
+	"peregrine/broker/pop"
 	"peregrine/wire"
 )
 
@@ -42,3 +46,32 @@ func TestQueuesAreSharedOutFairly(t *testing.T) {
 		}
 	}
 }
+
+func TestAssignmentsCoverAllBrokers(t *testing.T) {
+	s := &service{Deps: newFixture(t).deps}
+	for _, id := range []string{"x", "y"} {
+		s.Clients.Heartbeat(&clients.Heartbeat{Client: clients.Client{Conn: clients.NewConnID(), ID: id, Peer: quietPeer{}},
+			Consumers: []wire.ConsumerData{{GroupName: "G"}}})
+	}
+	for _, c := range [][3]string{{"PULL", "x", "a0 a1 b0"}, {"PULL", "y", "b1 b2"}, {"POP", "y", "a-1 b-1"}} {
+		if err := s.Pops.Modes().Set(pop.Mode{ConsumerGroup: "G", Topic: "Far", Mode: c[0]}); err != nil {
+			t.Fatal(err)
+		}
+		reply := s.assign(&assignmentQuery{new("Far"), new("G"), c[1], "AVG", "CLUSTERING"}, []wire.QueueData{
+			{BrokerName: "b", ReadQueueNums: 3, Perm: 6}, {BrokerName: "unreadable", ReadQueueNums: 3, Perm: 2},
+			{BrokerName: s.Config.Get().BrokerName, ReadQueueNums: 1, Perm: 6}, {BrokerName: "a", ReadQueueNums: 2, Perm: 4}})
+		var body struct{ MessageQueueAssignments []assignment }
+		err := json.Unmarshal(reply.Body, &body)
+		var got []string
+		for _, a := range body.MessageQueueAssignments {
+			got = append(got, fmt.Sprintf("%s%d", a.MessageQueue.BrokerName, a.MessageQueue.QueueID))
+		}
+		if err != nil || strings.Join(got, " ") != c[2] {
+			t.Errorf("%v: %s, %v", c, reply.Body, err)
+		}
+	}
+}
+
+type quietPeer struct{ clients.Peer }
+
+func (quietPeer) ConsumersChanged(string) {}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
 	"peregrine/broker/groups"
 	"peregrine/broker/locks"
@@ -99,7 +100,8 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
-	b.deps = Deps{Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
+	b.deps = Deps{Cluster: cluster.New(nil),
+		Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
 		Offsets: offsetTable,
 		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, 64<<20), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
 		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) },

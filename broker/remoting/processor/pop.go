@@ -87,12 +87,7 @@ func (s *service) poll(r *Request, request *pop.Request, pollTime int64, try fun
 	request.Wait, request.Turn = millis(pollTime), r.Turn
 	later, endTurn := r.Later(), r.EndTurn
 	go func() {
-		defer func() {
-			if v := recover(); v != nil {
-				s.Logger.Error("BUG: panic in a held pop", "panic", v, "stack", string(debug.Stack()))
-				later(failure(wire.ResponseSystemError, "internal error, see the broker's log"))
-			}
-		}()
+		defer s.recoverPending(later)
 		try(func(reply wire.Reply, _ bool) {
 			if later(reply); len(reply.Body) > 0 {
 				endTurn()
@@ -100,6 +95,15 @@ func (s *service) poll(r *Request, request *pop.Request, pollTime int64, try fun
 		})
 	}()
 	return Pending
+}
+
+// recoverPending must be deferred by the goroutine of a pending request. A panic then fails only
+// that request.
+func (s *service) recoverPending(later func(wire.Reply)) {
+	if v := recover(); v != nil {
+		s.Logger.Error("BUG: panic in a pending request", "panic", v, "stack", string(debug.Stack()))
+		later(failure(wire.ResponseSystemError, "internal error, see the broker's log"))
+	}
 }
 
 // popBody returns the records of a pop and completes the header, from which a client builds their

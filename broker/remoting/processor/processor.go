@@ -12,10 +12,12 @@ import (
 	"errors"
 	"log/slog"
 	"net/netip"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"peregrine/broker/clients"
+	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
 	"peregrine/broker/filter"
 	"peregrine/broker/groups"
@@ -63,6 +65,7 @@ type Deps struct {
 	Retries      *Retries
 	Transactions *transaction.Service
 	Pops         *pop.Service
+	Cluster      *cluster.Client
 	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
 	Addr, GRPCAddr string
 	// Dispatched is engine.Engine.Dispatched.
@@ -112,6 +115,8 @@ type service struct {
 	filters         *filter.Cache
 	saveWarned      atomic.Int64 // time of the last warning about a failed save
 	settingsChanged atomic.Int64 // time of the last change of settings
+	assignments     atomic.Int64 // that wait for a name server
+	assigning       sync.Mutex   // lets one of them at a time build its response
 	litePops        atomic.Int64 // pending pops of lite topics
 }
 
