@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"strconv"
 	"strings"
@@ -57,7 +58,7 @@ func (d *popDelivery) place() popPlace {
 
 // popSimulation is the run of one seed with the POP service. It checks that no unacknowledged
 // message is lost, that none comes early or after its ack unless a power cut took the record of
-// that, and that ordered pops keep the order.
+// that or the disk was full, and that ordered pops keep the order.
 type popSimulation struct {
 	r       *rand.Rand
 	setup   setup
@@ -66,6 +67,7 @@ type popSimulation struct {
 	offsets *offsets.Table
 	crasher *crasher
 	history []string
+	full    atomic.Bool // during the current pop or answer
 
 	sent       int
 	open       []popDelivery
@@ -84,7 +86,10 @@ func (l *popSimulation) Arrived(q *store.Queue, _ message.QueueOffset, _ []store
 }
 
 // popAppender is the appender of one process.
-type popAppender struct{ *process }
+type popAppender struct {
+	*process
+	full *atomic.Bool // set when an append finds the disk full
+}
 
 func (a popAppender) Durable(end message.PhyOffset) error {
 	return a.engine.WaitDurable(end, time.Now().Add(time.Second))
@@ -94,9 +99,13 @@ func (a popAppender) Append(batch []store.Message) (message.PhyOffset, error) {
 	s := a.store.Load()
 	for i := range batch {
 		m := &batch[i]
-		m.Queue, m.BornHost, m.StoreHost = s.Queue(string(m.Topic), m.QueueID).Sequence(), message.Host{IPLen: 4}, message.Host{IPLen: 4}
+		m.Queue = s.Queue(string(m.Topic), m.QueueID).Sequence()
+		m.BornHost, m.StoreHost = message.Host{IPLen: 4}, message.Host{IPLen: 4}
 	}
 	end := s.Append(batch)
+	if errors.Is(batch[0].Err, store.ErrDiskFull) {
+		a.full.Store(true)
+	}
 	a.engine.Gate().Appended(end)
 	a.engine.WakeDispatcher()
 	return end, nil
@@ -109,8 +118,8 @@ func (l *popSimulation) start(disk *faultfs.FS) error {
 		return err
 	}
 	s, log := l.p.store.Load(), new(testutil.Log)
-	o := pop.Options{Config: l.setup.config(), FS: disk, Dir: dir, Store: s, Appender: popAppender{l.p}, Stats: stats.New(popClock()),
-		MemoryWindow: func() int64 { return 0 }, BytesMax: 1 << 24, Logger: log.Logger()}
+	o := pop.Options{Config: l.setup.config(), FS: disk, Dir: dir, Store: s, Appender: popAppender{l.p, &l.full},
+		Stats: stats.New(popClock()), MemoryWindow: func() int64 { return 0 }, BytesMax: 1 << 24, Logger: log.Logger()}
 	o.Config.BrokerPermission, o.Config.PopFromRetryProbability = 6, 20
 	var errs [4]error
 	errs[0] = disk.SyncDir(root)
@@ -147,7 +156,7 @@ func (l *popSimulation) note(format string, args ...any) {
 func (l *popSimulation) send() {
 	l.sent++
 	body := []byte(strconv.Itoa(l.sent) + strings.Repeat(" ", l.r.IntN(2)*l.r.IntN(5000)))
-	popAppender{l.p}.Append([]store.Message{{Record: message.Record{Topic: []byte("T"), QueueID: message.QueueID(l.r.IntN(2)),
+	popAppender{l.p, &l.full}.Append([]store.Message{{Record: message.Record{Topic: []byte("T"), QueueID: message.QueueID(l.r.IntN(2)),
 		Body: body, BodyCRC: message.BodyCRC(body)}}})
 }
 
@@ -167,7 +176,11 @@ func (l *popSimulation) stored(id message.QueueID, end message.QueueOffset) (ids
 }
 
 func (l *popSimulation) promise(d popDelivery, acked bool) {
-	l.promises[d.place()] = &popPromise{d, acked, l.p.store.Load().Wrote()}
+	end := l.p.store.Load().Wrote()
+	if l.full.Load() { // the change is not logged, so it binds only this process
+		end = math.MaxInt64
+	}
+	l.promises[d.place()] = &popPromise{d, acked, end}
 }
 
 func (l *popSimulation) duration() time.Duration {
@@ -178,6 +191,7 @@ func (l *popSimulation) duration() time.Duration {
 func (l *popSimulation) pop(group int, invisible time.Duration) (int, error) {
 	var res pop.Result
 	defer res.Release()
+	l.full.Store(false)
 	_ = l.service.Load().Pop(context.Background(), &pop.Request{Group: popGroups[group], Topic: "T", QueueID: pop.AnyQueue,
 		Count: 1 + l.r.IntN(6), Invisible: invisible, FromMin: true, Ordered: group == 1}, &res) // faults make it fail
 	together := map[string]bool{}
@@ -234,6 +248,7 @@ func (l *popSimulation) answer(i int, ack bool) error {
 		return nil
 	}
 	valid, refused := popClock() < d.handle.PopTime+d.handle.Invisible, false
+	l.full.Store(false)
 	delete(l.promises, d.place()) // after a failed write, either outcome is possible
 	if ack {
 		errs := s.Ack(popGroups[d.group], "T", []pop.Handle{d.handle})
