@@ -5,7 +5,7 @@ set -euo pipefail
 peregrine=$1
 dir=$(mktemp -d)
 "$peregrine" serve --store "$dir/store" --http 127.0.0.1:10928 bindAddress=127.0.0.1 brokerIP1=127.0.0.1 listenPort=10918 \
-  peregrine.namesrvListen=127.0.0.1:9878 >"$dir/log" 2>&1 &
+  peregrine.namesrvListen=127.0.0.1:9878 peregrine.grpcListen=8088 >"$dir/log" 2>&1 &
 broker=$!
 trap 'kill $broker 2>/dev/null || true; wait $broker || true; rm -rf "$dir"' EXIT
 until curl -sf -o /dev/null http://127.0.0.1:10928/readyz; do sleep 0.1; done
@@ -24,6 +24,9 @@ load keys send --encoding binary --connections 8 --inflight 64 --keys
 load batch send --encoding binary --batch 32 --inflight 4
 load pull pull --encoding binary
 load e2e e2e --encoding json --rate 20000
+"$peregrine" bench grpc --addr 127.0.0.1:8088 --admin 127.0.0.1:10918 --duration 3s &
+curl -sf -o "$dir/grpc.pprof" "http://127.0.0.1:10928/debug/pprof/profile?seconds=6"
+wait $!
 # Strip the binary's local path. Padding the name to the same length keeps the protobuf valid.
 path=$(realpath "$peregrine")
 go tool pprof -proto "$dir"/*.pprof 2>/dev/null | gunzip | LC_ALL=C sed "s#$path#$(printf "%-${#path}s" peregrine)#g" | gzip -n >default.pgo
