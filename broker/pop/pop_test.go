@@ -393,7 +393,7 @@ func TestRestart(t *testing.T) {
 				f.ack(h[3])
 				f = f.reopen(f.Disk.Kill())
 				f.ack(f.pop("e")...)
-				f.sleep(time.UnixMilli(int64(h[1].PopTime + h[1].Invisible)).Sub(time.Now()))
+				f.sleep(time.Until(time.UnixMilli(int64(h[1].PopTime + h[1].Invisible))))
 				f.pop("b'")
 			})
 		})

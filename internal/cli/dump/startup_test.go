@@ -33,6 +33,7 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 			do(func() error { return errors.Join(mkdir("commitlog"), put("commitlog/00000000000000000000", 65536)) }),
 		},
 		"`config/rdb` has data": {do(func() error { return put("config/rdb/000004.log", 10) })},
+		"`kvStore` has data":    {do(func() error { return put("kvStore/000004.log", 10) })},
 		"All log, queue or index files differ from the configured size": {
 			func() ([]string, error) { return []string{"mappedFileSizeConsumeQueue=8000"}, nil },
 			func() ([]string, error) { return []string{"mappedFileSizeCommitLog=131072"}, nil },
