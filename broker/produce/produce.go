@@ -42,16 +42,17 @@ type Options struct {
 
 // Service is the state shared by all batches. It is safe for concurrent use.
 type Service struct {
-	store     *store.Store
-	engine    *engine.Engine
-	gate      *engine.Gate
-	topics    *topics.Table
-	groups    *groups.Table
-	locks     *locks.Table
-	stats     *stats.Table
-	storeHost message.Host
-	settings  atomic.Pointer[settings]
-	stopping  atomic.Bool
+	store      *store.Store
+	engine     *engine.Engine
+	gate       *engine.Gate
+	topics     *topics.Table
+	groups     *groups.Table
+	locks      *locks.Table
+	stats      *stats.Table
+	storeHost  message.Host
+	settings   atomic.Pointer[settings]
+	stopping   atomic.Bool
+	timersFull atomic.Bool
 
 	brokerPuts *stats.Item
 	userPuts   *stats.Item // excludes system topics

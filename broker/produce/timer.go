@@ -17,11 +17,16 @@ var (
 	errTimersOff = wire.NewError(wire.ResponseSystemError, "timer messages are disabled on this broker: timerWheelEnable is false")
 	errBadTimer  = wire.NewError(wire.ResponseMessageIllegal,
 		"timer message illegal: TIMER_DELAY_SEC, TIMER_DELAY_MS or TIMER_DELIVER_MS is not a number")
+	errTimersFull = wire.NewError(wire.ResponseServiceNotAvailable,
+		"service not available now: pending timer messages fill half of the disk; wait for their delivery or add space")
 	errPastRecall = wire.NewError(wire.ResponseMessageIllegal, "timer message illegal: TIMER_DEL_UNIQKEY needs a time in the future")
 
 	errRecallOff  = wire.NewError(wire.ResponseNoPermission, "recall failed, operation is forbidden: recallMessageEnable is false")
 	errRecallTime = illegalRecall("timestamp invalid")
 )
+
+// SetTimersFull makes the service reject or accept new timer messages. Recalls are not affected.
+func (s *Service) SetTimersFull(full bool) { s.timersFull.Store(full) }
 
 // timerDue returns when a timer message is due, or 0 if that time has passed and it is an ordinary
 // message.
@@ -38,6 +43,8 @@ func (s *Service) timerDue(properties []byte) (message.Millis, *wire.Error) {
 	case int64(due-now) > set.TimerMaxDelaySec*1000:
 		return 0, wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf(
 			"timer message illegal: the delay of %d ms exceeds the limit of %d s; raise timerMaxDelaySec", due-now, set.TimerMaxDelaySec))
+	case due > now && s.timersFull.Load():
+		return 0, errTimersFull
 	case due > now:
 		return due, nil
 	}

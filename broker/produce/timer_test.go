@@ -46,6 +46,17 @@ func TestTimerRules(t *testing.T) {
 	})
 }
 
+func TestFullTimersRejectOnlyTimers(t *testing.T) {
+	s, _ := open(t)
+	s.SetTimersFull(true)
+	if _, _, err := s.NewBatch().Send(request("T", "TIMER_DELAY_SEC=60;")); err != errTimersFull {
+		t.Errorf("a timer: %v", err)
+	}
+	if _, _, err := s.NewBatch().Send(request("T", "TIMER_DELIVER_MS=1;")); err != nil {
+		t.Errorf("a message that is due: %v", err)
+	}
+}
+
 func TestTimersCanBeDisabled(t *testing.T) {
 	s, _ := open(t, "timerWheelEnable=false")
 	if _, _, err := s.NewBatch().Send(request("T", "TIMER_DELAY_SEC=1;")); err != errTimersOff {

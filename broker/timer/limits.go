@@ -16,6 +16,10 @@ const (
 	// a merge has finished.
 	runsMax = 64
 
+	// diskPercentMax is the share of the disk above which no timers are accepted. Retention cannot
+	// free runs, and on a full disk they could not be delivered either.
+	diskPercentMax = 50
+
 	// readBytes and writeBytes are the buffer sizes for reading and writing a run.
 	readBytes  = 32 << 10
 	writeBytes = 256 << 10

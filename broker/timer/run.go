@@ -195,6 +195,7 @@ func tierOf(size int64) (tier int) {
 // rewrites runs that are mostly done, to free their space.
 func (s *Service) compact(reclaim bool) {
 	s.retire((*run).finished)
+	s.reportSpace()
 	if time.Now().Before(s.mergeAfter) {
 		return
 	}
@@ -215,6 +216,21 @@ func (s *Service) compact(reclaim bool) {
 			s.merge(tiers[tier])
 			delete(tiers, tier)
 		}
+	}
+}
+
+func (s *Service) reportSpace() {
+	if s.opts.SetFull == nil {
+		return
+	}
+	size := int64(0)
+	for _, r := range s.runs {
+		size += r.size
+	}
+	if size == 0 {
+		s.opts.SetFull(false)
+	} else if disk, err := s.opts.FS.DiskUsage(s.dir); err == nil {
+		s.opts.SetFull(disk.Total > 0 && size > disk.Total/100*diskPercentMax)
 	}
 }
 

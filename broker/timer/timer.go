@@ -51,6 +51,9 @@ type Options struct {
 	ReadQueues func(topic []byte) int32
 	Logger     *slog.Logger
 	Now        func() message.Millis
+	// SetFull, if not nil, is told whether the runs take so much of the disk that new timers must
+	// be rejected. It must not block.
+	SetFull func(full bool)
 	// MemtableBytes is the size at which the memtable is written to a run, or 0 for the default.
 	// The follower pauses if it fills up again before that has finished.
 	MemtableBytes int

@@ -149,6 +149,30 @@ func TestRetentionKeepsDeliveriesUntilTheCheckpoint(t *testing.T) {
 	})
 }
 
+// Retention frees the log, so only the service can keep its runs from filling the disk for good.
+func TestRunsLeaveRoomForTheirDelivery(t *testing.T) {
+	scenario(t, func(t *testing.T, b *fixture) {
+		for range 20 {
+			b.send("T", "a", time.Hour, 100_000)
+		}
+		b.sleep(2 * checkpointInterval)
+		_, size := b.runFiles()
+		for _, c := range []struct {
+			capacity int64
+			want     bool
+		}{{3 * size, false}, {size * 3 / 2, true}} {
+			b.disk.SetCapacity(c.capacity, 0)
+			if b.sleep(2 * checkpointInterval); b.refusing.Load() != c.want {
+				t.Errorf("runs of %d bytes on a disk of %d: full is %v", size, c.capacity, !c.want)
+			}
+		}
+		b.disk.SetCapacity(0, 0)
+		if b.sleep(time.Hour); b.refusing.Load() || len(b.delivered()) != 20 {
+			t.Errorf("full is %v after %d deliveries", b.refusing.Load(), len(b.delivered()))
+		}
+	})
+}
+
 func TestSpaceIsReturnedWhileOneTimerRemains(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
 		b.send("T", "last", 10*365*24*time.Hour, 1)
