@@ -118,6 +118,19 @@ func TestOneMessageWakesOnePop(t *testing.T) {
 	})
 }
 
+// A pop that is woken and then fails leaves the message to the next one.
+func TestFailedPopPassesItsWakeUpOn(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.put(0, "a")
+		f.pop("a")
+		first, second := f.hold(queueID(7)), f.hold()
+		f.ok(f.Topics.UpdateOrCreate(wire.TopicConfig{TopicName: "T", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
+			TopicFilterType: wire.TopicFilterSingleTag}))
+		f.sleep(11 * time.Second)
+		f.equal("results", []any{ended(first), ended(second)}, []any{int(wire.ResponseInvalidParameter), "a'"})
+	})
+}
+
 // A connection that is not writable gets nothing, and does not keep a message from others.
 func TestPopWaitsForItsTurn(t *testing.T) {
 	run(t, func(f *fixture) {
