@@ -32,6 +32,8 @@ func ValidateRecord(v *message.View, phy message.PhyOffset) error {
 		return errors.New("the body does not match its CRC")
 	case TornProperties(v.Properties):
 		return errors.New("the properties are torn")
+	case tornTopic(v):
+		return errors.New("the topic is torn")
 	}
 	return nil
 }
@@ -39,6 +41,10 @@ func ValidateRecord(v *message.View, phy message.PhyOffset) error {
 // TornProperties reports whether p ends in a zero byte, which means that its last page never
 // reached the disk: no client sends such properties, and the CRC covers only the body.
 func TornProperties(p []byte) bool { return len(p) > 0 && p[len(p)-1] == 0 }
+
+// tornTopic is TornProperties for a record without properties, which ends in its topic and a zero
+// length.
+func tornTopic(v *message.View) bool { return len(v.Properties) == 0 && TornProperties(v.Topic) }
 
 // propertyCRCMatches verifies the CRC that enabledAppendPropCRC adds, if present. It is the last 20
 // bytes of the record: a property whose value is the CRC of all preceding bytes, in decimal, least

@@ -151,6 +151,9 @@ func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
 	case TornProperties(v.Properties):
 		s.Reason, s.ApacheIgnores = "the properties are torn", true
 		return RecordCorrupt, nil
+	case tornTopic(v):
+		s.Reason, s.ApacheIgnores = "the topic is torn", true
+		return RecordCorrupt, nil
 	case s.CheckPropertyCRC && !propertyCRCMatches(b[:v.Size], v.Properties):
 		s.Reason, s.ApacheIgnores = "the record does not match the CRC in its properties", true
 		return RecordCorrupt, nil
