@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
+// It does not run in parallel with other JVMs, because the example keeps the timeout of 3 s.
 func TestReadmeExampleWorks(t *testing.T) {
-	t.Parallel()
 	classPath := need(t, "readme", func() (string, error) { return bed.tools.ClientClassPath("5.5.0") })
 	readme, err := os.ReadFile("../README.md")
 	if err != nil {

@@ -125,7 +125,7 @@ public final class Main {
         try (SimpleConsumer consumer = simpleConsumer(name, FilterExpression.SUB_ALL)) {
             send(message(0).setDeliveryTimestamp(System.currentTimeMillis() + 500));
             receive(consumer, 1);
-            long due = System.currentTimeMillis() + 4000;
+            long due = System.currentTimeMillis() + 10_000;
             producer.recallMessage(name, send(message(1).setDeliveryTimestamp(due)).getRecallHandle());
             send(message(2).setDeliveryTimestamp(due + 200));
             receive(consumer, 1);
