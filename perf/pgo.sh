@@ -15,7 +15,7 @@ load() { # load NAME bench-arguments
   local generator=$!
   sleep 2
   curl -sf -o "$dir/$1.pprof" "http://127.0.0.1:10928/debug/pprof/profile?seconds=5"
-  wait $generator
+  wait $generator || { cat "$dir/$1.txt" "$dir/log"; exit 1; }
   grep -h 'rate:' "$dir/$1.txt" | sed "s/^/$1 /" || true
 }
 load binary send --encoding binary
