@@ -31,6 +31,9 @@ const (
 	// of a buffered DATA frame or a decoded field besides its content, and of a session.
 	connBytes, streamBytes, fieldBytes, sessionBytes = 96 << 10, 24 << 10, 128, 2 << 10
 
+	// stackBytes is a frame size that makes the runtime allocate a stack of 8 KiB.
+	stackBytes = 4 << 10
+
 	handshakeTimeout = 10 * time.Second
 	// closeDelayMax is how long a shutdown waits before it closes the remaining connections.
 	closeDelayMax = time.Second

@@ -223,9 +223,20 @@ func (s *Server) serveStream(server any, stream grpc.ServerStream, _ *grpc.Strea
 }
 
 func (s *Server) beginCall(c *conn) *conn {
+	growStack(0)
 	s.calls.Add(1)
 	c.charge(streamBytes)
 	return c
+}
+
+// growStack grows a call's new stack once, while it has few frames to copy. Growing on demand, deep
+// within grpc-go, takes twice as long: a sixth of the CPU of an acknowledgement.
+//
+//go:noinline
+func growStack(i int) byte {
+	var frame [stackBytes]byte
+	frame[i] = 1
+	return frame[len(frame)-1-i]
 }
 
 // endCall must be deferred. A panic fails only its own call.
