@@ -91,6 +91,7 @@ type ConsumerGroup struct {
 	name          string
 	subscriptions atomic.Pointer[map[string]*filter.Subscription] // copy-on-write
 	settings      atomic.Pointer[GroupSettings]
+	outdated      atomic.Uint64 // number of calls to MarkOutdated
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
@@ -107,6 +108,7 @@ type member struct {
 	Client
 	declared string // declaration of its latest subscriptions; empty until it sends some
 	retries  bool   // it also subscribes to the group's retry topic, as push consumers do
+	outdated uint64 // the group's count when it last sent its subscriptions
 }
 
 // GroupSettings are the group-wide fields of the latest heartbeat.
@@ -151,6 +153,11 @@ func (r *Registry) LookupGroup(group []byte) *ConsumerGroup {
 func (g *ConsumerGroup) Subscription(topic []byte) *filter.Subscription {
 	return (*g.subscriptions.Load())[string(topic)]
 }
+
+// MarkOutdated records that a member has used a newer subscription than the broker has. Members
+// whose heartbeats omit the subscriptions are then asked for them. The Java client can skip the
+// heartbeat that announces a new version, which its fingerprint does not cover.
+func (g *ConsumerGroup) MarkOutdated() { g.outdated.Add(1) }
 
 // Broadcasting reports whether every member reads every queue.
 //

@@ -24,8 +24,8 @@ type Heartbeat struct {
 
 // Heartbeat registers the client in its groups and returns the response's IS_SUB_CHANGE. That is
 // always true for V1. For V2 it is true if a group's fingerprint changed, or if the client omitted
-// subscriptions that the broker does not have. The latter happens after a broker restart; Apache
-// RocketMQ does not report it, and the group then pulls nothing.
+// subscriptions that the broker does not have. The latter happens after a broker restart or
+// MarkOutdated; Apache RocketMQ does not report it, and the group then pulls nothing.
 func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 	if len(b.Client.ID) > ClientIDBytesMax {
 		b.Client.ID = strings.Clone(b.Client.ID[:ClientIDBytesMax])
@@ -40,11 +40,12 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 		if g == nil {
 			continue
 		}
-		if !(v2 && b.WithoutSub) {
+		if m := g.members[b.Client.Conn]; !(v2 && b.WithoutSub) {
+			m.outdated = g.outdated.Load()
 			topicsChanged, rewritten := r.subscribe(g, data, &b.Client)
 			isNew = topicsChanged || isNew
 			resubscribed = append(resubscribed, rewritten...)
-		} else if len(*g.subscriptions.Load()) == 0 {
+		} else if len(*g.subscriptions.Load()) == 0 || m.outdated != g.outdated.Load() {
 			subscriptionChanged = true
 		}
 		if !(v2 && b.WithoutSub) || g.bytes == 0 {

@@ -244,6 +244,7 @@ func (s *Service) heartbeatFilter(
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's subscription not exist\n"+topics.Hint)
 	}
 	if subscription.SubVersion < h.SubVersion {
+		group.MarkOutdated()
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
 	}
 	if err = filter.CheckType(subscription.ExpressionType, s.config.Load().EnablePropertyFilter); err != nil {
