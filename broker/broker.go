@@ -107,8 +107,8 @@ type Broker struct {
 	endpoint     grpc.Endpoint
 	grpc         *grpc.Server // nil until Start, and without an endpoint
 
-	stopTimers chan struct{}
-	timersDone chan struct{}
+	stopScheduler chan struct{}
+	schedulerDone chan struct{}
 }
 
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }
@@ -119,8 +119,8 @@ func New(o Options) (*Broker, error) {
 	cfg := o.Config.Get()
 	b := &Broker{
 		cfg: cfg, live: o.Config, file: o.ConfigFile, fs: o.FS, addr: o.Addr, logger: o.Logger, fatal: o.Fatal, store: o.Store,
-		namesrv:    o.Nameserver,
-		stopTimers: make(chan struct{}), timersDone: make(chan struct{}), bootTime: now(),
+		namesrv:       o.Nameserver,
+		stopScheduler: make(chan struct{}), schedulerDone: make(chan struct{}), bootTime: now(),
 		storeHost: message.HostOf(o.StoreHost), limits: o.Limits,
 	}
 	physical, err := sysio.PhysicalMemory()
@@ -327,8 +327,8 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 		if err := b.transactions.Stop(); err != nil {
 			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
 		}
-		close(b.stopTimers)
-		<-b.timersDone
+		close(b.stopScheduler)
+		<-b.schedulerDone
 	}
 	if err := b.timers.Close(); err != nil {
 		b.logger.Warn("saving timers failed; the next start recovers them from the log", "err", err)
@@ -366,7 +366,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 
 // runScheduler runs the periodic tasks: sampling, expiry and saving of state files.
 func (b *Broker) runScheduler() {
-	defer close(b.timersDone)
+	defer close(b.schedulerDone)
 	scan := time.NewTicker(scanInterval)
 	defer scan.Stop()
 	sample := time.NewTicker(sampleInterval)
@@ -376,7 +376,7 @@ func (b *Broker) runScheduler() {
 	b.persist() // so that from now on a missing state file is a lost one
 	for {
 		select {
-		case <-b.stopTimers:
+		case <-b.stopScheduler:
 			return
 		case <-sample.C:
 			b.server.SampleRates()
