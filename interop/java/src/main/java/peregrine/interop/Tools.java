@@ -6,15 +6,9 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
-import java.net.InetAddress;
-import java.net.ServerSocket;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 
-import org.apache.rocketmq.remoting.exception.RemotingException;
-import org.apache.rocketmq.remoting.netty.NettyClientConfig;
-import org.apache.rocketmq.remoting.netty.NettyRemotingClient;
-import org.apache.rocketmq.remoting.protocol.RemotingCommand;
 import org.apache.rocketmq.tools.command.MQAdminStartup;
 
 /**
@@ -27,7 +21,6 @@ public final class Tools {
         PrintStream realOut = System.out;
         PrintStream realErr = System.err;
         shortenShutdown(Thread.currentThread());
-        warmUp();
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             ByteArrayOutputStream out = new ByteArrayOutputStream();
@@ -44,19 +37,6 @@ public final class Tools {
             report.event("ran", "out", out.toString("UTF-8"), "error", err.toString("UTF-8"));
         }
         System.exit(0);
-    }
-
-    /** Loads the classes of a request. On a busy machine that can outlast the fixed timeout of a first command. */
-    private static void warmUp() throws Exception {
-        NettyRemotingClient client = new NettyRemotingClient(new NettyClientConfig());
-        client.start();
-        try (ServerSocket silent = new ServerSocket(0, 1, InetAddress.getLoopbackAddress())) {
-            RemotingCommand request = RemotingCommand.createRequestCommand(0, null);
-            RemotingCommand.decode(request.encode().position(Integer.BYTES).slice());
-            client.invokeOneway("127.0.0.1:" + silent.getLocalPort(), request, 60_000);
-        } catch (RemotingException slow) {
-            // the classes are loaded all the same
-        }
     }
 
     /** Shortens a 5.x client's shutdown, which waits for an event thread that polls every 3 s. */
