@@ -186,7 +186,7 @@ func TestConsumersDetectDeliveryFaults(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := startFakeBroker(t, c.broker)
 			o := consuming(f)
-			// The count of lost messages is exact only if the consumer has time to catch up on a loaded machine.
+			// The lost count is exact only if the consumer has time to catch up.
 			o.Groups, o.Connections, o.Size, o.Drain = 1, 1, 200, 3*time.Second
 			rep := send(t, o)
 			if got := strings.Join(append(rep.Failures, rep.Warnings...), "\n"); !strings.Contains(got, c.want) {
