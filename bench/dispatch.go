@@ -21,7 +21,7 @@ func watchDispatch(
 ) (*DispatchResult, error) {
 	d := &DispatchResult{Acknowledged: acked}
 	for {
-		sum := int64(0)
+		sum, asked := int64(0), time.Now()
 		for i, t := range targets {
 			n, err := maxOffsets(controls[i], t, topic)
 			if err != nil {
@@ -45,6 +45,6 @@ func watchDispatch(
 		if waited > dispatchWaitMax || ctx.Err() != nil {
 			return d, nil
 		}
-		time.Sleep(dispatchPollGap) // leave the CPU to the broker
+		time.Sleep(max(dispatchPollGap, 2*time.Since(asked))) // leave the CPU to the broker
 	}
 }

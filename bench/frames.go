@@ -77,6 +77,8 @@ type frameSpec struct {
 	keys       bool    // a unique key per message
 	key        string  // one key for all messages, if not empty
 	compress   float64 // target compression ratio; 0 disables compression
+
+	userProperties int
 }
 
 // newFrames builds the templates. salt must be unique within the process.
@@ -148,6 +150,9 @@ func (s frameSpec) properties() []byte {
 	p = message.AppendProperty(p, message.PropertyWait, "true")
 	if s.tags != "" {
 		p = message.AppendProperty(p, message.PropertyTags, s.tags)
+	}
+	for i := range s.userProperties {
+		p = message.AppendProperty(p, fmt.Sprint("attribute", i), fmt.Sprintf("value-%014d", i))
 	}
 	return p
 }

@@ -6,12 +6,15 @@ import "time"
 const (
 	connectionsMax  = 10_000
 	threadsMax      = 64
-	queuesMax       = 1024
+	queuesMax       = 65_536
+	queuesPolledMax = 64 // the offsets of more queues are read with one request
+	propertiesMax   = 100
 	batchMax        = 4096
 	bodyBytesMax    = 4 << 20 // the default message size limit of brokers
 	keyBytesMax     = 255
 	inflightPerMax  = 1 << 17  // pending requests per connection
 	inflightSumMax  = 1 << 21  // pending requests in total
+	streamsMax      = 1 << 24  // pairs of a connection and a queue, each with its own sequence numbers
 	frameBytesMax   = 16 << 20 // of one response
 	rateMax         = 50_000_000
 	errorCodesMax   = 32 // distinct error codes; further ones count as "other"

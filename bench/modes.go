@@ -71,6 +71,7 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 		fs.StringVar(&o.Tags, "tags", o.Tags, "TAGS of every message; may be empty")
 		fs.BoolVar(&o.Keys, "keys", o.Keys, "give every message a unique key in KEYS")
 		fs.StringVar(&o.Key, "key", "", "give every message this key in KEYS")
+		fs.IntVar(&o.Properties, "properties", 0, "user properties per message, of about 30 bytes each")
 		fs.BoolVar(&o.CheckDispatch, "check-dispatch", false, "fail unless all acknowledged messages are visible to consumers within "+
 			dispatchLagMax.String())
 	}

@@ -38,6 +38,7 @@ type Options struct {
 	Tags        string
 	Keys        bool   // a unique key per message
 	Key         string // one key for all messages; excludes Keys
+	Properties  int    // user properties per message
 	Encoding    wire.Encoding
 	Threads     int // 0 uses half the cores; at most one per connection
 
@@ -94,9 +95,11 @@ func (o *Options) check() error {
 		within("queues", o.Queues, 1, queuesMax),
 		within("inflight", o.Inflight, 1, inflightPerMax),
 		within("inflight times --connections", o.Inflight*o.Connections, 0, inflightSumMax),
+		within("queues times --connections", o.Queues*o.Connections, 0, streamsMax),
 		within("max-inflight", o.MaxInflight, 1, inflightSumMax),
 		within("size", o.Size, 1, bodyBytesMax),
 		within("batch", o.Batch, 1, batchMax),
+		within("properties", o.Properties, 0, propertiesMax),
 		within("threads", o.Threads, 0, threadsMax),
 	} {
 		if err != nil {
@@ -177,6 +180,7 @@ func (o *Options) frameSpec(t *target) frameSpec {
 	return frameSpec{
 		encoding: o.Encoding, group: o.Group, topic: o.Topic, brokerName: t.brokerName, queues: t.queues,
 		bodyBytes: o.Size, batch: o.Batch, tags: o.Tags, keys: o.Keys, key: o.Key, delayLevel: o.delayLevel(), compress: o.Compression,
+		userProperties: o.Properties,
 	}
 }
 

@@ -3,6 +3,7 @@ package bench
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -12,6 +13,7 @@ import (
 type puller struct {
 	group     int // number of its consumer group
 	queues    []pullQueue
+	ready     []int32 // indexes of the queues that are due for a pull, oldest first
 	header    wire.PullMessageHeader
 	result    wire.PullMessageResponse
 	view      message.View
@@ -28,9 +30,8 @@ type pullQueue struct {
 	end     int64    // maximum offset at the start of the run
 	order   sequence // backlog offsets seen, relative to first
 	first   int64
-	pending bool  // a pull is in flight
 	done    bool  // the backlog has been read
-	retryNs int64 // earliest time of the next pull
+	retryNs int64 // end of the backoff, or 0
 	streams []sequence
 }
 
@@ -53,7 +54,7 @@ func newPuller(r *run, t *target, group, i, count int) *puller {
 		p.header.BrokerName = nil
 	}
 	if o.consumes == consumeArriving {
-		p.header.SysFlag |= wire.PullSysFlagSuspend // as push consumers do
+		p.header.SysFlag |= wire.PullSysFlagSuspend | wire.PullSysFlagCommitOffset // as push consumers do
 		p.header.SuspendTimeoutMillis = longpollHoldMax.Milliseconds()
 	}
 	for id := i; id < t.queues; id += count {
@@ -62,6 +63,7 @@ func newPuller(r *run, t *target, group, i, count int) *puller {
 			q.next = q.begin
 		}
 		q.first = q.next
+		p.ready = append(p.ready, int32(len(p.queues)))
 		p.queues = append(p.queues, q)
 	}
 	return p
@@ -75,16 +77,15 @@ func (w *worker) sendPulls(c *conn, now int64) {
 	if c.state != connUp || !w.pulling {
 		return
 	}
-	for i := range p.queues {
+	sent := 0
+	for ; sent < len(p.ready) && c.canSend(); sent++ {
+		i := p.ready[sent]
 		q := &p.queues[i]
-		if q.pending || q.done || q.retryNs > now || c.table.full() || c.unsent() >= writeSoftBytes {
-			continue
-		}
-		q.pending = true
-		p.header.QueueID, p.header.QueueOffset = q.id, q.next
-		opaque := c.table.add(request{intendedNs: now, sentNs: now, queue: int32(i)})
+		p.header.QueueID, p.header.QueueOffset, p.header.CommitOffset = q.id, q.next, q.next
+		opaque := c.table.add(request{intendedNs: now, sentNs: now, queue: i})
 		c.tx = wire.AppendPullRequest(c.tx, w.run.opts.Encoding, wire.RequestPullMessage, opaque, &p.header)
 	}
+	p.ready = slices.Delete(p.ready, 0, sent)
 	if c.unsent() > 0 {
 		w.flush(c)
 	}
@@ -103,12 +104,16 @@ func (w *worker) retryPulls(now int64) {
 	}
 	w.nextRetryNs = math.MaxInt64
 	for _, c := range w.pullers {
-		w.sendPulls(c, now)
-		for i := range c.puller.queues {
-			if q := &c.puller.queues[i]; q.retryNs > now {
+		p := c.puller
+		for i := range p.queues {
+			switch q := &p.queues[i]; {
+			case q.retryNs > now:
 				w.nextRetryNs = min(w.nextRetryNs, q.retryNs)
+			case q.retryNs > 0 && !q.done:
+				q.retryNs, p.ready = 0, append(p.ready, int32(i))
 			}
 		}
+		w.sendPulls(c, now)
 	}
 }
 
@@ -148,12 +153,12 @@ func (w *worker) pulled(c *conn, cmd *wire.Command, now int64) {
 	w.cur.pulls++
 	w.lastResponseNs = now
 	q := &c.puller.queues[req.queue]
-	q.pending = false
 	result := &c.puller.result
 	code := wire.ResponseCode(cmd.Code)
 	switch code {
 	case wire.ResponseSuccess, wire.ResponsePullNotFound, wire.ResponsePullRetryImmediately, wire.ResponsePullOffsetMoved:
 		if err := result.Decode(cmd); err != nil {
+			w.backOff(q, now)
 			w.fail(c, fmt.Errorf("invalid pull response: %w", err))
 			return
 		}
@@ -173,7 +178,9 @@ func (w *worker) pulled(c *conn, cmd *wire.Command, now int64) {
 		w.cur.errors.add(cmd.Code, 1, cmd.Remark)
 		w.backOff(q, now)
 	}
-	w.checkEnd(q)
+	if w.checkEnd(q); !q.done && q.retryNs == 0 {
+		c.puller.ready = append(c.puller.ready, req.queue)
+	}
 }
 
 // checkEnd rewinds or completes q if it has reached the end of the backlog.

@@ -67,7 +67,8 @@ type Conditions struct {
 	Encoding    string        `json:"encoding"`
 	Tags        string        `json:"tags"`
 	Keys        bool          `json:"keys"`
-	Key         string        `json:"key,omitempty"` // the same for all messages
+	Key         string        `json:"key,omitempty"`        // the same for all messages
+	Properties  int           `json:"properties,omitempty"` // user properties per message
 	Threads     int           `json:"threads"`
 	Warmup      float64       `json:"warmupSeconds"`
 
@@ -141,7 +142,7 @@ func conditionsOf(o *Options) Conditions {
 		Machine: sysio.Fingerprint(""), Time: time.Now().Round(time.Second), Mode: "closed loop", Topic: o.Topic,
 		BodyBytes: o.Size, SizeMix: o.SizeMix, Compression: o.Compression, Batch: o.Batch,
 		Connections: o.Connections, Inflight: o.Inflight, Encoding: o.Encoding.String(), Tags: o.Tags, Keys: o.Keys,
-		Key: o.Key, Threads: o.Threads, Warmup: o.Warmup.Seconds(),
+		Key: o.Key, Properties: o.Properties, Threads: o.Threads, Warmup: o.Warmup.Seconds(),
 	}
 	c.Command = o.Mode
 	if len(o.SizeMix) > 0 || o.Connections == 0 {

@@ -251,6 +251,9 @@ func prepareTopic(c *control, t *target, topic string, create bool) (note string
 // not exist.
 func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int64, error) {
 	all := make([]int64, t.queues)
+	if t.queues > queuesPolledMax {
+		return all, readTopicStats(c, topic, code, all)
+	}
 	for q := range all {
 		res, err := c.call(code, offsetHeader{Topic: topic, QueueID: int32(q)})
 		if err != nil {
@@ -269,6 +272,42 @@ func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int6
 		all[q] = a.Offset
 	}
 	return all, nil
+}
+
+// readTopicStats fills all like offsets, with one request. A request per queue would take longer
+// than dispatch is allowed to lag.
+func readTopicStats(c *control, topic string, code wire.RequestCode, all []int64) error {
+	res, err := c.call(wire.RequestGetTopicStatsInfo, topicHeader{Topic: topic})
+	if err != nil || res.Code == int32(wire.ResponseTopicNotExist) {
+		return err
+	}
+	if res.Code != 0 {
+		return responseError("offsets of topic "+topic, res)
+	}
+	var stats struct { // the keys are MessageQueues in JSON
+		OffsetTable map[string]wire.TopicOffset `json:"offsetTable"`
+	}
+	text, err := wire.StandardJSON(res.Body)
+	if err == nil {
+		err = json.Unmarshal(text, &stats)
+	}
+	for key, offsets := range stats.OffsetTable {
+		var queue struct {
+			ID uint `json:"queueId"`
+		}
+		if err = json.Unmarshal([]byte(key), &queue); err != nil {
+			break
+		}
+		if queue.ID < uint(len(all)) {
+			if all[queue.ID] = offsets.MaxOffset; code == wire.RequestGetMinOffset {
+				all[queue.ID] = offsets.MinOffset
+			}
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("offsets of topic %s: %w", topic, err)
+	}
+	return nil
 }
 
 // maxOffsets returns the sum of the maximum offsets.

@@ -66,7 +66,7 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	}
 	for i := id; i < o.Connections; i += count {
 		t := r.targets[i%len(r.targets)]
-		c := &conn{target: t, table: newInflight(perConn), rx: make([]byte, readBufferBytes), queue: i % t.queues,
+		c := &conn{target: t, table: newInflight(perConn), rx: make([]byte, readBufferBytes), queue: firstQueue(i, o.Connections, t.queues),
 			stream: newStream(uint32(i), t.queues), left: math.MaxInt}
 		if o.messageLimit > 0 {
 			c.left = ((o.messageLimit+o.Batch-1)/o.Batch + o.Connections - 1 - i) / o.Connections
@@ -100,6 +100,12 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	}
 	w.unfinishedMax = max(1, o.MaxInflight*len(w.senders)/max(1, o.Connections))
 	return w, nil
+}
+
+// firstQueue spreads the connections over the queues. Neighbours would send to the same queue at
+// the same time, which independent producers do not.
+func firstQueue(connection, connections, queues int) int {
+	return connection * max(1, queues/connections) % queues
 }
 
 func (w *worker) disconnectAll() {
@@ -630,9 +636,7 @@ func (w *worker) failPending(c *conn, code int32, why string) {
 	if c.puller != nil {
 		pending := uint64(0)
 		c.table.removeAll(func(r request) {
-			q := &c.puller.queues[r.queue]
-			q.pending = false
-			w.backOff(q, w.run.nowNs())
+			w.backOff(&c.puller.queues[r.queue], w.run.nowNs())
 			pending++
 		})
 		if pending > 0 {
