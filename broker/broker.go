@@ -7,6 +7,7 @@
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	pop        hands out messages until they are acknowledged
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
+//	monitor    read-only views for metrics and the console
 //	delay, timer, transaction                      background services that append messages
 //	topics, groups, offsets, clients, locks, stats the tables
 //
@@ -33,6 +34,7 @@ import (
 	"peregrine/broker/grpc"
 	"peregrine/broker/locks"
 	"peregrine/broker/longpoll"
+	"peregrine/broker/monitor"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
@@ -91,6 +93,7 @@ type Broker struct {
 	polls   *longpoll.Table
 	stats   *stats.Table
 	losses  *losses
+	monitor *monitor.Monitor
 
 	store        *store.Store
 	engine       *engine.Engine
@@ -158,6 +161,7 @@ func New(o Options) (*Broker, error) {
 	}); err != nil {
 		return nil, err
 	}
+	b.monitor = b.newMonitor()
 	b.losses = newLosses(b.offsets, b.logger)
 	b.store.OnTrim(b.losses.trimmed)
 	b.live.Watch(b.configure)
@@ -295,7 +299,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	}
 	if b.endpoint.Listener != nil {
 		b.grpc = grpc.Start(grpc.Deps{Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce,
-			Cluster: b.cluster, Pop: b.pops, Transactions: b.transactions, Logger: b.logger}, b.endpoint)
+			Cluster: b.cluster, Pop: b.pops, Transactions: b.transactions, Calls: &b.stats.Calls, Logger: b.logger}, b.endpoint)
 	}
 	b.delays.Start()
 	b.timers.Start()
@@ -360,7 +364,7 @@ func (b *Broker) buildTransactions() *transaction.Service {
 			_, rejection := b.topics.CreateDiscardTopic()
 			return rejection
 		},
-		Host: b.storeHost, Logger: b.logger, Now: now,
+		Ended: b.countTransaction, Host: b.storeHost, Logger: b.logger, Now: now,
 	})
 }
 

@@ -3,17 +3,6 @@ package broker
 import "time"
 
 const (
-
-	// groupSeriesMax bounds the series of each per-group metric. With more than lagPairsMax (group,
-	// topic) pairs, no lag is reported at all. peregrine_group_series_left_out counts the omitted
-	// series.
-	groupSeriesMax = 1000
-	lagPairsMax    = 100_000
-
-	// lagAgesTime is a scrape's time budget for message ages, each of which may take two disk
-	// reads.
-	lagAgesTime = 200 * time.Millisecond
-
 	// lossRepeatInterval is the minimum time between two warnings that a group lost messages to
 	// retention. lossLinesMax bounds the warnings per deletion.
 	lossRepeatInterval = 10 * time.Minute

@@ -12,6 +12,30 @@ import (
 	"peregrine/store"
 )
 
+// GroupSeries is one value of a metric by group.
+type GroupSeries struct {
+	Group string
+	Value float64
+}
+
+// GroupStats holds the metrics of groups that have a problem. Deleted groups are not listed.
+type GroupStats struct {
+	Lost      []GroupSeries // messages that retention deleted before they were consumed
+	Conflicts []GroupSeries // distinct subscriptions within a group, if there are several
+}
+
+// GroupStats computes the metrics.
+func (b *Broker) GroupStats() GroupStats {
+	exists := func(group string) bool { return b.groups.Find(group) != nil }
+	s := GroupStats{Lost: b.losses.series(exists)}
+	for _, c := range b.clients.Conflicting() {
+		if exists(c.Group) {
+			s.Conflicts = append(s.Conflicts, GroupSeries{c.Group, float64(c.Subscriptions)})
+		}
+	}
+	return s
+}
+
 // losses counts, per group, the messages that retention deleted before they were consumed. Only
 // queues for which the group has a committed offset count.
 type losses struct {
@@ -78,19 +102,15 @@ func (l *losses) count(lost map[string]uint64) {
 	}
 }
 
-// series returns the losses of the first groupSeriesMax groups by name, and the number of groups
-// omitted. It drops groups that no longer exist.
-func (l *losses) series(exists func(group string) bool) (series []GroupSeries, leftOut int) {
+// series returns the losses by group name. It drops groups that no longer exist.
+func (l *losses) series(exists func(group string) bool) (series []GroupSeries) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	maps.DeleteFunc(l.groups, func(group string, _ *groupLoss) bool { return !exists(group) })
 	for _, group := range slices.Sorted(maps.Keys(l.groups)) {
-		if len(series) == groupSeriesMax {
-			return series, len(l.groups) - groupSeriesMax
-		}
 		series = append(series, GroupSeries{Group: group, Value: float64(l.groups[group].lost)})
 	}
-	return series, 0
+	return series
 }
 
 func (l *losses) sum() uint64 {

@@ -114,7 +114,7 @@ func TestPopOverRemoting(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := progress.OffsetTable[wire.MessageQueue{BrokerName: "test", Topic: "T"}]
-	if lag := b.GroupStats().Lag; o.BrokerOffset-o.ConsumerOffset != 2 || o.PullOffset != 4 || len(lag) != 1 || lag[0].Value != 2 {
+	if lag := b.progress(); o.BrokerOffset-o.ConsumerOffset != 2 || o.PullOffset != 4 || lag != "G T 0+2" {
 		t.Errorf("with two messages in flight: progress %+v, lag %v", o, lag)
 	}
 

@@ -28,9 +28,8 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	b.groups.LookupOrCreate("early")
 	b.offsets.Commit([]byte("late"), []byte("Lossy"), 0, 1)
 	b.offsets.Commit([]byte("early"), []byte("Lossy"), 0, count-2)
-	stats := b.GroupStats()
-	if len(stats.Lag) != 2 || stats.Lag[1] != (GroupSeries{"late", "Lossy", count - 1}) || len(stats.Age) != 2 || stats.LeftOut != 0 {
-		t.Errorf("before: %+v", stats)
+	if got, want := b.progress(), fmt.Sprintf("early Lossy 2+0, late Lossy %d+0", count-1); got != want {
+		t.Errorf("before: %s", got)
 	}
 
 	use, err := fsys.DiskUsage("store")
@@ -52,7 +51,7 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 		t.Errorf("next offset %s, want the minimum %d", next, lowest)
 	}
 	c.drain("Lossy", 0, int64(lowest), count-int(lowest))
-	stats = b.GroupStats()
+	stats := b.GroupStats()
 	if len(stats.Lost) != 1 || stats.Lost[0] != (GroupSeries{Group: "late", Value: float64(lowest - 1)}) ||
 		b.Stats().Lost != uint64(lowest-1) {
 		t.Errorf("lost: %+v, the minimum is %d", stats.Lost, lowest)
@@ -62,7 +61,7 @@ func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	}
 	b.groups.Delete("late")
 	b.offsets.RemoveGroup("late")
-	if stats := b.GroupStats(); len(stats.Lost) != 0 || len(stats.Lag) != 1 {
+	if stats := b.GroupStats(); len(stats.Lost) != 0 || strings.Contains(b.progress(), "late") {
 		t.Errorf("the deleted group is still reported: %+v", stats)
 	}
 	fsys.SetCapacity(0, 0)
@@ -119,18 +118,17 @@ func TestLossLinesAreBounded(t *testing.T) {
 		t.Errorf("%q", lines)
 	}
 	many := map[string]uint64{}
-	for i := range groupSeriesMax + 50 {
+	for i := range 50 {
 		many[fmt.Sprintf("group%05d", i)] = 1
 	}
 	l.count(many)
 	if len(lines) != 2+lossLinesMax {
 		t.Errorf("%d lines", len(lines))
 	}
-	if series, leftOut := l.series(func(string) bool { return true }); len(series) != groupSeriesMax || leftOut != 51 {
-		t.Errorf("%d series, %d left out", len(series), leftOut)
+	if series := l.series(func(string) bool { return true }); len(series) != 51 {
+		t.Errorf("%d series", len(series))
 	}
-	if series, _ := l.series(func(group string) bool { return group == "g" }); len(series) != 1 || series[0].Value != 56 ||
-		l.sum() != 56+groupSeriesMax+50 {
+	if series := l.series(func(group string) bool { return group == "g" }); len(series) != 1 || series[0].Value != 56 || l.sum() != 56+50 {
 		t.Errorf("%v", series)
 	}
 }
@@ -204,12 +202,12 @@ func TestRecreatedTopicIsEmpty(t *testing.T) {
 			}
 			b.groups.LookupOrCreate("g")
 			b.offsets.Commit([]byte("g"), []byte("Again"), 0, 0)
-			if stats := b.GroupStats(); len(stats.Lag) != 1 || stats.Lag[0].Value != 5 {
-				t.Errorf("lag: %+v", stats.Lag)
+			if got := b.progress(); got != "g Again 5+0" {
+				t.Errorf("lag: %+v", got)
 			}
 			b.offsets.Commit([]byte("g"), []byte("Again"), 0, 5)
-			if stats := b.GroupStats(); len(stats.Lag) != 1 || stats.Lag[0].Value != 0 {
-				t.Errorf("lag after all is consumed: %+v", stats.Lag)
+			if got := b.progress(); got != "g Again 0+0" {
+				t.Errorf("lag after all is consumed: %+v", got)
 			}
 			// Another start finds nothing of the deleted topic either.
 			b.stop()

@@ -3,8 +3,10 @@ package broker
 import (
 	"peregrine/broker/delay"
 	"peregrine/broker/grpc"
+	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting"
+	"peregrine/broker/stats"
 	"peregrine/broker/timer"
 	"peregrine/broker/transaction"
 	"peregrine/dispatch"
@@ -22,7 +24,7 @@ type Stats struct {
 
 	Sent, SentBytes, SendFailed uint64
 	Held                        int64
-	Woken                       uint64
+	Woken, SkippedUnits         uint64
 
 	Topics, Groups, OffsetPairs                       int
 	ConsumerGroups, ProducerGroups, ClientConnections int
@@ -67,7 +69,7 @@ func (b *Broker) Stats() Stats {
 		s.Index = x.Stats()
 	}
 	s.Delays, s.Timers = b.delays.Stats(), b.timers.Stats()
-	s.Pops = b.pops.Stats()
+	s.Pops, s.SkippedUnits = b.pops.Stats(), b.fetch.SkippedUnits()
 	produced := b.produce.Stats()
 	s.Sent, s.SentBytes = produced.Sent, produced.SentBytes
 	s.SendFailed, s.DeadLetters = produced.Failed+s.SendsRejected, produced.DeadLetters+s.SentBackDead
@@ -78,6 +80,25 @@ func (b *Broker) Stats() Stats {
 	s.Corrupt, s.RecoveryMillis = recovered.CorruptCount+b.store.CorruptionCount(), recovered.Took.Milliseconds()
 	b.store.AddStageTimes(&s.LockWaits, &s.PopulateTimes)
 	return s
+}
+
+// Monitor returns the views of topics, groups, clients and messages.
+func (b *Broker) Monitor() *monitor.Monitor { return b.monitor }
+
+func (b *Broker) newMonitor() *monitor.Monitor {
+	return monitor.New(monitor.Options{Config: b.live, FS: b.fs, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups,
+		Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Timers: b.timers, Stats: b.stats})
+}
+
+// countTransaction counts a decision for its topic. Apache RocketMQ records whole seconds.
+func (b *Broker) countTransaction(topic []byte, commit bool, age message.Millis) {
+	switch t, seconds := b.topics.Lookup(topic), int64(age/1000); {
+	case t == nil:
+	case commit:
+		t.Traffic.Committed.Get().Add(stats.TransactionBounds.Bucket(seconds), 1, seconds)
+	default:
+		t.Traffic.RolledBack.Add(1)
+	}
 }
 
 // Err returns nil if the broker is healthy, and otherwise why records cannot be stored, synced or

@@ -55,7 +55,7 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	one.join("g", "member-1", "T", "tag1", 1)
 	listed("[]")
 	two.join("g", "member-2", "T", "tag2", 2)
-	listed("[{g  2}]")
+	listed("[{g 2}]")
 	for _, part := range []string{"group=g", "member-1", "member-2", "T:tag1", "T:tag2"} {
 		if !strings.Contains(b.lines.String(), part) {
 			t.Errorf("the warning does not name %s: %s", part, b.lines.String())
@@ -73,7 +73,7 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	}
 	three := dial(t, b.addr, wire.EncodingJSON)
 	three.join("g", "member-3", "U", "*", 3)
-	listed("[{g  3}]")
+	listed("[{g 3}]")
 	three.Close()
 	two.join("g", "member-2", "T", "tag1", 3)
 	testutil.Eventually(t, "the conflict to clear", func() bool { return len(b.GroupStats().Conflicts) == 0 })

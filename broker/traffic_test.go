@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -77,4 +78,14 @@ func TestTrafficIsCountedByStoredTopic(t *testing.T) {
 	if !strings.Contains(info, `"msgPutTotalTodayNow":"6"`) {
 		t.Errorf("brokerStatus says: %s", info)
 	}
+}
+
+// progress lists "group topic ready+inFlight" for every subscription.
+func (b *testBroker) progress() string {
+	var lines []string
+	list, _ := b.Monitor().Progress(nil)
+	for _, p := range list {
+		lines = append(lines, fmt.Sprintf("%s %s %d+%d", p.Group, p.Topic, p.Ready, p.InFlight))
+	}
+	return strings.Join(lines, ", ")
 }

@@ -1,5 +1,5 @@
-// Package perf provides observability: an HTTP server for /metrics, /livez, /readyz and
-// /debug/pprof, an asynchronous logger, and the version and machine details printed at startup.
+// Package perf provides observability: an HTTP server with handlers for metrics, health checks and
+// profiles, an asynchronous logger, and the version and machine details printed at startup.
 //
 // It does not depend on the broker. Metrics and readiness are callbacks that run only when
 // requested, so they add no cost per message. Callbacks run outside Registry.mu and may register

@@ -30,35 +30,34 @@ func (r Readiness) MarshalJSON() ([]byte, error) {
 	return json.Marshal(doc)
 }
 
-// livez responds with 200 unless the process needs a restart.
-func (s *Server) livez(w http.ResponseWriter, r *http.Request) {
-	if s.opts.Live != nil {
-		if err := s.opts.Live(); err != nil {
+// Livez responds with 200 unless live returns an error, which means that a restart is needed.
+func Livez(live func() error) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if err := live(); err != nil {
 			writeHealth(w, r, http.StatusServiceUnavailable, "not live: "+err.Error(), map[string]any{"live": false, "reason": err.Error()})
 			return
 		}
+		writeHealth(w, r, http.StatusOK, "live", map[string]any{"live": true})
 	}
-	writeHealth(w, r, http.StatusOK, "live", map[string]any{"live": true})
 }
 
-// readyz responds with 200 when ready, and otherwise with 503, the reason and the progress.
-func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
-	state := Readiness{Ready: true, Percent: 100}
-	if s.opts.Ready != nil {
-		state = s.opts.Ready()
+// Readyz responds with 200 when ready, and otherwise with 503, the reason and the progress.
+func Readyz(ready func() Readiness) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		state := ready()
+		if state.Ready {
+			writeHealth(w, r, http.StatusOK, "ready", state)
+			return
+		}
+		if state.Reason == "" {
+			state.Code, state.Reason = "starting", "starting"
+		}
+		text := "not ready: " + state.Reason
+		if state.Percent >= 0 {
+			text = fmt.Sprintf("%s, %d %%", text, state.Percent)
+		}
+		writeHealth(w, r, http.StatusServiceUnavailable, text, state)
 	}
-	if state.Ready {
-		writeHealth(w, r, http.StatusOK, "ready", state)
-		return
-	}
-	if state.Reason == "" {
-		state.Code, state.Reason = "starting", "starting"
-	}
-	text := "not ready: " + state.Reason
-	if state.Percent >= 0 {
-		text = fmt.Sprintf("%s, %d %%", text, state.Percent)
-	}
-	writeHealth(w, r, http.StatusServiceUnavailable, text, state)
 }
 
 // writeHealth writes doc as JSON if requested through Accept or ?format=json, and text otherwise.

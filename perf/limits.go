@@ -10,7 +10,9 @@ const (
 	responseTimeout   = 10 * time.Second // for writing a response other than a profile
 	profileSecondsMax = 300              // longer profiles and traces get status 400
 	blockProfileNs    = 10_000           // blocked time per block profile sample
-	mutexProfileOneIn = 10               // contention events per mutex profile sample
+	scrapesMax        = 2                // at once; each holds a snapshot of the topics and groups
+	pageBufferBytes   = 64 << 10
+	mutexProfileOneIn = 10 // contention events per mutex profile sample
 )
 
 // Logger limits.

@@ -2,6 +2,7 @@ package perf
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,8 +18,6 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
-
-	"peregrine/internal/budget"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -28,12 +27,27 @@ func client() *http.Client {
 	return &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 10 * time.Second}
 }
 
-func start(t *testing.T, opts Options) *Server {
+// served selects what a test server serves. Every field is optional.
+type served struct {
+	Addr     string
+	Registry *Registry
+	Live     func() error
+	Ready    func() Readiness
+}
+
+const connectionsMax = 8
+
+func start(t *testing.T, what served) *Server {
 	t.Helper()
-	if opts.Addr == "" {
-		opts.Addr = "127.0.0.1:0"
+	if what.Live == nil {
+		what.Live = func() error { return nil }
 	}
-	s, err := Start(opts)
+	s, err := Start(Options{Addr: cmp.Or(what.Addr, "127.0.0.1:0"), Connections: connectionsMax, Routes: []Route{
+		{"/metrics", Anyone, cmp.Or(what.Registry, NewRegistry()).ServeHTTP},
+		{"/livez", Anyone, Livez(what.Live)},
+		{"/readyz", Anyone, Readyz(what.Ready)},
+		{"/debug/pprof/", ThisMachine, Profiles()},
+	}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +93,7 @@ func TestMetricsPageIsStrictPrometheusText(t *testing.T) {
 		return 0.75
 	})
 	r.Gauge(`peregrine_loop_connections{loop="1"}`, "Connections of one event loop.", func() float64 { return 0.5 })
-	s := start(t, Options{Registry: r})
+	s := start(t, served{Registry: r})
 
 	status, text := get(t, s, "/metrics")
 	if status != http.StatusOK {
@@ -154,7 +168,7 @@ func TestTwoRegistriesShareNothing(t *testing.T) {
 	a.Gauge("only_in_a", "", func() float64 { return 1 })
 	b.Gauge("only_in_b", "", func() float64 { return 1 })
 	var page bytes.Buffer
-	if _, err := a.WriteTo(&page); err != nil {
+	if err := a.Write(&page); err != nil {
 		t.Fatal(err)
 	}
 	if !strings.Contains(page.String(), "only_in_a 1\n") || strings.Contains(page.String(), "only_in_b") {
@@ -165,7 +179,7 @@ func TestTwoRegistriesShareNothing(t *testing.T) {
 func TestReadinessReportsReasonAndProgress(t *testing.T) {
 	var state atomic.Pointer[Readiness]
 	state.Store(&Readiness{Code: "recovering", Reason: "recovering the CommitLog", Percent: 42})
-	s := start(t, Options{Ready: func() Readiness { return *state.Load() }})
+	s := start(t, served{Ready: func() Readiness { return *state.Load() }})
 
 	status, text := get(t, s, "/readyz")
 	if status != http.StatusServiceUnavailable || text != "not ready: recovering the CommitLog, 42 %\n" {
@@ -192,7 +206,7 @@ func TestReadinessReportsReasonAndProgress(t *testing.T) {
 
 func TestLivenessFollowsItsCallback(t *testing.T) {
 	var broken atomic.Bool
-	s := start(t, Options{Live: func() error {
+	s := start(t, served{Live: func() error {
 		if broken.Load() {
 			return errors.New("the flusher ended")
 		}
@@ -209,7 +223,7 @@ func TestLivenessFollowsItsCallback(t *testing.T) {
 
 // Sampling is enabled only during a request.
 func TestBlockAndMutexProfilesSampleOnDemand(t *testing.T) {
-	s := start(t, Options{})
+	s := start(t, served{})
 	stop := make(chan struct{})
 	var busy sync.WaitGroup
 	var contended sync.Mutex
@@ -250,7 +264,7 @@ func TestBlockAndMutexProfilesSampleOnDemand(t *testing.T) {
 }
 
 func TestProfilesAreForThisMachineOnly(t *testing.T) {
-	s := start(t, Options{})
+	s := start(t, served{})
 	if status, text := get(t, s, "/debug/pprof/goroutine?debug=1"); status != http.StatusOK ||
 		!strings.Contains(text, "goroutine profile") {
 		t.Errorf("from loopback: %d %.80q", status, text)
@@ -261,22 +275,29 @@ func TestProfilesAreForThisMachineOnly(t *testing.T) {
 	if status, _ := get(t, s, "/debug/pprof/profile?seconds=100000"); status != http.StatusBadRequest {
 		t.Errorf("endless profile: %d", status)
 	}
-	for peer, want := range map[string]int{
-		"127.0.0.1:5": http.StatusOK, "[::1]:5": http.StatusOK, "[::ffff:127.0.0.1]:5": http.StatusOK,
-		"192.0.2.1:5": http.StatusForbidden, "[2001:db8::1]:5": http.StatusForbidden, "@": http.StatusForbidden,
+	for request, want := range map[string]int{ // peer and Host header
+		"127.0.0.1:5 localhost:1": 200, "[::1]:5 [::1]:1": 200, "[::ffff:127.0.0.1]:5 127.0.0.1": 200, "127.0.0.1:5 LOCALHOST": 200,
+		"192.0.2.1:5 localhost": 403, "[2001:db8::1]:5 localhost": 403, "@ localhost": 403, "127.0.0.1:5 ": 403,
+		"127.0.0.1:5 evil.example:1": 403, "127.0.0.1:5 localhost.evil.example": 403, "127.0.0.1:5 127.0.0.1.evil.example": 403,
 	} {
 		req := httptest.NewRequest(http.MethodGet, "/debug/pprof/cmdline", nil)
-		req.RemoteAddr = peer
+		req.RemoteAddr, req.Host, _ = strings.Cut(request, " ")
 		rec := httptest.NewRecorder()
 		s.routes().ServeHTTP(rec, req)
 		if rec.Code != want {
-			t.Errorf("peer %s: %d, want %d", peer, rec.Code, want)
+			t.Errorf("%s: %d, want %d", request, rec.Code, want)
 		}
 	}
 }
 
+func TestLabelValuesAreEscaped(t *testing.T) {
+	if got, want := Labels(Labels("", "a", "\"\\\n"), "b", "é\xff\t"), `a="\"\\\n",b="é`+"\uFFFD\t\""; got != want {
+		t.Errorf("%s, want %s", got, want)
+	}
+}
+
 func TestOnlyReadingIsServed(t *testing.T) {
-	s := start(t, Options{})
+	s := start(t, served{})
 	res, err := client().Post("http://"+s.Addr()+"/metrics", "text/plain", strings.NewReader("x"))
 	if err != nil {
 		t.Fatal(err)
@@ -290,45 +311,22 @@ func TestOnlyReadingIsServed(t *testing.T) {
 	}
 }
 
-func TestAddressInUseIsOneClearLine(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	_, err = Start(Options{Addr: ln.Addr().String()})
-	if err == nil {
-		t.Fatal("started on a taken port")
-	}
-	for _, want := range []string{ln.Addr().String(), "already in use", "--http", "peregrine.http", "off"} {
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("%q does not mention %q", err, want)
-		}
-	}
-	if strings.Contains(err.Error(), "\n") {
-		t.Errorf("more than one line: %q", err)
-	}
-	if _, err := Start(Options{Addr: "nonsense"}); err == nil || !strings.Contains(err.Error(), "host:port or off") {
-		t.Errorf("bad address: %v", err)
-	}
-}
-
 func TestOffServesNothing(t *testing.T) {
-	s := start(t, Options{Addr: Off})
+	s := start(t, served{Addr: Off})
 	if s.Addr() != "" {
 		t.Errorf("listens on %s", s.Addr())
 	}
 }
 
 func TestConnectionsAreBounded(t *testing.T) {
-	s := start(t, Options{})
+	s := start(t, served{})
 	var held []net.Conn
 	defer func() {
 		for _, c := range held {
 			c.Close()
 		}
 	}()
-	for range budget.Files().HTTP {
+	for range connectionsMax {
 		c, err := net.Dial("tcp", s.Addr())
 		if err != nil {
 			t.Fatal(err)
@@ -349,9 +347,9 @@ func TestConnectionsAreBounded(t *testing.T) {
 	defer extra.Close()
 	_ = extra.SetReadDeadline(time.Now().Add(5 * time.Second))
 	if n, err := extra.Read(make([]byte, 1)); err == nil || n > 0 {
-		t.Errorf("connection number %d was served", budget.Files().HTTP+1)
+		t.Errorf("connection number %d was served", connectionsMax+1)
 	} else if ne, ok := err.(net.Error); ok && ne.Timeout() {
-		t.Errorf("connection number %d was left hanging", budget.Files().HTTP+1)
+		t.Errorf("connection number %d was left hanging", connectionsMax+1)
 	}
 }
 
@@ -381,7 +379,7 @@ func TestDynamicSeries(t *testing.T) {
 	})
 	page := func() string {
 		var b bytes.Buffer
-		if _, err := r.WriteTo(&b); err != nil {
+		if err := r.Write(&b); err != nil {
 			t.Fatal(err)
 		}
 		return b.String()

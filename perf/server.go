@@ -4,19 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/pprof"
 	"net/netip"
+	"net/url"
 	"runtime"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
-
-	"peregrine/internal/budget"
 )
 
 // Special values of Options.Addr: Off disables the server, and DefaultAddr is the usual address.
@@ -27,11 +26,37 @@ const (
 
 // Options configures the HTTP server.
 type Options struct {
-	Addr     string           // host:port or Off; port 0 picks a free port
-	Registry *Registry        // if nil, only runtime and process metrics are served
-	Live     func() error     // optional; an error means that a restart is needed
-	Ready    func() Readiness // optional; called concurrently, once per request
-	Logger   *slog.Logger     // optional; net/http's errors are logged at debug level
+	Addr        string // host:port or Off; port 0 picks a free port
+	Routes      []Route
+	Connections int          // further ones are closed
+	Logger      *slog.Logger // optional; net/http's errors are logged at debug level
+}
+
+// Route is one resource. Only GET and HEAD requests are served.
+type Route struct {
+	Path    string // a pattern of http.ServeMux
+	Access  Access
+	Handler http.HandlerFunc
+}
+
+// Access decides whether a request is served. Its error is the body of a 403 response.
+type Access func(*http.Request) error
+
+// Anyone admits every request.
+func Anyone(*http.Request) error { return nil }
+
+// ThisMachine admits direct requests from a loopback address to a loopback name. The Host header
+// matters because any web page can point its own name at 127.0.0.1 and then read the responses.
+func ThisMachine(r *http.Request) error {
+	peer, err := netip.ParseAddrPort(r.RemoteAddr)
+	host := (&url.URL{Host: r.Host}).Hostname()
+	named, _ := netip.ParseAddr(host)
+	forwarded := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
+		func(name string) bool { return r.Header[name] != nil })
+	if err != nil || !peer.Addr().IsLoopback() || forwarded || !named.IsLoopback() && !strings.EqualFold(host, "localhost") {
+		return errors.New("served to this machine only, at localhost or 127.0.0.1")
+	}
+	return nil
 }
 
 // Server is a running HTTP server. See Start.
@@ -51,12 +76,9 @@ func Start(opts Options) (*Server, error) {
 		close(s.done)
 		return s, nil
 	}
-	if opts.Registry == nil {
-		s.opts.Registry = NewRegistry()
-	}
 	ln, err := net.Listen("tcp", opts.Addr)
 	if err != nil {
-		return nil, listenError(opts.Addr, err)
+		return nil, err
 	}
 	s.addr = ln.Addr().String()
 	s.http = &http.Server{
@@ -72,20 +94,10 @@ func Start(opts Options) (*Server, error) {
 	go func() {
 		defer close(s.done)
 		if err := s.http.Serve(ln); err != nil && !errors.Is(err, http.ErrServerClosed) && opts.Logger != nil {
-			opts.Logger.Error("metrics server stopped", "addr", s.addr, "err", err)
+			opts.Logger.Error("HTTP server stopped", "addr", s.addr, "err", err)
 		}
 	}()
 	return s, nil
-}
-
-// listenError adds a remedy to an error from net.Listen.
-func listenError(addr string, err error) error {
-	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf(
-			"metrics address %s is already in use; stop the process using it or choose another with --http or peregrine.http "+
-				"(port 0 picks a free port, off disables it): %w", addr, syscall.EADDRINUSE)
-	}
-	return fmt.Errorf("cannot listen on metrics address %q; --http and peregrine.http expect host:port or off: %w", addr, err)
 }
 
 func (s *Server) logHandler() slog.Handler {
@@ -112,11 +124,11 @@ func (s *Server) Close(ctx context.Context) error {
 	return err
 }
 
-// countConnections is the ConnState hook that closes connections beyond the descriptor budget.
+// countConnections is the ConnState hook that closes connections beyond the limit.
 func (s *Server) countConnections(c net.Conn, state http.ConnState) {
 	switch state {
 	case http.StateNew:
-		if s.openCount.Add(1) > int64(budget.Files().HTTP) {
+		if s.openCount.Add(1) > int64(s.opts.Connections) {
 			_ = c.Close() // net/http still reports StateClosed
 		}
 	case http.StateClosed, http.StateHijacked:
@@ -126,30 +138,40 @@ func (s *Server) countConnections(c net.Conn, state http.ConnState) {
 
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux() // the default mux would expose pprof to everyone
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, "peregrine\n/metrics  /livez  /readyz  /debug/pprof/ (from this machine only)\n")
-	})
-	mux.HandleFunc("GET /metrics", s.metrics)
-	mux.HandleFunc("GET /livez", s.livez)
-	mux.HandleFunc("GET /readyz", s.readyz)
-	// pprof extends the write deadline for timed profiles.
-	mux.HandleFunc("GET /debug/pprof/", loopbackOnly(pprof.Index))
-	mux.HandleFunc("GET /debug/pprof/block", loopbackOnly(s.sampled("block", func(on bool) {
-		runtime.SetBlockProfileRate(map[bool]int{true: blockProfileNs}[on])
-	})))
-	mux.HandleFunc("GET /debug/pprof/mutex", loopbackOnly(s.sampled("mutex", func(on bool) {
-		runtime.SetMutexProfileFraction(map[bool]int{true: mutexProfileOneIn}[on])
-	})))
-	mux.HandleFunc("GET /debug/pprof/cmdline", loopbackOnly(pprof.Cmdline))
-	mux.HandleFunc("GET /debug/pprof/profile", loopbackOnly(pprof.Profile))
-	mux.HandleFunc("GET /debug/pprof/trace", loopbackOnly(pprof.Trace))
-	mux.HandleFunc("GET /debug/pprof/symbol", loopbackOnly(pprof.Symbol))
+	for _, route := range s.opts.Routes {
+		mux.HandleFunc("GET "+route.Path, func(w http.ResponseWriter, r *http.Request) {
+			if err := route.Access(r); err != nil {
+				http.Error(w, err.Error(), http.StatusForbidden)
+				return
+			}
+			route.Handler(w, r)
+		})
+	}
 	return mux
+}
+
+// Profiles serves the paths below /debug/pprof/. Profiles expose memory contents and cost CPU.
+func Profiles() http.HandlerFunc {
+	special := map[string]http.HandlerFunc{ // pprof extends the write deadline for timed profiles
+		"block": sampled("block", func(on bool) { runtime.SetBlockProfileRate(map[bool]int{true: blockProfileNs}[on]) }),
+		"mutex": sampled("mutex", func(on bool) { runtime.SetMutexProfileFraction(map[bool]int{true: mutexProfileOneIn}[on]) }),
+
+		"cmdline": pprof.Cmdline, "profile": pprof.Profile, "trace": pprof.Trace, "symbol": pprof.Symbol,
+	}
+	return func(w http.ResponseWriter, r *http.Request) {
+		if seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64); seconds > profileSecondsMax {
+			http.Error(w, fmt.Sprintf("at most %d seconds", profileSecondsMax), http.StatusBadRequest)
+		} else if serve := special[strings.TrimPrefix(r.URL.Path, "/debug/pprof/")]; serve != nil {
+			serve(w, r)
+		} else {
+			pprof.Index(w, r)
+		}
+	}
 }
 
 // sampled serves a profile whose sampling is normally off. Sampling is enabled for the duration of
 // a timed request, and such requests are serialized.
-func (s *Server) sampled(name string, enable func(on bool)) http.HandlerFunc {
+func sampled(name string, enable func(on bool)) http.HandlerFunc {
 	var one sync.Mutex
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.FormValue("seconds") != "" {
@@ -159,28 +181,5 @@ func (s *Server) sampled(name string, enable func(on bool)) http.HandlerFunc {
 			defer enable(false)
 		}
 		pprof.Handler(name).ServeHTTP(w, r)
-	}
-}
-
-func (s *Server) metrics(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	_, _ = s.opts.Registry.WriteTo(w) // fails only if the client is gone
-}
-
-// loopbackOnly rejects remote and proxied requests, because profiles expose memory contents and
-// cost CPU.
-func loopbackOnly(next http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		peer, err := netip.ParseAddrPort(r.RemoteAddr)
-		forwarded := r.Header.Get("X-Forwarded-For") != "" || r.Header.Get("Forwarded") != ""
-		if err != nil || !peer.Addr().Unmap().IsLoopback() || forwarded {
-			http.Error(w, "profiles are served to this machine only", http.StatusForbidden)
-			return
-		}
-		if seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64); seconds > profileSecondsMax {
-			http.Error(w, fmt.Sprintf("at most %d seconds", profileSecondsMax), http.StatusBadRequest)
-			return
-		}
-		next(w, r)
 	}
 }

@@ -52,6 +52,7 @@ type Client struct {
 	ID       string
 	Language wire.Language
 	Version  int32
+	SDK      string         // the version of a gRPC client; empty for Remoting
 	LastSeen message.Millis // on the clock of message.SteadyNow
 }
 
@@ -92,6 +93,7 @@ type ConsumerGroup struct {
 	subscriptions atomic.Pointer[map[string]*filter.Subscription] // copy-on-write
 	settings      atomic.Pointer[GroupSettings]
 	outdated      atomic.Uint64 // number of calls to MarkOutdated
+	rebalances    atomic.Uint64
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
@@ -165,6 +167,9 @@ func (g *ConsumerGroup) MarkOutdated() { g.outdated.Add(1) }
 func (g *ConsumerGroup) Broadcasting() bool {
 	return g.settings.Load().MessageModel == wire.ModelBroadcasting
 }
+
+// Rebalances returns how often the group's members or topics have changed since it came online.
+func (g *ConsumerGroup) Rebalances() uint64 { return g.rebalances.Load() }
 
 // Name returns the group's name.
 func (g *ConsumerGroup) Name() string { return g.name }
@@ -264,6 +269,31 @@ func (r *Registry) AllProducers() map[string][]Client {
 		for _, c := range clients {
 			list[group] = append(list[group], *c)
 		}
+	}
+	return list
+}
+
+// Connection is a client and the names of its groups, in no particular order.
+type Connection struct {
+	Client
+	Producers, Consumers []string
+}
+
+// Connections returns every registered connection.
+func (r *Registry) Connections() []Connection {
+	r.change.Lock()
+	defer r.change.Unlock()
+	list := make([]Connection, 0, len(r.connections))
+	for conn, m := range r.connections {
+		c := Connection{Producers: slices.Collect(maps.Keys(m.producers)), Consumers: slices.Collect(maps.Keys(m.consumers))}
+		if len(c.Consumers) > 0 {
+			c.Client = r.find(c.Consumers[0]).members[conn].Client
+		} else if len(c.Producers) > 0 {
+			c.Client = *r.producers[c.Producers[0]][conn]
+		} else {
+			continue
+		}
+		list = append(list, c)
 	}
 	return list
 }

@@ -134,6 +134,11 @@ func (r *Registry) notifyGroups(changed []string) {
 	if len(changed) == 0 {
 		return
 	}
+	for _, group := range changed {
+		if g := r.find(group); g != nil {
+			g.rebalances.Add(1)
+		}
+	}
 	if r.realTime.Load() {
 		for _, group := range changed {
 			r.push(group)

@@ -54,6 +54,7 @@ type Service struct {
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics
+	skipped    atomic.Uint64
 }
 
 // New returns a Service.
@@ -101,6 +102,9 @@ func (s *Service) Delivered(r *Request, res *Result) {
 
 // UserDelivered returns the number of delivered messages outside system topics.
 func (s *Service) UserDelivered() uint64 { return uint64(s.userGets.Value()) }
+
+// SkippedUnits returns how often a scan has skipped a unit that leads to no valid record.
+func (s *Service) SkippedUnits() uint64 { return s.skipped.Load() }
 
 // Park adds h to the long-poll table to wait for a message that matches r. The caller has set
 // h.Wake and owns the deadline. If Park returns false, the queue has grown: scan again.

@@ -110,7 +110,11 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
 	for c.Next() {
 		u := c.Unit()
-		if u.Hidden() || !r.filter.Match(u.Tags) {
+		if u.Hidden() {
+			s.skipped.Add(1)
+			continue
+		}
+		if !r.filter.Match(u.Tags) {
 			continue
 		}
 		// The limits of DefaultMessageStore.isTheBatchFull. The first message always fits.
@@ -157,7 +161,9 @@ func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit,
 		res.Bytes += int(u.Size)
 	case errors.Is(err, store.ErrOutOfRange):
 		res.Status = StatusMessageWasRemoving
-	case !errors.Is(err, store.ErrNoRecord):
+	case errors.Is(err, store.ErrNoRecord):
+		s.skipped.Add(1)
+	default:
 		return err
 	}
 	return nil

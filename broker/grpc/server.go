@@ -45,6 +45,7 @@ import (
 	"peregrine/broker/groups"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
+	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
@@ -60,6 +61,7 @@ type Deps struct {
 	Produce      *produce.Service
 	Pop          *pop.Service
 	Transactions *transaction.Service
+	Calls        *stats.Calls
 	Logger       *slog.Logger
 }
 
@@ -181,7 +183,7 @@ func (s *Server) Stats() Stats {
 func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
 	isSend := m.MethodName == path.Base(pb.MessagingService_SendMessage_FullMethodName)
 	return func(server any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {
-		in := incoming{conn: connOf(ctx)}
+		in, began := incoming{conn: connOf(ctx)}, time.Now()
 		defer s.endCall(s.beginCall(in.conn), &err)
 		defer in.release()
 		response, err := m.Handler(server, ctx, func(request any) error {
@@ -200,9 +202,14 @@ func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
 			s.failed.Add(1)
 			response = failedResponse(m.MethodName, err)
 		}
+		code := response.(interface{ GetStatus() *pb.Status }).GetStatus().GetCode()
+		s.Calls.Took(stats.Call{GRPC: true, Request: m.MethodName, Response: int32(code)}, time.Since(began))
 		return outgoing{in.conn, response.(proto.Message)}, nil
 	}
 }
+
+// CodeName returns the name of a status code, such as TOPIC_NOT_FOUND.
+func CodeName(code int32) string { return pb.Code(code).String() }
 
 // failedResponse returns the response of a unary method that has only a status.
 func failedResponse(method string, err error) proto.Message {

@@ -79,7 +79,7 @@ func (s *Server) enter(ctx context.Context) *session {
 		}
 		c = &session{server: s, started: time.Now(), requestTimeout: requestTimeoutDefault}
 		c.client = clients.Client{Conn: clients.NewConnID(), Peer: c, Remote: connOf(ctx).remote, ID: strings.Clone(id),
-			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version}
+			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version, SDK: sdkVersion(ctx)}
 		c.ctx, c.cancel = context.WithCancel(s.stopping)
 		t.byID[c.client.ID] = c
 	}
@@ -98,6 +98,18 @@ func (c *session) leave() {
 	c.calls--
 	c.lastCall = time.Now()
 }
+
+// sdkVersion returns the version that an SDK reports, or "unknown" if it is missing or implausible.
+func sdkVersion(ctx context.Context) string {
+	version := header(ctx, "x-mq-client-version")
+	unprintable := func(r rune) bool { return r <= ' ' || r > '~' }
+	if version == "" || len(version) > sdkVersionBytesMax || strings.ContainsFunc(version, unprintable) {
+		return "unknown"
+	}
+	return strings.Clone(version)
+}
+
+const sdkVersionBytesMax = 32
 
 // languageOf converts the name that an SDK gives its language.
 func languageOf(name string) wire.Language {

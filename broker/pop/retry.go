@@ -172,6 +172,7 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 	}
 	s.deadLettered.Add(1)
 	s.o.Stats.Add(stats.SendBackNums, sub.statsKeys[0], 1)
+	s.o.Stats.Add(stats.DeadLetterNums, sub.statsKeys[0], 1)
 	return nil
 }
 

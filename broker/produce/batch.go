@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"peregrine/broker/stats"
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -39,7 +40,9 @@ type Result struct {
 	// Err is set by Commit if the store rejected the records.
 	Err *wire.Error
 
-	first, end int // Records is Batch.messages[first:end]
+	first, end int              // Records is Batch.messages[first:end]
+	topic      *topics.Topic    // to which the send was addressed
+	received   *stats.Histogram // of topic
 }
 
 // End returns the log offset after the last record of a committed send.
@@ -118,7 +121,7 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 			b.s.count.failed.Add(uint64(len(r.Records)))
 			continue
 		}
-		sum.add(b.s, r.Records)
+		sum.add(b.s, r)
 	}
 	sum.flush(b.s)
 	return appended, appended.Sub(began)
@@ -230,7 +233,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 			return noGroup(group)
 		}
 		if b.deadLetter {
-			b.s.count.deadLetters.Add(1)
+			b.s.countDeadLetter(h)
 		}
 	}
 	if b.messages[first].Queue == nil { // not routed elsewhere
@@ -245,6 +248,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 	res.QueueID, res.Wait, res.UniqKey = queueID, b.props.wait, b.props.uniqKey
 	res.RecallHandle = b.props.recallHandle
 	res.first, res.end = first, len(b.messages)
+	res.topic, res.received = topic, topic.Traffic.Received[b.props.messageType()].Get()
 	return nil
 }
 

@@ -3,6 +3,7 @@ package produce
 import (
 	"bytes"
 
+	"peregrine/broker/stats"
 	"peregrine/broker/timer"
 	"peregrine/internal/message"
 )
@@ -15,6 +16,7 @@ type sendProperties struct {
 	level        int32  // DELAY, 0 if absent
 	badLevel     bool   // DELAY is not a number
 	timed        bool   // a timer property is set; a delay level overrides it
+	ordered      bool   // __SHARDINGKEY is set
 	wasTimer     bool   // TIMER_OUT_MS is set: a client forwards a delivered timer message
 	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
 	light        bool   // the message asks for light message queues
@@ -32,6 +34,23 @@ type sendProperties struct {
 
 // isTimer reports whether the timer properties apply (HookUtils.checkIfTimerMessage).
 func (p *sendProperties) isTimer() bool { return p.timed && p.level <= 0 && !p.wasTimer }
+
+// messageType classifies the message for the metrics.
+//
+// hot: 0 allocs.
+func (p *sendProperties) messageType() stats.MessageType {
+	switch {
+	case p.half:
+		return stats.Transaction
+	case p.level > 0 || p.isTimer():
+		return stats.Delay
+	case p.ordered:
+		return stats.FIFO
+	case p.priority >= 0:
+		return stats.Priority
+	}
+	return stats.Normal
+}
 
 // extraGrowth returns how many bytes the properties may gain besides laterProperties.
 func (p *sendProperties) extraGrowth() int {
@@ -90,7 +109,7 @@ func (p *sendProperties) scanOthers(text []byte) {
 			level, ok := message.ParseInt32(value)
 			p.level, p.badLevel, p.overridesPriority = level, !ok, true
 		case message.PropertyShardingKey:
-			p.overridesPriority = true
+			p.ordered, p.overridesPriority = true, true
 		case message.PropertyPriority:
 			if n, ok := message.ParseInt32(value); ok {
 				p.priority = n

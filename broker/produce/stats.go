@@ -6,7 +6,9 @@ import (
 
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Stats are totals since the start.
@@ -33,36 +35,94 @@ func (s *Service) Stats() Stats {
 	}
 }
 
-// tally sums consecutive sends to one topic, so that a batch usually updates the shared counters
-// once. The topic is the one the records are stored in: a delayed or half message counts for its
-// real topic only when it is delivered.
+// tally sums the sends of a batch, so that it updates the broker's counters once, and a topic's
+// once for consecutive sends.
 type tally struct {
-	topic                    []byte
-	records, bodyBytes, size int64
+	records, userRecords, bodyBytes, size int64
+
+	topic                   *topics.Topic
+	topicRecords, topicSize int64
+	received                sizeTally
 }
 
-// hot: 0 allocs.
-func (t *tally) add(s *Service, records []store.Message) {
-	if topic := records[0].Topic; len(t.topic) != len(topic) || len(topic) > 0 && &t.topic[0] != &topic[0] {
-		t.flush(s)
-		t.topic = topic
+// hot: 0 allocs once the topic is known.
+func (t *tally) add(s *Service, r *Result) {
+	records, size := int64(len(r.Records)), int64(0)
+	for i := range r.Records {
+		n := int64(r.Records[i].Size())
+		size += n
+		t.bodyBytes += int64(len(r.Records[i].Body))
+		t.received.add(r.received, n)
 	}
-	t.records += int64(len(records))
-	for i := range records {
-		t.bodyBytes += int64(len(records[i].Body))
-		t.size += int64(records[i].Size())
+	t.records += records
+	t.size += size
+	// In Apache's statistics, a delayed or half message counts for its topic only when it is
+	// delivered.
+	system := r.topic.IsSystem()
+	if stored := r.Records[0].Topic; string(stored) != r.topic.Name() {
+		system = s.topics.IsSystemName(stored)
+		s.stats.Add(stats.TopicPutNums, stored, records)
+		s.stats.Add(stats.TopicPutSize, stored, size)
+	} else {
+		if r.topic != t.topic {
+			t.flushTopic(s)
+			t.topic, t.topicRecords, t.topicSize = r.topic, 0, 0
+		}
+		t.topicRecords += records
+		t.topicSize += size
+	}
+	if !system {
+		t.userRecords += records
+	}
+}
+
+// hot: 0 allocs once the topic is known.
+func (t *tally) flushTopic(s *Service) {
+	if t.topic != nil {
+		s.stats.AddCached(&t.topic.Traffic.PutNums, stats.TopicPutNums, t.topic.NameBytes(), t.topicRecords)
+		s.stats.AddCached(&t.topic.Traffic.PutSize, stats.TopicPutSize, t.topic.NameBytes(), t.topicSize)
 	}
 }
 
 // hot: 0 allocs once the topic is known.
 func (t *tally) flush(s *Service) {
-	if t.records > 0 {
-		s.count.sent.Add(uint64(t.records))
-		s.count.sentBytes.Add(uint64(t.bodyBytes))
-		s.count.storedBytes.Add(uint64(t.size))
-		s.countPuts(t.topic, t.records, t.size)
+	if t.records == 0 {
+		return
 	}
-	*t = tally{}
+	t.flushTopic(s)
+	t.received.flush()
+	s.count.sent.Add(uint64(t.records))
+	s.count.sentBytes.Add(uint64(t.bodyBytes))
+	s.count.storedBytes.Add(uint64(t.size))
+	s.brokerPuts.Add(t.records)
+	if t.userRecords > 0 {
+		s.userPuts.Add(t.userRecords)
+	}
+}
+
+// sizeTally sums consecutive messages for one bucket of one histogram.
+type sizeTally struct {
+	to     *stats.Histogram
+	bucket int
+	n      uint64
+	sum    int64
+}
+
+// hot: 0 allocs.
+func (t *sizeTally) add(to *stats.Histogram, size int64) {
+	if bucket := stats.SizeBounds.Bucket(size); to != t.to || bucket != t.bucket {
+		t.flush()
+		*t = sizeTally{to: to, bucket: bucket}
+	}
+	t.n++
+	t.sum += size
+}
+
+// hot: 0 allocs.
+func (t *sizeTally) flush() {
+	if t.n > 0 {
+		t.to.Add(t.bucket, t.n, t.sum)
+	}
 }
 
 func (s *Service) countPuts(topic []byte, records, size int64) {
@@ -72,6 +132,18 @@ func (s *Service) countPuts(topic []byte, records, size int64) {
 	if !s.topics.IsSystemName(topic) {
 		s.userPuts.Add(records)
 	}
+}
+
+// countDeadLetter counts a send to a retry topic that goes to the dead letter queue, for the topic
+// that the group failed to consume.
+func (s *Service) countDeadLetter(h *wire.SendMessageHeader) {
+	s.count.deadLetters.Add(1)
+	origin, ok := message.GetProperty(h.Properties, message.PropertyRetryTopic)
+	if !ok || s.topics.Lookup(origin) == nil {
+		origin = h.Topic
+	}
+	var key [2*topics.RetryNameBytesMax + 1]byte
+	s.stats.Add(stats.DeadLetterNums, append(append(append(key[:0], origin...), '@'), h.Topic[len(retryPrefix):]...), 1)
 }
 
 var dlqPrefix = []byte(topics.DLQPrefix)

@@ -71,6 +71,7 @@ func (ls *loopState) releaseAcks(s *Server) {
 	for a.head < len(a.queue) && a.queue[a.head].end <= acked {
 		w := &a.queue[a.head]
 		ls.syncWait.Took(time.Duration(now-w.since), 1)
+		ls.sendTime.Took(time.Duration(now-w.since), 1)
 		if c := ls.loop.Conn(w.ref); c != nil {
 			c.Out = append(c.Out, a.bytes[a.at:a.at+int(w.size)]...)
 		}

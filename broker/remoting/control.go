@@ -9,6 +9,7 @@ import (
 
 	"peregrine/broker/produce"
 	"peregrine/broker/remoting/processor"
+	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
@@ -28,7 +29,7 @@ type controlWorker struct {
 // work serves one request and returns the size of the response that it has posted.
 func (p *controlPool) work(w *controlWorker, q *controlQueue, job *controlJob) (size int) {
 	w.waited.Took(time.Since(job.since), 1)
-	response, later := p.serve(w, q, job.frame)
+	response, later := p.serve(w, q, job.frame, job.since)
 	if len(job.frame) > retainedFrameMax {
 		w.decoder, w.command, w.codec = wire.Decoder{}, wire.Command{}, sendCodec{}
 	}
@@ -71,7 +72,7 @@ func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply)
 
 // serve returns the response frame, or nil if there is none. If later is true, the processor
 // completes the request itself. A panic fails only this request.
-func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte) (response *netio.Buffer, later bool) {
+func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte, since time.Time) (response *netio.Buffer, later bool) {
 	s, cmd := p.server, &w.command
 	if err := w.decoder.Decode(frame, cmd); err != nil {
 		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
@@ -124,13 +125,29 @@ func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte) (re
 			EndTurn: func() { s.net.Post(int(q.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: q.ref, Held: q.turn}) },
 			Later: func() func(wire.Reply) {
 				end := respondLater()
-				return func(reply wire.Reply) { end(replyFrame(from.enc, from.opaque, from.oneway, &reply)) }
+				return func(reply wire.Reply) {
+					s.countCall(code, stats.Call{Response: int32(reply.Code), Held: true, Oneway: from.oneway}, since)
+					end(replyFrame(from.enc, from.opaque, from.oneway, &reply))
+				}
 			}})
+		if end == nil || !reply.None {
+			s.countCall(code, stats.Call{Response: int32(reply.Code), Oneway: from.oneway}, since)
+		}
 		if code == wire.RequestDeleteTopicInBroker || code == wire.RequestCleanExpiredConsumeQueue || code == wire.RequestCleanUnusedTopic {
 			s.polls.WakeDeleted()
 		}
 	}
 	return response, false
+}
+
+// countCall records the duration of a request that a processor has served.
+func (s *Server) countCall(code wire.RequestCode, call stats.Call, since time.Time) {
+	row, _ := wire.FindCode(code)
+	call.Request = row.Name
+	if call.Response != 0 && wire.ResponseCode(call.Response).Name() == "" { // relayed from a client
+		call.Response = int32(wire.ResponseSystemError)
+	}
+	s.calls.Took(call, time.Since(since))
 }
 
 // isPop reports whether code reads or awaits messages, which the VIP port does not.

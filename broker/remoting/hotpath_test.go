@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/internal/brokertest"
 	"peregrine/broker/offsets"
 	"peregrine/broker/produce"
+	"peregrine/broker/stats"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
@@ -36,6 +37,7 @@ func newTestLoop(t testing.TB) *testLoop {
 	})
 	l := &testLoop{Server: s, parts: p}
 	l.state.batch, l.conn.State = s.produce.NewBatch(), &connState{host: brokertest.Host}
+	l.state.sendTime = new(stats.Histogram)
 	return l
 }
 

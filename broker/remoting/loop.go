@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/clients"
 	"peregrine/broker/fetch"
 	"peregrine/broker/produce"
+	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
@@ -36,8 +37,9 @@ type loopState struct {
 	count     [countKinds]uint64        // totals since the start
 	published [countKinds]atomic.Uint64 // count at the end of the last iteration, for metrics
 
-	appendTime stagetime.Stage // per batch: lock wait, copies and page faults
-	syncWait   stagetime.Stage // per send: from the append to the acknowledgement
+	appendTime stagetime.Stage  // per batch: lock wait, copies and page faults
+	syncWait   stagetime.Stage  // per send: from the append to the acknowledgement
+	sendTime   *stats.Histogram // per successful send: its batch's append, or its wait for the sync
 }
 
 // connState is the state of one connection. It belongs to the connection's loop.

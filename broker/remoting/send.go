@@ -89,7 +89,7 @@ func (s *Server) commitSends(ls *loopState) {
 	appended, took := ls.batch.Commit()
 	ls.appendTime.Took(took, 1)
 	ls.appended = true
-	immediate, queued := s.gate.Immediate(), false
+	immediate, queued, answered := s.gate.Immediate(), false, 0
 	for i := range ls.senders {
 		switch to, r := &ls.senders[i], ls.batch.Result(i); {
 		case to.oneway:
@@ -97,10 +97,14 @@ func (s *Server) commitSends(ls *loopState) {
 			to.conn.Out = s.appendSendError(to.conn.Out, to.enc, to.opaque, r.Err)
 		case immediate || !r.Wait:
 			to.conn.Out = s.appendSendResponse(to.conn.Out, &ls.codec, to, r, wire.ResponseSuccess)
+			answered++
 		default:
 			ls.queueAck(s, to, r, appended)
 			queued = true
 		}
+	}
+	if answered > 0 {
+		ls.sendTime.Took(took, answered)
 	}
 	ls.batch.Reset()
 	clear(ls.senders)

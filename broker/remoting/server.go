@@ -33,6 +33,7 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/remoting/relay"
+	"peregrine/broker/stats"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -104,6 +105,7 @@ type Server struct {
 	clients *clients.Registry
 	locks   *locks.Table
 	namesrv Nameserver
+	calls   *stats.Calls // nil without a broker
 
 	net        *netio.Server
 	roles      []role // indexed by netio.Conn.Listener
@@ -126,12 +128,14 @@ func New(o Options) (*Server, error) {
 	s := &Server{
 		config: o.Config, logger: o.Logger, onError: o.OnError, storeHost: o.StoreHost, engine: o.Engine, gate: o.Engine.Gate(),
 		produce: o.Produce, fetch: o.Fetch, polls: o.Polls, clients: o.Clients, locks: o.Locks, namesrv: o.Nameserver,
+		calls: &o.Stats.Calls,
 	}
 	if err := s.initNetwork([]string{roleBroker: o.BrokerAddr, roleFast: o.FastAddr, roleNamesrv: o.NamesrvAddr}, o.Limits); err != nil {
 		return nil, err
 	}
 	for _, ls := range s.loops {
 		ls.batch = s.produce.NewBatch()
+		ls.sendTime = s.calls.Shard(stats.Call{Request: "SEND_MESSAGE_V2"})
 	}
 	s.wake, s.rates = s.postWake, processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
 	d := o.Deps

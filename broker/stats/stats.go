@@ -18,21 +18,22 @@ type Kind uint8
 
 // The kinds available through VIEW_BROKER_STATS_DATA (Stats in Apache RocketMQ).
 const (
-	TopicPutNums  Kind = iota // messages stored, by topic
-	TopicPutSize              // bytes of their records
-	GroupGetNums              // messages delivered, by topic@group
-	GroupGetSize              // bytes of their records
-	SendBackNums              // messages that a group sent back, by topic@group
-	BrokerPutNums             // messages stored, by cluster
-	BrokerGetNums             // messages delivered, by cluster
-	UserPutNums               // BrokerPutNums without system topics
-	UserGetNums               // BrokerGetNums without system topics
+	TopicPutNums   Kind = iota // messages stored, by topic
+	TopicPutSize               // bytes of their records
+	GroupGetNums               // messages delivered, by topic@group
+	GroupGetSize               // bytes of their records
+	SendBackNums               // messages that a group sent back, by topic@group
+	BrokerPutNums              // messages stored, by cluster
+	BrokerGetNums              // messages delivered, by cluster
+	UserPutNums                // BrokerPutNums without system topics
+	UserGetNums                // BrokerGetNums without system topics
+	DeadLetterNums             // messages moved to the dead letter queue, by topic@group
 	kinds
 )
 
 var names = [kinds]string{"TOPIC_PUT_NUMS", "TOPIC_PUT_SIZE", "GROUP_GET_NUMS", "GROUP_GET_SIZE", "SNDBCK_PUT_NUMS",
 	"BROKER_PUT_NUMS", "BROKER_GET_NUMS",
-	"BROKER_PUT_NUMS_WITHOUT_SYSTEM_TOPIC", "BROKER_GET_NUMS_WITHOUT_SYSTEM_TOPIC"}
+	"BROKER_PUT_NUMS_WITHOUT_SYSTEM_TOPIC", "BROKER_GET_NUMS_WITHOUT_SYSTEM_TOPIC", "DLQ_PUT_NUMS"}
 
 // String returns Apache RocketMQ's name for the kind.
 func (k Kind) String() string { return names[k] }
@@ -50,6 +51,7 @@ func KindOf(name string) (Kind, bool) {
 // Item is one counter with its samples. The zero value is ready to use.
 type Item struct {
 	value, times atomic.Int64
+	removed      atomic.Bool // from its table
 
 	mu                sync.Mutex // guards the samples; leaf
 	minute, hour, day window
@@ -146,6 +148,8 @@ func (i *Item) sample(now message.Millis, minute, hour, day bool) {
 
 // Table holds the items of a broker.
 type Table struct {
+	Calls Calls
+
 	mu       sync.RWMutex // guards the fields below, but not the items' contents
 	items    [kinds]map[string]*Item
 	count    int
@@ -202,6 +206,23 @@ func (t *Table) Add(k Kind, key []byte, value int64) {
 	}
 }
 
+// Cached remembers the result of a lookup. The zero value is ready to use.
+type Cached struct{ item atomic.Pointer[Item] }
+
+// AddCached is Add without the lookup. c must always be used with the same kind and key.
+//
+// hot: 0 allocs once the item is there, no locks.
+func (t *Table) AddCached(c *Cached, k Kind, key []byte, value int64) {
+	i := c.item.Load()
+	if i == nil || i.removed.Load() {
+		if i = t.Item(k, key); i == nil {
+			return
+		}
+		c.item.Store(i)
+	}
+	i.Add(value)
+}
+
 // Find returns the item for a key, or nil.
 func (t *Table) Find(k Kind, key string) *Item {
 	t.mu.RLock()
@@ -228,6 +249,11 @@ func (t *Table) scan(visit func(k Kind, key string, i *Item)) {
 	}
 }
 
+// Each calls visit for each item. visit must not block or call the table.
+func (t *Table) Each(visit func(k Kind, key string, value int64)) {
+	t.scan(func(k Kind, key string, i *Item) { visit(k, key, i.Value()) })
+}
+
 // Remove deletes the matching items.
 func (t *Table) Remove(matches func(k Kind, key string) bool) {
 	var found [kinds][]string
@@ -239,7 +265,8 @@ func (t *Table) Remove(matches func(k Kind, key string) bool) {
 	for k, keys := range found {
 		for _, key := range keys {
 			t.mu.Lock()
-			if t.items[k][key] != nil {
+			if i := t.items[k][key]; i != nil {
+				i.removed.Store(true)
 				delete(t.items[k], key)
 				t.count--
 				t.free += sizeOf(key)

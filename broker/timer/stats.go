@@ -2,6 +2,7 @@ package timer
 
 import (
 	"encoding/json"
+	"maps"
 	"sync/atomic"
 
 	"peregrine/broker/delay"
@@ -62,6 +63,13 @@ func (s *Service) Stats() Stats {
 		stats.Pending += n
 	}
 	return stats
+}
+
+// PendingByTopic returns a copy of the numbers of pending timers.
+func (s *Service) PendingByTopic() map[string]int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return maps.Clone(s.pending)
 }
 
 // CheckpointBody returns the response body of GET_TIMER_CHECK_POINT (TimerCheckpoint.encode).

@@ -10,7 +10,7 @@ const (
 	// (RETRY_OR_DLQ_TOPIC_MAX_LENGTH, 5.5.0).
 	RetryNameBytesMax = 255
 	// topicBytes and attributeBytes estimate the memory of a topic and an attribute without text.
-	topicBytes, attributeBytes = 900, 300
+	topicBytes, attributeBytes = 1000, 300
 	// QueueNumsMax bounds the queues of a topic, each of which costs memory once it is used.
 	// Updates above it are rejected. A larger value in topics.json is reduced, but not below the
 	// queues that have messages.

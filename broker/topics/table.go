@@ -203,8 +203,9 @@ func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	defer t.mu.Unlock()
 	topic := t.byName[config.TopicName]
 	if topic == nil {
-		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), forbidden: SendForbidden(config.TopicName),
-			opener: t.queues, extra: extra}
+		topic = &Topic{name: config.TopicName, nameBytes: []byte(config.TopicName), system: t.IsSystem(config.TopicName),
+			forbidden: SendForbidden(config.TopicName),
+			opener:    t.queues, extra: extra}
 		t.byName[config.TopicName] = topic
 	} else {
 		t.bytes -= sizeOf(topic.Config())

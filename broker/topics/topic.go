@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/statefile"
+	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -23,12 +24,15 @@ type Topic struct {
 	name      string
 	nameBytes []byte
 	forbidden bool
+	system    bool
 	opener    QueueOpener
 	extra     statefile.Extra // unknown JSON fields from the state file; immutable
 	state     atomic.Pointer[topicState]
 
 	queues atomic.Pointer[[]atomic.Pointer[store.Queue]] // cache of at most cachedQueuesMax handles
 	mu     sync.Mutex                                    // serialises growth of queues; innermost
+
+	Traffic stats.Topic
 }
 
 // topicState is an immutable configuration with its encoded form. Caching that reduces a save of
@@ -61,6 +65,11 @@ func (t *Topic) Config() *wire.TopicConfig { return &t.state.Load().config }
 //
 // hot: 0 allocs.
 func (t *Topic) SendForbidden() bool { return t.forbidden }
+
+// IsSystem is Table.IsSystem for this topic.
+//
+// hot: 0 allocs.
+func (t *Topic) IsSystem() bool { return t.system }
 
 // Queue returns the store's handle of a queue, or nil for a negative id. The caller checks id
 // against the configuration.

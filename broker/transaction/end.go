@@ -76,21 +76,33 @@ func (s *Service) decide(m *half, commit bool) wire.Reply {
 			return rejection.Reply()
 		}
 	}
+	topic := m.props.Get(message.PropertyRealTopic) // the commit removes the property
 	if commit {
 		if rejection := s.commit(m); rejection != nil {
 			return rejection.Reply()
 		}
 		s.settle(id, m.QueueOffset, newest, true)
-		s.stats.commits.Add(1)
+		s.countEnd(m, topic, true)
 		return wire.Reply{}
 	}
 	s.settle(id, m.QueueOffset, newest, false)
-	s.stats.rollbacks.Add(1)
+	s.countEnd(m, topic, false)
 	// Recover finds a commit by its message, but the op message is the only record of a rollback.
 	if s.flushOps() != nil {
 		s.wakeOpWriter() // retries, and logs the error
 	}
 	return wire.Reply{}
+}
+
+func (s *Service) countEnd(m *half, topic []byte, commit bool) {
+	if commit {
+		s.stats.commits.Add(1)
+	} else {
+		s.stats.rollbacks.Add(1)
+	}
+	if s.ended != nil {
+		s.ended(topic, commit, max(0, s.now()-m.StoreTimestamp))
+	}
 }
 
 // settle records a decision that named the half message at offset. The caller holds ledger.mu.

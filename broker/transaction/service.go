@@ -60,9 +60,12 @@ type Options struct {
 	ReadQueues func(topic []byte) int32
 	// DiscardTopic creates TRANS_CHECK_MAX_TIME_TOPIC if it is missing.
 	DiscardTopic func() *wire.Error
-	Host         message.Host // of this broker
-	Logger       *slog.Logger
-	Now          func() message.Millis
+	// Ended, if set, is told of each decision, with the time since the half message was stored. It
+	// must not block.
+	Ended  func(topic []byte, commit bool, age message.Millis)
+	Host   message.Host // of this broker
+	Logger *slog.Logger
+	Now    func() message.Millis
 }
 
 // Service manages the transactions of a broker.
@@ -75,6 +78,7 @@ type Service struct {
 	caughtUp     func(message.PhyOffset, time.Time) error
 	readQueues   func([]byte) int32
 	discardTopic func() *wire.Error
+	ended        func([]byte, bool, message.Millis)
 	host         message.Host
 	logger       *slog.Logger
 	now          func() message.Millis
@@ -111,7 +115,8 @@ type Stats struct {
 // New returns a Service that does nothing until Start.
 func New(o Options) *Service {
 	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
-		discardTopic: o.DiscardTopic, host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1),
+		discardTopic: o.DiscardTopic, ended: o.Ended,
+		host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1),
 		stop: make(chan struct{}), unread: -1, readQueues: o.ReadQueues}
 	s.Configure(o.Settings)
 	return s

@@ -57,6 +57,8 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	counter("pulls_cold_total", "pulls served by a cold reader because the data may not be in memory or predates this run",
 		func(s *stats) uint64 { return s.ColdPulls })
 	counter("pulls_cold_failed_total", "cold pulls that failed", func(s *stats) uint64 { return s.ColdErrors })
+	counter("pulls_skipped_units_total", "queue units that pulls skipped because they lead to no valid record",
+		func(s *stats) uint64 { return s.SkippedUnits })
 	counter("pulls_set_aside_total", "pulls deferred until earlier responses were prepared and read",
 		func(s *stats) uint64 { return s.PullsDeferred })
 	gauge("pulls_held", "pulls suspended by long polling", func(s *stats) float64 { return float64(s.Held) })
@@ -84,7 +86,8 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	gauge("recovery_seconds", "duration of log recovery at startup", func(s *stats) float64 { return float64(s.RecoveryMillis) / 1000 })
 	gauge("unflushed_bytes", "bytes stored but not yet synced (limit peregrine.unflushedMaxBytes)",
 		func(s *stats) float64 { return float64(s.Wrote - s.Flushed) })
-	gauge("dispatch_behind_bytes", "bytes stored but not yet visible to consumers (limit peregrine.dispatchLagMaxBytes)",
+	gauge("dispatch_behind_bytes",
+		"bytes stored but not yet visible to consumers, also known as reputBehind (limit peregrine.dispatchLagMaxBytes)",
 		func(s *stats) float64 { return float64(s.Dispatch.LagBytes) })
 	gauge("dispatch_behind_seconds", "age of the newest visible message while dispatch lags",
 		func(s *stats) float64 { return float64(s.Dispatch.LagMs) / 1000 })
@@ -99,6 +102,8 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	gauge("index_files", "index files", func(s *stats) float64 { return float64(s.Index.Files) })
 	gauge("index_bytes", "bytes allocated for index files", func(s *stats) float64 { return float64(s.Index.Bytes) })
 	gauge("index_items", "keys in the newest index file (limit maxIndexNum)", func(s *stats) float64 { return float64(s.Index.Items) })
+	counter("index_items_walked_total", "index items read by key queries; many per query mean long hash chains (maxHashSlotNum)",
+		func(s *stats) uint64 { return s.Index.ItemsWalked })
 	counter("indexed_total", "messages processed by the indexer", func(s *stats) uint64 { return uint64(s.Indexer.Records) })
 	gauge("sends_waiting_for_sync", "sends waiting for a sync", func(s *stats) float64 { return float64(s.WaitingForSync) })
 	counter("syncs_total", "syncs of the log", func(s *stats) uint64 { return uint64(s.Flush.Syncs) })
@@ -110,6 +115,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	registerGRPC(counter, gauge)
 	registerTimers(r, snap)
 	registerPops(r, snap)
+	r.Collect(s.writeByTopicAndGroup)
 
 	gauge("topics", "topics", func(s *stats) float64 { return float64(s.Topics) })
 	gauge("groups", "subscription groups", func(s *stats) float64 { return float64(s.Groups) })
@@ -158,7 +164,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 		false, func(add func(string, float64)) {
 			if s.running.Load() {
 				for addr, registered := range s.registrar.Status() {
-					add(fmt.Sprintf("namesrv=%q", addr), map[bool]float64{true: 1}[registered])
+					add(perf.Labels("", "namesrv", addr), map[bool]float64{true: 1}[registered])
 				}
 			}
 		})
@@ -223,6 +229,7 @@ func (s *service) registerStageTimes(r *perf.Registry, snap *snapshot) {
 		{"send_sync_wait", "SYNC_FLUSH: time from the append of a send to its sync", func(s *broker.Stats) *stagetime.Times {
 			return &s.SyncWaits
 		}},
+		{"index_query", "duration of key queries", func(s *broker.Stats) *stagetime.Times { return &s.Index.QueryTimes }},
 		{"control_wait", "time that a request waits for a control worker", func(s *broker.Stats) *stagetime.Times {
 			return &s.ControlWaits
 		}},

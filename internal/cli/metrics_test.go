@@ -18,7 +18,7 @@ func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 		snap.stats.Retention.UsedPercent = percent
 		s.registerRetention(registry, snap)
 		var page bytes.Buffer
-		if _, err := registry.WriteTo(&page); err != nil {
+		if err := registry.Write(&page); err != nil {
 			t.Fatal(err)
 		}
 		if want != "" && !strings.Contains(page.String(), want) ||
@@ -32,20 +32,22 @@ func TestReferenceListsEveryMetric(t *testing.T) {
 	registry := perf.NewRegistry()
 	(&service{log: perf.NewLog(&bytes.Buffer{}, nil)}).registerMetrics(registry)
 	var page bytes.Buffer
-	if _, err := registry.WriteTo(&page); err != nil {
+	if err := registry.Write(&page); err != nil {
 		t.Fatal(err)
 	}
 	table := "| metric | type | meaning |\n| --- | --- | --- |\n"
 	lines := strings.Split(page.String(), "\n")
 	for i, line := range lines {
-		help, found := strings.CutPrefix(line, "# HELP peregrine_")
-		if !found {
+		help, found := strings.CutPrefix(line, "# HELP ")
+		if !found || !strings.HasPrefix(help, "peregrine_") && !strings.HasPrefix(help, "rocketmq_") {
 			continue
 		}
 		name, text, _ := strings.Cut(help, " ")
 		kind := lines[i+1][strings.LastIndexByte(lines[i+1], ' ')+1:]
-		table += "| `peregrine_" + name + "` | " + kind + " | " + text + " |\n"
+		table += "| `" + name + "` | " + kind + " | " + text + " |\n"
 	}
 	testutil.Golden(t, "../../docs/reference/metrics.md",
-		"# Metrics\n\nGenerated from `internal/cli` by `make generate`. They are served at `/metrics` on the HTTP port.\n\n"+table)
+		"# Metrics\n\nGenerated from `internal/cli` by `make generate`. They are served at `/metrics` on the HTTP port.\n"+
+			"Those that start with `rocketmq_` have the names and labels of Apache RocketMQ 5; see the\n"+
+			"[differences](../compatibility.md#metrics).\n\n"+table)
 }

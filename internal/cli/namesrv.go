@@ -96,7 +96,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		return perf.Readiness{Ready: true, Percent: 100}
 	}
 	_, explicitHTTP := report.Origins["peregrine.http"]
-	web, err := startHTTP(cfg, explicitHTTP, perf.Options{Registry: registry, Logger: log.Logger, Live: server.Stuck, Ready: ready})
+	web, err := startHTTP(cfg, explicitHTTP, endpoints{metrics: registry, live: server.Stuck, ready: ready}, log.Logger)
 	if err != nil {
 		return exit.Port, err
 	}

@@ -140,12 +140,17 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	defer s.registrar.Stop()
 	registry := perf.NewRegistry()
 	s.registerMetrics(registry)
-	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"),
-		perf.Options{Registry: registry, Live: s.liveness, Ready: s.readiness, Logger: s.logger})
+	served := endpoints{metrics: registry, live: s.liveness, ready: s.readiness}
+	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"), served, s.logger)
 	if err != nil {
 		return exit.Port, err
 	}
 	defer closeWeb(web)
+	exporter, err := startExporter(s.cfg, served, s.logger)
+	if err != nil {
+		return exit.Port, err
+	}
+	defer closeWeb(exporter)
 
 	// Report a port conflict now, not after a long recovery.
 	if err := s.probePorts(); err != nil {

@@ -25,6 +25,7 @@ func (l *loader) check(c *Config) {
 	l.checkIdentity(c)
 	l.checkAddresses(c)
 	l.checkStore(c)
+	l.checkMetrics(c)
 	if c.OutboundHardBytes < c.OutboundSoftBytes {
 		l.failKey("peregrine.outboundHardBytes", c, "expected at least peregrine.outboundSoftBytes, which is "+
 			strconv.FormatInt(c.OutboundSoftBytes, 10))
@@ -157,6 +158,8 @@ func (l *loader) checkPorts(c *Config) {
 		c.HTTP, ok = Off, false
 	}
 	claim("HTTP", "peregrine.http", http, ok)
+	exporter, ok := c.ExporterAddr()
+	claim("the Prometheus exporter", "metricsPromExporterPort", exporter, ok)
 	if _, set := l.settings["peregrine.grpcListen"]; set { // otherwise it yields to the others when it listens
 		grpc, ok := c.GRPCAddr()
 		claim("gRPC", "peregrine.grpcListen", grpc, ok)

@@ -116,14 +116,13 @@ var knownGroups = [...]struct{ reason, names string }{
 		timerStopEnqueue timerWarmEnable timerWheelSnapshotFlush timerWheelSnapshotIntervalMs timerPrecisionMs timerRollWindowSlot`},
 	{"a deleted file is freed when its last reader finishes", `
 		destroyMapedFileIntervalForcibly redeleteHangedFileInterval`},
-	{"metrics are served by peregrine.http", `
+	{"every metric is always served, in the Prometheus format", `
 		accountStatsEnable accountStatsPrintZeroValues autoDeleteUnusedStats commercialBaseCount commercialBigCount
 		commercialEnable commercialSizePerMsg commercialTransCount enableConnectionMetrics enableLagAndDlqMetrics
 		enableMessageStoreMetrics enableRemotingMetrics enableRequestMetrics enableStatsMetrics enableTransactionMetrics
 		estimateAccumulation maxConsumeQueueScan maxStatsIdleTimeInMinutes metricGrpcExporterIntervalInMills
-		metricGrpcExporterTimeOutInMills metricLoggingExporterIntervalInMills metricsExportBatchMaxDataPoints metricsExporterType
-		metricsGrpcExporterHeader metricsGrpcExporterTarget metricsInDelta metricsLabel metricsOtelCardinalityLimit
-		metricsPromExporterHost metricsPromExporterPort sampleCountThreshold transactionMetricFlushInterval`},
+		metricGrpcExporterTimeOutInMills metricLoggingExporterIntervalInMills metricsExportBatchMaxDataPoints
+		metricsGrpcExporterHeader metricsGrpcExporterTarget metricsInDelta sampleCountThreshold transactionMetricFlushInterval`},
 	{"not applicable to peregrine", `
 		broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath enableBroadcastOffsetStore
 		filterDataCleanTimeSpan filterServerNums flushConsumerOffsetHistoryInterval flushLeastPagesWhenWarmMappedFile

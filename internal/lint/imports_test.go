@@ -38,7 +38,7 @@ var trees = map[string]tree{
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store"},
 	"namesrv":             {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
-	"perf":                {imports: "internal/budget internal/sysio"},
+	"perf":                {imports: "internal/sysio"},
 	"bench":               {imports: "internal/message internal/sysio wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format",
@@ -57,7 +57,7 @@ var trees = map[string]tree{
 		"delay locks transaction",
 		"timer",
 		"fetch pop produce internal/brokertest",
-		"grpc remoting/relay",
+		"grpc monitor remoting/relay",
 		"remoting/processor",
 		"remoting",
 		".",

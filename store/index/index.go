@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
 	"peregrine/store/datadir"
@@ -52,6 +53,8 @@ type Index struct {
 	mu    sync.RWMutex // guards files and their headers; leaf, held by queries to read a slot
 	files []*indexFile // oldest first
 	ready bool         // Recover has finished
+
+	queries queryCounters
 
 	// Owned by the indexer goroutine.
 	w           *indexWriter // of the newest file; nil until it is needed
@@ -100,6 +103,9 @@ type Stats struct {
 	Bytes int64             // of all files
 	Items int64             // in the newest
 	End   message.PhyOffset // position of the newest record in the index, -1 if there is none
+
+	QueryTimes  stagetime.Times
+	ItemsWalked uint64 // by all queries
 }
 
 // Stats returns the current size of the index.
@@ -107,6 +113,8 @@ func (x *Index) Stats() Stats {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
 	st := Stats{Files: len(x.files), Bytes: int64(len(x.files)) * x.geo.FileBytes(), End: -1}
+	x.queries.times.AddTo(&st.QueryTimes)
+	st.ItemsWalked = x.queries.items.Load()
 	if n := len(x.files); n > 0 && x.ready {
 		h := &x.files[n-1].header
 		st.Items, st.End = int64(h.Count)-1, h.EndPhy

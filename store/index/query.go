@@ -5,8 +5,12 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"sync"
+	"sync/atomic"
+	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -42,6 +46,20 @@ type Result struct {
 	Truncated, Recovering, Corrupt bool
 }
 
+// queryCounters describe the queries since the start.
+type queryCounters struct {
+	mu    sync.Mutex // makes queries a single writer of times; leaf
+	times stagetime.Stage
+	items atomic.Uint64
+}
+
+func (c *queryCounters) add(r *queryRun, began time.Time) {
+	c.items.Add(r.walked)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.times.Took(time.Since(began), 1)
+}
+
 // Query looks up a key. The files hold only hashes, so each candidate record is read and compared.
 // It may wait for the disk. The result is nil if reading is disabled.
 func (x *Index) Query(q Query) (*Result, error) {
@@ -61,6 +79,7 @@ func (x *Index) Query(q Query) (*Result, error) {
 	x.mu.RUnlock()
 
 	run := &queryRun{x: x, q: q, hash: q.hash(), last: x.log.Confirmed(), result: &Result{Recovering: !ready}}
+	defer x.queries.add(run, time.Now())
 	if n := len(files); n > 0 && (files[n-1].header.Count > 1 || n > 1) {
 		run.result.LastTime, run.result.LastPhy = files[n-1].header.EndTime, files[n-1].header.EndPhy
 	}
@@ -126,7 +145,8 @@ type queryRun struct {
 	done   bool // no older file can add anything
 	sorted bool // the clock was not set back within the current file
 
-	items, reads int
+	items, reads int    // charged against the limits
+	walked       uint64 // items read
 	found        []byte // records, newest first
 	ends         []int  // of each in found
 	window       itemWindow
@@ -169,6 +189,7 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 			r.result.Truncated, r.done = true, true
 			break
 		}
+		r.walked++
 		it, err := r.window.item(n)
 		if err != nil {
 			return false, err

@@ -102,8 +102,10 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if !retried || s.Topics.Lookup(origin) == nil { // a producer can set the property
 		origin = v.Topic
 	}
-	s.Stats.Add(stats.SendBackNums, []byte(string(origin)+"@"+h.Group), 1)
+	key := []byte(string(origin) + "@" + h.Group)
+	s.Stats.Add(stats.SendBackNums, key, 1)
 	if dead {
+		s.Stats.Add(stats.DeadLetterNums, key, 1)
 		s.Retries.DeadLetters.Add(1)
 	}
 	return success(nil, nil)

@@ -1,0 +1,224 @@
+// Package monitor provides read-only views of a broker for the metrics and the web console: topics
+// with their traffic, the progress of consumer groups, clients and messages.
+//
+// A view is computed from the broker's tables when it is requested, so deleted topics and groups
+// are gone from the next one, and nothing is spent while no view is requested. Views are not atomic
+// snapshots. The methods are safe for concurrent use and may block on the disk.
+package monitor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"peregrine/broker/clients"
+	"peregrine/broker/engine"
+	"peregrine/broker/groups"
+	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
+	"peregrine/broker/stats"
+	"peregrine/broker/timer"
+	"peregrine/broker/topics"
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// Options are the parts of the broker. All are required.
+type Options struct {
+	Config  *config.Live
+	FS      sysio.FS
+	Store   *store.Store
+	Engine  *engine.Engine
+	Topics  *topics.Table
+	Groups  *groups.Table
+	Clients *clients.Registry
+	Offsets *offsets.Table
+	Pulled  *offsets.Positions
+	Pops    *pop.Service
+	Timers  *timer.Service
+	Stats   *stats.Table
+}
+
+// Monitor computes the views.
+type Monitor struct {
+	o     Options
+	times storeTimes
+}
+
+// New returns a Monitor.
+func New(o Options) *Monitor { return &Monitor{o: o} }
+
+// Config returns the current configuration.
+func (m *Monitor) Config() *config.Config { return m.o.Config.Get() }
+
+// Topics returns the topics, sorted by name.
+func (m *Monitor) Topics() []*topics.Topic {
+	all, _ := m.o.Topics.Snapshot()
+	return all
+}
+
+// IsSystem reports whether the topic or the group belongs to the broker
+// (BrokerMetricsManager.isSystem). Either may be empty.
+func (m *Monitor) IsSystem(topic, group string) bool {
+	const prefix = "CID_RMQ_SYS_"
+	return m.o.Topics.IsSystem(topic) || len(group) >= len(prefix) && strings.EqualFold(group[:len(prefix)], prefix)
+}
+
+// Subscription names what a group consumes. The retry topics of POP appear under the name of their
+// base topic.
+type Subscription struct {
+	Group, Topic string
+	Retry        bool
+}
+
+// subscription returns false if the group or the topic does not exist.
+func (m *Monitor) subscription(group, storedTopic string) (Subscription, bool) {
+	topic, retry := pop.BaseTopic(group, storedTopic)
+	return Subscription{group, topic, retry > 0 || strings.HasPrefix(topic, topics.RetryPrefix)},
+		m.o.Groups.Find(group) != nil && m.o.Topics.Find(topic) != nil
+}
+
+func (a Subscription) compare(b Subscription) int {
+	switch order := cmp.Or(strings.Compare(a.Group, b.Group), strings.Compare(a.Topic, b.Topic)); {
+	case order != 0 || a.Retry == b.Retry:
+		return order
+	case b.Retry:
+		return -1
+	}
+	return 1
+}
+
+// Traffic holds totals since the start, over all protocols.
+type Traffic struct {
+	Subscription
+	Messages, Bytes int64 // delivered
+	DeadLetters     int64
+}
+
+// Traffic returns the traffic of the subscriptions that had any, sorted by group and topic.
+func (m *Monitor) Traffic() []Traffic {
+	type item struct {
+		kind  stats.Kind
+		key   string
+		value int64
+	}
+	var items []item
+	m.o.Stats.Each(func(kind stats.Kind, key string, value int64) {
+		if kind == stats.GroupGetNums || kind == stats.GroupGetSize || kind == stats.DeadLetterNums {
+			items = append(items, item{kind, key, value})
+		}
+	})
+	sums := make(map[Subscription]Traffic, len(items)/2)
+	for _, item := range items {
+		topic, group, _ := strings.Cut(item.key, "@")
+		sub, exists := m.subscription(group, topic)
+		if !exists {
+			continue
+		}
+		t := sums[sub]
+		switch t.Subscription = sub; item.kind {
+		case stats.GroupGetNums:
+			t.Messages += item.value
+		case stats.GroupGetSize:
+			t.Bytes += item.value
+		default:
+			t.DeadLetters += item.value
+		}
+		sums[sub] = t
+	}
+	return slices.SortedFunc(maps.Values(sums), func(a, b Traffic) int { return a.compare(b.Subscription) })
+}
+
+// Calls returns the durations of requests.
+func (m *Monitor) Calls() map[stats.Call]stats.Counts { return m.o.Stats.Calls.Snapshot() }
+
+// Uncounted returns how often traffic was not counted because the statistics table was full.
+func (m *Monitor) Uncounted() uint64 {
+	_, rejected := m.o.Stats.Counts()
+	return rejected
+}
+
+// PendingTimers returns the number of timer messages that are not yet due, by topic.
+func (m *Monitor) PendingTimers() map[string]int64 { return m.o.Timers.PendingByTopic() }
+
+// Group is a subscription group.
+type Group struct {
+	Name   string
+	Online *clients.ConsumerGroup // nil without members
+}
+
+// Groups returns the groups, sorted by name.
+func (m *Monitor) Groups() []Group {
+	all, _, _ := m.o.Groups.Snapshot()
+	list := make([]Group, len(all))
+	for i, g := range all {
+		list[i] = Group{g.Name(), m.o.Clients.LookupGroup(g.NameBytes())}
+	}
+	return list
+}
+
+// Mode returns how the members consume: push, pull or pop, or "" if there are none or they did not
+// say (ConsumeType.getTypeCN).
+func (g Group) Mode() string {
+	if g.Online != nil {
+		switch g.Online.Settings().ConsumeType {
+		case wire.ConsumePassively:
+			return "push"
+		case wire.ConsumeActively:
+			return "pull"
+		case wire.ConsumePop:
+			return "pop"
+		}
+	}
+	return ""
+}
+
+// Client is a Remoting connection that has sent a heartbeat, or a gRPC client that has joined a
+// group or a topic.
+type Client struct{ clients.Connection }
+
+// Clients returns the clients, oldest first.
+func (m *Monitor) Clients() []Client {
+	var list []Client
+	for _, c := range m.o.Clients.Connections() {
+		list = append(list, Client{c})
+	}
+	slices.SortFunc(list, func(a, b Client) int { return cmp.Compare(a.Conn, b.Conn) })
+	return list
+}
+
+// Protocol returns remoting or grpc.
+func (c *Client) Protocol() string {
+	if c.SDK != "" {
+		return "grpc"
+	}
+	return "remoting"
+}
+
+// Release returns the version of the client's library, such as 5.5.0.
+func (c *Client) Release() string {
+	if c.SDK != "" {
+		return c.SDK
+	}
+	return wire.VersionName(c.Version)
+}
+
+// DiskUsage returns the usage of the log's partition.
+func (m *Monitor) DiskUsage() (sysio.Usage, error) {
+	return m.o.FS.DiskUsage(m.Config().CommitLogDir())
+}
+
+// QueueFiles returns the number of queue files that hold units of retained messages.
+func (m *Monitor) QueueFiles() (files int64) {
+	const unitBytes = 20
+	perFile := int64(m.Config().MappedFileSizeConsumeQueue) / unitBytes
+	for q := range m.o.Store.Queues {
+		if first, end := int64(q.Min()), int64(q.Max()); end > 0 {
+			files += (end-1)/perFile - min(first, end-1)/perFile + 1
+		}
+	}
+	return files
+}

@@ -1,0 +1,85 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"syscall"
+
+	"peregrine/internal/budget"
+	"peregrine/internal/config"
+	"peregrine/perf"
+)
+
+// endpoints are what a process serves over HTTP.
+type endpoints struct {
+	metrics *perf.Registry
+	live    func() error
+	ready   func() perf.Readiness
+}
+
+// routes is the table of all HTTP routes. The first is also served by the Prometheus exporter.
+func (e endpoints) routes() []perf.Route {
+	return []perf.Route{
+		{Path: "/metrics", Access: perf.Anyone, Handler: e.metrics.ServeHTTP},
+		{Path: "/livez", Access: perf.Anyone, Handler: perf.Livez(e.live)},
+		{Path: "/readyz", Access: perf.Anyone, Handler: perf.Readyz(e.ready)},
+		{Path: "/debug/pprof/", Access: perf.ThisMachine, Handler: perf.Profiles()},
+		{Path: "/{$}", Access: perf.Anyone, Handler: listPaths},
+	}
+}
+
+func listPaths(w http.ResponseWriter, _ *http.Request) {
+	_, _ = io.WriteString(w, "peregrine\n/metrics  /livez  /readyz  /debug/pprof/ (from this machine only)\n")
+}
+
+// exporterConnections is the exporter's part of the descriptors for HTTP.
+func exporterConnections(cfg *config.Config) int {
+	if _, on := cfg.ExporterAddr(); !on {
+		return 0
+	}
+	return budget.Files().HTTP / 2
+}
+
+// startHTTP starts the HTTP server. An Apache configuration does not mention its port, so a
+// conflict on the default port, as with two brokers on one host, is only a warning.
+func startHTTP(cfg *config.Config, explicit bool, e endpoints, logger *slog.Logger) (*perf.Server, error) {
+	addr, on := cfg.HTTPAddr()
+	if !on {
+		addr = perf.Off
+	}
+	web, err := perf.Start(perf.Options{Addr: addr, Routes: e.routes(), Connections: budget.Files().HTTP - exporterConnections(cfg),
+		Logger: logger})
+	switch {
+	case err == nil:
+		return web, nil
+	case !errors.Is(err, syscall.EADDRINUSE):
+		return nil, fmt.Errorf("cannot listen on metrics address %q; --http and peregrine.http expect host:port or off: %w", addr, err)
+	case explicit:
+		return nil, fmt.Errorf("metrics address %s is already in use; stop the process using it or choose another with --http or "+
+			"peregrine.http (port 0 picks a free port, off disables it): %w", addr, syscall.EADDRINUSE)
+	}
+	logger.Warn("default HTTP port is in use; metrics and health checks are off", "addr", addr, "hint", "set --http PORT")
+	return perf.Start(perf.Options{Addr: perf.Off})
+}
+
+// startExporter opens the port for metricsExporterType=PROM. It is usually public, so it serves
+// only the metrics: at /metrics and, like Apache RocketMQ, at /.
+func startExporter(cfg *config.Config, e endpoints, logger *slog.Logger) (*perf.Server, error) {
+	addr, on := cfg.ExporterAddr()
+	if !on {
+		return perf.Start(perf.Options{Addr: perf.Off})
+	}
+	metrics := e.routes()[0]
+	root := metrics
+	root.Path = "/{$}"
+	exporter, err := perf.Start(perf.Options{Addr: addr, Routes: []perf.Route{metrics, root}, Connections: exporterConnections(cfg),
+		Logger: logger})
+	if err != nil {
+		return nil, fmt.Errorf("cannot open the Prometheus exporter: %w; change metricsPromExporterHost or metricsPromExporterPort", err)
+	}
+	logger.Info("serving metrics", "addr", exporter.Addr())
+	return exporter, nil
+}
