@@ -22,17 +22,13 @@ RACE = ./broker/... ./dispatch ./flush ./namesrv/... ./netio ./perf ./store ./st
 # These spend their time in single-threaded recovery or counting allocations. test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat
 
-.PHONY: build run first-message test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
+.PHONY: build run test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
 
 build:
 	CGO_ENABLED=0 $(GO) build -pgo=auto -o bin/peregrine .
 
 run: build
 	./bin/peregrine serve
-
-first-message:
-	cd interop/java && mvn -q -B dependency:build-classpath -Dclasspath.file=$(CURDIR)/interop/java/target/first.classpath
-	cd interop/java && java -cp "$$(cat target/first.classpath)" First.java
 
 test:
 	$(GOTEST) ./...

@@ -5,16 +5,11 @@ import (
 	"cmp"
 	"crypto/md5"
 	"encoding/hex"
-	"errors"
-	"io"
 	"strconv"
 	"strings"
 	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-	"github.com/klauspost/compress/zlib"
-	"github.com/klauspost/compress/zstd"
-	"github.com/pierrec/lz4/v4"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"peregrine/internal/message"
@@ -149,39 +144,10 @@ func (s *Server) bodyOf(v *message.View) ([]byte, pb.Encoding) {
 	case !needsInflating(v):
 		return v.Body, pb.Encoding_GZIP
 	}
-	body, err := decompress(v.Body, v.SysFlag)
+	body, err := message.Decompress(v.Body, v.SysFlag, inflatedBytesMax)
 	if err != nil {
 		s.Logger.Warn("cannot decompress a message; delivering it as stored", "topic", string(v.Topic), "position", v.PhyOffset, "err", err)
 		return v.Body, pb.Encoding_IDENTITY
 	}
 	return body, pb.Encoding_IDENTITY
-}
-
-var errInflatedSize = errors.New("the body decompresses to more than " + strconv.Itoa(inflatedBytesMax) + " bytes")
-
-// decompress inflates a body with the codec that sysFlag names (CompressionType).
-func decompress(body []byte, sysFlag int32) ([]byte, error) {
-	const codecLZ4, codecZstd = 0x100, 0x200
-	var r io.Reader
-	switch source := bytes.NewReader(body); sysFlag & message.SysFlagCompressionMask {
-	case codecLZ4:
-		r = lz4.NewReader(source)
-	case codecZstd:
-		decoder, err := zstd.NewReader(source, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(inflatedBytesMax))
-		if err != nil {
-			return nil, err
-		}
-		defer decoder.Close()
-		r = decoder
-	default:
-		var err error
-		if r, err = zlib.NewReader(source); err != nil {
-			return nil, err
-		}
-	}
-	inflated, err := io.ReadAll(io.LimitReader(r, inflatedBytesMax+1))
-	if len(inflated) > inflatedBytesMax {
-		return nil, errInflatedSize
-	}
-	return inflated, err
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/bench"
+	"peregrine/internal/cli/admin"
 	"peregrine/internal/cli/dump"
 	"peregrine/internal/cli/exit"
 	"peregrine/perf"
@@ -30,7 +31,9 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 	}
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), versionCommand(version))
-	if impliesServe(args) {
+	clients := admin.Commands()
+	root.AddCommand(clients...)
+	if args = admin.CommandFirst(args, clients); impliesServe(args) {
 		args = append([]string{"serve"}, args...)
 	}
 	return exit.Run(root, args, stdout, stderr)

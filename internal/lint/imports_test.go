@@ -64,8 +64,8 @@ var trees = map[string]tree{
 	}},
 	"internal/cli": {
 		imports: foundation +
-			"bench broker broker/* dispatch flush namesrv namesrv/registrar netio perf store store/inspect store/repair wire",
-		layers: []string{"exit", "dump", "."},
+			"bench broker broker/* dispatch flush namesrv namesrv/registrar netio perf store store/inspect store/repair wire wire/client",
+		layers: []string{"exit output", "admin doctor dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
 }
@@ -76,7 +76,7 @@ const testOnly = "internal/testutil internal/sysio/faultfs wire/wiretest store/s
 // importers further restricts who may import a package.
 var importers = map[string]string{
 	"netio":         "broker/remoting broker/remoting/* internal/cli", // the core serves any protocol
-	"store/inspect": "store/repair internal/cli/dump",
+	"store/inspect": "store/repair internal/cli/dump internal/cli/output",
 }
 
 func listed(patterns, pkg string) bool {

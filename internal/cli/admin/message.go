@@ -1,0 +1,148 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// queryMax is the default of maxMsgsNumBatch, the most that a broker returns for a key.
+const queryMax = 64
+
+func (a *app) messageCommand() *cobra.Command {
+	return parent("message", "Look up messages by key, id or offset",
+		a.command("key TOPIC KEY", "Show the newest messages with a key", a.messagesByKey),
+		a.command("id TOPIC ID", "Show the message with an id or offset id", a.messagesByID),
+		a.command("offset TOPIC QUEUE OFFSET", "Show the message at an offset of a queue", a.messageByOffset))
+}
+
+// query returns the newest messages of a topic on one broker that have the key or, if unique is
+// set, the id.
+func (c *cluster) query(ctx context.Context, b broker, topic, key string, unique bool) ([]*record, error) {
+	h := wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: queryMax, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique,
+		IndexType: new("K")}
+	if unique {
+		h.IndexType = new("U")
+	}
+	response, err := c.call(ctx, b, wire.RequestQueryMessage, h, nil)
+	if rejectedWith(err, wire.ResponseQueryNotFound) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	records, err := parseRecords(b, response.Body)
+	return slices.DeleteFunc(records, func(r *record) bool { // Apache also returns hash collisions
+		if unique {
+			return string(r.Topic) != topic || r.id() != key
+		}
+		return string(r.Topic) != topic || !slices.Contains(strings.Split(r.property(message.PropertyKeys), " "), key)
+	}), err
+}
+
+// queryAll is query for several brokers. It sorts the result by store time.
+func (a *app) queryAll(ctx context.Context, route []placement, topic, key string, unique bool) ([]*record, error) {
+	lists, err := each(route, func(p placement) ([]*record, error) { return a.query(ctx, p.broker, topic, key, unique) })
+	if slices.ContainsFunc(lists, func(list []*record) bool { return len(list) >= queryMax }) {
+		a.note("a broker returns only its newest %d messages with a key; there may be older ones", queryMax)
+	}
+	records := slices.Concat(lists...)
+	slices.SortFunc(records, func(a, b *record) int {
+		return cmp.Or(cmp.Compare(a.StoreTimestamp, b.StoreTimestamp), cmp.Compare(a.PhyOffset, b.PhyOffset))
+	})
+	return records, err
+}
+
+// view returns the record that has an offset id on b, or nil if there is none.
+func (c *cluster) view(ctx context.Context, b broker, topic, offsetID string) (*record, error) {
+	host, phy, err := message.ParseOffsetMsgID([]byte(offsetID))
+	// The host may be known by a name or a translated address, so only the port is compared. The
+	// address in the id is never dialed: it comes from outside.
+	if err != nil || !strings.HasSuffix(b.addr, fmt.Sprint(":", host.AddrPort().Port())) {
+		return nil, nil
+	}
+	response, err := c.call(ctx, b, wire.RequestViewMessageByID, wire.ViewMessageRequestHeader{Topic: &topic, Offset: int64(phy)}, nil)
+	if rejectedWith(err, wire.ResponseSystemError) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	r := &record{broker: b}
+	if message.ParseView(response.Body, &r.View) != nil || !strings.EqualFold(r.offsetID(), offsetID) {
+		return nil, nil // Apache returns whatever is at the offset
+	}
+	return r, nil
+}
+
+func (a *app) messagesByKey(ctx context.Context, args []string) error {
+	route, err := a.route(ctx, args[0])
+	if err != nil {
+		return err
+	}
+	records, err := a.queryAll(ctx, route, args[0], args[1], false)
+	if err != nil {
+		return err
+	}
+	return a.printFound(records, fmt.Sprintf("topic %s has no message with the key %q", args[0], args[1]))
+}
+
+func (a *app) messagesByID(ctx context.Context, args []string) error {
+	topic, id := args[0], args[1]
+	route, err := a.route(ctx, topic)
+	if err != nil {
+		return err
+	}
+	// The two kinds of id look alike.
+	records, err := each(route, func(p placement) (*record, error) { return a.view(ctx, p.broker, topic, id) })
+	if records = slices.DeleteFunc(records, func(r *record) bool { return r == nil }); err == nil && len(records) == 0 {
+		records, err = a.queryAll(ctx, route, topic, id, true)
+	}
+	if err != nil {
+		return err
+	}
+	return a.printFound(records, fmt.Sprintf("topic %s has no message with the id %q", topic, id))
+}
+
+func (a *app) printFound(records []*record, missing string) error {
+	if len(records) == 0 {
+		return fmt.Errorf("%s; it may have expired, or not be due or indexed yet", missing)
+	}
+	a.printDetails(records)
+	return nil
+}
+
+func (a *app) messageByOffset(ctx context.Context, args []string) error {
+	id, idErr := strconv.ParseUint(args[1], 10, 31)
+	number, offsetErr := strconv.ParseUint(args[2], 10, 63)
+	if idErr != nil || offsetErr != nil {
+		return usagef("QUEUE and OFFSET must be numbers, not %q and %q", args[1], args[2])
+	}
+	queues, err := a.readQueues(ctx, args[0], int32(id))
+	if err != nil {
+		return err
+	}
+	if len(queues) > 1 {
+		return fmt.Errorf("%s and %s both have a queue %d; choose one with --broker", queues[0].broker.name, queues[1].broker.name, id)
+	}
+	q, offset := queues[0], int64(number)
+	r := &reader{app: a, group: toolsGroup, handle: func(_ *cursor, m *record) error {
+		a.printDetails([]*record{m})
+		return nil
+	}}
+	if offset >= q.MinOffset && offset < q.MaxOffset {
+		r.cursors = []*cursor{{queue: q, next: offset}}
+		r.cursors[0].MaxOffset = offset + 1
+	}
+	if err := r.read(ctx); err != nil || r.handled > 0 {
+		return err
+	}
+	return fmt.Errorf("%s has no message at offset %d; it starts at %d and ends before %d", q, offset, q.MinOffset, q.MaxOffset)
+}

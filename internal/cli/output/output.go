@@ -1,0 +1,162 @@
+// Package output prints the results of commands as tables or as JSON, one object per line. Both
+// forms are safe for a terminal, whatever a server or a producer has put into the text.
+package output
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"peregrine/store/inspect"
+)
+
+const (
+	// pageBytes is how much of a table is buffered to compute column widths.
+	pageBytes = 256 << 10
+	// columnWidthMax keeps one long cell from widening all rows.
+	columnWidthMax = 64
+)
+
+// Printable escapes control characters, invalid UTF-8 and bidirectional overrides.
+func Printable(s string) string { return inspect.Printable(s) }
+
+// Printer buffers output until Flush, which reports the first write error. It is not safe for
+// concurrent use.
+type Printer struct {
+	w    *bufio.Writer
+	json bool
+
+	header    []string // of the current table, until its first row
+	rows      [][]string
+	rowsBytes int
+	widths    []int
+	wrote     bool
+}
+
+// New returns a Printer of tables or, if asJSON is set, of JSON.
+func New(w io.Writer, asJSON bool) *Printer { return &Printer{w: bufio.NewWriter(w), json: asJSON} }
+
+// Table starts a table, after a blank line if there is earlier output. A table without rows prints
+// nothing.
+func (p *Printer) Table(columns ...string) {
+	p.writeRows()
+	p.header, p.widths = append([]string{}, columns...), nil
+}
+
+// Row prints cells as a row of the table, or object as JSON unless it is nil. An empty cell is
+// shown as a dash.
+func (p *Printer) Row(object any, cells ...any) {
+	if p.json {
+		p.Object(object)
+		return
+	}
+	if p.header != nil {
+		if p.wrote {
+			p.w.WriteByte('\n')
+		}
+		if len(p.header) > 0 {
+			p.rows = append(p.rows, p.header)
+		}
+		p.header = nil
+	}
+	row := make([]string, len(cells))
+	for i, cell := range cells {
+		if row[i] = Printable(fmt.Sprint(cell)); row[i] == "" {
+			row[i] = "-"
+		}
+		p.rowsBytes += len(row[i])
+	}
+	if p.rows = append(p.rows, row); p.rowsBytes > pageBytes {
+		p.writeRows()
+	}
+}
+
+// Line prints a line of text. It has no counterpart in JSON.
+func (p *Printer) Line(format string, args ...any) {
+	if !p.json {
+		p.Raw([]byte(Printable(fmt.Sprintf(format, args...))))
+	}
+}
+
+// Raw prints b and a newline without escaping.
+func (p *Printer) Raw(b []byte) {
+	p.writeRows()
+	p.w.Write(b)
+	p.w.WriteByte('\n')
+	p.wrote = true
+}
+
+// Object prints v as one line of JSON. It has no counterpart in tables.
+func (p *Printer) Object(v any) {
+	if !p.json || v == nil {
+		return
+	}
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(v); err != nil {
+		panic("BUG: " + err.Error())
+	}
+	for _, r := range text.String() {
+		if r < unicode.MaxASCII || unicode.IsPrint(r) {
+			p.w.WriteRune(r)
+			continue
+		}
+		for _, unit := range utf16.AppendRune(nil, r) { // JSON allows C1 controls; terminals obey them
+			fmt.Fprintf(p.w, `\u%04x`, unit)
+		}
+	}
+}
+
+// Flush writes everything printed so far. The current table may continue; its columns only widen.
+func (p *Printer) Flush() error {
+	p.writeRows()
+	return p.w.Flush()
+}
+
+func (p *Printer) writeRows() {
+	for _, row := range p.rows {
+		for i, cell := range row {
+			if i == len(p.widths) {
+				p.widths = append(p.widths, 0)
+			}
+			p.widths[i] = max(p.widths[i], min(utf8.RuneCountInString(cell), columnWidthMax))
+		}
+	}
+	for _, row := range p.rows {
+		for i, cell := range row {
+			if p.w.WriteString(cell); i < len(row)-1 {
+				p.w.WriteString(strings.Repeat(" ", 2+max(p.widths[i]-utf8.RuneCountInString(cell), 0)))
+			}
+		}
+		p.w.WriteByte('\n')
+		p.wrote = true
+	}
+	p.rows, p.rowsBytes = nil, 0
+}
+
+// TimeLayout is the format of Time.
+const TimeLayout = "2006-01-02T15:04:05.000"
+
+// Time formats Unix milliseconds in local time. It returns "" for an unknown time, 0 or less.
+func Time(ms int64) string {
+	if ms <= 0 {
+		return ""
+	}
+	return time.UnixMilli(ms).Format(TimeLayout)
+}
+
+// Count returns n and the noun, which gets an s unless n is 1.
+func Count[N int | int32 | int64](n N, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}
