@@ -84,7 +84,9 @@ func unterminated(text []byte) bool {
 //
 // hot: 0 allocs.
 func (p *sendProperties) scanOthers(text []byte) {
-	var names uint64 // Bloom filter with one bit per name; a false positive only costs a rewrite
+	// A Bloom filter with one bit per name. A false positive only costs a rewrite, but does so for
+	// every message of an application, so it must be rare: 1 % with five names.
+	var names [16]uint64
 	kept := 0
 	it := message.Properties(text)
 	for {
@@ -93,11 +95,13 @@ func (p *sendProperties) scanOthers(text []byte) {
 			break
 		}
 		kept += len(name) + len(value) + 2
-		bit := uint64(1) << ((uint(name[0])*5 + uint(name[len(name)-1])*3 + uint(len(name))*7) & 63)
-		if names&bit != 0 {
+		const golden, hashBits = 0x9E3779B1, 10
+		hash := uint32(message.JavaHash(name)) * golden >> (32 - hashBits)
+		word, bit := &names[hash/64], uint64(1)<<(hash%64)
+		if *word&bit != 0 {
 			p.rewrite = true
 		}
-		names |= bit
+		*word |= bit
 		switch string(name) {
 		case message.PropertyInnerNum:
 			p.inner = true

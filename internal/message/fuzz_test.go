@@ -187,6 +187,7 @@ func FuzzJavaHash(f *testing.F) {
 
 func FuzzUsualProperties(f *testing.F) {
 	for _, text := range []string{"", "\x02", "TAGS\x01a", "TAGS\x01a\x02TAGS\x01\x02",
+		"TAGS\x01\x02TAGS\x01G\x02GGTAGS\x01b\x02TAGS", "G\x02TAGS\x01TAGS\x01a\x02TAGS\x01c",
 		"KEYS\x01a b\x02x\x01y\x02WAIT\x01no\x02z\x03\x02KEYS\x01c",
 		"UNIQ_KEY\x01C00002020B055FFD2B27949C597C0000\x02WAIT\x01true\x02TAGS\x01TagA\x02", "XTAGS\x01a\x02x\x01TAGS\x01\x82\x02\x02"} {
 		f.Add([]byte(text))
@@ -194,6 +195,9 @@ func FuzzUsualProperties(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text []byte) {
 		var u UsualProperties
 		u.Find(text)
+		if got := findTags(text); !bytes.Equal(got, u.Tags) {
+			t.Fatalf("findTags(%q) = %q, want %q", text, got, u.Tags)
+		}
 		want, others := javaProperties(string(text)), javaProperties(string(u.Others))
 		for name, got := range map[string][]byte{PropertyUniqKey: u.UniqKey, PropertyKeys: u.Keys, PropertyTags: u.Tags,
 			PropertyWait: u.Wait} {

@@ -1,12 +1,13 @@
 package message
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/bits"
 )
 
-// UsualProperties holds the properties found on nearly every message, which send, dispatch and
-// indexing all need. The slices alias the input and are nil if the property is absent.
+// UsualProperties holds the properties found on nearly every message, which sending and
+// indexing need. The slices alias the input and are nil if the property is absent.
 type UsualProperties struct {
 	UniqKey, Keys, Tags, Wait []byte
 	// Others spans from the first to the last entry, malformed or not, that is none of the above.
@@ -26,15 +27,16 @@ func (u *UsualProperties) Find(text []byte) {
 	othersFrom, othersTo := len(text), 0
 	for at := 0; at < len(text); {
 		end := entryEnd(text, at)
-		switch entry := text[at:end:end]; {
-		case hasValue(entry, uniqKey):
-			u.take(&u.UniqKey, entry[len(uniqKey):])
-		case hasValue(entry, wait):
-			u.take(&u.Wait, entry[len(wait):])
-		case hasValue(entry, tags):
-			u.take(&u.Tags, entry[len(tags):])
-		case hasValue(entry, keys):
-			u.take(&u.Keys, entry[len(keys):])
+		// Only a comparison with a constant is compiled inline; a helper would call memequal.
+		switch e := text[at:end:end]; {
+		case len(e) > len(uniqKey) && string(e[:len(uniqKey)]) == uniqKey:
+			u.take(&u.UniqKey, e[len(uniqKey):])
+		case len(e) > len(wait) && string(e[:len(wait)]) == wait:
+			u.take(&u.Wait, e[len(wait):])
+		case len(e) > len(tags) && string(e[:len(tags)]) == tags:
+			u.take(&u.Tags, e[len(tags):])
+		case len(e) > len(keys) && string(e[:len(keys)]) == keys:
+			u.take(&u.Keys, e[len(keys):])
 		default:
 			othersFrom, othersTo = min(othersFrom, at), end+1
 		}
@@ -52,9 +54,26 @@ func (u *UsualProperties) take(field *[]byte, value []byte) {
 	*field = value
 }
 
-// hasValue reports whether entry consists of prefix (a name and separator) and a non-empty value.
-func hasValue(entry []byte, prefix string) bool {
-	return len(entry) > len(prefix) && string(entry[:len(prefix)]) == prefix
+// findTags returns what Find sets Tags to. It skips to the name's rarest letter instead of visiting
+// every entry, so user properties cost almost nothing.
+//
+// hot: 0 allocs.
+func findTags(text []byte) (value []byte) {
+	const tags, letterAt = PropertyTags + "\x01", 2
+	for at := 0; at+len(tags) < len(text); at++ {
+		skip := bytes.IndexByte(text[at+letterAt:], tags[letterAt])
+		if skip < 0 {
+			break
+		}
+		at += skip
+		if e := text[at:]; len(e) > len(tags) && string(e[:len(tags)]) == tags && (at == 0 || text[at-1] == PropertySeparator) {
+			from := at + len(tags)
+			if at = entryEnd(text, from); at > from {
+				value = text[from:at:at]
+			}
+		}
+	}
+	return value
 }
 
 // entryEnd returns the index of the next PropertySeparator, starting at at, or len(text).

@@ -145,7 +145,5 @@ func (v *View) TagsCode() TagsCode {
 	if v.IsFiller() {
 		return TagsCodeFiller
 	}
-	var usual UsualProperties
-	usual.Find(v.Properties)
-	return TagsCodeOf(usual.Tags)
+	return TagsCodeOf(findTags(v.Properties))
 }
