@@ -90,9 +90,8 @@ func (h handler) IterationEnd(l *netio.Loop) {
 //
 // hot: 0 allocs, one atomic load while the dispatcher is awake.
 func (h handler) IterationWritten(l *netio.Loop) {
-	if ls := l.State.(*loopState); ls.appended {
-		ls.appended = false
-		h.engine.WakeDispatcher()
+	if ls := l.State.(*loopState); ls.appended > 0 {
+		ls.wakeDispatcher(h.Server)
 	}
 }
 
@@ -106,6 +105,8 @@ func (h handler) Mail(l *netio.Loop, m netio.Mail) {
 		switch held := m.Held.(type) {
 		case *heldPull:
 			ls.wakeHeld(h.Server, held)
+		case *dispatchWaker:
+			ls.wakeDispatcherNow(h.Server)
 		case *ackQueue:
 			ls.expireAcks(h.Server)
 		case *holds:

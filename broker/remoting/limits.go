@@ -6,6 +6,11 @@ const (
 	// batchRecordsMax is the batch size at which a loop commits before the end of its iteration.
 	batchRecordsMax = 1024
 
+	// An iteration with at least sharedWakeSendsMax sends wakes the dispatcher at once. So do the
+	// next directWakes iterations after a wake-up that none could share. See dispatchWaker.
+	sharedWakeSendsMax = 8
+	directWakes        = 64
+
 	// pendingAcksMax bounds a loop's responses that wait for the gate. Further sends get
 	// SYSTEM_BUSY.
 	pendingAcksMax = 1 << 17

@@ -25,7 +25,8 @@ type loopState struct {
 	batch    *produce.Batch
 	senders  []sender // one per send in batch
 	codec    sendCodec
-	appended bool // the dispatcher must be woken after the responses are written
+	appended int // sends of this iteration; the dispatcher is woken after the responses are written
+	waker    dispatchWaker
 	acks     ackQueue
 	recode   wire.Decoder
 

@@ -88,7 +88,7 @@ func (s *Server) send(ls *loopState, c *netio.Conn, cmd *wire.Command, frame []b
 func (s *Server) commitSends(ls *loopState) {
 	appended, took := ls.batch.Commit()
 	ls.appendTime.Took(took, 1)
-	ls.appended = true
+	ls.appended += len(ls.senders)
 	immediate, queued, answered := s.gate.Immediate(), false, 0
 	for i := range ls.senders {
 		switch to, r := &ls.senders[i], ls.batch.Result(i); {
