@@ -93,8 +93,10 @@ else ifeq ($(NAME),dispatch-cost)
 	$(GO) test -tags measure ./broker -pgo=$(CURDIR)/default.pgo -run '^$$' -bench DispatchCost -benchtime 1x $(ARGS)
 else ifneq ($(filter Measure%,$(NAME)),)
 	$(GO) test -tags measure -p 1 ./store/... ./broker/... ./dispatch ./netio -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
+else ifeq ($(NAME),compare)
+	$(GO) run ./interop/compare $(ARGS)
 else
-	$(GO) run ./interop/compare $(NAME) $(ARGS)
+	$(error unknown benchmark "$(NAME)"; docs/performance.md lists the names)
 endif
 
 # Records default.pgo. Run it on an idle machine after changing or moving hot code.

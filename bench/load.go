@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -180,17 +181,29 @@ func (r *run) findOffsets(ctx context.Context, controls []*control, notes io.Wri
 			fmt.Fprintf(notes, "topic %s has %s messages; sending %s more first\n", r.opts.Topic, grouped(available), grouped(lacking))
 		}
 		fill := r.opts
-		fill.Mode, fill.consumes, fill.Groups, fill.Backlog, fill.Rate, fill.Delayed, fill.ProbeDir = "send", consumeNothing, 0, 0, 0, 0, ""
-		fill.Connections, fill.Inflight, fill.HistogramFile, fill.ProfileDir, fill.Freeze = max(fill.Connections, len(r.targets)),
-			fillInflight, "", "", 0
-		fill.Warmup, fill.Duration, fill.CheckDispatch = 0, fillStep, true
-		fill.messageLimit = max(int(lacking), fill.Connections) // at least one per broker, to create the topic
-		rep, err := Run(ctx, fill, io.Discard)
-		if err != nil {
+		fill.Connections = max(fill.Connections, len(r.targets))
+		if err := Fill(ctx, fill, max(int(lacking), fill.Connections)); err != nil { // one per broker creates the topic
 			return fmt.Errorf("backlog: %w", err)
 		}
-		if rep.Acked == 0 || rep.Interrupted {
-			return fmt.Errorf("backlog: %s", strings.Join(rep.Failures, "; "))
-		}
 	}
+}
+
+// Fill sends count messages of o's shape to its topic, and waits until they are visible. Rejected
+// ones are sent again.
+func Fill(ctx context.Context, o Options, count int) error {
+	o.Mode, o.consumes, o.Groups, o.Backlog, o.Rate, o.Delayed, o.ProbeDir = "send", consumeNothing, 0, 0, 0, 0, ""
+	o.HistogramFile, o.ProfileDir, o.Freeze, o.Started = "", "", 0, nil
+	o.Connections, o.Inflight = max(o.Connections, 1), fillInflight
+	o.Warmup, o.Duration, o.CheckDispatch = 0, fillStep, true
+	for o.messageLimit = count; o.messageLimit > 0; {
+		rep, err := Run(ctx, o, io.Discard)
+		if err != nil {
+			return err
+		}
+		if rep.Acked == 0 || rep.Interrupted {
+			return errors.New(strings.Join(rep.Failures, "; "))
+		}
+		o.messageLimit -= int(rep.Acked)
+	}
+	return nil
 }

@@ -65,6 +65,8 @@ type Options struct {
 
 	ProbeDir      string // if set, its device is measured before the run
 	HistogramFile string // if set, receives an HdrHistogram log
+
+	Started func() // if set, called after all preparations, just before the first request
 }
 
 // DefaultOptions returns a short closed-loop workload of small messages for a local broker.

@@ -136,6 +136,9 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	if err != nil {
 		return nil, err
 	}
+	if r.opts.Started != nil {
+		r.opts.Started()
+	}
 	cpuBefore, began := processCPU(), time.Now()
 	r.plan(r.nowNs())
 	if r.opts.Freeze > 0 {

@@ -80,14 +80,6 @@ func (c *Toolchain) ProxyClassPath(version string) (string, error) {
 	})
 }
 
-// ExampleClassPath returns the class path of Apache's benchmark programs.
-func (c *Toolchain) ExampleClassPath(version string) (string, error) {
-	return c.once("example "+version, func() (string, error) {
-		file := filepath.Join(c.Root, "java", "target", version+"-example", "classpath.txt")
-		return c.maven(file, "", "-Drocketmq.version="+version, "-Dexample", "-Dclasspath.file="+file)
-	})
-}
-
 // SpringClassPath compiles the Spring Boot application and returns its class path.
 func (c *Toolchain) SpringClassPath() (string, error) { return c.compile("spring") }
 

@@ -38,9 +38,6 @@ func MemAvailable() (int64, error) {
 	return avail, nil
 }
 
-// MemFree returns the bytes of memory that are unused, even by the page cache.
-func MemFree() (int64, error) { return procField("/proc/meminfo", "MemFree:") }
-
 // RssAnon returns the resident anonymous memory of this process in bytes: heap and stacks, without
 // mapped files.
 func RssAnon() (int64, error) { return RssAnonOf(os.Getpid()) }

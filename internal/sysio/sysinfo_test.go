@@ -23,7 +23,6 @@ func TestMachineFacts(t *testing.T) {
 	}{
 		{"PhysicalMemory", sysio.PhysicalMemory, 16 << 20, 1 << 50},
 		{"MemAvailable", sysio.MemAvailable, 1 << 20, 1 << 50},
-		{"MemFree", sysio.MemFree, 1 << 20, 1 << 50},
 		{"RssAnon", sysio.RssAnon, 1 << 20, 1 << 40},
 	} {
 		if n, err := fact.read(); err != nil || n < fact.low || n > fact.top {

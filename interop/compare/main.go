@@ -1,10 +1,11 @@
-// Command compare benchmarks peregrine against its targets and against Apache RocketMQ on the same
-// machine. Run it with `make bench NAME=MODE`, or without arguments to list the modes.
+// Command compare measures the CPU per message of peregrine, Apache RocketMQ and an earlier
+// peregrine binary on one machine. Run it with `make bench NAME=compare`. It prints a Markdown
+// table and can draw a chart.
 //
-// Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap,
-// and is warmed up first. Both stores are on one disk. Except in recovery mode, both brokers stay
-// up and are loaded one at a time, in alternating order. A rate is valid only if dispatch catches
-// up within a second.
+// Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap. It
+// stays up between rows and is warmed up for each until its JIT compiler is nearly done; the
+// compiler's CPU time is never counted. peregrine starts each row with an empty store, which bounds
+// the disk space. The brokers of a row are loaded one at a time, in alternating order.
 package main
 
 import (
@@ -15,211 +16,92 @@ import (
 	"os/signal"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
 
-	"peregrine/bench"
-	"peregrine/interop"
+	"peregrine/internal/sysio"
 )
 
-const apacheVersion = "5.5.0"
-
-// apacheJVM returns the options of Apache's bin/runbroker.sh for Java 9 and later, except the heap
-// size.
-func apacheJVM() []string {
-	return []string{"-XX:+UseG1GC", "-XX:G1HeapRegionSize=16m", "-XX:G1ReservePercent=25", "-XX:InitiatingHeapOccupancyPercent=30",
-		"-XX:SoftRefLRUPolicyMSPerMB=0", "-XX:-OmitStackTraceInFastThrow", "-XX:+AlwaysPreTouch", "-XX:MaxDirectMemorySize=15g",
-		"-XX:-UseLargePages"}
-}
-
 type options struct {
-	binary   string
-	dir      string
-	heap     string
-	warm     time.Duration
-	duration time.Duration
-	rounds   int
-	segments int
-	topics   int
-	burst    time.Duration
-	jsonFile string
-	memory   *memoryFiller
-	only     string
-	results  string
-	proxy    bool // Apache runs with its gRPC proxy
+	binary, earlier string
+	apache          bool
+	heap, dir       string
+	warm, duration  time.Duration
+	rounds          int
+	only            []string
+	chart, profiles string
 }
 
 func main() {
+	var o options
+	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
+	pflag.StringVar(&o.earlier, "earlier", "", "also measure this earlier peregrine binary")
+	pflag.BoolVar(&o.apache, "apache", true, "also measure Apache RocketMQ "+apacheVersion)
+	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure: "+rowNames()+" (default: all but gRPC)")
+	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
+	pflag.DurationVar(&o.duration, "duration", 2*time.Second, "length of one run")
+	pflag.DurationVar(&o.warm, "warm", 40*time.Second, "longest warm-up of a newly started Apache; further rows get a quarter of it")
+	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
+	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
+	pflag.StringVar(&o.chart, "chart", "", "write a chart to this SVG file")
+	pflag.StringVar(&o.profiles, "profile", "", "save peregrine's profiles of each row's last round under this directory")
+	pflag.Parse()
+	selected, err := selectRows(o.only)
+	if err == nil && (o.rounds < 1 || pflag.NArg() > 0) {
+		err = errors.New("expected only flags, and at least one round; see --help")
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := run(ctx, os.Args[1:])
+	err = run(ctx, o, selected)
 	stop()
-	os.Exit(code)
-}
-
-// mode is a benchmark. Its defaults are flags that the command line can override.
-type mode struct{ name, about, defaults string }
-
-var modes = []mode{
-	{"speed", "send rate and latency against Apache", ""},
-	{"budget", "all performance targets, against Apache and a bare gnet server", "--rounds=5 --duration=5s"},
-	{"grpc", "CPU per gRPC send and receive against Apache with its proxy", "--duration=5s --warm=30s"},
-	{"producer", "Apache's benchmark Producer against both brokers", "--duration=20s"},
-	{"memory", "anonymous memory against Apache: idle, 1,000 connections, 10,000 queues", ""},
-	{"recovery", "startup time on a large store against Apache", ""},
-	{"dispatch", "catch-up time of the queues and the index after a full-rate load", ""},
-	{"burst", "delivery latency at 80 % of the maximum sustained rate", "--burst=5m"},
-	{"tails", "p99.9 delivery latency during background work", "--rounds=5 --duration=5s"},
-	{"delay", "lateness of delayed messages, idle and under load", ""},
-	{"hotkey", "sends and queries with one very frequent key", "--rounds=9 --duration=3s"},
-	{"longpoll", "wakeup latency of a held pull", ""},
-	{"idle", "startup time, CPU and memory of an idle broker", ""},
-	{"limits", "the machine's network, disk and memory limits", "--duration=5s"},
-}
-
-func run(ctx context.Context, args []string) int {
-	selected := slices.IndexFunc(modes, func(m mode) bool { return len(args) > 0 && m.name == args[0] })
-	if selected < 0 {
-		fmt.Fprintln(os.Stderr, "usage: compare MODE [flags]; compare MODE --help lists the flags\n\nmodes:")
-		for _, m := range modes {
-			fmt.Fprintf(os.Stderr, "  %-9s %s\n", m.name, m.about)
-		}
-		return 2
-	}
-	o := options{proxy: args[0] == "grpc"}
-	fs := pflag.NewFlagSet("compare "+args[0], pflag.ContinueOnError)
-	fs.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
-	fs.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
-	fs.StringVar(&o.heap, "heap", "4g", "heap size of the Apache broker (-Xms and -Xmx)")
-	fs.DurationVar(&o.warm, "warm", 60*time.Second, "warm-up time for Apache (per row in budget mode)")
-	fs.DurationVar(&o.duration, "duration", 10*time.Second, "measured time of one run")
-	fs.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
-	fs.IntVar(&o.segments, "segments", 3, "recovery: number of 1 GiB log segments")
-	fs.IntVar(&o.topics, "topics", 1250, "memory: topics with a message in each of their 8 queues")
-	fs.DurationVar(&o.burst, "burst", 60*time.Second, "dispatch, burst: duration of the measured load")
-	fs.StringVar(&o.only, "only", "", "budget, tails: run only rows whose name contains this text")
-	fs.StringVar(&o.results, "results", filepath.Join("perf", "results"), "budget, limits: directory for results; empty disables saving")
-	fs.StringVar(&o.jsonFile, "json", "", "write all reports to this file")
-	fill := fs.Bool("fill-memory", true, "fill free memory with page cache before each load")
-	if err := fs.Parse(strings.Fields(modes[selected].defaults)); err != nil {
-		panic("BUG: " + err.Error())
-	}
-	fs.Visit(func(f *pflag.Flag) { f.DefValue = f.Value.String() }) // for --help
-	if err := fs.Parse(args[1:]); err != nil {
-		if !errors.Is(err, pflag.ErrHelp) {
-			fmt.Fprintln(os.Stderr, err)
-		}
-		return 2
-	}
-	dir, err := os.MkdirTemp(o.dir, "peregrine-compare-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
-		return 1
+		os.Exit(1)
 	}
-	defer os.RemoveAll(dir)
-	if *fill {
-		if o.memory, err = newMemoryFiller(dir); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			return 1
+}
+
+// run measures the rows and reports them. A row that fails does not stop the others.
+func run(ctx context.Context, o options, selected []*row) (err error) {
+	if o.dir, err = os.MkdirTemp(o.dir, "peregrine-compare-"); err != nil {
+		return err
+	}
+	defer os.RemoveAll(o.dir)
+	c := &comparison{options: o}
+	if o.apache {
+		c.sides = append(c.sides, &side{name: apacheName})
+	}
+	if o.earlier != "" {
+		c.sides = append(c.sides, &side{name: "earlier", binary: o.earlier})
+	}
+	c.sides = append(c.sides, &side{name: "peregrine", binary: o.binary})
+	began := time.Now()
+	rep := &report{conditions: fmt.Sprintf("Medians of %d interleaved rounds of %v on %s.", o.rounds, o.duration, sysio.Fingerprint(o.dir))}
+	for _, s := range c.sides {
+		defer s.stop()
+		rep.sides = append(rep.sides, s.name)
+	}
+	// Rows with the same broker settings run together, so that Apache starts once for them.
+	for _, r := range slices.SortedStableFunc(slices.Values(selected), func(a, b *row) int { return int(a.setup - b.setup) }) {
+		samples, failed := c.measureRow(ctx, r)
+		if failed != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w", r.name, failed))
+		}
+		if samples != nil {
+			rep.add(r, samples)
+		}
+		if ctx.Err() != nil {
+			break
 		}
 	}
-	if o.binary, err = filepath.Abs(o.binary); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
+	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
+	fmt.Print(rep.markdown())
+	if o.chart != "" && len(rep.results) > 0 {
+		err = errors.Join(err, os.WriteFile(o.chart, rep.svg(), 0o644))
 	}
-	alone := map[string]func() (bool, error){
-		"idle":     func() (bool, error) { return measureIdle(ctx, o.binary, dir) },
-		"recovery": func() (bool, error) { return compareRecovery(ctx, o, dir) },
-		"tails":    func() (bool, error) { return measureTails(ctx, o, dir) },
-		"limits":   func() (bool, error) { return true, measureLimits(ctx, o, dir) },
-	}
-	if measure := alone[args[0]]; measure != nil {
-		return exitCode(measure())
-	}
-	ours, err := startPeregrine(o.binary, filepath.Join(dir, "peregrine"), nil)
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	defer stopBroker(ours)
-	if args[0] == "longpoll" {
-		return bench.Main([]string{"longpoll", "--addr", ours.Addr()}, os.Stdout, os.Stderr)
-	}
-	oursOnly := map[string]func() (bool, error){
-		"delay":    func() (bool, error) { return measureDelays(ctx, ours.Addr()) },
-		"hotkey":   func() (bool, error) { return measureHotKey(ctx, o, ours.Addr()) },
-		"dispatch": func() (bool, error) { return measureDispatch(ctx, o, ours) },
-		"burst":    func() (bool, error) { return measureBurst(ctx, o, ours) },
-	}
-	if measure := oursOnly[args[0]]; measure != nil {
-		return exitCode(measure())
-	}
-	theirs, err := startApache(o, filepath.Join(dir, "apache"))
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		return 1
-	}
-	defer stopBroker(theirs)
-	switch args[0] {
-	case "budget":
-		return exitCode(compareBudget(ctx, o, dir, theirs, ours))
-	case "grpc":
-		return exitCode(compareGRPC(ctx, o, theirs, ours))
-	case "producer":
-		return exitCode(compareProducer(ctx, o, dir, theirs, ours))
-	case "memory":
-		return exitCode(compareMemory(ctx, o, dir, theirs, ours))
-	default:
-		return exitCode(compareSpeed(ctx, o, theirs, ours))
-	}
-}
-
-// exitCode prints err, if any, and returns the process exit code.
-func exitCode(passed bool, err error) int {
-	if err != nil {
-		fmt.Fprintln(os.Stderr, err)
-	}
-	if err != nil || !passed {
-		return 1
-	}
-	return 0
-}
-
-func startPeregrine(binary, dir string, settings map[string]string) (*interop.Peregrine, error) {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, err
-	}
-	return interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: settings})
-}
-
-func toolchain() (*interop.Toolchain, error) {
-	root, err := filepath.Abs("interop")
-	return &interop.Toolchain{Root: root}, err
-}
-
-func startApache(o options, dir string) (*interop.Apache, error) {
-	tools, err := toolchain()
-	if err != nil {
-		return nil, err
-	}
-	classPathOf := tools.ServerClassPath
-	if o.proxy {
-		classPathOf = tools.ProxyClassPath
-	}
-	classPath, err := classPathOf(apacheVersion)
-	if err != nil {
-		return nil, fmt.Errorf("resolving Apache RocketMQ (run from the repository root): %w", err)
-	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, err
-	}
-	return interop.StartApache(interop.ApacheOptions{ClassPath: classPath, Dir: dir, Heap: o.heap, JVM: apacheJVM(), Proxy: o.proxy})
-}
-
-func stopBroker(b interop.Broker) {
-	if err := b.Stop(syscall.SIGTERM); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-	}
+	return err
 }

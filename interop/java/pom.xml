@@ -58,17 +58,6 @@
         </dependency>
       </dependencies>
     </profile>
-    <profile>
-      <id>example</id>
-      <activation><property><name>example</name></property></activation>
-      <dependencies>
-        <dependency>
-          <groupId>org.apache.rocketmq</groupId>
-          <artifactId>rocketmq-example</artifactId>
-          <version>${rocketmq.version}</version>
-        </dependency>
-      </dependencies>
-    </profile>
   </profiles>
 
   <build>

@@ -1,0 +1,277 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"peregrine/bench"
+	"peregrine/internal/sysio"
+	"peregrine/interop"
+	"peregrine/wire"
+)
+
+const (
+	drainMax        = 20 * time.Second
+	dispatchWaitMax = 2 * time.Minute
+	pollInterval    = 20 * time.Millisecond
+	// A broker is idle once it uses at most idleCPUMax in an idleInterval. The wait for that ends
+	// after idleWaitMax, because Apache polls its queues forever.
+	idleInterval = 150 * time.Millisecond
+	idleCPUMax   = 30 * time.Millisecond
+	idleWaitMax  = 1500 * time.Millisecond
+	// touchedBytes covers the page cache that a run adds, per started 2 KiB of body size.
+	touchedBytes = 384 << 20
+	// Apache is warm once its JIT compiler takes less than warmJITShare of the CPU in a warmStep.
+	warmStep     = 3 * time.Second
+	warmJITShare = 0.1
+	// peregrineWarmup lets the first files and buffers be allocated.
+	peregrineWarmup = 500 * time.Millisecond
+)
+
+// sample is one run of a row on one broker. Messages are those delivered if the row has consumers,
+// and otherwise those sent.
+type sample struct {
+	cpu      float64 // µs per message
+	rate     float64 // messages per second, until dispatch has caught up
+	anon     float64 // RssAnon at the end, in MiB
+	delivery float64 // p99 in ms; 0 without live consumers
+	jit      float64 // share of the process's CPU time, not included in cpu
+	problems []string
+}
+
+type comparison struct {
+	options
+	sides []*side
+}
+
+// measureRow returns the samples by side and round. It returns them with an error if peregrine's
+// runs had problems.
+func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample, problems error) {
+	for _, s := range c.sides {
+		if err := c.prepare(ctx, s, r); err != nil {
+			s.stop()
+			return nil, fmt.Errorf("preparing %s: %w", s.name, err)
+		}
+	}
+	samples = make([][]sample, len(c.sides))
+	for round := range c.rounds {
+		for i := range c.sides {
+			if round%2 == 1 {
+				i = len(c.sides) - 1 - i
+			}
+			s := c.sides[i]
+			if err := touchMemory(touchedBytes * (1 + r.options("", 0).Size/2048)); err != nil {
+				return nil, err
+			}
+			m, err := c.measure(ctx, s, r, c.duration)
+			if err != nil {
+				defer s.stop()
+				return nil, fmt.Errorf("%s: %w\n%s", s.name, err, s.Logs())
+			}
+			text := strings.Join(m.problems, "; ")
+			fmt.Fprintf(os.Stderr, "%-13s %-9s %7.2f µs %8.0f/s %5.0f MiB  p99 %6.1f ms  %s\n",
+				r.name, s.name, m.cpu, m.rate, m.anon, m.delivery, text)
+			if samples[i] = append(samples[i], m); text != "" && i == len(c.sides)-1 {
+				problems = errors.Join(problems, errors.New(text))
+			}
+		}
+	}
+	return samples, problems
+}
+
+// prepare starts the broker if necessary, and warms it up with the row's load.
+func (c *comparison) prepare(ctx context.Context, s *side, r *row) error {
+	warm := c.warm / 4
+	if !s.isApache() || s.Broker == nil || s.setup != r.setup {
+		s.stop()
+		if err := s.start(ctx, &c.options, r.setup); err != nil {
+			return err
+		}
+		warm = c.warm
+	}
+	if r.setup != withGRPC {
+		// Every queue gets its files now, however slow the broker is at creating them.
+		o := r.options(s.Addr(), 0)
+		if err := bench.Fill(ctx, o, max(o.Backlog, o.Queues)); err != nil {
+			return err
+		}
+	}
+	if !s.isApache() {
+		_, err := c.measure(ctx, s, r, peregrineWarmup)
+		return err
+	}
+	for began := time.Now(); ; {
+		m, err := c.measure(ctx, s, r, warmStep)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(os.Stderr, "%-13s warm-up   %7.2f µs, and %.0f %% of the CPU for the JIT compiler\n", r.name, m.cpu, 100*m.jit)
+		if m.jit < warmJITShare || time.Since(began) >= warm {
+			return nil
+		}
+	}
+}
+
+// measure runs the row once. The CPU time runs from the first request until dispatch has caught up
+// and the broker is idle, so it includes indexing and flushing.
+func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
+	measure := c.measureRemoting
+	if r.setup == withGRPC {
+		measure = measureGRPC
+	}
+	if m, err = measure(ctx, s, r, duration); err != nil {
+		return m, err
+	}
+	anon, err := sysio.RssAnonOf(s.pid)
+	m.anon = float64(anon) / (1 << 20)
+	return m, errors.Join(err, ctx.Err())
+}
+
+func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
+	o := r.options(s.Addr(), duration)
+	if c.profiles != "" && s == c.sides[len(c.sides)-1] && duration == c.duration {
+		o.ProfileDir, o.ProfileHTTP = filepath.Join(c.profiles, r.name), s.http
+	}
+	if r.cold {
+		if err := evictLog(s.pid, filepath.Join(s.StoreDir(), "commitlog")); err != nil {
+			return m, fmt.Errorf("evicting the log from the page cache: %w", err)
+		}
+	}
+	readBefore := diskReads(s.pid)
+	var began time.Time
+	var before, jitBefore time.Duration
+	var beforeErr error
+	o.Started = func() {
+		began, jitBefore = time.Now(), jitCPU(s.pid)
+		before, beforeErr = sysio.CPUOf(s.pid)
+	}
+	rep, err := bench.Run(ctx, o, io.Discard)
+	if err == nil {
+		err = errors.Join(beforeErr, await(ctx, "dispatch", dispatchWaitMax, func() (bool, error) { return isDispatched(s.Addr()) }))
+	}
+	if err != nil {
+		return m, err
+	}
+	elapsed := time.Since(began)
+	after, err := cpuWhenIdle(s.pid)
+	messages := rep.Acked
+	for _, e := range rep.Errors {
+		m.problems = append(m.problems, fmt.Sprintf("%d failed with %s", e.Count, e.Name))
+	}
+	if rep.Consume != nil {
+		messages = 0
+		for _, g := range rep.Consume.Groups {
+			messages += g.Received + g.Foreign // a backlog comes from an earlier run
+			if g.Lost+g.Duplicates+g.Corrupt > 0 {
+				m.problems = append(m.problems, fmt.Sprintf("%d not received, %d duplicates, %d corrupt", g.Lost, g.Duplicates, g.Corrupt))
+			}
+		}
+		if l := rep.Consume.Delivery; l != nil {
+			m.delivery = float64(l.P99Ns) / 1e6
+		}
+	}
+	if read := diskReads(s.pid) - readBefore; r.cold && read < int64(o.Backlog*o.Size/2) {
+		m.problems = append(m.problems, fmt.Sprintf("only %d MiB came from the disk", read>>20))
+	}
+	if messages == 0 {
+		return m, errors.New(strings.Join(rep.Failures, "; "))
+	}
+	m.jit = jitShare(s.pid, jitBefore, after-before)
+	m.cpu, m.rate = (1-m.jit)*float64((after-before).Microseconds())/float64(messages), float64(messages)/elapsed.Seconds()
+	return m, err
+}
+
+func measureGRPC(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
+	o := bench.DefaultGRPCOptions()
+	o.Addr, o.Admin, o.PID, o.Duration = s.grpc, s.Addr(), s.pid, duration
+	jitBefore := jitCPU(s.pid)
+	rep, err := bench.RunGRPC(ctx, o)
+	if err != nil {
+		return m, err
+	}
+	if !rep.Valid() {
+		m.problems = []string{fmt.Sprintf("%d not received, %d duplicates, %d corrupt", rep.Lost, rep.Duplicates, rep.Corrupt)}
+	}
+	phase := rep.Send
+	if r.mode == "receive" {
+		phase = rep.Receive
+	}
+	m.jit = jitShare(s.pid, jitBefore, rep.Send.CPU*time.Duration(rep.Send.Messages)+rep.Receive.CPU*time.Duration(rep.Receive.Messages))
+	m.cpu, m.rate = (1-m.jit)*float64(phase.CPU)/1e3, phase.Rate
+	return m, nil
+}
+
+// isDispatched reports whether every record of the log is in its queue.
+func isDispatched(addr string) (bool, error) {
+	c, err := interop.DialRaw(addr)
+	if err != nil {
+		return false, err
+	}
+	defer c.Close()
+	res, err := c.Call(wire.RequestGetBrokerRuntimeInfo, nil, nil)
+	if err != nil {
+		return false, err
+	}
+	var info struct{ Table map[string]string }
+	if err := json.Unmarshal(res.Body, &info); err != nil {
+		return false, fmt.Errorf("runtime info, code %d: %w", res.Code, err)
+	}
+	return info.Table["dispatchBehindBytes"] == "0", nil
+}
+
+// cpuWhenIdle waits for a process to become idle and returns its CPU time.
+func cpuWhenIdle(pid int) (time.Duration, error) {
+	used, err := sysio.CPUOf(pid)
+	for began := time.Now(); err == nil && time.Since(began) < idleWaitMax; {
+		before := used
+		time.Sleep(idleInterval)
+		if used, err = sysio.CPUOf(pid); used-before <= idleCPUMax {
+			break
+		}
+	}
+	return used, err
+}
+
+// diskReads returns the bytes that a process has read from block devices, or 0 if that is unknown.
+func diskReads(pid int) (n int64) {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
+	_, rest, _ := strings.Cut(string(text), "read_bytes:")
+	_, _ = fmt.Sscan(rest, &n)
+	return n
+}
+
+// jitCPU returns the CPU time of a JVM's compiler threads, and 0 for any other process.
+func jitCPU(pid int) (sum time.Duration) {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
+	for _, dir := range threads {
+		if name, _ := os.ReadFile(dir + "/comm"); strings.Contains(string(name), " CompilerThre") {
+			var used time.Duration
+			text, _ := os.ReadFile(dir + "/schedstat")
+			_, _ = fmt.Sscan(string(text), &used) // the thread may have exited
+			sum += used
+		}
+	}
+	return sum
+}
+
+// jitShare returns the part of total that the compiler threads have used since jitCPU was before.
+func jitShare(pid int, before, total time.Duration) float64 {
+	return min(float64(max(jitCPU(pid)-before, 0))/float64(max(total, 1)), 1)
+}
+
+// await polls done. The pauses grow, since each poll costs the broker CPU time.
+func await(ctx context.Context, what string, limit time.Duration, done func() (bool, error)) error {
+	for began := time.Now(); time.Since(began) < limit; time.Sleep(max(pollInterval, time.Since(began)/10)) {
+		if ok, err := done(); ok || err != nil || ctx.Err() != nil {
+			return errors.Join(err, ctx.Err())
+		}
+	}
+	return fmt.Errorf("%s did not finish within %v", what, limit)
+}

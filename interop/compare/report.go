@@ -1,0 +1,163 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"html"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"peregrine/bench"
+)
+
+// report holds the medians of the rows. peregrine is the last side.
+type report struct {
+	conditions string
+	sides      []string
+	results    []result
+}
+
+type result struct {
+	*row
+	medians []sample // by side, with the problems of all rounds
+}
+
+// add records a row's samples, by side and round, at its place in rows.
+func (rep *report) add(r *row, samples [][]sample) {
+	res := result{row: r}
+	for _, rounds := range samples {
+		var cpu, rate, anon, delivery []float64
+		var problems []string
+		for _, m := range rounds {
+			cpu, rate, anon, delivery = append(cpu, m.cpu), append(rate, m.rate), append(anon, m.anon), append(delivery, m.delivery)
+			problems = append(problems, m.problems...)
+		}
+		res.medians = append(res.medians,
+			sample{cpu: bench.Median(cpu), rate: bench.Median(rate), anon: bench.Median(anon), delivery: bench.Median(delivery),
+				problems: problems})
+	}
+	rep.results = append(rep.results, res)
+	slices.SortFunc(rep.results, func(a, b result) int { return slices.Index(rows, a.row) - slices.Index(rows, b.row) })
+}
+
+// ratio returns the CPU of the first side as a multiple of peregrine's.
+func (res result) ratio() string {
+	return figure(res.medians[0].cpu/res.medians[len(res.medians)-1].cpu) + "×"
+}
+
+// figure formats v with at least two significant digits, down to 0.1.
+func figure(v float64) string {
+	switch {
+	case v < 0.995:
+		return strconv.FormatFloat(v, 'f', 2, 64)
+	case v < 9.95:
+		return strconv.FormatFloat(v, 'f', 1, 64)
+	}
+	return strconv.FormatFloat(v, 'f', 0, 64)
+}
+
+func (rep *report) markdown() string {
+	var table, notes strings.Builder
+	line := func(cells []string) { fmt.Fprintf(&table, "| %s |\n", strings.Join(cells, " | ")) }
+	header := []string{"workload"}
+	for _, name := range rep.sides {
+		header = append(header, name+", µs")
+	}
+	compared := len(rep.sides) > 1
+	if compared {
+		header = append(header, "ratio")
+	}
+	header = append(header, "1,000 messages/s", "RssAnon, MiB", "delivery p99, ms")
+	line(header)
+	line(append([]string{"---"}, slices.Repeat([]string{"---:"}, len(header)-1)...))
+	for _, res := range rep.results {
+		cells := []string{res.title}
+		var rate, anon, delivery []string
+		for i, m := range res.medians {
+			cells, rate, anon = append(cells, figure(m.cpu)), append(rate, figure(m.rate/1000)), append(anon, figure(m.anon))
+			if m.delivery > 0 {
+				delivery = append(delivery, figure(m.delivery))
+			}
+			if len(m.problems) > 0 {
+				fmt.Fprintf(&notes, "\n%s, %s: %s.\n", rep.sides[i], res.title, strings.Join(m.problems, "; "))
+			}
+		}
+		if compared {
+			cells = append(cells, "**"+res.ratio()+"**")
+		}
+		line(append(cells, strings.Join(rate, " / "), strings.Join(anon, " / "), strings.Join(delivery, " / ")))
+	}
+	return fmt.Sprintf("%s\nBroker CPU per message sent or, with consumers, delivered. The last three columns list %s.\n%s\n%s",
+		&table, strings.Join(rep.sides, " / "), rep.conditions, &notes)
+}
+
+// Layout of the chart, in pixels.
+const (
+	chartWidth  = 860
+	chartMargin = 24
+	chartTop    = 84
+	barsLeft    = 320
+	barsWidth   = 405
+	barHeight   = 11
+	barPitch    = 13
+	rowGap      = 14
+)
+
+// svg draws the CPU per message as bars. The rows differ a hundredfold, so each has its own scale.
+// The chart has its own background, because a page's theme need not be the one that an image sees.
+func (rep *report) svg() []byte {
+	rowHeight := len(rep.sides)*barPitch + rowGap
+	height := chartTop + len(rep.results)*rowHeight + chartMargin - rowGap
+	var b bytes.Buffer
+	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%[1]d" height="%[2]d" role="img">
+<title>Broker CPU per message</title>
+<style>
+text { font: 13px -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
+.title { font-size: 16px } .title, .ratio { font-weight: 600 } .note { font-size: 11px; fill: #59636e }
+.card { fill: #ffffff; stroke: #d1d9e0 } .Apache { fill: #9aa4af } .earlier { fill: #a5cdf7 } .peregrine { fill: #0969da }
+@media (prefers-color-scheme: dark) {
+text { fill: #f0f6fc } .note { fill: #9198a1 }
+.card { fill: #0d1117; stroke: #3d444d } .Apache { fill: #656c76 } .earlier { fill: #24507f } .peregrine { fill: #4493f8 }
+}
+</style>
+`, chartWidth, height)
+	text := func(class, anchor string, x, y int, s string) {
+		fmt.Fprintf(&b, "<text class=%q text-anchor=%q x=\"%d\" y=\"%d\">%s</text>\n", class, anchor, x, y, html.EscapeString(s))
+	}
+	rect := func(class string, x, y, width, height int) {
+		fmt.Fprintf(&b, "<rect class=%q x=\"%d\" y=\"%d\" width=\"%d\" height=\"%d\" rx=\"2\"/>\n", class, x, y, width, height)
+	}
+	rect("card", 1, 1, chartWidth-2, height-2)
+	text("title", "start", chartMargin, 36, "Broker CPU per message")
+	text("note", "start", chartMargin, 54, "Shorter is better. Each row has its own scale.")
+	legend := strings.NewReplacer(apacheName, apacheName+" "+apacheVersion, "earlier", "earlier peregrine")
+	for i, name := range rep.sides {
+		x := barsLeft + i*barsWidth/3
+		rect(name, x, 44, barHeight, barHeight)
+		text("label", "start", x+barHeight+6, 54, legend.Replace(name))
+	}
+	if len(rep.sides) > 1 {
+		text("note", "end", chartWidth-chartMargin, 54, rep.sides[0]+" ÷ peregrine")
+	}
+	for n, res := range rep.results {
+		top := chartTop + n*rowHeight
+		baseline := top + len(rep.sides)*barPitch/2 + 4
+		text("label", "start", chartMargin, baseline, res.title)
+		if len(rep.sides) > 1 {
+			text("ratio", "end", chartWidth-chartMargin, baseline, res.ratio())
+		}
+		longest := math.SmallestNonzeroFloat64
+		for _, m := range res.medians {
+			longest = max(longest, m.cpu)
+		}
+		for i, m := range res.medians {
+			width := max(2, int(math.Round(barsWidth*m.cpu/longest)))
+			rect(rep.sides[i], barsLeft, top+i*barPitch, width, barHeight)
+			text("note", "start", barsLeft+width+6, top+i*barPitch+barHeight-1, figure(m.cpu)+" µs")
+		}
+	}
+	b.WriteString("</svg>\n")
+	return b.Bytes()
+}

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"peregrine/bench"
+	"peregrine/wire"
+)
+
+// setup is a broker configuration.
+type setup int
+
+const (
+	asyncFlush setup = iota
+	syncFlush
+	withGRPC // Apache runs inside its proxy
+)
+
+// row is a workload. Unless it says otherwise, 4 connections with 32 requests in flight each send
+// 128 B bodies with binary headers to 8 queues.
+type row struct {
+	name, title string
+	setup       setup
+	mode        string // of the load generator; with gRPC, the phase that counts
+	change      func(*bench.Options)
+	cold        bool // the log is evicted from the page cache before each run
+}
+
+// Rows with producers and consumers run at a fixed rate, so that every broker does the same work.
+// Thousands of queues come last, because they slow Apache down for as long as they exist.
+var rows = []*row{
+	{name: "4-queues", title: "send, 4 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "sync", title: "send, SYNC_FLUSH", setup: syncFlush, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "4k", title: "send, 4 KiB", mode: "send", change: func(o *bench.Options) { o.Size = 4096 }},
+	{name: "json", title: "send, JSON with a key and 5 properties", mode: "send", change: func(o *bench.Options) {
+		o.Encoding, o.Keys, o.Properties = wire.EncodingJSON, true, 5
+	}},
+	{name: "connections", title: "send, 1,000 connections", mode: "send", change: func(o *bench.Options) {
+		o.Connections, o.Inflight = 1000, 1
+	}},
+	{name: "pull", title: "pull", mode: "pull", change: func(o *bench.Options) { o.Backlog = 100_000 }},
+	{name: "groups", title: "50 groups, 2,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
+		o.Groups, o.PullConnections, o.Rate = 50, 1, 2000
+	}},
+	{name: "catchup", title: "catch-up from disk, 2,000 sends/s", mode: "e2e", cold: true, change: func(o *bench.Options) {
+		o.Groups, o.Queues, o.Backlog, o.Size, o.Rate = 2, 64, 200_000, 1024, 2000
+	}},
+	{name: "1k-queues", title: "send, 1,024 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 1024 }},
+	{name: "10k-queues", title: "send, 10,000 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 10_000 }},
+	{name: "10k-consumers", title: "10,000 queues consumed, 10,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
+		o.Queues, o.Rate = 10_000, 10_000
+	}},
+	{name: "grpc-send", title: "gRPC send", setup: withGRPC, mode: "send"},
+	{name: "grpc-receive", title: "gRPC receive and acknowledge", setup: withGRPC, mode: "receive"},
+}
+
+// options returns the load of a Remoting row.
+func (r *row) options(addr string, duration time.Duration) bench.Options {
+	o, _ := bench.OptionsOf(r.mode)
+	o.Addr, o.Encoding, o.Warmup, o.Duration, o.Drain = addr, wire.EncodingBinary, 0, duration, drainMax
+	if r.change != nil {
+		r.change(&o)
+	}
+	if o.Backlog > 0 {
+		o.Topic += "-" + r.name
+	} else {
+		o.Topic += fmt.Sprint("-", o.Queues)
+	}
+	return o
+}
+
+func rowNames() string {
+	var names []string
+	for _, r := range rows {
+		names = append(names, r.name)
+	}
+	return strings.Join(names, ", ")
+}
+
+// selectRows returns the named rows or, without names, all that use Remoting.
+func selectRows(names []string) ([]*row, error) {
+	for _, name := range names {
+		if !slices.ContainsFunc(rows, func(r *row) bool { return r.name == name }) {
+			return nil, fmt.Errorf("--only %s: expected any of %s", name, rowNames())
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(rows), func(r *row) bool {
+		if len(names) == 0 {
+			return r.setup == withGRPC
+		}
+		return !slices.Contains(names, r.name)
+	}), nil
+}
