@@ -127,6 +127,27 @@ func TestFlowControlNamesItsCause(t *testing.T) {
 	}
 }
 
+func TestDispatchLagIsBoundedInTime(t *testing.T) {
+	fsys := faultfs.New()
+	b := startBroker(t, fsys, "store", smallFiles, "peregrine.dispatchLagMaxMs=100")
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.createTopic("T", 2)
+	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
+	time.Sleep(200 * time.Millisecond) // an idle period is no lag
+	gate := newGate(t)
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/1/*", Gate: gate})
+	for range 2 {
+		c.mustSend(sendHeader("T", 1, ""), []byte("x"))
+	}
+	send := func() wire.ResponseCode { return wire.ResponseCode(c.send(sendHeader("T", 0, ""), []byte("x")).Code) }
+	testutil.Eventually(t, "a rejection", func() bool { return send() == wire.ResponseSystemBusy })
+	if b.Stats().FlowControl[wire.CauseDispatchLag] != 1 || b.lines.Count("peregrine.dispatchLagMaxMs") != 1 {
+		t.Errorf("rejections %v, log:\n%s", b.Stats().FlowControl, &b.lines)
+	}
+	gate.Open()
+	testutil.Eventually(t, "an accepted send", func() bool { return send() == wire.ResponseSuccess })
+}
+
 func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {
 	for trusted, logged := range map[string]string{"10.0.0.0/8": "remote=127.0.0.1:", "::1,127.0.0.0/8": "remote=192.0.2.9:7"} {
 		b := startBroker(t, faultfs.New(), "store", smallFiles, "peregrine.trustedProxies="+trusted)

@@ -1,18 +1,21 @@
 package dispatch
 
 import (
+	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // QueueFiles is the Checkpointer's view of the store. *store.Store implements it.
 type QueueFiles interface {
-	// FlushQueues syncs the files of every queue that has at least leastPages unsynced pages (0:
-	// everything unsynced). After an error, nothing of this call counts as durable.
+	// FlushQueues writes the queues and syncs those with at least leastPages unsynced pages (0:
+	// everything unsynced). After an error, nothing of this call counts as durable. Only a
+	// *store.UnwrittenError is worth a retry.
 	FlushQueues(leastPages int) error
 	// Flushed is the durable end of the log.
 	Flushed() message.PhyOffset
@@ -45,13 +48,13 @@ type CheckpointerOptions struct {
 	Logger *slog.Logger
 }
 
-// Checkpointer syncs the queues and advances the checkpoint. A thorough pass reads the low-water
-// mark, syncs all queues and then saves the mark, so the checkpoint never covers a unit that could
-// be lost. The save also waits until the log is durable up to the mark, because recovery starts
-// validating there. An idle Checkpointer runs no timer.
+// Checkpointer writes and syncs the queues and advances the checkpoint. A thorough pass reads the
+// low-water mark, syncs all queues and then saves the mark, so the checkpoint never covers a unit
+// that could be lost. The save also waits until the log is durable up to the mark, because recovery
+// starts validating there. An idle Checkpointer runs no timer.
 //
 // A failed sync is permanent: the kernel may have dropped the pages, and a later success would move
-// the checkpoint past a hole.
+// the checkpoint past a hole. A failed write is retried, since the units are still in memory.
 type Checkpointer struct {
 	dispatcher *Dispatcher
 	files      QueueFiles
@@ -75,6 +78,7 @@ type Checkpointer struct {
 	passes, thoroughPasses atomic.Int64
 	saved                  atomic.Int64 // offset of the last saved mark
 	failure                atomic.Pointer[error]
+	unwritten              atomic.Pointer[store.UnwrittenError] // until a thorough pass succeeds
 
 	// Owned by the checkpointer goroutine.
 	unsynced     bool // units were appended since the last thorough pass began
@@ -133,10 +137,14 @@ func (c *Checkpointer) Stop() error {
 	return c.Err()
 }
 
-// Err returns nil or the error that ended the syncing of queues.
+// Err returns nil, the error that ended the syncing of queues, or a *store.UnwrittenError that is
+// being retried.
 func (c *Checkpointer) Err() error {
 	if e := c.failure.Load(); e != nil {
 		return *e
+	}
+	if e := c.unwritten.Load(); e != nil {
+		return e
 	}
 	return nil
 }
@@ -182,7 +190,7 @@ func (c *Checkpointer) run() {
 		c.saveWaiting()
 		if c.unsynced {
 			now := time.Now()
-			c.pass(now.Sub(c.lastThorough) >= c.pace.Load().ThoroughInterval || c.tooFar(), now)
+			c.pass(now.Sub(c.lastThorough) >= c.pace.Load().ThoroughInterval || c.tooFar() || c.unwritten.Load() != nil, now)
 		}
 	}
 	c.pass(true, time.Now())
@@ -191,7 +199,7 @@ func (c *Checkpointer) run() {
 // sleep waits until a pass is due. It returns false when stopping.
 func (c *Checkpointer) sleep(timer *time.Timer) bool {
 	for {
-		if c.Err() != nil {
+		if c.failure.Load() != nil {
 			<-c.stopping
 			return false
 		}
@@ -241,7 +249,7 @@ func (c *Checkpointer) tooFar() bool {
 
 // pass syncs queues; a thorough one syncs all of them and moves the checkpoint.
 func (c *Checkpointer) pass(thorough bool, now time.Time) {
-	if c.Err() != nil {
+	if c.failure.Load() != nil {
 		return
 	}
 	leastPages := c.pace.Load().LeastPages
@@ -251,12 +259,23 @@ func (c *Checkpointer) pass(thorough bool, now time.Time) {
 	}
 	c.passes.Add(1)
 	mark := c.dispatcher.LowMark() // before the queues are synced
-	if err := c.files.FlushQueues(leastPages); err != nil {
+	err := c.files.FlushQueues(leastPages)
+	if unwritten, ok := errors.AsType[*store.UnwrittenError](err); ok {
+		if c.unwritten.Swap(unwritten) == nil {
+			c.logger.Warn("queue write failed; the checkpoint waits for a retry", "err", err)
+		}
+		c.dirty.Store(true)
+		return
+	}
+	if err != nil {
 		c.fail("queue sync failed; the checkpoint will not advance", err)
 		return
 	}
 	if !thorough {
 		return
+	}
+	if c.unwritten.Swap(nil) != nil {
+		c.logger.Info("queue writes resumed")
 	}
 	c.unsynced = false
 	c.lastThorough = now
@@ -274,7 +293,7 @@ func (c *Checkpointer) pass(thorough bool, now time.Time) {
 // saveWaiting saves the waiting mark if the log is durable up to it.
 func (c *Checkpointer) saveWaiting() {
 	mark := c.waiting
-	if mark.Newest == NoRecord || c.Err() != nil || c.files.Flushed() < mark.Pos {
+	if mark.Newest == NoRecord || c.failure.Load() != nil || c.files.Flushed() < mark.Pos {
 		return
 	}
 	c.waiting = Mark{Newest: NoRecord}

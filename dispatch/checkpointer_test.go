@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // fakeFiles records the checkpointer's calls.
@@ -259,6 +260,24 @@ func TestFailedQueueSyncFreezesTheCheckpoint(t *testing.T) {
 		}
 		if len(files.seen().flushes) != 2 || len(files.seen().saves) != 1 {
 			t.Fatalf("%+v", files.seen())
+		}
+	})
+}
+
+// A failed write holds the checkpoint back, and is retried even if no more records arrive.
+func TestUnwrittenUnitsDelayTheCheckpoint(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		files := &fakeFiles{fail: &store.UnwrittenError{Cause: syscall.ENOSPC}}
+		k, arrive := startCheckpointer(t, files, defaultCheckpointOptions())
+		arrive(10)
+		time.Sleep(time.Hour)
+		if !errors.Is(k.Err(), syscall.ENOSPC) || len(files.seen().saves) != 0 {
+			t.Fatalf("%v, saves %v", k.Err(), files.seen().saves)
+		}
+		files.setFail(nil)
+		time.Sleep(2 * time.Second)
+		if k.Err() != nil || !slices.Equal(files.seen().saves, []message.PhyOffset{10}) {
+			t.Fatalf("%v, saves %v", k.Err(), files.seen().saves)
 		}
 	})
 }

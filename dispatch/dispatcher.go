@@ -68,6 +68,8 @@ type Dispatcher struct {
 	_ [cacheLinePad]byte
 	// parked is set while the reader sleeps or makes its last check before sleeping.
 	parked atomic.Bool
+	// behind is the store time at the reader's position, or 0 once it has read everything.
+	behind atomic.Int64
 	_      [cacheLinePad]byte
 
 	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
@@ -180,6 +182,19 @@ func (d *Dispatcher) LagMs() int64 {
 		return 0
 	}
 	return max(0, time.Now().UnixMilli()-int64(mark.StoreTime))
+}
+
+// Backlog returns the milliseconds of store time between the reader's position and the newest
+// record, or 0 if the reader keeps up. Unlike LagMs, it is not inflated by an idle period before
+// the newest records.
+//
+// hot: atomic loads only.
+func (d *Dispatcher) Backlog() int64 {
+	at := d.behind.Load()
+	if at == 0 {
+		return 0
+	}
+	return max(0, int64(d.opts.Store.LastStoreTime())-at)
 }
 
 // CaughtUp blocks until LowWater reaches target. A zero deadline means no limit. It returns nil,

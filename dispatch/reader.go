@@ -61,6 +61,7 @@ func (r *reader) run() {
 		switch {
 		case r.at.Pos >= confirmed || r.tornAt == confirmed:
 			burst := r.records >= paceRecordsMin
+			r.setBehind(0)
 			r.submit()
 			if stopping {
 				return
@@ -76,12 +77,23 @@ func (r *reader) run() {
 				return
 			}
 		default:
+			r.view.StoreTimestamp = 0
 			if err := r.readBlock(confirmed); err != nil {
 				r.submit()
 				r.d.fail(err)
 				return
 			}
+			if r.at.Pos < confirmed {
+				r.setBehind(r.view.StoreTimestamp) // of the block's last parsed record, if any
+			}
 		}
+	}
+}
+
+// setBehind updates Dispatcher.behind without taking the cache line from the senders needlessly.
+func (r *reader) setBehind(at message.Millis) {
+	if r.d.behind.Load() != int64(at) {
+		r.d.behind.Store(int64(at))
 	}
 }
 

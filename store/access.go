@@ -108,8 +108,9 @@ func (s *Store) AddStageTimes(lockWaits, populate *stagetime.Times) {
 	s.log.AddStageTimes(lockWaits, populate)
 }
 
-// FlushQueues syncs the queues with at least leastPages dirty pages (0: all); see
-// consumequeue.Table.Flush. After a failure SaveCheckpoint fails for the rest of the run.
+// FlushQueues writes the queues and syncs those with at least leastPages dirty pages (0: all); see
+// consumequeue.Table.Flush. After any error but an *UnwrittenError, SaveCheckpoint fails for the
+// rest of the run.
 func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastPages) }
 
 // CorruptionCount returns the number of corrupt records and units that readers have found since

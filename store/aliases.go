@@ -21,6 +21,7 @@ type (
 	WarmStats        = commitlog.WarmStats
 	Queue            = consumequeue.Queue
 	Cursor           = consumequeue.Cursor
+	UnwrittenError   = consumequeue.UnwrittenError
 	ReadMode         = consumequeue.ReadMode
 	Index            = index.Index
 	IndexRecord      = index.Record

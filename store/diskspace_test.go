@@ -172,7 +172,7 @@ func TestHotMemorySettings(t *testing.T) {
 			rings++
 		}
 	}
-	if rings != 10 {
+	if rings != 9 { // the tenth would exceed its share
 		t.Errorf("%d full rings of 96 KiB in 1 MiB", rings)
 	}
 }

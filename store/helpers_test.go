@@ -104,13 +104,18 @@ func dispatchFrom(s *Store, from message.PhyOffset) error {
 			if format.IsDelayed(&v) {
 				u.Tags = message.TagsCode(v.StoreTimestamp + 1000)
 			}
-			if err := s.Queue(string(v.Topic), v.QueueID).AppendUnits(v.QueueOffset, []Unit{u}); err != nil {
+			if err := writeUnits(s.Queue(string(v.Topic), v.QueueID), v.QueueOffset, u); err != nil {
 				return err
 			}
 		}
 		pos += message.PhyOffset(v.Size)
 	}
 	return nil
+}
+
+// writeUnits appends units and writes them at once, for tests that inspect or damage the files.
+func writeUnits(q *Queue, first message.QueueOffset, units ...Unit) error {
+	return errors.Join(q.AppendUnits(first, units), q.WritePending())
 }
 
 // readRecordAt is ReadAt that stops early if a short read covers the record.

@@ -103,8 +103,8 @@ func TestExtFilesMatchApache(t *testing.T) {
 					s.abandon()
 					s = openTest(t, sysio.OS{}, set)
 				}
-				if err := s.Queue("ExtTopic", 0).AppendUnits(message.QueueOffset(first),
-					units[first:min(first+batch, len(units))]); err != nil {
+				if err := writeUnits(s.Queue("ExtTopic", 0), message.QueueOffset(first),
+					units[first:min(first+batch, len(units))]...); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -358,15 +358,10 @@ func TestFailedExtWrites(t *testing.T) {
 	q := s.Queue("T", 0)
 	next := message.PhyOffset(0)
 	appendOne := func() error {
-		if s.Wrote() == next {
-			send(t, s, q, "x")
-		}
+		send(t, s, q, "x")
 		u := dispatchedUnits(t, s, next)[0]
-		err := q.AppendUnits(q.Max(), []Unit{u})
-		if err == nil {
-			next += message.PhyOffset(u.Size)
-		}
-		return err
+		next += message.PhyOffset(u.Size)
+		return writeUnits(q, q.Max(), u)
 	}
 	must := func() {
 		t.Helper()
@@ -383,10 +378,9 @@ func TestFailedExtWrites(t *testing.T) {
 		t.Fatalf("a full disk: %v", err)
 	}
 	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue/*/*/*", Times: 1, Err: syscall.EIO})
-	if err := appendOne(); !errors.Is(err, ErrWriteFailed) {
+	if err := q.WritePending(); !errors.Is(err, ErrWriteFailed) {
 		t.Fatalf("a failed write of the queue: %v", err)
 	}
-	must()
 	must()
 	var at []int64
 	for _, u := range rawUnits(t, q) {

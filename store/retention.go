@@ -222,6 +222,10 @@ func (c *cleaner) syncQueues() message.PhyOffset {
 		upTo = (*low)()
 	}
 	err := c.s.FlushQueues(0)
+	if unwritten, ok := errors.AsType[*UnwrittenError](err); ok {
+		// On a full disk, deleting the older files is what lets these units be written.
+		upTo, err = min(upTo, unwritten.From), nil
+	}
 	if err == nil && c.s.queues.SyncFailed() {
 		err = ErrSyncFailed // a later sync does not write the pages that an earlier one lost
 	}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -377,6 +378,25 @@ func TestUnsyncedFileStays(t *testing.T) {
 	if _, err := a.s.CommitLog().Sync(a.s.Wrote()); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// On a full disk, retention frees the files before the first unwritten unit and keeps the rest.
+func TestFilesWithUnwrittenUnitsStay(t *testing.T) {
+	a := newAged(t)
+	a.fill(3)
+	q := a.s.Queue("T", 0)
+	for a.s.Wrote() < 5*storetest.SegmentBytes {
+		m := send(t, a.s, q, strings.Repeat("x", 1000))
+		noError(t, q.AppendUnits(m.QueueOffset, []Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
+	}
+	_, err := a.s.CommitLog().Sync(a.s.Wrote())
+	noError(t, err)
+	heal := a.fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue/*/*/*", Err: syscall.ENOSPC})
+	a.pass(88 * time.Hour)
+	a.expect("units are pending", 2, 5)
+	heal()
+	a.pass(time.Second)
+	a.expect("units are written", 5, 5)
 }
 
 // A removal that fails leaves the log as it was and is tried again.

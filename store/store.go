@@ -57,7 +57,9 @@ type Store struct {
 func open(
 	fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress),
 ) (*Store, error) {
-	env := base.NewEnv(fsys, set, logger, budget.Files().FileCache)
+	// Recovery visits every queue several times, and no client is connected yet.
+	files := budget.Files()
+	env := base.NewEnv(fsys, set, logger, files.FileCache+files.Network)
 	dir, err := datadir.Open(env)
 	if err != nil {
 		return nil, err
@@ -69,6 +71,7 @@ func open(
 		s.release()
 		return nil, err
 	}
+	s.fdCache.SetLimit(files.FileCache)
 	s.saveState(true) // before preallocation changes the files
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}
 	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {

@@ -232,6 +232,11 @@ func (e *Engine) Dispatched() message.PhyOffset { return e.stages.Load().dispatc
 // hot: atomic loads only.
 func (e *Engine) DispatchLag() int64 { return max(0, int64(e.store.Confirmed()-e.Dispatched())) }
 
+// DispatchBacklog returns how many milliseconds of appends the dispatcher has yet to read.
+//
+// hot: atomic loads only.
+func (e *Engine) DispatchBacklog() int64 { return e.stages.Load().dispatcher.Backlog() }
+
 // Unflushed returns the number of bytes that are written but not yet synced, and their limit.
 //
 // hot: atomic loads only.

@@ -161,6 +161,10 @@ func (s *Service) checkLag() *wire.Error {
 		return wire.Busy(wire.CauseDispatchLag,
 			fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))
 	}
+	if lag, limit := s.engine.DispatchBacklog(), s.settings.Load().DispatchLagMaxMs; lag > limit {
+		return wire.Busy(wire.CauseDispatchLag,
+			fmt.Sprintf("[REJECTREQUEST]system busy, dispatch is %d ms behind (peregrine.dispatchLagMaxMs is %d)", lag, limit))
+	}
 	if lag, limit := s.engine.Unflushed(); lag > limit {
 		return wire.Busy(wire.CauseUnflushed,
 			fmt.Sprintf("[REJECTREQUEST]system busy, %d bytes are not flushed (peregrine.unflushedMaxBytes is %d)", lag, limit))

@@ -31,7 +31,7 @@ func DivideDescriptors(total uint64) Descriptors {
 	d := Descriptors{
 		GRPC:      min(max(n-256, 32)/8, 65536),
 		HTTP:      min(n/32, 64),
-		FileCache: min(n/5, 512),
+		FileCache: min(n/5, 65536),
 		MappedLog: min(n/8, 16384), // well below the kernel's default of 65,530 mappings
 		Other:     min(max(n/10, 24), 1024),
 	}

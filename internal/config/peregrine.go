@@ -29,8 +29,9 @@ type PeregrineConfig struct {
 	KeepLocksOnClose bool `key:"peregrine.keepLocksOnClose" default:"false" doc:"keep a closed connection's queue locks until they expire, as Apache does"`
 
 	DispatchLagMaxBytes int64 `key:"peregrine.dispatchLagMaxBytes" default:"1073741824" unit:"bytes" range:"1048576..1099511627776" doc:"undispatched bytes above which sends are rejected"`
+	DispatchLagMaxMs    int64 `key:"peregrine.dispatchLagMaxMs" default:"3000" unit:"ms" range:"10..3600000" doc:"dispatch lag above which sends are rejected"`
 	UnflushedMaxBytes   int64 `key:"peregrine.unflushedMaxBytes" default:"0" unit:"bytes" range:"0..1099511627776" doc:"unflushed bytes above which sends are rejected; 0 = automatic"`
-	HotUnitsMaxBytes    int64 `key:"peregrine.hotUnitsMaxBytes" default:"16777216" unit:"bytes" range:"1048576..17179869184" doc:"memory for the newest ConsumeQueue units of all queues"`
+	HotUnitsMaxBytes    int64 `key:"peregrine.hotUnitsMaxBytes" default:"33554432" unit:"bytes" range:"1048576..17179869184" doc:"memory for the newest and the unwritten units of all queues"`
 	HotWindowMaxBytes   int64 `key:"peregrine.hotWindowMaxBytes" default:"0" unit:"bytes" range:"0..1099511627776" doc:"size of the log's tail that is read from memory; 0 = automatic"`
 	DrainMs             int64 `key:"peregrine.drainMs" default:"5000" unit:"ms" range:"0..600000" doc:"time allowed for in-flight requests at shutdown"`
 

@@ -1,6 +1,6 @@
 // Package crashtest contains only tests. They run the store and the broker's engine on a simulated
 // disk (faultfs.FS) that tears, loses and reorders writes, fails, fills up, and can crash at any
-// operation.
+// operation. Queue units that are visible but not yet written are lost with every crash.
 //
 // A seed determines one run: the store's configuration, the messages, topic deletions, retention,
 // disk faults, and a sequence of crashes. Each crash is a kill -9 or a power cut during startup,

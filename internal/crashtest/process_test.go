@@ -30,13 +30,16 @@ type setup struct {
 	pages             int // flushCommitLogLeastPages
 	index             int // entries of an index file, 0: no index
 	extFile           int64
-	ext               bool // this process writes ext files
-	retain            int  // deleteFileBatchMax, 0: nothing is deleted
+	ext               bool  // this process writes ext files
+	ringBytes         int64 // for the newest units of all queues; 0: the default
+	lazyQueues        bool  // queues are written only when a ring is full or a checkpoint is forced
+	retain            int   // deleteFileBatchMax, 0: nothing is deleted
 }
 
 func (f setup) String() string {
-	return fmt.Sprintf("sync %v, pwrite %v, %d shards, files of %d and %d bytes, %d index items, ext files of %d bytes, deletion batch %d",
-		f.syncFlush, f.pwrite, f.shards, f.segment, f.queueFile, f.index, f.extFile, f.retain)
+	return fmt.Sprintf("sync %v, pwrite %v, %d shards, files of %d and %d bytes, %d index items, ext files of %d bytes, "+
+		"deletion batch %d, rings of %d bytes, lazy queues %v",
+		f.syncFlush, f.pwrite, f.shards, f.segment, f.queueFile, f.index, f.extFile, f.retain, f.ringBytes, f.lazyQueues)
 }
 
 func (f setup) config() *config.Config {
@@ -54,6 +57,10 @@ func (f setup) config() *config.Config {
 	cfg.MessageDelayLevel, cfg.ReputShards, cfg.UnflushedMaxBytes = "1s", f.shards, 2*f.segment
 	cfg.FlushIntervalCommitLog, cfg.FlushCommitLogLeastPages, cfg.FlushCommitLogThoroughInterval = 2, f.pages, 20
 	cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueLeastPages, cfg.FlushConsumeQueueThoroughInterval = 1, 1, 5
+	if f.lazyQueues {
+		cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueThoroughInterval = 50, 500
+	}
+	cfg.HotUnitsMaxBytes = f.ringBytes
 	cfg.CheckCRCOnRecover = true
 	cfg.DataReadAheadEnable = true
 	cfg.MessageIndexEnable, cfg.IndexFileWriteEnable, cfg.IndexFileReadEnable = f.index > 0, f.index > 0, f.index > 0

@@ -50,6 +50,7 @@ func newSimulation(seed uint64, covered *coverage, bug defect) *simulation {
 	l.ext = rand.New(rand.NewPCG(seed, 0x657874)) // a separate source, so that ext files do not change a seed's other choices
 	l.setup.extFile = []int64{0, 0, 44, 64, 500}[l.ext.IntN(5)]
 	l.setup.clockSteps = seed%4 == 3
+	l.setup.ringBytes, l.setup.lazyQueues = []int64{0, 800, 2000}[seed%3], seed%5 < 2
 	l.healthy = r.IntN(3) == 0
 	l.model = newModel(l.setup.syncFlush || bug.early)
 	return l

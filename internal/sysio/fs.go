@@ -89,6 +89,15 @@ type File interface {
 	Close() error
 }
 
+// StartWriteback asks the kernel to start writing f's dirty pages, where the platform supports it.
+// It makes nothing durable, and a write-back error is still reported by the next Datasync.
+func StartWriteback(f File) error {
+	if w, ok := f.(interface{ startWriteback() error }); ok {
+		return w.startWriteback()
+	}
+	return nil
+}
+
 // Mapping is a shared mapping of the start of a file. Offsets and lengths are in bytes. A range
 // outside the mapping fails with ErrRange.
 type Mapping interface {

@@ -1,9 +1,13 @@
 // Package consumequeue maps queue offsets to log records (ConsumeQueue in Apache RocketMQ 5.5.0).
 // Each queue is an array of fixed-size units in a series of files, and a Table holds all queues.
 //
-// Dispatch writes with Queue.AppendUnits and readers use a Cursor. The newest units are also kept
-// in a ring in memory. Files are accessed with pread and pwrite through a shared descriptor cache,
-// so a queue needs no mapping. Units are derived from the log and can be rebuilt.
+// Dispatch appends with Queue.AppendUnits and readers use a Cursor. The newest units are kept in a
+// ring in memory and are visible from there. They are written when the ring is full or at the next
+// Table.Flush, so a message costs no system call however many queues there are. A crash loses the
+// pending units, and recovery rebuilds them from the log.
+//
+// Files are accessed with pread and pwrite through a shared descriptor cache, so a queue needs no
+// mapping.
 //
 // With enableConsumeQueueExt the files hold addresses into consumequeue_ext in place of tags codes.
 // Reads resolve them, so callers do not see the difference.

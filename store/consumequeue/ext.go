@@ -4,11 +4,9 @@ import (
 	"errors"
 	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"sync/atomic"
 
 	"peregrine/internal/message"
@@ -50,15 +48,6 @@ type extBatch struct {
 	prefix [message.StoreTimePrefixBytes]byte // of a record
 	end    int64                              // position after the last ext unit
 }
-
-type extBatchPool struct{ pool sync.Pool }
-
-func newExtBatchPool() *extBatchPool {
-	return &extBatchPool{sync.Pool{New: func() any { return new(extBatch) }}}
-}
-
-func (p *extBatchPool) get() *extBatch  { return p.pool.Get().(*extBatch) }
-func (p *extBatchPool) put(b *extBatch) { p.pool.Put(b) }
 
 // writeExt writes an ext unit for each unit and returns copies, backed by b, with ext addresses in
 // place of tags codes (ConsumeQueue.putMessagePositionInfoWrapper, 5.5.0). A unit keeps its tags
@@ -167,7 +156,8 @@ func (q *Queue) openExt() error {
 	return nil
 }
 
-// newestExt returns the position of the newest referenced ext unit, or -1.
+// newestExt returns the position of the newest referenced ext unit, or -1. The caller holds
+// writeMu.
 func (q *Queue) newestExt() (int64, error) {
 	newest := int64(-1)
 	if q.firstFile < 0 {
@@ -175,7 +165,7 @@ func (q *Queue) newestExt() (int64, error) {
 	}
 	units := make([]format.Unit, unitChunk)
 	perFile, low := q.table.set.UnitsPerFile(), message.QueueOffset(q.firstFile/format.UnitBytes)
-	for to := q.Max(); to > low && newest < 0; {
+	for to := q.written(); to > low && newest < 0; {
 		from := max(to-unitChunk, low, (to-1)-(to-1)%perFile)
 		n, err := q.ReadRaw(units[:to-from], from, to)
 		if err != nil {
@@ -254,14 +244,9 @@ func (q *Queue) ExtAt(pos int64) (format.ExtUnit, bool) {
 // readExt reads at pos, stopping at the end of the file.
 func (q *Queue) readExt(b []byte, pos int64) (int, error) {
 	key := q.extKey(pos)
-	open := q.table.fdCache.Acquire(key)
-	if open == nil {
-		// For writing as well: the cache may hand the descriptor to AppendUnits.
-		file, err := q.table.fsys.OpenFile(q.extPath(key.Start), os.O_RDWR, 0)
-		if err != nil {
-			return 0, err
-		}
-		open = q.cacheFile(key, file)
+	open, err := q.openExisting(key)
+	if err != nil {
+		return 0, err
 	}
 	defer q.table.fdCache.Release(open)
 	b = b[:min(int64(len(b)), key.Start+q.table.set.ExtFileBytes-pos)]

@@ -1,16 +1,34 @@
 package consumequeue
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
+	"sync"
 
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
+
+// UnwrittenError reports that Flush could not write some units, typically because the disk is full.
+// They remain readable in memory and the next Flush tries again. All other units were synced.
+type UnwrittenError struct {
+	From  message.PhyOffset // of the oldest record whose unit is not written
+	Cause error
+}
+
+func (e *UnwrittenError) Error() string {
+	return fmt.Sprintf("store: queue units from log offset %d are not written: %v", e.From, e.Cause)
+}
+
+func (e *UnwrittenError) Unwrap() error { return e.Cause }
 
 func (t *Table) addDirty(q *Queue) {
 	t.dirtyMu.Lock()
@@ -18,106 +36,194 @@ func (t *Table) addDirty(q *Queue) {
 	t.dirtyMu.Unlock()
 }
 
-// Flush syncs the units and directory entries of every queue that has at least leastPages dirty
-// pages or has filled a file. With 0 it syncs everything. Concurrent calls are serialized. See also
-// SyncFailed.
+// Flush writes the pending units of all queues, and syncs the units and directory entries of those
+// that have at least leastPages dirty pages or have filled a file. With 0 it syncs everything.
+// Otherwise it does nothing while more than partialFlushQueuesMax queues are dirty. Concurrent
+// calls are serialized.
+//
+// Any error other than an *UnwrittenError is a failed sync; see SyncFailed.
 func (t *Table) Flush(leastPages int) error {
 	t.syncMu.Lock()
 	defer t.syncMu.Unlock()
 	t.dirtyMu.Lock()
 	queues := t.dirtyQueues
+	if leastPages > 0 && len(queues) > partialFlushQueuesMax {
+		t.dirtyMu.Unlock()
+		return nil
+	}
 	t.dirtyQueues = nil
 	t.dirtyMu.Unlock()
 
-	dirs := map[string]bool{}
-	var first error
-	for _, q := range queues {
-		if err := q.flush(int64(leastPages), dirs); err != nil && first == nil {
-			first = err
+	p := &flushPass{leastPages: int64(leastPages), dirs: map[string]bool{}}
+	groups := slices.Collect(slices.Chunk(queues, flushGroupQueues))
+	err := base.Parallel(len(groups), flushWorkers, func(i int) error { return p.flush(groups[i]) })
+	dirs := slices.Collect(slices.Chunk(slices.Collect(maps.Keys(p.dirs)), flushGroupQueues))
+	err = errors.Join(err, base.Parallel(len(dirs), flushWorkers, func(i int) (err error) {
+		for _, dir := range dirs[i] {
+			err = cmp.Or(err, t.fsys.SyncDir(dir))
 		}
-	}
-	for dir := range dirs {
-		if err := t.fsys.SyncDir(dir); err != nil && first == nil {
-			first = err
-		}
-	}
-	if first != nil {
+		return err
+	}))
+	if err != nil {
 		t.syncFailed.Store(true)
-		return fmt.Errorf("store: sync consume queues: %w", first)
+		return fmt.Errorf("store: sync consume queues: %w", err)
+	}
+	if p.unwritten != nil {
+		return p.unwritten
 	}
 	return nil
 }
 
-// flush syncs the queue's files and adds the directories that need a sync to dirs.
-func (q *Queue) flush(leastPages int64, dirs map[string]bool) error {
-	q.writeMu.Lock()
-	if q.gone.Load() {
-		q.writeMu.Unlock()
-		return nil
-	}
-	from, end := q.synced, q.Max()
-	lo, hi := int64(from)*format.UnitBytes, int64(end)*format.UnitBytes
-	fileBytes := q.table.set.QueueFileBytes
-	if hi/sysio.PageSize-lo/sysio.PageSize < leastPages && hi/fileBytes == lo/fileBytes {
-		q.writeMu.Unlock()
-		q.table.addDirty(q) // stays dirty
-		return nil
-	}
-	dirChanged := q.dirChanged && q.firstFile >= 0 // a purged queue has no directory
-	q.dirChanged, q.dirty = false, false
-	lo = max(lo, q.firstFile)
-	ext, extDirChanged := q.ext.dirty, q.ext.dirChanged
-	q.ext.dirty, q.ext.dirChanged = span{}, false
-	q.writeMu.Unlock()
+// flushPass is the state that the workers of one Flush share.
+type flushPass struct {
+	leastPages int64
 
-	if dirChanged {
-		dirs[q.dir()] = true
-		dirs[filepath.Dir(q.dir())] = true
-		dirs[q.table.set.QueueDir] = true
+	mu        sync.Mutex      // leaf
+	dirs      map[string]bool // to be synced
+	unwritten *UnwrittenError
+}
+
+// unsynced is what a queue has written since its last sync.
+type unsynced struct {
+	queue                     *Queue
+	end                       message.QueueOffset
+	units, ext                span
+	dirChanged, extDirChanged bool
+}
+
+// flush writes and syncs a group of queues. It starts the writeback of all their files before it
+// waits for the first, which takes a third of the time and half of the CPU.
+func (p *flushPass) flush(queues []*Queue) (err error) {
+	group := make([]unsynced, 0, len(queues))
+	for _, q := range queues {
+		if u, due := p.write(q); due {
+			group = append(group, u)
+		}
 	}
-	if extDirChanged {
-		dirs[q.extDir()] = true
-		dirs[filepath.Dir(q.extDir())] = true
-		dirs[q.table.set.ExtDir] = true
+	if len(group) > 1 {
+		for i := range group {
+			_ = group[i].eachFile(sysio.StartWriteback) // the sync reports any error
+		}
 	}
-	// Sync ext units before the units that point to them.
-	var err error
-	for start := q.extKey(ext.from).Start; start < ext.to && err == nil; start += q.table.set.ExtFileBytes {
-		err = q.syncFile(base.FileKey{Queue: q.key, Start: start, Ext: true})
+	for i := range group {
+		err = cmp.Or(err, group[i].sync())
 	}
-	for start := lo - lo%fileBytes; start < hi && err == nil; start += fileBytes {
-		err = q.syncFile(base.FileKey{Queue: q.key, Start: start})
+	return err
+}
+
+// write writes the queue's pending units. If a sync is due, it marks the queue as clean and returns
+// what must be synced.
+func (p *flushPass) write(q *Queue) (u unsynced, due bool) {
+	q.writeMu.Lock()
+	defer q.writeMu.Unlock()
+	if q.gone.Load() {
+		return u, false
 	}
+	q.dirty = false
+	if err := q.writePending(); err != nil {
+		p.failed(q, err)
+		q.markDirty()
+	}
+	lo, hi := int64(q.synced)*format.UnitBytes, int64(q.written())*format.UnitBytes
+	fileBytes := q.table.set.QueueFileBytes
+	if hi/sysio.PageSize-lo/sysio.PageSize < p.leastPages && hi/fileBytes == lo/fileBytes {
+		q.markDirty()
+		return u, false
+	}
+	u = unsynced{queue: q, end: q.written(), units: span{max(lo, q.firstFile), hi}, ext: q.ext.dirty, extDirChanged: q.ext.dirChanged}
+	q.ext.dirty, q.ext.dirChanged = span{}, false
+	u.dirChanged = q.dirChanged && q.firstFile >= 0 // a purged queue has no directory
+	q.dirChanged = false
+	if u.dirChanged {
+		p.addDirs(q.dir(), filepath.Dir(q.dir()), q.table.set.QueueDir)
+	}
+	if u.extDirChanged {
+		p.addDirs(q.extDir(), filepath.Dir(q.extDir()), q.table.set.ExtDir)
+	}
+	return u, true
+}
+
+// failed records that q's pending units could not be written. The caller holds writeMu.
+func (p *flushPass) failed(q *Queue, err error) {
+	from := q.table.log.Wrote()
+	for o := q.written(); o < q.Max(); o++ {
+		if u := q.ring.units[int(o)&(len(q.ring.units)-1)]; !u.IsPreBlank() {
+			from = u.Phy
+			break
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.unwritten == nil || from < p.unwritten.From {
+		p.unwritten = &UnwrittenError{From: from, Cause: err}
+	}
+}
+
+func (p *flushPass) addDirs(dirs ...string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, dir := range dirs {
+		p.dirs[dir] = true
+	}
+}
+
+// eachFile calls do for the files that u covers. Ext units come before the units that point to
+// them.
+func (u *unsynced) eachFile(do func(sysio.File) error) (err error) {
+	q, set := u.queue, &u.queue.table.set
+	for start := q.extKey(u.ext.from).Start; start < u.ext.to && err == nil; start += set.ExtFileBytes {
+		err = q.withFile(base.FileKey{Queue: q.key, Start: start, Ext: true}, do)
+	}
+	for start := u.units.from - u.units.from%set.QueueFileBytes; start < u.units.to && err == nil; start += set.QueueFileBytes {
+		err = q.withFile(base.FileKey{Queue: q.key, Start: start}, do)
+	}
+	return err
+}
+
+// sync makes u durable, apart from directory entries. After an error the queue is dirty again.
+func (u *unsynced) sync() error {
+	err := u.eachFile(sysio.File.Datasync)
+	q := u.queue
 	q.writeMu.Lock()
 	defer q.writeMu.Unlock()
 	if err == nil {
-		q.synced = max(q.synced, end)
+		q.synced = max(q.synced, u.end)
 		return nil
 	}
-	q.dirChanged = q.dirChanged || dirChanged
-	q.ext.dirChanged = q.ext.dirChanged || extDirChanged
-	q.ext.dirty.add(ext.from, ext.to)
+	q.dirChanged = q.dirChanged || u.dirChanged
+	q.ext.dirChanged = q.ext.dirChanged || u.extDirChanged
+	q.ext.dirty.add(u.ext.from, u.ext.to)
 	q.markDirty()
 	return err
 }
 
-func (q *Queue) syncFile(key base.FileKey) error {
-	open := q.table.fdCache.Acquire(key)
-	if open == nil {
-		file, err := q.table.fsys.OpenFile(q.path(key), os.O_RDWR, 0)
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil // deleted concurrently
-		}
-		if err != nil {
-			return err
-		}
-		open = q.cacheFile(key, file)
+// withFile calls do for one of the queue's files, unless it has been deleted.
+func (q *Queue) withFile(key base.FileKey, do func(sysio.File) error) error {
+	open, err := q.openExisting(key)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
 	}
 	defer q.table.fdCache.Release(open)
-	return open.File.Datasync()
+	return do(open.File)
 }
 
-// SyncFailed reports whether a Flush has ever failed. The kernel may have dropped the pages, so a
+// openExisting acquires a file without creating it. The caller releases it.
+func (q *Queue) openExisting(key base.FileKey) (*base.CachedFile, error) {
+	if open := q.table.fdCache.Acquire(key); open != nil {
+		return open, nil
+	}
+	// For writing as well: the cache may hand the descriptor to a writer.
+	file, err := q.table.fsys.OpenFile(q.path(key), os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	return q.cacheFile(key, file), nil
+}
+
+// SyncFailed reports whether a sync has ever failed. The kernel may have dropped the pages, so a
 // later success proves nothing.
 func (t *Table) SyncFailed() bool { return t.syncFailed.Load() }
 

@@ -3,11 +3,18 @@ package consumequeue
 const (
 	// ringUnitsMin and ringUnitsMax bound the newest units that one queue keeps in memory; both are
 	// powers of two.
-	ringUnitsMin = 64
+	ringUnitsMin = 16
 	ringUnitsMax = 4096
-	// ringBudgetBytes is the default memory of all rings together: 16 MiB are 170 queues at
-	// ringUnitsMax, 10,900 at ringUnitsMin.
-	ringBudgetBytes = 16 << 20
+	// ringBudgetBytes is the default memory of all rings together: 32 MiB hold 128 units of each of
+	// 10,000 queues, or ringUnitsMin of 87,000.
+	ringBudgetBytes = 32 << 20
+	// partialFlushQueuesMax is the number of dirty queues above which Flush leaves all of them to
+	// the pass that advances the checkpoint. Earlier syncs would only add to its cost.
+	partialFlushQueuesMax = 256
+	// Flush syncs groups of flushGroupQueues on flushWorkers goroutines. The files of the groups in
+	// progress should fit into a small descriptor cache.
+	flushGroupQueues = 32
+	flushWorkers     = 4
 	// ringIdleTicks is the idle time, in seconds, after which a ring may be freed under memory
 	// pressure.
 	ringIdleTicks = 5
@@ -21,6 +28,8 @@ const (
 	PreBlankUnitsMax = 3_000_000
 	// unitChunk is how many units are encoded for one pwrite.
 	unitChunk = 2048
+	// firstReadUnits, about a page, is where the reads that look for the end of a queue start.
+	firstReadUnits = 200
 	// corruptReportsMax bounds the corrupt units that are remembered and logged.
 	corruptReportsMax = 10_000
 )

@@ -18,9 +18,9 @@ type Queue struct {
 	table *Table
 
 	seq commitlog.Sequence
-	// max publishes the end of the visible units, after they are in the file and in the ring.
+	// max publishes the end of the visible units, after they are in the ring or in the file.
 	max atomic.Int64
-	// firstOwn is the offset of the first unit written by this process, or -1.
+	// firstOwn is the offset of the first unit appended by this process, or -1.
 	firstOwn atomic.Int64
 	// min is the first unit whose record is still in the log.
 	min atomic.Int64
@@ -38,12 +38,13 @@ type Queue struct {
 	synced     message.QueueOffset // end of the durable units
 	dirty      bool                // in Table.dirtyQueues
 	dirChanged bool                // directory entries changed since the last sync
+	idle       uint8               // sweeps since the last unit, at most ringIdleTicks
 	ext        queueExt
 
-	// ringMu guards ring and idle. It is a leaf lock, held only to copy units.
+	// Changing ring takes writeMu and ringMu, reading it either. ringMu is a leaf lock, held only
+	// to copy units.
 	ringMu sync.Mutex
 	ring   unitRing
-	idle   uint8 // ticks since the last unit, saturating
 }
 
 // Topic returns the queue's topic.

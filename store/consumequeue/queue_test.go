@@ -111,7 +111,7 @@ func TestRingKeepsTheNewestUnits(t *testing.T) {
 
 func TestRingsShareABudget(t *testing.T) {
 	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
-	for i := range 300 {
+	for i := range 400 {
 		q := table.Queue("T", message.QueueID(i))
 		if err := q.AppendUnits(0, numbered(0, ringUnitsMax)); err != nil {
 			t.Fatal(err)
@@ -178,7 +178,7 @@ func TestGapsKeepOffsets(t *testing.T) {
 // A failed write can be retried without duplicating units.
 func TestFailedUnitWritesCanBeRepeated(t *testing.T) {
 	fsys := faultfs.New()
-	table := openTable(t, fsys, storetest.Settings("/s"))
+	table := openTable(t, fsys, storetest.Settings("/s", ringBudgetOf(128))) // so that every append writes
 	q := table.Queue("T", 0)
 	for _, f := range []faultfs.Fault{
 		{Op: faultfs.OpMkdir, Times: 1}, {Op: faultfs.OpOpen, Times: 1}, {Op: faultfs.OpTruncate, Times: 1},
@@ -296,6 +296,10 @@ func TestRemovingQueuesCopiesTheirTopicOnce(t *testing.T) {
 	}
 }
 
+func ringBudgetOf(units int64) func(*base.Settings) {
+	return func(set *base.Settings) { set.HotUnitsBytes = units * ringUnitBytes }
+}
+
 // openTable returns an empty table over an empty log.
 func openTable(t *testing.T, fsys sysio.FS, set base.Settings) *Table {
 	t.Helper()
@@ -308,7 +312,7 @@ func openTable(t *testing.T, fsys sysio.FS, set base.Settings) *Table {
 	return NewTable(env, dir, commitlog.New(env, storetest.WallClock), func() {})
 }
 
-// storedUnits reads all visible units of a queue from its files.
+// storedUnits reads all visible units of a queue, from its files unless they are pending.
 func storedUnits(t testing.TB, q *Queue) []format.Unit {
 	t.Helper()
 	units := make([]format.Unit, q.Max()-q.Min())

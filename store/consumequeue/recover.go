@@ -4,17 +4,17 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
 
 // This file holds the operations for recovery. Except for Snapshot, they require that the queue has
-// no concurrent user.
+// no concurrent user and no pending units.
 
 // MarkCorrupt makes AppendUnits write a pre-blank unit for the record at phy.
 func (t *Table) MarkCorrupt(phy message.PhyOffset) { t.corrupt[phy] = true }
@@ -77,8 +77,9 @@ func (q *Queue) Snapshot(running bool) (datadir.QueueState, error) {
 
 // Load initializes the queue from its files and returns the offset at which they end, or 0 without
 // files. The queue ends at the first unwritten unit in the last three files (ConsumeQueue.recover,
-// 5.5.0). Units after such a hole form the tail; see ClearTail.
-func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
+// 5.5.0). Units after such a hole form the tail; see ClearTail. If the unit at offset intact is
+// written, no hole is looked for before it.
+func (q *Queue) Load(files []datadir.DataFile, intact message.QueueOffset) (message.QueueOffset, error) {
 	files = datadir.ContiguousSuffix(files, q.table.set.QueueFileBytes)
 	if len(files) == 0 {
 		return 0, nil
@@ -95,7 +96,7 @@ func (q *Queue) Load(files []datadir.DataFile) (message.QueueOffset, error) {
 		}
 	}
 	var err error
-	from := max(first, limit-3*perFile)
+	from := min(max(first, limit-3*perFile, intact), limit)
 	if end, err = q.firstFree(from, limit); err == nil && end == from && from > first {
 		end, err = q.firstFree(first, limit)
 	}
@@ -117,9 +118,11 @@ func (q *Queue) setEnd(end message.QueueOffset) {
 
 // firstFree returns the first offset in [from, limit) without a valid unit, limit if there is none.
 func (q *Queue) firstFree(from, limit message.QueueOffset) (message.QueueOffset, error) {
-	buf := make([]format.Unit, unitChunk)
-	for from < limit {
-		n, err := q.ReadRaw(buf, from, limit)
+	buf := q.table.unitBuffers.get()
+	defer q.table.unitBuffers.put(buf)
+	// Reading past the end fills the page cache with zeros, so the reads start small.
+	for want := firstReadUnits; from < limit; want = min(want+want/2, len(buf)) {
+		n, err := q.ReadRaw(buf[:want], from, limit)
 		if err != nil {
 			return 0, err
 		}
@@ -204,15 +207,8 @@ func (q *Queue) ClearTail(limit message.QueueOffset) error {
 	start := off - off%fileBytes
 	if off%fileBytes != 0 || start == q.firstFile {
 		if start < stop {
-			file, err := q.table.fsys.OpenFile(q.filePath(start), os.O_RDWR, 0)
-			if err != nil {
-				return err
-			}
-			err = base.ZeroTail(file, off-start, fileBytes)
-			if cerr := file.Close(); err == nil {
-				err = cerr
-			}
-			if err != nil {
+			zero := func(file sysio.File) error { return base.ZeroTail(file, off-start, fileBytes) }
+			if err := q.withFile(base.FileKey{Queue: q.key, Start: start}, zero); err != nil {
 				return err
 			}
 		}
@@ -242,7 +238,7 @@ func (q *Queue) TruncateTo(keep, limit message.QueueOffset) error {
 	if keep > q.synced {
 		return nil
 	}
-	return q.syncFile(base.FileKey{Queue: q.key, Start: q.firstFile}) // Flush skips an empty queue
+	return q.withFile(base.FileKey{Queue: q.key, Start: q.firstFile}, sysio.File.Datasync) // Flush skips an empty queue
 }
 
 // Reset deletes the queue's files, including a tail up to limit, so that it can be rebuilt. Next is
@@ -280,7 +276,7 @@ func (q *Queue) Purge() error {
 // so that the next Flush writes them. After a failed sync the kernel may consider their pages
 // clean.
 func (q *Queue) RewriteUnits(from message.PhyOffset) error {
-	offset, err := q.Search(q.Min(), q.Max(), from)
+	offset, err := q.SearchNearEnd(q.Min(), q.Max(), from)
 	if err == nil {
 		offset, err = q.startOfBlanks(offset)
 	}
@@ -290,9 +286,10 @@ func (q *Queue) RewriteUnits(from message.PhyOffset) error {
 	q.synced = min(q.synced, offset)
 	q.dirChanged = true
 	q.markDirty()
-	units := make([]format.Unit, unitChunk)
+	units := q.table.unitBuffers.get()
+	defer q.table.unitBuffers.put(units)
 	for offset < q.Max() {
-		n, err := q.ReadRaw(units, offset, q.Max())
+		n, err := q.ReadRaw(units[:], offset, q.Max())
 		if err == nil {
 			err = q.rewriteExt(units[:n])
 		}

@@ -28,8 +28,9 @@ type Table struct {
 	onCorrupt  func()
 
 	fdCache     *base.FileCache
-	chunks      *chunkPool
-	extBatches  *extBatchPool
+	chunks      pool[[unitChunk * format.UnitBytes]byte] // for encoding and decoding
+	unitBuffers pool[[ringUnitsMax]format.Unit]
+	extBatches  pool[extBatch]
 	hasExt      bool // consumequeue_ext may contain files
 	extReadable bool // they have the configured size
 
@@ -57,8 +58,7 @@ type Table struct {
 func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrupt func()) *Table {
 	t := &Table{
 		fsys: env.FS, set: env.Settings, logger: env.Logger, log: log, tombstones: dir.Tombstones, onCorrupt: onCorrupt,
-		fdCache: env.Files, chunks: newChunkPool(), extBatches: newExtBatchPool(),
-		hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
+		fdCache: env.Files, hasExt: env.Settings.ExtWrite || dir.Layout.Ext != nil, extReadable: !dir.Layout.ExtWrongSize,
 		corrupt: map[message.PhyOffset]bool{}, seed: maphash.MakeSeed(),
 	}
 	t.rings.limit = cmp.Or(t.set.HotUnitsBytes, ringBudgetBytes)

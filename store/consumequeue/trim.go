@@ -56,6 +56,21 @@ func (q *Queue) Search(low, end message.QueueOffset, minPhy message.PhyOffset) (
 	return at, err
 }
 
+// SearchNearEnd is Search for a result that is expected close to end. It then reads only the newest
+// pages, but one corrupt unit among them can mislead it.
+func (q *Queue) SearchNearEnd(low, end message.QueueOffset, minPhy message.PhyOffset) (message.QueueOffset, error) {
+	for step := message.QueueOffset(1); step < end-low; step *= 16 {
+		u, at, err := q.nextNonBlank(end-step, end)
+		if err != nil {
+			return 0, err
+		}
+		if at < end && u.Phy < minPhy {
+			return q.Search(at+1, end, minPhy)
+		}
+	}
+	return q.Search(low, end, minPhy)
+}
+
 // nextNonBlank returns the first unit in [from, end) that is not pre-blank and its offset, or end.
 func (q *Queue) nextNonBlank(from, end message.QueueOffset) (format.Unit, message.QueueOffset, error) {
 	var buf [64]format.Unit
@@ -97,7 +112,7 @@ func (q *Queue) deleteOldest() (bool, error) {
 	fileBytes := q.table.set.QueueFileBytes
 	start := q.firstFile
 	if start < 0 || q.gone.Load() || start+fileBytes > int64(q.Min())*format.UnitBytes ||
-		start+fileBytes > (int64(q.Max())-1)*format.UnitBytes {
+		start+fileBytes > (int64(q.written())-1)*format.UnitBytes {
 		return false, nil
 	}
 	if err := q.removeFile(start); err != nil {

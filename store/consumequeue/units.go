@@ -16,22 +16,21 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// chunkPool holds buffers for encoding and decoding units.
-type chunkPool struct{ pool sync.Pool }
+// pool is a sync.Pool of *T.
+type pool[T any] struct{ pool sync.Pool }
 
-func newChunkPool() *chunkPool {
-	return &chunkPool{sync.Pool{New: func() any { return new([unitChunk * format.UnitBytes]byte) }}}
+func (p *pool[T]) get() *T {
+	if b, ok := p.pool.Get().(*T); ok {
+		return b
+	}
+	return new(T)
 }
 
-func (p *chunkPool) get() *[unitChunk * format.UnitBytes]byte {
-	return p.pool.Get().(*[unitChunk * format.UnitBytes]byte)
-}
+func (p *pool[T]) put(b *T) { p.pool.Put(b) }
 
-func (p *chunkPool) put(b *[unitChunk * format.UnitBytes]byte) { p.pool.Put(b) }
-
-// AppendUnits writes consecutive units, starting at offset first, and makes them visible. They are
-// not durable until Flush. Dispatch calls it from one goroutine per queue, in log order. It does
-// not retain units.
+// AppendUnits makes consecutive units visible, starting at offset first. They are usually written
+// later, and are not durable until Flush. Dispatch calls it from one goroutine per queue, in log
+// order. It does not retain units.
 //
 // Units below Max and units of a deleted topic are skipped. A gap before first is filled with
 // pre-blank units, so offsets never shift.
@@ -76,16 +75,21 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	if len(q.table.corrupt) > 0 {
 		units = q.table.maskCorrupt(units)
 	}
-	if first > end {
-		if err := q.fillGap(end, first); err != nil {
-			return err
-		}
+	fits, err := q.makeRoom(len(units))
+	// The first units are written at once, because recovery takes a missing directory as a sign
+	// that the topic was deleted.
+	pending := fits && first == end && q.firstFile >= 0
+	if err == nil && first > end {
+		err = q.fillGap(end, first)
 	}
-	if err := q.writeWithExt(first, units); err != nil {
+	if err == nil && !pending {
+		err = q.writeWithExt(first, units)
+	}
+	if err != nil {
 		return err
 	}
 	nothingBelow := q.Min() == end
-	q.publish(first, units)
+	q.publish(first, units, pending)
 	if first > end && nothingBelow {
 		q.min.Store(int64(first)) // after max, so that readers never see min > max
 	}
@@ -133,12 +137,16 @@ func (t *Table) maskCorrupt(units []format.Unit) []format.Unit {
 	return copied
 }
 
-// publish makes written units visible. The caller holds writeMu.
-func (q *Queue) publish(first message.QueueOffset, units []format.Unit) {
+// publish makes units visible. Unless they are pending, they have been written. The caller holds
+// writeMu.
+func (q *Queue) publish(first message.QueueOffset, units []format.Unit, pending bool) {
 	end := first + message.QueueOffset(len(units))
 	q.RaiseNext(end) // only has an effect for records of an earlier run
 	q.ringMu.Lock()
-	q.ring.push(first, units, &q.table.rings)
+	q.ring.push(first, units)
+	if pending {
+		q.ring.pending += len(units)
+	}
 	q.idle = 0
 	if q.firstOwn.Load() < 0 {
 		q.firstOwn.Store(int64(first))
@@ -151,6 +159,9 @@ func (q *Queue) publish(first message.QueueOffset, units []format.Unit) {
 // fillGap writes pre-blank units in [end, first). A queue without files starts with the file that
 // contains first (ConsumeQueue.fillPreBlank, 5.5.0). The caller holds writeMu.
 func (q *Queue) fillGap(end, first message.QueueOffset) error {
+	if err := q.writePending(); err != nil {
+		return err
+	}
 	from := end
 	if q.firstFile < 0 && end == 0 {
 		from = first - first%q.table.set.UnitsPerFile()
@@ -258,7 +269,7 @@ func (q *Queue) ensureLength(file sysio.File, ext bool) error {
 	return err
 }
 
-// ReadUnits reads units from the files, starting at from and stopping at Max or the end of a file.
+// ReadUnits reads units, starting at from and stopping at Max or the end of a file.
 // It returns ErrOutOfRange outside [Min, Max). Ext addresses are resolved as by ResolveTags. It may
 // wait for the disk.
 func (q *Queue) ReadUnits(dst []format.Unit, from message.QueueOffset) (int, error) {
@@ -282,7 +293,11 @@ func (q *Queue) CachedUnits(dst []format.Unit, from message.QueueOffset) int {
 	if firstOwn := q.firstOwn.Load(); firstOwn < 0 || int64(from) < firstOwn || from < q.Min() {
 		return 0
 	}
-	key, at, n := q.locate(len(dst), from, q.Max())
+	n, end := q.readPending(dst, from, q.Max())
+	if n > 0 {
+		return n
+	}
+	key, at, n := q.locate(len(dst), from, end)
 	open := q.table.fdCache.Acquire(key)
 	if open == nil {
 		return 0
@@ -322,20 +337,20 @@ func (q *Queue) cacheFile(key base.FileKey, file sysio.File) *base.CachedFile {
 	return open
 }
 
-// ReadRaw reads units in [from, end) from one file as they are stored, ignoring Min and Max.
+// ReadRaw reads units in [from, end) as they are stored, ignoring Min and Max. It stops at the end
+// of a file or of the written units. Pending units have no ext address yet.
 func (q *Queue) ReadRaw(dst []format.Unit, from, end message.QueueOffset) (int, error) {
+	n, end := q.readPending(dst, from, end)
+	if n > 0 {
+		return n, nil
+	}
 	key, at, n := q.locate(len(dst), from, end)
 	if n == 0 {
 		return 0, nil
 	}
-	open := q.table.fdCache.Acquire(key)
-	if open == nil {
-		// For writing as well: the cache may hand the descriptor to AppendUnits.
-		file, err := q.table.fsys.OpenFile(q.path(key), os.O_RDWR, 0)
-		if err != nil {
-			return 0, err
-		}
-		open = q.cacheFile(key, file)
+	open, err := q.openExisting(key)
+	if err != nil {
+		return 0, err
 	}
 	defer q.table.fdCache.Release(open)
 	buf := q.table.chunks.get()

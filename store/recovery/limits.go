@@ -9,6 +9,9 @@ const (
 	// queues.
 	unitWindowUnits = 64
 	unitWindowsMax  = 16384
+	// durableUnitsChecked is how many units before the durable ends of all queues together are
+	// checked for holes after a crash: 40 MB.
+	durableUnitsChecked = 2_000_000
 	// pendingMax bounds the out-of-sequence records that await their successor. Each keeps its
 	// header and up to 32 KiB of properties.
 	pendingMax = 1024

@@ -70,17 +70,30 @@ func (r *recovery) chooseMode() (st *datadir.State) {
 	return st
 }
 
-// escalateIfUnitsMissing switches to fullScan if a queue is shorter than its saved durable end. No
-// crash explains that, and a partial scan could reuse its offsets.
-func (r *recovery) escalateIfUnitsMissing() {
+// queueName identifies a queue that may not be in the table.
+type queueName struct {
+	topic string
+	id    message.QueueID
+}
+
+// savedQueues iterates over the queues in the state file of the crashed run, if it is trusted. It
+// omits topics that were deleted after the file was written.
+func (r *recovery) savedQueues(yield func(*datadir.QueueState) bool) {
 	if r.saved == nil {
 		return
 	}
 	for i := range r.saved.Queues {
 		saved := &r.saved.Queues[i]
-		if tombstone, deleted := r.lay.Tombstones[saved.Topic]; deleted && tombstone.At >= r.saved.End {
-			continue // deleted after the state file was written
+		if tombstone, deleted := r.lay.Tombstones[saved.Topic]; (!deleted || tombstone.At < r.saved.End) && !yield(saved) {
+			return
 		}
+	}
+}
+
+// escalateIfUnitsMissing switches to fullScan if a queue is shorter than its saved durable end. No
+// crash explains that, and a partial scan could reuse its offsets.
+func (r *recovery) escalateIfUnitsMissing() {
+	for saved := range r.savedQueues {
 		q := r.queues.Lookup([]byte(saved.Topic), saved.ID)
 		if saved.FirstFile >= 0 && (q == nil || q.Max() < saved.Max) {
 			r.mode = fullScan
@@ -124,14 +137,10 @@ func (r *recovery) stateMismatch(st *datadir.State) string {
 
 // queueMismatch is stateMismatch for the files and last unit of every queue.
 func (r *recovery) queueMismatch(st *datadir.State) string {
-	type name struct {
-		topic string
-		id    message.QueueID
-	}
-	dirs := make(map[name]*datadir.QueueDir, len(r.lay.Queues))
+	dirs := make(map[queueName]*datadir.QueueDir, len(r.lay.Queues))
 	for i := range r.lay.Queues {
 		if d := &r.lay.Queues[i]; len(d.Files) > 0 {
-			dirs[name{d.Topic, d.ID}] = d
+			dirs[queueName{d.Topic, d.ID}] = d
 		}
 	}
 	withFiles := 0
@@ -141,7 +150,7 @@ func (r *recovery) queueMismatch(st *datadir.State) string {
 			continue
 		}
 		withFiles++
-		if !r.queueFilesMatch(dirs[name{q.Topic, q.ID}], q) {
+		if !r.queueFilesMatch(dirs[queueName{q.Topic, q.ID}], q) {
 			return fmt.Sprintf("the files of queue %s-%d changed", q.Topic, q.ID)
 		}
 	}

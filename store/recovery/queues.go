@@ -1,21 +1,26 @@
 package recovery
 
 import (
-	"errors"
-	"sync"
 	"sync/atomic"
 
 	"peregrine/internal/message"
 	"peregrine/store/consumequeue"
 	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // loadQueues finds the end of every queue on disk.
 func (r *recovery) loadQueues() error {
+	// Of the units that the state file calls durable, only the newest are read. Otherwise the time
+	// would grow with the size of all queues.
+	intact := map[queueName]message.QueueOffset{}
+	for saved := range r.savedQueues {
+		intact[queueName{saved.Topic, saved.ID}] = saved.Max - message.QueueOffset(1+durableUnitsChecked/len(r.saved.Queues))
+	}
 	return r.parallel(len(r.lay.Queues), func(i int) error {
 		d := r.lay.Queues[i]
 		q := r.queues.Queue(d.Topic, d.ID)
-		limit, err := q.Load(d.Files)
+		limit, err := q.Load(d.Files, intact[queueName{d.Topic, d.ID}])
 		if limit > 0 {
 			r.addTail(q, limit)
 		}
@@ -23,28 +28,9 @@ func (r *recovery) loadQueues() error {
 	})
 }
 
-// parallel calls work(0..n-1) on a few goroutines and joins their errors.
+// parallel calls work(0..n-1) on a few goroutines and returns the first error.
 func (r *recovery) parallel(n int, work func(int) error) error {
-	var wg sync.WaitGroup
-	var next atomic.Int64
-	var mu sync.Mutex
-	var first error
-	for range min(n, recoverWorkersMax) {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
-			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
-				if err := work(i); err != nil {
-					mu.Lock()
-					first = errors.Join(first, err)
-					mu.Unlock()
-					return
-				}
-			}
-		}()
-	}
-	wg.Wait()
-	return first
+	return base.Parallel(n, recoverWorkersMax, work)
 }
 
 // eachQueue calls work for every queue, on a few goroutines.

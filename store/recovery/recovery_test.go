@@ -99,7 +99,7 @@ func withExtUnits(t *testing.T, n int) (*recovery, *consumequeue.Queue, []format
 		log.Append(batch)
 		m := &batch[0]
 		u := format.Unit{Phy: m.PhyOffset, Size: int32(m.Size()), Tags: message.TagsCode(message.JavaHash([]byte("TagA")))}
-		if err := errors.Join(m.Err, q.AppendUnits(m.QueueOffset, []format.Unit{u})); err != nil {
+		if err := errors.Join(m.Err, q.AppendUnits(m.QueueOffset, []format.Unit{u}), q.WritePending()); err != nil {
 			t.Fatal(err)
 		}
 	}

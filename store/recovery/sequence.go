@@ -152,7 +152,11 @@ func (r *recovery) firstOffset(q *consumequeue.Queue, v *message.View) (message.
 	if err != nil || u.Phy == v.PhyOffset || v.IsFiller() {
 		return v.QueueOffset, err
 	}
-	at, err := q.Search(q.Min(), q.Max(), v.PhyOffset)
+	search := q.Search
+	if v.QueueOffset == q.Max() { // the usual case after a crash: its unit was pending
+		search = q.SearchNearEnd
+	}
+	at, err := search(q.Min(), q.Max(), v.PhyOffset)
 	if err != nil {
 		return 0, err
 	}
@@ -294,7 +298,7 @@ func (r *recovery) findMisroutedAtEdge(q *consumequeue.Queue, from, to message.Q
 	if from >= to {
 		return nil
 	}
-	from, err := q.Search(from, to, max(r.walkFrom, q.StartOffset()))
+	from, err := q.SearchNearEnd(from, to, max(r.walkFrom, q.StartOffset()))
 	if err != nil {
 		return err
 	}

@@ -11,9 +11,8 @@ import (
 // never closed, so the cache can exceed its limit by the number of concurrent users. It is safe for
 // concurrent use.
 type FileCache struct {
-	max int
-
 	mu    sync.Mutex // guards all below; leaf
+	max   int
 	files map[FileKey]*CachedFile
 	order list.List // of *CachedFile, most recently used first
 }
@@ -66,6 +65,19 @@ func (c *FileCache) Insert(key FileKey, file sysio.File) *CachedFile {
 	o := &CachedFile{key: key, File: file, users: 1}
 	o.at = c.order.PushFront(o)
 	c.files[key] = o
+	c.evictAndUnlock()
+	return o
+}
+
+// SetLimit changes the number of files that are kept open.
+func (c *FileCache) SetLimit(limit int) {
+	c.mu.Lock()
+	c.max = limit
+	c.evictAndUnlock()
+}
+
+// evictAndUnlock closes the least recently used files above the limit. The caller holds mu.
+func (c *FileCache) evictAndUnlock() {
 	var closing []*CachedFile
 	for e := c.order.Back(); e != nil && len(c.files) > c.max; {
 		prev := e.Prev()
@@ -79,7 +91,6 @@ func (c *FileCache) Insert(key FileKey, file sysio.File) *CachedFile {
 	for _, old := range closing {
 		_ = old.File.Close()
 	}
-	return o
 }
 
 // remove evicts o. The caller holds mu.
