@@ -252,7 +252,7 @@ func cliTopics(c commandLine) {
 		strings.ContainsAny(list, "%_") || strings.Contains(list, "TBW102") {
 		c.Errorf("topics: %s", list)
 	}
-	completion, err := command(bed.dir, peregrineBinary(c.T), "__complete", "consume", "-n", c.namesrv, "fi").Output()
+	completion, err := command(bed.dir, peregrineBinary(c.T), "__complete", "consume", "-n", c.namesrv, "--timeout=30s", "fi").Output()
 	if err != nil || string(completion) != "fifo\n:4\n" {
 		c.Errorf("completion: %q, %v", completion, err)
 	}

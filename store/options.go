@@ -63,14 +63,7 @@ func Open(o Options) (*Store, error) {
 // Check returns the *RefusedError that Open would return, if any. It is read-only and ignores the
 // lock.
 func Check(fsys sysio.FS, c *config.Config) error {
-	c, err := WithFileSizes(fsys, c)
-	if err != nil {
-		return err
-	}
-	set, err := settingsOf(c)
-	if err == nil {
-		_, err = datadir.Inspect(fsys, set)
-	}
+	_, err := Inspect(fsys, c)
 	return err
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/bench"
 	"peregrine/internal/cli/admin"
+	"peregrine/internal/cli/doctor"
 	"peregrine/internal/cli/dump"
 	"peregrine/internal/cli/exit"
 	"peregrine/perf"
@@ -30,7 +31,8 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 		DisableSuggestions: true, // keeps usage errors to one line
 	}
 	root.SetVersionTemplate("{{.Version}}\n")
-	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), versionCommand(version))
+	root.AddCommand(serveCommand(version), namesrvCommand(version), bench.Command(), dump.Command(), doctor.Command(),
+		versionCommand(version))
 	clients := admin.Commands()
 	root.AddCommand(clients...)
 	if args = admin.CommandFirst(args, clients); impliesServe(args) {

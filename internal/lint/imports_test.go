@@ -75,7 +75,7 @@ const testOnly = "internal/testutil internal/sysio/faultfs wire/wiretest store/s
 
 // importers further restricts who may import a package.
 var importers = map[string]string{
-	"netio":         "broker/remoting broker/remoting/* internal/cli", // the core serves any protocol
+	"netio":         "broker/remoting broker/remoting/* internal/cli internal/cli/doctor", // the core serves any protocol
 	"store/inspect": "store/repair internal/cli/dump internal/cli/output",
 }
 

@@ -163,7 +163,9 @@ func checkName(kind, name string) error {
 func (a *app) complete(list func(context.Context) ([]string, error)) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, _ []string, prefix string) (found []string, _ cobra.ShellCompDirective) {
 		var err error
-		a.timeout = time.Second
+		if !cmd.Flags().Changed("timeout") {
+			a.timeout = time.Second
+		}
 		if a.cluster, err = newCluster(a.options); err == nil {
 			defer a.close()
 			found, _ = list(cmd.Context())

@@ -244,23 +244,12 @@ func (c *cluster) members(ctx context.Context, brokers []broker, group string) (
 		}
 		kind := map[string]string{wire.ConsumeActively: "pull", wire.ConsumePassively: "push", wire.ConsumePop: "pop"}[body.Type]
 		for _, conn := range body.Connections {
-			list = append(list, member{conn.ID, conn.Addr, conn.Language, versionName(conn.Version), cmp.Or(kind, body.Type),
+			list = append(list, member{conn.ID, conn.Addr, conn.Language, wire.VersionName(conn.Version), cmp.Or(kind, body.Type),
 				strings.ToLower(body.Model), subscriptions, b})
 		}
 	}
 	slices.SortStableFunc(list, func(a, b member) int { return cmp.Compare(a.ClientID, b.ClientID) })
 	return slices.CompactFunc(list, func(a, b member) bool { return a.ClientID == b.ClientID }), nil
-}
-
-// versionName formats an ordinal of MQVersion. From 4.0.0 on, each digit runs from 0 to 9 and each
-// release follows its snapshot.
-func versionName(ordinal int32) string {
-	const snapshot400 = 212
-	if ordinal < snapshot400 {
-		return fmt.Sprint(ordinal)
-	}
-	n := (ordinal - snapshot400) / 2
-	return fmt.Sprintf("%d.%d.%d", 4+n/100, n/10%10, n%10)
 }
 
 // checkOffline fails if the group has a member.

@@ -1,0 +1,288 @@
+package admin
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/internal/cli/exit"
+	"peregrine/internal/message"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// These tests cover what a real broker does not do on demand. The rest is in package interop.
+
+func execute(line, stdin string, stdout io.Writer) (stderr string, code int) {
+	root, commands := &cobra.Command{Use: "peregrine"}, Commands()
+	root.AddCommand(commands...)
+	root.SetIn(strings.NewReader(stdin))
+	var errs strings.Builder
+	code = exit.Run(root, CommandFirst(strings.Fields(line), commands), stdout, &errs)
+	return errs.String(), code
+}
+
+func expectFailure(t *testing.T, line string, wantCode int, want string) {
+	t.Helper()
+	var stdout strings.Builder
+	stderr, code := execute(line, "", &stdout)
+	if code != wantCode || stdout.Len() > 0 || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, want) {
+		t.Errorf("%s: exit code %d, stdout %q, stderr %q; want %d and one line with %q", line, code, &stdout, stderr, wantCode, want)
+	}
+}
+
+func TestBadArgumentsFailBeforeConnecting(t *testing.T) {
+	for line, want := range map[string]string{
+		"produce":                              "TOPIC is missing",
+		"produce a.b x":                        "invalid topic name",
+		"produce T x -p novalue":               "expected KEY=VALUE",
+		"produce T x -p a=\x01":                "byte 1 or 2",
+		"produce T x --delay -1s":              "negative",
+		"produce T x --file f":                 "exclude each other",
+		"produce T --file /no/such":            "no such file",
+		"produce T x --spread -q 1":            "spread",
+		"consume T extra":                      `unexpected argument "extra"`,
+		"consume T --from yesterday":           "expected beginning, end",
+		"consume T -g \x1b":                    `invalid group name "\x1b"`,
+		"consume T -t ||":                      "invalid filter",
+		"consume T --raw --json":               "exclude each other",
+		"topic lst":                            `unknown command "lst"`,
+		"topic create T -q 0":                  "number of queues",
+		"topic create T --perm x":              "invalid permission",
+		"topic create T --attribute a=b,c":     "comma",
+		"topic update T":                       "at least one of the flags",
+		"topic delete T -b b":                  "--broker does not apply",
+		"group seek G":                         `"to" not set`,
+		"message offset T 0 x":                 "must be numbers",
+		"config set":                           "is missing",
+		"config set key":                       "expected KEY=VALUE",
+		"top -i 0s":                            "--interval",
+		"cluster --timeout 0s":                 "--timeout",
+		"cluster -n host:port":                 "invalid name server address",
+		"dlq redrive G --id 1 --count 1 --yes": "none of the others",
+	} {
+		expectFailure(t, "-n 127.0.0.1:1 "+line, exit.Usage, want)
+	}
+}
+
+func TestUnreachableNameServer(t *testing.T) {
+	t.Setenv("NAMESRV_ADDR", "127.0.0.1:1")
+	for _, line := range []string{"produce T x", "consume T", "topic list", "topic create T", "topic delete T -y", "group list",
+		"group seek G --to end -y", "message key T k", "dlq list", "dlq redrive G -y", "cluster", "config set a=b -y", "top"} {
+		expectFailure(t, line, exit.Failed, `cannot connect to name server 127.0.0.1:1: connection refused; start one with`)
+	}
+}
+
+// server is a name server and broker with one queue of every topic, which holds two messages.
+type server struct {
+	addr    string
+	replies map[wire.RequestCode]wire.Reply // None closes the connection
+
+	mu    sync.Mutex
+	codes []wire.RequestCode
+}
+
+func newServer(t *testing.T, overrides map[wire.RequestCode]wire.Reply) *server {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	s := &server{addr: listener.Addr().String()}
+	var records []byte
+	for i := range 2 {
+		r := message.Record{Topic: []byte("T"), Body: []byte("body"), BodyCRC: message.BodyCRC([]byte("body")),
+			QueueOffset: message.QueueOffset(i), Properties: []byte("RETRY_TOPIC\x01T\x02")}
+		encoded := make([]byte, r.Size())
+		records = append(records, encoded[:r.EncodeTo(encoded)]...)
+	}
+	brokerData := fmt.Sprintf(`{"brokerName":"b","brokerAddrs":{0:%q}}`, s.addr)
+	s.replies = map[wire.RequestCode]wire.Reply{
+		wire.RequestGetBrokerClusterInfo: {Body: []byte(`{"brokerAddrTable":{"b":` + brokerData + `}}`)},
+		wire.RequestGetRouteInfoByTopic: {Body: []byte(`{"brokerDatas":[` + brokerData +
+			`],"queueDatas":[{"brokerName":"b","perm":6,"readQueueNums":1,"writeQueueNums":1}]}`)},
+		wire.RequestGetTopicStatsInfo:         {Body: []byte(`{"offsetTable":{{"queueId":0}:{"maxOffset":2}}}`)},
+		wire.RequestPullMessage:               {Header: wire.PullMessageResponseHeader{NextBeginOffset: 2}, Body: records},
+		wire.RequestQueryConsumerOffset:       {Code: wire.ResponseQueryNotFound},
+		wire.RequestQueryMessage:              {Code: wire.ResponseQueryNotFound},
+		wire.RequestGetConsumerConnectionList: {Code: wire.ResponseConsumerNotOnline},
+		wire.RequestLockBatchMQ:               {Body: []byte(`{"lockOKMQSet":[{}]}`)},
+		wire.RequestSendMessageV2:             {Header: wire.SendMessageResponseHeader{MsgID: "id"}},
+	}
+	for code, reply := range overrides {
+		s.replies[code] = reply
+	}
+	go func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			go s.serve(client.NewConn(conn, wire.EncodingJSON))
+		}
+	}()
+	return s
+}
+
+func (s *server) serve(conn *client.Conn) {
+	defer conn.Close()
+	for {
+		request, err := conn.ReadCommand(0)
+		if err != nil {
+			return
+		}
+		s.mu.Lock()
+		s.codes = append(s.codes, wire.RequestCode(request.Code))
+		s.mu.Unlock()
+		reply := s.replies[wire.RequestCode(request.Code)]
+		if reply.None || conn.WriteRaw(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply), 0) != nil {
+			return
+		}
+	}
+}
+
+func (s *server) count(code wire.RequestCode) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(slices.DeleteFunc(slices.Clone(s.codes), func(c wire.RequestCode) bool { return c != code }))
+}
+
+func (s *server) flags() string { return " --timeout 1m -n " + s.addr }
+
+func TestMisbehavingServers(t *testing.T) {
+	for _, c := range []struct {
+		line  string
+		code  wire.RequestCode
+		reply wire.Reply
+		want  string
+	}{
+		{"cluster", wire.RequestGetBrokerClusterInfo, wire.Reply{Code: 1, Remark: "\x1b[2Jbad\n\tat Trace"}, `\x1b[2Jbad (code 1)`},
+		{"cluster", wire.RequestGetBrokerClusterInfo, wire.Reply{Body: []byte("<html>")}, "invalid response"},
+		{"cluster", wire.RequestGetBrokerClusterInfo, wire.Reply{Body: []byte("{}")}, "no broker is registered"},
+		{"consume T", wire.RequestPullMessage, wire.Reply{Body: []byte("not a record")}, "invalid response"},
+		{"produce T a b", wire.RequestSendMessageV2, wire.Reply{None: true}, "may or may not have been stored"},
+		{"produce T a b", wire.RequestSendMessageV2, wire.Reply{Code: wire.ResponseFlushDiskTimeout}, "not yet durable"},
+		{"topic create T", wire.RequestGetBrokerClusterInfo, wire.Reply{Body: []byte(`{"brokerAddrTable":{` +
+			`"a":{"brokerName":"a","cluster":"A","brokerAddrs":{0:"a"}},"b":{"brokerName":"b","cluster":"B","brokerAddrs":{0:"b"}}}}`)},
+			"pass --cluster"},
+	} {
+		s := newServer(t, map[wire.RequestCode]wire.Reply{c.code: c.reply})
+		if expectFailure(t, c.line+s.flags(), exit.Failed, c.want); s.count(c.code) != 1 {
+			t.Errorf("%s: the request was sent %d times", c.line, s.count(c.code))
+		}
+	}
+	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	expectFailure(t, "cluster --timeout 20ms -n "+silent.Addr().String(), exit.Failed, silent.Addr().String())
+}
+
+func TestRedriveCommitsOnlyAcknowledgedCopies(t *testing.T) {
+	for _, c := range []struct {
+		reply   wire.Reply
+		commits int
+	}{{wire.Reply{Header: wire.SendMessageResponseHeader{MsgID: "id"}}, 2}, {wire.Reply{None: true}, 0},
+		{wire.Reply{Code: wire.ResponseFlushDiskTimeout}, 0}, {wire.Reply{Code: wire.ResponseSystemBusy}, 0}} {
+		s := newServer(t, map[wire.RequestCode]wire.Reply{wire.RequestSendMessageV2: c.reply})
+		stderr, code := execute("dlq redrive G --to-topic -y"+s.flags(), "", io.Discard)
+		if commits := s.count(wire.RequestUpdateConsumerOffset); commits != c.commits || (code == exit.OK) != (commits > 0) {
+			t.Errorf("%+v: %d commits, exit code %d: %s", c.reply, commits, code, stderr)
+		}
+	}
+	s := newServer(t, map[wire.RequestCode]wire.Reply{wire.RequestQueryMessage: {Code: wire.ResponseSystemError}})
+	if stderr, code := execute("dlq redrive G --to-topic -y"+s.flags(), "", io.Discard); code != 0 || strings.Count(stderr, "twice") != 1 {
+		t.Errorf("without an index: exit code %d: %s", code, stderr)
+	}
+}
+
+func TestRedrivenCopyIsAPlainMessage(t *testing.T) {
+	const lz4 = message.SysFlagCompressed | message.SysFlagCompressionLZ4
+	letter := &record{View: message.View{SysFlag: lz4 | message.SysFlagTransactionCommit, ReconsumeTimes: 17,
+		Properties: []byte("DELAY\x013\x02TIMER_DELAY_SEC\x019\x02TRAN_MSG\x01true\x02WAIT\x01false\x02UNIQ_KEY\x01u\x02" +
+			"REDRIVEN_FROM\x01old\x02mine\x01kept")}}
+	h := copyHeader(letter)
+	if want := "UNIQ_KEY\x01u\x02REDRIVEN_FROM\x01" + letter.offsetID() + "\x02mine\x01kept\x02"; string(h.Properties) != want ||
+		h.SysFlag != lz4 || h.ReconsumeTimes != 0 {
+		t.Errorf("properties %q, %+v", h.Properties, h)
+	}
+}
+
+type fullDisk struct{}
+
+func (fullDisk) Write([]byte) (int, error) { return 0, errors.New("no space left") }
+
+func TestConsumeCommitsOnlyWhatWasWritten(t *testing.T) {
+	for stdout, commits := range map[io.Writer]int{io.Discard: 1, fullDisk{}: 0} {
+		s := newServer(t, nil)
+		stderr, code := execute("consume T -g G"+s.flags(), "", stdout)
+		if got := s.count(wire.RequestUpdateConsumerOffset); got != commits || (code == exit.OK) != (commits > 0) {
+			t.Errorf("%T: %d commits, exit code %d: %s", stdout, got, code, stderr)
+		}
+	}
+}
+
+func TestConfirmation(t *testing.T) {
+	defer func(f func(any) bool) { isTerminal = f }(isTerminal)
+	for _, c := range []struct {
+		terminal  bool
+		stdin     string
+		deletions int
+	}{{true, "y\n", 1}, {true, " YES\n", 1}, {true, "\n", 0}, {true, "no\n", 0}, {true, "", 0}, {false, "y\n", 0}} {
+		isTerminal = func(any) bool { return c.terminal }
+		s := newServer(t, nil)
+		stderr, code := execute("topic delete T"+s.flags(), c.stdin, io.Discard)
+		if n := s.count(wire.RequestDeleteTopicInBroker); n != c.deletions || (code == exit.OK) != (n > 0) ||
+			!strings.Contains(stderr, "delete topic T with 2 messages") {
+			t.Errorf("%+v: %d deletions, exit code %d: %s", c, n, code, stderr)
+		}
+	}
+}
+
+func TestCompletionOmitsUnsafeNames(t *testing.T) {
+	s := newServer(t, map[wire.RequestCode]wire.Reply{wire.RequestGetAllTopicListFromNameServer: {
+		Body: []byte(`{"topicList":["ab","a$(x)","a\u001b","a b","b"]}`)}})
+	var stdout strings.Builder
+	if execute("__complete topic delete"+s.flags()+" a", "", &stdout); stdout.String() != "ab\n:4\n" {
+		t.Errorf("%q", &stdout)
+	}
+}
+
+func TestPositionsInTime(t *testing.T) {
+	for text, want := range map[string]time.Time{
+		"2026-01-31":                time.Date(2026, 1, 31, 0, 0, 0, 0, time.Local),
+		"2026-01-31 08:05":          time.Date(2026, 1, 31, 8, 5, 0, 0, time.Local),
+		"2026-01-31T08:05:01.250":   time.Date(2026, 1, 31, 8, 5, 1, 250e6, time.Local),
+		"2026-01-31T08:05:01+08:00": time.Date(2026, 1, 31, 0, 5, 1, 0, time.UTC),
+	} {
+		if p := new(position); p.Set(text) != nil || !p.time.Equal(want) {
+			t.Errorf("%s: %v, want %v", text, p.time, want)
+		}
+	}
+	for _, text := range []string{"2h", "-2h"} {
+		if p := new(position); p.Set(text) != nil || time.Since(p.time).Round(time.Hour) != 2*time.Hour {
+			t.Errorf("%s: %v", text, p.time)
+		}
+	}
+}
+
+func FuzzRecords(f *testing.F) {
+	r := message.Record{Topic: []byte("T"), Body: []byte("x\x9c\x03\x00\x00\x00\x00\x01"), SysFlag: message.SysFlagCompressed}
+	r.BodyCRC = message.BodyCRC(r.Body)
+	encoded := make([]byte, r.Size())
+	f.Add(encoded[:r.EncodeTo(encoded)])
+	f.Fuzz(func(t *testing.T, body []byte) {
+		records, _ := parseRecords(broker{}, body)
+		for _, r := range records {
+			if plain, _ := r.body(); len(plain) > max(bodyBytesMax, len(body)) {
+				t.Errorf("a body of %d bytes", len(plain))
+			}
+			copyHeader(r)
+		}
+	})
+}

@@ -1,0 +1,45 @@
+package store
+
+import (
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+)
+
+// Survey describes a store directory that Open would accept.
+type Survey struct {
+	LogBytes  int64
+	FileBytes int64 // of one log file
+	Queues    int
+	Aborted   bool     // a broker is running or has crashed
+	Warnings  []string // what Open would log about the directory
+}
+
+// Inspect describes a store directory, or returns the *RefusedError that Open would. It is
+// read-only and ignores the lock.
+func Inspect(fsys sysio.FS, c *config.Config) (Survey, error) {
+	c, err := WithFileSizes(fsys, c)
+	if err != nil {
+		return Survey{}, err
+	}
+	set, err := settingsOf(c)
+	if err != nil {
+		return Survey{}, err
+	}
+	lay, err := datadir.Inspect(fsys, set)
+	if err != nil {
+		return Survey{}, err
+	}
+	s := Survey{FileBytes: set.SegmentBytes, Queues: len(lay.Queues), Aborted: lay.Crashed, Warnings: lay.Warnings}
+	for _, f := range lay.Log {
+		s.LogBytes += f.Size
+	}
+	return s, nil
+}
+
+// DiskRoom returns how many more bytes a partition takes before sends are rejected, and before
+// unexpired files are deleted. A value is negative once its limit is exceeded.
+func DiskRoom(c *config.Config, u sysio.Usage) (reject, force int64) {
+	rejectLimit, forceLimit := diskLimits(c)
+	return rejectLimit.Room(u), forceLimit.Room(u)
+}
