@@ -30,6 +30,9 @@ const (
 
 // existing returns dir or, if the broker would have to create it, its nearest existing parent.
 func (d *doctor) existing(dir string) string {
+	if absolute, err := filepath.Abs(dir); err == nil {
+		dir = absolute
+	}
 	for {
 		if _, err := d.fs.Stat(dir); !errors.Is(err, fs.ErrNotExist) || filepath.Dir(dir) == dir {
 			return dir

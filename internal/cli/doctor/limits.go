@@ -44,7 +44,7 @@ func readLimits() (l limits) {
 
 func (d *doctor) checkLimits(l limits, fileBytes int64) {
 	files := budget.DivideDescriptors(uint64(l.openFiles))
-	switch detail := fmt.Sprintf("%d allow about %d Remoting and %d gRPC connections", l.openFiles, files.Network, files.GRPC); {
+	switch detail := fmt.Sprintf("%d, enough for about %d Remoting and %d gRPC connections", l.openFiles, files.Network, files.GRPC); {
 	case l.openFiles == 0:
 		d.add("open files", ok, "no limit", "")
 	case l.openFiles < openFilesMin:
