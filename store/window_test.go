@@ -99,7 +99,10 @@ func TestMappingSettings(t *testing.T) {
 		set.ReadAhead || set.WarmStepBytes != 3*4096 {
 		t.Errorf("set: %+v", set)
 	}
-	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); set.Warm || !set.Pwrite {
+	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); !set.Warm || !set.Pwrite {
 		t.Errorf("writeWithoutMmap: %+v", set)
+	}
+	if set := of("flushDiskType=SYNC_FLUSH"); !set.Pwrite {
+		t.Errorf("SYNC_FLUSH: %+v", set)
 	}
 }

@@ -123,8 +123,8 @@ type service struct {
 
 func (s *service) run(stdout io.Writer) (code int, err error) {
 	began := time.Now()
-	if s.cfg.FlushDiskType == config.SyncFlush && !s.cfg.WriteWithoutMmap {
-		sysio.AddSpareProcessors(3) // flusher, prewriter and prefaulter spend most of their time in system calls
+	if s.cfg.FlushDiskType == config.SyncFlush {
+		sysio.AddSpareProcessors(2) // flusher and prewriter spend most of their time in system calls
 	} else {
 		sysio.AddSpareProcessors(1) // rarely is more than one goroutine in a long system call
 	}

@@ -236,9 +236,6 @@ func (l *loader) checkStore(c *Config) {
 		l.warn(l.setting("transientStorePoolEnable", c),
 			"appending with pwrite (writeWithoutMmap); unlike Apache's pool, this survives kill -9")
 	}
-	if c.WarmMapedFileEnable && c.WriteWithoutMmap {
-		l.warn(l.setting("warmMapedFileEnable", c), "has no effect with writeWithoutMmap=true: there is no mapping to warm")
-	}
 	if c.HaListenPort == 0 {
 		c.HaListenPort = c.ListenPort + 1
 	}

@@ -106,8 +106,8 @@ type Mapping interface {
 	// Datasync.
 	Bytes() []byte
 	// SyncRange is msync(MS_SYNC) of exactly the pages that hold [off, off+n): what was written
-	// there before the call began is durable when it returns nil, with the file's size. It
-	// allocates nothing.
+	// there before the call began, through the mapping or with WriteAt, is durable when it returns
+	// nil, with the file's size. It allocates nothing.
 	SyncRange(off, n int64) error
 	// Populate prefaults the allocated range [off, off+n) for writing, with MADV_POPULATE_WRITE or
 	// by touching each page. Contents do not change, but the pages become dirty and will be written

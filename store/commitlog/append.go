@@ -36,7 +36,7 @@ type Message struct {
 // records are not durable until Sync and not visible to consumers until they are dispatched. Append
 // blocks only if the allocator lags.
 //
-// hot: 0 allocs; the append lock, no other; no system call but the clock (writeWithoutMmap: one
+// hot: 0 allocs; the append lock, no other; no system call but the clock (Settings.Pwrite: one
 // pwrite)
 func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 	if len(batch) == 0 {

@@ -26,17 +26,17 @@ type CommitLog struct {
 	now    func() message.Millis
 
 	// mu is the append lock. It guards the fields up to the padding and every Sequence. The normal
-	// path takes no other lock and makes no system call under it, except one pwrite per batch with
-	// writeWithoutMmap.
+	// path takes no other lock and makes no system call under it, except one pwrite per batch if
+	// Settings.Pwrite is set.
 	mu             sync.Mutex
 	lockWaits      stagetime.Stage   // contended acquisitions of mu
 	pos            message.PhyOffset // where the next record goes; equals wrote whenever mu is free
 	cur            *mappedFile       // contains pos; nil if pos is at the start of a file not yet entered
 	curData        []byte            // its mapping
 	lastStore      message.Millis    // store time of the newest record
-	scratch        []byte            // writeWithoutMmap: encoded but unwritten records
-	pendingAt      message.PhyOffset // writeWithoutMmap: log offset of scratch
-	failedWriteEnd message.PhyOffset // writeWithoutMmap: end of a failed write not yet zeroed, or 0
+	scratch        []byte            // Pwrite: encoded but unwritten records
+	pendingAt      message.PhyOffset // Pwrite: log offset of scratch
+	failedWriteEnd message.PhyOffset // Pwrite: end of a failed write not yet zeroed, or 0
 
 	_ cacheLinePad
 	// wrote is the end of the completely written records. It is stored once per batch, under mu.
@@ -100,7 +100,7 @@ func New(env base.Env, now func() message.Millis) *CommitLog {
 	}
 	l.alloc = newAllocator(l)
 	l.prefault = newPrefaulter(l)
-	if set.Warm || set.SyncFlush && !set.Pwrite {
+	if set.Warm || set.SyncFlush {
 		l.prewrite = newPrewriter(l)
 	}
 	return l
@@ -145,10 +145,8 @@ func (l *CommitLog) Prime() {
 func (l *CommitLog) Start() {
 	go l.alloc.run()
 	l.alloc.wake()
-	if !l.set.Pwrite {
-		go l.prefault.run()
-		l.prefault.wake()
-	}
+	go l.prefault.run()
+	l.prefault.wake()
 	l.prewrite.start()
 }
 
@@ -164,9 +162,7 @@ func (l *CommitLog) RejectAppends() {
 func (l *CommitLog) Stop() {
 	l.RejectAppends()
 	l.alloc.stop()
-	if !l.set.Pwrite {
-		l.prefault.stop()
-	}
+	l.prefault.stop()
 	l.prewrite.stop()
 	// Wait for an append that passed the gate before it closed.
 	l.mu.Lock()

@@ -35,7 +35,7 @@ const (
 	lockedFilesMax = 2
 	// lockedMemoryPercent bounds locked bytes as a share of available plus locked memory.
 	lockedMemoryPercent = 50
-	// pwriteBufferBytes is the buffer size with writeWithoutMmap. Larger batches take several
+	// pwriteBufferBytes is the buffer size with Settings.Pwrite. Larger batches take several
 	// writes.
 	pwriteBufferBytes = 4 << 20
 	// probeBytes is the size of the health probe, large enough to need block allocation.

@@ -43,7 +43,7 @@ func (f *mappedFile) segment() *format.Segment {
 
 // attach maps a full-length file. It takes ownership of file, even on error.
 //
-// With SYNC_FLUSH the mapping is advised as random. Otherwise prefaulting triggers read-ahead into
+// With SYNC_FLUSH the mapping is advised as random. Otherwise prewriting triggers read-ahead into
 // folios of up to 128 KiB, and a sync writes a whole folio. At 50 MiB/s the advice reduced write
 // amplification from 2.2-2.4 to 1.2-1.3 (ext4, Linux 6.18; TestMeasureAppendForms). With
 // ASYNC_FLUSH a sync covers many folios, so bounded read-ahead makes prefaulting cheaper.
@@ -80,16 +80,15 @@ func (v *mappedView) close() error {
 	return err
 }
 
-// syncRange makes the file offsets [from, to) durable. Unless whole is set it uses a ranged msync,
-// because fdatasync would also write the prefaulted window.
-func (f *mappedFile) syncRange(fsys sysio.FS, from, to int64, whole bool) error {
+// syncRange makes the file offsets [from, to) durable. It uses a ranged msync even if they were
+// written with pwrite, because fdatasync would also write the prefaulted and prewritten pages.
+func (f *mappedFile) syncRange(fsys sysio.FS, from, to int64, pwritten bool) error {
 	if v := f.view.Load(); v != nil {
-		if whole {
-			return v.file.Datasync()
-		}
 		// The kernel write-protects each page it syncs, with a TLB shootdown per page. Dropping the
 		// pages from the mapping in one call avoids that and gains 8 % in send rate on 2 cores.
-		_ = v.mapping.Forget(from, to-from) // best effort; locked pages stay
+		if !pwritten {
+			_ = v.mapping.Forget(from, to-from) // best effort; locked pages stay
+		}
 		return v.mapping.SyncRange(from, to-from)
 	}
 	file, err := fsys.OpenFile(f.path, os.O_RDWR, 0)

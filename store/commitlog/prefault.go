@@ -8,7 +8,8 @@ import (
 )
 
 // prefaulter keeps a window of pages past the write offset present and writable, so that appends
-// take no page faults. Appends wake it; it has no timer.
+// take no page faults. Appends wake it; it has no timer. If they use pwrite, it only wakes the
+// prewriter.
 type prefaulter struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
@@ -35,11 +36,7 @@ func (p *prefaulter) wake() {
 }
 
 // allocationGrew extends a window that had reached the end of the allocated space.
-func (p *prefaulter) allocationGrew() {
-	if !p.l.set.Pwrite {
-		p.wake()
-	}
-}
+func (p *prefaulter) allocationGrew() { p.wake() }
 
 func (p *prefaulter) run() {
 	defer close(p.done)
@@ -54,11 +51,7 @@ func (p *prefaulter) run() {
 }
 
 // prime prefaults the first step before the goroutine starts.
-func (p *prefaulter) prime() {
-	if !p.l.set.Pwrite {
-		p.step(p.populated + prefaultStepBytes)
-	}
-}
+func (p *prefaulter) prime() { p.step(p.populated + prefaultStepBytes) }
 
 // work fills the window, following the write offset as it moves.
 func (p *prefaulter) work() {
@@ -87,7 +80,7 @@ func (p *prefaulter) work() {
 // step populates up to prefaultStepBytes and reports whether it made progress.
 func (p *prefaulter) step(limit message.PhyOffset) bool {
 	f := p.l.files.Load().at(p.populated)
-	if f == nil {
+	if f == nil || p.l.set.Pwrite {
 		return false
 	}
 	at := int64(p.populated - f.start)

@@ -96,7 +96,7 @@ func TestSyncFlushPrewrites(t *testing.T) {
 	}
 }
 
-// The prewriter runs with SYNC_FLUSH on a mapped log and with warmMapedFileEnable.
+// The prewriter runs with SYNC_FLUSH and with warmMapedFileEnable, and follows the appends.
 func TestPrewriterModes(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -105,7 +105,8 @@ func TestPrewriterModes(t *testing.T) {
 	}{
 		{"ASYNC_FLUSH", func(*base.Settings) {}, false},
 		{"SYNC_FLUSH", withSyncFlush, true},
-		{"SYNC_FLUSH, writeWithoutMmap", func(set *base.Settings) { set.SyncFlush, set.Pwrite = true, true }, false},
+		{"SYNC_FLUSH, writeWithoutMmap", func(set *base.Settings) { set.SyncFlush, set.Pwrite = true, true }, true},
+		{"warmMapedFileEnable, writeWithoutMmap", func(set *base.Settings) { set.Warm, set.Pwrite = true, true }, true},
 		{"warmMapedFileEnable", func(set *base.Settings) { set.Warm = true }, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -118,6 +119,13 @@ func TestPrewriterModes(t *testing.T) {
 			}
 			testutil.Eventually(t, "the prewriter to pass the prefault window",
 				func() bool { return l.Warm().AheadBytes > prefaultWindowBytes })
+			if !l.set.SyncFlush || !l.set.Pwrite {
+				return
+			}
+			ahead := func() bool { return l.Warm().AheadBytes >= prewriteBytes-prefaultEveryBytes-prewriteStepBytes }
+			testutil.Eventually(t, "the prewriter to reach its lead", ahead)
+			fill(t, l, 2<<20)
+			testutil.Eventually(t, "the prewriter to regain its lead", ahead)
 		})
 	}
 }

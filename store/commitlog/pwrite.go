@@ -9,8 +9,11 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// With writeWithoutMmap, records are encoded into a buffer and written with one pwrite per batch.
+// With Settings.Pwrite, records are encoded into a buffer and written with one pwrite per batch.
 // Reads still use the mapping, which shares the page cache. All functions in this file require mu.
+//
+// SYNC_FLUSH always appends this way. Each sync write-protects the last page, so a mapped append
+// would fault again after every one, which costs more than the system call.
 
 // scratchBytes is the normal capacity of the buffer. Its contents never span files.
 func (l *CommitLog) scratchBytes() int64 { return min(pwriteBufferBytes, l.set.SegmentBytes) }

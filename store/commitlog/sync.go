@@ -6,8 +6,7 @@ import (
 )
 
 // Sync makes all records appended before the call durable and returns the new flushed offset, which
-// covers to. It uses a ranged msync, or fdatasync with writeWithoutMmap. Concurrent calls are
-// serialized.
+// covers to. Concurrent calls are serialized.
 //
 // A failure is permanent: the flushed offset stops advancing, and all later syncs and appends
 // return ErrSyncFailed.

@@ -28,11 +28,11 @@ type Settings struct {
 	IndexRead  bool                 // indexFileReadEnable
 
 	SyncFlush bool // flushDiskType=SYNC_FLUSH
-	Pwrite    bool // writeWithoutMmap
+	Pwrite    bool // writeWithoutMmap, or SyncFlush; see commitlog/pwrite.go
 	ReadAhead bool // dataReadAheadEnable
 	CheckCRC  bool // checkCRCOnRecover
 
-	Warm          bool  // warmMapedFileEnable, unless Pwrite is set
+	Warm          bool  // warmMapedFileEnable
 	WarmStepBytes int64 // flushLeastPagesWhenWarmMapedFile
 
 	HotUnitsBytes  int64 // peregrine.hotUnitsMaxBytes, within the memory budget; 0 for the default
