@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 	"time"
+	"unicode/utf8"
 
 	"github.com/klauspost/compress/zstd"
 	"github.com/pierrec/lz4/v4"
@@ -211,7 +212,7 @@ func cliBodies(c commandLine) {
 	c.ok("produce bodies --file - -t " + hostile + " -k " + hostile + " -p " + hostile + "=" + hostile)
 	c.becomes("consume bodies", "body,bodyBase64", "plain,<nil> plain,<nil> plain,<nil> invalid,<nil> <nil>,YQr/G1sySsKb4oCuBw==")
 	for _, line := range []string{"consume bodies", "consume bodies --json", "message offset bodies 0 4"} {
-		if out := c.ok(line); strings.ContainsAny(out, "\x1b\u009b\u202e\a\xff") {
+		if out := c.ok(line); strings.ContainsAny(out, "\x1b\u009b\u202e\a") || !utf8.ValidString(out) {
 			c.Errorf("%s: %q", line, out)
 		}
 	}
