@@ -121,6 +121,9 @@ func Open(o Options) (_ *Table, err error) {
 		return nil, err
 	}
 	t.addSystemTopics()
+	for name, topic := range t.byName { // the loaded ones were inserted before the names were known
+		topic.system = t.IsSystem(name)
+	}
 	if len(t.followSettings()) > 0 {
 		t.version.Counter++
 	}
