@@ -9,13 +9,9 @@ import (
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
+
+	"peregrine/internal/uplot"
 )
-
-//go:embed uplot/uPlot.iife.min.js
-var uplotScript string
-
-//go:embed uplot/uPlot.min.css
-var uplotStyle string
 
 //go:embed page.html
 var pageText string
@@ -148,5 +144,5 @@ func (p *page) write(w io.Writer) error {
 		Script template.JS
 		Style  template.CSS
 		Data   template.JS
-	}{p, template.JS(uplotScript), template.CSS(uplotStyle), template.JS(data)})
+	}{p, template.JS(uplot.Script), template.CSS(uplot.Style), template.JS(data)})
 }

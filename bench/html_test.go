@@ -3,8 +3,6 @@ package bench
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"html"
 	"io"
@@ -16,18 +14,6 @@ import (
 
 	"peregrine/wire"
 )
-
-// See uplot/README.md.
-func TestEmbeddedLibraryIsUnmodified(t *testing.T) {
-	for text, want := range map[string]string{
-		uplotScript: "19c8d4c6ad88929a79f4ae49d6f7161566dfd0ba3d15cc495e974f787eb78f1f",
-		uplotStyle:  "df630c6a8d6f8eeaff264b50f73ce5b114f646ffd9a0bb74f049b0a00135fa04",
-	} {
-		if sum := sha256.Sum256([]byte(text)); hex.EncodeToString(sum[:]) != want {
-			t.Errorf("%.40s… has the checksum %x", text, sum)
-		}
-	}
-}
 
 // A page loads no external resources, embeds its data and escapes text from the broker.
 func TestPagesStandAlone(t *testing.T) {

@@ -40,6 +40,9 @@ func systemGroups() []string {
 		"CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER", "CID_RMQ_SYS_TRANS"}
 }
 
+// IsPredefined reports whether a group exists on every broker.
+func IsPredefined(name string) bool { return slices.Contains(systemGroups(), name) }
+
 // Options are the dependencies and settings of a Table.
 type Options struct {
 	FS     sysio.FS

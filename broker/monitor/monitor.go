@@ -60,6 +60,9 @@ func (m *Monitor) Topics() []*topics.Topic {
 	return all
 }
 
+// Topic returns a topic, or nil.
+func (m *Monitor) Topic(name string) *topics.Topic { return m.o.Topics.Find(name) }
+
 // IsSystem reports whether the topic or the group belongs to the broker
 // (BrokerMetricsManager.isSystem). Either may be empty.
 func (m *Monitor) IsSystem(topic, group string) bool {
@@ -146,8 +149,9 @@ func (m *Monitor) PendingTimers() map[string]int64 { return m.o.Timers.PendingBy
 
 // Group is a subscription group.
 type Group struct {
-	Name   string
-	Online *clients.ConsumerGroup // nil without members
+	Name    string
+	Online  *clients.ConsumerGroup // nil without members
+	Members int
 }
 
 // Groups returns the groups, sorted by name.
@@ -155,9 +159,21 @@ func (m *Monitor) Groups() []Group {
 	all, _, _ := m.o.Groups.Snapshot()
 	list := make([]Group, len(all))
 	for i, g := range all {
-		list[i] = Group{g.Name(), m.o.Clients.LookupGroup(g.NameBytes())}
+		if list[i] = (Group{Name: g.Name(), Online: m.o.Clients.LookupGroup(g.NameBytes())}); list[i].Online != nil {
+			list[i].Members = len(m.o.Clients.Consumers(g.Name()))
+		}
 	}
 	return list
+}
+
+// Filter returns the expression with which a group's members subscribe to a topic, or "".
+func (m *Monitor) Filter(group, topic string) string {
+	if g := m.o.Clients.LookupGroup([]byte(group)); g != nil {
+		if s := g.Subscription([]byte(topic)); s != nil {
+			return s.SubString
+		}
+	}
+	return ""
 }
 
 // Mode returns how the members consume: push, pull or pop, or "" if there are none or they did not

@@ -141,6 +141,15 @@ func TestNameErrorsMatchApache(t *testing.T) {
 	}
 }
 
+func TestLoadedTopicsKnowWhetherTheyAreSystemTopics(t *testing.T) {
+	disk := faultfs.New()
+	must(t, open(t, options(disk, nil)).Save())
+	loaded := open(t, options(disk, nil))
+	if loaded.Found() != sysio.SourceMain || !loaded.Find(ScheduleTopic).IsSystem() || !loaded.Find("broker-a").IsSystem() {
+		t.Errorf("found: %v", loaded.Found())
+	}
+}
+
 func TestSystemTopicsMatchApache(t *testing.T) {
 	want := map[string][2]int32{
 		SelfTestTopic: {1, 6}, AutoCreateTopic: {8, 7}, BenchmarkTopic: {1024, 6}, "DefaultCluster": {16, 7}, "broker-a": {1, 7},

@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
 	"net/http"
 	"syscall"
 
+	"peregrine/broker"
+	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/perf"
@@ -18,17 +21,70 @@ type endpoints struct {
 	metrics *perf.Registry
 	live    func() error
 	ready   func() perf.Readiness
+
+	console  *console.Console // nil for a name server
+	messages perf.Access
 }
 
 // routes is the table of all HTTP routes. The first is also served by the Prometheus exporter.
 func (e endpoints) routes() []perf.Route {
-	return []perf.Route{
+	routes := []perf.Route{
 		{Path: "/metrics", Access: perf.Anyone, Handler: e.metrics.ServeHTTP},
 		{Path: "/livez", Access: perf.Anyone, Handler: perf.Livez(e.live)},
 		{Path: "/readyz", Access: perf.Anyone, Handler: perf.Readyz(e.ready)},
 		{Path: "/debug/pprof/", Access: perf.ThisMachine, Handler: perf.Profiles()},
-		{Path: "/{$}", Access: perf.Anyone, Handler: listPaths},
 	}
+	if e.console == nil {
+		return append(routes, perf.Route{Path: "/{$}", Access: perf.Anyone, Handler: listPaths})
+	}
+	return append(routes, []perf.Route{
+		{Path: "/{$}", Access: perf.Anyone, Handler: e.console.Page},
+		{Path: "/console/{file}", Access: perf.Anyone, Handler: e.console.Page},
+		{Path: "/api/overview", Access: perf.Anyone, Handler: e.console.Overview},
+		{Path: "/api/topics", Access: perf.Anyone, Handler: e.console.Topics},
+		{Path: "/api/queues", Access: perf.Anyone, Handler: e.console.Queues},
+		{Path: "/api/groups", Access: perf.Anyone, Handler: e.console.Groups},
+		{Path: "/api/subscriptions", Access: perf.Anyone, Handler: e.console.Subscriptions},
+		{Path: "/api/offsets", Access: perf.Anyone, Handler: e.console.Offsets},
+		{Path: "/api/connections", Access: perf.Anyone, Handler: e.console.Connections},
+		{Path: "/api/messages", Access: e.messages, Handler: e.console.Messages},
+	}...)
+}
+
+// endpoints returns what a broker serves.
+func (s *service) endpoints() endpoints {
+	e := endpoints{metrics: perf.NewRegistry(), live: s.liveness, ready: s.readiness, messages: s.mayReadMessages}
+	s.registerMetrics(e.metrics)
+	e.console = console.New(console.Options{Version: s.version, Ready: s.readiness, Broker: func() *broker.Broker {
+		if !s.running.Load() || !s.state.Load().Ready {
+			return nil
+		}
+		return s.broker
+	}})
+	return e
+}
+
+// mayReadMessages applies peregrine.consoleMessages.
+func (s *service) mayReadMessages(r *http.Request) error {
+	switch s.cfg.ConsoleMessages {
+	case "all":
+		return nil
+	case config.Off:
+		return errors.New("messages are not served, because peregrine.consoleMessages is off")
+	}
+	if err := perf.ThisMachine(r); err != nil {
+		return fmt.Errorf("messages are %w; use an SSH tunnel, or set peregrine.consoleMessages=all", err)
+	}
+	return nil
+}
+
+// consoleURL returns the address at which a browser on this machine finds the console.
+func consoleURL(listening string) string {
+	host, port, _ := net.SplitHostPort(listening)
+	if ip := net.ParseIP(host); ip.IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	return "http://" + net.JoinHostPort(host, port) + "/"
 }
 
 func listPaths(w http.ResponseWriter, _ *http.Request) {

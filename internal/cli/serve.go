@@ -138,9 +138,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	s.warnAboutOtherStore()
 	s.registrar = s.newRegistrar()
 	defer s.registrar.Stop()
-	registry := perf.NewRegistry()
-	s.registerMetrics(registry)
-	served := endpoints{metrics: registry, live: s.liveness, ready: s.readiness}
+	served := s.endpoints()
 	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"), served, s.logger)
 	if err != nil {
 		return exit.Port, err
@@ -359,8 +357,11 @@ func (s *service) listen() (int, error) {
 // announce logs the startup summary and prints the ready line.
 func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 	advertised := s.cfg.Advertised
+	console := ""
 	if web == "" {
 		web = perf.Off
+	} else {
+		console = "; console at " + consoleURL(web)
 	}
 	nameserver := "off"
 	if addr := s.broker.NamesrvAddr(); addr != "" {
@@ -376,8 +377,8 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 		s.logger.Warn("listening without authentication", "bind", s.cfg.BindAddress, "hint", "use a trusted network, or --bind 127.0.0.1")
 	}
 	s.logger.Info("loss window", "what", s.lossWindow())
-	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s\n",
-		s.addr, s.cfg.BrokerName, s.cfg.BrokerClusterName, nameserver, web, took.Round(time.Millisecond))
+	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s%s\n",
+		s.addr, s.cfg.BrokerName, s.cfg.BrokerClusterName, nameserver, web, took.Round(time.Millisecond), console)
 }
 
 // lossWindow describes what a power cut can lose. See docs/storage.md.

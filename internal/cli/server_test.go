@@ -113,9 +113,13 @@ func (s *testServer) createGroup(name string) {
 	s.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Sprintf(`{"groupName":%q}`, name))
 }
 
-func sendRequest(topic string, queue int32, body string, properties ...string) client.Request {
-	h := &wire.SendMessageHeader{ProducerGroup: []byte("producers"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),
+func sendHeaderOf(topic string, queue int32) *wire.SendMessageHeader {
+	return &wire.SendMessageHeader{ProducerGroup: []byte("producers"), Topic: []byte(topic), DefaultTopic: []byte("TBW102"),
 		DefaultTopicQueueNums: 4, QueueID: queue, BornTimestamp: time.Now().UnixMilli()}
+}
+
+func sendRequest(topic string, queue int32, body string, properties ...string) client.Request {
+	h := sendHeaderOf(topic, queue)
 	for i := 0; i < len(properties); i += 2 {
 		h.Properties = message.AppendProperty(h.Properties, properties[i], properties[i+1])
 	}
@@ -156,7 +160,7 @@ func (s *testServer) grpcRoundTrip(id, group, topic string) {
 	conn, err := grpc.NewClient("passthrough:///"+s.printed(&s.log, `"serving gRPC" addr=(\S+)`),
 		grpc.WithTransportCredentials(insecure.NewCredentials()))
 	s.check(err)
-	defer conn.Close()
+	s.t.Cleanup(func() { conn.Close() })
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	ctx = metadata.AppendToOutgoingContext(ctx, "x-mq-client-id", id, "x-mq-language", "JAVA", "x-mq-client-version", "5.0.7")

@@ -38,7 +38,7 @@ var flagSpecs = [...]flagSpec{
 	{"store", "", "", "storePathRootDir", "keep the data in `DIR` (default ./peregrine-data; with -c, ~/store)"},
 	{"port", "", "", "listenPort", "serve clients on `PORT` (default 10911)"},
 	{"bind", "", "", "bindAddress", "listen only on this `IP` (default: all addresses)"},
-	{"http", "", "", "peregrine.http", "serve metrics and health on `ADDR`: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
+	{"http", "", "", "peregrine.http", "serve console and metrics on `ADDR`: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
 	{"advertise", "", "", "peregrine.advertise", "tell clients to connect to `HOST[:PORT]` (default: address of the default route)"},
 	{"enable-proxy", "", "", "", "as in mqbroker; gRPC is on unless peregrine.grpcListen=off"},
 	{"proxy-config", "", "proxyConfigPath", "", "read the gRPC settings from this rmq-proxy.json `FILE`; also -pc"},

@@ -9,7 +9,7 @@ import (
 // PeregrineConfig holds the keys specific to peregrine. Where 0 means automatic, the package that
 // uses the key derives a value from the machine and logs it.
 type PeregrineConfig struct {
-	HTTP          string `key:"peregrine.http" default:"127.0.0.1:10920" important:"yes" doc:"metrics, health and profiles: HOST:PORT, PORT or off"`
+	HTTP          string `key:"peregrine.http" default:"127.0.0.1:10920" important:"yes" doc:"web console, metrics, health and profiles: HOST:PORT, PORT or off"`
 	NamesrvListen string `key:"peregrine.namesrvListen" default:"9876" important:"yes" doc:"embedded name server: HOST:PORT, PORT or off; off by default if namesrvAddr lists only others"`
 	GRPCListen    string `key:"peregrine.grpcListen" default:"8081" important:"yes" doc:"gRPC port for the RocketMQ 5 SDKs: HOST:PORT, PORT or off"`
 	GRPCAdvertise string `key:"peregrine.grpcAdvertise" default:"" doc:"HOST:PORT of the gRPC port in the routes of a cluster; default: the advertised host"`
@@ -22,6 +22,8 @@ type PeregrineConfig struct {
 	MaxConnections    int   `key:"peregrine.maxConnections" default:"0" range:"0..10000000" doc:"maximum open connections; 0 = from the descriptor and memory limits"`
 	OutboundSoftBytes int64 `key:"peregrine.outboundSoftBytes" default:"1048576" unit:"bytes" range:"4096..1073741824" doc:"unsent bytes on a connection above which its pulls are deferred"`
 	OutboundHardBytes int64 `key:"peregrine.outboundHardBytes" default:"8388608" unit:"bytes" range:"4096..1073741824" doc:"unsent bytes on a connection above which it is closed"`
+
+	ConsoleMessages string `key:"peregrine.consoleMessages" default:"local" values:"local|all|off" doc:"who may read messages in the web console: this machine, all who reach peregrine.http, or off"`
 
 	TrustedProxies string `key:"peregrine.trustedProxies" default:"" doc:"comma-separated addresses or CIDR ranges whose PROXY headers are trusted"`
 

@@ -29,6 +29,7 @@ var trees = map[string]tree{
 	"internal/message":    {},
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
+	"internal/uplot":      {},
 	"internal/lint":       {},
 	"internal/crashtest":  {},
 	"internal/sysio":      {layers: []string{".", "faultfs"}},
@@ -39,7 +40,8 @@ var trees = map[string]tree{
 	"dispatch":            {imports: "internal/message store"},
 	"namesrv":             {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
 	"perf":                {imports: "internal/sysio"},
-	"bench":               {imports: "internal/message internal/sysio wire wire/client"},
+	"console":             {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
+	"bench":               {imports: "internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
@@ -64,7 +66,8 @@ var trees = map[string]tree{
 	}},
 	"internal/cli": {
 		imports: foundation +
-			"bench broker broker/* dispatch flush namesrv namesrv/registrar netio perf store store/inspect store/repair wire wire/client",
+			"bench broker broker/* console dispatch flush namesrv namesrv/registrar netio perf " +
+			"store store/inspect store/repair wire wire/client",
 		layers: []string{"exit output", "admin doctor dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},

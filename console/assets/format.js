@@ -1,0 +1,36 @@
+// Formatting of numbers for display. A missing value becomes a dash.
+
+const orDash = format => value => (value == null || Number.isNaN(value) ? "–" : format(value));
+const digits = value => String(Number(value.toPrecision(3)));
+
+// scaled divides value by the factor of each unit for as long as it is large enough.
+function scaled(value, units) {
+  let i = 0;
+  while (i < units.length - 1 && Math.abs(value) >= units[i][1]) value /= units[i++][1];
+  return (Math.abs(value) >= 100 ? Math.round(value) : digits(value)) + units[i][0];
+}
+
+export const count = orDash(n => n.toLocaleString("en-US"));
+export const compact = orDash(n => scaled(n, [["", 1000], ["k", 1000], ["M", 1000], ["B"]]));
+export const rate = orDash(n => count(n >= 10 ? Math.round(n) : Number(n.toFixed(1))));
+export const bytes = orDash(n => scaled(n, [[" B", 1024], [" KiB", 1024], [" MiB", 1024], [" GiB", 1024], [" TiB"]]));
+export const seconds = orDash(s => scaled(s * 1e6, [[" µs", 1000], [" ms", 1000], [" s"]]));
+export const age = orDash(ms => scaled(Math.max(0, ms), [[" ms", 1000], [" s", 60], [" min", 60], [" h", 24], [" days"]]));
+export const clock = ms => new Date(ms).toLocaleTimeString("en-GB");
+
+// time returns the local date and time. A producer may store any number as its time.
+export function time(ms) {
+  const date = new Date(ms);
+  return Number.isNaN(date.getTime()) ? String(ms) : `${date.toLocaleString("sv")}.${String(date.getMilliseconds()).padStart(3, "0")}`;
+}
+
+// hexDump formats base64 data like hexdump -C.
+export function hexDump(base64) {
+  const data = atob(base64), lines = [];
+  for (let at = 0; at < data.length; at += 16) {
+    const row = data.slice(at, at + 16);
+    const hex = [...row].map(c => c.charCodeAt(0).toString(16).padStart(2, "0")).join(" ");
+    lines.push(`${at.toString(16).padStart(8, "0")}  ${hex.padEnd(47)}  ${row.replace(/[^ -~]/g, ".")}`);
+  }
+  return lines.join("\n");
+}

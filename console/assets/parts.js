@@ -1,0 +1,164 @@
+// The parts from which views are built. A part is {node, update}: update is called once a second
+// and may return a promise.
+
+import * as format from "./format.js";
+
+// el creates an element from "tag.class.class". Children that are strings become text, never markup.
+export function el(selector, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  const node = document.createElement(tag);
+  if (classes.length > 0) node.className = classes.join(" ");
+  node.append(...children.flat().filter(child => child != null && child !== false));
+  return node;
+}
+
+export const set = Object.assign;
+
+const search = params => new URLSearchParams(Object.entries(params).filter(([, value]) => value != null && value !== "")).toString();
+
+export const address = (view, params = {}) => `#${view}?${search(params)}`;
+export const link = (text, view, params) => set(el("a", text), {href: address(view, params)});
+export const badge = (text, tone) => el(tone ? `span.badge.${tone}` : "span.badge", text);
+export const muted = text => el("span.muted", text);
+export const card = (title, extras, ...content) => el("section.card", el("div.head", el("h2", title), extras), ...content);
+
+// api returns the JSON of a resource, or throws the server's explanation.
+export async function api(resource, params = {}) {
+  let response, text;
+  try {
+    response = await fetch(`api/${resource}?${search(params)}`, {signal: AbortSignal.timeout(15000)});
+    text = await response.text();
+  } catch {
+    throw new Error("the broker does not respond");
+  }
+  if (response.ok) return JSON.parse(text);
+  throw new Error(response.headers.get("Content-Type") === "application/json" ? JSON.parse(text).error : text);
+}
+
+// patch gives parent the children in fresh, but keeps the nodes that are unchanged, and with them
+// the user's focus and selection.
+export function patch(parent, fresh) {
+  fresh.forEach((node, i) => {
+    const old = parent.children[i];
+    if (!old) parent.append(node);
+    else if (node.tagName === "TR") patch(old, [...node.children]);
+    else if (!old.isEqualNode(node)) old.replaceWith(node);
+  });
+  while (parent.children.length > fresh.length) parent.lastChild.remove();
+}
+
+// lagCell shows an item's lag with a bar that compares it with the others of its page.
+export function lagCell(item, {page}) {
+  const fill = el("i");
+  fill.style.width = item.lag > 0 ? `${Math.max(4, 100 * item.lag / Math.max(...page.items.map(other => other.lag)))}%` : "0";
+  return [item.lag > 0 ? format.count(item.lag) : muted("0"), el("span.bar", fill)];
+}
+
+// list is a card with one page of an API resource. A column is {title, cell, number, sort}.
+// cell(item, {page, rate}) returns its content, where rate(field) is the item's increase per second.
+// With more, the list has no pager but a link to that view.
+export function list({title, resource, params = {}, key, columns, empty, filter, system, more, onPage}) {
+  const query = {limit: 25, offset: 0, ...params};
+  const head = el("tr"), body = el("tbody"), note = set(el("p.note"), {hidden: true}), range = el("span");
+  let previous, latest = 0;
+
+  const change = changes => { set(query, {offset: 0}, changes); drawHead(); update(); };
+  const back = set(el("button", "Previous"), {onclick: () => change({offset: Math.max(0, query.offset - query.limit)})});
+  const forward = set(el("button", "Next"), {onclick: () => change({offset: query.offset + query.limit})});
+  const pager = set(el("div.pager", range, back, forward), {hidden: true});
+
+  function drawHead() {
+    head.replaceChildren(...columns.map(({title, number, sort}) => {
+      if (sort === undefined || more) return el(number ? "th.number" : "th", title);
+      const th = el(number ? "th.number" : "th", set(el("button", title), {onclick: () => change({sort})}));
+      if (sort === (query.sort ?? "")) th.ariaSort = sort ? "descending" : "ascending";
+      return th;
+    }));
+  }
+
+  function draw(page) {
+    const before = new Map(previous?.items.map(item => [key(item), item]));
+    patch(body, page.items.map(item => {
+      const old = before.get(key(item));
+      const rate = field => (old && item[field] >= old[field] ? (item[field] - old[field]) * 1000 / (page.time - previous.time) : null);
+      return el("tr", columns.map(({cell, number}) => {
+        const td = el(number ? "td.number" : "td", cell(item, {page, rate}));
+        return td.textContent.length > 30 ? set(td, {title: td.textContent}) : td;
+      }));
+    }));
+    const remark = page.leftOut ? `The lag of ${format.count(page.leftOut)} subscriptions is missing: there are too many.`
+      : page.total > 0 ? "" : query.q ? "Nothing matches the filter." : empty;
+    set(note, {className: "note", textContent: remark, hidden: !remark});
+    range.textContent = `${page.offset + 1}–${page.offset + page.items.length} of ${format.count(page.total)}`;
+    pager.hidden = Boolean(more) || page.total <= query.limit;
+    back.disabled = page.offset === 0;
+    forward.disabled = page.offset + page.items.length >= page.total;
+    previous = page;
+    onPage?.(page);
+  }
+
+  async function update() {
+    const mine = ++latest;
+    try {
+      const page = await api(resource, query);
+      if (mine !== latest) return;
+      if (page.items.length === 0 && query.offset > 0) change({}); // the list has shrunk
+      else draw(page);
+    } catch (error) {
+      if (mine === latest) set(note, {className: "note bad", textContent: error.message, hidden: false});
+    }
+  }
+
+  drawHead();
+  const extras = [
+    system && el("label.muted", set(el("input"), {type: "checkbox", onchange: e => change({system: e.target.checked})}), system),
+    filter && set(el("input"), {type: "search", placeholder: filter, ariaLabel: filter, oninput: e => change({q: e.target.value})}),
+    more && link("Show all", more),
+  ];
+  return {node: card(title, extras, el("div.scroll", el("table", el("thead", head), body)), note, pager), update};
+}
+
+const darkMode = matchMedia("(prefers-color-scheme: dark)");
+
+// chart plots fields of samples over time. A series is {field, label, color}, where color is the
+// name of a CSS variable. The legend shows the values under the cursor, or else the latest.
+export function chart({title, samples, series, text, logarithmic}) {
+  const color = name => () => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
+  const values = series.map(() => el("b")), area = el("div.chart"), height = 172;
+  const showValues = at => series.forEach(({field}, i) => {
+    values[i].textContent = text(at == null ? samples.slice(-15).findLast(s => s[field] != null)?.[field] : samples[at]?.[field]);
+  });
+  const axis = {stroke: color("muted"), font: "11px Inter, system-ui, sans-serif", ticks: {show: false}};
+  const plot = new uPlot({
+    width: 300, height, ms: 1, padding: [8, 12, 0, 0], legend: {show: false}, cursor: {y: false, drag: {x: false}},
+    hooks: {setCursor: [u => showValues(u.cursor.idx)]},
+    scales: {
+      x: {range: () => [Math.min(samples[0]?.time ?? Infinity, (samples.at(-1)?.time ?? Date.now()) - 30000), samples.at(-1)?.time ?? Date.now()]},
+      y: logarithmic ? {distr: 3, range: (_, low, high) => uPlot.rangeLog(Math.min(low ?? 1, 1e-5), Math.max(high ?? 0, 1e-3), 10, true)}
+        : {range: (_, low, high) => [0, Math.max(high * 1.15, 1)]},
+    },
+    axes: [
+      {...axis, size: 30, gap: 9, space: 90, grid: {show: false}, values: (_, ticks) => ticks.map(format.clock)},
+      {
+        ...axis, size: 58, grid: {stroke: color("line"), width: 1}, values: (_, ticks) => ticks.map(text), filter: (_, ticks) => ticks,
+        ...logarithmic && {splits: (_, __, low, high) => [1e-6, 1e-5, 1e-4, 1e-3, 1e-2, 1e-1, 1, 10].filter(v => v >= low * 0.99 && v <= high * 1.01)},
+      },
+    ],
+    series: [{}, ...series.map(s => ({
+      stroke: color(s.color), width: 1.75, spanGaps: true, points: {show: Boolean(logarithmic), size: 3, fill: color(s.color)},
+      fill: logarithmic ? undefined : () => `${color(s.color)()}18`,
+    }))],
+  }, [[], ...series.map(() => [])], area);
+  const update = () => {
+    plot.setData([samples.map(s => s.time), ...series.map(({field}) => samples.map(s => s[field]))]);
+    showValues(plot.cursor.idx);
+  };
+  const resized = new ResizeObserver(([entry]) => plot.setSize({width: entry.contentRect.width, height}));
+  resized.observe(area);
+  darkMode.addEventListener("change", update);
+  return {
+    node: card(title, series.map((s, i) => el(`span.key.${s.color}`, s.label, values[i])), area),
+    update,
+    close() { darkMode.removeEventListener("change", update); resized.disconnect(); plot.destroy(); },
+  };
+}

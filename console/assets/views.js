@@ -1,0 +1,135 @@
+// The live views. Each takes the parameters of its address and the broker's state, and returns
+// nodes and parts. An array among them is a row.
+
+import * as format from "./format.js";
+import {badge, card, chart, el, lagCell, link, list, muted, patch} from "./parts.js";
+
+const topicLink = name => link(name, "topics", {name});
+const groupLink = name => link(name, "groups", {name});
+const topicOf = item => [topicLink(item.topic), item.retry && badge("retries", "warn")];
+const heading = (text, view, name) => el("h1", link(`${text} / `, view), name);
+const quiet = text => (text === "0" || text === "–" ? muted(text) : text);
+
+const number = (title, field, sort) => ({title, number: true, sort, cell: item => quiet(format.count(item[field]))});
+const perSecond = (title, field, text = format.rate) => ({title, number: true, cell: (_, {rate}) => quiet(text(rate(field)))});
+const lag = {title: "Lag", number: true, sort: "lag", cell: lagCell};
+const oldest = {title: "Oldest", number: true, cell: item => (item.lag > 0 ? format.age(item.lagAge) : muted("–"))};
+const consumption = deadLetterSort => [
+  perSecond("Out/s", "messagesOut"), number("In flight", "inFlight"), number("Dead letters", "deadLetters", deadLetterSort), oldest, lag,
+];
+
+const topicName = {title: "Topic", sort: "", cell: t => topicLink(t.name)};
+const groupName = {title: "Group", sort: "", cell: g => groupLink(g.name)};
+const groupState = {title: "Members", cell: g => (g.members > 0 ? badge(`${g.members} online`, "good") : badge("offline"))};
+const topicList = {resource: "topics", key: t => t.name, empty: "No topics yet. Send a message: peregrine produce orders hello"};
+const groupList = {resource: "groups", key: g => g.name, empty: "No consumer groups yet."};
+
+export function overview(_, broker) {
+  const tiles = el("div.tiles"), stages = el("div.stages"), span = muted("");
+  const tile = (label, value, remark, alarm) => el(alarm ? "div.card.tile.alarm" : "div.card.tile", label, el("b", value), remark);
+  const flow = (value, text = format.compact) => (value == null ? "–" : `${text(value)}/s`);
+  let groups;
+
+  function draw() {
+    const now = broker.latest, last = broker.samples.at(-1) ?? {};
+    if (!now) return;
+    patch(tiles, [
+      tile("Messages in", flow(last.in), `${flow(last.bytes, format.bytes)} of bodies`),
+      tile("Messages out", flow(last.out), `${format.compact(now.messagesOut)} since the start`),
+      tile("Consumer lag", format.compact(groups?.lag), `in ${format.count(groups?.total)} ${groups?.total === 1 ? "group" : "groups"}`),
+      tile("Rejected sends", flow(last.rejected), `${format.compact(now.rejected)} since the start`, last.rejected > 0),
+      tile("Connections", format.count(now.remotingConnections + now.grpcConnections),
+        `${now.remotingConnections} Remoting, ${now.grpcConnections} gRPC`),
+      tile("Disk used", now.diskUsedPercent < 0 ? "–" : `${now.diskUsedPercent} %`,
+        `${format.bytes(now.log.appended - now.log.start)} of log`, now.state.code === "disk_full"),
+    ]);
+    const stage = (label, color, offset, compared) => {
+      const behind = now.log.appended - offset;
+      return el(`div.stage.${color}`, label, el("div", el("b", format.count(offset)),
+        compared && (behind > 0 ? badge(`${format.bytes(behind)} behind`) : badge("caught up", "good"))));
+    };
+    patch(stages, [
+      stage("Appended", "blue", now.log.appended),
+      stage("Dispatched to the queues", "teal", now.log.dispatched, true),
+      stage("Flushed to the disk", "violet", now.log.flushed, true),
+    ]);
+    span.textContent = now.flushMode + (now.log.oldestStored ? ` · oldest message ${format.age(now.time - now.log.oldestStored)} ago` : "");
+  }
+
+  const {samples} = broker;
+  return [
+    {node: tiles, update: draw},
+    [
+      chart({title: "Messages per second", samples, text: format.compact, series: [
+        {field: "in", label: "in", color: "blue"}, {field: "out", label: "out", color: "teal"}]}),
+      chart({title: "Latency, p99", samples, text: format.seconds, logarithmic: true, series: [
+        {field: "append", label: "append", color: "blue"}, {field: "sync", label: "disk sync", color: "violet"},
+        {field: "controlWait", label: "control queue", color: "amber"}]}),
+    ],
+    card("Commit log offsets", span, stages),
+    [
+      list({...topicList, title: "Busiest topics", params: {sort: "messagesIn", limit: 5}, more: "topics",
+        columns: [topicName, perSecond("In/s", "messagesIn"), perSecond("Out/s", "messagesOut"), number("Retained", "retained")]}),
+      list({...groupList, title: "Groups with the most lag", params: {sort: "lag", limit: 5}, more: "groups",
+        columns: [groupName, groupState, oldest, lag], onPage: page => { groups = page; draw(); }}),
+    ],
+  ];
+}
+
+export function topics({name}) {
+  if (name) {
+    return [
+      heading("Topics", "topics", name),
+      list({title: "Consumer groups", resource: "subscriptions", params: {topic: name, sort: "lag"}, key: s => s.group + s.retry,
+        empty: "No group has committed an offset for this topic.",
+        columns: [{title: "Group", sort: "", cell: s => [groupLink(s.group), s.retry && badge("retries", "warn")]}, ...consumption()]}),
+      list({title: "Queues", resource: "queues", params: {topic: name}, key: q => q.id, empty: "The topic has no queues.", columns: [
+        {title: "Queue", cell: q => String(q.id)}, number("First offset", "first"), number("End offset", "end"), perSecond("In/s", "end"),
+        {title: "Last message", number: true, cell: (q, {page}) => (q.lastStored ? `${format.age(page.time - q.lastStored)} ago` : muted("–"))},
+        {title: "", number: true, cell: q => link("Messages", "messages", {topic: name, queue: q.id})},
+      ]}),
+    ];
+  }
+  const access = t => (t.readable ? !t.writable && "read-only" : t.writable ? "write-only" : "closed");
+  return [list({...topicList, title: "Topics", filter: "Filter by name", system: "System and retry topics", columns: [
+    {...topicName, cell: t => [topicLink(t.name), t.type && badge(t.type.toLowerCase()), access(t) && badge(access(t), "warn")]},
+    number("Queues", "queues"), perSecond("In/s", "messagesIn"), perSecond("Bytes in/s", "bytesIn", format.bytes),
+    perSecond("Out/s", "messagesOut"), number("In since the start", "messagesIn", "messagesIn"), number("Retained", "retained", "retained"),
+  ]})];
+}
+
+export function groups({name}) {
+  if (name) {
+    return [
+      heading("Groups", "groups", name),
+      list({title: "Subscriptions", resource: "subscriptions", params: {group: name, sort: "lag"}, key: s => s.topic + s.retry,
+        empty: "The group has committed no offsets.",
+        columns: [{title: "Topic", sort: "", cell: topicOf}, {title: "Filter", cell: s => el("span.mono", s.filter)}, ...consumption()]}),
+      connectionList({title: "Members", params: {group: name}, empty: "The group has no members."}),
+      list({title: "Offsets", resource: "offsets", params: {group: name}, key: q => `${q.topic} ${q.retry} ${q.queue}`,
+        empty: "The group has committed no offsets.", columns: [
+          {title: "Topic", sort: "", cell: topicOf}, {title: "Queue", number: true, cell: q => String(q.queue)},
+          number("Committed", "committed"), number("Delivered", "delivered"), number("End", "end"), lag,
+          {title: "", number: true,
+            cell: q => q.lag > 0 && !q.retry && link("Next message", "messages", {topic: q.topic, queue: q.queue, offset: q.committed})},
+        ]}),
+    ];
+  }
+  return [list({...groupList, title: "Consumer groups", params: {sort: "lag"}, filter: "Filter by name", system: "System groups", columns: [
+    groupName, groupState, {title: "Mode", cell: g => [g.mode || muted("–"), g.broadcasting && ", broadcast"]},
+    number("Topics", "topics"), number("Rebalances", "rebalances"), ...consumption("deadLetters"),
+  ]})];
+}
+
+const connectionList = options => list({resource: "connections", key: c => c.clientId + c.address, ...options, columns: [
+  {title: "Client", cell: c => c.clientId},
+  {title: "Address", cell: c => el("span.mono", c.address)},
+  {title: "Protocol", cell: c => (c.protocol === "grpc" ? badge("gRPC", "violet") : badge("Remoting", "blue"))},
+  {title: "Library", cell: c => [c.language.toLowerCase(), muted(` ${c.version}`)]},
+  {title: "Producer for", cell: c => c.producers.join(", ") || muted("–")},
+  {title: "Consumer in", cell: c => (c.consumers.length > 0 ? c.consumers.flatMap((name, i) => [i > 0 && ", ", groupLink(name)]) : muted("–"))},
+  {title: "Heartbeat", number: true, cell: c => `${Math.round(c.idle / 1000)} s ago`},
+]});
+
+export const connections = () => [connectionList({title: "Connected clients", filter: "Filter by client, address or group",
+  empty: "No clients. A client appears with its first heartbeat."})];

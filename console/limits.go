@@ -1,0 +1,14 @@
+package console
+
+const (
+	requestsMax = 2 // API requests at work; the others wait
+
+	itemsDefault, itemsMax = 50, 500 // per page of a list
+	namesMax               = 20      // groups that are listed for one connection
+	expressionBytesMax     = 1 << 10 // shown of a subscription's filter
+
+	messagesMax  = 20       // per response
+	bodyBytesMax = 64 << 10 // shown of a message's body
+	readBytesMax = 16 << 20 // after reading and decompressing this much, a response ends
+	inflatedMax  = 8 << 20  // a body that decompresses to more is shown as stored
+)

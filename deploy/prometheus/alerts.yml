@@ -1,0 +1,91 @@
+# Alert rules for peregrine. They expect the scrape job to be named "peregrine", as in prometheus.yml.
+# docs/operations.md explains the remedies. After a change, run: promtool test rules alerts_test.yml
+groups:
+  - name: peregrine
+    rules:
+      - alert: PeregrineDown
+        expr: up{job="peregrine"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes."
+
+      - alert: PeregrineRejectsSends
+        expr: rate(peregrine_send_refused_total[5m]) > 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} rejects sends. See its log and /readyz."
+
+      - alert: PeregrineDiskFilling
+        expr: peregrine_disk_used_percent > 80
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is {{ $value }} % full."
+
+      - alert: PeregrineLosesMessages
+        expr: increase(peregrine_messages_lost_total[15m]) + increase(peregrine_pop_lost_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} deleted messages that a group had not consumed."
+
+      - alert: PeregrineFoundCorruption
+        expr: peregrine_commitlog_damaged_places > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} skipped corrupt records. Run peregrine dump --verify."
+
+      - alert: PeregrineSyncsSlowly
+        expr: histogram_quantile(0.99, rate(peregrine_sync_seconds_bucket[5m])) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Syncs of the log take more than a second on {{ $labels.instance }}."
+
+      - alert: PeregrineDispatchLags
+        expr: peregrine_dispatch_behind_seconds > 5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages become visible late on {{ $labels.instance }}."
+
+      - alert: PeregrinePanicked
+        expr: increase(peregrine_panics_total[15m]) + increase(peregrine_grpc_panics_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A request caused a panic on {{ $labels.instance }}. Please report the stack trace in its log."
+
+      - alert: PeregrineOmitsMetrics
+        expr: peregrine_series_left_out > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} omits series, so alerts on groups may not fire."
+
+      - alert: ConsumerGroupLags
+        expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds{is_system="false"}) > 600000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} is more than ten minutes behind on {{ $labels.topic }}."
+
+      - alert: ConsumerGroupDeadLetters
+        expr: sum by (cluster, consumer_group, topic) (increase(rocketmq_send_to_dlq_messages_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} gave up on messages of {{ $labels.topic }}."
+
+      - alert: ConsumerGroupDisagrees
+        expr: peregrine_group_different_subscriptions > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The members of {{ $labels.group }} subscribe differently and miss messages."
+
+      - alert: ConsumerGroupFlaps
+        expr: increase(peregrine_group_rebalances_total[10m]) > 20
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Members keep joining and leaving {{ $labels.group }}."

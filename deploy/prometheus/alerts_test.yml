@@ -1,0 +1,151 @@
+# Unit tests of alerts.yml. Each alert must stay quiet at first, and then fire.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="b",job="peregrine"}', values: 1 0 1 0x9}
+    alert_rule_test:
+      - {alertname: PeregrineDown, eval_time: 2m}
+      - alertname: PeregrineDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b, job: peregrine}
+            exp_annotations: {summary: "b does not answer scrapes."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_send_refused_total{instance="b"}', values: 0+6x10 660+600x20}
+    alert_rule_test:
+      - {alertname: PeregrineRejectsSends, eval_time: 10m}
+      - alertname: PeregrineRejectsSends
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b}
+            exp_annotations: {summary: "b rejects sends. See its log and /readyz."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_disk_used_percent{instance="b"}', values: 80x15 81x15}
+    alert_rule_test:
+      - {alertname: PeregrineDiskFilling, eval_time: 15m}
+      - alertname: PeregrineDiskFilling
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: "The disk of b is 81 % full."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_messages_lost_total{instance="b"}', values: 7x20 9x5}
+      - {series: 'peregrine_pop_lost_total{instance="b"}', values: 0x26}
+    alert_rule_test:
+      - {alertname: PeregrineLosesMessages, eval_time: 20m}
+      - alertname: PeregrineLosesMessages
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b}
+            exp_annotations: {summary: "b deleted messages that a group had not consumed."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_commitlog_damaged_places{instance="b"}', values: 0 0 1}
+    alert_rule_test:
+      - {alertname: PeregrineFoundCorruption, eval_time: 1m}
+      - alertname: PeregrineFoundCorruption
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b}
+            exp_annotations: {summary: "b skipped corrupt records. Run peregrine dump --verify."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_sync_seconds_bucket{instance="b",le="0.5"}', values: 0+100x15 1500x20}
+      - {series: 'peregrine_sync_seconds_bucket{instance="b",le="2"}', values: 0+100x36}
+      - {series: 'peregrine_sync_seconds_bucket{instance="b",le="+Inf"}', values: 0+100x36}
+    alert_rule_test:
+      - {alertname: PeregrineSyncsSlowly, eval_time: 15m}
+      - alertname: PeregrineSyncsSlowly
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: "Syncs of the log take more than a second on b."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_dispatch_behind_seconds{instance="b"}', values: 0 9 0 9x5}
+    alert_rule_test:
+      - {alertname: PeregrineDispatchLags, eval_time: 2m}
+      - alertname: PeregrineDispatchLags
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: "Messages become visible late on b."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_panics_total{instance="b"}', values: 0x6}
+      - {series: 'peregrine_grpc_panics_total{instance="b"}', values: 0x3 1x2}
+    alert_rule_test:
+      - {alertname: PeregrinePanicked, eval_time: 3m}
+      - alertname: PeregrinePanicked
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: "A request caused a panic on b. Please report the stack trace in its log."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_series_left_out{instance="b"}', values: 9 0 9x20}
+    alert_rule_test:
+      - {alertname: PeregrineOmitsMetrics, eval_time: 10m}
+      - alertname: PeregrineOmitsMetrics
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: "b omits series, so alerts on groups may not fire."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'rocketmq_consumer_lag_latency_milliseconds{cluster="c",consumer_group="g",topic="t",is_system="false"}', values: 0+60000x20}
+      - {series: 'rocketmq_consumer_lag_latency_milliseconds{consumer_group="s",is_system="true"}', values: 900000x20}
+    alert_rule_test:
+      - {alertname: ConsumerGroupLags, eval_time: 10m}
+      - alertname: ConsumerGroupLags
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, consumer_group: g, topic: t}
+            exp_annotations: {summary: "g is more than ten minutes behind on t."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'rocketmq_send_to_dlq_messages_total{cluster="c",consumer_group="g",topic="t"}', values: 0x5 1x5}
+    alert_rule_test:
+      - {alertname: ConsumerGroupDeadLetters, eval_time: 5m}
+      - alertname: ConsumerGroupDeadLetters
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: c, consumer_group: g, topic: t}
+            exp_annotations: {summary: "g gave up on messages of t."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_group_different_subscriptions{group="g"}', values: 2x15}
+    alert_rule_test:
+      - {alertname: ConsumerGroupDisagrees, eval_time: 5m}
+      - alertname: ConsumerGroupDisagrees
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, group: g}
+            exp_annotations: {summary: "The members of g subscribe differently and miss messages."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_group_rebalances_total{group="g"}', values: 0+30x2 60x20 60+12x30}
+    alert_rule_test:
+      - {alertname: ConsumerGroupFlaps, eval_time: 22m}
+      - alertname: ConsumerGroupFlaps
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, group: g}
+            exp_annotations: {summary: "Members keep joining and leaving g."}
