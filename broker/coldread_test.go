@@ -94,9 +94,13 @@ func TestEvictedRecordsUseAColdReader(t *testing.T) {
 	}{{"another queue's", at[1] - 1, 0}, {"one of the newest, which are trusted", at[3], 0}, {"the first", at[0], 1},
 		{"one in the middle", at[1], 2}} {
 		fsys.evicted.Store(step.evicted)
-		got := c.drain("T", 0, 0, len(bodies))
-		if cold := b.Stats().ColdPulls; !slices.Equal(got, bodies) || cold != step.cold {
-			t.Fatalf("without %s: %q after %d cold pulls", step.what, got, cold)
-		}
+		testutil.Eventually(t, "a cold pull without "+step.what, func() bool { // the loop remembers what it has seen
+			got := c.drain("T", 0, 0, len(bodies))
+			cold := b.Stats().ColdPulls
+			if !slices.Equal(got, bodies) || cold > step.cold {
+				t.Fatalf("without %s: %q after %d cold pulls", step.what, got, cold)
+			}
+			return cold == step.cold
+		})
 	}
 }

@@ -26,6 +26,7 @@ type Result struct {
 
 	units    [unitsPerRead]store.Unit
 	parts    []part
+	resident residency
 	work     int // see filterWorkMax
 	statsKey []byte
 }
@@ -85,7 +86,7 @@ func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 		return err
 	}
 	res.Status = StatusFound // what is in memory goes first; the next pull continues on disk
-	if !s.resident(res.parts) {
+	if !res.resident.covers(s.store, res.parts) {
 		return store.ErrWouldBlock
 	}
 	for _, p := range res.parts {
@@ -206,21 +207,4 @@ func (res *Result) addPart(u *store.Unit) {
 		return
 	}
 	res.parts = append(res.parts, part{u.Phy, int(u.Size)})
-}
-
-// resident reports whether all parts are in the page cache. Nearby parts are checked together.
-//
-// hot: 0 allocs.
-func (s *Service) resident(parts []part) bool {
-	for len(parts) > 0 {
-		n := 1
-		for n < len(parts) && parts[n].from-parts[n-1].end() <= residentGapMax {
-			n++
-		}
-		if !s.store.CommitLog().IsResident(parts[0].from, parts[n-1].end()) {
-			return false
-		}
-		parts = parts[n:]
-	}
-	return true
 }
