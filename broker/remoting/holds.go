@@ -69,7 +69,7 @@ var (
 
 // holds is a heap of a loop's held pulls by deadline, with one timer for the earliest.
 type holds struct {
-	byDeadline []*heldPull
+	byDeadline []dueAt
 	free       []*heldPull
 	timer      *time.Timer
 	armedFor   message.Millis // 0 if the timer is not running
@@ -78,21 +78,27 @@ type holds struct {
 	holders      []*connState // connections with held pulls
 }
 
+// dueAt is an entry of the heap. It repeats the deadline, so that comparing takes no cache miss.
+type dueAt struct {
+	deadline message.Millis
+	pull     *heldPull
+}
+
 func (h *holds) Len() int           { return len(h.byDeadline) }
 func (h *holds) Less(i, j int) bool { return h.byDeadline[i].deadline < h.byDeadline[j].deadline }
 func (h *holds) Swap(i, j int) {
 	h.byDeadline[i], h.byDeadline[j] = h.byDeadline[j], h.byDeadline[i]
-	h.byDeadline[i].index, h.byDeadline[j].index = i, j
+	h.byDeadline[i].pull.index, h.byDeadline[j].pull.index = i, j
 }
 func (h *holds) Push(x any) {
 	p := x.(*heldPull)
 	p.index = len(h.byDeadline)
-	h.byDeadline = append(h.byDeadline, p)
+	h.byDeadline = append(h.byDeadline, dueAt{p.deadline, p})
 }
 func (h *holds) Pop() any {
 	last := len(h.byDeadline) - 1
-	p := h.byDeadline[last]
-	h.byDeadline[last] = nil
+	p := h.byDeadline[last].pull
+	h.byDeadline[last].pull = nil
 	h.byDeadline = h.byDeadline[:last]
 	p.index = -1
 	return p
@@ -236,7 +242,7 @@ func (ls *loopState) wakeHeld(s *Server, p *heldPull) {
 func (ls *loopState) runDueHolds(s *Server) {
 	ls.holds.armedFor = 0
 	for now := message.SteadyNow(); len(ls.holds.byDeadline) > 0 && ls.holds.byDeadline[0].deadline <= now; {
-		p := ls.holds.byDeadline[0]
+		p := ls.holds.byDeadline[0].pull
 		if p.parked && !s.polls.Remove(&p.Held) {
 			// A wake-up is in flight and will run it, so it stays in the connection's list.
 			heap.Remove(&ls.holds, p.index)

@@ -29,7 +29,8 @@ type Topic struct {
 	extra     statefile.Extra // unknown JSON fields from the state file; immutable
 	state     atomic.Pointer[topicState]
 
-	queues atomic.Pointer[[]atomic.Pointer[store.Queue]] // cache of at most cachedQueuesMax handles
+	queues atomic.Pointer[[]atomic.Pointer[store.Queue]] // cache of handles; see cachedQueuesMax
+	cached atomic.Int32                                  // handles in queues
 	mu     sync.Mutex                                    // serialises growth of queues; innermost
 
 	Traffic stats.Topic
@@ -89,7 +90,8 @@ func (t *Topic) openQueue(id message.QueueID) *store.Queue {
 		return nil
 	}
 	q := t.opener.Queue(t.name, id)
-	if q == nil || id >= cachedQueuesMax {
+	limit := cachedQueuesMax + 2*message.QueueID(t.cached.Load())
+	if q == nil || id >= limit {
 		return q
 	}
 	t.mu.Lock()
@@ -99,13 +101,15 @@ func (t *Topic) openQueue(id message.QueueID) *store.Queue {
 		known = *p
 	}
 	if int(id) >= len(known) {
-		grown := make([]atomic.Pointer[store.Queue], min(2*id+1, cachedQueuesMax))
+		grown := make([]atomic.Pointer[store.Queue], min(2*id+1, limit))
 		for i := range known {
 			grown[i].Store(known[i].Load())
 		}
 		known = grown
 		t.queues.Store(&grown)
 	}
-	known[id].Store(q)
+	if known[id].Swap(q) == nil {
+		t.cached.Add(1)
+	}
 	return q
 }

@@ -537,6 +537,15 @@ func TestQueueHandlesAreCached(t *testing.T) {
 	if known := topic.queues.Load(); len(*known) > cachedQueuesMax {
 		t.Errorf("%d handles are kept", len(*known))
 	}
+	for range 2 { // a topic that uses all its queues caches them all
+		queues.calls = 0
+		for id := range message.QueueID(3 * cachedQueuesMax) {
+			topic.Queue(id)
+		}
+	}
+	if queues.calls != 0 {
+		t.Errorf("the store was called %d times for known queues", queues.calls)
+	}
 }
 
 // Concurrent sends, lookups and updates create each topic once and register every change in order.
