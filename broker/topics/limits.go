@@ -22,8 +22,8 @@ const (
 	// createWaitMax is how long a creation waits for another change of the table
 	// (TopicConfigManager.LOCK_TIMEOUT_MILLIS).
 	createWaitMax = 3 * time.Second
-	// cachedQueuesMax bounds a topic's cache of queue handles, plus two entries per handle in it, so
-	// that one high id takes no memory. Higher ids are looked up in the store.
+	// cachedQueuesMax bounds a topic's cache of queue handles, plus two entries per handle in it,
+	// so that one high id takes no memory. Higher ids are looked up in the store.
 	cachedQueuesMax = 4096
 	// listMax bounds the topics of one UPDATE_AND_CREATE_TOPIC_LIST.
 	listMax = 100_000
