@@ -22,13 +22,29 @@ RACE = ./broker/... ./dispatch ./flush ./namesrv/... ./netio ./perf ./store ./st
 # These spend their time in single-threaded recovery or counting allocations. test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat
 
-.PHONY: build run test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
+.PHONY: build run release cross test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
 
 build:
 	CGO_ENABLED=0 $(GO) build -pgo=auto -o bin/peregrine .
 
 run: build
 	./bin/peregrine serve
+
+# Writes a static binary for each platform, and their checksums, to dist/.
+VERSION = $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
+PLATFORMS = linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
+SHA256 = $(if $(shell command -v sha256sum),sha256sum,shasum -a 256)
+release:
+	rm -rf dist
+	set -e; for p in $(PLATFORMS); do \
+	  CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} $(GO) build -pgo=auto -ldflags '-X main.version=$(VERSION)' \
+	    -o dist/peregrine-$(VERSION)-$${p%/*}-$${p#*/} .; \
+	done
+	cd dist && $(SHA256) peregrine-* > SHA256SUMS
+
+# One platform that differs in both system and processor finds nearly all portability errors.
+cross:
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 $(GO) build -o /dev/null .
 
 test:
 	$(GOTEST) ./...

@@ -18,7 +18,7 @@
 // # Structure
 //
 // A mode (modes.go) provides the [Options] for a workload. [Run] prepares the topic and backlog,
-// drives the workers (worker_linux.go, pull_linux.go) and returns a [Report], which table.go and
+// drives the workers (worker.go, pull.go) and returns a [Report], which table.go and
 // html.go render. sweep.go, compare.go and plan.go combine several runs.
 //
 // A worker is a goroutine locked to a thread, with its own epoll set, sockets and histograms. It

@@ -1,3 +1,5 @@
+//go:build !portable
+
 package bench
 
 import (
@@ -6,10 +8,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// event reports that a connection is ready.
+type event unix.EpollEvent
+
+func (e *event) index() int     { return int(e.Fd) }
+func (e *event) writable() bool { return e.Events&unix.EPOLLOUT != 0 }
+func (e *event) readable() bool { return e.Events&(unix.EPOLLIN|unix.EPOLLERR|unix.EPOLLHUP) != 0 }
+
+// minimizeTimerSlack saves the calling thread about 50 us per wait. It is best effort.
+func minimizeTimerSlack() { _ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) }
+
 // poller is an epoll set with waits of nanosecond resolution. It belongs to one worker.
 type poller struct {
 	fd     int
-	events [256]unix.EpollEvent
+	events [256]event
 	coarse bool // no epoll_pwait2 (Linux < 5.11): wait whole milliseconds and spin for the rest
 }
 
@@ -23,19 +35,26 @@ func newPoller() (*poller, error) {
 
 func (p *poller) close() { _ = unix.Close(p.fd) }
 
-// watch adds or modifies fd in the epoll set. Its events carry index.
-func (p *poller) watch(op, fd, index int, writable bool) error {
-	ev := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(index)}
+// add starts watching a new descriptor of c for reading and writing.
+func (p *poller) add(c *conn) error { return p.control(unix.EPOLL_CTL_ADD, c, true) }
+
+// watch sets whether c is watched for writing too.
+func (p *poller) watch(c *conn, writable bool) error {
+	return p.control(unix.EPOLL_CTL_MOD, c, writable)
+}
+
+func (p *poller) control(op int, c *conn, writable bool) error {
+	ev := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(c.index)}
 	if writable {
 		ev.Events |= unix.EPOLLOUT
 	}
-	return unix.EpollCtl(p.fd, op, fd, &ev)
+	return unix.EpollCtl(p.fd, op, c.fd, &ev)
 }
 
 // wait waits up to waitNs for events. On timeout it returns none and no error.
 //
 // hot: 0 allocs
-func (p *poller) wait(waitNs int64) ([]unix.EpollEvent, error) {
+func (p *poller) wait(waitNs int64) ([]event, error) {
 	if !p.coarse {
 		ts := unix.NsecToTimespec(max(waitNs, 0))
 		// The pointers need no other protection: neither outlives the call.
@@ -52,7 +71,7 @@ func (p *poller) wait(waitNs int64) ([]unix.EpollEvent, error) {
 			return nil, errno
 		}
 	}
-	n, err := unix.EpollWait(p.fd, p.events[:], int(waitNs/1e6))
+	n, err := unix.EpollWait(p.fd, (*[256]unix.EpollEvent)(unsafe.Pointer(&p.events))[:], int(waitNs/1e6))
 	if err == unix.EINTR {
 		return nil, nil
 	}

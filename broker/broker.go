@@ -126,13 +126,10 @@ func New(o Options) (*Broker, error) {
 		stopScheduler: make(chan struct{}), schedulerDone: make(chan struct{}), bootTime: now(),
 		storeHost: message.HostOf(o.StoreHost), limits: o.Limits,
 	}
-	physical, err := sysio.PhysicalMemory()
-	if err != nil {
-		return nil, fmt.Errorf("reading the physical memory size: %w", err)
-	}
 	if err := b.openTables(o); err != nil {
 		return nil, err
 	}
+	var err error
 	if b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal,
 		Logger: b.logger}); err != nil {
 		return nil, err
@@ -143,7 +140,7 @@ func New(o Options) (*Broker, error) {
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
-		Polls: b.polls, Stats: b.stats, MemoryBytes: physical,
+		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(),
 	})
 	b.transactions = b.buildTransactions()
 	if err := b.openDelays(); err != nil {

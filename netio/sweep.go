@@ -3,8 +3,6 @@ package netio
 import (
 	"slices"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // sweep closes connections that are idle or stalled in a frame. It takes about 100 us for 20,000
@@ -64,7 +62,7 @@ func (l *Loop) armWatch() {
 // stallTimeout per connection.
 func (l *Loop) hasStalled(c *Conn) bool {
 	// gnet's buffer shrinks in steps of megabytes; the socket's queue shows slow progress too.
-	if queued, err := unix.IoctlGetInt(c.gc.Fd(), unix.SIOCOUTQ); err == nil {
+	if queued, err := socketQueued(c.gc.Fd()); err == nil {
 		c.outbound.advance(max(c.socketQueued-queued, 0))
 		c.socketQueued = queued
 	}

@@ -2,12 +2,8 @@ package netio
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
-	"net"
-	"os"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/panjf2000/gnet/v2"
@@ -51,54 +47,6 @@ func (w *waker) notify() {
 // close closes the eventfd. No notify may be in progress or follow.
 func (w *waker) close() { w.once.Do(func() { _ = unix.Close(w.fd) }) }
 
-// newWaker returns a waker and a connection for EventLoop.Enroll, which duplicates and closes it.
-// Enroll accepts only sockets but uses just the descriptor of a Unix connection, so we substitute
-// the eventfd. A real socket pair would cost 0.6 us more per wake-up.
-func newWaker(l *Loop) (w *waker, conn net.Conn, err error) {
-	fd, err := unix.Eventfd(0, unix.EFD_NONBLOCK|unix.EFD_CLOEXEC)
-	if err != nil {
-		return nil, nil, os.NewSyscallError("eventfd", err)
-	}
-	conn, err = unixConn()
-	if err == nil {
-		err = replaceDescriptor(conn.(syscall.Conn), fd)
-	}
-	if err != nil {
-		_ = unix.Close(fd)
-		if conn != nil {
-			_ = conn.Close()
-		}
-		return nil, nil, err
-	}
-	w = &waker{loop: l, fd: fd}
-	binary.NativeEndian.PutUint64(w.one[:], 1)
-	return w, conn, nil
-}
-
-// unixConn returns a Unix socket whose peer is closed.
-func unixConn() (net.Conn, error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, os.NewSyscallError("socketpair", err)
-	}
-	f := os.NewFile(uintptr(fds[0]), "waker")
-	conn, err := net.FileConn(f) // a duplicate; it needs the peer for its address
-	_ = f.Close()
-	_ = unix.Close(fds[1])
-	return conn, err
-}
-
-// replaceDescriptor replaces the descriptor of conn with a duplicate of fd.
-func replaceDescriptor(conn syscall.Conn, fd int) error {
-	raw, err := conn.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var dup error
-	err = raw.Control(func(old uintptr) { dup = unix.Dup3(fd, int(old), unix.O_CLOEXEC) })
-	return errors.Join(err, os.NewSyscallError("dup3", dup))
-}
-
 // enroll starts registering the loop's waker and closes enrolled when the result is known. It runs
 // on the loop when the first connection opens.
 func (l *Loop) enroll(enrolled chan<- struct{}) {
@@ -139,8 +87,8 @@ func (l *Loop) enroll(enrolled chan<- struct{}) {
 
 // noWaker logs that the loop falls back to Execute.
 func (l *Loop) noWaker(err error) {
-	if l.mail.isEnded() {
-		return // expected during shutdown
+	if l.mail.isEnded() || errors.Is(err, errors.ErrUnsupported) {
+		return // expected during shutdown and on other systems
 	}
 	if err == nil {
 		err = errors.New("not registered by gnet")

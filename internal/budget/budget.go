@@ -49,11 +49,15 @@ func Divide(total int64) Memory {
 // queues in a response. Each takes several hundred bytes, on every worker at once.
 func (m Memory) Items() int { return int(m.Outbound >> 11) }
 
-// Process returns the budgets for the cgroup's memory limit or, without one, the machine's memory.
-var Process = sync.OnceValue(func() Memory {
+// TotalMemory returns the cgroup's memory limit or, without one, the machine's memory, in bytes.
+// Where neither is known it assumes 2 GiB.
+var TotalMemory = sync.OnceValue(func() int64 {
 	total, err := sysio.PhysicalMemory()
 	if err != nil {
-		total = 2 << 30
+		return 2 << 30
 	}
-	return Divide(total)
+	return total
 })
+
+// Process returns the budgets for TotalMemory.
+var Process = sync.OnceValue(func() Memory { return Divide(TotalMemory()) })

@@ -1,4 +1,4 @@
-//go:build !linux
+//go:build !linux || portable
 
 package sysio
 
@@ -11,7 +11,8 @@ import (
 )
 
 // The portable forms let developers build and test elsewhere. They are correct but slower, and the
-// lock does not exclude a Java broker: production is Linux.
+// lock does not exclude a Java broker: production is Linux. The build tag "portable" selects them
+// on Linux, so that they can be tested.
 
 func preallocate(int, int64, int64) error { return errors.ErrUnsupported }
 

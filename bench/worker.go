@@ -54,7 +54,7 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	w := &worker{run: r, id: id, full: make(chan *interval, intervalsPerWorker), empty: make(chan *interval, intervalsPerWorker)}
 	var err error
 	if w.poll, err = newPoller(); err != nil {
-		return nil, fmt.Errorf("epoll: %w", err)
+		return nil, fmt.Errorf("poll: %w", err)
 	}
 	for range intervalsPerWorker - 1 {
 		w.empty <- newInterval(o)
@@ -130,10 +130,10 @@ func (w *worker) connectAll() error {
 		}
 		events, err := w.poll.wait(deadline - now)
 		if err != nil {
-			return fmt.Errorf("epoll: %w", err)
+			return fmt.Errorf("poll: %w", err)
 		}
 		for _, ev := range events {
-			c := w.conns[ev.Fd]
+			c := w.conns[ev.index()]
 			if c.state != connConnecting {
 				continue
 			}
@@ -151,7 +151,7 @@ func (w *worker) dial(c *conn, untilNs int64) error {
 		return err
 	}
 	c.connectUntilNs, c.wantsWritable = untilNs, true
-	return w.poll.watch(unix.EPOLL_CTL_ADD, c.fd, c.index, true)
+	return w.poll.add(c)
 }
 
 func (w *worker) opened(c *conn) error {
@@ -159,7 +159,7 @@ func (w *worker) opened(c *conn) error {
 		return err
 	}
 	c.wantsWritable = false
-	return w.poll.watch(unix.EPOLL_CTL_MOD, c.fd, c.index, false)
+	return w.poll.watch(c, false)
 }
 
 // work runs the worker until the drain ends.
@@ -167,7 +167,7 @@ func (w *worker) work() {
 	// Minimal timer slack makes waits accurate to microseconds. The thread stays locked, so it
 	// exits with the goroutine.
 	runtime.LockOSThread()
-	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) // best effort; saves about 50 us per wait
+	minimizeTimerSlack()
 	defer close(w.full)
 	defer w.disconnectAll()
 	w.begin()
@@ -216,15 +216,15 @@ func (w *worker) step() bool {
 	w.retryPulls(now)
 	events, err := w.poll.wait(w.wakeNs(now) - w.run.nowNs())
 	if err != nil {
-		w.err = fmt.Errorf("epoll: %w", err)
+		w.err = fmt.Errorf("poll: %w", err)
 		return false
 	}
 	for i := range events {
-		c := w.conns[events[i].Fd]
-		if events[i].Events&unix.EPOLLOUT != 0 || c.state == connConnecting {
+		c := w.conns[events[i].index()]
+		if events[i].writable() || c.state == connConnecting {
 			w.writable(c)
 		}
-		if events[i].Events&(unix.EPOLLIN|unix.EPOLLERR|unix.EPOLLHUP) != 0 && c.state == connUp {
+		if events[i].readable() && c.state == connUp {
 			w.readable(c)
 		}
 	}
@@ -470,7 +470,7 @@ func (w *worker) flush(c *conn) {
 		case err == unix.EAGAIN:
 			if !c.wantsWritable {
 				c.wantsWritable = true
-				w.check(w.poll.watch(unix.EPOLL_CTL_MOD, c.fd, c.index, true))
+				w.check(w.poll.watch(c, true))
 			}
 			return
 		default:
@@ -481,14 +481,14 @@ func (w *worker) flush(c *conn) {
 	c.tx, c.txFrom = c.tx[:0], 0
 	if c.wantsWritable && c.state == connUp {
 		c.wantsWritable = false
-		w.check(w.poll.watch(unix.EPOLL_CTL_MOD, c.fd, c.index, false))
+		w.check(w.poll.watch(c, false))
 	}
 }
 
-// check records an epoll error, which indicates a bug and fails the run.
+// check records a poller error, which indicates a bug and fails the run.
 func (w *worker) check(err error) {
 	if err != nil && w.err == nil {
-		w.err = fmt.Errorf("epoll: %w", err)
+		w.err = fmt.Errorf("poll: %w", err)
 	}
 }
 

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 
@@ -17,7 +18,7 @@ const (
 
 // conn is a non-blocking connection owned by one worker.
 type conn struct {
-	index  int // in worker.conns; used as the epoll key
+	index  int // in worker.conns; used as the poller's key
 	target *target
 	state  connState
 	fd     int
@@ -52,13 +53,14 @@ func socketAddress(ap netip.AddrPort) (family int, sa unix.Sockaddr) {
 // dial starts a non-blocking connect; the outcome is reported as writability.
 func (c *conn) dial() error {
 	family, sa := socketAddress(c.target.ap)
-	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	fd, err := unix.Socket(family, unix.SOCK_STREAM, 0)
 	if err != nil {
 		return fmt.Errorf("socket: %w", err)
 	}
-	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1); err != nil {
+	unix.CloseOnExec(fd)
+	if err := errors.Join(unix.SetNonblock(fd, true), unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)); err != nil {
 		_ = unix.Close(fd)
-		return fmt.Errorf("TCP_NODELAY: %w", err)
+		return fmt.Errorf("socket options: %w", err)
 	}
 	if err := unix.Connect(fd, sa); err != nil && err != unix.EINPROGRESS {
 		_ = unix.Close(fd)
@@ -81,7 +83,7 @@ func (c *conn) connected() error {
 	return nil
 }
 
-// disconnect closes the descriptor, which removes it from the epoll set, and discards buffered
+// disconnect closes the descriptor, which removes it from the poller, and discards buffered
 // data.
 func (c *conn) disconnect() {
 	if c.state != connDown {

@@ -1,0 +1,14 @@
+//go:build !linux || portable
+
+package netio
+
+import (
+	"errors"
+	"net"
+)
+
+// socketQueued is unsupported, so a slow reader shows progress only in the steps of gnet's buffer.
+func socketQueued(int) (int, error) { return 0, errors.ErrUnsupported }
+
+// newWaker is unsupported, so loops are woken through gnet.
+func newWaker(*Loop) (*waker, net.Conn, error) { return nil, nil, errors.ErrUnsupported }
