@@ -91,8 +91,7 @@ func TestEvictedRecordsUseAColdReader(t *testing.T) {
 		what    string
 		evicted int64
 		cold    uint64
-	}{{"another queue's", at[1] - 1, 0}, {"one of the newest, which are trusted", at[3], 0}, {"the first", at[0], 1},
-		{"one in the middle", at[1], 2}} {
+	}{{"another queue's", at[1] - 1, 0}, {"the first", at[0], 1}, {"one in the middle", at[1], 2}} {
 		fsys.evicted.Store(step.evicted)
 		testutil.Eventually(t, "a cold pull without "+step.what, func() bool { // the loop remembers what it has seen
 			got := c.drain("T", 0, 0, len(bodies))
@@ -103,4 +102,18 @@ func TestEvictedRecordsUseAColdReader(t *testing.T) {
 			return cold == step.cold
 		})
 	}
+}
+
+// On a quiet broker the newest records are old enough to be evicted. Faulting them in on the loop
+// would stall the live traffic for as long as a consumer catches up.
+func TestEvictedEndOfTheLogUsesAColdReader(t *testing.T) {
+	t.Parallel()
+	fsys := &evictingFS{} // reports the first record
+	b := startBroker(t, fsys, t.TempDir())
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.createTopic("T", 1)
+	c.mustSend(sendHeader("T", 0, ""), []byte("old"))
+	testutil.Eventually(t, "a cold pull", func() bool {
+		return slices.Equal(c.drain("T", 0, 0, 1), []string{"old"}) && b.Stats().ColdPulls > 0
+	})
 }

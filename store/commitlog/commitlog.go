@@ -65,6 +65,9 @@ type CommitLog struct {
 	// mappedFrom is the start of the oldest mapped file; hotFrom is where the hot window begins.
 	mappedFrom atomic.Int64
 	hotFrom    atomic.Int64
+	// tickedAt and recentFrom are the write offsets at the last Tick and at the one before.
+	tickedAt   message.PhyOffset
+	recentFrom atomic.Int64
 	// residentFrom is the oldest position that this run has read or written: older pages may not be
 	// in memory.
 	residentFrom message.PhyOffset
@@ -330,6 +333,8 @@ func (l *CommitLog) Tick(hotBytes int64, expiring int) (closed int) {
 	if l.noSpaceCause() != nil {
 		l.alloc.wake()
 	}
+	l.recentFrom.Store(int64(l.tickedAt))
+	l.tickedAt = l.Wrote()
 	closed = l.moveHotWindow(hotBytes, expiring)
 	l.probeHealth()
 	l.prewrite.wake()

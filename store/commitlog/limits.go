@@ -45,7 +45,7 @@ const (
 	UnmapGraceTicks = 60
 	// hotMemoryPercent is the size of the hot window as a share of available memory.
 	hotMemoryPercent = 40
-	// assumeResidentBytes at the end of the log are read without a mincore check.
+	// assumeResidentBytes bounds the recent end of the log, which is read without a mincore check.
 	assumeResidentBytes = 128 << 20
 	// hotBytesMin is the hot window on a machine that is short of memory.
 	hotBytesMin = 64 << 20

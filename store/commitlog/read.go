@@ -42,11 +42,13 @@ func (l *CommitLog) IsHot(phy message.PhyOffset) bool {
 }
 
 // IsResident confirms with mincore that a hot range [from, to) is in memory. A fault on an evicted
-// page would block an event loop.
+// page would block an event loop. Only what was written in the last one or two seconds is trusted:
+// the end of a quiet log can be hours old.
 //
-// hot: 0 allocs; no system call for the newest assumeResidentBytes
+// hot: 0 allocs; no system call for a recent range
 func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
-	for to = min(to, l.Wrote()-assumeResidentBytes); from < to; {
+	trusted := max(l.Wrote()-assumeResidentBytes, message.PhyOffset(l.recentFrom.Load()))
+	for to = min(to, trusted); from < to; {
 		f := l.files.Load().at(from)
 		if f == nil {
 			return false
