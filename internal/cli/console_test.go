@@ -165,6 +165,9 @@ func TestConsoleFindsMessages(t *testing.T) {
 	} {
 		s.awaitAPI("messages?"+c[0], c[1], c[2])
 	}
+	if got := s.scrape(); got["peregrine_index_query_seconds_count"] < 4 || got["peregrine_index_items_walked_total"] < 22 {
+		t.Errorf("%v queries walked %v items", got["peregrine_index_query_seconds_count"], got["peregrine_index_items_walked_total"])
+	}
 }
 
 func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {

@@ -1,0 +1,36 @@
+package monitor
+
+import (
+	"testing"
+	"time"
+
+	"peregrine/broker/internal/brokertest"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store"
+)
+
+func TestAgesAfterTheDeadlineComeOnlyFromTheCache(t *testing.T) {
+	parts := brokertest.Open(t, faultfs.New())
+	q := parts.Store.Queue("T", 0)
+	record := store.Message{Queue: q.Sequence(), Record: message.Record{Topic: []byte("T"), StoreHost: brokertest.Host}}
+	parts.Engine.Gate().Appended(parts.Store.Append([]store.Message{record, record}))
+	parts.WaitDispatched(t)
+	at := func(offset message.QueueOffset) *Progress {
+		return &Progress{Queues: []QueueProgress{{Committed: offset, Delivered: 2, End: 2, queue: q}}}
+	}
+	stored, _ := q.StoreTimeAt(0)
+	times := storeTimes{deadline: time.Now().Add(time.Hour)}
+	times.setAges(at(0), stored)
+
+	times.deadline = time.Time{}
+	if p := at(0); !times.setAges(p, stored+7) || p.LagAge != 7 || p.ReadyAge != 0 {
+		t.Errorf("a cached offset: %+v", p)
+	}
+	if p := at(1); times.setAges(p, stored) || p.HasAges {
+		t.Errorf("a new offset: %+v", p)
+	}
+	if p := at(2); !times.setAges(p, stored) || p.LagAge != 0 {
+		t.Errorf("no lag: %+v", p)
+	}
+}
