@@ -88,6 +88,9 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 				c.expect("Hit", less)
 			}
 			c.expect("Other", want)
+			if b.Stats().SkippedUnits == 0 {
+				t.Error("no skipped unit is counted")
+			}
 			if got := b.Stats().Corrupt; got != 1 {
 				t.Errorf("%d corrupt ranges, want 1", got)
 			}
