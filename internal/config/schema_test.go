@@ -1,7 +1,6 @@
 package config
 
 import (
-	"os"
 	"reflect"
 	"regexp"
 	"slices"
@@ -11,8 +10,6 @@ import (
 
 	"peregrine/internal/testutil"
 )
-
-func readAll(path string) ([]byte, error) { return os.ReadFile(path) }
 
 func TestTagsAreValid(t *testing.T) {
 	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "reload", "important", "doc"}
