@@ -1,10 +1,14 @@
 package cli
 
 import (
+	"bytes"
+	"cmp"
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -249,16 +253,26 @@ func BenchmarkScrape(b *testing.B) {
 			}
 		}
 	}
-	var first time.Duration
-	var page string
-	for began := time.Now(); b.Loop(); {
-		if _, page = s.get("/metrics"); first == 0 {
-			first = time.Since(began)
-		}
+	cpu := func() time.Duration {
+		var usage syscall.Rusage
+		s.check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+		return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 	}
-	if n := strings.Count(page, "\nrocketmq_consumer_lag_latency_milliseconds{"); n != 6000 && b.N > 5 {
+	var first time.Duration
+	var page bytes.Buffer
+	page.Write(make([]byte, 16<<20)) // so that the client takes no page faults
+	cpuBefore := cpu()
+	for began := time.Now(); b.Loop(); first = cmp.Or(first, time.Since(began)) {
+		response, err := http.Get(s.url + "/metrics")
+		s.check(err)
+		page.Reset()
+		_, err = page.ReadFrom(response.Body)
+		s.check(errors.Join(err, response.Body.Close()))
+	}
+	b.ReportMetric(float64((cpu()-cpuBefore).Milliseconds())/float64(b.N), "cpu-ms/op")
+	b.ReportMetric(float64(first.Milliseconds()), "first-ms")
+	b.ReportMetric(float64(strings.Count(page.String(), "\n")), "lines")
+	if n := strings.Count(page.String(), "\nrocketmq_consumer_lag_latency_milliseconds{"); n != 6000 && b.N > 5 {
 		b.Errorf("%d ages", n)
 	}
-	b.ReportMetric(float64(first.Milliseconds()), "first-ms")
-	b.ReportMetric(float64(strings.Count(page, "\n")), "lines")
 }
