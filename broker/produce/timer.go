@@ -107,7 +107,11 @@ func (s *Service) Recall(topic, handle string) (uniqKey string, err *wire.Error)
 	if h.Time <= now() {
 		return "", errRecallTime
 	}
-	if failure := s.Await(m.PhyOffset + message.PhyOffset(m.Size())); failure != nil && !errors.Is(failure, flush.ErrFlushTimeout) {
+	// Apache RocketMQ reports success after a flush timeout, but a power cut can still undo it.
+	switch failure := s.Await(m.PhyOffset + message.PhyOffset(m.Size())); {
+	case errors.Is(failure, flush.ErrFlushTimeout):
+		return "", wire.NewError(wire.ResponseFlushDiskTimeout, "the recall is stored but not synced yet; repeat it")
+	case failure != nil:
 		return "", StoreError(failure)
 	}
 	return h.UniqKey, nil

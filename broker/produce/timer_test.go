@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/wire"
 )
 
@@ -108,6 +109,26 @@ func TestRecallRules(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		if _, err := s.Recall("T", string(r.RecallHandle)); err != errRecallTime {
 			t.Errorf("too late: %v", err)
+		}
+	})
+}
+
+func TestUnsyncedRecallIsNotAcknowledged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, p := open(t, "recallMessageEnable=true", "flushDiskType=SYNC_FLUSH")
+		r, _, err := s.NewBatch().Send(request("T", "TIMER_DELAY_SEC=60;UNIQ_KEY=k;"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		stalled := make(chan struct{})
+		p.Disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange, Path: "00000000000000000000", Wait: func() { <-stalled }})
+		if _, err := s.Recall("T", string(r.RecallHandle)); err == nil || err.Code != wire.ResponseFlushDiskTimeout {
+			t.Errorf("while the sync hangs: %v", err)
+		}
+		close(stalled)
+		if _, err := s.Recall("T", string(r.RecallHandle)); err != nil {
+			t.Errorf("repeated: %v", err)
 		}
 	})
 }
