@@ -1,8 +1,6 @@
 package delay
 
 import (
-	"strconv"
-
 	"peregrine/broker/topics"
 	"peregrine/dispatch"
 	"peregrine/internal/message"
@@ -12,7 +10,6 @@ var (
 	scheduleTopic = []byte(message.ScheduleTopic)
 	nameDelay     = []byte(message.PropertyDelay)
 	nameRealTopic = []byte(message.PropertyRealTopic)
-	nameRealQueue = []byte(message.PropertyRealQueueID)
 )
 
 // Divert readdresses r, whose level is above 0, to the schedule topic
@@ -23,19 +20,14 @@ var (
 func Divert(l dispatch.DelayLevels, r *message.Record, level int32, p *message.PropertyMap, dst []byte) []byte {
 	if level > l.Max() {
 		level = l.Max()
-		at := len(dst)
-		dst = strconv.AppendInt(dst, int64(level), 10)
-		p.Set(nameDelay, dst[at:])
+		dst = p.SetNumber(nameDelay, int64(level), dst)
 	}
 	// A delay level overrides the timer properties.
 	p.Delete(message.PropertyTimerDeliverMs)
 	p.Delete(message.PropertyTimerDelaySec)
 	p.Delete(message.PropertyTimerDelayMs)
-	p.Set(nameRealTopic, r.Topic)
+	dst = p.SetDestination(r.Topic, r.QueueID, dst)
 	at := len(dst)
-	dst = strconv.AppendInt(dst, int64(r.QueueID), 10)
-	p.Set(nameRealQueue, dst[at:])
-	at = len(dst)
 	dst = p.AppendTo(dst)
 	r.Properties, r.PropertiesSuffix = dst[at:len(dst):len(dst)], nil
 	r.Topic, r.QueueID = scheduleTopic, message.QueueID(level-1)

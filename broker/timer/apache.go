@@ -125,7 +125,7 @@ func (s *Service) roll(k key, v *message.View) error {
 	*m = store.Message{Record: v.Record()}
 	if k.kind() == kindTimer && len(v.Properties)+GrowthBytes <= message.PropertiesBytesMax {
 		s.properties.Parse(v.Properties)
-		s.text = setNumber(&s.properties, nameRollTimes, int64(k.rank())+1, s.text[:0])
+		s.text = s.properties.SetNumber(nameRollTimes, int64(k.rank())+1, s.text[:0])
 		s.text = setProperties(&m.Record, &s.properties, s.text)
 	}
 	if s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {

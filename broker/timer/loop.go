@@ -311,8 +311,8 @@ func (s *Service) deliver(k key, v *message.View) error {
 		return delay.ErrNoDestination
 	}
 	s.properties.Parse(v.Properties)
-	s.text = setNumber(&s.properties, nameEnqueue, int64(v.StoreTimestamp), s.text[:0])
-	s.text = setNumber(&s.properties, nameDequeue, int64(s.opts.Now()), s.text)
+	s.text = s.properties.SetNumber(nameEnqueue, int64(v.StoreTimestamp), s.text[:0])
+	s.text = s.properties.SetNumber(nameDequeue, int64(s.opts.Now()), s.text)
 	if s.text = setProperties(&record, &s.properties, s.text); len(record.Properties) > message.PropertiesBytesMax {
 		record.Properties = v.Properties // Apache RocketMQ accepts timers that leave no space
 	}

@@ -15,8 +15,6 @@ var (
 	nameEnqueue   = []byte(message.PropertyTimerEnqueueMs)
 	nameDequeue   = []byte(message.PropertyTimerDequeueMs)
 	nameRollTimes = []byte(message.PropertyTimerRollTimes)
-	nameRealTopic = []byte(message.PropertyRealTopic)
-	nameRealQueue = []byte(message.PropertyRealQueueID)
 )
 
 // GrowthBytes is the most that delivery adds to the properties of a timer record.
@@ -85,19 +83,10 @@ func Divert(r *message.Record, due message.Millis, p *message.PropertyMap, dst [
 
 func divert(r *message.Record, slot message.Millis, p *message.PropertyMap, dst []byte) []byte {
 	p.Delete(message.PropertyTimerRollTimes) // it would let the record replace another
-	dst = setNumber(p, nameOut, int64(slot), dst)
-	p.Set(nameRealTopic, r.Topic)
-	dst = setNumber(p, nameRealQueue, int64(r.QueueID), dst)
+	dst = p.SetNumber(nameOut, int64(slot), dst)
+	dst = p.SetDestination(r.Topic, r.QueueID, dst)
 	r.Topic, r.QueueID = timerTopic, 0
 	return setProperties(r, p, dst)
-}
-
-// setNumber sets a property whose value it appends to dst.
-func setNumber(p *message.PropertyMap, name []byte, n int64, dst []byte) []byte {
-	at := len(dst)
-	dst = strconv.AppendInt(dst, n, 10)
-	p.Set(name, dst[at:])
-	return dst
 }
 
 // setProperties appends p to dst and makes that the properties of r.
@@ -153,7 +142,7 @@ func (h Handle) Recall(now message.Millis) message.Record {
 	p.Set([]byte(message.PropertyTimerDelUniqKey), []byte(h.UniqKey))
 	p.Set([]byte(message.PropertyUniqKey), []byte(h.UniqKey))
 	p.Set([]byte(message.PropertyTags), []byte("_RECALL_TAG_"))
-	setNumber(&p, []byte(message.PropertyTimerDeliverMs), int64(h.Time), nil)
+	p.SetNumber([]byte(message.PropertyTimerDeliverMs), int64(h.Time), nil)
 	divert(&r, h.Time-1, &p, nil)
 	return r
 }

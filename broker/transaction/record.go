@@ -10,8 +10,6 @@ import (
 )
 
 var (
-	nameRealTopic     = []byte(message.PropertyRealTopic)
-	nameRealQueueID   = []byte(message.PropertyRealQueueID)
 	nameTransactionID = []byte(message.PropertyTransactionID)
 	nameCheckTimes    = []byte(message.PropertyTransactionCheckTimes)
 	namePreparedAt    = []byte(message.PropertyTranPreparedQueueOffset)
@@ -29,11 +27,8 @@ func AppendHalfProperties(dst []byte, p *message.PropertyMap, topic []byte, id m
 	if key := p.Get(message.PropertyUniqKey); len(key) > 0 {
 		p.Set(nameTransactionID, key)
 	}
-	p.Set(nameRealTopic, topic)
+	dst = p.SetDestination(topic, id, dst)
 	at := len(dst)
-	dst = strconv.AppendInt(dst, int64(id), 10)
-	p.Set(nameRealQueueID, dst[at:len(dst):len(dst)])
-	at = len(dst)
 	dst = p.AppendTo(dst)
 	return dst, dst[at:len(dst):len(dst)]
 }

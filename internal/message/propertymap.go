@@ -1,6 +1,9 @@
 package message
 
-import "bytes"
+import (
+	"bytes"
+	"strconv"
+)
 
 // PropertyMap holds the properties of a record that the broker rewrites, such as a delayed, retried
 // or half message. It encodes them in the iteration order of a Java HashMap with 128 initial
@@ -163,4 +166,26 @@ func (m *PropertyMap) mask() uint32 { return uint32(len(m.buckets) - 1) }
 func spread(name []byte) uint32 {
 	h := uint32(JavaHash(name))
 	return h ^ h>>16
+}
+
+// SetNumber sets a decimal property. Its value is appended to dst, which is returned and which m
+// aliases.
+//
+// hot: 0 allocs when dst has capacity.
+func (m *PropertyMap) SetNumber(name []byte, n int64, dst []byte) []byte {
+	at := len(dst)
+	dst = strconv.AppendInt(dst, n, 10)
+	m.Set(name, dst[at:len(dst):len(dst)])
+	return dst
+}
+
+var nameRealTopic, nameRealQueueID = []byte(PropertyRealTopic), []byte(PropertyRealQueueID)
+
+// SetDestination sets REAL_TOPIC and REAL_QID, which say where a delayed, timer or half message
+// goes later. m aliases topic and the returned extension of dst.
+//
+// hot: 0 allocs when dst has capacity.
+func (m *PropertyMap) SetDestination(topic []byte, id QueueID, dst []byte) []byte {
+	m.Set(nameRealTopic, topic)
+	return m.SetNumber(nameRealQueueID, int64(id), dst)
 }
