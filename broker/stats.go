@@ -37,6 +37,7 @@ type Stats struct {
 	Wrote, Flushed, MinPhy message.PhyOffset
 	Flush                  flush.Stats
 	Dispatch               dispatch.Stats
+	Checkpoint             dispatch.CheckpointerStats
 	Indexer                dispatch.IndexerStats
 	Index                  store.IndexStats
 
@@ -61,7 +62,7 @@ func (b *Broker) Stats() Stats {
 		Stats: b.server.Stats(), Held: b.polls.Held(), Woken: b.polls.Woken(),
 		Topics: b.topics.Count(), Groups: b.groups.Count(),
 		Wrote: b.store.Wrote(), Flushed: stages.Flush.Flushed, MinPhy: b.store.MinPhy(),
-		Flush: stages.Flush, Dispatch: stages.Dispatch, Indexer: stages.Indexer,
+		Flush: stages.Flush, Dispatch: stages.Dispatch, Checkpoint: stages.Checkpoint, Indexer: stages.Indexer,
 		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
 	s.Transactions, s.GRPC = b.transactions.Stats(), b.grpc.Stats()

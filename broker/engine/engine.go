@@ -280,15 +280,16 @@ func (e *Engine) IndexErr() error {
 
 // Stats is a snapshot of the stages for metrics.
 type Stats struct {
-	Flush    flush.Stats
-	Dispatch dispatch.Stats
-	Indexer  dispatch.IndexerStats
+	Flush      flush.Stats
+	Dispatch   dispatch.Stats
+	Checkpoint dispatch.CheckpointerStats
+	Indexer    dispatch.IndexerStats
 }
 
 // Stats returns the counters since the last Start.
 func (e *Engine) Stats() Stats {
 	s := e.stages.Load()
-	stats := Stats{Flush: s.flusher.Stats(), Dispatch: s.dispatcher.Stats()}
+	stats := Stats{Flush: s.flusher.Stats(), Dispatch: s.dispatcher.Stats(), Checkpoint: s.checkpointer.Stats()}
 	if s.indexer != nil {
 		stats.Indexer = s.indexer.Stats()
 	}

@@ -91,6 +91,8 @@ func (s *service) registerMetrics(r *perf.Registry) {
 		func(s *stats) float64 { return float64(s.Dispatch.LagBytes) })
 	gauge("dispatch_behind_seconds", "age of the newest visible message while dispatch lags",
 		func(s *stats) float64 { return float64(s.Dispatch.LagMs) / 1000 })
+	gauge("checkpoint_behind_bytes", "bytes after the checkpoint, whose queue units a restart after a crash rebuilds",
+		func(s *stats) float64 { return float64(max(0, s.Wrote-s.Checkpoint.SavedTo)) })
 	gauge("index_behind_bytes", "bytes visible to consumers but not yet indexed",
 		func(s *stats) float64 { return float64(s.Indexer.LagBytes) })
 	gauge("index_paused", "1 while indexing is paused after an error", func(s *stats) float64 {
