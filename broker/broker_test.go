@@ -249,7 +249,7 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 		cmd := c.call(code, nil, nil)
 		if unknown := wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported; unknown == served[code] {
 			t.Errorf("code %d: response %d %s, served %v", code, cmd.Code, cmd.Remark, served[code])
-		} else if unknown && string(cmd.Remark) != fmt.Sprintf(" request type %d not supported", code) {
+		} else if unknown && string(cmd.Remark) != wire.NotSupported(code).Remark {
 			t.Errorf("code %d: remark %q", code, cmd.Remark)
 		}
 	}

@@ -68,6 +68,9 @@ var bodySamples = map[wire.RequestCode]string{
 	wire.RequestRegisterBroker: `{"filterServerList":[<"f#">],"topicConfigSerializeWrapper":{"dataVersion":{"counter":1#},` +
 		`"topicConfigTable":{<"T#":` + topicSample + `>}}}`,
 	wire.RequestRegisterTopicInNamesrv: `{"queueDatas":[<{"brokerName":"test#","readQueueNums":4}>]}`,
+
+	wire.RequestUpdateColdDataFlowCtrConfig: "G#=1",
+	wire.RequestRemoveColdDataFlowCtrConfig: "G#",
 }
 
 // expand removes the markers from a sample.

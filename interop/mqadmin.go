@@ -36,7 +36,8 @@ func shortLivedJVM(heap string) []string {
 
 // toolsArgs returns the java arguments that run a class of rocketmq-tools.
 func toolsArgs(home, classPath, class string) []string {
-	return append(shortLivedJVM("128m"), "-Duser.home="+home, "-Drocketmq.home.dir="+home, "-cp", classPath, class)
+	return append(shortLivedJVM("128m"), "-Duser.home="+home, "-Drocketmq.home.dir="+home, "-Djava.io.tmpdir="+home,
+		"-cp", classPath, class)
 }
 
 // Mqadmin runs successive mqadmin commands in one JVM. It is not safe for concurrent use.

@@ -15,7 +15,6 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
-	"strconv"
 	"sync"
 
 	"peregrine/internal/message"
@@ -134,8 +133,7 @@ func (s *Server) Codes() []wire.RequestCode {
 func (s *Server) Process(cmd *wire.Command, conn any, remote netip.AddrPort) wire.Reply {
 	serve := s.codes[wire.RequestCode(cmd.Code)]
 	if serve == nil {
-		return wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
-			Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
+		return wire.NotSupported(wire.RequestCode(cmd.Code))
 	}
 	return serve(&call{cmd: cmd, conn: conn, remote: remote})
 }

@@ -138,10 +138,13 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	return reply
 }
 
-func (s *Server) getConfig(*call) wire.Reply {
+func (s *Server) getConfig(*call) wire.Reply { return success(nil, s.Config()) }
+
+// Config returns the settings and Options.Facts as sorted key=value lines.
+func (s *Server) Config() []byte {
 	s.mu.RLock()
 	all := maps.Clone(s.settings)
 	s.mu.RUnlock()
 	maps.Copy(all, s.facts)
-	return success(nil, all.text())
+	return all.text()
 }

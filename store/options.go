@@ -132,8 +132,8 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 	return a, err
 }
 
-// Configure applies the settings that can change at run time: record size limit, retention and disk
-// thresholds. c must have been validated (config.Live).
+// Configure applies the settings that can change at run time: record size limit, retention, disk
+// thresholds and readahead. c must have been validated (config.Live).
 func (s *Store) Configure(c *config.Config) {
 	a, err := adjustableOf(c)
 	if err != nil {
@@ -141,6 +141,7 @@ func (s *Store) Configure(c *config.Config) {
 		return
 	}
 	s.set.Update(a)
+	s.log.SetReadAhead(c.DataReadAheadEnable)
 }
 
 // nowMillis is the default clock.

@@ -273,7 +273,7 @@ func TestSupportedCodesAreSortedAndComplete(t *testing.T) {
 			t.Errorf("%d: %+v", row.Code, found)
 		}
 	}
-	for _, code := range []RequestCode{RequestPopRollback, RequestSwitchTimerEngine} {
+	for _, code := range []RequestCode{RequestAddBroker, RequestAckLiteMessage} {
 		if row, ok := FindCode(code); ok {
 			t.Errorf("%+v is served", row)
 		}

@@ -103,3 +103,15 @@ type QueryConsumeQueueRequestHeader struct {
 	Count         int32   `wire:"count,required"`
 	ConsumerGroup *string `wire:"consumerGroup"`
 }
+
+// SetCommitLogReadModeRequestHeader is the header of SET_COMMITLOG_READ_MODE (2004). Mode is 0 for
+// normal readahead and 1 for none.
+type SetCommitLogReadModeRequestHeader struct {
+	Mode int32 `wire:"READ_AHEAD_MODE,required"`
+}
+
+// SwitchTimerEngineRequestHeader is the header of SWITCH_TIMER_ENGINE (5001). Engine is F for files
+// or R for RocksDB.
+type SwitchTimerEngineRequestHeader struct {
+	Engine string `wire:"E_T"`
+}

@@ -2,7 +2,6 @@ package remoting
 
 import (
 	"runtime/debug"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -116,8 +115,7 @@ func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte, sin
 	default:
 		process := s.processors[code]
 		if process == nil || q.role == roleFast && isPop(code) {
-			reply = wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
-				Remark: " request type " + strconv.Itoa(int(cmd.Code)) + " not supported"}
+			reply = wire.NotSupported(code)
 			break
 		}
 		reply = process(&processor.Request{Cmd: cmd, Conn: q.conn, Peer: s.relay.Peer(q.ref), Remote: q.source, Claimed: q.remote,

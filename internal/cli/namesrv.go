@@ -37,6 +37,7 @@ func namesrvCommand(version string) *cobra.Command {
 	flags.String("port", "9876", "serve clients and brokers on `PORT`")
 	flags.String("bind", "0.0.0.0", "listen on this `IP`")
 	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	printOnly := flags.BoolP("print-config", "p", false, "print the configuration and exit")
 	flags.StringP("namesrv", "n", "", "accepted for scripts written for mqnamesrv, which does not use the `LIST` either")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		for flag, key := range map[string]string{"port": "listenPort", "bind": "bindAddress", "http": "peregrine.http"} {
@@ -51,9 +52,36 @@ func namesrvCommand(version string) *cobra.Command {
 		if err != nil {
 			return exit.With(exit.Usage, err)
 		}
+		if *printOnly {
+			return exit.With(printNamesrv(cmd, cfg, report, settings))
+		}
 		return exit.With(runNamesrv(cmd, version, cfg, report, settings))
 	}
 	return cmd
+}
+
+// takeKVPath removes kvConfigPath from settings and returns it or its default.
+func takeKVPath(settings map[string]string) string {
+	defer delete(settings, "kvConfigPath")
+	return cmp.Or(settings["kvConfigPath"], filepath.Join(config.Getenv("HOME"), "namesrv", "kvConfig.json"))
+}
+
+// printNamesrv prints the configuration that runNamesrv would use, including the settings that
+// mqadmin has saved, and returns the exit code. It writes no file.
+func printNamesrv(cmd *cobra.Command, cfg *config.Config, report config.Report, settings map[string]string) (int, error) {
+	log := perf.NewLog(cmd.ErrOrStderr(), slog.LevelWarn)
+	defer log.Close()
+	for _, line := range report.Lines() {
+		log.Warn(line)
+	}
+	names, err := newNamesrv(takeKVPath(settings), fmt.Sprint(cfg.ListenPort), namesrv.Options{Initial: settings, Logger: log.Logger})
+	if err != nil {
+		return exit.Store, err
+	}
+	if err := cfg.WriteNamesrv(cmd.OutOrStdout(), names.Config()); err != nil {
+		return exit.Failed, err
+	}
+	return exit.OK, nil
 }
 
 // runNamesrv serves until a signal or a fatal error and returns the exit code.
@@ -63,8 +91,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	for _, line := range report.Lines() {
 		log.Warn(line)
 	}
-	kvPath := cmp.Or(settings["kvConfigPath"], filepath.Join(config.Getenv("HOME"), "namesrv", "kvConfig.json"))
-	delete(settings, "kvConfigPath")
+	kvPath := takeKVPath(settings)
 	var server *remoting.Server
 	names, err := newNamesrv(kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
 		Initial: settings, Logger: log.Logger, Close: func(conn any, reason string) { server.CloseConn(conn, reason) },

@@ -2,8 +2,10 @@ package config
 
 import (
 	"errors"
+	"io"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // namesrvKeys are the keys that a standalone name server shares with the broker.
@@ -52,4 +54,18 @@ func (l *loader) divert(name string, s Setting) bool {
 	}
 	l.namesrv[s.Key] = s.Value
 	return true
+}
+
+// WriteNamesrv writes the keys that a standalone name server shares with the broker, merged with
+// its own key=value lines, in sorted order.
+func (c *Config) WriteNamesrv(w io.Writer, own []byte) error {
+	lines := slices.Collect(strings.Lines(string(own)))
+	for _, k := range Keys() {
+		if slices.Contains(namesrvKeys, k.Name) {
+			lines = append(lines, k.Name+"="+escapeValue(k.Get(c))+"\n")
+		}
+	}
+	slices.Sort(lines)
+	_, err := io.WriteString(w, strings.Join(slices.Compact(lines), ""))
+	return err
 }

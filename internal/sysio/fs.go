@@ -80,6 +80,8 @@ type File interface {
 	Sync() error
 	// AdviseRandom hints that reads on this descriptor should not trigger readahead.
 	AdviseRandom() error
+	// AdviseNormal undoes AdviseRandom.
+	AdviseNormal() error
 	// Size returns the current length.
 	Size() (int64, error)
 	// Map creates a shared mapping of [0, length), writable if the file is. length must be positive

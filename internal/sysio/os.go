@@ -176,12 +176,16 @@ func (o *osFile) Truncate(size int64) error { return o.f.Truncate(size) }
 
 func (o *osFile) Sync() error { return o.f.Sync() }
 
-func (o *osFile) AdviseRandom() error {
+func (o *osFile) AdviseRandom() error { return o.advise(true) }
+
+func (o *osFile) AdviseNormal() error { return o.advise(false) }
+
+func (o *osFile) advise(random bool) error {
 	if err := o.acquire("fadvise"); err != nil {
 		return err
 	}
 	defer o.release()
-	if err := retryEINTR(func() error { return adviseRandom(o.fd) }); err != nil {
+	if err := retryEINTR(func() error { return adviseReads(o.fd, random) }); err != nil {
 		return o.fail("fadvise", err)
 	}
 	return nil

@@ -21,7 +21,12 @@ func preallocate(fd int, off, n int64) error {
 
 func datasync(fd int) error { return unix.Fdatasync(fd) }
 
-func adviseRandom(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_RANDOM) }
+func adviseReads(fd int, random bool) error {
+	if random {
+		return unix.Fadvise(fd, 0, 0, unix.FADV_RANDOM)
+	}
+	return unix.Fadvise(fd, 0, 0, unix.FADV_NORMAL)
+}
 
 func readCached(fd int, p []byte, off int64) (int, error) {
 	return unix.Preadv2(fd, [][]byte{p}, off, unix.RWF_NOWAIT)

@@ -18,7 +18,7 @@ func preallocate(int, int64, int64) error { return errors.ErrUnsupported }
 
 func datasync(fd int) error { return unix.Fsync(fd) }
 
-func adviseRandom(int) error { return errors.ErrUnsupported }
+func adviseReads(int, bool) error { return errors.ErrUnsupported }
 
 func readCached(int, []byte, int64) (int, error) { return 0, errors.ErrUnsupported }
 

@@ -209,6 +209,7 @@ func (a *allocator) create(start message.PhyOffset) (*mappedFile, error) {
 	l.tableMu.Lock()
 	l.files.Store(l.files.Load().with(f))
 	l.tableMu.Unlock()
+	l.adviseReads(file)
 	return f, nil
 }
 

@@ -90,13 +90,16 @@ type CommitLog struct {
 	prewrite *prewriter // nil if disabled
 	fdCache  *base.FileCache
 	retired  []retiredView // owned by the caller of Tick
+
+	adviceMu  sync.Mutex // guards readAhead, and is held while it is applied
+	readAhead bool
 }
 
 // New returns a log without files that takes its store times from now. See the package comment for
 // the start-up sequence.
 func New(env base.Env, now func() message.Millis) *CommitLog {
 	set := env.Settings
-	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, fdCache: env.Files}
+	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, fdCache: env.Files, readAhead: set.ReadAhead}
 	l.files.Store(&fileTable{size: set.SegmentBytes})
 	if set.Pwrite {
 		l.scratch = make([]byte, 0, l.scratchBytes())

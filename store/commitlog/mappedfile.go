@@ -49,7 +49,6 @@ func (f *mappedFile) segment() *format.Segment {
 // ASYNC_FLUSH a sync covers many folios, so bounded read-ahead makes prefaulting cheaper.
 // dataReadAheadEnable affects only preads.
 func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
-	adviseReads(file, set.ReadAhead)
 	m, err := file.Map(f.size)
 	if err != nil {
 		file.Close()
@@ -63,13 +62,6 @@ func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
 	f.mapped.Store(true)
 	f.view.Store(&mappedView{file: file, mapping: m, data: m.Bytes()})
 	return nil
-}
-
-// adviseReads applies dataReadAheadEnable to a descriptor, best effort.
-func adviseReads(file sysio.File, readAhead bool) {
-	if !readAhead {
-		_ = file.AdviseRandom()
-	}
 }
 
 func (v *mappedView) close() error {

@@ -102,8 +102,8 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		if err != nil {
 			return err
 		}
-		adviseReads(file, l.set.ReadAhead)
 		open = l.fdCache.Insert(key, file)
+		l.adviseReads(open.File)
 		if l.isDeleted(f.start) {
 			l.fdCache.Drop(key) // DeleteOldest may have run before the insert
 		}

@@ -77,6 +77,7 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 	if err := f.attach(file, &l.set); err != nil {
 		return removed, err
 	}
+	l.adviseReads(file)
 	f.allocated.Store(at)
 	return removed, nil
 }

@@ -118,11 +118,12 @@ type service struct {
 	assignments     atomic.Int64 // that wait for a name server
 	assigning       sync.Mutex   // lets one of them at a time build its response
 	litePops        atomic.Int64 // pending pops of lite topics
+	cold            coldThresholds
 }
 
 // Processors returns the processors by request code.
 func Processors(d Deps) map[wire.RequestCode]Processor {
-	s := &service{Deps: d, filters: filter.NewCache()}
+	s := &service{Deps: d, filters: filter.NewCache(), cold: coldThresholds{byGroup: map[string]int64{}}}
 	return map[wire.RequestCode]Processor{
 		wire.RequestQueryMessage:                         s.queryMessage,
 		wire.RequestQueryConsumerOffset:                  s.queryOffset,
@@ -201,6 +202,15 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestGetLiteClientInfo:                    s.liteClientInfo,
 		wire.RequestGetLiteGroupInfo:                     s.liteGroupInfo,
 		wire.RequestTriggerLiteDispatch:                  s.triggerLiteDispatch,
+		wire.RequestResetMasterFlushOffset:               s.resetMasterFlushOffset,
+		wire.RequestUpdateColdDataFlowCtrConfig:          s.updateColdThresholds,
+		wire.RequestRemoveColdDataFlowCtrConfig:          s.removeColdThreshold,
+		wire.RequestGetColdDataFlowCtrInfo:               s.coldDataInfo,
+		wire.RequestSetCommitLogReadMode:                 s.setReadMode,
+		wire.RequestCheckRocksDBCQWriteProgress:          s.checkQueueProgress,
+		wire.RequestExportRocksDBConfigToJSON:            s.exportConfig,
+		wire.RequestPopRollback:                          s.exportPopRecords,
+		wire.RequestSwitchTimerEngine:                    s.switchTimerEngine,
 	}
 }
 

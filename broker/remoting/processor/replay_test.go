@@ -28,8 +28,7 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 			b.send(fieldOf(request)("b"), 0, string(request.Body))
 			continue
 		}
-		reply := wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
-			Remark: " request type " + strconv.Itoa(int(e.Code)) + " not supported"}
+		reply := wire.NotSupported(code)
 		if process := b.processors[code]; process != nil {
 			reply = b.run(process, b.request(request, uint32(e.Client[len(e.Client)-1]), "127.0.0.1:40000"))
 		}

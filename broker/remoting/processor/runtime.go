@@ -170,3 +170,7 @@ func (s *service) haStatus(*Request) wire.Reply {
 		MasterCommitLogMaxOffset int64      `json:"masterCommitLogMaxOffset"`
 	}{HAConnectionInfo: []struct{}{}, Master: true, MasterCommitLogMaxOffset: int64(s.Store.Wrote())}))
 }
+
+// resetMasterFlushOffset serves RESET_MASTER_FLUSH_OFFSET (908). The offset is a slave's record of
+// its master's progress. As in Apache RocketMQ, a master has none and succeeds.
+func (s *service) resetMasterFlushOffset(*Request) wire.Reply { return success(nil, nil) }

@@ -4,7 +4,9 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 
 	"peregrine/broker/names"
@@ -73,7 +75,8 @@ func (s *service) persistSettings(changes []config.Change) error {
 // getConfig serves GET_BROKER_CONFIG (26): the effective configuration as properties, sorted by
 // key.
 func (s *service) getConfig(*Request) wire.Reply {
-	values := make(map[string]string)
+	// mqadmin's exports read these two, the second as the number of CPUs.
+	values := map[string]string{"slaveReadEnable": "false", "clientCallbackExecutorThreads": strconv.Itoa(runtime.NumCPU())}
 	cfg, changes := s.Config.Get(), s.Config.Changes()
 	for _, key := range config.Keys() {
 		values[key.Name] = key.Get(cfg)

@@ -33,7 +33,7 @@ const (
 	OpPunch   // PunchHole
 	OpMemLock // Mapping.Lock
 	OpMemUnlock
-	OpAdvise // File.AdviseRandom
+	OpAdvise // File.AdviseRandom and AdviseNormal
 	OpSeek   // NextData
 
 	// OpContentSync is every operation that makes bytes durable.

@@ -301,6 +301,8 @@ func (h *faultFile) AdviseRandom() error {
 	return call.end(pathError("fadvise", h.path, call.err()))
 }
 
+func (h *faultFile) AdviseNormal() error { return h.AdviseRandom() } // advice has no effect here
+
 func (h *faultFile) Sync() error { return h.sync(OpSync) }
 
 func (h *faultFile) sync(op Op) error {

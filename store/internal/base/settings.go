@@ -29,7 +29,7 @@ type Settings struct {
 
 	SyncFlush bool // flushDiskType=SYNC_FLUSH
 	Pwrite    bool // writeWithoutMmap, or SyncFlush; see commitlog/pwrite.go
-	ReadAhead bool // dataReadAheadEnable
+	ReadAhead bool // dataReadAheadEnable at the start
 	CheckCRC  bool // checkCRCOnRecover
 
 	Warm          bool  // warmMapedFileEnable

@@ -13,14 +13,15 @@ import org.apache.rocketmq.tools.command.MQAdminStartup;
 
 /**
  * Runs mqadmin commands from stdin, one per line with tab-separated arguments, and reports the
- * stdout and stderr of each as an event.
+ * stdout and stderr of each as an event. An empty line lists the commands, and CLIENTS starts
+ * OnlineClients.
  */
 public final class Tools {
     public static void main(String[] none) throws Exception {
         Report report = new Report("mqadmin"); // keeps the real standard output
         PrintStream realOut = System.out;
         PrintStream realErr = System.err;
-        shortenShutdown(Thread.currentThread());
+        shortenWaits(Thread.currentThread());
         BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = in.readLine(); line != null; line = in.readLine()) {
             ByteArrayOutputStream out = new ByteArrayOutputStream();
@@ -29,7 +30,12 @@ public final class Tools {
             System.setErr(new PrintStream(err, true, "UTF-8"));
             try {
                 resetCommands();
-                MQAdminStartup.main0(line.split("\t"), null);
+                String[] words = line.isEmpty() ? new String[0] : line.split("\t");
+                if (line.startsWith("CLIENTS\t")) {
+                    OnlineClients.start(words[1], words[2], words[3]);
+                } else {
+                    MQAdminStartup.main0(words, null);
+                }
             } finally {
                 System.setOut(realOut);
                 System.setErr(realErr);
@@ -39,11 +45,19 @@ public final class Tools {
         System.exit(0);
     }
 
-    /** Shortens a 5.x client's shutdown, which waits for an event thread that polls every 3 s. */
-    private static void shortenShutdown(Thread main) {
+    /**
+     * Shortens a 5.x client's shutdown, which waits for an event thread that polls every 3 s, and
+     * ends a command that repeats forever at its first pause.
+     */
+    private static void shortenWaits(Thread main) {
         Thread thread = new Thread(() -> {
             while (true) {
+                String callee = "";
                 for (StackTraceElement frame : main.getStackTrace()) {
+                    if (callee.equals("sleep") && frame.getMethodName().equals("execute")) {
+                        main.interrupt();
+                    }
+                    callee = frame.getMethodName();
                     if (frame.getMethodName().equals("shutdown") && frame.getClassName().endsWith(".NettyRemotingClient")) {
                         Thread.getAllStackTraces().keySet().stream().filter(t -> t.getName().startsWith("NettyEventExecutor")).forEach(Thread::interrupt);
                     }
@@ -54,7 +68,7 @@ public final class Tools {
                     return;
                 }
             }
-        }, "shortenShutdown");
+        }, "shortenWaits");
         thread.setDaemon(true);
         thread.start();
     }

@@ -86,7 +86,7 @@ final class TraceScenarios {
     }
 
     /** Tracing is a setting in 5.x and a constructor argument in 4.x. */
-    private static <T> T traced(Class<T> client, String group) throws Exception {
+    static <T> T traced(Class<T> client, String group) throws Exception {
         try {
             T made = client.getConstructor(String.class).newInstance(group);
             client.getMethod("setEnableTrace", boolean.class).invoke(made, true);

@@ -1,0 +1,56 @@
+package processor
+
+import (
+	"errors"
+
+	"peregrine/wire"
+)
+
+// The requests in this file move a broker between RocksDB and plain files. peregrine has only
+// files, like a default Apache RocketMQ broker, so a move to files is already complete.
+
+// checkQueueProgress serves CHECK_ROCKSDB_CQ_WRITE_PROGRESS (354). mqadmin refers the operator to
+// the broker's log for the result.
+func (s *service) checkQueueProgress(r *Request) wire.Reply {
+	const result = "consume queues are kept only in files, so there is no RocksDB copy to compare"
+	s.Logger.Info("RocksDB queue check requested by an administrator", "result", result, "remote", r.Remote)
+	return success(nil, wire.EncodeBody(struct {
+		CheckResult string `json:"checkResult"`
+		CheckStatus int32  `json:"checkStatus"` // 0 is CHECK_OK
+	}{CheckResult: result}))
+}
+
+// exportConfig serves EXPORT_ROCKSDB_CONFIG_TO_JSON (355). It brings the JSON files of topics,
+// groups and offsets up to date, whichever of them the request lists.
+func (s *service) exportConfig(*Request) wire.Reply {
+	if err := errors.Join(s.Topics.Save(), s.Groups.Save(), s.Offsets.Persist()); err != nil {
+		return failure(wire.ResponseSystemError, "saving the JSON files failed: "+err.Error())
+	}
+	return wire.Reply{Code: wire.ResponseSuccess, Remark: "export done."}
+}
+
+// exportPopRecords serves POP_ROLLBACK (200056). It saves the POP snapshot and the offsets, from
+// which any broker redelivers the unacknowledged messages.
+func (s *service) exportPopRecords(*Request) wire.Reply {
+	if err := errors.Join(s.Pops.Persist(), s.Offsets.Persist()); err != nil {
+		return failure(wire.ResponseSystemError, "saving the POP state failed: "+err.Error())
+	}
+	return success(nil, nil)
+}
+
+// switchTimerEngine serves SWITCH_TIMER_ENGINE (5001).
+func (s *service) switchTimerEngine(r *Request) wire.Reply {
+	var h wire.SwitchTimerEngineRequestHeader
+	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
+		return wire.ReplyOf(err)
+	}
+	switch {
+	case !s.Config.Get().TimerWheelEnable:
+		return failure(wire.ResponseInvalidParameter, "broker timerWheelEnable is false")
+	case h.Engine == "R":
+		return failure(wire.ResponseInvalidParameter, "RocksDB is not supported; timers are always kept in files (engine F)")
+	case h.Engine != "F":
+		return failure(wire.ResponseInvalidParameter, "the timer engine must be F or R")
+	}
+	return wire.Reply{Code: wire.ResponseSuccess, Remark: "switch timer engine success"}
+}
