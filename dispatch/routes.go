@@ -5,7 +5,8 @@ import (
 	"peregrine/store"
 )
 
-// queueIDDenseMax is the queue id below which routes are kept in a slice instead of a map.
+// queueIDDenseMax is the queue id below which routes are always kept in a slice instead of a map.
+// The slice grows further as long as a quarter of it is used.
 const queueIDDenseMax = 1024
 
 // route maps a queue to its shard. It is owned by the reader.
@@ -20,7 +21,8 @@ type route struct {
 type topicRoutes struct {
 	name   string
 	kind   topicKind
-	dense  []*route // by queue id
+	dense  []route // by queue id; unused ones have no queue
+	count  int     // of routes
 	sparse map[message.QueueID]*route
 }
 
@@ -35,21 +37,27 @@ const (
 // routeTable finds routes without allocating and, for runs of one topic, without hashing. It holds
 // no more than the store's own table of queues. Only the reader touches it.
 type routeTable struct {
-	store  *store.Store
-	shards int
-	topics map[string]*topicRoutes
-	last   *topicRoutes
+	store    *store.Store
+	shards   int
+	topics   map[string]*topicRoutes
+	last     *topicRoutes
+	removals uint64 // Store.QueueRemovals when topics was empty
 }
 
 func newRouteTable(s *store.Store, shards int) routeTable {
 	return routeTable{store: s, shards: shards, topics: make(map[string]*topicRoutes), last: &topicRoutes{}}
 }
 
-// find returns the route of a queue and its topic. A deleted queue is looked up again, since the
-// topic may have been recreated.
+// find returns the route of a queue, valid until the next call, and its topic. After a deletion all
+// queues are looked up again, since the topic may have been recreated. Asking each queue instead
+// would cost a cache miss per record.
 //
 // hot: 0 allocs except for the first record of a queue.
 func (t *routeTable) find(topic []byte, id message.QueueID) (*route, *topicRoutes) {
+	if removals := t.store.QueueRemovals(); removals != t.removals {
+		*t = newRouteTable(t.store, t.shards)
+		t.removals = removals
+	}
 	tr := t.last
 	if tr.name != string(topic) {
 		var known bool
@@ -59,10 +67,10 @@ func (t *routeTable) find(topic []byte, id message.QueueID) (*route, *topicRoute
 		t.last = tr
 	}
 	if uint32(id) < uint32(len(tr.dense)) {
-		if r := tr.dense[id]; r != nil && !r.queue.Gone() {
+		if r := &tr.dense[id]; r.queue != nil {
 			return r, tr
 		}
-	} else if r := tr.sparse[id]; r != nil && !r.queue.Gone() {
+	} else if r := tr.sparse[id]; r != nil {
 		return r, tr
 	}
 	return t.addRoute(tr, id), tr
@@ -78,19 +86,20 @@ func (t *routeTable) addTopic(topic []byte) *topicRoutes {
 }
 
 func (t *routeTable) addRoute(tr *topicRoutes, id message.QueueID) *route {
-	r := &route{queue: t.store.Queue(tr.name, id), shard: shardOf(tr.name, id, t.shards)}
-	if id >= 0 && id < queueIDDenseMax {
+	r := route{queue: t.store.Queue(tr.name, id), shard: shardOf(tr.name, id, t.shards)}
+	tr.count++
+	if id >= 0 && int(id) < max(queueIDDenseMax, 4*tr.count) {
 		for int(id) >= len(tr.dense) {
-			tr.dense = append(tr.dense, nil)
+			tr.dense = append(tr.dense, route{})
 		}
 		tr.dense[id] = r
-		return r
+		return &tr.dense[id]
 	}
 	if tr.sparse == nil {
 		tr.sparse = make(map[message.QueueID]*route)
 	}
-	tr.sparse[id] = r
-	return r
+	tr.sparse[id] = new(r)
+	return tr.sparse[id]
 }
 
 // shardOf assigns a queue to a fixed shard, using the FNV-1a hash of its topic.

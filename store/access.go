@@ -68,6 +68,11 @@ func (s *Store) Queue(topic string, id message.QueueID) *Queue {
 // hot: one atomic load
 func (s *Store) QueueCount() int { return s.queues.Len() }
 
+// QueueRemovals returns a counter that changes before a deleted queue can have a successor.
+//
+// hot: one atomic load
+func (s *Store) QueueRemovals() uint64 { return s.queues.Removals() }
+
 // Queues iterates over all queues in no particular order. It may miss queues created concurrently.
 func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 

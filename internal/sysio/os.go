@@ -20,11 +20,16 @@ var _ FS = OS{}
 
 // OpenFile implements FS.
 func (OS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
-	f, err := os.OpenFile(path, flag, perm)
+	// os.OpenFile would spend five more system calls on trying to add the file to the poller.
+	var fd int
+	err := retryEINTR(func() (err error) {
+		fd, err = unix.Open(path, flag|unix.O_CLOEXEC, uint32(perm.Perm()))
+		return err
+	})
 	if err != nil {
-		return nil, err
+		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
-	return &osFile{f: f, fd: int(f.Fd()), writable: flag&(os.O_RDWR|os.O_WRONLY) != 0}, nil
+	return &osFile{f: os.NewFile(uintptr(fd), path), fd: fd, writable: flag&(os.O_RDWR|os.O_WRONLY) != 0}, nil
 }
 
 // BootID identifies the current boot, and with it the lifetime of the page cache.
@@ -99,8 +104,8 @@ func (OS) CopyPermissions(from, to string) error {
 }
 
 // SyncDir implements FS.
-func (OS) SyncDir(path string) error {
-	d, err := os.Open(path)
+func (o OS) SyncDir(path string) error {
+	d, err := o.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}

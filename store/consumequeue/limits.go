@@ -18,7 +18,8 @@ const (
 	// ringIdleTicks is the idle time, in seconds, after which a ring may be freed under memory
 	// pressure.
 	ringIdleTicks = 5
-	// Queue ids below queueIDDenseMax index a slice. Larger ones, which are rare, use a map.
+	// Queue ids below queueIDDenseMax index a slice. So do larger ones if the topic has enough
+	// queues to fill a quarter of it; the others use a map.
 	queueIDDenseMax = 4096
 	// queueShardCount is the number of tables that topics are spread over, a power of two. Creating
 	// a topic copies one.

@@ -38,11 +38,12 @@ type Table struct {
 	corrupt      map[message.PhyOffset]bool // corrupt records in the middle of the log
 	recoveredEnd message.PhyOffset
 
-	seed    maphash.Seed
-	shards  [queueShardCount]atomic.Pointer[map[string]*topicQueues]
-	mu      sync.Mutex // serializes creation and removal
-	lastKey uint64     // the last Queue.key assigned; guarded by mu
-	count   atomic.Int64
+	seed     maphash.Seed
+	shards   [queueShardCount]atomic.Pointer[map[string]*topicQueues]
+	mu       sync.Mutex // serializes creation and removal
+	lastKey  uint64     // the last Queue.key assigned; guarded by mu
+	count    atomic.Int64
+	removals atomic.Uint64
 
 	syncMu      sync.Mutex // serializes Flush and Delete; taken before Queue.writeMu
 	syncFailed  atomic.Bool
@@ -70,6 +71,9 @@ func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog, onCorrup
 
 // Len returns the number of queues.
 func (t *Table) Len() int { return int(t.count.Load()) }
+
+// Removals returns how often queues have been removed from the table.
+func (t *Table) Removals() uint64 { return t.removals.Load() }
 
 // HasExt reports whether units may point into consumequeue_ext.
 func (t *Table) HasExt() bool { return t.hasExt }
@@ -155,6 +159,9 @@ func (t *Table) OfTopic(topic string) (queues []*Queue) {
 func (t *Table) remove(queues []*Queue) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if len(queues) > 0 {
+		defer t.removals.Add(1) // after the change, and before the unlock lets a successor be created
+	}
 	gone, of := map[*Queue]bool{}, map[string]bool{}
 	for _, q := range queues {
 		gone[q], of[q.topic] = true, true
@@ -185,8 +192,9 @@ func (t *Table) remove(queues []*Queue) {
 type topicQueues struct {
 	name  string
 	dense atomic.Pointer[[]atomic.Pointer[Queue]] // by id; holes are nil
+	count int                                     // of queues; guarded by the table's mu
 
-	// The ids from queueIDDenseMax on, and negative ones.
+	// The ids that were too large for dense when they were added, and negative ones.
 	mu    sync.RWMutex // leaf lock
 	large map[message.QueueID]*Queue
 	list  []*Queue // append-only, so that it can be iterated without the lock
@@ -200,10 +208,12 @@ func (tq *topicQueues) slots() []atomic.Pointer[Queue] {
 }
 
 func (tq *topicQueues) get(id message.QueueID) *Queue {
-	if id >= 0 && id < queueIDDenseMax {
-		if slots := tq.slots(); int(id) < len(slots) {
-			return slots[id].Load()
+	if slots := tq.slots(); uint(id) < uint(len(slots)) {
+		if q := slots[id].Load(); q != nil {
+			return q
 		}
+	}
+	if id >= 0 && id < queueIDDenseMax {
 		return nil
 	}
 	tq.mu.RLock()
@@ -214,7 +224,7 @@ func (tq *topicQueues) get(id message.QueueID) *Queue {
 
 // put adds a queue. The caller holds the table's mu.
 func (tq *topicQueues) put(q *Queue) {
-	if q.id >= 0 && q.id < queueIDDenseMax {
+	if tq.count++; q.id >= 0 && int(q.id) < max(queueIDDenseMax, 4*tq.count) {
 		if old := tq.slots(); int(q.id) >= len(old) {
 			grown := make([]atomic.Pointer[Queue], 1<<bits.Len32(uint32(q.id)))
 			for i := range old {
