@@ -220,6 +220,8 @@ func (q *Queue) openExisting(key base.FileKey) (*base.CachedFile, error) {
 	if err != nil {
 		return nil, err
 	}
+	// Read-ahead would mostly fill the page cache with the zeros after the last unit.
+	_ = file.AdviseRandom()
 	return q.cacheFile(key, file), nil
 }
 

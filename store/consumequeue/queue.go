@@ -53,6 +53,9 @@ func (q *Queue) Topic() string { return q.topic }
 // ID is the queue's number within its topic.
 func (q *Queue) ID() message.QueueID { return q.id }
 
+// Serial numbers the Queue objects of a table from 1, in order of creation.
+func (q *Queue) Serial() int { return int(q.key) }
+
 // Min is the first offset that can be read.
 // hot: 0 allocs, no locks
 func (q *Queue) Min() message.QueueOffset { return message.QueueOffset(q.min.Load()) }

@@ -224,8 +224,8 @@ func (q *Queue) openToWrite(key base.FileKey) (*base.CachedFile, error) {
 		}
 		open = q.cacheFile(key, file)
 	}
-	// A reader or Flush may have cached a file whose length could not be set. One that already holds
-	// units has its length.
+	// A reader or Flush may have cached a file whose length could not be set. One that already
+	// holds units has its length.
 	if !open.FullLength && (key.Ext || q.firstFile < 0 || key.Start >= int64(q.written())*format.UnitBytes) {
 		if err := q.ensureLength(open.File, key.Ext); err != nil {
 			q.table.fdCache.Release(open)

@@ -198,6 +198,10 @@ func (lay *Layout) dataFiles(fsys sysio.FS, dir string) ([]DataFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
+	return lay.dataFilesAmong(entries, dir)
+}
+
+func (lay *Layout) dataFilesAmong(entries []sysio.Info, dir string) ([]DataFile, error) {
 	var files []DataFile
 	for _, e := range entries {
 		start, ok := format.ParseFileName(e.Name)
@@ -223,6 +227,7 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
+	var queues []queueListing
 	for _, t := range topics {
 		path := filepath.Join(set.QueueDir, t.Name)
 		if !t.Dir {
@@ -248,12 +253,28 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 				lay.warn("%s is not a queue and is ignored", filepath.Join(path, e.Name))
 				continue
 			}
-			if err := lay.inspectQueue(fsys, set, t.Name, message.QueueID(id), filepath.Join(path, e.Name)); err != nil {
-				return err
-			}
+			queues = append(queues, queueListing{topic: t.Name, id: message.QueueID(id), dir: filepath.Join(path, e.Name)})
+		}
+	}
+	if err := base.Parallel(len(queues), sysio.CPUCount(), func(i int) (err error) {
+		queues[i].entries, err = base.ReadDirIfExists(fsys, queues[i].dir)
+		return err
+	}); err != nil {
+		return fmt.Errorf("store: %w", err)
+	}
+	for _, q := range queues {
+		if err := lay.inspectQueue(set, q); err != nil {
+			return err
 		}
 	}
 	return lay.checkQueueSizes(fsys, set)
+}
+
+// queueListing is the directory of one queue.
+type queueListing struct {
+	topic, dir string
+	id         message.QueueID
+	entries    []sysio.Info
 }
 
 // Reasons for rejecting a file that occupies the path of a topic or queue directory.
@@ -274,8 +295,8 @@ func isTopicName(name string) bool {
 	return true
 }
 
-func (lay *Layout) inspectQueue(fsys sysio.FS, set base.Settings, topic string, id message.QueueID, dir string) error {
-	files, err := lay.dataFiles(fsys, dir)
+func (lay *Layout) inspectQueue(set base.Settings, q queueListing) error {
+	files, err := lay.dataFilesAmong(q.entries, q.dir)
 	if err != nil {
 		return err
 	}
@@ -284,11 +305,11 @@ func (lay *Layout) inspectQueue(fsys sysio.FS, set base.Settings, topic string, 
 			lay.warn("%s: the preceding file is missing; older units of the queue cannot be read", f.Path)
 		}
 	}
-	if strings.HasPrefix(topic, "%LMQ%") && len(files) > 0 && lay.Run == 0 {
-		return base.Refuse(filepath.Dir(dir), "this is a light message queue (enableLmq), which recovery would empty; "+
+	if strings.HasPrefix(q.topic, "%LMQ%") && len(files) > 0 && lay.Run == 0 {
+		return base.Refuse(filepath.Dir(q.dir), "this is a light message queue (enableLmq), which recovery would empty; "+
 			"consume its messages with Apache RocketMQ, then move the %%LMQ%% directories away")
 	}
-	lay.Queues = append(lay.Queues, QueueDir{Topic: topic, ID: id, Files: files})
+	lay.Queues = append(lay.Queues, QueueDir{Topic: q.topic, ID: q.id, Files: files})
 	return nil
 }
 

@@ -45,8 +45,8 @@ func (r *recovery) confirmCorrupt(d *suspect) error {
 	if err := r.advancePastCorrupt(v); err != nil {
 		return err
 	}
-	q := r.trackOffset(v)
-	if q == nil {
+	q := r.queueOf(v)
+	if !r.trackOffset(q, v) {
 		return nil
 	}
 	if d.offset >= q.Max() {
@@ -107,12 +107,12 @@ func (r *recovery) hideRange(d format.CorruptRange) error {
 
 // reserveOffset prevents the reuse of a queue offset whose record is lost.
 func (r *recovery) reserveOffset(q *consumequeue.Queue, offset message.QueueOffset) {
-	seen, known := r.seen[q]
+	seen, known := r.seen.lookup(q)
 	if !known {
 		seen.first = offset
 	}
 	seen.first, seen.next = min(seen.first, offset), max(seen.next, offset+1)
-	r.seen[q] = seen
+	r.seen.set(q, seen)
 	q.RaiseNext(offset + 1)
 }
 

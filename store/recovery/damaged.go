@@ -122,7 +122,7 @@ func (r *recovery) formerEnds(st *datadir.State) (map[*consumequeue.Queue]messag
 // no offset is reused.
 func (r *recovery) padExpired(ends map[*consumequeue.Queue]message.QueueOffset) error {
 	for q, end := range ends {
-		if _, hasRecords := r.seen[q]; !hasRecords {
+		if _, hasRecords := r.seen.lookup(q); !hasRecords {
 			if err := q.PadExpired(end); err != nil {
 				return err
 			}

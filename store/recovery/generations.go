@@ -88,7 +88,7 @@ func (r *recovery) topicsWithoutDir() []string {
 		found[r.lay.Queues[i].Topic] = true
 	}
 	lost := map[string]bool{}
-	for q := range r.seen {
+	for q := range r.seen.all {
 		if !found[q.Topic()] {
 			lost[q.Topic()] = true
 		}

@@ -113,7 +113,7 @@ func (r *recovery) truncateQueue(q *consumequeue.Queue, keep message.QueueOffset
 // keep their offsets even without a unit.
 func (r *recovery) truncateQueueFiles(q *consumequeue.Queue, keep, limit message.QueueOffset) error {
 	err := q.TruncateTo(keep, limit)
-	q.RaiseNext(r.seen[q].next)
+	q.RaiseNext(r.seen.get(q).next)
 	return err
 }
 

@@ -88,7 +88,7 @@ type recovery struct {
 	lastPhy           message.PhyOffset // of that record
 	highestTime       message.Millis    // of all scanned records
 	steps             format.ClockSteps
-	seen              map[*consumequeue.Queue]seenOffsets
+	seen              queueMap[seenOffsets]
 	corruptFound      int64                        // ranges found by this scan
 	inferred          map[string]inferredTombstone // by topic
 	tombstonesLowered bool
@@ -96,7 +96,7 @@ type recovery struct {
 	// State of the current walk; see sequence.go.
 	walkFrom     message.PhyOffset
 	walkTime     message.Millis // of the previous record
-	sequences    map[*consumequeue.Queue]*sequence
+	sequences    queueMap[*sequence]
 	pendingCount int
 
 	tailsMu sync.Mutex                                  // guards tails while queues load in parallel

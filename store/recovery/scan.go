@@ -21,7 +21,7 @@ func (r *recovery) scanLog() (message.PhyOffset, error) {
 	}
 	r.beginAt(from)
 	r.firstUndispatched = r.segments.Last().End
-	r.seen = map[*consumequeue.Queue]seenOffsets{}
+	r.seen = queueMap[seenOffsets]{}
 	end, err := r.walk(sc, from, r.segments.Last().End, false)
 	if err != nil {
 		return 0, err
@@ -108,7 +108,7 @@ func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 // corrupt record by its length and unparsable bytes with resync. followed means that valid records
 // are known to follow limit, so invalid data at the end is not a torn tail.
 func (r *recovery) walk(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
-	r.sequences, r.walkFrom, r.walkTime = map[*consumequeue.Queue]*sequence{}, from, 0
+	r.sequences, r.walkFrom, r.walkTime = queueMap[*sequence]{}, from, 0
 	end, err := r.walkRecords(sc, from, limit, followed)
 	if err != nil {
 		return 0, err
@@ -182,9 +182,8 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 
 // acceptRecord handles a record that passed all checks. Its unit is verified unless it will be
 // truncated and redispatched anyway.
-func (r *recovery) acceptRecord(v *message.View) error {
-	q := r.trackOffset(v)
-	if q == nil || (r.mode != fullScan && r.mode != processCrash) {
+func (r *recovery) acceptRecord(q *consumequeue.Queue, v *message.View) error {
+	if !r.trackOffset(q, v) || (r.mode != fullScan && r.mode != processCrash) {
 		return nil
 	}
 	return r.verifyUnit(q, v)
@@ -216,38 +215,34 @@ func (r *recovery) trackTime(v *message.View) {
 	}
 }
 
-// trackOffset raises the next offset of v's queue past v and returns the queue, or nil if v belongs
-// in none.
-func (r *recovery) trackOffset(v *message.View) *consumequeue.Queue {
+// trackOffset raises the next offset of q, which is queueOf(v), past v. It reports whether v
+// belongs in a queue.
+func (r *recovery) trackOffset(q *consumequeue.Queue, v *message.View) bool {
 	r.highestTime = max(r.highestTime, v.StoreTimestamp)
-	if v.QueueOffset < 0 {
-		return nil
-	}
-	q := r.queueOf(v)
-	if q == nil {
-		return nil
+	if q == nil || v.QueueOffset < 0 || v.PhyOffset < q.StartOffset() {
+		return false
 	}
 	if v.QueueOffset >= q.Max() {
 		if earlier, err := r.isSuperseded(q, v); earlier && err == nil { // an I/O error recurs in later reads
-			return nil
+			return false
 		}
 	}
 	next := q.Next()
-	seen, known := r.seen[q]
+	seen, known := r.seen.lookup(q)
 	// No CRC covers the header, so do not let an implausible offset advance the queue.
 	if v.QueueOffset-next > consumequeue.PreBlankUnitsMax && (known || next > 0) {
 		r.logger.Warn("ignoring record with implausible queue offset",
 			"position", int64(v.PhyOffset), "topic", q.Topic(), "queue", int32(q.ID()),
 			"offset", int64(v.QueueOffset), "expected", int64(next))
-		return nil
+		return false
 	}
 	if !known || v.QueueOffset < seen.first {
 		seen.first = v.QueueOffset
 	}
 	seen.next = max(seen.next, v.QueueOffset+1)
-	r.seen[q] = seen
+	r.seen.set(q, seen)
 	q.RaiseNext(v.QueueOffset + 1)
-	return q
+	return true
 }
 
 // walkBackForHoles extends the scan backwards, file by file, while a queue ends before its first
@@ -278,7 +273,7 @@ func (r *recovery) beginAt(from message.PhyOffset) {
 }
 
 func (r *recovery) anyHole() bool {
-	for q, seen := range r.seen {
+	for q, seen := range r.seen.all {
 		if seen.first > q.Max() {
 			return true
 		}

@@ -49,7 +49,7 @@ func (r *recovery) checkSequence(v *message.View) error {
 	if q == nil {
 		return nil
 	}
-	seq := r.sequences[q]
+	seq := r.sequences.get(q)
 	if seq == nil {
 		if err := r.findMisroutedAtEdge(q, 0, v.QueueOffset); err != nil {
 			return err
@@ -65,12 +65,12 @@ func (r *recovery) checkSequence(v *message.View) error {
 			return err
 		}
 		if offset != v.QueueOffset {
-			r.sequences[q] = &sequence{next: offset, pending: copyHeader(q, v)}
+			r.sequences.set(q, &sequence{next: offset, pending: copyHeader(q, v)})
 			r.pendingCount++
-			return r.resolvePending(q, r.sequences[q], -1)
+			return r.resolvePending(q, r.sequences.get(q), -1)
 		}
-		r.sequences[q] = &sequence{next: v.QueueOffset + 1}
-		return r.acceptRecord(v)
+		r.sequences.set(q, &sequence{next: v.QueueOffset + 1})
+		return r.acceptRecord(q, v)
 	}
 	if seq.pending != nil {
 		if err := r.resolvePending(q, seq, v.QueueOffset); err != nil {
@@ -81,7 +81,7 @@ func (r *recovery) checkSequence(v *message.View) error {
 		return r.deferRecord(q, seq, v)
 	}
 	seq.next++
-	return r.acceptRecord(v)
+	return r.acceptRecord(q, v)
 }
 
 // checkUnqueued handles a record whose sysFlag keeps it out of the queues. Such records have queue
@@ -94,7 +94,7 @@ func (r *recovery) checkUnqueued(v *message.View) error {
 	if _, known := r.knownCorruptHeader(v); known {
 		return r.confirmCorrupt(corruptHeader(q, v.QueueOffset, v))
 	}
-	seq := r.sequences[q]
+	seq := r.sequences.get(q)
 	if seq == nil {
 		return nil
 	}
@@ -112,10 +112,10 @@ func (r *recovery) checkUnqueued(v *message.View) error {
 // advancePastCorrupt advances the sequence over a corrupt record that has the expected offset.
 func (r *recovery) advancePastCorrupt(v *message.View) error {
 	q := r.queueOf(v)
-	if q == nil || r.sequences[q] == nil {
+	if q == nil || r.sequences.get(q) == nil {
 		return nil
 	}
-	seq := r.sequences[q]
+	seq := r.sequences.get(q)
 	if seq.pending != nil {
 		if err := r.resolvePending(q, seq, v.QueueOffset); err != nil {
 			return err
@@ -224,7 +224,7 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 	if err := r.findMisroutedInGap(q, from, v.QueueOffset); err != nil {
 		return err
 	}
-	return r.acceptRecord(v)
+	return r.acceptRecord(q, v)
 }
 
 // findOwner searches the topic's other queues for a unit that points to the out-of-sequence record
@@ -266,7 +266,7 @@ func (r *recovery) hideAndConfirm(q *consumequeue.Queue, v *message.View, d *sus
 
 // finishSequences resolves all pending records and checks the units after each queue's last record.
 func (r *recovery) finishSequences() error {
-	for q, seq := range r.sequences {
+	for q, seq := range r.sequences.all {
 		if seq.pending != nil {
 			if err := r.resolvePending(q, seq, -1); err != nil {
 				return err
@@ -277,7 +277,7 @@ func (r *recovery) finishSequences() error {
 	r.queues.Each(func(q *consumequeue.Queue) bool { queues = append(queues, q); return true })
 	for _, q := range queues {
 		var next message.QueueOffset
-		if seq := r.sequences[q]; seq != nil {
+		if seq := r.sequences.get(q); seq != nil {
 			next = seq.next
 		}
 		if err := r.findMisroutedAtEdge(q, next, q.Max()); err != nil {

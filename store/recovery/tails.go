@@ -24,7 +24,7 @@ func (r *recovery) shortenQueue(q *consumequeue.Queue, keep message.QueueOffset)
 	r.windows.invalidate(q)
 	r.addTail(q, q.FileLimit())
 	q.Shorten(keep)
-	q.RaiseNext(r.seen[q].next) // scanned records keep their offsets even without a unit
+	q.RaiseNext(r.seen.get(q).next) // scanned records keep their offsets even without a unit
 }
 
 // eachTail visits the units in all tails.

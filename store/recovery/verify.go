@@ -9,7 +9,8 @@ import (
 // unitWindows caches a few consecutive units per queue. The scan visits each queue's units in
 // order, so most lookups hit.
 type unitWindows struct {
-	byQueue map[*consumequeue.Queue]*unitWindow
+	byQueue queueMap[*unitWindow]
+	count   int
 }
 
 type unitWindow struct {
@@ -21,13 +22,14 @@ type unitWindow struct {
 // at returns the unit at offset, which must be below Max, with its ext address resolved if
 // possible.
 func (w *unitWindows) at(q *consumequeue.Queue, offset message.QueueOffset) (format.Unit, error) {
-	win := w.byQueue[q]
+	win := w.byQueue.get(q)
 	if win == nil {
-		if w.byQueue == nil || len(w.byQueue) >= unitWindowsMax {
-			w.byQueue = map[*consumequeue.Queue]*unitWindow{}
+		if w.count++; w.count > unitWindowsMax {
+			clear(w.byQueue.entries)
+			w.count = 1
 		}
 		win = &unitWindow{}
-		w.byQueue[q] = win
+		w.byQueue.set(q, win)
 	}
 	if offset < win.from || offset >= win.from+message.QueueOffset(win.count) {
 		n, err := q.ReadRaw(win.units[:], offset, q.Max())
@@ -41,7 +43,11 @@ func (w *unitWindows) at(q *consumequeue.Queue, offset message.QueueOffset) (for
 }
 
 // invalidate must be called when the units of q change.
-func (w *unitWindows) invalidate(q *consumequeue.Queue) { delete(w.byQueue, q) }
+func (w *unitWindows) invalidate(q *consumequeue.Queue) {
+	if win := w.byQueue.get(q); win != nil {
+		win.count = 0
+	}
+}
 
 // verifyUnit compares a valid record with its unit. If the unit is missing, dispatch will resume at
 // this record. If it is wrong, the queue is rebuilt from there. A unit that points to another
@@ -126,8 +132,8 @@ func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View)
 // truncateDangling checks the units after the queue's last record and truncates at the first that
 // points to none of its records. It requires a full scan.
 func (r *recovery) truncateDangling(q *consumequeue.Queue) error {
-	offset := r.seen[q].next
-	if _, known := r.seen[q]; !known {
+	offset := r.seen.get(q).next
+	if _, known := r.seen.lookup(q); !known {
 		var err error
 		if offset, err = q.Search(q.Min(), q.Max(), r.log.MinPhy()); err != nil {
 			return err
