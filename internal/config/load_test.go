@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/netip"
 	"slices"
@@ -334,4 +335,108 @@ func TestKeysWithoutEffectAreListedOnce(t *testing.T) {
 		t.Errorf("%s\nwant\n%s", lines(got), lines(want))
 	}
 	equal(t, "origin of a warning", report.NotApplicable[0].Origin.String(), "broker.conf:3")
+}
+
+// A broker.conf lost in a crash is read from its backup, with a note that names both files.
+func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
+	const good = "listenPort=20911\n"
+	for _, c := range []struct{ main, backup, note, fails string }{
+		{good, "listenPort=1\n", "", ""},
+		{"-", good, "is missing", ""},
+		{"", good, "is empty", ""},
+		{strings.Repeat("\x00", 17), good, "zero byte at position 0", ""},
+		{good + "\x00\x00", good, "zero byte at position 17", ""},
+		{"", "-", "", ""},
+		{"", "", "", ""},
+		{"-", "-", "", "broker.conf: file does not exist"},
+		{"-", "\x00", "", "broker.conf: file does not exist"},
+		{"\x00", "-", "", "broker.conf: corrupt: zero byte at position 0"},
+	} {
+		files := map[string]string{"broker.conf": c.main, "broker.conf.bak": c.backup}
+		cfg, report, err := Load([]string{"-c", "broker.conf"}, noEnv, func(path string) ([]byte, error) {
+			if files[path] == "-" {
+				return nil, &fs.PathError{Op: "open", Path: path, Err: fs.ErrNotExist}
+			}
+			return []byte(files[path]), nil
+		})
+		what := fmt.Sprintf("%q and %q: ", c.main, c.backup)
+		if c.fails != "" {
+			if err == nil || !strings.Contains(err.Error(), c.fails) {
+				t.Errorf("%s%v", what, err)
+			}
+			continue
+		}
+		if err != nil {
+			t.Errorf("%s%v", what, err)
+			continue
+		}
+		if want := map[bool]int{true: 10911, false: 20911}[c.main == "" && c.note == ""]; cfg.ListenPort != want {
+			t.Errorf("%sport %d", what, cfg.ListenPort)
+		}
+		notes := strings.Join(report.Lines(), "\n")
+		if (notes == "") != (c.note == "") || !strings.Contains(notes, c.note) ||
+			c.note != "" && !strings.Contains(notes, "broker.conf.bak") {
+			t.Errorf("%snotes are %q", what, notes)
+		}
+	}
+}
+
+func TestSpellingsOfOneKey(t *testing.T) {
+	c, report := mustLoad(t, "tlsServerMode=permissive\ntls.server.mode=disabled\nreputMessageServiceThreadNum=3\n")
+	equal(t, "the canonical spelling wins", c.TlsServerMode, "permissive")
+	equal(t, "shards", c.ReputShards, 3)
+	equal(t, "warnings", len(report.Warnings), 1)
+	c, _ = mustLoad(t, "reputMessageServiceThreadNum=3\n", "peregrine.reputShards=5")
+	equal(t, "shards", c.ReputShards, 5)
+	c, _ = mustLoad(t, "peregrine.reputShards=5\n", "reputMessageServiceThreadNum=3")
+	equal(t, "rank wins over the canonical spelling", c.ReputShards, 3)
+}
+
+func TestDerivedValues(t *testing.T) {
+	c, _ := mustLoad(t, "mappedFileSizeConsumeQueue=5999\nlistenPort=20911\n")
+	equal(t, "rounded up to whole units", c.MappedFileSizeConsumeQueue, 6000)
+	equal(t, "HA port", c.HaListenPort, 20912)
+	c, report := mustLoad(t, "maxMessageSize=33554432\nbrokerPermission=7\n")
+	equal(t, "warnings", len(report.Warnings), 2)
+	equal(t, "maxMessageSize", c.MaxMessageSize, 32<<20)
+}
+
+func TestAdvertiseConflictsWithBrokerIP1(t *testing.T) {
+	c, report := mustLoad(t, "brokerIP1=10.0.0.1\n", "--advertise", "mq:1234")
+	equal(t, "the flag wins", c.Advertise+c.BrokerIP1, "mq:1234")
+	equal(t, "warnings", len(report.Warnings), 1)
+	c, _ = mustLoad(t, "peregrine.advertise=mq:1234\n", "brokerIP1=10.0.0.1")
+	equal(t, "the argument wins", c.Advertise+c.BrokerIP1, "10.0.0.1")
+	c, _ = mustLoad(t, "peregrine.advertise=mq:1234\nbrokerIP1=10.0.0.1\n")
+	equal(t, "our own key wins", c.Advertise+c.BrokerIP1, "mq:1234")
+}
+
+func FuzzLoad(f *testing.F) {
+	for _, path := range confFiles(f) {
+		if data, err := readAll(path); err == nil {
+			f.Add(data, "listenPort=1")
+		}
+	}
+	f.Add([]byte("a=\\u12"), "-m")
+	f.Fuzz(func(t *testing.T, file []byte, arg string) {
+		c, report, err := Load([]string{"-c", "f", arg}, noEnv, func(string) ([]byte, error) { return file, nil })
+		if (c == nil) == (err == nil) {
+			t.Fatalf("config %v, error %v; want exactly one", c, err)
+		}
+		report.Lines()
+		if err != nil {
+			if strings.TrimSpace(err.Error()) == "" {
+				t.Fatal("empty error message")
+			}
+			return
+		}
+		var printed strings.Builder
+		if err := c.Write(&printed, false); err != nil {
+			t.Fatal(err)
+		}
+		again, _, err := load(printed.String())
+		if err != nil || *again != *c {
+			t.Fatalf("printed and read back: %v\n%s\n%+v\n%+v", err, printed.String(), again, c)
+		}
+	})
 }
