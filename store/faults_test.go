@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/format"
@@ -411,4 +413,33 @@ func newestRecord(s *Store) message.View {
 		}
 	}
 	return v
+}
+
+// The zeros over a failed write are synced, also in the pages after the end of the log.
+func TestFailedWriteIsDurablyErased(t *testing.T) {
+	fsys := faultfs.New()
+	set := storetest.Settings("/s", withPwrite)
+	s := openTest(t, fsys, set)
+	q := s.Queue("T", 0)
+	send(t, s, q, "kept")
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1, Short: 3 * sysio.PageSize})
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: format.FileName(0), Times: 1})
+	body := strings.Repeat("x", sysio.PageSize)
+	batch := []Message{newMessage(q, body), newMessage(q, "rejected"), newMessage(q, body+body)}
+	if s.Append(batch); batch[1].Err == nil {
+		t.Fatal("the write did not fail")
+	}
+	file, err := fsys.OpenFile(s.log.Segments()[0].Path, os.O_RDWR, 0)
+	noError(t, err)
+	noError(t, errors.Join(file.Datasync(), file.Close())) // as the kernel's writeback may
+	send(t, s, q, "next")
+	_, err = s.log.Sync(s.Wrote())
+	noError(t, err)
+	after := fsys.PowerCut(nil)
+	s.abandon()
+	s = openTest(t, after, set)
+	defer closeTest(t, s, true)
+	if r := s.Recovery(); r.TruncatedBytes != 0 {
+		t.Errorf("%d bytes of the failed write survived", r.TruncatedBytes)
+	}
 }

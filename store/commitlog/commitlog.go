@@ -52,8 +52,8 @@ type CommitLog struct {
 	// flushedTime is the store time of the newest record known to be durable
 	// (checkpoint.physicMsgTimestamp).
 	flushedTime atomic.Int64
-	// cleared means that the zeros of zeroFailedWrite may not be durable.
-	cleared atomic.Bool
+	// clearedTo is the end of the zeros of zeroFailedWrite that may not be durable, or 0.
+	clearedTo atomic.Int64
 	// gate holds the error that appends fail with, or nil. See publishGate.
 	gate atomic.Pointer[error]
 	// lastFailure is the latest transient failure, until a probe write succeeds. See Health.

@@ -98,8 +98,8 @@ func (l *CommitLog) zeroFailedWrite(phy message.PhyOffset) error {
 	if err := l.writeAt(make([]byte, l.failedWriteEnd-phy), phy); err != nil {
 		return err
 	}
+	l.clearedTo.Store(max(l.clearedTo.Load(), int64(l.failedWriteEnd)))
 	l.failedWriteEnd = 0
-	l.cleared.Store(true)
 	return nil
 }
 

@@ -21,10 +21,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	}
 	storeTime := l.storeTime.Load() // before wrote: see the field
 	target := l.Wrote()
-	span := target
-	if l.cleared.Swap(false) {
-		span++ // include the zeroed remains of a failed write
-	}
+	span := max(target, message.PhyOffset(l.clearedTo.Swap(0))) // include the zeroed remains of a failed write
 	if span <= from {
 		return from, nil
 	}
