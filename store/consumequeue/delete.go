@@ -86,9 +86,6 @@ func (t *Table) Delete(queues []*Queue, onRemoved func()) error {
 func (q *Queue) removeFiles() error {
 	q.writeMu.Lock() // waits for AppendUnits; later calls see gone
 	defer q.writeMu.Unlock()
-	q.ringMu.Lock()
-	q.ring.drop(&q.table.rings)
-	q.ringMu.Unlock()
 	// Ext files first: after a crash, a queue without them is still readable and recovery finishes
 	// the deletion.
 	if err := q.removeExtFiles(); err != nil {
@@ -106,6 +103,10 @@ func (q *Queue) removeFiles() error {
 			}
 		}
 	}
+	// Only now, or readers would find empty space in the files in place of the pending units.
+	q.ringMu.Lock()
+	q.ring.drop(&q.table.rings)
+	q.ringMu.Unlock()
 	q.firstFile = -1
 	return base.RemoveDir(fsys, q.dir())
 }

@@ -60,7 +60,10 @@ func (t *Table) Flush(leastPages int) error {
 	dirs := slices.Collect(slices.Chunk(slices.Collect(maps.Keys(p.dirs)), flushGroupQueues))
 	err = errors.Join(err, base.Parallel(len(dirs), flushWorkers, func(i int) (err error) {
 		for _, dir := range dirs[i] {
-			err = cmp.Or(err, t.fsys.SyncDir(dir))
+			// A full disk may have prevented its creation. A later one marks it as changed again.
+			if failed := t.fsys.SyncDir(dir); !errors.Is(failed, fs.ErrNotExist) {
+				err = cmp.Or(err, failed)
+			}
 		}
 		return err
 	}))

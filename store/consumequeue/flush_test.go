@@ -1,7 +1,9 @@
 package consumequeue
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"io/fs"
 	"math/rand/v2"
 	"slices"
@@ -166,5 +168,85 @@ func TestLastWrittenFileIsKept(t *testing.T) {
 	}
 	if n, err := q.DeleteBelowMin(); n != 0 || err != nil {
 		t.Errorf("%d files deleted, %v", n, err)
+	}
+}
+
+// The pass before a checkpoint covers the files and directories of any number of queues.
+func TestFlushOfManyQueuesIsDurable(t *testing.T) {
+	const queues = partialFlushQueuesMax + flushGroupQueues + 1
+	fsys, set := faultfs.New(), storetest.Settings("/s")
+	table := openTable(t, fsys, set)
+	for i := range 2 * queues {
+		appendNumbered(t, table.Queue(fmt.Sprint("T", i%queues), 0), 3)
+	}
+	if err := errors.Join(table.Flush(1), table.Flush(0)); err != nil {
+		t.Fatal(err)
+	}
+	var want [6 * format.UnitBytes]byte
+	for i, u := range numbered(0, 6) {
+		format.EncodeUnit(want[i*format.UnitBytes:], u)
+	}
+	after := fsys.PowerCut(nil)
+	for q := range table.Each {
+		if got, err := sysio.ReadFile(after, q.filePath(0)); err != nil || !bytes.HasPrefix(got, want[:]) {
+			t.Fatalf("%s lost units: %v", q.topic, err)
+		}
+	}
+}
+
+// A failure counts whichever group or directory has it, and the oldest unwritten unit is reported.
+func TestFlushOfManyQueuesReportsFailures(t *testing.T) {
+	const queues = 3 * flushGroupQueues
+	for _, c := range []struct {
+		fault      faultfs.Fault
+		syncFailed bool
+	}{
+		{faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue/T/*0/*"}, false},
+		{faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/40/*"}, true},
+		{faultfs.Fault{Op: faultfs.OpSyncDir, Path: "/s/consumequeue/T/40"}, true},
+	} {
+		fsys := faultfs.New()
+		table := openTable(t, fsys, storetest.Settings("/s"))
+		for id := range queues {
+			q := table.Queue("T", message.QueueID(id))
+			appendNumbered(t, q, 1+max(id-40, 40-id))
+			appendNumbered(t, q, 1)
+		}
+		fsys.Inject(c.fault)
+		err := table.Flush(0)
+		unwritten, ok := errors.AsType[*UnwrittenError](err)
+		if err == nil || table.SyncFailed() != c.syncFailed || ok == c.syncFailed || ok && unwritten.From != numbered(1, 1)[0].Phy {
+			t.Errorf("%s: %v; sync failed: %v", c.fault.Path, err, table.SyncFailed())
+		}
+	}
+}
+
+// A directory that could not be created has nothing to sync. Failing would stop retention for good.
+func TestFlushIgnoresAMissingExtDirectory(t *testing.T) {
+	fsys := faultfs.New()
+	table := openTable(t, fsys, storetest.Settings("/s", func(set *base.Settings) { set.ExtWrite, set.ExtFileBytes = true, 500 }))
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpMkdir, Path: "/s/consumequeue_ext/*/*", Err: syscall.ENOSPC})
+	appendNumbered(t, table.Queue("T", 0), 1)
+	if err := table.Flush(0); err != nil {
+		t.Error(err)
+	}
+}
+
+// Until its files are gone, a queue that is being deleted must not serve the empty space that its
+// pending units were to fill. Readers would report that as corruption.
+func TestDeletionDoesNotExposeUnwrittenUnits(t *testing.T) {
+	fsys := faultfs.New()
+	table := openTable(t, fsys, storetest.Settings("/s"))
+	q := table.Queue("T", 0)
+	appendNumbered(t, q, 1)
+	appendNumbered(t, q, 1)
+	read := func() {
+		if u, err := q.UnitAt(1); err == nil && u != numbered(1, 1)[0] {
+			t.Errorf("read %+v", u)
+		}
+	}
+	fsys.Inject(faultfs.Fault{Op: faultfs.OpRemove, Path: "/s/consumequeue/T/0/*", Wait: read})
+	if err := table.Delete([]*Queue{q}, read); err != nil || table.rings.used.Load() != 0 {
+		t.Errorf("%v, the rings take %d bytes", err, table.rings.used.Load())
 	}
 }
