@@ -69,8 +69,9 @@ type Dispatcher struct {
 	// parked is set while the reader sleeps or makes its last check before sleeping.
 	parked atomic.Bool
 	// behind is the store time at the reader's position, or 0 once it has read everything.
-	behind atomic.Int64
-	_      [cacheLinePad]byte
+	// behindSince is the steady time at which it last ceased to be 0.
+	behind, behindSince atomic.Int64
+	_                   [cacheLinePad]byte
 
 	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
 	stopping atomic.Bool   // drain up to Confirmed, then exit
@@ -186,15 +187,16 @@ func (d *Dispatcher) LagMs() int64 {
 
 // Backlog returns the milliseconds of store time between the reader's position and the newest
 // record, or 0 if the reader keeps up. Unlike LagMs, it is not inflated by an idle period before
-// the newest records.
+// the newest records. It is at most the time for which the reader has been behind, because a clock
+// step or a slow sync also separates store times.
 //
-// hot: atomic loads only.
+// hot: atomic loads, and the clock while the reader is behind.
 func (d *Dispatcher) Backlog() int64 {
 	at := d.behind.Load()
 	if at == 0 {
 		return 0
 	}
-	return max(0, int64(d.opts.Store.LastStoreTime())-at)
+	return max(0, min(int64(d.opts.Store.LastStoreTime())-at, int64(message.SteadyNow())-d.behindSince.Load()))
 }
 
 // CaughtUp blocks until LowWater reaches target. A zero deadline means no limit. It returns nil,

@@ -9,7 +9,7 @@
 //
 //	reader        1  parses confirmed records in order into one batch per shard
 //	shard         n  appends and announces units; a queue always uses the same shard
-//	Checkpointer  1  syncs queue files and advances the checkpoint
+//	Checkpointer  1  writes and syncs queue files and advances the checkpoint
 //	Indexer       1  follows LowWater and indexes keys; nothing waits for it
 //
 // The reader and the shards share a fixed set of batches and the progress table. There is no

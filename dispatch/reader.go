@@ -77,14 +77,15 @@ func (r *reader) run() {
 				return
 			}
 		default:
-			r.view.StoreTimestamp = 0
 			if err := r.readBlock(confirmed); err != nil {
 				r.submit()
 				r.d.fail(err)
 				return
 			}
 			if r.at.Pos < confirmed {
-				r.setBehind(r.view.StoreTimestamp) // of the block's last parsed record, if any
+				r.setBehind(r.view.StoreTimestamp) // of the last parsed record
+			} else {
+				r.setBehind(0)
 			}
 		}
 	}
@@ -92,9 +93,14 @@ func (r *reader) run() {
 
 // setBehind updates Dispatcher.behind without taking the cache line from the senders needlessly.
 func (r *reader) setBehind(at message.Millis) {
-	if r.d.behind.Load() != int64(at) {
-		r.d.behind.Store(int64(at))
+	old := r.d.behind.Load()
+	if old == int64(at) {
+		return
 	}
+	if old == 0 {
+		r.d.behindSince.Store(int64(message.SteadyNow()))
+	}
+	r.d.behind.Store(int64(at))
 }
 
 // readBlock advances r.at to limit, the end of the file or the end of a block, whichever is first.

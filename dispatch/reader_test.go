@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"peregrine/internal/message"
@@ -328,6 +329,33 @@ func TestStop(t *testing.T) {
 		}
 		if err := b.CaughtUp(1, soon()); !errors.Is(err, ErrStopped) {
 			t.Fatal(err)
+		}
+	})
+}
+
+// Store times that are far apart, because of a clock step or a slow sync, are no backlog. Only the
+// time that the reader really spends behind counts.
+func TestBacklogIsBoundedByRealTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := begin(t, 1, nil)
+		b.store.Append([]store.Message{{Queue: b.store.Queue("U", 0).Sequence(),
+			Record: message.Record{Topic: []byte("U"), BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}})
+		b.arrivalChecker.hold = make(chan struct{})
+		b.Start(0)
+		time.Sleep(time.Minute)
+		for range (batchesPerShard + 1) * batchRecordsMax { // with store times in 1970
+			b.log.put(sample{topic: "T"})
+		}
+		b.log.confirm(b.log.end())
+		b.Wake()
+		time.Sleep(time.Second)
+		if got := b.Backlog(); got != 1000 {
+			t.Errorf("a backlog of %d ms after 1 s", got)
+		}
+		close(b.arrivalChecker.hold)
+		b.mustCatchUp(t, b.log.end())
+		if got := b.Backlog(); got != 0 {
+			t.Errorf("a backlog of %d ms after catching up", got)
 		}
 	})
 }

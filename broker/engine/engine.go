@@ -234,7 +234,7 @@ func (e *Engine) DispatchLag() int64 { return max(0, int64(e.store.Confirmed()-e
 
 // DispatchBacklog returns how many milliseconds of appends the dispatcher has yet to read.
 //
-// hot: atomic loads only.
+// hot: atomic loads, and the clock while there is a backlog.
 func (e *Engine) DispatchBacklog() int64 { return e.stages.Load().dispatcher.Backlog() }
 
 // Unflushed returns the number of bytes that are written but not yet synced, and their limit.
