@@ -53,9 +53,5 @@ const (
 	bodyHeadBytes = 256
 )
 
-// progressInterval is the period of the progress callback. lateGrace is how long a running broker
-// may take to dispatch a record.
-const (
-	progressInterval = time.Second
-	lateGrace        = 10 * time.Second
-)
+// progressInterval is the period of the progress callback.
+const progressInterval = time.Second

@@ -198,7 +198,7 @@ func (d *Directory) Units(filter Filter, from message.QueueOffset, yield func(Qu
 			return err
 		}
 		first, _ := q.bounds(d)
-		err = d.eachUnit(q, max(first, from), end, func(off message.QueueOffset, u Unit) error {
+		err = d.eachUnit(q, max(first, from), end, false, func(off message.QueueOffset, u Unit) error {
 			f := d.locateUnit(&Finding{}, q, off)
 			x, err := v.ext.of(q, u)
 			if err != nil {

@@ -166,7 +166,7 @@ func (r *unitReader) lastWritten(q *Queue) (message.QueueOffset, error) {
 	end := first
 	for i := len(q.Files) - 1; i >= 0 && end == first; i-- {
 		start := message.QueueOffset(q.Files[i].Start / format.UnitBytes)
-		err := r.d.eachUnit(q, start, start+r.d.unitsPerFile(), func(off message.QueueOffset, u Unit) error {
+		err := r.d.eachUnit(q, start, start+r.d.unitsPerFile(), true, func(off message.QueueOffset, u Unit) error {
 			if u.Valid() {
 				end = off + 1
 			}
@@ -212,9 +212,10 @@ func (r *unitReader) lowerBound(q *Queue, phy message.PhyOffset, end message.Que
 	return at, err
 }
 
-// eachUnit visits the units in [from, to), bypassing the cache and skipping missing files.
-func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(message.QueueOffset, Unit) error) error {
-	const chunk = 16 * blockUnits
+// eachUnit visits the units in [from, to), bypassing the cache and skipping missing files. If
+// sparse is set, it may skip all but the first unit of empty space, which is most of a small queue.
+func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, sparse bool, visit func(message.QueueOffset, Unit) error) error {
+	const chunk = 4 * blockUnits
 	buf := make([]byte, chunk*format.UnitBytes)
 	for from = q.nextFile(d, from, to); from < to; from = q.nextFile(d, from, to) {
 		i := q.file(d, from)
@@ -227,6 +228,7 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(
 			return err
 		}
 		stop := min(to, message.QueueOffset((q.Files[i].Start+d.QueueFileBytes)/format.UnitBytes))
+		seeker, canSeek := file.(interface{ NextData(int64) (int64, error) })
 		for from < stop && err == nil {
 			n := min(chunk, int(stop-from))
 			var m int
@@ -239,6 +241,11 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, visit func(
 				err = visit(from+message.QueueOffset(k), format.DecodeUnit(buf[k*format.UnitBytes:]))
 			}
 			from += message.QueueOffset(n)
+			if sparse && canSeek && err == nil && !format.DecodeUnit(buf[(n-1)*format.UnitBytes:]).Valid() {
+				var data int64
+				data, err = seeker.NextData(int64(from)*format.UnitBytes-q.Files[i].Start)
+				from = max(from, min(stop, message.QueueOffset((q.Files[i].Start+min(data, d.QueueFileBytes))/format.UnitBytes)))
+			}
 		}
 		file.Close()
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
+	"peregrine/store/format"
 	"peregrine/store/inspect"
 )
 
@@ -114,4 +116,63 @@ func TestRunningStoreVerifies(t *testing.T) {
 	if r := check(false); r.Records != sent.Load() || r.Units != r.Records || r.Items != 4*r.Records {
 		t.Errorf("%d sent, %+v", sent.Load(), r)
 	}
+}
+
+// Units after the checkpoint may be only in the broker's memory, for a minute or until a crash.
+func TestPendingUnitsAreNoFault(t *testing.T) {
+	root := t.TempDir()
+	cfg, _, err := config.Load([]string{"--store", root, "mappedFileSizeCommitLog=65536", "messageIndexEnable=false"},
+		func(string) string { return "" }, os.ReadFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := store.Open(store.Options{Config: cfg})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close(false)
+	host := message.HostOf(netip.MustParseAddrPort("127.0.0.1:10911"))
+	var last store.Message
+	for _, id := range []message.QueueID{0, 0, 1} { // only the first unit of a queue is written at once
+		q := s.Queue("T", id)
+		batch := []store.Message{{Queue: q.Sequence(),
+			Record: message.Record{Topic: []byte("T"), QueueID: id, BornHost: host, StoreHost: host}}}
+		s.Append(batch)
+		last = batch[0]
+		if err := q.AppendUnits(last.QueueOffset, []store.Unit{{Phy: last.PhyOffset, Size: int32(last.Size())}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	expect := func(what string, held bool, findings, notes int64) {
+		t.Helper()
+		dir, err := inspect.Open(inspect.Options{FS: reader{}, Root: root, LockHolder: sysio.LockState})
+		if err != nil {
+			t.Fatal(err)
+		}
+		dir.Held = held
+		r, err := dir.Verify(inspect.VerifyOptions{Found: func(f inspect.Finding) { t.Log(what, f.String()) }})
+		if err != nil || r.Records != 3 || r.Findings != findings || r.Notes != notes {
+			t.Errorf("%s: %+v, %v", what, r, err)
+		}
+	}
+	expect("running", true, 0, 0)
+	expect("killed", false, 0, 1)
+	if err := s.SaveCheckpoint(last.StoreTimestamp, last.PhyOffset); err != nil {
+		t.Fatal(err)
+	}
+	expect("running, before the checkpoint", true, 1, 0)
+	expect("killed, before the checkpoint", false, 1, 0)
+
+	// Skipping the holes of a sparse file does not skip what follows them.
+	file, err := os.OpenFile(filepath.Join(root, "consumequeue", "T", "1", format.FileName(0)), os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	var stray [format.UnitBytes]byte
+	format.EncodeUnit(stray[:], store.Unit{Phy: 1 << 20, Size: 100})
+	if _, err := file.WriteAt(stray[:], 100_000*format.UnitBytes); err != nil {
+		t.Fatal(err)
+	}
+	expect("a hole and a stray unit", false, 3, 0)
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"strconv"
-	"time"
 
 	"peregrine/internal/message"
 	"peregrine/store/format"
@@ -30,7 +29,8 @@ type run struct {
 	lastPhy message.PhyOffset
 }
 
-// lateRecord is a record that a running broker may not have dispatched yet.
+// lateRecord is a record whose queue file a running broker may have created or deleted since the
+// directory was listed.
 type lateRecord struct {
 	q    *queueState
 	off  message.QueueOffset
@@ -141,7 +141,12 @@ func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message
 	if err != nil {
 		return err
 	}
-	if v.d.Held && !u.Valid() && !corrupt && len(v.late) < lateMax {
+	missing := v.d.Held && !u.Valid() && !corrupt
+	if missing && v.afterCheckpoint(view) { // the unit may be only in the broker's memory
+		v.flush(q)
+		return nil
+	}
+	if missing && len(v.late) < lateMax {
 		kept := *view
 		kept.Topic, kept.Body, kept.Properties = nil, nil, nil
 		v.late = append(v.late, lateRecord{q, off, kept, wantTagsOf(view)})
@@ -162,7 +167,7 @@ func (v *verifier) checkUnit(q *queueState, off message.QueueOffset, u Unit, vie
 	case corrupt: // already reported; any unit is acceptable
 		v.flush(q)
 	case !u.Valid():
-		v.noUnit(q, off, phy)
+		v.noUnit(q, off, view)
 	case u.IsPreBlank():
 		if v.o.Hidden != nil {
 			v.o.Hidden(q.topic, q.id, off)
@@ -217,9 +222,19 @@ func (w wantTags) consequence() string {
 	return "consumers that filter by tag get the wrong messages"
 }
 
+// afterCheckpoint reports whether the checkpoint makes no promise about a record's unit. It has no
+// log offset in a new store and in that of Apache RocketMQ 4.9.
+func (v *verifier) afterCheckpoint(view *message.View) bool {
+	cp := &v.d.Checkpoint
+	if cp.LogicsPhysicalOffset > 0 {
+		return view.PhyOffset > cp.LogicsPhysicalOffset
+	}
+	return view.StoreTimestamp >= cp.LogicsMsgTimestamp
+}
+
 // noUnit reports a record without a unit.
-func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.PhyOffset) {
-	covered := v.d.Checkpoint.LogicsPhysicalOffset
+func (v *verifier) noUnit(q *queueState, off message.QueueOffset, view *message.View) {
+	phy := view.PhyOffset
 	switch {
 	case phy < v.d.MinPhy(): // both were deleted since
 		v.report.Expired++
@@ -227,9 +242,9 @@ func (v *verifier) noUnit(q *queueState, off message.QueueOffset, phy message.Ph
 	case v.d.Abort && phy < v.crash.from:
 		v.extend(q, KindNoUnit, Fault, off, phy, "early", "%s is missing: consumers do not get the record",
 			fmt.Sprintf("Apache RocketMQ recovers from %d and never rebuilds it", v.crash.from))
-	case v.d.Abort && (v.unitsEnd > 0 && phy >= v.unitsEnd || covered > 0 && phy > covered):
-		v.extend(q, KindNoUnit, Note, off, phy, "lag", "%s is missing: not yet dispatched when the broker stopped"+
-			v.nextStart("dispatches it"), "")
+	case v.d.Abort && (v.unitsEnd > 0 && phy >= v.unitsEnd || v.afterCheckpoint(view)):
+		v.extend(q, KindNoUnit, Note, off, phy, "lag", "%s is missing: not yet written when the broker stopped"+
+			v.nextStart("rebuilds it"), "")
 	case v.d.Abort:
 		v.extend(q, KindNoUnit, Fault, off, phy, "lost", "%s is missing: consumers do not get the record", "crash recovery rebuilds it")
 	case phy < v.unitsEnd:
@@ -400,7 +415,7 @@ func (v *verifier) finishQueue(q *queueState) error {
 // checkLeading checks the units of expired records.
 func (v *verifier) checkLeading(q *queueState, from, to message.QueueOffset) error {
 	newest := message.PhyOffset(-1)
-	err := v.d.eachUnit(q.dir, from, to, func(off message.QueueOffset, u Unit) error {
+	err := v.d.eachUnit(q.dir, from, to, false, func(off message.QueueOffset, u Unit) error {
 		switch {
 		case u.IsPreBlank():
 			v.report.Kept++
@@ -424,7 +439,7 @@ func (v *verifier) checkLeading(q *queueState, from, to message.QueueOffset) err
 func (v *verifier) checkTrailing(q *queueState, from, limit message.QueueOffset) error {
 	hole := message.QueueOffset(-1)
 	newest := message.PhyOffset(-1)
-	err := v.d.eachUnit(q.dir, from, limit, func(off message.QueueOffset, u Unit) error {
+	err := v.d.eachUnit(q.dir, from, limit, true, func(off message.QueueOffset, u Unit) error {
 		if !u.Valid() {
 			v.flush(q)
 			if hole < 0 {
@@ -467,35 +482,27 @@ func (v *verifier) listQueueAgain(q *queueState) (err error) {
 	return err
 }
 
-// recheckLate waits up to lateGrace for a running broker to dispatch the late records.
+// recheckLate checks the late records against the present files.
 func (v *verifier) recheckLate() error {
-	for deadline := time.Now().Add(lateGrace); len(v.late) > 0; {
-		waiting := v.late[:0]
-		last := time.Now().After(deadline)
-		if err := v.d.refreshLog(); err != nil {
-			return err
-		}
-		for _, l := range v.late {
-			if l.q.dir != nil {
-				v.units.invalidate(l.q.dir, l.off)
-				if err := v.listQueueAgain(l.q); err != nil {
-					return err
-				}
-			}
-			u, err := v.unit(l.q, l.off)
-			if err != nil {
+	if len(v.late) == 0 {
+		return nil
+	}
+	if err := v.d.refreshLog(); err != nil {
+		return err
+	}
+	for _, l := range v.late {
+		if l.q.dir != nil {
+			v.units.invalidate(l.q.dir, l.off)
+			if err := v.listQueueAgain(l.q); err != nil {
 				return err
 			}
-			if u.Valid() || last || l.view.PhyOffset < v.d.MinPhy() {
-				if err := v.checkUnit(l.q, l.off, u, &l.view, l.tags, false); err != nil {
-					return err
-				}
-				continue
-			}
-			waiting = append(waiting, l)
 		}
-		if v.late = waiting; len(waiting) > 0 {
-			time.Sleep(lateGrace / 1000)
+		u, err := v.unit(l.q, l.off)
+		if err == nil {
+			err = v.checkUnit(l.q, l.off, u, &l.view, l.tags, false)
+		}
+		if err != nil {
+			return err
 		}
 	}
 	return nil
