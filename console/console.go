@@ -10,6 +10,7 @@
 package console
 
 import (
+	"cmp"
 	"embed"
 	"encoding/json"
 	"errors"
@@ -38,12 +39,13 @@ type Options struct {
 type Console struct {
 	o       Options
 	started time.Time
-	working chan struct{} // semaphore
+
+	working, sending chan struct{} // semaphores
 }
 
 // New returns a Console.
 func New(o Options) *Console {
-	return &Console{o: o, started: time.Now(), working: make(chan struct{}, requestsMax)}
+	return &Console{o: o, started: time.Now(), working: make(chan struct{}, requestsMax), sending: make(chan struct{}, largeMax)}
 }
 
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
@@ -89,22 +91,16 @@ func notFound(format string, args ...any) error {
 	return failure{http.StatusNotFound, fmt.Sprintf(format, args...)}
 }
 
-// serve responds with the result of compute as JSON, or with {"error": text}.
+// serve responds with the result of compute as JSON, or with {"error": text}. A client that reads
+// slowly holds up only other large responses.
 func (c *Console) serve(w http.ResponseWriter, r *http.Request, compute func(*request) (any, error)) {
-	select {
-	case c.working <- struct{}{}:
-		defer func() { <-c.working }()
-	case <-r.Context().Done():
-		return
-	}
-	var result any
-	var err error
-	if b := c.o.Broker(); b == nil {
-		err = failure{http.StatusServiceUnavailable, "the broker is " + c.o.Ready().Reason}
-	} else {
-		req := &request{query: r.URL.Query(), broker: b, view: b.Monitor()}
-		if result, err = compute(req); req.err != nil {
-			err = req.err
+	body, err := c.encode(r, compute)
+	if len(body) > largeBytes {
+		select {
+		case c.sending <- struct{}{}:
+			defer func() { <-c.sending }()
+		default:
+			err = failure{http.StatusServiceUnavailable, "too many large responses are being sent; try again"}
 		}
 	}
 	secure(w)
@@ -113,7 +109,27 @@ func (c *Console) serve(w http.ResponseWriter, r *http.Request, compute func(*re
 		f := failure{status: http.StatusInternalServerError}
 		errors.As(err, &f)
 		w.WriteHeader(f.status)
-		result = map[string]string{"error": err.Error()}
+		body, _ = json.Marshal(map[string]string{"error": err.Error()})
 	}
-	_ = json.NewEncoder(w).Encode(result) // fails only if the client is gone
+	_, _ = w.Write(append(body, '\n')) // fails only if the client is gone
+}
+
+// encode returns the result of compute as JSON.
+func (c *Console) encode(r *http.Request, compute func(*request) (any, error)) ([]byte, error) {
+	select {
+	case c.working <- struct{}{}:
+		defer func() { <-c.working }()
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+	b := c.o.Broker()
+	if b == nil {
+		return nil, failure{http.StatusServiceUnavailable, "the broker is " + c.o.Ready().Reason}
+	}
+	req := &request{query: r.URL.Query(), broker: b, view: b.Monitor()}
+	result, err := compute(req)
+	if err = cmp.Or(req.err, err); err != nil {
+		return nil, err
+	}
+	return json.Marshal(result)
 }

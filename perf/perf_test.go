@@ -272,6 +272,13 @@ func TestProfilesAreForThisMachineOnly(t *testing.T) {
 	if status, _ := get(t, s, "/debug/pprof/heap", "X-Forwarded-For", "192.0.2.1"); status != http.StatusForbidden {
 		t.Errorf("through a proxy: %d", status)
 	}
+	for header, want := range map[string]int{"Sec-Fetch-Site cross-site": 403, "Sec-Fetch-Site same-site": 403, "Origin null": 403,
+		"Origin http://evil.example": 403, "Sec-Fetch-Site same-origin": 200, "Sec-Fetch-Site none": 200,
+		"Origin http://" + s.Addr(): 200} {
+		if status, _ := get(t, s, "/debug/pprof/cmdline", strings.Fields(header)...); status != want {
+			t.Errorf("%s: %d, want %d", header, status, want)
+		}
+	}
 	if status, _ := get(t, s, "/debug/pprof/profile?seconds=100000"); status != http.StatusBadRequest {
 		t.Errorf("endless profile: %d", status)
 	}

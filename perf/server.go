@@ -47,6 +47,8 @@ func Anyone(*http.Request) error { return nil }
 
 // ThisMachine admits direct requests from a loopback address to a loopback name. The Host header
 // matters because any web page can point its own name at 127.0.0.1 and then read the responses.
+// Requests that another site's page sends are refused too: it cannot read the responses, but it
+// could start profiles, or time searches for message keys.
 func ThisMachine(r *http.Request) error {
 	peer, err := netip.ParseAddrPort(r.RemoteAddr)
 	host := (&url.URL{Host: r.Host}).Hostname()
@@ -55,6 +57,10 @@ func ThisMachine(r *http.Request) error {
 		func(name string) bool { return r.Header[name] != nil })
 	if err != nil || !peer.Addr().IsLoopback() || forwarded || !named.IsLoopback() && !strings.EqualFold(host, "localhost") {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")
+	}
+	site, origin := r.Header.Get("Sec-Fetch-Site"), r.Header.Get("Origin")
+	if site == "cross-site" || site == "same-site" || origin != "" && origin != "http://"+r.Host {
+		return errors.New("not served to the pages of other sites")
 	}
 	return nil
 }
