@@ -51,7 +51,19 @@ type Setting struct {
 	padded bool // whitespace was trimmed
 }
 
-func (s Setting) String() string { return fmt.Sprintf("%s: %s=%s", s.Origin, s.Key, s.Value) }
+func (s Setting) String() string {
+	return fmt.Sprintf("%s: %s=%s", s.Origin, s.Key, Redact(s.Key, s.Value))
+}
+
+// Redact returns value for display, or a placeholder if key may hold a secret.
+func Redact(key, value string) string {
+	for _, word := range []string{"password", "secret", "credential", "token", "initauthenticationuser", "exporterheader"} {
+		if value != "" && strings.Contains(strings.ToLower(key), word) {
+			return "(hidden)"
+		}
+	}
+	return value
+}
 
 // Error is a setting that prevents startup.
 type Error struct {

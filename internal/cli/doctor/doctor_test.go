@@ -129,6 +129,14 @@ func TestNewMachine(t *testing.T) {
 	expect(t, run(t, "--store "+dir+"/file"), "store fail uid", "sync latency fail")
 }
 
+func TestSecretsAreHidden(t *testing.T) {
+	text := run(t, "-c "+os.DevNull+" --store "+t.TempDir()+" initAuthenticationUser=hunter2 innerClientAuthenticationCredentials=hunter2 "+
+		"metricsGrpcExporterHeader=hunter2 keyPassword=hunter2")
+	if strings.Contains(text, "hunter2") || strings.Count(text, "=(hidden)") != 4 {
+		t.Error(text)
+	}
+}
+
 func TestNetwork(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -137,6 +145,8 @@ func TestNetwork(t *testing.T) {
 	base := "-c " + os.DevNull + " --store " + dir
 	onPort := fmt.Sprint(base, " --port ", listener.Addr().(*net.TCPAddr).Port)
 	expect(t, run(t, onPort+" -n "+addr+";127.0.0.1:1"), "ports fail cannot listen on "+addr, "name server ok "+addr, "name server warn")
+	expect(t, run(t, fmt.Sprint(base, " metricsExporterType=PROM metricsPromExporterPort=", listener.Addr().(*net.TCPAddr).Port)),
+		"ports fail cannot listen on "+addr)
 	expect(t, run(t, base+" --advertise 192.0.2.1"), "not an address of this machine")
 	expect(t, run(t, base+" --bind 192.0.2.1 --advertise 127.0.0.1"), "ports fail", "advertised address fail")
 

@@ -52,6 +52,9 @@ func (d *doctor) checkPorts() (serving bool) {
 			ports = append(ports, port{p.key, addr, required})
 		}
 	}
+	if addr, on := d.cfg.ExporterAddr(); on {
+		ports = append(ports, port{"metricsPromExporterPort", addr, true})
+	}
 	var free, taken []string
 	for i, p := range ports {
 		switch err := netio.ProbeAddrs(append(slices.Clip(free), p.addr)); {
