@@ -196,6 +196,10 @@ func (m *mode) command() *cobra.Command {
 		if err := out.write(stdout, all.write, doc, func() *page { return pageOf(&all) }); err != nil {
 			return err
 		}
+		if o.ProfileDir != "" {
+			cpu := filepath.Join(o.ProfileDir, "cpu.pprof")
+			fmt.Fprintf(stderr, "report: %s; flame graph: go tool pprof -http : %s\n", out.htmlFile, cpu)
+		}
 		if len(all.failures()) > 0 {
 			return errChecksFailed
 		}
