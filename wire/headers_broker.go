@@ -212,3 +212,7 @@ type ReplyMessageRequestHeader struct {
 	StoreHost             string `wire:"storeHost,required"`
 	StoreTimestamp        int64  `wire:"storeTimestamp,required"`
 }
+
+// RemarkIndexIncomplete is in the remark of a response to QUERY_MESSAGE while the index is catching
+// up, as after a crash. Apache RocketMQ never sends it.
+const RemarkIndexIncomplete = "the index is incomplete"

@@ -65,7 +65,7 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	}
 	why := ""
 	if found.Recovering || rebuilding || lag >= indexLagReported {
-		why = fmt.Sprintf("the index is incomplete, %d bytes of the log are not in it yet", lag)
+		why = fmt.Sprintf("%s, %d bytes of the log are not in it yet", wire.RemarkIndexIncomplete, lag)
 	} else if found.Corrupt {
 		why = "an index file is corrupt, so there may be more messages; the next start rebuilds it"
 	} else if found.Truncated {

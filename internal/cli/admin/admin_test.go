@@ -45,6 +45,8 @@ func TestBadArgumentsFailBeforeConnecting(t *testing.T) {
 		"produce a.b x":                        "invalid topic name",
 		"produce T x -p novalue":               "expected KEY=VALUE",
 		"produce T x -p a=\x01":                "byte 1 or 2",
+		"produce T x -p TRAN_MSG=true":         "cannot commit",
+		"cluster --timeout 2562047h":           "--timeout",
 		"produce T x --delay -1s":              "negative",
 		"produce T x --file f":                 "exclude each other",
 		"produce T --file /no/such":            "no such file",
@@ -88,6 +90,8 @@ type server struct {
 
 	mu    sync.Mutex
 	codes []wire.RequestCode
+	// respond, if set, may replace a reply. It is called with mu held.
+	respond func(request *wire.Command, reply *wire.Reply)
 }
 
 func newServer(t *testing.T, overrides map[wire.RequestCode]wire.Reply) *server {
@@ -109,13 +113,21 @@ func newServer(t *testing.T, overrides map[wire.RequestCode]wire.Reply) *server 
 		wire.RequestGetBrokerClusterInfo: {Body: []byte(`{"brokerAddrTable":{"b":` + brokerData + `}}`)},
 		wire.RequestGetRouteInfoByTopic: {Body: []byte(`{"brokerDatas":[` + brokerData +
 			`],"queueDatas":[{"brokerName":"b","perm":6,"readQueueNums":1,"writeQueueNums":1}]}`)},
-		wire.RequestGetTopicStatsInfo:         {Body: []byte(`{"offsetTable":{{"queueId":0}:{"maxOffset":2}}}`)},
-		wire.RequestPullMessage:               {Header: wire.PullMessageResponseHeader{NextBeginOffset: 2}, Body: records},
-		wire.RequestQueryConsumerOffset:       {Code: wire.ResponseQueryNotFound},
-		wire.RequestQueryMessage:              {Code: wire.ResponseQueryNotFound},
-		wire.RequestGetConsumerConnectionList: {Code: wire.ResponseConsumerNotOnline},
-		wire.RequestLockBatchMQ:               {Body: []byte(`{"lockOKMQSet":[{}]}`)},
-		wire.RequestSendMessageV2:             {Header: wire.SendMessageResponseHeader{MsgID: "id"}},
+		wire.RequestGetTopicStatsInfo:             {Body: []byte(`{"offsetTable":{{"queueId":0}:{"maxOffset":2}}}`)},
+		wire.RequestPullMessage:                   {Header: wire.PullMessageResponseHeader{NextBeginOffset: 2}, Body: records},
+		wire.RequestQueryConsumerOffset:           {Code: wire.ResponseQueryNotFound},
+		wire.RequestQueryMessage:                  {Code: wire.ResponseQueryNotFound},
+		wire.RequestGetConsumerConnectionList:     {Code: wire.ResponseConsumerNotOnline},
+		wire.RequestLockBatchMQ:                   {Body: []byte(`{"lockOKMQSet":[{}]}`)},
+		wire.RequestSendMessageV2:                 {Header: wire.SendMessageResponseHeader{MsgID: "id"}},
+		wire.RequestGetAllSubscriptionGroupConfig: {Body: []byte(`{"subscriptionGroupTable":{"G":{"groupName":"G"}}}`)},
+		wire.RequestGetAllTopicConfig:             {Body: []byte(`{"topicConfigTable":{"T":{},"%DLQ%G":{}}}`)},
+		wire.RequestGetTopicConfig:                {Body: []byte(`{"topicName":"T","readQueueNums":4}`)},
+		wire.RequestGetBrokerConfig:               {Body: []byte("key=1\nuseServerSideResetOffset=true\n")},
+		wire.RequestGetConsumeStats:               {Body: []byte(`{"offsetTable":{{"topic":"T"}:{"brokerOffset":2}}}`)},
+		wire.RequestGetBrokerRuntimeInfo:          {Body: []byte("{}")},
+		wire.RequestGetSystemTopicListFromBroker:  {Body: []byte("{}")},
+		wire.RequestQueryTopicConsumeByWho:        {Body: []byte("{}")},
 	}
 	for code, reply := range overrides {
 		s.replies[code] = reply
@@ -137,8 +149,11 @@ func (s *server) serve(conn *client.Conn) {
 		}
 		s.mu.Lock()
 		s.codes = append(s.codes, wire.RequestCode(request.Code))
-		s.mu.Unlock()
 		reply := s.replies[wire.RequestCode(request.Code)]
+		if s.respond != nil {
+			s.respond(request, &reply)
+		}
+		s.mu.Unlock()
 		if reply.None || conn.WriteRaw(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply), 0) != nil {
 			return
 		}
@@ -279,7 +294,7 @@ func FuzzRecords(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		records, _ := parseRecords(broker{}, body)
 		for _, r := range records {
-			if plain, _ := r.body(); len(plain) > max(bodyBytesMax, len(body)) {
+			if plain, _ := r.body(escapedBytesMax); len(plain) > max(escapedBytesMax, len(body)) {
 				t.Errorf("a body of %d bytes", len(plain))
 			}
 			copyHeader(r)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/internal/config"
 	"peregrine/wire"
 )
 
@@ -155,16 +156,6 @@ func (a *app) settingNames(ctx context.Context) ([]string, error) {
 	return slices.Sorted(maps.Keys(values)), err
 }
 
-// redact hides the value of a setting that holds a secret.
-func redact(key, value string) string {
-	for _, word := range []string{"password", "secret", "credential", "token", "initauthenticationuser"} {
-		if value != "" && strings.Contains(strings.ToLower(key), word) {
-			return "(hidden)"
-		}
-	}
-	return value
-}
-
 // printValues prints the given keys of each broker's table, or all.
 func (a *app) printValues(brokers []broker, tables []map[string]string, keys []string) {
 	a.out.Table("BROKER", "KEY", "VALUE")
@@ -174,7 +165,7 @@ func (a *app) printValues(brokers []broker, tables []map[string]string, keys []s
 			shown = slices.Sorted(maps.Keys(tables[i]))
 		}
 		for _, key := range shown {
-			value := redact(key, tables[i][key])
+			value := config.Redact(key, tables[i][key])
 			a.out.Row(map[string]string{"broker": b.name, "key": key, "value": value}, b.name, key, value)
 		}
 	}
@@ -223,7 +214,7 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 	var changes []string
 	for _, key := range keys {
 		body = fmt.Appendf(body, "%s=%s\n", key, escapeValue(values[key]))
-		changes = append(changes, fmt.Sprintf("%s to %q", key, redact(key, values[key])))
+		changes = append(changes, fmt.Sprintf("%s to %q", key, config.Redact(key, values[key])))
 	}
 	if err := a.confirm("set %s on %s", strings.Join(changes, ", "), strings.Join(brokerNamesOf(brokers), ", ")); err != nil {
 		return err
@@ -239,7 +230,8 @@ func (a *app) setSettings(ctx context.Context, args []string) error {
 			return fmt.Errorf("the change was accepted but cannot be read back: %w", err)
 		}
 		for _, key := range keys {
-			from, to, note := redact(key, before[slices.Index(brokers, b)][key]), redact(key, after[key]), string(response.Remark)
+			from, to := config.Redact(key, before[slices.Index(brokers, b)][key]), config.Redact(key, after[key])
+			note := string(response.Remark)
 			if after[key] != values[key] {
 				note = cmp.Or(note, "the broker reports another value than the one given")
 			}

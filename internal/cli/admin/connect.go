@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -69,14 +70,15 @@ func (b broker) String() string {
 type cluster struct {
 	options     options
 	nameServers []broker
+	indexLags   atomic.Bool // a query has waited in vain for an index, so later ones do not wait
 
 	mu    sync.Mutex
 	conns map[string]func() (*client.Client, error) // by address
 }
 
 func newCluster(o options) (*cluster, error) {
-	if o.timeout <= 0 {
-		return nil, usagef("--timeout must be positive")
+	if o.timeout <= 0 || o.timeout > 24*time.Hour {
+		return nil, usagef("--timeout must be positive and at most 24h")
 	}
 	c := &cluster{options: o, conns: map[string]func() (*client.Client, error){}}
 	list := cmp.Or(o.namesrv, os.Getenv("NAMESRV_ADDR"), defaultNamesrv)
@@ -172,7 +174,7 @@ type rejection struct {
 func rejectionOf(b broker, response *wire.Command) error {
 	// Apache's remarks continue with a link or a stack trace.
 	remark, _, _ := strings.Cut(string(response.Remark[:min(len(response.Remark), remarkBytesMax)]), "\n")
-	return &rejection{b, wire.ResponseCode(response.Code), strings.TrimRight(remark, " .,")}
+	return &rejection{b, wire.ResponseCode(response.Code), strings.Trim(remark, " .,")}
 }
 
 func (r *rejection) Error() string {

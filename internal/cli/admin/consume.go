@@ -96,13 +96,15 @@ func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) erro
 		if err := offsets.saveIfDue(ctx); err != nil {
 			return err
 		}
-		switch m := a.show(record); {
+		switch {
 		case !o.raw:
+			m := a.show(record)
 			a.out.Row(m, output.Time(m.StoreTime), m.Broker, m.Queue, m.Offset, m.Tag, strings.Join(m.Keys, ","), m.text())
 		case escape:
-			a.out.Line("%s", m.text())
+			a.out.Line("%s", a.show(record).text())
 		default:
-			a.out.Raw([]byte(m.text()))
+			body, _ := a.bodyOf(record, rawBytesMax)
+			a.out.Raw(body)
 		}
 		return nil
 	}

@@ -11,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/broker/groups"
+	"peregrine/broker/pop"
 	"peregrine/broker/topics"
 	"peregrine/internal/cli/output"
 	"peregrine/wire"
@@ -53,12 +55,12 @@ func (a *app) groupCommand() *cobra.Command {
 }
 
 func isSystemGroup(name string) bool {
-	for _, prefix := range []string{"CID_RMQ_SYS_", "CID_ONSAPI_", "CID_ONS-", "CID_SYS_", "CID_DefaultHeartBeatSyncerTopic"} {
+	for _, prefix := range []string{"CID_RMQ_SYS_", "CID_SYS_", "CID_DefaultHeartBeatSyncerTopic"} {
 		if strings.HasPrefix(name, prefix) {
 			return true
 		}
 	}
-	return slices.Contains([]string{toolsGroup, redriveGroup, "FILTERSRV_CONSUMER", "SELF_TEST_C_GROUP"}, name)
+	return name == redriveGroup || groups.IsPredefined(name)
 }
 
 // groupTable holds the settings of each group on each broker that has it.
@@ -392,12 +394,44 @@ func (c *cluster) putGroup(ctx context.Context, b broker, config wire.Subscripti
 	return err
 }
 
+// popRetryTopics returns the retry topics of a group's POP subscriptions. The name of one can
+// belong to another group too (a_b_c is a with b_c, or a_b with c); then it is left out.
+func (c *cluster) popRetryTopics(ctx context.Context, brokers []broker, table groupTable, group string) (list []string, err error) {
+	for _, b := range brokers {
+		all, err := c.topicsOn(ctx, b, true)
+		if err != nil {
+			return nil, err
+		}
+		for name := range all {
+			if _, retry := pop.BaseTopic(group, name); retry > 0 && !table.claims(name, group) {
+				list = append(list, name)
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list), nil
+}
+
+// claims reports whether a retry topic can belong to a group other than except.
+func (t groupTable) claims(topic, except string) bool {
+	for group := range t {
+		if _, retry := pop.BaseTopic(group, topic); group != except && (retry > 0 || topic == topics.RetryPrefix+group) {
+			return true
+		}
+	}
+	return false
+}
+
 func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	group := args[0]
 	if a.onlyBroker != "" {
 		return errOneBroker
 	}
-	brokers, _, err := a.findGroup(ctx, group)
+	brokers, table, err := a.findGroup(ctx, group)
+	if err != nil {
+		return err
+	}
+	owned, err := a.popRetryTopics(ctx, brokers, table, group)
 	if err != nil {
 		return err
 	}
@@ -408,9 +442,9 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	err = a.confirm("delete group %s with its offsets, its retries and %s", group,
 		output.Count(messagesIn(slices.Concat(letters...)), "dead letter"))
 	// The group goes last, so that the command can be repeated after a failure.
-	for _, prefix := range []string{topics.RetryPrefix, topics.DLQPrefix} {
+	for _, topic := range append(owned, topics.RetryPrefix+group, topics.DLQPrefix+group) {
 		if err == nil {
-			err = a.removeTopic(ctx, brokers, prefix+group)
+			err = a.removeTopic(ctx, brokers, topic)
 		}
 	}
 	if err != nil {

@@ -1,18 +1,22 @@
 package admin
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // queryMax is the default of maxMsgsNumBatch, the most that a broker returns for a key.
@@ -25,19 +29,37 @@ func (a *app) messageCommand() *cobra.Command {
 		a.command("offset TOPIC QUEUE OFFSET", "Show the message at an offset of a queue", a.messageByOffset))
 }
 
+var errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
+
 // query returns the newest messages of a topic on one broker that have the key or, if unique is
-// set, the id.
+// set, the id. It waits for an index that is catching up. If that takes longer than the timeout, it
+// returns what it has found with errIndexIncomplete.
 func (c *cluster) query(ctx context.Context, b broker, topic, key string, unique bool) ([]*record, error) {
 	h := wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: queryMax, EndTimestamp: math.MaxInt64, UniqueKeyQuery: unique,
 		IndexType: new("K")}
 	if unique {
 		h.IndexType = new("U")
 	}
-	response, err := c.call(ctx, b, wire.RequestQueryMessage, h, nil)
-	if rejectedWith(err, wire.ResponseQueryNotFound) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
+	var response *wire.Command
+	var incomplete error
+	for deadline := time.Now().Add(c.options.timeout); ; time.Sleep(stallPause) {
+		var err error
+		if response, err = c.do(ctx, b, client.Request{Code: wire.RequestQueryMessage, Header: h}, 0); err != nil {
+			return nil, err
+		}
+		if !bytes.Contains(response.Remark, []byte(wire.RemarkIndexIncomplete)) {
+			break
+		}
+		if c.indexLags.Load() || time.Now().After(deadline) {
+			c.indexLags.Store(true)
+			incomplete = fmt.Errorf("%s: %w", b, errIndexIncomplete)
+			break
+		}
+	}
+	if code := wire.ResponseCode(response.Code); code == wire.ResponseQueryNotFound {
+		return nil, incomplete
+	} else if code != wire.ResponseSuccess {
+		return nil, rejectionOf(b, response)
 	}
 	records, err := parseRecords(b, response.Body)
 	return slices.DeleteFunc(records, func(r *record) bool { // Apache also returns hash collisions
@@ -45,12 +67,21 @@ func (c *cluster) query(ctx context.Context, b broker, topic, key string, unique
 			return string(r.Topic) != topic || r.id() != key
 		}
 		return string(r.Topic) != topic || !slices.Contains(strings.Split(r.property(message.PropertyKeys), " "), key)
-	}), err
+	}), cmp.Or(err, incomplete)
 }
 
 // queryAll is query for several brokers. It sorts the result by store time.
 func (a *app) queryAll(ctx context.Context, route []placement, topic, key string, unique bool) ([]*record, error) {
-	lists, err := each(route, func(p placement) ([]*record, error) { return a.query(ctx, p.broker, topic, key, unique) })
+	lists, err := each(route, func(p placement) ([]*record, error) {
+		records, err := a.query(ctx, p.broker, topic, key, unique)
+		if errors.Is(err, errIndexIncomplete) {
+			err = nil
+		}
+		return records, err
+	})
+	if a.indexLags.Load() {
+		a.note("warning: a broker's index is catching up, so messages may be missing")
+	}
 	if slices.ContainsFunc(lists, func(list []*record) bool { return len(list) >= queryMax }) {
 		a.note("a broker returns only its newest %d messages with a key; there may be older ones", queryMax)
 	}

@@ -76,6 +76,8 @@ func (o *produceOptions) encodeProperties() (text []byte, err error) {
 		return nil, usagef("a property needs a value")
 	case values[message.PropertyUniqKey] != "":
 		return nil, usagef("the property %s is the message id, which is generated", message.PropertyUniqKey)
+	case values[message.PropertyTransactionPrepared] != "":
+		return nil, usagef("the property %s starts a transaction, which this command cannot commit", message.PropertyTransactionPrepared)
 	}
 	set := func(name, value string) {
 		if value != "" {
@@ -207,7 +209,7 @@ func (c *cluster) writeQueues(ctx context.Context, topic string) (queues []queue
 	route, err := c.route(ctx, topic)
 	for _, p := range route {
 		if p.broker.id == 0 && p.Perm&wire.PermWrite != 0 {
-			for id := range min(p.WriteQueueNums, queuesMax) {
+			for id := range p.WriteQueueNums {
 				queues = append(queues, queue{broker: p.broker, topic: topic, id: id})
 			}
 		}

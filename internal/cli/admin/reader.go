@@ -1,11 +1,13 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
@@ -24,11 +26,19 @@ const (
 	stallsMax  = 50
 )
 
+// heldBytesMax bounds the responses that wait for their turn, since a topic can have thousands of
+// queues. Further ones are discarded and pulled again. It is a variable for tests.
+var heldBytesMax = 32 << 20
+
 // cursor is the progress in one queue.
 type cursor struct {
 	queue
 	next    int64     // where the next pull starts
 	pending []*record // pulled but not yet handled
+	bytes   int       // of the response that pending aliases
+
+	first     message.Millis // the store time of the next message, once read has pulled it
+	discarded bool           // read has to pull that message again
 }
 
 // position returns the offset before which every message has been handled or filtered out.
@@ -47,6 +57,7 @@ type reader struct {
 	cursors []*cursor
 	limit   int64 // the number of messages after which to stop, or 0
 	handled int64
+	single  bool // responses have been discarded, so pulls ask for one message
 	// handle is called for each message. If it fails, the cursor stays before the message.
 	handle func(*cursor, *record) error
 }
@@ -58,6 +69,7 @@ type batch struct {
 	cursor  *cursor
 	records []*record
 	next    int64
+	bytes   int
 	moved   bool // the broker has corrected the offset
 	err     error
 }
@@ -69,6 +81,9 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 	if r.filter.SubString != "" {
 		h.Subscription, h.ExpressionType = []byte(r.filter.SubString), []byte(r.filter.ExpressionType)
 	}
+	if r.single {
+		h.MaxMsgNums = 1
+	}
 	if hold > 0 {
 		h.SysFlag |= wire.PullSysFlagSuspend
 	}
@@ -76,7 +91,7 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 	if err != nil {
 		return batch{err: err}
 	}
-	b := batch{cursor: c}
+	b := batch{cursor: c, bytes: len(response.Body)}
 	switch wire.ResponseCode(response.Code) {
 	case wire.ResponseSuccess:
 		if b.records, err = parseRecords(c.broker, response.Body); err != nil {
@@ -90,11 +105,13 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 	}
 	var header wire.PullMessageResponseHeader
 	b.err = malformed(c.broker, wire.DecodeHeader(response, &header))
-	b.next = header.NextBeginOffset
+	if b.next = header.NextBeginOffset; b.err == nil && len(b.records) > 0 && b.next <= offset {
+		return batch{err: malformed(c.broker, errors.New("it returned messages but did not advance the offset"))}
+	}
 	b.records = slices.DeleteFunc(b.records, func(m *record) bool { // the broker compares only the hashes of tags
 		return m.IsFiller() || len(r.filter.TagsSet) > 0 && !slices.Contains(r.filter.TagsSet, m.property(message.PropertyTags))
 	})
-	if b.next == offset && len(b.records) == 0 && !b.moved {
+	if b.next == offset && len(b.records) == 0 && (!b.moved || hold > 0) {
 		time.Sleep(stallPause)
 	}
 	return b
@@ -104,7 +121,7 @@ func (r *reader) accept(b batch) {
 	if c := b.cursor; b.moved && b.next != c.next {
 		r.note("warning: %s continues at offset %d instead of %d: messages have expired, or the offset was reset", c, b.next, c.next)
 	}
-	b.cursor.pending, b.cursor.next = b.records, b.next
+	b.cursor.pending, b.cursor.next, b.cursor.bytes = b.records, b.next, b.bytes
 }
 
 // fill pulls until c has a pending message or is at the end that the queue had when it was looked
@@ -131,7 +148,7 @@ func (r *reader) handleFirst(c *cursor) error {
 	if err := r.handle(c, c.pending[0]); err != nil {
 		return err
 	}
-	c.pending = c.pending[1:]
+	c.pending[0], c.pending = nil, c.pending[1:] // or the slice would keep the response alive
 	r.handled++
 	return nil
 }
@@ -140,25 +157,49 @@ func (r *reader) handleFirst(c *cursor) error {
 func (r *reader) read(ctx context.Context) error {
 	active := slices.Clone(r.cursors)
 	for !r.full() {
-		var oldest *cursor
-		for _, c := range active {
-			if err := r.fill(ctx, c); err != nil {
-				return err
-			}
-			if len(c.pending) > 0 && (oldest == nil || c.pending[0].StoreTimestamp < oldest.pending[0].StoreTimestamp) {
-				oldest = c
-			}
+		if err := r.peek(ctx, active); err != nil {
+			return err
 		}
-		if oldest == nil || ctx.Err() != nil {
+		active = slices.DeleteFunc(active, func(c *cursor) bool { return len(c.pending) == 0 && !c.discarded })
+		if len(active) == 0 || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		active = slices.DeleteFunc(active, func(c *cursor) bool { return len(c.pending) == 0 })
-		if err := r.handleFirst(oldest); err != nil {
+		oldest := slices.MinFunc(active, func(a, b *cursor) int { return cmp.Compare(a.first, b.first) })
+		oldest.discarded = false
+		err := r.fill(ctx, oldest)
+		if err == nil && len(oldest.pending) > 0 {
+			err = r.handleFirst(oldest)
+		}
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
+
+// peek sets the field first of each cursor that has a message. It keeps up to heldBytesMax.
+func (r *reader) peek(ctx context.Context, cursors []*cursor) error {
+	held := 0
+	for _, c := range cursors {
+		if c.discarded {
+			continue
+		}
+		if err := r.fill(ctx, c); err != nil {
+			return err
+		}
+		if len(c.pending) == 0 {
+			continue
+		}
+		if c.first = c.pending[0].StoreTimestamp; held+c.bytes <= heldBytesMax {
+			held += c.bytes
+		} else {
+			c.next, c.pending, c.discarded, r.single = c.position(), nil, true, true
+		}
+	}
+	return nil
+}
+
+var errDiscarded = errors.New("the response was discarded")
 
 // follow continues after read with messages as they arrive. It calls idle whenever it has handled a
 // batch, and at least once a second.
@@ -168,9 +209,17 @@ func (r *reader) follow(ctx context.Context, idle func() error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	batches := make(chan batch, len(r.cursors))
+	var held atomic.Int64
 	start := func(c *cursor) {
 		offset := c.next
-		pulls.Go(func() { batches <- r.pull(ctx, c, offset, pullHold) })
+		pulls.Go(func() {
+			b := r.pull(ctx, c, offset, pullHold)
+			if b.bytes > 0 && held.Add(int64(b.bytes)) > int64(heldBytesMax) {
+				held.Add(-int64(b.bytes))
+				b = batch{cursor: c, err: errDiscarded}
+			}
+			batches <- b
+		})
 	}
 	for _, c := range r.cursors {
 		start(c)
@@ -182,6 +231,9 @@ func (r *reader) follow(ctx context.Context, idle func() error) error {
 		select {
 		case <-time.After(time.Second):
 		case b := <-batches:
+			if held.Add(-int64(b.bytes)); b.err == errDiscarded {
+				b = r.pull(ctx, b.cursor, b.cursor.next, 0)
+			}
 			if b.err != nil {
 				return b.err
 			}

@@ -12,8 +12,11 @@ import (
 	"peregrine/internal/message"
 )
 
-// bodyBytesMax bounds a body after decompression.
-const bodyBytesMax = 64 << 20
+// Limits of a body after decompression. Escaping can make one six times as long.
+const (
+	escapedBytesMax = 8 << 20
+	rawBytesMax     = 64 << 20
+)
 
 // record is a stored message. It aliases the response that it came in.
 type record struct {
@@ -51,14 +54,14 @@ func (r *record) id() string {
 }
 
 // body returns the body as the application sent it. With an error, it returns the stored bytes.
-func (r *record) body() ([]byte, error) {
+func (r *record) body(bytesMax int) ([]byte, error) {
 	if !r.CheckCRC() {
 		return r.Body, errors.New("the body does not match its checksum")
 	}
 	if r.SysFlag&message.SysFlagCompressed == 0 {
 		return r.Body, nil
 	}
-	body, err := message.Decompress(r.Body, r.SysFlag, bodyBytesMax)
+	body, err := message.Decompress(r.Body, r.SysFlag, bytesMax)
 	if err != nil {
 		return r.Body, fmt.Errorf("the body cannot be decompressed: %w", err)
 	}
@@ -88,7 +91,16 @@ type shownMessage struct {
 // text returns the body, whatever its encoding.
 func (m *shownMessage) text() string { return m.Body + string(m.BodyBase64) }
 
-// show decodes r for printing, and warns if its body is unreadable.
+// bodyOf is record.body with a warning for the error.
+func (a *app) bodyOf(r *record, bytesMax int) ([]byte, error) {
+	body, err := r.body(bytesMax)
+	if err != nil {
+		a.note("warning: message %s: %v; showing the stored bytes", r.offsetID(), err)
+	}
+	return body, err
+}
+
+// show decodes r for printing.
 func (a *app) show(r *record) *shownMessage {
 	m := &shownMessage{Topic: string(r.Topic), Broker: r.broker.name, Queue: int32(r.QueueID), Offset: int64(r.QueueOffset), ID: r.id(),
 		OffsetID: r.offsetID(), Tag: r.property(message.PropertyTags), Keys: strings.Fields(r.property(message.PropertyKeys)),
@@ -104,10 +116,9 @@ func (a *app) show(r *record) *shownMessage {
 	for _, name := range []string{message.PropertyUniqKey, message.PropertyTags, message.PropertyKeys} {
 		delete(m.Properties, name)
 	}
-	body, err := r.body()
+	body, err := a.bodyOf(r, escapedBytesMax)
 	if err != nil {
 		m.BodyError = err.Error()
-		a.note("warning: message %s: %v; showing the stored bytes", m.OffsetID, err)
 	}
 	if utf8.Valid(body) {
 		m.Body = string(body)

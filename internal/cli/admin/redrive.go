@@ -194,7 +194,8 @@ func (r *redrive) destination(ctx context.Context, letter *record) (to queue, br
 func (r *redrive) hasCopy(ctx context.Context, brokers []broker, topic string, letter *record) (bool, error) {
 	for _, b := range brokers {
 		copies, err := r.query(ctx, b, topic, letter.id(), true)
-		if rejectedWith(err, wire.ResponseSystemError) { // the index is off or incomplete
+		// SYSTEM_ERROR means that the index is off or corrupt.
+		if rejectedWith(err, wire.ResponseSystemError) || errors.Is(err, errIndexIncomplete) {
 			if !r.unsure {
 				r.note("warning: letters that an interrupted run has sent may be sent twice: %v", err)
 			}

@@ -14,8 +14,12 @@ import (
 	"peregrine/wire"
 )
 
-// queuesMax bounds the queue count that a route may claim for one broker.
-const queuesMax = 1 << 16
+const (
+	// queuesMax is the most queues that a topic can have on one broker.
+	queuesMax = 1 << 16
+	// routeQueuesMax bounds the queues that a route may claim for all its brokers together.
+	routeQueuesMax = 8 * queuesMax
+)
 
 // replicasOf returns the selected brokers among list, by name and id.
 func (c *cluster) replicasOf(list []wire.BrokerData) (replicas []broker) {
@@ -105,10 +109,17 @@ func (c *cluster) route(ctx context.Context, topic string) (route []placement, e
 	} else if err != nil {
 		return nil, err
 	}
+	byBroker, total := map[string]wire.QueueData{}, int64(0)
+	for _, q := range data.QueueDatas {
+		byBroker[q.BrokerName] = q
+	}
 	for _, b := range mastersOf(c.replicasOf(data.BrokerDatas)) {
-		if i := slices.IndexFunc(data.QueueDatas, func(q wire.QueueData) bool { return q.BrokerName == b.name }); i >= 0 {
-			route = append(route, placement{b, data.QueueDatas[i]})
+		if q, ok := byBroker[b.name]; ok {
+			route, total = append(route, placement{b, q}), total+int64(max(q.ReadQueueNums, q.WriteQueueNums, 0))
 		}
+	}
+	if total > routeQueuesMax {
+		return nil, fmt.Errorf("topic %s has %d queues, more than %d; choose a broker with --broker", topic, total, routeQueuesMax)
 	}
 	if route == nil {
 		return nil, fmt.Errorf(`topic %s is on no broker that matches --broker and --cluster; see "peregrine topic list"`, topic)

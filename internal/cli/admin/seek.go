@@ -59,7 +59,7 @@ func (a *app) planSeek(ctx context.Context, group string, list []string, o *seek
 			return nil, fmt.Errorf("group %s has no offsets yet; name a topic", group)
 		}
 	}
-	for _, topic := range list {
+	for _, topic := range slices.Compact(slices.Sorted(slices.Values(list))) {
 		queues, err := a.readQueues(ctx, topic, o.queue)
 		if err != nil {
 			return nil, err

@@ -4,7 +4,6 @@ package output
 
 import (
 	"bufio"
-	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -22,6 +21,8 @@ const (
 	pageBytes = 256 << 10
 	// columnWidthMax keeps one long cell from widening all rows.
 	columnWidthMax = 64
+	// cellBytesMax is how much of a cell is shown. JSON is not truncated.
+	cellBytesMax = 64 << 10
 )
 
 // Printable escapes control characters, invalid UTF-8 and bidirectional overrides.
@@ -68,7 +69,7 @@ func (p *Printer) Row(object any, cells ...any) {
 	}
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		if row[i] = Printable(fmt.Sprint(cell)); row[i] == "" {
+		if row[i] = Printable(truncate(fmt.Sprint(cell))); row[i] == "" {
 			row[i] = "-"
 		}
 		p.rowsBytes += len(row[i])
@@ -76,6 +77,17 @@ func (p *Printer) Row(object any, cells ...any) {
 	if p.rows = append(p.rows, row); p.rowsBytes > pageBytes {
 		p.writeRows()
 	}
+}
+
+func truncate(cell string) string {
+	if len(cell) <= cellBytesMax {
+		return cell
+	}
+	end := cellBytesMax
+	for end > cellBytesMax-utf8.UTFMax && !utf8.RuneStart(cell[end]) {
+		end--
+	}
+	return fmt.Sprintf("%s… (%d bytes; see --json)", cell[:end], len(cell))
 }
 
 // Line prints a line of text. It has no counterpart in JSON.
@@ -98,7 +110,7 @@ func (p *Printer) Object(v any) {
 	if !p.json || v == nil {
 		return
 	}
-	var text bytes.Buffer
+	var text strings.Builder
 	encoder := json.NewEncoder(&text)
 	encoder.SetEscapeHTML(false)
 	if err := encoder.Encode(v); err != nil {

@@ -24,6 +24,15 @@ func TestTables(t *testing.T) {
 	}
 }
 
+func TestLongCellIsTruncated(t *testing.T) {
+	var text strings.Builder
+	p := New(&text, false)
+	p.Row(nil, "x"+strings.Repeat("é", cellBytesMax))
+	if p.Flush(); text.String() != "x"+strings.Repeat("é", cellBytesMax/2-1)+"… (131073 bytes; see --json)\n" {
+		t.Errorf("%d bytes, ending in %q", text.Len(), text.String()[text.Len()-40:])
+	}
+}
+
 func FuzzOutputIsSafeForTerminals(f *testing.F) {
 	f.Add("\x1b]0;title\a\r\n\x7f\u009b2J\u202e\U000e0001 中文 \"<>\\")
 	f.Add("\x9b\xff")
