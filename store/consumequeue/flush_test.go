@@ -250,3 +250,26 @@ func TestDeletionDoesNotExposeUnwrittenUnits(t *testing.T) {
 		t.Errorf("%v, the rings take %d bytes", err, table.rings.used.Load())
 	}
 }
+
+// Pending units survive a sweep under memory pressure and a gap after them, both of which empty the
+// ring.
+func TestPendingUnitsAreNotDiscarded(t *testing.T) {
+	table := openTable(t, faultfs.New(), storetest.Settings("/s", ringBudgetOf(ringUnitsMin)))
+	q := table.Queue("T", 0)
+	appendNumbered(t, q, 1)
+	appendNumbered(t, q, 2)
+	if q.ring.pending != 2 || !table.rings.nearlyFull() {
+		t.Fatalf("%d pending, the rings take %d bytes", q.ring.pending, table.rings.used.Load())
+	}
+	for range 2 * ringIdleTicks {
+		table.SweepRings()
+	}
+	if err := errors.Join(q.AppendUnits(4, numbered(4, 1)), table.Flush(0)); err != nil {
+		t.Fatal(err)
+	}
+	want := numbered(0, 5)
+	want[3] = format.Unit{Size: format.PreBlankSize}
+	if got := storedUnits(t, q); !slices.Equal(got, want) {
+		t.Errorf("stored %v", got)
+	}
+}
