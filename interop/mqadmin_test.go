@@ -19,10 +19,12 @@ import (
 
 // adminScript lists common mqadmin commands. TRAFFIC generates client traffic, and SAMPLES waits
 // until the statistics include it. {t} is the topic with traffic; On and Off are its online and
-// offline groups.
+// offline groups. mqadmin's own retry topic is created first, because a command that pulls creates
+// it only if it runs long enough to send a heartbeat.
 const adminScript = `
 updateTopic -b {broker} -t {t} -r 4 -w 4
 updateTopic -c DefaultCluster -t Empty{run} -r 2 -w 3 -p 4
+updateTopic -b {broker} -t %RETRY%TOOLS_CONSUMER -r 1 -w 1
 updateSubGroup -b {broker} -g On{run}
 updateSubGroup -c DefaultCluster -g Off{run} -r 3
 TRAFFIC

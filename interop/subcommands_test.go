@@ -41,6 +41,7 @@ var subcommands = []subcommand{
 	{same, "updateTopic -b {broker} -t {t} -r 4 -w 4", "success"},
 	{same, "updateTopic -c DefaultCluster -t Live -r 1 -w 1 -a +message.type=NORMAL", "success"},
 	{same, "updateTopic -c DefaultCluster -t Ordered -r 2 -w 2 -o true", "orderConf"},
+	{same, "updateTopic -b {broker} -t %RETRY%TOOLS_CONSUMER -r 1 -w 1", "success"}, // see adminScript
 	{same, "updateTopicList -b {broker} -f topics.json", "success"},
 	{same, "updateSubGroup -b {broker} -g On20", "success"},
 	{same, "updateSubGroup -c DefaultCluster -g Off20 -r 3 -o true", "success"},
@@ -83,7 +84,7 @@ var subcommands = []subcommand{
 	{same, "queryMsgByOffset -t rmq_sys_wheel_timer -b broker-a -i 0 -o 0", "TIMER_OUT_MS"},
 	{same, "printMsg -t SCHEDULE_TOPIC_XXXX", "REAL_TOPIC={t}"},
 	{same, "printMsgByQueue -t {t} -a broker-a -i 1 -p true -d true -f true", "body 9"},
-	{same, "consumeMessage -t {t} -g Reader -b broker-a -i 2 -c 2", "body 6"},
+	{same, "consumeMessage -t {t} -b broker-a -i 2 -c 2", "body 6"},
 	{same, "queryCq -t {t} -q 1 -i 1 -c 2", "physicOffset"},
 	{same, "queryCq -t {t} -q 1 -i 0 -b {broker} -g On20", `red \|\| blue`},
 
