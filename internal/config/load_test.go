@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -413,7 +414,7 @@ func TestAdvertiseConflictsWithBrokerIP1(t *testing.T) {
 
 func FuzzLoad(f *testing.F) {
 	for _, path := range confFiles(f) {
-		if data, err := readAll(path); err == nil {
+		if data, err := os.ReadFile(path); err == nil {
 			f.Add(data, "listenPort=1")
 		}
 	}
