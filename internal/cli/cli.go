@@ -35,10 +35,20 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 		versionCommand(version))
 	clients := admin.Commands()
 	root.AddCommand(clients...)
+	addCompletion(root, stdout)
 	if args = admin.CommandFirst(args, clients); impliesServe(args) {
 		args = append([]string{"serve"}, args...)
 	}
 	return exit.Run(root, args, stdout, stderr)
+}
+
+// addCompletion adds cobra's completion command. By itself, it would print its help and succeed for
+// an unknown shell, and a profile would then run that text.
+func addCompletion(root *cobra.Command, stdout io.Writer) {
+	root.SetOut(stdout) // the command captures it
+	root.InitDefaultCompletionCmd()
+	cmd, _, _ := root.Find([]string{"completion"})
+	cmd.RunE = func(*cobra.Command, []string) error { return cmd.Help() }
 }
 
 // impliesServe reports whether args starts with serve's flags or settings instead of a command.

@@ -34,6 +34,8 @@ func TestCommandLine(t *testing.T) {
 		{"listenPort=x", exit.Usage, "listenPort"},
 		{"--nosuch", exit.Usage, "unknown flag: --nosuch"},
 		{"nosuch", exit.Usage, `unknown command "nosuch"`},
+		{"completion bash", exit.OK, "__start_peregrine"},
+		{"completion tcsh", exit.Usage, `unknown command "tcsh"`},
 		{"dump --nosuch", exit.Usage, "see peregrine dump --help"},
 		{"dump /no/such/store", exit.Store, "/no/such/store"},
 		{"bench send --nosuch", exit.Usage, "peregrine bench send: unknown flag"},

@@ -193,6 +193,9 @@ func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {
 		if response.StatusCode != http.StatusForbidden || !strings.Contains(body, "consoleMessages") {
 			t.Errorf("%v: %s %s", header, response.Status, body)
 		}
+		if response, _ := s.get("/debug/pprof/cmdline", header...); response.StatusCode != http.StatusForbidden {
+			t.Errorf("%v: profiles have status %s", header, response.Status)
+		}
 		for _, route := range (&service{}).endpoints().routes() {
 			_, body := s.get(strings.NewReplacer("{$}", "", "{file}", "x").Replace(route.Path)+"?topic=T&queue=0&key=secret", header...)
 			if strings.Contains(body, "secret") {

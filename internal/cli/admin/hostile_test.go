@@ -207,6 +207,24 @@ func TestGroupDeletionIncludesPopRetries(t *testing.T) {
 	}
 }
 
+func TestWarningsAreEscaped(t *testing.T) {
+	s := newServer(t, map[wire.RequestCode]wire.Reply{wire.RequestQueryMessage: {Code: wire.ResponseSystemError, Remark: "\x1b[2J"}})
+	if stderr, _ := execute("dlq redrive G --to-topic -y"+s.flags(), "", io.Discard); !strings.Contains(stderr, `\x1b[2J`) {
+		t.Errorf("%q", stderr)
+	}
+}
+
+func TestSecretSettingsAreHidden(t *testing.T) {
+	s := newServer(t, map[wire.RequestCode]wire.Reply{wire.RequestGetBrokerConfig: {Body: []byte("keyPassword=hunter2\n")}})
+	for _, line := range []string{"config get", "config get --json", "config set keyPassword=hunter", "config set keyPassword=hunter -y"} {
+		var stdout strings.Builder
+		stderr, _ := execute(line+s.flags(), "", &stdout)
+		if text := stdout.String() + stderr; strings.Contains(text, "hunter") || !strings.Contains(text, "(hidden)") {
+			t.Errorf("%s: %s", line, text)
+		}
+	}
+}
+
 func TestSeekCountsARepeatedTopicOnce(t *testing.T) {
 	expectFailure(t, "group seek G T T --to end"+newServer(t, nil).flags(), exit.Failed, "skip 2 messages")
 }
