@@ -20,8 +20,9 @@ load() { # load NAME bench-arguments
 }
 load binary send --encoding binary
 load json send --encoding json
-load keys send --encoding binary --connections 8 --inflight 64 --keys
+load keys send --encoding json --connections 8 --inflight 64 --keys --properties 5
 load batch send --encoding binary --batch 32 --inflight 4
+load queues send --encoding binary --topic PeregrineBenchWide --queues 1024
 load pull pull --encoding binary
 load e2e e2e --encoding json --rate 20000
 "$peregrine" bench grpc --addr 127.0.0.1:8088 --admin 127.0.0.1:10918 --duration 3s &
