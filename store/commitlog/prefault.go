@@ -8,8 +8,8 @@ import (
 )
 
 // prefaulter keeps a window of pages past the write offset present and writable, so that appends
-// take no page faults. Appends wake it; it has no timer. If they use pwrite, it only wakes the
-// prewriter.
+// take no page faults. Appends wake it; it has no timer. If they use pwrite, it only reads
+// prewritten pages back in, because a write to part of an evicted page would wait for the disk.
 type prefaulter struct {
 	l      *CommitLog
 	wakeup chan struct{} // capacity 1
@@ -80,7 +80,7 @@ func (p *prefaulter) work() {
 // step populates up to prefaultStepBytes and reports whether it made progress.
 func (p *prefaulter) step(limit message.PhyOffset) bool {
 	f := p.l.files.Load().at(p.populated)
-	if f == nil || p.l.set.Pwrite {
+	if f == nil || p.l.set.Pwrite && p.l.prewrite == nil {
 		return false
 	}
 	at := int64(p.populated - f.start)
@@ -92,6 +92,10 @@ func (p *prefaulter) step(limit message.PhyOffset) bool {
 	began := time.Now()
 	if p.l.prewrite != nil {
 		_ = v.mapping.Fetch(at, n) // prewritten pages may have been evicted
+	}
+	if p.l.set.Pwrite {
+		p.populated += message.PhyOffset(n)
+		return true
 	}
 	// The range is allocated, so a failure only costs page faults.
 	if err := v.mapping.Populate(at, n); err != nil {
