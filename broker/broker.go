@@ -234,6 +234,7 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}); err != nil {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
+	b.store.EndRecovery()
 	b.reconcile()
 	if err := b.timers.Recover(); err != nil { // first, because POP retries append to the log
 		return err

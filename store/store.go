@@ -57,7 +57,7 @@ type Store struct {
 func open(
 	fsys sysio.FS, set base.Settings, logger *slog.Logger, now func() message.Millis, progress func(RecoveryProgress),
 ) (*Store, error) {
-	// Recovery visits every queue several times, and no client is connected yet.
+	// Recovery visits every queue several times, and no client is connected yet. See EndRecovery.
 	files := budget.Files()
 	env := base.NewEnv(fsys, set, logger, files.FileCache+files.Network)
 	dir, err := datadir.Open(env)
@@ -71,7 +71,6 @@ func open(
 		s.release()
 		return nil, err
 	}
-	s.fdCache.SetLimit(files.FileCache)
 	s.saveState(true) // before preallocation changes the files
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}
 	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {
@@ -94,6 +93,10 @@ func open(
 	}
 	return s, nil
 }
+
+// EndRecovery closes the descriptors that recovery has borrowed from the budget for connections.
+// Call it once the log is dispatched again, before accepting clients.
+func (s *Store) EndRecovery() { s.fdCache.SetLimit(budget.Files().FileCache) }
 
 // tickLoop is the only caller of tick.
 func (s *Store) tickLoop() {

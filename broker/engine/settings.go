@@ -18,7 +18,7 @@ const (
 	// which bounds what recovery reads after kill -9. With small segments the bound is
 	// checkpointDistanceFiles of them: Apache RocketMQ recovers from at most ten segments back and
 	// would leave holes in the queues.
-	checkpointDistanceMax   = 256 << 20
+	checkpointDistanceMax   = 192 << 20
 	checkpointDistanceFiles = 3
 )
 

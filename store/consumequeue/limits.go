@@ -29,7 +29,7 @@ const (
 	PreBlankUnitsMax = 3_000_000
 	// unitChunk is how many units are encoded for one pwrite.
 	unitChunk = 2048
-	// firstReadUnits, about a page, is where the reads that look for the end of a queue start.
+	// firstReadUnits, about a page, is the size of the first read near the end of a queue.
 	firstReadUnits = 200
 	// corruptReportsMax bounds the corrupt units that are remembered and logged.
 	corruptReportsMax = 10_000

@@ -56,16 +56,24 @@ func (q *Queue) Search(low, end message.QueueOffset, minPhy message.PhyOffset) (
 	return at, err
 }
 
-// SearchNearEnd is Search for a result that is expected close to end. It then reads only the newest
-// pages, but one corrupt unit among them can mislead it.
+// SearchNearEnd is Search for a result that is expected close to end. It then takes one read, but a
+// corrupt unit among the newest can mislead it.
 func (q *Queue) SearchNearEnd(low, end message.QueueOffset, minPhy message.PhyOffset) (message.QueueOffset, error) {
-	for step := message.QueueOffset(1); step < end-low; step *= 16 {
-		u, at, err := q.nextNonBlank(end-step, end)
-		if err != nil {
-			return 0, err
-		}
-		if at < end && u.Phy < minPhy {
-			return q.Search(at+1, end, minPhy)
+	buf := q.table.unitBuffers.get()
+	defer q.table.unitBuffers.put(buf)
+	from := max(low, end-firstReadUnits)
+	n, err := q.ReadRaw(buf[:], from, end)
+	if err != nil {
+		return 0, err
+	}
+	found := end
+	for i := n - 1; i >= 0 && from+message.QueueOffset(n) == end; i-- { // a short read met the end of a file
+		switch {
+		case buf[i].IsPreBlank():
+		case buf[i].Phy < minPhy:
+			return found, nil
+		default:
+			found = from + message.QueueOffset(i)
 		}
 	}
 	return q.Search(low, end, minPhy)

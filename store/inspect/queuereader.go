@@ -243,7 +243,7 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, sparse bool
 			from += message.QueueOffset(n)
 			if sparse && canSeek && err == nil && !format.DecodeUnit(buf[(n-1)*format.UnitBytes:]).Valid() {
 				var data int64
-				data, err = seeker.NextData(int64(from)*format.UnitBytes-q.Files[i].Start)
+				data, err = seeker.NextData(int64(from)*format.UnitBytes - q.Files[i].Start)
 				from = max(from, min(stop, message.QueueOffset((q.Files[i].Start+min(data, d.QueueFileBytes))/format.UnitBytes)))
 			}
 		}
