@@ -86,7 +86,8 @@ func (s *Service) full() bool { return s.memtable.bytes >= s.opts.MemtableBytes 
 // step copies and delivers one batch each, and returns how long there is nothing to do.
 func (s *Service) step() (sleep time.Duration, err error) {
 	more, followErr := s.follow()
-	if sleep, err = s.deliverDue(); more {
+	// Deliveries can make space in a full memtable, and no event would then wake the follower.
+	if sleep, err = s.deliverDue(); more && !s.full() {
 		sleep = 0
 	}
 	if sleep != 0 && cap(s.record) > bufferKeepBytes {
@@ -129,8 +130,8 @@ func (s *Service) scan(alarm *time.Timer) {
 	}
 }
 
-// follow copies a batch of records from the timer queue to the memtable, and reports whether it can
-// go on at once.
+// follow copies a batch of records from the timer queue to the memtable, and reports whether
+// more are waiting.
 func (s *Service) follow() (more bool, err error) {
 	q := s.queue()
 	if q == nil {
@@ -153,7 +154,7 @@ func (s *Service) follow() (more bool, err error) {
 		}
 		next, s.dirty = next+1, true
 	}
-	return next < q.Max() && !s.full(), c.Err()
+	return next < q.Max(), c.Err()
 }
 
 func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {

@@ -23,7 +23,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // Random sends, recalls, kills and restarts. In virtual time, every timer arrives at its time.
 func TestModel(t *testing.T) {
-	for seed := range testutil.Scale[uint64](3, 30) {
+	for i := range testutil.Scale[uint64](3, 30) {
+		seed := (i + 13) % 30 // 13 fills the memtable just as timers become due
 		scenario(t, func(t *testing.T, b *fixture) {
 			r := rand.New(rand.NewPCG(seed, 1))
 			due, filesMax := map[string]message.Millis{}, 0
