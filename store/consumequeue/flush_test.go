@@ -273,3 +273,21 @@ func TestPendingUnitsAreNotDiscarded(t *testing.T) {
 		t.Errorf("stored %v", got)
 	}
 }
+
+func TestSearchNearEndAgreesWithSearch(t *testing.T) {
+	table := openTable(t, faultfs.New(), storetest.Settings("/s"))
+	q, rnd := table.Queue("T", 0), rand.New(rand.NewPCG(3, 3))
+	for q.Max() < 3*table.set.UnitsPerFile() {
+		first := int(q.Max()) + rnd.IntN(4)/3*rnd.IntN(5) // gaps become pre-blank units
+		if err := q.AppendUnits(message.QueueOffset(first), numbered(first, 1+rnd.IntN(9))); err != nil {
+			t.Fatal(err)
+		}
+		for range 20 {
+			low, phy := rnd.Int64N(int64(q.Max())+1), message.PhyOffset(100*int(q.Max())-rnd.IntN(100<<rnd.IntN(10)))
+			want, _ := q.Search(message.QueueOffset(low), q.Max(), phy)
+			if got, err := q.SearchNearEnd(message.QueueOffset(low), q.Max(), phy); got != want || err != nil {
+				t.Fatalf("[%d, %d) for %d: %d, %v; want %d", low, q.Max(), phy, got, err, want)
+			}
+		}
+	}
+}
