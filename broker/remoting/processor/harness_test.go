@@ -1,6 +1,7 @@
 package processor
 
 import (
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -146,7 +147,9 @@ func (b *fixture) command(code wire.RequestCode, body string, ext ...string) *wi
 	b.t.Helper()
 	fields := make([]string, 0, len(ext)/2)
 	for i := 0; i < len(ext); i += 2 {
-		fields = append(fields, fmt.Sprintf("%q:%q", ext[i], ext[i+1]))
+		value, err := json.Marshal(ext[i+1])
+		must(b.t, err)
+		fields = append(fields, fmt.Sprintf("%q:%s", ext[i], value))
 	}
 	header := fmt.Sprintf(`{"code":%d,"extFields":{%s},"flag":0,"language":"JAVA","opaque":1,"version":%d}`, code,
 		strings.Join(fields, ","), b.version)
