@@ -50,6 +50,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // Options are the dependencies of a Broker.
@@ -63,8 +64,9 @@ type Options struct {
 	// NameServers returns the addresses at which other brokers can be found. It is not called
 	// before Start, and may be nil.
 	NameServers func() []string
-	Addr        string         // host:port advertised to clients
-	StoreHost   netip.AddrPort // Addr resolved, for records and message ids
+	Security    client.Security // of connections to name servers and other brokers
+	Addr        string          // host:port advertised to clients
+	StoreHost   netip.AddrPort  // Addr resolved, for records and message ids
 	Logger      *slog.Logger
 	// Fatal is called, from any goroutine, when a sync or the network engine fails and the broker
 	// cannot continue.
@@ -150,7 +152,7 @@ func New(o Options) (*Broker, error) {
 		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Logger: b.logger, Now: now}); err != nil {
 		return nil, err
 	}
-	b.cluster = cluster.New(o.NameServers)
+	b.cluster = cluster.New(o.NameServers, o.Security)
 	if b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,

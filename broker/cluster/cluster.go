@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,6 +25,7 @@ const (
 // Client is safe for concurrent use. Its requests block.
 type Client struct {
 	nameServers func() []string
+	security    client.Security
 	ctx         context.Context // ends with Close
 	cancel      context.CancelFunc
 
@@ -35,11 +35,11 @@ type Client struct {
 
 // New returns a client. nameServers returns a new slice of addresses, the preferred one first; it
 // may be nil.
-func New(nameServers func() []string) *Client {
+func New(nameServers func() []string, security client.Security) *Client {
 	if nameServers == nil {
 		nameServers = func() []string { return nil }
 	}
-	c := &Client{nameServers: nameServers, remotes: map[string]*remote{}}
+	c := &Client{nameServers: nameServers, security: security, remotes: map[string]*remote{}}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -89,7 +89,7 @@ func (c *Client) callNameServer(code wire.RequestCode, header, body any) (err er
 func (c *Client) Call(addr string, code wire.RequestCode, header, body any) error {
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
-	conn, err := c.remote(addr).connect(ctx, addr)
+	conn, err := c.remote(addr).connect(ctx, addr, c.security)
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func (r *remote) open() *client.Client {
 }
 
 // connect dials once at a time, so that a burst of requests takes one descriptor.
-func (r *remote) connect(ctx context.Context, addr string) (*client.Client, error) {
+func (r *remote) connect(ctx context.Context, addr string, security client.Security) (*client.Client, error) {
 	select {
 	case r.dialing <- struct{}{}:
 		defer func() { <-r.dialing }()
@@ -142,11 +142,11 @@ func (r *remote) connect(ctx context.Context, addr string) (*client.Client, erro
 		return nil, fmt.Errorf("connecting to %s: %w", addr, ctx.Err())
 	}
 	if r.open() == nil {
-		socket, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+		conn, err := security.Dial(ctx, addr, wire.EncodingJSON)
 		if err != nil {
 			return nil, err
 		}
-		r.conn.Store(client.New(client.NewConn(socket, wire.EncodingJSON), client.Options{Timeout: timeout}))
+		r.conn.Store(client.New(conn, client.Options{Timeout: timeout}))
 	}
 	return r.conn.Load(), nil
 }

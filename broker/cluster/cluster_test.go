@@ -45,7 +45,7 @@ func nameServer(t *testing.T, name string, down *atomic.Bool) string {
 func TestReturnsToThePreferredNameServer(t *testing.T) {
 	var down atomic.Bool
 	preferred, last := nameServer(t, "all", &down), nameServer(t, "own", new(atomic.Bool))
-	c := New(func() []string { return []string{preferred, last} })
+	c := New(func() []string { return []string{preferred, last} }, client.Security{})
 	expect := func(want string) {
 		t.Helper()
 		if route, err := c.Route("T"); err != nil || route[0].BrokerName != want {

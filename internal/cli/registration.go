@@ -41,7 +41,7 @@ func (s *service) identity() namesrv.Embedded {
 func (s *service) newRegistrar() *registrar.Registrar {
 	id := s.identity()
 	return registrar.New(registrar.Options{
-		Cluster: id.Cluster, Broker: id.Broker, ID: id.ID, Addr: id.Addr, HAAddr: id.HAAddr, Logger: s.logger,
+		Cluster: id.Cluster, Broker: id.Broker, ID: id.ID, Addr: id.Addr, HAAddr: id.HAAddr, Logger: s.logger, Security: s.security,
 		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return s.broker.Topics() },
 	})
 }

@@ -108,6 +108,7 @@ type service struct {
 	addr      string         // advertised host:port
 	storeHost netip.AddrPort // addr, resolved
 
+	secured
 	certificate *tls.Certificate // of the gRPC port; nil if it is self-signed
 
 	store     *store.Store
@@ -305,7 +306,7 @@ func (s *service) open() (int, error) {
 		return close(err)
 	}
 	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr,
-		StoreHost: s.storeHost, Registrar: s.registrar,
+		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security,
 		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
 	if s.namesrv != nil {
 		options.Nameserver, options.Registrar = s.namesrv, registrars{s.namesrv, s.registrar}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -51,6 +52,7 @@ type Options struct {
 	Topics func() ([]wire.TopicConfig, wire.DataVersion)
 	// LookupHost defaults to the system's resolver.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
+	Security   client.Security
 	Logger     *slog.Logger
 }
 

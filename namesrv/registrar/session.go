@@ -3,7 +3,6 @@ package registrar
 import (
 	"context"
 	"errors"
-	"net"
 	"time"
 
 	"peregrine/wire"
@@ -87,11 +86,13 @@ func (s *session) attempt(ctx context.Context) (err error) {
 
 	first := s.client == nil
 	if first {
-		conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", s.addr)
+		dialing, cancel := context.WithTimeout(ctx, dialTimeout)
+		conn, err := r.opts.Security.Dial(dialing, s.addr, wire.EncodingJSON)
+		cancel()
 		if err != nil {
 			return err
 		}
-		s.client = client.New(client.NewConn(conn, wire.EncodingJSON), client.Options{Timeout: settings.Timeout})
+		s.client = client.New(conn, client.Options{Timeout: settings.Timeout})
 	}
 	ctx, cancel := context.WithTimeout(ctx, settings.Timeout)
 	defer cancel()

@@ -101,7 +101,7 @@ func (c *Client) send(ctx context.Context, r Request, flag int32) (*wire.Command
 		defer cancel()
 	}
 	opaque := c.conn.NextOpaque()
-	frame, err := r.encode(nil, c.conn.Encoding, opaque, flag)
+	frame, err := c.conn.encode(nil, r, opaque, flag)
 	w, result := write{frame: frame}, make(chan *wire.Command, 1)
 	if flag == wire.FlagOneway {
 		w.done = result

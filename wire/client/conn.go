@@ -48,8 +48,9 @@ func Pull(h *wire.PullMessageHeader) Request {
 	return Request{Code: wire.RequestPullMessage, Header: h}
 }
 
-// encode returns r as a frame, overwriting buf.
-func (r Request) encode(buf []byte, enc wire.Encoding, opaque, flag int32) ([]byte, error) {
+// encode returns r as a signed frame and may overwrite buf. It is safe for concurrent use.
+func (c *Conn) encode(buf []byte, r Request, opaque, flag int32) (_ []byte, err error) {
+	enc := c.Encoding
 	switch h := r.Header.(type) {
 	case *wire.SendMessageHeader:
 		buf = wire.AppendSendRequestV2(buf[:0], enc, opaque, flag, h, r.Body)
@@ -58,10 +59,13 @@ func (r Request) encode(buf []byte, enc wire.Encoding, opaque, flag int32) ([]by
 	default:
 		buf = wire.AppendRequest(buf[:0], enc, r.Code, opaque, flag, wire.LanguageGo, wire.Version, h, r.Body)
 	}
+	if signer := wire.NewSigner(c.credentials); signer != nil && len(buf) <= wire.MaxFrameSize {
+		buf, err = signer.AppendSigned(nil, buf)
+	}
 	if len(buf) > wire.MaxFrameSize {
 		return nil, ErrRequestTooLarge
 	}
-	return buf, nil
+	return buf, err
 }
 
 // Conn is a synchronous Remoting connection. One goroutine may write while another reads. A command
@@ -78,6 +82,8 @@ type Conn struct {
 	opaque atomic.Int32
 	out    []byte
 	frame  frame
+
+	credentials wire.Credentials
 }
 
 // frame is a decoded command together with the memory that it aliases.
@@ -87,7 +93,8 @@ type frame struct {
 	buf []byte // the part of the next frame received so far
 }
 
-// Dial connects to a broker or name server at addr (host:port).
+// Dial connects to a broker or name server at addr (host:port), without TLS or credentials. See
+// [Security.Dial] for both.
 func Dial(addr string, enc wire.Encoding, timeout time.Duration) (*Conn, error) {
 	conn, err := net.DialTimeout("tcp", addr, timeout)
 	if err != nil {
@@ -124,7 +131,7 @@ func (c *Conn) Do(r Request, timeout time.Duration) (*wire.Command, error) {
 // WriteRequest sends r without waiting for the response and returns its opaque.
 func (c *Conn) WriteRequest(r Request, timeout time.Duration) (opaque int32, err error) {
 	opaque = c.NextOpaque()
-	if c.out, err = r.encode(c.out, c.Encoding, opaque, 0); err != nil {
+	if c.out, err = c.encode(c.out, r, opaque, 0); err != nil {
 		return 0, err
 	}
 	return opaque, c.WriteRaw(c.out, timeout)

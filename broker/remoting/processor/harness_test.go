@@ -30,6 +30,7 @@ import (
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // fixture is the processors with their dependencies, without a network.
@@ -101,7 +102,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Logger: quiet, Now: b.now})
 	must(t, err)
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
-	b.deps = Deps{Cluster: cluster.New(nil),
+	b.deps = Deps{Cluster: cluster.New(nil, client.Security{}),
 		Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
 		Offsets: offsetTable,
 		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, 64<<20), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
