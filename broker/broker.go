@@ -169,7 +169,7 @@ func New(o Options) (*Broker, error) {
 
 func (b *Broker) openTables(o Options) (err error) {
 	cfg, dir := b.cfg, b.configDir()
-	if err := errors.Join(o.FS.MkdirAll(dir, 0o755), o.FS.SyncDir(cfg.StorePathRootDir)); err != nil {
+	if err := errors.Join(o.FS.MkdirAll(dir, sysio.DirMode), o.FS.SyncDir(cfg.StorePathRootDir)); err != nil {
 		return err // without the sync, a power cut could lose the directory and its files
 	}
 	if b.topics, err = topics.Open(topics.Options{

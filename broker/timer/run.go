@@ -127,7 +127,7 @@ func (s *Service) newRun(id uint64, src io.ReaderAt, size int64) *run {
 // writeRun durably creates a run file with the content that fill writes. After an error there is no
 // file.
 func (s *Service) writeRun(id uint64, fill func(io.Writer) error) (sysio.File, error) {
-	f, err := s.opts.FS.OpenFile(s.runPath(id), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	f, err := s.opts.FS.OpenFile(s.runPath(id), os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
 	if err != nil {
 		return nil, err
 	}

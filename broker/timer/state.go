@@ -162,7 +162,7 @@ func (s *Service) write(c *checkpoint) error {
 		return fmt.Errorf("waiting for the log to be durable: %w", err)
 	}
 	if c.first {
-		if err := errors.Join(fsys.MkdirAll(s.dir, 0o755), fsys.SyncDir(s.opts.Root)); err != nil {
+		if err := errors.Join(fsys.MkdirAll(s.dir, sysio.DirMode), fsys.SyncDir(s.opts.Root)); err != nil {
 			return err
 		}
 		// A run without a state file would be adopted, even if it is torn.

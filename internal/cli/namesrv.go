@@ -172,7 +172,7 @@ func (f *stateFile) Load(valid func([]byte) error) (used []byte, err error) {
 }
 
 func (f *stateFile) Save(data []byte) error {
-	if err := errors.Join(os.MkdirAll(f.dir, 0o755), sysio.OS{}.SyncDir(filepath.Dir(f.dir))); err != nil {
+	if err := errors.Join(os.MkdirAll(f.dir, sysio.DirMode), sysio.OS{}.SyncDir(filepath.Dir(f.dir))); err != nil {
 		return err
 	}
 	f.saves++

@@ -76,7 +76,7 @@ func backUp(fsys FS, path string) error {
 // writeSynced writes and syncs a new file. If model exists, the file is never more accessible than
 // model.
 func writeSynced(fsys FS, path string, data []byte, model string) error {
-	perm := fs.FileMode(0o644)
+	perm := FileMode
 	_, err := fsys.Stat(model)
 	known := err == nil
 	if known {

@@ -9,6 +9,13 @@ import (
 	"time"
 )
 
+// The permissions of new files and directories, before the umask. Messages and state are not for
+// other users of the machine; the owner's group may read them, for backups.
+const (
+	FileMode fs.FileMode = 0o640
+	DirMode  fs.FileMode = 0o750
+)
+
 // FS is a file system. Paths are as in package os. Errors are *fs.PathError or *os.LinkError and
 // match fs.ErrNotExist, fs.ErrExist, fs.ErrPermission and syscall errors with errors.Is.
 type FS interface {

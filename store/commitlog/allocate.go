@@ -187,10 +187,10 @@ func (a *allocator) fill() error {
 func (a *allocator) create(start message.PhyOffset) (*mappedFile, error) {
 	l := a.l
 	f := &mappedFile{start: start, size: l.set.SegmentBytes, path: format.DataPath(l.set.LogDir, int64(start))}
-	file, err := l.fsys.OpenFile(f.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644)
+	file, err := l.fsys.OpenFile(f.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, sysio.FileMode)
 	if errors.Is(err, fs.ErrExist) { // left by an attempt that failed
 		if err = l.fsys.Remove(f.path); err == nil {
-			file, err = l.fsys.OpenFile(f.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644)
+			file, err = l.fsys.OpenFile(f.path, os.O_RDWR|os.O_CREATE|os.O_EXCL, sysio.FileMode)
 		}
 	}
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
@@ -99,7 +100,7 @@ func (l *CommitLog) discardFile(f *mappedFile) error {
 		return fsys.Remove(f.path)
 	}
 	dir := filepath.Join(l.set.LogDir, format.CutDirName) // same file system, and Apache ignores subdirectories
-	if err := fsys.MkdirAll(dir, 0o755); err != nil {
+	if err := fsys.MkdirAll(dir, sysio.DirMode); err != nil {
 		return err
 	}
 	to := filepath.Join(dir, fmt.Sprintf("%s-%d", filepath.Base(f.path), time.Now().UnixNano()))

@@ -239,7 +239,7 @@ func (q *Queue) openToWrite(key base.FileKey) (*base.CachedFile, error) {
 // openForWriting opens a file, creating it and its directory if necessary.
 func (q *Queue) openForWriting(key base.FileKey) (sysio.File, error) {
 	fsys, path := q.table.fsys, q.path(key)
-	file, err := fsys.OpenFile(path, os.O_RDWR, 0o644)
+	file, err := fsys.OpenFile(path, os.O_RDWR, sysio.FileMode)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}
@@ -248,10 +248,10 @@ func (q *Queue) openForWriting(key base.FileKey) (sysio.File, error) {
 	} else {
 		q.dirChanged = true
 	}
-	file, err = fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+	file, err = fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = fsys.MkdirAll(filepath.Dir(path), 0o755); err == nil {
-			file, err = fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+		if err = fsys.MkdirAll(filepath.Dir(path), sysio.DirMode); err == nil {
+			file, err = fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
 		}
 	}
 	return file, err

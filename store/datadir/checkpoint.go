@@ -42,7 +42,7 @@ type Checkpoint struct {
 }
 
 func openCheckpoint(fsys sysio.FS, path string, fields format.Checkpoint) (*Checkpoint, error) {
-	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
 	if err != nil {
 		return nil, err
 	}

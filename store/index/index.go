@@ -254,7 +254,7 @@ func (x *Index) create() error {
 		x.retryPath = filepath.Join(x.dir, x.nextName(time.Now()))
 	}
 	path := x.retryPath
-	file, err := x.fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	file, err := x.fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
 	if err != nil {
 		return err
 	}

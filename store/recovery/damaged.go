@@ -24,7 +24,7 @@ func (r *recovery) setAside(f datadir.DataFile, save func(to string) error) {
 	name, err := filepath.Rel(r.set.Root, f.Path)
 	to := filepath.Join(r.set.Root, damagedDirName, fmt.Sprintf("%s-%d", name, time.Now().UnixMilli()))
 	if err == nil {
-		err = r.fsys.MkdirAll(filepath.Dir(to), 0o755)
+		err = r.fsys.MkdirAll(filepath.Dir(to), sysio.DirMode)
 	}
 	if err == nil {
 		err = save(to)

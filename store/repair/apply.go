@@ -122,7 +122,7 @@ func (a *applier) makeDir(dir string) error {
 	if err := a.makeDir(parent); err != nil {
 		return err
 	}
-	if err := a.fs.MkdirAll(dir, 0o755); err != nil {
+	if err := a.fs.MkdirAll(dir, sysio.DirMode); err != nil {
 		return err
 	}
 	a.made[dir] = true
@@ -136,7 +136,7 @@ func (a *applier) copy(from string, at, n int64, to string) error {
 		return err
 	}
 	defer in.Close()
-	out, err := a.fs.OpenFile(to, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o644)
+	out, err := a.fs.OpenFile(to, os.O_RDWR|os.O_CREATE|os.O_EXCL, sysio.FileMode)
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ func MakeDir(fsys sysio.FS, dir string) error {
 		if err := MakeDir(fsys, parent); err != nil {
 			return err
 		}
-		if err := fsys.MkdirAll(dir, 0o755); err != nil {
+		if err := fsys.MkdirAll(dir, sysio.DirMode); err != nil {
 			return fmt.Errorf("store: create directory: %w", err)
 		}
 	}
@@ -96,7 +96,7 @@ func CopyFile(fsys sysio.FS, from, to string, size int64) error {
 		return err
 	}
 	defer in.Close()
-	out, err := fsys.OpenFile(to, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	out, err := fsys.OpenFile(to, os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
 	if err != nil {
 		return err
 	}
@@ -285,7 +285,7 @@ func AllZero(b []byte) bool {
 // WriteSynced overwrites a file in place and syncs it. It reuses the file's block, so it works on a
 // full disk.
 func WriteSynced(fsys sysio.FS, path, text string) error {
-	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
 	if err != nil {
 		return err
 	}
