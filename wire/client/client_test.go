@@ -158,7 +158,7 @@ func TestHandlerServesServerRequests(t *testing.T) {
 			return wire.Reply{Remark: "served"}
 		}})
 		defer c.Close()
-		check, _ := Request{Code: wire.RequestCheckTransactionState}.encode(nil, server.Encoding, 99, wire.FlagOneway)
+		check, _ := server.encode(nil, Request{Code: wire.RequestCheckTransactionState}, 99, wire.FlagOneway)
 		wantError(t, server.WriteRaw(check, 0), nil)
 		if got := mustRead(t, server); !got.IsOneway() || got.Code != int32(wire.RequestEndTransaction) {
 			t.Errorf("got %+v, want a one-way END_TRANSACTION", got)
