@@ -200,7 +200,7 @@ func TestAtomicWriteKeepsMode(t *testing.T) {
 		}
 	}
 	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), true))
-	modes("a new file", 0o644, path)
+	modes("a new file", 0o640, path)
 	for _, mode := range []fs.FileMode{0o600, 0o640, 0o666} {
 		must(t, os.Chmod(path, mode))
 		must(t, os.WriteFile(path+sysio.TempSuffix, nil, 0o666)) // left by an earlier crash
