@@ -90,9 +90,6 @@ type BrokerConfig struct {
 	EnableSingleTopicRegister  bool   `key:"enableSingleTopicRegister" default:"false" doc:"always register all topics, as deleteTopicWithBrokerRegistration requires"`
 	ConfigBlackList            string `key:"configBlackList" default:"configBlackList;brokerConfigPath" doc:"keys that UPDATE_BROKER_CONFIG may not change, separated by semicolons"`
 
-	AclEnable                       bool   `key:"aclEnable" default:"false" only:"false" important:"yes" why:"access" doc:"ACL 1.0"`
-	AuthenticationEnabled           bool   `key:"authenticationEnabled" default:"false" only:"false" why:"access" doc:"ACL 2.0 authentication"`
-	AuthorizationEnabled            bool   `key:"authorizationEnabled" default:"false" only:"false" why:"access" doc:"ACL 2.0 authorization"`
 	EnableControllerMode            bool   `key:"enableControllerMode" default:"false" only:"false" why:"controller" doc:"elect masters through a controller"`
 	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" pending:"replication" doc:"let a slave stand in for a failed master"`
 	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" pending:"replication" doc:"forward messages that this broker cannot store"`

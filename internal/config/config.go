@@ -11,6 +11,7 @@ type Config struct {
 	BrokerConfig
 	ServerConfig
 	StoreConfig
+	AccessConfig
 	PeregrineConfig
 
 	// Advertised is set by Resolve.

@@ -3,8 +3,8 @@
 //
 // # Keys
 //
-// Each key is a field of BrokerConfig, ServerConfig, StoreConfig or PeregrineConfig, named after
-// the key and described by these tags:
+// Each key is a field of one of the structs that Config embeds, named after the key and described
+// by these tags:
 //
 //	key        name in broker.conf
 //	default    default value; the same as in Apache RocketMQ 5.5.0 unless doc notes otherwise
@@ -14,6 +14,7 @@
 //	values     "A|B|C": the valid strings, case-sensitive
 //	only       the supported values; others are errors, since ignoring them would be unsafe
 //	why        selects the explanation for an unsupported value
+//	guard      "yes" for a protection: a misspelled "true" switches it on
 //	pending    the unimplemented feature that the key controls; reported at startup
 //	reload     "yes" if UPDATE_BROKER_CONFIG can change it at run time
 //	important  "yes" if -m prints it

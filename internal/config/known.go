@@ -38,13 +38,10 @@ var knownGroups = [...]struct{ reason, names string }{
 		maxReconnectIntervalTimeSeconds serverLoadBalancerEnable serverPooledByteBufAllocatorEnable serverSocketBacklog
 		serverSocketRcvBufSize serverSocketSndBufSize shutdownWaitTimeSeconds socksProxyConfig transferMsgByHeap
 		useEpollNativeSelector writeBufferHighWaterMark writeBufferLowWaterMark`},
-	{"access control is not implemented", `
-		aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath authenticationMetadataProvider
-		authenticationProvider authenticationStrategy authenticationWhitelist authorizationMetadataProvider authorizationProvider
-		authorizationStrategy authorizationWhitelist clusterName configName initAuthenticationUser
-		innerClientAuthenticationCredentials migrateAuthFromV1Enabled statefulAuthenticationCacheExpiredSecond
-		statefulAuthenticationCacheMaxNum statefulAuthorizationCacheExpiredSecond statefulAuthorizationCacheMaxNum
-		userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond`},
+	{"users and policies are kept in memory and in config/acl.json", `
+		aclCacheExpiredSecond aclCacheMaxNum aclCacheRefreshSecond authConfigPath clusterName configName
+		statefulAuthenticationCacheExpiredSecond statefulAuthenticationCacheMaxNum statefulAuthorizationCacheExpiredSecond
+		statefulAuthorizationCacheMaxNum userCacheExpiredSecond userCacheMaxNum userCacheRefreshSecond`},
 	{"RocksDB is not supported", `
 		bottomMostCompressionTypeForConsumeQueueStore cleanRocksDBDirtyCQIntervalMin combineAssignOffsetCQType
 		combineCQEnableCheckSelf combineCQLoadingCQTypes combineCQMaxExtraSearchCommitLogFiles combineCQPreferCQType
@@ -126,6 +123,6 @@ var knownGroups = [...]struct{ reason, names string }{
 	{"not applicable to peregrine", `
 		broadcastOffsetExpireMaxSecond broadcastOffsetExpireSecond brokerConfigPath enableBroadcastOffsetStore
 		filterDataCleanTimeSpan filterServerNums flushConsumerOffsetHistoryInterval flushLeastPagesWhenWarmMappedFile
-		lockInStrictMode maxDelayTime printChannelGroups printChannelGroupsMinNum rocketmqHome useStaticSubscription
+		lockInStrictMode maxDelayTime printChannelGroups printChannelGroupsMinNum useStaticSubscription
 		warmMappedFileEnable`},
 }

@@ -96,6 +96,7 @@ func Load(args []string, env func(string) string, readFile func(path string) ([]
 		c.StorePathRootDir = filepath.Join(env("HOME"), "store") // where Apache keeps the data of this file
 	}
 	l.check(c)
+	l.checkAccess(c, env("ROCKETMQ_HOME"))
 	slices.SortStableFunc(l.report.Warnings, func(a, b Remark) int { return cmp.Compare(a.Origin.Line, b.Origin.Line) })
 	if len(l.errs) > 0 {
 		return nil, l.report, errors.Join(l.errs...)

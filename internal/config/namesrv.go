@@ -9,10 +9,10 @@ import (
 )
 
 // namesrvKeys are the keys that a standalone name server shares with the broker.
-var namesrvKeys = []string{
+var namesrvKeys = append([]string{
 	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "tlsServerMode", "peregrine.http",
 	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
-}
+}, accessKeys...)
 
 // NamesrvHTTP is the default address of a standalone name server's HTTP endpoints.
 const NamesrvHTTP = "127.0.0.1:9880"
@@ -41,6 +41,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	}
 	c := l.build()
 	l.checkAddresses(c)
+	l.checkAccess(c, "")
 	if len(l.errs) > 0 {
 		return nil, nil, l.report, errors.Join(l.errs...)
 	}

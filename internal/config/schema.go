@@ -29,6 +29,7 @@ type Key struct {
 	Only      []string // supported values; nil for all
 	Why       string   // why other values are unsupported
 	Pending   string   // the unimplemented feature, if any
+	Guard     bool     // a misspelled "true" is read as true
 	Reload    bool
 	Important bool
 	Doc       string
@@ -85,7 +86,7 @@ func keyOf(name string, f reflect.StructField, index []int) Key {
 	k := Key{
 		Name: name, Default: f.Tag.Get("default"), Unit: f.Tag.Get("unit"), Why: unsupportedReason(f.Tag.Get("why")),
 		Pending: f.Tag.Get("pending"), Reload: f.Tag.Get("reload") == "yes", Important: f.Tag.Get("important") == "yes",
-		Doc: f.Tag.Get("doc"), index: index,
+		Guard: f.Tag.Get("guard") == "yes", Doc: f.Tag.Get("doc"), index: index,
 	}
 	if values, ok := f.Tag.Lookup("values"); ok {
 		k.Values = strings.Split(values, "|")
@@ -149,7 +150,7 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		if strings.EqualFold(text, "true") {
 			return true, "", nil
 		}
-		if k.Only != nil && strings.HasPrefix(lower(strings.Trim(text, `"'`)), "true") {
+		if (k.Only != nil || k.Guard) && strings.HasPrefix(lower(strings.Trim(text, `"'`)), "true") {
 			return true, "", nil // a misspelled request for a guarantee must not be read as its opposite
 		}
 		if !strings.EqualFold(text, "false") {
@@ -206,11 +207,12 @@ func (k Key) copyTo(c, from *Config) {
 	reflect.ValueOf(c).Elem().FieldByIndex(k.index).Set(reflect.ValueOf(from).Elem().FieldByIndex(k.index))
 }
 
-// Get returns the value of the key in c as it would be written into broker.conf.
+// Get returns the value of the key in c as it would be written into broker.conf. A secret is
+// replaced by a placeholder; see Redact.
 func (k Key) Get(c *Config) string {
 	field := reflect.ValueOf(c).Elem().FieldByIndex(k.index)
 	if k.Default == autoText && field.IsZero() {
 		return autoText
 	}
-	return fmt.Sprint(field.Interface())
+	return Redact(k.Name, fmt.Sprint(field.Interface()))
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func TestTagsAreValid(t *testing.T) {
-	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "reload", "important", "doc"}
+	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "guard", "reload", "important", "doc"}
 	tagNames := regexp.MustCompile(`(\w+):"`)
 	seen := map[string]bool{}
 	for _, k := range Keys() {

@@ -1,0 +1,107 @@
+package config
+
+import (
+	"cmp"
+	"encoding/json"
+	"path/filepath"
+	"strings"
+)
+
+// AccessConfig holds the keys of authentication and authorization (AuthConfig). None of them is
+// reloadable, so that no request can weaken them.
+type AccessConfig struct {
+	AclEnable             bool `key:"aclEnable" default:"false" only:"false" why:"access" guard:"yes" important:"yes" doc:"ACL 1.0: enforce the accounts of plain_acl.yml"`
+	AuthenticationEnabled bool `key:"authenticationEnabled" default:"false" only:"false" why:"access" guard:"yes" doc:"ACL 2.0: require a user's signature on every request"`
+	AuthorizationEnabled  bool `key:"authorizationEnabled" default:"false" only:"false" why:"access" guard:"yes" doc:"ACL 2.0: enforce the users' policies; requires authenticationEnabled"`
+
+	InitAuthenticationUser               string `key:"initAuthenticationUser" default:"" doc:"JSON with username and password of a Super user to create if the name is new"`
+	InnerClientAuthenticationCredentials string `key:"innerClientAuthenticationCredentials" default:"" doc:"JSON with accessKey and secretKey for the broker's own requests; a Super user too"`
+
+	AuthenticationWhitelist string `key:"authenticationWhitelist" default:"" doc:"comma-separated request codes and gRPC request types that need no signature"`
+	AuthorizationWhitelist  string `key:"authorizationWhitelist" default:"" doc:"comma-separated request codes and gRPC request types that need no policy"`
+
+	MigrateAuthFromV1Enabled bool   `key:"migrateAuthFromV1Enabled" default:"false" doc:"at startup, import the accounts of plain_acl.yml whose names are new"`
+	RocketmqHome             string `key:"rocketmqHome" default:"" doc:"directory with conf/plain_acl.yml; default: ROCKETMQ_HOME"`
+	AclFile                  string `key:"peregrine.aclFile" default:"" doc:"path of plain_acl.yml; default: in rocketmqHome's conf, or else next to broker.conf"`
+
+	AuthenticationProvider         string `key:"authenticationProvider" default:"" doc:"empty or Apache's DefaultAuthenticationProvider"`
+	AuthenticationMetadataProvider string `key:"authenticationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthenticationMetadataProvider"`
+	AuthenticationStrategy         string `key:"authenticationStrategy" default:"" doc:"empty or one of Apache's two strategies; every request is checked"`
+	AuthorizationProvider          string `key:"authorizationProvider" default:"" doc:"empty or Apache's DefaultAuthorizationProvider"`
+	AuthorizationMetadataProvider  string `key:"authorizationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthorizationMetadataProvider"`
+	AuthorizationStrategy          string `key:"authorizationStrategy" default:"" doc:"empty or one of Apache's two strategies; every request is checked"`
+}
+
+// accessKeys are the keys of AccessConfig that also apply to a standalone name server.
+var accessKeys = []string{
+	"aclEnable", "authenticationEnabled", "authorizationEnabled", "initAuthenticationUser", "innerClientAuthenticationCredentials",
+	"rocketmqHome", "peregrine.aclFile",
+}
+
+// Authenticates reports whether requests must be signed.
+func (c *AccessConfig) Authenticates() bool { return c.AclEnable || c.AuthenticationEnabled }
+
+// InitUser returns the name and password in initAuthenticationUser, or empty strings.
+func (c *AccessConfig) InitUser() (name, password string) {
+	var user struct{ Username, Password string }
+	_ = json.Unmarshal([]byte(c.InitAuthenticationUser), &user) // checked by Load
+	return user.Username, user.Password
+}
+
+// InnerCredentials returns the pair in innerClientAuthenticationCredentials, or empty strings.
+func (c *AccessConfig) InnerCredentials() (accessKey, secretKey string) {
+	var pair struct{ AccessKey, SecretKey string }
+	_ = json.Unmarshal([]byte(c.InnerClientAuthenticationCredentials), &pair) // checked by Load
+	return pair.AccessKey, pair.SecretKey
+}
+
+// Whitelists returns the items of authenticationWhitelist and authorizationWhitelist.
+func (c *AccessConfig) Whitelists() (unsigned, unchecked []string) {
+	separator := func(r rune) bool { return r == ',' || r == ' ' }
+	return strings.FieldsFunc(c.AuthenticationWhitelist, separator), strings.FieldsFunc(c.AuthorizationWhitelist, separator)
+}
+
+// checkAccess rejects settings that would leave the broker more open than they suggest. home is
+// the value of ROCKETMQ_HOME.
+func (l *loader) checkAccess(c *Config, home string) {
+	if name, password := c.InitUser(); c.InitAuthenticationUser != "" && (name == "" || password == "") {
+		l.failKey("initAuthenticationUser", c, `expected {"username":"NAME","password":"PASSWORD"}`)
+	}
+	if key, secret := c.InnerCredentials(); c.InnerClientAuthenticationCredentials != "" && (key == "" || secret == "") {
+		l.failKey("innerClientAuthenticationCredentials", c, `expected {"accessKey":"NAME","secretKey":"PASSWORD"}`)
+	}
+	if c.AuthorizationEnabled && !c.AuthenticationEnabled {
+		l.failKey("authorizationEnabled", c, "a client could claim to be any user; also set authenticationEnabled=true")
+	}
+	if !c.Authenticates() {
+		return
+	}
+	if c.AuthenticationEnabled && !c.AuthorizationEnabled {
+		l.warn(l.setting("authenticationEnabled", c), "without authorizationEnabled=true, every user may use every topic and group")
+	}
+	l.checkClass(c, "authenticationProvider", c.AuthenticationProvider, "authentication.provider.DefaultAuthenticationProvider")
+	l.checkClass(c, "authorizationProvider", c.AuthorizationProvider, "authorization.provider.DefaultAuthorizationProvider")
+	l.checkClass(c, "authenticationMetadataProvider", c.AuthenticationMetadataProvider,
+		"authentication.provider.LocalAuthenticationMetadataProvider")
+	l.checkClass(c, "authorizationMetadataProvider", c.AuthorizationMetadataProvider,
+		"authorization.provider.LocalAuthorizationMetadataProvider")
+	l.checkClass(c, "authenticationStrategy", c.AuthenticationStrategy,
+		"authentication.strategy.StatelessAuthenticationStrategy", "authentication.strategy.StatefulAuthenticationStrategy")
+	l.checkClass(c, "authorizationStrategy", c.AuthorizationStrategy,
+		"authorization.strategy.StatelessAuthorizationStrategy", "authorization.strategy.StatefulAuthorizationStrategy")
+	if c.AclFile != "" || !c.AclEnable && !c.MigrateAuthFromV1Enabled {
+		return
+	}
+	c.AclFile = filepath.Join(filepath.Dir(l.report.File), "plain_acl.yml")
+	if home = cmp.Or(c.RocketmqHome, home); home != "" {
+		c.AclFile = filepath.Join(home, "conf", "plain_acl.yml")
+	}
+}
+
+// checkClass rejects a plug-in other than the given classes of Apache RocketMQ's auth module.
+func (l *loader) checkClass(c *Config, key, value string, classes ...string) {
+	const module = "org.apache.rocketmq.auth."
+	if class, ok := strings.CutPrefix(value, module); value != "" && (!ok || !contains(classes, class)) {
+		l.failKey(key, c, "Java classes cannot be loaded; remove the line or set it to "+module+classes[0])
+	}
+}
