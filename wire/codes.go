@@ -119,8 +119,6 @@ const (
 	RequestExchangeBrokerHAInfo                 RequestCode = 906
 	RequestGetBrokerHAStatus                    RequestCode = 907
 	RequestResetMasterFlushOffset               RequestCode = 908
-	RequestControllerAlterSyncStateSet          RequestCode = 1001
-	RequestCleanBrokerData                      RequestCode = 1011
 	RequestUpdateColdDataFlowCtrConfig          RequestCode = 2001
 	RequestRemoveColdDataFlowCtrConfig          RequestCode = 2002
 	RequestGetColdDataFlowCtrInfo               RequestCode = 2003

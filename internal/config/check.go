@@ -26,6 +26,7 @@ func (l *loader) check(c *Config) {
 	l.checkAddresses(c)
 	l.checkStore(c)
 	l.checkMetrics(c)
+	l.checkController(c)
 	if c.OutboundHardBytes < c.OutboundSoftBytes {
 		l.failKey("peregrine.outboundHardBytes", c, "expected at least peregrine.outboundSoftBytes, which is "+
 			strconv.FormatInt(c.OutboundSoftBytes, 10))
@@ -158,6 +159,8 @@ func (l *loader) checkPorts(c *Config) {
 		c.HTTP, ok = Off, false
 	}
 	claim("HTTP", "peregrine.http", http, ok)
+	controller, ok := c.ControllerAddrToListen()
+	claim("the controller", "controllerDLegerPeers", controller, ok)
 	exporter, ok := c.ExporterAddr()
 	claim("the Prometheus exporter", "metricsPromExporterPort", exporter, ok)
 	if _, set := l.settings["peregrine.grpcListen"]; set { // otherwise it yields to the others when it listens

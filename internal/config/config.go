@@ -12,6 +12,8 @@ type Config struct {
 	ServerConfig
 	StoreConfig
 	AccessConfig
+	ControllerClientConfig
+	ControllerConfig
 	PeregrineConfig
 
 	// Advertised is set by Resolve.

@@ -71,14 +71,14 @@ var knownGroups = [...]struct{ reason, names string }{
 		checkCommitLogOffsetOnRecover commitLogRecoverMaxNum enableAcceleratedRecovery
 		enableLogConsumeQueueRepeatedlyBuildWhenRecover maxRecoveryCommitlogFiles recoverConcurrently`},
 	{"replication is not implemented", `
-		allAckInSyncStateSet asyncLearner brokerElectionPriority brokerHeartbeatInterval brokerNotActiveTimeoutMillis
-		checkSyncStateSetPeriod cleanOfflineBrokerInterval controllerAddr controllerHeartBeatTimeoutMills dLegerGroup dLegerPeers
-		dLegerSelfId enableAutoInSyncReplicas enableBatchPush fetchControllerAddrByDnsLookup forwardTimeout haFlowControlEnable
+		allAckInSyncStateSet asyncLearner brokerNotActiveTimeoutMillis
+		checkSyncStateSetPeriod cleanOfflineBrokerInterval dLegerGroup dLegerPeers
+		dLegerSelfId enableAutoInSyncReplicas enableBatchPush forwardTimeout haFlowControlEnable
 		haHousekeepingInterval haMasterAddress haMaxGapNotInSync haMaxTimeSlaveNotCatchup haSendHeartbeatInterval
 		haTransferBatchSize inSyncReplicas isBrokerContainer isInBrokerContainer maxChecksumRange maxHaTransferByteInSecond
 		maxSlaveResendLength minInSyncReplicas preferredLeaderId sendHeartbeatTimeoutMillis skipPreOnline slaveReadEnable
-		slaveTimeout storePathBrokerIdentity storePathDLedgerCommitLog storePathEpochFile syncBrokerMemberGroupPeriod
-		syncBrokerMetadataPeriod syncControllerMetadataPeriod syncFromLastFile syncMasterFlushOffsetWhenStartup totalReplicas`},
+		slaveTimeout storePathDLedgerCommitLog storePathEpochFile syncBrokerMemberGroupPeriod
+		syncFromLastFile syncMasterFlushOffsetWhenStartup totalReplicas`},
 	{"old spelling that Apache 4.9 and 5.x also ignore; the key starts with mapped", `
 		mapedFileSizeCommitLog mapedFileSizeConsumeQueue mapedFileSizeConsumeQueueExt`},
 	{"specific to Apache's name server client", `

@@ -39,6 +39,7 @@ var trees = map[string]tree{
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store"},
 	"namesrv":             {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
+	"controller":          {imports: "internal/config internal/sysio wire wire/client", layers: []string{". replicas"}},
 	"perf":                {imports: "internal/sysio"},
 	"console":             {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
 	"bench":               {imports: "internal/message internal/sysio internal/uplot wire wire/client"},
@@ -66,7 +67,7 @@ var trees = map[string]tree{
 	}},
 	"internal/cli": {
 		imports: foundation +
-			"bench broker broker/* console dispatch flush namesrv namesrv/registrar netio perf " +
+			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
 			"store store/inspect store/repair wire wire/client",
 		layers: []string{"exit output", "admin doctor dump", "."},
 	},

@@ -1,0 +1,87 @@
+package replicas
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"peregrine/internal/sysio"
+)
+
+// tempSuffix marks the file of an id that the controller may or may not have granted.
+const tempSuffix = "-temp"
+
+// identity is the broker's id and its two files (BrokerMetadata and TempBrokerMetadata).
+type identity struct {
+	fs                  sysio.FS
+	path, cluster, name string
+
+	id        int64  // 0 if there is none
+	checkCode string // not empty while the id is only applied for
+}
+
+// load reads the files. The final one wins: a crash may have left both.
+func (i *identity) load() error {
+	for _, file := range []struct {
+		path   string
+		fields int
+	}{{i.path, 3}, {i.path + tempSuffix, 4}} {
+		data, err := sysio.ReadFile(i.fs, file.path)
+		if errors.Is(err, fs.ErrNotExist) || err == nil && len(data) == 0 { // Apache writes in place
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		text := strings.TrimSpace(string(data))
+		rest, ours := strings.CutPrefix(text, i.prefix())
+		if !ours && strings.Count(text, "#") >= file.fields-1 {
+			return fmt.Errorf("%s belongs to another broker: it holds %.300q, but the configuration says cluster %s and broker %s; "+
+				"correct the configuration or use another directory", file.path, text, i.cluster, i.name)
+		}
+		number, code, _ := strings.Cut(rest, "#")
+		id, err := strconv.ParseInt(number, 10, 64)
+		if !ours || err != nil || id < 1 || (code != "") != (file.fields == 4) {
+			return fmt.Errorf("%s is corrupt: it holds %.300q; delete it to get a new broker id", file.path, text)
+		}
+		i.id, i.checkCode = id, code
+		return nil
+	}
+	return nil
+}
+
+func (i *identity) prefix() string { return i.cluster + "#" + i.name + "#" }
+
+func (i *identity) granted() bool { return i.id != 0 && i.checkCode == "" }
+
+// propose records an id before it is applied for, so that a restart repeats the same application.
+func (i *identity) propose(id int64, checkCode string) error {
+	if err := i.write(i.path+tempSuffix, fmt.Sprintf("%d#%s", id, checkCode)); err != nil {
+		return err
+	}
+	i.id, i.checkCode = id, checkCode
+	return nil
+}
+
+// commit records that the controller granted the proposed id.
+func (i *identity) commit() error {
+	if err := i.write(i.path, strconv.FormatInt(i.id, 10)); err != nil {
+		return err
+	}
+	i.checkCode = ""
+	_ = i.fs.Remove(i.path + tempSuffix) // load ignores it from now on
+	return nil
+}
+
+func (i *identity) write(path, rest string) error {
+	dir := filepath.Dir(path)
+	if _, err := i.fs.Stat(dir); err != nil {
+		if err := errors.Join(i.fs.MkdirAll(dir, sysio.DirMode), i.fs.SyncDir(filepath.Dir(dir))); err != nil {
+			return err
+		}
+	}
+	return sysio.AtomicWriteFile(i.fs, path, []byte(i.prefix()+rest), false)
+}

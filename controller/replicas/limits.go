@@ -1,0 +1,18 @@
+package replicas
+
+import "time"
+
+const (
+	// requestTimeout limits the search for the leader, and separately one request to it.
+	requestTimeout = 3 * time.Second
+	dialTimeout    = 2 * time.Second
+	// Retries start after retryMin and double up to retryMax.
+	retryMin = 10 * time.Millisecond
+	retryMax = 250 * time.Millisecond
+	// refreshGap is the least time between two rounds that Refresh causes.
+	refreshGap = 50 * time.Millisecond
+	// warnGap is the least time between two warnings about a lasting failure.
+	warnGap = 10 * time.Second
+	// setMax bounds the members of a SyncStateSet in a response.
+	setMax = 1024
+)

@@ -1,0 +1,360 @@
+// Package replicas is a broker's client of its controllers, which may be Apache RocketMQ's or
+// peregrine's (broker.controller.ReplicasManager). It obtains the broker's id, sends heartbeats,
+// asks for elections and reports who the master is. Changing roles is left to the broker.
+package replicas
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// Assignment is the state of the broker's group according to the controller.
+type Assignment struct {
+	ID, MasterID      int64  // this broker's id; the master's id, 0 if there is none
+	MasterAddr        string // its Remoting address
+	MasterEpoch       int32
+	SyncStateSet      []int64 // sorted; owned by the receiver
+	SyncStateSetEpoch int32
+}
+
+// Options configures a Manager.
+type Options struct {
+	Config *config.Config // cluster and broker name, controllerAddr, periods, priority, identity path
+	Addr   string         // advertised host:port
+	FS     sysio.FS
+	Logger *slog.Logger
+	// Security secures the connections to the controllers.
+	Security client.Security
+	// Position returns the last epoch in the epoch file (-1 if there is none), the end of the log
+	// and the confirm offset. Elections compare them, so they must be true from Start on. It is
+	// called concurrently and must not block.
+	Position func() (epoch int32, maxOffset, confirmOffset int64)
+}
+
+// Manager is safe for concurrent use. Use one for the life of the process: the embedded controller
+// takes a master's registration for a restart, and holds a new election.
+type Manager struct {
+	Options
+	interval, timeout time.Duration // of heartbeats
+
+	ctx         context.Context
+	cancel      context.CancelFunc
+	tasks       sync.WaitGroup
+	refresh     chan struct{}
+	assignments chan Assignment
+	id          atomic.Int64 // 0 until the controller has granted one
+
+	// Owned by run.
+	identity   identity
+	registered bool
+
+	mu    sync.Mutex
+	links []*link
+	last  Assignment // the newest that was sent
+	err   error
+}
+
+// New reads the broker's identity. It fails if that is corrupt or belongs to another broker, or if
+// no controller is configured.
+func New(o Options) (*Manager, error) {
+	c := o.Config
+	if len(c.Controllers()) == 0 {
+		return nil, errors.New("controller mode needs a controller; set controllerAddr or controllerDLegerPeers")
+	}
+	m := &Manager{
+		Options: o, refresh: make(chan struct{}, 1), assignments: make(chan Assignment, 1),
+		identity: identity{fs: o.FS, path: c.BrokerIdentityPath(), cluster: c.BrokerClusterName, name: c.BrokerName},
+		err:      errors.New("waiting for the controller"),
+	}
+	if err := m.identity.load(); err != nil {
+		return nil, fmt.Errorf("broker identity: %w", err)
+	}
+	m.interval, m.timeout = c.ControllerHeartbeat()
+	m.ctx, m.cancel = context.WithCancel(context.Background())
+	return m, nil
+}
+
+// Start connects to the controllers in the background.
+func (m *Manager) Start() {
+	if m.Config.FetchControllerAddrByDnsLookup {
+		m.tasks.Go(m.resolve)
+	} else {
+		for _, addr := range m.Config.Controllers() {
+			m.connect(addr)
+		}
+	}
+	m.tasks.Go(m.run)
+}
+
+// Stop closes the heartbeat connections, which triggers an election if the broker is the master.
+func (m *Manager) Stop() {
+	m.mu.Lock() // so that connect starts no task afterwards
+	m.cancel()
+	m.mu.Unlock()
+	m.tasks.Wait()
+}
+
+// Assignments returns a channel that holds the latest Assignment. One is sent after every response
+// that shows the group's state, also if nothing changed. None is older, by master epoch and then by
+// set epoch, than one sent before.
+func (m *Manager) Assignments() <-chan Assignment { return m.assignments }
+
+// Refresh asks for the group's state, at once unless that was just done. It never blocks.
+func (m *Manager) Refresh() { signal(m.refresh) }
+
+// Err returns why the last attempt to learn the master failed, or nil if it succeeded.
+func (m *Manager) Err() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.err
+}
+
+// AlterSyncStateSet sends one request to replace the set of epoch setEpoch by members. A
+// *wire.Error means that this request changed nothing. After any other error the request may have
+// been applied, or may still be until the set epoch moves on.
+//
+// For an unchanged set, the embedded controller raises the epoch, which fences such a request.
+// Apache's responds with CONTROLLER_ALTER_SYNC_STATE_SET_FAILED.
+func (m *Manager) AlterSyncStateSet(ctx context.Context, masterEpoch, setEpoch int32, members []int64) (newSetEpoch int32, err error) {
+	leader, err := m.leader(ctx)
+	if err != nil {
+		return 0, wire.NewError(wire.ResponseControllerNotLeader, err.Error())
+	}
+	id := m.id.Load()
+	response, err := call(ctx, leader, wire.RequestControllerAlterSyncStateSet, wire.AlterSyncStateSetRequestHeader{
+		BrokerName: m.Config.BrokerName, MasterBrokerID: id, MasterEpoch: masterEpoch, InvokeTime: time.Now().UnixMilli(),
+	}, wire.EncodeBody(wire.SyncStateSet{SyncStateSet: members, SyncStateSetEpoch: setEpoch}))
+	var h wire.AlterSyncStateSetResponseHeader
+	if err == nil {
+		err = wire.DecodeHeader(response, &h)
+	}
+	if err == nil {
+		return h.NewSyncStateSetEpoch, m.publish(Assignment{id, id, m.Addr, masterEpoch, members, h.NewSyncStateSetEpoch})
+	}
+	m.Refresh()
+	// CONTROLLER_NOT_LEADER is not a rejection: a leader also says so if it is deposed while it
+	// commits.
+	switch code := codeOf(err); code {
+	case wire.ResponseControllerFencedMasterEpoch, wire.ResponseControllerFencedSyncStateSetEpoch, wire.ResponseControllerInvalidMaster,
+		wire.ResponseControllerInvalidReplicas, wire.ResponseControllerBrokerNotAlive, wire.ResponseControllerAlterSyncStateSetFailed:
+		return 0, wire.NewError(code, string(response.Remark))
+	}
+	return 0, err
+}
+
+func call(ctx context.Context, c *client.Client, code wire.RequestCode, header any, body []byte) (*wire.Command, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return c.Call(ctx, code, header, body)
+}
+
+// codeOf returns the response code in err, or SUCCESS if it has none.
+func codeOf(err error) wire.ResponseCode {
+	if e, ok := errors.AsType[*client.ResponseError](err); ok {
+		return e.Code
+	}
+	return wire.ResponseSuccess
+}
+
+// run repeats round: soon after a failure, and otherwise periodically or on request.
+func (m *Manager) run() {
+	var pause time.Duration
+	quietUntil := time.Now().Add(time.Second) // the first attempts often come too early
+	for {
+		err := m.round()
+		if m.ctx.Err() != nil {
+			return
+		}
+		m.mu.Lock()
+		m.err = err
+		m.mu.Unlock()
+		wait := time.Duration(m.Config.SyncBrokerMetadataPeriod) * time.Millisecond
+		if err == nil {
+			pause = 0
+		} else {
+			pause = nextPause(pause)
+			wait = pause
+			if time.Now().After(quietUntil) {
+				m.Logger.Warn("cannot learn the master from the controller", "err", err)
+				quietUntil = time.Now().Add(warnGap)
+			}
+		}
+		gap := min(wait, refreshGap)
+		sleep(m.ctx, gap)
+		select {
+		case <-m.refresh:
+			for _, l := range m.currentLinks() {
+				signal(l.beat) // an election may be near, and should see the present end of the log
+			}
+		case <-time.After(wait - gap):
+		case <-m.ctx.Done():
+		}
+	}
+}
+
+// round registers the broker if necessary, learns the master and asks for an election if there is
+// none.
+func (m *Manager) round() error {
+	leader, err := m.leader(m.ctx)
+	if err != nil {
+		return err
+	}
+	var hasMaster bool
+	if m.registered {
+		h := wire.GetReplicaInfoRequestHeader{BrokerName: m.Config.BrokerName}
+		hasMaster, err = m.ask(leader, wire.RequestControllerGetReplicaInfo, h)
+	} else {
+		hasMaster, err = m.register(leader)
+	}
+	if err == nil && !hasMaster {
+		m.sendHeartbeat(leader)
+		hasMaster, err = m.ask(leader, wire.RequestControllerElectMaster, wire.ElectMasterRequestHeader{
+			ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: m.id.Load(),
+			InvokeTime: time.Now().UnixMilli(),
+		})
+	}
+	switch code := codeOf(err); {
+	case code == wire.ResponseControllerBrokerMetadataNotExist, code == wire.ResponseControllerBrokerNeedToBeRegistered:
+		m.registered = false
+	case err == nil && !hasMaster:
+		return errors.New("the controller named no master")
+	}
+	return err
+}
+
+func (m *Manager) register(leader *client.Client) (hasMaster bool, err error) {
+	if !m.identity.granted() {
+		if err := m.obtainID(leader); err != nil {
+			return false, fmt.Errorf("obtain a broker id: %w", err)
+		}
+	}
+	id := m.identity.id
+	hasMaster, err = m.ask(leader, wire.RequestControllerRegisterBroker, wire.RegisterBrokerToControllerRequestHeader{
+		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, BrokerID: id, BrokerAddress: m.Addr,
+		InvokeTime: time.Now().UnixMilli(), HeartbeatTimeoutMillis: m.timeout.Milliseconds(),
+	})
+	if codeOf(err) == wire.ResponseControllerBrokerNeedToBeRegistered { // the id was cleaned, or the controller is new
+		err = errors.Join(m.applyID(leader, id, m.newCheckCode()), err)
+	}
+	if m.registered = err == nil; m.registered {
+		// Heartbeats start only now. Before, they would make a restarted master look as if it had
+		// never been away.
+		m.id.Store(id)
+		for _, l := range m.currentLinks() {
+			signal(l.beat)
+		}
+	}
+	return hasMaster, err
+}
+
+func (m *Manager) obtainID(leader *client.Client) error {
+	if m.identity.id == 0 {
+		h := wire.BrokerIDHeader{ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName}
+		response, err := call(m.ctx, leader, wire.RequestControllerGetNextBrokerID, h, nil)
+		if err != nil {
+			return err
+		}
+		if err := wire.DecodeHeader(response, &h); err != nil || h.NextBrokerID < 1 {
+			return cmp.Or(err, fmt.Errorf("the controller offered the id %d", h.NextBrokerID))
+		}
+		if err := m.identity.propose(h.NextBrokerID, m.newCheckCode()); err != nil {
+			return err
+		}
+	}
+	if err := m.applyID(leader, m.identity.id, m.identity.checkCode); err != nil {
+		if codeOf(err) == wire.ResponseControllerBrokerIDInvalid { // another broker was faster
+			m.identity.id = 0
+		}
+		return err
+	}
+	return m.identity.commit()
+}
+
+func (m *Manager) newCheckCode() string { return fmt.Sprintf("%s;%d", m.Addr, time.Now().UnixMilli()) }
+
+func (m *Manager) applyID(leader *client.Client, id int64, checkCode string) error {
+	_, err := call(m.ctx, leader, wire.RequestControllerApplyBrokerID, wire.ApplyBrokerIDRequestHeader{
+		ClusterName: m.Config.BrokerClusterName, BrokerName: m.Config.BrokerName, AppliedBrokerID: id, RegisterCheckCode: checkCode,
+	}, nil)
+	return err
+}
+
+// ask sends a request whose response shows the group's state, and publishes that.
+func (m *Manager) ask(leader *client.Client, code wire.RequestCode, header any) (hasMaster bool, err error) {
+	response, err := call(m.ctx, leader, code, header, nil)
+	if err != nil && codeOf(err) != wire.ResponseControllerMasterStillExist {
+		return false, err
+	}
+	a, known, err := decodeAssignment(response)
+	if err != nil || !known {
+		return false, err
+	}
+	a.ID = m.identity.id
+	if code == wire.RequestControllerRegisterBroker {
+		m.id.Store(a.ID) // the receiver may call AlterSyncStateSet at once
+	}
+	if a.MasterEpoch == 0 { // no master was ever elected
+		return false, nil
+	}
+	return a.MasterID != 0, m.publish(a)
+}
+
+// decodeAssignment reads the response to 1002, 1003 or 1004. known is false if it has no epoch.
+func decodeAssignment(response *wire.Command) (a Assignment, known bool, err error) {
+	var h wire.MasterHeader
+	if err := wire.DecodeHeader(response, &h); err != nil || h.MasterEpoch == nil {
+		return a, false, err
+	}
+	var set wire.SyncStateSet
+	if err := wire.DecodeBody(response.Body, &set); err != nil {
+		return a, false, err
+	}
+	a = Assignment{MasterEpoch: *h.MasterEpoch, SyncStateSet: set.SyncStateSet, SyncStateSetEpoch: set.SyncStateSetEpoch}
+	if h.SyncStateSetEpoch != nil {
+		a.SyncStateSetEpoch = *h.SyncStateSetEpoch
+	}
+	if h.MasterBrokerID > 0 && h.MasterAddress != "" {
+		a.MasterID, a.MasterAddr = h.MasterBrokerID, h.MasterAddress
+	}
+	if len(a.SyncStateSet) > setMax || a.MasterEpoch < 0 {
+		return a, false, fmt.Errorf("the controller sent master epoch %d and a set of %d members", a.MasterEpoch, len(a.SyncStateSet))
+	}
+	return a, true, nil
+}
+
+// publish sends a unless a newer one was sent. It fails if the broker's log is from a later epoch.
+func (m *Manager) publish(a Assignment) error {
+	a.SyncStateSet = slices.Compact(slices.Sorted(slices.Values(a.SyncStateSet)))
+	epoch, _, _ := m.Position()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if a.MasterEpoch < epoch {
+		return fmt.Errorf("the controller is at master epoch %d, but this broker's log is at epoch %d; "+
+			"the controller may have lost its state", a.MasterEpoch, epoch)
+	}
+	if cmp.Or(cmp.Compare(a.MasterEpoch, m.last.MasterEpoch), cmp.Compare(a.SyncStateSetEpoch, m.last.SyncStateSetEpoch)) < 0 {
+		return nil
+	}
+	m.last = a
+	if a.MasterID != 0 {
+		m.err = nil
+	}
+	select {
+	case <-m.assignments:
+	default:
+	}
+	m.assignments <- a
+	return nil
+}

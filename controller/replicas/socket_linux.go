@@ -1,0 +1,20 @@
+//go:build !portable
+
+package replicas
+
+import (
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// limitUnacknowledged makes conn fail once the peer's kernel has not acknowledged data for d. The
+// kernel of a frozen process still does.
+func limitUnacknowledged(conn *net.TCPConn, d time.Duration) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+		})
+	}
+}
