@@ -48,6 +48,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/tlsconfig"
 	"peregrine/store"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -64,9 +65,10 @@ type Options struct {
 	// NameServers returns the addresses at which other brokers can be found. It is not called
 	// before Start, and may be nil.
 	NameServers func() []string
-	Security    client.Security // of connections to name servers and other brokers
-	Addr        string          // host:port advertised to clients
-	StoreHost   netip.AddrPort  // Addr resolved, for records and message ids
+	TLS         *tlsconfig.Server // of the Remoting ports; nil disables TLS
+	Security    client.Security   // of connections to name servers and other brokers
+	Addr        string            // host:port advertised to clients
+	StoreHost   netip.AddrPort    // Addr resolved, for records and message ids
 	Logger      *slog.Logger
 	// Fatal is called, from any goroutine, when a sync or the network engine fails and the broker
 	// cannot continue.
@@ -108,6 +110,7 @@ type Broker struct {
 	cluster      *cluster.Client
 	namesrv      remoting.Nameserver
 	server       *remoting.Server // nil until Start
+	tls          *tlsconfig.Server
 	limits       remoting.Limits
 	endpoint     grpc.Endpoint
 	grpc         *grpc.Server // nil until Start, and without an endpoint
@@ -126,7 +129,7 @@ func New(o Options) (*Broker, error) {
 		cfg: cfg, live: o.Config, file: o.ConfigFile, fs: o.FS, addr: o.Addr, logger: o.Logger, fatal: o.Fatal, store: o.Store,
 		namesrv:       o.Nameserver,
 		stopScheduler: make(chan struct{}), schedulerDone: make(chan struct{}), bootTime: now(),
-		storeHost: message.HostOf(o.StoreHost), limits: o.Limits,
+		storeHost: message.HostOf(o.StoreHost), limits: o.Limits, tls: o.TLS,
 	}
 	if err := b.openTables(o); err != nil {
 		return nil, err
@@ -286,7 +289,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
-		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits,
+		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits, TLS: b.tls,
 	})
 	if err != nil {
 		return err

@@ -24,6 +24,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/wire"
 )
 
@@ -90,7 +91,7 @@ func TestGRPCDotNetDemo(t *testing.T) {
 
 func TestGRPCPortServesTLSAndProxies(t *testing.T) {
 	t.Parallel()
-	b := startGRPC(t)
+	b := startGRPCOn(t, faultfs.New(), grpc.Endpoint{TLS: tlstest.Server(t)})
 	b.createTopic("T", "", 1)
 	secure := rpc.WithTransportCredentials(credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}))
 	proxied := rpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {

@@ -113,7 +113,7 @@ func TestGRPCUsesTheConfiguredCertificate(t *testing.T) {
 		t.Error(got)
 	}
 	for _, setting := range []string{"tlsTestModeEnable=false", "tlsCertPath=" + file} {
-		if line := failedStart(t, nil, 2, "serve", "--store", t.TempDir(), setting); !strings.Contains(line, "tlsKeyPath") {
+		if line := failedStart(t, nil, 2, "serve", "--store", t.TempDir(), setting); !strings.Contains(line, "tls.server.keyPath") {
 			t.Errorf("%s: %s", setting, line)
 		}
 	}

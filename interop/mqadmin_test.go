@@ -103,8 +103,8 @@ var differentStatus = regexp.MustCompile(
 var differentSettings = regexp.MustCompile(
 	`^(|listenPort|haListenPort|namesrvAddr|bindAddress|brokerIP2|storePath.*|readOnlyCommitLogStorePaths|` +
 		`waitTimeMillsIn(Send|Pull)Queue|` +
-		`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tlsServerMode|bitMapLengthConsumeQueueExt|` +
-		`tls(CertPath|KeyPath|TestModeEnable)|enableTopicMessageTypeCheck)$`) // Apache has these in its proxy
+		`osPageCacheBusyTimeOutMills|authenticationEnabled|authorizationEnabled|tls\..*|bitMapLengthConsumeQueueExt|` +
+		`enableTopicMessageTypeCheck)$`) // Apache has this in its proxy
 
 const (
 	adminQueues   = 4

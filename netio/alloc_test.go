@@ -26,7 +26,7 @@ func TestIterationAllocatesNothing(t *testing.T) {
 	iteration := func() {
 		gc.out = gc.out[:0]
 		l.beginIteration()
-		l.splitFrames(c, data)
+		l.receive(c, data)
 		l.endIteration(c)
 	}
 	iteration()
@@ -35,9 +35,9 @@ func TestIterationAllocatesNothing(t *testing.T) {
 	}
 	split := func() { // a frame over two reads
 		gc.out = gc.out[:0]
-		l.splitFrames(c, data[:len(data)-50])
+		l.receive(c, data[:len(data)-50])
 		l.endIteration(c)
-		l.splitFrames(c, data[len(data)-50:])
+		l.receive(c, data[len(data)-50:])
 		l.endIteration(c)
 	}
 	split()
@@ -60,7 +60,7 @@ func TestIterationAllocatesNothing(t *testing.T) {
 	preface := []byte("PRI * HTTP/2.0")
 	rejected := func() {
 		c.sawValidLength, c.closing = false, false
-		l.splitFrames(c, preface)
+		l.receive(c, preface)
 		l.closing = l.closing[:0]
 		l.flush()
 	}

@@ -36,6 +36,7 @@ type Conn struct {
 
 	loop   *Loop
 	gc     gnet.Conn
+	tls    *session // nil without TLS
 	reason error
 
 	// closed is set at the start of OnClose and checked before every write, because gnet would
@@ -67,9 +68,10 @@ type Conn struct {
 	gather         *Buffer
 	gatherWant     int
 
-	framing     bool   // past the place where a PROXY header can be
-	proxyHeader []byte // the start of an incomplete header
-	proxySkip   int    // bytes of a parsed header that are still to arrive
+	plaintext       bool   // the input has turned out not to be TLS
+	pastProxyHeader bool   // past the place where a PROXY header can be
+	proxyHeader     []byte // the start of an incomplete header
+	proxySkip       int    // bytes of a parsed header that are still to arrive
 
 	inbound, outbound holding
 

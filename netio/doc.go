@@ -35,6 +35,14 @@
 // so gnet's inbound ring stays empty and Peek never allocates. The gather buffer is sized by the
 // bytes received, not by the declared length.
 //
+// # TLS
+//
+// The first byte after an optional PROXY header tells TLS from plaintext (tls.go). The socket stays
+// with its loop, and crypto/tls runs on a net.Conn in memory. The handshake runs on a goroutine,
+// which the loop feeds with copies and which answers through the mailbox. Afterwards the loop
+// itself decrypts each read, before framing, and encrypts each write, so all limits apply alike.
+// Requests are dropped if their connection closes before our side of the handshake has ended.
+//
 // # Pitfalls of gnet v2.9.7
 //
 // Recheck these workarounds when upgrading gnet.

@@ -72,10 +72,12 @@ func (e *engine) OnTraffic(gc gnet.Conn) gnet.Action {
 	l.beginIteration()
 	c.lastActive = l.srv.clock.Load()
 	if !c.closing {
-		l.splitFrames(c, data)
+		l.bytesIn += uint64(len(data))
+		l.receive(c, data)
 	}
 	l.endIteration(c)
 	poison(data)
+	poison(l.decrypted)
 	if !c.closed {
 		_, _ = gc.Discard(-1) // keeps the inbound ring empty
 	}

@@ -6,21 +6,27 @@ import (
 	"peregrine/wire"
 )
 
-// splitFrames delivers every complete frame in data and saves the remainder. data aliases gnet's
-// read buffer.
+// receive processes input. data aliases gnet's read buffer.
 //
-// hot: 0 allocs per frame.
-func (l *Loop) splitFrames(c *Conn, data []byte) {
+// hot: 0 allocs without TLS.
+func (l *Loop) receive(c *Conn, data []byte) {
 	defer func() {
 		if v := recover(); v != nil {
 			l.panicked(c, "Frame", v)
 		}
 	}()
-	l.bytesIn += uint64(len(data))
 	c.Touch()
-	if !c.framing {
-		data = l.readProxyHeader(c, data)
+	if c.plaintext {
+		l.splitFrames(c, data)
+	} else {
+		l.receivePreamble(c, data)
 	}
+}
+
+// splitFrames delivers every complete frame in data and saves the remainder.
+//
+// hot: 0 allocs per frame.
+func (l *Loop) splitFrames(c *Conn, data []byte) {
 	if c.prefixLen > 0 || c.gather != nil {
 		data = l.resume(c, data)
 	}

@@ -180,13 +180,13 @@ func FuzzChunkedFrames(f *testing.F) {
 			rest = rest[size:]
 		}
 		l, c, gc := bareLoop(t, &scripted{})
-		c.framing = true // FuzzProxyHeader covers what may come before
+		c.plaintext = true // FuzzProxyHeader covers what may come before
 		rng := rand.New(rand.NewPCG(seed, 0))
 		read := make([]byte, 0, len(data))
 		for rest := data; len(rest) > 0 && !c.closing; {
 			k := 1 + rng.IntN(min(len(rest), 1+rng.IntN(600)))
 			read = append(read[:0], rest[:k]...) // one buffer for all reads, as in gnet
-			l.splitFrames(c, read)
+			l.receive(c, read)
 			l.callIterationEnd(c)
 			l.flush()
 			for _, b := range l.iterationBuffers {

@@ -71,6 +71,23 @@ const (
 	memoryPerConnection = 16 << 10
 )
 
+// Sizes for TLS.
+const (
+	// recordBytes is the most plaintext in one record.
+	recordBytes = 16 << 10
+	// handshakeMemory estimates the stack and state of a running handshake.
+	handshakeMemory = 64 << 10
+	// earlyBytesMax limits the input that waits for the end of a handshake: two of the largest
+	// frames.
+	earlyBytesMax = 32 << 20
+	// undecodedBytesMax limits input that yields no plaintext. crypto/tls would buffer a handshake
+	// message of 256 KiB.
+	undecodedBytesMax = 2 * recordBytes
+	// sessionFreeBytes is the input buffer that memoryPerConnection covers. The rest counts as an
+	// incomplete frame.
+	sessionFreeBytes = 8 << 10
+)
+
 const (
 	// LargeResponseBytes is the size above which a response should wait for Conn.Admit.
 	LargeResponseBytes = 512 << 10

@@ -46,6 +46,12 @@ type Loop struct {
 	iov        [writevChunk][]byte
 	scratch    []byte
 
+	// Buffers that all TLS connections of the loop share.
+	decrypted  []byte     // the input of this iteration
+	partial    []byte     // output that does not fill a record yet
+	records    []byte     // encrypted output
+	handshakes []*session // those with news in the mailbox that is being drained
+
 	watched    []*Conn
 	waiting    int // watched connections that are parked or lingering
 	watchTimer *time.Timer
@@ -110,6 +116,11 @@ func (l *Loop) closeNow(c *Conn) {
 			l.watch(c)
 		}
 		return
+	}
+	if c.tls != nil && !c.abandoned {
+		if c.sendCloseNotify(); c.closed {
+			return
+		}
 	}
 	if err := l.el.Close(c.gc); err != nil {
 		l.srv.log.Debug("connection close failed", "remote", c.Remote, "err", err)
@@ -206,6 +217,10 @@ func (l *Loop) onClose(c *Conn, reason error) {
 	c.gather = nil
 	l.srv.inbound.set(c, &c.inbound, 0)
 	l.srv.outbound.set(c, &c.outbound, 0)
+	if c.tls != nil {
+		c.tls.cancel()
+		c.tls.charge(0)
+	}
 	l.srv.reservedLarge.Add(-int64(c.reservedLarge))
 	l.srv.countClosed(reasonOf(reason), c.Source)
 	if l.inIteration {

@@ -204,6 +204,8 @@ func (l *Loop) drain(got batch, control uint32) {
 			if c := l.Conn(m.Ref); c != nil {
 				c.abandon(g.reason)
 			}
+		} else if s, ok := m.Held.(*session); ok {
+			l.handshakes = append(l.handshakes, s)
 		} else {
 			if m.Done != 0 {
 				l.EndRequests(m.Ref, m.Done)
@@ -231,6 +233,11 @@ func (l *Loop) drain(got batch, control uint32) {
 		l.checkWatched()
 	}
 	l.endIteration(nil)
+	for i, s := range l.handshakes {
+		l.handshakes[i] = nil
+		l.advanceHandshake(s)
+	}
+	l.handshakes = l.handshakes[:0]
 }
 
 // writeResponse writes a posted response, or drops it if the connection is closed.

@@ -135,6 +135,9 @@ func (c *Conn) writeChunk(n int) bool {
 	if !c.admitWrite() {
 		return false
 	}
+	if c.tls != nil {
+		return c.writeEncrypted(c.loop.iov[:n]...)
+	}
 	size := 0
 	for _, p := range c.loop.iov[:n] {
 		size += len(p)
@@ -146,11 +149,18 @@ func (c *Conn) writeChunk(n int) bool {
 // write passes b to gnet. It returns false if c is closed or closing, in which case b may be partly
 // or wholly lost.
 //
-// hot: 0 allocs.
+// hot: 0 allocs without TLS.
 func (c *Conn) write(b []byte) bool {
 	if !c.admitWrite() {
 		return false
 	}
+	if c.tls != nil {
+		return c.writeEncrypted(b)
+	}
+	return c.writeSocket(b)
+}
+
+func (c *Conn) writeSocket(b []byte) bool {
 	_, _ = c.gc.Write(b)
 	return c.afterWrite(len(b))
 }

@@ -14,7 +14,7 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 		return nil
 	}
 	if c.proxyHeader == nil {
-		if c.framing = data[0] != 'P' && data[0] != '\r'; c.framing { // a frame starts with 0
+		if c.pastProxyHeader = data[0] != 'P' && data[0] != '\r'; c.pastProxyHeader { // a frame starts with 0
 			return data
 		}
 		c.gatherSince = l.srv.clock.Load()
@@ -36,7 +36,7 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 	}
 	n := min(c.proxySkip, len(data))
 	if c.proxySkip -= n; c.proxySkip == 0 {
-		c.framing, c.proxyHeader = true, nil
+		c.pastProxyHeader, c.proxyHeader = true, nil
 	}
 	return data[n:]
 }

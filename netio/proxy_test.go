@@ -40,7 +40,7 @@ func feed(t *testing.T, data []byte, size int, trusted string) (*Conn, []byte) {
 	c.Remote, c.Source = proxyPeer, proxyPeer
 	for read := range slices.Chunk(data, size) {
 		if !c.closing {
-			l.splitFrames(c, read)
+			l.receive(c, read)
 			l.flush()
 		}
 	}

@@ -1,6 +1,10 @@
 package netio
 
-import "errors"
+import (
+	"errors"
+
+	"peregrine/internal/tlsconfig"
+)
 
 // Reason explains why netio closed a connection and, where possible, how to fix it. Compare with
 // ==.
@@ -23,8 +27,8 @@ var (
 	ErrPeerReset = &Reason{index: 1, label: "peer_reset", quiet: true,
 		text: "connection reset"}
 	ErrTLS = &Reason{index: 2, label: "tls",
-		text: "received a TLS handshake (first byte 0x16), but TLS is not available on this port: " +
-			"disable TLS in the client (tls.enable=false, useTLS=false)"}
+		text: "received a TLS handshake (first byte 0x16), but tls.server.mode is disabled: " +
+			"change it, or disable TLS in the client (tls.enable=false, useTLS=false)"}
 	ErrHTTP2 = &Reason{index: 3, label: "http2",
 		text: "received an HTTP/2 preface on a Remoting port: this is a gRPC client (a 5.x SDK such as rocketmq-client-java); " +
 			"use a Remoting client (rocketmq-client) or connect to a gRPC endpoint"}
@@ -56,17 +60,23 @@ var (
 	// ErrNotReading is for handlers that limit how long a client may stay backed up.
 	ErrNotReading = &Reason{index: 17, label: "not_reading",
 		text: "the client has not read its responses for too long"}
+	ErrPlaintext = &Reason{index: 18, label: "plaintext", text: tlsconfig.ErrRequired.Error()}
+	ErrHandshake = &Reason{index: 19, label: "tls_handshake", quiet: true, // logged with its cause
+		text: "the TLS handshake failed"}
+	ErrRecord = &Reason{index: 20, label: "tls_record",
+		text: "received an invalid TLS record or an alert"}
 	// errHandler counts closes whose error is not a *Reason.
 	errHandler = &Reason{index: 16, label: "handler", text: "closed by the request handler"}
 )
 
-const reasonCount = 18
+const reasonCount = 21
 
 // reasons lists them by index, for the statistics.
 var reasons = [reasonCount]*Reason{
 	ErrPeerClosed, ErrPeerReset, ErrTLS, ErrHTTP2, ErrHTTP, ErrProxyProtocol, ErrFrameLength,
 	ErrGatherBudget, ErrFrameStalled, ErrOutboundHard, ErrOutboundBudget, ErrIdle,
 	ErrTooManyConnections, ErrPanic, ErrMailboxFull, ErrShutdown, errHandler, ErrNotReading,
+	ErrPlaintext, ErrHandshake, ErrRecord,
 }
 
 // reasonOf maps any close error to the reason that it is counted under.

@@ -16,6 +16,7 @@ import (
 	"github.com/panjf2000/gnet/v2"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/tlsconfig"
 )
 
 // Handler processes connections and frames. Its methods run on event loops and must not block or
@@ -49,6 +50,8 @@ type Options struct {
 	Limits     Limits
 	Logger     *slog.Logger
 	Handler    Handler
+	// TLS applies to all addresses. If it is nil, a handshake closes the connection.
+	TLS *tlsconfig.Server
 	// TrustedProxies are the peers whose PROXY header also sets Conn.Source.
 	TrustedProxies []netip.Prefix
 	// Proxied, if set, is called on the loop when a PROXY header has changed the addresses of c,
@@ -321,10 +324,14 @@ func (s *Server) releaseLoops() {
 		}
 		for _, m := range rest {
 			PutBuffer(m.Buf)
-			if m.Kind == MailResponse {
-				l.stats.responsesDropped.Add(1)
-			} else if _, own := m.Held.(*ledger); !own && s.opts.Dropped != nil {
-				s.opts.Dropped(m)
+			switch m.Held.(type) {
+			case *ledger, *session: // netio's own
+			default:
+				if m.Kind == MailResponse {
+					l.stats.responsesDropped.Add(1)
+				} else if s.opts.Dropped != nil {
+					s.opts.Dropped(m)
+				}
 			}
 		}
 		for _, b := range l.outFree {

@@ -28,7 +28,7 @@ type loopStats struct {
 //
 // hot: 0 allocs.
 func (l *Loop) publish() {
-	if l.bytesIn > 0 {
+	if l.bytesIn|l.frames != 0 {
 		l.stats.frames.Add(l.frames)
 		l.stats.bytesIn.Add(l.bytesIn)
 	}

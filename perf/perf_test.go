@@ -43,10 +43,10 @@ func start(t *testing.T, what served) *Server {
 		what.Live = func() error { return nil }
 	}
 	s, err := Start(Options{Addr: cmp.Or(what.Addr, "127.0.0.1:0"), Connections: connectionsMax, Routes: []Route{
-		{"/metrics", Anyone, cmp.Or(what.Registry, NewRegistry()).ServeHTTP},
-		{"/livez", Anyone, Livez(what.Live)},
-		{"/readyz", Anyone, Readyz(what.Ready)},
-		{"/debug/pprof/", ThisMachine, Profiles()},
+		{Path: "/metrics", Access: Anyone, Handler: cmp.Or(what.Registry, NewRegistry()).ServeHTTP},
+		{Path: "/livez", Access: Anyone, Handler: Livez(what.Live)},
+		{Path: "/readyz", Access: Anyone, Handler: Readyz(what.Ready)},
+		{Path: "/debug/pprof/", Access: ThisMachine, Handler: Profiles()},
 	}})
 	if err != nil {
 		t.Fatal(err)

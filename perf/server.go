@@ -16,6 +16,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"peregrine/internal/tlsconfig"
 )
 
 // Special values of Options.Addr: Off disables the server, and DefaultAddr is the usual address.
@@ -28,8 +30,9 @@ const (
 type Options struct {
 	Addr        string // host:port or Off; port 0 picks a free port
 	Routes      []Route
-	Connections int          // further ones are closed
-	Logger      *slog.Logger // optional; net/http's errors are logged at debug level
+	TLS         *tlsconfig.Server // nil disables TLS
+	Connections int               // further ones are closed
+	Logger      *slog.Logger      // optional; net/http's errors are logged at debug level
 }
 
 // Route is one resource. Only GET and HEAD requests are served.
@@ -37,6 +40,9 @@ type Route struct {
 	Path    string // a pattern of http.ServeMux
 	Access  Access
 	Handler http.HandlerFunc
+	// Probe routes are served in plaintext even if TLS is required, because health checks often
+	// cannot present a certificate.
+	Probe bool
 }
 
 // Access decides whether a request is served. Its error is the body of a 403 response.
@@ -58,8 +64,11 @@ func ThisMachine(r *http.Request) error {
 	if err != nil || !peer.Addr().IsLoopback() || forwarded || !named.IsLoopback() && !strings.EqualFold(host, "localhost") {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")
 	}
-	site, origin := r.Header.Get("Sec-Fetch-Site"), r.Header.Get("Origin")
-	if site == "cross-site" || site == "same-site" || origin != "" && origin != "http://"+r.Host {
+	site, origin, scheme := r.Header.Get("Sec-Fetch-Site"), r.Header.Get("Origin"), "http://"
+	if r.TLS != nil {
+		scheme = "https://"
+	}
+	if site == "cross-site" || site == "same-site" || origin != "" && origin != scheme+r.Host {
 		return errors.New("not served to the pages of other sites")
 	}
 	return nil
@@ -95,16 +104,20 @@ func Start(opts Options) (*Server, error) {
 		WriteTimeout:      responseTimeout,
 		MaxHeaderBytes:    headerBytesMax,
 		ConnState:         s.countConnections,
+		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
 		ErrorLog:          slog.NewLogLogger(s.logHandler(), slog.LevelDebug),
 	}
 	go func() {
 		defer close(s.done)
-		if err := s.http.Serve(ln); err != nil && !errors.Is(err, http.ErrServerClosed) && opts.Logger != nil {
+		if err := s.http.Serve(opts.TLS.PermissiveListener(ln)); err != nil && !errors.Is(err, http.ErrServerClosed) && opts.Logger != nil {
 			opts.Logger.Error("HTTP server stopped", "addr", s.addr, "err", err)
 		}
 	}()
 	return s, nil
 }
+
+// connKey is the context key of a request's connection.
+type connKey struct{}
 
 func (s *Server) logHandler() slog.Handler {
 	if s.opts.Logger == nil {
@@ -146,6 +159,14 @@ func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux() // the default mux would expose pprof to everyone
 	for _, route := range s.opts.Routes {
 		mux.HandleFunc("GET "+route.Path, func(w http.ResponseWriter, r *http.Request) {
+			if conn, ok := r.Context().Value(connKey{}).(*tlsconfig.Conn); ok {
+				r = r.WithContext(r.Context()) // a copy
+				r.TLS = conn.TLS()
+			}
+			if r.TLS == nil && s.opts.TLS.Required() && !route.Probe {
+				http.Error(w, "tls.server.mode is enforcing; use https", http.StatusForbidden)
+				return
+			}
 			if err := route.Access(r); err != nil {
 				http.Error(w, err.Error(), http.StatusForbidden)
 				return

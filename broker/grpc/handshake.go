@@ -3,72 +3,29 @@ package grpc
 import (
 	"bufio"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
-	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"errors"
 	"net"
-	"sync"
-	"time"
 
 	"google.golang.org/grpc/credentials"
 
 	"peregrine/internal/proxyproto"
+	"peregrine/internal/tlsconfig"
 )
 
 // handshaker serves plaintext and TLS on one port, after an optional PROXY header
 // (ProxyAndTlsProtocolNegotiator). It implements credentials.TransportCredentials.
-type handshaker struct{ tls *tls.Config }
-
-func newHandshaker(configured *tls.Certificate) handshaker {
-	certificate := sync.OnceValues(func() (*tls.Certificate, error) {
-		if configured != nil {
-			return configured, nil
-		}
-		return selfSigned()
-	})
-	return handshaker{&tls.Config{NextProtos: []string{"h2"},
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return certificate() }}}
-}
-
-func selfSigned() (*tls.Certificate, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, err
-	}
-	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: "localhost"}, DNSNames: []string{"localhost"},
-		NotBefore: time.Now().AddDate(0, 0, -1), NotAfter: time.Now().AddDate(100, 0, 0),
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
-}
+type handshaker struct{ tls *tlsconfig.Server }
 
 // ServerHandshake runs on its own goroutine, under handshakeTimeout.
 func (h handshaker) ServerHandshake(socket net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	const tlsHandshakeRecord = 0x16
 	c := socket.(*conn)
 	peeked := &peekedConn{c, bufio.NewReaderSize(c, proxyproto.ParseMax)}
 	if err := peeked.readProxyHeader(); err != nil {
 		return nil, nil, err
 	}
-	first, err := peeked.reader.Peek(1)
+	plain, err := h.tls.Negotiate(peeked, "h2")
 	if err != nil {
 		return nil, nil, err
-	}
-	var plain net.Conn = peeked
-	if first[0] == tlsHandshakeRecord {
-		secure := tls.Server(peeked, h.tls)
-		if err := secure.Handshake(); err != nil {
-			c.table.logger.Warn("TLS handshake on the gRPC port failed", "remote", c.remote, "err", err,
-				"hint", "a client that verifies certificates needs tlsCertPath and tlsKeyPath")
-			return nil, nil, err
-		}
-		plain = secure
 	}
 	return &meteredConn{Conn: plain, meter: newMeter(c.charge)}, c, nil
 }

@@ -17,7 +17,6 @@ package grpc
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -49,6 +48,7 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
 	"peregrine/internal/config"
+	"peregrine/internal/tlsconfig"
 )
 
 // Deps are the parts of the broker that the front end calls. All are required.
@@ -70,8 +70,7 @@ type Endpoint struct {
 	Listener net.Listener // owned by the server
 	// Addr is the host:port under which routes list this broker, unless they repeat the client's.
 	Addr string
-	// Certificate is for TLS. If it is nil, the first handshake generates a self-signed one.
-	Certificate *tls.Certificate
+	TLS  *tlsconfig.Server // nil disables TLS
 	// MemoryBytes bounds the memory of all connections, and Connections their number.
 	MemoryBytes int64
 	Connections int
@@ -111,7 +110,7 @@ func Start(d Deps, e Endpoint) *Server {
 	d.Transactions.EachOpen(s.halves.add)
 
 	s.rpc = grpc.NewServer(
-		grpc.Creds(newHandshaker(e.Certificate)), grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.Creds(handshaker{e.TLS}), grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.ForceServerCodecV2(codec{}), grpc.StreamInterceptor(s.serveStream), grpc.WaitForHandlers(true),
 		grpc.MaxRecvMsgSize(requestBytesMax), grpc.MaxHeaderListSize(headerBytesMax), grpc.MaxConcurrentStreams(streamsMax),
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),

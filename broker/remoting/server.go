@@ -39,6 +39,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
+	"peregrine/internal/tlsconfig"
 	"peregrine/netio"
 	"peregrine/wire"
 )
@@ -65,6 +66,7 @@ type Options struct {
 
 	// Listen addresses as host:port. An empty one is not opened.
 	BrokerAddr, FastAddr, NamesrvAddr string
+	TLS                               *tlsconfig.Server // nil disables TLS
 	// OnError is called if the network engine fails after Start.
 	OnError func(error)
 	Limits  Limits
@@ -82,6 +84,7 @@ type NameserverOptions struct {
 	Config     *config.Live
 	Nameserver Nameserver
 	Addr       string
+	TLS        *tlsconfig.Server
 	Logger     *slog.Logger
 	OnError    func(error)
 	Limits     Limits
@@ -93,6 +96,7 @@ type Server struct {
 	config     *config.Live
 	logger     *slog.Logger
 	onError    func(error)
+	tls        *tlsconfig.Server
 	storeHost  message.Host
 	budget     budget.Memory
 	stuckAfter time.Duration
@@ -128,7 +132,7 @@ func New(o Options) (*Server, error) {
 	s := &Server{
 		config: o.Config, logger: o.Logger, onError: o.OnError, storeHost: o.StoreHost, engine: o.Engine, gate: o.Engine.Gate(),
 		produce: o.Produce, fetch: o.Fetch, polls: o.Polls, clients: o.Clients, locks: o.Locks, namesrv: o.Nameserver,
-		calls: &o.Stats.Calls,
+		calls: &o.Stats.Calls, tls: o.TLS,
 	}
 	if err := s.initNetwork([]string{roleBroker: o.BrokerAddr, roleFast: o.FastAddr, roleNamesrv: o.NamesrvAddr}, o.Limits); err != nil {
 		return nil, err
@@ -151,7 +155,7 @@ func New(o Options) (*Server, error) {
 // NewNameserver returns a server for only the name-server role. SampleRates must not be called on
 // it.
 func NewNameserver(o NameserverOptions) (*Server, error) {
-	s := &Server{config: o.Config, logger: o.Logger, onError: o.OnError, namesrv: o.Nameserver}
+	s := &Server{config: o.Config, logger: o.Logger, onError: o.OnError, tls: o.TLS, namesrv: o.Nameserver}
 	if err := s.initNetwork([]string{roleNamesrv: o.Addr}, o.Limits); err != nil {
 		return nil, err
 	}
@@ -175,7 +179,7 @@ func (s *Server) initNetwork(byRole []string, limits Limits) error {
 	// However small the budgets are, a message of the maximum size takes at most half of one.
 	floor := 2 * int64(netio.BufferCapacity(int(cfg.MaxMessageSize)+64<<10))
 	s.net, err = netio.New(netio.Options{
-		Addrs: addrs, Handler: handler{s}, Logger: s.logger, TrustedProxies: proxies,
+		Addrs: addrs, Handler: handler{s}, Logger: s.logger, TLS: s.tls, TrustedProxies: proxies,
 		Proxied: func(c *netio.Conn) { c.State.(*connState).host = message.HostOf(c.Remote) },
 		// By default half the CPUs are left for dispatch, syncs and the kernel.
 		EventLoops: cmp.Or(cfg.EventLoops, max(1, sysio.CPUCount()/2)),

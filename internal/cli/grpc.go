@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -16,20 +15,6 @@ import (
 	"peregrine/internal/config"
 	"peregrine/netio"
 )
-
-// loadCertificate reads the certificate of the gRPC port, if one is configured.
-func (s *service) loadCertificate() error {
-	cfg := s.cfg
-	if _, on := cfg.GRPCAddr(); !on || cfg.TlsTestModeEnable && cfg.TlsCertPath == "" && cfg.TlsKeyPath == "" {
-		return nil
-	}
-	certificate, err := tls.LoadX509KeyPair(cfg.TlsCertPath, cfg.TlsKeyPath)
-	if err != nil {
-		return fmt.Errorf("loading the certificate of the gRPC port: %w; tlsCertPath and tlsKeyPath must name unencrypted PEM files", err)
-	}
-	s.certificate = &certificate
-	return nil
-}
 
 // probePorts fails if a port is in use. The default gRPC port is optional.
 func (s *service) probePorts() error {
@@ -70,9 +55,9 @@ func (s *service) listenGRPC() error {
 	}
 	port := strconv.Itoa(listener.Addr().(*net.TCPAddr).Port)
 	advertised := cmp.Or(s.cfg.GRPCAdvertise, net.JoinHostPort(s.cfg.Advertised.Host, port))
-	s.broker.EnableGRPC(grpc.Endpoint{Listener: listener, Addr: advertised, Certificate: s.certificate,
+	s.broker.EnableGRPC(grpc.Endpoint{Listener: listener, Addr: advertised, TLS: s.tls,
 		MemoryBytes: budget.Process().GRPC, Connections: budget.Files().GRPC})
-	s.logger.Info("serving gRPC", "addr", listener.Addr(), "advertised", advertised, "selfSigned", s.certificate == nil)
+	s.logger.Info("serving gRPC", "addr", listener.Addr(), "advertised", advertised)
 	return nil
 }
 

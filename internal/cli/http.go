@@ -13,6 +13,7 @@ import (
 	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
+	"peregrine/internal/tlsconfig"
 	"peregrine/perf"
 )
 
@@ -21,6 +22,7 @@ type endpoints struct {
 	metrics *perf.Registry
 	live    func() error
 	ready   func() perf.Readiness
+	tls     *tlsconfig.Server
 
 	console  *console.Console // nil for a name server
 	messages perf.Access
@@ -30,8 +32,8 @@ type endpoints struct {
 func (e endpoints) routes() []perf.Route {
 	routes := []perf.Route{
 		{Path: "/metrics", Access: perf.Anyone, Handler: e.metrics.ServeHTTP},
-		{Path: "/livez", Access: perf.Anyone, Handler: perf.Livez(e.live)},
-		{Path: "/readyz", Access: perf.Anyone, Handler: perf.Readyz(e.ready)},
+		{Path: "/livez", Access: perf.Anyone, Handler: perf.Livez(e.live), Probe: true},
+		{Path: "/readyz", Access: perf.Anyone, Handler: perf.Readyz(e.ready), Probe: true},
 		{Path: "/debug/pprof/", Access: perf.ThisMachine, Handler: perf.Profiles()},
 	}
 	if e.console == nil {
@@ -53,7 +55,7 @@ func (e endpoints) routes() []perf.Route {
 
 // endpoints returns what a broker serves.
 func (s *service) endpoints() endpoints {
-	e := endpoints{metrics: perf.NewRegistry(), live: s.liveness, ready: s.readiness, messages: s.mayReadMessages}
+	e := endpoints{metrics: perf.NewRegistry(), live: s.liveness, ready: s.readiness, messages: s.mayReadMessages, tls: s.tls}
 	s.registerMetrics(e.metrics)
 	e.console = console.New(console.Options{Version: s.version, Ready: s.readiness, Broker: func() *broker.Broker {
 		if !s.running.Load() || !s.state.Load().Ready {
@@ -79,10 +81,13 @@ func (s *service) mayReadMessages(r *http.Request) error {
 }
 
 // consoleURL returns the address at which a browser on this machine finds the console.
-func consoleURL(listening string) string {
+func (s *service) consoleURL(listening string) string {
 	host, port, _ := net.SplitHostPort(listening)
 	if ip := net.ParseIP(host); ip.IsUnspecified() {
 		host = "127.0.0.1"
+	}
+	if s.tls.Required() {
+		return "https://" + net.JoinHostPort(host, port) + "/"
 	}
 	return "http://" + net.JoinHostPort(host, port) + "/"
 }
@@ -107,7 +112,7 @@ func startHTTP(cfg *config.Config, explicit bool, e endpoints, logger *slog.Logg
 		addr = perf.Off
 	}
 	web, err := perf.Start(perf.Options{Addr: addr, Routes: e.routes(), Connections: budget.Files().HTTP - exporterConnections(cfg),
-		Logger: logger})
+		TLS: e.tls, Logger: logger})
 	switch {
 	case err == nil:
 		return web, nil
@@ -132,7 +137,7 @@ func startExporter(cfg *config.Config, e endpoints, logger *slog.Logger) (*perf.
 	root := metrics
 	root.Path = "/{$}"
 	exporter, err := perf.Start(perf.Options{Addr: addr, Routes: []perf.Route{metrics, root}, Connections: exporterConnections(cfg),
-		Logger: logger})
+		TLS: e.tls, Logger: logger})
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the Prometheus exporter: %w; change metricsPromExporterHost or metricsPromExporterPort", err)
 	}

@@ -46,6 +46,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 		r.Gauge("peregrine_"+name, help, func() float64 { return read(snap.get()) })
 	}
 	type stats = broker.Stats
+	s.registerTLS(r)
 
 	counter("messages_in_total", "messages stored", func(s *stats) uint64 { return s.Sent })
 	counter("message_bytes_in_total", "body bytes of stored messages", func(s *stats) uint64 { return s.SentBytes })

@@ -91,6 +91,10 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	for _, line := range report.Lines() {
 		log.Warn(line)
 	}
+	secure, err := loadSecurity(cfg, log.Logger)
+	if err != nil {
+		return exit.Usage, err
+	}
 	kvPath := takeKVPath(settings)
 	var server *remoting.Server
 	names, err := newNamesrv(kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
@@ -103,7 +107,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	defer fail(nil)
 	signals := stopSignals()
 	server, err = remoting.NewNameserver(remoting.NameserverOptions{
-		Config: config.NewLive(cfg, nil), Nameserver: names, Addr: cfg.BrokerAddr(), Logger: log.Logger, OnError: fail,
+		Config: config.NewLive(cfg, nil), Nameserver: names, Addr: cfg.BrokerAddr(), TLS: secure.tls, Logger: log.Logger, OnError: fail,
 	})
 	if err == nil {
 		err = server.Start(ctx)
@@ -116,6 +120,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 
 	registry := perf.NewRegistry()
 	registerNamesrv(registry, names.Counts)
+	secure.registerTLS(registry)
 	ready := func() perf.Readiness {
 		if err := server.Stuck(); err != nil {
 			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}
@@ -123,7 +128,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		return perf.Readiness{Ready: true, Percent: 100}
 	}
 	_, explicitHTTP := report.Origins["peregrine.http"]
-	web, err := startHTTP(cfg, explicitHTTP, endpoints{metrics: registry, live: server.Stuck, ready: ready}, log.Logger)
+	web, err := startHTTP(cfg, explicitHTTP, endpoints{metrics: registry, live: server.Stuck, ready: ready, tls: secure.tls}, log.Logger)
 	if err != nil {
 		return exit.Port, err
 	}

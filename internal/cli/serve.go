@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -109,7 +108,6 @@ type service struct {
 	storeHost netip.AddrPort // addr, resolved
 
 	secured
-	certificate *tls.Certificate // of the gRPC port; nil if it is self-signed
 
 	store     *store.Store
 	broker    *broker.Broker
@@ -132,7 +130,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.resolveAddr(); err != nil {
 		return exit.Usage, err
 	}
-	if err := s.loadCertificate(); err != nil {
+	if s.secured, err = loadSecurity(s.cfg, s.logger); err != nil {
 		return exit.Usage, err
 	}
 	s.chooseNamesrv()
@@ -306,7 +304,7 @@ func (s *service) open() (int, error) {
 		return close(err)
 	}
 	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr,
-		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security,
+		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls,
 		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
 	if s.namesrv != nil {
 		options.Nameserver, options.Registrar = s.namesrv, registrars{s.namesrv, s.registrar}
@@ -362,7 +360,7 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 	if web == "" {
 		web = perf.Off
 	} else {
-		console = "; console at " + consoleURL(web)
+		console = "; console at " + s.consoleURL(web)
 	}
 	nameserver := "off"
 	if addr := s.broker.NamesrvAddr(); addr != "" {

@@ -1,13 +1,17 @@
 package config
 
-// alias is another spelling of a key.
+// alias is another spelling of a key. Its use causes a warning unless note is empty.
 type alias struct{ from, to, note string }
 
-// aliases lists obsolete and commonly mistaken spellings. If a file has both, the canonical key
-// wins.
+// aliases lists equivalent, obsolete and commonly mistaken spellings. If a file has both, the
+// canonical key wins.
 var aliases = [...]alias{
 	{"destroyMappedFileIntervalForcibly", "destroyMapedFileIntervalForcibly", "Apache spells it with one p"},
-	{"tls.server.mode", "tlsServerMode", "a JVM property in Apache"},
+	{"tlsServerMode", "tls.server.mode", ""},
+	{"tls.enable", "useTLS", ""},
+	{"tlsCertPath", "tls.server.certPath", ""},
+	{"tlsKeyPath", "tls.server.keyPath", ""},
+	{"tlsTestModeEnable", "tls.test.mode.enable", ""},
 	{"reputMessageServiceThreadNum", "peregrine.reputShards", "not an Apache RocketMQ key, although tuning guides mention it"},
 }
 

@@ -10,6 +10,7 @@ import (
 type Config struct {
 	BrokerConfig
 	ServerConfig
+	TLSConfig
 	StoreConfig
 	AccessConfig
 	ControllerClientConfig

@@ -60,6 +60,9 @@ func (k Key) interpret(s Setting) (text, warning string) {
 				return s.Value, "" // a misspelled request for a stronger guarantee
 			}
 		}
+		if k.Guard {
+			return s.Value, ""
+		}
 		return useDefault("expected " + k.Expect())
 	case slices.Contains(uncommentedKeys, k.Name) && uncommented != s.Value && s.Value[len(uncommented)] <= ' ':
 		return uncommented, "read as " + uncommented + "; a comment needs a line of its own"

@@ -80,7 +80,7 @@ func TestBrokerMayUseThePortOfAnUnneededNameServer(t *testing.T) {
 
 func TestNamesrvFilesFollowTheSameRules(t *testing.T) {
 	loadFile := func(text string, args ...string) (*Config, map[string]string, Report, error) {
-		return LoadNamesrv("namesrv.conf", args, func(string) ([]byte, error) { return []byte(text), nil })
+		return LoadNamesrv("namesrv.conf", append(args, "tls.config.file="), func(string) ([]byte, error) { return []byte(text), nil })
 	}
 	for line, want := range map[string]string{
 		"listenPort=9877 # second":          "listenPort=9876",

@@ -91,11 +91,13 @@ func Load(args []string, env func(string) string, readFile func(path string) ([]
 	if path := flags["proxy-config"]; path != "" {
 		l.readProxyFile(path, readFile)
 	}
+	l.readTLSFile(readFile)
 	c := l.build()
 	if _, set := l.settings["storePathRootDir"]; !set && l.report.File != "" && env("HOME") != "" {
 		c.StorePathRootDir = filepath.Join(env("HOME"), "store") // where Apache keeps the data of this file
 	}
 	l.check(c)
+	l.checkTLS(c)
 	l.checkAccess(c, env("ROCKETMQ_HOME"))
 	slices.SortStableFunc(l.report.Warnings, func(a, b Remark) int { return cmp.Compare(a.Origin.Line, b.Origin.Line) })
 	if len(l.errs) > 0 {
@@ -306,8 +308,7 @@ func (l *loader) build() *Config {
 			continue
 		}
 		l.report.Origins[k.Name] = s.Origin
-		if s.Key != k.Name {
-			_, note := canonicalName(s.Key)
+		if _, note := canonicalName(s.Key); note != "" {
 			l.warn(s, note+"; read as "+k.Name)
 		}
 		text, warning := s.Value, ""

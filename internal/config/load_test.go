@@ -62,6 +62,9 @@ func TestListenAddresses(t *testing.T) {
 func TestEveryLongFormAndShortFormWorks(t *testing.T) {
 	conf := "listenPort=1234\n"
 	read := func(path string) ([]byte, error) {
+		if path == defaultTLSFile {
+			return nil, nil
+		}
 		equal(t, "path", path, "my.conf")
 		return []byte(conf), nil
 	}
@@ -278,7 +281,9 @@ func TestInvalidArguments(t *testing.T) {
 			t.Errorf("%s: %v", c.arg, err)
 		}
 	}
-	_, _, err := Load([]string{"-c", "d"}, noEnv, func(string) ([]byte, error) { return nil, errors.New("is a directory") })
+	_, _, err := Load([]string{"-c", "d", "tls.config.file="}, noEnv, func(string) ([]byte, error) {
+		return nil, errors.New("is a directory")
+	})
 	if err == nil || err.Error() != "configuration file d: is a directory" {
 		t.Error(err)
 	}
@@ -295,8 +300,8 @@ func TestInvalidArguments(t *testing.T) {
 // Ignoring any of these would silently weaken a guarantee.
 func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 	stops := []string{
-		"aclEnable=true", "authenticationEnabled=TRUE", "authorizationEnabled=true", "tlsServerMode=enforcing", "tls.server.mode=enforcing",
-		"useTLS=true", "brokerRole=SYNC_MASTER", "brokerRole=SLAVE", "enableControllerMode=true", "enableDLegerCommitLog=true",
+		"aclEnable=true", "authenticationEnabled=TRUE", "authorizationEnabled=true",
+		"brokerRole=SYNC_MASTER", "brokerRole=SLAVE", "enableControllerMode=true", "enableDLegerCommitLog=true",
 		"forceVerifyPropCRC=true",
 		"duplicationEnable=true", "messageStorePlugIn=a.B",
 		"readOnlyCommitLogStorePaths=/x", "storePathCommitLog=/a,/b"}
@@ -384,7 +389,7 @@ func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 
 func TestSpellingsOfOneKey(t *testing.T) {
 	c, report := mustLoad(t, "tlsServerMode=permissive\ntls.server.mode=disabled\nreputMessageServiceThreadNum=3\n")
-	equal(t, "the canonical spelling wins", c.TlsServerMode, "permissive")
+	equal(t, "the canonical spelling wins", c.TLSServerMode, "disabled")
 	equal(t, "shards", c.ReputShards, 3)
 	equal(t, "warnings", len(report.Warnings), 1)
 	c, _ = mustLoad(t, "reputMessageServiceThreadNum=3\n", "peregrine.reputShards=5")

@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// namesrvKeys are the keys that a standalone name server shares with the broker.
+// namesrvKeys are the keys that a standalone name server shares with the broker, besides
+// those of TLSConfig.
 var namesrvKeys = append([]string{
-	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "tlsServerMode", "peregrine.http",
+	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "peregrine.http",
 	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
 }, accessKeys...)
 
@@ -39,7 +40,9 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	if err := l.readSettings(args); err != nil {
 		return nil, nil, l.report, err
 	}
+	l.readTLSFile(readFile)
 	c := l.build()
+	l.checkTLS(c)
 	l.checkAddresses(c)
 	l.checkAccess(c, "")
 	if len(l.errs) > 0 {
@@ -50,7 +53,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 
 // divert keeps a setting that only the standalone name server can interpret.
 func (l *loader) divert(name string, s Setting) bool {
-	if l.namesrv == nil || slices.Contains(namesrvKeys, name) {
+	if l.namesrv == nil || slices.Contains(namesrvKeys, name) || isTLSKey(name) {
 		return false
 	}
 	l.namesrv[s.Key] = s.Value
@@ -62,7 +65,7 @@ func (l *loader) divert(name string, s Setting) bool {
 func (c *Config) WriteNamesrv(w io.Writer, own []byte) error {
 	lines := slices.Collect(strings.Lines(string(own)))
 	for _, k := range Keys() {
-		if slices.Contains(namesrvKeys, k.Name) {
+		if slices.Contains(namesrvKeys, k.Name) || isTLSKey(k.Name) {
 			lines = append(lines, k.Name+"="+escapeValue(k.Get(c))+"\n")
 		}
 	}

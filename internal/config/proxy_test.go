@@ -17,7 +17,7 @@ func TestProxyCommandLineOfApache(t *testing.T) {
 	}
 	addr, _ := c.GRPCAddr()
 	equal(t, "address", addr, "0.0.0.0:18081")
-	equal(t, "key", c.TlsKeyPath, "/k")
+	equal(t, "key", c.TLSServerKeyPath, "/k")
 	equal(t, "type check", c.EnableTopicMessageTypeCheck, false)
 	equal(t, "print", report.Print, PrintNothing)
 	if lines := strings.Join(report.Lines(), "\n"); !strings.Contains(lines, "namesrvAddr") || strings.Contains(lines, "secret") {

@@ -46,8 +46,6 @@ func unsupportedReason(tag string) string {
 		return "the controller is not implemented: no other broker would take over"
 	case "replication":
 		return "replication is not implemented: no second copy would be kept"
-	case "tls":
-		return "TLS is not implemented: connections would not be encrypted"
 	case "directories":
 		return "multiple commit log directories are not implemented"
 	case "plugin":

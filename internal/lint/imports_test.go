@@ -19,7 +19,7 @@ type tree struct {
 	layers []string
 }
 
-const foundation = "internal/budget internal/config internal/message internal/stagetime internal/sysio "
+const foundation = "internal/budget internal/config internal/message internal/stagetime internal/sysio internal/tlsconfig "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -29,20 +29,22 @@ var trees = map[string]tree{
 	"internal/message":    {},
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
+	"internal/tlsconfig":  {imports: "internal/config", layers: []string{".", "tlstest"}},
+	"internal/dialflags":  {imports: "internal/tlsconfig wire/client"},
 	"internal/uplot":      {},
 	"internal/lint":       {},
 	"internal/crashtest":  {},
 	"internal/sysio":      {layers: []string{".", "faultfs"}},
 	"internal/testutil":   {layers: []string{". gotest"}},
 	"wire":                {imports: "internal/message", layers: []string{".", "client wiretest"}},
-	"netio":               {imports: "internal/budget internal/proxyproto wire"},
+	"netio":               {imports: "internal/budget internal/proxyproto internal/tlsconfig wire"},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store"},
 	"namesrv":             {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
 	"controller":          {imports: "internal/config internal/sysio wire wire/client", layers: []string{". replicas"}},
-	"perf":                {imports: "internal/sysio"},
+	"perf":                {imports: "internal/sysio internal/tlsconfig"},
 	"console":             {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
-	"bench":               {imports: "internal/message internal/sysio internal/uplot wire wire/client"},
+	"bench":               {imports: "internal/dialflags internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
@@ -68,14 +70,15 @@ var trees = map[string]tree{
 	"internal/cli": {
 		imports: foundation +
 			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
-			"store store/inspect store/repair wire wire/client",
+			"internal/dialflags store store/inspect store/repair wire wire/client",
 		layers: []string{"exit output", "admin doctor dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
 }
 
 // testOnly packages may be imported by tests and by each other.
-const testOnly = "internal/testutil internal/sysio/faultfs wire/wiretest store/storetest broker/internal/brokertest"
+const testOnly = "internal/testutil internal/sysio/faultfs internal/tlsconfig/tlstest " +
+	"wire/wiretest store/storetest broker/internal/brokertest"
 
 // importers further restricts who may import a package.
 var importers = map[string]string{

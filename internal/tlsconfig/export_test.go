@@ -1,0 +1,3 @@
+package tlsconfig
+
+const HandshakesMax, HandshakeTimeout, ReloadInterval = handshakesMax, handshakeTimeout, reloadInterval
