@@ -30,13 +30,13 @@ type ControllerClientConfig struct {
 
 // ControllerConfig holds the keys of the embedded controller. "DLeger" is Apache's spelling.
 type ControllerConfig struct {
-	EnableControllerInNamesrv bool   `key:"enableControllerInNamesrv" default:"false" pending:"controller" doc:"run a controller in this process"`
+	EnableControllerInNamesrv bool   `key:"enableControllerInNamesrv" default:"false" doc:"run a controller in this process"`
 	ControllerDLegerGroup     string `key:"controllerDLegerGroup" default:"" doc:"name of the group of controllers; the same on all of them"`
 	ControllerDLegerPeers     string `key:"controllerDLegerPeers" default:"" doc:"all controllers of the group as ID-HOST:PORT, separated by semicolons"`
 	ControllerDLegerSelfId    string `key:"controllerDLegerSelfId" default:"" doc:"which of the peers this process is; it listens on that port"`
 	ControllerStorePath       string `key:"controllerStorePath" default:"" doc:"the controller's directory; empty = controller in storePathRootDir, without a broker ~/DledgerController"`
-	EnableElectUncleanMaster  bool   `key:"enableElectUncleanMaster" default:"false" pending:"controller" doc:"elect a replica outside the SyncStateSet if no member is alive, which loses messages"`
-	NotifyBrokerRoleChanged   bool   `key:"notifyBrokerRoleChanged" default:"true" pending:"controller" doc:"tell the brokers about a new master at once"`
+	EnableElectUncleanMaster  bool   `key:"enableElectUncleanMaster" default:"false" doc:"elect a replica outside the SyncStateSet if no member is alive, which loses messages"`
+	NotifyBrokerRoleChanged   bool   `key:"notifyBrokerRoleChanged" default:"true" doc:"tell the brokers about a new master at once"`
 	ControllerAllow           string `key:"peregrine.controllerAllow" default:"" doc:"addresses or CIDR ranges that may connect to the controller; empty = any, but Raft only from the peers"`
 }
 

@@ -1,0 +1,250 @@
+package controller
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+	"go.etcd.io/bbolt"
+
+	"peregrine/internal/sysio"
+)
+
+// position is a controller's term and the last entry of its log.
+//
+// Raft assumes that a node remembers its votes and the entries that it acknowledged. A controller
+// with an empty directory may have lost both, so it first asks all its peers for their positions
+// and stores the highest as its floor. From then on it votes and accepts entries as if it were at
+// least at that position.
+type position struct {
+	Term      uint64 `json:"term"`
+	LastTerm  uint64 `json:"lastTerm"`
+	LastIndex uint64 `json:"lastIndex"`
+}
+
+// floorKey is the floor's key in Raft's stable store.
+const floorKey = "peregrine.floor"
+
+func (p position) compareLogs(q position) int {
+	return cmp.Or(cmp.Compare(p.LastTerm, q.LastTerm), cmp.Compare(p.LastIndex, q.LastIndex))
+}
+
+func (p position) max(q position) position {
+	if p.compareLogs(q) < 0 {
+		p, q = q, p
+	}
+	p.Term = max(p.Term, q.Term)
+	return p
+}
+
+// mayVote reports whether the floor p permits a vote for a candidate at position candidate.
+func (p position) mayVote(candidate position) bool {
+	return candidate.Term > p.Term && candidate.compareLogs(p) >= 0
+}
+
+func positionOf(r *raft.Raft) position {
+	stats := r.Stats()
+	number := func(key string) uint64 {
+		n, _ := strconv.ParseUint(stats[key], 10, 64)
+		return n
+	}
+	return position{number("term"), number("last_log_term"), number("last_log_index")}.
+		max(position{0, number("last_snapshot_term"), number("last_snapshot_index")})
+}
+
+func (c *Controller) logPath() string { return filepath.Join(c.dir, "raft.db") }
+
+// prepareDir creates and locks the directory, and reports whether it holds a Raft log.
+func (c *Controller) prepareDir() (joined bool, err error) {
+	root := c.options.Config.ControllerDir()
+	if foreign := filepath.Join(root, "dledger-"+c.self); exists(foreign) {
+		return false, fmt.Errorf("%s holds the DLedger log of an Apache RocketMQ controller, which peregrine does not read; "+
+			"set controllerStorePath to another directory, and see docs/replication.md", foreign)
+	}
+	var disk sysio.OS
+	if err := os.MkdirAll(c.dir, sysio.DirMode); err != nil {
+		return false, err
+	}
+	if err := errors.Join(disk.SyncDir(root), disk.SyncDir(filepath.Dir(root))); err != nil {
+		return false, err
+	}
+	if c.lock, err = disk.Lock(filepath.Join(c.dir, "lock")); err != nil {
+		return false, err
+	}
+	if _, err = os.Stat(c.logPath()); errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// join creates the Raft log once all peers have responded, and starts Raft.
+func (c *Controller) join() {
+	quietUntil := time.Now().Add(ioTimeout)
+	for {
+		floor, err := c.survey()
+		if err == nil {
+			if err = c.create(floor); err == nil {
+				err = c.open()
+			}
+			if err != nil {
+				c.options.Fatal(fmt.Errorf("controller directory %s: %w", c.dir, err))
+			}
+			return
+		}
+		c.waiting.Store(&err)
+		if time.Now().After(quietUntil) && c.ctx.Err() == nil {
+			c.logger.Warn("the controller cannot join its group yet", "err", err)
+			quietUntil = time.Now().Add(5 * ioTimeout)
+		}
+		if !sleep(c.ctx, retryGap) {
+			return
+		}
+	}
+}
+
+// survey returns the highest position among the peers, or zero if the group is new.
+func (c *Controller) survey() (floor position, err error) {
+	empty := []string{c.self}
+	for _, p := range c.peers {
+		if p.ID == c.self {
+			continue
+		}
+		_, w, err := c.greet(p.ID, true, ioTimeout)
+		if err != nil {
+			return floor, fmt.Errorf("a controller with an empty directory needs all its peers; %s at %s: %w", p.ID, p.Addr, err)
+		}
+		if floor = floor.max(w.Position); !w.Joined {
+			empty = append(empty, p.ID)
+		}
+	}
+	switch {
+	case floor.LastIndex <= 1: // entry 1 is the configuration
+		return position{}, nil
+	case len(empty) > len(c.peers)/2:
+		return floor, fmt.Errorf("the controllers %v have no state, so the others may lack committed changes; "+
+			"see docs/replication.md for how to recover", empty)
+	}
+	c.logger.Info("the controller joins an existing group with an empty directory", "term", floor.Term, "index", floor.LastIndex)
+	return floor, nil
+}
+
+func openLog(path string) (store *raftboltdb.BoltStore, err error) {
+	defer func() {
+		if r := recover(); r != nil { // how bbolt reports some corrupt pages
+			err = fmt.Errorf("%v", r)
+		}
+	}()
+	return raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: &bbolt.Options{Timeout: time.Second}})
+}
+
+// create writes the initial Raft log under a temporary name, so that it is complete or absent.
+func (c *Controller) create(floor position) error {
+	temp := c.logPath() + ".tmp"
+	if err := errors.Join(os.RemoveAll(temp), os.RemoveAll(filepath.Join(c.dir, "snapshots"))); err != nil {
+		return err
+	}
+	store, err := openLog(temp)
+	if err != nil {
+		return err
+	}
+	var members raft.Configuration
+	for _, id := range c.ids {
+		members.Servers = append(members.Servers, raft.Server{ID: raft.ServerID(id), Address: raft.ServerAddress(id)})
+	}
+	encoded, _ := json.Marshal(floor)
+	err = errors.Join(store.Set([]byte(floorKey), encoded),
+		raft.BootstrapCluster(c.raftConfig(), store, store, raft.NewDiscardSnapshotStore(), nil, members), store.Close())
+	if err != nil {
+		return err
+	}
+	if err := os.Rename(temp, c.logPath()); err != nil {
+		return err
+	}
+	return sysio.OS{}.SyncDir(c.dir)
+}
+
+func (c *Controller) raftConfig() *raft.Config {
+	conf := raft.DefaultConfig()
+	conf.LocalID, conf.Logger = raft.ServerID(c.self), c.raftLogger
+	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = raftTimeout, raftTimeout, raftTimeout
+	conf.CommitTimeout = raftTimeout // followers serve no reads, so they may apply late
+	conf.SnapshotInterval, conf.SnapshotThreshold, conf.TrailingLogs = 10*time.Second, 1024, 256
+	return conf
+}
+
+// open starts Raft on the existing log.
+func (c *Controller) open() (err error) {
+	if c.store, err = openLog(c.logPath()); err != nil {
+		return fmt.Errorf("%w; if raft.db is corrupt, delete it, and the controller copies the state from its peers", err)
+	}
+	encoded, err := c.store.Get([]byte(floorKey))
+	if err == nil {
+		err = json.Unmarshal(encoded, &c.floor)
+	}
+	if err != nil {
+		return fmt.Errorf("raft.db was not written by peregrine: %w", err)
+	}
+	snapshots, err := raft.NewFileSnapshotStoreWithLogger(c.dir, 2, c.raftLogger)
+	if err != nil {
+		return err
+	}
+	c.transport = &transport{c: c, requests: make(chan raft.RPC), NetworkTransport: raft.NewNetworkTransportWithConfig(
+		&raft.NetworkTransportConfig{Stream: stream{c, make(chan struct{})}, Logger: c.raftLogger, Timeout: ioTimeout, MaxPool: 3,
+			MaxRPCsInFlight: 1, MsgpackUseNewTimeFormat: true})}
+	r, err := raft.NewRaft(c.raftConfig(), &c.state, c.store, c.store, snapshots, c.transport)
+	if err != nil {
+		return errors.Join(err, c.transport.Close())
+	}
+	c.raft.Store(r)
+	var stored []string
+	for _, server := range r.GetConfiguration().Configuration().Servers {
+		stored = append(stored, string(server.ID))
+	}
+	if !slices.Equal(stored, c.ids) {
+		return fmt.Errorf("it belongs to the controllers %v, but controllerDLegerPeers lists %v; members cannot be added or removed, "+
+			"see docs/replication.md", stored, c.ids)
+	}
+	changes := make(chan raft.Observation, 1)
+	r.RegisterObserver(raft.NewObserver(changes, false, func(o *raft.Observation) bool {
+		_, ok := o.Data.(raft.LeaderObservation)
+		return ok
+	}))
+	c.tasks.Go(func() { c.followLeader(changes) })
+	c.tasks.Go(c.transport.filter)
+	if len(c.peers) == 1 {
+		c.campaign()
+	}
+	return nil
+}
+
+func (c *Controller) followLeader(changes <-chan raft.Observation) {
+	for logged := ""; ; {
+		select {
+		case <-changes:
+		case <-c.ctx.Done():
+			return
+		}
+		c.wake()
+		if s := c.Status(); s.LeaderID != logged {
+			if logged = s.LeaderID; logged == "" {
+				c.logger.Warn("the controllers have no leader", "term", s.Term)
+			} else {
+				c.logger.Info("the controllers have a leader", "leader", logged, "term", s.Term)
+			}
+		}
+	}
+}

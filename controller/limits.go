@@ -1,0 +1,56 @@
+package controller
+
+import "time"
+
+// Limits of the replicated state. All controllers of a group must agree on them.
+const (
+	groupsMax        = 1024
+	groupReplicasMax = 32
+	replicasMax      = 4096 // in all groups
+	// idGapMax bounds how far above the next free id a broker may apply.
+	idGapMax = 1 << 16
+	// firstEpochMax bounds the epoch that a new group takes over from a broker's log.
+	firstEpochMax = 1 << 30
+)
+
+// Limits on untrusted input.
+const (
+	nameBytesMax    = 127
+	addressBytesMax = 300 // also of a check code
+	frameBytesMax   = 64 << 10
+	helloBytesMax   = 4 << 10
+	// raftBytesMax bounds one Raft request. The largest is a snapshot.
+	raftBytesMax = 16 << 20
+	// peerConnectionsMax bounds the Raft connections from one peer, which needs about three.
+	peerConnectionsMax = 8
+	// connRequestsMax bounds the requests of one connection that wait for Raft, and listingsMax the
+	// responses to 1006, which can be large.
+	connRequestsMax = 8
+	listingsMax     = 4
+	// connBrokersMax bounds the brokers that send heartbeats on one connection.
+	connBrokersMax   = 16
+	notificationsMax = 64 // connections to brokers at a time
+	brokerTimeoutMax = time.Hour
+	// idleMax is how long a connection without heartbeats may stay silent.
+	idleMax = 2 * time.Minute
+)
+
+// Timing.
+const (
+	// raftTimeout is Raft's heartbeat, lease and election timeout. A frozen leader is replaced
+	// after one to three times as long.
+	raftTimeout = 500 * time.Millisecond
+	// ioTimeout limits a request between controllers, and writing a response.
+	ioTimeout = 2 * time.Second
+	// retryGap is the pause between attempts to reach a peer.
+	retryGap = 100 * time.Millisecond
+	// campaignGap is the head start of each survivor over the next one when the leader has died.
+	campaignGap = 250 * time.Millisecond
+	// tick is the resolution of heartbeat timeouts. At most tickMax of a late tick is counted.
+	tick    = 100 * time.Millisecond
+	tickMax = 2 * tick
+	// defaultBrokerTimeout is Apache's controllerHeartBeatTimeoutMills.
+	defaultBrokerTimeout = 10 * time.Second
+	// electWait is how long 1002 waits for heartbeats. Apache's clients give up after 3 s.
+	electWait = 2 * time.Second
+)

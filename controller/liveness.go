@@ -1,0 +1,157 @@
+package controller
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+)
+
+// brokerKey identifies a replica. The address is not part of it: a broker with a new disk has a new
+// id at the old address.
+type brokerKey struct {
+	cluster, name string
+	id            int64
+}
+
+// heartbeat is the last one on a connection.
+type heartbeat struct {
+	timeout   time.Duration
+	epoch     int32
+	maxOffset int64
+	priority  int32
+
+	expires time.Duration // on liveness.now
+	serial  uint64
+}
+
+// restart is the last registration of a member of a group's SyncStateSet.
+type restart struct {
+	id      int64
+	serial  uint64
+	expires time.Duration
+}
+
+// liveness is what one controller has seen of the brokers. It is not replicated: brokers send their
+// heartbeats to all controllers, so that a new leader knows as much as the old one.
+type liveness struct {
+	mu sync.Mutex
+	// now is the time for which the controller has been running. It stands still while the process
+	// is frozen or starved, when heartbeats wait unread in the sockets.
+	now      time.Duration
+	serial   uint64 // orders heartbeats and restarts
+	beats    map[brokerKey]map[*conn]heartbeat
+	conns    map[*conn][]brokerKey
+	departed map[brokerKey]bool // registered brokers whose connection has ended
+	restarts map[string]restart // by brokerName
+}
+
+func newLiveness() *liveness {
+	return &liveness{beats: map[brokerKey]map[*conn]heartbeat{}, conns: map[*conn][]brokerKey{}, departed: map[brokerKey]bool{},
+		restarts: map[string]restart{}}
+}
+
+// advance moves the clock by the time since the last tick.
+func (l *liveness) advance(elapsed time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.now += min(elapsed, tickMax)
+	for name, r := range l.restarts {
+		if l.now > r.expires {
+			delete(l.restarts, name)
+		}
+	}
+}
+
+// heard records a heartbeat. It reports false if the connection already speaks for too many
+// brokers.
+func (l *liveness) heard(c *conn, key brokerKey, h heartbeat) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !slices.Contains(l.conns[c], key) {
+		if len(l.conns[c]) == connBrokersMax {
+			return false
+		}
+		l.conns[c] = append(l.conns[c], key)
+	}
+	if l.beats[key] == nil {
+		l.beats[key] = map[*conn]heartbeat{}
+	}
+	l.serial++
+	h.serial, h.expires = l.serial, l.now+h.timeout
+	l.beats[key][c] = h
+	return true
+}
+
+// closed forgets the heartbeats of a connection, and reports whether there were any.
+func (l *liveness) closed(c *conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	keys := l.conns[c]
+	delete(l.conns, c)
+	for _, key := range keys {
+		if delete(l.beats[key], c); len(l.beats[key]) == 0 {
+			delete(l.beats, key)
+		}
+		if len(l.departed) < replicasMax { // beyond that, a death is noticed later during the first seconds
+			l.departed[key] = true
+		}
+	}
+	return len(keys) > 0
+}
+
+// restarted records that a member of the set has registered. What it reported before may no longer
+// be true. To compare it with the others, the next election waits for a new heartbeat from each.
+func (l *liveness) restarted(key brokerKey) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	clear(l.beats[key])
+	l.restarts[key.name] = restart{key.id, l.serial, l.now + electWait}
+}
+
+// view is the liveness of one group. Replicas that are in neither list are dead.
+type view struct {
+	alive    []int64 // the best candidate first
+	unknown  []int64 // those that have not yet had the time to send a heartbeat
+	outdated []int64 // those of alive that have not been heard since a restart
+	logEpoch int32   // the highest of alive
+}
+
+func (v view) dead(id int64) bool {
+	return !slices.Contains(v.alive, id) && !slices.Contains(v.unknown, id)
+}
+
+func (l *liveness) view(name string, g *group) (v view) {
+	if g == nil {
+		return v
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	restart, restarting := l.restarts[name]
+	latest := map[int64]heartbeat{}
+	for id, r := range g.Replicas {
+		key := brokerKey{g.Cluster, name, id}
+		var last heartbeat
+		for _, h := range l.beats[key] {
+			if h.serial > last.serial && l.now <= h.expires {
+				last = h
+			}
+		}
+		switch {
+		case last.serial != 0:
+			latest[id], v.alive, v.logEpoch = last, append(v.alive, id), max(v.logEpoch, last.epoch)
+			if restarting && last.serial <= restart.serial {
+				v.outdated = append(v.outdated, id)
+			}
+		case restarting && id == restart.id,
+			l.now < cmp.Or(r.Timeout, defaultBrokerTimeout) && l.beats[key] == nil && !l.departed[key]:
+			v.unknown = append(v.unknown, id)
+		}
+	}
+	slices.SortFunc(v.alive, func(a, b int64) int {
+		x, y := latest[a], latest[b]
+		return cmp.Or(cmp.Compare(y.epoch, x.epoch), cmp.Compare(y.maxOffset, x.maxOffset), cmp.Compare(x.priority, y.priority),
+			cmp.Compare(a, b))
+	})
+	return v
+}

@@ -1,0 +1,362 @@
+package controller
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	"peregrine/internal/config"
+	"peregrine/wire"
+)
+
+// process serves one request (ControllerRequestProcessor).
+func (c *Controller) process(from *conn, request *wire.Command) wire.Reply {
+	switch code := wire.RequestCode(request.Code); code {
+	case wire.RequestBrokerHeartbeat:
+		return with(request, func(h wire.BrokerHeartbeatRequestHeader) wire.Reply { return c.heartbeat(from, h) })
+	case wire.RequestControllerGetMetadataInfo:
+		return c.metadata()
+	case wire.RequestControllerGetNextBrokerID:
+		return with(request, c.nextID)
+	case wire.RequestControllerApplyBrokerID:
+		return with(request, c.applyID)
+	case wire.RequestControllerRegisterBroker:
+		return with(request, c.register)
+	case wire.RequestControllerElectMaster:
+		return with(request, c.electMaster)
+	case wire.RequestControllerGetReplicaInfo:
+		return with(request, c.replicaInfo)
+	case wire.RequestControllerAlterSyncStateSet:
+		return with(request, func(h wire.AlterSyncStateSetRequestHeader) wire.Reply { return c.alter(h, request.Body) })
+	case wire.RequestControllerGetSyncStateData:
+		return c.syncStateData(request.Body)
+	case wire.RequestCleanBrokerData:
+		return with(request, c.clean)
+	case wire.RequestGetControllerConfig:
+		return c.getConfig()
+	case wire.RequestUpdateControllerConfig:
+		return c.updateConfig(request.Body)
+	default:
+		if 50000 <= code && code < 52000 { // DLedgerRequestCode
+			c.warnRarely("a DLedger peer called", "remote", from.remote, "hint", mixedGroup)
+			return wire.Reply{Code: wire.ResponseRequestCodeNotSupported, Remark: mixedGroup}
+		}
+		return wire.Reply{Code: wire.ResponseRequestCodeNotSupported,
+			Remark: fmt.Sprintf(" request type %d not supported: this is the port of a controller", code)}
+	}
+}
+
+func with[H any](request *wire.Command, serve func(H) wire.Reply) wire.Reply {
+	var h H
+	if err := wire.DecodeHeader(request, &h); err != nil {
+		return invalid(err)
+	}
+	return serve(h)
+}
+
+func invalid(err error) wire.Reply {
+	return wire.Reply{Code: wire.ResponseControllerInvalidRequest, Remark: err.Error()}
+}
+
+// checkText accepts text that is bounded, safe to log and unchanged by JSON encoding.
+func checkText(what, text string, bytesMax int) error {
+	if text == "" || len(text) > bytesMax || !utf8.ValidString(text) ||
+		strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r == 0x7f }) {
+		return fmt.Errorf("the %s must have 1 to %d bytes of UTF-8 without control characters", what, bytesMax)
+	}
+	return nil
+}
+
+func checkName(name string) error { return checkText("broker name", name, nameBytesMax) }
+
+func checkNames(cluster, name string) error {
+	return cmp.Or(checkText("cluster name", cluster, nameBytesMax), checkName(name))
+}
+
+// checkAddress accepts "host:port", which a check code continues after a semicolon.
+func checkAddress(text string) error {
+	addr, _, _ := strings.Cut(text, ";")
+	port := addr[strings.LastIndexByte(addr, ':')+1:]
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil || port == addr || len(text) > addressBytesMax ||
+		strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`"\<>&`, r) }) {
+		return fmt.Errorf("%.100q does not start with an address of the form host:port", text)
+	}
+	return nil
+}
+
+func brokerTimeout(ms int64) time.Duration {
+	return time.Duration(min(max(ms, 0), brokerTimeoutMax.Milliseconds())) * time.Millisecond
+}
+
+func or[T any](p *T, absent T) T {
+	if p == nil {
+		return absent
+	}
+	return *p
+}
+
+func (c *Controller) heartbeat(from *conn, h wire.BrokerHeartbeatRequestHeader) wire.Reply {
+	if h.BrokerID == nil {
+		return invalid(errors.New("the heartbeat has no brokerId"))
+	}
+	if err := checkNames(h.ClusterName, h.BrokerName); err != nil {
+		return invalid(err)
+	}
+	if !c.liveness.heard(from, brokerKey{h.ClusterName, h.BrokerName, *h.BrokerID}, heartbeat{
+		timeout: cmp.Or(brokerTimeout(or(h.HeartbeatTimeoutMillis, 0)), defaultBrokerTimeout),
+		epoch:   or(h.Epoch, -1), maxOffset: or(h.MaxOffset, -1), priority: or(h.ElectionPriority, math.MaxInt32),
+	}) {
+		return invalid(fmt.Errorf("at most %d brokers may share a connection", connBrokersMax))
+	}
+	if g := c.state.get(h.BrokerName); g != nil && g.Replicas[*h.BrokerID] != (replica{}) {
+		from.essential.Store(true)
+		if g.Master == 0 {
+			c.wake()
+		}
+	}
+	return wire.Reply{}
+}
+
+func (c *Controller) metadata() wire.Reply {
+	status := c.Status()
+	h := wire.GetMetaDataResponseHeader{Group: c.options.Config.ControllerDLegerGroup, ControllerLeaderID: status.LeaderID,
+		ControllerLeaderAddress: c.peerAddr(status.LeaderID), IsLeader: status.Leader}
+	for _, p := range c.peers {
+		h.Peers += p.ID + ":" + p.Addr + ";"
+	}
+	return wire.Reply{Header: h}
+}
+
+func (c *Controller) nextID(h wire.BrokerIDHeader) wire.Reply {
+	if err := checkNames(h.ClusterName, h.BrokerName); err != nil {
+		return invalid(err)
+	}
+	if err := c.barrier(); err != nil {
+		return err.Reply()
+	}
+	h.NextBrokerID = or(c.state.get(h.BrokerName), group{NextID: 1}).NextID
+	return wire.Reply{Header: h}
+}
+
+func (c *Controller) applyID(h wire.ApplyBrokerIDRequestHeader) wire.Reply {
+	if err := cmp.Or(checkNames(h.ClusterName, h.BrokerName), checkAddress(h.RegisterCheckCode)); err != nil {
+		return invalid(err)
+	}
+	r := c.submit(&command{Op: opApplyID, Cluster: h.ClusterName, Name: h.BrokerName, ID: h.AppliedBrokerID,
+		Replica: replica{CheckCode: h.RegisterCheckCode}})
+	if r.err != nil {
+		return r.err.Reply()
+	}
+	return wire.Reply{Header: wire.BrokerIDHeader{ClusterName: h.ClusterName, BrokerName: h.BrokerName}}
+}
+
+func (c *Controller) register(h wire.RegisterBrokerToControllerRequestHeader) wire.Reply {
+	if err := cmp.Or(checkNames(h.ClusterName, h.BrokerName), checkAddress(h.BrokerAddress)); err != nil {
+		return invalid(err)
+	}
+	if err := c.barrier(); err != nil {
+		return err.Reply()
+	}
+	// This must precede the command, after which an election may follow at once.
+	if g := c.state.get(h.BrokerName); g != nil && g.Cluster == h.ClusterName && g.member(h.BrokerID) {
+		c.liveness.restarted(brokerKey{h.ClusterName, h.BrokerName, h.BrokerID})
+	}
+	r := c.submit(&command{Op: opRegister, Cluster: h.ClusterName, Name: h.BrokerName, ID: h.BrokerID,
+		Replica: replica{Addr: h.BrokerAddress, Timeout: brokerTimeout(h.HeartbeatTimeoutMillis)}})
+	if r.err != nil {
+		return r.err.Reply()
+	}
+	c.logger.Info("broker registered with the controller", "broker", h.BrokerName, "id", h.BrokerID, "addr", h.BrokerAddress)
+	var response wire.MasterHeader
+	if g := r.group; g.Master != 0 && !c.liveness.view(h.BrokerName, g).dead(g.Master) {
+		response = g.masterHeader()
+	}
+	response.ClusterName, response.BrokerName = h.ClusterName, h.BrokerName
+	return wire.Reply{Header: response, Body: r.group.setBody()}
+}
+
+func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
+	var designated int64
+	if h.DesignateElect {
+		if designated = h.BrokerID; designated < 1 {
+			return invalid(errors.New("broker ids start at 1"))
+		}
+	}
+	if err := checkName(h.BrokerName); err != nil {
+		return invalid(err)
+	}
+	r := result{err: c.barrier()}
+	if r.err != nil {
+		return r.err.Reply()
+	}
+	// Wait for missing heartbeats, because an Apache broker would not ask again for 5 s.
+	for deadline := time.Now().Add(electWait); ; {
+		if r.group = c.state.get(h.BrokerName); r.group == nil {
+			return notRegistered(h.BrokerName).Reply()
+		}
+		var cmd *command
+		if cmd, r.err = c.plan(h.BrokerName, r.group, c.liveness.view(h.BrokerName, r.group), designated); r.err == nil {
+			r = c.elect(cmd)
+		}
+		if r.err == nil || r.err.Code != wire.ResponseControllerElectMasterFailed || designated != 0 || time.Now().After(deadline) ||
+			!sleep(c.ctx, tick/5) {
+			break
+		}
+	}
+	var reply wire.Reply
+	if r.err != nil {
+		if reply = r.err.Reply(); reply.Code != wire.ResponseControllerMasterStillExist {
+			return reply
+		}
+	}
+	members := &wire.BrokerMemberGroup{BrokerAddrs: map[int64]string{}, BrokerName: h.BrokerName, Cluster: r.group.Cluster}
+	for id, replica := range r.group.Replicas {
+		members.BrokerAddrs[id] = replica.Addr
+	}
+	reply.Header = r.group.masterHeader()
+	reply.Body = wire.EncodeBody(wire.ElectMasterResponseBody{BrokerMemberGroup: members, SyncStateSet: r.group.Set})
+	return reply
+}
+
+func (c *Controller) replicaInfo(h wire.GetReplicaInfoRequestHeader) wire.Reply {
+	if err := checkName(h.BrokerName); err != nil {
+		return invalid(err)
+	}
+	if err := c.barrier(); err != nil {
+		return err.Reply()
+	}
+	g := c.state.get(h.BrokerName)
+	if g == nil {
+		return reject(wire.ResponseControllerBrokerMetadataNotExist, "broker %s is not registered", h.BrokerName).Reply()
+	}
+	response := g.masterHeader()
+	response.SyncStateSetEpoch = nil
+	return wire.Reply{Header: response, Body: g.setBody()}
+}
+
+func (c *Controller) alter(h wire.AlterSyncStateSetRequestHeader, body []byte) wire.Reply {
+	var set wire.SyncStateSet
+	if err := cmp.Or(checkName(h.BrokerName), wire.DecodeBody(body, &set)); err != nil {
+		return invalid(err)
+	}
+	if len(set.SyncStateSet) > groupReplicasMax {
+		return reject(wire.ResponseControllerInvalidReplicas, "a SyncStateSet has at most %d members", groupReplicasMax).Reply()
+	}
+	r := c.submit(&command{Op: opAlter, Name: h.BrokerName, ID: h.MasterBrokerID, MasterEpoch: h.MasterEpoch,
+		SetEpoch: set.SyncStateSetEpoch, IDs: set.SyncStateSet, Alive: c.liveness.view(h.BrokerName, c.state.get(h.BrokerName)).alive})
+	if r.err != nil {
+		return r.err.Reply()
+	}
+	c.logger.Info("changed a SyncStateSet", "broker", h.BrokerName, "set", r.group.Set, "epoch", r.group.SetEpoch)
+	return wire.Reply{Header: wire.AlterSyncStateSetResponseHeader{NewSyncStateSetEpoch: r.group.SetEpoch}, Body: r.group.setBody()}
+}
+
+// syncStateData describes the named groups. Without names it describes all, where Apache describes
+// none.
+func (c *Controller) syncStateData(body []byte) wire.Reply {
+	var names []string
+	if len(body) > 0 {
+		if err := wire.DecodeBody(body, &names); err != nil {
+			return invalid(err)
+		}
+	}
+	if err := c.barrier(); err != nil {
+		return err.Reply()
+	}
+	slices.Sort(names)
+	table := map[string]wire.ReplicasInfo{}
+	for name, g := range c.state.all() {
+		if _, named := slices.BinarySearch(names, name); !named && len(names) > 0 {
+			continue
+		}
+		info := wire.ReplicasInfo{MasterBrokerID: g.Master, MasterAddress: g.Replicas[g.Master].Addr, MasterEpoch: g.MasterEpoch,
+			SyncStateSetEpoch: g.SetEpoch}
+		alive := c.liveness.view(name, g).alive
+		for _, id := range g.ids() {
+			list := &info.NotInSyncReplicas
+			if g.member(id) {
+				list = &info.InSyncReplicas
+			}
+			*list = append(*list,
+				wire.ReplicaIdentity{Alive: slices.Contains(alive, id), BrokerAddress: g.Replicas[id].Addr, BrokerID: id, BrokerName: name})
+		}
+		table[name] = info
+	}
+	return wire.Reply{Body: wire.EncodeBody(wire.BrokerReplicasInfo{ReplicasInfoTable: table})}
+}
+
+func (c *Controller) clean(h wire.CleanControllerBrokerDataRequestHeader) wire.Reply {
+	if err := checkName(h.BrokerName); err != nil {
+		return invalid(err)
+	}
+	cmd := &command{Op: opClean, Name: h.BrokerName}
+	if strings.TrimSpace(h.BrokerIDs) != "" {
+		for text := range strings.SplitSeq(strings.TrimSuffix(h.BrokerIDs, ";"), ";") {
+			id, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
+			if cmd.IDs = append(cmd.IDs, id); err != nil || len(cmd.IDs) > groupReplicasMax {
+				return reject(wire.ResponseControllerInvalidCleanBrokerMetadata, "expected at most %d broker ids, separated by ;",
+					groupReplicasMax).Reply()
+			}
+		}
+	}
+	if err := c.barrier(); err != nil {
+		return err.Reply()
+	}
+	if v := c.liveness.view(h.BrokerName, c.state.get(h.BrokerName)); !h.CleanLivingBroker {
+		cmd.Alive = append(v.alive, v.unknown...)
+	}
+	if r := c.submit(cmd); r.err != nil {
+		return r.err.Reply()
+	}
+	c.logger.Info("removed replicas from the controller", "broker", h.BrokerName, "ids", cmp.Or(h.BrokerIDs, "all"))
+	return wire.Reply{}
+}
+
+// switches returns the settings that 1009 can change.
+func (c *Controller) switches() map[string]*atomic.Bool {
+	return map[string]*atomic.Bool{"enableElectUncleanMaster": &c.unclean, "notifyBrokerRoleChanged": &c.notifies}
+}
+
+func (c *Controller) getConfig() wire.Reply {
+	cfg := c.options.Config
+	_, port, _ := net.SplitHostPort(c.Addr())
+	values := map[string]string{"controllerDLegerGroup": cfg.ControllerDLegerGroup, "controllerDLegerPeers": cfg.ControllerDLegerPeers,
+		"controllerDLegerSelfId": c.self, "controllerStorePath": cfg.ControllerDir(), "listenPort": port}
+	for key, value := range c.switches() {
+		values[key] = strconv.FormatBool(value.Load())
+	}
+	var text []byte
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		text = fmt.Appendf(text, "%s=%s\n", key, values[key])
+	}
+	return wire.Reply{Body: text}
+}
+
+// updateConfig changes settings of this controller until it restarts.
+func (c *Controller) updateConfig(body []byte) wire.Reply {
+	values, err := config.ParseChange(body)
+	if err != nil {
+		return invalid(err)
+	}
+	switches := c.switches()
+	for key, value := range values {
+		if switches[key] == nil || value != "true" && value != "false" {
+			return reject(wire.ResponseNoPermission, "%.100q cannot be set to %.100q: only %s can be changed, to true or false",
+				key, value, strings.Join(slices.Sorted(maps.Keys(switches)), " and ")).Reply()
+		}
+	}
+	for key, value := range values {
+		switches[key].Store(value == "true")
+		c.logger.Info("controller setting changed until the next start", "key", key, "value", value)
+	}
+	return wire.Reply{}
+}

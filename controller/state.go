@@ -1,0 +1,339 @@
+package controller
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"peregrine/wire"
+)
+
+// group is the replicated state of the brokers that share a brokerName. It is immutable once it is
+// in the state. Its JSON form is part of the snapshot format.
+type group struct {
+	Cluster     string            `json:"cluster"`
+	Replicas    map[int64]replica `json:"replicas"`
+	NextID      int64             `json:"nextId"` // only grows, so a new broker never inherits a membership
+	Master      int64             `json:"master"` // 0 or a member of Set
+	MasterEpoch int32             `json:"masterEpoch"`
+	Set         []int64           `json:"set"` // the SyncStateSet, sorted
+	SetEpoch    int32             `json:"setEpoch"`
+}
+
+type replica struct {
+	Addr      string        `json:"addr"`
+	CheckCode string        `json:"checkCode"`
+	Timeout   time.Duration `json:"timeout,omitempty"` // of heartbeats; 0 if the broker did not say
+}
+
+// Operations of a command.
+const (
+	opApplyID  = "applyId"
+	opRegister = "register"
+	opElect    = "elect"
+	opAlter    = "alter"
+	opClean    = "clean"
+)
+
+// command is an entry of the Raft log. The leader adds what it knows about liveness. Every other
+// condition is checked when the entry is applied, because others may be committed before it.
+type command struct {
+	Op          string  `json:"op"`
+	Name        string  `json:"name"`
+	Cluster     string  `json:"cluster,omitempty"`
+	ID          int64   `json:"id,omitempty"` // of the broker that asks; for opElect, the designated one
+	Replica     replica `json:"replica,omitzero"`
+	MasterEpoch int32   `json:"masterEpoch,omitempty"` // expected
+	SetEpoch    int32   `json:"setEpoch,omitempty"`    // expected
+	IDs         []int64 `json:"ids,omitempty"`         // the new set, or the brokers to clean
+	Alive       []int64 `json:"alive,omitempty"`       // for opElect, the best first
+	Unclean     bool    `json:"unclean,omitempty"`
+	LogEpoch    int32   `json:"logEpoch,omitempty"` // the highest epoch in the logs of Alive
+}
+
+// result is the outcome of a command: the group afterwards, if it exists, and why the command was
+// rejected, if it was.
+type result struct {
+	group *group
+	err   *wire.Error
+}
+
+func reject(code wire.ResponseCode, format string, args ...any) *wire.Error {
+	return wire.NewError(code, fmt.Sprintf(format, args...))
+}
+
+func notRegistered(name string) *wire.Error {
+	return reject(wire.ResponseControllerBrokerNeedToBeRegistered, "broker %s is not registered", name)
+}
+
+// state is the state machine (ReplicasInfoManager).
+type state struct {
+	changed func() // called after each change; must not block
+
+	mu     sync.Mutex
+	groups map[string]*group // by brokerName
+}
+
+func (s *state) get(name string) *group {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.groups[name]
+}
+
+func (s *state) all() map[string]*group {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return maps.Clone(s.groups)
+}
+
+// Apply implements raft.FSM and returns a result.
+func (s *state) Apply(entry *raft.Log) any {
+	var c command
+	if err := json.Unmarshal(entry.Data, &c); err != nil {
+		return result{err: reject(wire.ResponseSystemError, "corrupt entry %d in the Raft log: %v", entry.Index, err)}
+	}
+	return s.apply(&c)
+}
+
+func (s *state) apply(c *command) result {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	old := s.groups[c.Name]
+	g := &group{Cluster: c.Cluster, Replicas: map[int64]replica{}, NextID: 1}
+	if old != nil {
+		*g = *old
+		g.Replicas = maps.Clone(old.Replicas)
+	}
+	var err *wire.Error
+	switch {
+	case c.Cluster != "" && c.Cluster != g.Cluster:
+		err = reject(wire.ResponseControllerInvalidRequest, "the broker name %s is in use in cluster %s; choose another", c.Name, g.Cluster)
+	case c.Op == opApplyID:
+		if err = g.applyID(c); err == nil {
+			err = s.checkRoom(old, g)
+		}
+	case c.Op == opRegister:
+		err = g.register(c)
+	case c.Op == opElect:
+		err = g.elect(c)
+	case c.Op == opAlter:
+		err = g.alter(c)
+	case c.Op == opClean:
+		err = g.clean(c)
+	default:
+		err = reject(wire.ResponseSystemError, "unknown operation %q in the Raft log", c.Op)
+	}
+	if err != nil {
+		return result{old, err}
+	}
+	if s.groups[c.Name] = g; len(g.Replicas) == 0 {
+		delete(s.groups, c.Name)
+	}
+	s.changed()
+	return result{group: s.groups[c.Name]}
+}
+
+// checkRoom rejects replacing old, which may be nil, by g if that exceeds a limit.
+func (s *state) checkRoom(old, g *group) *wire.Error {
+	groups, replicas := 1, len(g.Replicas)
+	for _, other := range s.groups {
+		if other != old {
+			groups, replicas = groups+1, replicas+len(other.Replicas)
+		}
+	}
+	if groups > groupsMax || replicas > replicasMax || len(g.Replicas) > groupReplicasMax {
+		return reject(wire.ResponseControllerInvalidRequest,
+			"the controller holds at most %d broker names, %d replicas of each and %d in all; remove unused ones",
+			groupsMax, groupReplicasMax, replicasMax)
+	}
+	return nil
+}
+
+func (g *group) applyID(c *command) *wire.Error {
+	r, taken := g.Replicas[c.ID]
+	if taken && r.CheckCode == c.Replica.CheckCode {
+		return nil
+	}
+	if taken || c.ID < 1 || c.ID > g.NextID+idGapMax {
+		return reject(wire.ResponseControllerBrokerIDInvalid, "the id %d of broker %s is taken or out of range", c.ID, c.Name)
+	}
+	r = replica{CheckCode: c.Replica.CheckCode}
+	r.Addr, _, _ = strings.Cut(r.CheckCode, ";")
+	// A broker gets a new id whenever its disk is replaced. When room is needed, forget an old one.
+	for _, id := range g.ids() {
+		if len(g.Replicas) == groupReplicasMax && g.Replicas[id].Addr == r.Addr && !g.member(id) {
+			delete(g.Replicas, id)
+		}
+	}
+	g.Replicas[c.ID], g.NextID = r, max(g.NextID, c.ID+1)
+	return nil
+}
+
+// register records a broker's start. A master that has restarted may have lost the end of its log.
+// If it went on in its old epoch, its slaves would truncate acknowledged messages, so it has to win
+// an election like any other member.
+func (g *group) register(c *command) *wire.Error {
+	r, known := g.Replicas[c.ID]
+	if !known {
+		return reject(wire.ResponseControllerBrokerNeedToBeRegistered, "broker %s has no replica with the id %d", c.Name, c.ID)
+	}
+	r.Addr, r.Timeout = c.Replica.Addr, c.Replica.Timeout
+	if g.Replicas[c.ID] = r; g.Master == c.ID {
+		g.Master, g.MasterEpoch = 0, g.MasterEpoch+1
+	}
+	return nil
+}
+
+func (g *group) elect(c *command) *wire.Error {
+	if len(g.Replicas) == 0 {
+		return notRegistered(c.Name)
+	}
+	if c.MasterEpoch != g.MasterEpoch {
+		return reject(wire.ResponseControllerElectMasterFailed, "the master of %s changed meanwhile; try again", c.Name)
+	}
+	winner, err := g.winner(c)
+	if err != nil {
+		return err
+	}
+	if g.MasterEpoch == 0 {
+		g.MasterEpoch = min(c.LogEpoch, firstEpochMax) // continue after another controller's epochs
+	}
+	g.Master, g.MasterEpoch = winner, g.MasterEpoch+1
+	g.Set, g.SetEpoch = []int64{winner}, g.SetEpoch+1
+	return nil
+}
+
+// winner returns the broker that the opElect command c makes master (DefaultElectPolicy).
+func (g *group) winner(c *command) (int64, *wire.Error) {
+	candidates := slices.DeleteFunc(slices.Clone(c.Alive), func(id int64) bool {
+		_, known := g.Replicas[id]
+		return !known || c.ID != 0 && id != c.ID
+	})
+	if slices.Contains(candidates, g.Master) {
+		return 0, reject(wire.ResponseControllerMasterStillExist, "replica %d is the master of %s and alive", g.Master, c.Name)
+	}
+	if i := slices.IndexFunc(candidates, g.member); i >= 0 {
+		return candidates[i], nil
+	}
+	const failed = wire.ResponseControllerElectMasterFailed
+	switch {
+	case len(candidates) == 0:
+		return 0, reject(failed, "no candidate for the master of %s is alive", c.Name)
+	case c.Unclean, len(g.Set) == 0 && c.ID != 0, g.MasterEpoch == 0 && c.LogEpoch < 1:
+		return candidates[0], nil
+	case len(g.Set) == 0:
+		return 0, reject(failed, "the controller does not know which replica of %s has all messages; "+
+			"choose one with: peregrine controller elect %[1]s ID", c.Name)
+	}
+	return 0, reject(failed, "only a living member of the SyncStateSet %v can become the master of %s", g.Set, c.Name)
+}
+
+// alter replaces the set. Unlike Apache, it accepts an unchanged set, with which a master can fence
+// an earlier request whose result it never learned.
+func (g *group) alter(c *command) *wire.Error {
+	set := slices.Compact(slices.Sorted(slices.Values(c.IDs)))
+	switch {
+	case len(g.Replicas) == 0:
+		return reject(wire.ResponseControllerAlterSyncStateSetFailed, "broker %s is not registered", c.Name)
+	case c.ID != g.Master || g.Master == 0:
+		return reject(wire.ResponseControllerInvalidMaster, "the master of %s is %d, not %d", c.Name, g.Master, c.ID)
+	case c.MasterEpoch != g.MasterEpoch:
+		return reject(wire.ResponseControllerFencedMasterEpoch, "the master epoch is %d, not %d", g.MasterEpoch, c.MasterEpoch)
+	case c.SetEpoch != g.SetEpoch:
+		return reject(wire.ResponseControllerFencedSyncStateSetEpoch, "the SyncStateSet epoch is %d, not %d", g.SetEpoch, c.SetEpoch)
+	}
+	for _, id := range set {
+		if _, known := g.Replicas[id]; !known {
+			return reject(wire.ResponseControllerInvalidReplicas, "broker %s has no replica with the id %d", c.Name, id)
+		}
+		if !g.member(id) && !slices.Contains(c.Alive, id) {
+			return reject(wire.ResponseControllerBrokerNotAlive, "replica %d of %s is not alive", id, c.Name)
+		}
+	}
+	if !slices.Contains(set, g.Master) {
+		return reject(wire.ResponseControllerAlterSyncStateSetFailed, "the SyncStateSet must contain the master")
+	}
+	g.Set, g.SetEpoch = set, g.SetEpoch+1
+	return nil
+}
+
+// clean forgets the replicas in c.IDs, or all of them.
+func (g *group) clean(c *command) *wire.Error {
+	ids := c.IDs
+	if len(ids) == 0 {
+		ids = g.ids()
+	}
+	const invalid = wire.ResponseControllerInvalidCleanBrokerMetadata
+	if len(g.Replicas) == 0 {
+		return reject(invalid, "broker %s is not registered", c.Name)
+	}
+	for _, id := range ids {
+		if slices.Contains(c.Alive, id) {
+			return reject(invalid, "replica %d of %s is alive; stop it first", id, c.Name)
+		}
+		delete(g.Replicas, id)
+		if g.member(id) {
+			g.Set, g.SetEpoch = slices.DeleteFunc(slices.Clone(g.Set), func(member int64) bool { return member == id }), g.SetEpoch+1
+		}
+		if id == g.Master && id != 0 {
+			g.Master, g.MasterEpoch = 0, g.MasterEpoch+1
+		}
+	}
+	return nil
+}
+
+func (g *group) ids() []int64         { return slices.Sorted(maps.Keys(g.Replicas)) }
+func (g *group) member(id int64) bool { return slices.Contains(g.Set, id) }
+
+func (g *group) masterHeader() wire.MasterHeader {
+	return wire.MasterHeader{MasterBrokerID: g.Master, MasterAddress: g.Replicas[g.Master].Addr, MasterEpoch: &g.MasterEpoch,
+		SyncStateSetEpoch: &g.SetEpoch}
+}
+
+func (g *group) setBody() []byte {
+	return wire.EncodeBody(wire.SyncStateSet{SyncStateSet: g.Set, SyncStateSetEpoch: g.SetEpoch})
+}
+
+// snapshot is the state at one index of the log.
+type snapshot struct {
+	Groups map[string]*group `json:"groups"`
+}
+
+// Snapshot implements raft.FSM.
+func (s *state) Snapshot() (raft.FSMSnapshot, error) { return snapshot{s.all()}, nil }
+
+func (s snapshot) Release() {}
+
+func (s snapshot) Persist(sink raft.SnapshotSink) error {
+	if err := json.NewEncoder(sink).Encode(s); err != nil {
+		return err // Raft cancels the sink
+	}
+	return sink.Close()
+}
+
+// Restore implements raft.FSM.
+func (s *state) Restore(r io.ReadCloser) error {
+	restored := snapshot{Groups: map[string]*group{}}
+	if err := json.NewDecoder(io.LimitReader(r, raftBytesMax)).Decode(&restored); err != nil {
+		return fmt.Errorf("corrupt snapshot: %w", err)
+	}
+	groups := map[string]*group{}
+	for name, g := range restored.Groups {
+		if g == nil || len(g.Replicas) == 0 {
+			return fmt.Errorf("corrupt snapshot: broker %.200q has no replicas", name)
+		}
+		groups[name] = g
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.groups = groups
+	s.changed()
+	return nil
+}
