@@ -18,17 +18,21 @@ GOTEST := $(GO) run ./internal/testutil/gotest
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
-RACE = ./broker/... ./dispatch ./flush ./namesrv/... ./netio ./perf ./store ./store/commitlog ./store/consumequeue ./wire/client
+RACE = ./broker/... ./controller/... ./dispatch ./flush ./namesrv/... ./netio ./perf ./store ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery or counting allocations. test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat
 
-.PHONY: build run release cross test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
+.PHONY: build run cluster release cross test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
 
 build:
 	CGO_ENABLED=0 $(GO) build -pgo=auto -o bin/peregrine .
 
 run: build
 	./bin/peregrine serve
+
+# Three nodes with automatic failover on loopback; see docs/replication.md.
+cluster: build
+	sh deploy/cluster/run.sh bin/peregrine peregrine-cluster
 
 # Writes a static binary for each platform, and their checksums, to dist/.
 VERSION = $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)

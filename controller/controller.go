@@ -32,6 +32,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"peregrine/internal/config"
+	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -40,11 +41,10 @@ import (
 type Options struct {
 	Config *config.Config // the keys of config.ControllerConfig
 	// Listener is a TCP listener on Config.ControllerAddrToListen. Start takes ownership of it.
-	Listener net.Listener
-	// Negotiate, if not nil, secures an accepted connection. It may block on the client.
-	Negotiate      func(net.Conn) (net.Conn, error)
-	Security       client.Security // of the connections to peers and brokers
-	MaxConnections int             // accepted at a time
+	Listener       net.Listener
+	TLS            *tlsconfig.Server // nil if TLS is disabled
+	Security       client.Security   // of the connections to peers and brokers
+	MaxConnections int               // accepted at a time
 	Logger         *slog.Logger
 	// Fatal is called if the controller cannot create its Raft log after Start has returned.
 	Fatal func(error)

@@ -20,6 +20,8 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/internal/tlsconfig"
+	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -99,6 +101,9 @@ type cluster struct {
 	ports []*port
 	nodes []*Controller // nil while stopped
 	log   testutil.Log
+
+	tls      *tlsconfig.Server
+	security client.Security
 }
 
 func newCluster(t testing.TB, n int) *cluster {
@@ -131,7 +136,7 @@ func (k *cluster) options(i int, args ...string) Options {
 	args = append([]string{"enableControllerInNamesrv=true", "controllerDLegerGroup=g", "controllerDLegerPeers=" + k.peers,
 		fmt.Sprint("controllerDLegerSelfId=n", i), "controllerStorePath=" + k.dir}, args...)
 	return Options{Config: load(k.t, args...), Listener: k.ports[i].lease(), MaxConnections: 40, Logger: k.log.Logger().With("node", i),
-		Fatal: func(err error) { k.t.Error(err) }}
+		TLS: k.tls, Security: k.security, Fatal: func(err error) { k.t.Error(err) }}
 }
 
 func (k *cluster) start(i int, args ...string) {
@@ -202,7 +207,7 @@ func (b *broker) start() {
 	cfg := load(b.k.t, "brokerName=a", "storePathRootDir=/store", "controllerDLegerPeers="+b.k.peers, "syncBrokerMetadataPeriod=3600000",
 		"brokerHeartbeatInterval=50", "controllerHeartBeatTimeoutMills=60000")
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: b.port.Addr().String(), FS: b.fs, Logger: b.k.log.Logger(),
-		Position: func() (int32, int64, int64) { return -1, b.offset.Load(), 0 }})
+		Security: b.k.security, Position: func() (int32, int64, int64) { return -1, b.offset.Load(), 0 }})
 	must(b.k.t, err)
 	b.Manager, b.last = m, replicas.Assignment{}
 	l := b.port.lease()
@@ -305,6 +310,21 @@ func TestRestartedMasterIsComparedWithTheSet(t *testing.T) {
 	first.awaitMaster(3)
 }
 
+func TestMutualTLS(t *testing.T) {
+	t.Parallel()
+	k, settings := newCluster(t, 2), tlstest.MutualSettings(tlstest.NewAuthority(t).Issue("node"))
+	var err error
+	k.security.TLS, err = tlsconfig.Outgoing(tlstest.Settings(t, settings...), k.log.Logger())
+	must(t, err)
+	k.tls = tlstest.Server(t, settings...)
+	k.start(0, "notifyBrokerRoleChanged=false")
+	k.start(1, "notifyBrokerRoleChanged=false")
+	k.startBroker(0)
+	if _, err := k.dial(0).Do(client.Request{Code: 1005}, time.Minute); err == nil {
+		t.Error("served plaintext")
+	}
+}
+
 func TestSilentMasterIsReplaced(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 1)
@@ -342,7 +362,7 @@ func TestLeaderWithoutMajorityServesNoReads(t *testing.T) {
 func TestWipedControllerElectsNoStaleLeader(t *testing.T) {
 	t.Parallel()
 	k := startCluster(t, 3)
-	testutil.Eventually(t, "all to join", func() bool { return k.nodes[0].Err() == nil && k.nodes[1].Err() == nil && k.nodes[2].Err() == nil })
+	testutil.Eventually(t, "all to join", func() bool { return errors.Join(k.nodes[0].Err(), k.nodes[1].Err(), k.nodes[2].Err()) == nil })
 	k.stop(2)
 	k.commit(applyID("a", 1, "h:1"))
 	k.wipe(1)
@@ -454,7 +474,7 @@ func TestHostileClientsDisturbNoBroker(t *testing.T) {
 	k := startCluster(t, 1)
 	first, _ := k.startBroker(0), k.startBroker(0)
 	first.alter(1, 2)
-	for _, input := range []string{"GET / HTTP/1.1\r\n\r\n", "\x00\x10\x00\x00", "\x00\x00\x00\x04\x07\x00\x00\x00", "R\xff\xff", "R\x00\x02{}"} {
+	for _, input := range []string{"GET /\r\n", "\x00\x10\x00\x00", "\x00\x00\x00\x04\x07\x00\x00\x00", "R\xff\xff", "R\x00\x02{}"} {
 		conn := k.dial(0)
 		must(t, conn.WriteRaw([]byte(input), time.Minute))
 		_ = conn.NetConn().SetDeadline(time.Now().Add(30 * time.Second))

@@ -25,10 +25,10 @@ type heartbeat struct {
 	serial  uint64
 }
 
-// restart is the last registration of a member of a group's SyncStateSet.
+// restart lists the members of a group's SyncStateSet that have just registered.
 type restart struct {
-	id      int64
-	serial  uint64
+	ids     []int64
+	serial  uint64 // of the last one
 	expires time.Duration
 }
 
@@ -106,7 +106,11 @@ func (l *liveness) restarted(key brokerKey) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	clear(l.beats[key])
-	l.restarts[key.name] = restart{key.id, l.serial, l.now + electWait}
+	ids := l.restarts[key.name].ids
+	if !slices.Contains(ids, key.id) {
+		ids = append(ids, key.id)
+	}
+	l.restarts[key.name] = restart{ids, l.serial, l.now + electWait}
 }
 
 // view is the liveness of one group. Replicas that are in neither list are dead.
@@ -143,7 +147,7 @@ func (l *liveness) view(name string, g *group) (v view) {
 			if restarting && last.serial <= restart.serial {
 				v.outdated = append(v.outdated, id)
 			}
-		case restarting && id == restart.id,
+		case slices.Contains(restart.ids, id) && len(l.beats[key]) == 0,
 			l.now < cmp.Or(r.Timeout, defaultBrokerTimeout) && l.beats[key] == nil && !l.departed[key]:
 			v.unknown = append(v.unknown, id)
 		}

@@ -111,7 +111,7 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 		return
 	}
 	var w welcome
-	if err := c.checkHello(h, from.remote.Addr()); err != nil {
+	if err := c.checkHello(h, from.ip()); err != nil {
 		c.warnRarely("rejected a controller", "remote", from.remote, "err", err)
 		w.Error = err.Error()
 	} else if r := c.raft.Load(); r != nil {
@@ -145,11 +145,12 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 }
 
 func (c *Controller) checkHello(h hello, remote netip.Addr) error {
-	if !c.mayUseRaft(h.From, remote.Unmap().WithZone("")) {
+	if !c.mayUseRaft(h.From, remote) {
 		return fmt.Errorf("%s is not the address of controller %.130q; correct controllerDLegerPeers, or list it in "+
 			"peregrine.controllerAllow", remote, h.From)
 	}
-	if group := c.options.Config.ControllerDLegerGroup; h.Group != group || !slices.Equal(h.IDs, c.ids) || h.To != c.self || h.From == c.self {
+	group := c.options.Config.ControllerDLegerGroup
+	if h.Group != group || !slices.Equal(h.IDs, c.ids) || h.To != c.self || h.From == c.self {
 		return fmt.Errorf("the configurations differ: this is %s of group %s with the peers %v", c.self, group, c.ids)
 	}
 	return nil
@@ -309,7 +310,9 @@ func (t *transport) filter() {
 
 // RequestVote counts an unreachable peer as a vote against. A controller whose own log is below the
 // floor asks for none, since it could not vote for itself.
-func (t *transport) RequestVote(id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
+func (t *transport) RequestVote(
+	id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, response *raft.RequestVoteResponse,
+) error {
 	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) ||
 		!t.reached(id, t.NetworkTransport.RequestVote(id, to, r, response)) {
 		*response = raft.RequestVoteResponse{Term: r.Term}

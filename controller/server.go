@@ -22,6 +22,8 @@ type conn struct {
 	essential atomic.Bool // it carries Raft or the heartbeats of a registered broker
 }
 
+func (c *conn) ip() netip.Addr { return c.remote.Addr().Unmap().WithZone("") }
+
 func (c *Controller) accept() {
 	for serial := uint64(0); c.ctx.Err() == nil; serial++ {
 		socket, err := c.listener.Accept()
@@ -30,8 +32,7 @@ func (c *Controller) accept() {
 			continue
 		}
 		from := &conn{socket: socket, remote: socket.RemoteAddr().(*net.TCPAddr).AddrPort(), serial: serial}
-		ip := from.remote.Addr().Unmap().WithZone("")
-		if len(c.allowed) > 0 && !slices.ContainsFunc(c.allowed, func(p netip.Prefix) bool { return p.Contains(ip) }) {
+		if len(c.allowed) > 0 && !slices.ContainsFunc(c.allowed, func(p netip.Prefix) bool { return p.Contains(from.ip()) }) {
 			c.warnRarely("rejected a connection to the controller", "remote", from.remote, "hint", "see peregrine.controllerAllow")
 			_ = socket.Close()
 		} else if c.admit(from) {
@@ -74,14 +75,17 @@ func (c *Controller) serve(from *conn) {
 		delete(c.conns, from)
 	}()
 	_ = from.socket.SetDeadline(time.Now().Add(idleMax))
-	socket, err := from.socket, error(nil)
-	if c.options.Negotiate != nil {
-		if socket, err = c.options.Negotiate(socket); err != nil {
-			if err != io.EOF && c.ctx.Err() == nil {
-				c.warnRarely("rejected a connection to the controller", "remote", from.remote, "err", err)
-			}
-			return
-		}
+	// The controller's requests are not authenticated, so they must not be open to all clients of a
+	// cluster that is otherwise protected.
+	if c.options.Config.Authenticates() && len(c.allowed) == 0 && !from.remote.Addr().IsLoopback() &&
+		!slices.ContainsFunc(c.ids, func(id string) bool { return c.mayUseRaft(id, from.ip()) }) {
+		c.warnRarely("rejected a connection to the controller", "remote", from.remote,
+			"hint", "with access control, list brokers and admin hosts in peregrine.controllerAllow")
+		return
+	}
+	socket, err := c.options.TLS.Negotiate(from.socket) // which logs
+	if err != nil {
+		return
 	}
 	in := bufio.NewReaderSize(socket, 1024)
 	if first, err := in.Peek(1); err == nil && first[0] == helloMagic {

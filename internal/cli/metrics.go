@@ -47,6 +47,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	}
 	type stats = broker.Stats
 	s.registerTLS(r)
+	s.controller.register(r)
 
 	counter("messages_in_total", "messages stored", func(s *stats) uint64 { return s.Sent })
 	counter("message_bytes_in_total", "body bytes of stored messages", func(s *stats) uint64 { return s.SentBytes })

@@ -106,6 +106,11 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
 	signals := stopSignals()
+	var controller embeddedController
+	if code, err := controller.startAlone(cfg, secure, log.Logger, fail); err != nil {
+		return code, err
+	}
+	defer controller.stop()
 	server, err = remoting.NewNameserver(remoting.NameserverOptions{
 		Config: config.NewLive(cfg, nil), Nameserver: names, Addr: cfg.BrokerAddr(), TLS: secure.tls, Logger: log.Logger, OnError: fail,
 	})
@@ -121,6 +126,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	registry := perf.NewRegistry()
 	registerNamesrv(registry, names.Counts)
 	secure.registerTLS(registry)
+	controller.register(registry)
 	ready := func() perf.Readiness {
 		if err := server.Stuck(); err != nil {
 			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}

@@ -114,6 +114,8 @@ type service struct {
 	namesrv   *namesrv.Server // nil without the embedded name server
 	registrar *registrar.Registrar
 
+	controller embeddedController
+
 	state     atomic.Pointer[perf.Readiness]
 	running   atomic.Bool // set once the ports are open and broker may be read
 	fatal     chan error
@@ -156,6 +158,10 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.checkDirs(); err != nil {
 		return exit.Store, s.explainStore(err)
 	}
+	if code, err := s.startController(); err != nil {
+		return code, err
+	}
+	defer s.controller.stop()
 	if code, err := s.open(); err != nil {
 		return code, err
 	}

@@ -37,7 +37,7 @@ type ControllerConfig struct {
 	ControllerStorePath       string `key:"controllerStorePath" default:"" doc:"the controller's directory; empty = controller in storePathRootDir, without a broker ~/DledgerController"`
 	EnableElectUncleanMaster  bool   `key:"enableElectUncleanMaster" default:"false" doc:"elect a replica outside the SyncStateSet if no member is alive, which loses messages"`
 	NotifyBrokerRoleChanged   bool   `key:"notifyBrokerRoleChanged" default:"true" doc:"tell the brokers about a new master at once"`
-	ControllerAllow           string `key:"peregrine.controllerAllow" default:"" doc:"addresses or CIDR ranges that may connect to the controller; empty = any, but Raft only from the peers"`
+	ControllerAllow           string `key:"peregrine.controllerAllow" default:"" doc:"addresses or CIDR ranges that may connect to the controller; empty = any, or only its peers with access control"`
 }
 
 // ControllerPeer is one entry of controllerDLegerPeers.
@@ -140,4 +140,18 @@ func (l *loader) checkController(c *Config) {
 	case !validName(c.ControllerDLegerGroup):
 		l.failKey("controllerDLegerGroup", c, "expected a name, for example group1")
 	}
+}
+
+// checkStandaloneController is checkController for a process without a broker.
+func (l *loader) checkStandaloneController(c *Config) {
+	if !c.EnableControllerInNamesrv {
+		return
+	}
+	if kind := l.namesrv["controllerType"]; strings.EqualFold(kind, "jRaft") {
+		l.errs = append(l.errs, errors.New("controllerType=jRaft: the jRaft keys are not read; remove the line and set "+
+			"controllerDLegerGroup, controllerDLegerSelfId and controllerDLegerPeers instead"))
+		return
+	}
+	c.ControllerStorePath = cmp.Or(c.ControllerStorePath, filepath.Join(Getenv("HOME"), "DledgerController"))
+	l.checkController(c)
 }

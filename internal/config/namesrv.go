@@ -13,6 +13,8 @@ import (
 var namesrvKeys = append([]string{
 	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "peregrine.http",
 	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
+	"enableControllerInNamesrv", "controllerDLegerGroup", "controllerDLegerPeers", "controllerDLegerSelfId", "controllerStorePath",
+	"enableElectUncleanMaster", "notifyBrokerRoleChanged", "peregrine.controllerAllow",
 }, accessKeys...)
 
 // NamesrvHTTP is the default address of a standalone name server's HTTP endpoints.
@@ -44,6 +46,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	c := l.build()
 	l.checkTLS(c)
 	l.checkAddresses(c)
+	l.checkStandaloneController(c)
 	l.checkAccess(c, "")
 	if len(l.errs) > 0 {
 		return nil, nil, l.report, errors.Join(l.errs...)

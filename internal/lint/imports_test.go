@@ -41,7 +41,7 @@ var trees = map[string]tree{
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store"},
 	"namesrv":             {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
-	"controller":          {imports: "internal/config internal/sysio wire wire/client", layers: []string{". replicas"}},
+	"controller":          {imports: "internal/config internal/sysio internal/tlsconfig wire wire/client", layers: []string{". replicas"}},
 	"perf":                {imports: "internal/sysio internal/tlsconfig"},
 	"console":             {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
 	"bench":               {imports: "internal/dialflags internal/message internal/sysio internal/uplot wire wire/client"},

@@ -56,9 +56,13 @@ func (o *options) dial(addr string) (*client.Client, error) {
 type broker struct {
 	cluster, name, addr string
 	id                  int64 // 0 for a master
+	controller          bool
 }
 
 func (b broker) String() string {
+	if b.controller {
+		return "controller " + b.addr
+	}
 	if b.name == "" {
 		return "name server " + b.addr
 	}
@@ -118,6 +122,8 @@ func (c *cluster) connect(b broker) (*client.Client, error) {
 	switch {
 	case err == nil:
 		return conn, nil
+	case b.controller:
+		return nil, fmt.Errorf("cannot connect to %s: %w; name a running one with --controller", b, rootCause(err))
 	case b.name == "":
 		return nil, fmt.Errorf("cannot connect to %s: %w; start one with \"peregrine serve\", or set -n or NAMESRV_ADDR", b, rootCause(err))
 	}
@@ -181,10 +187,15 @@ func (r *rejection) Error() string {
 	hint := "see the server's log"
 	switch r.code {
 	case wire.ResponseRequestCodeNotSupported:
-		if hint = "the broker lacks this feature"; r.from.name == "" {
+		if hint = "the broker lacks this feature"; r.from.controller {
+			hint = "--controller needs the port of a controller, usually 9878"
+		} else if r.from.name == "" {
 			hint = "-n needs the port of a name server, usually " + defaultNamesrvPort
 		}
-	case wire.ResponseSystemBusy, wire.ResponseServiceNotAvailable:
+	case wire.ResponseControllerElectMasterFailed, wire.ResponseControllerInvalidCleanBrokerMetadata,
+		wire.ResponseControllerBrokerNeedToBeRegistered:
+		hint = `see "peregrine controller status"`
+	case wire.ResponseSystemBusy, wire.ResponseServiceNotAvailable, wire.ResponseControllerNotLeader:
 		hint = "try again later"
 	case wire.ResponseMessageIllegal, wire.ResponseInvalidParameter, wire.ResponseSubscriptionParseFailed:
 		hint = "correct the input"

@@ -55,6 +55,9 @@ func (d *doctor) checkPorts() (serving bool) {
 	if addr, on := d.cfg.ExporterAddr(); on {
 		ports = append(ports, port{"metricsPromExporterPort", addr, true})
 	}
+	if addr, on := d.cfg.ControllerAddrToListen(); on {
+		ports = append(ports, port{"controllerDLegerPeers", addr, true})
+	}
 	var free, taken []string
 	for i, p := range ports {
 		switch err := netio.ProbeAddrs(append(slices.Clip(free), p.addr)); {

@@ -1,0 +1,182 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"slices"
+	"sync/atomic"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/controller"
+	"peregrine/internal/budget"
+	"peregrine/internal/cli/admin"
+	"peregrine/internal/cli/exit"
+	"peregrine/internal/config"
+	"peregrine/perf"
+)
+
+// standaloneControllerConnections bounds the connections of a controller without a broker.
+const standaloneControllerConnections = 4096
+
+// embeddedController is the controller of a process, which has none unless
+// enableControllerInNamesrv is set.
+type embeddedController struct {
+	running atomic.Pointer[controller.Controller]
+}
+
+// start starts the controller if it is enabled. The caller must call stop.
+func (e *embeddedController) start(cfg *config.Config, s secured, connections int, logger *slog.Logger, fatal func(error)) (int, error) {
+	addr, on := cfg.ControllerAddrToListen()
+	if !on {
+		return exit.OK, nil
+	}
+	listener, err := net.Listen("tcp", addr)
+	if err != nil {
+		return exit.Port, fmt.Errorf("cannot open the controller's port: %w; change controllerDLegerPeers", err)
+	}
+	c, err := controller.Start(controller.Options{Config: cfg, Listener: listener, TLS: s.tls, Security: s.security,
+		MaxConnections: connections, Logger: logger, Fatal: fatal})
+	if err != nil {
+		return exit.Store, err
+	}
+	e.running.Store(c)
+	logger.Info("controller started", "id", cfg.ControllerDLegerSelfId, "addr", c.Addr(), "dir", cfg.ControllerDir())
+	return exit.OK, nil
+}
+
+func (e *embeddedController) stop() {
+	if c := e.running.Swap(nil); c != nil {
+		c.Stop()
+	}
+}
+
+func (e *embeddedController) register(r *perf.Registry) {
+	for _, m := range []struct {
+		name, help string
+		total      bool
+		read       func(controller.Status) float64
+	}{
+		{"leader", "1 if this controller leads its group", false, func(s controller.Status) float64 { return oneIf(s.Leader) }},
+		{"has_leader", "1 if this controller knows a leader; without one there is no failover", false,
+			func(s controller.Status) float64 { return oneIf(s.LeaderID != "") }},
+		{"term", "Raft term, which rises when the controllers elect their leader", false,
+			func(s controller.Status) float64 { return float64(s.Term) }},
+		{"elections_total", "masters that this controller has elected", true,
+			func(s controller.Status) float64 { return float64(s.Elections) }},
+	} {
+		r.Series("peregrine_controller_"+m.name, m.help, m.total, func(add func(string, float64)) {
+			if c := e.running.Load(); c != nil {
+				add("", m.read(c.Status()))
+			}
+		})
+	}
+}
+
+func oneIf(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// startController runs the broker's controller, which does not depend on broker or store.
+func (s *service) startController() (int, error) {
+	return s.controller.start(s.cfg, s.secured, max(budget.Files().Other/2, 32), s.logger,
+		func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) })
+}
+
+// startAlone is start for a process without a broker, whose descriptors for gRPC are unused.
+func (e *embeddedController) startAlone(cfg *config.Config, s secured, logger *slog.Logger, fatal func(error)) (int, error) {
+	return e.start(cfg, s, min(max(budget.Files().GRPC, 32), standaloneControllerConnections), logger, fatal)
+}
+
+func controllerCommand(version string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "controller [flags] [key=value ...]",
+		Short: "Run only a controller, or manage running ones",
+		Long: "Run only a controller, which elects the masters of peregrine and Apache RocketMQ brokers.\n\n" +
+			"The keys are those of Apache's controller. The state is kept in controllerStorePath, by default\n~/DledgerController.",
+	}
+	cmd.AddCommand(admin.ControllerCommands()...)
+	flags := cmd.Flags()
+	flags.SortFlags = false
+	flags.SetNormalizeFunc(config.Flags().GetNormalizeFunc())
+	file := flags.StringP("config", "c", "", "read this Apache RocketMQ controller properties `FILE`")
+	flags.String("bind", "0.0.0.0", "listen on this `IP`")
+	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
+	printOnly := flags.BoolP("print-config", "p", false, "print the configuration and exit")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		for flag, key := range map[string]string{"bind": "bindAddress", "http": "peregrine.http"} {
+			if flags.Changed(flag) {
+				args = append(args, key+"="+flags.Lookup(flag).Value.String())
+			}
+		}
+		// The port is that of controllerDLegerPeers.
+		cfg, unused, report, err := config.LoadNamesrv(*file, append(args, "enableControllerInNamesrv=true", "listenPort=0"), os.ReadFile)
+		if err == nil {
+			err = resolveBindAddress(cfg)
+		}
+		if err != nil {
+			return exit.With(exit.Usage, err)
+		}
+		if *printOnly {
+			return cfg.WriteNamesrv(cmd.OutOrStdout(), nil)
+		}
+		return exit.With(runController(cmd, version, cfg, report, slices.Sorted(maps.Keys(unused))))
+	}
+	return cmd
+}
+
+// runController serves until a signal or a fatal error and returns the exit code.
+func runController(cmd *cobra.Command, version string, cfg *config.Config, report config.Report, unused []string) (int, error) {
+	log := startProcess(cmd.ErrOrStderr(), cfg)
+	defer log.Close()
+	for _, line := range report.Lines() {
+		log.Warn(line)
+	}
+	if len(unused) > 0 {
+		log.Warn("controller settings have no effect", "keys", unused)
+	}
+	secure, err := loadSecurity(cfg, log.Logger)
+	if err != nil {
+		return exit.Usage, err
+	}
+	ctx, fail := context.WithCancelCause(context.Background())
+	defer fail(nil)
+	signals := stopSignals()
+	var embedded embeddedController
+	if code, err := embedded.startAlone(cfg, secure, log.Logger, fail); err != nil {
+		return code, err
+	}
+	defer embedded.stop()
+	c, registry := embedded.running.Load(), perf.NewRegistry()
+	embedded.register(registry)
+	secure.registerTLS(registry)
+	ready := func() perf.Readiness {
+		if err := c.Err(); err != nil {
+			return perf.Readiness{Code: "no_leader", Reason: err.Error(), Percent: -1}
+		}
+		return perf.Readiness{Ready: true, Percent: 100}
+	}
+	_, explicitHTTP := report.Origins["peregrine.http"]
+	web, err := startHTTP(cfg, explicitHTTP, endpoints{metrics: registry, live: ctx.Err, ready: ready, tls: secure.tls}, log.Logger)
+	if err != nil {
+		return exit.Port, err
+	}
+	defer closeWeb(web)
+	log.Info("started", "version", version)
+	fmt.Fprintf(cmd.OutOrStdout(), "ready: controller listens on %s, http on %s\n", c.Addr(), cmp.Or(web.Addr(), perf.Off))
+	select {
+	case <-ctx.Done():
+		return exit.Store, context.Cause(ctx)
+	case sig := <-signals:
+		log.Info("stopping", "signal", sig.String())
+		return exit.OK, nil
+	}
+}

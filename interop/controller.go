@@ -1,0 +1,93 @@
+package interop
+
+import (
+	"fmt"
+	"maps"
+	"path/filepath"
+	"time"
+)
+
+// requestControllerMetadata is CONTROLLER_GET_METADATA_INFO.
+const requestControllerMetadata = 1005
+
+// ApacheController is an Apache RocketMQ name server with a controller in it, the only one of its
+// group.
+type ApacheController struct {
+	apache  Apache
+	port    int
+	process *Process
+}
+
+// StartApacheController starts it on free loopback ports and returns once it leads. classPath is
+// the result of Toolchain.ServerClassPath, and dir must exist. The caller must call Kill.
+func StartApacheController(classPath, dir string) (c *ApacheController, err error) {
+	c = &ApacheController{apache: Apache{options: ApacheOptions{ClassPath: classPath, Dir: dir}}}
+	if c.apache.ports.nameServer, err = FreePort(); err != nil {
+		return nil, err
+	}
+	if c.port, err = FreePort(); err != nil {
+		return nil, err
+	}
+	return c, c.Start()
+}
+
+// Addr returns the value for controllerAddr.
+func (c *ApacheController) Addr() string       { return address(c.port) }
+func (c *ApacheController) NameServer() string { return c.apache.NameServer() }
+func (c *ApacheController) Kill()              { c.process.kill() }
+
+// Start restarts a killed controller with the same ports and state.
+func (c *ApacheController) Start() error {
+	dir := c.apache.options.Dir
+	conf, err := c.apache.writeConf("namesrv.conf", map[string]string{
+		"listenPort": fmt.Sprint(c.apache.ports.nameServer), "enableControllerInNamesrv": "true", "controllerDLegerGroup": "g",
+		"controllerDLegerPeers": "n0-" + c.Addr(), "controllerDLegerSelfId": "n0", "controllerStorePath": filepath.Join(dir, "controller"),
+		"mappedFileSize": fmt.Sprint(16 << 20),
+	})
+	if err != nil {
+		return err
+	}
+	c.process, err = StartProcess("Apache controller", filepath.Join(dir, "controller.log"),
+		c.apache.java(shortLivedJVM("256m"), "org.apache.rocketmq.namesrv.NamesrvStartup", "-c", conf), nil)
+	if err != nil {
+		return err
+	}
+	for deadline := time.Now().Add(apacheStartMax); time.Now().Before(deadline); {
+		if IsControllerLeader(c.Addr()) {
+			return nil
+		}
+		select {
+		case <-c.process.Exited():
+			deadline = time.Time{}
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+	c.Kill()
+	return fmt.Errorf("the Apache controller did not become the leader\n%s", LogTail(c.process.LogFile))
+}
+
+// IsControllerLeader reports whether the controller at addr responds and claims to lead.
+func IsControllerLeader(addr string) bool {
+	r, err := call(addr, requestControllerMetadata, nil, nil)
+	return err == nil && r.ExtFields["isLeader"] == "true"
+}
+
+// StartApacheReplica starts an Apache broker without a name server of its own, and does not wait
+// for it. options.Settings must hold namesrvAddr. The caller must stop the process.
+func StartApacheReplica(options ApacheOptions) (p *Process, addr string, err error) {
+	a := &Apache{options: options}
+	if a.ports, err = newBrokerPorts(); err != nil {
+		return nil, "", err
+	}
+	settings := shippedBrokerConf()
+	maps.Copy(settings, map[string]string{"brokerIP1": loopback, "brokerIP2": loopback, "listenPort": fmt.Sprint(a.ports.broker),
+		"haListenPort": fmt.Sprint(a.ports.broker + 1), "storePathRootDir": a.StoreDir()})
+	maps.Copy(settings, options.Settings)
+	conf, err := a.writeConf("broker.conf", settings)
+	if err != nil {
+		return nil, "", err
+	}
+	p, err = StartProcess("Apache broker", filepath.Join(options.Dir, "broker.log"),
+		a.java(shortLivedJVM(options.Heap), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
+	return p, a.Addr(), err
+}
