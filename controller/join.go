@@ -203,8 +203,8 @@ func (c *Controller) open() (err error) {
 		return err
 	}
 	c.transport = &transport{c: c, requests: make(chan raft.RPC), NetworkTransport: raft.NewNetworkTransportWithConfig(
-		&raft.NetworkTransportConfig{Stream: stream{c, make(chan struct{})}, Logger: c.raftLogger, Timeout: ioTimeout, MaxPool: 3,
-			MaxRPCsInFlight: 1, MsgpackUseNewTimeFormat: true})}
+		&raft.NetworkTransportConfig{Stream: stream{c, make(chan struct{})}, Logger: c.raftLogger, Timeout: ioTimeout,
+			MaxPool: idleConnectionsMax, MaxRPCsInFlight: 1, MsgpackUseNewTimeFormat: true})}
 	r, err := raft.NewRaft(c.raftConfig(), &c.state, c.store, c.store, snapshots, c.transport)
 	if err != nil {
 		return errors.Join(err, c.transport.Close())

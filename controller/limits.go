@@ -23,6 +23,7 @@ const (
 	raftBytesMax = 16 << 20
 	// peerConnectionsMax bounds the Raft connections from one peer, which needs about three.
 	peerConnectionsMax = 8
+	idleConnectionsMax = 3 // to one peer
 	// connRequestsMax bounds the requests of one connection that wait for Raft, and listingsMax the
 	// responses to 1006, which can be large.
 	connRequestsMax = 8

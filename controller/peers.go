@@ -314,7 +314,7 @@ func (t *transport) RequestVote(
 	id raft.ServerID, to raft.ServerAddress, r *raft.RequestVoteRequest, response *raft.RequestVoteResponse,
 ) error {
 	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) ||
-		!t.reached(id, t.NetworkTransport.RequestVote(id, to, r, response)) {
+		!t.ask(id, func() error { return t.NetworkTransport.RequestVote(id, to, r, response) }) {
 		*response = raft.RequestVoteResponse{Term: r.Term}
 	}
 	return nil
@@ -325,10 +325,20 @@ func (t *transport) RequestPreVote(
 	id raft.ServerID, to raft.ServerAddress, r *raft.RequestPreVoteRequest, response *raft.RequestPreVoteResponse,
 ) error {
 	if !t.c.floor.mayVote(position{r.Term, r.LastLogTerm, r.LastLogIndex}) ||
-		!t.reached(id, t.NetworkTransport.RequestPreVote(id, to, r, response)) {
+		!t.ask(id, func() error { return t.NetworkTransport.RequestPreVote(id, to, r, response) }) {
 		*response = raft.RequestPreVoteResponse{Term: r.Term}
 	}
 	return nil
+}
+
+// ask reports whether request succeeds. It tries again after a quick failure: the connections in
+// the pool have been idle since the last election, and the peer may have restarted since.
+func (t *transport) ask(id raft.ServerID, request func() error) bool {
+	began, err := time.Now(), request()
+	for i := 0; i < idleConnectionsMax && err != nil && time.Since(began) < raftTimeout; i++ {
+		err = request()
+	}
+	return t.reached(id, err)
 }
 
 // AppendEntries retries for as long as this controller leads. After errors Raft would back off for

@@ -34,7 +34,7 @@ func startManaged(t *testing.T, dir, controllers string) *managed {
 	listener, err := net.Listen("tcp", address(0))
 	must(t, err)
 	cfg, _, err := config.Load([]string{"brokerName=a", "storePathRootDir=" + dir, "controllerAddr=" + controllers,
-		"syncBrokerMetadataPeriod=3600000"}, func(string) string { return "" }, os.ReadFile)
+		"syncBrokerMetadataPeriod=3600000", "controllerHeartBeatTimeoutMills=5000"}, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
 	var log testutil.Log
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: listener.Addr().String(), FS: sysio.OS{}, Logger: log.Logger(),
@@ -126,6 +126,7 @@ func TestControllersSurviveTheirLeader(t *testing.T) {
 		master, leader := round%2, -1
 		brokers[master].alter(1, 2)
 		testutil.Eventually(t, "a leader", func() bool { leader = slices.IndexFunc(addrs, IsControllerLeader); return leader >= 0 })
+		time.Sleep(300 * time.Millisecond) // a controller that has not heard the master would wait for its timeout
 		began := time.Now()
 		nodes[leader].kill()
 		brokers[master].Stop()
