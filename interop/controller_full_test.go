@@ -14,7 +14,8 @@ import (
 
 func TestReplicasUnderApachesController(t *testing.T) {
 	t.Parallel()
-	c, err := StartApacheController(need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath("5.5.0") }), t.TempDir())
+	classPath := need(t, "controller", func() (string, error) { return bed.tools.ServerClassPath("5.5.0") })
+	c, err := StartApacheController(classPath, t.TempDir())
 	must(t, err)
 	defer c.Kill()
 	dir := t.TempDir()

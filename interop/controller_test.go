@@ -140,7 +140,8 @@ func TestControllersSurviveTheirLeader(t *testing.T) {
 		{"status", "master true true"},
 		{"remove a 1 --yes", "is alive"},
 	} {
-		testutil.Eventually(t, step[0], func() bool { return strings.Contains(controllerCLI(t, list, strings.Fields(step[0])...), step[1]) })
+		args := strings.Fields(step[0])
+		testutil.Eventually(t, step[0], func() bool { return strings.Contains(controllerCLI(t, list, args...), step[1]) })
 	}
 	brokers[0].awaitMaster(2)
 	for _, p := range nodes {

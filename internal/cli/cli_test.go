@@ -19,7 +19,7 @@ func TestCommandLine(t *testing.T) {
 		{"serve --help", exit.OK, "--advertise"},
 		{"namesrv listenPort=x", exit.Usage, "listenPort=x"},
 		{"namesrv -p --port 1234 kvConfigPath=/no/such/kv.json orderMessageEnable=true", exit.OK,
-			"kvConfigPath=/no/such/kv.json\nlistenPort=1234\norderMessageEnable=true\n"},
+			"kvConfigPath=/no/such/kv.json\nlistenPort=1234\nnotifyBrokerRoleChanged=true\norderMessageEnable=true\n"},
 		{"namesrv --printConfigItem kvConfigPath=/no/such/kv.json", exit.OK, "bindAddress=0.0.0.0\n"},
 		{"controller", exit.Usage, "a controller needs its peers"},
 		{"controller controllerType=jRaft", exit.Usage, "controllerDLegerPeers instead"},
