@@ -1,0 +1,231 @@
+package acl
+
+import (
+	"bytes"
+	"net/netip"
+	"strings"
+
+	"peregrine/wire"
+)
+
+// Call is an authenticated request. A nil *Call, that of a broker without access control, allows
+// everything.
+type Call struct {
+	Principal
+	source netip.AddrPort
+	notes  []string // for the audit log
+}
+
+// Principal is the part of a Call that a waiting request must keep. See Resume.
+type Principal struct {
+	rule *Rule
+	user *User
+}
+
+// Authorize returns a NO_PERMISSION error unless the caller may perform one of the rule's actions
+// on r.
+//
+// hot: 0 allocs on success, unless the request is audited.
+func (c *Call) Authorize(r Resource) *wire.Error {
+	if c == nil || c.rule.unchecked {
+		return nil
+	}
+	if refusal := c.user.decide(c.rule.actions, r, c.source.Addr()); refusal != "" {
+		return c.deny(r.String(), refusal)
+	}
+	if c.rule.audited && r.kind != kindCluster {
+		c.Note(r.String())
+	}
+	return nil
+}
+
+// AuthorizeNames is Authorize for a group, unless it is nil, and for topics.
+func (c *Call) AuthorizeNames(group *string, topics ...string) *wire.Error {
+	if c == nil {
+		return nil
+	}
+	if group != nil {
+		if err := c.Authorize(Group([]byte(*group))); err != nil {
+			return err
+		}
+	}
+	for _, topic := range topics {
+		if err := c.Authorize(Topic([]byte(topic))); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// For returns a copy of c that needs other actions, for a request whose content decides them.
+func (c *Call) For(actions Action) *Call {
+	if c == nil {
+		return nil
+	}
+	rule := *c.rule
+	rule.actions = actions
+	return &Call{Principal: Principal{&rule, c.user}, source: c.source}
+}
+
+// admit checks what the rule asks of every request.
+//
+// hot: 0 allocs on success.
+func (c *Call) admit() *wire.Error {
+	switch r := c.rule; {
+	case r.super && !r.unchecked && !c.user.super:
+		return c.deny(r.name, "it is for Super users only.")
+	case r.cluster:
+		return c.Authorize(Resource{kindCluster, r.table.cluster})
+	}
+	return nil
+}
+
+// authorizeFields checks the resources that a Remoting header names.
+//
+// hot: 0 allocs on success.
+func (c *Call) authorizeFields(cmd *wire.Command) *wire.Error {
+	for _, f := range c.rule.fields {
+		rest, _ := cmd.GetExt(f.name)
+		for more := len(rest) > 0 || !f.optional; more; {
+			name := rest
+			if more = false; f.list {
+				name, rest, _ = bytes.Cut(rest, []byte(";"))
+				more = len(rest) > 0
+			}
+			r := Group(name)
+			if !f.group {
+				r = Topic(name)
+			}
+			if err := c.Authorize(r); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Resume continues a request that has waited, under the current users and policies. It fails if the
+// user has since been deleted, disabled or given another password.
+//
+// hot: 0 allocs on success.
+func (p Principal) Resume(source netip.AddrPort) (Call, *wire.Error) {
+	c := Call{Principal: p, source: source}
+	if c.user = p.current(source.Addr()); c.user == nil {
+		c.user = p.rule.table.anonymous
+		return c, c.reject(p.user.info.Username, "the credentials are no longer valid.")
+	}
+	return c, nil
+}
+
+// current returns the present state of the user, or nil if it is no longer admitted.
+//
+// hot: 0 allocs.
+func (p Principal) current(source netip.Addr) *User {
+	t := p.rule.table
+	switch p.user {
+	case t.anonymous:
+		return p.user
+	case t.trusted:
+		if t.plain.Load().white.contains(source) {
+			return p.user
+		}
+		return nil
+	}
+	u := (*t.users.Load())[p.user.info.Username]
+	if u == nil {
+		u = t.plain.Load().users[p.user.info.Username]
+	}
+	switch {
+	case u == nil || u.disabled:
+		return nil
+	case u.white.contains(source):
+		return u.exempt
+	case p.user.info.Password != u.info.Password:
+		return nil
+	}
+	return u
+}
+
+// Recheck returns a function that repeats the authorization of a group and a topic under the users
+// and policies of that time. It returns nil if c is nil.
+func (c *Call) Recheck(group, topic string) func() *wire.Error {
+	if c == nil {
+		return nil
+	}
+	p, source := c.Principal, c.source
+	return func() *wire.Error {
+		c, err := p.Resume(source)
+		if err != nil {
+			return err
+		}
+		return c.AuthorizeNames(&group, topic)
+	}
+}
+
+// MayPublish reports whether the caller may now publish to a topic. It logs nothing.
+func (c *Call) MayPublish(topic []byte) bool {
+	if c == nil {
+		return true
+	}
+	u := c.current(c.source.Addr())
+	return u != nil && u.decide(Pub, Topic(topic), c.source.Addr()) == ""
+}
+
+// Username returns the caller's name, which is empty if there is none.
+func (c *Call) Username() string {
+	if c == nil {
+		return ""
+	}
+	return c.user.info.Username
+}
+
+// deny counts and logs a failed authorization. The logger limits the rate and does not block.
+func (c *Call) deny(resource, why string) *wire.Error {
+	t := c.rule.table
+	t.denied.Add(1)
+	t.logger.Warn("audit: permission denied", "user", c.Username(), "remote", c.source, "request", c.rule.name, "resource", resource)
+	return refuse("User:%s has no permission to access %s from %s, %s", c.Username(), resource, c.source.Addr().Unmap(), why)
+}
+
+// reject counts and logs a failed authentication.
+func (c *Call) reject(claimed, why string) *wire.Error {
+	t := c.rule.table
+	t.unauthenticated.Add(1)
+	t.logger.Warn("audit: authentication failed", "user", claimed, "remote", c.source, "request", c.rule.name, "reason", why)
+	return wire.NewError(wire.ResponseNoPermission, why)
+}
+
+// Note adds a detail to the request's line in the audit log. It must not contain a secret.
+func (c *Call) Note(detail string) {
+	if c != nil && len(c.notes) < auditItemsMax {
+		c.notes = append(c.notes, clip(detail))
+	} else if c != nil && len(c.notes) == auditItemsMax {
+		c.notes = append(c.notes, "…")
+	}
+}
+
+// AuditMessage is the message of the log lines that record changes.
+const AuditMessage = "audit: change"
+
+// Audit logs a Remoting request with its outcome, if it is of a kind that changes something.
+func (c *Call) Audit(cmd *wire.Command, code wire.ResponseCode) {
+	if c == nil || !c.rule.audited {
+		return
+	}
+	var fields []string
+	for it := cmd.Ext(); len(fields) < auditItemsMax; {
+		key, value, more := it.Next()
+		if !more {
+			break
+		}
+		switch string(key) {
+		case accessKeyField, signatureField, "SecurityToken", "value": // the last is from the name server's KV table
+		default:
+			fields = append(fields, clip(key)+"="+clip(value))
+		}
+	}
+	t := c.rule.table
+	t.changes.Add(1)
+	t.logger.Info(AuditMessage, "user", c.Username(), "remote", c.source, "request", c.rule.name, "code", int32(code),
+		"what", strings.Join(c.notes, "; "), "header", strings.Join(fields, " "))
+}

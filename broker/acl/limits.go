@@ -1,0 +1,20 @@
+package acl
+
+import "time"
+
+const (
+	// stateBytesMax bounds acl.json, so that a list of all users or policies fits in a response.
+	stateBytesMax = 8 << 20
+	// textBytesMax bounds a name, a password and a resource.
+	textBytesMax = 512
+	// quotedBytesMax bounds each piece of a request that a remark or a log line repeats, and
+	// auditItemsMax their number in one line.
+	quotedBytesMax = 256
+	auditItemsMax  = 32
+	// copiedBytesMax is the most signed text that is gathered in order to hash it in one call.
+	copiedBytesMax = 2 << 10
+	// plainPollInterval is how often plain_acl.yml is read, and plainFilesMax bounds the entries of
+	// the directory acl next to it.
+	plainPollInterval = time.Second
+	plainFilesMax     = 1000
+)

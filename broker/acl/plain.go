@@ -1,0 +1,294 @@
+package acl
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"peregrine/internal/sysio"
+	"peregrine/wire"
+)
+
+// plainFile is a plain_acl.yml (PlainAccessData).
+type plainFile struct {
+	White       []string       `yaml:"globalWhiteRemoteAddresses"`
+	Accounts    []plainAccount `yaml:"accounts"`
+	DataVersion yaml.Node      `yaml:"dataVersion"` // written by Apache RocketMQ; unused
+}
+
+type plainAccount struct {
+	AccessKey        string   `yaml:"accessKey"`
+	SecretKey        string   `yaml:"secretKey"`
+	White            string   `yaml:"whiteRemoteAddress"`
+	Admin            bool     `yaml:"admin"`
+	DefaultTopicPerm string   `yaml:"defaultTopicPerm"`
+	DefaultGroupPerm string   `yaml:"defaultGroupPerm"`
+	TopicPerms       []string `yaml:"topicPerms"`
+	GroupPerms       []string `yaml:"groupPerms"`
+}
+
+// plainACLs is the immutable result of reading the files of ACL 1.0.
+type plainACLs struct {
+	users userSet
+	white addressList
+}
+
+// plainSource is the content of one file.
+type plainSource struct {
+	path string
+	data []byte
+}
+
+// readPlain returns plain_acl.yml and the YAML files below the directory acl next to it.
+func (t *Table) readPlain() (sources []plainSource, err error) {
+	var paths []string
+	if _, err := t.fs.Stat(t.cfg.AclFile); !errors.Is(err, fs.ErrNotExist) {
+		paths = append(paths, t.cfg.AclFile)
+	}
+	seen := 0
+	for dirs := []string{filepath.Join(filepath.Dir(t.cfg.AclFile), "acl")}; len(dirs) > 0; dirs = dirs[1:] {
+		entries, err := t.fs.ReadDir(dirs[0])
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		if seen += len(entries); seen > plainFilesMax {
+			return nil, fmt.Errorf("%s: more than %d files", dirs[0], plainFilesMax)
+		}
+		for _, e := range entries {
+			switch path, ext := filepath.Join(dirs[0], e.Name), filepath.Ext(e.Name); {
+			case strings.HasPrefix(e.Name, "."): // such as the old versions in a Kubernetes volume
+			case ext == ".yml" || ext == ".yaml":
+				paths = append(paths, path)
+			case e.IsDir:
+				dirs = append(dirs, path)
+			}
+		}
+	}
+	if len(paths) == 0 {
+		return nil, fmt.Errorf("%s: %w; set peregrine.aclFile or ROCKETMQ_HOME", t.cfg.AclFile, fs.ErrNotExist)
+	}
+	for _, path := range paths {
+		data, err := sysio.ReadFile(t.fs, path)
+		if err != nil {
+			return nil, err
+		}
+		sources = append(sources, plainSource{path, data})
+	}
+	return sources, nil
+}
+
+var yamlLine = regexp.MustCompile(`line \d+`)
+
+// parsePlain merges the files. Of two accounts with one name, the first counts.
+func parsePlain(sources []plainSource) (merged plainFile, err error) {
+	seen := map[string]bool{}
+	for _, source := range sources {
+		var file plainFile
+		decoder := yaml.NewDecoder(bytes.NewReader(source.data))
+		decoder.KnownFields(true) // a misspelled topicPerms would drop its denials
+		if err := decoder.Decode(&file); err != nil && err != io.EOF {
+			// The library's text quotes the input, which may be a password.
+			return merged, fmt.Errorf("%s: invalid YAML, an unknown key or a value of the wrong type %v", source.path,
+				yamlLine.FindAllString(err.Error(), 1))
+		}
+		merged.White = append(merged.White, file.White...)
+		for _, a := range file.Accounts {
+			if !seen[a.AccessKey] {
+				seen[a.AccessKey], merged.Accounts = true, append(merged.Accounts, a)
+			}
+		}
+	}
+	return merged, nil
+}
+
+// openPlain reads the files at startup. It adds the accounts to be migrated to users.
+func (t *Table) openPlain(users userSet) error {
+	sources, err := t.readPlain()
+	if errors.Is(err, fs.ErrNotExist) && !t.cfg.AclEnable {
+		t.logger.Warn("there are no accounts to migrate", "err", err)
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if t.cfg.AclEnable {
+		t.plainSum = checksum(sources, nil)
+		if err := t.enforcePlain(sources); err != nil {
+			return err
+		}
+	}
+	if t.cfg.MigrateAuthFromV1Enabled && t.cfg.AuthenticationEnabled {
+		return t.migrate(sources, users)
+	}
+	return nil
+}
+
+// migrate adds the accounts whose names are new (AuthMigrator).
+func (t *Table) migrate(sources []plainSource, users userSet) error {
+	file, err := parsePlain(sources)
+	if err != nil {
+		return err
+	}
+	if len(file.White) > 0 || slices.ContainsFunc(file.Accounts, func(a plainAccount) bool { return a.White != "" }) {
+		t.logger.Warn("address white lists are not migrated", "file", t.cfg.AclFile, "hint", "give those clients credentials")
+	}
+	for _, a := range file.Accounts {
+		u, err := t.userOfAccount(a, false)
+		if err != nil {
+			return err
+		}
+		if users[a.AccessKey] == nil {
+			users[a.AccessKey] = u
+			t.logger.Info(AuditMessage, "request", "migrateAuthFromV1Enabled", "what", wire.SubjectUser+a.AccessKey)
+		}
+	}
+	return nil
+}
+
+// enforcePlain replaces the accounts in force, unless a file is invalid.
+func (t *Table) enforcePlain(sources []plainSource) error {
+	file, err := parsePlain(sources)
+	if err != nil {
+		return err
+	}
+	next := &plainACLs{users: userSet{}}
+	for _, text := range file.White {
+		list, err := parseAddresses(text)
+		if err != nil {
+			return fmt.Errorf("%s: %w", t.cfg.AclFile, err)
+		}
+		next.white = append(next.white, list...)
+	}
+	for _, a := range file.Accounts {
+		if next.users[a.AccessKey], err = t.userOfAccount(a, true); err != nil {
+			return err
+		}
+	}
+	t.plain.Store(next)
+	return nil
+}
+
+// reloadPlain applies the files if they have changed. A failure is reported once.
+func (t *Table) reloadPlain() {
+	sources, err := t.readPlain()
+	sum := checksum(sources, err)
+	if sum == t.plainSum {
+		return
+	}
+	// A file that is being written may be valid and yet lack its denials, so it must be seen twice.
+	if sum != t.plainSeen {
+		t.plainSeen = sum
+		return
+	}
+	if t.plainSum = sum; err == nil {
+		err = t.enforcePlain(sources)
+	}
+	if err != nil {
+		t.reloadsFailed.Add(1)
+		t.logger.Error("reloading plain_acl.yml failed; the previous accounts stay in force", "err", err)
+		return
+	}
+	t.changes.Add(1)
+	t.logger.Info(AuditMessage, "request", "reload", "what", t.cfg.AclFile, "accounts", len(t.plain.Load().users))
+}
+
+func checksum(sources []plainSource, err error) [sha256.Size]byte {
+	h := sha256.New()
+	fmt.Fprint(h, err)
+	for _, source := range sources {
+		fmt.Fprintf(h, "%q%q", source.path, source.data)
+	}
+	return [sha256.Size]byte(h.Sum(nil))
+}
+
+// userOfAccount translates an account. With enforce, the result behaves as in Apache RocketMQ 4.9
+// (PlainPermissionManager); without, it is what 5.5.0 imports.
+func (t *Table) userOfAccount(a plainAccount, enforce bool) (u *User, err error) {
+	info := wire.UserInfo{Username: a.AccessKey, Password: a.SecretKey}
+	if a.Admin && (!enforce || len(a.TopicPerms)+len(a.GroupPerms) == 0) {
+		info.UserType = wire.UserSuper
+	}
+	policies, err := a.policies(enforce)
+	if err == nil {
+		u, err = t.newUser(info, policies)
+	}
+	if err == nil && enforce {
+		u.unrestricted = u.super
+		u.exempt = &User{info: wire.UserInfo{Username: a.AccessKey}, unrestricted: true}
+		u.white, err = parseAddresses(a.White)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: account %s: %w", t.cfg.AclFile, quote(a.AccessKey), err)
+	}
+	return u, nil
+}
+
+const traceTopic = "RMQ_SYS_TRACE_TOPIC"
+
+// policies translates the permissions. A listed permission replaces the default, so each also gets
+// a Default entry that denies the rest.
+func (a plainAccount) policies(enforce bool) ([]wire.PolicyInfo, error) {
+	var custom, defaults []wire.PolicyEntryInfo
+	denied := []string{"All"}
+	if enforce && a.Admin {
+		denied = []string{"Pub", "Sub"}
+		defaults = append(defaults, wire.PolicyEntryInfo{Resource: "*", Decision: wire.DecisionAllow,
+			Actions: []string{"Create", "Update", "Delete", "Get", "List"}})
+	}
+	entry := func(resource, perm string) (e wire.PolicyEntryInfo, err error) {
+		e = wire.PolicyEntryInfo{Resource: resource, Decision: wire.DecisionAllow}
+		switch strings.TrimSpace(perm) {
+		case "DENY":
+			e.Actions, e.Decision = denied, wire.DecisionDeny
+		case "PUB":
+			e.Actions = []string{"Pub"}
+		case "SUB":
+			e.Actions = []string{"Sub"}
+		case "PUB|SUB", "SUB|PUB":
+			e.Actions = []string{"Pub", "Sub"}
+		default:
+			return e, fmt.Errorf("permission %s: expected DENY, PUB, SUB or PUB|SUB", quote(perm))
+		}
+		if enforce && e.Decision == wire.DecisionAllow && slices.Contains(e.Actions, "Sub") {
+			e.Actions = append(e.Actions, "Get") // ACL 1.0 has no other way to grant it
+		}
+		return e, nil
+	}
+	for _, part := range []struct {
+		kind, defaultPerm string
+		perms             []string
+	}{{"Topic:", a.DefaultTopicPerm, a.TopicPerms}, {"Group:", a.DefaultGroupPerm, a.GroupPerms}} {
+		if part.defaultPerm != "" {
+			e, err := entry(part.kind+"*", part.defaultPerm)
+			if err != nil {
+				return nil, err
+			}
+			defaults = append(defaults, e)
+		}
+		for _, item := range part.perms {
+			name, perm, _ := strings.Cut(item, "=")
+			e, err := entry(part.kind+strings.TrimSpace(name), perm)
+			if err != nil {
+				return nil, err
+			} else if strings.Contains(name, "*") {
+				return nil, fmt.Errorf("%s: ACL 1.0 has no wildcards", quote(item))
+			}
+			custom = append(custom, e)
+			if e.Decision == wire.DecisionAllow && part.defaultPerm != "" && part.defaultPerm != "DENY" {
+				defaults = append(defaults, wire.PolicyEntryInfo{Resource: e.Resource, Actions: denied, Decision: wire.DecisionDeny})
+			}
+		}
+	}
+	if enforce {
+		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + traceTopic, Actions: []string{"Pub"}, Decision: wire.DecisionAllow})
+	}
+	return []wire.PolicyInfo{{PolicyType: wire.PolicyCustom, Entries: custom}, {PolicyType: wire.PolicyDefault, Entries: defaults}}, nil
+}

@@ -1,0 +1,257 @@
+package acl
+
+import (
+	"bytes"
+	"crypto/sha1"
+	"crypto/subtle"
+	"encoding"
+	"encoding/base64"
+	"encoding/hex"
+	"hash"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"peregrine/wire"
+)
+
+const (
+	accessKeyField = "AccessKey"
+	signatureField = "Signature"
+	// Clients up to 4.9.3 add uniqueQueryField after they have signed.
+	uniqueQueryField         = "_UNIQUE_KEY_QUERY"
+	versionUnsignedQueryLast = 399
+)
+
+// macKey is a password as the two SHA-1 states with which HMAC begins (RFC 2104). Unlike a
+// crypto/hmac, it is immutable, so that one hash per event loop serves all users.
+type macKey struct{ inner, outer []byte }
+
+func newMACKey(password string) macKey {
+	key := []byte(password)
+	if len(key) > sha1.BlockSize {
+		sum := sha1.Sum(key)
+		key = sum[:]
+	}
+	state := func(pad byte) []byte {
+		block, h := bytes.Repeat([]byte{pad}, sha1.BlockSize), sha1.New()
+		subtle.XORBytes(block, block, key)
+		h.Write(block)
+		data, _ := h.(encoding.BinaryMarshaler).MarshalBinary() // it cannot fail
+		return data
+	}
+	return macKey{state(0x36), state(0x5c)}
+}
+
+// Verifier is one goroutine's scratch space for checking signatures. The zero value is ready.
+type Verifier struct {
+	hash interface {
+		hash.Hash
+		encoding.BinaryUnmarshaler
+	}
+	fields []extField
+	order  []uint64 // per field: the start of its key, then its index
+	text   []byte
+	sum    [sha1.Size]byte
+}
+
+type extField struct{ key, value []byte }
+
+// begin starts a signature.
+//
+// hot: 0 allocs after the first call.
+func (v *Verifier) begin(key *macKey) {
+	if v.hash == nil {
+		v.hash = sha1.New().(interface {
+			hash.Hash
+			encoding.BinaryUnmarshaler
+		})
+		v.text = make([]byte, 0, copiedBytesMax)
+	}
+	_ = v.hash.UnmarshalBinary(key.inner) // it is the hash's own state
+}
+
+// add appends data to the signed text. Small pieces are gathered, which is faster.
+//
+// hot: 0 allocs.
+func (v *Verifier) add(data []byte) {
+	if len(v.text)+len(data) <= copiedBytesMax {
+		v.text = append(v.text, data...)
+		return
+	}
+	v.hash.Write(v.text)
+	v.hash.Write(data)
+	v.text = v.text[:0]
+}
+
+// end returns the signature, which is valid until the next begin.
+//
+// hot: 0 allocs.
+func (v *Verifier) end(key *macKey) []byte {
+	v.hash.Write(v.text)
+	v.text = v.text[:0]
+	inner := v.hash.Sum(v.sum[:0])
+	_ = v.hash.UnmarshalBinary(key.outer)
+	v.hash.Write(inner)
+	return v.hash.Sum(v.sum[:0])
+}
+
+const indexBits = 16 // of an element of Verifier.order; wire.ExtEntriesMax fits
+
+// collect sorts the fields of cmd by key. It reports whether the keys are distinct; otherwise the
+// broker might act on another value than the client meant.
+//
+// hot: 0 allocs once the scratch has grown.
+func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, distinct bool) {
+	fields, order, signatures := v.fields[:0], v.order[:0], 0
+	for it := cmd.Ext(); ; {
+		key, value, more := it.Next()
+		if !more {
+			break
+		}
+		switch string(key) {
+		case signatureField:
+			signature, signatures = value, signatures+1
+			continue
+		case accessKeyField:
+			name = value
+		case uniqueQueryField:
+			if cmd.Version <= versionUnsignedQueryLast {
+				continue
+			}
+		}
+		rank := uint64(len(fields))
+		for i, c := range key[:min(len(key), (64-indexBits)/8)] {
+			rank |= uint64(c) << (56 - 8*i)
+		}
+		fields, order = append(fields, extField{key, value}), append(order, rank)
+	}
+	v.fields, v.order = fields, order
+	slices.Sort(order)
+	for i := 1; i < len(order); i++ {
+		if order[i]>>indexBits == order[i-1]>>indexBits {
+			return name, signature, v.sortByKeys() && signatures <= 1
+		}
+	}
+	return name, signature, signatures <= 1
+}
+
+// sortByKeys orders the fields when some keys start alike, and reports whether all are distinct.
+//
+// hot: 0 allocs.
+func (v *Verifier) sortByKeys() (distinct bool) {
+	distinct = true
+	slices.SortFunc(v.order, func(a, b uint64) int { // a sort must compare all elements that end up adjacent
+		order := bytes.Compare(v.fields[uint16(a)].key, v.fields[uint16(b)].key)
+		distinct = distinct && order != 0
+		return order
+	})
+	return distinct
+}
+
+// matches reports whether the collected fields and the body have the signature (AclSigner).
+//
+// hot: 0 allocs.
+func (v *Verifier) matches(key *macKey, body, signature []byte) bool {
+	v.begin(key)
+	for _, rank := range v.order {
+		v.add(v.fields[uint16(rank)].value)
+	}
+	v.add(body)
+	var want [(sha1.Size + 2) / 3 * 4]byte
+	base64.StdEncoding.Encode(want[:], v.end(key))
+	return subtle.ConstantTimeCompare(want[:], signature) == 1
+}
+
+// Remoting authenticates a Remoting request and authorizes what its header names. The processor
+// must authorize the resources in a body or a record. source is the client's address.
+//
+// hot: 0 allocs on success, unless the request is audited.
+func (t *Table) Remoting(v *Verifier, cmd *wire.Command, source netip.AddrPort) (Call, *wire.Error) {
+	rule := t.rules[wire.RequestCode(cmd.Code)]
+	if rule == nil {
+		rule = t.other
+	}
+	name, signature, distinct := v.collect(cmd)
+	c, err := rule.begin(source, name, func(u *User) bool { return distinct && v.matches(&u.key, cmd.Body, signature) })
+	clear(v.fields) // they would keep the frame in memory
+	if err == nil {
+		err = c.authorizeFields(cmd)
+	}
+	return c, err
+}
+
+// GRPC authenticates a gRPC call by its metadata authorization and x-mq-date-time
+// (DefaultAuthenticationContextBuilder). The caller must authorize what the request names.
+func (r *Rule) GRPC(authorization, dateTime string, source netip.AddrPort) (*Call, *wire.Error) {
+	var name string
+	var signature []byte
+	_, parameters, _ := strings.Cut(authorization, " ")
+	for parameter := range strings.SplitSeq(parameters, ",") {
+		switch key, value, _ := strings.Cut(strings.TrimSpace(parameter), "="); key {
+		case "Credential":
+			name, _, _ = strings.Cut(value, "/")
+		case "Signature":
+			if decoded, err := hex.DecodeString(value); err == nil {
+				signature = decoded
+			}
+		}
+	}
+	c, err := r.begin(source, []byte(name), func(u *User) bool {
+		v := verifiers.Get().(*Verifier)
+		defer verifiers.Put(v)
+		v.begin(&u.key)
+		v.add([]byte(dateTime))
+		return dateTime != "" && subtle.ConstantTimeCompare(v.end(&u.key), signature) == 1
+	})
+	return &c, err
+}
+
+var verifiers = sync.Pool{New: func() any { return new(Verifier) }}
+
+// Password authenticates and authorizes a request that carries a password, as in HTTP Basic
+// authentication. known reports whether the credentials are valid.
+func (r *Rule) Password(name, password string, source netip.AddrPort) (known bool, err *wire.Error) {
+	c, err := r.begin(source, []byte(name), func(u *User) bool {
+		return subtle.ConstantTimeCompare(newMACKey(password).inner, u.key.inner) == 1 // hides the length too
+	})
+	return c.user != r.table.anonymous, err
+}
+
+// begin authenticates a request, whose credentials verify checks, and applies Call.admit.
+//
+// hot: 0 allocs on success.
+func (r *Rule) begin(source netip.AddrPort, name []byte, verify func(*User) bool) (Call, *wire.Error) {
+	t := r.table
+	c := Call{Principal: Principal{r, t.anonymous}, source: source}
+	failure := ""
+	switch u := t.find(name); {
+	case t.plain.Load().white.contains(source.Addr()):
+		c.user = t.trusted
+	case len(name) == 0:
+		failure = "username cannot be null."
+	case u == nil:
+		failure = "User:%s is not found."
+	case u.disabled:
+		failure = "User:%s is disabled."
+	case u.white.contains(source.Addr()):
+		c.user = u.exempt
+	case verify(u):
+		c.user = u
+	default:
+		failure = "check signature failed."
+	}
+	if failure != "" && !r.unsigned {
+		return c, c.reject(clip(name), strings.Replace(failure, "%s", clip(name), 1))
+	}
+	return c, c.admit()
+}
+
+// RejectProxy counts and logs a PROXY header from a peer that is not trusted to send one.
+func (t *Table) RejectProxy(source, claimed netip.AddrPort) *wire.Error {
+	t.unauthenticated.Add(1)
+	t.logger.Warn("audit: PROXY header from an untrusted peer", "remote", source, "claimed", claimed,
+		"hint", "list the proxy in peregrine.trustedProxies")
+	return refuse("%s is not in peregrine.trustedProxies", source.Addr().Unmap())
+}
