@@ -3,6 +3,7 @@
 //
 //	remoting   the Remoting front end
 //	grpc       the gRPC front end
+//	acl        users and policies; authenticates and authorizes for every front end
 //	produce    validates, routes and appends messages
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	pop        hands out messages until they are acknowledged
@@ -25,6 +26,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
@@ -89,6 +91,7 @@ type Broker struct {
 	bootTime  message.Millis
 
 	topics  *topics.Table
+	access  *acl.Table // nil without access control
 	groups  *groups.Table
 	clients *clients.Registry
 	offsets *offsets.Table
@@ -191,6 +194,9 @@ func (b *Broker) openTables(o Options) (err error) {
 		Now: now, VersionStep: cfg.ConsumerOffsetUpdateVersionStep}); err != nil {
 		return err
 	}
+	if b.access, err = acl.Open(acl.Options{Config: cfg, FS: o.FS, Dir: dir, Logger: b.logger}); err != nil {
+		return err
+	}
 	b.stats = stats.New(now())
 	b.polls = longpoll.New()
 	b.pulled = offsets.NewPositions()
@@ -281,11 +287,14 @@ func (b *Broker) EnableGRPC(e grpc.Endpoint) { b.endpoint = e }
 // Start opens the ports and starts the background services. The addresses are host:port; an empty
 // one is not opened.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
+	if err := b.access.Start(); err != nil {
+		return err
+	}
 	server, err := remoting.New(remoting.Options{
 		Deps: processor.Deps{
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
-			Timers: b.timers, Recall: b.produce.Recall, Cluster: b.cluster,
+			Timers: b.timers, Recall: b.produce.Recall, Cluster: b.cluster, Access: b.access,
 			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
@@ -302,7 +311,8 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	}
 	if b.endpoint.Listener != nil {
 		b.grpc = grpc.Start(grpc.Deps{Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce,
-			Cluster: b.cluster, Pop: b.pops, Transactions: b.transactions, Calls: &b.stats.Calls, Logger: b.logger}, b.endpoint)
+			Cluster: b.cluster, Pop: b.pops, Transactions: b.transactions, Calls: &b.stats.Calls,
+			Access: b.access, Logger: b.logger}, b.endpoint)
 	}
 	b.delays.Start()
 	b.timers.Start()
@@ -316,6 +326,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	deadline := time.Now().Add(drain)
 	var stuck error
+	b.access.Stop()
 	b.pops.Shutdown()
 	if b.server != nil {
 		b.produce.Shutdown()

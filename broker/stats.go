@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"peregrine/broker/acl"
 	"peregrine/broker/delay"
 	"peregrine/broker/grpc"
 	"peregrine/broker/monitor"
@@ -20,7 +21,8 @@ import (
 // Stats is a snapshot for metrics. The fields are not read atomically as a set.
 type Stats struct {
 	remoting.Stats
-	GRPC grpc.Stats
+	GRPC   grpc.Stats
+	Access acl.Stats
 
 	Sent, SentBytes, SendFailed uint64
 	Held                        int64
@@ -65,7 +67,7 @@ func (b *Broker) Stats() Stats {
 		Flush: stages.Flush, Dispatch: stages.Dispatch, Checkpoint: stages.Checkpoint, Indexer: stages.Indexer,
 		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
-	s.Transactions, s.GRPC = b.transactions.Stats(), b.grpc.Stats()
+	s.Transactions, s.GRPC, s.Access = b.transactions.Stats(), b.grpc.Stats(), b.access.Stats()
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}
@@ -82,6 +84,9 @@ func (b *Broker) Stats() Stats {
 	b.store.AddStageTimes(&s.LockWaits, &s.PopulateTimes)
 	return s
 }
+
+// Access returns the users and policies, or nil without access control.
+func (b *Broker) Access() *acl.Table { return b.access }
 
 // Monitor returns the views of topics, groups, clients and messages.
 func (b *Broker) Monitor() *monitor.Monitor { return b.monitor }

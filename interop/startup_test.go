@@ -124,7 +124,7 @@ func TestInvalidConfigurationIsReported(t *testing.T) {
 	for text, want := range map[string][]string{
 		"brokerName=a\nlistenPort=70000\n":        {"broker.conf:2", "listenPort", "70000"},
 		"\nflushDiskType=SYNC\n":                  {"broker.conf:2", "flushDiskType", "SYNC_FLUSH"},
-		"aclEnable=true\n":                        {"broker.conf:1", "aclEnable"},
+		"authorizationEnabled=true\n":             {"broker.conf:1", "authenticationEnabled"},
 		"# x\nbrokerRole = SLAVE\n":               {"broker.conf:2", "brokerRole"},
 		"peregrine.eventloops=3\n":                {"broker.conf:1", "peregrine.eventloops", "peregrine.eventLoops"},
 		"enableDLegerCommitLog=true\nstoreType=x": {"broker.conf:1", "enableDLegerCommitLog"},

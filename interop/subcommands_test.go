@@ -202,7 +202,7 @@ var subcommands = []subcommand{
 }
 
 const (
-	noACL        = "access control is not supported"
+	noACL        = "ACL 2.0 is off"
 	noContainer  = "broker containers are not supported"
 	noController = "controller mode is not supported"
 	noStatic     = "static topics are not supported"

@@ -16,6 +16,10 @@ type limitedHandler struct {
 	budgets *logBudgets // shared with derived handlers
 }
 
+// AuditMessage is exempt from the limit, so that many changes cannot hide one. Only authorized
+// users cause it.
+const AuditMessage = "audit: change"
+
 // logBudgets is safe for concurrent use.
 type logBudgets struct {
 	suppressed atomic.Uint64 // lines suppressed so far
@@ -64,6 +68,9 @@ func (b *logBudgets) take(text string, at time.Time) (suppressed uint64, ok bool
 }
 
 func (h limitedHandler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Message == AuditMessage {
+		return h.Handler.Handle(ctx, r)
+	}
 	suppressed, ok := h.budgets.take(r.Message, r.Time)
 	if !ok {
 		return nil

@@ -275,7 +275,7 @@ func TestProfilesAreForThisMachineOnly(t *testing.T) {
 	for header, want := range map[string]int{"Sec-Fetch-Site cross-site": 403, "Sec-Fetch-Site same-site": 403, "Origin null": 403,
 		"Origin http://evil.example": 403, "Sec-Fetch-Site same-origin": 200, "Sec-Fetch-Site none": 200,
 		"Origin http://" + s.Addr(): 200} {
-		if status, _ := get(t, s, "/debug/pprof/cmdline", strings.Fields(header)...); status != want {
+		if status, _ := get(t, s, "/debug/pprof/symbol", strings.Fields(header)...); status != want {
 			t.Errorf("%s: %d, want %d", header, status, want)
 		}
 	}
@@ -287,7 +287,7 @@ func TestProfilesAreForThisMachineOnly(t *testing.T) {
 		"192.0.2.1:5 localhost": 403, "[2001:db8::1]:5 localhost": 403, "@ localhost": 403, "127.0.0.1:5 ": 403,
 		"127.0.0.1:5 evil.example:1": 403, "127.0.0.1:5 localhost.evil.example": 403, "127.0.0.1:5 127.0.0.1.evil.example": 403,
 	} {
-		req := httptest.NewRequest(http.MethodGet, "/debug/pprof/cmdline", nil)
+		req := httptest.NewRequest(http.MethodGet, "/debug/pprof/symbol", nil)
 		req.RemoteAddr, req.Host, _ = strings.Cut(request, " ")
 		rec := httptest.NewRecorder()
 		s.routes().ServeHTTP(rec, req)

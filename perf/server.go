@@ -45,8 +45,17 @@ type Route struct {
 	Probe bool
 }
 
-// Access decides whether a request is served. Its error is the body of a 403 response.
+// Access decides whether a request is served. Its error is the body of the response, whose status
+// is 403 unless the error is a StatusError.
 type Access func(*http.Request) error
+
+// StatusError is an error with an HTTP status. 401 asks for Basic authentication.
+type StatusError struct {
+	Status int
+	Err    error
+}
+
+func (e StatusError) Error() string { return e.Err.Error() }
 
 // Anyone admits every request.
 func Anyone(*http.Request) error { return nil }
@@ -168,7 +177,11 @@ func (s *Server) routes() http.Handler {
 				return
 			}
 			if err := route.Access(r); err != nil {
-				http.Error(w, err.Error(), http.StatusForbidden)
+				rejection := StatusError{Status: http.StatusForbidden}
+				if errors.As(err, &rejection) && rejection.Status == http.StatusUnauthorized {
+					w.Header().Set("WWW-Authenticate", `Basic realm="peregrine", charset="UTF-8"`)
+				}
+				http.Error(w, err.Error(), rejection.Status)
 				return
 			}
 			route.Handler(w, r)
@@ -183,7 +196,8 @@ func Profiles() http.HandlerFunc {
 		"block": sampled("block", func(on bool) { runtime.SetBlockProfileRate(map[bool]int{true: blockProfileNs}[on]) }),
 		"mutex": sampled("mutex", func(on bool) { runtime.SetMutexProfileFraction(map[bool]int{true: mutexProfileOneIn}[on]) }),
 
-		"cmdline": pprof.Cmdline, "profile": pprof.Profile, "trace": pprof.Trace, "symbol": pprof.Symbol,
+		// There is no cmdline, because arguments can hold passwords.
+		"profile": pprof.Profile, "trace": pprof.Trace, "symbol": pprof.Symbol,
 	}
 	return func(w http.ResponseWriter, r *http.Request) {
 		if seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64); seconds > profileSecondsMax {

@@ -7,12 +7,11 @@ var missingFeatures = []struct {
 	first, last RequestCode
 	reason      string
 }{
-	{RequestUpdateAndCreateACLConfig, RequestGetBrokerClusterACLConfig, "access control is not supported"},
+	{RequestUpdateAndCreateACLConfig, RequestGetBrokerClusterACLConfig, "managing plain_acl.yml by request is not supported"},
 	{RequestUpdateAndCreateStaticTopic, RequestUpdateAndCreateStaticTopic, "static topics are not supported"},
 	{RequestAddBroker, RequestRemoveBroker, "broker containers are not supported"},
 	{RequestNotifyMinBrokerIDChange, RequestExchangeBrokerHAInfo, "replication is not supported"},
 	{RequestControllerAlterSyncStateSet, RequestCleanBrokerData, "controller mode is not supported"},
-	{RequestAuthCreateUser, RequestAuthListACL, "access control is not supported"},
 }
 
 // NotSupported returns the response to a code that the receiver does not serve. The remark is

@@ -4,8 +4,8 @@ import "testing"
 
 func TestNotSupportedNamesTheFeature(t *testing.T) {
 	for code, want := range map[RequestCode]string{
-		9999:               " request type 9999 not supported",
-		RequestAuthListACL: " request type 3010 not supported: access control is not supported by this version of peregrine",
+		9999:             " request type 9999 not supported",
+		RequestAddBroker: " request type 902 not supported: broker containers are not supported by this version of peregrine",
 	} {
 		if reply := NotSupported(code); reply.Code != ResponseRequestCodeNotSupported || reply.Remark != want {
 			t.Errorf("%d: %+v", code, reply)

@@ -30,8 +30,8 @@ func (c *Call) Authorize(r Resource) *wire.Error {
 	if c == nil || c.rule.unchecked {
 		return nil
 	}
-	if refusal := c.user.decide(c.rule.actions, r, c.source.Addr()); refusal != "" {
-		return c.deny(r.String(), refusal)
+	if rejection := c.user.decide(c.rule.actions, r, c.source.Addr()); rejection != "" {
+		return c.deny(r.String(), rejection)
 	}
 	if c.rule.audited && r.kind != kindCluster {
 		c.Note(r.String())

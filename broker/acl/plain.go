@@ -68,7 +68,7 @@ func (t *Table) readPlain() (sources []plainSource, err error) {
 			case strings.HasPrefix(e.Name, "."): // such as the old versions in a Kubernetes volume
 			case ext == ".yml" || ext == ".yaml":
 				paths = append(paths, path)
-			case e.IsDir:
+			case e.Dir:
 				dirs = append(dirs, path)
 			}
 		}
@@ -288,7 +288,8 @@ func (a plainAccount) policies(enforce bool) ([]wire.PolicyInfo, error) {
 		}
 	}
 	if enforce {
-		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + traceTopic, Actions: []string{"Pub"}, Decision: wire.DecisionAllow})
+		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + traceTopic,
+			Actions: []string{"Pub"}, Decision: wire.DecisionAllow})
 	}
 	return []wire.PolicyInfo{{PolicyType: wire.PolicyCustom, Entries: custom}, {PolicyType: wire.PolicyDefault, Entries: defaults}}, nil
 }

@@ -216,10 +216,10 @@ type User struct {
 	key          macKey
 	super        bool
 	disabled     bool
-	unrestricted bool        // policies do not apply
+	unrestricted bool // policies do not apply
 
 	// In ACL 1.0, a request from an address in white needs no signature and runs as exempt.
-	white addressList
+	white  addressList
 	exempt *User
 }
 
@@ -276,7 +276,7 @@ func (u *User) acl() wire.ACLInfo {
 // decide returns why the user may perform none of the actions, or "".
 //
 // hot: 0 allocs.
-func (u *User) decide(actions Action, r Resource, source netip.Addr) (refusal string) {
+func (u *User) decide(actions Action, r Resource, source netip.Addr) (rejection string) {
 	if u.unrestricted {
 		return ""
 	}

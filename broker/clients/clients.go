@@ -20,6 +20,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/filter"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
@@ -54,6 +55,7 @@ type Client struct {
 	Version  int32
 	SDK      string         // the version of a gRPC client; empty for Remoting
 	LastSeen message.Millis // on the clock of message.SteadyNow
+	Access   *acl.Call      // the request that registered it; nil without access control
 }
 
 // Registry holds the clients of a broker.

@@ -42,6 +42,14 @@ type Request struct {
 // Queue returns the queue that r reads.
 func (r *Request) Queue() *store.Queue { return r.queue }
 
+// Names returns the group and topic of r. They must not be modified.
+func (r *Request) Names() (group, topic []byte) {
+	if r.pending != nil {
+		return r.pending.header.ConsumerGroup, r.pending.header.Topic
+	}
+	return r.group.NameBytes(), r.topic.NameBytes()
+}
+
 // FilterBytes returns the memory that keeping r retains besides r itself.
 func (r *Request) FilterBytes() int {
 	if !r.inline && r.pending == nil {

@@ -84,7 +84,7 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 		request.Owner = c.client.Conn
 	}
 	conn := connOf(ctx)
-	request.Turn = conn.receiveSlots
+	request.Turn, request.Recheck = conn.receiveSlots, accessOf(ctx).Recheck(group, topic)
 	conn.charge(matcher.Bytes())
 	defer conn.charge(-matcher.Bytes())
 	ctx, cancel := context.WithCancel(ctx)

@@ -5,6 +5,7 @@
 //	server.go      start, stop, and what is common to all calls
 //	conn.go        the listener and the memory budget; handshake.go detects PROXY and TLS
 //	meter.go       the memory of requests that are still arriving; codec.go has the rest
+//	access.go      what each method needs, authentication and authorization
 //	session.go     clients by id, and their entries in the client registry
 //	telemetry.go   the exchange of settings; commands.go has the server's requests
 //	route.go       routes and assignments; cluster.go finds the other brokers
@@ -16,10 +17,12 @@
 package grpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"net"
+	"net/netip"
 	"path"
 	"runtime/debug"
 	"slices"
@@ -38,6 +41,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/cluster"
 	"peregrine/broker/filter"
@@ -51,7 +55,7 @@ import (
 	"peregrine/internal/tlsconfig"
 )
 
-// Deps are the parts of the broker that the front end calls. All are required.
+// Deps are the parts of the broker that the front end calls. All but Access are required.
 type Deps struct {
 	Config       *config.Live
 	Topics       *topics.Table
@@ -62,6 +66,7 @@ type Deps struct {
 	Pop          *pop.Service
 	Transactions *transaction.Service
 	Calls        *stats.Calls
+	Access       *acl.Table
 	Logger       *slog.Logger
 }
 
@@ -88,7 +93,9 @@ type Server struct {
 	peers      *peers
 	halves     halfTable
 	filters    *filter.Cache
-	senders    sync.Pool // of *sender
+	senders    sync.Pool            // of *sender
+	rules      map[string]*acl.Rule // by method; see access.go
+	proxies    []netip.Prefix
 
 	stopping context.Context
 	stop     context.CancelFunc
@@ -108,6 +115,7 @@ func Start(d Deps, e Endpoint) *Server {
 	s.halves.limit = int(s.conns.bytesMax / 16 / halfEntryBytes)
 	s.senders.New = func() any { return &sender{batch: d.Produce.NewBatch()} }
 	d.Transactions.EachOpen(s.halves.add)
+	s.buildRules()
 
 	s.rpc = grpc.NewServer(
 		grpc.Creds(handshaker{e.TLS}), grpc.ConnectionTimeout(handshakeTimeout),
@@ -185,14 +193,18 @@ func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
 		in, began := incoming{conn: connOf(ctx)}, time.Now()
 		defer s.endCall(s.beginCall(in.conn), &err)
 		defer in.release()
+		ctx, denied := s.authenticate(ctx, m.MethodName)
 		response, err := m.Handler(server, ctx, func(request any) error {
+			if denied != nil {
+				return denied
+			}
 			if isSend && !in.acquireSendSlot(ctx) {
 				return status.FromContextError(ctx.Err()).Err()
 			}
 			if err := in.decode(decode, request); err != nil {
 				return err
 			}
-			return checkClientID(ctx)
+			return cmp.Or(authorize(accessOf(ctx), request), checkClientID(ctx))
 		}, nil)
 		if err != nil {
 			if _, failsCall := status.FromError(err); failsCall {
@@ -221,10 +233,13 @@ func failedResponse(method string, err error) proto.Message {
 }
 
 // serveStream charges the memory of a streaming call to its connection.
-func (s *Server) serveStream(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
+func (s *Server) serveStream(server any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	charged := &chargedStream{ServerStream: stream, conn: connOf(stream.Context())}
 	defer s.endCall(s.beginCall(charged.conn), &err)
 	defer charged.close()
+	if s.Access != nil {
+		return s.serveGuarded(server, charged, info, handler)
+	}
 	return handler(server, charged)
 }
 

@@ -20,6 +20,7 @@ import (
 // the last, and it owns the messages that are renewed for it. It implements clients.Peer.
 type session struct {
 	server  *Server
+	key     string         // see sessionKey
 	client  clients.Client // constant
 	started time.Time
 	ctx     context.Context
@@ -63,25 +64,25 @@ func (t *sessionTable) all() []*session {
 // enter returns the session of a call, creating it if needed. The caller must call leave. A full
 // table drops a session without running calls; the others are bounded by the memory of their calls.
 func (s *Server) enter(ctx context.Context) *session {
-	t, id := &s.sessions, clientID(ctx)
+	t, key := &s.sessions, sessionKey(ctx)
 	var dropped *session
 	t.mu.Lock()
-	c := t.byID[id]
+	c := t.byID[key]
 	if c == nil {
 		if len(t.byID) >= t.limit {
 			for _, other := range t.byID {
 				if other.calls == 0 {
 					dropped = other
-					delete(t.byID, other.client.ID)
+					delete(t.byID, other.key)
 					break
 				}
 			}
 		}
-		c = &session{server: s, started: time.Now(), requestTimeout: requestTimeoutDefault}
-		c.client = clients.Client{Conn: clients.NewConnID(), Peer: c, Remote: connOf(ctx).remote, ID: strings.Clone(id),
-			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version, SDK: sdkVersion(ctx)}
+		c = &session{server: s, key: strings.Clone(key), started: time.Now(), requestTimeout: requestTimeoutDefault}
+		c.client = clients.Client{Conn: clients.NewConnID(), Peer: c, Remote: connOf(ctx).remote, ID: strings.Clone(clientID(ctx)),
+			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version, SDK: sdkVersion(ctx), Access: accessOf(ctx)}
 		c.ctx, c.cancel = context.WithCancel(s.stopping)
-		t.byID[c.client.ID] = c
+		t.byID[c.key] = c
 	}
 	c.calls++
 	t.mu.Unlock()
@@ -131,8 +132,8 @@ func languageOf(name string) wire.Language {
 func (c *session) end() {
 	t := &c.server.sessions
 	t.mu.Lock()
-	if t.byID[c.client.ID] == c {
-		delete(t.byID, c.client.ID)
+	if t.byID[c.key] == c {
+		delete(t.byID, c.key)
 	}
 	t.mu.Unlock()
 	c.cancel()
@@ -273,7 +274,7 @@ func (s *Server) consumerOf(group *pb.Resource, kind pb.ClientType) (*wire.Consu
 func (s *Server) NotifyClientTermination(
 	ctx context.Context, _ *pb.NotifyClientTerminationRequest,
 ) (*pb.NotifyClientTerminationResponse, error) {
-	if c := s.sessions.find(clientID(ctx)); c != nil {
+	if c := s.sessions.find(sessionKey(ctx)); c != nil {
 		c.end()
 	}
 	return &pb.NotifyClientTerminationResponse{Status: statusOK}, nil

@@ -97,6 +97,14 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 		if !s.wait(ctx, p, w, timeout) {
 			return nil
 		}
+		if r.Recheck != nil {
+			if err := r.Recheck(); err != nil {
+				if p.hasTurn && r.Turn != nil {
+					<-r.Turn
+				}
+				return err
+			}
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/produce"
 	"peregrine/broker/remoting/processor"
 	"peregrine/broker/stats"
@@ -18,11 +19,12 @@ import (
 // controlWorker is the state of one worker goroutine.
 type controlWorker struct {
 	activity
-	decoder wire.Decoder
-	command wire.Command
-	batch   *produce.Batch // nil outside laneBroker
-	codec   sendCodec
-	waited  stagetime.Stage // time that requests spend in the queue
+	decoder  wire.Decoder
+	command  wire.Command
+	batch    *produce.Batch // nil outside laneBroker
+	codec    sendCodec
+	verifier acl.Verifier
+	waited   stagetime.Stage // time that requests spend in the queue
 }
 
 // work serves one request and returns the size of the response that it has posted.
@@ -95,6 +97,12 @@ func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte, sin
 			end(replyFrame(cmd.Encoding, cmd.Opaque, cmd.IsOneway(), &reply))
 		}
 	}()
+	access, denial := s.authorize(w, q, cmd)
+	if denial != nil {
+		reply = denial.Reply()
+		return nil, false
+	}
+	defer func() { access.Audit(cmd, reply.Code) }()
 	if q.role == roleNamesrv {
 		reply = s.namesrv.Process(cmd, q.ref, q.source)
 		return nil, false
@@ -119,7 +127,7 @@ func (p *controlPool) serve(w *controlWorker, q *controlQueue, frame []byte, sin
 			break
 		}
 		reply = process(&processor.Request{Cmd: cmd, Conn: q.conn, Peer: s.relay.Peer(q.ref), Remote: q.source, Claimed: q.remote,
-			Context: q.ctx, Turn: q.turn,
+			Context: q.ctx, Turn: q.turn, Access: access,
 			EndTurn: func() { s.net.Post(int(q.ref.Loop), netio.Mail{Kind: netio.MailRerun, Ref: q.ref, Held: q.turn}) },
 			Later: func() func(wire.Reply) {
 				end := respondLater()

@@ -56,11 +56,15 @@ func (h handler) Frame(c *netio.Conn, frame []byte) {
 	if role := s.roles[c.Listener]; role != roleNamesrv {
 		switch wire.RequestCode(cmd.Code) {
 		case wire.RequestSendMessage, wire.RequestSendMessageV2, wire.RequestSendBatchMessage:
-			s.send(ls, c, cmd, frame)
+			if s.access == nil || s.admit(ls, c, cmd) {
+				s.send(ls, c, cmd, frame)
+			}
 			return
 		case wire.RequestPullMessage, wire.RequestLitePullMessage:
 			if role == roleBroker {
-				s.pull(ls, c, cmd)
+				if s.access == nil || s.admit(ls, c, cmd) {
+					s.pull(ls, c, cmd)
+				}
 				return
 			}
 		}

@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/fetch"
 	"peregrine/broker/produce"
@@ -21,6 +22,8 @@ type loopState struct {
 	decoder wire.Decoder
 	command wire.Command
 	large   bool // the iteration has seen a frame above retainedFrameMax
+
+	verifier acl.Verifier
 
 	batch    *produce.Batch
 	senders  []sender // one per send in batch

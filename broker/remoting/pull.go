@@ -3,6 +3,7 @@ package remoting
 import (
 	"time"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/fetch"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -17,6 +18,7 @@ type pullRequest struct {
 	opaque    int32
 	enc       wire.Encoding
 	holdUntil message.Millis // steady time; 0 until the pull first waits
+	principal acl.Principal  // set only with access control
 }
 
 // pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
@@ -53,6 +55,12 @@ func (s *Server) rerun(ls *loopState, c *netio.Conn, r *pullRequest) {
 
 // tryRerun is runPull for a pull that has waited.
 func (s *Server) tryRerun(ls *loopState, c *netio.Conn, r *pullRequest) bool {
+	if s.access != nil {
+		if err := r.reauthorize(c); err != nil {
+			c.Out = r.appendError(c.Out, 0, err)
+			return true
+		}
+	}
 	if forbidden, err := s.fetch.Revalidate(&r.Request); err != nil {
 		c.Out = r.appendError(c.Out, forbidden, err)
 		return true

@@ -6,6 +6,7 @@
 //	send.go         sends; acks.go holds the responses that wait for the gate
 //	pull.go         pulls; holds.go has long polling and backpressure, coldread.go disk reads
 //	controlpool.go  queues all other requests; in control.go, workers pass them to package processor
+//	access.go       authentication and authorization
 //	health.go       stuck goroutines and flow-control counters
 //	reply.go        request-reply messages
 //
@@ -25,6 +26,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/engine"
 	"peregrine/broker/fetch"
@@ -84,6 +86,7 @@ type NameserverOptions struct {
 	Config     *config.Live
 	Nameserver Nameserver
 	Addr       string
+	Access     *acl.Table
 	TLS        *tlsconfig.Server
 	Logger     *slog.Logger
 	OnError    func(error)
@@ -109,6 +112,7 @@ type Server struct {
 	clients *clients.Registry
 	locks   *locks.Table
 	namesrv Nameserver
+	access  *acl.Table   // nil without access control
 	calls   *stats.Calls // nil without a broker
 
 	net        *netio.Server
@@ -132,7 +136,7 @@ func New(o Options) (*Server, error) {
 	s := &Server{
 		config: o.Config, logger: o.Logger, onError: o.OnError, storeHost: o.StoreHost, engine: o.Engine, gate: o.Engine.Gate(),
 		produce: o.Produce, fetch: o.Fetch, polls: o.Polls, clients: o.Clients, locks: o.Locks, namesrv: o.Nameserver,
-		calls: &o.Stats.Calls, tls: o.TLS,
+		calls: &o.Stats.Calls, access: o.Access, tls: o.TLS,
 	}
 	if err := s.initNetwork([]string{roleBroker: o.BrokerAddr, roleFast: o.FastAddr, roleNamesrv: o.NamesrvAddr}, o.Limits); err != nil {
 		return nil, err
@@ -155,7 +159,7 @@ func New(o Options) (*Server, error) {
 // NewNameserver returns a server for only the name-server role. SampleRates must not be called on
 // it.
 func NewNameserver(o NameserverOptions) (*Server, error) {
-	s := &Server{config: o.Config, logger: o.Logger, onError: o.OnError, tls: o.TLS, namesrv: o.Nameserver}
+	s := &Server{config: o.Config, access: o.Access, logger: o.Logger, onError: o.OnError, tls: o.TLS, namesrv: o.Nameserver}
 	if err := s.initNetwork([]string{roleNamesrv: o.Addr}, o.Limits); err != nil {
 		return nil, err
 	}
@@ -180,7 +184,7 @@ func (s *Server) initNetwork(byRole []string, limits Limits) error {
 	floor := 2 * int64(netio.BufferCapacity(int(cfg.MaxMessageSize)+64<<10))
 	s.net, err = netio.New(netio.Options{
 		Addrs: addrs, Handler: handler{s}, Logger: s.logger, TLS: s.tls, TrustedProxies: proxies,
-		Proxied: func(c *netio.Conn) { c.State.(*connState).host = message.HostOf(c.Remote) },
+		Proxied: s.proxied,
 		// By default half the CPUs are left for dispatch, syncs and the kernel.
 		EventLoops: cmp.Or(cfg.EventLoops, max(1, sysio.CPUCount()/2)),
 		Limits: netio.Limits{

@@ -2,7 +2,9 @@ package transaction
 
 import (
 	"math/rand/v2"
+	"slices"
 
+	"peregrine/broker/clients"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -19,6 +21,8 @@ func (s *Service) sendCheck(h *half, copied *message.Record) {
 		return
 	}
 	producers, _ := s.producers.Producers(string(group))
+	// Anyone can join a producer group, but a check contains the message.
+	producers = slices.DeleteFunc(producers, func(p clients.Client) bool { return !p.Access.MayPublish(topic) })
 	if len(producers) == 0 {
 		s.stats.noProducer.Add(1)
 		return

@@ -67,20 +67,20 @@ func versionCommand(version string) *cobra.Command {
 	cmd.Run = func(cmd *cobra.Command, _ []string) {
 		fmt.Fprintln(cmd.OutOrStdout(), version)
 		if *codes {
-			printCodes(cmd.OutOrStdout(), "%d %s %s\n")
+			printCodes(cmd.OutOrStdout(), "%[1]d %[2]s %[3]s\n")
 		}
 	}
 	return cmd
 }
 
-// printCodes formats the number, name and role of each request code that the process serves.
+// printCodes formats the number, name, role and need of each request code that the process serves.
 func printCodes(w io.Writer, format string) {
 	for _, row := range wire.SupportedCodes() {
 		switch row.Role {
 		case wire.RoleBroker:
-			fmt.Fprintf(w, format, row.Code, row.Name, "broker")
+			fmt.Fprintf(w, format, row.Code, row.Name, "broker", row.Need)
 		case wire.RoleNamesrv:
-			fmt.Fprintf(w, format, row.Code, row.Name, "namesrv")
+			fmt.Fprintf(w, format, row.Code, row.Name, "namesrv", row.Need)
 		}
 	}
 }

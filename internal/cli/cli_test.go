@@ -59,10 +59,11 @@ func TestCommandLine(t *testing.T) {
 
 func TestReferenceListsEveryRequestCode(t *testing.T) {
 	var table strings.Builder
-	printCodes(&table, "| %d | `%s` | %s |\n")
+	printCodes(&table, "| %d | `%s` | %s | `%s` |\n")
 	testutil.Golden(t, "../../docs/reference/request-codes.md", "# Request codes\n\n"+
-		"Generated from `wire/supported.go` by `make generate`. Any other code gets `REQUEST_CODE_NOT_SUPPORTED`.\n\n"+
-		"| code | name | served by |\n| --- | --- | --- |\n"+table.String())
+		"Generated from `wire/supported.go` by `make generate`. Any other code gets `REQUEST_CODE_NOT_SUPPORTED`.\n"+
+		"[Security](../security.md#what-a-request-needs) explains the last column.\n\n"+
+		"| code | name | served by | needs |\n| --- | --- | --- | --- |\n"+table.String())
 }
 
 func TestPrintedConfigurationShowsWarnings(t *testing.T) {

@@ -193,7 +193,7 @@ func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {
 		if response.StatusCode != http.StatusForbidden || !strings.Contains(body, "consoleMessages") {
 			t.Errorf("%v: %s %s", header, response.Status, body)
 		}
-		if response, _ := s.get("/debug/pprof/cmdline", header...); response.StatusCode != http.StatusForbidden {
+		if response, _ := s.get("/debug/pprof/symbol", header...); response.StatusCode != http.StatusForbidden {
 			t.Errorf("%v: profiles have status %s", header, response.Status)
 		}
 		for _, route := range (&service{}).endpoints().routes() {

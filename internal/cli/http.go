@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"peregrine/broker"
+	"peregrine/broker/acl"
 	"peregrine/console"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
@@ -22,34 +23,42 @@ type endpoints struct {
 	metrics *perf.Registry
 	live    func() error
 	ready   func() perf.Readiness
+	users   func() *acl.Table // nil without access control; it returns nil during startup
 	tls     *tlsconfig.Server
 
 	console  *console.Console // nil for a name server
 	messages perf.Access
 }
 
-// routes is the table of all HTTP routes. The first is also served by the Prometheus exporter.
-func (e endpoints) routes() []perf.Route {
-	routes := []perf.Route{
-		{Path: "/metrics", Access: perf.Anyone, Handler: e.metrics.ServeHTTP},
-		{Path: "/livez", Access: perf.Anyone, Handler: perf.Livez(e.live), Probe: true},
-		{Path: "/readyz", Access: perf.Anyone, Handler: perf.Readyz(e.ready), Probe: true},
-		{Path: "/debug/pprof/", Access: perf.ThisMachine, Handler: perf.Profiles()},
+func (e endpoints) routes() (routes []perf.Route) {
+	for _, r := range e.table() {
+		routes = append(routes, e.guard(r))
+	}
+	return routes
+}
+
+// table lists all HTTP routes. The first is also served by the Prometheus exporter.
+func (e endpoints) table() []route {
+	routes := []route{
+		{"/metrics", "Get cluster", perf.Anyone, e.metrics.ServeHTTP},
+		{"/livez", "open", perf.Anyone, perf.Livez(e.live)},
+		{"/readyz", "open", perf.Anyone, perf.Readyz(e.ready)},
+		{"/debug/pprof/", "super", perf.ThisMachine, perf.Profiles()},
 	}
 	if e.console == nil {
-		return append(routes, perf.Route{Path: "/{$}", Access: perf.Anyone, Handler: listPaths})
+		return append(routes, route{"/{$}", "Get cluster", perf.Anyone, listPaths})
 	}
-	return append(routes, []perf.Route{
-		{Path: "/{$}", Access: perf.Anyone, Handler: e.console.Page},
-		{Path: "/console/{file}", Access: perf.Anyone, Handler: e.console.Page},
-		{Path: "/api/overview", Access: perf.Anyone, Handler: e.console.Overview},
-		{Path: "/api/topics", Access: perf.Anyone, Handler: e.console.Topics},
-		{Path: "/api/queues", Access: perf.Anyone, Handler: e.console.Queues},
-		{Path: "/api/groups", Access: perf.Anyone, Handler: e.console.Groups},
-		{Path: "/api/subscriptions", Access: perf.Anyone, Handler: e.console.Subscriptions},
-		{Path: "/api/offsets", Access: perf.Anyone, Handler: e.console.Offsets},
-		{Path: "/api/connections", Access: perf.Anyone, Handler: e.console.Connections},
-		{Path: "/api/messages", Access: e.messages, Handler: e.console.Messages},
+	return append(routes, []route{
+		{"/{$}", "Get cluster", perf.Anyone, e.console.Page},
+		{"/console/{file}", "Get cluster", perf.Anyone, e.console.Page},
+		{"/api/overview", "Get cluster", perf.Anyone, e.console.Overview},
+		{"/api/topics", "Get cluster", perf.Anyone, e.console.Topics},
+		{"/api/queues", "Get cluster", perf.Anyone, e.console.Queues},
+		{"/api/groups", "Get cluster", perf.Anyone, e.console.Groups},
+		{"/api/subscriptions", "Get cluster", perf.Anyone, e.console.Subscriptions},
+		{"/api/offsets", "Get cluster", perf.Anyone, e.console.Offsets},
+		{"/api/connections", "Get cluster", perf.Anyone, e.console.Connections},
+		{"/api/messages", "super", e.messages, e.console.Messages},
 	}...)
 }
 

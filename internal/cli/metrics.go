@@ -117,6 +117,7 @@ func (s *service) registerMetrics(r *perf.Registry) {
 	s.registerRetention(r, snap)
 	s.registerDelays(r, snap)
 	registerGRPC(counter, gauge)
+	registerAccess(counter, gauge)
 	registerTimers(r, snap)
 	registerPops(r, snap)
 	r.Collect(s.writeByTopicAndGroup)

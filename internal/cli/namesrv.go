@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
 	"peregrine/internal/budget"
@@ -103,6 +104,14 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	if err != nil {
 		return exit.Store, err
 	}
+	access, err := acl.Open(acl.Options{Config: cfg, FS: sysio.OS{}, Logger: log.Logger})
+	if err == nil {
+		err = access.Start()
+	}
+	if err != nil {
+		return exit.Usage, err
+	}
+	defer access.Stop()
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
 	signals := stopSignals()
@@ -112,7 +121,8 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	}
 	defer controller.stop()
 	server, err = remoting.NewNameserver(remoting.NameserverOptions{
-		Config: config.NewLive(cfg, nil), Nameserver: names, Addr: cfg.BrokerAddr(), TLS: secure.tls, Logger: log.Logger, OnError: fail,
+		Config: config.NewLive(cfg, nil), Nameserver: names, Access: access,
+		Addr: cfg.BrokerAddr(), TLS: secure.tls, Logger: log.Logger, OnError: fail,
 	})
 	if err == nil {
 		err = server.Start(ctx)
@@ -134,7 +144,11 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		return perf.Readiness{Ready: true, Percent: 100}
 	}
 	_, explicitHTTP := report.Origins["peregrine.http"]
-	web, err := startHTTP(cfg, explicitHTTP, endpoints{metrics: registry, live: server.Stuck, ready: ready, tls: secure.tls}, log.Logger)
+	served := endpoints{metrics: registry, live: server.Stuck, ready: ready, tls: secure.tls}
+	if access != nil {
+		served.users = func() *acl.Table { return access }
+	}
+	web, err := startHTTP(cfg, explicitHTTP, served, log.Logger)
 	if err != nil {
 		return exit.Port, err
 	}

@@ -378,8 +378,9 @@ func (s *service) announce(stdout io.Writer, web string, took time.Duration) {
 	if advertised.Warning != "" {
 		s.logger.Warn("check the advertised address", "hint", advertised.Warning)
 	}
-	if ip, _ := netip.ParseAddr(s.cfg.BindAddress); !ip.IsLoopback() {
-		s.logger.Warn("listening without authentication", "bind", s.cfg.BindAddress, "hint", "use a trusted network, or --bind 127.0.0.1")
+	if ip, _ := netip.ParseAddr(s.cfg.BindAddress); !ip.IsLoopback() && !s.cfg.Authenticates() {
+		s.logger.Warn("listening without authentication", "bind", s.cfg.BindAddress,
+			"hint", "set authenticationEnabled, use a trusted network, or --bind 127.0.0.1")
 	}
 	s.logger.Info("loss window", "what", s.lossWindow())
 	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), name server listens on %s, http on %s, started in %s%s\n",

@@ -10,9 +10,9 @@ import (
 // AccessConfig holds the keys of authentication and authorization (AuthConfig). None of them is
 // reloadable, so that no request can weaken them.
 type AccessConfig struct {
-	AclEnable             bool `key:"aclEnable" default:"false" only:"false" why:"access" guard:"yes" important:"yes" doc:"ACL 1.0: enforce the accounts of plain_acl.yml"`
-	AuthenticationEnabled bool `key:"authenticationEnabled" default:"false" only:"false" why:"access" guard:"yes" doc:"ACL 2.0: require a user's signature on every request"`
-	AuthorizationEnabled  bool `key:"authorizationEnabled" default:"false" only:"false" why:"access" guard:"yes" doc:"ACL 2.0: enforce the users' policies; requires authenticationEnabled"`
+	AclEnable             bool `key:"aclEnable" default:"false" guard:"yes" important:"yes" doc:"ACL 1.0: enforce the accounts of plain_acl.yml"`
+	AuthenticationEnabled bool `key:"authenticationEnabled" default:"false" guard:"yes" doc:"ACL 2.0: require a user's signature on every request"`
+	AuthorizationEnabled  bool `key:"authorizationEnabled" default:"false" guard:"yes" doc:"ACL 2.0: enforce the users' policies; requires authenticationEnabled"`
 
 	InitAuthenticationUser               string `key:"initAuthenticationUser" default:"" doc:"JSON with username and password of a Super user to create if the name is new"`
 	InnerClientAuthenticationCredentials string `key:"innerClientAuthenticationCredentials" default:"" doc:"JSON with accessKey and secretKey for the broker's own requests; a Super user too"`

@@ -243,7 +243,7 @@ func TestInvalidArgumentsNameKeyAndExpectation(t *testing.T) {
 }
 
 func TestAllErrorsAreReported(t *testing.T) {
-	_, _, err := load("listenPort=-1\nflushDiskType=SYNC\n\naclEnable=true\n", "fileReservedTime=c")
+	_, _, err := load("listenPort=-1\nflushDiskType=SYNC\n\nauthorizationEnabled=true\n", "fileReservedTime=c")
 	if got := errorLines(err); len(got) != 4 {
 		t.Errorf("%d lines:\n%v", len(got), err)
 	}
@@ -300,7 +300,6 @@ func TestInvalidArguments(t *testing.T) {
 // Ignoring any of these would silently weaken a guarantee.
 func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 	stops := []string{
-		"aclEnable=true", "authenticationEnabled=TRUE", "authorizationEnabled=true",
 		"brokerRole=SYNC_MASTER", "brokerRole=SLAVE", "enableControllerMode=true", "enableDLegerCommitLog=true",
 		"forceVerifyPropCRC=true",
 		"duplicationEnable=true", "messageStorePlugIn=a.B",

@@ -24,7 +24,7 @@ func TestProxyCommandLineOfApache(t *testing.T) {
 		t.Errorf("report: %s", lines)
 	}
 	for _, files := range [][2]string{
-		{"", `{"enableACL":true}`}, {"", `{"authenticationEnabled":"true"}`}, {"", `{`}, {"", `{"grpcServerPort":10911}`},
+		{"", `{"authorizationEnabled":"true"}`}, {"", `{`}, {"", `{"grpcServerPort":10911}`},
 		{"authorizationEnabled=true", `{"authorizationEnabled":false}`}, {"peregrine.grpcAdvertise=8081", `{}`},
 	} {
 		if _, _, err := load(files[0], files[1]); err == nil {

@@ -40,8 +40,6 @@ type Key struct {
 // unsupportedReason returns the explanation for a why tag.
 func unsupportedReason(tag string) string {
 	switch tag {
-	case "access":
-		return "access control is not implemented: any client could read and write"
 	case "controller":
 		return "the controller is not implemented: no other broker would take over"
 	case "replication":

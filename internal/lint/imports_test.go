@@ -55,7 +55,7 @@ var trees = map[string]tree{
 		".",
 	}},
 	"broker": {imports: foundation + "dispatch flush internal/proxyproto netio store wire wire/client", layers: []string{
-		"names",
+		"acl names",
 		"filter/sql92",
 		"attribute cluster engine filter longpoll statefile stats",
 		"clients groups offsets topics",

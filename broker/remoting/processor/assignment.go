@@ -53,6 +53,9 @@ func (s *service) queryAssignment(r *Request) wire.Reply {
 	case !clustering && q.MessageModel != "BROADCASTING" && q.MessageModel != "LITE_SELECTIVE":
 		return failure(wire.ResponseSystemError, "messageModel is missing in the body or unknown: "+names.Quote(q.MessageModel))
 	}
+	if err := r.Access.AuthorizeNames(q.ConsumerGroup, *q.Topic); err != nil {
+		return err.Reply()
+	}
 	if q.MessageModel == "LITE_SELECTIVE" || topics.CheckName(*q.Topic) != nil && s.Topics.Find(*q.Topic) == nil {
 		return assigned(nil)
 	}
@@ -174,6 +177,10 @@ func (s *service) setRequestMode(r *Request) wire.Reply {
 	mode := pop.Mode{Mode: "PULL"}
 	if err := wire.DecodeBody(r.Cmd.Body, &mode); err != nil {
 		return wire.ReplyOf(err)
+	}
+	r.Access.Note("topic=" + mode.Topic + " mode=" + mode.Mode)
+	if err := r.Access.AuthorizeNames(&mode.ConsumerGroup); err != nil {
+		return err.Reply()
 	}
 	switch {
 	case mode.Mode != "PULL" && mode.Mode != "POP":

@@ -26,10 +26,13 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if consumerNameless {
 		return failure(wire.ResponseSystemError, "a consumer of the heartbeat has no groupName")
 	}
+	if err := authorizeConsumers(r, data.ConsumerDataSet); err != nil {
+		return err.Reply()
+	}
 	beat := clients.Heartbeat{
 		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: cmp.Or(r.Claimed, r.Remote),
 			ID: data.ClientID, Language: r.Cmd.Language,
-			Version: r.Cmd.Version, LastSeen: s.SteadyNow()},
+			Version: r.Cmd.Version, LastSeen: s.SteadyNow(), Access: r.Access},
 		Fingerprint: data.HeartbeatFingerprint, WithoutSub: data.WithoutSub,
 	}
 	beat.Consumers = names.LastOfEach(data.ConsumerDataSet, func(c wire.ConsumerData) string { return c.GroupName })
@@ -142,6 +145,13 @@ func (s *service) checkClientConfig(r *Request) wire.Reply {
 	var body wire.CheckClientConfigBody
 	if err := wire.DecodeBody(r.Cmd.Body, &body); err != nil {
 		return wire.ReplyOf(err)
+	}
+	var topics []string
+	if body.SubscriptionData != nil {
+		topics = append(topics, body.SubscriptionData.Topic)
+	}
+	if err := r.Access.AuthorizeNames(&body.Group, topics...); err != nil {
+		return err.Reply()
 	}
 	if d := body.SubscriptionData; d != nil && !filter.IsTag(d.ExpressionType) {
 		if err := filter.CheckType(d.ExpressionType, s.Config.Get().EnablePropertyFilter); err != nil {

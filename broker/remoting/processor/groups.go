@@ -21,6 +21,9 @@ func (s *service) updateGroup(r *Request) wire.Reply {
 	if err := wire.DecodeBody(r.Cmd.Body, &config); err != nil {
 		return wire.ReplyOf(err)
 	}
+	if err := r.Access.AuthorizeNames(&config.GroupName); err != nil {
+		return err.Reply()
+	}
 	rejection := s.Groups.Update(config)
 	if rejection == nil {
 		s.Logger.Info("subscription group set by an administrator", "group", config.GroupName, "remote", r.Remote)
@@ -35,6 +38,11 @@ func (s *service) updateGroupList(r *Request) wire.Reply {
 	}
 	if err := wire.DecodeBody(r.Cmd.Body, &body); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if err := authorizeEach(r, body.GroupConfigList, func(g *wire.SubscriptionGroupConfig) *wire.Error {
+		return r.Access.AuthorizeNames(&g.GroupName)
+	}); err != nil {
+		return err.Reply()
 	}
 	if body.GroupConfigList == nil {
 		return failure(wire.ResponseSystemError, "the body lacks groupConfigList")

@@ -130,6 +130,9 @@ func (s *service) liteSubscriptionCtl(r *Request) wire.Reply {
 		if d.ClientID == "" || d.Group == "" || d.Topic == "" {
 			continue // as in Apache RocketMQ
 		}
+		if err := r.Access.AuthorizeNames(&d.Group, d.Topic); err != nil {
+			return err.Reply()
+		}
 		switch d.Action {
 		case "PARTIAL_REMOVE", "COMPLETE_REMOVE":
 		case "PARTIAL_ADD", "COMPLETE_ADD":

@@ -49,5 +49,8 @@ func lockBody(r *Request) (*wire.LockBatchBody, *wire.Error) {
 			return nil, wire.NewError(wire.ResponseSystemError, "mqSet: a name is too long")
 		}
 	}
-	return &body, nil
+	if err := r.Access.AuthorizeNames(&body.ConsumerGroup); err != nil {
+		return nil, err
+	}
+	return &body, authorizeEach(r, body.MQSet, func(mq *wire.MessageQueue) *wire.Error { return r.Access.AuthorizeNames(nil, mq.Topic) })
 }

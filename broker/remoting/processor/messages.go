@@ -102,6 +102,9 @@ func (s *service) viewMessage(r *Request) wire.Reply {
 	var v message.View
 	record, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.WaitDispatched)
 	if err == nil {
+		if err := authorizeRecord(r, &v); err != nil {
+			return err.Reply()
+		}
 		return success(nil, record)
 	}
 	remark := "can not find message by the offset, " + strconv.FormatInt(h.Offset, 10)

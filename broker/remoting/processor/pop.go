@@ -84,7 +84,7 @@ func (s *service) poll(r *Request, request *pop.Request, pollTime int64, try fun
 	if !again {
 		return first
 	}
-	request.Wait, request.Turn = millis(pollTime), r.Turn
+	request.Wait, request.Turn, request.Recheck = millis(pollTime), r.Turn, r.Access.Recheck(request.Group, request.Topic)
 	later, endTurn := r.Later(), r.EndTurn
 	go func() {
 		defer s.recoverPending(later)

@@ -18,7 +18,11 @@ const batchAcksMax = 1 << 15
 
 // handleOf validates the position in an ack or a change, and returns the popped topic and the
 // handle.
-func (s *service) handleOf(a *wire.AckMessageRequestHeader) (topic string, h pop.Handle, rejection *wire.Error) {
+func (s *service) handleOf(r *Request, a *wire.AckMessageRequestHeader) (topic string, h pop.Handle, rejection *wire.Error) {
+	topic, retry := pop.BaseTopic(a.ConsumerGroup, a.Topic)
+	if err := r.Access.AuthorizeNames(nil, topic); err != nil {
+		return "", h, err
+	}
 	t := s.Topics.Find(a.Topic)
 	if t == nil {
 		return "", h, wire.NewError(wire.ResponseTopicNotExist,
@@ -40,8 +44,7 @@ func (s *service) handleOf(a *wire.AckMessageRequestHeader) (topic string, h pop
 	if !ok {
 		return "", h, wire.NewError(wire.ResponseMessageIllegal, "extraInfo is not a POP_CK: "+names.Quote(a.ExtraInfo))
 	}
-	topic, h.Retry = pop.BaseTopic(a.ConsumerGroup, a.Topic)
-	h.QueueID, h.Offset = message.QueueID(a.QueueID), message.QueueOffset(a.Offset)
+	h.Retry, h.QueueID, h.Offset = retry, message.QueueID(a.QueueID), message.QueueOffset(a.Offset)
 	return topic, h, nil
 }
 
@@ -62,7 +65,7 @@ func (s *service) ackMessage(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &a); err != nil {
 		return wire.ReplyOf(err)
 	}
-	topic, h, rejection := s.handleOf(&a)
+	topic, h, rejection := s.handleOf(r, &a)
 	if rejection == nil {
 		rejection = s.ack(a.ConsumerGroup, topic, []pop.Handle{h})
 	}
@@ -108,6 +111,9 @@ func (s *service) batchAckMessage(r *Request) wire.Reply {
 		if a.Topic, h.Retry = pop.BaseTopic(a.Group, a.Topic); h.Retry == 0 {
 			h.Retry = a.Retry[0] - '0'
 		}
+		if err := r.Access.AuthorizeNames(&a.Group, a.Topic); err != nil {
+			return err.Reply()
+		}
 		for at, b := range set {
 			for ; b != 0; b &= b - 1 {
 				if total++; total > batchAcksMax {
@@ -134,7 +140,7 @@ func (s *service) changeInvisibleTime(r *Request) wire.Reply {
 	if err := wire.DecodeHeader(r.Cmd, &c); err != nil {
 		return wire.ReplyOf(err)
 	}
-	topic, h, rejection := s.handleOf(&wire.AckMessageRequestHeader{ConsumerGroup: c.ConsumerGroup, Topic: c.Topic, QueueID: c.QueueID,
+	topic, h, rejection := s.handleOf(r, &wire.AckMessageRequestHeader{ConsumerGroup: c.ConsumerGroup, Topic: c.Topic, QueueID: c.QueueID,
 		ExtraInfo: c.ExtraInfo, Offset: c.Offset})
 	if rejection == nil {
 		h, rejection = s.Pops.ChangeInvisible(c.ConsumerGroup, topic, h, millis(c.InvisibleTime), c.Suspend)

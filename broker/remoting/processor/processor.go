@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
@@ -51,6 +52,7 @@ type Deps struct {
 	Locks      *locks.Table
 	Relay      *relay.Table
 	Stats      *stats.Table
+	Access     *acl.Table // nil without access control
 	// Pulled is where the next pull of each group begins.
 	Pulled *offsets.Positions
 	// WakePulls runs the held pulls of a queue again.
@@ -89,6 +91,8 @@ type Request struct {
 	Cmd  *wire.Command
 	Conn clients.ConnID
 	Peer clients.Peer
+	// Access authorizes the resources that are not named in the header. It may be nil.
+	Access *acl.Call
 	// Context ends when the connection closes.
 	Context context.Context
 	// Turn is the pop.Request.Turn of the connection. EndTurn releases it as soon as the client has
@@ -210,6 +214,16 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestCheckRocksDBCQWriteProgress:          s.checkQueueProgress,
 		wire.RequestExportRocksDBConfigToJSON:            s.exportConfig,
 		wire.RequestPopRollback:                          s.exportPopRecords,
+		wire.RequestAuthCreateUser:                       managing(s, s.putUser),
+		wire.RequestAuthUpdateUser:                       managing(s, s.putUser),
+		wire.RequestAuthDeleteUser:                       managing(s, s.deleteUser),
+		wire.RequestAuthGetUser:                          managing(s, s.getUser),
+		wire.RequestAuthListUser:                         managing(s, s.listUsers),
+		wire.RequestAuthCreateACL:                        managing(s, s.putACL),
+		wire.RequestAuthUpdateACL:                        managing(s, s.putACL),
+		wire.RequestAuthDeleteACL:                        managing(s, s.deleteACL),
+		wire.RequestAuthGetACL:                           managing(s, s.getACL),
+		wire.RequestAuthListACL:                          managing(s, s.listACLs),
 		wire.RequestSwitchTimerEngine:                    s.switchTimerEngine,
 	}
 }

@@ -47,7 +47,8 @@ func TestEveryCodeSurvivesNonsense(t *testing.T) {
 		for _, body := range bodies {
 			for _, ext := range [][]string{nil, {"topic", "", "group", "", "consumerGroup", "", "queueId", "-1", "timestamp", "-1"},
 				{"queueId", "x", "topic", "T", "consumerGroup", "g"}} {
-				if r := b.call(code, body, ext...); r.Code == wire.ResponseRequestCodeNotSupported {
+				if r := b.call(code, body, ext...); r.Code == wire.ResponseRequestCodeNotSupported &&
+					!strings.Contains(r.Remark, "ACL 2.0 is off") {
 					t.Errorf("code %d with %q returned 3", code, body)
 				}
 			}

@@ -56,6 +56,9 @@ func (s *service) consumeDirectly(r *Request) wire.Reply {
 		if body, err = s.Store.ReadMessage(at, &v, s.WaitDispatched); err != nil {
 			return failure(wire.ResponseSystemError, "no message for msgId "+names.Quote(h.MsgID)+": "+err.Error())
 		}
+		if err := authorizeRecord(r, &v); err != nil {
+			return err.Reply()
+		}
 	}
 	return s.callConsumer(r, wire.RequestConsumeMessageDirectly, h.ConsumerGroup, h.ClientID, h, body)
 }

@@ -72,6 +72,9 @@ func (s *service) sendBack(r *Request) wire.Reply {
 		}
 		return failure(wire.ResponseSystemError, remark)
 	}
+	if err := authorizeRecord(r, &v); err != nil {
+		return err.Reply()
+	}
 	topic, rejection := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, topic != nil && topic.Config().Order, h.UnitMode)
 	if rejection != nil {
 		return failure(wire.ResponseSystemError, "topic["+topics.RetryPrefix+names.Quote(h.Group)+"] not exist")

@@ -26,6 +26,7 @@ func (s *service) updateConfig(r *Request) wire.Reply {
 	}
 	protected := append(strings.Split(s.Config.Get().ConfigBlackList, ";"), "configBlackList", "brokerConfigPath", "rocketmqHome")
 	for key := range settings {
+		r.Access.Note(key + "=" + config.Redact(key, settings[key]))
 		if slices.Contains(protected, key) {
 			s.Logger.Warn("rejected change of a protected setting", "key", names.Quote(key), "remote", r.Remote)
 			return failure(wire.ResponseNoPermission, "Can not update config in black list.")

@@ -44,6 +44,11 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 	if err := wire.DecodeBody(r.Cmd.Body, &body); err != nil {
 		return wire.ReplyOf(err)
 	}
+	if err := authorizeEach(r, body.TopicConfigList, func(t *wire.TopicConfig) *wire.Error {
+		return r.Access.AuthorizeNames(nil, t.TopicName)
+	}); err != nil {
+		return err.Reply()
+	}
 	if body.TopicConfigList == nil {
 		return failure(wire.ResponseSystemError, "the body lacks topicConfigList")
 	}

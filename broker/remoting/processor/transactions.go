@@ -1,12 +1,20 @@
 package processor
 
-import "peregrine/wire"
+import (
+	"strings"
+
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
 
 // endTransaction serves END_TRANSACTION (37; EndTransactionProcessor).
 func (s *service) endTransaction(r *Request) wire.Reply {
 	var h wire.EndTransactionRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if err := s.authorizeOffset(r, message.PhyOffset(h.CommitLogOffset)); err != nil {
+		return err.Reply()
 	}
 	return s.Transactions.End(&h)
 }
@@ -17,6 +25,11 @@ func (s *service) resumeCheckHalfMessage(r *Request) wire.Reply {
 	var h wire.ResumeCheckHalfMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if _, at, err := message.ParseOffsetMsgID([]byte(strings.TrimSpace(h.MsgID))); err == nil { // otherwise Resume fails
+		if err := s.authorizeOffset(r, at); err != nil {
+			return err.Reply()
+		}
 	}
 	return replyOf(s.Transactions.Resume(h.MsgID))
 }

@@ -1,0 +1,150 @@
+package processor
+
+import (
+	"cmp"
+	"strconv"
+	"strings"
+
+	"peregrine/broker/acl"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// authorizeRecord authorizes a request for a stored message by the message's own topic. For one
+// that waits in a system topic, that is the topic to which it was sent.
+func authorizeRecord(r *Request, v *message.View) *wire.Error {
+	if r.Access == nil {
+		return nil
+	}
+	topic := v.Topic
+	if name := string(topic); name != topics.OffsetMovedTopic && topics.SendForbidden(name) {
+		if real, ok := message.GetProperty(v.Properties, message.PropertyRealTopic); ok {
+			topic = real
+		}
+	}
+	return r.Access.Authorize(acl.Topic(topic))
+}
+
+// authorizeOffset is authorizeRecord for the record at a log offset. It fails if there is none.
+func (s *service) authorizeOffset(r *Request, at message.PhyOffset) *wire.Error {
+	if r.Access == nil {
+		return nil
+	}
+	var v message.View
+	if _, err := s.Store.ReadMessage(at, &v, s.WaitDispatched); err != nil {
+		return wire.NewError(wire.ResponseSystemError, "can not find message by the offset, "+strconv.FormatInt(int64(at), 10))
+	}
+	return authorizeRecord(r, &v)
+}
+
+// authorizeEach authorizes the resources that the elements of a list name.
+func authorizeEach[T any](r *Request, list []T, authorize func(*T) *wire.Error) (err *wire.Error) {
+	for i := 0; r.Access != nil && err == nil && i < len(list); i++ {
+		err = authorize(&list[i])
+	}
+	return err
+}
+
+func authorizeConsumers(r *Request, consumers []wire.ConsumerData) *wire.Error {
+	return authorizeEach(r, consumers, func(c *wire.ConsumerData) *wire.Error {
+		if err := r.Access.AuthorizeNames(&c.GroupName); err != nil {
+			return err
+		}
+		return authorizeEach(r, c.SubscriptionDataSet, func(d *wire.SubscriptionData) *wire.Error {
+			return r.Access.AuthorizeNames(nil, d.Topic)
+		})
+	})
+}
+
+// managing adapts the processor of an ACL 2.0 request with the header H (AdminBrokerProcessor).
+func managing[H any](s *service, serve func(*Request, H) wire.Reply) Processor {
+	return func(r *Request) wire.Reply {
+		if !s.Access.Manages() {
+			reply := wire.NotSupported(wire.RequestCode(r.Cmd.Code))
+			reply.Remark += ": ACL 2.0 is off; set authenticationEnabled=true"
+			return reply
+		}
+		var h H
+		if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
+			return wire.ReplyOf(err)
+		}
+		return serve(r, h)
+	}
+}
+
+var blankUsername = failure(wire.ResponseInvalidParameter, "The username is blank")
+
+// putUser serves AUTH_CREATE_USER (3001) and AUTH_UPDATE_USER (3002).
+func (s *service) putUser(r *Request, h wire.UserRequestHeader) wire.Reply {
+	if h.Username == "" {
+		return blankUsername
+	}
+	var info wire.UserInfo
+	if wire.DecodeBody(r.Cmd.Body, &info) != nil { // the error might quote the password
+		return failure(wire.ResponseSystemError, "the body is not a UserInfo")
+	}
+	info.Username = h.Username
+	return replyOf(s.Access.PutUser(r.Access, info, wire.RequestCode(r.Cmd.Code) == wire.RequestAuthCreateUser))
+}
+
+// deleteUser serves AUTH_DELETE_USER (3003).
+func (s *service) deleteUser(r *Request, h wire.UserRequestHeader) wire.Reply {
+	if h.Username == "" {
+		return blankUsername
+	}
+	return replyOf(s.Access.DeleteUser(r.Access, h.Username))
+}
+
+// getUser serves AUTH_GET_USER (3004).
+func (s *service) getUser(r *Request, h wire.UserRequestHeader) wire.Reply {
+	if h.Username == "" {
+		return blankUsername
+	}
+	if found := s.Access.Users(r.Access, func(name string) bool { return name == h.Username }); len(found) > 0 {
+		return success(nil, wire.EncodeBody(found[0]))
+	}
+	return success(nil, nil)
+}
+
+// listUsers serves AUTH_LIST_USER (3005).
+func (s *service) listUsers(r *Request, h wire.ListUsersRequestHeader) wire.Reply {
+	return listReply(s.Access.Users(r.Access, func(name string) bool { return strings.Contains(name, h.Filter) }))
+}
+
+// putACL serves AUTH_CREATE_ACL (3006) and AUTH_UPDATE_ACL (3007), which do the same.
+func (s *service) putACL(r *Request, h wire.ACLRequestHeader) wire.Reply {
+	var info wire.ACLInfo
+	if err := wire.DecodeBody(r.Cmd.Body, &info); err != nil {
+		return wire.ReplyOf(err)
+	}
+	info.Subject = cmp.Or(info.Subject, h.Subject)
+	return replyOf(s.Access.PutACL(r.Access, info))
+}
+
+// deleteACL serves AUTH_DELETE_ACL (3008).
+func (s *service) deleteACL(_ *Request, h wire.DeleteACLRequestHeader) wire.Reply {
+	return replyOf(s.Access.DeleteACL(h))
+}
+
+// getACL serves AUTH_GET_ACL (3009).
+func (s *service) getACL(_ *Request, h wire.ACLRequestHeader) wire.Reply {
+	info, err := s.Access.ACL(h.Subject)
+	if err != nil || len(info.Policies) == 0 {
+		return replyOf(err)
+	}
+	return success(nil, wire.EncodeBody(info))
+}
+
+// listACLs serves AUTH_LIST_ACL (3010).
+func (s *service) listACLs(_ *Request, h wire.ListACLsRequestHeader) wire.Reply {
+	return listReply(s.Access.ACLs(h))
+}
+
+// listReply responds with a list, or without a body if it is empty.
+func listReply[T any](list []T) wire.Reply {
+	if len(list) == 0 {
+		return success(nil, nil)
+	}
+	return success(nil, wire.EncodeBody(list))
+}

@@ -1,0 +1,71 @@
+package cli
+
+import (
+	"errors"
+	"net/http"
+	"net/netip"
+
+	"peregrine/broker"
+	"peregrine/broker/acl"
+	"peregrine/perf"
+)
+
+// route is an HTTP route with the permission that it needs if access control is on, as in
+// wire.SupportedCode.Need.
+type route struct {
+	path    string
+	need    string
+	access  perf.Access // applies in any case
+	handler http.HandlerFunc
+}
+
+// guard returns the route with HTTP Basic authentication against the users of the access control.
+func (e endpoints) guard(r route) perf.Route {
+	guarded := perf.Route{Path: r.path, Access: r.access, Handler: r.handler, Probe: r.need == "open"}
+	if e.users == nil || r.need == "open" {
+		return guarded
+	}
+	guarded.Access = func(request *http.Request) error {
+		if err := r.access(request); err != nil {
+			return err
+		}
+		users := e.users()
+		if users == nil {
+			return perf.StatusError{Status: http.StatusServiceUnavailable, Err: errors.New("the users are not loaded yet")}
+		}
+		name, password, _ := request.BasicAuth()
+		source, _ := netip.ParseAddrPort(request.RemoteAddr)
+		switch known, err := users.Rule("GET "+r.path, r.path, r.need).Password(name, password, source); {
+		case err == nil:
+			return nil
+		case known:
+			return err
+		}
+		return perf.StatusError{Status: http.StatusUnauthorized, Err: errors.New("a valid username and password are required")}
+	}
+	return guarded
+}
+
+// users returns the function for endpoints.users.
+func (s *service) users() func() *acl.Table {
+	if !s.cfg.Authenticates() {
+		return nil
+	}
+	return func() *acl.Table {
+		if !s.running.Load() {
+			return nil
+		}
+		return s.broker.Access()
+	}
+}
+
+func registerAccess(counter func(string, string, func(*broker.Stats) uint64), gauge func(string, string, func(*broker.Stats) float64)) {
+	type stats = broker.Stats
+	gauge("acl_users", "users and accounts of the access control", func(s *stats) float64 { return float64(s.Access.Users) })
+	counter("acl_unauthenticated_total", "requests rejected for missing or wrong credentials",
+		func(s *stats) uint64 { return s.Access.Unauthenticated })
+	counter("acl_denied_total", "requests that a user's policies do not allow", func(s *stats) uint64 { return s.Access.Denied })
+	counter("acl_audited_total", "changes written to the audit log", func(s *stats) uint64 { return s.Access.Changes })
+	counter("acl_reloads_failed_total", "changes of plain_acl.yml that were invalid and ignored",
+		func(s *stats) uint64 { return s.Access.ReloadsFailed })
+}
