@@ -159,6 +159,10 @@ func New(o Options) (*Broker, error) {
 		return nil, err
 	}
 	b.cluster = cluster.New(o.NameServers, o.Security)
+	if o.Nameserver != nil {
+		b.cluster.SetEmbedded(cluster.Embedded{Addr: b.NamesrvAddr,
+			Process: func(cmd *wire.Command) wire.Reply { return o.Nameserver.Process(cmd, b, o.StoreHost) }})
+	}
 	if b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,

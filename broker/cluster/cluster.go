@@ -26,6 +26,7 @@ const (
 type Client struct {
 	nameServers func() []string
 	security    client.Security
+	embedded    *Embedded       // nil without one
 	ctx         context.Context // ends with Close
 	cancel      context.CancelFunc
 
@@ -87,6 +88,9 @@ func (c *Client) callNameServer(code wire.RequestCode, header, body any) (err er
 // Call sends a request and decodes the response into body, unless that is nil. The error for a
 // response code other than success wraps a *client.ResponseError.
 func (c *Client) Call(addr string, code wire.RequestCode, header, body any) error {
+	if c.embedded != nil && addr == c.embedded.Addr() {
+		return c.embedded.call(code, header, body)
+	}
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
 	conn, err := c.remote(addr).connect(ctx, addr, c.security)
