@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -20,6 +21,7 @@ const (
 // capture fetches profiles from a broker's /debug/pprof/ during a run.
 type capture struct {
 	dir, addr string
+	tls       func() *tls.Config // nil for plaintext
 	done      chan error
 }
 
@@ -54,11 +56,15 @@ func (c *capture) begin(ctx context.Context, from time.Duration, seconds int) er
 }
 
 func (c *capture) fetch(ctx context.Context, what, name string) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.addr+"/debug/pprof/"+what, nil)
+	scheme, transport := "http://", &http.Transport{DisableKeepAlives: true}
+	if c.tls != nil {
+		scheme, transport.TLSClientConfig = "https://", c.tls()
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+c.addr+"/debug/pprof/"+what, nil)
 	if err != nil {
 		return fmt.Errorf("--profile-http: %w", err)
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := (&http.Client{Transport: transport}).Do(req)
 	if err != nil {
 		return fmt.Errorf("profile %s: %w", name, err)
 	}

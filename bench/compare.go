@@ -74,7 +74,7 @@ The default workload is send.`,
 
 func (c *comparison) run(ctx context.Context, o Options, with string, rounds int, notes io.Writer) error {
 	for _, addr := range []string{o.Addr, with} { // fail before the first long run
-		control, err := dialControl(addr)
+		control, err := dialControl(addr, o.Security)
 		if err != nil {
 			return err
 		}

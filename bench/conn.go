@@ -1,11 +1,15 @@
 package bench
 
 import (
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/netip"
 
 	"golang.org/x/sys/unix"
+
+	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 type connState uint8
@@ -22,6 +26,10 @@ type conn struct {
 	target *target
 	state  connState
 	fd     int
+
+	signer   *wire.Signer // nil without credentials
+	tls      *tls.Conn    // nil without TLS
+	unsealed []byte       // scratch for seal
 
 	frames *sizedFrames
 	queue  int     // next queue to send to
@@ -71,13 +79,16 @@ func (c *conn) dial() error {
 }
 
 // connected completes a connect once the descriptor is writable.
-func (c *conn) connected() error {
+func (c *conn) connected(security client.Security) error {
 	code, err := unix.GetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_ERROR)
 	if err == nil && code != 0 {
 		err = unix.Errno(code)
 	}
 	if err != nil {
 		return fmt.Errorf("connect to %s: %w", c.target.addr, err)
+	}
+	if err := c.secure(security); err != nil {
+		return err
 	}
 	c.state = connUp
 	return nil

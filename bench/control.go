@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -16,15 +17,18 @@ import (
 type control struct {
 	*client.Conn
 	addr      string
+	security  client.Security
 	responded bool // the server has sent a valid response
 }
 
-func dialControl(addr string) (*control, error) {
-	conn, err := client.Dial(addr, wire.EncodingJSON, connectTimeout)
+func dialControl(addr string, security client.Security) (*control, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
+	defer cancel()
+	conn, err := security.Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
 		return nil, fmt.Errorf("cannot connect to %s: %w", addr, rootCause(err))
 	}
-	return &control{Conn: conn, addr: addr}, nil
+	return &control{Conn: conn, addr: addr, security: security}, nil
 }
 
 // rootCause strips the net.OpError and os.SyscallError wrappers from err.
@@ -42,7 +46,7 @@ func rootCause(err error) error {
 
 // redial replaces a broken connection.
 func (c *control) redial() error {
-	fresh, err := dialControl(c.addr)
+	fresh, err := dialControl(c.addr, c.security)
 	if err != nil {
 		return err
 	}
@@ -70,7 +74,8 @@ func (c *control) do(r client.Request, timeout time.Duration) (*wire.Command, er
 
 func (c *control) wrap(err error) error {
 	if !c.responded {
-		return fmt.Errorf("%s: %w; the server is unresponsive or does not speak RocketMQ's protocol", c.addr, rootCause(err))
+		return fmt.Errorf("%s: %w; the server is unresponsive or does not speak RocketMQ's protocol, or needs other --tls flags",
+			c.addr, rootCause(err))
 	}
 	return fmt.Errorf("%s: %w", c.addr, rootCause(err))
 }

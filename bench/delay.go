@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -20,13 +21,14 @@ import (
 
 // delayOptions configures `bench delay`.
 type delayOptions struct {
-	addr   string
-	topic  string
-	group  string
-	delays []time.Duration // the broker's delays, starting at level 1
-	count  int             // messages per level
-	spread time.Duration   // duration of the send phase
-	limit  time.Duration   // for p99 lateness
+	addr     string
+	security client.Security
+	topic    string
+	group    string
+	delays   []time.Duration // the broker's delays, starting at level 1
+	count    int             // messages per level
+	spread   time.Duration   // duration of the send phase
+	limit    time.Duration   // for p99 lateness
 }
 
 // delayLevelReport is the result for one level. A message is due at its send time plus the delay;
@@ -52,9 +54,10 @@ func delayCommand() *cobra.Command {
 	fs.IntVar(&o.count, "count", 1000, "messages per level")
 	fs.DurationVar(&o.spread, "spread", 5*time.Second, "time over which to spread the sends")
 	fs.DurationVar(&o.limit, "limit", 50*time.Millisecond, "fail if the p99 lateness of any level exceeds this")
+	setSecurity := securityFlags(fs, &o.security)
 	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
-		err := checkAddress("addr", o.addr)
+		err := cmp.Or(setSecurity(), checkAddress("addr", o.addr))
 		switch {
 		case err != nil:
 		case len(o.delays) < 1 || len(o.delays) > queuesMax:
@@ -103,7 +106,7 @@ func measureDelays(ctx context.Context, o delayOptions, notes io.Writer) ([]dela
 	if err != nil {
 		return nil, err
 	}
-	producer, err := dialControl(t.ap.String())
+	producer, err := t.dialControl(o.security)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +130,7 @@ func measureDelays(ctx context.Context, o delayOptions, notes io.Writer) ([]dela
 		if err != nil {
 			return nil, err
 		}
-		c, err := dialControl(t.ap.String())
+		c, err := t.dialControl(o.security)
 		if err != nil {
 			return nil, err
 		}

@@ -3,7 +3,6 @@ package bench
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -25,6 +24,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"peregrine/internal/sysio"
+	"peregrine/wire/client"
 )
 
 // GRPCOptions configures RunGRPC.
@@ -36,7 +36,7 @@ type GRPCOptions struct {
 	Size                  int // of a body, in bytes
 	Batch                 int // messages per receive
 	Duration              time.Duration
-	TLS                   bool
+	Security              client.Security
 	PID                   int // of the server, if its CPU time is to be measured
 }
 
@@ -81,11 +81,11 @@ func grpcCommand() *cobra.Command {
 	fs.IntVar(&o.Size, "size", o.Size, "body size in bytes")
 	fs.IntVar(&o.Batch, "batch", o.Batch, "messages per receive")
 	fs.DurationVar(&o.Duration, "duration", o.Duration, "duration of the send phase")
-	fs.BoolVar(&o.TLS, "tls", false, "use TLS, without verifying the certificate")
+	setSecurity := securityFlags(fs, &o.Security)
 	fs.IntVar(&o.PID, "pid", 0, "also report the CPU time of this local server process")
 	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
 	return withRun(cmd, func(ctx context.Context, stdout, _ io.Writer) error {
-		if err := o.check(); err != nil {
+		if err := cmp.Or(setSecurity(), o.check()); err != nil {
 			return usageErrorf("%v", err)
 		}
 		report, err := RunGRPC(ctx, o)
@@ -165,21 +165,21 @@ func RunGRPC(ctx context.Context, o GRPCOptions) (*GRPCReport, error) {
 	defer cancel()
 	r := &grpcRun{GRPCOptions: o, id: rand.Uint32()}
 	security := insecure.NewCredentials()
-	if o.TLS {
-		security = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true})
+	if o.Security.TLS != nil {
+		security = credentials.NewTLS(o.Security.TLS())
 	}
 	for i := range o.Connections {
 		conn, err := grpc.NewClient("passthrough:///"+o.Addr, grpc.WithTransportCredentials(security),
-			grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32<<20)))
+			grpc.WithPerRPCCredentials(callSigner(o.Security.Credentials)), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(32<<20)))
 		if err != nil {
 			return nil, err
 		}
 		defer conn.Close()
-		client := pb.NewMessagingServiceClient(conn)
+		service := pb.NewMessagingServiceClient(conn)
 		named := metadata.AppendToOutgoingContext(ctx, "x-mq-client-id", fmt.Sprintf("bench@%08x@%d", r.id, i), "x-mq-language", "GO",
 			"x-mq-client-version", "5.1.4")
 		for range o.Inflight {
-			r.workers = append(r.workers, &grpcWorker{client, named, uint32(len(r.workers)), make([]byte, o.Size), nil})
+			r.workers = append(r.workers, &grpcWorker{service, named, uint32(len(r.workers)), make([]byte, o.Size), nil})
 		}
 	}
 	err := r.prepare()
@@ -268,7 +268,7 @@ func (r *grpcRun) createTopic(admin string) error {
 	if err != nil {
 		return err
 	}
-	c, err := dialControl(t.ap.String())
+	c, err := t.dialControl(r.Security)
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	var exists bool
 	var err error
 	if opts.Namesrv != "" {
-		r.targets, exists, err = lookUpTargets(opts.Namesrv, opts.Topic, opts.Queues)
+		r.targets, exists, err = lookUpTargets(opts.Namesrv, opts.Topic, opts.Queues, opts.Security)
 	} else {
 		var t *target
 		t, err = directTarget(opts.Addr, opts.Queues)
@@ -55,7 +55,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	}
 	before := int64(0)
 	for _, t := range r.targets {
-		c, err := dialControl(t.ap.String())
+		c, err := t.dialControl(opts.Security)
 		if err != nil {
 			return nil, err
 		}
@@ -99,7 +99,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	}
 	var profiles *capture
 	if opts.ProfileDir != "" {
-		profiles = &capture{dir: opts.ProfileDir, addr: opts.ProfileHTTP}
+		profiles = &capture{dir: opts.ProfileDir, addr: opts.ProfileHTTP, tls: opts.Security.TLS}
 		if err := profiles.begin(ctx, opts.Warmup, max(1, min(int(opts.Duration.Seconds()), profileSecondsMax))); err != nil {
 			return nil, err
 		}

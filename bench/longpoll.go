@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -18,6 +19,7 @@ import (
 // longpollOptions configures `bench longpoll`.
 type longpollOptions struct {
 	addr     string
+	security client.Security
 	topic    string
 	group    string
 	size     int
@@ -54,11 +56,12 @@ func longpollCommand() *cobra.Command {
 	fs.DurationVar(&o.pause, "pause", 20*time.Millisecond, "delay between each pull and send, so that the broker holds the pull")
 	fs.DurationVar(&o.limit, "limit", 10*time.Millisecond, "fail if any delivery takes longer than this")
 	encoding := fs.String("encoding", "json", "header encoding: json or binary")
+	setSecurity := securityFlags(fs, &o.security)
 	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		var err error
 		if o.encoding, err = encodingOf(*encoding); err == nil {
-			err = checkAddress("addr", o.addr)
+			err = cmp.Or(setSecurity(), checkAddress("addr", o.addr))
 		}
 		if err == nil && (o.rounds < 1 || o.rounds > 1_000_000) {
 			err = fmt.Errorf("--rounds %d: expected 1 to 1000000", o.rounds)
@@ -104,12 +107,12 @@ func measureLongpoll(ctx context.Context, o longpollOptions, notes io.Writer) (*
 	if err != nil {
 		return nil, err
 	}
-	producer, err := dialControl(t.ap.String())
+	producer, err := t.dialControl(o.security)
 	if err != nil {
 		return nil, err
 	}
 	defer producer.close()
-	consumer, err := dialControl(t.ap.String())
+	consumer, err := t.dialControl(o.security)
 	if err != nil {
 		return nil, err
 	}
@@ -229,7 +232,11 @@ type longpollSender struct {
 func (s *longpollSender) send() (code int32, remark string, err error) {
 	opaque := opaqueBase + s.c.NextOpaque()
 	s.buf = s.frames.append(s.buf[:0], 0, false, opaque, time.Now().UnixMilli(), stamp{})
-	if err := s.c.WriteRaw(s.buf, controlTimeout); err != nil {
+	frame := s.buf
+	if signer := wire.NewSigner(s.c.security.Credentials); signer != nil {
+		frame, _ = signer.AppendSigned(nil, frame) // our own frames are valid
+	}
+	if err := s.c.WriteRaw(frame, controlTimeout); err != nil {
 		return 0, "", s.c.wrap(err)
 	}
 	res, err := s.c.ReadResponse(opaque, controlTimeout)

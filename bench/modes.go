@@ -138,9 +138,10 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 		}
 	})
 	encoding := fs.String("encoding", "json", "header encoding: json or binary")
+	setSecurity := securityFlags(fs, &o.Security)
 	return func() (_ Options, err error) {
 		if o.Encoding, err = encodingOf(*encoding); err == nil {
-			err = o.check()
+			err = cmp.Or(setSecurity(), o.check())
 		}
 		if err == nil && o.Poisson && o.Rate == 0 && fs.Lookup("rate") != nil { // sweep sets the rate itself
 			err = errors.New("--poisson requires --rate")

@@ -9,6 +9,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // DefaultTopic is the default topic. The generator creates and fills only topics with this prefix.
@@ -19,9 +20,10 @@ func isBenchTopic(topic string) bool { return strings.HasPrefix(topic, DefaultTo
 // Options describes a workload. Start from DefaultOptions or OptionsOf; the zero value is not
 // valid.
 type Options struct {
-	Mode    string // the command: send, pull …
-	Addr    string // broker, used if Namesrv is empty
-	Namesrv string // name servers separated by ; or , and tried in order
+	Mode     string // the command: send, pull …
+	Addr     string // broker, used if Namesrv is empty
+	Namesrv  string // name servers separated by ; or , and tried in order
+	Security client.Security
 
 	Topic       string
 	Group       string  // producer group

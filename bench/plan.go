@@ -92,7 +92,7 @@ With --pid, also create a temporary topic with many queues.`,
 }
 
 func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Writer) error {
-	control, err := dialControl(o.Addr)
+	control, err := dialControl(o.Addr, o.Security)
 	if err != nil {
 		return err
 	}
@@ -184,7 +184,7 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 	var err error
 	c.ConnectionBytes, err = growth(pid, planConnections, func() error {
 		for range planConnections {
-			idle, err := dialControl(o.Addr)
+			idle, err := dialControl(o.Addr, o.Security)
 			if err != nil {
 				return err
 			}
@@ -207,7 +207,7 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 		return err
 	})
 	warn("memory per queue", err)
-	warn("topic "+o.Topic+" may not have been deleted", deleteTopic(o.Addr, o.Topic))
+	warn("topic "+o.Topic+" may not have been deleted", deleteTopic(o.Addr, o.Topic, o.Security))
 }
 
 // expectProcess checks that process pid listens on addr.
@@ -247,8 +247,8 @@ func growth(pid, count int, add func() error) (*float64, error) {
 	return &each, nil
 }
 
-func deleteTopic(addr, topic string) error {
-	c, err := dialControl(addr)
+func deleteTopic(addr, topic string, security client.Security) error {
+	c, err := dialControl(addr, security)
 	if err != nil {
 		return err
 	}

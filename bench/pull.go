@@ -83,7 +83,9 @@ func (w *worker) sendPulls(c *conn, now int64) {
 		q := &p.queues[i]
 		p.header.QueueID, p.header.QueueOffset, p.header.CommitOffset = q.id, q.next, q.next
 		opaque := c.table.add(request{intendedNs: now, sentNs: now, queue: i})
+		from := len(c.tx)
 		c.tx = wire.AppendPullRequest(c.tx, w.run.opts.Encoding, wire.RequestPullMessage, opaque, &p.header)
+		c.seal(from)
 	}
 	p.ready = slices.Delete(p.ready, 0, sent)
 	if c.unsent() > 0 {

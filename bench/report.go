@@ -65,6 +65,8 @@ type Conditions struct {
 	Connections int           `json:"connections"`
 	Inflight    int           `json:"inflight"` // per connection (closed loop) or total (open loop)
 	Encoding    string        `json:"encoding"`
+	TLS         bool          `json:"tls,omitempty"`
+	Signed      bool          `json:"signed,omitempty"`
 	Tags        string        `json:"tags"`
 	Keys        bool          `json:"keys"`
 	Key         string        `json:"key,omitempty"`        // the same for all messages
@@ -143,6 +145,7 @@ func conditionsOf(o *Options) Conditions {
 		BodyBytes: o.Size, SizeMix: o.SizeMix, Compression: o.Compression, Batch: o.Batch,
 		Connections: o.Connections, Inflight: o.Inflight, Encoding: o.Encoding.String(), Tags: o.Tags, Keys: o.Keys,
 		Key: o.Key, Properties: o.Properties, Threads: o.Threads, Warmup: o.Warmup.Seconds(),
+		TLS: o.Security.TLS != nil, Signed: o.Security.Credentials.AccessKey != "",
 	}
 	c.Command = o.Mode
 	if len(o.SizeMix) > 0 || o.Connections == 0 {
@@ -184,6 +187,12 @@ func (c *Conditions) title() string {
 	title := fmt.Sprintf("%s %s B%s, %d connection%s, %s, %s headers", c.Command, size, batch, c.Connections, many, load, c.Encoding)
 	if c.Connections == 0 { // the size of existing messages is unknown
 		title = fmt.Sprintf("%s, %s headers", c.Command, c.Encoding)
+	}
+	if c.Signed {
+		title += ", signed"
+	}
+	if c.TLS {
+		title += ", TLS"
 	}
 	if c.Groups > 0 {
 		title += fmt.Sprintf("; consumer groups: %d, with %d connections each, %d messages per pull",

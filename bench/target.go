@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // templateTopic is the topic whose settings a broker copies when it creates a topic on its first
@@ -96,10 +97,10 @@ func directTarget(addr string, queues int) (*target, error) {
 
 // lookUpTargets returns the topic's brokers from the first name server that has a route. If the
 // topic does not exist, it uses the brokers of the template topic.
-func lookUpTargets(namesrvs string, topic string, queues int) (targets []*target, exists bool, err error) {
+func lookUpTargets(namesrvs, topic string, queues int, security client.Security) (targets []*target, exists bool, err error) {
 	var failed error
 	for _, addr := range nameServers(namesrvs) {
-		targets, exists, err = lookUpAt(addr, topic, queues)
+		targets, exists, err = lookUpAt(addr, topic, queues, security)
 		if err == nil {
 			return targets, exists, nil
 		}
@@ -116,8 +117,8 @@ func nameServers(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' || r == ' ' })
 }
 
-func lookUpAt(addr, topic string, queues int) ([]*target, bool, error) {
-	c, err := dialControl(addr)
+func lookUpAt(addr, topic string, queues int, security client.Security) ([]*target, bool, error) {
+	c, err := dialControl(addr, security)
 	if err != nil {
 		return nil, false, err
 	}

@@ -140,7 +140,7 @@ func (w *worker) connectAll() error {
 			if err := w.opened(c); err != nil {
 				return err
 			}
-			pending--
+			pending, deadline = pending-1, w.run.nowNs()+int64(connectTimeout) // handshakes take their time
 		}
 	}
 	return nil
@@ -155,7 +155,7 @@ func (w *worker) dial(c *conn, untilNs int64) error {
 }
 
 func (w *worker) opened(c *conn) error {
-	if err := c.connected(); err != nil {
+	if err := c.connected(w.run.opts.Security); err != nil {
 		return err
 	}
 	c.wantsWritable = false
@@ -430,8 +430,10 @@ func (w *worker) compose(c *conn, intendedNs, now int64) {
 	frames := c.frames.next()
 	opaque := c.table.add(request{intendedNs: intendedNs, sentNs: now, queue: int32(c.queue), sequence: *number, delayed: delayed,
 		bytes: int32(frames.sent)})
+	from := len(c.tx)
 	c.tx = frames.append(c.tx, c.queue, delayed, opaque, w.run.epochMs(now),
 		stamp{run: w.run.id, stream: w.run.streamOf(c.stream.number, delayed), sequence: *number, intendedNs: intendedNs})
+	c.seal(from)
 	*number += uint64(o.Batch)
 	c.queue++
 	if c.queue == c.target.queues {
@@ -529,7 +531,7 @@ func (w *worker) refill(c *conn, now int64) {
 // hot: 0 allocs
 func (w *worker) readable(c *conn) {
 	for c.state == connUp {
-		n, err := unix.Read(c.fd, c.rx[c.rxTo:])
+		n, err := c.read(c.rx[c.rxTo:])
 		now := w.run.nowNs()
 		switch {
 		case err == unix.EINTR:

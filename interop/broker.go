@@ -143,7 +143,7 @@ func (p *Peregrine) Start() error {
 		p.process.kill()
 		return fmt.Errorf("peregrine printed no ready line within %v\n%s", peregrineStartMax, p.Logs())
 	}
-	if settings["peregrine.namesrvListen"] == "off" {
+	if settings["peregrine.namesrvListen"] == "off" || settings["tls.server.mode"] == "enforcing" {
 		return nil
 	}
 	// No retry: the first request after the ready line must succeed.

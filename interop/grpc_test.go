@@ -141,7 +141,8 @@ func TestBenchDrivesGRPC(t *testing.T) {
 	t.Parallel()
 	p := startBroker(t, settings{"bench", nil}, true).(*Peregrine)
 	var stdout, stderr strings.Builder
-	code := bench.Main([]string{"grpc", "--addr", p.GRPCAddr(), "--admin", p.Addr(), "--tls", "--duration", "200ms", "--inflight", "2",
+	code := bench.Main([]string{"grpc", "--addr", p.GRPCAddr(), "--admin", p.Addr(), "--tls-insecure", "--duration", "200ms",
+		"--inflight", "2",
 		"--json", "-"}, &stdout, &stderr)
 	var report bench.GRPCReport
 	if err := json.Unmarshal([]byte(stdout.String()), &report); code != 0 || err != nil {

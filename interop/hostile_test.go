@@ -44,7 +44,7 @@ func garbage() map[string][]byte {
 	return map[string][]byte{
 		"HTTP/2 preface":           []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
 		"HTTP request":             []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
-		"TLS ClientHello":          {0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03},
+		"invalid TLS record":       {0x16, 0xff, 0x01, 0x02, 0x00, 0x01, 0x00, 0x01, 0xfc, 0x03, 0x03},
 		"frame length 0":           {0, 0, 0, 0},
 		"frame length negative":    {0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0},
 		"frame length over 16 MiB": {0x01, 0x00, 0x00, 0x00, 0, 0, 0, 0},

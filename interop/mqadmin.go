@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -46,15 +47,16 @@ type Mqadmin struct {
 	events  chan Event
 }
 
-// StartMqadmin starts the JVM with home as its private directory. The caller must call Close.
-func StartMqadmin(classPath, home string) (*Mqadmin, error) {
+// StartMqadmin starts the JVM with home as its private directory and any further options. The
+// caller must call Close.
+func StartMqadmin(classPath, home string, options ...string) (*Mqadmin, error) {
 	if err := writeToolsLogging(home); err != nil {
 		return nil, err
 	}
 	m := &Mqadmin{events: make(chan Event, 1)}
 	var err error
 	m.process, err = StartProcess("mqadmin", filepath.Join(home, "mqadmin.log"),
-		command(home, "java", toolsArgs(home, classPath, "peregrine.interop.Tools")...), func(line []byte) {
+		command(home, "java", slices.Concat(options, toolsArgs(home, classPath, "peregrine.interop.Tools"))...), func(line []byte) {
 			var event Event
 			if err := json.Unmarshal(line, &event); err == nil && event.E == "ran" {
 				m.events <- event

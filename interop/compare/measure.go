@@ -13,8 +13,8 @@ import (
 
 	"peregrine/bench"
 	"peregrine/internal/sysio"
-	"peregrine/interop"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -94,6 +94,11 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) error {
 		if err := s.start(ctx, &c.options, r.setup); err != nil {
 			return err
 		}
+		if r.setup == secured {
+			if err := createLoadUser(s.Addr()); err != nil {
+				return err
+			}
+		}
 		warm = c.warm
 	}
 	if r.setup != withGRPC {
@@ -154,7 +159,8 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 	}
 	rep, err := bench.Run(ctx, o, io.Discard)
 	if err == nil {
-		err = errors.Join(beforeErr, await(ctx, "dispatch", dispatchWaitMax, func() (bool, error) { return isDispatched(s.Addr()) }))
+		dispatched := func() (bool, error) { return isDispatched(ctx, s.Addr(), o.Security) }
+		err = errors.Join(beforeErr, await(ctx, "dispatch", dispatchWaitMax, dispatched))
 	}
 	if err != nil {
 		return m, err
@@ -209,13 +215,14 @@ func measureGRPC(ctx context.Context, s *side, r *row, duration time.Duration) (
 }
 
 // isDispatched reports whether every record of the log is in its queue.
-func isDispatched(addr string) (bool, error) {
-	c, err := interop.DialRaw(addr)
+func isDispatched(ctx context.Context, addr string, security client.Security) (bool, error) {
+	security.TLS = nil // a handshake would count as the broker's work
+	c, err := security.Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
 		return false, err
 	}
 	defer c.Close()
-	res, err := c.Call(wire.RequestGetBrokerRuntimeInfo, nil, nil)
+	res, err := c.Do(client.Request{Code: wire.RequestGetBrokerRuntimeInfo}, drainMax)
 	if err != nil {
 		return false, err
 	}

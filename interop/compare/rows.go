@@ -16,6 +16,7 @@ type setup int
 const (
 	asyncFlush setup = iota
 	syncFlush
+	secured  // ACL 2.0 and TLS
 	withGRPC // Apache runs inside its proxy
 )
 
@@ -34,6 +35,7 @@ type row struct {
 var rows = []*row{
 	{name: "4-queues", title: "send, 4 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
 	{name: "sync", title: "send, SYNC_FLUSH", setup: syncFlush, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "secured", title: "send, ACL and TLS", setup: secured, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
 	{name: "4k", title: "send, 4 KiB", mode: "send", change: func(o *bench.Options) { o.Size = 4096 }},
 	{name: "json", title: "send, JSON with a key and 5 properties", mode: "send", change: func(o *bench.Options) {
 		o.Encoding, o.Keys, o.Properties = wire.EncodingJSON, true, 5
@@ -61,6 +63,9 @@ var rows = []*row{
 func (r *row) options(addr string, duration time.Duration) bench.Options {
 	o, _ := bench.OptionsOf(r.mode)
 	o.Addr, o.Encoding, o.Warmup, o.Duration, o.Drain = addr, wire.EncodingBinary, 0, duration, drainMax
+	if r.setup == secured {
+		o.Security = securityOf(loadUser)
+	}
 	if r.change != nil {
 		r.change(&o)
 	}

@@ -49,6 +49,9 @@ func (s *side) start(ctx context.Context, o *options, setup setup) error {
 	if setup == syncFlush {
 		settings["flushDiskType"] = "SYNC_FLUSH"
 	}
+	if setup == secured {
+		settings = securedSettings()
+	}
 	if s.isApache() {
 		return s.startApache(ctx, o.heap, settings)
 	}

@@ -78,6 +78,7 @@ func (s *session) producer(more ...producer.Option) (rocketmq.Producer, error) {
 	name := fmt.Sprintf("p%d-%s", s.clients, s.scenario)
 	p, err := rocketmq.NewProducer(append([]producer.Option{
 		producer.WithNameServer(s.servers()),
+		producer.WithTls(s.options["tls"] == "true"),
 		producer.WithGroupName(s.group(name)),
 		producer.WithInstanceName(name + "-" + s.run()),
 		producer.WithSendMsgTimeout(sendTimeout),
@@ -112,6 +113,7 @@ func (s *session) pushConsumer(
 ) (rocketmq.PushConsumer, error) {
 	c, err := rocketmq.NewPushConsumer(append([]consumer.Option{
 		consumer.WithNameServer(s.servers()),
+		consumer.WithTls(s.options["tls"] == "true"),
 		consumer.WithGroupName(group),
 		consumer.WithInstance(name + "-" + s.scenario + "-" + s.run()),
 		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset),

@@ -1,6 +1,6 @@
 // Package admin implements the commands that talk to a running cluster: produce, consume, topic,
-// group, message, dlq, cluster, config and top. They use only Remoting requests that Apache
-// RocketMQ serves too. docs/cli.md describes them.
+// group, message, dlq, cluster, config, user, acl and top. They use only Remoting requests that
+// Apache RocketMQ serves too. docs/cli.md describes them.
 //
 // A command validates its arguments and connects to every broker that it will change before it
 // changes the first.
@@ -43,7 +43,7 @@ type app struct {
 func Commands() []*cobra.Command {
 	a := new(app)
 	commands := []*cobra.Command{a.produceCommand(), a.consumeCommand(), a.topicCommand(), a.groupCommand(), a.messageCommand(),
-		a.dlqCommand(), a.clusterCommand(), a.configCommand(), a.topCommand()}
+		a.dlqCommand(), a.clusterCommand(), a.configCommand(), a.userCommand(), a.aclCommand(), a.topCommand()}
 	for _, cmd := range commands {
 		a.addFlags(cmd.PersistentFlags())
 		_ = cmd.RegisterFlagCompletionFunc("broker", a.complete(a.brokerNames))
@@ -109,7 +109,7 @@ func (a *app) command(use, short string, run func(ctx context.Context, args []st
 	}
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		list := map[string]func(context.Context) ([]string, error){"TOPIC": a.topicNames, "GROUP": a.groupNames,
-			"SETTING": a.settingNames, "SETTING=VALUE": a.settingNames}[kind(len(args))]
+			"USER": a.userNames, "SETTING": a.settingNames, "SETTING=VALUE": a.settingNames}[kind(len(args))]
 		if list == nil || cmd.Name() == "create" {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 	"golang.org/x/sync/errgroup"
 
+	"peregrine/internal/dialflags"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -34,6 +35,8 @@ type options struct {
 	namesrv                 string
 	onlyCluster, onlyBroker string
 	timeout                 time.Duration
+	dialFlags               dialflags.Flags
+	security                client.Security // from dialFlags; set by newCluster
 }
 
 func (o *options) addFlags(flags *pflag.FlagSet) {
@@ -41,11 +44,14 @@ func (o *options) addFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&o.onlyCluster, "cluster", "", "use only the brokers of the cluster with this `NAME`")
 	flags.StringVarP(&o.onlyBroker, "broker", "b", "", "use only the broker with this `NAME`")
 	flags.DurationVar(&o.timeout, "timeout", 5*time.Second, "time limit of each request")
+	o.dialFlags.Add(flags)
 }
 
 // dial opens a connection to a name server or broker. Every connection is made here.
 func (o *options) dial(addr string) (*client.Client, error) {
-	conn, err := client.Dial(addr, wire.EncodingJSON, o.timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), o.timeout)
+	defer cancel()
+	conn, err := o.security.Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
 		return nil, err
 	}
@@ -80,9 +86,12 @@ type cluster struct {
 	conns map[string]func() (*client.Client, error) // by address
 }
 
-func newCluster(o options) (*cluster, error) {
+func newCluster(o options) (_ *cluster, err error) {
 	if o.timeout <= 0 || o.timeout > 24*time.Hour {
 		return nil, usagef("--timeout must be positive and at most 24h")
+	}
+	if o.security, err = o.dialFlags.Security(); err != nil {
+		return nil, usageError{err}
 	}
 	c := &cluster{options: o, conns: map[string]func() (*client.Client, error){}}
 	list := cmp.Or(o.namesrv, os.Getenv("NAMESRV_ADDR"), defaultNamesrv)
@@ -119,9 +128,11 @@ func (c *cluster) connect(b broker) (*client.Client, error) {
 	}
 	c.mu.Unlock()
 	conn, err := connect()
-	switch {
+	switch op, _ := errors.AsType[*net.OpError](err); {
 	case err == nil:
 		return conn, nil
+	case c.options.security.TLS != nil && (op == nil || op.Op != "dial"):
+		return nil, fmt.Errorf("TLS handshake with %s failed: %w; check --tls-ca, --tls-server-name and its tls.server.mode", b, err)
 	case b.controller:
 		return nil, fmt.Errorf("cannot connect to %s: %w; name a running one with --controller", b, rootCause(err))
 	case b.name == "":
@@ -166,8 +177,12 @@ func (c *cluster) do(ctx context.Context, b broker, r client.Request, hold time.
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, fmt.Errorf("%w from %s within %v; check the address, or raise --timeout", errNoResponse, b, c.options.timeout)
 	}
-	return nil, fmt.Errorf("%w from %s: the connection was closed; check that it is running and that this is its Remoting port",
-		errNoResponse, b)
+	hint := "and whether it needs --tls"
+	if c.options.security.TLS != nil { // with TLS 1.3, the handshake ends before the server has checked it
+		hint = "and whether it needs another --tls-cert"
+	}
+	return nil, fmt.Errorf("%w from %s: the connection was closed; check that it is running, that this is its Remoting port, %s",
+		errNoResponse, b, hint)
 }
 
 // rejection is a response with an unexpected code.
@@ -200,7 +215,7 @@ func (r *rejection) Error() string {
 	case wire.ResponseMessageIllegal, wire.ResponseInvalidParameter, wire.ResponseSubscriptionParseFailed:
 		hint = "correct the input"
 	case wire.ResponseNoPermission:
-		hint = "check the permissions of the topic, the group and the broker"
+		hint = "check --access-key and the permissions of the user, the topic, the group and the broker"
 	case wire.ResponseTopicNotExist:
 		hint = `see "peregrine topic list"`
 	case wire.ResponseSubscriptionGroupNotExist:

@@ -64,12 +64,16 @@ func (c *cluster) brokers(ctx context.Context) ([]broker, error) {
 // brokersOfOneCluster is brokers for changes that should not spread to other clusters by accident.
 func (c *cluster) brokersOfOneCluster(ctx context.Context) ([]broker, error) {
 	brokers, err := c.brokers(ctx)
+	return brokers, cmp.Or(err, expectOneCluster(brokers))
+}
+
+func expectOneCluster(brokers []broker) error {
 	for _, b := range brokers {
 		if b.cluster != brokers[0].cluster {
-			return nil, fmt.Errorf("there are several clusters, such as %s and %s; pass --cluster", brokers[0].cluster, b.cluster)
+			return fmt.Errorf("there are several clusters, such as %s and %s; pass --cluster", brokers[0].cluster, b.cluster)
 		}
 	}
-	return brokers, err
+	return nil
 }
 
 func (a *app) brokerNames(ctx context.Context) ([]string, error) {

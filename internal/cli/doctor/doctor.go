@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/cli/output"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
+	"peregrine/wire/client"
 )
 
 // Verdicts.
@@ -41,7 +42,8 @@ type doctor struct {
 
 	cfg      *config.Config
 	report   config.Report
-	running  bool // a broker holds the store's lock
+	security client.Security // of the broker's own connections
+	running  bool            // a broker holds the store's lock
 	findings []finding
 }
 
@@ -54,8 +56,8 @@ func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "doctor [flags] [key=value ...]",
 		Short: "Check the machine, the configuration and the store directory",
-		Long: "Check limits, disk, sync latency, ports and the advertised address for a broker that is started\n" +
-			"with the same flags and settings. The exit code is 1 if a check fails; warnings leave it 0.\n\n" +
+		Long: "Check limits, disk, sync latency, ports, certificates and the advertised address for a broker that\n" +
+			"is started with the same flags and settings. The exit code is 1 if a check fails; warnings\nleave it 0.\n\n" +
 			"With -c, this is the check before a migration from Apache RocketMQ, which may keep running. It\n" +
 			"then writes nothing, and so measures syncs only if --probe-dir is given.",
 	}
@@ -91,10 +93,12 @@ func (d *doctor) examine(args []string) {
 	}
 	d.cfg.Resolve(config.ThisMachine())
 	fileBytes := d.checkStore()
+	d.checkPrivacy()
 	d.checkDisks(fileBytes)
 	d.checkSync()
 	d.checkLimits(readLimits(), fileBytes)
 	d.checkAddress(d.checkPorts())
+	d.checkTLS()
 	d.checkNameServers()
 }
 

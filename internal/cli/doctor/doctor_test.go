@@ -137,14 +137,32 @@ func TestSecretsAreHidden(t *testing.T) {
 	}
 }
 
+func TestStoreThatOthersCanEnter(t *testing.T) {
+	root := t.TempDir()
+	must(t, os.Mkdir(filepath.Join(root, "commitlog"), 0o700))
+	must(t, os.Chmod(filepath.Join(root, "commitlog"), 0o755))
+	for mode, reported := range map[fs.FileMode]bool{0o750: false, 0o755: true} {
+		must(t, os.Chmod(root, mode))
+		if text := run(t, "-c "+os.DevNull+" --store "+root); strings.Contains(text, "permissions warn") != reported {
+			t.Errorf("mode %v:\n%s", mode, text)
+		}
+	}
+}
+
 func TestNetwork(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer listener.Close()
+	go func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			conn.Close()
+		}
+	}()
 	addr, dir := listener.Addr().String(), t.TempDir()
 	base := "-c " + os.DevNull + " --store " + dir
 	onPort := fmt.Sprint(base, " --port ", listener.Addr().(*net.TCPAddr).Port)
-	expect(t, run(t, onPort+" -n "+addr+";127.0.0.1:1"), "ports fail cannot listen on "+addr, "name server ok "+addr, "name server warn")
+	expect(t, run(t, onPort+" -n "+addr+";127.0.0.1:1"), "ports fail cannot listen on "+addr, "name server warn dial",
+		"name server warn "+addr+" accepts connections but does not serve")
 	expect(t, run(t, fmt.Sprint(base, " metricsExporterType=PROM metricsPromExporterPort=", listener.Addr().(*net.TCPAddr).Port)),
 		"ports fail cannot listen on "+addr)
 	expect(t, run(t, base+" --advertise 192.0.2.1"), "not an address of this machine")

@@ -127,8 +127,14 @@ func (d *doctor) checkNameServers() {
 	const check = "name server"
 	for _, addr := range d.cfg.NameServers() {
 		switch err := dial(addr); {
-		case err == nil:
+		case err == nil && d.cfg.IsEmbeddedNamesrv(addr):
 			d.add(check, ok, addr+" accepts connections", "")
+		case err == nil:
+			if err := d.askNameServer(addr); err != nil {
+				d.add(check, warn, err.Error(), "check that it is a name server, and that tls.enable and tls.client.* match its settings")
+			} else {
+				d.add(check, ok, addr+" accepts connections", "")
+			}
 		case d.cfg.IsEmbeddedNamesrv(addr):
 			d.add(check, ok, addr+" is not running; the embedded name server takes its place", "")
 		default:

@@ -1,0 +1,179 @@
+package bench
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/sha1"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"time"
+
+	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
+
+	"peregrine/internal/dialflags"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// securityFlags adds the flags for credentials and TLS to fs. After parsing, the returned function
+// sets s.
+func securityFlags(fs *pflag.FlagSet, s *client.Security) func() error {
+	var flags dialflags.Flags
+	flags.Add(fs)
+	return func() (err error) {
+		*s, err = flags.Security()
+		return err
+	}
+}
+
+// secure returns s for connections to t.ap, which expect a certificate for the host of t.addr.
+func (t *target) secure(s client.Security) client.Security {
+	if current := s.TLS; current != nil {
+		s.TLS = func() *tls.Config {
+			config := current()
+			if config.ServerName == "" {
+				config.ServerName, _, _ = net.SplitHostPort(t.addr)
+			}
+			config.DynamicRecordSizingDisabled = true
+			return config
+		}
+	}
+	return s
+}
+
+func (t *target) dialControl(s client.Security) (*control, error) {
+	return dialControl(t.ap.String(), t.secure(s))
+}
+
+// secure prepares a connection that has just opened. The handshake blocks the worker.
+func (c *conn) secure(s client.Security) error {
+	c.signer, c.tls = wire.NewSigner(s.Credentials), nil
+	if s.TLS == nil {
+		return nil
+	}
+	socket := &tlsSocket{c: c, deadline: time.Now().Add(connectTimeout)}
+	secure := tls.Client(socket, c.target.secure(s).TLS())
+	err := secure.Handshake()
+	if err == nil {
+		err = socket.flush()
+	}
+	if err != nil {
+		return fmt.Errorf("TLS handshake with %s: %w", c.target.addr, err)
+	}
+	c.tls, socket.deadline = secure, time.Time{}
+	return nil
+}
+
+// seal signs and encrypts the request in c.tx[from:]. As with the Java client, every request gets
+// its own record.
+//
+// hot: 0 allocs without TLS.
+func (c *conn) seal(from int) {
+	if c.signer == nil && c.tls == nil {
+		return
+	}
+	if c.signer != nil {
+		c.unsealed, _ = c.signer.AppendSigned(c.unsealed[:0], c.tx[from:]) // our own frames are valid
+	} else {
+		c.unsealed = append(c.unsealed[:0], c.tx[from:]...)
+	}
+	if c.tx = c.tx[:from]; c.tls == nil {
+		c.tx = append(c.tx, c.unsealed...)
+	} else {
+		_, _ = c.tls.Write(c.unsealed) // fails only after an alert, which closes the connection
+	}
+}
+
+// read is unix.Read with decryption. Less than len(b) means that the socket is drained.
+//
+// hot: 0 allocs without TLS.
+func (c *conn) read(b []byte) (total int, err error) {
+	if c.tls == nil {
+		return unix.Read(c.fd, b)
+	}
+	for total < len(b) && err == nil {
+		var n int
+		n, err = c.tls.Read(b[total:])
+		total += n
+	}
+	if total > 0 || err == io.EOF {
+		return total, nil // the next read repeats the error
+	}
+	return 0, err
+}
+
+// tlsSocket is the net.Conn underneath a conn's tls.Conn. It writes to the send buffer. Reads fail
+// with EAGAIN, which crypto/tls takes as temporary, except during the handshake.
+type tlsSocket struct {
+	net.Conn // nil: crypto/tls only reads and writes
+	c        *conn
+	deadline time.Time // of the handshake; zero afterwards
+}
+
+func (s *tlsSocket) Write(b []byte) (int, error) {
+	s.c.tx = append(s.c.tx, b...)
+	return len(b), nil
+}
+
+func (s *tlsSocket) Read(b []byte) (int, error) {
+	for {
+		n, err := unix.Read(s.c.fd, b)
+		switch {
+		case n > 0:
+			return n, nil
+		case err == nil:
+			return 0, io.EOF
+		case err == unix.EAGAIN && !s.deadline.IsZero():
+			if err = s.flush(); err == nil {
+				err = s.wait(unix.POLLIN)
+			}
+		}
+		if err != nil && err != unix.EINTR {
+			return 0, err
+		}
+	}
+}
+
+// flush writes the handshake's output.
+func (s *tlsSocket) flush() error {
+	for out := s.c.tx; len(out) > 0; {
+		n, err := unix.Write(s.c.fd, out)
+		if out = out[max(n, 0):]; err == unix.EAGAIN {
+			err = s.wait(unix.POLLOUT)
+		}
+		if err != nil && err != unix.EINTR {
+			return err
+		}
+	}
+	s.c.tx = s.c.tx[:0]
+	return nil
+}
+
+func (s *tlsSocket) wait(event int16) error {
+	n, err := unix.Poll([]unix.PollFd{{Fd: int32(s.c.fd), Events: event}}, int(max(time.Until(s.deadline), 0).Milliseconds()))
+	if n == 0 && err == nil {
+		return os.ErrDeadlineExceeded
+	}
+	return err
+}
+
+// callSigner signs gRPC calls like the RocketMQ 5 SDKs. It implements
+// credentials.PerRPCCredentials.
+type callSigner wire.Credentials
+
+func (callSigner) RequireTransportSecurity() bool { return false }
+
+func (s callSigner) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	if s.AccessKey == "" {
+		return nil, nil
+	}
+	now, mac := time.Now().UTC().Format("20060102T150405Z"), hmac.New(sha1.New, []byte(s.SecretKey))
+	mac.Write([]byte(now))
+	return map[string]string{"x-mq-date-time": now,
+		"authorization": fmt.Sprintf("MQv2-HMAC-SHA1 Credential=%s, SignedHeaders=x-mq-date-time, Signature=%X", s.AccessKey, mac.Sum(nil)),
+	}, nil
+}
