@@ -36,7 +36,7 @@ func applyID(name string, id int64, addr string) command {
 
 // The model is a group of brokers whose commands are delayed, repeated and reordered. Masters
 // acknowledge messages once the union of their old and requested sets has them. Whatever the order,
-// each new master must have every acknowledged message.
+// each member of the set must have every acknowledged message.
 func TestModelNoMasterLacksAnAcknowledgedMessage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s, restored := newState(), newState()
@@ -58,8 +58,8 @@ func TestModelNoMasterLacksAnAcknowledgedMessage(t *testing.T) {
 			if before == nil {
 				return
 			}
-			if g.Master != 0 && (!g.member(g.Master) || has[g.Master] < acknowledged) {
-				t.Fatalf("after %+v, master %d has %d of %d messages: %+v", c, g.Master, has[g.Master], acknowledged, g)
+			if g.Master != 0 && !g.member(g.Master) || slices.ContainsFunc(g.Set, func(id int64) bool { return has[id] < acknowledged }) {
+				t.Fatalf("after %+v, the replicas have %v of %d messages: %+v", c, has, acknowledged, g)
 			}
 			if g.MasterEpoch < before.MasterEpoch || g.SetEpoch < before.SetEpoch ||
 				g.Master != before.Master && g.MasterEpoch == before.MasterEpoch ||
@@ -73,6 +73,7 @@ func TestModelNoMasterLacksAnAcknowledgedMessage(t *testing.T) {
 		for id := range int64(4) {
 			deliver(applyID("a", id+1, "h:1"))
 		}
+		deliver(command{Op: opElect, Name: "a", Alive: []int64{1}})
 		t.Repeat(map[string]func(*rapid.T){
 			"elect": func(t *rapid.T) {
 				network = append(network, command{Op: opElect, Name: "a", MasterEpoch: s.get("a").MasterEpoch, Alive: ids.Draw(t, "alive"),
@@ -88,10 +89,10 @@ func TestModelNoMasterLacksAnAcknowledgedMessage(t *testing.T) {
 					IDs: append(set, g.Master), Alive: set})
 			},
 			"restart": func(t *rapid.T) {
-				network = append(network, command{Op: opRegister, Name: "a", ID: rapid.Int64Range(1, 5).Draw(t, "id")})
+				deliver(command{Op: opRegister, Name: "a", ID: rapid.Int64Range(2, 5).Draw(t, "id")})
 			},
 			"deliver": func(t *rapid.T) {
-				if len(network) > 0 {
+				for range min(len(network), 3) {
 					deliver(network[len(network)-1-rapid.IntRange(0, len(network)-1).Draw(t, "age")])
 				}
 			},
