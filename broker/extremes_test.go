@@ -69,6 +69,10 @@ var bodySamples = map[wire.RequestCode]string{
 		`"topicConfigTable":{<"T#":` + topicSample + `>}}}`,
 	wire.RequestRegisterTopicInNamesrv: `{"queueDatas":[<{"brokerName":"test#","readQueueNums":4}>]}`,
 
+	wire.RequestAuthCreateUser: `{"password":"p#","userType":"Normal"}`,
+	wire.RequestAuthCreateACL: `{"subject":"User:u#","policies":[<{"entries":[<{"resource":"Topic:T#","actions":[<"Pub">],` +
+		`"sourceIps":[<"10.0.0.0/8">],"decision":"Allow"}>]}>]}`,
+
 	wire.RequestUpdateColdDataFlowCtrConfig: "G#=1",
 	wire.RequestRemoveColdDataFlowCtrConfig: "G#",
 }

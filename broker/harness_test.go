@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -55,7 +56,7 @@ func startBroker(t testing.TB, fsys sysio.FS, dir string, settings ...string) *t
 	return startBrokerWith(t, fsys, dir, Options{}, settings...)
 }
 
-// startBrokerWith is startBroker with the Limits and Nameserver of o.
+// startBrokerWith is startBroker with the Limits, Nameserver and Logger of o.
 func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
 	t.Helper()
 	return startBrokerOn(t, fsys, dir, o, grpc.Endpoint{}, settings...)
@@ -76,6 +77,7 @@ func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e grpc.En
 	cfg.Resolve(config.ThisMachine())
 	b := &testBroker{t: t, began: time.Now()}
 	logger := slog.New(slog.NewTextHandler(io.MultiWriter(testLog{t}, &b.lines), &slog.HandlerOptions{Level: slog.LevelWarn}))
+	logger = cmp.Or(o.Logger, logger)
 	st, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: logger})
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +133,8 @@ func (l testLog) Write(line []byte) (int, error) {
 type testClient struct {
 	*client.Conn
 	t      testing.TB
-	opaque int32 // of the last request
+	opaque int32        // of the last request
+	signer *wire.Signer // if set, write signs its frame
 }
 
 func dial(t testing.TB, addr string, enc wire.Encoding) *testClient {
@@ -155,6 +158,9 @@ func (c *testClient) receive() *wire.Command {
 
 func (c *testClient) write(b []byte) {
 	c.t.Helper()
+	if c.signer != nil {
+		b, _ = c.signer.AppendSigned(nil, b)
+	}
 	if err := c.WriteRaw(b, 0); err != nil {
 		c.t.Fatal(err)
 	}

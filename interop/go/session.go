@@ -67,6 +67,11 @@ func (s *session) number(option string, fallback int) int {
 
 func (s *session) servers() primitive.NamesrvAddr { return primitive.NamesrvAddr{s.options["namesrv"]} }
 
+// credentials are empty, and then unused, without the options user and password.
+func (s *session) credentials() primitive.Credentials {
+	return primitive.Credentials{AccessKey: s.options["user"], SecretKey: s.options["password"]}
+}
+
 func (s *session) closeAll() {
 	for _, closer := range s.closers {
 		closer()
@@ -80,6 +85,7 @@ func (s *session) producer(more ...producer.Option) (rocketmq.Producer, error) {
 		producer.WithNameServer(s.servers()),
 		producer.WithTls(s.options["tls"] == "true"),
 		producer.WithGroupName(s.group(name)),
+		producer.WithCredentials(s.credentials()),
 		producer.WithInstanceName(name + "-" + s.run()),
 		producer.WithSendMsgTimeout(sendTimeout),
 	}, more...)...)
@@ -116,6 +122,7 @@ func (s *session) pushConsumer(
 		consumer.WithTls(s.options["tls"] == "true"),
 		consumer.WithGroupName(group),
 		consumer.WithInstance(name + "-" + s.scenario + "-" + s.run()),
+		consumer.WithCredentials(s.credentials()),
 		consumer.WithConsumeFromWhere(consumer.ConsumeFromFirstOffset),
 		consumer.WithStrategy(s.watch(name, topic, consumer.AllocateByAveragely)),
 	}, more...)...)

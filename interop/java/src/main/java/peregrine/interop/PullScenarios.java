@@ -134,7 +134,7 @@ final class PullScenarios {
     }
 
     private static DefaultMQPullConsumer puller(Session session, String group, String name) throws Exception {
-        DefaultMQPullConsumer consumer = new DefaultMQPullConsumer(group);
+        DefaultMQPullConsumer consumer = new DefaultMQPullConsumer(group, session.hook());
         consumer.setNamesrvAddr(session.namesrv);
         consumer.setMqClientApiTimeout(Session.SEND_TIMEOUT_MS);
         consumer.setInstanceName(name + "-" + session.scenario + "-" + session.run);
@@ -181,7 +181,7 @@ final class PullScenarios {
     }
 
     static DefaultLitePullConsumer liteConsumer(Session session, String group, String name) {
-        DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(group);
+        DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(group, session.hook());
         consumer.setNamesrvAddr(session.namesrv);
         consumer.setMqClientApiTimeout(Session.SEND_TIMEOUT_MS);
         consumer.setInstanceName(name + "-" + session.scenario + "-" + session.run);

@@ -12,9 +12,12 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.function.IntSupplier;
 
+import org.apache.rocketmq.acl.common.AclClientRPCHook;
+import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.exception.MQBrokerException;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
@@ -25,6 +28,7 @@ import org.apache.rocketmq.common.message.MessageClientExt;
 import org.apache.rocketmq.common.message.MessageClientIDSetter;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
 /** The names, clients and report of one scenario. */
@@ -70,8 +74,14 @@ final class Session {
         return text == null ? fallback : Long.parseLong(text);
     }
 
+    /** Returns the hook that signs requests with the options user and password, or null. */
+    RPCHook hook() {
+        String user = options.get("user");
+        return user == null ? null : new AclClientRPCHook(new SessionCredentials(user, options.get("password")));
+    }
+
     DefaultMQProducer producer() throws Exception {
-        DefaultMQProducer producer = new DefaultMQProducer(group("p" + closers.size()));
+        DefaultMQProducer producer = new DefaultMQProducer(group("p" + closers.size()), hook());
         producer.setNamesrvAddr(namesrv);
         producer.setSendMsgTimeout(SEND_TIMEOUT_MS);
         producer.setMqClientApiTimeout(SEND_TIMEOUT_MS);
@@ -82,7 +92,7 @@ final class Session {
 
     /** Returns a consumer that has not been started. */
     DefaultMQPushConsumer consumer(String name, String group, String topic, String expression) throws Exception {
-        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group);
+        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(group, hook(), new AllocateMessageQueueAveragely());
         consumer.setNamesrvAddr(namesrv);
         consumer.setInstanceName(name + "-" + scenario + "-" + run);
         consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
@@ -101,7 +111,7 @@ final class Session {
     }
 
     DefaultMQAdminExt admin() throws Exception {
-        DefaultMQAdminExt admin = new DefaultMQAdminExt((long) SEND_TIMEOUT_MS);
+        DefaultMQAdminExt admin = new DefaultMQAdminExt(hook(), (long) SEND_TIMEOUT_MS);
         admin.setNamesrvAddr(namesrv);
         admin.setInstanceName("admin-" + scenario + "-" + run);
         admin.start();

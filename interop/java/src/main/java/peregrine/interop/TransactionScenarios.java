@@ -49,7 +49,7 @@ final class TransactionScenarios {
     }
 
     private static TransactionMQProducer producer(Session session) throws Exception {
-        TransactionMQProducer producer = new TransactionMQProducer("G-transactions-" + session.run);
+        TransactionMQProducer producer = new TransactionMQProducer("G-transactions-" + session.run, session.hook());
         producer.setNamesrvAddr(session.namesrv);
         producer.setInstanceName("transactions-" + session.scenario + "-" + session.run);
         producer.setSendMsgTimeout(Session.SEND_TIMEOUT_MS);

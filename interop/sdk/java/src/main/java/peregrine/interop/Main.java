@@ -19,6 +19,7 @@ import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
 import org.apache.rocketmq.client.apis.ClientException;
 import org.apache.rocketmq.client.apis.ClientServiceProvider;
+import org.apache.rocketmq.client.apis.StaticSessionCredentialsProvider;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
@@ -46,6 +47,9 @@ public final class Main {
         ClientConfigurationBuilder builder = ClientConfiguration.newBuilder().setEndpoints(OPTIONS.get("endpoint"));
         if (Long.getLong("timeoutSeconds") != null) {
             builder.setRequestTimeout(Duration.ofSeconds(Long.getLong("timeoutSeconds")));
+        }
+        if (OPTIONS.containsKey("user")) {
+            builder.setCredentialProvider(new StaticSessionCredentialsProvider(OPTIONS.get("user"), OPTIONS.get("password")));
         }
         configuration = builder.build();
     }

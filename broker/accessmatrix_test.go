@@ -1,0 +1,104 @@
+//go:build integration
+
+package broker
+
+import (
+	"cmp"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/namesrv"
+	"peregrine/wire"
+)
+
+// Every request is sent with the topic T and the group G wherever it can name them. A user who is
+// denied one of these must be rejected, so a row that omits a field fails.
+func TestRemotingAccessMatrix(t *testing.T) {
+	routes, err := namesrv.New(namesrv.Options{KV: discardedFile{}, Settings: discardedFile{}, BytesMax: 1 << 20,
+		Logger: slog.New(slog.DiscardHandler), Now: now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := startACL(t, Options{Nameserver: routes, Logger: slog.New(slog.DiscardHandler)})
+	b.addUser("none")
+	b.addUser("notT", "Allow * All", "Deny Topic:T All")
+	b.addUser("notG", "Allow * All", "Deny Group:G All")
+	b.addUser("notCluster", "Allow * All", "Deny Cluster:DefaultCluster All")
+	for _, row := range wire.SupportedCodes() {
+		if row.Role != wire.RoleBroker && row.Role != wire.RoleNamesrv {
+			continue
+		}
+		frame, namesT, namesG := b.sampleRequest(row)
+		actions, resources, _ := strings.Cut(row.Need, " ")
+		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
+		if open && row.Role != wire.RoleNamesrv || row.Need == "user" || row.Need == "super" {
+			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)
+		}
+		if !open {
+			needed := strings.Split(actions, "/")
+			others := slices.DeleteFunc(strings.Fields("Pub Sub Create Update Delete Get List"),
+				func(action string) bool { return slices.Contains(needed, action) })
+			b.addUser("allowed", "Allow Topic:T "+needed[0], "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
+			b.addUser("others", "Allow * "+strings.Join(others, ",")).Close()
+		}
+		if row.Code == wire.RequestUpdateAndGetGroupForbidden || row.Code == wire.RequestSetMessageRequestMode {
+			namesT = false // they change only a setting of the group
+		}
+		for _, user := range []struct {
+			name, password string
+			denied         bool
+		}{
+			{"", "", true}, {"root", "wrong", true}, {"unknown", "", true}, {"none", "", true}, {"others", "", true},
+			{"notT", "", namesT && !cluster}, {"notG", "", namesG && !cluster}, {"notCluster", "", cluster},
+			{"allowed", "", false}, {"root", "", false},
+		} {
+			addr := b.addr
+			if row.Role == wire.RoleNamesrv {
+				addr = b.NamesrvAddr()
+			}
+			before, stats := b.fingerprint(), b.access.Stats()
+			c := dialAs(t, addr, user.name, cmp.Or(user.password, user.name+"-secret"))
+			c.write(frame)
+			cmd, after := c.response(), b.access.Stats()
+			got := after.Denied+after.Unauthenticated > stats.Denied+stats.Unauthenticated
+			if got != (user.denied && !open) || got && (wire.ResponseCode(cmd.Code) != denied || b.fingerprint() != before) {
+				t.Errorf("%s as %q %s: denied %v, code %d %s", row.Name, user.name, user.password, got, cmd.Code, cmd.Remark)
+			}
+			if c.Close(); !got {
+				frame, _, _ = b.sampleRequest(row) // it may have deleted the topic
+			}
+		}
+	}
+}
+
+// sampleRequest returns a plausible request, and whether it names the topic T and the group G.
+func (b aclBroker) sampleRequest(row wire.SupportedCode) (frame []byte, namesT, namesG bool) {
+	fields, _ := sampleHeader(row)
+	body := expand(cmp.Or(bodySamples[row.Code], "x"), "")
+	if strings.Contains(row.Need, "record") {
+		b.admin.createTopic("T", 1)
+		at := offsetOf(b.t, b.admin.mustSend(sendHeader("T", 0, ""), []byte("x")))
+		fields["offset"], fields["commitLogOffset"] = fmt.Sprint(at), fmt.Sprint(at)
+		fields["msgId"] = string(message.AppendOffsetMsgID(nil, b.storeHost, message.PhyOffset(at)))
+		delete(fields, "topic")
+		namesT = true
+	}
+	if row.Code == wire.RequestCheckRocksDBCQWriteProgress { // its processor reads no header
+		fields["topic"] = "T"
+	}
+	if _, pops := fields["pollTime"]; pops {
+		fields["pollTime"] = "0"
+	}
+	for name, value := range fields {
+		if fields[name] = expand(value, ""); name == "producerGroup" || name == "a" || name == "liteTopic" { // these have no policies
+			fields[name] = "P"
+		}
+		namesT, namesG = namesT || fields[name] == "T", namesG || fields[name] == "G"
+	}
+	namesT = namesT || strings.Contains(body, `"T"`) && !strings.Contains(row.Name, "SUBSCRIPTIONGROUP")
+	return rawRequest(row.Code, fields, body), namesT, namesG || strings.Contains(body, `"G"`)
+}
