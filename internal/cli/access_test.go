@@ -1,0 +1,62 @@
+package cli
+
+import (
+	"context"
+	"encoding/base64"
+	"net/http"
+	"strings"
+	"testing"
+
+	"peregrine/broker/acl"
+	"peregrine/console"
+	"peregrine/perf"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+func TestHTTPAccessMatrix(t *testing.T) {
+	s := startServer(t, "authenticationEnabled=true", "authorizationEnabled=true", "bindAddress=0.0.0.0",
+		`initAuthenticationUser={"username":"root","password":"hunter2"}`)
+	root, err := client.Security{Credentials: wire.Credentials{AccessKey: "root", SecretKey: "hunter2"}}.
+		Dial(context.Background(), s.addr, wire.EncodingJSON)
+	s.check(err)
+	defer root.Close()
+	s.conn = root
+	s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "none"}, `{"password":"hunter2"}`)
+	s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "viewer"}, `{"password":"hunter2"}`)
+	s.call(wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:viewer"},
+		`{"policies":[{"entries":[{"resource":"Cluster:DefaultCluster","actions":["Get"],"decision":"Allow"}]}]}`)
+	for _, e := range []endpoints{{metrics: perf.NewRegistry()}, {metrics: perf.NewRegistry(), console: new(console.Console)}} {
+		for _, r := range e.table() {
+			if !acl.ValidNeed(r.need) {
+				t.Errorf("%s needs %q", r.path, r.need)
+			}
+			path := strings.NewReplacer("{$}", "", "{file}", "uplot.js").Replace(r.path)
+			callers := map[string]int{"": 401, "root:wrong": 401, "unknown:hunter2": 401, "none:hunter2": 403, "viewer:hunter2": 0,
+				"root:hunter2": 0}
+			if path == "/api/messages" || strings.HasPrefix(path, "/debug/") {
+				callers["viewer:hunter2"] = http.StatusForbidden
+			}
+			for caller, want := range callers {
+				response, body := s.get(path, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(caller)))
+				got := response.StatusCode
+				if got != http.StatusUnauthorized && got != http.StatusForbidden {
+					got = 0
+				}
+				if path == "/livez" || path == "/readyz" {
+					want = 0
+				}
+				if got != want || (got == 401) != (response.Header.Get("WWW-Authenticate") != "") || strings.Contains(body, "hunter2") {
+					t.Errorf("%s as %q: %s %.100s", path, caller, response.Status, body)
+				}
+			}
+		}
+	}
+	header := "Basic " + base64.StdEncoding.EncodeToString([]byte("root:hunter2"))
+	if response, _ := s.get("/debug/pprof/cmdline", "Authorization", header); response.StatusCode != http.StatusNotFound {
+		t.Errorf("the command line: %s", response.Status)
+	}
+	if s.log.Count("hunter2")+s.log.Count("without authentication") > 0 || acl.AuditMessage != perf.AuditMessage {
+		t.Error("the log is wrong")
+	}
+}

@@ -1,0 +1,30 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestAccessSettings(t *testing.T) {
+	const on, user = "authenticationEnabled=true\n", `initAuthenticationUser={"username":"root","password":"hunter2"}` + "\n"
+	for _, text := range []string{
+		"authorizationEnabled=true", on + "authenticationProvider=com.example.Provider", on + "authorizationStrategy=Stateless",
+		`initAuthenticationUser={"username":"root","pasword":"hunter2"}`, "innerClientAuthenticationCredentials=hunter2",
+	} {
+		if _, _, err := load(text); err == nil || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+	for _, text := range []string{"aclEnable=true # on\n", `authenticationEnabled="true"` + "\n",
+		on + "authenticationMetadataProvider=org.apache.rocketmq.auth.authentication.provider.LocalAuthenticationMetadataProvider\n"} {
+		c, _, err := load(text + user)
+		if err != nil || !c.Authenticates() {
+			t.Fatalf("%s: %v", text, err)
+		}
+		var printed strings.Builder
+		_ = c.Write(&printed, false)
+		if _, password := c.InitUser(); password != "hunter2" || strings.Contains(printed.String(), password) {
+			t.Errorf("%s: %s", password, printed.String())
+		}
+	}
+}
