@@ -177,7 +177,8 @@ func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
 	expectDenied(t, c.send(foreign, []byte("x")), "User:u has no permission to access Group:G_X from 127.0.0.1, no matched policies.")
 	expectDenied(t, c.pull(pullAs("G", "%RETRY%G_X")), "Group:G_X")
 	expectDenied(t, c.call(wire.RequestPopMessage, popHeader("G", "%RETRY%G_X", 0), nil), "Group:G_X")
-	expectDenied(t, c.send(batch, message.AppendBatchElement(nil, 0, []byte("x"), nil)), "Topic:Other from 127.0.0.1, the decision is deny.")
+	expectDenied(t, c.send(batch, message.AppendBatchElement(nil, 0, []byte("x"), nil)),
+		"Topic:Other from 127.0.0.1, the decision is deny.")
 	expectDenied(t, c.call(wire.RequestAckMessage, wire.AckMessageRequestHeader{ConsumerGroup: "G", Topic: "%RETRY%G_Other"}, nil), "Other")
 	fast := dialAs(t, b.server.Addrs()[1].String(), "u", "u-secret")
 	expectDenied(t, fast.send(sendHeader("Other", 0, ""), []byte("x")), "Topic:Other")
@@ -403,8 +404,8 @@ func TestChangesAndDenialsAreAudited(t *testing.T) {
 			t.Errorf("the log lacks %s", want)
 		}
 	}
-	if stats := b.Stats().Access; log.Count("-secret")+log.Count("\nlevel=FORGED")+log.Count("Signature") > 0 || len(log.String()) > 1<<14 ||
-		stats.Denied != 1 || stats.Unauthenticated != 1 || t.Failed() {
+	if stats := b.Stats().Access; log.Count("-secret")+log.Count("\nlevel=FORGED")+log.Count("Signature") > 0 ||
+		len(log.String()) > 1<<14 || stats.Denied != 1 || stats.Unauthenticated != 1 || t.Failed() {
 		t.Errorf("%+v, log:\n%s", stats, log.String())
 	}
 }

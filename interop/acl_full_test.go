@@ -74,7 +74,8 @@ func signingMqadmin(t *testing.T, version, namesrv string) func(credentials, lin
 	return func(credentials, line string, want ...string) {
 		t.Helper()
 		user, password, _ := strings.Cut(credentials, ":")
-		must(t, os.WriteFile(filepath.Join(home, "conf", "tools.yml"), fmt.Appendf(nil, "accessKey: %q\nsecretKey: %q\n", user, password), 0o600))
+		file := fmt.Appendf(nil, "accessKey: %q\nsecretKey: %q\n", user, password)
+		must(t, os.WriteFile(filepath.Join(home, "conf", "tools.yml"), file, 0o600))
 		out, stderr, err := tools.Run(append(strings.Fields(line), "-n", namesrv)...)
 		must(t, err)
 		for _, text := range want {

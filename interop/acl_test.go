@@ -19,8 +19,8 @@ var aclSettings = map[string]string{"authenticationEnabled": "true", "authorizat
 // appUser are the options of a client that signs as the user of startWithACL.
 var appUser = []string{"user=app", "password=app-sécret"}
 
-// startWithACL returns a broker whose user app may only publish and subscribe. Its metrics are
-// open.
+// startWithACL returns a broker whose user app may only create topics, publish and subscribe. Its
+// metrics are open.
 func startWithACL(t *testing.T, more map[string]string) (*Peregrine, *RawClient) {
 	peregrineOnly(t)
 	values := map[string]string{"authenticationWhitelist": "/metrics", "authorizationWhitelist": "/metrics"}
@@ -31,7 +31,8 @@ func startWithACL(t *testing.T, more map[string]string) (*Peregrine, *RawClient)
 	_, err := callOK(root, wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "app"}, `{"password":"app-sécret"}`)
 	must(t, err)
 	_, err = callOK(root, wire.RequestAuthCreateACL, wire.ACLRequestHeader{Subject: "User:app"}, `{"policies":[{"entries":[`+
-		`{"resource":"Topic:*","actions":["Pub","Sub"],"decision":"Allow"},{"resource":"Group:*","actions":["Sub"],"decision":"Allow"}]}]}`)
+		`{"resource":"Topic:*","actions":["Pub","Sub","Create"],"decision":"Allow"},`+
+		`{"resource":"Group:*","actions":["Sub"],"decision":"Allow"}]}]}`)
 	must(t, err)
 	return broker, root
 }

@@ -176,7 +176,8 @@ func TestChanges(t *testing.T) {
 	f.add("u", "Custom Allow Topic:A Pub", "Custom Allow Topic:B Pub", "Default Allow Topic:A Get")
 	f.must(f.PutACL(root, aclOf("u", "Custom Allow topic:A Sub")))
 	f.expect("u", "!Pub Topic:A", "Sub Topic:A", "Get Topic:A", "Pub Topic:B")
-	if got := fmt.Sprint(f.ACLs(wire.ListACLsRequestHeader{ResourceFilter: ":B"})); got != "[{[{[{[Pub] Allow Topic:B []}] Custom}] User:u}]" {
+	got := fmt.Sprint(f.ACLs(wire.ListACLsRequestHeader{ResourceFilter: ":B"}))
+	if got != "[{[{[{[Pub] Allow Topic:B []}] Custom}] User:u}]" {
 		t.Error(got)
 	}
 	f.must(f.DeleteACL(wire.DeleteACLRequestHeader{Subject: "User:u", Resource: "Topic:A"}))

@@ -112,7 +112,8 @@ func TestInvalidPlainACLStopsTheStart(t *testing.T) {
 		{"topicPerms:", "topicPerm:"}, {"admin: false", "admin: secret"}, {"secretKey: secret", "secretKey:"},
 		{"secretKey: secret", "secretKey: *secret"}, {"secretKey: secret", "secretKey:secret"}} {
 		for _, settings := range [][]string{plainEnabled, migrating} {
-			_, err := tryOpen(t, write(t, faultfs.New(), plainPath, strings.Replace(plainSample, change[0], change[1], 1)), "/home", settings...)
+			disk := write(t, faultfs.New(), plainPath, strings.Replace(plainSample, change[0], change[1], 1))
+			_, err := tryOpen(t, disk, "/home", settings...)
 			if err == nil || !strings.Contains(err.Error(), plainPath) || strings.Contains(err.Error(), "secret") {
 				t.Errorf("%q: %v", change[1], err)
 			}

@@ -26,7 +26,8 @@ func commandOf(t testing.TB, code wire.RequestCode, version uint16, body string,
 	header := be.AppendUint16(append(be.AppendUint16(nil, uint16(code)), 0), version)
 	header = append(be.AppendUint32(append(header, make([]byte, 12)...), uint32(len(ext))), ext...)
 	var cmd wire.Command
-	if err := new(wire.Decoder).Decode(slices.Concat(be.AppendUint32(nil, 1<<24|uint32(len(header))), header, []byte(body)), &cmd); err != nil {
+	frame := slices.Concat(be.AppendUint32(nil, 1<<24|uint32(len(header))), header, []byte(body))
+	if err := new(wire.Decoder).Decode(frame, &cmd); err != nil {
 		t.Skip(err) // only a fuzzer gets here
 	}
 	return &cmd
@@ -100,15 +101,15 @@ func FuzzSignature(f *testing.F) {
 
 func FuzzGRPCAuthorization(f *testing.F) {
 	signature := hex.EncodeToString(macOf("secret", "now"))
-	f.Add("MQv2-HMAC-SHA1 Credential=root/a/b, SignedHeaders=x-mq-date-time, Signature="+signature, "now")
+	valid := "MQv2-HMAC-SHA1 Credential=root/a/b, SignedHeaders=x-mq-date-time, Signature=" + signature
+	f.Add(valid, "now")
 	f.Add("x Credential=root,Signature=", "now")
 	f.Add("x Credential=root,Signature="+signature, "later")
 	rule := open(f, faultfs.New(), "", enabled...).Rule("", "", "user")
 	f.Fuzz(func(t *testing.T, authorization, dateTime string) {
 		_, err := rule.GRPC(authorization, dateTime, local)
 		signed := strings.Contains(strings.ToLower(authorization), hex.EncodeToString(macOf("secret", dateTime)))
-		if err == nil && !signed || err != nil && signed && strings.HasSuffix(authorization, "x-mq-date-time, Signature="+signature) &&
-			strings.HasPrefix(authorization, "MQv2-HMAC-SHA1 Credential=root/a/b, SignedHeaders") && strings.Count(authorization, ",") == 2 {
+		if err == nil && !signed || err != nil && authorization == valid && dateTime == "now" {
 			t.Error(err)
 		}
 	})

@@ -2,11 +2,14 @@ package cli
 
 import (
 	"errors"
+	"log/slog"
 	"net/http"
 	"net/netip"
 
 	"peregrine/broker"
 	"peregrine/broker/acl"
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
 	"peregrine/perf"
 )
 
@@ -57,6 +60,24 @@ func (s *service) users() func() *acl.Table {
 		}
 		return s.broker.Access()
 	}
+}
+
+// startAccess returns the access control of a process without a broker, or nil if it is off. Its
+// users are those of the configuration and of plain_acl.yml.
+func startAccess(cfg *config.Config, logger *slog.Logger) (*acl.Table, error) {
+	users, err := acl.Open(acl.Options{Config: cfg, FS: sysio.OS{}, Logger: logger})
+	if err != nil {
+		return nil, err
+	}
+	return users, users.Start()
+}
+
+// fixedUsers returns the function for endpoints.users, given the result of startAccess.
+func fixedUsers(users *acl.Table) func() *acl.Table {
+	if users == nil {
+		return nil
+	}
+	return func() *acl.Table { return users }
 }
 
 func registerAccess(counter func(string, string, func(*broker.Stats) uint64), gauge func(string, string, func(*broker.Stats) float64)) {

@@ -147,6 +147,11 @@ func runController(cmd *cobra.Command, version string, cfg *config.Config, repor
 	if err != nil {
 		return exit.Usage, err
 	}
+	access, err := startAccess(cfg, log.Logger) // only for HTTP
+	if err != nil {
+		return exit.Usage, err
+	}
+	defer access.Stop()
 	ctx, fail := context.WithCancelCause(context.Background())
 	defer fail(nil)
 	signals := stopSignals()
@@ -165,7 +170,8 @@ func runController(cmd *cobra.Command, version string, cfg *config.Config, repor
 		return perf.Readiness{Ready: true, Percent: 100}
 	}
 	_, explicitHTTP := report.Origins["peregrine.http"]
-	web, err := startHTTP(cfg, explicitHTTP, endpoints{metrics: registry, live: ctx.Err, ready: ready, tls: secure.tls}, log.Logger)
+	served := endpoints{metrics: registry, live: ctx.Err, ready: ready, tls: secure.tls, users: fixedUsers(access)}
+	web, err := startHTTP(cfg, explicitHTTP, served, log.Logger)
 	if err != nil {
 		return exit.Port, err
 	}

@@ -64,7 +64,8 @@ func (e endpoints) table() []route {
 
 // endpoints returns what a broker serves.
 func (s *service) endpoints() endpoints {
-	e := endpoints{metrics: perf.NewRegistry(), live: s.liveness, ready: s.readiness, messages: s.mayReadMessages, tls: s.tls}
+	e := endpoints{metrics: perf.NewRegistry(), live: s.liveness, ready: s.readiness, messages: s.mayReadMessages, tls: s.tls,
+		users: s.users()}
 	s.registerMetrics(e.metrics)
 	e.console = console.New(console.Options{Version: s.version, Ready: s.readiness, Broker: func() *broker.Broker {
 		if !s.running.Load() || !s.state.Load().Ready {
@@ -116,6 +117,9 @@ func exporterConnections(cfg *config.Config) int {
 // startHTTP starts the HTTP server. An Apache configuration does not mention its port, so a
 // conflict on the default port, as with two brokers on one host, is only a warning.
 func startHTTP(cfg *config.Config, explicit bool, e endpoints, logger *slog.Logger) (*perf.Server, error) {
+	if cfg.Authenticates() && e.users == nil {
+		panic("BUG: HTTP routes without access control")
+	}
 	addr, on := cfg.HTTPAddr()
 	if !on {
 		addr = perf.Off

@@ -12,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/broker/acl"
 	"peregrine/broker/remoting"
 	"peregrine/broker/statefile"
 	"peregrine/internal/budget"
@@ -104,10 +103,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 	if err != nil {
 		return exit.Store, err
 	}
-	access, err := acl.Open(acl.Options{Config: cfg, FS: sysio.OS{}, Logger: log.Logger})
-	if err == nil {
-		err = access.Start()
-	}
+	access, err := startAccess(cfg, log.Logger)
 	if err != nil {
 		return exit.Usage, err
 	}
@@ -144,10 +140,7 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		return perf.Readiness{Ready: true, Percent: 100}
 	}
 	_, explicitHTTP := report.Origins["peregrine.http"]
-	served := endpoints{metrics: registry, live: server.Stuck, ready: ready, tls: secure.tls}
-	if access != nil {
-		served.users = func() *acl.Table { return access }
-	}
+	served := endpoints{metrics: registry, live: server.Stuck, ready: ready, tls: secure.tls, users: fixedUsers(access)}
 	web, err := startHTTP(cfg, explicitHTTP, served, log.Logger)
 	if err != nil {
 		return exit.Port, err
