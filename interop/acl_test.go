@@ -67,12 +67,13 @@ func checkRejected(t *testing.T, c client, broker Broker, want string, arguments
 	}
 }
 
+// A signed binary header of this client has every field twice.
 func TestJavaClientWithCredentials(t *testing.T) {
 	t.Parallel()
 	classPath := need(t, "acl", func() (string, error) { return bed.tools.ClientClassPath("5.5.0") })
 	javaSlots <- struct{}{}
 	defer func() { <-javaSlots }()
 	broker, _ := startWithACL(t, nil)
-	runScenarios(t, javaClient("5.5.0", classPath), broker, appUser, "push-one")
+	runScenarios(t, javaClient("5.5.0", classPath, "-Drocketmq.serialize.type=ROCKETMQ"), broker, appUser, "push-one")
 	checkNothingWasDenied(t, broker)
 }

@@ -99,11 +99,12 @@ func (v *Verifier) end(key *macKey) []byte {
 
 const indexBits = 16 // of an element of Verifier.order; wire.ExtEntriesMax fits
 
-// collect sorts the fields of cmd by key. It reports whether the keys are distinct; otherwise the
-// broker might act on another value than the client meant.
+// collect sorts the fields of cmd by key. A repeated field counts once, because the Java client
+// writes every field of a signed binary header twice. Its values must be the same, or the broker
+// might act on one that is not signed.
 //
 // hot: 0 allocs once the scratch has grown.
-func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, distinct bool) {
+func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, consistent bool) {
 	fields, order, signatures := v.fields[:0], v.order[:0], 0
 	for it := cmd.Ext(); ; {
 		key, value, more := it.Next()
@@ -127,27 +128,24 @@ func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, distinct 
 		}
 		fields, order = append(fields, extField{key, value}), append(order, rank)
 	}
-	v.fields, v.order = fields, order
 	slices.Sort(order)
+	keyOf := func(rank uint64) []byte { return fields[uint16(rank)].key }
 	for i := 1; i < len(order); i++ {
-		if order[i]>>indexBits == order[i-1]>>indexBits {
-			return name, signature, v.sortByKeys() && signatures <= 1
+		if order[i]>>indexBits == order[i-1]>>indexBits && !bytes.Equal(keyOf(order[i]), keyOf(order[i-1])) {
+			slices.SortFunc(order, func(a, b uint64) int { return bytes.Compare(keyOf(a), keyOf(b)) })
+			break
 		}
 	}
-	return name, signature, signatures <= 1
-}
-
-// sortByKeys orders the fields when some keys start alike, and reports whether all are distinct.
-//
-// hot: 0 allocs.
-func (v *Verifier) sortByKeys() (distinct bool) {
-	distinct = true
-	slices.SortFunc(v.order, func(a, b uint64) int { // a sort must compare all elements that end up adjacent
-		order := bytes.Compare(v.fields[uint16(a)].key, v.fields[uint16(b)].key)
-		distinct = distinct && order != 0
-		return order
-	})
-	return distinct
+	v.fields, v.order, consistent = fields, order[:min(len(order), 1)], signatures <= 1
+	for _, rank := range order[len(v.order):] {
+		last := v.order[len(v.order)-1]
+		if rank>>indexBits != last>>indexBits || !bytes.Equal(keyOf(rank), keyOf(last)) {
+			v.order = append(v.order, rank)
+		} else if !bytes.Equal(fields[uint16(rank)].value, fields[uint16(last)].value) {
+			consistent = false
+		}
+	}
+	return name, signature, consistent
 }
 
 // matches reports whether the collected fields and the body have the signature (AclSigner).
@@ -173,8 +171,8 @@ func (t *Table) Remoting(v *Verifier, cmd *wire.Command, source netip.AddrPort) 
 	if rule == nil {
 		rule = t.other
 	}
-	name, signature, distinct := v.collect(cmd)
-	c, err := rule.begin(source, name, func(u *User) bool { return distinct && v.matches(&u.key, cmd.Body, signature) })
+	name, signature, consistent := v.collect(cmd)
+	c, err := rule.begin(source, name, func(u *User) bool { return consistent && v.matches(&u.key, cmd.Body, signature) })
 	clear(v.fields) // they would keep the frame in memory
 	if err == nil {
 		err = c.authorizeFields(cmd)

@@ -60,7 +60,8 @@ func TestSignatureOfTheJavaClient(t *testing.T) {
 	check(false, 513, "hellO")
 	check(false, 513, "hello", "unknown", "x")
 	check(true, 513, "hello", "empty", "")
-	check(false, 513, "hello", "b", "") // the signed text is the same, the topic is not
+	check(true, 513, "hello", "b", "T", "a", "pg") // as in the Java client's binary headers
+	check(false, 513, "hello", "b", "")
 	check(false, 513, "hello", "Signature", "BNGOYdVoLTiLV3erca5SC1Kv4gk=")
 	check(true, 399, "hello", "_UNIQUE_KEY_QUERY", "true")
 	check(false, 401, "hello", "_UNIQUE_KEY_QUERY", "true")
@@ -69,10 +70,11 @@ func TestSignatureOfTheJavaClient(t *testing.T) {
 	}
 }
 
-// A request passes exactly if its keys are distinct and its signature is that of crypto/hmac.
+// A request passes exactly if each key has one value and its signature is that of crypto/hmac.
 func FuzzSignature(f *testing.F) {
 	f.Add("secret", "maxMsgNums 1 maxMsgBytes 2 a 3 a\x00 4 \xff 5", "body")
 	f.Add(strings.Repeat("long", 20), "queueId 1 queueId 2", "")
+	f.Add("secret", "maxMsgNums 1 maxMsgBytes 2 maxMsgNums 1 maxMsgBytes 2", "")
 	f.Add("secret", "a "+strings.Repeat("x", 3000)+" b c", strings.Repeat("y", 2040))
 	f.Fuzz(func(t *testing.T, password, text, body string) {
 		table := open(t, faultfs.New(), "", enabled[0])
@@ -81,16 +83,17 @@ func FuzzSignature(f *testing.F) {
 		}
 		fields := strings.Split(text, " ")
 		fields = append(fields[:len(fields)&^1], "AccessKey", "u")
-		values, signed := map[string]string{}, ""
+		values, signed, conflict := map[string]string{}, "", false
 		for pair := range slices.Chunk(fields, 2) {
+			old, seen := values[pair[0]]
+			conflict = conflict || seen && old != pair[1] || pair[0] == "Signature"
 			values[pair[0]] = pair[1]
 		}
 		for _, key := range slices.Sorted(maps.Keys(values)) {
 			signed += values[key]
 		}
-		_, twice := values["Signature"]
 		var v Verifier
-		for suffix, want := range map[string]bool{"": len(values) == len(fields)/2 && !twice, "x": false} {
+		for suffix, want := range map[string]bool{"": !conflict, "x": false} {
 			cmd := commandOf(t, wire.RequestHeartBeat, 513, body, append(fields, "Signature", signatureOf(password, signed+body+suffix))...)
 			if _, err := table.Remoting(&v, cmd, local); (err == nil) != want {
 				t.Errorf("%q: %v", suffix, err)
