@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"peregrine/bench"
 )
 
 // The commands user and acl, and the credentials of the others. It passes with Apache too.
@@ -49,6 +51,19 @@ func TestCommandLineManagesUsers(t *testing.T) {
 	c.fails("acl revoke shop group:g"+root, "--yes")
 	c.ok("acl revoke shop group:g -y" + root)
 	c.is("acl get shop"+root, entry, orders+" "+others)
+
+	loads := []string{"send --encoding binary --duration 100ms --warmup 0s --addr " + broker.Addr()}
+	if p, ok := broker.(*Peregrine); ok {
+		loads = append(loads, "e2e --rate 200 --duration 100ms --warmup 0s --addr "+p.Addr(),
+			"longpoll --rounds 1 --limit 1m --addr "+p.Addr(),
+			"grpc --duration 50ms --inflight 1 --addr "+p.GRPCAddr()+" --admin "+p.Addr())
+	}
+	for _, load := range loads {
+		var out strings.Builder
+		if bench.Main(strings.Fields(load+root), &out, &out) != 0 {
+			t.Errorf("bench %s: %s", load, &out)
+		}
+	}
 
 	c.stdin = "second-word"
 	c.ok("user update shop --password-file -" + root)

@@ -54,7 +54,10 @@ func (s *Signer) AppendSigned(dst, frame []byte) ([]byte, error) {
 		if !more {
 			break
 		}
-		s.fields = addExt(s.fields, key, value)
+		// Apache reads an empty binary value as null, and would expect that word in the signature.
+		if len(value) > 0 || c.Encoding == EncodingJSON {
+			s.fields = addExt(s.fields, key, value)
+		}
 	}
 	slices.SortFunc(s.fields, func(a, b extEntry) int { return bytes.Compare(a.key, b.key) })
 	s.buf = s.buf[:0]

@@ -17,10 +17,11 @@ func TestSignerAgreesWithTheJavaClient(t *testing.T) {
 		F string `wire:"f"`
 		G string `wire:"g"`
 		H string `wire:"h"`
-	}{"TAGS\x01é\x02", "pg", "T", "TBW102", "4", "0", "0", "1700000000000", "0"}
+		N string `wire:"n"`
+	}{"TAGS\x01é\x02", "pg", "T", "TBW102", "4", "0", "0", "1700000000000", "0", ""}
 	credentials := Credentials{AccessKey: "example", SecretKey: "example-word"}
 	signer := NewSigner(credentials)
-	for _, enc := range []Encoding{EncodingJSON, EncodingBinary} {
+	for enc, fields := range map[Encoding]int{EncodingJSON: 12, EncodingBinary: 11} {
 		frame := AppendRequest(nil, enc, RequestSendMessageV2, 7, FlagOneway, LanguageGo, Version, &header, []byte("hello"))
 		signed, err := signer.AppendSigned(nil, frame)
 		var c Command
@@ -33,7 +34,7 @@ func TestSignerAgreesWithTheJavaClient(t *testing.T) {
 		user, _ := c.GetExt("AccessKey")
 		signature, _ := c.GetExt("Signature")
 		got := fmt.Sprintf("%v %d %v %d %s %s %s", c.Encoding, c.Opaque, c.IsOneway(), c.ExtLen(), user, signature, c.Body)
-		if want := enc.String() + " 7 true 11 example BNGOYdVoLTiLV3erca5SC1Kv4gk= hello"; got != want {
+		if want := fmt.Sprintf("%v 7 true %d example BNGOYdVoLTiLV3erca5SC1Kv4gk= hello", enc, fields); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
