@@ -8,6 +8,7 @@
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	pop        hands out messages until they are acknowledged
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
+//	ha, slavesync  replicate the log and the other state; replication.go changes roles
 //	monitor    read-only views for metrics and the console
 //	delay, timer, transaction                      background services that append messages
 //	topics, groups, offsets, clients, locks, stats the tables
@@ -101,6 +102,8 @@ type Broker struct {
 	stats   *stats.Table
 	losses  *losses
 	monitor *monitor.Monitor
+	role    *role
+	unwatch func() // ends the calls of configure
 
 	store        *store.Store
 	engine       *engine.Engine
@@ -170,10 +173,13 @@ func New(o Options) (*Broker, error) {
 	}); err != nil {
 		return nil, err
 	}
+	if b.role, err = b.newRole(o.Security); err != nil {
+		return nil, err
+	}
 	b.monitor = b.newMonitor()
 	b.losses = newLosses(b.offsets, b.logger)
 	b.store.OnTrim(b.losses.trimmed)
-	b.live.Watch(b.configure)
+	b.unwatch = b.live.Watch(b.configure)
 	return b, nil
 }
 
@@ -220,7 +226,8 @@ func (b *Broker) openDelays() (err error) {
 	b.delays, err = delay.Open(delay.Options{FS: b.fs, Path: filepath.Join(b.configDir(), "delayOffset.json"), Store: b.store,
 		Appender: b.produce, Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues,
 		PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
-		VersionStep:     b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now, Crashed: !b.store.Recovery().Clean})
+		VersionStep:     b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now,
+		Crashed: !b.store.Recovery().Clean || b.cfg.Replicated()})
 	return err
 }
 
@@ -235,7 +242,7 @@ func (b *Broker) readQueues(topic []byte) int32 {
 // take longer.
 func (b *Broker) Recover(report store.RecoveryReport) error {
 	for _, topic := range report.TopicsWithoutDir {
-		if b.topics.Find(topic) != nil || topic == topics.PopLogTopic || b.topics.Found() != sysio.SourceMain {
+		if b.topics.Find(topic) != nil || topic == topics.PopLogTopic || b.topics.Found() != sysio.SourceMain || b.cfg.Replicated() {
 			continue // not deleted, or topics.json may be out of date
 		}
 		b.logger.Info("skipping records of deleted topic", "topic", topic, "reason", "not in topics.json or consumequeue/")
@@ -251,13 +258,28 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	}
 	b.store.EndRecovery()
 	b.reconcile()
-	if err := b.timers.Recover(); err != nil { // first, because POP retries append to the log
+	if err := b.timers.Recover(); err != nil || b.cfg.Replicated() { // first, because POP retries append to the log
 		return err
 	}
+	return b.recoverServices()
+}
+
+// recoverServices rebuilds the state that only a master has.
+func (b *Broker) recoverServices() error {
 	if err := b.pops.Recover(); err != nil {
 		return fmt.Errorf("recovering the POP state: %w", err)
 	}
+	b.transactions.Recover()
+	b.role.serving.Store(!b.cfg.Replicated())
 	return nil
+}
+
+// startServices starts the services that append to the log.
+func (b *Broker) startServices() {
+	b.delays.Start()
+	b.timers.Start()
+	b.transactions.Start()
+	b.role.serving.Store(true)
 }
 
 // reconcile reports lost state files and rebuilds what it can from the store and the remaining
@@ -299,7 +321,7 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
 			Timers: b.timers, Recall: b.produce.Recall, Cluster: b.cluster, Access: b.access,
-			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
+			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger, Replication: b.role,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
 		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits, TLS: b.tls,
@@ -308,7 +330,6 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		return err
 	}
 	b.server = server
-	b.transactions.Recover()
 	if err := server.Start(ctx); err != nil {
 		b.server = nil // Stop must stop only the engine
 		return err
@@ -316,13 +337,10 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 	if b.endpoint.Listener != nil {
 		b.grpc = grpc.Start(grpc.Deps{Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce,
 			Cluster: b.cluster, Pop: b.pops, Transactions: b.transactions, Calls: &b.stats.Calls,
-			Access: b.access, Logger: b.logger}, b.endpoint)
+			Access: b.access, IsMaster: b.role.IsMaster, Logger: b.logger}, b.endpoint)
 	}
-	b.delays.Start()
-	b.timers.Start()
-	b.transactions.Start()
 	go b.runScheduler()
-	return nil
+	return b.role.start()
 }
 
 // Stop drains the requests in flight and makes everything durable. It reports whether the shutdown
@@ -330,6 +348,8 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	deadline := time.Now().Add(drain)
 	var stuck error
+	b.unwatch()
+	b.role.stopFollowing()
 	b.access.Stop()
 	b.pops.Shutdown()
 	if b.server != nil {
@@ -342,7 +362,7 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 		b.cluster.Close()
 		b.delays.Stop()
 		b.timers.Stop()
-		if b.live.Get().TimerHandOver {
+		if b.live.Get().TimerHandOver && b.role.IsMaster() {
 			took := b.handOverTimers()
 			deadline = time.Now().Add(drain + took) // queues and index have its records to catch up on
 		}
@@ -350,6 +370,9 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
 		}
 		close(b.stopScheduler)
+	}
+	b.role.stop(time.Now().Add(min(drain, catchUpMax)))
+	if b.server != nil {
 		<-b.schedulerDone
 	}
 	if err := b.timers.Close(); err != nil {
@@ -358,11 +381,22 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	if err := b.pops.Close(); err != nil {
 		b.logger.Warn("saving the POP state failed; the next start reads it from the log", "err", err)
 	}
-	if err := errors.Join(b.engine.Stop(deadline), b.delays.Persist(), b.offsets.Persist(), b.groups.Save(), b.topics.Save()); err != nil {
+	deadline = deadline.Add(catchUpMax)
+	err := errors.Join(b.engine.Stop(deadline), unlessFenced(b.delays.Persist()), unlessFenced(b.offsets.Persist()))
+	if err := errors.Join(err, b.groups.Save(), b.topics.Save()); err != nil {
 		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)
 		return false
 	}
 	return stuck == nil
+}
+
+// unlessFenced drops the error for a state file that refers to unconfirmed records. Its previous
+// version is still valid.
+func unlessFenced(err error) error {
+	if errors.Is(err, store.ErrRole) {
+		return nil
+	}
+	return err
 }
 
 func (b *Broker) handOverTimers() (took time.Duration) {

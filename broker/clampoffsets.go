@@ -18,7 +18,7 @@ func (b *Broker) clampOffsets() {
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			end := message.QueueOffset(0)
 			if q := b.store.LookupQueue([]byte(p.Topic), id); q != nil {
-				end = q.Max()
+				end = q.Next() // above Max while records wait for replicas
 			}
 			if offset <= end {
 				return

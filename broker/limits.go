@@ -18,3 +18,10 @@ const (
 	// reviveQueueNums is the number of queues of the POP revive topic (reviveQueueNum).
 	reviveQueueNums = 8
 )
+
+const (
+	// catchUpMax is how long a master that stops waits for its slaves.
+	catchUpMax = 2 * time.Second
+	// promotionPoll is how often a new master that waits for its log looks for a new assignment.
+	promotionPoll = 20 * time.Millisecond
+)

@@ -4,6 +4,7 @@ import (
 	"peregrine/broker/acl"
 	"peregrine/broker/delay"
 	"peregrine/broker/grpc"
+	"peregrine/broker/ha"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
 	"peregrine/broker/remoting"
@@ -50,6 +51,7 @@ type Stats struct {
 	Pops         pop.Stats
 	Transactions transaction.Stats
 	DeadLetters  uint64
+	Replication  ha.Status
 
 	Retention    store.RetentionStats
 	Warm         store.WarmStats
@@ -68,6 +70,7 @@ func (b *Broker) Stats() Stats {
 		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
 	s.Transactions, s.GRPC, s.Access = b.transactions.Stats(), b.grpc.Stats(), b.access.Stats()
+	s.Replication = b.role.Status()
 	if x := b.store.Index(); x != nil {
 		s.Index = x.Stats()
 	}
@@ -121,6 +124,9 @@ func (b *Broker) Stuck() error { return b.server.Stuck() }
 
 // Topics returns the topic table as a name server must see it, with brokerPermission applied.
 func (b *Broker) Topics() ([]wire.TopicConfig, wire.DataVersion) { return b.topics.Configs() }
+
+// WithTopics passes the result of Topics to f, and holds changes back until it returns.
+func (b *Broker) WithTopics(f func([]wire.TopicConfig, wire.DataVersion)) { b.topics.WithConfigs(f) }
 
 // Dispatched returns the offset before which every record is in its queue.
 func (b *Broker) Dispatched() message.PhyOffset { return b.engine.Dispatched() }

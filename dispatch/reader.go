@@ -30,6 +30,9 @@ type reader struct {
 	view    message.View
 	corrupt []store.CorruptRange // remaining ranges from the recovery report, in order
 
+	restarted *store.Queue      // the record at at.Pos has offset 0 in this queue, which has had others
+	checked   message.PhyOffset // the last such record that was dealt with
+
 	records, skipped, coldBytes int64 // not yet in d.counters
 }
 
@@ -44,6 +47,7 @@ func newReader(d *Dispatcher, from message.PhyOffset, corrupt []store.CorruptRan
 		open:      make([]*batch, len(d.shards)),
 		starved:   -1,
 		tornAt:    -1,
+		checked:   -1,
 		corrupt:   corrupt,
 	}
 }
@@ -71,6 +75,12 @@ func (r *reader) run() {
 				continue
 			}
 			r.park(confirmed)
+		case r.restarted != nil:
+			r.submit()
+			if err := r.deleteOldGeneration(); err != nil {
+				r.d.fail(err)
+				return
+			}
 		case r.starved >= 0:
 			r.submit()
 			if !r.awaitBatch() {
@@ -208,7 +218,8 @@ func (r *reader) nextCorrupt(pos message.PhyOffset) message.PhyOffset {
 	return r.corrupt[0].Phy
 }
 
-// take adds r.view, the record at pos, to its shard's batch. It returns false if no batch is free.
+// take adds r.view, the record at pos, to its shard's batch. It returns false if no batch is free,
+// or if an old generation of the topic may have to be deleted first.
 //
 // hot: 0 allocs, except for the first record of a queue.
 func (r *reader) take(pos message.PhyOffset) bool {
@@ -219,6 +230,10 @@ func (r *reader) take(pos message.PhyOffset) bool {
 		return true
 	}
 	rt, topic := r.routes.find(v.Topic, v.QueueID)
+	if v.QueueOffset == 0 && r.d.opts.Store.Replicated() && pos != r.checked && (rt.serial != 0 || rt.queue.Max() > 0) {
+		r.restarted = rt.queue
+		return false
+	}
 	b := r.open[rt.shard]
 	if b == nil {
 		if b = r.openBatch(rt.shard); b == nil {
@@ -235,6 +250,25 @@ func (r *reader) take(pos message.PhyOffset) bool {
 	r.records++
 	r.full = r.full || len(b.units) == batchRecordsMax
 	return true
+}
+
+// deleteOldGeneration handles a queue whose offsets begin again. The master has deleted its topic
+// and created it again, and the log says so in no other way. The deletion was after the queue's
+// last record, so everything up to that one belongs to the old topic.
+func (r *reader) deleteOldGeneration() error {
+	q := r.restarted
+	r.restarted, r.checked = nil, r.at.Pos
+	for r.d.progress.wait(r.at.Pos, time.Now().Add(retryPauseMax)) != nil {
+		if r.quitting() {
+			return nil
+		}
+	}
+	last, ok := q.LastUnit()
+	if !ok || last.Phy >= r.at.Pos || q.Gone() {
+		return nil // the record is being dispatched again, or the deletion is known
+	}
+	r.d.logger.Info("topic was deleted and recreated on the master", "topic", q.Topic(), "phyOffset", int64(r.at.Pos))
+	return r.d.opts.Store.DeleteTopicBefore(q.Topic(), last.Phy+message.PhyOffset(last.Size))
 }
 
 // openBatch opens a batch for the shard. If all are in use, it sets starved and returns nil.

@@ -229,7 +229,7 @@ func (s *Server) registerTopic(c *call) wire.Reply {
 	if s.remoteBytes()+int64(len(route.QueueDatas))*routeBytes(h.Topic) > s.bytesMax {
 		return errTableFull
 	}
-	if slices.ContainsFunc(route.QueueDatas, func(q wire.QueueData) bool { return s.isEmbedded(q.BrokerName, "") }) {
+	if slices.ContainsFunc(route.QueueDatas, func(q wire.QueueData) bool { return s.isEmbedded(q.BrokerName) }) {
 		return s.rejectClaim(c)
 	}
 	for _, data := range route.QueueDatas {

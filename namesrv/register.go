@@ -16,6 +16,8 @@ import (
 type Embedded struct {
 	Cluster, Broker, Addr, HAAddr string
 	ID                            int64
+	// Elected is set in controller mode, where another broker can take over id 0.
+	Elected bool
 }
 
 type embedded struct {
@@ -26,7 +28,7 @@ type embedded struct {
 }
 
 // RegisterEmbedded registers the embedded broker and all its topics. Call it before accepting
-// connections.
+// connections, and again when its id changes.
 func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version wire.DataVersion) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -35,6 +37,16 @@ func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version
 		s.embedded.topics[config.TopicName] = config
 	}
 	s.renewEmbedded(topics, s.now())
+}
+
+// MasterOf returns the Remoting and HA addresses of a broker name's master, or empty ones.
+func (s *Server) MasterOf(broker string) (addr, haAddr string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if master, ok := s.routes.brokers[broker].member(0); ok {
+		return master.addr, s.routes.live[master].haAddr
+	}
+	return "", ""
 }
 
 // TopicsChanged adds or updates topics of the embedded broker.
@@ -61,7 +73,9 @@ func (s *Server) TopicDeleted(name string, version wire.DataVersion) {
 	}
 	delete(s.embedded.topics, name)
 	s.embedded.version = version
-	s.routes.dropRoute(name, s.embedded.Broker)
+	if s.embedded.ID == 0 {
+		s.routes.dropRoute(name, s.embedded.Broker)
+	}
 	s.renewEmbedded(nil, s.embedded.renewed)
 }
 
@@ -127,20 +141,27 @@ var (
 	errTableFull   = failure(wire.ResponseSystemError, "the route table is full; give the name server more memory")
 )
 
-// isEmbedded reports whether the name or the address belongs to the embedded broker.
-func (s *Server) isEmbedded(name, addr string) bool {
-	return s.embedded != nil && (name == s.embedded.Broker || addr == s.embedded.Addr)
+// isEmbedded reports whether the topics of a broker name come from the embedded broker.
+func (s *Server) isEmbedded(name string) bool {
+	return s.embedded != nil && name == s.embedded.Broker && s.embedded.ID == 0
+}
+
+// claims reports whether another process may not use a name, id and address, because they are the
+// embedded broker's. Its replicas share the name.
+func (s *Server) claims(name string, id int64, addr string) bool {
+	e := s.embedded
+	return e != nil && (addr == e.Addr || name == e.Broker && id == e.ID && !(e.Elected && id == 0))
 }
 
 func (s *Server) rejectClaim(c *call) wire.Reply {
 	s.logger.Warn("rejected a request that claims this broker's name or address", "code", c.cmd.Code, "remote", c.remote,
-		"hint", "give each broker its own brokerName")
+		"hint", "give each master its own brokerName, and each slave its own brokerId")
 	return failure(wire.ResponseNoPermission, "the broker name or address belongs to the broker that runs this name server")
 }
 
 // remoteBytes returns the memory charged to the budget. The embedded broker has its own limits.
 func (s *Server) remoteBytes() int64 {
-	if s.embedded == nil {
+	if e := s.embedded; e == nil || e.ID != 0 || s.routes.brokers[e.Broker] == nil {
 		return s.routes.bytes
 	}
 	return s.routes.bytes - s.routes.brokers[s.embedded.Broker].bytes
@@ -151,7 +172,7 @@ func (s *Server) evict() {
 	for s.remoteBytes() > s.bytesMax {
 		largest := &brokerGroup{}
 		for name, group := range s.routes.brokers {
-			if group.bytes > largest.bytes && !s.isEmbedded(name, "") {
+			if group.bytes > largest.bytes && !s.isEmbedded(name) {
 				largest = group
 			}
 		}
@@ -198,7 +219,7 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 		r.topics = append(r.topics, config)
 	}
 	s.mu.Lock()
-	if s.isEmbedded(r.broker, r.addr) {
+	if s.claims(r.broker, r.id, r.addr) {
 		s.mu.Unlock()
 		return s.rejectClaim(c)
 	}
@@ -232,7 +253,7 @@ func (s *Server) unregisterBroker(c *call) wire.Reply {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isEmbedded(h.BrokerName, h.BrokerAddr) {
+	if s.claims(h.BrokerName, h.BrokerID, h.BrokerAddr) {
 		return s.rejectClaim(c)
 	}
 	s.routes.unregister(liveKey{h.ClusterName, h.BrokerAddr})

@@ -53,6 +53,8 @@ var (
 	ErrNotReady       = base.ErrNotReady
 	ErrBadTopic       = base.ErrBadTopic
 	ErrNoQueue        = base.ErrNoQueue
+	ErrRole           = base.ErrRole
+	ErrDiverged       = base.ErrDiverged
 	ErrQueueGone      = base.ErrQueueGone
 	ErrTooManyDeleted = base.ErrTooManyDeleted
 	ErrProperties     = base.ErrProperties
@@ -69,3 +71,6 @@ var (
 
 // Repairable reports whether err rejects a directory for a problem that dump --repair can fix.
 func Repairable(err error) bool { return base.Repairable(err) }
+
+// Unlimited is the confirm limit of a log that does not wait for other replicas.
+const Unlimited = commitlog.Unlimited

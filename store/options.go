@@ -108,6 +108,8 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		HotUnitsBytes:  min(c.HotUnitsMaxBytes, budget.Process().QueueUnits),
 		HotWindowBytes: c.HotWindowMaxBytes,
 		TickEvery:      tickInterval,
+
+		Replicated: c.Replicated(), ConfirmedByPeers: c.EnableControllerMode,
 	}
 	var err error
 	if set.Adjustable, err = adjustableOf(c); err != nil {

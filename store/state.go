@@ -87,10 +87,18 @@ func (s *Store) SaveCheckpoint(storeTime message.Millis, phy message.PhyOffset) 
 	}
 	s.saveClockSteps()
 	s.dir.Checkpoint.SetLogics(storeTime, phy)
-	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	s.updateCheckpoint()
 	if err := s.dir.Checkpoint.Save(true); err != nil {
 		return err
 	}
 	s.saveStateThrottled()
 	return nil
+}
+
+// updateCheckpoint sets the fields that follow the log, in memory.
+func (s *Store) updateCheckpoint() {
+	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	if s.set.ConfirmedByPeers {
+		s.dir.Checkpoint.SetConfirmed(s.Confirmed())
+	}
 }

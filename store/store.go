@@ -67,7 +67,10 @@ func open(
 	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, quit: make(chan struct{})}
 	s.log = commitlog.New(env, now)
 	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
-	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err != nil {
+	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err == nil {
+		err = s.resumeReplica()
+	}
+	if err != nil {
 		s.release()
 		return nil, err
 	}
@@ -119,7 +122,7 @@ func (s *Store) tick() {
 		s.cleaner.wake()
 	}
 	s.queues.SweepRings()
-	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	s.updateCheckpoint()
 	if err := s.dir.Checkpoint.Save(false); err != nil {
 		s.logger.Warn("checkpoint write failed", "err", err)
 	}
@@ -142,13 +145,16 @@ func (s *Store) close(clean bool) error {
 	_, syncErr := s.log.Sync(s.log.Wrote())
 	err = errors.Join(err, syncErr)
 	err = errors.Join(err, s.FlushQueues(0))
-	s.dir.Checkpoint.SetPhysic(s.log.FlushedStoreTime())
+	s.updateCheckpoint()
 	err = errors.Join(err, s.dir.Checkpoint.Save(true), s.log.DropUnused())
-	if err == nil && clean && !s.queues.SyncFailed() {
+	switch {
+	case err != nil || !clean || s.queues.SyncFailed():
+		s.logger.Warn("store not closed cleanly; the next start runs crash recovery", "err", err)
+	case s.Confirmed() < s.Wrote():
+		s.logger.Info("the log ends in unconfirmed records; the next start finds them by recovery", "confirmed", int64(s.Confirmed()))
+	default:
 		s.saveState(false)
 		err = datadir.MarkStopped(s.fsys, s.set.Root)
-	} else {
-		s.logger.Warn("store not closed cleanly; the next start runs crash recovery", "err", err)
 	}
 	s.release()
 	return err

@@ -10,8 +10,7 @@ var missingFeatures = []struct {
 	{RequestUpdateAndCreateACLConfig, RequestGetBrokerClusterACLConfig, "managing plain_acl.yml by request is not supported"},
 	{RequestUpdateAndCreateStaticTopic, RequestUpdateAndCreateStaticTopic, "static topics are not supported"},
 	{RequestAddBroker, RequestRemoveBroker, "broker containers are not supported"},
-	{RequestNotifyMinBrokerIDChange, RequestExchangeBrokerHAInfo, "replication is not supported"},
-	{RequestControllerAlterSyncStateSet, RequestCleanBrokerData, "controller mode is not supported"},
+	{RequestNotifyMinBrokerIDChange, RequestNotifyMinBrokerIDChange, "slaves that act as master are not supported"},
 }
 
 // NotSupported returns the response to a code that the receiver does not serve. The remark is

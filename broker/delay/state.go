@@ -55,25 +55,34 @@ func (s *Service) load() error {
 	if s.source != sysio.SourceMain || l.LogPosition == nil || *l.LogPosition > s.opts.Store.Wrote() || s.opts.Crashed {
 		s.changes.Store(1) // makes the next Persist write the file
 	}
-	s.version = wire.DataVersion{Timestamp: int64(s.opts.Now())}
+	s.adopt(l)
+	return nil
+}
+
+// adopt sets the state from a file. The levels must not be running.
+func (s *Service) adopt(l layout) {
+	version, unknown := wire.DataVersion{Timestamp: int64(s.opts.Now())}, map[int]message.QueueOffset{}
 	if l.DataVersion != nil {
-		s.version = *l.DataVersion
+		version = *l.DataVersion
 	}
 	s.position.Store(-1)
 	if l.LogPosition != nil {
 		s.position.Store(int64(*l.LogPosition))
 	}
-	s.unknown = map[int]message.QueueOffset{}
 	for number, offset := range l.OffsetTable {
 		if number < 1 || number > len(s.levels) {
-			s.unknown[number] = offset
-			continue
+			unknown[number] = offset
 		}
-		level := s.levels[number-1]
-		level.next, level.known = offset, true
-		level.published.Store(int64(offset))
 	}
-	return nil
+	for i, level := range s.levels {
+		level.mu.Lock()
+		level.next, level.known = l.OffsetTable[i+1]
+		level.published.Store(int64(level.next))
+		level.mu.Unlock()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.version, s.unknown = version, unknown
 }
 
 // snapshot is the state at one instant.

@@ -76,7 +76,7 @@ func New(st *store.Store, cfg *config.Config, o Options) (*Engine, error) {
 	o.Indexer.FlushInterval = cmp.Or(o.Indexer.FlushInterval, store.IndexFlushInterval)
 	o.Indexer.RetryInterval = cmp.Or(o.Indexer.RetryInterval, store.IndexRetryInterval)
 	e := &Engine{store: st, opts: o, cfg: cfg, levels: levels, syncFlush: cfg.SyncFlushed(), unflushedMax: unflushedMax(cfg)}
-	e.gate.engine = e
+	e.gate.init(e, cfg)
 	e.stages.Store(e.newStages(nil))
 	st.DispatchedTo(e.Dispatched)
 	return e, nil
@@ -190,7 +190,7 @@ func (e *Engine) flushed(upTo message.PhyOffset, err error) {
 	if !e.syncFlush {
 		return
 	}
-	e.gate.notify(upTo)
+	e.gate.notify(min(upTo, e.gate.Replicated()))
 	if err == nil {
 		e.stages.Load().dispatcher.Wake() // last, so that no response waits for this system call
 	}
@@ -204,11 +204,12 @@ func (e *Engine) DelayLevels() dispatch.DelayLevels { return e.levels }
 
 // WakeDispatcher must follow each append. It is separate from Gate.Appended because it may cost a
 // system call, which an event loop defers until its responses are written. With SYNC_FLUSH it does
-// nothing: the flusher wakes the dispatcher after the sync.
+// nothing: the flusher wakes the dispatcher after the sync. Nor does it while replicas have yet to
+// confirm the records; see Gate.Confirm.
 //
 // hot: 0 allocs, atomic loads only while the dispatcher is awake.
 func (e *Engine) WakeDispatcher() {
-	if !e.syncFlush {
+	if !e.syncFlush && e.store.CommitLog().ConfirmLimit() == store.Unlimited {
 		e.stages.Load().dispatcher.Wake()
 	}
 }

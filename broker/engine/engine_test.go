@@ -74,7 +74,7 @@ func TestRestartProcessesEachRecordOnce(t *testing.T) {
 			const rounds = 3
 			for range rounds {
 				end := put(t, e, "T", "KEYS\x01running\x02")
-				must(t, gate.Wait(end, soon()))
+				must(t, gate.Wait(end, soon(), soon()))
 				must(t, e.WaitDispatched(end, soon()))
 				must(t, e.Stop(soon()))
 				if gate.Acked() != end || e.Indexed() != end || !gate.Immediate() && acked.Load() != int64(end) {
@@ -102,7 +102,7 @@ func TestFailedSyncClosesTheGateAndPreventsRestart(t *testing.T) {
 		synctest.Wait()
 		disk.Inject(faultfs.Fault{Op: faultfs.OpSyncRange | faultfs.OpDatasync | faultfs.OpSync, Path: "00000000000000000000",
 			Err: syscall.EIO})
-		if err := e.Gate().Wait(put(t, e, "T", ""), soon()); !errors.Is(err, flush.ErrFlushFailed) {
+		if err := e.Gate().Wait(put(t, e, "T", ""), soon(), soon()); !errors.Is(err, flush.ErrFlushFailed) {
 			t.Fatalf("Wait = %v, want the sync error", err)
 		}
 		if e.Stop(soon()) == nil || e.Start() == nil {

@@ -1,56 +1,166 @@
 package engine
 
 import (
+	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
-// Gate decides when an appended record may be acknowledged to its producer: at once with
-// ASYNC_FLUSH, after the sync with SYNC_FLUSH. Writers consult the gate and never the flush mode.
-// Goroutines that may block call Wait; event loops queue their responses and Subscribe.
+// ErrSlaveTimeout means that records are stored, but that too few replicas have reported them.
+var ErrSlaveTimeout = errors.New("the message is stored, but was not replicated within slaveTimeout")
+
+// Gate decides when an appended record may be acknowledged to its producer: after the sync with
+// SYNC_FLUSH, after the required replicas have it, and otherwise at once. Writers consult the gate
+// and never the flush mode or the role. Goroutines that may block call Wait; event loops queue
+// their responses and Subscribe.
 type Gate struct {
 	engine      *Engine
+	immediate   bool
+	slaveAcks   atomic.Int64                                    // end of what enough slaves have, or store.Unlimited
+	fenced      atomic.Pointer[error]                           // see Fence
+	onAppend    atomic.Pointer[func()]                          // see OnAppend
 	subscribers atomic.Pointer[[]func(acked message.PhyOffset)] // copy-on-write
+	moved       atomic.Pointer[chan struct{}]                   // closed at the next change of replication, if anyone waits
+	mu          sync.Mutex                                      // orders changes of subscribers; leaf
+}
+
+func (g *Gate) init(e *Engine, cfg *config.Config) {
+	g.engine, g.immediate = e, !cfg.SyncFlushed() && cfg.SlaveAcks() == 0 && !cfg.WaitsForAllReplicas()
+	if cfg.SlaveAcks() == 0 {
+		g.slaveAcks.Store(int64(store.Unlimited))
+	}
 }
 
 // Appended reports that the log has grown to end. Every append calls it.
 //
 // hot: 0 allocs, no locks.
-func (g *Gate) Appended(end message.PhyOffset) { g.engine.stages.Load().flusher.Request(end) }
+func (g *Gate) Appended(end message.PhyOffset) {
+	g.engine.stages.Load().flusher.Request(end)
+	if f := g.onAppend.Load(); f != nil {
+		(*f)()
+	}
+}
 
-// Immediate reports whether records may be acknowledged as soon as they are appended. Read it once
-// per batch.
-func (g *Gate) Immediate() bool { return !g.engine.syncFlush }
+// OnAppend makes Appended call f, which must not block. nil removes it.
+func (g *Gate) OnAppend(f func()) {
+	if f == nil {
+		g.onAppend.Store(nil)
+		return
+	}
+	g.onAppend.Store(&f)
+}
+
+// Immediate reports whether records may be acknowledged as soon as they are appended.
+func (g *Gate) Immediate() bool { return g.immediate }
 
 // Acked returns the offset before which every record may be acknowledged.
 //
 // hot: atomic loads only.
 func (g *Gate) Acked() message.PhyOffset {
-	if g.Immediate() {
-		return g.engine.store.Wrote()
+	if g.engine.syncFlush {
+		return min(g.engine.stages.Load().flusher.Flushed(), g.Replicated())
 	}
-	return g.engine.stages.Load().flusher.Flushed()
+	return min(g.engine.store.Wrote(), g.Replicated())
 }
 
-// Err returns the error of a failed sync. It is final: waiting records are never acknowledged.
-func (g *Gate) Err() error { return g.engine.stages.Load().flusher.Err() }
+// Replicated returns the offset before which no record waits for replicas, or store.Unlimited.
+//
+// hot: atomic loads only.
+func (g *Gate) Replicated() message.PhyOffset {
+	return min(message.PhyOffset(g.slaveAcks.Load()), g.engine.store.CommitLog().ConfirmLimit())
+}
 
-// Wait blocks until Acked reaches end. After the deadline it returns flush.ErrFlushTimeout: the
-// records are stored and may still become durable. After any other error, treat them as lost.
-func (g *Gate) Wait(end message.PhyOffset, deadline time.Time) error {
-	if g.Immediate() {
+// SlavesAcked reports that config.SlaveAcks slaves have the log up to end. Calls must not overlap.
+func (g *Gate) SlavesAcked(end message.PhyOffset) {
+	if int64(end) > g.slaveAcks.Load() {
+		g.slaveAcks.Store(int64(end))
+		g.replicationMoved()
+	}
+}
+
+// Confirm lets producers and consumers learn of the records before end; see
+// store.CommitLog.Confirm.
+func (g *Gate) Confirm(end message.PhyOffset) {
+	if g.engine.store.CommitLog().Confirm(end) {
+		g.replicationMoved()
+		g.engine.stages.Load().dispatcher.Wake()
+	}
+}
+
+// Fence fails the waiting and all later records with err, because replication has ended.
+func (g *Gate) Fence(err error) {
+	g.fenced.CompareAndSwap(nil, &err)
+	g.replicationMoved()
+}
+
+func (g *Gate) replicationMoved() {
+	g.notify(g.Acked())
+	if moved := g.moved.Swap(nil); moved != nil {
+		close(*moved)
+	}
+}
+
+// Err returns the error of a failed sync or of Fence. It is final: waiting records are never
+// acknowledged.
+func (g *Gate) Err() error {
+	if err := g.fenced.Load(); err != nil {
+		return *err
+	}
+	return g.engine.stages.Load().flusher.Err()
+}
+
+// Wait blocks until Acked reaches end. It returns ErrSlaveTimeout after slaveDeadline, or else
+// flush.ErrFlushTimeout after flushDeadline: the records are stored and may still become
+// replicated and durable. After any other error, treat them as lost.
+func (g *Gate) Wait(end message.PhyOffset, flushDeadline, slaveDeadline time.Time) error {
+	if err := g.await(g.Replicated, end, slaveDeadline); err != nil || !g.engine.syncFlush {
+		return err
+	}
+	return g.engine.WaitDurable(end, flushDeadline)
+}
+
+// WaitFinal blocks until no new master can truncate the records before end. The errors are
+// ErrSlaveTimeout and that of Fence.
+func (g *Gate) WaitFinal(end message.PhyOffset, deadline time.Time) error {
+	return g.await(g.engine.store.CommitLog().ConfirmLimit, end, deadline)
+}
+
+func (g *Gate) await(position func() message.PhyOffset, end message.PhyOffset, deadline time.Time) error {
+	if position() >= end {
 		return nil
 	}
-	return g.engine.WaitDurable(end, deadline)
+	timer := time.NewTimer(time.Until(deadline))
+	defer timer.Stop()
+	for {
+		moved := g.moved.Load()
+		if moved == nil {
+			g.moved.CompareAndSwap(nil, new(make(chan struct{})))
+			continue
+		}
+		if position() >= end {
+			return nil
+		}
+		if err := g.fenced.Load(); err != nil {
+			return *err
+		}
+		select {
+		case <-*moved:
+		case <-timer.C:
+			return ErrSlaveTimeout
+		}
+	}
 }
 
 // Subscribe registers f to be called when Acked advances or Err is set, unless the gate is
-// Immediate. f runs on the flusher and must not block.
+// Immediate. f must not block, and may be called concurrently.
 func (g *Gate) Subscribe(f func(acked message.PhyOffset)) {
-	g.engine.mu.Lock()
-	defer g.engine.mu.Unlock()
+	g.mu.Lock()
+	defer g.mu.Unlock()
 	all := []func(message.PhyOffset){f}
 	if old := g.subscribers.Load(); old != nil {
 		all = append(all, *old...)

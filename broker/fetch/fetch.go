@@ -51,6 +51,7 @@ type Service struct {
 	memoryBytes int64
 	queuesMax   int // see findQueue
 	config      atomic.Pointer[config.Config]
+	slave       atomic.Bool
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics
@@ -69,6 +70,9 @@ func New(o Options) *Service {
 	s.Configure(o.Config)
 	return s
 }
+
+// SetSlave selects the rules of a slave, whose queues may lag behind the consumers.
+func (s *Service) SetSlave(slave bool) { s.slave.Store(slave) }
 
 // Configure applies a changed configuration.
 func (s *Service) Configure(c *config.Config) { s.config.Store(c) }

@@ -164,6 +164,8 @@ func (s *Service) findQueue(r *Request) {
 	}
 }
 
+var errSlaveRead = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is a slave without slaveReadEnable")
+
 // newGroupConfig holds the settings of an auto-created group. It is read-only.
 var newGroupConfig = wire.NewSubscriptionGroupConfig("")
 
@@ -204,6 +206,9 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 
 // hot: 0 allocs on success.
 func (s *Service) checkReadable() (forbidden int32, err *wire.Error) {
+	if s.slave.Load() && !s.config.Load().SlaveReadEnable {
+		return 0, errSlaveRead
+	}
 	if int32(s.config.Load().BrokerPermission)&topics.PermRead == 0 {
 		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission,
 			"the broker["+s.config.Load().BrokerIP1+"] pulling message is forbidden")

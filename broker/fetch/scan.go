@@ -16,6 +16,8 @@ type Result struct {
 	Min, Max message.QueueOffset // bounds of the queue
 	Messages int
 	Bytes    int // total size of the records
+	// Suggested is the id of the broker that the consumer should pull from next.
+	Suggested int64
 
 	// Mapped holds the records of a NonBlocking scan; adjacent ones share a slice. The slices point
 	// into the log's mapping, which is not pinned. Write or copy them before waiting for anything.
@@ -27,7 +29,8 @@ type Result struct {
 	units    [unitsPerRead]store.Unit
 	parts    []part
 	resident residency
-	work     int // see filterWorkMax
+	old      bool // the last unit is outside the memory window
+	work     int  // see filterWorkMax
 	statsKey []byte
 }
 
@@ -59,7 +62,17 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 		res.Copied = res.Copied[:start]
 		err = s.scan(r, mode, res)
 	}
-	res.Code = res.Status.code(r.Offset)
+	res.Code, res.Suggested = res.Status.code(r.Offset), 0
+	if !s.config.Load().SlaveReadEnable {
+		return err
+	}
+	if res.Code == wire.ResponsePullOffsetMoved && s.slave.Load() { // only the master can tell
+		res.Code, res.Next = wire.ResponsePullRetryImmediately, r.Offset
+	} else if res.old && res.Messages > 0 {
+		res.Suggested = r.group.Config().WhichBrokerWhenConsumeSlowly
+	} else if !s.slave.Load() {
+		res.Suggested = r.group.Config().BrokerID
+	}
 	return err
 }
 
@@ -120,7 +133,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 		}
 		// The limits of DefaultMessageStore.isTheBatchFull. The first message always fits.
 		count, bytes := cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferBytesOnMessageInMemory
-		if u.Phy < memoryFrom {
+		if res.old = u.Phy < memoryFrom; res.old {
 			count, bytes = cfg.MaxTransferCountOnMessageInDisk, cfg.MaxTransferBytesOnMessageInDisk
 		}
 		if res.Messages > 0 && (res.Messages >= min(count, wanted) || res.Bytes+int(u.Size) > min(bytes, pullBodyMax)) {

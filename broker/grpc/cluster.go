@@ -16,10 +16,12 @@ import (
 // client requests a route.
 type peers struct {
 	*cluster.Client
-	self   string // broker name
-	logger *slog.Logger
+	self     string // broker name
+	isMaster func() bool
+	logger   *slog.Logger
 
-	refreshing sync.Mutex // guards the next three; held during requests
+	refreshing sync.Mutex // guards the fields below; held during requests
+	wasMaster  bool
 	refreshed  time.Time
 	masters    map[string]master // by broker name, including those without gRPC
 	serving    map[string]master // those with gRPC; replaced, not modified
@@ -30,13 +32,17 @@ type master struct {
 	checked        time.Time // when it last reported grpcAddr
 }
 
-// brokers returns the other brokers with gRPC by name. If no name server responds, it returns the
-// last known ones. The map must not be modified.
+// brokers returns the other masters with gRPC by name, on a slave also its own. If no name server
+// responds, it returns the last known ones. The map must not be modified.
 func (c *peers) brokers() map[string]master {
 	c.refreshing.Lock()
 	defer c.refreshing.Unlock()
-	if time.Since(c.refreshed) < clusterInterval {
+	if c.wasMaster == c.isMaster() && time.Since(c.refreshed) < clusterInterval {
 		return c.serving
+	}
+	if c.wasMaster = c.isMaster(); c.wasMaster {
+		c.serving = maps.Clone(c.serving)
+		delete(c.serving, c.self)
 	}
 	defer func() { c.refreshed = time.Now() }()
 	info, err := c.Brokers()
@@ -44,7 +50,9 @@ func (c *peers) brokers() map[string]master {
 		c.logger.Warn("cannot list the brokers for gRPC routes", "err", err)
 		return c.serving
 	}
-	delete(info.BrokerAddrTable, c.self)
+	if c.wasMaster {
+		delete(info.BrokerAddrTable, c.self)
+	}
 	names := slices.Sorted(maps.Keys(info.BrokerAddrTable))
 	found := make([]master, min(len(names), brokersMax))
 	var checks sync.WaitGroup

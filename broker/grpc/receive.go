@@ -47,6 +47,9 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 	if err := checkClientID(ctx); err != nil {
 		return nil, err
 	}
+	if !s.IsMaster() {
+		return nil, errSlave
+	}
 	topic, group, err := s.checkConsumer(r.MessageQueue.GetTopic(), r.Group)
 	if err != nil {
 		return nil, err

@@ -35,10 +35,14 @@ func (s *Server) findRoute(name string, used *pb.Endpoints) (route, error) {
 	var r route
 	var config *wire.TopicConfig
 	others := s.peers.brokers()
-	if topic := s.Topics.Find(name); topic != nil {
+	_, follows := others[s.peers.self]
+	if topic := s.Topics.Find(name); topic != nil && !follows {
+		if !s.IsMaster() { // the client keeps its route
+			return r, errorf(pb.Code_HA_NOT_AVAILABLE, "%s has no master that serves gRPC", s.brokerName)
+		}
 		config = topic.Config()
 		endpoints := used
-		if len(others) > 0 || len(used.GetAddresses()) == 0 {
+		if len(others) > 0 || s.Config.Get().EnableControllerMode || len(used.GetAddresses()) == 0 {
 			endpoints = endpointsOf(s.endpoint.Addr)
 		} else if len(used.Addresses) > endpointsMax ||
 			slices.ContainsFunc(used.Addresses, func(a *pb.Address) bool { return len(a.Host) > hostBytesMax }) {

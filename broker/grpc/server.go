@@ -57,6 +57,8 @@ import (
 
 // Deps are the parts of the broker that the front end calls. All but Access are required.
 type Deps struct {
+	// IsMaster reports whether this broker serves its queues. A slave only directs clients to it.
+	IsMaster     func() bool
 	Config       *config.Live
 	Topics       *topics.Table
 	Groups       *groups.Table
@@ -114,7 +116,9 @@ func Start(d Deps, e Endpoint) *Server {
 	s.peers = &peers{Client: d.Cluster, self: cfg.BrokerName, logger: d.Logger}
 	s.halves.limit = int(s.conns.bytesMax / 16 / halfEntryBytes)
 	s.senders.New = func() any { return &sender{batch: d.Produce.NewBatch()} }
-	d.Transactions.EachOpen(s.halves.add)
+	if s.peers.isMaster = d.IsMaster; d.IsMaster() {
+		s.Promote()
+	}
 	s.buildRules()
 
 	s.rpc = grpc.NewServer(
@@ -141,6 +145,18 @@ func Start(d Deps, e Endpoint) *Server {
 	s.done.Go(s.scanSessions)
 	return s
 }
+
+// Promote takes over the open transactions when the broker becomes the master. s may be nil.
+func (s *Server) Promote() {
+	if s != nil {
+		s.Transactions.EachOpen(s.halves.add)
+	}
+}
+
+var errSlave = errorf(pb.Code_HA_NOT_AVAILABLE, "this broker is not the master; query the route again")
+
+// slaveMethods are the unary methods that need no master.
+var slaveMethods = []string{"QueryRoute", "QueryAssignment", "Heartbeat", "NotifyClientTermination"}
 
 // Stop ends all polls and streams and lets the other calls finish. It fails if some are still
 // running after drain. s may be nil.
@@ -188,6 +204,7 @@ func (s *Server) Stats() Stats {
 // unary wraps a generated handler. It charges the call's memory to the connection and turns an
 // error into a response with a status.
 func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
+	needsMaster := !slices.Contains(slaveMethods, m.MethodName)
 	isSend := m.MethodName == path.Base(pb.MessagingService_SendMessage_FullMethodName)
 	return func(server any, ctx context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (_ any, err error) {
 		in, began := incoming{conn: connOf(ctx)}, time.Now()
@@ -204,7 +221,10 @@ func (s *Server) unary(m grpc.MethodDesc) grpc.MethodHandler {
 			if err := in.decode(decode, request); err != nil {
 				return err
 			}
-			return cmp.Or(authorize(accessOf(ctx), request), checkClientID(ctx))
+			if err := cmp.Or(authorize(accessOf(ctx), request), checkClientID(ctx)); err != nil || !needsMaster || s.IsMaster() {
+				return err
+			}
+			return errSlave
 		}, nil)
 		if err != nil {
 			if _, failsCall := status.FromError(err); failsCall {

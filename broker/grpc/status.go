@@ -34,6 +34,8 @@ var brokerCodes = map[wire.ResponseCode]pb.Code{
 	wire.ResponseSystemBusy:                pb.Code_TOO_MANY_REQUESTS,
 	wire.ResponsePollingFull:               pb.Code_TOO_MANY_REQUESTS,
 	wire.ResponseRequestCodeNotSupported:   pb.Code_NOT_IMPLEMENTED,
+	wire.ResponseFlushSlaveTimeout:         pb.Code_SLAVE_PERSISTENCE_TIMEOUT,
+	wire.ResponseSlaveNotAvailable:         pb.Code_HA_NOT_AVAILABLE,
 	wire.ResponseFlushDiskTimeout:          pb.Code_MASTER_PERSISTENCE_TIMEOUT,
 	wire.ResponseNoPermission:              pb.Code_FORBIDDEN,
 	wire.ResponseTopicNotExist:             pb.Code_TOPIC_NOT_FOUND,

@@ -47,22 +47,29 @@ func openModes(o Options) (*Modes, error) {
 	m := &Modes{file: statefile.New(o.FS, filepath.Join(o.Dir, "messageRequestMode.json"), o.Logger), bytesMax: o.BytesMax / 4,
 		modes: map[subKey]Mode{}}
 	m.deleted = func(key subKey) bool { return o.Topics.Find(key.topic) == nil || o.Groups.Find(key.group) == nil }
-	_, err := m.file.Load(func(data []byte) error {
-		var l modesLayout
-		data, err := statefile.Standard(data)
-		if err = errors.Join(err, json.Unmarshal(data, &l)); err != nil {
-			return err
-		}
-		for topic, groups := range l.Modes {
-			for group, mode := range groups {
-				mode.ConsumerGroup, mode.Topic = group, topic
-				m.modes[subKey{group, topic}] = mode
-				m.bytes += mode.bytes()
-			}
-		}
-		return nil
+	_, err := m.file.Load(func(data []byte) (err error) {
+		m.modes, m.bytes, err = parseModes(data)
+		return err
 	})
 	return m, err
+}
+
+// parseModes returns an empty map with an error.
+func parseModes(data []byte) (modes map[subKey]Mode, bytes int64, err error) {
+	var l modesLayout
+	modes = map[subKey]Mode{}
+	data, err = statefile.Standard(data)
+	if err = errors.Join(err, json.Unmarshal(data, &l)); err != nil {
+		return modes, 0, err
+	}
+	for topic, groups := range l.Modes {
+		for group, mode := range groups {
+			mode.ConsumerGroup, mode.Topic = group, topic
+			modes[subKey{group, topic}] = mode
+			bytes += mode.bytes()
+		}
+	}
+	return modes, bytes, nil
 }
 
 // Get returns the mode that was set for a group and topic.

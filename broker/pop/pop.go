@@ -165,9 +165,10 @@ type Service struct {
 
 	saveMu       sync.Mutex // serializes snapshots and guards the fields below
 	imported     importMarks
-	apacheTimers bool // see hasApacheTimers
-	saved        bool // there is a snapshot
-	started      bool // Recover has succeeded
+	apacheTimers bool   // see hasApacheTimers
+	saved        bool   // there is a snapshot
+	mirrored     []byte // the last snapshot that Mirror has stored
+	started      bool   // Recover has succeeded
 
 	brokerGets, userGets                                       *stats.Item
 	inFlight, held                                             atomic.Int64

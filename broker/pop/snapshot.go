@@ -122,10 +122,9 @@ func (sub *subscription) eachImagePart(f func([]entry) error) error {
 	return f(w.entries)
 }
 
-// save writes the snapshot once the log is durable up to the state in it. It requires saveMu.
-func (s *Service) save(t trust) error {
-	s.changed.Store(false)
-	f := snapshot{trust: t, position: s.logEnd(), imported: s.importedNow()}
+// snapshot returns the current state.
+func (s *Service) snapshot(t trust) *snapshot {
+	f := &snapshot{trust: t, position: s.logEnd(), imported: s.importedNow()}
 	s.each(func(sub *subscription) {
 		if sub.provisional {
 			return
@@ -136,6 +135,13 @@ func (s *Service) save(t trust) error {
 			return nil
 		})
 	})
+	return f
+}
+
+// save writes the snapshot once the log is durable up to the state in it. It requires saveMu.
+func (s *Service) save(t trust) error {
+	s.changed.Store(false)
+	f := s.snapshot(t)
 	err := s.sync(s.o.Store.Wrote())
 	if err == nil {
 		err = sysio.AtomicWriteFile(s.o.FS, filepath.Join(s.o.Dir, snapshotName), f.encode(), false)

@@ -26,6 +26,7 @@ const (
 	reviveGroup    = "CID_RMQ_SYS_REVIVE_GROUP"
 	orderInfoName  = "consumerOrderInfo.json"
 	timercheckName = "timercheck"
+	timerLogName   = "timerlog"
 )
 
 var (
@@ -108,7 +109,7 @@ func (all checkpoints) add(tag string, body []byte) {
 // hasApacheTimers reports whether the timer service of Apache RocketMQ may have used the directory.
 func (s *Service) hasApacheTimers() bool {
 	_, check := s.o.FS.Stat(filepath.Join(s.o.Dir, timercheckName))
-	_, log := s.o.FS.Stat(filepath.Join(s.o.Config.StorePathRootDir, "timerlog"))
+	_, log := s.o.FS.Stat(filepath.Join(s.o.Config.StorePathRootDir, timerLogName))
 	return !errors.Is(check, fs.ErrNotExist) || !errors.Is(log, fs.ErrNotExist)
 }
 

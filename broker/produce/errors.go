@@ -3,6 +3,7 @@ package produce
 import (
 	"errors"
 
+	"peregrine/broker/engine"
 	"peregrine/flush"
 	"peregrine/store"
 	"peregrine/wire"
@@ -19,8 +20,10 @@ func StoreError(err error) *wire.Error {
 	case errors.Is(err, store.ErrTooLarge), errors.Is(err, store.ErrProperties), errors.Is(err, store.ErrBadTopic):
 		return wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: "+err.Error())
 	case errors.Is(err, store.ErrDiskFull), errors.Is(err, store.ErrShutdown), errors.Is(err, store.ErrSyncFailed),
-		errors.Is(err, store.ErrWriteFailed), errors.Is(err, flush.ErrFlushFailed):
+		errors.Is(err, store.ErrWriteFailed), errors.Is(err, flush.ErrFlushFailed), errors.Is(err, store.ErrRole):
 		return wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: "+err.Error())
+	case errors.Is(err, engine.ErrSlaveTimeout):
+		return errSlaveTimeout
 	case errors.Is(err, store.ErrQueueGone):
 		return wire.NewError(wire.ResponseTopicNotExist, err.Error()+", send again")
 	case errors.Is(err, store.ErrNotReady):

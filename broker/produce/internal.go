@@ -42,14 +42,19 @@ func (s *Service) address(m *store.Message) {
 
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.
 func (s *Service) Await(end message.PhyOffset) error {
-	return s.gate.Wait(end, time.Now().Add(s.AckTimeout()))
+	set, now := s.settings.Load(), time.Now()
+	return s.gate.Wait(end, now.Add(millis(set.SyncFlushTimeout)), now.Add(millis(set.SlaveTimeout)))
 }
 
-// Durable blocks until the log is synced up to end, in either flush mode. After AckTimeout it
-// returns flush.ErrFlushTimeout, and the records may still become durable. After any other error,
-// treat them as lost.
+// Durable blocks until the log is synced up to end, in either flush mode, and a failover cannot
+// truncate it, so that a state file may refer to it. After flush.ErrFlushTimeout or
+// engine.ErrSlaveTimeout that may still happen. After any other error, treat the records as lost.
 func (s *Service) Durable(end message.PhyOffset) error {
-	return s.engine.WaitDurable(end, time.Now().Add(s.AckTimeout()))
+	deadline := time.Now().Add(millis(s.settings.Load().SyncFlushTimeout))
+	if err := s.engine.WaitDurable(end, deadline); err != nil {
+		return err
+	}
+	return s.gate.WaitFinal(end, deadline)
 }
 
 // Send appends one record and, if wait is set, awaits it. The error is a *wire.Error or that of

@@ -26,6 +26,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // Options are the dependencies of a Service. All are required.
@@ -51,7 +52,7 @@ type Service struct {
 	stats      *stats.Table
 	storeHost  message.Host
 	settings   atomic.Pointer[settings]
-	stopping   atomic.Bool
+	rejection  atomic.Pointer[wire.Error] // of all client sends
 	timersFull atomic.Bool
 
 	brokerPuts *stats.Item
@@ -88,11 +89,27 @@ func (s *Service) Configure(c *config.Config) {
 }
 
 // Shutdown rejects all further client sends. Internal writers may still finish their work.
-func (s *Service) Shutdown() { s.stopping.Store(true) }
+func (s *Service) Shutdown() { s.rejection.Store(errStopping) }
 
-// AckTimeout returns how long a send may wait for the gate (syncFlushTimeout).
-func (s *Service) AckTimeout() time.Duration {
-	return time.Duration(s.settings.Load().SyncFlushTimeout) * time.Millisecond
+// Reject makes client sends fail with err, or succeed again if it is nil. It has no effect after
+// Shutdown.
+func (s *Service) Reject(err *wire.Error) {
+	for old := s.rejection.Load(); old != errStopping && !s.rejection.CompareAndSwap(old, err); {
+		old = s.rejection.Load()
+	}
 }
+
+// AckTimeout returns how long the send that ends at end may wait for the gate, and the response
+// code after that. Replicas take precedence over the sync.
+//
+// hot: atomic loads only.
+func (s *Service) AckTimeout(end message.PhyOffset) (message.Millis, wire.ResponseCode) {
+	if s.gate.Replicated() < end {
+		return message.Millis(s.settings.Load().SlaveTimeout), wire.ResponseFlushSlaveTimeout
+	}
+	return message.Millis(s.settings.Load().SyncFlushTimeout), wire.ResponseFlushDiskTimeout
+}
+
+func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

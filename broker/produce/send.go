@@ -3,14 +3,15 @@ package produce
 import (
 	"errors"
 
+	"peregrine/broker/engine"
 	"peregrine/broker/topics"
 	"peregrine/flush"
 	"peregrine/wire"
 )
 
 // Send stores one request and blocks until it may be acknowledged. It creates missing topics.
-// status is SUCCESS, or FLUSH_DISK_TIMEOUT if the message is stored but not known to be durable.
-// The batch must be empty; Reset it after reading the result.
+// status is SUCCESS, or FLUSH_DISK_TIMEOUT or FLUSH_SLAVE_TIMEOUT if the message is stored but not
+// known to be durable or replicated. The batch must be empty; Reset it after reading the result.
 func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wire.Error) {
 	if r, err = b.Prepare(req); err != nil {
 		b.s.count.failed.Add(1)
@@ -19,7 +20,7 @@ func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wi
 	switch err = b.CommitAndWait(); {
 	case r.Err != nil:
 		return nil, 0, r.Err
-	case err == errFlushTimeout:
+	case err == errFlushTimeout, err == errSlaveTimeout:
 		return r, err.Code, nil
 	case err != nil:
 		return nil, 0, err
@@ -27,11 +28,14 @@ func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wi
 	return r, wire.ResponseSuccess, nil
 }
 
-var errFlushTimeout = wire.NewError(wire.ResponseFlushDiskTimeout, "the message is stored, but was not synced within syncFlushTimeout")
+var (
+	errFlushTimeout = wire.NewError(wire.ResponseFlushDiskTimeout, "the message is stored, but was not synced within syncFlushTimeout")
+	errSlaveTimeout = wire.NewError(wire.ResponseFlushSlaveTimeout, engine.ErrSlaveTimeout.Error())
+)
 
 // CommitAndWait commits the batch and blocks until its sends may be acknowledged. The error applies
-// to the sends whose Result has none; with FLUSH_DISK_TIMEOUT they are stored but not known to be
-// durable.
+// to the sends whose Result has none; with FLUSH_DISK_TIMEOUT and FLUSH_SLAVE_TIMEOUT they are
+// stored.
 func (b *Batch) CommitAndWait() *wire.Error {
 	b.Commit()
 	b.s.engine.WakeDispatcher()

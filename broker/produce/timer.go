@@ -81,7 +81,7 @@ func (s *Service) Recall(topic, handle string) (uniqKey string, err *wire.Error)
 	switch {
 	case !set.RecallMessageEnable:
 		return "", errRecallOff
-	case s.stopping.Load(), began < message.Millis(set.StartAcceptSendRequestTimeStamp),
+	case s.rejection.Load() != nil, began < message.Millis(set.StartAcceptSendRequestTimeStamp),
 		int32(set.BrokerPermission)&topics.PermWrite == 0 && !set.AllowRecallWhenBrokerNotWriteable:
 		return "", wire.NewError(wire.ResponseServiceNotAvailable, "recall failed, broker service not available")
 	case s.topics.Find(topic) == nil:

@@ -147,8 +147,8 @@ func batchTooMany(limit int) *wire.Error {
 //
 // hot: 0 allocs on success, a few atomic loads.
 func (s *Service) checkAvailable() *wire.Error {
-	if s.stopping.Load() {
-		return errStopping
+	if err := s.rejection.Load(); err != nil {
+		return err
 	}
 	return s.checkLag()
 }

@@ -12,13 +12,18 @@ import (
 
 // pendingAck is a stored send whose response waits for the gate.
 type pendingAck struct {
-	end      message.PhyOffset
-	ref      netio.ConnRef
-	since    int64 // time of the append, in Unix nanoseconds
-	deadline message.Millis
-	opaque   int32
-	enc      wire.Encoding
-	size     int32 // length of the encoded response
+	end    message.PhyOffset
+	ref    netio.ConnRef
+	since  int64 // time of the append, in Unix nanoseconds
+	opaque int32
+	enc    wire.Encoding
+	size   int32 // length of the encoded response
+}
+
+// deadline returns when the response is due at the latest, and its code then.
+func (w *pendingAck) deadline(s *Server) (message.Millis, wire.ResponseCode) {
+	timeout, code := s.produce.AckTimeout(w.end)
+	return message.Millis(w.since/1e6) + timeout, code
 }
 
 // ackQueue holds a loop's pending responses in log order. They are encoded at append time, when all
@@ -52,13 +57,13 @@ func (ls *loopState) queueAck(s *Server, to *sender, r *produce.Result, appended
 	a.bytes = s.appendSendResponse(a.bytes, &ls.codec, to, r, wire.ResponseSuccess)
 	a.queue = append(a.queue, pendingAck{
 		end: r.End(), ref: to.conn.Ref, opaque: to.opaque, enc: to.enc, size: int32(len(a.bytes) - start),
-		since: since, deadline: message.Millis(since/1e6 + s.produce.AckTimeout().Milliseconds()),
+		since: since,
 	})
 	a.waiting.Store(int64(len(a.queue) - a.head))
 }
 
 // releaseAcks writes the responses that the gate has passed, or fails all of them after a sync
-// error.
+// error or the loss of the master's role.
 //
 // hot: 0 allocs.
 func (ls *loopState) releaseAcks(s *Server) {
@@ -80,16 +85,25 @@ func (ls *loopState) releaseAcks(s *Server) {
 	a.update(s, ls)
 }
 
-// expireAcks responds to overdue sends. They are stored, but not known to be durable.
+// expireAcks responds to overdue sends. They are stored, but not known to be durable or replicated.
 func (ls *loopState) expireAcks(s *Server) {
 	a := &ls.acks
+	ls.releaseAcks(s) // while the timer counts as armed
 	a.armed = false
-	for now := message.SteadyNow(); a.head < len(a.queue) && a.queue[a.head].deadline <= now; a.pop() {
+	for now := message.SteadyNow(); a.head < len(a.queue); a.pop() {
 		w := &a.queue[a.head]
-		if c := ls.loop.Conn(w.ref); c != nil {
-			c.Out = appendRecoded(c.Out, a.bytes[a.at:a.at+int(w.size)], wire.ResponseFlushDiskTimeout, &ls.recode)
+		deadline, code := w.deadline(s)
+		if deadline > now {
+			break
 		}
-		ls.count[countFlushTimeouts]++
+		if c := ls.loop.Conn(w.ref); c != nil {
+			c.Out = appendRecoded(c.Out, a.bytes[a.at:a.at+int(w.size)], code, &ls.recode)
+		}
+		if code == wire.ResponseFlushSlaveTimeout {
+			ls.count[countSlaveTimeouts]++
+		} else {
+			ls.count[countFlushTimeouts]++
+		}
 	}
 	a.update(s, ls)
 }
@@ -124,7 +138,8 @@ func (a *ackQueue) update(s *Server, ls *loopState) {
 	if left == 0 || a.armed {
 		return
 	}
-	wait := max(time.Duration(a.queue[a.head].deadline-message.SteadyNow())*time.Millisecond, time.Millisecond)
+	deadline, _ := a.queue[a.head].deadline(s)
+	wait := max(time.Duration(deadline-message.SteadyNow())*time.Millisecond, time.Millisecond)
 	a.armed = true
 	if a.timer == nil {
 		index := ls.loop.Index

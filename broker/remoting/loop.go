@@ -65,6 +65,7 @@ type connState struct {
 const (
 	countSendsRejected = iota
 	countFlushTimeouts
+	countSlaveTimeouts
 	countPulls
 	countPullsFound
 	countPullsMissed

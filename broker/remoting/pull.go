@@ -161,7 +161,7 @@ func (ls *loopState) countPull(messages, bytes int) {
 func (r *pullRequest) appendHeader(dst []byte, res *fetch.Result) []byte {
 	h := wire.PullMessageResponse{
 		NextBeginOffset: int64(res.Next), MinOffset: int64(res.Min), MaxOffset: int64(res.Max),
-		TopicSysFlag: r.TopicSysFlag, GroupSysFlag: r.GroupSysFlag,
+		TopicSysFlag: r.TopicSysFlag, GroupSysFlag: r.GroupSysFlag, SuggestWhichBrokerID: res.Suggested,
 	}
 	return wire.AppendPullResponse(dst, r.enc, r.opaque, res.Code, res.Status.String(), &h, res.Bytes)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 var errAckQueueFull = wire.Busy(wire.CausePendingAcks,
-	"[OVERLOAD]too many sends wait for the disk, start flow control for a while (limit pendingAcksMax)")
+	"[OVERLOAD]too many sends wait for the disk or a slave, start flow control for a while (limit pendingAcksMax)")
 
 // sender holds what is needed to respond to a send.
 type sender struct {

@@ -13,6 +13,7 @@ import (
 type Stats struct {
 	SendsRejected  uint64 // before they reached package produce
 	FlushTimeouts  uint64
+	SlaveTimeouts  uint64
 	WaitingForSync int64
 
 	Pulls, Pulled, PulledBytes   uint64
@@ -34,7 +35,8 @@ type Stats struct {
 func (s *Server) Stats() Stats {
 	st := Stats{
 		SendsRejected: s.total(countSendsRejected), FlushTimeouts: s.total(countFlushTimeouts), WaitingForSync: s.waitingForSync(),
-		Pulls: s.total(countPulls), Pulled: s.total(countPulled), PulledBytes: s.total(countPulledBytes),
+		SlaveTimeouts: s.total(countSlaveTimeouts),
+		Pulls:         s.total(countPulls), Pulled: s.total(countPulled), PulledBytes: s.total(countPulledBytes),
 		ColdPulls: s.total(countColdPulls), ColdErrors: s.coldErrors.Load(),
 		PullsDeferred: s.total(countDeferred), HoldsRejected: s.total(countHoldsRejected),
 		Control: s.total(countControl), Undecodable: s.total(countUndecodable), Panics: s.panics.Load(),

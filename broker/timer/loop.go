@@ -5,6 +5,7 @@ import (
 	"container/heap"
 	"errors"
 	"fmt"
+	"math"
 	"runtime"
 	"slices"
 	"time"
@@ -19,7 +20,12 @@ func (s *Service) loop() {
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
 	s.compact(false) // every shutdown may add a run
-	s.scan(alarm)
+	if s.passive {
+		s.followMaster(alarm)
+	}
+	if !s.passive {
+		s.scan(alarm)
+	}
 	for !s.stopping() {
 		sleep, err := s.step()
 		if err == nil {
@@ -171,7 +177,7 @@ func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *stor
 	switch {
 	case !ok:
 		s.skipped(u.Phy, errors.New("the record has no valid TIMER_OUT_MS and REAL_TOPIC"))
-	case !bytes.HasPrefix(k.topic(), []byte(revivePrefix)) && !s.apache.delivered(k):
+	case !bytes.HasPrefix(k.topic(), []byte(revivePrefix)) && !s.deliveredElsewhere(k):
 		s.add(k, s.record)
 	}
 	return nil
@@ -220,9 +226,13 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 		if head == nil {
 			s.overdue.Store(0)
 			s.clearCounts()
+			s.publishDone(math.MaxInt64)
 			return forever, nil
 		}
 		due := head.key().due()
+		if n == 0 || due > now {
+			s.publishDone(due)
+		}
 		if due > now {
 			s.overdue.Store(0)
 			return time.Duration(min(due-now, message.Millis(tickInterval.Milliseconds()))) * time.Millisecond, nil
@@ -247,7 +257,7 @@ func (s *Service) take(r *run, head entry, use func(key, *message.View) error) e
 	k := head.key()
 	var err error
 	cancelled := s.last.cancels(k)
-	if !cancelled && k.kind() != kindDelivered && !s.apache.delivered(k) {
+	if !cancelled && k.kind() != kindDelivered && !s.deliveredElsewhere(k) {
 		var v message.View
 		if err = s.readRecord(r, head, &v); err == nil {
 			err = use(k, &v)

@@ -34,7 +34,8 @@ type state struct {
 	// LogPosition is the offset from which the log may hold copies of timers that are not done.
 	LogPosition message.PhyOffset `json:"logPosition"`
 	Apache      apacheProgress    `json:"apache"`
-	Pending     map[string]int64  `json:"pending"` // by topic
+	Master      apacheProgress    `json:"master,omitzero"` // the same for the master of a slave
+	Pending     map[string]int64  `json:"pending"`         // by topic
 }
 
 type runState struct {
@@ -120,6 +121,7 @@ func (s *Service) load() error {
 	s.hasState = true
 	s.next.Store(int64(st.Next))
 	s.copied, s.logPosition, s.apache, s.pending = st.Copied, st.LogPosition, st.Apache, st.Pending
+	s.master = st.Master
 	return nil
 }
 
@@ -139,10 +141,12 @@ func (s *Service) newCheckpoint() *checkpoint {
 	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.obsolete), first: !s.hasState && !s.stateLost}
 	if s.scanned {
 		s.logPosition = c.wrote
+	} else if s.passive {
+		c.wrote = max(s.copied, s.masterEnd) // the rest may never be confirmed
 	}
 	s.mu.Lock()
 	c.state = state{Runs: map[uint64]runState{}, Next: message.QueueOffset(s.next.Load()), Copied: s.copied, LogPosition: s.logPosition,
-		Apache: s.apache, Pending: maps.Clone(s.pending)}
+		Apache: s.apache, Master: s.master, Pending: maps.Clone(s.pending)}
 	s.mu.Unlock()
 	for _, r := range s.runs {
 		c.state.Runs[r.id] = runState{r.at, r.size}
@@ -214,7 +218,7 @@ func (s *Service) written(c *checkpoint, err error) {
 		return
 	}
 	s.obsolete = s.obsolete[len(c.obsolete):]
-	if s.scanned && s.deliveredTo <= c.state.LogPosition {
+	if s.passive || s.scanned && s.deliveredTo <= c.state.LogPosition {
 		s.scanFrom.Store(noOffset)
 	} else {
 		s.scanFrom.Store(int64(c.state.LogPosition))

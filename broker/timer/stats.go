@@ -74,7 +74,16 @@ func (s *Service) PendingByTopic() map[string]int64 {
 
 // CheckpointBody returns the response body of GET_TIMER_CHECK_POINT (TimerCheckpoint.encode).
 func (s *Service) CheckpointBody() []byte {
-	return appendTimercheck(nil, s.opts.Now()-s.Stats().Behind, message.QueueOffset(s.next.Load()))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return appendTimercheck(nil, max(min(s.opts.Now(), s.doneDue-1), 0), s.doneNext)
+}
+
+// publishDone notes the due time of the first pending timer. A slave drops the earlier ones.
+func (s *Service) publishDone(due message.Millis) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.doneNext, s.doneDue = message.QueueOffset(s.next.Load()), due
 }
 
 // MetricsBody returns the response body of GET_TIMER_METRICS: the pending timers by topic

@@ -92,6 +92,12 @@ type Service struct {
 	mergeAfter  time.Time
 	pause       time.Duration // current backoff; 0 after a success
 
+	// Likewise; see mirror.go.
+	passive   bool              // the broker is a slave
+	master    apacheProgress    // see state
+	masterEnd message.PhyOffset // master depends on the log before this offset
+	mark      *mirrored         // its end is the next logPosition
+
 	// Its scratch space.
 	units      [batchMax]store.Unit
 	batch      [1]store.Message
@@ -104,9 +110,14 @@ type Service struct {
 	overdue   atomic.Int64 // due time of the next entry if that has passed, or 0
 	scanFrom  atomic.Int64 // the deliveries that the state file lacks are from here on; or noOffset
 	counters  counters
+	mirrored  atomic.Pointer[mirrored] // for the loop to take
+	promoted  chan struct{}            // closed by Start; nil without Follow
 
-	mu      sync.Mutex       // guards pending; leaf
+	mu      sync.Mutex       // guards the next three; leaf
 	pending map[string]int64 // timers by topic
+	// The timers before queue offset doneNext that are due before doneDue are delivered.
+	doneNext message.QueueOffset
+	doneDue  message.Millis
 
 	arrived  chan struct{} // capacity 1
 	finished chan func()   // from background tasks
@@ -188,7 +199,14 @@ func (s *Service) Recover() error {
 }
 
 // Start starts delivery.
-func (s *Service) Start() { s.done.Go(s.loop) }
+func (s *Service) Start() {
+	if s.promoted == nil {
+		s.done.Go(s.loop)
+		return
+	}
+	close(s.promoted)
+	s.Arrived()
+}
 
 // Stop stops delivery.
 func (s *Service) Stop() {

@@ -393,6 +393,13 @@ func (t *Table) Configure(s Settings) {
 	t.change <- struct{}{}
 }
 
+// WithConfigs passes the result of Configs to f, and holds changes back until it returns.
+func (t *Table) WithConfigs(f func([]wire.TopicConfig, wire.DataVersion)) {
+	<-t.change
+	defer t.release()
+	f(t.Configs())
+}
+
 // SetRegistrar replaces the registrar. Register the whole table (Configs) with it first.
 func (t *Table) SetRegistrar(r Registrar) {
 	<-t.change

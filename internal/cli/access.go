@@ -55,6 +55,8 @@ func (s *service) users() func() *acl.Table {
 		return nil
 	}
 	return func() *acl.Table {
+		s.handlers.RLock()
+		defer s.handlers.RUnlock()
 		if !s.running.Load() {
 			return nil
 		}

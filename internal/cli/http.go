@@ -28,14 +28,20 @@ type endpoints struct {
 
 	console  *console.Console // nil for a name server
 	messages perf.Access
+	hold     func(http.HandlerFunc) http.HandlerFunc // see service.holdBroker; may be nil
 }
 
 func (e endpoints) routes() (routes []perf.Route) {
 	for _, r := range e.table() {
+		if e.hold != nil && r.path != profilesPath { // a profile takes long, and needs no broker
+			r.handler = e.hold(r.handler)
+		}
 		routes = append(routes, e.guard(r))
 	}
 	return routes
 }
+
+const profilesPath = "/debug/pprof/"
 
 // table lists all HTTP routes. The first is also served by the Prometheus exporter.
 func (e endpoints) table() []route {
@@ -43,7 +49,7 @@ func (e endpoints) table() []route {
 		{"/metrics", "Get cluster", perf.Anyone, e.metrics.ServeHTTP},
 		{"/livez", "open", perf.Anyone, perf.Livez(e.live)},
 		{"/readyz", "open", perf.Anyone, perf.Readyz(e.ready)},
-		{"/debug/pprof/", "super", perf.ThisMachine, perf.Profiles()},
+		{profilesPath, "super", perf.ThisMachine, perf.Profiles()},
 	}
 	if e.console == nil {
 		return append(routes, route{"/{$}", "Get cluster", perf.Anyone, listPaths})
@@ -65,7 +71,7 @@ func (e endpoints) table() []route {
 // endpoints returns what a broker serves.
 func (s *service) endpoints() endpoints {
 	e := endpoints{metrics: perf.NewRegistry(), live: s.liveness, ready: s.readiness, messages: s.mayReadMessages, tls: s.tls,
-		users: s.users()}
+		users: s.users(), hold: s.holdBroker}
 	s.registerMetrics(e.metrics)
 	e.console = console.New(console.Options{Version: s.version, Ready: s.readiness, Broker: func() *broker.Broker {
 		if !s.running.Load() || !s.state.Load().Ready {

@@ -4,8 +4,10 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
+	"peregrine/broker"
 	"peregrine/broker/topics"
 	"peregrine/internal/config"
 	"peregrine/namesrv"
@@ -30,30 +32,78 @@ func (s *service) chooseNamesrv() {
 		"hint", "set peregrine.namesrvListen=off if a separate name server will use this port")
 }
 
-// identity returns the names under which the broker registers.
-func (s *service) identity() namesrv.Embedded {
-	return namesrv.Embedded{
+// registration lists one broker with the embedded and the external name servers.
+type registration struct {
+	*registrar.Registrar
+	live     *config.Live
+	embedded *namesrv.Server // nil without one
+	broker   *broker.Broker  // set before the first call of register
+
+	mu       sync.Mutex // guards the fields below
+	identity namesrv.Embedded
+	listed   int // calls of list; 0 until the broker has a role and accepts clients
+}
+
+func (s *service) newRegistration() *registration {
+	r := &registration{live: s.live, embedded: s.namesrv, identity: namesrv.Embedded{
 		Cluster: s.cfg.BrokerClusterName, Broker: s.cfg.BrokerName, ID: s.cfg.BrokerId, Addr: s.addr,
-		HAAddr: net.JoinHostPort(s.cfg.BrokerIP2, strconv.Itoa(int(s.storeHost.Port())+1)),
+		HAAddr: net.JoinHostPort(s.cfg.BrokerIP2, strconv.Itoa(s.cfg.HAPort())), Elected: s.cfg.EnableControllerMode,
+	}}
+	id := &r.identity
+	r.Registrar = registrar.New(registrar.Options{
+		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Logger: s.logger, Security: s.security,
+		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Topics() },
+	})
+	return r
+}
+
+// register lists the broker under an id with all name servers.
+func (r *registration) register(id int64) {
+	r.registerEmbedded(id)
+	r.list()
+}
+
+func (r *registration) registerEmbedded(id int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.identity.ID = id; r.embedded != nil {
+		r.broker.WithTopics(func(configs []wire.TopicConfig, version wire.DataVersion) {
+			r.embedded.RegisterEmbedded(r.identity, configs, version)
+		})
 	}
 }
 
-func (s *service) newRegistrar() *registrar.Registrar {
-	id := s.identity()
-	return registrar.New(registrar.Options{
-		Cluster: id.Cluster, Broker: id.Broker, ID: id.ID, Addr: id.Addr, HAAddr: id.HAAddr, Logger: s.logger, Security: s.security,
-		Topics: func() ([]wire.TopicConfig, wire.DataVersion) { return s.broker.Topics() },
-	})
+// list registers the whole topic table with the external name servers.
+func (r *registration) list() {
+	r.mu.Lock()
+	r.listed++
+	r.mu.Unlock()
+	r.configure(r.live.Get())
 }
 
-func (s *service) configureRegistrar(c *config.Config) {
-	s.registrar.Configure(registrar.Settings{
+func (r *registration) configure(c *config.Config) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.listed == 0 {
+		return
+	}
+	r.Configure(registrar.Settings{
 		Addrs:      slices.DeleteFunc(c.NameServers(), c.IsEmbeddedNamesrv),
+		ID:         r.identity.ID,
+		Generation: r.listed,
 		LookupAll:  c.FetchNameSrvAddrByDnsLookup,
 		AlwaysFull: c.EnableSingleTopicRegister,
 		Period:     time.Duration(c.RegisterNameServerPeriod) * time.Millisecond,
 		Timeout:    time.Duration(c.RegisterBrokerTimeoutMills) * time.Millisecond,
 	})
+}
+
+// findMaster is broker.Replication.FindMaster.
+func (r *registration) findMaster() (addr, haAddr string) {
+	if addr, haAddr = r.Master(); addr == "" && r.embedded != nil {
+		return r.embedded.MasterOf(r.identity.Broker)
+	}
+	return addr, haAddr
 }
 
 // registrars passes topic changes to each of its elements.

@@ -24,13 +24,16 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
-	"peregrine/namesrv/registrar"
 	"peregrine/perf"
 	"peregrine/store"
 )
 
 // fatalGrace is how long the broker keeps sending error responses after a fatal error.
 const fatalGrace = 2 * time.Second
+
+// reopenDrain is how long a broker that is being replaced may take for its requests, and for
+// dispatching and indexing its log.
+const reopenDrain = 10 * time.Second
 
 func serveCommand(version string) *cobra.Command {
 	cmd := &cobra.Command{
@@ -112,7 +115,8 @@ type service struct {
 	store     *store.Store
 	broker    *broker.Broker
 	namesrv   *namesrv.Server // nil without the embedded name server
-	registrar *registrar.Registrar
+	registrar *registration
+	replication
 
 	controller embeddedController
 
@@ -135,10 +139,11 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if s.secured, err = loadSecurity(s.cfg, s.logger); err != nil {
 		return exit.Usage, err
 	}
+	if err := s.checkHAAccess(); err != nil {
+		return exit.Usage, err
+	}
 	s.chooseNamesrv()
 	s.warnAboutOtherStore()
-	s.registrar = s.newRegistrar()
-	defer s.registrar.Stop()
 	served := s.endpoints()
 	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"), served, s.logger)
 	if err != nil {
@@ -162,18 +167,38 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		return code, err
 	}
 	defer s.controller.stop()
+	if err := s.newManager(); err != nil {
+		return exit.Store, err
+	}
+	if s.manager != nil {
+		defer s.manager.Stop() // after the broker, so that the successor has all its records
+	}
+	s.reopen = make(chan struct{}, 1)
+	ready := sync.OnceFunc(func() {
+		if s.manager != nil {
+			s.manager.Start()
+		}
+		s.announce(stdout, web.Addr(), time.Since(began))
+	})
+	for signals := sync.OnceValue(stopSignals); ; {
+		if code, err := s.runBroker(signals, ready); err != errReopen {
+			return code, err
+		}
+	}
+}
+
+var errReopen = errors.New("the broker must be replaced")
+
+// runBroker opens the store and serves it until a signal, a fatal error or errReopen.
+func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code int, err error) {
 	if code, err := s.open(); err != nil {
 		return code, err
 	}
-	stopped := false
-	defer func() {
-		if !stopped {
-			// Startup failed. Close cleanly, so that the next start need not recover.
-			_ = s.store.Close(s.broker.Stop(time.Second))
-		}
-	}()
-	signals := stopSignals()
+	defer s.registrar.Stop()
+	stop := signals()
 	if code, err := s.listen(); err != nil {
+		// Close cleanly, so that the next start need not recover.
+		_ = s.store.Close(s.broker.Stop(time.Second))
 		return code, err
 	}
 	if s.namesrv != nil {
@@ -181,29 +206,48 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 		defer cancel()
 		go s.namesrv.Run(ctx)
 	}
-	s.live.Watch(s.configureRegistrar)
-	s.configureRegistrar(s.live.Get())
+	defer s.live.Watch(s.registrar.configure)()
+	if s.manager == nil {
+		s.registrar.list()
+	}
 	s.state.Store(&perf.Readiness{Ready: true, Percent: 100})
-	s.running.Store(true)
-	s.announce(stdout, web.Addr(), time.Since(began))
+	withdraw := s.publish()
+	ready()
 	select {
 	case err := <-s.fatal:
 		s.state.Store(&perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1})
 		s.logger.Error("fatal error, exiting", "err", err)
 		s.registrar.Stop()
+		if s.manager != nil {
+			s.manager.Stop()
+		}
 		time.Sleep(fatalGrace) // let the event loops fail the waiting requests
-		stopped = true
 		if errors.Is(err, flush.ErrFlushFailed) {
 			return exit.Sync, err
 		}
 		return exit.Network, err
-	case sig := <-signals:
+	case sig := <-stop:
 		s.state.Store(&perf.Readiness{Code: "shutting_down", Reason: "shutting down", Percent: -1})
 		s.logger.Info("stopping", "signal", sig.String())
-		stopped = true
 		s.registrar.Stop() // first, so that producers turn to other brokers
 		return stopWithin(shutdownLimit(s.live.Get()), s.stop)
+	case <-s.reopen:
+		s.state.Store(&perf.Readiness{Code: "recovering", Reason: "reopening the store as a slave", Percent: 0})
+		s.registrar.Stop()
+		withdraw()
+		return stopWithin(shutdownLimit(s.live.Get()), s.stopToReopen)
 	}
+}
+
+// stopToReopen returns errReopen unless goroutines may still be using the store.
+func (s *service) stopToReopen() (int, error) {
+	if !s.broker.Stop(reopenDrain) {
+		return exit.NotClean, errors.New("the broker did not stop for its change of role (see the log); start it again")
+	}
+	if err := s.store.Close(true); err != nil {
+		return exit.NotClean, fmt.Errorf("closing the store for a change of role: %w", err)
+	}
+	return exit.OK, errReopen
 }
 
 // explicit reports whether key was set rather than defaulted.
@@ -309,6 +353,7 @@ func (s *service) open() (int, error) {
 	if err := s.openNamesrv(); err != nil {
 		return close(err)
 	}
+	s.registrar = s.newRegistration()
 	options := broker.Options{Config: s.live, ConfigFile: s.file, FS: s.fs, Store: st, Logger: s.logger, Addr: s.addr,
 		StoreHost: s.storeHost, Registrar: s.registrar, Security: s.security, TLS: s.tls,
 		Fatal: func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) }}
@@ -319,6 +364,7 @@ func (s *service) open() (int, error) {
 	if s.broker, err = broker.New(options); err != nil {
 		return close(err)
 	}
+	s.registrar.broker = s.broker
 	s.state.Store(&perf.Readiness{Code: "recovering", Reason: "dispatching the log to the queues", Percent: 99})
 	if err := s.broker.Recover(recovered); err != nil {
 		return close(err)
@@ -334,7 +380,13 @@ func (s *service) openNamesrv() (err error) {
 		return nil
 	}
 	s.namesrv, err = newNamesrv(filepath.Join(s.cfg.StorePathRootDir, "namesrv", "kvConfig.json"), s.cfg.NamesrvListen, namesrv.Options{
-		Logger: s.logger, Close: func(conn any, reason string) { s.broker.CloseConn(conn, reason) },
+		Logger: s.logger, Close: func(conn any, reason string) {
+			s.handlers.RLock()
+			defer s.handlers.RUnlock()
+			if s.running.Load() {
+				s.broker.CloseConn(conn, reason)
+			}
+		},
 	})
 	return err
 }
@@ -344,9 +396,11 @@ func (s *service) openNamesrv() (err error) {
 func (s *service) listen() (int, error) {
 	fast, _ := s.cfg.FastAddr()
 	nameserver, _ := s.cfg.NamesrvAddrToListen()
-	if s.namesrv != nil {
-		configs, version := s.broker.Topics()
-		s.namesrv.RegisterEmbedded(s.identity(), configs, version)
+	if s.manager == nil {
+		s.registrar.registerEmbedded(s.cfg.BrokerId)
+	}
+	if err := s.join(s.registrar); err != nil {
+		return exit.Port, err
 	}
 	if err := s.listenGRPC(); err != nil {
 		return exit.Port, err
@@ -419,12 +473,15 @@ func (s *service) liveness() error {
 
 func (s *service) readiness() perf.Readiness {
 	state := *s.state.Load()
-	if state.Ready {
+	if state.Ready && s.running.Load() {
 		if err := s.liveness(); err != nil {
 			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}
 		}
 		if err := s.broker.Err(); err != nil {
 			return perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1}
+		}
+		if err := s.broker.RoleErr(); err != nil {
+			return perf.Readiness{Code: "not_replicating", Reason: err.Error(), Percent: -1}
 		}
 	}
 	return state

@@ -4,7 +4,7 @@ package config
 type BrokerConfig struct {
 	BrokerClusterName string `key:"brokerClusterName" default:"DefaultCluster" important:"yes" doc:"cluster this broker belongs to"`
 	BrokerName        string `key:"brokerName" default:"" important:"yes" doc:"name in routes; empty = host name. Set it if the host name can change, as in containers"`
-	BrokerId          int64  `key:"brokerId" default:"0" range:"0.." important:"yes" doc:"always 0, the id of a master"`
+	BrokerId          int64  `key:"brokerId" default:"0" range:"-1.." important:"yes" doc:"0 for a master, above 0 for a slave; in controller mode the controller assigns it"`
 	BrokerIP1         string `key:"brokerIP1" default:"" important:"yes" doc:"host advertised to clients; empty = address of the default route"`
 	BrokerIP2         string `key:"brokerIP2" default:"" doc:"host advertised to slaves; empty = brokerIP1"`
 	BrokerPermission  int    `key:"brokerPermission" default:"6" range:"0..7" reload:"yes" doc:"4 read, 2 write, 6 both, 0 closed"`
@@ -90,9 +90,8 @@ type BrokerConfig struct {
 	EnableSingleTopicRegister  bool   `key:"enableSingleTopicRegister" default:"false" doc:"always register all topics, as deleteTopicWithBrokerRegistration requires"`
 	ConfigBlackList            string `key:"configBlackList" default:"configBlackList;brokerConfigPath" doc:"keys that UPDATE_BROKER_CONFIG may not change, separated by semicolons"`
 
-	EnableControllerMode            bool   `key:"enableControllerMode" default:"false" only:"false" why:"controller" doc:"elect masters through a controller"`
-	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" pending:"replication" doc:"let a slave stand in for a failed master"`
-	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" pending:"replication" doc:"forward messages that this broker cannot store"`
+	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" only:"false" why:"acting" doc:"let a slave stand in for a failed master"`
+	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" pending:"forwarding to other brokers" doc:"forward messages that this broker cannot store"`
 	ConfigManagerVersion            string `key:"configManagerVersion" default:"v1" pending:"RocksDB" doc:"v1 = JSON files"`
 	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" important:"yes" pending:"address servers" doc:"discover name servers through an address server"`
 	FetchNameSrvAddrByDnsLookup     bool   `key:"fetchNameSrvAddrByDnsLookup" default:"false" important:"yes" doc:"register with every IP address of the names in namesrvAddr"`

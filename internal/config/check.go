@@ -25,6 +25,7 @@ func (l *loader) check(c *Config) {
 	l.checkIdentity(c)
 	l.checkAddresses(c)
 	l.checkStore(c)
+	l.checkReplication(c)
 	l.checkMetrics(c)
 	l.checkController(c)
 	if c.OutboundHardBytes < c.OutboundSoftBytes {
@@ -56,10 +57,6 @@ func (l *loader) setting(key string, c *Config) Setting {
 }
 
 func (l *loader) checkIdentity(c *Config) {
-	if c.BrokerId != 0 {
-		l.warn(l.setting("brokerId", c), "using 0: a master always has id 0")
-		c.BrokerId = 0
-	}
 	invalidName := fmt.Sprintf("expected 1 to %d bytes without control characters or slashes", nameMax)
 	if c.BrokerName != "" && !validName(c.BrokerName) {
 		l.failKey("brokerName", c, invalidName)
@@ -238,9 +235,6 @@ func (l *loader) checkStore(c *Config) {
 		c.WriteWithoutMmap = true
 		l.warn(l.setting("transientStorePoolEnable", c),
 			"appending with pwrite (writeWithoutMmap); unlike Apache's pool, this survives kill -9")
-	}
-	if c.HaListenPort == 0 {
-		c.HaListenPort = c.ListenPort + 1
 	}
 }
 

@@ -12,6 +12,7 @@ type Config struct {
 	ServerConfig
 	TLSConfig
 	StoreConfig
+	ReplicationConfig
 	AccessConfig
 	ControllerClientConfig
 	ControllerConfig

@@ -70,15 +70,11 @@ var knownGroups = [...]struct{ reason, names string }{
 	{"specific to Apache's recovery", `
 		checkCommitLogOffsetOnRecover commitLogRecoverMaxNum enableAcceleratedRecovery
 		enableLogConsumeQueueRepeatedlyBuildWhenRecover maxRecoveryCommitlogFiles recoverConcurrently`},
-	{"replication is not implemented", `
-		allAckInSyncStateSet asyncLearner brokerNotActiveTimeoutMillis
-		checkSyncStateSetPeriod cleanOfflineBrokerInterval dLegerGroup dLegerPeers
-		dLegerSelfId enableAutoInSyncReplicas enableBatchPush forwardTimeout haFlowControlEnable
-		haHousekeepingInterval haMasterAddress haMaxGapNotInSync haMaxTimeSlaveNotCatchup haSendHeartbeatInterval
-		haTransferBatchSize inSyncReplicas isBrokerContainer isInBrokerContainer maxChecksumRange maxHaTransferByteInSecond
-		maxSlaveResendLength minInSyncReplicas preferredLeaderId sendHeartbeatTimeoutMillis skipPreOnline slaveReadEnable
-		slaveTimeout storePathDLedgerCommitLog storePathEpochFile syncBrokerMemberGroupPeriod
-		syncFromLastFile syncMasterFlushOffsetWhenStartup totalReplicas`},
+	{"specific to DLedger, broker containers or slaves that act as master", `
+		brokerNotActiveTimeoutMillis cleanOfflineBrokerInterval dLegerGroup dLegerPeers dLegerSelfId enableAutoInSyncReplicas
+		enableBatchPush forwardTimeout isBrokerContainer isInBrokerContainer maxChecksumRange maxSlaveResendLength preferredLeaderId
+		sendHeartbeatTimeoutMillis skipPreOnline storePathDLedgerCommitLog syncBrokerMemberGroupPeriod
+		syncMasterFlushOffsetWhenStartup`},
 	{"old spelling that Apache 4.9 and 5.x also ignore; the key starts with mapped", `
 		mapedFileSizeCommitLog mapedFileSizeConsumeQueue mapedFileSizeConsumeQueueExt`},
 	{"specific to Apache's name server client", `

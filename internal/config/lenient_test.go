@@ -31,7 +31,7 @@ func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 		"transientStorePoolEnable=true":        "writeWithoutMmap=true",
 		"enableLmq=true":                       "enableLmq=true",
 		"enableMultiDispatch=true":             "enableMultiDispatch=true",
-		"enableSlaveActingMaster=true":         "brokerRole=ASYNC_MASTER",
+		"brokerRole=SYNC_MASTER # two copies":  "brokerRole=SYNC_MASTER",
 		"storeType=defaultRocksDB":             "storeType=defaultRocksDB",
 		"configManagerVersion=v2":              "configManagerVersion=v2",
 		"fetchNamesrvAddrByAddressServer=true": "namesrvAddr=",
@@ -51,7 +51,7 @@ func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 
 func TestUnsafeValuesInFilesAreErrors(t *testing.T) {
 	for _, line := range []string{
-		"flushDiskType=SYNC", `flushDiskType="SYNC_FLUSH"`, "brokerRole=slave", "brokerRole=SYNC_MASTER # two copies",
+		"flushDiskType=SYNC", `flushDiskType="SYNC_FLUSH"`, "brokerRole=slave", "brokerRole=SYNC",
 		`authorizationEnabled="true"`, "enableDLegerCommitLog=true;",
 		"tlsServerMode=enforce", "listenPort=65536", "mappedFileSizeCommitLog=100", "messageDelayLevel=1s 5x", "peregrine.eventLoops=x",
 	} {

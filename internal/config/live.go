@@ -44,11 +44,17 @@ func (l *Live) Get() *Config { return l.current.Load() }
 func (l *Live) Changes() int64 { return l.changes.Load() }
 
 // Watch registers f to be called with each new configuration before Change returns. Calls are
-// serialized, and f must not call Change.
-func (l *Live) Watch(f func(*Config)) {
+// serialized, and f must not call Change. After cancel has returned, f is not called again.
+func (l *Live) Watch(f func(*Config)) (cancel func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	i := len(l.watchers)
 	l.watchers = append(l.watchers, f)
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.watchers[i] = func(*Config) {}
+	}
 }
 
 // Change describes the update of one key.

@@ -31,7 +31,7 @@ func TestDefaultsNeedNoFile(t *testing.T) {
 	equal(t, "HTTP", http, "127.0.0.1:10920")
 	equal(t, "log", c.CommitLogDir(), "peregrine-data/commitlog")
 	equal(t, "synchronous", c.SyncFlushed(), false)
-	equal(t, "HA port", c.HaListenPort, 10912)
+	equal(t, "HA port", c.HAPort(), 10912)
 }
 
 func TestListenAddresses(t *testing.T) {
@@ -300,7 +300,7 @@ func TestInvalidArguments(t *testing.T) {
 // Ignoring any of these would silently weaken a guarantee.
 func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 	stops := []string{
-		"brokerRole=SYNC_MASTER", "brokerRole=SLAVE", "enableControllerMode=true", "enableDLegerCommitLog=true",
+		"enableSlaveActingMaster=true", "enableDLegerCommitLog=true",
 		"forceVerifyPropCRC=true",
 		"duplicationEnable=true", "messageStorePlugIn=a.B",
 		"readOnlyCommitLogStorePaths=/x", "storePathCommitLog=/a,/b"}
@@ -400,7 +400,7 @@ func TestSpellingsOfOneKey(t *testing.T) {
 func TestDerivedValues(t *testing.T) {
 	c, _ := mustLoad(t, "mappedFileSizeConsumeQueue=5999\nlistenPort=20911\n")
 	equal(t, "rounded up to whole units", c.MappedFileSizeConsumeQueue, 6000)
-	equal(t, "HA port", c.HaListenPort, 20912)
+	equal(t, "HA port", c.HAPort(), 20912)
 	c, report := mustLoad(t, "maxMessageSize=33554432\nbrokerPermission=7\n")
 	equal(t, "warnings", len(report.Warnings), 2)
 	equal(t, "maxMessageSize", c.MaxMessageSize, 32<<20)

@@ -41,8 +41,12 @@ type PeregrineConfig struct {
 }
 
 // TrustedProxyPrefixes parses TrustedProxies.
-func (c *PeregrineConfig) TrustedProxyPrefixes() (prefixes []netip.Prefix, err error) {
-	for item := range strings.FieldsFuncSeq(c.TrustedProxies, func(r rune) bool { return r == ',' || r == ';' || r == ' ' }) {
+func (c *PeregrineConfig) TrustedProxyPrefixes() ([]netip.Prefix, error) {
+	return parsePrefixes(c.TrustedProxies)
+}
+
+func parsePrefixes(list string) (prefixes []netip.Prefix, err error) {
+	for item := range strings.FieldsFuncSeq(list, func(r rune) bool { return r == ',' || r == ';' || r == ' ' }) {
 		prefix, err := netip.ParsePrefix(item)
 		if addr, addrErr := netip.ParseAddr(item); addrErr == nil {
 			prefix, err = addr.Prefix(addr.BitLen())

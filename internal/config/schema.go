@@ -40,10 +40,8 @@ type Key struct {
 // unsupportedReason returns the explanation for a why tag.
 func unsupportedReason(tag string) string {
 	switch tag {
-	case "controller":
-		return "the controller is not implemented: no other broker would take over"
-	case "replication":
-		return "replication is not implemented: no second copy would be kept"
+	case "acting":
+		return "a slave cannot act as master; use enableControllerMode for failover"
 	case "directories":
 		return "multiple commit log directories are not implemented"
 	case "plugin":

@@ -67,9 +67,6 @@ type StoreConfig struct {
 	TimerWheelEnable             bool   `key:"timerWheelEnable" default:"true" doc:"accept timer messages; pending ones are delivered either way"`
 	TimerMaxDelaySec             int64  `key:"timerMaxDelaySec" default:"259200" unit:"s" range:"1..315360000" reload:"yes" doc:"maximum delay of a timer message"`
 
-	BrokerRole   string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" only:"ASYNC_MASTER" important:"yes" why:"replication" doc:"role in a replicated group"`
-	HaListenPort int    `key:"haListenPort" default:"0" range:"0..65535" pending:"replication" doc:"port for slaves; 0 = listenPort+1"`
-
 	TransientStorePoolEnable   bool `key:"transientStorePoolEnable" default:"false" important:"yes" doc:"selects writeWithoutMmap; acknowledged messages still survive kill -9"`
 	EnabledAppendPropCRC       bool `key:"enabledAppendPropCRC" default:"false" pending:"property CRCs" doc:"write a CRC over the properties"`
 	ForceVerifyPropCRC         bool `key:"forceVerifyPropCRC" default:"false" only:"false" why:"propcrc" doc:"reject records without a property CRC"`

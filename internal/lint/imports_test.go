@@ -54,15 +54,15 @@ var trees = map[string]tree{
 		"recovery",
 		".",
 	}},
-	"broker": {imports: foundation + "dispatch flush internal/proxyproto netio store wire wire/client", layers: []string{
+	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store wire wire/*", layers: []string{
 		"acl names",
 		"filter/sql92",
 		"attribute cluster engine filter longpoll statefile stats",
-		"clients groups offsets topics",
+		"clients groups ha offsets topics",
 		"delay locks transaction",
 		"timer",
 		"fetch pop produce internal/brokertest",
-		"grpc monitor remoting/relay",
+		"grpc monitor remoting/relay slavesync",
 		"remoting/processor",
 		"remoting",
 		".",

@@ -34,6 +34,9 @@ const (
 // Settings are the options that may change at run time.
 type Settings struct {
 	Addrs []string // host:port; a name is resolved for each connection attempt
+	ID    int64    // of the broker; 0 for a master
+	// Generation, like ID, causes a full registration when it changes.
+	Generation int
 	// LookupAll treats every IP address of a name as a separate name server
 	// (fetchNameSrvAddrByDnsLookup).
 	LookupAll bool
@@ -47,7 +50,6 @@ type Settings struct {
 // Options describe the broker.
 type Options struct {
 	Cluster, Broker, Addr, HAAddr string
-	ID                            int64
 	// Topics returns the whole topic table. It may be called while TopicsChanged is running.
 	Topics func() ([]wire.TopicConfig, wire.DataVersion)
 	// LookupHost defaults to the system's resolver.
@@ -84,6 +86,9 @@ func New(o Options) *Registrar {
 func (r *Registrar) Configure(s Settings) {
 	var attempts []chan struct{}
 	r.mu.Lock()
+	if s.ID != r.settings.ID || s.Generation != r.settings.Generation {
+		attempts = r.renewLocked()
+	}
 	r.settings = s
 	r.stopLookup()
 	switch {
@@ -93,7 +98,7 @@ func (r *Registrar) Configure(s Settings) {
 		r.stopLookup = cancel
 		r.running.Go(func() { r.followDNS(ctx, s.Addrs) })
 	default:
-		attempts = r.setSessions(s.Addrs)
+		attempts = append(attempts, r.setSessions(s.Addrs)...)
 	}
 	r.mu.Unlock()
 	await(attempts)
@@ -169,16 +174,38 @@ func (r *Registrar) change(version wire.DataVersion, apply func(map[string]wire.
 	for _, s := range r.sessions {
 		apply(s.next.topics)
 		s.next.version = &version
-		if s.registered && (s.busySince.IsZero() || time.Since(s.busySince) < syncWait/2) {
-			attempts = append(attempts, s.next.done)
-		}
-		select {
-		case s.wake <- struct{}{}:
-		default:
-		}
+		attempts = s.wakeLocked(attempts)
 	}
 	r.mu.Unlock()
 	await(attempts)
+}
+
+// renewLocked starts a full registration with each name server, and returns the attempts that are
+// worth waiting for.
+func (r *Registrar) renewLocked() (attempts []chan struct{}) {
+	for _, s := range r.sessions {
+		s.next.full = true
+		attempts = s.wakeLocked(attempts)
+	}
+	return attempts
+}
+
+// Master registers again, and returns the Remoting and HA addresses of the master that a name
+// server has then named to this slave, or empty ones.
+func (r *Registrar) Master() (addr, haAddr string) {
+	r.mu.Lock()
+	attempts := r.renewLocked()
+	r.mu.Unlock()
+	await(attempts)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var newest time.Time
+	for _, s := range r.sessions {
+		if m := s.master; s.registered && m.MasterAddr != nil && m.HAServerAddr != nil && s.masterTime.After(newest) {
+			addr, haAddr, newest = *m.MasterAddr, *m.HAServerAddr, s.masterTime
+		}
+	}
+	return addr, haAddr
 }
 
 // Status reports, by address, whether the broker is registered with each name server.

@@ -16,6 +16,7 @@ const plainBodyMax = wire.MaxFrameSize - 64<<10
 type update struct {
 	topics  map[string]wire.TopicConfig
 	version *wire.DataVersion // nil if nothing changed
+	full    bool              // send the whole table
 	done    chan struct{}     // closed when the attempt has succeeded or failed
 }
 
@@ -34,11 +35,26 @@ type session struct {
 	next       update
 	registered bool
 	busySince  time.Time // start of the attempt in progress, if any
+	master     wire.RegisterBrokerResponseHeader
+	masterTime time.Time // of that response
 
 	// Owned by run.
+	id      int64          // of the last registration
 	client  *client.Client // nil while disconnected
 	fullDue time.Time      // zero while disconnected
 	failing bool           // the current outage has been logged
+}
+
+// wakeLocked starts the next attempt, and appends it to attempts if the name server is responsive.
+func (s *session) wakeLocked(attempts []chan struct{}) []chan struct{} {
+	if s.registered && (s.busySince.IsZero() || time.Since(s.busySince) < syncWait/2) {
+		attempts = append(attempts, s.next.done)
+	}
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+	return attempts
 }
 
 func (s *session) run(ctx context.Context) {
@@ -85,6 +101,7 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	}()
 
 	first := s.client == nil
+	s.id = settings.ID
 	if first {
 		dialing, cancel := context.WithTimeout(ctx, dialTimeout)
 		conn, err := r.opts.Security.Dial(dialing, s.addr, wire.EncodingJSON)
@@ -96,7 +113,7 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, settings.Timeout)
 	defer cancel()
-	if !first && !settings.AlwaysFull {
+	if !first && !settings.AlwaysFull && !u.full {
 		if u.version != nil {
 			err = s.register(ctx, u.topics, *u.version)
 		}
@@ -122,7 +139,7 @@ func (s *session) attempt(ctx context.Context) (err error) {
 func (s *session) register(ctx context.Context, topics map[string]wire.TopicConfig, version wire.DataVersion) error {
 	o := &s.r.opts
 	header := wire.RegisterBrokerRequestHeader{
-		ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: o.ID, BrokerAddr: o.Addr, HAServerAddr: o.HAAddr,
+		ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: s.id, BrokerAddr: o.Addr, HAServerAddr: o.HAAddr,
 		EnableActingMaster: new(false),
 	}
 	table := &wire.RegisterBrokerBody{
@@ -133,7 +150,15 @@ func (s *session) register(ctx context.Context, topics map[string]wire.TopicConf
 		body = wire.AppendRegistration(body[:0], table, true, wire.Version)
 	}
 	header.BodyCRC32 = wire.RegistrationCRC(body)
-	_, err := s.client.Call(ctx, wire.RequestRegisterBroker, header, body)
+	response, err := s.client.Call(ctx, wire.RequestRegisterBroker, header, body)
+	if err != nil {
+		return err
+	}
+	var master wire.RegisterBrokerResponseHeader
+	err = wire.DecodeHeader(response, &master)
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	s.master, s.masterTime = master, time.Now()
 	return err
 }
 
@@ -162,5 +187,5 @@ func (s *session) unregister() {
 	o := &s.r.opts
 	// On failure, closing the connection has the same effect.
 	_, _ = s.client.Call(ctx, wire.RequestUnregisterBroker,
-		wire.UnregisterBrokerRequestHeader{ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: o.ID, BrokerAddr: o.Addr}, nil)
+		wire.UnregisterBrokerRequestHeader{ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: s.id, BrokerAddr: o.Addr}, nil)
 }

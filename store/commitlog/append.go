@@ -54,6 +54,10 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 		if run[0].Err != nil {
 			continue
 		}
+		if l.replica {
+			failRun(run, base.ErrRole)
+			continue
+		}
 		if anyClosed(run) { // checked under the lock; see CloseSequences
 			failRun(run, base.ErrQueueGone)
 			continue
@@ -161,10 +165,18 @@ func failRun(run []Message, err error) {
 	}
 }
 
-// reserve ensures that n bytes and an end-of-file mark fit into allocated space at pos, rolling to
-// the next file if necessary. The caller holds mu, which is released while waiting for the
-// allocator.
+// reserve is reserveFile for records that are yet to be encoded.
 func (l *CommitLog) reserve(n int64) error {
+	if err := l.reserveFile(n); err != nil || !l.set.Pwrite {
+		return err
+	}
+	return l.reserveScratch(n)
+}
+
+// reserveFile ensures that n bytes and an end-of-file mark fit into allocated space at pos, rolling
+// to the next file if necessary. The caller holds mu, which is released while waiting for the
+// allocator.
+func (l *CommitLog) reserveFile(n int64) error {
 	for {
 		if p := l.gate.Load(); p != nil {
 			return *p
@@ -173,9 +185,6 @@ func (l *CommitLog) reserve(n int64) error {
 			at := int64(l.pos - l.cur.start)
 			if at+n+message.BlankBytes <= l.cur.size {
 				if at+n+message.BlankBytes <= l.cur.allocated.Load() {
-					if l.set.Pwrite {
-						return l.reserveScratch(n)
-					}
 					return nil
 				}
 				if err := l.awaitSpace(n); err != nil {

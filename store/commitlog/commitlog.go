@@ -37,6 +37,8 @@ type CommitLog struct {
 	scratch        []byte            // Pwrite: encoded but unwritten records
 	pendingAt      message.PhyOffset // Pwrite: log offset of scratch
 	failedWriteEnd message.PhyOffset // Pwrite: end of a failed write not yet zeroed, or 0
+	replica        bool              // see SetReplica
+	rawView        message.View      // owned by the caller of AppendRaw
 
 	_ cacheLinePad
 	// wrote is the end of the completely written records. It is stored once per batch, under mu.
@@ -44,7 +46,9 @@ type CommitLog struct {
 	_     cacheLinePad
 	// flushed is the end of the durable records.
 	flushed atomic.Int64
-	_       cacheLinePad
+	// confirmLimit is the end of the records that the other replicas have, or Unlimited.
+	confirmLimit atomic.Int64
+	_            cacheLinePad
 
 	// storeTime mirrors lastStore. It is stored before wrote, and Sync loads it before wrote.
 	storeTime atomic.Int64
@@ -101,6 +105,7 @@ func New(env base.Env, now func() message.Millis) *CommitLog {
 	set := env.Settings
 	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, fdCache: env.Files, readAhead: set.ReadAhead}
 	l.files.Store(&fileTable{size: set.SegmentBytes})
+	l.confirmLimit.Store(int64(Unlimited))
 	if set.Pwrite {
 		l.scratch = make([]byte, 0, l.scratchBytes())
 	}
@@ -123,14 +128,16 @@ func (l *CommitLog) Wrote() message.PhyOffset { return message.PhyOffset(l.wrote
 func (l *CommitLog) Flushed() message.PhyOffset { return message.PhyOffset(l.flushed.Load()) }
 
 // Confirmed returns the end of the records that consumers may see: Flushed with SYNC_FLUSH, Wrote
-// otherwise.
+// otherwise, and at most ConfirmLimit.
 //
 // hot: 0 allocs, no locks
 func (l *CommitLog) Confirmed() message.PhyOffset {
+	end := &l.wrote
 	if l.set.SyncFlush {
-		return l.Flushed()
+		end = &l.flushed
 	}
-	return l.Wrote()
+	// In this order, so that the result does not go back when HoldConfirmed sets a limit.
+	return message.PhyOffset(min(end.Load(), l.confirmLimit.Load()))
 }
 
 // MinPhy returns the start of the oldest file, or 0 if there is none.

@@ -49,6 +49,9 @@ const (
 	assumeResidentBytes = 128 << 20
 	// hotBytesMin is the hot window on a machine that is short of memory.
 	hotBytesMin = 64 << 20
+	// rawRecordBytesMax bounds a replicated record, unless maxMessageSize allows more. It exceeds
+	// what fits in a frame, because the master may have a higher maxMessageSize.
+	rawRecordBytesMax = 32 << 20
 	// RecordFirstBytes is the initial read size for a single record. Most are shorter.
 	RecordFirstBytes = 4 << 10
 )

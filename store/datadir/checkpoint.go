@@ -130,6 +130,13 @@ func (c *Checkpoint) SetPhysic(t message.Millis) {
 	c.fields.PhysicMsgTimestamp = t
 }
 
+// SetConfirmed sets the confirm offset in memory. Only Apache RocketMQ reads it.
+func (c *Checkpoint) SetConfirmed(phy message.PhyOffset) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fields.ConfirmPhyOffset = phy
+}
+
 // SetIndex records in memory that all index files ending at or before t are full and durable.
 func (c *Checkpoint) SetIndex(t message.Millis) {
 	c.mu.Lock()

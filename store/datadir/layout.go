@@ -32,6 +32,7 @@ type Layout struct {
 	// may be incomplete.
 	TombstonesLost        bool
 	CorruptTombstoneFiles []string
+	Reset                 *message.PhyOffset // see ResetName; nil without the file
 	Warnings              []string
 	repairable            error // the first problem found that dump --repair can fix
 }
@@ -80,8 +81,8 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 	if err := lay.readTombstones(fsys, set); err != nil {
 		return nil, err
 	}
-	for _, check := range []func(sysio.FS, base.Settings) error{lay.inspectLog, lay.checkFileNames, lay.inspectQueues,
-		lay.inspectExt, lay.inspectIndex, lay.checkLogPresent} {
+	for _, check := range []func(sysio.FS, base.Settings) error{lay.readReset, lay.inspectLog, lay.checkFileNames,
+		lay.inspectQueues, lay.inspectExt, lay.inspectIndex, lay.checkLogPresent} {
 		if err := lay.deferRepairable(check(fsys, set)); err != nil {
 			return nil, err
 		}

@@ -16,7 +16,7 @@ import (
 // The exception is a power loss before the first sync, which can legitimately leave only empty
 // files.
 func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
-	if blank, err := allEmpty(fsys, lay.Log); err != nil || !blank {
+	if blank, err := allEmpty(fsys, lay.Log); err != nil || !blank || lay.Reset != nil {
 		return err
 	}
 	begin := message.PhyOffset(0)
@@ -33,6 +33,9 @@ func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
 	// index is not. In normal operation the index never leads the queues.
 	onlyIndex := filepath.Dir(where) == filepath.Clean(set.IndexDir)
 	if lay.Crashed && neverSynced && (onlyIndex || !openedThisBoot(fsys, set.Root)) {
+		return nil
+	}
+	if onlyIndex && set.Replicated { // likewise after a slave has truncated its whole log
 		return nil
 	}
 	what := "the log has no files"

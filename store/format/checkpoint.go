@@ -17,7 +17,7 @@ const CheckpointBytes = 4096
 //	8       logicsMsgTimestamp    store time of the newest record whose unit is known to be durable
 //	16      indexMsgTimestamp     end store time of the newest full and durable IndexFile
 //	24      masterFlushedOffset   of slaves; kept as found
-//	32      confirmPhyOffset      of controller modes; kept as found
+//	32      confirmPhyOffset      end of the records that all in-sync replicas have (controller mode)
 //	40      logicsPhysicalOffset  start of the record of logicsMsgTimestamp (0 in directories of 5.3 and older)
 //	48      zero up to 4096
 type Checkpoint struct {

@@ -135,6 +135,12 @@ func (r *recovery) run(progress func(Progress)) error {
 	if err := r.openLogFiles(); err != nil {
 		return err
 	}
+	if end := r.lay.Reset; end != nil {
+		if err := r.resetLog(*end); err != nil {
+			return err
+		}
+		r.report.Clean = false
+	}
 	if err := r.resizeDamagedFiles(); err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
 	"peregrine/broker/groups"
+	"peregrine/broker/ha"
 	"peregrine/broker/locks"
 	"peregrine/broker/offsets"
 	"peregrine/broker/pop"
@@ -126,9 +127,16 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
 		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.deps.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
 	must(t, err)
+	b.deps.Replication = loneMaster{}
 	b.processors = Processors(b.deps)
 	return b
 }
+
+type loneMaster struct{}
+
+func (loneMaster) Status() ha.Status { return ha.Status{Master: &ha.MasterStatus{InSync: 1}} }
+func (loneMaster) IsMaster() bool    { return true }
+func (loneMaster) RoleChanged()      {}
 
 func must(t *testing.T, err error) {
 	t.Helper()

@@ -68,6 +68,7 @@ type Deps struct {
 	Transactions *transaction.Service
 	Pops         *pop.Service
 	Cluster      *cluster.Client
+	Replication  Replication
 	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
 	Addr, GRPCAddr string
 	// Dispatched is engine.Engine.Dispatched.
@@ -128,7 +129,7 @@ type service struct {
 // Processors returns the processors by request code.
 func Processors(d Deps) map[wire.RequestCode]Processor {
 	s := &service{Deps: d, filters: filter.NewCache(), cold: coldThresholds{byGroup: map[string]int64{}}}
-	return map[wire.RequestCode]Processor{
+	return s.withReplication(map[wire.RequestCode]Processor{
 		wire.RequestQueryMessage:                         s.queryMessage,
 		wire.RequestQueryConsumerOffset:                  s.queryOffset,
 		wire.RequestUpdateConsumerOffset:                 s.updateOffset,
@@ -174,7 +175,6 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestInvokeBrokerToResetOffset:            s.resetOffset,
 		wire.RequestCloneGroupOffset:                     s.cloneOffset,
 		wire.RequestQueryCorrectionOffset:                s.correctionOffsets,
-		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestInvokeBrokerToGetConsumerStatus:      s.consumerStatus,
 		wire.RequestGetConsumerRunningInfo:               s.runningInfo,
 		wire.RequestConsumeMessageDirectly:               s.consumeDirectly,
@@ -225,7 +225,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 		wire.RequestAuthGetACL:                           managing(s, s.getACL),
 		wire.RequestAuthListACL:                          managing(s, s.listACLs),
 		wire.RequestSwitchTimerEngine:                    s.switchTimerEngine,
-	}
+	})
 }
 
 // noFields is a header that encodes as an empty extFields map, which some Apache responses have.

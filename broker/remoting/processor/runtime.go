@@ -160,17 +160,6 @@ func byteText(n float64) string {
 	return fmt.Sprintf("%.1f %s", n, units[i])
 }
 
-// haStatus serves GET_BROKER_HA_STATUS (907; HARuntimeInfo) for a master without replicas.
-func (s *service) haStatus(*Request) wire.Reply {
-	return success(nil, wire.EncodeBody(struct {
-		HAClientRuntimeInfo      struct{}   `json:"haClientRuntimeInfo"`
-		HAConnectionInfo         []struct{} `json:"haConnectionInfo"`
-		InSyncSlaveNums          int32      `json:"inSyncSlaveNums"`
-		Master                   bool       `json:"master"`
-		MasterCommitLogMaxOffset int64      `json:"masterCommitLogMaxOffset"`
-	}{HAConnectionInfo: []struct{}{}, Master: true, MasterCommitLogMaxOffset: int64(s.Store.Wrote())}))
-}
-
 // resetMasterFlushOffset serves RESET_MASTER_FLUSH_OFFSET (908). The offset is a slave's record of
 // its master's progress. As in Apache RocketMQ, a master has none and succeeds.
 func (s *service) resetMasterFlushOffset(*Request) wire.Reply { return success(nil, nil) }

@@ -76,11 +76,17 @@ func (s *service) persistSettings(changes []config.Change) error {
 // getConfig serves GET_BROKER_CONFIG (26): the effective configuration as properties, sorted by
 // key.
 func (s *service) getConfig(*Request) wire.Reply {
-	// mqadmin's exports read these two, the second as the number of CPUs.
-	values := map[string]string{"slaveReadEnable": "false", "clientCallbackExecutorThreads": strconv.Itoa(runtime.NumCPU())}
+	// mqadmin's exports read this as the number of CPUs.
+	values := map[string]string{"clientCallbackExecutorThreads": strconv.Itoa(runtime.NumCPU())}
 	cfg, changes := s.Config.Get(), s.Config.Changes()
 	for _, key := range config.Keys() {
 		values[key.Name] = key.Get(cfg)
+	}
+	if status := s.Replication.Status(); cfg.EnableControllerMode { // Apache RocketMQ changes these with the role
+		values["brokerId"], values["brokerRole"] = strconv.FormatInt(status.BrokerID, 10), config.Slave
+		if status.Master != nil {
+			values["brokerRole"] = config.SyncMaster
+		}
 	}
 	var body []byte
 	for _, name := range slices.Sorted(maps.Keys(values)) {

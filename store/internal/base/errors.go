@@ -36,6 +36,10 @@ var (
 	// ErrQueueGap means that a queue offset is so far past the end of its queue that the record
 	// must be corrupt.
 	ErrQueueGap = errors.New("store: queue offset jumps")
+	// ErrRole means that a slave's log was given a new record, or a master's a replicated one.
+	ErrRole = errors.New("store: this broker is not the master")
+	// ErrDiverged means that replicated bytes do not continue the log.
+	ErrDiverged = errors.New("store: the master's log does not continue this one")
 	// ErrRefused matches a *RefusedError. Nothing was changed on disk.
 	ErrRefused = errors.New("store: directory refused")
 	// ErrLocked matches a *LockedError.

@@ -32,6 +32,9 @@ type Settings struct {
 	ReadAhead bool // dataReadAheadEnable at the start
 	CheckCRC  bool // checkCRCOnRecover
 
+	Replicated       bool // records may come from a master; the log starts as a replica
+	ConfirmedByPeers bool // enableControllerMode: the log starts with a confirm limit
+
 	Warm          bool  // warmMapedFileEnable
 	WarmStepBytes int64 // flushLeastPagesWhenWarmMapedFile
 

@@ -1,0 +1,29 @@
+package delay
+
+import (
+	"maps"
+
+	"peregrine/internal/message"
+)
+
+// Mirror takes over and saves the offsets of a slave's master, given as the response body of
+// GET_ALL_DELAY_OFFSET. The log must be durable up to where the master's ended at the time. The
+// service must not be started yet; when it is, it finds the later deliveries in the log.
+func (s *Service) Mirror(body []byte) error {
+	l, extra, err := parse(body)
+	if err != nil {
+		return err
+	}
+	if l.LogPosition == nil {
+		l.LogPosition = new(message.PhyOffset(0)) // Apache RocketMQ's copies can be anywhere
+	}
+	s.persistMu.Lock()
+	defer s.persistMu.Unlock()
+	if maps.Equal(l.OffsetTable, s.snapshot().layout.OffsetTable) && int64(*l.LogPosition)-s.position.Load() < ScanDistanceMax &&
+		int64(*l.LogPosition) >= s.position.Load() && s.position.Load() >= 0 {
+		return nil
+	}
+	s.adopt(l)
+	shot := &snapshot{layout: l, extra: extra, generation: s.changes.Add(1)}
+	return s.file.Save(shot.generation, func() ([]byte, uint64) { return shot.encode(true), shot.generation })
+}

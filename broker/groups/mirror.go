@@ -1,0 +1,53 @@
+package groups
+
+import (
+	"maps"
+	"reflect"
+
+	"peregrine/wire"
+)
+
+// Mirror replaces the groups by those of a slave's master, and returns the names that it removed.
+// The table keeps references to the contents of master.
+func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) (removed []string) {
+	t.admin.Lock()
+	t.mu.Lock()
+	changed := t.version != master.DataVersion
+	t.version = master.DataVersion
+	for name, config := range master.SubscriptionGroupTable {
+		if config.GroupName = name; config.Attributes == nil {
+			config.Attributes = map[string]string{}
+		}
+		if g := t.byName[name]; g == nil || !reflect.DeepEqual(g.Config(), &config) {
+			t.insert(config, nil)
+			changed = true
+		}
+	}
+	maps.DeleteFunc(t.byName, func(name string, g *Group) bool {
+		_, kept := master.SubscriptionGroupTable[name]
+		if kept = kept || IsPredefined(name); !kept {
+			t.bytes.Add(-sizeOf(g.Config()))
+			removed = append(removed, name)
+		}
+		return !kept
+	})
+	t.mu.Unlock()
+	if old := *t.forbidden.Load(); !maps.EqualFunc(old, master.ForbiddenTable, maps.Equal) {
+		all := map[string]map[string]int32{}
+		for group, topics := range master.ForbiddenTable {
+			all[group] = topics
+			t.bytes.Add(forbiddenSize(group, topics))
+		}
+		for group, topics := range old {
+			t.bytes.Add(-forbiddenSize(group, topics))
+		}
+		t.forbidden.Store(&all)
+		changed = true
+	}
+	if changed || len(removed) > 0 {
+		t.generation.Add(1)
+	}
+	t.admin.Unlock()
+	t.persist()
+	return removed
+}

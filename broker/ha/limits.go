@@ -1,0 +1,33 @@
+package ha
+
+import "time"
+
+const (
+	// connectionsMax bounds the connections of a master, including those before their first report.
+	connectionsMax = 32
+	// bufferBytes is the most that a master writes, or a slave reads, in one system call.
+	bufferBytes = 256 << 10
+	// epochsMax bounds the epochs in a file or a handshake.
+	epochsMax = 1 << 16
+	// overlapBytes is how much of its own log a slave asks for again, to compare it.
+	overlapBytes = 4 << 10
+
+	// A slave's pause after a failure doubles from retryMin to retryMax.
+	retryMin    = 20 * time.Millisecond
+	retryMax    = time.Second
+	dialTimeout = 3 * time.Second
+
+	// confirmDelay is how long a new confirm offset waits for a packet with data to carry it.
+	confirmDelay = 2 * time.Millisecond
+
+	// A slave may join the SyncStateSet if it lags by at most joinLag. Sends wait for it from then
+	// on, so it is dropped again if it needs longer than that.
+	joinLag = time.Second
+	// joinInterval is the period of checks while the set is about to change.
+	joinInterval = 20 * time.Millisecond
+	// proposalTimeout bounds one request to the controller, and proposalPause follows a failed one.
+	proposalTimeout = 3 * time.Second
+	proposalPause   = 250 * time.Millisecond
+)
+
+func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }

@@ -1,0 +1,321 @@
+package ha
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"peregrine/broker/engine"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Options are what both roles depend on.
+type Options struct {
+	Config *config.Config
+	Store  *store.Store
+	Engine *engine.Engine
+	Epochs *Epochs // nil without a controller
+	Logger *slog.Logger
+}
+
+func (o *Options) protocol() protocol { return o.Epochs != nil }
+
+// MasterOptions configure a Master.
+type MasterOptions struct {
+	Options
+	// Listener is the HA port. The Master closes it.
+	Listener net.Listener
+	// Allow lists who may connect; empty means anyone.
+	Allow []netip.Prefix
+
+	// The remaining fields are required in controller mode.
+	Group      Group
+	Controller Controller
+	// OnSetSize is told the size of the SyncStateSet, at the start and after each change. It must
+	// not block.
+	OnSetSize func(members int)
+}
+
+// Master serves slaves. It is safe for concurrent use.
+type Master struct {
+	MasterOptions
+	gate    *engine.Gate
+	ctx     context.Context
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+	changed chan struct{} // capacity 1; asks for a check of the SyncStateSet
+
+	mu      sync.Mutex // guards the fields below, and those of the senders that say so
+	conns   []*sender  // oldest first
+	set     syncSet
+	scratch []message.PhyOffset
+}
+
+// StartMaster makes the store's log that of a master and accepts slaves. In controller mode it
+// first records the epoch. No Slave may be running.
+func StartMaster(o MasterOptions) (*Master, error) {
+	m := &Master{MasterOptions: o, gate: o.Engine.Gate(), changed: make(chan struct{}, 1)}
+	m.ctx, m.cancel = context.WithCancel(context.Background())
+	if m.protocol() {
+		if err := m.Assign(o.Group); err != nil {
+			return nil, err
+		}
+		m.running.Go(m.maintainSet)
+	}
+	o.Store.CommitLog().SetReplica(false)
+	m.running.Go(m.accept)
+	return m, nil
+}
+
+// Stop gives the connected slaves until the deadline to catch up, and closes their connections. The
+// SyncStateSet stays as it is, so that one of them can be elected.
+func (m *Master) Stop(deadline time.Time) {
+	for time.Now().Before(deadline) && m.lagging() {
+		time.Sleep(confirmDelay)
+	}
+	m.mu.Lock()
+	m.cancel()
+	_ = m.Listener.Close()
+	for _, c := range m.conns {
+		_ = c.conn.Close()
+	}
+	m.mu.Unlock()
+	m.running.Wait()
+}
+
+func (m *Master) lagging() bool {
+	return slices.ContainsFunc(m.Status().Slaves, func(s SlaveStatus) bool { return s.InSync && s.LagBytes > 0 })
+}
+
+func (m *Master) accept() {
+	for {
+		conn, err := m.Listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil {
+			m.Logger.Warn("accepting an HA connection failed", "err", err)
+			sleep(m.ctx, retryMax)
+			continue
+		}
+		if err := m.admit(conn); err != nil {
+			m.Logger.Warn("HA connection refused", "remote", conn.RemoteAddr().String(), "err", err)
+			_ = conn.Close()
+		}
+	}
+}
+
+func (m *Master) admit(conn net.Conn) error {
+	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
+	allowed := func(p netip.Prefix) bool { return p.Contains(remote.Addr().Unmap().WithZone("")) }
+	if len(m.Allow) > 0 && !slices.ContainsFunc(m.Allow, allowed) {
+		return errors.New("the address is not in peregrine.haAllow")
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.ctx.Err() != nil {
+		return store.ErrShutdown
+	}
+	if len(m.conns) >= connectionsMax {
+		// Silent connections must not keep a slave out.
+		i := slices.IndexFunc(m.conns, func(c *sender) bool { return !c.started })
+		if i < 0 {
+			return errors.New("too many slaves")
+		}
+		m.removeLocked(m.conns[i])
+	}
+	c := newSender(m, conn)
+	m.conns = append(m.conns, c)
+	m.running.Go(c.serve)
+	return nil
+}
+
+// started registers a connection whose first report was valid.
+func (m *Master) started(c *sender) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !slices.Contains(m.conns, c) {
+		return
+	}
+	c.caughtUp = m.set.absent[c.id]
+	if old := m.slave(c.id); old != nil {
+		c.caughtUp = old.caughtUp
+		m.removeLocked(old)
+	}
+	c.started, c.target, c.targetTime = true, m.Store.Wrote(), time.Now()
+	m.connectionsChanged()
+}
+
+// slave returns the connection of a broker id in controller mode, or nil. The caller holds mu.
+func (m *Master) slave(id int64) *sender {
+	for _, c := range m.conns {
+		if c.started && c.id == id && id != 0 {
+			return c
+		}
+	}
+	return nil
+}
+
+func (m *Master) removeLocked(c *sender) {
+	_ = c.conn.Close()
+	i := slices.Index(m.conns, c)
+	if i < 0 {
+		return
+	}
+	if m.conns = slices.Delete(m.conns, i, i+1); c.started {
+		delete(m.set.absent, c.id) // a member that was connected gets no time to come back
+		m.connectionsChanged()
+	}
+}
+
+// connectionsChanged makes appends wake the senders. The caller holds mu.
+func (m *Master) connectionsChanged() {
+	notify(m.changed)
+	senders := slices.DeleteFunc(slices.Clone(m.conns), func(c *sender) bool { return !c.started })
+	if len(senders) == 0 {
+		m.gate.OnAppend(nil)
+		return
+	}
+	m.gate.OnAppend(func() {
+		for _, c := range senders {
+			c.wakeUp()
+		}
+	})
+}
+
+// reported handles a slave's report that it has the log up to end.
+func (m *Master) reported(c *sender, end message.PhyOffset) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c.acked = max(c.acked, end)
+	if c.acked >= c.target {
+		c.caughtUp, c.target, c.targetTime = c.targetTime, m.Store.Wrote(), time.Now()
+	}
+	m.advance()
+}
+
+// advance moves the gate as far as the reports allow. The caller holds mu.
+func (m *Master) advance() {
+	if n := m.Config.SlaveAcks(); n > 0 {
+		acks := m.scratch[:0]
+		for _, c := range m.conns {
+			if c.started && !c.learner {
+				acks = append(acks, c.acked)
+			}
+		}
+		if slices.Sort(acks); len(acks) >= n {
+			m.gate.SlavesAcked(acks[len(acks)-n])
+		}
+		m.scratch = acks
+	}
+	if m.protocol() {
+		m.gate.Confirm(m.confirmable())
+	}
+}
+
+// MasterStatus is a snapshot of a Master.
+type MasterStatus struct {
+	Slaves []SlaveStatus
+	InSync int // replicas, the master included
+}
+
+// SlaveStatus describes one connected slave.
+type SlaveStatus struct {
+	Addr           string
+	ID             int64 // 0 without a controller
+	Acked, Sent    message.PhyOffset
+	LagBytes       int64
+	Lag            time.Duration // since it last had the whole log
+	InSync         bool
+	BytesPerSecond int64
+}
+
+// Name returns the slave's broker id or, without a controller, its address.
+func (s SlaveStatus) Name() string {
+	if s.ID != 0 {
+		return strconv.FormatInt(s.ID, 10)
+	}
+	return s.Addr
+}
+
+// Status returns the current state. Without a controller, a slave is in sync if it lags by less
+// than haMaxGapNotInSync.
+func (m *Master) Status() MasterStatus {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	status, now := MasterStatus{InSync: max(1, len(m.set.Members))}, time.Now()
+	for _, c := range m.conns {
+		if !c.started {
+			continue
+		}
+		s := SlaveStatus{Addr: c.conn.RemoteAddr().String(), ID: c.id, Acked: max(c.acked, c.from), Sent: message.PhyOffset(c.sent.Load()),
+			BytesPerSecond: c.rate.perSecond(now), InSync: slices.Contains(m.set.Members, c.id)}
+		if s.LagBytes = int64(m.Store.Wrote() - s.Acked); s.LagBytes > 0 {
+			s.Lag = now.Sub(latest(c.caughtUp, c.since))
+		}
+		if !m.protocol() && s.LagBytes < m.Config.HaMaxGapNotInSync {
+			s.InSync = true
+			status.InSync++
+		}
+		status.Slaves = append(status.Slaves, s)
+	}
+	return status
+}
+
+func latest(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+func notify(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// rate counts bytes by calendar second. It is safe for concurrent use.
+type rate struct {
+	mu                        sync.Mutex
+	second, current, previous int64
+}
+
+// add returns the bytes of the current second.
+func (r *rate) add(now time.Time, n int) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if second := now.Unix(); second != r.second {
+		if r.previous = r.current; second != r.second+1 {
+			r.previous = 0
+		}
+		r.second, r.current = second, 0
+	}
+	r.current += int64(n)
+	return r.current
+}
+
+func (r *rate) perSecond(now time.Time) int64 {
+	r.add(now, 0)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.previous
+}

@@ -1,0 +1,256 @@
+package ha
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/message"
+)
+
+// sender is a master's connection to one slave. One goroutine reads reports, another writes
+// packets.
+type sender struct {
+	m     *Master
+	conn  net.Conn
+	since time.Time
+	rate  rate
+
+	// Immutable once started.
+	slaveHello
+	from message.PhyOffset // of the first packet
+
+	sent   atomic.Int64 // end of the packets; stored before they are written
+	parked atomic.Bool
+	wake   chan struct{} // capacity 1
+
+	// Guarded by Master.mu.
+	started    bool
+	acked      message.PhyOffset // -1 until a report after the first
+	caughtUp   time.Time         // the slave has all that the log had then
+	target     message.PhyOffset // the end of the log at targetTime
+	targetTime time.Time
+
+	// Owned by the writing goroutine.
+	sentConfirm message.PhyOffset
+	sentEpoch   int32
+}
+
+func newSender(m *Master, conn net.Conn) *sender {
+	return &sender{m: m, conn: conn, since: time.Now(), acked: -1, wake: make(chan struct{}, 1)}
+}
+
+// wakeUp must follow each append.
+//
+// hot: 0 allocs, one atomic load unless the sender sleeps.
+func (c *sender) wakeUp() {
+	if c.parked.Load() && c.parked.CompareAndSwap(true, false) {
+		notify(c.wake)
+	}
+}
+
+func (c *sender) serve() {
+	m := c.m
+	ctx, stop := context.WithCancelCause(m.ctx)
+	stop(c.read(ctx, stop))
+	m.mu.Lock()
+	m.removeLocked(c)
+	m.mu.Unlock()
+	if m.ctx.Err() == nil {
+		m.Logger.Warn("HA connection closed", "remote", c.conn.RemoteAddr().String(), "brokerId", c.id, "err", context.Cause(ctx))
+	}
+}
+
+// read handles the handshake and the reports. The first report is no acknowledgement: it only asks
+// for a part of the log, and the slave may have other records before it.
+func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err error) {
+	m, r := c.m, bufio.NewReaderSize(c.conn, 1<<10)
+	p, silence := m.protocol(), millis(m.Config.HaHousekeepingInterval)
+	var scratch [slaveHelloBytes]byte
+	_ = c.conn.SetDeadline(time.Now().Add(silence))
+	if p {
+		if c.slaveHello, err = readSlaveHello(r); err != nil {
+			return err
+		} else if c.id == m.Group.Self {
+			return errors.New("the slave has this master's broker id; its directory may be a copy that includes brokerIdentity")
+		}
+		if _, err := c.conn.Write(history{epochs: m.Epochs.List(), end: m.Store.Wrote()}.encode()); err != nil {
+			return err
+		}
+	}
+	if c.from, err = p.readReport(r, &scratch); err != nil {
+		return err
+	}
+	if err := c.position(); err != nil {
+		return err
+	}
+	m.started(c)
+	m.Logger.Info("slave connected", "remote", c.conn.RemoteAddr().String(), "brokerId", c.id, "from", int64(c.from))
+	m.running.Go(func() {
+		stop(c.write(ctx))
+		_ = c.conn.Close()
+	})
+	for {
+		if r.Buffered() == 0 {
+			_ = c.conn.SetReadDeadline(time.Now().Add(silence))
+		}
+		end, err := p.readReport(r, &scratch)
+		if err != nil {
+			return err
+		}
+		if sent := c.sent.Load(); int64(end) > sent {
+			return fmt.Errorf("the slave reports offset %d, but was sent the log only up to %d", end, sent)
+		}
+		m.reported(c, end)
+	}
+}
+
+// position checks the first report, in which 0 means an empty log. A slave outside the log is sent
+// a heartbeat with the nearest offset, so that it can explain the problem too.
+func (c *sender) position() error {
+	st := c.m.Store
+	first, end := st.MinPhy(), st.Wrote()
+	if c.from == 0 {
+		if c.from = first; c.fromLastFile {
+			c.from = end - end%message.PhyOffset(st.SegmentBytes())
+		}
+	}
+	c.sent.Store(int64(min(max(c.from, first), end)))
+	if err := checkRange(c.from, first, end); err != nil {
+		_, _ = c.conn.Write(c.appendHeader(nil, 0))
+		return err
+	}
+	return nil
+}
+
+// checkRange returns an error if a slave cannot continue at from, given the master's log.
+func checkRange(from, first, end message.PhyOffset) error {
+	switch {
+	case from < first:
+		return fmt.Errorf("the slave needs the log from offset %d, but the master has deleted it up to %d; empty the slave's store",
+			from, first)
+	case from > end:
+		return fmt.Errorf("the slave's log goes past offset %d, but the master's ends at %d; %s", from, end, divergedRemedy)
+	}
+	return nil
+}
+
+const divergedRemedy = "save any messages that only the slave has, then empty its store"
+
+func (c *sender) write(ctx context.Context) error {
+	cfg := c.m.Config
+	limit := bufferBytes
+	if cfg.HaFlowControlEnable {
+		limit = int(min(bufferBytes, cfg.MaxHaTransferByteInSecond/8))
+	}
+	buf := make([]byte, 0, limit+c.m.protocol().headerBytes())
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		var err error
+		if buf, err = c.appendPackets(buf[:0], limit); len(buf) == 0 && err != nil {
+			return err
+		}
+		if len(buf) == 0 {
+			if !c.idle(ctx, timer) {
+				continue
+			}
+			buf = c.appendHeader(buf, 0)
+		}
+		now := time.Now()
+		_ = c.conn.SetWriteDeadline(now.Add(millis(cfg.HaHousekeepingInterval)))
+		if _, err := c.conn.Write(buf); err != nil {
+			return err
+		}
+		if c.rate.add(now, len(buf)) >= cfg.MaxHaTransferByteInSecond && cfg.HaFlowControlEnable {
+			sleep(ctx, time.Until(now.Truncate(time.Second).Add(time.Second)))
+		}
+	}
+}
+
+// idle waits for the log to grow. It returns true if a heartbeat is due instead, which is soon if
+// the slave has yet to learn a confirm offset or an epoch.
+func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
+	m := c.m
+	sent, began, interval := message.PhyOffset(c.sent.Load()), time.Now(), millis(m.Config.HaSendHeartbeatInterval)
+	for pause := confirmDelay; ; pause *= 2 {
+		wait := interval - time.Since(began)
+		if m.protocol() && (c.sentConfirm < sent || c.sentEpoch == 0) {
+			wait = min(wait, pause)
+		}
+		c.parked.Store(true)
+		if m.Store.Wrote() > sent { // after parked, because an earlier append sent no wake-up
+			c.parked.Store(false)
+			return false
+		}
+		timer.Reset(wait)
+		select {
+		case <-c.wake:
+			if m.Store.Wrote() > sent {
+				return false
+			}
+		case <-timer.C:
+		case <-ctx.Done():
+			return true // the write fails
+		}
+		news := bool(m.protocol()) && (m.Store.Confirmed() > c.sentConfirm || m.Epochs.Last().Number != c.sentEpoch)
+		if news || time.Since(began) >= interval {
+			return true
+		}
+	}
+}
+
+// appendPackets appends packets until they have about limit bytes or reach the end of the log.
+func (c *sender) appendPackets(buf []byte, limit int) ([]byte, error) {
+	st := c.m.Store
+	for wrote := st.Wrote(); len(buf) < limit && c.sent.Load() < int64(wrote); {
+		at, segment := message.PhyOffset(c.sent.Load()), message.PhyOffset(st.SegmentBytes())
+		end := min(wrote, at-at%segment+segment, at+message.PhyOffset(min(c.m.Config.HaTransferBatchSize, limit-len(buf))))
+		if _, next := c.epochAt(at); next > at {
+			end = min(end, next)
+		}
+		for _, corrupt := range st.Recovery().Corrupt {
+			if corrupt.Phy > at {
+				end = min(end, corrupt.Phy)
+			} else if at < corrupt.Phy+message.PhyOffset(corrupt.Bytes) {
+				return buf, fmt.Errorf("the log is corrupt at offset %d; stop the master and run peregrine dump --repair", corrupt.Phy)
+			}
+		}
+		grown, err := st.CommitLog().ReadAtMost(c.appendHeader(buf, int(end-at)), at, int(end-at))
+		if err != nil {
+			return buf, fmt.Errorf("reading the log for the slave: %w", err)
+		}
+		buf = grown
+		c.sent.Store(int64(end))
+	}
+	return buf, nil
+}
+
+// epochAt returns the epoch of an offset and the start of the next one, or 0. Records from before
+// controller mode are sent under the first epoch, which a slave adopts only at its start.
+func (c *sender) epochAt(at message.PhyOffset) (e Epoch, next message.PhyOffset) {
+	if !c.m.protocol() {
+		return Epoch{}, 0
+	}
+	list := c.m.Epochs.List()
+	n := len(upTo(list, at))
+	if n < len(list) {
+		next = list[n].Start
+	}
+	return list[max(n, 1)-1], next
+}
+
+// appendHeader appends the header of a packet that begins at c.sent.
+func (c *sender) appendHeader(buf []byte, length int) []byte {
+	p := c.m.protocol()
+	h := header{offset: message.PhyOffset(c.sent.Load()), length: length, confirm: c.m.Store.Confirmed()}
+	h.epoch, _ = c.epochAt(h.offset)
+	c.sentConfirm, c.sentEpoch = h.confirm, h.epoch.Number
+	buf = append(buf, make([]byte, p.headerBytes())...)
+	p.putHeader(buf[len(buf)-p.headerBytes():], h)
+	return buf
+}

@@ -1,0 +1,227 @@
+package ha
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// Upstream is what a slave knows about its master before it connects.
+type Upstream struct {
+	Addr   string // of the Remoting port; may be empty
+	HAAddr string
+	// First and End are the range of its log, if HasRange is set.
+	First, End message.PhyOffset
+	HasRange   bool
+}
+
+// SlaveOptions configure a Slave.
+type SlaveOptions struct {
+	Options
+	ID int64 // from the controller
+	// Find is called before each connection attempt.
+	Find func(context.Context) (Upstream, error)
+	// Visit, if not nil, sees each record before it is appended. It must not block.
+	Visit func(*message.View)
+	// Following, if not nil, runs on its own goroutine while the master's log is known to continue
+	// this one. It must return when the context ends.
+	Following func(context.Context, Upstream)
+	// Reopen is called, once, after store.Store.Reset. The Slave has then ended. It must not block.
+	Reopen func()
+}
+
+// Slave follows a master. It is safe for concurrent use.
+type Slave struct {
+	SlaveOptions
+	cancel context.CancelFunc
+	done   chan struct{}
+	rate   rate
+
+	lastRead, lastWrite atomic.Int64 // Unix milliseconds
+
+	mu       sync.Mutex // guards the fields below; leaf
+	upstream Upstream
+	err      error
+}
+
+var (
+	errConnecting = errors.New("connecting to the master")
+	errReopen     = errors.New("the store is being reopened to agree with the master")
+)
+
+// StartSlave starts following, and retries until Stop. If the logs have diverged it gives up and
+// keeps its data.
+func StartSlave(o SlaveOptions) *Slave {
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &Slave{SlaveOptions: o, cancel: cancel, done: make(chan struct{}), err: errConnecting}
+	go s.run(ctx)
+	return s
+}
+
+// Stop closes the connection. Nothing is appended or reported once it has returned.
+func (s *Slave) Stop() {
+	s.cancel()
+	<-s.done
+}
+
+// FollowerStatus is a snapshot of a Slave.
+type FollowerStatus struct {
+	Upstream
+	Err                 error // why it is not following, or nil
+	BytesPerSecond      int64
+	LastRead, LastWrite message.Millis
+}
+
+// Status returns the current state.
+func (s *Slave) Status() FollowerStatus {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return FollowerStatus{Upstream: s.upstream, Err: s.err, BytesPerSecond: s.rate.perSecond(time.Now()),
+		LastRead: message.Millis(s.lastRead.Load()), LastWrite: message.Millis(s.lastWrite.Load())}
+}
+
+// setState reports whether the error is news.
+func (s *Slave) setState(u Upstream, err error) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	news := err != nil && (s.err == nil || s.err.Error() != err.Error())
+	s.upstream, s.err = u, err
+	return news
+}
+
+func (s *Slave) run(ctx context.Context) {
+	defer close(s.done)
+	for pause := retryMin; ; pause = min(2*pause, retryMax) {
+		began := time.Now()
+		u, err := s.Find(ctx)
+		if err == nil {
+			err = s.follow(ctx, u)
+		}
+		news := s.setState(u, err)
+		switch {
+		case err == errReopen:
+			s.Reopen()
+			return
+		case ctx.Err() != nil:
+			return
+		case errors.Is(err, store.ErrDiverged):
+			// Apache RocketMQ would count the first report of each attempt as an acknowledgement.
+			s.Logger.Error("replication stopped", "master", u.HAAddr, "err", err, "hint", divergedRemedy)
+			return
+		case news:
+			s.Logger.Warn("not following the master; will retry", "master", u.HAAddr, "err", err)
+		}
+		if time.Since(began) > 2*retryMax {
+			pause = retryMin
+		}
+		if !sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+func diverged(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", store.ErrDiverged, fmt.Sprintf(format, args...))
+}
+
+// follow serves one connection.
+func (s *Slave) follow(ctx context.Context, u Upstream) error {
+	first, end := s.Store.MinPhy(), s.Store.Wrote()
+	if u.HasRange && first < end {
+		if !s.protocol() && end > u.End {
+			return diverged("it ends at %d, and this one at %d", u.End, end)
+		}
+		if end < u.First {
+			return checkRange(end, u.First, u.End)
+		}
+	}
+	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", u.HAAddr)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	var following sync.WaitGroup
+	defer following.Wait()
+	defer cancel()
+
+	st := &stream{Slave: s, conn: conn, verified: func() {
+		s.setState(u, nil)
+		s.Logger.Info("following the master", "master", u.HAAddr, "from", int64(s.Store.Wrote()))
+		if s.Following != nil {
+			following.Go(func() { s.Following(ctx, u) })
+		}
+	}}
+	_ = conn.SetDeadline(time.Now().Add(millis(s.Config.HaHousekeepingInterval)))
+	if s.protocol() {
+		if st.epochs, err = s.handshake(conn); err != nil {
+			return err
+		}
+	}
+	return st.run(s.firstReport(u, st.epochs))
+}
+
+// firstReport returns the offset from which the master is to send. It is a little before the end of
+// the log, so that a master with other records is noticed even if their sizes are the same.
+func (s *Slave) firstReport(u Upstream, epochs []Epoch) message.PhyOffset {
+	end, segment := s.Store.Wrote(), message.PhyOffset(s.Store.SegmentBytes())
+	switch empty := end == s.Store.MinPhy(); {
+	case empty && (bool(s.protocol()) || !u.HasRange || u.End == 0):
+		return 0
+	case empty && s.Config.SyncFromLastFile:
+		return u.End - u.End%segment
+	case empty:
+		return max(u.First, 1) // for 0, Apache RocketMQ would send only its last file
+	}
+	from := max(end-overlapBytes, end-end%segment, 1)
+	if len(epochs) > 0 && epochs[0].Start <= end {
+		from = max(from, epochs[0].Start) // Apache RocketMQ sends nothing from before its epochs
+	}
+	return from
+}
+
+// handshake returns the master's epochs. If the log has records that the master lacks, it arranges
+// for their truncation and returns errReopen.
+func (s *Slave) handshake(conn net.Conn) ([]Epoch, error) {
+	hello := slaveHello{fromLastFile: s.Config.SyncFromLastFile, learner: s.Config.AsyncLearner, id: s.ID}
+	if _, err := conn.Write(hello.encode()); err != nil {
+		return nil, err
+	}
+	master, err := readMasterHello(conn)
+	if err != nil {
+		return nil, err
+	}
+	// Epochs without records say nothing about the log.
+	own := history{end: s.Store.Wrote(), epochs: upTo(s.Epochs.List(), s.Store.Wrote()-1)}
+	switch common, shared := own.commonEnd(master); {
+	case own.end == s.Store.MinPhy():
+	case len(own.epochs) == 0 && own.end > master.end:
+		return nil, diverged("it ends at %d, and this one, which has no epochs, at %d", master.end, own.end)
+	case len(own.epochs) == 0:
+	case lastOf(master.epochs).Number < lastOf(own.epochs).Number:
+		return nil, fmt.Errorf("the master is in epoch %d, but this log has records of epoch %d",
+			lastOf(master.epochs).Number, lastOf(own.epochs).Number)
+	case !shared:
+		return nil, diverged("they have no epoch in common")
+	case common < s.Store.MinPhy():
+		return nil, diverged("they part at offset %d, before this one begins", common)
+	case common < own.end:
+		s.Logger.Warn("truncating records that the new master does not have", "from", int64(common), "bytes", int64(own.end-common))
+		return nil, s.reset(common)
+	}
+	return master.epochs, nil
+}
+
+func (s *Slave) reset(end message.PhyOffset) error {
+	if err := s.Store.Reset(end); err != nil {
+		return err
+	}
+	return errReopen
+}

@@ -1,0 +1,54 @@
+package pop
+
+import (
+	"bytes"
+	"errors"
+	"maps"
+	"path/filepath"
+
+	"peregrine/internal/sysio"
+)
+
+// A slave keeps no POP state in memory. It stores its master's snapshot, from which Recover replays
+// the log when the slave is promoted.
+
+// SnapshotBody returns the current state for a slave, in the format of the snapshot file. It refers
+// to the log up to its end at the time of the return.
+func (s *Service) SnapshotBody() []byte { return s.snapshot(trustHigher).encode() }
+
+// Mirror stores a master's SnapshotBody, once the log that it refers to is durable. nil means that
+// the master is Apache RocketMQ, whose state Recover then takes from the log. Recover must not have
+// been called yet.
+func (s *Service) Mirror(body []byte) error {
+	s.saveMu.Lock()
+	defer s.saveMu.Unlock()
+	if body == nil {
+		return s.o.FS.MkdirAll(filepath.Join(s.o.Config.StorePathRootDir, timerLogName), sysio.DirMode)
+	}
+	if bytes.Equal(body, s.mirrored) {
+		return nil
+	}
+	_, err := parseSnapshot(body)
+	if err == nil {
+		err = sysio.AtomicWriteFile(s.o.FS, filepath.Join(s.o.Dir, snapshotName), body, false)
+	}
+	if err == nil {
+		s.mirrored = body
+	}
+	return err
+}
+
+// Mirror replaces the modes by those in a master's response body for GET_ALL_MESSAGE_REQUEST_MODE.
+func (m *Modes) Mirror(body []byte) error {
+	modes, size, err := parseModes(body)
+	if err != nil {
+		return errors.Join(errors.New("invalid request modes"), err)
+	}
+	m.mu.Lock()
+	if !maps.Equal(modes, m.modes) {
+		m.modes, m.bytes = modes, size
+		m.generation++
+	}
+	m.mu.Unlock()
+	return m.save()
+}

@@ -1,0 +1,104 @@
+package processor
+
+import (
+	"math"
+
+	"peregrine/broker/ha"
+	"peregrine/wire"
+)
+
+// Replication is the broker's role in its group.
+type Replication interface {
+	Status() ha.Status
+	// IsMaster reports whether the broker serves producers and POP consumers.
+	IsMaster() bool
+	// RoleChanged makes the broker ask its controller.
+	RoleChanged()
+}
+
+// masterRequests change state that only a master has.
+var masterRequests = []wire.RequestCode{
+	wire.RequestConsumerSendMsgBack, wire.RequestEndTransaction, wire.RequestResumeCheckHalfMessage, wire.RequestRecallMessage,
+	wire.RequestPopMessage, wire.RequestAckMessage, wire.RequestBatchAckMessage, wire.RequestChangeMessageInvisibleTime,
+	wire.RequestNotification, wire.RequestPeekMessage, wire.RequestGetPopState,
+}
+
+// withReplication adds the requests of replication to all, and reserves masterRequests.
+func (s *service) withReplication(all map[wire.RequestCode]Processor) map[wire.RequestCode]Processor {
+	all[wire.RequestExchangeBrokerHAInfo] = s.haInfo
+	all[wire.RequestGetBrokerHAStatus] = s.haStatus
+	all[wire.RequestGetBrokerEpochCache] = s.epochCache
+	all[wire.RequestGetPopState] = s.popState
+	// The request is not signed, so it is only a reason to ask the controller.
+	all[wire.RequestNotifyBrokerRoleChanged] = func(*Request) wire.Reply {
+		s.Replication.RoleChanged()
+		return success(nil, nil)
+	}
+	for _, code := range masterRequests {
+		process := all[code]
+		all[code] = func(r *Request) wire.Reply {
+			if !s.Replication.IsMaster() {
+				return failure(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
+			}
+			return process(r)
+		}
+	}
+	return all
+}
+
+// haInfo serves EXCHANGE_BROKER_HA_INFO (906). A slave ignores the master that it may name.
+func (s *service) haInfo(*Request) wire.Reply {
+	var h wire.ExchangeHAInfoResponseHeader
+	if status := s.Replication.Status(); status.Master != nil {
+		h.MasterHAAddress, h.MasterAddress = &status.HAAddr, &s.Addr
+	}
+	return success(h, nil)
+}
+
+// haStatus serves GET_BROKER_HA_STATUS (907).
+func (s *service) haStatus(*Request) wire.Reply {
+	status := s.Replication.Status()
+	info := wire.HARuntimeInfo{HAConnectionInfo: []wire.HAConnectionRuntimeInfo{}, Master: status.Master != nil}
+	if m := status.Master; m != nil {
+		info.MasterCommitLogMaxOffset, info.InSyncSlaveNums = int64(s.Store.Wrote()), int32(m.InSync-1)
+		for _, slave := range m.Slaves {
+			info.HAConnectionInfo = append(info.HAConnectionInfo, wire.HAConnectionRuntimeInfo{Addr: slave.Addr, Diff: slave.LagBytes,
+				InSync: slave.InSync, SlaveAckOffset: int64(slave.Acked), TransferFromWhere: int64(slave.Sent),
+				TransferredByteInSecond: slave.BytesPerSecond})
+		}
+	} else {
+		f := status.Slave
+		info.HAClientRuntimeInfo = wire.HAClientRuntimeInfo{MasterAddr: f.HAAddr, MaxOffset: int64(s.Store.Wrote()),
+			LastReadTimestamp: int64(f.LastRead), LastWriteTimestamp: int64(f.LastWrite), TransferredByteInSecond: f.BytesPerSecond}
+		if f.Err != nil {
+			info.HAClientRuntimeInfo.Error = f.Err.Error()
+		}
+	}
+	return success(nil, wire.EncodeBody(info))
+}
+
+// epochCache serves GET_BROKER_EPOCH_CACHE (1007).
+func (s *service) epochCache(*Request) wire.Reply {
+	cfg, status := s.Config.Get(), s.Replication.Status()
+	if !cfg.EnableControllerMode {
+		return failure(wire.ResponseSystemError, "this request only for controllerMode ")
+	}
+	body := wire.EpochEntryCache{ClusterName: cfg.BrokerClusterName, BrokerName: cfg.BrokerName, BrokerID: status.BrokerID,
+		EpochList: []wire.EpochEntry{}, MaxOffset: int64(s.Store.Wrote())}
+	for i, e := range status.Epochs {
+		if i > 0 {
+			body.EpochList[i-1].EndOffset = int64(e.Start)
+		}
+		body.EpochList = append(body.EpochList, wire.EpochEntry{Epoch: e.Number, StartOffset: int64(e.Start), EndOffset: math.MaxInt64})
+	}
+	return success(nil, wire.EncodeBody(body))
+}
+
+// popState serves GET_POP_STATE.
+func (s *service) popState(*Request) wire.Reply {
+	body := s.Pops.SnapshotBody()
+	if len(body) > wire.MaxFrameSize-1024 {
+		return failure(wire.ResponseSystemError, "the POP state does not fit in a response")
+	}
+	return success(nil, body)
+}

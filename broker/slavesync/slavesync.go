@@ -1,0 +1,500 @@
+// Package slavesync copies the state that is not in the log from a master to its slave, with the
+// requests of SlaveSynchronize in Apache RocketMQ 5.5.0.
+//
+// Topics, groups and users are applied at once. Everything that says "done with these records" (the
+// offsets of consumers and delay levels, timers, POP state, deletions) is applied only when the
+// slave has all that the master's log had at the time. A slave that is promoted may therefore
+// repeat work, but skips none.
+package slavesync
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"peregrine/broker/acl"
+	"peregrine/broker/delay"
+	"peregrine/broker/engine"
+	"peregrine/broker/groups"
+	"peregrine/broker/offsets"
+	"peregrine/broker/pop"
+	"peregrine/broker/timer"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+const (
+	// interval is the pause between rounds. It grows to slowdown times the duration of one.
+	interval = time.Second
+	slowdown = 20
+	// wakeGap is the least pause before a round for an unknown topic.
+	wakeGap = 20 * time.Millisecond
+	timeout = 10 * time.Second
+	// pageSize is the number of topics or groups in one response.
+	pageSize = 2000
+	// unknownMax bounds the remembered names of unknown topics.
+	unknownMax = 4096
+)
+
+// Options are the dependencies of a Syncer. All but Access are required.
+type Options struct {
+	Access   *acl.Table
+	Store    *store.Store
+	Engine   *engine.Engine
+	Topics   *topics.Table
+	Groups   *groups.Table
+	Offsets  *offsets.Table
+	Delays   *delay.Service
+	Timers   *timer.Service
+	Pops     *pop.Service
+	Security client.Security
+	Logger   *slog.Logger
+}
+
+// Syncer belongs to one slave, whose masters may change. Calls of Run must not overlap.
+type Syncer struct {
+	Options
+	wake chan struct{} // capacity 1
+
+	// Owned by the caller of Visit.
+	lastTopic string
+	unknown   map[string]bool
+
+	// Owned by Run.
+	mirrored offsets.Snapshot // as of the last round; nil before the first
+	failing  string           // the last error that was logged
+
+	mu     sync.Mutex // guards synced; leaf
+	synced time.Time
+}
+
+// New returns a Syncer.
+func New(o Options) *Syncer {
+	return &Syncer{Options: o, wake: make(chan struct{}, 1), unknown: map[string]bool{}}
+}
+
+// Visit starts a round early if a replicated record has an unknown topic. It does not block.
+//
+// hot: 0 allocs while the topic is that of the previous record.
+func (s *Syncer) Visit(v *message.View) {
+	if string(v.Topic) == s.lastTopic {
+		return
+	}
+	if topic := s.Topics.Lookup(v.Topic); topic != nil {
+		s.lastTopic = topic.Name()
+	} else if !s.unknown[string(v.Topic)] {
+		if len(s.unknown) >= unknownMax {
+			clear(s.unknown)
+		}
+		s.unknown[string(v.Topic)] = true
+		select {
+		case s.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// Synced returns when the state that was applied last was fetched, or the zero time.
+func (s *Syncer) Synced() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.synced
+}
+
+// Run follows the master at a Remoting address until ctx ends. Call it only while that master's log
+// continues the slave's.
+func (s *Syncer) Run(ctx context.Context, addr string) {
+	m := &Master{Addr: addr, Security: s.Security}
+	defer m.Close()
+	r := &session{Syncer: s, master: m}
+	for ctx.Err() == nil {
+		began := time.Now()
+		err := r.round(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil {
+			s.failing = ""
+		} else if s.failing != err.Error() {
+			s.failing = err.Error()
+			s.Logger.Warn("copying the master's metadata failed; will retry", "master", addr, "err", err)
+		}
+		select {
+		case <-time.After(max(interval, slowdown*min(time.Since(began)-r.waited, interval))):
+		case <-s.wake:
+			time.Sleep(wakeGap)
+		case <-ctx.Done():
+		}
+	}
+}
+
+// session is the state of one Run.
+type session struct {
+	*Syncer
+	master *Master
+	topics wire.TopicConfigSerializeWrapper // as last fetched
+	groups wire.SubscriptionGroupWrapper
+	pushed bool          // see pushOffsets
+	held   *progress     // waits for the log
+	waited time.Duration // for the log, in the last round
+}
+
+// progress is the master's state at about one time.
+type progress struct {
+	fetched time.Time
+	// The master's log ended at before when its topics were fetched, and at after at the end.
+	before, after message.PhyOffset
+	topics        map[string]wire.TopicConfig
+	offsets       offsets.Snapshot
+	// Response bodies; nil if the master does not support the request.
+	delays, timers, pops []byte
+}
+
+func (r *session) round(ctx context.Context) error {
+	r.waited = 0
+	p := &progress{fetched: time.Now()}
+	var err error
+	if _, p.before, err = r.master.LogRange(ctx); err != nil {
+		return err
+	}
+	if err := r.syncTopics(ctx); err != nil {
+		return err
+	}
+	p.topics = r.topics.TopicConfigTable
+	err = errors.Join(r.syncGroups(ctx), r.syncModes(ctx), r.syncUsers(ctx))
+	if r.held == nil {
+		if fetchErr := r.fetchProgress(ctx, p); fetchErr != nil {
+			return errors.Join(err, fetchErr)
+		}
+		r.held = p
+	}
+	// A slave that lags keeps this state for a later round; it would never reach the newest.
+	began := time.Now()
+	defer func() { r.waited = time.Since(began) }()
+	for r.Engine.WaitDispatched(r.held.after, time.Now().Add(wakeGap)) != nil {
+		if ctx.Err() != nil || len(r.wake) > 0 || time.Since(began) > interval || r.Engine.Err() != nil {
+			return err
+		}
+	}
+	held := r.held
+	r.held = nil
+	return errors.Join(err, r.apply(held))
+}
+
+func (r *session) syncTopics(ctx context.Context) error {
+	all := wire.TopicConfigSerializeWrapper{TopicConfigTable: map[string]wire.TopicConfig{}}
+	changed, err := fetchPages(r.topics.TopicConfigTable != nil, r.topics.DataVersion, func(p paging) (page, error) {
+		var h wire.GetAllTopicConfigResponseHeader
+		var body wire.TopicConfigSerializeWrapper
+		err := r.master.decode(ctx, wire.RequestGetAllTopicConfig,
+			wire.GetAllTopicConfigRequestHeader{TopicSeq: &p.seq, MaxTopicNum: &p.count, DataVersion: &p.version}, &h, &body)
+		maps.Copy(all.TopicConfigTable, body.TopicConfigTable)
+		all.DataVersion = body.DataVersion
+		return page{body.DataVersion, len(body.TopicConfigTable), h.TotalTopicNum}, err
+	})
+	if err != nil {
+		return err
+	}
+	if changed {
+		if len(all.TopicConfigTable) == 0 {
+			return errors.New("the master lists no topics")
+		}
+		r.topics = all
+	}
+	r.Topics.Mirror(r.topics.TopicConfigTable, r.topics.DataVersion)
+	return nil
+}
+
+func (r *session) syncGroups(ctx context.Context) error {
+	all := wire.SubscriptionGroupWrapper{SubscriptionGroupTable: map[string]wire.SubscriptionGroupConfig{},
+		ForbiddenTable: map[string]map[string]int32{}}
+	changed, err := fetchPages(r.groups.SubscriptionGroupTable != nil, r.groups.DataVersion, func(p paging) (page, error) {
+		var h wire.GetAllSubscriptionGroupResponseHeader
+		var body wire.SubscriptionGroupWrapper
+		err := r.master.decode(ctx, wire.RequestGetAllSubscriptionGroupConfig,
+			wire.GetAllSubscriptionGroupRequestHeader{GroupSeq: &p.seq, MaxGroupNum: &p.count, DataVersion: &p.version}, &h, &body)
+		maps.Copy(all.SubscriptionGroupTable, body.SubscriptionGroupTable)
+		maps.Copy(all.ForbiddenTable, body.ForbiddenTable)
+		all.DataVersion = body.DataVersion
+		return page{body.DataVersion, len(body.SubscriptionGroupTable), h.TotalGroupNum}, err
+	})
+	if err != nil {
+		return err
+	}
+	if changed {
+		r.groups = all
+	}
+	r.Groups.Mirror(&r.groups)
+	return nil
+}
+
+type paging struct {
+	seq, count int32
+	version    string
+}
+
+type page struct {
+	version wire.DataVersion
+	count   int
+	total   *int32 // nil if the master ignores paging
+}
+
+// fetchPages fetches a table unless it is cached and has the known version. The first page has one
+// entry, so that finding no change is cheap.
+func fetchPages(cached bool, known wire.DataVersion, fetch func(paging) (page, error)) (changed bool, err error) {
+	first, err := fetch(paging{count: 1})
+	if err != nil || cached && first.version == known {
+		return false, err
+	}
+	for p, seq := first, first.count; p.total != nil && seq < int(*p.total); seq += p.count {
+		if p, err = fetch(paging{int32(seq), pageSize, string(wire.EncodeBody(first.version))}); err != nil {
+			return false, err
+		} else if p.version != first.version || p.count == 0 {
+			// The table changes faster than it can be paged, so take it whole.
+			_, err = fetch(paging{count: 1<<31 - 1})
+			return true, err
+		}
+	}
+	return true, nil
+}
+
+func (r *session) syncModes(ctx context.Context) error {
+	body, err := r.master.optional(ctx, wire.RequestGetAllMessageRequestMode)
+	if body == nil {
+		return err
+	}
+	return r.Pops.Modes().Mirror(body)
+}
+
+// syncUsers copies users and policies, which Apache RocketMQ does not. Without it, a failover would
+// bring back revoked ones.
+func (r *session) syncUsers(ctx context.Context) error {
+	if !r.Access.Manages() {
+		return nil
+	}
+	var state acl.State
+	for code, list := range map[wire.RequestCode]any{wire.RequestAuthListUser: &state.Users, wire.RequestAuthListACL: &state.ACLs} {
+		response, err := r.master.Call(ctx, code, nil)
+		if err == nil && len(response.Body) > 0 {
+			err = wire.DecodeBody(response.Body, list)
+		}
+		if err != nil {
+			return fmt.Errorf("the users: %w", err)
+		}
+	}
+	if len(state.Users) == 0 || slices.ContainsFunc(state.Users, func(u wire.UserInfo) bool { return u.Password == "" }) {
+		return errors.New("the master shows no passwords; innerClientAuthenticationCredentials must name one of its super users")
+	}
+	return r.Access.Replace(state)
+}
+
+func (r *session) fetchProgress(ctx context.Context, p *progress) error {
+	response, err := r.master.Call(ctx, wire.RequestGetAllConsumerOffset, nil)
+	if err != nil {
+		return err
+	}
+	if p.offsets, err = offsets.ParseSnapshot(response.Body); err != nil {
+		return fmt.Errorf("the consumer offsets: %w", err)
+	}
+	if err := r.pushOffsets(ctx, p.offsets); err != nil {
+		return err
+	}
+	// These only shorten the search of the log after a promotion, so the rest goes on without them.
+	for code, body := range map[wire.RequestCode]*[]byte{wire.RequestGetAllDelayOffset: &p.delays,
+		wire.RequestGetTimerCheckPoint: &p.timers, wire.RequestGetPopState: &p.pops} {
+		if *body, err = r.master.optional(ctx, code); err != nil {
+			*body = []byte{}
+			r.Logger.Debug("the master did not provide its state", "code", code, "err", err)
+		}
+	}
+	_, p.after, err = r.master.LogRange(ctx)
+	return err
+}
+
+// pushOffsets tells a master that has come back how far consumers got on this slave meanwhile.
+// Later it would undo resets.
+func (r *session) pushOffsets(ctx context.Context, master offsets.Snapshot) error {
+	if r.pushed || r.mirrored == nil {
+		r.pushed = true
+		return nil
+	}
+	for key, own := range r.Offsets.Snapshot() {
+		if own <= master[key] || own == r.mirrored[key] || key.Group == offsets.TransactionGroup {
+			continue
+		}
+		_, err := r.master.Call(ctx, wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{
+			ConsumerGroup: key.Group, Topic: key.Topic, QueueID: int32(key.QueueID), CommitOffset: int64(own)})
+		if _, refused := errors.AsType[*client.ResponseError](err); err == nil {
+			master[key] = own
+		} else if !refused {
+			return err
+		}
+	}
+	r.pushed = true
+	return nil
+}
+
+// apply requires that the log is dispatched up to p.after.
+func (r *session) apply(p *progress) error {
+	if err := r.Engine.WaitDurable(p.after, time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	r.Offsets.Mirror(p.offsets)
+	r.mirrored = r.Offsets.Snapshot()
+	errs := []error{r.deleteTopics(p)}
+	for _, group := range r.Offsets.Groups() {
+		if r.Groups.Find(group) == nil && !hasGroup(p.offsets, group) {
+			r.Offsets.RemoveGroup(group)
+		}
+	}
+	if len(p.delays) > 0 {
+		errs = append(errs, r.Delays.Mirror(p.delays))
+	}
+	if len(p.timers) > 0 {
+		errs = append(errs, r.Timers.Mirror(p.timers, p.after))
+	}
+	if p.pops == nil || len(p.pops) > 0 {
+		errs = append(errs, r.Pops.Mirror(p.pops))
+	}
+	r.mu.Lock()
+	r.synced = p.fetched
+	r.mu.Unlock()
+	return errors.Join(errs...)
+}
+
+func hasGroup(all offsets.Snapshot, group string) bool {
+	for key := range all {
+		if key.Group == group {
+			return true
+		}
+	}
+	return false
+}
+
+// deleteTopics removes the topics that the master did not have at p.before.
+func (r *session) deleteTopics(p *progress) (err error) {
+	names := map[string]bool{}
+	for _, name := range r.Store.Topics() {
+		names[name] = true
+	}
+	known, _ := r.Topics.Snapshot()
+	for _, topic := range known {
+		names[topic.Name()] = true
+	}
+	for name := range names {
+		if _, kept := p.topics[name]; kept || r.Topics.IsSystem(name) || name == topics.PopLogTopic ||
+			strings.HasPrefix(name, topics.LightQueuePrefix) {
+			continue
+		}
+		_, again := r.topics.TopicConfigTable[name]
+		if r.Topics.Find(name) == nil && !r.hasMessages(name) {
+			continue
+		}
+		err = errors.Join(err, r.Store.DeleteTopicBefore(name, p.before))
+		if !again {
+			_ = r.Topics.Delete(name) // a busy table is tried again in the next round
+			r.Offsets.RemoveTopic(name)
+		}
+	}
+	return err
+}
+
+func (r *session) hasMessages(topic string) (found bool) {
+	r.Store.Queues(func(q *store.Queue) bool {
+		found = q.Topic() == topic && q.Max() > 0
+		return !found
+	})
+	return found
+}
+
+// Master is a connection to a master's Remoting port, made on demand. It is not safe for concurrent
+// use.
+type Master struct {
+	Addr     string
+	Security client.Security
+	client   *client.Client
+}
+
+// Close closes the connection.
+func (m *Master) Close() {
+	if m.client != nil {
+		m.client.Close()
+		m.client = nil
+	}
+}
+
+// Call sends a request without a body. The error for a response code other than success wraps a
+// *client.ResponseError.
+func (m *Master) Call(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if m.client == nil {
+		conn, err := m.Security.Dial(ctx, m.Addr, wire.EncodingJSON)
+		if err != nil {
+			return nil, err
+		}
+		m.client = client.New(conn, client.Options{Timeout: timeout})
+	}
+	response, err := m.client.Call(ctx, code, header, nil)
+	if _, responded := errors.AsType[*client.ResponseError](err); err != nil && !responded {
+		m.Close()
+	}
+	return response, err
+}
+
+// optional returns the body of a response, or nil if the master does not support the request.
+func (m *Master) optional(ctx context.Context, code wire.RequestCode) ([]byte, error) {
+	response, err := m.Call(ctx, code, nil)
+	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseRequestCodeNotSupported {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return response.Body, nil
+}
+
+func (m *Master) decode(ctx context.Context, code wire.RequestCode, header, responseHeader, body any) error {
+	response, err := m.Call(ctx, code, header)
+	if err == nil && responseHeader != nil {
+		err = wire.DecodeHeader(response, responseHeader)
+	}
+	if err == nil && body != nil {
+		err = wire.DecodeBody(response.Body, body)
+	}
+	return err
+}
+
+// LogRange returns the offsets at which the master's log begins and ends.
+func (m *Master) LogRange(ctx context.Context) (first, end message.PhyOffset, err error) {
+	var info wire.KVTable
+	if err := m.decode(ctx, wire.RequestGetBrokerRuntimeInfo, nil, nil, &info); err != nil {
+		return 0, 0, err
+	}
+	from, fromErr := strconv.ParseInt(info.Table["commitLogMinOffset"], 10, 64)
+	to, toErr := strconv.ParseInt(info.Table["commitLogMaxOffset"], 10, 64)
+	if fromErr != nil || toErr != nil {
+		return 0, 0, errors.New("the master's runtime information lacks the range of its log")
+	}
+	return message.PhyOffset(max(from, 0)), message.PhyOffset(max(to, 0)), nil
+}
+
+// HAAddr returns the address of the master's HA port. It fails while the broker is no master.
+func (m *Master) HAAddr(ctx context.Context) (string, error) {
+	var h wire.ExchangeHAInfoResponseHeader
+	if err := m.decode(ctx, wire.RequestExchangeBrokerHAInfo, nil, &h, nil); err != nil {
+		return "", err
+	} else if h.MasterHAAddress == nil {
+		return "", fmt.Errorf("%s is not the master yet", m.Addr)
+	}
+	return *h.MasterHAAddress, nil
+}

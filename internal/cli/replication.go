@@ -1,0 +1,180 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/broker"
+	"peregrine/broker/ha"
+	"peregrine/controller/replicas"
+	"peregrine/internal/config"
+	"peregrine/perf"
+)
+
+// replication is the part of a service that outlives a broker. A master that is deposed, or a slave
+// that must truncate its log, has its broker, store and name server replaced; see package broker.
+type replication struct {
+	manager *replicas.Manager // nil without a controller
+	elected atomic.Pointer[broker.Broker]
+	reopen  chan struct{} // capacity 1
+
+	// handlers is held for reading by HTTP handlers, which may use the store's mappings, and for
+	// writing while service.running is cleared. interrupt first fails their writes.
+	handlers  sync.RWMutex
+	interrupt atomic.Pointer[context.Context]
+}
+
+// checkHAAccess fails if the configuration needs an HA port that would bypass its protection.
+func (s *service) checkHAAccess() error {
+	if s.haNeeded() && s.haExposes() {
+		return errors.New("the HA port has neither authentication nor TLS, and serves the whole log; " +
+			"list the replicas' addresses in peregrine.haAllow")
+	}
+	return nil
+}
+
+func (s *service) haExposes() bool {
+	return s.cfg.HaAllow == "" && (s.cfg.Authenticates() || s.tls.Required())
+}
+
+// haNeeded reports whether the configuration expects slaves. Any other master merely accepts them.
+func (s *service) haNeeded() bool {
+	c := s.cfg
+	return c.EnableControllerMode || c.BrokerRole == config.SyncMaster || !c.Replicated() && (c.HaListenPort != 0 || c.HaAllow != "")
+}
+
+// listenHA opens the HA port, unless the broker can never have slaves.
+func (s *service) listenHA() (net.Listener, error) {
+	if !s.haNeeded() && s.cfg.Replicated() {
+		return nil, nil
+	} else if s.haExposes() {
+		s.logger.Info("the HA port is closed", "hint", "to add a slave, list its address in peregrine.haAllow")
+		return nil, nil
+	}
+	listener, err := net.Listen("tcp", s.cfg.HAAddr())
+	switch {
+	case err == nil:
+		return listener, nil
+	case s.haNeeded():
+		return nil, fmt.Errorf("cannot open the HA port: %w; change haListenPort", err)
+	}
+	s.logger.Warn("cannot open the default HA port; slaves cannot connect", "err", err, "hint", "set haListenPort")
+	return nil, nil
+}
+
+// join connects the broker to its replicas and to the controller.
+func (s *service) join(r *registration) (err error) {
+	b := s.broker
+	joined := broker.Replication{Addr: r.identity.HAAddr, FindMaster: r.findMaster, Register: r.register, Reopen: func() {
+		select {
+		case s.reopen <- struct{}{}:
+		default:
+		}
+	}}
+	if joined.Listener, err = s.listenHA(); err != nil {
+		return err
+	}
+	if s.cfg.EnableControllerMode {
+		s.elected.Store(b)
+		joined.Controller = s.manager
+	}
+	b.Join(joined)
+	return nil
+}
+
+// newManager prepares the client of the controller. It is started once the first broker listens.
+func (s *service) newManager() (err error) {
+	if !s.cfg.EnableControllerMode {
+		return nil
+	}
+	s.manager, err = replicas.New(replicas.Options{Config: s.cfg, Addr: s.addr, FS: s.fs, Logger: s.logger, Security: s.security,
+		Position: func() (int32, int64, int64) {
+			epoch, end, confirmed := s.elected.Load().Position()
+			return epoch, int64(end), int64(confirmed)
+		}})
+	return err
+}
+
+// holdBroker keeps the store open while h runs.
+func (s *service) holdBroker(h http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		s.handlers.RLock()
+		defer s.handlers.RUnlock()
+		if interrupt := s.interrupt.Load(); interrupt != nil && s.running.Load() {
+			defer context.AfterFunc(*interrupt, func() { _ = http.NewResponseController(w).SetWriteDeadline(time.Now()) })()
+		}
+		h(w, r)
+	}
+}
+
+// publish lets HTTP handlers use the broker until withdraw has returned.
+func (s *service) publish() (withdraw func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	s.interrupt.Store(&ctx)
+	s.running.Store(true)
+	return func() {
+		defer cancel()
+		defer time.AfterFunc(time.Second, cancel).Stop()
+		s.handlers.Lock()
+		defer s.handlers.Unlock()
+		s.running.Store(false)
+	}
+}
+
+func registerReplication(r *perf.Registry, snap *snapshot) {
+	gauge := func(name, help string, read func(*broker.Stats, *ha.Status) float64) {
+		r.Gauge("peregrine_"+name, help, func() float64 {
+			s := snap.get()
+			return read(s, &s.Replication)
+		})
+	}
+	r.Counter("peregrine_send_slave_timeout_total", "sends that returned FLUSH_SLAVE_TIMEOUT",
+		func() uint64 { return snap.get().SlaveTimeouts })
+	gauge("replica_master", "1 on a master, 0 on a slave or without a role",
+		func(_ *broker.Stats, h *ha.Status) float64 { return oneIf(h.Master != nil) })
+	gauge("replica_epoch", "newest master epoch of the log; 0 without a controller", func(_ *broker.Stats, h *ha.Status) float64 {
+		if len(h.Epochs) == 0 {
+			return 0
+		}
+		return float64(h.Epochs[len(h.Epochs)-1].Number)
+	})
+	gauge("replicas_in_sync", "on a master: replicas that are in sync, itself included", func(_ *broker.Stats, h *ha.Status) float64 {
+		if h.Master == nil {
+			return 0
+		}
+		return float64(h.Master.InSync)
+	})
+	gauge("replicas_expected", "the largest of totalReplicas, inSyncReplicas and minInSyncReplicas",
+		func(_ *broker.Stats, h *ha.Status) float64 { return float64(h.Expected) })
+	gauge("replica_following", "1 on a slave that is connected to its master",
+		func(s *broker.Stats, h *ha.Status) float64 {
+			return oneIf(h.Master == nil && h.Slave.Err == nil && h.HAAddr != "")
+		})
+	gauge("replica_metadata_age_seconds", "on a slave: age of the copied offsets", func(_ *broker.Stats, h *ha.Status) float64 {
+		if h.Synced.IsZero() {
+			return 0
+		}
+		return time.Since(h.Synced).Seconds()
+	})
+	gauge("unconfirmed_bytes", "bytes of the log that consumers may not see yet, because a sync or a replica is outstanding",
+		func(s *broker.Stats, _ *ha.Status) float64 { return float64(max(s.Wrote-s.Dispatch.Confirmed, 0)) })
+	bySlave := func(name, help string, read func(ha.SlaveStatus) float64) {
+		r.Series("peregrine_"+name, help, false, func(add func(string, float64)) {
+			if master := snap.get().Replication.Master; master != nil {
+				for _, slave := range master.Slaves {
+					add(perf.Labels("", "slave", slave.Name()), read(slave))
+				}
+			}
+		})
+	}
+	bySlave("replica_lag_bytes", "on a master: bytes of the log that a connected slave has not reported",
+		func(s ha.SlaveStatus) float64 { return float64(s.LagBytes) })
+	bySlave("replica_lag_seconds", "on a master: time since a lagging slave had the whole log",
+		func(s ha.SlaveStatus) float64 { return s.Lag.Seconds() })
+}

@@ -1,0 +1,107 @@
+package config
+
+import (
+	"cmp"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"strconv"
+)
+
+// ReplicationConfig holds the keys for masters and slaves, from Apache RocketMQ's BrokerConfig and
+// MessageStoreConfig.
+type ReplicationConfig struct {
+	BrokerRole           string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" important:"yes" doc:"role in a replicated group without a controller"`
+	EnableControllerMode bool   `key:"enableControllerMode" default:"false" guard:"yes" doc:"let a controller elect the master"`
+	HaListenPort         int    `key:"haListenPort" default:"0" range:"0..65535" doc:"port for slaves; 0 = listenPort+1"`
+	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses and CIDR ranges that may use the HA port; empty = any, or none with access control or enforced TLS"`
+	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
+
+	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group; only checked against inSyncReplicas"`
+	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before a SYNC_MASTER or an elected master acknowledges it"`
+	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends while the SyncStateSet is smaller"`
+	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends and consumers wait for the whole SyncStateSet"`
+	SlaveTimeout         int64 `key:"slaveTimeout" default:"3000" unit:"ms" range:"1.." reload:"yes" doc:"how long a send waits for replicas before FLUSH_SLAVE_TIMEOUT"`
+	SlaveReadEnable      bool  `key:"slaveReadEnable" default:"false" reload:"yes" doc:"serve pulls on a slave; on a master, direct lagging consumers to one"`
+
+	HaSendHeartbeatInterval   int64 `key:"haSendHeartbeatInterval" default:"5000" unit:"ms" range:"1.." doc:"heartbeat interval of an idle HA connection"`
+	HaHousekeepingInterval    int64 `key:"haHousekeepingInterval" default:"20000" unit:"ms" range:"1.." doc:"silence after which an HA connection is closed"`
+	HaTransferBatchSize       int   `key:"haTransferBatchSize" default:"32768" range:"1..4000000" doc:"maximum bytes of the log in one HA packet"`
+	HaFlowControlEnable       bool  `key:"haFlowControlEnable" default:"false" doc:"apply maxHaTransferByteInSecond"`
+	MaxHaTransferByteInSecond int64 `key:"maxHaTransferByteInSecond" default:"104857600" range:"1024.." doc:"bytes per second to each slave"`
+	HaMaxGapNotInSync         int64 `key:"haMaxGapNotInSync" default:"268435456" range:"0.." doc:"without a controller: bytes of lag from which a slave is reported as out of sync"`
+	HaMaxTimeSlaveNotCatchup  int64 `key:"haMaxTimeSlaveNotCatchup" default:"15000" unit:"ms" range:"1.." doc:"how long a slave may lag before it leaves the SyncStateSet"`
+	CheckSyncStateSetPeriod   int64 `key:"checkSyncStateSetPeriod" default:"5000" unit:"ms" range:"1.." doc:"longest interval between checks of the SyncStateSet"`
+	SyncFromLastFile          bool  `key:"syncFromLastFile" default:"false" doc:"an empty slave copies only from the master's last log file on"`
+	AsyncLearner              bool  `key:"asyncLearner" default:"false" doc:"controller mode: replicate without ever joining the SyncStateSet"`
+
+	StorePathEpochFile string `key:"storePathEpochFile" default:"" doc:"file of the master epochs; empty = epochFileCheckpoint in storePathRootDir"`
+}
+
+// Replicated reports whether the log can receive records from another broker.
+func (c *Config) Replicated() bool { return c.EnableControllerMode || c.BrokerRole == Slave }
+
+// WaitsForAllReplicas reports whether sends and consumers wait for the whole SyncStateSet.
+func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.AllAckInSyncStateSet }
+
+// SlaveAcks returns how many slaves, whichever they are, must have a message before it is
+// acknowledged. It is 0 with WaitsForAllReplicas.
+func (c *Config) SlaveAcks() int {
+	if c.WaitsForAllReplicas() || !c.EnableControllerMode && c.BrokerRole != SyncMaster {
+		return 0
+	}
+	return c.InSyncReplicas - 1
+}
+
+// HAPort returns haListenPort or its default, which for an ephemeral listenPort is 0.
+func (c *Config) HAPort() int {
+	if c.HaListenPort != 0 || c.ListenPort == 0 {
+		return c.HaListenPort
+	}
+	return c.ListenPort + 1
+}
+
+// HAAddr returns the listen address for slaves.
+func (c *Config) HAAddr() string { return net.JoinHostPort(c.BindAddress, strconv.Itoa(c.HAPort())) }
+
+// HAAllowPrefixes parses peregrine.haAllow.
+func (c *Config) HAAllowPrefixes() ([]netip.Prefix, error) { return parsePrefixes(c.HaAllow) }
+
+// EpochFile returns storePathEpochFile or its default.
+func (c *Config) EpochFile() string {
+	return cmp.Or(c.StorePathEpochFile, filepath.Join(c.StorePathRootDir, "epochFileCheckpoint"))
+}
+
+func (l *loader) checkReplication(c *Config) {
+	switch {
+	case c.EnableControllerMode:
+	case c.BrokerRole == Slave && c.BrokerId <= 0:
+		l.failKey("brokerRole", c, "a slave needs a brokerId above 0")
+	case c.BrokerRole != Slave && c.BrokerId != 0:
+		l.warn(l.setting("brokerId", c), "using 0: a master always has id 0")
+		c.BrokerId = 0
+	}
+	if _, err := c.HAAllowPrefixes(); err != nil {
+		l.failKey("peregrine.haAllow", c, err.Error())
+	}
+	if _, _, err := net.SplitHostPort(c.HaMasterAddress); c.HaMasterAddress != "" && err != nil {
+		l.failKey("haMasterAddress", c, "expected host:port")
+	} else if c.HaMasterAddress != "" && c.EnableControllerMode {
+		l.warn(l.setting("haMasterAddress", c), "ignored: the controller names the master")
+	}
+	if c.TotalReplicas > 1 && c.InSyncReplicas > c.TotalReplicas {
+		l.failKey("inSyncReplicas", c, "exceeds totalReplicas, so no send would succeed")
+	}
+	switch waits := c.WaitsForAllReplicas() || c.SlaveAcks() > 0; {
+	case !waits && c.EnableControllerMode:
+		l.warn(l.setting("enableControllerMode", c),
+			"sends wait for no slave, so a failover can lose acknowledged messages; set allAckInSyncStateSet=true")
+	case !waits && c.BrokerRole == SyncMaster:
+		l.warn(l.setting("brokerRole", c), "sends wait for no slave, as in Apache RocketMQ; set inSyncReplicas=2")
+	case !waits && c.InSyncReplicas > 1 && c.BrokerRole == AsyncMaster:
+		l.warn(l.setting("inSyncReplicas", c), "has no effect unless brokerRole is SYNC_MASTER")
+	}
+	if c.AllAckInSyncStateSet && !c.EnableControllerMode {
+		l.warn(l.setting("allAckInSyncStateSet", c), "has no effect without enableControllerMode")
+	}
+}

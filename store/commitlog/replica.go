@@ -1,0 +1,158 @@
+package commitlog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+
+	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Unlimited is the confirm limit of a log that does not wait for other replicas.
+const Unlimited message.PhyOffset = math.MaxInt64
+
+// ConfirmLimit returns the bound that replication puts on Confirmed, or Unlimited.
+//
+// hot: one atomic load
+func (l *CommitLog) ConfirmLimit() message.PhyOffset { return message.PhyOffset(l.confirmLimit.Load()) }
+
+// HoldConfirmed stops Confirmed at the end of the log, unless it is limited already. It returns the
+// limit: no record after it has been confirmed.
+func (l *CommitLog) HoldConfirmed() message.PhyOffset {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.confirmLimit.CompareAndSwap(int64(Unlimited), l.wrote.Load())
+	return l.ConfirmLimit()
+}
+
+// Confirm raises the confirm limit to upTo, which is Unlimited or at most Wrote, and reports
+// whether it has moved. Calls must not overlap with each other or with HoldConfirmed.
+func (l *CommitLog) Confirm(upTo message.PhyOffset) bool {
+	if upTo <= l.ConfirmLimit() {
+		return false
+	}
+	l.confirmLimit.Store(int64(upTo))
+	return true
+}
+
+// ResumeConfirmed sets the confirm limit of a log that is not shared yet.
+func (l *CommitLog) ResumeConfirmed(upTo message.PhyOffset) { l.confirmLimit.Store(int64(upTo)) }
+
+// SetReplica selects who may append: only AppendRaw if replica is set, and only Append otherwise.
+// No append of the other kind is in progress when it returns.
+func (l *CommitLog) SetReplica(replica bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.replica = replica
+}
+
+// AppendRaw appends bytes of a master's log that begin at Wrote. It takes only whole, valid records
+// and returns their length n; the caller passes the rest again with the bytes that follow. After an
+// end-of-file mark, n can exceed len(p): the difference is padding for the caller to skip. visit,
+// if not nil, sees each record before it is appended.
+//
+// An error that wraps ErrDiverged means that p[n:] is not a continuation of this log. The others
+// are those of Append. Queue offsets advance only when the records are dispatched. Only one
+// goroutine may call it.
+func (l *CommitLog) AppendRaw(p []byte, visit func(*message.View)) (n int, err error) {
+	for err == nil && n < len(p) {
+		var span rawSpan
+		span, err = l.validateRaw(p[n:], l.Wrote(), visit)
+		if span.bytes == 0 {
+			break
+		}
+		if err := l.appendSpan(p[n:n+span.bytes], span); err != nil {
+			return n, err
+		}
+		n += span.bytes + span.padding
+	}
+	return n, err
+}
+
+// rawSpan describes valid records of one file, possibly followed by its end-of-file mark.
+type rawSpan struct {
+	bytes, padding int
+	endsFile       bool
+	storeTime      message.Millis // of the last record
+	stepped        bool           // the first record is much older than the one before
+}
+
+// validateRaw returns the valid prefix of p, which belongs at offset at.
+func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset, visit func(*message.View)) (s rawSpan, err error) {
+	diverged := func(problem string, args ...any) error {
+		return fmt.Errorf("%w at offset %d: %s", base.ErrDiverged, at, fmt.Sprintf(problem, args...))
+	}
+	const otherFileSize = "mappedFileSizeCommitLog must be the same on master and slave, and is %d here"
+	v := &l.rawView
+	for s.storeTime = l.LastStoreTime(); len(p) >= message.BlankBytes; p, at = p[v.Size:], at+message.PhyOffset(v.Size) {
+		size, rest := int64(int32(binary.BigEndian.Uint32(p))), l.set.SegmentBytes-int64(at)%l.set.SegmentBytes
+		switch err = message.ParseView(p, v); {
+		case errors.Is(err, message.ErrBlank) && size == rest:
+			s.bytes, s.padding, s.endsFile = s.bytes+message.BlankBytes, int(rest-message.BlankBytes), true
+			return s, nil
+		case errors.Is(err, message.ErrBlank):
+			return s, diverged("the master's file ends after %d bytes; "+otherFileSize, size, l.set.SegmentBytes)
+		case err != nil && !errors.Is(err, message.ErrTornTail):
+			return s, diverged("%v", err)
+		case size+message.BlankBytes > rest:
+			return s, diverged("a record of %d bytes does not fit in the file; "+otherFileSize, size, l.set.SegmentBytes)
+		case size > max(rawRecordBytesMax, l.set.Current().RecordBytesMax):
+			return s, diverged("a record claims %d bytes", size)
+		case err != nil:
+			return s, nil
+		}
+		if err = format.ValidateRecord(v, at); err != nil {
+			return s, diverged("%v", err)
+		}
+		if s.storeTime-v.StoreTimestamp > format.ClockStepMin {
+			if s.bytes > 0 {
+				return s, nil // a step begins a span
+			}
+			s.stepped, s.storeTime = true, v.StoreTimestamp
+		}
+		if visit != nil {
+			visit(v)
+		}
+		s.bytes, s.storeTime = s.bytes+int(v.Size), max(s.storeTime, v.StoreTimestamp)
+	}
+	return s, nil
+}
+
+func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.replica {
+		return base.ErrRole
+	}
+	records := int64(len(p))
+	if s.endsFile {
+		records -= message.BlankBytes
+	}
+	if err := l.reserveFile(records); err != nil {
+		return err
+	}
+	if l.set.Pwrite {
+		if err := l.pwrite(p, l.pos); err != nil {
+			_ = l.zeroFailedWrite(l.pos)
+			return err
+		}
+	} else {
+		// The first size goes last, so that recovery sees none of the span after kill -9.
+		dst := l.curData[l.pos-l.cur.start:]
+		copy(dst[4:], p[4:])
+		copy(dst, p[:4])
+	}
+	if s.stepped {
+		l.stepBack(s.storeTime)
+	}
+	l.pos += message.PhyOffset(len(p) + s.padding)
+	l.pendingAt, l.lastStore = l.pos, s.storeTime
+	if s.endsFile {
+		l.cur, l.curData = nil, nil
+	}
+	l.publish()
+	return nil
+}

@@ -1,0 +1,77 @@
+package recovery
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+	"peregrine/store/format"
+)
+
+// resetLog makes the log end at end, as datadir.ResetName requests. It leaves the directory as if a
+// power cut had lost the rest, so that the remaining steps truncate the queues. It can be repeated.
+func (r *recovery) resetLog(end message.PhyOffset) error {
+	r.logger.Info("moving the end of the log to agree with the master", "end", int64(end))
+	r.lay.Crashed = true
+	// The saved offsets would keep the truncated ones reserved.
+	if st, _ := datadir.ReadState(r.fsys, r.set.Root); st != nil {
+		st.Running, st.Queues, st.End = true, nil, min(st.End, end)
+		st.Corrupt = slices.DeleteFunc(st.Corrupt, func(c format.CorruptRange) bool { return c.Phy >= end })
+		if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {
+			return err
+		}
+	}
+	if r.lay.Checkpoint.LogicsPhysicalOffset >= end {
+		last := max(end-1, 0)
+		if err := r.dir.Checkpoint.LowerTo(last - last%message.PhyOffset(r.set.SegmentBytes)); err != nil {
+			return err
+		}
+		r.lay.Checkpoint = r.dir.Checkpoint.Written()
+	}
+	inside := len(r.segments) > 0 && r.segments[0].Start <= end && end < r.segments.Last().End
+	if len(r.segments) > 0 && r.segments.Last().End == end && r.hasRecords() {
+		return nil
+	}
+	if !inside {
+		return r.moveEmptyLog(end)
+	}
+	_, err := r.log.TruncateTo(end, true)
+	r.log.Close() // recovery maps the file again
+	r.segments = r.log.Segments()
+	return err
+}
+
+func (r *recovery) hasRecords() bool {
+	sc := &format.Scanner{FS: r.fsys, Locate: r.segments.At}
+	defer sc.Close()
+	v, err := sc.Read(r.segments[0].Start)
+	return err != nil || v == format.RecordValid || v == format.RecordCorrupt
+}
+
+// moveEmptyLog replaces the files of a log without records by one that begins at start.
+func (r *recovery) moveEmptyLog(start message.PhyOffset) error {
+	if len(r.segments) > 0 && r.hasRecords() || int64(start)%r.set.SegmentBytes != 0 {
+		return fmt.Errorf("%s names offset %d, which is outside the log; remove the file", datadir.ResetName, start)
+	}
+	for _, f := range slices.Backward(r.segments) {
+		if err := errors.Join(r.fsys.Remove(f.Path), r.fsys.SyncDir(r.set.LogDir)); err != nil {
+			return err
+		}
+	}
+	f := &format.Segment{Start: start, End: start + message.PhyOffset(r.set.SegmentBytes)}
+	f.Path = format.DataPath(r.set.LogDir, int64(start))
+	file, err := r.fsys.OpenFile(f.Path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(file.Truncate(r.set.SegmentBytes), file.Sync(), file.Close(), r.fsys.SyncDir(r.set.LogDir)); err != nil {
+		return err
+	}
+	r.segments = format.Segments{f}
+	r.log.Load(r.segments)
+	return nil
+}

@@ -1,0 +1,80 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/store/datadir"
+)
+
+// Replicated reports whether the log may hold records that another broker has written.
+func (s *Store) Replicated() bool { return s.set.Replicated }
+
+// Reset durably requests that the log ends at end after the next Open, and rejects appends until
+// then. end is a record boundary in the log, or, if the log is empty, the start of any file. Units
+// and index items of the truncated records are removed, and their queue offsets are used again.
+func (s *Store) Reset(end message.PhyOffset) error {
+	first, wrote := s.MinPhy(), s.Wrote()
+	movable := first == wrote && end >= 0 && int64(end)%s.set.SegmentBytes == 0
+	if !movable && (end < first || end > wrote) {
+		return fmt.Errorf("%w: cannot make a log from %d to %d end at %d", ErrOutOfRange, first, wrote, end)
+	}
+	s.log.RejectAppends()
+	return datadir.WriteReset(s.fsys, s.set.Root, end)
+}
+
+// resumeReplica completes the recovery of a replicated store.
+func (s *Store) resumeReplica() error {
+	if s.dir.Layout.Reset != nil {
+		if err := s.queues.Flush(0); err != nil {
+			return err
+		}
+		if err := datadir.RemoveReset(s.fsys, s.set.Root); err != nil {
+			return err
+		}
+	}
+	s.log.SetReplica(s.set.Replicated)
+	if s.set.ConfirmedByPeers {
+		// What was dispatched was confirmed. The offset in the checkpoint may be older or newer.
+		confirmed := s.report.RedispatchFrom
+		s.queues.Each(func(q *Queue) bool {
+			if u, ok := q.LastUnit(); ok {
+				confirmed = max(confirmed, u.Phy+message.PhyOffset(u.Size))
+			}
+			return true
+		})
+		s.log.ResumeConfirmed(min(confirmed, s.report.End))
+	}
+	if s.set.Replicated {
+		// Recovery takes the first records of a recreated topic for ones that have a unit.
+		s.report.RedispatchFrom = min(s.report.RedispatchFrom, max(s.dir.Layout.Checkpoint.LogicsPhysicalOffset, s.report.From))
+	}
+	return nil
+}
+
+// DeleteTopicBefore applies a topic deletion that the master has made at or after log offset at.
+// Queues with later records stay, because those may belong to a new topic of the same name.
+func (s *Store) DeleteTopicBefore(topic string, at message.PhyOffset) error {
+	s.deleteMu.Lock()
+	defer s.deleteMu.Unlock()
+	queues := slices.DeleteFunc(s.queues.OfTopic(topic), func(q *Queue) bool {
+		u, ok := q.LastUnit()
+		return !ok || u.Phy >= at
+	})
+	if len(queues) == 0 && !s.hasDeferredRecords() {
+		return nil
+	}
+	mark, err := s.queues.Seal(queues)
+	if err == nil {
+		_, err = s.log.Sync(at)
+	}
+	if err == nil && at > s.dir.Tombstones.StartOffset(topic) {
+		err = s.addTombstone(topic, datadir.Tombstone{At: at, Time: mark.Time})
+	}
+	if err != nil {
+		return errors.Join(errors.New("store: delete topic"), err)
+	}
+	return s.removeQueues(queues)
+}

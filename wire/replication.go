@@ -1,0 +1,42 @@
+package wire
+
+// RequestGetPopState is peregrine's own request, with which a slave fetches the state of POP
+// consumers. Apache RocketMQ leaves this range of codes unused.
+const RequestGetPopState RequestCode = 29001
+
+// ExchangeHAInfoResponseHeader is the response header of EXCHANGE_BROKER_HA_INFO (906). Only a
+// master fills it in.
+type ExchangeHAInfoResponseHeader struct {
+	MasterHAAddress *string `wire:"masterHaAddress"`
+	MasterAddress   *string `wire:"masterAddress"`
+}
+
+// HARuntimeInfo is the response body of GET_BROKER_HA_STATUS (body.HARuntimeInfo).
+type HARuntimeInfo struct {
+	HAClientRuntimeInfo      HAClientRuntimeInfo       `json:"haClientRuntimeInfo"`
+	HAConnectionInfo         []HAConnectionRuntimeInfo `json:"haConnectionInfo"`
+	InSyncSlaveNums          int32                     `json:"inSyncSlaveNums"`
+	Master                   bool                      `json:"master"`
+	MasterCommitLogMaxOffset int64                     `json:"masterCommitLogMaxOffset"`
+}
+
+// HAConnectionRuntimeInfo is a master's view of one slave. Diff is its lag in bytes.
+type HAConnectionRuntimeInfo struct {
+	Addr                    string `json:"addr"`
+	Diff                    int64  `json:"diff"`
+	InSync                  bool   `json:"inSync"`
+	SlaveAckOffset          int64  `json:"slaveAckOffset"`
+	TransferFromWhere       int64  `json:"transferFromWhere"`
+	TransferredByteInSecond int64  `json:"transferredByteInSecond"`
+}
+
+// HAClientRuntimeInfo is a slave's view of its connection. It is empty on a master.
+type HAClientRuntimeInfo struct {
+	LastReadTimestamp       int64  `json:"lastReadTimestamp,omitempty"`
+	LastWriteTimestamp      int64  `json:"lastWriteTimestamp,omitempty"`
+	MasterAddr              string `json:"masterAddr,omitempty"` // of the HA port
+	MaxOffset               int64  `json:"maxOffset,omitempty"`
+	TransferredByteInSecond int64  `json:"transferredByteInSecond,omitempty"`
+	// Error, which only peregrine sends, says why the slave is not following.
+	Error string `json:"peregrineError,omitempty"`
+}
