@@ -392,6 +392,8 @@ func TestChangesAndDenialsAreAudited(t *testing.T) {
 	b.admin.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"G"}`)
 	b.admin.call(wire.RequestUpdateBrokerConfig, nil, []byte("initAuthenticationUser=root-secret"))
 	c.send(sendHeader("x\nlevel=FORGED "+strings.Repeat("y", 1<<16), 0, ""), []byte("x"))
+	c.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, []byte(`{"groupName":"H"}`))
+	c.call(wire.RequestUpdateAndCreateSubscriptionGroup, nil, nil)
 	dialAs(t, b.addr, "u\nlevel=FORGED", "u-secret").call(wire.RequestGetBrokerConfig, nil, nil)
 	for _, want := range []string{
 		`request=UPDATE_AND_CREATE_TOPIC code=0 what=Topic:T header="defaultTopic=TBW102`,
@@ -405,7 +407,7 @@ func TestChangesAndDenialsAreAudited(t *testing.T) {
 		}
 	}
 	if stats := b.Stats().Access; log.Count("-secret")+log.Count("\nlevel=FORGED")+log.Count("Signature") > 0 ||
-		len(log.String()) > 1<<14 || stats.Denied != 1 || stats.Unauthenticated != 1 || t.Failed() {
+		log.Count(`change" user=u `) > 0 || len(log.String()) > 1<<14 || stats.Denied != 2 || stats.Unauthenticated != 1 || t.Failed() {
 		t.Errorf("%+v, log:\n%s", stats, log.String())
 	}
 }

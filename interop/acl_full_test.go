@@ -14,15 +14,20 @@ import (
 	"peregrine/wire"
 )
 
-var aclScenarios = []string{"send", "compressed", "push-one", "transaction", "retry", "orderly", "request-reply"}
+// aclScenarios create no topic, which the Go client would do without signing.
+var aclScenarios = []string{"send", "compressed", "push-one", "retry"}
 
 // Each version runs with one header encoding, and the current one over TLS.
 func TestJavaClientsWithACL(t *testing.T) {
 	for version, options := range map[string][]string{"4.9.4": nil, "5.5.0": {"-Drocketmq.serialize.type=ROCKETMQ", "-Dtls.enable=true"}} {
 		t.Run(version, func(t *testing.T) {
 			c := javaClient(version, need(t, "acl", func() (string, error) { return bed.tools.ClientClassPath(version) }), options...)
-			broker, _ := startWithACL(t, nil)
-			runScenarios(t, c, broker, appUser, append(aclScenarios, "lite")...)
+			broker, _ := startWithACL(t, quickTransactions(settings{}).values)
+			runScenarios(t, c, broker, appUser, append(aclScenarios, "orderly", "request-reply", "lite")...)
+			r := c.start(t, broker, newRun(), append(appUser, "transactions=30", "transaction")...)
+			r.finish()
+			reportProblems(t, checkCompleted(r.Of("transaction")))
+			reportProblems(t, checkTransactions(r.Of("transaction"), 30, "commit", "check"))
 			checkNothingWasDenied(t, broker)
 			checkRejected(t, c, broker, "username cannot be null", "push-one")
 		})

@@ -6,6 +6,7 @@ import (
 	"context"
 	"maps"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -76,4 +77,26 @@ func TestJavaClientWithCredentials(t *testing.T) {
 	broker, _ := startWithACL(t, nil)
 	runScenarios(t, javaClient("5.5.0", classPath, "-Drocketmq.serialize.type=ROCKETMQ"), broker, appUser, "push-one")
 	checkNothingWasDenied(t, broker)
+}
+
+func TestStandaloneNameServerTakesChangesOnlyFromItsUsers(t *testing.T) {
+	t.Parallel()
+	const inner = `innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"inner-secret"}`
+	port := freePort(t)
+	ns := address(port)
+	launch(t, t.TempDir(), nil, "namesrv", "--port", strconv.Itoa(port), "--bind", loopback, "--http", "off",
+		"authenticationEnabled=true", "authorizationEnabled=true", inner)
+	for _, settings := range []string{"brokerName=stranger", "brokerName=member " + inner} {
+		launch(t, t.TempDir(), nil, append([]string{"serve", "-n", ns, "--bind", loopback, "--http", "off", "peregrine.grpcListen=off",
+			"--port", strconv.Itoa(freePort(t))}, strings.Fields(settings)...)...)
+	}
+	awaitRoute(t, ns, templateTopic, map[string]int32{"member": 7})
+	r, err := call(ns, int(wire.RequestDeleteTopicInNamesrv), map[string]string{"topic": templateTopic}, nil)
+	if err != nil || r.Code != 16 {
+		t.Errorf("an anonymous deletion: %+v, %v", r, err)
+	}
+	cmd, err := callOK(dialSigned(t, ns, "inner", "inner-secret"), wire.RequestGetNamesrvConfig, nil, "")
+	if err != nil || strings.Contains(string(cmd.Body), "inner-secret") {
+		t.Errorf("the configuration: %+v, %v", cmd, err)
+	}
 }

@@ -119,3 +119,14 @@ func TestLongLinesAreTruncated(t *testing.T) {
 		t.Errorf("%d bytes, ending in %q", len(first), first[len(first)-20:])
 	}
 }
+
+func TestAuditedChangesAreNotLimited(t *testing.T) {
+	var sink bytes.Buffer
+	l := NewLog(&sink, slog.LevelInfo)
+	for range 2 * logBurst {
+		l.Info(AuditMessage)
+	}
+	if l.Close(); l.Suppressed() > 0 {
+		t.Errorf("%d lines were suppressed", l.Suppressed())
+	}
+}

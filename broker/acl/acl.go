@@ -27,6 +27,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -204,12 +205,18 @@ func (t *Table) Replace(state State) error {
 	if err != nil {
 		return err
 	}
+	differs := false
 	if err := t.change(func(users userSet) *wire.Error {
+		differs = !reflect.DeepEqual(users.state(), next.state())
 		clear(users)
 		maps.Copy(users, next)
 		return nil
 	}); err != nil {
 		return err
+	}
+	if differs {
+		t.changes.Add(1)
+		t.logger.Info(AuditMessage, "request", "replace", "what", "all users and policies", "users", len(next))
 	}
 	return nil
 }

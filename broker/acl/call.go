@@ -13,7 +13,10 @@ import (
 type Call struct {
 	Principal
 	source netip.AddrPort
-	notes  []string // for the audit log
+
+	// For the audit log, which is not rate limited and so records only permitted requests.
+	permitted bool
+	notes     []string
 }
 
 // Principal is the part of a Call that a waiting request must keep. See Resume.
@@ -27,10 +30,11 @@ type Principal struct {
 //
 // hot: 0 allocs on success, unless the request is audited.
 func (c *Call) Authorize(r Resource) *wire.Error {
-	if c == nil || c.rule.unchecked {
+	if c == nil {
 		return nil
 	}
-	if rejection := c.user.decide(c.rule.actions, r, c.source.Addr()); rejection != "" {
+	rejection := c.user.decide(c.rule.actions, r, c.source.Addr())
+	if c.permitted = rejection == "" || c.rule.unchecked; !c.permitted {
 		return c.deny(r.String(), rejection)
 	}
 	if c.rule.audited && r.kind != kindCluster {
@@ -207,9 +211,9 @@ func (c *Call) Note(detail string) {
 // AuditMessage is the message of the log lines that record changes.
 const AuditMessage = "audit: change"
 
-// Audit logs a Remoting request with its outcome, if it is of a kind that changes something.
+// Audit logs a Remoting request with its outcome, if it was permitted to change something.
 func (c *Call) Audit(cmd *wire.Command, code wire.ResponseCode) {
-	if c == nil || !c.rule.audited {
+	if c == nil || !c.rule.audited || !c.permitted {
 		return
 	}
 	var fields []string

@@ -35,7 +35,7 @@ type AccessConfig struct {
 // accessKeys are the keys of AccessConfig that also apply to a standalone name server.
 var accessKeys = []string{
 	"aclEnable", "authenticationEnabled", "authorizationEnabled", "initAuthenticationUser", "innerClientAuthenticationCredentials",
-	"rocketmqHome", "peregrine.aclFile",
+	"authenticationWhitelist", "authorizationWhitelist", "rocketmqHome", "peregrine.aclFile",
 }
 
 // Authenticates reports whether requests must be signed.
@@ -72,6 +72,9 @@ func (l *loader) checkAccess(c *Config, home string) {
 	}
 	if c.AuthorizationEnabled && !c.AuthenticationEnabled {
 		l.failKey("authorizationEnabled", c, "a client could claim to be any user; also set authenticationEnabled=true")
+	}
+	if c.MigrateAuthFromV1Enabled && !c.AuthenticationEnabled {
+		l.warn(l.setting("migrateAuthFromV1Enabled", c), "has no effect without authenticationEnabled=true")
 	}
 	if !c.Authenticates() {
 		return

@@ -47,7 +47,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	l.checkTLS(c)
 	l.checkAddresses(c)
 	l.checkStandaloneController(c)
-	l.checkAccess(c, "")
+	l.checkAccess(c, Getenv("ROCKETMQ_HOME"))
 	if len(l.errs) > 0 {
 		return nil, nil, l.report, errors.Join(l.errs...)
 	}

@@ -13,6 +13,7 @@ var proxyKeys = map[string]string{
 	"grpcServerPort": "peregrine.grpcListen", "enableTopicMessageTypeCheck": "enableTopicMessageTypeCheck",
 	"tlsCertPath": "tlsCertPath", "tlsKeyPath": "tlsKeyPath", "tlsTestModeEnable": "tlsTestModeEnable",
 	"enableACL": "aclEnable", "authenticationEnabled": "authenticationEnabled", "authorizationEnabled": "authorizationEnabled",
+	"initAuthenticationUser": "initAuthenticationUser", "innerClientAuthenticationCredentials": "innerClientAuthenticationCredentials",
 }
 
 var proxyAccessKeys = []string{"enableACL", "authenticationEnabled", "authorizationEnabled"}

@@ -39,7 +39,7 @@ func transaction(s *session) error {
 		return err
 	}
 	p, err := rocketmq.NewTransactionProducer(listener{s}, producer.WithNameServer(s.servers()),
-		producer.WithGroupName("G-transactions-"+s.run()), producer.WithCredentials(s.credentials()),
+		producer.WithGroupName("G-transactions-"+s.run()),
 		producer.WithInstanceName("transactions-"+s.run()), producer.WithSendMsgTimeout(sendTimeout))
 	if err != nil {
 		return err

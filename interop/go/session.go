@@ -163,8 +163,7 @@ func (s *session) watch(name, topic string, strategy consumer.AllocateStrategy) 
 
 // createTopic creates a topic on the broker given in the options.
 func (s *session) createTopic(topic string, queues int) error {
-	a, err := admin.NewAdmin(admin.WithCredentials(s.credentials()),
-		admin.WithResolver(primitive.NewPassthroughResolver(s.servers())))
+	a, err := admin.NewAdmin(admin.WithResolver(primitive.NewPassthroughResolver(s.servers())))
 	if err != nil {
 		return err
 	}

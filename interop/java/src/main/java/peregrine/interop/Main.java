@@ -95,7 +95,7 @@ public final class Main {
         input.setDaemon(true);
         input.start();
 
-        warmUp(options.get("namesrv"));
+        warmUp(new Session("warm-up", options, gate));
         // This scenario times a held pull, which the startup of the others would delay by seconds.
         if (chosen.remove("pull")) {
             runOne(new Session("pull", options, gate), all.get("pull"));
@@ -115,9 +115,9 @@ public final class Main {
     }
 
     /** Loads the client's classes. On a busy machine that can outlast the fixed timeout of a first request. */
-    private static void warmUp(String nameServer) throws MQClientException {
-        DefaultMQProducer producer = new DefaultMQProducer("warm-up");
-        producer.setNamesrvAddr(nameServer);
+    private static void warmUp(Session session) throws MQClientException {
+        DefaultMQProducer producer = new DefaultMQProducer("warm-up", session.hook());
+        producer.setNamesrvAddr(session.namesrv);
         producer.start();
         try {
             for (int attempt = 1; ; attempt++) {
