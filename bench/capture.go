@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"peregrine/wire"
 )
 
 const (
@@ -22,6 +24,7 @@ const (
 type capture struct {
 	dir, addr string
 	tls       func() *tls.Config // nil for plaintext
+	user      wire.Credentials
 	done      chan error
 }
 
@@ -63,6 +66,9 @@ func (c *capture) fetch(ctx context.Context, what, name string) error {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+c.addr+"/debug/pprof/"+what, nil)
 	if err != nil {
 		return fmt.Errorf("--profile-http: %w", err)
+	}
+	if c.user.AccessKey != "" {
+		req.SetBasicAuth(c.user.AccessKey, c.user.SecretKey)
 	}
 	res, err := (&http.Client{Transport: transport}).Do(req)
 	if err != nil {

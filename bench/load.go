@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,7 +100,8 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	}
 	var profiles *capture
 	if opts.ProfileDir != "" {
-		profiles = &capture{dir: opts.ProfileDir, addr: opts.ProfileHTTP, tls: opts.Security.TLS}
+		profiles = &capture{dir: opts.ProfileDir, addr: opts.ProfileHTTP, tls: opts.Security.TLS,
+			user: cmp.Or(opts.ProfileUser, opts.Security.Credentials)}
 		if err := profiles.begin(ctx, opts.Warmup, max(1, min(int(opts.Duration.Seconds()), profileSecondsMax))); err != nil {
 			return nil, err
 		}

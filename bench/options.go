@@ -64,6 +64,8 @@ type Options struct {
 
 	ProfileDir  string // if set, broker profiles are saved here
 	ProfileHTTP string // address of the broker's /debug/pprof/
+	// ProfileUser must be a Super user if the broker has access control. The default is the load's.
+	ProfileUser wire.Credentials
 
 	ProbeDir      string // if set, its device is measured before the run
 	HistogramFile string // if set, receives an HdrHistogram log

@@ -64,7 +64,7 @@ func (r *row) options(addr string, duration time.Duration) bench.Options {
 	o, _ := bench.OptionsOf(r.mode)
 	o.Addr, o.Encoding, o.Warmup, o.Duration, o.Drain = addr, wire.EncodingBinary, 0, duration, drainMax
 	if r.setup == secured {
-		o.Security = securityOf(loadUser)
+		o.Security, o.ProfileUser = securityOf(loadUser), adminUser
 	}
 	if r.change != nil {
 		r.change(&o)
