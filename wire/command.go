@@ -100,7 +100,8 @@ func (it *ExtIter) Next() (key, value []byte, ok bool) {
 //
 // hot: 0 allocs.
 func (c *Command) GetExt(name string) (value []byte, ok bool) {
-	for it := c.ext; ; {
+	it := c.ext // outside the loop, which would copy it in every round
+	for {
 		key, v, more := it.Next()
 		if !more {
 			return value, ok

@@ -49,7 +49,8 @@ func (s *Signer) AppendSigned(dst, frame []byte) ([]byte, error) {
 		return dst, err
 	}
 	s.fields = addExt(s.fields[:0], accessKeyField, s.accessKey)
-	for it := c.Ext(); ; {
+	it := c.Ext()
+	for {
 		key, value, more := it.Next()
 		if !more {
 			break

@@ -106,7 +106,8 @@ const indexBits = 16 // of an element of Verifier.order; wire.ExtEntriesMax fits
 // hot: 0 allocs once the scratch has grown.
 func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, consistent bool) {
 	fields, order, signatures := v.fields[:0], v.order[:0], 0
-	for it := cmd.Ext(); ; {
+	it := cmd.Ext() // outside the loop, which would copy it in every round
+	for {
 		key, value, more := it.Next()
 		if !more {
 			break
