@@ -35,7 +35,8 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		frame, namesT, namesG := b.sampleRequest(row)
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
-		if open && row.Role != wire.RoleNamesrv || row.Need == "user" || row.Need == "super" {
+		mayBeOpen := row.Role == wire.RoleNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
+		if open && !mayBeOpen || row.Need == "user" || row.Need == "super" {
 			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)
 		}
 		if !open {

@@ -263,7 +263,8 @@ func TestEveryCodeGetsAResponse(t *testing.T) {
 		pops := code == wire.RequestPullMessage || code == wire.RequestLitePullMessage || code == wire.RequestPopLiteMessage ||
 			code == wire.RequestPopMessage || code == wire.RequestPeekMessage || code == wire.RequestNotification ||
 			code == wire.RequestPollingInfo
-		if cmd := fast.call(code, nil, nil); pops != (wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported) {
+		off := code >= wire.RequestAuthCreateUser && code <= wire.RequestAuthListACL // without ACL 2.0
+		if cmd := fast.call(code, nil, nil); (pops || off) != (wire.ResponseCode(cmd.Code) == wire.ResponseRequestCodeNotSupported) {
 			t.Errorf("code %d on the VIP port: response %d", code, cmd.Code)
 		}
 	}

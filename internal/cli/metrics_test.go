@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/config"
 	"peregrine/internal/testutil"
 	"peregrine/perf"
 )
@@ -13,7 +14,7 @@ import (
 func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 	for percent, want := range map[int]string{-1: "", 0: "\nperegrine_disk_used_percent 0\n", 91: "\nperegrine_disk_used_percent 91\n"} {
 		registry := perf.NewRegistry()
-		s := &service{}
+		s := &service{cfg: &config.Config{}}
 		snap := &snapshot{service: s}
 		snap.stats.Retention.UsedPercent = percent
 		s.registerRetention(registry, snap)
