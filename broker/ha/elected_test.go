@@ -1,0 +1,250 @@
+package ha
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/testutil"
+	"peregrine/store"
+)
+
+// pair returns a master with id 1 and its slave in the SyncStateSet, with some messages.
+func pair(t *testing.T, settings ...string) (c *controller, master, slave *node, u Upstream) {
+	c, master, slave = &controller{}, newNode(t, elected, settings...), newNode(t, elected, settings...)
+	u.HAAddr = c.elect(master, 1)
+	master.expectAck(master.put(150, "alone"))
+	slave.follow(2, u)
+	c.expectMembers(t, 1, 2)
+	master.expectAck(master.put(150, "together"))
+	slave.expectCopy(master)
+	return c, master, slave, u
+}
+
+func TestDeposedMasterAcknowledgesNothingAndIsTruncated(t *testing.T) {
+	c, old, next, _ := pair(t)
+	confirmed := old.Store.Wrote()
+	u := Upstream{HAAddr: c.elect(next, 2)}
+	end := old.put(300, "lost")
+	c.expectRequests(t, 2) // to drop the slave that has left
+	old.expectNoAck(confirmed + 1)
+	if old.Engine.Dispatched() > confirmed || old.Engine.Gate().WaitFinal(end, time.Now()) == nil {
+		t.Fatal("unconfirmed records are visible or final")
+	}
+	old.Engine.Gate().Fence(store.ErrRole)
+	if err := old.wait(end, time.Minute); !errors.Is(err, store.ErrRole) {
+		t.Fatal(err)
+	}
+
+	old.reopen()
+	must(t, old.Engine.WaitDispatched(old.Store.Confirmed(), time.Time{}))
+	if q := old.Store.Queue("T", 0); q.Max() != 150 || old.Store.Wrote() != end {
+		t.Fatalf("after a restart %d messages are visible, and the log ends at %d of %d", q.Max(), old.Store.Wrote(), end)
+	}
+	next.put(40, "second epoch")
+	old.followAfterReset(1, u)
+	c.expectMembers(t, 1, 2)
+	next.expectAck(next.put(40, "together again"))
+	old.expectCopy(next)
+	if want := []Epoch{{1, 0}, {2, confirmed}}; !slices.Equal(old.Epochs.List(), want) {
+		t.Errorf("epochs %v, want %v", old.Epochs.List(), want)
+	}
+}
+
+func TestVisibleRecordsAreTruncatedWithoutAllAck(t *testing.T) {
+	c, old, next, _ := pair(t, "allAckInSyncStateSet=false")
+	u := Upstream{HAAddr: c.elect(next, 2)}
+	old.expectAck(old.put(300, "lost"))
+	next.put(7, "second epoch")
+	old.reopen()
+	old.followAfterReset(1, u)
+	old.expectCopy(next)
+}
+
+func TestSlaveDoesNotFollowAnOlderMaster(t *testing.T) {
+	c, old, next, stale := pair(t)
+	c.elect(next, 2)
+	end := next.put(5, "second epoch")
+	next.reopen()
+	next.follow(2, stale)
+	next.expectError("the master is in epoch 1")
+	old.expectNoAck(old.put(1, "lost"))
+	if next.Store.Wrote() != end {
+		t.Error("the newer log has changed")
+	}
+}
+
+func TestLogsWithoutACommonEpochStayApart(t *testing.T) {
+	c, _, slave, _ := pair(t)
+	end, wiped := slave.Store.Wrote(), newNode(t, elected)
+	slave.follow(2, Upstream{HAAddr: c.elect(wiped, 3)})
+	slave.expectError("no epoch in common")
+	if slave.Store.Wrote() != end {
+		t.Error("the slave's log has changed")
+	}
+}
+
+func TestClassicDirectoriesJoinAController(t *testing.T) {
+	upgrade := func(n *node) *node {
+		n.stop()
+		must(t, n.Engine.WaitDurable(n.Store.Wrote(), time.Time{}))
+		upgraded := newNode(t, elected)
+		upgraded.disk = n.disk.Kill()
+		upgraded.reopen()
+		return upgraded
+	}
+	master, behind := newNode(t, syncMaster), newNode(t, classicSlave)
+	behind.follow(0, Upstream{HAAddr: master.lead()})
+	master.expectAck(master.put(50, "shared"))
+	behind, ahead := upgrade(behind), master
+	master.put(50, "more")
+	master = upgrade(master)
+	ahead.put(5, "only here")
+	ahead = upgrade(ahead)
+
+	c := &controller{}
+	u := Upstream{HAAddr: c.elect(master, 1)}
+	ahead.follow(3, u)
+	ahead.expectError("has no epochs")
+	master.put(50, "first epoch")
+	ahead.follow(3, u)
+	ahead.expectError("they differ")
+	behind.follow(2, u)
+	behind.expectCopy(master)
+	c.expectMembers(t, 1, 2)
+}
+
+// The controller may elect a member as soon as it has added it, whether or not the master knows.
+func TestSendsWaitForAMemberWhoseAdditionIsUnknown(t *testing.T) {
+	c, master := &controller{respond: func() error { return errors.New("no response") }}, newNode(t, elected)
+	p := connect(t, c.elect(master, 1), 2)
+	p.report(0)
+	p.report(0)
+	c.expectMembers(t, 1, 2)
+	end := master.put(1, "message")
+	master.expectNoAck(end)
+	p.Close()
+	c.expectRequests(t, 2)
+	master.expectNoAck(end)
+
+	var g Group
+	c.with(func() { g, c.respond = c.group, nil })
+	must(t, master.master.Assign(g))
+	c.expectMembers(t, 1)
+	master.expectAck(end)
+}
+
+func TestSlaveIsProposedOnlyWithEverythingThatWasAcknowledged(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected)
+	addr := c.elect(master, 1)
+	first := master.put(1, "first")
+	p := connect(t, addr, 2)
+	p.report(0)
+	testutil.Eventually(t, "the connection", func() bool { s := master.master.Status().Slaves; return len(s) == 1 && s[0].Sent == first })
+	second := master.put(1, "acknowledged without the slave")
+	master.expectAck(second)
+	p.report(first) // it has caught up with where the log ended when it connected
+	time.Sleep(10 * joinInterval)
+	c.with(func() {
+		if c.asked > 0 {
+			t.Error("the slave was proposed without an acknowledged message")
+		}
+	})
+	p.report(second)
+	c.expectMembers(t, 1, 2)
+}
+
+func TestLeavingMemberIsAwaitedUntilTheControllerAgrees(t *testing.T) {
+	c, master, slave, _ := pair(t)
+	c.with(func() { c.down = true })
+	slave.stop()
+	end := master.put(1, "message")
+	c.expectRequests(t, 2)
+	master.expectNoAck(end)
+	c.with(func() { c.down = false })
+	master.expectAck(end)
+	c.expectMembers(t, 1)
+}
+
+func TestStalledMemberLeavesTheSet(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected, "haMaxTimeSlaveNotCatchup=300")
+	p := connect(t, c.elect(master, 1), 2)
+	p.report(0)
+	p.report(0)
+	c.expectMembers(t, 1, 2)
+	master.expectAck(master.put(1, "message"))
+	c.with(func() {
+		if len(c.group.Members) != 1 {
+			t.Errorf("acknowledged with the set %v", c.group.Members)
+		}
+	})
+}
+
+func TestLearnersAndStrangersStayOutside(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected)
+	u := Upstream{HAAddr: c.elect(master, 1)}
+	learner, stranger := newNode(t, elected, "asyncLearner=true"), newNode(t, elected)
+	learner.follow(2, u)
+	stranger.follow(99, u)
+	c.expectRequests(t, 2)
+	master.put(5, "message")
+	learner.expectCopy(master)
+	stranger.stop()
+	master.expectAck(master.put(1, "message"))
+	c.expectMembers(t, 1)
+}
+
+func TestStoppingMasterLeavesTheSetAlone(t *testing.T) {
+	c, master, _, _ := pair(t)
+	master.stop()
+	c.with(func() {
+		if len(c.group.Members) != 2 {
+			t.Errorf("the set is %v", c.group.Members)
+		}
+	})
+}
+
+func TestStreamCarriesTheEpochOfAMasterThatIsElectedAgain(t *testing.T) {
+	c, master, slave, _ := pair(t)
+	var starts []message.PhyOffset
+	for _, count := range []int{0, 200, 200} {
+		var g Group
+		c.with(func() {
+			c.group = Group{Self: 1, Epoch: c.group.Epoch + 2, Members: []int64{1}, SetEpoch: c.group.SetEpoch + 1}
+			g = c.group
+		})
+		if starts = append(starts, master.Store.Wrote()); len(starts) == 3 {
+			master.trim(3) // the first epoch
+		}
+		must(t, master.master.Assign(g))
+		master.put(count, "message")
+		c.expectMembers(t, 1, 2)
+		testutil.Eventually(t, "the slave's epoch", func() bool { return slave.Epochs.Last() == master.Epochs.Last() })
+		testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Confirmed() == master.Store.Wrote() })
+	}
+	if want := []Epoch{{1, 0}, {3, starts[0]}, {5, starts[1]}, {7, starts[2]}}; !slices.Equal(slave.Epochs.List(), want) {
+		t.Errorf("the slave has %v, want %v", slave.Epochs.List(), want)
+	}
+	if got := master.Epochs.List(); got[0].Number != 5 {
+		t.Errorf("the master keeps expired epochs: %v", got)
+	}
+}
+
+func TestRestartedMasterHidesItsUnconfirmedRecords(t *testing.T) {
+	c, master, slave, _ := pair(t)
+	c.with(func() { c.down = true })
+	slave.stop()
+	confirmed, end := master.Store.Wrote(), master.put(4, "unconfirmed")
+	master.disk = master.disk.Kill()
+	master.reopen()
+	addr := master.lead(func(o *MasterOptions) { c.with(func() { o.Group, o.Controller = c.group, c }) })
+	master.expectNoAck(confirmed + 1)
+	if q := master.Store.Queue("T", 0); q.Max() > 150 || q.Next() != 152 {
+		t.Fatalf("the queue shows %d messages and continues at %d", q.Max(), q.Next())
+	}
+	slave.follow(2, Upstream{HAAddr: addr})
+	master.expectAck(end)
+	slave.expectCopy(master)
+}
