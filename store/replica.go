@@ -25,16 +25,25 @@ func (s *Store) Reset(end message.PhyOffset) error {
 	return datadir.WriteReset(s.fsys, s.set.Root, end)
 }
 
-// resumeReplica completes the recovery of a replicated store.
-func (s *Store) resumeReplica() error {
-	if s.dir.Layout.Reset != nil {
-		if err := s.queues.Flush(0); err != nil {
-			return err
-		}
-		if err := datadir.RemoveReset(s.fsys, s.set.Root); err != nil {
+// finishReset makes the result of Reset durable, before any record takes the place of a truncated
+// one. The index is usually recovered later, but could then mistake its items for that record's.
+func (s *Store) finishReset() error {
+	if s.dir.Layout.Reset == nil {
+		return nil
+	}
+	if s.index != nil && s.index.Writes() {
+		if _, err := s.index.Recover(func() bool { return false }); err != nil {
 			return err
 		}
 	}
+	if err := errors.Join(s.queues.Flush(0), s.dir.Checkpoint.Save(true)); err != nil {
+		return err
+	}
+	return datadir.RemoveReset(s.fsys, s.set.Root)
+}
+
+// resumeReplica sets the role and the offsets from which a recovered store continues.
+func (s *Store) resumeReplica() {
 	s.log.SetReplica(s.set.Replicated)
 	if s.set.ConfirmedByPeers {
 		// What was dispatched was confirmed. The offset in the checkpoint may be older or newer.
@@ -51,7 +60,6 @@ func (s *Store) resumeReplica() error {
 		// Recovery takes the first records of a recreated topic for ones that have a unit.
 		s.report.RedispatchFrom = min(s.report.RedispatchFrom, max(s.dir.Layout.Checkpoint.LogicsPhysicalOffset, s.report.From))
 	}
-	return nil
 }
 
 // DeleteTopicBefore applies a topic deletion that the master has made at or after log offset at.

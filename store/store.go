@@ -67,16 +67,17 @@ func open(
 	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, quit: make(chan struct{})}
 	s.log = commitlog.New(env, now)
 	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
-	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err == nil {
-		err = s.resumeReplica()
-	}
-	if err != nil {
+	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err != nil {
 		s.release()
 		return nil, err
 	}
+	s.resumeReplica()
 	s.saveState(true) // before preallocation changes the files
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}
-	if s.index, err = index.New(env, dir, s.log, recovered); err != nil {
+	if s.index, err = index.New(env, dir, s.log, recovered); err == nil {
+		err = s.finishReset()
+	}
+	if err != nil {
 		s.release()
 		return nil, err
 	}

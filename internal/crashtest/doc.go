@@ -28,6 +28,10 @@
 // TestSeedsWithTimers adds the timer service. A timer whose record survives is delivered, unless
 // its recall survives too. None is early, and none is repeated unless the log is corrupt.
 //
+// TestSeedsWithReplica runs a slave that copies a log, truncates it and copies another. Its log is
+// always a prefix of one of them, a requested truncation is final, and in the end its queues and
+// index are those of the second master.
+//
 // A failure prints the seed, the last operations before the crash, and the command to repeat it.
 // Time is virtual, but goroutines interleave freely, so a rare failure may need -count.
 //

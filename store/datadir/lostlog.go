@@ -35,9 +35,6 @@ func (lay *Layout) checkLogPresent(fsys sysio.FS, set base.Settings) error {
 	if lay.Crashed && neverSynced && (onlyIndex || !openedThisBoot(fsys, set.Root)) {
 		return nil
 	}
-	if onlyIndex && set.Replicated { // likewise after a slave has truncated its whole log
-		return nil
-	}
 	what := "the log has no files"
 	if len(lay.Log) > 0 {
 		what = "the log files are empty"

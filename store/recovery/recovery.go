@@ -68,7 +68,8 @@ type recovery struct {
 	lay       *datadir.Layout
 	logger    *slog.Logger
 	report    Report
-	exactEnds bool // the state file has the final end of each damaged queue
+	holesFrom message.PhyOffset // see endsAtHole
+	exactEnds bool              // the state file has the final end of each damaged queue
 	// Set by chooseMode.
 	mode           mode
 	fullScanReason string
@@ -191,6 +192,9 @@ func (r *recovery) resumeClean() error {
 func (r *recovery) recoverUnclean(st *datadir.State) error {
 	if err := r.validateCheckpoint(st); err != nil {
 		return err
+	}
+	if r.holesFrom = r.limit; r.set.Replicated && r.lay.Crashed && st != nil && st.Running {
+		r.holesFrom = max(r.lay.Checkpoint.LogicsPhysicalOffset, st.Checkpoint.LogicsPhysicalOffset)
 	}
 	if err := r.loadAndScan(st); err != nil {
 		return err

@@ -20,6 +20,7 @@ func (r *recovery) resetLog(end message.PhyOffset) error {
 	// The saved offsets would keep the truncated ones reserved.
 	if st, _ := datadir.ReadState(r.fsys, r.set.Root); st != nil {
 		st.Running, st.Queues, st.End = true, nil, min(st.End, end)
+		st.Checkpoint.LogicsPhysicalOffset = min(st.Checkpoint.LogicsPhysicalOffset, end)
 		st.Corrupt = slices.DeleteFunc(st.Corrupt, func(c format.CorruptRange) bool { return c.Phy >= end })
 		if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {
 			return err
@@ -74,4 +75,11 @@ func (r *recovery) moveEmptyLog(start message.PhyOffset) error {
 	r.segments = format.Segments{f}
 	r.log.Load(r.segments)
 	return nil
+}
+
+// endsAtHole reports whether invalid data at pos ends the log, even if valid records follow. That
+// is so where a replica's log may not have been synced: its master can send the rest again, but
+// could not fill a hole.
+func (r *recovery) endsAtHole(pos message.PhyOffset) bool {
+	return pos >= r.holesFrom && !slices.ContainsFunc(r.knownCorrupt, func(c format.CorruptRange) bool { return c.Phy >= pos })
 }

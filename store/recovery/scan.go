@@ -134,6 +134,9 @@ func (r *recovery) walkRecords(sc *format.Scanner, from, limit message.PhyOffset
 		if err != nil {
 			return 0, err
 		}
+		if v != format.RecordValid && v != format.RecordBlank && !followed && len(suspects) == 0 && r.endsAtHole(pos) {
+			return end, nil
+		}
 		switch v {
 		case format.RecordValid:
 			if err := errors.Join(confirmSuspects(), r.checkSequence(&sc.View)); err != nil {
