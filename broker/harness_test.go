@@ -65,6 +65,15 @@ func startBrokerWith(t testing.TB, fsys sysio.FS, dir string, o Options, setting
 // startBrokerOn is startBrokerWith with a gRPC endpoint.
 func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e grpc.Endpoint, settings ...string) *testBroker {
 	t.Helper()
+	b := newTestBroker(t, fsys, dir, o, settings...)
+	b.EnableGRPC(e)
+	b.start(o)
+	return b
+}
+
+// newTestBroker returns a recovered broker.
+func newTestBroker(t testing.TB, fsys sysio.FS, dir string, o Options, settings ...string) *testBroker {
+	t.Helper()
 	if _, onHeap := fsys.(*faultfs.FS); onHeap { // zeroing the default 1 GiB segment would take seconds
 		settings = append([]string{"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000"}, settings...)
 	}
@@ -92,19 +101,22 @@ func startBrokerOn(t testing.TB, fsys sysio.FS, dir string, o Options, e grpc.En
 	if err := b.Recover(st.Recovery()); err != nil {
 		t.Fatal(err)
 	}
+	return b
+}
+
+func (b *testBroker) start(o Options) {
+	t := b.t
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	namesrvAddr := ""
 	if o.Nameserver != nil {
 		namesrvAddr = "127.0.0.1:0"
 	}
-	b.EnableGRPC(e)
 	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
 		t.Fatal(err)
 	}
 	b.addr = b.server.Addrs()[0].String()
 	t.Cleanup(func() { b.stop() })
-	return b
 }
 
 // stop ends the broker as SIGTERM does. It may be called twice.

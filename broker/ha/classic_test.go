@@ -179,7 +179,8 @@ func TestAllowList(t *testing.T) {
 		t.Errorf("received %q", got)
 	}
 	slave := newNode(t, classicSlave)
-	slave.follow(0, Upstream{HAAddr: master.lead(func(o *MasterOptions) { o.Allow = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")} })})
+	addr := master.lead(func(o *MasterOptions) { o.Allow = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")} })
+	slave.follow(0, Upstream{HAAddr: addr})
 	slave.expectCopy(master)
 }
 

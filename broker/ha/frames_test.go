@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"io"
 	"net"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -38,7 +39,7 @@ func TestFramesMatchApache(t *testing.T) {
 	if got, err := readSlaveHello(bytes.NewReader(hello.encode())); err != nil || got != hello {
 		t.Error(got, err)
 	}
-	if got, err := readMasterHello(bytes.NewReader(master.encode())); err != nil || got.end != master.end || got.epochs[0] != (Epoch{1, 0}) {
+	if got, err := readMasterHello(bytes.NewReader(master.encode())); err != nil || !reflect.DeepEqual(got, master) {
 		t.Error(got, err)
 	}
 	if got, err := protocol(true).parseHeader(packet); err != nil || got != h {

@@ -183,7 +183,8 @@ func (n *node) expectCopy(master *node) {
 	for id := range message.QueueID(2) {
 		own, theirs := n.Store.Queue("T", id), master.Store.Queue("T", id)
 		if own.Max() != theirs.Max() || own.Next() != theirs.Next() {
-			n.t.Fatalf("queue %d ends at %d (next %d), on the master at %d (next %d)", id, own.Max(), own.Next(), theirs.Max(), theirs.Next())
+			n.t.Fatalf("queue %d ends at %d (next %d), on the master at %d (next %d)",
+				id, own.Max(), own.Next(), theirs.Max(), theirs.Next())
 		}
 		for at := max(own.Min(), theirs.Min()); at < own.Max(); at++ {
 			got, err := own.UnitAt(at)

@@ -176,7 +176,8 @@ func (x *replicaRun) compare(n *replicaNode) error {
 		own, theirs := n.Queue("T", id), x.master.Queue("T", id)
 		from, _ := theirs.Search(0, theirs.Max(), x.first)
 		if from < theirs.Max() && (own.Min() != from || own.Max() != theirs.Max() || own.Next() != theirs.Max()) {
-			return fmt.Errorf("queue %d has %d to %d and continues at %d, want %d to %d", id, own.Min(), own.Max(), own.Next(), from, theirs.Max())
+			return fmt.Errorf("queue %d has %d to %d and continues at %d, want %d to %d",
+				id, own.Min(), own.Max(), own.Next(), from, theirs.Max())
 		}
 		if from == theirs.Max() && own.Min() != own.Max() {
 			return fmt.Errorf("queue %d has %d to %d, want none", id, own.Min(), own.Max())
@@ -209,7 +210,8 @@ func (x *replicaRun) run() error {
 	for crashes := 0; ; {
 		if crashes < 6 {
 			// Early operations are those of a recovery, which may be truncating.
-			left, power, cut, target := x.r.IntN([]int{15, 60, 600}[x.r.IntN(3)]), x.r.IntN(2) == 0, rand.New(rand.NewPCG(x.r.Uint64(), 0)), disk
+			left := x.r.IntN([]int{15, 60, 600}[x.r.IntN(3)])
+			power, cut, target := x.r.IntN(2) == 0, rand.New(rand.NewPCG(x.r.Uint64(), 0)), disk
 			disk.Observe(func(e faultfs.Event) {
 				x.mu.Lock()
 				defer x.mu.Unlock()

@@ -1,0 +1,183 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"testing"
+	"time"
+
+	"peregrine/broker/ha"
+	"peregrine/broker/internal/brokertest"
+	"peregrine/controller/replicas"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// replica is a broker whose controller is the test. Every change of its SyncStateSet succeeds.
+type replica struct {
+	*testBroker
+	*testClient
+	assignments chan replicas.Assignment
+	reopen      chan struct{}
+}
+
+func (r *replica) Assignments() <-chan replicas.Assignment { return r.assignments }
+func (r *replica) Refresh()                                {}
+func (r *replica) Err() error                              { return nil }
+
+func (r *replica) AlterSyncStateSet(ctx context.Context, _, setEpoch int32, members []int64) (int32, error) {
+	if len(members) == 1 { // the master may have been replaced
+		<-ctx.Done()
+	}
+	return setEpoch + 1, ctx.Err()
+}
+
+func startReplica(t *testing.T, settings ...string) *replica {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &replica{assignments: make(chan replicas.Assignment, 1), reopen: make(chan struct{}, 1)}
+	joined := Replication{Listener: listener, Addr: listener.Addr().String(), Controller: r, Register: func(int64) {},
+		FindMaster: func() (_, _ string) { return }, Reopen: func() { r.reopen <- struct{}{} }}
+	r.testBroker = newTestBroker(t, faultfs.New(), "/data", Options{},
+		append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}, settings...)...)
+	r.Join(joined)
+	r.start(Options{})
+	r.testClient = dial(t, r.addr, wire.EncodingJSON)
+	return r
+}
+
+func (r *replica) assign(id int64, master *replica, masterID int64, epoch int32) {
+	r.assignments <- replicas.Assignment{ID: id, MasterID: masterID, MasterAddr: master.addr, MasterEpoch: epoch,
+		SyncStateSet: []int64{masterID}, SyncStateSetEpoch: 10 * epoch}
+}
+
+func (r *replica) promote(id int64, epoch int32) {
+	r.assign(id, r, id, epoch)
+	testutil.Eventually(r.testBroker.t, "the promotion", func() bool { return r.role.IsMaster() && r.RoleErr() == nil })
+}
+
+// awaitSync waits until the slave has applied the master's present state.
+func (r *replica) awaitSync() {
+	since := time.Now()
+	testutil.Eventually(r.testBroker.t, "the metadata", func() bool { return r.Replication().Synced.After(since) })
+}
+
+func startPair(t *testing.T, settings ...string) (master, slave *replica) {
+	master, slave = startReplica(t, settings...), startReplica(t, settings...)
+	master.promote(1, 1)
+	slave.assign(2, master, 1, 1)
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
+	master.createTopic("T", 1)
+	return master, slave
+}
+
+func TestSlaveRejectsWhatOnlyAMasterServes(t *testing.T) {
+	t.Parallel()
+	expect := func(cmd *wire.Command, want wire.ResponseCode) {
+		t.Helper()
+		if wire.ResponseCode(cmd.Code) != want {
+			t.Errorf("code %d %s, want %d", cmd.Code, cmd.Remark, want)
+		}
+	}
+	fenced := startReplica(t)
+	expect(fenced.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
+	expect(fenced.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSystemBusy)
+	if fenced.RoleErr() == nil || fenced.store.Wrote() > 0 {
+		t.Error("a broker without a role is ready, or has appended")
+	}
+
+	master, slave := startPair(t, "slaveReadEnable=true", "slaveTimeout=100")
+	for master.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
+	}
+	slave.awaitSync()
+	expect(slave.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseSystemBusy)
+	expect(slave.pull(brokertest.PullHeader("T", 0, 0, "*")), wire.ResponseSuccess)
+	expect(slave.pull(brokertest.PullHeader("T", 0, 999, "*")), wire.ResponsePullRetryImmediately)
+	expect(slave.call(wire.RequestPopMessage, popHeader("g", "T", 0), nil), wire.ResponseSlaveNotAvailable)
+	expect(slave.call(wire.RequestEndTransaction, nil, nil), wire.ResponseSlaveNotAvailable)
+
+	slave.stop()
+	visible := master.store.Queue("T", 0).Max()
+	expect(master.send(brokertest.SendHeader("T", 0, ""), []byte("m")), wire.ResponseFlushSlaveTimeout)
+	expect(master.pull(brokertest.PullHeader("T", 0, int64(visible), "*")), wire.ResponsePullNotFound)
+}
+
+func TestDemotionFailsWaitingSends(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, "slaveTimeout=60000")
+	next.promote(2, 2)
+	responded := make(chan *wire.Command)
+	go func() {
+		cmd, _ := old.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+		responded <- cmd
+	}()
+	testutil.Eventually(t, "the send", func() bool { return old.Stats().WaitingForSync == 1 })
+	old.assign(1, next, 2, 2)
+	if cmd := <-responded; cmd == nil || wire.ResponseCode(cmd.Code) != wire.ResponseServiceNotAvailable {
+		t.Errorf("the response is %+v", cmd)
+	}
+	<-old.reopen
+	if !old.stop() {
+		t.Error("the stop is not clean")
+	}
+}
+
+func TestTooFewReplicasStoreNothing(t *testing.T) {
+	t.Parallel()
+	master := startReplica(t, "minInSyncReplicas=2")
+	master.promote(1, 1)
+	if cmd := master.send(brokertest.SendHeader("T", 0, ""), []byte("m")); cmd.Code != 1 || master.store.Wrote() > 0 {
+		t.Errorf("code %d %s, log end %d", cmd.Code, cmd.Remark, master.store.Wrote())
+	}
+}
+
+func TestPromotedSlaveCarriesOn(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, "messageDelayLevel=1s 4s")
+	send := func(topic, body, properties string) {
+		old.mustSend(brokertest.SendHeader(topic, 0, properties), []byte(body))
+	}
+	timer := func(body string, after time.Duration) {
+		send("T", body, fmt.Sprintf("UNIQ_KEY\x01%s\x02TIMER_DELAY_MS\x01%d\x02", body, after.Milliseconds()))
+	}
+	old.createTopic("Gone", 1)
+	send("Gone", "deleted", "")
+	send("T", "early delay", "DELAY\x011\x02")
+	timer("early timer", time.Second)
+	old.drain("T", 0, 0, 2)
+	old.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
+	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Gone"}, "")
+	testutil.Eventually(t, "the slave's timers", func() bool {
+		s := next.timers.Stats()
+		return next.store.Wrote() == old.store.Wrote() && s.Pending+s.Uncopied == 0
+	})
+	next.awaitSync()
+
+	send("T", "late delay", "DELAY\x012\x02")
+	timer("late timer", 4*time.Second)
+	next.role.stopSlave() // the state below arrives only through the log
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
+	send("T", "unsynced delay", "DELAY\x011\x02")
+	timer("unsynced timer", time.Second)
+	send("New", "unsynced topic", "")
+	old.drain("T", 0, 2, 2)
+	next.promote(2, 2)
+
+	got := next.drain("T", 0, 0, 6)
+	want := []string{"early delay", "early timer", "late delay", "late timer", "unsynced delay", "unsynced timer"}
+	if slices.Sort(got); !slices.Equal(got, want) || next.store.Queue("T", 0).Next() != 6 {
+		t.Errorf("delivered %q", got)
+	}
+	if offset, _ := next.offsets.Query([]byte("g"), []byte("T"), 0); offset != message.QueueOffset(1) {
+		t.Errorf("the consumer offset is %d", offset)
+	}
+	if next.drain("New", 0, 0, 1); next.topics.Find("Gone") != nil || next.store.LookupQueue([]byte("Gone"), 0) != nil {
+		t.Error("the deleted topic is back")
+	}
+}
