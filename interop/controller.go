@@ -87,7 +87,11 @@ func StartApacheReplica(options ApacheOptions) (p *Process, addr string, err err
 	if err != nil {
 		return nil, "", err
 	}
+	jvm := shortLivedJVM(options.Heap)
+	if options.JVM != nil {
+		jvm = append([]string{"-Xms" + options.Heap, "-Xmx" + options.Heap}, options.JVM...)
+	}
 	p, err = StartProcess("Apache broker", filepath.Join(options.Dir, "broker.log"),
-		a.java(shortLivedJVM(options.Heap), "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
+		a.java(jvm, "org.apache.rocketmq.broker.BrokerStartup", "-c", conf), nil)
 	return p, a.Addr(), err
 }

@@ -154,8 +154,8 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 	var before, jitBefore time.Duration
 	var beforeErr error
 	o.Started = func() {
-		began, jitBefore = time.Now(), jitCPU(s.pid)
-		before, beforeErr = sysio.CPUOf(s.pid)
+		began, jitBefore = time.Now(), s.jitCPU()
+		before, beforeErr = s.cpu()
 	}
 	rep, err := bench.Run(ctx, o, io.Discard)
 	if err == nil {
@@ -166,7 +166,7 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 		return m, err
 	}
 	elapsed := time.Since(began)
-	after, err := cpuWhenIdle(s.pid)
+	after, err := s.cpuWhenIdle()
 	messages := rep.Acked
 	for _, e := range rep.Errors {
 		m.problems = append(m.problems, fmt.Sprintf("%d failed with %s", e.Count, e.Name))
@@ -189,7 +189,7 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 	if messages == 0 {
 		return m, errors.New(strings.Join(rep.Failures, "; "))
 	}
-	m.jit = jitShare(s.pid, jitBefore, after-before)
+	m.jit = s.jitShare(jitBefore, after-before)
 	m.cpu, m.rate = (1-m.jit)*float64((after-before).Microseconds())/float64(messages), float64(messages)/elapsed.Seconds()
 	return m, err
 }
@@ -197,7 +197,7 @@ func (c *comparison) measureRemoting(ctx context.Context, s *side, r *row, durat
 func measureGRPC(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
 	o := bench.DefaultGRPCOptions()
 	o.Addr, o.Admin, o.PID, o.Duration = s.grpc, s.Addr(), s.pid, duration
-	jitBefore := jitCPU(s.pid)
+	jitBefore := s.jitCPU()
 	rep, err := bench.RunGRPC(ctx, o)
 	if err != nil {
 		return m, err
@@ -209,7 +209,7 @@ func measureGRPC(ctx context.Context, s *side, r *row, duration time.Duration) (
 	if r.mode == "receive" {
 		phase = rep.Receive
 	}
-	m.jit = jitShare(s.pid, jitBefore, rep.Send.CPU*time.Duration(rep.Send.Messages)+rep.Receive.CPU*time.Duration(rep.Receive.Messages))
+	m.jit = s.jitShare(jitBefore, rep.Send.CPU*time.Duration(rep.Send.Messages)+rep.Receive.CPU*time.Duration(rep.Receive.Messages))
 	m.cpu, m.rate = (1-m.jit)*float64(phase.CPU)/1e3, phase.Rate
 	return m, nil
 }
@@ -233,13 +233,13 @@ func isDispatched(ctx context.Context, addr string, security client.Security) (b
 	return info.Table["dispatchBehindBytes"] == "0", nil
 }
 
-// cpuWhenIdle waits for a process to become idle and returns its CPU time.
-func cpuWhenIdle(pid int) (time.Duration, error) {
-	used, err := sysio.CPUOf(pid)
+// cpuWhenIdle waits for the brokers to become idle and returns their CPU time.
+func (s *side) cpuWhenIdle() (time.Duration, error) {
+	used, err := s.cpu()
 	for began := time.Now(); err == nil && time.Since(began) < idleWaitMax; {
 		before := used
 		time.Sleep(idleInterval)
-		if used, err = sysio.CPUOf(pid); used-before <= idleCPUMax {
+		if used, err = s.cpu(); used-before <= idleCPUMax {
 			break
 		}
 	}
@@ -255,8 +255,12 @@ func diskReads(pid int) (n int64) {
 }
 
 // jitCPU returns the CPU time of a JVM's compiler threads, and 0 for any other process.
-func jitCPU(pid int) (sum time.Duration) {
-	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
+func (s *side) jitCPU() (sum time.Duration) {
+	var threads []string
+	for _, pid := range s.pids() {
+		more, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
+		threads = append(threads, more...)
+	}
 	for _, dir := range threads {
 		if name, _ := os.ReadFile(dir + "/comm"); strings.Contains(string(name), " CompilerThre") {
 			var used time.Duration
@@ -269,8 +273,8 @@ func jitCPU(pid int) (sum time.Duration) {
 }
 
 // jitShare returns the part of total that the compiler threads have used since jitCPU was before.
-func jitShare(pid int, before, total time.Duration) float64 {
-	return min(float64(max(jitCPU(pid)-before, 0))/float64(max(total, 1)), 1)
+func (s *side) jitShare(before, total time.Duration) float64 {
+	return min(float64(max(s.jitCPU()-before, 0))/float64(max(total, 1)), 1)
 }
 
 // await polls done. The pauses grow, since each poll costs the broker CPU time.

@@ -17,6 +17,7 @@ const (
 	asyncFlush setup = iota
 	syncFlush
 	secured  // ACL 2.0 and TLS
+	paired   // a SYNC_MASTER and its slave
 	withGRPC // Apache runs inside its proxy
 )
 
@@ -36,6 +37,8 @@ var rows = []*row{
 	{name: "4-queues", title: "send, 4 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
 	{name: "sync", title: "send, SYNC_FLUSH", setup: syncFlush, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
 	{name: "secured", title: "send, ACL and TLS", setup: secured, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "pair", title: "send, SYNC_MASTER and slave together", setup: paired, mode: "send",
+		change: func(o *bench.Options) { o.Queues = 4 }},
 	{name: "4k", title: "send, 4 KiB", mode: "send", change: func(o *bench.Options) { o.Size = 4096 }},
 	{name: "json", title: "send, JSON with a key and 5 properties", mode: "send", change: func(o *bench.Options) {
 		o.Encoding, o.Keys, o.Properties = wire.EncodingJSON, true, 5

@@ -10,7 +10,10 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/internal/sysio"
 	"peregrine/interop"
+	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -34,7 +37,8 @@ type side struct {
 	setup          setup
 	dir            string
 	pid            int
-	grpc, http     string // addresses; Apache has no HTTP port
+	slave          *interop.Process // nil unless the setup is paired
+	grpc, http     string           // addresses; Apache has no HTTP port
 }
 
 func (s *side) isApache() bool { return s.binary == "" }
@@ -52,6 +56,10 @@ func (s *side) start(ctx context.Context, o *options, setup setup) error {
 	if setup == secured {
 		settings = securedSettings()
 	}
+	if setup == paired {
+		settings = map[string]string{"brokerRole": "SYNC_MASTER", "inSyncReplicas": "2", "totalReplicas": "2", "brokerName": "broker-a",
+			"brokerIP2": "127.0.0.1"}
+	}
 	if s.isApache() {
 		return s.startApache(ctx, o.heap, settings)
 	}
@@ -60,10 +68,62 @@ func (s *side) start(ctx context.Context, o *options, setup setup) error {
 		return err
 	}
 	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: s.dir, Settings: settings})
-	if err == nil {
-		s.Broker, s.pid, s.grpc, s.http = p, p.Process().Pid(), p.GRPCAddr(), p.HTTPAddr()
+	if err != nil {
+		return err
 	}
-	return err
+	s.Broker, s.pid, s.grpc, s.http = p, p.Process().Pid(), p.GRPCAddr(), p.HTTPAddr()
+	return s.startSlave(ctx, func(dir string, settings map[string]string) (*interop.Process, error) {
+		slave, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: dir, Settings: settings})
+		if err != nil {
+			return nil, err
+		}
+		return slave.Process(), nil
+	})
+}
+
+// startSlave adds a slave if the setup has one, and waits until it is connected.
+func (s *side) startSlave(ctx context.Context, start func(dir string, settings map[string]string) (*interop.Process, error)) (err error) {
+	if s.setup != paired {
+		return nil
+	}
+	dir := filepath.Join(s.dir, "slave")
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	s.slave, err = start(dir, map[string]string{"brokerRole": "SLAVE", "brokerId": "1", "brokerName": "broker-a",
+		"namesrvAddr": s.NameServer()})
+	if err != nil {
+		return err
+	}
+	return await(ctx, "the slave's start", proxyStartMax, func() (bool, error) {
+		c, err := client.Dial(s.Addr(), wire.EncodingJSON, drainMax)
+		if err != nil {
+			return false, err
+		}
+		defer c.Close()
+		response, err := c.Do(client.Request{Code: wire.RequestGetBrokerHAStatus}, drainMax)
+		var info wire.HARuntimeInfo
+		return err == nil && wire.DecodeBody(response.Body, &info) == nil && len(info.HAConnectionInfo) > 0, err
+	})
+}
+
+// pids returns the processes whose CPU time counts.
+func (s *side) pids() []int {
+	if s.slave != nil {
+		return []int{s.pid, s.slave.Pid()}
+	}
+	return []int{s.pid}
+}
+
+func (s *side) cpu() (sum time.Duration, err error) {
+	for _, pid := range s.pids() {
+		used, err := sysio.CPUOf(pid)
+		if err != nil {
+			return 0, err
+		}
+		sum += used
+	}
+	return sum, nil
 }
 
 func (s *side) startApache(ctx context.Context, heap string, settings map[string]string) error {
@@ -86,7 +146,11 @@ func (s *side) startApache(ctx context.Context, heap string, settings map[string
 		return err
 	}
 	if s.Broker, s.pid, s.grpc = a, a.BrokerPID(), a.GRPCAddr(); !proxy {
-		return nil
+		return s.startSlave(ctx, func(dir string, settings map[string]string) (*interop.Process, error) {
+			p, _, err := interop.StartApacheReplica(interop.ApacheOptions{ClassPath: classPath, Dir: dir, Heap: heap, JVM: apacheJVM,
+				Settings: settings})
+			return p, err
+		})
 	}
 	// The proxy starts after its broker, and in local mode does not create groups.
 	err = await(ctx, "the proxy's start", proxyStartMax, func() (bool, error) {
@@ -101,6 +165,10 @@ func (s *side) startApache(ctx context.Context, heap string, settings map[string
 
 // stop kills the broker, if it runs, and deletes its store.
 func (s *side) stop() {
+	if s.slave != nil {
+		_ = s.slave.Stop(syscall.SIGKILL, drainMax)
+		s.slave = nil
+	}
 	if s.Broker != nil {
 		if err := s.Stop(syscall.SIGKILL); err != nil {
 			fmt.Fprintln(os.Stderr, err)
