@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"time"
 
+	"peregrine/broker/ha"
 	"peregrine/flush"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -29,8 +30,29 @@ type overview struct {
 	GRPCConnections     int   `json:"grpcConnections"`
 	DiskUsedPercent     int   `json:"diskUsedPercent"` // -1 if unknown
 
-	Log       logOffsets           `json:"log"`
-	Latencies map[string]histogram `json:"latencies"`
+	Replication replication          `json:"replication"`
+	Log         logOffsets           `json:"log"`
+	Latencies   map[string]histogram `json:"latencies"`
+}
+
+// replication has the counts of a master, whose lag is that of its slowest connected slave.
+type replication struct {
+	Master   bool  `json:"master"`
+	InSync   int   `json:"inSync"`
+	Expected int   `json:"expected"`
+	Slaves   int   `json:"slaves"`
+	LagBytes int64 `json:"lagBytes"`
+}
+
+func replicationOf(s *ha.Status) replication {
+	r := replication{Master: s.Master != nil, Expected: s.Expected}
+	if r.Master {
+		r.InSync, r.Slaves = s.Master.InSync, len(s.Master.Slaves)
+		for _, slave := range s.Master.Slaves {
+			r.LagBytes = max(r.LagBytes, slave.LagBytes)
+		}
+	}
+	return r
 }
 
 type logOffsets struct {
@@ -65,7 +87,7 @@ func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
 			MessagesIn: s.Sent, MessagesOut: s.Pulled + s.Pops.Delivered, BytesIn: s.SentBytes, Rejected: s.SendFailed,
 			DeadLetters:         s.DeadLetters + s.Pops.DeadLettered,
 			RemotingConnections: int64(s.Network.Connections), GRPCConnections: s.GRPC.Connections,
-			DiskUsedPercent: s.Retention.UsedPercent,
+			DiskUsedPercent: s.Retention.UsedPercent, Replication: replicationOf(&s.Replication),
 			Log: logOffsets{Start: s.MinPhy, Appended: s.Wrote, Dispatched: dispatched, Flushed: s.Flushed,
 				OldestStored: max(s.OldestStored, 0)},
 			Latencies: map[string]histogram{

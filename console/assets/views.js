@@ -28,6 +28,13 @@ export function overview(_, broker) {
   const tiles = el("div.tiles"), stages = el("div.stages"), span = muted("");
   const tile = (label, value, remark, alarm) => el(alarm ? "div.card.tile.alarm" : "div.card.tile", label, el("b", value), remark);
   const flow = (value, text = format.compact) => (value == null ? "–" : `${text(value)}/s`);
+  const replicas = ({replication: r, state}) => {
+    const broken = state.code === "not_replicating";
+    if (!r.master) return [tile("Role", "slave", broken ? "not following a master" : "following the master", broken)];
+    if (r.expected < 2 && !r.slaves) return [];
+    return [tile("Replicas in sync", `${r.inSync} of ${Math.max(r.expected, r.slaves + 1)}`,
+      r.slaves ? `${format.bytes(r.lagBytes)} of lag` : "no slave is connected", r.inSync < r.expected)];
+  };
   let groups;
 
   function draw() {
@@ -42,6 +49,7 @@ export function overview(_, broker) {
         `${now.remotingConnections} Remoting, ${now.grpcConnections} gRPC`),
       tile("Disk used", now.diskUsedPercent < 0 ? "–" : `${now.diskUsedPercent} %`,
         `${format.bytes(now.log.appended - now.log.start)} of log`, now.state.code === "disk_full"),
+      ...replicas(now),
     ]);
     const stage = (label, color, offset, compared) => {
       const behind = now.log.appended - offset;

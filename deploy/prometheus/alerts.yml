@@ -17,6 +17,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects sends. See its log and /readyz."
 
+      # Set totalReplicas on each broker for this one.
+      - alert: PeregrineLacksReplicas
+        expr: (peregrine_replicas_expected - peregrine_replicas_in_sync) * peregrine_replica_master > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The master {{ $labels.instance }} lacks replicas that are in sync. Run peregrine cluster replicas."
+
+      - alert: PeregrineSlaveNotFollowing
+        expr: peregrine_replica_master + peregrine_replica_following == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} neither is nor follows a master. See its /readyz."
+
+      - alert: PeregrineSlaveLags
+        expr: (peregrine_replica_lag_seconds or peregrine_replica_metadata_age_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replication to or from {{ $labels.instance }} is more than a minute behind."
+
       - alert: PeregrineDiskFilling
         expr: peregrine_disk_used_percent > 80
         for: 10m

@@ -149,3 +149,34 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, group: g}
             exp_annotations: {summary: "Members keep joining and leaving g."}
+
+  - interval: 1m
+    input_series:
+      - {series: 'peregrine_replicas_expected{instance="m"}', values: 2x20}
+      - {series: 'peregrine_replicas_in_sync{instance="m"}', values: 2x5 1x15}
+      - {series: 'peregrine_replica_master{instance="m"}', values: 1x20}
+      - {series: 'peregrine_replica_following{instance="m"}', values: 0x20}
+      - {series: 'peregrine_replica_lag_seconds{instance="m",slave="2"}', values: 0x5 100x15}
+      - {series: 'peregrine_replicas_expected{instance="s"}', values: 2x20}
+      - {series: 'peregrine_replicas_in_sync{instance="s"}', values: 0x20}
+      - {series: 'peregrine_replica_master{instance="s"}', values: 0x20}
+      - {series: 'peregrine_replica_following{instance="s"}', values: 1x5 0x15}
+    alert_rule_test:
+      - {alertname: PeregrineLacksReplicas, eval_time: 5m}
+      - {alertname: PeregrineSlaveNotFollowing, eval_time: 5m}
+      - {alertname: PeregrineSlaveLags, eval_time: 9m}
+      - alertname: PeregrineLacksReplicas
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: m}
+            exp_annotations: {summary: "The master m lacks replicas that are in sync. Run peregrine cluster replicas."}
+      - alertname: PeregrineSlaveNotFollowing
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: s}
+            exp_annotations: {summary: "s neither is nor follows a master. See its /readyz."}
+      - alertname: PeregrineSlaveLags
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: m, slave: "2"}
+            exp_annotations: {summary: "Replication to or from m is more than a minute behind."}

@@ -17,7 +17,7 @@ type ReplicationConfig struct {
 	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses and CIDR ranges that may use the HA port; empty = any, or none with access control or enforced TLS"`
 	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
-	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group; only checked against inSyncReplicas"`
+	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"number of brokers in the group, for metrics and alerts"`
 	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before a SYNC_MASTER or an elected master acknowledges it"`
 	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends while the SyncStateSet is smaller"`
 	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends and consumers wait for the whole SyncStateSet"`
