@@ -158,7 +158,7 @@ func New(o Options) (*Broker, error) {
 		return nil, err
 	}
 	if b.timers, err = timer.Open(timer.Options{FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce,
-		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Logger: b.logger, Now: now}); err != nil {
+		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Slave: cfg.Replicated(), Logger: b.logger, Now: now}); err != nil {
 		return nil, err
 	}
 	b.cluster = cluster.New(o.NameServers, o.Security)

@@ -311,8 +311,8 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 			return u, err
 		}
 	}
-	u.First, u.End, err = m.LogRange(ctx)
-	u.HasRange = err == nil
+	info, err := m.Info(ctx)
+	u.First, u.End, u.HasRange = info.First, info.End, err == nil
 	return u, err
 }
 

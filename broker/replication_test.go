@@ -181,3 +181,18 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 		t.Error("the deleted topic is back")
 	}
 }
+
+// A master may lack a topic that was never deleted, if it was promoted a moment after the
+// creation or has lost topics.json.
+func TestSlaveKeepsMessagesThatItsMasterStillHas(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t)
+	master.mustSend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+	slave.awaitSync()
+	if err := master.topics.Delete("T"); err != nil {
+		t.Fatal(err)
+	}
+	slave.awaitSync()
+	slave.promote(2, 2)
+	slave.drain("T", 0, 0, 1)
+}

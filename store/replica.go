@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -62,6 +63,30 @@ func (s *Store) resumeReplica() {
 	}
 }
 
+// DeleteGeneration applies a deletion that the master has made after the last record of q. It also
+// covers the topic's other queues, as far as their records interleave with those of covered ones.
+// Dispatch must be idle.
+func (s *Store) DeleteGeneration(q *Queue) error {
+	type span struct{ first, end message.PhyOffset }
+	var spans []span
+	var at message.PhyOffset
+	for _, other := range s.queues.OfTopic(q.Topic()) {
+		last, ok := other.LastUnit()
+		if end := last.Phy + message.PhyOffset(last.Size); ok && other == q {
+			at = end
+		} else if first, err := other.UnitAt(other.Min()); ok && err == nil && !first.IsPreBlank() {
+			spans = append(spans, span{first.Phy, end})
+		}
+	}
+	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.first, b.first) })
+	for _, span := range spans {
+		if span.first < at {
+			at = max(at, span.end)
+		}
+	}
+	return s.DeleteTopicBefore(q.Topic(), at)
+}
+
 // DeleteTopicBefore applies a topic deletion that the master has made at or after log offset at.
 // Queues with later records stay, because those may belong to a new topic of the same name.
 func (s *Store) DeleteTopicBefore(topic string, at message.PhyOffset) error {
@@ -82,7 +107,7 @@ func (s *Store) DeleteTopicBefore(topic string, at message.PhyOffset) error {
 		err = s.addTombstone(topic, datadir.Tombstone{At: at, Time: mark.Time})
 	}
 	if err != nil {
-		return errors.Join(errors.New("store: delete topic"), err)
+		return fmt.Errorf("store: delete topic: %w", err)
 	}
 	return s.removeQueues(queues)
 }

@@ -7,9 +7,9 @@ import (
 	"peregrine/wire"
 )
 
-// Mirror replaces the groups by those of a slave's master, and returns the names that it removed.
-// The table keeps references to the contents of master.
-func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) (removed []string) {
+// Mirror replaces the groups by those of a slave's master. The table keeps references to the
+// contents of master.
+func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 	t.admin.Lock()
 	t.mu.Lock()
 	changed := t.version != master.DataVersion
@@ -27,7 +27,7 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) (removed []string)
 		_, kept := master.SubscriptionGroupTable[name]
 		if kept = kept || IsPredefined(name); !kept {
 			t.bytes.Add(-sizeOf(g.Config()))
-			removed = append(removed, name)
+			changed = true
 		}
 		return !kept
 	})
@@ -44,10 +44,9 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) (removed []string)
 		t.forbidden.Store(&all)
 		changed = true
 	}
-	if changed || len(removed) > 0 {
+	if changed {
 		t.generation.Add(1)
 	}
 	t.admin.Unlock()
 	t.persist()
-	return removed
 }

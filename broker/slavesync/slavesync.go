@@ -14,7 +14,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -152,10 +151,10 @@ type session struct {
 // progress is the master's state at about one time.
 type progress struct {
 	fetched time.Time
-	// The master's log ended at before when its topics were fetched, and at after at the end.
-	before, after message.PhyOffset
-	topics        map[string]wire.TopicConfig
-	offsets       offsets.Snapshot
+	before  Info // before the topics were fetched
+	after   Info // after everything was
+	topics  map[string]wire.TopicConfig
+	offsets offsets.Snapshot
 	// Response bodies; nil if the master does not support the request.
 	delays, timers, pops []byte
 }
@@ -164,7 +163,7 @@ func (r *session) round(ctx context.Context) error {
 	r.waited = 0
 	p := &progress{fetched: time.Now()}
 	var err error
-	if _, p.before, err = r.master.LogRange(ctx); err != nil {
+	if p.before, err = r.master.Info(ctx); err != nil {
 		return err
 	}
 	if err := r.syncTopics(ctx); err != nil {
@@ -181,14 +180,14 @@ func (r *session) round(ctx context.Context) error {
 	// A slave that lags keeps this state for a later round; it would never reach the newest.
 	began := time.Now()
 	defer func() { r.waited = time.Since(began) }()
-	for r.Engine.WaitDispatched(r.held.after, time.Now().Add(wakeGap)) != nil {
+	for r.Engine.WaitDispatched(r.held.after.End, time.Now().Add(wakeGap)) != nil {
 		if ctx.Err() != nil || len(r.wake) > 0 || time.Since(began) > interval || r.Engine.Err() != nil {
 			return err
 		}
 	}
 	held := r.held
 	r.held = nil
-	return errors.Join(err, r.apply(held))
+	return errors.Join(err, r.apply(ctx, held))
 }
 
 func (r *session) syncTopics(ctx context.Context) error {
@@ -317,7 +316,7 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) error {
 			r.Logger.Debug("the master did not provide its state", "code", code, "err", err)
 		}
 	}
-	_, p.after, err = r.master.LogRange(ctx)
+	p.after, err = r.master.Info(ctx)
 	return err
 }
 
@@ -345,13 +344,20 @@ func (r *session) pushOffsets(ctx context.Context, master offsets.Snapshot) erro
 }
 
 // apply requires that the log is dispatched up to p.after.
-func (r *session) apply(p *progress) error {
-	if err := r.Engine.WaitDurable(p.after, time.Now().Add(timeout)); err != nil {
-		return err
+func (r *session) apply(ctx context.Context, p *progress) error {
+	durable := make(chan error, 1)
+	go func() { durable <- r.Engine.WaitDurable(p.after.End, time.Time{}) }()
+	select {
+	case err := <-durable:
+		if err != nil {
+			return err
+		}
+	case <-ctx.Done(): // a promotion must not wait for the disk
+		return ctx.Err()
 	}
 	r.Offsets.Mirror(p.offsets)
 	r.mirrored = r.Offsets.Snapshot()
-	errs := []error{r.deleteTopics(p)}
+	errs := []error{r.deleteTopics(ctx, p)}
 	for _, group := range r.Offsets.Groups() {
 		if r.Groups.Find(group) == nil && !hasGroup(p.offsets, group) {
 			r.Offsets.RemoveGroup(group)
@@ -361,7 +367,7 @@ func (r *session) apply(p *progress) error {
 		errs = append(errs, r.Delays.Mirror(p.delays))
 	}
 	if len(p.timers) > 0 {
-		errs = append(errs, r.Timers.Mirror(p.timers, p.after))
+		errs = append(errs, r.Timers.Mirror(p.timers, p.after.End))
 	}
 	if p.pops == nil || len(p.pops) > 0 {
 		errs = append(errs, r.Pops.Mirror(p.pops))
@@ -381,120 +387,50 @@ func hasGroup(all offsets.Snapshot, group string) bool {
 	return false
 }
 
-// deleteTopics removes the topics that the master did not have at p.before.
-func (r *session) deleteTopics(p *progress) (err error) {
-	names := map[string]bool{}
-	for _, name := range r.Store.Topics() {
-		names[name] = true
+// deleteTopics removes the topics that the master had deleted by p.before. A master that is still
+// taking over may have yet to restore some.
+func (r *session) deleteTopics(ctx context.Context, p *progress) error {
+	if !p.before.Active {
+		return nil
+	}
+	missing := map[string]*store.Queue{} // with a queue that has older messages, if there is one
+	isMissing := func(name string) bool {
+		_, listed := p.topics[name]
+		return !listed && !r.Topics.IsSystem(name) && name != topics.PopLogTopic && !strings.HasPrefix(name, topics.LightQueuePrefix)
 	}
 	known, _ := r.Topics.Snapshot()
 	for _, topic := range known {
-		names[topic.Name()] = true
+		if isMissing(topic.Name()) {
+			missing[topic.Name()] = nil
+		}
 	}
-	for name := range names {
-		if _, kept := p.topics[name]; kept || r.Topics.IsSystem(name) || name == topics.PopLogTopic ||
-			strings.HasPrefix(name, topics.LightQueuePrefix) {
-			continue
+	for q := range r.Store.Queues {
+		if isMissing(q.Topic()) {
+			if u, ok := q.LastUnit(); ok && u.Phy < p.before.End {
+				missing[q.Topic()] = q
+			}
+		}
+	}
+	for name, q := range missing {
+		// A master that still has the messages has only lost the topic's settings.
+		var h wire.OffsetResponseHeader
+		if q != nil {
+			request := wire.GetMaxOffsetRequestHeader{Topic: name, QueueID: int32(q.ID())}
+			if err := r.master.decode(ctx, wire.RequestGetMaxOffset, request, &h, nil); err != nil {
+				return err
+			}
 		}
 		_, again := r.topics.TopicConfigTable[name]
-		if r.Topics.Find(name) == nil && !r.hasMessages(name) {
+		if h.Offset > 0 || again && q == nil {
 			continue
 		}
-		err = errors.Join(err, r.Store.DeleteTopicBefore(name, p.before))
+		if err := r.Store.DeleteTopicBefore(name, p.before.End); err != nil {
+			return err
+		}
 		if !again {
 			_ = r.Topics.Delete(name) // a busy table is tried again in the next round
 			r.Offsets.RemoveTopic(name)
 		}
 	}
-	return err
-}
-
-func (r *session) hasMessages(topic string) (found bool) {
-	r.Store.Queues(func(q *store.Queue) bool {
-		found = q.Topic() == topic && q.Max() > 0
-		return !found
-	})
-	return found
-}
-
-// Master is a connection to a master's Remoting port, made on demand. It is not safe for concurrent
-// use.
-type Master struct {
-	Addr     string
-	Security client.Security
-	client   *client.Client
-}
-
-// Close closes the connection.
-func (m *Master) Close() {
-	if m.client != nil {
-		m.client.Close()
-		m.client = nil
-	}
-}
-
-// Call sends a request without a body. The error for a response code other than success wraps a
-// *client.ResponseError.
-func (m *Master) Call(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	if m.client == nil {
-		conn, err := m.Security.Dial(ctx, m.Addr, wire.EncodingJSON)
-		if err != nil {
-			return nil, err
-		}
-		m.client = client.New(conn, client.Options{Timeout: timeout})
-	}
-	response, err := m.client.Call(ctx, code, header, nil)
-	if _, responded := errors.AsType[*client.ResponseError](err); err != nil && !responded {
-		m.Close()
-	}
-	return response, err
-}
-
-// optional returns the body of a response, or nil if the master does not support the request.
-func (m *Master) optional(ctx context.Context, code wire.RequestCode) ([]byte, error) {
-	response, err := m.Call(ctx, code, nil)
-	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseRequestCodeNotSupported {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	return response.Body, nil
-}
-
-func (m *Master) decode(ctx context.Context, code wire.RequestCode, header, responseHeader, body any) error {
-	response, err := m.Call(ctx, code, header)
-	if err == nil && responseHeader != nil {
-		err = wire.DecodeHeader(response, responseHeader)
-	}
-	if err == nil && body != nil {
-		err = wire.DecodeBody(response.Body, body)
-	}
-	return err
-}
-
-// LogRange returns the offsets at which the master's log begins and ends.
-func (m *Master) LogRange(ctx context.Context) (first, end message.PhyOffset, err error) {
-	var info wire.KVTable
-	if err := m.decode(ctx, wire.RequestGetBrokerRuntimeInfo, nil, nil, &info); err != nil {
-		return 0, 0, err
-	}
-	from, fromErr := strconv.ParseInt(info.Table["commitLogMinOffset"], 10, 64)
-	to, toErr := strconv.ParseInt(info.Table["commitLogMaxOffset"], 10, 64)
-	if fromErr != nil || toErr != nil {
-		return 0, 0, errors.New("the master's runtime information lacks the range of its log")
-	}
-	return message.PhyOffset(max(from, 0)), message.PhyOffset(max(to, 0)), nil
-}
-
-// HAAddr returns the address of the master's HA port. It fails while the broker is no master.
-func (m *Master) HAAddr(ctx context.Context) (string, error) {
-	var h wire.ExchangeHAInfoResponseHeader
-	if err := m.decode(ctx, wire.RequestExchangeBrokerHAInfo, nil, &h, nil); err != nil {
-		return "", err
-	} else if h.MasterHAAddress == nil {
-		return "", fmt.Errorf("%s is not the master yet", m.Addr)
-	}
-	return *h.MasterHAAddress, nil
+	return nil
 }

@@ -22,7 +22,7 @@ type mirrored struct {
 
 // Follow starts the service on a slave. Start then begins delivery.
 func (s *Service) Follow() {
-	s.passive, s.promoted = true, make(chan struct{})
+	s.promoted = make(chan struct{})
 	s.scanFrom.Store(noOffset)
 	s.done.Go(s.loop)
 }

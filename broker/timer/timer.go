@@ -54,6 +54,8 @@ type Options struct {
 	// SetFull, if not nil, is told whether the runs take so much of the disk that new timers must
 	// be rejected. It must not block.
 	SetFull func(full bool)
+	// Slave is set if the broker starts as a slave. Follow must then precede Start.
+	Slave bool
 	// MemtableBytes is the size at which the memtable is written to a run, or 0 for the default.
 	// The follower pauses if it fills up again before that has finished.
 	MemtableBytes int
@@ -132,6 +134,7 @@ type Service struct {
 func Open(o Options) (*Service, error) {
 	s := &Service{
 		opts: o, logger: o.Logger, dir: filepath.Join(o.Root, dirName), pending: map[string]int64{},
+		passive: o.Slave,
 		target:  delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
 		arrived: make(chan struct{}, 1), finished: make(chan func(), runsMax), quit: make(chan struct{}),
 	}
@@ -170,8 +173,8 @@ func (s *Service) firstUnsaved() message.PhyOffset {
 // must have caught up, and nothing may have been appended since the store was opened.
 func (s *Service) Recover() error {
 	end, next := s.opts.Store.Wrote(), message.QueueOffset(s.next.Load())
-	changed := s.copied > end || s.logPosition > end // the log was truncated or lost
-	s.copied, s.logPosition = min(s.copied, end), min(s.logPosition, end)
+	changed := s.copied > end || s.logPosition > end || s.master.To > end // the log was truncated or lost
+	s.copied, s.logPosition, s.master.To = min(s.copied, end), min(s.logPosition, end), min(s.master.To, end)
 	if q := s.queue(); q == nil {
 		next = 0
 	} else if s.startEnd = q.Next(); next != q.Min() {
