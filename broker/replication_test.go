@@ -148,11 +148,14 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 	}
 	old.createTopic("Gone", 1)
 	send("Gone", "deleted", "")
+	send("Again", "deleted", "")
 	send("T", "early delay", "DELAY\x011\x02")
 	timer("early timer", time.Second)
 	old.drain("T", 0, 0, 2)
 	old.offsets.Commit([]byte("g"), []byte("T"), 0, 1)
 	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Gone"}, "")
+	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "Again"}, "")
+	old.createTopic("Again", 1)
 	testutil.Eventually(t, "the slave's timers", func() bool {
 		s := next.timers.Stats()
 		return next.store.Wrote() == old.store.Wrote() && s.Pending+s.Uncopied == 0
@@ -179,6 +182,9 @@ func TestPromotedSlaveCarriesOn(t *testing.T) {
 	}
 	if next.drain("New", 0, 0, 1); next.topics.Find("Gone") != nil || next.store.LookupQueue([]byte("Gone"), 0) != nil {
 		t.Error("the deleted topic is back")
+	}
+	if next.topics.Find("Again") == nil || next.store.Queue("Again", 0).Next() != 0 {
+		t.Error("the recreated topic is missing or has its old messages")
 	}
 }
 

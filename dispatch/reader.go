@@ -253,7 +253,8 @@ func (r *reader) take(pos message.PhyOffset) bool {
 }
 
 // deleteOldGeneration handles a queue whose offsets begin again. The master has deleted its topic
-// and created it again, and the log says so in no other way.
+// and created it again, or has cleaned the expired queue; the log says so in no other way. Either
+// way, it has none of the topic's records up to the queue's last one.
 func (r *reader) deleteOldGeneration() error {
 	q := r.restarted
 	r.restarted, r.checked = nil, r.at.Pos
@@ -267,7 +268,7 @@ func (r *reader) deleteOldGeneration() error {
 		return nil // the record is being dispatched again, or the deletion is known
 	}
 	r.d.logger.Info("topic was deleted and recreated on the master", "topic", q.Topic(), "phyOffset", int64(r.at.Pos))
-	return r.d.opts.Store.DeleteGeneration(q)
+	return r.d.opts.Store.DeleteTopicBefore(q.Topic(), last.Phy+message.PhyOffset(last.Size))
 }
 
 // openBatch opens a batch for the shard. If all are in use, it sets starved and returns nil.

@@ -1,13 +1,14 @@
 package store
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/store/datadir"
+	"peregrine/store/format"
 )
 
 // Replicated reports whether the log may hold records that another broker has written.
@@ -63,33 +64,16 @@ func (s *Store) resumeReplica() {
 	}
 }
 
-// DeleteGeneration applies a deletion that the master has made after the last record of q. It also
-// covers the topic's other queues, as far as their records interleave with those of covered ones.
-// Dispatch must be idle.
-func (s *Store) DeleteGeneration(q *Queue) error {
-	type span struct{ first, end message.PhyOffset }
-	var spans []span
-	var at message.PhyOffset
-	for _, other := range s.queues.OfTopic(q.Topic()) {
-		last, ok := other.LastUnit()
-		if end := last.Phy + message.PhyOffset(last.Size); ok && other == q {
-			at = end
-		} else if first, err := other.UnitAt(other.Min()); ok && err == nil && !first.IsPreBlank() {
-			spans = append(spans, span{first.Phy, end})
-		}
-	}
-	slices.SortFunc(spans, func(a, b span) int { return cmp.Compare(a.first, b.first) })
-	for _, span := range spans {
-		if span.first < at {
-			at = max(at, span.end)
-		}
-	}
-	return s.DeleteTopicBefore(q.Topic(), at)
-}
+// DeletedTopics returns the log offset at which each topic was last deleted, as far as that still
+// matters.
+func (s *Store) DeletedTopics() map[string]message.PhyOffset { return s.dir.Tombstones.Offsets() }
 
 // DeleteTopicBefore applies a topic deletion that the master has made at or after log offset at.
 // Queues with later records stay, because those may belong to a new topic of the same name.
 func (s *Store) DeleteTopicBefore(topic string, at message.PhyOffset) error {
+	if !format.TopicCanBeStored(topic) || strings.ContainsAny(topic, "\n") {
+		return nil
+	}
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
 	queues := slices.DeleteFunc(s.queues.OfTopic(topic), func(q *Queue) bool {

@@ -115,7 +115,7 @@ func TestRecreatedTopicReplacesTheOldOneOnTheSlave(t *testing.T) {
 		slave.expectCopy(master)
 		must(t, master.Store.DeleteTopic("T"))
 	}
-	master.put(1, "only in the first queue")
+	master.put(2, "last")
 	slave.expectCopy(master)
 	slave.disk = slave.disk.Kill()
 	slave.reopen()

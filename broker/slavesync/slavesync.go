@@ -9,6 +9,7 @@ package slavesync
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -156,7 +157,7 @@ type progress struct {
 	topics  map[string]wire.TopicConfig
 	offsets offsets.Snapshot
 	// Response bodies; nil if the master does not support the request.
-	delays, timers, pops []byte
+	delays, timers, pops, deleted []byte
 }
 
 func (r *session) round(ctx context.Context) error {
@@ -308,9 +309,9 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) error {
 	if err := r.pushOffsets(ctx, p.offsets); err != nil {
 		return err
 	}
-	// These only shorten the search of the log after a promotion, so the rest goes on without them.
+	// A slave can be promoted without these, so the rest goes on if one fails.
 	for code, body := range map[wire.RequestCode]*[]byte{wire.RequestGetAllDelayOffset: &p.delays,
-		wire.RequestGetTimerCheckPoint: &p.timers, wire.RequestGetPopState: &p.pops} {
+		wire.RequestGetTimerCheckPoint: &p.timers, wire.RequestGetPopState: &p.pops, wire.RequestGetDeletedTopics: &p.deleted} {
 		if *body, err = r.master.optional(ctx, code); err != nil {
 			*body = []byte{}
 			r.Logger.Debug("the master did not provide its state", "code", code, "err", err)
@@ -363,6 +364,9 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 			r.Offsets.RemoveGroup(group)
 		}
 	}
+	if len(p.deleted) > 0 {
+		errs = append(errs, r.applyDeletions(p))
+	}
 	if len(p.delays) > 0 {
 		errs = append(errs, r.Delays.Mirror(p.delays))
 	}
@@ -385,6 +389,18 @@ func hasGroup(all offsets.Snapshot, group string) bool {
 		}
 	}
 	return false
+}
+
+// applyDeletions also finds topics that were created again before the slave missed them.
+func (r *session) applyDeletions(p *progress) error {
+	var deleted map[string]message.PhyOffset
+	err := json.Unmarshal(p.deleted, &deleted)
+	for topic, at := range deleted {
+		if at <= p.after.End && at > r.Store.MinPhy() && !r.Store.TopicDeletedAfter(topic, at-1) {
+			err = errors.Join(err, r.Store.DeleteTopicBefore(topic, at))
+		}
+	}
+	return err
 }
 
 // deleteTopics removes the topics that the master had deleted by p.before. A master that is still

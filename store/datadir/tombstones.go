@@ -53,6 +53,17 @@ func (d *Tombstones) StartOffset(topic string) message.PhyOffset {
 	return d.byTopic[topic].At
 }
 
+// Offsets returns StartOffset for each topic that has a tombstone.
+func (d *Tombstones) Offsets() map[string]message.PhyOffset {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	offsets := make(map[string]message.PhyOffset, len(d.byTopic))
+	for topic, tombstone := range d.byTopic {
+		offsets[topic] = tombstone.At
+	}
+	return offsets
+}
+
 // readTombstones loads the list, falling back to the backup. The backup may lack the latest
 // deletion, so that forces a full scan. An I/O error is fatal because the file may be intact.
 func (lay *Layout) readTombstones(fsys sysio.FS, set base.Settings) error {

@@ -29,6 +29,7 @@ func (s *service) withReplication(all map[wire.RequestCode]Processor) map[wire.R
 	all[wire.RequestGetBrokerHAStatus] = s.haStatus
 	all[wire.RequestGetBrokerEpochCache] = s.epochCache
 	all[wire.RequestGetPopState] = s.popState
+	all[wire.RequestGetDeletedTopics] = s.deletedTopics
 	// The request is not signed, so it is only a reason to ask the controller.
 	all[wire.RequestNotifyBrokerRoleChanged] = func(*Request) wire.Reply {
 		s.Replication.RoleChanged()
@@ -101,4 +102,9 @@ func (s *service) popState(*Request) wire.Reply {
 		return failure(wire.ResponseSystemError, "the POP state does not fit in a response")
 	}
 	return success(nil, body)
+}
+
+// deletedTopics serves GET_DELETED_TOPICS.
+func (s *service) deletedTopics(*Request) wire.Reply {
+	return success(nil, wire.EncodeBody(s.Store.DeletedTopics()))
 }

@@ -1,0 +1,100 @@
+package slavesync
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"peregrine/internal/message"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// Master is a connection to a master's Remoting port, made on demand. It is not safe for concurrent
+// use.
+type Master struct {
+	Addr     string
+	Security client.Security
+	client   *client.Client
+}
+
+// Close closes the connection.
+func (m *Master) Close() {
+	if m.client != nil {
+		m.client.Close()
+		m.client = nil
+	}
+}
+
+// Call sends a request without a body. The error for a response code other than success wraps a
+// *client.ResponseError.
+func (m *Master) Call(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if m.client == nil {
+		conn, err := m.Security.Dial(ctx, m.Addr, wire.EncodingJSON)
+		if err != nil {
+			return nil, err
+		}
+		m.client = client.New(conn, client.Options{Timeout: timeout})
+	}
+	response, err := m.client.Call(ctx, code, header, nil)
+	if _, responded := errors.AsType[*client.ResponseError](err); err != nil && !responded {
+		m.Close()
+	}
+	return response, err
+}
+
+// optional returns the body of a response, or nil if the master does not support the request.
+func (m *Master) optional(ctx context.Context, code wire.RequestCode) ([]byte, error) {
+	response, err := m.Call(ctx, code, nil)
+	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseRequestCodeNotSupported {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return response.Body, nil
+}
+
+func (m *Master) decode(ctx context.Context, code wire.RequestCode, header, responseHeader, body any) error {
+	response, err := m.Call(ctx, code, header)
+	if err == nil && responseHeader != nil {
+		err = wire.DecodeHeader(response, responseHeader)
+	}
+	if err == nil && body != nil {
+		err = wire.DecodeBody(response.Body, body)
+	}
+	return err
+}
+
+// Info is a part of the response to GET_BROKER_RUNTIME_INFO.
+type Info struct {
+	First, End message.PhyOffset // of the log
+	Active     bool              // false while a master is still taking over
+}
+
+// Info returns the master's state.
+func (m *Master) Info(ctx context.Context) (Info, error) {
+	var info wire.KVTable
+	if err := m.decode(ctx, wire.RequestGetBrokerRuntimeInfo, nil, nil, &info); err != nil {
+		return Info{}, err
+	}
+	first, firstErr := strconv.ParseInt(info.Table["commitLogMinOffset"], 10, 64)
+	end, endErr := strconv.ParseInt(info.Table["commitLogMaxOffset"], 10, 64)
+	if firstErr != nil || endErr != nil {
+		return Info{}, errors.New("the master's runtime information lacks the range of its log")
+	}
+	return Info{message.PhyOffset(max(first, 0)), message.PhyOffset(max(end, 0)), info.Table["brokerActive"] != "false"}, nil
+}
+
+// HAAddr returns the address of the master's HA port. It fails while the broker is no master.
+func (m *Master) HAAddr(ctx context.Context) (string, error) {
+	var h wire.ExchangeHAInfoResponseHeader
+	if err := m.decode(ctx, wire.RequestExchangeBrokerHAInfo, nil, &h, nil); err != nil {
+		return "", err
+	} else if h.MasterHAAddress == nil {
+		return "", fmt.Errorf("%s is not the master yet", m.Addr)
+	}
+	return *h.MasterHAAddress, nil
+}
