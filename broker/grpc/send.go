@@ -110,7 +110,7 @@ func (s *Server) send(ctx context.Context, w *sender, topic *topics.Topic, messa
 		if m.SystemProperties.MessageType == pb.MessageType_TRANSACTION {
 			s.halves.add(transaction.Open{Topic: topic.Name(), Group: topic.Name(), ID: id, PhyOffset: record.PhyOffset,
 				QueueOffset: record.QueueOffset})
-			if producer := s.sessions.find(clientID(ctx)); producer != nil {
+			if producer := s.sessions.find(sessionKey(ctx)); producer != nil {
 				producer.produces(topic.Name())
 			}
 		}

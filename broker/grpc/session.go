@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/clients"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -34,6 +35,7 @@ type session struct {
 	registering sync.Mutex
 
 	mu             sync.Mutex // guards the rest; leaf
+	access         *acl.Call  // of the latest settings, since the password may have changed
 	producers      []string   // topics, which are its producer groups
 	consumer       *wire.ConsumerData
 	subscribed     bool // consumer has the client's subscriptions, until register passes them on
@@ -78,9 +80,9 @@ func (s *Server) enter(ctx context.Context) *session {
 				}
 			}
 		}
-		c = &session{server: s, key: strings.Clone(key), started: time.Now(), requestTimeout: requestTimeoutDefault}
+		c = &session{server: s, key: strings.Clone(key), started: time.Now(), requestTimeout: requestTimeoutDefault, access: accessOf(ctx)}
 		c.client = clients.Client{Conn: clients.NewConnID(), Peer: c, Remote: connOf(ctx).remote, ID: strings.Clone(clientID(ctx)),
-			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version, SDK: sdkVersion(ctx), Access: accessOf(ctx)}
+			Language: languageOf(header(ctx, "x-mq-language")), Version: wire.Version, SDK: sdkVersion(ctx)}
 		c.ctx, c.cancel = context.WithCancel(s.stopping)
 		t.byID[c.key] = c
 	}
@@ -181,7 +183,7 @@ func (c *session) register(change func()) {
 // heartbeat returns the session's registration. The caller holds mu.
 func (c *session) heartbeat() *clients.Heartbeat {
 	beat := &clients.Heartbeat{Client: c.client, Producers: c.producers}
-	beat.Client.LastSeen = message.SteadyNow()
+	beat.Client.LastSeen, beat.Client.Access = message.SteadyNow(), c.access
 	if c.consumer != nil {
 		beat.Consumers = []wire.ConsumerData{*c.consumer}
 		if !c.subscribed { // keep the subscriptions that the members have declared
@@ -214,8 +216,8 @@ func (s *Server) scanSessions() {
 		for _, c := range s.sessions.all() {
 			s.sessions.mu.Lock()
 			expired := c.calls == 0 && time.Since(c.lastCall) > sessionExpiry
-			if expired && s.sessions.byID[c.client.ID] == c { // so that no call enters it before it ends
-				delete(s.sessions.byID, c.client.ID)
+			if expired && s.sessions.byID[c.key] == c { // so that no call enters it before it ends
+				delete(s.sessions.byID, c.key)
 			}
 			s.sessions.mu.Unlock()
 			c.mu.Lock()

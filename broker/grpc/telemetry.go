@@ -2,6 +2,7 @@ package grpc
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -118,7 +119,7 @@ func (c *session) readCommands(stream pb.MessagingService_TelemetryServer, t *te
 			c.completeCall(command)
 			continue
 		}
-		if ended := t.conn.costly(stream.Context(), func() { err = c.applySettings(settings) }); ended != nil {
+		if ended := t.conn.costly(stream.Context(), func() { err = c.applySettings(stream.Context(), settings) }); ended != nil {
 			return status.FromContextError(ended).Err()
 		} else if err != nil {
 			c.server.failed.Add(1)
@@ -132,7 +133,7 @@ func (c *session) readCommands(stream pb.MessagingService_TelemetryServer, t *te
 
 // applySettings registers the client and replaces the fields of settings that the server decides
 // (GrpcClientSettingsManager).
-func (c *session) applySettings(settings *pb.Settings) (err error) {
+func (c *session) applySettings(ctx context.Context, settings *pb.Settings) (err error) {
 	s := c.server
 	beat := clients.Heartbeat{Client: c.client}
 	var consumer *wire.ConsumerData
@@ -159,7 +160,7 @@ func (c *session) applySettings(settings *pb.Settings) (err error) {
 	}
 	settings.Metric = &pb.Metric{}
 	c.register(func() {
-		c.producers, c.consumer, c.subscribed = beat.Producers, consumer, true
+		c.producers, c.consumer, c.subscribed, c.access = beat.Producers, consumer, true, accessOf(ctx)
 		if settings.RequestTimeout != nil {
 			c.requestTimeout = max(settings.RequestTimeout.AsDuration(), 0)
 		}
