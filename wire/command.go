@@ -96,11 +96,29 @@ func (it *ExtIter) Next() (key, value []byte, ok bool) {
 	return e.key, e.value, true
 }
 
+// ExtTable gives access to ext fields by their position in the frame.
+type ExtTable []extEntry
+
+// ExtTable returns the ext fields. It is empty if Send is not nil, and so no key is longer than one
+// letter.
+func (c *Command) ExtTable() ExtTable { return c.ext.table }
+
+// Key returns the key of field i.
+func (t ExtTable) Key(i int) []byte { return t[i].key }
+
+// Value returns the value of field i.
+func (t ExtTable) Value(i int) []byte { return t[i].value }
+
 // GetExt returns the value of the named ext field.
 //
 // hot: 0 allocs.
 func (c *Command) GetExt(name string) (value []byte, ok bool) {
-	it := c.ext // outside the loop, which would copy it in every round
+	for table, i := c.ext.table, len(c.ext.table)-1; i >= 0; i-- {
+		if e := &table[i]; string(e.key) == name {
+			return e.value, true
+		}
+	}
+	it := ExtIter{letters: c.ext.letters} // outside the loop, which would copy it in every round
 	for {
 		key, v, more := it.Next()
 		if !more {

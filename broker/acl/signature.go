@@ -6,6 +6,7 @@ import (
 	"crypto/subtle"
 	"encoding"
 	"encoding/base64"
+	"encoding/binary"
 	"encoding/hex"
 	"hash"
 	"net/netip"
@@ -50,13 +51,10 @@ type Verifier struct {
 		hash.Hash
 		encoding.BinaryUnmarshaler
 	}
-	fields []extField
-	order  []uint64 // per field: the start of its key, then its index
-	text   []byte
-	sum    [sha1.Size]byte
+	order []uint64 // per field: the start of its key, then its index
+	text  []byte
+	sum   [sha1.Size]byte
 }
-
-type extField struct{ key, value []byte }
 
 // begin starts a signature.
 //
@@ -105,59 +103,59 @@ const indexBits = 16 // of an element of Verifier.order; wire.ExtEntriesMax fits
 //
 // hot: 0 allocs once the scratch has grown.
 func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, consistent bool) {
-	fields, order, signatures := v.fields[:0], v.order[:0], 0
-	it := cmd.Ext() // outside the loop, which would copy it in every round
-	for {
-		key, value, more := it.Next()
-		if !more {
-			break
+	fields, order, signatures := cmd.ExtTable(), v.order[:0], 0
+	for i := range fields {
+		key := fields.Key(i)
+		if len(key) == 1 { // as in sends
+			order = append(order, uint64(key[0])<<56|uint64(i))
+			continue
 		}
 		switch string(key) {
 		case signatureField:
-			signature, signatures = value, signatures+1
+			signature, signatures = fields.Value(i), signatures+1
 			continue
 		case accessKeyField:
-			name = value
+			name = fields.Value(i)
 		case uniqueQueryField:
 			if cmd.Version <= versionUnsignedQueryLast {
 				continue
 			}
 		}
-		rank := uint64(len(fields))
-		for i, c := range key[:min(len(key), (64-indexBits)/8)] {
-			rank |= uint64(c) << (56 - 8*i)
-		}
-		fields, order = append(fields, extField{key, value}), append(order, rank)
+		var start [8]byte
+		copy(start[:(64-indexBits)/8], key)
+		order = append(order, binary.BigEndian.Uint64(start[:])|uint64(i))
 	}
 	slices.Sort(order)
-	keyOf := func(rank uint64) []byte { return fields[uint16(rank)].key }
+	keyOf := func(rank uint64) []byte { return fields.Key(indexOf(rank)) }
+	consistent = signatures <= 1
 	for i := 1; i < len(order); i++ {
 		if order[i]>>indexBits == order[i-1]>>indexBits && !bytes.Equal(keyOf(order[i]), keyOf(order[i-1])) {
 			slices.SortFunc(order, func(a, b uint64) int { return bytes.Compare(keyOf(a), keyOf(b)) })
 			break
 		}
 	}
-	v.fields, v.order, consistent = fields, order[:min(len(order), 1)], signatures <= 1
-	for _, rank := range order[len(v.order):] {
-		last := v.order[len(v.order)-1]
-		if rank>>indexBits != last>>indexBits || !bytes.Equal(keyOf(rank), keyOf(last)) {
-			v.order = append(v.order, rank)
-		} else if !bytes.Equal(fields[uint16(rank)].value, fields[uint16(last)].value) {
+	v.order = slices.CompactFunc(order, func(a, b uint64) bool {
+		repeated := a>>indexBits == b>>indexBits && bytes.Equal(keyOf(a), keyOf(b))
+		if repeated && !bytes.Equal(fields.Value(indexOf(a)), fields.Value(indexOf(b))) {
 			consistent = false
 		}
-	}
+		return repeated
+	})
 	return name, signature, consistent
 }
+
+func indexOf(rank uint64) int { return int(rank & (1<<indexBits - 1)) }
 
 // matches reports whether the collected fields and the body have the signature (AclSigner).
 //
 // hot: 0 allocs.
-func (v *Verifier) matches(key *macKey, body, signature []byte) bool {
+func (v *Verifier) matches(key *macKey, cmd *wire.Command, signature []byte) bool {
 	v.begin(key)
+	fields := cmd.ExtTable()
 	for _, rank := range v.order {
-		v.add(v.fields[uint16(rank)].value)
+		v.add(fields.Value(indexOf(rank)))
 	}
-	v.add(body)
+	v.add(cmd.Body)
 	var want [(sha1.Size + 2) / 3 * 4]byte
 	base64.StdEncoding.Encode(want[:], v.end(key))
 	return subtle.ConstantTimeCompare(want[:], signature) == 1
@@ -173,8 +171,7 @@ func (t *Table) Remoting(v *Verifier, cmd *wire.Command, source netip.AddrPort) 
 		rule = t.other
 	}
 	name, signature, consistent := v.collect(cmd)
-	c, err := rule.begin(source, name, func(u *User) bool { return consistent && v.matches(&u.key, cmd.Body, signature) })
-	clear(v.fields) // they would keep the frame in memory
+	c, err := rule.begin(source, name, func(u *User) bool { return consistent && v.matches(&u.key, cmd, signature) })
 	if err == nil {
 		err = c.authorizeFields(cmd)
 	}
