@@ -71,7 +71,8 @@ func TestMutualTLSOnEveryPort(t *testing.T) {
 	embedded, rpc := s.printed(&s.out, `listens on ([^,]+),`), s.printed(&s.log, `"serving gRPC" addr=(\S+)`)
 	testutil.Eventually(t, "the registration", func() bool { return strings.Contains(run("cluster -n "+separate+flags), "broker-a") })
 
-	const short = " --duration 100ms --warmup 0s --connections 2 --addr "
+	// A closed loop, because bench fails if a slow machine misses a --rate.
+	const short = " --rate 0 --inflight 2 --duration 100ms --warmup 0s --connections 2 --addr "
 	stranger := tlstest.NewAuthority(t).Issue("stranger")
 	for _, c := range []struct{ line, want string }{
 		{"topic create T -q 1 --timeout 1m -n " + embedded + flags, "created"},
@@ -82,7 +83,7 @@ func TestMutualTLSOnEveryPort(t *testing.T) {
 		{"cluster -n " + embedded + tlsFlags(stranger), "failed: unknown authority"},
 		{"cluster --tls-server-name other -n " + embedded + flags, "failed: not other"},
 		{"bench send" + short + s.addr, "failed: --tls"},
-		{"bench e2e --rate 200 --size-mix 100:9,100000:1" + short + s.addr + flags, "TLS"},
+		{"bench e2e --size-mix 100:1,100000:1" + short + s.addr + flags, "TLS"},
 		{"bench longpoll --rounds 2 --limit 1m --addr " + s.addr + flags, ""},
 		{"bench grpc --duration 50ms --inflight 1 --connections 1 --addr " + rpc + " --admin " + s.addr + flags, "lost 0"},
 		{"bench grpc --addr " + rpc, "failed: Unavailable"},
