@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"peregrine/broker/grpc"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -194,7 +195,76 @@ func TestRetryTopicsBelongToTheirGroup(t *testing.T) {
 	c.mustSend(sendHeader("T", 0, ""), []byte("a"))
 	h := popHeader("G", "T", 10_000)
 	c.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(c.expectPop(h, "a")[0].ack, 0), "")
-	c.expectReply(0, wire.RequestAckMessage, c.expectPop(h, "a'")[0].ack, "") // it names the topic %RETRY%G_T
+	c.expectReply(0, wire.RequestAckMessage, c.expectPop(h, "a'")[0].ack, "") // it names the topic %RETRY%G+T
+}
+
+// %RETRY%G_T is the retry topic of the group G_T, and the older name for POP's retries of G on T.
+func TestGroupsWithOneRetryTopicNameAreSeparate(t *testing.T) {
+	b := startACL(t, Options{})
+	popper, puller := b.addUser("popper", "Allow Topic:T Sub", "Allow Group:G Sub"), b.addUser("puller", "Allow Group:G_T Sub")
+	puller.mustSend(sendHeader("%RETRY%G_T", 0, ""), []byte("private"))
+	puller.mustSend(sendHeader("%RETRY%G_T", 0, "ORIGIN_GROUP\x01G\x02"), []byte("forged"))
+	b.admin.drain("%RETRY%G_T", 0, 0, 2)
+	popper.expectReply(wire.ResponsePullNotFound, wire.RequestPeekMessage,
+		wire.PeekMessageRequestHeader{ConsumerGroup: "G", Topic: "T", QueueID: -1, MaxMsgNums: 32}, "")
+	b.admin.mustSend(sendHeader("T", 0, ""), []byte("a"))
+	h := popHeader("G", "T", 10_000)
+	popper.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(popper.expectPop(h, "a")[0].ack, 0), "")
+	popper.expectPop(h, "a'")
+	if n := len(records(t, puller.pull(pullAs("G_T", "%RETRY%G_T")).Body)); n != 2 {
+		t.Errorf("the group G_T got %d messages, want its own 2", n)
+	}
+	expectDenied(t, puller.pull(pullAs("G_T", "%RETRY%G+T")), "Group:G ")
+}
+
+func TestPatternsDoNotOpenTheTopicsOfWaitingMessages(t *testing.T) {
+	b := startACL(t, Options{})
+	c := b.addUser("u", "Allow * All", "Allow Topic:* All", "Allow Topic:RMQ* All")
+	for _, topic := range []string{topics.ScheduleTopic, topics.TimerTopic, topics.HalfTopic, topics.CheckMaxTimeTopic} {
+		query := wire.QueryMessageRequestHeader{Topic: topic, Key: "k", MaxNum: 1}
+		expectDenied(t, c.pull(pullAs("G", topic)), topic)
+		expectDenied(t, c.call(wire.RequestPopMessage, popHeader("G", topic, 0), nil), topic)
+		expectDenied(t, c.call(wire.RequestQueryMessage, query, nil), topic)
+		c.expectReply(0, wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: topic}, "")
+		b.grant("u", "Allow Topic:"+topic+" Sub")
+		c.expectReply(wire.ResponseQueryNotFound, wire.RequestQueryMessage, query, "")
+	}
+}
+
+func TestAClientIDOfTwoUsersGetsNoReplies(t *testing.T) {
+	b := startACL(t, Options{})
+	const beat = `{"clientID":"id","producerDataSet":[{"groupName":"P"},{"groupName":"Q"}]}`
+	owner, spy := b.addUser("owner"), b.addUser("spy")
+	found := func() bool { _, ok := b.clients.FindProducer("id"); return ok }
+	for i, c := range []*testClient{owner, b.as("owner"), spy, owner, spy} {
+		if c.expectReply(0, wire.RequestHeartBeat, nil, beat); found() != (i < 2) {
+			t.Errorf("after heartbeat %d: found %v", i, found())
+		}
+	}
+	spy.Close()
+	testutil.Eventually(t, "the owner's id", func() bool { owner.expectReply(0, wire.RequestHeartBeat, nil, beat); return found() })
+}
+
+func TestGRPCProducersGetChecks(t *testing.T) {
+	b := startACL(t, Options{}, "enableTopicMessageTypeCheck=false")
+	b.addUser("u", "Allow Topic:* Pub")
+	mayCheck := func(topic string) bool {
+		producers, _ := b.clients.Producers(topic)
+		return len(producers) == 1 && producers[0].Access.MayPublish([]byte(topic))
+	}
+	c, m := b.grpcAs("id", "u", "u-secret"), newMessage("T", "x")
+	c.settings(publishing("Other"))
+	m.SystemProperties.MessageType = pb.MessageType_TRANSACTION
+	if expect(c, pb.Code_OK, c.SendMessage, sendOf(m)); !mayCheck("T") {
+		t.Error("no checks for a topic that the settings do not list")
+	}
+	b.admin.expectReply(0, wire.RequestAuthUpdateUser, wire.UserRequestHeader{Username: "u"}, `{"password":"new"}`)
+	if mayCheck("T") {
+		t.Error("checks go to a client with the old password")
+	}
+	if b.grpcAs("id", "u", "new").settings(publishing("T")); !mayCheck("T") {
+		t.Error("no checks after a change of the password")
+	}
 }
 
 func TestLookupsAreJudgedByTheRecordsTopic(t *testing.T) {
@@ -414,7 +484,7 @@ func TestChangesAndDenialsAreAudited(t *testing.T) {
 
 func TestSignedSendsAndPullsAllocateNothing(t *testing.T) {
 	b := startACL(t, Options{})
-	c := b.addUser("u", "Allow Topic:T Pub,Sub 127.0.0.0/8", "Allow Topic:O* Pub", "Allow Group:G* Sub")
+	c := b.addUser("u", "Allow Topic:T* Pub,Sub 127.0.0.0/8", "Allow Topic:Other Pub", "Allow Group:G* Sub")
 	c.mustSend(sendHeader("T", 0, ""), []byte("x"))
 	b.admin.drain("T", 0, 0, 1)
 	pull := pullAs("G", "T")

@@ -43,7 +43,9 @@ func (c *testClient) parsePop(h *wire.PopMessageRequestHeader, cmd *wire.Command
 			Offset: int64(v.QueueOffset), ExtraInfo: fmt.Sprintf("%s %d %d %d 0 test %d %d", info(r.StartOffsetInfo, key), r.PopTime,
 				r.InvisibleTime, r.ReviveQID, v.QueueID, v.QueueOffset)}
 		if handle, ok := message.GetProperty(v.Properties, message.PropertyPopCK); ok {
-			a.ExtraInfo, a.Topic, key = string(handle), "%RETRY%"+h.ConsumerGroup+"_"+a.Topic, fmt.Sprint("1 ", v.QueueID)
+			retry := strings.Fields(string(handle))[4]
+			a.ExtraInfo, key = string(handle), fmt.Sprint(retry, " ", v.QueueID)
+			a.Topic = map[string]string{"1": "%RETRY%" + h.ConsumerGroup + "_", "2": "%RETRY%" + h.ConsumerGroup + "+"}[retry] + a.Topic
 		}
 		if !slices.Contains(strings.Split(info(r.MsgOffsetInfo, key), ","), fmt.Sprint(v.QueueOffset)) {
 			c.t.Fatalf("msgOffsetInfo %q lacks offset %d of %s", r.MsgOffsetInfo, v.QueueOffset, key)

@@ -14,6 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"peregrine/broker/topics"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -231,8 +232,6 @@ func (t *Table) userOfAccount(a plainAccount, enforce bool) (u *User, err error)
 	return u, nil
 }
 
-const traceTopic = "RMQ_SYS_TRACE_TOPIC"
-
 // policies translates the permissions. A listed permission replaces the default, so each also gets
 // a Default entry that denies the rest.
 func (a plainAccount) policies(enforce bool) ([]wire.PolicyInfo, error) {
@@ -288,7 +287,7 @@ func (a plainAccount) policies(enforce bool) ([]wire.PolicyInfo, error) {
 		}
 	}
 	if enforce {
-		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + traceTopic,
+		custom = append(custom, wire.PolicyEntryInfo{Resource: "Topic:" + topics.TraceTopic,
 			Actions: []string{"Pub"}, Decision: wire.DecisionAllow})
 	}
 	return []wire.PolicyInfo{{PolicyType: wire.PolicyCustom, Entries: custom}, {PolicyType: wire.PolicyDefault, Entries: defaults}}, nil

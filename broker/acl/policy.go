@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"peregrine/broker/topics"
 	"peregrine/wire"
 )
 
@@ -75,7 +76,7 @@ type Resource struct {
 	name []byte
 }
 
-var retryPrefix = []byte("%RETRY%")
+var retryPrefix = []byte(topics.RetryPrefix)
 
 // Topic returns the resource of a topic. A retry topic belongs to its group.
 //
@@ -187,7 +188,8 @@ func newPolicy(entries []entry) (p policy) {
 	return p
 }
 
-// match returns the entry that decides, or nil (AclAuthorizationHandler).
+// match returns the entry that decides, or nil (AclAuthorizationHandler). Unlike in Apache
+// RocketMQ, no pattern allows consuming a system topic that holds the messages of all topics.
 //
 // hot: 0 allocs.
 func (p *policy) match(actions Action, r Resource, source netip.Addr) *entry {
@@ -199,7 +201,7 @@ func (p *policy) match(actions Action, r Resource, source netip.Addr) *entry {
 	for i := range p.patterns {
 		e := &p.patterns[i]
 		if (e.kind == r.kind || e.kind == kindAny) && len(r.name) >= len(e.name) && string(r.name[:len(e.name)]) == e.name &&
-			e.applies(actions, source) {
+			e.applies(actions, source) && (e.deny || actions != Sub || r.kind != kindTopic || !topics.HoldsOthers(r.name)) {
 			return e
 		}
 	}

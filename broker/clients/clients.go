@@ -70,6 +70,7 @@ type Registry struct {
 	change      sync.Mutex // guards the fields below and the member tables of groups
 	producers   map[string]map[ConnID]*Client
 	producerIDs map[string]*Client // by client id; the most recent connection wins
+	claims      map[claim]int      // producer registrations; empty without access control
 	connections map[ConnID]*membership
 	bytes       int64           // sum over connections
 	pending     map[string]bool // groups to notify at the next scan
@@ -77,6 +78,12 @@ type Registry struct {
 
 	mu        sync.RWMutex // guards consumers
 	consumers map[string]*ConsumerGroup
+}
+
+// claim is the use of a client id by one user, or by all of them.
+type claim struct {
+	id, user string
+	total    bool
 }
 
 // membership lists the groups of one connection.
@@ -132,7 +139,7 @@ func NewRegistry(o Options) *Registry {
 		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
 		bytesMax:  cmp.Or(o.BytesMax, budget.Process().Clients/4*3),
 		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string]*Client), connections: make(map[ConnID]*membership),
-		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
+		claims: make(map[claim]int), pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
 	}
 	r.Configure(o.RealTime)
 	return r
@@ -252,11 +259,12 @@ func (r *Registry) FindConsumer(group, clientID string) (Client, bool) {
 }
 
 // FindProducer returns the connection of the producer with a client id
-// (ProducerManager.findChannel).
+// (ProducerManager.findChannel). Any user can claim any id, so it finds none while several do.
 func (r *Registry) FindProducer(clientID string) (Peer, bool) {
 	r.change.Lock()
 	defer r.change.Unlock()
-	if c := r.producerIDs[clientID]; c != nil {
+	c := r.producerIDs[clientID]
+	if c != nil && r.claims[claim{id: clientID, user: c.Access.Username()}] == r.claims[claim{id: clientID, total: true}] {
 		return c.Peer, true
 	}
 	return nil, false

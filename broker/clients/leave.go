@@ -113,6 +113,7 @@ func (r *Registry) leaveProducers(conn ConnID, m *membership, group string) {
 // removed.
 func (r *Registry) releaseProducer(group string, c *Client) {
 	r.charge(c.Conn, -memberSize(group, c))
+	r.countClaim(c, -1)
 	ids := r.connections[c.Conn].producerIDs
 	if ids[c.ID]--; ids[c.ID] > 0 {
 		return

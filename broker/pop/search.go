@@ -393,15 +393,20 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	return taken, nil
 }
 
-// selects reports whether a record belongs to the request. Groups a and a_b share the retry topic
-// %RETRY%a_b_c, and must not receive each other's messages.
+// selects reports whether a record belongs to the request.
 func (sub *subscription) selects(r *Request, retry uint8, v *message.View) bool {
-	if retry != 0 {
-		if group, ok := message.GetProperty(v.Properties, message.PropertyOriginGroup); ok && string(group) != sub.group {
-			return false
-		}
+	return (retry == 0 || sub.s.isRetryOf(sub.group, retry, v)) && (r.Filter == nil || r.Filter.MatchProperties(v.Properties))
+}
+
+// isRetryOf reports whether a record in a POP retry topic of a group belongs to it. Groups a, a_b
+// and a_b_c share %RETRY%a_b_c, and must not receive each other's messages.
+func (s *Service) isRetryOf(group string, retry uint8, v *message.View) bool {
+	if origin, ok := message.GetProperty(v.Properties, message.PropertyOriginGroup); ok {
+		return string(origin) == group
 	}
-	return r.Filter == nil || r.Filter.MatchProperties(v.Properties)
+	// While new retries go to this topic, some may lack the property; see copyOf.
+	return retry != 1 || !s.config.Load().EnableRetryTopicV2 ||
+		s.o.Groups.Find(strings.TrimPrefix(string(v.Topic), topics.RetryPrefix)) == nil
 }
 
 // read appends a record to the result, within the limits on its size.
@@ -491,6 +496,8 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 				if m, _, err := p.read(source, next, *c.Unit()); err != nil {
 					res.Release()
 					return err
+				} else if m != nil && retry != 0 && !s.isRetryOf(group, retry, &m.View) {
+					res.dropLast()
 				} else if m != nil {
 					m.Handle, m.ReconsumeTimes = Handle{Retry: retry, QueueID: queueID, Offset: next}, m.View.ReconsumeTimes
 				}

@@ -122,7 +122,8 @@ func (p *sendProperties) scanOthers(text []byte) {
 			p.timed = true
 		case message.PropertyTimerOutMs:
 			p.wasTimer = true
-		case message.PropertyCluster, message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyPopCK:
+		case message.PropertyCluster, message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyPopCK,
+			message.PropertyOriginGroup:
 			p.rewrite = true
 		}
 	}

@@ -145,4 +145,4 @@ func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 // droppedProperties are removed from what the client sent; the suffix replaces the first three. The
 // priority must be last, because it is removed only if dropPriority is set.
 var droppedProperties = [...]string{message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyCluster,
-	message.PropertyPopCK, message.PropertyPriority}
+	message.PropertyPopCK, message.PropertyOriginGroup, message.PropertyPriority}

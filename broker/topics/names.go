@@ -45,13 +45,21 @@ func alwaysSystem() map[string]bool {
 }
 
 // SendForbidden reports whether only the broker may write to a topic. A send never creates one.
-func SendForbidden(name string) bool {
-	switch name {
+func SendForbidden[Text string | []byte](name Text) bool {
+	switch string(name) {
 	case ScheduleTopic, HalfTopic, OpHalfTopic, rocksHalfTopic, rocksOpHalfTopic, CheckMaxTimeTopic, SelfTestTopic, OffsetMovedTopic,
-		TimerTopic:
+		TimerTopic, PopLogTopic:
 		return true
 	}
-	return name == PopLogTopic || strings.HasPrefix(name, RevivePrefix)
+	return len(name) >= len(RevivePrefix) && string(name[:len(RevivePrefix)]) == RevivePrefix
+}
+
+// HoldsOthers reports whether a topic holds the messages or receipts of other topics, as those of
+// delayed and half messages do.
+//
+// hot: 0 allocs.
+func HoldsOthers[Text string | []byte](name Text) bool {
+	return string(name) != OffsetMovedTopic && SendForbidden(name)
 }
 
 // CheckName validates a topic name (TopicValidator.validateTopic). The error is INVALID_PARAMETER

@@ -82,6 +82,14 @@ func (l *loader) checkAccess(c *Config, home string) {
 	if c.AuthenticationEnabled && !c.AuthorizationEnabled {
 		l.warn(l.setting("authenticationEnabled", c), "without authorizationEnabled=true, every user may use every topic and group")
 	}
+	if c.AuthorizationEnabled || c.AclEnable {
+		if setting, set := l.settings["enableRetryTopicV2"]; !set {
+			c.EnableRetryTopicV2 = true
+		} else if !c.EnableRetryTopicV2 {
+			l.warn(setting, "a group named a_b can read the POP retries of group a on topic b; "+
+				"remove the line unless Remoting POP clients are older than 5.2")
+		}
+	}
 	l.checkClass(c, "authenticationProvider", c.AuthenticationProvider, "authentication.provider.DefaultAuthenticationProvider")
 	l.checkClass(c, "authorizationProvider", c.AuthorizationProvider, "authorization.provider.DefaultAuthorizationProvider")
 	l.checkClass(c, "authenticationMetadataProvider", c.AuthenticationMetadataProvider,

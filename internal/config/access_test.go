@@ -5,6 +5,14 @@ import (
 	"testing"
 )
 
+func TestPoliciesSelectUnambiguousRetryTopics(t *testing.T) {
+	for text, want := range map[string]bool{"": false, "aclEnable=true": true, "aclEnable=true\nenableRetryTopicV2=false": false} {
+		if c, _, err := load(text); err != nil || c.EnableRetryTopicV2 != want {
+			t.Errorf("%q: %v", text, err)
+		}
+	}
+}
+
 func TestAccessSettings(t *testing.T) {
 	const on, user = "authenticationEnabled=true\n", `initAuthenticationUser={"username":"root","password":"hunter2"}` + "\n"
 	for _, text := range []string{

@@ -75,7 +75,7 @@ type BrokerConfig struct {
 
 	DefaultMessageRequestMode          string `key:"defaultMessageRequestMode" default:"PULL" values:"PULL|POP" reload:"yes" doc:"mode of consumers that let the broker assign queues"`
 	DefaultPopShareQueueNum            int    `key:"defaultPopShareQueueNum" default:"-1" range:"-1..2147483647" reload:"yes" doc:"other members whose queues one pops; 0 or less = all"`
-	EnableRetryTopicV2                 bool   `key:"enableRetryTopicV2" default:"false" reload:"yes" doc:"name new POP retry topics %RETRY%group+topic instead of %RETRY%group_topic"`
+	EnableRetryTopicV2                 bool   `key:"enableRetryTopicV2" default:"false" reload:"yes" doc:"POP retries go to %RETRY%group+topic, not group_topic; default true with ACL policies"`
 	PopFromRetryProbability            int    `key:"popFromRetryProbability" default:"20" unit:"%" range:"0..100" reload:"yes" doc:"share of pops that read retries first"`
 	PopFromRetryProbabilityForPriority int    `key:"popFromRetryProbabilityForPriority" default:"0" unit:"%" range:"0..100" reload:"yes" doc:"the same for priority topics"`
 	PriorityOrderAsc                   bool   `key:"priorityOrderAsc" default:"true" reload:"yes" doc:"a higher number is a higher priority"`

@@ -18,7 +18,7 @@ func authorizeRecord(r *Request, v *message.View) *wire.Error {
 		return nil
 	}
 	topic := v.Topic
-	if name := string(topic); name != topics.OffsetMovedTopic && topics.SendForbidden(name) {
+	if topics.HoldsOthers(topic) {
 		if real, ok := message.GetProperty(v.Properties, message.PropertyRealTopic); ok {
 			topic = real
 		}

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"strconv"
 
+	"peregrine/broker/acl"
 	"peregrine/broker/names"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -27,6 +29,11 @@ func (s *service) queryMessage(r *Request) wire.Reply {
 	var h wire.QueryMessageRequestHeader
 	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
 		return wire.ReplyOf(err)
+	}
+	if topics.HoldsOthers(h.Topic) { // Get is not enough to read the messages of all topics
+		if err := r.Access.For(acl.Sub).AuthorizeNames(nil, h.Topic); err != nil {
+			return err.Reply()
+		}
 	}
 	q := store.IndexQuery{Topic: h.Topic, Key: h.Key, Begin: message.Millis(h.BeginTimestamp), End: message.Millis(h.EndTimestamp),
 		Max: min(int(h.MaxNum), s.Config.Get().MaxMsgsNumBatch), BytesMax: queryBytesMax}

@@ -136,6 +136,7 @@ func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID
 	if origin := p.Get(message.PropertyOriginMessageID); len(bytes.TrimSpace(origin)) == 0 {
 		p.Set(nameOriginMessageID, message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
+	p.Delete(message.PropertyOriginGroup) // it would pass for a POP retry of that group
 	p.Set(nameWait, textFalse)
 	p.Set(nameDelay, strconv.AppendInt(nil, int64(level), 10))
 	m.Topic, m.QueueID, m.ReconsumeTimes = topic, queueID, v.ReconsumeTimes+1
