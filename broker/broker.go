@@ -190,7 +190,7 @@ func (b *Broker) openTables(o Options) (err error) {
 	}
 	if b.topics, err = topics.Open(topics.Options{
 		FS: o.FS, Path: filepath.Join(dir, "topics.json"), Queues: b.store, Registrar: o.Registrar, Logger: b.logger, Now: now,
-		Settings: topicSettings(cfg),
+		Settings: topicSettings(cfg), Kinds: kinds{b},
 	}); err != nil {
 		return err
 	}

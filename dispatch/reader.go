@@ -246,9 +246,13 @@ func (r *reader) take(pos message.PhyOffset) bool {
 	} else {
 		tags = v.TagsCode()
 	}
-	b.add(rt, v.QueueOffset, store.Unit{Phy: pos, Size: v.Size, Tags: tags})
+	count := v.Count()
+	for i := range count - 1 {
+		b.add(rt, v.QueueOffset+i, store.InnerUnit(pos, i, count))
+	}
+	b.add(rt, v.QueueOffset+count-1, store.Unit{Phy: pos, Size: v.Size, Tags: tags})
 	r.records++
-	r.full = r.full || len(b.units) == batchRecordsMax
+	r.full = r.full || len(b.units) >= batchRecordsMax
 	return true
 }
 

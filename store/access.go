@@ -121,3 +121,10 @@ func (s *Store) FlushQueues(leastPages int) error { return s.queues.Flush(leastP
 // CorruptionCount returns the number of corrupt records and units that readers have found since
 // Open.
 func (s *Store) CorruptionCount() int64 { return s.queues.CorruptionCount() }
+
+// SetBatchTopic tells whether a topic has queue.type=BatchCQ, and so needs the files of package
+// batchqueue. Any queue can hold batch records without it. It does not block.
+func (s *Store) SetBatchTopic(topic string, batch bool) { s.batches.Set(topic, batch) }
+
+// IsBatchTopic returns the last value of SetBatchTopic or, before that, whether the files exist.
+func (s *Store) IsBatchTopic(topic string) bool { return s.batches.Has(topic) }

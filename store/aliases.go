@@ -1,6 +1,7 @@
 package store
 
 import (
+	"peregrine/internal/message"
 	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
 	"peregrine/store/format"
@@ -21,6 +22,7 @@ type (
 	WarmStats        = commitlog.WarmStats
 	Queue            = consumequeue.Queue
 	Cursor           = consumequeue.Cursor
+	MessageReader    = consumequeue.MessageReader
 	UnwrittenError   = consumequeue.UnwrittenError
 	ReadMode         = consumequeue.ReadMode
 	Index            = index.Index
@@ -71,6 +73,14 @@ var (
 
 // Repairable reports whether err rejects a directory for a problem that dump --repair can fix.
 func Repairable(err error) bool { return base.Repairable(err) }
+
+// InnerBase ends the properties of a batch record; see Message.Count.
+const InnerBase = commitlog.InnerBase
+
+// InnerUnit returns the unit of a message in a batch record; see format.InnerUnit.
+func InnerUnit(phy message.PhyOffset, i, count message.QueueOffset) Unit {
+	return format.InnerUnit(phy, i, count)
+}
 
 // Unlimited is the confirm limit of a log that does not wait for other replicas.
 const Unlimited = commitlog.Unlimited

@@ -14,6 +14,7 @@
 //	commitlog      append, sync and read
 //	consumequeue   the queues and their table
 //	index          lookup by key
+//	batchqueue     the files of topics with queue.type=BatchCQ
 //	recovery       start-up after a shutdown or crash
 //
 // Packages inspect and repair implement peregrine dump and depend only on format.
@@ -28,6 +29,7 @@
 //
 //	cleaner.passMu
 //	Store.deleteMu
+//	batchqueue.Exporter.filesMu
 //	consumequeue.Table.syncMu
 //	Store.stateMu
 //	consumequeue.Queue.writeMu

@@ -54,9 +54,6 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 			[]string{"RocksDB"}},
 		"pops in rocksdb": {func(r string, _ *base.Settings) error { return put(r+"/kvStore/000004.log", 10) },
 			[]string{"popConsumerKVServiceEnable", "move this directory away"}},
-		"batch queues": {func(r string, _ *base.Settings) error {
-			return put(r+"/batchconsumequeue/B/0/00000000000000000000", 46)
-		}, []string{"BatchCQ"}},
 		"tiered": {func(r string, _ *base.Settings) error { return put(r+"/tieredstore/h_c/b/T/0/COMMIT_LOG/0", 10) },
 			[]string{"tiered"}},
 		"tiered elsewhere": {func(r string, _ *base.Settings) error { return put(r+"/config/tieredStoreMetadata.json", 10) },

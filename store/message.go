@@ -25,15 +25,16 @@ func (s *Store) ReadMessage(
 	if q == nil || q.Gone() {
 		return nil, errNotQueued
 	}
-	if v.QueueOffset >= q.Max() && v.QueueOffset < q.Next() {
+	offset := v.QueueOffset + v.Count() - 1
+	if offset >= q.Max() && offset < q.Next() {
 		if err := caughtUp(phy+message.PhyOffset(v.Size), time.Now().Add(dispatchWaitMax)); err != nil {
 			return nil, err
 		}
 	}
-	if v.QueueOffset < q.Min() || v.QueueOffset >= q.Max() {
+	if offset < q.Min() || offset >= q.Max() {
 		return nil, errNotQueued
 	}
-	u, err := q.UnitAt(v.QueueOffset)
+	u, err := q.UnitAt(offset)
 	if err != nil {
 		return nil, err
 	}

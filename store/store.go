@@ -10,6 +10,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/batchqueue"
 	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
 	"peregrine/store/datadir"
@@ -30,6 +31,7 @@ type Store struct {
 	log     *CommitLog
 	queues  *consumequeue.Table
 	index   *Index // nil if disabled
+	batches *batchqueue.Exporter
 	cleaner *cleaner
 	report  RecoveryReport
 
@@ -67,7 +69,10 @@ func open(
 	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, quit: make(chan struct{})}
 	s.log = commitlog.New(env, now)
 	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
-	if s.report, err = recovery.Run(env, dir, s.log, s.queues, progress); err != nil {
+	if s.batches, err = batchqueue.Open(env, dir.Layout, s.log, s.queues); err == nil {
+		s.report, err = recovery.Run(env, dir, s.log, s.queues, progress)
+	}
+	if err != nil {
 		s.release()
 		return nil, err
 	}
@@ -87,6 +92,7 @@ func open(
 	s.checkDisk()
 	s.warnAboutDisk()
 	s.log.Start()
+	s.batches.Start(s.report.Clean && !s.report.FullScan)
 	if set.TickEvery > 0 {
 		s.running.Add(1)
 		go s.tickLoop()
@@ -142,6 +148,7 @@ func (s *Store) close(clean bool) error {
 	close(s.quit)
 	s.log.Stop()
 	s.running.Wait()
+	s.batches.Stop()
 	err := s.cleaner.finish()
 	_, syncErr := s.log.Sync(s.log.Wrote())
 	err = errors.Join(err, syncErr)
@@ -155,7 +162,9 @@ func (s *Store) close(clean bool) error {
 		s.logger.Info("the log ends in unconfirmed records; the next start finds them by recovery", "confirmed", int64(s.Confirmed()))
 	default:
 		s.saveState(false)
-		err = datadir.MarkStopped(s.fsys, s.set.Root)
+		if err = datadir.MarkStopped(s.fsys, s.set.Root); err == nil {
+			s.batches.Suspend()
+		}
 	}
 	s.release()
 	return err

@@ -112,5 +112,8 @@ func (s *Store) Topics() []string {
 // removeQueues deletes sealed queues and updates the state file. Otherwise recovery would miss them
 // after a crash and scan the whole log.
 func (s *Store) removeQueues(queues []*Queue) error {
+	if err := s.batches.Remove(queues); err != nil {
+		return err
+	}
 	return s.queues.Delete(queues, func() { s.saveState(true) })
 }

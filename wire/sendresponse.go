@@ -18,6 +18,7 @@ type SendMessageResponse struct {
 	QueueOffset   int64 // of the first message
 	TransactionID []byte
 	RecallHandle  []byte // left out when empty
+	BatchUniqID   []byte // for a batch record; left out when empty
 	Region        string // MSG_REGION, left out when empty
 	TraceOn       string // TRACE_ON: "true" or "false", left out when empty
 }
@@ -27,7 +28,7 @@ type SendMessageResponse struct {
 //
 // hot: 0 allocs when dst has capacity.
 func AppendSendResponse(dst []byte, enc Encoding, opaque int32, code ResponseCode, remark string, r *SendMessageResponse) []byte {
-	if r != nil && code == ResponseSuccess && remark == "" && len(r.RecallHandle) == 0 {
+	if r != nil && code == ResponseSuccess && remark == "" && len(r.RecallHandle)+len(r.BatchUniqID) == 0 {
 		if enc == EncodingBinary {
 			return r.appendSentBinary(dst, opaque)
 		}
@@ -58,6 +59,9 @@ func (w *frameWriter) sendResponse(r *SendMessageResponse) {
 	w.num("queueOffset", r.QueueOffset)
 	if len(r.RecallHandle) > 0 {
 		w.text("recallHandle", r.RecallHandle)
+	}
+	if len(r.BatchUniqID) > 0 {
+		w.text("batchUniqId", r.BatchUniqID)
 	}
 	w.endExt()
 }

@@ -29,8 +29,9 @@ type Result struct {
 	units    [unitsPerRead]store.Unit
 	parts    []part
 	resident residency
-	old      bool // the last unit is outside the memory window
-	work     int  // see filterWorkMax
+	old      bool                 // the last unit is outside the memory window
+	work     int                  // see filterWorkMax
+	reader   *store.MessageReader // of a scan with an SQL92 filter
 	statsKey []byte
 }
 
@@ -121,12 +122,22 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 	memoryFrom := s.store.Wrote() - message.PhyOffset(s.MemoryWindow())
 	scanMax := message.QueueOffset(min(max(cfg.MaxFilterMessageSize/unitBytes, wanted), scanUnitsMax))
 	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
+	if r.filter.IsSQL() {
+		res.reader = new(store.MessageReader)
+	}
 	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
 	for c.Next() {
-		u := c.Unit()
-		if u.Hidden() {
-			s.skipped.Add(1)
-			continue
+		u, n := c.Unit(), 1
+		if u.Hidden() && (!u.IsInner() || !r.filter.IsSQL()) { // SQL92 takes batch records apart
+			if u.IsInner() {
+				if n = c.Collapse(); n == 0 {
+					break
+				}
+			}
+			if u.Hidden() {
+				s.skipped.Add(1)
+				continue
+			}
 		}
 		if !r.filter.Match(u.Tags) {
 			continue
@@ -136,7 +147,15 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 		if res.old = u.Phy < memoryFrom; res.old {
 			count, bytes = cfg.MaxTransferCountOnMessageInDisk, cfg.MaxTransferBytesOnMessageInDisk
 		}
-		if res.Messages > 0 && (res.Messages >= min(count, wanted) || res.Bytes+int(u.Size) > min(bytes, pullBodyMax)) {
+		if res.reader != nil {
+			if *u, err = res.reader.Resolve(r.queue, c.Offset(), *u); err != nil {
+				break
+			}
+			if u.Hidden() {
+				continue
+			}
+		}
+		if res.Messages > 0 && (res.Messages+n > min(count, wanted) || res.Bytes+int(u.Size) > min(bytes, pullBodyMax)) {
 			break
 		}
 		if res.work >= filterWorkMax {
@@ -146,9 +165,9 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 		case mode == store.Blocking && res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes:
 			res.Bytes, err = int(u.Size), ErrTooLarge
 		case mode == store.Blocking:
-			err = s.addCopy(r, c.Offset(), u, res)
+			err = s.addCopy(r, c.Offset(), u, n, res)
 		case s.store.IsHot(u.Phy):
-			res.addPart(u)
+			res.addPart(u, n)
 		default:
 			err = store.ErrWouldBlock
 		}
@@ -156,23 +175,29 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 			break
 		}
 	}
-	res.Next = c.Offset()
+	res.Next, res.reader = c.Offset(), nil
 	if err != nil {
 		return err
 	}
 	return c.Err()
 }
 
-// addCopy reads a record into res.Copied, unless it is corrupt, deleted or filtered out.
-func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit, res *Result) (err error) {
+// addCopy reads a record of n messages into res.Copied, unless it is corrupt, deleted or filtered
+// out.
+func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit, n int, res *Result) (err error) {
 	var view message.View
 	start := len(res.Copied)
-	switch res.Copied, err = r.queue.ReadRecord(res.Copied, offset, *u, &view); {
+	if res.reader != nil {
+		res.Copied, err = res.reader.Read(r.queue, res.Copied, offset, *u, &view)
+	} else {
+		res.Copied, err = r.queue.ReadRecord(res.Copied, offset, *u, &view)
+	}
+	switch {
 	case err == nil && r.filter.IsSQL() && !s.selects(r, view.Properties, int(u.Size), res):
 		res.Copied = res.Copied[:start]
 	case err == nil:
-		res.Messages++
-		res.Bytes += int(u.Size)
+		res.Messages += n
+		res.Bytes += int(view.Size)
 	case errors.Is(err, store.ErrOutOfRange):
 		res.Status = StatusMessageWasRemoving
 	case errors.Is(err, store.ErrNoRecord):
@@ -212,8 +237,8 @@ func (p part) end() message.PhyOffset { return p.from + message.PhyOffset(p.size
 // part never spans segments, because at least 8 bytes follow a segment's last record.
 //
 // hot: 0 allocs once res.parts has grown.
-func (res *Result) addPart(u *store.Unit) {
-	res.Messages++
+func (res *Result) addPart(u *store.Unit, messages int) {
+	res.Messages += messages
 	res.Bytes += int(u.Size)
 	if n := len(res.parts); n > 0 && res.parts[n-1].end() == u.Phy {
 		res.parts[n-1].size += int(u.Size)

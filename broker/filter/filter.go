@@ -40,8 +40,8 @@ var everything = Matcher{all: true}
 //
 // hot: 0 allocs.
 func (m *Matcher) Match(code message.TagsCode) bool {
-	if m.all || code.IsExtAddress() {
-		return true // the ext unit is unreadable, so the tag is unknown
+	if m.all || code.IsExtAddress() || code == message.TagsCodeAny {
+		return true // the tag is unknown: the ext unit is unreadable, or the record is a batch
 	}
 	hash := int32(code) // Apache also compares only the low 32 bits
 	if len(m.codes) > scanMax {

@@ -51,13 +51,13 @@ func (m *Monitor) MessageIn(topic string, id message.QueueID, offset message.Que
 		return v, false, nil
 	}
 	u, err := q.UnitAt(offset)
-	if err == nil && !u.Hidden() {
-		_, err = q.ReadRecord(nil, offset, u, &v)
+	if err == nil {
+		_, err = new(store.MessageReader).Read(q, nil, offset, u, &v)
 	}
 	if isMissing(err) {
 		return v, false, nil
 	}
-	return v, err == nil && !u.Hidden(), err
+	return v, err == nil, err
 }
 
 func isMissing(err error) bool {

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/internal/message"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -133,7 +134,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 	defer func() { <-s.copiers }()
 	return s.withDelivery(group, topic, h, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
 		var v message.View
-		if err := sub.readAgain(d, &v); isMissing(err) {
+		if err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {
 			sub.noteLost(d)
 		} else if err != nil {
 			return readFailed(err)

@@ -45,6 +45,7 @@ func (sub *subscription) retryDue(now message.Millis) (failure *wire.Error) {
 		retries []store.Message
 		entries []entry
 		target  *topics.Topic
+		reader  store.MessageReader
 	)
 	for bytes := 0; len(sub.timeouts) > 0 && sub.timeouts[0].due <= now && bytes < resultBytesMax && failure == nil; {
 		d := sub.timeouts[0]
@@ -58,7 +59,7 @@ func (sub *subscription) retryDue(now message.Millis) (failure *wire.Error) {
 		}
 		defer sub.postpone(d, now)
 		var v message.View
-		err := sub.readAgain(d, &v)
+		err := sub.readAgain(&reader, d, &v)
 		bytes += max(int(v.Size), resultBytesMax/entriesPerRecord)
 		if isMissing(err) {
 			sub.noteLost(d)
@@ -186,17 +187,17 @@ func (sub *subscription) unit(d *delivery) (store.Unit, error) {
 		return store.Unit{}, store.ErrOutOfRange
 	}
 	u, err := source.UnitAt(d.offset)
-	if err == nil && u.Hidden() {
+	if err == nil && u.Hidden() && !u.IsInner() {
 		err = store.ErrNoRecord
 	}
 	return u, err
 }
 
 // readAgain reads the record of a delivery into new memory.
-func (sub *subscription) readAgain(d *delivery, v *message.View) error {
+func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *message.View) error {
 	u, err := sub.unit(d)
 	if err == nil {
-		_, err = d.queue.source.ReadRecord(nil, d.offset, u, v)
+		_, err = reader.Read(d.queue.source, nil, d.offset, u, v)
 	}
 	return err
 }

@@ -27,6 +27,7 @@ type search struct {
 	hasTurn, needsTurn bool // see Request.Turn
 
 	w       *scratch
+	reader  store.MessageReader
 	now     message.Millis
 	popTime message.Millis
 	work    int  // units left to examine
@@ -51,6 +52,7 @@ func (p *search) run() *wire.Error {
 	}
 	sub.settle()
 	scratches.Put(p.w)
+	p.reader = store.MessageReader{}
 	if p.w = nil; len(res.Messages) == 0 || p.probe {
 		res.Release()
 		return err
@@ -260,10 +262,10 @@ func (p *search) readQueue(q *queue) *wire.Error {
 		c.Expect(r.Count - len(p.res.Messages))
 	}
 	var err *wire.Error
-	next := c.Offset()
+	next, batched := c.Offset(), sub.topicRef.Kind() == topics.Batched // a unit may have the tag of a batch
 	for ; !p.done() && c.Next(); next++ {
 		p.work--
-		if u := c.Unit(); !u.Hidden() && (r.Filter == nil || r.Filter.Match(u.Tags)) {
+		if u := c.Unit(); u.IsInner() || !u.Hidden() && (r.Filter == nil || r.Filter.Match(u.Tags) || batched) {
 			var got outcome
 			if got, err = p.take(q, next, *u, 0, true); got == left {
 				break
@@ -412,6 +414,13 @@ func (s *Service) isRetryOf(group string, retry uint8, v *message.View) bool {
 // read appends a record to the result, within the limits on its size.
 func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit) (*Message, outcome, *wire.Error) {
 	res := p.res
+	u, err := p.reader.Resolve(source, offset, u)
+	if err != nil && !isMissing(err) {
+		return nil, left, readFailed(err)
+	}
+	if u.Hidden() {
+		return nil, missing, nil
+	}
 	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
 	if p.full = len(res.Messages) > 0 && int64(res.bytes)+size > resultBytesMax; p.full {
 		return nil, left, nil
@@ -426,7 +435,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	p.work -= recordUnits + int(size/recordUnitBytes)
 	res.Messages = append(res.Messages, Message{})
 	m, start := &res.Messages[len(res.Messages)-1], len(*res.buf)
-	buf, err := source.ReadRecord(*res.buf, offset, u, &m.View)
+	buf, err := p.reader.Read(source, *res.buf, offset, u, &m.View)
 	if err != nil {
 		res.Messages = res.Messages[:len(res.Messages)-1]
 		if res.budget.release(copies * size); isMissing(err) {
@@ -435,8 +444,11 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		return nil, left, readFailed(err)
 	}
 	*res.buf, m.Record = buf, slices.Clip(buf[start:])
-	res.bytes += int(size)
-	res.reserved += copies * size
+	res.bytes += len(m.Record)
+	res.reserved += copies * int64(len(m.Record))
+	if spare := size - int64(len(m.Record)); spare > 0 { // the rest of a batch record
+		res.budget.release(copies * spare)
+	}
 	return m, taken, nil
 }
 
@@ -490,7 +502,7 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 			}
 			next = max(next, source.Min())
 			for c := source.Cursor(next, source.Max(), units, store.Blocking); !p.done() && c.Next(); next++ {
-				if p.work--; c.Unit().Hidden() {
+				if p.work--; c.Unit().Hidden() && !c.Unit().IsInner() {
 					continue
 				}
 				if m, _, err := p.read(source, next, *c.Unit()); err != nil {

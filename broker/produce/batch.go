@@ -27,7 +27,7 @@ type Request struct {
 
 // Result describes an accepted send. It is valid until the next Add or Reset.
 type Result struct {
-	// Records has one element per message. Commit fills in their offsets.
+	// Records has one element per message, or one batch record. Commit fills in their offsets.
 	Records []store.Message
 	// QueueID is the queue to report to the producer, even if the record was routed elsewhere.
 	QueueID message.QueueID
@@ -218,7 +218,13 @@ func (b *Batch) add(req *Request) *wire.Error {
 		if b.props.level > 0 {
 			return errDelayedBatch
 		}
-		if err := b.addElements(req.Body); err != nil {
+		var err *wire.Error
+		if topic != nil && topic.Kind() == topics.Batched && b.packs(h) {
+			err = b.addBatchRecord(m, req)
+		} else {
+			err = b.addElements(req.Body)
+		}
+		if err != nil {
 			return err
 		}
 		b.props.uniqKey = b.retain(b.props.uniqKey, req.PropertiesBorrowed)

@@ -77,18 +77,8 @@ func (b *Batch) addElements(body []byte) *wire.Error {
 		if n == limit {
 			return batchTooMany(limit)
 		}
-		if err := checkGrowth(e.Properties, 0); err != nil {
+		if err := b.checkElement(&e); err != nil {
 			return err
-		}
-		b.element.scan(e.Properties)
-		if err := b.s.checkProperties(&b.element); err != nil {
-			return err
-		}
-		if b.element.level > 0 || b.element.isTimer() {
-			return errDelayedBatch
-		}
-		if b.element.half {
-			return errBadHalf
 		}
 		m := &b.messages[first]
 		if n > 0 {
@@ -99,10 +89,33 @@ func (b *Batch) addElements(body []byte) *wire.Error {
 		m.Body, m.BodyCRC, m.Flag, m.Properties = e.Body, message.BodyCRC(e.Body), e.Flag, e.Properties
 	}
 	if err := it.Err(); err != nil {
-		return wire.NewError(wire.ResponseMessageIllegal, "the batch cannot be read: "+err.Error())
+		return unreadableBatch(err)
 	}
 	b.messages = b.messages[:first+n]
 	return nil
+}
+
+// checkElement validates one message of a batch send.
+//
+// hot: 0 allocs on success.
+func (b *Batch) checkElement(e *message.BatchElement) *wire.Error {
+	if err := checkGrowth(e.Properties, 0); err != nil {
+		return err
+	}
+	b.element.scan(e.Properties)
+	switch err := b.s.checkProperties(&b.element); {
+	case err != nil:
+		return err
+	case b.element.level > 0 || b.element.isTimer():
+		return errDelayedBatch
+	case b.element.half:
+		return errBadHalf
+	}
+	return nil
+}
+
+func unreadableBatch(err error) *wire.Error {
+	return wire.NewError(wire.ResponseMessageIllegal, "the batch cannot be read: "+err.Error())
 }
 
 // storedProperties returns the properties to store for a non-batch message, without the suffix, and

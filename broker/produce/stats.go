@@ -47,7 +47,7 @@ type tally struct {
 
 // hot: 0 allocs once the topic is known.
 func (t *tally) add(s *Service, r *Result) {
-	records, size := int64(len(r.Records)), int64(0)
+	records, size := max(int64(len(r.Records)), r.Records[0].Offsets()), int64(0)
 	for i := range r.Records {
 		n := int64(r.Records[i].Size())
 		size += n

@@ -141,7 +141,10 @@ func (s *Server) appendSendResponse(dst []byte, c *sendCodec, to *sender, r *pro
 	}
 	h.StoreHost, h.Region, h.TraceOn = s.storeHost, s.region(), s.traceOn()
 	h.QueueID, h.QueueOffset, h.TransactionID = int32(r.QueueID), int64(r.Records[0].QueueOffset), r.UniqKey
-	h.RecallHandle = r.RecallHandle
+	h.RecallHandle, h.BatchUniqID = r.RecallHandle, nil
+	if r.Records[0].Count > 0 {
+		h.BatchUniqID = r.UniqKey
+	}
 	return wire.AppendSendResponse(dst, to.enc, to.opaque, code, "", h)
 }
 

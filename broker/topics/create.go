@@ -323,6 +323,7 @@ func (t *Table) Delete(name string, retryTopics ...string) *wire.Error {
 		if topic := t.Find(name); topic != nil {
 			t.mu.Lock()
 			delete(t.byName, name)
+			t.setKind(name, Simple)
 			t.mu.Unlock()
 			t.bytes -= sizeOf(topic.Config())
 			generation = t.bump(nil, name)

@@ -109,6 +109,7 @@ func (t *Table) addStored(stored map[string]int32) (made []wire.TopicConfig) {
 		}
 		config := defaultConfig(name)
 		config.ReadQueueNums, config.WriteQueueNums = stored[name], stored[name]
+		config.Attributes = t.storedAttributes(name)
 		t.insert(config, nil)
 		made = append(made, config)
 	}

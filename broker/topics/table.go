@@ -61,12 +61,13 @@ type Settings struct {
 	Permission          int32
 }
 
-// Options are the dependencies of a Table. All but Registrar and BytesMax are required.
+// Options are the dependencies of a Table. All but Kinds, Registrar and BytesMax are required.
 type Options struct {
 	FS        sysio.FS
 	Path      string // of topics.json; its directory exists
 	Settings  Settings
 	Queues    QueueOpener
+	Kinds     Kinds
 	Registrar Registrar
 	Logger    *slog.Logger
 	Now       func() message.Millis
@@ -79,6 +80,7 @@ type Options struct {
 type Table struct {
 	settings   atomic.Pointer[Settings]
 	queues     QueueOpener
+	kinds      Kinds
 	logger     *slog.Logger
 	now        func() message.Millis
 	file       *statefile.File
@@ -101,7 +103,7 @@ type Table struct {
 // unsupported kind of storage. It changes nothing on disk. Call Reconcile after recovery.
 func Open(o Options) (_ *Table, err error) {
 	t := &Table{
-		queues: o.Queues, logger: o.Logger, now: o.Now, registrar: o.Registrar,
+		queues: o.Queues, kinds: o.Kinds, logger: o.Logger, now: o.Now, registrar: o.Registrar,
 		file: statefile.New(o.FS, o.Path, o.Logger), attributes: attribute.TopicSet(),
 		change: make(chan struct{}, 1), byName: make(map[string]*Topic), bytesMax: cmp.Or(o.BytesMax, budget.Process().Metadata),
 	}
@@ -186,22 +188,13 @@ func (t *Table) adopt(c content) error {
 	return nil
 }
 
-// servable rejects topics that need an unsupported kind of storage.
-func servable(config *wire.TopicConfig) error {
-	for key, plain := range map[string]string{"queue.type": "SimpleCQ", "cleanup.policy": "DELETE"} {
-		if v, set := config.Attributes[key]; set && v != plain {
-			return fmt.Errorf("attribute %s=%s is not supported", key, v)
-		}
-	}
-	return nil
-}
-
 // insert adds or replaces a topic. The caller has the change token, unless the table is not shared
 // yet.
 func (t *Table) insert(config wire.TopicConfig, extra statefile.Extra) *Topic {
 	if config.Attributes == nil {
 		config.Attributes = map[string]string{}
 	}
+	t.setKind(config.TopicName, kindOf(&config))
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	topic := t.byName[config.TopicName]

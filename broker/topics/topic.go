@@ -40,12 +40,14 @@ type Topic struct {
 // 30,000 topics from 290 ms to 56 ms (BenchmarkSaveOf30kTopics).
 type topicState struct {
 	config wire.TopicConfig
+	kind   Kind
 	text   []byte
 }
 
 func (t *Topic) setConfig(config wire.TopicConfig) {
 	const depth = 2 // below topicConfigTable
-	t.state.Store(&topicState{config: config, text: statefile.AppendPrettyAt(nil, statefile.Merge(&config, t.extra), depth)})
+	t.state.Store(&topicState{config: config, kind: kindOf(&config),
+		text: statefile.AppendPrettyAt(nil, statefile.Merge(&config, t.extra), depth)})
 }
 
 // Name returns the topic's name.

@@ -98,7 +98,6 @@ var knownGroups = [...]struct{ reason, names string }{
 	{"only the simple queue type is implemented", `
 		compactionCqMappedFileSize compactionMappedFileSize compactionScheduleInternal
 		compactionThreadNum correctLogicMinOffsetForceInterval correctLogicMinOffsetSleepInterval enableCompaction
-		mapperFileSizeBatchConsumeQueue
 		maxOffsetMapSize searchBcqByCacheEnable`},
 	{"specific to Apache's timer and schedule services", `
 		appendTopicForTimerDeleteKey commercialTimerCount enableScheduleAsyncDeliver

@@ -11,6 +11,8 @@ type StoreConfig struct {
 	MappedFileSizeCommitLog    int64 `key:"mappedFileSizeCommitLog" default:"1073741824" unit:"bytes" range:"4096..2147483647" doc:"size of a commit log file; fixed per store"`
 	MappedFileSizeConsumeQueue int64 `key:"mappedFileSizeConsumeQueue" default:"6000000" unit:"bytes" range:"20..2147483640" doc:"queue file size, rounded up to whole units; fixed per store"`
 
+	MapperFileSizeBatchConsumeQueue int64 `key:"mapperFileSizeBatchConsumeQueue" default:"13800000" unit:"bytes" range:"46..2147483647" doc:"size of a batchconsumequeue file; a multiple of 46"`
+
 	EnableConsumeQueueExt         bool  `key:"enableConsumeQueueExt" default:"false" doc:"write each unit's tagsCode and store time to consumequeue_ext; existing files are always read"`
 	MappedFileSizeConsumeQueueExt int64 `key:"mappedFileSizeConsumeQueueExt" default:"50331648" unit:"bytes" range:"1024..2147483647" doc:"size of a consumequeue_ext file; fixed per store"`
 	BitMapLengthConsumeQueueExt   int   `key:"bitMapLengthConsumeQueueExt" default:"64" unit:"bits" range:"0..262136" pending:"filter bitmaps" doc:"filter bitmap length; Apache computes it"`

@@ -32,6 +32,9 @@
 // always a prefix of one of them, a requested truncation is final, and in the end its queues and
 // index are those of the second master.
 //
+// TestSeedsWithKinds adds batch records, which survive whole or not at all, the files for Apache
+// RocketMQ that are derived from them, and truncations as on a slave.
+//
 // A failure prints the seed, the last operations before the crash, and the command to repeat it.
 // Time is virtual, but goroutines interleave freely, so a rare failure may need -count.
 //

@@ -48,6 +48,7 @@ func (f setup) config() *config.Config {
 	cfg.MappedFileSizeCommitLog = f.segment
 	cfg.MappedFileSizeConsumeQueue = f.queueFile
 	cfg.EnableConsumeQueueExt, cfg.MappedFileSizeConsumeQueueExt = f.ext, f.extFile
+	cfg.MapperFileSizeBatchConsumeQueue = f.queueFile / 20 * 46
 	cfg.MaxMessageSize = int(f.segment)
 	cfg.WriteWithoutMmap = f.pwrite
 	cfg.FlushDiskType = config.AsyncFlush

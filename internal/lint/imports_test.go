@@ -51,7 +51,7 @@ var trees = map[string]tree{
 		"datadir repair storetest",
 		"commitlog",
 		"consumequeue index",
-		"recovery",
+		"batchqueue recovery",
 		".",
 	}},
 	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store wire wire/*", layers: []string{

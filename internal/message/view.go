@@ -138,12 +138,16 @@ func (v *View) Record() Record {
 		ReconsumeTimes: v.ReconsumeTimes, BornTimestamp: v.BornTimestamp, BornHost: v.BornHost}
 }
 
-// TagsCode returns the hash of the TAGS property, or TagsCodeFiller for a filler.
+// TagsCode returns the hash of the TAGS property, TagsCodeFiller or TagsCodeAny.
 //
 // hot: 0 allocs.
 func (v *View) TagsCode() TagsCode {
 	if v.IsFiller() {
 		return TagsCodeFiller
 	}
-	return TagsCodeOf(findTags(v.Properties))
+	tags := findTags(v.Properties)
+	if len(tags) == 0 && v.IsBatch() {
+		return TagsCodeAny
+	}
+	return TagsCodeOf(tags)
 }

@@ -3,6 +3,7 @@ package commitlog
 import (
 	"encoding/binary"
 	"math"
+	"strconv"
 	"time"
 
 	"peregrine/internal/message"
@@ -23,6 +24,9 @@ type Message struct {
 	Joined bool
 	// Accepted exempts a copy of a stored message from maxMessageSize, which may have been lowered.
 	Accepted bool
+	// Count is the number of messages in a batch record, and otherwise 0. Its PropertiesSuffix must
+	// end in InnerBase, and is modified.
+	Count int16
 	// Err is the result. Append always sets it.
 	Err error
 
@@ -30,6 +34,14 @@ type Message struct {
 	runBytes int64 // first of a run: size of all its records
 	runCount int   // first of a run: number of its records
 }
+
+// InnerBase is the property INNER_BASE with space for the queue offset that Append assigns.
+const InnerBase = message.PropertyInnerBase + "\x01" + innerBaseValue
+
+const innerBaseValue = "0000000000000000000\x02"
+
+// Offsets returns the number of messages in m.
+func (m *Message) Offsets() int64 { return max(1, int64(m.Count)) }
 
 // Append writes a batch to the log under one acquisition of the append lock and returns the new end
 // of the log. Each run succeeds or fails independently, and failures consume no offsets. The
@@ -304,8 +316,18 @@ func (l *CommitLog) assignOffsets(m *Message) {
 	if format.EntersQueue(m.SysFlag) {
 		next := m.Queue.next.Load()
 		m.QueueOffset = message.QueueOffset(next)
-		m.Queue.next.Store(next + 1)
+		m.Queue.next.Store(next + m.Offsets())
 	}
+	if m.Count > 0 {
+		m.setInnerBase()
+	}
+}
+
+// setInnerBase fills in InnerBase, which can only shorten the record.
+func (m *Message) setInnerBase() {
+	suffix := m.PropertiesSuffix[:len(m.PropertiesSuffix)-len(innerBaseValue)]
+	m.PropertiesSuffix = append(strconv.AppendInt(suffix, int64(m.QueueOffset), 10), message.PropertySeparator)
+	m.bytes = m.Size()
 }
 
 // publish makes everything below pos readable and wakes the goroutines that work ahead. The caller

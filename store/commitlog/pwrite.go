@@ -134,7 +134,7 @@ func (l *CommitLog) rollBack(batch []Message, err error) {
 		}
 		m.Err = err
 		if format.EntersQueue(m.SysFlag) {
-			m.Queue.next.Add(-1)
+			m.Queue.next.Add(-m.Offsets())
 		}
 	}
 	l.pos = l.pendingAt

@@ -37,8 +37,9 @@ type Cursor struct {
 	buf   []format.Unit
 	first message.QueueOffset // offset of buf[0]
 	end   message.QueueOffset
-	i, n  int // buf[i] is the current unit; buf[:n] is filled
-	batch int // size of the next read
+	i, n  int                 // buf[i] is the current unit; buf[:n] is filled
+	batch int                 // size of the next read
+	skip  message.QueueOffset // offsets to omit after buf[:n]; see Collapse
 	mode  ReadMode
 	err   error
 }
@@ -75,8 +76,8 @@ func (c *Cursor) Offset() message.QueueOffset { return c.first + message.QueueOf
 func (c *Cursor) Err() error { return c.err }
 
 func (c *Cursor) fill() bool {
-	c.first += message.QueueOffset(c.n)
-	c.i, c.n = 0, 0
+	c.first += message.QueueOffset(c.n) + c.skip
+	c.i, c.n, c.skip = 0, 0, 0
 	if c.first >= c.end || c.err != nil {
 		return false
 	}

@@ -99,7 +99,7 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 		return dst, q.reportCorrupt(offset, u, errors.New("the record's size differs from the unit's"))
 	case err != nil:
 		return dst, q.reportCorrupt(offset, u, err)
-	case v.QueueOffset != offset || v.QueueID != q.id || string(v.Topic) != q.topic:
+	case offset < v.QueueOffset || offset-v.QueueOffset >= v.Count() || v.QueueID != q.id || string(v.Topic) != q.topic:
 		return dst, q.reportCorrupt(offset, u, fmt.Errorf("the record belongs to offset %d of queue %d of topic %.127q",
 			v.QueueOffset, v.QueueID, v.Topic))
 	}

@@ -62,7 +62,7 @@ func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
 		from = to
 	}
 	if upper {
-		return max(found-1, first) // found is the first message after t
+		return q.BatchStart(max(found-1, first)) // found is the first message after t
 	}
 	return found
 }

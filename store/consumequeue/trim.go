@@ -11,14 +11,15 @@ import (
 
 // CorrectMin raises Min to the first unit that points at or past minPhy, or to Max if there is
 // none, and returns the old and new value (ConsumeQueue.correctMinOffset, 5.5.0). Leading pre-blank
-// units are dropped too. It may run concurrently with AppendUnits but not with itself.
+// units are dropped too, except for those of a batch. It may run concurrently with AppendUnits but
+// not with itself.
 func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffset, err error) {
 	from, end := q.Min(), q.Max()
 	if from >= end {
 		return from, from, nil
 	}
 	first, at, err := q.nextNonBlank(from, end)
-	if err == nil && at == from && first.Phy >= minPhy {
+	if err == nil && q.batchStart(at, from, end) == from && first.Phy >= minPhy {
 		return from, from, nil
 	}
 	if err == nil {
@@ -27,6 +28,7 @@ func (q *Queue) CorrectMin(minPhy message.PhyOffset) (from, to message.QueueOffs
 	if err != nil {
 		return from, from, err
 	}
+	to = q.batchStart(to, from, end)
 	q.writeMu.Lock()
 	defer q.writeMu.Unlock()
 	if q.gone.Load() || q.Min() != from {

@@ -21,6 +21,7 @@ type Layout struct {
 	Run          uint64 // in the lock file, see readRunID
 	Log          []DataFile
 	Queues       []QueueDir
+	Suspended    []string   // paths of queue directories that package batchqueue has renamed
 	Ext          []QueueDir // nil if consumequeue_ext does not exist
 	ExtWrongSize bool       // the ext files do not have the configured size
 	Index        []IndexFile
@@ -250,6 +251,10 @@ func (lay *Layout) inspectQueues(fsys sysio.FS, set base.Settings) error {
 			if !e.Dir && err == nil {
 				return base.Refuse(filepath.Join(path, e.Name), "%s", notQueueDir)
 			}
+			if suffix := filepath.Ext(e.Name); e.Dir && (suffix == format.SuspendedSuffix || suffix == format.ImportSuffix) {
+				lay.Suspended = append(lay.Suspended, filepath.Join(path, e.Name))
+				continue
+			}
 			if err != nil {
 				lay.warn("%s is not a queue and is ignored", filepath.Join(path, e.Name))
 				continue
@@ -312,6 +317,13 @@ func (lay *Layout) inspectQueue(set base.Settings, q queueListing) error {
 	}
 	lay.Queues = append(lay.Queues, QueueDir{Topic: q.topic, ID: q.id, Files: files})
 	return nil
+}
+
+// AddQueue lists a queue directory that was created after Inspect.
+func (lay *Layout) AddQueue(fsys sysio.FS, topic string, id message.QueueID, dir string) error {
+	files, err := lay.dataFiles(fsys, dir)
+	lay.Queues = append(lay.Queues, QueueDir{Topic: topic, ID: id, Files: files})
+	return err
 }
 
 // ContiguousSuffix returns the files after the last gap.

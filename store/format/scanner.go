@@ -36,7 +36,8 @@ type Scanner struct {
 	CheckCRC         bool                             // verify the CRC of the body
 	CheckPropertyCRC bool                             // verify the CRC that enabledAppendPropCRC adds
 
-	// The results of the last Read.
+	// The results of the last Read. View.QueueOffset is the offset of the record's unit, which for
+	// a batch record is not the stored one; see FirstOffset.
 	View          message.View // for RecordValid and RecordCorrupt; aliases the buffer
 	Reason        string       // why the record is not valid
 	ApacheIgnores bool         // Apache RocketMQ would not detect the problem
@@ -49,6 +50,9 @@ type Scanner struct {
 	file   sysio.File
 	cur    *Segment
 }
+
+// FirstOffset returns the first queue offset that the record in a Scanner's View takes.
+func FirstOffset(v *message.View) message.QueueOffset { return v.QueueOffset - (v.Count() - 1) }
 
 // Segment returns the segment of the last Read.
 func (s *Scanner) Segment() *Segment { return s.cur }
@@ -123,6 +127,9 @@ func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
 		}
 	}
 	v := &s.View
+	if err == nil {
+		v.QueueOffset += v.Count() - 1
+	}
 	switch {
 	case errors.Is(err, message.ErrBlank):
 		if int64(v.Size) == left {

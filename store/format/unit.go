@@ -33,6 +33,24 @@ func (u Unit) IsPreBlank() bool { return u.Size == PreBlankSize }
 // replaced a corrupt record (message.Filler).
 func (u Unit) Hidden() bool { return u.Size == PreBlankSize || u.Tags == message.TagsCodeFiller }
 
+// InnerUnit returns the unit of message i of the count in the batch record at phy. Only the last
+// message has an ordinary unit. The others have pre-blank ones that tell the distance to it, so
+// code that knows nothing of batches skips them, and truncates a queue before the whole batch.
+func InnerUnit(phy message.PhyOffset, i, count message.QueueOffset) Unit {
+	return Unit{Phy: phy, Size: PreBlankSize, Tags: message.TagsCode(i<<16 | (count - 1 - i))}
+}
+
+// IsInner reports whether u was made by InnerUnit.
+func (u Unit) IsInner() bool { return u.IsPreBlank() && u.After() > 0 }
+
+// Before returns how many messages of its batch precede that of an inner unit.
+func (u Unit) Before() message.QueueOffset {
+	return message.QueueOffset(u.Tags>>16) & message.BatchCountMax
+}
+
+// After returns how many follow it.
+func (u Unit) After() message.QueueOffset { return message.QueueOffset(u.Tags) & message.BatchCountMax }
+
 // EncodeUnit writes u to the first UnitBytes of dst.
 func EncodeUnit(dst []byte, u Unit) {
 	binary.BigEndian.PutUint64(dst, uint64(u.Phy))

@@ -103,6 +103,9 @@ func (d *Directory) LostUnits(from, end message.PhyOffset, limit int) ([]LostUni
 			if err != nil {
 				return nil, err
 			}
+			if u.IsInner() {
+				continue
+			}
 			lost := LostUnit{Queue: q, Offset: off, Phy: u.Phy, Size: u.Size}
 			if u.IsPreBlank() || u.Phy < from || u.Phy >= end {
 				lost.Phy, lost.Size = -1, 0

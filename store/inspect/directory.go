@@ -50,6 +50,9 @@ type Queue struct {
 	Files []File // by Start
 	Ext   []File // in consumequeue_ext, by Start
 	Name  string // of its directory
+	// Batch means that the queue is in batchconsumequeue/ only. Its Files then have no Path.
+	Batch bool
+	batch []format.BatchFile
 }
 
 // Directory is a listing of a store directory.
@@ -90,7 +93,7 @@ func Open(o Options) (*Directory, error) {
 			d.AbortText = strings.TrimSpace(string(d.readSmall(filepath.Join(o.Root, "abort"), 32)))
 		case e.Name == "commitlog" && e.Dir, e.Name == "consumequeue" && e.Dir, e.Name == "checkpoint" && !e.Dir:
 			known = true
-		case e.Dir && e.Name == "batchconsumequeue", e.Dir && e.Name == "consumequeue_rocksdb",
+		case e.Dir && e.Name == "consumequeue_rocksdb",
 			e.Dir && strings.HasPrefix(e.Name, "dledger-"):
 			d.add((&Finding{Level: Note, Kind: KindForeign, File: e.Name, Position: -1}).format("this kind of queue or log is not read"))
 		}
@@ -285,10 +288,7 @@ func (d *Directory) checkFiles(files []File, size int64, kind, key, apache strin
 func (d *Directory) listQueues() error {
 	root := filepath.Join(d.Root, "consumequeue")
 	topics, err := d.opts.FS.ReadDir(root)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	var all [][]File
@@ -333,6 +333,9 @@ func (d *Directory) listQueues() error {
 	for _, q := range d.Queues {
 		q.Files = d.checkFiles(q.Files, d.QueueFileBytes, KindQueueFile,
 			"mappedFileSizeConsumeQueue", "Apache RocketMQ refuses to start with it")
+	}
+	if err := d.listBatchQueues(); err != nil {
+		return err
 	}
 	sort.Slice(d.Queues, func(i, k int) bool {
 		a, b := d.Queues[i], d.Queues[k]

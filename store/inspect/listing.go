@@ -149,7 +149,7 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 		return rec
 	}
 	v := &r.View
-	rec.Size, rec.Topic, rec.Queue, rec.Offset = int64(v.Size), string(v.Topic), int32(v.QueueID), int64(v.QueueOffset)
+	rec.Size, rec.Topic, rec.Queue, rec.Offset = int64(v.Size), string(v.Topic), int32(v.QueueID), int64(format.FirstOffset(v))
 	rec.Type = [...]string{"normal", "prepared", "commit", "rollback"}[v.SysFlag&message.SysFlagTransactionMask>>2]
 	if v.IsFiller() {
 		rec.Type = "filler"

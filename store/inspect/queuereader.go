@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
 	"sort"
 
 	"peregrine/internal/message"
@@ -112,7 +111,7 @@ func (r *unitReader) load(q *Queue, first message.QueueOffset) ([]byte, error) {
 	if i < 0 {
 		return nil, nil
 	}
-	f, err := r.d.opts.FS.OpenFile(q.Files[i].Path, os.O_RDONLY, 0)
+	f, err := r.d.openQueueFile(q, i)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -219,7 +218,7 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, sparse bool
 	buf := make([]byte, chunk*format.UnitBytes)
 	for from = q.nextFile(d, from, to); from < to; from = q.nextFile(d, from, to) {
 		i := q.file(d, from)
-		file, err := d.opts.FS.OpenFile(q.Files[i].Path, os.O_RDONLY, 0)
+		file, err := d.openQueueFile(q, i)
 		if errors.Is(err, fs.ErrNotExist) {
 			from += d.unitsPerFile() - from%d.unitsPerFile()
 			continue
@@ -259,7 +258,7 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, sparse bool
 func (d *Directory) locateUnit(f *Finding, q *Queue, off message.QueueOffset) *Finding {
 	id, o := int32(q.ID), int64(off)
 	f.Topic, f.Queue, f.Offset = q.Topic, &id, &o
-	if i := q.file(d, off); i >= 0 {
+	if i := q.file(d, off); i >= 0 && !q.Batch {
 		f.File, f.At = q.Files[i].Name, o*format.UnitBytes-q.Files[i].Start
 	} else {
 		f.File, f.At = q.Name, 0

@@ -66,7 +66,7 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 		return v.checkUnqueued(view)
 	}
 	q := v.queue(view.Topic, view.QueueID)
-	off := view.QueueOffset
+	off := format.FirstOffset(view)
 	implausible := off < 0
 	switch {
 	case implausible:
@@ -101,8 +101,15 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 		v.found(f.format("the offset is impossible: the queue is at %d", max(q.next, 0)))
 		return nil
 	}
-	q.next, q.phy = off+1, view.PhyOffset
-	return v.compare(q, off, view, corrupt)
+	q.next, q.phy = view.QueueOffset+1, view.PhyOffset
+	for ; off < view.QueueOffset; off++ { // compare reports missing units
+		if u, err := v.unit(q, off); err != nil {
+			return err
+		} else if u.Valid() && (!u.IsInner() || u.Phy != view.PhyOffset || off+u.After() != view.QueueOffset) {
+			v.extend(q, KindUnit, Fault, off, view.PhyOffset, "inner", "%s: it does not lead to its batch record", "")
+		}
+	}
+	return v.compare(q, view.QueueOffset, view, corrupt)
 }
 
 // checkUnqueued checks a record whose sysFlag keeps it out of the queues. It must have queue offset
@@ -204,7 +211,8 @@ func (w wantTags) match(got message.TagsCode, topic string, stored message.Milli
 	case w.delayed:
 		return got != w.hash && message.Millis(got) >= stored
 	}
-	return got == w.hash || w.hash == message.TagsCodeFiller && got == 0 || topic == message.ScheduleTopic && message.Millis(got) > stored
+	return got == w.hash || (w.hash == message.TagsCodeFiller || w.hash == message.TagsCodeAny) && got == 0 ||
+		topic == message.ScheduleTopic && message.Millis(got) > stored
 }
 
 func (w wantTags) String() string {

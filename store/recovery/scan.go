@@ -239,8 +239,8 @@ func (r *recovery) trackOffset(q *consumequeue.Queue, v *message.View) bool {
 			"offset", int64(v.QueueOffset), "expected", int64(next))
 		return false
 	}
-	if !known || v.QueueOffset < seen.first {
-		seen.first = v.QueueOffset
+	if first := format.FirstOffset(v); !known || first < seen.first {
+		seen.first = first
 	}
 	seen.next = max(seen.next, v.QueueOffset+1)
 	r.seen.set(q, seen)

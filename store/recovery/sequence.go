@@ -23,6 +23,8 @@ import (
 //	9       7          misrouted: it belongs to another queue
 //	other, or none     corrupt if unit 7 points to it or an earlier recovery said so; else valid
 //
+// A batch record takes several offsets. Its first must be the expected one; the last has its unit.
+//
 // The sequence cannot reveal a record missing before the first or after the last one of a queue.
 // Those are found through the queue's units, as is a corrupt sysFlag that takes a record out of its
 // queue.
@@ -65,22 +67,23 @@ func (r *recovery) checkSequence(v *message.View) error {
 			return err
 		}
 		if offset != v.QueueOffset {
-			r.sequences.set(q, &sequence{next: offset, pending: copyHeader(q, v)})
+			r.sequences.set(q, &sequence{next: offset - (v.Count() - 1), pending: copyHeader(q, v)})
 			r.pendingCount++
 			return r.resolvePending(q, r.sequences.get(q), -1)
 		}
 		r.sequences.set(q, &sequence{next: v.QueueOffset + 1})
 		return r.acceptRecord(q, v)
 	}
+	first := format.FirstOffset(v)
 	if seq.pending != nil {
-		if err := r.resolvePending(q, seq, v.QueueOffset); err != nil {
+		if err := r.resolvePending(q, seq, first); err != nil {
 			return err
 		}
 	}
-	if v.QueueOffset != seq.next {
+	if first != seq.next {
 		return r.deferRecord(q, seq, v)
 	}
-	seq.next++
+	seq.next = v.QueueOffset + 1
 	return r.acceptRecord(q, v)
 }
 
@@ -178,16 +181,17 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 	v := seq.pending
 	seq.pending = nil
 	r.pendingCount--
+	expected := seq.next + v.Count() - 1 // the offset of its unit
 	var misrouted, misnumbered bool
 	switch {
 	case v.IsFiller() || successor >= 0 && successor == v.QueueOffset+1: // a filler's offset comes from a unit
-	case successor >= 0 && successor == seq.next+1:
+	case successor >= 0 && successor == expected+1:
 		misnumbered = true
 	case successor >= 0 && successor == seq.next:
 		_, known := r.knownCorruptHeader(v)
 		misrouted = known || v.QueueOffset > seq.next || v.QueueOffset < 0
 	default:
-		u, err := r.unitAt(q, seq.next)
+		u, err := r.unitAt(q, expected)
 		if err != nil {
 			return err
 		}
@@ -196,7 +200,7 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 		misrouted = known && !misnumbered
 	}
 	d := suspect{CorruptRange: format.CorruptRange{Phy: v.PhyOffset, Bytes: int64(v.Size)}, apacheIgnores: true, topic: q.Topic(),
-		queueID: q.ID(), offset: seq.next,
+		queueID: q.ID(), offset: expected,
 		sysFlag: v.SysFlag, storeTime: v.StoreTimestamp}
 	switch {
 	case misrouted:
@@ -206,8 +210,8 @@ func (r *recovery) resolvePending(q *consumequeue.Queue, seq *sequence, successo
 	case misnumbered:
 		d.isRecord = true
 		d.Kind = format.CorruptQueueOffset
-		d.Reason = fmt.Sprintf("corrupt header: claims queue offset %d, expected %d", v.QueueOffset, seq.next)
-		seq.next++
+		d.Reason = fmt.Sprintf("corrupt header: claims queue offset %d, expected %d", v.QueueOffset, expected)
+		seq.next = expected + 1
 		return r.hideAndConfirm(q, v, &d)
 	}
 	if successor < 0 {

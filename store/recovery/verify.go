@@ -66,12 +66,12 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	}
 	// Tearing can affect the tags code alone only if the unit spans two sectors or is the last one.
 	whole := !spansSectors(v.QueueOffset, r.set.QueueFileBytes) && v.QueueOffset+1 < q.Max()
-	if u.Phy == v.PhyOffset && u.Size == v.Size && v.IsFiller() {
-		if u.Tags == message.TagsCodeFiller {
+	if u.Phy == v.PhyOffset && u.Size == v.Size && (v.IsFiller() || v.IsBatch()) {
+		if u.Tags == v.TagsCode() {
 			return nil
 		}
-		// The unit predates the filler or was written by Apache. Mark it so that readers skip it.
-		return r.replaceUnit(q, v.QueueOffset, format.Unit{Phy: u.Phy, Size: u.Size, Tags: message.TagsCodeFiller})
+		// The unit predates the filler or was written by Apache, which lacks these tags codes.
+		return r.replaceUnit(q, v.QueueOffset, format.Unit{Phy: u.Phy, Size: u.Size, Tags: v.TagsCode()})
 	}
 	if u.Phy == v.PhyOffset && u.Size == v.Size &&
 		(whole && !r.queues.HasExt() && q.Topic() != message.ScheduleTopic || tagsMatch(q, u, v)) {
@@ -92,8 +92,9 @@ func (r *recovery) verifyUnit(q *consumequeue.Queue, v *message.View) error {
 	r.logger.Warn("unit does not match its record; rebuilding the queue from there", "topic", q.Topic(), "queue", int32(q.ID()),
 		"offset", int64(v.QueueOffset), "position", int64(v.PhyOffset))
 	r.firstUndispatched = min(r.firstUndispatched, v.PhyOffset)
-	r.report.TruncatedUnits += int64(q.Max() - v.QueueOffset)
-	r.shortenQueue(q, v.QueueOffset)
+	keep := max(format.FirstOffset(v), q.FirstStored())
+	r.report.TruncatedUnits += int64(q.Max() - keep)
+	r.shortenQueue(q, keep)
 	return nil
 }
 
@@ -110,11 +111,11 @@ type orphanRun struct {
 // one adjacent to the oldest file.
 func (r *recovery) verifyBeforeFirstFile(q *consumequeue.Queue, v *message.View) error {
 	before, known := r.orphans[q]
-	if !known || before.offset+1 != v.QueueOffset {
+	if !known || before.offset+1 != format.FirstOffset(v) {
 		before.first = v.PhyOffset
 	}
 	joins := v.QueueOffset+1 == q.FirstStored()
-	if (known && before.offset+1 == v.QueueOffset) || joins {
+	if (known && before.offset+1 == format.FirstOffset(v)) || joins {
 		r.logger.Warn("oldest queue files are missing; rebuilding the queue",
 			"topic", q.Topic(), "queue", int32(q.ID()), "offset", int64(v.QueueOffset))
 		r.firstUndispatched = min(r.firstUndispatched, before.first)

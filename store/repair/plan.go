@@ -317,6 +317,8 @@ func (p *planner) queues() error {
 			return err
 		}
 		switch {
+		case r.dir.Batch:
+			r.InPlace = "recovery imports it from batchconsumequeue, which is then written again"
 		case p.unread:
 			r.InPlace = "its units are needed to skip unreadable parts of the log"
 		case kept > max(p.next[name], 0):

@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -185,6 +186,9 @@ func (s *service) searchOffset(r *Request) wire.Reply {
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		upper := h.BoundaryType != nil && strings.EqualFold(*h.BoundaryType, "UPPER")
 		offset = q.OffsetAtTime(message.Millis(h.Timestamp), upper)
+		if t := s.Topics.Find(h.Topic); t != nil && t.Kind() == topics.Batched && offset == q.Max() && offset > q.Min() {
+			offset = q.BatchStart(offset - 1) // BatchConsumeQueue.getOffsetInQueueByTime never returns the end
+		}
 	}
 	return queueResponse(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: int64(offset)})
 }
@@ -205,5 +209,5 @@ func queueResponse(topic string, id int32, header any) wire.Reply {
 // unitAt returns the unit at an offset, unless it is hidden or unreadable.
 func unitAt(q *store.Queue, at message.QueueOffset) (store.Unit, bool) {
 	unit, err := q.UnitAt(at)
-	return unit, err == nil && !unit.Hidden()
+	return unit, err == nil && (!unit.Hidden() || unit.IsInner())
 }

@@ -75,6 +75,9 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if err := authorizeRecord(r, &v); err != nil {
 		return err.Reply()
 	}
+	if v.IsBatch() { // clients then send the one message to the retry topic themselves
+		return failure(wire.ResponseSystemError, "the offset holds a batch record, which does not identify the message")
+	}
 	topic, rejection := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, topic != nil && topic.Config().Order, h.UnitMode)
 	if rejection != nil {
 		return failure(wire.ResponseSystemError, "topic["+topics.RetryPrefix+names.Quote(h.Group)+"] not exist")

@@ -62,6 +62,9 @@ func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	c := q.Cursor(from, to, make([]store.Unit, 256), store.Blocking)
 	for c.Next() {
 		u := c.Unit()
+		if u.IsInner() && c.Collapse() == 0 {
+			break
+		}
 		data := wire.ConsumeQueueData{PhysicOffset: int64(u.Phy), PhysicSize: u.Size, TagsCode: int64(u.Tags)}
 		if u.Tags.IsExtAddress() {
 			data.Msg = fmt.Sprint("Cq extend not exist!addr: ", int64(u.Tags))

@@ -94,7 +94,10 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 	b := batch{cursor: c, bytes: len(response.Body)}
 	switch wire.ResponseCode(response.Code) {
 	case wire.ResponseSuccess:
-		if b.records, err = parseRecords(c.broker, response.Body); err != nil {
+		if b.records, err = parseRecords(c.broker, response.Body); err == nil {
+			b.records, err = unpack(b.records, offset)
+		}
+		if err != nil {
 			return batch{err: err}
 		}
 	case wire.ResponsePullOffsetMoved:

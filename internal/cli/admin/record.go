@@ -36,6 +36,28 @@ func parseRecords(b broker, body []byte) (records []*record, err error) {
 	return records, nil
 }
 
+// unpack replaces batch records by their messages, leaving out those before offset from.
+func unpack(records []*record, from int64) (messages []*record, err error) {
+	for _, r := range records {
+		if !r.IsBatch() {
+			messages = append(messages, r)
+			continue
+		}
+		it := message.Batch(r.Body)
+		for e, offset := (message.BatchElement{}), r.QueueOffset; it.Next(&e); offset++ {
+			if m := *r; int64(offset) >= from {
+				m.Body, m.BodyCRC, m.Flag, m.Properties, m.QueueOffset = e.Body, message.BodyCRC(e.Body), e.Flag, e.Properties, offset
+				m.SysFlag &^= message.SysFlagBatchRecord
+				messages = append(messages, &m)
+			}
+		}
+		if it.Err() != nil {
+			return nil, malformed(r.broker, it.Err())
+		}
+	}
+	return messages, nil
+}
+
 func (r *record) property(name string) string {
 	value, _ := message.GetProperty(r.Properties, name)
 	return string(value)

@@ -68,10 +68,9 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 			do(func() error { return mkdir("config/topics.json") }),
 			do(func() error { return mkdir("commitlog/00000000000000524288") }),
 		},
-		"RocksDB queues, DLedger, BatchCQ": {
+		"RocksDB queues, DLedger": {
 			do(func() error { return put("consumequeue/CURRENT", 16) }),
 			do(func() error { return put("dledger-n0/data/00000000000000000000", 10) }),
-			do(func() error { return put("batchconsumequeue/B/0/00000000000000000000", 46) }),
 		},
 	}
 }

@@ -48,6 +48,26 @@ func RemoveDir(fsys sysio.FS, dir string) error {
 	return err
 }
 
+// RemoveAll durably deletes dir, if it exists, with everything in it. Files go in descending order
+// of their names.
+func RemoveAll(fsys sysio.FS, dir string) error {
+	entries, err := ReadDirIfExists(fsys, dir)
+	if entries == nil || err != nil {
+		return err
+	}
+	for i := len(entries) - 1; i >= 0 && err == nil; i-- {
+		if path := filepath.Join(dir, entries[i].Name); entries[i].Dir {
+			err = RemoveAll(fsys, path)
+		} else {
+			err = fsys.Remove(path)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(RemoveDir(fsys, dir), fsys.SyncDir(filepath.Dir(dir)))
+}
+
 // ReadDirIfExists lists dir. The result is nil if dir does not exist and non-nil if it does.
 func ReadDirIfExists(fsys sysio.FS, dir string) ([]sysio.Info, error) {
 	entries, err := fsys.ReadDir(dir)

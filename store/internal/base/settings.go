@@ -18,6 +18,7 @@ type Settings struct {
 
 	SegmentBytes   int64  // mappedFileSizeCommitLog
 	QueueFileBytes int64  // mappedFileSizeConsumeQueue, a multiple of format.UnitBytes
+	BatchFileBytes int64  // mapperFileSizeBatchConsumeQueue, a multiple of format.BatchUnitBytes
 	ExtDir         string // root/consumequeue_ext
 	ExtFileBytes   int64  // mappedFileSizeConsumeQueueExt
 	ExtWrite       bool   // enableConsumeQueueExt

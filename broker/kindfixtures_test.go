@@ -1,0 +1,243 @@
+package broker
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strconv"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
+	"peregrine/store/inspect"
+	"peregrine/wire"
+)
+
+// kindFixture is an expected.json of testdata/kinds.
+type kindFixture struct {
+	Config map[string]json.RawMessage
+	Queues map[string]map[int32]struct {
+		MinOffset, MaxOffset int64
+		Messages             [][]any
+		NotCompared          []string
+	}
+	ConsumerOffsets map[string]map[string]map[int32]int64
+	Steps           []struct {
+		Why, Op        string
+		With           kindStep
+		Answer, Wanted any
+	}
+}
+
+type kindStep struct {
+	Topic, Tags, Key string
+	Queue, Count     int32
+	Offset           int64
+	Code             wire.RequestCode
+	Fields           map[string]json.RawMessage
+	Keep             []string
+	Body             any
+	Properties       map[string]any
+}
+
+type object = map[string]any
+
+func bodyHash(body []byte) string { return fmt.Sprintf("%x", sha256.Sum256(body))[:16] }
+
+func unquote(text json.RawMessage) string {
+	if s, err := strconv.Unquote(string(text)); err == nil {
+		return s
+	}
+	return string(text)
+}
+
+func encodeProperties(properties map[string]any) (text []byte) {
+	for name, value := range properties {
+		text = message.AppendProperty(text, name, value.(string))
+	}
+	return text
+}
+
+// expectJSON compares got with a decoded JSON value.
+func expectJSON(t *testing.T, what string, got, want any) {
+	t.Helper()
+	var decoded, wanted any
+	gotText, _ := json.Marshal(got)
+	wantText, _ := json.Marshal(want)
+	if json.Unmarshal(gotText, &decoded) != nil || json.Unmarshal(wantText, &wanted) != nil || !reflect.DeepEqual(decoded, wanted) {
+		t.Errorf("%s:\n got %s\nwant %s", what, gotText, wantText)
+	}
+}
+
+func field(cmd *wire.Command, name string) any {
+	if value, ok := cmd.GetExt(name); ok {
+		return string(value)
+	}
+	return nil
+}
+
+// answer performs a step and returns the result in the shape of the fixture.
+func (b *testBroker) answer(c *testClient, op string, s kindStep) any {
+	b.settle()
+	h := pullHeader(s.Topic, s.Queue, s.Offset, "*")
+	if s.Tags != "" {
+		h.Subscription = []byte(s.Tags)
+	}
+	if s.Count > 0 {
+		h.MaxMsgNums = s.Count
+	}
+	result := object{}
+	switch op {
+	case "pull":
+		cmd, list := c.pull(h), [][]any{}
+		for _, v := range records(c.t, cmd.Body) {
+			list = append(list, []any{v.QueueOffset, v.SysFlag, bodyHash(v.Body)})
+		}
+		return object{"code": cmd.Code, "next": json.Number(field(cmd, "nextBeginOffset").(string)), "records": list}
+	case "properties":
+		for _, name := range s.Keep {
+			value, _ := message.GetProperty(records(c.t, c.pull(h).Body)[0].Properties, name)
+			result[name] = string(value)
+		}
+		return []any{result}
+	case "query":
+		b.awaitIndex()
+		code, bodies := c.query(s.Topic, s.Key, false)
+		hashes := []string{}
+		for _, body := range bodies {
+			hashes = append(hashes, bodyHash([]byte(body)))
+		}
+		return object{"code": code, "bodies": hashes}
+	case "send":
+		header := sendHeader(s.Topic, s.Queue, string(encodeProperties(s.Properties)))
+		text, single := s.Body.(string)
+		body := []byte(text)
+		if header.Batch = !single; header.Batch {
+			for _, e := range s.Body.([]any) {
+				body = message.AppendBatchElement(body, 0, []byte(e.([]any)[0].(string)), encodeProperties(e.([]any)[1].(object)))
+			}
+		}
+		cmd := c.send(header, body)
+		for _, name := range []string{"queueOffset", "batchUniqId"} {
+			if value := field(cmd, name); value != nil {
+				result[name] = value
+			}
+		}
+		result["code"] = cmd.Code
+		return result
+	}
+	fields := map[string]string{}
+	for name, value := range s.Fields {
+		fields[name] = unquote(value)
+	}
+	header, _ := json.Marshal(object{"code": s.Code, "opaque": c.next(), "extFields": fields})
+	size := uint32(len(header))
+	c.write(append(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, size+4), size), header...))
+	cmd, body := c.receive(), object{}
+	_ = json.Unmarshal(cmd.Body, &body)
+	for _, name := range s.Keep {
+		if result[name] = body[name]; op == "request" {
+			result[name] = field(cmd, name)
+		}
+	}
+	result["code"] = cmd.Code
+	return result
+}
+
+func (f *kindFixture) checkQueues(t *testing.T, b *testBroker, c *testClient) {
+	for topic, queues := range f.Queues {
+		for id, want := range queues {
+			state, got := b.monitor.Queue(topic, message.QueueID(id)), [][]any{}
+			firstDiffers := int64(state.First) != want.MinOffset && !slices.Contains(want.NotCompared, "minOffset")
+			if firstDiffers || int64(state.End) != want.MaxOffset {
+				t.Errorf("%s-%d has offsets %+v, want %d to %d", topic, id, state, want.MinOffset, want.MaxOffset)
+			}
+			for next, tries := int64(0), 0; next < want.MaxOffset && tries < 1000; tries++ {
+				cmd := c.pull(pullHeader(topic, id, next, "*"))
+				for _, v := range records(t, cmd.Body) {
+					got = append(got, []any{v.QueueOffset, v.PhyOffset, v.Size, bodyHash(v.Body)})
+					if i := len(got) - 1; slices.Contains(want.NotCompared, "commitLogOffset") && i < len(want.Messages) {
+						got[i][1] = want.Messages[i][1]
+					}
+				}
+				_, next, _ = pullResult(t, cmd)
+			}
+			expectJSON(t, fmt.Sprint(topic, "-", id), got, want.Messages)
+		}
+	}
+	for group, topics := range f.ConsumerOffsets {
+		for topic, queues := range topics {
+			for id, want := range queues {
+				if got, _ := b.offsets.Query([]byte(group), []byte(topic), message.QueueID(id)); int64(got) != want {
+					t.Errorf("%s is at %d of %s-%d, want %d", group, got, topic, id, want)
+				}
+			}
+		}
+	}
+}
+
+// verifyStore returns the faults that dump --verify finds.
+func verifyStore(t *testing.T, dir string, slots, items int) (faults []string) {
+	t.Helper()
+	d, err := inspect.Open(inspect.Options{FS: sysio.OS{}, Root: dir, IndexSlots: slots, IndexItems: items})
+	if err == nil {
+		_, err = d.Verify(inspect.VerifyOptions{Found: func(f inspect.Finding) {
+			if f.Level == inspect.Fault {
+				faults = append(faults, f.File+": "+f.What)
+			}
+		}})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return faults
+}
+
+// Apache's directories are served as it serves them, at the takeover and after a restart.
+func TestKindFixtures(t *testing.T) {
+	files, _ := filepath.Glob("testdata/kinds/*.tar.gz")
+	if len(files) == 0 {
+		t.Fatal("no fixtures")
+	}
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			var f kindFixture
+			text, err := os.ReadFile(file[:len(file)-len("tar.gz")] + "expected.json")
+			if err != nil || json.Unmarshal(text, &f) != nil {
+				t.Fatal("cannot read the expectations: ", err)
+			}
+			settings := []string{"fileReservedTime=876000"}
+			for key, value := range f.Config {
+				settings = append(settings, key+"="+unquote(value))
+			}
+			dir := testutil.Unpack(t, file, t.TempDir())
+			for run := range 3 {
+				if faults := verifyStore(t, dir, 200, 1000); len(faults) > 0 {
+					t.Errorf("before run %d: %q", run, faults)
+				}
+				if run == 2 {
+					break
+				}
+				b := startBroker(t, sysio.OS{}, dir, settings...)
+				c := dial(t, b.addr, wire.EncodingJSON)
+				f.checkQueues(t, b, c)
+				if report := b.store.Recovery(); report.FullScan != (run == 0) || report.TruncatedUnits > 0 || report.CorruptCount > 0 {
+					t.Errorf("run %d: %+v", run, report)
+				}
+				for _, step := range f.Steps[:run*len(f.Steps)] {
+					if step.Wanted != nil {
+						step.Answer = step.Wanted
+					}
+					expectJSON(t, step.Why, b.answer(c, step.Op, step.With), step.Answer)
+				}
+				b.stop()
+			}
+		})
+	}
+}

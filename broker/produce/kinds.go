@@ -1,0 +1,42 @@
+package produce
+
+import (
+	"strconv"
+
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// packs reports whether a batch send to a BatchCQ topic becomes one batch record. As in Apache
+// RocketMQ, it needs an id. The compression flag would apply to the whole body of such a record,
+// and not to its messages.
+func (b *Batch) packs(h *wire.SendMessageHeader) bool {
+	return b.props.uniqKey != nil && h.SysFlag&message.SysFlagCompressed == 0
+}
+
+// addBatchRecord completes m as the one record of a batch send.
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) addBatchRecord(m *store.Message, req *Request) *wire.Error {
+	it := message.Batch(req.Body)
+	for e := (message.BatchElement{}); it.Next(&e); m.Count++ {
+		if m.Count == message.BatchCountMax {
+			return batchTooMany(message.BatchCountMax)
+		}
+		if err := b.checkElement(&e); err != nil {
+			return err
+		}
+	}
+	if err := it.Err(); err != nil {
+		return unreadableBatch(err)
+	}
+	m.Body, m.BodyCRC, m.Flag, m.SysFlag = req.Body, message.BodyCRC(req.Body), req.Header.Flag, m.SysFlag|message.SysFlagBatchRecord
+	m.Properties = b.storedProperties(req.Header.Properties, req.PropertiesBorrowed)
+	start := len(b.arena)
+	b.arena = append(b.arena, b.s.settings.Load().propertiesSuffix...)
+	b.arena = strconv.AppendInt(append(b.arena, message.PropertyInnerNum+"\x01"...), int64(m.Count), 10)
+	b.arena = append(b.arena, "\x02"+store.InnerBase...)
+	m.PropertiesSuffix = b.arena[start:len(b.arena):len(b.arena)]
+	return checkGrowth(m.Properties, len(m.PropertiesSuffix))
+}

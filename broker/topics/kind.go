@@ -1,0 +1,71 @@
+package topics
+
+import (
+	"errors"
+
+	"peregrine/wire"
+)
+
+// Kind is how a topic is stored. Its attributes fix that when it is created.
+type Kind uint8
+
+const (
+	Simple    Kind = iota
+	Batched        // queue.type=BatchCQ
+	Compacted      // cleanup.policy=COMPACTION
+)
+
+// kindAttributes are the key and value that select a kind.
+var kindAttributes = map[Kind][2]string{Batched: {"queue.type", "BatchCQ"}, Compacted: {"cleanup.policy", "COMPACTION"}}
+
+// Kinds connects the table to the storage of the kinds.
+type Kinds interface {
+	// SetKind is called before a new or changed topic can be used, and with Simple after a
+	// deletion. It must not call the table.
+	SetKind(topic string, kind Kind)
+	// StoredKind returns the kind that the files of a topic show, for one that is missing.
+	StoredKind(topic string) Kind
+}
+
+// Kind returns how the topic is stored.
+//
+// hot: 0 allocs.
+func (t *Topic) Kind() Kind { return t.state.Load().kind }
+
+func (k Kind) selectedBy(config *wire.TopicConfig) bool {
+	return config.Attributes[kindAttributes[k][0]] == kindAttributes[k][1]
+}
+
+func kindOf(config *wire.TopicConfig) Kind {
+	for kind := Batched; kind <= Compacted && len(config.Attributes) > 0; kind++ {
+		if kind.selectedBy(config) {
+			return kind
+		}
+	}
+	return Simple
+}
+
+// servable rejects topics that need an unsupported kind of storage.
+func servable(config *wire.TopicConfig) error {
+	if Compacted.selectedBy(config) {
+		return errors.New("attribute cleanup.policy=COMPACTION is not supported")
+	}
+	return nil
+}
+
+func (t *Table) setKind(topic string, kind Kind) {
+	if t.kinds != nil {
+		t.kinds.SetKind(topic, kind)
+	}
+}
+
+// storedAttributes returns the attributes with which a missing topic is restored.
+func (t *Table) storedAttributes(topic string) map[string]string {
+	attributes := map[string]string{}
+	if t.kinds != nil {
+		if a, special := kindAttributes[t.kinds.StoredKind(topic)]; special {
+			attributes[a[0]] = a[1]
+		}
+	}
+	return attributes
+}

@@ -1,0 +1,127 @@
+package consumequeue
+
+import (
+	"errors"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Any queue can hold batch records; see format.InnerUnit. A reader either takes them whole, with
+// Cursor.Collapse, or apart, with a MessageReader.
+
+// Collapse replaces the current unit, an inner one, with that of its batch record, and makes Next
+// continue after the batch, even if that is past the cursor's end. It returns the number of
+// messages in the batch. The unit stays hidden if the record is lost. After an error it returns 0;
+// see Err.
+//
+// hot: 0 allocs
+func (c *Cursor) Collapse() (count int) {
+	inner := c.buf[c.i]
+	after, current := inner.After(), c.buf[c.i:c.i+1]
+	if last := c.i + int(after); last < c.n {
+		current[0] = c.buf[last]
+	} else if _, c.err = c.q.readBatch(current, c.Offset()+after, c.mode); c.err != nil {
+		return 0
+	}
+	if current[0].Phy != inner.Phy || current[0].IsPreBlank() {
+		current[0] = inner
+		return 1
+	}
+	c.n, c.skip = c.i+1, after
+	return int(inner.Before() + 1 + after)
+}
+
+// BatchStart returns the first offset of the record whose unit is at offset.
+func (q *Queue) BatchStart(offset message.QueueOffset) message.QueueOffset {
+	return q.batchStart(offset, q.Min(), q.Max())
+}
+
+// batchStart is BatchStart within [low, end]. After a crash the queue may end inside a batch.
+func (q *Queue) batchStart(offset, low, end message.QueueOffset) message.QueueOffset {
+	if offset <= low || offset > end {
+		return offset
+	}
+	var one [1]format.Unit
+	if n, _ := q.ReadRaw(one[:], offset-1, end); n == 0 || !one[0].IsInner() || one[0].Phy < q.table.log.MinPhy() {
+		return offset
+	}
+	return max(low, offset-1-one[0].Before())
+}
+
+// MessageReader reads single messages, whether or not they are in batch records. It keeps the last
+// such record, so reading its messages in order takes one pass. The zero value is ready to use.
+type MessageReader struct {
+	queue  *Queue // of batch; nil if there is none
+	buf    []byte
+	batch  message.View
+	count  message.QueueOffset
+	rest   message.BatchIter
+	offset message.QueueOffset // of the next element of rest
+}
+
+// Resolve returns the unit to pass to Read in place of u, the unit at offset. Its size bounds what
+// Read reads and appends. It is hidden if there is no message. Resolve may wait for the disk.
+func (r *MessageReader) Resolve(q *Queue, offset message.QueueOffset, u format.Unit) (format.Unit, error) {
+	if r.seek(q, offset) {
+		var e message.BatchElement
+		rest, v := r.rest, &r.batch
+		rest.Next(&e)
+		size := int(v.Size) - len(v.Body) - len(v.Properties) + len(e.Body) + len(e.Properties)
+		return format.Unit{Phy: v.PhyOffset, Size: int32(size), Tags: message.TagsCodeAny}, nil
+	}
+	if !u.IsInner() {
+		return u, nil
+	}
+	record, err := q.UnitAt(offset + u.After())
+	if err != nil || record.Phy != u.Phy {
+		return u, err
+	}
+	return record, nil
+}
+
+// seek moves rest to offset and reports whether the batch has it.
+func (r *MessageReader) seek(q *Queue, offset message.QueueOffset) bool {
+	if r.queue != q || offset < r.batch.QueueOffset || offset-r.batch.QueueOffset >= r.count {
+		return false
+	}
+	if offset < r.offset {
+		r.rest, r.offset = message.Batch(r.batch.Body), r.batch.QueueOffset
+	}
+	for e := (message.BatchElement{}); r.offset < offset; r.offset++ {
+		r.rest.Next(&e)
+	}
+	return true
+}
+
+// Read is like Queue.ReadRecord, but u may be hidden, and a message of a batch becomes a record of
+// its own.
+func (r *MessageReader) Read(q *Queue, dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
+	if !r.seek(q, offset) {
+		u, err := r.Resolve(q, offset, u)
+		if err != nil {
+			return dst, err
+		}
+		if u.Hidden() {
+			return dst, base.ErrNoRecord
+		}
+		b, err := q.ReadRecord(dst, offset, u, v)
+		if err != nil || !v.IsBatch() {
+			return b, err
+		}
+		r.buf = append(r.buf[:0], b[len(dst):]...)
+		_ = message.ParseView(r.buf, &r.batch) // as it has just been
+		r.queue, r.count, r.rest, r.offset = q, v.Count(), message.Batch(r.batch.Body), v.QueueOffset
+		r.seek(q, offset)
+	}
+	var e message.BatchElement
+	if r.offset++; !r.rest.Next(&e) {
+		return dst, errors.Join(base.ErrNoRecord, r.rest.Err())
+	}
+	record := r.batch.Element(&e, offset)
+	b := slices.Grow(dst, record.Size())[:len(dst)+record.Size()]
+	record.EncodeTo(b[len(dst):])
+	return b, message.ParseView(b[len(dst):], v)
+}
