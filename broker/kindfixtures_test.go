@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -57,9 +58,10 @@ func unquote(text json.RawMessage) string {
 	return string(text)
 }
 
+// encodeProperties keeps the order of the fixtures, on which the hash of a batch depends.
 func encodeProperties(properties map[string]any) (text []byte) {
-	for name, value := range properties {
-		text = message.AppendProperty(text, name, value.(string))
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(properties))) {
+		text = message.AppendProperty(text, name, properties[name].(string))
 	}
 	return text
 }
