@@ -71,7 +71,8 @@ type Directory struct {
 	Holder         int    // its process id, or 0 if unknown
 	Findings       []Finding
 
-	opts Options
+	opts      Options
+	deletions map[string]deletion // by topic
 }
 
 // Open lists a directory and reads the checkpoint and the index headers.
@@ -113,6 +114,7 @@ func Open(o Options) (*Directory, error) {
 	if err := d.listIndex(); err != nil {
 		return nil, err
 	}
+	d.readDeletions()
 	return d, d.readCheckpoint()
 }
 

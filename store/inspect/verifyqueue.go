@@ -62,6 +62,9 @@ func (v *verifier) queue(topic []byte, id message.QueueID) *queueState {
 
 // claim checks that a record continues its queue's sequence and matches its unit.
 func (v *verifier) claim(view *message.View, corrupt bool) error {
+	if v.d.deleted(view) {
+		return nil // it has no unit, and a new topic of that name uses its offset again
+	}
 	if !format.EntersQueue(view.SysFlag) {
 		return v.checkUnqueued(view)
 	}
