@@ -13,6 +13,8 @@ SOAK_SECONDS = 600
 # 0 selects half of the machine's capacity, and a seed from the clock.
 SOAK_RATE = 0
 SOAK_SEED = 0
+FAILOVERS = 110
+FAILOVER_SEED = 0
 
 GOTEST := $(GO) run ./internal/testutil/gotest
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
@@ -22,7 +24,7 @@ RACE = ./broker/... ./controller/... ./dispatch ./flush ./namesrv/... ./netio ./
 # These spend their time in single-threaded recovery or counting allocations. test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat
 
-.PHONY: build run cluster release cross test ci test-full integration race crash soak fuzz lint fmt generate interop-matrix bench pgo
+.PHONY: build run cluster release cross test ci test-full integration race crash soak failover fuzz lint fmt generate interop-matrix bench pgo
 
 build:
 	CGO_ENABLED=0 $(GO) build -pgo=auto -o bin/peregrine .
@@ -77,6 +79,10 @@ crash:
 
 soak: build
 	$(GO) run ./interop/soak --seconds $(SOAK_SECONDS) --rate $(SOAK_RATE) --seed $(SOAK_SEED)
+
+failover: build
+	$(WITH_BINARY) $(GO) test -tags integration ./interop -run '^TestFailovers$$' -count=1 -v -timeout $$((600 + 15 * $(FAILOVERS)))s \
+	  -failover.count=$(FAILOVERS) -failover.seed=$(FAILOVER_SEED)
 
 # go test fuzzes one target at a time.
 fuzz:

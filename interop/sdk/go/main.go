@@ -1,4 +1,4 @@
-// Command go runs the scenarios "simple" and "push" with the RocketMQ 5 SDK for Go. See
+// Command go runs the scenarios "simple", "push" and "failover" with the RocketMQ 5 SDK for Go. See
 // interop/README.md.
 package main
 
@@ -113,6 +113,47 @@ func push() {
 	check(consumer.GracefulStop())
 }
 
+// failover exchanges ten messages, waits for the harness, and exchanges ten more with the same
+// producer and consumer.
+func failover() {
+	producer, err := rmq.NewProducer(config(), rmq.WithTopics(scenario))
+	check(err)
+	check(producer.Start())
+	consumer, err := rmq.NewSimpleConsumer(config(), rmq.WithSimpleAwaitDuration(5*time.Second),
+		rmq.WithSimpleSubscriptionExpressions(map[string]*rmq.FilterExpression{scenario: rmq.SUB_ALL}))
+	check(err)
+	check(consumer.Start())
+	failed := func(err error) bool {
+		if err != nil {
+			emit("retry", event{"error": err.Error()})
+			time.Sleep(200 * time.Millisecond)
+		}
+		return err != nil
+	}
+	exchange := func() {
+		open := map[string]bool{}
+		for len(open) < 10 {
+			if receipts, err := producer.Send(ctx, &rmq.Message{Topic: scenario, Body: []byte("body")}); !failed(err) {
+				open[receipts[0].MessageID] = true
+				emit("sent", event{"id": receipts[0].MessageID, "status": "SEND_OK"})
+			}
+		}
+		for len(open) > 0 {
+			messages, err := consumer.Receive(ctx, 16, 10*time.Minute)
+			failed(err)
+			for _, m := range messages {
+				check(consumer.Ack(ctx, m))
+				got(m)
+				delete(open, m.GetMessageId())
+			}
+		}
+	}
+	exchange()
+	emit("ready", event{})
+	fmt.Scanln(new(string))
+	exchange()
+}
+
 func main() {
 	for _, argument := range os.Args[1:] {
 		if name, value, ok := strings.Cut(argument, "="); ok {
@@ -120,7 +161,7 @@ func main() {
 			continue
 		}
 		scenario = argument
-		map[string]func(){"simple": simple, "push": push}[scenario]()
+		map[string]func(){"simple": simple, "push": push, "failover": failover}[scenario]()
 		emit("done", event{})
 	}
 }
