@@ -204,15 +204,21 @@ func TestGroupsWithOneRetryTopicNameAreSeparate(t *testing.T) {
 	popper, puller := b.addUser("popper", "Allow Topic:T Sub", "Allow Group:G Sub"), b.addUser("puller", "Allow Group:G_T Sub")
 	puller.mustSend(sendHeader("%RETRY%G_T", 0, ""), []byte("private"))
 	puller.mustSend(sendHeader("%RETRY%G_T", 0, "ORIGIN_GROUP\x01G\x02"), []byte("forged"))
-	b.admin.drain("%RETRY%G_T", 0, 0, 2)
+	b.grant("puller", "Allow Topic:Other Pub,Sub")
+	batch := sendHeader("Other", 0, "")
+	batch.Batch = true // its properties are stored unchanged
+	at := offsetOf(t, puller.mustSend(batch, message.AppendBatchElement(nil, 0, []byte("sent back"), []byte("ORIGIN_GROUP\x01G\x02"))))
+	puller.expectReply(0, wire.RequestConsumerSendMsgBack,
+		wire.ConsumerSendMsgBackRequestHeader{Offset: at, Group: "G_T", DelayLevel: 1}, "")
+	b.admin.drain("%RETRY%G_T", 0, 0, 3)
 	popper.expectReply(wire.ResponsePullNotFound, wire.RequestPeekMessage,
 		wire.PeekMessageRequestHeader{ConsumerGroup: "G", Topic: "T", QueueID: -1, MaxMsgNums: 32}, "")
 	b.admin.mustSend(sendHeader("T", 0, ""), []byte("a"))
 	h := popHeader("G", "T", 10_000)
 	popper.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(popper.expectPop(h, "a")[0].ack, 0), "")
 	popper.expectPop(h, "a'")
-	if n := len(records(t, puller.pull(pullAs("G_T", "%RETRY%G_T")).Body)); n != 2 {
-		t.Errorf("the group G_T got %d messages, want its own 2", n)
+	if n := len(records(t, puller.pull(pullAs("G_T", "%RETRY%G_T")).Body)); n != 3 {
+		t.Errorf("the group G_T got %d messages, want its own 3", n)
 	}
 	expectDenied(t, puller.pull(pullAs("G_T", "%RETRY%G+T")), "Group:G ")
 }

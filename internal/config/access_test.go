@@ -13,9 +13,17 @@ func TestPoliciesSelectUnambiguousRetryTopics(t *testing.T) {
 	}
 }
 
+func TestCredentialsUnderAMisspelledKeyAreHidden(t *testing.T) {
+	_, report, err := load(`initAuthenticationUsr={"username":"root","password":"hunter2"}` + "\naclEnabled=false")
+	if err != nil || len(report.Unknown) != 2 || strings.Contains(report.Unknown[0].String(), "hunter2") {
+		t.Errorf("%v, %v", report.Unknown, err)
+	}
+}
+
 func TestAccessSettings(t *testing.T) {
 	const on, user = "authenticationEnabled=true\n", `initAuthenticationUser={"username":"root","password":"hunter2"}` + "\n"
 	for _, text := range []string{
+		"authenticationEnable=true", on + "AuthorizationEnabled=true", "aclEnabled=true", "tls.server.mod=enforcing",
 		"authorizationEnabled=true", on + "authenticationProvider=com.example.Provider", on + "authorizationStrategy=Stateless",
 		`initAuthenticationUser={"username":"root","pasword":"hunter2"}`, "innerClientAuthenticationCredentials=hunter2",
 	} {

@@ -15,7 +15,7 @@
 //	only       the supported values; others are errors, since ignoring them would be unsafe
 //	why        selects the explanation for an unsupported value
 //	guard      "yes" for a protection: a misspelled "true" switches it on, and any other
-//	           misspelled value is an error
+//	           misspelled value, or a misspelled key, is an error
 //	pending    the unimplemented feature that the key controls; reported at startup
 //	reload     "yes" if UPDATE_BROKER_CONFIG can change it at run time
 //	important  "yes" if -m prints it

@@ -279,7 +279,9 @@ func (l *loader) reportIgnored(s Setting) {
 	if suggestion == "" && len(l.report.Unknown) < suggestMax {
 		suggestion = suggest(s.Key, slices.Sorted(maps.Keys(l.reasons)))
 	}
-	if strings.HasPrefix(lower(s.Key), "peregrine.") {
+	// Ignoring a misspelled protection would leave it off.
+	protects := lower(s.Value) != "false" && slices.ContainsFunc(l.keys, func(k Key) bool { return k.Guard && k.Name == suggestion })
+	if protects || strings.HasPrefix(lower(s.Key), "peregrine.") {
 		reason := "no such key"
 		if suggestion != "" {
 			reason += "; did you mean " + suggestion + "?"

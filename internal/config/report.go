@@ -55,10 +55,11 @@ func (s Setting) String() string {
 	return fmt.Sprintf("%s: %s=%s", s.Origin, s.Key, Redact(s.Key, s.Value))
 }
 
-// Redact returns value for display, or a placeholder if key may hold a secret.
+// Redact returns value for display, or a placeholder if key may hold a secret. It also hides
+// credentials in JSON, whose key may be misspelled.
 func Redact(key, value string) string {
 	for _, word := range []string{"password", "secret", "credential", "token", "initauthenticationuser", "exporterheader"} {
-		if value != "" && strings.Contains(strings.ToLower(key), word) {
+		if value != "" && (strings.Contains(lower(key), word) || strings.Contains(lower(value), `"`+word)) {
 			return "(hidden)"
 		}
 	}
