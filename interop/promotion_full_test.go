@@ -322,8 +322,7 @@ func TestStateSurvivesAFailover(t *testing.T) {
 	}
 }
 
-func TestStateSurvivesTheLossOfAnApacheMaster(t *testing.T) {
-	t.Parallel()
+func testStateSurvivesTheLossOfAnApacheMaster(t *testing.T) {
 	controller := address(freePort(t))
 	ns := startNameServer(t, "enableControllerInNamesrv=true", "controllerDLegerGroup=g", "controllerDLegerPeers=n0-"+controller,
 		"controllerDLegerSelfId=n0")

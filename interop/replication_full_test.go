@@ -36,8 +36,22 @@ func mqadminExpect(t *testing.T, nameServer string) func(line string, want ...st
 	}
 }
 
-func TestClassicPairs(t *testing.T) {
+// These two run their cases in turn, because a JVM takes a core while it starts. The first mostly
+// waits: without a controller, Apache's slave copies the metadata once a minute.
+func TestApacheReplicasWithoutAController(t *testing.T) {
 	t.Parallel()
+	t.Run("pairs", testClassicPairs)
+	t.Run("migration", testMigrationWithoutAController)
+}
+
+func TestApacheReplicasInControllerMode(t *testing.T) {
+	t.Parallel()
+	t.Run("pairs", testPairsUnderApachesController)
+	t.Run("migration", testMigrationUnderApachesController)
+	t.Run("state", testStateSurvivesTheLossOfAnApacheMaster)
+}
+
+func testClassicPairs(t *testing.T) {
 	for name, pair := range replicaPairs {
 		t.Run(name, func(t *testing.T) {
 			classicPair(t, pair[0], pair[1], func(nameServer string, master, slave *replica) {
@@ -73,8 +87,7 @@ func startPair(
 	return &group{t, []*replica{master, slave}, []string{controller}, []string{nameServer}}, master, slave
 }
 
-func TestPairsUnderApachesController(t *testing.T) {
-	t.Parallel()
+func testPairsUnderApachesController(t *testing.T) {
 	for name, pair := range replicaPairs {
 		t.Run(name, func(t *testing.T) {
 			g, master, slave := underApachesController(t, pair[0], pair[1])
@@ -135,8 +148,7 @@ func switchOver(tr *traffic, to *replica, step func()) {
 }
 
 // These are the steps of "Migrating from Apache RocketMQ" in docs/replication.md.
-func TestMigrationWithoutAController(t *testing.T) {
-	t.Parallel()
+func testMigrationWithoutAController(t *testing.T) {
 	ns := startNameServer(t)
 	expect := mqadminExpect(t, ns)
 	theirs := newReplica(t, true, asyncMaster, conf{"namesrvAddr": ns}).start()
@@ -183,8 +195,7 @@ func TestMigrationWithoutAController(t *testing.T) {
 	finishPair(tr, theirs, ours)
 }
 
-func TestMigrationUnderApachesController(t *testing.T) {
-	t.Parallel()
+func testMigrationUnderApachesController(t *testing.T) {
 	g, theirs, ours := underApachesController(t, true, false)
 	expect := mqadminExpect(t, g.nameServers[0])
 	theirs.createTopic(trafficTopic, trafficQueues)
