@@ -38,6 +38,7 @@ func (s *stream) run(from message.PhyOffset) error {
 	if err := s.report(from); err != nil {
 		return err
 	}
+	defer s.notifyEngine() // an error can follow an append, and a promotion waits for that record
 	buf, used := make([]byte, bufferBytes), 0
 	interval, silence := millis(s.Config.HaSendHeartbeatInterval), millis(s.Config.HaHousekeepingInterval)
 	now := time.Now()
@@ -185,9 +186,6 @@ func (s *stream) append() error {
 			s.pending = nil
 		}
 		s.pending = append(s.pending[:0], rest...)
-	}
-	if err != nil {
-		s.notifyEngine()
 	}
 	return err
 }
