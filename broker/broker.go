@@ -375,10 +375,10 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	if b.server != nil {
 		<-b.schedulerDone
 	}
-	if err := b.timers.Close(); err != nil {
+	if err := unlessFenced(b.timers.Close()); err != nil {
 		b.logger.Warn("saving timers failed; the next start recovers them from the log", "err", err)
 	}
-	if err := b.pops.Close(); err != nil {
+	if err := unlessFenced(b.pops.Close()); err != nil {
 		b.logger.Warn("saving the POP state failed; the next start reads it from the log", "err", err)
 	}
 	deadline = deadline.Add(catchUpMax)

@@ -84,7 +84,7 @@ func (r *recovery) clearFutureTimes() error {
 		return nil // no record to compare with
 	}
 	cleared, err := r.dir.Checkpoint.ClearTimesAfter(max(r.highestTime, r.steps.Latest()))
-	if cleared {
+	if cleared && r.lay.Reset == nil {
 		r.logger.Warn("checkpoint timestamp is after the newest record; cleared",
 			"file", r.checkpointPath(), "newest", int64(r.lastStoreTime))
 	}
