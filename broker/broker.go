@@ -53,6 +53,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/tlsconfig"
 	"peregrine/store"
+	"peregrine/store/compaction"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -106,6 +107,7 @@ type Broker struct {
 	unwatch func() // ends the calls of configure
 
 	store        *store.Store
+	compactor    *compaction.Service
 	engine       *engine.Engine
 	produce      *produce.Service
 	fetch        *fetch.Service
@@ -188,6 +190,10 @@ func (b *Broker) openTables(o Options) (err error) {
 	if err := errors.Join(o.FS.MkdirAll(dir, sysio.DirMode), o.FS.SyncDir(cfg.StorePathRootDir)); err != nil {
 		return err // without the sync, a power cut could lose the directory and its files
 	}
+	if b.compactor, err = compaction.Open(compaction.Options{FS: o.FS, Config: cfg, Store: b.store, Logger: b.logger,
+		Now: now}); err != nil {
+		return err
+	}
 	if b.topics, err = topics.Open(topics.Options{
 		FS: o.FS, Path: filepath.Join(dir, "topics.json"), Queues: b.store, Registrar: o.Registrar, Logger: b.logger, Now: now,
 		Settings: topicSettings(cfg), Kinds: kinds{b},
@@ -257,7 +263,9 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 		return fmt.Errorf("dispatching the recovered log: %w", err)
 	}
 	b.store.EndRecovery()
-	b.reconcile()
+	if err := b.reconcile(); err != nil {
+		return err
+	}
 	if err := b.timers.Recover(); err != nil || b.cfg.Replicated() { // first, because POP retries append to the log
 		return err
 	}
@@ -284,7 +292,7 @@ func (b *Broker) startServices() {
 
 // reconcile reports lost state files and rebuilds what it can from the store and the remaining
 // files.
-func (b *Broker) reconcile() {
+func (b *Broker) reconcile() error {
 	for _, lost := range []struct {
 		name        string
 		found       sysio.Source
@@ -302,7 +310,11 @@ func (b *Broker) reconcile() {
 	}
 	b.topics.Reconcile()
 	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
+	if err := b.compactor.Recover(b.topics.Found() == sysio.SourceMain && !b.cfg.Replicated()); err != nil {
+		return err
+	}
 	b.clampOffsets()
+	return nil
 }
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }
@@ -383,6 +395,9 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 	}
 	deadline = deadline.Add(catchUpMax)
 	err := errors.Join(b.engine.Stop(deadline), unlessFenced(b.delays.Persist()), unlessFenced(b.offsets.Persist()))
+	if err := b.compactor.Close(); err != nil {
+		b.logger.Warn("copying the last messages of compaction topics failed; the next start continues", "err", err)
+	}
 	if err := errors.Join(err, b.groups.Save(), b.topics.Save()); err != nil {
 		b.logger.Error("unclean shutdown; the next start runs recovery", "err", err)
 		return false

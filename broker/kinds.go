@@ -7,11 +7,15 @@ type kinds struct{ *Broker }
 
 func (k kinds) SetKind(topic string, kind topics.Kind) {
 	k.store.SetBatchTopic(topic, kind == topics.Batched)
+	k.compactor.Set(topic, kind == topics.Compacted)
 }
 
 func (k kinds) StoredKind(topic string) topics.Kind {
-	if k.store.IsBatchTopic(topic) {
+	switch {
+	case k.store.IsBatchTopic(topic):
 		return topics.Batched
+	case k.compactor.HasCopy(topic):
+		return topics.Compacted
 	}
 	return topics.Simple
 }

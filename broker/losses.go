@@ -63,6 +63,9 @@ func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 	groupsOf := map[string][]string{}
 	lost := map[string]uint64{}
 	for _, t := range trims {
+		if t.Queue.HasArchive() {
+			continue
+		}
 		topic := t.Queue.Topic()
 		groups, known := groupsOf[topic]
 		if !known {

@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/store"
+	"peregrine/store/compaction"
 	"peregrine/wire"
 )
 
@@ -54,6 +55,7 @@ type Stats struct {
 	Replication  ha.Status
 
 	Retention    store.RetentionStats
+	Compaction   compaction.Stats
 	Warm         store.WarmStats
 	OldestStored message.Millis // store time of the first record of the log, -1 without one
 	Lost         uint64         // messages that retention deleted before a group consumed them, over all groups
@@ -67,7 +69,8 @@ func (b *Broker) Stats() Stats {
 		Topics: b.topics.Count(), Groups: b.groups.Count(),
 		Wrote: b.store.Wrote(), Flushed: stages.Flush.Flushed, MinPhy: b.store.MinPhy(),
 		Flush: stages.Flush, Dispatch: stages.Dispatch, Checkpoint: stages.Checkpoint, Indexer: stages.Indexer,
-		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
+		Compaction: b.compactor.Stats(),
+		Retention:  b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
 	s.Transactions, s.GRPC, s.Access = b.transactions.Stats(), b.grpc.Stats(), b.access.Stats()
 	s.Replication = b.role.Status()

@@ -76,6 +76,9 @@ func (s *Store) QueueRemovals() uint64 { return s.queues.Removals() }
 // Queues iterates over all queues in no particular order. It may miss queues created concurrently.
 func (s *Store) Queues(yield func(*Queue) bool) { s.queues.Each(yield) }
 
+// QueuesOf returns the queues of a topic.
+func (s *Store) QueuesOf(topic string) []*Queue { return s.queues.OfTopic(topic) }
+
 // LastStoreTime returns the store time of the newest record, or 0.
 //
 // hot: 0 allocs, no locks

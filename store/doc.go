@@ -17,7 +17,8 @@
 //	batchqueue     the files of topics with queue.type=BatchCQ
 //	recovery       start-up after a shutdown or crash
 //
-// Packages inspect and repair implement peregrine dump and depend only on format.
+// Package compaction builds on this one. Packages inspect and repair implement peregrine dump and
+// depend only on format.
 //
 // # Goroutines
 //

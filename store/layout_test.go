@@ -155,8 +155,6 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 			return put(filepath.Join(s.QueueDir, "T", "0", format.FileName(storetest.QueueFileBytes+20)), storetest.QueueFileBytes)
 		}, []string{format.FileName(storetest.QueueFileBytes + 20), "not a multiple of mappedFileSizeConsumeQueue=4000",
 			"move the file away"}},
-		"compaction": {func(r string, _ *base.Settings) error { return put(r+"/compaction/compactionLog/T/0/0", 10) },
-			[]string{"COMPACTION"}},
 		"light queues": {func(r string, s *base.Settings) error {
 			return errors.Join(put(r+"/lock", 4), put(s.QueueDir+"/%LMQ%a/0/"+format.FileName(0), storetest.QueueFileBytes))
 		}, []string{"enableLmq"}},

@@ -34,7 +34,7 @@ func (s *Store) ReadMessage(
 	if offset < q.Min() || offset >= q.Max() {
 		return nil, errNotQueued
 	}
-	u, err := q.UnitAt(offset)
+	u, err := q.LogUnitAt(offset)
 	if err != nil {
 		return nil, err
 	}

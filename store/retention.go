@@ -55,7 +55,7 @@ type cleaner struct {
 	// See Store.DispatchedTo. If nil, every record counts as dispatched.
 	lowWater atomic.Pointer[func() message.PhyOffset]
 	// See Store.RetainFrom.
-	retainFrom atomic.Pointer[func() message.PhyOffset]
+	retainFrom hooks[func() message.PhyOffset]
 
 	passMu          sync.Mutex // serializes passes and guards the fields below
 	pendingDeletion []*commitlog.DeletedFile
@@ -170,8 +170,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		}
 		if durableEnd < 0 {
 			durableEnd = c.syncQueues()
-			if from := c.retainFrom.Load(); from != nil {
-				durableEnd = min(durableEnd, (*from)())
+			for _, from := range c.retainFrom.all() {
+				durableEnd = min(durableEnd, from())
 			}
 		}
 		if f.End > durableEnd {
@@ -243,9 +243,27 @@ func (c *cleaner) syncQueues() message.PhyOffset {
 // dispatched. Retention deletes nothing past it. It is called on the cleaner's goroutine.
 func (s *Store) DispatchedTo(lowWater func() message.PhyOffset) { s.cleaner.lowWater.Store(&lowWater) }
 
-// RetainFrom registers a function that returns the offset of the first dispatched record that must
+// RetainFrom adds a function that returns the offset of the first dispatched record that must
 // not be deleted yet, even on a full disk. It is called on the cleaner's goroutine.
-func (s *Store) RetainFrom(first func() message.PhyOffset) { s.cleaner.retainFrom.Store(&first) }
+func (s *Store) RetainFrom(first func() message.PhyOffset) { s.cleaner.retainFrom.add(first) }
+
+// hooks is a list of callbacks that is safe for concurrent use.
+type hooks[F any] struct {
+	mu   sync.Mutex // leaf
+	list []F
+}
+
+func (h *hooks[F]) add(f F) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.list = append(h.list, f)
+}
+
+func (h *hooks[F]) all() []F {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.list
+}
 
 // pause sleeps for d. It returns false if the store is closing.
 func (c *cleaner) pause(d time.Duration) bool {

@@ -40,6 +40,7 @@ type Store struct {
 	lastState time.Time        // last periodic write; guarded by stateMu
 
 	deleteMu sync.RWMutex // held exclusively to delete queues
+	onDelete hooks[func([]*Queue) error]
 
 	// Results of the last disk check. Owned by tickLoop once Open has returned.
 	diskFull, diskUnknown, diskForced bool
@@ -76,6 +77,7 @@ func open(
 		s.release()
 		return nil, err
 	}
+	s.OnDelete(s.batches.Remove)
 	s.resumeReplica()
 	s.saveState(true) // before preallocation changes the files
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}

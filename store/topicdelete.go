@@ -87,7 +87,7 @@ func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted int, e
 	defer s.deleteMu.Unlock()
 	var expired []*Queue
 	s.queues.Each(func(q *Queue) bool {
-		if q.Max() > 0 && q.Min() == q.Max() && q.Next() == q.Max() && !keep(q.Topic()) {
+		if q.Max() > 0 && q.First() == q.Max() && q.Next() == q.Max() && !keep(q.Topic()) {
 			expired = append(expired, q)
 		}
 		return true
@@ -109,11 +109,18 @@ func (s *Store) Topics() []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
+// OnDelete adds a function that durably removes what was derived from queues that are being
+// deleted. It runs after their tombstone is saved and before they can have successors. Its error
+// fails the deletion.
+func (s *Store) OnDelete(remove func([]*Queue) error) { s.onDelete.add(remove) }
+
 // removeQueues deletes sealed queues and updates the state file. Otherwise recovery would miss them
 // after a crash and scan the whole log.
 func (s *Store) removeQueues(queues []*Queue) error {
-	if err := s.batches.Remove(queues); err != nil {
-		return err
+	for _, remove := range s.onDelete.all() {
+		if err := remove(queues); err != nil {
+			return err
+		}
 	}
 	return s.queues.Delete(queues, func() { s.saveState(true) })
 }

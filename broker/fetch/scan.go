@@ -79,13 +79,13 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
-	res.Min, res.Max, res.Messages, res.Bytes = r.queue.Min(), r.queue.Max(), 0, 0
+	res.Min, res.Max, res.Messages, res.Bytes = r.queue.First(), r.queue.Max(), 0, 0
 	res.parts, res.Mapped, res.work = res.parts[:0], res.Mapped[:0], 0
 	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
 		res.Status, res.Next = StatusOffsetReset, offset
 		return nil
 	}
-	if res.outOfRange(r.Offset) {
+	if res.outOfRange(r.Offset, r.queue.HasArchive()) {
 		if r.skipped && r.Suspend == 0 && res.Status == StatusOffsetOverflowOne {
 			res.Status = StatusNoMatchedMessage
 		}
@@ -175,7 +175,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 			break
 		}
 	}
-	res.Next, res.reader = c.Offset(), nil
+	res.Next, res.Max, res.reader = c.Offset(), max(res.Max, c.Offset()), nil
 	if err != nil {
 		return err
 	}
@@ -208,12 +208,13 @@ func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit,
 	return nil
 }
 
-// outOfRange reports whether offset is outside the queue, and if so sets Status and Next.
-func (res *Result) outOfRange(offset message.QueueOffset) bool {
+// outOfRange reports whether offset is outside the queue, and if so sets Status and Next. In a
+// sparse queue, the offsets before the first message are a gap like any other.
+func (res *Result) outOfRange(offset message.QueueOffset, sparse bool) bool {
 	switch {
 	case res.Max == 0:
 		res.Status, res.Next = StatusNoMessageInQueue, 0
-	case offset < res.Min:
+	case offset < res.Min && (!sparse || offset < 0):
 		res.Status, res.Next = StatusOffsetTooSmall, res.Min
 	case offset == res.Max:
 		res.Status, res.Next = StatusOffsetOverflowOne, offset

@@ -18,7 +18,7 @@ type Queue struct {
 // Queue returns the state of a queue. One that was never written is empty.
 func (m *Monitor) Queue(topic string, id message.QueueID) (state Queue) {
 	if q := m.o.Store.LookupQueue([]byte(topic), id); q != nil {
-		state.First, state.End = q.Min(), q.Max()
+		state.First, state.End = q.First(), q.Max()
 		stored, _ := q.StoreTimeAt(state.End - 1)
 		state.LastStored = max(stored, 0)
 	}
@@ -29,7 +29,7 @@ func (m *Monitor) Queue(topic string, id message.QueueID) (state Queue) {
 func (m *Monitor) Retained() map[string]int64 {
 	counts := map[string]int64{}
 	for q := range m.o.Store.Queues {
-		first := q.Min()
+		first := q.First()
 		counts[q.Topic()] += int64(q.Max() - first)
 	}
 	return counts
@@ -47,7 +47,7 @@ func (m *Monitor) MessageAt(at message.PhyOffset) (v message.View, ok bool, err 
 // visible.
 func (m *Monitor) MessageIn(topic string, id message.QueueID, offset message.QueueOffset) (v message.View, ok bool, err error) {
 	q := m.o.Store.LookupQueue([]byte(topic), id)
-	if q == nil || offset < q.Min() || offset >= q.Max() {
+	if q == nil || offset < q.First() || offset >= q.Max() {
 		return v, false, nil
 	}
 	u, err := q.UnitAt(offset)

@@ -232,7 +232,7 @@ func (m *Monitor) QueueFiles() (files int64) {
 	const unitBytes = 20
 	perFile := int64(m.Config().MappedFileSizeConsumeQueue) / unitBytes
 	for q := range m.o.Store.Queues {
-		if first, end := int64(q.Min()), int64(q.Max()); end > 0 {
+		if first, end := int64(q.First()), int64(q.Max()); end > 0 {
 			files += (end-1)/perFile - min(first, end-1)/perFile + 1
 		}
 	}

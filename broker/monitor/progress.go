@@ -79,7 +79,7 @@ func (m *Monitor) queueProgress(group, topic string, id message.QueueID, committ
 	if p.queue == nil {
 		return p
 	}
-	first := p.queue.Min()
+	first := p.queue.First()
 	p.End = p.queue.Max()
 	p.Committed = min(max(committed, first), p.End)
 	if p.Delivered = p.Committed; p.Committed == p.End {

@@ -203,6 +203,9 @@ func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *
 }
 
 func (sub *subscription) noteLost(d *delivery) {
+	if source := d.queue.source; source != nil && source.HasArchive() && !source.Gone() {
+		return // a later message has its key
+	}
 	sub.s.lost.Add(1)
 	sub.s.warn("an unacknowledged POP message was deleted or is corrupt", "group", sub.group, "topic", string(sub.names[d.queue.retry]),
 		"queue", int32(d.queue.id), "offset", int64(d.offset), "hint", "keep invisible times below fileReservedTime")

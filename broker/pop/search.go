@@ -145,14 +145,14 @@ func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, f
 		return min(offset, source.Max())
 	}
 	if fromMin {
-		return source.Min()
+		return source.First()
 	}
 	if s.config.Load().InitPopOffsetByCheckMsgInMem && source.Min() == 0 {
-		if u, err := source.UnitAt(0); err != nil || int64(s.o.Store.Wrote()-u.Phy) <= s.o.MemoryWindow() {
+		if u, err := source.LogUnitAt(0); err != nil || int64(s.o.Store.Wrote()-u.Phy) <= s.o.MemoryWindow() {
 			return 0
 		}
 	}
-	return max(source.Max()-1, source.Min())
+	return max(source.Max()-1, source.First())
 }
 
 func (p *search) done() bool {
@@ -257,14 +257,14 @@ func (p *search) readQueue(q *queue) *wire.Error {
 		return p.repeat(q, true)
 	}
 	before := len(p.w.entries)
-	c := q.source.Cursor(max(q.next, q.source.Min()), q.source.Max(), p.w.units[:], store.Blocking)
+	c := q.source.Cursor(max(q.next, q.source.First()), q.source.Max(), p.w.units[:], store.Blocking)
 	if r.Filter == nil || r.Filter.All() {
 		c.Expect(r.Count - len(p.res.Messages))
 	}
 	var err *wire.Error
 	next, batched := c.Offset(), sub.topicRef.Kind() == topics.Batched // a unit may have the tag of a batch
 	for ; !p.done() && c.Next(); next++ {
-		p.work--
+		p.work, next = p.work-1, c.Offset()
 		if u := c.Unit(); u.IsInner() || !u.Hidden() && (r.Filter == nil || r.Filter.Match(u.Tags) || batched) {
 			var got outcome
 			if got, err = p.take(q, next, *u, 0, true); got == left {
@@ -500,9 +500,9 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 			if !ok {
 				next, _ = s.o.Offsets.Query([]byte(group), t.NameBytes(), queueID)
 			}
-			next = max(next, source.Min())
+			next = max(next, source.First())
 			for c := source.Cursor(next, source.Max(), units, store.Blocking); !p.done() && c.Next(); next++ {
-				if p.work--; c.Unit().Hidden() && !c.Unit().IsInner() {
+				if p.work, next = p.work-1, c.Offset(); c.Unit().Hidden() && !c.Unit().IsInner() {
 					continue
 				}
 				if m, _, err := p.read(source, next, *c.Unit()); err != nil {

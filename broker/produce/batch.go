@@ -154,9 +154,9 @@ func (b *Batch) add(req *Request) *wire.Error {
 	if err := b.s.checkSendTopic(h, topic); err != nil {
 		return err
 	}
-	config := &missingTopic
+	config, kind := &missingTopic, topics.Simple
 	if topic != nil {
-		config = topic.Config()
+		config, kind = topic.Config(), topic.Kind()
 	}
 	queueID := message.QueueID(h.QueueID)
 	if queueID < 0 {
@@ -186,7 +186,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 	}
 	// as in Apache, a retry is not a half message
 	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0)
-	if err := b.s.checkSendContent(h, &b.props, config, req.Body); err != nil {
+	if err := b.s.checkSendContent(h, &b.props, kind, req.Body); err != nil {
 		return err
 	}
 	if b.props.isTimer() && !b.deadLetter {
@@ -219,7 +219,7 @@ func (b *Batch) add(req *Request) *wire.Error {
 			return errDelayedBatch
 		}
 		var err *wire.Error
-		if topic != nil && topic.Kind() == topics.Batched && b.packs(h) {
+		if kind == topics.Batched && b.packs(h) {
 			err = b.addBatchRecord(m, req)
 		} else {
 			err = b.addElements(req.Body)
@@ -233,6 +233,11 @@ func (b *Batch) add(req *Request) *wire.Error {
 	}
 	if topic == nil {
 		return ErrTopicMissing
+	}
+	if kind == topics.Compacted {
+		if err := b.checkCompactable(b.messages[first:]); err != nil {
+			return err
+		}
 	}
 	if retry {
 		if group := string(h.Topic[len(retryPrefix):]); b.s.groups.LookupOrCreate(group) == nil {

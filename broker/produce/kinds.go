@@ -1,10 +1,12 @@
 package produce
 
 import (
+	"fmt"
 	"strconv"
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/store/compaction"
 	"peregrine/wire"
 )
 
@@ -39,4 +41,24 @@ func (b *Batch) addBatchRecord(m *store.Message, req *Request) *wire.Error {
 	b.arena = append(b.arena, "\x02"+store.InnerBase...)
 	m.PropertiesSuffix = b.arena[start:len(b.arena):len(b.arena)]
 	return checkGrowth(m.Properties, len(m.PropertiesSuffix))
+}
+
+var errNoKey = wire.NewError(wire.ResponseMessageIllegal,
+	"Required message key is missing: the topic has cleanup.policy=COMPACTION, so each message needs the property KEYS")
+
+// checkCompactable rejects the records of a send that a compaction topic cannot hold.
+//
+// hot: 0 allocs on success.
+func (b *Batch) checkCompactable(records []store.Message) *wire.Error {
+	limit := compaction.RecordBytesMax(b.s.settings.Load().Config) - growthBytesMax - int64(b.props.extraGrowth())
+	for i := range records {
+		if compaction.Key(records[i].Properties) == nil {
+			return errNoKey
+		}
+		if size := records[i].Size(); int64(size) > limit {
+			return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf(
+				"the message is illegal: it has %d bytes, a compaction topic allows %d; raise compactionMappedFileSize", size, limit))
+		}
+	}
+	return nil
 }

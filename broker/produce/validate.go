@@ -59,7 +59,7 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 // checkSendContent checks the sizes and the message type.
 //
 // hot: 0 allocs on success.
-func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, config *wire.TopicConfig, body []byte) *wire.Error {
+func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, kind topics.Kind, body []byte) *wire.Error {
 	if h.Batch && len(h.Topic) > topics.NameBytesMax {
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message topic length over %d", topics.NameBytesMax))
 	}
@@ -81,7 +81,7 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	switch {
 	case h.SysFlag&message.SysFlagInnerBatch != 0: // consumers would fail to unpack the body
 		return errInnerBatch
-	case len(body) == 0:
+	case len(body) == 0 && (kind != topics.Compacted || h.Batch): // there it deletes its key
 		return errEmptyBody
 	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d",

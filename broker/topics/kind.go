@@ -47,8 +47,8 @@ func kindOf(config *wire.TopicConfig) Kind {
 
 // servable rejects topics that need an unsupported kind of storage.
 func servable(config *wire.TopicConfig) error {
-	if Compacted.selectedBy(config) {
-		return errors.New("attribute cleanup.policy=COMPACTION is not supported")
+	if Compacted.selectedBy(config) && Batched.selectedBy(config) {
+		return errors.New("attributes queue.type=BatchCQ and cleanup.policy=COMPACTION cannot be combined")
 	}
 	return nil
 }

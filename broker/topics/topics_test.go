@@ -293,7 +293,8 @@ func TestUpdatesMatchApache(t *testing.T) {
 		{topic("T5", "+queue.type=SimpleCQ"), 0, "", 1},
 		{topic("T5", "+queue.type=BatchCQ"), 1, "attempt to update an unchangeable attribute. key: queue.type", 0},
 		// Apache RocketMQ accepts these and uses a different storage.
-		{topic("T6", "+cleanup.policy=COMPACTION"), 1, "attribute cleanup.policy=COMPACTION is not supported", 0},
+		{topic("T6", "+cleanup.policy=COMPACTION", "+queue.type=BatchCQ"), 1,
+			"attributes queue.type=BatchCQ and cleanup.policy=COMPACTION cannot be combined", 0},
 	}
 	for i, c := range cases {
 		before := table.DataVersion()
@@ -429,10 +430,10 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 
 func TestTopicsWithAnotherStorageStopTheStart(t *testing.T) {
 	x := faultfs.New()
-	text := `{"topicConfigTable":{"T":{"topicName":"T","attributes":{"cleanup.policy":"COMPACTION"}}}}`
+	text := `{"topicConfigTable":{"T":{"topicName":"T","attributes":{"queue.type":"BatchCQ","cleanup.policy":"COMPACTION"}}}}`
 	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(text), false))
 	if _, err := Open(options(x, nil)); err == nil ||
-		!strings.Contains(err.Error(), "topics.json: topic T: attribute cleanup.policy=COMPACTION is not supported") {
+		!strings.Contains(err.Error(), "topics.json: topic T: attributes queue.type=BatchCQ and") {
 		t.Errorf("got %v", err)
 	}
 	if data, _ := sysio.ReadFile(x, "topics.json"); string(data) != text {

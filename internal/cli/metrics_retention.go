@@ -25,6 +25,12 @@ func (s *service) registerRetention(r *perf.Registry, snap *snapshot) {
 		func() float64 {
 			return float64(snap.get().Retention.PendingBytes)
 		})
+	r.Gauge("peregrine_compaction_messages", "messages in the files of compaction topics",
+		func() float64 { return float64(snap.get().Compaction.Messages) })
+	r.Gauge("peregrine_compaction_bytes", "size of the messages in the files of compaction topics",
+		func() float64 { return float64(snap.get().Compaction.Bytes) })
+	r.Gauge("peregrine_compaction_behind_messages", "messages of compaction topics that are only in the log; retention waits for them",
+		func() float64 { return float64(snap.get().Compaction.Behind) })
 	for _, c := range []struct {
 		name, help string
 		read       func(*broker.Stats) int64
@@ -33,6 +39,9 @@ func (s *service) registerRetention(r *perf.Registry, snap *snapshot) {
 		{"retention_forced_files_total", "log files deleted before fileReservedTime because the disk was nearly full",
 			func(s *broker.Stats) int64 { return s.Retention.Forced }},
 		{"retention_queue_files_total", "queue files deleted", func(s *broker.Stats) int64 { return s.Retention.QueueFiles }},
+		{"compaction_passes_total", "times that a queue was compacted", func(s *broker.Stats) int64 { return s.Compaction.Passes }},
+		{"compaction_removed_total", "messages removed by compaction", func(s *broker.Stats) int64 { return s.Compaction.Removed }},
+		{"compaction_failures_total", "failed attempts to copy or compact", func(s *broker.Stats) int64 { return s.Compaction.Failures }},
 		{"messages_lost_total", "messages that retention deleted before a group consumed them", func(s *broker.Stats) int64 {
 			return int64(s.Lost)
 		}},

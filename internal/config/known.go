@@ -95,10 +95,9 @@ var knownGroups = [...]struct{ reason, names string }{
 		liteEventFullDispatchDelayTimeForWildcardGroup liteLagCountMetricsEnable liteLagLatencyCollectEnable
 		liteLagLatencyMetricsEnable liteLagLatencyTopK liteSubscriptionCheckInterval liteSubscriptionCheckTimeoutMills
 		liteTtlCheckInterval maxLiteSubscriptionCount maxLmqConsumeQueueNum minLiteTTl`},
-	{"only the simple queue type is implemented", `
-		compactionCqMappedFileSize compactionMappedFileSize compactionScheduleInternal
+	{"batch and compaction topics need no such setting; one goroutine compacts every compaction topic", `
 		compactionThreadNum correctLogicMinOffsetForceInterval correctLogicMinOffsetSleepInterval enableCompaction
-		maxOffsetMapSize searchBcqByCacheEnable`},
+		searchBcqByCacheEnable`},
 	{"specific to Apache's timer and schedule services", `
 		appendTopicForTimerDeleteKey commercialTimerCount enableScheduleAsyncDeliver
 		enableScheduleMessageStats mappedFileSizeTimerLog scheduleAsyncDeliverMaxPendingLimit

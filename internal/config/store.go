@@ -13,6 +13,11 @@ type StoreConfig struct {
 
 	MapperFileSizeBatchConsumeQueue int64 `key:"mapperFileSizeBatchConsumeQueue" default:"13800000" unit:"bytes" range:"46..2147483647" doc:"size of a batchconsumequeue file; a multiple of 46"`
 
+	CompactionMappedFileSize   int64 `key:"compactionMappedFileSize" default:"104857600" unit:"bytes" range:"1..1073741824" doc:"size of a compaction log file, rounded to a multiple of the next key"`
+	CompactionCqMappedFileSize int64 `key:"compactionCqMappedFileSize" default:"10485760" unit:"bytes" range:"46..209715200" doc:"size of a compaction queue file, rounded down to whole units"`
+	CompactionScheduleInternal int64 `key:"compactionScheduleInternal" default:"900000" unit:"ms" range:"1..2147483647" doc:"interval between compactions of a queue"`
+	MaxOffsetMapSize           int64 `key:"maxOffsetMapSize" default:"104857600" unit:"bytes" range:"1024..2147483647" doc:"memory for the keys of one compaction pass; more keys take more passes"`
+
 	EnableConsumeQueueExt         bool  `key:"enableConsumeQueueExt" default:"false" doc:"write each unit's tagsCode and store time to consumequeue_ext; existing files are always read"`
 	MappedFileSizeConsumeQueueExt int64 `key:"mappedFileSizeConsumeQueueExt" default:"50331648" unit:"bytes" range:"1024..2147483647" doc:"size of a consumequeue_ext file; fixed per store"`
 	BitMapLengthConsumeQueueExt   int   `key:"bitMapLengthConsumeQueueExt" default:"64" unit:"bits" range:"0..262136" pending:"filter bitmaps" doc:"filter bitmap length; Apache computes it"`

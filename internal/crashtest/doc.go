@@ -33,7 +33,8 @@
 // index are those of the second master.
 //
 // TestSeedsWithKinds adds batch records, which survive whole or not at all, the files for Apache
-// RocketMQ that are derived from them, and truncations as on a slave.
+// RocketMQ that are derived from them, and truncations as on a slave. It also runs a compaction
+// topic, whose readers must end up with the last value of each key although the log expires.
 //
 // A failure prints the seed, the last operations before the crash, and the command to repeat it.
 // Time is virtual, but goroutines interleave freely, so a rare failure may need -count.

@@ -3,6 +3,7 @@ package crashtest
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -15,10 +16,11 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
+	"peregrine/store/compaction"
 	"peregrine/store/inspect"
 )
 
-const batchTopic = "B"
+const batchTopic, compactedTopic = "B", "C"
 
 // kindMessage is a message that was appended, alone or in a batch record.
 type kindMessage struct {
@@ -31,15 +33,18 @@ type kindMessage struct {
 // kindSimulation is the run of one seed with the other kinds of topic. Like timerSimulation, it
 // checks the queues given the records that survived.
 type kindSimulation struct {
-	r        *rand.Rand
-	setup    setup
-	p        *process
-	crasher  *crasher
-	history  []string
-	sent     []kindMessage
-	ids      int
-	deleting []string // topics whose deletion a crash may have interrupted
-	corrupt  bool     // the log has had a corrupt range
+	r         *rand.Rand
+	setup     setup
+	p         *process
+	crasher   *crasher
+	history   []string
+	sent      []kindMessage
+	ids       int
+	deleting  []string // topics whose deletion a crash may have interrupted
+	compactor *compaction.Service
+	skew      message.Millis  // of its clock
+	reverted  map[string]bool // keys that have lost a message to a truncation
+	corrupt   bool            // the log has had a corrupt range
 }
 
 func (l *kindSimulation) Arrived(*store.Queue, message.QueueOffset, []store.Unit) {}
@@ -52,11 +57,17 @@ func (l *kindSimulation) note(format string, args ...any) {
 func (l *kindSimulation) send() bool {
 	s, q := l.p.store.Load(), queueKey{batchTopic, message.QueueID(l.r.IntN(2))}
 	list := make([]kindMessage, 1+l.r.IntN(2)*l.r.IntN(40))
+	if l.r.IntN(3) > 0 {
+		q.topic, list = compactedTopic, list[:1]
+	}
 	m := store.Message{Queue: s.Queue(q.topic, q.id).Sequence(), Record: message.Record{Topic: []byte(q.topic), QueueID: q.id,
 		PhyOffset: -1, BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}
 	for i := range list {
 		l.ids++
 		list[i] = kindMessage{queue: q, key: fmt.Sprint("k", l.r.IntN(12)), body: strconv.Itoa(l.ids) + strings.Repeat(".", l.r.IntN(99))}
+		if q.topic == compactedTopic && l.r.IntN(8) == 0 {
+			list[i].body = ""
+		}
 		m.Properties = message.AppendProperty(nil, message.PropertyKeys, list[i].key)
 		m.Body = message.AppendBatchElement(m.Body, 0, []byte(list[i].body), m.Properties)
 	}
@@ -80,10 +91,20 @@ func (l *kindSimulation) send() bool {
 // start starts the store and forgets the messages that it has lost. On success the caller must stop
 // it.
 func (l *kindSimulation) start(disk *faultfs.FS) error {
-	if err := l.p.start(disk); err != nil {
+	err := l.p.start(disk)
+	if err != nil {
 		return err
 	}
 	s := l.p.store.Load()
+	if l.compactor, err = compaction.Open(compaction.Options{FS: disk, Config: l.setup.config(), Store: s,
+		Logger: slog.New(slog.DiscardHandler), Now: func() message.Millis { return wallClock() + l.skew }}); err == nil {
+		l.compactor.Set(compactedTopic, true)
+		err = l.compactor.Recover(true)
+	}
+	if err != nil {
+		l.p.stop()
+		return err
+	}
 	s.SetBatchTopic(batchTopic, true)
 	report := s.Recovery()
 	l.note("started: clean %v, full scan %v, log %d to %d, corrupt: %v", report.Clean, report.FullScan, s.MinPhy(), report.End,
@@ -100,17 +121,25 @@ func (l *kindSimulation) start(disk *faultfs.FS) error {
 	return nil
 }
 
+// close shuts down in the order of the broker.
+func (l *kindSimulation) close() error {
+	s := l.p.store.Load()
+	s.RejectAppends()
+	err := l.p.engine.Stop(time.Now().Add(timeout))
+	return errors.Join(err, l.compactor.Close(), s.Close(err == nil))
+}
+
 // read returns the messages of a queue.
 func (l *kindSimulation) read(key queueKey) (list []kindMessage, err error) {
 	q := l.p.store.Load().Queue(key.topic, key.id)
 	var reader store.MessageReader
-	c := q.Cursor(q.Min(), q.Max(), make([]store.Unit, 7), store.Blocking)
+	c := q.Cursor(q.First(), q.Max(), make([]store.Unit, 7), store.Blocking)
 	for c.Next() {
 		var v message.View
 		if _, err := reader.Read(q, nil, c.Offset(), *c.Unit(), &v); err == nil {
 			name, _ := message.GetProperty(v.Properties, message.PropertyKeys)
 			list = append(list, kindMessage{key, v.QueueOffset, v.PhyOffset, string(name), string(v.Body)})
-		} else if !c.Unit().Hidden() {
+		} else if !c.Unit().Hidden() && !(q.HasArchive() && errors.Is(err, store.ErrOutOfRange)) {
 			return nil, fmt.Errorf("%v at %d: %w", key, c.Offset(), err)
 		}
 	}
@@ -134,8 +163,36 @@ func (l *kindSimulation) check() error {
 		if want = slices.DeleteFunc(want, func(m kindMessage) bool { return m.phy < s.MinPhy() }); err != nil || !slices.Equal(got, want) {
 			return fmt.Errorf("%v has (%v)\n%v\nwant\n%v", key, err, offsetsOf(got), offsetsOf(want))
 		}
+		if err := l.checkCompacted(queueKey{compactedTopic, id}, false); err != nil {
+			return err
+		}
 	}
 	return nil
+}
+
+// checkCompacted checks that a consumer who reads the whole queue ends up with the last value of
+// each key. If exact is set, it must see no other value.
+func (l *kindSimulation) checkCompacted(key queueKey, exact bool) error {
+	got, err := l.read(key)
+	sent := l.sentTo(key)
+	rest, values, want := sent, map[string]string{}, map[string]string{}
+	for _, m := range got {
+		i := slices.Index(rest, m)
+		if _, repeated := values[m.key]; i < 0 || repeated && exact {
+			return fmt.Errorf("%v: %+v is unknown, out of order or superseded; it has %v", key, m, offsetsOf(got))
+		}
+		rest, values[m.key] = rest[i+1:], m.body
+	}
+	for _, m := range sent {
+		want[m.key] = m.body
+	}
+	for name, body := range want {
+		if _, present := values[name]; (values[name] != body || !present && l.skew == 0) && !l.reverted[name] {
+			return fmt.Errorf("%v: key %s has %q, want %q; it has %v of %v (%v)", key, name, values[name], body, offsetsOf(got),
+				offsetsOf(sent), err)
+		}
+	}
+	return err
 }
 
 func offsetsOf(list []kindMessage) (offsets []message.QueueOffset) {
@@ -150,11 +207,12 @@ func (l *kindSimulation) work(t *injector) {
 	for n := l.r.IntN(150); n > 0 && !l.p.model.isFrozen(); n-- {
 		switch choice := l.r.IntN(200); {
 		case choice < 3:
-			t.inject(faultfs.Fault{Op: changing | faultfs.OpRead, Path: "/data/batchconsumequeue/*/*/*", After: l.r.IntN(10),
+			path := []string{"/data/batchconsumequeue/*/*/*", "/data/compaction/*/*/*/*"}[min(choice, 1)]
+			t.inject(faultfs.Fault{Op: changing | faultfs.OpRead, Path: path, After: l.r.IntN(10),
 				Times: 1 + l.r.IntN(5), Err: []error{syscall.EIO, syscall.ENOSPC}[l.r.IntN(2)], Short: l.r.IntN(100)})
 		case choice < 4:
 			t.end()
-			topic := batchTopic
+			topic := []string{batchTopic, compactedTopic}[l.r.IntN(2)]
 			err := s.DeleteTopic(topic)
 			l.note("topic %s deleted at %d: %v", topic, s.Wrote(), err)
 			if l.deleting = append(l.deleting, topic); err != nil || l.p.model.isFrozen() {
@@ -164,6 +222,9 @@ func (l *kindSimulation) work(t *injector) {
 		case choice < 5 && len(l.sent) > 0: // as a slave whose master has other records
 			end := l.sent[len(l.sent)-1-l.r.IntN(min(len(l.sent), 50))].phy
 			if time.Sleep(time.Second); end > s.MinPhy() && len(l.deleting) == 0 && !l.corrupt {
+				for _, m := range l.sent {
+					l.reverted[m.key] = l.reverted[m.key] || m.phy >= end && m.queue.topic == compactedTopic
+				}
 				l.note("reset to %d: %v", end, s.Reset(end))
 				return
 			}
@@ -203,7 +264,7 @@ func (l *kindSimulation) generation(disk *faultfs.FS) (*faultfs.FS, error) {
 		next = l.crasher.finish()
 	}
 	l.crasher.phase.Store(int32(stopping))
-	_ = l.p.close()
+	_ = l.close()
 	if next == nil {
 		next = l.crasher.finish()
 	}
@@ -229,7 +290,9 @@ func (l *kindSimulation) run() (err error) {
 		if err := l.start(disk); err != nil {
 			return err
 		}
-		if err := errors.Join(l.check(), l.p.close()); err != nil || l.corrupt {
+		time.Sleep(2 * time.Second) // for the passes
+		small := l.compactor.Stats().Bytes <= compaction.RecordBytesMax(l.setup.config())
+		if err := errors.Join(l.check(), l.checkCompacted(queueKey{compactedTopic, 0}, small), l.close()); err != nil || l.corrupt {
 			return err
 		}
 		disk = disk.PowerCut(nil)
@@ -256,7 +319,7 @@ func verifyBatchQueues(disk *faultfs.FS, closed *store.Store) (faults error) {
 		return nil // the verifier takes the earlier records for faults
 	}
 	_, err = d.Verify(inspect.VerifyOptions{Found: func(f inspect.Finding) {
-		if f.Level == inspect.Fault && f.Topic == batchTopic && (f.Kind == inspect.KindUnit || f.Kind == inspect.KindQueueAhead) {
+		if f.Kind == inspect.KindCompaction || f.Topic == batchTopic && (f.Kind == inspect.KindUnit || f.Kind == inspect.KindQueueAhead) {
 			faults = errors.Join(faults, fmt.Errorf("%s: %s", f.File, f.What))
 		}
 	}})
@@ -275,7 +338,7 @@ func TestSeedsWithKinds(t *testing.T) {
 		var failure error
 		synctest.Test(t, func(t *testing.T) {
 			base := newSimulation(seed, nil, defect{})
-			l := &kindSimulation{r: base.r, setup: base.setup}
+			l := &kindSimulation{r: base.r, setup: base.setup, skew: message.Millis(seed%2) * 24 * 3600_000, reverted: map[string]bool{}}
 			l.setup.clockSteps, l.setup.index, l.setup.ext = false, 0, l.setup.extFile > 0
 			if err := l.run(); err != nil {
 				failure = fmt.Errorf("%w\n%s\nhistory:\n  %s", err, l.setup, strings.Join(l.history, "\n  "))

@@ -49,6 +49,8 @@ func (f setup) config() *config.Config {
 	cfg.MappedFileSizeConsumeQueue = f.queueFile
 	cfg.EnableConsumeQueueExt, cfg.MappedFileSizeConsumeQueueExt = f.ext, f.extFile
 	cfg.MapperFileSizeBatchConsumeQueue = f.queueFile / 20 * 46
+	cfg.CompactionMappedFileSize, cfg.CompactionCqMappedFileSize = f.segment/8, max(f.queueFile, 200)
+	cfg.CompactionScheduleInternal, cfg.MaxOffsetMapSize = 40, 64*int64(5+10*f.pages)
 	cfg.MaxMessageSize = int(f.segment)
 	cfg.WriteWithoutMmap = f.pwrite
 	cfg.FlushDiskType = config.AsyncFlush

@@ -53,8 +53,10 @@ var trees = map[string]tree{
 		"consumequeue index",
 		"batchqueue recovery",
 		".",
+		"compaction",
 	}},
-	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store wire wire/*", layers: []string{
+	"broker": {imports: foundation + "controller/replicas dispatch flush internal/proxyproto netio store store/compaction " +
+		"wire wire/*", layers: []string{
 		"names",
 		"filter/sql92",
 		"attribute cluster engine filter longpoll statefile stats",

@@ -68,7 +68,10 @@ func (e *export) load(trusted bool) error {
 	if !trusted {
 		e.unsynced = len(e.files)
 	}
-	return nil
+	if entries == nil || trusted && len(surplus) == 0 {
+		return nil
+	}
+	return fsys.SyncDir(e.dir) // for these removals, or those of a killed process
 }
 
 // truncateToQueue truncates f, the successor of e.files, at the first wrong unit.

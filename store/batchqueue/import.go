@@ -37,7 +37,7 @@ func (x *Exporter) open(lay *datadir.Layout) error {
 	ours := false
 	if len(lay.Suspended) > 0 {
 		st, _ := datadir.ReadState(fsys, x.env.Settings.Root)
-		ours = st != nil && !st.Running && st.Run == lay.Run
+		ours = st != nil && !st.Running && st.Run == lay.Run && st.QueueFileBytes == x.env.Settings.QueueFileBytes
 	}
 	for _, topic := range topics {
 		if !topic.Dir {
@@ -78,7 +78,7 @@ func (x *Exporter) restore(lay *datadir.Layout, topic string, id message.QueueID
 		if err := errors.Join(base.RemoveAll(fsys, from), base.MakeDir(fsys, from)); err != nil {
 			return err
 		}
-		if err := x.convert(queueDir(x.root(), topic, id), from); err != nil {
+		if err := x.convert(queueDir(x.root(), topic, id), from, lay); err != nil {
 			return err
 		}
 	}
@@ -90,14 +90,17 @@ func (x *Exporter) restore(lay *datadir.Layout, topic string, id message.QueueID
 
 // convert writes the ordinary queue for the files in from into the empty directory to. It stops at
 // the first unit that is invalid or out of order; recovery finds the remaining records in the log.
-func (x *Exporter) convert(from, to string) error {
+func (x *Exporter) convert(from, to string, lay *datadir.Layout) error {
 	fsys := x.env.FS
 	entries, err := fsys.ReadDir(from)
 	if err != nil {
 		return err
 	}
 	w := unitWriter{fsys: fsys, dir: to, perFile: x.env.Settings.UnitsPerFile(), next: -1}
-	sound := true
+	sound, minPhy := true, message.PhyOffset(0)
+	if len(lay.Log) > 0 {
+		minPhy = message.PhyOffset(lay.Log[0].Start)
+	}
 	for _, entry := range entries {
 		start, ok := format.ParseFileName(entry.Name)
 		if !ok || !sound {
@@ -110,10 +113,7 @@ func (x *Exporter) convert(from, to string) error {
 			} else if sound = u.Valid() && u.First >= w.next && u.First-w.next <= consumequeue.PreBlankUnitsMax; !sound {
 				return false
 			}
-			for w.next < u.First {
-				w.add(format.Unit{Size: format.PreBlankSize})
-			}
-			for w.next < u.End() {
+			for w.padTo(u, minPhy); w.next < u.End(); {
 				w.add(u.At(w.next))
 			}
 			return w.err == nil
@@ -131,8 +131,22 @@ type unitWriter struct {
 	dir     string
 	perFile message.QueueOffset
 	next    message.QueueOffset
-	buf     []byte // the units before next that are not written; they are in one file
+	newest  message.PhyOffset // of the last record
+	buf     []byte            // the units before next that are not written; they are in one file
 	err     error
+}
+
+// padTo fills the gap before u. If its records have expired, one of them keeps a unit, or
+// truncating u would also release their offsets.
+func (w *unitWriter) padTo(u format.BatchUnit, minPhy message.PhyOffset) {
+	for w.next < u.First {
+		if w.next == u.First-1 && w.newest < minPhy && minPhy <= u.Phy {
+			w.add(format.Unit{Phy: minPhy - 1, Size: 1})
+		} else {
+			w.add(format.Unit{Size: format.PreBlankSize})
+		}
+	}
+	w.newest = u.Phy
 }
 
 func (w *unitWriter) add(u format.Unit) {

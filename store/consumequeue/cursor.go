@@ -45,7 +45,8 @@ type Cursor struct {
 }
 
 // Cursor returns a cursor over the offsets [from, end); it also stops at Max. The cursor reads into
-// buf, which must not be empty. buf escapes to the heap, so hot paths should reuse one.
+// buf, which must not be empty. buf escapes to the heap, so hot paths should reuse one. The
+// gaps of an Archive are skipped, and move end by as much.
 //
 // hot: 0 allocs
 func (q *Queue) Cursor(from, end message.QueueOffset, buf []format.Unit, mode ReadMode) Cursor {
@@ -83,12 +84,31 @@ func (c *Cursor) fill() bool {
 	}
 	dst := c.buf[:min(uint64(c.batch), uint64(c.end-c.first))]
 	c.batch = len(c.buf)
-	c.n, c.err = c.q.readBatch(dst, c.first, c.mode)
+	if c.q.HasArchive() {
+		c.fillWithArchive(dst)
+	} else {
+		c.n, c.err = c.q.readBatch(dst, c.first, c.mode)
+	}
 	return c.n > 0
 }
 
-// UnitAt returns the unit at offset, or ErrOutOfRange outside [Min, Max). It may wait for the disk.
+// UnitAt returns the unit at offset, or ErrOutOfRange outside [First, Max) and in a gap. It may
+// wait for the disk.
 func (q *Queue) UnitAt(offset message.QueueOffset) (format.Unit, error) {
+	a := q.archiveOf(offset)
+	if a == nil {
+		return q.LogUnitAt(offset)
+	}
+	var one [1]format.Unit
+	first, _, err := a.Units(one[:], offset)
+	if err == nil && first != offset {
+		err = base.ErrOutOfRange
+	}
+	return one[0], err
+}
+
+// LogUnitAt is UnitAt without regard to an Archive, so the unit points into the log.
+func (q *Queue) LogUnitAt(offset message.QueueOffset) (format.Unit, error) {
 	var one [1]format.Unit
 	n, err := q.readBatch(one[:], offset, Blocking)
 	if n == 0 && err == nil {

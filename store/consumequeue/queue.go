@@ -29,6 +29,8 @@ type Queue struct {
 	// deletedBelow is the byte position below which files have been deleted. Their descriptors must
 	// not stay cached.
 	deletedBelow atomic.Int64
+	// See SetArchive.
+	archive atomic.Pointer[Archive]
 	// See StartOffset.
 	startOffset message.PhyOffset
 
@@ -56,7 +58,7 @@ func (q *Queue) ID() message.QueueID { return q.id }
 // Serial numbers the Queue objects of a table from 1, in order of creation.
 func (q *Queue) Serial() int { return int(q.key) }
 
-// Min is the first offset that can be read.
+// Min is the first offset whose record is in the log; see First.
 // hot: 0 allocs, no locks
 func (q *Queue) Min() message.QueueOffset { return message.QueueOffset(q.min.Load()) }
 

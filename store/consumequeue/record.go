@@ -75,6 +75,9 @@ func (d *corruptionReports) add(p unitRef) int64 {
 // On error it returns dst unchanged: ErrOutOfRange if the record has expired, ErrNoRecord if record
 // or unit is corrupt and should be skipped, or an I/O error.
 func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
+	if a := q.archiveOf(offset); a != nil {
+		return a.ReadRecord(dst, offset, u, v)
+	}
 	t := q.table
 	if u.Valid() && u.Phy < t.log.MinPhy() {
 		return dst, base.ErrOutOfRange

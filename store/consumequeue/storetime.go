@@ -8,6 +8,11 @@ import (
 // StoreTimeAt returns the store time and offset of the first readable record at or after from, or
 // -1 and Max if there is none. It may wait for the disk.
 func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.QueueOffset) {
+	if a := q.archiveOf(from); a != nil {
+		if stored, at, err := a.StoreTimeAt(from); err == nil {
+			return stored, at
+		}
+	}
 	var units [64]format.Unit
 	var prefix [message.StoreTimePrefixBytes]byte
 	end := q.Max()
@@ -38,20 +43,20 @@ func (q *Queue) StoreTimeAt(from message.QueueOffset) (message.Millis, message.Q
 }
 
 // OffsetAtTime returns the offset of the first message stored at or after t, or Max. With upper it
-// returns that of the last message stored at or before t, or Min
+// returns that of the last message stored at or before t, or First
 // (ConsumeQueueStore.getOffsetInQueueByTime, 5.5.0). It may wait for the disk.
 //
 // If the clock was set back, the queue consists of several sorted runs. The search then continues
 // from the message that precedes t most closely, so that a period with a wrong clock does not
 // affect searches for other times.
 func (q *Queue) OffsetAtTime(t message.Millis, upper bool) message.QueueOffset {
-	first, end := q.Min(), q.Max()
+	first, end := q.First(), q.Max()
 	found, closest := first, message.Millis(-1)
 	steps := q.table.log.ClockSteps()
 	for from := first; from < end; {
 		to := end
 		if len(steps) > 0 {
-			if at, err := q.Search(from, end, steps[0].Phy); err == nil {
+			if at, err := q.Search(max(from, q.Min()), end, steps[0].Phy); err == nil {
 				to = at
 			}
 			steps = steps[1:]

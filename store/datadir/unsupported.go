@@ -24,10 +24,6 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 		case e.Name == "consumequeue_rocksdb":
 			why = "these are RocksDB consume queues (storeType=defaultRocksDB), which peregrine does not read; " +
 				"migrate to storeType=default with Apache RocketMQ"
-		case e.Name == "compaction":
-			path = filepath.Join(path, "compactionLog")
-			why = "these are compacted topics (cleanup.policy=COMPACTION), which peregrine does not read yet; " +
-				"move this directory away to serve only the messages that are still in the commit log"
 		case e.Name == "tieredstore":
 			why = whyTiered
 		case e.Name == "rocksdbstore":

@@ -70,6 +70,18 @@ func DecodeBatchUnit(b []byte) BatchUnit {
 		Count: int16(be.Uint16(b[36:]))}
 }
 
+// ParseCopy decodes and validates b, the record of u in a compaction log. Its log offset is not
+// checked: Apache RocketMQ stores its position in the copy, and peregrine that in the log.
+func ParseCopy(b []byte, u BatchUnit, v *message.View) error {
+	if err := message.ParseView(b, v); err != nil {
+		return err
+	}
+	if v.Size != u.Size || v.QueueOffset != u.First {
+		return errors.New("the record is not that of its unit")
+	}
+	return ValidateRecord(v, v.PhyOffset)
+}
+
 // BatchFile describes the written part of a file of BatchUnits, which are in ascending order.
 type BatchFile struct {
 	Path        string

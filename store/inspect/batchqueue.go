@@ -35,7 +35,7 @@ func (d *Directory) listBatchQueues() error {
 				return err
 			}
 			if d.QueueFileBytes <= 0 {
-				d.QueueFileBytes = blockUnits * format.UnitBytes
+				d.QueueFileBytes = queueFileBytesDefault
 			}
 			if f.Units == 0 {
 				continue
@@ -43,6 +43,9 @@ func (d *Directory) listBatchQueues() error {
 			if span := f.Last.End() - f.First.First; !f.First.Valid() || span <= 0 || int64(span) > f.Units*message.BatchCountMax {
 				d.add((&Finding{Level: Fault, Kind: KindQueueFile, File: file.Name, Position: -1}).format("its units are out of order"))
 				continue
+			}
+			if file.Size%format.BatchUnitBytes == 0 {
+				d.BatchFileBytes = max(d.BatchFileBytes, file.Size)
 			}
 			q.batch = append(q.batch, f)
 			start := int64(f.First.First-f.First.First%d.unitsPerFile()) * format.UnitBytes

@@ -61,6 +61,7 @@ type Directory struct {
 	SegmentBytes   int64
 	QueueFileBytes int64
 	ExtFileBytes   int64
+	BatchFileBytes int64    // of the queues with Batch set, or 0
 	Log            []File   // by Start
 	Queues         []*Queue // by topic and id
 	Index          []*IndexFile

@@ -33,6 +33,7 @@ const (
 	KindIndexTwice = "index-twice"
 	KindNoIndex    = "record-without-index"
 	KindIndexChain = "index-chain"
+	KindCompaction = "compaction-log" // a unit or record in compaction/
 	KindCheckpoint = "checkpoint"
 	KindForeign    = "not-read" // parts of the directory that this program does not read
 	KindApache     = "original" // records that Apache RocketMQ would lose

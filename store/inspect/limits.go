@@ -8,8 +8,9 @@ import (
 
 // Defaults of Apache RocketMQ (MessageStoreConfig, 5.5.0).
 const (
-	indexSlotsDefault = 5_000_000
-	indexItemsDefault = 20_000_000
+	indexSlotsDefault     = 5_000_000
+	indexItemsDefault     = 20_000_000
+	queueFileBytesDefault = 6_000_000
 	// apacheFilesBack is how far back its recovery searches for a starting file
 	// (commitLogRecoverMaxNum).
 	apacheFilesBack = 10

@@ -147,6 +147,9 @@ func (v *verifier) run() error {
 	if err := v.index.finish(); err != nil {
 		return err
 	}
+	if err := v.compactionLogs(); err != nil {
+		return err
+	}
 	v.finishCheckpoint()
 	v.reportApacheLoss()
 	return nil

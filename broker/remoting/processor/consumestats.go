@@ -178,8 +178,8 @@ func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 	body := wire.ConsumeTimeSpanBody{ConsumeTimeSpanSet: []wire.QueueTimeSpan{}}
 	for id := range min(topic.Config().WriteQueueNums, topics.QueueNumsMax) {
 		span := wire.QueueTimeSpan{MessageQueue: s.messageQueue(h.Topic, id), MinTimeStamp: -1, MaxTimeStamp: -1}
-		if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id)); q != nil && q.Max() > q.Min() {
-			span.MinTimeStamp = s.storeTimeOf(q, q.Min())
+		if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id)); q != nil && q.Max() > q.First() {
+			span.MinTimeStamp = s.storeTimeOf(q, q.First())
 			span.MaxTimeStamp = s.storeTimeOf(q, q.Max()-1)
 			span.ConsumeTimeStamp = span.MinTimeStamp
 			committed, _ := s.Offsets.Query([]byte(h.Group), []byte(h.Topic), message.QueueID(id))
@@ -187,7 +187,7 @@ func (s *service) consumeTimeSpan(r *Request) wire.Reply {
 				span.ConsumeTimeStamp = s.storeTimeOf(q, committed-1)
 			}
 			if committed < q.Max() {
-				span.DelayTime = int64(s.Now()) - s.storeTimeOf(q, max(committed, q.Min()))
+				span.DelayTime = int64(s.Now()) - s.storeTimeOf(q, max(committed, q.First()))
 			}
 		}
 		body.ConsumeTimeSpanSet = append(body.ConsumeTimeSpanSet, span)

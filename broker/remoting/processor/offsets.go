@@ -116,7 +116,7 @@ func (s *service) correctionOffsets(r *Request) wire.Reply {
 	for _, p := range pairs {
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			q := s.Store.LookupQueue(topic, id)
-			if low, found := lowest[int32(id)]; (q == nil || offset >= q.Min()) && (!found || int64(offset) < low) {
+			if low, found := lowest[int32(id)]; (q == nil || offset >= q.First()) && (!found || int64(offset) < low) {
 				lowest[int32(id)] = int64(offset)
 			}
 		})
@@ -158,7 +158,7 @@ func (s *service) minOffset(r *Request) wire.Reply {
 	}
 	offset := int64(0)
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
-		offset = int64(q.Min())
+		offset = int64(q.First())
 	}
 	return queueResponse(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: offset})
 }
@@ -171,7 +171,7 @@ func (s *service) earliestStoreTime(r *Request) wire.Reply {
 	}
 	stored := message.Millis(-1)
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
-		stored, _ = q.StoreTimeAt(q.Min())
+		stored, _ = q.StoreTimeAt(q.First())
 	}
 	return queueResponse(h.Topic, h.QueueID, wire.GetEarliestMsgStoretimeResponseHeader{Timestamp: int64(stored)})
 }
@@ -186,7 +186,7 @@ func (s *service) searchOffset(r *Request) wire.Reply {
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		upper := h.BoundaryType != nil && strings.EqualFold(*h.BoundaryType, "UPPER")
 		offset = q.OffsetAtTime(message.Millis(h.Timestamp), upper)
-		if t := s.Topics.Find(h.Topic); t != nil && t.Kind() == topics.Batched && offset == q.Max() && offset > q.Min() {
+		if t := s.Topics.Find(h.Topic); t != nil && t.Kind() == topics.Batched && offset == q.Max() && offset > q.First() {
 			offset = q.BatchStart(offset - 1) // BatchConsumeQueue.getOffsetInQueueByTime never returns the end
 		}
 	}
@@ -208,6 +208,6 @@ func queueResponse(topic string, id int32, header any) wire.Reply {
 
 // unitAt returns the unit at an offset, unless it is hidden or unreadable.
 func unitAt(q *store.Queue, at message.QueueOffset) (store.Unit, bool) {
-	unit, err := q.UnitAt(at)
+	unit, err := q.LogUnitAt(at)
 	return unit, err == nil && (!unit.Hidden() || unit.IsInner())
 }

@@ -34,7 +34,7 @@ func (s *service) handleOf(r *Request, a *wire.AckMessageRequestHeader) (topic s
 	}
 	var lowest, end message.QueueOffset
 	if q := s.Store.LookupQueue(t.NameBytes(), message.QueueID(a.QueueID)); q != nil {
-		lowest, end = q.Min(), q.Max()
+		lowest, end = q.First(), q.Max()
 	}
 	if a.Offset < 0 || a.Offset >= int64(end) { // one that retention has passed may still be in flight
 		return "", h, wire.NewError(wire.ResponseNoMessage,

@@ -80,7 +80,7 @@ func (s *service) resetTarget(h *wire.ResetOffsetRequestHeader, id int32) (int64
 	}
 	lowest, highest := int64(0), int64(0)
 	if q != nil {
-		lowest, highest = int64(q.Min()), int64(q.Max())
+		lowest, highest = int64(q.First()), int64(q.Max())
 	}
 	if *h.Offset < lowest || *h.Offset > highest+1 {
 		return 0, wire.NewError(wire.ResponseSystemError, fmt.Sprintf("Target offset %d not in consume queue range [%d-%d]",

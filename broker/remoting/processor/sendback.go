@@ -75,6 +75,9 @@ func (s *service) sendBack(r *Request) wire.Reply {
 	if err := authorizeRecord(r, &v); err != nil {
 		return err.Reply()
 	}
+	if t := s.Topics.Find(h.OriginTopic); t != nil && t.Kind() == topics.Compacted && !isNamedBy(&v, &h) {
+		return failure(wire.ResponseSystemError, "the offset holds another message; it is a position in a compaction log")
+	}
 	if v.IsBatch() { // clients then send the one message to the retry topic themselves
 		return failure(wire.ResponseSystemError, "the offset holds a batch record, which does not identify the message")
 	}
@@ -115,6 +118,15 @@ func (s *service) sendBack(r *Request) wire.Reply {
 		s.Retries.DeadLetters.Add(1)
 	}
 	return success(nil, nil)
+}
+
+// isNamedBy reports whether v has the id that h names or, if it names none, the topic.
+func isNamedBy(v *message.View, h *wire.ConsumerSendMsgBackRequestHeader) bool {
+	if id, ok := message.GetProperty(v.Properties, message.PropertyUniqKey); ok && h.OriginMsgID != "" {
+		return string(id) == h.OriginMsgID
+	}
+	retried, _ := message.GetProperty(v.Properties, message.PropertyRetryTopic)
+	return string(v.Topic) == h.OriginTopic || string(retried) == h.OriginTopic
 }
 
 // sendBackFailed maps a store failure to SYSTEM_ERROR, on which clients resend the message

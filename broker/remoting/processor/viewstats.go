@@ -45,7 +45,7 @@ func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 	if q == nil {
 		return failure(wire.ResponseSystemError, fmt.Sprintf("%d@%s is not exist!", h.QueueID, names.Quote(h.Topic)))
 	}
-	body := wire.QueryConsumeQueueBody{MaxQueueIndex: int64(q.Max()), MinQueueIndex: int64(q.Min()), QueueData: []wire.ConsumeQueueData{}}
+	body := wire.QueryConsumeQueueBody{MaxQueueIndex: int64(q.Max()), MinQueueIndex: int64(q.First()), QueueData: []wire.ConsumeQueueData{}}
 	if h.ConsumerGroup != nil {
 		body.FilterData = names.Quote(*h.ConsumerGroup) + "@" + h.Topic + " is not online!"
 		if group := s.Clients.LookupGroup([]byte(*h.ConsumerGroup)); group != nil {
@@ -55,7 +55,7 @@ func (s *service) queryConsumeQueue(r *Request) wire.Reply {
 		}
 	}
 	from, to := message.QueueOffset(h.Index), message.QueueOffset(h.Index)+message.QueueOffset(min(max(h.Count, 0), unitsShownMax))
-	if from < q.Min() || from >= q.Max() {
+	if from < q.First() || from >= q.Max() {
 		return wire.Reply{Code: wire.ResponseSuccess, Remark: fmt.Sprintf("Index %d of %d@%s is not exist!",
 			h.Index, h.QueueID, names.Quote(h.Topic))}
 	}

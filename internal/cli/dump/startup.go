@@ -39,6 +39,9 @@ func sizesOf(d *inspect.Directory) (args []string) {
 	if d.QueueFileBytes > 0 {
 		args = append(args, fmt.Sprintf("mappedFileSizeConsumeQueue=%d", d.QueueFileBytes))
 	}
+	if d.BatchFileBytes > 0 {
+		args = append(args, fmt.Sprintf("mapperFileSizeBatchConsumeQueue=%d", d.BatchFileBytes))
+	}
 	for _, f := range d.Index {
 		if f.Slots > 0 {
 			return append(args, fmt.Sprintf("maxHashSlotNum=%d", f.Slots), fmt.Sprintf("maxIndexNum=%d", f.Items))

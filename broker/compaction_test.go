@@ -1,0 +1,161 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"peregrine/broker/ha"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+const compacted = "+cleanup.policy=COMPACTION"
+
+var quickCompaction = []string{"compactionScheduleInternal=20", "compactionMappedFileSize=100000", "compactionCqMappedFileSize=4600",
+	"flushIntervalCommitLog=5", "flushCommitLogLeastPages=0"}
+
+// put sends pairs like key=value. The value is also the id and the tag.
+func (c *testClient) put(topic, pairs string) {
+	c.t.Helper()
+	for pair := range strings.FieldsSeq(pairs) {
+		key, value, _ := strings.Cut(pair, "=")
+		c.mustSend(sendHeader(topic, 0, string(encodeProperties(object{"KEYS": key, "TAGS": value, "UNIQ_KEY": value}))), []byte(value))
+	}
+}
+
+// awaitCompaction waits until everything is copied and n messages are left.
+func (b *testBroker) awaitCompaction(n int64) {
+	b.t.Helper()
+	b.settle()
+	testutil.Eventually(b.t, fmt.Sprint(n, " compacted messages"), func() bool {
+		stats := b.compactor.Stats()
+		return stats.Behind == 0 && stats.Messages == n
+	})
+}
+
+func TestCompactionTopic(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	settings := append([]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"},
+		quickCompaction...)
+	b := startBroker(t, sysio.OS{}, dir, settings...)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.createWith("T", compacted)
+	expectRemark(t, c.send(sendHeader("T", 0, "KEYS\x01 \x02"), []byte("x")), wire.ResponseMessageIllegal, "key is missing")
+	expectRemark(t, c.send(sendHeader("T", 0, "KEYS\x01k\x02"), make([]byte, 110_000)), wire.ResponseMessageIllegal,
+		"compactionMappedFileSize")
+	keyless := sendHeader("T", 0, "KEYS\x01k\x02")
+	keyless.Batch = true
+	expectRemark(t, c.send(keyless, message.AppendBatchElement(nil, 0, []byte("x"), nil)), wire.ResponseMessageIllegal, "key is missing")
+	c.put("T", "a=old b=b1 gone=g1 "+strings.Repeat("a=old ", 1000)+"a=a1 gone=") // the gap is longer than a scan
+	b.awaitCompaction(3)
+	b.offsets.Commit([]byte("g"), []byte("T"), 0, 0)
+	for range 12 {
+		c.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
+	}
+	testutil.Eventually(t, "retention", func() bool { b.store.DeleteExpiredLog(); return b.store.Queue("T", 0).Min() == 1005 })
+	c.expectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
+	if lost := b.Stats().Lost; lost != 0 {
+		t.Errorf("%d messages count as lost", lost)
+	}
+	for run := range 3 { // running, restarted, and without the ordinary queue
+		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1005: 1+1 1003+1 1004+1")
+		c.expectRecords(pullHeader("T", 0, 2, "a1"), "0 to 1005: 1003+1")
+		c.expectPop(popHeader(fmt.Sprint("p", run), "T", 1), " a1 b1")
+		b.stop()
+		if run == 1 {
+			_ = os.RemoveAll(filepath.Join(dir, "consumequeue/T"))
+		}
+		b = startBroker(t, sysio.OS{}, dir, settings...)
+		c = dial(t, b.addr, wire.EncodingJSON)
+	}
+	c.put("T", "b=b2")
+	b.awaitCompaction(3)
+	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1006: 1003+1 1004+1 1005+1")
+	back := &wire.ConsumerSendMsgBackRequestHeader{Group: "g", OriginTopic: "T", OriginMsgID: "a1",
+		Offset: int64(records(t, c.pull(pullHeader("T", 0, 1005, "*")).Body)[0].PhyOffset)}
+	expectRemark(t, c.call(wire.RequestConsumerSendMsgBack, back, nil), wire.ResponseSystemError, "another message")
+	back.OriginMsgID = "b2"
+	c.expectReply(0, wire.RequestConsumerSendMsgBack, back, "")
+
+	c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+	if left, _ := filepath.Glob(filepath.Join(dir, "compaction/*/*")); len(left) > 0 {
+		t.Errorf("left after the deletion: %v", left)
+	}
+	c.createWith("T", compacted)
+	c.put("T", "n=n1")
+	b.awaitCompaction(1)
+	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 1: 0+1")
+}
+
+// Apache's copy may be corrupt, repeat records, or belong to a topic that it has deleted.
+func TestCompactionFilesOfApache(t *testing.T) {
+	const units, log = "compaction/compactionCq/KCompact/0/00000000000000101200", "compaction/compactionLog/KCompact/0/00000000000000101200"
+	for name, c := range map[string]struct {
+		change func(t *testing.T, dir string)
+		faults int
+		want   string
+	}{
+		"corrupt record": {func(t *testing.T, dir string) {
+			edit(t, sysio.OS{}, filepath.Join(dir, log), 338+100, 1, func(b []byte) { b[0]++ })
+		}, 1, "0 to 200: 195+1 197+1 198+1 199+1"},
+		"repeated offset": {func(t *testing.T, dir string) {
+			edit(t, sysio.OS{}, filepath.Join(dir, units), 3*46+35, 1, func(b []byte) { b[0] = 196 })
+		}, 1, "0 to 200: 195+1 196+1 197+1 198+1 199+1"},
+		"lagging copy": {func(t *testing.T, dir string) {
+			edit(t, sysio.OS{}, filepath.Join(dir, units), 0, 5*46, func(b []byte) { clear(b) })
+		}, 0, "0 to 200: 195+1 196+1 197+1 198+1 199+1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := testutil.Unpack(t, "testdata/kinds/compaction.tar.gz", t.TempDir())
+			c.change(t, dir)
+			if faults := verifyStore(t, dir, 200, 1000); len(faults) != c.faults {
+				t.Errorf("faults: %q", faults)
+			}
+			b := startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=200",
+				"maxIndexNum=1000", "compactionScheduleInternal=20") // other file sizes than Apache had
+			client := dial(t, b.addr, wire.EncodingJSON)
+			client.expectRecords(pullHeader("KCompact", 0, 195, "*"), c.want)
+			testutil.Eventually(t, "a pass", func() bool { return b.compactor.Stats().Passes > 0 })
+			client.expectRecords(pullHeader("KCompact", 0, 195, "*"), c.want)
+		})
+	}
+}
+
+// A slave gets the records of both kinds before it knows their topics.
+func TestKindsOnASlave(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, quickCompaction...)
+	next.role.stopSlave()
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
+	old.createWith("B", batchCQ)
+	old.createWith("C", compacted)
+	old.sendBatch("B", batchID, "a b c")
+	old.put("C", "a=1 b=1 a=2")
+	testutil.Eventually(t, "the records", func() bool { return next.store.Queue("C", 0).Max() == 3 })
+	if next.topics.Find("C") != nil {
+		t.Fatal("the slave knows the topic")
+	}
+	next.role.stopSlave()
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) {
+		return ha.Upstream{Addr: old.addr, HAAddr: old.role.Addr}, nil
+	})
+	next.awaitSync()
+	next.awaitCompaction(2)
+	next.promote(2, 2)
+	next.sendBatch("B", batchID, "d e")
+	next.put("C", "b=2")
+	next.awaitCompaction(2)
+	next.expectRecords(pullHeader("B", 0, 1, "*"), "0 to 5: 0+3 3+2")
+	next.expectRecords(pullHeader("C", 0, 0, "*"), "0 to 4: 2+1 3+1")
+	next.stop()
+	if files, _ := next.fs.ReadDir("/data/batchconsumequeue/B/0"); len(files) != 1 {
+		t.Errorf("batchconsumequeue has %v", files)
+	}
+}

@@ -1,0 +1,317 @@
+// Package compaction keeps the last message of each key in topics with cleanup.policy=COMPACTION,
+// in the files of Apache RocketMQ 5.5.0 (CompactionLog, SparseConsumeQueue).
+//
+// Such a topic has ordinary queues, so dispatch, recovery and replication need not know its policy.
+// One goroutine follows them and appends their records to a copy, which is the queue's
+// consumequeue.Archive: consumers read the copy as far as it goes, and the ordinary queue after
+// that. Retention keeps what is not copied yet. From time to time the same goroutine rewrites a
+// copy without the records that have been superseded.
+//
+// # Crashes
+//
+//   - Only records that are durable in the log are copied, so a crash never leaves the copy ahead.
+//   - A record is synced before its unit is written, and the unit before the copy counts as longer.
+//     Only the units of the last write can be torn, and their records are still in the log.
+//   - A pass writes and syncs new files beside the old ones, then an intent file, and then renames
+//     them. A start completes the renames if it finds the intent, and otherwise removes the files.
+//   - A start removes the trailing records that are not those of the queue, because the log was
+//     truncated or Apache RocketMQ deleted the topic.
+package compaction
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"peregrine/internal/budget"
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// Options are the dependencies of a Service. All are required.
+type Options struct {
+	FS     sysio.FS
+	Config *config.Config
+	Store  *store.Store
+	Logger *slog.Logger
+	Now    func() message.Millis
+}
+
+// Service copies and compacts the queues of all compaction topics. It has a goroutine only once
+// there is such a topic. Call Open, Set for each topic, Recover and Close, in that order; Set may
+// also be called later.
+type Service struct {
+	Options
+	logRoot, queueRoot   string
+	logBytes, queueBytes int64 // of new files
+	keysMax              int
+
+	passes, removed, failures atomic.Int64
+	closing                   atomic.Bool
+	quit                      chan struct{}
+	running                   sync.WaitGroup
+
+	mu                  sync.Mutex      // leaf; guards the fields below
+	topics              map[string]bool // the compaction topics
+	stored              map[string]bool // topics that may have files
+	logs                map[*store.Queue]*queueLog
+	recovered, launched bool
+}
+
+// Open lists the existing copies and makes the store respect the service. It changes nothing on
+// disk.
+func Open(o Options) (*Service, error) {
+	root := o.Config.StorePathRootDir
+	s := &Service{Options: o, logRoot: filepath.Join(root, format.CompactionLogDirName),
+		queueRoot: filepath.Join(root, format.CompactionQueueDirName), quit: make(chan struct{}),
+		topics: map[string]bool{}, stored: map[string]bool{}, logs: map[*store.Queue]*queueLog{},
+		keysMax: int(min(o.Config.MaxOffsetMapSize, budget.TotalMemory()/keysMemoryShare) / keyBytes)}
+	s.logBytes, s.queueBytes = fileBytes(o.Config)
+	entries, err := base.ReadDirIfExists(o.FS, s.logRoot)
+	if err != nil {
+		return nil, fmt.Errorf("compaction: %w", err)
+	}
+	for _, e := range entries {
+		if e.Dir {
+			s.stored[e.Name] = true
+		}
+	}
+	o.Store.RetainFrom(s.firstUncopied)
+	o.Store.OnDelete(s.remove)
+	return s, nil
+}
+
+// HasCopy reports whether there are files of a topic.
+func (s *Service) HasCopy(topic string) bool {
+	entries, _ := base.ReadDirIfExists(s.FS, filepath.Join(s.logRoot, topic))
+	return len(entries) > 0
+}
+
+// Set tells whether a topic has cleanup.policy=COMPACTION. It blocks only if the topic has files
+// that are not loaded yet.
+func (s *Service) Set(topic string, compacted bool) {
+	s.mu.Lock()
+	load := compacted && s.recovered && s.stored[topic] && !s.topics[topic]
+	if delete(s.topics, topic); compacted {
+		s.topics[topic], s.stored[topic] = true, true
+		s.launch()
+	}
+	s.mu.Unlock()
+	if load {
+		if err := s.loadTopic(topic); err != nil {
+			s.Logger.Error("loading a compaction topic failed; will retry", "topic", topic, "err", err)
+		}
+	}
+}
+
+// Recover loads the copies and starts the service. It must precede the first append. If complete is
+// set, Set has been called for every compaction topic, so other files are those of deleted ones.
+func (s *Service) Recover(complete bool) (err error) {
+	s.mu.Lock()
+	stored, topics := slices.Sorted(maps.Keys(s.stored)), maps.Clone(s.topics)
+	s.mu.Unlock()
+	for _, topic := range stored {
+		used := slices.ContainsFunc(s.Store.QueuesOf(topic), func(q *store.Queue) bool { return q.Next() > 0 })
+		switch {
+		case topics[topic]:
+			err = s.loadTopic(topic)
+		case !s.HasCopy(topic):
+		case complete && !used: // Apache RocketMQ leaves them behind
+			s.Logger.Info("removing the compaction files of a deleted topic", "topic", topic)
+			err = errors.Join(base.RemoveAll(s.FS, filepath.Join(s.logRoot, topic)),
+				base.RemoveAll(s.FS, filepath.Join(s.queueRoot, topic)))
+		default:
+			s.Logger.Warn("ignoring the compaction files of a topic without cleanup.policy=COMPACTION", "topic", topic)
+		}
+		if err != nil {
+			return fmt.Errorf("compaction: topic %s: %w", topic, err)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.recovered = true
+	s.launch()
+	return nil
+}
+
+// loadTopic loads the copies that exist on disk.
+func (s *Service) loadTopic(topic string) error {
+	dir := filepath.Join(s.logRoot, topic)
+	entries, err := base.ReadDirIfExists(s.FS, dir)
+	for _, e := range entries {
+		if id, bad := strconv.ParseInt(e.Name, 10, 32); bad == nil && id >= 0 && e.Dir {
+			err = cmp.Or(err, s.with(s.Store.Queue(topic, message.QueueID(id)), func(*queueLog) error { return nil }))
+		} else if filepath.Ext(e.Name) == deletedSuffix {
+			err = cmp.Or(err, base.RemoveAll(s.FS, filepath.Join(dir, e.Name)))
+		}
+	}
+	return err
+}
+
+// launch starts the goroutine if it is needed. The caller holds mu.
+func (s *Service) launch() {
+	if !s.recovered || s.launched || len(s.topics) == 0 || s.closing.Load() {
+		return
+	}
+	s.launched = true
+	s.running.Go(func() {
+		tick := time.NewTicker(min(copyInterval, time.Duration(s.Config.CompactionScheduleInternal)*time.Millisecond))
+		defer tick.Stop()
+		for failing := false; ; {
+			select {
+			case <-s.quit:
+				return
+			case <-tick.C:
+			}
+			// Copies first: retention waits for them.
+			err := cmp.Or(s.each((*queueLog).catchUp), s.each((*queueLog).compactIfDue))
+			if s.closing.Load() {
+				return
+			}
+			if err != nil {
+				s.failures.Add(1)
+			}
+			if err != nil && !failing {
+				s.Logger.Error("compaction failed; will retry", "err", err, "hint", "retention keeps the log until its records are copied")
+			}
+			failing = err != nil
+		}
+	})
+}
+
+// Close abandons a running pass and copies the remaining records, because Apache RocketMQ serves
+// only the copy. Call it after dispatch has stopped. The next start makes up for an error.
+func (s *Service) Close() error {
+	s.mu.Lock()
+	recovered, closed := s.recovered, s.closing.Swap(true)
+	s.mu.Unlock()
+	if closed || !recovered {
+		return nil
+	}
+	close(s.quit)
+	s.running.Wait()
+	return s.each((*queueLog).catchUp)
+}
+
+// queues returns the queues of all compaction topics that have had a message.
+func (s *Service) queues() (queues []*store.Queue) {
+	s.mu.Lock()
+	topics := slices.Sorted(maps.Keys(s.topics))
+	maps.DeleteFunc(s.logs, func(q *store.Queue, _ *queueLog) bool { return q.Gone() })
+	s.mu.Unlock()
+	for _, topic := range topics {
+		queues = append(queues, s.Store.QueuesOf(topic)...)
+	}
+	return slices.DeleteFunc(queues, func(q *store.Queue) bool { return q.Max() == 0 })
+}
+
+// each calls do for every copy and returns the first error.
+func (s *Service) each(do func(*queueLog) error) (err error) {
+	for _, q := range s.queues() {
+		err = cmp.Or(err, s.with(q, do))
+	}
+	return err
+}
+
+func (s *Service) logOf(q *store.Queue) *queueLog {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.logs[q] == nil {
+		name := filepath.Join(q.Topic(), strconv.Itoa(int(q.ID())))
+		s.logs[q] = &queueLog{s: s, q: q, logDir: filepath.Join(s.logRoot, name), queueDir: filepath.Join(s.queueRoot, name)}
+	}
+	return s.logs[q]
+}
+
+// with calls do with the loaded copy of q and its writeMu, unless q is deleted.
+func (s *Service) with(q *store.Queue, do func(*queueLog) error) (err error) {
+	l := s.logOf(q)
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if l.deleted.Load() || q.Gone() {
+		return nil
+	}
+	if !q.HasArchive() {
+		err = l.load()
+	}
+	if err == nil && l.replacement != nil {
+		err = l.replace()
+	}
+	if err == nil {
+		err = do(l)
+	}
+	if err != nil && !l.deleted.Load() {
+		return fmt.Errorf("%s: %w", l.logDir, err)
+	}
+	return nil
+}
+
+// firstUncopied returns the log offset of the oldest dispatched record that is not copied.
+func (s *Service) firstUncopied() message.PhyOffset {
+	first := message.PhyOffset(math.MaxInt64)
+	for _, q := range s.queues() {
+		_, end := s.logOf(q).Bounds()
+		for offset := max(end, q.Min()); offset < q.Max(); offset++ {
+			u, err := q.LogUnitAt(offset)
+			if err != nil {
+				return 0
+			}
+			if !u.Hidden() {
+				first = min(first, u.Phy)
+				break
+			}
+		}
+	}
+	return first
+}
+
+// remove deletes the copies of queues that are being deleted.
+func (s *Service) remove(queues []*store.Queue) error {
+	for _, q := range queues {
+		s.mu.Lock()
+		stored := s.stored[q.Topic()]
+		s.mu.Unlock()
+		if !stored {
+			continue
+		}
+		if err := s.logOf(q).remove(); err != nil {
+			return fmt.Errorf("compaction: delete queue: %w", err)
+		}
+	}
+	return nil
+}
+
+// Stats describes all compaction topics together.
+type Stats struct {
+	Messages, Bytes int64 // in the copies
+	Behind          int64 // queue offsets that are not copied yet
+	Passes          int64 // that have rewritten a copy
+	Removed         int64 // messages
+	Failures        int64 // rounds of copying and compacting with an error
+}
+
+// Stats returns a snapshot for metrics.
+func (s *Service) Stats() Stats {
+	stats := Stats{Passes: s.passes.Load(), Removed: s.removed.Load(), Failures: s.failures.Load()}
+	for _, q := range s.queues() {
+		l := s.logOf(q)
+		_, end := l.Bounds()
+		stats.Messages += l.messages.Load()
+		stats.Bytes += l.bytes.Load()
+		stats.Behind += int64(max(0, q.Max()-max(end, q.Min())))
+	}
+	return stats
+}

@@ -1,0 +1,232 @@
+package compaction
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+// load recovers the files and makes the copy the archive of its queue.
+func (l *queueLog) load() error {
+	var segments []segment
+	_, err := l.s.FS.Stat(l.logDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = base.RemoveAll(l.s.FS, l.queueDir) // the rest of a deleted copy
+	} else if err == nil {
+		segments, err = l.recoverSegments()
+	}
+	if err != nil {
+		return err
+	}
+	if n := len(segments); n > 0 && l.q.Next() == 0 {
+		if err := l.restoreQueue(segments[n-1].Last.First); err != nil {
+			return err
+		}
+	}
+	l.filesMu.Lock()
+	l.publish(segments)
+	l.filesMu.Unlock()
+	l.lastPass = l.s.Now()
+	l.q.SetArchive(l)
+	return nil
+}
+
+func (l *queueLog) recoverSegments() ([]segment, error) {
+	if err := l.resumePass(); err != nil {
+		return nil, err
+	}
+	all, err := l.list()
+	if err != nil {
+		return nil, err
+	}
+	n, err := l.dropUnordered(all)
+	for ; err == nil && n > 0; n-- {
+		if err = l.dropForeign(&all[n-1]); all[n-1].Units > 0 {
+			break
+		}
+	}
+	for i := len(all) - 1; i >= n && err == nil; i-- {
+		err = l.removeSegment(&all[i])
+	}
+	if err == nil && n > 0 {
+		err = l.rewriteTail(&all[n-1])
+	}
+	return all[:n], err
+}
+
+// list returns the segments, including empty ones.
+func (l *queueLog) list() (segments []segment, err error) {
+	logs, err := l.s.FS.ReadDir(l.logDir)
+	if err != nil {
+		return nil, err
+	}
+	logBytes := map[int64]int64{}
+	for _, e := range logs {
+		if start, ok := format.ParseFileName(e.Name); ok && !e.Dir {
+			logBytes[start] = e.Size
+		}
+	}
+	queues, err := base.ReadDirIfExists(l.s.FS, l.queueDir)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range queues {
+		start, ok := format.ParseFileName(e.Name)
+		if !ok || e.Dir {
+			continue
+		}
+		g := segment{start: start, logBytes: logBytes[start], queueBytes: e.Size}
+		if g.BatchFile, err = format.LoadBatchFile(l.s.FS, format.DataPath(l.queueDir, start)); err != nil {
+			return nil, err
+		}
+		if g.Units > 0 && g.logBytes == 0 {
+			return nil, missing(format.DataPath(l.logDir, start), g.Path)
+		}
+		delete(logBytes, start)
+		segments = append(segments, g)
+	}
+	for start := range logBytes {
+		return nil, missing(format.DataPath(l.queueDir, start), format.DataPath(l.logDir, start))
+	}
+	return segments, nil
+}
+
+func missing(path, partner string) error {
+	return base.Refuse(path, "the file is missing or empty; restore it, or move %s away and lose its messages", partner)
+}
+
+// dropUnordered shortens the copy, in memory, before a unit that a crash has torn or that goes
+// back, and returns the number of remaining segments. Apache RocketMQ appends a record twice after
+// a crash, and appends a recreated topic to the old one. The dropped records must still be in the
+// queue; otherwise the unit is corrupt, and readers skip it.
+func (l *queueLog) dropUnordered(all []segment) (n int, err error) {
+	report, next := l.s.Store.Recovery(), message.QueueOffset(0)
+	for n = 0; n < len(all); n++ {
+		g := &all[n]
+		if g.Units == 0 && (n == len(all)-1 || next >= l.q.Min()) {
+			return n, nil
+		}
+		if g.Units == 0 {
+			return 0, missing(g.Path, "both files of that name")
+		}
+		if !report.FullScan && (report.Clean || n < len(all)-1) {
+			next = g.Last.End()
+			continue
+		}
+		found, position, dropped := *g, message.PhyOffset(g.start), false
+		err := found.Each(l.s.FS, 0, func(i int64, u format.BatchUnit) bool {
+			sound := u.Valid() && g.holds(u.Unit) && u.Phy == position
+			if dropped = sound && u.First < next && u.First >= l.q.Min() || !sound && next >= l.q.Min(); dropped {
+				g.Units = i
+			} else if position = u.Phy + message.PhyOffset(u.Size); u.Valid() {
+				g.Last, next = u, u.End()
+			}
+			return !dropped
+		})
+		if dropped || err != nil {
+			return n + 1, err
+		}
+	}
+	return n, nil
+}
+
+// dropForeign shortens g, in memory, until its last record is one of the queue's.
+func (l *queueLog) dropForeign(g *segment) error {
+	file, err := l.s.FS.OpenFile(g.Path, os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	for b := make([]byte, format.BatchUnitBytes); g.Units > 0; g.Units-- {
+		if n, err := file.ReadAt(b, (g.Units-1)*format.BatchUnitBytes); n < len(b) {
+			return err
+		}
+		if g.Last = format.DecodeBatchUnit(b); !g.Last.Valid() || !g.holds(g.Last.Unit) {
+			continue
+		}
+		if own, err := l.isOwn(g, g.Last); own || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isOwn reports whether u, a unit of g, is or was a message of the queue.
+func (l *queueLog) isOwn(g *segment, u format.BatchUnit) (bool, error) {
+	q, st := l.q, l.s.Store
+	switch {
+	case u.First < q.Next():
+		if unit, err := q.LogUnitAt(u.First); err != nil || unit.Hidden() { // expired, or corrupt in the log
+			return true, nil
+		}
+		stored, at := q.StoreTimeAt(u.First)
+		return at != u.First || stored < 0 || stored == u.Stored, nil
+	case q.Next() > 0 || st.MinPhy() == 0:
+		return false, nil
+	}
+	// The queue is missing. If the record has expired, the queue's files were lost.
+	file, err := l.s.FS.OpenFile(format.DataPath(l.logDir, g.start), os.O_RDONLY, 0)
+	if err != nil {
+		return false, err
+	}
+	defer file.Close()
+	b, err := g.read(file, nil, u)
+	var v message.View
+	if err != nil || format.ParseCopy(b, u, &v) != nil || st.TopicDeletedAfter(q.Topic(), v.PhyOffset) {
+		return false, err
+	}
+	return v.PhyOffset < st.MinPhy() || u.Stored < st.OldestStoreTime(), nil
+}
+
+// restoreQueue makes a queue whose files were lost continue after the offset last.
+func (l *queueLog) restoreQueue(last message.QueueOffset) error {
+	st := l.s.Store
+	l.s.Logger.Warn("restoring a missing queue from its compaction files", "topic", l.q.Topic(), "queue", l.q.ID(), "next", last+1)
+	if err := l.q.AppendUnits(last, []store.Unit{{Phy: st.MinPhy() - 1, Size: 1}}); err != nil {
+		return err
+	}
+	_, _, err := l.q.CorrectMin(st.MinPhy())
+	return errors.Join(err, st.FlushQueues(0))
+}
+
+// removeSegment deletes g in an order that list accepts at every step.
+func (l *queueLog) removeSegment(g *segment) error {
+	fsys := l.s.FS
+	if err := l.change(g.Path, func(file sysio.File) error { return file.Truncate(0) }); err != nil {
+		return err
+	}
+	if err := fsys.Remove(format.DataPath(l.logDir, g.start)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := fsys.SyncDir(l.logDir); err != nil {
+		return err
+	}
+	return errors.Join(fsys.Remove(g.Path), fsys.SyncDir(l.queueDir))
+}
+
+// rewriteTail erases what follows the last record of the last segment. It also rewrites the newest
+// units, whose sync may have failed.
+func (l *queueLog) rewriteTail(g *segment) error {
+	end := g.Units * format.BatchUnitBytes
+	err := l.change(g.Path, func(file sysio.File) error {
+		b := make([]byte, min(g.Units, writeUnitsMax)*format.BatchUnitBytes)
+		if n, err := file.ReadAt(b, end-int64(len(b))); n < len(b) {
+			return fmt.Errorf("read %s: %w", g.Path, err)
+		}
+		if _, err := file.WriteAt(b, end-int64(len(b))); err != nil {
+			return err
+		}
+		return base.ZeroTail(file, end, g.queueBytes)
+	})
+	if err != nil {
+		return err
+	}
+	return l.change(format.DataPath(l.logDir, g.start), func(file sysio.File) error { return base.ZeroTail(file, g.used(), g.logBytes) })
+}

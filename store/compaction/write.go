@@ -1,0 +1,186 @@
+package compaction
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/store/format"
+	"peregrine/store/internal/base"
+)
+
+const (
+	newSuffix     = ".new"     // of the files that a pass writes
+	deletedSuffix = ".deleted" // of a log directory that is being removed
+)
+
+// writer appends records to a list of segments. After an error, a new writer for the published
+// segments writes the same bytes again, so a failed sync is not relied on.
+type writer struct {
+	*queueLog
+	suffix         string // of the files; without one, each write is published
+	out            []segment
+	records, units []byte // at the end of the last segment, and not written yet
+}
+
+func (w *writer) add(u format.BatchUnit, record []byte) error {
+	need := int64(len(record)) + message.BlankBytes
+	if n := len(w.out); n == 0 || w.out[n-1].used()+need > w.out[n-1].logBytes ||
+		(w.out[n-1].Units+1)*format.BatchUnitBytes > w.out[n-1].queueBytes {
+		if need > w.s.logBytes {
+			return fmt.Errorf("the record at offset %d has %d bytes; raise compactionMappedFileSize", u.First, len(record))
+		}
+		if err := w.roll(); err != nil {
+			return err
+		}
+	}
+	g := &w.out[len(w.out)-1]
+	if u.Phy = message.PhyOffset(g.start + g.used()); g.Units == 0 {
+		g.First = u
+	}
+	g.Last, g.Units = u, g.Units+1
+	w.records, w.units = append(w.records, record...), format.AppendBatchUnit(w.units, u)
+	if len(w.records) >= writeBytesMax || len(w.units) == writeUnitsMax*format.BatchUnitBytes {
+		return w.flush()
+	}
+	return nil
+}
+
+// roll creates the next segment. The queue file comes first, so no crash explains a log file
+// without one.
+func (w *writer) roll() error {
+	if err := w.flush(); err != nil {
+		return err
+	}
+	g := segment{logBytes: w.s.logBytes, queueBytes: w.s.queueBytes}
+	if n := len(w.out); n > 0 {
+		g.start = (w.out[n-1].start + w.out[n-1].logBytes + g.logBytes - 1) / g.logBytes * g.logBytes
+	}
+	g.Path = format.DataPath(w.queueDir, g.start)
+	for _, f := range []struct {
+		dir   string
+		bytes int64
+	}{{w.queueDir, g.queueBytes}, {w.logDir, g.logBytes}} {
+		if err := base.MakeDir(w.s.FS, f.dir); err != nil {
+			return err
+		}
+		err := w.change(format.DataPath(f.dir, g.start)+w.suffix, func(file sysio.File) error { return file.Truncate(f.bytes) })
+		if err := errors.Join(err, w.s.FS.SyncDir(f.dir)); err != nil {
+			return err
+		}
+	}
+	w.out = append(w.out, g)
+	return nil
+}
+
+// change calls do for a file, which it creates if necessary, and syncs it.
+func (l *queueLog) change(path string, do func(sysio.File) error) error {
+	file, err := l.s.FS.OpenFile(path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
+	if err != nil {
+		return err
+	}
+	if err = do(file); err == nil {
+		err = file.Datasync()
+	}
+	return errors.Join(err, file.Close())
+}
+
+func (l *queueLog) writeAt(path string, b []byte, at int64) error {
+	return l.change(path, func(file sysio.File) error {
+		_, err := file.WriteAt(b, at)
+		return err
+	})
+}
+
+func (w *writer) flush() error {
+	if len(w.units) == 0 {
+		return nil
+	}
+	g := &w.out[len(w.out)-1]
+	if u, err := w.s.FS.DiskUsage(w.logDir); err == nil && w.suffix != "" && u.Usable < min(u.Total/50, freeBytesMin) {
+		return errors.New("the disk has no space for the compacted files")
+	}
+	if err := w.writeAt(format.DataPath(w.logDir, g.start)+w.suffix, w.records, g.used()-int64(len(w.records))); err != nil {
+		return err
+	}
+	if err := w.writeAt(g.Path+w.suffix, w.units, g.Units*format.BatchUnitBytes-int64(len(w.units))); err != nil {
+		return err
+	}
+	if w.records, w.units = w.records[:0], w.units[:0]; w.suffix == "" {
+		w.filesMu.Lock()
+		defer w.filesMu.Unlock()
+		w.publish(slices.Clone(w.out))
+	}
+	return nil
+}
+
+// catchUp copies the queue's records as far as they are durable.
+func (l *queueLog) catchUp() (err error) {
+	q, flushed := l.q, l.s.Store.Flushed()
+	_, from := l.Bounds()
+	end := q.Max()
+	if from >= end || q.Min() >= end {
+		return nil
+	}
+	w := writer{queueLog: l, out: slices.Clone(l.segments)}
+	var record []byte
+	c := q.Cursor(max(from, q.Min()), end, make([]store.Unit, min(end-from, writeUnitsMax)), store.Blocking)
+	for !l.deleted.Load() && c.Next() {
+		u := *c.Unit()
+		if u.Hidden() {
+			continue
+		}
+		if end := u.Phy + message.PhyOffset(u.Size); end > flushed && end <= l.s.Store.Wrote() {
+			break
+		}
+		var v message.View
+		if record, err = q.ReadRecord(record[:0], c.Offset(), u, &v); errors.Is(err, store.ErrNoRecord) {
+			continue
+		}
+		if err == nil {
+			err = w.add(format.BatchUnit{Unit: u, Stored: v.StoreTimestamp, First: c.Offset(), Count: 1}, record)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(c.Err(), w.flush()); err != nil {
+		return err
+	}
+	if first, _ := l.Bounds(); from < q.Min() && len(l.segments) > 0 && (from > 0 || first > 0) {
+		l.s.Logger.Warn("messages of a compaction topic left the log before they were copied", "topic", q.Topic(), "queue", q.ID(),
+			"from", from, "to", q.Min(), "hint", "start a new slave from a copy of its master's directory")
+	}
+	return nil
+}
+
+// remove deletes the copy. A rename makes that atomic.
+func (l *queueLog) remove() error {
+	l.deleted.Store(true) // ends a pass
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.filesMu.Lock()
+	l.publish(nil)
+	l.filesMu.Unlock()
+	fsys, deleted := l.s.FS, l.logDir+deletedSuffix
+	if err := base.RemoveAll(fsys, deleted); err != nil {
+		return err
+	}
+	if err := fsys.Rename(l.logDir, deleted); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := fsys.SyncDir(filepath.Dir(deleted)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := errors.Join(base.RemoveAll(fsys, l.queueDir), base.RemoveAll(fsys, deleted)); err != nil {
+		return err
+	}
+	_, _ = fsys.Remove(filepath.Dir(l.logDir)), fsys.Remove(filepath.Dir(l.queueDir)) // these fail if other queues remain
+	return nil
+}

@@ -1,0 +1,68 @@
+package consumequeue
+
+import (
+	"peregrine/internal/message"
+	"peregrine/store/format"
+)
+
+// Archive holds the older messages of a queue outside the log, so that they outlive it. Below its
+// end it takes the place of the queue's units for Cursor, UnitAt, ReadRecord and searches by time.
+// Its offsets may have gaps. Its methods are safe for concurrent use.
+type Archive interface {
+	// Bounds returns the offsets of the first message and after the last one, or zeros. Neither
+	// decreases. It must not block.
+	Bounds() (first, end message.QueueOffset)
+	// Units fills dst with units that have consecutive offsets, starting with the first at or after
+	// from, which is below the end. Their log offsets have a meaning only for ReadRecord.
+	Units(dst []format.Unit, from message.QueueOffset) (first message.QueueOffset, n int, err error)
+	// ReadRecord is like Queue.ReadRecord. u may be outdated or come from the queue itself.
+	ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error)
+	// StoreTimeAt returns the store time and offset of the first message at or after from.
+	StoreTimeAt(from message.QueueOffset) (message.Millis, message.QueueOffset, error)
+}
+
+// SetArchive gives the queue an archive for the rest of its life.
+func (q *Queue) SetArchive(a Archive) { q.archive.Store(&a) }
+
+// HasArchive reports whether SetArchive was called.
+//
+// hot: 0 allocs, no locks
+func (q *Queue) HasArchive() bool { return q.archive.Load() != nil }
+
+// First is the first offset that consumers can read. Without an archive it equals Min.
+//
+// hot: 0 allocs, no locks
+func (q *Queue) First() message.QueueOffset {
+	if a := q.archive.Load(); a != nil {
+		if first, end := (*a).Bounds(); end > 0 {
+			return first
+		}
+	}
+	return q.Min()
+}
+
+// archiveOf returns the archive if offset is below its end, and otherwise nil.
+func (q *Queue) archiveOf(offset message.QueueOffset) Archive {
+	if a := q.archive.Load(); a != nil {
+		if _, end := (*a).Bounds(); offset < end {
+			return *a
+		}
+	}
+	return nil
+}
+
+// fillWithArchive is the read of Cursor.fill for a queue that has an archive.
+func (c *Cursor) fillWithArchive(dst []format.Unit) {
+	first := max(c.first, c.q.Min())
+	switch a := c.q.archiveOf(c.first); {
+	case a == nil:
+		c.n, c.err = c.q.readBatch(dst, first, c.mode)
+	case c.mode == NonBlocking:
+		c.err = ErrWouldBlock
+	default:
+		first, c.n, c.err = a.Units(dst, c.first)
+	}
+	if c.err == nil {
+		c.first, c.end = first, c.end+first-c.first
+	}
+}
