@@ -332,7 +332,7 @@ func (s *service) checkDirs() error {
 
 // open locks and recovers the store, and dispatches the log to its end.
 func (s *service) open() (int, error) {
-	st, err := store.Open(store.Options{FS: s.fs, Config: s.cfg, Logger: s.logger, Progress: func(p store.RecoveryProgress) {
+	st, err := store.Open(store.Options{FS: s.fs, Config: s.live.Get(), Logger: s.logger, Progress: func(p store.RecoveryProgress) {
 		percent := 0
 		if span := p.End - p.From; span > 0 {
 			percent = int((p.At - p.From) * 100 / span)
