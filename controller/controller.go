@@ -29,7 +29,6 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"peregrine/internal/config"
 	"peregrine/internal/tlsconfig"
@@ -70,7 +69,7 @@ type Controller struct {
 	// raft is nil until the controller has joined its group. The three fields below are set before
 	// it.
 	raft      atomic.Pointer[raft.Raft]
-	store     *raftboltdb.BoltStore
+	store     *logStore
 	transport *transport
 	floor     position
 	waiting   atomic.Pointer[error] // why it has not joined
@@ -184,9 +183,13 @@ func (c *Controller) Status() Status {
 	return s
 }
 
-// Err returns why the controller knows no leader, or nil if it knows one.
+// Err returns why the controller knows no leader or cannot write its log, or nil.
 func (c *Controller) Err() error {
-	if err := c.waiting.Load(); err != nil && c.raft.Load() == nil {
+	if c.raft.Load() != nil {
+		if err := c.store.failure.Load(); err != nil {
+			return *err
+		}
+	} else if err := c.waiting.Load(); err != nil {
 		return *err
 	}
 	if c.Status().LeaderID == "" {
@@ -244,7 +247,7 @@ func (s raftSink) Accept(_ string, level hclog.Level, message string, args ...an
 	switch {
 	case s.c.ctx.Err() != nil:
 	case level >= hclog.Error:
-		s.c.logger.Warn("error in Raft", "message", message, "details", strings.TrimSpace(fmt.Sprintln(args...)))
+		s.c.warnRarely("error in Raft", "message", message, "details", strings.TrimSpace(fmt.Sprintln(args...)))
 	case s.c.logger.Enabled(s.c.ctx, slog.LevelDebug):
 		s.c.logger.Debug("event in Raft", "message", message, "details", strings.TrimSpace(fmt.Sprintln(args...)))
 	}

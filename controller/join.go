@@ -187,10 +187,12 @@ func (c *Controller) raftConfig() *raft.Config {
 }
 
 // open starts Raft on the existing log.
-func (c *Controller) open() (err error) {
-	if c.store, err = openLog(c.logPath()); err != nil {
+func (c *Controller) open() error {
+	bolt, err := openLog(c.logPath())
+	if err != nil {
 		return fmt.Errorf("%w; if raft.db is corrupt, delete it, and the controller copies the state from its peers", err)
 	}
+	c.store = &logStore{BoltStore: bolt, logger: c.logger}
 	encoded, err := c.store.Get([]byte(floorKey))
 	if err == nil {
 		err = json.Unmarshal(encoded, &c.floor)

@@ -1,0 +1,71 @@
+package controller
+
+import (
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+)
+
+// termKey is the key of the current term in Raft's stable store.
+const termKey = "CurrentTerm"
+
+// logStore keeps a failing disk from ending the process, which may also be a broker. Raft handles
+// every failed write except that of its term, where it panics. So a term that cannot be saved is
+// kept in memory, and no vote or entry is stored, and hence granted or acknowledged, before it.
+type logStore struct {
+	*raftboltdb.BoltStore
+	logger  *slog.Logger
+	failure atomic.Pointer[error] // of the last write
+
+	mu      sync.Mutex // serializes writes
+	unsaved uint64     // a term, or 0
+}
+
+// write saves the term, raised to at least term, and then calls f.
+func (s *logStore) write(term uint64, f func() error) (err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.unsaved = max(s.unsaved, term); s.unsaved != 0 {
+		err = s.BoltStore.SetUint64([]byte(termKey), s.unsaved)
+	}
+	if err == nil {
+		s.unsaved, err = 0, f()
+	}
+	if err == nil {
+		if s.failure.Swap(nil) != nil {
+			s.logger.Info("the controller can write its log again")
+		}
+		return nil
+	}
+	err = fmt.Errorf("the controller cannot write its log: %w", err)
+	if s.failure.Swap(&err) == nil {
+		s.logger.Error("the controller counts for no majority", "err", err, "hint", "free or repair its disk")
+	}
+	return err
+}
+
+func (s *logStore) SetUint64(key []byte, value uint64) error {
+	if string(key) == termKey {
+		_ = s.write(value, func() error { return nil })
+		return nil
+	}
+	return s.write(0, func() error { return s.BoltStore.SetUint64(key, value) })
+}
+
+func (s *logStore) Set(key, value []byte) error {
+	return s.write(0, func() error { return s.BoltStore.Set(key, value) })
+}
+
+func (s *logStore) StoreLog(entry *raft.Log) error { return s.StoreLogs([]*raft.Log{entry}) }
+
+func (s *logStore) StoreLogs(entries []*raft.Log) error {
+	return s.write(0, func() error { return s.BoltStore.StoreLogs(entries) })
+}
+
+func (s *logStore) DeleteRange(first, last uint64) error {
+	return s.write(0, func() error { return s.BoltStore.DeleteRange(first, last) })
+}
