@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"testing"
@@ -201,4 +202,46 @@ func TestSlaveKeepsMessagesThatItsMasterStillHas(t *testing.T) {
 	slave.awaitSync()
 	slave.promote(2, 2)
 	slave.drain("T", 0, 0, 1)
+}
+
+func TestWaitingSendIsNotAcknowledgedByTooFewReplicas(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, "minInSyncReplicas=2", "slaveTimeout=1000")
+	for master.send(brokertest.SendHeader("T", 0, ""), []byte("m")).Code != 0 { // a loaded machine can time out
+	}
+	slave.stop()
+	before := master.store.Wrote()
+	responded := make(chan *wire.Command)
+	go func() {
+		cmd, _ := master.trySend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+		responded <- cmd
+	}()
+	testutil.Eventually(t, "the send", func() bool { return master.store.Wrote() > before })
+	master.assignments <- replicas.Assignment{ID: 1, MasterID: 1, MasterEpoch: 1, SyncStateSet: []int64{1}, SyncStateSetEpoch: 99}
+	if cmd := <-responded; cmd == nil || wire.ResponseCode(cmd.Code) != wire.ResponseFlushSlaveTimeout {
+		t.Errorf("the response is %+v", cmd)
+	}
+}
+
+func TestSlaveForgetsTheOffsetsOfARecreatedTopic(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t)
+	old.mustSend(brokertest.SendHeader("T", 0, ""), []byte("old"))
+	old.offsets.Set("g", "T", 0, 1)
+	old.offsets.Set("g", "T", 1, 0)
+	old.offsets.Set("g", "Other", 0, 0)
+	next.awaitSync()
+	next.role.stopSlave()
+	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "T"}, "")
+	old.createTopic("T", 2)
+	old.offsets.Set("g", "T", 1, 0)
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) {
+		return ha.Upstream{Addr: old.addr, HAAddr: old.role.Addr}, nil
+	})
+	old.mustSend(brokertest.SendHeader("T", 0, ""), []byte("new"))
+	next.awaitSync()
+	next.promote(2, 2)
+	if got, want := next.offsets.Snapshot(), old.offsets.Snapshot(); !maps.Equal(got, want) {
+		t.Errorf("the offsets are %v, want %v", got, want)
+	}
 }

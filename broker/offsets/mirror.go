@@ -39,12 +39,36 @@ func (t *Table) Snapshot() Snapshot {
 	return all
 }
 
-// Mirror takes over the offsets of a slave's master, also lower ones, and keeps those that the
-// master lacks.
+// Mirror replaces the offsets by those of a slave's master. One that the master lacks may be from a
+// deleted topic or group, and would make its successor of the same name skip messages.
 func (t *Table) Mirror(master Snapshot) {
+	for key := range t.Snapshot() {
+		if _, kept := master[key]; !kept {
+			t.removeQueue(key)
+		}
+	}
 	for key, offset := range master {
 		if own, ok := t.Query([]byte(key.Group), []byte(key.Topic), key.QueueID); !ok || own != offset {
 			t.Set(key.Group, key.Topic, key.QueueID, offset)
 		}
+	}
+}
+
+func (t *Positions) removeQueue(key Key) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	p := t.groups[key.Group][key.Topic]
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, known := p.offsets[key.QueueID]; !known {
+		return
+	}
+	delete(p.offsets, key.QueueID)
+	p.bytes, t.bytes = p.bytes-queueBytes, t.bytes-queueBytes
+	if t.changes.Add(1); len(p.offsets) == 0 {
+		t.removeLocked(key.Group, key.Topic)
 	}
 }

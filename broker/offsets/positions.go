@@ -150,6 +150,10 @@ func (t *Positions) RemoveTopic(topic string) {
 func (t *Positions) remove(group, topic string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.removeLocked(group, topic)
+}
+
+func (t *Positions) removeLocked(group, topic string) {
 	topics := t.groups[group]
 	if topics[topic] == nil {
 		return

@@ -359,11 +359,6 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 	r.Offsets.Mirror(p.offsets)
 	r.mirrored = r.Offsets.Snapshot()
 	errs := []error{r.deleteTopics(ctx, p)}
-	for _, group := range r.Offsets.Groups() {
-		if r.Groups.Find(group) == nil && !hasGroup(p.offsets, group) {
-			r.Offsets.RemoveGroup(group)
-		}
-	}
 	if len(p.deleted) > 0 {
 		errs = append(errs, r.applyDeletions(p))
 	}
@@ -380,15 +375,6 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 	r.synced = p.fetched
 	r.mu.Unlock()
 	return errors.Join(errs...)
-}
-
-func hasGroup(all offsets.Snapshot, group string) bool {
-	for key := range all {
-		if key.Group == group {
-			return true
-		}
-	}
-	return false
 }
 
 // applyDeletions also finds topics that were created again before the slave missed them.
@@ -445,7 +431,6 @@ func (r *session) deleteTopics(ctx context.Context, p *progress) error {
 		}
 		if !again {
 			_ = r.Topics.Delete(name) // a busy table is tried again in the next round
-			r.Offsets.RemoveTopic(name)
 		}
 	}
 	return nil

@@ -45,9 +45,12 @@ func (c *Config) Replicated() bool { return c.EnableControllerMode || c.BrokerRo
 func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.AllAckInSyncStateSet }
 
 // SlaveAcks returns how many slaves, whichever they are, must have a message before it is
-// acknowledged. It is 0 with WaitsForAllReplicas.
+// acknowledged.
 func (c *Config) SlaveAcks() int {
-	if c.WaitsForAllReplicas() || !c.EnableControllerMode && c.BrokerRole != SyncMaster {
+	switch {
+	case c.WaitsForAllReplicas():
+		return c.MinInSyncReplicas - 1 // the set may shrink further while a send waits
+	case !c.EnableControllerMode && c.BrokerRole != SyncMaster:
 		return 0
 	}
 	return c.InSyncReplicas - 1
