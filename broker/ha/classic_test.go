@@ -224,3 +224,10 @@ func TestFlowControl(t *testing.T) {
 		t.Errorf("%d bytes in at most %.1f calendar seconds", got, seconds)
 	}
 }
+
+func TestSlaveOfAnEmptyMasterFollowsAtOnce(t *testing.T) {
+	master := newNode(t, syncMaster, "haSendHeartbeatInterval=600000", "haHousekeepingInterval=1200000")
+	slave := newNode(t, classicSlave)
+	slave.follow(0, Upstream{HAAddr: master.lead()})
+	testutil.Eventually(t, "the slave", func() bool { return slave.slave.Status().Err == nil })
+}

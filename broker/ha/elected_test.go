@@ -248,3 +248,38 @@ func TestRestartedMasterHidesItsUnconfirmedRecords(t *testing.T) {
 	master.expectAck(end)
 	slave.expectCopy(master)
 }
+
+func TestSendsWaitForASlaveThatIsAboutToBeProposed(t *testing.T) {
+	c, master := &controller{}, newNode(t, elected)
+	p, m := connect(t, c.elect(master, 1), 2), master.master
+	p.report(0)
+	testutil.Eventually(t, "the connection", func() bool { return len(m.Status().Slaves) == 1 })
+	m.mu.Lock()
+	m.set.joining[2] = candidate{needs: m.Store.CommitLog().HoldConfirmed(), since: time.Now().Add(time.Hour)} // it never expires
+	m.mu.Unlock()
+	master.expectNoAck(master.put(1, "message"))
+}
+
+func TestOutdatedAssignmentDoesNotShrinkTheSet(t *testing.T) {
+	c, master, slave, _ := pair(t)
+	testutil.Eventually(t, "the response", func() bool { return master.master.Status().InSync == 2 })
+	c.with(func() { c.down = true })
+	slave.stop()
+	must(t, master.master.Assign(master.master.Group)) // as at the election
+	master.expectNoAck(master.put(1, "message"))
+}
+
+func TestSlaveHidesWhatItsMasterHasNotConfirmed(t *testing.T) {
+	c, master, slave, _ := pair(t)
+	testutil.Eventually(t, "the response", func() bool { return master.master.Status().InSync == 2 })
+	c.with(func() { c.down = true })
+	confirmed := master.Store.Wrote()
+	must(t, master.master.Assign(Group{Self: 1, Epoch: 1, Members: []int64{1, 2, 3}, SetEpoch: 99}))
+	for range 2 { // the slave is done with the first message when it appends the second
+		end := master.put(1, "message")
+		testutil.Eventually(t, "the copy", func() bool { return slave.Store.Wrote() == end })
+	}
+	if got := slave.Store.Confirmed(); got != confirmed {
+		t.Errorf("the slave has confirmed offset %d, its master %d", got, confirmed)
+	}
+}

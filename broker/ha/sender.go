@@ -150,13 +150,13 @@ func (c *sender) write(ctx context.Context) error {
 	buf := make([]byte, 0, limit+c.m.protocol().headerBytes())
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for {
+	for first := true; ; first = false {
 		var err error
 		if buf, err = c.appendPackets(buf[:0], limit); len(buf) == 0 && err != nil {
 			return err
 		}
 		if len(buf) == 0 {
-			if !c.idle(ctx, timer) {
+			if !first && !c.idle(ctx, timer) { // the slave is not ready before a first packet
 				continue
 			}
 			buf = c.appendHeader(buf, 0)
@@ -179,7 +179,7 @@ func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 	sent, began, interval := message.PhyOffset(c.sent.Load()), time.Now(), millis(m.Config.HaSendHeartbeatInterval)
 	for pause := confirmDelay; ; pause *= 2 {
 		wait := interval - time.Since(began)
-		if m.protocol() && (c.sentConfirm < sent || c.sentEpoch == 0) {
+		if m.protocol() && c.sentConfirm < sent {
 			wait = min(wait, pause)
 		}
 		c.parked.Store(true)
