@@ -132,6 +132,7 @@ func TestCompactionFilesOfApache(t *testing.T) {
 func TestKindsOnASlave(t *testing.T) {
 	t.Parallel()
 	old, next := startPair(t, quickCompaction...)
+	next.awaitSync() // also orders the calls below after those of the role's goroutine
 	next.role.stopSlave()
 	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
 	old.createWith("B", batchCQ)
