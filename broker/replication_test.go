@@ -245,3 +245,23 @@ func TestSlaveForgetsTheOffsetsOfARecreatedTopic(t *testing.T) {
 		t.Errorf("the offsets are %v, want %v", got, want)
 	}
 }
+
+func TestProgressOnASlaveReachesAMasterThatReturns(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t)
+	master.mustSend(brokertest.SendHeader("T", 0, ""), []byte("m"))
+	master.expectReply(0, wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"g"}`)
+	master.offsets.Set("g", "T", 0, 0)
+	slave.awaitSync()
+	slave.role.stopSlave()
+	slave.offsets.Set("g", "T", 0, 1)
+	slave.role.follow(2, func(context.Context) (ha.Upstream, error) {
+		return ha.Upstream{Addr: master.addr, HAAddr: master.role.Addr}, nil
+	})
+	slave.awaitSync()
+	for _, r := range []*replica{master, slave} {
+		if offset, _ := r.offsets.Query([]byte("g"), []byte("T"), 0); offset != 1 {
+			t.Errorf("the offset at %s is %d", r.addr, offset)
+		}
+	}
+}
