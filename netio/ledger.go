@@ -66,6 +66,13 @@ func (g *ledger) set(c *Conn, h *holding, bytes int64) {
 	}
 }
 
+// used returns the total between calls of set, during which it can exceed the limit.
+func (g *ledger) used() int64 {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.total.Load()
+}
+
 func (g *ledger) resize(h *holding, bytes int64) {
 	switch last := len(g.holders) - 1; {
 	case h.bytes == 0 && bytes > 0:

@@ -66,7 +66,7 @@ type Stats struct {
 func (s *Server) Stats() Stats {
 	st := Stats{
 		Rejected:      s.rejected.Load(),
-		GatheredBytes: s.inbound.total.Load(),
+		GatheredBytes: s.inbound.used(),
 		Closed:        make(map[string]uint64, reasonCount),
 	}
 	for i, r := range reasons {
