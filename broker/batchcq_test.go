@@ -163,3 +163,27 @@ func TestBatchQueueFilesAreRebuilt(t *testing.T) {
 		}
 	}
 }
+
+// In Apache's files, a record also takes the offsets of lost ones before it.
+func TestBatchTopicImportAfterLostRecord(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	b := startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=262144")
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.createWith("T", batchCQ)
+	for _, bodies := range []string{"a b", "c d", "e f", "g"} {
+		c.sendBatch("T", batchID, bodies)
+	}
+	b.settle()
+	lost, _ := b.store.Queue("T", 0).UnitAt(3)
+	b.stop()
+	edit(t, sysio.OS{}, filepath.Join(dir, "commitlog/00000000000000000000"), int64(lost.Phy)+100, 1, func(b []byte) { b[0]++ })
+	_ = os.RemoveAll(filepath.Join(dir, "batchconsumequeue"))
+	for range 3 { // rebuilt, then imported
+		_ = os.Remove(filepath.Join(dir, "peregrine.state"))
+		b = startBroker(t, sysio.OS{}, dir, "mappedFileSizeCommitLog=262144")
+		c = dial(t, b.addr, wire.EncodingBinary)
+		c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 7: 0+2 4+2 6+1")
+		b.stop()
+	}
+}

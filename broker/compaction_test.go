@@ -2,16 +2,21 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"peregrine/broker/ha"
+	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/store"
+	"peregrine/store/compaction"
 	"peregrine/wire"
 )
 
@@ -158,5 +163,64 @@ func TestKindsOnASlave(t *testing.T) {
 	next.stop()
 	if files, _ := next.fs.ReadDir("/data/batchconsumequeue/B/0"); len(files) != 1 {
 		t.Errorf("batchconsumequeue has %v", files)
+	}
+}
+
+// A record that cannot be copied must not keep the log, and with it every topic, from expiring.
+func TestCompactionPassesCorruptRecord(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	settings := append([]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"},
+		quickCompaction...)
+	b := startBroker(t, sysio.OS{}, dir, settings...)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.createWith("T", compacted)
+	b.compactor.Set("T", false)
+	c.put("T", "a=a1 b=b1")
+	b.settle()
+	last, _ := b.store.Queue("T", 0).LastUnit()
+	edit(t, sysio.OS{}, filepath.Join(dir, "commitlog/00000000000000000000"), int64(last.Phy)+88, 1, func(b []byte) { b[0]++ })
+	b.compactor.Set("T", true)
+	for range 12 {
+		c.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
+	}
+	testutil.Eventually(t, "retention", func() bool { b.store.DeleteExpiredLog(); return b.store.Queue("T", 0).Min() == 2 })
+	b.awaitCompaction(1)
+	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 0+1")
+	c.expectPop(popHeader("p", "T", 1), "a1")
+}
+
+// Only a mistake, such as an incomplete restore, leaves a copy without any log.
+func TestCompactionCopyOutlivesMissingLog(t *testing.T) {
+	t.Parallel()
+	dir := testutil.Unpack(t, "testdata/kinds/compaction.tar.gz", t.TempDir())
+	_, _ = os.RemoveAll(filepath.Join(dir, "commitlog")), os.RemoveAll(filepath.Join(dir, "consumequeue"))
+	_, _ = os.RemoveAll(filepath.Join(dir, "index")), os.RemoveAll(filepath.Join(dir, "checkpoint"))
+	before, _ := filepath.Glob(filepath.Join(dir, "compaction/*/*/*/0*"))
+	cfg, _, err := config.Load([]string{"storePathRootDir=" + dir, "mappedFileSizeCommitLog=65536", "maxHashSlotNum=200",
+		"maxIndexNum=1000"}, func(string) string { return "" }, os.ReadFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.Resolve(config.ThisMachine())
+	logger := slog.New(slog.DiscardHandler)
+	st, err := store.Open(store.Options{FS: sysio.OS{}, Config: cfg, Logger: logger})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer st.Close(true)
+	s, err := compaction.Open(compaction.Options{FS: sysio.OS{}, Config: cfg, Store: st, Logger: logger, Now: now})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	for _, known := range []bool{true, false} {
+		s.Set("KCompact", known)
+		if err := s.Recover(true); !errors.Is(err, store.ErrRefused) {
+			t.Errorf("in topics.json: %v; the start returned %v", known, err)
+		}
+	}
+	if after, _ := filepath.Glob(filepath.Join(dir, "compaction/*/*/*/0*")); len(after) != len(before) || len(after) == 0 {
+		t.Errorf("%d of %d files are left", len(after), len(before))
 	}
 }

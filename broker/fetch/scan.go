@@ -165,7 +165,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 		case mode == store.Blocking && res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes:
 			res.Bytes, err = int(u.Size), ErrTooLarge
 		case mode == store.Blocking:
-			err = s.addCopy(r, c.Offset(), u, n, res)
+			err = s.addCopy(r, c.UnitOffset(), u, n, res)
 		case s.store.IsHot(u.Phy):
 			res.addPart(u, n)
 		default:

@@ -100,6 +100,21 @@ func (s *Service) HasCopy(topic string) bool {
 	return len(entries) > 0
 }
 
+// hasMessages reports whether the files of a topic have a readable unit.
+func (s *Service) hasMessages(topic string) bool {
+	queues, _ := base.ReadDirIfExists(s.FS, filepath.Join(s.queueRoot, topic))
+	for _, q := range queues {
+		dir := filepath.Join(s.queueRoot, topic, q.Name)
+		files, _ := base.ReadDirIfExists(s.FS, dir)
+		for _, e := range files {
+			if f, _ := format.LoadBatchFile(s.FS, filepath.Join(dir, e.Name)); f.Units > 0 {
+				return s.HasCopy(topic)
+			}
+		}
+	}
+	return false
+}
+
 // Set tells whether a topic has cleanup.policy=COMPACTION. It blocks only if the topic has files
 // that are not loaded yet.
 func (s *Service) Set(topic string, compacted bool) {
@@ -126,6 +141,9 @@ func (s *Service) Recover(complete bool) (err error) {
 	for _, topic := range stored {
 		used := slices.ContainsFunc(s.Store.QueuesOf(topic), func(q *store.Queue) bool { return q.Next() > 0 })
 		switch {
+		case s.Store.Wrote() == 0 && !s.Config.Replicated() && s.hasMessages(topic): // every record would look foreign
+			return base.Refuse(filepath.Join(s.logRoot, topic), "there are compacted messages, but the commit log is empty; "+
+				"restore the rest of the store, or move this directory away and lose them")
 		case topics[topic]:
 			err = s.loadTopic(topic)
 		case !s.HasCopy(topic):
@@ -263,8 +281,7 @@ func (s *Service) with(q *store.Queue, do func(*queueLog) error) (err error) {
 func (s *Service) firstUncopied() message.PhyOffset {
 	first := message.PhyOffset(math.MaxInt64)
 	for _, q := range s.queues() {
-		_, end := s.logOf(q).Bounds()
-		for offset := max(end, q.Min()); offset < q.Max(); offset++ {
+		for offset := max(s.logOf(q).copied(), q.Min()); offset < q.Max(); offset++ {
 			u, err := q.LogUnitAt(offset)
 			if err != nil {
 				return 0
@@ -308,10 +325,9 @@ func (s *Service) Stats() Stats {
 	stats := Stats{Passes: s.passes.Load(), Removed: s.removed.Load(), Failures: s.failures.Load()}
 	for _, q := range s.queues() {
 		l := s.logOf(q)
-		_, end := l.Bounds()
 		stats.Messages += l.messages.Load()
 		stats.Bytes += l.bytes.Load()
-		stats.Behind += int64(max(0, q.Max()-max(end, q.Min())))
+		stats.Behind += int64(max(0, q.Max()-max(l.copied(), q.Min())))
 	}
 	return stats
 }

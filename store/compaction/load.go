@@ -46,11 +46,16 @@ func (l *queueLog) recoverSegments() ([]segment, error) {
 	if err != nil {
 		return nil, err
 	}
+	found := countUnits(all)
 	n, err := l.dropUnordered(all)
 	for ; err == nil && n > 0; n-- {
 		if err = l.dropForeign(&all[n-1]); all[n-1].Units > 0 {
 			break
 		}
+	}
+	if dropped := found - countUnits(all[:n]); dropped > 0 && err == nil {
+		l.s.Logger.Warn("truncating the copy of a compaction topic to the messages of its queue", "topic", l.q.Topic(), "queue", l.q.ID(),
+			"messages", dropped)
 	}
 	for i := len(all) - 1; i >= n && err == nil; i-- {
 		err = l.removeSegment(&all[i])
@@ -59,6 +64,13 @@ func (l *queueLog) recoverSegments() ([]segment, error) {
 		err = l.rewriteTail(&all[n-1])
 	}
 	return all[:n], err
+}
+
+func countUnits(segments []segment) (n int64) {
+	for i := range segments {
+		n += segments[i].Units
+	}
+	return n
 }
 
 // list returns the segments, including empty ones.

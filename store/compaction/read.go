@@ -44,6 +44,7 @@ type queueLog struct {
 	logDir, queueDir string
 
 	first, end      atomic.Int64 // see Bounds
+	examined        atomic.Int64 // see copied
 	messages, bytes atomic.Int64
 	deleted         atomic.Bool
 	warned          atomic.Bool // about corruption
@@ -82,6 +83,12 @@ func (l *queueLog) publish(segments []segment) {
 func (l *queueLog) Bounds() (first, end message.QueueOffset) {
 	end = message.QueueOffset(l.end.Load())
 	return message.QueueOffset(l.first.Load()), end
+}
+
+// copied returns the offset below which every message is in the copy or cannot be read. It exceeds
+// the end of the copy if the last records are corrupt.
+func (l *queueLog) copied() message.QueueOffset {
+	return message.QueueOffset(max(l.end.Load(), l.examined.Load()))
 }
 
 var errReplacing = errors.New("compaction: replacing the files of the queue has failed; see the broker's log")

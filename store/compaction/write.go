@@ -123,8 +123,7 @@ func (w *writer) flush() error {
 // catchUp copies the queue's records as far as they are durable.
 func (l *queueLog) catchUp() (err error) {
 	q, flushed := l.q, l.s.Store.Flushed()
-	_, from := l.Bounds()
-	end := q.Max()
+	from, end := l.copied(), q.Max()
 	if from >= end || q.Min() >= end {
 		return nil
 	}
@@ -153,6 +152,7 @@ func (l *queueLog) catchUp() (err error) {
 	if err := errors.Join(c.Err(), w.flush()); err != nil {
 		return err
 	}
+	l.examined.Store(int64(c.Offset()))
 	if first, _ := l.Bounds(); from < q.Min() && len(l.segments) > 0 && (from > 0 || first > 0) {
 		l.s.Logger.Warn("messages of a compaction topic left the log before they were copied", "topic", q.Topic(), "queue", q.ID(),
 			"from", from, "to", q.Min(), "hint", "start a new slave from a copy of its master's directory")

@@ -34,6 +34,11 @@ func (c *Cursor) Collapse() (count int) {
 	return int(inner.Before() + 1 + after)
 }
 
+// UnitOffset returns the offset at which the queue has the current unit, which after Collapse is
+// the last of the batch. Pass it to ReadRecord: in an imported queue, the first ones may belong to
+// lost records.
+func (c *Cursor) UnitOffset() message.QueueOffset { return c.Offset() + c.skip }
+
 // BatchStart returns the first offset of the record whose unit is at offset.
 func (q *Queue) BatchStart(offset message.QueueOffset) message.QueueOffset {
 	return q.batchStart(offset, q.Min(), q.Max())
