@@ -117,8 +117,8 @@ func (a *app) produce(ctx context.Context, topic string, bodies []string, o *pro
 	switch {
 	case err != nil:
 		return err
-	case slices.Contains(bodies, ""):
-		return usagef("a body must not be empty")
+	case slices.Contains(bodies, "") && len(o.keys) == 0:
+		return usagef("a body must not be empty, except to delete a --key from a compaction topic")
 	case o.file != "" && len(bodies) > 0:
 		return usagef("--file and BODY exclude each other")
 	case o.file != "":
