@@ -174,8 +174,7 @@ func TestCompactionPassesCorruptRecord(t *testing.T) {
 		quickCompaction...)
 	b := startBroker(t, sysio.OS{}, dir, settings...)
 	c := dial(t, b.addr, wire.EncodingJSON)
-	c.createWith("T", compacted)
-	b.compactor.Set("T", false)
+	c.createTopic("T", 1) // not copied yet
 	c.put("T", "a=a1 b=b1")
 	b.settle()
 	last, _ := b.store.Queue("T", 0).LastUnit()

@@ -325,9 +325,9 @@ func (s *Service) Stats() Stats {
 	stats := Stats{Passes: s.passes.Load(), Removed: s.removed.Load(), Failures: s.failures.Load()}
 	for _, q := range s.queues() {
 		l := s.logOf(q)
+		stats.Behind += int64(max(0, q.Max()-max(l.copied(), q.Min()))) // first, so that the counts are not older
 		stats.Messages += l.messages.Load()
 		stats.Bytes += l.bytes.Load()
-		stats.Behind += int64(max(0, q.Max()-max(l.copied(), q.Min())))
 	}
 	return stats
 }
