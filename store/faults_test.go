@@ -222,6 +222,7 @@ func TestFailedPwriteIsRolledBack(t *testing.T) {
 		fsys.Inject(fault)
 		batch := []Message{newMessage(q, "b"), newMessage(p, "c"), newMessage(q, "d")}
 		batch[2].Joined = true
+		batch[0].Count, batch[0].PropertiesSuffix = 3, []byte(InnerBase) // takes three offsets
 		if got := s.Append(batch); got != end || s.Wrote() != end {
 			t.Fatalf("wrote %d after a failed write, was %d", s.Wrote(), end)
 		}
