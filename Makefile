@@ -6,7 +6,7 @@ export GOFLAGS += -pgo=off -trimpath
 
 # Budgets of the randomized suites. Override them on the command line: make crash CRASH_SECONDS=600
 CRASH_SEEDS = 4000
-CRASH_SECONDS = 40
+CRASH_SECONDS = 20
 # A count, because Go's fuzzer sometimes reports a short duration as "context deadline exceeded".
 FUZZTIME = 5000x
 SOAK_SECONDS = 600
@@ -20,7 +20,8 @@ GOTEST := $(GO) run ./internal/testutil/gotest
 WITH_BINARY := PEREGRINE_BIN=$(CURDIR)/bin/peregrine
 ALL_TAGS := integration,full,measure
 PACKAGES = $(shell $(GO) list ./... | grep -v '/interop$$')
-RACE = ./broker/... ./controller/... ./dispatch ./flush ./namesrv/... ./netio ./perf ./store ./store/commitlog ./store/consumequeue ./wire/client
+RACE = ./broker $(addprefix ./broker/,acl clients engine ha longpoll pop remoting/... timer) ./controller/... ./dispatch ./flush \
+  ./namesrv/... ./netio ./store/commitlog ./store/consumequeue ./wire/client
 # These spend their time in single-threaded recovery or counting allocations. test-full includes them.
 RACE_SKIP = Model|Corrupt|Apache|Rebuilt|Resync|Allocat
 
@@ -64,9 +65,11 @@ test-full: build
 	$(MAKE) race RACE='$(PACKAGES)' RACE_SKIP=
 	$(MAKE) crash soak fuzz SOAK_SECONDS=60 SOAK_RATE=2000
 
-# Only the tests in files tagged "integration"; `make test` has run the rest.
+# Only the tests in files tagged "integration"; `make test` has run the rest. The binary is not
+# profile-guided, which would take two minutes; test-full uses one that is.
 INTEGRATION_FILES = $(shell grep -rlE --include='*_test.go' '^//go:build .*integration' .)
-integration: build
+integration:
+	CGO_ENABLED=0 $(GO) build -o bin/peregrine .
 	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) \
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 

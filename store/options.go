@@ -1,7 +1,6 @@
 package store
 
 import (
-	"fmt"
 	"log/slog"
 	"path/filepath"
 	"strings"
@@ -93,7 +92,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		QueueDir:       filepath.Join(c.StorePathRootDir, format.QueueDirName),
 		SegmentBytes:   c.MappedFileSizeCommitLog,
 		QueueFileBytes: (c.MappedFileSizeConsumeQueue + format.UnitBytes - 1) / format.UnitBytes * format.UnitBytes,
-		BatchFileBytes: c.MapperFileSizeBatchConsumeQueue,
+		BatchFileBytes: c.MapperFileSizeBatchConsumeQueue / format.BatchUnitBytes * format.BatchUnitBytes,
 		ExtDir:         filepath.Join(c.StorePathRootDir, format.ExtDirName),
 		ExtFileBytes:   max(c.MappedFileSizeConsumeQueueExt, format.ExtUnitBytes+format.ExtBlankBytes),
 		ExtWrite:       c.EnableConsumeQueueExt,
@@ -116,10 +115,6 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 	var err error
 	if set.Adjustable, err = adjustableOf(c); err != nil {
 		return set, err
-	}
-	if set.BatchFileBytes%format.BatchUnitBytes != 0 {
-		return set, fmt.Errorf("store: mapperFileSizeBatchConsumeQueue=%d is not a multiple of %d", c.MapperFileSizeBatchConsumeQueue,
-			format.BatchUnitBytes)
 	}
 	if strings.Contains(c.StorePathCommitLog, ",") {
 		return set, base.Refuse(c.StorePathCommitLog, "storePathCommitLog lists several directories, which is not supported; configure one")
