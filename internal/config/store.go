@@ -11,7 +11,7 @@ type StoreConfig struct {
 	MappedFileSizeCommitLog    int64 `key:"mappedFileSizeCommitLog" default:"1073741824" unit:"bytes" range:"4096..2147483647" doc:"size of a commit log file; fixed per store"`
 	MappedFileSizeConsumeQueue int64 `key:"mappedFileSizeConsumeQueue" default:"6000000" unit:"bytes" range:"20..2147483640" doc:"queue file size, rounded up to whole units; fixed per store"`
 
-	MapperFileSizeBatchConsumeQueue int64 `key:"mapperFileSizeBatchConsumeQueue" default:"13800000" unit:"bytes" range:"46..2147483647" doc:"size of a batchconsumequeue file; rounded down to a multiple of 46"`
+	MapperFileSizeBatchConsumeQueue int64 `key:"mapperFileSizeBatchConsumeQueue" default:"13800000" unit:"bytes" range:"46..2147483647" doc:"file size; rounded down to a multiple of 46"`
 
 	CompactionMappedFileSize   int64 `key:"compactionMappedFileSize" default:"104857600" unit:"bytes" range:"1..1073741824" doc:"size of a compaction log file, rounded to a multiple of the next key"`
 	CompactionCqMappedFileSize int64 `key:"compactionCqMappedFileSize" default:"10485760" unit:"bytes" range:"46..209715200" doc:"size of a compaction queue file, rounded down to whole units"`
