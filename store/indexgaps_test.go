@@ -183,6 +183,21 @@ func TestItemsLostInTheMiddleOfAFile(t *testing.T) {
 	}
 }
 
+// A power cut can keep the end of an item and lose its hash. With one slot, the item still links.
+func TestItemWithoutItsHashIsRebuilt(t *testing.T) {
+	const keys = 5
+	fsys, set := faultfs.New(), storetest.Settings(memoryRoot, withIndex(1, 60))
+	s := openIndexed(t, fsys, set)
+	for i := range keys {
+		sendIndexed(t, s, s.Queue("T", 0), "", fmt.Sprint("k", i), "")
+	}
+	follow(t, s, 0)
+	path, killed := indexPaths(s)[0], fsys.Kill()
+	s.abandon()
+	writeRaw(t, killed, path, set.Index.ItemAt(2), make([]byte, 4))
+	checkRebuilt(t, killed, set, keys)
+}
+
 // checkRebuilt restarts and expects every key once.
 func checkRebuilt(t *testing.T, fsys *faultfs.FS, set base.Settings, keys int) {
 	t.Helper()

@@ -327,6 +327,11 @@ func (w *indexWalk) run(after, end message.PhyOffset, quit func() bool) error {
 				it.Prev != *slot {
 				return nil
 			}
+			// An item that straddles two sectors can lose its leading hash in a power cut and still
+			// link correctly. A key that does hash to 0 is merely indexed again.
+			if it.Hash == 0 && w.check == nil {
+				return nil
+			}
 			if w.check != nil {
 				if fits, err := w.check.valid(it); err != nil || !fits {
 					return err
