@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -26,6 +27,10 @@ const compacted = "+cleanup.policy=COMPACTION"
 
 var quickCompaction = []string{"compactionScheduleInternal=20", "compactionMappedFileSize=100000", "compactionCqMappedFileSize=4600",
 	"flushIntervalCommitLog=5", "flushCommitLogLeastPages=0"}
+
+// expiringCompaction also lets every full log file expire at once.
+var expiringCompaction = slices.Concat(quickCompaction,
+	[]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"})
 
 // put sends pairs like key=value. The value is also the id and the tag.
 func (c *testClient) put(topic, pairs string) {
@@ -49,9 +54,7 @@ func (b *testBroker) awaitCompaction(n int64) {
 func TestCompactionTopic(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	settings := append([]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"},
-		quickCompaction...)
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := startBroker(t, sysio.OS{}, dir, expiringCompaction...)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createWith("T", compacted)
 	expectRemark(t, c.send(sendHeader("T", 0, "KEYS\x01 \x02"), []byte("x")), wire.ResponseMessageIllegal, "key is missing")
@@ -79,7 +82,7 @@ func TestCompactionTopic(t *testing.T) {
 		if run == 1 {
 			_ = os.RemoveAll(filepath.Join(dir, "consumequeue/T"))
 		}
-		b = startBroker(t, sysio.OS{}, dir, settings...)
+		b = startBroker(t, sysio.OS{}, dir, expiringCompaction...)
 		c = dial(t, b.addr, wire.EncodingJSON)
 	}
 	c.put("T", "b=b2")
@@ -205,9 +208,7 @@ func TestNewSlaveFetchesCompactedMessages(t *testing.T) {
 
 func testNewSlaveFetches(t *testing.T, padded bool) {
 	t.Parallel()
-	settings := append([]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"},
-		quickCompaction...)
-	master, slave := startReplica(t, settings...), startReplica(t, settings...)
+	master, slave := startReplica(t, expiringCompaction...), startReplica(t, expiringCompaction...)
 	master.promote(1, 1)
 	master.createWith("Busy", compacted)
 	master.createWith("Idle", compacted)
@@ -222,7 +223,7 @@ func testNewSlaveFetches(t *testing.T, padded bool) {
 	slave.assign(2, master, 1, 1)
 	<-slave.reopen // its log moves to the master's first file
 	slave.stop()
-	slave = startReplicaOn(t, slave.fs, settings...)
+	slave = startReplicaOn(t, slave.fs, expiringCompaction...)
 	if padded {
 		if err := slave.store.Queue("Idle", 0).ContinueAt(2, slave.store.MinPhy()); err != nil {
 			t.Fatal(err)
@@ -309,9 +310,7 @@ func TestCompactionDisabled(t *testing.T) {
 func TestCompactionPassesCorruptRecord(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	settings := append([]string{"mappedFileSizeCommitLog=262144", "fileReservedTime=0", "deleteCommitLogFilesInterval=0"},
-		quickCompaction...)
-	b := startBroker(t, sysio.OS{}, dir, settings...)
+	b := startBroker(t, sysio.OS{}, dir, expiringCompaction...)
 	c := dial(t, b.addr, wire.EncodingJSON)
 	c.createTopic("T", 1) // not copied yet
 	c.put("T", "a=a1 b=b1")

@@ -24,8 +24,8 @@ import (
 )
 
 func tierSettings(tier string, more ...string) []string {
-	return slices.Concat([]string{"peregrine.tier=" + tier, "mappedFileSizeCommitLog=262144", "mappedFileSizeConsumeQueue=6000",
-		"fileReservedTime=0", "deleteCommitLogFilesInterval=0", "deleteConsumeQueueFilesInterval=0"}, quickCompaction, more)
+	return slices.Concat([]string{"peregrine.tier=" + tier, "mappedFileSizeConsumeQueue=6000", "deleteConsumeQueueFilesInterval=0"},
+		expiringCompaction, more)
 }
 
 func (b *testBroker) syncTier() {
@@ -188,6 +188,55 @@ func TestTierReadThrough(t *testing.T) {
 		}
 		restart(tiertest.None)
 	}
+}
+
+// Check precedes recovery, so it must reject every tier that is not the store's.
+func TestTierOfAnotherStoreIsRefused(t *testing.T) {
+	t.Parallel()
+	upload := func(tier, dir string, more ...string) *testBroker {
+		b := startBroker(t, sysio.OS{}, dir, tierSettings(tier, more...)...)
+		c := dial(t, b.addr, wire.EncodingJSON)
+		c.mustSend(sendHeader("T", 0, ""), []byte("1"))
+		c.offload(b)
+		b.stop()
+		return b
+	}
+	own, dir, namesake, foreign, copied, stale := t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir(), t.TempDir()
+	upload(namesake, t.TempDir())
+	upload(foreign, t.TempDir(), "brokerName=other")
+	upload(own, dir)
+	if err := os.CopyFS(stale, os.DirFS(own)); err != nil {
+		t.Fatal(err)
+	}
+	cfg := *upload(own, dir).cfg
+	if err := os.CopyFS(copied, os.DirFS(own)); err != nil {
+		t.Fatal(err)
+	}
+	expect := func(wants map[string]string) {
+		t.Helper()
+		for tier, want := range wants {
+			cfg.Tier = tier
+			if err := tiered.Check(sysio.OS{}, &cfg); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		}
+	}
+	notACopy := "not a complete copy of the store's tier, " + own
+	expect(map[string]string{own: "", copied: "", foreign: "belongs to broker other", namesake: notACopy, stale: notACopy,
+		t.TempDir(): notACopy})
+
+	b := startBroker(t, sysio.OS{}, dir, tierSettings(copied)...)
+	dial(t, b.addr, wire.EncodingJSON).expectAll("T", "1 1")
+	b.stop()
+	if err := os.RemoveAll(copied); err != nil {
+		t.Fatal(err)
+	}
+	expect(map[string]string{copied: ""}) // a start does not wait for its own tier
+
+	if err := os.RemoveAll(dir + "/peregrine.tier"); err != nil {
+		t.Fatal(err)
+	}
+	expect(map[string]string{own: "", t.TempDir(): "", foreign: "belongs to broker other", namesake: "peregrine restore"})
 }
 
 func TestTierRestore(t *testing.T) {

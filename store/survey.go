@@ -1,7 +1,10 @@
 package store
 
 import (
+	"os"
+
 	"peregrine/internal/config"
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
 	"peregrine/store/internal/base"
@@ -16,6 +19,25 @@ type Survey struct {
 	Aborted   bool     // a broker is running or has crashed
 	Warnings  []string // what Open would log about the directory
 	Takeover  string   // what Open would convert first, if anything
+
+	fsys sysio.FS
+	log  []datadir.DataFile
+}
+
+// ReadAt fills b from one log file, as it is before recovery. It returns ErrOutOfRange if no file
+// has all of the bytes.
+func (s Survey) ReadAt(b []byte, phy message.PhyOffset) (int, error) {
+	for _, f := range s.log {
+		if at := int64(phy) - f.Start; at >= 0 && at+int64(len(b)) <= f.Size {
+			file, err := s.fsys.OpenFile(f.Path, os.O_RDONLY, 0)
+			if err != nil {
+				return 0, err
+			}
+			defer file.Close()
+			return file.ReadAt(b, at)
+		}
+	}
+	return 0, ErrOutOfRange
 }
 
 // Inspect describes a store directory, or returns the *RefusedError that Open would. It is
@@ -36,7 +58,8 @@ func Inspect(fsys sysio.FS, c *config.Config) (Survey, error) {
 	if err != nil {
 		return Survey{}, err
 	}
-	s := Survey{FileBytes: set.SegmentBytes, Queues: len(lay.Queues), Aborted: lay.Crashed, Warnings: lay.Warnings}
+	s := Survey{FileBytes: set.SegmentBytes, Queues: len(lay.Queues), Aborted: lay.Crashed, Warnings: lay.Warnings,
+		fsys: fsys, log: lay.Log}
 	if next != nil {
 		s.Takeover = next.What
 	}

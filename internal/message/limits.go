@@ -1,5 +1,9 @@
 package message
 
+// RecordBytesMax bounds the memory that a corrupt size in a record or a unit can claim. Offline
+// readers and the tier treat a larger record as corrupt. The default frame limit is 16 MiB.
+const RecordBytesMax = 256 << 20
+
 // Limits of the record layout. They follow from the width of the length fields, not from
 // configuration.
 const (

@@ -153,7 +153,7 @@ func (b *builder) scan(end int64) error {
 					break
 				}
 			}
-			if len(rest) < message.GapBytesMax || format.HasPhyOffset(rest, phy) && len(rest) < recordBytesMax-readBytes {
+			if len(rest) < message.GapBytesMax || format.HasPhyOffset(rest, phy) && len(rest) < message.RecordBytesMax-readBytes {
 				if err := b.read(want); err != nil {
 					return err
 				}

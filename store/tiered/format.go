@@ -43,7 +43,7 @@ var (
 		return e
 	})
 	decoder = sync.OnceValue(func() *zstd.Decoder {
-		d, _ := zstd.NewReader(nil, zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderMaxMemory(recordBytesMax))
+		d, _ := zstd.NewReader(nil, zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderMaxMemory(message.RecordBytesMax))
 		return d
 	})
 )
@@ -206,13 +206,14 @@ type block struct {
 
 func (r *round) valid() bool {
 	ok := 0 <= r.Since && r.Since <= r.From && r.From <= r.To &&
-		r.Last.At >= 0 && r.Last.Size >= 0 && r.Last.Size <= recordBytesMax
+		r.Last.At >= 0 && r.Last.Size >= 0 && r.Last.Size <= message.RecordBytesMax
 	for _, run := range r.Runs {
 		ok = ok && run.Kind <= runIndex && run.Hours >= 0 && len(run.Blocks) > 0 &&
 			(run.Kind != runQueue || format.TopicCanBeStored(run.Topic) && run.Queue >= 0)
 		for _, b := range run.Blocks {
 			ok = ok && b.First >= 0 && b.End >= b.First && min(b.Part, b.Offset, b.Size-1) >= 0 &&
-				max(b.Offset, b.Size) <= 2*recordBytesMax && (run.Kind != runIndex || b.End > 0 && int64(b.End) <= b.Size/pageRefBytes)
+				max(b.Offset, b.Size) <= 2*message.RecordBytesMax &&
+				(run.Kind != runIndex || b.End > 0 && int64(b.End) <= b.Size/pageRefBytes)
 		}
 	}
 	return ok
@@ -355,5 +356,5 @@ func openBlock(frame []byte, b *block) ([]byte, error) {
 	if len(frame) < frameHeaderBytes || binary.BigEndian.Uint32(frame) != b.CRC {
 		return nil, fmt.Errorf("%w: the block is not the one that was committed", ErrCorrupt)
 	}
-	return openFrame(frame, recordBytesMax)
+	return openFrame(frame, message.RecordBytesMax)
 }

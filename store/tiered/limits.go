@@ -20,8 +20,6 @@ const (
 	objectBytes = 4 << 20
 	// roundBlocksMax bounds the queues in one round, and with that the size of its commit.
 	roundBlocksMax = 1 << 16
-	// recordBytesMax bounds a block when it is decoded.
-	recordBytesMax = 256 << 20
 	// documentBytesMax bounds the JSON of a commit, a snapshot or the local state.
 	documentBytesMax = 256 << 20
 	// chunkBytes is the size of the pieces in which state files are uploaded.

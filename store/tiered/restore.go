@@ -125,6 +125,7 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 		return Restored{}, err
 	}
 	st := newState(newWriterID())
+	st.Location = location(o.Config)
 	if _, err := r.claim(ctx, r.epochs, r.last.stamp, epoch{SegmentBytes: r.epochs.owner.SegmentBytes, Writer: st.Writer}); err != nil {
 		return Restored{}, r.describe(err)
 	}
@@ -313,7 +314,7 @@ func (b *bucket) eachBlock(ctx context.Context, r *round, wanted func(placed) bo
 
 // readLog returns the log of a round in buf. At the end of a file, it stops after the mark.
 func (b *bucket) readLog(ctx context.Context, r *round, segmentBytes int64, buf []byte) ([]byte, error) {
-	size := min(r.To-r.From, recordBytesMax)
+	size := min(r.To-r.From, message.RecordBytesMax)
 	buf = slices.Grow(buf[:0], int(size))[:size]
 	var mu sync.Mutex
 	var records [][2]int64 // start and end in buf; guarded by mu

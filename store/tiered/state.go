@@ -29,6 +29,8 @@ const (
 type state struct {
 	Version int
 	Writer  string // see epoch
+	// Location is where the tier was when it was last verified to be this store's.
+	Location string
 	// Follower is set from when the store is a slave's until it has an epoch of its own.
 	Follower bool
 	// Joined is set from when a replica begins its copy past offset 0 until the queues that have no
@@ -386,6 +388,7 @@ func (s *Service) forget() error {
 			s.setQueue(k, nil)
 		}
 		st := newState(s.st.Writer)
+		st.Location = s.st.Location
 		st.Follower, st.Joined, st.Restored, st.Rebuilding = s.st.Follower, s.st.Joined, s.st.Restored, true
 		st.Floor, st.Entries = s.st.Entries, s.st.Entries // numbers are not reused, because they are the keys of the cache
 		s.st = st

@@ -30,7 +30,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"path/filepath"
 	"sync"
@@ -103,8 +102,9 @@ type Service struct {
 	err    error // of the last pass
 }
 
-// Open returns nil if no tier is configured. The first time, it makes sure that the tier is empty
-// or belongs to the store, and fails if it cannot be reached. Later it does not contact the tier.
+// Open returns nil if no tier is configured. The first time, and after the tier's location has
+// changed, it makes sure that the tier is empty or belongs to the store, and fails if it cannot be
+// reached. Otherwise it does not contact the tier.
 func Open(o Options) (*Service, error) {
 	root := o.Config.StorePathRootDir
 	if o.Config.Tier == "" {
@@ -124,11 +124,9 @@ func Open(o Options) (*Service, error) {
 		return nil, err
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
-	if s.st == nil {
-		if err := s.bind(); err != nil {
-			s.cancel()
-			return nil, b.describe(err)
-		}
+	if err := s.bind(); err != nil {
+		s.cancel()
+		return nil, b.describe(err)
 	}
 	s.cache = newCache(s, memoryBytes())
 	s.uploaded.Store(s.st.Round.To)
@@ -138,98 +136,12 @@ func Open(o Options) (*Service, error) {
 	return s, nil
 }
 
-// Check returns the error that Open would return for a store directory without messages, or for
-// one of another broker, so that a start can fail before it has changed anything.
-func Check(fsys sysio.FS, c *config.Config) error {
-	if _, err := fsys.Stat(statePath(c.StorePathRootDir)); err == nil || c.Tier == "" {
-		return nil
-	}
-	b, err := openBucket(fsys, c, nil)
-	if err != nil {
-		return b.describe(err)
-	}
-	if err := CheckWritable(c); err != nil {
-		return err
-	}
-	last, _, err := b.lastRound(context.Background())
-	if err == nil && last != nil && !c.Replicated() && hasNoLog(fsys, c) {
-		err = errNotRestored
-	}
-	return b.describe(err)
-}
-
-// CheckWritable returns an error if the tier is a directory that cannot be written or created.
-func CheckWritable(c *config.Config) error {
-	if _, _, isBucket := c.TierBucket(); isBucket {
-		return nil
-	}
-	for dir := c.Tier; ; dir = filepath.Dir(dir) {
-		if err := sysio.Writable(dir); err == nil {
-			return nil
-		} else if !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-			return fmt.Errorf("tier %s: %w; it must be a directory that this user can read and write", c.Tier, err)
-		}
-	}
-}
-
-func hasNoLog(fsys sysio.FS, c *config.Config) bool {
-	survey, err := store.Inspect(fsys, c)
-	return err == nil && survey.LogBytes == 0
-}
-
-var errNotRestored = errors.New("it holds messages that the store directory lacks; " +
-	"run peregrine restore into an empty directory, or choose another prefix")
-
-// lastRound returns nil if there is none.
-func (b *bucket) lastRound(ctx context.Context) (*round, *history, error) {
-	h, err := b.history(ctx)
-	if err != nil {
-		return nil, nil, err
-	}
-	names, err := b.roundsAfter(ctx, h, stamp{})
-	if len(names) == 0 || err != nil {
-		return nil, h, err
-	}
-	r, err := b.getRound(ctx, names[len(names)-1])
-	return r, h, err
-}
-
-// bind makes the state of a store that has none.
-func (s *Service) bind() error {
-	last, h, err := s.lastRound(s.ctx)
-	if err != nil {
-		return err
-	}
-	if last != nil && h.owner.SegmentBytes != s.Store.SegmentBytes() {
-		return fmt.Errorf("it was written with mappedFileSizeCommitLog=%d; configure that", h.owner.SegmentBytes)
-	}
-	if last != nil && !s.Config.Replicated() {
-		if own, err := s.hasRecord(last.Last); err != nil {
-			return err
-		} else if !own || last.To > int64(s.Store.Wrote()) {
-			return errNotRestored
-		}
-	}
-	s.st, s.dirty = newState(newWriterID()), true
-	s.st.Follower, s.st.Rebuilding = h.last > 0, last != nil
-	s.st.Joined = last != nil && s.Config.Replicated() && s.Store.MinPhy() > 0
-	return nil
-}
-
 // hasRecord reports whether the log has a record. The zero recordID is in every log.
 func (s *Service) hasRecord(id recordID) (bool, error) {
-	if id.Size == 0 {
-		return true, nil
-	}
-	if id.At < int64(s.Store.MinPhy()) || id.At+id.Size > int64(s.Store.Wrote()) {
+	if id.Size > 0 && (id.At < int64(s.Store.MinPhy()) || id.At+id.Size > int64(s.Store.Wrote())) {
 		return false, nil
 	}
-	b := make([]byte, id.Size)
-	n, err := s.Store.ReadAt(b, message.PhyOffset(id.At))
-	if errors.Is(err, store.ErrOutOfRange) {
-		err = nil
-	}
-	return n == len(b) && checksum(b) == id.CRC, err
+	return id.isIn(s.Store.ReadAt)
 }
 
 // contradicts reports whether the log is shorter than a round or has other records.

@@ -142,11 +142,11 @@ func Describe(ctx context.Context, o Offline) (string, error) {
 	if err != nil {
 		return "", b.describe(err)
 	}
-	last, h, err := b.lastRound(ctx)
+	st, _ := readState(o.FS, o.Config.StorePathRootDir) // a start rebuilds it
+	last, h, err := b.verifyDirectory(ctx, o.FS, st)
 	if err != nil {
 		return "", b.describe(err)
 	}
-	st, _ := readState(o.FS, o.Config.StorePathRootDir) // a start rebuilds it
 	switch {
 	case st != nil && st.Round.Epoch > 0 && h.last == 0:
 		return "", b.describe(errEmptied)
@@ -154,8 +154,6 @@ func Describe(ctx context.Context, o Offline) (string, error) {
 		return "", b.describe(errSuperseded)
 	case last == nil:
 		return o.Config.Tier + " is reachable and has no messages", nil
-	case st == nil && !o.Config.Replicated() && hasNoLog(o.FS, o.Config):
-		return "", b.describe(errNotRestored)
 	}
 	return fmt.Sprintf("%s has the log of broker %s up to offset %d, with %d gaps", o.Config.Tier, h.owner.Broker, last.To, last.Gaps), nil
 }

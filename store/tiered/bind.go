@@ -1,0 +1,140 @@
+package tiered
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+
+	"peregrine/internal/config"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+)
+
+var errNotRestored = errors.New("it holds messages that the store directory lacks; " +
+	"run peregrine restore into an empty directory, or choose another prefix")
+
+// Check returns the error that Open would return for a tier that is not the store's, so that a
+// start can fail before it has changed anything.
+func Check(fsys sysio.FS, c *config.Config) error {
+	if c.Tier == "" {
+		return nil
+	}
+	st, _ := readState(fsys, c.StorePathRootDir) // Open reports the error
+	if st != nil && st.Location == location(c) {
+		return nil
+	}
+	b, err := openBucket(fsys, c, nil)
+	if err != nil {
+		return b.describe(err)
+	}
+	if err := CheckWritable(c); err != nil {
+		return err
+	}
+	_, _, err = b.verifyDirectory(context.Background(), fsys, st)
+	return b.describe(err)
+}
+
+// verifyDirectory is verifyOwner for a store that is not open.
+func (b *bucket) verifyDirectory(ctx context.Context, fsys sysio.FS, st *state) (*round, *history, error) {
+	survey, refused := store.Inspect(fsys, b.cfg)
+	return b.verifyOwner(ctx, st, survey.FileBytes, func(last *round) (bool, error) {
+		if refused != nil {
+			return true, nil // the store reports that
+		} else if survey.LogBytes == 0 {
+			return false, nil
+		}
+		return last.Last.isIn(survey.ReadAt)
+	})
+}
+
+// CheckWritable returns an error if the tier is a directory that cannot be written or created.
+func CheckWritable(c *config.Config) error {
+	if _, _, isBucket := c.TierBucket(); isBucket {
+		return nil
+	}
+	for dir := c.Tier; ; dir = filepath.Dir(dir) {
+		if err := sysio.Writable(dir); err == nil {
+			return nil
+		} else if !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
+			return fmt.Errorf("tier %s: %w; it must be a directory that this user can read and write", c.Tier, err)
+		}
+	}
+}
+
+// location identifies the configured tier.
+func location(c *config.Config) string {
+	if _, _, isBucket := c.TierBucket(); isBucket && c.TierEndpoint != "" {
+		return c.Tier + " at " + c.TierEndpoint
+	}
+	return c.Tier
+}
+
+// bind makes the state of a store that has none, and follows a tier that has moved.
+func (s *Service) bind() error {
+	if s.st != nil && s.st.Location == location(s.Config) {
+		return nil
+	}
+	last, h, err := s.verifyOwner(s.ctx, s.st, s.Store.SegmentBytes(), func(last *round) (bool, error) {
+		own, err := s.hasRecord(last.Last)
+		return own && last.To <= int64(s.Store.Wrote()), err
+	})
+	if err != nil {
+		return err
+	}
+	if s.st == nil {
+		s.st = newState(newWriterID())
+		s.st.Follower, s.st.Rebuilding = h.last > 0, last != nil
+		s.st.Joined = last != nil && s.Config.Replicated() && s.Store.MinPhy() > 0
+	}
+	s.st.Location, s.dirty = location(s.Config), true
+	return nil
+}
+
+// verifyOwner returns the epochs and the last round, if any, unless the tier cannot be that of a
+// store. st is the store's state or nil, segmentBytes is 0 if unknown, and inLog reports whether
+// its log has a round.
+func (b *bucket) verifyOwner(
+	ctx context.Context, st *state, segmentBytes int64, inLog func(*round) (bool, error),
+) (last *round, h *history, err error) {
+	if h, err = b.history(ctx); err != nil {
+		return nil, nil, err
+	}
+	names, err := b.roundsAfter(ctx, h, stamp{})
+	if len(names) > 0 && err == nil {
+		last, err = b.getRound(ctx, names[len(names)-1])
+	}
+	switch {
+	case err != nil, st != nil && st.Location == location(b.cfg):
+	case st != nil && st.Round.Epoch > 0:
+		// A slave may know rounds that a later master has dropped.
+		if _, known := h.ends[st.Round.Epoch]; !known || !st.Follower && (last == nil || last.To < st.Round.To) {
+			err = fmt.Errorf("it is not a complete copy of the store's tier, %s; change the key back, copy all objects, "+
+				"or remove %s from the store to abandon that tier", st.Location, dirName)
+		}
+	case last == nil:
+	case segmentBytes != 0 && h.owner.SegmentBytes != segmentBytes:
+		err = fmt.Errorf("it was written with mappedFileSizeCommitLog=%d; configure that", h.owner.SegmentBytes)
+	case !b.cfg.Replicated():
+		var own bool
+		if own, err = inLog(last); err == nil && !own {
+			err = errNotRestored
+		}
+	}
+	return last, h, err
+}
+
+// isIn reports whether a log has the record. The zero recordID is in every log.
+func (id recordID) isIn(readAt func([]byte, message.PhyOffset) (int, error)) (bool, error) {
+	if id.Size == 0 {
+		return true, nil
+	}
+	b := make([]byte, id.Size)
+	n, err := readAt(b, message.PhyOffset(id.At))
+	if errors.Is(err, store.ErrOutOfRange) {
+		err = nil
+	}
+	return n == len(b) && checksum(b) == id.CRC, err
+}
