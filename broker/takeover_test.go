@@ -212,6 +212,7 @@ func TestMissingLogDirectoriesAreRefused(t *testing.T) {
 	}
 	expectRejection(t, dir, with("first log-a log-b last"), "00000000000000131072 is missing", "not mounted")
 	expectRejection(t, dir, with("first log-a log-b log-c"), "00000000000000262144 is missing", "not mounted")
+	expectRejection(t, dir, with("log-c"), "00000000000000196608 is missing", "not among")
 	b := startBroker(t, sysio.OS{}, dir, with("first log-a log-b log-c last spare")...)
 	otherRoot := t.TempDir()
 	editFile(t, otherRoot+"/lock", bytes.Clone)

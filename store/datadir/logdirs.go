@@ -42,9 +42,14 @@ func (lay *Layout) logFiles(fsys sysio.FS, set base.Settings) (all []DataFile, e
 	return all, nil
 }
 
+// mayBeSplit reports whether the log has several directories, or one that could be among several.
+func mayBeSplit(set base.Settings) bool {
+	return set.SplitLog() || filepath.Clean(set.LogDir) != filepath.Join(set.Root, "commitlog")
+}
+
 // mountAdvice completes the remedy for missing files.
 func mountAdvice(set base.Settings) string {
-	if !set.SplitLog() {
+	if !mayBeSplit(set) {
 		return ""
 	}
 	return ", unless its disk is not mounted or its directory is not among " + strings.Join(set.LogDirs(), ", ")
@@ -52,11 +57,12 @@ func mountAdvice(set base.Settings) string {
 
 // checkLogEnds rejects a split log that has lost its first or last files, as far as the other files
 // can tell. A missing disk leaves no gap if it held only those. Nor does a directory that was left
-// out when the others were merged into one.
+// out when the others were merged into one. Apache RocketMQ leaves no record of its directories.
 func (lay *Layout) checkLogEnds(fsys sysio.FS, set base.Settings) error {
 	st, _ := ReadState(fsys, set.Root)
 	current := st != nil && st.Run == lay.Run
-	if !set.SplitLog() && !(current && st.SplitLog) || len(lay.Log) == 0 || lay.Reset != nil {
+	split := set.SplitLog() || current && st.SplitLog || lay.Run == 0 && mayBeSplit(set)
+	if !split || len(lay.Log) == 0 || lay.Reset != nil {
 		return nil
 	}
 	first, end := lay.Log[0].Start, lay.Log[len(lay.Log)-1].Start+set.SegmentBytes
