@@ -40,6 +40,16 @@ type kindFixture struct {
 	}
 }
 
+// readExpectations reads the file that belongs to an archive.
+func readExpectations(t *testing.T, archive string) (f kindFixture) {
+	t.Helper()
+	text, err := os.ReadFile(strings.TrimSuffix(archive, "tar.gz") + "expected.json")
+	if err = cmp.Or(err, json.Unmarshal(text, &f)); err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
 type kindStep struct {
 	Topic, Tags, Key string
 	Queue, Count     int32
@@ -232,11 +242,7 @@ func TestKindFixtures(t *testing.T) {
 	}
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
-			var f kindFixture
-			text, err := os.ReadFile(file[:len(file)-len("tar.gz")] + "expected.json")
-			if err != nil || json.Unmarshal(text, &f) != nil {
-				t.Fatal("cannot read the expectations: ", err)
-			}
+			f := readExpectations(t, file)
 			settings := []string{"fileReservedTime=876000", "brokerName=broker-a"}
 			dir := testutil.Unpack(t, file, t.TempDir())
 			placeholders := strings.NewReplacer("store/", dir+"/", "{peerPort}", "40911")

@@ -264,7 +264,8 @@ func TestAssignmentInPopMode(t *testing.T) {
 // Apache RocketMQ 5.5.0 wrote the directory. Of KPop, 1 and 3 have expired, 5 to 7 are invisible
 // until 2044, and 8 to 11 were never popped. KPopOrder is blocked by its offset 1.
 func TestTakeOverPops(t *testing.T) {
-	root := testutil.Unpack(t, "testdata/timer-pop-5.5.0.tar.gz", t.TempDir())
+	const archive = "testdata/timer-pop-5.5.0.tar.gz"
+	root, f := testutil.Unpack(t, archive, t.TempDir()), readExpectations(t, archive)
 	var b *testBroker
 	restart := func() *testClient {
 		if b != nil {
@@ -279,9 +280,8 @@ func TestTakeOverPops(t *testing.T) {
 		c.expectReply(0, wire.RequestAckMessage, &p.ack, "")
 	}
 	c = restart()
-	if offset, _ := b.offsets.Query([]byte("GPop"), []byte("KPop"), 0); offset != 5 {
-		t.Errorf("the committed offset is %d", offset)
-	}
+	f.ConsumerOffsets["GPop"]["KPop"][0] = 5 // the first unacknowledged message; Apache has the first that was never popped
+	f.checkQueues(t, b, c)
 	c.expectReply(0, wire.RequestChangeMessageInvisibleTime, changeHeader(wire.AckMessageRequestHeader{ConsumerGroup: "GPop", Topic: "KPop",
 		Offset: 5, ExtraInfo: "4 1798184347607 567648000000 1 0 broker-a 0 5"}, 10), "")
 	c.expectPop(h, "pop-5'")
