@@ -18,9 +18,8 @@ import (
 )
 
 const (
-	hashDigits     = 8
-	unitsPerRead   = 256
-	recordBytesMax = 64 << 20 // a larger size in a unit is corrupt
+	hashDigits   = 8
+	unitsPerRead = 256
 )
 
 // file is one part of a series.
@@ -152,7 +151,7 @@ func (a *queue) Units(dst []format.Unit, from message.QueueOffset) (message.Queu
 
 func (a *queue) holds(u format.Unit) bool {
 	f := a.log.at(int64(u.Phy))
-	return u.Valid() && u.Size <= recordBytesMax && f != nil && int64(u.Size) <= f.end-int64(u.Phy)
+	return u.Valid() && u.Size <= message.RecordBytesMax && f != nil && int64(u.Size) <= f.end-int64(u.Phy)
 }
 
 // ReadRecord implements consumequeue.Archive.

@@ -134,8 +134,7 @@ func (r *sourceReader) advance(q *store.Queue) {
 	if r.err != nil {
 		r.err = fmt.Errorf("a record from the master: %w", r.err)
 	} else if r.wanted(&v) {
-		r.unit = format.BatchUnit{Unit: format.Unit{Size: v.Size, Tags: v.TagsCode()}, Stored: v.StoreTimestamp,
-			First: v.QueueOffset, Count: 1}
+		r.unit = format.CopyUnit(&v, 0)
 		r.record, r.rest = r.rest[:v.Size], r.rest[v.Size:]
 	}
 }

@@ -257,13 +257,16 @@ func Inspect(fsys sysio.FS, c *config.Config, emptyLog bool) error {
 		if err := s.checkLog(topic, emptyLog); err != nil {
 			return err
 		}
+		if !c.EnableCompaction {
+			continue
+		}
 		queues, _ := base.ReadDirIfExists(fsys, filepath.Join(s.logRoot, topic))
 		for _, q := range queues {
 			logDir := filepath.Join(s.logRoot, topic, q.Name)
 			if _, err := fsys.Stat(filepath.Join(logDir, format.CompactionIntentName)); err == nil || filepath.Ext(q.Name) != "" {
 				continue
 			}
-			if _, _, err := list(fsys, logDir, filepath.Join(s.queueRoot, topic, q.Name)); err != nil && c.EnableCompaction {
+			if _, _, err := list(fsys, logDir, filepath.Join(s.queueRoot, topic, q.Name)); err != nil {
 				return err
 			}
 		}

@@ -11,8 +11,10 @@ import (
 	"peregrine/internal/sysio"
 )
 
-// copyRecordBytesMax bounds the memory that a corrupt size field can claim.
-const copyRecordBytesMax = 64 << 20
+// CopyUnit returns the unit of a record that has the position phy in a compaction log.
+func CopyUnit(v *message.View, phy message.PhyOffset) BatchUnit {
+	return BatchUnit{Unit: Unit{Phy: phy, Size: v.Size, Tags: v.TagsCode()}, Stored: v.StoreTimestamp, First: v.QueueOffset, Count: 1}
+}
 
 // DeriveCopyUnits returns the encoded units of a compaction log file whose first byte has the
 // position start. It returns nil unless the file consists of valid records with ascending offsets.
@@ -38,7 +40,7 @@ func DeriveCopyUnits(fsys sysio.FS, path string, start int64) (units []byte, err
 		if binary.BigEndian.Uint64(head) == 0 || slices.Equal(head, message.AppendBlank(nil, info.Size-at)) {
 			break
 		}
-		if size > min(info.Size-at, copyRecordBytesMax) {
+		if size > min(info.Size-at, message.RecordBytesMax) {
 			return nil, nil
 		}
 		record = slices.Grow(record[:0], int(size))[:size]
@@ -49,9 +51,7 @@ func DeriveCopyUnits(fsys sysio.FS, path string, start int64) (units []byte, err
 		if message.ParseView(record, &v) != nil || v.QueueOffset < u.End() {
 			return nil, nil
 		}
-		u = BatchUnit{Unit: Unit{Phy: message.PhyOffset(start + at), Size: v.Size, Tags: v.TagsCode()}, Stored: v.StoreTimestamp,
-			First: v.QueueOffset, Count: 1}
-		if ParseCopy(record, u, &v) != nil {
+		if u = CopyUnit(&v, message.PhyOffset(start+at)); ParseCopy(record, u, &v) != nil {
 			return nil, nil
 		}
 		units = AppendBatchUnit(units, u)

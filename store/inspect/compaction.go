@@ -70,7 +70,7 @@ func (v *verifier) compactionFile(finding *Finding, logPath string, start int64,
 		v.found(finding.format("the file is missing or lacks units; it has %d of %d", f.Units, records))
 		return nil
 	}
-	if err = checkCopyUnits(fsys, finding, f, logPath, start); finding.Count > 0 {
+	if err = checkCopyUnits(fsys, finding, f, logPath, start, derived); finding.Count > 0 {
 		if last && v.d.Abort {
 			finding.Level = Note
 		}
@@ -79,8 +79,9 @@ func (v *verifier) compactionFile(finding *Finding, logPath string, start int64,
 	return err
 }
 
-// checkCopyUnits counts the units of f that lead to no valid record, and describes the first.
-func checkCopyUnits(fsys sysio.FS, finding *Finding, f format.BatchFile, logPath string, start int64) error {
+// checkCopyUnits counts the units of f that lead to no valid record, and describes the first. The
+// records of the derived units are known to be valid.
+func checkCopyUnits(fsys sysio.FS, finding *Finding, f format.BatchFile, logPath string, start int64, derived []byte) error {
 	info, err := fsys.Stat(logPath)
 	if err != nil {
 		return err
@@ -94,8 +95,10 @@ func checkCopyUnits(fsys sysio.FS, finding *Finding, f format.BatchFile, logPath
 	next := message.QueueOffset(0)
 	return f.Each(fsys, 0, func(i int64, u format.BatchUnit) bool {
 		problem, at := "", int64(u.Phy)-start
-		if !u.Valid() || u.First < next || at < 0 || at > info.Size-int64(u.Size) || u.Size > recordBytesMax {
+		if !u.Valid() || u.First < next || at < 0 || at > info.Size-int64(u.Size) || u.Size > message.RecordBytesMax {
 			problem = "the unit is invalid or out of order"
+		} else if known := derived[min(int(i)*format.BatchUnitBytes, len(derived)):]; len(known) > 0 && format.DecodeBatchUnit(known) == u {
+			next = u.End()
 		} else {
 			record, next = append(record[:0], make([]byte, u.Size)...), u.End()
 			if n, err := log.ReadAt(record, at); n < len(record) {

@@ -24,9 +24,6 @@ const (
 	// Read sizes for the log scan and for single records.
 	scanBlockBytes = 4 << 20
 	peekBlockBytes = 64 << 10
-	// Records longer than recordBytesMax are reported as corrupt. The default frame limit is 16
-	// MiB.
-	recordBytesMax = 256 << 20
 	// blockUnits and blocksMax bound the units in memory: 4,096 blocks of 256 units are 21 MB.
 	blockUnits = 256
 	blocksMax  = 4096

@@ -18,7 +18,7 @@ type logReader struct {
 
 func (d *Directory) newLogReader(block int) *logReader {
 	return &logReader{d: d, Scanner: format.Scanner{
-		FS: d.opts.FS, Locate: d.segment, BlockBytes: block, RecordBytesMax: recordBytesMax, CheckCRC: true, CheckPropertyCRC: true,
+		FS: d.opts.FS, Locate: d.segment, BlockBytes: block, RecordBytesMax: message.RecordBytesMax, CheckCRC: true, CheckPropertyCRC: true,
 	}}
 }
 

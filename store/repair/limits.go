@@ -7,10 +7,8 @@ const (
 	fillsMax  = 200_000
 	// lostMax bounds the lost queue offsets per range.
 	lostMax = 10_000
-	// fillerBytesMax bounds fillers of no queue. recordBytesMax bounds those sized from a unit,
-	// which may itself be corrupt.
+	// fillerBytesMax bounds fillers of no queue.
 	fillerBytesMax = 1 << 20
-	recordBytesMax = 64 << 20
 	// copyBytes is the size of the copy buffer.
 	copyBytes = 1 << 20
 	// runsMax is the highest number of a backup directory.
