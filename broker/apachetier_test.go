@@ -68,6 +68,18 @@ func TestBothTiers(t *testing.T) {
 	}
 }
 
+// Unlike a compacted queue, one with Apache's tier serves nothing below its first offset.
+func TestApacheTierHonorsTheReserveTime(t *testing.T) {
+	t.Parallel()
+	dir, _, settings := apacheTierFixture(t)
+	b := startBroker(t, sysio.OS{}, dir, settings...)
+	q := b.store.Queue("KTier", 0)
+	if _, first := q.Expire(now() + 1); first != 150 {
+		t.Fatalf("the first offset is %d", first)
+	}
+	dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("KTier", 0, int64(q.Min()), "*"), "21 to 150:")
+}
+
 // A queue that is only in Apache's tier continues there, unless its topic no longer exists.
 func TestApacheTierOutlivesItsQueue(t *testing.T) {
 	t.Parallel()

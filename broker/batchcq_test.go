@@ -144,6 +144,37 @@ func TestBatchTopicPop(t *testing.T) {
 	}
 }
 
+// Reading the record exhausts the work of one pop, so the later ones must not read it again.
+func TestLargeBatchIsReadOnce(t *testing.T) {
+	t.Parallel()
+	b := startBroker(t, sysio.OS{}, t.TempDir(), "mappedFileSizeCommitLog=8388608")
+	c := dial(t, b.addr, wire.EncodingJSON)
+	h := sendHeader("T", 0, batchID)
+	h.Batch = true
+	for _, letter := range []string{"a", "b"} { // a new topic does not inherit the record
+		c.createWith("T", batchCQ)
+		var body []byte
+		for i := range message.BatchCountMax {
+			body = message.AppendBatchElement(body, 0, fmt.Appendf(nil, "%s%0105d", letter, i), nil)
+		}
+		c.mustSend(h, body)
+		b.settle()
+		pop, n := popHeader("g", "T", 0), 0
+		for range 4 {
+			for _, p := range c.parsePop(pop, c.call(wire.RequestPopMessage, pop, nil)) {
+				if want := fmt.Sprintf("%s%0105d", letter, n); p.text != want {
+					t.Fatalf("got %s, want %s", p.text, want)
+				}
+				n++
+			}
+		}
+		if n <= 3*int(pop.MaxMsgNums) {
+			t.Errorf("four pops have got %d messages", n)
+		}
+		c.expectReply(0, wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+	}
+}
+
 // The files that peregrine derives from Apache's log are Apache's.
 func TestBatchQueueFilesAreRebuilt(t *testing.T) {
 	dir := testutil.Unpack(t, "testdata/kinds/batchcq.tar.gz", t.TempDir())

@@ -266,6 +266,22 @@ func TestCompleteMergesWithoutDuplicates(t *testing.T) {
 	}
 }
 
+// A consumer must not take the messages that a slave has yet to fetch for superseded ones.
+func TestSlaveDoesNotServeAnIncompleteCopy(t *testing.T) {
+	t.Parallel()
+	b := startBroker(t, sysio.OS{}, t.TempDir(), append([]string{"slaveReadEnable=true"}, quickCompaction...)...)
+	c := dial(t, b.addr, wire.EncodingJSON)
+	c.createWith("T", compacted)
+	c.put("T", "a=1 a=2")
+	b.awaitCompaction(1)
+	b.fetch.SetSlave(true)
+	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 1+1")
+	b.compactor.SetIncomplete(b.store.Queue("T", 0))
+	c.expectRecords(pullHeader("T", 0, 0, "*"), "20 to 0:")
+	b.fetch.SetSlave(false)
+	c.expectRecords(pullHeader("T", 0, 0, "*"), "0 to 2: 1+1")
+}
+
 // Operators wait for the metric, so it must include a queue that is still empty.
 func TestEmptyQueueCountsAsIncomplete(t *testing.T) {
 	t.Parallel()

@@ -439,3 +439,22 @@ func TestLogExpiresWhileLightQueuesCannotFlush(t *testing.T) {
 		return b.store.MinPhy() > 0
 	})
 }
+
+// After a crash, an old offset would skip the messages of the new queue.
+func TestDeletionSavesTheOffsets(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"%LMQ%a", "T"} {
+		disk := faultfs.New()
+		b, c := startLight(t, disk, "flushConsumerOffsetInterval=3600000")
+		c.sendLight("old", "%LMQ%a")
+		b.settle()
+		b.offsets.Commit([]byte("g"), []byte(name), 0, 1)
+		b.persist()
+		c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
+		c.sendLight("new", "%LMQ%a")
+		b, _ = startLight(t, disk.Kill())
+		if offset, ok := b.offsets.Query([]byte("g"), []byte(name), 0); ok {
+			t.Errorf("%s: the group is at %d", name, offset)
+		}
+	}
+}

@@ -63,7 +63,7 @@ func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 	groupsOf := map[string][]string{}
 	lost := map[string]uint64{}
 	for _, t := range trims {
-		if t.Queue.HasArchive() {
+		if t.Queue.Compacted() != nil {
 			continue
 		}
 		topic := t.Queue.Topic()

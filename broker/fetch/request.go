@@ -39,6 +39,10 @@ type Request struct {
 	skipped bool         // Skip has moved Offset
 }
 
+// BeforeLog reports whether r begins in a tier or an archive, and so is likely to get a full
+// result.
+func (r *Request) BeforeLog() bool { return r.queue != nil && r.Offset < r.queue.Min() }
+
 // Queue returns the queue that r reads.
 func (r *Request) Queue() *store.Queue { return r.queue }
 

@@ -85,10 +85,15 @@ func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 		res.Status, res.Next = StatusOffsetReset, offset
 		return nil
 	}
-	if res.outOfRange(r.Offset, r.queue.HasArchive()) {
+	compacted := r.queue.Compacted()
+	if res.outOfRange(r.Offset, compacted != nil) {
 		if r.skipped && r.Suspend == 0 && res.Status == StatusOffsetOverflowOne {
 			res.Status = StatusNoMatchedMessage
 		}
+		return nil
+	}
+	if compacted != nil && compacted.Incomplete() && s.slave.Load() {
+		res.Status, res.Next = StatusOffsetTooSmall, r.Offset // Scan refers the consumer to the master
 		return nil
 	}
 	if mode == store.NonBlocking && r.filter.IsSQL() {
@@ -123,6 +128,9 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 	cfg := s.config.Load()
 	wanted := max(min(r.Count, max(cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferCountOnMessageInDisk)), 1)
 	memoryFrom := s.store.Wrote() - message.PhyOffset(s.MemoryWindow())
+	if r.queue.Compacted() != nil {
+		memoryFrom = 0 // its units have positions in another file
+	}
 	scanMax := message.QueueOffset(min(max(cfg.MaxFilterMessageSize/unitBytes, wanted), scanUnitsMax))
 	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
 	if r.filter.IsSQL() {

@@ -28,9 +28,6 @@ func newPendingPull(h *wire.PullMessageHeader, lite bool) *pendingPull {
 	return p
 }
 
-// FromTier reports whether r begins before the log, and so is likely to get a full result.
-func (r *Request) FromTier() bool { return r.queue != nil && r.Offset < r.queue.Min() }
-
 // IsSQL reports whether r has an SQL92 filter.
 func (r *Request) IsSQL() bool { return r.filter.IsSQL() }
 

@@ -207,7 +207,7 @@ func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *
 }
 
 func (sub *subscription) noteLost(d *delivery) {
-	if source := d.queue.source; source != nil && source.HasArchive() && !source.Gone() {
+	if source := d.queue.source; source != nil && source.Compacted() != nil && !source.Gone() {
 		return // a later message has its key
 	}
 	sub.s.lost.Add(1)

@@ -86,7 +86,8 @@ func (s *Service) NewBatch() *Batch {
 // Add validates a send and adds its records to the batch. If it returns ErrTopicMissing, repeat the
 // request with Send on a goroutine that may block; any other error is the response to the producer.
 //
-// hot: 0 allocs, no locks besides the read lock of the topic table.
+// hot: 0 allocs, no locks besides the read lock of the topic table. A send that names light queues
+// allocates, and takes the lock of their table.
 func (b *Batch) Add(req *Request) *wire.Error {
 	used := len(b.arena)
 	err := b.add(req)

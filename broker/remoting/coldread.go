@@ -119,7 +119,7 @@ func (r *coldReaders) park(job *coldPull, fetched <-chan struct{}) bool {
 // The header depends on the records, so space is reserved for it.
 func (r *coldReaders) read(req *coldPull, res *fetch.Result) *netio.Buffer {
 	s, size := r.server, coldBufferBytes
-	if req.reserved > s.fetch.BatchBytes() || req.FromTier() {
+	if req.reserved > s.fetch.BatchBytes() || req.BeforeLog() {
 		size = min(coldHeaderBytes+req.reserved, wire.MaxFrameSize)
 	}
 	buf := netio.GetBuffer(size)

@@ -55,6 +55,10 @@ func Divide(total int64) Memory {
 // queues in a response. Each takes several hundred bytes, on every worker at once.
 func (m Memory) Items() int { return int(m.Outbound >> 11) }
 
+// Batches returns the limit for the batch records that are being read message by message. Few
+// brokers have any, so no share is set aside for them.
+func (m Memory) Batches() int64 { return min(m.Go/32, 32<<20) }
+
 // LightQueues returns the limit for the table of light message queues. They are off by default, so
 // no share is set aside for them.
 func (m Memory) LightQueues() int64 { return m.Go / 6 }

@@ -36,6 +36,14 @@ func (l *queueLog) markIncomplete() error {
 	return cmp.Or(err, l.s.FS.SyncDir(l.logDir))
 }
 
+// noteGap marks the copy incomplete if the log begins after its end.
+func (l *queueLog) noteGap() error {
+	if l.copied() < l.q.Min() {
+		return l.markIncomplete()
+	}
+	return nil
+}
+
 // Incomplete reports whether the copy of q may lack messages that its master has: they had left the
 // log before this replica got it, or a pass removed them in favor of records that were later
 // truncated.

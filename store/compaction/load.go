@@ -35,6 +35,9 @@ func (l *queueLog) load() error {
 	l.filesMu.Lock()
 	l.publish(segments)
 	l.filesMu.Unlock()
+	if err := l.noteGap(); err != nil { // before a consumer can take the gap for a compacted one
+		return err
+	}
 	l.lastPass = l.s.Now()
 	l.q.SetArchive(l)
 	return nil

@@ -37,7 +37,7 @@ func (g *segment) holds(u format.Unit) bool {
 	return u.Valid() && int64(u.Phy) >= g.start && int64(u.Phy)-g.start <= g.logBytes-int64(u.Size)
 }
 
-// queueLog is the copy of one queue. It implements consumequeue.Archive.
+// queueLog is the copy of one queue. It implements consumequeue.CompactedArchive.
 type queueLog struct {
 	s                *Service
 	q                *store.Queue
@@ -85,6 +85,9 @@ func (l *queueLog) Bounds() (first, end message.QueueOffset) {
 	end = message.QueueOffset(l.end.Load())
 	return message.QueueOffset(l.first.Load()), end
 }
+
+// Incomplete implements consumequeue.CompactedArchive.
+func (l *queueLog) Incomplete() bool { return l.incomplete.Load() }
 
 // copied returns the offset below which every message is in the copy or cannot be read. It exceeds
 // the end of the copy if the last records are corrupt.

@@ -128,10 +128,8 @@ func (l *queueLog) catchUp() (err error) {
 		return nil
 	}
 	low := q.Min()
-	if from < low {
-		if err := l.markIncomplete(); err != nil {
-			return err
-		}
+	if err := l.noteGap(); err != nil {
+		return err
 	}
 	if low >= end {
 		l.examined.Store(int64(end))

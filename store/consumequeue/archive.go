@@ -21,6 +21,25 @@ type Archive interface {
 	StoreTimeAt(from message.QueueOffset) (message.Millis, message.QueueOffset, error)
 }
 
+// CompactedArchive is the Archive of a compaction topic. A missing offset, even before the first
+// message, is a message that a later one has superseded, and so is no loss.
+type CompactedArchive interface {
+	Archive
+	// Incomplete reports whether some missing offsets may instead be messages that only the master
+	// has. It must not block.
+	Incomplete() bool
+}
+
+// Compacted returns the queue's archive if that is compacted, and otherwise nil.
+//
+// hot: 0 allocs, no locks
+func (q *Queue) Compacted() (c CompactedArchive) {
+	if a := q.archive.Load(); a != nil {
+		c, _ = (*a).(CompactedArchive)
+	}
+	return c
+}
+
 // SetArchive gives the queue an archive for the rest of its life.
 func (q *Queue) SetArchive(a Archive) { q.archive.Store(&a) }
 

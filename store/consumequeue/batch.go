@@ -1,9 +1,12 @@
 package consumequeue
 
 import (
+	"bytes"
 	"errors"
 	"slices"
+	"sync"
 
+	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -60,13 +63,52 @@ func (q *Queue) batchStart(offset, low, end message.QueueOffset) message.QueueOf
 	return max(low, offset-1-one[0].Before())
 }
 
+// batchRecord is a validated batch record. It is immutable.
+type batchRecord struct {
+	message.View
+	queue *Queue
+	count message.QueueOffset
+}
+
+func (b *batchRecord) has(q *Queue, offset message.QueueOffset) bool {
+	return b != nil && b.queue == q && offset >= b.QueueOffset && offset-b.QueueOffset < b.count
+}
+
+// batchCache keeps the large batch records that were last taken apart. Without it, each request for
+// a few messages would read and validate all of them.
+type batchCache struct {
+	mu      sync.Mutex     // leaf
+	records []*batchRecord // oldest first
+	bytes   int64
+}
+
+func (c *batchCache) find(q *Queue, offset message.QueueOffset) *batchRecord {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, b := range slices.Backward(c.records) {
+		if b.has(q, offset) {
+			return b
+		}
+	}
+	return nil
+}
+
+func (c *batchCache) add(b *batchRecord, bytesMax int64) {
+	if b.Size < cachedBatchBytesMin || int64(b.Size) > bytesMax {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.records = append(c.records, b)
+	for c.bytes += int64(b.Size); c.bytes > bytesMax; c.records = slices.Delete(c.records, 0, 1) {
+		c.bytes -= int64(c.records[0].Size)
+	}
+}
+
 // MessageReader reads single messages, whether or not they are in batch records. It keeps the last
 // such record, so reading its messages in order takes one pass. The zero value is ready to use.
 type MessageReader struct {
-	queue  *Queue // of batch; nil if there is none
-	buf    []byte
-	batch  message.View
-	count  message.QueueOffset
+	batch  *batchRecord // nil if there is none
 	rest   message.BatchIter
 	offset message.QueueOffset // of the next element of rest
 }
@@ -74,9 +116,9 @@ type MessageReader struct {
 // Resolve returns the unit to pass to Read in place of u, the unit at offset. Its size bounds what
 // Read reads and appends. It is hidden if there is no message. Resolve may wait for the disk.
 func (r *MessageReader) Resolve(q *Queue, offset message.QueueOffset, u format.Unit) (format.Unit, error) {
-	if r.seek(q, offset) {
+	if r.seek(q, offset, u) {
 		var e message.BatchElement
-		rest, v := r.rest, &r.batch
+		rest, v := r.rest, r.batch
 		rest.Next(&e)
 		size := int(v.Size) - len(v.Body) - len(v.Properties) + len(e.Body) + len(e.Properties)
 		return format.Unit{Phy: v.PhyOffset, Size: int32(size), Tags: message.TagsCodeAny}, nil
@@ -91,13 +133,24 @@ func (r *MessageReader) Resolve(q *Queue, offset message.QueueOffset, u format.U
 	return record, nil
 }
 
-// seek moves rest to offset and reports whether the batch has it.
-func (r *MessageReader) seek(q *Queue, offset message.QueueOffset) bool {
-	if r.queue != q || offset < r.batch.QueueOffset || offset-r.batch.QueueOffset >= r.count {
-		return false
+// use makes b the current batch.
+func (r *MessageReader) use(b *batchRecord) {
+	r.batch, r.rest, r.offset = b, message.Batch(b.Body), b.QueueOffset
+}
+
+// seek moves rest to offset, whose unit is u, and reports whether a batch in memory has it.
+func (r *MessageReader) seek(q *Queue, offset message.QueueOffset, u format.Unit) bool {
+	b := r.batch
+	if !b.has(q, offset) {
+		if !u.IsInner() {
+			return false
+		}
+		if b = q.table.batches.find(q, offset); b == nil {
+			return false
+		}
 	}
-	if offset < r.offset {
-		r.rest, r.offset = message.Batch(r.batch.Body), r.batch.QueueOffset
+	if b != r.batch || offset < r.offset {
+		r.use(b)
 	}
 	for e := (message.BatchElement{}); r.offset < offset; r.offset++ {
 		r.rest.Next(&e)
@@ -108,7 +161,7 @@ func (r *MessageReader) seek(q *Queue, offset message.QueueOffset) bool {
 // Read is like Queue.ReadRecord, but u may be hidden, and a message of a batch becomes a record of
 // its own.
 func (r *MessageReader) Read(q *Queue, dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
-	if !r.seek(q, offset) {
+	if !r.seek(q, offset, u) {
 		u, err := r.Resolve(q, offset, u)
 		if err != nil {
 			return dst, err
@@ -120,10 +173,11 @@ func (r *MessageReader) Read(q *Queue, dst []byte, offset message.QueueOffset, u
 		if err != nil || !v.IsBatch() {
 			return b, err
 		}
-		r.buf = append(r.buf[:0], b[len(dst):]...)
-		_ = message.ParseView(r.buf, &r.batch) // as it has just been
-		r.queue, r.count, r.rest, r.offset = q, v.Count(), message.Batch(r.batch.Body), v.QueueOffset
-		r.seek(q, offset)
+		batch := &batchRecord{queue: q, count: v.Count()}
+		_ = message.ParseView(bytes.Clone(b[len(dst):]), &batch.View) // as it has just been
+		q.table.batches.add(batch, budget.Process().Batches())
+		r.use(batch)
+		r.seek(q, offset, u)
 	}
 	var e message.BatchElement
 	if r.offset++; !r.rest.Next(&e) {

@@ -33,6 +33,8 @@ const (
 	unitChunk = 2048
 	// firstReadUnits, about a page, is the size of the first read near the end of a queue.
 	firstReadUnits = 200
+	// cachedBatchBytesMin is the size below which a batch record is cheap to read again.
+	cachedBatchBytesMin = 64 << 10
 	// corruptReportsMax bounds the corrupt units that are remembered and logged.
 	corruptReportsMax = 10_000
 )

@@ -52,6 +52,7 @@ type Table struct {
 	dirtyQueues []*Queue
 
 	rings   ringBudget
+	batches batchCache
 	reports corruptionReports // corruption that readers found after recovery
 }
 

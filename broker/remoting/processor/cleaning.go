@@ -29,6 +29,7 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	if topics.CheckName(h.Topic) != nil && !slices.Contains(s.Store.Topics(), h.Topic) {
 		deleted = retryTopics // the store would record the name
 	}
+	consumed := len(s.Offsets.PairsOf(h.Topic)) > 0
 	var failed error
 	if t := s.Topics.Find(h.Topic); t != nil && t.IsLight() {
 		failed, deleted = s.DeleteLight(h.Topic), retryTopics
@@ -45,7 +46,7 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 		s.Pulled.RemoveTopic(name)
 		s.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
 	}
-	if popped {
+	if popped || consumed {
 		s.saveOffsets()
 	}
 	if failed != nil {
@@ -56,8 +57,8 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	return success(nil, nil)
 }
 
-// saveOffsets follows a deletion that affects POP, whose recovery would take the old offsets for
-// progress. The periodic save repeats a failed one.
+// saveOffsets follows a deletion. After a crash, the old offsets would make groups skip the
+// messages of a new queue of the same name. The periodic save repeats a failed one.
 func (s *service) saveOffsets() {
 	if err := s.Offsets.Persist(); err != nil {
 		s.Logger.Error("saving state files failed", "err", err)
