@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
+	"peregrine/store/consumequeue"
 	"peregrine/wire"
 )
 
@@ -103,6 +104,23 @@ func TestBothModesFollowTheSameRules(t *testing.T) {
 		f.expect(f.accept(h), store.NonBlocking, c.want)
 		f.expect(f.accept(h), store.Blocking, c.want)
 	}
+}
+
+// emptyCopy is the archive of a compaction topic before its first message is copied.
+type emptyCopy struct{ consumequeue.Archive }
+
+func (emptyCopy) Bounds() (first, end message.QueueOffset) { return 0, 0 }
+func (emptyCopy) Incomplete() bool                         { return false }
+
+// The positions of a copy say nothing about the age of its messages.
+func TestCompactedQueuesHaveTheLimitsForMemory(t *testing.T) {
+	f := open(t, faultfs.New(), "maxTransferCountOnMessageInDisk=2")
+	f.put("abc")
+	f.memoryBytes = 0
+	r := f.accept(brokertest.PullHeader("T", 0, 0, "*"))
+	f.expect(r, store.Blocking, "0 FOUND [ab] 2")
+	f.store.Queue("T", 0).SetArchive(emptyCopy{})
+	f.expect(r, store.Blocking, "0 FOUND [abc] 3")
 }
 
 func TestRecordsOfAnEarlierRunNeedABlockingScan(t *testing.T) {
