@@ -107,7 +107,7 @@ var differentSettings = regexp.MustCompile(
 		`brokerHeartbeatInterval|controllerHeartBeatTimeoutMills|` + // shorter with our controller
 		`auth(entic|oriz)ation.*|.*Authentication(User|Credentials)|migrateAuthFromV1Enabled|` + // not printed there
 		`rocketmqHome|haMasterAddress|tieredStor.*|tieredBackend.*|` +
-		`controllerDLeger.*|controllerStorePath|enableElectUncleanMaster|notifyBrokerRoleChanged|enableControllerInNamesrv|` +
+		`dLegerPeers|controllerDLeger.*|controllerStorePath|enableElectUncleanMaster|notifyBrokerRoleChanged|enableControllerInNamesrv|` +
 		`enableTopicMessageTypeCheck)$`) // Apache has this in its proxy
 
 const (
