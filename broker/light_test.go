@@ -356,6 +356,18 @@ func TestLightQueuesOfApacheKeepTheirOffsets(t *testing.T) {
 	if kept, err := os.ReadFile(filepath.Join(dir, "taken-over/lmq", name)); err != nil || string(kept) != string(units) {
 		t.Errorf("Apache's file has changed: %v", err)
 	}
+
+	// A rebuild reads that file again, after the queue's deletion has left the log.
+	c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%a"}, "")
+	c.sendLight("expired", "%LMQ%a")
+	b.expire(t, c)
+	c.sendLight("live", "%LMQ%a")
+	b.stop()
+	if err := os.RemoveAll(light.Dir(dir)); err != nil {
+		t.Fatal(err)
+	}
+	b = startBroker(t, sysio.OS{}, dir, settings...)
+	b.expectLight(t, dial(t, b.addr, wire.EncodingJSON), "%LMQ%a", 1, "code 0 next 2 live")
 }
 
 // While a key-value store cannot write, pulls go on, and sends that need it are rejected.

@@ -253,7 +253,8 @@ func (s *Service) ended(v *message.View, changes map[string]*change) (names []st
 		return nil
 	}
 	for name, offset := range v.LightOffsets() {
-		if (deletion || offset == 0) && s.current(name, changes).max > 0 {
+		// After a rebuild, an empty queue may have Apache's offsets from before a deletion.
+		if h := s.current(name, changes); h.max > 0 && (deletion || offset == 0 || h.empty() && offset < h.max) {
 			names = append(names, string(name))
 		}
 	}
