@@ -267,7 +267,7 @@ func (b *Broker) readQueues(topic []byte) int32 {
 func (b *Broker) Recover(report store.RecoveryReport) error {
 	for _, topic := range report.TopicsWithoutDir {
 		if b.topics.Find(topic) != nil || topics.IsUnlisted(topic) || b.topics.Found() != sysio.SourceMain || b.cfg.Replicated() ||
-			b.tier.Restored() {
+			b.tier.Restored() != nil {
 			continue // not deleted, or topics.json may be out of date
 		}
 		b.logger.Info("skipping records of deleted topic", "topic", topic, "reason", "not in topics.json or consumequeue/")
@@ -331,17 +331,22 @@ func (b *Broker) reconcile() error {
 				"file", filepath.Join(b.configDir(), lost.name), "consequence", lost.consequence)
 		}
 	}
-	b.topics.Reconcile()
+	restored := b.tier.Restored()
+	b.topics.Reconcile(restored != nil)
 	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
 	if err := b.compactor.Recover(b.topics.Found() == sysio.SourceMain && !b.cfg.Replicated()); err != nil {
 		return err
 	}
 	var err error
 	if b.apacheTier, err = apachetier.Open(apachetier.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now,
-		Exists: func(topic string) bool { return b.topics.Find(topic) != nil }}); err == nil {
-		b.clampOffsets()
+		Exists: func(topic string) bool { return b.topics.Find(topic) != nil }}); err != nil {
+		return err
 	}
-	return err
+	if restored != nil {
+		return b.endRestore(restored)
+	}
+	b.clampOffsets(b.store.Wrote())
+	return nil
 }
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }

@@ -3,13 +3,18 @@ package broker
 import (
 	"math"
 
+	"peregrine/broker/offsets"
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // clampOffsets moves consumer offsets that are past the end of their queue back to it. With
 // ASYNC_FLUSH a power cut can lose consumed messages but keep the offset, and the group would then
 // skip as many new messages. Dispatch must have caught up. A missing queue ends at 0.
-func (b *Broker) clampOffsets() {
+//
+// asOf is the log offset up to which the offsets are known to be current. A queue that begins after
+// it may have replaced a deleted one, so its groups begin at 0.
+func (b *Broker) clampOffsets(asOf message.PhyOffset) {
 	pairs, _ := b.offsets.Pairs(math.MaxInt)
 	for _, p := range pairs {
 		if b.topics.Find(p.Topic) == nil {
@@ -18,6 +23,10 @@ func (b *Broker) clampOffsets() {
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			end := message.QueueOffset(0)
 			if q := b.store.LookupQueue([]byte(p.Topic), id); q != nil {
+				if offset > 0 && p.Group != offsets.TransactionGroup && b.beginsAfter(q, asOf) {
+					b.offsets.Set(p.Group, p.Topic, id, 0)
+					return
+				}
 				end = q.Next() // above Max while records wait for replicas
 			}
 			if offset <= end {
@@ -28,4 +37,16 @@ func (b *Broker) clampOffsets() {
 				"queue", int32(id), "offset", int64(offset), "end", int64(end))
 		})
 	}
+}
+
+// beginsAfter reports whether the record at offset 0 of a queue is at or after phy.
+func (b *Broker) beginsAfter(q *store.Queue, phy message.PhyOffset) bool {
+	if phy >= b.store.Wrote() || q.Min() > 0 || q.Max() == 0 {
+		return false
+	}
+	if b.light != nil && message.IsLightName(q.Topic()) { // there are too many to read each
+		return b.light.Oldest(q.Topic()) >= phy
+	}
+	u, err := q.LogUnitAt(0)
+	return err == nil && u.Phy >= phy
 }

@@ -230,10 +230,11 @@ func testNewSlaveFetches(t *testing.T, padded bool) {
 		}
 	}
 	slave.assign(2, master, 1, 1)
-	testutil.Eventually(t, "the older messages", func() bool {
-		return slave.store.Queue("Idle", 0).First() == 1 && slave.store.Queue("Idle", 0).Max() == 2 &&
-			slave.store.Queue("Busy", 0).First() == 2 && slave.compactor.Stats().Incomplete == 0
-	})
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
+	if idle, busy := slave.store.Queue("Idle", 0), slave.store.Queue("Busy", 0); idle.First() != 1 || idle.Max() != 2 ||
+		busy.First() > 2 || slave.compactor.Stats().Incomplete > 0 {
+		t.Fatalf("the slave can be elected with %d to %d, and from %d", idle.First(), idle.Max(), busy.First())
+	}
 	slave.promote(2, 2)
 	slave.put("Idle", "d=1")
 	slave.awaitCompaction(4)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -200,7 +201,11 @@ func (r *role) assign(a, previous replicas.Assignment) error {
 		first := r.slave == nil
 		r.stopSlave()
 		r.follow(a.ID, func(ctx context.Context) (ha.Upstream, error) {
-			return r.describe(ctx, ha.Upstream{Addr: a.MasterAddr})
+			u, err := r.describe(ctx, ha.Upstream{Addr: a.MasterAddr})
+			if err == nil && !slices.Contains(a.SyncStateSet, a.ID) { // a member's reports must count
+				u.Learn = r.syncer.MayLackMessages(ctx, u.Addr)
+			}
+			return u, err
 		})
 		if first {
 			r.Register(a.ID)
@@ -241,7 +246,7 @@ func (r *role) finishPromotion(epoch int32) error {
 		return err
 	}
 	b.topics.Promote(epoch, true)
-	b.clampOffsets()
+	b.clampOffsets(r.syncer.OffsetsAsOf())
 	if err := b.recoverServices(); err != nil {
 		return err
 	}
@@ -294,7 +299,7 @@ func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error))
 					}
 				}
 			}
-			r.syncer.Run(ctx, u.Addr)
+			r.syncer.Run(ctx, u.Addr, u.Learn)
 		}})
 	r.mu.Lock()
 	defer r.mu.Unlock()

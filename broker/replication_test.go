@@ -274,3 +274,48 @@ func TestProgressOnASlaveReachesAMasterThatReturns(t *testing.T) {
 		}
 	}
 }
+
+// The log reaches a slave before the offsets that were removed with a deletion.
+func TestPromotedSlaveRewindsRecreatedQueues(t *testing.T) {
+	t.Parallel()
+	old, next := startPair(t, lightSettings...)
+	old.sendLight("old", "%LMQ%a,%LMQ%kept")
+	old.mustSend(sendHeader("Kept", 0, ""), []byte("old"))
+	wants := map[string]message.QueueOffset{"T": 0, "%LMQ%a": 0, "Kept": 1, "%LMQ%kept": 1}
+	for name := range wants {
+		old.offsets.Set("g", name, 0, 1)
+	}
+	next.awaitSync()
+	next.role.stopSlave()
+	next.role.follow(2, func(context.Context) (ha.Upstream, error) { return ha.Upstream{HAAddr: old.role.Addr}, nil })
+	for _, name := range []string{"T", "%LMQ%a"} {
+		old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
+	}
+	old.sendLight("new", "%LMQ%a,%LMQ%kept")
+	next.promote(2, 2)
+	for name, want := range wants {
+		if got, _ := next.offsets.Query([]byte("g"), []byte(name), 0); got != want {
+			t.Errorf("%s: the group is at %d, want %d", name, got, want)
+		}
+	}
+}
+
+// The master has cleaned one expired queue. Its sibling's messages may be in the tier.
+func TestSlaveKeepsTheSiblingsOfAPaddedQueue(t *testing.T) {
+	t.Parallel()
+	master, slave := startPair(t, expiring...)
+	master.createTopic("T", 2)
+	master.mustSend(sendHeader("Other", 0, ""), []byte("m"))
+	master.expire(t, master.testClient)
+	testutil.Eventually(t, "retention", func() bool { slave.store.DeleteExpiredLog(); return slave.store.MinPhy() > 0 })
+	for id := range message.QueueID(2) {
+		if err := slave.store.Queue("T", id).ContinueAt(5, slave.store.MinPhy()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	master.mustSend(sendHeader("T", 0, ""), []byte("new"))
+	slave.promote(2, 2)
+	if slave.expectAll("T", "new"); slave.store.Queue("T", 1).Next() != 5 || len(slave.store.DeletedTopics()) > 0 {
+		t.Errorf("the sibling ends at %d; deleted: %v", slave.store.Queue("T", 1).Next(), slave.store.DeletedTopics())
+	}
+}

@@ -12,18 +12,24 @@ import (
 func (b *Broker) openTier(o Options) (err error) {
 	b.tier, err = tiered.Open(tiered.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now,
 		Dispatched: b.engine.Dispatched, Copies: b.compactor.Copies, Objects: o.Objects,
-		Forget: func(names []string) error {
-			for _, topic := range names {
-				b.offsets.RemoveTopic(topic)
-			}
-			return b.offsets.Persist()
-		},
 		// The services behind the internal topics read only the log, and never have to wait.
 		Served: func(topic string) bool {
 			t := b.topics.Find(topic)
 			return !topics.SendForbidden(topic) && (t == nil || t.Kind() != topics.Compacted)
 		}})
 	return err
+}
+
+// endRestore brings the tables of a restored store up to date with its log.
+func (b *Broker) endRestore(r *tiered.Restoration) error {
+	for _, topic := range r.Deleted {
+		b.offsets.RemoveTopic(topic)
+	}
+	b.clampOffsets(r.AsOf)
+	if err := b.offsets.Persist(); err != nil {
+		return err
+	}
+	return b.tier.EndRestore()
 }
 
 // SyncTier returns when the tier has all messages and tables as of the call. On a slave it only

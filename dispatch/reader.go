@@ -274,6 +274,9 @@ func (r *reader) deleteOldGeneration() error {
 	if !ok || last.Phy >= r.at.Pos || q.Gone() {
 		return nil // the record is being dispatched again, or the deletion is known
 	}
+	if last.Size == store.PlaceholderSize { // its offset says nothing about the other queues
+		return r.d.opts.Store.DeleteQueue(q)
+	}
 	r.d.logger.Info("topic was deleted and recreated on the master", "topic", q.Topic(), "phyOffset", int64(r.at.Pos))
 	return r.d.opts.Store.DeleteTopicBefore(q.Topic(), last.Phy+message.PhyOffset(last.Size))
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"peregrine/internal/message"
+	"peregrine/store/consumequeue"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 )
@@ -67,6 +68,22 @@ func (s *Store) resumeReplica() {
 // DeletedTopics returns the log offset at which each topic was last deleted, as far as that still
 // matters.
 func (s *Store) DeletedTopics() map[string]message.PhyOffset { return s.dir.Tombstones.Offsets() }
+
+// PlaceholderSize is the size in the last unit of a queue that has never had a record in this log.
+const PlaceholderSize = consumequeue.PlaceholderSize
+
+// DeleteQueue deletes such a queue after the master has. It leaves no tombstone.
+func (s *Store) DeleteQueue(q *Queue) error {
+	s.deleteMu.Lock()
+	defer s.deleteMu.Unlock()
+	if q.Gone() {
+		return nil
+	}
+	if _, err := s.queues.Seal([]*Queue{q}); err != nil {
+		return fmt.Errorf("store: delete queue: %w", err)
+	}
+	return s.removeQueues([]*Queue{q})
+}
 
 // DeleteTopicBefore applies a topic deletion that the master has made at or after log offset at.
 // Queues with later records stay, because those may belong to a new topic of the same name.

@@ -20,6 +20,8 @@ type Upstream struct {
 	// First and End are the range of its log, if HasRange is set.
 	First, End message.PhyOffset
 	HasRange   bool
+	// Learn keeps the slave out of the SyncStateSet until Following returns. It then reconnects.
+	Learn bool
 }
 
 // SlaveOptions configure a Slave.
@@ -53,6 +55,7 @@ type Slave struct {
 
 var (
 	errConnecting = errors.New("connecting to the master")
+	errLearned    = errors.New("connecting again to join the SyncStateSet")
 	errReopen     = errors.New("the store is being reopened to agree with the master")
 )
 
@@ -111,6 +114,8 @@ func (s *Slave) run(ctx context.Context) {
 			return
 		case ctx.Err() != nil:
 			return
+		case err == errLearned:
+			continue
 		case errors.Is(err, store.ErrDiverged):
 			// Apache RocketMQ would count the first report of each attempt as an acknowledgement.
 			s.Logger.Error("replication stopped", "master", u.HAAddr, "err", err, "hint", divergedRemedy)
@@ -146,26 +151,33 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
 	var following sync.WaitGroup
 	defer following.Wait()
-	defer cancel()
+	defer cancel(nil)
 
 	st := &stream{Slave: s, conn: conn, verified: func() {
 		s.setState(u, nil)
 		s.Logger.Info("following the master", "master", u.HAAddr, "from", int64(s.Store.Wrote()))
 		if s.Following != nil {
-			following.Go(func() { s.Following(ctx, u) })
+			following.Go(func() {
+				if s.Following(ctx, u); u.Learn {
+					cancel(errLearned)
+				}
+			})
 		}
 	}}
 	_ = conn.SetDeadline(time.Now().Add(millis(s.Config.HaHousekeepingInterval)))
 	if s.protocol() {
-		if st.epochs, err = s.handshake(conn); err != nil {
+		if st.epochs, err = s.handshake(conn, u); err != nil {
 			return err
 		}
 	}
-	return st.run(s.firstReport(u, st.epochs))
+	if err = st.run(s.firstReport(u, st.epochs)); err != errReopen && context.Cause(ctx) == errLearned {
+		return errLearned
+	}
+	return err
 }
 
 // firstReport returns the offset from which the master is to send. It is a little before the end of
@@ -189,8 +201,8 @@ func (s *Slave) firstReport(u Upstream, epochs []Epoch) message.PhyOffset {
 
 // handshake returns the master's epochs. If the log has records that the master lacks, it arranges
 // for their truncation and returns errReopen.
-func (s *Slave) handshake(conn net.Conn) ([]Epoch, error) {
-	hello := slaveHello{fromLastFile: s.Config.SyncFromLastFile, learner: s.Config.AsyncLearner, id: s.ID}
+func (s *Slave) handshake(conn net.Conn, u Upstream) ([]Epoch, error) {
+	hello := slaveHello{fromLastFile: s.Config.SyncFromLastFile, learner: s.Config.AsyncLearner || u.Learn, id: s.ID}
 	if _, err := conn.Write(hello.encode()); err != nil {
 		return nil, err
 	}

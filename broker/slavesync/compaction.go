@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/compaction"
@@ -13,9 +14,29 @@ import (
 	"peregrine/wire/client"
 )
 
-// completeCopies fetches the compacted messages that the log cannot provide, until ctx ends. That
-// can take long, so it has a connection of its own.
-func (s *Syncer) completeCopies(ctx context.Context, addr string) {
+// MayLackMessages reports whether the master at addr may have compacted messages that this slave
+// lacks and its log will not bring. Electing the slave would lose them.
+func (s *Syncer) MayLackMessages(ctx context.Context, addr string) bool {
+	if s.complete.Load() || s.Store.MinPhy() == 0 && s.Compactor.Stats().Incomplete == 0 {
+		return false
+	}
+	r := &session{Syncer: s, master: &Master{Addr: addr, Security: s.Security}}
+	defer r.master.Close()
+	if r.fetchTopics(ctx) != nil {
+		return true // Run reports the error
+	}
+	for name, config := range r.topics.TopicConfigTable {
+		if topics.KindOf(&config) == topics.Compacted {
+			s.Logger.Info("checking the compacted messages before joining the SyncStateSet", "topic", name)
+			return true
+		}
+	}
+	return false
+}
+
+// completeCopies fetches the compacted messages that the log cannot provide, until ctx ends or,
+// with once, it has them all. That can take long, so it has a connection of its own.
+func (s *Syncer) completeCopies(ctx context.Context, addr string, once bool) {
 	m := &Master{Addr: addr, Security: s.Security}
 	defer m.Close()
 	began, asked, failing := time.Now(), map[*store.Queue]bool{}, false
@@ -45,7 +66,11 @@ func (s *Syncer) completeCopies(ctx context.Context, addr string) {
 		if failure != nil && !failing && ctx.Err() == nil {
 			s.Logger.Warn("fetching compacted messages from the master failed; will retry", "master", addr, "err", failure)
 		}
-		failing = failure != nil
+		if failing = failure != nil; !failing {
+			if s.complete.Store(true); once {
+				return
+			}
+		}
 	}
 }
 

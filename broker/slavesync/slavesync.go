@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/broker/acl"
@@ -76,13 +77,16 @@ type Syncer struct {
 	mirrored offsets.Snapshot // as of the last round; nil before the first
 	failing  string           // the last error that was logged
 
-	mu     sync.Mutex // guards synced; leaf
+	complete atomic.Bool // the compaction topics have been complete once
+
+	mu     sync.Mutex // guards the fields below; leaf
 	synced time.Time
+	asOf   message.PhyOffset
 }
 
 // New returns a Syncer.
 func New(o Options) *Syncer {
-	return &Syncer{Options: o, wake: make(chan struct{}, 1), unknown: map[string]bool{}}
+	return &Syncer{Options: o, wake: make(chan struct{}, 1), unknown: map[string]bool{}, asOf: o.Store.Wrote()}
 }
 
 // Visit starts a round early if a replicated record has an unknown topic. It does not block.
@@ -113,14 +117,27 @@ func (s *Syncer) Synced() time.Time {
 	return s.synced
 }
 
+// OffsetsAsOf returns the log offset up to which the consumer offsets reflect the deletions of
+// queues.
+func (s *Syncer) OffsetsAsOf() message.PhyOffset {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.asOf
+}
+
 // Run follows the master at a Remoting address until ctx ends. Call it only while that master's log
-// continues the slave's.
-func (s *Syncer) Run(ctx context.Context, addr string) {
+// continues the slave's. With learning it also returns once MayLackMessages is false.
+func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
 	m := &Master{Addr: addr, Security: s.Security}
 	defer m.Close()
 	var copies sync.WaitGroup
 	defer copies.Wait()
-	copies.Go(func() { s.completeCopies(ctx, addr) })
+	copies.Go(func() {
+		s.completeCopies(ctx, addr, learning)
+		cancel()
+	})
 	r := &session{Syncer: s, master: m}
 	for ctx.Err() == nil {
 		began := time.Now()
@@ -197,6 +214,14 @@ func (r *session) round(ctx context.Context) error {
 }
 
 func (r *session) syncTopics(ctx context.Context) error {
+	err := r.fetchTopics(ctx)
+	if err == nil {
+		r.Topics.Mirror(r.topics.TopicConfigTable, r.topics.DataVersion)
+	}
+	return err
+}
+
+func (r *session) fetchTopics(ctx context.Context) error {
 	all := wire.TopicConfigSerializeWrapper{TopicConfigTable: map[string]wire.TopicConfig{}}
 	changed, err := fetchPages(r.topics.TopicConfigTable != nil, r.topics.DataVersion, func(p paging) (page, error) {
 		var h wire.GetAllTopicConfigResponseHeader
@@ -216,7 +241,6 @@ func (r *session) syncTopics(ctx context.Context) error {
 		}
 		r.topics = all
 	}
-	r.Topics.Mirror(r.topics.TopicConfigTable, r.topics.DataVersion)
 	return nil
 }
 
@@ -389,7 +413,7 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 		errs = append(errs, r.Pops.Mirror(p.pops))
 	}
 	r.mu.Lock()
-	r.synced = p.fetched
+	r.synced, r.asOf = p.fetched, p.before.End
 	r.mu.Unlock()
 	return errors.Join(errs...)
 }

@@ -42,7 +42,8 @@ func (k Kind) selectedBy(config *wire.TopicConfig) bool {
 	return config.Attributes[kindAttributes[k][0]] == kindAttributes[k][1]
 }
 
-func kindOf(config *wire.TopicConfig) Kind {
+// KindOf returns the kind that the attributes of a topic select.
+func KindOf(config *wire.TopicConfig) Kind {
 	for kind := Batched; kind <= Compacted && len(config.Attributes) > 0; kind++ {
 		if kind.selectedBy(config) {
 			return kind
@@ -66,8 +67,8 @@ func (t *Table) announce(config *wire.TopicConfig) {
 	}
 	const hoursMax = 1 << 21 // fits in a Duration
 	hours, _ := strconv.ParseInt(config.Attributes["reserve.time"], 10, 64)
-	t.kinds.SetKind(config.TopicName, kindOf(config))
-	if kindOf(config) == Compacted || SendForbidden(config.TopicName) { // their messages do not expire by age
+	t.kinds.SetKind(config.TopicName, KindOf(config))
+	if KindOf(config) == Compacted || SendForbidden(config.TopicName) { // their messages do not expire by age
 		hours = 0
 	}
 	t.kinds.SetReserveTime(config.TopicName, time.Duration(min(max(hours, 0), hoursMax))*time.Hour)

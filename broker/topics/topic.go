@@ -47,7 +47,7 @@ type topicState struct {
 
 func (t *Topic) setConfig(config wire.TopicConfig) {
 	const depth = 2 // below topicConfigTable
-	t.state.Store(&topicState{config: config, kind: kindOf(&config),
+	t.state.Store(&topicState{config: config, kind: KindOf(&config),
 		text: statefile.AppendPrettyAt(nil, statefile.Merge(&config, t.extra), depth)})
 }
 

@@ -130,7 +130,7 @@ func (l *popSimulation) start(disk *faultfs.FS) error {
 	err := errors.Join(errs[:]...)
 	var service *pop.Service
 	if err == nil {
-		o.Topics.Reconcile()
+		o.Topics.Reconcile(false)
 		o.Topics.Ensure([]topics.Required{{Name: "T", QueueNums: 2}})
 		service, err = pop.Open(o)
 	}

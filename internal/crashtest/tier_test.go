@@ -67,7 +67,11 @@ func (l *tierSimulation) start(disk *faultfs.FS) error {
 	}
 	s := l.p.store.Load()
 	s.SetReserveTime(shortTopic, time.Hour)
-	if err := l.tier.Recover(); err != nil {
+	err := l.tier.Recover()
+	if err == nil && l.tier.Restored() != nil {
+		err = l.tier.EndRestore()
+	}
+	if err != nil {
 		l.p.stop()
 		return err
 	}

@@ -47,7 +47,10 @@ func (l *queueLog) noteGap() error {
 // Incomplete reports whether the copy of q may lack messages that its master has: they had left the
 // log before this replica got it, or a pass removed them in favor of records that were later
 // truncated.
-func (s *Service) Incomplete(q *store.Queue) bool { return s.logOf(q).incomplete.Load() }
+func (s *Service) Incomplete(q *store.Queue) bool {
+	l := s.logOf(q)
+	return l.incomplete.Load() || l.copied() < q.Min() // noteGap may not have run yet
+}
 
 // SetIncomplete makes Incomplete true until Complete succeeds or the broker stops.
 func (s *Service) SetIncomplete(q *store.Queue) { s.logOf(q).incomplete.Store(true) }

@@ -96,10 +96,13 @@ func (q *Queue) AppendUnits(first message.QueueOffset, units []format.Unit) erro
 	return nil
 }
 
+// PlaceholderSize is the size in the unit that ContinueAt writes. No record is that short.
+const PlaceholderSize = 1
+
 // ContinueAt makes an empty queue end at next, with a unit that points before the log, which begins
 // at minPhy. Both must be positive. It is not durable until Flush.
 func (q *Queue) ContinueAt(next message.QueueOffset, minPhy message.PhyOffset) error {
-	if err := q.AppendUnits(next-1, []format.Unit{{Phy: minPhy - 1, Size: 1}}); err != nil {
+	if err := q.AppendUnits(next-1, []format.Unit{{Phy: minPhy - 1, Size: PlaceholderSize}}); err != nil {
 		return err
 	}
 	_, _, err := q.CorrectMin(minPhy)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"slices"
 
 	"peregrine/internal/config"
 	"peregrine/internal/message"
@@ -84,12 +85,44 @@ func (s *Service) bind() error {
 	if err != nil {
 		return err
 	}
+	if last != nil && s.Config.Replicated() && (s.st == nil || s.st.Round.Epoch == 0) {
+		if err := s.verifyReplica(h, last); err != nil {
+			return err
+		}
+	}
 	if s.st == nil {
 		s.st = newState(newWriterID())
 		s.st.Follower, s.st.Rebuilding = h.last > 0, last != nil
 		s.st.Joined = last != nil && s.Config.Replicated() && s.Store.MinPhy() > 0
 	}
 	s.st.Location, s.dirty = location(s.Config), true
+	return nil
+}
+
+// verifyReplica fails if the tier holds another log than that of a replica. The end of that log may
+// have diverged or be behind, so only the oldest round that ends in it is compared.
+func (s *Service) verifyReplica(h *history, last *round) error {
+	begin, end := int64(s.Store.MinPhy()), int64(s.Store.Wrote())
+	if begin == end {
+		return nil
+	}
+	names, err := s.roundsAfter(s.ctx, h, stamp{})
+	if err != nil {
+		return err
+	}
+	other := last.To < begin
+	if i := slices.IndexFunc(names, func(n name) bool { return n.To > begin }); i >= 0 && names[i].To <= end {
+		r, err := s.getRound(s.ctx, names[i])
+		if err == nil {
+			other, err = s.contradicts(r)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if other {
+		return errors.New("it holds another log than this replica; choose the prefix of its group, or start it with an empty directory")
+	}
 	return nil
 }
 

@@ -400,13 +400,25 @@ func (r *restorer) finish(st *state) error {
 	for _, topic := range slices.Sorted(maps.Keys(deleted)) {
 		lines = fmt.Appendf(lines, "%d,0 %s\n", min(int64(deleted[topic]), r.last.To), topic)
 	}
-	st.Restored, st.Rebuilding = true, true
+	st.Restored, st.Taken, st.Rebuilding = true, r.last.Snap.Taken, true
 	for topic, at := range deleted {
 		if at != r.snap.Deleted[topic] {
 			st.Outdated = append(st.Outdated, topic)
 		}
 	}
 	st.Unpadded = slices.DeleteFunc(r.snap.Queues, func(row queueRow) bool { return deleted[row.Topic] != r.snap.Deleted[row.Topic] })
+	// After a gap, the log begins later than the snapshot needs, and queues may have grown between.
+	skipped := slices.DeleteFunc(r.rounds, func(n name) bool { return n.To <= r.last.Snap.Begin || n.To > r.begin })
+	if err := r.eachRound(r.ctx, skipped, func(round *round) error {
+		for _, run := range round.Runs {
+			if run.Kind == runQueue && run.Newest >= int64(deleted[run.Topic]) {
+				st.Unpadded = append(st.Unpadded, queueRow{Topic: run.Topic, Queue: run.Queue, Next: run.Blocks[len(run.Blocks)-1].End})
+			}
+		}
+		return nil
+	}); err != nil {
+		return r.describe(err)
+	}
 	for name, content := range map[string][]byte{datadir.AbortName: []byte("0"),
 		datadir.TombstonesName: append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...)} {
 		if err := sysio.AtomicWriteFile(r.FS, filepath.Join(r.root, name), content, false); err != nil {

@@ -36,9 +36,10 @@ type state struct {
 	// Joined is set from when a replica begins its copy past offset 0 until the queues that have no
 	// record in that copy have their next offsets. Only the tier knows those.
 	Joined bool `json:",omitempty"`
-	// Restored is set until the queues have their next offsets.
+	// Restored is set until EndRestore. The restored snapshot was begun at the log offset Taken,
+	// and Outdated are the topics that were deleted after it.
 	Restored bool
-	// Outdated are the topics that were deleted after the restored snapshot.
+	Taken    int64    `json:",omitempty"`
 	Outdated []string `json:",omitempty"`
 
 	// Rebuilding is set until the catalog has the rounds that existed when it was started.

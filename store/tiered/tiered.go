@@ -60,9 +60,6 @@ type Options struct {
 	// Copies lists the directories of the compacted queues. Their files are only appended to while
 	// lock is not held, and must be read in the order of dirs.
 	Copies func(yield func(lock sync.Locker, dirs []string) bool)
-	// Forget durably removes the consumer offsets of topics that were deleted after the snapshot
-	// that the store was restored from.
-	Forget func(topics []string) error
 	// Objects replaces the store that Config names.
 	Objects objstore.Store
 }
@@ -150,15 +147,30 @@ func (s *Service) contradicts(r *round) (bool, error) {
 	return r.To > int64(s.Store.Wrote()) || !own && r.Last.At >= int64(s.Store.MinPhy()), err
 }
 
-// Restored reports whether this is the first start after Restore. The topic table may then lack the
-// newest topics.
-func (s *Service) Restored() bool {
+// Restoration describes the state files that Restore has written. They are older than the log.
+type Restoration struct {
+	AsOf    message.PhyOffset // they reflect what happened before it
+	Deleted []string          // topics that they may still have
+}
+
+// Restored returns nil unless the store was restored and EndRestore has not been called since.
+func (s *Service) Restored() *Restoration {
 	if s == nil {
-		return false
+		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.st.Restored
+	if !s.st.Restored {
+		return nil
+	}
+	return &Restoration{message.PhyOffset(s.st.Taken), s.st.Outdated}
+}
+
+// EndRestore notes that the state files agree with the log. Call it after Recover, before any
+// append.
+func (s *Service) EndRestore() error {
+	s.change(func() { s.st.Restored, s.st.Taken, s.st.Outdated = false, 0, nil })
+	return s.save()
 }
 
 // Recover connects the queues to the tier. Call it when the log is dispatched, before any append.
@@ -191,14 +203,6 @@ func (s *Service) Recover() error {
 	s.mu.Unlock()
 	if err := s.pad(); err != nil {
 		return err
-	}
-	if s.Restored() {
-		if len(s.st.Outdated) > 0 && s.Forget != nil {
-			if err := s.Forget(s.st.Outdated); err != nil {
-				return err
-			}
-		}
-		s.change(func() { s.st.Restored, s.st.Outdated = false, nil })
 	}
 	if !s.Config.Replicated() && !s.Promote() {
 		if _, _, err := s.follow(); err != nil {

@@ -1,0 +1,146 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store/tiered"
+	"peregrine/store/tiered/objstore"
+	"peregrine/store/tiered/tiertest"
+	"peregrine/wire"
+)
+
+// limitedTier rejects the log past an offset, so that its last round names an older snapshot.
+type limitedTier struct {
+	objstore.Store
+	limit atomic.Int64
+}
+
+func (l *limitedTier) Put(ctx context.Context, name string, data []byte) error {
+	var skip, to int64
+	if _, err := fmt.Sscanf(name, "data/%d-%d-%d-%d", &skip, &skip, &skip, &to); err == nil && to > l.limit.Load() {
+		return tiertest.ErrInjected
+	}
+	return l.Store.Put(ctx, name, data)
+}
+
+func startLimitedTier(t *testing.T, disk *faultfs.FS, settings []string) (*limitedTier, *testBroker, *testClient) {
+	l := &limitedTier{Store: objstore.NewDir(faultfs.New(), "/tier")}
+	l.limit.Store(math.MaxInt64)
+	b := startBrokerWith(t, disk, "/data", Options{Objects: l}, settings...)
+	return l, b, dial(t, b.addr, wire.EncodingJSON)
+}
+
+// uploadUpTo uploads the log file that contains an offset, but not the next one.
+func (l *limitedTier) uploadUpTo(b *testBroker, at message.PhyOffset) {
+	b.t.Helper()
+	size := b.store.SegmentBytes()
+	for _, limit := range []int64{0, (int64(at)/size + 1) * size} { // first a snapshot that needs the whole log
+		if l.limit.Store(limit); b.SyncTier(context.Background()) == nil {
+			b.t.Fatal("the whole log was uploaded")
+		}
+	}
+}
+
+// restore replaces b by a broker that is restored from its tier.
+func (l *limitedTier) restore(t *testing.T, b *testBroker, settings []string) (*testBroker, *testClient) {
+	b.stop()
+	disk := faultfs.New()
+	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.cfg, Objects: l.Store}); err != nil {
+		t.Fatal(err)
+	}
+	b = startBrokerWith(t, disk, "/data", Options{Objects: l.Store}, settings...)
+	b.syncTier()
+	return b, dial(t, b.addr, wire.EncodingJSON)
+}
+
+func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
+	t.Parallel()
+	settings := tierSettings("/tier", lightSettings...)
+	tier, b, c := startLimitedTier(t, faultfs.New(), settings)
+	c.sendLight("old", "%LMQ%a,%LMQ%kept")
+	wants := map[string]message.QueueOffset{"%LMQ%a": 0, "%LMQ%kept": 1, "T": 1}
+	for name := range wants {
+		b.offsets.Set("g", name, 0, 1)
+	}
+	b.syncTier()
+	c.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%a"}, "")
+	c.sendLight("new", "%LMQ%a,%LMQ%kept")
+	c.put("New", "k=a")
+	c.fillLog(b)
+	tier.uploadUpTo(b, 0)
+
+	b, c = tier.restore(t, b, settings)
+	for name, want := range wants {
+		if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
+			t.Errorf("%s: the group is at %d, want %d", name, got, want)
+		}
+	}
+	c.expectRecords(pullHeader("New", 0, 0, "*"), "0 to 1: 0+1")
+	if b.tier.Restored() != nil {
+		t.Error("the next start would rewind the groups again")
+	}
+}
+
+func TestRestoreAfterAGapKeepsTheQueueOffsets(t *testing.T) {
+	t.Parallel()
+	settings, disk := tierSettings("/tier"), faultfs.New()
+	tier, b, c := startLimitedTier(t, disk, settings)
+	c.put("T", "k=a")
+	b.syncTier()
+	c.put("T", "k=b k=c")
+	c.fillLog(b)
+	tier.uploadUpTo(b, 0)
+	c.fillLog(b)
+	disk.SetCapacity(1<<30, 1<<30/100*88)
+	b.awaitRetention(2 * message.PhyOffset(b.store.SegmentBytes()))
+	disk.SetCapacity(0, 0)
+	c.fillLog(b)
+	tier.uploadUpTo(b, b.store.MinPhy())
+
+	b, c = tier.restore(t, b, settings)
+	c.put("T", "k=d")
+	c.offload(b)
+	if c.expectAll("T", "a b c d"); b.Stats().Tier.Gaps != 1 {
+		t.Errorf("%+v", b.Stats().Tier)
+	}
+}
+
+// Groups with the default names differ only in their logs.
+func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
+	t.Parallel()
+	own := objstore.NewDir(faultfs.New(), "/tier")
+	master := startReplicaWith(t, faultfs.New(), Options{Objects: own}, tierSettings("/tier")...)
+	slave := startReplica(t, tierSettings("")...)
+	master.promote(1, 1)
+	slave.assign(2, master, 1, 1)
+	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
+	short, b, c := startLimitedTier(t, faultfs.New(), tierSettings("/tier"))
+	c.put("T", "k=foreign")
+	b.syncTier()
+	master.fillLog(master.testBroker)
+	master.syncTier()
+	expect := func(objects objstore.Store, refused bool) {
+		t.Helper()
+		cfg := *slave.cfg
+		cfg.Tier = "/tier"
+		_, err := tiered.Open(tiered.Options{FS: slave.fs, Config: &cfg, Store: slave.store, Logger: slog.Default(), Objects: objects})
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "another log") {
+			t.Errorf("got %v, want a rejection: %v", err, refused)
+		}
+	}
+	expect(short, true)
+	master.fillLog(master.testBroker)
+	master.syncTier()
+	testutil.Eventually(t, "retention", func() bool { slave.store.DeleteExpiredLog(); return slave.store.MinPhy() > 0 })
+	expect(short, true)
+	expect(own, false)
+}
