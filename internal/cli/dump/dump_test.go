@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/spf13/pflag"
@@ -18,8 +19,21 @@ import (
 
 const fixtures = "../../../store/testdata"
 
+// lockedWriter allows concurrent writes, as a file does. The log has a goroutine of its own.
+type lockedWriter struct {
+	mu *sync.Mutex
+	to io.Writer
+}
+
+func (w lockedWriter) Write(b []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.to.Write(b)
+}
+
 func dump(args []string, stdout, stderr io.Writer) int {
-	return exit.Run(Command(), args, stdout, stderr)
+	mu := new(sync.Mutex)
+	return exit.Run(Command(), args, lockedWriter{mu, stdout}, lockedWriter{mu, stderr})
 }
 
 func parseDump(args []string) (*options, error) {
