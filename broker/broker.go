@@ -343,10 +343,10 @@ func (b *Broker) reconcile() error {
 		return err
 	}
 	if restored != nil {
-		return b.endRestore(restored)
+		err = b.endRestore(restored)
 	}
-	b.clampOffsets(b.store.Wrote())
-	return nil
+	b.clampOffsets(!b.cfg.Replicated())
+	return err
 }
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }

@@ -12,18 +12,27 @@ import (
 // ASYNC_FLUSH a power cut can lose consumed messages but keep the offset, and the group would then
 // skip as many new messages. Dispatch must have caught up. A missing queue ends at 0.
 //
-// asOf is the log offset up to which the offsets are known to be current. A queue that begins after
-// it may have replaced a deleted one, so its groups begin at 0.
-func (b *Broker) clampOffsets(asOf message.PhyOffset) {
+// A new master may have a copy of another broker's offsets. A queue that begins after that was made
+// may have replaced a deleted one, so its groups begin at 0.
+func (b *Broker) clampOffsets(master bool) {
+	asOf := b.offsets.AsOf()
+	if master {
+		defer b.offsets.SetAsOf(offsets.Current)
+	} else {
+		b.offsets.SetAsOf(min(asOf, b.store.Wrote()))
+	}
 	pairs, _ := b.offsets.Pairs(math.MaxInt)
 	for _, p := range pairs {
 		if b.topics.Find(p.Topic) == nil {
 			continue // the topic gets no messages, and new offsets if it is created again
 		}
+		if !master && message.IsLightName(p.Topic) {
+			continue // its end is not known until the log is confirmed
+		}
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			end := message.QueueOffset(0)
 			if q := b.store.LookupQueue([]byte(p.Topic), id); q != nil {
-				if offset > 0 && p.Group != offsets.TransactionGroup && b.beginsAfter(q, asOf) {
+				if master && offset > 0 && p.Group != offsets.TransactionGroup && b.beginsAfter(q, asOf) {
 					b.offsets.Set(p.Group, p.Topic, id, 0)
 					return
 				}

@@ -6,6 +6,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -64,5 +65,22 @@ func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	}
 	if lost == 0 {
 		t.Error("no seed lost a message: nothing was tested")
+	}
+}
+
+// A cleaned queue begins at 0 again, which a group that is offline cannot notice.
+func TestCleaningAQueueRewindsItsGroups(t *testing.T) {
+	t.Parallel()
+	b := startBroker(t, faultfs.New(), "/s", expiring...)
+	c := dial(t, b.addr, wire.EncodingBinary)
+	c.put("Idle", "k=a")
+	b.expire(t, c)
+	c.put("Busy", "k=a")
+	testutil.Eventually(t, "the trimming", func() bool { return b.store.Queue("Idle", 0).Min() == 1 })
+	b.offsets.Set("g", "Idle", 0, 1)
+	b.offsets.Set("g", "Busy", 0, 1)
+	c.expectReply(0, wire.RequestCleanExpiredConsumeQueue, nil, "")
+	if idle, busy := b.offsets.Of("g", "Idle"), b.offsets.Of("g", "Busy"); len(idle) != 1 || idle[0] != 0 || busy[0] != 1 {
+		t.Errorf("the group is at %v and %v", idle, busy)
 	}
 }

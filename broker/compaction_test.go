@@ -214,7 +214,11 @@ func testNewSlaveFetches(t *testing.T, padded bool) {
 	master.createWith("Idle", compacted)
 	master.put("Busy", "a=1 b=1 a=2")
 	master.put("Idle", "c=1 c=2")
-	master.awaitCompaction(3)
+	master.createWith("Closed", compacted)
+	master.put("Closed", "c=1")
+	master.expectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Closed", DefaultTopic: "TBW102",
+		ReadQueueNums: 1, WriteQueueNums: 2, Perm: 2, TopicFilterType: "SINGLE_TAG"}, "") // it must not keep the slave out
+	master.awaitCompaction(4)
 	for range 12 {
 		master.mustSend(sendHeader("Other", 0, ""), make([]byte, 50_000))
 	}
@@ -232,8 +236,9 @@ func testNewSlaveFetches(t *testing.T, padded bool) {
 	slave.assign(2, master, 1, 1)
 	testutil.Eventually(t, "the SyncStateSet", func() bool { return master.Replication().Master.InSync == 2 })
 	if idle, busy := slave.store.Queue("Idle", 0), slave.store.Queue("Busy", 0); idle.First() != 1 || idle.Max() != 2 ||
-		busy.First() > 2 || slave.compactor.Stats().Incomplete > 0 {
-		t.Fatalf("the slave can be elected with %d to %d, and from %d", idle.First(), idle.Max(), busy.First())
+		busy.First() > 2 || slave.compactor.Stats().Incomplete != 1 {
+		t.Fatalf("the slave can be elected with %d to %d, and from %d; %+v", idle.First(), idle.Max(), busy.First(),
+			slave.compactor.Stats())
 	}
 	slave.promote(2, 2)
 	slave.put("Idle", "d=1")

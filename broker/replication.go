@@ -246,7 +246,7 @@ func (r *role) finishPromotion(epoch int32) error {
 		return err
 	}
 	b.topics.Promote(epoch, true)
-	b.clampOffsets(r.syncer.OffsetsAsOf())
+	b.clampOffsets(true)
 	if err := b.recoverServices(); err != nil {
 		return err
 	}

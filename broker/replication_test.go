@@ -277,6 +277,11 @@ func TestProgressOnASlaveReachesAMasterThatReturns(t *testing.T) {
 
 // The log reaches a slave before the offsets that were removed with a deletion.
 func TestPromotedSlaveRewindsRecreatedQueues(t *testing.T) {
+	t.Run("elected", func(t *testing.T) { testPromotedSlaveRewinds(t, true) })
+	t.Run("restarted as master", func(t *testing.T) { testPromotedSlaveRewinds(t, false) })
+}
+
+func testPromotedSlaveRewinds(t *testing.T, elected bool) {
 	t.Parallel()
 	old, next := startPair(t, lightSettings...)
 	old.sendLight("old", "%LMQ%a,%LMQ%kept")
@@ -292,9 +297,16 @@ func TestPromotedSlaveRewindsRecreatedQueues(t *testing.T) {
 		old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: name}, "")
 	}
 	old.sendLight("new", "%LMQ%a,%LMQ%kept")
-	next.promote(2, 2)
+	b := next.testBroker
+	if elected {
+		next.promote(2, 2)
+	} else {
+		b.settle()
+		b.stop()
+		b = startBroker(t, b.fs, "/data", lightSettings...)
+	}
 	for name, want := range wants {
-		if got, _ := next.offsets.Query([]byte("g"), []byte(name), 0); got != want {
+		if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
 			t.Errorf("%s: the group is at %d, want %d", name, got, want)
 		}
 	}

@@ -20,12 +20,12 @@ func (b *Broker) openTier(o Options) (err error) {
 	return err
 }
 
-// endRestore brings the tables of a restored store up to date with its log.
+// endRestore saves with the consumer offsets of a restored store how old they are.
 func (b *Broker) endRestore(r *tiered.Restoration) error {
 	for _, topic := range r.Deleted {
 		b.offsets.RemoveTopic(topic)
 	}
-	b.clampOffsets(r.AsOf)
+	b.offsets.SetAsOf(min(b.offsets.AsOf(), r.AsOf))
 	if err := b.offsets.Persist(); err != nil {
 		return err
 	}

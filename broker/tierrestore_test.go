@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"peregrine/broker/offsets"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -50,16 +51,14 @@ func (l *limitedTier) uploadUpTo(b *testBroker, at message.PhyOffset) {
 	}
 }
 
-// restore replaces b by a broker that is restored from its tier.
-func (l *limitedTier) restore(t *testing.T, b *testBroker, settings []string) (*testBroker, *testClient) {
+// restore stops b and returns a disk with its restored store.
+func (l *limitedTier) restore(t *testing.T, b *testBroker) *faultfs.FS {
 	b.stop()
 	disk := faultfs.New()
 	if _, err := tiered.Restore(t.Context(), tiered.Offline{FS: disk, Config: b.cfg, Objects: l.Store}); err != nil {
 		t.Fatal(err)
 	}
-	b = startBrokerWith(t, disk, "/data", Options{Objects: l.Store}, settings...)
-	b.syncTier()
-	return b, dial(t, b.addr, wire.EncodingJSON)
+	return disk
 }
 
 func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
@@ -78,15 +77,21 @@ func TestRestoredTablesCatchUpWithTheLog(t *testing.T) {
 	c.fillLog(b)
 	tier.uploadUpTo(b, 0)
 
-	b, c = tier.restore(t, b, settings)
-	for name, want := range wants {
-		if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
-			t.Errorf("%s: the group is at %d, want %d", name, got, want)
+	restored := tier.restore(t, b)
+	elected := startReplicaWith(t, tier.restore(t, b), Options{Objects: tier.Store}, settings...)
+	elected.stop() // what it knows about the restore must outlast that
+	elected = startReplicaWith(t, elected.fs, Options{Objects: tier.Store}, settings...)
+	elected.promote(1, 1)
+	for _, b := range []*testBroker{elected.testBroker, startBrokerWith(t, restored, "/data", Options{Objects: tier.Store}, settings...)} {
+		for name, want := range wants {
+			if got, _ := b.offsets.Query([]byte("g"), []byte(name), 0); got != want {
+				t.Errorf("%s: the group is at %d, want %d", name, got, want)
+			}
 		}
-	}
-	c.expectRecords(pullHeader("New", 0, 0, "*"), "0 to 1: 0+1")
-	if b.tier.Restored() != nil {
-		t.Error("the next start would rewind the groups again")
+		dial(t, b.addr, wire.EncodingJSON).expectRecords(pullHeader("New", 0, 0, "*"), "0 to 1: 0+1")
+		if b.tier.Restored() != nil || b.offsets.AsOf() != offsets.Current {
+			t.Error("the next start would rewind the groups again")
+		}
 	}
 }
 
@@ -106,7 +111,9 @@ func TestRestoreAfterAGapKeepsTheQueueOffsets(t *testing.T) {
 	c.fillLog(b)
 	tier.uploadUpTo(b, b.store.MinPhy())
 
-	b, c = tier.restore(t, b, settings)
+	b = startBrokerWith(t, tier.restore(t, b), "/data", Options{Objects: tier.Store}, settings...)
+	b.syncTier()
+	c = dial(t, b.addr, wire.EncodingJSON)
 	c.put("T", "k=d")
 	c.offload(b)
 	if c.expectAll("T", "a b c d"); b.Stats().Tier.Gaps != 1 {
@@ -128,19 +135,19 @@ func TestReplicaRefusesTheTierOfAnotherLog(t *testing.T) {
 	b.syncTier()
 	master.fillLog(master.testBroker)
 	master.syncTier()
-	expect := func(objects objstore.Store, refused bool) {
+	expect := func(objects objstore.Store, want string) {
 		t.Helper()
 		cfg := *slave.cfg
 		cfg.Tier = "/tier"
 		_, err := tiered.Open(tiered.Options{FS: slave.fs, Config: &cfg, Store: slave.store, Logger: slog.Default(), Objects: objects})
-		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "another log") {
-			t.Errorf("got %v, want a rejection: %v", err, refused)
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
 		}
 	}
-	expect(short, true)
+	expect(short, "another log")
 	master.fillLog(master.testBroker)
 	master.syncTier()
 	testutil.Eventually(t, "retention", func() bool { slave.store.DeleteExpiredLog(); return slave.store.MinPhy() > 0 })
-	expect(short, true)
-	expect(own, false)
+	expect(short, "before this replica's log")
+	expect(own, "")
 }

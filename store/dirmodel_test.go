@@ -197,7 +197,8 @@ func (m *dirModel) deleteTopic() {
 // cleanExpired deletes the queues of which every message has left the log.
 func (m *dirModel) cleanExpired() {
 	kept := rapid.SampledFrom(dirTopics).Draw(m.rt, "kept")
-	n, err := m.s.CleanExpiredQueues(func(topic string) bool { return topic == kept })
+	cleaned, err := m.s.CleanExpiredQueues(func(topic string) bool { return topic == kept })
+	n := len(cleaned)
 	if err != nil {
 		m.rt.Fatal(err)
 	}

@@ -82,7 +82,7 @@ func (s *Store) HoldDeletions() (release func()) {
 // CleanExpiredQueues deletes the queues whose messages have all expired; they restart at offset 0
 // (request code 306, DefaultMessageStore.cleanExpiredConsumerQueue, 5.5.0). It skips queues that
 // never had a message or have undispatched ones, and topics for which keep returns true.
-func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted int, err error) {
+func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted []*Queue, err error) {
 	s.deleteMu.Lock()
 	defer s.deleteMu.Unlock()
 	var expired []*Queue
@@ -97,9 +97,9 @@ func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted int, e
 		_, err = s.log.Sync(s.Wrote())
 	}
 	if err != nil {
-		return 0, fmt.Errorf("store: delete expired queues: %w", err)
+		return nil, fmt.Errorf("store: delete expired queues: %w", err)
 	}
-	return len(expired), s.removeQueues(expired)
+	return expired, s.removeQueues(expired)
 }
 
 // Topics returns the topics that have a queue, sorted.

@@ -207,8 +207,8 @@ func TestCleanExpiredQueues(t *testing.T) {
 	a.pass(88 * time.Hour)
 	sendAll(t, a.s, "Pending", "y", 1, false)
 	keep := func(topic string) bool { return topic == "Kept" }
-	if n, err := a.s.CleanExpiredQueues(keep); n != 1 || err != nil {
-		t.Errorf("%d deleted, %v", n, err)
+	if cleaned, err := a.s.CleanExpiredQueues(keep); len(cleaned) != 1 || err != nil {
+		t.Errorf("%d deleted, %v", len(cleaned), err)
 	}
 	expectNoDir(t, a.fsys, "/s/consumequeue/Old")
 	expectBodies(t, a.s, "Old")

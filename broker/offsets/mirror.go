@@ -1,8 +1,12 @@
 package offsets
 
 import (
+	"maps"
+	"math"
+	"strconv"
 	"strings"
 
+	"peregrine/broker/statefile"
 	"peregrine/internal/message"
 )
 
@@ -52,6 +56,39 @@ func (t *Table) Mirror(master Snapshot) {
 			t.Set(key.Group, key.Topic, key.QueueID, offset)
 		}
 	}
+}
+
+// asOfName is a member of peregrine's own in the file; see SetAsOf.
+const asOfName = "peregrineAsOf"
+
+// Current is the value of AsOf for the offsets of a master.
+const Current = message.PhyOffset(math.MaxInt64)
+
+// SetAsOf notes that the offsets are a copy, which may not reflect deletions of queues from a log
+// offset on. That is saved with them. Call it after changing them.
+func (t *Table) SetAsOf(phy message.PhyOffset) {
+	if phy == t.AsOf() {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	rest := statefile.Extra{} // readers share the old one
+	maps.Copy(rest, t.rest)
+	if delete(rest, asOfName); phy != Current {
+		rest[asOfName] = strconv.AppendInt(nil, int64(phy), 10)
+	}
+	t.rest = rest
+	t.changes.Add(1)
+}
+
+// AsOf returns the value of SetAsOf, or Current.
+func (t *Table) AsOf() message.PhyOffset {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if phy, err := strconv.ParseInt(string(t.rest[asOfName]), 10, 64); err == nil {
+		return message.PhyOffset(phy)
+	}
+	return Current
 }
 
 func (t *Positions) removeQueue(key Key) {

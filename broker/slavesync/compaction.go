@@ -35,11 +35,12 @@ func (s *Syncer) MayLackMessages(ctx context.Context, addr string) bool {
 }
 
 // completeCopies fetches the compacted messages that the log cannot provide, until ctx ends or,
-// with once, it has them all. That can take long, so it has a connection of its own.
-func (s *Syncer) completeCopies(ctx context.Context, addr string, once bool) {
+// with once, it has all that the master provides. It waits for metadata that was fetched after
+// began. That can take long, so it has a connection of its own.
+func (s *Syncer) completeCopies(ctx context.Context, addr string, began time.Time, once bool) {
 	m := &Master{Addr: addr, Security: s.Security}
 	defer m.Close()
-	began, asked, failing := time.Now(), map[*store.Queue]bool{}, false
+	asked, failing := map[*store.Queue]bool{}, false
 	for {
 		select {
 		case <-ctx.Done():
@@ -58,20 +59,30 @@ func (s *Syncer) completeCopies(ctx context.Context, addr string, once bool) {
 			}
 		}
 		var failure error
+		complete := true
 		for _, q := range queues {
 			if s.Compactor.Incomplete(q) {
-				failure = cmp.Or(s.Compactor.Complete(q, m.source(ctx, q)), failure)
+				err := s.Compactor.Complete(q, m.source(ctx, q))
+				failure, complete = cmp.Or(err, failure), complete && (err == nil || isDenied(err))
 			}
 		}
 		if failure != nil && !failing && ctx.Err() == nil {
-			s.Logger.Warn("fetching compacted messages from the master failed; will retry", "master", addr, "err", failure)
+			s.Logger.Warn("fetching compacted messages from the master failed; will retry", "master", addr, "err", failure,
+				"delaysSyncStateSet", once && !complete)
 		}
-		if failing = failure != nil; !failing {
+		if failing = failure != nil; complete {
 			if s.complete.Store(true); once {
 				return
 			}
 		}
 	}
+}
+
+// isDenied reports whether the master's settings forbid a pull. Waiting for them to change would
+// leave all other topics without a replica.
+func isDenied(err error) bool {
+	e, ok := errors.AsType[*client.ResponseError](err)
+	return ok && (e.Code == wire.ResponseNoPermission || e.Code == wire.ResponseInvalidParameter)
 }
 
 func (s *Syncer) compactionQueues() (queues []*store.Queue) {
@@ -94,6 +105,12 @@ func (m *Master) source(ctx context.Context, q *store.Queue) compaction.Source {
 		if e, ok := errors.AsType[*client.ResponseError](err); ok && (e.Code == wire.ResponsePullNotFound ||
 			e.Code == wire.ResponsePullRetryImmediately || e.Code == wire.ResponsePullOffsetMoved) {
 			err = nil
+		} else if isDenied(err) {
+			var end wire.OffsetResponseHeader
+			request := wire.GetMaxOffsetRequestHeader{Topic: q.Topic(), QueueID: int32(q.ID())}
+			if m.decode(ctx, wire.RequestGetMaxOffset, request, &end, nil) == nil && end.Offset == 0 {
+				return nil, from, nil
+			}
 		}
 		var h wire.PullMessageResponseHeader
 		if err == nil {

@@ -79,14 +79,13 @@ type Syncer struct {
 
 	complete atomic.Bool // the compaction topics have been complete once
 
-	mu     sync.Mutex // guards the fields below; leaf
+	mu     sync.Mutex // guards synced; leaf
 	synced time.Time
-	asOf   message.PhyOffset
 }
 
 // New returns a Syncer.
 func New(o Options) *Syncer {
-	return &Syncer{Options: o, wake: make(chan struct{}, 1), unknown: map[string]bool{}, asOf: o.Store.Wrote()}
+	return &Syncer{Options: o, wake: make(chan struct{}, 1), unknown: map[string]bool{}}
 }
 
 // Visit starts a round early if a replicated record has an unknown topic. It does not block.
@@ -117,14 +116,6 @@ func (s *Syncer) Synced() time.Time {
 	return s.synced
 }
 
-// OffsetsAsOf returns the log offset up to which the consumer offsets reflect the deletions of
-// queues.
-func (s *Syncer) OffsetsAsOf() message.PhyOffset {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.asOf
-}
-
 // Run follows the master at a Remoting address until ctx ends. Call it only while that master's log
 // continues the slave's. With learning it also returns once MayLackMessages is false.
 func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
@@ -134,8 +125,9 @@ func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
 	defer m.Close()
 	var copies sync.WaitGroup
 	defer copies.Wait()
+	began := time.Now()
 	copies.Go(func() {
-		s.completeCopies(ctx, addr, learning)
+		s.completeCopies(ctx, addr, began, learning)
 		cancel()
 	})
 	r := &session{Syncer: s, master: m}
@@ -398,6 +390,7 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 		return ctx.Err()
 	}
 	r.Offsets.Mirror(p.offsets)
+	r.Offsets.SetAsOf(p.before.End)
 	r.mirrored = r.Offsets.Snapshot()
 	errs := []error{r.deleteTopics(ctx, p)}
 	if len(p.deleted) > 0 {
@@ -413,7 +406,7 @@ func (r *session) apply(ctx context.Context, p *progress) error {
 		errs = append(errs, r.Pops.Mirror(p.pops))
 	}
 	r.mu.Lock()
-	r.synced, r.asOf = p.fetched, p.before.End
+	r.synced = p.fetched
 	r.mu.Unlock()
 	return errors.Join(errs...)
 }

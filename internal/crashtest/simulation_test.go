@@ -296,7 +296,8 @@ func (l *simulation) cleanExpired(p *process, t *injector) error {
 	kept := l.topic()
 	t.openGates() // as for a deletion
 	l.model.cleaning(kept)
-	n, err := s.CleanExpiredQueues(func(topic string) bool { return topic == kept })
+	cleaned, err := s.CleanExpiredQueues(func(topic string) bool { return topic == kept })
+	n := len(cleaned)
 	if n > 0 || err != nil {
 		l.note("%d expired queues deleted: %v", n, err)
 	}

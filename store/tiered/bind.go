@@ -110,7 +110,11 @@ func (s *Service) verifyReplica(h *history, last *round) error {
 	if err != nil {
 		return err
 	}
-	other := last.To < begin
+	if last.To < begin {
+		return fmt.Errorf("it ends at offset %d, before this replica's log, and may hold another one; start again when the "+
+			"master has uploaded further, or choose another prefix", last.To)
+	}
+	other := false
 	if i := slices.IndexFunc(names, func(n name) bool { return n.To > begin }); i >= 0 && names[i].To <= end {
 		r, err := s.getRound(s.ctx, names[i])
 		if err == nil {

@@ -6,8 +6,10 @@ import (
 	"strings"
 
 	"peregrine/broker/names"
+	"peregrine/broker/offsets"
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -113,18 +115,30 @@ func (s *service) cleanUnusedTopics(r *Request) wire.Reply {
 // cleanExpiredQueues serves CLEAN_EXPIRED_CONSUMEQUEUE (306). It deletes queues whose messages have
 // all expired; they restart at offset 0.
 func (s *service) cleanExpiredQueues(r *Request) wire.Reply {
-	deleted, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
+	queues, err := s.Store.CleanExpiredQueues(s.Topics.IsSystem)
 	light, lightErr := s.Light.DeleteExpired()
-	deleted, err = deleted+len(light), errors.Join(err, lightErr)
-	popped := s.Pops.Prune()
-	if len(light) > 0 {
-		s.Offsets.RemoveTopics(light) // they would skip the next messages, and nothing else frees them
-	}
-	if popped || len(light) > 0 {
+	deleted, err := len(queues)+len(light), errors.Join(err, lightErr)
+	s.Pops.Prune()
+	if deleted > 0 { // their offsets would skip the next messages
+		s.rewind(queues)
+		s.Offsets.RemoveTopics(light) // nothing else frees them
 		s.saveOffsets()
 	}
 	s.Logger.Info("expired queues deleted by an administrator", "queues", deleted, "remote", r.Remote)
 	return cleaned(err)
+}
+
+// rewind moves the groups of deleted queues to offset 0.
+func (s *service) rewind(queues []*store.Queue) {
+	deleted := map[offsets.Key]bool{}
+	for _, q := range queues {
+		deleted[offsets.Key{Topic: q.Topic(), QueueID: q.ID()}] = true
+	}
+	for key := range s.Offsets.Snapshot() {
+		if deleted[offsets.Key{Topic: key.Topic, QueueID: key.QueueID}] {
+			s.Offsets.Set(key.Group, key.Topic, key.QueueID, 0)
+		}
+	}
 }
 
 // deleteExpiredLog serves DELETE_EXPIRED_COMMITLOG (329). It responds at once, and the cleaner
