@@ -259,6 +259,7 @@ func TestLightQueuesOnAPromotedSlave(t *testing.T) {
 	old.expectReply(0, wire.RequestDeleteTopicInBroker, wire.TopicRequestHeader{Topic: "%LMQ%b"}, "")
 	old.expectReply(0, wire.RequestUpdateConsumerOffset,
 		&wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "%LMQ%g", Topic: "%LMQ%a", CommitOffset: 1}, "")
+	next.settle() // or the slave would answer that offset 1 is out of range
 	old.sendLight("two", "%LMQ%a")
 	expectPull(t, next.pull(heldPullHeader("%LMQ%a", 0, 1, "*")), "code 0 next 2 two")
 	next.awaitSync()
