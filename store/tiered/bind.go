@@ -149,7 +149,7 @@ func (b *bucket) verifyOwner(
 		// A slave may know rounds that a later master has dropped.
 		if _, known := h.ends[st.Round.Epoch]; !known || !st.Follower && (last == nil || last.To < st.Round.To) {
 			err = fmt.Errorf("it is not a complete copy of the store's tier, %s; change the key back, copy all objects, "+
-				"or remove %s from the store to abandon that tier", st.Location, dirName)
+				"or remove the directory %s from the store to abandon that tier", st.Location, dirName)
 		}
 	case last == nil:
 	case segmentBytes != 0 && h.owner.SegmentBytes != segmentBytes:
