@@ -1,8 +1,14 @@
 package message
 
-// RecordBytesMax bounds the memory that a corrupt size in a record or a unit can claim. Offline
-// readers and the tier treat a larger record as corrupt. The default frame limit is 16 MiB.
-const RecordBytesMax = 256 << 20
+// Bounds on the memory that a corrupt size in a record or a unit can claim. The default frame limit
+// is 16 MiB.
+const (
+	// RecordBytesMax is the size above which verification and the tier treat a record as corrupt.
+	RecordBytesMax = 256 << 20
+	// TrustedBytesMax is the largest size that a repair fills, and that is read from a compaction
+	// log to derive units or from Apache RocketMQ's tier.
+	TrustedBytesMax = 64 << 20
+)
 
 // Limits of the record layout. They follow from the width of the length fields, not from
 // configuration.

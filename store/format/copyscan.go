@@ -40,7 +40,7 @@ func DeriveCopyUnits(fsys sysio.FS, path string, start int64) (units []byte, err
 		if binary.BigEndian.Uint64(head) == 0 || slices.Equal(head, message.AppendBlank(nil, info.Size-at)) {
 			break
 		}
-		if size > min(info.Size-at, message.RecordBytesMax) {
+		if size > min(info.Size-at, message.TrustedBytesMax) {
 			return nil, nil
 		}
 		record = slices.Grow(record[:0], int(size))[:size]

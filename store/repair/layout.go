@@ -81,7 +81,7 @@ func partition(s *logRange) (known []Fill, open []slot) {
 	}
 	order := make([]int, 0, len(s.lost))
 	for i := range s.lost {
-		if u := &s.lost[i]; u.Phy >= s.from && u.Size <= message.RecordBytesMax && int(u.Size) >= message.FillerBytesMin(u.Queue.Topic) {
+		if u := &s.lost[i]; u.Phy >= s.from && u.Size <= message.TrustedBytesMax && int(u.Size) >= message.FillerBytesMin(u.Queue.Topic) {
 			order = append(order, i)
 		}
 	}

@@ -258,7 +258,7 @@ func (p *planner) fillRecord(x *inspect.Corruption, rng *Range) (bool, error) {
 		p.taken[name] = true
 		fill.Topic, fill.Queue, fill.Offset = x.Topic, x.Queue, x.Offset
 	}
-	if rng.Bytes < int64(message.FillerBytesMin(fill.Topic)) || rng.Bytes > message.RecordBytesMax {
+	if rng.Bytes < int64(message.FillerBytesMin(fill.Topic)) || rng.Bytes > message.TrustedBytesMax {
 		rng.Left = fmt.Sprintf("a filler needs at least %d bytes", message.FillerBytesMin(fill.Topic))
 		return true, nil
 	}
