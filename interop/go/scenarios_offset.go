@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/apache/rocketmq-client-go/v2"
@@ -110,7 +111,9 @@ func (s *session) newGroups(p rocketmq.Producer, topic, begin string) error {
 	return nil
 }
 
-// reset has the harness rewind a group while its consumer is running.
+// reset has the harness rewind a group while its consumers are running. Each has one queue: when
+// the client commits the new offset of a queue, it forgets those of its others
+// (remoteBrokerOffsetStore.persist), so two resets at once can lose one.
 func reset(s *session) error {
 	topic, group := s.topic("t"), s.group("g")
 	if err := s.createTopic(topic, 2); err != nil {
@@ -120,6 +123,15 @@ func reset(s *session) error {
 	if err != nil {
 		return err
 	}
+	for _, name := range []string{"A", "B"} {
+		if _, err := s.consumer(name, group, topic, "*"); err != nil {
+			return err
+		}
+	}
+	if until(rebalanceTime, func() bool { return len(s.share("A")) == 1 && len(s.share("B")) == 1 }) < 0 {
+		return errors.New("the consumers did not get one queue each")
+	}
+	s.awaitQuiet()
 	if err := s.fill(p, topic, "early", 0, 20); err != nil {
 		return err
 	}
@@ -127,9 +139,6 @@ func reset(s *session) error {
 	begin := time.Now().UnixMilli()
 	time.Sleep(50 * time.Millisecond)
 	if err := s.fill(p, topic, "late", 20, 25); err != nil {
-		return err
-	}
-	if _, err := s.consumer("A", group, topic, "*"); err != nil {
 		return err
 	}
 	s.awaitArrivals(2 * 25)
