@@ -205,6 +205,7 @@ func TestCloseWithResponsesInFlight(t *testing.T) {
 			for k, v := range s.values {
 				row.values[k] = v
 			}
+			row.values["messageDelayLevel"] = "1s" // each level has a goroutine, which may start after the first count
 			broker := startBroker(t, row, true).(*Peregrine)
 			one := wire.AppendSendRequestV2(nil, wire.EncodingBinary, 1, 0, SendHeader("Close", 0, "WAIT\x01true\x02"), []byte("x"))
 			held := PullHeader("Close", 1, 0)
@@ -228,6 +229,7 @@ func TestCloseWithResponsesInFlight(t *testing.T) {
 				all.Wait()
 			}
 			base := awaitMetrics(t, broker, func(map[string]float64) bool { return true })
+			t.Logf("%v goroutines before", base["go_goroutines"])
 			for range rounds {
 				round()
 			}

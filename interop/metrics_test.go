@@ -26,9 +26,20 @@ func awaitMetrics(t *testing.T, broker *Peregrine, done func(map[string]float64)
 			return values
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for metrics: %v", interesting(last))
+			t.Fatalf("timed out waiting for metrics: %v\n%s", interesting(last), goroutinesOf(broker))
 		}
 	}
+}
+
+// goroutinesOf returns the broker's stacks, or why it cannot.
+func goroutinesOf(broker *Peregrine) string {
+	response, err := http.Get("http://" + broker.HTTPAddr() + "/debug/pprof/goroutine?debug=1")
+	if err != nil {
+		return err.Error()
+	}
+	defer response.Body.Close()
+	stacks, _ := io.ReadAll(io.LimitReader(response.Body, 64<<10))
+	return string(stacks)
 }
 
 func interesting(values map[string]float64) map[string]float64 {
