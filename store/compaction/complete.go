@@ -36,9 +36,12 @@ func (l *queueLog) markIncomplete() error {
 	return cmp.Or(err, l.s.FS.SyncDir(l.logDir))
 }
 
-// noteGap marks the copy incomplete if the log begins after its end.
+// hasGap reports whether the log begins after the end of the copy.
+func (l *queueLog) hasGap() bool { return l.copied() < l.q.Min() }
+
+// noteGap marks a copy with such a gap incomplete.
 func (l *queueLog) noteGap() error {
-	if l.copied() < l.q.Min() {
+	if l.hasGap() {
 		return l.markIncomplete()
 	}
 	return nil
@@ -49,7 +52,7 @@ func (l *queueLog) noteGap() error {
 // truncated.
 func (s *Service) Incomplete(q *store.Queue) bool {
 	l := s.logOf(q)
-	return l.incomplete.Load() || l.copied() < q.Min() // noteGap may not have run yet
+	return l.Incomplete() || l.hasGap() // noteGap may not have run yet
 }
 
 // SetIncomplete makes Incomplete true until Complete succeeds or the broker stops.

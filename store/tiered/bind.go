@@ -106,28 +106,23 @@ func (s *Service) verifyReplica(h *history, last *round) error {
 	if begin == end {
 		return nil
 	}
-	names, err := s.roundsAfter(s.ctx, h, stamp{})
-	if err != nil {
-		return err
-	}
 	if last.To < begin {
 		return fmt.Errorf("it ends at offset %d, before this replica's log, and may hold another one; start again when the "+
 			"master has uploaded further, or choose another prefix", last.To)
 	}
-	other := false
-	if i := slices.IndexFunc(names, func(n name) bool { return n.To > begin }); i >= 0 && names[i].To <= end {
-		r, err := s.getRound(s.ctx, names[i])
-		if err == nil {
-			other, err = s.contradicts(r)
-		}
-		if err != nil {
-			return err
-		}
+	names, err := s.roundsAfter(s.ctx, h, stamp{})
+	i := slices.IndexFunc(names, func(n name) bool { return n.To > begin })
+	if err != nil || i < 0 || names[i].To > end {
+		return err
 	}
-	if other {
-		return errors.New("it holds another log than this replica; choose the prefix of its group, or start it with an empty directory")
+	r, err := s.getRound(s.ctx, names[i])
+	if err != nil {
+		return err
 	}
-	return nil
+	if other, err := s.contradicts(r); err != nil || !other {
+		return err
+	}
+	return errors.New("it holds another log than this replica; choose the prefix of its group, or start it with an empty directory")
 }
 
 // verifyOwner returns the epochs and the last round, if any, unless the tier cannot be that of a
