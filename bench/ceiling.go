@@ -80,7 +80,8 @@ func serveCeiling(ctx context.Context, listen string, loops int, commit *groupCo
 		if enc == wire.EncodingBinary {
 			needle = binary.BigEndian.AppendUint32(nil, opaqueSentinel)
 		}
-		if s.opaqueAt[enc] = uniqueIndex(frame, needle); s.opaqueAt[enc] < 0 {
+		s.opaqueAt[enc] = uniqueIndex(frame, needle)
+		if s.opaqueAt[enc] < 0 {
 			return fmt.Errorf("BUG: cannot locate the opaque in the response template")
 		}
 	}

@@ -59,7 +59,10 @@ The default workload is send.`,
 				return fmt.Errorf("no round was measured: %w", err)
 			}
 			fmt.Fprintln(stderr, "peregrine bench compare:", err)
-			c.A, c.B, c.Ended = c.A[:n], c.B[:n], err.Error() // report the completed rounds
+			// Report the completed rounds.
+			c.A = c.A[:n]
+			c.B = c.B[:n]
+			c.Ended = err.Error()
 		}
 		c.fill()
 		if err := out.write(stdout, c.write, c, c.page); err != nil {

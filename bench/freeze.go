@@ -43,7 +43,8 @@ func (r *run) freeze(ctx context.Context) (end func(), err error) {
 		defer close(over)
 		if wait(middle) && unix.Kill(o.FreezePid, unix.SIGSTOP) == nil {
 			began := time.Now()
-			if r.frozen = o.Freeze; !wait(o.Freeze) {
+			r.frozen = o.Freeze
+			if !wait(o.Freeze) {
 				r.frozen = time.Since(began).Round(time.Millisecond)
 			}
 			_ = unix.Kill(o.FreezePid, unix.SIGCONT)

@@ -83,7 +83,9 @@ func (iv *interval) reset() {
 
 // merge adds another worker's statistics for the same interval.
 func (iv *interval) merge(from *interval) {
-	iv.startNs, iv.endNs, iv.measured = from.startNs, from.endNs, from.measured
+	iv.startNs = from.startNs
+	iv.endNs = from.endNs
+	iv.measured = from.measured
 	iv.add(from)
 }
 

@@ -50,7 +50,8 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	}()
 	rep := &Report{Conditions: conditionsOf(&opts)}
 	if opts.ProbeDir != "" {
-		if rep.Conditions.Probe, err = ProbeDevice(opts.ProbeDir); err != nil {
+		rep.Conditions.Probe, err = ProbeDevice(opts.ProbeDir)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -117,7 +118,8 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 	}
 	over := r.base.Add(time.Duration(out.lastResponseNs))
 	if opts.CheckDispatch {
-		if rep.Dispatch, err = watchDispatch(ctx, controls, r.targets, opts.Topic, before, out.ackedTotal, over); err != nil {
+		rep.Dispatch, err = watchDispatch(ctx, controls, r.targets, opts.Topic, before, out.ackedTotal, over)
+		if err != nil {
 			return nil, fmt.Errorf("--check-dispatch: %w", err)
 		}
 	}
@@ -154,7 +156,8 @@ func (r *run) findOffsets(ctx context.Context, controls []*control, notes io.Wri
 		available, missing := int64(0), false
 		for i, t := range r.targets {
 			var err error
-			if t.begins, err = offsets(controls[i], t, r.opts.Topic, wire.RequestGetMinOffset); err == nil {
+			t.begins, err = offsets(controls[i], t, r.opts.Topic, wire.RequestGetMinOffset)
+			if err == nil {
 				t.ends, err = offsets(controls[i], t, r.opts.Topic, wire.RequestGetMaxOffset)
 			}
 			if err != nil {
@@ -193,10 +196,21 @@ func (r *run) findOffsets(ctx context.Context, controls []*control, notes io.Wri
 // Fill sends count messages of o's shape to its topic, and waits until they are visible. Rejected
 // ones are sent again.
 func Fill(ctx context.Context, o Options, count int) error {
-	o.Mode, o.consumes, o.Groups, o.Backlog, o.Rate, o.Delayed, o.ProbeDir = "send", consumeNothing, 0, 0, 0, 0, ""
-	o.HistogramFile, o.ProfileDir, o.Freeze, o.Started = "", "", 0, nil
+	o.Mode = "send"
+	o.consumes = consumeNothing
+	o.Groups = 0
+	o.Backlog = 0
+	o.Rate = 0
+	o.Delayed = 0
+	o.ProbeDir = ""
+	o.HistogramFile = ""
+	o.ProfileDir = ""
+	o.Freeze = 0
+	o.Started = nil
 	o.Connections, o.Inflight = max(o.Connections, 1), fillInflight
-	o.Warmup, o.Duration, o.CheckDispatch = 0, fillStep, true
+	o.Warmup = 0
+	o.Duration = fillStep
+	o.CheckDispatch = true
 	for o.messageLimit = count; o.messageLimit > 0; {
 		rep, err := Run(ctx, o, io.Discard)
 		if err != nil {

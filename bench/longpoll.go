@@ -60,7 +60,8 @@ func longpollCommand() *cobra.Command {
 	jsonFile := fs.String("json", "", "write the result as JSON to this file; - prints it instead of the table")
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		var err error
-		if o.encoding, err = encodingOf(*encoding); err == nil {
+		o.encoding, err = encodingOf(*encoding)
+		if err == nil {
 			err = cmp.Or(setSecurity(), checkAddress("addr", o.addr))
 		}
 		if err == nil && (o.rounds < 1 || o.rounds > 1_000_000) {

@@ -29,13 +29,21 @@ var modes = []mode{
 		change: func(*Options) {}},
 	{name: "sync", summary: "Measure sends to a SYNC_FLUSH broker, and the sync latency of --probe-dir", sends: true,
 		change: func(o *Options) {
-			o.Connections, o.Inflight, o.ProbeDir = 1, 1, "."
+			o.Connections = 1
+			o.Inflight = 1
+			o.ProbeDir = "."
 		}},
 	{name: "pull", summary: "Measure pulls by reading a backlog repeatedly", consumes: true, change: func(o *Options) {
-		o.consumes, o.Connections, o.Backlog = consumeRepeatedly, 0, 200_000
+		o.consumes = consumeRepeatedly
+		o.Connections = 0
+		o.Backlog = 200_000
 	}},
 	{name: "catchup", summary: "Measure how fast a backlog is read once, within --duration", consumes: true, change: func(o *Options) {
-		o.consumes, o.Connections, o.Backlog, o.Warmup, o.Duration = consumeOnce, 0, 1_000_000, 0, 10*time.Minute
+		o.consumes = consumeOnce
+		o.Connections = 0
+		o.Backlog = 1_000_000
+		o.Warmup = 0
+		o.Duration = 10 * time.Minute
 	}},
 	{name: "e2e", summary: "Measure the latency from the intended send time to delivery", sends: true, consumes: true,
 		change: func(o *Options) {
@@ -43,7 +51,12 @@ var modes = []mode{
 		}},
 	{name: "mixed", summary: "Like e2e, with several groups (one lagging), keys and delayed messages", sends: true,
 		consumes: true, change: func(o *Options) {
-			o.consumes, o.Rate, o.Groups, o.Backlog, o.Keys, o.Delayed = consumeArriving, 20_000, 3, 1_000_000, true, 0.05
+			o.consumes = consumeArriving
+			o.Rate = 20_000
+			o.Groups = 3
+			o.Backlog = 1_000_000
+			o.Keys = true
+			o.Delayed = 0.05
 		}},
 }
 
@@ -140,7 +153,8 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 	encoding := fs.String("encoding", "json", "header encoding: json or binary")
 	setSecurity := securityFlags(fs, &o.Security)
 	return func() (_ Options, err error) {
-		if o.Encoding, err = encodingOf(*encoding); err == nil {
+		o.Encoding, err = encodingOf(*encoding)
+		if err == nil {
 			err = cmp.Or(setSecurity(), o.check())
 		}
 		if err == nil && o.Poisson && o.Rate == 0 && fs.Lookup("rate") != nil { // sweep sets the rate itself
@@ -182,7 +196,8 @@ func (m *mode) command() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if all.Rounds = append(all.Rounds, rep); rounds > 1 {
+			all.Rounds = append(all.Rounds, rep)
+			if rounds > 1 {
 				fmt.Fprintf(stderr, "run %d of %d: %s\n", i+1, rounds, rep.line())
 			}
 			if ctx.Err() != nil {

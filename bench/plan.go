@@ -52,7 +52,9 @@ const (
 )
 
 func planCommand() *cobra.Command {
-	disk, pid, rate := 1e12, 0, 0.0
+	disk := 1e12
+	pid := 0
+	rate := 0.0
 	var out outputs
 	cmd := &cobra.Command{
 		Use:   "plan",
@@ -128,7 +130,9 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 	if len(rep.Failures) > 0 {
 		return errors.New(strings.Join(rep.Failures, "; "))
 	}
-	c.load, c.Conditions, c.Warnings = rep, rep.Conditions, append(c.Warnings, rep.Warnings...)
+	c.load = rep
+	c.Conditions = rep.Conditions
+	c.Warnings = append(c.Warnings, rep.Warnings...)
 	if err := control.redial(); err != nil { // brokers close connections after two idle minutes
 		return err
 	}
@@ -198,7 +202,13 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, pid int) {
 	warn("memory per connection", err)
 
 	o.Topic = fmt.Sprint(planTopic, time.Now().Unix())
-	o.Queues, o.Connections, o.Inflight, o.Rate, o.Warmup, o.Duration, o.ProbeDir = planQueues, 1, 1, 0, 0, 2*time.Second, ""
+	o.Queues = planQueues
+	o.Connections = 1
+	o.Inflight = 1
+	o.Rate = 0
+	o.Warmup = 0
+	o.Duration = 2 * time.Second
+	o.ProbeDir = ""
 	c.QueueMemory, err = growth(pid, planQueues, func() error {
 		rep, err := Run(ctx, o, io.Discard)
 		if err == nil && rep.Acked < planQueues {

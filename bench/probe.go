@@ -71,7 +71,8 @@ func (p *Probe) measure(f sysio.File) (err error) {
 		}
 		return latencyOf(h), nil
 	}
-	if p.SyncFresh, err = syncs(); err == nil {
+	p.SyncFresh, err = syncs()
+	if err == nil {
 		p.SyncWritten, err = syncs()
 	}
 	if err != nil {

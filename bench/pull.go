@@ -81,7 +81,9 @@ func (w *worker) sendPulls(c *conn, now int64) {
 	for ; sent < len(p.ready) && c.canSend(); sent++ {
 		i := p.ready[sent]
 		q := &p.queues[i]
-		p.header.QueueID, p.header.QueueOffset, p.header.CommitOffset = q.id, q.next, q.next
+		p.header.QueueID = q.id
+		p.header.QueueOffset = q.next
+		p.header.CommitOffset = q.next
 		opaque := c.table.add(request{intendedNs: now, sentNs: now, queue: i})
 		from := len(c.tx)
 		c.tx = wire.AppendPullRequest(c.tx, w.run.opts.Encoding, wire.RequestPullMessage, opaque, &p.header)

@@ -152,10 +152,17 @@ func conditionsOf(o *Options) Conditions {
 		c.BodyBytes = 0
 	}
 	if o.consumes != consumeNothing {
-		c.Groups, c.PullConnections, c.PullBatch, c.Backlog, c.Delayed = o.Groups, o.PullConnections, o.PullBatch, o.Backlog, o.Delayed
+		c.Groups = o.Groups
+		c.PullConnections = o.PullConnections
+		c.PullBatch = o.PullBatch
+		c.Backlog = o.Backlog
+		c.Delayed = o.Delayed
 	}
 	if o.Rate > 0 {
-		c.Mode, c.Arrivals, c.TargetRate, c.Inflight = "open loop", "constant", o.Rate, o.MaxInflight
+		c.Mode = "open loop"
+		c.Arrivals = "constant"
+		c.TargetRate = o.Rate
+		c.Inflight = o.MaxInflight
 		if o.Poisson {
 			c.Arrivals = "Poisson"
 		}
@@ -210,7 +217,10 @@ func (rep *Report) fill(r *run, out *outcome) {
 		rep.Rate = float64(out.ackedInWindow) / rep.Seconds
 		rep.BytesRate = float64(out.ackedBytes) / rep.Seconds
 	}
-	rep.Offered, rep.Skipped, rep.Sent, rep.Unmatched = w.offered, w.skipped, w.sent+out.warmup.sent, w.unmatched
+	rep.Offered = w.offered
+	rep.Skipped = w.skipped
+	rep.Sent = w.sent + out.warmup.sent
+	rep.Unmatched = w.unmatched
 	rep.Acked = uint64(w.service.TotalCount()+out.warmup.service.TotalCount()) * uint64(r.opts.Batch)
 	all := w.errors
 	all.merge(&out.warmup.errors)
@@ -218,7 +228,10 @@ func (rep *Report) fill(r *run, out *outcome) {
 		rep.Errors = append(rep.Errors, ErrorCount{Code: e.code, Name: codeName(e.code), Count: e.count, Remark: e.remark})
 	}
 	rep.Reconnects, rep.OutageMax = w.reconnects+out.warmup.reconnects, time.Duration(max(w.outageMaxNs, out.warmup.outageMaxNs))
-	rep.Response, rep.Service, rep.GeneratorLag, rep.Clamped = latencyOf(w.response), latencyOf(w.service), latencyOf(w.lag), w.clampedCount
+	rep.Response = latencyOf(w.response)
+	rep.Service = latencyOf(w.service)
+	rep.GeneratorLag = latencyOf(w.lag)
+	rep.Clamped = w.clampedCount
 	rep.GeneratorCores = out.cores
 	rep.Series = out.measured
 	rep.fillConsume(r, out)

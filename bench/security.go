@@ -81,7 +81,8 @@ func (c *conn) seal(from int) {
 	} else {
 		c.unsealed = append(c.unsealed[:0], c.tx[from:]...)
 	}
-	if c.tx = c.tx[:from]; c.tls == nil {
+	c.tx = c.tx[:from]
+	if c.tls == nil {
 		c.tx = append(c.tx, c.unsealed...)
 	} else {
 		_, _ = c.tls.Write(c.unsealed) // fails only after an alert, which closes the connection

@@ -78,7 +78,8 @@ func (m SizeMix) order() (order []uint8) {
 	for range sum {
 		next := 0
 		for i, s := range m {
-			if due[i] += s.Weight; due[i] > due[next] {
+			due[i] += s.Weight
+			if due[i] > due[next] {
 				next = i
 			}
 		}
@@ -116,7 +117,8 @@ func newSizedFrames(o *Options, t *target, salt uint32) (*sizedFrames, error) {
 // hot: 0 allocs
 func (s *sizedFrames) next() *frames {
 	f := s.kinds[s.order[s.at]]
-	if s.at++; s.at == len(s.order) {
+	s.at++
+	if s.at == len(s.order) {
 		s.at = 0
 	}
 	return f

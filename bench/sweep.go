@@ -50,7 +50,11 @@ type SweepPoint struct {
 }
 
 func sweepCommand(name string, m *mode) *cobra.Command {
-	from, upTo, factor, limit, hold := 1000.0, float64(rateMax), 1.6, 5*time.Millisecond, 30*time.Second
+	from := 1000.0
+	upTo := float64(rateMax)
+	factor := 1.6
+	limit := 5 * time.Millisecond
+	hold := 30 * time.Second
 	var out outputs
 	cmd := &cobra.Command{
 		Use:   name,
@@ -178,7 +182,8 @@ func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, 
 		if err != nil {
 			return err
 		}
-		if s.HoldTimes = append(s.HoldTimes, p); p.Good {
+		s.HoldTimes = append(s.HoldTimes, p)
+		if p.Good {
 			s.Largest, s.Hold = rate, rep
 			break
 		}

@@ -300,7 +300,8 @@ func readTopicStats(c *control, topic string, code wire.RequestCode, all []int64
 			break
 		}
 		if queue.ID < uint(len(all)) {
-			if all[queue.ID] = offsets.MaxOffset; code == wire.RequestGetMinOffset {
+			all[queue.ID] = offsets.MaxOffset
+			if code == wire.RequestGetMinOffset {
 				all[queue.ID] = offsets.MinOffset
 			}
 		}

@@ -53,7 +53,8 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	o := &r.opts
 	w := &worker{run: r, id: id, full: make(chan *interval, intervalsPerWorker), empty: make(chan *interval, intervalsPerWorker)}
 	var err error
-	if w.poll, err = newPoller(); err != nil {
+	w.poll, err = newPoller()
+	if err != nil {
 		return nil, fmt.Errorf("poll: %w", err)
 	}
 	for range intervalsPerWorker - 1 {
@@ -79,7 +80,8 @@ func newWorker(r *run, id, count int) (*worker, error) {
 		}
 		if c.frames == nil {
 			salt := uint32(r.base.UnixNano()>>10) + uint32(id*targetsMax+i%len(r.targets))
-			if c.frames, err = newSizedFrames(o, t, salt*mixSizesMax); err != nil {
+			c.frames, err = newSizedFrames(o, t, salt*mixSizesMax)
+			if err != nil {
 				w.disconnectAll()
 				return nil, err
 			}
@@ -178,7 +180,10 @@ func (w *worker) work() {
 func (w *worker) begin() {
 	r := w.run
 	start := r.boundaries[0]
-	w.boundary, w.sending, w.pulling, w.lastResponseNs = 0, true, true, start
+	w.boundary = 0
+	w.sending = true
+	w.pulling = true
+	w.lastResponseNs = start
 	w.cur.startNs, w.cur.measured = start, start >= r.warmNs
 	now := r.nowNs()
 	for _, c := range w.pullers {

@@ -158,8 +158,9 @@ func New(o Options) (_ *Broker, err error) {
 			_ = b.light.Close()
 		}
 	}()
-	if b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal,
-		Logger: b.logger}); err != nil {
+	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: announcer{b}, OnSyncError: o.Fatal,
+		Logger: b.logger})
+	if err != nil {
 		return nil, err
 	}
 	if err := b.openTier(o); err != nil {
@@ -177,8 +178,9 @@ func New(o Options) (_ *Broker, err error) {
 	if err := b.openDelays(); err != nil {
 		return nil, err
 	}
-	if b.timers, err = timer.Open(timer.Options{FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce,
-		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Slave: cfg.Replicated(), Logger: b.logger, Now: now}); err != nil {
+	b.timers, err = timer.Open(timer.Options{FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce,
+		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Slave: cfg.Replicated(), Logger: b.logger, Now: now})
+	if err != nil {
 		return nil, err
 	}
 	b.cluster = cluster.New(o.NameServers, o.Security)
@@ -186,14 +188,16 @@ func New(o Options) (_ *Broker, err error) {
 		b.cluster.SetEmbedded(cluster.Embedded{Addr: b.NamesrvAddr,
 			Process: func(cmd *wire.Command) wire.Reply { return o.Nameserver.Process(cmd, b, o.StoreHost) }})
 	}
-	if b.pops, err = pop.Open(pop.Options{
+	b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
 		BytesMax: cmp.Or(b.limits.Memory.Pops, budget.Process().Pops), Logger: b.logger,
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
-	if b.role, err = b.newRole(o.Security); err != nil {
+	b.role, err = b.newRole(o.Security)
+	if err != nil {
 		return nil, err
 	}
 	b.monitor = b.newMonitor()
@@ -208,27 +212,32 @@ func (b *Broker) openTables(o Options) (err error) {
 	if err := errors.Join(o.FS.MkdirAll(dir, sysio.DirMode), o.FS.SyncDir(cfg.StorePathRootDir)); err != nil {
 		return err // without the sync, a power cut could lose the directory and its files
 	}
-	if b.compactor, err = compaction.Open(compaction.Options{FS: o.FS, Config: cfg, Store: b.store, Logger: b.logger,
-		Now: now, Replica: cfg.Replicated()}); err != nil {
+	b.compactor, err = compaction.Open(compaction.Options{FS: o.FS, Config: cfg, Store: b.store, Logger: b.logger,
+		Now: now, Replica: cfg.Replicated()})
+	if err != nil {
 		return err
 	}
-	if b.topics, err = topics.Open(topics.Options{
+	b.topics, err = topics.Open(topics.Options{
 		FS: o.FS, Path: filepath.Join(dir, "topics.json"), Queues: b.store, Registrar: o.Registrar, Logger: b.logger, Now: now,
 		Settings: topicSettings(cfg), Kinds: kinds{b},
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	if b.groups, err = groups.Open(groups.Options{
+	b.groups, err = groups.Open(groups.Options{
 		FS: o.FS, Path: filepath.Join(dir, "subscriptionGroup.json"), Logger: b.logger, Now: now,
 		AutoCreate: cfg.AutoCreateSubscriptionGroup, AutoCreateSystem: cfg.EnableCreateSysGroup, Light: cfg.EnableLmq,
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
-	if b.offsets, err = offsets.Open(offsets.Options{FS: o.FS, Path: filepath.Join(dir, "consumerOffset.json"), Logger: b.logger,
-		Now: now, VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq}); err != nil {
+	b.offsets, err = offsets.Open(offsets.Options{FS: o.FS, Path: filepath.Join(dir, "consumerOffset.json"), Logger: b.logger,
+		Now: now, VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq})
+	if err != nil {
 		return err
 	}
-	if b.access, err = acl.Open(acl.Options{Config: cfg, FS: o.FS, Dir: dir, Logger: b.logger}); err != nil {
+	b.access, err = acl.Open(acl.Options{Config: cfg, FS: o.FS, Dir: dir, Logger: b.logger})
+	if err != nil {
 		return err
 	}
 	b.stats = stats.New(now())
@@ -338,8 +347,9 @@ func (b *Broker) reconcile() error {
 		return err
 	}
 	var err error
-	if b.apacheTier, err = apachetier.Open(apachetier.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now,
-		Exists: func(topic string) bool { return b.topics.Find(topic) != nil }}); err != nil {
+	b.apacheTier, err = apachetier.Open(apachetier.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now,
+		Exists: func(topic string) bool { return b.topics.Find(topic) != nil }})
+	if err != nil {
 		return err
 	}
 	if restored != nil {

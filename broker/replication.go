@@ -323,12 +323,15 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 	m := slavesync.Master{Addr: u.Addr, Security: r.security}
 	defer m.Close()
 	if u.HAAddr == "" {
-		if u.HAAddr, err = m.HAAddr(ctx); err != nil {
+		u.HAAddr, err = m.HAAddr(ctx)
+		if err != nil {
 			return u, err
 		}
 	}
 	info, err := m.Info(ctx)
-	u.First, u.End, u.HasRange = info.First, info.End, err == nil
+	u.First = info.First
+	u.End = info.End
+	u.HasRange = err == nil
 	return u, err
 }
 
@@ -345,7 +348,9 @@ func (r *role) RoleChanged() {
 // Status implements processor.Replication.
 func (r *role) Status() ha.Status {
 	r.mu.Lock()
-	status, master, slave := ha.Status{BrokerID: r.brokerID, HAAddr: r.Addr}, r.master, r.slave
+	status := ha.Status{BrokerID: r.brokerID, HAAddr: r.Addr}
+	master := r.master
+	slave := r.slave
 	r.mu.Unlock()
 	status.Expected = max(r.b.cfg.TotalReplicas, r.b.cfg.InSyncReplicas, r.b.cfg.MinInSyncReplicas)
 	if r.epochs != nil {

@@ -80,7 +80,9 @@ func (b *Broker) Stats() Stats {
 		Retention: b.store.Retention(), Warm: b.store.Warm(), OldestStored: b.store.OldestStoreTime(), Lost: b.losses.sum(),
 	}
 	s.LogDirs = b.store.LogDirUsage()
-	s.Transactions, s.GRPC, s.Access = b.transactions.Stats(), b.grpc.Stats(), b.access.Stats()
+	s.Transactions = b.transactions.Stats()
+	s.GRPC = b.grpc.Stats()
+	s.Access = b.access.Stats()
 	s.Replication, s.Light = b.role.Status(), b.light.Stats()
 	if stats, ok := b.store.KVQueues(); ok {
 		s.KVQueues = &stats

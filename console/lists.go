@@ -133,7 +133,9 @@ func (c *Console) Groups(w http.ResponseWriter, r *http.Request) {
 		var lag int64
 		for _, p := range progress {
 			if g := byName[p.Group]; g != nil {
-				g.Lag, g.InFlight, lag = g.Lag+p.Lag(), g.InFlight+p.InFlight, lag+p.Lag()
+				g.Lag += p.Lag()
+				g.InFlight += p.InFlight
+				lag += p.Lag()
 				if !p.Retry {
 					g.Topics++
 				}

@@ -127,7 +127,8 @@ func (m *messages) add(v *message.View) {
 		item.Properties = append(item.Properties, [2]string{string(name), string(value)})
 	}
 	body := v.Body
-	if m.work += int(v.Size); v.SysFlag&message.SysFlagCompressed != 0 {
+	m.work += int(v.Size)
+	if v.SysFlag&message.SysFlagCompressed != 0 {
 		if inflated, err := message.Decompress(body, v.SysFlag, inflatedMax); err != nil {
 			item.Compressed, m.work = true, m.work+inflatedMax
 		} else {

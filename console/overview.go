@@ -76,7 +76,8 @@ func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
 		s, cfg := r.broker.Stats(), r.view.Config()
 		var syncs histogram
 		for i, n := range s.Flush.Buckets {
-			if syncs.Counts = append(syncs.Counts, uint64(n)); i < flush.BucketCount-1 {
+			syncs.Counts = append(syncs.Counts, uint64(n))
+			if i < flush.BucketCount-1 {
 				syncs.Bounds = append(syncs.Bounds, float64(flush.BucketUpperNs(i))/1e9)
 			}
 		}

@@ -178,7 +178,9 @@ func (c *Controller) Status() Status {
 	s := Status{Elections: c.elections.Load()}
 	if r := c.raft.Load(); r != nil {
 		_, leader := r.LeaderWithID()
-		s.LeaderID, s.Leader, s.Term = string(leader), r.State() == raft.Leader, r.CurrentTerm()
+		s.LeaderID = string(leader)
+		s.Leader = r.State() == raft.Leader
+		s.Term = r.CurrentTerm()
 	}
 	return s
 }

@@ -77,7 +77,8 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 	if err := errors.Join(disk.SyncDir(root), disk.SyncDir(filepath.Dir(root))); err != nil {
 		return false, err
 	}
-	if c.lock, err = disk.Lock(filepath.Join(c.dir, "lock")); err != nil {
+	c.lock, err = disk.Lock(filepath.Join(c.dir, "lock"))
+	if err != nil {
 		return false, err
 	}
 	if _, err = os.Stat(c.logPath()); errors.Is(err, fs.ErrNotExist) {
@@ -180,9 +181,13 @@ func (c *Controller) create(floor position) error {
 func (c *Controller) raftConfig() *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID, conf.Logger = raft.ServerID(c.self), c.raftLogger
-	conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = raftTimeout, raftTimeout, raftTimeout
+	conf.HeartbeatTimeout = raftTimeout
+	conf.ElectionTimeout = raftTimeout
+	conf.LeaderLeaseTimeout = raftTimeout
 	conf.CommitTimeout = raftTimeout // followers serve no reads, so they may apply late
-	conf.SnapshotInterval, conf.SnapshotThreshold, conf.TrailingLogs = 10*time.Second, 1024, 256
+	conf.SnapshotInterval = 10 * time.Second
+	conf.SnapshotThreshold = 1024
+	conf.TrailingLogs = 256
 	return conf
 }
 

@@ -143,7 +143,9 @@ func (l *liveness) view(name string, g *group) (v view) {
 		}
 		switch {
 		case last.serial != 0:
-			latest[id], v.alive, v.logEpoch = last, append(v.alive, id), max(v.logEpoch, last.epoch)
+			latest[id] = last
+			v.alive = append(v.alive, id)
+			v.logEpoch = max(v.logEpoch, last.epoch)
 			if restarting && last.serial <= restart.serial {
 				v.outdated = append(v.outdated, id)
 			}

@@ -29,7 +29,8 @@ type logStore struct {
 func (s *logStore) write(term uint64, f func() error) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.unsaved = max(s.unsaved, term); s.unsaved != 0 {
+	s.unsaved = max(s.unsaved, term)
+	if s.unsaved != 0 {
 		err = s.BoltStore.SetUint64([]byte(termKey), s.unsaved)
 	}
 	if err == nil {

@@ -123,7 +123,8 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 	_ = socket.SetDeadline(time.Time{})
 	from.essential.Store(true)
 	c.mu.Lock()
-	if c.peerConns[h.From] = append(c.peerConns[h.From], from); len(c.peerConns[h.From]) > peerConnectionsMax {
+	c.peerConns[h.From] = append(c.peerConns[h.From], from)
+	if len(c.peerConns[h.From]) > peerConnectionsMax {
 		_ = c.peerConns[h.From][0].socket.Close() // probably left behind by a partition
 		c.peerConns[h.From] = c.peerConns[h.From][1:]
 	}
@@ -214,7 +215,8 @@ func (p *peerConn) Read(b []byte) (int, error) {
 		return 0, fmt.Errorf("a Raft message exceeds %d bytes", raftBytesMax)
 	}
 	n, err := p.in.Read(b)
-	if p.received += n; errors.Is(err, syscall.ECONNRESET) || errors.Is(err, net.ErrClosed) {
+	p.received += n
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, net.ErrClosed) {
 		err = io.EOF // which Raft does not log
 	}
 	return n, err
@@ -363,7 +365,8 @@ func (t *transport) reached(id raft.ServerID, err error) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if failed := err != nil; failed != c.unreachable[id] && c.ctx.Err() == nil {
-		if c.unreachable[id] = failed; failed {
+		c.unreachable[id] = failed
+		if failed {
 			c.logger.Warn("cannot reach a controller", "id", id, "err", err)
 		} else {
 			c.logger.Info("reached a controller again", "id", id)

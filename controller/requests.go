@@ -200,11 +200,13 @@ func (c *Controller) electMaster(h wire.ElectMasterRequestHeader) wire.Reply {
 	}
 	// Wait for missing heartbeats, because an Apache broker would not ask again for 5 s.
 	for deadline := time.Now().Add(electWait); ; {
-		if r.group = c.state.get(h.BrokerName); r.group == nil {
+		r.group = c.state.get(h.BrokerName)
+		if r.group == nil {
 			return notRegistered(h.BrokerName).Reply()
 		}
 		var cmd *command
-		if cmd, r.err = c.plan(h.BrokerName, r.group, c.liveness.view(h.BrokerName, r.group), designated); r.err == nil {
+		cmd, r.err = c.plan(h.BrokerName, r.group, c.liveness.view(h.BrokerName, r.group), designated)
+		if r.err == nil {
 			r = c.elect(cmd)
 		}
 		if r.err == nil || r.err.Code != wire.ResponseControllerElectMasterFailed || designated != 0 || time.Now().After(deadline) ||
@@ -302,7 +304,8 @@ func (c *Controller) clean(h wire.CleanControllerBrokerDataRequestHeader) wire.R
 	if strings.TrimSpace(h.BrokerIDs) != "" {
 		for text := range strings.SplitSeq(strings.TrimSuffix(h.BrokerIDs, ";"), ";") {
 			id, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
-			if cmd.IDs = append(cmd.IDs, id); err != nil || len(cmd.IDs) > groupReplicasMax {
+			cmd.IDs = append(cmd.IDs, id)
+			if err != nil || len(cmd.IDs) > groupReplicasMax {
 				return reject(wire.ResponseControllerInvalidCleanBrokerMetadata, "expected at most %d broker ids, separated by ;",
 					groupReplicasMax).Reply()
 			}

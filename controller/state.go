@@ -133,7 +133,8 @@ func (s *state) apply(c *command) result {
 	if err != nil {
 		return result{old, err}
 	}
-	if s.groups[c.Name] = g; len(g.Replicas) == 0 {
+	s.groups[c.Name] = g
+	if len(g.Replicas) == 0 {
 		delete(s.groups, c.Name)
 	}
 	s.changed()
@@ -185,7 +186,8 @@ func (g *group) register(c *command) *wire.Error {
 		return reject(wire.ResponseControllerBrokerNeedToBeRegistered, "broker %s has no replica with the id %d", c.Name, c.ID)
 	}
 	r.Addr, r.Timeout = c.Replica.Addr, c.Replica.Timeout
-	if g.Replicas[c.ID] = r; g.Master == c.ID {
+	g.Replicas[c.ID] = r
+	if g.Master == c.ID {
 		g.Master, g.MasterEpoch = 0, g.MasterEpoch+1
 	}
 	return nil

@@ -25,7 +25,9 @@ type batch struct {
 
 func (b *batch) reset() {
 	clear(b.groups) // release the queues
-	b.units, b.groupOf, b.groups = b.units[:0], b.groupOf[:0], b.groups[:0]
+	b.units = b.units[:0]
+	b.groupOf = b.groupOf[:0]
+	b.groups = b.groups[:0]
 }
 
 // add appends a unit of the route's queue.

@@ -276,7 +276,8 @@ func (a *alarm) final(err error) {
 func (a *alarm) raise(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.stalled++; a.stalled == 1 && !a.ended {
+	a.stalled++
+	if a.stalled == 1 && !a.ended {
 		a.set(err)
 	}
 }
@@ -285,7 +286,8 @@ func (a *alarm) raise(err error) {
 func (a *alarm) clear() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.stalled--; a.stalled == 0 && !a.ended {
+	a.stalled--
+	if a.stalled == 0 && !a.ended {
 		a.set(nil)
 	}
 }

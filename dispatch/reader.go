@@ -329,7 +329,9 @@ func (r *reader) submit() {
 	r.d.lowMoved() // the mark may have moved without any shard being involved
 	r.submitted, r.full = r.at, false
 	r.d.counters.add(r.records, r.skipped, r.coldBytes)
-	r.records, r.skipped, r.coldBytes = 0, 0, 0
+	r.records = 0
+	r.skipped = 0
+	r.coldBytes = 0
 }
 
 // park sleeps until Confirmed differs from seen or Stop is called.

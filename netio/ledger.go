@@ -37,7 +37,8 @@ func sinceStart() int64 { return int64(time.Since(processStart)) }
 
 // advance records that the connection has transferred n bytes.
 func (h *holding) advance(n int) {
-	if h.moved += n; h.moved >= progressBytes {
+	h.moved += n
+	if h.moved >= progressBytes {
 		h.moved = 0
 		h.progressed.Store(sinceStart())
 	}

@@ -189,7 +189,9 @@ func (l *Loop) panicked(c *Conn, where string, v any) {
 // opened registers an accepted connection.
 func (l *Loop) opened(gc gnet.Conn) *Conn {
 	c := gc.Context().(*Conn)
-	c.loop, c.gc, c.lastActive = l, gc, l.srv.clock.Load()
+	c.loop = l
+	c.gc = gc
+	c.lastActive = l.srv.clock.Load()
 	l.register(c)
 	l.stats.accepted.Add(1)
 	l.beginIteration()

@@ -163,8 +163,12 @@ func (b *mailbox) take(spare []Mail, asleep bool) batch {
 	defer b.mu.Unlock()
 	b.depth.Store(0)
 	got := batch{b.queue, b.flushedPos, b.hasFlushed, b.lost, b.lostDone}
-	b.queue, b.bytes, b.limited = spare, 0, 0
-	b.hasFlushed, b.lost, b.lostDone = false, nil, 0
+	b.queue = spare
+	b.bytes = 0
+	b.limited = 0
+	b.hasFlushed = false
+	b.lost = nil
+	b.lostDone = 0
 	if asleep {
 		b.awake = false
 	}
@@ -223,7 +227,8 @@ func (l *Loop) drain(got batch, control uint32) {
 		}
 	}
 	clear(got.mails) // do not retain pointers in the spare slice
-	if l.spare = got.mails[:0]; cap(l.spare) > mailKeepLen && len(got.mails) < mailKeepLen/4 {
+	l.spare = got.mails[:0]
+	if cap(l.spare) > mailKeepLen && len(got.mails) < mailKeepLen/4 {
 		l.spare = nil
 	}
 	if control&controlSweep != 0 {

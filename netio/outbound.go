@@ -86,7 +86,9 @@ func (c *Conn) Writev(parts [][]byte) {
 	if l.scratch == nil {
 		l.scratch = make([]byte, 0, writevScratchBytes)
 	}
-	n, scratch, merging := 0, l.scratch[:0], false
+	n := 0
+	scratch := l.scratch[:0]
+	merging := false
 	if len(c.Out) > 0 {
 		l.iov[0] = c.Out
 		n = 1
@@ -102,7 +104,9 @@ func (c *Conn) Writev(parts [][]byte) {
 				n = 0
 				break
 			}
-			n, scratch, merging = 0, scratch[:0], false
+			n = 0
+			scratch = scratch[:0]
+			merging = false
 		}
 		if !small {
 			l.iov[n] = p

@@ -14,7 +14,8 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 		return nil
 	}
 	if c.proxyHeader == nil {
-		if c.pastProxyHeader = data[0] != 'P' && data[0] != '\r'; c.pastProxyHeader { // a frame starts with 0
+		c.pastProxyHeader = data[0] != 'P' && data[0] != '\r'
+		if c.pastProxyHeader { // a frame starts with 0
 			return data
 		}
 		c.gatherSince = l.srv.clock.Load()
@@ -35,7 +36,8 @@ func (l *Loop) readProxyHeader(c *Conn, data []byte) []byte {
 		}
 	}
 	n := min(c.proxySkip, len(data))
-	if c.proxySkip -= n; c.proxySkip == 0 {
+	c.proxySkip -= n
+	if c.proxySkip == 0 {
 		c.pastProxyHeader, c.proxyHeader = true, nil
 	}
 	return data[n:]

@@ -35,7 +35,9 @@ func (l *Loop) publish() {
 	if l.bytesOut > 0 {
 		l.stats.bytesOut.Add(l.bytesOut)
 	}
-	l.frames, l.bytesIn, l.bytesOut = 0, 0, 0
+	l.frames = 0
+	l.bytesIn = 0
+	l.bytesOut = 0
 	l.stats.iterationEdges.Add(1)
 }
 

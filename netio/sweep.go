@@ -133,7 +133,9 @@ func (l *Loop) grantOverdraft() {
 	l.overdrawn = nil
 	for _, c := range slices.Backward(l.watched) {
 		if c.parked && c.needsRoom && c.pending+c.reservedLarge == 0 && !c.slow && !c.closing && !c.closed {
-			l.overdrawn, l.overdrawnAt, c.mayOverdraw = c, sinceStart(), true
+			l.overdrawn = c
+			l.overdrawnAt = sinceStart()
+			c.mayOverdraw = true
 			l.unpark(c)
 			c.mayOverdraw = false
 			return

@@ -114,8 +114,12 @@ func (l *Loop) advanceHandshake(s *session) {
 		return
 	}
 	s.mu.Lock()
-	output, early, ended, conn := s.output, s.received, s.ended, s.result
-	if s.output = nil; ended {
+	output := s.output
+	early := s.received
+	ended := s.ended
+	conn := s.result
+	s.output = nil
+	if ended {
 		s.received = nil
 	}
 	s.mu.Unlock()
@@ -209,7 +213,8 @@ func (c *Conn) writeRecords() bool {
 
 // sendCloseNotify tells the client that the output is complete.
 func (c *Conn) sendCloseNotify() {
-	if c.loop.records = c.loop.records[:0]; c.tls.conn != nil && c.tls.conn.CloseWrite() == nil {
+	c.loop.records = c.loop.records[:0]
+	if c.tls.conn != nil && c.tls.conn.CloseWrite() == nil {
 		c.writeRecords()
 	}
 }

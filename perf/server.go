@@ -73,7 +73,9 @@ func ThisMachine(r *http.Request) error {
 	if err != nil || !peer.Addr().IsLoopback() || forwarded || !named.IsLoopback() && !strings.EqualFold(host, "localhost") {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")
 	}
-	site, origin, scheme := r.Header.Get("Sec-Fetch-Site"), r.Header.Get("Origin"), "http://"
+	site := r.Header.Get("Sec-Fetch-Site")
+	origin := r.Header.Get("Origin")
+	scheme := "http://"
 	if r.TLS != nil {
 		scheme = "https://"
 	}

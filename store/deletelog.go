@@ -9,7 +9,8 @@ func (c *cleaner) deleteLogFile(f *format.Segment, gone bool) bool {
 	if err != nil && !c.removeFailed {
 		c.s.logger.Error("commitlog file deletion failed; will retry", "file", f.Path, "err", err)
 	}
-	if c.removeFailed = err != nil; err != nil {
+	c.removeFailed = err != nil
+	if err != nil {
 		return false
 	}
 	c.counts.files.Add(1)

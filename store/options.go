@@ -60,7 +60,8 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	if set.DLedgerDirs, err = dledgerDirs(o.FS, c); err != nil {
+	set.DLedgerDirs, err = dledgerDirs(o.FS, c)
+	if err != nil {
 		return nil, err
 	}
 	set.Prepare, set.NewSizes = o.Prepare, newSizes

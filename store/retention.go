@@ -116,7 +116,8 @@ func (c *cleaner) run() {
 // operator time to stop a misconfigured broker, unless a full disk is blocking sends.
 func (c *cleaner) onInterval() {
 	c.s.ExpireTopics()
-	if c.intervals++; c.intervals >= firstPassIntervals || errors.Is(c.s.Health(), ErrDiskFull) {
+	c.intervals++
+	if c.intervals >= firstPassIntervals || errors.Is(c.s.Health(), ErrDiskFull) {
 		c.began.Store(true)
 	}
 	if c.began.Load() {

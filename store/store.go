@@ -80,7 +80,8 @@ func open(
 	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, quit: make(chan struct{})}
 	s.log = commitlog.New(env, now)
 	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
-	if s.batches, err = batchqueue.Open(env, dir.Layout, s.log, s.queues); err == nil {
+	s.batches, err = batchqueue.Open(env, dir.Layout, s.log, s.queues)
+	if err == nil {
 		s.report, err = recovery.Run(env, dir, s.log, s.queues, progress)
 	}
 	if err != nil {
@@ -91,7 +92,8 @@ func open(
 	s.resumeReplica()
 	s.saveState(true) // before preallocation changes the files
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}
-	if s.index, err = index.New(env, dir, s.log, recovered); err == nil {
+	s.index, err = index.New(env, dir, s.log, recovered)
+	if err == nil {
 		err = s.finishReset()
 	}
 	if err != nil {

@@ -51,7 +51,8 @@ func Inspect(fsys sysio.FS, c *config.Config) (Survey, error) {
 	if err != nil {
 		return Survey{}, err
 	}
-	if set.DLedgerDirs, err = dledgerDirs(fsys, c); err != nil {
+	set.DLedgerDirs, err = dledgerDirs(fsys, c)
+	if err != nil {
 		return Survey{}, err
 	}
 	lay, next, err := datadir.Survey(base.Env{FS: fsys, Settings: set}, takeover.Planners...)

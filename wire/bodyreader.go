@@ -47,7 +47,8 @@ type bodyReader struct {
 // count charges one array element or map entry of the given size.
 func (r *bodyReader) count(size uintptr) error {
 	r.elements--
-	if r.memory -= int(size); r.elements < 0 || r.memory < 0 {
+	r.memory -= int(size)
+	if r.elements < 0 || r.memory < 0 {
 		return bodyError("too many elements")
 	}
 	return nil
@@ -158,7 +159,9 @@ func (r *bodyReader) table(v reflect.Value, name string) error {
 		return bodyError("%s is not an object", name)
 	}
 	t := v.Type()
-	table, key, value := reflect.MakeMap(t), reflect.New(t.Key()).Elem(), reflect.New(t.Elem()).Elem()
+	table := reflect.MakeMap(t)
+	key := reflect.New(t.Key()).Elem()
+	value := reflect.New(t.Elem()).Elem()
 	for first := true; ; first = false {
 		text, more, err := r.scan.nextKey(first)
 		if err != nil {

@@ -75,7 +75,10 @@ func javaTail(h []byte, c *Command) bool {
 	if string(h[at:]) != "}" {
 		return false
 	}
-	c.Flag, c.Language, c.Opaque, c.Version = flag, language, opaque, version
+	c.Flag = flag
+	c.Language = language
+	c.Opaque = opaque
+	c.Version = version
 	return true
 }
 
@@ -95,7 +98,9 @@ func plainEnd(h []byte, at int) int {
 //
 // hot: 0 allocs.
 func (s *jsonScanner) plainMembers(ext []extEntry, first bool) []extEntry {
-	h, at, n := s.src, s.pos, len(ext)
+	h := s.src
+	at := s.pos
+	n := len(ext)
 	for ext = ext[:min(cap(ext), ExtEntriesMax)]; n < len(ext); n, first = n+1, false {
 		key := at + 2
 		if first {

@@ -21,7 +21,10 @@ type jsonScanner struct {
 }
 
 func (s *jsonScanner) start(src, out []byte) {
-	s.src, s.pos, s.out, s.use = src, 0, out, 0
+	s.src = src
+	s.pos = 0
+	s.out = out
+	s.use = 0
 }
 
 // peek skips white space and returns the next byte, or 0 at the end.
@@ -200,7 +203,10 @@ func hex4(src []byte, at int) rune {
 		return -1
 	}
 	h := src[at : at+4]
-	a, b, c, d := rune(hexValue[h[0]]), rune(hexValue[h[1]]), rune(hexValue[h[2]]), rune(hexValue[h[3]])
+	a := rune(hexValue[h[0]])
+	b := rune(hexValue[h[1]])
+	c := rune(hexValue[h[2]])
+	d := rune(hexValue[h[3]])
 	if a == 0 || b == 0 || c == 0 || d == 0 {
 		return -1
 	}
@@ -240,7 +246,8 @@ func (s *jsonScanner) int32Value(dst *int32) error {
 		return nil
 	}
 	var ok bool
-	if *dst, ok = parseInt32(value); !ok {
+	*dst, ok = parseInt32(value)
+	if !ok {
 		return ErrHeaderNumber
 	}
 	return nil

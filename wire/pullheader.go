@@ -52,7 +52,9 @@ func (h *PullMessageHeader) Decode(c *Command) error {
 	seen := 0
 	for i := range c.ext.table {
 		e := &c.ext.table[i]
-		value, ok, reason := e.value, true, ReasonInt32
+		value := e.value
+		ok := true
+		reason := ReasonInt32
 		switch string(e.key) {
 		case "consumerGroup":
 			h.ConsumerGroup = value
@@ -95,7 +97,8 @@ func (h *PullMessageHeader) Decode(c *Command) error {
 			h.MaxMsgBytes, _, ok = optionalInt32(value)
 		case "requestSource":
 			var has bool
-			if h.RequestSource, has, ok = optionalInt32(value); !has {
+			h.RequestSource, has, ok = optionalInt32(value)
+			if !has {
 				h.RequestSource = -1
 			}
 		}

@@ -93,28 +93,39 @@ func (h *SendMessageHeader) decodeLetters(fields []byte) bool {
 //
 // hot: 0 allocs without error.
 func (h *SendMessageHeader) parse(f *sendFields) error {
-	h.ProducerGroup, h.Topic, h.DefaultTopic, h.Properties, h.BrokerName = f.of('a'), f.of('b'), f.of('c'), f.of('i'), f.of('n')
+	h.ProducerGroup = f.of('a')
+	h.Topic = f.of('b')
+	h.DefaultTopic = f.of('c')
+	h.Properties = f.of('i')
+	h.BrokerName = f.of('n')
 	h.UnitMode, h.Batch = parseBool(f.of('k')), parseBool(f.of('m'))
 	var ok bool
-	if h.DefaultTopicQueueNums, ok = parseInt32(f.of('d')); !ok {
+	h.DefaultTopicQueueNums, ok = parseInt32(f.of('d'))
+	if !ok {
 		return f.invalid('d')
 	}
-	if h.QueueID, ok = parseInt32(f.of('e')); !ok {
+	h.QueueID, ok = parseInt32(f.of('e'))
+	if !ok {
 		return f.invalid('e')
 	}
-	if h.SysFlag, ok = parseInt32(f.of('f')); !ok {
+	h.SysFlag, ok = parseInt32(f.of('f'))
+	if !ok {
 		return f.invalid('f')
 	}
-	if h.BornTimestamp, ok = parseInt64(f.of('g')); !ok {
+	h.BornTimestamp, ok = parseInt64(f.of('g'))
+	if !ok {
 		return f.invalid('g')
 	}
-	if h.Flag, ok = parseInt32(f.of('h')); !ok {
+	h.Flag, ok = parseInt32(f.of('h'))
+	if !ok {
 		return f.invalid('h')
 	}
-	if h.ReconsumeTimes, _, ok = optionalInt32(f.of('j')); !ok {
+	h.ReconsumeTimes, _, ok = optionalInt32(f.of('j'))
+	if !ok {
 		return f.invalid('j')
 	}
-	if h.MaxReconsumeTimes, h.HasMaxReconsumeTimes, ok = optionalInt32(f.of('l')); !ok {
+	h.MaxReconsumeTimes, h.HasMaxReconsumeTimes, ok = optionalInt32(f.of('l'))
+	if !ok {
 		return f.invalid('l')
 	}
 	if h.ProducerGroup == nil || h.Topic == nil || h.DefaultTopic == nil {

@@ -121,7 +121,8 @@ func Open(o Options) (*Table, error) {
 
 // load reads acl.json. The file has no backup, since an older state may have revoked users.
 func (t *Table) load() (_ userSet, err error) {
-	if t.saved, err = sysio.ReadFile(t.fs, t.path); errors.Is(err, fs.ErrNotExist) {
+	t.saved, err = sysio.ReadFile(t.fs, t.path)
+	if errors.Is(err, fs.ErrNotExist) {
 		return userSet{}, nil
 	} else if err != nil {
 		return nil, err
@@ -241,7 +242,8 @@ func (users userSet) state() State {
 	state := State{Users: []wire.UserInfo{}, ACLs: []wire.ACLInfo{}}
 	for _, name := range slices.Sorted(maps.Keys(users)) {
 		u := users[name]
-		if state.Users = append(state.Users, u.info); len(u.policies) > 0 {
+		state.Users = append(state.Users, u.info)
+		if len(u.policies) > 0 {
 			state.ACLs = append(state.ACLs, u.acl())
 		}
 	}

@@ -61,11 +61,15 @@ func parseRange(text string) (r addressRange, ok bool) {
 		low, high, isRange := strings.Cut(part, "-")
 		switch {
 		case part == "*":
-			first[i], last[i], varies = "0", most, true
+			first[i] = "0"
+			last[i] = most
+			varies = true
 		case varies:
 			return r, false
 		case isRange:
-			first[i], last[i], varies = low, high, true
+			first[i] = low
+			last[i] = high
+			varies = true
 		}
 	}
 	r.first, _ = netip.ParseAddr(strings.Join(first, separator))

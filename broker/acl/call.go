@@ -34,7 +34,8 @@ func (c *Call) Authorize(r Resource) *wire.Error {
 		return nil
 	}
 	rejection := c.user.decide(c.rule.actions, r, c.source.Addr())
-	if c.permitted = rejection == "" || c.rule.unchecked; !c.permitted {
+	c.permitted = rejection == "" || c.rule.unchecked
+	if !c.permitted {
 		return c.deny(r.String(), rejection)
 	}
 	if c.rule.audited && r.kind != kindCluster {
@@ -114,7 +115,8 @@ func (c *Call) authorizeFields(cmd *wire.Command) *wire.Error {
 // hot: 0 allocs on success.
 func (p Principal) Resume(source netip.AddrPort) (Call, *wire.Error) {
 	c := Call{Principal: p, source: source}
-	if c.user = p.current(source.Addr()); c.user == nil {
+	c.user = p.current(source.Addr())
+	if c.user == nil {
 		c.user = p.rule.table.anonymous
 		return c, c.reject(p.user.info.Username, "the credentials are no longer valid.")
 	}

@@ -169,7 +169,8 @@ func (t *Table) enforcePlain(sources []plainSource) error {
 		next.white = append(next.white, list...)
 	}
 	for _, a := range file.Accounts {
-		if next.users[a.AccessKey], err = t.userOfAccount(a, true); err != nil {
+		next.users[a.AccessKey], err = t.userOfAccount(a, true)
+		if err != nil {
 			return err
 		}
 	}
@@ -189,7 +190,8 @@ func (t *Table) reloadPlain() {
 		t.plainSeen = sum
 		return
 	}
-	if t.plainSum = sum; err == nil {
+	t.plainSum = sum
+	if err == nil {
 		err = t.enforcePlain(sources)
 	}
 	if err != nil {

@@ -121,7 +121,8 @@ func parseResource(text string) (e entry, key string, err error) {
 // parseEntry compiles an entry and returns it in its usual spelling. Unlike Apache RocketMQ, it
 // rejects an unknown action, since dropping one from a Deny would allow it.
 func parseEntry(in wire.PolicyEntryInfo) (e entry, out wire.PolicyEntryInfo, err error) {
-	if e, out.Resource, err = parseResource(in.Resource); err != nil {
+	e, out.Resource, err = parseResource(in.Resource)
+	if err != nil {
 		return e, out, err
 	}
 	for _, text := range in.Actions {
@@ -239,7 +240,8 @@ func (t *Table) newUser(info wire.UserInfo, policies []wire.PolicyInfo) (u *User
 	u = &User{info: info, key: newMACKey(info.Password), super: info.UserType == wire.UserSuper,
 		disabled: info.UserStatus == wire.UserDisabled}
 	u.unrestricted = u.super || !t.cfg.AuthorizationEnabled
-	if u.policies, err = normalize(policies); err != nil {
+	u.policies, err = normalize(policies)
+	if err != nil {
 		return nil, err
 	}
 	for _, p := range u.policies {

@@ -103,7 +103,9 @@ const indexBits = 16 // of an element of Verifier.order; wire.ExtEntriesMax fits
 //
 // hot: 0 allocs once the scratch has grown.
 func (v *Verifier) collect(cmd *wire.Command) (name, signature []byte, consistent bool) {
-	fields, order, signatures := cmd.ExtTable(), v.order[:0], 0
+	fields := cmd.ExtTable()
+	order := v.order[:0]
+	signatures := 0
 	for i := range fields {
 		key := fields.Key(i)
 		if len(key) == 1 { // as in sends

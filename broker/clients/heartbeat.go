@@ -150,7 +150,8 @@ func (r *Registry) countClaim(c *Client, n int) {
 		return
 	}
 	for _, key := range [...]claim{{id: c.ID, user: c.Access.Username()}, {id: c.ID, total: true}} {
-		if r.claims[key] += n; r.claims[key] == 0 {
+		r.claims[key] += n
+		if r.claims[key] == 0 {
 			delete(r.claims, key)
 		}
 	}
@@ -203,7 +204,9 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 		had, author := old[s.Topic], g.authors[s.Topic]
 		own := author == from.Conn || g.members[author] == nil
 		if duplicate := fresh[s.Topic]; duplicate != nil {
-			had, author, own = duplicate, authors[s.Topic], false
+			had = duplicate
+			author = authors[s.Topic]
+			own = false
 		}
 		authors[s.Topic] = from.Conn
 		switch {
@@ -218,7 +221,8 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 				rewritten = append(rewritten, s.Topic)
 			}
 		default:
-			if fresh[s.Topic] = had; !own {
+			fresh[s.Topic] = had
+			if !own {
 				authors[s.Topic] = author
 			}
 		}

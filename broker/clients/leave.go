@@ -115,7 +115,8 @@ func (r *Registry) releaseProducer(group string, c *Client) {
 	r.charge(c.Conn, -memberSize(group, c))
 	r.countClaim(c, -1)
 	ids := r.connections[c.Conn].producerIDs
-	if ids[c.ID]--; ids[c.ID] > 0 {
+	ids[c.ID]--
+	if ids[c.ID] > 0 {
 		return
 	}
 	delete(ids, c.ID)

@@ -13,7 +13,10 @@ const (
 	ScanEvery = 10 * time.Second
 	// These estimate the memory, without text, of a connection's membership in a group, a consumer
 	// group, a subscription and one of its tags.
-	memberBytes, groupBytes, subscriptionBytes, tagBytes = 700, 800, 256, 32
+	memberBytes       = 700
+	groupBytes        = 800
+	subscriptionBytes = 256
+	tagBytes          = 32
 	// NameBytesMax bounds the names and modes in a heartbeat.
 	NameBytesMax = 1024
 	// declarationBytesMax is how much of a member's subscriptions is kept for warnings.

@@ -16,6 +16,8 @@ func (w *warning) due(now message.Millis) (suppressed int, write bool) {
 		return 0, false
 	}
 	suppressed = w.suppressed
-	w.written, w.last, w.suppressed = true, now, 0
+	w.written = true
+	w.last = now
+	w.suppressed = 0
 	return suppressed, true
 }

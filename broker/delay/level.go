@@ -167,7 +167,8 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 	// The unit may hold a tag hash, or the address of an unreadable ext unit.
 	if noTime := due <= math.MaxInt32; noTime || due > now+l.wait && l.next >= l.heldBelow {
 		var v message.View
-		if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); IsLost(err) {
+		l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v)
+		if IsLost(err) {
 			return now, 0, nil // deliver skips it
 		} else if err != nil {
 			return 0, 0, err
@@ -196,7 +197,8 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error {
 	var v message.View
 	var err error
-	if l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v); err != nil {
+	l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v)
+	if err != nil {
 		if IsLost(err) {
 			return l.drop(u, err)
 		}
@@ -244,7 +246,9 @@ func (l *level) advance(to message.QueueOffset) {
 // move sets the offset. The caller holds mu.
 func (l *level) move(to message.QueueOffset) {
 	n := int64(to - l.next)
-	l.next, l.known, l.pause = to, true, 0
+	l.next = to
+	l.known = true
+	l.pause = 0
 	l.published.Store(int64(to))
 	l.s.advanced(n)
 }

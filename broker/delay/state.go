@@ -106,7 +106,8 @@ func (s *Service) snapshot() *snapshot {
 		l.mu.Lock()
 	}
 	shot.wrote = s.opts.Store.Wrote()
-	if shot.position = shot.wrote; s.hasUnknownLevels {
+	shot.position = shot.wrote
+	if s.hasUnknownLevels {
 		shot.position = message.PhyOffset(max(s.position.Load(), 0))
 	}
 	for _, l := range s.levels {

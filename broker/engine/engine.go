@@ -84,7 +84,9 @@ func New(st *store.Store, cfg *config.Config, o Options) (*Engine, error) {
 
 // newStages wires a set of stages. previous is the set that it replaces, if any.
 func (e *Engine) newStages(previous *stages) *stages {
-	st, cfg, logger := e.store, e.cfg, e.opts.Logger
+	st := e.store
+	cfg := e.cfg
+	logger := e.opts.Logger
 	s := &stages{}
 	s.flusher = flush.New(st.CommitLog(), flush.Options{
 		Sync: e.syncFlush, Pace: flushPace(cfg), EarlyBytes: e.unflushedMax / 2, Logger: logger,

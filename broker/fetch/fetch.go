@@ -117,7 +117,9 @@ func (s *Service) SkippedUnits() uint64 { return s.skipped.Load() }
 //
 // hot: 0 allocs.
 func (s *Service) Park(r *Request, h *longpoll.Held) bool {
-	h.Queue, h.Offset, h.Filter = r.queue, r.Offset, nil
+	h.Queue = r.queue
+	h.Offset = r.Offset
+	h.Filter = nil
 	if !r.filter.All() {
 		h.Filter = r.filter
 	}

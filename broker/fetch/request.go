@@ -116,7 +116,8 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 		return forbidden, err
 	}
 	var f *filter.Matcher
-	if r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0; r.inline {
+	r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0
+	if r.inline {
 		if err = filter.CheckType(h.ExpressionType, s.config.Load().EnablePropertyFilter); err == nil {
 			f, err = s.filters.Lookup(h.ExpressionType, h.Subscription)
 		}
@@ -126,7 +127,10 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 	if err != nil {
 		return forbidden, err
 	}
-	if r.filter, r.pending, r.skipped = f, nil, false; f.IsSQL() {
+	r.filter = f
+	r.pending = nil
+	r.skipped = false
+	if f.IsSQL() {
 		if mode == store.NonBlocking && !f.Parsed() {
 			r.pending, r.MaxBytes = newPendingPull(h, lite), 0
 			return 0, nil
@@ -140,9 +144,13 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 			return 0, noGroup(h.ConsumerGroup)
 		}
 	}
-	r.group, r.topic, r.MaxBytes = group, topic, 0
+	r.group = group
+	r.topic = topic
+	r.MaxBytes = 0
 	r.id = message.QueueID(h.QueueID)
-	r.Offset, r.Count, r.subVersion = message.QueueOffset(h.QueueOffset), int(h.MaxMsgNums), h.SubVersion
+	r.Offset = message.QueueOffset(h.QueueOffset)
+	r.Count = int(h.MaxMsgNums)
+	r.subVersion = h.SubVersion
 	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
 	r.Suspend = s.suspendOf(h)
 	s.findQueue(r)
@@ -172,7 +180,10 @@ var unusedQueue = new(store.Queue)
 func (s *Service) findQueue(r *Request) {
 	if r.Suspend > 0 && s.store.QueueCount() < s.queuesMax && !r.topic.IsLight() {
 		r.queue = r.topic.Queue(r.id)
-	} else if r.queue = s.store.LookupQueue(r.topic.NameBytes(), r.id); r.queue == nil {
+		return
+	}
+	r.queue = s.store.LookupQueue(r.topic.NameBytes(), r.id)
+	if r.queue == nil {
 		r.queue, r.Suspend = unusedQueue, min(r.Suspend, unusedQueuePoll)
 	}
 }

@@ -79,8 +79,13 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
-	res.Min, res.Max, res.Messages, res.Bytes = r.queue.First(), r.queue.Max(), 0, 0
-	res.parts, res.Mapped, res.work = res.parts[:0], res.Mapped[:0], 0
+	res.Min = r.queue.First()
+	res.Max = r.queue.Max()
+	res.Messages = 0
+	res.Bytes = 0
+	res.parts = res.parts[:0]
+	res.Mapped = res.Mapped[:0]
+	res.work = 0
 	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
 		res.Status, res.Next = StatusOffsetReset, offset
 		return nil
@@ -158,11 +163,13 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 		}
 		// The limits of DefaultMessageStore.isTheBatchFull. The first message always fits.
 		count, bytes := cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferBytesOnMessageInMemory
-		if res.old = u.Phy < memoryFrom; res.old {
+		res.old = u.Phy < memoryFrom
+		if res.old {
 			count, bytes = cfg.MaxTransferCountOnMessageInDisk, cfg.MaxTransferBytesOnMessageInDisk
 		}
 		if res.reader != nil {
-			if *u, err = res.reader.Resolve(r.queue, c.Offset(), *u); err != nil {
+			*u, err = res.reader.Resolve(r.queue, c.Offset(), *u)
+			if err != nil {
 				break
 			}
 			if u.Hidden() {
@@ -189,7 +196,9 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 			break
 		}
 	}
-	res.Next, res.Max, res.reader = c.Offset(), max(res.Max, c.Offset()), nil
+	res.Next = c.Offset()
+	res.Max = max(res.Max, c.Offset())
+	res.reader = nil
 	if err != nil {
 		return err
 	}

@@ -20,7 +20,9 @@ type pendingPull struct {
 
 func newPendingPull(h *wire.PullMessageHeader, lite bool) *pendingPull {
 	p := &pendingPull{*h, lite}
-	p.header.ConsumerGroup, p.header.Topic, p.header.BrokerName = bytes.Clone(h.ConsumerGroup), bytes.Clone(h.Topic), nil
+	p.header.ConsumerGroup = bytes.Clone(h.ConsumerGroup)
+	p.header.Topic = bytes.Clone(h.Topic)
+	p.header.BrokerName = nil
 	p.header.Subscription, p.header.ExpressionType = nil, nil
 	if h.SysFlag&wire.PullSysFlagSubscription != 0 {
 		p.header.Subscription, p.header.ExpressionType = bytes.Clone(h.Subscription), bytes.Clone(h.ExpressionType)
@@ -54,7 +56,9 @@ func (r *Request) Skip(res *Result, wait time.Duration) bool {
 	if res.Status != StatusNoMatchedMessage || res.Next < res.Max {
 		return false
 	}
-	r.Offset, r.Suspend, r.skipped = res.Next, wait, true
+	r.Offset = res.Next
+	r.Suspend = wait
+	r.skipped = true
 	return true
 }
 

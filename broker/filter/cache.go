@@ -79,7 +79,8 @@ func (c *Cache) lookupSQL(expression []byte) *Matcher {
 	if m = c.sql[fresh.sql.text]; m != nil {
 		return m
 	}
-	if c.sqlBytes += fresh.bytes; c.sqlBytes > CachedSQLBytesMax {
+	c.sqlBytes += fresh.bytes
+	if c.sqlBytes > CachedSQLBytesMax {
 		clear(c.sql)
 		c.sqlBytes = fresh.bytes
 	}

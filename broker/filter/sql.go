@@ -46,7 +46,8 @@ func sqlMatcher(text string) Matcher {
 func (f *sqlFilter) parse() *wire.Error {
 	f.once.Do(func() {
 		var err error
-		if f.expression, err = sql92.Compile(f.text); err != nil {
+		f.expression, err = sql92.Compile(f.text)
+		if err != nil {
 			f.err = parseFailed("invalid SQL92 expression: " + err.Error())
 		}
 		f.parsed.Store(true)

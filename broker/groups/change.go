@@ -69,7 +69,8 @@ func (t *Table) change(configs []wire.SubscriptionGroupConfig) (changed bool, re
 			added -= sizeOf(current.Config())
 		}
 		var err error
-		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
+		config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes)
+		if err != nil {
 			return false, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
 		if err := checkStorable(&config); err != nil {

@@ -135,10 +135,11 @@ func Open(o Options) (_ *Table, err error) {
 		t.light = new(weakmap.Map[Group])
 	}
 	var loaded content
-	if t.source, err = t.file.Load(func(data []byte) (err error) {
+	t.source, err = t.file.Load(func(data []byte) (err error) {
 		loaded, err = parse(data)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	t.version = wire.DataVersion{Timestamp: int64(t.now())}

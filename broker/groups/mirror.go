@@ -15,7 +15,8 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 	changed := t.version != master.DataVersion
 	t.version = master.DataVersion
 	for name, config := range master.SubscriptionGroupTable {
-		if config.GroupName = name; config.Attributes == nil {
+		config.GroupName = name
+		if config.Attributes == nil {
 			config.Attributes = map[string]string{}
 		}
 		if g := t.byName[name]; g == nil || !reflect.DeepEqual(g.Config(), &config) {

@@ -40,7 +40,8 @@ func (c *peers) brokers() map[string]master {
 	if c.wasMaster == c.isMaster() && time.Since(c.refreshed) < clusterInterval {
 		return c.serving
 	}
-	if c.wasMaster = c.isMaster(); c.wasMaster {
+	c.wasMaster = c.isMaster()
+	if c.wasMaster {
 		c.serving = maps.Clone(c.serving)
 		delete(c.serving, c.self)
 	}
@@ -58,7 +59,8 @@ func (c *peers) brokers() map[string]master {
 	var checks sync.WaitGroup
 	for i := range found {
 		addr := info.BrokerAddrTable[names[i]].BrokerAddrs[0]
-		if found[i] = c.masters[names[i]]; found[i].addr != addr {
+		found[i] = c.masters[names[i]]
+		if found[i].addr != addr {
 			found[i] = master{addr: addr}
 		}
 		if addr != "" && time.Since(found[i].checked) >= endpointInterval {
@@ -70,7 +72,8 @@ func (c *peers) brokers() map[string]master {
 	c.masters, c.serving = map[string]master{}, map[string]master{}
 	var inUse []string
 	for i, m := range found {
-		if c.masters[names[i]] = m; m.grpcAddr != "" {
+		c.masters[names[i]] = m
+		if m.grpcAddr != "" {
 			c.serving[names[i]], inUse = m, append(inUse, m.addr)
 		}
 	}
@@ -85,7 +88,8 @@ func (c *peers) check(m *master) {
 		c.logger.Warn("cannot get the gRPC address of another broker", "broker", m.addr, "err", err)
 		return
 	}
-	if m.grpcAddr = info.Table[wire.RuntimeGRPCAddr]; len(m.grpcAddr) > hostBytesMax {
+	m.grpcAddr = info.Table[wire.RuntimeGRPCAddr]
+	if len(m.grpcAddr) > hostBytesMax {
 		m.grpcAddr = ""
 	}
 	m.checked = time.Now()

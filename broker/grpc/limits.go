@@ -29,7 +29,10 @@ const (
 
 	// These estimate the memory of a connection with its buffers and goroutines, of a running call,
 	// of a buffered DATA frame or a decoded field besides its content, and of a session.
-	connBytes, streamBytes, fieldBytes, sessionBytes = 96 << 10, 24 << 10, 128, 2 << 10
+	connBytes    = 96 << 10
+	streamBytes  = 24 << 10
+	fieldBytes   = 128
+	sessionBytes = 2 << 10
 
 	// stackBytes is a frame size that makes the runtime allocate a stack of 8 KiB.
 	stackBytes = 4 << 10

@@ -19,7 +19,9 @@ func (c *meteredConn) Read(b []byte) (int, error) {
 
 // The HTTP/2 framing (RFC 9113) that the meter needs, and the size of gRPC's message prefix.
 const (
-	prefaceBytes, frameHeaderBytes, messagePrefixBytes = 24, 9, 5
+	prefaceBytes       = 24
+	frameHeaderBytes   = 9
+	messagePrefixBytes = 5
 
 	frameData, frameReset     = 0, 3
 	flagEndStream, flagPadded = 1, 8
@@ -63,7 +65,8 @@ func (m *meter) feed(b []byte) {
 		case m.data > 0:
 			n = min(m.data, len(b))
 			m.current.add(b[:n])
-			if m.data -= n; m.data == 0 {
+			m.data -= n
+			if m.data == 0 {
 				m.endFrame()
 			}
 		case m.skip > 0:
@@ -71,7 +74,8 @@ func (m *meter) feed(b []byte) {
 			m.skip -= n
 		default:
 			n = copy(m.header[m.filled:m.headerBytes()], b)
-			if m.filled += n; m.filled == m.headerBytes() {
+			m.filled += n
+			if m.filled == m.headerBytes() {
 				m.beginFrame()
 			}
 		}
@@ -118,7 +122,8 @@ func (m *meter) endFrame() {
 	if change := p.bytes - p.charged; change != 0 {
 		m.charge(change)
 	}
-	if p.charged = p.bytes; p.bytes > 0 {
+	p.charged = p.bytes
+	if p.bytes > 0 {
 		m.partial[m.stream] = *p
 	}
 }
@@ -135,7 +140,8 @@ func (p *partial) add(b []byte) {
 			n = min(p.left, len(b))
 			p.left -= n
 		}
-		if p.bytes, b = p.bytes+n, b[n:]; p.filled == messagePrefixBytes && p.left == 0 {
+		p.bytes, b = p.bytes+n, b[n:]
+		if p.filled == messagePrefixBytes && p.left == 0 {
 			*p = partial{charged: p.charged}
 		}
 	}

@@ -76,14 +76,18 @@ func (s *Server) receive(ctx context.Context, r *pb.ReceiveMessageRequest, resul
 	if err != nil {
 		return nil, err
 	}
-	request.Filter, request.Ordered, request.AttemptsMax = matcher, config.ConsumeMessageOrderly, attemptsMax(config)
+	request.Filter = matcher
+	request.Ordered = config.ConsumeMessageOrderly
+	request.AttemptsMax = attemptsMax(config)
 
 	c := s.enter(ctx)
 	defer c.leave()
-	if request.Wait, err = c.pollingTime(ctx, r); err != nil {
+	request.Wait, err = c.pollingTime(ctx, r)
+	if err != nil {
 		return nil, err
 	}
-	if request.Client = c.client.Conn; r.AutoRenew {
+	request.Client = c.client.Conn
+	if r.AutoRenew {
 		request.Owner = c.client.Conn
 	}
 	conn := connOf(ctx)
@@ -212,7 +216,8 @@ func (s *Server) parseHandle(text string) (h pop.Handle, phy message.PhyOffset, 
 		}
 		var field string
 		field, text, _ = strings.Cut(text, " ")
-		if n[i], err = strconv.ParseInt(field, 10, 64); err != nil || n[i] < 0 {
+		n[i], err = strconv.ParseInt(field, 10, 64)
+		if err != nil || n[i] < 0 {
 			return h, 0, errHandle
 		}
 	}

@@ -142,7 +142,8 @@ func (s *Server) newQueueList(topic *pb.Resource, r *route) *queueList {
 
 // add appends n queues with consecutive ids from first.
 func (l *queueList) add(broker *pb.Broker, first, n int32, permission pb.Permission) {
-	if l.left -= int(n) * (proto.Size(broker) + proto.Size(l.topic) + fieldBytes); l.left < 0 {
+	l.left -= int(n) * (proto.Size(broker) + proto.Size(l.topic) + fieldBytes)
+	if l.left < 0 {
 		return
 	}
 	for id := first; id < first+n; id++ {

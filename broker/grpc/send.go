@@ -64,8 +64,11 @@ func (s *Server) SendMessage(ctx context.Context, r *pb.SendMessageRequest) (*pb
 }
 
 func (s *Server) send(ctx context.Context, w *sender, topic *topics.Topic, messages []*pb.Message) (*pb.SendMessageResponse, error) {
-	c, cfg, topicConfig := connOf(ctx), s.Config.Get(), topic.Config()
-	if w.turn++; w.turn == 1 {
+	c := connOf(ctx)
+	cfg := s.Config.Get()
+	topicConfig := topic.Config()
+	w.turn++
+	if w.turn == 1 {
 		w.turn = rand.Uint32()
 	}
 	for _, m := range messages {

@@ -116,7 +116,8 @@ func Start(d Deps, e Endpoint) *Server {
 	s.peers = &peers{Client: d.Cluster, self: cfg.BrokerName, logger: d.Logger}
 	s.halves.limit = int(s.conns.bytesMax / 16 / halfEntryBytes)
 	s.senders.New = func() any { return &sender{batch: d.Produce.NewBatch()} }
-	if s.peers.isMaster = d.IsMaster; d.IsMaster() {
+	s.peers.isMaster = d.IsMaster
+	if d.IsMaster() {
 		s.Promote()
 	}
 	s.buildRules()

@@ -167,7 +167,8 @@ func (c *session) register(change func()) {
 	change()
 	beat := c.heartbeat()
 	c.registered = time.Now()
-	if c.subscribed = false; c.consumer != nil { // only the registry has a budget for subscriptions
+	c.subscribed = false
+	if c.consumer != nil { // only the registry has a budget for subscriptions
 		c.consumer.SubscriptionDataSet = nil
 	}
 	c.mu.Unlock()

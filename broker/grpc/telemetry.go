@@ -56,7 +56,9 @@ func (t *telemetry) push(command *pb.TelemetryCommand) bool {
 func (t *telemetry) flush(send func(*pb.TelemetryCommand) error, last bool) error {
 	t.mu.Lock()
 	queue, bytes := t.queue, t.bytes
-	t.queue, t.bytes, t.closed = nil, 0, last
+	t.queue = nil
+	t.bytes = 0
+	t.closed = last
 	t.mu.Unlock()
 	defer t.conn.charge(-bytes)
 	for _, command := range queue {
@@ -160,7 +162,10 @@ func (c *session) applySettings(ctx context.Context, settings *pb.Settings) (err
 	}
 	settings.Metric = &pb.Metric{}
 	c.register(func() {
-		c.producers, c.consumer, c.subscribed, c.access = beat.Producers, consumer, true, accessOf(ctx)
+		c.producers = beat.Producers
+		c.consumer = consumer
+		c.subscribed = true
+		c.access = accessOf(ctx)
 		if settings.RequestTimeout != nil {
 			c.requestTimeout = max(settings.RequestTimeout.AsDuration(), 0)
 		}

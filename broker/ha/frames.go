@@ -174,7 +174,8 @@ func readMasterHello(r io.Reader) (h history, err error) {
 		return h, err
 	}
 	length := be.Uint32(b[4:])
-	if h.end = offsetAt(b[8:]); be.Uint32(b[:]) != stateHandshake || length%epochBytes != 0 || length/epochBytes > epochsMax || h.end < 0 {
+	h.end = offsetAt(b[8:])
+	if be.Uint32(b[:]) != stateHandshake || length%epochBytes != 0 || length/epochBytes > epochsMax || h.end < 0 {
 		return h, errProtocol
 	}
 	for range length / epochBytes {

@@ -149,7 +149,9 @@ func (m *Master) started(c *sender) {
 		c.caughtUp = old.caughtUp
 		m.removeLocked(old)
 	}
-	c.started, c.target, c.targetTime = true, m.Store.Wrote(), time.Now()
+	c.started = true
+	c.target = m.Store.Wrote()
+	c.targetTime = time.Now()
 	m.connectionsChanged()
 }
 
@@ -169,7 +171,8 @@ func (m *Master) removeLocked(c *sender) {
 	if i < 0 {
 		return
 	}
-	if m.conns = slices.Delete(m.conns, i, i+1); c.started {
+	m.conns = slices.Delete(m.conns, i, i+1)
+	if c.started {
 		delete(m.set.absent, c.id) // a member that was connected gets no time to come back
 		m.connectionsChanged()
 	}
@@ -196,7 +199,9 @@ func (m *Master) reported(c *sender, end message.PhyOffset) {
 	defer m.mu.Unlock()
 	c.acked = max(c.acked, end)
 	if c.acked >= c.target {
-		c.caughtUp, c.target, c.targetTime = c.targetTime, m.Store.Wrote(), time.Now()
+		c.caughtUp = c.targetTime
+		c.target = m.Store.Wrote()
+		c.targetTime = time.Now()
 	}
 	m.advance()
 }
@@ -257,7 +262,8 @@ func (m *Master) Status() MasterStatus {
 		}
 		s := SlaveStatus{Addr: c.conn.RemoteAddr().String(), ID: c.id, Acked: max(c.acked, c.from), Sent: message.PhyOffset(c.sent.Load()),
 			BytesPerSecond: c.rate.perSecond(now), InSync: slices.Contains(m.set.Members, c.id)}
-		if s.LagBytes = int64(m.Store.Wrote() - s.Acked); s.LagBytes > 0 {
+		s.LagBytes = int64(m.Store.Wrote() - s.Acked)
+		if s.LagBytes > 0 {
 			s.Lag = now.Sub(latest(c.caughtUp, c.since))
 		}
 		if !m.protocol() && s.LagBytes < m.Config.HaMaxGapNotInSync {
@@ -304,7 +310,8 @@ func (r *rate) add(now time.Time, n int) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if second := now.Unix(); second != r.second {
-		if r.previous = r.current; second != r.second+1 {
+		r.previous = r.current
+		if second != r.second+1 {
 			r.previous = 0
 		}
 		r.second, r.current = second, 0

@@ -73,7 +73,8 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 	var scratch [slaveHelloBytes]byte
 	_ = c.conn.SetDeadline(time.Now().Add(silence))
 	if p {
-		if c.slaveHello, err = readSlaveHello(r); err != nil {
+		c.slaveHello, err = readSlaveHello(r)
+		if err != nil {
 			return err
 		} else if c.id == m.Group.Self {
 			return errors.New("the slave has this master's broker id; its directory may be a copy that includes brokerIdentity")
@@ -82,7 +83,8 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 			return err
 		}
 	}
-	if c.from, err = p.readReport(r, &scratch); err != nil {
+	c.from, err = p.readReport(r, &scratch)
+	if err != nil {
 		return err
 	}
 	if err := c.position(); err != nil {
@@ -115,7 +117,8 @@ func (c *sender) position() error {
 	st := c.m.Store
 	first, end := st.MinPhy(), st.Wrote()
 	if c.from == 0 {
-		if c.from = first; c.fromLastFile {
+		c.from = first
+		if c.fromLastFile {
 			c.from = end - end%message.PhyOffset(st.SegmentBytes())
 		}
 	}
@@ -176,7 +179,9 @@ func (c *sender) write(ctx context.Context) error {
 // the slave has yet to learn a confirm offset or an epoch.
 func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 	m := c.m
-	sent, began, interval := message.PhyOffset(c.sent.Load()), time.Now(), millis(m.Config.HaSendHeartbeatInterval)
+	sent := message.PhyOffset(c.sent.Load())
+	began := time.Now()
+	interval := millis(m.Config.HaSendHeartbeatInterval)
 	for pause := confirmDelay; ; pause *= 2 {
 		wait := interval - time.Since(began)
 		if m.protocol() && c.sentConfirm < sent {

@@ -170,7 +170,8 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	}}
 	_ = conn.SetDeadline(time.Now().Add(millis(s.Config.HaHousekeepingInterval)))
 	if s.protocol() {
-		if st.epochs, err = s.handshake(conn, u); err != nil {
+		st.epochs, err = s.handshake(conn, u)
+		if err != nil {
 			return err
 		}
 	}

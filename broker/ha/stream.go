@@ -32,7 +32,8 @@ type stream struct {
 
 // run asks for the log from an offset on, and returns only with an error.
 func (s *stream) run(from message.PhyOffset) error {
-	if s.from, s.next = from, from; from == 0 {
+	s.from, s.next = from, from
+	if from == 0 {
 		s.next = -1
 	}
 	if err := s.report(from); err != nil {
@@ -127,7 +128,8 @@ func (s *stream) takeHeader(h header) error {
 		return s.reset(h.offset)
 	case h.length == 0 && h.offset < end:
 		// Apache RocketMQ may begin with one heartbeat.
-		if s.idle++; s.idle > 1 {
+		s.idle++
+		if s.idle > 1 {
 			return diverged("it has nothing at offset %d, and this one ends at %d", h.offset, end)
 		}
 	}

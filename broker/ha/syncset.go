@@ -203,7 +203,8 @@ func (m *Master) propose(g Group, members []int64) {
 	if rejected(err, unusable...) {
 		if err = m.alter(g, g.Members); err == nil || rejected(err, append(unusable, wire.ResponseControllerAlterSyncStateSetFailed)...) {
 			m.mu.Lock()
-			if m.set.retryAt = time.Now().Add(joinLag); m.set.SetEpoch == g.SetEpoch && m.set.Epoch == g.Epoch {
+			m.set.retryAt = time.Now().Add(joinLag)
+			if m.set.SetEpoch == g.SetEpoch && m.set.Epoch == g.Epoch {
 				m.set.proposed = nil
 				m.advance()
 			}
@@ -217,7 +218,8 @@ func (m *Master) propose(g Group, members []int64) {
 func (m *Master) alter(g Group, members []int64) (err error) {
 	ctx, cancel := context.WithTimeout(m.ctx, proposalTimeout)
 	defer cancel()
-	if g.SetEpoch, err = m.Controller.AlterSyncStateSet(ctx, g.Epoch, g.SetEpoch, members); err != nil {
+	g.SetEpoch, err = m.Controller.AlterSyncStateSet(ctx, g.Epoch, g.SetEpoch, members)
+	if err != nil {
 		return err
 	}
 	g.Members = members

@@ -80,7 +80,9 @@ func (t *Table) Park(h *Held) bool {
 	s := t.stripeOf(h.Queue)
 	s.mu.Lock()
 	head := s.queues[h.Queue]
-	h.prev, h.next, h.parked = nil, head, true
+	h.prev = nil
+	h.next = head
+	h.parked = true
 	if head != nil {
 		head.prev = h
 	}
@@ -118,7 +120,9 @@ func (t *Table) unlink(s *stripe, h *Held) {
 	if h.next != nil {
 		h.next.prev = h.prev
 	}
-	h.prev, h.next, h.parked = nil, nil, false
+	h.prev = nil
+	h.next = nil
+	h.parked = false
 	t.held.Add(-1)
 }
 

@@ -124,7 +124,8 @@ func (m *Monitor) Traffic() []Traffic {
 			continue
 		}
 		t := sums[sub]
-		switch t.Subscription = sub; item.kind {
+		t.Subscription = sub
+		switch item.kind {
 		case stats.GroupGetNums:
 			t.Messages += item.value
 		case stats.GroupGetSize:
@@ -161,7 +162,8 @@ func (m *Monitor) Groups() []Group {
 	all, _, _ := m.o.Groups.Snapshot()
 	list := make([]Group, len(all))
 	for i, g := range all {
-		if list[i] = (Group{Name: g.Name(), Online: m.o.Clients.LookupGroup(g.NameBytes())}); list[i].Online != nil {
+		list[i] = (Group{Name: g.Name(), Online: m.o.Clients.LookupGroup(g.NameBytes())})
+		if list[i].Online != nil {
 			list[i].Members = len(m.o.Clients.Consumers(g.Name()))
 		}
 	}

@@ -82,7 +82,8 @@ func (m *Monitor) queueProgress(group, topic string, id message.QueueID, committ
 	first := p.queue.First()
 	p.End = p.queue.Max()
 	p.Committed = min(max(committed, first), p.End)
-	if p.Delivered = p.Committed; p.Committed == p.End {
+	p.Delivered = p.Committed
+	if p.Committed == p.End {
 		return p
 	}
 	next, inFlight, popped := m.o.Pops.Progress(group, topic, id)
@@ -90,7 +91,8 @@ func (m *Monitor) queueProgress(group, topic string, id message.QueueID, committ
 		next, _ = m.o.Pulled.Query([]byte(group), []byte(topic), id)
 	}
 	p.Delivered = min(max(next, p.Committed), p.End)
-	if p.InFlight = int64(p.Delivered - p.Committed); popped {
+	p.InFlight = int64(p.Delivered - p.Committed)
+	if popped {
 		p.InFlight = min(p.InFlight, int64(inFlight))
 	}
 	return p
@@ -146,7 +148,9 @@ func (t *storeTimes) setAges(p *Progress, now message.Millis) bool {
 			}
 		}
 	}
-	p.LagAge, p.ReadyAge, p.HasAges = ages[0], ages[1], true
+	p.LagAge = ages[0]
+	p.ReadyAge = ages[1]
+	p.HasAges = true
 	return true
 }
 

@@ -60,11 +60,15 @@ func (t *Table) load(o Options) (loaded content, err error) {
 		loaded, err = parse(data)
 		return err
 	}
-	t.file, t.fsys, t.light = statefile.New(o.FS, path, o.Logger), o.FS, o.Light
-	if t.source, err = t.file.Load(read); err != nil || t.source != sysio.SourceNone {
+	t.file = statefile.New(o.FS, path, o.Logger)
+	t.fsys = o.FS
+	t.light = o.Light
+	t.source, err = t.file.Load(read)
+	if err != nil || t.source != sysio.SourceNone {
 		return loaded, err
 	}
-	if t.source, err = statefile.New(o.FS, other, o.Logger).Load(read); t.source != sysio.SourceNone {
+	t.source, err = statefile.New(o.FS, other, o.Logger).Load(read)
+	if t.source != sysio.SourceNone {
 		t.former.Store(&other)
 	}
 	return loaded, err

@@ -84,7 +84,8 @@ func Open(o Options) (*Table, error) {
 		t.version = *loaded.version
 	}
 	t.rest = loaded.rest
-	if t.bytesMax = cmp.Or(o.BytesMax, budget.Process().Metadata); o.Light {
+	t.bytesMax = cmp.Or(o.BytesMax, budget.Process().Metadata)
+	if o.Light {
 		t.lightAccount.bytesMax = cmp.Or(o.BytesMax, budget.Process().LightOffsets())
 	}
 	for key, queues := range loaded.offsets {

@@ -87,7 +87,9 @@ func (t *Positions) add(group, topic string, id message.QueueID, offset message.
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p, a, size := t.groups[group][topic], t.accountOf(group, topic), int64(queueBytes)
+	p := t.groups[group][topic]
+	a := t.accountOf(group, topic)
+	size := int64(queueBytes)
 	if p == nil {
 		size += pairSize(group, topic)
 	}

@@ -44,7 +44,8 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 		if errs == nil {
 			errs = make([]*wire.Error, len(handles))
 		}
-		if errs[i] = err; err == ErrStaleHandle {
+		errs[i] = err
+		if err == ErrStaleHandle {
 			s.staleHandle.Add(1)
 		}
 	}
@@ -116,7 +117,8 @@ func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration
 	err := s.withDelivery(group, topic, h, func(sub *subscription, old *delivery, now message.Millis) *wire.Error {
 		l := lease{popTime: stamp(now, old.popTime+1), invisible: message.Millis(d.Milliseconds()), repeats: old.repeats,
 			flags: old.flags&flagOrdered | flagChanged}
-		if l.due = l.popTime + l.invisible; suspend {
+		l.due = l.popTime + l.invisible
+		if suspend {
 			l.flags |= flagSuspended
 		}
 		err := sub.commit(old.entry(l))

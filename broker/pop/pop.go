@@ -196,7 +196,9 @@ func Open(o Options) (*Service, error) {
 		copiers: make(chan struct{}, copiersMax), stopping: make(chan struct{}),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
-	s.state.limit, s.holds.limit, s.results.limit = o.BytesMax, o.BytesMax, o.BytesMax
+	s.state.limit = o.BytesMax
+	s.holds.limit = o.BytesMax
+	s.results.limit = o.BytesMax
 	s.Configure(o.Config)
 	o.Offsets.BeforeSave(func() error { return s.sync(message.PhyOffset(s.logged.Load())) })
 	var err error

@@ -147,7 +147,9 @@ func (h *timeouts) Push(x any) {
 func (h *timeouts) Pop() any {
 	last := len(*h) - 1
 	d := (*h)[last]
-	d.index, (*h)[last], *h = -1, nil, (*h)[:last]
+	d.index = -1
+	(*h)[last] = nil
+	*h = (*h)[:last]
 	if cap(*h) > 4*last+2*CountMax {
 		*h = append(timeouts(nil), *h...)
 	}

@@ -152,7 +152,8 @@ func (s *Service) firstHole(log *store.Queue, position message.QueueOffset) mess
 // resume fits a recovered subscription to the tables and the store.
 func (sub *subscription) resume(t trust, now message.Millis) {
 	o := &sub.s.o
-	if sub.topicRef = o.Topics.Find(sub.topic); sub.topicRef != nil {
+	sub.topicRef = o.Topics.Find(sub.topic)
+	if sub.topicRef != nil {
 		sub.groupRef = o.Groups.LookupOrCreate(sub.group) // a crash may have lost a new group
 	}
 	if sub.groupRef == nil {

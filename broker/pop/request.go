@@ -49,7 +49,11 @@ func (s *Service) Pop(ctx context.Context, r *Request, res *Result) *wire.Error 
 // Invisible, FromMin, AttemptsMax, Owner and Turn.
 func (s *Service) Notify(ctx context.Context, r *Request) (found bool, err *wire.Error) {
 	probe := *r
-	probe.Count, probe.FromMin, probe.AttemptsMax, probe.Owner, probe.Turn = 1, true, 0, 0, nil
+	probe.Count = 1
+	probe.FromMin = true
+	probe.AttemptsMax = 0
+	probe.Owner = 0
+	probe.Turn = nil
 	p := search{r: &probe, res: new(Result), probe: true}
 	err = s.poll(ctx, &p)
 	return p.found, err
@@ -72,7 +76,8 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 		}
 	}()
 	for {
-		if p.hasTurn = p.hasTurn || r.Turn == nil; !p.hasTurn {
+		p.hasTurn = p.hasTurn || r.Turn == nil
+		if !p.hasTurn {
 			select {
 			case r.Turn <- struct{}{}:
 				p.hasTurn = true
@@ -80,7 +85,8 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 			}
 		}
 		err := s.attempt(ctx, p)
-		if p.needsTurn = !p.hasTurn; p.hasTurn && r.Turn != nil && !p.found {
+		p.needsTurn = !p.hasTurn
+		if p.hasTurn && r.Turn != nil && !p.found {
 			<-r.Turn
 			p.hasTurn = false
 		}
@@ -134,14 +140,17 @@ func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
 func (s *Service) searchLocked(ctx context.Context, p *search, sub *subscription, g *groups.Group, t *topics.Topic) (bool, *wire.Error) {
 	defer sub.mu.Unlock()
 	if sub.topicRef == nil {
-		sub.groupRef, sub.topicRef, sub.provisional = g, t, true
+		sub.groupRef = g
+		sub.topicRef = t
+		sub.provisional = true
 		sub.settle()
 	}
 	if sub.orphaned() {
 		sub.drop()
 		return false, nil
 	}
-	if p.sub = sub; s.ended(ctx) || !p.hasTurn {
+	p.sub = sub
+	if s.ended(ctx) || !p.hasTurn {
 		return true, nil
 	}
 	if sub.provisional && !p.probe {

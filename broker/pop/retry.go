@@ -20,7 +20,8 @@ func (sub *subscription) expire() {
 	defer func() { <-s.copiers }()
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	if sub.timerDue = 0; sub.dropped || s.closed.Load() {
+	sub.timerDue = 0
+	if sub.dropped || s.closed.Load() {
 		return
 	}
 	if sub.orphaned() {
@@ -149,8 +150,11 @@ func (sub *subscription) retryOf(d *delivery, v *message.View, target *topics.To
 // copyOf addresses v to queue 0 of a topic, with the properties p if they fit.
 func copyOf(v *message.View, p *message.PropertyMap, target *topics.Topic, reconsumeTimes int32) store.Message {
 	m := store.Message{Record: v.Record()}
-	m.Topic, m.QueueID, m.ReconsumeTimes = target.NameBytes(), 0, reconsumeTimes
-	if m.Properties = p.AppendTo(nil); len(m.Properties) > message.PropertiesBytesMax-2 { // see Record.Terminate
+	m.Topic = target.NameBytes()
+	m.QueueID = 0
+	m.ReconsumeTimes = reconsumeTimes
+	m.Properties = p.AppendTo(nil)
+	if len(m.Properties) > message.PropertiesBytesMax-2 { // see Record.Terminate
 		m.Properties = message.AppendPropertiesWithout(nil, v.Properties, message.PropertyOriginGroup)
 	}
 	return m

@@ -40,10 +40,18 @@ type search struct {
 
 // run requires sub.mu. Without a message, it leaves the result without a buffer.
 func (p *search) run() *wire.Error {
-	sub, s, res := p.sub, p.sub.s, p.res
+	sub := p.sub
+	s := sub.s
+	res := p.res
 	p.w = scratches.Get().(*scratch)
-	p.now, p.work, p.needs, p.full, p.w.entries = now(), scanUnitsMax, 0, false, p.w.entries[:0]
-	res.budget, p.fetched, p.unread = &s.results, nil, nil
+	p.now = now()
+	p.work = scanUnitsMax
+	p.needs = 0
+	p.full = false
+	p.w.entries = p.w.entries[:0]
+	res.budget = &s.results
+	p.fetched = nil
+	p.unread = nil
 	err := p.open()
 	if err == nil {
 		p.popTime = stamp(p.now, sub.stampMin)
@@ -57,7 +65,8 @@ func (p *search) run() *wire.Error {
 	sub.settle()
 	scratches.Put(p.w)
 	p.reader = store.MessageReader{}
-	if p.w = nil; len(res.Messages) == 0 || p.probe {
+	p.w = nil
+	if len(res.Messages) == 0 || p.probe {
 		res.Release()
 		return err
 	}
@@ -168,7 +177,9 @@ func (p *search) done() bool {
 
 // collect fills the result and the entries.
 func (p *search) collect() *wire.Error {
-	sub, r, c := p.sub, p.r, p.sub.s.config.Load()
+	sub := p.sub
+	r := p.r
+	c := sub.s.config.Load()
 	if r.Ordered && sub.attempts[r.AttemptID] > 0 {
 		for q := range sub.eachQueue {
 			if q.attempt == r.AttemptID && (r.QueueID == AnyQueue || r.QueueID == q.id) && !p.done() {
@@ -390,9 +401,14 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 		return skipped, nil
 	}
 	e := q.entry(opDeliver, offset)
-	e.popTime, e.invisible, e.repeats = p.popTime, message.Millis(r.Invisible.Milliseconds()), repeats
-	if e.due = e.popTime + e.invisible; r.Owner != 0 {
-		e.owner, e.due, e.flags = r.Owner, max(e.due, e.popTime+renewMax), flagRenewed
+	e.popTime = p.popTime
+	e.invisible = message.Millis(r.Invisible.Milliseconds())
+	e.repeats = repeats
+	e.due = e.popTime + e.invisible
+	if r.Owner != 0 {
+		e.owner = r.Owner
+		e.due = max(e.due, e.popTime+renewMax)
+		e.flags = flagRenewed
 	}
 	if r.Ordered {
 		e.flags |= flagOrdered
@@ -429,10 +445,12 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		return nil, missing
 	}
 	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
-	if p.full = len(res.Messages) > 0 && int64(res.bytes)+size > resultBytesMax; p.full {
+	p.full = len(res.Messages) > 0 && int64(res.bytes)+size > resultBytesMax
+	if p.full {
 		return nil, left
 	}
-	if p.full = !res.budget.take(copies * size); p.full {
+	p.full = !res.budget.take(copies * size)
+	if p.full {
 		p.needs = copies * size
 		return nil, left
 	}
@@ -477,7 +495,9 @@ const copies = 2
 func (res *Result) dropLast() {
 	last := len(res.Messages) - 1
 	size := len(res.Messages[last].Record)
-	*res.buf, res.Messages[last], res.Messages = (*res.buf)[:len(*res.buf)-size], Message{}, res.Messages[:last]
+	*res.buf = (*res.buf)[:len(*res.buf)-size]
+	res.Messages[last] = Message{}
+	res.Messages = res.Messages[:last]
 	res.bytes -= size
 	res.reserved -= copies * int64(size)
 	res.budget.release(copies * int64(size))
@@ -526,7 +546,8 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 			next = max(next, source.First())
 			c := source.Cursor(next, source.Max(), units, store.Blocking)
 			for ; !p.done() && c.Next(); next++ {
-				if p.work, next = p.work-1, c.Offset(); c.Unit().Hidden() && !c.Unit().IsInner() {
+				p.work, next = p.work-1, c.Offset()
+				if c.Unit().Hidden() && !c.Unit().IsInner() {
 					continue
 				}
 				if m, got := p.read(source, next, *c.Unit()); got == left && !p.full {

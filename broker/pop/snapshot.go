@@ -99,7 +99,8 @@ func (sub *subscription) image(yield func(entry) bool) {
 		}
 		ok = ok && (q.live == 0 || yield(q.entry(opSkip, q.next)))
 		attempt := q.entry(opAttempt, 0)
-		if attempt.attempt = q.attempt; !ok || q.attempt != "" && !yield(attempt) {
+		attempt.attempt = q.attempt
+		if !ok || q.attempt != "" && !yield(attempt) {
 			return
 		}
 	}

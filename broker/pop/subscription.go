@@ -185,7 +185,10 @@ func (sub *subscription) confirm() {
 	for range sub.eachQueue {
 		sub.grown -= queueBytes
 	}
-	sub.provisional, sub.queues, sub.readable, sub.lastPop = false, [3][]*queue{}, [3]int32{}, 0
+	sub.provisional = false
+	sub.queues = [3][]*queue{}
+	sub.readable = [3]int32{}
+	sub.lastPop = 0
 }
 
 // append stores records, each of which reports its own error, and returns the first error.
@@ -249,7 +252,9 @@ func (sub *subscription) apply(e *entry) {
 		for q.live > 0 {
 			sub.end(q.deliveries[0])
 		}
-		q.next, q.committed, q.serial = e.offset, -1, serials.Add(1)
+		q.next = e.offset
+		q.committed = -1
+		q.serial = serials.Add(1)
 	case opAdvance:
 		for q.live > 0 && q.deliveries[0].offset < e.offset {
 			sub.end(q.deliveries[0])
@@ -291,11 +296,13 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 		sub.stampMin = max(sub.stampMin, d.popTime+1)
 	}
 	sub.unwatch(d)
-	if d.lease = e.lease; d.is(flagAcked) {
+	d.lease = e.lease
+	if d.is(flagAcked) {
 		return
 	}
 	heap.Push(&sub.timeouts, d)
-	if d.owner = e.owner; d.owner != 0 && count(&sub.owned, d.owner, 1) == 1 {
+	d.owner = e.owner
+	if d.owner != 0 && count(&sub.owned, d.owner, 1) == 1 {
 		sub.s.mu.Lock()
 		sub.s.owners[ownerKey{d.owner, sub}] = struct{}{}
 		sub.s.mu.Unlock()
@@ -334,7 +341,8 @@ func (sub *subscription) setAttempt(q *queue, attempt string) {
 		count(&sub.attempts, q.attempt, -1)
 	}
 	sub.grown += int64(len(attempt) - len(q.attempt))
-	if q.attempt = strings.Clone(attempt); attempt != "" {
+	q.attempt = strings.Clone(attempt)
+	if attempt != "" {
 		count(&sub.attempts, q.attempt, 1)
 	}
 }
@@ -348,7 +356,9 @@ func (sub *subscription) forget() {
 	}
 	s := sub.s
 	s.state.add(sub.group, 0, -sub.bytes)
-	sub.dropped, sub.touched, sub.grown = true, nil, 0
+	sub.dropped = true
+	sub.touched = nil
+	sub.grown = 0
 	if sub.timer != nil {
 		sub.timer.Stop()
 	}
@@ -356,7 +366,8 @@ func (sub *subscription) forget() {
 	delete(s.subs, sub.subKey)
 	for _, name := range sub.names {
 		rest := slices.DeleteFunc(s.watchers[string(name)], func(w watcher) bool { return w.sub == sub })
-		if s.watchers[string(name)] = rest; len(rest) == 0 {
+		s.watchers[string(name)] = rest
+		if len(rest) == 0 {
 			delete(s.watchers, string(name))
 		}
 	}

@@ -256,7 +256,8 @@ func (o *orderInfo) entries(id message.QueueID, committed, end message.QueueOffs
 		if visible, changed := o.Visible[offset]; changed {
 			e.lease = apacheLease(o.PopTime, visible-o.PopTime)
 		}
-		if e.flags, e.repeats = flagOrdered, min(max(o.Counts[offset], 0), math.MaxInt32/2); acked {
+		e.flags, e.repeats = flagOrdered, min(max(o.Counts[offset], 0), math.MaxInt32/2)
+		if acked {
 			e.flags |= flagAcked
 		}
 		entries = append(entries, e)

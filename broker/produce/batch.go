@@ -142,7 +142,9 @@ func (b *Batch) Reset() {
 	b.light = nil
 	clear(b.messages)
 	clear(b.results)
-	b.messages, b.results, b.arena = b.messages[:0], b.results[:0], b.arena[:0]
+	b.messages = b.messages[:0]
+	b.results = b.results[:0]
+	b.arena = b.arena[:0]
 	if cap(b.messages) > messagesKeepMax {
 		b.messages = nil
 	}
@@ -157,7 +159,10 @@ func (b *Batch) Reset() {
 // hot: 0 allocs, no locks besides the read lock of the topic table.
 func (b *Batch) add(req *Request) *wire.Error {
 	h := req.Header
-	b.deadLetter, b.packing, b.light, b.lightCount = false, false, nil, 0
+	b.deadLetter = false
+	b.packing = false
+	b.light = nil
+	b.lightCount = 0
 	if err := b.s.checkAvailable(); err != nil {
 		return err
 	}
@@ -181,7 +186,8 @@ func (b *Batch) add(req *Request) *wire.Error {
 		if err != nil {
 			return err
 		}
-		if b.deadLetter = dead && topic != nil; b.deadLetter {
+		b.deadLetter = dead && topic != nil
+		if b.deadLetter {
 			if topic = b.s.topics.Find(topics.DLQPrefix + string(h.Topic[len(retryPrefix):])); topic != nil {
 				config = topic.Config()
 			}
@@ -210,7 +216,8 @@ func (b *Batch) add(req *Request) *wire.Error {
 			return errDelayedBatch
 		}
 		var err *wire.Error
-		if b.props.due, err = b.s.timerDue(h.Properties); err != nil {
+		b.props.due, err = b.s.timerDue(h.Properties)
+		if err != nil {
 			return err
 		}
 	}
@@ -225,17 +232,22 @@ func (b *Batch) add(req *Request) *wire.Error {
 	first := b.Records()
 	b.messages = b.messages[:first] // drop the records of a send that was rejected or panicked
 	m := b.addMessage()
-	m.Topic, m.QueueID, m.SysFlag = h.Topic, storedIn, sysFlag
+	m.Topic = h.Topic
+	m.QueueID = storedIn
+	m.SysFlag = sysFlag
 	if topic != nil {
 		m.Topic = topic.NameBytes()
 	}
-	m.BornTimestamp, m.BornHost, m.StoreHost = message.Millis(h.BornTimestamp), *req.BornHost, b.s.storeHost
+	m.BornTimestamp = message.Millis(h.BornTimestamp)
+	m.BornHost = *req.BornHost
+	m.StoreHost = b.s.storeHost
 	if h.Batch {
 		if b.props.level > 0 {
 			return errDelayedBatch
 		}
 		var err *wire.Error
-		if b.packing = kind == topics.Batched && b.packs(h); b.packing {
+		b.packing = kind == topics.Batched && b.packs(h)
+		if b.packing {
 			err = b.addBatchRecord(m, req)
 		} else {
 			err = b.addElements(req)
@@ -277,7 +289,9 @@ func (b *Batch) add(req *Request) *wire.Error {
 	n := len(b.results)
 	b.results = slices.Grow(b.results, 1)[:n+1]
 	res := &b.results[n]
-	res.QueueID, res.Wait, res.UniqKey = queueID, b.props.wait, b.props.uniqKey
+	res.QueueID = queueID
+	res.Wait = b.props.wait
+	res.UniqKey = b.props.uniqKey
 	res.RecallHandle = b.props.recallHandle
 	res.first, res.end = first, len(b.messages)
 	res.topic, res.received = topic, topic.Traffic.Received[b.props.messageType()].Get()

@@ -31,7 +31,8 @@ func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err erro
 			s.address(m)
 			end = s.store.Append(batch[i : i+1])
 		}
-		if batch[i].Light = nil; batch[i].Err == nil {
+		batch[i].Light = nil
+		if batch[i].Err == nil {
 			s.countInternal(&batch[i])
 		}
 	}
@@ -41,7 +42,9 @@ func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err erro
 }
 
 func (s *Service) address(m *store.Message) {
-	m.Queue, m.StoreHost, m.Accepted = s.queueOf(m).Sequence(), s.storeHost, true
+	m.Queue = s.queueOf(m).Sequence()
+	m.StoreHost = s.storeHost
+	m.Accepted = true
 }
 
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.

@@ -33,7 +33,10 @@ func (b *Batch) addBatchRecord(m *store.Message, req *Request) *wire.Error {
 	if err := it.Err(); err != nil {
 		return unreadableBatch(err)
 	}
-	m.Body, m.BodyCRC, m.Flag, m.SysFlag = req.Body, message.BodyCRC(req.Body), req.Header.Flag, m.SysFlag|message.SysFlagBatchRecord
+	m.Body = req.Body
+	m.BodyCRC = message.BodyCRC(req.Body)
+	m.Flag = req.Header.Flag
+	m.SysFlag |= message.SysFlagBatchRecord
 	m.Properties = b.storedProperties(req.Header.Properties, req.PropertiesBorrowed)
 	start := len(b.arena)
 	b.arena = append(b.arena, b.s.settings.Load().propertiesSuffix...)

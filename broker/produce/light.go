@@ -65,7 +65,8 @@ func (b *Batch) checkLight(req *Request, index int, text []byte, p *sendProperti
 			return err
 		}
 	}
-	if p.lightBytes = light.GrowthBytes(len(names)); len(names) > 0 {
+	p.lightBytes = light.GrowthBytes(len(names))
+	if len(names) > 0 {
 		b.props.lightBytes = max(b.props.lightBytes, p.lightBytes)
 		b.light, b.lightCount = append(b.light, lightRecord{index, names}), b.lightCount+len(names)
 	}

@@ -73,7 +73,9 @@ func (p *sendProperties) scan(text []byte) {
 	var usual message.UsualProperties
 	usual.Find(text)
 	*p = sendProperties{priority: -1}
-	p.uniqKey, p.rewrite, p.unterminated = usual.UniqKey, usual.Duplicated, unterminated(text)
+	p.uniqKey = usual.UniqKey
+	p.rewrite = usual.Duplicated
+	p.unterminated = unterminated(text)
 	p.wait = usual.Wait == nil || string(usual.Wait) == "true" || bytes.EqualFold(usual.Wait, textTrue)
 	if usual.Others != nil {
 		p.scanOthers(usual.Others)
@@ -119,7 +121,9 @@ func (p *sendProperties) scanOthers(text []byte) {
 			p.half = bytes.EqualFold(value, textTrue)
 		case message.PropertyDelay:
 			level, ok := message.ParseInt32(value)
-			p.level, p.badLevel, p.overridesPriority = level, !ok, true
+			p.level = level
+			p.badLevel = !ok
+			p.overridesPriority = true
 		case message.PropertyShardingKey:
 			p.ordered, p.overridesPriority = true, true
 		case message.PropertyPriority:

@@ -86,7 +86,10 @@ func (b *Batch) addElements(req *Request) *wire.Error {
 			*m = b.messages[first]
 			m.Joined = true
 		}
-		m.Body, m.BodyCRC, m.Flag, m.Properties = e.Body, message.BodyCRC(e.Body), e.Flag, e.Properties
+		m.Body = e.Body
+		m.BodyCRC = message.BodyCRC(e.Body)
+		m.Flag = e.Flag
+		m.Properties = e.Properties
 		if b.element.lightOffsets {
 			m.Properties = message.AppendPropertiesWithout(nil, e.Properties, message.PropertyInnerMultiQueueOffset)
 		}

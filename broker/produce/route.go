@@ -38,7 +38,9 @@ func (b *Batch) route(m *store.Message) *wire.Error {
 		b.rewritten.Delete(message.PropertyTransactionCheckTimes)
 		b.rewritten.Delete(message.PropertyTranPreparedQueueOffset)
 		b.arena, m.Properties = transaction.AppendHalfProperties(b.arena, &b.rewritten, m.Topic, m.QueueID)
-		m.Queue, m.Topic, m.QueueID = topic.Queue(0).Sequence(), topic.NameBytes(), 0
+		m.Queue = topic.Queue(0).Sequence()
+		m.Topic = topic.NameBytes()
+		m.QueueID = 0
 		m.SysFlag &^= message.SysFlagTransactionMask
 	case b.deadLetter:
 		// add has chosen the topic, because the remaining checks apply to it. Apache RocketMQ sets

@@ -66,7 +66,9 @@ func (t *tally) add(s *Service, r *Result) {
 	} else {
 		if r.topic != t.topic {
 			t.flushTopic(s)
-			t.topic, t.topicRecords, t.topicSize = r.topic, 0, 0
+			t.topic = r.topic
+			t.topicRecords = 0
+			t.topicSize = 0
 		}
 		t.topicRecords += records
 		t.topicSize += size

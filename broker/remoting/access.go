@@ -30,7 +30,9 @@ func (s *Server) admit(ls *loopState, c *netio.Conn, cmd *wire.Command) bool {
 	if err != nil {
 		ls.reject(c, cmd, err)
 	}
-	ls.pullRequest.principal, ls.call, ls.codec.access = call.Principal, call, &ls.call
+	ls.pullRequest.principal = call.Principal
+	ls.call = call
+	ls.codec.access = &ls.call
 	return err == nil
 }
 

@@ -97,7 +97,8 @@ func (r *coldReaders) run(a *activity) {
 // park runs a pull again when the tier has fetched its messages. Meanwhile it occupies neither a
 // reader nor the bytes of its connection. It returns false if the pull must fail.
 func (r *coldReaders) park(job *coldPull, fetched <-chan struct{}) bool {
-	if job.tierWaits++; job.tierWaits > store.PendingWaitsMax || r.parked.Load() >= coldJobsMax {
+	job.tierWaits++
+	if job.tierWaits > store.PendingWaitsMax || r.parked.Load() >= coldJobsMax {
 		return false
 	}
 	r.parked.Add(1)

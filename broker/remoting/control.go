@@ -32,7 +32,9 @@ func (p *controlPool) work(w *controlWorker, q *controlQueue, job *controlJob) (
 	w.waited.Took(time.Since(job.since), 1)
 	response, later := p.serve(w, q, job)
 	if len(job.frame) > retainedFrameMax {
-		w.decoder, w.command, w.codec = wire.Decoder{}, wire.Command{}, sendCodec{}
+		w.decoder = wire.Decoder{}
+		w.command = wire.Command{}
+		w.codec = sendCodec{}
 	}
 	if response != nil {
 		size = len(response.B)
@@ -74,7 +76,9 @@ func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply)
 // serve returns the response frame, or nil if there is none. If later is true, the processor
 // completes the request itself. A panic fails only this request.
 func (p *controlPool) serve(w *controlWorker, q *controlQueue, job *controlJob) (response *netio.Buffer, later bool) {
-	s, cmd, since := p.server, &w.command, job.since
+	s := p.server
+	cmd := &w.command
+	since := job.since
 	if err := w.decoder.Decode(job.frame, cmd); err != nil {
 		panic("BUG: remoting: cannot decode a queued frame: " + err.Error())
 	}

@@ -202,7 +202,8 @@ func (p *controlPool) evict(keep *controlQueue, cost, share int64) map[netio.Con
 
 func (p *controlPool) charge(q *controlQueue, delta int64) {
 	p.bytes += delta
-	if q.bytes += delta; q.bytes > 0 {
+	q.bytes += delta
+	if q.bytes > 0 {
 		p.holders[q] = struct{}{}
 	} else {
 		delete(p.holders, q)
@@ -222,7 +223,8 @@ func (p *controlPool) schedule(q *controlQueue) {
 	if q.running || q.ready != nil || !q.closed && (len(q.jobs) == 0 || q.posted > controlPostedMax) {
 		return
 	}
-	if q.readyIn = q.role.lane(); len(q.jobs) > 0 {
+	q.readyIn = q.role.lane()
+	if len(q.jobs) > 0 {
 		q.readyIn = q.jobs[0].lane
 	}
 	q.ready = p.lanes[q.readyIn].ready.PushBack(q)
@@ -246,7 +248,8 @@ func (p *controlPool) resume(c *netio.Conn) {
 // park queues a request again when the tier has fetched what it needs, so that it delays no other
 // one. It returns false if the request must fail.
 func (p *controlPool) park(q *controlQueue, job *controlJob, fetched <-chan struct{}) bool {
-	if job.tierWaits++; job.tierWaits > store.PendingWaitsMax {
+	job.tierWaits++
+	if job.tierWaits > store.PendingWaitsMax {
 		return false
 	}
 	next := *job
@@ -261,7 +264,8 @@ func (p *controlPool) park(q *controlQueue, job *controlJob, fetched <-chan stru
 		<-fetched
 		queued := false
 		p.update(q, func() {
-			if q.parked--; q.closed {
+			q.parked--
+			if q.closed {
 				p.charge(q, -next.cost)
 			} else {
 				q.jobs, queued = append(q.jobs, next), true
@@ -297,7 +301,8 @@ func (p *controlPool) next(l lane) (q *controlQueue, job controlJob) {
 	q.ready, q.running = nil, true
 	if len(q.jobs) > 0 {
 		job, q.jobs[0] = q.jobs[0], controlJob{}
-		if q.jobs = q.jobs[1:]; len(q.jobs) == 0 {
+		q.jobs = q.jobs[1:]
+		if len(q.jobs) == 0 {
 			q.jobs = nil
 		}
 	}

@@ -84,7 +84,9 @@ func (h handler) IterationEnd(l *netio.Loop) {
 		ls.large = false
 		ls.decoder.Release()
 		ls.command, ls.pullHeader = wire.Command{}, wire.PullMessageHeader{}
-		ls.codec.request, ls.codec.header, ls.codec.response.TransactionID = produce.Request{}, wire.SendMessageHeader{}, nil
+		ls.codec.request = produce.Request{}
+		ls.codec.header = wire.SendMessageHeader{}
+		ls.codec.response.TransactionID = nil
 	}
 	ls.publish()
 }

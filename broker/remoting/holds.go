@@ -169,7 +169,9 @@ func (ls *loopState) deferPull(s *Server, c *netio.Conn, r *pullRequest) {
 		s.rejectPull(c, r, errHoldsFull)
 	default:
 		p := ls.holds.take()
-		p.request, p.deadline, p.deferred = *r, message.SteadyNow()+message.Millis(slowReaderTimeout.Milliseconds()), true
+		p.request = *r
+		p.deadline = message.SteadyNow() + message.Millis(slowReaderTimeout.Milliseconds())
+		p.deferred = true
 		ls.count[countDeferred]++
 		ls.keep(s, state, p, state.deferred.tail)
 	}
@@ -179,7 +181,8 @@ func (ls *loopState) deferPull(s *Server, c *netio.Conn, r *pullRequest) {
 func (ls *loopState) keep(s *Server, state *connState, p, prev *heldPull) {
 	h := &ls.holds
 	state.listOf(p).insert(p, prev)
-	if state.heldCount++; state.heldCount == 1 {
+	state.heldCount++
+	if state.heldCount == 1 {
 		state.holder, h.holders = len(h.holders), append(h.holders, state)
 	}
 	state.heldBytes += p.request.cost()
@@ -215,7 +218,8 @@ func (ls *loopState) release(state *connState, p *heldPull) {
 	state.listOf(p).link(p.prev, p.next)
 	state.heldBytes -= p.request.cost()
 	h.bytes -= p.request.cost()
-	if state.heldCount--; state.heldCount == 0 {
+	state.heldCount--
+	if state.heldCount == 0 {
 		last := len(h.holders) - 1
 		h.holders[last].holder = state.holder
 		h.holders[state.holder] = h.holders[last]

@@ -31,7 +31,11 @@ func (s *Server) pull(ls *loopState, c *netio.Conn, cmd *wire.Command) {
 		ls.reject(c, cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
-	r.ref, r.opaque, r.enc, r.holdUntil, r.tierWaits = c.Ref, cmd.Opaque, cmd.Encoding, 0, 0
+	r.ref = c.Ref
+	r.opaque = cmd.Opaque
+	r.enc = cmd.Encoding
+	r.holdUntil = 0
+	r.tierWaits = 0
 	forbidden, err := s.fetch.Accept(h, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
 	if err == nil {
 		ls.count[countPulls]++

@@ -141,7 +141,9 @@ func (r *pendingReply) pushed(failure string) {
 		finish()
 		return
 	}
-	response.MsgID, response.StoreHost, response.PhyOffsets = nil, s.storeHost, []message.PhyOffset{batch[0].PhyOffset}
+	response.MsgID = nil
+	response.StoreHost = s.storeHost
+	response.PhyOffsets = []message.PhyOffset{batch[0].PhyOffset}
 	response.QueueOffset = int64(batch[0].QueueOffset)
 	if s.gate.Immediate() {
 		finish()

@@ -34,10 +34,14 @@ type sendCodec struct {
 // hot: 0 allocs on success.
 func (c *sendCodec) decode(cmd *wire.Command, bornHost *message.Host) *wire.Error {
 	r := &c.request
-	r.Body, r.BornHost, r.Version, r.Access = cmd.Body, bornHost, cmd.Version, c.access
+	r.Body = cmd.Body
+	r.BornHost = bornHost
+	r.Version = cmd.Version
+	r.Access = c.access
 	// A JSON header is unescaped into scratch space that the next frame overwrites.
 	r.PropertiesBorrowed = cmd.Encoding != wire.EncodingBinary
-	if r.Header = cmd.Send(); r.Header != nil {
+	r.Header = cmd.Send()
+	if r.Header != nil {
 		return nil
 	}
 	r.Header = &c.header
@@ -91,7 +95,9 @@ func (s *Server) commitSends(ls *loopState) {
 	appended, took := ls.batch.Commit()
 	ls.appendTime.Took(took, 1)
 	ls.appended += len(ls.senders)
-	immediate, queued, answered := s.gate.Immediate(), false, 0
+	immediate := s.gate.Immediate()
+	queued := false
+	answered := 0
 	for i := range ls.senders {
 		switch to, r := &ls.senders[i], ls.batch.Result(i); {
 		case to.oneway:
@@ -141,8 +147,12 @@ func (s *Server) appendSendResponse(dst []byte, c *sendCodec, to *sender, r *pro
 	for i := range r.Records {
 		h.PhyOffsets = append(h.PhyOffsets, r.Records[i].PhyOffset)
 	}
-	h.StoreHost, h.Region, h.TraceOn = s.storeHost, s.region(), s.traceOn()
-	h.QueueID, h.QueueOffset, h.TransactionID = int32(r.QueueID), int64(r.Records[0].QueueOffset), r.UniqKey
+	h.StoreHost = s.storeHost
+	h.Region = s.region()
+	h.TraceOn = s.traceOn()
+	h.QueueID = int32(r.QueueID)
+	h.QueueOffset = int64(r.Records[0].QueueOffset)
+	h.TransactionID = r.UniqKey
 	h.RecallHandle, h.BatchUniqID = r.RecallHandle, nil
 	if r.Records[0].Count > 0 {
 		h.BatchUniqID = r.UniqKey

@@ -147,10 +147,18 @@ func New(o Options) (*Server, error) {
 	}
 	s.wake, s.rates = s.postWake, processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
 	d := o.Deps
-	d.Relay, d.Rates, d.Retries, d.Sender = s.relay, s.rates, &s.retries, s.produce
-	d.WakePulls, d.MemoryWindow, d.Now, d.SteadyNow = s.fetch.WakeQueue, s.fetch.MemoryWindow, now, message.SteadyNow
+	d.Relay = s.relay
+	d.Rates = s.rates
+	d.Retries = &s.retries
+	d.Sender = s.produce
+	d.WakePulls = s.fetch.WakeQueue
+	d.MemoryWindow = s.fetch.MemoryWindow
+	d.Now = now
+	d.SteadyNow = message.SteadyNow
 	d.AppendTimes = func() stagetime.Times { return s.Stats().AppendTimes }
-	d.Dispatched, d.WaitDispatched, d.IndexLag = s.engine.Dispatched, s.engine.WaitDispatched, s.engine.IndexLag
+	d.Dispatched = s.engine.Dispatched
+	d.WaitDispatched = s.engine.WaitDispatched
+	d.IndexLag = s.engine.IndexLag
 	s.processors = processor.Processors(d)
 	s.gate.Subscribe(s.postAcked)
 	return s, nil

@@ -178,7 +178,8 @@ func (r *session) round(ctx context.Context) error {
 	r.waited = 0
 	p := &progress{fetched: time.Now()}
 	var err error
-	if p.before, err = r.master.Info(ctx); err != nil {
+	p.before, err = r.master.Info(ctx)
+	if err != nil {
 		return err
 	}
 	if err := r.syncTopics(ctx); err != nil {
@@ -336,7 +337,8 @@ func (r *session) fetchOffsets(ctx context.Context) (offsets.Snapshot, error) {
 }
 
 func (r *session) fetchProgress(ctx context.Context, p *progress) (err error) {
-	if p.offsets, err = r.fetchOffsets(ctx); err != nil {
+	p.offsets, err = r.fetchOffsets(ctx)
+	if err != nil {
 		return fmt.Errorf("the consumer offsets: %w", err)
 	}
 	if err := r.pushOffsets(ctx, p.offsets); err != nil {
@@ -345,7 +347,8 @@ func (r *session) fetchProgress(ctx context.Context, p *progress) (err error) {
 	// A slave can be promoted without these, so the rest goes on if one fails.
 	for code, body := range map[wire.RequestCode]*[]byte{wire.RequestGetAllDelayOffset: &p.delays,
 		wire.RequestGetTimerCheckPoint: &p.timers, wire.RequestGetPopState: &p.pops, wire.RequestGetDeletedTopics: &p.deleted} {
-		if *body, err = r.master.optional(ctx, code); err != nil {
+		*body, err = r.master.optional(ctx, code)
+		if err != nil {
 			*body = []byte{}
 			r.Logger.Debug("the master did not provide its state", "code", code, "err", err)
 		}

@@ -93,7 +93,8 @@ func (w *window) take(s sample, every message.Millis, keep int) {
 	if len(w.samples) == 0 {
 		w.samples = append(w.samples, sample{at: s.at - every}) // the counter started at zero
 	}
-	if w.samples = append(w.samples, s); len(w.samples) > keep {
+	w.samples = append(w.samples, s)
+	if len(w.samples) > keep {
 		w.samples = append(w.samples[:0], w.samples[1:]...)
 	}
 }
@@ -282,7 +283,8 @@ func (t *Table) Sample(now message.Millis) {
 	var due [3]bool
 	t.mu.Lock()
 	for w, every := range [3]message.Millis{MinuteEvery, HourEvery, DayEvery} {
-		if due[w] = now-t.last[w] >= every; due[w] {
+		due[w] = now-t.last[w] >= every
+		if due[w] {
 			t.last[w] = now
 		}
 	}

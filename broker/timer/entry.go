@@ -62,7 +62,9 @@ func appendKey(dst, properties []byte, phy message.PhyOffset, k kind) (_ key, ok
 		rank = uint32(n)
 	}
 	if len(recalled) > 0 && k == kindTimer {
-		uniqKey, rank, k = recalled, rankRecall, kindRecall
+		uniqKey = recalled
+		rank = rankRecall
+		k = kindRecall
 		if prefix, rest, found := bytes.Cut(recalled, []byte("+")); found && bytes.Equal(prefix, topic) {
 			uniqKey = rest // written with appendTopicForTimerDeleteKey
 		}

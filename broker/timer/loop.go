@@ -117,7 +117,8 @@ func (s *Service) scan(alarm *time.Timer) {
 		}
 		// A producer can send the same properties, but a delivery is neither early nor elsewhere.
 		k, ok := appendKey(s.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered)
-		if s.text = k; !ok || v.StoreTimestamp < k.due() || !bytes.Equal(v.Topic, k.topic()) {
+		s.text = k
+		if !ok || v.StoreTimestamp < k.due() || !bytes.Equal(v.Topic, k.topic()) {
 			return
 		}
 		for s.full() && !s.stopping() {
@@ -131,7 +132,8 @@ func (s *Service) scan(alarm *time.Timer) {
 	if err != nil {
 		s.logger.Warn("scan for delivered timer messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
-	if s.scanned = !s.stopping(); s.scanned && s.deliveredTo == 0 {
+	s.scanned = !s.stopping()
+	if s.scanned && s.deliveredTo == 0 {
 		s.scanFrom.Store(noOffset)
 	}
 }
@@ -165,7 +167,8 @@ func (s *Service) follow() (more bool, err error) {
 
 func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {
 	var v message.View
-	if s.record, err = q.ReadRecord(s.record[:0], offset, *u, &v); delay.IsLost(err) {
+	s.record, err = q.ReadRecord(s.record[:0], offset, *u, &v)
+	if delay.IsLost(err) {
 		s.skipped(u.Phy, err)
 		return nil
 	} else if err != nil {
@@ -196,7 +199,8 @@ func (s *Service) add(k key, record []byte) {
 // the store time of its last record, because a later one may be a recall.
 func (s *Service) horizon(now message.Millis) message.Millis {
 	q, next := s.queue(), message.QueueOffset(s.next.Load())
-	if s.ready = s.ready || q == nil || next >= min(s.startEnd, q.Max()); !s.ready {
+	s.ready = s.ready || q == nil || next >= min(s.startEnd, q.Max())
+	if !s.ready {
 		return -1
 	}
 	if q != nil && max(next, s.startEnd) < q.Next() {
@@ -277,7 +281,8 @@ func (s *Service) take(r *run, head entry, use func(key, *message.View) error) e
 	if k.kind() == kindTimer {
 		s.count(k.topic(), -1)
 	}
-	if s.dirty = true; r == nil {
+	s.dirty = true
+	if r == nil {
 		heap.Pop(&s.memtable)
 	} else {
 		r.next()
@@ -304,7 +309,8 @@ func (s *Service) readRecord(r *run, head entry, v *message.View) error {
 
 // readOriginal reads the record of a corrupt entry from the log.
 func (s *Service) readOriginal(r *run, head entry, v *message.View) (err error) {
-	if s.record, err = s.opts.Store.ReadRecord(s.record[:0], head.key().phy(), v); err != nil || checksum(s.record) != head.recordCRC() {
+	s.record, err = s.opts.Store.ReadRecord(s.record[:0], head.key().phy(), v)
+	if err != nil || checksum(s.record) != head.recordCRC() {
 		return fmt.Errorf("%w: its entry at position %d of %s is corrupt", delay.ErrUndeliverable, r.at, r.name)
 	}
 	s.logger.Warn("timer entry is corrupt; using the record in the log", "file", r.name, "position", r.at)
@@ -324,7 +330,8 @@ func (s *Service) deliver(k key, v *message.View) error {
 	s.properties.Parse(v.Properties)
 	s.text = s.properties.SetNumber(nameEnqueue, int64(v.StoreTimestamp), s.text[:0])
 	s.text = s.properties.SetNumber(nameDequeue, int64(s.opts.Now()), s.text)
-	if s.text = setProperties(&record, &s.properties, s.text); len(record.Properties) > message.PropertiesBytesMax {
+	s.text = setProperties(&record, &s.properties, s.text)
+	if len(record.Properties) > message.PropertiesBytesMax {
 		record.Properties = v.Properties // Apache RocketMQ accepts timers that leave no space
 	}
 	record.PreparedTransactionOffset = k.phy()

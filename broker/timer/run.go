@@ -83,7 +83,9 @@ func (r *reader) read(dst []byte, offset int64) error {
 // next passes the entry that peek has returned.
 func (r *reader) next() {
 	n := r.head.size()
-	r.at, r.consumed, r.head = r.at+n, r.consumed+n, nil
+	r.at = r.at + n
+	r.consumed = r.consumed + n
+	r.head = nil
 }
 
 func (r *reader) remaining() int64 { return r.size - r.at }
@@ -212,7 +214,8 @@ func (s *Service) compact(reclaim bool) {
 			continue
 		}
 		tier := tierOf(r.remaining())
-		if tiers[tier] = append(tiers[tier], r); len(tiers[tier]) == width {
+		tiers[tier] = append(tiers[tier], r)
+		if len(tiers[tier]) == width {
 			s.merge(tiers[tier])
 			delete(tiers, tier)
 		}

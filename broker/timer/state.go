@@ -102,25 +102,34 @@ func (s *Service) load() error {
 		}
 		r := s.newRun(id, f, info.Size)
 		r.file, r.at = f, min(saved.Position, r.size)
-		if s.runs = append(s.runs, r); r.size >= saved.Size {
+		s.runs = append(s.runs, r)
+		if r.size >= saved.Size {
 			delete(st.Runs, id)
 		}
 	}
 	for id := range st.Runs {
 		s.logger.Error("timer file is missing or truncated", "file", s.runPath(id),
 			"consequence", "its messages are lost unless they are still in the log")
-		s.lastRunID, s.dirty, s.stateLost = max(s.lastRunID, id), true, true
-		st.Next, st.Copied, st.LogPosition = 0, 0, 0
+		s.lastRunID = max(s.lastRunID, id)
+		s.dirty = true
+		s.stateLost = true
+		st.Next = 0
+		st.Copied = 0
+		st.LogPosition = 0
 	}
 	if invalid != nil {
-		if s.stateLost = len(data) > 0 || len(s.runs) > 0; s.stateLost {
+		s.stateLost = len(data) > 0 || len(s.runs) > 0
+		if s.stateLost {
 			s.logger.Warn("state file is missing or corrupt", "file", path, "consequence", "timer messages may be delivered twice")
 		}
 		return nil
 	}
 	s.hasState = true
 	s.next.Store(int64(st.Next))
-	s.copied, s.logPosition, s.apache, s.pending = st.Copied, st.LogPosition, st.Apache, st.Pending
+	s.copied = st.Copied
+	s.logPosition = st.LogPosition
+	s.apache = st.Apache
+	s.pending = st.Pending
 	s.master = st.Master
 	return nil
 }
@@ -210,7 +219,9 @@ func (s *Service) writeState(st state) error {
 func (s *Service) written(c *checkpoint, err error) {
 	for i, f := range c.files {
 		r := c.unsaved[i]
-		r.src, r.file, r.data = f, f, nil
+		r.src = f
+		r.file = f
+		r.data = nil
 	}
 	s.hasState = !c.first
 	if err != nil {

@@ -93,7 +93,9 @@ func (s *Service) MetricsBody() []byte {
 		Count     int64          `json:"count"`
 		TimeStamp message.Millis `json:"timeStamp"`
 	}
-	now, stats, counts := s.opts.Now(), s.Stats(), map[string]metric{}
+	now := s.opts.Now()
+	stats := s.Stats()
+	counts := map[string]metric{}
 	s.mu.Lock()
 	for topic, n := range s.pending {
 		counts[topic] = metric{n, now}

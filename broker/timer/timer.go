@@ -174,12 +174,17 @@ func (s *Service) firstUnsaved() message.PhyOffset {
 func (s *Service) Recover() error {
 	end, next := s.opts.Store.Wrote(), message.QueueOffset(s.next.Load())
 	changed := s.copied > end || s.logPosition > end || s.master.To > end // the log was truncated or lost
-	s.copied, s.logPosition, s.master.To = min(s.copied, end), min(s.logPosition, end), min(s.master.To, end)
+	s.copied = min(s.copied, end)
+	s.logPosition = min(s.logPosition, end)
+	s.master.To = min(s.master.To, end)
 	if q := s.queue(); q == nil {
 		next = 0
-	} else if s.startEnd = q.Next(); next != q.Min() {
-		if u, err := q.UnitAt(next - 1); err != nil || u.Phy >= s.copied {
-			next = q.Min() // follow skips the records before copied
+	} else {
+		s.startEnd = q.Next()
+		if next != q.Min() {
+			if u, err := q.UnitAt(next - 1); err != nil || u.Phy >= s.copied {
+				next = q.Min() // follow skips the records before copied
+			}
 		}
 	}
 	changed = s.next.Swap(int64(next)) > int64(next) || changed
@@ -191,7 +196,9 @@ func (s *Service) Recover() error {
 	if apacheRan && s.apache.To > s.apache.From && !s.stateLost {
 		s.logPosition, changed = end, true // its checkpoint tells what is delivered
 	}
-	s.recovered, s.savedAt, s.dirty = true, time.Now(), s.dirty || changed
+	s.recovered = true
+	s.savedAt = time.Now()
+	s.dirty = s.dirty || changed
 	if changed {
 		// After new appends, the next start could not tell that the old offsets are wrong.
 		if err := s.save(); err != nil {

@@ -199,7 +199,9 @@ func (t *Table) plan(r Required) (config wire.TopicConfig, isNew, change bool) {
 		return config, false, !equalConfigs(&config, topic.Config())
 	}
 	config = defaultConfig(r.Name)
-	config.Order, config.ReadQueueNums, config.WriteQueueNums = r.Order, queues, queues
+	config.Order = r.Order
+	config.ReadQueueNums = queues
+	config.WriteQueueNums = queues
 	if r.UnitMode {
 		config.TopicSysFlag = wire.TopicSysFlagUnitSub
 	}
@@ -276,7 +278,8 @@ func (t *Table) merged(configs []wire.TopicConfig) ([]wire.TopicConfig, *wire.Er
 			added -= sizeOf(current)
 		}
 		var err error
-		if config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes); err != nil {
+		config.Attributes, err = t.attributes.Alter(current == nil, attributes, config.Attributes)
+		if err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
 		// Apache RocketMQ stores such topics differently, so they cannot be served as ordinary

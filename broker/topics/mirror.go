@@ -8,7 +8,8 @@ func (t *Table) Mirror(configs map[string]wire.TopicConfig, version wire.DataVer
 	<-t.change
 	changed := false
 	for name, config := range configs {
-		if config.TopicName = name; config.Attributes == nil {
+		config.TopicName = name
+		if config.Attributes == nil {
 			config.Attributes = map[string]string{}
 		}
 		if topic := t.Find(name); topic != nil && equalConfigs(topic.Config(), &config) {

@@ -224,7 +224,9 @@ func (t *Table) addSystemTopics() {
 		t.system[name] = true
 		if when && t.Lookup([]byte(name)) == nil {
 			config := defaultConfig(name)
-			config.ReadQueueNums, config.WriteQueueNums, config.Perm = queues, queues, perm
+			config.ReadQueueNums = queues
+			config.WriteQueueNums = queues
+			config.Perm = perm
 			t.insert(config, nil)
 		}
 	}
@@ -276,7 +278,8 @@ func (t *Table) followSettings() (changed []wire.TopicConfig) {
 		t.insert(defaultConfig(AutoCreateTopic), nil)
 	}
 	update(AutoCreateTopic, func(c *wire.TopicConfig) {
-		if c.Perm &^= PermInherit; s.AutoCreate {
+		c.Perm &^= PermInherit
+		if s.AutoCreate {
 			c.Perm |= PermInherit
 		}
 		if created || s.ProtectSystemTopics {

@@ -48,7 +48,9 @@ func (s *Service) checkRequest(
 	record.StoreTimestamp, record.StoreHost = h.StoreTimestamp, h.StoreHost
 	body := make([]byte, record.Size())
 	record.EncodeTo(body)
-	uniqKey, half, name := string(h.props.Get(message.PropertyUniqKey)), string(halfTopic), s.settings.Load().BrokerName
+	uniqKey := string(h.props.Get(message.PropertyUniqKey))
+	half := string(halfTopic)
+	name := s.settings.Load().BrokerName
 	offsetID := string(message.AppendOffsetMsgID(nil, copied.StoreHost, copied.PhyOffset))
 	return &wire.CheckTransactionStateRequestHeader{Topic: &half, TranStateTableOffset: int64(copied.QueueOffset),
 		CommitLogOffset: int64(copied.PhyOffset),

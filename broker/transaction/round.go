@@ -85,7 +85,8 @@ func (r *round) prepare() bool {
 		}
 		return false
 	}
-	if r.halves = r.store.LookupQueue(halfTopic, 0); r.halves == nil || r.halves.Gone() {
+	r.halves = r.store.LookupQueue(halfTopic, 0)
+	if r.halves == nil || r.halves.Gone() {
 		return false
 	}
 	r.begin = max(r.progressOf(halfTopic, r.halves), r.ledger.floor) // only this goroutine writes floor
@@ -131,7 +132,8 @@ func (r *round) readOps() {
 		last := message.QueueOffset(-1)
 		var v message.View
 		if u, err := units.at(op, end); err == nil && !u.Hidden() {
-			if r.buf, err = q.ReadRecord(r.buf[:0], op, u, &v); err == nil {
+			r.buf, err = q.ReadRecord(r.buf[:0], op, u, &v)
+			if err == nil {
 				if tag, _ := message.GetProperty(v.Properties, message.PropertyTags); string(tag) == opTag {
 					eachOp(v.Body, func(half message.QueueOffset) { last = max(last, r.mark(half)) })
 				}
@@ -241,7 +243,8 @@ func (r *round) read(h *half) (found, stop bool) {
 		if r.unread != r.at {
 			r.unread, r.readFails = r.at, 0
 		}
-		if r.readFails++; r.readFails < readTriesMax {
+		r.readFails++
+		if r.readFails < readTriesMax {
 			r.logger.Warn("reading a half message failed; will retry", "offset", r.at, "err", err)
 			return false, true
 		}
@@ -366,11 +369,13 @@ func (o *opOrder) add(op, last message.QueueOffset) {
 		o.stride, o.named = 1, -1
 	}
 	o.named, o.end = max(o.named, last), op+1
-	if o.since++; o.since < o.stride {
+	o.since++
+	if o.since < o.stride {
 		return
 	}
 	o.since = 0
-	if o.steps = append(o.steps, opStep{op + 1, o.named}); len(o.steps) < opStepsMax {
+	o.steps = append(o.steps, opStep{op + 1, o.named})
+	if len(o.steps) < opStepsMax {
 		return
 	}
 	for i := range opStepsMax / 2 {
@@ -411,7 +416,8 @@ func (u *units) at(offset, end message.QueueOffset) (store.Unit, error) {
 			return *c.Unit(), nil
 		}
 	}
-	if *c = u.queue.Cursor(offset, end, u.buf[:], store.Blocking); !c.Next() {
+	*c = u.queue.Cursor(offset, end, u.buf[:], store.Blocking)
+	if !c.Next() {
 		return store.Unit{}, cmp.Or(c.Err(), store.ErrNoRecord)
 	}
 	return *c.Unit(), nil

@@ -248,7 +248,8 @@ func (m *Manager) register(leader *client.Client) (hasMaster bool, err error) {
 	if codeOf(err) == wire.ResponseControllerBrokerNeedToBeRegistered { // the id was cleaned, or the controller is new
 		err = errors.Join(m.applyID(leader, id, m.newCheckCode()), err)
 	}
-	if m.registered = err == nil; m.registered {
+	m.registered = err == nil
+	if m.registered {
 		// Heartbeats start only now. Before, they would make a restarted master look as if it had
 		// never been away.
 		m.id.Store(id)

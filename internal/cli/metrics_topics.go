@@ -38,7 +38,9 @@ func (s *service) writeByTopicAndGroup(page *perf.Page) {
 	if s.running.Load() {
 		cfg := s.live.Get()
 		extra, _ := cfg.MetricsLabels() // checked when the configuration was loaded
-		c.broker, c.view, c.limit = s.broker, s.broker.Monitor(), cfg.MetricsOtelCardinalityLimit
+		c.broker = s.broker
+		c.view = s.broker.Monitor()
+		c.limit = cfg.MetricsOtelCardinalityLimit
 		c.node = perf.Labels(perf.Labels("", "cluster", cfg.BrokerClusterName, "node_id", cfg.BrokerName, "node_type", "broker"), extra...)
 	}
 	c.writeBroker()
@@ -283,9 +285,14 @@ func versionLabel(release string) string {
 func (c *scrape) writeCalls() {
 	rows := collect(c, func(add func(*stats.Counts, string, ...string)) {
 		for call, counts := range c.view.Calls() {
-			protocol, request, response, result := "remoting", call.Request, wire.ResponseCode(call.Response).Name(), "success"
+			protocol := "remoting"
+			request := call.Request
+			response := wire.ResponseCode(call.Response).Name()
+			result := "success"
 			if call.GRPC {
-				protocol, request, response = "grpc", snakeCase(call.Request), grpc.CodeName(call.Response)
+				protocol = "grpc"
+				request = snakeCase(call.Request)
+				response = grpc.CodeName(call.Response)
 			}
 			if call.Oneway {
 				result = "oneway"

@@ -66,7 +66,8 @@ func (r *registration) register(id int64) {
 func (r *registration) registerEmbedded(id int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.identity.ID = id; r.embedded != nil {
+	r.identity.ID = id
+	if r.embedded != nil {
 		r.broker.WithTopics(func(configs []wire.TopicConfig, version wire.DataVersion) {
 			r.embedded.RegisterEmbedded(r.identity, configs, version)
 		})

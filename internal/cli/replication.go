@@ -77,7 +77,8 @@ func (s *service) join(r *registration) (err error) {
 		default:
 		}
 	}}
-	if joined.Listener, err = s.listenHA(); err != nil {
+	joined.Listener, err = s.listenHA()
+	if err != nil {
 		return err
 	}
 	if s.cfg.EnableControllerMode {

@@ -138,7 +138,8 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.resolveAddr(); err != nil {
 		return exit.Usage, err
 	}
-	if s.secured, err = loadSecurity(s.cfg, s.logger); err != nil {
+	s.secured, err = loadSecurity(s.cfg, s.logger)
+	if err != nil {
 		return exit.Usage, err
 	}
 	if err := s.checkHAAccess(); err != nil {
@@ -367,7 +368,8 @@ func (s *service) open() (int, error) {
 		options.Nameserver, options.Registrar = s.namesrv, registrars{s.namesrv, s.registrar}
 	}
 	options.NameServers = s.nameServers
-	if s.broker, err = broker.New(options); err != nil {
+	s.broker, err = broker.New(options)
+	if err != nil {
 		return close(err)
 	}
 	s.registrar.broker = s.broker

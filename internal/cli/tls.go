@@ -18,7 +18,8 @@ type secured struct {
 // loadSecurity reads the certificates that cfg names.
 func loadSecurity(cfg *config.Config, logger *slog.Logger) (s secured, err error) {
 	s.security.Credentials.AccessKey, s.security.Credentials.SecretKey = cfg.InnerCredentials()
-	if s.tls, err = tlsconfig.NewServer(&cfg.TLSConfig, logger); err == nil {
+	s.tls, err = tlsconfig.NewServer(&cfg.TLSConfig, logger)
+	if err == nil {
 		s.security.TLS, err = tlsconfig.Outgoing(&cfg.TLSConfig, logger)
 	}
 	return s, err

@@ -77,7 +77,8 @@ func ParseChange(body []byte) (map[string]string, error) {
 	}
 	changes := make(map[string]string, len(entries))
 	for _, e := range entries {
-		if changes[e.key] = trim(e.value); len(changes) > changedKeysMax {
+		changes[e.key] = trim(e.value)
+		if len(changes) > changedKeysMax {
 			return nil, fmt.Errorf("more than %d keys", changedKeysMax)
 		}
 	}

@@ -36,7 +36,8 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 			l.keys[i].Default = Off
 		}
 	}
-	if l.report.File = path; path != "" {
+	l.report.File = path
+	if path != "" {
 		l.readFile(path, readFile)
 	}
 	if err := l.readSettings(args); err != nil {

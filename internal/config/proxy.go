@@ -42,10 +42,14 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		s := Setting{Key: name, Value: string(settings[name]), Origin: Origin{FromFile, path, 0}}
 		_ = json.Unmarshal(settings[name], &s.Value) // unquotes a string
-		if key, ok := proxyKeys[name]; !ok {
+		key, ok := proxyKeys[name]
+		if !ok {
 			s.Value = "…" // it may be a secret
 			l.report.NotApplicable = append(l.report.NotApplicable, Remark{s, "specific to Apache's proxy"})
-		} else if s.Key = key; !slices.Contains(proxyAccessKeys, name) || !strings.EqualFold(s.Value, "false") {
+			continue
+		}
+		s.Key = key
+		if !slices.Contains(proxyAccessKeys, name) || !strings.EqualFold(s.Value, "false") {
 			l.add(s)
 		}
 	}

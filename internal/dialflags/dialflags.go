@@ -62,7 +62,8 @@ func (f *Flags) Security() (s client.Security, err error) {
 	if f.accessKey != "" {
 		s.Credentials.AccessKey, s.Credentials.SecretKey = f.accessKey, os.Getenv(secretKeyVariable)
 		if f.secretKeyFile != "" {
-			if s.Credentials.SecretKey, err = ReadSecret(f.secretKeyFile); err != nil {
+			s.Credentials.SecretKey, err = ReadSecret(f.secretKeyFile)
+			if err != nil {
 				return s, fmt.Errorf("--secret-key-file: %w", err)
 			}
 		}
@@ -77,7 +78,8 @@ func (f *Flags) Security() (s client.Security, err error) {
 	}
 	if f.tls || f.insecure || f.serverName != "" || f.files != (tlsconfig.Files{}) {
 		base := &tls.Config{ServerName: f.serverName, InsecureSkipVerify: f.insecure}
-		if s.TLS, err = tlsconfig.Client(base, f.files, slog.New(slog.DiscardHandler)); err != nil {
+		s.TLS, err = tlsconfig.Client(base, f.files, slog.New(slog.DiscardHandler))
+		if err != nil {
 			return s, fmt.Errorf("%w; check --tls-cert, --tls-key and --tls-ca", err)
 		}
 	}

@@ -67,7 +67,8 @@ func (f *Filler) Encode() []byte {
 		r.Properties = append(r.Properties, p...)
 		free -= len(p)
 	}
-	if r.PropertyCRC = f.PropertyCRC && PropertyCRCBytes <= free; r.PropertyCRC {
+	r.PropertyCRC = f.PropertyCRC && PropertyCRCBytes <= free
+	if r.PropertyCRC {
 		free -= PropertyCRCBytes
 	}
 	r.Body = bytes.Repeat([]byte{' '}, free)

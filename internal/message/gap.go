@@ -48,7 +48,9 @@ func (v *View) parseOther(b []byte) error {
 		v.Size, v.Magic = v.Magic, MagicBlank
 		return ErrBlank
 	case v.Size == dledgerMagic && v.Magic >= dledgerHeaderBytes:
-		v.Size, phyAt, entryBytes = dledgerHeaderBytes, 24, v.Magic
+		v.Size = dledgerHeaderBytes
+		phyAt = 24
+		entryBytes = v.Magic
 	case v.Magic != magicGap || v.Size < GapBytesMin || v.Size > GapBytesMax:
 		return ErrBadMagic
 	}

@@ -21,7 +21,11 @@ func JavaHashOn(h int32, s []byte) int32 {
 	// The byte loop is bound by multiply latency. For ASCII, combine pairs and then quads within a
 	// word, which advances eight characters per step.
 	for ; i+8 <= len(s); i += 8 {
-		const bytes, pairs, pow4 = 0x00FF00FF00FF00FF, 0x0000FFFF0000FFFF, 31 * 31 * 31 * 31
+		const (
+			bytes = 0x00FF00FF00FF00FF
+			pairs = 0x0000FFFF0000FFFF
+			pow4  = 31 * 31 * 31 * 31
+		)
 		w := binary.LittleEndian.Uint64(s[i : i+8])
 		if w&(utf8.RuneSelf*eachByte) != 0 {
 			break

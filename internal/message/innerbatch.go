@@ -38,8 +38,14 @@ func innerNum(properties []byte) QueueOffset {
 // the log offset of v (MessageDecoder.decodeMessage), and aliases both.
 func (v *View) Element(e *BatchElement, offset QueueOffset) Record {
 	r := v.Record()
-	r.Body, r.BodyCRC, r.Flag, r.Properties = e.Body, BodyCRC(e.Body), e.Flag, e.Properties
+	r.Body = e.Body
+	r.BodyCRC = BodyCRC(e.Body)
+	r.Flag = e.Flag
+	r.Properties = e.Properties
 	r.SysFlag &^= SysFlagBatchRecord
-	r.QueueOffset, r.PhyOffset, r.StoreTimestamp, r.StoreHost = offset, v.PhyOffset, v.StoreTimestamp, v.StoreHost
+	r.QueueOffset = offset
+	r.PhyOffset = v.PhyOffset
+	r.StoreTimestamp = v.StoreTimestamp
+	r.StoreHost = v.StoreHost
 	return r
 }

@@ -33,7 +33,9 @@ const javaMapBucketsLog2 = 7 // new HashMap<>(128)
 // Reset empties the map.
 func (m *PropertyMap) Reset() {
 	clear(m.entries)
-	m.entries, m.live, m.index = m.entries[:0], 0, nil
+	m.entries = m.entries[:0]
+	m.live = 0
+	m.index = nil
 	if m.shift != javaMapBucketsLog2 {
 		m.shift = javaMapBucketsLog2
 		m.buckets = make([]int32, 1<<javaMapBucketsLog2)
@@ -83,7 +85,8 @@ func (m *PropertyMap) Set(name, value []byte) {
 			m.index[string(m.entries[i].name)] = i
 		}
 	}
-	if m.live++; m.live > len(m.buckets)*3/4 {
+	m.live++
+	if m.live > len(m.buckets)*3/4 {
 		m.grow()
 	}
 }

@@ -22,7 +22,12 @@ type UsualProperties struct {
 //
 // hot: 0 allocs.
 func (u *UsualProperties) Find(text []byte) {
-	const uniqKey, keys, tags, wait = PropertyUniqKey + "\x01", PropertyKeys + "\x01", PropertyTags + "\x01", PropertyWait + "\x01"
+	const (
+		uniqKey = PropertyUniqKey + "\x01"
+		keys    = PropertyKeys + "\x01"
+		tags    = PropertyTags + "\x01"
+		wait    = PropertyWait + "\x01"
+	)
 	*u = UsualProperties{}
 	othersFrom, othersTo := len(text), 0
 	for at := 0; at < len(text); {

@@ -59,7 +59,13 @@ func parseV1(b []byte) (client netip.AddrPort, size int, ok bool) {
 }
 
 func parseV2(b []byte) (client netip.AddrPort, size int, ok bool) {
-	const local, proxied, inet, inet6, unixFamily = 0x20, 0x21, 1, 2, 3
+	const (
+		local      = 0x20
+		proxied    = 0x21
+		inet       = 1
+		inet6      = 2
+		unixFamily = 3
+	)
 	if len(b) < v2Fixed {
 		return client, 0, true
 	}

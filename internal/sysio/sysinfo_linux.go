@@ -132,10 +132,15 @@ func cgroupMemory(fsRoot string) (limit, used int64, ok bool) {
 		var root, maxName, nowName, cacheField string
 		switch {
 		case parts[0] == "0" && parts[1] == "":
-			root, maxName, nowName, cacheField = "/sys/fs/cgroup", "memory.max", "memory.current", "inactive_file"
+			root = "/sys/fs/cgroup"
+			maxName = "memory.max"
+			nowName = "memory.current"
+			cacheField = "inactive_file"
 		case parts[1] == "memory":
-			root, maxName, nowName, cacheField = "/sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.usage_in_bytes",
-				"total_inactive_file"
+			root = "/sys/fs/cgroup/memory"
+			maxName = "memory.limit_in_bytes"
+			nowName = "memory.usage_in_bytes"
+			cacheField = "total_inactive_file"
 		default:
 			continue
 		}
@@ -146,7 +151,9 @@ func cgroupMemory(fsRoot string) (limit, used int64, ok bool) {
 			n, err := readNumber(path.Join(dir, maxName))
 			if err == nil && n > 0 && n < 1<<60 && (!ok || n < limit) { // no limit is "max", or a huge number in v1
 				now, _ := readNumber(path.Join(dir, nowName)) // the limit holds even if its use is unknown
-				limit, used, ok = n, max(now-cgroupStat(path.Join(dir, "memory.stat"), cacheField), 0), true
+				limit = n
+				used = max(now-cgroupStat(path.Join(dir, "memory.stat"), cacheField), 0)
+				ok = true
 			}
 			if group == "/" {
 				break

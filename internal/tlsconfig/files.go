@@ -75,7 +75,8 @@ func (s *source) load() (changed bool, err error) {
 	if digest == s.digest {
 		return false, nil
 	}
-	if s.digest = digest; err != nil {
+	s.digest = digest
+	if err != nil {
 		return false, err
 	}
 	m, err := s.parse(contents[0], contents[1], contents[2])
@@ -102,7 +103,8 @@ func (s *source) parse(cert, key, ca []byte) (*material, error) {
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s with key %s: %w", s.files.Cert, s.files.Key, err)
 		}
-		if pair.Leaf = chain[0]; time.Now().After(pair.Leaf.NotAfter) {
+		pair.Leaf = chain[0]
+		if time.Now().After(pair.Leaf.NotAfter) {
 			s.logger.Warn("TLS certificate has expired", "file", s.files.Cert, "notAfter", pair.Leaf.NotAfter)
 		}
 		m.certificates = []tls.Certificate{pair}

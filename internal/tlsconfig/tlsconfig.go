@@ -63,7 +63,8 @@ func NewServer(c *config.TLSConfig, logger *slog.Logger) (*Server, error) {
 	}
 	s := &Server{required: c.TLSServerMode == config.TLSEnforcing, base: base, selfSigned: sync.OnceValues(selfSigned), logger: logger}
 	s.computing = make(chan struct{}, max(runtime.GOMAXPROCS(0)/4, 1))
-	if s.files, err = openSource(Files{c.TLSServerCertPath, c.TLSServerKeyPath, c.TLSServerTrustCertPath}, logger); err != nil {
+	s.files, err = openSource(Files{c.TLSServerCertPath, c.TLSServerKeyPath, c.TLSServerTrustCertPath}, logger)
+	if err != nil {
 		return nil, fmt.Errorf("%w; check tls.server.certPath, tls.server.keyPath and tls.server.trustCertPath, also in %q", err,
 			c.TLSConfigFile)
 	}
@@ -86,7 +87,9 @@ func (s *Server) NotAfter() time.Time {
 // config returns the configuration for one handshake.
 func (s *Server) config(protocols []string) (*tls.Config, error) {
 	c, current := s.base.Clone(), s.files.get()
-	c.Certificates, c.ClientCAs, c.NextProtos = current.certificates, current.authorities, protocols
+	c.Certificates = current.certificates
+	c.ClientCAs = current.authorities
+	c.NextProtos = protocols
 	if c.Certificates != nil {
 		return c, nil
 	}
@@ -173,7 +176,9 @@ func baseConfig(c *config.TLSConfig, logger *slog.Logger) (*tls.Config, error) {
 			return nil, fmt.Errorf("tls.protocols: unknown version %q; expected TLSv1.2, TLSv1.3 or both", name)
 		}
 	}
-	base, suites, listed13 := &tls.Config{MinVersion: tls.VersionTLS12, MaxVersion: tls.VersionTLS13}, tls.CipherSuites(), 0
+	base := &tls.Config{MinVersion: tls.VersionTLS12, MaxVersion: tls.VersionTLS13}
+	suites := tls.CipherSuites()
+	listed13 := 0
 	for _, name := range ciphers {
 		switch i := slices.IndexFunc(suites, func(s *tls.CipherSuite) bool { return s.Name == name }); {
 		case i < 0:

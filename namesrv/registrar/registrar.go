@@ -202,7 +202,9 @@ func (r *Registrar) Master() (addr, haAddr string) {
 	var newest time.Time
 	for _, s := range r.sessions {
 		if m := s.master; s.registered && m.MasterAddr != nil && m.HAServerAddr != nil && s.masterTime.After(newest) {
-			addr, haAddr, newest = *m.MasterAddr, *m.HAServerAddr, s.masterTime
+			addr = *m.MasterAddr
+			haAddr = *m.HAServerAddr
+			newest = s.masterTime
 		}
 	}
 	return addr, haAddr

@@ -146,7 +146,8 @@ func (s *session) register(ctx context.Context, topics map[string]wire.TopicConf
 		TopicConfigSerializeWrapper: wire.TopicConfigSerializeWrapper{DataVersion: version, TopicConfigTable: topics},
 	}
 	body := wire.AppendRegistration(nil, table, false, wire.Version)
-	if header.Compressed = len(body) > plainBodyMax; header.Compressed {
+	header.Compressed = len(body) > plainBodyMax
+	if header.Compressed {
 		body = wire.AppendRegistration(body[:0], table, true, wire.Version)
 	}
 	header.BodyCRC32 = wire.RegistrationCRC(body)

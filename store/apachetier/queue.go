@@ -80,10 +80,12 @@ type queue struct {
 
 func openQueue(t *Tier, dir string) (a *queue, err error) {
 	a = &queue{t: t}
-	if a.log, err = listSeries(t.FS, filepath.Join(dir, "COMMIT_LOG")); err != nil {
+	a.log, err = listSeries(t.FS, filepath.Join(dir, "COMMIT_LOG"))
+	if err != nil {
 		return nil, err
 	}
-	if a.units, err = listSeries(t.FS, filepath.Join(dir, "CONSUME_QUEUE")); err != nil || len(a.log) == 0 || len(a.units) == 0 {
+	a.units, err = listSeries(t.FS, filepath.Join(dir, "CONSUME_QUEUE"))
+	if err != nil || len(a.log) == 0 || len(a.units) == 0 {
 		return a, err
 	}
 	// Apache deletes and appends to the two series independently.

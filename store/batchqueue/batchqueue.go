@@ -95,7 +95,8 @@ func (x *Exporter) launch() {
 // Stop ends the goroutine.
 func (x *Exporter) Stop() {
 	x.mu.Lock()
-	if x.started = false; x.quit != nil {
+	x.started = false
+	if x.quit != nil {
 		close(x.quit)
 	}
 	x.mu.Unlock()
@@ -154,7 +155,8 @@ func (x *Exporter) update(q *consumequeue.Queue, done func(*export) error) (err 
 	if err == nil {
 		err = done(e)
 	}
-	if x.exports[q] = e; err != nil {
+	x.exports[q] = e
+	if err != nil {
 		delete(x.exports, q) // the next load finds out what was written
 	}
 	return err

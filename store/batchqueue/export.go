@@ -101,7 +101,9 @@ func (e *export) truncateToQueue(f *format.BatchFile) error {
 				return false
 			}
 		}
-		f.Units, f.Last, next = i+1, u, u.End()
+		f.Units = i + 1
+		f.Last = u
+		next = u.End()
 		return true
 	})
 	if err != nil {
@@ -192,7 +194,10 @@ func (e *export) write(units []format.BatchUnit) error {
 		}); err != nil {
 			return err
 		}
-		f.Units, f.Last, units, e.unsynced = f.Units+n, units[n-1], units[n:], max(e.unsynced, 1)
+		f.Units = f.Units + n
+		f.Last = units[n-1]
+		units = units[n:]
+		e.unsynced = max(e.unsynced, 1)
 	}
 	return nil
 }

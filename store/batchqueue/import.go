@@ -161,15 +161,18 @@ func (w *unitWriter) add(u format.Unit) {
 // flush writes buf. last means that its file is complete.
 func (w *unitWriter) flush(last bool) {
 	b, fileBytes := w.buf, int64(w.perFile)*format.UnitBytes
-	if w.buf = w.buf[:0]; len(b) == 0 || w.err != nil {
+	w.buf = w.buf[:0]
+	if len(b) == 0 || w.err != nil {
 		return
 	}
 	at := int64(w.next)*format.UnitBytes - int64(len(b))
 	var file sysio.File
-	if file, w.err = w.fsys.OpenFile(format.DataPath(w.dir, at-at%fileBytes), os.O_RDWR|os.O_CREATE, sysio.FileMode); w.err != nil {
+	file, w.err = w.fsys.OpenFile(format.DataPath(w.dir, at-at%fileBytes), os.O_RDWR|os.O_CREATE, sysio.FileMode)
+	if w.err != nil {
 		return
 	}
-	if _, w.err = file.WriteAt(b, at%fileBytes); w.err == nil && last {
+	_, w.err = file.WriteAt(b, at%fileBytes)
+	if w.err == nil && last {
 		w.err = errors.Join(file.Truncate(fileBytes), file.Sync())
 	}
 	w.err = errors.Join(w.err, file.Close())

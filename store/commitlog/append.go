@@ -130,7 +130,8 @@ func (l *CommitLog) prepare(batch []Message) {
 			m := &batch[n]
 			m.Err = nil
 			// A copy of a message from another broker may have no space for the checksum.
-			if m.PropertyCRC = l.set.PropertyCRC; !m.PropertyCRC || m.PropertiesSize() > message.PropertiesBytesMax {
+			m.PropertyCRC = l.set.PropertyCRC
+			if !m.PropertyCRC || m.PropertiesSize() > message.PropertiesBytesMax {
 				m.PropertyCRC = false
 				m.Terminate()
 			}
@@ -276,7 +277,9 @@ func (l *CommitLog) roll(n int64) error {
 			return err
 		}
 	}
-	l.cur, l.curData, l.pos = next, v.data, nextStart
+	l.cur = next
+	l.curData = v.data
+	l.pos = nextStart
 	l.pendingAt = nextStart
 	return nil
 }

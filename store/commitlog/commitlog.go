@@ -273,7 +273,8 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	// Count ticks rather than wall time: if the process was suspended, so were its readers.
 	kept := l.retired[:0]
 	for _, r := range l.retired {
-		if r.ticks++; r.ticks < UnmapGraceTicks {
+		r.ticks++
+		if r.ticks < UnmapGraceTicks {
 			kept = append(kept, r)
 			continue
 		}

@@ -37,7 +37,8 @@ func (m *Message) assignLight() {
 	rest := m.PropertiesSuffix[len(lightName)+len(light.Next)*LightOffsetBytes:]
 	for i, next := range light.Next {
 		light.taken[i] = *next
-		if *next++; light.Restart {
+		*next++
+		if light.Restart {
 			*next = 0
 		}
 		text = append(strconv.AppendInt(text, int64(light.taken[i]), 10), ',')

@@ -93,7 +93,9 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset, visit func(*mess
 			gap += int(size)
 			continue
 		case errors.Is(err, message.ErrBlank) && size == rest:
-			s.bytes, s.padding, s.endsFile = s.bytes+gap+message.BlankBytes, int(rest-message.BlankBytes), true
+			s.bytes = s.bytes + gap + message.BlankBytes
+			s.padding = int(rest - message.BlankBytes)
+			s.endsFile = true
 			return s, nil
 		case errors.Is(err, message.ErrBlank):
 			return s, diverged("the master's file ends after %d bytes; "+otherFileSize, size, l.set.SegmentBytes)
@@ -120,7 +122,9 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset, visit func(*mess
 		if visit != nil {
 			visit(v)
 		}
-		s.bytes, s.storeTime, gap = s.bytes+gap+int(v.Size), max(s.storeTime, v.StoreTimestamp), 0
+		s.bytes = s.bytes + gap + int(v.Size)
+		s.storeTime = max(s.storeTime, v.StoreTimestamp)
+		gap = 0
 	}
 	return s, nil
 }

@@ -85,7 +85,9 @@ func (s *Service) Complete(q *store.Queue, master Source) error {
 // that are superseded.
 func (l *queueLog) merge(master Source) error {
 	_, end := l.Bounds()
-	limit, empty, oldest := max(end, l.q.Min()), l.q.Next() == 0, l.s.Store.OldestStoreTime()
+	limit := max(end, l.q.Min())
+	empty := l.q.Next() == 0
+	oldest := l.s.Store.OldestStoreTime()
 	theirs := &sourceReader{source: master, wanted: func(v *message.View) bool {
 		return v.QueueOffset < limit || empty && v.StoreTimestamp <= oldest
 	}}
@@ -134,12 +136,14 @@ type sourceReader struct {
 func (r *sourceReader) advance(q *store.Queue) {
 	for r.record = nil; len(r.rest) == 0; {
 		from := r.from
-		if r.rest, r.from, r.err = r.source(from); r.err != nil || r.from <= from {
+		r.rest, r.from, r.err = r.source(from)
+		if r.err != nil || r.from <= from {
 			return
 		}
 	}
 	var v message.View
-	if r.err = message.ParseView(r.rest, &v); r.err == nil {
+	r.err = message.ParseView(r.rest, &v)
+	if r.err == nil {
 		r.err = format.ValidateRecord(&v, v.PhyOffset)
 	}
 	if r.err == nil && (string(v.Topic) != q.Topic() || v.QueueID != q.ID() || v.QueueOffset < r.unit.End()) {

@@ -103,7 +103,8 @@ func list(fsys sysio.FS, logDir, queueDir string) (segments []segment, marked bo
 			continue
 		}
 		g := segment{start: start, logBytes: logBytes[start], queueBytes: e.Size}
-		if g.BatchFile, err = format.LoadBatchFile(fsys, format.DataPath(queueDir, start)); err != nil {
+		g.BatchFile, err = format.LoadBatchFile(fsys, format.DataPath(queueDir, start))
+		if err != nil {
 			return nil, false, err
 		}
 		if g.Units > 0 && g.logBytes == 0 {
@@ -142,7 +143,9 @@ func (l *queueLog) dropUnordered(all []segment) (n int, err error) {
 			next = g.Last.End()
 			continue
 		}
-		found, position, dropped := *g, message.PhyOffset(g.start), false
+		found := *g
+		position := message.PhyOffset(g.start)
+		dropped := false
 		err := found.Each(l.s.FS, 0, func(i int64, u format.BatchUnit) bool {
 			sound := u.Valid() && g.holds(u.Unit) && u.Phy == position
 			if dropped = sound && u.First < next && u.First >= l.q.Min() || !sound && next >= l.q.Min(); dropped {
@@ -170,7 +173,8 @@ func (l *queueLog) dropForeign(g *segment) error {
 		if n, err := file.ReadAt(b, (g.Units-1)*format.BatchUnitBytes); n < len(b) {
 			return err
 		}
-		if g.Last = format.DecodeBatchUnit(b); !g.Last.Valid() || !g.holds(g.Last.Unit) {
+		g.Last = format.DecodeBatchUnit(b)
+		if !g.Last.Valid() || !g.holds(g.Last.Unit) {
 			continue
 		}
 		if own, err := l.isOwn(g, g.Last); own || err != nil {

@@ -51,7 +51,8 @@ func (l *queueLog) compactIfDue() error {
 		return nil
 	}
 	due := l.clean < end && (l.unfinished || total <= l.s.logBytes || total >= 2*l.cleanBytes) || l.expiry != 0 && now >= l.expiry
-	if l.lastPass, l.unfinished = now, false; !due {
+	l.lastPass, l.unfinished = now, false
+	if !due {
 		return nil
 	}
 	return l.compact(now)
@@ -95,14 +96,18 @@ func (l *queueLog) scan(from message.QueueOffset, visit func(*entry) bool) error
 				l.warnCorrupt(e.First+1, errors.New("the unit is invalid"))
 				return true
 			}
-			if e.record, err = g.read(file, e.record[:0], u); err != nil {
+			e.record, err = g.read(file, e.record[:0], u)
+			if err != nil {
 				return false
 			}
 			var v message.View
-			if e.BatchUnit, e.keyed = u, false; format.ParseCopy(e.record, u, &v) == nil {
+			e.BatchUnit, e.keyed = u, false
+			if format.ParseCopy(e.record, u, &v) == nil {
 				key := Key(v.Properties)
 				sum := sha256.Sum256(key)
-				e.key, e.keyed, e.deletion = keyHash(sum[:]), key != nil, len(v.Body) == 0
+				e.key = keyHash(sum[:])
+				e.keyed = key != nil
+				e.deletion = len(v.Body) == 0
 			}
 			more = visit(&e)
 			return more

@@ -41,7 +41,8 @@ func (w *writer) add(u format.BatchUnit, record []byte) error {
 		}
 	}
 	g := &w.out[len(w.out)-1]
-	if u.Phy = message.PhyOffset(g.start + g.used()); g.Units == 0 {
+	u.Phy = message.PhyOffset(g.start + g.used())
+	if g.Units == 0 {
 		g.First = u
 	}
 	g.Last, g.Units = u, g.Units+1
@@ -112,7 +113,8 @@ func (w *writer) flush() error {
 	if err := w.writeAt(g.Path+w.suffix, w.units, g.Units*format.BatchUnitBytes-int64(len(w.units))); err != nil {
 		return err
 	}
-	if w.records, w.units = w.records[:0], w.units[:0]; w.suffix == "" {
+	w.records, w.units = w.records[:0], w.units[:0]
+	if w.suffix == "" {
 		w.filesMu.Lock()
 		defer w.filesMu.Unlock()
 		w.publish(slices.Clone(w.out))

@@ -27,11 +27,15 @@ func (c *Cursor) Collapse() (count int) {
 	if last := c.i + int(after); last < c.n {
 		current[0] = c.buf[last]
 	} else if c.mode == Blocking {
-		if current[0], c.err = c.q.UnitAt(c.Offset() + after); c.err != nil {
+		current[0], c.err = c.q.UnitAt(c.Offset() + after)
+		if c.err != nil {
 			return 0
 		}
-	} else if _, c.err = c.q.readBatch(current, c.Offset()+after, c.mode); c.err != nil {
-		return 0
+	} else {
+		_, c.err = c.q.readBatch(current, c.Offset()+after, c.mode)
+		if c.err != nil {
+			return 0
+		}
 	}
 	if current[0].Phy != inner.Phy || current[0].IsPreBlank() {
 		current[0] = inner
@@ -135,7 +139,9 @@ func (r *MessageReader) Resolve(q *Queue, offset message.QueueOffset, u format.U
 
 // use makes b the current batch.
 func (r *MessageReader) use(b *batchRecord) {
-	r.batch, r.rest, r.offset = b, message.Batch(b.Body), b.QueueOffset
+	r.batch = b
+	r.rest = message.Batch(b.Body)
+	r.offset = b.QueueOffset
 }
 
 // seek moves rest to offset, whose unit is u, and reports whether a batch in memory has it.
@@ -180,7 +186,8 @@ func (r *MessageReader) Read(q *Queue, dst []byte, offset message.QueueOffset, u
 		r.seek(q, offset, u)
 	}
 	var e message.BatchElement
-	if r.offset++; !r.rest.Next(&e) {
+	r.offset++
+	if !r.rest.Next(&e) {
 		return dst, errors.Join(base.ErrNoRecord, r.rest.Err())
 	}
 	record := r.batch.Element(&e, offset)

@@ -78,7 +78,9 @@ func (c *Cursor) Err() error { return c.err }
 
 func (c *Cursor) fill() bool {
 	c.first += message.QueueOffset(c.n) + c.skip
-	c.i, c.n, c.skip = 0, 0, 0
+	c.i = 0
+	c.n = 0
+	c.skip = 0
 	if c.first >= c.end || c.err != nil {
 		return false
 	}

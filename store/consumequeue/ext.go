@@ -377,7 +377,9 @@ func (q *Queue) removeExtFiles() error {
 			return err
 		}
 	}
-	q.ext.opened, q.ext.dirChanged, q.ext.dirty = false, false, span{}
+	q.ext.opened = false
+	q.ext.dirChanged = false
+	q.ext.dirty = span{}
 	return base.RemoveDir(q.table.fsys, q.extDir())
 }
 

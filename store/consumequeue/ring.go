@@ -192,7 +192,8 @@ func (t *Table) SweepRings() {
 		if !q.writeMu.TryLock() {
 			return true
 		}
-		if q.idle = min(q.idle+1, ringIdleTicks); q.idle == ringIdleTicks && q.ring.pending == 0 {
+		q.idle = min(q.idle+1, ringIdleTicks)
+		if q.idle == ringIdleTicks && q.ring.pending == 0 {
 			q.ringMu.Lock()
 			q.ring.drop(&t.rings)
 			q.ringMu.Unlock()

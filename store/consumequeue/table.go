@@ -226,7 +226,8 @@ func (tq *topicQueues) get(id message.QueueID) *Queue {
 
 // put adds a queue. The caller holds the table's mu.
 func (tq *topicQueues) put(q *Queue) {
-	if tq.count++; q.id >= 0 && int(q.id) < max(queueIDDenseMax, 4*tq.count) {
+	tq.count++
+	if q.id >= 0 && int(q.id) < max(queueIDDenseMax, 4*tq.count) {
 		if old := tq.slots(); int(q.id) >= len(old) {
 			grown := make([]atomic.Pointer[Queue], 1<<bits.Len32(uint32(q.id)))
 			for i := range old {

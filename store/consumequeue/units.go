@@ -321,7 +321,8 @@ func (q *Queue) CachedUnits(dst []format.Unit, from message.QueueOffset) int {
 	defer q.table.chunks.put(buf)
 	n = open.File.ReadCachedAt(buf[:min(n, unitChunk)*format.UnitBytes], at) / format.UnitBytes
 	for i := range n {
-		if dst[i] = format.DecodeUnit(buf[i*format.UnitBytes:]); dst[i].Tags.IsExtAddress() {
+		dst[i] = format.DecodeUnit(buf[i*format.UnitBytes:])
+		if dst[i].Tags.IsExtAddress() {
 			return i
 		}
 	}

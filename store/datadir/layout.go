@@ -83,7 +83,8 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 	if err := lay.checkUnsupported(fsys, set, entries); err != nil {
 		return nil, err
 	}
-	if lay.Checkpoint, err = ReadCheckpoint(fsys, filepath.Join(set.Root, format.CheckpointName)); err != nil {
+	lay.Checkpoint, err = ReadCheckpoint(fsys, filepath.Join(set.Root, format.CheckpointName))
+	if err != nil {
 		return nil, fmt.Errorf("store: read checkpoint: %w", err)
 	}
 	if err := lay.readTombstones(fsys, set); err != nil {

@@ -168,8 +168,10 @@ func decodeState(b []byte) (*State, error) {
 	r := &stateReader{b: body[8:]}
 	flags := r.num()
 	st := &State{Running: flags&1 != 0, AllPropertyCRCs: flags&2 != 0, SplitLog: flags&4 != 0, Boot: r.text(), Run: uint64(r.num())}
-	st.MinPhy, st.End, st.TailCRC, st.LastStore = message.PhyOffset(r.num()), message.PhyOffset(r.num()), uint32(r.num()),
-		message.Millis(r.num())
+	st.MinPhy = message.PhyOffset(r.num())
+	st.End = message.PhyOffset(r.num())
+	st.TailCRC = uint32(r.num())
+	st.LastStore = message.Millis(r.num())
 	st.SegmentBytes, st.QueueFileBytes = r.num(), r.num()
 	if cp := r.bytes(format.CheckpointFieldBytes); cp != nil {
 		st.Checkpoint = format.DecodeCheckpoint(cp)
@@ -187,7 +189,9 @@ func decodeState(b []byte) (*State, error) {
 	}
 	for n := r.num(); n > 0 && !r.short; n-- {
 		q := QueueState{Topic: r.text(), ID: message.QueueID(r.num()), FirstFile: r.num()}
-		q.Min, q.Max, q.Next = message.QueueOffset(r.num()), message.QueueOffset(r.num()), message.QueueOffset(r.num())
+		q.Min = message.QueueOffset(r.num())
+		q.Max = message.QueueOffset(r.num())
+		q.Next = message.QueueOffset(r.num())
 		if unit := r.bytes(format.UnitBytes); unit != nil {
 			q.Last = format.DecodeUnit(unit)
 		}

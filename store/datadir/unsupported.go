@@ -18,7 +18,9 @@ func (lay *Layout) checkUnsupported(fsys sysio.FS, set base.Settings, entries []
 			continue
 		}
 		path := filepath.Join(set.Root, e.Name)
-		holds, refused, why := isAnyFile, true, ""
+		holds := isAnyFile
+		refused := true
+		why := ""
 		switch {
 		case e.Name == "tieredstore" && set.ApacheTierDir == "":
 			why = whyTiered

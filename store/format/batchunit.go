@@ -102,7 +102,8 @@ func LoadBatchFile(fsys sysio.FS, path string) (f BatchFile, err error) {
 		return f, err
 	}
 	r := batchReader{file: file}
-	if f.Units = r.search(size/BatchUnitBytes, func(u BatchUnit) bool { return !u.Valid() }); f.Units > 0 {
+	f.Units = r.search(size/BatchUnitBytes, func(u BatchUnit) bool { return !u.Valid() })
+	if f.Units > 0 {
 		f.First, f.Last = r.at(0), r.at(f.Units-1)
 	}
 	return f, r.err

@@ -79,7 +79,10 @@ func (s *Scanner) Peek(phy message.PhyOffset, want int) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		s.file, s.cur, s.from, s.filled = file, f, phy, 0
+		s.file = file
+		s.cur = f
+		s.from = phy
+		s.filled = 0
 	}
 	left := int64(s.cur.End - phy)
 	want = int(min(int64(want), left))
@@ -102,7 +105,10 @@ func (s *Scanner) Peek(phy message.PhyOffset, want int) ([]byte, error) {
 // Read classifies what is stored at phy or, if that is a gap (message.ErrGap), after it. A
 // sequential reader continues from At. The error is non-nil only for I/O failures.
 func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
-	s.ApacheIgnores, s.Empty, s.Stale, s.Reason = false, false, false, ""
+	s.ApacheIgnores = false
+	s.Empty = false
+	s.Stale = false
+	s.Reason = ""
 	var b []byte
 	var err error
 	for s.At = phy; ; s.At += message.PhyOffset(s.View.Size) {

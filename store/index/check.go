@@ -40,10 +40,12 @@ func (c *itemCheck) valid(it format.IndexItem) (bool, error) {
 	if it.Phy != c.at {
 		var v message.View
 		var err error
-		if c.good, err = c.record(it.Phy, &v); err != nil {
+		c.good, err = c.record(it.Phy, &v)
+		if err != nil {
 			return false, err
 		}
-		if c.at = it.Phy; c.good {
+		c.at = it.Phy
+		if c.good {
 			c.hashes = append(c.hashes[:0], c.x.keys.Hashes(&Record{Phy: it.Phy, Topic: v.Topic, Properties: v.Properties})...)
 		}
 	}

@@ -22,7 +22,9 @@ type KeyHasher struct {
 func (k *KeyHasher) Hashes(r *Record) []int32 {
 	var usual message.UsualProperties
 	usual.Find(r.Properties)
-	uniq, keys, tags := usual.UniqKey, usual.Keys, usual.Tags
+	uniq := usual.UniqKey
+	keys := usual.Keys
+	tags := usual.Tags
 	if string(k.topic) != string(r.Topic) {
 		k.topic = append(k.topic[:0], r.Topic...)
 		k.topicHash = message.JavaHashOn(message.JavaHash(r.Topic), indexSeparator[:])

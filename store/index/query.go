@@ -187,7 +187,8 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 		if n < 0 {
 			return true, nil
 		}
-		if r.items++; r.items > itemsPerQueryMax {
+		r.items++
+		if r.items > itemsPerQueryMax {
 			r.result.Truncated, r.done = true, true
 			break
 		}
@@ -252,7 +253,8 @@ func (x *Index) countOf(name string) int64 {
 // candidate reads a record and keeps it if it matches.
 func (r *queryRun) candidate(phy message.PhyOffset) error {
 	r.last = phy
-	if r.reads++; r.reads > readsPerQueryMax {
+	r.reads++
+	if r.reads > readsPerQueryMax {
 		r.result.Truncated, r.done = true, true
 		return nil
 	}

@@ -219,7 +219,8 @@ func (x *Index) repair(
 		}
 		again = walk.count > 1 && walk.last >= x.log.MinPhy() && !x.recordBegins(walk.last)
 	}
-	if f.header, err = x.headerOf(&walk); err != nil {
+	f.header, err = x.headerOf(&walk)
+	if err != nil {
 		return false, 0, err
 	}
 	if about := []any{"file", f.path, "items", was.Count - 1, "kept", f.header.Count - 1}; newest && !lacks {
@@ -263,10 +264,12 @@ func (x *Index) headerOf(w *indexWalk) (format.IndexHeader, error) {
 	}
 	// Item times are relative to BeginTime. If the first record has expired, keep the stored value.
 	ok := false
-	if h.BeginTime, ok = x.storeTimeAt(h.BeginPhy); !ok {
+	h.BeginTime, ok = x.storeTimeAt(h.BeginPhy)
+	if !ok {
 		h.BeginTime = format.DecodeIndexHeader(old[:]).BeginTime
 	}
-	if h.EndTime, ok = x.storeTimeAt(h.EndPhy); !ok {
+	h.EndTime, ok = x.storeTimeAt(h.EndPhy)
+	if !ok {
 		h.EndTime = h.BeginTime + 1000*message.Millis(last.Seconds+1)
 	}
 	if h.BeginTime <= 0 {
@@ -361,7 +364,8 @@ func (w *indexWalk) dropLastRecord() error {
 		if err != nil {
 			return err
 		}
-		if w.last = it.Phy; it.Phy != dropping {
+		w.last = it.Phy
+		if it.Phy != dropping {
 			break
 		}
 		w.slots[uint32(it.Hash)%uint32(w.geo.Slots)] = it.Prev

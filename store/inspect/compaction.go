@@ -108,8 +108,11 @@ func checkCopyUnits(fsys sysio.FS, finding *Finding, f format.BatchFile, logPath
 			}
 		}
 		if problem != "" {
-			if finding.Count++; finding.Count == 1 {
-				finding.At, finding.Offset, finding.What = i*format.BatchUnitBytes, new(int64(u.First)), problem
+			finding.Count++
+			if finding.Count == 1 {
+				finding.At = i * format.BatchUnitBytes
+				finding.Offset = new(int64(u.First))
+				finding.What = problem
 			}
 		}
 		return true

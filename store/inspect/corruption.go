@@ -49,7 +49,11 @@ func (v *verifier) notifyCorrupt(s *suspect) {
 		d.StoreTime = v.log.View.StoreTimestamp
 	}
 	if s.record {
-		d.Record, d.Topic, d.Queue, d.Offset, d.SysFlag = true, string(s.view.Topic), s.view.QueueID, s.view.QueueOffset, s.view.SysFlag
+		d.Record = true
+		d.Topic = string(s.view.Topic)
+		d.Queue = s.view.QueueID
+		d.Offset = s.view.QueueOffset
+		d.SysFlag = s.view.SysFlag
 	}
 	v.o.Corrupt(d)
 }

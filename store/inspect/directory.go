@@ -244,7 +244,8 @@ func (d *Directory) listLog() error {
 	if err != nil {
 		return err
 	}
-	if d.SegmentBytes = d.opts.SegmentBytes; d.SegmentBytes <= 0 {
+	d.SegmentBytes = d.opts.SegmentBytes
+	if d.SegmentBytes <= 0 {
 		d.SegmentBytes = fileBytes(files)
 	}
 	for _, name := range others {
@@ -342,7 +343,8 @@ func (d *Directory) listQueues() error {
 			dir := filepath.Join(root, t.Name, e.Name)
 			q := &Queue{Topic: t.Name, ID: message.QueueID(id), Name: d.relative(dir)}
 			var others []string
-			if q.Files, others, err = d.dataFiles(dir); err != nil {
+			q.Files, others, err = d.dataFiles(dir)
+			if err != nil {
 				return err
 			}
 			for _, name := range others {
@@ -353,7 +355,8 @@ func (d *Directory) listQueues() error {
 			all = append(all, q.Files)
 		}
 	}
-	if d.QueueFileBytes = d.opts.QueueFileBytes; d.QueueFileBytes <= 0 {
+	d.QueueFileBytes = d.opts.QueueFileBytes
+	if d.QueueFileBytes <= 0 {
 		d.QueueFileBytes = fileBytes(all...)
 	}
 	d.QueueFileBytes -= d.QueueFileBytes % format.UnitBytes

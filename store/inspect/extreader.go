@@ -125,7 +125,8 @@ func (d *Directory) listExt() error {
 		q.Ext = files
 		all = append(all, files)
 	}
-	if d.ExtFileBytes = d.opts.ExtFileBytes; d.ExtFileBytes <= 0 {
+	d.ExtFileBytes = d.opts.ExtFileBytes
+	if d.ExtFileBytes <= 0 {
 		d.ExtFileBytes = fileBytes(all...)
 	}
 	for _, q := range d.Queues {

@@ -73,8 +73,13 @@ func (v *verifier) reportCorruptHeader(view *message.View, q *queueState, off me
 		StoreTime: view.StoreTimestamp, PropertyCRC: view.HasPropertyCRC()}
 	if q != nil {
 		id, o := int32(q.id), int64(off)
-		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
-		d.Record, d.Topic, d.Queue, d.Offset = true, q.topic, q.id, off
+		f.Topic = q.topic
+		f.Queue = &id
+		f.Offset = &o
+		d.Record = true
+		d.Topic = q.topic
+		d.Queue = q.id
+		d.Offset = off
 		d.SysFlag = view.SysFlag &^ message.SysFlagTransactionMask
 	}
 	v.found(f.format("%d bytes skipped: %s", d.Bytes, d.Reason))

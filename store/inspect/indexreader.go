@@ -178,7 +178,9 @@ func guessIndexGeometry(b []byte, h format.IndexHeader) (slots, items int64) {
 			continue
 		}
 		if fit := consistentSlots(b, n, last); fit > most {
-			slots, items, most = n, (int64(len(b))-base)/format.IndexItemBytes, fit
+			slots = n
+			items = (int64(len(b)) - base) / format.IndexItemBytes
+			most = fit
 		}
 	}
 }

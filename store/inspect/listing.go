@@ -150,24 +150,34 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 		return rec
 	}
 	v := &r.View
-	rec.Size, rec.Topic, rec.Queue, rec.Offset = int64(v.Size), string(v.Topic), int32(v.QueueID), int64(format.FirstOffset(v))
+	rec.Size = int64(v.Size)
+	rec.Topic = string(v.Topic)
+	rec.Queue = int32(v.QueueID)
+	rec.Offset = int64(format.FirstOffset(v))
 	rec.Type = [...]string{"normal", "prepared", "commit", "rollback"}[v.SysFlag&message.SysFlagTransactionMask>>2]
 	if v.IsFiller() {
 		rec.Type = "filler"
 	}
-	if rec.Version = 1; v.Magic == message.MagicV2 {
+	rec.Version = 1
+	if v.Magic == message.MagicV2 {
 		rec.Version = 2
 	}
-	rec.Flag, rec.SysFlag, rec.Reconsumed = v.Flag, v.SysFlag, v.ReconsumeTimes
+	rec.Flag = v.Flag
+	rec.SysFlag = v.SysFlag
+	rec.Reconsumed = v.ReconsumeTimes
 	rec.BornTime, rec.BornHost = int64(v.BornTimestamp), v.BornHost.AddrPort().String()
 	rec.StoreTime, rec.StoreHost = int64(v.StoreTimestamp), v.StoreHost.AddrPort().String()
-	rec.Prepared, rec.BodyBytes, rec.BodyCRC = int64(v.PreparedTransactionOffset), len(v.Body), v.BodyCRC
+	rec.Prepared = int64(v.PreparedTransactionOffset)
+	rec.BodyBytes = len(v.Body)
+	rec.BodyCRC = v.BodyCRC
 	rec.MsgID = string(message.AppendOffsetMsgID(nil, v.StoreHost, pos))
 	property := func(name string) string {
 		value, _ := message.GetProperty(v.Properties, name)
 		return string(value)
 	}
-	rec.Tags, rec.Keys, rec.UniqKey = property(message.PropertyTags), property(message.PropertyKeys), property(message.PropertyUniqKey)
+	rec.Tags = property(message.PropertyTags)
+	rec.Keys = property(message.PropertyKeys)
+	rec.UniqKey = property(message.PropertyUniqKey)
 	return rec
 }
 

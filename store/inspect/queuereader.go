@@ -257,7 +257,9 @@ func (d *Directory) eachUnit(q *Queue, from, to message.QueueOffset, sparse bool
 // locateUnit sets the queue, offset and file location of f.
 func (d *Directory) locateUnit(f *Finding, q *Queue, off message.QueueOffset) *Finding {
 	id, o := int32(q.ID), int64(off)
-	f.Topic, f.Queue, f.Offset = q.Topic, &id, &o
+	f.Topic = q.Topic
+	f.Queue = &id
+	f.Offset = &o
 	if i := q.file(d, off); i >= 0 && !q.Batch {
 		f.File, f.At = q.Files[i].Name, o*format.UnitBytes-q.Files[i].Start
 	} else {

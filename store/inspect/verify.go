@@ -120,7 +120,8 @@ func (v *verifier) run() error {
 	v.report.Begin = v.d.MinPhy()
 	v.clean, v.crash = truncation{at: -1}, truncation{at: -1}
 	var err error
-	if v.clean.from, v.crash.from, err = v.d.apacheScanStarts(v.peek, v.unitsEnd); err != nil {
+	v.clean.from, v.crash.from, err = v.d.apacheScanStarts(v.peek, v.unitsEnd)
+	if err != nil {
 		return err
 	}
 	pos, err := v.walk()
@@ -241,7 +242,9 @@ func (v *verifier) walk() (message.PhyOffset, error) {
 			}
 		case format.RecordCorrupt:
 			view := v.log.View
-			view.Topic, view.Body, view.Properties = append([]byte(nil), view.Topic...), nil, nil
+			view.Topic = append([]byte(nil), view.Topic...)
+			view.Body = nil
+			view.Properties = nil
 			v.suspect(suspect{phy: pos, bytes: int64(view.Size), reason: v.log.Reason, apacheIgnores: v.log.ApacheIgnores,
 				record: true, view: view})
 			pos += message.PhyOffset(view.Size)
@@ -290,7 +293,10 @@ func (v *verifier) confirmSuspects() error {
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogCorrupt, Count: s.bytes}, s.phy)
 		if s.record {
 			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
-			f.Kind, f.Topic, f.Queue, f.Offset = KindRecord, string(s.view.Topic), &id, &off
+			f.Kind = KindRecord
+			f.Topic = string(s.view.Topic)
+			f.Queue = &id
+			f.Offset = &off
 		}
 		f.format("%d bytes skipped: %s", s.bytes, s.reason)
 		if s.apacheIgnores {
@@ -376,7 +382,9 @@ func (v *verifier) tail(pos message.PhyOffset) error {
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindLogTail, Count: s.bytes}, s.phy)
 		if s.record {
 			id, off := int32(s.view.QueueID), int64(s.view.QueueOffset)
-			f.Topic, f.Queue, f.Offset = string(s.view.Topic), &id, &off
+			f.Topic = string(s.view.Topic)
+			f.Queue = &id
+			f.Offset = &off
 		}
 		f.format("%d bytes with no valid record after them: %s%s", s.bytes, s.reason, outcome)
 		if s.apacheIgnores {

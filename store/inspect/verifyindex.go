@@ -88,8 +88,12 @@ func (w *indexWalk) peek() (format.IndexItem, bool, error) {
 			if err != nil {
 				return format.IndexItem{}, false, err
 			}
-			w.file, w.winAt, w.win = file, 0, w.win[:0]
-			w.used, w.chains, w.heads = 0, 0, nil
+			w.file = file
+			w.winAt = 0
+			w.win = w.win[:0]
+			w.used = 0
+			w.chains = 0
+			w.heads = nil
 			if f.Slots <= slotsCheckedMax {
 				w.heads = make([]int32, f.Slots)
 			}
@@ -120,7 +124,8 @@ func (w *indexWalk) advance(item format.IndexItem) {
 	if w.heads != nil && item.Hash >= 0 {
 		slot := item.Hash % f.Slots
 		if item.Prev != w.heads[slot] {
-			if w.chains++; w.chains == 1 {
+			w.chains++
+			if w.chains == 1 {
 				w.chainAt = w.n
 			}
 		}
@@ -156,7 +161,9 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	}
 	if w.chains > 0 {
 		v := *finding
-		v.Kind, v.At, v.Count = KindIndexChain, f.itemAt(w.chainAt), w.chains
+		v.Kind = KindIndexChain
+		v.At = f.itemAt(w.chainAt)
+		v.Count = w.chains
 		w.v.found(v.format("%s not link to the slot's previous item, first at item %d: key queries may be incomplete",
 			plural(w.chains, "an item does", "items do"), w.chainAt))
 	}
@@ -178,7 +185,9 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 	}
 	if bad > 0 {
 		v := *finding
-		v.Kind, v.At, v.Count = KindIndexChain, format.IndexHeaderBytes+badAt*format.IndexSlotBytes, bad
+		v.Kind = KindIndexChain
+		v.At = format.IndexHeaderBytes + badAt*format.IndexSlotBytes
+		v.Count = bad
 		w.v.found(v.format("%s not point to the newest item, first at slot %d: key queries may be incomplete",
 			plural(bad, "a slot does", "slots do"), badAt))
 	}

@@ -92,7 +92,9 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 		v.flush(q)
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 		id, o := int32(q.id), int64(off)
-		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
+		f.Topic = q.topic
+		f.Queue = &id
+		f.Offset = &o
 		if off >= q.first {
 			v.found(f.format("an earlier record of the queue has the same offset"))
 		} else {
@@ -103,7 +105,9 @@ func (v *verifier) claim(view *message.View, corrupt bool) error {
 	if implausible {
 		f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 		id, o := int32(q.id), int64(off)
-		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
+		f.Topic = q.topic
+		f.Queue = &id
+		f.Offset = &o
 		v.found(f.format("the offset is impossible: the queue is at %d", max(q.next, 0)))
 		return nil
 	}
@@ -136,7 +140,9 @@ func (v *verifier) checkUnqueued(view *message.View) error {
 	}
 	f := v.d.locate(&Finding{Level: Fault, Kind: KindOffset}, view.PhyOffset)
 	id, o := int32(view.QueueID), int64(view.QueueOffset)
-	f.Topic, f.Queue, f.Offset = string(view.Topic), &id, &o
+	f.Topic = string(view.Topic)
+	f.Queue = &id
+	f.Offset = &o
 	v.found(f.format("the record has a queue offset, but sysFlag %#x excludes it from the queues", view.SysFlag))
 	return nil
 }
@@ -161,7 +167,9 @@ func (v *verifier) compare(q *queueState, off message.QueueOffset, view *message
 	}
 	if missing && len(v.late) < lateMax {
 		kept := *view
-		kept.Topic, kept.Body, kept.Properties = nil, nil, nil
+		kept.Topic = nil
+		kept.Body = nil
+		kept.Properties = nil
 		v.late = append(v.late, lateRecord{q, off, kept, wantTagsOf(view)})
 		return nil
 	}
@@ -290,7 +298,9 @@ func (v *verifier) extend(
 		v.d.locateUnit(&r.Finding, q.dir, off)
 	} else {
 		id, o := int32(q.id), int64(off)
-		r.Topic, r.Queue, r.Offset = q.topic, &id, &o
+		r.Topic = q.topic
+		r.Queue = &id
+		r.Offset = &o
 	}
 }
 
@@ -337,7 +347,9 @@ func (v *verifier) unclaimed(q *queueState, from, to message.QueueOffset) error 
 		v.flush(q)
 		f := &Finding{Level: Fault, Kind: KindOffset, Position: -1, Count: int64(to - off)}
 		id, o := int32(q.id), int64(off)
-		f.Topic, f.Queue, f.Offset = q.topic, &id, &o
+		f.Topic = q.topic
+		f.Queue = &id
+		f.Offset = &o
 		v.found(f.format("neither a record nor a unit up to offset %d", to-1))
 	}
 	return nil

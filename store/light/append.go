@@ -69,7 +69,8 @@ func (s *Service) Pin(p *Pins, names [][]byte, limited bool) error {
 	for _, name := range names {
 		key := idOf(name)
 		q := s.queues.get(key)
-		if q.pins++; !q.assigning {
+		q.pins++
+		if !q.assigning {
 			q.next, q.assigning = q.max, true
 		}
 		p.queues = append(p.queues, pin{q, key})

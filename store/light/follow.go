@@ -133,7 +133,8 @@ func (s *Service) write(p position, fill func(kv.Batch) error) error {
 	if err != nil {
 		return err
 	}
-	if s.position, s.dirty = p, true; extendsTrail {
+	s.position, s.dirty = p, true
+	if extendsTrail {
 		s.trail = p.applied.end
 	}
 	return nil
@@ -147,7 +148,8 @@ func (s *Service) trailDue(m mark) bool {
 // be repeated.
 func (s *Service) step() (more bool, err error) {
 	end := s.o.Store.Confirmed()
-	if s.at = max(s.at, s.o.Store.MinPhy()); s.at < end {
+	s.at = max(s.at, s.o.Store.MinPhy())
+	if s.at < end {
 		err = s.applyBlock(end)
 	} else {
 		s.block = nil
@@ -172,7 +174,8 @@ func (s *Service) readBlock(end message.PhyOffset) (_ []byte, err error) {
 	}
 	var v message.View
 	for n, left := int64(blockBytes), int64(end-s.at); ; n = int64(be.Uint32(s.block)) {
-		if s.block, err = s.o.Store.CommitLog().ReadAtMost(s.block[:0], s.at, int(min(n, left))); err != nil {
+		s.block, err = s.o.Store.CommitLog().ReadAtMost(s.block[:0], s.at, int(min(n, left)))
+		if err != nil {
 			return nil, err
 		}
 		switch err = message.ParseView(s.block, &v); {
@@ -197,7 +200,9 @@ func (s *Service) applyBlock(end message.PhyOffset) error {
 	if block == nil {
 		return err
 	}
-	changes, last, at := map[string]*change{}, []byte(nil), s.at
+	changes := map[string]*change{}
+	last := []byte(nil)
+	at := s.at
 	var v message.View
 	lastAt := at
 	for ; ; block, at = block[v.Size:], at+message.PhyOffset(v.Size) {
@@ -280,7 +285,10 @@ func (s *Service) collect(v *message.View, changes map[string]*change) {
 		if c.empty() {
 			c.min, c.first = offset, u.Phy
 		}
-		c.max, c.last, c.offsets, c.units = offset+1, u.Phy, append(c.offsets, offset), append(c.units, u)
+		c.max = offset + 1
+		c.last = u.Phy
+		c.offsets = append(c.offsets, offset)
+		c.units = append(c.units, u)
 	}
 }
 

@@ -16,7 +16,9 @@ import (
 // load reads the queues and makes them agree with the log. It can be interrupted and repeated,
 // because the position is lowered first, and whatever lies after the position is removed.
 func (s *Service) load(db kv.DB) error {
-	s.db, s.queues, s.follower = db, newTable(), follower{}
+	s.db = db
+	s.queues = newTable()
+	s.follower = follower{}
 	began := time.Now()
 	saved, found, err := readPosition(db)
 	if err == nil && !found {
@@ -28,7 +30,9 @@ func (s *Service) load(db kv.DB) error {
 	if err != nil {
 		return err
 	}
-	s.read, s.at, s.trail = s.applied, max(s.applied.end, s.o.Store.MinPhy()), s.applied.end
+	s.read = s.applied
+	s.at = max(s.applied.end, s.o.Store.MinPhy())
+	s.trail = s.applied.end
 	s.durable.Store(int64(s.applied.end)) // so that retention can free a disk that is too full for a flush
 	if s.position != saved || !found {
 		shortenTrail := func(b kv.Batch) error { b.DeleteRange(trailKey(s.applied.end+1), trailEnd); return nil }

@@ -29,11 +29,12 @@ func OpenSnapshot(fsys sysio.FS, root string, engine kv.Engine) (_ *Snapshot, er
 		return nil, err
 	}
 	s := &Snapshot{fsys: fsys}
-	if s.DB, err = kv.Open(engine, kv.Options{FS: fsys, Dir: Dir(root), Logger: slog.New(slog.DiscardHandler), ReadOnly: true},
+	s.DB, err = kv.Open(engine, kv.Options{FS: fsys, Dir: Dir(root), Logger: slog.New(slog.DiscardHandler), ReadOnly: true},
 		func(db kv.DB) (err error) {
 			s.position, _, err = readPosition(db)
 			return err
-		}); err != nil {
+		})
+	if err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -125,7 +126,8 @@ func ignoreDeleted(err error) error {
 }
 
 func (c *checker) report(n int64, text string, args ...any) {
-	if c.wrong += n; c.example == "" {
+	c.wrong += n
+	if c.example == "" {
 		c.example = fmt.Sprintf(text, args...)
 	}
 }
@@ -136,7 +138,8 @@ func (c *checker) check(v *message.View) (err error) {
 		if seen[string(name)] || !deletion && !enters(v) {
 			continue
 		}
-		if seen[string(name)] = true; deletion || offset == 0 {
+		seen[string(name)] = true
+		if deletion || offset == 0 {
 			delete(c.absent, string(name))
 		}
 		switch h := c.heads[string(name)]; {

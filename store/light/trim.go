@@ -26,7 +26,8 @@ func (s *Service) selectHeads(from string, selected func(head) bool) (heads map[
 // The caller holds follow.
 func (s *Service) trim() (more bool, err error) {
 	if s.trimFrom == "" {
-		if s.trimming = s.o.Store.MinPhy(); s.trimming == s.trimmed {
+		s.trimming = s.o.Store.MinPhy()
+		if s.trimming == s.trimmed {
 			return false, nil
 		}
 	}
@@ -54,7 +55,8 @@ func (s *Service) trim() (more bool, err error) {
 	for name, h := range heads {
 		s.publish(name, &change{head: h})
 	}
-	if s.trimFrom = next; next == "" {
+	s.trimFrom = next
+	if next == "" {
 		s.trimmed = s.trimming
 	}
 	return next != "", nil

@@ -32,7 +32,8 @@ func (r *recovery) confirmCorrupt(d *suspect) error {
 	if len(r.report.Corrupt) < corruptRangesMax {
 		r.report.Corrupt = append(r.report.Corrupt, d.CorruptRange)
 	}
-	if r.corruptFound++; r.corruptFound <= corruptLogLinesMax {
+	r.corruptFound++
+	if r.corruptFound <= corruptLogLinesMax {
 		r.logCorrupt(d)
 	}
 	if !d.isRecord {

@@ -210,7 +210,9 @@ func (r *recovery) checkQueueEnd(saved *datadir.QueueState) error {
 func (r *recovery) restore(st *datadir.State) {
 	r.lay.Crashed = false // the shutdown may have ended just before removing the abort file
 	r.report.Clean = true
-	r.report.From, r.report.End, r.report.RedispatchFrom = st.End, st.End, st.End
+	r.report.From = st.End
+	r.report.End = st.End
+	r.report.RedispatchFrom = st.End
 	r.durableTo = st.End
 	r.lastStoreTime = st.LastStore
 	r.report.CorruptCount, r.report.Corrupt = st.CorruptCount, st.Corrupt

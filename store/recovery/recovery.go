@@ -193,7 +193,8 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 	if err := r.validateCheckpoint(st); err != nil {
 		return err
 	}
-	if r.holesFrom = r.limit; r.set.Replicated && r.lay.Crashed && st != nil && st.Running {
+	r.holesFrom = r.limit
+	if r.set.Replicated && r.lay.Crashed && st != nil && st.Running {
 		r.holesFrom = max(r.lay.Checkpoint.LogicsPhysicalOffset, st.Checkpoint.LogicsPhysicalOffset)
 	}
 	if err := r.loadAndScan(st); err != nil {

@@ -20,7 +20,9 @@ func (r *recovery) resetLog(end message.PhyOffset) error {
 	r.lay.Crashed = true
 	// The saved offsets would keep the truncated ones reserved.
 	if st, _ := datadir.ReadState(r.fsys, r.set.Root); st != nil {
-		st.Running, st.Queues, st.End = true, nil, min(st.End, end)
+		st.Running = true
+		st.Queues = nil
+		st.End = min(st.End, end)
 		st.Checkpoint.LogicsPhysicalOffset = min(st.Checkpoint.LogicsPhysicalOffset, end)
 		st.Corrupt = slices.DeleteFunc(st.Corrupt, func(c format.CorruptRange) bool { return c.Phy >= end })
 		if err := datadir.WriteState(r.fsys, r.set.Root, st); err != nil {

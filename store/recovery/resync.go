@@ -85,12 +85,15 @@ func (r *recovery) refMatches(n *unorderedRef) (bool, error) {
 // many.
 func (r *recovery) collectUnordered(from, to message.PhyOffset) error {
 	w := &r.unordered
-	w.from, w.to, w.list = from, to, w.list[:0]
+	w.from = from
+	w.to = to
+	w.list = w.list[:0]
 	add := func(n unorderedRef) {
 		if n.phy <= w.from || n.phy >= w.to {
 			return
 		}
-		if w.list = append(w.list, n); len(w.list) >= 2*unorderedRefsMax {
+		w.list = append(w.list, n)
+		if len(w.list) >= 2*unorderedRefsMax {
 			w.shorten()
 		}
 	}
@@ -118,7 +121,8 @@ func (w *unorderedRefs) sort() {
 // together.
 func (w *unorderedRefs) shorten() {
 	w.sort()
-	if w.to = w.list[unorderedRefsMax].phy; w.to <= w.list[0].phy {
+	w.to = w.list[unorderedRefsMax].phy
+	if w.to <= w.list[0].phy {
 		w.to = w.list[0].phy + 1
 	}
 	keep, _ := slices.BinarySearchFunc(w.list, w.to, func(n unorderedRef, phy message.PhyOffset) int { return cmp.Compare(n.phy, phy) })

@@ -114,7 +114,9 @@ func (r *recovery) checkpointSegment() (message.PhyOffset, error) {
 // corrupt record by its length and unparsable bytes with resync. followed means that valid records
 // are known to follow limit, so invalid data at the end is not a torn tail.
 func (r *recovery) walk(sc *format.Scanner, from, limit message.PhyOffset, followed bool) (message.PhyOffset, error) {
-	r.sequences, r.walkFrom, r.walkTime = queueMap[*sequence]{}, from, 0
+	r.sequences = queueMap[*sequence]{}
+	r.walkFrom = from
+	r.walkTime = 0
 	end, err := r.walkRecords(sc, from, limit, followed)
 	if err != nil {
 		return 0, err

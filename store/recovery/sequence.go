@@ -134,7 +134,8 @@ func (r *recovery) advancePastCorrupt(v *message.View) error {
 // pending.
 func (r *recovery) deferRecord(q *consumequeue.Queue, seq *sequence, v *message.View) error {
 	seq.pending = copyHeader(q, v)
-	if r.pendingCount++; r.pendingCount > pendingMax {
+	r.pendingCount++
+	if r.pendingCount > pendingMax {
 		return r.resolvePending(q, seq, -1)
 	}
 	return nil

@@ -24,7 +24,8 @@ type unitWindow struct {
 func (w *unitWindows) at(q *consumequeue.Queue, offset message.QueueOffset) (format.Unit, error) {
 	win := w.byQueue.get(q)
 	if win == nil {
-		if w.count++; w.count > unitWindowsMax {
+		w.count++
+		if w.count > unitWindowsMax {
 			clear(w.byQueue.entries)
 			w.count = 1
 		}

@@ -98,7 +98,9 @@ func partition(s *logRange) (known []Fill, open []slot) {
 			continue
 		}
 		known = append(known, Fill{Phy: u.Phy, Bytes: int64(u.Size), Topic: u.Queue.Topic, Queue: u.Queue.ID, Offset: u.Offset})
-		pos, taken[i], last[u.Queue] = u.Phy+message.PhyOffset(u.Size), true, u.Offset
+		pos = u.Phy + message.PhyOffset(u.Size)
+		taken[i] = true
+		last[u.Queue] = u.Offset
 	}
 	// Each queue's offsets are in order in s.lost.
 	low := map[*inspect.Queue]message.PhyOffset{}

@@ -112,7 +112,9 @@ func Make(o Options) (*Plan, error) {
 	}
 	p := &planner{o: o, d: d, faults: map[queueName]string{}, ends: map[queueName]inspect.QueueEnd{},
 		next: map[queueName]message.QueueOffset{}, taken: map[offsetName]bool{}}
-	p.plan.dir, p.plan.fill, p.plan.Crashed = d, o.Fill, d.Abort
+	p.plan.dir = d
+	p.plan.fill = o.Fill
+	p.plan.Crashed = d.Abort
 	p.plan.Report, err = d.Verify(inspect.VerifyOptions{
 		Refused: o.Refused, Headers: o.Headers, Found: p.found, Progress: o.Progress,
 		Corrupt: func(x inspect.Corruption) {
@@ -256,7 +258,9 @@ func (p *planner) fillRecord(x *inspect.Corruption, rng *Range) (bool, error) {
 			return false, err
 		}
 		p.taken[name] = true
-		fill.Topic, fill.Queue, fill.Offset = x.Topic, x.Queue, x.Offset
+		fill.Topic = x.Topic
+		fill.Queue = x.Queue
+		fill.Offset = x.Offset
 	}
 	if rng.Bytes < int64(message.FillerBytesMin(fill.Topic)) || rng.Bytes > message.TrustedBytesMax {
 		rng.Left = fmt.Sprintf("a filler needs at least %d bytes", message.FillerBytesMin(fill.Topic))
@@ -341,7 +345,9 @@ func (p *planner) tail() error {
 		return err
 	}
 	t := &p.plan.Tail
-	t.Phy, t.Bytes, t.Reason = from, int64(to-from), "after the end of the log"
+	t.Phy = from
+	t.Bytes = int64(to - from)
+	t.Reason = "after the end of the log"
 	if f := p.d.LogFile(from); f != nil {
 		t.File, t.At = f.Name, int64(from)-f.Start
 	}
@@ -352,7 +358,8 @@ func (p *planner) reindex() {
 	if p.o.Inspect.WithoutIndex {
 		return
 	}
-	if p.plan.Reindex = p.index || p.o.Fill && p.fills > 0; p.plan.Reindex {
+	p.plan.Reindex = p.index || p.o.Fill && p.fills > 0
+	if p.plan.Reindex {
 		p.plan.Index = p.d.Index
 	}
 }

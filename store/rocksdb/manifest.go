@@ -99,9 +99,14 @@ func decodeEdit(record []byte) (edit, error) {
 			d.number() // the level
 			e.deleted = append(e.deleted, d.number())
 		case tagNewTable:
-			level, number, size := d.number(), d.number(), d.number()
+			level := d.number()
+			number := d.number()
+			size := d.number()
 			e.added[number] = table{level, size}
-			_, _, _, _ = d.text(), d.text(), d.number(), d.number() // the ranges of keys and sequence numbers
+			d.text()   // the smallest key
+			d.text()   // the largest key
+			d.number() // the smallest sequence number
+			d.number() // the largest sequence number
 			for attribute := d.number(); attribute != attributesEnd && d.err == nil; attribute = d.number() {
 				if d.text(); attribute&attributeRequired != 0 {
 					return e, fmt.Errorf("table attribute %d is not supported", attribute)

@@ -202,7 +202,8 @@ func (m *merger) add(key []byte, c change) error {
 	default:
 		return fmt.Errorf("entry type %d is not supported", c.kind)
 	}
-	if m.bytes += entryBytes + len(key) + len(c.value); m.bytes > resultBytesMax {
+	m.bytes += entryBytes + len(key) + len(c.value)
+	if m.bytes > resultBytesMax {
 		return fmt.Errorf("the entries take more than %d bytes", resultBytesMax)
 	}
 	return nil
@@ -223,7 +224,8 @@ func (m *merger) entries() []Entry {
 	for _, r := range m.ranges {
 		i, _ := slices.BinarySearch(keys, r.from)
 		for i = unvisited(i); i < len(keys) && keys[i] < r.to; i = unvisited(i) {
-			if skip[i] = 1; m.newest[keys[i]].sequence < r.sequence {
+			skip[i] = 1
+			if m.newest[keys[i]].sequence < r.sequence {
 				delete(m.newest, keys[i])
 			}
 		}

@@ -145,7 +145,9 @@ func (t *tableReader) readMeta(metaIndex place) (ranges place, entries uint64, e
 // its key holds only the difference from the previous block's size.
 func (t *tableReader) eachDataBlock(index place, visit func(place) error) error {
 	b, err := t.block(index)
-	d, p, next := decoder{b: b}, place{}, uint64(0)
+	d := decoder{b: b}
+	p := place{}
+	next := uint64(0)
 	for err == nil && len(d.b) > 0 {
 		shared := d.number()
 		if d.text(); shared == 0 {
@@ -168,7 +170,9 @@ func (t *tableReader) eachEntry(p place, visit func(key, value []byte) error) er
 	b, err := t.block(p)
 	var key []byte
 	for d := (decoder{b: b}); err == nil && len(d.b) > 0; {
-		shared, keyBytes, valueBytes := d.number(), d.number(), d.number()
+		shared := d.number()
+		keyBytes := d.number()
+		valueBytes := d.number()
 		rest, value := d.take(keyBytes), d.take(valueBytes)
 		if d.err != nil || shared > uint64(len(key)) || shared+keyBytes > keyBytesMax {
 			return fmt.Errorf("the block at %d: %w", p.at, errMalformed)

@@ -50,7 +50,8 @@ func (p *plan) stage() (in intent, err error) {
 		return in, err
 	}
 	if p.queues != nil {
-		if in.Install, err = p.stageQueues(); err != nil {
+		in.Install, err = p.stageQueues()
+		if err != nil {
 			return in, err
 		}
 	}

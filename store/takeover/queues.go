@@ -67,7 +67,9 @@ func (e *queueEnds) put(text string, value []byte) error {
 	if n < 0 || int(binary.BigEndian.Uint32(key)) != n {
 		return errEntry
 	}
-	topic, bound, id := key[5:5+n], string(key[5+n:10+n]), message.QueueID(binary.BigEndian.Uint32(key[10+n:]))
+	topic := key[5 : 5+n]
+	bound := string(key[5+n : 10+n])
+	id := message.QueueID(binary.BigEndian.Uint32(key[10+n:]))
 	switch {
 	case bound == "\x01min\x01":
 	case bound != "\x01max\x01":
@@ -78,8 +80,12 @@ func (e *queueEnds) put(text string, value []byte) error {
 		return errEntry
 	case number(value, 1) >= 0 && id >= 0 && format.TopicCanBeStored(string(topic)):
 		q := e.queue(topic, id)
-		q.listed, q.lastPhy, q.last = true, message.PhyOffset(number(value, 0)), message.QueueOffset(number(value, 1))
-		e.count, e.newest, e.dispatched = e.count+1, max(e.newest, q.lastPhy), max(e.dispatched, q.lastPhy+1)
+		q.listed = true
+		q.lastPhy = message.PhyOffset(number(value, 0))
+		q.last = message.QueueOffset(number(value, 1))
+		e.count = e.count + 1
+		e.newest = max(e.newest, q.lastPhy)
+		e.dispatched = max(e.dispatched, q.lastPhy+1)
 	}
 	return nil
 }
@@ -176,7 +182,8 @@ func (p *plan) scanLog() error {
 		if !q.seen {
 			q.seen, q.first = true, v.PhyOffset
 		}
-		if q.end = v.PhyOffset + message.PhyOffset(v.Size); format.FirstOffset(v) == 0 {
+		q.end = v.PhyOffset + message.PhyOffset(v.Size)
+		if format.FirstOffset(v) == 0 {
 			q.start = v.PhyOffset
 		}
 		return nil

@@ -80,8 +80,9 @@ func (p *plan) planTables() error {
 	}
 	v2 := p.Settings.RocksTablesV2
 	v1 := p.Settings.RocksQueues && !v2
-	single, separate, second := newTables(singleTables, v1), newTables("config/{topics,subscriptionGroups,consumerOffsets}", v1),
-		newTables(v2Tables, v2)
+	single := newTables(singleTables, v1)
+	separate := newTables("config/{topics,subscriptionGroups,consumerOffsets}", v1)
+	second := newTables(v2Tables, v2)
 	const data, versions = rocksdb.DefaultFamily, "kvDataVersion"
 	if err := p.readV1(single, v1Table{dbs[singleTables], "topic", "topicVersion"},
 		v1Table{dbs[singleTables], "subscriptionGroup", "subscriptionGroupVersion"},
@@ -264,7 +265,8 @@ func (p *plan) encodeTables(t *tables) error {
 }
 
 func (p *plan) encode(name string, content any) (err error) {
-	if p.files[name], err = json.MarshalIndent(content, "", "\t"); err == nil && len(p.files[name]) > sysio.WholeFileMax {
+	p.files[name], err = json.MarshalIndent(content, "", "\t")
+	if err == nil && len(p.files[name]) > sysio.WholeFileMax {
 		return base.Refuse(p.path(name), "would have more than %d bytes; delete unused entries with Apache RocketMQ", sysio.WholeFileMax)
 	}
 	return err

@@ -146,7 +146,8 @@ func (e *enums) entry(from storedEntry) policyEntry {
 		}
 	}
 	r := &from.Resource
-	if to.Resource = e.name("resourceType", r.ResourceType, "?", "*", "Cluster:", "Namespace:", "Topic:", "Group:"); to.Resource != "*" {
+	to.Resource = e.name("resourceType", r.ResourceType, "?", "*", "Cluster:", "Namespace:", "Topic:", "Group:")
+	if to.Resource != "*" {
 		to.Resource += e.name("resourcePattern", r.ResourcePattern, "?", "*", r.ResourceName, r.ResourceName+"*")
 	}
 	return to

@@ -219,7 +219,9 @@ var errSuperseded = errors.New("another broker has taken it over, by a restore o
 func (b *bucket) claim(ctx context.Context, h *history, after stamp, e epoch) (int64, error) {
 	const spread = 1_000_000
 	n := name{stamp: stamp{Epoch: (h.last/spread+1)*spread + mathrand.Int64N(spread)}, From: after.Epoch, To: after.Seq}
-	e.Version, e.Cluster, e.Broker = formatVersion, b.cfg.BrokerClusterName, b.cfg.BrokerName
+	e.Version = formatVersion
+	e.Cluster = b.cfg.BrokerClusterName
+	e.Broker = b.cfg.BrokerName
 	if err := b.put(ctx, n.in(kindEpoch), encodeDocument(&e)); err != nil {
 		return 0, err
 	}

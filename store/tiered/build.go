@@ -98,7 +98,8 @@ func (b *builder) open(to int64) {
 	if log.IsHot(from) && log.IsResident(from, message.PhyOffset(to)) {
 		b.log = log.Slice(from, int(to-b.r.From))
 	}
-	if b.mapped = b.log != nil; !b.mapped {
+	b.mapped = b.log != nil
+	if !b.mapped {
 		if size := to - b.r.From; int64(cap(b.buffer)) < size {
 			b.buffer = make([]byte, 0, min(roundBytes(), 2*size))
 		}
@@ -140,7 +141,9 @@ func (b *builder) scan(end int64) error {
 	b.open(limit)
 	other := &source{run: run{Kind: runOther}}
 	b.records, b.hashes = append(b.records[:0], recordRef{}), b.hashes[:0]
-	b.sources, b.recent, b.order = map[string]map[message.QueueID]*source{}, nil, []*source{other}
+	b.sources = map[string]map[message.QueueID]*source{}
+	b.recent = nil
+	b.order = []*source{other}
 	var v message.View
 	for r.To < limit && len(b.order) < roundBlocksMax {
 		at, phy := int(r.To-r.From), message.PhyOffset(r.To)
@@ -220,7 +223,8 @@ func (b *builder) fill(other *source, end, fileEnd int64, cause error) error {
 		size -= message.BlankBytes
 	}
 	b.s.Logger.Warn("leaving a corrupt range of the log out of the tier", "position", r.From, "bytes", end-r.From, "err", cause)
-	if r.To = end; size >= least {
+	r.To = end
+	if size >= least {
 		filler := message.Filler{PhyOffset: message.PhyOffset(r.From), Size: int(size), StoreTime: b.s.storeTimeOf(r.Last.At)}
 		b.log, b.mapped = filler.Encode(), false
 		b.add(other, 0, &message.View{Size: int32(size)})
@@ -252,7 +256,8 @@ func (b *builder) sourceOf(v *message.View, other *source) (*source, error) {
 		}
 		queues[v.QueueID] = src
 	}
-	if b.recent = queues; src == nil || !format.EntersQueue(v.SysFlag) || v.PhyOffset < src.q.StartOffset() {
+	b.recent = queues
+	if src == nil || !format.EntersQueue(v.SysFlag) || v.PhyOffset < src.q.StartOffset() {
 		return other, nil
 	}
 	if v.QueueOffset == src.next {
@@ -296,7 +301,9 @@ func (b *builder) add(src *source, at int, v *message.View) {
 	} else {
 		b.records[src.last].next = n
 	}
-	src.last, src.next, src.Newest = n, v.QueueOffset+count, int64(v.PhyOffset)
+	src.last = n
+	src.next = v.QueueOffset + count
+	src.Newest = int64(v.PhyOffset)
 }
 
 // writeClass uploads the runs that have one retention time, and their index.
@@ -323,7 +330,10 @@ func (b *builder) writeClass(sources []*source) error {
 		var pages int64
 		at := len(b.object)
 		b.object, pages = appendIndex(b.object, b.keys)
-		all.End, all.Part, all.Offset, all.Size = message.QueueOffset(pages), b.part, int64(at), int64(len(b.object)-at)
+		all.End = message.QueueOffset(pages)
+		all.Part = b.part
+		all.Offset = int64(at)
+		all.Size = int64(len(b.object) - at)
 		b.r.Runs = append(b.r.Runs, run{Kind: runIndex, Hours: hours, Blocks: []block{all}})
 		b.blocks++
 	}

@@ -113,7 +113,10 @@ func (c *cache) finish(it *item, value any, size int, keep time.Duration, err er
 	defer c.mu.Unlock()
 	if err != nil {
 		// The cause is not wrapped: a reader must never take it for an expired or corrupt message.
-		value, size, keep, it.err = nil, 0, failureKept, fmt.Errorf("reading the tier failed: %v", c.s.noteDamage(err))
+		value = nil
+		size = 0
+		keep = failureKept
+		it.err = fmt.Errorf("reading the tier failed: %v", c.s.noteDamage(err))
 		if c.s.readErrors.Add(1); time.Since(c.warned) > pauseMax && !c.closed {
 			c.warned = time.Now()
 			c.s.Logger.Warn("reading the tier failed", "err", c.s.describe(err))
@@ -122,7 +125,9 @@ func (c *cache) finish(it *item, value any, size int, keep time.Duration, err er
 	if keep > 0 {
 		it.expires = time.Now().Add(keep)
 	}
-	it.value, it.size, it.element = value, int64(size)+itemBytes, c.recent.PushFront(it)
+	it.value = value
+	it.size = int64(size) + itemBytes
+	it.element = c.recent.PushFront(it)
 	c.waiting, c.bytes = c.waiting-1, c.bytes+it.size
 	for c.bytes > c.bytesMax && c.recent.Len() > 1 {
 		c.evict(c.recent.Back().Value.(*item))

@@ -82,7 +82,9 @@ func (c *chain) head() int64 {
 // push links e, which has its number, into the chain.
 func (c *chain) push(e *entry) {
 	c.Latest = max(c.Latest, e.Newest)
-	e.prev, e.before, e.latest = c.head(), c.Bytes, c.Latest
+	e.prev = c.head()
+	e.before = c.Bytes
+	e.latest = c.Latest
 	count := int64(1)
 	if n := len(c.Tops); n >= 2 && c.Tops[n-1].Count == c.Tops[n-2].Count {
 		count, c.Tops = 2*c.Tops[n-1].Count+1, c.Tops[:n-2]
@@ -154,7 +156,8 @@ func (r *catalogReader) at(number int64) (*entry, error) {
 	var err error
 	if path := r.path(number); r.file == nil || r.file.Name() != path {
 		r.Close()
-		if r.file, err = r.fs.OpenFile(path, os.O_RDONLY, 0); errors.Is(err, os.ErrNotExist) {
+		r.file, err = r.fs.OpenFile(path, os.O_RDONLY, 0)
+		if errors.Is(err, os.ErrNotExist) {
 			return nil, fmt.Errorf("%w: %v", errCatalog, err)
 		} else if err != nil {
 			return nil, err

@@ -78,7 +78,9 @@ func (s *Service) collectIfDue() {
 			return
 		}
 	}
-	last, epoch, done := s.last(), w.epoch, make(chan struct{})
+	last := s.last()
+	epoch := w.epoch
+	done := make(chan struct{})
 	u := &usage{last: last.stamp, snap: *last.Snap, spans: spansOf(s.queues()), chunks: map[name]bool{}, abandoned: w.abandoned}
 	// A queue that was deleted after the snapshot is still in it.
 	for _, row := range w.committed.Queues {
@@ -92,7 +94,9 @@ func (s *Service) collectIfDue() {
 			u.chunks[c.Name] = true
 		}
 	}
-	w.collected, w.collecting, w.abandoned = time.Now(), done, nil
+	w.collected = time.Now()
+	w.collecting = done
+	w.abandoned = nil
 	s.running.Go(func() {
 		defer close(done)
 		if err := s.collect(epoch, u); err != nil && s.ctx.Err() == nil {

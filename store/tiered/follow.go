@@ -66,7 +66,9 @@ func (s *Service) followOnce() (h *history, left int, err error) {
 		}
 		s.mu.Lock()
 		if s.st.Joined || s.st.Rebuilding {
-			s.dirty, s.st.Joined, s.st.Rebuilding = true, false, s.st.Rebuilding && !complete && left > 0
+			s.dirty = true
+			s.st.Joined = false
+			s.st.Rebuilding = s.st.Rebuilding && !complete && left > 0
 		}
 		s.mu.Unlock()
 	}
@@ -136,7 +138,9 @@ func (s *Service) takeOver() error {
 		return err
 	}
 	s.mu.Lock()
-	last, id, promoted := s.st.Round, s.st.Writer, s.st.Follower
+	last := s.st.Round
+	id := s.st.Writer
+	promoted := s.st.Follower
 	s.mu.Unlock()
 	if left > 0 && (!promoted || last.Epoch == 0) {
 		return errNotRestored

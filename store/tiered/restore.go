@@ -51,13 +51,16 @@ var errNoCut = errors.New("there is nothing to restore: no broker has completed 
 
 func (b *bucket) readCut(ctx context.Context) (c *cut, err error) {
 	c = new(cut)
-	if c.epochs, err = b.history(ctx); err != nil {
+	c.epochs, err = b.history(ctx)
+	if err != nil {
 		return nil, err
 	}
-	if c.rounds, err = b.roundsAfter(ctx, c.epochs, stamp{}); err != nil || len(c.rounds) == 0 {
+	c.rounds, err = b.roundsAfter(ctx, c.epochs, stamp{})
+	if err != nil || len(c.rounds) == 0 {
 		return c, cmp.Or(err, errNoCut)
 	}
-	if c.last, err = b.getRound(ctx, c.rounds[len(c.rounds)-1]); err != nil || c.last.Snap == nil {
+	c.last, err = b.getRound(ctx, c.rounds[len(c.rounds)-1])
+	if err != nil || c.last.Snap == nil {
 		return c, cmp.Or(err, errNoCut)
 	}
 	c.begin = max(c.last.Snap.Begin, c.last.Since)
@@ -100,7 +103,8 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 	if err != nil {
 		return Restored{}, err
 	}
-	if r.bucket, err = openBucket(o.FS, o.Config, o.Objects); err == nil {
+	r.bucket, err = openBucket(o.FS, o.Config, o.Objects)
+	if err == nil {
 		r.cut, err = r.readCut(ctx)
 	}
 	var names []name
@@ -400,7 +404,9 @@ func (r *restorer) finish(st *state) error {
 	for _, topic := range slices.Sorted(maps.Keys(deleted)) {
 		lines = fmt.Appendf(lines, "%d,0 %s\n", min(int64(deleted[topic]), r.last.To), topic)
 	}
-	st.Restored, st.Taken, st.Rebuilding = true, r.last.Snap.Taken, true
+	st.Restored = true
+	st.Taken = r.last.Snap.Taken
+	st.Rebuilding = true
 	for topic, at := range deleted {
 		if at != r.snap.Deleted[topic] {
 			st.Outdated = append(st.Outdated, topic)

@@ -199,7 +199,8 @@ func (t *snapshotter) add(f openFile) error {
 			}
 		}
 	}
-	if t.snap.Files = append(t.snap.Files, known.file); began.Sub(known.modified) > timeGrain {
+	t.snap.Files = append(t.snap.Files, known.file)
+	if began.Sub(known.modified) > timeGrain {
 		t.known[path] = known
 	}
 	return nil

@@ -197,7 +197,9 @@ func (s *Service) attach(q *store.Queue) {
 // apply adds a committed round to the catalog.
 func (s *Service) apply(r *round) error {
 	s.mu.Lock()
-	first, indexes, changed := s.st.Entries, s.st.Indexes, map[queueKey]*queueState{}
+	first := s.st.Entries
+	indexes := s.st.Indexes
+	changed := map[queueKey]*queueState{}
 	number, entries := first, []byte(nil)
 	for i := range r.Runs {
 		run := &r.Runs[i]
@@ -226,7 +228,9 @@ func (s *Service) apply(r *round) error {
 			}
 		}
 		s.dropDeleted(r.Deleted)
-		s.st.Round, s.st.Entries, s.st.Indexes = *r, number, indexes
+		s.st.Round = *r
+		s.st.Entries = number
+		s.st.Indexes = indexes
 		s.st.Round.Runs, s.st.Round.Deleted = nil, nil
 	})
 	return nil
@@ -240,9 +244,14 @@ func extended(old *queueState, r *round, run *run, number int64) *queueState {
 		*qs = *old
 	}
 	if qs.Keep == 0 {
-		qs.First, qs.Keep, qs.Expired, qs.Until = run.Blocks[0].First, number, qs.Bytes, max(qs.Latest, run.Blocks[0].Newest)
+		qs.First = run.Blocks[0].First
+		qs.Keep = number
+		qs.Expired = qs.Bytes
+		qs.Until = max(qs.Latest, run.Blocks[0].Newest)
 	}
-	qs.Newest, qs.End, qs.Spans = run.Newest, run.Blocks[len(run.Blocks)-1].End, slices.Clone(qs.Spans)
+	qs.Newest = run.Newest
+	qs.End = run.Blocks[len(run.Blocks)-1].End
+	qs.Spans = slices.Clone(qs.Spans)
 	if n := len(qs.Spans); n > 0 && qs.Spans[n-1].Hours == run.Hours {
 		qs.Spans[n-1].To = r.To
 	} else {
@@ -292,9 +301,15 @@ func (s *Service) advance(k queueKey, old *queueState, wanted func(*entry) bool)
 	}
 	qs := *old
 	if e == nil {
-		qs.First, qs.Keep, qs.Expired, qs.Spans = qs.End, 0, qs.Bytes, nil
+		qs.First = qs.End
+		qs.Keep = 0
+		qs.Expired = qs.Bytes
+		qs.Spans = nil
 	} else {
-		qs.First, qs.Keep, qs.Expired, qs.Until = e.First, e.number, e.before, e.latest
+		qs.First = e.First
+		qs.Keep = e.number
+		qs.Expired = e.before
+		qs.Until = e.latest
 		qs.Spans = slices.DeleteFunc(slices.Clone(qs.Spans), func(p span) bool { return p.To <= e.object.From })
 		qs.Spans[0].From = e.object.From
 	}
@@ -390,7 +405,10 @@ func (s *Service) forget() error {
 		}
 		st := newState(s.st.Writer)
 		st.Location = s.st.Location
-		st.Follower, st.Joined, st.Restored, st.Rebuilding = s.st.Follower, s.st.Joined, s.st.Restored, true
+		st.Follower = s.st.Follower
+		st.Joined = s.st.Joined
+		st.Restored = s.st.Restored
+		st.Rebuilding = true
 		st.Floor, st.Entries = s.st.Entries, s.st.Entries // numbers are not reused, because they are the keys of the cache
 		s.st = st
 	})

@@ -115,7 +115,8 @@ func Open(o Options) (*Service, error) {
 		return nil, b.describe(err)
 	}
 	s := &Service{Options: o, bucket: b, root: root, catalog: catalog{o.FS, filepath.Join(root, dirName)}, syncs: make(chan chan error)}
-	if s.st, err = readState(o.FS, root); errors.Is(err, ErrCorrupt) {
+	s.st, err = readState(o.FS, root)
+	if errors.Is(err, ErrCorrupt) {
 		o.Logger.Warn("rebuilding the catalog of the tier", "err", err)
 	} else if err != nil {
 		return nil, err
@@ -169,7 +170,11 @@ func (s *Service) Restored() *Restoration {
 // EndRestore notes that the state files agree with the log. Call it after Recover, before any
 // append.
 func (s *Service) EndRestore() error {
-	s.change(func() { s.st.Restored, s.st.Taken, s.st.Outdated = false, 0, nil })
+	s.change(func() {
+		s.st.Restored = false
+		s.st.Taken = 0
+		s.st.Outdated = nil
+	})
 	return s.save()
 }
 
@@ -314,7 +319,10 @@ func (s *Service) run() {
 	defer tick.Stop()
 	for led, elected := false, false; ; {
 		if leads, won := s.leading.Load(), s.elected.Load(); leads != led || won != elected {
-			led, elected, due, retry = leads, won, time.Time{}, time.Time{}
+			led = leads
+			elected = won
+			due = time.Time{}
+			retry = time.Time{}
 		}
 		if now := time.Now(); waiting != nil || !now.Before(retry) {
 			whole := waiting != nil || !now.Before(due)

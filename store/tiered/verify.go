@@ -35,7 +35,10 @@ func Verify(ctx context.Context, o Offline) (Verified, error) {
 	if err != nil {
 		return v.Verified, b.describe(v.note(err))
 	}
-	v.Begin, v.End, v.Verified.Gaps, v.Files = v.begin, v.last.To, v.last.Gaps, len(v.snap.Files)
+	v.Begin = v.begin
+	v.End = v.last.To
+	v.Verified.Gaps = v.last.Gaps
+	v.Files = len(v.snap.Files)
 	_, err = v.logRounds()
 	err = v.note(err)
 	for _, f := range v.snap.Files {
@@ -93,7 +96,9 @@ func (v *verifier) checkRound(n name) error {
 	if r.From != v.end && r.Gaps == v.gaps {
 		v.holeEnd = r.From
 	}
-	v.end, v.gaps, v.Rounds = r.To, r.Gaps, v.Rounds+1
+	v.end = r.To
+	v.gaps = r.Gaps
+	v.Rounds = v.Rounds + 1
 	live := map[int64]bool{} // by Hours; an index follows its runs
 	wanted := func(p placed) bool {
 		k := queueKey{p.Topic, p.Queue}

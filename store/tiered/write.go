@@ -97,7 +97,8 @@ func (s *Service) upload(from, end int64) error {
 	r := &round{name: name{stamp: w.nextStamp(), From: from, To: from}, Since: last.Since, Last: last.Last, Snap: last.Snap,
 		Lost: last.Lost, Gaps: last.Gaps}
 	if from != last.To {
-		if r.Since = from; last.Epoch > 0 {
+		r.Since = from
+		if last.Epoch > 0 {
 			r.Lost, r.Gaps = r.Lost+from-last.To, r.Gaps+1
 		}
 	}

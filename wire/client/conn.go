@@ -131,7 +131,8 @@ func (c *Conn) Do(r Request, timeout time.Duration) (*wire.Command, error) {
 // WriteRequest sends r without waiting for the response and returns its opaque.
 func (c *Conn) WriteRequest(r Request, timeout time.Duration) (opaque int32, err error) {
 	opaque = c.NextOpaque()
-	if c.out, err = c.encode(c.out, r, opaque, 0); err != nil {
+	c.out, err = c.encode(c.out, r, opaque, 0)
+	if err != nil {
 		return 0, err
 	}
 	return opaque, c.WriteRaw(c.out, timeout)

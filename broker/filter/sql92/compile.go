@@ -100,7 +100,8 @@ func Compile(text string) (*Expression, error) {
 		return nil, err
 	}
 	c := compiler{Expression: &Expression{slots: map[string]uint8{}}}
-	if c.root = c.condition(c.disjunction(tree), 0); c.err != nil {
+	c.root = c.condition(c.disjunction(tree), 0)
+	if c.err != nil {
 		return nil, c.err
 	}
 	return c.Expression, nil
@@ -210,7 +211,10 @@ func (c *compiler) predicate(left *node, at int, p *predicate, negated bool) *no
 	n := c.add(node{left: left, negated: negated})
 	switch {
 	case p.Low != nil:
-		n.op, n.left, n.right, n.high = opBetween, c.ordered(left, at), c.bound(p.Low), c.bound(p.High)
+		n.op = opBetween
+		n.left = c.ordered(left, at)
+		n.right = c.bound(p.Low)
+		n.high = c.bound(p.High)
 		if !negated && n.right.isNumber() && n.high.isNumber() && compareNumbers(n.right.value, n.high.value) == greater {
 			c.fail(p.Low.Pos.Offset, "the lower bound of BETWEEN exceeds the upper one")
 		}
@@ -275,7 +279,8 @@ func (c *compiler) operand(t lexer.Token) *node {
 		if err != nil {
 			c.fail(at, "an integer that exceeds 64 bits")
 		}
-		if n.value = (value{kind: kindInt, bits: i}); i > math.MaxInt32 { // the suffix has no effect
+		n.value = (value{kind: kindInt, bits: i})
+		if i > math.MaxInt32 { // the suffix has no effect
 			n.value.kind = kindLong
 		}
 	case t.Type == tokenFloat:

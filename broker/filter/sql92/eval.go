@@ -15,7 +15,11 @@ func (e *Expression) Match(properties []byte) bool { return e.evaluate(propertie
 // Cost estimates the most work that Match does for properties of this size. A unit is about the
 // time it takes to search one byte.
 func (e *Expression) Cost(size int) int {
-	const perNode, perByte, comparedAtOnce = 16, 4, 64
+	const (
+		perNode        = 16
+		perByte        = 4
+		comparedAtOnce = 64
+	)
 	return e.nodes*perNode + size*(perByte+e.searches+e.nodes/comparedAtOnce)
 }
 
@@ -194,7 +198,8 @@ func (s *evaluation) number(v value, to kind) value {
 	default:
 		c.bits, c.ok = parseLong(v.text)
 	}
-	if c.done = true; !c.ok || to == kindInt && c.bits != int64(int32(c.bits)) {
+	c.done = true
+	if !c.ok || to == kindInt && c.bits != int64(int32(c.bits)) {
 		return failed()
 	}
 	return value{kind: to, bits: c.bits}

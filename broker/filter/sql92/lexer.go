@@ -46,7 +46,9 @@ func (symbols) Lex(string, io.Reader) (lexer.Lexer, error) { return nil, errors.
 // scan splits text into tokens, up to the first invalid one.
 func scan(text string) (list tokens, err *Error) {
 	lastBreak := strings.LastIndexAny(text, "\r\n")
-	depth, searches, at := 0, 0, 0
+	depth := 0
+	searches := 0
+	at := 0
 	for at < len(text) {
 		rest := text[at:]
 		if n := blank(rest, at < lastBreak); n > 0 {

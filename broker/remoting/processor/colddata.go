@@ -59,7 +59,8 @@ func (s *service) updateColdThresholds(r *Request) wire.Reply {
 		if rejection := s.Groups.CheckReference(group); rejection != nil {
 			return rejection.Reply()
 		}
-		if thresholds[group], err = strconv.ParseInt(value, 10, 64); err != nil {
+		thresholds[group], err = strconv.ParseInt(value, 10, 64)
+		if err != nil {
 			return failure(wire.ResponseInvalidParameter, "the threshold of group "+names.Quote(group)+" is not a number of bytes")
 		}
 	}

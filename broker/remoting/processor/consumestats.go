@@ -82,7 +82,8 @@ func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *
 		}
 		// POP acknowledges out of order. These offsets give the true lag and number in flight.
 		if next, inFlight, ok := s.Pops.Progress(group, topic.Name(), message.QueueID(id)); ok {
-			if o.ConsumerOffset = int64(next) - int64(inFlight); pulled {
+			o.ConsumerOffset = int64(next) - int64(inFlight)
+			if pulled {
 				o.PullOffset = int64(next)
 			}
 		}

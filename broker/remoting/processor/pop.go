@@ -54,7 +54,8 @@ func (s *service) popMessage(r *Request) wire.Reply {
 	request := &pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: popQueue(h.QueueID), Count: int(h.MaxMsgNums),
 		Invisible: millis(h.InvisibleTime), FromMin: h.InitMode == 0, Ordered: h.Order, AttemptID: h.AttemptID, Client: r.Conn}
 	var rejection *wire.Error
-	if request.Filter, rejection = s.popFilter(h.ExpType, h.Exp); rejection != nil {
+	request.Filter, rejection = s.popFilter(h.ExpType, h.Exp)
+	if rejection != nil {
 		return rejection.Reply()
 	}
 	ctx := r.Context
@@ -84,7 +85,9 @@ func (s *service) poll(r *Request, request *pop.Request, pollTime int64, try fun
 	if !again {
 		return first
 	}
-	request.Wait, request.Turn, request.Recheck = millis(pollTime), r.Turn, r.Access.Recheck(request.Group, request.Topic)
+	request.Wait = millis(pollTime)
+	request.Turn = r.Turn
+	request.Recheck = r.Access.Recheck(request.Group, request.Topic)
 	later, endTurn := r.Later(), r.EndTurn
 	go func() {
 		defer s.recoverPending(later)
@@ -142,7 +145,9 @@ func (s *service) popBody(r *pop.Request, messages []pop.Message, header *wire.P
 		body = s.appendPopped(body, r.Topic, m, first.Offset)
 	}
 	header.PopTime = int64(first.PopTime)
-	header.StartOffsetInfo, header.MsgOffsetInfo, header.OrderCountInfo = string(starts), string(offsets), string(counts)
+	header.StartOffsetInfo = string(starts)
+	header.MsgOffsetInfo = string(offsets)
+	header.OrderCountInfo = string(counts)
 	return body
 }
 
@@ -156,7 +161,9 @@ func (s *service) appendPopped(body []byte, topic string, m *pop.Message, start 
 		return append(body, m.Record...)
 	}
 	record := v.Record()
-	record.Topic, record.ReconsumeTimes, record.PreparedTransactionOffset = []byte(topic), m.ReconsumeTimes, v.PreparedTransactionOffset
+	record.Topic = []byte(topic)
+	record.ReconsumeTimes = m.ReconsumeTimes
+	record.PreparedTransactionOffset = v.PreparedTransactionOffset
 	record.QueueOffset, record.PhyOffset = v.QueueOffset, v.PhyOffset
 	if message.IsLightName(topic) { // the record has the position in its own topic
 		record.QueueID, record.QueueOffset = h.QueueID, h.Offset
@@ -189,7 +196,9 @@ func (s *service) peekMessage(r *Request) wire.Reply {
 	reply := wire.Reply{Code: wire.ResponsePullNotFound, Remark: "NO_MESSAGE_IN_QUEUE",
 		Header: wire.PopMessageResponseHeader{RestNum: res.Rest}}
 	for i := range res.Messages {
-		reply.Code, reply.Remark, reply.Body = wire.ResponseSuccess, "FOUND", append(reply.Body, res.Messages[i].Record...)
+		reply.Code = wire.ResponseSuccess
+		reply.Remark = "FOUND"
+		reply.Body = append(reply.Body, res.Messages[i].Record...)
 	}
 	return reply
 }
@@ -204,7 +213,8 @@ func (s *service) notification(r *Request) wire.Reply {
 	request := &pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: popQueue(h.QueueID), Ordered: h.Order,
 		AttemptID: h.AttemptID, Client: r.Conn}
 	var rejection *wire.Error
-	if request.Filter, rejection = s.popFilter(h.ExpType, h.Exp); rejection != nil {
+	request.Filter, rejection = s.popFilter(h.ExpType, h.Exp)
+	if rejection != nil {
 		return rejection.Reply()
 	}
 	ctx := r.Context

@@ -44,7 +44,9 @@ func (s *service) handleOf(r *Request, a *wire.AckMessageRequestHeader) (topic s
 	if !ok {
 		return "", h, wire.NewError(wire.ResponseMessageIllegal, "extraInfo is not a POP_CK: "+names.Quote(a.ExtraInfo))
 	}
-	h.Retry, h.QueueID, h.Offset = retry, message.QueueID(a.QueueID), message.QueueOffset(a.Offset)
+	h.Retry = retry
+	h.QueueID = message.QueueID(a.QueueID)
+	h.Offset = message.QueueOffset(a.Offset)
 	return topic, h, nil
 }
 
@@ -108,7 +110,8 @@ func (s *service) batchAckMessage(r *Request) wire.Reply {
 		}
 		h := pop.Handle{Ordered: a.ReviveQueue == orderedReviveQueue, QueueID: message.QueueID(a.QueueID),
 			PopTime: message.Millis(a.PopTime), Invisible: message.Millis(a.Invisible)}
-		if a.Topic, h.Retry = pop.BaseTopic(a.Group, a.Topic); h.Retry == 0 {
+		a.Topic, h.Retry = pop.BaseTopic(a.Group, a.Topic)
+		if h.Retry == 0 {
 			h.Retry = a.Retry[0] - '0'
 		}
 		if err := r.Access.AuthorizeNames(&a.Group, a.Topic); err != nil {

@@ -158,7 +158,9 @@ func (s *service) retryOf(v *message.View, topic []byte, queueID message.QueueID
 	p.Delete(message.PropertyOriginGroup) // it would pass for a POP retry of that group
 	p.Set(nameWait, textFalse)
 	p.Set(nameDelay, strconv.AppendInt(nil, int64(level), 10))
-	m.Topic, m.QueueID, m.ReconsumeTimes = topic, queueID, v.ReconsumeTimes+1
+	m.Topic = topic
+	m.QueueID = queueID
+	m.ReconsumeTimes = v.ReconsumeTimes + 1
 	if level > 0 {
 		delay.Divert(s.Delays.Levels(), &m.Record, level, &p, nil)
 	} else {

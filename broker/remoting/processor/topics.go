@@ -24,7 +24,8 @@ func (s *service) updateTopic(r *Request) wire.Reply {
 	}
 	if h.Attributes != nil {
 		var rejection *wire.Error
-		if config.Attributes, rejection = topics.ParseAttributes(*h.Attributes); rejection != nil {
+		config.Attributes, rejection = topics.ParseAttributes(*h.Attributes)
+		if rejection != nil {
 			return rejection.Reply()
 		}
 	}

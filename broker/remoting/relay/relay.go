@@ -74,7 +74,8 @@ func New(p Pusher, bytesMax int64) *Table {
 func (t *Table) charge(c *call, sign int) {
 	l, bytes := t.load[c.ref], int64(sign)*c.cost
 	t.free -= bytes
-	if t.load[c.ref] = (load{l.calls + sign, l.bytes + bytes}); l.calls+sign == 0 {
+	t.load[c.ref] = (load{l.calls + sign, l.bytes + bytes})
+	if l.calls+sign == 0 {
 		delete(t.load, c.ref)
 	}
 }

@@ -116,9 +116,12 @@ func (a *app) command(use, short string, run func(ctx context.Context, args []st
 		return a.complete(list)(cmd, args, prefix)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
-		a.stdin, a.stdout, a.stderr = cmd.InOrStdin(), cmd.OutOrStdout(), cmd.ErrOrStderr()
+		a.stdin = cmd.InOrStdin()
+		a.stdout = cmd.OutOrStdout()
+		a.stderr = cmd.ErrOrStderr()
 		a.out = output.New(a.stdout, a.json)
-		if a.cluster, err = newCluster(a.options); err == nil {
+		a.cluster, err = newCluster(a.options)
+		if err == nil {
 			defer a.close()
 			err = run(cmd.Context(), args)
 		}
@@ -166,7 +169,8 @@ func (a *app) complete(list func(context.Context) ([]string, error)) cobra.Compl
 		if !cmd.Flags().Changed("timeout") {
 			a.timeout = time.Second
 		}
-		if a.cluster, err = newCluster(a.options); err == nil {
+		a.cluster, err = newCluster(a.options)
+		if err == nil {
 			defer a.close()
 			found, _ = list(cmd.Context())
 		}

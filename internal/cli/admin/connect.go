@@ -90,7 +90,8 @@ func newCluster(o options) (_ *cluster, err error) {
 	if o.timeout <= 0 || o.timeout > 24*time.Hour {
 		return nil, usagef("--timeout must be positive and at most 24h")
 	}
-	if o.security, err = o.dialFlags.Security(); err != nil {
+	o.security, err = o.dialFlags.Security()
+	if err != nil {
 		return nil, usageError{err}
 	}
 	c := &cluster{options: o, conns: map[string]func() (*client.Client, error){}}

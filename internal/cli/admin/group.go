@@ -372,7 +372,8 @@ func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, creat
 		if create {
 			config = wire.NewSubscriptionGroupConfig(group)
 		}
-		if config.Attributes = attributes; o.flags.Changed("retries") {
+		config.Attributes = attributes
+		if o.flags.Changed("retries") {
 			config.RetryMaxTimes = o.retries
 		}
 		if o.flags.Changed("orderly") {

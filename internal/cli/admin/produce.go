@@ -222,7 +222,10 @@ func (c *cluster) writeQueues(ctx context.Context, topic string) (queues []queue
 
 // send stores one message. h needs only the fields that describe the message.
 func (c *cluster) send(ctx context.Context, q queue, h wire.SendMessageHeader, body []byte) (r wire.SendMessageResponseHeader, err error) {
-	h.ProducerGroup, h.Topic, h.QueueID, h.BrokerName = []byte(producerGroup), []byte(q.topic), q.id, []byte(q.broker.name)
+	h.ProducerGroup = []byte(producerGroup)
+	h.Topic = []byte(q.topic)
+	h.QueueID = q.id
+	h.BrokerName = []byte(q.broker.name)
 	h.DefaultTopic, h.DefaultTopicQueueNums = []byte(topics.AutoCreateTopic), autoCreatedQueues
 	response, err := c.call(ctx, q.broker, wire.RequestSendMessageV2, &h, body)
 	switch {

@@ -94,7 +94,8 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 	b := batch{cursor: c, bytes: len(response.Body)}
 	switch wire.ResponseCode(response.Code) {
 	case wire.ResponseSuccess:
-		if b.records, err = parseRecords(c.broker, response.Body); err == nil {
+		b.records, err = parseRecords(c.broker, response.Body)
+		if err == nil {
 			b.records, err = unpack(b.records, offset)
 		}
 		if err != nil {
@@ -111,7 +112,8 @@ func (r *reader) pull(ctx context.Context, c *cursor, offset int64, hold time.Du
 	}
 	var header wire.PullMessageResponseHeader
 	b.err = malformed(c.broker, wire.DecodeHeader(response, &header))
-	if b.next = header.NextBeginOffset; b.err == nil && len(b.records) > 0 && b.next <= offset {
+	b.next = header.NextBeginOffset
+	if b.err == nil && len(b.records) > 0 && b.next <= offset {
 		return batch{err: malformed(c.broker, errors.New("it returned messages but did not advance the offset"))}
 	}
 	b.records = slices.DeleteFunc(b.records, func(m *record) bool { // the broker compares only the hashes of tags
@@ -127,7 +129,9 @@ func (r *reader) accept(b batch) {
 	if c := b.cursor; b.moved && b.next != c.next {
 		r.note("warning: %s continues at offset %d instead of %d: messages have expired, or the offset was reset", c, b.next, c.next)
 	}
-	b.cursor.pending, b.cursor.next, b.cursor.bytes = b.records, b.next, b.bytes
+	b.cursor.pending = b.records
+	b.cursor.next = b.next
+	b.cursor.bytes = b.bytes
 }
 
 // fill pulls until c has a pending message or is at the end that the queue had when it was looked
@@ -196,10 +200,14 @@ func (r *reader) peek(ctx context.Context, cursors []*cursor) error {
 		if len(c.pending) == 0 {
 			continue
 		}
-		if c.first = c.pending[0].StoreTimestamp; held+c.bytes <= heldBytesMax {
+		c.first = c.pending[0].StoreTimestamp
+		if held+c.bytes <= heldBytesMax {
 			held += c.bytes
 		} else {
-			c.next, c.pending, c.discarded, r.single = c.position(), nil, true, true
+			c.next = c.position()
+			c.pending = nil
+			c.discarded = true
+			r.single = true
 		}
 	}
 	return nil

@@ -46,7 +46,11 @@ func unpack(records []*record, from int64) (messages []*record, err error) {
 		it := message.Batch(r.Body)
 		for e, offset := (message.BatchElement{}), r.QueueOffset; it.Next(&e); offset++ {
 			if m := *r; int64(offset) >= from {
-				m.Body, m.BodyCRC, m.Flag, m.Properties, m.QueueOffset = e.Body, message.BodyCRC(e.Body), e.Flag, e.Properties, offset
+				m.Body = e.Body
+				m.BodyCRC = message.BodyCRC(e.Body)
+				m.Flag = e.Flag
+				m.Properties = e.Properties
+				m.QueueOffset = offset
 				m.SysFlag &^= message.SysFlagBatchRecord
 				messages = append(messages, &m)
 			}
@@ -63,7 +67,9 @@ func unpack(records []*record, from int64) (messages []*record, err error) {
 func (r *record) moveToLightQueue(queue string) {
 	for name, offset := range r.LightOffsets() {
 		if string(name) == queue {
-			r.Topic, r.QueueID, r.QueueOffset = name, 0, offset
+			r.Topic = name
+			r.QueueID = 0
+			r.QueueOffset = offset
 			return
 		}
 	}

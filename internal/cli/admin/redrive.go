@@ -98,7 +98,8 @@ func (r *redrive) run(ctx context.Context) error {
 		if err := r.confirm("deliver %s of group %s to %s", output.Count(n, "dead letter"), r.group, receivers); err != nil {
 			return err
 		}
-		if r.lock, err = r.lockLetters(ctx, cursors); err != nil {
+		r.lock, err = r.lockLetters(ctx, cursors)
+		if err != nil {
 			return err
 		}
 		defer r.lock.release(ctx)
@@ -179,7 +180,8 @@ func (r *redrive) destination(ctx context.Context, letter *record) (to queue, br
 		return to, nil, errors.New("it does not name its source topic")
 	}
 	if r.routes[topic] == nil {
-		if r.routes[topic], err = r.writeQueues(ctx, topic); err != nil {
+		r.routes[topic], err = r.writeQueues(ctx, topic)
+		if err != nil {
 			return to, nil, err
 		}
 	}

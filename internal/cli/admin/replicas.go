@@ -42,12 +42,17 @@ func (a *app) listReplicas(ctx context.Context, _ []string) (failed error) {
 	a.out.Table("BROKER", "ID", "ADDRESS", "ROLE", "LOG END", "LAG BYTES", "STATE")
 	var master replicaStatus
 	for _, s := range list {
-		role, end, lag, state := "slave", fmt.Sprint(s.End), "", "following"
+		role := "slave"
+		end := fmt.Sprint(s.End)
+		lag := ""
+		state := "following"
 		switch {
 		case s.End < 0:
 			role, end = "", ""
 		case s.Master:
-			master, role, state = s, "master", fmt.Sprint(s.InSync, " in sync")
+			master = s
+			role = "master"
+			state = fmt.Sprint(s.InSync, " in sync")
 		case master.Broker == s.Broker:
 			s.Lag = new(max(master.End-s.End, 0))
 			lag = fmt.Sprint(*s.Lag)

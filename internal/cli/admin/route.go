@@ -253,7 +253,8 @@ func (p *position) Set(text string) (err error) {
 	if text == "beginning" || text == "end" || text == "now" {
 		return nil
 	}
-	if p.offset, err = strconv.ParseInt(text, 10, 64); err == nil {
+	p.offset, err = strconv.ParseInt(text, 10, 64)
+	if err == nil {
 		return nil
 	}
 	if ago, err := time.ParseDuration(text); err == nil {
@@ -261,7 +262,8 @@ func (p *position) Set(text string) (err error) {
 		return nil
 	}
 	for _, layout := range []string{time.RFC3339, "2006-01-02T15:04:05", "2006-01-02T15:04", time.DateOnly} {
-		if p.time, err = time.ParseInLocation(layout, strings.Replace(text, " ", "T", 1), time.Local); err == nil {
+		p.time, err = time.ParseInLocation(layout, strings.Replace(text, " ", "T", 1), time.Local)
+		if err == nil {
 			return nil
 		}
 	}

@@ -99,7 +99,8 @@ func (a *app) seek(ctx context.Context, group string, list []string, o *seekOpti
 		if _, known := resets[m.queue.broker]; !known {
 			b := m.queue.broker
 			settings, err := a.settings(ctx, b)
-			if resets[b] = settings["useServerSideResetOffset"] == "true"; err == nil && !resets[b] && !o.dryRun {
+			resets[b] = settings["useServerSideResetOffset"] == "true"
+			if err == nil && !resets[b] && !o.dryRun {
 				err = a.checkOffline(ctx, []broker{b}, group)
 			}
 			if err != nil {
@@ -120,7 +121,8 @@ func (a *app) seek(ctx context.Context, group string, list []string, o *seekOpti
 	}
 	a.out.Table("TOPIC", "BROKER", "QUEUE", "FROM", "TO", "LAG")
 	for i, m := range moves {
-		switch m.Applied = !o.dryRun; {
+		m.Applied = !o.dryRun
+		switch {
 		case o.dryRun:
 		case resets[m.queue.broker]:
 			_, err = a.call(ctx, m.queue.broker, wire.RequestInvokeBrokerToResetOffset,

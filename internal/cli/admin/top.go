@@ -64,7 +64,8 @@ func (c *cluster) sample(ctx context.Context) (*sample, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Brokers, err = each(brokers, func(b broker) (brokerStatus, error) { return c.status(ctx, b) }); err != nil {
+	s.Brokers, err = each(brokers, func(b broker) (brokerStatus, error) { return c.status(ctx, b) })
+	if err != nil {
 		return nil, err
 	}
 	byName := map[string]topicRate{}

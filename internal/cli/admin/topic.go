@@ -298,7 +298,8 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicOptions) er
 	}
 	requests, shrinks := map[broker]*wire.CreateTopicRequestHeader{}, false
 	for b, config := range configs {
-		if requests[b], err = o.request(*config); err != nil {
+		requests[b], err = o.request(*config)
+		if err != nil {
 			return err
 		}
 		shrinks = shrinks || requests[b].ReadQueueNums < config.ReadQueueNums

@@ -186,14 +186,17 @@ func (a *app) writeUser(ctx context.Context, code wire.RequestCode, user wire.Us
 		action, choose = "created", a.brokersWithoutUser
 		user.UserType, passwordFile = cmp.Or(user.UserType, wire.UserNormal), cmp.Or(passwordFile, "-")
 	}
-	if user.UserType, err = oneOf("type", user.UserType, wire.UserNormal, wire.UserSuper); err != nil {
+	user.UserType, err = oneOf("type", user.UserType, wire.UserNormal, wire.UserSuper)
+	if err != nil {
 		return err
 	}
-	if user.UserStatus, err = oneOf("status", user.UserStatus, wire.UserEnabled, wire.UserDisabled); err != nil {
+	user.UserStatus, err = oneOf("status", user.UserStatus, wire.UserEnabled, wire.UserDisabled)
+	if err != nil {
 		return err
 	}
 	if passwordFile != "" {
-		if user.Password, err = a.readPassword(passwordFile); err != nil {
+		user.Password, err = a.readPassword(passwordFile)
+		if err != nil {
 			return usagef("reading the password: %w", err)
 		}
 	}

@@ -160,7 +160,8 @@ func (d *doctor) checkConfig(args []string) {
 		return
 	}
 	// One run should show all obstacles, so go on with defaults for the rejected settings.
-	if d.cfg, _, err = config.Load(args, config.Getenv, os.ReadFile); err != nil {
+	d.cfg, _, err = config.Load(args, config.Getenv, os.ReadFile)
+	if err != nil {
 		d.add("other checks", skipped, "they need a valid configuration", "correct it and run the command again")
 	}
 }

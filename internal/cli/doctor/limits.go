@@ -34,7 +34,9 @@ func readLimits() (l limits) {
 		return int64(r.Cur)
 	}
 	_, _ = sysio.RaiseNoFile() // as the broker does
-	l.openFiles, l.fileBytes, l.addressBytes = rlimit(unix.RLIMIT_NOFILE), rlimit(unix.RLIMIT_FSIZE), rlimit(unix.RLIMIT_AS)
+	l.openFiles = rlimit(unix.RLIMIT_NOFILE)
+	l.fileBytes = rlimit(unix.RLIMIT_FSIZE)
+	l.addressBytes = rlimit(unix.RLIMIT_AS)
 	l.memoryBytes, _ = sysio.PhysicalMemory()
 	if text, err := os.ReadFile("/proc/sys/vm/max_map_count"); err == nil {
 		l.mappings, _ = strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)

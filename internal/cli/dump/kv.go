@@ -57,7 +57,8 @@ type kvLine struct {
 // summarizeKV ends the summary. Light queues are only counted, since there may be millions.
 func summarizeKV(where inspect.Options, p *printer) error {
 	print := func(line kvLine, text string) {
-		if line.Kind = "key-value-store"; p.json {
+		line.Kind = "key-value-store"
+		if p.json {
 			p.object(line)
 		} else {
 			p.line(text)

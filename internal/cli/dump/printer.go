@@ -61,7 +61,8 @@ func (p *printer) row(object any, cells ...any) bool {
 		}
 	}
 	p.page.AppendRow(table.Row(cells))
-	if p.rows++; p.rows == pageRows {
+	p.rows++
+	if p.rows == pageRows {
 		p.endPage()
 	}
 	return p.err == nil
@@ -69,7 +70,8 @@ func (p *printer) row(object any, cells ...any) bool {
 
 func (p *printer) endPage() {
 	page := p.page
-	if p.page, p.rows = nil, 0; page == nil {
+	p.page, p.rows = nil, 0
+	if page == nil {
 		return
 	}
 	if p.gap {

@@ -69,12 +69,14 @@ func (p *Printer) Row(object any, cells ...any) {
 	}
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		if row[i] = Printable(truncate(fmt.Sprint(cell))); row[i] == "" {
+		row[i] = Printable(truncate(fmt.Sprint(cell)))
+		if row[i] == "" {
 			row[i] = "-"
 		}
 		p.rowsBytes += len(row[i])
 	}
-	if p.rows = append(p.rows, row); p.rowsBytes > pageBytes {
+	p.rows = append(p.rows, row)
+	if p.rowsBytes > pageBytes {
 		p.writeRows()
 	}
 }

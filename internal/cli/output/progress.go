@@ -36,7 +36,8 @@ func (p *Progress) Show(done, total int64) {
 	if total <= 0 || done < total && now.Sub(p.shown) < pause {
 		return
 	}
-	if p.shown = now; p.began.IsZero() {
+	p.shown = now
+	if p.began.IsZero() {
 		p.began, p.first = now, done
 	}
 	share := min(max(float64(done)/float64(total), 0), 1)

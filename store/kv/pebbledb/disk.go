@@ -92,7 +92,8 @@ func (d *disk) change(op func() error) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.waiting--; d.waiting == 0 {
+	d.waiting--
+	if d.waiting == 0 {
 		d.failure.Store(nil)
 		d.failed = make(chan struct{})
 		d.Logger.Info("key-value store writes resumed", "dir", d.Dir)
@@ -116,7 +117,8 @@ func (d *disk) sync(op func() error) error {
 func (d *disk) fail(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.waiting++; !errors.Is(d.err(), base.ErrSyncFailed) {
+	d.waiting++
+	if !errors.Is(d.err(), base.ErrSyncFailed) {
 		d.failure.Store(&err)
 	}
 	if d.waiting == 1 {
@@ -279,7 +281,8 @@ type file struct {
 
 func (f *file) Read(p []byte) (int, error) {
 	n, err := f.ReadAt(p, f.position)
-	if f.position += int64(n); n > 0 && err == io.EOF {
+	f.position += int64(n)
+	if n > 0 && err == io.EOF {
 		err = nil
 	}
 	return n, err
