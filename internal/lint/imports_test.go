@@ -21,14 +21,15 @@ type tree struct {
 	layers []string
 }
 
-const foundation = "internal/budget internal/config internal/message internal/stagetime internal/sysio internal/tlsconfig " +
-	"internal/weakmap "
+const foundation = "internal/budget internal/config internal/loop internal/message internal/stagetime internal/sysio " +
+	"internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
 	".":                   {imports: "internal/cli"},
 	"internal/budget":     {imports: "internal/sysio"},
 	"internal/config":     {},
+	"internal/loop":       {},
 	"internal/message":    {},
 	"internal/stagetime":  {},
 	"internal/proxyproto": {},
@@ -44,11 +45,14 @@ var trees = map[string]tree{
 	"netio":               {imports: "internal/budget internal/proxyproto internal/tlsconfig wire"},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/message store"},
-	"namesrv":             {imports: "internal/message wire wire/client", layers: []string{". registrar"}},
-	"controller":          {imports: "internal/config internal/sysio internal/tlsconfig wire wire/client", layers: []string{". replicas"}},
-	"perf":                {imports: "internal/sysio internal/tlsconfig"},
-	"console":             {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
-	"bench":               {imports: "internal/dialflags internal/message internal/sysio internal/uplot wire wire/client"},
+	"namesrv":             {imports: "internal/loop internal/message wire wire/client", layers: []string{". registrar"}},
+	"controller": {
+		imports: "internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
+		layers:  []string{". replicas"},
+	},
+	"perf":    {imports: "internal/sysio internal/tlsconfig"},
+	"console": {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
+	"bench":   {imports: "internal/dialflags internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
