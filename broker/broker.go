@@ -179,7 +179,7 @@ func New(o Options) (_ *Broker, err error) {
 		return nil, err
 	}
 	b.timers, err = timer.Open(timer.Options{FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce,
-		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Slave: cfg.Replicated(), Logger: b.logger, Now: now})
+		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Slave: cfg.StartsAsSlave(), Logger: b.logger, Now: now})
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +213,7 @@ func (b *Broker) openTables(o Options) (err error) {
 		return err // without the sync, a power cut could lose the directory and its files
 	}
 	b.compactor, err = compaction.Open(compaction.Options{FS: o.FS, Config: cfg, Store: b.store, Logger: b.logger,
-		Now: now, Replica: cfg.Replicated()})
+		Now: now, Replica: cfg.StartsAsSlave()})
 	if err != nil {
 		return err
 	}
@@ -260,7 +260,7 @@ func (b *Broker) openDelays() (err error) {
 		Appender: b.produce, Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues,
 		PersistInterval: time.Duration(b.cfg.FlushDelayOffsetInterval) * time.Millisecond,
 		VersionStep:     b.cfg.DelayOffsetUpdateVersionStep, Logger: b.logger, Now: now,
-		Crashed: !b.store.Recovery().Clean || b.cfg.Replicated()})
+		Crashed: !b.store.Recovery().Clean || b.cfg.StartsAsSlave()})
 	return err
 }
 
@@ -275,7 +275,7 @@ func (b *Broker) readQueues(topic []byte) int32 {
 // take longer.
 func (b *Broker) Recover(report store.RecoveryReport) error {
 	for _, topic := range report.TopicsWithoutDir {
-		if b.topics.Find(topic) != nil || topics.IsUnlisted(topic) || b.topics.Found() != sysio.SourceMain || b.cfg.Replicated() ||
+		if b.topics.Find(topic) != nil || topics.IsUnlisted(topic) || b.topics.Found() != sysio.SourceMain || b.cfg.StartsAsSlave() ||
 			b.tier.Restored() != nil {
 			continue // not deleted, or topics.json may be out of date
 		}
@@ -298,7 +298,7 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.reconcile(); err != nil {
 		return err
 	}
-	if err := b.timers.Recover(); err != nil || b.cfg.Replicated() { // first, because POP retries append to the log
+	if err := b.timers.Recover(); err != nil || b.cfg.StartsAsSlave() { // first, because POP retries append to the log
 		return err
 	}
 	return b.recoverServices()
@@ -310,7 +310,7 @@ func (b *Broker) recoverServices() error {
 		return fmt.Errorf("recovering the POP state: %w", err)
 	}
 	b.transactions.Recover()
-	b.role.serving.Store(!b.cfg.Replicated())
+	b.role.serving.Store(!b.cfg.StartsAsSlave())
 	return nil
 }
 
@@ -343,7 +343,7 @@ func (b *Broker) reconcile() error {
 	restored := b.tier.Restored()
 	b.topics.Reconcile(restored != nil)
 	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
-	if err := b.compactor.Recover(b.topics.Found() == sysio.SourceMain && !b.cfg.Replicated()); err != nil {
+	if err := b.compactor.Recover(b.topics.Found() == sysio.SourceMain && !b.cfg.StartsAsSlave()); err != nil {
 		return err
 	}
 	var err error
@@ -355,7 +355,7 @@ func (b *Broker) reconcile() error {
 	if restored != nil {
 		err = b.endRestore(restored)
 	}
-	b.clampOffsets(!b.cfg.Replicated())
+	b.clampOffsets(!b.cfg.StartsAsSlave())
 	return err
 }
 

@@ -75,7 +75,7 @@ type role struct {
 
 func (b *Broker) newRole(security client.Security) (r *role, err error) {
 	r = &role{b: b, security: security, brokerID: b.cfg.BrokerId}
-	if !b.cfg.Replicated() {
+	if !b.cfg.StartsAsSlave() {
 		return r, nil
 	}
 	b.produce.Reject(errSlave)
@@ -106,7 +106,7 @@ func (r *role) start() error {
 		ctx, r.cancel = context.WithCancel(context.Background())
 		r.done = make(chan struct{})
 		go r.obey(ctx)
-	case cfg.Replicated():
+	case cfg.StartsAsSlave():
 		r.b.timers.Follow()
 		r.b.tier.Follow()
 		r.follow(cfg.BrokerId, r.findClassic)
@@ -137,7 +137,7 @@ func (r *role) stop(deadline time.Time) {
 	} else if r.Listener != nil {
 		_ = r.Listener.Close()
 	}
-	if r.b.cfg.Replicated() {
+	if r.b.cfg.StartsAsSlave() {
 		r.b.engine.Gate().Fence(store.ErrRole)
 	}
 }
@@ -359,7 +359,7 @@ func (r *role) Status() ha.Status {
 	switch {
 	case master != nil:
 		status.Master = new(master.Status())
-	case !r.b.cfg.Replicated():
+	case !r.b.cfg.StartsAsSlave():
 		status.Master = &ha.MasterStatus{InSync: 1}
 	case slave != nil:
 		status.Slave, status.Synced = slave.Status(), r.syncer.Synced()

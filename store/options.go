@@ -135,7 +135,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		RocksQueues: c.KVQueues(), RocksTablesV2: c.ConfigManagerVersion == "v2",
 		KVQueues: c.KVQueues(), LightQueues: c.EnableLmq,
 
-		Replicated: c.Replicated(), ConfirmedByPeers: c.EnableControllerMode, Tiered: c.Tier != "",
+		StartsAsSlave: c.StartsAsSlave(), ConfirmedByPeers: c.EnableControllerMode, Tiered: c.Tier != "",
 		ApacheTierDir: c.ApacheTierDir(),
 	}
 	set.MoreLogDirs, set.ReadOnlyLogDirs = c.WritableLogDirs()[1:], c.ReadOnlyLogDirs()

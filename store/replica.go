@@ -12,8 +12,8 @@ import (
 	"peregrine/store/format"
 )
 
-// Replicated reports whether the log may hold records that another broker has written.
-func (s *Store) Replicated() bool { return s.set.Replicated }
+// StartsAsSlave reports whether the log may hold records that another broker has written.
+func (s *Store) StartsAsSlave() bool { return s.set.StartsAsSlave }
 
 // Reset durably requests that the log ends at end after the next Open, and rejects appends until
 // then. end is a record boundary in the log, or, if the log is empty, the start of any file. Units
@@ -47,7 +47,7 @@ func (s *Store) finishReset() error {
 
 // resumeReplica sets the role and the offsets from which a recovered store continues.
 func (s *Store) resumeReplica() {
-	s.log.SetReplica(s.set.Replicated)
+	s.log.SetReplica(s.set.StartsAsSlave)
 	if s.set.ConfirmedByPeers {
 		// What was dispatched was confirmed. The offset in the checkpoint may be older or newer.
 		confirmed := s.report.RedispatchFrom
@@ -59,7 +59,7 @@ func (s *Store) resumeReplica() {
 		})
 		s.log.ResumeConfirmed(min(confirmed, s.report.End))
 	}
-	if s.set.Replicated {
+	if s.set.StartsAsSlave {
 		// Recovery takes the first records of a recreated topic for ones that have a unit.
 		s.report.RedispatchFrom = min(s.report.RedispatchFrom, max(s.dir.Layout.Checkpoint.LogicsPhysicalOffset, s.report.From))
 	}

@@ -46,12 +46,12 @@ func (s *service) haExposes() bool {
 // haNeeded reports whether the configuration expects slaves. Any other master merely accepts them.
 func (s *service) haNeeded() bool {
 	c := s.cfg
-	return c.EnableControllerMode || c.BrokerRole == config.SyncMaster || !c.Replicated() && (c.HaListenPort != 0 || c.HaAllow != "")
+	return c.EnableControllerMode || c.BrokerRole == config.SyncMaster || !c.StartsAsSlave() && (c.HaListenPort != 0 || c.HaAllow != "")
 }
 
 // listenHA opens the HA port, unless the broker can never have slaves.
 func (s *service) listenHA() (net.Listener, error) {
-	if !s.haNeeded() && s.cfg.Replicated() {
+	if !s.haNeeded() && s.cfg.StartsAsSlave() {
 		return nil, nil
 	} else if s.haExposes() {
 		s.logger.Info("the HA port is closed", "hint", "to add a slave, list its address in peregrine.haAllow")

@@ -38,8 +38,9 @@ type ReplicationConfig struct {
 	StorePathEpochFile string `key:"storePathEpochFile" default:"" doc:"file of the master epochs; empty = epochFileCheckpoint in storePathRootDir"`
 }
 
-// Replicated reports whether the log can receive records from another broker.
-func (c *Config) Replicated() bool { return c.EnableControllerMode || c.BrokerRole == Slave }
+// StartsAsSlave reports whether the log can receive records from another broker. That is so for
+// every broker under a controller, until it is elected, and never for a configured master.
+func (c *Config) StartsAsSlave() bool { return c.EnableControllerMode || c.BrokerRole == Slave }
 
 // WaitsForAllReplicas reports whether sends and consumers wait for the whole SyncStateSet.
 func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.AllAckInSyncStateSet }

@@ -89,7 +89,7 @@ func (t *Tier) openTopic(topic string) error {
 		case deleted && empty: // a crash has interrupted remove
 			err = base.RemoveAll(t.FS, dir)
 		case a.end == a.start:
-		case empty && t.Store.MinPhy() > 0 && !t.Config.Replicated() && t.Exists(topic):
+		case empty && t.Store.MinPhy() > 0 && !t.Config.StartsAsSlave() && t.Exists(topic):
 			// The queue's files are lost and its records have left the log. A replica cannot tell
 			// that from records that it has yet to receive.
 			a.q = t.Store.Queue(topic, message.QueueID(id))

@@ -256,7 +256,7 @@ func (l *queueLog) rewriteTail(g *segment) error {
 // Inspect returns the error that a start would report for the files of compaction topics, given
 // whether the commit log is empty. It changes nothing, and skips copies with an unfinished pass.
 func Inspect(fsys sysio.FS, c *config.Config, emptyLog bool) error {
-	s, err := newService(Options{FS: fsys, Config: c, Replica: c.Replicated()})
+	s, err := newService(Options{FS: fsys, Config: c, Replica: c.StartsAsSlave()})
 	if err != nil {
 		return err
 	}

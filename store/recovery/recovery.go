@@ -194,7 +194,7 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 		return err
 	}
 	r.holesFrom = r.limit
-	if r.set.Replicated && r.lay.Crashed && st != nil && st.Running {
+	if r.set.StartsAsSlave && r.lay.Crashed && st != nil && st.Running {
 		r.holesFrom = max(r.lay.Checkpoint.LogicsPhysicalOffset, st.Checkpoint.LogicsPhysicalOffset)
 	}
 	if err := r.loadAndScan(st); err != nil {

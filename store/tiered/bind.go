@@ -85,7 +85,7 @@ func (s *Service) bind() error {
 	if err != nil {
 		return err
 	}
-	if last != nil && s.Config.Replicated() && (s.st == nil || s.st.Round.Epoch == 0) {
+	if last != nil && s.Config.StartsAsSlave() && (s.st == nil || s.st.Round.Epoch == 0) {
 		if err := s.verifyReplica(h, last); err != nil {
 			return err
 		}
@@ -93,7 +93,7 @@ func (s *Service) bind() error {
 	if s.st == nil {
 		s.st = newState(newWriterID())
 		s.st.Follower, s.st.Rebuilding = h.last > 0, last != nil
-		s.st.Joined = last != nil && s.Config.Replicated() && s.Store.MinPhy() > 0
+		s.st.Joined = last != nil && s.Config.StartsAsSlave() && s.Store.MinPhy() > 0
 	}
 	s.st.Location, s.dirty = location(s.Config), true
 	return nil
@@ -149,7 +149,7 @@ func (b *bucket) verifyOwner(
 	case last == nil:
 	case segmentBytes != 0 && h.owner.SegmentBytes != segmentBytes:
 		err = fmt.Errorf("it was written with mappedFileSizeCommitLog=%d; configure that", h.owner.SegmentBytes)
-	case !b.cfg.Replicated():
+	case !b.cfg.StartsAsSlave():
 		var own bool
 		if own, err = inLog(last); err == nil && !own {
 			err = errNotRestored

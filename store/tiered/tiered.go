@@ -196,7 +196,7 @@ func (s *Service) Recover() error {
 	}
 	deleted := s.Store.DeletedTopics()
 	s.mu.Lock()
-	if begin := s.Store.MinPhy(); s.Config.Replicated() && begin > 0 && begin == s.Store.Wrote() && !s.st.Restored {
+	if begin := s.Store.MinPhy(); s.Config.StartsAsSlave() && begin > 0 && begin == s.Store.Wrote() && !s.st.Restored {
 		s.st.Joined, s.dirty = true, true
 	}
 	s.dropDeleted(deleted) // a crash may have interrupted a deletion
@@ -209,7 +209,7 @@ func (s *Service) Recover() error {
 	if err := s.pad(); err != nil {
 		return err
 	}
-	if !s.Config.Replicated() && !s.Promote() {
+	if !s.Config.StartsAsSlave() && !s.Promote() {
 		if _, _, err := s.follow(); err != nil {
 			return fmt.Errorf("this former slave must read its queue offsets before it can be the master: %w", s.describe(err))
 		}

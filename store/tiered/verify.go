@@ -155,7 +155,7 @@ func Describe(ctx context.Context, o Offline) (string, error) {
 	switch {
 	case st != nil && st.Round.Epoch > 0 && h.last == 0:
 		return "", b.describe(errEmptied)
-	case st != nil && h.last > 0 && st.Writer != h.owner.Writer && !st.Follower && !o.Config.Replicated():
+	case st != nil && h.last > 0 && st.Writer != h.owner.Writer && !st.Follower && !o.Config.StartsAsSlave():
 		return "", b.describe(errSuperseded)
 	case last == nil:
 		return o.Config.Tier + " is reachable and has no messages", nil

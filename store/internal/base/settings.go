@@ -46,7 +46,7 @@ type Settings struct {
 	RocksQueues   bool // storeType=defaultRocksDB: Apache RocketMQ kept its queues and tables in RocksDB
 	RocksTablesV2 bool // configManagerVersion=v2
 
-	Replicated       bool   // records may come from a master; the log starts as a replica
+	StartsAsSlave    bool   // records may come from a master; the log starts as a replica
 	ConfirmedByPeers bool   // enableControllerMode: the log starts with a confirm limit
 	Tiered           bool   // peregrine.tier is set
 	ApacheTierDir    string // see config.Config.ApacheTierDir
