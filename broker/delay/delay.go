@@ -25,6 +25,7 @@
 package delay
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -33,6 +34,7 @@ import (
 
 	"peregrine/broker/statefile"
 	"peregrine/dispatch"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -95,14 +97,12 @@ type Service struct {
 	unknown map[int]message.QueueOffset // offsets in the file for levels beyond the table
 	extra   statefile.Extra
 
-	quit     chan struct{}
-	quitOnce sync.Once
-	done     sync.WaitGroup
+	loops *loop.Group // the levels and persistLoop
 }
 
 // Open reads delayOffset.json. It changes nothing on disk and delivers nothing.
 func Open(o Options) (*Service, error) {
-	s := &Service{opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), quit: make(chan struct{})}
+	s := &Service{opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), loops: loop.NewGroup(context.Background())}
 	s.target = Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger}
 	for i, wait := range o.Levels {
 		s.levels = append(s.levels, newLevel(s, message.QueueID(i), message.Millis(wait)))
@@ -127,7 +127,7 @@ func (s *Service) Start() {
 	s.hasUnknownLevels = s.warnUnknown()
 	// Even a clean shutdown leaves position before the end of the log if hasUnknownLevels was set.
 	uncounted := s.position.Load() >= 0 && message.PhyOffset(s.position.Load()) < s.opts.Store.Wrote()
-	s.done.Go(func() {
+	s.loops.Go(func(ctx context.Context) {
 		if s.opts.Crashed || s.source != sysio.SourceMain || uncounted {
 			s.countDelivered()
 			if s.stopping() {
@@ -136,17 +136,14 @@ func (s *Service) Start() {
 		}
 		s.counted.Store(true)
 		for _, l := range s.levels {
-			s.done.Go(l.run)
+			s.loops.Go(l.run)
 		}
-		s.persistLoop()
+		s.persistLoop(ctx)
 	})
 }
 
 // Stop stops delivery. Call Persist afterwards to save the offsets.
-func (s *Service) Stop() {
-	s.quitOnce.Do(func() { close(s.quit) })
-	s.done.Wait()
-}
+func (s *Service) Stop() { s.loops.Stop() }
 
 // Arrived signals that a schedule queue has new units. It does not block.
 //
@@ -172,14 +169,7 @@ func (s *Service) warnUnknown() (any bool) {
 }
 
 // stopping reports whether Stop was called.
-func (s *Service) stopping() bool {
-	select {
-	case <-s.quit:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Service) stopping() bool { return s.loops.Stopping() }
 
 // advanced records that an offset has advanced by n.
 func (s *Service) advanced(n int64) {
@@ -194,7 +184,7 @@ func (s *Service) advanced(n int64) {
 }
 
 // persistLoop saves the offsets periodically until Stop.
-func (s *Service) persistLoop() {
+func (s *Service) persistLoop(ctx context.Context) {
 	persist := time.NewTicker(s.opts.PersistInterval)
 	defer persist.Stop()
 	check := time.NewTicker(logCheckInterval)
@@ -205,7 +195,7 @@ func (s *Service) persistLoop() {
 		}
 		for due := false; !due; {
 			select {
-			case <-s.quit:
+			case <-ctx.Done():
 				return
 			case <-check.C:
 				due = !s.hasUnknownLevels && int64(s.opts.Store.Wrote())-s.position.Load() >= ScanDistanceMax

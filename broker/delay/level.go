@@ -1,6 +1,7 @@
 package delay
 
 import (
+	"context"
 	"errors"
 	"math"
 	"runtime"
@@ -8,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -18,7 +20,7 @@ type level struct {
 	id   message.QueueID // level - 1
 	wait message.Millis  // the delay
 
-	wake chan struct{} // capacity 1
+	wake loop.Signal
 	// asleep is set before run checks the queue for the last time and parks.
 	asleep atomic.Bool
 
@@ -32,7 +34,7 @@ type level struct {
 	units  [unitsPerRead]store.Unit
 	record []byte
 	batch  [1]store.Message
-	pause  time.Duration // current backoff; 0 after a success
+	retry  loop.Backoff
 	// After the clock was set back, the units before heldBelow are delivered by heldUntil.
 	heldBelow message.QueueOffset
 	heldUntil time.Time
@@ -41,16 +43,13 @@ type level struct {
 }
 
 func newLevel(s *Service, id message.QueueID, wait message.Millis) *level {
-	return &level{s: s, id: id, wait: wait, wake: make(chan struct{}, 1)}
+	return &level{s: s, id: id, wait: wait, wake: loop.NewSignal(), retry: NewBackoff()}
 }
 
 // notify wakes run if it is parked.
 func (l *level) notify() {
 	if l.asleep.Load() && l.asleep.CompareAndSwap(true, false) {
-		select {
-		case l.wake <- struct{}{}:
-		default:
-		}
+		l.wake.Notify()
 	}
 }
 
@@ -84,28 +83,22 @@ func (l *level) correct() {
 }
 
 // run delivers until Stop.
-func (l *level) run() {
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
-	for !l.s.stopping() {
+func (l *level) run(ctx context.Context) {
+	for ctx.Err() == nil {
 		sleep, idle := l.deliverBatch()
 		switch {
 		case idle:
-			l.park()
+			l.park(ctx)
 		case sleep == 0:
 			runtime.Gosched()
 		default:
-			timer.Reset(sleep)
-			select {
-			case <-timer.C:
-			case <-l.s.quit:
-			}
+			loop.Sleep(ctx, sleep)
 		}
 	}
 }
 
 // park sleeps until the queue has a unit at next or Stop was called.
-func (l *level) park() {
+func (l *level) park(ctx context.Context) {
 	if cap(l.record) > bufferKeepBytes {
 		l.record = nil
 	}
@@ -117,7 +110,7 @@ func (l *level) park() {
 	}
 	select {
 	case <-l.wake:
-	case <-l.s.quit:
+	case <-ctx.Done():
 	}
 }
 
@@ -248,7 +241,7 @@ func (l *level) move(to message.QueueOffset) {
 	n := int64(to - l.next)
 	l.next = to
 	l.known = true
-	l.pause = 0
+	l.retry.Reset()
 	l.published.Store(int64(to))
 	l.s.advanced(n)
 }
@@ -257,8 +250,7 @@ func (l *level) move(to message.QueueOffset) {
 func (l *level) failed(err error) time.Duration {
 	l.counters.failures.Add(1)
 	l.warn("delivering a delayed message failed; will retry", "offset", l.next, "err", err)
-	l.pause = Backoff(l.pause)
-	return l.pause
+	return l.retry.Next()
 }
 
 // warn logs a warning about this level. The logger limits the rate.

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -57,7 +57,5 @@ func IsLost(err error) bool {
 	return errors.Is(err, store.ErrNoRecord) || errors.Is(err, store.ErrOutOfRange)
 }
 
-// Backoff returns the pause after a failure, given the previous one or 0.
-func Backoff(previous time.Duration) time.Duration {
-	return min(max(2*previous, retryPauseMin), retryPauseMax)
-}
+// NewBackoff returns the pauses between the attempts at a delivery that keeps failing.
+func NewBackoff() loop.Backoff { return loop.Backoff{Min: retryPauseMin, Max: retryPauseMax} }

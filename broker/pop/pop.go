@@ -16,6 +16,7 @@
 package pop
 
 import (
+	"context"
 	"log/slog"
 	"strings"
 	"sync"
@@ -156,8 +157,8 @@ type Service struct {
 	superseded   recentSet
 	copiers      chan struct{} // a semaphore for copying messages outside pops
 
-	stopping chan struct{}
-	stopOnce sync.Once
+	serving  context.Context // ends with Shutdown
+	shutdown context.CancelFunc
 	closed   atomic.Bool
 	changed  atomic.Bool  // since the last snapshot
 	logged   atomic.Int64 // end of the last record that this package appended
@@ -193,9 +194,10 @@ func Open(o Options) (*Service, error) {
 	cluster := []byte(o.Config.BrokerClusterName)
 	s := &Service{
 		o: o, subs: map[subKey]*subscription{}, watchers: map[string][]watcher{}, owners: map[ownerKey]struct{}{},
-		copiers: make(chan struct{}, copiersMax), stopping: make(chan struct{}),
+		copiers:    make(chan struct{}, copiersMax),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
+	s.serving, s.shutdown = context.WithCancel(context.Background())
 	s.state.limit = o.BytesMax
 	s.holds.limit = o.BytesMax
 	s.results.limit = o.BytesMax
@@ -213,7 +215,7 @@ func (s *Service) Configure(c *config.Config) { s.config.Store(c) }
 func (s *Service) Modes() *Modes { return s.modes }
 
 // Shutdown ends the held pops and makes further ones return nothing. Acknowledgements still work.
-func (s *Service) Shutdown() { s.stopOnce.Do(func() { close(s.stopping) }) }
+func (s *Service) Shutdown() { s.shutdown() }
 
 // Stats is a snapshot for metrics. The counters run from the start of the process.
 type Stats struct {

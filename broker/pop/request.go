@@ -10,6 +10,7 @@ import (
 	"peregrine/broker/names"
 	"peregrine/broker/offsets"
 	"peregrine/broker/topics"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -97,7 +98,7 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 			if !s.hold(p.sub, r) {
 				return errHeldFull
 			}
-			w = &waiter{id: r.QueueID, ordered: r.Ordered, woken: make(chan struct{}, 1)}
+			w = &waiter{id: r.QueueID, ordered: r.Ordered, woken: loop.NewSignal()}
 			timeout = time.After(min(r.Wait, waitMax))
 		}
 		if !s.wait(ctx, p, w, timeout) {
@@ -188,19 +189,13 @@ func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan
 		return true
 	case <-timeout:
 	case <-ctx.Done():
-	case <-s.stopping:
+	case <-s.serving.Done():
 	}
 	return false
 }
 
-func (s *Service) ended(ctx context.Context) bool {
-	select {
-	case <-s.stopping:
-		return true
-	default:
-		return ctx.Err() != nil
-	}
-}
+// ended reports whether a pop must take no more messages.
+func (s *Service) ended(ctx context.Context) bool { return s.serving.Err() != nil || ctx.Err() != nil }
 
 func heldCost(r *Request) int64 {
 	if r.Filter != nil {

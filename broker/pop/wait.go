@@ -5,6 +5,7 @@ import (
 	"math/bits"
 	"sync"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -40,7 +41,7 @@ type waitList struct {
 type waiter struct {
 	id      message.QueueID
 	ordered bool
-	woken   chan struct{} // has capacity 1
+	woken   loop.Signal
 	element *list.Element // nil unless it is in the list
 }
 
@@ -84,7 +85,7 @@ func (l *waitList) wakeFirst(wanted func(*waiter) bool) bool {
 		if w := e.Value.(*waiter); wanted(w) {
 			l.waiters.Remove(e)
 			w.element = nil
-			w.woken <- struct{}{}
+			w.woken.Notify()
 			return true
 		}
 	}
@@ -119,7 +120,7 @@ func (l *waitList) park(w *waiter) {
 	defer l.mu.Unlock()
 	count(&l.held, w.id, 1)
 	if l.closed || l.offers(w) {
-		w.woken <- struct{}{}
+		w.woken.Notify()
 		return
 	}
 	l.passOnLocked()

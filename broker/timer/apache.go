@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"peregrine/broker/delay"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -101,7 +100,7 @@ func (s *Service) HandOver() error {
 		} else if time.Since(progress) > handOverStallMax {
 			return err
 		} else {
-			time.Sleep(delay.Backoff(0))
+			time.Sleep(handOverPause)
 		}
 	}
 	if err := s.save(); err != nil {

@@ -40,8 +40,10 @@ const (
 	// tickInterval caps a sleep, so that a change of the wall clock is noticed.
 	tickInterval = time.Second
 
-	// handOverStallMax is how long HandOver waits for an overloaded log to accept a record.
+	// handOverStallMax is how long HandOver waits for an overloaded log to accept a record. It
+	// tries every handOverPause.
 	handOverStallMax = 30 * time.Second
+	handOverPause    = 100 * time.Millisecond
 
 	// handleBytesMax bounds a recall handle. Its parts come from the properties of one message.
 	handleBytesMax = 48 << 10

@@ -3,6 +3,7 @@ package timer
 import (
 	"bytes"
 	"container/heap"
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -16,7 +17,7 @@ import (
 )
 
 // loop follows the queue and delivers until Stop.
-func (s *Service) loop() {
+func (s *Service) loop(ctx context.Context) {
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
 	s.compact(false) // every shutdown may add a run
@@ -26,17 +27,17 @@ func (s *Service) loop() {
 	if !s.passive {
 		s.scan(alarm)
 	}
-	for !s.stopping() {
+	retry := delay.NewBackoff()
+	for ctx.Err() == nil {
 		sleep, err := s.step()
 		if err == nil {
-			s.pause = 0
+			retry.Reset()
 			s.wait(alarm, sleep, s.arrived)
 			continue
 		}
 		s.counters.failures.Add(1)
 		s.logger.Warn("delivering timer messages failed; will retry", "err", err)
-		s.pause = delay.Backoff(s.pause)
-		s.wait(alarm, s.pause, nil)
+		s.wait(alarm, retry.Next(), nil)
 	}
 	for s.tasks > 0 {
 		s.finish(<-s.finished)
@@ -66,7 +67,7 @@ func (s *Service) wait(alarm *time.Timer, d time.Duration, wake <-chan struct{})
 		s.finish(result)
 	case <-alarm.C:
 	case <-wake:
-	case <-s.quit:
+	case <-s.loops.Context().Done():
 	}
 }
 

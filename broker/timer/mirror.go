@@ -24,7 +24,7 @@ type mirrored struct {
 func (s *Service) Follow() {
 	s.promoted = make(chan struct{})
 	s.scanFrom.Store(noOffset)
-	s.done.Go(s.loop)
+	s.loops.Go(s.loop)
 }
 
 // Mirror passes on the master's response body for GET_TIMER_CHECK_POINT. The log must be dispatched

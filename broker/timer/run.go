@@ -3,6 +3,7 @@ package timer
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -266,7 +267,7 @@ func (s *Service) merge(inputs []*run) {
 		copies[i].at = r.at
 	}
 	s.merges++
-	s.background(func() (finish func()) {
+	s.background(func(context.Context) (finish func()) {
 		f, err := s.writeRun(id, func(w io.Writer) error { return s.mergeTo(w, copies) })
 		return func() {
 			s.merges--

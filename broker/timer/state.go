@@ -1,6 +1,7 @@
 package timer
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -241,15 +242,12 @@ func (s *Service) written(c *checkpoint, err error) {
 func (s *Service) saveInBackground() {
 	c := s.newCheckpoint()
 	s.saving = true
-	s.background(func() (finish func()) {
+	s.background(func(ctx context.Context) (finish func()) {
 		err := s.write(c)
-		for pause := time.Duration(0); err != nil && !s.stopping(); {
+		for retry := delay.NewBackoff(); err != nil && ctx.Err() == nil; {
 			s.logger.Error("saving timers failed; will retry", "err", err)
-			pause = delay.Backoff(pause)
-			select {
-			case <-time.After(pause):
+			if retry.Sleep(ctx) {
 				err = s.write(c)
-			case <-s.quit:
 			}
 		}
 		return func() {

@@ -26,6 +26,7 @@
 package timer
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"math"
@@ -36,6 +37,7 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/internal/budget"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -92,7 +94,6 @@ type Service struct {
 	savedAt     time.Time
 	merges      int // in progress
 	mergeAfter  time.Time
-	pause       time.Duration // current backoff; 0 after a success
 
 	// Likewise; see mirror.go.
 	passive   bool              // the broker is a slave
@@ -121,12 +122,10 @@ type Service struct {
 	doneNext message.QueueOffset
 	doneDue  message.Millis
 
-	arrived  chan struct{} // capacity 1
-	finished chan func()   // from background tasks
-	tasks    int           // running in the background; owned by loop
-	quit     chan struct{}
-	quitOnce sync.Once
-	done     sync.WaitGroup
+	arrived  loop.Signal
+	finished chan func() // from background tasks
+	tasks    int         // running in the background; owned by loop
+	loops    *loop.Group
 }
 
 // Open reads the checkpoint and makes retention keep the records that it does not cover. It
@@ -136,7 +135,7 @@ func Open(o Options) (*Service, error) {
 		opts: o, logger: o.Logger, dir: filepath.Join(o.Root, dirName), pending: map[string]int64{},
 		passive: o.Slave,
 		target:  delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
-		arrived: make(chan struct{}, 1), finished: make(chan func(), runsMax), quit: make(chan struct{}),
+		arrived: loop.NewSignal(), finished: make(chan func(), runsMax), loops: loop.NewGroup(context.Background()),
 	}
 	if s.opts.MemtableBytes == 0 {
 		s.opts.MemtableBytes = int(budget.Process().Timers / memtablesPerBudget)
@@ -211,7 +210,7 @@ func (s *Service) Recover() error {
 // Start starts delivery.
 func (s *Service) Start() {
 	if s.promoted == nil {
-		s.done.Go(s.loop)
+		s.loops.Go(s.loop)
 		return
 	}
 	close(s.promoted)
@@ -219,10 +218,7 @@ func (s *Service) Start() {
 }
 
 // Stop stops delivery.
-func (s *Service) Stop() {
-	s.quitOnce.Do(func() { close(s.quit) })
-	s.done.Wait()
-}
+func (s *Service) Stop() { s.loops.Stop() }
 
 // Close writes a checkpoint and closes the files. If it fails, nothing is lost.
 func (s *Service) Close() error {
@@ -246,26 +242,14 @@ func (s *Service) closeFiles() {
 // Arrived signals that the timer queue has new units. It does not block.
 //
 // hot: 0 allocs.
-func (s *Service) Arrived() {
-	select {
-	case s.arrived <- struct{}{}:
-	default:
-	}
-}
+func (s *Service) Arrived() { s.arrived.Notify() }
 
-func (s *Service) stopping() bool {
-	select {
-	case <-s.quit:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Service) stopping() bool { return s.loops.Stopping() }
 
 // background runs task on a new goroutine, and then its result on that of loop.
-func (s *Service) background(task func() (finish func())) {
+func (s *Service) background(task func(context.Context) (finish func())) {
 	s.tasks++
-	go func() { s.finished <- task() }()
+	s.loops.Go(func(ctx context.Context) { s.finished <- task(ctx) })
 }
 
 func (s *Service) finish(result func()) {

@@ -89,7 +89,7 @@ func (s *Service) decide(m *half, commit bool) wire.Reply {
 	s.countEnd(m, topic, false)
 	// Recover finds a commit by its message, but the op message is the only record of a rollback.
 	if s.flushOps() != nil {
-		s.wakeOpWriter() // retries, and logs the error
+		s.wakeOps.Notify() // retries, and logs the error
 	}
 	return wire.Reply{}
 }
@@ -117,7 +117,7 @@ func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit
 	for _, at := range slices.Compact([]message.QueueOffset{newest, offset}) {
 		s.ledger.close(at)
 		if s.pending.add(at, s.now(), s.settings.Load().OpBytesMax) {
-			s.wakeOpWriter()
+			s.wakeOps.Notify()
 		}
 	}
 }

@@ -80,7 +80,7 @@ func (r *round) prepare() bool {
 		err = r.caughtUp(r.store.Wrote(), time.Now().Add(dispatchWait))
 	}
 	if err != nil {
-		if !r.stopped() {
+		if !r.loops.Stopping() {
 			r.logger.Warn("skipping a round of transaction checks", "err", err)
 		}
 		return false
@@ -98,7 +98,7 @@ func (r *round) prepare() bool {
 	r.early = r.end < r.cycleEnd
 	r.units.queue = r.halves
 	r.readOps()
-	return !r.stopped()
+	return !r.loops.Stopping()
 }
 
 // progressOf returns the saved offset, clamped to the queue, or its minimum if there is none.
@@ -128,7 +128,7 @@ func (r *round) readOps() {
 	end := q.Max()
 	r.ops.end = r.opBegin
 	units := units{queue: q}
-	for op := r.opBegin; op < end && !r.stopped(); op++ {
+	for op := r.opBegin; op < end && !r.loops.Stopping(); op++ {
 		last := message.QueueOffset(-1)
 		var v message.View
 		if u, err := units.at(op, end); err == nil && !u.Hidden() {
@@ -161,7 +161,7 @@ func (r *round) mark(offset message.QueueOffset) message.QueueOffset {
 // discarded or been copied.
 func (r *round) run() (progress message.QueueOffset) {
 	for ; r.at < r.end; r.at++ {
-		if r.stopped() {
+		if r.loops.Stopping() {
 			break
 		}
 		if r.now()-r.started > roundTimeMax {

@@ -1,6 +1,7 @@
 package transaction
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"sync"
@@ -9,6 +10,7 @@ import (
 
 	"peregrine/broker/clients"
 	"peregrine/broker/offsets"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -86,7 +88,7 @@ type Service struct {
 	ledger  *ledger
 	pending opBuffer
 	opWrite sync.Mutex // held from takeOps to the append, so that a round sees every op
-	wakeOps chan struct{}
+	wakeOps loop.Signal
 	stats   counters
 
 	// Owned by the checker.
@@ -95,8 +97,7 @@ type Service struct {
 	unread    message.QueueOffset // half message that has failed to read readFails times
 	readFails int
 
-	stop chan struct{}
-	done sync.WaitGroup
+	loops *loop.Group // the checker and the op writer
 }
 
 type counters struct {
@@ -116,8 +117,8 @@ type Stats struct {
 func New(o Options) *Service {
 	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
 		discardTopic: o.DiscardTopic, ended: o.Ended,
-		host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: make(chan struct{}, 1),
-		stop: make(chan struct{}), unread: -1, readQueues: o.ReadQueues}
+		host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: loop.NewSignal(),
+		loops: loop.NewGroup(context.Background()), unread: -1, readQueues: o.ReadQueues}
 	s.Configure(o.Settings)
 	return s
 }
@@ -127,26 +128,15 @@ func (s *Service) Configure(settings Settings) { s.settings.Store(&settings) }
 
 // Start starts the checker and the op writer.
 func (s *Service) Start() {
-	s.done.Add(2)
-	go s.writeOps()
-	go s.check()
+	s.loops.Go(s.writeOps)
+	s.loops.Go(s.check)
 }
 
 // Stop stops both goroutines and writes the remaining op messages. End must not be called
 // afterwards.
 func (s *Service) Stop() error {
-	close(s.stop)
-	s.done.Wait()
+	s.loops.Stop()
 	return s.flushOps()
-}
-
-func (s *Service) stopped() bool {
-	select {
-	case <-s.stop:
-		return true
-	default:
-		return false
-	}
 }
 
 // Stats may be called by any goroutine.
@@ -165,32 +155,23 @@ func (s *Service) Stats() Stats {
 }
 
 // check runs a round every interval.
-func (s *Service) check() {
-	defer s.done.Done()
-	timer := time.NewTimer(s.settings.Load().Interval)
-	defer timer.Stop()
-	for {
-		select {
-		case <-s.stop:
-			return
-		case <-timer.C:
-		}
-		pause := s.settings.Load().Interval
-		if s.Round() && !s.stopped() {
+func (s *Service) check(ctx context.Context) {
+	pause := s.settings.Load().Interval
+	for loop.Sleep(ctx, pause) {
+		pause = s.settings.Load().Interval
+		if again := s.Round(); again {
 			pause = 0
 		}
-		timer.Reset(pause)
 	}
 }
 
 // writeOps writes op messages when the oldest entry is due or a message is full.
-func (s *Service) writeOps() {
-	defer s.done.Done()
+func (s *Service) writeOps(ctx context.Context) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		select {
-		case <-s.stop:
+		case <-ctx.Done():
 			return
 		case <-s.wakeOps:
 		case <-timer.C:
@@ -207,13 +188,6 @@ func (s *Service) writeOps() {
 			s.logger.Warn("writing op messages failed; will retry", "err", err)
 			timer.Reset(retryPause)
 		}
-	}
-}
-
-func (s *Service) wakeOpWriter() {
-	select {
-	case s.wakeOps <- struct{}{}:
-	default:
 	}
 }
 
