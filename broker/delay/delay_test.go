@@ -40,7 +40,8 @@ func TestMessagesAreDeliveredWhenDue(t *testing.T) {
 			}
 			stats := b.service.Stats().Levels
 			for _, l := range stats {
-				if l.Delivered != uint64(len(due[message.QueueID(l.Level)])) || l.Lateness[0] != l.Delivered || l.Pending() != 0 {
+				if l.Delivered != uint64(len(due[message.QueueID(l.Level)])) ||
+					l.Lateness.Buckets[0] != l.Delivered || l.Pending() != 0 {
 					t.Errorf("%+v", l)
 				}
 			}

@@ -208,7 +208,7 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 	defer l.mu.Unlock()
 	switch err = l.s.target.Deliver(l.batch[:], u.Phy); {
 	case err == nil:
-		l.counters.lateness.Add(m.StoreTimestamp - due)
+		l.counters.lateness.AddLateness(m.StoreTimestamp - due)
 	case errors.Is(err, ErrUndeliverable):
 		l.dropped(u, err)
 	default:

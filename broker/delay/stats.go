@@ -3,50 +3,13 @@ package delay
 import (
 	"sync/atomic"
 
+	"peregrine/broker/stats"
 	"peregrine/internal/message"
 )
 
-// LatenessBounds are the upper bounds of the lateness histogram in ms. A final bucket holds the
-// rest.
-var LatenessBounds = [...]message.Millis{0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 5000, 60_000}
-
-// LatenessCounter is a histogram of deliveries. It is safe for concurrent use.
-type LatenessCounter struct {
-	buckets [len(LatenessBounds) + 1]atomic.Uint64
-	sum     atomic.Uint64 // ms
-}
-
-// Add counts a delivery.
-func (c *LatenessCounter) Add(late message.Millis) {
-	late = max(late, 0)
-	class := 0
-	for class < len(LatenessBounds) && late > LatenessBounds[class] {
-		class++
-	}
-	c.buckets[class].Add(1)
-	c.sum.Add(uint64(late))
-}
-
-// Deliveries is a snapshot of a LatenessCounter.
-type Deliveries struct {
-	Delivered     uint64
-	Lateness      [len(LatenessBounds) + 1]uint64 // deliveries per bucket of LatenessBounds
-	LatenessSumMs uint64
-}
-
-// Load returns the totals.
-func (c *LatenessCounter) Load() Deliveries {
-	d := Deliveries{LatenessSumMs: c.sum.Load()}
-	for class := range c.buckets {
-		d.Lateness[class] = c.buckets[class].Load()
-		d.Delivered += d.Lateness[class]
-	}
-	return d
-}
-
 // levelCounters are written by a level's goroutine and read by Stats.
 type levelCounters struct {
-	lateness      LatenessCounter
+	lateness      stats.Histogram
 	undeliverable atomic.Uint64
 	expired       atomic.Uint64
 	failures      atomic.Uint64
@@ -54,9 +17,10 @@ type levelCounters struct {
 
 // LevelStats holds one level's offsets and its totals since the start.
 type LevelStats struct {
-	Level     int
-	Next, Max message.QueueOffset // next offset to deliver, and the end of the queue
-	Deliveries
+	Level         int
+	Next, Max     message.QueueOffset // next offset to deliver, and the end of the queue
+	Lateness      stats.Counts        // of the deliveries, in stats.LatenessBounds
+	Delivered     uint64
 	Undeliverable uint64 // skipped permanently
 	Expired       uint64 // retention deleted them before they were due
 	Failures      uint64 // failed attempts, which are retried
@@ -74,17 +38,20 @@ type Stats struct {
 
 // Stats may be called by any goroutine.
 func (s *Service) Stats() Stats {
-	stats := Stats{Levels: make([]LevelStats, len(s.levels)), Corrected: s.corrected.Load(), Found: s.found.Load()}
+	all := Stats{Levels: make([]LevelStats, len(s.levels)), Corrected: s.corrected.Load(), Found: s.found.Load()}
 	for i, l := range s.levels {
-		st := &stats.Levels[i]
+		st := &all.Levels[i]
 		st.Level = i + 1
 		st.Next = message.QueueOffset(l.published.Load())
 		if q := s.opts.Store.LookupQueue(scheduleTopic, l.id); q != nil {
 			st.Max = q.Max()
 		}
 		c := &l.counters
-		st.Deliveries, st.Undeliverable = c.lateness.Load(), c.undeliverable.Load()
-		st.Expired, st.Failures = c.expired.Load(), c.failures.Load()
+		c.lateness.AddTo(&st.Lateness)
+		st.Delivered = st.Lateness.Count
+		st.Undeliverable = c.undeliverable.Load()
+		st.Expired = c.expired.Load()
+		st.Failures = c.failures.Load()
 	}
-	return stats
+	return all
 }

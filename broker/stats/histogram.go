@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"peregrine/internal/message"
 )
 
 // Bounds are the ascending upper bounds of a histogram's buckets, except the unbounded last one.
@@ -16,6 +18,10 @@ var (
 	CallBounds        = Bounds{1e6, 3e6, 5e6, 7e6, 10e6, 100e6, 1e9, 2e9, 3e9}         // nanoseconds
 )
 
+// LatenessBounds are for the time from a delayed or timer message's due time to its delivery, in
+// milliseconds. Read-only.
+var LatenessBounds = Bounds{0, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 5000, 60_000}
+
 // Bucket returns the index of the bucket for value.
 //
 // hot: 0 allocs.
@@ -26,7 +32,8 @@ func (b Bounds) Bucket(value int64) (i int) {
 	return i
 }
 
-const bucketsMax = 10
+// bucketsMax fits the longest Bounds, LatenessBounds, and the unbounded bucket.
+const bucketsMax = 14
 
 // Histogram counts values by bucket. The zero value is ready to use.
 type Histogram struct {
@@ -47,6 +54,12 @@ func (h *Histogram) Add(bucket int, n uint64, sum int64) {
 // hot: 0 allocs, two atomic additions.
 func (h *Histogram) Took(d time.Duration, n int) {
 	h.Add(CallBounds.Bucket(int64(d)), uint64(n), int64(n)*int64(d))
+}
+
+// AddLateness records one delivery, in LatenessBounds. A negative time counts as 0.
+func (h *Histogram) AddLateness(late message.Millis) {
+	ms := int64(max(late, 0))
+	h.Add(LatenessBounds.Bucket(ms), 1, ms)
 }
 
 // Counts is a snapshot of a histogram. Its buckets are not cumulative.

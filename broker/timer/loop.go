@@ -343,7 +343,7 @@ func (s *Service) deliver(k key, v *message.View) error {
 		return err
 	}
 	s.deliveredTo = s.batch[0].PhyOffset + 1
-	s.counters.lateness.Add(s.batch[0].StoreTimestamp - k.due())
+	s.counters.lateness.AddLateness(s.batch[0].StoreTimestamp - k.due())
 	return nil
 }
 

@@ -5,14 +5,14 @@ import (
 	"maps"
 	"sync/atomic"
 
-	"peregrine/broker/delay"
+	"peregrine/broker/stats"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
 // counters are written by the goroutine of loop and read by Stats.
 type counters struct {
-	lateness                                    delay.LatenessCounter
+	lateness                                    stats.Histogram
 	enqueued, recalled, undeliverable, failures atomic.Uint64
 }
 
@@ -36,7 +36,8 @@ func (s *Service) clearCounts() {
 
 // Stats is a snapshot for metrics. Totals count from the start.
 type Stats struct {
-	delay.Deliveries
+	Lateness      stats.Counts // of the deliveries, in stats.LatenessBounds
+	Delivered     uint64
 	Pending       int64          // a recalled timer counts until it is due
 	Uncopied      int64          // records of the timer queue that Pending does not count yet
 	Behind        message.Millis // how long the next timer is overdue
@@ -49,20 +50,26 @@ type Stats struct {
 // Stats may be called by any goroutine.
 func (s *Service) Stats() Stats {
 	c := &s.counters
-	stats := Stats{Deliveries: c.lateness.Load(), Enqueued: c.enqueued.Load(), Recalled: c.recalled.Load(),
-		Undeliverable: c.undeliverable.Load(), Failures: c.failures.Load()}
+	st := Stats{
+		Enqueued:      c.enqueued.Load(),
+		Recalled:      c.recalled.Load(),
+		Undeliverable: c.undeliverable.Load(),
+		Failures:      c.failures.Load(),
+	}
+	c.lateness.AddTo(&st.Lateness)
+	st.Delivered = st.Lateness.Count
 	if q := s.queue(); q != nil {
-		stats.Uncopied = max(0, int64(q.Max())-s.next.Load())
+		st.Uncopied = max(0, int64(q.Max())-s.next.Load())
 	}
 	if due := message.Millis(s.overdue.Load()); due > 0 {
-		stats.Behind = max(0, s.opts.Now()-due)
+		st.Behind = max(0, s.opts.Now()-due)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, n := range s.pending {
-		stats.Pending += n
+		st.Pending += n
 	}
-	return stats
+	return st
 }
 
 // PendingByTopic returns a copy of the numbers of pending timers.
@@ -94,14 +101,14 @@ func (s *Service) MetricsBody() []byte {
 		TimeStamp message.Millis `json:"timeStamp"`
 	}
 	now := s.opts.Now()
-	stats := s.Stats()
+	st := s.Stats()
 	counts := map[string]metric{}
 	s.mu.Lock()
 	for topic, n := range s.pending {
 		counts[topic] = metric{n, now}
 	}
 	s.mu.Unlock()
-	version := wire.DataVersion{Timestamp: int64(now), Counter: int64(stats.Enqueued + stats.Delivered)}
+	version := wire.DataVersion{Timestamp: int64(now), Counter: int64(st.Enqueued + st.Delivered)}
 	body, _ := json.Marshal(map[string]any{"dataVersion": version, "timingCount": counts}) // cannot fail
 	return body
 }

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker"
 	"peregrine/broker/delay"
+	"peregrine/broker/stats"
 	"peregrine/perf"
 )
 
@@ -25,7 +26,7 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 	byLevel("delayed_delivered_total", "delayed messages delivered, by level",
 		true, func(l *delay.LevelStats) float64 { return float64(l.Delivered) })
 	byLevel("delayed_late_seconds_total", "total lateness of delivered messages, by level",
-		true, func(l *delay.LevelStats) float64 { return float64(l.LatenessSumMs) / 1000 })
+		true, func(l *delay.LevelStats) float64 { return float64(l.Lateness.Sum) / 1000 })
 	byLevel("delayed_undeliverable_total", "delayed messages skipped as undeliverable, by level", true,
 		func(l *delay.LevelStats) float64 { return float64(l.Undeliverable) })
 	byLevel("delayed_expired_total", "delayed messages that retention deleted before they were due, by level",
@@ -35,12 +36,12 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 
 	r.Histogram("peregrine_delayed_lateness_seconds", "time from a delayed message's due time to its delivery",
 		latenessBounds(), func(counts []uint64) float64 {
-			sum := uint64(0)
+			sum := int64(0)
 			for _, l := range snap.get().Delays.Levels {
-				for class, n := range l.Lateness {
+				for class, n := range l.Lateness.Buckets[:len(counts)] {
 					counts[class] += n
 				}
-				sum += l.LatenessSumMs
+				sum += l.Lateness.Sum
 			}
 			return float64(sum) / 1000
 		})
@@ -55,10 +56,10 @@ func (s *service) registerDelays(r *perf.Registry, snap *snapshot) {
 	counter("dead_letters_total", "messages moved to a dead-letter queue", func(s *broker.Stats) uint64 { return s.DeadLetters })
 }
 
-// latenessBounds returns delay.LatenessBounds in seconds.
+// latenessBounds returns stats.LatenessBounds in seconds.
 func latenessBounds() []float64 {
-	bounds := make([]float64, len(delay.LatenessBounds))
-	for i, ms := range delay.LatenessBounds {
+	bounds := make([]float64, len(stats.LatenessBounds))
+	for i, ms := range stats.LatenessBounds {
 		bounds[i] = float64(ms) / 1000
 	}
 	return bounds
@@ -80,7 +81,7 @@ func registerTimers(r *perf.Registry, snap *snapshot) {
 	r.Histogram("peregrine_timers_lateness_seconds", "time from a timer message's due time to its delivery", latenessBounds(),
 		func(counts []uint64) float64 {
 			timers := &snap.get().Timers
-			copy(counts, timers.Lateness[:])
-			return float64(timers.LatenessSumMs) / 1000
+			copy(counts, timers.Lateness.Buckets[:])
+			return float64(timers.Lateness.Sum) / 1000
 		})
 }
