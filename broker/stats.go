@@ -29,43 +29,53 @@ type Stats struct {
 	GRPC   grpc.Stats
 	Access acl.Stats
 
-	Sent, SentBytes, SendFailed uint64
-	Held                        int64
-	Woken, SkippedUnits         uint64
+	Sent         uint64 `metric:"messages_in_total" help:"messages stored"`
+	SentBytes    uint64 `metric:"message_bytes_in_total" help:"body bytes of stored messages"`
+	SendFailed   uint64 `metric:"send_refused_total" help:"messages rejected for any reason"`
+	Held         int64  `metric:"pulls_held" help:"pulls suspended by long polling"`
+	Woken        uint64 `metric:"pulls_woken_total" help:"held pulls woken by a new message"`
+	SkippedUnits uint64 `metric:"pulls_skipped_units_total" help:"queue units that pulls skipped because they lead to no valid record"`
 
-	Topics, Groups, OffsetPairs                       int
-	ConsumerGroups, ProducerGroups, ClientConnections int
-	QueueLocks                                        int
-	LocksDenied                                       uint64
+	Topics            int    `metric:"topics" help:"topics"`
+	Groups            int    `metric:"groups" help:"subscription groups"`
+	OffsetPairs       int    `metric:"offset_pairs" help:"group and topic pairs with committed offsets"`
+	ConsumerGroups    int    `metric:"consumer_groups_online" help:"consumer groups with a member"`
+	ProducerGroups    int    `metric:"producer_groups_online" help:"producer groups with a member"`
+	ClientConnections int    `metric:"client_connections" help:"connections that have sent a heartbeat"`
+	QueueLocks        int    `metric:"queue_locks" help:"queues locked by orderly consumers"`
+	LocksDenied       uint64 `metric:"queue_locks_denied_total" help:"queue locks denied because another client holds them or the lock table is full"`
 
-	Corrupt        int64 // log ranges and queue units that recovery or a reader skipped
-	RecoveryMillis int64
+	Corrupt        int64 `metric:"commitlog_damaged_places" help:"corrupt ranges skipped in the log and queues; dump --verify lists them"`
+	RecoveryMillis int64 `metric:"recovery_seconds" unit:"ms" help:"duration of log recovery at startup"`
 
-	Wrote, Flushed, MinPhy message.PhyOffset
-	Flush                  flush.Stats
-	Dispatch               dispatch.Stats
-	Checkpoint             dispatch.CheckpointerStats
-	Indexer                dispatch.IndexerStats
-	Index                  store.IndexStats
+	Wrote      message.PhyOffset `metric:"commitlog_end_bytes" help:"offset of the end of the log"`
+	Flushed    message.PhyOffset
+	MinPhy     message.PhyOffset `metric:"commitlog_begin_bytes" help:"offset of the start of the log"`
+	Flush      flush.Stats
+	Dispatch   dispatch.Stats
+	Checkpoint dispatch.CheckpointerStats
+	Indexer    dispatch.IndexerStats
+	Index      store.IndexStats
 
-	LockWaits, PopulateTimes stagetime.Times
+	LockWaits     stagetime.Times `metric:"append_lock_wait_seconds" help:"time spent waiting for a contended append lock"`
+	PopulateTimes stagetime.Times `metric:"populate_seconds" help:"duration of each step that prefaults pages past the end of the log"`
 
 	Delays       delay.Stats
 	Timers       timer.Stats
 	Pops         pop.Stats
 	Transactions transaction.Stats
-	DeadLetters  uint64
+	DeadLetters  uint64 `metric:"dead_letters_total" help:"messages moved to a dead-letter queue"`
 	Replication  ha.Status
 
 	Retention    store.RetentionStats
 	LogDirs      map[string]int // see store.Store.LogDirUsage
 	Compaction   compaction.Stats
-	Tier         tiered.Stats
+	Tier         tiered.Stats `metric:"-"` // registered apart, because it has no series without a tier
 	Light        light.Stats
 	KVQueues     *kv.Stats // nil if the queues are in files
 	Warm         store.WarmStats
 	OldestStored message.Millis // store time of the first record of the log, -1 without one
-	Lost         uint64         // messages that retention deleted before a group consumed them, over all groups
+	Lost         uint64         `metric:"messages_lost_total" help:"messages that retention deleted before a group consumed them"`
 }
 
 // Stats may be called by any goroutine once Start has returned.

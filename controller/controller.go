@@ -168,9 +168,9 @@ func (c *Controller) Addr() string { return c.listener.Addr().String() }
 // Status is a controller's view of its group.
 type Status struct {
 	LeaderID  string // empty if none is known
-	Leader    bool   // this controller leads
-	Term      uint64 // of Raft
-	Elections uint64 // masters that this controller has elected since its start
+	Leader    bool   `metric:"controller_leader" help:"1 if this controller leads its group"`
+	Term      uint64 `metric:"controller_term" help:"Raft term, which rises when the controllers elect their leader"`
+	Elections uint64 `metric:"controller_elections_total" help:"masters that this controller has elected"`
 }
 
 // Status never blocks.

@@ -138,13 +138,14 @@ func (x *Indexer) Err() error {
 
 // IndexerStats is a snapshot for metrics.
 type IndexerStats struct {
-	Mark      message.PhyOffset
-	LagBytes  int64
-	Records   int64 // processed, including those already indexed
+	Mark     message.PhyOffset
+	LagBytes int64 `metric:"index_behind_bytes" help:"bytes visible to consumers but not yet indexed"`
+	// Records includes those that were already indexed.
+	Records   int64 `metric:"indexed_total" help:"messages processed by the indexer"`
 	ColdBytes int64 // read with pread
 	Pauses    int64 // pauses after an error
 	NewFiles  int64 // opened, extended or created
-	Paused    bool
+	Paused    bool  `metric:"index_paused" help:"1 while indexing is paused after an error"`
 }
 
 // Stats may be called by any goroutine.

@@ -25,7 +25,8 @@ type Stats struct {
 	Confirmed message.PhyOffset // see Log.Confirmed
 	LowWater  message.PhyOffset // see Dispatcher.LowWater
 	// See the Dispatcher methods of the same names.
-	LagBytes, LagMs int64
+	LagBytes int64 `metric:"dispatch_behind_bytes" help:"bytes stored but not yet visible to consumers, also known as reputBehind (limit peregrine.dispatchLagMaxBytes)"`
+	LagMs    int64 `metric:"dispatch_behind_seconds" unit:"ms" help:"age of the newest visible message while dispatch lags"`
 
 	Records      int64 // added to a batch
 	Skipped      int64 // prepared or rolled back, and so in no queue

@@ -20,7 +20,8 @@ type Stats struct {
 	WaitersRejected int64 // ErrTooManyWaiters results
 	Timeouts        int64 // ErrFlushTimeout results
 
-	Syncs     int64 // completed syncs, including failures
+	// Syncs includes those that failed.
+	Syncs     int64 `metric:"syncs_total" help:"syncs of the log"`
 	Bytes     int64 // bytes made durable
 	LastNs    int64 // duration of the last sync
 	LongestNs int64 // duration of the longest sync

@@ -43,22 +43,26 @@ func (l *Loop) publish() {
 
 // Stats holds the server's counters. It is not an atomic snapshot.
 type Stats struct {
-	Connections int64  // open now
-	Accepted    uint64 // opened since the start
-	Rejected    uint64 // closed at once: over the limit, without a descriptor, or while stopping
-	Closed      map[string]uint64
-	Iterations  uint64
-	Frames      uint64
-	BytesIn     uint64
-	BytesOut    uint64 // handed to gnet
+	Connections int64  `metric:"connections" help:"open connections (limit peregrine.maxConnections)"`
+	Accepted    uint64 `metric:"connections_total" help:"connections accepted"`
+	// Rejected also counts connections that arrived without a free descriptor or while stopping.
+	Rejected   uint64 `metric:"connections_refused_total" help:"connections rejected by the connection limit"`
+	Closed     map[string]uint64
+	Iterations uint64
+	Frames     uint64 `metric:"frames_in_total" help:"requests read"`
+	BytesIn    uint64 `metric:"network_bytes_in_total" help:"bytes read"`
+	// BytesOut counts bytes when they are handed to gnet.
+	BytesOut uint64 `metric:"network_bytes_out_total" help:"bytes written"`
 	// OutboundPending is the number of bytes buffered by gnet at the last check.
-	OutboundPending   int64
-	GatheredBytes     int64 // capacity of the buffers of incomplete frames
-	InFlight          int64 // requests outside of the loops, see Conn.BeginRequest
+	OutboundPending int64 `metric:"outbound_pending_bytes" help:"response bytes that clients have not yet read"`
+	// GatheredBytes is the capacity of the buffers, not their content.
+	GatheredBytes int64 `metric:"incomplete_frame_bytes" help:"bytes buffered for partially received frames"`
+	// InFlight is raised by Conn.BeginRequest.
+	InFlight          int64 `metric:"requests_in_flight" help:"requests being processed outside the event loops"`
 	Responses         uint64
-	ResponsesDropped  uint64 // posted for a closed connection
+	ResponsesDropped  uint64 `metric:"answers_dropped_total" help:"responses dropped because the connection had closed"`
 	MailPosts         uint64
-	MailDropped       uint64 // rejected by a full mailbox
+	MailDropped       uint64 `metric:"mail_dropped_total" help:"items dropped because an event loop's mailbox was full"`
 	MailUndeliverable uint64 // posted before the loop's first connection or after shutdown
 	MailPeak          int64  // longest queue of one loop
 	Panics            uint64

@@ -5,6 +5,8 @@
 // requested, so they add no cost per message. Callbacks run outside Registry.mu and may register
 // more metrics.
 //
+// Most metrics are tagged fields of a package's Stats struct; see RegisterFields.
+//
 // Metrics use the Prometheus text format with `le` histograms. Go runtime and process metrics come
 // from VictoriaMetrics/metrics.
 package perf

@@ -288,12 +288,12 @@ func (c *cleaner) disk() diskUse {
 // RetentionStats counts the work of retention since Open.
 type RetentionStats struct {
 	Passes       int64
-	Files        int64 // log files deleted
-	Forced       int64 // of these, younger than fileReservedTime
+	Files        int64 `metric:"retention_log_files_total" help:"log files deleted"`
+	Forced       int64 `metric:"retention_forced_files_total" help:"log files deleted before fileReservedTime because the disk was nearly full"`
 	Bytes        int64 // freed
-	PendingBytes int64 // deleted but not yet freed, because the file is still mapped
-	QueueFiles   int64
-	UsedPercent  int // of the fuller partition; -1 if unknown
+	PendingBytes int64 `metric:"retention_pending_bytes" help:"bytes deleted from the log but not yet freed because readers may still map them"`
+	QueueFiles   int64 `metric:"retention_queue_files_total" help:"queue files deleted"`
+	UsedPercent  int   // of the fuller partition; -1 if unknown
 }
 
 // Retention returns the retention counters.

@@ -306,10 +306,11 @@ func (t *Table) find(name []byte) *User {
 
 // Stats holds a gauge and totals since the start.
 type Stats struct {
-	Users                   int
-	Unauthenticated, Denied uint64 // requests
-	Changes                 uint64 // lines of the audit log
-	ReloadsFailed           uint64 // of plain_acl.yml
+	Users           int    `metric:"acl_users" help:"users and accounts of the access control"`
+	Unauthenticated uint64 `metric:"acl_unauthenticated_total" help:"requests rejected for missing or wrong credentials"`
+	Denied          uint64 `metric:"acl_denied_total" help:"requests that a user's policies do not allow"`
+	Changes         uint64 `metric:"acl_audited_total" help:"changes written to the audit log"`
+	ReloadsFailed   uint64 `metric:"acl_reloads_failed_total" help:"changes of plain_acl.yml that were invalid and ignored"`
 }
 
 // Stats returns a snapshot. t may be nil.

@@ -20,10 +20,10 @@ type LevelStats struct {
 	Level         int
 	Next, Max     message.QueueOffset // next offset to deliver, and the end of the queue
 	Lateness      stats.Counts        // of the deliveries, in stats.LatenessBounds
-	Delivered     uint64
-	Undeliverable uint64 // skipped permanently
-	Expired       uint64 // retention deleted them before they were due
-	Failures      uint64 // failed attempts, which are retried
+	Delivered     uint64              `metric:"delayed_delivered_total" help:"delayed messages delivered, by level"`
+	Undeliverable uint64              `metric:"delayed_undeliverable_total" help:"delayed messages skipped as undeliverable, by level"`
+	Expired       uint64              `metric:"delayed_expired_total" help:"delayed messages that retention deleted before they were due, by level"`
+	Failures      uint64              `metric:"delayed_retries_total" help:"failed deliveries that were retried, by level"`
 }
 
 // Pending returns the number of undelivered messages.
@@ -32,8 +32,8 @@ func (s *LevelStats) Pending() int64 { return max(0, int64(s.Max-s.Next)) }
 // Stats is a snapshot for metrics.
 type Stats struct {
 	Levels    []LevelStats // level 1 first
-	Corrected uint64       // stored offsets that were outside their queue
-	Found     uint64       // deliveries found by the crash scan
+	Corrected uint64       `metric:"delay_offsets_corrected_total" help:"saved delay offsets that were outside their queue"`
+	Found     uint64       `metric:"delayed_found_total" help:"delayed messages that crash recovery found already delivered"`
 }
 
 // Stats may be called by any goroutine.

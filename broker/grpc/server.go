@@ -184,10 +184,14 @@ func (s *Server) Stop(drain time.Duration) error {
 
 // Stats holds gauges and totals since the start.
 type Stats struct {
-	Connections, Sessions int
-	Bytes                 int64 // memory charged to connections
-	Calls, Failed, Panics uint64
-	Evicted, Refused      uint64 // connections
+	Connections int    `metric:"grpc_connections" help:"open gRPC connections"`
+	Sessions    int    `metric:"grpc_sessions" help:"gRPC clients, by client id"`
+	Bytes       int64  `metric:"grpc_memory_bytes" help:"memory charged to gRPC connections"`
+	Calls       uint64 `metric:"grpc_calls_total" help:"gRPC calls"`
+	Failed      uint64 `metric:"grpc_calls_failed_total" help:"gRPC calls that were rejected with an error status"`
+	Panics      uint64 `metric:"grpc_panics_total" help:"gRPC calls that ended in a panic"`
+	Evicted     uint64 `metric:"grpc_connections_evicted_total" help:"gRPC connections closed because the memory budget was exceeded"`
+	Refused     uint64 `metric:"grpc_connections_refused_total" help:"gRPC connections refused because of the connection limit"`
 }
 
 // Stats returns a snapshot. s may be nil.

@@ -236,8 +236,8 @@ type SlaveStatus struct {
 	Addr           string
 	ID             int64 // 0 without a controller
 	Acked, Sent    message.PhyOffset
-	LagBytes       int64
-	Lag            time.Duration // since it last had the whole log
+	LagBytes       int64         `metric:"replica_lag_bytes" help:"on a master: bytes of the log that a connected slave has not reported"`
+	Lag            time.Duration `metric:"replica_lag_seconds" help:"on a master: time since a lagging slave had the whole log"`
 	InSync         bool
 	BytesPerSecond int64
 }

@@ -6,7 +6,7 @@ import "time"
 type Status struct {
 	BrokerID int64  // as registered with name servers: 0 for a master, -1 without a role
 	HAAddr   string // advertised
-	Expected int    // replicas that the configuration asks for
+	Expected int    `metric:"replicas_expected" help:"the largest of totalReplicas, inSyncReplicas and minInSyncReplicas"`
 	Epochs   []Epoch
 	// Master is nil on a slave, and while the controller has yet to assign a role.
 	Master *MasterStatus

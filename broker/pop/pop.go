@@ -219,13 +219,15 @@ func (s *Service) Shutdown() { s.shutdown() }
 
 // Stats is a snapshot for metrics. The counters run from the start of the process.
 type Stats struct {
-	InFlight, Held int64 // unacknowledged deliveries; waiting pops
-	Delivered      uint64
-	Acked          uint64
-	Retried        uint64 // expired deliveries that went to a retry topic or were repeated in order
-	DeadLettered   uint64
-	Lost           uint64 // deliveries whose record was deleted or corrupt when it was needed again
-	StaleHandles   uint64
+	InFlight  int64  `metric:"pop_in_flight" help:"popped messages that are not acknowledged"`
+	Held      int64  `metric:"pop_held" help:"pops that wait for a message"`
+	Delivered uint64 `metric:"pop_delivered_total" help:"messages popped"`
+	Acked     uint64 `metric:"pop_acked_total" help:"popped messages acknowledged"`
+	// Retried counts expired deliveries that went to a retry topic or were repeated in order.
+	Retried      uint64 `metric:"pop_retried_total" help:"popped messages that became visible again"`
+	DeadLettered uint64 `metric:"pop_dead_letters_total" help:"popped messages moved to a dead-letter queue"`
+	Lost         uint64 `metric:"pop_lost_total" help:"unacknowledged messages that were deleted or corrupt at their retry"`
+	StaleHandles uint64 `metric:"pop_stale_handles_total" help:"requests with an expired, superseded or forged receipt handle"`
 }
 
 // Stats returns the current values.

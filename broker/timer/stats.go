@@ -36,15 +36,15 @@ func (s *Service) clearCounts() {
 
 // Stats is a snapshot for metrics. Totals count from the start.
 type Stats struct {
-	Lateness      stats.Counts // of the deliveries, in stats.LatenessBounds
-	Delivered     uint64
-	Pending       int64          // a recalled timer counts until it is due
+	Lateness      stats.Counts   // of the deliveries, in stats.LatenessBounds
+	Delivered     uint64         `metric:"timers_delivered_total" help:"timer messages delivered"`
+	Pending       int64          `metric:"timers_pending" help:"timer messages not yet due, including recalled ones"`
 	Uncopied      int64          // records of the timer queue that Pending does not count yet
-	Behind        message.Millis // how long the next timer is overdue
+	Behind        message.Millis `metric:"timers_behind_seconds" unit:"ms" help:"how long the next timer message is overdue"`
 	Enqueued      uint64
-	Recalled      uint64 // counted when they are due
-	Undeliverable uint64 // skipped permanently
-	Failures      uint64 // failed attempts, which are retried
+	Recalled      uint64 `metric:"timers_recalled_total" help:"recalled timer messages, counted when they are due"`
+	Undeliverable uint64 `metric:"timers_undeliverable_total" help:"timer messages skipped as undeliverable"`
+	Failures      uint64 `metric:"timers_retries_total" help:"failed timer deliveries that were retried"`
 }
 
 // Stats may be called by any goroutine.

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/netip"
 
-	"peregrine/broker"
 	"peregrine/broker/acl"
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
@@ -80,15 +79,4 @@ func fixedUsers(users *acl.Table) func() *acl.Table {
 		return nil
 	}
 	return func() *acl.Table { return users }
-}
-
-func registerAccess(counter func(string, string, func(*broker.Stats) uint64), gauge func(string, string, func(*broker.Stats) float64)) {
-	type stats = broker.Stats
-	gauge("acl_users", "users and accounts of the access control", func(s *stats) float64 { return float64(s.Access.Users) })
-	counter("acl_unauthenticated_total", "requests rejected for missing or wrong credentials",
-		func(s *stats) uint64 { return s.Access.Unauthenticated })
-	counter("acl_denied_total", "requests that a user's policies do not allow", func(s *stats) uint64 { return s.Access.Denied })
-	counter("acl_audited_total", "changes written to the audit log", func(s *stats) uint64 { return s.Access.Changes })
-	counter("acl_reloads_failed_total", "changes of plain_acl.yml that were invalid and ignored",
-		func(s *stats) uint64 { return s.Access.ReloadsFailed })
 }

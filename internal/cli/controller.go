@@ -56,26 +56,15 @@ func (e *embeddedController) stop() {
 	}
 }
 
+// register registers the controller's metrics, which have no series unless it runs.
 func (e *embeddedController) register(r *perf.Registry) {
-	for _, m := range []struct {
-		name, help string
-		total      bool
-		read       func(controller.Status) float64
-	}{
-		{"leader", "1 if this controller leads its group", false, func(s controller.Status) float64 { return oneIf(s.Leader) }},
-		{"has_leader", "1 if this controller knows a leader; without one there is no failover", false,
-			func(s controller.Status) float64 { return oneIf(s.LeaderID != "") }},
-		{"term", "Raft term, which rises when the controllers elect their leader", false,
-			func(s controller.Status) float64 { return float64(s.Term) }},
-		{"elections_total", "masters that this controller has elected", true,
-			func(s controller.Status) float64 { return float64(s.Elections) }},
-	} {
-		r.Series("peregrine_controller_"+m.name, m.help, m.total, func(add func(string, float64)) {
-			if c := e.running.Load(); c != nil {
-				add("", m.read(c.Status()))
-			}
-		})
-	}
+	status := perf.RegisterFields(r, func(add func(string, *controller.Status)) {
+		if c := e.running.Load(); c != nil {
+			add("", new(c.Status()))
+		}
+	})
+	status.Computed("controller_has_leader", "1 if this controller knows a leader; without one there is no failover",
+		func(s *controller.Status) float64 { return oneIf(s.LeaderID != "") })
 }
 
 func oneIf(b bool) float64 {

@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"syscall"
 
-	"peregrine/broker"
 	"peregrine/broker/grpc"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
@@ -69,18 +68,4 @@ func (s *service) nameServers() []string {
 		addrs = append(addrs, embedded)
 	}
 	return addrs
-}
-
-func registerGRPC(counter func(string, string, func(*broker.Stats) uint64), gauge func(string, string, func(*broker.Stats) float64)) {
-	type stats = broker.Stats
-	gauge("grpc_connections", "open gRPC connections", func(s *stats) float64 { return float64(s.GRPC.Connections) })
-	gauge("grpc_sessions", "gRPC clients, by client id", func(s *stats) float64 { return float64(s.GRPC.Sessions) })
-	gauge("grpc_memory_bytes", "memory charged to gRPC connections", func(s *stats) float64 { return float64(s.GRPC.Bytes) })
-	counter("grpc_calls_total", "gRPC calls", func(s *stats) uint64 { return s.GRPC.Calls })
-	counter("grpc_calls_failed_total", "gRPC calls that were rejected with an error status", func(s *stats) uint64 { return s.GRPC.Failed })
-	counter("grpc_panics_total", "gRPC calls that ended in a panic", func(s *stats) uint64 { return s.GRPC.Panics })
-	counter("grpc_connections_evicted_total", "gRPC connections closed because the memory budget was exceeded",
-		func(s *stats) uint64 { return s.GRPC.Evicted })
-	counter("grpc_connections_refused_total", "gRPC connections refused because of the connection limit",
-		func(s *stats) uint64 { return s.GRPC.Refused })
 }

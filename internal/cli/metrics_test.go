@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"testing"
 
@@ -17,7 +18,7 @@ func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 		s := &service{cfg: &config.Config{}}
 		snap := &snapshot{service: s}
 		snap.stats.Retention.UsedPercent = percent
-		s.registerRetention(registry, snap)
+		registerDisks(registry, snap)
 		var page bytes.Buffer
 		if err := registry.Write(&page); err != nil {
 			t.Fatal(err)
@@ -36,7 +37,7 @@ func TestReferenceListsEveryMetric(t *testing.T) {
 	if err := registry.Write(&page); err != nil {
 		t.Fatal(err)
 	}
-	table := "| metric | type | meaning |\n| --- | --- | --- |\n"
+	var own, apache []string
 	lines := strings.Split(page.String(), "\n")
 	for i, line := range lines {
 		help, found := strings.CutPrefix(line, "# HELP ")
@@ -45,10 +46,17 @@ func TestReferenceListsEveryMetric(t *testing.T) {
 		}
 		name, text, _ := strings.Cut(help, " ")
 		kind := lines[i+1][strings.LastIndexByte(lines[i+1], ' ')+1:]
-		table += "| `" + name + "` | " + kind + " | " + text + " |\n"
+		row := "| `" + name + "` | " + kind + " | " + text + " |\n"
+		if strings.HasPrefix(name, "peregrine_") {
+			own = append(own, row)
+		} else {
+			apache = append(apache, row)
+		}
 	}
+	slices.Sort(own) // the others keep their order, because some of their texts refer to the row above
+	table := "| metric | type | meaning |\n| --- | --- | --- |\n" + strings.Join(own, "") + strings.Join(apache, "")
 	testutil.Golden(t, "../../docs/reference/metrics.md",
-		"# Metrics\n\nGenerated from `internal/cli` by `make generate`. They are served at `/metrics` on the HTTP port.\n"+
+		"# Metrics\n\nGenerated from the code by `make generate`. They are served at `/metrics` on the HTTP port.\n"+
 			"Those that start with `rocketmq_` have the names and labels of Apache RocketMQ 5; see the\n"+
 			"[differences](../compatibility.md#metrics).\n\n"+table)
 }

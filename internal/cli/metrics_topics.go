@@ -87,14 +87,20 @@ func write[T any](c *scrape, rows []row[T], name, help string, value func(T) int
 
 // writeHistogram writes a histogram whose bounds and sums are divided by unit.
 func writeHistogram(c *scrape, rows []row[*stats.Counts], name, help string, bounds stats.Bounds, unit float64) {
-	scaled := make([]float64, len(bounds))
-	for i, bound := range bounds {
-		scaled[i] = float64(bound) / unit
-	}
+	scaled := scaleBounds(bounds, unit)
 	c.page.Family(name, help, perf.Histogram)
 	for _, r := range rows {
 		c.page.Buckets(r.labels, scaled, r.of.Buckets[:], float64(r.of.Sum)/unit)
 	}
+}
+
+// scaleBounds returns bounds divided by unit.
+func scaleBounds(bounds stats.Bounds, unit float64) []float64 {
+	scaled := make([]float64, len(bounds))
+	for i, bound := range bounds {
+		scaled[i] = float64(bound) / unit
+	}
+	return scaled
 }
 
 func itself(n int64) int64 { return n }

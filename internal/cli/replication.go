@@ -128,54 +128,40 @@ func (s *service) publish() (withdraw func()) {
 	}
 }
 
-func registerReplication(r *perf.Registry, snap *snapshot) {
-	gauge := func(name, help string, read func(*broker.Stats, *ha.Status) float64) {
-		r.Gauge("peregrine_"+name, help, func() float64 {
-			s := snap.get()
-			return read(s, &s.Replication)
-		})
-	}
-	r.Counter("peregrine_send_slave_timeout_total", "sends that returned FLUSH_SLAVE_TIMEOUT",
-		func() uint64 { return snap.get().SlaveTimeouts })
-	gauge("replica_master", "1 on a master, 0 on a slave or without a role",
-		func(_ *broker.Stats, h *ha.Status) float64 { return oneIf(h.Master != nil) })
-	gauge("replica_epoch", "newest master epoch of the log; 0 without a controller", func(_ *broker.Stats, h *ha.Status) float64 {
-		if len(h.Epochs) == 0 {
+func registerReplication(r *perf.Registry, snap *snapshot, m brokerMetrics) {
+	m.Computed("replica_master", "1 on a master, 0 on a slave or without a role",
+		func(s *broker.Stats) float64 { return oneIf(s.Replication.Master != nil) })
+	m.Computed("replica_epoch", "newest master epoch of the log; 0 without a controller", func(s *broker.Stats) float64 {
+		epochs := s.Replication.Epochs
+		if len(epochs) == 0 {
 			return 0
 		}
-		return float64(h.Epochs[len(h.Epochs)-1].Number)
+		return float64(epochs[len(epochs)-1].Number)
 	})
-	gauge("replicas_in_sync", "on a master: replicas that are in sync, itself included", func(_ *broker.Stats, h *ha.Status) float64 {
-		if h.Master == nil {
+	m.Computed("replicas_in_sync", "on a master: replicas that are in sync, itself included", func(s *broker.Stats) float64 {
+		if s.Replication.Master == nil {
 			return 0
 		}
-		return float64(h.Master.InSync)
+		return float64(s.Replication.Master.InSync)
 	})
-	gauge("replicas_expected", "the largest of totalReplicas, inSyncReplicas and minInSyncReplicas",
-		func(_ *broker.Stats, h *ha.Status) float64 { return float64(h.Expected) })
-	gauge("replica_following", "1 on a slave that is connected to its master",
-		func(s *broker.Stats, h *ha.Status) float64 {
-			return oneIf(h.Master == nil && h.Slave.Err == nil && h.HAAddr != "")
-		})
-	gauge("replica_metadata_age_seconds", "on a slave: age of the copied offsets", func(_ *broker.Stats, h *ha.Status) float64 {
-		if h.Synced.IsZero() {
+	m.Computed("replica_following", "1 on a slave that is connected to its master", func(s *broker.Stats) float64 {
+		status := &s.Replication
+		return oneIf(status.Master == nil && status.Slave.Err == nil && status.HAAddr != "")
+	})
+	m.Computed("replica_metadata_age_seconds", "on a slave: age of the copied offsets", func(s *broker.Stats) float64 {
+		if s.Replication.Synced.IsZero() {
 			return 0
 		}
-		return time.Since(h.Synced).Seconds()
+		return time.Since(s.Replication.Synced).Seconds()
 	})
-	gauge("unconfirmed_bytes", "bytes of the log that consumers may not see yet, because a sync or a replica is outstanding",
-		func(s *broker.Stats, _ *ha.Status) float64 { return float64(max(s.Wrote-s.Dispatch.Confirmed, 0)) })
-	bySlave := func(name, help string, read func(ha.SlaveStatus) float64) {
-		r.Series("peregrine_"+name, help, false, func(add func(string, float64)) {
-			if master := snap.get().Replication.Master; master != nil {
-				for _, slave := range master.Slaves {
-					add(perf.Labels("", "slave", slave.Name()), read(slave))
-				}
+	m.Computed("unconfirmed_bytes", "bytes of the log that consumers may not see yet, because a sync or a replica is outstanding",
+		func(s *broker.Stats) float64 { return float64(max(s.Wrote-s.Dispatch.Confirmed, 0)) })
+
+	perf.RegisterFields(r, func(add func(string, *ha.SlaveStatus)) {
+		if master := snap.get().Replication.Master; master != nil {
+			for _, slave := range master.Slaves {
+				add(perf.Labels("", "slave", slave.Name()), &slave)
 			}
-		})
-	}
-	bySlave("replica_lag_bytes", "on a master: bytes of the log that a connected slave has not reported",
-		func(s ha.SlaveStatus) float64 { return float64(s.LagBytes) })
-	bySlave("replica_lag_seconds", "on a master: time since a lagging slave had the whole log",
-		func(s ha.SlaveStatus) float64 { return s.Lag.Seconds() })
+		}
+	})
 }

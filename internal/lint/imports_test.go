@@ -50,7 +50,7 @@ var trees = map[string]tree{
 		imports: "internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
 		layers:  []string{". replicas"},
 	},
-	"perf":    {imports: "internal/sysio internal/tlsconfig"},
+	"perf":    {imports: "internal/stagetime internal/sysio internal/tlsconfig"},
 	"console": {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
 	"bench":   {imports: "internal/dialflags internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{

@@ -64,7 +64,7 @@ func TestFileSizeAndLineWidth(t *testing.T) {
 		limit := codeWidthMax
 		if strings.HasPrefix(strings.TrimLeft(l.text, "\t"), "// ") {
 			limit = commentWidthMax
-		} else if strings.Contains(l.text, " `key:\"") {
+		} else if strings.Contains(l.text, " `key:\"") || strings.Contains(l.text, " `metric:\"") {
 			limit = 200 // a struct tag cannot be wrapped
 		}
 		if width := utf8.RuneCountInString(l.text) + 3*strings.Count(l.text, "\t"); width > limit {

@@ -49,8 +49,6 @@ var longFunctions = map[string]string{
 
 	"internal/cli/dump.dumpConfig": "to be split",
 
-	"internal/cli.service.registerMetrics": "to be split",
-
 	"internal/cli.runNamesrv": "to be split",
 
 	"internal/message.ParseView": "to be split",

@@ -205,8 +205,9 @@ func (w *prewriter) warnNotLocked(f *mappedFile, err error) {
 
 // WarmStats describes the prewriter. It is zero with ASYNC_FLUSH unless warmMapedFileEnable is set.
 type WarmStats struct {
-	AheadBytes  int64 // lead over the write offset, including the prefault window
-	LockedBytes int64 // locked into memory
+	// AheadBytes includes the prefault window.
+	AheadBytes  int64 `metric:"commitlog_warm_bytes" help:"bytes prewritten past the end of the log (SYNC_FLUSH, warmMapedFileEnable)"`
+	LockedBytes int64 `metric:"commitlog_locked_bytes" help:"log bytes locked in memory (limit RLIMIT_MEMLOCK)"`
 }
 
 // Warm returns the statistics of the prewriter.

@@ -331,12 +331,13 @@ func (s *Service) remove(queues []*store.Queue) error {
 
 // Stats describes all compaction topics together.
 type Stats struct {
-	Messages, Bytes int64 // in the copies
-	Behind          int64 // queue offsets that are not copied yet
-	Incomplete      int64 // queues; see Service.Incomplete
-	Passes          int64 // that have rewritten a copy
-	Removed         int64 // messages
-	Failures        int64 // rounds of copying and compacting with an error
+	Messages   int64 `metric:"compaction_messages" help:"messages in the files of compaction topics"`
+	Bytes      int64 `metric:"compaction_bytes" help:"size of the messages in the files of compaction topics"`
+	Behind     int64 `metric:"compaction_behind_messages" help:"messages of compaction topics that are only in the log; retention waits for them"`
+	Incomplete int64 `metric:"compaction_incomplete_queues" help:"queues of compaction topics whose older messages this replica has yet to fetch"`
+	Passes     int64 `metric:"compaction_passes_total" help:"times that a queue was compacted"`
+	Removed    int64 `metric:"compaction_removed_total" help:"messages removed by compaction"`
+	Failures   int64 `metric:"compaction_failures_total" help:"failed attempts to copy or compact"`
 }
 
 // Stats returns a snapshot for metrics.

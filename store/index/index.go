@@ -99,13 +99,13 @@ func (x *Index) Writes() bool { return x.writes }
 
 // Stats is a snapshot for metrics.
 type Stats struct {
-	Files int
-	Bytes int64             // of all files
-	Items int64             // in the newest
+	Files int               `metric:"index_files" help:"index files"`
+	Bytes int64             `metric:"index_bytes" help:"bytes allocated for index files"`
+	Items int64             `metric:"index_items" help:"keys in the newest index file (limit maxIndexNum)"`
 	End   message.PhyOffset // position of the newest record in the index, -1 if there is none
 
-	QueryTimes  stagetime.Times
-	ItemsWalked uint64 // by all queries
+	QueryTimes  stagetime.Times `metric:"index_query_seconds" help:"duration of key queries"`
+	ItemsWalked uint64          `metric:"index_items_walked_total" help:"index items read by key queries; many per query mean long hash chains (maxHashSlotNum)"`
 }
 
 // Stats returns the current size of the index.

@@ -44,8 +44,8 @@ type Batch interface {
 
 // Stats describes a database for metrics.
 type Stats struct {
-	DiskBytes int64
-	Healthy   bool // writes succeed, and no corruption has been found
+	DiskBytes int64 `metric:"kv_bytes" help:"size of a key-value store on disk, by store (queues, light); absent if unused"`
+	Healthy   bool  // writes succeed, and no corruption has been found
 }
 
 // Options are the arguments of an Engine.

@@ -146,10 +146,11 @@ func (s *Service) readUnits(name string, dst []format.Unit, from message.QueueOf
 
 // Stats is a snapshot for metrics.
 type Stats struct {
-	Queues, Read int       // all of them, and those that are or recently were read
-	Units        int64     // added since Open
-	BehindBytes  int64     // of log that is confirmed but not applied
-	Store        *kv.Stats // nil without light queues
+	Queues      int       `metric:"light_queues" help:"light message queues (limit maxLmqConsumeQueueNum with enableLmqQuota)"`
+	Read        int       `metric:"light_queues_read" help:"light message queues that have or recently had a reader"`
+	Units       int64     `metric:"light_messages_total" help:"messages added to light message queues, once for each queue"`
+	BehindBytes int64     `metric:"light_behind_bytes" help:"bytes of the log not yet in the light message queues (limit peregrine.dispatchLagMaxBytes)"`
+	Store       *kv.Stats // nil without light queues
 }
 
 // Stats returns the current values. s may be nil.

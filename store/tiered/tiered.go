@@ -396,17 +396,20 @@ func (s *Service) report(err error) {
 
 // Stats describes the tier.
 type Stats struct {
-	Enabled, Failing bool
+	Enabled bool
+	Failing bool `metric:"tier_failing" help:"1 if the last upload, or a slave's last look at the tier, has failed"`
 	// BehindBytes is the log that is not in the tier, and BehindSince the store time of its first
 	// record, or 0.
-	BehindBytes int64
+	BehindBytes int64 `metric:"tier_behind_bytes" help:"bytes of the log that are not in the tier"`
 	BehindSince message.Millis
 	// Gaps counts the times that log files were deleted before their upload, and GapBytes their
 	// size.
-	Gaps, GapBytes     int64
+	Gaps               int64 `metric:"tier_gaps_total" help:"times that log files were deleted before their upload"`
+	GapBytes           int64 `metric:"tier_gap_bytes_total" help:"bytes of the log that were deleted before their upload"`
 	Requests, Failures [len(Requests)]int64
-	Sent, Received     int64 // bytes
-	ReadErrors         int64 // reads for clients that have failed, corrupt data included
+	Sent               int64 `metric:"tier_sent_bytes_total" help:"bytes uploaded"`
+	Received           int64 `metric:"tier_received_bytes_total" help:"bytes downloaded"`
+	ReadErrors         int64 `metric:"tier_read_errors_total" help:"reads for clients that failed or found corrupt data"`
 }
 
 // Stats returns a snapshot for metrics. It may wait for the local disk.

@@ -185,8 +185,9 @@ func (t *Table) end(opaque int32, c *call, response *Response, err error) {
 
 // Stats holds the number of pending calls and totals since the start.
 type Stats struct {
-	Waiting            int64
-	Timeouts, Rejected uint64
+	Waiting  int64  `metric:"client_calls_waiting" help:"requests to clients that await a response"`
+	Timeouts uint64 `metric:"client_calls_timed_out_total" help:"requests to clients that timed out"`
+	Rejected uint64 `metric:"client_calls_refused_total" help:"requests to clients rejected because too many were pending"`
 }
 
 // Stats returns a snapshot.
