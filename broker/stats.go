@@ -31,7 +31,7 @@ type Stats struct {
 
 	Sent         uint64 `metric:"messages_in_total" help:"messages stored"`
 	SentBytes    uint64 `metric:"message_bytes_in_total" help:"body bytes of stored messages"`
-	SendFailed   uint64 `metric:"send_refused_total" help:"messages rejected for any reason"`
+	SendFailed   uint64 `metric:"send_rejected_total" help:"messages rejected for any reason"`
 	Held         int64  `metric:"pulls_held" help:"pulls suspended by long polling"`
 	Woken        uint64 `metric:"pulls_woken_total" help:"held pulls woken by a new message"`
 	SkippedUnits uint64 `metric:"pulls_skipped_units_total" help:"queue units that pulls skipped because they lead to no valid record"`
@@ -45,7 +45,7 @@ type Stats struct {
 	QueueLocks        int    `metric:"queue_locks" help:"queues locked by orderly consumers"`
 	LocksDenied       uint64 `metric:"queue_locks_denied_total" help:"queue locks denied because another client holds them or the lock table is full"`
 
-	Corrupt        int64 `metric:"commitlog_damaged_places" help:"corrupt ranges skipped in the log and queues; dump --verify lists them"`
+	Corrupt        int64 `metric:"commitlog_corrupt_ranges" help:"corrupt ranges skipped in the log and queues; dump --verify lists them"`
 	RecoveryMillis int64 `metric:"recovery_seconds" unit:"ms" help:"duration of log recovery at startup"`
 
 	Wrote      message.PhyOffset `metric:"commitlog_end_bytes" help:"offset of the end of the log"`

@@ -46,7 +46,7 @@ type Stats struct {
 	Connections int64  `metric:"connections" help:"open connections (limit peregrine.maxConnections)"`
 	Accepted    uint64 `metric:"connections_total" help:"connections accepted"`
 	// Rejected also counts connections that arrived without a free descriptor or while stopping.
-	Rejected   uint64 `metric:"connections_refused_total" help:"connections rejected by the connection limit"`
+	Rejected   uint64 `metric:"connections_rejected_total" help:"connections rejected by the connection limit"`
 	Closed     map[string]uint64
 	Iterations uint64
 	Frames     uint64 `metric:"frames_in_total" help:"requests read"`
@@ -60,7 +60,7 @@ type Stats struct {
 	// InFlight is raised by Conn.BeginRequest.
 	InFlight          int64 `metric:"requests_in_flight" help:"requests being processed outside the event loops"`
 	Responses         uint64
-	ResponsesDropped  uint64 `metric:"answers_dropped_total" help:"responses dropped because the connection had closed"`
+	ResponsesDropped  uint64 `metric:"responses_dropped_total" help:"responses dropped because the connection had closed"`
 	MailPosts         uint64
 	MailDropped       uint64 `metric:"mail_dropped_total" help:"items dropped because an event loop's mailbox was full"`
 	MailUndeliverable uint64 // posted before the loop's first connection or after shutdown

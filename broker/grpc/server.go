@@ -191,7 +191,7 @@ type Stats struct {
 	Failed      uint64 `metric:"grpc_calls_failed_total" help:"gRPC calls that were rejected with an error status"`
 	Panics      uint64 `metric:"grpc_panics_total" help:"gRPC calls that ended in a panic"`
 	Evicted     uint64 `metric:"grpc_connections_evicted_total" help:"gRPC connections closed because the memory budget was exceeded"`
-	Refused     uint64 `metric:"grpc_connections_refused_total" help:"gRPC connections refused because of the connection limit"`
+	Refused     uint64 `metric:"grpc_connections_rejected_total" help:"gRPC connections rejected by the connection limit"`
 }
 
 // Stats returns a snapshot. s may be nil.

@@ -21,8 +21,8 @@ type Stats struct {
 	PulledBytes   uint64 `metric:"message_bytes_out_total" help:"record bytes delivered by pulls"`
 	ColdPulls     uint64 `metric:"pulls_cold_total" help:"pulls served by a cold reader because the data may not be in memory or predates this run"`
 	ColdErrors    uint64 `metric:"pulls_cold_failed_total" help:"cold pulls that failed"`
-	PullsDeferred uint64 `metric:"pulls_set_aside_total" help:"pulls deferred until earlier responses were prepared and read"`
-	HoldsRejected uint64 `metric:"holds_refused_total" help:"pulls that returned immediately because too many were held"`
+	PullsDeferred uint64 `metric:"pulls_deferred_total" help:"pulls deferred until earlier responses were prepared and read"`
+	HoldsRejected uint64 `metric:"holds_rejected_total" help:"pulls that returned immediately because too many were held"`
 
 	Control       uint64 `metric:"control_requests_total" help:"requests passed to the control workers"`
 	Busy          uint64 `metric:"busy_total" help:"requests rejected with SYSTEM_BUSY because a work queue was full or flush or dispatch lagged"`

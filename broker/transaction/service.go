@@ -109,11 +109,11 @@ type Stats struct {
 	Commits      uint64 `metric:"transaction_commits_total" help:"transactions committed"`
 	Rollbacks    uint64 `metric:"transaction_rollbacks_total" help:"transactions rolled back"`
 	Unknown      uint64 `metric:"transaction_unknown_total" help:"END_TRANSACTION requests with an unknown outcome"`
-	EndsRejected uint64 `metric:"transaction_ends_refused_total" help:"END_TRANSACTION requests rejected: no such half message, too late, or store not writable"`
+	EndsRejected uint64 `metric:"transaction_ends_rejected_total" help:"END_TRANSACTION requests rejected: no such half message, too late, or store not writable"`
 	Checks       uint64 `metric:"transaction_checks_total" help:"checks sent to producers"`
 	ChecksUnsent uint64 `metric:"transaction_checks_unsent_total" help:"checks not sent because no producer of the group was reachable"`
-	Discarded    uint64 `metric:"transaction_given_up_total" help:"transactions discarded (transactionCheckMax, fileReservedTime)"`
-	Corrupt      uint64 `metric:"transaction_damaged_total" help:"unreadable half and op messages"`
+	Discarded    uint64 `metric:"transaction_discarded_total" help:"transactions discarded (transactionCheckMax, fileReservedTime)"`
+	Corrupt      uint64 `metric:"transaction_corrupt_total" help:"unreadable half and op messages"`
 	// EndsForgotten counts the entries that were dropped above opPendingBytesMax.
 	EndsForgotten uint64 `metric:"transaction_ends_forgotten_total" help:"ended transactions whose op message was dropped; they are checked again"`
 	Pending       int64  `metric:"transaction_halves_pending" help:"half messages that are open or ended since the last check round"`

@@ -11,7 +11,7 @@ groups:
           summary: "{{ $labels.instance }} does not answer scrapes."
 
       - alert: PeregrineRejectsSends
-        expr: rate(peregrine_send_refused_total[5m]) > 1
+        expr: rate(peregrine_send_rejected_total[5m]) > 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -66,7 +66,7 @@ groups:
           summary: "{{ $labels.instance }} deleted messages that a group had not consumed."
 
       - alert: PeregrineFoundCorruption
-        expr: peregrine_commitlog_damaged_places > 0
+        expr: peregrine_commitlog_corrupt_ranges > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} skipped corrupt records. Run peregrine dump --verify."

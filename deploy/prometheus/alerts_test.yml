@@ -15,7 +15,7 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'peregrine_send_refused_total{instance="b"}', values: 0+6x10 660+600x20}
+      - {series: 'peregrine_send_rejected_total{instance="b"}', values: 0+6x10 660+600x20}
     alert_rule_test:
       - {alertname: PeregrineRejectsSends, eval_time: 10m}
       - alertname: PeregrineRejectsSends
@@ -49,7 +49,7 @@ tests:
 
   - interval: 1m
     input_series:
-      - {series: 'peregrine_commitlog_damaged_places{instance="b"}', values: 0 0 1}
+      - {series: 'peregrine_commitlog_corrupt_ranges{instance="b"}', values: 0 0 1}
     alert_rule_test:
       - {alertname: PeregrineFoundCorruption, eval_time: 1m}
       - alertname: PeregrineFoundCorruption

@@ -30,15 +30,21 @@ func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 	}
 }
 
-func TestReferenceListsEveryMetric(t *testing.T) {
+// emptyMetricsPage returns the page of a broker that has not started, which describes every metric.
+func emptyMetricsPage(t *testing.T) string {
+	t.Helper()
 	registry := perf.NewRegistry()
 	(&service{log: perf.NewLog(&bytes.Buffer{}, nil)}).registerMetrics(registry)
 	var page bytes.Buffer
 	if err := registry.Write(&page); err != nil {
 		t.Fatal(err)
 	}
+	return page.String()
+}
+
+func TestReferenceListsEveryMetric(t *testing.T) {
 	var own, apache []string
-	lines := strings.Split(page.String(), "\n")
+	lines := strings.Split(emptyMetricsPage(t), "\n")
 	for i, line := range lines {
 		help, found := strings.CutPrefix(line, "# HELP ")
 		if !found || !strings.HasPrefix(help, "peregrine_") && !strings.HasPrefix(help, "rocketmq_") {
@@ -59,4 +65,25 @@ func TestReferenceListsEveryMetric(t *testing.T) {
 		"# Metrics\n\nGenerated from the code by `make generate`. They are served at `/metrics` on the HTTP port.\n"+
 			"Those that start with `rocketmq_` have the names and labels of Apache RocketMQ 5; see the\n"+
 			"[differences](../compatibility.md#metrics).\n\n"+table)
+}
+
+// A metric name is hard to change once dashboards use it, so it takes the field's standard term.
+func TestMetricNamesUseStandardWords(t *testing.T) {
+	standard := map[string]string{
+		"refuse":    "rejected",
+		"set_aside": "deferred",
+		"answer":    "responses",
+		"damage":    "corrupt",
+		"given_up":  "discarded",
+	}
+	for _, line := range strings.Split(emptyMetricsPage(t), "\n") {
+		if !strings.HasPrefix(line, "# TYPE ") {
+			continue
+		}
+		for avoided, word := range standard {
+			if strings.Contains(line, avoided) {
+				t.Errorf("%s: write %q in place of %q", line, word, avoided)
+			}
+		}
+	}
 }

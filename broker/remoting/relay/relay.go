@@ -187,7 +187,7 @@ func (t *Table) end(opaque int32, c *call, response *Response, err error) {
 type Stats struct {
 	Waiting  int64  `metric:"client_calls_waiting" help:"requests to clients that await a response"`
 	Timeouts uint64 `metric:"client_calls_timed_out_total" help:"requests to clients that timed out"`
-	Rejected uint64 `metric:"client_calls_refused_total" help:"requests to clients rejected because too many were pending"`
+	Rejected uint64 `metric:"client_calls_rejected_total" help:"requests to clients rejected because too many were pending"`
 }
 
 // Stats returns a snapshot.
