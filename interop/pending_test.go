@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -108,6 +109,56 @@ func pendingDelays(t *testing.T, broker *Peregrine) {
 	}
 	if len(all) != pendingMessages {
 		t.Errorf("%d messages were delivered, %d sent", len(all), pendingMessages)
+	}
+}
+
+// The crash scan of delayed messages reads the log from the oldest due message on. A record that is
+// larger than its buffer must cost the memory of that record, not of the rest of the log file.
+func TestCrashScanMemoryIsBounded(t *testing.T) {
+	peregrineOnly(t)
+	t.Parallel()
+	// The offsets are never saved, so the scan must find the delivery.
+	values := map[string]string{"messageDelayLevel": "5s", "flushDelayOffsetInterval": "3600000", "mappedFileSizeCommitLog": "1073741824"}
+	broker := startBroker(t, settings{"scan", values}, true).(*Peregrine)
+	c, err := DialRaw(broker.Addr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	send := func(topic, properties string, bodyBytes int) {
+		t.Helper()
+		if cmd, err := c.Send(SendHeader(topic, 0, properties), make([]byte, bodyBytes)); err != nil || cmd.Code != 0 {
+			t.Fatalf("send to %s: %v %+v", topic, err, cmd)
+		}
+	}
+	if err := createTopic(broker.Addr(), pendingTopic, 1); err != nil {
+		t.Fatal(err)
+	}
+	send(pendingTopic, "DELAY\x011\x02", 10)
+	send("Bulk", "", 2<<20)
+	for range 400 {
+		send("Bulk", "", 512<<10)
+	}
+	if _, err := awaitQueue(broker.Addr(), pendingTopic, 1); err != nil {
+		t.Fatal(err)
+	}
+	if err := broker.Stop(syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	if err := broker.Start(); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := retry(pendingMax, func() error {
+		if !strings.Contains(broker.Logs(), "skipping delayed messages that were delivered before the crash") {
+			return fmt.Errorf("the scan has not found the delivery:\n%s", broker.Logs())
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	if anon, err := sysio.RssAnonOf(broker.Process().Pid()); err != nil || anon > 100<<20 {
+		t.Errorf("%d MiB of anonymous memory after the scan, error %v", anon>>20, err)
 	}
 }
 

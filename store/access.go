@@ -3,6 +3,7 @@ package store
 import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/store/commitlog"
 	"peregrine/store/format"
 )
 
@@ -47,6 +48,12 @@ func (s *Store) Slice(phy message.PhyOffset, n int) []byte { return s.log.Slice(
 
 // ReadAt reads the log with pread; see CommitLog.ReadAt.
 func (s *Store) ReadAt(b []byte, phy message.PhyOffset) (int, error) { return s.log.ReadAt(b, phy) }
+
+// Records returns a sequential reader of the log that begins at from and skips the corrupt ranges
+// that recovery found; see commitlog.Reader.
+func (s *Store) Records(from message.PhyOffset) *commitlog.Reader {
+	return s.log.Records(from, s.report.Corrupt)
+}
 
 // IsHot reports whether phy is probably in memory.
 func (s *Store) IsHot(phy message.PhyOffset) bool { return s.log.IsHot(phy) }

@@ -19,7 +19,11 @@ func (s *Service) countDelivered() {
 		return
 	}
 	search := &copySearch{s: s}
-	if err := ScanLog(s.opts.Store, from, end, s.stopping, search.visit); err != nil && !s.stopping() {
+	records := s.opts.Store.Records(from)
+	for !s.stopping() && records.Next(end) {
+		search.visit(&records.View)
+	}
+	if err := records.Err(); err != nil && !s.stopping() {
 		s.logger.Warn("scan for delivered delayed messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
 	if n := s.found.Load(); n > 0 {

@@ -25,9 +25,6 @@ const (
 	ScanDistanceMax  = 256 << 20
 	logCheckInterval = time.Second
 
-	// scanBlockBytes is the read size of the crash scan.
-	scanBlockBytes = 1 << 20
-
 	// levelsInFileMax bounds the levels in delayOffset.json.
 	levelsInFileMax = 1 << 12
 )

@@ -112,15 +112,18 @@ func (s *Service) scan(alarm *time.Timer) {
 	if len(s.runs) == 0 {
 		from = max(from, s.firstUnsaved())
 	}
-	err := delay.ScanLog(s.opts.Store, from, min(end, s.opts.Store.Confirmed()), s.stopping, func(v *message.View) {
+	records := s.opts.Store.Records(from)
+	confirmed := min(end, s.opts.Store.Confirmed())
+	for !s.stopping() && records.Next(confirmed) {
+		v := &records.View
 		if !bytes.Contains(v.Properties, nameDequeue) {
-			return
+			continue
 		}
 		// A producer can send the same properties, but a delivery is neither early nor elsewhere.
 		k, ok := appendKey(s.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered)
 		s.text = k
 		if !ok || v.StoreTimestamp < k.due() || !bytes.Equal(v.Topic, k.topic()) {
-			return
+			continue
 		}
 		for s.full() && !s.stopping() {
 			s.wait(alarm, tickInterval, nil)
@@ -129,8 +132,8 @@ func (s *Service) scan(alarm *time.Timer) {
 			s.logPosition, s.deliveredTo = v.PhyOffset, v.PhyOffset+1
 			s.add(k, nil)
 		}
-	})
-	if err != nil {
+	}
+	if err := records.Err(); err != nil {
 		s.logger.Warn("scan for delivered timer messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
 	s.scanned = !s.stopping()

@@ -52,6 +52,8 @@ const (
 	// rawRecordBytesMax bounds a replicated record, unless maxMessageSize allows more. It exceeds
 	// what fits in a frame, because the master may have a higher maxMessageSize.
 	rawRecordBytesMax = 32 << 20
+	// readerBlockBytes is the read size of CommitLog.Records, unless a record is larger.
+	readerBlockBytes = 256 << 10
 	// RecordFirstBytes is the initial read size for a single record. Most are shorter.
 	RecordFirstBytes = 4 << 10
 )

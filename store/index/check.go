@@ -2,6 +2,8 @@ package index
 
 import (
 	"bytes"
+	"encoding/binary"
+	"errors"
 	"io"
 	"slices"
 
@@ -88,6 +90,17 @@ func (c *itemCheck) record(phy message.PhyOffset, v *message.View) (bool, error)
 		}
 		c.from, c.filled = phy, n
 	}
+}
+
+// sizeOfTorn returns the size of the record that b is a prefix of, or 0.
+func sizeOfTorn(b []byte, err error) message.PhyOffset {
+	if !errors.Is(err, message.ErrTornTail) || len(b) < message.BlankBytes {
+		return 0
+	}
+	if size := int64(int32(binary.BigEndian.Uint32(b))); size > int64(len(b)) {
+		return message.PhyOffset(size)
+	}
+	return 0
 }
 
 // repairHeaderAndSlots rewrites the header and slots of a file if they disagree with its items,

@@ -1,9 +1,6 @@
 package index
 
 import (
-	"encoding/binary"
-	"errors"
-
 	"peregrine/internal/message"
 	"peregrine/store/internal/base"
 )
@@ -34,74 +31,19 @@ func (x *Index) firstGap(files []*indexFile, quit func() bool) (int, error) {
 	return len(files), nil
 }
 
-// keysBetween reports whether a record in (after, to) has a key. Like the indexer, it skips corrupt
-// ranges and resumes at the next file after unparsable data.
+// keysBetween reports whether a record in (after, to) has a key that the indexer would add.
 func (x *Index) keysBetween(after, to message.PhyOffset, quit func() bool) (bool, error) {
-	segment := message.PhyOffset(x.set.SegmentBytes)
-	corrupt := x.recovered.Corrupt
-	var buf []byte
-	var v message.View
-	need := message.PhyOffset(logReadBytes)
-	for pos := after; ; {
-		if quit() {
-			return false, base.ErrShutdown
+	// Only the record at after says where the next one begins, so it is read too.
+	records := x.log.Records(after, x.recovered.Corrupt)
+	for !quit() {
+		if !records.Next(to) {
+			return false, records.Err()
 		}
-		if pos = max(pos, x.log.MinPhy()); pos >= to {
-			return false, nil
-		}
-		for len(corrupt) > 0 && corrupt[0].Phy+message.PhyOffset(corrupt[0].Bytes) <= pos {
-			corrupt = corrupt[1:]
-		}
-		stop := min(to, pos-pos%segment+segment)
-		if len(corrupt) > 0 && corrupt[0].Phy < stop {
-			if corrupt[0].Phy <= pos {
-				pos = corrupt[0].Phy + message.PhyOffset(corrupt[0].Bytes)
-				continue
-			}
-			stop = corrupt[0].Phy
-		}
-		want := int(min(need, stop-pos))
-		if len(buf) < want {
-			buf = make([]byte, want)
-		}
-		n, err := x.log.ReadAt(buf[:want], pos)
-		if n == 0 && pos < x.log.MinPhy() {
-			continue // expired concurrently
-		}
-		if n == 0 && err != nil {
-			return false, err
-		}
-		from := pos
-		for b := buf[:n]; len(b) > 0; b = buf[pos-from : n] {
-			if err := message.ParseView(b, &v); err == message.ErrGap {
-				pos += message.PhyOffset(v.Size)
-				continue
-			} else if errors.Is(err, message.ErrTornTail) && pos > from {
-				break // it continues in the next block
-			} else if err != nil || v.PhyOffset != pos {
-				if size := sizeOfTorn(b, err); size > 0 && pos+size <= stop && size > need {
-					need = max(logReadBytes, size)
-				} else {
-					pos = stop // end of the file, or unparsable data
-				}
-				break
-			}
-			if pos > after && v.SysFlag&message.SysFlagTransactionMask != message.SysFlagTransactionRollback &&
-				len(x.keys.Hashes(&Record{Topic: v.Topic, Properties: v.Properties})) > 0 {
-				return true, nil
-			}
-			pos += message.PhyOffset(v.Size)
+		v := &records.View
+		rolledBack := v.SysFlag&message.SysFlagTransactionMask == message.SysFlagTransactionRollback
+		if v.PhyOffset > after && !rolledBack && len(x.keys.Hashes(&Record{Topic: v.Topic, Properties: v.Properties})) > 0 {
+			return true, nil
 		}
 	}
-}
-
-// sizeOfTorn returns the size of the record that b is a prefix of, or 0.
-func sizeOfTorn(b []byte, err error) message.PhyOffset {
-	if !errors.Is(err, message.ErrTornTail) || len(b) < message.BlankBytes {
-		return 0
-	}
-	if size := int64(int32(binary.BigEndian.Uint32(b))); size > int64(len(b)) {
-		return message.PhyOffset(size)
-	}
-	return 0
+	return false, base.ErrShutdown
 }

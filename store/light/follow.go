@@ -1,7 +1,6 @@
 package light
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -9,6 +8,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
 	"peregrine/store/format"
 	"peregrine/store/kv"
@@ -21,7 +21,7 @@ type follower struct {
 	read     mark              // the last record before at
 	trail    message.PhyOffset // of the newest mark in the trail
 	dirty    bool              // written since the last flush
-	block    []byte
+	records  *commitlog.Reader // nil while there is nothing to read
 
 	trimmed  message.PhyOffset // no unit points below it
 	trimming message.PhyOffset // the goal of the pass in progress, which continues at trimFrom
@@ -152,84 +152,59 @@ func (s *Service) step() (more bool, err error) {
 	if s.at < end {
 		err = s.applyBlock(end)
 	} else {
-		s.block = nil
+		s.records = nil // an idle follower keeps no buffer
 	}
 	s.reached.Store(int64(s.at))
 	return s.at < end, err
 }
 
-// readBlock returns bytes at s.at that begin with a whole record. If there is none, it advances
-// s.at to where one may be, as dispatch does.
-func (s *Service) readBlock(end message.PhyOffset) (_ []byte, err error) {
-	segment := message.PhyOffset(s.o.Store.SegmentBytes())
-	end = min(end, s.at-s.at%segment+segment)
-	for _, c := range s.o.Store.Recovery().Corrupt {
-		if c.Phy > s.at {
-			end = min(end, c.Phy)
-			break
-		} else if after := c.Phy + message.PhyOffset(c.Bytes); after > s.at {
-			s.at = after
-			return nil, nil
-		}
-	}
-	var v message.View
-	for n, left := int64(blockBytes), int64(end-s.at); ; n = int64(be.Uint32(s.block)) {
-		s.block, err = s.o.Store.CommitLog().ReadAtMost(s.block[:0], s.at, int(min(n, left)))
-		if err != nil {
-			return nil, err
-		}
-		switch err = message.ParseView(s.block, &v); {
-		case err == nil && v.PhyOffset == s.at:
-			return s.block, nil
-		case err == message.ErrGap:
-			s.at += message.PhyOffset(v.Size)
-			return nil, nil
-		case errors.Is(err, message.ErrTornTail) && n == blockBytes && format.HasPhyOffset(s.block, s.at) &&
-			be.Uint32(s.block) > blockBytes:
-			continue
-		case !errors.Is(err, message.ErrBlank):
-			s.o.Logger.Warn("light message queues skip an unreadable part of the log", "from", int64(s.at), "to", int64(end))
-		}
-		s.at = end
-		return nil, nil
-	}
-}
-
+// applyBlock applies the records of one block of the log, with one write to the database.
 func (s *Service) applyBlock(end message.PhyOffset) error {
-	block, err := s.readBlock(end)
-	if block == nil {
+	if s.records == nil {
+		s.records = s.o.Store.Records(s.at)
+		s.records.Unreadable = func(from, to message.PhyOffset) {
+			s.o.Logger.Warn("light message queues skip an unreadable part of the log", "from", int64(from), "to", int64(to))
+		}
+	}
+	// The reader is ahead if the last block failed or ended before a deletion.
+	s.records.MoveTo(s.at)
+	if err := s.records.ReadBlock(end); err != nil {
 		return err
 	}
+
 	changes := map[string]*change{}
-	last := []byte(nil)
-	at := s.at
-	var v message.View
-	lastAt := at
-	for ; ; block, at = block[v.Size:], at+message.PhyOffset(v.Size) {
-		if err := message.ParseView(block, &v); err == message.ErrGap {
-			continue
-		} else if err != nil || v.PhyOffset != at {
-			break
-		}
+	var last []byte
+	var lastAt message.PhyOffset
+	for s.records.NextInBlock() {
+		v := &s.records.View
 		if message.MentionsLightQueues(v.Properties) || message.IsLightName(v.Topic) {
-			ended := s.ended(&v, changes)
-			if len(ended) > 0 && at > s.at {
-				break // a deletion begins a block, so that it follows what is written
+			ended := s.ended(v, changes)
+			if len(ended) > 0 && last != nil {
+				// A deletion is written at once, so the changes before it must be written first. Its
+				// record begins the next block.
+				s.records.MoveTo(v.PhyOffset)
+				break
 			}
-			if err := s.delete(ended, markOf(block[:v.Size], at)); err != nil {
+			if err := s.delete(ended, markOf(s.records.Record(), v.PhyOffset)); err != nil {
 				return err
 			}
-			s.collect(&v, changes)
+			s.collect(v, changes)
 		}
-		last, lastAt = block[:v.Size], at
+		last, lastAt = s.records.Record(), v.PhyOffset
 	}
+	if last == nil { // only bytes to skip
+		s.at = s.records.Offset()
+		return nil
+	}
+
 	read := markOf(last, lastAt)
 	if len(changes) > 0 || s.trailDue(read) {
 		if err := s.write(position{read, s.deletion}, func(b kv.Batch) error { put(b, changes); return nil }); err != nil {
 			return err
 		}
 	}
-	s.at, s.read = at, read
+	s.at = s.records.Offset()
+	s.read = read
 	for name, c := range changes {
 		s.publish(name, c)
 	}

@@ -9,8 +9,6 @@ const (
 	chunkQueues = 1024
 	// queueBytes estimates the memory of a queue.
 	queueBytes = 128
-	// blockBytes is how much of the log one step reads, unless a record is larger.
-	blockBytes = 256 << 10
 	// sampleBytes is how much of a record a mark's checksum covers: all of the fixed header.
 	sampleBytes = 84
 	// trailBytesMax is the distance of the marks to which the queues can be rolled back.
