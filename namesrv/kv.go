@@ -97,11 +97,7 @@ func (s *Server) putKV(c *call) wire.Reply {
 	})
 }
 
-func (s *Server) deleteKV(c *call) wire.Reply {
-	var h wire.KVConfigRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) deleteKV(_ *call, h wire.KVConfigRequestHeader) wire.Reply {
 	s.mu.RLock()
 	_, has := s.kv[h.Namespace][h.Key]
 	s.mu.RUnlock()
@@ -114,11 +110,7 @@ func (s *Server) deleteKV(c *call) wire.Reply {
 	})
 }
 
-func (s *Server) getKV(c *call) wire.Reply {
-	var h wire.KVConfigRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) getKV(_ *call, h wire.KVConfigRequestHeader) wire.Reply {
 	s.mu.RLock()
 	value, has := s.kv[h.Namespace][h.Key]
 	s.mu.RUnlock()
@@ -129,11 +121,7 @@ func (s *Server) getKV(c *call) wire.Reply {
 	return success(wire.GetKVConfigResponseHeader{Value: &value}, nil)
 }
 
-func (s *Server) listKV(c *call) wire.Reply {
-	var h wire.GetKVListByNamespaceRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) listKV(_ *call, h wire.GetKVListByNamespaceRequestHeader) wire.Reply {
 	s.mu.RLock()
 	entries, has := s.kv[h.Namespace]
 	s.mu.RUnlock() // entries is immutable; see changeKV

@@ -9,11 +9,7 @@ import (
 
 const faqHint = "\nSee https://rocketmq.apache.org/docs/bestPractice/06FAQ for further details."
 
-func (s *Server) routeInfo(c *call) wire.Reply {
-	var h wire.GetRouteInfoRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply {
 	s.mu.RLock()
 	route, ok := s.routes.route(h.Topic)
 	if ok && s.settings["orderMessageEnable"] == "true" {
@@ -64,11 +60,7 @@ func (s *Server) clusterInfo(*call) wire.Reply {
 	return success(nil, wire.EncodeBody(info))
 }
 
-func (s *Server) brokerMemberGroup(c *call) wire.Reply {
-	var h wire.GetBrokerMemberGroupRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) brokerMemberGroup(_ *call, h wire.GetBrokerMemberGroupRequestHeader) wire.Reply {
 	if max(len(h.BrokerName), len(h.ClusterName)) > nameBytesMax { // the response repeats both
 		return errNameTooLong
 	}
@@ -81,40 +73,30 @@ func (s *Server) brokerMemberGroup(c *call) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.BrokerMemberGroupBody{BrokerMemberGroup: group}))
 }
 
-func (s *Server) wipeWritePerm(c *call) wire.Reply {
-	count, rejected := s.changePerm(c, func(perm int32) int32 { return perm &^ wire.PermWrite })
-	if rejected != nil {
-		return *rejected
-	}
+func (s *Server) wipeWritePerm(c *call, h wire.BrokerNameRequestHeader) wire.Reply {
+	count := s.changePerm(c, h.BrokerName, func(perm int32) int32 { return perm &^ wire.PermWrite })
 	return success(wire.WipeWritePermOfBrokerResponseHeader{WipeTopicCount: count}, nil)
 }
 
-func (s *Server) addWritePerm(c *call) wire.Reply {
-	count, rejected := s.changePerm(c, func(int32) int32 { return wire.PermRead | wire.PermWrite })
-	if rejected != nil {
-		return *rejected
-	}
+func (s *Server) addWritePerm(c *call, h wire.BrokerNameRequestHeader) wire.Reply {
+	count := s.changePerm(c, h.BrokerName, func(int32) int32 { return wire.PermRead | wire.PermWrite })
 	return success(wire.AddWritePermOfBrokerResponseHeader{AddTopicCount: count}, nil)
 }
 
-func (s *Server) changePerm(c *call, change func(int32) int32) (count int32, rejected *wire.Reply) {
-	var h wire.BrokerNameRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		reply := wire.ReplyOf(err)
-		return 0, &reply
-	}
+// changePerm changes the permission of every topic of a broker, and returns their number.
+func (s *Server) changePerm(c *call, broker string, change func(int32) int32) (count int32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if group := s.routes.brokers[h.BrokerName]; group != nil {
+	if group := s.routes.brokers[broker]; group != nil {
 		for topic := range group.topics {
-			data := s.routes.topics[topic][h.BrokerName]
+			data := s.routes.topics[topic][broker]
 			data.Perm = change(data.Perm)
 			s.routes.setRoute(topic, data)
 			count++
 		}
 	}
-	s.logger.Info("broker write permission changed", "broker", h.BrokerName, "topics", count, "code", c.cmd.Code, "remote", c.remote)
-	return count, nil
+	s.logger.Info("broker write permission changed", "broker", broker, "topics", count, "code", c.cmd.Code, "remote", c.remote)
+	return count
 }
 
 // topicList responds with the topics accepted by pass, provided the setting enabledBy is true.
@@ -137,11 +119,7 @@ func (s *Server) topicList(enabledBy string, pass func(topic string, byBroker ma
 
 func (s *Server) allTopics(*call) wire.Reply { return s.topicList("enableAllTopicList", nil) }
 
-func (s *Server) topicsByCluster(c *call) wire.Reply {
-	var h wire.GetTopicsByClusterRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) topicsByCluster(_ *call, h wire.GetTopicsByClusterRequestHeader) wire.Reply {
 	return s.topicList("enableTopicList", func(_ string, byBroker map[string]wire.QueueData) bool {
 		for broker := range byBroker {
 			if s.routes.brokers[broker].Cluster == h.Cluster {
@@ -195,11 +173,7 @@ func (s *Server) unitSubUnUnitTopics(*call) wire.Reply {
 	})
 }
 
-func (s *Server) deleteTopic(c *call) wire.Reply {
-	var h wire.DeleteTopicFromNamesrvRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) deleteTopic(_ *call, h wire.DeleteTopicFromNamesrvRequestHeader) wire.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for broker := range maps.Clone(s.routes.topics[h.Topic]) {
@@ -210,11 +184,7 @@ func (s *Server) deleteTopic(c *call) wire.Reply {
 	return success(nil, nil)
 }
 
-func (s *Server) registerTopic(c *call) wire.Reply {
-	var h wire.TopicRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) registerTopic(c *call, h wire.TopicRequestHeader) wire.Reply {
 	if len(h.Topic) > nameBytesMax {
 		return errNameTooLong
 	}

@@ -183,11 +183,7 @@ func (s *Server) evict() {
 	}
 }
 
-func (s *Server) registerBroker(c *call) wire.Reply {
-	var h wire.RegisterBrokerRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wire.Reply {
 	zone := *cmp.Or(h.ZoneName, new(""))
 	for _, name := range []string{h.BrokerName, h.BrokerAddr, h.ClusterName, h.HAServerAddr, zone} {
 		if len(name) > nameBytesMax {
@@ -246,11 +242,7 @@ func (s *Server) registerBroker(c *call) wire.Reply {
 	return success(header, s.orderConfigs())
 }
 
-func (s *Server) unregisterBroker(c *call) wire.Reply {
-	var h wire.UnregisterBrokerRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) unregisterBroker(c *call, h wire.UnregisterBrokerRequestHeader) wire.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.claims(h.BrokerName, h.BrokerID, h.BrokerAddr) {
@@ -262,22 +254,14 @@ func (s *Server) unregisterBroker(c *call) wire.Reply {
 	return success(nil, nil)
 }
 
-func (s *Server) brokerHeartbeat(c *call) wire.Reply {
-	var h wire.BrokerHeartbeatRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) brokerHeartbeat(_ *call, h wire.BrokerHeartbeatRequestHeader) wire.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.routes.touch(h.ClusterName, h.BrokerAddr, s.now())
 	return success(nil, nil)
 }
 
-func (s *Server) queryDataVersion(c *call) wire.Reply {
-	var h wire.QueryDataVersionRequestHeader
-	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *Server) queryDataVersion(c *call, h wire.QueryDataVersionRequestHeader) wire.Reply {
 	var theirs wire.DataVersion
 	if err := wire.DecodeBody(c.cmd.Body, &theirs); err != nil {
 		return failure(wire.ResponseSystemError, fmt.Sprintf("the data version does not parse: %v", err))

@@ -73,6 +73,18 @@ type call struct {
 	remote netip.AddrPort
 }
 
+// typed makes a handler of a function that takes the decoded header. A request whose header does
+// not decode is rejected before serve runs.
+func typed[H any](serve func(*call, H) wire.Reply) func(*call) wire.Reply {
+	return func(c *call) wire.Reply {
+		var h H
+		if err := wire.DecodeHeader(c.cmd, &h); err != nil {
+			return wire.ReplyOf(err)
+		}
+		return serve(c, h)
+	}
+}
+
 // New returns a name server, loading the stored KV table and settings.
 func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
@@ -85,26 +97,26 @@ func New(o Options) (*Server, error) {
 	}
 	s.codes = map[wire.RequestCode]func(*call) wire.Reply{
 		wire.RequestPutKVConfig:                   s.putKV,
-		wire.RequestGetKVConfig:                   s.getKV,
-		wire.RequestDeleteKVConfig:                s.deleteKV,
-		wire.RequestGetKVListByNamespace:          s.listKV,
-		wire.RequestRegisterBroker:                s.registerBroker,
-		wire.RequestUnregisterBroker:              s.unregisterBroker,
-		wire.RequestBrokerHeartbeat:               s.brokerHeartbeat,
-		wire.RequestQueryDataVersion:              s.queryDataVersion,
-		wire.RequestGetBrokerMemberGroup:          s.brokerMemberGroup,
-		wire.RequestGetRouteInfoByTopic:           s.routeInfo,
+		wire.RequestGetKVConfig:                   typed(s.getKV),
+		wire.RequestDeleteKVConfig:                typed(s.deleteKV),
+		wire.RequestGetKVListByNamespace:          typed(s.listKV),
+		wire.RequestRegisterBroker:                typed(s.registerBroker),
+		wire.RequestUnregisterBroker:              typed(s.unregisterBroker),
+		wire.RequestBrokerHeartbeat:               typed(s.brokerHeartbeat),
+		wire.RequestQueryDataVersion:              typed(s.queryDataVersion),
+		wire.RequestGetBrokerMemberGroup:          typed(s.brokerMemberGroup),
+		wire.RequestGetRouteInfoByTopic:           typed(s.routeInfo),
 		wire.RequestGetBrokerClusterInfo:          s.clusterInfo,
-		wire.RequestWipeWritePermOfBroker:         s.wipeWritePerm,
-		wire.RequestAddWritePermOfBroker:          s.addWritePerm,
+		wire.RequestWipeWritePermOfBroker:         typed(s.wipeWritePerm),
+		wire.RequestAddWritePermOfBroker:          typed(s.addWritePerm),
 		wire.RequestGetAllTopicListFromNameServer: s.allTopics,
-		wire.RequestGetTopicsByCluster:            s.topicsByCluster,
+		wire.RequestGetTopicsByCluster:            typed(s.topicsByCluster),
 		wire.RequestGetSystemTopicListFromNS:      s.systemTopics,
 		wire.RequestGetUnitTopicList:              s.unitTopics,
 		wire.RequestGetHasUnitSubTopicList:        s.unitSubTopics,
 		wire.RequestGetHasUnitSubUnUnitTopicList:  s.unitSubUnUnitTopics,
-		wire.RequestDeleteTopicInNamesrv:          s.deleteTopic,
-		wire.RequestRegisterTopicInNamesrv:        s.registerTopic,
+		wire.RequestDeleteTopicInNamesrv:          typed(s.deleteTopic),
+		wire.RequestRegisterTopicInNamesrv:        typed(s.registerTopic),
 		wire.RequestUpdateNamesrvConfig:           s.updateConfig,
 		wire.RequestGetNamesrvConfig:              s.getConfig,
 	}

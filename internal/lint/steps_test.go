@@ -43,7 +43,7 @@ var longFunctions = map[string]string{
 
 	"broker/remoting.controlPool.serve": "to be split",
 
-	"broker/remoting/processor.Processors": "to be split",
+	"broker/remoting/processor.Processors": "a table with one row per request code",
 
 	"broker/remoting/processor.service.sendBack": "to be split",
 

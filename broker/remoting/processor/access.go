@@ -58,19 +58,15 @@ func authorizeConsumers(r *Request, consumers []wire.ConsumerData) *wire.Error {
 	})
 }
 
-// managing adapts the processor of an ACL 2.0 request with the header H (AdminBrokerProcessor).
-func managing[H any](s *service, serve func(*Request, H) wire.Reply) Processor {
+// managing rejects an ACL 2.0 request while ACL 2.0 is off (AdminBrokerProcessor).
+func (s *service) managing(process Processor) Processor {
 	return func(r *Request) wire.Reply {
 		if !s.Access.Manages() {
 			reply := wire.NotSupported(wire.RequestCode(r.Cmd.Code))
 			reply.Remark += ": ACL 2.0 is off; set authenticationEnabled=true"
 			return reply
 		}
-		var h H
-		if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-			return wire.ReplyOf(err)
-		}
-		return serve(r, h)
+		return process(r)
 	}
 }
 

@@ -113,21 +113,13 @@ func (s *service) saveGroups() {
 }
 
 // unregisterClient serves UNREGISTER_CLIENT (35).
-func (s *service) unregisterClient(r *Request) wire.Reply {
-	var h wire.UnregisterClientRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) unregisterClient(r *Request, h wire.UnregisterClientRequestHeader) wire.Reply {
 	s.Clients.Unregister(r.Conn, h.ProducerGroup, h.ConsumerGroup)
 	return success(noFields{}, nil)
 }
 
 // consumerList serves GET_CONSUMER_LIST_BY_GROUP (38).
-func (s *service) consumerList(r *Request) wire.Reply {
-	var h wire.ConsumerGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) consumerList(_ *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
 	ids := s.Clients.ConsumerIDs(h.ConsumerGroup)
 	if len(ids) == 0 {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "no consumer for this group, " + names.Quote(h.ConsumerGroup),
@@ -196,11 +188,7 @@ func compare(a, b string) int {
 }
 
 // consumerConnections serves GET_CONSUMER_CONNECTION_LIST (203).
-func (s *service) consumerConnections(r *Request) wire.Reply {
-	var h wire.ConsumerGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) consumerConnections(_ *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
 	group, members := s.Clients.LookupGroup([]byte(h.ConsumerGroup)), s.Clients.Consumers(h.ConsumerGroup)
 	if group == nil || len(members) == 0 {
 		return failure(wire.ResponseConsumerNotOnline, "the consumer group["+names.Quote(h.ConsumerGroup)+"] not online")
@@ -220,11 +208,7 @@ func (s *service) consumerConnections(r *Request) wire.Reply {
 }
 
 // producerConnections serves GET_PRODUCER_CONNECTION_LIST (204).
-func (s *service) producerConnections(r *Request) wire.Reply {
-	var h wire.ProducerGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) producerConnections(_ *Request, h wire.ProducerGroupRequestHeader) wire.Reply {
 	members, known := s.Clients.Producers(h.ProducerGroup)
 	if !known {
 		return failure(wire.ResponseSystemError, "the producer group["+names.Quote(h.ProducerGroup)+"] not exist")
@@ -259,20 +243,12 @@ func (s *service) allProducers(*Request) wire.Reply {
 }
 
 // topicsByConsumer serves QUERY_TOPICS_BY_CONSUMER (343).
-func (s *service) topicsByConsumer(r *Request) wire.Reply {
-	var h wire.GroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) topicsByConsumer(_ *Request, h wire.GroupRequestHeader) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.TopicList{BrokerAddr: s.Addr, TopicList: s.Offsets.TopicsOf(h.Group)}))
 }
 
 // subscriptionByConsumer serves QUERY_SUBSCRIPTION_BY_CONSUMER (345).
-func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
-	var h wire.TopicGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) subscriptionByConsumer(_ *Request, h wire.TopicGroupRequestHeader) wire.Reply {
 	if max(len(h.Group), len(h.Topic)) > clients.NameBytesMax { // the response repeats both
 		return failure(wire.ResponseInvalidParameter, "the group or topic name is too long")
 	}
@@ -291,11 +267,7 @@ func (s *service) subscriptionByConsumer(r *Request) wire.Reply {
 
 // topicConsumeByWho serves QUERY_TOPIC_CONSUME_BY_WHO (300). It lists the groups that subscribe to
 // the topic or have offsets for it.
-func (s *service) topicConsumeByWho(r *Request) wire.Reply {
-	var h wire.TopicRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) topicConsumeByWho(_ *Request, h wire.TopicRequestHeader) wire.Reply {
 	all := make(map[string]bool)
 	for _, list := range [][]string{s.Clients.GroupsOf(h.Topic), s.Offsets.GroupsOf(h.Topic)} {
 		for _, group := range list {

@@ -97,11 +97,7 @@ func (s *service) coldDataInfo(*Request) wire.Reply {
 
 // setReadMode serves SET_COMMITLOG_READ_MODE (2004). It changes dataReadAheadEnable and, as in
 // Apache RocketMQ, does not save it.
-func (s *service) setReadMode(r *Request) wire.Reply {
-	var h wire.SetCommitLogReadModeRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) setReadMode(r *Request, h wire.SetCommitLogReadModeRequestHeader) wire.Reply {
 	if h.Mode != readAheadNormal && h.Mode != readAheadRandom {
 		return failure(wire.ResponseInvalidParameter, "set commitlog readahead mode param value error")
 	}

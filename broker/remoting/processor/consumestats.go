@@ -16,11 +16,7 @@ import (
 
 // consumeStats serves GET_CONSUME_STATS (208; AdminBrokerProcessor.getConsumeStats). It returns a
 // group's progress in each queue.
-func (s *service) consumeStats(r *Request) wire.Reply {
-	var h wire.GetConsumeStatsRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) consumeStats(_ *Request, h wire.GetConsumeStatsRequestHeader) wire.Reply {
 	if rejection := checkGroupLength(h.ConsumerGroup); rejection != nil {
 		return rejection.Reply()
 	}
@@ -114,11 +110,7 @@ func minuteTPS(item *stats.Item) float64 {
 // brokerConsumeStats serves GET_BROKER_CONSUME_STATS (317;
 // AdminBrokerProcessor.fetchAllConsumeStatsInBroker). Apache RocketMQ leaves pullOffset at 0 here,
 // which makes the in-flight total meaningless; the same value is returned for compatibility.
-func (s *service) brokerConsumeStats(r *Request) wire.Reply {
-	var h wire.GetBrokerConsumeStatsRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) brokerConsumeStats(_ *Request, h wire.GetBrokerConsumeStatsRequestHeader) wire.Reply {
 	body := wire.ConsumeStatsList{BrokerAddr: s.Addr, ConsumeStatsList: []map[string][]wire.ConsumeStats{}}
 	groups, _, _ := s.Groups.Snapshot()
 	left := responseQueuesMax()
@@ -161,11 +153,7 @@ var tooWide = failure(wire.ResponseSystemError, "the topic has too many queues f
 
 // consumeTimeSpan serves QUERY_CONSUME_TIME_SPAN (303; AdminBrokerProcessor.queryConsumeTimeSpan).
 // It returns the store times at a group's offsets.
-func (s *service) consumeTimeSpan(r *Request) wire.Reply {
-	var h wire.TopicGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) consumeTimeSpan(_ *Request, h wire.TopicGroupRequestHeader) wire.Reply {
 	topic := s.Topics.Find(h.Topic)
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "topic["+names.Quote(h.Topic)+"] not exist")

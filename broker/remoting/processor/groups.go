@@ -55,11 +55,7 @@ func (s *service) updateGroupList(r *Request) wire.Reply {
 }
 
 // deleteGroup serves DELETE_SUBSCRIPTIONGROUP (207).
-func (s *service) deleteGroup(r *Request) wire.Reply {
-	var h wire.DeleteSubscriptionGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) deleteGroup(r *Request, h wire.DeleteSubscriptionGroupRequestHeader) wire.Reply {
 	if h.CleanOffset && h.GroupName == offsets.TransactionGroup {
 		return reservedOffsets
 	}
@@ -80,11 +76,7 @@ func (s *service) deleteGroup(r *Request) wire.Reply {
 }
 
 // allGroupConfig serves GET_ALL_SUBSCRIPTIONGROUP_CONFIG (201).
-func (s *service) allGroupConfig(r *Request) wire.Reply {
-	var h wire.GetAllSubscriptionGroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) allGroupConfig(_ *Request, h wire.GetAllSubscriptionGroupRequestHeader) wire.Reply {
 	from, count := pageOf(h.GroupSeq, h.MaxGroupNum, h.DataVersion, s.Groups.DataVersion())
 	page, forbidden, total, version := s.Groups.Page(from, count)
 	wrapper := wire.SubscriptionGroupWrapper{DataVersion: version, ForbiddenTable: forbidden,
@@ -98,11 +90,7 @@ func (s *service) allGroupConfig(r *Request) wire.Reply {
 
 // groupConfig serves GET_SUBSCRIPTIONGROUP_CONFIG (352). As in Apache RocketMQ, the lookup may
 // auto-create the group.
-func (s *service) groupConfig(r *Request) wire.Reply {
-	var h wire.GroupRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) groupConfig(_ *Request, h wire.GroupRequestHeader) wire.Reply {
 	group := s.Groups.LookupOrCreate(h.Group)
 	if group == nil {
 		return failure(wire.ResponseSubscriptionGroupNotExist, "No group in this broker")
@@ -113,11 +101,7 @@ func (s *service) groupConfig(r *Request) wire.Reply {
 
 // groupForbidden serves UPDATE_AND_GET_GROUP_FORBIDDEN (353). It returns, and optionally sets,
 // whether a group may read a topic.
-func (s *service) groupForbidden(r *Request) wire.Reply {
-	var h wire.GroupForbiddenRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) groupForbidden(_ *Request, h wire.GroupForbiddenRequestHeader) wire.Reply {
 	if h.Readable != nil && !*h.Readable {
 		if rejection := cmp.Or(s.Groups.CheckReference(h.Group), topics.CheckName(h.Topic)); rejection != nil {
 			return rejection.Reply()

@@ -30,11 +30,7 @@ const (
 
 // popLite serves POP_LITE_MESSAGE (200070). There is never a message. The response is delayed as in
 // short polling, because the client would otherwise retry in a tight loop.
-func (s *service) popLite(r *Request) wire.Reply {
-	var h wire.PopLiteMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) popLite(r *Request, h wire.PopLiteMessageRequestHeader) wire.Reply {
 	now := int64(s.Now())
 	if h.BornTime == 0 {
 		h.BornTime = now
@@ -177,11 +173,7 @@ func (s *service) brokerLiteInfo(*Request) wire.Reply {
 }
 
 // parentTopicInfo serves GET_PARENT_TOPIC_INFO (200075).
-func (s *service) parentTopicInfo(r *Request) wire.Reply {
-	var h wire.TopicRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) parentTopicInfo(_ *Request, h wire.TopicRequestHeader) wire.Reply {
 	topic, rejection := s.liteTopic(h.Topic)
 	if rejection != nil {
 		return rejection.Reply()
@@ -203,11 +195,7 @@ func (s *service) parentTopicInfo(r *Request) wire.Reply {
 }
 
 // liteTopicInfo serves GET_LITE_TOPIC_INFO (200076).
-func (s *service) liteTopicInfo(r *Request) wire.Reply {
-	var h wire.GetLiteTopicInfoRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) liteTopicInfo(_ *Request, h wire.GetLiteTopicInfoRequestHeader) wire.Reply {
 	if _, rejection := s.liteTopic(h.ParentTopic); rejection != nil {
 		return rejection.Reply()
 	}
@@ -261,11 +249,7 @@ func (s *service) liteClientInfo(r *Request) wire.Reply {
 type liteLag struct{}
 
 // liteGroupInfo serves GET_LITE_GROUP_INFO (200078).
-func (s *service) liteGroupInfo(r *Request) wire.Reply {
-	var h wire.GetLiteGroupInfoRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) liteGroupInfo(_ *Request, h wire.GetLiteGroupInfoRequestHeader) wire.Reply {
 	group, rejection := s.liteGroup(h.Group)
 	if rejection != nil {
 		return rejection.Reply()
@@ -291,11 +275,7 @@ func (s *service) liteGroupInfo(r *Request) wire.Reply {
 }
 
 // triggerLiteDispatch serves TRIGGER_LITE_DISPATCH (200079). There are no subscribers to notify.
-func (s *service) triggerLiteDispatch(r *Request) wire.Reply {
-	var h wire.TriggerLiteDispatchRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) triggerLiteDispatch(_ *Request, h wire.TriggerLiteDispatchRequestHeader) wire.Reply {
 	_, rejection := s.liteGroup(h.Group)
 	return replyOf(rejection)
 }

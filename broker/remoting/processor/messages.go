@@ -25,11 +25,7 @@ const (
 // queryMessage serves QUERY_MESSAGE (12; QueryMessageProcessor.queryMessage). It returns the newest
 // messages with a key, oldest first. Apache RocketMQ also returns hash collisions and lets the
 // client filter them; here topic and key are compared.
-func (s *service) queryMessage(r *Request) wire.Reply {
-	var h wire.QueryMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) queryMessage(r *Request, h wire.QueryMessageRequestHeader) wire.Reply {
 	if topics.HoldsOthers(h.Topic) { // Get is not enough to read the messages of all topics
 		if err := r.Access.For(acl.Sub).AuthorizeNames(nil, h.Topic); err != nil {
 			return err.Reply()
@@ -99,11 +95,7 @@ func queryNotFound(why string) wire.Reply {
 
 // viewMessage serves VIEW_MESSAGE_BY_ID (33; QueryMessageProcessor.viewMessageById). It returns the
 // record at a log offset, unless it is corrupt or not yet visible.
-func (s *service) viewMessage(r *Request) wire.Reply {
-	var h wire.ViewMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) viewMessage(r *Request, h wire.ViewMessageRequestHeader) wire.Reply {
 	var v message.View
 	record, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.WaitDispatched)
 	if err == nil {

@@ -43,11 +43,7 @@ func (s *service) exportPopRecords(*Request) wire.Reply {
 }
 
 // switchTimerEngine serves SWITCH_TIMER_ENGINE (5001).
-func (s *service) switchTimerEngine(r *Request) wire.Reply {
-	var h wire.SwitchTimerEngineRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) switchTimerEngine(_ *Request, h wire.SwitchTimerEngineRequestHeader) wire.Reply {
 	switch {
 	case !s.Config.Get().TimerWheelEnable:
 		return failure(wire.ResponseInvalidParameter, "broker timerWheelEnable is false")

@@ -17,11 +17,7 @@ import (
 // still starts at 0 and that message counts as in memory, so a new group reads a young queue from
 // the start regardless of consumeFromWhere. Otherwise it returns QUERY_NOT_FOUND and the client
 // decides (ConsumerManageProcessor.queryConsumerOffset).
-func (s *service) queryOffset(r *Request) wire.Reply {
-	var h wire.QueryConsumerOffsetRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) queryOffset(_ *Request, h wire.QueryConsumerOffsetRequestHeader) wire.Reply {
 	if offset, ok := s.Offsets.Query([]byte(h.ConsumerGroup), []byte(h.Topic), message.QueueID(h.QueueID)); ok {
 		return success(wire.OffsetResponseHeader{Offset: int64(offset)}, nil)
 	}
@@ -93,11 +89,7 @@ var reservedOffsets = failure(wire.ResponseNoPermission,
 	"the offsets of "+offsets.TransactionGroup+" record which transactions are open; only the broker changes them")
 
 // allOffsets serves GET_ALL_CONSUMER_OFFSET (43).
-func (s *service) allOffsets(r *Request) wire.Reply {
-	var h wire.GetAllConsumerOffsetRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) allOffsets(_ *Request, h wire.GetAllConsumerOffsetRequestHeader) wire.Reply {
 	if h.LightParts > 0 {
 		return success(nil, s.Offsets.LightPart(h.LightPart, h.LightParts))
 	}
@@ -108,11 +100,7 @@ func (s *service) allOffsets(r *Request) wire.Reply {
 // returns the lowest unexpired offset of the groups not in filterGroups, or the largest int64 if
 // compareGroup lags further. Apache RocketMQ also deletes all offsets of the filtered groups; here
 // the query changes nothing.
-func (s *service) correctionOffsets(r *Request) wire.Reply {
-	var h wire.QueryCorrectionOffsetHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) correctionOffsets(_ *Request, h wire.QueryCorrectionOffsetHeader) wire.Reply {
 	pairs := map[string]offsets.Pair{}
 	for _, p := range s.Offsets.PairsOf(h.Topic) {
 		pairs[p.Group] = p
@@ -147,11 +135,7 @@ func (s *service) correctionOffsets(r *Request) wire.Reply {
 func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.Delays.Body()) }
 
 // maxOffset serves GET_MAX_OFFSET (30).
-func (s *service) maxOffset(r *Request) wire.Reply {
-	var h wire.GetMaxOffsetRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) maxOffset(_ *Request, h wire.GetMaxOffsetRequestHeader) wire.Reply {
 	offset := int64(0)
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		offset = int64(q.Max())
@@ -160,11 +144,7 @@ func (s *service) maxOffset(r *Request) wire.Reply {
 }
 
 // minOffset serves GET_MIN_OFFSET (31).
-func (s *service) minOffset(r *Request) wire.Reply {
-	var h wire.TopicQueueRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) minOffset(_ *Request, h wire.TopicQueueRequestHeader) wire.Reply {
 	offset := int64(0)
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		offset = int64(q.First())
@@ -173,11 +153,7 @@ func (s *service) minOffset(r *Request) wire.Reply {
 }
 
 // earliestStoreTime serves GET_EARLIEST_MSG_STORETIME (32): −1 when there is no message.
-func (s *service) earliestStoreTime(r *Request) wire.Reply {
-	var h wire.TopicQueueRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) earliestStoreTime(_ *Request, h wire.TopicQueueRequestHeader) wire.Reply {
 	stored := message.Millis(-1)
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		stored, _ = q.StoreTimeAt(q.First())
@@ -186,11 +162,7 @@ func (s *service) earliestStoreTime(r *Request) wire.Reply {
 }
 
 // searchOffset serves SEARCH_OFFSET_BY_TIMESTAMP (29).
-func (s *service) searchOffset(r *Request) wire.Reply {
-	var h wire.SearchOffsetRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) searchOffset(r *Request, h wire.SearchOffsetRequestHeader) wire.Reply {
 	offset := message.QueueOffset(0)
 	if q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID)); q != nil {
 		upper := h.BoundaryType != nil && strings.EqualFold(*h.BoundaryType, "UPPER")

@@ -46,11 +46,7 @@ func (s *service) popFilter(expressionType, expression string) (*filter.Matcher,
 
 // popMessage serves POP_MESSAGE (200050; PopMessageProcessor). Unlike in Apache RocketMQ, bornTime
 // is ignored, so a client whose clock is behind still gets messages.
-func (s *service) popMessage(r *Request) wire.Reply {
-	var h wire.PopMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) popMessage(r *Request, h wire.PopMessageRequestHeader) wire.Reply {
 	request := &pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: popQueue(h.QueueID), Count: int(h.MaxMsgNums),
 		Invisible: millis(h.InvisibleTime), FromMin: h.InitMode == 0, Ordered: h.Order, AttemptID: h.AttemptID, Client: r.Conn}
 	var rejection *wire.Error
@@ -182,11 +178,7 @@ func (s *service) appendPopped(body []byte, topic string, m *pop.Message, start 
 }
 
 // peekMessage serves PEEK_MESSAGE (200052; PeekMessageProcessor).
-func (s *service) peekMessage(r *Request) wire.Reply {
-	var h wire.PeekMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) peekMessage(r *Request, h wire.PeekMessageRequestHeader) wire.Reply {
 	var res pop.Result
 	defer res.Release()
 	if rejection := s.Pops.Peek(h.ConsumerGroup, h.Topic, popQueue(h.QueueID), int(h.MaxMsgNums), &res); rejection != nil {
@@ -205,11 +197,7 @@ func (s *service) peekMessage(r *Request) wire.Reply {
 
 // notification serves NOTIFICATION (200054; NotificationProcessor). It waits like a pop but takes
 // nothing.
-func (s *service) notification(r *Request) wire.Reply {
-	var h wire.NotificationRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) notification(r *Request, h wire.NotificationRequestHeader) wire.Reply {
 	request := &pop.Request{Group: h.ConsumerGroup, Topic: h.Topic, QueueID: popQueue(h.QueueID), Ordered: h.Order,
 		AttemptID: h.AttemptID, Client: r.Conn}
 	var rejection *wire.Error
@@ -229,11 +217,7 @@ func (s *service) notification(r *Request) wire.Reply {
 }
 
 // pollingInfo serves POLLING_INFO (200055; PollingInfoProcessor).
-func (s *service) pollingInfo(r *Request) wire.Reply {
-	var h wire.PollingInfoRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) pollingInfo(_ *Request, h wire.PollingInfoRequestHeader) wire.Reply {
 	if rejection := s.Pops.Check(h.ConsumerGroup, h.Topic, popQueue(h.QueueID)); rejection != nil {
 		return rejection.Reply()
 	}

@@ -62,11 +62,7 @@ func (s *service) ack(group, topic string, handles []pop.Handle) *wire.Error {
 }
 
 // ackMessage serves ACK_MESSAGE (200051; AckMessageProcessor).
-func (s *service) ackMessage(r *Request) wire.Reply {
-	var a wire.AckMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &a); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) ackMessage(r *Request, a wire.AckMessageRequestHeader) wire.Reply {
 	topic, h, rejection := s.handleOf(r, &a)
 	if rejection == nil {
 		rejection = s.ack(a.ConsumerGroup, topic, []pop.Handle{h})
@@ -138,11 +134,7 @@ func (s *service) batchAckMessage(r *Request) wire.Reply {
 
 // changeInvisibleTime serves CHANGE_MESSAGE_INVISIBLETIME (200053; ChangeInvisibleTimeProcessor).
 // Unlike in Apache RocketMQ, a stale handle fails instead of reviving the message.
-func (s *service) changeInvisibleTime(r *Request) wire.Reply {
-	var c wire.ChangeInvisibleTimeRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &c); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) changeInvisibleTime(r *Request, c wire.ChangeInvisibleTimeRequestHeader) wire.Reply {
 	topic, h, rejection := s.handleOf(r, &wire.AckMessageRequestHeader{ConsumerGroup: c.ConsumerGroup, Topic: c.Topic, QueueID: c.QueueID,
 		ExtraInfo: c.ExtraInfo, Offset: c.Offset})
 	if rejection == nil {

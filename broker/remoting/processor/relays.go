@@ -24,21 +24,13 @@ const (
 const statusClientsMax = 1024
 
 // runningInfo serves GET_CONSUMER_RUNNING_INFO (307). It forwards the consumer's report unchanged.
-func (s *service) runningInfo(r *Request) wire.Reply {
-	var h wire.GetConsumerRunningInfoRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) runningInfo(r *Request, h wire.GetConsumerRunningInfoRequestHeader) wire.Reply {
 	return s.callConsumer(r, wire.RequestGetConsumerRunningInfo, h.ConsumerGroup, h.ClientID, h, nil)
 }
 
 // consumeDirectly serves CONSUME_MESSAGE_DIRECTLY (309). It makes a consumer process one message
 // regardless of its offsets.
-func (s *service) consumeDirectly(r *Request) wire.Reply {
-	var h wire.ConsumeMessageDirectlyRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) consumeDirectly(r *Request, h wire.ConsumeMessageDirectlyRequestHeader) wire.Reply {
 	h.BrokerName = s.Config.Get().BrokerName
 	if topic := s.Topics.Find(h.Topic); topic != nil {
 		h.TopicSysFlag = &topic.Config().TopicSysFlag
@@ -98,11 +90,7 @@ func (s *service) callConsumer(r *Request, code wire.RequestCode, group, clientI
 // consumerStatus serves INVOKE_BROKER_TO_GET_CONSUMER_STATUS (223; Broker2Client.getConsumeStatus).
 // It collects the local offsets of a group's members by client id, omitting those that do not
 // respond.
-func (s *service) consumerStatus(r *Request) wire.Reply {
-	var h wire.GetConsumerStatusRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) consumerStatus(r *Request, h wire.GetConsumerStatusRequestHeader) wire.Reply {
 	members := s.Clients.Consumers(h.Group)
 	if len(members) == 0 {
 		return failure(wire.ResponseSystemError, "No Any Consumer online in the consumer group: ["+names.Quote(h.Group)+"]")

@@ -16,35 +16,22 @@ type Replication interface {
 	RoleChanged()
 }
 
-// masterRequests change state that only a master has.
-var masterRequests = []wire.RequestCode{
-	wire.RequestConsumerSendMsgBack, wire.RequestEndTransaction, wire.RequestResumeCheckHalfMessage, wire.RequestRecallMessage,
-	wire.RequestPopMessage, wire.RequestAckMessage, wire.RequestBatchAckMessage, wire.RequestChangeMessageInvisibleTime,
-	wire.RequestNotification, wire.RequestPeekMessage, wire.RequestGetPopState,
+// masterOnly makes a slave reject a request that uses state which only a master has. The role is
+// checked for each request, because a slave can be promoted while it runs.
+func (s *service) masterOnly(process Processor) Processor {
+	return func(r *Request) wire.Reply {
+		if !s.Replication.IsMaster() {
+			return failure(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
+		}
+		return process(r)
+	}
 }
 
-// withReplication adds the requests of replication to all, and reserves masterRequests.
-func (s *service) withReplication(all map[wire.RequestCode]Processor) map[wire.RequestCode]Processor {
-	all[wire.RequestExchangeBrokerHAInfo] = s.haInfo
-	all[wire.RequestGetBrokerHAStatus] = s.haStatus
-	all[wire.RequestGetBrokerEpochCache] = s.epochCache
-	all[wire.RequestGetPopState] = s.popState
-	all[wire.RequestGetDeletedTopics] = s.deletedTopics
-	// The request is not signed, so it is only a reason to ask the controller.
-	all[wire.RequestNotifyBrokerRoleChanged] = func(*Request) wire.Reply {
-		s.Replication.RoleChanged()
-		return success(nil, nil)
-	}
-	for _, code := range masterRequests {
-		process := all[code]
-		all[code] = func(r *Request) wire.Reply {
-			if !s.Replication.IsMaster() {
-				return failure(wire.ResponseSlaveNotAvailable, "this broker is a slave; send the request to the master")
-			}
-			return process(r)
-		}
-	}
-	return all
+// roleChanged serves NOTIFY_BROKER_ROLE_CHANGED (1008). The request is not signed, so it is only a
+// reason to ask the controller.
+func (s *service) roleChanged(*Request) wire.Reply {
+	s.Replication.RoleChanged()
+	return success(nil, nil)
 }
 
 // haInfo serves EXCHANGE_BROKER_HA_INFO (906). A slave ignores the master that it may name.

@@ -17,11 +17,7 @@ import (
 // resetOffset serves INVOKE_BROKER_TO_RESET_OFFSET (222; AdminBrokerProcessor.resetOffset). With
 // useServerSideResetOffset, the broker stores the offsets and returns them to the group's next
 // pulls. Otherwise, as in 4.x, it pushes them to the members, which commit them.
-func (s *service) resetOffset(r *Request) wire.Reply {
-	var h wire.ResetOffsetRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.Reply {
 	if h.Group == offsets.TransactionGroup {
 		return reservedOffsets
 	}
@@ -170,11 +166,7 @@ func resetBody(c *clients.Client, table map[wire.MessageQueue]int64) []byte {
 // cloneOffset serves CLONE_GROUP_OFFSET (314; AdminBrokerProcessor.cloneGroupOffset). It copies one
 // group's offsets to another. Unless offline is set, it skips topics that an online source group
 // does not subscribe to.
-func (s *service) cloneOffset(r *Request) wire.Reply {
-	var h wire.CloneGroupOffsetRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) cloneOffset(r *Request, h wire.CloneGroupOffsetRequestHeader) wire.Reply {
 	if h.DestGroup == offsets.TransactionGroup {
 		return reservedOffsets
 	}

@@ -44,11 +44,7 @@ var (
 // message that a consumer failed to process is stored again, in the group's retry topic after a
 // delay or in its dead letter queue. Like Apache RocketMQ, it sets WAIT=false and does not wait for
 // a sync.
-func (s *service) sendBack(r *Request) wire.Reply {
-	var h wire.ConsumerSendMsgBackRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) wire.Reply {
 	group := s.Groups.Peek(h.Group)
 	switch {
 	case group == nil:

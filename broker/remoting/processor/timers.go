@@ -6,11 +6,7 @@ import (
 )
 
 // recallMessage serves RECALL_MESSAGE (370).
-func (s *service) recallMessage(r *Request) wire.Reply {
-	var h wire.RecallMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) recallMessage(_ *Request, h wire.RecallMessageRequestHeader) wire.Reply {
 	response := wire.RecallMessageResponseHeader{Region: s.Config.Get().RegionId}
 	id, err := s.Recall(h.Topic, h.RecallHandle)
 	if err != nil {

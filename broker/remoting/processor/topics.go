@@ -9,11 +9,7 @@ import (
 )
 
 // updateTopic serves UPDATE_AND_CREATE_TOPIC (17).
-func (s *service) updateTopic(r *Request) wire.Reply {
-	var h wire.CreateTopicRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) updateTopic(r *Request, h wire.CreateTopicRequestHeader) wire.Reply {
 	if h.TopicFilterType != wire.TopicFilterSingleTag && h.TopicFilterType != wire.TopicFilterMultiTag {
 		return failure(wire.ResponseSystemError, "topicFilterType = ["+names.Quote(h.TopicFilterType)+"] value invalid")
 	}
@@ -76,11 +72,7 @@ func pageOf(seq, count *int32, theirs *string, current wire.DataVersion) (from, 
 }
 
 // allTopicConfig serves GET_ALL_TOPIC_CONFIG (21).
-func (s *service) allTopicConfig(r *Request) wire.Reply {
-	var h wire.GetAllTopicConfigRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) allTopicConfig(_ *Request, h wire.GetAllTopicConfigRequestHeader) wire.Reply {
 	from, count := pageOf(h.TopicSeq, h.MaxTopicNum, h.DataVersion, s.Topics.DataVersion())
 	page, total, version := s.Topics.Page(from, count)
 	wrapper := wire.TopicConfigSerializeWrapper{DataVersion: version, TopicConfigTable: make(map[string]wire.TopicConfig, len(page))}
@@ -92,11 +84,7 @@ func (s *service) allTopicConfig(r *Request) wire.Reply {
 }
 
 // topicConfig serves GET_TOPIC_CONFIG (351).
-func (s *service) topicConfig(r *Request) wire.Reply {
-	var h wire.TopicRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) topicConfig(_ *Request, h wire.TopicRequestHeader) wire.Reply {
 	topic := s.Topics.Find(h.Topic)
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "No topic in this broker. topic: "+names.Quote(h.Topic))
@@ -110,11 +98,7 @@ func (s *service) systemTopics(*Request) wire.Reply {
 }
 
 // topicStats serves GET_TOPIC_STATS_INFO (202).
-func (s *service) topicStats(r *Request) wire.Reply {
-	var h wire.TopicRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) topicStats(_ *Request, h wire.TopicRequestHeader) wire.Reply {
 	topic := s.Topics.Find(h.Topic)
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "topic["+names.Quote(h.Topic)+"] not exist")

@@ -8,11 +8,7 @@ import (
 )
 
 // endTransaction serves END_TRANSACTION (37; EndTransactionProcessor).
-func (s *service) endTransaction(r *Request) wire.Reply {
-	var h wire.EndTransactionRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) endTransaction(r *Request, h wire.EndTransactionRequestHeader) wire.Reply {
 	if err := s.authorizeOffset(r, message.PhyOffset(h.CommitLogOffset)); err != nil {
 		return err.Reply()
 	}
@@ -21,11 +17,7 @@ func (s *service) endTransaction(r *Request) wire.Reply {
 
 // resumeCheckHalfMessage serves RESUME_CHECK_HALF_MESSAGE (323;
 // AdminBrokerProcessor.resumeCheckHalfMessage).
-func (s *service) resumeCheckHalfMessage(r *Request) wire.Reply {
-	var h wire.ResumeCheckHalfMessageRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) resumeCheckHalfMessage(r *Request, h wire.ResumeCheckHalfMessageRequestHeader) wire.Reply {
 	if _, at, err := message.ParseOffsetMsgID([]byte(strings.TrimSpace(h.MsgID))); err == nil { // otherwise Resume fails
 		if err := s.authorizeOffset(r, at); err != nil {
 			return err.Reply()

@@ -11,11 +11,7 @@ import (
 )
 
 // viewStats serves VIEW_BROKER_STATS_DATA (315; AdminBrokerProcessor.ViewBrokerStatsData).
-func (s *service) viewStats(r *Request) wire.Reply {
-	var h wire.ViewBrokerStatsDataRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) viewStats(_ *Request, h wire.ViewBrokerStatsDataRequestHeader) wire.Reply {
 	var item *stats.Item
 	if kind, ok := stats.KindOf(h.StatsName); ok {
 		item = s.Stats.Find(kind, h.StatsKey)
@@ -36,11 +32,7 @@ const unitsShownMax = 10_000
 
 // queryConsumeQueue serves QUERY_CONSUME_QUEUE (321; AdminBrokerProcessor.queryConsumeQueue). It
 // returns the raw units of a queue.
-func (s *service) queryConsumeQueue(r *Request) wire.Reply {
-	var h wire.QueryConsumeQueueRequestHeader
-	if err := wire.DecodeHeader(r.Cmd, &h); err != nil {
-		return wire.ReplyOf(err)
-	}
+func (s *service) queryConsumeQueue(r *Request, h wire.QueryConsumeQueueRequestHeader) wire.Reply {
 	q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))
 	if q == nil {
 		return failure(wire.ResponseSystemError, fmt.Sprintf("%d@%s is not exist!", h.QueueID, names.Quote(h.Topic)))
