@@ -374,9 +374,9 @@ func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) err
 		Deps: processor.Deps{
 			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
-			Timers: b.timers, Recall: b.produce.Recall, Cluster: b.cluster, Access: b.access,
-			Light: b.light, DeleteLight: b.produce.DeleteLightQueue,
-			Pops: b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger, Replication: b.role,
+			Timers: b.timers, Cluster: b.cluster, Access: b.access,
+			Light: b.light,
+			Pops:  b.pops, Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger, Replication: b.role,
 		},
 		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
 		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits, TLS: b.tls,

@@ -57,7 +57,8 @@ type Nameserver interface {
 // Options are the dependencies of a Server.
 type Options struct {
 	// Deps are passed to the request processors. New fills in the fields that are derived from the
-	// other options or owned by the server: Relay, Rates, Retries, Sender and the callbacks.
+	// other options or owned by the server: Engine, Produce, Fetch, Relay, Rates, Retries and the
+	// functions.
 	processor.Deps
 	Engine     *engine.Engine
 	Produce    *produce.Service
@@ -150,15 +151,12 @@ func New(o Options) (*Server, error) {
 	d.Relay = s.relay
 	d.Rates = s.rates
 	d.Retries = &s.retries
-	d.Sender = s.produce
-	d.WakePulls = s.fetch.WakeQueue
-	d.MemoryWindow = s.fetch.MemoryWindow
+	d.Engine = s.engine
+	d.Produce = s.produce
+	d.Fetch = s.fetch
 	d.Now = now
 	d.SteadyNow = message.SteadyNow
 	d.AppendTimes = func() stagetime.Times { return s.Stats().AppendTimes }
-	d.Dispatched = s.engine.Dispatched
-	d.WaitDispatched = s.engine.WaitDispatched
-	d.IndexLag = s.engine.IndexLag
 	s.processors = processor.Processors(d)
 	s.gate.Subscribe(s.postAcked)
 	return s, nil

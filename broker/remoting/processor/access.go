@@ -32,7 +32,7 @@ func (s *service) authorizeOffset(r *Request, at message.PhyOffset) *wire.Error 
 		return nil
 	}
 	var v message.View
-	if _, err := s.Store.ReadMessage(at, &v, s.WaitDispatched); err != nil {
+	if _, err := s.Store.ReadMessage(at, &v, s.Engine.WaitDispatched); err != nil {
 		r.awaits(err)
 		return wire.NewError(wire.ResponseSystemError, "can not find message by the offset, "+strconv.FormatInt(int64(at), 10))
 	}

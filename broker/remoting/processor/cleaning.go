@@ -34,7 +34,7 @@ func (s *service) deleteTopic(r *Request) wire.Reply {
 	consumed := len(s.Offsets.PairsOf(h.Topic)) > 0
 	var failed error
 	if t := s.Topics.Find(h.Topic); t != nil && t.IsLight() {
-		failed, deleted = s.DeleteLight(h.Topic), retryTopics
+		failed, deleted = s.Produce.DeleteLightQueue(h.Topic), retryTopics
 		if failed == nil {
 			s.Offsets.RemoveTopic(h.Topic)
 		}

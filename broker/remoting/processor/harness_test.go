@@ -42,6 +42,7 @@ type fixture struct {
 	clock      atomic.Int64
 	counters   Counters
 
+	memoryWindow    int64
 	indexLag        int64
 	indexRebuilding bool
 	version         int32 // of the client
@@ -77,9 +78,19 @@ func (b *fixture) Close(netio.ConnRef, string) {}
 
 func (b *fixture) now() message.Millis { return message.Millis(b.clock.Load()) }
 
+// The fixture is also the Engine, the Producer and the Fetcher.
+
+func (b *fixture) Dispatched() message.PhyOffset                     { return b.deps.Store.Wrote() }
+func (b *fixture) WaitDispatched(message.PhyOffset, time.Time) error { return nil }
+func (b *fixture) IndexLag() (int64, bool)                           { return b.indexLag, b.indexRebuilding }
+func (b *fixture) Recall(_, handle string) (string, *wire.Error)     { return handle, nil }
+func (b *fixture) DeleteLightQueue(string) error                     { panic("the fixture has no light queues") }
+func (b *fixture) WakeQueue(_ string, id message.QueueID)            { b.woken = append(b.woken, id) }
+func (b *fixture) MemoryWindow() int64                               { return b.memoryWindow }
+
 func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Helper()
-	b := &fixture{t: t, version: 513}
+	b := &fixture{t: t, version: 513, memoryWindow: 1 << 30}
 	b.clock.Store(1_700_000_000_000)
 	args := append([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
 		"maxHashSlotNum=100", "maxIndexNum=1000"}, settings...)
@@ -107,25 +118,20 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Config: config.NewLive(cfg, nil), FS: x, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
 		Offsets: offsetTable,
 		Locks:   locks.New(locks.Options{}), Relay: relay.New(b, 64<<20), Stats: stats.New(b.now()), Pulled: offsets.NewPositions(),
-		WakePulls: func(_ string, id message.QueueID) { b.woken = append(b.woken, id) },
 
-		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Dispatched: st.Wrote,
-		IndexLag:       func() (int64, bool) { return b.indexLag, b.indexRebuilding },
-		WaitDispatched: func(message.PhyOffset, time.Time) error { return nil },
-		AppendTimes:    func() (none stagetime.Times) { return none },
-		MemoryWindow:   func() int64 { return 1 << 30 },
-		Boot:           b.now(), Logger: quiet, Now: b.now, SteadyNow: b.now}
+		Rates: NewRates(func() Counters { return b.counters }), Addr: "127.0.0.1:10911", Engine: b, Produce: b, Fetch: b,
+		AppendTimes: func() (none stagetime.Times) { return none },
+		Boot:        b.now(), Logger: quiet, Now: b.now, SteadyNow: b.now}
 	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
 	must(t, err)
-	b.deps.Sender, b.deps.Retries = b, &Retries{}
+	b.deps.Retries = &Retries{}
 	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b,
 		Levels: levels, Logger: quiet, Now: b.now})
 	must(t, err)
 	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Logger: quiet, Now: b.now})
 	must(t, err)
-	b.deps.Recall = func(_, handle string) (string, *wire.Error) { return handle, nil }
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
-		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.deps.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
+		Groups: groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, BytesMax: 1 << 20, Logger: quiet})
 	must(t, err)
 	b.deps.Replication = loneMaster{}
 	b.processors = Processors(b.deps)

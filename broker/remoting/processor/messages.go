@@ -53,7 +53,7 @@ func (s *service) queryMessage(r *Request, h wire.QueryMessageRequestHeader) wir
 	case q.Begin > q.End:
 		return queryNotFound(fmt.Sprintf("beginTimestamp %d is after endTimestamp %d", h.BeginTimestamp, h.EndTimestamp))
 	}
-	lag, rebuilding := s.IndexLag() // read first: records that arrive during the query may be missed
+	lag, rebuilding := s.Engine.IndexLag() // read first: records that arrive during the query may be missed
 	found, err := s.Store.Query(q)
 	if err != nil {
 		if !r.awaits(err) {
@@ -97,7 +97,7 @@ func queryNotFound(why string) wire.Reply {
 // record at a log offset, unless it is corrupt or not yet visible.
 func (s *service) viewMessage(r *Request, h wire.ViewMessageRequestHeader) wire.Reply {
 	var v message.View
-	record, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.WaitDispatched)
+	record, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.Engine.WaitDispatched)
 	if err == nil {
 		if err := authorizeRecord(r, &v); err != nil {
 			return err.Reply()

@@ -50,7 +50,7 @@ func (s *service) beginsInMemory(q *store.Queue) bool {
 		return false
 	}
 	unit, ok := unitAt(q, 0)
-	return ok && int64(s.Store.Wrote()-unit.Phy) <= s.MemoryWindow()
+	return ok && int64(s.Store.Wrote()-unit.Phy) <= s.Fetch.MemoryWindow()
 }
 
 // updateOffset serves UPDATE_CONSUMER_OFFSET (15). The offset may move backwards.

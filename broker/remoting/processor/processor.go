@@ -46,6 +46,9 @@ type Deps struct {
 	ConfigFile string
 	FS         sysio.FS
 	Store      *store.Store
+	Engine     Engine
+	Produce    Producer
+	Fetch      Fetcher
 	Topics     *topics.Table
 	Groups     *groups.Table
 	Clients    *clients.Registry
@@ -56,18 +59,11 @@ type Deps struct {
 	Access     *acl.Table // nil without access control
 	// Pulled is where the next pull of each group begins.
 	Pulled *offsets.Positions
-	// WakePulls runs the held pulls of a queue again.
-	WakePulls func(topic string, id message.QueueID)
-	Rates     *Rates
-	Delays    *delay.Service
-	Timers    *timer.Service
-	// Recall is produce.Service.Recall.
-	Recall func(topic, handle string) (uniqKey string, err *wire.Error)
-	// Light is nil without enableLmq. DeleteLight is produce.Service.DeleteLightQueue.
-	Light       *light.Service
-	DeleteLight func(name string) error
-	// Sender stores the messages that consumers send back, and Retries counts them.
-	Sender       Sender
+	Rates  *Rates
+	Delays *delay.Service
+	Timers *timer.Service
+	// Light is nil without enableLmq.
+	Light        *light.Service
 	Retries      *Retries
 	Transactions *transaction.Service
 	Pops         *pop.Service
@@ -75,20 +71,32 @@ type Deps struct {
 	Replication  Replication
 	// Addr and GRPCAddr are the host:port advertised to clients. GRPCAddr is empty without gRPC.
 	Addr, GRPCAddr string
-	// Dispatched is engine.Engine.Dispatched.
-	Dispatched func() message.PhyOffset
-	// WaitDispatched is engine.Engine.WaitDispatched.
-	WaitDispatched func(end message.PhyOffset, deadline time.Time) error
 	// AppendTimes returns the durations of appends since the start.
 	AppendTimes func() stagetime.Times
-	// IndexLag is engine.Engine.IndexLag.
-	IndexLag func() (lag int64, rebuilding bool)
-	// MemoryWindow is fetch.Service.MemoryWindow.
-	MemoryWindow func() int64
-	Boot         message.Millis
-	Logger       *slog.Logger
-	Now          func() message.Millis
-	SteadyNow    func() message.Millis // for leases; see message.SteadyNow
+	Boot        message.Millis
+	Logger      *slog.Logger
+	Now         func() message.Millis
+	SteadyNow   func() message.Millis // for leases; see message.SteadyNow
+}
+
+// Engine is the part of engine.Engine that processors use.
+type Engine interface {
+	Dispatched() message.PhyOffset
+	WaitDispatched(end message.PhyOffset, deadline time.Time) error
+	IndexLag() (lag int64, rebuilding bool)
+}
+
+// Producer is the part of produce.Service that processors use.
+type Producer interface {
+	Send(m *store.Message, wait bool) error
+	Recall(topic, handle string) (uniqKey string, err *wire.Error)
+	DeleteLightQueue(name string) error
+}
+
+// Fetcher is the part of fetch.Service that processors use.
+type Fetcher interface {
+	WakeQueue(topic string, id message.QueueID)
+	MemoryWindow() int64
 }
 
 // Request is one request. Cmd is borrowed until the processor returns.

@@ -224,7 +224,7 @@ func TestCommitAndQueryOffsets(t *testing.T) {
 		t.Errorf("a young queue: %+v", r)
 	}
 	b.expect("not to zero", query("1", "setZeroIfNotFound", "false"), 22, "Not found, do not set to zero, maybe this group boot first", "")
-	b.deps.MemoryWindow = func() int64 { return 10 }
+	b.memoryWindow = 10
 	b.processors = Processors(b.deps)
 	b.send("T", 2, strings.Repeat("x", 1000))
 	b.expect("begins too far back", query("1"), 22, "Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first", "")

@@ -45,7 +45,7 @@ func (s *service) consumeDirectly(r *Request, h wire.ConsumeMessageDirectlyReque
 			return failure(wire.ResponseSystemError, "msgId: "+err.Error())
 		}
 		var v message.View
-		if body, err = s.Store.ReadMessage(at, &v, s.WaitDispatched); err != nil {
+		if body, err = s.Store.ReadMessage(at, &v, s.Engine.WaitDispatched); err != nil {
 			r.awaits(err)
 			return failure(wire.ResponseSystemError, "no message for msgId "+names.Quote(h.MsgID)+": "+err.Error())
 		}

@@ -61,7 +61,7 @@ func (s *service) resetOffset(r *Request, h wire.ResetOffsetRequestHeader) wire.
 				fmt.Sprintf("the offset of queue %d is not kept: queue id out of range, or too many offsets", id))
 		}
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = target
-		s.WakePulls(h.Topic, message.QueueID(id))
+		s.Fetch.WakeQueue(h.Topic, message.QueueID(id))
 	}
 	if rejection := s.Pops.Seek(h.Group, h.Topic, moved); rejection != nil {
 		return rejection.Reply()

@@ -46,7 +46,7 @@ func (s *service) runtimeInfo(*Request) wire.Reply {
 
 		"commitLogMinOffset":       number(int64(s.Store.MinPhy())),
 		"commitLogMaxOffset":       number(int64(wrote)),
-		"dispatchBehindBytes":      number(max(int64(s.Store.Confirmed()-s.Dispatched()), 0)),
+		"dispatchBehindBytes":      number(max(int64(s.Store.Confirmed()-s.Engine.Dispatched()), 0)),
 		"remainHowManyDataToFlush": byteText(float64(max(int64(wrote-s.Store.Flushed()), 0))),
 		"earliestMessageTimeStamp": number(int64(s.Store.OldestStoreTime())),
 		"dispatchMaxBuffer":        "0",

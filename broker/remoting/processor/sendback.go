@@ -17,11 +17,6 @@ import (
 	"peregrine/wire"
 )
 
-// Sender stores the broker's own records; see produce.Service.Send.
-type Sender interface {
-	Send(m *store.Message, wait bool) error
-}
-
 // Retries counts CONSUMER_SEND_MSG_BACK requests.
 type Retries struct {
 	SentBack    atomic.Uint64 // including dead letters
@@ -61,7 +56,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		return failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden")
 	}
 	var v message.View
-	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.WaitDispatched); err != nil {
+	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.Engine.WaitDispatched); err != nil {
 		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
 		if r.awaits(err) {
 			return r.unreadable(err)
@@ -103,7 +98,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		level = retryLevelFirst + v.ReconsumeTimes
 	}
 	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
-	if err := s.Sender.Send(&m, false); err != nil {
+	if err := s.Produce.Send(&m, false); err != nil {
 		return wire.ReplyOf(sendBackFailed(err))
 	}
 	s.Retries.SentBack.Add(1)

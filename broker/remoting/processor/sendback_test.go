@@ -13,7 +13,7 @@ import (
 	"peregrine/wire"
 )
 
-// Send implements Sender and records the message in sent.
+// Send implements Producer and records the message in sent.
 func (b *fixture) Send(m *store.Message, wait bool) error {
 	if b.sendErr != nil {
 		return b.sendErr
