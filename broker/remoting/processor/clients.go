@@ -98,16 +98,9 @@ func (s *service) admitConsumers(all []wire.ConsumerData) (admitted []wire.Consu
 	return admitted
 }
 
-// saveGroups saves the group table if it has changed. A failure is logged at most once a minute,
-// and the scheduler retries.
+// saveGroups saves the group table if it has changed. After a failure, the scheduler retries.
 func (s *service) saveGroups() {
-	err := s.Groups.Save()
-	if err == nil {
-		return
-	}
-	const everyMs = 60_000
-	now, last := int64(s.Now()), s.saveWarned.Load()
-	if now-last >= everyMs && s.saveWarned.CompareAndSwap(last, now) {
+	if err := s.Groups.Save(); err != nil {
 		s.Logger.Error("saving subscription groups failed; will retry", "err", err)
 	}
 }

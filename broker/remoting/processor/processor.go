@@ -158,7 +158,6 @@ func typed[H any](serve func(*Request, H) wire.Reply) Processor {
 type service struct {
 	Deps
 	filters         *filter.Cache
-	saveWarned      atomic.Int64 // time of the last warning about a failed save
 	settingsChanged atomic.Int64 // time of the last change of settings
 	assignments     atomic.Int64 // that wait for a name server
 	assigning       sync.Mutex   // lets one of them at a time build its response
