@@ -92,7 +92,7 @@ type Table struct {
 	light      *weakmap.Map[Topic] // nil without enableLmq
 
 	change          chan struct{} // holds the token that serializes changes
-	registrar       Registrar     // guarded by change
+	registrar       Registrar     // may be nil; called with the change token
 	bytes, bytesMax int64         // guarded by change
 	generation      atomic.Uint64 // incremented after each change of the map
 
@@ -407,13 +407,6 @@ func (t *Table) WithConfigs(f func([]wire.TopicConfig, wire.DataVersion)) {
 	<-t.change
 	defer t.release()
 	f(t.Configs())
-}
-
-// SetRegistrar replaces the registrar. Register the whole table (Configs) with it first.
-func (t *Table) SetRegistrar(r Registrar) {
-	<-t.change
-	t.registrar = r
-	t.change <- struct{}{}
 }
 
 // acquire takes the change token, waiting at most createWaitMax.
