@@ -41,11 +41,7 @@ var longFunctions = map[string]string{
 
 	"broker/produce.Batch.add": "to be split",
 
-	"broker/remoting.controlPool.serve": "to be split",
-
 	"broker/remoting/processor.Processors": "a table with one row per request code",
-
-	"broker/remoting/processor.service.sendBack": "to be split",
 
 	"internal/cli/dump.dumpConfig": "to be split",
 

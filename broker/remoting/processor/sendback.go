@@ -55,32 +55,19 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	if topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
 		return failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden")
 	}
+
 	var v message.View
-	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), &v, s.Engine.WaitDispatched); err != nil {
-		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
-		if r.awaits(err) {
-			return r.unreadable(err)
-		}
-		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "err", err)
-			remark += ": " + err.Error()
-		}
-		return failure(wire.ResponseSystemError, remark)
+	if rejected := s.readSentBack(r, &h, &v); rejected != nil {
+		return *rejected
 	}
-	if err := authorizeRecord(r, &v); err != nil {
-		return err.Reply()
-	}
-	if !isNamedBy(&v, &h) && slices.ContainsFunc(s.Store.QueuesOf(h.OriginTopic), (*store.Queue).HasArchive) {
-		return failure(wire.ResponseSystemError, "the offset holds another message; it is a position in a compaction log or a tier")
-	}
-	if v.IsBatch() { // clients then send the one message to the retry topic themselves
-		return failure(wire.ResponseSystemError, "the offset holds a batch record, which does not identify the message")
-	}
+
+	// Only now is anything created, so that a rejected request leaves no topic or group behind.
 	topic, rejection := s.Topics.CreateRetryTopic(h.Group, config.RetryQueueNums, topic != nil && topic.Config().Order, h.UnitMode)
 	if rejection != nil {
 		return failure(wire.ResponseSystemError, "topic["+topics.RetryPrefix+names.Quote(h.Group)+"] not exist")
 	}
 	s.Groups.LookupOrCreate(h.Group)
+
 	retriesMax := config.RetryMaxTimes
 	if h.MaxReconsumeTimes != nil && r.Cmd.Version >= wire.VersionMaxReconsume {
 		retriesMax = *h.MaxReconsumeTimes
@@ -97,22 +84,56 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	case level == 0:
 		level = retryLevelFirst + v.ReconsumeTimes
 	}
+
 	m := s.retryOf(&v, topic.NameBytes(), queueID, level)
 	if err := s.Produce.Send(&m, false); err != nil {
 		return wire.ReplyOf(sendBackFailed(err))
 	}
+	s.countSentBack(&v, h.Group, dead)
+	return success(nil, nil)
+}
+
+// readSentBack reads the message that h names into v. It returns the response if the request must
+// be rejected, and otherwise nil.
+func (s *service) readSentBack(r *Request, h *wire.ConsumerSendMsgBackRequestHeader, v *message.View) *wire.Reply {
+	if _, err := s.Store.ReadMessage(message.PhyOffset(h.Offset), v, s.Engine.WaitDispatched); err != nil {
+		if r.awaits(err) {
+			return new(r.unreadable(err))
+		}
+		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
+		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
+			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "err", err)
+			remark += ": " + err.Error()
+		}
+		return new(failure(wire.ResponseSystemError, remark))
+	}
+
+	// The client chooses the offset, so the record may belong to a topic that it must not read.
+	if err := authorizeRecord(r, v); err != nil {
+		return new(err.Reply())
+	}
+	if !isNamedBy(v, h) && slices.ContainsFunc(s.Store.QueuesOf(h.OriginTopic), (*store.Queue).HasArchive) {
+		return new(failure(wire.ResponseSystemError, "the offset holds another message; it is a position in a compaction log or a tier"))
+	}
+	if v.IsBatch() { // clients then send the one message to the retry topic themselves
+		return new(failure(wire.ResponseSystemError, "the offset holds a batch record, which does not identify the message"))
+	}
+	return nil
+}
+
+// countSentBack counts a retry or a dead letter for the topic to which v was first sent.
+func (s *service) countSentBack(v *message.View, group string, dead bool) {
 	s.Retries.SentBack.Add(1)
 	origin, retried := message.GetProperty(v.Properties, message.PropertyRetryTopic)
 	if !retried || s.Topics.Lookup(origin) == nil { // a producer can set the property
 		origin = v.Topic
 	}
-	key := []byte(string(origin) + "@" + h.Group)
+	key := []byte(string(origin) + "@" + group)
 	s.Stats.Add(stats.SendBackNums, key, 1)
 	if dead {
 		s.Stats.Add(stats.DeadLetterNums, key, 1)
 		s.Retries.DeadLetters.Add(1)
 	}
-	return success(nil, nil)
 }
 
 // isNamedBy reports whether v has the id that h names or, if it names none, the topic.
