@@ -34,82 +34,111 @@ var reserved = func() map[string]bool {
 // messageOf converts a record of topic (GrpcConverter.buildMessage). The body may alias v.
 func (s *Server) messageOf(v *message.View, topic *pb.Resource) *pb.Message {
 	system := &pb.SystemProperties{
-		BornTimestamp: timestamp(v.BornTimestamp), StoreTimestamp: timestamp(v.StoreTimestamp), StoreHost: v.StoreHost.String(),
-		QueueId: int32(v.QueueID), QueueOffset: new(int64(v.QueueOffset)), DeliveryAttempt: new(v.ReconsumeTimes + 1),
+		BornTimestamp:   timestamp(v.BornTimestamp),
+		StoreTimestamp:  timestamp(v.StoreTimestamp),
+		StoreHost:       v.StoreHost.String(),
+		QueueId:         int32(v.QueueID),
+		QueueOffset:     new(int64(v.QueueOffset)),
+		DeliveryAttempt: new(v.ReconsumeTimes + 1),
 	}
 	m := &pb.Message{Topic: topic, SystemProperties: system}
-	var half, delayed bool
-	var deliver, due message.Millis
+	var marks deliveryMarks
 	for it := message.Properties(v.Properties); ; {
 		name, value, ok := it.Next()
 		if !ok {
 			break
 		}
-		text := func() string { return validText(string(value)) }
-		switch string(name) {
-		case message.PropertyUniqKey:
-			system.MessageId = text()
-		case message.PropertyTags:
-			system.Tag = new(text())
-		case message.PropertyKeys:
-			system.Keys = strings.FieldsFunc(text(), func(r rune) bool { return r == ' ' })
-		case message.PropertyShardingKey:
-			system.MessageGroup = new(text())
-		case message.PropertyTraceContext:
-			system.TraceContext = new(text())
-		case message.PropertyBornHost:
-			system.BornHost = text()
-		case message.PropertyLiteTopic:
-			system.LiteTopic = new(text())
-		case message.PropertyPriority:
-			if n, ok := message.ParseInt32(value); ok {
-				system.Priority = new(n)
-			}
-		case message.PropertyTransactionPrepared:
-			half = bytes.EqualFold(value, []byte("true"))
-		case message.PropertyDelay, message.PropertyTimerDelaySec, message.PropertyTimerDelayMs:
-			delayed = true
-		case message.PropertyTimerDeliverMs:
-			delayed, deliver = true, parseMillis(value)
-		case message.PropertyTimerOutMs:
-			due = parseMillis(value)
-		}
+		setSystemProperty(system, name, value)
+		marks.note(name, value)
 		if !reserved[string(name)] {
 			if m.UserProperties == nil {
 				m.UserProperties = map[string]string{}
 			}
-			m.UserProperties[validText(string(name))] = text()
+			m.UserProperties[validText(string(name))] = validText(string(value))
 		}
 	}
+
+	// A Remoting producer need not set these properties.
 	if system.MessageId == "" {
 		system.MessageId = string(message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
 	if system.BornHost == "" {
 		system.BornHost = v.BornHost.AddrPort().Addr().String()
 	}
-	if at := cmp.Or(due, deliver); at != 0 {
-		system.DeliveryTimestamp = timestamp(max(at, deliver))
+	if at := cmp.Or(marks.due, marks.deliver); at != 0 {
+		system.DeliveryTimestamp = timestamp(max(at, marks.deliver))
 	}
-	switch {
-	case half:
-		system.MessageType = pb.MessageType_TRANSACTION
-	case delayed:
-		system.MessageType = pb.MessageType_DELAY
-	case system.MessageGroup != nil:
-		system.MessageType = pb.MessageType_FIFO
-	case system.Priority != nil:
-		system.MessageType = pb.MessageType_PRIORITY
-	case system.LiteTopic != nil:
-		system.MessageType = pb.MessageType_LITE
-	default:
-		system.MessageType = pb.MessageType_NORMAL
-	}
+	system.MessageType = marks.messageType(system)
 
 	m.Body, system.BodyEncoding = s.bodyOf(v)
 	// MD5 is the only digest that all SDKs spell alike, and some require one.
 	sum := md5.Sum(m.Body)
 	system.BodyDigest = &pb.Digest{Type: pb.DigestType_MD5, Checksum: strings.ToUpper(hex.EncodeToString(sum[:]))}
 	return m
+}
+
+// setSystemProperty copies a property of a record to its field in system, if it has one.
+func setSystemProperty(system *pb.SystemProperties, name, value []byte) {
+	text := func() string { return validText(string(value)) }
+	switch string(name) {
+	case message.PropertyUniqKey:
+		system.MessageId = text()
+	case message.PropertyTags:
+		system.Tag = new(text())
+	case message.PropertyKeys:
+		system.Keys = strings.FieldsFunc(text(), func(r rune) bool { return r == ' ' })
+	case message.PropertyShardingKey:
+		system.MessageGroup = new(text())
+	case message.PropertyTraceContext:
+		system.TraceContext = new(text())
+	case message.PropertyBornHost:
+		system.BornHost = text()
+	case message.PropertyLiteTopic:
+		system.LiteTopic = new(text())
+	case message.PropertyPriority:
+		if n, ok := message.ParseInt32(value); ok {
+			system.Priority = new(n)
+		}
+	}
+}
+
+// deliveryMarks are the properties that make a message transactional or delayed.
+type deliveryMarks struct {
+	half    bool
+	delayed bool
+	deliver message.Millis // TIMER_DELIVER_MS, which the producer has asked for
+	due     message.Millis // TIMER_OUT_MS, which the broker has scheduled
+}
+
+func (d *deliveryMarks) note(name, value []byte) {
+	switch string(name) {
+	case message.PropertyTransactionPrepared:
+		d.half = bytes.EqualFold(value, []byte("true"))
+	case message.PropertyDelay, message.PropertyTimerDelaySec, message.PropertyTimerDelayMs:
+		d.delayed = true
+	case message.PropertyTimerDeliverMs:
+		d.delayed = true
+		d.deliver = parseMillis(value)
+	case message.PropertyTimerOutMs:
+		d.due = parseMillis(value)
+	}
+}
+
+// messageType returns the first type that applies. A record can have the properties of several.
+func (d *deliveryMarks) messageType(system *pb.SystemProperties) pb.MessageType {
+	switch {
+	case d.half:
+		return pb.MessageType_TRANSACTION
+	case d.delayed:
+		return pb.MessageType_DELAY
+	case system.MessageGroup != nil:
+		return pb.MessageType_FIFO
+	case system.Priority != nil:
+		return pb.MessageType_PRIORITY
+	case system.LiteTopic != nil:
+		return pb.MessageType_LITE
+	}
+	return pb.MessageType_NORMAL
 }
 
 // copiedMessage is messageOf for a record that is only borrowed.

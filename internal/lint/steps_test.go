@@ -37,8 +37,6 @@ var longFunctions = map[string]string{
 
 	"broker/fetch.Service.collect": "to be split",
 
-	"broker/grpc.Server.messageOf": "to be split",
-
 	"broker/produce.Batch.add": "to be split",
 
 	"broker/remoting/processor.Processors": "a table with one row per request code",
