@@ -13,8 +13,8 @@ import (
 type Source interface {
 	// MinPhy returns the start of the log.
 	MinPhy() message.PhyOffset
-	// Block returns the n bytes at phy, which are in one file, or fewer if the log ends before. They
-	// must stay valid until the next call.
+	// Block returns the n bytes at phy, which are in one file, or fewer if the log ends before.
+	// They must stay valid until the next call.
 	Block(phy message.PhyOffset, n int) ([]byte, error)
 }
 

@@ -180,8 +180,8 @@ func (s *Service) applyBlock(end message.PhyOffset) error {
 		if message.MentionsLightQueues(v.Properties) || message.IsLightName(v.Topic) {
 			ended := s.ended(v, changes)
 			if len(ended) > 0 && last != nil {
-				// A deletion is written at once, so the changes before it must be written first. Its
-				// record begins the next block.
+				// A deletion is written at once, so the changes before it must be written first.
+				// Its record begins the next block.
 				s.records.MoveTo(v.PhyOffset)
 				break
 			}
