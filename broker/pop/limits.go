@@ -58,7 +58,4 @@ const (
 	retryPause message.Millis = 1000
 	// stampLeadMax is how far a pop time may be ahead of the clock to keep handles distinct.
 	stampLeadMax message.Millis = 1000
-
-	// warnInterval is the minimum time between two warnings.
-	warnInterval = 10 * time.Second
 )

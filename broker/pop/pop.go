@@ -162,7 +162,6 @@ type Service struct {
 	closed   atomic.Bool
 	changed  atomic.Bool  // since the last snapshot
 	logged   atomic.Int64 // end of the last record that this package appended
-	warned   atomic.Int64 // time of the last repeatable warning
 
 	saveMu       sync.Mutex // serializes snapshots and guards the fields below
 	imported     importMarks
@@ -234,14 +233,6 @@ type Stats struct {
 func (s *Service) Stats() Stats {
 	return Stats{InFlight: s.inFlight.Load(), Held: s.held.Load(), Delivered: s.delivered.Load(), Acked: s.acked.Load(),
 		Retried: s.retried.Load(), DeadLettered: s.deadLettered.Load(), Lost: s.lost.Load(), StaleHandles: s.staleHandle.Load()}
-}
-
-// warn logs at most one line per warnInterval.
-func (s *Service) warn(text string, args ...any) {
-	last, now := s.warned.Load(), int64(now())
-	if (now < last || now-last >= warnInterval.Milliseconds()) && s.warned.CompareAndSwap(last, now) {
-		s.o.Logger.Warn(text, args...)
-	}
 }
 
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

@@ -112,7 +112,9 @@ func TestRetryIsRepeatedAfterAFailure(t *testing.T) {
 		f.pop("a")
 		heal := f.Disk.Inject(faultfs.Fault{Op: faultfs.OpOpen, Path: "topics.json*", Err: syscall.EIO})
 		f.sleep(15 * time.Second)
-		f.equal("state", []any{f.committed(0), f.log.Count("retrying expired POP messages failed")}, "[0 1]")
+		// The test's logger has no rate limit. There are six rounds, and under synctest each makes
+		// two attempts, because expire sets the timer to the past before it sets the pause.
+		f.equal("state", []any{f.committed(0), f.log.Count("retrying expired POP messages failed")}, "[0 12]")
 		heal()
 		f.sleep(time.Second)
 		f.pop("a'")

@@ -32,7 +32,7 @@ func (sub *subscription) expire() {
 		pause := message.Millis(fetchPoll)
 		if err != errFetching {
 			pause = retryPause
-			s.warn("retrying expired POP messages failed", "group", sub.group, "topic", sub.topic, "err", err)
+			s.o.Logger.Warn("retrying expired POP messages failed", "group", sub.group, "topic", sub.topic, "err", err)
 		}
 		sub.settle()
 		sub.timerDue = 0
@@ -215,6 +215,7 @@ func (sub *subscription) noteLost(d *delivery) {
 		return // a later message has its key
 	}
 	sub.s.lost.Add(1)
-	sub.s.warn("an unacknowledged POP message was deleted or is corrupt", "group", sub.group, "topic", string(sub.names[d.queue.retry]),
-		"queue", int32(d.queue.id), "offset", int64(d.offset), "hint", "keep invisible times below fileReservedTime")
+	sub.s.o.Logger.Warn("an unacknowledged POP message was deleted or is corrupt", "group", sub.group,
+		"topic", string(sub.names[d.queue.retry]), "queue", int32(d.queue.id), "offset", int64(d.offset),
+		"hint", "keep invisible times below fileReservedTime")
 }
