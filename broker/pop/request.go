@@ -172,8 +172,8 @@ func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan
 	case p.needs > 0:
 		woken = s.results.room(p.needs)
 		p.sub.waits.passOn()
-	case p.fetched != nil: // its queue stays marked, and would wake the pop at once
-		woken, poll = p.fetched, time.After(fetchPoll*time.Millisecond)
+	case p.unread.fetching():
+		woken, poll = p.unread.fetchWait()
 		p.sub.waits.passOn()
 	default:
 		p.sub.waits.park(w)
@@ -246,7 +246,7 @@ func (s *Service) check(groupName, topicName string, id message.QueueID, create 
 		return nil, nil, invalid("topic[" + topicName + "] holds the group's retries; pop their own topic to receive them")
 	case create && len(topics.RetryPrefix)+len(groupName)+1+len(topicName) > topics.RetryNameBytesMax:
 		return nil, nil, invalid("the names of group and topic are too long to form a retry topic of at most 255 bytes")
-	case create && (topic.IsLight() && !names.Legal(topicName) || message.IsLightName(groupName) && !names.Legal(groupName)):
+	case create && hasIllegalLightName(groupName, topic, topicName):
 		return nil, nil, invalid("the names of group and topic have characters that a retry topic cannot have; pull instead")
 	case groupName == offsets.TransactionGroup:
 		return nil, nil, forbidden("the offsets of group " + groupName + " are reserved for the broker")

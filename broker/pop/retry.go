@@ -29,11 +29,7 @@ func (sub *subscription) expire() {
 		return
 	}
 	if err := sub.retryDue(now()); err != nil {
-		pause := message.Millis(fetchPoll)
-		if err != errFetching {
-			pause = retryPause
-			s.o.Logger.Warn("retrying expired POP messages failed", "group", sub.group, "topic", sub.topic, "err", err)
-		}
+		pause := sub.retryFailed(err)
 		sub.settle()
 		sub.timerDue = 0
 		sub.setTimer(now() + pause)
@@ -195,7 +191,7 @@ func (sub *subscription) unit(d *delivery) (store.Unit, error) {
 		return store.Unit{}, store.ErrOutOfRange
 	}
 	u, err := source.UnitAt(d.offset)
-	if err == nil && u.Hidden() && !u.IsInner() {
+	if err == nil && !hasMessage(&u) {
 		err = store.ErrNoRecord
 	}
 	return u, err
@@ -211,8 +207,8 @@ func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *
 }
 
 func (sub *subscription) noteLost(d *delivery) {
-	if source := d.queue.source; source != nil && source.Compacted() != nil && !source.Gone() {
-		return // a later message has its key
+	if compactedAway(d.queue.source) {
+		return
 	}
 	sub.s.lost.Add(1)
 	sub.s.o.Logger.Warn("an unacknowledged POP message was deleted or is corrupt", "group", sub.group,

@@ -25,8 +25,7 @@ type search struct {
 	found bool
 	needs int64 // bytes that the result budget did not have
 
-	fetched <-chan struct{} // set if a queue waits for the tier
-	unread  *wire.Error     // why a queue could not be read
+	unread unreadable
 
 	hasTurn, needsTurn bool // see Request.Turn
 
@@ -50,12 +49,11 @@ func (p *search) run() *wire.Error {
 	p.full = false
 	p.w.entries = p.w.entries[:0]
 	res.budget = &s.results
-	p.fetched = nil
-	p.unread = nil
+	p.unread = unreadable{}
 	err := p.open()
 	if err == nil {
 		p.popTime = stamp(p.now, sub.stampMin)
-		err = cmp.Or(p.collect(), p.unread)
+		err = cmp.Or(p.collect(), p.unread.err)
 	}
 	if len(p.w.entries) > 0 { // what was collected before an error is delivered
 		if err = sub.commit(p.w.entries...); err != nil {
@@ -84,11 +82,9 @@ func (p *search) count() {
 		messages[m.Handle.Retry]++
 		bytes[m.Handle.Retry] += int64(len(m.Record))
 	}
-	for retry, key := range p.sub.statsKeys {
+	for retry := range uint8(len(messages)) {
 		if messages[retry] > 0 {
-			if sub := p.sub; retry == 0 && (sub.topicRef.IsLight() || sub.groupRef.IsLight()) {
-				key = []byte(sub.topicRef.StatsName() + "@" + sub.groupRef.StatsName())
-			}
+			key := p.sub.statsKey(retry)
 			s.o.Stats.Add(stats.GroupGetNums, key, messages[retry])
 			s.o.Stats.Add(stats.GroupGetSize, key, bytes[retry])
 		}
@@ -163,10 +159,8 @@ func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, f
 	if fromMin {
 		return source.First()
 	}
-	if s.config.Load().InitPopOffsetByCheckMsgInMem && source.Min() == 0 {
-		if u, err := source.LogUnitAt(0); err != nil || int64(s.o.Store.Wrote()-u.Phy) <= s.o.MemoryWindow() {
-			return 0
-		}
+	if s.config.Load().InitPopOffsetByCheckMsgInMem && s.startsInMemory(source) {
+		return 0
 	}
 	return max(source.Max()-1, source.First())
 }
@@ -280,10 +274,11 @@ func (p *search) readQueue(q *queue) *wire.Error {
 		c.Expect(r.Count - len(p.res.Messages))
 	}
 	var err *wire.Error
-	next, batched := c.Offset(), sub.topicRef.Kind() == topics.Batched // a unit may have the tag of a batch
+	next := c.Offset()
+	units := sub.unitFilter(r.Filter)
 	for ; !p.done() && c.Next(); next++ {
 		p.work, next = p.work-1, c.Offset()
-		if u := c.Unit(); u.IsInner() || !u.Hidden() && (r.Filter == nil || r.Filter.Match(u.Tags) || batched) {
+		if u := c.Unit(); units.admits(u) {
 			var got outcome
 			if got, err = p.take(q, next, *u, 0, true); got == left {
 				break
@@ -477,14 +472,9 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	return m, taken
 }
 
-// leave notes why a message cannot be read now. The search goes on with other queues, which may
-// not need the tier.
+// leave notes why a message cannot be read now.
 func (p *search) leave(cause error) outcome {
-	if fetched := store.Pending(cause); fetched != nil {
-		p.fetched = fetched
-	} else {
-		p.unread = readFailed(cause)
-	}
+	p.unread.note(cause)
 	return left
 }
 
@@ -505,15 +495,6 @@ func (res *Result) dropLast() {
 
 func isMissing(err error) bool {
 	return errors.Is(err, store.ErrOutOfRange) || errors.Is(err, store.ErrNoRecord)
-}
-
-var errFetching = wire.NewError(wire.ResponseSystemError, new(store.PendingError).Error())
-
-func readFailed(err error) *wire.Error {
-	if store.Pending(err) != nil {
-		return errFetching
-	}
-	return wire.NewError(wire.ResponseSystemError, "reading a message failed: "+err.Error())
 }
 
 // Peek fills res with the messages that the group would pop next, without taking them or creating
@@ -547,7 +528,7 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 			c := source.Cursor(next, source.Max(), units, store.Blocking)
 			for ; !p.done() && c.Next(); next++ {
 				p.work, next = p.work-1, c.Offset()
-				if c.Unit().Hidden() && !c.Unit().IsInner() {
+				if !hasMessage(c.Unit()) {
 					continue
 				}
 				if m, got := p.read(source, next, *c.Unit()); got == left && !p.full {
@@ -564,10 +545,5 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 			res.Rest += int64(max(0, source.Max()-next))
 		}
 	}
-	if p.unread != nil || p.fetched != nil {
-		res.Release()
-		res.Fetched = p.fetched
-		return cmp.Or(p.unread, errFetching)
-	}
-	return nil
+	return p.unread.failPeek(res)
 }
