@@ -46,7 +46,7 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 		}
 		errs[i] = err
 		if err == ErrStaleHandle {
-			s.staleHandle.Add(1)
+			s.counters.staleHandle.Add(1)
 		}
 	}
 	sub := s.lock(subKey{group, topic}, false)
@@ -78,7 +78,7 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 			err = sub.commit(w.entries...)
 		}
 		if err == nil {
-			s.acked.Add(uint64(len(w.entries)))
+			s.counters.acked.Add(uint64(len(w.entries)))
 			continue
 		}
 		for i, h := range part {
@@ -104,7 +104,7 @@ func (s *Service) withDelivery(group, topic string, h Handle, f func(*subscripti
 			return f(sub, d, now)
 		}
 	}
-	s.staleHandle.Add(1)
+	s.counters.staleHandle.Add(1)
 	return ErrStaleHandle
 }
 
@@ -150,15 +150,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 // Release ends the renewal of owner's messages and makes them visible at once. End the contexts of
 // its pops first.
 func (s *Service) Release(owner clients.ConnID) {
-	var subs []*subscription
-	s.mu.RLock()
-	for key := range s.owners {
-		if key.owner == owner {
-			subs = append(subs, key.sub)
-		}
-	}
-	s.mu.RUnlock()
-	for _, sub := range subs {
+	for _, sub := range s.registry.ownedBy(owner) {
 		sub.visit(func(sub *subscription) {
 			var entries []entry
 			now := now()

@@ -1,7 +1,6 @@
 package pop
 
 import (
-	"bytes"
 	"errors"
 	"maps"
 	"path/filepath"
@@ -20,22 +19,12 @@ func (s *Service) SnapshotBody() []byte { return s.snapshot(trustHigher).encode(
 // the master is Apache RocketMQ, whose state Recover then takes from the log. Recover must not have
 // been called yet.
 func (s *Service) Mirror(body []byte) error {
-	s.saveMu.Lock()
-	defer s.saveMu.Unlock()
+	s.file.mu.Lock()
+	defer s.file.mu.Unlock()
 	if body == nil {
 		return s.o.FS.MkdirAll(filepath.Join(s.o.Config.StorePathRootDir, timerLogName), sysio.DirMode)
 	}
-	if bytes.Equal(body, s.mirrored) {
-		return nil
-	}
-	_, err := parseSnapshot(body)
-	if err == nil {
-		err = sysio.AtomicWriteFile(s.o.FS, filepath.Join(s.o.Dir, snapshotName), body, false)
-	}
-	if err == nil {
-		s.mirrored = body
-	}
-	return err
+	return s.file.mirror(body)
 }
 
 // Mirror replaces the modes by those in a master's response body for GET_ALL_MESSAGE_REQUEST_MODE.

@@ -12,14 +12,14 @@
 // RocketMQ, and for this package if snapshot or entries are lost.
 //
 // Lock order: a subscription's mu, which is held during reads of the store; the broker's tables and
-// the append lock; Service.mu; leaves.
+// the append lock; registry.mu; leaves.
 package pop
 
 import (
 	"context"
 	"log/slog"
+	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -142,66 +142,54 @@ type Options struct {
 
 // Service is safe for concurrent use. Its methods may block, except Arrived.
 type Service struct {
-	o      Options
-	config atomic.Pointer[config.Config]
-	modes  *Modes
+	o        Options
+	config   atomic.Pointer[config.Config] // replaced by Configure
+	modes    *Modes
+	registry *registry
+	file     snapshotFile
+	counters counters
 
-	mu       sync.RWMutex // guards the maps
-	subs     map[subKey]*subscription
-	watchers map[string][]watcher // by the name of a topic or retry topic
-	owners   map[ownerKey]struct{}
-	subCount atomic.Int64
-
-	state, holds quota
-	results      resultBudget
-	superseded   recentSet
-	copiers      chan struct{} // a semaphore for copying messages outside pops
+	state      quota // memory of the subscriptions and their deliveries
+	holds      quota // memory of the held pops
+	results    resultBudget
+	superseded recentSet
+	copiers    chan struct{} // a semaphore that bounds the memory for copying messages outside pops
 
 	serving  context.Context // ends with Shutdown
 	shutdown context.CancelFunc
-	closed   atomic.Bool
-	changed  atomic.Bool  // since the last snapshot
+	closed   atomic.Bool  // Close has begun, so nothing more may be appended
 	logged   atomic.Int64 // end of the last record that this package appended
-
-	saveMu       sync.Mutex // serializes snapshots and guards the fields below
-	imported     importMarks
-	apacheTimers bool   // see hasApacheTimers
-	saved        bool   // there is a snapshot
-	mirrored     []byte // the last snapshot that Mirror has stored
-	started      bool   // Recover has succeeded
-
-	brokerGets, userGets                                       *stats.Item
-	inFlight, held                                             atomic.Int64
-	delivered, acked, retried, deadLettered, lost, staleHandle atomic.Uint64
 }
 
-type subKey struct{ group, topic string }
+// counters are updated by all requests, and read by Stats without a lock.
+type counters struct {
+	brokerGets, userGets *stats.Item
 
-type ownerKey struct {
-	owner clients.ConnID
-	sub   *subscription
-}
-
-// watcher is a subscription that reads a topic, and the Handle.Retry under which it does.
-type watcher struct {
-	sub   *subscription
-	retry uint8
+	inFlight, held            atomic.Int64
+	delivered, acked, retried atomic.Uint64
+	deadLettered, lost        atomic.Uint64
+	staleHandle               atomic.Uint64
 }
 
 // Open reads messageRequestMode.json. Call Recover before anything else.
 func Open(o Options) (*Service, error) {
-	cluster := []byte(o.Config.BrokerClusterName)
-	s := &Service{
-		o: o, subs: map[subKey]*subscription{}, watchers: map[string][]watcher{}, owners: map[ownerKey]struct{}{},
-		copiers:    make(chan struct{}, copiersMax),
-		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
-	}
+	s := &Service{o: o, registry: newRegistry(), copiers: make(chan struct{}, copiersMax)}
+	s.file.fs = o.FS
+	s.file.path = filepath.Join(o.Dir, snapshotName)
 	s.serving, s.shutdown = context.WithCancel(context.Background())
 	s.state.limit = o.BytesMax
 	s.holds.limit = o.BytesMax
 	s.results.limit = o.BytesMax
 	s.Configure(o.Config)
+
+	cluster := []byte(o.Config.BrokerClusterName)
+	s.counters.brokerGets = o.Stats.Item(stats.BrokerGetNums, cluster)
+	s.counters.userGets = o.Stats.Item(stats.UserGetNums, cluster)
+
+	// An offset passes an expired message once that is copied to the retry topic. If the offset
+	// reached the disk before the copy, a power cut would lose the message.
 	o.Offsets.BeforeSave(func() error { return s.sync(message.PhyOffset(s.logged.Load())) })
+
 	var err error
 	s.modes, err = openModes(o)
 	return s, err
@@ -231,8 +219,17 @@ type Stats struct {
 
 // Stats returns the current values.
 func (s *Service) Stats() Stats {
-	return Stats{InFlight: s.inFlight.Load(), Held: s.held.Load(), Delivered: s.delivered.Load(), Acked: s.acked.Load(),
-		Retried: s.retried.Load(), DeadLettered: s.deadLettered.Load(), Lost: s.lost.Load(), StaleHandles: s.staleHandle.Load()}
+	c := &s.counters
+	return Stats{
+		InFlight:     c.inFlight.Load(),
+		Held:         c.held.Load(),
+		Delivered:    c.delivered.Load(),
+		Acked:        c.acked.Load(),
+		Retried:      c.retried.Load(),
+		DeadLettered: c.deadLettered.Load(),
+		Lost:         c.lost.Load(),
+		StaleHandles: c.staleHandle.Load(),
+	}
 }
 
 func now() message.Millis { return message.Millis(time.Now().UnixMilli()) }

@@ -230,7 +230,7 @@ func TestOwnerKeepsMessages(t *testing.T) {
 			f.pop("", owner)
 			f.sleep(10 * time.Second)
 			f.ack(f.pop("b''", owner)...)
-			f.equal("owners", len(f.owners), 0)
+			f.equal("owners", len(f.registry.owners), 0)
 		})
 	}
 }
@@ -286,7 +286,7 @@ func TestRejections(t *testing.T) {
 				t.Errorf("case %d: got %v, want code %d", i, err, c.want)
 			}
 		}
-		f.equal("state", []any{f.Groups.Find("G") != nil, len(f.subs), f.Store.Wrote()}, "[false 0 0]")
+		f.equal("state", []any{f.Groups.Find("G") != nil, len(f.registry.subs), f.Store.Wrote()}, "[false 0 0]")
 	})
 }
 
@@ -377,7 +377,7 @@ func TestDeletion(t *testing.T) {
 		f.Offsets.RemoveTopic("T")
 		f.must(f.Offsets.Persist())
 		f.equal("held pop", ended(held), "17")
-		f.equal("memory", []int64{f.state.used, f.inFlight.Load(), int64(len(f.watchers))}, "[0 0 0]")
+		f.equal("memory", []int64{f.state.used, f.counters.inFlight.Load(), int64(len(f.registry.watchers))}, "[0 0 0]")
 
 		f.Topics.Ensure([]topics.Required{{Name: "T", QueueNums: 1}})
 		f.put(0, "c", "d")
@@ -419,7 +419,7 @@ func TestUnusedSubscriptionIsForgotten(t *testing.T) {
 		f.ack(f.pop("a", atMost(1))...)
 		f.sleep(11 * time.Minute)
 		f.must(f.Persist())
-		f.equal("subscriptions", f.subCount.Load(), 0)
+		f.equal("subscriptions", f.registry.size.Load(), 0)
 		f.pop("b")
 	})
 }

@@ -3,21 +3,19 @@ package pop
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"math"
-	"path/filepath"
 
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/store"
 )
 
 // Recover rebuilds the state, takes over the unacknowledged messages of Apache RocketMQ, and starts
 // the retries. Dispatch must have caught up, and the offsets must be within their queues.
 func (s *Service) Recover() error {
-	s.saveMu.Lock()
-	defer s.saveMu.Unlock()
-	f, err := s.load()
+	s.file.mu.Lock()
+	defer s.file.mu.Unlock()
+	s.file.apacheTimers = s.hasApacheTimers()
+	f, err := s.file.read(s.o.Logger)
 	if err != nil {
 		return err
 	}
@@ -46,35 +44,14 @@ func (s *Service) Recover() error {
 		if err := s.save(trustHigher); err != nil {
 			return err
 		}
-	} else if s.saved || s.logEnd() > 0 {
+	} else if s.file.exists || s.logEnd() > 0 {
 		// Later entries build on what resume has decided. With a full disk none are logged either.
 		if err := s.save(trustHigher); err != nil {
 			s.o.Logger.Error("saving the POP state failed", "err", err)
 		}
 	}
-	s.started = true
+	s.file.recovered = true
 	return nil
-}
-
-// load reads the snapshot. A missing or corrupt one is empty.
-func (s *Service) load() (*snapshot, error) {
-	path := filepath.Join(s.o.Dir, snapshotName)
-	s.imported, s.apacheTimers = importMarks{}, s.hasApacheTimers()
-	data, err := sysio.ReadFile(s.o.FS, path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return &snapshot{}, nil
-	} else if err != nil {
-		return nil, err
-	}
-	s.saved = true
-	f, err := parseSnapshot(data)
-	if err != nil {
-		s.o.Logger.Warn("state file is corrupt", "file", path,
-			"consequence", "acknowledged POP messages may be delivered again", "err", err)
-		return &snapshot{}, nil
-	}
-	s.imported = f.imported
-	return f, nil
 }
 
 // applyAll applies entries without settling.

@@ -253,7 +253,7 @@ func FuzzRecord(f *testing.F) {
 		if err != nil || key2 != key || !slices.Equal(again, entries) {
 			t.Fatalf("%v became %v, %v", entries, again, err)
 		}
-		s := &Service{subs: map[subKey]*subscription{}, watchers: map[string][]watcher{}}
+		s := &Service{registry: newRegistry()}
 		s.applyAll(key, entries)
 		n := int64(0)
 		s.each(func(sub *subscription) {
@@ -263,8 +263,8 @@ func FuzzRecord(f *testing.F) {
 				}
 			}
 		})
-		if n != s.inFlight.Load() {
-			t.Errorf("%d deliveries, counted %d", n, s.inFlight.Load())
+		if n != s.counters.inFlight.Load() {
+			t.Errorf("%d deliveries, counted %d", n, s.counters.inFlight.Load())
 		}
 	})
 }
@@ -379,7 +379,7 @@ func TestPrefixOfAnImageSkipsNothing(t *testing.T) {
 		for n := 1; n <= len(image); n++ {
 			key := subKey{fmt.Sprint("copy", n), "T"}
 			f.applyAll(key, image[:n])
-			q := f.subs[key].queue(0, 0)
+			q := f.registry.subs[key].queue(0, 0)
 			for _, offset := range []message.QueueOffset{1, 2} {
 				if q.next > offset && q.find(offset) == nil {
 					t.Fatalf("%d entries skip offset %d", n, offset)

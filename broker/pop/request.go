@@ -207,16 +207,16 @@ func heldCost(r *Request) int64 {
 // hold admits a pop to waiting.
 func (s *Service) hold(sub *subscription, r *Request) bool {
 	c := s.config.Load()
-	if s.held.Load() >= c.MaxPopPollingSize || sub.waits.count(r.QueueID, false) >= c.PopPollingSize ||
+	if s.counters.held.Load() >= c.MaxPopPollingSize || sub.waits.count(r.QueueID, false) >= c.PopPollingSize ||
 		!s.holds.take(sub.group, cmp.Or(r.Client, r.Owner), heldCost(r)) {
 		return false
 	}
-	s.held.Add(1)
+	s.counters.held.Add(1)
 	return true
 }
 
 func (s *Service) unhold(r *Request) {
-	s.held.Add(-1)
+	s.counters.held.Add(-1)
 	s.holds.add(r.Group, cmp.Or(r.Client, r.Owner), -heldCost(r))
 }
 
@@ -271,9 +271,7 @@ func (s *Service) check(groupName, topicName string, id message.QueueID, create 
 
 // Held returns the number of pops that wait with this queue id, which may be AnyQueue.
 func (s *Service) Held(group, topic string, id message.QueueID) int {
-	s.mu.RLock()
-	sub := s.subs[subKey{group, topic}]
-	s.mu.RUnlock()
+	sub := s.registry.find(subKey{group, topic})
 	if sub == nil {
 		return 0
 	}

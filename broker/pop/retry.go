@@ -20,7 +20,7 @@ func (sub *subscription) expire() {
 	defer func() { <-s.copiers }()
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
-	sub.timerDue = 0
+	sub.alarm.clear()
 	if sub.dropped || s.closed.Load() {
 		return
 	}
@@ -31,8 +31,8 @@ func (sub *subscription) expire() {
 	if err := sub.retryDue(now()); err != nil {
 		pause := sub.retryFailed(err)
 		sub.settle()
-		sub.timerDue = 0
-		sub.setTimer(now() + pause)
+		sub.alarm.clear()
+		sub.alarm.set(now()+pause, sub)
 		return
 	}
 	sub.settle()
@@ -83,7 +83,7 @@ func (sub *subscription) retryDue(now message.Millis) (failure *wire.Error) {
 	}
 	for i, d := range due {
 		if q := d.queue; retries[i].Err == nil && q != nil {
-			sub.s.retried.Add(1)
+			sub.s.counters.retried.Add(1)
 			if entries = append(entries, q.entry(opAck, d.offset)); d.is(flagChanged) {
 				sub.s.superseded.add(recentKey{q.serial, d.offset})
 			}
@@ -175,7 +175,7 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 	if err := s.append([]store.Message{copyOf(v, &p, target, addCounts(reconsumeTimes, 1))}); err != nil {
 		return rejectionOf(err)
 	}
-	s.deadLettered.Add(1)
+	s.counters.deadLettered.Add(1)
 	s.o.Stats.Add(stats.SendBackNums, sub.statsKeys[0], 1)
 	s.o.Stats.Add(stats.DeadLetterNums, sub.statsKeys[0], 1)
 	return nil
@@ -210,7 +210,7 @@ func (sub *subscription) noteLost(d *delivery) {
 	if compactedAway(d.queue.source) {
 		return
 	}
-	sub.s.lost.Add(1)
+	sub.s.counters.lost.Add(1)
 	sub.s.o.Logger.Warn("an unacknowledged POP message was deleted or is corrupt", "group", sub.group,
 		"topic", string(sub.names[d.queue.retry]), "queue", int32(d.queue.id), "offset", int64(d.offset),
 		"hint", "keep invisible times below fileReservedTime")

@@ -89,10 +89,10 @@ func (p *search) count() {
 			s.o.Stats.Add(stats.GroupGetSize, key, bytes[retry])
 		}
 	}
-	s.delivered.Add(uint64(n))
-	s.brokerGets.Add(n)
+	s.counters.delivered.Add(uint64(n))
+	s.counters.brokerGets.Add(n)
 	if !s.o.Topics.IsSystemName(p.sub.names[0]) {
-		s.userGets.Add(n)
+		s.counters.userGets.Add(n)
 	}
 }
 
@@ -336,7 +336,7 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 		if got != taken {
 			p.w.entries = append(p.w.entries, q.entry(opAck, d.offset))
 		} else if counted {
-			p.sub.s.retried.Add(1)
+			p.sub.s.counters.retried.Add(1)
 		}
 	}
 	if len(p.w.entries) == before {

@@ -1,13 +1,17 @@
 package pop
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io/fs"
+	"log/slog"
 	"maps"
-	"path/filepath"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -15,6 +19,80 @@ import (
 
 // snapshotName is the file in Options.Dir.
 const snapshotName = "popState.bin"
+
+// snapshotFile is popState.bin, and what is known about its content.
+type snapshotFile struct {
+	fs   sysio.FS
+	path string
+
+	// changed says that the state is newer than the file. Requests set it without mu.
+	changed atomic.Bool
+
+	// mu guards the fields below. It is held from taking a snapshot until that is written, so that
+	// an older one never replaces a newer one. It comes before the subscriptions' locks.
+	mu           sync.Mutex
+	exists       bool
+	imported     importMarks // those in the file
+	mirrored     []byte      // the last content that Mirror has stored
+	apacheTimers bool        // see hasApacheTimers
+	recovered    bool        // the state in memory is complete, and may replace the file
+}
+
+// markChanged is called for every pop and ack. It loads first, so that they do not all write to one
+// cache line.
+func (file *snapshotFile) markChanged() {
+	if !file.changed.Load() {
+		file.changed.Store(true)
+	}
+}
+
+// read returns the snapshot. A missing or corrupt one is empty: the committed offsets are always a
+// safe place to resume, so neither is a reason not to start. It requires mu.
+func (file *snapshotFile) read(logger *slog.Logger) (*snapshot, error) {
+	file.imported = importMarks{}
+	data, err := sysio.ReadFile(file.fs, file.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return &snapshot{}, nil
+	} else if err != nil {
+		return nil, err
+	}
+	file.exists = true
+
+	f, err := parseSnapshot(data)
+	if err != nil {
+		logger.Warn("state file is corrupt", "file", file.path,
+			"consequence", "acknowledged POP messages may be delivered again", "err", err)
+		return &snapshot{}, nil
+	}
+	file.imported = f.imported
+	return f, nil
+}
+
+// write replaces the file. It requires mu.
+func (file *snapshotFile) write(f *snapshot) error {
+	if err := sysio.AtomicWriteFile(file.fs, file.path, f.encode(), false); err != nil {
+		return err
+	}
+	file.exists = true
+	file.imported = f.imported
+	return nil
+}
+
+// mirror replaces the file by the snapshot of a master. It requires mu.
+func (file *snapshotFile) mirror(body []byte) error {
+	if bytes.Equal(body, file.mirrored) {
+		return nil // an idle master keeps sending the same
+	}
+	// A body that Recover would discard must not replace a usable file.
+	if _, err := parseSnapshot(body); err != nil {
+		return err
+	}
+	if err := sysio.AtomicWriteFile(file.fs, file.path, body, false); err != nil {
+		return err
+	}
+	file.mirrored = body
+	return nil
+}
 
 // trust says whether Recover believes a saved offset that differs from the subscription's. The
 // values are stored.
@@ -139,28 +217,27 @@ func (s *Service) snapshot(t trust) *snapshot {
 	return f
 }
 
-// save writes the snapshot once the log is durable up to the state in it. It requires saveMu.
+// save writes the snapshot once the log is durable up to the state in it. It requires file.mu.
 func (s *Service) save(t trust) error {
-	s.changed.Store(false)
+	s.file.changed.Store(false)
 	f := s.snapshot(t)
 	err := s.sync(s.o.Store.Wrote())
 	if err == nil {
-		err = sysio.AtomicWriteFile(s.o.FS, filepath.Join(s.o.Dir, snapshotName), f.encode(), false)
+		err = s.file.write(f)
 	}
 	if err != nil {
-		s.changed.Store(true)
+		s.file.changed.Store(true)
 		return fmt.Errorf("save %s: %w", snapshotName, err)
 	}
-	s.saved, s.imported = true, f.imported
 	return nil
 }
 
 // Persist writes a snapshot if the state has changed, and forgets subscriptions that are long
 // unused. Call it periodically.
 func (s *Service) Persist() error {
-	s.saveMu.Lock()
-	defer s.saveMu.Unlock()
-	if !s.started || s.closed.Load() {
+	s.file.mu.Lock()
+	defer s.file.mu.Unlock()
+	if !s.file.recovered || s.closed.Load() {
 		return nil
 	}
 	now := now()
@@ -188,7 +265,7 @@ func (s *Service) Persist() error {
 		}
 	}
 	err := s.modes.save()
-	if s.changed.Load() {
+	if s.file.changed.Load() {
 		err = errors.Join(err, s.save(trustHigher))
 	}
 	return err
@@ -198,17 +275,13 @@ func (s *Service) Persist() error {
 // engine must still run.
 func (s *Service) Close() error {
 	s.Shutdown()
-	s.saveMu.Lock()
-	defer s.saveMu.Unlock()
+	s.file.mu.Lock()
+	defer s.file.mu.Unlock()
 	if s.closed.Swap(true) {
 		return nil
 	}
-	s.each(func(sub *subscription) {
-		if sub.timer != nil {
-			sub.timer.Stop()
-		}
-	})
-	if !s.started || !s.saved && !s.changed.Load() && maps.Equal(s.imported, s.importedNow()) {
+	s.each(func(sub *subscription) { sub.alarm.stop() })
+	if !s.file.recovered || !s.file.exists && !s.file.changed.Load() && maps.Equal(s.file.imported, s.importedNow()) {
 		return s.modes.save()
 	}
 	if err := s.o.Offsets.Persist(); err != nil {

@@ -3,7 +3,6 @@ package pop
 import (
 	"container/heap"
 	"errors"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -38,8 +37,7 @@ type subscription struct {
 	queues      [3][]*queue // by Handle.Retry and id; an element may be nil
 	readable    [3]int32    // how many of them are open for pops
 	timeouts    timeouts
-	timer       *time.Timer
-	timerDue    message.Millis // 0 if the timer is not set
+	alarm       alarm // for the first of the timeouts
 	owned       map[clients.ConnID]int64
 	attempts    map[string]int64 // number of queues by attempt id
 	lastPop     message.Millis
@@ -56,45 +54,38 @@ type subscription struct {
 // lock returns a subscription with its mu held. It is nil if it does not exist and create is false.
 func (s *Service) lock(key subKey, create bool) *subscription {
 	for {
-		s.mu.RLock()
-		sub := s.subs[key]
-		s.mu.RUnlock()
+		sub := s.registry.find(key)
 		if sub == nil && !create {
 			return nil
-		} else if sub == nil {
-			sub = s.add(subKey{strings.Clone(key.group), strings.Clone(key.topic)})
 		}
-		if sub.mu.Lock(); !sub.dropped {
+		if sub == nil {
+			sub = s.registry.add(s.newSubscription(key))
+		}
+
+		sub.mu.Lock()
+		if !sub.dropped {
 			return sub
 		}
-		sub.mu.Unlock()
+		sub.mu.Unlock() // it was dropped while we waited, and may have a successor by now
 	}
 }
 
-func (s *Service) add(key subKey) *subscription {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if sub := s.subs[key]; sub != nil {
-		return sub
-	}
+func (s *Service) newSubscription(key subKey) *subscription {
+	// The names may be parts of a larger request, which the subscription must not keep alive.
+	key = subKey{strings.Clone(key.group), strings.Clone(key.topic)}
 	sub := &subscription{s: s, subKey: key, groupName: []byte(key.group), grown: subscriptionBytes}
 	for retry := range uint8(len(sub.names)) {
 		name := RetryTopic(key.group, key.topic, retry)
-		sub.names[retry], sub.statsKeys[retry] = []byte(name), []byte(name+"@"+key.group)
+		sub.names[retry] = []byte(name)
+		sub.statsKeys[retry] = []byte(name + "@" + key.group)
 		sub.grown += 4 * int64(len(name))
-		s.watchers[name] = append(s.watchers[name], watcher{sub, retry})
 	}
-	s.subs[key] = sub
-	s.subCount.Add(1)
 	return sub
 }
 
 // each calls visit for every subscription, with its mu held.
 func (s *Service) each(visit func(*subscription)) {
-	s.mu.RLock()
-	all := slices.Collect(maps.Values(s.subs))
-	s.mu.RUnlock()
-	for _, sub := range all {
+	for _, sub := range s.registry.all() {
 		sub.visit(visit)
 	}
 }
@@ -249,9 +240,7 @@ func (sub *subscription) apply(e *entry) {
 	sub.touch(q)
 	switch e.op {
 	case opSeek:
-		for q.live > 0 {
-			sub.end(q.deliveries[0])
-		}
+		sub.endAll(q)
 		q.next = e.offset
 		q.committed = -1
 		q.serial = serials.Add(1)
@@ -291,7 +280,7 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 		q.insert(d)
 		q.next = max(q.next, e.offset+1)
 		sub.grown += deliveryBytes
-		sub.s.inFlight.Add(1)
+		sub.s.counters.inFlight.Add(1)
 	} else if d.is(flagOrdered) {
 		sub.stampMin = max(sub.stampMin, d.popTime+1)
 	}
@@ -303,9 +292,7 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 	heap.Push(&sub.timeouts, d)
 	d.owner = e.owner
 	if d.owner != 0 && count(&sub.owned, d.owner, 1) == 1 {
-		sub.s.mu.Lock()
-		sub.s.owners[ownerKey{d.owner, sub}] = struct{}{}
-		sub.s.mu.Unlock()
+		sub.s.registry.addOwner(d.owner, sub)
 	}
 }
 
@@ -315,9 +302,7 @@ func (sub *subscription) unwatch(d *delivery) {
 		heap.Remove(&sub.timeouts, d.index)
 	}
 	if d.owner != 0 && count(&sub.owned, d.owner, -1) == 0 {
-		sub.s.mu.Lock()
-		delete(sub.s.owners, ownerKey{d.owner, sub})
-		sub.s.mu.Unlock()
+		sub.s.registry.removeOwner(d.owner, sub)
 	}
 	d.owner = 0
 }
@@ -326,7 +311,7 @@ func (sub *subscription) end(d *delivery) {
 	sub.unwatch(d)
 	d.queue.remove(d)
 	sub.grown -= deliveryBytes
-	sub.s.inFlight.Add(-1)
+	sub.s.counters.inFlight.Add(-1)
 }
 
 // endAcked ends the acknowledged deliveries at the start of the batch.
@@ -350,31 +335,25 @@ func (sub *subscription) setAttempt(q *queue, attempt string) {
 // forget removes the subscription from the service. Its held pops start over.
 func (sub *subscription) forget() {
 	for q := range sub.eachQueue {
-		for q.live > 0 {
-			sub.end(q.deliveries[0])
-		}
+		sub.endAll(q)
 	}
-	s := sub.s
-	s.state.add(sub.group, 0, -sub.bytes)
+	sub.s.state.add(sub.group, 0, -sub.bytes)
+
+	// The caller still settles, which must neither commit offsets nor charge memory again.
 	sub.dropped = true
 	sub.touched = nil
 	sub.grown = 0
-	if sub.timer != nil {
-		sub.timer.Stop()
-	}
-	s.mu.Lock()
-	delete(s.subs, sub.subKey)
-	for _, name := range sub.names {
-		rest := slices.DeleteFunc(s.watchers[string(name)], func(w watcher) bool { return w.sub == sub })
-		s.watchers[string(name)] = rest
-		if len(rest) == 0 {
-			delete(s.watchers, string(name))
-		}
-	}
-	s.mu.Unlock()
-	s.subCount.Add(-1)
-	s.changed.Store(true)
+
+	sub.alarm.stop()
+	sub.s.registry.remove(sub)
+	sub.s.file.markChanged()
 	sub.waits.close()
+}
+
+func (sub *subscription) endAll(q *queue) {
+	for q.live > 0 {
+		sub.end(q.deliveries[0])
+	}
 }
 
 // settle brings what is derived from the state up to date: committed offsets, ready queues, the
@@ -394,8 +373,8 @@ func (sub *subscription) settle() {
 			sub.waits.mark(q.retry, q.id)
 		}
 	}
-	if len(sub.touched) > 0 && !s.changed.Load() {
-		s.changed.Store(true)
+	if len(sub.touched) > 0 {
+		s.file.markChanged()
 	}
 	sub.touched = sub.touched[:0]
 	if sub.grown != 0 {
@@ -403,22 +382,40 @@ func (sub *subscription) settle() {
 		sub.bytes, sub.grown = sub.bytes+sub.grown, 0
 	}
 	if len(sub.timeouts) > 0 {
-		sub.setTimer(sub.timeouts[0].due)
+		sub.alarm.set(sub.timeouts[0].due, sub)
 	}
 }
 
-// setTimer makes expire run at due, unless it will earlier.
-func (sub *subscription) setTimer(due message.Millis) {
-	if sub.timerDue != 0 && sub.timerDue <= due {
+// alarm calls a subscription's expire on a new goroutine. The subscription's mu guards it.
+type alarm struct {
+	timer *time.Timer    // nil until it is first set
+	due   message.Millis // 0 if it is not set
+}
+
+// set makes sub.expire run at due, unless it will earlier.
+func (a *alarm) set(due message.Millis, sub *subscription) {
+	// Ringing early only costs an empty round, so an ack need not move the timer.
+	if a.due != 0 && a.due <= due {
 		return
 	}
-	sub.timerDue = max(due, 1)
+	a.due = max(due, 1)
+
 	// The timer does not follow a step of the clock, so it is never set far ahead.
 	wait := min(time.Until(time.UnixMilli(int64(due))), time.Minute)
-	if sub.timer == nil {
-		sub.timer = time.AfterFunc(wait, sub.expire)
+	if a.timer == nil {
+		a.timer = time.AfterFunc(wait, sub.expire)
 	} else {
-		sub.timer.Reset(wait)
+		a.timer.Reset(wait)
+	}
+}
+
+// clear makes the next set take effect, whatever its time.
+func (a *alarm) clear() { a.due = 0 }
+
+// stop cancels the alarm. A call of expire that has already begun still gets the lock afterwards.
+func (a *alarm) stop() {
+	if a.timer != nil {
+		a.timer.Stop()
 	}
 }
 

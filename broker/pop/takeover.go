@@ -120,7 +120,7 @@ func (s *Service) apacheQueues() (timers *store.Queue, revive []*store.Queue) {
 			revive = append(revive, q)
 		}
 	}
-	if s.apacheTimers {
+	if s.file.apacheTimers {
 		timers = s.o.Store.LookupQueue([]byte(topics.TimerTopic), 0)
 	}
 	return timers, revive
@@ -144,7 +144,7 @@ func (s *Service) importedNow() importMarks {
 // scanApache calls visit for the records of q that have one of the tags, starting at from or after
 // the last takeover.
 func (s *Service) scanApache(q *store.Queue, from message.QueueOffset, tags []message.TagsCode, visit func(string, *message.View)) error {
-	if mark := s.imported[markName(q)]; mark <= q.Max() {
+	if mark := s.file.imported[markName(q)]; mark <= q.Max() {
 		from = max(from, mark)
 	}
 	var buf []byte

@@ -15,14 +15,9 @@ import (
 //
 // hot: one atomic load while POP is unused.
 func (s *Service) Arrived(q *store.Queue) {
-	if s.subCount.Load() == 0 {
-		return
+	if s.registry.size.Load() != 0 {
+		s.registry.arrived(q)
 	}
-	s.mu.RLock()
-	for _, w := range s.watchers[q.Topic()] {
-		w.sub.waits.mark(w.retry, q.ID())
-	}
-	s.mu.RUnlock()
 }
 
 // waitList holds a subscription's ready queues, those in which a pop may find something, and the
