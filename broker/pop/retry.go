@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"math"
 	"strconv"
+	"time"
 
 	"peregrine/broker/stats"
 	"peregrine/broker/topics"
@@ -214,4 +215,37 @@ func (sub *subscription) noteLost(d *delivery) {
 	sub.s.o.Logger.Warn("an unacknowledged POP message was deleted or is corrupt", "group", sub.group,
 		"topic", string(sub.names[d.queue.retry]), "queue", int32(d.queue.id), "offset", int64(d.offset),
 		"hint", "keep invisible times below fileReservedTime")
+}
+
+// alarm calls a subscription's expire on a new goroutine. The subscription's mu guards it.
+type alarm struct {
+	timer *time.Timer    // nil until it is first set
+	due   message.Millis // 0 if it is not set
+}
+
+// set makes sub.expire run at due, unless it will earlier.
+func (a *alarm) set(due message.Millis, sub *subscription) {
+	// Ringing early only costs an empty round, so an ack need not move the timer.
+	if a.due != 0 && a.due <= due {
+		return
+	}
+	a.due = max(due, 1)
+
+	// The timer does not follow a step of the clock, so it is never set far ahead.
+	wait := min(time.Until(time.UnixMilli(int64(due))), time.Minute)
+	if a.timer == nil {
+		a.timer = time.AfterFunc(wait, sub.expire)
+	} else {
+		a.timer.Reset(wait)
+	}
+}
+
+// clear makes the next set take effect, whatever its time.
+func (a *alarm) clear() { a.due = 0 }
+
+// stop cancels the alarm. A call of expire that has already begun still gets the lock afterwards.
+func (a *alarm) stop() {
+	if a.timer != nil {
+		a.timer.Stop()
+	}
 }

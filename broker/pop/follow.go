@@ -1,0 +1,72 @@
+package pop
+
+import (
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// active reports whether the group pops this topic.
+func (sub *subscription) active(now message.Millis) bool {
+	return now-sub.lastPop < activeFor || sub.waits.count(AnyQueue, true) > 0
+}
+
+// follow adapts q to what has happened outside this package: its deletion, or a commit by a pull
+// consumer or an administrator. A lower offset is ignored while the group pops, because a member
+// that still pulls keeps committing its old position.
+func (sub *subscription) follow(q *queue, now message.Millis) *wire.Error {
+	if source := sub.source(q); source != nil && source.Gone() {
+		err := sub.commit(q.entry(opSeek, 0))
+		if err == nil {
+			q.source = nil
+			sub.source(q)
+		}
+		return err
+	}
+	offset, ok := sub.s.o.Offsets.Query(sub.groupName, sub.names[q.retry], q.id)
+	if !ok || offset == q.committed || q.committed < 0 {
+		return nil
+	}
+	switch offset = min(offset, sub.endOf(q)); {
+	case offset > q.first():
+		return sub.commitOver(q, q.entry(opAdvance, offset))
+	case offset < q.first() && !sub.active(now):
+		return sub.seek(q, offset, now)
+	}
+	return sub.commitOver(q)
+}
+
+// commitOver is commit, but also replaces an offset that someone else has committed.
+func (sub *subscription) commitOver(q *queue, entries ...entry) *wire.Error {
+	if err := sub.commit(entries...); err != nil {
+		return err
+	}
+	q.committed = -1
+	sub.touch(q)
+	sub.settle()
+	return nil
+}
+
+func (sub *subscription) endOf(q *queue) message.QueueOffset {
+	if source := sub.source(q); source != nil {
+		return source.Max()
+	}
+	return 0
+}
+
+func (sub *subscription) seek(q *queue, offset message.QueueOffset, now message.Millis) *wire.Error {
+	sub.stampMin = max(sub.stampMin, now+1)
+	return sub.commit(q.entry(opSeek, min(offset, sub.endOf(q))))
+}
+
+// orphaned reports whether the group or the topic has been deleted.
+func (sub *subscription) orphaned() bool {
+	return sub.topicRef != nil && (sub.s.o.Topics.Find(sub.topic) != sub.topicRef || sub.s.o.Groups.Find(sub.group) != sub.groupRef)
+}
+
+// drop forgets the subscription, even if that cannot be logged. A successor starts with a seek in
+// each queue, and Recover drops a subscription whose topic is gone.
+func (sub *subscription) drop() {
+	if e := (entry{op: opDrop}); sub.commit(e) != nil {
+		sub.apply(&e)
+	}
+}

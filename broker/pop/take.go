@@ -1,0 +1,152 @@
+package pop
+
+import (
+	"errors"
+	"slices"
+	"strings"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/wire"
+)
+
+// outcome is what a pop did with a message.
+type outcome uint8
+
+const (
+	taken   outcome = iota
+	left            // for a later pop
+	skipped         // by the filter, or moved to the dead letter queue
+	missing         // deleted or corrupt
+)
+
+// take reads a message and adds it to the result. fresh is set unless it has a delivery.
+func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeats int32, fresh bool) (outcome, *wire.Error) {
+	r := p.r
+	m, got := p.read(q.source, offset, u)
+	if got != taken {
+		return got, nil
+	}
+	m.ReconsumeTimes = addCounts(m.View.ReconsumeTimes, repeats)
+	if fresh && r.Filter != nil {
+		p.work -= r.Filter.Cost(len(m.View.Properties)) / recordUnitBytes
+	}
+	switch {
+	case fresh && !p.sub.selects(r, q.retry, &m.View):
+		p.res.dropLast()
+		return skipped, nil
+	case p.probe:
+		p.found = true
+		return left, nil
+	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, topics.DLQPrefix):
+		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
+		if p.res.dropLast(); err != nil {
+			return left, err
+		}
+		if fresh {
+			p.w.entries = append(p.w.entries, q.entry(opSkip, offset+1))
+		}
+		return skipped, nil
+	}
+	e := q.entry(opDeliver, offset)
+	e.popTime = p.popTime
+	e.invisible = message.Millis(r.Invisible.Milliseconds())
+	e.repeats = repeats
+	e.due = e.popTime + e.invisible
+	if r.Owner != 0 {
+		e.owner = r.Owner
+		e.due = max(e.due, e.popTime+renewMax)
+		e.flags = flagRenewed
+	}
+	if r.Ordered {
+		e.flags |= flagOrdered
+	}
+	m.Handle = Handle{Retry: q.retry, Ordered: r.Ordered, QueueID: q.id, Offset: offset, PopTime: e.popTime, Invisible: e.invisible}
+	p.w.entries = append(p.w.entries, e)
+	return taken, nil
+}
+
+// selects reports whether a record belongs to the request.
+func (sub *subscription) selects(r *Request, retry uint8, v *message.View) bool {
+	return (retry == 0 || sub.s.isRetryOf(sub.group, retry, v)) && (r.Filter == nil || r.Filter.MatchProperties(v.Properties))
+}
+
+// isRetryOf reports whether a record in a POP retry topic of a group belongs to it. Groups a, a_b
+// and a_b_c share %RETRY%a_b_c, and must not receive each other's messages.
+func (s *Service) isRetryOf(group string, retry uint8, v *message.View) bool {
+	if origin, ok := message.GetProperty(v.Properties, message.PropertyOriginGroup); ok {
+		return string(origin) == group
+	}
+	// While new retries go to this topic, some may lack the property; see copyOf.
+	return retry != 1 || !s.config.Load().EnableRetryTopicV2 ||
+		s.o.Groups.Find(strings.TrimPrefix(string(v.Topic), topics.RetryPrefix)) == nil
+}
+
+// read appends a record to the result, within the limits on its size.
+func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit) (*Message, outcome) {
+	res := p.res
+	u, err := p.reader.Resolve(source, offset, u)
+	if err != nil && !isMissing(err) {
+		return nil, p.leave(err)
+	}
+	if u.Hidden() {
+		return nil, missing
+	}
+	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
+	p.full = len(res.Messages) > 0 && int64(res.bytes)+size > resultBytesMax
+	if p.full {
+		return nil, left
+	}
+	p.full = !res.budget.take(copies * size)
+	if p.full {
+		p.needs = copies * size
+		return nil, left
+	}
+	if res.buf == nil {
+		res.buf = buffers.Get().(*[]byte)
+	}
+	p.work -= recordUnits + int(size/recordUnitBytes)
+	res.Messages = append(res.Messages, Message{})
+	m, start := &res.Messages[len(res.Messages)-1], len(*res.buf)
+	buf, err := p.reader.Read(source, *res.buf, offset, u, &m.View)
+	if err != nil {
+		res.Messages = res.Messages[:len(res.Messages)-1]
+		if res.budget.release(copies * size); isMissing(err) {
+			return nil, missing
+		}
+		return nil, p.leave(err)
+	}
+	*res.buf, m.Record = buf, slices.Clip(buf[start:])
+	res.bytes += len(m.Record)
+	res.reserved += copies * int64(len(m.Record))
+	if spare := size - int64(len(m.Record)); spare > 0 { // the rest of a batch record
+		res.budget.release(copies * spare)
+	}
+	return m, taken
+}
+
+// leave notes why a message cannot be read now.
+func (p *search) leave(cause error) outcome {
+	p.unread.note(cause)
+	return left
+}
+
+// copies is how many times a record is in memory at most: in the result and in the response.
+const copies = 2
+
+// dropLast undoes a read.
+func (res *Result) dropLast() {
+	last := len(res.Messages) - 1
+	size := len(res.Messages[last].Record)
+	*res.buf = (*res.buf)[:len(*res.buf)-size]
+	res.Messages[last] = Message{}
+	res.Messages = res.Messages[:last]
+	res.bytes -= size
+	res.reserved -= copies * int64(size)
+	res.budget.release(copies * int64(size))
+}
+
+func isMissing(err error) bool {
+	return errors.Is(err, store.ErrOutOfRange) || errors.Is(err, store.ErrNoRecord)
+}
