@@ -15,25 +15,39 @@ func (sub *subscription) lookup(h Handle, now message.Millis) *delivery {
 	if q == nil {
 		return nil
 	}
+
+	// A repeated or changed delivery has other times, so its earlier handles no longer match.
 	d := q.find(h.Offset)
-	if d == nil || d.popTime != h.PopTime || d.invisible != h.Invisible || d.is(flagOrdered) != h.Ordered || d.is(flagAcked) ||
-		d.due <= now {
+	if d == nil || d.popTime != h.PopTime || d.invisible != h.Invisible || d.is(flagOrdered) != h.Ordered {
+		return nil
+	}
+	// The handle expires on time, however late the retry runs.
+	if d.is(flagAcked) || d.due <= now {
 		return nil
 	}
 	return d
 }
 
-// wasAcked reports whether h could be the unexpired handle of an acknowledged message. Nothing is
-// remembered about those, so it goes by what is not the case.
+// wasAcked reports whether h could be the unexpired handle of an acknowledged message. A client
+// repeats an ack whose response it has lost, and that should succeed. Acknowledged messages are not
+// remembered, so this rules out the other explanations.
 func (sub *subscription) wasAcked(h Handle, now message.Millis) bool {
 	q := sub.queue(h.Retry, h.QueueID)
-	if q == nil || h.Offset < 0 || h.Offset >= q.next || h.PopTime <= 0 || h.PopTime > now+stampLeadMax ||
-		h.Invisible > message.Millis(InvisibleMax.Milliseconds()) || h.Invisible <= now-h.PopTime {
-		return false
+	if q == nil || h.Offset < 0 || h.Offset >= q.next {
+		return false // the message was never popped
 	}
+	if h.PopTime <= 0 || h.PopTime > now+stampLeadMax || h.Invisible > message.Millis(InvisibleMax.Milliseconds()) {
+		return false // no pop gives out such a handle
+	}
+	if h.Invisible <= now-h.PopTime {
+		return false // it has expired, so the message may have been retried instead
+	}
+
+	// Only an ordered delivery can exist and be acknowledged. Any other has a newer handle.
 	if d := q.find(h.Offset); d != nil {
 		return d.is(flagAcked) && d.popTime == h.PopTime && d.invisible == h.Invisible
 	}
+	// The delivery has ended before h expired: by an ack, or by a retry that was brought forward.
 	return !sub.s.superseded.has(recentKey{q.serial, h.Offset})
 }
 
@@ -49,6 +63,8 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 			s.counters.staleHandle.Add(1)
 		}
 	}
+
+	// An ack creates no subscription: without one, no handle can be valid.
 	sub := s.lock(subKey{group, topic}, false)
 	if sub == nil {
 		for i := range handles {
@@ -57,7 +73,9 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 		return errs
 	}
 	defer sub.mu.Unlock()
-	w, now := scratches.Get().(*scratch), now()
+
+	now := now()
+	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
 	for from := 0; from < len(handles); from += entriesPerRecord {
 		part := handles[from:min(from+entriesPerRecord, len(handles))]
@@ -65,8 +83,11 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 		var followed *queue
 		var err *wire.Error
 		for i, h := range part {
+			// A foreign commit or a deletion may have ended the delivery, and the ack's own commit
+			// would overwrite a foreign offset unseen.
 			if q := sub.queue(h.Retry, h.QueueID); q != nil && q != followed && err == nil {
-				followed, err = q, sub.follow(q, now)
+				followed = q
+				err = sub.follow(q, now)
 			}
 			if d := sub.lookup(h, now); d != nil {
 				w.entries = append(w.entries, d.queue.entry(opAck, d.offset))
@@ -74,6 +95,8 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 				fail(from+i, ErrStaleHandle)
 			}
 		}
+
+		// This is step 2 of the package comment.
 		if err == nil {
 			err = sub.commit(w.entries...)
 		}
@@ -81,6 +104,9 @@ func (s *Service) Ack(group, topic string, handles []Handle) (errs []*wire.Error
 			s.counters.acked.Add(uint64(len(w.entries)))
 			continue
 		}
+
+		// Only the deliveries that are still there have failed. The other handles keep their
+		// result.
 		for i, h := range part {
 			if sub.lookup(h, now) != nil {
 				fail(from+i, err)
@@ -95,6 +121,8 @@ func (s *Service) withDelivery(group, topic string, h Handle, f func(*subscripti
 	if sub := s.lock(subKey{group, topic}, false); sub != nil {
 		defer sub.mu.Unlock()
 		now := now()
+
+		// As in Ack, changes from outside come first.
 		if q := sub.queue(h.Retry, h.QueueID); q != nil {
 			if err := sub.follow(q, now); err != nil {
 				return err
@@ -115,12 +143,19 @@ func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration
 		return h, errInvisible
 	}
 	err := s.withDelivery(group, topic, h, func(sub *subscription, old *delivery, now message.Millis) *wire.Error {
-		l := lease{popTime: stamp(now, old.popTime+1), invisible: message.Millis(d.Milliseconds()), repeats: old.repeats,
-			flags: old.flags&flagOrdered | flagChanged}
+		// The pop time moves on even within one millisecond, so that the old handle becomes stale.
+		// The client has now chosen the time itself, which ends a renewal.
+		l := lease{
+			popTime:   stamp(now, old.popTime+1),
+			invisible: message.Millis(d.Milliseconds()),
+			repeats:   old.repeats,
+			flags:     old.flags&flagOrdered | flagChanged,
+		}
 		l.due = l.popTime + l.invisible
 		if suspend {
 			l.flags |= flagSuspended
 		}
+
 		err := sub.commit(old.entry(l))
 		if err == nil {
 			h.PopTime, h.Invisible = l.popTime, l.invisible
@@ -132,6 +167,7 @@ func (s *Service) ChangeInvisible(group, topic string, h Handle, d time.Duration
 
 // DeadLetter moves a delivered message to the group's dead letter queue and acknowledges it.
 func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
+	// As in expire, the semaphore comes before the lock.
 	s.copiers <- struct{}{}
 	defer func() { <-s.copiers }()
 	return s.withDelivery(group, topic, h, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
@@ -143,6 +179,8 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 		} else if err := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, d.repeats)); err != nil {
 			return err
 		}
+
+		// As for a retry, the ack follows the copy, so a crash between them loses nothing.
 		return sub.commit(d.queue.entry(opAck, d.offset))
 	})
 }
@@ -151,19 +189,26 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 // its pops first.
 func (s *Service) Release(owner clients.ConnID) {
 	for _, sub := range s.registry.ownedBy(owner) {
-		sub.visit(func(sub *subscription) {
-			var entries []entry
-			now := now()
-			for _, d := range sub.timeouts {
-				if l := d.lease; d.owner == owner {
-					l.due, l.flags = now, l.flags&^flagRenewed|flagChanged
-					entries = append(entries, d.entry(l))
-				}
-			}
-			if sub.commit(entries...) != nil { // a restart also ends the renewal
-				sub.applyAll(entries)
-				sub.settle()
-			}
-		})
+		sub.visit(func(sub *subscription) { sub.release(owner, now()) })
+	}
+}
+
+func (sub *subscription) release(owner clients.ConnID, now message.Millis) {
+	// Making the deliveries due is enough: the alarm then retries them like any others.
+	var entries []entry
+	for _, d := range sub.timeouts {
+		if d.owner == owner {
+			e := d.entry(d.lease)
+			e.due = now
+			e.flags = e.flags&^flagRenewed | flagChanged
+			entries = append(entries, e)
+		}
+	}
+
+	// The connection is gone and cannot try again, so the change applies even if it is not logged.
+	// That is safe, because a restart also ends the renewal.
+	if err := sub.commit(entries...); err != nil {
+		sub.applyAll(entries)
+		sub.settle()
 	}
 }

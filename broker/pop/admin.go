@@ -27,6 +27,8 @@ func (s *Service) Progress(group, topic string, id message.QueueID) (next messag
 	if q == nil || q.live == 0 {
 		return 0, 0, false
 	}
+
+	// If someone else has committed since, the deliveries are out of date until follow has run.
 	offset, _ := s.o.Offsets.Query(sub.groupName, sub.names[q.retry], id)
 	return q.next, q.live, offset == q.committed
 }
@@ -49,19 +51,25 @@ func (s *Service) Seek(group, topic string, offsets map[message.QueueID]message.
 	if sub == nil {
 		return nil
 	}
+
+	// A queue without state needs no seek: its first pop starts at the committed offset.
 	var entries []entry
 	for id, offset := range offsets {
 		if q := sub.queue(retry, id); q != nil {
 			entries = append(entries, q.entry(opSeek, min(max(offset, 0), sub.endOf(q))))
 		}
 	}
+
+	// As in subscription.seek, the old handles must not match new deliveries.
 	sub.stampMin = max(sub.stampMin, now()+1)
 	err := sub.commit(entries...)
 	unlogged := sub.unlogged
-	sub.mu.Unlock()
+	sub.mu.Unlock() // Persist locks every subscription
 	if err != nil {
 		return err
 	}
+
+	// The disk was too full to log the seek, so only a snapshot can keep a crash from undoing it.
 	if unlogged {
 		if err := s.Persist(); err != nil {
 			return wire.NewError(wire.ResponseSystemError, "the change is in effect, but saving it failed: "+err.Error())
@@ -88,6 +96,8 @@ func (s *Service) Prune() (changed bool) {
 			changed = true
 			return
 		}
+
+		// A retry topic can be deleted while its group and topic remain.
 		for q := range sub.eachQueue {
 			if q.source != nil && q.source.Gone() {
 				_ = sub.follow(q, now()) // the next pop tries again

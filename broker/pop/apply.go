@@ -3,6 +3,8 @@ package pop
 import (
 	"container/heap"
 	"strings"
+
+	"peregrine/internal/message"
 )
 
 func (sub *subscription) applyAll(entries []entry) {
@@ -11,8 +13,9 @@ func (sub *subscription) applyAll(entries []entry) {
 	}
 }
 
-// apply changes the state in memory. It accepts any entry that parseRecord does. Call settle
-// afterwards.
+// apply changes the state in memory. Requests and Recover both use it, which is why a replay gives
+// the state that the broker had. It accepts any entry that parseRecord does, because a replay may
+// start without the snapshot that the entries built on. Call settle afterwards.
 func (sub *subscription) apply(e *entry) {
 	if sub.dropped {
 		return
@@ -23,30 +26,28 @@ func (sub *subscription) apply(e *entry) {
 	}
 	q := sub.queue(e.retry, e.id)
 	if q == nil {
-		missing := max(0, int(e.id)+1-len(sub.queues[e.retry]))
-		q = &queue{retry: e.retry, id: e.id, committed: -1, serial: serials.Add(1)}
-		sub.queues[e.retry] = append(sub.queues[e.retry], make([]*queue, missing)...)
-		sub.queues[e.retry][e.id] = q
-		sub.grown += queueBytes
+		q = sub.addQueue(e.retry, e.id)
 	}
 	sub.touch(q)
 	switch e.op {
 	case opSeek:
 		sub.endAll(q)
 		q.next = e.offset
-		q.committed = -1
-		q.serial = serials.Add(1)
+		q.committed = -1          // so that settle overwrites whatever the offset table has
+		q.serial = serials.Add(1) // so that Service.superseded no longer applies to these offsets
 	case opAdvance:
 		for q.live > 0 && q.deliveries[0].offset < e.offset {
 			sub.end(q.deliveries[0])
 		}
-		sub.endAcked(q)
+		sub.endAcked(q) // the batch may now start with an acknowledged delivery
 		q.next = max(q.next, e.offset)
 	case opSkip:
 		q.next = max(q.next, e.offset)
 	case opDeliver:
 		sub.deliver(q, e)
 	case opAck:
+		// An ordered delivery stays until all before it are acknowledged. If one of those expires,
+		// this message is repeated after it.
 		if d := q.find(e.offset); d != nil && d.is(flagOrdered) {
 			sub.unwatch(d)
 			d.flags |= flagAcked
@@ -59,12 +60,24 @@ func (sub *subscription) apply(e *entry) {
 	}
 }
 
+func (sub *subscription) addQueue(retry uint8, id message.QueueID) *queue {
+	q := &queue{retry: retry, id: id, committed: -1, serial: serials.Add(1)}
+	missing := max(0, int(id)+1-len(sub.queues[retry]))
+	sub.queues[retry] = append(sub.queues[retry], make([]*queue, missing)...)
+	sub.queues[retry][id] = q
+	sub.grown += queueBytes
+	return q
+}
+
+// touch makes the next settle look at q.
 func (sub *subscription) touch(q *queue) {
 	if !q.touched {
-		q.touched, sub.touched = true, append(sub.touched, q)
+		q.touched = true
+		sub.touched = append(sub.touched, q)
 	}
 }
 
+// deliver adds the delivery of an entry, or gives an existing one a new lease.
 func (sub *subscription) deliver(q *queue, e *entry) {
 	d := q.find(e.offset)
 	if d == nil {
@@ -74,14 +87,19 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 		sub.grown += deliveryBytes
 		sub.s.counters.inFlight.Add(1)
 	} else if d.is(flagOrdered) {
+		// An ordered message is repeated at the same offset. No later pop may revive the handle
+		// that is being replaced.
 		sub.stampMin = max(sub.stampMin, d.popTime+1)
 	}
+
 	sub.unwatch(d)
 	d.lease = e.lease
 	if d.is(flagAcked) {
-		return
+		return // from a snapshot or a takeover; it only waits for the earlier ones of its batch
 	}
 	heap.Push(&sub.timeouts, d)
+
+	// The registry lists an owner once per subscription, from its first delivery to its last.
 	d.owner = e.owner
 	if d.owner != 0 && count(&sub.owned, d.owner, 1) == 1 {
 		sub.s.registry.addOwner(d.owner, sub)
@@ -123,6 +141,7 @@ func (sub *subscription) setAttempt(q *queue, attempt string) {
 	if q.attempt != "" {
 		count(&sub.attempts, q.attempt, -1)
 	}
+
 	sub.grown += int64(len(attempt) - len(q.attempt))
 	q.attempt = strings.Clone(attempt)
 	if attempt != "" {
@@ -149,31 +168,50 @@ func (sub *subscription) forget() {
 }
 
 // settle brings what is derived from the state up to date: committed offsets, ready queues, the
-// memory account and the timer.
+// memory account and the alarm. It is separate from apply so that it runs once for many entries,
+// and not at all until Recover has the whole state.
 func (sub *subscription) settle() {
-	s, now := sub.s, now()
+	now := now()
 	for _, q := range sub.touched {
 		q.touched = false
 		if q.attempt != "" && len(q.batch()) == 0 {
-			sub.setAttempt(q, "")
+			sub.setAttempt(q, "") // there is nothing left to repeat
 		}
-		if first := q.first(); first != q.committed && !sub.provisional &&
-			s.o.Offsets.Commit(sub.groupName, sub.names[q.retry], q.id, first) {
-			q.committed = first
-		}
+		sub.commitOffset(q)
+
+		// No arrival announces what a pop has left, or a queue that an ack has unblocked.
 		if sub.hasWork(q, now) {
 			sub.waits.mark(q.retry, q.id)
 		}
 	}
 	if len(sub.touched) > 0 {
-		s.file.markChanged()
+		sub.s.file.markChanged()
 	}
 	sub.touched = sub.touched[:0]
+
+	// Logged entries cannot be rejected, so this ignores the limit. Pops check it beforehand.
 	if sub.grown != 0 {
-		s.state.add(sub.group, 0, sub.grown)
-		sub.bytes, sub.grown = sub.bytes+sub.grown, 0
+		sub.s.state.add(sub.group, 0, sub.grown)
+		sub.bytes += sub.grown
+		sub.grown = 0
 	}
+
+	// This starts every retry, including those of the deliveries that Recover has brought back.
 	if len(sub.timeouts) > 0 {
 		sub.alarm.set(sub.timeouts[0].due, sub)
+	}
+}
+
+// commitOffset puts the offset of the first unacknowledged message into the offset table.
+func (sub *subscription) commitOffset(q *queue) {
+	first := q.first()
+	if first == q.committed || sub.provisional {
+		return
+	}
+
+	// A full table rejects the commit. committed then stays, so that the next settle tries again
+	// and the subscription is not forgotten as unused.
+	if ok := sub.s.o.Offsets.Commit(sub.groupName, sub.names[q.retry], q.id, first); ok {
+		q.committed = first
 	}
 }

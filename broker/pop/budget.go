@@ -14,7 +14,7 @@ import (
 type quota struct {
 	limit int64
 
-	mu      sync.Mutex // leaf
+	mu      sync.Mutex // guards the fields below; leaf
 	used    int64
 	groups  map[string]int64
 	clients map[clients.ConnID]int64
@@ -69,7 +69,7 @@ func count[K comparable](m *map[K]int64, key K, n int64) int64 {
 // resultBudget bounds the records that are copied but not yet sent.
 type resultBudget struct {
 	limit int64
-	used  atomic.Int64
+	used  atomic.Int64                  // bytes that are reserved
 	freed atomic.Pointer[chan struct{}] // closed by the next release
 }
 
@@ -77,6 +77,8 @@ type resultBudget struct {
 func (b *resultBudget) take(n int64) bool {
 	for {
 		used := b.used.Load()
+
+		// Without the exception, a record above the limit would block its queue forever.
 		if used > 0 && used+n > b.limit {
 			return false
 		}
@@ -91,6 +93,9 @@ func (b *resultBudget) release(n int64) {
 		return
 	}
 	b.used.Add(-n)
+
+	// There is rarely a waiter, so load before the more expensive swap. Only the release that gets
+	// the channel closes it.
 	if b.freed.Load() != nil {
 		if c := b.freed.Swap(nil); c != nil {
 			close(*c)
@@ -101,12 +106,16 @@ func (b *resultBudget) release(n int64) {
 // room returns a channel that is closed when n bytes may fit.
 func (b *resultBudget) room(n int64) <-chan struct{} {
 	c := make(chan struct{})
+
+	// All waiters share one channel. The loop repeats if a release takes it away in between.
 	for !b.freed.CompareAndSwap(nil, &c) {
 		if shared := b.freed.Load(); shared != nil {
 			c = *shared
 			break
 		}
 	}
+
+	// Check again: a release that came before the channel was there has closed nothing.
 	if used := b.used.Load(); used == 0 || used+n <= b.limit {
 		c = make(chan struct{})
 		close(c)
@@ -135,9 +144,12 @@ var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // Release empties the result for reuse. Its views become invalid. Pop calls it first.
 func (res *Result) Release() {
+	// If stop fails, the context has ended and releaseAfter has returned the reservation.
 	if res.budget != nil && (res.stop == nil || res.stop()) {
 		res.budget.release(res.reserved)
 	}
+
+	// The pool is outside the budget, so it does not keep the buffers of large messages.
 	if res.buf != nil && cap(*res.buf) <= pooledBytesMax {
 		*res.buf = (*res.buf)[:0]
 		buffers.Put(res.buf)
@@ -146,7 +158,8 @@ func (res *Result) Release() {
 	*res = Result{Messages: res.Messages[:0]}
 }
 
-// releaseAfter returns the reservation, but not the buffer, when ctx ends.
+// releaseAfter returns the reservation when ctx ends, so that a response which is never sent does
+// not starve other pops. The buffer stays, because the caller may still be reading it.
 func (res *Result) releaseAfter(ctx context.Context) {
 	if ctx.Done() != nil {
 		budget, n := res.budget, res.reserved
@@ -157,7 +170,7 @@ func (res *Result) releaseAfter(ctx context.Context) {
 // recentSet remembers the latest messages that were given back while an earlier handle had not
 // expired. Without it, such a handle would look like one that is acknowledged twice.
 type recentSet struct {
-	mu       sync.Mutex // leaf
+	mu       sync.Mutex // guards both generations; leaf
 	new, old map[recentKey]struct{}
 }
 
@@ -169,6 +182,9 @@ type recentKey struct {
 func (r *recentSet) add(key recentKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
+	// Dropping a whole generation bounds the memory without tracking ages. A forgotten key only
+	// makes a stale ack succeed without effect.
 	if r.new == nil || len(r.new) >= supersededMax {
 		r.old, r.new = r.new, map[recentKey]struct{}{}
 	}

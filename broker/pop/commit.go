@@ -29,28 +29,39 @@ var scratches = sync.Pool{New: func() any { return new(scratch) }}
 // goes back to the last snapshot, which repeats messages but loses none.
 func (sub *subscription) commit(entries ...entry) *wire.Error {
 	defer sub.settle()
+
+	// A notification leaves no trace on disk; see subscription.provisional.
 	if sub.provisional {
 		sub.applyAll(entries)
 		return nil
 	}
+
 	for part := range slices.Chunk(entries, entriesPerRecord) {
 		var err error
-		if sub.unlogged { // or else a replay of part could pass a delivery that the log lacks
+
+		// The log has missed changes while the disk was full, and needs the whole state first. A
+		// replay of part alone could move past a message whose delivery it has never seen.
+		if sub.unlogged {
 			err = sub.eachImagePart(sub.log)
 		}
 		if err == nil {
 			err = sub.log(part)
 		}
+
+		// If the log rejects the change for another reason, such as overload, the change does not
+		// happen and the client tries again.
 		if err != nil && !errors.Is(err, store.ErrDiskFull) {
 			return rejectionOf(err)
 		}
+
 		sub.unlogged = err != nil
 		sub.applyAll(part)
 	}
 	return nil
 }
 
-// log appends one record.
+// log appends one record. It does not wait for a sync, because losing the end of the log only
+// repeats messages.
 func (sub *subscription) log(entries []entry) error {
 	w := scratches.Get().(*scratch)
 	defer scratches.Put(w)
@@ -62,13 +73,20 @@ func (sub *subscription) log(entries []entry) error {
 
 // append stores records, each of which reports its own error, and returns the first error.
 func (s *Service) append(batch []store.Message) error {
-	end, err := message.PhyOffset(0), error(store.ErrShutdown)
+	// The snapshot that Close writes is final, and the engine stops after it.
+	var end message.PhyOffset
+	var err error = store.ErrShutdown
 	if !s.closed.Load() {
 		end, err = s.o.Appender.Append(batch)
 	}
+
+	// The offsets are not saved until the log is synced up to here. Other subscriptions append at
+	// the same time, so only ever raise it.
 	for old := s.logged.Load(); old < int64(end) && !s.logged.CompareAndSwap(old, int64(end)); {
 		old = s.logged.Load()
 	}
+
+	// retryDue goes by the error in each record, so a failure of the whole call is copied there.
 	var first error
 	for i := range batch {
 		if err != nil {

@@ -64,6 +64,7 @@ var errFormat = errors.New("malformed POP state")
 type fields [8]int64
 
 func (e *entry) fields() fields {
+	// The due time is stored as its distance from the handle's expiry, which is usually 0.
 	return fields{int64(e.retry), int64(e.id), int64(e.offset), int64(e.popTime), int64(e.invisible),
 		int64(e.due - e.popTime - e.invisible), int64(e.repeats), int64(e.flags)}
 }
@@ -77,7 +78,8 @@ func appendRecord(dst []byte, key subKey, entries []entry) []byte {
 	for i := range entries {
 		e := &entries[i]
 		dst = append(dst, byte(e.op), 0)
-		mask, current := len(dst)-1, e.fields()
+		mask := len(dst) - 1
+		current := e.fields()
 		for bit, value := range current {
 			if value != previous[bit] {
 				dst[mask] |= 1 << bit
@@ -88,7 +90,7 @@ func appendRecord(dst []byte, key subKey, entries []entry) []byte {
 			dst = appendText(dst, e.attempt)
 		}
 		previous = current
-		previous[2]++
+		previous[2]++ // the offset
 	}
 	return dst
 }
@@ -107,10 +109,13 @@ func parseRecord(data []byte, entries []entry) (subKey, []entry, error) {
 				f[bit] += r.number()
 			}
 		}
+
+		// apply uses these as indexes and in sums, so a corrupt record must not get past here.
 		const far = math.MaxInt64 / 4 // so that sums do not overflow
 		r.require(kind >= opSeek && kind <= opDrop && len(entries) < entriesPerRecord && within(f[0], 0, 2) &&
 			within(f[1], 0, offsets.QueueIDMax) && within(f[2], 0, far) && within(f[3], 0, far) && within(f[4], 0, far) &&
 			within(f[5], -far, far) && within(f[6], 0, math.MaxInt32) && within(f[7], 0, flagsAll))
+
 		e := entry{op: kind, retry: uint8(f[0]), id: message.QueueID(f[1]), offset: message.QueueOffset(f[2]), lease: lease{
 			popTime: message.Millis(f[3]), invisible: message.Millis(f[4]), due: message.Millis(f[3] + f[4] + f[5]),
 			repeats: int32(f[6]), flags: flags(f[7])}}
@@ -118,7 +123,7 @@ func parseRecord(data []byte, entries []entry) (subKey, []entry, error) {
 			e.attempt = string(r.bytes())
 		}
 		entries = append(entries, e)
-		f[2]++
+		f[2]++ // the offset, as in appendRecord
 	}
 	return key, entries, r.err
 }

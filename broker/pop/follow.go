@@ -14,6 +14,8 @@ func (sub *subscription) active(now message.Millis) bool {
 // consumer or an administrator. A lower offset is ignored while the group pops, because a member
 // that still pulls keeps committing its old position.
 func (sub *subscription) follow(q *queue, now message.Millis) *wire.Error {
+	// A queue that is created again starts at 0. The old source is kept until the seek is logged,
+	// so that the next call sees the deletion if this one fails.
 	if source := sub.source(q); source != nil && source.Gone() {
 		err := sub.commit(q.entry(opSeek, 0))
 		if err == nil {
@@ -22,16 +24,24 @@ func (sub *subscription) follow(q *queue, now message.Millis) *wire.Error {
 		}
 		return err
 	}
+
+	// The offset table is shared with pull consumers. A value that this package did not put there
+	// is theirs, unless it has put none since the last seek.
 	offset, ok := sub.s.o.Offsets.Query(sub.groupName, sub.names[q.retry], q.id)
 	if !ok || offset == q.committed || q.committed < 0 {
 		return nil
 	}
-	switch offset = min(offset, sub.endOf(q)); {
+
+	offset = min(offset, sub.endOf(q)) // a client can commit any number
+	switch {
 	case offset > q.first():
+		// The group has consumed these messages in another way, so they need no retry.
 		return sub.commitOver(q, q.entry(opAdvance, offset))
 	case offset < q.first() && !sub.active(now):
 		return sub.seek(q, offset, now)
 	}
+
+	// The foreign offset is ignored, and must not stay in the table.
 	return sub.commitOver(q)
 }
 
@@ -46,6 +56,7 @@ func (sub *subscription) commitOver(q *queue, entries ...entry) *wire.Error {
 	return nil
 }
 
+// endOf returns the offset after the last message of q.
 func (sub *subscription) endOf(q *queue) message.QueueOffset {
 	if source := sub.source(q); source != nil {
 		return source.Max()
@@ -53,20 +64,25 @@ func (sub *subscription) endOf(q *queue) message.QueueOffset {
 	return 0
 }
 
+// seek forgets the deliveries of q and continues at offset.
 func (sub *subscription) seek(q *queue, offset message.QueueOffset, now message.Millis) *wire.Error {
+	// The same messages may be popped again within this millisecond, and the old handles must not
+	// acknowledge them.
 	sub.stampMin = max(sub.stampMin, now+1)
 	return sub.commit(q.entry(opSeek, min(offset, sub.endOf(q))))
 }
 
 // orphaned reports whether the group or the topic has been deleted.
 func (sub *subscription) orphaned() bool {
+	// Pointers are compared, so that a new group or topic of the same name counts as another.
 	return sub.topicRef != nil && (sub.s.o.Topics.Find(sub.topic) != sub.topicRef || sub.s.o.Groups.Find(sub.group) != sub.groupRef)
 }
 
 // drop forgets the subscription, even if that cannot be logged. A successor starts with a seek in
 // each queue, and Recover drops a subscription whose topic is gone.
 func (sub *subscription) drop() {
-	if e := (entry{op: opDrop}); sub.commit(e) != nil {
+	e := entry{op: opDrop}
+	if err := sub.commit(e); err != nil {
 		sub.apply(&e)
 	}
 }

@@ -21,6 +21,9 @@ func (s *Service) SnapshotBody() []byte { return s.snapshot(trustHigher).encode(
 func (s *Service) Mirror(body []byte) error {
 	s.file.mu.Lock()
 	defer s.file.mu.Unlock()
+
+	// Apache's checkpoints arrive in the timer queue. This directory makes hasApacheTimers true, so
+	// that Recover reads them, even if the slave restarts first.
 	if body == nil {
 		return s.o.FS.MkdirAll(filepath.Join(s.o.Config.StorePathRootDir, timerLogName), sysio.DirMode)
 	}
@@ -33,6 +36,8 @@ func (m *Modes) Mirror(body []byte) error {
 	if err != nil {
 		return errors.Join(errors.New("invalid request modes"), err)
 	}
+
+	// The master is polled, and the file should be written only after a change.
 	m.mu.Lock()
 	if !maps.Equal(modes, m.modes) {
 		m.modes, m.bytes = modes, size

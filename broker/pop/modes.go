@@ -33,10 +33,10 @@ type Modes struct {
 	bytesMax int64
 	deleted  func(subKey) bool
 
-	mu         sync.Mutex
+	mu         sync.Mutex // guards the fields below
 	modes      map[subKey]Mode
 	bytes      int64
-	generation uint64
+	generation uint64 // counts changes, so that save skips a file that is up to date
 }
 
 type modesLayout struct {
@@ -64,6 +64,8 @@ func parseModes(data []byte) (modes map[subKey]Mode, bytes int64, err error) {
 	}
 	for topic, groups := range l.Modes {
 		for group, mode := range groups {
+			// The keys of the file decide, so that a mode is charged and pruned under the same
+			// names.
 			mode.ConsumerGroup, mode.Topic = group, topic
 			modes[subKey{group, topic}] = mode
 			bytes += mode.bytes()
@@ -85,6 +87,7 @@ func (m *Modes) Set(mode Mode) *wire.Error {
 	key := subKey{mode.ConsumerGroup, mode.Topic}
 	m.mu.Lock()
 	if _, known := m.modes[key]; !known {
+		// Modes outlive their groups and topics, and are given up only when space is needed.
 		if m.bytes+mode.bytes() > m.bytesMax {
 			m.prune()
 		}
@@ -97,6 +100,8 @@ func (m *Modes) Set(mode Mode) *wire.Error {
 	m.modes[key] = mode
 	m.generation++
 	m.mu.Unlock()
+
+	// The file is written without mu, so that assignments do not wait for the disk.
 	if err := m.save(); err != nil {
 		return wire.NewError(wire.ResponseSystemError, "the mode is in effect, but saving it failed: "+err.Error())
 	}

@@ -19,6 +19,8 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 	if err := s.Check(group, topic, id); err != nil {
 		return err
 	}
+
+	// The empty subscription only lets search.read reach the service. It is never registered.
 	res.budget = &s.results
 	p := search{r: &Request{Count: count}, res: res, sub: &subscription{s: s}, work: scanUnitsMax}
 	units := make([]store.Unit, CountMax)
@@ -32,30 +34,46 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 			if source == nil || retry == 0 && id != AnyQueue && id != queueID {
 				continue
 			}
+
+			// The committed offset stays behind the messages in flight, which no pop would get.
 			next, _, ok := s.Progress(group, t.Name(), queueID)
 			if !ok {
 				next, _ = s.o.Offsets.Query([]byte(group), t.NameBytes(), queueID)
 			}
-			next = max(next, source.First())
-			c := source.Cursor(next, source.Max(), units, store.Blocking)
-			for ; !p.done() && c.Next(); next++ {
-				p.work, next = p.work-1, c.Offset()
-				if !hasMessage(c.Unit()) {
-					continue
-				}
-				if m, got := p.read(source, next, *c.Unit()); got == left && !p.full {
-					break
-				} else if m != nil && retry != 0 && !s.isRetryOf(group, retry, &m.View) {
-					res.dropLast()
-				} else if m != nil {
-					m.Handle, m.ReconsumeTimes = Handle{Retry: retry, QueueID: queueID, Offset: next}, m.View.ReconsumeTimes
-				}
-			}
-			if err := c.Err(); err != nil && !isMissing(err) {
-				p.leave(err)
-			}
-			res.Rest += int64(max(0, source.Max()-next))
+			p.peekQueue(group, source, Handle{Retry: retry, QueueID: queueID, Offset: next}, units)
 		}
 	}
 	return p.unread.failPeek(res)
+}
+
+// peekQueue adds the messages of source from the position in from on, and counts the rest.
+func (p *search) peekQueue(group string, source *store.Queue, from Handle, units []store.Unit) {
+	next := max(from.Offset, source.First())
+	c := source.Cursor(next, source.Max(), units, store.Blocking)
+	for ; !p.done() && c.Next(); next++ {
+		p.work--
+		next = c.Offset() // offsets can have gaps
+		if !hasMessage(c.Unit()) {
+			continue
+		}
+
+		m, got := p.read(source, next, *c.Unit())
+		if got == left && !p.full {
+			break // the queue cannot be read now, and the peek will fail
+		}
+		if m == nil {
+			continue
+		}
+		if from.Retry != 0 && !p.sub.s.isRetryOf(group, from.Retry, &m.View) {
+			p.res.dropLast()
+			continue
+		}
+		m.Handle = Handle{Retry: from.Retry, QueueID: from.QueueID, Offset: next}
+		m.ReconsumeTimes = m.View.ReconsumeTimes
+	}
+
+	if err := c.Err(); err != nil && !isMissing(err) {
+		p.leave(err)
+	}
+	p.res.Rest += int64(max(0, source.Max()-next))
 }

@@ -1,18 +1,3 @@
-// Package pop serves POP consumption: the broker hands out messages, hides them for a time, and
-// delivers them again unless they are acknowledged. It knows nothing about connections. Clients see
-// the behaviour of PopMessageProcessor, AckMessageProcessor and PopReviveService in Apache RocketMQ
-// 5.5.0, but the state is kept differently.
-//
-// The unacknowledged deliveries of one group and topic, a subscription, are in memory. A change is
-// a list of entries, which is first appended to the CommitLog and then applied. A restart loads a
-// snapshot and applies the entries that were logged after it.
-//
-// A group's committed offset is that of its first unacknowledged message, and is saved only after
-// the log is synced. It is therefore always a safe place to resume: for pull consumers, for Apache
-// RocketMQ, and for this package if snapshot or entries are lost.
-//
-// Lock order: a subscription's mu, which is held during reads of the store; the broker's tables and
-// the append lock; registry.mu; leaves.
 package pop
 
 import (
@@ -104,6 +89,7 @@ func RetryTopic(group, topic string, retry uint8) string {
 
 // BaseTopic is the inverse of RetryTopic. retry is 0 if name is not a retry topic of the group.
 func BaseTopic(group, name string) (topic string, retry uint8) {
+	// The group's name may contain the separator itself, so the name cannot be split without it.
 	if rest, ok := strings.CutPrefix(name, topics.RetryPrefix); ok {
 		if rest, ok = strings.CutPrefix(rest, group); ok && len(rest) > 1 {
 			if i := strings.IndexByte("_+", rest[0]); i >= 0 {

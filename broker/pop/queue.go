@@ -37,7 +37,7 @@ type queue struct {
 	source  *store.Queue // nil until the store has it
 
 	next      message.QueueOffset // first message that was never delivered
-	committed message.QueueOffset // what this package last put into the offset table
+	committed message.QueueOffset // what this package last put into the offset table, or -1
 
 	// deliveries are sorted by offset. Ended ones may remain, but not at either end. Ordered ones,
 	// the batch, come last.
@@ -46,10 +46,17 @@ type queue struct {
 	attempt    string // of the batch
 }
 
+// serials hands out the values of queue.serial.
 var serials atomic.Uint64
 
 func (q *queue) entry(kind op, offset message.QueueOffset) entry {
 	return entry{op: kind, retry: q.retry, id: q.id, offset: offset}
+}
+
+func (q *queue) attemptEntry(attempt string) entry {
+	e := q.entry(opAttempt, 0)
+	e.attempt = attempt
+	return e
 }
 
 // first returns the offset of the first unacknowledged message.
@@ -61,6 +68,7 @@ func (q *queue) first() message.QueueOffset {
 }
 
 func (q *queue) search(offset message.QueueOffset) (at int, found bool) {
+	// Pops take increasing offsets, so a new delivery almost always belongs at the end.
 	if n := len(q.deliveries); n == 0 || q.deliveries[n-1].offset < offset {
 		return n, false
 	}
@@ -78,7 +86,7 @@ func (q *queue) find(offset message.QueueOffset) *delivery {
 // insert adds d, whose offset has no delivery.
 func (q *queue) insert(d *delivery) {
 	if at, found := q.search(d.offset); found {
-		q.deliveries[at] = d
+		q.deliveries[at] = d // in place of an ended one
 	} else {
 		q.deliveries = slices.Insert(q.deliveries, at, d)
 	}
@@ -87,16 +95,26 @@ func (q *queue) insert(d *delivery) {
 
 // remove ends d in amortized constant time.
 func (q *queue) remove(d *delivery) {
+	// Acks come in any order, and closing the gap each time would take linear time.
 	d.queue = nil
 	q.live--
+
+	// first and batch rely on live deliveries at both ends.
 	list := q.deliveries
 	for len(list) > 0 && list[len(list)-1].queue == nil {
-		list[len(list)-1], list = nil, list[:len(list)-1]
+		list[len(list)-1] = nil
+		list = list[:len(list)-1]
 	}
 	for len(list) > 0 && list[0].queue == nil {
-		list[0], list = nil, list[1:]
+		list[0] = nil
+		list = list[1:]
 	}
-	if len(list) == 0 || len(list) > q.live+q.live/4+CountMax || cap(list) > 4*len(list)+CountMax {
+
+	// Only live deliveries are charged to the quota, so ended ones and spare capacity must stay in
+	// proportion to them.
+	manyEnded := len(list) > q.live+q.live/4+CountMax
+	oversized := cap(list) > 4*len(list)+CountMax
+	if len(list) == 0 || manyEnded || oversized {
 		list = slices.AppendSeq([]*delivery(nil), q.each)
 	}
 	q.deliveries = list
@@ -131,6 +149,7 @@ type timeouts []*delivery
 func (h timeouts) Len() int { return len(h) }
 
 func (h timeouts) Less(i, j int) bool {
+	// The messages of one pop expire together, and reach the retry topic in their order.
 	return h[i].due < h[j].due || h[i].due == h[j].due && h[i].offset < h[j].offset
 }
 
@@ -141,7 +160,8 @@ func (h timeouts) Swap(i, j int) {
 
 func (h *timeouts) Push(x any) {
 	d := x.(*delivery)
-	d.index, *h = len(*h), append(*h, d)
+	d.index = len(*h)
+	*h = append(*h, d)
 }
 
 func (h *timeouts) Pop() any {
@@ -150,6 +170,8 @@ func (h *timeouts) Pop() any {
 	d.index = -1
 	(*h)[last] = nil
 	*h = (*h)[:last]
+
+	// Return the memory of a burst, which the quota no longer counts.
 	if cap(*h) > 4*last+2*CountMax {
 		*h = append(timeouts(nil), *h...)
 	}

@@ -10,10 +10,14 @@ import (
 )
 
 // Recover rebuilds the state, takes over the unacknowledged messages of Apache RocketMQ, and starts
-// the retries. Dispatch must have caught up, and the offsets must be within their queues.
+// the retries. Dispatch must have caught up, and the offsets must be within their queues. The
+// package comment shows what becomes of a pop that a crash has interrupted.
 func (s *Service) Recover() error {
 	s.file.mu.Lock()
 	defer s.file.mu.Unlock()
+
+	// Bring back the deliveries. These steps change only memory: nothing is logged, no offset is
+	// committed and no alarm is set.
 	s.file.apacheTimers = s.hasApacheTimers()
 	f, err := s.file.read(s.o.Logger)
 	if err != nil {
@@ -29,53 +33,82 @@ func (s *Service) Recover() error {
 	if err != nil {
 		return fmt.Errorf("taking over the POP state of Apache RocketMQ: %w", err)
 	}
-	// Nothing above was logged or committed. The snapshot comes first, and stays untrusting until
-	// the offsets are saved, so that a crash in between neither loses nor repeats a takeover.
+
+	// A snapshot with trustNone is from a takeover that a crash has interrupted.
 	if imported || f.trust == trustNone {
-		if err := s.save(trustNone); err != nil {
+		if err := s.startAfterTakeOver(); err != nil {
 			return err
 		}
-	}
-	s.each((*subscription).settle)
-	if imported || f.trust == trustNone {
-		if err := s.finishTakeOver(); err != nil {
-			return err
-		}
-		if err := s.save(trustHigher); err != nil {
-			return err
-		}
-	} else if s.file.exists || s.logEnd() > 0 {
-		// Later entries build on what resume has decided. With a full disk none are logged either.
-		if err := s.save(trustHigher); err != nil {
-			s.o.Logger.Error("saving the POP state failed", "err", err)
-		}
+	} else {
+		s.startRetries()
 	}
 	s.file.recovered = true
 	return nil
 }
 
-// applyAll applies entries without settling.
+// startRetries commits the offsets and sets the alarms of the recovered subscriptions. From here on
+// an expired delivery is retried as if the broker had never stopped. It requires file.mu.
+func (s *Service) startRetries() {
+	s.each((*subscription).settle)
+
+	if !s.file.exists && s.logEnd() == 0 {
+		return // a broker that has never served a pop gets no file
+	}
+	// Later entries build on what resume has decided, which is not in the log. A failure must not
+	// stop the start: the usual cause is a full disk, and then no entries are logged either.
+	if err := s.save(trustHigher); err != nil {
+		s.o.Logger.Error("saving the POP state failed", "err", err)
+	}
+}
+
+// startAfterTakeOver is startRetries for a state that has deliveries of Apache RocketMQ. Apache
+// commits an offset when it pops, so the takeover lowers the offsets to the first unacknowledged
+// message. That changes two files, and a crash can come between them. It requires file.mu.
+func (s *Service) startAfterTakeOver() error {
+	// The snapshot comes first, since it is about to be the only record of the deliveries. It says
+	// trustNone, or the next start would take Apache's higher offsets for acknowledgements.
+	if err := s.save(trustNone); err != nil {
+		return err
+	}
+
+	s.each((*subscription).settle)
+	if err := s.finishTakeOver(); err != nil {
+		return err
+	}
+
+	// The lower offsets are saved, so the file of offsets can be believed again.
+	return s.save(trustHigher)
+}
+
+// applyAll applies entries without settling, so that no offset is committed and no retry starts
+// from a state that is half rebuilt.
 func (s *Service) applyAll(key subKey, entries []entry) {
 	sub := s.lock(key, true)
 	defer sub.mu.Unlock()
 	sub.applyAll(entries)
 }
 
-// replay applies the snapshot and the records after it. It stops where the log has a gap, because a
-// later record may skip or acknowledge a message whose delivery or retry is missing.
+// replay applies the snapshot and the records after it, and returns how far the saved offsets can
+// be believed. It stops where the log has a gap, because a later record may skip or acknowledge a
+// message whose delivery or retry is missing.
 func (s *Service) replay(f *snapshot) (trust, error) {
 	var entries []entry
 	var key subKey
 	positions := map[subKey]message.QueueOffset{}
 	for _, p := range f.parts {
-		key, entries, _ = parseRecord(p.record, entries)
+		key, entries, _ = parseRecord(p.record, entries) // parseSnapshot has validated it
 		positions[key] = p.position
 		s.applyAll(key, entries)
 	}
+
+	// Without later records, what the snapshot says about the offsets still holds.
 	log := s.o.Store.LookupQueue(logTopic, 0)
 	if log == nil || log.Max() <= f.position {
 		return f.trust, nil
 	}
+
+	// After a gap the state is out of date in unknown ways, and the saved offsets are the only safe
+	// place to resume.
 	gap := func(at message.QueueOffset, cause error) (trust, error) {
 		s.o.Logger.Warn("the POP log is incomplete; acknowledged messages may be delivered again", "offset", int64(at), "err", cause)
 		return trustAll, nil
@@ -89,6 +122,9 @@ func (s *Service) replay(f *snapshot) (trust, error) {
 		if hole < 0 {
 			hole = s.firstHole(log, f.position)
 		}
+
+		// A corrupt range is a gap even if the POP log itself is complete. It may have held the
+		// copy (step 3) that this record acknowledges (step 4).
 		if u.Hidden() || u.Phy > hole {
 			return gap(c.Offset(), store.ErrNoRecord)
 		}
@@ -99,15 +135,21 @@ func (s *Service) replay(f *snapshot) (trust, error) {
 		if isMissing(err) || err == errFormat {
 			return gap(c.Offset(), err)
 		} else if err != nil {
-			return 0, err
+			return 0, err // an I/O error may pass, so the next start should read the record
 		}
+
+		// The snapshot took one subscription after another while pops went on, so it already
+		// contains some of the records after its first position.
 		if c.Offset() >= positions[key] {
 			s.applyAll(key, entries)
 		}
 	}
-	if errors.Is(c.Err(), store.ErrOutOfRange) {
+	if errors.Is(c.Err(), store.ErrOutOfRange) { // retention has deleted the records
 		return gap(c.Offset(), c.Err())
 	}
+
+	// An interrupted takeover is still unfinished. Otherwise the broker has run since the snapshot,
+	// and the saved offsets may lag behind the entries.
 	if f.trust == trustNone {
 		return trustNone, c.Err()
 	}
@@ -126,37 +168,63 @@ func (s *Service) firstHole(log *store.Queue, position message.QueueOffset) mess
 	return math.MaxInt64
 }
 
-// resume fits a recovered subscription to the tables and the store.
+// resume fits a recovered subscription to the tables and the store, which are saved separately and
+// may be older or newer than it.
 func (sub *subscription) resume(t trust, now message.Millis) {
 	o := &sub.s.o
 	sub.topicRef = o.Topics.Find(sub.topic)
 	if sub.topicRef != nil {
 		sub.groupRef = o.Groups.LookupOrCreate(sub.group) // a crash may have lost a new group
 	}
-	if sub.groupRef == nil {
+	if sub.groupRef == nil { // the topic is gone, or the group is and cannot be created
 		sub.forget()
 		return
 	}
+
+	// The group does not count as active until it pops, but is not yet old enough to be forgotten.
 	sub.lastPop = now - activeFor
 	for q := range sub.eachQueue {
-		apply := func(e entry) { sub.apply(&e) }
-		end := sub.endOf(q)
-		saved, ok := o.Offsets.Query(sub.groupName, sub.names[q.retry], q.id)
-		switch saved = min(saved, end); {
-		case q.next > end, ok && t == trustAll && saved < q.first():
-			if !ok {
-				saved = end
-			}
-			apply(q.entry(opSeek, min(saved, q.first())))
-		case ok && t != trustNone && saved > q.first():
-			apply(q.entry(opAdvance, saved))
-		}
-		// An owner may still be working on its messages, but its connection is gone.
-		for d := range q.each {
-			if l := d.lease; d.is(flagRenewed) {
-				l.due, l.flags = min(l.due, now+l.invisible), l.flags&^flagRenewed
-				apply(d.entry(l))
-			}
+		sub.resumeOffset(q, t)
+		sub.endRenewals(q, now)
+	}
+}
+
+// resumeOffset decides between the position of q and the offset in consumerOffset.json.
+func (sub *subscription) resumeOffset(q *queue, t trust) {
+	end := sub.endOf(q)
+	saved, ok := sub.s.o.Offsets.Query(sub.groupName, sub.names[q.retry], q.id)
+	saved = min(saved, end)
+	if !ok {
+		saved = end
+	}
+
+	var e entry
+	switch {
+	case q.next > end:
+		// The queue has lost messages that were popped. New ones will get their offsets, and must
+		// not be skipped.
+		e = q.entry(opSeek, min(saved, q.first()))
+	case ok && t == trustAll && saved < q.first():
+		// The offset was moved back, and the state has not seen it.
+		e = q.entry(opSeek, saved)
+	case ok && t != trustNone && saved > q.first():
+		// The group has got further, by pulling, on Apache RocketMQ or in entries that are lost.
+		e = q.entry(opAdvance, saved)
+	default:
+		return
+	}
+	sub.apply(&e)
+}
+
+// endRenewals limits the renewed deliveries of q to one more invisible time. An owner may still be
+// working on its messages, but its connection is gone, so no Release would ever come for them.
+func (sub *subscription) endRenewals(q *queue, now message.Millis) {
+	for d := range q.each {
+		if d.is(flagRenewed) {
+			e := d.entry(d.lease)
+			e.due = min(e.due, now+e.invisible)
+			e.flags &^= flagRenewed
+			sub.apply(&e)
 		}
 	}
 }

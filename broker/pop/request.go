@@ -66,52 +66,75 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 	if len(r.AttemptID) > attemptIDBytesMax {
 		return invalid(fmt.Sprintf("attemptId is longer than %d bytes", attemptIDBytesMax))
 	}
-	var w *waiter
+
+	var w *waiter // nil until the pop is held
 	var timeout <-chan time.Time
 	defer func() {
 		if w != nil {
 			s.unhold(r)
 		}
+		// A mark wakes only one pop. If that was this one and it leaves a queue ready, for example
+		// after an error, the others would sleep although there are messages.
 		if p.sub != nil {
 			p.sub.waits.passOn()
 		}
 	}()
+
 	for {
-		p.hasTurn = p.hasTurn || r.Turn == nil
-		if !p.hasTurn {
-			select {
-			case r.Turn <- struct{}{}:
-				p.hasTurn = true
-			default:
-			}
-		}
+		p.tryTurn()
 		err := s.attempt(ctx, p)
 		p.needsTurn = !p.hasTurn
-		if p.hasTurn && r.Turn != nil && !p.found {
-			<-r.Turn
-			p.hasTurn = false
+		if !p.found {
+			p.returnTurn() // a waiting pop must not hold up the others of its connection
 		}
 		if err != nil || p.found || r.Wait <= 0 || s.ended(ctx) {
 			return err
 		}
+
+		// The limits apply once, and the time runs from the first wait. A pop that is woken in vain
+		// is neither rejected nor held for longer.
 		if w == nil {
-			if !s.hold(p.sub, r) {
+			if admitted := s.hold(p.sub, r); !admitted {
 				return errHeldFull
 			}
 			w = &waiter{id: r.QueueID, ordered: r.Ordered, woken: loop.NewSignal()}
 			timeout = time.After(min(r.Wait, waitMax))
 		}
-		if !s.wait(ctx, p, w, timeout) {
+		if again := s.wait(ctx, p, w, timeout); !again {
 			return nil
 		}
+
+		// The client's permission may have been revoked during the wait.
 		if r.Recheck != nil {
 			if err := r.Recheck(); err != nil {
-				if p.hasTurn && r.Turn != nil {
-					<-r.Turn
-				}
+				p.returnTurn()
 				return err
 			}
 		}
+	}
+}
+
+// tryTurn takes the connection's turn if that is free. Turns keep a client that does not read its
+// responses from making messages invisible with all its held pops.
+func (p *search) tryTurn() {
+	if p.r.Turn == nil {
+		p.hasTurn = true // this connection does not limit its pops
+	}
+	if p.hasTurn {
+		return
+	}
+	select {
+	case p.r.Turn <- struct{}{}:
+		p.hasTurn = true
+	default:
+	}
+}
+
+// returnTurn frees the connection's turn if this pop has it.
+func (p *search) returnTurn() {
+	if p.hasTurn && p.r.Turn != nil {
+		<-p.r.Turn
+		p.hasTurn = false
 	}
 }
 
@@ -119,10 +142,14 @@ func (s *Service) poll(ctx context.Context, p *search) *wire.Error {
 func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
 	key := subKey{p.r.Group, p.r.Topic}
 	for {
+		// This is repeated after each wait, since the topic or the group may have changed
+		// meanwhile.
 		group, topic, err := s.check(key.group, key.topic, p.r.QueueID, true)
 		if err != nil {
 			return err
 		}
+
+		// Clients choose the names, so a new subscription must fit the quota before it exists.
 		sub := s.lock(key, false)
 		if sub == nil {
 			if !s.state.allows(key.group, subscriptionBytes+queueBytes*int64(topic.Config().ReadQueueNums)) {
@@ -130,6 +157,7 @@ func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
 			}
 			sub = s.lock(key, true)
 		}
+
 		if done, err := s.searchLocked(ctx, p, sub, group, topic); done {
 			return err
 		}
@@ -140,20 +168,30 @@ func (s *Service) attempt(ctx context.Context, p *search) *wire.Error {
 // request or the subscription looked it up.
 func (s *Service) searchLocked(ctx context.Context, p *search, sub *subscription, g *groups.Group, t *topics.Topic) (bool, *wire.Error) {
 	defer sub.mu.Unlock()
+
+	// The subscription is new. It remembers which group and topic it is for, and settle charges its
+	// memory.
 	if sub.topicRef == nil {
 		sub.groupRef = g
 		sub.topicRef = t
 		sub.provisional = true
 		sub.settle()
 	}
+
+	// Positions in a deleted topic mean nothing in a new one of the same name.
 	if sub.orphaned() {
 		sub.drop()
 		return false, nil
 	}
+
+	// This is checked under the lock, for which the pop may have waited long. Messages taken for a
+	// client that has gone would stay invisible, or escape the Release of their owner.
 	p.sub = sub
 	if s.ended(ctx) || !p.hasTurn {
 		return true, nil
 	}
+
+	// The first real pop decides where the group starts.
 	if sub.provisional && !p.probe {
 		sub.confirm()
 	}
@@ -165,6 +203,9 @@ func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan
 	var woken <-chan struct{} = w.woken
 	var turn chan<- struct{}
 	var poll <-chan time.Time
+
+	// In the first three cases a new message would not help. The pop waits for what it lacks,
+	// outside the waitList, and passes any wake-up on to a pop that can use it.
 	switch {
 	case p.needsTurn:
 		turn = p.r.Turn
@@ -179,6 +220,7 @@ func (s *Service) wait(ctx context.Context, p *search, w *waiter, timeout <-chan
 		p.sub.waits.park(w)
 		defer p.sub.waits.unpark(w)
 	}
+
 	select {
 	case <-woken:
 		return true
@@ -207,8 +249,13 @@ func heldCost(r *Request) int64 {
 // hold admits a pop to waiting.
 func (s *Service) hold(sub *subscription, r *Request) bool {
 	c := s.config.Load()
-	if s.counters.held.Load() >= c.MaxPopPollingSize || sub.waits.count(r.QueueID, false) >= c.PopPollingSize ||
-		!s.holds.take(sub.group, cmp.Or(r.Client, r.Owner), heldCost(r)) {
+	if s.counters.held.Load() >= c.MaxPopPollingSize || sub.waits.count(r.QueueID, false) >= c.PopPollingSize {
+		return false
+	}
+
+	// Apache RocketMQ's limits count pops. This one counts memory, and keeps one group or client
+	// from taking all of it.
+	if ok := s.holds.take(sub.group, cmp.Or(r.Client, r.Owner), heldCost(r)); !ok {
 		return false
 	}
 	s.counters.held.Add(1)
@@ -230,8 +277,10 @@ func (s *Service) Check(group, topic string, id message.QueueID) *wire.Error {
 // that a rejected request leaves no state.
 func (s *Service) check(groupName, topicName string, id message.QueueID, create bool) (*groups.Group, *topics.Topic, *wire.Error) {
 	forbidden := func(remark string) *wire.Error { return wire.NewError(wire.ResponseNoPermission, remark) }
-	c, topic := s.config.Load(), s.o.Topics.Find(topicName)
-	switch _, retry := BaseTopic(groupName, topicName); {
+	c := s.config.Load()
+	topic := s.o.Topics.Find(topicName)
+	_, retry := BaseTopic(groupName, topicName)
+	switch {
 	case int32(c.BrokerPermission)&topics.PermRead == 0:
 		return nil, nil, forbidden("the broker[" + c.BrokerIP1 + "] pop message is forbidden")
 	case topic == nil:
@@ -243,14 +292,18 @@ func (s *Service) check(groupName, topicName string, id message.QueueID, create 
 		return nil, nil, invalid(fmt.Sprintf("queueId[%d] is illegal, topic:[%s] topicConfig.readQueueNums:[%d]",
 			id, topicName, topic.Config().ReadQueueNums))
 	case create && retry != 0:
+		// Two subscriptions would read the same queue and overwrite each other's offset.
 		return nil, nil, invalid("topic[" + topicName + "] holds the group's retries; pop their own topic to receive them")
 	case create && len(topics.RetryPrefix)+len(groupName)+1+len(topicName) > topics.RetryNameBytesMax:
+		// Here and in the next case, an expired message could never be retried.
 		return nil, nil, invalid("the names of group and topic are too long to form a retry topic of at most 255 bytes")
 	case create && hasIllegalLightName(groupName, topic, topicName):
 		return nil, nil, invalid("the names of group and topic have characters that a retry topic cannot have; pull instead")
 	case groupName == offsets.TransactionGroup:
+		// A pop commits offsets, and this group's are the progress of the transaction checks.
 		return nil, nil, forbidden("the offsets of group " + groupName + " are reserved for the broker")
 	}
+
 	group := s.o.Groups.Find(groupName)
 	if group == nil && create {
 		group = s.o.Groups.LookupOrCreate(groupName)

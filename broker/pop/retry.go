@@ -1,8 +1,10 @@
 package pop
 
 import (
+	"cmp"
 	"container/heap"
 	"math"
+	"slices"
 	"strconv"
 	"time"
 
@@ -13,23 +15,30 @@ import (
 	"peregrine/wire"
 )
 
-// expire runs when the subscription's timer fires. It handles one round of deliveries that are due
-// and sets the timer again.
+// expire runs when the subscription's alarm rings. It handles one round of deliveries that are due
+// and sets the alarm again. After a restart it runs in the same way; see the package comment.
 func (sub *subscription) expire() {
+	// Many alarms can ring together, and each round holds messages in memory. The semaphore comes
+	// before the lock, so that pops and acks go on while the round waits for it.
 	s := sub.s
 	s.copiers <- struct{}{}
 	defer func() { <-s.copiers }()
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
+
 	sub.alarm.clear()
 	if sub.dropped || s.closed.Load() {
-		return
+		return // the alarm had already rung when it was stopped
 	}
+	// A retry would create the retry topic of a deleted group or topic again.
 	if sub.orphaned() {
 		sub.drop()
 		return
 	}
+
 	if err := sub.retryDue(now()); err != nil {
+		// The failed deliveries are still due, so settle asks for another round at once. Replace
+		// that by a pause, or a lasting failure would keep a core busy.
 		pause := sub.retryFailed(err)
 		sub.settle()
 		sub.alarm.clear()
@@ -40,69 +49,138 @@ func (sub *subscription) expire() {
 }
 
 // retryDue unblocks the queues of ordered deliveries that are due, and moves the others to the
-// retry topic.
-func (sub *subscription) retryDue(now message.Millis) (failure *wire.Error) {
-	var (
-		due     []*delivery
-		retries []store.Message
-		entries []entry
-		target  *topics.Topic
-		reader  store.MessageReader
-	)
-	for bytes := 0; len(sub.timeouts) > 0 && sub.timeouts[0].due <= now && bytes < resultBytesMax && failure == nil; {
-		d := sub.timeouts[0]
-		q := d.queue
-		if failure = sub.follow(q, now); failure != nil || d.queue == nil {
-			continue
-		}
-		if sub.unwatch(d); d.is(flagOrdered) {
-			sub.touch(q)
-			continue
-		}
-		defer sub.postpone(d, now)
-		var v message.View
-		err := sub.readAgain(&reader, d, &v)
-		bytes += max(int(v.Size), resultBytesMax/entriesPerRecord)
-		if isMissing(err) {
-			sub.noteLost(d)
-			entries = append(entries, q.entry(opAck, d.offset))
-			continue
-		}
-		if err != nil {
-			failure = readFailed(err)
-		} else if target == nil {
-			target, failure = sub.retryTopic()
-		}
-		if failure == nil {
-			due, retries = append(due, d), append(retries, sub.retryOf(d, &v, target))
-		}
-	}
-	if len(retries) > 0 {
-		if err := sub.s.append(retries); err != nil {
-			failure = rejectionOf(err)
-		}
-	}
-	for i, d := range due {
-		if q := d.queue; retries[i].Err == nil && q != nil {
-			sub.s.counters.retried.Add(1)
-			if entries = append(entries, q.entry(opAck, d.offset)); d.is(flagChanged) {
-				sub.s.superseded.add(recentKey{q.serial, d.offset})
-			}
-		}
-	}
-	if err := sub.commit(entries...); err != nil {
-		// The copies are stored. Keeping the deliveries would copy them again every second.
-		sub.applyAll(entries)
-		failure = err
-	}
-	return failure
+// retry topic. After an error, the deliveries that it has not moved are due again.
+func (sub *subscription) retryDue(now message.Millis) *wire.Error {
+	r := retryRound{sub: sub, now: now}
+	defer r.putBack()
+
+	// What was read before a failure is still retried. The copies must be in the log before the
+	// acks: these are steps 3 and 4 of the package comment.
+	readErr := r.readDue()
+	copyErr := r.appendCopies()
+	ackErr := r.endDeliveries()
+	return cmp.Or(ackErr, copyErr, readErr)
 }
 
-// postpone puts d back into the timeouts, behind the other due ones, unless it has ended.
-func (sub *subscription) postpone(d *delivery, now message.Millis) {
-	if d.queue != nil {
-		d.due = now
-		heap.Push(&sub.timeouts, d)
+// retryRound is one call of retryDue. It holds the subscription's mu throughout.
+type retryRound struct {
+	sub    *subscription
+	now    message.Millis
+	reader store.MessageReader
+	target *topics.Topic // nil until a copy needs it
+	bytes  int           // counted against resultBytesMax
+
+	taken   []*delivery     // removed from the timeouts
+	copied  []*delivery     // those of taken that have a copy
+	retries []store.Message // their copies
+	acks    []entry
+}
+
+// readDue takes due deliveries from the timeouts and prepares their copies.
+func (r *retryRound) readDue() *wire.Error {
+	sub := r.sub
+	for len(sub.timeouts) > 0 && sub.timeouts[0].due <= r.now && r.bytes < resultBytesMax {
+		d := sub.timeouts[0]
+
+		// A pull consumer or an administrator may have moved the group past the message, or its
+		// queue may be deleted. That ends the delivery, and there is nothing to retry.
+		if err := sub.follow(d.queue, r.now); err != nil {
+			return err
+		}
+		if d.queue == nil {
+			continue
+		}
+
+		// An ordered delivery stays in its queue. settle sees that it no longer blocks the queue,
+		// and wakes a pop to repeat it.
+		sub.unwatch(d)
+		if d.is(flagOrdered) {
+			sub.touch(d.queue)
+			continue
+		}
+
+		r.taken = append(r.taken, d)
+		if err := r.prepareCopy(d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *retryRound) prepareCopy(d *delivery) *wire.Error {
+	var v message.View
+	err := r.sub.readAgain(&r.reader, d, &v)
+
+	// The minimum charge also bounds a round of small messages, so that its acks fit one record.
+	r.bytes += max(int(v.Size), resultBytesMax/entriesPerRecord)
+
+	// A message that is gone can never be copied. Its delivery must end all the same, or it would
+	// hold back the committed offset forever.
+	if isMissing(err) {
+		r.sub.noteLost(d)
+		r.acks = append(r.acks, d.queue.entry(opAck, d.offset))
+		return nil
+	}
+	if err != nil {
+		return readFailed(err)
+	}
+
+	if r.target == nil {
+		target, rejection := r.sub.retryTopic()
+		if rejection != nil {
+			return rejection
+		}
+		r.target = target
+	}
+	r.copied = append(r.copied, d)
+	r.retries = append(r.retries, r.sub.retryOf(d, &v, r.target))
+	return nil
+}
+
+// appendCopies stores the copies. Some may succeed although it fails.
+func (r *retryRound) appendCopies() *wire.Error {
+	if len(r.retries) == 0 {
+		return nil
+	}
+	if err := r.sub.s.append(r.retries); err != nil {
+		return rejectionOf(err)
+	}
+	return nil
+}
+
+// endDeliveries acknowledges the messages whose copies are stored, and those that are gone.
+func (r *retryRound) endDeliveries() *wire.Error {
+	sub := r.sub
+	for i, d := range r.copied {
+		// A later call of follow in this round may have ended the delivery.
+		if r.retries[i].Err != nil || d.queue == nil {
+			continue
+		}
+		sub.s.counters.retried.Add(1)
+		r.acks = append(r.acks, d.queue.entry(opAck, d.offset))
+
+		// The message may have come back before its first handle expires. See wasAcked.
+		if d.is(flagChanged) {
+			sub.s.superseded.add(recentKey{d.queue.serial, d.offset})
+		}
+	}
+
+	err := sub.commit(r.acks...)
+	if err != nil {
+		// The copies are stored. Keeping the deliveries would copy them again every second.
+		sub.applyAll(r.acks)
+	}
+	return err
+}
+
+// putBack returns the deliveries that have not ended to the timeouts. They go behind the other due
+// ones, so that one unreadable message does not hold up the rest.
+func (r *retryRound) putBack() {
+	for _, d := range slices.Backward(r.taken) {
+		if d.queue != nil {
+			d.due = r.now
+			heap.Push(&r.sub.timeouts, d)
+		}
 	}
 }
 
@@ -112,6 +190,8 @@ func (sub *subscription) retryTopic() (*topics.Topic, *wire.Error) {
 	if sub.s.config.Load().EnableRetryTopicV2 {
 		name = sub.names[2]
 	}
+
+	// No pop would read a copy in a topic without readable queues.
 	t := sub.s.o.Topics.Lookup(name)
 	if t == nil || t.Config().ReadQueueNums == 0 {
 		var rejection *wire.Error
@@ -119,7 +199,10 @@ func (sub *subscription) retryTopic() (*topics.Topic, *wire.Error) {
 			return nil, rejection
 		}
 	}
-	if t != sub.savedRetryTopic { // if a crash lost the topic, no pop would read its messages
+
+	// The topic must be in topics.json before the first copy is in the log. If a crash lost the
+	// topic and kept the copy and the ack, no pop would read the message.
+	if t != sub.savedRetryTopic {
 		if err := sub.s.o.Topics.Save(); err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, err.Error())
 		}
@@ -131,12 +214,19 @@ func (sub *subscription) retryTopic() (*topics.Topic, *wire.Error) {
 // retryOf returns the copy of an expired message for the retry topic
 // (PopReviveService.reviveRetry). It aliases v.
 func (sub *subscription) retryOf(d *delivery, v *message.View, target *topics.Topic) store.Message {
+	// As after a send-back, the dead letter names the topic and the id that it first had.
 	var p message.PropertyMap
 	p.Parse(v.Properties)
+
+	// Several groups can share the name of a retry topic; see isRetryOf.
 	p.Set([]byte(message.PropertyOriginGroup), sub.groupName)
+
+	// A copy of a copy keeps the time of the very first pop.
 	if v.ReconsumeTimes == 0 || p.Get(message.PropertyFirstPopTime) == nil {
 		p.Set([]byte(message.PropertyFirstPopTime), strconv.AppendInt(nil, int64(d.popTime), 10))
 	}
+
+	// The count travels in the copy, since the delivery that knows it is about to end.
 	times := addCounts(v.ReconsumeTimes, d.repeats)
 	if !d.is(flagSuspended) {
 		times = addCounts(times, 1)
@@ -151,7 +241,10 @@ func copyOf(v *message.View, p *message.PropertyMap, target *topics.Topic, recon
 	m.QueueID = 0
 	m.ReconsumeTimes = reconsumeTimes
 	m.Properties = p.AppendTo(nil)
-	if len(m.Properties) > message.PropertiesBytesMax-2 { // see Record.Terminate
+
+	// The store would reject the copy every time, so it goes without the additions. Two bytes are
+	// left for Record.Terminate.
+	if len(m.Properties) > message.PropertiesBytesMax-2 {
 		m.Properties = message.AppendPropertiesWithout(nil, v.Properties, message.PropertyOriginGroup)
 	}
 	return m
@@ -173,9 +266,11 @@ func (sub *subscription) deadLetter(v *message.View, reconsumeTimes int32) *wire
 	if p.Get(message.PropertyOriginMessageID) == nil {
 		p.Set([]byte(message.PropertyOriginMessageID), message.AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset))
 	}
+
 	if err := s.append([]store.Message{copyOf(v, &p, target, addCounts(reconsumeTimes, 1))}); err != nil {
 		return rejectionOf(err)
 	}
+
 	s.counters.deadLettered.Add(1)
 	s.o.Stats.Add(stats.SendBackNums, sub.statsKeys[0], 1)
 	s.o.Stats.Add(stats.DeadLetterNums, sub.statsKeys[0], 1)
@@ -188,6 +283,8 @@ func addCounts(a, b int32) int32 { return int32(min(int64(max(a, 0))+int64(b), m
 // unit returns the queue unit of a delivery.
 func (sub *subscription) unit(d *delivery) (store.Unit, error) {
 	source := sub.source(d.queue)
+
+	// A deleted queue counts as a missing message, like one that retention has removed.
 	if source == nil || source.Gone() {
 		return store.Unit{}, store.ErrOutOfRange
 	}
@@ -207,6 +304,7 @@ func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *
 	return err
 }
 
+// noteLost reports a delivery whose message can no longer be read.
 func (sub *subscription) noteLost(d *delivery) {
 	if compactedAway(d.queue.source) {
 		return

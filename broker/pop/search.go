@@ -21,14 +21,15 @@ type search struct {
 	res   *Result
 	probe bool // stop at the first message and take none
 
-	sub   *subscription
-	found bool
-	needs int64 // bytes that the result budget did not have
-
+	// The outcome of the last run, which tells poll whether and for what to wait.
+	sub    *subscription
+	found  bool
+	needs  int64 // bytes that the result budget did not have
 	unread unreadable
 
 	hasTurn, needsTurn bool // see Request.Turn
 
+	// Valid during one run.
 	w       *scratch
 	reader  store.MessageReader
 	now     message.Millis
@@ -37,35 +38,31 @@ type search struct {
 	full    bool // no further record fits
 }
 
-// run requires sub.mu. Without a message, it leaves the result without a buffer.
+// run searches once and logs the deliveries. It requires sub.mu. Without a message, it leaves the
+// result without a buffer, so that a held pop keeps no memory.
 func (p *search) run() *wire.Error {
-	sub := p.sub
-	s := sub.s
-	res := p.res
-	p.w = scratches.Get().(*scratch)
-	p.now = now()
-	p.work = scanUnitsMax
-	p.needs = 0
-	p.full = false
-	p.w.entries = p.w.entries[:0]
-	res.budget = &s.results
-	p.unread = unreadable{}
+	p.beginRun()
 	err := p.open()
 	if err == nil {
-		p.popTime = stamp(p.now, sub.stampMin)
-		err = cmp.Or(p.collect(), p.unread.err)
+		p.popTime = stamp(p.now, p.sub.stampMin)
+		err = p.collect()
+		err = cmp.Or(err, p.unread.err)
 	}
-	if len(p.w.entries) > 0 { // what was collected before an error is delivered
-		if err = sub.commit(p.w.entries...); err != nil {
-			res.Release()
+
+	// This is step 1 of the package comment. What was collected before an error is delivered, but
+	// nothing is unless commit accepts it: a message without a delivery would be popped again.
+	if len(p.w.entries) > 0 {
+		if err = p.sub.commit(p.w.entries...); err != nil {
+			p.res.Release()
 		}
 	}
-	sub.settle()
-	scratches.Put(p.w)
-	p.reader = store.MessageReader{}
-	p.w = nil
-	if len(res.Messages) == 0 || p.probe {
-		res.Release()
+
+	// Even without entries, the marks that the search has taken must be put back.
+	p.sub.settle()
+	p.endRun()
+
+	if len(p.res.Messages) == 0 || p.probe {
+		p.res.Release()
 		return err
 	}
 	p.found = true
@@ -73,15 +70,35 @@ func (p *search) run() *wire.Error {
 	return nil
 }
 
+func (p *search) beginRun() {
+	p.w = scratches.Get().(*scratch)
+	p.w.entries = p.w.entries[:0]
+	p.res.budget = &p.sub.s.results
+	p.now = now()
+	p.work = scanUnitsMax
+	p.full = false
+	p.needs = 0
+	p.unread = unreadable{}
+}
+
+// endRun gives up the buffers, which a held pop must not keep.
+func (p *search) endRun() {
+	scratches.Put(p.w)
+	p.w = nil
+	p.reader = store.MessageReader{}
+}
+
 // count updates the traffic statistics.
 func (p *search) count() {
-	s, n := p.sub.s, int64(len(p.res.Messages))
+	s := p.sub.s
+	n := int64(len(p.res.Messages))
 	var messages, bytes [3]int64
 	for i := range p.res.Messages {
 		m := &p.res.Messages[i]
 		messages[m.Handle.Retry]++
 		bytes[m.Handle.Retry] += int64(len(m.Record))
 	}
+
 	for retry := range uint8(len(messages)) {
 		if messages[retry] > 0 {
 			key := p.sub.statsKey(retry)
@@ -89,6 +106,7 @@ func (p *search) count() {
 			s.o.Stats.Add(stats.GroupGetSize, key, bytes[retry])
 		}
 	}
+
 	s.counters.delivered.Add(uint64(n))
 	s.counters.brokerGets.Add(n)
 	if !s.o.Topics.IsSystemName(p.sub.names[0]) {
@@ -101,17 +119,23 @@ func (p *search) count() {
 func (p *search) open() *wire.Error {
 	sub := p.sub
 	if !sub.active(p.now) || sub.lastPop == 0 {
-		for retry := uint8(1); retry <= 2; retry++ { // they may hold messages that were not announced
+		// The retry topics may hold messages from before the subscription existed, which no arrival
+		// will announce.
+		for retry := uint8(1); retry <= 2; retry++ {
 			if err := p.openQueues(retry, sub.s.o.Topics.Lookup(sub.names[retry])); err != nil {
 				return err
 			}
 		}
+
+		// The group may have pulled meanwhile. This must precede the update of lastPop, after which
+		// follow ignores a lower offset.
 		for q := range sub.eachQueue {
 			if err := sub.follow(q, p.now); err != nil {
 				return err
 			}
 		}
 	}
+
 	sub.lastPop = p.now
 	return p.openQueues(0, sub.topicRef)
 }
@@ -119,27 +143,37 @@ func (p *search) open() *wire.Error {
 // openQueues gives each readable queue of a topic a position, so that a message which arrives after
 // the first pop is never skipped.
 func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
-	sub, n := p.sub, int32(0)
+	sub := p.sub
+	n := int32(0)
 	if topic != nil && topic.Config().Perm&topics.PermRead != 0 {
 		n = min(topic.Config().ReadQueueNums, topics.QueueNumsMax)
 	}
+
+	// A queue that is no longer readable keeps its state, so that its deliveries can still be
+	// acknowledged or retried.
 	known := sub.readable[retry]
 	if n <= known {
 		sub.readable[retry] = n
 		return nil
 	}
+
+	// initMode applies only to a group's first pop. A queue that is added later has only new
+	// messages, and skipping a retry would lose it.
 	fromMin := p.r.FromMin || len(sub.queues[retry]) > 0 || strings.HasPrefix(topic.Name(), topics.RetryPrefix)
 	var entries []entry
 	for id := message.QueueID(known); id < message.QueueID(n); id++ {
 		if q := sub.queue(retry, id); q != nil {
-			sub.touch(q)
+			sub.touch(q) // known from before; settle marks it if it has messages
 		} else {
-			entries = append(entries, entry{op: opSeek, retry: retry, id: id, offset: sub.s.start(sub.groupName, topic, id, fromMin)})
+			offset := sub.s.start(sub.groupName, topic, id, fromMin)
+			entries = append(entries, entry{op: opSeek, retry: retry, id: id, offset: offset})
 		}
 	}
 	if len(entries) > 0 && !sub.s.state.allows(sub.group, queueBytes*int64(len(entries))) {
 		return errStateFull
 	}
+
+	// The start is logged, or a restart would choose a later one and skip what came in between.
 	err := sub.commit(entries...)
 	if err == nil {
 		sub.readable[retry] = n
@@ -151,20 +185,25 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, fromMin bool) message.QueueOffset {
 	source := s.o.Store.LookupQueue(topic.NameBytes(), id)
 	if source == nil {
-		return 0
+		return 0 // it has never had a message, so all that come are new
 	}
+
 	if offset, ok := s.o.Offsets.Query(group, topic.NameBytes(), id); ok {
 		return min(offset, source.Max())
 	}
 	if fromMin {
 		return source.First()
 	}
+
+	// As in Apache RocketMQ, a group that starts at the end still gets all of a young queue, and
+	// the last message of any other.
 	if s.config.Load().InitPopOffsetByCheckMsgInMem && s.startsInMemory(source) {
 		return 0
 	}
 	return max(source.Max()-1, source.First())
 }
 
+// done reports whether the run has enough, or has held the subscription's lock for long enough.
 func (p *search) done() bool {
 	return p.found || p.full || p.work <= 0 || len(p.res.Messages) >= p.r.Count
 }
@@ -173,36 +212,33 @@ func (p *search) done() bool {
 func (p *search) collect() *wire.Error {
 	sub := p.sub
 	r := p.r
-	c := sub.s.config.Load()
+
+	// A client that has lost the response to an ordered pop sends the same attempt id again. The
+	// batch that it never saw blocks its queues, so it gets that batch and nothing else.
 	if r.Ordered && sub.attempts[r.AttemptID] > 0 {
-		for q := range sub.eachQueue {
-			if q.attempt == r.AttemptID && (r.QueueID == AnyQueue || r.QueueID == q.id) && !p.done() {
-				if err := p.repeat(q, false); err != nil {
-					return err
-				}
-			}
+		if err := p.repeatAttempt(); err != nil {
+			return err
 		}
 		if p.found || len(p.w.entries) > 0 || p.needs > 0 {
 			return nil
 		}
 	}
+
+	// Deliveries stay in memory until they end, so a group that does not acknowledge must be
+	// stopped before it takes more.
 	if !p.probe && (!sub.s.state.allows(sub.group, deliveryBytes*int64(r.Count)) || sub.owned[r.Owner] >= ownedMax) {
 		return errStateFull
 	}
-	start, retriesFirst := rand.IntN(int(max(sub.readable[0], 1))), c.PopFromRetryProbability
-	if p.byPriority() {
-		start, retriesFirst = 0, c.PopFromRetryProbabilityForPriority
-		if c.PriorityOrderAsc {
-			start = -1
-		}
-	}
+
+	start, retriesFirst := p.readOrder()
 	order := []uint8{0, 1, 2}
 	if r.Ordered {
-		order = order[:1]
+		order = order[:1] // ordered messages are repeated in place, not through a retry topic
 	} else if rand.IntN(100) < retriesFirst {
-		order = []uint8{1, 2, 0}
+		order = []uint8{1, 2, 0} // or a backlog in the topic would starve the retries
 	}
 	for _, retry := range order {
+		// The retries of all queues share queue 0, so the request's queue id does not apply.
 		id := r.QueueID
 		if retry != 0 {
 			id = AnyQueue
@@ -212,6 +248,33 @@ func (p *search) collect() *wire.Error {
 		}
 	}
 	return nil
+}
+
+// repeatAttempt delivers the batches that have the request's attempt id, without counting that.
+func (p *search) repeatAttempt() *wire.Error {
+	r := p.r
+	for q := range p.sub.eachQueue {
+		if q.attempt == r.AttemptID && (r.QueueID == AnyQueue || r.QueueID == q.id) && !p.done() {
+			if err := p.repeat(q, false); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readOrder returns the start for waitList.take, and the percentage of pops that read the retry
+// topics first.
+func (p *search) readOrder() (start, retriesFirst int) {
+	c := p.sub.s.config.Load()
+	switch {
+	case !p.byPriority():
+		// A fixed start would starve the later queues while the first has a backlog.
+		return rand.IntN(int(max(p.sub.readable[0], 1))), c.PopFromRetryProbability
+	case c.PriorityOrderAsc:
+		return -1, c.PopFromRetryProbabilityForPriority // the highest queue has the highest priority
+	}
+	return 0, c.PopFromRetryProbabilityForPriority
 }
 
 // byPriority reports whether this pop reads the queues in the order of their priority. The group's
@@ -233,6 +296,9 @@ func (p *search) readTopic(retry uint8, id message.QueueID, start int) *wire.Err
 		if next < 0 {
 			break
 		}
+
+		// A retry topic is created by the first retry, so its first arrival comes before its queue
+		// is open. After a failure the mark goes back, for the next pop to try again.
 		if retry != 0 && int32(next) >= sub.readable[retry] {
 			if err := p.openQueues(retry, sub.s.o.Topics.Lookup(sub.names[retry])); err != nil {
 				sub.waits.mark(retry, next)
@@ -240,44 +306,65 @@ func (p *search) readTopic(retry uint8, id message.QueueID, start int) *wire.Err
 			}
 		}
 		if int32(next) >= sub.readable[retry] {
-			continue
+			continue // openQueues marks it again if it becomes readable
 		}
+
+		// An arrival can mark a queue again during the run. A second read would take the same
+		// messages, because the entries of the first are not applied yet.
 		q := sub.queues[retry][next]
-		// A queue is read once per run, because its entries are not applied yet.
 		var err *wire.Error
-		if read.add(int(next)) {
+		if isNew := read.add(int(next)); isNew {
 			err = p.readQueue(q)
 		}
-		if sub.touch(q); err != nil { // settle marks it again if there is more
+		sub.touch(q) // settle marks it again if there is more
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+// readQueue takes messages from a queue that was marked as ready.
 func (p *search) readQueue(q *queue) *wire.Error {
-	sub, r := p.sub, p.r
+	sub := p.sub
+
+	// Resets and foreign commits come first, so that the read starts at the right offset.
 	if offset, ok := sub.s.o.Offsets.TakeReset(sub.groupName, sub.names[q.retry], q.id); ok {
 		if err := sub.seek(q, offset, p.now); err != nil {
 			return err
 		}
 	}
-	if err := sub.follow(q, p.now); err != nil || !sub.hasWork(q, p.now) {
+	if err := sub.follow(q, p.now); err != nil {
 		return err
 	}
+
+	// A mark is only a hint. An arrival also marks a queue that is blocked.
+	if !sub.hasWork(q, p.now) {
+		return nil
+	}
+	// The batch has expired, and no later message may overtake it.
 	if len(q.batch()) > 0 {
 		return p.repeat(q, true)
 	}
+	return p.readNew(q)
+}
+
+// readNew takes messages that were never delivered.
+func (p *search) readNew(q *queue) (err *wire.Error) {
+	r := p.r
 	before := len(p.w.entries)
+
+	// Retention may have deleted the messages at q.next.
 	c := q.source.Cursor(max(q.next, q.source.First()), q.source.Max(), p.w.units[:], store.Blocking)
 	if r.Filter == nil || r.Filter.All() {
-		c.Expect(r.Count - len(p.res.Messages))
+		c.Expect(r.Count - len(p.res.Messages)) // each unit is a match, so more would be wasted
 	}
-	var err *wire.Error
-	next := c.Offset()
-	units := sub.unitFilter(r.Filter)
+
+	next := c.Offset() // the first offset that is neither taken nor skipped
+	units := p.sub.unitFilter(r.Filter)
 	for ; !p.done() && c.Next(); next++ {
-		p.work, next = p.work-1, c.Offset()
+		p.work--
+		next = c.Offset() // offsets can have gaps
 		if u := c.Unit(); units.admits(u) {
 			var got outcome
 			if got, err = p.take(q, next, *u, 0, true); got == left {
@@ -285,14 +372,18 @@ func (p *search) readQueue(q *queue) *wire.Error {
 			}
 		}
 	}
+	// If retention has overtaken the cursor, the next run starts at the new first message.
 	if cause := c.Err(); cause != nil && !errors.Is(cause, store.ErrOutOfRange) {
 		p.leave(cause)
 	}
 	p.res.Rest += int64(max(0, q.source.Max()-next))
+
 	switch added := p.w.entries[before:]; {
-	case len(added) == 0: // skipping is not worth a record: a restart repeats it
+	case len(added) == 0:
+		// Skipping alone is not worth a record: after a restart the filter skips them again.
 		q.next = max(q.next, next)
 	case added[len(added)-1].offset != next-1:
+		// A delivery moves the position only past itself, not past what was skipped after it.
 		p.w.entries = append(p.w.entries, q.entry(opSkip, next))
 	}
 	p.setAttempt(q, before)
@@ -302,9 +393,7 @@ func (p *search) readQueue(q *queue) *wire.Error {
 // setAttempt gives q the request's attempt id if there are entries from index before on.
 func (p *search) setAttempt(q *queue, before int) {
 	if p.r.Ordered && len(p.w.entries) > before && q.attempt != p.r.AttemptID {
-		e := q.entry(opAttempt, 0)
-		e.attempt = p.r.AttemptID
-		p.w.entries = append(p.w.entries, e)
+		p.w.entries = append(p.w.entries, q.attemptEntry(p.r.AttemptID))
 	}
 }
 
@@ -315,13 +404,17 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 		p.found = true
 		return nil
 	}
-	before, batch := len(p.w.entries), q.batch()
+
+	before := len(p.w.entries)
+	batch := q.batch()
 	for ; len(batch) > 0 && !p.done(); batch = batch[1:] {
-		d, got := batch[0], missing
+		d := batch[0]
 		repeats := d.repeats
 		if counted && !d.is(flagSuspended) {
 			repeats++
 		}
+
+		got := missing
 		if u, cause := p.sub.unit(d); cause == nil {
 			got, err = p.take(q, d.offset, u, repeats, false)
 		} else if !isMissing(cause) {
@@ -330,6 +423,8 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 		if got == left {
 			break
 		}
+
+		// A message that is gone, or is now a dead letter, must not block the queue any longer.
 		if got == missing {
 			p.sub.noteLost(d)
 		}
@@ -342,16 +437,22 @@ func (p *search) repeat(q *queue, counted bool) (err *wire.Error) {
 	if len(p.w.entries) == before {
 		return err
 	}
-	// These go first, so that an acknowledgement among the new entries does not end them.
+
+	// What did not fit becomes due and unacknowledged, so that it follows as soon as this part is
+	// acknowledged. If this repetition does not count, neither does that of the rest.
 	var rest []entry
 	for _, d := range batch {
-		l := d.lease
-		l.due, l.flags = min(l.due, p.now), l.flags&^(flagAcked|flagRenewed)
+		e := d.entry(d.lease)
+		e.due = min(e.due, p.now)
+		e.flags &^= flagAcked | flagRenewed
 		if !counted {
-			l.flags |= flagSuspended
+			e.flags |= flagSuspended
 		}
-		rest = append(rest, d.entry(l))
+		rest = append(rest, e)
 	}
+
+	// These go first. While they are still flagged as acknowledged, an ack among the new entries
+	// would end them too.
 	p.w.entries = slices.Insert(p.w.entries, before, rest...)
 	p.setAttempt(q, before)
 	return err

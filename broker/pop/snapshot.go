@@ -99,9 +99,15 @@ func (file *snapshotFile) mirror(body []byte) error {
 type trust uint8
 
 const (
-	trustHigher trust = iota // a lower one is only out of date
-	trustAll                 // the offsets were saved with the snapshot, so another broker has moved it
-	trustNone                // a takeover has lowered the offsets, and they may not be saved yet
+	// trustHigher is the normal case. The offsets are saved periodically, so a lower one is only
+	// out of date. A higher one is progress that was made without this package.
+	trustHigher trust = iota
+	// trustAll is written by Close, right after the offsets. Any difference then means that
+	// something else, such as Apache RocketMQ, has moved the offset since.
+	trustAll
+	// trustNone is written during a takeover, which lowers the offsets. The file may still hold
+	// Apache's, which are past unacknowledged messages.
+	trustNone
 )
 
 // snapshot is the state of all subscriptions, each as of its own position in the POP log.
@@ -140,6 +146,7 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 	if end < 0 || crc32.ChecksumIEEE(data[:end]) != binary.BigEndian.Uint32(data[end:]) {
 		return nil, errors.New("wrong checksum")
 	}
+
 	r := reader{rest: data[:end]}
 	r.require(r.byte() == formatVersion)
 	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: importMarks{}}
@@ -148,6 +155,8 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 		name := string(r.bytes())
 		f.imported[name] = message.QueueOffset(r.number())
 	}
+
+	// All parts are checked now, so that Recover never applies half of a file.
 	var entries []entry
 	for len(r.rest) > 0 {
 		p := snapshotPart{message.QueueOffset(r.number()), r.bytes()}
@@ -162,6 +171,7 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 // logEnd returns the queue offset of the next record in the POP log.
 func (s *Service) logEnd() message.QueueOffset {
 	if q := s.o.Store.LookupQueue(logTopic, 0); q != nil {
+		// Not Max: a record is applied as soon as it is appended, before it is dispatched.
 		return q.Next()
 	}
 	return 0
@@ -171,14 +181,22 @@ func (s *Service) logEnd() message.QueueOffset {
 // unacknowledged message.
 func (sub *subscription) image(yield func(entry) bool) {
 	for q := range sub.eachQueue {
-		ok := yield(q.entry(opSeek, q.first()))
-		for d := range q.each {
-			ok = ok && yield(d.entry(d.lease))
+		// Start at the first unacknowledged message, and let each delivery move the position on.
+		// If a crash cuts the image short, the messages that it has not reached are popped again.
+		if !yield(q.entry(opSeek, q.first())) {
+			return
 		}
-		ok = ok && (q.live == 0 || yield(q.entry(opSkip, q.next)))
-		attempt := q.entry(opAttempt, 0)
-		attempt.attempt = q.attempt
-		if !ok || q.attempt != "" && !yield(attempt) {
+		for d := range q.each {
+			if !yield(d.entry(d.lease)) {
+				return
+			}
+		}
+
+		// Only now is it safe to pass the acknowledged messages after the last delivery.
+		if q.live > 0 && !yield(q.entry(opSkip, q.next)) {
+			return
+		}
+		if q.attempt != "" && !yield(q.attemptEntry(q.attempt)) {
 			return
 		}
 	}
@@ -206,8 +224,10 @@ func (s *Service) snapshot(t trust) *snapshot {
 	f := &snapshot{trust: t, position: s.logEnd(), imported: s.importedNow()}
 	s.each(func(sub *subscription) {
 		if sub.provisional {
-			return
+			return // its positions must not decide where the group starts
 		}
+
+		// Its entries are logged under its lock, so the image has exactly those before position.
 		position := s.logEnd()
 		_ = sub.eachImagePart(func(entries []entry) error {
 			f.parts = append(f.parts, snapshotPart{position, appendRecord(nil, sub.subKey, entries)})
@@ -219,8 +239,11 @@ func (s *Service) snapshot(t trust) *snapshot {
 
 // save writes the snapshot once the log is durable up to the state in it. It requires file.mu.
 func (s *Service) save(t trust) error {
+	// Clear the flag first, so that a change during the snapshot leads to another one.
 	s.file.changed.Store(false)
 	f := s.snapshot(t)
+
+	// The snapshot may show a delivery as ended whose copy is not synced yet.
 	err := s.sync(s.o.Store.Wrote())
 	if err == nil {
 		err = s.file.write(f)
@@ -237,38 +260,59 @@ func (s *Service) save(t trust) error {
 func (s *Service) Persist() error {
 	s.file.mu.Lock()
 	defer s.file.mu.Unlock()
+
+	// Before Recover, as on a slave, the empty state would replace the file. After Close the file
+	// is final.
 	if !s.file.recovered || s.closed.Load() {
 		return nil
 	}
-	now := now()
-	unused := func(sub *subscription) bool {
-		for q := range sub.eachQueue {
-			if q.live > 0 || q.committed != q.next && !sub.provisional {
-				return false
-			}
-		}
-		return now-sub.lastPop > forgetAfter && !sub.active(now)
-	}
-	var idle []*subscription
-	s.each(func(sub *subscription) {
-		if now-sub.lastPop > forgetAfter && unused(sub) {
-			idle = append(idle, sub)
-		}
-	})
-	if len(idle) > 0 && s.o.Offsets.Persist() == nil { // the offsets are all that is left of them
-		for _, sub := range idle {
-			sub.visit(func(sub *subscription) {
-				if unused(sub) {
-					sub.drop()
-				}
-			})
-		}
-	}
+
+	s.forgetUnused(now())
 	err := s.modes.save()
 	if s.file.changed.Load() {
 		err = errors.Join(err, s.save(trustHigher))
 	}
 	return err
+}
+
+// forgetUnused frees the memory of groups that have stopped popping.
+func (s *Service) forgetUnused(now message.Millis) {
+	var idle []*subscription
+	s.each(func(sub *subscription) {
+		if sub.unused(now) {
+			idle = append(idle, sub)
+		}
+	})
+	if len(idle) == 0 {
+		return
+	}
+
+	// The offsets are all that will be left of them, so those must be on disk before the drop is.
+	if err := s.o.Offsets.Persist(); err != nil {
+		return
+	}
+	for _, sub := range idle {
+		sub.visit(func(sub *subscription) {
+			if sub.unused(now) { // a pop may have come meanwhile
+				sub.drop()
+			}
+		})
+	}
+}
+
+// unused reports whether the group has long stopped popping, and its offsets say all that the
+// subscription does.
+func (sub *subscription) unused(now message.Millis) bool {
+	if now-sub.lastPop <= forgetAfter {
+		return false
+	}
+	for q := range sub.eachQueue {
+		// A full offset table rejects a commit, and the position is then known only here.
+		if q.live > 0 || q.committed != q.next && !sub.provisional {
+			return false
+		}
+	}
+	return !sub.active(now)
 }
 
 // Close stops the retries and saves the offsets and the snapshot. Requests must have ended, and the
@@ -280,10 +324,17 @@ func (s *Service) Close() error {
 	if s.closed.Swap(true) {
 		return nil
 	}
+
+	// Taking each lock also waits for a round of retries that is running.
 	s.each(func(sub *subscription) { sub.alarm.stop() })
+
+	// Without Recover there is no state to save, and a broker that has never served a pop gets no
+	// file.
 	if !s.file.recovered || !s.file.exists && !s.file.changed.Load() && maps.Equal(s.file.imported, s.importedNow()) {
 		return s.modes.save()
 	}
+
+	// trustAll promises that the saved offsets match the snapshot, so they are written first.
 	if err := s.o.Offsets.Persist(); err != nil {
 		return err
 	}

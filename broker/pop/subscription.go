@@ -20,21 +20,24 @@ type subscription struct {
 	statsKeys [3][]byte
 	waits     waitList
 
-	mu sync.Mutex // guards the fields below
+	// mu guards the fields below, and the queues and deliveries. It is held from reading a message
+	// until its delivery is logged and applied. So no two pops take the same message, and the log
+	// has the entries in the order in which they took effect.
+	mu sync.Mutex
 
-	dropped bool
+	dropped bool // it has left the registry; a request that still has the pointer looks it up again
 	// provisional is set until the first pop. A notification does not say where a new group starts,
 	// so its positions are neither logged nor committed.
 	provisional bool
 	unlogged    bool          // the log lacks changes that were made while the disk was full
 	groupRef    *groups.Group // with topicRef, detects deletion and re-creation
 	topicRef    *topics.Topic
-	queues      [3][]*queue // by Handle.Retry and id; an element may be nil
-	readable    [3]int32    // how many of them are open for pops
-	timeouts    timeouts
-	alarm       alarm // for the first of the timeouts
-	owned       map[clients.ConnID]int64
-	attempts    map[string]int64 // number of queues by attempt id
+	queues      [3][]*queue              // by Handle.Retry and id; an element may be nil
+	readable    [3]int32                 // how many of them are open for pops
+	timeouts    timeouts                 // the deliveries that can still expire
+	alarm       alarm                    // for the first of the timeouts
+	owned       map[clients.ConnID]int64 // number of renewed deliveries by owner
+	attempts    map[string]int64         // number of queues by attempt id
 	lastPop     message.Millis
 	stampMin    message.Millis // earliest pop time that repeats no handle
 
@@ -85,6 +88,7 @@ func (s *Service) each(visit func(*subscription)) {
 	}
 }
 
+// visit calls f with mu held, unless the subscription has been dropped.
 func (sub *subscription) visit(f func(*subscription)) {
 	sub.mu.Lock()
 	defer sub.mu.Unlock()
@@ -113,6 +117,7 @@ func (sub *subscription) eachQueue(yield func(*queue) bool) {
 
 // confirm ends the provisional state and forgets its positions.
 func (sub *subscription) confirm() {
+	// The pop chooses the positions again, by its own initMode, and logs them.
 	for range sub.eachQueue {
 		sub.grown -= queueBytes
 	}
@@ -124,12 +129,17 @@ func (sub *subscription) confirm() {
 
 // hasWork reports whether a pop may find something in q.
 func (sub *subscription) hasWork(q *queue, now message.Millis) bool {
+	// An ordered batch comes before all later messages, so it alone decides.
 	if len(q.batch()) > 0 {
 		return !q.blocked(now)
 	}
+
+	// Flow control: the queue becomes ready again when an ack or a retry touches it.
 	if c := sub.s.config.Load(); c.EnablePopMessageThreshold && int64(q.live) > c.PopInflightMessageThreshold {
 		return false
 	}
+
+	// A deleted queue counts as work, so that a pop calls follow and finds its successor.
 	source := sub.source(q)
 	return source != nil && (source.Max() > q.next || source.Gone())
 }

@@ -29,11 +29,14 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 		return got, nil
 	}
 	m.ReconsumeTimes = addCounts(m.View.ReconsumeTimes, repeats)
+
+	// The client chooses the filter, and a costly one must not keep the lock for longer.
 	if fresh && r.Filter != nil {
 		p.work -= r.Filter.Cost(len(m.View.Properties)) / recordUnitBytes
 	}
+
 	switch {
-	case fresh && !p.sub.selects(r, q.retry, &m.View):
+	case fresh && !p.sub.selects(r, q.retry, &m.View): // a repeated message was selected before
 		p.res.dropLast()
 		return skipped, nil
 	case p.probe:
@@ -41,19 +44,26 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 		return left, nil
 	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, topics.DLQPrefix):
 		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
-		if p.res.dropLast(); err != nil {
+		p.res.dropLast()
+		if err != nil {
 			return left, err
 		}
+		// Unlike a filter's skip, this one is logged, or a restart would store a second dead
+		// letter. For a message that has a delivery, repeat logs an ack.
 		if fresh {
 			p.w.entries = append(p.w.entries, q.entry(opSkip, offset+1))
 		}
 		return skipped, nil
 	}
+
+	// The entry has everything that a restart needs to accept the handle and to retry on time.
 	e := q.entry(opDeliver, offset)
 	e.popTime = p.popTime
 	e.invisible = message.Millis(r.Invisible.Milliseconds())
 	e.repeats = repeats
 	e.due = e.popTime + e.invisible
+
+	// Renewal is one distant due time, not a periodic change. Release brings it forward.
 	if r.Owner != 0 {
 		e.owner = r.Owner
 		e.due = max(e.due, e.popTime+renewMax)
@@ -62,6 +72,7 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	if r.Ordered {
 		e.flags |= flagOrdered
 	}
+
 	m.Handle = Handle{Retry: q.retry, Ordered: r.Ordered, QueueID: q.id, Offset: offset, PopTime: e.popTime, Invisible: e.invisible}
 	p.w.entries = append(p.w.entries, e)
 	return taken, nil
@@ -86,6 +97,8 @@ func (s *Service) isRetryOf(group string, retry uint8, v *message.View) bool {
 // read appends a record to the result, within the limits on its size.
 func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit) (*Message, outcome) {
 	res := p.res
+
+	// The size is needed before the read, to reserve memory for it.
 	u, err := p.reader.Resolve(source, offset, u)
 	if err != nil && !isMissing(err) {
 		return nil, p.leave(err)
@@ -93,34 +106,44 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	if u.Hidden() {
 		return nil, missing
 	}
+
+	// A corrupt unit can have any size. The first message is exempt from resultBytesMax, or a large
+	// one could never be popped.
 	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
 	p.full = len(res.Messages) > 0 && int64(res.bytes)+size > resultBytesMax
 	if p.full {
 		return nil, left
 	}
+
+	// If other pops hold all the memory, this one returns what it has, or waits for room.
 	p.full = !res.budget.take(copies * size)
 	if p.full {
 		p.needs = copies * size
 		return nil, left
 	}
+
 	if res.buf == nil {
 		res.buf = buffers.Get().(*[]byte)
 	}
 	p.work -= recordUnits + int(size/recordUnitBytes)
 	res.Messages = append(res.Messages, Message{})
-	m, start := &res.Messages[len(res.Messages)-1], len(*res.buf)
+	m := &res.Messages[len(res.Messages)-1]
+	start := len(*res.buf)
 	buf, err := p.reader.Read(source, *res.buf, offset, u, &m.View)
 	if err != nil {
 		res.Messages = res.Messages[:len(res.Messages)-1]
-		if res.budget.release(copies * size); isMissing(err) {
+		res.budget.release(copies * size)
+		if isMissing(err) {
 			return nil, missing
 		}
 		return nil, p.leave(err)
 	}
-	*res.buf, m.Record = buf, slices.Clip(buf[start:])
+
+	*res.buf = buf
+	m.Record = slices.Clip(buf[start:]) // an append to it must not overwrite the next record
 	res.bytes += len(m.Record)
 	res.reserved += copies * int64(len(m.Record))
-	if spare := size - int64(len(m.Record)); spare > 0 { // the rest of a batch record
+	if spare := size - int64(len(m.Record)); spare > 0 { // size was only an upper bound
 		res.budget.release(copies * spare)
 	}
 	return m, taken
@@ -147,6 +170,7 @@ func (res *Result) dropLast() {
 	res.budget.release(copies * int64(size))
 }
 
+// isMissing reports whether a message is deleted or corrupt, so that reading it again cannot help.
 func isMissing(err error) bool {
 	return errors.Is(err, store.ErrOutOfRange) || errors.Is(err, store.ErrNoRecord)
 }

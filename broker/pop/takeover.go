@@ -66,7 +66,7 @@ type checkpoints map[reviveKey]*checkpoint
 
 // apacheLease returns the lease for times that Apache RocketMQ has stored.
 func apacheLease(popTime, invisible message.Millis) lease {
-	const far = 1 << 56
+	const far = 1 << 56 // within what parseRecord accepts, or the snapshot would be unreadable
 	popTime, invisible = min(max(popTime, 0), far), min(max(invisible, 0), far)
 	return lease{popTime: popTime, invisible: invisible, due: popTime + invisible}
 }
@@ -77,6 +77,9 @@ func (all checkpoints) add(tag string, body []byte) {
 	if json.Unmarshal(body, &r) != nil {
 		return
 	}
+
+	// A checkpoint can be read twice, from the timer queue and from a revive queue. The second must
+	// not reopen what is acknowledged.
 	c := all[r.reviveKey]
 	switch {
 	case tag == "ck" && c == nil:
@@ -85,6 +88,7 @@ func (all checkpoints) add(tag string, body []byte) {
 			c.flags = flagSuspended
 		}
 		for i := range min(max(r.Count, len(r.Diffs)), CountMax) {
+			// Without a list of distances, the offsets are consecutive.
 			offset := r.Start + message.QueueOffset(i)
 			if i < len(r.Diffs) {
 				offset = r.Start + r.Diffs[i]
@@ -95,7 +99,7 @@ func (all checkpoints) add(tag string, body []byte) {
 		}
 		all[r.reviveKey] = c
 	case c == nil:
-		return
+		return // an ack whose checkpoint is handled or complete
 	case tag == "ack":
 		c.open = slices.DeleteFunc(c.open, func(offset message.QueueOffset) bool { return offset == r.Acked })
 	case tag == "bAck":
@@ -120,6 +124,8 @@ func (s *Service) apacheQueues() (timers *store.Queue, revive []*store.Queue) {
 			revive = append(revive, q)
 		}
 	}
+
+	// Otherwise the queue holds only this broker's timers, and reading it would slow every start.
 	if s.file.apacheTimers {
 		timers = s.o.Store.LookupQueue([]byte(topics.TimerTopic), 0)
 	}
@@ -144,14 +150,20 @@ func (s *Service) importedNow() importMarks {
 // scanApache calls visit for the records of q that have one of the tags, starting at from or after
 // the last takeover.
 func (s *Service) scanApache(q *store.Queue, from message.QueueOffset, tags []message.TagsCode, visit func(string, *message.View)) error {
+	// An earlier takeover has the records before the mark, and their messages may be acknowledged
+	// by now. A mark beyond the end is from a queue that has been replaced.
 	if mark := s.file.imported[markName(q)]; mark <= q.Max() {
 		from = max(from, mark)
 	}
+
 	var buf []byte
 	var v message.View
 	c := q.Cursor(max(from, q.Min()), q.Max(), make([]store.Unit, 1024), store.Blocking)
 	for c.Next() {
 		u := c.Unit()
+
+		// The tag in the unit saves reading other records, unless an ext address has taken its
+		// place.
 		if u.Hidden() || !slices.Contains(tags, u.Tags) && !u.Tags.IsExtAddress() {
 			continue
 		}
@@ -184,31 +196,45 @@ func (s *Service) readCheckpoints() (checkpoints, error) {
 		}
 		return err
 	}
+
 	if err := scanRevive(checkpointTags); err != nil {
 		return nil, err
 	}
 	if timers != nil {
-		// TimerCheckpoint: the slots before readTime are delivered, if they were before enqueued.
-		readTime, enqueued := int64(0), message.QueueOffset(0)
-		if data, err := sysio.ReadFile(s.o.FS, filepath.Join(s.o.Dir, timercheckName)); len(data) >= 32 {
-			be := binary.BigEndian
-			readTime, enqueued = int64(be.Uint64(data)), message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:])))
-		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, err
-		}
-		if err := s.scanApache(timers, 0, slices.Concat(checkpointTags, ackTags), func(tag string, v *message.View) {
-			target, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
-			text, _ := message.GetProperty(v.Properties, message.PropertyTimerOutMs)
-			due, err := strconv.ParseInt(string(text), 10, 64)
-			delivered := err == nil && due < readTime && v.QueueOffset < enqueued
-			if strings.HasPrefix(string(target), topics.RevivePrefix) && (tag != "ck" || !delivered) {
-				all.add(tag, v.Body)
-			}
-		}); err != nil {
+		if err := s.readTimerQueue(timers, all); err != nil {
 			return nil, err
 		}
 	}
 	return all, scanRevive(ackTags)
+}
+
+// readTimerQueue adds the checkpoints and acks that Apache RocketMQ has put into the timer queue.
+func (s *Service) readTimerQueue(timers *store.Queue, all checkpoints) error {
+	// Apache's TimerCheckpoint says that it has delivered the timers that are due before readTime
+	// and have an offset below enqueued. Without the file, none counts as delivered.
+	var readTime int64
+	var enqueued message.QueueOffset
+	if data, err := sysio.ReadFile(s.o.FS, filepath.Join(s.o.Dir, timercheckName)); len(data) >= 32 {
+		be := binary.BigEndian
+		readTime = int64(be.Uint64(data))
+		enqueued = message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:])))
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
+	return s.scanApache(timers, 0, slices.Concat(checkpointTags, ackTags), func(tag string, v *message.View) {
+		target, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
+		text, _ := message.GetProperty(v.Properties, message.PropertyTimerOutMs)
+		due, err := strconv.ParseInt(string(text), 10, 64)
+		delivered := err == nil && due < readTime && v.QueueOffset < enqueued
+
+		// A producer's timer can have the same tags, but not this destination. A delivered
+		// checkpoint is in a revive queue, whose offset tells whether Apache has handled it. An ack
+		// is true wherever it is found.
+		if strings.HasPrefix(string(target), topics.RevivePrefix) && (tag != "ck" || !delivered) {
+			all.add(tag, v.Body)
+		}
+	})
 }
 
 // orderInfo is the batch of one queue (ConsumerOrderInfoManager.OrderInfo).
@@ -246,17 +272,23 @@ func (o *orderInfo) entries(id message.QueueID, committed, end message.QueueOffs
 		acked := o.AckedBits>>i&1 != 0
 		switch {
 		case len(entries) == 0 && acked:
-			continue
-		case offset >= end, len(entries) == 0 && offset != committed, len(entries) > 0 && offset <= entries[len(entries)-1].offset:
-			return nil
+			continue // a batch starts with an unacknowledged message
+		case offset >= end:
+			return nil // the queue has lost the message
+		case len(entries) == 0 && offset != committed:
+			return nil // Apache saves the two files separately, and they disagree
+		case len(entries) > 0 && offset <= entries[len(entries)-1].offset:
+			return nil // corrupt: the offsets must increase
 		case len(entries) == 0:
 			entries = append(entries, entry{op: opSeek, id: id, offset: offset})
 		}
+
 		e := entry{op: opDeliver, id: id, offset: offset, lease: apacheLease(o.PopTime, o.Invisible)}
 		if visible, changed := o.Visible[offset]; changed {
 			e.lease = apacheLease(o.PopTime, visible-o.PopTime)
 		}
-		e.flags, e.repeats = flagOrdered, min(max(o.Counts[offset], 0), math.MaxInt32/2)
+		e.flags = flagOrdered
+		e.repeats = min(max(o.Counts[offset], 0), math.MaxInt32/2) // leaves room to count on
 		if acked {
 			e.flags |= flagAcked
 		}
@@ -284,7 +316,7 @@ func (s *Service) takeOver(now message.Millis) (bool, error) {
 	var table orderTable
 	if _, err := statefile.New(s.o.FS, filepath.Join(s.o.Dir, orderInfoName), s.o.Logger).Load(func(data []byte) (err error) {
 		if table, err = parseOrderInfo(data); err != nil {
-			table = nil
+			table = nil // a corrupt file may have filled it in part
 		}
 		return err
 	}); err != nil {
@@ -294,6 +326,8 @@ func (s *Service) takeOver(now message.Millis) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+
+	// The batches come first: each begins with a seek, which would forget other deliveries.
 	ordered, others := 0, 0
 	for name, queues := range table {
 		topic, group, _ := strings.Cut(name, "@")
@@ -313,6 +347,8 @@ func (s *Service) takeOver(now message.Millis) (bool, error) {
 	if ordered+others == 0 {
 		return false, nil
 	}
+
+	// The saved offsets are Apache's, which are past the deliveries that were just added.
 	s.each(func(sub *subscription) { sub.resume(trustNone, now) })
 	s.o.Logger.Info("took over unacknowledged POP messages from Apache RocketMQ", "messages", others, "orderedQueues", ordered)
 	return true, nil
@@ -332,10 +368,13 @@ func (s *Service) adopt(key reviveKey, c *checkpoint) (n int) {
 	topic, retry := BaseTopic(key.Group, key.Topic)
 	sub := s.lock(subKey{key.Group, topic}, true)
 	defer sub.mu.Unlock()
+
 	if sub.queue(retry, key.QueueID) == nil {
 		sub.apply(&entry{op: opSeek, retry: retry, id: key.QueueID, offset: committed})
 	}
 	q := sub.queue(retry, key.QueueID)
+
+	// A queue's ordered deliveries must be its last; see queue.deliveries.
 	for _, offset := range c.open {
 		if batch := q.batch(); offset >= 0 && offset < min(committed, q.next) && (len(batch) == 0 || offset < batch[0].offset) {
 			sub.apply(&entry{op: opDeliver, retry: retry, id: q.id, offset: offset, lease: c.lease})
@@ -348,6 +387,7 @@ func (s *Service) adopt(key reviveKey, c *checkpoint) (n int) {
 // finishTakeOver keeps Apache RocketMQ, if it runs again, from acting on what was taken over. The
 // snapshot must have it.
 func (s *Service) finishTakeOver() error {
+	// With these offsets, Apache's revive service counts all checkpoints as handled.
 	_, revive := s.apacheQueues()
 	for _, q := range revive {
 		s.o.Offsets.Set(reviveGroup, q.Topic(), q.ID(), q.Max()-1)
@@ -355,6 +395,8 @@ func (s *Service) finishTakeOver() error {
 	if err := s.o.Offsets.Persist(); err != nil {
 		return err
 	}
+
+	// The backup goes first. If a crash left it alone, its older batches would be loaded.
 	for _, name := range []string{orderInfoName + ".bak", orderInfoName} {
 		if err := s.o.FS.Remove(filepath.Join(s.o.Dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err

@@ -25,11 +25,11 @@ func (s *Service) Arrived(q *store.Queue) {
 // if it leaves something. Each mark wakes one pop, and each pop that ends or waits wakes the next
 // while marks remain.
 type waitList struct {
-	mu      sync.Mutex // leaf
-	ready   [3]bitSet  // by Handle.Retry
-	waiters list.List  // of *waiter, oldest first
-	held    map[message.QueueID]int64
-	closed  bool // the subscription is dropped
+	mu      sync.Mutex                // guards the fields below and waiter.element; leaf, because dispatch takes it
+	ready   [3]bitSet                 // by Handle.Retry
+	waiters list.List                 // of *waiter, oldest first
+	held    map[message.QueueID]int64 // number of pops between park and unpark, by requested queue
+	closed  bool                      // the subscription is dropped
 }
 
 // waiter is a held pop.
@@ -40,13 +40,23 @@ type waiter struct {
 	element *list.Element // nil unless it is in the list
 }
 
+// reads reports whether the pop would read a queue. Its queue id applies only to the topic itself.
+// Retries are for any pop that is not ordered.
+func (w *waiter) reads(retry uint8, id message.QueueID) bool {
+	if retry != 0 {
+		return !w.ordered
+	}
+	return w.id == AnyQueue || w.id == id
+}
+
+// mark notes that a queue is ready, and wakes one pop that reads it.
 func (l *waitList) mark(retry uint8, id message.QueueID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.ready[retry].add(int(id)) {
-		l.wakeFirst(func(w *waiter) bool {
-			return retry == 0 && (w.id == AnyQueue || w.id == id) || retry != 0 && !w.ordered
-		})
+
+	// A queue that is already marked has had its wake-up, so a burst of messages costs only one.
+	if isNew := l.ready[retry].add(int(id)); isNew {
+		l.wakeFirst(func(w *waiter) bool { return w.reads(retry, id) })
 	}
 }
 
@@ -59,25 +69,31 @@ func (l *waitList) take(retry uint8, id message.QueueID, start int) message.Queu
 	switch {
 	case set.count == 0 || id != AnyQueue && !set.has(i):
 		return -1
-	case id != AnyQueue:
+	case id != AnyQueue: // i is the given queue
 	case start < 0:
 		i = set.last()
 	default:
 		i = set.next(start)
 	}
-	set.words[i/64] &^= 1 << (i % 64)
-	set.count--
+	set.remove(i)
 	return message.QueueID(i)
 }
 
+// offers reports whether a queue is ready that w reads.
 func (l *waitList) offers(w *waiter) bool {
-	return w.id == AnyQueue && l.ready[0].count > 0 || w.id != AnyQueue && l.ready[0].has(int(w.id)) ||
-		!w.ordered && l.ready[1].count+l.ready[2].count > 0
+	if !w.ordered && l.ready[1].count+l.ready[2].count > 0 {
+		return true
+	}
+	if w.id == AnyQueue {
+		return l.ready[0].count > 0
+	}
+	return l.ready[0].has(int(w.id))
 }
 
 func (l *waitList) wakeFirst(wanted func(*waiter) bool) bool {
 	for e := l.waiters.Front(); e != nil; e = e.Next() {
 		if w := e.Value.(*waiter); wanted(w) {
+			// It leaves the list at once, so that the next mark wakes another pop.
 			l.waiters.Remove(e)
 			w.element = nil
 			w.woken.Notify()
@@ -114,14 +130,19 @@ func (l *waitList) park(w *waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	count(&l.held, w.id, 1)
+
+	// A mark that came between the search and now has found no waiter to wake.
 	if l.closed || l.offers(w) {
 		w.woken.Notify()
 		return
 	}
+
+	// This pop may have used up a wake-up while queues remain that only others read.
 	l.passOnLocked()
 	w.element = l.waiters.PushBack(w)
 }
 
+// unpark ends a wait, however it has ended.
 func (l *waitList) unpark(w *waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -130,6 +151,9 @@ func (l *waitList) unpark(w *waiter) {
 		l.waiters.Remove(w.element)
 		w.element = nil
 	}
+
+	// Discard a wake-up that lost the race with the timeout or the context. Its mark remains, and
+	// the pop passes it on when it ends.
 	select {
 	case <-w.woken:
 	default:
@@ -165,6 +189,12 @@ func (b *bitSet) add(i int) bool {
 	b.words[i/64] |= 1 << (i % 64)
 	b.count++
 	return true
+}
+
+// remove takes out i, which is an element.
+func (b *bitSet) remove(i int) {
+	b.words[i/64] &^= 1 << (i % 64)
+	b.count--
 }
 
 // next returns the first element from start on, cyclically. The set is not empty.

@@ -1,0 +1,74 @@
+// Package pop serves POP consumption: the broker hands out messages, hides them for a time, and
+// delivers them again unless they are acknowledged. It knows nothing about connections. Clients see
+// the behaviour of PopMessageProcessor, AckMessageProcessor and PopReviveService in Apache RocketMQ
+// 5.5.0, but the state is kept differently.
+//
+// # State
+//
+// A subscription is the state of one group for one topic. It is in memory. For each queue it has
+// the next offset to pop, and a delivery for each message that is popped and not yet acknowledged.
+// A change is a list of entries. subscription.commit first appends them to the POP log, a topic in
+// the CommitLog, and then applies them. A periodic snapshot bounds what a restart must read.
+//
+// A group's committed offset is that of its first unacknowledged message, and is saved only after
+// the log is synced. It is therefore always a safe place to resume: for pull consumers, for Apache
+// RocketMQ, and for this package if snapshot or entries are lost.
+//
+// # How a pop is retried
+//
+// At 12:00:00, group G pops offsets 5 and 6 of topic T with an invisible time of 30 s. It
+// acknowledges only 6.
+//
+//	step  function        appended to the CommitLog        deliveries  committed offset
+//	1     search.run      deliver 5 and 6, due 12:00:30    5, 6        5
+//	2     Service.Ack     ack 6                            5           5
+//	3     retryDue        a copy of 5, in %RETRY%G_T       5           5
+//	4     retryDue        ack 5                            none        7
+//
+// Steps 3 and 4 run at 12:00:30, when the subscription's alarm calls expire. A pop of T also reads
+// the group's retry topic, so a later one delivers the copy, and the steps begin again for that.
+//
+// An ordered pop is the exception, since a copy would lose its place. Its deliveries, the queue's
+// batch, block the queue until they are due, and search.repeat then delivers them again in place.
+//
+// # How a pop is retried after a crash
+//
+// Recover loads the snapshot and applies the entries that were logged after it, with the function
+// that applied them the first time. That brings back each delivery with its handle and its due
+// time. Recover then sets the alarms, which ring at once for what expired while the broker was
+// down. There is no other retry path for a restart.
+//
+// No step waits for a sync, so a power cut can end the log after any of them:
+//
+//	last step in the log  after the restart
+//	none                  5 and 6 are popped from T again
+//	1                     5 and 6 are both retried at 12:00:30, although 6 was acknowledged
+//	2                     5 is retried at 12:00:30, unless G acknowledges it with its old handle
+//	3                     5 is copied again, and so is retried twice
+//	4                     the copy waits in the retry topic
+//
+// A message may thus be repeated, but it is never lost. That rests on three rules:
+//
+//   - The copy (step 3) precedes the ack (step 4) in the same log, so a power cut cannot keep the
+//     ack alone.
+//   - Corruption could, so the replay stops at the first gap in the log.
+//   - The snapshot and the committed offsets are written only after the log is synced, so neither
+//     can show step 4 while step 3 is not durable.
+//
+// # Files
+//
+//	request.go, wait.go                  checking a pop, and holding it until there is a message
+//	search.go, take.go, peek.go          choosing queues and reading messages
+//	ack.go, retry.go                     how a delivery ends
+//	subscription.go, queue.go            the state; registry.go finds it, budget.go bounds it
+//	entry.go, commit.go, apply.go        logging and applying a change
+//	snapshot.go, recover.go, mirror.go   restarts and slaves
+//	follow.go, admin.go                  offsets that others commit, resets and deletions
+//	kinds.go                             light queues, batch records, compaction and the tier
+//	takeover.go, modes.go                Apache RocketMQ's state; the choice between pull and POP
+//
+// # Concurrency
+//
+// Lock order: snapshotFile.mu; a subscription's mu, which is held during reads of the store; the
+// broker's tables and the append lock; registry.mu; leaves.
+package pop
