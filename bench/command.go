@@ -89,7 +89,7 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 			addWorkload(sweep, sweepCommand(m.name, &m))
 		}
 	}
-	cmd.AddCommand(sweep, compare, planCommand(), longpollCommand(), delayCommand(), grpcCommand(), ceilingCommand())
+	cmd.AddCommand(sweep, compare, planCommand(), grpcCommand(), ceilingCommand())
 	return cmd
 }
 

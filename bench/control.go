@@ -12,8 +12,8 @@ import (
 	"peregrine/wire/client"
 )
 
-// control is a blocking connection for everything but the load itself: routes, topics, offsets,
-// versions and single timed messages. Its errors name the server.
+// control is a blocking connection for everything but the load itself: routes, topics, offsets
+// and versions. Its errors name the server.
 type control struct {
 	*client.Conn
 	addr      string

@@ -15,7 +15,7 @@ import (
 
 // Every command reports a usage error that names the flag.
 func TestInvalidAddressesAreRejected(t *testing.T) {
-	for _, command := range []string{"send", "pull", "sweep", "compare", "plan", "longpoll", "delay"} {
+	for _, command := range []string{"send", "pull", "sweep", "compare", "plan"} {
 		for _, addr := range []string{"127.0.0.1", ":99999", "127.0.0.1:", ""} {
 			var stdout, stderr bytes.Buffer
 			if code := Main([]string{command, "--addr", addr}, &stdout, &stderr); code != exitUsage ||
@@ -45,7 +45,7 @@ func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 	}()
 	namesrv := startFakeBroker(t, func(f *fakeBroker) { f.isNamesrv = true })
 	broker := startFakeBroker(t, nil)
-	for _, command := range []string{"send", "compare", "plan", "longpoll", "delay"} {
+	for _, command := range []string{"send", "compare", "plan"} {
 		for addr, want := range map[string]string{web.Addr().String(): "RocketMQ's protocol", namesrv.addr(): "--namesrv"} {
 			args := []string{command, "--addr", addr}
 			if command == "compare" {
@@ -100,31 +100,14 @@ func TestInterruptIsNamed(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	short := []string{"--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}
 	for name, flags := range map[string][]string{
-		"sweep":    short,
-		"compare":  append(short, "--with", f.addr()),
-		"longpoll": short[:2],
-		"delay":    short[:2],
+		"sweep":   short,
+		"compare": append(short, "--with", f.addr()),
 	} {
 		var out bytes.Buffer
 		if code := execute(over, append([]string{name}, flags...), &out, &out); code != exitFailed ||
 			!strings.Contains(out.String(), "measured: interrupted") {
 			t.Errorf("%s: exit %d, %s", name, code, out.String())
 		}
-	}
-
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	f = startFakeBroker(t, func(f *fakeBroker) {
-		f.before = func(n uint64) {
-			if n == 5 {
-				cancel()
-			}
-		}
-	})
-	var out bytes.Buffer
-	if code := execute(ctx, []string{"longpoll", "--addr", f.addr(), "--pause", "1ms"}, &out, &out); code != exitFailed ||
-		!strings.Contains(out.String(), "FAILED: interrupted after 4 of 200 rounds") {
-		t.Errorf("exit %d, %s", code, out.String())
 	}
 }
 
@@ -164,7 +147,7 @@ func TestCommandSelection(t *testing.T) {
 	}{
 		{"", exitUsage, "catchup"},
 		{"help", exitOK, "catchup"},
-		{"wake --help", exitOK, "--pause"},
+		{"plan --help", exitOK, "sends real load"},
 		{"sweep e2e --help", exitOK, "--pull-batch"},
 		{"sweep pull", exitUsage, `"pull"`},
 		{"compare pull --rate 1", exitUsage, "peregrine bench compare pull: unknown flag: --rate"},

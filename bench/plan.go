@@ -58,9 +58,12 @@ func planCommand() *cobra.Command {
 	var out outputs
 	cmd := &cobra.Command{
 		Use:   "plan",
-		Short: "Estimate disk usage, retention, CPU and memory for a workload",
-		Long: `Send messages and estimate the disk usage, days of retention, CPU and memory that they need.
-With --pid, also create a temporary topic with many queues.`,
+		Short: "Send load, and estimate disk usage, retention, CPU and memory from it",
+		Long: `Estimate the disk usage, days of retention, CPU and memory that a workload needs.
+
+This command sends real load to the broker, at full speed unless --rate is set, and the messages
+stay in its log. With --pid, it also opens many connections and creates a temporary topic with
+many queues. Avoid running it against a broker in production.`,
 	}
 	fs := cmd.Flags()
 	options := modes[0].bindFlags(fs, append([]string{"namesrv", "check-dispatch"}, singleLoadFlags...))

@@ -385,39 +385,15 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	for _, args := range [][]string{{}, {"nonsense"}, {"send", "--nonsense"}, {"send", "extra"}, {"send", "--size", "0"},
 		{"send", "--encoding", "xml"}, {"send", "--rate", "-1"},
 		{"send", "--connections", "100000"}, {"e2e", "--connections", "0"}, {"mixed", "--connections", "0"},
-		{"send", "--batch", "4096", "--size", "4096"}, {"longpoll", "--rounds", "0"}, {"ceiling", "--loops", "0"}} {
+		{"send", "--batch", "4096", "--size", "4096"}, {"send", "--rounds", "0"}, {"ceiling", "--loops", "0"}} {
 		if code, _, errs = run(args...); code != exitUsage || errs == "" {
 			t.Errorf("%v: exit %d, %q", args, code, errs)
 		}
 	}
-	for _, args := range [][]string{{"help"}, {"send", "--help"}, {"longpoll", "--help"}} {
+	for _, args := range [][]string{{"help"}, {"send", "--help"}, {"e2e", "--help"}} {
 		if code, out, _ = run(args...); code != exitOK || out == "" {
 			t.Errorf("%v: exit %d", args, code)
 		}
-	}
-}
-
-func TestLongpollMeasuresEveryRound(t *testing.T) {
-	f := startFakeBroker(t, nil)
-	var stdout, stderr bytes.Buffer
-	code := Main([]string{"longpoll", "--addr", f.addr(), "--rounds", "20", "--pause", "5ms", "--limit", "10s"}, &stdout, &stderr)
-	if code != exitOK || !strings.Contains(stdout.String(), "20 rounds") || !strings.Contains(stdout.String(), "within the limit") {
-		t.Errorf("exit %d\n%s%s", code, stdout.String(), stderr.String())
-	}
-	stdout.Reset()
-	if code = Main([]string{"longpoll", "--addr", f.addr(), "--rounds", "3", "--pause", "1ms", "--limit", "1ns"},
-		&stdout, &stderr); code != exitFailed {
-		t.Errorf("exit %d with every round late", code)
-	}
-}
-
-// The fake broker ignores delays, so every message is early.
-func TestDelayDetectsEarlyDelivery(t *testing.T) {
-	f := startFakeBroker(t, nil)
-	var stdout, stderr bytes.Buffer
-	code := Main([]string{"delay", "--addr", f.addr(), "--delays", "1h", "--count", "5", "--spread", "5ms"}, &stdout, &stderr)
-	if code != exitFailed || !strings.Contains(stdout.String(), "MISSED") {
-		t.Errorf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 }
 

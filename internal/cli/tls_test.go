@@ -84,7 +84,6 @@ func TestMutualTLSOnEveryPort(t *testing.T) {
 		{"cluster --tls-server-name other -n " + embedded + flags, "failed: not other"},
 		{"bench send" + short + s.addr, "failed: --tls"},
 		{"bench e2e --size-mix 100:1,100000:1" + short + s.addr + flags, "TLS"},
-		{"bench longpoll --rounds 2 --limit 1m --addr " + s.addr + flags, ""},
 		{"bench grpc --duration 50ms --inflight 1 --connections 1 --addr " + rpc + " --admin " + s.addr + flags, "lost 0"},
 		{"bench grpc --addr " + rpc, "failed: Unavailable"},
 		{"bench grpc --tls-insecure --addr " + rpc, "failed: Unavailable"},

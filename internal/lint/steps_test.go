@@ -23,8 +23,6 @@ const (
 var longFunctions = map[string]string{
 	"bench.Run": "to be split",
 
-	"bench.measureLongpoll": "to be split",
-
 	"bench.Options.check": "to be split",
 
 	"bench.capacity.measure": "to be split",
