@@ -54,8 +54,8 @@ func TestPageMatchesTextReport(t *testing.T) {
 		Conditions: Conditions{Command: "send", Connections: 1, TargetRate: 5432, Brokers: []Broker{{Addr: "broker:1"}},
 			Probe: &Probe{SyncWritten: times, SyncFresh: times}},
 		Rate: 5431, Offered: 100, Skipped: 7, Sent: 93, Acked: 90, Reconnects: 3, OutageMax: time.Second, Response: times,
-		Service: times,
-		Freeze:  &Freeze{Pid: 42, Length: time.Second}, Dispatch: &DispatchResult{}, Warnings: []string{"a < b"},
+		Service:  times,
+		Dispatch: &DispatchResult{}, Warnings: []string{"a < b"},
 		Failures: []string{"skipped"},
 	}
 	closed := &Report{Conditions: Conditions{Command: "send", Connections: 1}, Rate: 5431, Service: times}

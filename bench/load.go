@@ -124,14 +124,6 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 		}
 	}
 	rep.fill(r, out)
-	if opts.Freeze > 0 {
-		of := out.whole.response
-		if out.whole.delivery != nil {
-			of = out.whole.delivery
-		}
-		rep.Freeze = &Freeze{Pid: opts.FreezePid, Length: r.frozen, Slow: slowIn(of, int64(r.frozen/freezeSlowPart)),
-			Expected: opts.Rate * r.frozen.Seconds()}
-	}
 	return rep, nil
 }
 
@@ -205,7 +197,6 @@ func Fill(ctx context.Context, o Options, count int) error {
 	o.ProbeDir = ""
 	o.HistogramFile = ""
 	o.ProfileDir = ""
-	o.Freeze = 0
 	o.Started = nil
 	o.Connections, o.Inflight = max(o.Connections, 1), fillInflight
 	o.Warmup = 0

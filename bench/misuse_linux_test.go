@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -65,7 +66,7 @@ func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 func TestConflictingFlagsAreRejected(t *testing.T) {
 	f := startFakeBroker(t, nil)
 	for _, args := range [][]string{
-		{"compare", "--with", f.addr(), "--freeze", "1s", "--freeze-pid", "1"},
+		{"compare", "--with", f.addr(), "--hdr", filepath.Join(t.TempDir(), "run.hlog")},
 		{"compare", "--with", f.addr(), "--profile", t.TempDir()},
 		{"sweep", "--profile", t.TempDir()},
 		{"send", "--html", t.TempDir()},

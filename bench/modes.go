@@ -104,10 +104,6 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 	fs.DurationVar(&o.Warmup, "warmup", o.Warmup, "unmeasured time before the measurement")
 	fs.DurationVar(&o.Drain, "drain", o.Drain, "maximum wait for responses and deliveries after the last send")
 	fs.IntVar(&o.Threads, "threads", 0, "generator threads; 0 uses half the cores")
-	if m.sends {
-		fs.DurationVar(&o.Freeze, "freeze", 0, "open loop: suspend --freeze-pid for this long in the middle of the run (SIGSTOP, SIGCONT)")
-		fs.IntVar(&o.FreezePid, "freeze-pid", 0, "process id of a local broker, for --freeze")
-	}
 	fs.StringVar(&o.ProfileDir,
 		"profile", "", "save the broker's CPU, block, mutex and heap profiles, report.json and report.html in this directory")
 	fs.StringVar(&o.ProfileHTTP, "profile-http", "127.0.0.1:10920", "address that serves the broker's /debug/pprof/")
@@ -137,7 +133,7 @@ func modeNamed(name string) *mode {
 }
 
 // singleLoadFlags apply only to a single run, so sweep, compare and plan omit them.
-var singleLoadFlags = []string{"hdr", "freeze", "freeze-pid", "profile", "profile-http"}
+var singleLoadFlags = []string{"hdr", "profile", "profile-http"}
 
 // bindFlags adds the mode's flags to fs, except those in omit. After parsing, the returned function
 // yields the validated options or a usage error.

@@ -2,7 +2,6 @@ package bench
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -59,8 +58,6 @@ type Options struct {
 	Drain    time.Duration // maximum wait after the last send
 
 	CheckDispatch bool
-	Freeze        time.Duration // open loop: suspend FreezePid for this long mid-run
-	FreezePid     int
 
 	ProfileDir  string // if set, broker profiles are saved here
 	ProfileHTTP string // address of the broker's /debug/pprof/
@@ -146,10 +143,6 @@ func (o *Options) check() error {
 		return fmt.Errorf("--warmup %v: must be 0s when the backlog is read only once", o.Warmup)
 	case o.Delayed > 0 && o.Drain <= delayOf(o.DelayLevel):
 		return fmt.Errorf("--drain %v: must exceed the %v delay of --delay-level %d", o.Drain, delayOf(o.DelayLevel), o.DelayLevel)
-	case o.Freeze != 0 && (o.Freeze < 0 || o.Freeze > o.Duration || o.Rate == 0):
-		return fmt.Errorf("--freeze %v: must be shorter than --duration and needs --rate", o.Freeze)
-	case o.Freeze > 0 && (o.FreezePid <= 1 || o.FreezePid == os.Getpid()):
-		return fmt.Errorf("--freeze-pid %d: expected the process id of a local broker", o.FreezePid)
 	case o.Drain < 0 || o.Drain > drainMax:
 		return fmt.Errorf("--drain %v: expected 0s to %v", o.Drain, drainMax)
 	case o.Topic == "" || len(o.Topic) > 127:

@@ -28,7 +28,6 @@ type Report struct {
 	Unmatched uint64 `json:"strange,omitempty"`
 
 	Consume *ConsumeResult `json:"consume,omitempty"`
-	Freeze  *Freeze        `json:"freeze,omitempty"`
 
 	Errors       []ErrorCount  `json:"errors,omitempty"` // of the whole run, warm-up included
 	Reconnects   int           `json:"reconnects,omitempty"`

@@ -21,7 +21,6 @@ type run struct {
 	boundaries []int64   // interval boundaries, one per second, realigned at the end of the warm-up
 	warmNs     int64     // end of the warm-up
 	targets    []*target
-	frozen     time.Duration // actual length of the freeze; valid after the run
 
 	id uint32 // identifies this run in stamps
 
@@ -141,13 +140,6 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	}
 	cpuBefore, began := processCPU(), time.Now()
 	r.plan(r.nowNs())
-	if r.opts.Freeze > 0 {
-		end, err := r.freeze(ctx)
-		if err != nil {
-			return nil, err
-		}
-		defer end()
-	}
 	finished := make(chan struct{})
 	defer close(finished)
 	go func() {

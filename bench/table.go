@@ -82,11 +82,6 @@ func (rep *Report) results() (all statements) {
 		all.add("dispatch: %s %.3f s after the last response (%s of %s visible)",
 			state, d.AfterSeconds, grouped(d.Grown), grouped(int64(d.Acknowledged)))
 	}
-	if f := rep.Freeze; f != nil {
-		all.add("process %d was suspended for %v: %s slow samples (above %v); about %s are expected without coordinated omission",
-			f.Pid, f.Length, grouped(f.Slow),
-			f.Length/freezeSlowPart, grouped(int64(f.Expected)))
-	}
 	if rep.Reconnects > 0 || rep.OutageMax > 0 {
 		all.add("%d reconnects, longest outage %v", rep.Reconnects, rep.OutageMax.Round(time.Millisecond))
 	}
