@@ -212,9 +212,9 @@ func (s *ceiling) frame(state *ceilingConn, frame []byte) bool {
 	case wire.RequestPullMessage:
 		return s.pull(state, cmd)
 	case wire.RequestGetMinOffset:
-		header = offsetResponse{}
+		header = wire.OffsetResponseHeader{}
 	case wire.RequestGetMaxOffset:
-		header = offsetResponse{Offset: ceilingQueueEnd}
+		header = wire.OffsetResponseHeader{Offset: ceilingQueueEnd}
 	case wire.RequestUpdateAndCreateTopic:
 	default:
 		code, remark = wire.ResponseRequestCodeNotSupported, "this server supports only sends and pulls"

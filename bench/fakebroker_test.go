@@ -39,7 +39,7 @@ type fakeBroker struct {
 	conns    map[net.Conn]bool
 	queues   map[int32][][]byte // bodies by queue
 	uniq     map[string]int
-	created  []createTopicHeader
+	created  []wire.CreateTopicRequestHeader
 	deleted  []string
 	arrived  *sync.Cond
 	closed   bool
@@ -175,9 +175,9 @@ func (f *fakeBroker) handle(dst []byte, cmd *wire.Command) []byte {
 	case wire.RequestPullMessage:
 		return f.pull(dst, cmd)
 	case wire.RequestGetMinOffset:
-		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", offsetResponse{}, nil)
+		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", wire.OffsetResponseHeader{}, nil)
 	case wire.RequestGetMaxOffset:
-		var h offsetHeader
+		var h wire.TopicQueueRequestHeader
 		if err := wire.DecodeHeader(cmd, &h); err != nil {
 			f.problem("%v", err)
 		}
@@ -187,7 +187,8 @@ func (f *fakeBroker) handle(dst []byte, cmd *wire.Command) []byte {
 			offset = int64(len(f.queues[h.QueueID]))
 			f.mu.Unlock()
 		}
-		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", offsetResponse{Offset: offset}, nil)
+		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "",
+			wire.OffsetResponseHeader{Offset: offset}, nil)
 	case wire.RequestGetTopicConfig:
 		if f.topicKnown == 0 {
 			return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseTopicNotExist, "no such topic", nil, nil)
@@ -195,7 +196,7 @@ func (f *fakeBroker) handle(dst []byte, cmd *wire.Command) []byte {
 		body := fmt.Appendf(nil, `{"perm":6,"readQueueNums":%d,"topicName":"x","writeQueueNums":%d}`, f.topicKnown, f.topicKnown)
 		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil, body)
 	case wire.RequestUpdateAndCreateTopic:
-		var h createTopicHeader
+		var h wire.CreateTopicRequestHeader
 		if err := wire.DecodeHeader(cmd, &h); err != nil {
 			f.problem("%v", err)
 		}

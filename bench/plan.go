@@ -266,7 +266,8 @@ func deleteTopic(addr, topic string, security client.Security) error {
 		return err
 	}
 	defer c.close()
-	res, err := c.do(client.Request{Code: wire.RequestDeleteTopicInBroker, Header: topicHeader{Topic: topic}}, deleteTimeout)
+	request := client.Request{Code: wire.RequestDeleteTopicInBroker, Header: wire.TopicRequestHeader{Topic: topic}}
+	res, err := c.do(request, deleteTimeout)
 	if err == nil && res.Code != 0 {
 		err = responseError("delete topic", res)
 	}

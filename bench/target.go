@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -28,34 +27,6 @@ type target struct {
 	missing      bool    // the topic does not exist yet
 	begins, ends []int64 // queue offsets before the run; set only with consumers
 }
-
-// Headers of the control requests.
-type (
-	routeHeader struct {
-		Topic    string `wire:"topic"`
-		Standard bool   `wire:"acceptStandardJsonOnly"`
-	}
-	topicHeader struct {
-		Topic string `wire:"topic"`
-	}
-	createTopicHeader struct {
-		Topic           string `wire:"topic"`
-		DefaultTopic    string `wire:"defaultTopic"`
-		ReadQueueNums   int32  `wire:"readQueueNums"`
-		WriteQueueNums  int32  `wire:"writeQueueNums"`
-		Perm            int32  `wire:"perm"`
-		TopicFilterType string `wire:"topicFilterType"`
-		TopicSysFlag    int32  `wire:"topicSysFlag"`
-		Order           bool   `wire:"order"`
-	}
-	offsetHeader struct {
-		Topic   string `wire:"topic"`
-		QueueID int32  `wire:"queueId"`
-	}
-	offsetResponse struct {
-		Offset int64 `wire:"offset,required"`
-	}
-)
 
 // checkAddress validates the syntax of a host:port flag without resolving the host.
 func checkAddress(flag, addr string) error {
@@ -124,7 +95,7 @@ func lookUpAt(addr, topic string, queues int, security client.Security) ([]*targ
 	}
 	defer c.close()
 	for _, name := range []string{topic, templateTopic} {
-		res, err := c.call(wire.RequestGetRouteInfoByTopic, routeHeader{Topic: name, Standard: true})
+		res, err := c.call(wire.RequestGetRouteInfoByTopic, wire.GetRouteInfoRequestHeader{Topic: name, AcceptStandardJSONOnly: new(true)})
 		if err != nil {
 			return nil, false, err
 		}
@@ -143,39 +114,25 @@ func lookUpAt(addr, topic string, queues int, security client.Security) ([]*targ
 
 // targetsOf returns the writable masters of a route.
 func targetsOf(body []byte, exists bool, queues int) ([]*target, error) {
-	text, err := wire.StandardJSON(body)
-	if err != nil {
-		return nil, fmt.Errorf("route: %w", err)
-	}
-	var route struct {
-		QueueDatas []struct {
-			BrokerName     string `json:"brokerName"`
-			Perm           int    `json:"perm"`
-			WriteQueueNums int    `json:"writeQueueNums"`
-		} `json:"queueDatas"`
-		BrokerDatas []struct {
-			BrokerName  string            `json:"brokerName"`
-			BrokerAddrs map[string]string `json:"brokerAddrs"`
-		} `json:"brokerDatas"`
-	}
-	if err := json.Unmarshal(text, &route); err != nil {
+	var route wire.TopicRouteData
+	if err := wire.DecodeBody(body, &route); err != nil {
 		return nil, fmt.Errorf("route: %w", err)
 	}
 	masters := map[string]string{}
 	for _, b := range route.BrokerDatas {
-		if addr, ok := b.BrokerAddrs["0"]; ok {
+		if addr, ok := b.BrokerAddrs[0]; ok {
 			masters[b.BrokerName] = addr
 		}
 	}
 	var targets []*target
 	for _, q := range route.QueueDatas {
 		addr, ok := masters[q.BrokerName]
-		if !ok || q.Perm&2 == 0 || q.WriteQueueNums < 1 {
+		if !ok || q.Perm&wire.PermWrite == 0 || q.WriteQueueNums < 1 {
 			continue
 		}
 		n := queues
 		if exists {
-			n = min(q.WriteQueueNums, queues)
+			n = min(int(q.WriteQueueNums), queues)
 		}
 		t, err := directTarget(addr, n)
 		if err != nil {
@@ -205,24 +162,18 @@ func expectBroker(c *control) error {
 // prepareTopic limits t.queues to those of an existing topic, which it never modifies. If the topic
 // is not known to exist and create is set, it creates it.
 func prepareTopic(c *control, t *target, topic string, create bool) (note string, err error) {
-	res, err := c.call(wire.RequestGetTopicConfig, topicHeader{Topic: topic})
+	res, err := c.call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic})
 	if err != nil {
 		return "", err
 	}
 	if res.Code == 0 {
-		var config struct {
-			WriteQueueNums int `json:"writeQueueNums"`
+		var config wire.TopicConfig
+		if err := wire.DecodeBody(res.Body, &config); err != nil || config.WriteQueueNums < 1 {
+			return "", fmt.Errorf("%s: invalid configuration for topic %s: %s", t.addr, topic, res.Body)
 		}
-		text, err := wire.StandardJSON(res.Body)
-		if err == nil {
-			err = json.Unmarshal(text, &config)
-		}
-		if err != nil || config.WriteQueueNums < 1 {
-			return "", fmt.Errorf("%s: invalid configuration for topic %s: %s", t.addr, topic, text)
-		}
-		if config.WriteQueueNums < t.queues {
-			note = fmt.Sprintf("topic %s on %s has only %d queues; using those", topic, t.addr, config.WriteQueueNums)
-			t.queues = config.WriteQueueNums
+		if existing := int(config.WriteQueueNums); existing < t.queues {
+			note = fmt.Sprintf("topic %s on %s has only %d queues; using those", topic, t.addr, existing)
+			t.queues = existing
 		}
 		return note, nil
 	}
@@ -235,9 +186,9 @@ func prepareTopic(c *control, t *target, topic string, create bool) (note string
 		t.missing = true
 		return "", nil // rely on automatic topic creation
 	}
-	res, err = c.call(wire.RequestUpdateAndCreateTopic, createTopicHeader{
+	res, err = c.call(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{
 		Topic: topic, DefaultTopic: templateTopic, ReadQueueNums: int32(t.queues), WriteQueueNums: int32(t.queues),
-		Perm: 6, TopicFilterType: "SINGLE_TAG",
+		Perm: wire.PermRead | wire.PermWrite, TopicFilterType: "SINGLE_TAG", TopicSysFlag: new(int32(0)),
 	})
 	if err != nil {
 		return "", err
@@ -256,7 +207,7 @@ func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int6
 		return all, readTopicStats(c, topic, code, all)
 	}
 	for q := range all {
-		res, err := c.call(code, offsetHeader{Topic: topic, QueueID: int32(q)})
+		res, err := c.call(code, wire.TopicQueueRequestHeader{Topic: topic, QueueID: int32(q)})
 		if err != nil {
 			return nil, err
 		}
@@ -266,7 +217,7 @@ func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int6
 		if res.Code != 0 {
 			return nil, responseError("offset of queue "+strconv.Itoa(q), res)
 		}
-		var a offsetResponse
+		var a wire.OffsetResponseHeader
 		if err := wire.DecodeHeader(res, &a); err != nil {
 			return nil, err
 		}
@@ -278,36 +229,25 @@ func offsets(c *control, t *target, topic string, code wire.RequestCode) ([]int6
 // readTopicStats fills all like offsets, with one request. A request per queue would take longer
 // than dispatch is allowed to lag.
 func readTopicStats(c *control, topic string, code wire.RequestCode, all []int64) error {
-	res, err := c.call(wire.RequestGetTopicStatsInfo, topicHeader{Topic: topic})
+	res, err := c.call(wire.RequestGetTopicStatsInfo, wire.TopicRequestHeader{Topic: topic})
 	if err != nil || res.Code == int32(wire.ResponseTopicNotExist) {
 		return err
 	}
 	if res.Code != 0 {
 		return responseError("offsets of topic "+topic, res)
 	}
-	var stats struct { // the keys are MessageQueues in JSON
-		OffsetTable map[string]wire.TopicOffset `json:"offsetTable"`
-	}
-	text, err := wire.StandardJSON(res.Body)
-	if err == nil {
-		err = json.Unmarshal(text, &stats)
-	}
-	for key, offsets := range stats.OffsetTable {
-		var queue struct {
-			ID uint `json:"queueId"`
-		}
-		if err = json.Unmarshal([]byte(key), &queue); err != nil {
-			break
-		}
-		if queue.ID < uint(len(all)) {
-			all[queue.ID] = offsets.MaxOffset
-			if code == wire.RequestGetMinOffset {
-				all[queue.ID] = offsets.MinOffset
-			}
-		}
-	}
-	if err != nil {
+	var stats wire.TopicStatsTable
+	if err := wire.DecodeBody(res.Body, &stats); err != nil {
 		return fmt.Errorf("offsets of topic %s: %w", topic, err)
+	}
+	for queue, offsets := range stats.OffsetTable {
+		switch id := int(queue.QueueID); {
+		case id < 0 || id >= len(all): // the run does not use this queue
+		case code == wire.RequestGetMinOffset:
+			all[id] = offsets.MinOffset
+		default:
+			all[id] = offsets.MaxOffset
+		}
 	}
 	return nil
 }
@@ -354,8 +294,7 @@ func brokerFacts(c *control) (version string, settings map[string]string) {
 	return version, settings
 }
 
-// runtimeInfo fetches the broker's runtime info. res is nil after an I/O error and otherwise valid
-// until the next request.
+// runtimeInfo fetches the broker's runtime info. res is nil after an I/O error.
 func runtimeInfo(c *control) (res *wire.Command, table map[string]string, err error) {
 	if res, err = c.call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
 		return nil, nil, err
@@ -363,14 +302,8 @@ func runtimeInfo(c *control) (res *wire.Command, table map[string]string, err er
 	if res.Code != 0 {
 		return res, nil, responseError("runtime info", res)
 	}
-	var info struct {
-		Table map[string]string `json:"table"`
-	}
-	text, err := wire.StandardJSON(res.Body)
-	if err == nil {
-		err = json.Unmarshal(text, &info)
-	}
-	if err != nil {
+	var info wire.KVTable
+	if err := wire.DecodeBody(res.Body, &info); err != nil {
 		return res, nil, fmt.Errorf("runtime info: %w", err)
 	}
 	return res, info.Table, nil
