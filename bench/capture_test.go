@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/internal/exit"
 )
 
 func TestProfilesAreSavedWithReport(t *testing.T) {
@@ -21,7 +23,7 @@ func TestProfilesAreSavedWithReport(t *testing.T) {
 	var out, errs strings.Builder
 	args := []string{"send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--profile", dir, "--profile-http",
 		strings.TrimPrefix(profiles.URL, "http://")}
-	if code := Main(args, &out, &errs); code != exitOK {
+	if code := runBench(args, &out, &errs); code != exit.OK {
 		t.Fatalf("exit %d\n%s%s", code, out.String(), errs.String())
 	}
 	for name, want := range map[string]string{"cpu.pprof": "profile 1", "block.pprof": "block 1", "mutex.pprof": "mutex 1",

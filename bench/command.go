@@ -13,34 +13,17 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/internal/exit"
 	"peregrine/wire"
-)
-
-// Exit codes of the bench commands.
-const (
-	exitOK     = 0 // all checks passed
-	exitFailed = 1 // errors, a missed target, lagging dispatch or no result
-	exitUsage  = 2
 )
 
 var errInterrupted = errors.New("interrupted")
 
-// exitError ends a command with an exit code. Its text is empty if the report already explains it.
-type exitError struct {
-	code int
-	text string
-}
-
-func (e *exitError) Error() string { return e.text }
-
-// ExitCode returns the exit code of the process.
-func (e *exitError) ExitCode() int { return e.code }
-
 // errChecksFailed ends a command whose report lists failures.
-var errChecksFailed = &exitError{code: exitFailed}
+var errChecksFailed = exit.Error{Code: exit.Failed}
 
 func usageErrorf(format string, args ...any) error {
-	return &exitError{exitUsage, fmt.Sprintf(format, args...)}
+	return exit.Error{Code: exit.Usage, Text: fmt.Sprintf(format, args...)}
 }
 
 // commandError prefixes err with the name of the command and gives it an exit code if it has none.
@@ -48,15 +31,14 @@ func commandError(cmd *cobra.Command, err error) error {
 	if err == nil || errors.Is(err, errChecksFailed) {
 		return err
 	}
-	code := exitFailed
-	if exit, ok := errors.AsType[*exitError](err); ok {
-		code = exit.code
+	code := exit.Failed
+	if coded, ok := errors.AsType[exit.Error](err); ok {
+		code = coded.Code
 	}
-	return &exitError{code, cmd.CommandPath() + ": " + err.Error()}
+	return exit.Error{Code: code, Text: cmd.CommandPath() + ": " + err.Error()}
 }
 
-// Command returns `peregrine bench`, ready to be executed once. Its errors have a method
-// ExitCode() int. The caller prints the error text, which names the command, unless it is empty.
+// Command returns `peregrine bench`, ready to be executed once by exit.Run.
 func Command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bench",
@@ -96,31 +78,6 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 func addWorkload(parent, workload *cobra.Command) {
 	workload.Short = fmt.Sprintf("Use the workload of `bench %s`", workload.Name())
 	parent.AddCommand(workload)
-}
-
-// Main runs Command in this process with the arguments that follow "bench" and returns the exit
-// code.
-func Main(args []string, stdout, stderr io.Writer) int {
-	return execute(context.Background(), args, stdout, stderr)
-}
-
-func execute(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	root := &cobra.Command{Use: "peregrine"}
-	root.AddCommand(Command())
-	root.SetArgs(append([]string{"bench"}, args...))
-	root.SetOut(stdout)
-	root.SetErr(stderr)
-	err := root.ExecuteContext(ctx)
-	if err == nil {
-		return exitOK
-	}
-	if err.Error() != "" {
-		fmt.Fprintln(stderr, err)
-	}
-	if exit, ok := errors.AsType[*exitError](err); ok {
-		return exit.code
-	}
-	return exitFailed
 }
 
 // withRun completes cmd as a command that takes only flags and calls run. The first signal cancels

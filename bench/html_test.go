@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/exit"
 	"peregrine/wire"
 )
 
@@ -99,10 +100,10 @@ func TestCompareGivesRatios(t *testing.T) {
 	fast := startFakeBroker(t, nil)
 	dir := t.TempDir()
 	var stdout, stderr bytes.Buffer
-	code := Main([]string{"compare", "send", "--addr", slow.addr(), "--with", fast.addr(), "--rounds", "2", "--duration",
+	code := runBench([]string{"compare", "send", "--addr", slow.addr(), "--with", fast.addr(), "--rounds", "2", "--duration",
 		"100ms", "--warmup", "0s", "--connections", "1", "--inflight", "1",
 		"--json", filepath.Join(dir, "c.json"), "--html", filepath.Join(dir, "c.html"), "--markdown"}, &stdout, &stderr)
-	if code != exitOK {
+	if code != exit.OK {
 		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	var c comparison

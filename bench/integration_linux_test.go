@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"peregrine/internal/exit"
 )
 
 // Each of these tests generates load for several seconds or writes a large file.
@@ -100,7 +102,7 @@ func TestPlanExtrapolatesMeasurements(t *testing.T) {
 	var stdout, stderr bytes.Buffer
 	args := []string{"plan", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s", "--disk", "1e9",
 		"--plan-rate", "1000", "--pid", fmt.Sprint(os.Getpid()), "--json", file}
-	if code := Main(args, &stdout, &stderr); code != exitOK {
+	if code := runBench(args, &stdout, &stderr); code != exit.OK {
 		t.Fatalf("exit %d\n%s%s", code, stdout.String(), stderr.String())
 	}
 	var c capacity

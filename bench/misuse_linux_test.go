@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
 )
 
@@ -19,7 +20,7 @@ func TestInvalidAddressesAreRejected(t *testing.T) {
 	for _, command := range []string{"send", "pull", "sweep", "compare", "plan"} {
 		for _, addr := range []string{"127.0.0.1", ":99999", "127.0.0.1:", ""} {
 			var stdout, stderr bytes.Buffer
-			if code := Main([]string{command, "--addr", addr}, &stdout, &stderr); code != exitUsage ||
+			if code := runBench([]string{command, "--addr", addr}, &stdout, &stderr); code != exit.Usage ||
 				!strings.Contains(stderr.String(), "--addr") {
 				t.Errorf("%s --addr %q: exit %d, %s", command, addr, code, stderr.String())
 			}
@@ -53,7 +54,7 @@ func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 				args = []string{command, "--addr", broker.addr(), "--with", addr}
 			}
 			var stdout, stderr bytes.Buffer
-			if code := Main(args, &stdout, &stderr); code != exitFailed || !strings.Contains(stderr.String(), want) {
+			if code := runBench(args, &stdout, &stderr); code != exit.Failed || !strings.Contains(stderr.String(), want) {
 				t.Errorf("%v: exit %d, %s", args, code, stderr.String())
 			}
 		}
@@ -75,7 +76,7 @@ func TestConflictingFlagsAreRejected(t *testing.T) {
 		{"send", "--json", "same", "--hdr", "same"},
 	} {
 		var stdout, stderr bytes.Buffer
-		if code := Main(append(args, "--addr", f.addr()), &stdout, &stderr); code != exitUsage || f.sends.Load() > 0 {
+		if code := runBench(append(args, "--addr", f.addr()), &stdout, &stderr); code != exit.Usage || f.sends.Load() > 0 {
 			t.Errorf("%v: exit %d, %d sends, %s", args, code, f.sends.Load(), stderr.String())
 		}
 	}
@@ -89,7 +90,8 @@ func TestAReportThatCannotBeWrittenIsAFailure(t *testing.T) {
 	}
 	defer full.Close()
 	var stderr bytes.Buffer
-	if code := Main([]string{"send", "--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}, full, &stderr); code != exitFailed ||
+	args := []string{"send", "--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}
+	if code := runBench(args, full, &stderr); code != exit.Failed ||
 		!strings.Contains(stderr.String(), "no space") {
 		t.Errorf("exit %d, %s", code, stderr.String())
 	}
@@ -105,7 +107,7 @@ func TestInterruptIsNamed(t *testing.T) {
 		"compare": append(short, "--with", f.addr()),
 	} {
 		var out bytes.Buffer
-		if code := execute(over, append([]string{name}, flags...), &out, &out); code != exitFailed ||
+		if code := runBenchUntil(over, append([]string{name}, flags...), &out, &out); code != exit.Failed ||
 			!strings.Contains(out.String(), "measured: interrupted") {
 			t.Errorf("%s: exit %d, %s", name, code, out.String())
 		}
@@ -146,18 +148,18 @@ func TestCommandSelection(t *testing.T) {
 		code int
 		want string // on stdout after success, otherwise on stderr
 	}{
-		{"", exitUsage, "catchup"},
-		{"help", exitOK, "catchup"},
-		{"plan --help", exitOK, "sends real load"},
-		{"sweep e2e --help", exitOK, "--pull-batch"},
-		{"sweep pull", exitUsage, `"pull"`},
-		{"compare pull --rate 1", exitUsage, "peregrine bench compare pull: unknown flag: --rate"},
-		{"compare --topic pull --rate 1", exitUsage, "peregrine bench compare: --with"},
+		{"", exit.Usage, "catchup"},
+		{"help", exit.OK, "catchup"},
+		{"plan --help", exit.OK, "sends real load"},
+		{"sweep e2e --help", exit.OK, "--pull-batch"},
+		{"sweep pull", exit.Usage, `"pull"`},
+		{"compare pull --rate 1", exit.Usage, "peregrine bench compare pull: unknown flag: --rate"},
+		{"compare --topic pull --rate 1", exit.Usage, "peregrine bench compare: --with"},
 	} {
 		var stdout, stderr bytes.Buffer
-		code := Main(strings.Fields(c.args), &stdout, &stderr)
+		code := runBench(strings.Fields(c.args), &stdout, &stderr)
 		used, unused := &stdout, &stderr
-		if c.code != exitOK {
+		if c.code != exit.OK {
 			used, unused = unused, used
 		}
 		if code != c.code || !strings.Contains(used.String(), c.want) || unused.Len() > 0 {

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/goleak"
 	"pgregory.net/rapid"
 
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -314,8 +315,8 @@ func TestInvalidValuesAreRejected(t *testing.T) {
 	} {
 		words := strings.Fields(args)
 		var stdout, stderr bytes.Buffer
-		code := Main(append(words, "--addr", "127.0.0.1:1"), &stdout, &stderr) // a closed port, so passing validation gives exit code 1
-		if code != exitUsage || !strings.Contains(stderr.String(), words[1]) {
+		code := runBench(append(words, "--addr", "127.0.0.1:1"), &stdout, &stderr) // a closed port, so passing validation gives exit code 1
+		if code != exit.Usage || !strings.Contains(stderr.String(), words[1]) {
 			t.Errorf("%s: exit %d, %s", args, code, stderr.String())
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"peregrine/internal/exit"
 )
 
 // Neither reused memory nor an unrelated process yields a measurement.
@@ -15,8 +17,8 @@ func TestPlanRejectsInvalidMeasurements(t *testing.T) {
 	}
 	f := startFakeBroker(t, nil)
 	var stdout, stderr bytes.Buffer
-	code := Main([]string{"plan", "--addr", f.addr(), "--pid", fmt.Sprint(os.Getppid())}, &stdout, &stderr)
-	if code != exitFailed || !strings.Contains(stderr.String(), "--pid") || f.sends.Load() > 0 {
+	code := runBench([]string{"plan", "--addr", f.addr(), "--pid", fmt.Sprint(os.Getppid())}, &stdout, &stderr)
+	if code != exit.Failed || !strings.Contains(stderr.String(), "--pid") || f.sends.Load() > 0 {
 		t.Errorf("exit %d after %d sends, %s", code, f.sends.Load(), stderr.String())
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
+	"peregrine/internal/exit"
 	"peregrine/wire"
 )
 
@@ -288,7 +289,7 @@ func TestBrokerLossReportsCompletedRuns(t *testing.T) {
 				all, notes.lines = append(all, "--with", f.addr()), 2
 			}
 			var stdout bytes.Buffer
-			code := Main(all, &stdout, notes)
+			code := runBench(all, &stdout, notes)
 			text, err := os.ReadFile(file)
 			var doc struct {
 				Points     []SweepPoint
@@ -298,7 +299,7 @@ func TestBrokerLossReportsCompletedRuns(t *testing.T) {
 			if err == nil {
 				err = json.Unmarshal(text, &doc)
 			}
-			if err != nil || code != exitFailed {
+			if err != nil || code != exit.Failed {
 				t.Fatalf("%s: exit %d, %v\n%s", args[0], code, err, notes)
 			}
 			if again = len(doc.Points) == 1 && !doc.Points[0].Good; again {
@@ -336,7 +337,7 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	file := filepath.Join(dir, "out.json")
 	run := func(args ...string) (int, string, string) {
 		var stdout, stderr bytes.Buffer
-		code := Main(args, &stdout, &stderr)
+		code := runBench(args, &stdout, &stderr)
 		return code, stdout.String(), stderr.String()
 	}
 	code, out, errs := run("send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--rate", "2000",
@@ -353,21 +354,21 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	// On a busy machine the run may miss its rate or report generator lag.
-	if bad := besidesRate(&rep); len(bad) > 0 || (code == exitOK) != (len(rep.Failures) == 0) {
+	if bad := besidesRate(&rep); len(bad) > 0 || (code == exit.OK) != (len(rep.Failures) == 0) {
 		t.Errorf("exit %d: %q", code, rep.Failures)
 	}
 	if rep.Acked != 400 || rep.Response.Count != 400 || rep.Conditions.Mode != "open loop" || rep.Conditions.Machine.CPU == "" ||
 		len(rep.Series) == 0 {
 		t.Errorf("%+v", rep)
 	}
-	if code, out, errs = run("send", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s"); code != exitOK ||
+	if code, out, errs = run("send", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.OK ||
 		!strings.Contains(out, "closed loop") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
 	rejecting := startFakeBroker(t, func(f *fakeBroker) {
 		f.respond = func(uint64) (wire.ResponseCode, string) { return wire.ResponseMessageIllegal, "no" }
 	})
-	if code, out, _ = run("send", "--addr", rejecting.addr(), "--duration", "100ms", "--warmup", "0s"); code != exitFailed ||
+	if code, out, _ = run("send", "--addr", rejecting.addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.Failed ||
 		!strings.Contains(out, "FAILED") {
 		t.Errorf("exit %d with errors only\n%s", code, out)
 	}
@@ -378,7 +379,7 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	}
 	closedAddr := ln.Addr().String()
 	ln.Close()
-	if code, _, errs = run("send", "--addr", closedAddr); code != exitFailed || strings.Count(errs, "\n") != 1 ||
+	if code, _, errs = run("send", "--addr", closedAddr); code != exit.Failed || strings.Count(errs, "\n") != 1 ||
 		!strings.Contains(errs, "refused") {
 		t.Errorf("exit %d, %q", code, errs)
 	}
@@ -386,12 +387,12 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 		{"send", "--encoding", "xml"}, {"send", "--rate", "-1"},
 		{"send", "--connections", "100000"}, {"e2e", "--connections", "0"}, {"mixed", "--connections", "0"},
 		{"send", "--batch", "4096", "--size", "4096"}, {"send", "--rounds", "0"}, {"ceiling", "--loops", "0"}} {
-		if code, _, errs = run(args...); code != exitUsage || errs == "" {
+		if code, _, errs = run(args...); code != exit.Usage || errs == "" {
 			t.Errorf("%v: exit %d, %q", args, code, errs)
 		}
 	}
 	for _, args := range [][]string{{"help"}, {"send", "--help"}, {"e2e", "--help"}} {
-		if code, out, _ = run(args...); code != exitOK || out == "" {
+		if code, out, _ = run(args...); code != exit.OK || out == "" {
 			t.Errorf("%v: exit %d", args, code)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"peregrine/bench"
+	"peregrine/internal/exit"
 )
 
 // The commands user and acl, and the credentials of the others. It passes with Apache too.
@@ -59,7 +60,7 @@ func TestCommandLineManagesUsers(t *testing.T) {
 	}
 	for _, load := range loads {
 		var out strings.Builder
-		if bench.Main(strings.Fields(load+root), &out, &out) != 0 {
+		if exit.Run(bench.Command(), strings.Fields(load+root), &out, &out) != 0 {
 			t.Errorf("bench %s: %s", load, &out)
 		}
 	}

@@ -26,6 +26,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"peregrine/bench"
+	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -141,9 +142,8 @@ func TestBenchDrivesGRPC(t *testing.T) {
 	t.Parallel()
 	p := startBroker(t, settings{"bench", nil}, true).(*Peregrine)
 	var stdout, stderr strings.Builder
-	code := bench.Main([]string{"grpc", "--addr", p.GRPCAddr(), "--admin", p.Addr(), "--tls-insecure", "--duration", "200ms",
-		"--inflight", "2",
-		"--json", "-"}, &stdout, &stderr)
+	code := exit.Run(bench.Command(), []string{"grpc", "--addr", p.GRPCAddr(), "--admin", p.Addr(), "--tls-insecure",
+		"--duration", "200ms", "--inflight", "2", "--json", "-"}, &stdout, &stderr)
 	var report bench.GRPCReport
 	if err := json.Unmarshal([]byte(stdout.String()), &report); code != 0 || err != nil {
 		t.Fatalf("exit code %d, %v: %s", code, err, stderr.String())

@@ -14,7 +14,7 @@ import (
 	"peregrine/internal/cli/admin"
 	"peregrine/internal/cli/doctor"
 	"peregrine/internal/cli/dump"
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/perf"
 	"peregrine/wire"
 )

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 )
 

@@ -16,8 +16,8 @@ import (
 	"peregrine/controller"
 	"peregrine/internal/budget"
 	"peregrine/internal/cli/admin"
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/perf"
 )
 

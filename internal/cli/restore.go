@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/cli/output"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/store/tiered"
 )

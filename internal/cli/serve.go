@@ -20,8 +20,8 @@ import (
 
 	"peregrine/broker"
 	"peregrine/flush"
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
 	"peregrine/perf"

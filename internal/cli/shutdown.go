@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/perf"
 )
 

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 )
 
 func TestHandOverExtendsTheShutdown(t *testing.T) {

@@ -29,6 +29,7 @@ var trees = map[string]tree{
 	".":                   {imports: "internal/cli"},
 	"internal/budget":     {imports: "internal/sysio"},
 	"internal/config":     {},
+	"internal/exit":       {},
 	"internal/loop":       {},
 	"internal/message":    {},
 	"internal/stagetime":  {},
@@ -52,7 +53,7 @@ var trees = map[string]tree{
 	},
 	"perf":    {imports: "internal/stagetime internal/sysio internal/tlsconfig"},
 	"console": {imports: "broker broker/* flush internal/message internal/stagetime internal/uplot perf"},
-	"bench":   {imports: "internal/dialflags internal/message internal/sysio internal/uplot wire wire/client"},
+	"bench":   {imports: "internal/dialflags internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
@@ -83,9 +84,9 @@ var trees = map[string]tree{
 	"internal/cli": {
 		imports: foundation +
 			"bench broker broker/* console controller controller/replicas dispatch flush namesrv namesrv/registrar netio perf " +
-			"internal/dialflags store store/compaction store/inspect store/repair store/tiered wire wire/client " +
+			"internal/dialflags internal/exit store store/compaction store/inspect store/repair store/tiered wire wire/client " +
 			"store/kv store/kv/pebbledb store/kvqueue store/light",
-		layers: []string{"exit output", "admin doctor dump", "."},
+		layers: []string{"output", "admin doctor dump", "."},
 	},
 	"interop": {imports: foundation + "bench wire wire/client", layers: []string{".", "compare soak"}},
 }

@@ -24,8 +24,8 @@ import (
 	"golang.org/x/term"
 
 	"peregrine/broker/names"
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/cli/output"
+	"peregrine/internal/exit"
 )
 
 // app is the state of one run of one command.

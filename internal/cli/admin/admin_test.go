@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/wire"
 	"peregrine/wire/client"

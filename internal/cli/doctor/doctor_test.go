@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 )

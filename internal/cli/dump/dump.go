@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/inspect"

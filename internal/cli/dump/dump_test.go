@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 )
 

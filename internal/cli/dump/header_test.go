@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"peregrine/dispatch"
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"

@@ -12,8 +12,8 @@ import (
 
 	"peregrine/broker/engine"
 	"peregrine/dispatch"
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/perf"
 	"peregrine/store"

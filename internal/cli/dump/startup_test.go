@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"peregrine/internal/cli/exit"
+	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 	"peregrine/store"
 )

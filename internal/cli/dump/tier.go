@@ -7,9 +7,9 @@ import (
 	"io"
 	"os"
 
-	"peregrine/internal/cli/exit"
 	"peregrine/internal/cli/output"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/store/tiered"
 )

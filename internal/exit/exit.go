@@ -28,20 +28,23 @@ type codedError interface {
 	ExitCode() int
 }
 
-type failure struct {
-	code int
-	text string
+// Error ends a command with an exit code. Run prints Text as it is, unless it is empty.
+type Error struct {
+	Code int
+	Text string
 }
 
-func (f failure) Error() string { return f.text }
-func (f failure) ExitCode() int { return f.code }
+func (e Error) Error() string { return e.Text }
+
+// ExitCode returns the exit code of the process.
+func (e Error) ExitCode() int { return e.Code }
 
 // With returns an error that makes Run print err, unless it is nil, and return code.
 func With(code int, err error) error {
 	if err == nil {
-		return failure{code: code}
+		return Error{Code: code}
 	}
-	return failure{code, "peregrine: " + strings.ReplaceAll(err.Error(), "\n", "\nperegrine: ")}
+	return Error{code, "peregrine: " + strings.ReplaceAll(err.Error(), "\n", "\nperegrine: ")}
 }
 
 // Run executes cmd, prints its error to stderr and returns the exit code. An error without an
@@ -57,7 +60,7 @@ func Run(cmd *cobra.Command, args []string, stdout, stderr io.Writer) int {
 	}
 	coded, ok := errors.AsType[codedError](err)
 	if !ok {
-		coded = failure{Usage, fmt.Sprintf("peregrine: %v; see %s --help", err, ran.CommandPath())}
+		coded = Error{Usage, fmt.Sprintf("peregrine: %v; see %s --help", err, ran.CommandPath())}
 	}
 	if coded.Error() != "" {
 		fmt.Fprintln(stderr, coded)
