@@ -15,20 +15,28 @@ import (
 // control is a blocking connection for everything but the load itself: routes, topics, offsets
 // and versions. Its errors name the server.
 type control struct {
-	*client.Conn
+	pool      *client.Pool
 	addr      string
-	security  client.Security
 	responded bool // the server has sent a valid response
 }
 
+// dialControl connects at once, so that a wrong address is reported before anything else happens.
 func dialControl(addr string, security client.Security) (*control, error) {
+	c := &control{addr: addr, pool: client.NewPool(client.PoolOptions{Security: security, Timeout: controlTimeout})}
+	if _, err := c.connect(); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *control) connect() (*client.Client, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), connectTimeout)
 	defer cancel()
-	conn, err := security.Dial(ctx, addr, wire.EncodingJSON)
+	conn, err := c.pool.Get(ctx, c.addr)
 	if err != nil {
-		return nil, fmt.Errorf("cannot connect to %s: %w", addr, rootCause(err))
+		return nil, fmt.Errorf("cannot connect to %s: %w", c.addr, rootCause(err))
 	}
-	return &control{Conn: conn, addr: addr, security: security}, nil
+	return conn, nil
 }
 
 // rootCause strips the net.OpError and os.SyscallError wrappers from err.
@@ -44,32 +52,41 @@ func rootCause(err error) error {
 	return err
 }
 
-// redial replaces a broken connection.
-func (c *control) redial() error {
-	fresh, err := dialControl(c.addr, c.security)
-	if err != nil {
-		return err
-	}
-	c.close()
-	c.Conn = fresh.Conn
-	return nil
-}
-
-func (c *control) close() { _ = c.Close() }
+// close closes the connection. A later request opens a new one.
+func (c *control) close() { c.pool.Close() }
 
 // call sends a request without a body, using the default timeout.
 func (c *control) call(code wire.RequestCode, header any) (*wire.Command, error) {
 	return c.do(client.Request{Code: code, Header: header}, controlTimeout)
 }
 
-// do sends r and returns its response, which is valid until the next request.
+// do sends r and returns its response, whatever its code.
 func (c *control) do(r client.Request, timeout time.Duration) (*wire.Command, error) {
-	res, err := c.Do(r, timeout)
+	conn, err := c.connect()
 	if err != nil {
-		return nil, c.wrap(err)
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	res, err := conn.Do(ctx, r)
+	if err != nil {
+		return nil, c.wrap(socketError(err))
 	}
 	c.responded = true
 	return res, nil
+}
+
+// socketError returns what went wrong on the socket, given an error of client.Client.Do.
+func socketError(err error) error {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return os.ErrDeadlineExceeded
+	}
+	// A connection that has failed reports net.ErrClosed, followed by the cause.
+	if both, ok := errors.Unwrap(err).(interface{ Unwrap() []error }); ok {
+		causes := both.Unwrap()
+		return causes[len(causes)-1]
+	}
+	return err
 }
 
 func (c *control) wrap(err error) error {

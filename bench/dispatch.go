@@ -26,9 +26,8 @@ func watchDispatch(
 			n, err := maxOffsets(controls[i], t, topic)
 			if err != nil {
 				// Apache RocketMQ sometimes resets a connection that was idle during the run.
-				if err = controls[i].redial(); err == nil {
-					n, err = maxOffsets(controls[i], t, topic)
-				}
+				controls[i].close()
+				n, err = maxOffsets(controls[i], t, topic)
 			}
 			if err != nil {
 				return nil, err

@@ -136,9 +136,7 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 	c.load = rep
 	c.Conditions = rep.Conditions
 	c.Warnings = append(c.Warnings, rep.Warnings...)
-	if err := control.redial(); err != nil { // brokers close connections after two idle minutes
-		return err
-	}
+	control.close() // brokers close connections after two idle minutes, so use a new one
 	after, err := runtimeNumber(control, "commitLogMaxOffset")
 	if err != nil {
 		return err

@@ -6,9 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"peregrine/wire"
@@ -25,13 +24,13 @@ const (
 // Client is safe for concurrent use. Its requests block.
 type Client struct {
 	nameServers func() []string
-	security    client.Security
+	pool        *client.Pool
 	embedded    *Embedded       // nil without one
 	ctx         context.Context // ends with Close
 	cancel      context.CancelFunc
 
-	mu      sync.Mutex // guards remotes; leaf
-	remotes map[string]*remote
+	mu     sync.Mutex           // guards failed; leaf
+	failed map[string]time.Time // when each name server last failed
 }
 
 // New returns a client. nameServers returns a new slice of addresses, the preferred one first; it
@@ -40,7 +39,11 @@ func New(nameServers func() []string, security client.Security) *Client {
 	if nameServers == nil {
 		nameServers = func() []string { return nil }
 	}
-	c := &Client{nameServers: nameServers, security: security, remotes: map[string]*remote{}}
+	c := &Client{
+		nameServers: nameServers,
+		pool:        client.NewPool(client.PoolOptions{Security: security, Timeout: timeout}),
+		failed:      map[string]time.Time{},
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -69,7 +72,7 @@ func (c *Client) Route(topic string) ([]wire.QueueData, error) {
 func (c *Client) callNameServer(code wire.RequestCode, header, body any) (err error) {
 	var usable, avoided []string
 	for _, addr := range c.nameServers() {
-		if failed := c.remote(addr).failed.Load(); failed != nil && time.Since(*failed) < avoidFor {
+		if c.failedRecently(addr) {
 			avoided = append(avoided, addr)
 		} else {
 			usable = append(usable, addr)
@@ -80,9 +83,24 @@ func (c *Client) callNameServer(code wire.RequestCode, header, body any) (err er
 		if _, responded := errors.AsType[*client.ResponseError](err); err == nil || responded {
 			break
 		}
-		c.remote(addr).failed.Store(new(time.Now()))
+		c.noteFailure(addr, time.Now())
 	}
 	return err
+}
+
+func (c *Client) failedRecently(addr string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	at, failed := c.failed[addr]
+	return failed && time.Since(at) < avoidFor
+}
+
+func (c *Client) noteFailure(addr string, at time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	// The list of name servers can change, so old entries must not pile up.
+	maps.DeleteFunc(c.failed, func(_ string, earlier time.Time) bool { return at.Sub(earlier) >= avoidFor })
+	c.failed[addr] = at
 }
 
 // Call sends a request and decodes the response into body, unless that is nil. The error for a
@@ -93,7 +111,7 @@ func (c *Client) Call(addr string, code wire.RequestCode, header, body any) erro
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, timeout)
 	defer cancel()
-	conn, err := c.remote(addr).connect(ctx, addr, c.security)
+	conn, err := c.pool.Get(ctx, addr)
 	if err != nil {
 		return err
 	}
@@ -101,7 +119,7 @@ func (c *Client) Call(addr string, code wire.RequestCode, header, body any) erro
 	if err == nil && body != nil {
 		err = wire.DecodeBody(response.Body, body)
 	} else if err != nil && ctx.Err() != nil {
-		conn.Close()
+		conn.Close() // the server may be gone without a reset, so the next request dials again
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", addr, err)
@@ -109,70 +127,11 @@ func (c *Client) Call(addr string, code wire.RequestCode, header, body any) erro
 	return nil
 }
 
-// remote is the connection to one server.
-type remote struct {
-	dialing chan struct{} // capacity 1; held while conn is replaced
-	conn    atomic.Pointer[client.Client]
-	failed  atomic.Pointer[time.Time] // when it last failed as a name server
-}
-
-func (c *Client) remote(addr string) *remote {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.remotes[addr] == nil {
-		c.remotes[addr] = &remote{dialing: make(chan struct{}, 1)}
-	}
-	return c.remotes[addr]
-}
-
-// open returns the connection, or nil if there is none or it has failed.
-func (r *remote) open() *client.Client {
-	if conn := r.conn.Load(); conn != nil {
-		select {
-		case <-conn.Done():
-		default:
-			return conn
-		}
-	}
-	return nil
-}
-
-// connect dials once at a time, so that a burst of requests takes one descriptor.
-func (r *remote) connect(ctx context.Context, addr string, security client.Security) (*client.Client, error) {
-	select {
-	case r.dialing <- struct{}{}:
-		defer func() { <-r.dialing }()
-	case <-ctx.Done():
-		return nil, fmt.Errorf("connecting to %s: %w", addr, ctx.Err())
-	}
-	if r.open() == nil {
-		conn, err := security.Dial(ctx, addr, wire.EncodingJSON)
-		if err != nil {
-			return nil, err
-		}
-		r.conn.Store(client.New(conn, client.Options{Timeout: timeout}))
-	}
-	return r.conn.Load(), nil
-}
-
 // Retain closes the connections to all servers but the name servers and those in addrs.
-func (c *Client) Retain(addrs []string) { c.closeExcept(append(c.nameServers(), addrs...)) }
+func (c *Client) Retain(addrs []string) { c.pool.Retain(append(c.nameServers(), addrs...)) }
 
 // Close closes all connections and makes running and later requests fail.
 func (c *Client) Close() {
 	c.cancel()
-	c.closeExcept(nil)
-}
-
-func (c *Client) closeExcept(addrs []string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for addr, r := range c.remotes {
-		if !slices.Contains(addrs, addr) {
-			if conn := r.open(); conn != nil {
-				conn.Close()
-			}
-			delete(c.remotes, addr)
-		}
-	}
+	c.pool.Close()
 }

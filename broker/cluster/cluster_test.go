@@ -56,7 +56,7 @@ func TestReturnsToThePreferredNameServer(t *testing.T) {
 	expect("own")
 	down.Store(false)
 	expect("own")
-	c.remote(preferred).failed.Store(new(time.Now().Add(-avoidFor)))
+	c.noteFailure(preferred, time.Now().Add(-avoidFor))
 	expect("all")
 	c.Close()
 	if _, err := c.Route("T"); err == nil {

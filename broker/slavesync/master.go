@@ -16,14 +16,13 @@ import (
 type Master struct {
 	Addr     string
 	Security client.Security
-	client   *client.Client
+	pool     *client.Pool // made by the first request
 }
 
 // Close closes the connection.
 func (m *Master) Close() {
-	if m.client != nil {
-		m.client.Close()
-		m.client = nil
+	if m.pool != nil {
+		m.pool.Close()
 	}
 }
 
@@ -32,18 +31,23 @@ func (m *Master) Close() {
 func (m *Master) Call(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if m.client == nil {
-		conn, err := m.Security.Dial(ctx, m.Addr, wire.EncodingJSON)
-		if err != nil {
-			return nil, err
-		}
-		m.client = client.New(conn, client.Options{Timeout: timeout})
-	}
-	response, err := m.client.Call(ctx, code, header, nil)
+	response, err := m.send(ctx, code, header)
 	if _, responded := errors.AsType[*client.ResponseError](err); err != nil && !responded {
-		m.Close()
+		m.Close() // the next request dials again
 	}
 	return response, err
+}
+
+func (m *Master) send(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
+	if m.pool == nil {
+		// With NoRedial, a master that restarts between two requests makes the second one fail.
+		m.pool = client.NewPool(client.PoolOptions{Security: m.Security, Timeout: timeout, NoRedial: true})
+	}
+	conn, err := m.pool.Get(ctx, m.Addr)
+	if err != nil {
+		return nil, err
+	}
+	return conn.Call(ctx, code, header, nil)
 }
 
 // optional returns the body of a response, or nil if the master does not support the request.

@@ -5,7 +5,8 @@
 //   - [Conn] is the framed connection underneath. It starts no goroutines and reads only on demand,
 //     for callers that pipeline, measure latency, or test how a server treats a slow reader.
 //
-// Neither layer reconnects or retries. Frames are limited to wire.MaxFrameSize.
+// Neither layer reconnects or retries. A [Pool] keeps one Client per address and dials on demand.
+// Frames are limited to wire.MaxFrameSize.
 package client
 
 import (

@@ -9,7 +9,6 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -47,17 +46,6 @@ func (o *options) addFlags(flags *pflag.FlagSet) {
 	o.dialFlags.Add(flags)
 }
 
-// dial opens a connection to a name server or broker. Every connection is made here.
-func (o *options) dial(addr string) (*client.Client, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), o.timeout)
-	defer cancel()
-	conn, err := o.security.Dial(ctx, addr, wire.EncodingJSON)
-	if err != nil {
-		return nil, err
-	}
-	return client.New(conn, client.Options{Timeout: o.timeout}), nil
-}
-
 // broker is a server to send requests to. A name server has only an address.
 type broker struct {
 	cluster, name, addr string
@@ -81,9 +69,7 @@ type cluster struct {
 	options     options
 	nameServers []broker
 	indexLags   atomic.Bool // a query has waited in vain for an index, so later ones do not wait
-
-	mu    sync.Mutex
-	conns map[string]func() (*client.Client, error) // by address
+	pool        *client.Pool
 }
 
 func newCluster(o options) (_ *cluster, err error) {
@@ -94,7 +80,8 @@ func newCluster(o options) (_ *cluster, err error) {
 	if err != nil {
 		return nil, usageError{err}
 	}
-	c := &cluster{options: o, conns: map[string]func() (*client.Client, error){}}
+	// With NoRedial, a command waits only once for a server that is down.
+	c := &cluster{options: o, pool: client.NewPool(client.PoolOptions{Security: o.security, Timeout: o.timeout, NoRedial: true})}
 	list := cmp.Or(o.namesrv, os.Getenv("NAMESRV_ADDR"), defaultNamesrv)
 	for _, addr := range strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' || r == ' ' }) {
 		if !strings.Contains(addr, ":") {
@@ -112,23 +99,10 @@ func newCluster(o options) (_ *cluster, err error) {
 	return c, nil
 }
 
-func (c *cluster) close() {
-	for _, connect := range c.conns {
-		if conn, err := connect(); err == nil {
-			conn.Close()
-		}
-	}
-}
+func (c *cluster) close() { c.pool.Close() }
 
 func (c *cluster) connect(b broker) (*client.Client, error) {
-	c.mu.Lock()
-	connect := c.conns[b.addr]
-	if connect == nil {
-		connect = sync.OnceValues(func() (*client.Client, error) { return c.options.dial(b.addr) })
-		c.conns[b.addr] = connect
-	}
-	c.mu.Unlock()
-	conn, err := connect()
+	conn, err := c.pool.Get(context.Background(), b.addr)
 	switch op, _ := errors.AsType[*net.OpError](err); {
 	case err == nil:
 		return conn, nil
