@@ -172,7 +172,7 @@ func TestConsoleFindsMessages(t *testing.T) {
 
 func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {
 	for setting, want := range map[string][2]bool{"local": {true, false}, "all": {true, true}, "off": {false, false}} {
-		s := &service{cfg: &config.Config{}}
+		s := &service{process: &process{cfg: &config.Config{}}}
 		s.cfg.ConsoleMessages = setting
 		for i, peer := range []string{"127.0.0.1:1", "192.0.2.1:1"} {
 			r := httptest.NewRequest(http.MethodGet, "http://localhost/api/messages", nil)
@@ -196,7 +196,7 @@ func TestConsoleServesMessagesOnlyToThisMachine(t *testing.T) {
 		if response, _ := s.get("/debug/pprof/symbol", header...); response.StatusCode != http.StatusForbidden {
 			t.Errorf("%v: profiles have status %s", header, response.Status)
 		}
-		for _, route := range (&service{cfg: &config.Config{}}).endpoints().routes() {
+		for _, route := range (&service{process: &process{cfg: &config.Config{}}}).endpoints().routes() {
 			_, body := s.get(strings.NewReplacer("{$}", "", "{file}", "x").Replace(route.Path)+"?topic=T&queue=0&key=secret", header...)
 			if strings.Contains(body, "secret") {
 				t.Errorf("%s shows the message: %s", route.Path, body)
@@ -233,7 +233,7 @@ func TestConsolePageIsSelfContained(t *testing.T) {
 }
 
 func TestConsoleExplainsThatTheBrokerIsStarting(t *testing.T) {
-	s := &service{cfg: &config.Config{}}
+	s := &service{process: &process{cfg: &config.Config{}}}
 	s.state.Store(&perf.Readiness{Reason: "recovering the CommitLog"})
 	w := httptest.NewRecorder()
 	s.endpoints().console.Topics(w, httptest.NewRequest(http.MethodGet, "/api/topics", nil))

@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"cmp"
-	"context"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -80,11 +78,6 @@ func (s *service) startController() (int, error) {
 		func(err error) { s.fatalOnce.Do(func() { s.fatal <- err }) })
 }
 
-// startAlone is start for a process without a broker, whose descriptors for gRPC are unused.
-func (e *embeddedController) startAlone(cfg *config.Config, s secured, logger *slog.Logger, fatal func(error)) (int, error) {
-	return e.start(cfg, s, min(max(budget.Files().GRPC, 32), standaloneControllerConnections), logger, fatal)
-}
-
 func controllerCommand(version string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "controller [flags] [key=value ...]",
@@ -124,54 +117,28 @@ func controllerCommand(version string) *cobra.Command {
 
 // runController serves until a signal or a fatal error and returns the exit code.
 func runController(cmd *cobra.Command, version string, cfg *config.Config, report config.Report, unused []string) (int, error) {
-	log := startProcess(cmd.ErrOrStderr(), cfg)
-	defer log.Close()
-	for _, line := range report.Lines() {
-		log.Warn(line)
-	}
+	p := startProcess(cmd.ErrOrStderr(), version, cfg, report)
+	defer p.log.Close()
 	if len(unused) > 0 {
-		log.Warn("controller settings have no effect", "keys", unused)
+		p.logger.Warn("controller settings have no effect", "keys", unused)
 	}
-	secure, err := loadSecurity(cfg, log.Logger)
-	if err != nil {
+	if err := p.loadSecurity(); err != nil {
 		return exit.Usage, err
 	}
-	access, err := startAccess(cfg, log.Logger) // only for HTTP
+	s, code, err := p.startStandalone() // its access control guards only the HTTP port
 	if err != nil {
-		return exit.Usage, err
-	}
-	defer access.Stop()
-	ctx, fail := context.WithCancelCause(context.Background())
-	defer fail(nil)
-	signals := stopSignals()
-	var embedded embeddedController
-	if code, err := embedded.startAlone(cfg, secure, log.Logger, fail); err != nil {
 		return code, err
 	}
-	defer embedded.stop()
-	c, registry := embedded.running.Load(), perf.NewRegistry()
-	embedded.register(registry)
-	secure.registerTLS(registry)
-	ready := func() perf.Readiness {
-		if err := c.Err(); err != nil {
-			return perf.Readiness{Code: "no_leader", Reason: err.Error(), Percent: -1}
-		}
-		return perf.Readiness{Ready: true, Percent: 100}
-	}
-	_, explicitHTTP := report.Origins["peregrine.http"]
-	served := endpoints{metrics: registry, live: ctx.Err, ready: ready, tls: secure.tls, users: fixedUsers(access)}
-	web, err := startHTTP(cfg, explicitHTTP, served, log.Logger)
-	if err != nil {
-		return exit.Port, err
-	}
-	defer closeWeb(web)
-	log.Info("started", "version", version)
-	fmt.Fprintf(cmd.OutOrStdout(), "ready: controller listens on %s, http on %s\n", c.Addr(), cmp.Or(web.Addr(), perf.Off))
-	select {
-	case <-ctx.Done():
-		return exit.Store, context.Cause(ctx)
-	case sig := <-signals:
-		log.Info("stopping", "signal", sig.String())
-		return exit.OK, nil
-	}
+	defer s.stop()
+
+	c := p.controller.running.Load()
+	return s.serve(cmd.OutOrStdout(), standaloneServer{
+		name:      "controller",
+		addr:      fmt.Sprint(c.Addr()),
+		metrics:   perf.NewRegistry(),
+		live:      s.ctx.Err,
+		ready:     c.Err,
+		notReady:  "no_leader",
+		fatalCode: exit.Store,
+	})
 }

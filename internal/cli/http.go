@@ -122,26 +122,26 @@ func exporterConnections(cfg *config.Config) int {
 
 // startHTTP starts the HTTP server. An Apache configuration does not mention its port, so a
 // conflict on the default port, as with two brokers on one host, is only a warning.
-func startHTTP(cfg *config.Config, explicit bool, e endpoints, logger *slog.Logger) (*perf.Server, error) {
-	if cfg.Authenticates() && e.users == nil {
+func (p *process) startHTTP(e endpoints) (*perf.Server, error) {
+	if p.cfg.Authenticates() && e.users == nil {
 		panic("BUG: HTTP routes without access control")
 	}
-	addr, on := cfg.HTTPAddr()
+	addr, on := p.cfg.HTTPAddr()
 	if !on {
 		addr = perf.Off
 	}
-	web, err := perf.Start(perf.Options{Addr: addr, Routes: e.routes(), Connections: budget.Files().HTTP - exporterConnections(cfg),
-		TLS: e.tls, Logger: logger})
+	web, err := perf.Start(perf.Options{Addr: addr, Routes: e.routes(), Connections: budget.Files().HTTP - exporterConnections(p.cfg),
+		TLS: e.tls, Logger: p.logger})
 	switch {
 	case err == nil:
 		return web, nil
 	case !errors.Is(err, syscall.EADDRINUSE):
 		return nil, fmt.Errorf("cannot listen on metrics address %q; --http and peregrine.http expect host:port or off: %w", addr, err)
-	case explicit:
+	case p.explicit("peregrine.http"):
 		return nil, fmt.Errorf("metrics address %s is already in use; stop the process using it or choose another with --http or "+
 			"peregrine.http (port 0 picks a free port, off disables it): %w", addr, syscall.EADDRINUSE)
 	}
-	logger.Warn("default HTTP port is in use; metrics and health checks are off", "addr", addr, "hint", "set --http PORT")
+	p.logger.Warn("default HTTP port is in use; metrics and health checks are off", "addr", addr, "hint", "set --http PORT")
 	return perf.Start(perf.Options{Addr: perf.Off})
 }
 

@@ -15,7 +15,7 @@ import (
 func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 	for percent, want := range map[int]string{-1: "", 0: "\nperegrine_disk_used_percent 0\n", 91: "\nperegrine_disk_used_percent 91\n"} {
 		registry := perf.NewRegistry()
-		s := &service{cfg: &config.Config{}}
+		s := &service{process: &process{cfg: &config.Config{}}}
 		snap := &snapshot{service: s}
 		snap.stats.Retention.UsedPercent = percent
 		registerDisks(registry, snap)
@@ -34,7 +34,7 @@ func TestUnknownDiskUseHasNoSeries(t *testing.T) {
 func emptyMetricsPage(t *testing.T) string {
 	t.Helper()
 	registry := perf.NewRegistry()
-	(&service{log: perf.NewLog(&bytes.Buffer{}, nil)}).registerMetrics(registry)
+	(&service{process: &process{log: perf.NewLog(&bytes.Buffer{}, nil)}}).registerMetrics(registry)
 	var page bytes.Buffer
 	if err := registry.Write(&page); err != nil {
 		t.Fatal(err)

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -86,75 +85,50 @@ func printNamesrv(cmd *cobra.Command, cfg *config.Config, report config.Report, 
 
 // runNamesrv serves until a signal or a fatal error and returns the exit code.
 func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report config.Report, settings map[string]string) (int, error) {
-	log := startProcess(cmd.ErrOrStderr(), cfg)
-	defer log.Close()
-	for _, line := range report.Lines() {
-		log.Warn(line)
-	}
-	secure, err := loadSecurity(cfg, log.Logger)
-	if err != nil {
+	p := startProcess(cmd.ErrOrStderr(), version, cfg, report)
+	defer p.log.Close()
+	if err := p.loadSecurity(); err != nil {
 		return exit.Usage, err
 	}
 	kvPath := takeKVPath(settings)
-	var server *remoting.Server
+	var server *remoting.Server // set before any broker can register, and so before Close is called
 	names, err := newNamesrv(kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
-		Initial: settings, Logger: log.Logger, Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
+		Initial: settings, Logger: p.logger, Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
 	})
 	if err != nil {
 		return exit.Store, err
 	}
-	access, err := startAccess(cfg, log.Logger)
+	s, code, err := p.startStandalone()
 	if err != nil {
-		return exit.Usage, err
-	}
-	defer access.Stop()
-	ctx, fail := context.WithCancelCause(context.Background())
-	defer fail(nil)
-	signals := stopSignals()
-	var controller embeddedController
-	if code, err := controller.startAlone(cfg, secure, log.Logger, fail); err != nil {
 		return code, err
 	}
-	defer controller.stop()
+	defer s.stop()
+
 	server, err = remoting.NewNameserver(remoting.NameserverOptions{
-		Config: config.NewLive(cfg, nil), Nameserver: names, Access: access,
-		Addr: cfg.BrokerAddr(), TLS: secure.tls, Logger: log.Logger, OnError: fail,
+		Config: config.NewLive(cfg, nil), Nameserver: names, Access: s.access,
+		Addr: cfg.BrokerAddr(), TLS: p.tls, Logger: p.logger, OnError: s.fail,
 	})
 	if err == nil {
-		err = server.Start(ctx)
+		err = server.Start(s.ctx)
 	}
 	if err != nil {
 		return exit.Port, err
 	}
 	defer server.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
-	go names.Run(ctx)
+	go names.Run(s.ctx)
 
-	registry := perf.NewRegistry()
-	registerNamesrv(registry, names.Counts)
-	secure.registerTLS(registry)
-	controller.register(registry)
-	ready := func() perf.Readiness {
-		if err := server.Stuck(); err != nil {
-			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}
-		}
-		return perf.Readiness{Ready: true, Percent: 100}
-	}
-	_, explicitHTTP := report.Origins["peregrine.http"]
-	served := endpoints{metrics: registry, live: server.Stuck, ready: ready, tls: secure.tls, users: fixedUsers(access)}
-	web, err := startHTTP(cfg, explicitHTTP, served, log.Logger)
-	if err != nil {
-		return exit.Port, err
-	}
-	defer closeWeb(web)
-	log.Info("started", "version", version, "kvConfigPath", kvPath)
-	fmt.Fprintf(cmd.OutOrStdout(), "ready: name server listens on %s, http on %s\n", server.NamesrvAddr(), cmp.Or(web.Addr(), perf.Off))
-	select {
-	case <-ctx.Done():
-		return exit.Network, context.Cause(ctx)
-	case sig := <-signals:
-		log.Info("stopping", "signal", sig.String())
-		return exit.OK, nil
-	}
+	metrics := perf.NewRegistry()
+	registerNamesrv(metrics, names.Counts)
+	return s.serve(cmd.OutOrStdout(), standaloneServer{
+		name:      "name server",
+		addr:      server.NamesrvAddr(),
+		logAttrs:  []any{"kvConfigPath", kvPath},
+		metrics:   metrics,
+		live:      server.Stuck,
+		ready:     server.Stuck,
+		notReady:  "stuck",
+		fatalCode: exit.Network,
+	})
 }
 
 // newNamesrv completes o and opens a name server whose files are kvPath and one beside it.

@@ -1,20 +1,38 @@
 package cli
 
 import (
+	"cmp"
+	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"os/signal"
 	"syscall"
 
+	"peregrine/broker/acl"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
+	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
 	"peregrine/perf"
 )
 
-// startProcess prepares the process to run a server and returns its log.
-func startProcess(stderr io.Writer, cfg *config.Config) *perf.Log {
+// process is what the commands serve, namesrv and controller have in common.
+type process struct {
+	version string
+	cfg     *config.Config // the configuration at startup
+	origins map[string]config.Origin
+	log     *perf.Log
+	logger  *slog.Logger
+
+	secured    // set by loadSecurity
+	controller embeddedController
+}
+
+// startProcess prepares the process to run a server, and logs the warnings about its configuration.
+// The caller must close the log.
+func startProcess(stderr io.Writer, version string, cfg *config.Config, report config.Report) *process {
 	signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE) // outlive the terminal and the log reader
 	level := slog.LevelInfo
 	if cfg.LogDebug {
@@ -25,7 +43,22 @@ func startProcess(stderr io.Writer, cfg *config.Config) *perf.Log {
 		log.Warn("cannot raise the open file limit", "err", err)
 	}
 	budget.LimitHeap()
-	return log
+	for _, line := range report.Lines() {
+		log.Warn(line)
+	}
+	return &process{version: version, cfg: cfg, origins: report.Origins, log: log, logger: log.Logger}
+}
+
+// explicit reports whether key was set rather than defaulted.
+func (p *process) explicit(key string) bool {
+	_, set := p.origins[key]
+	return set
+}
+
+// registerProcess registers the metrics that every process has.
+func (p *process) registerProcess(r *perf.Registry) {
+	p.registerTLS(r)
+	p.controller.register(r)
 }
 
 // stopSignals returns the signals that request a clean shutdown.
@@ -33,4 +66,79 @@ func stopSignals() <-chan os.Signal {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
 	return signals
+}
+
+// standalone is a process without a broker: a name server, a controller or both.
+type standalone struct {
+	*process
+	access  *acl.Table      // nil without access control
+	ctx     context.Context // ends with a fatal error, which is its cause
+	fail    context.CancelCauseFunc
+	signals <-chan os.Signal
+}
+
+// startStandalone starts the access control and, if it is enabled, the controller. After an error
+// it returns the exit code, and otherwise the caller must call stop.
+func (p *process) startStandalone() (_ *standalone, code int, err error) {
+	s := &standalone{process: p}
+	s.access, err = startAccess(p.cfg, p.logger)
+	if err != nil {
+		return nil, exit.Usage, err
+	}
+	s.ctx, s.fail = context.WithCancelCause(context.Background())
+	s.signals = stopSignals()
+
+	// Without a broker, the descriptors for gRPC are free for the controller.
+	connections := min(max(budget.Files().GRPC, 32), standaloneControllerConnections)
+	if code, err := p.controller.start(p.cfg, p.secured, connections, p.logger, s.fail); err != nil {
+		s.stop()
+		return nil, code, err
+	}
+	return s, exit.OK, nil
+}
+
+func (s *standalone) stop() {
+	s.controller.stop()
+	s.fail(nil)
+	s.access.Stop()
+}
+
+// standaloneServer describes the running server of a standalone process.
+type standaloneServer struct {
+	name, addr string // for the ready line
+	logAttrs   []any  // for the log line "started"
+	metrics    *perf.Registry
+	live       func() error
+	ready      func() error
+	notReady   string // the code that /readyz reports if ready fails
+	fatalCode  int    // the exit code after a fatal error
+}
+
+func (server standaloneServer) readiness() perf.Readiness {
+	if err := server.ready(); err != nil {
+		return perf.Readiness{Code: server.notReady, Reason: err.Error(), Percent: -1}
+	}
+	return perf.Readiness{Ready: true, Percent: 100}
+}
+
+// serve opens the HTTP port, prints the ready line and waits for a signal or a fatal error. It
+// returns the exit code.
+func (s *standalone) serve(stdout io.Writer, server standaloneServer) (int, error) {
+	s.registerProcess(server.metrics)
+	web, err := s.startHTTP(endpoints{metrics: server.metrics, live: server.live, ready: server.readiness, tls: s.tls,
+		users: fixedUsers(s.access)})
+	if err != nil {
+		return exit.Port, err
+	}
+	defer closeWeb(web)
+
+	s.logger.Info("started", append([]any{"version", s.version}, server.logAttrs...)...)
+	fmt.Fprintf(stdout, "ready: %s listens on %s, http on %s\n", server.name, server.addr, cmp.Or(web.Addr(), perf.Off))
+	select {
+	case <-s.ctx.Done():
+		return server.fatalCode, context.Cause(s.ctx)
+	case sig := <-s.signals:
+		s.logger.Info("stopping", "signal", sig.String())
+		return exit.OK, nil
+	}
 }

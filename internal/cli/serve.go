@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -75,13 +74,9 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 		}
 		return nil
 	}
-	log := startProcess(stderr, cfg)
-	defer log.Close()
-	for _, line := range report.Lines() {
-		log.Warn(line)
-	}
-	s := &service{version: version, cfg: cfg, live: config.NewLive(cfg, report.Origins), log: log, logger: log.Logger,
-		origins: report.Origins, fs: sysio.OS{}, fatal: make(chan error, 1)}
+	p := startProcess(stderr, version, cfg, report)
+	defer p.log.Close()
+	s := &service{process: p, live: config.NewLive(cfg, report.Origins), fs: sysio.OS{}, fatal: make(chan error, 1)}
 	if report.File != "" {
 		s.file, err = filepath.EvalSymlinks(report.File)
 		if errors.Is(err, os.ErrNotExist) {
@@ -100,27 +95,19 @@ func serve(cmd *cobra.Command, args []string, version string) error {
 
 // service holds the components of a running process.
 type service struct {
-	version string
-	cfg     *config.Config // the configuration at startup
-	live    *config.Live
-	origins map[string]config.Origin
-	file    string // path of broker.conf with symbolic links resolved, or ""
-	log     *perf.Log
-	logger  *slog.Logger
-	fs      sysio.FS
+	*process
+	live *config.Live
+	file string // path of broker.conf with symbolic links resolved, or ""
+	fs   sysio.FS
 
 	addr      string         // advertised host:port
 	storeHost netip.AddrPort // addr, resolved
-
-	secured
 
 	store     *store.Store
 	broker    *broker.Broker
 	namesrv   *namesrv.Server // nil without the embedded name server
 	registrar *registration
 	replication
-
-	controller embeddedController
 
 	state     atomic.Pointer[perf.Readiness]
 	running   atomic.Bool // set once the ports are open and broker may be read
@@ -138,8 +125,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if err := s.resolveAddr(); err != nil {
 		return exit.Usage, err
 	}
-	s.secured, err = loadSecurity(s.cfg, s.logger)
-	if err != nil {
+	if err := s.loadSecurity(); err != nil {
 		return exit.Usage, err
 	}
 	if err := s.checkHAAccess(); err != nil {
@@ -148,7 +134,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	s.chooseNamesrv()
 	s.warnAboutOtherStore()
 	served := s.endpoints()
-	web, err := startHTTP(s.cfg, s.explicit("peregrine.http"), served, s.logger)
+	web, err := s.startHTTP(served)
 	if err != nil {
 		return exit.Port, err
 	}
@@ -254,12 +240,6 @@ func (s *service) stopToReopen() (int, error) {
 		return exit.NotClean, fmt.Errorf("closing the store for a change of role: %w", err)
 	}
 	return exit.OK, errReopen
-}
-
-// explicit reports whether key was set rather than defaulted.
-func (s *service) explicit(key string) bool {
-	_, set := s.origins[key]
-	return set
 }
 
 // warnAboutOtherStore runs when the default store is new. The default depends on -c, so the data,

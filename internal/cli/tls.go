@@ -1,9 +1,6 @@
 package cli
 
 import (
-	"log/slog"
-
-	"peregrine/internal/config"
 	"peregrine/internal/tlsconfig"
 	"peregrine/perf"
 	"peregrine/wire/client"
@@ -15,14 +12,14 @@ type secured struct {
 	security client.Security   // for every connection to a name server, broker or controller
 }
 
-// loadSecurity reads the certificates that cfg names.
-func loadSecurity(cfg *config.Config, logger *slog.Logger) (s secured, err error) {
-	s.security.Credentials.AccessKey, s.security.Credentials.SecretKey = cfg.InnerCredentials()
-	s.tls, err = tlsconfig.NewServer(&cfg.TLSConfig, logger)
+// loadSecurity reads the certificates that the configuration names.
+func (p *process) loadSecurity() (err error) {
+	p.security.Credentials.AccessKey, p.security.Credentials.SecretKey = p.cfg.InnerCredentials()
+	p.tls, err = tlsconfig.NewServer(&p.cfg.TLSConfig, p.logger)
 	if err == nil {
-		s.security.TLS, err = tlsconfig.Outgoing(&cfg.TLSConfig, logger)
+		p.security.TLS, err = tlsconfig.Outgoing(&p.cfg.TLSConfig, p.logger)
 	}
-	return s, err
+	return err
 }
 
 func (s *secured) registerTLS(r *perf.Registry) {

@@ -41,8 +41,6 @@ var longFunctions = map[string]string{
 
 	"internal/cli/dump.dumpConfig": "to be split",
 
-	"internal/cli.runNamesrv": "to be split",
-
 	"internal/message.ParseView": "to be split",
 
 	"store/format.Scanner.Read": "to be split",
