@@ -17,6 +17,7 @@ import (
 	"slices"
 	"sync"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -51,7 +52,7 @@ type Server struct {
 	now          func() message.Millis
 	close        func(conn any, reason string)
 	bytesMax     int64
-	reconfigured chan struct{} // restarts the timer of Run
+	reconfigured loop.Signal // restarts the timer of Run
 	facts        map[string]string
 	codes        map[wire.RequestCode]func(*call) wire.Reply
 
@@ -88,7 +89,7 @@ func typed[H any](serve func(*call, H) wire.Reply) func(*call) wire.Reply {
 // New returns a name server, loading the stored KV table and settings.
 func New(o Options) (*Server, error) {
 	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
-		routes: newRouteTable(), settings: defaultSettings(), bytesMax: o.BytesMax, reconfigured: make(chan struct{}, 1)}
+		routes: newRouteTable(), settings: defaultSettings(), bytesMax: o.BytesMax, reconfigured: loop.NewSignal()}
 	if err := s.loadKV(); err != nil {
 		return nil, err
 	}

@@ -130,10 +130,7 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	s.mu.Lock()
 	s.settings = next
 	s.mu.Unlock()
-	select {
-	case s.reconfigured <- struct{}{}:
-	default:
-	}
+	s.reconfigured.Notify()
 	s.logger.Info("name server settings changed", "settings", next, "remote", c.remote)
 	return reply
 }

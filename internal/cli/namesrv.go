@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
@@ -115,7 +116,9 @@ func runNamesrv(cmd *cobra.Command, version string, cfg *config.Config, report c
 		return exit.Port, err
 	}
 	defer server.Stop(time.Duration(cfg.DrainMs) * time.Millisecond)
-	go names.Run(s.ctx)
+	scanner := loop.NewGroup(s.ctx)
+	scanner.Go(names.Run)
+	defer scanner.Stop()
 
 	metrics := perf.NewRegistry()
 	registerNamesrv(metrics, names.Counts)

@@ -14,6 +14,7 @@ import (
 	"peregrine/broker/ha"
 	"peregrine/controller/replicas"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/perf"
 )
 
@@ -22,7 +23,7 @@ import (
 type replication struct {
 	manager *replicas.Manager // nil without a controller
 	elected atomic.Pointer[broker.Broker]
-	reopen  chan struct{} // capacity 1
+	reopen  loop.Signal
 
 	// handlers is held for reading by HTTP handlers, which may use the store's mappings, and for
 	// writing while service.running is cleared. interrupt first fails their writes.
@@ -71,12 +72,7 @@ func (s *service) listenHA() (net.Listener, error) {
 // join connects the broker to its replicas and to the controller.
 func (s *service) join(r *registration) (err error) {
 	b := s.broker
-	joined := broker.Replication{Addr: r.identity.HAAddr, FindMaster: r.findMaster, Register: r.register, Reopen: func() {
-		select {
-		case s.reopen <- struct{}{}:
-		default:
-		}
-	}}
+	joined := broker.Replication{Addr: r.identity.HAAddr, FindMaster: r.findMaster, Register: r.register, Reopen: s.reopen.Notify}
 	joined.Listener, err = s.listenHA()
 	if err != nil {
 		return err

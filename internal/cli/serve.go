@@ -21,6 +21,7 @@ import (
 	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 	"peregrine/namesrv"
 	"peregrine/perf"
@@ -165,7 +166,7 @@ func (s *service) run(stdout io.Writer) (code int, err error) {
 	if s.manager != nil {
 		defer s.manager.Stop() // after the broker, so that the successor has all its records
 	}
-	s.reopen = make(chan struct{}, 1)
+	s.reopen = loop.NewSignal()
 	ready := sync.OnceFunc(func() {
 		if s.manager != nil {
 			s.manager.Start()
@@ -194,9 +195,9 @@ func (s *service) runBroker(signals func() <-chan os.Signal, ready func()) (code
 		return code, err
 	}
 	if s.namesrv != nil {
-		ctx, cancel := context.WithCancel(context.Background())
-		defer cancel()
-		go s.namesrv.Run(ctx)
+		scanner := loop.NewGroup(context.Background())
+		scanner.Go(s.namesrv.Run)
+		defer scanner.Stop()
 	}
 	defer s.live.Watch(s.registrar.configure)()
 	if s.manager == nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/internal/cli/output"
+	"peregrine/internal/loop"
 )
 
 type topOptions struct {
@@ -153,9 +154,7 @@ func (a *app) top(ctx context.Context, o *topOptions) error {
 	}
 	wait := min(o.interval, time.Second/2) // the first update should come soon
 	for n := 0; n < o.count || o.count == 0; n++ {
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, wait) {
 			return nil
 		}
 		s, err := a.sample(ctx)
