@@ -23,31 +23,12 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 		return nil, err
 	}
 	r := &run{opts: opts, base: time.Now()}
-	r.baseMs, r.id = r.base.UnixMilli(), uint32(r.base.UnixNano()>>10)
-	var exists bool
-	var err error
-	if opts.Namesrv != "" {
-		r.targets, exists, err = lookUpTargets(opts.Namesrv, opts.Topic, opts.Queues, opts.Security)
-	} else {
-		var t *target
-		t, err = directTarget(opts.Addr, opts.Queues)
-		r.targets = []*target{t}
-	}
+	r.baseMs = r.base.UnixMilli()
+	r.id = uint32(r.base.UnixNano() >> 10)
+	topicExists, err := r.findTargets(notes)
 	if err != nil {
 		return nil, err
 	}
-	for _, connections := range []int{opts.Connections, opts.PullConnections} {
-		if connections > 0 && connections < len(r.targets) {
-			fmt.Fprintf(notes, "%d connections are too few for all %d brokers of topic %s\n", connections, len(r.targets), opts.Topic)
-			r.targets = r.targets[:connections]
-		}
-	}
-	controls := make([]*control, 0, len(r.targets))
-	defer func() {
-		for _, c := range controls {
-			c.close()
-		}
-	}()
 	rep := &Report{Conditions: conditionsOf(&opts)}
 	if opts.ProbeDir != "" {
 		rep.Conditions.Probe, err = ProbeDevice(opts.ProbeDir)
@@ -55,58 +36,118 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 			return nil, err
 		}
 	}
-	before := int64(0)
-	for _, t := range r.targets {
-		c, err := t.dialControl(opts.Security)
-		if err != nil {
+
+	defer r.closeControls()
+	offsetsBefore, err := r.prepareBrokers(rep, !topicExists && isBenchTopic(opts.Topic), notes)
+	if err != nil {
+		return nil, err
+	}
+	if opts.consumes != consumeNothing {
+		if err := r.findOffsets(ctx, notes); err != nil {
 			return nil, err
 		}
-		controls = append(controls, c)
-		note, err := prepareTopic(c, t, opts.Topic, !exists && isBenchTopic(opts.Topic))
+	}
+
+	out, err := r.recordLoad(ctx, rep, notes)
+	if err != nil {
+		return nil, err
+	}
+	if opts.CheckDispatch {
+		over := r.base.Add(time.Duration(out.lastResponseNs))
+		rep.Dispatch, err = watchDispatch(ctx, r.controls, r.targets, opts.Topic, offsetsBefore, out.ackedTotal, over)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("--check-dispatch: %w", err)
+		}
+	}
+	rep.fill(r, out)
+	return rep, nil
+}
+
+// findTargets sets r.targets. topicExists is true only if a name server knows the topic.
+func (r *run) findTargets(notes io.Writer) (topicExists bool, err error) {
+	o := &r.opts
+	if o.Namesrv != "" {
+		r.targets, topicExists, err = lookUpTargets(o.Namesrv, o.Topic, o.Queues, o.Security)
+	} else {
+		var t *target
+		t, err = directTarget(o.Addr, o.Queues)
+		r.targets = []*target{t}
+	}
+	if err != nil {
+		return false, err
+	}
+	for _, connections := range []int{o.Connections, o.PullConnections} {
+		if connections > 0 && connections < len(r.targets) {
+			fmt.Fprintf(notes, "%d connections are too few for all %d brokers of topic %s\n", connections, len(r.targets), o.Topic)
+			r.targets = r.targets[:connections]
+		}
+	}
+	return topicExists, nil
+}
+
+// prepareBrokers opens r.controls, prepares the topic on each broker and describes the brokers in
+// rep. With CheckDispatch, it returns the sum of the topic's maximum offsets.
+func (r *run) prepareBrokers(rep *Report, createTopic bool, notes io.Writer) (offsetSum int64, err error) {
+	o := &r.opts
+	for _, t := range r.targets {
+		c, err := t.dialControl(o.Security)
+		if err != nil {
+			return 0, err
+		}
+		r.controls = append(r.controls, c)
+		note, err := prepareTopic(c, t, o.Topic, createTopic)
+		if err != nil {
+			return 0, err
 		}
 		if note != "" {
 			fmt.Fprintln(notes, note)
 		}
+
 		version, settings := brokerFacts(c)
 		rep.Conditions.Brokers = append(rep.Conditions.Brokers,
 			Broker{Addr: t.addr, Name: t.brokerName, Version: version, Settings: settings, Queues: t.queues})
-		if opts.CheckDispatch {
-			n, err := maxOffsets(c, t, opts.Topic)
+		if o.CheckDispatch {
+			n, err := maxOffsets(c, t, o.Topic)
 			if err != nil {
-				return nil, fmt.Errorf("--check-dispatch: %w", err)
+				return 0, fmt.Errorf("--check-dispatch: %w", err)
 			}
-			before += n
+			offsetSum += n
 		}
 	}
+	return offsetSum, nil
+}
 
-	if opts.consumes != consumeNothing {
-		if err := r.findOffsets(ctx, controls, notes); err != nil {
-			return nil, err
-		}
+func (r *run) closeControls() {
+	for _, c := range r.controls {
+		c.close()
 	}
+}
 
+// recordLoad runs the load with the histogram log and the profiles that the options ask for.
+func (r *run) recordLoad(ctx context.Context, rep *Report, notes io.Writer) (*outcome, error) {
+	o := &r.opts
 	var log *histogramLog
-	if opts.HistogramFile != "" {
-		f, err := os.Create(opts.HistogramFile)
+	if o.HistogramFile != "" {
+		f, err := os.Create(o.HistogramFile)
 		if err != nil {
 			return nil, err
 		}
 		defer f.Close()
 		log = &histogramLog{w: hdr.NewHistogramLogWriter(f)}
 		if err := log.begin(r.baseMs, rep.Conditions.title()); err != nil {
-			return nil, fmt.Errorf("%s: %w", opts.HistogramFile, err)
+			return nil, fmt.Errorf("%s: %w", o.HistogramFile, err)
 		}
 	}
+
 	var profiles *capture
-	if opts.ProfileDir != "" {
-		profiles = &capture{dir: opts.ProfileDir, addr: opts.ProfileHTTP, tls: opts.Security.TLS,
-			user: cmp.Or(opts.ProfileUser, opts.Security.Credentials)}
-		if err := profiles.begin(ctx, opts.Warmup, max(1, min(int(opts.Duration.Seconds()), profileSecondsMax))); err != nil {
+	if o.ProfileDir != "" {
+		profiles = &capture{dir: o.ProfileDir, addr: o.ProfileHTTP, tls: o.Security.TLS,
+			user: cmp.Or(o.ProfileUser, o.Security.Credentials)}
+		if err := profiles.begin(ctx, o.Warmup, max(1, min(int(o.Duration.Seconds()), profileSecondsMax))); err != nil {
 			return nil, err
 		}
 	}
+
 	out, err := r.load(ctx, log, newProgress(notes))
 	if err != nil {
 		return nil, err
@@ -116,15 +157,7 @@ func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
 			rep.Warnings = append(rep.Warnings, err.Error())
 		}
 	}
-	over := r.base.Add(time.Duration(out.lastResponseNs))
-	if opts.CheckDispatch {
-		rep.Dispatch, err = watchDispatch(ctx, controls, r.targets, opts.Topic, before, out.ackedTotal, over)
-		if err != nil {
-			return nil, fmt.Errorf("--check-dispatch: %w", err)
-		}
-	}
-	rep.fill(r, out)
-	return rep, nil
+	return out, nil
 }
 
 // skipOldest advances the queues' start offsets to skip excess of their available messages, in
@@ -143,14 +176,14 @@ func (r *run) skipOldest(available, excess int64) {
 
 // findOffsets fills the backlog if necessary and records each queue's offset range. If the topic
 // holds more than the backlog, only the newest messages are used.
-func (r *run) findOffsets(ctx context.Context, controls []*control, notes io.Writer) error {
+func (r *run) findOffsets(ctx context.Context, notes io.Writer) error {
 	for notified := false; ; notified = true {
 		available, missing := int64(0), false
 		for i, t := range r.targets {
 			var err error
-			t.begins, err = offsets(controls[i], t, r.opts.Topic, wire.RequestGetMinOffset)
+			t.begins, err = offsets(r.controls[i], t, r.opts.Topic, wire.RequestGetMinOffset)
 			if err == nil {
-				t.ends, err = offsets(controls[i], t, r.opts.Topic, wire.RequestGetMaxOffset)
+				t.ends, err = offsets(r.controls[i], t, r.opts.Topic, wire.RequestGetMaxOffset)
 			}
 			if err != nil {
 				return err
@@ -198,7 +231,8 @@ func Fill(ctx context.Context, o Options, count int) error {
 	o.HistogramFile = ""
 	o.ProfileDir = ""
 	o.Started = nil
-	o.Connections, o.Inflight = max(o.Connections, 1), fillInflight
+	o.Connections = max(o.Connections, 1)
+	o.Inflight = fillInflight
 	o.Warmup = 0
 	o.Duration = fillStep
 	o.CheckDispatch = true

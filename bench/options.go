@@ -82,6 +82,24 @@ func DefaultOptions() Options {
 
 // check validates o and fills in derived defaults. Errors name the offending flag.
 func (o *Options) check() error {
+	// Later checks rely on the ranges: delayOf, for example, indexes a table with DelayLevel.
+	for _, check := range []func() error{o.checkRanges, o.checkAddresses, o.checkWorkload, o.checkTiming, o.checkMessages} {
+		if err := check(); err != nil {
+			return err
+		}
+	}
+
+	if o.consumes != consumeNothing && o.Groups == 0 {
+		o.Groups = 1
+	}
+	if o.Threads == 0 {
+		o.Threads = max(1, sysio.CPUCount()/2)
+	}
+	o.Threads = min(o.Threads, o.Connections+o.Groups*o.PullConnections)
+	return nil
+}
+
+func (o *Options) checkRanges() error {
 	within := func(flag string, v, low, high int) error {
 		if v < low || v > high {
 			return fmt.Errorf("--%s %d: expected %d to %d", flag, v, low, high)
@@ -109,6 +127,10 @@ func (o *Options) check() error {
 			return err
 		}
 	}
+	return nil
+}
+
+func (o *Options) checkAddresses() error {
 	if o.Namesrv == "" {
 		if err := checkAddress("addr", o.Addr); err != nil {
 			return err
@@ -119,6 +141,10 @@ func (o *Options) check() error {
 			return err
 		}
 	}
+	return nil
+}
+
+func (o *Options) checkWorkload() error {
 	consuming := o.consumes != consumeNothing
 	least, most := o.sizes().bounds()
 	switch {
@@ -133,6 +159,12 @@ func (o *Options) check() error {
 			o.Compression, compressBytesMin)
 	case !(o.Delayed >= 0 && o.Delayed <= 1) || o.Delayed > 0 && (o.DelayLevel == 0 || o.Batch > 1):
 		return fmt.Errorf("--delayed %g: must be 0 to 1, needs --delay-level and excludes --batch", o.Delayed)
+	}
+	return nil
+}
+
+func (o *Options) checkTiming() error {
+	switch {
 	case !(o.Rate >= 0 && o.Rate <= rateMax): // the negated form also rejects NaN
 		return fmt.Errorf("--rate %g: expected 0 (closed loop) to %d messages/s", o.Rate, rateMax)
 	case o.Duration < 10*time.Millisecond || o.Duration > durationMax:
@@ -145,6 +177,13 @@ func (o *Options) check() error {
 		return fmt.Errorf("--drain %v: must exceed the %v delay of --delay-level %d", o.Drain, delayOf(o.DelayLevel), o.DelayLevel)
 	case o.Drain < 0 || o.Drain > drainMax:
 		return fmt.Errorf("--drain %v: expected 0s to %v", o.Drain, drainMax)
+	}
+	return nil
+}
+
+func (o *Options) checkMessages() error {
+	_, most := o.sizes().bounds()
+	switch {
 	case o.Topic == "" || len(o.Topic) > 127:
 		return fmt.Errorf("--topic %q: expected 1 to 127 characters", o.Topic)
 	case o.Batch > 1 && o.batchBytes(most) > bodyBytesMax:
@@ -159,13 +198,6 @@ func (o *Options) check() error {
 	case o.Group == "":
 		return fmt.Errorf("--group: must not be empty")
 	}
-	if o.consumes != consumeNothing && o.Groups == 0 {
-		o.Groups = 1
-	}
-	if o.Threads == 0 {
-		o.Threads = max(1, sysio.CPUCount()/2)
-	}
-	o.Threads = min(o.Threads, o.Connections+o.Groups*o.PullConnections)
 	return nil
 }
 

@@ -115,6 +115,7 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 		}
 		c.measureMemory(ctx, o, pid) // first, because the run leaves free memory that would be reused
 	}
+
 	before, err := runtimeNumber(control, "commitLogMaxOffset")
 	if err != nil {
 		return err
@@ -125,6 +126,7 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 			return err
 		}
 	}
+
 	o.CheckDispatch = true
 	rep, err := Run(ctx, o, notes)
 	if err != nil {
@@ -136,13 +138,30 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 	c.load = rep
 	c.Conditions = rep.Conditions
 	c.Warnings = append(c.Warnings, rep.Warnings...)
+
 	control.close() // brokers close connections after two idle minutes, so use a new one
 	after, err := runtimeNumber(control, "commitLogMaxOffset")
 	if err != nil {
 		return err
 	}
 	messages := float64(rep.Dispatch.Acknowledged)
-	c.LogBytes, c.QueueBytes = (after-before)/messages, queueUnitBytes
+	c.LogBytes = (after - before) / messages
+	c.estimateDisk(&o, settings)
+	if pid == 0 {
+		return nil
+	}
+	cpuAfter, err := sysio.CPUOf(pid)
+	if err != nil {
+		return err
+	}
+	per := (cpuAfter - cpuBefore).Seconds() / messages * 100_000
+	c.CPUPer100k = &per
+	return nil
+}
+
+// estimateDisk derives the disk's needs from c.LogBytes, c.load and the broker's settings.
+func (c *capacity) estimateDisk(o *Options, settings map[string]string) {
+	c.QueueBytes = queueUnitBytes
 	if settings["messageIndexEnable"] != "false" {
 		keys := 1.0 // UNIQ_KEY
 		if o.Keys || o.Key != "" {
@@ -154,23 +173,14 @@ func (c *capacity) measure(ctx context.Context, o Options, pid int, notes io.Wri
 		c.IndexBytes = keys * (indexItemBytes +
 			indexSlotBytes*settingOr(settings, "maxHashSlotNum", 5_000_000)/settingOr(settings, "maxIndexNum", 20_000_000))
 	}
+
 	if c.Rate == 0 {
-		c.Rate = rep.Rate
+		c.Rate = c.load.Rate
 	}
 	c.DiskRatio = settingOr(settings, "diskMaxUsedSpaceRatio", 75) / 100
 	const day = 24 * 3600
 	c.DiskDays = c.DiskBytes * c.DiskRatio / (c.Rate * (c.LogBytes + c.QueueBytes + c.IndexBytes)) / day
 	c.ReservedDays = settingOr(settings, "fileReservedTime", 72) / 24
-	if pid == 0 {
-		return nil
-	}
-	cpuAfter, err := sysio.CPUOf(pid)
-	if err != nil {
-		return err
-	}
-	per := (cpuAfter - cpuBefore).Seconds() / messages * 100_000
-	c.CPUPer100k = &per
-	return nil
 }
 
 // measureMemory measures the memory per connection and per queue. Failures become warnings.

@@ -21,6 +21,7 @@ type run struct {
 	boundaries []int64   // interval boundaries, one per second, realigned at the end of the warm-up
 	warmNs     int64     // end of the warm-up
 	targets    []*target
+	controls   []*control // one per target; the workers do not use them
 
 	id uint32 // identifies this run in stamps
 
@@ -140,22 +141,34 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	}
 	cpuBefore, began := processCPU(), time.Now()
 	r.plan(r.nowNs())
-	finished := make(chan struct{})
-	defer close(finished)
-	go func() {
-		select {
-		case <-ctx.Done():
-			r.interrupt()
-		case <-finished:
-		}
-	}()
+	unwatch := context.AfterFunc(ctx, r.interrupt)
+	defer unwatch()
 	for _, w := range workers {
 		go w.work()
 	}
 
-	out := &outcome{whole: newInterval(&r.opts), warmup: newInterval(&r.opts)}
+	out, logErr := r.collect(workers, log, seen)
+	for _, w := range workers {
+		if w.err != nil {
+			return nil, w.err
+		}
+		out.lastResponseNs = max(out.lastResponseNs, w.lastResponseNs)
+	}
+	if logErr != nil {
+		return nil, fmt.Errorf("histogram log: %w", logErr)
+	}
+	out.cores = (processCPU() - cpuBefore).Seconds() / time.Since(began).Seconds()
+	out.groups = groupResults(r, workers)
+	out.interrupted = ctx.Err() != nil && r.doneNs.Load() == 0
+	out.windowNs = r.endNs() - r.warmNs
+	return out, nil
+}
+
+// collect merges the workers' intervals until all have finished. It goes on after an error of log,
+// because a worker would otherwise block on its next interval.
+func (r *run) collect(workers []*worker, log *histogramLog, seen *progress) (out *outcome, logErr error) {
+	out = &outcome{whole: newInterval(&r.opts), warmup: newInterval(&r.opts)}
 	merged := newInterval(&r.opts)
-	var logErr error
 	for {
 		merged.reset()
 		got := 0
@@ -177,24 +190,11 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 			seen.show(r.opts.Duration.Seconds(), out.measured[len(out.measured)-1])
 		}
 		if log != nil && logErr == nil {
-			logErr = log.write(r, merged) // reported after the run
+			logErr = log.write(r, merged)
 		}
 	}
 	seen.end()
-	for _, w := range workers {
-		if w.err != nil {
-			return nil, w.err
-		}
-		out.lastResponseNs = max(out.lastResponseNs, w.lastResponseNs)
-	}
-	if logErr != nil {
-		return nil, fmt.Errorf("histogram log: %w", logErr)
-	}
-	out.cores = (processCPU() - cpuBefore).Seconds() / time.Since(began).Seconds()
-	out.groups = groupResults(r, workers)
-	out.interrupted = ctx.Err() != nil && r.doneNs.Load() == 0
-	out.windowNs = r.endNs() - r.warmNs
-	return out, nil
+	return out, logErr
 }
 
 // add accumulates an interval merged from all workers.

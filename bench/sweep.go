@@ -110,85 +110,107 @@ confirm it with a longer run. --duration applies to each step. The default workl
 
 // run raises the rate until a step fails, bisects, and confirms the result with a longer run.
 func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, hold time.Duration, notes io.Writer) error {
-	try := func(rate float64, duration time.Duration) (SweepPoint, *Report, error) {
-		load := o
-		load.Rate, load.Duration = rate, duration
-		if len(s.Points) > 0 {
-			load.ProbeDir = ""
-		}
-		rep, err := Run(ctx, load, notes)
-		if ctx.Err() != nil {
-			err = errInterrupted
-		}
-		if err != nil {
-			return SweepPoint{}, nil, err
-		}
-		if s.first == nil {
-			s.first, s.Conditions = rep, &rep.Conditions
-		}
-		p := s.evaluate(rate, rep)
-		fmt.Fprintf(notes, "%9s messages/s: p50 %s, p99 %s, p99.9 %s%s\n",
-			grouped(int64(rate)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns), map[bool]string{false: "  " + p.Why}[p.Good])
-		return p, rep, nil
-	}
-	defer func() {
+	defer func() { // also after an error, since the completed steps are still reported
 		slices.SortFunc(s.Points, func(a, b SweepPoint) int { return int(math.Copysign(1, a.Rate-b.Rate)) })
 		s.Knee = kneeOf(s.Points)
 	}()
-	// measure returns the last attempt at a rate. A rate fails only if two of three attempts do, so
-	// that one machine hiccup does not end the search.
-	measure := func(rate float64) (p SweepPoint, err error) {
-		for n := range 3 {
-			next, _, err := try(rate, o.Duration)
-			if err != nil {
-				return p, err
-			}
-			if p = next; p.Good == (n == 0) { // passed the first attempt, or failed a second one
-				break
-			}
-		}
-		return p, nil
-	}
-	good, bad := 0.0, 0.0
-	for rate := from; len(s.Points) < sweepPointsMax; {
-		p, err := measure(rate)
+	search := rateSearch{upTo: upTo, factor: factor}
+	for rate := from; rate > 0 && len(s.Points) < sweepPointsMax; {
+		p, err := s.measure(ctx, o, rate, notes)
 		if p.Rate > 0 { // even if a retry was interrupted
 			s.Points = append(s.Points, p)
 		}
 		if err != nil {
 			return err
 		}
-		if p.Good {
-			good = max(good, rate)
-		} else if bad == 0 || rate < bad {
-			bad = rate
-		}
-		switch {
-		case bad == 0 && rate >= upTo, bad > 0 && good == 0:
-			rate = 0 // the highest rate passed, or the lowest failed
-		case bad == 0:
-			rate = min(rate*factor, upTo)
-		case bad/good <= sweepPrecision:
-			rate = 0
-		default:
-			rate = math.Sqrt(good * bad)
-		}
-		if rate == 0 {
-			break
-		}
+		rate = search.next(rate, p.Good)
 	}
-	for rate := good; rate > 0 && len(s.HoldTimes) < sweepHoldsMax; rate *= sweepHoldStep {
-		p, rep, err := try(rate, hold)
+
+	o.Duration = hold
+	for rate := search.good; rate > 0 && len(s.HoldTimes) < sweepHoldsMax; rate *= sweepHoldStep {
+		p, rep, err := s.try(ctx, o, rate, notes)
 		if err != nil {
 			return err
 		}
 		s.HoldTimes = append(s.HoldTimes, p)
 		if p.Good {
-			s.Largest, s.Hold = rate, rep
+			s.Largest = rate
+			s.Hold = rep
 			break
 		}
 	}
 	return nil
+}
+
+// rateSearch chooses the rates of a sweep.
+type rateSearch struct {
+	upTo, factor float64
+	good         float64 // the highest rate that has passed, or 0
+	bad          float64 // the lowest rate that has failed, or 0
+}
+
+// next records the result at a rate and returns the next rate, or 0 if the search is over.
+func (s *rateSearch) next(rate float64, passed bool) float64 {
+	if passed {
+		s.good = max(s.good, rate)
+	} else if s.bad == 0 || rate < s.bad {
+		s.bad = rate
+	}
+	switch {
+	case s.bad == 0 && rate >= s.upTo, s.bad > 0 && s.good == 0:
+		return 0 // the highest rate passed, or the lowest failed
+	case s.bad == 0:
+		return min(rate*s.factor, s.upTo)
+	case s.bad/s.good <= sweepPrecision:
+		return 0
+	}
+	return math.Sqrt(s.good * s.bad)
+}
+
+// measure returns the last attempt at a rate. After a failed first attempt, the rate passes if the
+// next two do, so that one machine hiccup does not end the search.
+func (s *sweep) measure(ctx context.Context, o Options, rate float64, notes io.Writer) (last SweepPoint, err error) {
+	for attempt := range 3 {
+		p, _, err := s.try(ctx, o, rate, notes)
+		if err != nil {
+			return last, err
+		}
+		last = p
+		passedAtOnce := attempt == 0 && p.Good
+		failedAgain := attempt > 0 && !p.Good
+		if passedAtOnce || failedAgain {
+			break
+		}
+	}
+	return last, nil
+}
+
+// try runs the workload once at a rate.
+func (s *sweep) try(ctx context.Context, o Options, rate float64, notes io.Writer) (SweepPoint, *Report, error) {
+	o.Rate = rate
+	if len(s.Points) > 0 {
+		o.ProbeDir = "" // the device has been measured
+	}
+	rep, err := Run(ctx, o, notes)
+	if ctx.Err() != nil {
+		err = errInterrupted
+	}
+	if err != nil {
+		return SweepPoint{}, nil, err
+	}
+	if s.first == nil {
+		s.first = rep
+		s.Conditions = &rep.Conditions
+	}
+
+	p := s.evaluate(rate, rep)
+	why := ""
+	if !p.Good {
+		why = "  " + p.Why
+	}
+	fmt.Fprintf(notes, "%9s messages/s: p50 %s, p99 %s, p99.9 %s%s\n",
+		grouped(int64(rate)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns), why)
+	return p, rep, nil
 }
 
 func (s *sweep) evaluate(rate float64, rep *Report) SweepPoint {

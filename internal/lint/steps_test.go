@@ -21,16 +21,6 @@ const (
 // with its reason. Only a table or a measured hot loop belongs here, and an entry that is no longer
 // needed fails the test.
 var longFunctions = map[string]string{
-	"bench.Run": "to be split",
-
-	"bench.Options.check": "to be split",
-
-	"bench.capacity.measure": "to be split",
-
-	"bench.run.load": "to be split",
-
-	"bench.sweep.run": "to be split",
-
 	"broker/fetch.Service.accept": "to be split",
 
 	"broker/fetch.Service.collect": "to be split",
