@@ -29,8 +29,6 @@ var longFunctions = map[string]string{
 
 	"broker/remoting/processor.Processors": "a table with one row per request code",
 
-	"internal/cli/dump.dumpConfig": "to be split",
-
 	"internal/message.ParseView": "to be split",
 
 	"store/format.Scanner.Read": "to be split",

@@ -91,68 +91,122 @@ func dumpConfig(fsys sysio.FS, root string, o *options, p *printer) error {
 		content[e.Name], line.State = readState(fsys, filepath.Join(dir, e.Name))
 		p.row(line, line.File, line.Bytes, line.State)
 	}
-	// Like the broker, fall back to the .bak if a file is missing or corrupt.
-	load := func(name string, v any) {
-		for _, n := range []string{name, name + ".bak"} {
-			if data := content[n]; data != nil && json.Unmarshal(data, v) == nil {
-				return
-			}
+
+	d := configDump{printer: p, options: o, content: content, allowed: o.limited(p)}
+	for _, table := range []func() bool{d.topics, d.groups, d.offsets, d.delays} {
+		if more := table(); !more {
+			break
 		}
 	}
-	allowed := o.limited(p)
+	return nil
+}
+
+// configDump prints the tables in the files of config/. The method for each table reports whether
+// the output may go on.
+type configDump struct {
+	printer *printer
+	options *options
+	content map[string][]byte // by file name
+	allowed func() bool       // counts a row against the limit of the options
+}
+
+// load decodes a file into v. Like the broker, it falls back to the .bak if the file is missing or
+// corrupt.
+func (d configDump) load(name string, v any) {
+	for _, candidate := range []string{name, name + ".bak"} {
+		if data := d.content[candidate]; data != nil && json.Unmarshal(data, v) == nil {
+			return
+		}
+	}
+}
+
+// row prints a row unless the limit is reached, and reports whether the output may go on.
+func (d configDump) row(line any, cells ...any) (more bool) {
+	return d.allowed() && d.printer.row(line, cells...)
+}
+
+func (d configDump) topics() (more bool) {
 	var topics topicsFile
-	load("topics.json", &topics)
-	p.columns("topic", "read queues", "write queues", "perm", "order")
+	d.load("topics.json", &topics)
+	d.printer.columns("topic", "read queues", "write queues", "perm", "order")
 	for _, name := range slices.Sorted(maps.Keys(topics.TopicConfigTable)) {
+		if d.options.topic != "" && d.options.topic != name {
+			continue
+		}
 		t := topics.TopicConfigTable[name]
-		t.Kind, t.Topic = "topic", name
-		if (o.topic == "" || o.topic == name) && (!allowed() || !p.row(t, name, t.Read, t.Write, t.Perm, t.Order)) {
-			return nil
+		t.Kind = "topic"
+		t.Topic = name
+		if !d.row(t, name, t.Read, t.Write, t.Perm, t.Order) {
+			return false
 		}
 	}
+	return true
+}
+
+func (d configDump) groups() (more bool) {
 	var groups groupsFile
-	load("subscriptionGroup.json", &groups)
-	p.columns("group", "may consume", "broadcast", "orderly", "retries")
+	d.load("subscriptionGroup.json", &groups)
+	d.printer.columns("group", "may consume", "broadcast", "orderly", "retries")
+	if d.options.topic != "" {
+		return true
+	}
 	for _, name := range slices.Sorted(maps.Keys(groups.SubscriptionGroupTable)) {
 		g := groups.SubscriptionGroupTable[name]
-		g.Kind, g.Group = "group", name
-		if o.topic == "" && (!allowed() || !p.row(g, name, g.Enabled, g.Broadcast, g.Orderly, g.Retries)) {
-			return nil
+		g.Kind = "group"
+		g.Group = name
+		if !d.row(g, name, g.Enabled, g.Broadcast, g.Orderly, g.Retries) {
+			return false
 		}
 	}
+	return true
+}
+
+func (d configDump) offsets() (more bool) {
 	var offsets offsetsFile
-	if load("lmqConsumerOffset.json", &offsets); offsets.OffsetTable == nil {
-		load("consumerOffset.json", &offsets)
+	d.load("lmqConsumerOffset.json", &offsets)
+	if offsets.OffsetTable == nil {
+		d.load("consumerOffset.json", &offsets)
 	}
 	for key, offset := range offsets.LightTable {
 		if offsets.OffsetTable != nil {
 			offsets.OffsetTable[key] = map[string]int64{"0": offset}
 		}
 	}
-	p.columns("group", "topic", "queue", "next offset")
+
+	d.printer.columns("group", "topic", "queue", "next offset")
 	for _, key := range slices.Sorted(maps.Keys(offsets.OffsetTable)) {
 		topic, group, _ := strings.Cut(key, "@")
+		if d.options.topic != "" && d.options.topic != topic {
+			continue
+		}
 		queues := offsets.OffsetTable[key]
 		for _, id := range slices.SortedFunc(maps.Keys(queues), byNumber) {
 			n, _ := strconv.Atoi(id)
-			if o.topic != "" && o.topic != topic || o.queueSet && int(o.queue) != n {
+			if d.options.queueSet && int(d.options.queue) != n {
 				continue
 			}
-			if !allowed() || !p.row(offsetLine{"offset", group, topic, n, queues[id]}, group, topic, n, queues[id]) {
-				return nil
+			if !d.row(offsetLine{"offset", group, topic, n, queues[id]}, group, topic, n, queues[id]) {
+				return false
 			}
 		}
 	}
+	return true
+}
+
+func (d configDump) delays() (more bool) {
 	var delays delaysFile
-	load("delayOffset.json", &delays)
-	p.columns("delay level", "next offset")
+	d.load("delayOffset.json", &delays)
+	d.printer.columns("delay level", "next offset")
+	if d.options.topic != "" {
+		return true
+	}
 	for _, level := range slices.SortedFunc(maps.Keys(delays.OffsetTable), byNumber) {
 		n, _ := strconv.Atoi(level)
-		if o.topic == "" && (!allowed() || !p.row(delayLine{"delay", n, delays.OffsetTable[level]}, n, delays.OffsetTable[level])) {
-			return nil
+		if !d.row(delayLine{"delay", n, delays.OffsetTable[level]}, n, delays.OffsetTable[level]) {
+			return false
 		}
 	}
-	return nil
+	return true
 }
 
 // byNumber compares decimal strings by value.
