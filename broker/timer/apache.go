@@ -83,12 +83,12 @@ func (s *Service) takeOver() (ran bool, err error) {
 // starts there. Either broker can run next, also if HandOver fails or is interrupted. Call it after
 // Stop, while the log still accepts records.
 func (s *Service) HandOver() error {
-	if !s.ready {
+	if !s.follower.ready {
 		return errors.New("the timers were still being recovered; start and stop the broker again")
 	}
 	rolled := 0
 	for progress := time.Now(); ; {
-		r, head, err := s.head()
+		r, head, err := s.pending.head()
 		if err != nil {
 			return err
 		}
@@ -109,7 +109,7 @@ func (s *Service) HandOver() error {
 	if err := s.removeApacheFiles(); err != nil {
 		return err
 	}
-	check := appendTimercheck(make([]byte, 0, timercheckFileBytes), s.opts.Now(), message.QueueOffset(s.next.Load()))
+	check := appendTimercheck(make([]byte, 0, timercheckFileBytes), s.opts.Now(), s.follower.position())
 	if err := sysio.AtomicWriteFile(s.opts.FS, s.timercheckPath(), check[:timercheckFileBytes], false); err != nil {
 		return err
 	}
@@ -120,17 +120,17 @@ func (s *Service) HandOver() error {
 // roll appends the record of an entry to the timer queue again. The copy has a higher rank, so it
 // cancels the entry if a crash brings that back.
 func (s *Service) roll(k key, v *message.View) error {
-	m := &s.batch[0]
+	m := &s.buf.batch[0]
 	*m = store.Message{Record: v.Record()}
 	if k.kind() == kindTimer && len(v.Properties)+GrowthBytes <= message.PropertiesBytesMax {
-		s.properties.Parse(v.Properties)
-		s.text = s.properties.SetNumber(nameRollTimes, int64(k.rank())+1, s.text[:0])
-		s.text = setProperties(&m.Record, &s.properties, s.text)
+		s.buf.properties.Parse(v.Properties)
+		s.buf.text = s.buf.properties.SetNumber(nameRollTimes, int64(k.rank())+1, s.buf.text[:0])
+		s.buf.text = setProperties(&m.Record, &s.buf.properties, s.buf.text)
 	}
 	if s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
 		return nil
 	}
-	return s.target.Append(s.batch[:])
+	return s.target.Append(s.buf.batch[:])
 }
 
 // removeApacheFiles deletes the timer wheel, its snapshots, the timer log and their statistics.

@@ -3,6 +3,7 @@ package timer
 import (
 	"encoding/binary"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
@@ -11,6 +12,48 @@ import (
 // A slave copies the timer queue to its runs as a master does, because timers outlive the log. It
 // delivers nothing, and drops what the master's checkpoint calls delivered. When it is promoted,
 // the crash scan finds the deliveries since.
+
+// slave is the state for following a master. It belongs to the delivery goroutine, except for the
+// last two fields.
+type slave struct {
+	passive   bool              // the broker is a slave
+	master    apacheProgress    // state.Master
+	masterEnd message.PhyOffset // master depends on the log before this offset
+	mark      *mirrored         // an earlier checkpoint, whose end is the next logPosition
+
+	mirrored atomic.Pointer[mirrored] // the latest checkpoint, from Mirror to the delivery goroutine
+	promoted chan struct{}            // closed by Start; nil without Follow
+}
+
+func (sl *slave) isPromoted() bool {
+	select {
+	case <-sl.promoted:
+		return true
+	default:
+		return false
+	}
+}
+
+// advanceMark takes a new checkpoint of the master, and returns the offset at which a crash scan
+// may start from now on, if that has moved.
+//
+// The master's checkpoint has no log position, so one is derived from two checkpoints. Suppose that
+// at the first, the log ended at 900 with a record stored at 12:00:01. A timer is never early, so
+// every delivery before 900 was due by 12:00:01. Once a checkpoint says that all up to 12:00:01 is
+// delivered, those timers are dropped anyway, and the scan need not read the log before 900.
+func (sl *slave) advanceMark(m *mirrored) (logPosition message.PhyOffset, moved bool) {
+	if sl.mark != nil && m.readTime >= sl.mark.endTime {
+		logPosition, moved = sl.mark.end, true
+		sl.mark = nil
+	}
+
+	// A mark stays until it is passed. If each checkpoint replaced it, a master that lags would
+	// never pass one.
+	if sl.mark == nil {
+		sl.mark = m
+	}
+	return logPosition, moved
+}
 
 // mirrored is a checkpoint of the master.
 type mirrored struct {
@@ -22,8 +65,8 @@ type mirrored struct {
 
 // Follow starts the service on a slave. Start then begins delivery.
 func (s *Service) Follow() {
-	s.promoted = make(chan struct{})
-	s.scanFrom.Store(noOffset)
+	s.slave.promoted = make(chan struct{})
+	s.deliveries.release()
 	s.loops.Go(s.loop)
 }
 
@@ -34,7 +77,7 @@ func (s *Service) Mirror(body []byte, end message.PhyOffset) error {
 		return fmt.Errorf("a timer checkpoint of %d bytes", len(body))
 	}
 	be := binary.BigEndian
-	s.mirrored.Store(&mirrored{readTime: message.Millis(be.Uint64(body)), end: end, endTime: s.opts.Store.LastStoreTime(),
+	s.slave.mirrored.Store(&mirrored{readTime: message.Millis(be.Uint64(body)), end: end, endTime: s.opts.Store.LastStoreTime(),
 		next: message.QueueOffset(min(be.Uint64(body[16:]), be.Uint64(body[24:])))})
 	s.Arrived()
 	return nil
@@ -42,27 +85,25 @@ func (s *Service) Mirror(body []byte, end message.PhyOffset) error {
 
 // followMaster runs until Start or Stop.
 func (s *Service) followMaster(alarm *time.Timer) {
-	for !s.stopping() {
-		select {
-		case <-s.promoted:
+	for !s.loops.Stopping() {
+		if s.slave.isPromoted() {
 			if q := s.queue(); q != nil {
-				s.startEnd = q.Next()
+				s.follower.startEnd = q.Next()
 			}
-			s.passive = false
-			s.scanFrom.Store(int64(s.logPosition))
+			s.slave.passive = false
+			s.deliveries.retain()
 			return
-		default:
 		}
 		more, err := s.follow()
 		if err == nil {
 			var moreToDrop bool
 			moreToDrop, err = s.dropDelivered()
-			more = more && !s.full() || moreToDrop
+			more = more && !s.pending.full() || moreToDrop
 		}
 		switch {
 		case err != nil:
 			s.logger.Warn("following the master's timers failed; will retry", "err", err)
-			s.wait(alarm, tickInterval, s.promoted)
+			s.wait(alarm, tickInterval, s.slave.promoted)
 		case more:
 			s.wait(alarm, 0, nil)
 		default:
@@ -75,7 +116,7 @@ func (s *Service) followMaster(alarm *time.Timer) {
 // there are more.
 func (s *Service) dropDelivered() (more bool, err error) {
 	q := s.queue()
-	if m := s.mirrored.Swap(nil); m != nil && q != nil {
+	if m := s.slave.mirrored.Swap(nil); m != nil && q != nil {
 		progress := apacheProgress{ReadTime: m.readTime, QueueOffset: m.next}
 		if last := min(m.next, q.Max()) - 1; last >= q.Min() {
 			u, err := q.UnitAt(last)
@@ -86,19 +127,17 @@ func (s *Service) dropDelivered() (more bool, err error) {
 		} else if m.next >= q.Min() {
 			progress.To = s.opts.Store.MinPhy()
 		}
-		s.master, s.masterEnd = progress, m.end
-		// A copy is stored no earlier than it is due, so this checkpoint covers those before mark.
-		if s.mark != nil && m.readTime >= s.mark.endTime {
-			s.logPosition, s.mark = s.mark.end, nil
-			s.dirty = s.dirty || len(s.runs) > 0
-		}
-		if s.mark == nil {
-			s.mark = m
+		s.slave.master, s.slave.masterEnd = progress, m.end
+		if position, moved := s.slave.advanceMark(m); moved {
+			s.deliveries.logPosition = position
+			if len(s.pending.runs) > 0 {
+				s.saves.markDirty()
+			}
 		}
 	}
 	for range batchMax {
-		r, head, err := s.head()
-		if err != nil || head == nil || !s.master.delivered(head.key()) && !s.last.cancels(head.key()) {
+		r, head, err := s.pending.head()
+		if err != nil || head == nil || !s.slave.master.delivered(head.key()) && !s.pending.last.cancels(head.key()) {
 			return false, err
 		}
 		if err := s.take(r, head, nil); err != nil {
@@ -110,5 +149,5 @@ func (s *Service) dropDelivered() (more bool, err error) {
 
 // deliveredElsewhere reports whether another broker has delivered an entry.
 func (s *Service) deliveredElsewhere(k key) bool {
-	return s.apache.delivered(k) || s.master.delivered(k)
+	return s.apache.delivered(k) || s.slave.master.delivered(k)
 }

@@ -1,17 +1,12 @@
 package timer
 
 import (
-	"bufio"
-	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
-	"time"
 
 	"peregrine/internal/sysio"
 )
@@ -119,172 +114,39 @@ func first(runs []*run) (best *run, head entry, err error) {
 
 const runSuffix = ".run"
 
-func (s *Service) runPath(id uint64) string {
-	return filepath.Join(s.dir, fmt.Sprintf("%020d%s", id, runSuffix))
+// runDir is the directory of the runs and the state file. It is immutable, so background tasks may
+// use it.
+type runDir struct {
+	fs     sysio.FS
+	path   string
+	logger *slog.Logger
 }
 
-func (s *Service) newRun(id uint64, src io.ReaderAt, size int64) *run {
-	return &run{id: id, reader: reader{src: src, size: size, name: s.runPath(id), logger: s.logger}}
+func (d *runDir) runPath(id uint64) string {
+	return filepath.Join(d.path, fmt.Sprintf("%020d%s", id, runSuffix))
+}
+
+func (d *runDir) statePath() string { return filepath.Join(d.path, stateName) }
+
+func (d *runDir) newRun(id uint64, src io.ReaderAt, size int64) *run {
+	return &run{id: id, reader: reader{src: src, size: size, name: d.runPath(id), logger: d.logger}}
 }
 
 // writeRun durably creates a run file with the content that fill writes. After an error there is no
 // file.
-func (s *Service) writeRun(id uint64, fill func(io.Writer) error) (sysio.File, error) {
-	f, err := s.opts.FS.OpenFile(s.runPath(id), os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
+func (d *runDir) writeRun(id uint64, fill func(io.Writer) error) (sysio.File, error) {
+	// No checkpoint names the file yet, so it needs no temporary name: load ignores a torn one.
+	f, err := d.fs.OpenFile(d.runPath(id), os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
 	if err != nil {
 		return nil, err
 	}
 	if err = fill(io.NewOffsetWriter(f, 0)); err == nil {
-		err = errors.Join(f.Datasync(), s.opts.FS.SyncDir(s.dir))
+		err = errors.Join(f.Datasync(), d.fs.SyncDir(d.path))
 	}
+
+	// The cause may be a full disk, where the log needs the space of the partial file.
 	if err != nil {
-		return nil, errors.Join(err, f.Close(), s.opts.FS.Remove(s.runPath(id)))
+		return nil, errors.Join(err, f.Close(), d.fs.Remove(d.runPath(id)))
 	}
 	return f, nil
-}
-
-var errStopped = errors.New("the timer service is stopping")
-
-// mergeTo writes the remaining entries of runs to w, in order.
-func (s *Service) mergeTo(w io.Writer, runs []*run) error {
-	out, chunk := bufio.NewWriterSize(w, writeBytes), make([]byte, readBytes)
-	for !s.stopping() {
-		r, head, err := first(runs)
-		if err != nil {
-			return err
-		}
-		if r == nil {
-			return out.Flush()
-		}
-		for at := int64(0); at < head.size(); at += readBytes {
-			part := chunk[:min(readBytes, head.size()-at)]
-			if err := r.read(part, at); err != nil {
-				return err
-			}
-			if _, err := out.Write(part); err != nil {
-				return err
-			}
-		}
-		r.next()
-	}
-	return errStopped
-}
-
-// freeze turns the memtable into a run.
-func (s *Service) freeze() {
-	if s.memtable.Len() == 0 {
-		return
-	}
-	slices.SortFunc(s.memtable.entries, compareEntries)
-	data := slices.Concat(s.memtable.entries...)
-	r := s.newRun(s.newRunID(), bytes.NewReader(data), int64(len(data)))
-	r.data = data
-	s.runs, s.memtable = append(s.runs, r), memtable{}
-}
-
-func (s *Service) newRunID() uint64 {
-	s.lastRunID++
-	return s.lastRunID
-}
-
-func tierOf(size int64) (tier int) {
-	for size /= tierBytes; size > 0; size /= mergeWidth {
-		tier++
-	}
-	return tier
-}
-
-// compact retires the finished runs and starts the merges that are needed. With reclaim, it also
-// rewrites runs that are mostly done, to free their space.
-func (s *Service) compact(reclaim bool) {
-	s.retire((*run).finished)
-	s.reportSpace()
-	if time.Now().Before(s.mergeAfter) {
-		return
-	}
-	tiers, width := map[int][]*run{}, mergeWidth
-	if len(s.runs) >= runsMax {
-		width = 2 // there may be no disk space for more
-	}
-	for _, r := range s.runs {
-		if r.file == nil || r.merging {
-			continue
-		}
-		if reclaim && r.at > max(r.remaining(), tierBytes) && s.merges == 0 {
-			s.merge([]*run{r})
-			continue
-		}
-		tier := tierOf(r.remaining())
-		tiers[tier] = append(tiers[tier], r)
-		if len(tiers[tier]) == width {
-			s.merge(tiers[tier])
-			delete(tiers, tier)
-		}
-	}
-}
-
-func (s *Service) reportSpace() {
-	if s.opts.SetFull == nil {
-		return
-	}
-	size := int64(0)
-	for _, r := range s.runs {
-		size += r.size
-	}
-	if size == 0 {
-		s.opts.SetFull(false)
-	} else if disk, err := s.opts.FS.DiskUsage(s.dir); err == nil {
-		s.opts.SetFull(disk.Total > 0 && size > disk.Total/100*diskPercentMax)
-	}
-}
-
-// retire removes runs. Their files are deleted once a checkpoint no longer names them.
-func (s *Service) retire(done func(*run) bool) {
-	s.runs = slices.DeleteFunc(s.runs, func(r *run) bool {
-		if !done(r) {
-			return false
-		}
-		_ = r.file.Close() // it is synced
-		s.obsolete, s.dirty = append(s.obsolete, r.id), true
-		return true
-	})
-}
-
-// merge replaces inputs by one run, in the background. Delivery goes on meanwhile: it takes entries
-// in the order in which the merge writes them, so what it has taken is a prefix of the output.
-func (s *Service) merge(inputs []*run) {
-	size := int64(0)
-	for _, r := range inputs {
-		size += r.remaining()
-	}
-	if disk, err := s.opts.FS.DiskUsage(s.dir); err == nil && disk.Usable < 2*size {
-		return // the commit log needs the space more
-	}
-	id, copies := s.newRunID(), make([]*run, len(inputs))
-	for i, r := range inputs {
-		r.merging, r.consumed = true, 0
-		copies[i] = s.newRun(r.id, r.file, r.size)
-		copies[i].at = r.at
-	}
-	s.merges++
-	s.background(func(context.Context) (finish func()) {
-		f, err := s.writeRun(id, func(w io.Writer) error { return s.mergeTo(w, copies) })
-		return func() {
-			s.merges--
-			merged := s.newRun(id, f, 0)
-			for i, r := range inputs {
-				r.merging = false
-				merged.at += r.consumed
-				merged.size += copies[i].consumed
-			}
-			if err == nil {
-				merged.file = f
-				s.retire(func(r *run) bool { return slices.Contains(inputs, r) })
-				s.runs = append(s.runs, merged)
-			} else if !errors.Is(err, errStopped) {
-				s.logger.Warn("merging timer files failed; will retry", "bytes", size, "err", err)
-				s.mergeAfter = time.Now().Add(mergeRetryPause)
-			}
-		}
-	})
 }

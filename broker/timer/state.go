@@ -74,13 +74,13 @@ func parseState(data []byte) (st state, err error) {
 // load reads the checkpoint and opens its runs. Without a valid one, all runs are read from their
 // start, which can repeat timers but loses none. If a run is incomplete, the queue is copied again.
 func (s *Service) load() error {
-	files, err := s.opts.FS.ReadDir(s.dir)
+	files, err := s.opts.FS.ReadDir(s.dir.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	path := filepath.Join(s.dir, stateName)
+	path := s.dir.statePath()
 	data, err := sysio.ReadFile(s.opts.FS, path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -88,52 +88,78 @@ func (s *Service) load() error {
 	st, invalid := parseState(data)
 	for _, info := range files {
 		id, err := strconv.ParseUint(strings.TrimSuffix(info.Name, runSuffix), 10, 64)
-		if err != nil || info.Name != filepath.Base(s.runPath(id)) {
+		if err != nil || info.Name != filepath.Base(s.dir.runPath(id)) {
 			continue
 		}
-		s.lastRunID = max(s.lastRunID, id)
+		s.pending.lastRunID = max(s.pending.lastRunID, id)
 		saved, listed := st.Runs[id]
 		if !listed && invalid == nil {
-			s.obsolete, s.dirty = append(s.obsolete, id), true
+			s.pending.obsolete = append(s.pending.obsolete, id)
+			s.saves.markDirty()
 			continue
 		}
-		f, err := s.opts.FS.OpenFile(s.runPath(id), os.O_RDONLY, 0)
+		f, err := s.opts.FS.OpenFile(s.dir.runPath(id), os.O_RDONLY, 0)
 		if err != nil {
 			return err
 		}
-		r := s.newRun(id, f, info.Size)
+		r := s.dir.newRun(id, f, info.Size)
 		r.file, r.at = f, min(saved.Position, r.size)
-		s.runs = append(s.runs, r)
+		s.pending.runs = append(s.pending.runs, r)
 		if r.size >= saved.Size {
 			delete(st.Runs, id)
 		}
 	}
 	for id := range st.Runs {
-		s.logger.Error("timer file is missing or truncated", "file", s.runPath(id),
+		s.logger.Error("timer file is missing or truncated", "file", s.dir.runPath(id),
 			"consequence", "its messages are lost unless they are still in the log")
-		s.lastRunID = max(s.lastRunID, id)
-		s.dirty = true
-		s.stateLost = true
+		s.pending.lastRunID = max(s.pending.lastRunID, id)
+		s.saves.markDirty()
+		s.saves.stateLost = true
 		st.Next = 0
 		st.Copied = 0
 		st.LogPosition = 0
 	}
 	if invalid != nil {
-		s.stateLost = len(data) > 0 || len(s.runs) > 0
-		if s.stateLost {
+		s.saves.stateLost = len(data) > 0 || len(s.pending.runs) > 0
+		if s.saves.stateLost {
 			s.logger.Warn("state file is missing or corrupt", "file", path, "consequence", "timer messages may be delivered twice")
 		}
 		return nil
 	}
-	s.hasState = true
-	s.next.Store(int64(st.Next))
-	s.copied = st.Copied
-	s.logPosition = st.LogPosition
+	s.saves.hasState = true
+	s.follower.next.Store(int64(st.Next))
+	s.follower.copied = st.Copied
+	s.deliveries.logPosition = st.LogPosition
 	s.apache = st.Apache
-	s.pending = st.Pending
-	s.master = st.Master
+	s.published.byTopic = st.Pending
+	s.slave.master = st.Master
 	return nil
 }
+
+// saveSchedule is what decides when the next checkpoint is written, and how. It belongs to the
+// delivery goroutine.
+type saveSchedule struct {
+	dirty   bool // something has changed since the last checkpoint began
+	saving  bool // one is being written in the background
+	savedAt time.Time
+
+	hasState  bool // the state file exists
+	stateLost bool // it, or a run that it names, was unusable at Open
+}
+
+func (sc *saveSchedule) markDirty() { sc.dirty = true }
+
+// begin notes that a checkpoint has captured the state. Later changes need another one.
+func (sc *saveSchedule) begin() {
+	sc.dirty = false
+	sc.savedAt = time.Now()
+}
+
+func (sc *saveSchedule) intervalOver() bool { return time.Since(sc.savedAt) >= checkpointInterval }
+
+// isFirst reports whether there has never been a state file. If one was lost, an empty one must not
+// take its place, since that would make the surviving runs obsolete.
+func (sc *saveSchedule) isFirst() bool { return !sc.hasState && !sc.stateLost }
 
 // checkpoint is the state at one instant, with what must happen before and after it is written.
 type checkpoint struct {
@@ -146,25 +172,30 @@ type checkpoint struct {
 }
 
 func (s *Service) newCheckpoint() *checkpoint {
-	s.freeze()
+	s.pending.freeze(&s.dir)
 	s.retire((*run).finished)
-	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.obsolete), first: !s.hasState && !s.stateLost}
-	if s.scanned {
-		s.logPosition = c.wrote
-	} else if s.passive {
-		c.wrote = max(s.copied, s.masterEnd) // the rest may never be confirmed
+	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.pending.obsolete), first: s.saves.isFirst()}
+	if s.deliveries.scanned {
+		s.deliveries.logPosition = c.wrote
+	} else if s.slave.passive {
+		c.wrote = max(s.follower.copied, s.slave.masterEnd) // the rest may never be confirmed
 	}
-	s.mu.Lock()
-	c.state = state{Runs: map[uint64]runState{}, Next: message.QueueOffset(s.next.Load()), Copied: s.copied, LogPosition: s.logPosition,
-		Apache: s.apache, Master: s.master, Pending: maps.Clone(s.pending)}
-	s.mu.Unlock()
-	for _, r := range s.runs {
+	c.state = state{
+		Runs:        map[uint64]runState{},
+		Next:        s.follower.position(),
+		Copied:      s.follower.copied,
+		LogPosition: s.deliveries.logPosition,
+		Apache:      s.apache,
+		Master:      s.slave.master,
+		Pending:     s.published.counts(),
+	}
+	for _, r := range s.pending.runs {
 		c.state.Runs[r.id] = runState{r.at, r.size}
 		if r.file == nil {
 			c.unsaved = append(c.unsaved, r)
 		}
 	}
-	s.dirty, s.savedAt = false, time.Now()
+	s.saves.begin()
 	return c
 }
 
@@ -176,7 +207,7 @@ func (s *Service) write(c *checkpoint) error {
 		return fmt.Errorf("waiting for the log to be durable: %w", err)
 	}
 	if c.first {
-		if err := errors.Join(fsys.MkdirAll(s.dir, sysio.DirMode), fsys.SyncDir(s.opts.Root)); err != nil {
+		if err := errors.Join(fsys.MkdirAll(s.dir.path, sysio.DirMode), fsys.SyncDir(s.opts.Root)); err != nil {
 			return err
 		}
 		// A run without a state file would be adopted, even if it is torn.
@@ -186,7 +217,7 @@ func (s *Service) write(c *checkpoint) error {
 		c.first = false
 	}
 	for _, r := range c.unsaved[len(c.files):] {
-		f, err := s.writeRun(r.id, func(w io.Writer) error {
+		f, err := s.dir.writeRun(r.id, func(w io.Writer) error {
 			_, err := w.Write(r.data)
 			return err
 		})
@@ -198,9 +229,9 @@ func (s *Service) write(c *checkpoint) error {
 	if err := s.writeState(c.state); err != nil {
 		return err
 	}
-	s.savedNext.Store(int64(c.state.Next))
+	s.follower.savedNext.Store(int64(c.state.Next))
 	for _, id := range c.obsolete {
-		if err := fsys.Remove(s.runPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := fsys.Remove(s.dir.runPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.logger.Warn("deleting a timer file failed", "err", err) // the next start tries again
 		}
 	}
@@ -213,7 +244,7 @@ func (s *Service) writeState(st state) error {
 		return err
 	}
 	// A backup would be useless: it names runs that are about to be deleted.
-	return sysio.AtomicWriteFile(s.opts.FS, filepath.Join(s.dir, stateName), withChecksum(text), false)
+	return sysio.AtomicWriteFile(s.opts.FS, s.dir.statePath(), withChecksum(text), false)
 }
 
 // written applies the result of write.
@@ -224,25 +255,24 @@ func (s *Service) written(c *checkpoint, err error) {
 		r.file = f
 		r.data = nil
 	}
-	s.hasState = !c.first
+	s.saves.hasState = !c.first
 	if err != nil {
-		s.dirty = true
+		s.saves.markDirty()
 		return
 	}
-	s.obsolete = s.obsolete[len(c.obsolete):]
-	if s.passive || s.scanned && s.deliveredTo <= c.state.LogPosition {
-		s.scanFrom.Store(noOffset)
-	} else {
-		s.scanFrom.Store(int64(c.state.LogPosition))
-		s.dirty = true
+	s.pending.obsolete = s.pending.obsolete[len(c.obsolete):]
+	if s.slave.passive {
+		s.deliveries.release()
+	} else if complete := s.deliveries.saved(c.state.LogPosition); !complete {
+		s.saves.markDirty()
 	}
 }
 
 // saveInBackground starts a checkpoint, which is retried until it succeeds or the service stops.
 func (s *Service) saveInBackground() {
 	c := s.newCheckpoint()
-	s.saving = true
-	s.background(func(ctx context.Context) (finish func()) {
+	s.saves.saving = true
+	s.tasks.start(s.loops, func(ctx context.Context) (finish func()) {
 		err := s.write(c)
 		for retry := delay.NewBackoff(); err != nil && ctx.Err() == nil; {
 			s.logger.Error("saving timers failed; will retry", "err", err)
@@ -251,7 +281,7 @@ func (s *Service) saveInBackground() {
 			}
 		}
 		return func() {
-			s.saving = false
+			s.saves.saving = false
 			s.written(c, err)
 		}
 	})
@@ -259,7 +289,7 @@ func (s *Service) saveInBackground() {
 
 // save writes a checkpoint if anything has changed. No background task may be running.
 func (s *Service) save() error {
-	if !s.dirty && (len(s.runs) == 0 || s.logPosition == s.opts.Store.Wrote()) {
+	if !s.saves.dirty && (len(s.pending.runs) == 0 || s.deliveries.logPosition == s.opts.Store.Wrote()) {
 		return nil
 	}
 	c := s.newCheckpoint()

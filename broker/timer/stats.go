@@ -3,6 +3,7 @@ package timer
 import (
 	"encoding/json"
 	"maps"
+	"sync"
 	"sync/atomic"
 
 	"peregrine/broker/stats"
@@ -10,28 +11,78 @@ import (
 	"peregrine/wire"
 )
 
-// counters are written by the goroutine of loop and read by Stats.
+// counters are written by the delivery goroutine and read by Stats.
 type counters struct {
-	lateness                                    stats.Histogram
-	enqueued, recalled, undeliverable, failures atomic.Uint64
+	lateness                stats.Histogram
+	enqueued, recalled      atomic.Uint64
+	undeliverable, failures atomic.Uint64
+	overdue                 atomic.Int64 // due time of the next entry if that has passed, or 0
+}
+
+// published is what the delivery goroutine tells administrators and slaves about the pending
+// timers. It is safe for concurrent use.
+type published struct {
+	mu      sync.Mutex       // guards the fields below; leaf
+	byTopic map[string]int64 // pending timers
+
+	// The timers before queue offset doneNext that are due before doneDue are delivered.
+	doneNext message.QueueOffset
+	doneDue  message.Millis
 }
 
 // count changes the number of pending timers of a topic.
-func (s *Service) count(topic []byte, change int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if n := s.pending[string(topic)] + change; n > 0 {
-		s.pending[string(topic)] = n
+func (p *published) count(topic []byte, change int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	// After the loss of the state file, runs have timers that were never counted.
+	if n := p.byTopic[string(topic)] + change; n > 0 {
+		p.byTopic[string(topic)] = n
 	} else {
-		delete(s.pending, string(topic))
+		delete(p.byTopic, string(topic))
 	}
 }
 
 // clearCounts forgets the timers that were lost to corruption.
-func (s *Service) clearCounts() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	clear(s.pending)
+func (p *published) clearCounts() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	clear(p.byTopic)
+}
+
+// counts returns a copy of the numbers by topic.
+func (p *published) counts() map[string]int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return maps.Clone(p.byTopic)
+}
+
+func (p *published) total() (timers int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, n := range p.byTopic {
+		timers += n
+	}
+	return timers
+}
+
+// setDone notes how far the queue is copied, and the due time of the first pending timer. A slave
+// drops the earlier ones, so the two must be from the same instant.
+func (p *published) setDone(next message.QueueOffset, due message.Millis) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.doneNext = next
+	p.doneDue = due
+}
+
+// timercheck returns the progress in the format of Apache RocketMQ.
+func (p *published) timercheck(now func() message.Millis) []byte {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	// The read time counts as delivered, so it is before the first pending timer.
+	readTime := max(min(now(), p.doneDue-1), 0)
+	return appendTimercheck(nil, readTime, p.doneNext)
 }
 
 // Stats is a snapshot for metrics. Totals count from the start.
@@ -59,39 +110,20 @@ func (s *Service) Stats() Stats {
 	c.lateness.AddTo(&st.Lateness)
 	st.Delivered = st.Lateness.Count
 	if q := s.queue(); q != nil {
-		st.Uncopied = max(0, int64(q.Max())-s.next.Load())
+		st.Uncopied = max(0, int64(q.Max())-s.follower.next.Load())
 	}
-	if due := message.Millis(s.overdue.Load()); due > 0 {
+	if due := message.Millis(s.counters.overdue.Load()); due > 0 {
 		st.Behind = max(0, s.opts.Now()-due)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, n := range s.pending {
-		st.Pending += n
-	}
+	st.Pending = s.published.total()
 	return st
 }
 
 // PendingByTopic returns a copy of the numbers of pending timers.
-func (s *Service) PendingByTopic() map[string]int64 {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return maps.Clone(s.pending)
-}
+func (s *Service) PendingByTopic() map[string]int64 { return s.published.counts() }
 
 // CheckpointBody returns the response body of GET_TIMER_CHECK_POINT (TimerCheckpoint.encode).
-func (s *Service) CheckpointBody() []byte {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return appendTimercheck(nil, max(min(s.opts.Now(), s.doneDue-1), 0), s.doneNext)
-}
-
-// publishDone notes the due time of the first pending timer. A slave drops the earlier ones.
-func (s *Service) publishDone(due message.Millis) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.doneNext, s.doneDue = message.QueueOffset(s.next.Load()), due
-}
+func (s *Service) CheckpointBody() []byte { return s.published.timercheck(s.opts.Now) }
 
 // MetricsBody returns the response body of GET_TIMER_METRICS: the pending timers by topic
 // (TimerMetricsSerializeWrapper).
@@ -103,11 +135,9 @@ func (s *Service) MetricsBody() []byte {
 	now := s.opts.Now()
 	st := s.Stats()
 	counts := map[string]metric{}
-	s.mu.Lock()
-	for topic, n := range s.pending {
+	for topic, n := range s.published.counts() {
 		counts[topic] = metric{n, now}
 	}
-	s.mu.Unlock()
 	version := wire.DataVersion{Timestamp: int64(now), Counter: int64(st.Enqueued + st.Delivered)}
 	body, _ := json.Marshal(map[string]any{"dataVersion": version, "timingCount": counts}) // cannot fail
 	return body

@@ -31,8 +31,6 @@ import (
 	"log/slog"
 	"math"
 	"path/filepath"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"peregrine/broker/delay"
@@ -68,84 +66,57 @@ type Options struct {
 type Service struct {
 	opts   Options
 	logger *slog.Logger
-	dir    string
 	target delay.Target
+	dir    runDir
 
-	// Owned by the goroutine of loop while that runs.
-	memtable    memtable
-	runs        []*run
-	obsolete    []uint64 // runs whose files are yet to be deleted
-	lastRunID   uint64
-	copied      message.PhyOffset   // see state
-	copiedTime  message.Millis      // store time of the last record that was copied
-	logPosition message.PhyOffset   // see state
-	deliveredTo message.PhyOffset   // all deliveries start before this log offset
-	apache      apacheProgress      // see state
-	startEnd    message.QueueOffset // end of the queue at Recover, with any reserved offsets
-	following   *store.Queue        // the queue to which next and startEnd refer
-	last        key                 // of the last entry that was taken and not cancelled
-	hasState    bool                // the state file exists
-	stateLost   bool                // it, or a run that it names, was unusable at Open
-	recovered   bool                // Recover has succeeded
-	scanned     bool                // the crash scan has finished
-	ready       bool                // and the queue is copied up to startEnd
-	dirty       bool                // something has changed since the last checkpoint began
-	saving      bool
-	savedAt     time.Time
-	merges      int // in progress
-	mergeAfter  time.Time
+	// The delivery goroutine owns these while it runs, except for their atomic fields. Before Start
+	// and after Stop they belong to the caller of Open, Recover, HandOver and Close.
+	pending    pendingSet
+	follower   follower
+	deliveries deliveryWindow
+	saves      saveSchedule
+	merges     mergeSchedule
+	slave      slave
+	apache     apacheProgress // see state
+	tasks      tasks
+	buf        buffers
+	recovered  bool // Recover has succeeded, so Close may save
 
-	// Likewise; see mirror.go.
-	passive   bool              // the broker is a slave
-	master    apacheProgress    // see state
-	masterEnd message.PhyOffset // master depends on the log before this offset
-	mark      *mirrored         // its end is the next logPosition
-
-	// Its scratch space.
-	units      [batchMax]store.Unit
-	batch      [1]store.Message
-	properties message.PropertyMap
-	record     []byte
-	text       []byte
-
-	next      atomic.Int64 // state.Next
-	savedNext atomic.Int64 // the same, in the state file
-	overdue   atomic.Int64 // due time of the next entry if that has passed, or 0
-	scanFrom  atomic.Int64 // the deliveries that the state file lacks are from here on; or noOffset
+	// These are for all goroutines.
+	published published
 	counters  counters
-	mirrored  atomic.Pointer[mirrored] // for the loop to take
-	promoted  chan struct{}            // closed by Start; nil without Follow
-
-	mu      sync.Mutex       // guards the next three; leaf
-	pending map[string]int64 // timers by topic
-	// The timers before queue offset doneNext that are due before doneDue are delivered.
-	doneNext message.QueueOffset
-	doneDue  message.Millis
-
-	arrived  loop.Signal
-	finished chan func() // from background tasks
-	tasks    int         // running in the background; owned by loop
-	loops    *loop.Group
+	arrived   loop.Signal
+	loops     *loop.Group // the delivery goroutine and its tasks
 }
 
 // Open reads the checkpoint and makes retention keep the records that it does not cover. It
 // changes nothing on disk.
 func Open(o Options) (*Service, error) {
 	s := &Service{
-		opts: o, logger: o.Logger, dir: filepath.Join(o.Root, dirName), pending: map[string]int64{},
-		passive: o.Slave,
-		target:  delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
-		arrived: loop.NewSignal(), finished: make(chan func(), runsMax), loops: loop.NewGroup(context.Background()),
+		opts:      o,
+		logger:    o.Logger,
+		target:    delay.Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger},
+		dir:       runDir{fs: o.FS, path: filepath.Join(o.Root, dirName), logger: o.Logger},
+		slave:     slave{passive: o.Slave},
+		tasks:     tasks{finished: make(chan func(), runsMax)},
+		published: published{byTopic: map[string]int64{}},
+		arrived:   loop.NewSignal(),
+		loops:     loop.NewGroup(context.Background()),
 	}
-	if s.opts.MemtableBytes == 0 {
-		s.opts.MemtableBytes = int(budget.Process().Timers / memtablesPerBudget)
+	s.pending.memtableBytesMax = o.MemtableBytes
+	if o.MemtableBytes == 0 {
+		s.pending.memtableBytesMax = int(budget.Process().Timers / memtablesPerBudget)
 	}
+
 	if err := s.load(); err != nil {
-		s.closeFiles()
+		s.pending.closeFiles()
 		return nil, fmt.Errorf("reading the pending timers: %w", err)
 	}
-	s.scanFrom.Store(int64(s.logPosition))
-	o.Store.RetainFrom(func() message.PhyOffset { return min(s.firstUnsaved(), message.PhyOffset(s.scanFrom.Load())) })
+
+	// Recovery needs two things from the log: the timers that are in no run yet, and the deliveries
+	// that the checkpoint does not know.
+	s.deliveries.retain()
+	o.Store.RetainFrom(func() message.PhyOffset { return min(s.follower.firstUnsaved(s.queue()), s.deliveries.retainedFrom()) })
 	return s, nil
 }
 
@@ -154,52 +125,36 @@ const noOffset = math.MaxInt64
 // queue returns the timer queue, or nil if there has never been a timer.
 func (s *Service) queue() *store.Queue { return s.opts.Store.LookupQueue(timerTopic, 0) }
 
-// firstUnsaved returns the offset of the first timer record that exists only in the log.
-func (s *Service) firstUnsaved() message.PhyOffset {
-	if q := s.queue(); q != nil {
-		if next := max(message.QueueOffset(s.savedNext.Load()), q.Min()); next < q.Max() {
-			u, err := q.UnitAt(next)
-			if err != nil {
-				return 0
-			}
-			return u.Phy
-		}
-	}
-	return noOffset
-}
-
 // Recover reconciles the checkpoint with the log and with the files of Apache RocketMQ. Dispatch
 // must have caught up, and nothing may have been appended since the store was opened.
 func (s *Service) Recover() error {
-	end, next := s.opts.Store.Wrote(), message.QueueOffset(s.next.Load())
-	changed := s.copied > end || s.logPosition > end || s.master.To > end // the log was truncated or lost
-	s.copied = min(s.copied, end)
-	s.logPosition = min(s.logPosition, end)
-	s.master.To = min(s.master.To, end)
-	if q := s.queue(); q == nil {
-		next = 0
-	} else {
-		s.startEnd = q.Next()
-		if next != q.Min() {
-			if u, err := q.UnitAt(next - 1); err != nil || u.Phy >= s.copied {
-				next = q.Min() // follow skips the records before copied
-			}
-		}
+	// If the log was truncated or lost, the checkpoint has offsets beyond its end. New records will
+	// get those offsets, and must not count as copied or scanned.
+	end := s.opts.Store.Wrote()
+	changed := s.follower.copied > end || s.deliveries.logPosition > end || s.slave.master.To > end
+	s.follower.copied = min(s.follower.copied, end)
+	s.deliveries.logPosition = min(s.deliveries.logPosition, end)
+	s.slave.master.To = min(s.slave.master.To, end)
+	if movedBack := s.follower.resume(s.queue()); movedBack {
+		changed = true
 	}
-	changed = s.next.Swap(int64(next)) > int64(next) || changed
-	s.savedNext.Store(int64(next))
+
 	apacheRan, err := s.takeOver()
 	if err != nil {
 		return fmt.Errorf("reading the timer checkpoint of Apache RocketMQ: %w", err)
 	}
-	if apacheRan && s.apache.To > s.apache.From && !s.stateLost {
-		s.logPosition, changed = end, true // its checkpoint tells what is delivered
+	if apacheRan && s.apache.To > s.apache.From && !s.saves.stateLost {
+		// Apache's checkpoint tells what is delivered, so all that it has written needs no scan.
+		s.deliveries.logPosition = end
+		changed = true
 	}
+
 	s.recovered = true
-	s.savedAt = time.Now()
-	s.dirty = s.dirty || changed
+	s.saves.savedAt = time.Now()
 	if changed {
-		// After new appends, the next start could not tell that the old offsets are wrong.
+		// Save at once. After new appends, the next start could not tell that the old offsets are
+		// wrong.
+		s.saves.markDirty()
 		if err := s.save(); err != nil {
 			s.logger.Error("saving timers failed; will retry", "err", err)
 		}
@@ -209,11 +164,11 @@ func (s *Service) Recover() error {
 
 // Start starts delivery.
 func (s *Service) Start() {
-	if s.promoted == nil {
+	if s.slave.promoted == nil {
 		s.loops.Go(s.loop)
 		return
 	}
-	close(s.promoted)
+	close(s.slave.promoted)
 	s.Arrived()
 }
 
@@ -222,7 +177,7 @@ func (s *Service) Stop() { s.loops.Stop() }
 
 // Close writes a checkpoint and closes the files. If it fails, nothing is lost.
 func (s *Service) Close() error {
-	defer s.closeFiles()
+	defer s.pending.closeFiles()
 	if !s.recovered {
 		return nil
 	}
@@ -230,32 +185,7 @@ func (s *Service) Close() error {
 	return s.save()
 }
 
-func (s *Service) closeFiles() {
-	for _, r := range s.runs {
-		if r.file != nil {
-			_ = r.file.Close() // it is synced
-		}
-	}
-	s.runs = nil
-}
-
 // Arrived signals that the timer queue has new units. It does not block.
 //
 // hot: 0 allocs.
 func (s *Service) Arrived() { s.arrived.Notify() }
-
-func (s *Service) stopping() bool { return s.loops.Stopping() }
-
-// background runs task on a new goroutine, and then its result on that of loop.
-func (s *Service) background(task func(context.Context) (finish func())) {
-	s.tasks++
-	s.loops.Go(func(ctx context.Context) { s.finished <- task(ctx) })
-}
-
-func (s *Service) finish(result func()) {
-	s.tasks--
-	result()
-	if !s.stopping() {
-		s.compact(false)
-	}
-}

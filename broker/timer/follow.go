@@ -1,0 +1,154 @@
+package timer
+
+import (
+	"bytes"
+	"container/heap"
+	"errors"
+	"sync/atomic"
+
+	"peregrine/broker/delay"
+	"peregrine/internal/message"
+	"peregrine/store"
+)
+
+// follower is how far the timer queue is copied to the pendingSet. It belongs to the delivery
+// goroutine, but any goroutine may read the atomic fields.
+type follower struct {
+	queue      *store.Queue        // the one to which the offsets refer
+	next       atomic.Int64        // state.Next; published for Stats
+	savedNext  atomic.Int64        // the same in the state file; published for retention
+	copied     message.PhyOffset   // state.Copied
+	copiedTime message.Millis      // store time of the last record that was copied
+	startEnd   message.QueueOffset // end of the queue at Recover or promotion, with any reserved offsets
+	ready      bool                // the crash scan has finished and the queue is copied up to startEnd
+	units      [batchMax]store.Unit
+}
+
+// position returns the offset of the next record to copy.
+func (f *follower) position() message.QueueOffset { return message.QueueOffset(f.next.Load()) }
+
+// resume fits the saved position to q, which may be nil, and reports whether that moved it back.
+func (f *follower) resume(q *store.Queue) (movedBack bool) {
+	saved := f.position()
+	next := saved
+	if q == nil {
+		next = 0
+	} else {
+		f.startEnd = q.Next()
+
+		// The unit before the position must be that of a copied record. If it is not, the queue has
+		// lost units or was rebuilt with other offsets. Starting over copies nothing twice, because
+		// follow skips the records before copied.
+		if next != q.Min() {
+			if u, err := q.UnitAt(next - 1); err != nil || u.Phy >= f.copied {
+				next = q.Min()
+			}
+		}
+	}
+
+	f.next.Store(int64(next))
+	f.savedNext.Store(int64(next))
+	return next < saved
+}
+
+// attach makes the offsets refer to q. After a deletion of the timer topic that is a new queue,
+// which starts at 0.
+func (f *follower) attach(q *store.Queue) {
+	if f.queue != nil && f.queue != q {
+		f.startEnd = 0
+		f.next.Store(0)
+		f.savedNext.Store(0)
+	}
+	f.queue = q
+}
+
+// firstUnsaved returns the offset of the first record of q that exists only in the log, or
+// noOffset. q may be nil. Any goroutine may call it.
+func (f *follower) firstUnsaved(q *store.Queue) message.PhyOffset {
+	if q == nil {
+		return noOffset
+	}
+	next := max(message.QueueOffset(f.savedNext.Load()), q.Min())
+	if next >= q.Max() {
+		return noOffset
+	}
+	u, err := q.UnitAt(next)
+	if err != nil {
+		return 0 // the record could be anywhere, so retention must keep everything
+	}
+	return u.Phy
+}
+
+// horizon returns the time up to which timers may be delivered. It is never after now, so it can
+// only postpone a timer. It keeps a timer from being delivered while its recall is not copied yet.
+func (f *follower) horizon(q *store.Queue, now message.Millis) message.Millis {
+	// After a start, the records from before it may recall or replace any timer in the runs.
+	next := f.position()
+	if q == nil || next >= min(f.startEnd, q.Max()) {
+		f.ready = true
+	}
+	if !f.ready {
+		return -1
+	}
+
+	// A recall is accepted only before its timer is due. So once a record that was stored at time t
+	// is copied, so are the recalls of the timers that are due by t. Next also counts the records
+	// that are not dispatched yet.
+	if q != nil && max(next, f.startEnd) < q.Next() {
+		return min(now, f.copiedTime)
+	}
+	return now
+}
+
+// follow copies a batch of records from the timer queue to the memtable, and reports whether
+// more are waiting.
+func (s *Service) follow() (more bool, err error) {
+	q := s.queue()
+	if q == nil {
+		return false, nil
+	}
+	s.follower.attach(q)
+	next := max(s.follower.position(), q.Min())
+	defer func() { s.follower.next.Store(int64(next)) }()
+	c := q.Cursor(next, next+batchMax, s.follower.units[:], store.Blocking)
+	for !s.pending.full() && c.Next() {
+		if u := c.Unit(); !u.Hidden() && u.Phy >= s.follower.copied {
+			if err := s.copyRecord(q, next, u); err != nil {
+				return false, err
+			}
+		}
+		next++
+		s.saves.markDirty()
+	}
+	return next < q.Max(), c.Err()
+}
+
+func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {
+	var v message.View
+	s.buf.record, err = q.ReadRecord(s.buf.record[:0], offset, *u, &v)
+	if delay.IsLost(err) {
+		s.skipped(u.Phy, err)
+		return nil
+	} else if err != nil {
+		return err
+	}
+	s.follower.copied, s.follower.copiedTime = u.Phy+message.PhyOffset(v.Size), v.StoreTimestamp
+	k, ok := appendKey(s.buf.text[:0], v.Properties, u.Phy, kindTimer)
+	s.buf.text = k
+	switch {
+	case !ok:
+		s.skipped(u.Phy, errors.New("the record has no valid TIMER_OUT_MS and REAL_TOPIC"))
+	case !bytes.HasPrefix(k.topic(), []byte(revivePrefix)) && !s.deliveredElsewhere(k):
+		s.add(k, s.buf.record)
+	}
+	return nil
+}
+
+func (s *Service) add(k key, record []byte) {
+	heap.Push(&s.pending.memtable, newEntry(k, record))
+	s.saves.markDirty()
+	if k.kind() == kindTimer {
+		s.counters.enqueued.Add(1)
+		s.published.count(k.topic(), 1)
+	}
+}

@@ -1,0 +1,144 @@
+package timer
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"time"
+)
+
+// mergeSchedule decides when merges may start. It belongs to the delivery goroutine.
+type mergeSchedule struct {
+	running     int
+	pausedUntil time.Time
+}
+
+// pause follows a failure. The end of every task calls compact, which would otherwise start the
+// same merge again at once.
+func (m *mergeSchedule) pause() { m.pausedUntil = time.Now().Add(mergeRetryPause) }
+
+func (m *mergeSchedule) paused() bool { return time.Now().Before(m.pausedUntil) }
+
+func tierOf(size int64) (tier int) {
+	for size /= tierBytes; size > 0; size /= mergeWidth {
+		tier++
+	}
+	return tier
+}
+
+// compact retires the finished runs and starts the merges that are needed. With reclaim, it also
+// rewrites runs that are mostly done, to free their space.
+func (s *Service) compact(reclaim bool) {
+	s.retire((*run).finished)
+	s.reportSpace()
+	if s.merges.paused() {
+		return
+	}
+	tiers, width := map[int][]*run{}, mergeWidth
+	if len(s.pending.runs) >= runsMax {
+		width = 2 // there may be no disk space for more
+	}
+	for _, r := range s.pending.runs {
+		if r.file == nil || r.merging {
+			continue
+		}
+		if reclaim && r.at > max(r.remaining(), tierBytes) && s.merges.running == 0 {
+			s.merge([]*run{r})
+			continue
+		}
+		tier := tierOf(r.remaining())
+		tiers[tier] = append(tiers[tier], r)
+		if len(tiers[tier]) == width {
+			s.merge(tiers[tier])
+			delete(tiers, tier)
+		}
+	}
+}
+
+func (s *Service) reportSpace() {
+	if s.opts.SetFull == nil {
+		return
+	}
+	size := s.pending.diskBytes()
+	if size == 0 {
+		s.opts.SetFull(false)
+	} else if disk, err := s.opts.FS.DiskUsage(s.dir.path); err == nil {
+		s.opts.SetFull(disk.Total > 0 && size > disk.Total/100*diskPercentMax)
+	}
+}
+
+// retire removes runs. Their files are deleted once a checkpoint no longer names them.
+func (s *Service) retire(done func(*run) bool) {
+	if removed := s.pending.retire(done); removed {
+		s.saves.markDirty()
+	}
+}
+
+// merge replaces inputs by one run, in the background. Delivery goes on meanwhile: it takes entries
+// in the order in which the merge writes them, so what it has taken is a prefix of the output.
+func (s *Service) merge(inputs []*run) {
+	size := int64(0)
+	for _, r := range inputs {
+		size += r.remaining()
+	}
+	if disk, err := s.opts.FS.DiskUsage(s.dir.path); err == nil && disk.Usable < 2*size {
+		return // the commit log needs the space more
+	}
+	id, copies := s.pending.newRunID(), make([]*run, len(inputs))
+	for i, r := range inputs {
+		r.merging, r.consumed = true, 0
+		copies[i] = s.dir.newRun(r.id, r.file, r.size)
+		copies[i].at = r.at
+	}
+	s.merges.running++
+	s.tasks.start(s.loops, func(ctx context.Context) (finish func()) {
+		f, err := s.dir.writeRun(id, func(w io.Writer) error { return mergeTo(ctx, w, copies) })
+		return func() {
+			s.merges.running--
+			merged := s.dir.newRun(id, f, 0)
+			for i, r := range inputs {
+				r.merging = false
+				merged.at += r.consumed
+				merged.size += copies[i].consumed
+			}
+			if err == nil {
+				merged.file = f
+				s.retire(func(r *run) bool { return slices.Contains(inputs, r) })
+				s.pending.runs = append(s.pending.runs, merged)
+			} else if !errors.Is(err, errStopped) {
+				s.logger.Warn("merging timer files failed; will retry", "bytes", size, "err", err)
+				s.merges.pause()
+			}
+		}
+	})
+}
+
+var errStopped = errors.New("the timer service is stopping")
+
+// mergeTo writes the remaining entries of runs to w, in order.
+func mergeTo(ctx context.Context, w io.Writer, runs []*run) error {
+	out := bufio.NewWriterSize(w, writeBytes)
+	chunk := make([]byte, readBytes)
+	for ctx.Err() == nil {
+		r, head, err := first(runs)
+		if err != nil {
+			return err
+		}
+		if r == nil {
+			return out.Flush()
+		}
+		for at := int64(0); at < head.size(); at += readBytes {
+			part := chunk[:min(readBytes, head.size()-at)]
+			if err := r.read(part, at); err != nil {
+				return err
+			}
+			if _, err := out.Write(part); err != nil {
+				return err
+			}
+		}
+		r.next()
+	}
+	return errStopped
+}
