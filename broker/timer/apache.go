@@ -60,11 +60,20 @@ func (s *Service) takeOver() (ran bool, err error) {
 		return false, nil
 	}
 	be := binary.BigEndian
-	a := apacheProgress{ReadTime: message.Millis(be.Uint64(data)), From: s.opts.Store.MinPhy(), To: s.opts.Store.Wrote(),
-		QueueOffset: message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:])))}
+	a := apacheProgress{
+		ReadTime:    message.Millis(be.Uint64(data)),
+		QueueOffset: message.QueueOffset(min(be.Uint64(data[16:]), be.Uint64(data[24:]))),
+		From:        s.opts.Store.MinPhy(), // older timers are only in the runs, which Apache does not read
+		To:          s.opts.Store.Wrote(),
+	}
+
+	// The same file is found at every start. Taking it again would extend To over timers that
+	// Apache has never seen.
 	if a.ReadTime == s.apache.ReadTime && a.QueueOffset == s.apache.QueueOffset {
 		return false, nil
 	}
+
+	// Apache cannot have delivered the records that it had not read yet.
 	if a.QueueOffset <= q.Min() {
 		a.To = a.From
 	} else if a.QueueOffset < q.Max() {
@@ -83,9 +92,12 @@ func (s *Service) takeOver() (ran bool, err error) {
 // starts there. Either broker can run next, also if HandOver fails or is interrupted. Call it after
 // Stop, while the log still accepts records.
 func (s *Service) HandOver() error {
+	// Until then the set lacks deliveries and recalls, so it would roll timers that are done.
 	if !s.follower.ready {
 		return errors.New("the timers were still being recovered; start and stop the broker again")
 	}
+
+	// Apache reads only the log, from which retention may have deleted the timers' first records.
 	rolled := 0
 	for progress := time.Now(); ; {
 		r, head, err := s.pending.head()
@@ -96,16 +108,22 @@ func (s *Service) HandOver() error {
 			break
 		}
 		if err = s.take(r, head, s.roll); err == nil {
-			rolled, progress = rolled+1, time.Now()
+			rolled++
+			progress = time.Now()
 		} else if time.Since(progress) > handOverStallMax {
 			return err
 		} else {
-			time.Sleep(handOverPause)
+			time.Sleep(handOverPause) // the log rejects appends while dispatch lags
 		}
 	}
+
+	// This syncs the rolled copies before anything refers to them. They are after the follower's
+	// position, so this broker would copy them again if it ran next.
 	if err := s.save(); err != nil {
 		return err
 	}
+
+	// An old wheel would make Apache deliver its timers again, beside the rolled copies.
 	if err := s.removeApacheFiles(); err != nil {
 		return err
 	}
@@ -122,11 +140,15 @@ func (s *Service) HandOver() error {
 func (s *Service) roll(k key, v *message.View) error {
 	m := &s.buf.batch[0]
 	*m = store.Message{Record: v.Record()}
+
+	// A recall has the highest rank already. A timer without room for the property goes as it is.
 	if k.kind() == kindTimer && len(v.Properties)+GrowthBytes <= message.PropertiesBytesMax {
 		s.buf.properties.Parse(v.Properties)
 		s.buf.text = s.buf.properties.SetNumber(nameRollTimes, int64(k.rank())+1, s.buf.text[:0])
 		s.buf.text = setProperties(&m.Record, &s.buf.properties, s.buf.text)
 	}
+
+	// The copy would be newer than the deletion, and would reach a new topic of the same name.
 	if s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
 		return nil
 	}

@@ -12,8 +12,10 @@ import (
 	"peregrine/store"
 )
 
-// deliverDue delivers a batch of due timers and returns how long it is until the next.
+// deliverDue delivers a batch of due timers and returns how long it is until the next. It is step 3
+// of "Why a timer is never early" in the package comment.
 func (s *Service) deliverDue() (sleep time.Duration, err error) {
+	// The clock is read again for each batch, however long the last sleep was meant to be.
 	now := s.opts.Now()
 	horizon := s.follower.horizon(s.queue(), now)
 	for n := 0; ; n++ {
@@ -21,27 +23,37 @@ func (s *Service) deliverDue() (sleep time.Duration, err error) {
 		if err != nil {
 			return 0, err
 		}
+
 		if head == nil {
 			s.counters.overdue.Store(0)
 			s.published.clearCounts()
 			s.published.setDone(s.follower.position(), math.MaxInt64)
 			return forever, nil
 		}
+
+		// Slaves learn the progress at the start of each batch and at the end of a backlog. Doing
+		// it for every timer would take a lock each time.
 		due := head.key().due()
 		if n == 0 || due > now {
 			s.published.setDone(s.follower.position(), due)
 		}
+
+		// No timer gets past here before its time, and all other entries are due later still. The
+		// cap keeps a distant time from overflowing the duration.
 		if due > now {
 			s.counters.overdue.Store(0)
 			return time.Duration(min(due-now, message.Millis(tickInterval.Milliseconds()))) * time.Millisecond, nil
 		}
+
 		s.counters.overdue.Store(int64(due))
 		switch {
-		case s.pending.last.cancels(head.key()): // goes now, so that no checkpoint separates the two
+		case s.pending.last.cancels(head.key()):
+			// It goes at once. last is not saved, so a checkpoint between an entry and the timer
+			// that it cancels would let a restart deliver that timer.
 		case due > horizon:
-			return forever, nil
+			return forever, nil // its recall may be on the way; the follower has to catch up
 		case n >= batchMax:
-			return 0, nil
+			return 0, nil // the follower's turn
 		}
 		if err := s.take(r, head, s.deliver); err != nil {
 			return 0, err
@@ -55,23 +67,33 @@ func (s *Service) take(r *run, head entry, use func(key, *message.View) error) e
 	k := head.key()
 	var err error
 	cancelled := s.pending.last.cancels(k)
+
+	// Recalls are passed on too, because HandOver must roll them. An entry of the crash scan has no
+	// record.
 	if !cancelled && k.kind() != kindDelivered && !s.deliveredElsewhere(k) {
 		var v message.View
 		if err = s.readRecord(r, head, &v); err == nil {
 			err = use(k, &v)
 		}
+
+		// A timer that can never be delivered is dropped, or it would block all later ones.
 		if errors.Is(err, delay.ErrUndeliverable) {
 			s.skipped(k.phy(), err)
 		} else if err != nil {
 			return err
 		}
 	}
+
+	// A cancelled entry does not replace last, so one recall cancels all copies of its timer.
 	switch {
-	case !cancelled && (err == nil || k.kind() == kindRecall): // a corrupt timer must not cancel an intact copy
+	case !cancelled && (err == nil || k.kind() == kindRecall):
+		// A timer that was skipped as corrupt must not cancel an intact copy. A recall needs only
+		// its key.
 		s.pending.last = append(s.pending.last[:0], k...)
 	case cancelled && k.kind() == kindTimer && s.pending.last.kind() == kindRecall:
 		s.counters.recalled.Add(1)
 	}
+
 	if k.kind() == kindTimer {
 		s.published.count(k.topic(), -1)
 	}
@@ -80,14 +102,18 @@ func (s *Service) take(r *run, head entry, use func(key, *message.View) error) e
 	return nil
 }
 
+// readRecord parses the record of the entry that head has returned. v is valid until the next read.
 func (s *Service) readRecord(r *run, head entry, v *message.View) error {
+	// An entry of the memtable is complete. Of one in a run, only the header and key are read and
+	// checked so far.
 	record := []byte(head[head.headBytes():])
 	if r != nil {
 		s.buf.record = slices.Grow(s.buf.record[:0], head.recordBytes())[:head.recordBytes()]
 		if err := r.read(s.buf.record, int64(head.headBytes())); err != nil {
 			return err
 		}
-		if record = s.buf.record; checksum(record) != head.recordCRC() {
+		record = s.buf.record
+		if checksum(record) != head.recordCRC() {
 			return s.readOriginal(r, head, v)
 		}
 	}
@@ -100,6 +126,8 @@ func (s *Service) readRecord(r *run, head entry, v *message.View) error {
 // readOriginal reads the record of a corrupt entry from the log.
 func (s *Service) readOriginal(r *run, head entry, v *message.View) (err error) {
 	s.buf.record, err = s.opts.Store.ReadRecord(s.buf.record[:0], head.key().phy(), v)
+
+	// Retention may have deleted the record, or a truncated log may have another at its offset.
 	if err != nil || checksum(s.buf.record) != head.recordCRC() {
 		return fmt.Errorf("%w: its entry at position %d of %s is corrupt", delay.ErrUndeliverable, r.at, r.name)
 	}
@@ -110,13 +138,15 @@ func (s *Service) readOriginal(r *run, head entry, v *message.View) (err error) 
 // deliver copies a timer to its real topic (TimerMessageStore.convert).
 func (s *Service) deliver(k key, v *message.View) error {
 	if k.kind() != kindTimer {
-		return nil
+		return nil // a recall has its effect through pendingSet.last
 	}
-	s.saves.markDirty() // even after a failure, a checkpoint must release scanFrom
+	s.saves.markDirty() // even after a failure, a checkpoint must close the deliveryWindow
 	record, ok := delay.Restore(v)
 	if !ok {
 		return delay.ErrNoDestination
 	}
+
+	// Apache RocketMQ adds these two properties. The crash scan knows a delivery by the second.
 	s.buf.properties.Parse(v.Properties)
 	s.buf.text = s.buf.properties.SetNumber(nameEnqueue, int64(v.StoreTimestamp), s.buf.text[:0])
 	s.buf.text = s.buf.properties.SetNumber(nameDequeue, int64(s.opts.Now()), s.buf.text)
@@ -124,9 +154,16 @@ func (s *Service) deliver(k key, v *message.View) error {
 	if len(record.Properties) > message.PropertiesBytesMax {
 		record.Properties = v.Properties // Apache RocketMQ accepts timers that leave no space
 	}
+
+	// The offset tells the crash scan which of several timers with one UNIQ_KEY this is.
 	record.PreparedTransactionOffset = k.phy()
 	s.buf.batch[0] = store.Message{Record: record}
+
+	// Until the next checkpoint the copy is the only record of the delivery, so retention must keep
+	// it from the moment that it exists.
 	s.deliveries.open(s.opts.Store.Wrote())
+
+	// The topic must not be deleted between Deliver's check and its append.
 	defer s.opts.Store.HoldDeletions()()
 	if err := s.target.Deliver(s.buf.batch[:], k.phy()); err != nil {
 		return err

@@ -14,7 +14,16 @@ import (
 //	due time (8) | UNIQ_KEY 0x02 | topic 0x02 | inverted rank (4) | physical offset (8) | kind (1)
 //
 // Whatever cancels a timer sorts directly before it, so cancelling needs no lookup. The rank is
-// TIMER_ROLL_TIMES, or rankRecall.
+// TIMER_ROLL_TIMES, or rankRecall. Entries with the same time, UNIQ_KEY and topic come in this
+// order:
+//
+//	a recall                               it has the highest rank
+//	a rolled copy of the timer             Apache RocketMQ and HandOver append these
+//	the timer's delivery, from the scan    it has the timer's offset and a lower kind
+//	the timer
+//
+// Two sends with the same UNIQ_KEY have the same rank but different offsets, and are both
+// delivered.
 type key []byte
 
 const (
@@ -53,14 +62,20 @@ func appendKey(dst, properties []byte, phy message.PhyOffset, k kind) (_ key, ok
 			recalled = value
 		}
 	}
+
+	// A negative time would sort last, because keys are compared as unsigned bytes.
 	out, ok := parseTime(slot)
 	if !ok || out < 0 || len(topic) == 0 {
 		return dst, false
 	}
+
+	// Without a UNIQ_KEY, a rolled copy would cancel unrelated timers of the same time and topic.
 	rank := uint32(0)
 	if n, ok := message.ParseInt32(rolls); ok && n > 0 && len(uniqKey) > 0 {
 		rank = uint32(n)
 	}
+
+	// A recall takes the name of the timer that it cancels.
 	if len(recalled) > 0 && k == kindTimer {
 		uniqKey = recalled
 		rank = rankRecall
@@ -69,6 +84,9 @@ func appendKey(dst, properties []byte, phy message.PhyOffset, k kind) (_ key, ok
 			uniqKey = rest // written with appendTopicForTimerDeleteKey
 		}
 	}
+
+	// The due time comes first, so the smallest entry is the next one that is due. This is step 2
+	// of the package comment.
 	be := binary.BigEndian
 	dst = be.AppendUint64(dst, uint64(dueOf(out)))
 	dst = append(append(dst, uniqKey...), message.PropertySeparator)
@@ -90,8 +108,11 @@ func (k key) topic() []byte {
 // cancels reports whether the entry next, which follows k, must be dropped: k recalls it, is a
 // later roll of it, or stands for the same record.
 func (k key) cancels(next key) bool {
-	return len(k) == len(next) && bytes.Equal(k[:len(k)-keyTailBytes], next[:len(k)-keyTailBytes]) &&
-		(k.rank() > next.rank() || k.phy() == next.phy())
+	if len(k) != len(next) {
+		return false // also if no entry has been taken yet, and k is empty
+	}
+	sameMessage := bytes.Equal(k[:len(k)-keyTailBytes], next[:len(k)-keyTailBytes])
+	return sameMessage && (k.rank() > next.rank() || k.phy() == next.phy())
 }
 
 // entry is an element of a run, or its header and key only:

@@ -108,10 +108,15 @@ func (s *Service) follow() (more bool, err error) {
 		return false, nil
 	}
 	s.follower.attach(q)
+
+	// The position is kept after an error too, so that the records before it are not read again.
 	next := max(s.follower.position(), q.Min())
 	defer func() { s.follower.next.Store(int64(next)) }()
+
+	// A full memtable pauses the follower. That bounds the memory, and retention keeps the rest.
 	c := q.Cursor(next, next+batchMax, s.follower.units[:], store.Blocking)
 	for !s.pending.full() && c.Next() {
+		// Records before copied come again after resume has moved the position back.
 		if u := c.Unit(); !u.Hidden() && u.Phy >= s.follower.copied {
 			if err := s.copyRecord(q, next, u); err != nil {
 				return false, err
@@ -126,24 +131,33 @@ func (s *Service) follow() (more bool, err error) {
 func (s *Service) copyRecord(q *store.Queue, offset message.QueueOffset, u *store.Unit) (err error) {
 	var v message.View
 	s.buf.record, err = q.ReadRecord(s.buf.record[:0], offset, *u, &v)
+
+	// A corrupt record would block all later timers. Any other error may pass, and is retried.
 	if delay.IsLost(err) {
 		s.skipped(u.Phy, err)
 		return nil
 	} else if err != nil {
 		return err
 	}
-	s.follower.copied, s.follower.copiedTime = u.Phy+message.PhyOffset(v.Size), v.StoreTimestamp
+
+	s.follower.copied = u.Phy + message.PhyOffset(v.Size)
+	s.follower.copiedTime = v.StoreTimestamp
 	k, ok := appendKey(s.buf.text[:0], v.Properties, u.Phy, kindTimer)
 	s.buf.text = k
 	switch {
 	case !ok:
 		s.skipped(u.Phy, errors.New("the record has no valid TIMER_OUT_MS and REAL_TOPIC"))
-	case !bytes.HasPrefix(k.topic(), []byte(revivePrefix)) && !s.deliveredElsewhere(k):
+	case bytes.HasPrefix(k.topic(), []byte(revivePrefix)):
+		// This is a POP checkpoint or ack of Apache RocketMQ, which package pop takes over.
+	case s.deliveredElsewhere(k):
+		// Apache RocketMQ or the master is done with it.
+	default:
 		s.add(k, s.buf.record)
 	}
 	return nil
 }
 
+// add puts an entry into the memtable. It copies k and record.
 func (s *Service) add(k key, record []byte) {
 	heap.Push(&s.pending.memtable, newEntry(k, record))
 	s.saves.markDirty()

@@ -12,17 +12,23 @@ import (
 	"peregrine/store"
 )
 
-// loop follows the queue and delivers until Stop.
+// loop is the delivery goroutine. It follows the queue and delivers until Stop.
 func (s *Service) loop(ctx context.Context) {
 	alarm := time.NewTimer(time.Hour)
 	defer alarm.Stop()
-	s.compact(false) // every shutdown may add a run
+
+	// Every shutdown may add a run, so a broker that runs only briefly must merge too.
+	s.compact(false)
+
+	// A slave stays in followMaster until it is promoted or stopped. Nothing is delivered before
+	// the scan has found what the last run, or the old master, has delivered already.
 	if s.slave.passive {
 		s.followMaster(alarm)
 	}
 	if !s.slave.passive {
 		s.scan(alarm)
 	}
+
 	retry := delay.NewBackoff()
 	for ctx.Err() == nil {
 		sleep, err := s.step()
@@ -31,10 +37,14 @@ func (s *Service) loop(ctx context.Context) {
 			s.wait(alarm, sleep, s.arrived)
 			continue
 		}
+
+		// Arrivals do not end this pause, or each new timer would repeat the failing attempt.
 		s.counters.failures.Add(1)
 		s.logger.Warn("delivering timer messages failed; will retry", "err", err)
 		s.wait(alarm, retry.Next(), nil)
 	}
+
+	// Close needs the results of the tasks, such as the files that they have opened.
 	for s.tasks.running > 0 {
 		s.finish(<-s.tasks.finished)
 	}
@@ -47,16 +57,20 @@ const forever = time.Duration(-1)
 // has finished, wake is ready or Stop is called.
 func (s *Service) wait(alarm *time.Timer, d time.Duration, wake <-chan struct{}) {
 	s.maintain()
+
+	// There is more work. Yield, so that a backlog of timers does not starve the event loops.
 	if d == 0 && len(s.tasks.finished) == 0 {
 		runtime.Gosched()
 		return
 	}
-	if d == forever && !s.saves.dirty && len(s.pending.runs) == 0 {
-		alarm.Stop()
-	} else if d == forever {
-		alarm.Reset(tickInterval)
-	} else {
-		alarm.Reset(min(d, tickInterval))
+
+	switch {
+	case d == forever && !s.saves.dirty && len(s.pending.runs) == 0:
+		alarm.Stop() // a broker without timers never wakes for them
+	case d == forever:
+		alarm.Reset(tickInterval) // maintain still has checkpoints or runs to look after
+	default:
+		alarm.Reset(min(d, tickInterval)) // the alarm does not follow a step of the wall clock
 	}
 	select {
 	case result := <-s.tasks.finished:
@@ -99,9 +113,13 @@ func (s *Service) scanTooLong() bool {
 
 // step copies and delivers one batch each, and returns how long there is nothing to do.
 func (s *Service) step() (sleep time.Duration, err error) {
+	// A failure to copy does not stop the delivery of what is copied.
 	more, followErr := s.follow()
-	// Deliveries can make space in a full memtable, and no event would then wake the follower.
-	if sleep, err = s.deliverDue(); more && !s.pending.full() {
+	sleep, err = s.deliverDue()
+
+	// This is asked after the deliveries. They can make space in a full memtable, and no event
+	// would then wake the follower.
+	if more && !s.pending.full() {
 		sleep = 0
 	}
 	if sleep != 0 {

@@ -36,18 +36,28 @@ func (s *Service) compact(reclaim bool) {
 	if s.merges.paused() {
 		return
 	}
-	tiers, width := map[int][]*run{}, mergeWidth
+
+	// The limit is reached if merges have found no disk space. Narrower ones need less.
+	width := mergeWidth
 	if len(s.pending.runs) >= runsMax {
-		width = 2 // there may be no disk space for more
+		width = 2
 	}
+
+	tiers := map[int][]*run{}
 	for _, r := range s.pending.runs {
 		if r.file == nil || r.merging {
-			continue
+			continue // a task has it
 		}
+
+		// One distant timer would otherwise keep a large file for days. The rewrite copies less
+		// than it frees.
 		if reclaim && r.at > max(r.remaining(), tierBytes) && s.merges.running == 0 {
 			s.merge([]*run{r})
 			continue
 		}
+
+		// Only runs of similar size are merged, so that an entry is rewritten once per tier and not
+		// with every checkpoint.
 		tier := tierOf(r.remaining())
 		tiers[tier] = append(tiers[tier], r)
 		if len(tiers[tier]) == width {
@@ -57,13 +67,14 @@ func (s *Service) compact(reclaim bool) {
 	}
 }
 
+// reportSpace makes sends reject new timers while the runs are too large; see diskPercentMax.
 func (s *Service) reportSpace() {
 	if s.opts.SetFull == nil {
 		return
 	}
 	size := s.pending.diskBytes()
 	if size == 0 {
-		s.opts.SetFull(false)
+		s.opts.SetFull(false) // the directory may not exist
 	} else if disk, err := s.opts.FS.DiskUsage(s.dir.path); err == nil {
 		s.opts.SetFull(disk.Total > 0 && size > disk.Total/100*diskPercentMax)
 	}
@@ -86,23 +97,32 @@ func (s *Service) merge(inputs []*run) {
 	if disk, err := s.opts.FS.DiskUsage(s.dir.path); err == nil && disk.Usable < 2*size {
 		return // the commit log needs the space more
 	}
-	id, copies := s.pending.newRunID(), make([]*run, len(inputs))
+
+	// The task reads the same files through readers of its own, while delivery moves the originals.
+	id := s.pending.newRunID()
+	copies := make([]*run, len(inputs))
 	for i, r := range inputs {
-		r.merging, r.consumed = true, 0
+		r.merging = true
+		r.consumed = 0
 		copies[i] = s.dir.newRun(r.id, r.file, r.size)
 		copies[i].at = r.at
 	}
+
 	s.merges.running++
 	s.tasks.start(s.loops, func(ctx context.Context) (finish func()) {
 		f, err := s.dir.writeRun(id, func(w io.Writer) error { return mergeTo(ctx, w, copies) })
 		return func() {
 			s.merges.running--
+
+			// Start after what was delivered during the merge. Both sums count only valid entries,
+			// because the output lacks the corrupt ones.
 			merged := s.dir.newRun(id, f, 0)
 			for i, r := range inputs {
 				r.merging = false
 				merged.at += r.consumed
 				merged.size += copies[i].consumed
 			}
+
 			if err == nil {
 				merged.file = f
 				s.retire(func(r *run) bool { return slices.Contains(inputs, r) })
@@ -129,6 +149,9 @@ func mergeTo(ctx context.Context, w io.Writer, runs []*run) error {
 		if r == nil {
 			return out.Flush()
 		}
+
+		// A record can have megabytes, so it is copied in pieces. Its checksum goes with it, and is
+		// checked at delivery.
 		for at := int64(0); at < head.size(); at += readBytes {
 			part := chunk[:min(readBytes, head.size()-at)]
 			if err := r.read(part, at); err != nil {

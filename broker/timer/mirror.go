@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // A slave copies the timer queue to its runs as a master does, because timers outlive the log. It
@@ -66,6 +67,8 @@ type mirrored struct {
 // Follow starts the service on a slave. Start then begins delivery.
 func (s *Service) Follow() {
 	s.slave.promoted = make(chan struct{})
+
+	// A slave does not hold back retention for a scan that only a promotion needs.
 	s.deliveries.release()
 	s.loops.Go(s.loop)
 }
@@ -77,8 +80,14 @@ func (s *Service) Mirror(body []byte, end message.PhyOffset) error {
 		return fmt.Errorf("a timer checkpoint of %d bytes", len(body))
 	}
 	be := binary.BigEndian
-	s.slave.mirrored.Store(&mirrored{readTime: message.Millis(be.Uint64(body)), end: end, endTime: s.opts.Store.LastStoreTime(),
-		next: message.QueueOffset(min(be.Uint64(body[16:]), be.Uint64(body[24:])))})
+
+	// A newer checkpoint says all that an older one did, so one that is not taken yet is replaced.
+	s.slave.mirrored.Store(&mirrored{
+		readTime: message.Millis(be.Uint64(body)),
+		next:     message.QueueOffset(min(be.Uint64(body[16:]), be.Uint64(body[24:]))),
+		end:      end,
+		endTime:  s.opts.Store.LastStoreTime(),
+	})
 	s.Arrived()
 	return nil
 }
@@ -86,6 +95,8 @@ func (s *Service) Mirror(body []byte, end message.PhyOffset) error {
 // followMaster runs until Start or Stop.
 func (s *Service) followMaster(alarm *time.Timer) {
 	for !s.loops.Stopping() {
+		// A promotion is like a restart after a crash: the queue is copied up to its present end,
+		// and the log is scanned, before anything is delivered.
 		if s.slave.isPromoted() {
 			if q := s.queue(); q != nil {
 				s.follower.startEnd = q.Next()
@@ -94,12 +105,14 @@ func (s *Service) followMaster(alarm *time.Timer) {
 			s.deliveries.retain()
 			return
 		}
+
 		more, err := s.follow()
 		if err == nil {
 			var moreToDrop bool
 			moreToDrop, err = s.dropDelivered()
 			more = more && !s.pending.full() || moreToDrop
 		}
+
 		switch {
 		case err != nil:
 			s.logger.Warn("following the master's timers failed; will retry", "err", err)
@@ -117,34 +130,52 @@ func (s *Service) followMaster(alarm *time.Timer) {
 func (s *Service) dropDelivered() (more bool, err error) {
 	q := s.queue()
 	if m := s.slave.mirrored.Swap(nil); m != nil && q != nil {
-		progress := apacheProgress{ReadTime: m.readTime, QueueOffset: m.next}
-		if last := min(m.next, q.Max()) - 1; last >= q.Min() {
-			u, err := q.UnitAt(last)
-			if err != nil {
-				return false, err
-			}
-			progress.To = u.Phy + 1
-		} else if m.next >= q.Min() {
-			progress.To = s.opts.Store.MinPhy()
-		}
-		s.slave.master, s.slave.masterEnd = progress, m.end
-		if position, moved := s.slave.advanceMark(m); moved {
-			s.deliveries.logPosition = position
-			if len(s.pending.runs) > 0 {
-				s.saves.markDirty()
-			}
-		}
-	}
-	for range batchMax {
-		r, head, err := s.pending.head()
-		if err != nil || head == nil || !s.slave.master.delivered(head.key()) && !s.pending.last.cancels(head.key()) {
+		if err := s.adoptCheckpoint(q, m); err != nil {
 			return false, err
 		}
-		if err := s.take(r, head, nil); err != nil {
+	}
+
+	for range batchMax {
+		r, head, err := s.pending.head()
+		if err != nil || head == nil {
+			return false, err
+		}
+		// The slave's own clock plays no part. A timer stays until the master is done with it, so
+		// that a promotion loses none.
+		if !s.slave.master.delivered(head.key()) && !s.pending.last.cancels(head.key()) {
+			return false, nil
+		}
+		if err := s.take(r, head, nil); err != nil { // take does not read such an entry
 			return false, err
 		}
 	}
 	return true, nil
+}
+
+// adoptCheckpoint makes m the master's progress.
+func (s *Service) adoptCheckpoint(q *store.Queue, m *mirrored) error {
+	// The checkpoint says nothing about the timers that the master had not copied, whatever their
+	// times. Entries have log offsets, so its queue offset is converted to one.
+	progress := apacheProgress{ReadTime: m.readTime, QueueOffset: m.next}
+	if last := min(m.next, q.Max()) - 1; last >= q.Min() {
+		u, err := q.UnitAt(last)
+		if err != nil {
+			return err
+		}
+		progress.To = u.Phy + 1
+	} else if m.next >= q.Min() {
+		progress.To = s.opts.Store.MinPhy() // it had copied all that retention has deleted here
+	}
+	s.slave.master = progress
+	s.slave.masterEnd = m.end
+
+	if position, moved := s.slave.advanceMark(m); moved {
+		s.deliveries.logPosition = position
+		if len(s.pending.runs) > 0 { // without runs, the scan finds its own start
+			s.saves.markDirty()
+		}
+	}
+	return nil
 }
 
 // deliveredElsewhere reports whether another broker has delivered an entry.

@@ -28,16 +28,21 @@ const (
 	apacheSlotMax = 1000
 )
 
-// slotOf returns TIMER_OUT_MS for a delivery time.
+// slotOf returns TIMER_OUT_MS for a delivery time. dueOf(slotOf(due)) is due or due+1, never less;
+// the package comment has examples.
 func slotOf(due message.Millis) message.Millis {
+	// dueOf would take a multiple of apacheSlotMin for a slot of Apache RocketMQ, and add a second.
+	// The next slot costs only a millisecond, and the previous one would be early.
 	if (due-1)%apacheSlotMin == 0 {
 		return due
 	}
 	return due - 1
 }
 
-// dueOf returns the delivery time for TIMER_OUT_MS.
+// dueOf returns the delivery time for TIMER_OUT_MS: the end of its slot.
 func dueOf(slot message.Millis) message.Millis {
+	// The producer asked Apache RocketMQ for some time within the slot, whose length the record
+	// does not tell. Only the end of the longest possible slot is certain not to be early.
 	if slot%apacheSlotMin == 0 {
 		return slot + apacheSlotMax
 	}
@@ -60,6 +65,7 @@ func parseTime(text []byte) (_ message.Millis, ok bool) {
 //
 // hot: 0 allocs on success.
 func Requested(properties []byte, now message.Millis) (due message.Millis, ok bool) {
+	// A message may have several of these properties. The order of precedence is Apache's.
 	if text, found := message.GetProperty(properties, message.PropertyTimerDelaySec); found {
 		seconds, ok := parseTime(text)
 		return now + seconds*1000, ok
@@ -82,7 +88,8 @@ func Divert(r *message.Record, due message.Millis, p *message.PropertyMap, dst [
 }
 
 func divert(r *message.Record, slot message.Millis, p *message.PropertyMap, dst []byte) []byte {
-	p.Delete(message.PropertyTimerRollTimes) // it would let the record replace another
+	// This property is the rank in the key. A producer that set it could cancel another timer.
+	p.Delete(message.PropertyTimerRollTimes)
 	dst = p.SetNumber(nameOut, int64(slot), dst)
 	dst = p.SetDestination(r.Topic, r.QueueID, dst)
 	r.Topic, r.QueueID = timerTopic, 0
@@ -143,6 +150,8 @@ func (h Handle) Recall(now message.Millis) message.Record {
 	p.Set([]byte(message.PropertyUniqKey), []byte(h.UniqKey))
 	p.Set([]byte(message.PropertyTags), []byte("_RECALL_TAG_"))
 	p.SetNumber([]byte(message.PropertyTimerDeliverMs), int64(h.Time), nil)
+
+	// The recall gets exactly the slot of its timer, so that the two sort next to each other.
 	divert(&r, h.Time-1, &p, nil)
 	return r
 }

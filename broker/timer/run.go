@@ -33,7 +33,7 @@ func (r *reader) view(at int64, n int) ([]byte, error) {
 		}
 		r.window, r.windowAt = r.window[:size], at
 		if _, err := r.src.ReadAt(r.window, at); err != nil {
-			r.window = r.window[:0]
+			r.window = r.window[:0] // or the next call would take the failed read for data
 			return nil, fmt.Errorf("reading %s: %w", r.name, err)
 		}
 	}
@@ -44,6 +44,9 @@ func (r *reader) view(at int64, n int) ([]byte, error) {
 // until next.
 func (r *reader) peek() (entry, error) {
 	from := r.at
+
+	// The sizes in a corrupt header cannot be trusted, so the search for the next intact entry
+	// moves on byte by byte. The magic number saves a checksum at almost every position.
 	for r.head == nil && r.at < r.size {
 		room := r.size - r.at
 		b, err := r.view(r.at, int(min(headerBytes, room)))
@@ -53,6 +56,8 @@ func (r *reader) peek() (entry, error) {
 				break
 			}
 		}
+
+		// An I/O error may pass, so it skips nothing.
 		if err != nil {
 			return nil, err
 		}
@@ -70,6 +75,8 @@ func (r *reader) read(dst []byte, offset int64) error {
 		copy(dst, rest[offset:])
 		return nil
 	}
+
+	// Moving the window would invalidate head, which the caller still uses.
 	if _, err := r.src.ReadAt(dst, r.at+offset); err != nil {
 		return fmt.Errorf("reading %s: %w", r.name, err)
 	}
@@ -79,8 +86,8 @@ func (r *reader) read(dst []byte, offset int64) error {
 // next passes the entry that peek has returned.
 func (r *reader) next() {
 	n := r.head.size()
-	r.at = r.at + n
-	r.consumed = r.consumed + n
+	r.at += n
+	r.consumed += n
 	r.head = nil
 }
 
@@ -95,6 +102,8 @@ type run struct {
 	merging bool
 }
 
+// finished reports whether a run can be retired. One that a checkpoint or a merge still uses
+// cannot.
 func (r *run) finished() bool { return r.file != nil && !r.merging && r.remaining() == 0 }
 
 // first returns the run with the smallest entry and that entry's head, or nil if all are at their

@@ -48,41 +48,61 @@ func (w *deliveryWindow) saved(position message.PhyOffset) (complete bool) {
 	return false
 }
 
-// scan is the crash scan. For each delivery that the checkpoint lacks, it adds an entry that
-// cancels the timer.
+// scan is the crash scan. A crash goes back to the last checkpoint, in which the timers that were
+// delivered since are still pending. For each such delivery in the log, scan adds an entry that
+// cancels the timer. After a clean shutdown there is nothing to read.
 func (s *Service) scan(alarm *time.Timer) {
 	end := s.opts.Store.Wrote()
 	from := max(s.deliveries.logPosition, s.opts.Store.MinPhy())
+
+	// Without runs, every pending timer is a record that is yet to be copied, and its delivery can
+	// only come after it. So a broker that has no timers reads nothing.
 	if len(s.pending.runs) == 0 {
 		from = max(from, s.follower.firstUnsaved(s.queue()))
 	}
+
 	records := s.opts.Store.Records(from)
 	confirmed := min(end, s.opts.Store.Confirmed())
 	for !s.loops.Stopping() && records.Next(confirmed) {
 		v := &records.View
-		if !bytes.Contains(v.Properties, nameDequeue) {
+		k, ok := s.deliveryKey(v)
+		if !ok {
 			continue
 		}
-		// A producer can send the same properties, but a delivery is neither early nor elsewhere.
-		k, ok := appendKey(s.buf.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered)
-		s.buf.text = k
-		if !ok || v.StoreTimestamp < k.due() || !bytes.Equal(v.Topic, k.topic()) {
-			continue
-		}
+
+		// The entries may outgrow the memtable, so checkpoints are written during the scan.
 		for s.pending.full() && !s.loops.Stopping() {
 			s.wait(alarm, tickInterval, nil)
 		}
+		// Such a checkpoint has the entries so far, and a scan after another crash resumes here.
 		if !s.loops.Stopping() {
 			s.deliveries.logPosition = v.PhyOffset
 			s.deliveries.delivered(v.PhyOffset)
 			s.add(k, nil)
 		}
 	}
+	// Repeating a few timers is better than delivering none.
 	if err := records.Err(); err != nil {
 		s.logger.Warn("scan for delivered timer messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
+
+	// After a Stop the scan may be incomplete, and the checkpoint of Close must not pass the rest.
 	s.deliveries.scanned = !s.loops.Stopping()
 	if s.deliveries.scanned && s.deliveries.deliveredTo == 0 {
-		s.deliveries.release()
+		s.deliveries.release() // nothing was found, so no checkpoint may come to do this
 	}
+}
+
+// deliveryKey returns the key that cancels the timer of which v is the delivery. ok is false for
+// any other record. The key aliases buf.text.
+func (s *Service) deliveryKey(v *message.View) (k key, ok bool) {
+	if !bytes.Contains(v.Properties, nameDequeue) {
+		return nil, false // most records end here, without being parsed
+	}
+	k, ok = appendKey(s.buf.text[:0], v.Properties, v.PreparedTransactionOffset, kindDelivered)
+	s.buf.text = k
+
+	// A producer can send the same properties to cancel someone else's timer. But a real delivery
+	// is never early, and is in the timer's own topic.
+	return k, ok && v.StoreTimestamp >= k.due() && bytes.Equal(v.Topic, k.topic())
 }

@@ -64,6 +64,8 @@ func parseState(data []byte) (st state, err error) {
 	if err := json.Unmarshal(file.State, &st); err != nil {
 		return state{}, err
 	}
+
+	// load writes to both maps and reads a run at its position, so these must be usable.
 	negative := slices.ContainsFunc(slices.Collect(maps.Values(st.Runs)), func(r runState) bool { return r.Position < 0 })
 	if st.Runs == nil || st.Pending == nil || negative {
 		return state{}, errors.New("runs or pending is missing or invalid")
@@ -76,7 +78,7 @@ func parseState(data []byte) (st state, err error) {
 func (s *Service) load() error {
 	files, err := s.opts.FS.ReadDir(s.dir.path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return nil // the first checkpoint creates the directory
 	} else if err != nil {
 		return err
 	}
@@ -86,54 +88,78 @@ func (s *Service) load() error {
 		return err
 	}
 	st, invalid := parseState(data)
-	for _, info := range files {
-		id, err := strconv.ParseUint(strings.TrimSuffix(info.Name, runSuffix), 10, 64)
-		if err != nil || info.Name != filepath.Base(s.dir.runPath(id)) {
-			continue
-		}
-		s.pending.lastRunID = max(s.pending.lastRunID, id)
-		saved, listed := st.Runs[id]
-		if !listed && invalid == nil {
-			s.pending.obsolete = append(s.pending.obsolete, id)
-			s.saves.markDirty()
-			continue
-		}
-		f, err := s.opts.FS.OpenFile(s.dir.runPath(id), os.O_RDONLY, 0)
-		if err != nil {
-			return err
-		}
-		r := s.dir.newRun(id, f, info.Size)
-		r.file, r.at = f, min(saved.Position, r.size)
-		s.pending.runs = append(s.pending.runs, r)
-		if r.size >= saved.Size {
-			delete(st.Runs, id)
-		}
+
+	incomplete, err := s.openRuns(files, st.Runs, invalid == nil)
+	if err != nil {
+		return err
 	}
-	for id := range st.Runs {
+	for id := range incomplete {
 		s.logger.Error("timer file is missing or truncated", "file", s.dir.runPath(id),
 			"consequence", "its messages are lost unless they are still in the log")
 		s.pending.lastRunID = max(s.pending.lastRunID, id)
 		s.saves.markDirty()
 		s.saves.stateLost = true
+
+		// Copy and scan all that the log still has. That repeats nothing: a timer that is also in
+		// another run cancels its twin, and the scan cancels those that were delivered.
 		st.Next = 0
 		st.Copied = 0
 		st.LogPosition = 0
 	}
+
 	if invalid != nil {
+		// An empty directory is what a crash during the first checkpoint leaves, and is no loss.
 		s.saves.stateLost = len(data) > 0 || len(s.pending.runs) > 0
 		if s.saves.stateLost {
 			s.logger.Warn("state file is missing or corrupt", "file", path, "consequence", "timer messages may be delivered twice")
 		}
 		return nil
 	}
+
 	s.saves.hasState = true
 	s.follower.next.Store(int64(st.Next))
 	s.follower.copied = st.Copied
 	s.deliveries.logPosition = st.LogPosition
 	s.apache = st.Apache
-	s.published.byTopic = st.Pending
 	s.slave.master = st.Master
+	s.published.byTopic = st.Pending
 	return nil
+}
+
+// openRuns opens the runs among files: those in listed if that is valid, or else all. It returns
+// the listed ones that are missing or truncated.
+func (s *Service) openRuns(files []sysio.Info, listed map[uint64]runState, valid bool) (incomplete map[uint64]runState, err error) {
+	incomplete = maps.Clone(listed)
+	for _, info := range files {
+		id, err := strconv.ParseUint(strings.TrimSuffix(info.Name, runSuffix), 10, 64)
+		if err != nil || info.Name != filepath.Base(s.dir.runPath(id)) {
+			continue
+		}
+		// Obsolete runs count too, or their deletion would hit a new run with the same number.
+		s.pending.lastRunID = max(s.pending.lastRunID, id)
+
+		// A crash came before the checkpoint that would name this run, or before its deletion. It
+		// may be torn, and its pending timers are in other runs or in the log.
+		saved, isListed := listed[id]
+		if valid && !isListed {
+			s.pending.obsolete = append(s.pending.obsolete, id)
+			s.saves.markDirty()
+			continue
+		}
+
+		f, err := s.opts.FS.OpenFile(s.dir.runPath(id), os.O_RDONLY, 0)
+		if err != nil {
+			return nil, err
+		}
+		r := s.dir.newRun(id, f, info.Size)
+		r.file = f
+		r.at = min(saved.Position, r.size) // what is left of a truncated run is still used
+		s.pending.runs = append(s.pending.runs, r)
+		if r.size >= saved.Size {
+			delete(incomplete, id)
+		}
+	}
+	return incomplete, nil
 }
 
 // saveSchedule is what decides when the next checkpoint is written, and how. It belongs to the
@@ -171,14 +197,19 @@ type checkpoint struct {
 	first    bool // there has never been a state file
 }
 
+// newCheckpoint captures the state. It does no I/O, and delivery goes on while write does.
 func (s *Service) newCheckpoint() *checkpoint {
 	s.pending.freeze(&s.dir)
 	s.retire((*run).finished)
 	c := &checkpoint{wrote: s.opts.Store.Wrote(), obsolete: slices.Clone(s.pending.obsolete), first: s.saves.isFirst()}
+
 	if s.deliveries.scanned {
+		// Only this goroutine delivers, so the state has every delivery up to the end of the log.
+		// Before the scan has finished, it lacks some.
 		s.deliveries.logPosition = c.wrote
 	} else if s.slave.passive {
-		c.wrote = max(s.follower.copied, s.slave.masterEnd) // the rest may never be confirmed
+		// A slave waits only for what the state depends on. The rest may never be confirmed.
+		c.wrote = max(s.follower.copied, s.slave.masterEnd)
 	}
 	c.state = state{
 		Runs:        map[uint64]runState{},
@@ -202,10 +233,13 @@ func (s *Service) newCheckpoint() *checkpoint {
 // write makes c durable. It may run on any goroutine, and may be repeated after an error.
 func (s *Service) write(c *checkpoint) error {
 	fsys := s.opts.FS
-	// This order keeps the files from getting ahead of the log in a power cut.
+
+	// The log comes first. The state counts timers as done, and they would be lost if a power cut
+	// kept it but not their copies.
 	if err := s.opts.Appender.Durable(c.wrote); err != nil {
 		return fmt.Errorf("waiting for the log to be durable: %w", err)
 	}
+
 	if c.first {
 		if err := errors.Join(fsys.MkdirAll(s.dir.path, sysio.DirMode), fsys.SyncDir(s.opts.Root)); err != nil {
 			return err
@@ -216,6 +250,8 @@ func (s *Service) write(c *checkpoint) error {
 		}
 		c.first = false
 	}
+
+	// The runs come before the state that names them. A repeated call skips those it has written.
 	for _, r := range c.unsaved[len(c.files):] {
 		f, err := s.dir.writeRun(r.id, func(w io.Writer) error {
 			_, err := w.Write(r.data)
@@ -229,6 +265,8 @@ func (s *Service) write(c *checkpoint) error {
 	if err := s.writeState(c.state); err != nil {
 		return err
 	}
+
+	// Only now are the copied records and the obsolete runs no longer needed after a crash.
 	s.follower.savedNext.Store(int64(c.state.Next))
 	for _, id := range c.obsolete {
 		if err := fsys.Remove(s.dir.runPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -249,6 +287,7 @@ func (s *Service) writeState(st state) error {
 
 // written applies the result of write.
 func (s *Service) written(c *checkpoint, err error) {
+	// A run that is written is read from its file from now on, even if a later step has failed.
 	for i, f := range c.files {
 		r := c.unsaved[i]
 		r.src = f
@@ -260,7 +299,11 @@ func (s *Service) written(c *checkpoint, err error) {
 		s.saves.markDirty()
 		return
 	}
+
+	// Runs that were retired during the write are still named in the file, and stay in the list.
 	s.pending.obsolete = s.pending.obsolete[len(c.obsolete):]
+
+	// A slave delivers nothing. A master needs another checkpoint if this one lacks deliveries.
 	if s.slave.passive {
 		s.deliveries.release()
 	} else if complete := s.deliveries.saved(c.state.LogPosition); !complete {
@@ -289,6 +332,8 @@ func (s *Service) saveInBackground() {
 
 // save writes a checkpoint if anything has changed. No background task may be running.
 func (s *Service) save() error {
+	// With pending timers, a log that has grown counts as a change: saving its end spares the next
+	// start the scan.
 	if !s.saves.dirty && (len(s.pending.runs) == 0 || s.deliveries.logPosition == s.opts.Store.Wrote()) {
 		return nil
 	}

@@ -1,28 +1,3 @@
-// Package timer delivers messages at any time that their producer chooses, and recalls them. Such a
-// message is stored in queue 0 of rmq_sys_wheel_timer, as TimerMessageStore of Apache RocketMQ
-// 5.5.0 expects it, and is copied to its real topic when it is due.
-//
-// # Storage
-//
-// The pending timers form a priority queue on disk. The follower copies each record of the timer
-// queue into the memtable, a heap. A checkpoint writes that to an immutable sorted file, a run, and
-// runs of similar size are merged. Delivery takes the smallest entry of the memtable and the runs.
-// So memory and the number of files depend neither on the number of timers nor on their times, and
-// a timer outlives the log file that it came from.
-//
-// # Durability
-//
-// The log is the source of truth. A checkpoint names the runs, the position in each, and how far
-// the queue is copied. It is written after the log is synced, and retention keeps the records that
-// it does not cover. After a crash those are copied again, and the log is scanned for deliveries
-// since the checkpoint, so nothing is delivered twice. A delivered copy names its timer in the
-// field for the prepared transaction offset, which no client can set.
-//
-// # Concurrency
-//
-// One goroutine follows the queue, delivers, and owns the state. Checkpoints and merges do their
-// I/O in the background and pass their result back to it. Arrived, Stats and the admin bodies are
-// safe for concurrent use.
 package timer
 
 import (
@@ -120,6 +95,7 @@ func Open(o Options) (*Service, error) {
 	return s, nil
 }
 
+// noOffset is beyond every log offset, so it makes retention keep nothing.
 const noOffset = math.MaxInt64
 
 // queue returns the timer queue, or nil if there has never been a timer.
@@ -168,6 +144,8 @@ func (s *Service) Start() {
 		s.loops.Go(s.loop)
 		return
 	}
+
+	// Follow has started the goroutine, which may be asleep. It takes over the new role itself.
 	close(s.slave.promoted)
 	s.Arrived()
 }
@@ -178,6 +156,8 @@ func (s *Service) Stop() { s.loops.Stop() }
 // Close writes a checkpoint and closes the files. If it fails, nothing is lost.
 func (s *Service) Close() error {
 	defer s.pending.closeFiles()
+
+	// A state that was not reconciled with the log must not replace the checkpoint.
 	if !s.recovered {
 		return nil
 	}

@@ -1,0 +1,60 @@
+// Package timer delivers messages at any time that their producer chooses, and recalls them. Such a
+// message is stored in queue 0 of rmq_sys_wheel_timer, as TimerMessageStore of Apache RocketMQ
+// 5.5.0 expects it, and is copied to its real topic when it is due.
+//
+// # Storage
+//
+// The pending timers form a priority queue on disk. The follower copies each record of the timer
+// queue into the memtable, a heap. A checkpoint writes that to an immutable sorted file, a run, and
+// runs of similar size are merged. Delivery takes the smallest entry of the memtable and the runs.
+// So memory and the number of files depend neither on the number of timers nor on their times, and
+// a timer outlives the log file that it came from.
+//
+// # Why a timer is never early
+//
+// At 12:00:00.250 a producer asks for a delay of 5 s. Three steps lead to the delivery:
+//
+//  1. The send turns the delay into a time on the wall clock, 12:00:05.250 (Requested), and stores
+//     that in the record as TIMER_OUT_MS (Divert). Nothing counts the delay again later, so a
+//     restart, a merge or the promotion of a slave cannot shorten it.
+//  2. The follower reads the due time back from TIMER_OUT_MS (dueOf), and starts the entry's key
+//     with it. That rounds up, never down; see below.
+//  3. deliverDue, the only function that delivers, reads the wall clock and stops at the first
+//     entry that is due later. The end of a sleep only makes it look again. If the clock is set
+//     back by an hour during the sleep, the timer waits for that hour too.
+//
+// Step 2 needs care because TIMER_OUT_MS is not the due time. Apache RocketMQ rounds that down to
+// the start of a slot of up to a second, and records that it has written may be in the queue:
+//
+//	written by  requested     TIMER_OUT_MS  due
+//	peregrine   12:00:05.250  12:00:05.249  12:00:05.250  a slot of 1 ms
+//	Apache      12:00:05.250  12:00:05.000  12:00:06.000  a multiple of 100 ms: the longest slot
+//	peregrine   12:00:05.301  12:00:05.301  12:00:05.302  05.300 would look like Apache's
+//
+// Everything else can only make a timer later: a backlog, a failed append, or the wait for a recall
+// that may not be copied yet (follower.horizon). The crash scan and slaves rely on this guarantee.
+//
+// # Durability
+//
+// The log is the source of truth. A checkpoint names the runs, the position in each, and how far
+// the queue is copied. It is written after the log is synced, and retention keeps the records that
+// it does not cover. After a crash those are copied again, and the log is scanned for deliveries
+// since the checkpoint, so nothing is delivered twice. A delivered copy names its timer in the
+// field for the prepared transaction offset, which no client can set.
+//
+// # Files
+//
+//	record.go                       what a send and a recall store
+//	timer.go, loop.go               Service, and the delivery goroutine
+//	follow.go, deliver.go           from the timer queue to the entries, and from those to the topics
+//	entry.go, pending.go            the entries, their order, and how one cancels another
+//	run.go, merge.go                their files
+//	state.go, scan.go               checkpoints, and the crash scan
+//	mirror.go, apache.go, stats.go  slaves, moving from and to Apache RocketMQ, and statistics
+//
+// # Concurrency
+//
+// One goroutine, the delivery goroutine, follows the queue, delivers, and owns the state.
+// Checkpoints and merges do their I/O in the background and pass their result back to it. Arrived,
+// Stats and the admin bodies are safe for concurrent use.
+package timer
