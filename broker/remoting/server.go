@@ -135,9 +135,21 @@ type Server struct {
 // New returns a server that does not listen yet.
 func New(o Options) (*Server, error) {
 	s := &Server{
-		config: o.Config, logger: o.Logger, onError: o.OnError, storeHost: o.StoreHost, engine: o.Engine, gate: o.Engine.Gate(),
-		produce: o.Produce, fetch: o.Fetch, polls: o.Polls, clients: o.Clients, locks: o.Locks, namesrv: o.Nameserver,
-		calls: &o.Stats.Calls, access: o.Access, tls: o.TLS,
+		config:    o.Config,
+		logger:    o.Logger,
+		onError:   o.OnError,
+		storeHost: o.StoreHost,
+		engine:    o.Engine,
+		gate:      o.Engine.Gate(),
+		produce:   o.Produce,
+		fetch:     o.Fetch,
+		polls:     o.Polls,
+		clients:   o.Clients,
+		locks:     o.Locks,
+		namesrv:   o.Nameserver,
+		calls:     &o.Stats.Calls,
+		access:    o.Access,
+		tls:       o.TLS,
 	}
 	if err := s.initNetwork([]string{roleBroker: o.BrokerAddr, roleFast: o.FastAddr, roleNamesrv: o.NamesrvAddr}, o.Limits); err != nil {
 		return nil, err
@@ -146,7 +158,8 @@ func New(o Options) (*Server, error) {
 		ls.batch = s.produce.NewBatch()
 		ls.sendTime = s.calls.Shard(stats.Call{Request: "SEND_MESSAGE_V2"})
 	}
-	s.wake, s.rates = s.postWake, processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
+	s.wake = s.postWake
+	s.rates = processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
 	d := o.Deps
 	d.Relay = s.relay
 	d.Rates = s.rates
@@ -174,11 +187,13 @@ func NewNameserver(o NameserverOptions) (*Server, error) {
 
 // initNetwork creates the loops for the listen addresses, which are indexed by role.
 func (s *Server) initNetwork(byRole []string, limits Limits) error {
-	s.budget, s.stuckAfter = cmp.Or(limits.Memory, budget.Process()), cmp.Or(limits.StuckAfter, stuckAfterDefault)
+	s.budget = cmp.Or(limits.Memory, budget.Process())
+	s.stuckAfter = cmp.Or(limits.StuckAfter, stuckAfterDefault)
 	var addrs []string
 	for r, addr := range byRole {
 		if addr != "" {
-			addrs, s.roles = append(addrs, addr), append(s.roles, role(r))
+			addrs = append(addrs, addr)
+			s.roles = append(s.roles, role(r))
 		}
 	}
 	cfg := s.config.Get()
@@ -204,7 +219,8 @@ func (s *Server) initNetwork(byRole []string, limits Limits) error {
 	}
 	for i := range s.net.Loops() {
 		ls := &loopState{loop: s.net.Loop(i)}
-		ls.holds.limit, ls.acks.bytesMax = s.budget.Holds/int64(s.net.Loops()), int(s.budget.Outbound)/4/s.net.Loops()
+		ls.holds.limit = s.budget.Holds / int64(s.net.Loops())
+		ls.acks.bytesMax = int(s.budget.Outbound) / 4 / s.net.Loops()
 		ls.loop.State = ls
 		s.loops = append(s.loops, ls)
 	}
@@ -217,12 +233,14 @@ func (s *Server) Start(ctx context.Context) error {
 	var workers [laneCount]int
 	readers := 0
 	if cfg := s.config.Get(); s.produce != nil {
-		workers[laneBroker], readers = cmp.Or(cfg.ControlWorkers, controlWorkersAuto), cmp.Or(cfg.ColdReaders, coldReadersAuto)
+		workers[laneBroker] = cmp.Or(cfg.ControlWorkers, controlWorkersAuto)
+		readers = cmp.Or(cfg.ColdReaders, coldReadersAuto)
 	}
 	if s.namesrv != nil {
 		workers[laneNamesrv], workers[laneRoutes] = namesrvWorkers, namesrvWorkers
 	}
-	s.control, s.cold = startControlPool(s, workers), startColdReaders(s, readers)
+	s.control = startControlPool(s, workers)
+	s.cold = startColdReaders(s, readers)
 	if err := s.net.Start(ctx); err != nil {
 		s.stopWorkers()
 		return err

@@ -45,14 +45,25 @@ type Stats struct {
 // Stats returns the counters. They are not read atomically as a set.
 func (s *Server) Stats() Stats {
 	st := Stats{
-		SendsRejected: s.total(countSendsRejected), FlushTimeouts: s.total(countFlushTimeouts), WaitingForSync: s.waitingForSync(),
-		SlaveTimeouts: s.total(countSlaveTimeouts),
-		Pulls:         s.total(countPulls), Pulled: s.total(countPulled), PulledBytes: s.total(countPulledBytes),
-		ColdPulls: s.total(countColdPulls), ColdErrors: s.coldErrors.Load(),
-		PullsDeferred: s.total(countDeferred), HoldsRejected: s.total(countHoldsRejected),
-		Control: s.total(countControl), Undecodable: s.total(countUndecodable), Panics: s.panics.Load(),
-		SentBack: s.retries.SentBack.Load(), SentBackDead: s.retries.DeadLetters.Load(), RepliesFailed: s.repliesFailed.Load(),
-		Relay: s.relay.Stats(), Network: s.net.Stats(),
+		SendsRejected:  s.total(countSendsRejected),
+		FlushTimeouts:  s.total(countFlushTimeouts),
+		WaitingForSync: s.waitingForSync(),
+		SlaveTimeouts:  s.total(countSlaveTimeouts),
+		Pulls:          s.total(countPulls),
+		Pulled:         s.total(countPulled),
+		PulledBytes:    s.total(countPulledBytes),
+		ColdPulls:      s.total(countColdPulls),
+		ColdErrors:     s.coldErrors.Load(),
+		PullsDeferred:  s.total(countDeferred),
+		HoldsRejected:  s.total(countHoldsRejected),
+		Control:        s.total(countControl),
+		Undecodable:    s.total(countUndecodable),
+		Panics:         s.panics.Load(),
+		SentBack:       s.retries.SentBack.Load(),
+		SentBackDead:   s.retries.DeadLetters.Load(),
+		RepliesFailed:  s.repliesFailed.Load(),
+		Relay:          s.relay.Stats(),
+		Network:        s.net.Stats(),
 	}
 	for cause := range s.flow {
 		st.FlowControl[cause] = s.flow[cause].count.Load()
@@ -83,8 +94,15 @@ func (s *Server) SampleRates() { s.rates.Sample(now()) }
 func (s *Server) rateCounters(timers timer.Stats) processor.Counters {
 	p := s.produce.Stats()
 	return processor.Counters{
-		Puts: p.Stored, PutBytes: p.StoredBytes, PutsRejected: p.Failed + s.total(countSendsRejected), UserPuts: p.UserStored,
-		GetsFound: s.total(countPullsFound), GetsMissed: s.total(countPullsMissed), Gets: s.total(countPulled),
-		UserGets: s.fetch.UserDelivered(), TimersEnqueued: timers.Enqueued, TimersDelivered: timers.Delivered,
+		Puts:            p.Stored,
+		PutBytes:        p.StoredBytes,
+		PutsRejected:    p.Failed + s.total(countSendsRejected),
+		UserPuts:        p.UserStored,
+		GetsFound:       s.total(countPullsFound),
+		GetsMissed:      s.total(countPullsMissed),
+		Gets:            s.total(countPulled),
+		UserGets:        s.fetch.UserDelivered(),
+		TimersEnqueued:  timers.Enqueued,
+		TimersDelivered: timers.Delivered,
 	}
 }
