@@ -26,6 +26,39 @@ type round struct {
 	early     bool
 }
 
+// cycle is one pass over all half messages, which takes several rounds if a limit ends one early.
+// It belongs to the checker.
+type cycle struct {
+	end       message.QueueOffset
+	continued bool // the last round ended early
+}
+
+// endFor returns the end of the cycle for a round that starts at begin. A continued round keeps the
+// old end. It follows without a pause, so it would otherwise check the copies that were just made,
+// and use up their transactionCheckMax.
+func (c *cycle) endFor(begin message.QueueOffset, halves *store.Queue) message.QueueOffset {
+	if c.end < begin || !c.continued {
+		c.end = halves.Max()
+	}
+	return c.end
+}
+
+// readFailures counts the rounds that have failed to read one half message. It belongs to the
+// checker.
+type readFailures struct {
+	offset message.QueueOffset
+	times  int
+}
+
+// add counts a failure and returns how many there were in a row at this offset.
+func (f *readFailures) add(offset message.QueueOffset) (times int) {
+	if f.offset != offset {
+		*f = readFailures{offset: offset}
+	}
+	f.times++
+	return f.times
+}
+
 // move is a half message that is about to be copied or discarded.
 type move struct {
 	half
@@ -69,8 +102,8 @@ func (s *Service) Round() (again bool) {
 	s.ledger.passed(progress)
 	s.ledger.mu.Unlock()
 	s.stats.rounds.Add(1)
-	s.continued = r.early && progress > r.begin
-	return s.continued
+	s.cycle.continued = r.early && progress > r.begin
+	return s.cycle.continued
 }
 
 // prepare writes all known outcomes to the op queue and then reads it.
@@ -91,11 +124,9 @@ func (r *round) prepare() bool {
 	}
 	r.begin = max(r.progressOf(halfTopic, r.halves), r.ledger.floor) // only this goroutine writes floor
 	r.at = r.begin
-	if r.cycleEnd < r.begin || !r.continued {
-		r.cycleEnd = r.halves.Max()
-	}
-	r.end = min(r.cycleEnd, r.halves.Max(), r.begin+windowMax)
-	r.early = r.end < r.cycleEnd
+	cycleEnd := r.cycle.endFor(r.begin, r.halves)
+	r.end = min(cycleEnd, r.halves.Max(), r.begin+windowMax)
+	r.early = r.end < cycleEnd
 	r.units.queue = r.halves
 	r.readOps()
 	return !r.loops.Stopping()
@@ -240,11 +271,7 @@ func (r *round) read(h *half) (found, stop bool) {
 		}
 	}
 	if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-		if r.unread != r.at {
-			r.unread, r.readFails = r.at, 0
-		}
-		r.readFails++
-		if r.readFails < readTriesMax {
+		if times := r.unread.add(r.at); times < readTriesMax {
 			r.logger.Warn("reading a half message failed; will retry", "offset", r.at, "err", err)
 			return false, true
 		}

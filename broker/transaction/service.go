@@ -92,16 +92,16 @@ type Service struct {
 	stats   counters
 
 	// Owned by the checker.
-	continued bool                // the last round ended early
-	cycleEnd  message.QueueOffset // continued rounds stop here, before the copies they made
-	unread    message.QueueOffset // half message that has failed to read readFails times
-	readFails int
+	cycle  cycle
+	unread readFailures
 
 	loops *loop.Group // the checker and the op writer
 }
 
 type counters struct {
-	commits, rollbacks, unknown, rejected, checks, noProducer, uncheckable, discarded, corrupt, rounds atomic.Uint64
+	commits, rollbacks, unknown, rejected atomic.Uint64 // END_TRANSACTION requests
+	checks, noProducer, uncheckable       atomic.Uint64 // checks: sent, and not sent for either reason
+	discarded, corrupt, rounds            atomic.Uint64
 }
 
 // Stats is a snapshot for metrics.
@@ -122,10 +122,22 @@ type Stats struct {
 
 // New returns a Service that does nothing until Start.
 func New(o Options) *Service {
-	s := &Service{store: o.Store, log: o.Log, progress: o.Progress, producers: o.Producers, caughtUp: o.CaughtUp,
-		discardTopic: o.DiscardTopic, ended: o.Ended,
-		host: o.Host, logger: o.Logger, now: o.Now, ledger: newLedger(), wakeOps: loop.NewSignal(),
-		loops: loop.NewGroup(context.Background()), unread: -1, readQueues: o.ReadQueues}
+	s := &Service{
+		store:        o.Store,
+		log:          o.Log,
+		progress:     o.Progress,
+		producers:    o.Producers,
+		caughtUp:     o.CaughtUp,
+		readQueues:   o.ReadQueues,
+		discardTopic: o.DiscardTopic,
+		ended:        o.Ended,
+		host:         o.Host,
+		logger:       o.Logger,
+		now:          o.Now,
+		ledger:       newLedger(),
+		wakeOps:      loop.NewSignal(),
+		loops:        loop.NewGroup(context.Background()),
+	}
 	s.Configure(o.Settings)
 	return s
 }
@@ -149,15 +161,23 @@ func (s *Service) Stop() error {
 // Stats may be called by any goroutine.
 func (s *Service) Stats() Stats {
 	c := &s.stats
-	out := Stats{Commits: c.commits.Load(), Rollbacks: c.rollbacks.Load(), Unknown: c.unknown.Load(), EndsRejected: c.rejected.Load(),
-		Checks: c.checks.Load(), ChecksUnsent: c.noProducer.Load() + c.uncheckable.Load(), Discarded: c.discarded.Load(),
-		Corrupt: c.corrupt.Load()}
+	out := Stats{
+		Commits:      c.commits.Load(),
+		Rollbacks:    c.rollbacks.Load(),
+		Unknown:      c.unknown.Load(),
+		EndsRejected: c.rejected.Load(),
+		Checks:       c.checks.Load(),
+		ChecksUnsent: c.noProducer.Load() + c.uncheckable.Load(),
+		Discarded:    c.discarded.Load(),
+		Corrupt:      c.corrupt.Load(),
+	}
 	if q := s.store.LookupQueue(halfTopic, 0); q != nil {
 		out.Pending = max(0, int64(q.Max()-s.progressOf(halfTopic, q)))
 	}
 	s.pending.mu.Lock()
 	defer s.pending.mu.Unlock()
-	out.EndsForgotten, out.OpBytes = s.pending.lost, len(s.pending.ops)
+	out.EndsForgotten = s.pending.lost
+	out.OpBytes = len(s.pending.ops)
 	return out
 }
 
