@@ -20,13 +20,19 @@ func (s *Service) sendCheck(h *half, copied *message.Record) {
 		s.logger.Warn("cannot check a half message without real topic or producer group", "offset", copied.QueueOffset)
 		return
 	}
+
 	producers, _ := s.producers.Producers(string(group))
-	// Anyone can join a producer group, but a check contains the message.
+
+	// Any client can join a producer group, but a check contains the message. So it goes only to
+	// those that may publish to the topic.
 	producers = slices.DeleteFunc(producers, func(p clients.Client) bool { return !p.Access.MayPublish(topic) })
 	if len(producers) == 0 {
 		s.stats.noProducer.Add(1)
 		return
 	}
+
+	// Any producer of the group may answer. A random start spreads the checks, and keeps one that
+	// never answers from getting all checks of a transaction.
 	header, record := s.checkRequest(h, copied, topic, id)
 	first := rand.IntN(len(producers))
 	for i := range min(len(producers), checkAttemptsMax) {
@@ -45,14 +51,22 @@ func (s *Service) checkRequest(
 ) (*wire.CheckTransactionStateRequestHeader, []byte) {
 	record := *copied
 	record.Topic, record.QueueID = topic, id
-	record.StoreTimestamp, record.StoreHost = h.StoreTimestamp, h.StoreHost
+	record.StoreTimestamp = h.StoreTimestamp
+	record.StoreHost = h.StoreHost
 	body := make([]byte, record.Size())
 	record.EncodeTo(body)
+
 	uniqKey := string(h.props.Get(message.PropertyUniqKey))
 	half := string(halfTopic)
 	name := s.settings.Load().BrokerName
 	offsetID := string(message.AppendOffsetMsgID(nil, copied.StoreHost, copied.PhyOffset))
-	return &wire.CheckTransactionStateRequestHeader{Topic: &half, TranStateTableOffset: int64(copied.QueueOffset),
-		CommitLogOffset: int64(copied.PhyOffset),
-		MsgID:           &uniqKey, TransactionID: &uniqKey, OffsetMsgID: &offsetID, BrokerName: &name}, body
+	return &wire.CheckTransactionStateRequestHeader{
+		Topic:                &half,
+		TranStateTableOffset: int64(copied.QueueOffset),
+		CommitLogOffset:      int64(copied.PhyOffset),
+		MsgID:                &uniqKey,
+		TransactionID:        &uniqKey,
+		OffsetMsgID:          &offsetID,
+		BrokerName:           &name,
+	}, body
 }

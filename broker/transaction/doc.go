@@ -20,6 +20,11 @@
 // end of the queue and asks the producer about the copy, so an open transaction never blocks
 // progress.
 //
+// For example, half messages 7 and 8 are old enough to be checked, and an op message says that 8
+// has ended. The round appends a copy of 7, at offset 9, sends a check that names 9, and saves 9 as
+// its progress. The producer can now end the transaction through 7, as its own commit would, or
+// through 9, as its response does. Both have the same identity, so only the first has an effect.
+//
 // # Decisions
 //
 // Unlike in Apache, the first decision is final. A transaction is open only while its newest copy

@@ -24,6 +24,7 @@ func (s *Service) End(h *wire.EndTransactionRequestHeader) wire.Reply {
 		s.stats.rejected.Add(1)
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: fmt.Sprintf("commitOrRollback field wrong: %d", h.CommitOrRollback)}
 	}
+
 	reply := s.end(h, commit)
 	if reply.Code != wire.ResponseSuccess {
 		s.stats.rejected.Add(1)
@@ -34,16 +35,20 @@ func (s *Service) End(h *wire.EndTransactionRequestHeader) wire.Reply {
 var notFound = wire.Reply{Code: wire.ResponseSystemError, Remark: "Find prepared transaction message failed"}
 
 func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Reply {
+	// The client chooses the offset. Apache RocketMQ accepts any record there; here it must be a
+	// half message.
 	var m half
-	if _, err := s.store.ReadMessage(message.PhyOffset(h.CommitLogOffset), &m.View, s.caughtUp); err != nil ||
-		string(m.Topic) != string(halfTopic) {
-		// Apache RocketMQ accepts any record at the offset; here it must be a half message.
+	_, err := s.store.ReadMessage(message.PhyOffset(h.CommitLogOffset), &m.View, s.caughtUp)
+	if err != nil || string(m.Topic) != string(halfTopic) {
+		// A wrong or expired offset is the client's problem, and is not logged.
 		if err != nil && !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
 			s.logger.Error("reading a half message failed", "position", h.CommitLogOffset, "err", err)
 		}
 		return notFound
 	}
 	m.props.Parse(m.Properties)
+
+	// These checks and their order are Apache's.
 	fromCheck := h.FromTransactionCheck != nil && *h.FromTransactionCheck
 	if !fromCheck && s.endsTooLate(&m) {
 		return wire.Reply{Code: wire.ResponseIllegalOperation}
@@ -60,24 +65,36 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) wire.Rep
 // decide ends a transaction, unless it has ended before.
 func (s *Service) decide(m *half, commit bool) wire.Reply {
 	id := m.identity()
+
+	// Both locks are held until the decision is stored. The first keeps the topic from being
+	// deleted after the check below. The second makes a concurrent decision, or a round's copy,
+	// find the transaction ended.
 	defer s.store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
+
 	newest, open := s.ledger.current(id, m.QueueOffset)
 	if commit && s.topicDeleted(m) {
 		return wire.Reply{Code: wire.ResponseTopicNotExist, Remark: "the topic was deleted after the half message was sent"}
 	}
+
 	if !open {
 		if decided, discarded := s.ledger.discarded.get(id); decided || !discarded {
 			return s.endedBefore(m, id, commit)
 		}
+
+		// A discarded transaction may still be decided. It is opened again first, because after a
+		// crash Recover looks for commits only among the open ones.
 		var rejection *wire.Error
 		if newest, rejection = s.reopen(m, id); rejection != nil {
 			return rejection.Reply()
 		}
 	}
+
 	topic := m.props.Get(message.PropertyRealTopic) // the commit removes the property
 	if commit {
+		// The message comes before the op entry. If the append fails, or a crash loses it, the
+		// transaction stays open and is checked.
 		if rejection := s.commit(m); rejection != nil {
 			return rejection.Reply()
 		}
@@ -85,10 +102,13 @@ func (s *Service) decide(m *half, commit bool) wire.Reply {
 		s.countEnd(m, topic, true)
 		return wire.Reply{}
 	}
+
 	s.settle(id, m.QueueOffset, newest, false)
 	s.countEnd(m, topic, false)
-	// Recover finds a commit by its message, but the op message is the only record of a rollback.
-	if s.flushOps() != nil {
+
+	// Recover finds a commit by its message, but the op message is the only record of a rollback,
+	// so it is written at once.
+	if err := s.flushOps(); err != nil {
 		s.wakeOps.Notify() // retries, and logs the error
 	}
 	return wire.Reply{}
@@ -108,15 +128,21 @@ func (s *Service) countEnd(m *half, topic []byte, commit bool) {
 // settle records a decision that named the half message at offset. The caller holds ledger.mu.
 func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit bool) {
 	s.ledger.committed.put(id, commit)
+
+	// Its record stays in the discard topic, from which Recover and Resume would take it for
+	// undecided. So the decision is also stored by identity.
 	if _, discarded := s.ledger.discarded.get(id); discarded {
 		s.ledger.discarded.put(id, true)
 		if err := s.appendOpMessage(decidedQueue, slices.Clone(id[:])); err != nil {
 			s.logger.Error("recording the end of a discarded transaction failed", "offset", offset, "err", err)
 		}
 	}
+
+	// Op entries name offsets, not transactions. The newest copy needs one, or it would be checked
+	// after a restart. So does the one that was named, if the saved progress is still before it.
 	for _, at := range slices.Compact([]message.QueueOffset{newest, offset}) {
 		s.ledger.close(at)
-		if s.pending.add(at, s.now(), s.settings.Load().OpBytesMax) {
+		if wake := s.pending.add(at, s.now(), s.settings.Load().OpBytesMax); wake {
 			s.wakeOps.Notify()
 		}
 	}
@@ -124,11 +150,16 @@ func (s *Service) settle(id identity, offset, newest message.QueueOffset, commit
 
 // endedBefore responds to a decision that has no effect. The caller holds ledger.mu.
 func (s *Service) endedBefore(m *half, id identity, commit bool) wire.Reply {
+	// A repetition is normal: the producer's own commit and its response to a check can cross.
 	first, known := s.ledger.committed.get(id)
 	if known && first == commit {
 		return wire.Reply{}
 	}
+
 	attrs := append(m.logAttrs(), "ignored", decisionName(commit))
+
+	// The first decision is forgotten, or was made before a restart. This one may well agree with
+	// it, so the response is a success.
 	if !known {
 		s.logger.Warn("ignoring a repeated or conflicting decision of an ended transaction", attrs...)
 		return wire.Reply{Remark: "ignored: the half message is no longer open"}
@@ -157,6 +188,8 @@ func (s *Service) commit(m *half) *wire.Error {
 	if !ok {
 		return wire.NewError(wire.ResponseSystemError, "the half message has no valid REAL_TOPIC and REAL_QID")
 	}
+
+	// The message goes to the queue that its producer chose, even if the topic has shrunk since.
 	if n := s.readQueues(record.Topic); int32(record.QueueID) >= n {
 		s.logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
 			"queue", record.QueueID, "readQueueNums", n, "hint", "raise readQueueNums until the queue is consumed")
@@ -184,6 +217,7 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 	if err != nil {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
 	}
+
 	var m half
 	if _, err := s.store.ReadMessage(at, &m.View, s.caughtUp); err != nil {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
@@ -193,6 +227,8 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 	}
 	m.props.Parse(m.Properties)
 	id := m.identity()
+
+	// As in decide, the checks must still hold when the half message is appended.
 	defer s.store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
@@ -202,6 +238,8 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 	if s.topicDeleted(&m) {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": its topic was deleted")
 	}
+
+	// The discarded record has no offset in the half queue. With -1, only a copy can count as open.
 	if _, open := s.ledger.current(id, -1); open {
 		return nil // resumed before
 	}
@@ -212,6 +250,7 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 // reopen appends an unchecked half message for a discarded transaction and returns its offset. The
 // caller holds ledger.mu.
 func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error) {
+	// The checks start over. The property stays, since Recover knows a copy by it.
 	m.props.Set(nameCheckTimes, []byte("0"))
 	copied := store.Message{Record: m.renewed()}
 	copied.Topic, copied.QueueID = halfTopic, 0

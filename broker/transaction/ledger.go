@@ -41,6 +41,7 @@ func (l *ledger) isClosed(offset message.QueueOffset) bool {
 
 // current returns the newest copy of the half message at offset, and whether that is open.
 func (l *ledger) current(id identity, offset message.QueueOffset) (newest message.QueueOffset, open bool) {
+	// A producer's own commit names the first half message, which a round may have copied since.
 	if at, copied := l.newest[id]; copied {
 		offset = max(offset, at)
 	}
@@ -55,6 +56,7 @@ func (l *ledger) isCurrent(id identity, offset message.QueueOffset) bool {
 
 // copied records the newest copy of a half message.
 func (l *ledger) copied(id identity, offset message.QueueOffset) {
+	// At the limit a known transaction is still updated, or it would point to a closed copy.
 	if _, known := l.newest[id]; known || len(l.newest) < copiesMax {
 		l.newest[id] = offset
 	}
@@ -78,6 +80,7 @@ func (r *recent) get(id identity) (value, ok bool) {
 }
 
 func (r *recent) put(id identity, value bool) {
+	// Dropping a whole generation bounds the memory without tracking ages.
 	if r.young == nil || len(r.young) >= recentMax {
 		r.young, r.old = make(map[identity]bool), r.young
 	}

@@ -70,18 +70,19 @@ func (l *opBuffer) add(offset message.QueueOffset, now message.Millis, opBytesMa
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.ops) >= opPendingBytesMax {
-		l.lost++
+		l.lost++ // the ledger still knows the outcome until a restart
 		return false
 	}
+
 	if len(l.ops) == 0 {
-		l.since, wake = now, true
+		l.since = now
+		wake = true
 	}
 	l.ops = appendOp(l.ops, offset)
 	return wake || len(l.ops) > opBytesMax
 }
 
-// takeOps removes and returns the unwritten op entries. putBack restores those that could not be
-// written.
+// takeOps removes and returns the unwritten op entries.
 func (l *opBuffer) takeOps() []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -90,10 +91,12 @@ func (l *opBuffer) takeOps() []byte {
 	return ops
 }
 
+// putBack restores entries that could not be written, ahead of those that were added meanwhile.
 func (l *opBuffer) putBack(ops []byte, now message.Millis) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.ops, l.since = append(ops, l.ops...), now
+	l.ops = append(ops, l.ops...)
+	l.since = now
 }
 
 // waiting returns the size of the unwritten op entries and the time of the oldest.

@@ -55,7 +55,7 @@ func (h *half) committed() (r message.Record, ok bool) {
 	r = h.View.Record()
 	r.Topic, r.QueueID = topic, id
 	r.SysFlag = r.SysFlag&^message.SysFlagTransactionMask | message.SysFlagTransactionCommit
-	r.PreparedTransactionOffset = h.PhyOffset
+	r.PreparedTransactionOffset = h.PhyOffset // recoverCommits finds the half message by this
 	h.props.Delete(message.PropertyRealTopic)
 	h.props.Delete(message.PropertyRealQueueID)
 	r.Properties = h.props.AppendTo(nil)
@@ -100,6 +100,7 @@ func (h *half) countCheck() {
 // notePrepared records the first offset of a message that is copied during its immunity
 // (renewImmunityHalfMessageInner).
 func (h *half) notePrepared() {
+	// A copy of a copy keeps the first offset, from whose store time the age counts.
 	if _, ok := parseNumber(h.props.Get(message.PropertyTranPreparedQueueOffset)); !ok {
 		h.props.Set(namePreparedAt, strconv.AppendInt(nil, int64(h.QueueOffset), 10))
 	}
@@ -113,6 +114,8 @@ func (h *half) immunity(otherwise message.Millis) (age message.Millis, own bool)
 		return otherwise, false
 	}
 	seconds, ok := parseNumber(text)
+
+	// As in Apache RocketMQ, -1 or a value that is no number stands for transactionTimeOut.
 	if !ok || seconds == -1 {
 		return otherwise, true
 	}
@@ -135,6 +138,7 @@ func (s *Service) endsTooLate(h *half) bool {
 // used, because it comes from the producer's clock. The age is unknown if the clock was set back,
 // the first record has expired, or h was copied for a check and does not refer to it.
 func (s *Service) age(h *half) (age message.Millis, known bool) {
+	// A copy's own store time would make the transaction young again in every round.
 	stored := h.StoreTimestamp
 	if n, ok := parseNumber(h.props.Get(message.PropertyTranPreparedQueueOffset)); ok {
 		q, first := s.store.LookupQueue(halfTopic, 0), message.QueueOffset(n)
@@ -147,6 +151,9 @@ func (s *Service) age(h *half) (age message.Millis, known bool) {
 	} else if _, checked := h.checkTimes(); checked {
 		return 0, false
 	}
+
+	// A store time far in the future would otherwise stop the round at this message until the clock
+	// has caught up.
 	age = s.now() - stored
 	return max(age, 0), age >= -clockSlack
 }
@@ -165,6 +172,8 @@ func inMillis(seconds int64) message.Millis {
 // identity is equal for all copies of a half message. UNIQ_KEY alone would suffice for well-behaved
 // clients.
 func (h *half) identity() identity {
+	// Only what a copy keeps goes in. Producers choose all of it, and a collision would let one
+	// transaction end another, so a checksum would not do.
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 256), uint64(h.BornTimestamp))
 	b = binary.BigEndian.AppendUint32(b, h.BodyCRC)
 	for _, name := range [...]string{

@@ -81,53 +81,69 @@ const (
 // once. Only the checker, or a test that has not called Start, may call it.
 func (s *Service) Round() (again bool) {
 	r := &round{Service: s, started: s.now()}
-	if !r.prepare() {
+	if ok := r.prepare(); !ok {
 		return false
 	}
 	progress := r.run()
 	opProgress := r.ops.doneBelow(progress, r.opBegin)
-	// The progress must not reach the disk before the copies and commits that justify it.
+
+	// The progress must not reach the disk before the copies and commits that justify it. A power
+	// cut could otherwise leave an open transaction behind it, which no round would check.
 	if progress > r.begin || opProgress > r.opBegin {
 		if err := s.log.Durable(s.store.Wrote()); err != nil {
 			s.logger.Warn("progress of transaction checks not saved: syncing the log failed", "err", err)
 			return false
 		}
 	}
+
+	// A failure to write the file costs only a longer scan after a restart, so the round goes on.
 	s.save(halfTopic, r.begin, progress)
 	s.save(opTopic, r.opBegin, opProgress)
 	if err := s.progress.Persist(); err != nil {
 		s.logger.Error("saving the progress of transaction checks failed", "err", err)
 	}
+
 	s.ledger.mu.Lock()
 	s.ledger.passed(progress)
 	s.ledger.mu.Unlock()
+
 	s.stats.rounds.Add(1)
+
+	// Without progress, an immediate next round would end at the same place, again and again.
 	s.cycle.continued = r.early && progress > r.begin
 	return s.cycle.continued
 }
 
 // prepare writes all known outcomes to the op queue and then reads it.
 func (r *round) prepare() bool {
+	// The op messages must also be dispatched, or the round would not see them. So must the copies
+	// of the last round.
 	err := r.flushOps()
 	if err == nil {
 		err = r.caughtUp(r.store.Wrote(), time.Now().Add(dispatchWait))
 	}
 	if err != nil {
-		if !r.loops.Stopping() {
+		if !r.loops.Stopping() { // a shutdown is no reason for a warning
 			r.logger.Warn("skipping a round of transaction checks", "err", err)
 		}
 		return false
 	}
+
 	r.halves = r.store.LookupQueue(halfTopic, 0)
 	if r.halves == nil || r.halves.Gone() {
-		return false
+		return false // there are no half messages
 	}
-	r.begin = max(r.progressOf(halfTopic, r.halves), r.ledger.floor) // only this goroutine writes floor
+
+	// The ledger has forgotten what is before floor, so a round must not go back there, whatever
+	// the offset table says. Only this goroutine writes floor, so it reads it without the lock.
+	r.begin = max(r.progressOf(halfTopic, r.halves), r.ledger.floor)
 	r.at = r.begin
 	cycleEnd := r.cycle.endFor(r.begin, r.halves)
 	r.end = min(cycleEnd, r.halves.Max(), r.begin+windowMax)
 	r.early = r.end < cycleEnd
 	r.units.queue = r.halves
+
+	// After a Stop, readOps may have missed op messages, and ended transactions would be checked.
 	r.readOps()
 	return !r.loops.Stopping()
 }
@@ -138,10 +154,14 @@ func (s *Service) progressOf(topic []byte, q *store.Queue) message.QueueOffset {
 	if !ok {
 		return q.Min()
 	}
+
+	// Retention can pass the offset, and a queue that has lost its end can be shorter than it.
 	return max(q.Min(), min(offset, q.Max()))
 }
 
+// save puts the progress in a queue into the offset table.
 func (s *Service) save(topic []byte, before, now message.QueueOffset) {
+	// An idle round must not change the table, which would then be written every time.
 	stored, ok := s.progress.Query(groupBytes, topic, 0)
 	if ok && stored == now || !ok && now == before {
 		return
@@ -160,6 +180,8 @@ func (r *round) readOps() {
 	r.ops.end = r.opBegin
 	units := units{queue: q}
 	for op := r.opBegin; op < end && !r.loops.Stopping(); op++ {
+		// An unreadable op message does not stop the round. At worst its transactions are checked
+		// again.
 		last := message.QueueOffset(-1)
 		var v message.View
 		if u, err := units.at(op, end); err == nil && !u.Hidden() {
@@ -179,6 +201,8 @@ func (r *round) readOps() {
 // mark records that a half message has ended. It returns offset if the op message is still needed,
 // or -1 if the offset is before the progress or does not exist.
 func (r *round) mark(offset message.QueueOffset) message.QueueOffset {
+	// An offset beyond the queue will belong to a future half message, which must not count as
+	// ended.
 	if offset < r.begin || offset >= r.halves.Max() {
 		return -1
 	}
@@ -199,10 +223,12 @@ func (r *round) run() (progress message.QueueOffset) {
 			r.early = true
 			break
 		}
+
+		// Most transactions have ended, and their half messages need not be read.
 		if r.marked(r.at) {
 			continue
 		}
-		if !r.visit() {
+		if goOn := r.visit(); !goOn {
 			break
 		}
 		if len(r.batch) >= batchMax || r.size >= batchBytesMax {
@@ -211,6 +237,8 @@ func (r *round) run() (progress message.QueueOffset) {
 			}
 		}
 	}
+
+	// However the loop has ended, the progress may pass the batch only once that is appended.
 	if failed, ok := r.flush(); !ok {
 		return failed
 	}
@@ -232,27 +260,38 @@ func (r *round) visit() bool {
 	}
 	m.props.Parse(m.Properties)
 	m.id = m.identity()
+
+	// A copy would be newer than the deletion, and could be committed to a new topic of that name.
 	if r.topicDeleted(&m.half) {
 		r.logger.Info("dropping half message of deleted topic", m.logAttrs()...)
 		return true
 	}
+
+	// A message of unknown age is checked: an extra check is harmless, but waiting could last
+	// forever.
 	age, known := r.age(&m.half)
 	immunity, own := m.immunity(r.settings.Load().TimeOut)
 	times, checked := m.checkTimes()
 	switch {
 	case checked && times >= int64(r.settings.Load().CheckMax), age > r.settings.Load().ReservedTime:
-		m.kind, m.record = moveDiscard, m.discarded()
+		// The producer has had its checks, or retention is about to delete the message.
+		m.kind = moveDiscard
+		m.record = m.discarded()
 	case known && own && age <= immunity:
-		// Apache RocketMQ counts a check here, so a message with a long immunity is discarded
+		// Its own immunity can be long, so it is copied out of the way of the messages behind it.
+		// That does not count as a check. In Apache RocketMQ it does, which discards such a message
 		// unchecked.
 		m.notePrepared()
-		m.kind, m.record = moveImmune, m.renewed()
+		m.kind = moveImmune
+		m.record = m.renewed()
 	case known && !checked && age <= immunity:
 		return false // the remaining messages are younger
 	default:
 		m.countCheck()
-		m.kind, m.record = moveCheck, m.renewed()
+		m.kind = moveCheck
+		m.record = m.renewed()
 	}
+
 	r.batch = append(r.batch, m)
 	r.size += m.record.Size()
 	return true
@@ -270,12 +309,16 @@ func (r *round) read(h *half) (found, stop bool) {
 			return true, false
 		}
 	}
+
+	// An I/O error may pass, so the transaction is not given up at once. If it lasts, one message
+	// must not block the checks of all others.
 	if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
 		if times := r.unread.add(r.at); times < readTriesMax {
 			r.logger.Warn("reading a half message failed; will retry", "offset", r.at, "err", err)
 			return false, true
 		}
 	}
+
 	r.stats.corrupt.Add(1)
 	r.logger.Error("skipping corrupt or deleted half message; its transaction is lost", "offset", r.at, "err", err)
 	return false, false
@@ -286,13 +329,16 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 	if len(r.batch) == 0 {
 		return 0, true
 	}
-	defer func() { clear(r.batch); r.batch, r.size = r.batch[:0], 0 }()
+	defer r.clearBatch()
+
+	// The topic is created on first use, and before appendBatch takes the ledger's lock.
 	if slices.ContainsFunc(r.batch, func(m move) bool { return m.kind == moveDiscard }) {
 		if rejection := r.discardTopic(); rejection != nil {
 			r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", rejection)
 			return r.batch[0].offset, false
 		}
 	}
+
 	end, progress, ok := r.appendBatch()
 	// A producer may respond at once, so the copy must be readable first. Copies that are not
 	// confirmed in time are checked in the next round.
@@ -306,15 +352,27 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 	return progress, ok
 }
 
+// clearBatch empties the batch and lets go of its records.
+func (r *round) clearBatch() {
+	clear(r.batch)
+	r.batch = r.batch[:0]
+	r.size = 0
+}
+
 // appendBatch appends the moves whose transactions are still open and returns the end of the log.
 // The other results are those of flush.
 func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffset, ok bool) {
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
+
+	// A producer may have ended a transaction since visit, and a copy would open it again. The lock
+	// is held until the copies are in the ledger, so that no decision comes in between. This also
+	// drops a message that a round before a crash has already copied.
 	r.batch = slices.DeleteFunc(r.batch, func(m move) bool { return !r.ledger.isCurrent(m.id, m.offset) })
 	if len(r.batch) == 0 {
 		return 0, 0, true
 	}
+
 	messages := make([]store.Message, len(r.batch))
 	for i := range r.batch {
 		messages[i].Record = r.batch[i].record
@@ -324,9 +382,14 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 		r.logger.Warn("transaction checks paused: copying half messages failed", "err", err)
 		return 0, r.batch[0].offset, false
 	}
+
+	// The progress stops at the first failure. The copies after it are stored all the same, and the
+	// ledger must know them.
 	ok = true
 	for i := range r.batch {
-		switch m, stored := &r.batch[i], &messages[i]; {
+		m := &r.batch[i]
+		stored := &messages[i]
+		switch {
 		case stored.Err != nil:
 			if err := r.moveFailed(m, stored.Err); err != nil && ok {
 				r.logger.Warn("transaction checks paused: copying a half message failed", "offset", m.offset, "err", err)
@@ -334,12 +397,15 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 			}
 		case m.kind == moveDiscard:
 			r.gaveUp(m)
-		case r.topicDeleted(&m.half): // since visit, so the copy may be newer than the deletion
+		case r.topicDeleted(&m.half):
+			// The topic was deleted since visit. The copy may be newer than the deletion and would
+			// look valid, so it is rolled back.
 			r.settle(m.id, m.offset, stored.QueueOffset, false)
 		default:
 			r.ledger.close(m.offset)
 			r.ledger.copied(m.id, stored.QueueOffset)
-			m.record, m.copied = stored.Record, true
+			m.record = stored.Record // with the offsets that the check must name
+			m.copied = true
 		}
 	}
 	return end, progress, ok
@@ -363,9 +429,13 @@ func (r *round) moveFailed(m *move, err error) error {
 	if rejection := r.discardTopic(); rejection != nil {
 		return rejection
 	}
+
+	// The record goes as it was stored, without what this round has added to its properties.
 	whole := store.Message{Record: m.View.Record()}
 	whole.Topic, whole.QueueID = discardTopic, 0
 	if failed := r.log.Send(&whole, false); failed != nil {
+		// Without an error in the record, the log is overloaded. With one, nothing more can be
+		// tried.
 		if whole.Err == nil {
 			return failed
 		}
@@ -395,7 +465,9 @@ func (o *opOrder) add(op, last message.QueueOffset) {
 	if o.stride == 0 {
 		o.stride, o.named = 1, -1
 	}
-	o.named, o.end = max(o.named, last), op+1
+
+	o.named = max(o.named, last)
+	o.end = op + 1
 	o.since++
 	if o.since < o.stride {
 		return
@@ -405,18 +477,26 @@ func (o *opOrder) add(op, last message.QueueOffset) {
 	if len(o.steps) < opStepsMax {
 		return
 	}
+
+	// Keep every second step to bound the memory. A coarser answer only makes the next round read
+	// some op messages again.
 	for i := range opStepsMax / 2 {
 		o.steps[i] = o.steps[2*i+1]
 	}
-	o.steps, o.stride = o.steps[:opStepsMax/2], o.stride*2
+	o.steps = o.steps[:opStepsMax/2]
+	o.stride *= 2
 }
 
 // doneBelow returns the offset of the first op message that may refer to a half message at or after
 // progress.
 func (o *opOrder) doneBelow(progress, begin message.QueueOffset) message.QueueOffset {
+	// There are no op messages, or all of them are about half messages before the progress.
 	if o.end == 0 || o.named < progress {
 		return max(o.end, begin)
 	}
+
+	// Transactions end in any order. An op message that names a later half message must be read
+	// again after a restart, or that transaction would be open again.
 	done := begin
 	for _, s := range o.steps {
 		if s.named >= progress {
@@ -438,11 +518,15 @@ type units struct {
 // at returns the unit at offset, which is before end.
 func (u *units) at(offset, end message.QueueOffset) (store.Unit, error) {
 	c := &u.cursor
+
+	// The offset is usually in the cursor's buffer. After a long run of ended transactions, a new
+	// cursor is cheaper than stepping there.
 	for offset-c.Offset() <= message.QueueOffset(len(u.buf)) && c.Offset() < offset && c.Next() {
 		if c.Offset() == offset {
 			return *c.Unit(), nil
 		}
 	}
+
 	*c = u.queue.Cursor(offset, end, u.buf[:], store.Blocking)
 	if !c.Next() {
 		return store.Unit{}, cmp.Or(c.Err(), store.ErrNoRecord)

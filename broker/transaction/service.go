@@ -72,7 +72,7 @@ type Options struct {
 
 // Service manages the transactions of a broker.
 type Service struct {
-	settings     atomic.Pointer[Settings]
+	settings     atomic.Pointer[Settings] // replaced as a whole by Configure
 	store        *store.Store
 	log          Log
 	progress     Progress
@@ -186,8 +186,9 @@ func (s *Service) check(ctx context.Context) {
 	pause := s.settings.Load().Interval
 	for loop.Sleep(ctx, pause) {
 		pause = s.settings.Load().Interval
+
 		if again := s.Round(); again {
-			pause = 0
+			pause = 0 // a limit has ended the round, and the remaining messages are just as due
 		}
 	}
 }
@@ -203,14 +204,21 @@ func (s *Service) writeOps(ctx context.Context) {
 		case <-s.wakeOps:
 		case <-timer.C:
 		}
+
+		// The timer need not run while nothing waits, because the first entry sends a wake-up.
 		bytes, since := s.pending.waiting()
 		if bytes == 0 {
 			continue
 		}
-		if left := since + s.settings.Load().OpInterval - s.now(); bytes <= s.settings.Load().OpBytesMax && left > 0 {
+
+		// Commits share an op message to save appends. Waiting is safe: after a crash,
+		// recoverCommits finds them by their messages.
+		left := since + s.settings.Load().OpInterval - s.now()
+		if bytes <= s.settings.Load().OpBytesMax && left > 0 {
 			timer.Reset(time.Duration(left) * time.Millisecond)
 			continue
 		}
+
 		if err := s.flushOps(); err != nil {
 			s.logger.Warn("writing op messages failed; will retry", "err", err)
 			timer.Reset(retryPause)
@@ -225,6 +233,7 @@ func (s *Service) flushOps() error {
 	for ops := s.pending.takeOps(); len(ops) > 0; {
 		body, rest := splitOps(ops, s.settings.Load().OpBytesMax)
 		if err := s.appendOpMessage(0, body); err != nil {
+			// ops still starts with body, so nothing is lost and nothing written is repeated.
 			s.pending.putBack(ops, s.now())
 			return errors.Join(errOpNotWritten, err)
 		}
