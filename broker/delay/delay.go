@@ -104,6 +104,7 @@ type Service struct {
 func Open(o Options) (*Service, error) {
 	s := &Service{opts: o, logger: o.Logger, file: statefile.New(o.FS, o.Path, o.Logger), loops: loop.NewGroup(context.Background())}
 	s.target = Target{Store: o.Store, Appender: o.Appender, ReadQueues: o.ReadQueues, Logger: o.Logger}
+
 	for i, wait := range o.Levels {
 		s.levels = append(s.levels, newLevel(s, message.QueueID(i), message.Millis(wait)))
 	}
@@ -127,13 +128,17 @@ func (s *Service) Start() {
 	s.hasUnknownLevels = s.warnUnknown()
 	// Even a clean shutdown leaves position before the end of the log if hasUnknownLevels was set.
 	uncounted := s.position.Load() >= 0 && message.PhyOffset(s.position.Load()) < s.opts.Store.Wrote()
+
+	// The scan can be long, so it does not hold up the start of the broker. No level runs before it
+	// has finished, or that would repeat what the scan is about to count.
 	s.loops.Go(func(ctx context.Context) {
 		if s.opts.Crashed || s.source != sysio.SourceMain || uncounted {
 			s.countDelivered()
-			if s.stopping() {
+			if s.loops.Stopping() {
 				return // the scan may be incomplete
 			}
 		}
+
 		s.counted.Store(true)
 		for _, l := range s.levels {
 			s.loops.Go(l.run)
@@ -168,12 +173,12 @@ func (s *Service) warnUnknown() (any bool) {
 	return any
 }
 
-// stopping reports whether Stop was called.
-func (s *Service) stopping() bool { return s.loops.Stopping() }
-
 // advanced records that an offset has advanced by n.
 func (s *Service) advanced(n int64) {
 	s.changes.Add(1)
+
+	// As in Apache RocketMQ, the data version grows once per step. n can be large, so this asks
+	// whether a multiple was passed and not whether one was hit.
 	step := max(s.opts.VersionStep, 1)
 	if after := s.updates.Add(n); after/step != (after-n)/step {
 		s.mu.Lock()
@@ -190,14 +195,18 @@ func (s *Service) persistLoop(ctx context.Context) {
 	check := time.NewTicker(logCheckInterval)
 	defer check.Stop()
 	for {
+		// The first save comes at once, so that another crash does not repeat the scan.
 		if err := s.Persist(); err != nil {
 			s.logger.Error("saving delayOffset.json failed", "err", err)
 		}
+
 		for due := false; !due; {
 			select {
 			case <-ctx.Done():
 				return
 			case <-check.C:
+				// Save early if the crash scan would get long. That cannot help while position is
+				// frozen.
 				due = !s.hasUnknownLevels && int64(s.opts.Store.Wrote())-s.position.Load() >= ScanDistanceMax
 			case <-persist.C:
 				due = true
@@ -213,12 +222,16 @@ func (s *Service) Persist() error {
 	if !s.counted.Load() {
 		return nil
 	}
+
 	s.persistMu.Lock()
 	defer s.persistMu.Unlock()
 	shot := s.snapshot()
 	if shot.generation == s.saved {
 		return nil
 	}
+
+	// If a power cut kept the offsets and not the copies that they count, those messages would
+	// never be delivered.
 	if err := s.opts.Appender.Durable(shot.wrote); err != nil {
 		return fmt.Errorf("waiting for delivered messages to be durable: %w", err)
 	}
@@ -226,6 +239,7 @@ func (s *Service) Persist() error {
 	if err != nil {
 		return err
 	}
+
 	s.saved = shot.generation
 	s.position.Store(int64(shot.position))
 	return nil

@@ -18,12 +18,15 @@ func (s *Service) countDelivered() {
 	if from >= end {
 		return
 	}
+
 	search := &copySearch{s: s}
 	records := s.opts.Store.Records(from)
-	for !s.stopping() && records.Next(end) {
+	for !s.loops.Stopping() && records.Next(end) {
 		search.visit(&records.View)
 	}
-	if err := records.Err(); err != nil && !s.stopping() {
+
+	// Repeating a few messages is better than delivering none.
+	if err := records.Err(); err != nil && !s.loops.Stopping() {
 		s.logger.Warn("scan for delivered delayed messages failed; some may be delivered twice", "from", from, "end", end, "err", err)
 	}
 	if n := s.found.Load(); n > 0 {
@@ -34,6 +37,8 @@ func (s *Service) countDelivered() {
 // searchFrom returns the first offset at which an uncounted copy can be: after both the saved
 // position and the oldest due message. If no message is due, it returns end.
 func (s *Service) searchFrom(end message.PhyOffset) message.PhyOffset {
+	// A copy comes after its source in the log. A level whose next message was never due has no
+	// uncounted copy, so a broker with only distant messages scans nothing.
 	from := end
 	for _, l := range s.levels {
 		if unit, err := l.open().UnitAt(l.next); err == nil && l.mayBeDelivered(unit) {
@@ -49,6 +54,9 @@ func (l *level) mayBeDelivered(u store.Unit) bool {
 	due := message.Millis(u.Tags)
 	stored, _ := l.queue.StoreTimeAt(l.next)
 	latest, setBack := l.s.opts.Store.LatestTimeSince(u.Phy)
+
+	// A copy would have a store time at or after due. That rules one out only if the clock has not
+	// gone back since, and the level still has the delay with which due was computed.
 	return setBack || due <= latest || due != stored+l.wait
 }
 
@@ -62,6 +70,9 @@ type copySearch struct {
 // visit counts a record if it is the copy of a level's next message.
 func (c *copySearch) visit(v *message.View) {
 	c.copied = v
+
+	// A copy keeps REAL_TOPIC and DELAY, which tell it from other records and name its level. Its
+	// source has them too, but is in the schedule topic.
 	text := c.copied.Properties
 	if !bytes.Contains(text, nameRealTopic) || string(c.copied.Topic) == message.ScheduleTopic {
 		return
@@ -71,9 +82,12 @@ func (c *copySearch) visit(v *message.View) {
 	if !ok || number < 1 || int(number) > len(c.s.levels) {
 		return
 	}
+
 	if c.s.opts.Store.TopicDeletedAfter(string(c.copied.Topic), c.copied.PhyOffset) {
 		return // its source is skipped too
 	}
+
+	// A level delivers in order, so its copies come in the order of its queue.
 	l := c.s.levels[number-1]
 	if c.isCopyOfNext(l) {
 		l.advance(l.next + 1)
@@ -91,22 +105,31 @@ func (c *copySearch) isCopyOfNext(l *level) bool {
 		}
 		var v message.View
 		c.source, err = q.ReadRecord(c.source[:0], l.next, unit, &v)
+
 		var record message.Record
 		deliverable := false
 		if err == nil {
 			record, deliverable = Restore(&v)
 			deliverable = deliverable && !c.s.opts.Store.TopicDeletedAfter(string(record.Topic), unit.Phy)
 		}
+
+		// Delivery skips such a message without a copy. The scan must pass it too, or it would
+		// match none of the level's later copies.
 		if unit.IsPreBlank() || errors.Is(err, store.ErrNoRecord) || err == nil && !deliverable {
-			l.advance(l.next + 1) // it has no copy
+			l.advance(l.next + 1)
 			continue
 		}
-		k := c.copied // its queue may differ, but REAL_QID is in the properties
-		return err == nil && bytes.Equal(record.Topic, k.Topic) && sameProperties(record.Properties, k.Properties) &&
-			record.BornTimestamp == k.BornTimestamp && record.BornHost == k.BornHost && record.BodyCRC == k.BodyCRC &&
-			record.ReconsumeTimes == k.ReconsumeTimes && record.Flag == k.Flag
+		return err == nil && isCopy(&record, c.copied)
 	}
 	return false
+}
+
+// isCopy reports whether v is the delivery of source. A wrong match would lose a message, so it
+// compares more than UNIQ_KEY. The queue may differ, but REAL_QID is in the properties.
+func isCopy(source *message.Record, v *message.View) bool {
+	return bytes.Equal(source.Topic, v.Topic) && sameProperties(source.Properties, v.Properties) &&
+		source.BornTimestamp == v.BornTimestamp && source.BornHost == v.BornHost && source.BodyCRC == v.BodyCRC &&
+		source.ReconsumeTimes == v.ReconsumeTimes && source.Flag == v.Flag
 }
 
 // sameProperties compares the properties of a message and its copy, except for those that an append

@@ -48,6 +48,8 @@ func newLevel(s *Service, id message.QueueID, wait message.Millis) *level {
 
 // notify wakes run if it is parked.
 func (l *level) notify() {
+	// Dispatch calls this for every arrival. A level that is not parked needs no wake-up: it is
+	// delivering, or sleeps for an earlier message. It then costs only the load.
 	if l.asleep.Load() && l.asleep.CompareAndSwap(true, false) {
 		l.wake.Notify()
 	}
@@ -66,6 +68,9 @@ func (l *level) correct() {
 	q := l.open()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	// Retention may have passed the offset. Or a power cut has shortened the queue, and new
+	// messages below the offset would be skipped.
 	from, to := l.next, min(max(l.next, q.Min()), q.Max())
 	if from == to {
 		return
@@ -73,6 +78,7 @@ func (l *level) correct() {
 	l.next = to
 	l.published.Store(int64(to))
 	l.s.changes.Add(1)
+
 	if !l.known {
 		l.known = true // no offset was stored, so this is not a correction
 		return
@@ -86,11 +92,12 @@ func (l *level) correct() {
 func (l *level) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		sleep, idle := l.deliverBatch()
+
 		switch {
 		case idle:
 			l.park(ctx)
 		case sleep == 0:
-			runtime.Gosched()
+			runtime.Gosched() // see batchMax
 		default:
 			loop.Sleep(ctx, sleep)
 		}
@@ -99,9 +106,11 @@ func (l *level) run(ctx context.Context) {
 
 // park sleeps until the queue has a unit at next or Stop was called.
 func (l *level) park(ctx context.Context) {
+	// Each level has its own buffer, so one large message must not stay in memory.
 	if cap(l.record) > bufferKeepBytes {
 		l.record = nil
 	}
+
 	l.asleep.Store(true)
 	// Check again: a unit that arrived before asleep was set sent no wake-up.
 	if l.queue.Max() > l.next || l.queue.Gone() {
@@ -123,27 +132,29 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 		l.warn("retention deleted delayed messages before they were due", "from", l.next, "to", first)
 		l.advance(first)
 	}
+
 	if l.next >= q.Max() {
 		return 0, true
 	}
+
 	c := q.Cursor(l.next, l.next+unitsPerRead, l.units[:], store.Blocking)
 	for c.Next() {
 		u := c.Unit()
-		if !u.IsPreBlank() {
+		if u.IsPreBlank() {
+			l.advance(l.next + 1) // a placeholder without a record
+		} else {
 			due, sleep, err := l.dueTime(q, u)
 			if err != nil {
 				return l.failed(err), false
 			}
 			if sleep > 0 {
-				return sleep, false
+				return sleep, false // the later messages of the level are due later still
 			}
 			if err := l.deliver(q, u, due); err != nil {
 				return l.failed(err), false
 			}
-		} else {
-			l.advance(l.next + 1)
 		}
-		if l.s.stopping() {
+		if l.s.loops.Stopping() {
 			break
 		}
 	}
@@ -156,9 +167,17 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool) {
 // dueTime returns when the next unit is due and how long to sleep until then, capped at
 // clockCheckInterval. An error means retry.
 func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, sleep time.Duration, err error) {
-	due, now := message.Millis(u.Tags), l.s.opts.Now()
-	// The unit may hold a tag hash, or the address of an unreadable ext unit.
-	if noTime := due <= math.MaxInt32; noTime || due > now+l.wait && l.next >= l.heldBelow {
+	// A unit of the schedule topic has the due time in place of the tag, so the record is normally
+	// not read until then.
+	due = message.Millis(u.Tags)
+	now := l.s.opts.Now()
+
+	// There are two exceptions. The unit may hold a tag hash, or the address of an unreadable ext
+	// unit; taken for a time, either would make the message early. Or the time is more than a full
+	// delay away, and the record must tell whether the level or the clock has changed.
+	noTime := due <= math.MaxInt32
+	tooFar := due > now+l.wait && l.next >= l.heldBelow
+	if noTime || tooFar {
 		var v message.View
 		l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v)
 		if IsLost(err) {
@@ -171,16 +190,20 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 		}
 		switch {
 		case due <= now+l.wait || l.next < l.heldBelow:
+			// The time from the record is plausible, or the change of the clock is already known.
 		case v.StoreTimestamp <= now:
 			return now, 0, nil // the level was shortened
 		default:
 			// The clock was set back. Apache RocketMQ delivers at once; here the queued messages
 			// wait for at most one full delay from now.
-			l.heldBelow, l.heldUntil = q.Max(), time.Now().Add(time.Duration(l.wait)*time.Millisecond)
+			l.heldBelow = q.Max()
+			l.heldUntil = time.Now().Add(time.Duration(l.wait) * time.Millisecond)
 		}
 	}
+
 	sleep = time.Duration(min(due-now, message.Millis(clockCheckInterval.Milliseconds()))) * time.Millisecond
 	if l.next < l.heldBelow {
+		// heldUntil is on the monotonic clock, so further steps of the wall clock do not move it.
 		sleep = min(sleep, time.Until(l.heldUntil))
 	}
 	return due, max(sleep, 0), nil
@@ -197,13 +220,19 @@ func (l *level) deliver(q *store.Queue, u *store.Unit, due message.Millis) error
 		}
 		return err
 	}
+
 	record, ok := Restore(&v)
 	if !ok {
 		return l.drop(u, ErrNoDestination)
 	}
+
+	// The topic must not be deleted between Deliver's check and its append.
 	defer l.s.opts.Store.HoldDeletions()()
 	m := &l.batch[0]
 	*m = store.Message{Record: record}
+
+	// The append and the move of the offset are one step under mu. A snapshot between them would
+	// have a log position after the copy and an offset before it, and a crash would then repeat it.
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch err = l.s.target.Deliver(l.batch[:], u.Phy); {

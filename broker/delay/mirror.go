@@ -17,12 +17,19 @@ func (s *Service) Mirror(body []byte) error {
 	if l.LogPosition == nil {
 		l.LogPosition = new(message.PhyOffset(0)) // Apache RocketMQ's copies can be anywhere
 	}
+
 	s.persistMu.Lock()
 	defer s.persistMu.Unlock()
-	if maps.Equal(l.OffsetTable, s.snapshot().layout.OffsetTable) && int64(*l.LogPosition)-s.position.Load() < ScanDistanceMax &&
-		int64(*l.LogPosition) >= s.position.Load() && s.position.Load() >= 0 {
+
+	// The master's position moves with every message of any topic, which is no reason to write the
+	// file each time. An older position is safe, and only makes the scan longer.
+	saved := s.position.Load()
+	ahead := int64(*l.LogPosition) - saved
+	positionServes := saved >= 0 && ahead >= 0 && ahead < ScanDistanceMax
+	if maps.Equal(l.OffsetTable, s.snapshot().layout.OffsetTable) && positionServes {
 		return nil
 	}
+
 	s.adopt(l)
 	shot := &snapshot{layout: l, extra: extra, generation: s.changes.Add(1)}
 	return s.file.Save(shot.generation, func() ([]byte, uint64) { return shot.encode(true), shot.generation })

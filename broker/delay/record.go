@@ -45,7 +45,8 @@ func Restore(v *message.View) (r message.Record, ok bool) {
 	switch {
 	case len(topic) == 0, len(topic) > message.TopicBytesMaxV2, !isNumber, queueID < 0:
 		return r, false
-	// Apache RocketMQ also discards a record that is addressed to the half topic.
+	// A delivery to the first two would be delayed again, forever. Apache RocketMQ also discards a
+	// record that is addressed to the half topic.
 	case string(topic) == message.ScheduleTopic, string(topic) == message.TimerTopic, string(topic) == topics.HalfTopic:
 		return r, false
 	}

@@ -52,6 +52,9 @@ func (s *Service) load() error {
 	if s.source == sysio.SourceNone {
 		l, s.extra = layout{}, nil // discard anything parsed from a corrupt file
 	}
+
+	// In these cases the file has no usable position, or the next start would repeat the scan. It
+	// is written again even if no offset changes.
 	if s.source != sysio.SourceMain || l.LogPosition == nil || *l.LogPosition > s.opts.Store.Wrote() || s.opts.Crashed {
 		s.changes.Store(1) // makes the next Persist write the file
 	}
@@ -61,7 +64,7 @@ func (s *Service) load() error {
 
 // adopt sets the state from a file. The levels must not be running.
 func (s *Service) adopt(l layout) {
-	version, unknown := wire.DataVersion{Timestamp: int64(s.opts.Now())}, map[int]message.QueueOffset{}
+	version := wire.DataVersion{Timestamp: int64(s.opts.Now())}
 	if l.DataVersion != nil {
 		version = *l.DataVersion
 	}
@@ -69,11 +72,16 @@ func (s *Service) adopt(l layout) {
 	if l.LogPosition != nil {
 		s.position.Store(int64(*l.LogPosition))
 	}
+
+	// Levels beyond the table keep their offsets in the file. If they are configured again, they
+	// must not start over.
+	unknown := map[int]message.QueueOffset{}
 	for number, offset := range l.OffsetTable {
 		if number < 1 || number > len(s.levels) {
 			unknown[number] = offset
 		}
 	}
+
 	for i, level := range s.levels {
 		level.mu.Lock()
 		level.next, level.known = l.OffsetTable[i+1]
@@ -95,6 +103,7 @@ type snapshot struct {
 }
 
 func (s *Service) snapshot() *snapshot {
+	// The generation is read first, so that a change during the snapshot leads to another save.
 	shot := &snapshot{generation: s.changes.Load()}
 	s.mu.Lock()
 	version := s.version

@@ -33,6 +33,8 @@ func (t *Target) Deliver(batch []store.Message, source message.PhyOffset) error 
 	if t.Store.TopicDeletedAfter(string(m.Topic), source) {
 		return fmt.Errorf("%w: topic %s was deleted after the message was sent", ErrUndeliverable, m.Topic)
 	}
+
+	// The topic may have shrunk during the delay, and no consumer would read the old queue.
 	if n := message.QueueID(t.ReadQueues(m.Topic)); n > 0 && m.QueueID >= n {
 		t.Logger.Warn("the queue of a delayed message is not readable; using another", "topic", string(m.Topic), "queue", m.QueueID)
 		m.QueueID %= n
@@ -45,6 +47,9 @@ func (t *Target) Append(batch []store.Message) error {
 	if _, err := t.Appender.Append(batch); err != nil {
 		return err
 	}
+
+	// These errors are about the record itself and would come every time. Others, such as a full
+	// disk, can pass.
 	err := batch[0].Err
 	if errors.Is(err, store.ErrBadTopic) || errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrProperties) {
 		return fmt.Errorf("%w: %w", ErrUndeliverable, err)
