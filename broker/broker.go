@@ -8,7 +8,7 @@
 //	fetch      validates pulls and scans queues; longpoll holds the pulls that wait
 //	pop        hands out messages until they are acknowledged
 //	engine     flusher, dispatcher, checkpointer, indexer and the acknowledgement gate
-//	ha, slavesync  replicate the log and the other state; replication.go changes roles
+//	ha, slavesync  replicate the log and the other state; role.go explains the roles
 //	monitor    read-only views for metrics and the console
 //	delay, timer, transaction                      background services that append messages
 //	topics, groups, offsets, clients, locks, stats the tables
@@ -298,28 +298,16 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.reconcile(); err != nil {
 		return err
 	}
-	if err := b.timers.Recover(); err != nil || b.cfg.StartsAsSlave() { // first, because POP retries append to the log
+	// Timers compare their checkpoint with the end of the log, so they come before POP, whose
+	// retries append to it.
+	if err := b.timers.Recover(); err != nil {
 		return err
 	}
-	return b.recoverServices()
-}
-
-// recoverServices rebuilds the state that only a master has.
-func (b *Broker) recoverServices() error {
-	if err := b.pops.Recover(); err != nil {
-		return fmt.Errorf("recovering the POP state: %w", err)
+	if b.cfg.StartsAsSlave() {
+		b.clampOffsets(false)
+		return nil
 	}
-	b.transactions.Recover()
-	b.role.serving.Store(!b.cfg.StartsAsSlave())
-	return nil
-}
-
-// startServices starts the services that append to the log.
-func (b *Broker) startServices() {
-	b.delays.Start()
-	b.timers.Start()
-	b.transactions.Start()
-	b.role.serving.Store(true)
+	return b.role.recoverAsMaster()
 }
 
 // reconcile reports lost state files and rebuilds what it can from the store and the remaining
@@ -353,10 +341,9 @@ func (b *Broker) reconcile() error {
 		return err
 	}
 	if restored != nil {
-		err = b.endRestore(restored)
+		return b.endRestore(restored)
 	}
-	b.clampOffsets(!b.cfg.StartsAsSlave())
-	return err
+	return nil
 }
 
 func (b *Broker) configDir() string { return filepath.Join(b.cfg.StorePathRootDir, "config") }
@@ -369,6 +356,12 @@ func (b *Broker) EnableGRPC(e grpc.Endpoint) { b.endpoint = e }
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
 	if err := b.access.Start(); err != nil {
 		return err
+	}
+	// A configured master takes its role before the ports open, so that it rejects no early send.
+	if !b.cfg.StartsAsSlave() {
+		if err := b.role.becomeMaster(0); err != nil {
+			return err
+		}
 	}
 	server, err := remoting.New(remoting.Options{
 		Deps: processor.Deps{
@@ -415,16 +408,12 @@ func (b *Broker) Stop(drain time.Duration) (clean bool) {
 			b.logger.Error("abandoning requests at shutdown", "err", stuck)
 		}
 		b.cluster.Close()
-		b.delays.Stop()
-		b.timers.Stop()
-		if b.live.Get().TimerHandOver && b.role.IsMaster() {
-			took := b.handOverTimers()
-			deadline = time.Now().Add(drain + took) // queues and index have its records to catch up on
-		}
-		if err := b.transactions.Stop(); err != nil {
-			b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
-		}
 		close(b.stopScheduler)
+	}
+	b.role.stopServices()
+	if b.server != nil && b.live.Get().TimerHandOver && b.role.IsMaster() {
+		took := b.handOverTimers()
+		deadline = time.Now().Add(drain + took) // queues and index have its records to catch up on
 	}
 	b.role.stop(time.Now().Add(min(drain, catchUpMax)))
 	if b.server != nil {

@@ -24,4 +24,6 @@ const (
 	catchUpMax = 2 * time.Second
 	// promotionPoll is how often a new master that waits for its log looks for a new assignment.
 	promotionPoll = 20 * time.Millisecond
+	// findMasterInterval is how often a slave that has only haMasterAddress asks the name servers.
+	findMasterInterval = time.Second
 )

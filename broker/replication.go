@@ -7,23 +7,16 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"peregrine/broker/ha"
 	"peregrine/broker/slavesync"
 	"peregrine/controller/replicas"
 	"peregrine/dispatch"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
-	"peregrine/wire"
-	"peregrine/wire/client"
 )
-
-// A Broker's role only rises: from none to slave to master. Promotion happens in place, so that it
-// is quick and consumers stay connected. For a demotion or a truncation, the process replaces the
-// Broker and its store; recovery, which the crash tests cover, then does the work.
 
 // Replication connects a Broker to its group. The zero value is a master without slaves.
 type Replication struct {
@@ -48,47 +41,6 @@ type Controller interface {
 	Err() error
 }
 
-var (
-	errSlave = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is not the master")
-	// Apache RocketMQ has the same code.
-	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: the SyncStateSet is below minInSyncReplicas")
-)
-
-// role runs the broker's side of replication.
-type role struct {
-	Replication
-	b        *Broker
-	security client.Security
-	epochs   *ha.Epochs // nil without a controller
-	syncer   *slavesync.Syncer
-	serving  atomic.Bool // the master's services are running
-
-	cancel context.CancelFunc
-	done   chan struct{} // closed when obey has ended; nil without a controller
-
-	mu       sync.Mutex // guards the fields below
-	brokerID int64
-	master   *ha.Master
-	slave    *ha.Slave
-	few      bool // the SyncStateSet is too small
-}
-
-func (b *Broker) newRole(security client.Security) (r *role, err error) {
-	r = &role{b: b, security: security, brokerID: b.cfg.BrokerId}
-	if !b.cfg.StartsAsSlave() {
-		return r, nil
-	}
-	b.produce.Reject(errSlave)
-	b.fetch.SetSlave(true)
-	r.syncer = slavesync.New(slavesync.Options{Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets,
-		Delays: b.delays, Timers: b.timers, Pops: b.pops, Compactor: b.compactor, Access: b.access, Security: security, Logger: b.logger})
-	if b.cfg.EnableControllerMode {
-		r.brokerID = -1
-		r.epochs, err = ha.OpenEpochs(b.fs, b.cfg.EpochFile())
-	}
-	return r, err
-}
-
 // Join makes Start take part in replication.
 func (b *Broker) Join(r Replication) { b.role.Replication = r }
 
@@ -96,36 +48,27 @@ func (r *role) options() ha.Options {
 	return ha.Options{Config: r.b.cfg, Store: r.b.store, Engine: r.b.engine, Epochs: r.epochs, Logger: r.b.logger}
 }
 
-// start takes the configured role, or begins to wait for one.
+// start begins to replicate in the configured role, or to wait for the controller to assign one.
 func (r *role) start() error {
-	switch cfg := r.b.cfg; {
-	case cfg.EnableControllerMode:
-		r.b.timers.Follow()
-		r.b.tier.Follow()
-		var ctx context.Context
-		ctx, r.cancel = context.WithCancel(context.Background())
-		r.done = make(chan struct{})
-		go r.obey(ctx)
-	case cfg.StartsAsSlave():
-		r.b.timers.Follow()
-		r.b.tier.Follow()
-		r.follow(cfg.BrokerId, r.findClassic)
-	default:
-		r.b.startServices()
-		r.b.tier.Lead(0)
-		if r.Listener != nil {
-			return r.lead(ha.Group{})
+	cfg := r.b.cfg
+	if !cfg.StartsAsSlave() {
+		if r.Listener == nil {
+			return nil
 		}
+		return r.lead(ha.Group{})
+	}
+	r.followServices()
+	if cfg.EnableControllerMode {
+		r.assignments.Go(r.obey)
+	} else {
+		r.follow(cfg.BrokerId, r.findClassic)
 	}
 	return nil
 }
 
 // stopFollowing ends role changes, and replication on a slave.
 func (r *role) stopFollowing() {
-	if r.done != nil {
-		r.cancel()
-		<-r.done
-	}
+	r.assignments.Stop() // first, because an assignment may start another slave
 	r.stopSlave()
 }
 
@@ -138,6 +81,8 @@ func (r *role) stop(deadline time.Time) {
 		_ = r.Listener.Close()
 	}
 	if r.b.cfg.StartsAsSlave() {
+		// No replica will confirm the rest of the log now. Without the fence, each state file that
+		// refers to it would wait for its timeout.
 		r.b.engine.Gate().Fence(store.ErrRole)
 	}
 }
@@ -148,22 +93,26 @@ func (r *role) stopSlave() {
 	}
 }
 
-// obey follows the controller's assignments until the broker must be replaced.
+// obey follows the controller's assignments until the broker must be replaced. It is the only
+// goroutine that changes the role, so it reads master and slave without the lock.
 func (r *role) obey(ctx context.Context) {
-	defer close(r.done)
+	// The controller's client outlives a Broker, and the one that this replaces has consumed the
+	// current assignment.
 	r.Controller.Refresh()
 	var current replicas.Assignment
 	var err error
 	for err == nil {
+		// An elected broker may wait for its slaves for long. It does so in short turns, because
+		// it can be deposed, or told of a smaller SyncStateSet, in the meantime.
 		var poll <-chan time.Time
-		if r.master != nil && !r.serving.Load() {
+		if r.master != nil && !r.IsMaster() {
 			poll = time.After(0)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-poll:
-			err = r.finishPromotion(current.MasterEpoch)
+			err = r.tryPromotion(current.MasterEpoch)
 		case a := <-r.Controller.Assignments():
 			if r.master != nil && a.MasterID != a.ID {
 				r.demote(a)
@@ -176,110 +125,111 @@ func (r *role) obey(ctx context.Context) {
 	r.b.fatal(fmt.Errorf("changing the broker's role: %w", err))
 }
 
+// assign applies any assignment other than a demotion.
 func (r *role) assign(a, previous replicas.Assignment) error {
 	group := ha.Group{Self: a.ID, Epoch: a.MasterEpoch, Members: a.SyncStateSet, SetEpoch: a.SyncStateSetEpoch}
+	newEpoch := a.MasterEpoch != previous.MasterEpoch
 	switch {
 	case r.master != nil:
-		if err := r.master.Assign(group); err != nil || a.MasterEpoch == previous.MasterEpoch {
+		if err := r.master.Assign(group); err != nil {
 			return err
 		}
-		r.b.topics.Promote(a.MasterEpoch, false)
-		r.Register(0)
+		if newEpoch { // elected again
+			r.announceEpoch(a.MasterEpoch)
+		}
 	case a.MasterID == a.ID:
-		r.b.logger.Info("elected master", "epoch", a.MasterEpoch, "end", int64(r.b.store.Wrote()))
-		r.stopSlave()
-		if err := r.lead(group); err != nil {
-			return err
-		}
-		if r.b.store.CommitLog().ConfirmLimit() < r.b.store.Wrote() {
-			// Slaves must confirm the end of the log, and Apache's find us through a name server.
-			r.b.topics.Promote(a.MasterEpoch, false)
-			r.Register(0)
-		}
-	case a.MasterID != 0 && (a.MasterAddr != previous.MasterAddr || a.MasterEpoch != previous.MasterEpoch || r.slave == nil):
-		r.b.logger.Info("becoming a slave", "master", a.MasterAddr, "epoch", a.MasterEpoch, "brokerId", a.ID)
-		first := r.slave == nil
-		r.stopSlave()
-		r.follow(a.ID, func(ctx context.Context) (ha.Upstream, error) {
-			u, err := r.describe(ctx, ha.Upstream{Addr: a.MasterAddr})
-			if err == nil && !slices.Contains(a.SyncStateSet, a.ID) { // a member's reports must count
-				u.Learn = r.syncer.MayLackMessages(ctx, u.Addr)
-			}
-			return u, err
-		})
-		if first {
-			r.Register(a.ID)
-		}
+		return r.takeOverLog(group)
+	case a.MasterID == 0:
+		// No master is elected. A slave keeps trying the last one, which may only be restarting.
+	case newEpoch || a.MasterAddr != previous.MasterAddr || r.slave == nil:
+		r.followElected(a)
 	}
 	return nil
 }
 
+// takeOverLog is the first half of a promotion: the log stops being a copy and gets a new epoch.
+// Clients are not served until tryPromotion has completed it.
+func (r *role) takeOverLog(group ha.Group) error {
+	st := r.b.store
+	r.b.logger.Info("elected master", "epoch", group.Epoch, "end", int64(st.Wrote()))
+	// The new epoch starts at the end of the log, so no record of the old master may arrive later.
+	r.stopSlave()
+	if err := r.lead(group); err != nil {
+		return err
+	}
+	if st.CommitLog().ConfirmLimit() < st.Wrote() {
+		// Slaves must confirm the end of the log, and Apache's find us through a name server.
+		// Registering only once we serve would make each side wait for the other.
+		r.announceEpoch(group.Epoch)
+	}
+	return nil
+}
+
+// announceEpoch registers this broker as the master of an epoch. Name servers prefer the higher
+// epoch, so a deposed master that still registers cannot take the route back.
+func (r *role) announceEpoch(epoch int32) {
+	r.b.topics.Promote(epoch, false)
+	r.Register(masterID)
+}
+
+// lead accepts slaves.
 func (r *role) lead(group ha.Group) error {
 	allow, _ := r.b.cfg.HAAllowPrefixes() // checked when the configuration was loaded
-	master, err := ha.StartMaster(ha.MasterOptions{Options: r.options(), Listener: r.Listener, Allow: allow, Group: group,
-		Controller: r.Controller, OnSetSize: func(members int) {
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.few = members < r.b.cfg.MinInSyncReplicas
-			r.admitSends()
-		}})
+	master, err := ha.StartMaster(ha.MasterOptions{
+		Options: r.options(), Listener: r.Listener, Allow: allow, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged,
+	})
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.master, r.brokerID = master, 0
+	r.master = master
+	r.brokerID = masterID
 	return err
 }
 
-// finishPromotion starts the master's services if the whole log is confirmed and dispatched by now.
-// Only then are the next queue offsets known.
-func (r *role) finishPromotion(epoch int32) error {
+func (r *role) setSizeChanged(members int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.few = members < r.b.cfg.MinInSyncReplicas
+	r.admitSends()
+}
+
+// tryPromotion is the second half of a promotion. It returns nil without an effect, after about
+// promotionPoll, as long as the next offset of some queue is unknown: an append would then reuse an
+// offset that an earlier message has.
+func (r *role) tryPromotion(epoch int32) error {
 	b := r.b
-	if err := b.engine.WaitDispatched(b.store.Wrote(), time.Now().Add(promotionPoll)); errors.Is(err, dispatch.ErrTimeout) {
+	// A slave learns queue offsets by dispatching, and dispatches only what is confirmed.
+	err := b.engine.WaitDispatched(b.store.Wrote(), time.Now().Add(promotionPoll))
+	if errors.Is(err, dispatch.ErrTimeout) {
 		return nil
 	} else if err != nil {
 		return err
 	}
+	// A slave that began in the middle of the log has never seen the queues that were idle since.
 	if !b.tier.Promote() {
 		time.Sleep(promotionPoll)
 		return nil
 	}
+	// Light queues have a reader of their own, which may be behind dispatch.
 	if err := b.light.CatchUp(); err != nil {
 		return err
 	}
+	// The old master may have created a topic after the last copy of its table. That topic needs
+	// to exist before the services look for the queues of their messages.
 	b.topics.Promote(epoch, true)
-	b.clampOffsets(true)
-	if err := b.recoverServices(); err != nil {
+
+	if err := r.becomeMaster(epoch); err != nil {
 		return err
 	}
-	b.grpc.Promote()
-	b.fetch.SetSlave(false)
-	b.startServices()
-	b.tier.Lead(epoch)
-	r.mu.Lock()
-	r.admitSends()
-	r.mu.Unlock()
 	b.logger.Info("serving as master", "epoch", epoch)
-	r.Register(0)
+	r.Register(masterID) // last, because clients come as soon as they have the route
 	return nil
 }
 
-// admitSends lets sends in if they can be served. The caller holds mu.
-func (r *role) admitSends() {
-	switch {
-	case !r.serving.Load():
-		r.b.produce.Reject(errSlave)
-	case r.few:
-		r.b.produce.Reject(errFewReplicas)
-	default:
-		r.b.produce.Reject(nil)
-	}
-}
-
-// demote stops appends and fails the sends that wait, before anything else.
+// demote stops appends and fails the sends that wait, before anything else: the successor may lack
+// their records, so none may be acknowledged.
 func (r *role) demote(a replicas.Assignment) {
-	r.mu.Lock()
-	r.serving.Store(false)
-	r.admitSends()
-	r.mu.Unlock()
+	r.setServing(false)
+	// The services still run until the Broker is stopped, and do not pass admitSends.
 	r.b.store.CommitLog().SetReplica(true)
 	r.b.engine.Gate().Fence(store.ErrRole)
 	r.master.Stop(time.Time{})
@@ -287,25 +237,50 @@ func (r *role) demote(a replicas.Assignment) {
 	r.Reopen()
 }
 
-func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error)) {
-	slave := ha.StartSlave(ha.SlaveOptions{Options: r.options(), ID: id, Find: find, Visit: r.syncer.Visit, Reopen: r.Reopen,
-		Following: func(ctx context.Context, u ha.Upstream) {
-			if u.Addr == "" {
-				r.b.logger.Warn("copying only the log, because no name server knows the master", "hint", "set namesrvAddr")
-				for ; u.Addr == "" && ctx.Err() == nil; u.Addr, _ = r.FindMaster() {
-					select {
-					case <-time.After(time.Second):
-					case <-ctx.Done():
-					}
-				}
-			}
-			r.syncer.Run(ctx, u.Addr, u.Learn)
-		}})
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.slave, r.brokerID = slave, id
+// followElected connects to the master of an assignment. It reconnects even if only the epoch is
+// new, because the handshake is what finds the records that this log must give up.
+func (r *role) followElected(a replicas.Assignment) {
+	r.b.logger.Info("becoming a slave", "master", a.MasterAddr, "epoch", a.MasterEpoch, "brokerId", a.ID)
+	first := r.slave == nil
+	r.stopSlave()
+	r.follow(a.ID, func(ctx context.Context) (ha.Upstream, error) {
+		u, err := r.describe(ctx, ha.Upstream{Addr: a.MasterAddr})
+		// A slave that lacks compacted messages must not be elected, so it connects as a learner.
+		// A member cannot: the master waits for its reports.
+		if err == nil && !slices.Contains(a.SyncStateSet, a.ID) {
+			u.Learn = r.syncer.MayLackMessages(ctx, u.Addr)
+		}
+		return u, err
+	})
+	if first { // until now the broker had no id to register with
+		r.Register(a.ID)
+	}
 }
 
+// follow copies the log and the other state from the master that find returns.
+func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error)) {
+	slave := ha.StartSlave(ha.SlaveOptions{
+		Options: r.options(), ID: id, Find: find, Visit: r.syncer.Visit, Reopen: r.Reopen, Following: r.copyState,
+	})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.slave = slave
+	r.brokerID = id
+}
+
+// copyState copies the master's tables and progress for as long as the log is followed.
+func (r *role) copyState(ctx context.Context, u ha.Upstream) {
+	// haMasterAddress names only the HA port. The tables come from the Remoting port.
+	if u.Addr == "" {
+		r.b.logger.Warn("copying only the log, because no name server knows the master", "hint", "set namesrvAddr")
+	}
+	for u.Addr == "" && loop.Sleep(ctx, findMasterInterval) {
+		u.Addr, _ = r.FindMaster()
+	}
+	r.syncer.Run(ctx, u.Addr, u.Learn)
+}
+
+// findClassic finds the master without a controller.
 func (r *role) findClassic(ctx context.Context) (ha.Upstream, error) {
 	addr, haAddr := r.FindMaster()
 	u := ha.Upstream{Addr: addr, HAAddr: cmp.Or(r.b.cfg.HaMasterAddress, haAddr)}
@@ -334,9 +309,6 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 	u.HasRange = err == nil
 	return u, err
 }
-
-// IsMaster implements processor.Replication.
-func (r *role) IsMaster() bool { return r.serving.Load() }
 
 // RoleChanged implements processor.Replication.
 func (r *role) RoleChanged() {

@@ -1,0 +1,227 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"peregrine/broker/ha"
+	"peregrine/broker/slavesync"
+	"peregrine/internal/loop"
+	"peregrine/wire"
+	"peregrine/wire/client"
+)
+
+// How a broker becomes the master
+//
+// Every Broker opens without a role. It rejects sends, and none of its services appends to the log.
+// becomeMaster is the only way out of that state, and it needs one thing: the log must be final and
+// dispatched, so that the next offset of every queue is known.
+//
+// For a configured master that holds when Recover returns, so Start calls becomeMaster before it
+// opens the ports. Under a controller, a broker starts as a slave and is promoted in place, so that
+// it is quick and consumers stay connected. Suppose that it has the log up to offset 900, of which
+// the old master had confirmed 800, when it is elected for epoch 7 (replication.go):
+//
+//  1. takeOverLog stops copying, records that epoch 7 starts at 900, and accepts slaves.
+//  2. tryPromotion waits. The records from 800 to 900 may have been acknowledged, so they stay. But
+//     with allAckInSyncStateSet they are dispatched only when every member of the SyncStateSet has
+//     them, since another election could still choose a replica that does not.
+//  3. becomeMaster rebuilds the state of POP and of transactions from the log, starts the services
+//     and admits sends.
+//  4. The broker registers with the name servers as id 0, which sends the clients to it.
+//
+// A role only rises. For a demotion or a truncation, the process replaces the Broker and its store;
+// recovery, which the crash tests cover, then does the work.
+
+// masterID is the broker id by which name servers and clients know a master (MixAll.MASTER_ID).
+const masterID = 0
+
+var (
+	errSlave = wire.NewError(wire.ResponseSystemBusy, "[REJECTREQUEST]system busy, this broker is not the master")
+	// Apache RocketMQ has the same code.
+	errFewReplicas = wire.NewError(wire.ResponseSystemError, "in-sync replicas not enough: the SyncStateSet is below minInSyncReplicas")
+)
+
+// role decides whether the broker serves as the master, and runs its side of replication.
+type role struct {
+	Replication
+	b           *Broker
+	security    client.Security
+	epochs      *ha.Epochs        // nil without a controller
+	syncer      *slavesync.Syncer // nil on a configured master
+	assignments *loop.Group       // runs obey
+
+	// These belong to the caller of Recover, Start and Stop, and to obey while it runs.
+	services  []roleService
+	recovered bool // the recover steps have run
+	started   bool // the follow or the start steps have run
+
+	// serving is set once the services run as those of a master. It changes only under mu, together
+	// with the admission of sends.
+	serving atomic.Bool
+
+	mu       sync.Mutex // guards the fields below; ha.Master's lock comes before it
+	brokerID int64      // -1 until the controller has assigned a role
+	master   *ha.Master
+	slave    *ha.Slave
+	few      bool // the SyncStateSet is below minInSyncReplicas
+}
+
+func (b *Broker) newRole(security client.Security) (r *role, err error) {
+	r = &role{b: b, security: security, brokerID: b.cfg.BrokerId, services: b.roleServices()}
+	r.assignments = loop.NewGroup(context.Background())
+	r.setServing(false)
+	b.fetch.SetSlave(true)
+	if b.cfg.StartsAsSlave() {
+		r.syncer = slavesync.New(slavesync.Options{
+			Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Delays: b.delays,
+			Timers: b.timers, Pops: b.pops, Compactor: b.compactor, Access: b.access, Security: security, Logger: b.logger,
+		})
+	}
+	if b.cfg.EnableControllerMode {
+		r.brokerID = -1
+		r.epochs, err = ha.OpenEpochs(b.fs, b.cfg.EpochFile())
+	}
+	return r, err
+}
+
+// roleService is a part of the broker whose work depends on the role. Any step may be nil.
+type roleService struct {
+	name string
+	// follow starts what it does on a slave. start may come later.
+	follow func()
+	// recover rebuilds the state that only a master has. No client is served as by a master yet.
+	recover func() error
+	// start begins the master's work. epoch is that of the election, or 0 without a controller.
+	start func(epoch int32)
+	// stop ends its appends, after follow or start. Requests have ended, and slaves are still
+	// connected, so they get its last records.
+	stop func()
+}
+
+// roleServices returns the services in the order in which each of the steps runs. Their state files
+// are saved later, whatever the role; see Broker.Stop.
+func (b *Broker) roleServices() []roleService {
+	return []roleService{{
+		// POP and transactions resume from committed offsets, which must be within their queues.
+		name:    "the consumer offsets",
+		recover: func() error { b.clampOffsets(true); return nil },
+	}, {
+		name:    "the POP state",
+		recover: b.pops.Recover, // also starts the retries, which end when the state is saved
+	}, {
+		name:  "delayed messages",
+		start: func(int32) { b.delays.Start() },
+		stop:  b.delays.Stop,
+	}, {
+		// A slave sorts the timers as they arrive, so that a promotion need not read them all.
+		name:   "timer messages",
+		follow: b.timers.Follow,
+		start:  func(int32) { b.timers.Start() },
+		stop:   b.timers.Stop,
+	}, {
+		name:    "transactions",
+		recover: b.recoverTransactions,
+		start:   func(int32) { b.transactions.Start() },
+		stop:    b.stopTransactions,
+	}, {
+		// It appends nothing, and runs until the end because it uploads the final state files.
+		name:   "the tier",
+		follow: b.tier.Follow,
+		start:  b.tier.Lead,
+	}}
+}
+
+func (b *Broker) recoverTransactions() error {
+	b.transactions.Recover()
+	b.grpc.Promote() // a gRPC client ends a transaction by its id, so the front end must know them
+	return nil
+}
+
+func (b *Broker) stopTransactions() {
+	if err := b.transactions.Stop(); err != nil {
+		b.logger.Warn("writing op messages failed; finished transactions will be checked again", "err", err)
+	}
+}
+
+// becomeMaster makes the broker serve as the master of an epoch, which is 0 without a controller.
+// The whole log must be dispatched. After an error the Broker can only be stopped.
+func (r *role) becomeMaster(epoch int32) error {
+	if err := r.recoverAsMaster(); err != nil {
+		return err
+	}
+	r.b.fetch.SetSlave(false)
+	r.started = true
+	for _, s := range r.services {
+		if s.start != nil {
+			s.start(epoch)
+		}
+	}
+	r.setServing(true) // last, because a request may need any of the services
+	return nil
+}
+
+// recoverAsMaster runs the recover steps, once. A configured master runs them ahead of becomeMaster
+// so that they count as recovery: for readiness, and for the exit code if one fails.
+func (r *role) recoverAsMaster() error {
+	if r.recovered {
+		return nil
+	}
+	for _, s := range r.services {
+		if s.recover == nil {
+			continue
+		}
+		if err := s.recover(); err != nil {
+			return fmt.Errorf("recovering %s: %w", s.name, err)
+		}
+	}
+	r.recovered = true
+	return nil
+}
+
+// followServices starts the services as those of a slave.
+func (r *role) followServices() {
+	r.started = true
+	for _, s := range r.services {
+		if s.follow != nil {
+			s.follow()
+		}
+	}
+}
+
+// stopServices ends what followServices or becomeMaster has started.
+func (r *role) stopServices() {
+	if !r.started {
+		return
+	}
+	for _, s := range r.services {
+		if s.stop != nil {
+			s.stop()
+		}
+	}
+}
+
+// IsMaster implements processor.Replication.
+func (r *role) IsMaster() bool { return r.serving.Load() }
+
+func (r *role) setServing(serving bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.serving.Store(serving)
+	r.admitSends()
+}
+
+// admitSends lets sends in if they can be served. The caller holds mu, so that a change of the
+// SyncStateSet cannot admit sends again just after a demotion has stopped them.
+func (r *role) admitSends() {
+	switch {
+	case !r.serving.Load():
+		r.b.produce.Reject(errSlave)
+	case r.few:
+		r.b.produce.Reject(errFewReplicas)
+	default:
+		r.b.produce.Reject(nil)
+	}
+}
