@@ -6,12 +6,13 @@ import (
 
 	"peregrine/broker/topics"
 	"peregrine/store/tiered"
+	"peregrine/store/tiered/objstore"
 )
 
 // openTier leaves b.tier nil if none is configured.
-func (b *Broker) openTier(o Options) (err error) {
+func (b *Broker) openTier(objects objstore.Store) (err error) {
 	b.tier, err = tiered.Open(tiered.Options{FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now,
-		Dispatched: b.engine.Dispatched, Copies: b.compactor.Copies, Objects: o.Objects,
+		Dispatched: b.engine.Dispatched, Copies: b.compactor.Copies, Objects: objects,
 		// The services behind the internal topics read only the log, and never have to wait.
 		Served: func(topic string) bool {
 			t := b.topics.Find(topic)

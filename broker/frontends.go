@@ -1,0 +1,81 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"peregrine/broker/cluster"
+	"peregrine/broker/grpc"
+	"peregrine/broker/remoting"
+	"peregrine/broker/remoting/processor"
+	"peregrine/internal/tlsconfig"
+	"peregrine/wire"
+)
+
+// frontEnds are the servers through which clients reach the services, and what only they use.
+type frontEnds struct {
+	server   *remoting.Server // nil until Start has opened its ports
+	grpc     *grpc.Server     // nil until Start, and without an endpoint
+	endpoint grpc.Endpoint
+	tls      *tlsconfig.Server
+	namesrv  remoting.Nameserver // the embedded name server, or nil
+	cluster  *cluster.Client
+}
+
+func (b *Broker) newCluster(o Options) *cluster.Client {
+	c := cluster.New(o.NameServers, o.Security)
+	if o.Nameserver != nil {
+		process := func(cmd *wire.Command) wire.Reply { return o.Nameserver.Process(cmd, b, o.StoreHost) }
+		c.SetEmbedded(cluster.Embedded{Addr: b.NamesrvAddr, Process: process})
+	}
+	return c
+}
+
+// EnableGRPC makes Start serve gRPC on e.
+func (b *Broker) EnableGRPC(e grpc.Endpoint) { b.endpoint = e }
+
+func (b *Broker) startFrontEnds(ctx context.Context, broker, fast, nameserver string) error {
+	server, err := remoting.New(remoting.Options{
+		Deps: processor.Deps{
+			Config: b.live, ConfigFile: b.file, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
+			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Pulled: b.pulled, Delays: b.delays, Transactions: b.transactions,
+			Timers: b.timers, Pops: b.pops, Light: b.light, Cluster: b.cluster, Access: b.access, Replication: b.role,
+			Addr: b.addr, GRPCAddr: b.endpoint.Addr, Boot: b.bootTime, Logger: b.logger,
+		},
+		Engine: b.engine, Produce: b.produce, Fetch: b.fetch, Polls: b.polls, Nameserver: b.namesrv, StoreHost: b.storeHost,
+		BrokerAddr: broker, FastAddr: fast, NamesrvAddr: nameserver, OnError: b.fatal, Limits: b.limits, TLS: b.tls,
+	})
+	if err != nil {
+		return err
+	}
+	b.server = server // before its Start, because the first request may already need it
+	if err := server.Start(ctx); err != nil {
+		b.server = nil // there is nothing to drain
+		return err
+	}
+	if b.endpoint.Listener != nil {
+		b.grpc = grpc.Start(grpc.Deps{
+			Config: b.live, Topics: b.topics, Groups: b.groups, Clients: b.clients, Produce: b.produce, Cluster: b.cluster, Pop: b.pops,
+			Transactions: b.transactions, Calls: &b.stats.Calls, Access: b.access, IsMaster: b.role.IsMaster, Logger: b.logger,
+		}, b.endpoint)
+	}
+	return nil
+}
+
+// stopFrontEnds rejects further sends, and gives the requests in flight time to finish. After an
+// error some are still running, and may use the store.
+func (b *Broker) stopFrontEnds(drain time.Duration) error {
+	if b.server == nil {
+		return nil
+	}
+	b.produce.Shutdown()
+	grpcStuck := make(chan error, 1)
+	go func() { grpcStuck <- b.grpc.Stop(drain) }() // both drain within the same period
+	stuck := errors.Join(b.server.Stop(drain), <-grpcStuck)
+	if stuck != nil {
+		b.logger.Error("abandoning requests at shutdown", "err", stuck)
+	}
+	b.cluster.Close()
+	return stuck
+}

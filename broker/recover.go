@@ -1,0 +1,110 @@
+package broker
+
+import (
+	"fmt"
+	"time"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/sysio"
+	"peregrine/store"
+	"peregrine/store/apachetier"
+)
+
+// Recover starts the engine and returns when every record of the log is in its queue. The index may
+// take longer.
+func (b *Broker) Recover(report store.RecoveryReport) error {
+	// This precedes dispatch, which would build the queues of these topics again.
+	if err := b.skipDeletedTopics(report.TopicsWithoutDir); err != nil {
+		return err
+	}
+	if err := b.engine.Start(); err != nil {
+		return err
+	}
+	b.light.Start()
+	if err := b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}); err != nil {
+		return fmt.Errorf("dispatching the recovered log: %w", err)
+	}
+	b.store.EndRecovery()
+	if err := b.tier.Recover(); err != nil {
+		return fmt.Errorf("recovering the catalog of the tier: %w", err)
+	}
+	if err := b.reconcile(); err != nil {
+		return err
+	}
+	// Timers compare their checkpoint with the end of the log, so they come before POP, whose
+	// retries append to it.
+	if err := b.timers.Recover(); err != nil {
+		return err
+	}
+	if b.cfg.StartsAsSlave() {
+		b.clampOffsets(false)
+		return nil
+	}
+	return b.role.recoverAsMaster()
+}
+
+// topicsAreCurrent reports whether a topic that topics.json lacks was really deleted. A backup of
+// the file, or a slave's copy of it, may be older than the topic.
+func (b *Broker) topicsAreCurrent() bool {
+	return b.topics.Found() == sysio.SourceMain && !b.cfg.StartsAsSlave()
+}
+
+// skipDeletedTopics keeps the topics deleted that have records in the log, but neither queues nor
+// an entry in topics.json. Apache RocketMQ leaves no other trace of a deletion.
+func (b *Broker) skipDeletedTopics(withoutDir []string) error {
+	// A restored store has no queues yet, and its topics.json is as old as the last upload.
+	if !b.topicsAreCurrent() || b.tier.Restored() != nil {
+		return nil
+	}
+	for _, topic := range withoutDir {
+		if b.hasTopic(topic) || topics.IsUnlisted(topic) {
+			continue
+		}
+		b.logger.Info("skipping records of deleted topic", "topic", topic, "reason", "not in topics.json or consumequeue/")
+		if err := b.store.DeleteTopic(topic); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reconcile rebuilds what it can of lost or outdated state files, from the store and the remaining
+// files.
+func (b *Broker) reconcile() (err error) {
+	b.warnAboutLostFiles()
+	restored := b.tier.Restored()
+	b.topics.Reconcile(restored != nil)
+	b.groups.Reconcile(append(b.offsets.Groups(), b.topics.GroupsNamed()...))
+
+	// Both of these ask which topics exist, so the table must be complete by now.
+	if err := b.compactor.Recover(b.topicsAreCurrent()); err != nil {
+		return err
+	}
+	b.apacheTier, err = apachetier.Open(apachetier.Options{
+		FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now, Exists: b.hasTopic,
+	})
+	if err != nil || restored == nil {
+		return err
+	}
+	return b.endRestore(restored)
+}
+
+func (b *Broker) warnAboutLostFiles() {
+	if b.store.Wrote() == 0 {
+		return // a new store has none yet
+	}
+	for _, file := range []struct {
+		name        string
+		found       sysio.Source
+		consequence string
+	}{
+		{"topics.json", b.topics.Found(), "topics that have messages are restored"},
+		{"subscriptionGroup.json", b.groups.Found(), "groups that have offsets or a retry topic are restored with default settings"},
+		{"consumerOffset.json", b.offsets.Found(), "all offsets are lost; each group starts at its consumeFromWhere"},
+		{"delayOffset.json", b.delays.Found(), "the log is scanned for delayed messages that were already delivered"},
+	} {
+		if file.found == sysio.SourceNone {
+			b.logger.Warn("state file is missing or corrupt", "file", b.statePath(file.name), "consequence", file.consequence)
+		}
+	}
+}

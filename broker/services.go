@@ -1,0 +1,83 @@
+package broker
+
+import (
+	"cmp"
+	"time"
+
+	"peregrine/broker/delay"
+	"peregrine/broker/fetch"
+	"peregrine/broker/pop"
+	"peregrine/broker/produce"
+	"peregrine/broker/timer"
+	"peregrine/broker/transaction"
+	"peregrine/internal/budget"
+	"peregrine/wire"
+)
+
+// services implement the broker's rules for any protocol. role.go starts and stops those that work
+// in the background.
+type services struct {
+	produce      *produce.Service
+	fetch        *fetch.Service
+	pops         *pop.Service
+	delays       *delay.Service
+	timers       *timer.Service
+	transactions *transaction.Service
+}
+
+func (b *Broker) openServices() (err error) {
+	cfg := b.cfg
+	b.produce = produce.New(produce.Options{
+		Config: cfg, Store: b.store, Engine: b.engine, Topics: b.topics, Groups: b.groups, Locks: b.locks, Stats: b.stats,
+		StoreHost: b.storeHost, Light: b.light,
+	})
+	b.fetch = fetch.New(fetch.Options{
+		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
+		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(),
+	})
+	b.transactions = b.newTransactions()
+	b.delays, err = delay.Open(delay.Options{
+		FS: b.fs, Path: b.statePath("delayOffset.json"), Store: b.store, Appender: b.produce, Logger: b.logger, Now: now,
+		Levels: b.engine.DelayLevels(), ReadQueues: b.readQueues, VersionStep: cfg.DelayOffsetUpdateVersionStep,
+		PersistInterval: time.Duration(cfg.FlushDelayOffsetInterval) * time.Millisecond,
+		// A slave's offsets are a copy that lags behind its log, as they would after a crash.
+		Crashed: !b.store.Recovery().Clean || cfg.StartsAsSlave(),
+	})
+	if err != nil {
+		return err
+	}
+	b.timers, err = timer.Open(timer.Options{
+		FS: b.fs, Root: cfg.StorePathRootDir, Store: b.store, Appender: b.produce, Logger: b.logger, Now: now,
+		ReadQueues: b.readQueues, SetFull: b.produce.SetTimersFull, Slave: cfg.StartsAsSlave(),
+	})
+	if err != nil {
+		return err
+	}
+	b.pops, err = pop.Open(pop.Options{
+		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
+		Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
+		BytesMax: cmp.Or(b.limits.Memory.Pops, budget.Process().Pops), Logger: b.logger,
+	})
+	return err
+}
+
+func (b *Broker) newTransactions() *transaction.Service {
+	return transaction.New(transaction.Options{
+		Settings: transactionSettings(b.live.Get()), ReadQueues: b.readQueues,
+		Store: b.store, Log: b.produce, Progress: b.offsets, Producers: b.clients, CaughtUp: b.engine.WaitDispatched,
+		DiscardTopic: func() *wire.Error {
+			_, rejection := b.topics.CreateDiscardTopic()
+			return rejection
+		},
+		Ended: b.countTransaction, Host: b.storeHost, Logger: b.logger, Now: now,
+	})
+}
+
+// handOverTimers writes the pending timers to the log in the form that Apache RocketMQ reads.
+func (b *Broker) handOverTimers() (took time.Duration) {
+	began := time.Now()
+	if err := b.timers.HandOver(); err != nil {
+		b.logger.Error("handing timers over failed", "err", err, "hint", "start peregrine again before Apache RocketMQ")
+	}
+	return time.Since(began)
+}

@@ -1,0 +1,72 @@
+package broker
+
+import (
+	"peregrine/broker/engine"
+	"peregrine/internal/message"
+	"peregrine/store"
+	"peregrine/store/apachetier"
+	"peregrine/store/compaction"
+	"peregrine/store/light"
+	"peregrine/store/tiered"
+	"peregrine/store/tiered/objstore"
+)
+
+// storage is what runs in the background on top of the store: the engine, and one follower of the
+// log or the queues for each optional store kind. The methods that start and stop a follower accept
+// a nil one.
+type storage struct {
+	engine     *engine.Engine
+	compactor  *compaction.Service
+	light      *light.Service   // nil without enableLmq
+	tier       *tiered.Service  // nil without a tier
+	apacheTier *apachetier.Tier // nil without messageStorePlugIn, and until Recover
+}
+
+func (b *Broker) openCompactor() (err error) {
+	b.compactor, err = compaction.Open(compaction.Options{
+		FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: now, Replica: b.cfg.StartsAsSlave(),
+	})
+	return err
+}
+
+// openStorage builds the rest of storage. objects is Options.Objects.
+func (b *Broker) openStorage(objects objstore.Store) (err error) {
+	if err := b.openLight(); err != nil {
+		return err
+	}
+	b.engine, err = engine.New(b.store, b.cfg, engine.Options{Announcer: announcer{b}, OnSyncError: b.fatal, Logger: b.logger})
+	if err != nil {
+		return err
+	}
+	return b.openTier(objects)
+}
+
+// openLight opens the light message queues, if they are enabled.
+func (b *Broker) openLight() (err error) {
+	if !b.cfg.EnableLmq {
+		return nil
+	}
+	b.light, err = light.Open(light.Options{
+		FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Deleted: b.polls.Wake, Arrived: b.wakeConsumers,
+	})
+	return err
+}
+
+// announcer tells those who wait for a queue that it has newly visible units.
+type announcer struct{ *Broker }
+
+func (a announcer) Arrived(q *store.Queue, first message.QueueOffset, units []store.Unit) {
+	a.wakeConsumers(q, first, units)
+	a.light.Wake()
+	switch q.Topic() {
+	case message.ScheduleTopic:
+		a.delays.Arrived(q.ID())
+	case message.TimerTopic:
+		a.timers.Arrived()
+	}
+}
+
+func (b *Broker) wakeConsumers(q *store.Queue, first message.QueueOffset, units []store.Unit) {
+	b.polls.Arrived(q, first, units)
+	b.pops.Arrived(q)
+}

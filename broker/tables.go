@@ -1,0 +1,83 @@
+package broker
+
+import (
+	"peregrine/broker/acl"
+	"peregrine/broker/clients"
+	"peregrine/broker/groups"
+	"peregrine/broker/locks"
+	"peregrine/broker/longpoll"
+	"peregrine/broker/offsets"
+	"peregrine/broker/stats"
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+)
+
+// tables are the broker's metadata. The first four have state files; the others start empty.
+type tables struct {
+	topics  *topics.Table
+	groups  *groups.Table
+	offsets *offsets.Table
+	access  *acl.Table // nil without access control
+
+	clients *clients.Registry
+	pulled  *offsets.Positions
+	locks   *locks.Table
+	polls   *longpoll.Table
+	stats   *stats.Table
+}
+
+func (b *Broker) openTables(registrar topics.Registrar) (err error) {
+	cfg := b.cfg
+	b.topics, err = topics.Open(topics.Options{
+		FS: b.fs, Path: b.statePath("topics.json"), Queues: b.store, Registrar: registrar, Logger: b.logger, Now: now,
+		Settings: topicSettings(cfg), Kinds: kinds{b},
+	})
+	if err != nil {
+		return err
+	}
+	b.groups, err = groups.Open(groups.Options{
+		FS: b.fs, Path: b.statePath("subscriptionGroup.json"), Logger: b.logger, Now: now,
+		AutoCreate: cfg.AutoCreateSubscriptionGroup, AutoCreateSystem: cfg.EnableCreateSysGroup, Light: cfg.EnableLmq,
+	})
+	if err != nil {
+		return err
+	}
+	b.offsets, err = offsets.Open(offsets.Options{
+		FS: b.fs, Path: b.statePath("consumerOffset.json"), Logger: b.logger, Now: now,
+		VersionStep: cfg.ConsumerOffsetUpdateVersionStep, Light: cfg.EnableLmq,
+	})
+	if err != nil {
+		return err
+	}
+	b.access, err = acl.Open(acl.Options{Config: cfg, FS: b.fs, Dir: b.configDir(), Logger: b.logger})
+	if err != nil {
+		return err
+	}
+
+	b.stats = stats.New(now())
+	b.polls = longpoll.New()
+	b.pulled = offsets.NewPositions()
+	b.locks = locks.New(locks.Options{KeepOnClose: cfg.KeepLocksOnClose})
+	b.clients = clients.NewRegistry(clients.Options{
+		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
+		Notify:       b.notifiesConsumers,
+		Resubscribed: func(topic string) { b.fetch.WakeTopic(topic) },
+	})
+	return nil
+}
+
+// notifiesConsumers reports whether the members of a group are told when one joins or leaves.
+func (b *Broker) notifiesConsumers(group string) bool {
+	g := b.groups.Find(group)
+	return b.live.Get().NotifyConsumerIdsChangedEnable && g != nil && g.Config().NotifyConsumerIDsChangedEnable
+}
+
+func (t *tables) hasTopic(name string) bool { return t.topics.Find(name) != nil }
+
+// readQueues returns the number of readable queues of a topic, or 0 if it does not exist.
+func (t *tables) readQueues(name []byte) int32 {
+	if topic := t.topics.Lookup(name); topic != nil {
+		return topic.Config().ReadQueueNums
+	}
+	return 0
+}
