@@ -1,7 +1,6 @@
 package produce
 
 import (
-	"bytes"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -12,7 +11,6 @@ import (
 	"peregrine/broker/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
-	"peregrine/store/light"
 	"peregrine/wire"
 )
 
@@ -63,19 +61,15 @@ type Batch struct {
 	results  []Result
 	arena    []byte // properties that were copied or rewritten
 	uniqIDs  message.UniqIDGen
-	pins     light.Pins // of the accepted sends
+	light    lightSends
 
 	topic        *topics.Topic // result of the last lookup, valid while the table has topicVersion
 	topicVersion uint64
 
 	// Scratch space for the send that is being added.
-	deadLetter bool
-	packing    bool // into one batch record
-	light      []lightRecord
-	lightCount int // of the names in light
-	props      sendProperties
-	element    sendProperties // of one message of a batch send
-	rewritten  message.PropertyMap
+	send      sendState
+	element   sendProperties // of one message of a batch send
+	rewritten message.PropertyMap
 }
 
 // NewBatch returns an empty batch.
@@ -91,14 +85,17 @@ func (s *Service) NewBatch() *Batch {
 func (b *Batch) Add(req *Request) *wire.Error {
 	used := len(b.arena)
 	err := b.add(req)
-	if err != nil {
-		b.arena = b.arena[:used]
+	if err == nil {
+		return nil
 	}
-	if err != nil && err != ErrTopicMissing {
-		b.s.count.failed.Add(1)
-		if b.Len() == 0 {
-			b.Reset() // the caller does not reset an empty batch
-		}
+	// A stream of rejected sends must not grow the arena, which only Reset would release.
+	b.arena = b.arena[:used]
+	if err == ErrTopicMissing {
+		return err // not a failure yet; Send counts it if the topic cannot be created
+	}
+	b.s.count.failed.Add(1)
+	if b.Len() == 0 {
+		b.Reset() // the caller does not reset an empty batch
 	}
 	return err
 }
@@ -109,6 +106,7 @@ func (b *Batch) Len() int { return len(b.results) }
 // Result returns the i-th accepted send.
 func (b *Batch) Result(i int) *Result {
 	r := &b.results[i]
+	// A later Add may have moved the records, so the slice is made from the indexes each time.
 	r.Records = b.messages[r.first:r.end]
 	return r
 }
@@ -119,12 +117,14 @@ func (b *Batch) Result(i int) *Result {
 // hot: 0 allocs, one acquisition of the append lock.
 func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 	began := time.Now()
+	// Records past those of the accepted sends are left over from a send that was rejected.
 	end := b.s.store.Append(b.messages[:b.Records()])
 	appended = time.Now()
 	b.s.gate.Appended(end)
 	var sum tally
 	for i := range b.results {
 		r := b.Result(i)
+		// The records of one send are joined, so they are stored or rejected together.
 		if err := r.Records[0].Err; err != nil {
 			r.Err = StoreError(err)
 			b.s.count.failed.Add(uint64(len(r.Records)))
@@ -138,13 +138,16 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 
 // Reset empties the batch and releases the memory of its requests.
 func (b *Batch) Reset() {
-	b.s.light.Unpin(&b.pins, 0)
-	b.light = nil
+	b.releaseLight()
+
+	// The records point into the requests' buffers, which would otherwise stay reachable.
 	clear(b.messages)
 	clear(b.results)
 	b.messages = b.messages[:0]
 	b.results = b.results[:0]
 	b.arena = b.arena[:0]
+
+	// A Batch lives as long as its event loop, and must not keep the memory of one large burst.
 	if cap(b.messages) > messagesKeepMax {
 		b.messages = nil
 	}
@@ -153,162 +156,16 @@ func (b *Batch) Reset() {
 	}
 }
 
-// add applies the checks of SendMessageProcessor in its order, except that no topic, queue or group
-// is created before the message is known to be valid.
-//
-// hot: 0 allocs, no locks besides the read lock of the topic table.
-func (b *Batch) add(req *Request) *wire.Error {
-	h := req.Header
-	b.deadLetter = false
-	b.packing = false
-	b.light = nil
-	b.lightCount = 0
-	if err := b.s.checkAvailable(); err != nil {
-		return err
-	}
-	topic := b.lookupTopic(b.s.topics, h.Topic)
-	if err := b.s.checkSendTopic(h, topic); err != nil {
-		return err
-	}
-	config, kind := &missingTopic, topics.Simple
-	if topic != nil {
-		config, kind = topic.Config(), topic.Kind()
-	}
-	queueID := message.QueueID(h.QueueID)
-	if queueID < 0 {
-		queueID = message.QueueID(rand.IntN(max(1, int(config.WriteQueueNums))))
-	} else if int32(queueID) >= max(config.ReadQueueNums, config.WriteQueueNums) {
-		return invalidQueueID(h, config)
-	}
-	retry := bytes.HasPrefix(h.Topic, retryPrefix)
-	if retry {
-		dead, err := b.s.checkRetrySend(h, req.Version)
-		if err != nil {
-			return err
-		}
-		b.deadLetter = dead && topic != nil
-		if b.deadLetter {
-			if topic = b.s.topics.Find(topics.DLQPrefix + string(h.Topic[len(retryPrefix):])); topic != nil {
-				config = topic.Config()
-			}
-		}
-	}
-	if len(h.Properties) > message.PropertiesBytesMax {
-		return propertiesTooLong(len(h.Properties), message.PropertiesBytesMax)
-	}
-	b.props.scan(h.Properties)
-	b.props.lite = b.props.lite && !retry // Apache dispatches no retry to lite topics
-	if !h.Batch {
-		queueID = b.props.applyPriority(queueID, config.WriteQueueNums)
-	}
-	// as in Apache, a retry is not a half message
-	b.props.half = b.props.half && !b.deadLetter && !(h.ReconsumeTimes > 0 && b.props.level > 0)
-	if err := b.s.checkSendContent(h, &b.props, kind, req.Body); err != nil {
-		return err
-	}
-	if b.props.light {
-		if err := b.checkLight(req, 0, h.Properties, &b.props); err != nil {
-			return err
-		}
-	}
-	if b.props.isTimer() && !b.deadLetter {
-		if h.Batch {
-			return errDelayedBatch
-		}
-		var err *wire.Error
-		b.props.due, err = b.s.timerDue(h.Properties)
-		if err != nil {
-			return err
-		}
-	}
-	sysFlag := h.SysFlag
-	if config.TopicFilterType == wire.TopicFilterMultiTag {
-		sysFlag |= message.SysFlagMultiTags
-	}
-	storedIn := queueID
-	if b.deadLetter {
-		storedIn = 0
-	}
-	first := b.Records()
-	b.messages = b.messages[:first] // drop the records of a send that was rejected or panicked
-	m := b.addMessage()
-	m.Topic = h.Topic
-	m.QueueID = storedIn
-	m.SysFlag = sysFlag
-	if topic != nil {
-		m.Topic = topic.NameBytes()
-	}
-	m.BornTimestamp = message.Millis(h.BornTimestamp)
-	m.BornHost = *req.BornHost
-	m.StoreHost = b.s.storeHost
-	if h.Batch {
-		if b.props.level > 0 {
-			return errDelayedBatch
-		}
-		var err *wire.Error
-		b.packing = kind == topics.Batched && b.packs(h)
-		if b.packing {
-			err = b.addBatchRecord(m, req)
-		} else {
-			err = b.addElements(req)
-		}
-		if err != nil {
-			return err
-		}
-		b.props.uniqKey = b.retain(b.props.uniqKey, req.PropertiesBorrowed)
-	} else if err := b.addSingle(m, req); err != nil {
-		return err
-	}
-	if topic == nil {
-		return ErrTopicMissing
-	}
-	if kind == topics.Compacted {
-		if err := b.checkCompactable(b.messages[first:]); err != nil {
-			return err
-		}
-	}
-	if retry {
-		if group := string(h.Topic[len(retryPrefix):]); b.s.groups.LookupOrCreate(group) == nil {
-			return noGroup(group)
-		}
-		if b.deadLetter {
-			b.s.countDeadLetter(h)
-		}
-	}
-	if b.light != nil {
-		if err := b.addressLight(b.messages[first:]); err != nil {
-			return err
-		}
-	}
-	if b.messages[first].Queue == nil { // not routed elsewhere
-		queue := topic.Queue(storedIn).Sequence()
-		for i := first; i < len(b.messages); i++ {
-			b.messages[i].Queue = queue
-		}
-	}
-	n := len(b.results)
-	b.results = slices.Grow(b.results, 1)[:n+1]
-	res := &b.results[n]
-	res.QueueID = queueID
-	res.Wait = b.props.wait
-	res.UniqKey = b.props.uniqKey
-	res.RecallHandle = b.props.recallHandle
-	res.first, res.end = first, len(b.messages)
-	res.topic, res.received = topic, topic.Traffic.Received[b.props.messageType()].Get()
-	return nil
-}
-
-// missingTopic is the configuration against which a send is validated before its topic exists.
-var missingTopic = wire.TopicConfig{ReadQueueNums: topics.QueueNumsMax, WriteQueueNums: topics.QueueNumsMax}
-
 // lookupTopic avoids the table's lock if the previous send had the same topic and the table is
 // unchanged.
 //
 // hot: 0 allocs.
 func (b *Batch) lookupTopic(table *topics.Table, name []byte) *topics.Topic {
+	// The version is read first. If the table changes in between, the next send looks again.
 	version := table.Version()
 	if b.topic == nil || b.topicVersion != version || string(name) != b.topic.Name() {
-		b.topic, b.topicVersion = table.Lookup(name), version
+		b.topic = table.Lookup(name)
+		b.topicVersion = version
 	}
 	return b.topic
 }
@@ -345,5 +202,11 @@ func (b *Batch) retain(text []byte, borrowed bool) []byte {
 	}
 	at := len(b.arena)
 	b.arena = append(b.arena, text...)
-	return b.arena[at:len(b.arena):len(b.arena)]
+	return b.arenaFrom(at)
 }
+
+// arenaFrom returns the end of the arena. The slice has no spare capacity, so an append to it
+// cannot overwrite the properties of the next send.
+//
+// hot: 0 allocs, inlined.
+func (b *Batch) arenaFrom(at int) []byte { return slices.Clip(b.arena[at:]) }

@@ -6,7 +6,6 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
-	"peregrine/store/light"
 )
 
 // Append stores records that the broker creates itself, notifies the gate and returns the end of
@@ -16,24 +15,25 @@ import (
 //
 // An error is a *wire.Error for overload: nothing was appended, and the caller should retry later.
 func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err error) {
+	// checkAvailable would be too strict: the services finish their work during a shutdown.
 	if rejection := s.checkLag(); rejection != nil {
 		return 0, rejection
 	}
-	var pins light.Pins
-	defer s.light.Unpin(&pins, 0)
 	for i := range batch {
 		s.address(&batch[i])
-		s.addressLight(&batch[i], &pins)
 	}
+	defer s.addressInternalLight(batch).release()
 	end = s.store.Append(batch)
 	for i := range batch {
-		if m := &batch[i]; errors.Is(m.Err, store.ErrQueueGone) && !m.Joined {
+		m := &batch[i]
+		// The topic was deleted between address and the append. The caller would take an error for
+		// a failure of the store, and hold back everything after this record.
+		if errors.Is(m.Err, store.ErrQueueGone) && !m.Joined {
 			s.address(m)
 			end = s.store.Append(batch[i : i+1])
 		}
-		batch[i].Light = nil
-		if batch[i].Err == nil {
-			s.countInternal(&batch[i])
+		if m.Err == nil {
+			s.countInternal(m)
 		}
 	}
 	s.gate.Appended(end)
@@ -44,7 +44,7 @@ func (s *Service) Append(batch []store.Message) (end message.PhyOffset, err erro
 func (s *Service) address(m *store.Message) {
 	m.Queue = s.queueOf(m).Sequence()
 	m.StoreHost = s.storeHost
-	m.Accepted = true
+	m.Accepted = true // its send was acknowledged, perhaps under a larger maxMessageSize
 }
 
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.
@@ -61,6 +61,7 @@ func (s *Service) Durable(end message.PhyOffset) error {
 	if err := s.engine.WaitDurable(end, deadline); err != nil {
 		return err
 	}
+	// A synced record that no slave has yet is still lost if a slave is elected.
 	return s.gate.WaitFinal(end, deadline)
 }
 

@@ -33,50 +33,109 @@ func isCopy(topic []byte) bool {
 	return bytes.HasPrefix(topic, retryPrefix) || bytes.HasPrefix(topic, dlqPrefix)
 }
 
+// lightProperties is what the properties of one message say about light queues.
+type lightProperties struct {
+	named       bool // INNER_MULTI_DISPATCH is set
+	hasOffsets  bool // INNER_MULTI_QUEUE_OFFSET is set: only a broker may do that
+	growthBytes int  // the space for its offsets; set once the names are checked
+}
+
+// withoutOffsets returns the text of p, in new memory if it has offsets. With them, a client could
+// put units into any light queue without being authorized for it.
+//
+// hot: 0 allocs unless there are offsets.
+func (p *lightProperties) withoutOffsets(text []byte) []byte {
+	if !p.hasOffsets {
+		return text
+	}
+	return message.AppendPropertiesWithout(nil, text, message.PropertyInnerMultiQueueOffset)
+}
+
+// lightSends is the state of a Batch for light queues.
+type lightSends struct {
+	pins light.Pins // the queues of the accepted sends, which must keep their next offsets until Commit
+
+	// These describe the send that is being added.
+	records []lightRecord // nil unless it names light queues
+	names   int           // in all records
+}
+
 // lightRecord is a record of the send that is being added, with the light queues that it names.
 type lightRecord struct {
 	index int // in the send
 	names [][]byte
 }
 
-// checkLight validates and authorizes the light queues of record index of a send, whose properties
-// are text and p.
-func (b *Batch) checkLight(req *Request, index int, text []byte, p *sendProperties) *wire.Error {
+// checkLight begins a send, and checks the light queues that its header names.
+//
+// hot: 0 allocs unless there are any.
+func (b *Batch) checkLight(req *Request) *wire.Error {
+	b.light.records = nil
+	b.light.names = 0
+	if !b.send.props.light.named {
+		return nil
+	}
+	// The header's properties are not stored with the messages of a batch.
+	return b.addLightRecord(req, 0, req.Header.Properties, &b.send.props.light, req.Header.Batch)
+}
+
+// checkLightElement checks the light queues that message index of a batch send names.
+//
+// hot: 0 allocs unless there are any.
+func (b *Batch) checkLightElement(req *Request, index int, text []byte) *wire.Error {
+	if !b.element.light.named {
+		return nil
+	}
+	// A unit of a light queue leads to a whole record, and cannot select a message within one.
+	return b.addLightRecord(req, index, text, &b.element.light, b.send.packs(req.Header))
+}
+
+// addLightRecord validates and authorizes the light queues of record index of a send, whose
+// properties are text and p. misplaced means that they cannot take effect where they are named.
+func (b *Batch) addLightRecord(req *Request, index int, text []byte, p *lightProperties, misplaced bool) *wire.Error {
 	set := b.s.settings.Load()
 	switch {
-	case isCopy(req.Header.Topic) || !set.EnableLmq && !set.EnableMultiDispatch:
-		return nil
+	case isCopy(req.Header.Topic):
+		return nil // a consumer sends a message back with all its properties
+	case !set.EnableLmq && !set.EnableMultiDispatch:
+		return nil // it is then an ordinary property, as in Apache RocketMQ
 	case b.s.light == nil || !set.EnableMultiDispatch:
-		return errLightOff
+		return errLightOff // the message would be acknowledged and never reach these queues
 	case !message.FeedsLightQueues(req.Header.Topic):
 		return errLightTopic
-	case req.Header.Batch && (p == &b.props || b.packing):
+	case misplaced:
 		return errLightBatch
 	}
 	names, err := light.Names(text)
 	if err != nil {
 		return illegalLight(err.Error())
 	}
-	if limit := min(batchElementsMax, budget.Process().Items()); b.lightCount+len(names) > limit {
+	// Each name costs memory and work under the append lock, however small the batch is in bytes.
+	if limit := min(batchElementsMax, budget.Process().Items()); b.light.names+len(names) > limit {
 		return illegalLight(fmt.Sprintf("the batch names more than %d light message queues", limit))
 	}
+	// The front end has authorized only the topic in the header.
 	for _, name := range names {
 		if err := req.Access.Authorize(acl.Topic(name)); err != nil {
 			return err
 		}
 	}
-	p.lightBytes = light.GrowthBytes(len(names))
-	if len(names) > 0 {
-		b.props.lightBytes = max(b.props.lightBytes, p.lightBytes)
-		b.light, b.lightCount = append(b.light, lightRecord{index, names}), b.lightCount+len(names)
+	p.growthBytes = light.GrowthBytes(len(names))
+	if len(names) == 0 {
+		return nil
 	}
+	whole := &b.send.props.light
+	whole.growthBytes = max(whole.growthBytes, p.growthBytes) // checkCompactable has one limit for all records
+	b.light.records = append(b.light.records, lightRecord{index, names})
+	b.light.names += len(names)
 	return nil
 }
 
 // addressLight makes the records of a valid send enter their light queues. For a record that is
 // routed elsewhere it only checks the quota.
 func (b *Batch) addressLight(records []store.Message) *wire.Error {
-	service, before := b.s.light, b.pins.Len()
+	service, pins := b.s.light, &b.light.pins
+	// Light queues have their own reader of the log, so checkLag does not cover them.
 	if err := service.Err(); err != nil {
 		return wire.NewError(wire.ResponseServiceNotAvailable, "service not available now: light message queues: "+err.Error())
 	}
@@ -84,36 +143,71 @@ func (b *Batch) addressLight(records []store.Message) *wire.Error {
 		return wire.Busy(wire.CauseDispatchLag, fmt.Sprintf(
 			"[REJECTREQUEST]system busy, light message queues are %d bytes behind (peregrine.dispatchLagMaxBytes is %d)", lag, limit))
 	}
-	for _, r := range b.light {
-		if err := service.Pin(&b.pins, r.names, true); err != nil {
-			service.Unpin(&b.pins, before)
+	ofEarlierSends := pins.Len()
+	for _, r := range b.light.records {
+		if err := service.Pin(pins, r.names, true); err != nil {
+			service.Unpin(pins, ofEarlierSends) // a batch send is rejected as a whole
 			return wire.NewError(wire.ResponseLMQQuotaExceeded, "[LMQ_CONSUME_QUEUE_NUM_EXCEEDED]"+err.Error())
 		}
 		if m := &records[r.index]; message.FeedsLightQueues(m.Topic) {
-			b.pins.Address(m, r.names)
+			pins.Address(m, r.names)
 		} else {
-			service.Unpin(&b.pins, before)
+			// It is delayed or a half message, and so the only record of its send. Now is the last
+			// moment at which its producer can be told about the quota.
+			service.Unpin(pins, ofEarlierSends)
 		}
 	}
 	return nil
 }
 
-// addressLight is the same for one of the broker's own records. Its send has been acknowledged, so
-// no quota applies. If that was while the feature was off, the queues are used as far as possible.
-func (s *Service) addressLight(m *store.Message, pins *light.Pins) {
-	if !message.MentionsLightQueues(m.Properties) || !message.FeedsLightQueues(m.Topic) {
-		return
+// releaseLight unpins the light queues of all sends, whose append must have ended.
+//
+// hot: 0 allocs, and no lock unless there are any.
+func (b *Batch) releaseLight() {
+	b.s.light.Unpin(&b.light.pins, 0)
+	b.light.records = nil
+}
+
+// internalLight holds the light queues of the broker's own records during their append.
+type internalLight struct {
+	service *light.Service
+	records []store.Message
+	pins    light.Pins
+}
+
+// addressInternalLight is addressLight for the broker's own records. Their sends have been
+// acknowledged, so no quota applies. If that was while the feature was off, the queues are used as
+// far as possible. Call release after the append.
+func (s *Service) addressInternalLight(records []store.Message) internalLight {
+	held := internalLight{service: s.light, records: records}
+	for i := range records {
+		m := &records[i]
+		if !message.MentionsLightQueues(m.Properties) || !message.FeedsLightQueues(m.Topic) {
+			continue
+		}
+		// The caller may be repeating an append that failed, and that has left its offsets in m.
+		text := slices.Concat(m.Properties, m.PropertiesSuffix)
+		m.Properties = message.AppendPropertiesWithout(nil, text, message.PropertyInnerMultiQueueOffset)
+		m.PropertiesSuffix = nil
+		m.Light = nil
+		if s.light == nil || !s.settings.Load().EnableMultiDispatch {
+			continue
+		}
+		// Names that are invalid, or leave no space for offsets, must not hold back the delivery.
+		names, _ := light.Names(m.Properties)
+		if len(names) > 0 && checkGrowth(m.Properties, light.GrowthBytes(len(names))) == nil {
+			_ = s.light.Pin(&held.pins, names, false) // only a quota makes it fail
+			held.pins.Address(m, names)
+		}
 	}
-	m.Properties = message.AppendPropertiesWithout(nil, slices.Concat(m.Properties, m.PropertiesSuffix),
-		message.PropertyInnerMultiQueueOffset)
-	m.PropertiesSuffix, m.Light = nil, nil
-	if s.light == nil || !s.settings.Load().EnableMultiDispatch {
-		return
+	return held
+}
+
+func (l internalLight) release() {
+	for i := range l.records {
+		l.records[i].Light = nil // it points to the queues' counters, which only the pins keep valid
 	}
-	if names, _ := light.Names(m.Properties); len(names) > 0 && checkGrowth(m.Properties, light.GrowthBytes(len(names))) == nil {
-		_ = s.light.Pin(pins, names, false)
-		pins.Address(m, names)
-	}
+	l.service.Unpin(&l.pins, 0)
 }
 
 // DeleteLightQueue deletes a light message queue, if it exists, and blocks until that is durable.
@@ -122,7 +216,8 @@ func (s *Service) DeleteLightQueue(name string) error {
 		return err
 	}
 	return s.light.Delete(name, func(m *store.Message) error {
-		m.BornHost, m.BornTimestamp = s.storeHost, now()
+		m.BornHost = s.storeHost
+		m.BornTimestamp = now()
 		if err := s.Send(m, false); err != nil {
 			return err
 		}

@@ -11,6 +11,8 @@
 //     the acknowledgement.
 //   - The broker's own writers (delay, transactions, retries) call Service.Append or Service.Send
 //     with finished records, which are not validated or routed again.
+//
+// Start reading at Batch.add in add.go, which takes a send through five steps.
 package produce
 
 import (
@@ -54,9 +56,9 @@ type Service struct {
 	stats      *stats.Table
 	light      *light.Service // nil without enableLmq
 	storeHost  message.Host
-	settings   atomic.Pointer[settings]
-	rejection  atomic.Pointer[wire.Error] // of all client sends
-	timersFull atomic.Bool
+	settings   atomic.Pointer[settings]   // replaced as a whole by Configure
+	rejection  atomic.Pointer[wire.Error] // of all client sends; nil while they are admitted
+	timersFull atomic.Bool                // see SetTimersFull
 
 	brokerPuts *stats.Item
 	userPuts   *stats.Item // excludes system topics
@@ -97,8 +99,12 @@ func (s *Service) Shutdown() { s.rejection.Store(errStopping) }
 // Reject makes client sends fail with err, or succeed again if it is nil. It has no effect after
 // Shutdown.
 func (s *Service) Reject(err *wire.Error) {
-	for old := s.rejection.Load(); old != errStopping && !s.rejection.CompareAndSwap(old, err); {
-		old = s.rejection.Load()
+	// A plain store could undo a concurrent Shutdown, and admit sends to a store that is closing.
+	for {
+		old := s.rejection.Load()
+		if old == errStopping || s.rejection.CompareAndSwap(old, err) {
+			return
+		}
 	}
 }
 

@@ -19,8 +19,6 @@ type sendProperties struct {
 	ordered      bool   // __SHARDINGKEY is set
 	wasTimer     bool   // TIMER_OUT_MS is set: a client forwards a delivered timer message
 	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
-	light        bool   // INNER_MULTI_DISPATCH is set
-	lightOffsets bool   // INNER_MULTI_QUEUE_OFFSET is set: only a broker may do that
 	lite         bool   // __LITE_TOPIC is set
 	rewrite      bool   // malformed, duplicate or reserved entries must be removed
 	unterminated bool   // the last entry lacks its 0x02
@@ -29,7 +27,7 @@ type sendProperties struct {
 	overridesPriority bool  // DELAY or __SHARDINGKEY is set
 	dropPriority      bool  // the priority is ignored and not stored
 
-	lightBytes int // set later: the space for its offsets in light queues
+	light lightProperties
 
 	// Set later, for a message that goes to the timer queue.
 	due          message.Millis
@@ -59,9 +57,9 @@ func (p *sendProperties) messageType() stats.MessageType {
 // extraGrowth returns how many bytes the properties may gain besides laterProperties.
 func (p *sendProperties) extraGrowth() int {
 	if p.due > 0 {
-		return timer.GrowthBytes + p.lightBytes
+		return timer.GrowthBytes + p.light.growthBytes
 	}
-	return p.lightBytes
+	return p.light.growthBytes
 }
 
 // scan parses text. It requests a rewrite for entries that Java's map would drop (no separator,
@@ -70,12 +68,14 @@ func (p *sendProperties) extraGrowth() int {
 //
 // hot: 0 allocs.
 func (p *sendProperties) scan(text []byte) {
+	// Most messages have only a few well-known properties, which one quick pass finds.
 	var usual message.UsualProperties
 	usual.Find(text)
 	*p = sendProperties{priority: -1}
 	p.uniqKey = usual.UniqKey
 	p.rewrite = usual.Duplicated
 	p.unterminated = unterminated(text)
+	// The exact comparison only saves the slower one for what every client sends.
 	p.wait = usual.Wait == nil || string(usual.Wait) == "true" || bytes.EqualFold(usual.Wait, textTrue)
 	if usual.Others != nil {
 		p.scanOthers(usual.Others)
@@ -90,9 +90,7 @@ func unterminated(text []byte) bool {
 //
 // hot: 0 allocs.
 func (p *sendProperties) scanOthers(text []byte) {
-	// A Bloom filter with one bit per name. A false positive only costs a rewrite, but does so for
-	// every message of an application, so it must be rare: 1 % with five names.
-	var names [16]uint64
+	var seen nameFilter
 	kept := 0
 	it := message.Properties(text)
 	for {
@@ -101,49 +99,71 @@ func (p *sendProperties) scanOthers(text []byte) {
 			break
 		}
 		kept += len(name) + len(value) + 2
-		const golden, hashBits = 0x9E3779B1, 10
-		hash := uint32(message.JavaHash(name)) * golden >> (32 - hashBits)
-		word, bit := &names[hash/64], uint64(1)<<(hash%64)
-		if *word&bit != 0 {
+		if seen.add(name) {
+			// Java takes the last of two values. One is kept so that all readers agree.
 			p.rewrite = true
 		}
-		*word |= bit
-		switch string(name) {
-		case message.PropertyInnerNum:
-			p.inner = true
-		case message.PropertyInnerMultiDispatch:
-			p.light = true
-		case message.PropertyInnerMultiQueueOffset:
-			p.lightOffsets, p.rewrite = true, true
-		case message.PropertyLiteTopic:
-			p.lite = true
-		case message.PropertyTransactionPrepared:
-			p.half = bytes.EqualFold(value, textTrue)
-		case message.PropertyDelay:
-			level, ok := message.ParseInt32(value)
-			p.level = level
-			p.badLevel = !ok
-			p.overridesPriority = true
-		case message.PropertyShardingKey:
-			p.ordered, p.overridesPriority = true, true
-		case message.PropertyPriority:
-			if n, ok := message.ParseInt32(value); ok {
-				p.priority = n
-			}
-		case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs:
-			p.timed = true
-		case message.PropertyTimerOutMs:
-			p.wasTimer = true
-		case message.PropertyCluster, message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyPopCK,
-			message.PropertyOriginGroup:
-			p.rewrite = true
-		}
+		p.note(name, value)
 	}
 	if unterminated(text) {
 		kept--
 	}
-	if kept != len(text) {
+	if kept != len(text) { // the iterator has skipped a malformed entry
 		p.rewrite = true
+	}
+}
+
+// nameFilter is a Bloom filter with one bit per name. A false positive only costs a rewrite, but
+// does so for every message of an application, so it must be rare: 1 % with five names.
+type nameFilter [16]uint64
+
+// add reports whether name may have been added before.
+//
+// hot: 0 allocs.
+func (f *nameFilter) add(name []byte) (seen bool) {
+	const golden, hashBits = 0x9E3779B1, 10
+	hash := uint32(message.JavaHash(name)) * golden >> (32 - hashBits)
+	word, bit := &f[hash/64], uint64(1)<<(hash%64)
+	seen = *word&bit != 0
+	*word |= bit
+	return seen
+}
+
+// note records one property.
+//
+// hot: 0 allocs.
+func (p *sendProperties) note(name, value []byte) {
+	switch string(name) {
+	case message.PropertyInnerNum:
+		p.inner = true
+	case message.PropertyInnerMultiDispatch:
+		p.light.named = true
+	case message.PropertyInnerMultiQueueOffset:
+		p.light.hasOffsets = true
+		p.rewrite = true
+	case message.PropertyLiteTopic:
+		p.lite = true
+	case message.PropertyTransactionPrepared:
+		p.half = bytes.EqualFold(value, textTrue)
+	case message.PropertyDelay:
+		level, ok := message.ParseInt32(value)
+		p.level = level
+		p.badLevel = !ok
+		p.overridesPriority = true // even with level 0, since Apache RocketMQ tests only for the name
+	case message.PropertyShardingKey:
+		p.ordered = true
+		p.overridesPriority = true
+	case message.PropertyPriority:
+		if n, ok := message.ParseInt32(value); ok {
+			p.priority = n
+		}
+	case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs:
+		p.timed = true
+	case message.PropertyTimerOutMs:
+		p.wasTimer = true
+	case message.PropertyCluster, message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyPopCK,
+		message.PropertyOriginGroup:
+		p.rewrite = true // see droppedProperties
 	}
 }
 
@@ -157,7 +177,8 @@ func (p *sendProperties) applyPriority(queueID message.QueueID, writeQueueNums i
 	case p.priority < 0:
 		return queueID
 	case p.half || p.overridesPriority || p.timed:
-		p.dropPriority, p.rewrite = true, true
+		p.dropPriority = true
+		p.rewrite = true
 		return queueID
 	}
 	return message.QueueID(max(0, min(p.priority, writeQueueNums-1)))

@@ -15,13 +15,37 @@ import (
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) addSingle(m *store.Message, req *Request) *wire.Error {
 	h := req.Header
-	m.Body, m.BodyCRC = req.Body, message.BodyCRC(req.Body)
-	m.Flag, m.ReconsumeTimes = h.Flag, h.ReconsumeTimes
-	m.Properties, m.PropertiesSuffix = b.storedProperties(h.Properties, req.PropertiesBorrowed), b.s.settings.Load().propertiesSuffix
+	m.Body = req.Body
+	m.BodyCRC = message.BodyCRC(req.Body) // here, so that it is not computed under the append lock
+	m.Flag = h.Flag
+	m.ReconsumeTimes = h.ReconsumeTimes
+	m.Properties = b.storedProperties(h.Properties, req.PropertiesBorrowed)
+	m.PropertiesSuffix = b.s.settings.Load().propertiesSuffix
 	if err := b.route(m); err != nil {
 		return err
 	}
-	return checkGrowth(m.Properties, len(m.PropertiesSuffix)+b.props.extraGrowth())
+	return checkGrowth(m.Properties, len(m.PropertiesSuffix)+b.send.props.extraGrowth())
+}
+
+// addBatch completes m, and adds further records if the messages of the batch send need them.
+//
+// hot: 0 allocs once the batch has grown.
+func (b *Batch) addBatch(m *store.Message, req *Request) (err *wire.Error) {
+	props := &b.send.props
+	if props.level > 0 {
+		return errDelayedBatch
+	}
+	if b.send.packs(req.Header) {
+		err = b.addBatchRecord(m, req)
+	} else {
+		err = b.addElements(req)
+	}
+	if err != nil {
+		return err
+	}
+	// The response needs the id after the request's buffer has been reused.
+	props.uniqKey = b.retain(props.uniqKey, req.PropertiesBorrowed)
+	return nil
 }
 
 // laterProperties are added to a stored message when it is checked, delayed, retried or moved to a
@@ -37,13 +61,14 @@ var laterProperties = map[string]int{
 
 const int32Digits, int64Digits = 11, 20
 
-// checkGrowth rejects properties that leave no space for a suffix and laterProperties.
+// checkGrowth rejects properties that leave no space for a suffix and laterProperties. Such a
+// message could be stored now, but its retry or its delayed delivery would fail for ever.
 //
 // hot: 0 allocs on success.
 func checkGrowth(text []byte, suffixBytes int) *wire.Error {
 	n := len(text) + suffixBytes
 	if n <= message.PropertiesBytesMax-growthBytesMax {
-		return nil
+		return nil // the usual case, which is spared a search for each property
 	}
 	if limit := message.PropertiesBytesMax - growth(text); n > limit {
 		return propertiesTooLong(n, limit)
@@ -72,7 +97,9 @@ func (b *Batch) addElements(req *Request) *wire.Error {
 	first := len(b.messages) - 1
 	it := message.Batch(req.Body)
 	var e message.BatchElement
-	n, limit := 0, min(batchElementsMax, budget.Process().Items())
+	// A record takes many times the memory of a small element, so the body's size is no bound.
+	limit := min(batchElementsMax, budget.Process().Items())
+	n := 0
 	for ; it.Next(&e); n++ {
 		if n == limit {
 			return batchTooMany(limit)
@@ -83,16 +110,13 @@ func (b *Batch) addElements(req *Request) *wire.Error {
 		m := &b.messages[first]
 		if n > 0 {
 			m = b.addMessage()
-			*m = b.messages[first]
+			*m = b.messages[first] // indexed again, because addMessage may have moved the slice
 			m.Joined = true
 		}
 		m.Body = e.Body
 		m.BodyCRC = message.BodyCRC(e.Body)
 		m.Flag = e.Flag
-		m.Properties = e.Properties
-		if b.element.lightOffsets {
-			m.Properties = message.AppendPropertiesWithout(nil, e.Properties, message.PropertyInnerMultiQueueOffset)
-		}
+		m.Properties = b.element.light.withoutOffsets(e.Properties)
 	}
 	if err := it.Err(); err != nil {
 		return unreadableBatch(err)
@@ -105,20 +129,23 @@ func (b *Batch) addElements(req *Request) *wire.Error {
 //
 // hot: 0 allocs on success.
 func (b *Batch) checkElement(req *Request, index int, e *message.BatchElement) *wire.Error {
-	if b.element.scan(e.Properties); b.element.light {
-		if err := b.checkLight(req, index, e.Properties, &b.element); err != nil {
-			return err
-		}
-	}
-	if err := checkGrowth(e.Properties, b.element.lightBytes); err != nil {
+	props := &b.element
+	props.scan(e.Properties)
+	if err := b.checkLightElement(req, index, e.Properties); err != nil {
 		return err
 	}
-	switch err := b.s.checkProperties(&b.element); {
-	case err != nil:
+	if err := checkGrowth(e.Properties, props.extraGrowth()); err != nil {
 		return err
-	case b.element.level > 0 || b.element.isTimer():
+	}
+	if err := b.s.checkProperties(props); err != nil {
+		return err
+	}
+	// The messages of a batch are stored together in one queue, so none can be routed elsewhere.
+	// Storing it regardless would deliver it early, or without a commit.
+	switch {
+	case props.level > 0 || props.isTimer():
 		return errDelayedBatch
-	case b.element.half:
+	case props.half:
 		return errBadHalf
 	}
 	return nil
@@ -129,14 +156,14 @@ func unreadableBatch(err error) *wire.Error {
 }
 
 // storedProperties returns the properties to store for a non-batch message, without the suffix, and
-// sets b.props.uniqKey. Like Apache RocketMQ 5.x, it generates a missing UNIQ_KEY and removes
+// sets the send's uniqKey. Like Apache RocketMQ 5.x, it generates a missing UNIQ_KEY and removes
 // droppedProperties. The result aliases text or the arena.
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
-	p := &b.props
+	p := &b.send.props
 	if !p.rewrite && !p.unterminated && p.uniqKey != nil && !borrowed {
-		return text
+		return text // they are copied only once, into the log
 	}
 	start := len(b.arena)
 	if p.rewrite {
@@ -147,7 +174,7 @@ func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 		b.arena = message.AppendPropertiesWithout(b.arena, text, drop...)
 	} else {
 		b.arena = append(b.arena, text...)
-		if p.unterminated {
+		if p.unterminated { // the suffix would become a part of the last value
 			b.arena = append(b.arena, message.PropertySeparator)
 		}
 	}
@@ -156,16 +183,18 @@ func (b *Batch) storedProperties(text []byte, borrowed bool) []byte {
 		b.arena = append(b.arena, message.NameValueSeparator)
 		at := len(b.arena)
 		b.arena = b.uniqIDs.Append(b.arena, now())
-		p.uniqKey = b.arena[at:len(b.arena):len(b.arena)]
+		p.uniqKey = b.arenaFrom(at)
 		b.arena = append(b.arena, message.PropertySeparator)
 	} else if at := bytes.Index(b.arena[start:], p.uniqKey); at >= 0 {
+		// The id still points into text, which may be gone when the response is written.
 		at += start
 		p.uniqKey = b.arena[at : at+len(p.uniqKey) : at+len(p.uniqKey)]
 	}
-	return b.arena[start:len(b.arena):len(b.arena)]
+	return b.arenaFrom(start)
 }
 
-// droppedProperties are removed from what the client sent; the suffix replaces the first three. The
-// priority must be last, because it is removed only if dropPriority is set.
+// droppedProperties are removed from what the client sent. A client that forwards a consumed
+// message sends them back, although they describe that earlier message. The suffix replaces the
+// first three. The priority must be last, because it is removed only if dropPriority is set.
 var droppedProperties = [...]string{message.PropertyMsgRegion, message.PropertyTraceSwitch, message.PropertyCluster,
 	message.PropertyPopCK, message.PropertyOriginGroup, message.PropertyInnerMultiQueueOffset, message.PropertyPriority}

@@ -1,8 +1,6 @@
 package produce
 
 import (
-	"slices"
-
 	"peregrine/broker/delay"
 	"peregrine/broker/topics"
 	"peregrine/broker/transaction"
@@ -22,48 +20,68 @@ var (
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) route(m *store.Message) *wire.Error {
-	if !b.props.half && !b.deadLetter && b.props.level <= 0 && b.props.due == 0 {
+	props := &b.send.props
+	if !props.half && !b.send.deadLetter && props.level <= 0 && props.due == 0 {
 		return nil
 	}
+	// Each case below edits the properties as a whole, so the suffix joins them.
 	b.rewritten.Parse(m.Properties)
 	b.rewritten.Add(m.PropertiesSuffix)
 	m.PropertiesSuffix = nil
 	switch {
-	case b.props.half:
-		topic := b.s.topics.Lookup(halfTopic)
-		if topic == nil {
-			return topics.NotExist(topics.HalfTopic)
+	case props.half:
+		if err := b.routeHalf(m); err != nil {
+			return err
 		}
-		// These mark the broker's copies. A client that forwards a consumed message sends them too.
-		b.rewritten.Delete(message.PropertyTransactionCheckTimes)
-		b.rewritten.Delete(message.PropertyTranPreparedQueueOffset)
-		b.arena, m.Properties = transaction.AppendHalfProperties(b.arena, &b.rewritten, m.Topic, m.QueueID)
-		m.Queue = topic.Queue(0).Sequence()
-		m.Topic = topic.NameBytes()
-		m.QueueID = 0
-		m.SysFlag &^= message.SysFlagTransactionMask
-	case b.deadLetter:
-		// add has chosen the topic, because the remaining checks apply to it. Apache RocketMQ sets
-		// DELAY to -1 so that no later step delays the message.
+	case b.send.deadLetter:
+		// resolve has chosen the topic, because the remaining checks apply to it. Apache RocketMQ
+		// sets DELAY to -1 so that no later step delays the message.
 		b.rewritten.Set(nameDelay, noDelay)
 		start := len(b.arena)
 		b.arena = b.rewritten.AppendTo(b.arena)
-		m.Properties = slices.Clip(b.arena[start:])
-	case b.props.due > 0:
+		m.Properties = b.arenaFrom(start)
+	case props.due > 0:
 		b.routeTimer(m)
 	default:
-		b.arena = delay.Divert(b.s.engine.DelayLevels(), &m.Record, b.props.level, &b.rewritten, b.arena)
+		b.arena = delay.Divert(b.s.engine.DelayLevels(), &m.Record, props.level, &b.rewritten, b.arena)
 		m.Queue = b.s.queueOf(m).Sequence()
 	}
-	if int64(m.Size()+b.props.extraGrowth()+growthBytesMax+topics.RetryNameBytesMax+message.BlankBytes) > b.s.store.SegmentBytes() {
-		return StoreError(store.ErrTooLarge) // a later copy might not fit into a log file
+
+	// The message is delivered as a copy, with another topic and more properties. If that did not
+	// fit into a log file, it could never be delivered although the send was acknowledged.
+	copyBytesMax := m.Size() + props.extraGrowth() + growthBytesMax + topics.RetryNameBytesMax
+	if int64(copyBytesMax+message.BlankBytes) > b.s.store.SegmentBytes() {
+		return StoreError(store.ErrTooLarge)
 	}
+	return nil
+}
+
+// routeHalf readdresses m, whose properties are in b.rewritten, to the half topic
+// (TransactionalMessageBridge.parseHalfMessageInner).
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) routeHalf(m *store.Message) *wire.Error {
+	topic := b.s.topics.Lookup(halfTopic)
+	if topic == nil {
+		return topics.NotExist(topics.HalfTopic)
+	}
+	// These mark the broker's copies. A client that forwards a consumed message sends them too, and
+	// the checker would take its new transaction for a copy of an old one.
+	b.rewritten.Delete(message.PropertyTransactionCheckTimes)
+	b.rewritten.Delete(message.PropertyTranPreparedQueueOffset)
+	b.arena, m.Properties = transaction.AppendHalfProperties(b.arena, &b.rewritten, m.Topic, m.QueueID)
+	m.Queue = topic.Queue(0).Sequence()
+	m.Topic = topic.NameBytes()
+	m.QueueID = 0
+	// A prepared record gets no queue unit, and the checker finds half messages by their units.
+	m.SysFlag &^= message.SysFlagTransactionMask
 	return nil
 }
 
 // queueOf returns the queue of a record, creating it if needed. As in Apache's store, the topic
 // need not be configured.
 func (s *Service) queueOf(m *store.Message) *store.Queue {
+	// The lookup comes first because it does not allocate a string for the name.
 	if q := s.store.LookupQueue(m.Topic, m.QueueID); q != nil && !q.Gone() {
 		return q
 	}

@@ -13,14 +13,17 @@ import (
 // status is SUCCESS, or FLUSH_DISK_TIMEOUT or FLUSH_SLAVE_TIMEOUT if the message is stored but not
 // known to be durable or replicated. The batch must be empty; Reset it after reading the result.
 func (b *Batch) Send(req *Request) (r *Result, status wire.ResponseCode, err *wire.Error) {
-	if r, err = b.Prepare(req); err != nil {
+	r, err = b.Prepare(req)
+	if err != nil {
 		b.s.count.failed.Add(1)
 		return nil, 0, err
 	}
-	switch err = b.CommitAndWait(); {
+	err = b.CommitAndWait()
+	switch {
 	case r.Err != nil:
 		return nil, 0, r.Err
 	case err == errFlushTimeout, err == errSlaveTimeout:
+		// The producer gets the offsets too: sending the message again would store it twice.
 		return r, err.Code, nil
 	case err != nil:
 		return nil, 0, err
@@ -39,17 +42,23 @@ var (
 func (b *Batch) CommitAndWait() *wire.Error {
 	b.Commit()
 	b.s.engine.WakeDispatcher()
+	// The gate passes the log in order, so the last send that waits covers the earlier ones.
 	for i := b.Len() - 1; i >= 0; i-- {
 		if r := b.Result(i); r.Err == nil && r.Wait {
-			if err := b.s.Await(r.End()); errors.Is(err, flush.ErrFlushTimeout) {
-				return errFlushTimeout
-			} else if err != nil {
-				return StoreError(err)
-			}
-			break
+			return awaitError(b.s.Await(r.End()))
 		}
 	}
 	return nil
+}
+
+func awaitError(err error) *wire.Error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, flush.ErrFlushTimeout):
+		return errFlushTimeout
+	}
+	return StoreError(err)
 }
 
 // Prepare is like Add, but creates missing topics, which blocks on the disk.
@@ -72,13 +81,14 @@ func (b *Batch) Prepare(req *Request) (*Result, *wire.Error) {
 // createTopic creates the topic for which add has just returned ErrTopicMissing.
 func (b *Batch) createTopic(req *Request) *wire.Error {
 	h := req.Header
-	if b.deadLetter {
-		_, err := b.s.topics.CreateDeadLetterTopic(string(h.Topic[len(retryPrefix):]))
+	if b.send.deadLetter {
+		_, err := b.s.topics.CreateDeadLetterTopic(groupOfRetry(h.Topic))
 		return err
 	}
 	c := topics.SendCreation{
 		Topic: string(h.Topic), DefaultTopic: string(h.DefaultTopic), QueueNums: h.DefaultTopicQueueNums, UnitMode: h.UnitMode,
 	}
+	// add could not check the queue id, and would reject it only once the topic had been created.
 	if n, ok := b.s.topics.QueueNumsOnSend(c); ok && max(h.QueueID, 0) >= n {
 		return invalidQueueID(h, &wire.TopicConfig{ReadQueueNums: n, WriteQueueNums: n, Perm: topics.PermRead | topics.PermWrite})
 	}

@@ -47,7 +47,8 @@ type tally struct {
 
 // hot: 0 allocs once the topic is known.
 func (t *tally) add(s *Service, r *Result) {
-	records, size := max(int64(len(r.Records)), r.Records[0].Offsets()), int64(0)
+	records := max(int64(len(r.Records)), r.Records[0].Offsets()) // a batch record counts as its messages
+	size := int64(0)
 	for i := range r.Records {
 		n := int64(r.Records[i].Size())
 		size += n
@@ -140,12 +141,16 @@ func (s *Service) countPuts(topic []byte, records, size int64) {
 // that the group failed to consume.
 func (s *Service) countDeadLetter(h *wire.SendMessageHeader) {
 	s.count.deadLetters.Add(1)
+	// The property comes from the client, which must not be able to invent any number of series.
 	origin, ok := message.GetProperty(h.Properties, message.PropertyRetryTopic)
 	if !ok || s.topics.Lookup(origin) == nil {
 		origin = h.Topic
 	}
-	var key [2*topics.RetryNameBytesMax + 1]byte
-	s.stats.Add(stats.DeadLetterNums, append(append(append(key[:0], origin...), '@'), h.Topic[len(retryPrefix):]...), 1)
+	var space [2*topics.RetryNameBytesMax + 1]byte
+	key := append(space[:0], origin...)
+	key = append(key, '@')
+	key = append(key, h.Topic[len(retryPrefix):]...)
+	s.stats.Add(stats.DeadLetterNums, key, 1)
 }
 
 var dlqPrefix = []byte(topics.DLQPrefix)

@@ -44,10 +44,12 @@ func (s *Service) timerDue(properties []byte) (message.Millis, *wire.Error) {
 		return 0, wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf(
 			"timer message illegal: the delay of %d ms exceeds the limit of %d s; raise timerMaxDelaySec", due-now, set.TimerMaxDelaySec))
 	case due > now && s.timersFull.Load():
+		// Pending timers outlive retention, so nothing else would keep them from filling the disk.
 		return 0, errTimersFull
 	case due > now:
 		return due, nil
 	}
+	// It is too late to cancel anything, and the recall itself must not reach the consumers.
 	if _, recalls := message.GetProperty(properties, message.PropertyTimerDelUniqKey); recalls {
 		return 0, errPastRecall
 	}
@@ -58,12 +60,12 @@ func (s *Service) timerDue(properties []byte) (message.Millis, *wire.Error) {
 //
 // hot: 0 allocs once the arena has grown.
 func (b *Batch) routeTimer(m *store.Message) {
-	topic := m.Topic
+	topic := m.Topic // Divert replaces it
 	var time message.Millis
-	b.arena, time = timer.Divert(&m.Record, b.props.due, &b.rewritten, b.arena)
+	b.arena, time = timer.Divert(&m.Record, b.send.props.due, &b.rewritten, b.arena)
 	m.Queue = b.s.queueOf(m).Sequence()
-	if !bytes.HasPrefix(topic, retryPrefix) {
-		b.arena, b.props.recallHandle = timer.AppendHandle(b.arena, topic, b.s.settings.Load().BrokerName, time, b.props.uniqKey)
+	if !bytes.HasPrefix(topic, retryPrefix) { // as in SendMessageProcessor.attachRecallHandle
+		b.arena, b.send.props.recallHandle = timer.AppendHandle(b.arena, topic, b.s.settings.Load().BrokerName, time, b.send.props.uniqKey)
 	}
 }
 
@@ -97,10 +99,11 @@ func (s *Service) Recall(topic, handle string) (uniqKey string, err *wire.Error)
 	}
 	m := store.Message{Record: h.Recall(began)}
 	m.BornHost = s.storeHost
-	if len(m.Properties) > message.PropertiesBytesMax {
+	if len(m.Properties) > message.PropertiesBytesMax { // a client can make up any id in a handle
 		return "", illegalRecall("recall handle is invalid")
 	}
-	if failure := s.Send(&m, false); errors.As(failure, &err) {
+	failure := s.Send(&m, false) // without waiting, it fails only with a *wire.Error
+	if errors.As(failure, &err) {
 		return "", err
 	}
 	// Only a recall that was appended before the due time is certain to be seen by delivery.

@@ -17,7 +17,7 @@ var (
 	errDelayedBatch = wire.NewError(wire.ResponseMessageIllegal,
 		"the message is illegal: messages of a batch cannot be delayed (property DELAY or TIMER_*)")
 
-	// Storing it as an ordinary message would deliver it too often.
+	// As an ordinary message, it would go to every consumer of the parent topic.
 	errLiteTopic = wire.NewError(wire.ResponseMessageIllegal,
 		"lite topics (property __LITE_TOPIC) are not supported by this version of peregrine")
 	errInnerBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag inner batch is reserved for the broker")
@@ -39,6 +39,7 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 		return wire.NewError(wire.ResponseSystemError, "broker unable to service, until "+time.UnixMilli(int64(from)).Format(time.DateTime))
 	}
 	if topic == nil {
+		// A topic that exists has passed the check of its name, and knows whether it is forbidden.
 		name := string(h.Topic)
 		if topics.SendForbidden(name) {
 			return topics.SendForbiddenError(name)
@@ -48,6 +49,8 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 	if topic.SendForbidden() {
 		return topics.SendForbiddenError(topic.Name())
 	}
+	// A read-only broker still takes other sends from producers whose route is out of date. Only an
+	// ordered topic is rejected, as in AbstractSendMessageProcessor.msgCheck.
 	if set := s.settings.Load(); int32(set.BrokerPermission)&topics.PermWrite == 0 && topic.Config().Order {
 		return wire.NewError(wire.ResponseNoPermission,
 			"the broker["+set.BrokerIP1+"] sending message is forbidden: brokerPermission is "+strconv.Itoa(set.BrokerPermission)+
@@ -59,7 +62,8 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 // checkSendContent checks the sizes and the message type.
 //
 // hot: 0 allocs on success.
-func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties, kind topics.Kind, body []byte) *wire.Error {
+func (s *Service) checkSendContent(h *wire.SendMessageHeader, send *sendState, body []byte) *wire.Error {
+	p := &send.props
 	if h.Batch && len(h.Topic) > topics.NameBytesMax {
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message topic length over %d", topics.NameBytesMax))
 	}
@@ -72,8 +76,9 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	case p.half && (p.level > 0 || p.timed):
 		return errDelayedHalf // Apache stores it where no check finds it, and drops it when it is due
 	case p.half:
+		// route clears the transaction flag, so any value is harmless.
 	case transaction == message.SysFlagTransactionPrepared, transaction == message.SysFlagTransactionRollback:
-		return errBadHalf
+		return errBadHalf // such a record gets no queue unit: it would be acknowledged and never seen
 	}
 	if r := s.checkProperties(p); r != nil {
 		return r
@@ -81,7 +86,7 @@ func (s *Service) checkSendContent(h *wire.SendMessageHeader, p *sendProperties,
 	switch {
 	case h.SysFlag&message.SysFlagInnerBatch != 0: // consumers would fail to unpack the body
 		return errInnerBatch
-	case len(body) == 0 && (kind != topics.Compacted || h.Batch): // there it deletes its key
+	case len(body) == 0 && !send.mayBeEmpty(h):
 		return errEmptyBody
 	case int64(len(body)) > int64(s.settings.Load().MaxMessageSize):
 		return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("message body size exceeded: %d bytes, maxMessageSize is %d",
@@ -112,8 +117,8 @@ func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead
 	if h.Batch {
 		return false, wire.NewError(wire.ResponseMessageIllegal, "batch messages to a retry topic are not allowed")
 	}
-	group := string(h.Topic[len(retryPrefix):])
-	known := s.groups.Peek(group)
+	group := groupOfRetry(h.Topic)
+	known := s.groups.Peek(group) // the send may still be rejected, so the group is not created yet
 	if known == nil {
 		return false, noGroup(group)
 	}
@@ -121,7 +126,11 @@ func (s *Service) checkRetrySend(h *wire.SendMessageHeader, version int32) (dead
 	if h.HasMaxReconsumeTimes && version >= wire.VersionMaxReconsume {
 		retriesMax = h.MaxReconsumeTimes
 	}
-	return h.ReconsumeTimes > retriesMax || s.locks.Held(group, message.SteadyNow()), nil
+	if h.ReconsumeTimes > retriesMax {
+		return true, nil
+	}
+	orderly := s.locks.Held(group, message.SteadyNow()) // only orderly consumers lock queues
+	return orderly, nil
 }
 
 func noGroup(group string) *wire.Error {
@@ -153,7 +162,9 @@ func (s *Service) checkAvailable() *wire.Error {
 	return s.checkLag()
 }
 
-// checkLag rejects appends while the dispatcher or the flusher lags too far.
+// checkLag rejects appends while the dispatcher or the flusher lags too far. An event loop cannot
+// wait for them, so this is what bounds the delay until a message is visible, and the data that a
+// power cut can lose. Clients retry SYSTEM_BUSY on another broker.
 //
 // hot: 0 allocs on success, a few atomic loads.
 func (s *Service) checkLag() *wire.Error {

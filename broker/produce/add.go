@@ -1,0 +1,241 @@
+package produce
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"slices"
+
+	"peregrine/broker/topics"
+	"peregrine/internal/message"
+	"peregrine/wire"
+)
+
+// sendState is what the steps of Batch.add find out about one send.
+type sendState struct {
+	// resolve sets these.
+	topic      *topics.Topic     // nil if it must be created; the dead letter topic for a dead letter
+	config     *wire.TopicConfig // never nil
+	kind       topics.Kind
+	queueID    message.QueueID // as reported to the producer; validate may change it
+	retry      bool            // it is addressed to a retry topic
+	deadLetter bool            // and has used up its retries
+
+	props sendProperties // validate sets it
+	first int            // build sets it: the send's records are Batch.messages[first:]
+}
+
+// storedQueueID returns the queue of the send's records, unless route changes it.
+func (s *sendState) storedQueueID() message.QueueID {
+	if s.deadLetter {
+		return 0 // a dead letter topic has one queue
+	}
+	return s.queueID
+}
+
+// missingTopic is the configuration against which a send is validated before its topic exists.
+var missingTopic = wire.TopicConfig{ReadQueueNums: topics.QueueNumsMax, WriteQueueNums: topics.QueueNumsMax}
+
+// add applies the checks of SendMessageProcessor in its order, so that a send with two faults gets
+// the same response from both brokers. Unlike Apache RocketMQ, it creates no topic, queue or group
+// before the message is known to be valid.
+//
+// hot: 0 allocs, no locks besides the read lock of the topic table.
+func (b *Batch) add(req *Request) *wire.Error {
+	if err := b.s.checkAvailable(); err != nil {
+		return err
+	}
+	if err := b.resolve(req); err != nil {
+		return err
+	}
+	if err := b.validate(req); err != nil {
+		return err
+	}
+	if err := b.build(req); err != nil {
+		return err
+	}
+	if err := b.admit(req); err != nil {
+		return err
+	}
+	b.accept()
+	return nil
+}
+
+// resolve finds the topic and the queue.
+//
+// hot: 0 allocs, no locks besides the read lock of the topic table.
+func (b *Batch) resolve(req *Request) *wire.Error {
+	h, send := req.Header, &b.send
+	send.topic = b.lookupTopic(b.s.topics, h.Topic)
+	if err := b.s.checkSendTopic(h, send.topic); err != nil {
+		return err
+	}
+	if send.topic != nil {
+		send.config = send.topic.Config()
+		send.kind = send.topic.Kind()
+	} else {
+		// Validation goes on, so that an invalid send does not leave a new topic behind.
+		send.config = &missingTopic
+		send.kind = topics.Simple
+	}
+
+	send.queueID = message.QueueID(h.QueueID)
+	if send.queueID < 0 { // the producer leaves the choice to the broker
+		send.queueID = message.QueueID(rand.IntN(max(1, int(send.config.WriteQueueNums))))
+	} else if int32(send.queueID) >= max(send.config.ReadQueueNums, send.config.WriteQueueNums) {
+		// The bound includes the read queues: while a topic shrinks, producers with an older route
+		// still send to queues that consumers drain.
+		return invalidQueueID(h, send.config)
+	}
+
+	send.deadLetter = false
+	send.retry = bytes.HasPrefix(h.Topic, retryPrefix)
+	if send.retry {
+		return b.resolveRetry(req)
+	}
+	return nil
+}
+
+// resolveRetry turns a send to a retry topic into a dead letter if its retries are used up.
+// Consumers send such messages when CONSUMER_SEND_MSG_BACK has failed, and orderly ones always do.
+func (b *Batch) resolveRetry(req *Request) *wire.Error {
+	h, send := req.Header, &b.send
+	exhausted, err := b.s.checkRetrySend(h, req.Version)
+	if err != nil {
+		return err
+	}
+	// As in Apache RocketMQ, the retry topic must exist even for a dead letter. Prepare creates it
+	// first, and the dead letter topic in its next round.
+	if !exhausted || send.topic == nil {
+		return nil
+	}
+	send.deadLetter = true
+	send.topic = b.s.topics.Find(topics.DLQPrefix + groupOfRetry(h.Topic))
+	if send.topic != nil {
+		send.config = send.topic.Config()
+	}
+	return nil
+}
+
+func groupOfRetry(topic []byte) string { return string(topic[len(retryPrefix):]) }
+
+// validate reads the properties, and checks everything that does not depend on the stored form.
+//
+// hot: 0 allocs on success.
+func (b *Batch) validate(req *Request) *wire.Error {
+	h, send := req.Header, &b.send
+	if len(h.Properties) > message.PropertiesBytesMax { // before they are parsed
+		return propertiesTooLong(len(h.Properties), message.PropertiesBytesMax)
+	}
+	props := &send.props
+	props.scan(h.Properties)
+	if send.retry {
+		props.lite = false // Apache RocketMQ dispatches no retry to lite topics
+	}
+	if !h.Batch {
+		send.queueID = props.applyPriority(send.queueID, send.config.WriteQueueNums)
+	}
+	// A consumer that sends a committed message back still has TRAN_MSG in it. As a half message
+	// it would wait for a decision that its producer has made long ago.
+	if send.deadLetter || h.ReconsumeTimes > 0 && props.level > 0 {
+		props.half = false
+	}
+	if err := b.s.checkSendContent(h, send, req.Body); err != nil {
+		return err
+	}
+	if err := b.checkLight(req); err != nil {
+		return err
+	}
+
+	// A dead letter keeps the timer properties of its message, and is stored at once regardless.
+	if !props.isTimer() || send.deadLetter {
+		return nil
+	}
+	if h.Batch {
+		return errDelayedBatch
+	}
+	due, err := b.s.timerDue(h.Properties)
+	props.due = due
+	return err
+}
+
+// build appends the records of the send to b.messages. They count only once accept has run.
+//
+// hot: 0 allocs once the batch has grown.
+func (b *Batch) build(req *Request) *wire.Error {
+	h, send := req.Header, &b.send
+	send.first = b.Records()
+	b.messages = b.messages[:send.first] // drop the records of a send that was rejected or panicked
+
+	m := b.addMessage()
+	m.Topic = h.Topic
+	if send.topic != nil {
+		m.Topic = send.topic.NameBytes() // the header is only borrowed, and the record outlives it
+	}
+	m.QueueID = send.storedQueueID()
+	m.SysFlag = h.SysFlag
+	if send.config.TopicFilterType == wire.TopicFilterMultiTag {
+		m.SysFlag |= message.SysFlagMultiTags
+	}
+	m.BornTimestamp = message.Millis(h.BornTimestamp)
+	m.BornHost = *req.BornHost
+	m.StoreHost = b.s.storeHost
+	if h.Batch {
+		return b.addBatch(m, req)
+	}
+	return b.addSingle(m, req)
+}
+
+// admit takes the steps that need an existing topic or that have an effect outside the batch. They
+// come last because nothing undoes them.
+//
+// hot: 0 allocs, unless the send is a retry.
+func (b *Batch) admit(req *Request) *wire.Error {
+	h, send := req.Header, &b.send
+	if send.topic == nil {
+		return ErrTopicMissing
+	}
+	if err := b.admitKinds(); err != nil {
+		return err
+	}
+	if !send.retry {
+		return nil
+	}
+	// checkRetrySend has only asked whether the group could be created.
+	group := groupOfRetry(h.Topic)
+	if b.s.groups.LookupOrCreate(group) == nil {
+		return noGroup(group)
+	}
+	if send.deadLetter {
+		b.s.countDeadLetter(h)
+	}
+	return nil
+}
+
+// accept makes the records part of the batch. It cannot fail.
+//
+// hot: 0 allocs once the batch has grown.
+func (b *Batch) accept() {
+	send := &b.send
+	records := b.messages[send.first:]
+	// A queue stays in memory once it is created, so an invalid send must not get this far. A
+	// record that route has sent elsewhere has its queue already.
+	if records[0].Queue == nil {
+		queue := send.topic.Queue(send.storedQueueID()).Sequence()
+		for i := range records {
+			records[i].Queue = queue
+		}
+	}
+
+	// Reset has cleared the element, and filling it in place saves a copy; see addMessage.
+	n := len(b.results)
+	b.results = slices.Grow(b.results, 1)[:n+1]
+	res := &b.results[n]
+	res.QueueID = send.queueID
+	res.Wait = send.props.wait
+	res.UniqKey = send.props.uniqKey
+	res.RecallHandle = send.props.recallHandle
+	res.first = send.first
+	res.end = len(b.messages)
+	res.topic = send.topic
+	res.received = send.topic.Traffic.Received[send.props.messageType()].Get()
+}
