@@ -5,6 +5,9 @@
 // A front end calls Accept, then Scan, and Delivered when it responds. If Scan finds nothing, it
 // may park the request in the long-poll table; after the wake-up it calls Revalidate and scans
 // again. A Blocking scan must be preceded by Prepare.
+//
+// request.go and scan.go are the ordinary pull. sql.go adds SQL92 filters, and kinds.go the
+// optional store kinds.
 package fetch
 
 import (
@@ -49,9 +52,9 @@ type Service struct {
 	stats       *stats.Table
 	filters     *filter.Cache
 	memoryBytes int64
-	queuesMax   int // see findQueue
-	config      atomic.Pointer[config.Config]
-	slave       atomic.Bool
+	queuesMax   int                           // see findQueue
+	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
+	slave       atomic.Bool                   // see SetSlave
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics
@@ -89,15 +92,17 @@ func (s *Service) MemoryWindow() int64 {
 // hot: 0 allocs once the group is known.
 func (s *Service) Delivered(r *Request, res *Result) {
 	if r.queue == unusedQueue {
-		return
+		return // pulls of queues that never had a message must not fill the table of positions
 	}
-	if !r.isLight() { // they would fill the table
+	if !r.footprint.noPosition {
 		s.pulled.Commit(r.group.NameBytes(), r.topic.NameBytes(), r.id, res.Next)
 	}
 	if res.Messages == 0 {
 		return
 	}
-	res.statsKey = append(append(append(res.statsKey[:0], r.topic.StatsName()...), '@'), r.group.StatsName()...)
+	res.statsKey = append(res.statsKey[:0], r.topic.StatsName()...)
+	res.statsKey = append(res.statsKey, '@')
+	res.statsKey = append(res.statsKey, r.group.StatsName()...)
 	s.stats.Add(stats.GroupGetNums, res.statsKey, int64(res.Messages))
 	s.stats.Add(stats.GroupGetSize, res.statsKey, int64(res.Bytes))
 	s.brokerGets.Add(int64(res.Messages))
@@ -120,7 +125,7 @@ func (s *Service) Park(r *Request, h *longpoll.Held) bool {
 	h.Queue = r.queue
 	h.Offset = r.Offset
 	h.Filter = nil
-	if !r.filter.All() {
+	if !r.filter.All() { // a message with another tag then causes no wake-up
 		h.Filter = r.filter
 	}
 	return s.polls.Park(h)

@@ -35,8 +35,9 @@ type Request struct {
 	inline     bool
 	subVersion int64
 
-	pending *pendingPull // set until Prepare has parsed the filter and accepted the pull
-	skipped bool         // Skip has moved Offset
+	footprint footprint
+	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
+	skipped   bool         // Skip has moved Offset
 }
 
 // BeforeLog reports whether r begins in a tier or an archive, and so is likely to get a full
@@ -55,18 +56,14 @@ func (r *Request) Names() (group, topic []byte) {
 }
 
 // FilterBytes returns the memory that keeping r retains besides r itself.
-func (r *Request) FilterBytes() (n int) {
-	if r.pending == nil && r.isLight() {
-		n = lightBytes
+func (r *Request) FilterBytes() int {
+	switch {
+	case r.pending != nil:
+		return r.filter.Bytes()
+	case r.inline:
+		return r.footprint.heldBytes + r.filter.Bytes()
 	}
-	if !r.inline && r.pending == nil {
-		return n
-	}
-	return n + r.filter.Bytes()
-}
-
-func (r *Request) isLight() bool {
-	return r.topic != nil && (r.topic.IsLight() || r.group.IsLight())
+	return r.footprint.heldBytes // a filter from a heartbeat is charged to its group
 }
 
 // Values of forbiddenType in a NO_PERMISSION response (ForbiddenType in 5.5.0).
@@ -97,7 +94,8 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 		return forbiddenBroker, wire.NewError(wire.ResponseNoPermission,
 			"the broker["+s.config.Load().BrokerIP1+"] for lite pull consumer is forbidden")
 	}
-	// A new group is created only after all checks, so that a rejected pull leaves no state.
+	// A new group is created only after all checks, so that a rejected pull leaves no state. Until
+	// then it is judged by the settings that it would get.
 	group, groupConfig := s.groups.Lookup(h.ConsumerGroup), &newGroupConfig
 	if group != nil {
 		groupConfig = group.Config()
@@ -111,28 +109,20 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 	if topic == nil {
 		return 0, noTopic(h.Topic)
 	}
-	config := topic.Config()
 	if forbidden, err = checkTopicPull(topic, h.QueueID); err != nil {
 		return forbidden, err
 	}
-	var f *filter.Matcher
-	r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0
-	if r.inline {
-		if err = filter.CheckType(h.ExpressionType, s.config.Load().EnablePropertyFilter); err == nil {
-			f, err = s.filters.Lookup(h.ExpressionType, h.Subscription)
-		}
-	} else {
-		f, forbidden, err = s.heartbeatFilter(h, topic, groupConfig)
-	}
-	if err != nil {
+	if forbidden, err = s.findFilter(h, topic, groupConfig, r); err != nil {
 		return forbidden, err
 	}
-	r.filter = f
+
 	r.pending = nil
 	r.skipped = false
-	if f.IsSQL() {
-		if mode == store.NonBlocking && !f.Parsed() {
-			r.pending, r.MaxBytes = newPendingPull(h, lite), 0
+	r.MaxBytes = 0
+	if r.filter.IsSQL() {
+		// An invalid expression rejects the pull, so nothing may take effect before it is parsed.
+		if mode == store.NonBlocking && !r.filter.Parsed() {
+			r.pending = newPendingPull(h, lite)
 			return 0, nil
 		}
 		if err = r.parseFilter(); err != nil {
@@ -140,32 +130,72 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 		}
 	}
 	if group == nil {
-		if group = s.groups.LookupOrCreate(string(h.ConsumerGroup)); group == nil {
+		group = s.groups.LookupOrCreate(string(h.ConsumerGroup))
+		if group == nil { // the table is full, or the setting has just changed
 			return 0, noGroup(h.ConsumerGroup)
 		}
 	}
+	s.fill(r, h, topic, group)
+	r.GroupSysFlag = groupConfig.GroupSysFlag
+	s.commitOffset(h)
+	return 0, nil
+}
+
+// findFilter sets r.filter to the subscription in the header or, without one, to that of the group.
+//
+// hot: 0 allocs once the filter is cached.
+func (s *Service) findFilter(
+	h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig, r *Request,
+) (forbidden int32, err *wire.Error) {
+	var matcher *filter.Matcher
+	r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0
+	if !r.inline {
+		matcher, forbidden, err = s.heartbeatFilter(h, topic, config)
+	} else if err = filter.CheckType(h.ExpressionType, s.config.Load().EnablePropertyFilter); err == nil {
+		matcher, err = s.filters.Lookup(h.ExpressionType, h.Subscription)
+	}
+	if err != nil {
+		return forbidden, err
+	}
+	r.filter = matcher
+	return 0, nil
+}
+
+// fill copies into r what the pull needs once its header is gone.
+//
+// hot: 0 allocs if the queue exists.
+func (s *Service) fill(r *Request, h *wire.PullMessageHeader, topic *topics.Topic, group *groups.Group) {
 	r.group = group
 	r.topic = topic
-	r.MaxBytes = 0
+	r.footprint = footprintOf(topic, group)
 	r.id = message.QueueID(h.QueueID)
 	r.Offset = message.QueueOffset(h.QueueOffset)
 	r.Count = int(h.MaxMsgNums)
 	r.subVersion = h.SubVersion
-	r.TopicSysFlag, r.GroupSysFlag = config.TopicSysFlag, groupConfig.GroupSysFlag
+	r.TopicSysFlag = topic.Config().TopicSysFlag
 	r.Suspend = s.suspendOf(h)
 	s.findQueue(r)
-	commit := h.SysFlag&wire.PullSysFlagCommitOffset != 0 && h.CommitOffset >= 0
-	if id := message.QueueID(h.QueueID); commit && !s.offsets.ResetPending(h.ConsumerGroup, h.Topic, id) {
-		s.offsets.Commit(h.ConsumerGroup, h.Topic, id, message.QueueOffset(h.CommitOffset))
+}
+
+// commitOffset commits the consumer offset that a pull carries. It runs when the pull arrives, and
+// not after a wait, when it could overwrite a newer commit.
+//
+// hot: 0 allocs once the group has an offset for the queue.
+func (s *Service) commitOffset(h *wire.PullMessageHeader) {
+	if h.SysFlag&wire.PullSysFlagCommitOffset == 0 || h.CommitOffset < 0 {
+		return
 	}
-	return 0, nil
+	id := message.QueueID(h.QueueID)
+	// The consumer does not know of the reset yet, and its old position would undo it.
+	if s.offsets.ResetPending(h.ConsumerGroup, h.Topic, id) {
+		return
+	}
+	s.offsets.Commit(h.ConsumerGroup, h.Topic, id, message.QueueOffset(h.CommitOffset))
 }
 
 const (
 	// queueBytes is a generous estimate of the memory of an empty queue.
 	queueBytes = 1 << 10
-	// lightBytes estimates the topic, group and queue that exist only while a light queue is read.
-	lightBytes = 3 << 10
 	// unusedQueuePoll is how long a pull waits on unusedQueue, where no message wakes it.
 	unusedQueuePoll = time.Second
 )
@@ -178,13 +208,14 @@ var unusedQueue = new(store.Queue)
 //
 // hot: 0 allocs if the queue exists.
 func (s *Service) findQueue(r *Request) {
-	if r.Suspend > 0 && s.store.QueueCount() < s.queuesMax && !r.topic.IsLight() {
+	if r.Suspend > 0 && s.store.QueueCount() < s.queuesMax && !r.footprint.noQueue {
 		r.queue = r.topic.Queue(r.id)
 		return
 	}
 	r.queue = s.store.LookupQueue(r.topic.NameBytes(), r.id)
 	if r.queue == nil {
-		r.queue, r.Suspend = unusedQueue, min(r.Suspend, unusedQueuePoll)
+		r.queue = unusedQueue
+		r.Suspend = min(r.Suspend, unusedQueuePoll)
 	}
 }
 
@@ -206,7 +237,7 @@ func noTopic(name []byte) *wire.Error {
 // stale filter would skip messages that the group has subscribed to in the meantime.
 func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	if r.pending != nil {
-		return 0, nil
+		return 0, nil // Prepare has all the checks still to do
 	}
 	if forbidden, err = s.checkReadable(); err != nil {
 		return forbidden, err
@@ -215,6 +246,8 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 		return forbidden, err
 	}
 	if r.queue.Gone() || r.queue == unusedQueue {
+		// A topic that was deleted and created again is another one, in which the pull's offset
+		// means nothing.
 		if s.topics.Lookup(r.topic.NameBytes()) != r.topic {
 			return 0, noTopic(r.topic.NameBytes())
 		}
@@ -281,6 +314,8 @@ func (s *Service) heartbeatFilter(
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's subscription not exist\n"+topics.Hint)
 	}
 	if subscription.SubVersion < h.SubVersion {
+		// The heartbeat with the new subscription is still on its way. The old filter would skip
+		// messages that the consumer now wants.
 		group.MarkOutdated()
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")
 	}
@@ -296,6 +331,7 @@ func (s *Service) suspendOf(h *wire.PullMessageHeader) time.Duration {
 		return 0
 	}
 	if set := s.config.Load(); !set.LongPollingEnable {
+		// Consumers pull again as soon as they have a response, so even short polling must wait.
 		return time.Duration(set.ShortPollingTimeMills) * time.Millisecond
 	}
 	return time.Duration(min(max(h.SuspendTimeoutMillis, 0), suspendMax.Milliseconds())) * time.Millisecond

@@ -17,6 +17,7 @@ type residency struct {
 //
 // hot: 0 allocs.
 func (r *residency) covers(s *store.Store, parts []part) bool {
+	// The kernel does not tell us of an eviction, so what is remembered must expire.
 	if now := message.SteadyNow(); now >= r.until {
 		r.until = now + residentTrustMillis
 		clear(r.chunks[:])
@@ -24,12 +25,15 @@ func (r *residency) covers(s *store.Store, parts []part) bool {
 	log := s.CommitLog()
 	for _, p := range parts {
 		for from := p.from &^ (residentChunkBytes - 1); from < p.end(); from += residentChunkBytes {
+			to := from + residentChunkBytes
 			id := uint32(from/residentChunkBytes) + 1
-			switch slot, to := &r.chunks[id%residentChunksMax], from+residentChunkBytes; {
+			slot := &r.chunks[id%residentChunksMax]
+			switch {
 			case *slot == id:
 			case log.IsResident(from, to):
 				*slot = id
 			case !log.IsResident(max(from, p.from), min(to, p.end())):
+				// A chunk that is resident only in part is not remembered, but may hold the record.
 				return false
 			}
 		}

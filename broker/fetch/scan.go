@@ -3,6 +3,7 @@ package fetch
 import (
 	"errors"
 
+	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -63,95 +64,161 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 		res.Copied = res.Copied[:start]
 		err = s.scan(r, mode, res)
 	}
-	res.Code, res.Suggested = res.Status.code(r.Offset), 0
-	if !s.config.Load().SlaveReadEnable {
-		return err
-	}
-	if res.Code == wire.ResponsePullOffsetMoved && s.slave.Load() { // only the master can tell
-		res.Code, res.Next = wire.ResponsePullRetryImmediately, r.Offset
-	} else if res.old && res.Messages > 0 {
-		res.Suggested = r.group.Config().WhichBrokerWhenConsumeSlowly
-	} else if !s.slave.Load() {
-		res.Suggested = r.group.Config().BrokerID
+	res.Code = res.Status.code(r.Offset)
+	res.Suggested = 0 // the master
+	if s.config.Load().SlaveReadEnable {
+		s.suggestBroker(r, res)
 	}
 	return err
 }
 
+// suggestBroker tells the consumer which replica to pull from next
+// (PullMessageProcessor.composeResponseHeader).
+//
+// hot: 0 allocs.
+func (s *Service) suggestBroker(r *Request, res *Result) {
+	slave := s.slave.Load()
+	switch {
+	case slave && res.Code == wire.ResponsePullOffsetMoved:
+		// The offset may be valid on the master, whose queue is longer at either end. If the
+		// consumer moved to ours, it would repeat or skip messages.
+		res.Code = wire.ResponsePullRetryImmediately
+		res.Next = r.Offset
+	case res.old && res.Messages > 0:
+		// A consumer that reads from the disk would evict the master's recent pages.
+		res.Suggested = r.group.Config().WhichBrokerWhenConsumeSlowly
+	case !slave:
+		res.Suggested = r.group.Config().BrokerID
+	}
+}
+
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
-	res.Min = r.queue.First()
-	res.Max = r.queue.Max()
+	res.reset(r.queue)
+	// A consumer keeps its position in memory, so a response is how a reset reaches it.
+	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
+		res.Status = StatusOffsetReset
+		res.Next = offset
+		return nil
+	}
+	if r.queue.Compacted() != nil {
+		return s.scanCompacted(r, mode, res)
+	}
+	if res.outOfRange(r, res.Min) {
+		return nil
+	}
+	return s.read(r, mode, s.store.Wrote()-message.PhyOffset(s.MemoryWindow()), res)
+}
+
+// reset empties the result of an earlier scan, except for Copied.
+//
+// hot: 0 allocs.
+func (res *Result) reset(q *store.Queue) {
+	res.Min = q.First()
+	res.Max = q.Max()
 	res.Messages = 0
 	res.Bytes = 0
 	res.parts = res.parts[:0]
 	res.Mapped = res.Mapped[:0]
 	res.work = 0
-	if offset, ok := s.offsets.TakeReset(r.group.NameBytes(), r.topic.NameBytes(), r.id); ok {
-		res.Status, res.Next = StatusOffsetReset, offset
-		return nil
+}
+
+// outOfRange reports whether r is outside the offsets from lowest to Max, and if so sets Status and
+// Next.
+//
+// hot: 0 allocs.
+func (res *Result) outOfRange(r *Request, lowest message.QueueOffset) bool {
+	switch {
+	case res.Max == 0:
+		res.Status = StatusNoMessageInQueue
+		res.Next = 0
+	case r.Offset < lowest:
+		res.Status = StatusOffsetTooSmall
+		res.Next = res.Min
+	case r.Offset == res.Max && r.skipped && r.Suspend == 0:
+		// The pull has skipped to here and then waited in vain. Its consumer asked for an earlier
+		// offset, and gets what it would have got without the wait.
+		res.Status = StatusNoMatchedMessage
+		res.Next = r.Offset
+	case r.Offset == res.Max:
+		res.Status = StatusOffsetOverflowOne
+		res.Next = r.Offset
+	case r.Offset > res.Max:
+		res.Status = StatusOffsetOverflowBadly
+		res.Next = res.Max
+	default:
+		return false
 	}
-	compacted := r.queue.Compacted()
-	if res.outOfRange(r.Offset, compacted != nil) {
-		if r.skipped && r.Suspend == 0 && res.Status == StatusOffsetOverflowOne {
-			res.Status = StatusNoMatchedMessage
-		}
-		return nil
-	}
-	if compacted != nil && compacted.Incomplete() && s.slave.Load() {
-		res.Status, res.Next = StatusOffsetTooSmall, r.Offset // Scan refers the consumer to the master
-		return nil
-	}
+	return true
+}
+
+// read fills res from an offset within the queue. Records before memoryFrom count as on disk.
+//
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) read(r *Request, mode store.ReadMode, memoryFrom message.PhyOffset, res *Result) error {
+	// An expression comes from a client, and may take too long for an event loop.
 	if mode == store.NonBlocking && r.filter.IsSQL() {
 		return store.ErrWouldBlock
 	}
 	res.Status = StatusNoMatchedMessage
-	err := s.collect(r, mode, res)
-	if mode == store.Blocking && res.Next > r.Offset && store.Pending(err) != nil {
-		err = nil // the next pull waits for the rest
+	err := s.collect(r, mode, memoryFrom, res)
+	if err != nil && respondsAheadOfTier(r, mode, res, err) {
+		err = nil
 	}
-	if res.Messages == 0 || err != nil && err != store.ErrWouldBlock {
+	if res.Messages == 0 {
 		return err
 	}
-	res.Status = StatusFound // what is in memory goes first; the next pull continues on disk
+	// After ErrWouldBlock, what is in memory goes first, and the next pull continues on disk.
+	if err != nil && err != store.ErrWouldBlock {
+		return err
+	}
+	res.Status = StatusFound
+	return s.mapParts(res)
+}
+
+// mapParts fills in res.Mapped. A Blocking scan has no parts.
+//
+// hot: 0 allocs once res.Mapped has grown.
+func (s *Service) mapParts(res *Result) error {
+	// The kernel may have evicted even recent pages. Writing one to the socket would stop the event
+	// loop, with all its connections, until the disk has read it.
 	if !res.resident.covers(s.store, res.parts) {
 		return store.ErrWouldBlock
 	}
 	for _, p := range res.parts {
 		data := s.store.Slice(p.from, p.size)
 		if data == nil {
-			return store.ErrWouldBlock
+			return store.ErrWouldBlock // a Blocking scan finds out why, such as a deleted file
 		}
 		res.Mapped = append(res.Mapped, data)
 	}
 	return nil
 }
 
-// collect adds matching records to res until it is full, and sets res.Next.
+// collect adds matching records to res until it is full, and sets res.Next to the first unit that
+// was neither added nor skipped.
 //
 // hot: 0 allocs in NonBlocking mode.
-func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err error) {
+func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.PhyOffset, res *Result) (err error) {
 	cfg := s.config.Load()
 	wanted := max(min(r.Count, max(cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferCountOnMessageInDisk)), 1)
-	memoryFrom := s.store.Wrote() - message.PhyOffset(s.MemoryWindow())
-	if r.queue.Compacted() != nil {
-		memoryFrom = 0 // its units have positions in another file
-	}
+	// Without a bound, a filter that matches nothing would walk the whole queue in one pull.
 	scanMax := message.QueueOffset(min(max(cfg.MaxFilterMessageSize/unitBytes, wanted), scanUnitsMax))
 	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
+	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
 	if r.filter.IsSQL() {
 		res.reader = new(store.MessageReader)
 	}
-	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
+
 	for c.Next() {
-		u, n := c.Unit(), 1
-		if u.Hidden() && (!u.IsInner() || !r.filter.IsSQL()) { // SQL92 takes batch records apart
-			if u.IsInner() {
-				if n = c.Collapse(); n == 0 {
-					break
-				}
+		u, messages := c.Unit(), 1
+		if u.Hidden() {
+			var more bool
+			messages, more = s.hiddenMessages(r, &c)
+			if !more {
+				break
 			}
-			if u.Hidden() {
-				s.skipped.Add(1)
+			if messages == 0 {
 				continue
 			}
 		}
@@ -161,13 +228,8 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 			}
 			continue
 		}
-		// The limits of DefaultMessageStore.isTheBatchFull. The first message always fits.
-		count, bytes := cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferBytesOnMessageInMemory
 		res.old = u.Phy < memoryFrom
-		if res.old {
-			count, bytes = cfg.MaxTransferCountOnMessageInDisk, cfg.MaxTransferBytesOnMessageInDisk
-		}
-		if res.reader != nil {
+		if res.reader != nil { // SQL92 selects single messages, whose size the limits below need
 			*u, err = res.reader.Resolve(r.queue, c.Offset(), *u)
 			if err != nil {
 				break
@@ -176,33 +238,61 @@ func (s *Service) collect(r *Request, mode store.ReadMode, res *Result) (err err
 				continue
 			}
 		}
-		if res.Messages > 0 && (res.Messages+n > min(count, wanted) || res.Bytes+int(u.Size) > min(bytes, pullBodyMax)) {
+		if res.full(cfg, wanted, messages, int(u.Size)) {
 			break
 		}
-		if res.work >= filterWorkMax {
-			break
-		}
-		switch {
-		case mode == store.Blocking && res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes:
-			res.Bytes, err = int(u.Size), ErrTooLarge
-		case mode == store.Blocking:
-			err = s.addCopy(r, c.UnitOffset(), u, n, res)
-		case s.store.IsHot(u.Phy):
-			res.addPart(u, n)
-		default:
-			err = store.ErrWouldBlock
-		}
-		if err != nil {
+		if err = s.add(r, mode, &c, messages, res); err != nil {
 			break
 		}
 	}
+
 	res.Next = c.Offset()
-	res.Max = max(res.Max, c.Offset())
-	res.reader = nil
+	res.Max = max(res.Max, c.Offset()) // a response must not point past the end that it reports
+	res.reader = nil                   // it holds a record, and res lives as long as its goroutine
 	if err != nil {
 		return err
 	}
 	return c.Err()
+}
+
+// full reports whether a record of this many messages and bytes must be left to the next pull
+// (DefaultMessageStore.isTheBatchFull).
+//
+// hot: 0 allocs.
+func (res *Result) full(cfg *config.Config, wanted, messages, size int) bool {
+	if res.work >= filterWorkMax {
+		return true // other pulls are waiting for this cold reader
+	}
+	if res.Messages == 0 {
+		return false // a record above the limits would otherwise block its queue for ever
+	}
+	countMax, bytesMax := cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferBytesOnMessageInMemory
+	if res.old {
+		countMax, bytesMax = cfg.MaxTransferCountOnMessageInDisk, cfg.MaxTransferBytesOnMessageInDisk
+	}
+	return res.Messages+messages > min(countMax, wanted) || res.Bytes+size > min(bytesMax, pullBodyMax)
+}
+
+// add adds the record at the cursor, which has this many messages, to res.
+//
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) add(r *Request, mode store.ReadMode, c *store.Cursor, messages int, res *Result) error {
+	u := c.Unit()
+	if mode == store.NonBlocking {
+		// An older record is probably on disk. It also has not been validated in this run, and only
+		// a Blocking scan does that.
+		if !s.store.IsHot(u.Phy) {
+			return store.ErrWouldBlock
+		}
+		res.addPart(u, messages)
+		return nil
+	}
+	// Only the first record can exceed the memory that the caller has reserved; see full.
+	if res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes {
+		res.Bytes = int(u.Size)
+		return ErrTooLarge
+	}
+	return s.addCopy(r, c.UnitOffset(), u, messages, res)
 }
 
 // addCopy reads a record of n messages into res.Copied, unless it is corrupt, deleted or filtered
@@ -222,31 +312,15 @@ func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit,
 		res.Messages += n
 		res.Bytes += int(view.Size)
 	case errors.Is(err, store.ErrOutOfRange):
+		// Retention has deleted the log file, and has yet to trim the queue.
 		res.Status = StatusMessageWasRemoving
 	case errors.Is(err, store.ErrNoRecord):
+		// The record is corrupt. An error would stop the group at this offset for ever.
 		s.skipped.Add(1)
 	default:
-		return err
+		return err // the record may be readable later, so it is not skipped
 	}
 	return nil
-}
-
-// outOfRange reports whether offset is outside the queue, and if so sets Status and Next. In a
-// sparse queue, the offsets before the first message are a gap like any other.
-func (res *Result) outOfRange(offset message.QueueOffset, sparse bool) bool {
-	switch {
-	case res.Max == 0:
-		res.Status, res.Next = StatusNoMessageInQueue, 0
-	case offset < res.Min && (!sparse || offset < 0):
-		res.Status, res.Next = StatusOffsetTooSmall, res.Min
-	case offset == res.Max:
-		res.Status, res.Next = StatusOffsetOverflowOne, offset
-	case offset > res.Max:
-		res.Status, res.Next = StatusOffsetOverflowBadly, res.Max
-	default:
-		return false
-	}
-	return true
 }
 
 // part is a contiguous range of the log.

@@ -19,13 +19,17 @@ type pendingPull struct {
 }
 
 func newPendingPull(h *wire.PullMessageHeader, lite bool) *pendingPull {
+	// The header points into the connection's buffer. What accept needs is copied, and the rest is
+	// dropped so that no slice of that buffer survives.
 	p := &pendingPull{*h, lite}
 	p.header.ConsumerGroup = bytes.Clone(h.ConsumerGroup)
 	p.header.Topic = bytes.Clone(h.Topic)
 	p.header.BrokerName = nil
-	p.header.Subscription, p.header.ExpressionType = nil, nil
+	p.header.Subscription = nil
+	p.header.ExpressionType = nil
 	if h.SysFlag&wire.PullSysFlagSubscription != 0 {
-		p.header.Subscription, p.header.ExpressionType = bytes.Clone(h.Subscription), bytes.Clone(h.ExpressionType)
+		p.header.Subscription = bytes.Clone(h.Subscription)
+		p.header.ExpressionType = bytes.Clone(h.ExpressionType)
 	}
 	return p
 }
@@ -45,6 +49,7 @@ func (s *Service) Prepare(r *Request) (forbidden int32, err *wire.Error) {
 func (r *Request) parseFilter() *wire.Error {
 	err := r.filter.Parse()
 	if err != nil && !r.inline {
+		// Apache RocketMQ parses such an expression at the heartbeat, and here finds no result.
 		return wire.NewError(wire.ResponseFilterDataNotExist, err.Remark)
 	}
 	return err
@@ -78,7 +83,8 @@ func (s *Service) selects(r *Request, properties []byte, recordBytes int, res *R
 		if subscription == nil || !subscription.IsSQL() {
 			return true
 		}
-		if f = &subscription.Matcher; !f.Parsed() {
+		f = &subscription.Matcher
+		if !f.Parsed() { // one retry queue can make a pull parse the filters of many topics
 			res.work += f.Bytes() * parseWorkPerByte
 		}
 		if f.Parse() != nil {

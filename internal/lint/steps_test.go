@@ -21,11 +21,6 @@ const (
 // with its reason. Only a table or a measured hot loop belongs here, and an entry that is no longer
 // needed fails the test.
 var longFunctions = map[string]string{
-	"broker/fetch.Service.accept": "to be split",
-
-	"broker/fetch.Service.collect": "to be split",
-
-	"broker/produce.Batch.add": "to be split",
 
 	"broker/remoting/processor.Processors": "a table with one row per request code",
 
@@ -148,7 +143,6 @@ func TestPackedStepsAreRecognized(t *testing.T) {
 	}
 }
 
-// functionName returns a name such as "broker/produce.Batch.Add".
 func functionName(f goFile, decl *ast.FuncDecl) string {
 	receiver := ""
 	if decl.Recv != nil {
