@@ -29,8 +29,8 @@ type Epoch struct {
 type Epochs struct {
 	fsys sysio.FS
 	path string
-	mu   sync.Mutex // serializes changes
-	list atomic.Pointer[[]Epoch]
+	mu   sync.Mutex              // serializes changes
+	list atomic.Pointer[[]Epoch] // as in the file; senders read it without waiting for a write
 }
 
 // OpenEpochs reads the file or its backup. A missing one has no epochs.
@@ -40,6 +40,7 @@ func OpenEpochs(fsys sysio.FS, path string) (*Epochs, error) {
 		list, err = parseEpochs(data)
 		return err
 	})
+	// With a corrupt file taken as empty, records of a deposed master could never be truncated.
 	if loaded.Source == sysio.SourceNone && !errors.Is(loaded.MainErr, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s: %w; restore it, or empty the store of this replica", path, loaded.MainErr)
 	}
@@ -62,6 +63,7 @@ func parseEpochs(data []byte) (list []Epoch, err error) {
 		}
 		list = append(list, Epoch{int32(n), message.PhyOffset(at)})
 	}
+	// As in Apache RocketMQ, a checksum of 0 is not compared.
 	if lines[1] != "0" && !bytes.HasPrefix(encodeEpochs(list), []byte(lines[0]+"\n"+lines[1]+"\n")) {
 		return nil, errors.New("wrong checksum")
 	}
@@ -115,11 +117,13 @@ func (e *Epochs) begin(number int32, first, end message.PhyOffset) error {
 	list := upTo(e.List(), end) // the others lost their records in a power cut
 	switch last := lastOf(list); {
 	case last.Number > number:
+		// The controller has lost its state. Reusing a number would make different logs look alike.
 		return fmt.Errorf("the controller names epoch %d, but %s has epoch %d; restore the controller's state", number, e.path, last.Number)
 	case last.Number < number:
 		list = append(list, Epoch{number, end})
 	}
-	return e.replace(list[max(0, len(upTo(list, first-1))-1):])
+	oldest := max(0, len(upTo(list, first-1))-1) // the epoch in which the log now begins
+	return e.replace(list[oldest:])
 }
 
 // replace durably sets the epochs, unless they are the same.
@@ -127,7 +131,7 @@ func (e *Epochs) replace(list []Epoch) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if slices.Equal(list, e.List()) {
-		return nil
+		return nil // the usual case: a slave calls this before every append
 	}
 	list = slices.Clone(list)
 	err := e.fsys.MkdirAll(filepath.Dir(e.path), sysio.DirMode)
@@ -137,7 +141,7 @@ func (e *Epochs) replace(list []Epoch) error {
 	if err != nil {
 		return fmt.Errorf("saving the epochs: %w", err)
 	}
-	e.list.Store(&list)
+	e.list.Store(&list) // only now, so that the next call repeats a failed write
 	return nil
 }
 
@@ -151,6 +155,9 @@ func (h history) endOf(i int) message.PhyOffset {
 
 // commonEnd returns the offset up to which two logs are the same, or false if they share no epoch
 // (EpochFileCache.findConsistentPoint).
+//
+// Only one master writes an epoch, so two logs agree as far as both have it. If this log has epoch
+// 4 from 100 to 900, and the other has epoch 4 from 100 and epoch 5 from 800, they agree up to 800.
 func (h history) commonEnd(other history) (message.PhyOffset, bool) {
 	for i, e := range slices.Backward(h.epochs) {
 		j := sort.Search(len(other.epochs), func(j int) bool { return other.epochs[j].Number >= e.Number })

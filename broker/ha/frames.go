@@ -74,6 +74,7 @@ func (p protocol) parseHeader(b []byte) (h header, err error) {
 	} else {
 		h = header{offset: offsetAt(b), length: int(int32(be.Uint32(b[8:])))}
 	}
+	// A negative offset is valid in a heartbeat: Apache RocketMQ sends one for an empty log.
 	if h.length < 0 || h.length > 0 && h.offset < 0 || bool(p) && be.Uint32(b) != stateTransfer {
 		return h, errProtocol
 	}
@@ -136,6 +137,8 @@ func (h slaveHello) encode() []byte {
 
 func readSlaveHello(r io.Reader) (slaveHello, error) {
 	var b [slaveHelloBytes]byte
+	// The state is read alone. A classic slave sends fewer bytes than a hello has, and would
+	// otherwise get a timeout in place of the reason.
 	if _, err := io.ReadFull(r, b[:4]); err != nil {
 		return slaveHello{}, err
 	} else if be.Uint32(b[:]) != stateHandshake {
@@ -145,7 +148,7 @@ func readSlaveHello(r io.Reader) (slaveHello, error) {
 		return slaveHello{}, err
 	}
 	h := slaveHello{fromLastFile: be.Uint16(b[4:]) == 1, learner: be.Uint16(b[6:]) == 1, id: int64(be.Uint64(b[8:]))}
-	if h.id <= 0 {
+	if h.id <= 0 { // a controller assigns ids from 1
 		return h, errProtocol
 	}
 	return h, nil

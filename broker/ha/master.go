@@ -13,6 +13,7 @@ import (
 
 	"peregrine/broker/engine"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -48,30 +49,29 @@ type MasterOptions struct {
 type Master struct {
 	MasterOptions
 	gate    *engine.Gate
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
-	changed chan struct{} // capacity 1; asks for a check of the SyncStateSet
+	loops   *loop.Group
+	changed loop.Signal // asks for a check of the SyncStateSet
 
 	mu      sync.Mutex // guards the fields below, and those of the senders that say so
 	conns   []*sender  // oldest first
 	set     syncSet
-	scratch []message.PhyOffset
+	scratch []message.PhyOffset // for advance
 }
 
 // StartMaster makes the store's log that of a master and accepts slaves. In controller mode it
 // first records the epoch. No Slave may be running.
 func StartMaster(o MasterOptions) (*Master, error) {
-	m := &Master{MasterOptions: o, gate: o.Engine.Gate(), changed: make(chan struct{}, 1)}
-	m.ctx, m.cancel = context.WithCancel(context.Background())
+	m := &Master{MasterOptions: o, gate: o.Engine.Gate(), loops: loop.NewGroup(context.Background()), changed: loop.NewSignal()}
 	if m.protocol() {
+		// A record that was appended before its epoch is on disk would, after a crash, pass for one
+		// of the previous master, and no replica would truncate it.
 		if err := m.Assign(o.Group); err != nil {
 			return nil, err
 		}
-		m.running.Go(m.maintainSet)
+		m.loops.Go(m.maintainSet)
 	}
 	o.Store.CommitLog().SetReplica(false)
-	m.running.Go(m.accept)
+	m.loops.Go(m.accept)
 	return m, nil
 }
 
@@ -81,28 +81,30 @@ func (m *Master) Stop(deadline time.Time) {
 	for time.Now().Before(deadline) && m.lagging() {
 		time.Sleep(confirmDelay)
 	}
+	// Under the lock, so that nextSet never sees the closed connections without the cancellation,
+	// and admit adds no connection that this loop misses.
 	m.mu.Lock()
-	m.cancel()
+	m.loops.Cancel()
 	_ = m.Listener.Close()
 	for _, c := range m.conns {
 		_ = c.conn.Close()
 	}
 	m.mu.Unlock()
-	m.running.Wait()
+	m.loops.Stop()
 }
 
 func (m *Master) lagging() bool {
 	return slices.ContainsFunc(m.Status().Slaves, func(s SlaveStatus) bool { return s.InSync && s.LagBytes > 0 })
 }
 
-func (m *Master) accept() {
+func (m *Master) accept(ctx context.Context) {
 	for {
 		conn, err := m.Listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
 			return
 		} else if err != nil {
 			m.Logger.Warn("accepting an HA connection failed", "err", err)
-			sleep(m.ctx, retryMax)
+			loop.Sleep(ctx, retryMax) // without file descriptors, Accept would fail in a tight loop
 			continue
 		}
 		if err := m.admit(conn); err != nil {
@@ -114,13 +116,14 @@ func (m *Master) accept() {
 
 func (m *Master) admit(conn net.Conn) error {
 	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
+	// A listener on all addresses reports an IPv4 peer in IPv6 form, which no IPv4 prefix contains.
 	allowed := func(p netip.Prefix) bool { return p.Contains(remote.Addr().Unmap().WithZone("")) }
 	if len(m.Allow) > 0 && !slices.ContainsFunc(m.Allow, allowed) {
 		return errors.New("the address is not in peregrine.haAllow")
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.ctx.Err() != nil {
+	if m.loops.Stopping() {
 		return store.ErrShutdown
 	}
 	if len(m.conns) >= connectionsMax {
@@ -133,7 +136,7 @@ func (m *Master) admit(conn net.Conn) error {
 	}
 	c := newSender(m, conn)
 	m.conns = append(m.conns, c)
-	m.running.Go(c.serve)
+	m.loops.Go(c.serve)
 	return nil
 }
 
@@ -142,10 +145,13 @@ func (m *Master) started(c *sender) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !slices.Contains(m.conns, c) {
-		return
+		return // admit has closed it to make space
 	}
+	// Connecting proves nothing about the slave's log. It inherits its last known state, or one
+	// that reconnects again and again would never leave the SyncStateSet.
 	c.caughtUp = m.set.absent[c.id]
 	if old := m.slave(c.id); old != nil {
+		// The slave has given that connection up, although this end has not noticed yet.
 		c.caughtUp = old.caughtUp
 		m.removeLocked(old)
 	}
@@ -169,7 +175,7 @@ func (m *Master) removeLocked(c *sender) {
 	_ = c.conn.Close()
 	i := slices.Index(m.conns, c)
 	if i < 0 {
-		return
+		return // it was replaced or evicted, and now its reader has ended too
 	}
 	m.conns = slices.Delete(m.conns, i, i+1)
 	if c.started {
@@ -180,7 +186,8 @@ func (m *Master) removeLocked(c *sender) {
 
 // connectionsChanged makes appends wake the senders. The caller holds mu.
 func (m *Master) connectionsChanged() {
-	notify(m.changed)
+	m.changed.Notify()
+	// The append path takes no lock of ours, so it gets a list of its own that never changes.
 	senders := slices.DeleteFunc(slices.Clone(m.conns), func(c *sender) bool { return !c.started })
 	if len(senders) == 0 {
 		m.gate.OnAppend(nil)
@@ -198,6 +205,8 @@ func (m *Master) reported(c *sender, end message.PhyOffset) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c.acked = max(c.acked, end)
+	// Under load a healthy slave is never at the very end of the log. It counts as caught up as of
+	// the time when the log ended at an offset that it has now reached.
 	if c.acked >= c.target {
 		c.caughtUp = c.targetTime
 		c.target = m.Store.Wrote()
@@ -211,11 +220,13 @@ func (m *Master) advance() {
 	if n := m.Config.SlaveAcks(); n > 0 {
 		acks := m.scratch[:0]
 		for _, c := range m.conns {
-			if c.started && !c.learner {
+			if c.started && !c.learner { // a learner is never promoted, so its copy protects no send
 				acks = append(acks, c.acked)
 			}
 		}
-		if slices.Sort(acks); len(acks) >= n {
+		// The n-th highest report is what n slaves have.
+		slices.Sort(acks)
+		if len(acks) >= n {
 			m.gate.SlavesAcked(acks[len(acks)-n])
 		}
 		m.scratch = acks
@@ -255,13 +266,20 @@ func (s SlaveStatus) Name() string {
 func (m *Master) Status() MasterStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	status, now := MasterStatus{InSync: max(1, len(m.set.Members))}, time.Now()
+	status := MasterStatus{InSync: max(1, len(m.set.Members))} // without a controller, the set is empty
+	now := time.Now()
 	for _, c := range m.conns {
 		if !c.started {
 			continue
 		}
-		s := SlaveStatus{Addr: c.conn.RemoteAddr().String(), ID: c.id, Acked: max(c.acked, c.from), Sent: message.PhyOffset(c.sent.Load()),
-			BytesPerSecond: c.rate.perSecond(now), InSync: slices.Contains(m.set.Members, c.id)}
+		s := SlaveStatus{
+			Addr:           c.conn.RemoteAddr().String(),
+			ID:             c.id,
+			Acked:          max(c.acked, c.from), // before its second report, a slave would seem to lack the whole log
+			Sent:           message.PhyOffset(c.sent.Load()),
+			BytesPerSecond: c.rate.perSecond(now),
+			InSync:         slices.Contains(m.set.Members, c.id),
+		}
 		s.LagBytes = int64(m.Store.Wrote() - s.Acked)
 		if s.LagBytes > 0 {
 			s.Lag = now.Sub(latest(c.caughtUp, c.since))
@@ -282,27 +300,11 @@ func latest(a, b time.Time) time.Time {
 	return b
 }
 
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// sleep returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // rate counts bytes by calendar second. It is safe for concurrent use.
 type rate struct {
-	mu                        sync.Mutex
-	second, current, previous int64
+	mu                sync.Mutex // guards the fields below; leaf
+	second            int64      // Unix time
+	current, previous int64      // bytes in that second and the one before
 }
 
 // add returns the bytes of the current second.
@@ -314,14 +316,15 @@ func (r *rate) add(now time.Time, n int) int64 {
 		if second != r.second+1 {
 			r.previous = 0
 		}
-		r.second, r.current = second, 0
+		r.second = second
+		r.current = 0
 	}
 	r.current += int64(n)
 	return r.current
 }
 
 func (r *rate) perSecond(now time.Time) int64 {
-	r.add(now, 0)
+	r.add(now, 0) // an idle connection must not keep showing its last busy second
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.previous

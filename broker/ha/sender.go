@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 )
 
@@ -25,8 +26,8 @@ type sender struct {
 	from message.PhyOffset // of the first packet
 
 	sent   atomic.Int64 // end of the packets; stored before they are written
-	parked atomic.Bool
-	wake   chan struct{} // capacity 1
+	parked atomic.Bool  // the writer waits, or is about to, and needs wake after an append
+	wake   loop.Signal
 
 	// Guarded by Master.mu.
 	started    bool
@@ -41,26 +42,29 @@ type sender struct {
 }
 
 func newSender(m *Master, conn net.Conn) *sender {
-	return &sender{m: m, conn: conn, since: time.Now(), acked: -1, wake: make(chan struct{}, 1)}
+	return &sender{m: m, conn: conn, since: time.Now(), acked: -1, wake: loop.NewSignal()}
 }
 
 // wakeUp must follow each append.
 //
 // hot: 0 allocs, one atomic load unless the sender sleeps.
 func (c *sender) wakeUp() {
+	// The load spares every append a write to a cache line that all event loops share.
 	if c.parked.Load() && c.parked.CompareAndSwap(true, false) {
-		notify(c.wake)
+		c.wake.Notify()
 	}
 }
 
-func (c *sender) serve() {
+func (c *sender) serve(ctx context.Context) {
 	m := c.m
-	ctx, stop := context.WithCancelCause(m.ctx)
-	stop(c.read(ctx, stop))
+	// The first cause is logged. If the writer fails, the reader sees only a closed connection.
+	ctx, stop := context.WithCancelCause(ctx)
+	err := c.read(ctx, stop)
+	stop(err)
 	m.mu.Lock()
 	m.removeLocked(c)
 	m.mu.Unlock()
-	if m.ctx.Err() == nil {
+	if !m.loops.Stopping() {
 		m.Logger.Warn("HA connection closed", "remote", c.conn.RemoteAddr().String(), "brokerId", c.id, "err", context.Cause(ctx))
 	}
 }
@@ -69,14 +73,16 @@ func (c *sender) serve() {
 // for a part of the log, and the slave may have other records before it.
 func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err error) {
 	m, r := c.m, bufio.NewReaderSize(c.conn, 1<<10)
-	p, silence := m.protocol(), millis(m.Config.HaHousekeepingInterval)
+	p := m.protocol()
+	silence := millis(m.Config.HaHousekeepingInterval)
 	var scratch [slaveHelloBytes]byte
 	_ = c.conn.SetDeadline(time.Now().Add(silence))
 	if p {
 		c.slaveHello, err = readSlaveHello(r)
 		if err != nil {
 			return err
-		} else if c.id == m.Group.Self {
+		}
+		if c.id == m.Group.Self { // its reports would stand for the master's own copy
 			return errors.New("the slave has this master's broker id; its directory may be a copy that includes brokerIdentity")
 		}
 		if _, err := c.conn.Write(history{epochs: m.Epochs.List(), end: m.Store.Wrote()}.encode()); err != nil {
@@ -92,18 +98,20 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 	}
 	m.started(c)
 	m.Logger.Info("slave connected", "remote", c.conn.RemoteAddr().String(), "brokerId", c.id, "from", int64(c.from))
-	m.running.Go(func() {
+	m.loops.Go(func(context.Context) {
 		stop(c.write(ctx))
-		_ = c.conn.Close()
+		_ = c.conn.Close() // ends the read below
 	})
 	for {
-		if r.Buffered() == 0 {
+		if r.Buffered() == 0 { // only a read that can block needs a deadline
 			_ = c.conn.SetReadDeadline(time.Now().Add(silence))
 		}
 		end, err := p.readReport(r, &scratch)
 		if err != nil {
 			return err
 		}
+		// Such a slave has records from elsewhere, or lies. Its report would acknowledge sends that
+		// it does not have.
 		if sent := c.sent.Load(); int64(end) > sent {
 			return fmt.Errorf("the slave reports offset %d, but was sent the log only up to %d", end, sent)
 		}
@@ -117,6 +125,7 @@ func (c *sender) position() error {
 	st := c.m.Store
 	first, end := st.MinPhy(), st.Wrote()
 	if c.from == 0 {
+		// An empty slave must begin with a whole file, since it names its files by their offsets.
 		c.from = first
 		if c.fromLastFile {
 			c.from = end - end%message.PhyOffset(st.SegmentBytes())
@@ -148,6 +157,7 @@ func (c *sender) write(ctx context.Context) error {
 	cfg := c.m.Config
 	limit := bufferBytes
 	if cfg.HaFlowControlEnable {
+		// The rate is checked after each write, so one write must be a small part of it.
 		limit = int(min(bufferBytes, cfg.MaxHaTransferByteInSecond/8))
 	}
 	buf := make([]byte, 0, limit+c.m.protocol().headerBytes())
@@ -155,11 +165,16 @@ func (c *sender) write(ctx context.Context) error {
 	defer timer.Stop()
 	for first := true; ; first = false {
 		var err error
-		if buf, err = c.appendPackets(buf[:0], limit); len(buf) == 0 && err != nil {
+		buf, err = c.appendPackets(buf[:0], limit)
+		// Packets before an error still go out, because sent covers them. It recurs in the next
+		// turn.
+		if len(buf) == 0 && err != nil {
 			return err
 		}
 		if len(buf) == 0 {
-			if !first && !c.idle(ctx, timer) { // the slave is not ready before a first packet
+			// A slave is not ready before a first packet, so that heartbeat is sent at once.
+			heartbeat := first || c.idle(ctx, timer)
+			if !heartbeat {
 				continue
 			}
 			buf = c.appendHeader(buf, 0)
@@ -169,8 +184,9 @@ func (c *sender) write(ctx context.Context) error {
 		if _, err := c.conn.Write(buf); err != nil {
 			return err
 		}
-		if c.rate.add(now, len(buf)) >= cfg.MaxHaTransferByteInSecond && cfg.HaFlowControlEnable {
-			sleep(ctx, time.Until(now.Truncate(time.Second).Add(time.Second)))
+		thisSecond := c.rate.add(now, len(buf))
+		if cfg.HaFlowControlEnable && thisSecond >= cfg.MaxHaTransferByteInSecond {
+			loop.Sleep(ctx, time.Until(now.Truncate(time.Second).Add(time.Second)))
 		}
 	}
 }
@@ -182,10 +198,14 @@ func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 	sent := message.PhyOffset(c.sent.Load())
 	began := time.Now()
 	interval := millis(m.Config.HaSendHeartbeatInterval)
-	for pause := confirmDelay; ; pause *= 2 {
+	confirmPoll := loop.Backoff{Min: confirmDelay, Max: interval}
+	for {
 		wait := interval - time.Since(began)
+		// A slave dispatches only what it knows to be confirmed. A confirmation wakes no sender,
+		// which keeps it off the path of a send, so an idle one polls until it has passed the last
+		// one on.
 		if m.protocol() && c.sentConfirm < sent {
-			wait = min(wait, pause)
+			wait = min(wait, confirmPoll.Next())
 		}
 		c.parked.Store(true)
 		if m.Store.Wrote() > sent { // after parked, because an earlier append sent no wake-up
@@ -213,11 +233,15 @@ func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 func (c *sender) appendPackets(buf []byte, limit int) ([]byte, error) {
 	st := c.m.Store
 	for wrote := st.Wrote(); len(buf) < limit && c.sent.Load() < int64(wrote); {
-		at, segment := message.PhyOffset(c.sent.Load()), message.PhyOffset(st.SegmentBytes())
-		end := min(wrote, at-at%segment+segment, at+message.PhyOffset(min(c.m.Config.HaTransferBatchSize, limit-len(buf))))
+		at := message.PhyOffset(c.sent.Load())
+		segment := message.PhyOffset(st.SegmentBytes())
+		size := message.PhyOffset(min(c.m.Config.HaTransferBatchSize, limit-len(buf)))
+		// Apache RocketMQ appends a packet to one file, and its header names one epoch.
+		end := min(wrote, at+size, at-at%segment+segment)
 		if _, next := c.epochAt(at); next > at {
 			end = min(end, next)
 		}
+		// A slave gets everything before a corrupt range. Its log cannot have a gap, so no more.
 		for _, corrupt := range st.Recovery().Corrupt {
 			if corrupt.Phy > at {
 				end = min(end, corrupt.Phy)
@@ -225,12 +249,13 @@ func (c *sender) appendPackets(buf []byte, limit int) ([]byte, error) {
 				return buf, fmt.Errorf("the log is corrupt at offset %d; stop the master and run peregrine dump --repair", corrupt.Phy)
 			}
 		}
+		// The bytes are copied: the write can block for longer than a deleted file stays mapped.
 		grown, err := st.CommitLog().ReadAtMost(c.appendHeader(buf, int(end-at)), at, int(end-at))
 		if err != nil {
 			return buf, fmt.Errorf("reading the log for the slave: %w", err)
 		}
 		buf = grown
-		c.sent.Store(int64(end))
+		c.sent.Store(int64(end)) // before the write, since the report can arrive before that returns
 	}
 	return buf, nil
 }
@@ -254,7 +279,8 @@ func (c *sender) appendHeader(buf []byte, length int) []byte {
 	p := c.m.protocol()
 	h := header{offset: message.PhyOffset(c.sent.Load()), length: length, confirm: c.m.Store.Confirmed()}
 	h.epoch, _ = c.epochAt(h.offset)
-	c.sentConfirm, c.sentEpoch = h.confirm, h.epoch.Number
+	c.sentConfirm = h.confirm
+	c.sentEpoch = h.epoch.Number
 	buf = append(buf, make([]byte, p.headerBytes())...)
 	p.putHeader(buf[len(buf)-p.headerBytes():], h)
 	return buf

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -42,9 +43,8 @@ type SlaveOptions struct {
 // Slave follows a master. It is safe for concurrent use.
 type Slave struct {
 	SlaveOptions
-	cancel context.CancelFunc
-	done   chan struct{}
-	rate   rate
+	loops *loop.Group
+	rate  rate
 
 	lastRead, lastWrite atomic.Int64 // Unix milliseconds
 
@@ -62,17 +62,13 @@ var (
 // StartSlave starts following, and retries until Stop. If the logs have diverged it gives up and
 // keeps its data.
 func StartSlave(o SlaveOptions) *Slave {
-	ctx, cancel := context.WithCancel(context.Background())
-	s := &Slave{SlaveOptions: o, cancel: cancel, done: make(chan struct{}), err: errConnecting}
-	go s.run(ctx)
+	s := &Slave{SlaveOptions: o, loops: loop.NewGroup(context.Background()), err: errConnecting}
+	s.loops.Go(s.run)
 	return s
 }
 
 // Stop closes the connection. Nothing is appended or reported once it has returned.
-func (s *Slave) Stop() {
-	s.cancel()
-	<-s.done
-}
+func (s *Slave) Stop() { s.loops.Stop() }
 
 // FollowerStatus is a snapshot of a Slave.
 type FollowerStatus struct {
@@ -95,13 +91,14 @@ func (s *Slave) setState(u Upstream, err error) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	news := err != nil && (s.err == nil || s.err.Error() != err.Error())
-	s.upstream, s.err = u, err
+	s.upstream = u
+	s.err = err
 	return news
 }
 
 func (s *Slave) run(ctx context.Context) {
-	defer close(s.done)
-	for pause := retryMin; ; pause = min(2*pause, retryMax) {
+	retry := loop.Backoff{Min: retryMin, Max: retryMax}
+	for {
 		began := time.Now()
 		u, err := s.Find(ctx)
 		if err == nil {
@@ -110,6 +107,7 @@ func (s *Slave) run(ctx context.Context) {
 		news := s.setState(u, err)
 		switch {
 		case err == errReopen:
+			// Even during a Stop: the store has been reset, and takes no more records.
 			s.Reopen()
 			return
 		case ctx.Err() != nil:
@@ -124,9 +122,9 @@ func (s *Slave) run(ctx context.Context) {
 			s.Logger.Warn("not following the master; will retry", "master", u.HAAddr, "err", err)
 		}
 		if time.Since(began) > 2*retryMax {
-			pause = retryMin
+			retry.Reset() // the connection has worked for a while, so this is a new failure
 		}
-		if !sleep(ctx, pause) {
+		if !retry.Sleep(ctx) {
 			return
 		}
 	}
@@ -138,21 +136,17 @@ func diverged(format string, args ...any) error {
 
 // follow serves one connection.
 func (s *Slave) follow(ctx context.Context, u Upstream) error {
-	first, end := s.Store.MinPhy(), s.Store.Wrote()
-	if u.HasRange && first < end {
-		if !s.protocol() && end > u.End {
-			return diverged("it ends at %d, and this one at %d", u.End, end)
-		}
-		if end < u.First {
-			return checkRange(end, u.First, u.End)
-		}
+	if err := s.checkUpstream(u); err != nil {
+		return err
 	}
 	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", u.HAAddr)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	context.AfterFunc(ctx, func() { _ = conn.Close() })
+	context.AfterFunc(ctx, func() { _ = conn.Close() }) // nothing else interrupts a read
+	// Following applies this master's state, so it must end before another master is followed, or
+	// this broker is promoted.
 	var following sync.WaitGroup
 	defer following.Wait()
 	defer cancel(nil)
@@ -160,13 +154,15 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 	st := &stream{Slave: s, conn: conn, verified: func() {
 		s.setState(u, nil)
 		s.Logger.Info("following the master", "master", u.HAAddr, "from", int64(s.Store.Wrote()))
-		if s.Following != nil {
-			following.Go(func() {
-				if s.Following(ctx, u); u.Learn {
-					cancel(errLearned)
-				}
-			})
+		if s.Following == nil {
+			return
 		}
+		following.Go(func() {
+			s.Following(ctx, u)
+			if u.Learn { // only a new hello can tell the master that this is no longer a learner
+				cancel(errLearned)
+			}
+		})
 	}}
 	_ = conn.SetDeadline(time.Now().Add(millis(s.Config.HaHousekeepingInterval)))
 	if s.protocol() {
@@ -175,10 +171,28 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 			return err
 		}
 	}
-	if err = st.run(s.firstReport(u, st.epochs)); err != errReopen && context.Cause(ctx) == errLearned {
-		return errLearned
+	err = st.run(s.firstReport(u, st.epochs))
+	if err != errReopen && context.Cause(ctx) == errLearned {
+		return errLearned // the stream has seen only that its connection was closed
 	}
 	return err
+}
+
+// checkUpstream fails if the range of the master's log shows that it cannot continue this one. It
+// precedes the connection because Apache RocketMQ would take the first report for an
+// acknowledgement, and gives no reason when it has nothing to send.
+func (s *Slave) checkUpstream(u Upstream) error {
+	first, end := s.Store.MinPhy(), s.Store.Wrote()
+	switch {
+	case !u.HasRange || first >= end: // an empty log can begin anywhere
+		return nil
+	case !bool(s.protocol()) && end > u.End:
+		// Only epochs can prove that the extra records were never acknowledged.
+		return diverged("it ends at %d, and this one at %d", u.End, end)
+	case end < u.First:
+		return checkRange(end, u.First, u.End)
+	}
+	return nil
 }
 
 // firstReport returns the offset from which the master is to send. It is a little before the end of
@@ -187,12 +201,14 @@ func (s *Slave) firstReport(u Upstream, epochs []Epoch) message.PhyOffset {
 	end, segment := s.Store.Wrote(), message.PhyOffset(s.Store.SegmentBytes())
 	switch empty := end == s.Store.MinPhy(); {
 	case empty && (bool(s.protocol()) || !u.HasRange || u.End == 0):
-		return 0
+		return 0 // the master chooses
 	case empty && s.Config.SyncFromLastFile:
 		return u.End - u.End%segment
 	case empty:
 		return max(u.First, 1) // for 0, Apache RocketMQ would send only its last file
 	}
+	// The overlap does not reach into the previous file, which either broker may have deleted. A
+	// report of 0 would stand for an empty log.
 	from := max(end-overlapBytes, end-end%segment, 1)
 	if len(epochs) > 0 && epochs[0].Start <= end {
 		from = max(from, epochs[0].Start) // Apache RocketMQ sends nothing from before its epochs
@@ -215,10 +231,14 @@ func (s *Slave) handshake(conn net.Conn, u Upstream) ([]Epoch, error) {
 	own := history{end: s.Store.Wrote(), epochs: upTo(s.Epochs.List(), s.Store.Wrote()-1)}
 	switch common, shared := own.commonEnd(master); {
 	case own.end == s.Store.MinPhy():
+		// An empty log agrees with any other.
 	case len(own.epochs) == 0 && own.end > master.end:
 		return nil, diverged("it ends at %d, and this one, which has no epochs, at %d", master.end, own.end)
 	case len(own.epochs) == 0:
+		// The log is from before controller mode. The stream compares its last bytes instead.
 	case lastOf(master.epochs).Number < lastOf(own.epochs).Number:
+		// That master is deposed and does not know it yet. Truncating to its log would delete
+		// records that its successor has acknowledged.
 		return nil, fmt.Errorf("the master is in epoch %d, but this log has records of epoch %d",
 			lastOf(master.epochs).Number, lastOf(own.epochs).Number)
 	case !shared:
@@ -226,12 +246,15 @@ func (s *Slave) handshake(conn net.Conn, u Upstream) ([]Epoch, error) {
 	case common < s.Store.MinPhy():
 		return nil, diverged("they part at offset %d, before this one begins", common)
 	case common < own.end:
+		// An earlier master sent these, and was replaced before its successor had them.
 		s.Logger.Warn("truncating records that the new master does not have", "from", int64(common), "bytes", int64(own.end-common))
 		return nil, s.reset(common)
 	}
 	return master.epochs, nil
 }
 
+// reset makes the log end at an offset when the store is next opened. Recovery then cuts the queues
+// and the index to match, so no second way to truncate them is needed.
 func (s *Slave) reset(end message.PhyOffset) error {
 	if err := s.Store.Reset(end); err != nil {
 		return err

@@ -25,14 +25,17 @@ type stream struct {
 	next      message.PhyOffset // of the next byte to arrive; -1 if the master chooses
 	left      int               // bytes of the current packet that are yet to arrive
 	pending   []byte            // the bytes from the end of the log to next
-	confirm   message.PhyOffset
-	reported  message.PhyOffset
+	confirm   message.PhyOffset // from the last header
+	reported  message.PhyOffset // in the last report
+	heard     time.Time         // of the last bytes from the master
+	told      time.Time         // of the last report
 	scratch   []byte
 }
 
 // run asks for the log from an offset on, and returns only with an error.
 func (s *stream) run(from message.PhyOffset) error {
-	s.from, s.next = from, from
+	s.from = from
+	s.next = from
 	if from == 0 {
 		s.next = -1
 	}
@@ -40,40 +43,68 @@ func (s *stream) run(from message.PhyOffset) error {
 		return err
 	}
 	defer s.notifyEngine() // an error can follow an append, and a promotion waits for that record
-	buf, used := make([]byte, bufferBytes), 0
-	interval, silence := millis(s.Config.HaSendHeartbeatInterval), millis(s.Config.HaHousekeepingInterval)
-	now := time.Now()
-	for heard, told := now, now; ; {
-		_ = s.conn.SetDeadline(now.Add(min(interval, silence)))
+	s.heard = time.Now()
+	s.told = s.heard
+	buf := make([]byte, bufferBytes)
+	used := 0 // by an incomplete header from the last read
+	for now := s.heard; ; {
+		// The deadline ends the read when a report is due, so a slave needs no second goroutine.
+		_ = s.conn.SetDeadline(now.Add(min(millis(s.Config.HaSendHeartbeatInterval), s.silenceMax())))
 		n, err := s.conn.Read(buf[used:])
-		if now = time.Now(); n > 0 {
-			heard = now
-			s.lastRead.Store(now.UnixMilli())
-			s.rate.add(now, n)
-		} else if !errors.Is(err, os.ErrDeadlineExceeded) {
+		now = time.Now()
+		if err := s.noteRead(now, n, err); err != nil {
 			return err
-		} else if now.Sub(heard) >= silence {
-			return fmt.Errorf("the master has sent nothing for %v", silence)
 		}
 		rest, err := s.receive(buf[:used+n])
-		if err == nil {
-			err = s.append()
-		}
 		if err != nil {
 			return err
 		}
+		if err := s.append(); err != nil {
+			return err
+		}
 		used = copy(buf, rest)
-		// The end of the log is ahead of next while the padding of a file arrives.
-		if end := min(s.Store.Wrote(), s.next); s.following && (end > s.reported || now.Sub(told) >= interval) {
-			told = now
-			_ = s.conn.SetWriteDeadline(time.Now().Add(silence))
-			if err := s.report(end); err != nil {
-				return err
-			}
-			s.reported = end
+		// The report comes before the engine's wake-ups, because the master's sends wait for it.
+		if err := s.reportIfDue(now); err != nil {
+			return err
 		}
 		s.notifyEngine()
 	}
+}
+
+func (s *stream) silenceMax() time.Duration { return millis(s.Config.HaHousekeepingInterval) }
+
+// noteRead returns an error if the result of a read ends the connection.
+func (s *stream) noteRead(now time.Time, n int, err error) error {
+	switch {
+	case n > 0:
+		s.heard = now
+		s.lastRead.Store(now.UnixMilli())
+		s.rate.add(now, n)
+	case !errors.Is(err, os.ErrDeadlineExceeded):
+		return err
+	case now.Sub(s.heard) >= s.silenceMax():
+		// A frozen or unreachable master closes no connection.
+		return fmt.Errorf("the master has sent nothing for %v", s.silenceMax())
+	}
+	return nil
+}
+
+// reportIfDue reports the end of the log if it has moved, or as a heartbeat.
+func (s *stream) reportIfDue(now time.Time) error {
+	// A report acknowledges sends, so none is made for a log that may hold other records.
+	if !s.following {
+		return nil
+	}
+	// The end of the log is ahead of next while the padding of a file arrives, and a master closes
+	// the connection of a slave that reports more than it was sent.
+	end := min(s.Store.Wrote(), s.next)
+	if end <= s.reported && now.Sub(s.told) < millis(s.Config.HaSendHeartbeatInterval) {
+		return nil
+	}
+	s.told = now
+	s.reported = end
+	_ = s.conn.SetWriteDeadline(time.Now().Add(s.silenceMax())) // the append may have outlasted the last one
+	return s.report(end)
 }
 
 func (s *stream) report(end message.PhyOffset) error {
@@ -90,13 +121,15 @@ func (s *stream) receive(b []byte) (rest []byte, err error) {
 		switch n := min(s.left, len(b)); {
 		case n > 0:
 			err = s.takeBytes(b[:n])
-			b, s.left = b[n:], s.left-n
+			b = b[n:]
+			s.left -= n
 		case len(b) >= p.headerBytes():
 			var h header
 			if h, err = p.parseHeader(b); err == nil {
 				err = s.takeHeader(h)
 			}
-			b, s.left = b[p.headerBytes():], h.length
+			b = b[p.headerBytes():]
+			s.left = h.length
 		default:
 			return b, nil
 		}
@@ -108,32 +141,12 @@ func (s *stream) takeHeader(h header) error {
 	if h.offset < 0 {
 		return nil // a heartbeat of Apache RocketMQ with an empty log
 	}
-	end := s.Store.Wrote()
-	if s.next < 0 {
-		s.next = h.offset
+	if err := s.checkOffset(h); err != nil {
+		return err
 	}
-	switch empty := end == s.Store.MinPhy(); {
-	case h.offset != s.next && s.following:
-		return fmt.Errorf("the master sends offset %d, expected %d", h.offset, s.next)
-	case h.offset > s.next:
-		return checkRange(s.next, h.offset, h.offset)
-	case h.offset < s.next:
-		return diverged("it ends at %d, and this one at %d", h.offset, end)
-	case s.following:
-	case empty && h.offset == 1 && end == 0:
-		s.pending = append(s.pending[:0], 0) // the first byte of a record under 16 MiB; see firstReport
-	case empty && h.offset == 1:
-		return s.reset(0)
-	case empty && h.offset != end:
-		return s.reset(h.offset)
-	case h.length == 0 && h.offset < end:
-		// Apache RocketMQ may begin with one heartbeat.
-		s.idle++
-		if s.idle > 1 {
-			return diverged("it has nothing at offset %d, and this one ends at %d", h.offset, end)
-		}
-	}
+	// A master that is elected again begins an epoch without a new handshake.
 	if last := lastOf(s.epochs); bool(s.protocol()) && h.epoch.Number > max(last.Number, 0) {
+		// The list is saved, and a start would refuse a file that is out of order or too long.
 		if h.epoch.Start < last.Start || len(s.epochs) >= epochsMax {
 			return fmt.Errorf("the master begins epoch %d at %d, after epoch %d at %d",
 				h.epoch.Number, h.epoch.Start, last.Number, last.Start)
@@ -142,6 +155,41 @@ func (s *stream) takeHeader(h header) error {
 	}
 	s.confirm = h.confirm
 	s.checkVerified()
+	return nil
+}
+
+// checkOffset fails unless a packet begins where it should. The first ones also decide where an
+// empty log begins.
+func (s *stream) checkOffset(h header) error {
+	end := s.Store.Wrote()
+	if s.next < 0 {
+		s.next = h.offset
+	}
+	switch empty := end == s.Store.MinPhy(); {
+	case h.offset != s.next && s.following:
+		return fmt.Errorf("the master sends offset %d, expected %d", h.offset, s.next)
+	case h.offset > s.next:
+		// A master that lacks the requested offset names its nearest one; see sender.position.
+		return checkRange(s.next, h.offset, h.offset)
+	case h.offset < s.next:
+		return diverged("it ends at %d, and this one at %d", h.offset, end)
+	case s.following:
+	case empty && h.offset == 1 && end == 0:
+		// firstReport has asked for 1 to get the whole log. The missing byte is the top one of the
+		// first record's size, and so 0 for a record under 16 MiB.
+		s.pending = append(s.pending[:0], 0)
+	case empty && h.offset == 1:
+		return s.reset(0)
+	case empty && h.offset != end:
+		return s.reset(h.offset) // a record's offset is its place in the log, so the log must move
+	case h.length == 0 && h.offset < end:
+		// Apache RocketMQ may begin with one heartbeat. A second one means that it has nothing
+		// where this log has the overlap.
+		s.idle++
+		if s.idle > 1 {
+			return diverged("it has nothing at offset %d, and this one ends at %d", h.offset, end)
+		}
+	}
 	return nil
 }
 
@@ -157,16 +205,20 @@ func (s *stream) takeBytes(b []byte) error {
 				return diverged("they differ in the %d bytes from offset %d", n, s.next)
 			}
 		}
-		b, s.next = b[n:], s.next+message.PhyOffset(n)
+		b = b[n:]
+		s.next += message.PhyOffset(n)
 		s.checkVerified()
 	}
-	s.pending, s.next = append(s.pending, b...), s.next+message.PhyOffset(len(b))
+	s.pending = append(s.pending, b...)
+	s.next += message.PhyOffset(len(b))
 	return nil
 }
 
+// checkVerified begins to follow once the whole overlap has been compared.
 func (s *stream) checkVerified() {
 	if !s.following && s.next >= s.Store.Wrote() {
-		s.following, s.reported = true, -1
+		s.following = true
+		s.reported = -1 // so that a report is due: the master does not count the first one
 		s.verified()
 	}
 }
@@ -176,6 +228,8 @@ func (s *stream) append() error {
 	if !s.following {
 		return nil
 	}
+	// After a crash between the two steps, an epoch without records is harmless. Records without
+	// their epoch would pass for those of the previous master.
 	if s.protocol() {
 		if err := s.Epochs.replace(upTo(s.epochs, s.next)); err != nil {
 			return err
@@ -183,9 +237,9 @@ func (s *stream) append() error {
 	}
 	n, err := s.Store.CommitLog().AppendRaw(s.pending, s.Visit)
 	if n > 0 {
-		rest := s.pending[min(n, len(s.pending)):]
+		rest := s.pending[min(n, len(s.pending)):] // n includes padding that has yet to arrive
 		if cap(s.pending) > 4*bufferBytes && len(rest) < bufferBytes {
-			s.pending = nil
+			s.pending = nil // one large record must not keep its memory for the life of the connection
 		}
 		s.pending = append(s.pending[:0], rest...)
 	}
@@ -199,6 +253,7 @@ func (s *stream) notifyEngine() {
 	if !s.protocol() {
 		s.Engine.WakeDispatcher()
 	} else if s.following {
+		// The master's confirm offset says nothing about a log that may hold other records.
 		gate.Confirm(min(s.confirm, end))
 	}
 }

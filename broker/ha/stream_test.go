@@ -19,7 +19,7 @@ func TestRecordsAreSyncedAlthoughTheirReportFails(t *testing.T) {
 			<-closed
 		}})
 	<-arrived
-	slave.slave.cancel()
+	slave.slave.loops.Cancel()
 	testutil.Eventually(t, "the end of the connection", func() bool { return len(master.master.Status().Slaves) == 0 })
 	close(closed)
 	testutil.Eventually(t, "the sync", func() bool { return slave.Store.Confirmed() == end })

@@ -3,10 +3,10 @@ package ha
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -29,6 +29,12 @@ type Controller interface {
 }
 
 // syncSet is the master's knowledge of the SyncStateSet.
+//
+// A slave joins in three steps. Suppose that the log is confirmed up to 500 when slave 3 has nearly
+// caught up. First it is joining: nothing after 500 is confirmed without it any more. Once it
+// reports 500 it has every acknowledged record, and is proposed. When the controller agrees, it is
+// a member. In any other order, the controller could elect it while it lacks an acknowledged
+// message.
 type syncSet struct {
 	Group
 	// proposed is the set that the controller may have in place of Members, or nil.
@@ -52,14 +58,16 @@ type candidate struct {
 func (m *Master) Assign(g Group) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if g.Epoch > m.set.Epoch {
+	switch {
+	case g.Epoch > m.set.Epoch:
 		if err := m.Epochs.begin(g.Epoch, m.Store.MinPhy(), m.Store.Wrote()); err != nil {
 			return err
 		}
 		for _, c := range m.conns {
-			notify(c.wake)
+			c.wake.Notify() // idle slaves learn the epoch from a heartbeat
 		}
-	} else if g.Epoch < m.set.Epoch || g.SetEpoch <= m.set.SetEpoch {
+	case g.Epoch < m.set.Epoch || g.SetEpoch <= m.set.SetEpoch:
+		// The response to a proposal and a poll of the controller can overtake each other.
 		return nil
 	}
 	m.adopt(g)
@@ -75,16 +83,19 @@ func (m *Master) adopt(g Group) {
 		if since, ok := old.absent[id]; ok {
 			m.set.absent[id] = since
 		} else if old.Epoch == 0 {
+			// Just after an election no slave is connected yet. Without this grace period, the set
+			// would shrink to the new master at once.
 			m.set.absent[id] = time.Now()
 		}
 	}
 	if len(g.Members) > 1 && m.Config.WaitsForAllReplicas() {
+		// A master that was alone confirms without a limit, and advance can only raise one.
 		m.Store.CommitLog().HoldConfirmed()
 	}
 	m.Logger.Info("SyncStateSet changed", "members", g.Members, "setEpoch", g.SetEpoch, "masterEpoch", g.Epoch)
 	m.OnSetSize(len(g.Members))
-	m.advance()
-	notify(m.changed)
+	m.advance() // sends may have been waiting only for a member that has now left
+	m.changed.Notify()
 }
 
 // confirmable returns the end of what every broker has that may be in the SyncStateSet. The caller
@@ -98,7 +109,7 @@ func (m *Master) confirmable() message.PhyOffset {
 		if c := m.slave(id); c != nil {
 			end = min(end, c.acked)
 		} else if id != m.set.Self {
-			end = -1
+			end = -1 // it is not connected, so what it has is unknown
 		}
 	}
 	for _, id := range m.set.Members {
@@ -113,17 +124,18 @@ func (m *Master) confirmable() message.PhyOffset {
 	return end
 }
 
-func (m *Master) maintainSet() {
-	for m.ctx.Err() == nil {
+// maintainSet proposes one change at a time, so that at most two sets can be the controller's.
+func (m *Master) maintainSet(ctx context.Context) {
+	for ctx.Err() == nil {
 		g, members, pause := m.nextSet(time.Now())
 		if members != nil {
-			m.propose(g, members)
+			m.propose(ctx, g, members)
 			continue
 		}
 		select {
 		case <-m.changed:
 		case <-time.After(pause):
-		case <-m.ctx.Done():
+		case <-ctx.Done():
 		}
 	}
 }
@@ -134,46 +146,67 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := &m.set
-	if m.ctx.Err() != nil { // Stop closes the connections, which must not shrink the set
+	if m.loops.Stopping() { // Stop closes the connections, which must not shrink the set
 		return g, nil, 0
 	}
-	if s.proposed != nil {
+	if s.proposed != nil { // its outcome is unknown, so it is repeated until the controller tells
 		return s.Group, s.proposed, 0
 	}
-	defer m.advance()
+	defer m.advance() // sends stop waiting for a candidate that is dropped below
+
 	pause = min(millis(m.Config.CheckSyncStateSetPeriod), millis(m.Config.HaMaxTimeSlaveNotCatchup)/4, joinLag)
 	for _, c := range m.conns {
-		if c.started && c.acked >= m.Store.Wrote() {
-			c.caughtUp, c.targetTime = now, now
+		if !c.started {
+			continue
 		}
-		if c.started && !c.learner && !slices.Contains(s.Members, c.id) {
+		// With an idle log a slave reports only once per heartbeat interval, but it lacks nothing.
+		if c.acked >= m.Store.Wrote() {
+			c.caughtUp = now
+			c.targetTime = now
+		}
+		if !c.learner && !slices.Contains(s.Members, c.id) {
 			m.considerJoining(c, now)
 			pause = joinInterval
 		}
 	}
-	members = slices.DeleteFunc(slices.Clone(s.Members), func(id int64) bool {
-		caughtUp := s.absent[id]
+	members = append(m.remainingMembers(now), m.takeCandidates(now)...)
+	slices.Sort(members)
+	if slices.Equal(members, s.Members) {
+		return g, nil, pause
+	}
+	s.proposed = members // under the same lock as takeCandidates, so sends never stop waiting for one
+	return s.Group, members, 0
+}
+
+// remainingMembers returns the members that have not lagged for too long. The caller holds mu.
+func (m *Master) remainingMembers(now time.Time) []int64 {
+	return slices.DeleteFunc(slices.Clone(m.set.Members), func(id int64) bool {
+		// For a member that has lost its connection this is the zero time, so it leaves at once.
+		caughtUp := m.set.absent[id]
 		if c := m.slave(id); c != nil {
 			caughtUp = c.caughtUp
 		}
-		return id != s.Self && now.Sub(caughtUp) > millis(m.Config.HaMaxTimeSlaveNotCatchup)
+		return id != m.set.Self && now.Sub(caughtUp) > millis(m.Config.HaMaxTimeSlaveNotCatchup)
 	})
-	maps.DeleteFunc(s.joining, func(id int64, j candidate) bool {
+}
+
+// takeCandidates removes and returns the candidates that are ready to be proposed, and drops those
+// that have failed. The caller holds mu.
+func (m *Master) takeCandidates(now time.Time) (ready []int64) {
+	for id, candidate := range m.set.joining {
 		c := m.slave(id)
-		if c != nil && c.acked >= j.needs {
-			members = append(members, id)
-		} else if c != nil && now.Sub(j.since) <= joinLag {
-			return false
-		} else {
-			s.retryAt = now.Add(joinLag)
+		switch {
+		case c != nil && c.acked >= candidate.needs:
+			ready = append(ready, id)
+		case c != nil && now.Sub(candidate.since) <= joinLag:
+			continue
+		default:
+			// Each attempt holds the sends back, so a slow slave must not try again at once.
+			m.set.retryAt = now.Add(joinLag)
 		}
-		return true
-	})
-	if slices.Sort(members); slices.Equal(members, s.Members) {
-		return g, nil, pause
+		delete(m.set.joining, id)
 	}
-	s.proposed = members
-	return s.Group, members, 0
+	return ready
 }
 
 // considerJoining makes sends wait for a slave that has caught up. The caller holds mu.
@@ -181,6 +214,7 @@ func (m *Master) considerJoining(c *sender, now time.Time) {
 	if _, joining := m.set.joining[c.id]; joining || now.Sub(c.caughtUp) > joinLag || now.Before(m.set.retryAt) {
 		return
 	}
+	// Whatever the settings, it must have all that earlier masters have written.
 	needs := m.Epochs.Last().Start
 	if m.Config.WaitsForAllReplicas() {
 		needs = max(needs, m.Store.CommitLog().HoldConfirmed())
@@ -190,33 +224,43 @@ func (m *Master) considerJoining(c *sender, now time.Time) {
 
 // propose asks the controller once. The proposal stays open unless the response shows that the
 // controller has either set.
-func (m *Master) propose(g Group, members []int64) {
-	err := m.alter(g, members)
-	if err == nil || m.ctx.Err() != nil {
+func (m *Master) propose(ctx context.Context, g Group, members []int64) {
+	err := m.alter(ctx, g, members)
+	if err == nil || ctx.Err() != nil {
 		return
 	}
 	m.Logger.Warn("changing the SyncStateSet failed; will retry", "members", members, "err", err)
-	// These rejections follow the checks of both epochs, so no earlier attempt has succeeded. One
-	// may still be on its way. For an unchanged set the embedded controller raises the epoch, which
-	// fences it; Apache RocketMQ's only rejects the request.
-	unusable := []wire.ResponseCode{wire.ResponseControllerInvalidReplicas, wire.ResponseControllerBrokerNotAlive}
-	if rejected(err, unusable...) {
-		if err = m.alter(g, g.Members); err == nil || rejected(err, append(unusable, wire.ResponseControllerAlterSyncStateSetFailed)...) {
-			m.mu.Lock()
-			m.set.retryAt = time.Now().Add(joinLag)
-			if m.set.SetEpoch == g.SetEpoch && m.set.Epoch == g.Epoch {
-				m.set.proposed = nil
-				m.advance()
-			}
-			m.mu.Unlock()
-		}
+	// After a timeout the controller may have applied the request, so sends keep waiting for both
+	// sets. These rejections follow the checks of both epochs, so no earlier attempt has succeeded.
+	if rejected(err, wire.ResponseControllerInvalidReplicas, wire.ResponseControllerBrokerNotAlive) {
+		m.withdraw(ctx, g)
 	}
+	// The response to an attempt that did succeed may have been lost, or this master is deposed.
 	m.Controller.Refresh()
-	sleep(m.ctx, proposalPause)
+	loop.Sleep(ctx, proposalPause)
 }
 
-func (m *Master) alter(g Group, members []int64) (err error) {
-	ctx, cancel := context.WithTimeout(m.ctx, proposalTimeout)
+// withdraw gives up a proposal that the controller has rejected. An earlier attempt may still be on
+// its way, so it first asks for the unchanged set. The embedded controller then raises the set's
+// epoch, which fences that attempt; Apache RocketMQ's only rejects the request.
+func (m *Master) withdraw(ctx context.Context, g Group) {
+	err := m.alter(ctx, g, g.Members)
+	unchanged := err == nil || rejected(err,
+		wire.ResponseControllerInvalidReplicas, wire.ResponseControllerBrokerNotAlive, wire.ResponseControllerAlterSyncStateSetFailed)
+	if !unchanged {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.set.retryAt = time.Now().Add(joinLag)
+	if m.set.SetEpoch == g.SetEpoch && m.set.Epoch == g.Epoch { // otherwise adopt has done this
+		m.set.proposed = nil
+		m.advance()
+	}
+}
+
+func (m *Master) alter(ctx context.Context, g Group, members []int64) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, proposalTimeout)
 	defer cancel()
 	g.SetEpoch, err = m.Controller.AlterSyncStateSet(ctx, g.Epoch, g.SetEpoch, members)
 	if err != nil {
