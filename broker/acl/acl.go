@@ -18,6 +18,7 @@ package acl
 
 import (
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -31,9 +32,9 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -70,8 +71,7 @@ type Table struct {
 	// Checksums of the files of ACL 1.0 as last applied and as last read, for their watcher.
 	plainSum, plainSeen [sha256.Size]byte
 
-	stop chan struct{}
-	done sync.WaitGroup
+	watcher *loop.Group // of plain_acl.yml
 
 	unauthenticated, denied, changes, reloadsFailed atomic.Uint64
 }
@@ -92,7 +92,8 @@ func Open(o Options) (*Table, error) {
 	if !cfg.Authenticates() {
 		return nil, nil
 	}
-	t := &Table{cfg: cfg, fs: o.FS, logger: o.Logger, cluster: []byte(cfg.BrokerClusterName), stop: make(chan struct{}),
+	t := &Table{cfg: cfg, fs: o.FS, logger: o.Logger, cluster: []byte(cfg.BrokerClusterName),
+		watcher:   loop.NewGroup(context.Background()),
 		anonymous: &User{unrestricted: !cfg.AuthorizationEnabled && !cfg.AclEnable}, trusted: &User{unrestricted: true}}
 	t.buildRules()
 	users := userSet{}
@@ -165,25 +166,19 @@ func (t *Table) Start() error {
 		return err
 	}
 	if t.cfg.AclEnable {
-		t.done.Go(func() {
-			for tick := time.Tick(plainPollInterval); ; {
-				select {
-				case <-tick:
-					t.reloadPlain()
-				case <-t.stop:
-					return
-				}
+		t.watcher.Go(func(ctx context.Context) {
+			for loop.Sleep(ctx, plainPollInterval) {
+				t.reloadPlain()
 			}
 		})
 	}
 	return nil
 }
 
-// Stop stops watching plain_acl.yml. It must be called at most once. t may be nil.
+// Stop stops watching plain_acl.yml. t may be nil.
 func (t *Table) Stop() {
 	if t != nil {
-		close(t.stop)
-		t.done.Wait()
+		t.watcher.Stop()
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/topics"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/compaction"
@@ -42,10 +43,8 @@ func (s *Syncer) completeCopies(ctx context.Context, addr string, began time.Tim
 	defer m.Close()
 	asked, failing := map[*store.Queue]bool{}, false
 	for {
-		select {
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, interval) {
 			return
-		case <-time.After(interval):
 		}
 		if s.Synced().Before(began) {
 			continue

@@ -28,6 +28,7 @@ import (
 	"peregrine/broker/pop"
 	"peregrine/broker/timer"
 	"peregrine/broker/topics"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/compaction"
@@ -67,7 +68,7 @@ type Options struct {
 // Syncer belongs to one slave, whose masters may change. Calls of Run must not overlap.
 type Syncer struct {
 	Options
-	wake chan struct{} // capacity 1
+	wake loop.Signal
 
 	// Owned by the caller of Visit.
 	lastTopic string
@@ -85,7 +86,7 @@ type Syncer struct {
 
 // New returns a Syncer.
 func New(o Options) *Syncer {
-	return &Syncer{Options: o, wake: make(chan struct{}, 1), unknown: map[string]bool{}}
+	return &Syncer{Options: o, wake: loop.NewSignal(), unknown: map[string]bool{}}
 }
 
 // Visit starts a round early if a replicated record has an unknown topic. It does not block.
@@ -102,10 +103,7 @@ func (s *Syncer) Visit(v *message.View) {
 			clear(s.unknown)
 		}
 		s.unknown[string(v.Topic)] = true
-		select {
-		case s.wake <- struct{}{}:
-		default:
-		}
+		s.wake.Notify()
 	}
 }
 
@@ -119,16 +117,15 @@ func (s *Syncer) Synced() time.Time {
 // Run follows the master at a Remoting address until ctx ends. Call it only while that master's log
 // continues the slave's. With learning it also returns once MayLackMessages is false.
 func (s *Syncer) Run(ctx context.Context, addr string, learning bool) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	m := &Master{Addr: addr, Security: s.Security}
 	defer m.Close()
-	var copies sync.WaitGroup
-	defer copies.Wait()
+	copies := loop.NewGroup(ctx)
+	defer copies.Stop()
+	ctx = copies.Context()
 	began := time.Now()
-	copies.Go(func() {
+	copies.Go(func(ctx context.Context) {
 		s.completeCopies(ctx, addr, began, learning)
-		cancel()
+		copies.Cancel() // a learner is done, and the rounds below end too
 	})
 	r := &session{Syncer: s, master: m}
 	for ctx.Err() == nil {

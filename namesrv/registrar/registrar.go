@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -60,10 +61,8 @@ type Options struct {
 
 // Registrar is safe for concurrent use. It does nothing until Configure gives it addresses.
 type Registrar struct {
-	opts    Options
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	opts  Options
+	loops *loop.Group
 
 	mu         sync.Mutex // guards the fields below, and those of the sessions
 	settings   Settings
@@ -77,7 +76,7 @@ func New(o Options) *Registrar {
 		o.LookupHost = net.DefaultResolver.LookupHost
 	}
 	r := &Registrar{opts: o, sessions: map[string]*session{}, stopLookup: func() {}}
-	r.ctx, r.cancel = context.WithCancel(context.Background())
+	r.loops = loop.NewGroup(context.Background())
 	return r
 }
 
@@ -92,11 +91,11 @@ func (r *Registrar) Configure(s Settings) {
 	r.settings = s
 	r.stopLookup()
 	switch {
-	case r.ctx.Err() != nil:
+	case r.loops.Stopping():
 	case s.LookupAll:
-		ctx, cancel := context.WithCancel(r.ctx)
+		ctx, cancel := context.WithCancel(r.loops.Context())
 		r.stopLookup = cancel
-		r.running.Go(func() { r.followDNS(ctx, s.Addrs) })
+		r.loops.Go(func(context.Context) { r.followDNS(ctx, s.Addrs) })
 	default:
 		attempts = append(attempts, r.setSessions(s.Addrs)...)
 	}
@@ -114,11 +113,11 @@ func (r *Registrar) setSessions(addrs []string) (attempts []chan struct{}) {
 	}
 	for _, addr := range addrs {
 		if r.sessions[addr] == nil {
-			ctx, cancel := context.WithCancel(r.ctx)
-			s := &session{r: r, addr: addr, cancel: cancel, wake: make(chan struct{}, 1), next: newUpdate()}
+			ctx, cancel := context.WithCancel(r.loops.Context())
+			s := &session{r: r, addr: addr, cancel: cancel, wake: loop.NewSignal(), next: newUpdate()}
 			r.sessions[addr] = s
 			attempts = append(attempts, s.next.done)
-			r.running.Go(func() { s.run(ctx) })
+			r.loops.Go(func(context.Context) { s.run(ctx) })
 		}
 	}
 	return attempts
@@ -127,7 +126,8 @@ func (r *Registrar) setSessions(addrs []string) (attempts []chan struct{}) {
 // followDNS keeps one session for each address of the names. A failed lookup changes nothing.
 func (r *Registrar) followDNS(ctx context.Context, names []string) {
 	resolved := make([][]string, len(names))
-	for backoff := retryMin; ; backoff = min(2*backoff, lookupInterval) {
+	pause := loop.Backoff{Min: retryMin, Max: lookupInterval}
+	for {
 		for i, name := range names {
 			host, port, _ := net.SplitHostPort(name)
 			lookup, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -147,7 +147,7 @@ func (r *Registrar) followDNS(ctx context.Context, names []string) {
 			r.setSessions(addrs)
 		}
 		r.mu.Unlock()
-		if !sleep(ctx, backoff) {
+		if !pause.Sleep(ctx) {
 			return
 		}
 	}
@@ -224,10 +224,10 @@ func (r *Registrar) Status() map[string]bool {
 // Stop unregisters the broker and closes the connections, within about half a second.
 func (r *Registrar) Stop() {
 	r.mu.Lock()
-	r.cancel()
+	r.loops.Cancel()
 	clear(r.sessions)
 	r.mu.Unlock()
-	r.running.Wait()
+	r.loops.Stop()
 }
 
 func await(attempts []chan struct{}) {
@@ -238,15 +238,5 @@ func await(attempts []chan struct{}) {
 		case <-timeout:
 			return
 		}
-	}
-}
-
-// sleep returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -29,7 +30,7 @@ type session struct {
 	r      *Registrar
 	addr   string
 	cancel context.CancelFunc
-	wake   chan struct{}
+	wake   loop.Signal
 
 	// Guarded by Registrar.mu.
 	next       update
@@ -50,16 +51,14 @@ func (s *session) wakeLocked(attempts []chan struct{}) []chan struct{} {
 	if s.registered && (s.busySince.IsZero() || time.Since(s.busySince) < syncWait/2) {
 		attempts = append(attempts, s.next.done)
 	}
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	s.wake.Notify()
 	return attempts
 }
 
 func (s *session) run(ctx context.Context) {
 	defer s.unregister()
-	for backoff := retryMin; ; {
+	retry := loop.Backoff{Min: retryMin, Max: retryMax}
+	for {
 		err := s.attempt(ctx)
 		if err == nil {
 			select {
@@ -74,14 +73,13 @@ func (s *session) run(ctx context.Context) {
 			return
 		}
 		if err == nil {
-			backoff = retryMin
+			retry.Reset()
 			continue
 		}
 		s.fail(err)
-		if !sleep(ctx, backoff) {
+		if !retry.Sleep(ctx) {
 			return
 		}
-		backoff = min(2*backoff, retryMax)
 	}
 }
 
