@@ -1,16 +1,15 @@
 package dispatch
 
 import (
-	"encoding/binary"
 	"errors"
 	"log/slog"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/store/commitlog"
 )
 
 // KeyIndex is the index that an Indexer fills. *store.Index implements it.
@@ -58,11 +57,9 @@ type Indexer struct {
 
 	// Owned by the indexer goroutine.
 	at        message.PhyOffset
-	need      int64 // minimum size of the next block, for a large record
-	block     []byte
+	reader    *commitlog.Reader
+	block     []byte // for bytes that are not hot
 	batch     []store.IndexRecord
-	view      message.View
-	corrupt   []store.CorruptRange
 	lastFlush time.Time
 	unflushed bool
 	worked    bool // since the last rest
@@ -93,7 +90,11 @@ func NewIndexer(d *Dispatcher, index KeyIndex, opts IndexerOptions) *Indexer {
 // Start starts the indexer. Call it once, after Dispatcher.Start.
 func (x *Indexer) Start() {
 	x.started = true
-	x.corrupt = x.d.opts.Store.Recovery().Corrupt
+	x.reader = commitlog.NewReader(indexerSource{x}, commitlog.ReaderOptions{
+		SegmentBytes: x.d.opts.Store.SegmentBytes(),
+		BlockBytes:   blockBytesMax,
+		Corrupt:      x.d.opts.Store.Recovery().Corrupt,
+	}, 0)
 	x.lastFlush = time.Now()
 	go x.run()
 }
@@ -229,62 +230,27 @@ func (x *Indexer) flush() error {
 //
 // hot: 0 allocs and no clock per record.
 func (x *Indexer) step(low message.PhyOffset) error {
-	if oldest := x.d.log.MinPhy(); x.at < oldest {
-		x.moveTo(oldest)
-		return nil
-	}
-	segment := message.PhyOffset(x.d.opts.Store.SegmentBytes())
-	pos := x.at
-	fileEnd := pos - pos%segment + segment
-	corruptAt := x.nextCorrupt(pos)
-	if pos == corruptAt {
-		x.moveTo(endOf(x.corrupt[0]))
-		return nil
-	}
-	b, err := x.read(pos, int(min(low, fileEnd, corruptAt, pos+message.PhyOffset(max(blockBytesMax, x.need)))-pos))
-	if err != nil {
+	x.reader.MoveTo(x.at) // it is ahead if the last step failed
+	if err := x.reader.ReadBlock(low); err != nil {
 		return err
 	}
-	x.need = 0
-	for len(b) > 0 {
-		if err := message.ParseView(b, &x.view); err == message.ErrGap {
-			pos, b = pos+message.PhyOffset(x.view.Size), b[x.view.Size:]
-			continue
-		} else if err != nil || x.view.PhyOffset != pos {
-			if errors.Is(err, message.ErrTornTail) && pos > x.at {
-				break // the record continues in the next block
-			}
-			if errors.Is(err, message.ErrTornTail) && len(b) >= message.BlankBytes {
-				if size := int64(int32(binary.BigEndian.Uint32(b))); size > int64(len(b)) &&
-					pos+message.PhyOffset(size) <= min(low, fileEnd) {
-					x.need = size
-					return nil
-				}
-			}
-			// This is the end of the file, or corruption that dispatch also skipped.
-			if err := x.add(); err != nil {
-				return err
-			}
-			x.moveTo(min(fileEnd, low))
-			return nil
+	for x.reader.NextInBlock() {
+		v := &x.reader.View
+		if v.SysFlag&message.SysFlagTransactionMask != message.SysFlagTransactionRollback {
+			x.batch = append(x.batch, store.IndexRecord{Phy: v.PhyOffset, StoreTime: v.StoreTimestamp, Topic: v.Topic,
+				Properties: v.Properties})
 		}
-		if x.view.SysFlag&message.SysFlagTransactionMask != message.SysFlagTransactionRollback {
-			x.batch = append(x.batch, store.IndexRecord{Phy: pos, StoreTime: x.view.StoreTimestamp, Topic: x.view.Topic,
-				Properties: x.view.Properties})
-		}
-		pos += message.PhyOffset(x.view.Size)
-		b = b[x.view.Size:]
 		if len(x.batch) == cap(x.batch) {
 			if err := x.add(); err != nil {
 				return err
 			}
-			x.moveTo(pos)
+			x.moveTo(x.reader.Offset())
 		}
 	}
 	if err := x.add(); err != nil {
 		return err
 	}
-	x.moveTo(pos)
+	x.moveTo(x.reader.Offset())
 	return nil
 }
 
@@ -328,6 +294,14 @@ func (x *Indexer) succeed() {
 	}
 }
 
+// indexerSource is the commitlog.Source of the indexer. It does not copy hot bytes, because most of
+// them are bodies, which the indexer never looks at.
+type indexerSource struct{ x *Indexer }
+
+func (s indexerSource) MinPhy() message.PhyOffset { return s.x.d.log.MinPhy() }
+
+func (s indexerSource) Block(pos message.PhyOffset, n int) ([]byte, error) { return s.x.read(pos, n) }
+
 // read returns n bytes within one log file, from the mapping if they are hot.
 func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 	if x.d.log.IsHot(pos) {
@@ -340,25 +314,11 @@ func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 	}
 	got, err := x.d.log.ReadAt(x.block[:n], pos)
 	x.coldBytes.Add(int64(got))
-	if got > 0 || x.d.log.MinPhy() > pos {
-		return x.block[:got], nil
+	if got == 0 {
+		return nil, &RecordError{Phy: pos, Cause: err}
 	}
-	return nil, &RecordError{Phy: pos, Cause: err}
+	return x.block[:got], nil
 }
-
-// nextCorrupt returns the start of the next corrupt range, or pos if it is inside one. The index
-// may resume in the middle of such a range.
-func (x *Indexer) nextCorrupt(pos message.PhyOffset) message.PhyOffset {
-	for len(x.corrupt) > 0 && endOf(x.corrupt[0]) <= pos {
-		x.corrupt = x.corrupt[1:]
-	}
-	if len(x.corrupt) == 0 {
-		return math.MaxInt64
-	}
-	return max(pos, x.corrupt[0].Phy)
-}
-
-func endOf(d store.CorruptRange) message.PhyOffset { return d.Phy + message.PhyOffset(d.Bytes) }
 
 // pause handles an error from step. It returns false if the indexer must exit.
 func (x *Indexer) pause(err error) bool {
@@ -404,6 +364,7 @@ func (x *Indexer) rest(timer *time.Timer) {
 // park sleeps until LowWater differs from seen, a flush is due or Stop is called.
 func (x *Indexer) park(seen message.PhyOffset, timer *time.Timer) {
 	x.block = nil
+	x.reader.MoveTo(x.at) // drops its references to the block
 	x.parked.Store(true)
 	// Recheck after setting parked: an earlier advance sent no wakeup.
 	if x.d.LowWater() != seen || x.stopping.Load() {

@@ -45,7 +45,7 @@ var trees = map[string]tree{
 	"wire":                {imports: "internal/message", layers: []string{".", "client wiretest"}},
 	"netio":               {imports: "internal/budget internal/proxyproto internal/tlsconfig wire"},
 	"flush":               {imports: "internal/message internal/stagetime"},
-	"dispatch":            {imports: "internal/message store"},
+	"dispatch":            {imports: "internal/message store store/commitlog"},
 	"namesrv":             {imports: "internal/loop internal/message wire wire/client", layers: []string{". registrar"}},
 	"controller": {
 		imports: "internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
