@@ -26,7 +26,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -271,22 +270,14 @@ func (t *Table) change(edit func(userSet) *wire.Error) *wire.Error {
 
 // write replaces acl.json with a file that only its owner can read.
 func (t *Table) write(data []byte) error {
-	temp := t.path + ".tmp"
-	_ = t.fs.Remove(temp) // a leftover would keep its mode
-	f, err := t.fs.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
+	// A leftover of a crash would keep its mode, which may let others read the passwords.
+	if err := t.fs.Remove(t.path + ".tmp"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if _, err = f.WriteAt(data, 0); err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = t.fs.Rename(temp, t.path)
-	}
-	if err != nil {
+	return sysio.Replace(t.fs, t.path, 0o600, func(f sysio.File) error {
+		_, err := f.WriteAt(data, 0)
 		return err
-	}
-	return t.fs.SyncDir(filepath.Dir(t.path))
+	})
 }
 
 // find returns the user with a name, or nil. ACL 2.0 takes precedence over plain_acl.yml.

@@ -25,8 +25,10 @@ const (
 // Apache's MixAll.string2File renames path and then writes it in place, so readers must also expect
 // a missing or partial file.
 func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
+	// These are the steps of Replace. The backup comes between them, so that a write that fails
+	// leaves the older backup alone.
 	temp := path + tempSuffix
-	if err := writeSynced(fsys, temp, data, path); err != nil {
+	if err := writeLike(fsys, temp, data, path); err != nil {
 		if IsNoSpace(err) {
 			_ = fsys.Remove(temp)
 			if old, rerr := ReadFile(fsys, path); rerr == nil && bytes.Equal(old, data) {
@@ -40,8 +42,7 @@ func AtomicWriteFile(fsys FS, path string, data []byte, keepBackup bool) error {
 			return fmt.Errorf("back up %s: %w", filepath.Base(path), err)
 		}
 	}
-	if err := fsys.Rename(temp, path); err != nil {
-		_ = fsys.Remove(temp)
+	if err := renameTemp(fsys, temp, path); err != nil {
 		return err
 	}
 	return fsys.SyncDir(filepath.Dir(path))
@@ -66,39 +67,31 @@ func backUp(fsys FS, path string) error {
 		if err != nil {
 			return err
 		}
-		if err := writeSynced(fsys, temp, data, path); err != nil {
+		if err := writeLike(fsys, temp, data, path); err != nil {
 			return err
 		}
 	}
 	return fsys.Rename(temp, path+backupSuffix)
 }
 
-// writeSynced writes and syncs a new file. If model exists, the file is never more accessible than
+// writeLike writes and syncs a new file. If model exists, the file is never more accessible than
 // model.
-func writeSynced(fsys FS, path string, data []byte, model string) error {
-	perm := FileMode
+func writeLike(fsys FS, path string, data []byte, model string) error {
+	mode := FileMode
 	_, err := fsys.Stat(model)
-	known := err == nil
-	if known {
-		perm = 0o600
+	hasModel := err == nil
+	if hasModel {
+		mode = 0o600 // until it has the permissions of model
 	}
-	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, perm)
-	if err != nil {
+	return writeSynced(fsys, path, mode, func(f File) error {
+		if hasModel {
+			if err := fsys.CopyPermissions(model, path); err != nil {
+				return err
+			}
+		}
+		_, err := f.WriteAt(data, 0)
 		return err
-	}
-	if known {
-		err = fsys.CopyPermissions(model, path)
-	}
-	if err == nil {
-		_, err = f.WriteAt(data, 0)
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	})
 }
 
 // ReadFile returns the whole content of a file of at most WholeFileMax bytes.

@@ -93,7 +93,7 @@ func (f *FS) Mount(engine kv.Engine, logger *slog.Logger) error {
 		if strings.HasSuffix(path, tempSuffix) {
 			return nil
 		}
-		return copyFile(f.FS, f, path, path, false)
+		return f.importFile(path)
 	}); err != nil {
 		return fmt.Errorf("copy the queue files into the key-value store: %w", err)
 	}
@@ -126,14 +126,12 @@ func Export(fsys sysio.FS, root string, engine kv.Engine, logger *slog.Logger) (
 		if exists, err := kv.Exists(fsys, path); exists || err != nil {
 			return err
 		}
-		err := copyFile(f, fsys, path, path+tempSuffix, true)
+		// The directories are synced below, once for all their files.
+		err := sysio.ReplaceVia(fsys, path+tempSuffix, path, sysio.FileMode, func(out sysio.File) error { return copyUnits(f, path, out) })
 		if errors.Is(err, kv.ErrCorrupt) {
-			return fsys.Remove(path + tempSuffix) // recovery misses the file and rebuilds it
+			return nil // recovery misses the file and rebuilds it
 		}
-		if err != nil {
-			return err
-		}
-		return fsys.Rename(path+tempSuffix, path)
+		return err
 	})
 	if err == nil {
 		dirs := append(t.dirs, root)
@@ -191,13 +189,18 @@ func (t tree) copy(to sysio.FS, copyFile func(path string) error) error {
 	return base.Parallel(len(t.files), copyWorkers, func(i int) error { return copyFile(t.files[i]) })
 }
 
-// copyFile copies the length and the non-zero units of a file.
-func copyFile(from, to sysio.FS, source, target string, sync bool) error {
-	info, err := from.Stat(source)
+// importFile copies a real file into the database, which the caller syncs.
+func (f *FS) importFile(path string) error {
+	out, err := f.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
 	if err != nil {
 		return err
 	}
-	out, err := to.OpenFile(target, os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
+	return errors.Join(copyUnits(f.FS, path, out), out.Close())
+}
+
+// copyUnits copies the length and the non-zero units of a file.
+func copyUnits(from sysio.FS, source string, out sysio.File) error {
+	info, err := from.Stat(source)
 	if err != nil {
 		return err
 	}
@@ -219,10 +222,8 @@ func copyFile(from, to sysio.FS, source, target string, sync bool) error {
 		}
 		run, end = append(run, unit...), off+format.UnitBytes
 	})
-	if write(); err == nil && sync {
-		err = out.Sync()
-	}
-	return errors.Join(err, readErr, out.Close())
+	write()
+	return errors.Join(err, readErr)
 }
 
 // Real returns the file system that was given to New or Snapshot.

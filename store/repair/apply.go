@@ -12,6 +12,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // backupDirName holds one numbered subdirectory per repair.
@@ -154,7 +155,7 @@ func (a *applier) copy(from string, at, n int64, to string) error {
 			clear(b[m:])
 			err = nil
 		}
-		if err == nil && !allZero(b) {
+		if err == nil && !base.AllZero(b) {
 			_, err = out.WriteAt(b, done)
 		}
 		done += int64(len(b))
@@ -166,15 +167,6 @@ func (a *applier) copy(from string, at, n int64, to string) error {
 		err = cerr
 	}
 	return err
-}
-
-func allZero(b []byte) bool {
-	for _, c := range b {
-		if c != 0 {
-			return false
-		}
-	}
-	return true
 }
 
 // fill writes the fillers and syncs the log.

@@ -3,7 +3,6 @@ package repair
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -34,13 +33,12 @@ func (a *applier) rebuildCopyUnits(name string) error {
 		return err
 	}
 	// A start removes a file with this suffix, as that of an interrupted pass.
-	file, err := a.fs.OpenFile(path+".new", os.O_RDWR|os.O_CREATE|os.O_TRUNC, sysio.FileMode)
+	err = sysio.ReplaceVia(a.fs, path+".new", path, sysio.FileMode, func(file sysio.File) error {
+		_, err := file.WriteAt(units, 0)
+		return errors.Join(err, file.Truncate(size))
+	})
 	if err != nil {
 		return err
 	}
-	_, err = file.WriteAt(units, 0)
-	if err = errors.Join(err, file.Truncate(size), file.Sync(), file.Close()); err != nil {
-		return err
-	}
-	return errors.Join(a.fs.Rename(path+".new", path), a.fs.SyncDir(filepath.Dir(path)))
+	return a.fs.SyncDir(filepath.Dir(path))
 }

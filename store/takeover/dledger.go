@@ -1,8 +1,8 @@
 package takeover
 
 import (
-	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -43,11 +43,14 @@ func copyToLog(env base.Env, f datadir.DataFile) error {
 	if err := base.MakeDir(fsys, dir); err != nil {
 		return err
 	}
-	path := format.DataPath(dir, f.Start)
-	if err := base.CopyFile(fsys, f.Path, path+".tmp", f.Size); err != nil {
-		return errors.Join(err, fsys.Remove(path+".tmp"))
-	}
-	return errors.Join(fsys.Rename(path+".tmp", path), fsys.SyncDir(dir))
+	return sysio.Replace(fsys, format.DataPath(dir, f.Start), sysio.FileMode, func(out sysio.File) error {
+		in, err := fsys.OpenFile(f.Path, os.O_RDONLY, 0)
+		if err != nil {
+			return err
+		}
+		defer in.Close()
+		return base.CopyBytes(out, in, f.Size)
+	})
 }
 
 // setAside moves a file into a subdirectory, which is certain to be on the same file system.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -227,20 +226,12 @@ func (r *restorer) create(path string, size int64, mode fs.FileMode, write func(
 	if err := base.MakeDir(r.FS, filepath.Dir(path)); err != nil {
 		return err
 	}
-	file, err := r.FS.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE|os.O_TRUNC, mode)
-	if err != nil {
-		return err
-	}
-	if err = file.Truncate(size); err == nil {
-		err = write(file)
-	}
-	if err == nil {
-		err = file.Sync()
-	}
-	if err = cmp.Or(err, file.Close()); err == nil {
-		err = r.FS.Rename(path+".tmp", path)
-	}
-	return cmp.Or(err, r.FS.SyncDir(filepath.Dir(path)))
+	return sysio.Replace(r.FS, path, mode, func(file sysio.File) error {
+		if err := file.Truncate(size); err != nil {
+			return err
+		}
+		return write(file)
+	})
 }
 
 func (r *restorer) writeLog(names []name) error {

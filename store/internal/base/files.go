@@ -120,6 +120,18 @@ func CopyFile(fsys sysio.FS, from, to string, size int64) error {
 	if err != nil {
 		return err
 	}
+	err = CopyBytes(out, in, size)
+	if err == nil {
+		err = out.Sync()
+	}
+	if cerr := out.Close(); err == nil {
+		err = cerr
+	}
+	return err
+}
+
+// CopyBytes copies the first size bytes of in to out.
+func CopyBytes(out, in sysio.File, size int64) (err error) {
 	buf := make([]byte, min(1<<20, size))
 	for at := int64(0); at < size && err == nil; {
 		n := min(size-at, int64(len(buf)))
@@ -127,12 +139,6 @@ func CopyFile(fsys sysio.FS, from, to string, size int64) error {
 			_, err = out.WriteAt(buf[:n], at)
 		}
 		at += n
-	}
-	if err == nil {
-		err = out.Sync()
-	}
-	if cerr := out.Close(); err == nil {
-		err = cerr
 	}
 	return err
 }

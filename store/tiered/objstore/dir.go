@@ -70,23 +70,12 @@ func (d *dir) Put(ctx context.Context, name string, data []byte) error {
 }
 
 func (d *dir) write(path string, data []byte) error {
-	temp := path + ".tmp"
-	file, err := d.fs.OpenFile(temp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600) // as acl.json, which is among the objects
-	if err != nil {
+	const mode = 0o600 // as acl.json, which is among the objects
+	return sysio.Replace(d.fs, path, mode, func(file sysio.File) error {
+		n := d.writeDirect(file.Name(), data)
+		_, err := file.WriteAt(data[n:], int64(n))
 		return err
-	}
-	n := d.writeDirect(temp, data)
-	if _, err = file.WriteAt(data[n:], int64(n)); err == nil {
-		err = file.Sync()
-	}
-	if err = errors.Join(err, file.Close()); err == nil {
-		err = d.fs.Rename(temp, path)
-	}
-	if err != nil {
-		_ = d.fs.Remove(temp)
-		return err
-	}
-	return d.fs.SyncDir(filepath.Dir(path))
+	})
 }
 
 // writeDirect writes the whole pages of a large object past the page cache, where they would cost a

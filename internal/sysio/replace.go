@@ -1,0 +1,54 @@
+package sysio
+
+import (
+	"cmp"
+	"io/fs"
+	"os"
+	"path/filepath"
+)
+
+// Replace durably creates or replaces path with what write puts into an empty file. After a crash
+// or an error, path holds either the old or the new content.
+//
+// The file is written as path.tmp, which a crash can leave behind. The next call reuses such a
+// leftover, so mode applies only if there is none. The directory must exist, and calls for the same
+// path must not overlap.
+func Replace(fsys FS, path string, mode fs.FileMode, write func(File) error) error {
+	if err := ReplaceVia(fsys, path+tempSuffix, path, mode, write); err != nil {
+		return err
+	}
+	return fsys.SyncDir(filepath.Dir(path))
+}
+
+// ReplaceVia is Replace with another temporary name and without the sync of the directory. A power
+// loss can undo the replacement until the caller has made that sync, which may cover many files.
+func ReplaceVia(fsys FS, temp, path string, mode fs.FileMode, write func(File) error) error {
+	if err := writeSynced(fsys, temp, mode, write); err != nil {
+		_ = fsys.Remove(temp) // it may be what has filled the disk
+		return err
+	}
+	return renameTemp(fsys, temp, path)
+}
+
+// writeSynced creates or empties a file, fills it and syncs it. Without the sync, a rename could
+// reach the disk before the content.
+func writeSynced(fsys FS, path string, mode fs.FileMode, write func(File) error) error {
+	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, mode)
+	if err != nil {
+		return err
+	}
+	err = write(f)
+	if err == nil {
+		err = f.Sync()
+	}
+	return cmp.Or(err, f.Close())
+}
+
+// renameTemp puts a temporary file in place, or removes it.
+func renameTemp(fsys FS, temp, path string) error {
+	err := fsys.Rename(temp, path)
+	if err != nil {
+		_ = fsys.Remove(temp)
+	}
+	return err
+}
