@@ -49,9 +49,9 @@ func closeTest(t testing.TB, s *Store, clean bool) {
 // removing anything.
 func (s *Store) abandon() {
 	s.closeOnce.Do(func() {
-		close(s.quit)
+		s.loops.Cancel()
 		s.log.Stop()
-		s.running.Wait()
+		s.loops.Stop()
 		s.release()
 	})
 }

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
@@ -38,8 +40,8 @@ func parseHours(text string) (hours [24]bool, err error) {
 // table, it is unlinked, and once it is unmapped its blocks are freed. The queues and the index are
 // then trimmed to the new start of the log.
 type cleaner struct {
-	s      *Store
-	wakeup chan struct{} // capacity 1
+	s    *Store
+	wake loop.Signal
 
 	manual        atomic.Int32 // passes left that ignore deleteWhen
 	passRequested atomic.Bool  // the next wake-up runs a full pass
@@ -71,35 +73,27 @@ type retentionCounts struct {
 }
 
 func newCleaner(s *Store) *cleaner {
-	return &cleaner{s: s, wakeup: make(chan struct{}, 1), trimmed: s.log.MinPhy(), leftovers: true}
+	return &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
 }
 
 // set returns the current retention settings.
 func (c *cleaner) set() *base.Retention { return &c.s.set.Current().Retention }
 
-func (c *cleaner) wake() {
-	select {
-	case c.wakeup <- struct{}{}:
-	default:
-	}
-}
-
 // requestPass triggers a pass without waiting for the interval.
 func (c *cleaner) requestPass() {
 	c.passRequested.Store(true)
-	c.wake()
+	c.wake.Notify()
 }
 
-func (c *cleaner) run() {
-	defer c.s.running.Done()
+func (c *cleaner) run(ctx context.Context) {
 	timer := time.NewTimer(c.set().Interval)
 	defer timer.Stop()
 	for {
 		select {
-		case <-c.s.quit:
+		case <-ctx.Done():
 			c.closeDeleted()
 			return
-		case <-c.wakeup:
+		case <-c.wake:
 			if c.passRequested.Swap(false) {
 				c.pass()
 			} else {
@@ -272,7 +266,7 @@ func (c *cleaner) pause(d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	select {
-	case <-c.s.quit:
+	case <-c.s.loops.Context().Done():
 		return false
 	case <-timer.C:
 		return true

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"sync"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/batchqueue"
@@ -61,8 +63,7 @@ type Store struct {
 	wroteHistory [paceTicks]message.PhyOffset // write offsets at recent ticks
 	ticks        int
 
-	quit      chan struct{}
-	running   sync.WaitGroup
+	loops     *loop.Group // the tick and the cleaner
 	closeOnce sync.Once
 	closeErr  error
 }
@@ -77,7 +78,7 @@ func open(
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, quit: make(chan struct{})}
+	s := &Store{fsys: fsys, set: env.Settings, logger: logger, fdCache: env.Files, dir: dir, loops: loop.NewGroup(context.Background())}
 	s.log = commitlog.New(env, now)
 	s.queues = consumequeue.NewTable(env, dir, s.log, func() { s.saveState(true) })
 	s.batches, err = batchqueue.Open(env, dir.Layout, s.log, s.queues)
@@ -108,12 +109,10 @@ func open(
 	s.log.Start()
 	s.batches.Start(s.report.Clean && !s.report.FullScan)
 	if set.TickEvery > 0 {
-		s.running.Add(1)
-		go s.tickLoop()
+		s.loops.Go(s.tickLoop)
 	}
 	if set.Retention.Interval > 0 {
-		s.running.Add(1)
-		go s.cleaner.run()
+		s.loops.Go(s.cleaner.run)
 	}
 	return s, nil
 }
@@ -123,13 +122,12 @@ func open(
 func (s *Store) EndRecovery() { s.fdCache.SetLimit(budget.Files().FileCache) }
 
 // tickLoop is the only caller of tick.
-func (s *Store) tickLoop() {
-	defer s.running.Done()
+func (s *Store) tickLoop(ctx context.Context) {
 	tick := time.NewTicker(s.set.TickEvery)
 	defer tick.Stop()
 	for {
 		select {
-		case <-s.quit:
+		case <-ctx.Done():
 			return
 		case <-tick.C:
 			s.tick()
@@ -140,7 +138,7 @@ func (s *Store) tickLoop() {
 func (s *Store) tick() {
 	s.checkDisk()
 	if s.log.Tick(s.log.HotWindow(), s.expiringFiles()) > 0 && s.cleaner.pending.Load() > 0 {
-		s.cleaner.wake()
+		s.cleaner.wake.Notify()
 	}
 	s.queues.SweepRings()
 	s.updateCheckpoint()
@@ -159,9 +157,9 @@ func (s *Store) Close(clean bool) error {
 }
 
 func (s *Store) close(clean bool) error {
-	close(s.quit)
+	s.loops.Cancel()
 	s.log.Stop()
-	s.running.Wait()
+	s.loops.Stop()
 	s.batches.Stop()
 	err := s.cleaner.finish()
 	_, syncErr := s.log.Sync(s.log.Wrote())

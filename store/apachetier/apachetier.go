@@ -8,15 +8,16 @@
 package apachetier
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"path/filepath"
 	"strconv"
-	"sync"
 	"time"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -39,16 +40,15 @@ type Options struct {
 // Tier is the part of Apache's tier that belongs to one broker.
 type Tier struct {
 	Options
-	dir     string
-	queues  []*queue
-	quit    chan struct{}
-	running sync.WaitGroup
+	dir    string
+	queues []*queue
+	loops  *loop.Group
 }
 
 // Open makes the tier the archive of its queues. It must follow dispatch of the recovered log and
 // precede the first append. It returns nil if no tier is configured.
 func Open(o Options) (*Tier, error) {
-	t := &Tier{Options: o, dir: o.Config.ApacheTierDir(), quit: make(chan struct{})}
+	t := &Tier{Options: o, dir: o.Config.ApacheTierDir(), loops: loop.NewGroup(context.Background())}
 	if t.dir == "" {
 		return nil, nil
 	}
@@ -63,7 +63,7 @@ func Open(o Options) (*Tier, error) {
 	}
 	o.Store.OnDelete(t.remove)
 	if t.expire() {
-		t.running.Go(t.run)
+		t.loops.Go(t.run)
 	}
 	return t, nil
 }
@@ -113,12 +113,11 @@ func (t *Tier) attach(a *queue) {
 	t.queues = append(t.queues, a)
 }
 
-func (t *Tier) run() {
-	for left := true; left; left = t.expire() {
-		select {
-		case <-t.quit:
+// run follows the retention times until no message is left.
+func (t *Tier) run(ctx context.Context) {
+	for loop.Sleep(ctx, expiryInterval) {
+		if left := t.expire(); !left {
 			return
-		case <-time.After(expiryInterval):
 		}
 	}
 }
@@ -156,7 +155,6 @@ func (t *Tier) remove(queues []*store.Queue) error {
 // Close stops the tier's goroutine. The tier may be nil.
 func (t *Tier) Close() {
 	if t != nil {
-		close(t.quit)
-		t.running.Wait()
+		t.loops.Stop()
 	}
 }

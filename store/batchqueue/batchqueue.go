@@ -15,6 +15,7 @@ package batchqueue
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -25,6 +26,7 @@ import (
 	"sync"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
@@ -41,8 +43,7 @@ type Exporter struct {
 	mu      sync.Mutex      // leaf; guards the fields below
 	topics  map[string]bool // false: its files are to be removed
 	started bool
-	quit    chan struct{} // nil without a goroutine
-	running sync.WaitGroup
+	loops   *loop.Group // nil without a goroutine
 
 	filesMu sync.Mutex // held while a queue's files change; guards the fields below
 	exports map[*consumequeue.Queue]*export
@@ -70,37 +71,39 @@ func (x *Exporter) Start(unchanged bool) {
 
 // launch starts the goroutine if it is needed. The caller holds mu.
 func (x *Exporter) launch() {
-	if !x.started || x.quit != nil || len(x.topics) == 0 || x.env.Settings.TickEvery == 0 {
+	if !x.started || x.loops != nil || len(x.topics) == 0 || x.env.Settings.TickEvery == 0 {
 		return
 	}
-	x.quit = make(chan struct{})
-	x.running.Go(func() {
-		tick := time.NewTicker(x.env.Settings.TickEvery)
-		defer tick.Stop()
-		for failing := false; ; {
-			select {
-			case <-x.quit:
-				return
-			case <-tick.C:
-			}
-			err := x.pass(func(*export) error { return nil })
-			if err != nil && !failing {
-				x.env.Logger.Warn("writing batchconsumequeue failed; will retry", "err", err)
-			}
-			failing = err != nil
+	x.loops = loop.NewGroup(context.Background())
+	x.loops.Go(x.run)
+}
+
+func (x *Exporter) run(ctx context.Context) {
+	tick := time.NewTicker(x.env.Settings.TickEvery)
+	defer tick.Stop()
+	for failing := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
 		}
-	})
+		err := x.pass(func(*export) error { return nil })
+		if err != nil && !failing {
+			x.env.Logger.Warn("writing batchconsumequeue failed; will retry", "err", err)
+		}
+		failing = err != nil
+	}
 }
 
 // Stop ends the goroutine.
 func (x *Exporter) Stop() {
 	x.mu.Lock()
 	x.started = false
-	if x.quit != nil {
-		close(x.quit)
-	}
+	loops := x.loops
 	x.mu.Unlock()
-	x.running.Wait()
+	if loops != nil {
+		loops.Stop() // without mu, which a pass takes
+	}
 }
 
 // Set tells whether a topic has queue.type=BatchCQ.

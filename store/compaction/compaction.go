@@ -21,6 +21,7 @@ package compaction
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -35,6 +36,7 @@ import (
 
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -63,9 +65,7 @@ type Service struct {
 	keysMax              int
 
 	passes, removed, failures atomic.Int64
-	closing                   atomic.Bool
-	quit                      chan struct{}
-	running                   sync.WaitGroup
+	loops                     *loop.Group // stopping it also ends a pass
 
 	mu                  sync.Mutex      // leaf; guards the fields below
 	topics              map[string]bool // the compaction topics
@@ -88,7 +88,7 @@ func Open(o Options) (*Service, error) {
 func newService(o Options) (*Service, error) {
 	root := o.Config.StorePathRootDir
 	s := &Service{Options: o, logRoot: filepath.Join(root, format.CompactionLogDirName),
-		queueRoot: filepath.Join(root, format.CompactionQueueDirName), quit: make(chan struct{}),
+		queueRoot: filepath.Join(root, format.CompactionQueueDirName), loops: loop.NewGroup(context.Background()),
 		topics: map[string]bool{}, stored: map[string]bool{}, logs: map[*store.Queue]*queueLog{},
 		keysMax: int(min(o.Config.MaxOffsetMapSize, budget.TotalMemory()/keysMemoryShare) / keyBytes)}
 	s.logBytes, s.queueBytes = fileBytes(o.Config)
@@ -193,46 +193,49 @@ func (s *Service) loadTopic(topic string) error {
 
 // launch starts the goroutine if it is needed. The caller holds mu.
 func (s *Service) launch() {
-	if !s.recovered || s.launched || len(s.topics) == 0 || s.closing.Load() {
+	if !s.recovered || s.launched || len(s.topics) == 0 || s.loops.Stopping() {
 		return
 	}
 	s.launched = true
-	s.running.Go(func() {
-		tick := time.NewTicker(min(copyInterval, time.Duration(s.Config.CompactionScheduleInternal)*time.Millisecond))
-		defer tick.Stop()
-		for failing := false; ; {
-			select {
-			case <-s.quit:
-				return
-			case <-tick.C:
-			}
-			// Copies first: retention waits for them.
-			err := cmp.Or(s.each((*queueLog).catchUp), s.each((*queueLog).compactIfDue))
-			if s.closing.Load() {
-				return
-			}
-			if err != nil {
-				s.failures.Add(1)
-			}
-			if err != nil && !failing {
-				s.Logger.Error("compaction failed; will retry", "err", err, "hint", "retention keeps the log until its records are copied")
-			}
-			failing = err != nil
+	s.loops.Go(s.run)
+}
+
+// run copies new records and runs the passes that are due, until ctx ends.
+func (s *Service) run(ctx context.Context) {
+	tick := time.NewTicker(min(copyInterval, time.Duration(s.Config.CompactionScheduleInternal)*time.Millisecond))
+	defer tick.Stop()
+	for failing := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
 		}
-	})
+		// Copies first: retention waits for them.
+		err := cmp.Or(s.each((*queueLog).catchUp), s.each((*queueLog).compactIfDue))
+		if ctx.Err() != nil {
+			return // a pass that Close has abandoned is no failure
+		}
+		if err != nil {
+			s.failures.Add(1)
+		}
+		if err != nil && !failing {
+			s.Logger.Error("compaction failed; will retry", "err", err, "hint", "retention keeps the log until its records are copied")
+		}
+		failing = err != nil
+	}
 }
 
 // Close abandons a running pass and copies the remaining records, because Apache RocketMQ serves
 // only the copy. Call it after dispatch has stopped. The next start makes up for an error.
 func (s *Service) Close() error {
 	s.mu.Lock()
-	recovered, closed := s.recovered, s.closing.Swap(true)
+	recovered, closed := s.recovered, s.loops.Stopping()
+	s.loops.Cancel() // under mu, so that Set cannot launch the goroutine while Stop waits
 	s.mu.Unlock()
 	if closed || !recovered {
 		return nil
 	}
-	close(s.quit)
-	s.running.Wait()
+	s.loops.Stop()
 	return s.each((*queueLog).catchUp)
 }
 

@@ -69,7 +69,7 @@ type entry struct {
 
 // stopped returns an error if a pass must be abandoned.
 func (l *queueLog) stopped() error {
-	if l.deleted.Load() || l.s.closing.Load() {
+	if l.deleted.Load() || l.s.loops.Stopping() {
 		return errors.New("the pass was stopped")
 	}
 	return nil

@@ -1,6 +1,7 @@
 package light
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -35,7 +36,7 @@ type change struct {
 	units   []format.Unit
 }
 
-func (s *Service) run() {
+func (s *Service) run(ctx context.Context) {
 	tick := time.NewTicker(tickInterval)
 	defer tick.Stop()
 	for flushed := time.Now(); ; {
@@ -61,7 +62,7 @@ func (s *Service) run() {
 			time.Sleep(rest)
 		}
 		select {
-		case <-s.quit:
+		case <-ctx.Done():
 			return
 		case <-wake:
 		case <-tick.C:

@@ -13,6 +13,7 @@ package light
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"path/filepath"
 	"sync"
@@ -20,6 +21,7 @@ import (
 
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/weakmap"
@@ -60,9 +62,8 @@ type Service struct {
 	failure          atomic.Pointer[error] // of the last step
 	units            atomic.Int64
 
-	wake    chan struct{} // capacity 1
-	quit    chan struct{}
-	running sync.WaitGroup
+	wake  loop.Signal
+	loops *loop.Group
 }
 
 // Dir returns the directory of the database in a store directory.
@@ -72,7 +73,7 @@ func Dir(root string) string { return filepath.Join(root, format.KVDirName, "lig
 // return them. Nothing may be appended before it returns.
 func Open(o Options) (_ *Service, err error) {
 	o.BytesMax = cmp.Or(o.BytesMax, budget.Process().LightQueues())
-	s := &Service{o: o, views: new(weakmap.Map[store.Queue]), wake: make(chan struct{}, 1), quit: make(chan struct{})}
+	s := &Service{o: o, views: new(weakmap.Map[store.Queue]), wake: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
 	if _, err = kv.Open(o.Store.KV(), kv.Options{FS: o.FS, Dir: Dir(o.Config.StorePathRootDir), Logger: o.Logger}, s.load); err != nil {
 		return nil, err
 	}
@@ -84,7 +85,7 @@ func Open(o Options) (_ *Service, err error) {
 // Start makes the service follow the log. s may be nil.
 func (s *Service) Start() {
 	if s != nil {
-		s.running.Go(s.run)
+		s.loops.Go(s.run)
 	}
 }
 
@@ -92,12 +93,8 @@ func (s *Service) Start() {
 //
 // hot: 0 allocs.
 func (s *Service) Wake() {
-	if s == nil {
-		return
-	}
-	select {
-	case s.wake <- struct{}{}:
-	default:
+	if s != nil {
+		s.wake.Notify()
 	}
 }
 
@@ -107,8 +104,7 @@ func (s *Service) Close() error {
 	if s == nil {
 		return nil
 	}
-	close(s.quit)
-	s.running.Wait()
+	s.loops.Stop()
 	err := cmp.Or(s.CatchUp(), s.flush(), s.db.Close())
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -88,16 +88,16 @@ func (c *cache) get(key any, keep time.Duration, do fetch) (any, error) {
 	it := &item{key: key, pending: &store.PendingError{Done: done}}
 	c.items[key] = it
 	c.waiting++
-	c.s.running.Go(func() {
+	c.s.loops.Go(func(ctx context.Context) {
 		defer close(done)
-		value, size, err := c.run(do)
+		value, size, err := c.run(ctx, do)
 		c.finish(it, value, size, keep, err)
 	})
 	return nil, it.pending
 }
 
-func (c *cache) run(do fetch) (any, int, error) {
-	ctx, cancel := context.WithTimeout(c.s.ctx, readTimeout)
+func (c *cache) run(ctx context.Context, do fetch) (any, int, error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	select {
 	case c.turns <- struct{}{}:

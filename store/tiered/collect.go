@@ -2,6 +2,7 @@ package tiered
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"sort"
 	"time"
@@ -97,9 +98,9 @@ func (s *Service) collectIfDue() {
 	w.collected = time.Now()
 	w.collecting = done
 	w.abandoned = nil
-	s.running.Go(func() {
+	s.loops.Go(func(ctx context.Context) {
 		defer close(done)
-		if err := s.collect(epoch, u); err != nil && s.ctx.Err() == nil {
+		if err := s.collect(epoch, u); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("deleting expired objects failed; will retry", "err", s.describe(err))
 		}
 	})

@@ -37,6 +37,7 @@ import (
 	"time"
 
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -84,9 +85,8 @@ type Service struct {
 	masterEpoch atomic.Int32
 	readErrors  atomic.Int64
 
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	loops   *loop.Group     // run, the garbage collection and the fetches of the cache
+	ctx     context.Context // that of loops
 	started sync.Once
 	syncs   chan chan error // see Sync
 
@@ -121,9 +121,10 @@ func Open(o Options) (*Service, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.loops = loop.NewGroup(context.Background())
+	s.ctx = s.loops.Context()
 	if err := s.bind(); err != nil {
-		s.cancel()
+		s.loops.Stop()
 		return nil, b.describe(err)
 	}
 	s.cache = newCache(s, memoryBytes())
@@ -239,7 +240,7 @@ func (s *Service) Follow() {
 	if s != nil {
 		s.change(func() { s.st.Follower = true })
 		s.refresh()
-		s.started.Do(func() { s.running.Go(s.run) })
+		s.started.Do(func() { s.loops.Go(s.run) })
 	}
 }
 
@@ -248,7 +249,7 @@ func (s *Service) Lead(masterEpoch int32) {
 	if s != nil {
 		s.masterEpoch.Store(masterEpoch)
 		s.leading.Store(true)
-		s.started.Do(func() { s.running.Go(s.run) })
+		s.started.Do(func() { s.loops.Go(s.run) })
 	}
 }
 
@@ -283,8 +284,7 @@ func (s *Service) Close(upload bool) error {
 		}
 	}
 	s.cache.close()
-	s.cancel()
-	s.running.Wait()
+	s.loops.Stop()
 	return s.save()
 }
 
@@ -311,9 +311,9 @@ func (s *Service) servedQueue(topic string, id message.QueueID) *store.Queue {
 }
 
 // run makes a pass in every interval, and rounds in between if they are full.
-func (s *Service) run() {
+func (s *Service) run(ctx context.Context) {
 	var due, retry time.Time
-	var pause time.Duration
+	backoff := loop.Backoff{Min: pollInterval, Max: pauseMax}
 	var waiting chan error
 	tick := time.NewTicker(min(pollInterval, s.interval()))
 	defer tick.Stop()
@@ -333,14 +333,13 @@ func (s *Service) run() {
 				due = now.Add(min(s.interval(), pauseMax))
 			}
 			err := s.pass(led, whole, waiting != nil)
-			if s.ctx.Err() != nil {
+			if ctx.Err() != nil {
 				return
 			}
 			if err = s.describe(err); err == nil {
-				pause = 0
+				backoff.Reset()
 			} else {
-				pause = min(max(2*pause, pollInterval), pauseMax)
-				due, retry = time.Time{}, time.Now().Add(pause)
+				due, retry = time.Time{}, time.Now().Add(backoff.Next())
 			}
 			s.report(err)
 			if waiting != nil {
@@ -351,7 +350,7 @@ func (s *Service) run() {
 		case waiting = <-s.syncs:
 		case <-tick.C:
 			waiting = nil
-		case <-s.ctx.Done():
+		case <-ctx.Done():
 			return
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -72,9 +73,7 @@ func (s *Service) write(whole, wait bool) (err error) {
 				return err
 			}
 		case w.taken != nil && wait:
-			select {
-			case <-time.After(time.Millisecond):
-			case <-s.ctx.Done():
+			if !loop.Sleep(s.ctx, time.Millisecond) {
 				return s.ctx.Err()
 			}
 		default:
