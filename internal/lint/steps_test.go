@@ -25,10 +25,6 @@ var longFunctions = map[string]string{
 	"broker/remoting/processor.Processors": "a table with one row per request code",
 
 	"internal/message.ParseView": "to be split",
-
-	"store/format.Scanner.Read": "to be split",
-
-	"store/index.queryRun.file": "to be split",
 }
 
 // goFile is a parsed source file.

@@ -110,7 +110,7 @@ func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
 	s.Stale = false
 	s.Reason = ""
 	var b []byte
-	var err error
+	var err, parseErr error
 	for s.At = phy; ; s.At += message.PhyOffset(s.View.Size) {
 		if b, err = s.Peek(s.At, 4<<10); err != nil {
 			return RecordUnparsable, err
@@ -119,68 +119,83 @@ func (s *Scanner) Read(phy message.PhyOffset) (Status, error) {
 			s.Reason = "there is no file for this position"
 			return NoFile, nil
 		}
-		if err = message.ParseView(b, &s.View); err != message.ErrGap || !GapFits(&s.View, s.At, s.cur.End) {
+		parseErr = message.ParseView(b, &s.View)
+		if parseErr != message.ErrGap || !GapFits(&s.View, s.At, s.cur.End) {
 			break
 		}
 	}
-	phy = s.At
-	left := int64(s.cur.End - phy)
-	if errors.Is(err, message.ErrTornTail) && len(b) >= message.RecordBytesMin {
+
+	// The record may only be longer than the buffer. Its size is checked before that much is read,
+	// so that garbage cannot cause a huge allocation.
+	if errors.Is(parseErr, message.ErrTornTail) && len(b) >= message.RecordBytesMin {
 		switch size := int64(int32(binary.BigEndian.Uint32(b))); {
-		case size > left:
+		case size > int64(s.cur.End-s.At):
 			s.Reason = fmt.Sprintf("a record of %d bytes overruns its file", size)
 			return RecordUnparsable, nil
 		case s.RecordBytesMax > 0 && size > s.RecordBytesMax:
 			s.Reason = fmt.Sprintf("a record of %d bytes exceeds the size limit", size)
 			return RecordUnparsable, nil
-		case HasPhyOffset(b, phy):
-			if b, err = s.Peek(phy, int(size)); err != nil {
+		case HasPhyOffset(b, s.At):
+			if b, err = s.Peek(s.At, int(size)); err != nil {
 				return RecordUnparsable, err
 			}
-			err = message.ParseView(b, &s.View)
+			parseErr = message.ParseView(b, &s.View)
 		}
 	}
-	v := &s.View
-	if err == nil {
-		v.QueueOffset += v.Count() - 1
+
+	if parseErr != nil {
+		return s.classifyOther(parseErr), nil
 	}
+	s.View.QueueOffset += s.View.Count() - 1
+	return s.classifyRecord(b), nil
+}
+
+// classifyOther classifies the bytes at s.At, for which ParseView has returned err.
+func (s *Scanner) classifyOther(err error) Status {
+	v, left := &s.View, int64(s.cur.End-s.At)
 	switch {
 	case errors.Is(err, message.ErrBlank):
 		if int64(v.Size) == left {
-			return RecordBlank, nil
+			return RecordBlank
 		}
 		s.Reason = fmt.Sprintf("the end-of-file mark covers %d bytes, but %d remain", v.Size, left)
 		s.ApacheIgnores = true // Apache does not check the length of the mark
-		return RecordUnparsable, nil
 	case err == message.ErrGap:
 		s.Reason = fmt.Sprintf("a gap that belongs to position %d, or overruns its file", v.PhyOffset)
-		return RecordUnparsable, nil
 	case errors.Is(err, message.ErrNoRecord):
 		s.Empty = true
 		s.Reason = "no record"
-		return RecordUnparsable, nil
 	case errors.Is(err, message.ErrTornTail):
 		s.Reason = "the file ends in the middle of a record"
-		return RecordUnparsable, nil
-	case err != nil:
+	default:
 		s.Reason = strings.TrimPrefix(err.Error(), message.ErrCorrupt.Error()+": ")
-		return RecordUnparsable, nil
-	case v.PhyOffset != phy:
+	}
+	return RecordUnparsable
+}
+
+// classifyRecord validates the record at s.At, which was parsed from b into s.View.
+func (s *Scanner) classifyRecord(b []byte) Status {
+	switch v := &s.View; {
+	case v.PhyOffset != s.At:
 		s.Reason = fmt.Sprintf("a record of %d bytes that belongs to position %d", v.Size, v.PhyOffset)
-		s.ApacheIgnores, s.Stale = v.CheckCRC(), true
-		return RecordUnparsable, nil
+		s.ApacheIgnores = v.CheckCRC()
+		s.Stale = true
+		return RecordUnparsable
 	case s.CheckCRC && !v.CheckCRC():
 		s.Reason = fmt.Sprintf("the body does not match its CRC (%08x, stored %08x)", message.BodyCRC(v.Body), v.BodyCRC)
-		return RecordCorrupt, nil
+		return RecordCorrupt
 	case TornProperties(v.Properties):
-		s.Reason, s.ApacheIgnores = "the properties are torn", true
-		return RecordCorrupt, nil
+		s.Reason = "the properties are torn"
+		s.ApacheIgnores = true
+		return RecordCorrupt
 	case tornTopic(v):
-		s.Reason, s.ApacheIgnores = "the topic is torn", true
-		return RecordCorrupt, nil
+		s.Reason = "the topic is torn"
+		s.ApacheIgnores = true
+		return RecordCorrupt
 	case s.CheckPropertyCRC && !v.CheckPropertyCRC(b):
-		s.Reason, s.ApacheIgnores = ErrPropertyCRC.Error(), true
-		return RecordCorrupt, nil
+		s.Reason = ErrPropertyCRC.Error()
+		s.ApacheIgnores = true
+		return RecordCorrupt
 	}
-	return RecordValid, nil
+	return RecordValid
 }

@@ -173,16 +173,19 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	count := int64(f.header.Count)
-	n := int64(int32(binary.BigEndian.Uint32(slot[:])))
-	r.window = itemWindow{geo: r.x.geo, file: file, count: count, buf: r.window.buf}
+	r.window = itemWindow{geo: r.x.geo, file: file, count: int64(f.header.Count), buf: r.window.buf}
+	return r.chain(f, int64(int32(binary.BigEndian.Uint32(slot[:]))))
+}
+
+// chain visits item n of f and those that it leads to, and reports whether one was corrupt.
+func (r *queryRun) chain(f *indexFile, n int64) (broken bool, err error) {
 	for n != 0 && !r.done {
-		if n >= count {
+		if n >= r.window.count {
 			// The item may have been added since the header was copied.
-			if count = r.x.countOf(f.name); n >= count {
-				return count > 0, nil // 0: the file was deleted concurrently
+			r.window.count = r.x.countOf(f.name)
+			if n >= r.window.count {
+				return r.window.count > 0, nil // 0: the file was deleted concurrently
 			}
-			r.window.count = count
 		}
 		if n < 0 {
 			return true, nil
@@ -197,8 +200,7 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		if it == (format.IndexItem{}) || it.Hash < 0 || r.x.geo.SlotAt(it.Hash) != r.x.geo.SlotAt(r.hash) ||
-			it.Phy < f.header.BeginPhy || int64(it.Prev) >= n {
+		if !r.inChain(f, n, it) {
 			return true, nil
 		}
 		if it.Phy < r.x.log.MinPhy() {
@@ -206,29 +208,42 @@ func (r *queryRun) file(f *indexFile) (broken bool, err error) {
 			break
 		}
 		if it.Hash == r.hash && it.Phy < r.last {
-			t := f.header.BeginTime + 1000*message.Millis(it.Seconds)
-			earliest := t
-			if !r.sorted && it.Seconds == 0 {
-				earliest = 0 // an item cannot express a time before that of its file
-			}
-			switch {
-			case earliest > r.q.End && n != 1: // item 1 may be relative to the end of the previous file
-			case t+999 < r.q.Begin && n != 1:
-				if r.sorted {
-					return false, nil
-				}
-			case (t+999 > r.q.End || earliest < r.q.Begin) && !r.inTime(it.Phy):
-				r.items += itemsPerTimeRead
-				r.last = it.Phy
-			default:
-				if err := r.candidate(it.Phy); err != nil {
-					return false, err
-				}
+			if tooOld, err := r.examine(f, n, it); tooOld || err != nil {
+				return false, err
 			}
 		}
 		n = int64(it.Prev)
 	}
 	return false, nil
+}
+
+// inChain reports whether it can be item n of the key's chain in f. A link must lead backwards, or
+// a corrupt one could make a cycle.
+func (r *queryRun) inChain(f *indexFile, n int64, it format.IndexItem) bool {
+	sameSlot := it.Hash >= 0 && r.x.geo.SlotAt(it.Hash) == r.x.geo.SlotAt(r.hash)
+	return it != (format.IndexItem{}) && sameSlot && it.Phy >= f.header.BeginPhy && int64(it.Prev) < n
+}
+
+// examine reads the record of item n, which has the key's hash, if its time may be in the range of
+// the query. tooOld means that the rest of the chain is before that range.
+func (r *queryRun) examine(f *indexFile, n int64, it format.IndexItem) (tooOld bool, err error) {
+	// An item has its time in whole seconds.
+	earliest := f.header.BeginTime + 1000*message.Millis(it.Seconds)
+	latest := earliest + 999
+	if !r.sorted && it.Seconds == 0 {
+		earliest = 0 // an item cannot express a time before that of its file
+	}
+	switch {
+	case earliest > r.q.End && n != 1: // item 1 may be relative to the end of the previous file
+		return false, nil
+	case latest < r.q.Begin && n != 1:
+		return r.sorted, nil
+	case (latest > r.q.End || earliest < r.q.Begin) && !r.inTime(it.Phy):
+		r.items += itemsPerTimeRead
+		r.last = it.Phy
+		return false, nil
+	}
+	return false, r.candidate(it.Phy)
 }
 
 // inTime checks the exact store time of a record whose second straddles the query range. That is
